@@ -87,7 +87,7 @@ repeat until --time is over. Any other faults take its first half.
 
 Exit codes: 0 all checks passed, 1 violation, 2 usage error, 3 harness error or
 inconclusive check.`,
-		Example: `  leasenode-chaos --append 'POST /t/{key}' --read 'GET /t/{key}' -- leasenode proxy --key '/t/{key}' -- ./app {dir}
+		Example: `  leasenode-chaos --append 'POST /t/{key}' --read 'GET /t/{key}' -- leasenode proxy --service tenants --key '/t/{key}' -- ./app {dir}
   leasenode-chaos --time 60s --seed 7
   leasenode-chaos --nodes 5 --faults partition,kill-leader --out /tmp/run
   leasenode-chaos --node chaosnode                    # include clock and disk faults

@@ -33,7 +33,7 @@ func TestServiceVerdicts(t *testing.T) {
 		t.Run(c.bug, func(t *testing.T) {
 			t.Parallel()
 			chaosWith(t, t.Context(), slices.Concat(c.api, []string{
-				"--faults", c.faults, "--time", "10s", "--clients", "0", "--", "leasenode", "proxy", "--key", "/{key}", "--ttl", "4s", "--", self, "service", c.bug,
+				"--faults", c.faults, "--time", "10s", "--clients", "0", "--", "leasenode", "proxy", "--service", "tenants", "--key", "/{key}", "--ttl", "4s", "--", self, "service", c.bug,
 			})...).expect(t, c.code, c.want)
 		})
 	}

@@ -13,13 +13,20 @@ import (
 	"github.com/leasenode/leasenode/internal/base/httponce"
 )
 
+// The values of application.protocol.
+const (
+	speaksHTTP = iota + 1
+	speaksGRPC
+)
+
 // application is the server behind the proxy, across its restarts. It is safe for concurrent use.
 type application struct {
 	*Config
 	// present ends when the application has exited or the proxy leaves it. Nothing is sent after that.
-	present   context.Context
-	leave     context.CancelFunc
-	transport httponce.Transport
+	present  context.Context
+	leave    context.CancelFunc
+	upstream *upstream
+	protocol atomic.Int32 // of health checks and callbacks; 0 until the first response
 
 	responded atomic.Bool   // since the previous tick
 	abandoned chan struct{} // a semaphore; see [upstreamConn]
@@ -36,7 +43,7 @@ type application struct {
 // startApplication runs the command, if there is one. The caller must call stop.
 func startApplication(c *Config) *application {
 	a := &application{Config: c, checkNow: make(chan struct{}, 1), exited: make(chan struct{})}
-	a.transport = newTransport(a.dial)
+	a.upstream = newUpstream(a.dial)
 	a.abandoned = make(chan struct{}, maxAbandoned)
 	a.present, a.leave = context.WithCancel(context.Background())
 	a.passed.Store(new(make(chan struct{})))
@@ -69,7 +76,7 @@ func (a *application) supervise(run Process) {
 
 // stop terminates the command, and returns its error when it has exited, however long that takes.
 func (a *application) stop() error {
-	defer a.transport.CloseIdleConnections()
+	defer a.upstream.closeIdleConnections()
 	a.terminate()
 	<-a.present.Done()
 	for range maxAbandoned {
@@ -98,15 +105,22 @@ func (a *application) request(method, path string) *http.Request {
 }
 
 // send returns the status of a response that has been received completely.
-func (a *application) send(ctx context.Context, via httponce.Transport, r *http.Request) (int, error) {
-	response, err := via.Send(ctx, r)
+func (a *application) send(ctx context.Context, via *upstream, r *http.Request) (int, error) {
+	response, err := via.send(ctx, r)
 	if err != nil {
 		return 0, err
 	}
 	defer response.Body.Close()
 	a.noteResponse()
-	if _, err := io.Copy(io.Discard, response.Body); err != nil {
+	start, err := io.ReadAll(io.LimitReader(response.Body, int64(len(servingMessage))))
+	if err == nil {
+		_, err = io.Copy(io.Discard, response.Body)
+	}
+	if err != nil {
 		return 0, fmt.Errorf("%w: %w", httponce.ErrMaybeExecuted, err)
+	}
+	if isGRPC(r.Header) {
+		return grpcResult(response, start)
 	}
 	return response.StatusCode, nil
 }
@@ -120,9 +134,4 @@ func (a *application) dial(ctx context.Context, network, address string) (net.Co
 		return &upstreamConn{Conn: conn, app: a}, nil
 	}
 	return conn, err
-}
-
-// newTransport closes idle connections before servers do: Gunicorn waits 2 s, and Node.js 5 s.
-func newTransport(dial dialFunc) httponce.Transport {
-	return httponce.NewTransport(&http.Transport{DialContext: dial, IdleConnTimeout: time.Second / 2, MaxIdleConnsPerHost: 1024})
 }

@@ -106,7 +106,7 @@ func (in *instance) callStart(ctx context.Context, l *holder.Lease, t *tenant) e
 	}
 	in.starting.Store(t, nil)
 	defer in.starting.Delete(t)
-	err := in.call("start", t, in.transport)
+	err := in.call("start", t, in.upstream)
 	if errors.Is(err, httponce.ErrMaybeExecuted) {
 		in.callStop(t)
 		if in.ended() {
@@ -115,7 +115,10 @@ func (in *instance) callStart(ctx context.Context, l *holder.Lease, t *tenant) e
 			in.quarantine.impose(ctx, []string{t.key})
 		}
 	}
-	return err
+	if err == nil || errors.Is(err, ondemand.ErrRefused) {
+		return err
+	}
+	return fmt.Errorf("%w: %v", errStartFailed, err) // the callback may have been executed, but no request was
 }
 
 // callStop returns when the application has stopped using a key, or when the lease has expired with its instance.
@@ -125,11 +128,11 @@ func (in *instance) callStop(t *tenant) {
 		return
 	}
 	for delay := 100 * time.Millisecond; ; delay = min(2*delay, 5*time.Second) {
-		via, ended := in.transport, in.ended()
+		via, ended := in.upstream, in.ended()
 		if ended {
 			// An application that has only hung still has the key. If another process responds, the gate
 			// blocks the release.
-			via = in.app.transport
+			via = in.app.upstream
 			if !in.app.awaitHealthy(in.app.present) {
 				return
 			}
@@ -152,8 +155,11 @@ func (in *instance) callStop(t *tenant) {
 	}
 }
 
-func (in *instance) call(event string, t *tenant, via httponce.Transport) error {
+func (in *instance) call(event string, t *tenant, via *upstream) error {
 	r := in.app.request(http.MethodPost, in.Callback)
+	if in.app.protocol.Load() == speaksGRPC {
+		r = in.app.grpcRequest(in.Callback)
+	}
 	maps.Copy(r.Header, t.header)
 	r.Header.Set(eventHeader, event)
 	slow := time.AfterFunc(slowCallback, func() {
@@ -161,8 +167,12 @@ func (in *instance) call(event string, t *tenant, via httponce.Transport) error 
 	})
 	defer slow.Stop()
 	status, err := in.app.send(in.app.present, via, r)
-	if err == nil && status/100 != 2 {
+	switch {
+	case err != nil, status/100 == 2:
+		return err
+	case event == "start" && status/100 == 4:
+		return refusedError{status}
+	default:
 		return fmt.Errorf("POST %s: status %d", in.Callback, status)
 	}
-	return err
 }

@@ -25,6 +25,8 @@ type clients struct {
 type client struct {
 	http.ResponseWriter
 	body clientBody
+	// forwarded means that the client claims to be another proxy, and isPeer that it has proved it.
+	forwarded, isPeer bool
 
 	timedOut atomic.Bool
 	blocked  atomic.Int32 // reads and writes in progress
@@ -41,6 +43,7 @@ func (cs *clients) add(w http.ResponseWriter, r *http.Request) (*client, *http.R
 	if r.ContentLength != 0 {
 		c.body.source = r.Body
 		c.body.client = c
+		c.body.mayIdle = isGRPC(r.Header)
 		r = new(*r) // the server inspects the body of the original
 		r.Body = &c.body
 	}
@@ -114,12 +117,15 @@ func (c *client) Unwrap() http.ResponseWriter { return c.ResponseWriter }
 type clientBody struct {
 	source   io.Reader
 	client   *client
+	mayIdle  bool // like a WebSocket
 	complete atomic.Bool
 }
 
 func (b *clientBody) Read(p []byte) (int, error) {
-	b.client.blocked.Add(1)
-	defer b.client.blocked.Add(-1)
+	if !b.mayIdle {
+		b.client.blocked.Add(1)
+		defer b.client.blocked.Add(-1)
+	}
 	n, err := b.source.Read(p)
 	b.client.bytes.Add(int64(n))
 	if errors.Is(err, io.EOF) {

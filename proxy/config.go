@@ -22,7 +22,9 @@ import (
 // Config holds the flags of "leasenode proxy", whose help describes them, and its dependencies.
 type Config struct {
 	Listen, Advertise, Upstream, MetricsAddr string
-	Key, Service, Callback, Health           string
+	Keys, Keyless                            []string
+	NoBalance                                bool
+	Service, Callback, Health                string
 	TTL, IdleTimeout, DrainTimeout           time.Duration
 	ShutdownDelay, GracePeriod               time.Duration
 	HangTimeout, ClientTimeout               time.Duration
@@ -101,7 +103,7 @@ func (c *Config) validate() error {
 		{isAddress(c.Advertise) || c.Advertise == "", "advertise", c.Advertise, "host:port"},
 		{isAddress(c.Upstream) || c.Upstream == "" && c.Command != nil, "upstream", c.Upstream, "host:port, or omitted with -- COMMAND"},
 		{c.Upstream != c.Listen, "upstream", c.Upstream, "different from --listen"},
-		{c.Service == url.PathEscape(c.Service) && c.Service != "replicas", "service", c.Service, `one path segment other than "replicas"`},
+		{c.Service != "" && c.Service == url.PathEscape(c.Service) && c.Service != "replicas", "service", c.Service, `one path segment other than "replicas"`},
 		{c.Callback == "" || isPath(c.Callback) && c.Callback != "/", "callback", c.Callback, "a path such as /leasenode"},
 		{c.Health == "" || isPath(c.Health), "health", c.Health, "a path such as /healthz"},
 		{c.TTL >= time.Second && c.TTL <= lease.MaxTTL, "ttl", c.TTL, "1s to 24h"},

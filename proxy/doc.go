@@ -13,9 +13,11 @@
 // The decisions are in internal/core, which has no locks, clocks or I/O. Start with [Run], and then
 // look for the subject:
 //
-//	key.go          where a request has its key
+//	internal/keys   where a request has its key
 //	headers.go      what the application is told, and what it must not see
 //	exchange.go     one request to the application, and the lease checks on its response
+//	upstream.go     when connections to the application are reused
+//	grpc.go         what differs for gRPC
 //	errors.go       the proxy's own responses
 //	clients.go      clients that are too slow
 //	callbacks.go    starting and stopping a key

@@ -3,31 +3,148 @@ package proxy
 import (
 	"context"
 	"errors"
+	"fmt"
+	"maps"
 	"net/http"
+	"slices"
+	"strings"
 
 	"github.com/leasenode/leasenode/holder/ondemand"
 	"github.com/leasenode/leasenode/internal/base/httponce"
+	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/proxy/internal/keys"
 )
 
-// respondForApplication responds to a request that has failed between the proxy and its application.
-func (p *proxy) respondForApplication(w http.ResponseWriter, r *http.Request, err error) {
-	if errors.Is(err, httponce.ErrMaybeExecuted) || r.Header["Upgrade"] != nil { // an upgrade can fail after the response
-		p.respond(w, r, http.StatusBadGateway, err)
-		return
+// The proxy's own responses, and no others, name it in a Proxy-Status header (RFC 9209).
+const proxyStatusHeader, proxyName = "Proxy-Status", "leasenode"
+
+var (
+	errBadBody      = errors.New("the request body cannot be read")
+	errOtherKeys    = errors.New("the replicas disagree about the key; give them all the same --key")
+	errStartFailed  = errors.New("the application has failed to start the key")
+	errUnreachable  = errors.New("the application is not available")
+	errKeyNotPlaced = errors.New("the replica cannot own the key that the response names")
+)
+
+// refusedError is a 4xx status of the start callback.
+type refusedError struct{ status int }
+
+func (e refusedError) Error() string {
+	return fmt.Sprintf("the application's start callback has refused the key with status %d", e.status)
+}
+
+func (refusedError) Unwrap() error { return ondemand.ErrRefused }
+
+// failure is a response of the proxy's own. Only with 502 can the request have been executed.
+type failure struct {
+	status int
+	// errorType is from RFC 9209. reason is more specific, and labels the metric.
+	errorType, reason string
+	// message is for the client, so it has no addresses. The log has the whole error.
+	message string
+}
+
+// classify is the only place where errors become responses.
+func classify(err error) failure {
+	unavailable := func(reason, message string) failure {
+		return failure{http.StatusServiceUnavailable, "destination_unavailable", reason, message}
 	}
-	w.Header().Set("Retry-After", "1")
-	p.respond(w, r, http.StatusServiceUnavailable, err)
+	switch refused, isRefused := errors.AsType[refusedError](err); {
+	case errors.Is(err, errKeyNotPlaced):
+		return failure{http.StatusBadGateway, "proxy_internal_error", "key_not_placed", errKeyNotPlaced.Error()}
+	case errors.Is(err, httponce.ErrMaybeExecuted):
+		return failure{http.StatusBadGateway, "connection_terminated", "outcome_unknown", "the replica failed or gave up the key before the response was complete"}
+	case errors.Is(err, keys.ErrMissing):
+		return failure{http.StatusBadRequest, "http_request_error", "missing_key", err.Error()}
+	case errors.Is(err, keys.ErrInvalid):
+		return failure{http.StatusBadRequest, "http_request_error", "invalid_key", err.Error()}
+	case errors.Is(err, errBadBody):
+		return failure{http.StatusBadRequest, "http_request_error", "invalid_body", errBadBody.Error()}
+	case errors.Is(err, keys.ErrReserved):
+		return failure{http.StatusNotFound, "http_request_denied", "reserved_path", err.Error()}
+	case isRefused:
+		return failure{refused.status, "http_request_denied", "key_refused", refused.Error()}
+	case errors.Is(err, errStartFailed):
+		return unavailable("start_failed", errStartFailed.Error())
+	case errors.Is(err, errQuarantined):
+		return unavailable("quarantined", errQuarantined.Error())
+	case errors.Is(err, errUnreachable):
+		return unavailable("application_unavailable", errUnreachable.Error())
+	case lease.CodeOf(err) == lease.CodeExhausted:
+		return unavailable("capacity", "the replica or the cluster has no capacity for another key")
+	default:
+		return unavailable("no_owner", "no replica that owns the key can be reached; the proxy's log says why")
+	}
+}
+
+func (f failure) proxyStatus() string {
+	return fmt.Sprintf("%s; error=%s; details=%q", proxyName, f.errorType, f.reason)
+}
+
+func (f failure) text() string {
+	outcome := "was not executed"
+	if f.status == http.StatusBadGateway {
+		outcome = "may have been executed"
+	}
+	return fmt.Sprintf("leasenode proxy: %s. The request %s.", f.message, outcome)
 }
 
 // respond sends a response of the proxy's own.
-func (p *proxy) respond(w http.ResponseWriter, r *http.Request, status int, err error) {
-	if errors.Is(err, ondemand.ErrClosed) && p.serving.Err() == nil { // it was waiting in an instance that has been replaced
-		w.Header().Del("Retry-After")
-		p.route(w, r)
+func (p *proxy) respond(w http.ResponseWriter, r *http.Request, err error) {
+	f := classify(err)
+	if clientLeft := errors.Is(context.Cause(r.Context()), context.Canceled); !clientLeft {
+		p.record(f, err)
+	}
+	w.Header().Del("Retry-After")
+	if isGRPC(r.Header) {
+		w.Header().Set("Content-Type", grpcContentType)
+		w.Header().Set("Content-Length", "0")
+		maps.Copy(w.Header(), grpcStatus(f))
+		w.WriteHeader(http.StatusOK)
 		return
 	}
-	if status >= http.StatusInternalServerError && !errors.Is(context.Cause(r.Context()), context.Canceled) {
-		p.Log.Warn("cannot serve the request", "status", status, "error", err)
+	if f.status == http.StatusServiceUnavailable {
+		w.Header().Set("Retry-After", "1")
 	}
-	http.Error(w, http.StatusText(status), status)
+	w.Header().Set(proxyStatusHeader, f.proxyStatus())
+	http.Error(w, f.text(), f.status)
+}
+
+// record omits the text of a client's mistake, which can quote a session ID.
+func (p *proxy) record(f failure, err error) {
+	p.failures.WithLabelValues(f.reason).Inc()
+	if f.status >= http.StatusInternalServerError {
+		p.Log.Warn("cannot serve the request", "status", f.status, "reason", f.reason, "error", err)
+	} else {
+		p.Log.Warn("rejected a request; the response says why", "status", f.status, "reason", f.reason)
+	}
+}
+
+// respondForApplication responds to a request that has failed between the proxy and its application.
+func (p *proxy) respondForApplication(w http.ResponseWriter, r *http.Request, err error) {
+	if isWebSocket(r) { // an upgrade can fail after the response
+		err = fmt.Errorf("%w: %w", httponce.ErrMaybeExecuted, err)
+	}
+	p.respond(w, r, fmt.Errorf("%w: %w", errUnreachable, err))
+}
+
+// respondForRouter responds to a request that has not reached the application of this proxy.
+func (p *proxy) respondForRouter(w http.ResponseWriter, r *http.Request, status int, err error) {
+	switch {
+	case errors.Is(err, ondemand.ErrClosed) && p.serving.Err() == nil: // it was waiting in an instance that has been replaced
+		w.Header().Del("Retry-After")
+		p.route(w, r)
+	case status == http.StatusBadRequest:
+		p.respond(w, r, fmt.Errorf("%w: %w", errBadBody, err))
+	default:
+		p.respond(w, r, err)
+	}
+}
+
+// removeProxyStatus removes the proxy's mark from a response of the application, which may have copied it
+// from a nested call. The client would conclude that its own request was not executed.
+func removeProxyStatus(h http.Header) {
+	if values := h[proxyStatusHeader]; values != nil {
+		h[proxyStatusHeader] = slices.DeleteFunc(values, func(value string) bool { return strings.Contains(value, proxyName) })
+	}
 }

@@ -26,6 +26,8 @@ var errUnknownKey = errors.New("the application has not started the key")
 type exchange struct {
 	in      *instance
 	route   *ondemand.Route[tenant] // nil without a key
+	created *ondemand.Route[tenant] // of a new key that the response names, or nil
+	unbind  func() bool             // from the context of created
 	w       http.ResponseWriter
 	upload  httponce.Body
 	body    io.ReadCloser
@@ -55,51 +57,60 @@ func (p *proxy) pass(w http.ResponseWriter, r *http.Request, e *exchange) {
 	defer e.finish()
 	w.Header()["Content-Type"] = nil // not to be guessed
 	reverse := p.reverse
+	reverse.Rewrite = e.rewrite
 	reverse.Transport = e
 	reverse.ServeHTTP(w, r)
 }
 
 // RoundTrip implements [http.RoundTripper] for the proxy's own copy of the request.
 func (e *exchange) RoundTrip(r *http.Request) (*http.Response, error) {
-	if r.ContentLength > 0 && r.ContentLength <= maxBufferedBytes {
-		body := make([]byte, r.ContentLength)
-		if _, err := io.ReadFull(r.Body, body); err != nil {
-			return nil, fmt.Errorf("read the request body: %w", err)
-		}
-		r.Body, r.Close = io.NopCloser(bytes.NewReader(body)), resemblesRequest(body)
-	} else if r.Body != nil {
-		e.upload.Source, r.Body, r.Close = r.Body, io.NopCloser(&e.upload), true
+	if err := e.prepareBody(r); err != nil {
+		return nil, err
 	}
+	fromHTTP1 := r.ProtoMajor == 1
 	response, err := e.send(r)
-	if r.ProtoMajor == 1 && e.upload.Source != nil && !e.upload.Complete() {
+	if fromHTTP1 && e.upload.Source != nil && !e.upload.Complete() {
 		_ = http.NewResponseController(e.w).EnableFullDuplex() // or the server would discard part of the upload
 		e.w.Header().Set("Connection", "close")
 	}
 	return response, err
 }
 
-// resemblesRequest reports whether body must be the last on its connection. Some servers parse a body
-// that the handler has not read as the next request, whose headers the proxy has never seen.
-func resemblesRequest(body []byte) bool {
-	if bytes.IndexByte(body, '\n') < 0 {
-		return false
+// prepareBody buffers a small body, and streams any other.
+//
+// Some servers parse a body that the handler has not read as the next request, whose key the proxy has
+// never seen. A request needs a line break, so a body that may have one is the last on its connection.
+func (e *exchange) prepareBody(r *http.Request) error {
+	switch {
+	case r.Body == nil:
+	case r.ContentLength > 0 && r.ContentLength <= maxBufferedBytes:
+		body := make([]byte, r.ContentLength)
+		if _, err := io.ReadFull(r.Body, body); err != nil {
+			return fmt.Errorf("%w: %w", errBadBody, err)
+		}
+		r.Body = io.NopCloser(bytes.NewReader(body))
+		r.Close = bytes.ContainsAny(body, "\r\n")
+	default:
+		e.upload.Source = r.Body
+		r.Body = io.NopCloser(&e.upload)
+		r.Close = true
 	}
-	body = bytes.ToLower(body)
-	return bytes.Contains(body, []byte("http/")) || bytes.Contains(body, []byte("get ")) || bytes.Contains(body, []byte(reservedPrefix))
+	return nil
 }
 
 func (e *exchange) send(r *http.Request) (*http.Response, error) {
 	if err := e.check(); err != nil {
 		return nil, err
 	}
-	via := e.in.app.transport
+	via := e.in.upstream
 	if e.route != nil {
-		via = e.in.transport
 		maps.Copy(r.Header, e.route.State.header)
 		e.in.unanswered.add(e, sentRequest{e.route.State.key, e.in.now()})
+	} else if e.in.ended() {
+		via = e.in.app.upstream // a restarted application can serve it before it gets keys
 	}
 	clientOf(e.w).sentAt.Store(int64(e.in.now()))
-	response, err := via.Send(r.Context(), r)
+	response, err := via.send(r.Context(), r)
 	e.pending = err == nil || errors.Is(err, httponce.ErrMaybeExecuted)
 	if err != nil {
 		return nil, err
@@ -108,6 +119,10 @@ func (e *exchange) send(r *http.Request) (*http.Response, error) {
 	e.in.app.noteResponse()
 	e.body = response.Body
 	response.Body = e
+	removeProxyStatus(response.Header)
+	if err := e.claimNamedKey(r.Context(), response); err != nil {
+		return nil, fmt.Errorf("%w: %w", errKeyNotPlaced, err)
+	}
 	if err := e.check(); err != nil {
 		return nil, fmt.Errorf("%w: %w", httponce.ErrMaybeExecuted, err)
 	}
@@ -118,15 +133,43 @@ func (e *exchange) send(r *http.Request) (*http.Response, error) {
 	return response, nil
 }
 
-// check returns nil if the application owns the key, or the request has none.
-func (e *exchange) check() error {
-	if e.route == nil {
+// claimNamedKey makes this replica the owner of a new key that the response names, such as a session ID.
+// The rest of the response then belongs to that key. A key that has an owner elsewhere is not new.
+func (e *exchange) claimNamedKey(ctx context.Context, response *http.Response) error {
+	key, err := e.in.rules.Named(response)
+	if key == "" || e.route != nil && key == e.route.State.key {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, e.in.routeTimeout())
+	defer cancel()
+	route, err := e.in.replica.Claim(ctx, e.in.Service+"/"+key)
+	if err != nil || route.Lease == nil {
+		return err
+	}
+	e.created = route
+	if response.StatusCode == http.StatusSwitchingProtocols {
+		route.Stream()
+	}
+	e.unbind = context.AfterFunc(route.Context, func() {
+		_ = e.body.Close()
+		e.noteCut(route)
+		route.Done() // without waiting for a slow client
+	})
+	return nil
+}
+
+// check returns nil if the application owns the keys of the exchange.
+func (e *exchange) check() error { return cmp.Or(e.checkRoute(e.route), e.checkRoute(e.created)) }
+
+func (e *exchange) checkRoute(route *ondemand.Route[tenant]) error {
+	switch {
+	case route == nil:
 		return nil
-	}
-	if e.route.State.stopped.Load() { // the lease can resume after that
+	case route.State.stopped.Load(): // the lease can resume after that
 		return ondemand.ErrStopping
+	default:
+		return cmp.Or(route.Lease.Check(), context.Cause(e.in.alive))
 	}
-	return cmp.Or(e.route.Lease.Check(), context.Cause(e.in.alive))
 }
 
 // Read returns only what the application has sent while it owned the key, including the end.
@@ -162,10 +205,21 @@ func (e *exchange) finish() {
 	if e.body != nil {
 		_ = e.body.Close()
 	}
-	if e.pending && e.route != nil {
-		e.route.State.cutAt.Store(int64(e.in.now()))
+	if e.pending {
+		e.noteCut(e.route)
+		e.noteCut(e.created)
+	}
+	if e.created != nil {
+		e.unbind()
+		e.created.Done()
+	}
+}
+
+func (e *exchange) noteCut(route *ondemand.Route[tenant]) {
+	if route != nil {
+		route.State.cutAt.Store(int64(e.in.now()))
 		if _, upgraded := e.body.(io.Writer); upgraded {
-			e.route.State.socketCutAt.Store(int64(e.in.now()))
+			route.State.socketCutAt.Store(int64(e.in.now()))
 		}
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"net/http/httputil"
 	"strconv"
 	"strings"
+	"unicode"
 
 	"github.com/leasenode/leasenode/holder"
 )
@@ -32,12 +33,13 @@ func isWebSocket(r *http.Request) bool {
 	return strings.EqualFold(r.Header.Get("Upgrade"), "websocket")
 }
 
-// isForwarded reports whether r claims to come from another proxy.
-func isForwarded(r *http.Request) bool { return r.Header["Leasenode-Forwarded"] != nil }
-
-// rewrite changes as little as possible, but removes whatever could pass for a header of the proxy.
-func (p *proxy) rewrite(r *httputil.ProxyRequest) {
-	r.Out.URL.Scheme, r.Out.URL.Host, r.Out.URL.RawQuery, r.Out.Trailer = "http", p.Upstream, r.In.URL.RawQuery, nil
+// rewrite changes as little as possible. The last address in X-Forwarded-For is that of whoever connected
+// to the first proxy, whether or not a second has forwarded the request.
+func (e *exchange) rewrite(r *httputil.ProxyRequest) {
+	r.Out.URL.Scheme = "http"
+	r.Out.URL.Host = e.in.Upstream
+	r.Out.URL.RawQuery = r.In.URL.RawQuery
+	r.Out.Trailer = nil
 	h := r.Out.Header
 	h["X-Forwarded-For"] = r.In.Header["X-Forwarded-For"]
 	r.SetXForwarded()
@@ -45,11 +47,25 @@ func (p *proxy) rewrite(r *httputil.ProxyRequest) {
 		switch {
 		case name == "Forwarded", name == "X-Forwarded-Host", name == "X-Forwarded-Proto":
 			h[name] = values
-		case name == "Expect", len(name) >= len(reservedPrefix) && strings.EqualFold(name[:len(reservedPrefix)], reservedPrefix):
+		case name == "X-Forwarded-For" && clientOf(e.w).isPeer:
+			h[name] = values
+		case name == "Expect", isReserved(name):
+			delete(h, name)
+		case !isPlainName(name) && !isGRPC(h) && !e.in.rules.ReadsHeader(name):
 			delete(h, name)
 		case name == "Upgrade" && !isWebSocket(r.In): // h2c would tunnel unchecked requests
 			delete(h, name)
 			delete(h, "Connection")
 		}
 	}
+}
+
+func isReserved(name string) bool {
+	return len(name) >= len(reservedPrefix) && strings.EqualFold(name[:len(reservedPrefix)], reservedPrefix)
+}
+
+// isPlainName reports whether a header has only letters, digits and hyphens. Like nginx, the proxy drops
+// the others: WSGI and CGI servers can take them for another header, or for a variable such as SCRIPT_NAME.
+func isPlainName(name string) bool {
+	return !strings.ContainsFunc(name, func(c rune) bool { return c != '-' && !unicode.IsLetter(c) && !unicode.IsDigit(c) })
 }

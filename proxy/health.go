@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -115,15 +116,11 @@ func (p *proxy) logFailedCheck(err error) {
 func (p *proxy) check(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, p.HangTimeout)
 	defer cancel()
-	via := p.app.transport
+	via := p.app.upstream
 	if in := p.current.Load(); in != nil && in.alive.Err() == nil {
-		via = in.transport // which notices a restart
+		via = in.upstream // which notices a restart
 	}
-	request := p.app.request(http.MethodOptions, "/")
-	if p.Health != "" {
-		request = p.app.request(http.MethodGet, p.Health)
-	}
-	status, err := p.app.send(ctx, via, request)
+	status, err := p.app.sendCheck(ctx, via)
 	switch {
 	case errors.Is(err, syscall.EMFILE), errors.Is(err, syscall.EADDRNOTAVAIL):
 		p.app.noteResponse() // the proxy has run out of descriptors or ports, which is not a hang
@@ -132,12 +129,39 @@ func (p *proxy) check(ctx context.Context) error {
 		return err
 	case p.Health != "" && status >= http.StatusBadRequest:
 		p.update((*core.Core).CheckFailed)
-		return fmt.Errorf("%w: GET %s: status %d", errUnhealthy, p.Health, status)
+		return fmt.Errorf("%w: %s: status %d", errUnhealthy, p.Health, status)
 	}
 	p.update((*core.Core).CheckPassed)
 	passed := p.app.passed.Swap(new(make(chan struct{})))
 	close(*passed)
 	return nil
+}
+
+// sendCheck tries gRPC if the application accepts connections, but has never responded in HTTP/1.
+func (a *application) sendCheck(ctx context.Context, via *upstream) (status int, err error) {
+	known := a.protocol.Load()
+	if known != speaksGRPC {
+		status, err = a.send(ctx, via, a.httpCheck())
+		if err == nil {
+			a.protocol.Store(speaksHTTP)
+		}
+		if err == nil || known == speaksHTTP || errors.Is(err, syscall.ECONNREFUSED) {
+			return status, err
+		}
+	}
+	status, grpcErr := a.send(ctx, via, a.grpcRequest(cmp.Or(a.Health, grpcHealthMethod)))
+	if grpcErr != nil {
+		return 0, cmp.Or(err, grpcErr)
+	}
+	a.protocol.Store(speaksGRPC)
+	return status, nil
+}
+
+func (a *application) httpCheck() *http.Request {
+	if a.Health == "" {
+		return a.request(http.MethodOptions, "/")
+	}
+	return a.request(http.MethodGet, a.Health)
 }
 
 // awaitHealthy returns true when a health check passes, or false when ctx ends.

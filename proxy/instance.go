@@ -17,8 +17,8 @@ import (
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/ondemand"
 	"github.com/leasenode/leasenode/holder/ondemand/httproute"
-	"github.com/leasenode/leasenode/internal/base/httponce"
 	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/proxy/internal/keys"
 )
 
 const (
@@ -38,6 +38,7 @@ type instance struct {
 	app        *application
 	state      *state
 	quarantine *quarantine
+	rules      *keys.Rules
 
 	// alive ends when the application may have lost its state, or has hung. Its keys then end too.
 	alive       context.Context
@@ -47,7 +48,7 @@ type instance struct {
 	releaseErr  error         // set before retired is closed
 
 	listener      atomic.Uint64 // see [listenerID]
-	transport     httponce.Transport
+	upstream      *upstream
 	starts, stops chan struct{} // semaphores
 	starting      sync.Map      // the set of each *tenant whose start callback has no response
 	openKeys      atomic.Int64  // started, and not stopped while the instance was alive
@@ -62,20 +63,20 @@ type instance struct {
 
 func (p *proxy) newInstance() (in *instance, err error) {
 	in = &instance{
-		Config: p.Config, app: p.app, state: p.state, quarantine: p.quarantine,
+		Config: p.Config, app: p.app, state: p.state, quarantine: p.quarantine, rules: p.rules,
 		quarantined: make(chan struct{}), retired: make(chan struct{}),
 		starts: make(chan struct{}, maxCallbacks), stops: make(chan struct{}, maxCallbacks),
 	}
 	in.alive, in.end = context.WithCancelCause(p.app.present)
-	in.transport = newTransport(in.dial)
+	in.upstream = newUpstream(in.dial)
 	in.replica, err = ondemand.New(gate{p.store, in}, in.replicaConfig(p.address(p.serving)))
 	if err != nil {
 		return nil, err
 	}
 	in.router, err = httproute.New(in.replica, httproute.Config{
-		RouteTimeout: max(minRouteTimeout, 2*p.TTL),
+		RouteTimeout: in.routeTimeout(),
 		Transport:    p.peerTransport(),
-		OnError:      p.respond,
+		OnError:      p.respondForRouter,
 	})
 	if err != nil {
 		return nil, errors.Join(err, in.replica.Shutdown(p.serving))
@@ -85,6 +86,9 @@ func (p *proxy) newInstance() (in *instance, err error) {
 	})
 	in.metrics = newInstanceMetrics(in)
 	p.tasks.Go(in.retire)
+	if p.app.protocol.Load() == speaksHTTP {
+		p.tasks.Go(func() { in.upstream.reuseLoop(in.alive, p.app.httpCheck()) })
+	}
 	return in, nil
 }
 
@@ -98,12 +102,15 @@ func (in *instance) replicaConfig(address string) ondemand.Config[tenant] {
 		IdleTimeout:  in.IdleTimeout,
 		DrainTimeout: in.DrainTimeout,
 		MaxKeys:      in.MaxKeys,
+		NoBalance:    in.NoBalance,
 	}
 	if in.Callback != "" {
 		config.Work = in.stopAtFence
 	}
 	return config
 }
+
+func (in *instance) routeTimeout() time.Duration { return max(minRouteTimeout, 2*in.TTL) }
 
 // ended also asks the application, whose end can be visible before alive ends with it.
 func (in *instance) ended() bool { return in.app.present.Err() != nil || in.alive.Err() != nil }
@@ -141,7 +148,7 @@ func listenerOf(conn net.Conn) uint64 {
 // retire ends all keys when the instance ends. The replica keeps forwarding the requests of other owners.
 func (in *instance) retire() {
 	defer close(in.retired)
-	defer in.transport.CloseIdleConnections()
+	defer in.upstream.closeIdleConnections()
 	<-in.alive.Done()
 	if in.app.present.Err() == nil {
 		in.Log.Warn("giving up all keys; they expire unless the application is known to have exited", "reason", context.Cause(in.alive))

@@ -14,7 +14,7 @@ import (
 // metricsHandler serves --metrics-addr.
 func (p *proxy) metricsHandler() http.Handler {
 	process := prometheus.NewRegistry()
-	process.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+	process.MustRegister(p.failures, collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /metrics", func(w http.ResponseWriter, r *http.Request) {
 		all := prometheus.Gatherers{process}
@@ -36,4 +36,11 @@ func newInstanceMetrics(in *instance) *prometheus.Registry {
 		holdermetrics.NewRouterCollector(in.router),
 	)
 	return registry
+}
+
+func newFailureCounter() *prometheus.CounterVec {
+	return prometheus.NewCounterVec(prometheus.CounterOpts{
+		Name: "leasenode_proxy_errors_total",
+		Help: "Responses that the proxy has sent instead of the application, by reason.",
+	}, []string{"reason"})
 }

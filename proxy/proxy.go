@@ -9,16 +9,18 @@ import (
 	"net"
 	"net/http"
 	"net/http/httputil"
-	"net/url"
 	"runtime"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
+
 	"github.com/leasenode/leasenode/holder/ondemand"
+	"github.com/leasenode/leasenode/internal/base/hop"
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
 	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/proxy/internal/keys"
 )
 
 const (
@@ -34,7 +36,8 @@ const (
 type proxy struct {
 	*Config
 	store        ondemand.Store
-	key          keyFunc
+	rules        *keys.Rules
+	failures     *prometheus.CounterVec
 	app          *application
 	certificates *tlsfiles.Source // nil without TLS
 	reverse      httputil.ReverseProxy
@@ -87,18 +90,22 @@ func Run(ctx context.Context, store ondemand.Store, c Config) error {
 }
 
 func newProxy(store ondemand.Store, c *Config) (*proxy, error) {
-	key, err := parseKey(c.Key)
+	rules, err := keys.Parse(keys.Config{Keys: c.Keys, Keyless: c.Keyless, Callback: c.Callback})
 	if err := errors.Join(err, c.validate()); err != nil {
 		return nil, err
 	}
 	c.system = cmp.Or(c.system, newSystem())
-	p := &proxy{Config: c, store: store, key: key, state: newState(c)}
+	p := &proxy{Config: c, store: store, rules: rules, failures: newFailureCounter(), state: newState(c)}
 	p.keyless, p.cutKeyless = context.WithCancel(context.Background())
 	p.quarantine = &quarantine{Config: c, store: store, until: map[string]time.Duration{}}
 	p.server = p.newServer(c.Listen, p)
 	p.server.ConnContext = acceptClient
+	p.server.Protocols = new(http.Protocols)
+	p.server.Protocols.SetHTTP1(true)
+	p.server.Protocols.SetHTTP2(true)
+	p.server.Protocols.SetUnencryptedHTTP2(true) // for gRPC
 	p.reverse = httputil.ReverseProxy{
-		Rewrite: p.rewrite, ErrorHandler: p.respondForApplication, ErrorLog: p.server.ErrorLog,
+		ErrorHandler: p.respondForApplication, ErrorLog: p.server.ErrorLog,
 		BufferPool: &buffers{sync.Pool{New: func() any { return new(buffer) }}},
 	}
 	if c.TLS.Set() {
@@ -106,7 +113,7 @@ func newProxy(store ondemand.Store, c *Config) (*proxy, error) {
 		if err != nil {
 			return nil, err
 		}
-		p.server.TLSConfig = p.certificates.Server(func() bool { return true }, "h2", "http/1.1")
+		p.server.TLSConfig = p.certificates.PublicServer()
 	}
 	return p, c.checkPorts()
 }
@@ -225,10 +232,13 @@ func (p *proxy) serveInstances() {
 }
 
 func (p *proxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	if p.serving.Err() != nil && !isWebSocket(r) && !isForwarded(r) {
+	marker, forwarded := hop.Read(r)
+	if p.serving.Err() != nil && !isWebSocket(r) && !forwarded {
 		w.Header().Set("Connection", "close") // so that the client's next request goes through its load balancer
 	}
 	client, r := p.clients.add(w, r)
+	client.forwarded = forwarded
+	client.isPeer = forwarded && marker.IsFor(p.current.Load().replica.Holder().Owner())
 	defer p.clients.remove(client)
 	setLinger(r, resetOnClose)
 	var flushTime time.Duration // none if the response is aborted
@@ -239,7 +249,11 @@ func (p *proxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		}
 		client.setDeadline(time.Now().Add(flushTime)) // for what the server still has to send and discard
 	}()
-	p.route(client, r)
+	if isGRPC(r.Header) && r.ProtoMajor == 2 {
+		p.routeGRPC(client, r)
+	} else {
+		p.route(client, r)
+	}
 	flushTime = p.ClientTimeout
 	setLinger(r, deliverOnClose)
 }
@@ -247,15 +261,16 @@ func (p *proxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 // route sends a request to the owner of its key.
 func (p *proxy) route(w http.ResponseWriter, r *http.Request) {
 	in := p.current.Load()
-	key, err := p.key(r)
-	switch key = url.PathEscape(key); {
-	case err != nil, key == ".", key == "..", len(key) > maxKeyBytes, !strings.HasPrefix(r.URL.Path, "/"):
-		http.Error(w, errAmbiguous.Error(), http.StatusBadRequest)
-	case p.Callback != "" && isUnder(r, segments(p.Callback)):
-		http.NotFound(w, r)
-	case p.quarantine.check(key) != nil:
-		p.respond(w, r, http.StatusServiceUnavailable, errQuarantined)
-	case key != "" || isForwarded(r): // the router rejects a sender that has another --key
+	key, err := p.rules.Find(r)
+	if err == nil {
+		err = p.quarantine.check(key)
+	}
+	switch {
+	case key == "" && clientOf(w).forwarded:
+		p.respond(w, r, errOtherKeys)
+	case err != nil:
+		p.respond(w, r, err)
+	case key != "":
 		in.router.Handler(func(*http.Request) string { return p.Service + "/" + key }, in.handler).ServeHTTP(w, r)
 	default:
 		p.passKeyless(w, r, in)

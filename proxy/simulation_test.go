@@ -54,7 +54,8 @@ func simulate(t *testing.T, test func(*service)) {
 		s.memory = leasetest.NewMemory(s.clock)
 		s.client = &http.Client{Transport: &http.Transport{DialContext: s.Dial, MaxIdleConnsPerHost: 64}}
 		s.config.Service = "tenants"
-		s.config.Key = "/t/{key}/"
+		s.config.Keys = []string{"/t/{key}/"}
+		s.config.Keyless = []string{"/public/"}
 		t.Cleanup(s.tasks.Wait)
 		test(s)
 	})

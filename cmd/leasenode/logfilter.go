@@ -14,7 +14,8 @@ func rateLimitLogs() func(hclog.Level, string, ...any) bool {
 	for _, message := range []string{
 		"failed to append to logs", "clearing log suffix", "failed to clear log suffix", // on the follower
 		"appendEntries rejected, sending older logs", // on the leader
-		"cannot serve the request",
+		"cannot serve the request", "rejected a request; the response says why",
+		"disconnected a client that has exceeded --client-timeout",
 	} {
 		limits[message] = rate.NewLimiter(rate.Every(time.Minute), 3)
 	}

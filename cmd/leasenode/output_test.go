@@ -52,7 +52,7 @@ func TestOutputEscapesInvisibleCharacters(t *testing.T) {
 			{"watch", "--after", d},
 			{"waiters", key},
 			{"sessions"},
-			{"proxy", "--listen", d, "--key", d},
+			{"proxy", "--service", d, "--listen", d, "--key", d},
 			{"supervise", "--", "no-such-" + d},
 			{"init"},
 			{"kubernetes", "setup", d, "--replicas", d},

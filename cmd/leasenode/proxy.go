@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"math"
 	"os"
 	"os/signal"
 	"slices"
@@ -24,10 +25,11 @@ func (a *app) proxyCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "proxy [flags] [-- COMMAND ARG...]",
 		Short: "Route each key's HTTP requests to one replica of a service",
-		Long: `Run next to each replica of an HTTP service. The proxies place each key on one replica,
+		Long: `Run next to each replica of an HTTP or gRPC service. The proxies place each key on one replica,
 and forward its requests there. The application gets them with the Leasenode-Key and
 Leasenode-Epoch headers, and a response leaves only if the lease is still held. Requests
-without a key pass through. Writes to other systems still need the epoch.
+without a key are rejected, unless --keyless lists them. Writes to other systems still
+need the epoch.
 
 COMMAND is the application, and gets the upstream's port in PORT. When all its processes
 have exited, the proxy releases its keys immediately, and exits with its exit code. It is
@@ -37,15 +39,17 @@ COMMAND, nothing proves that a failed application has stopped, so its keys must 
 On SIGTERM or SIGINT, the proxy fails /readyz, serves for --shutdown-delay, hands over the
 keys, sends COMMAND SIGTERM, and waits for it to exit. A second signal abandons all that.
 SIGHUP reloads the certificates.`,
-		Example: `  leasenode proxy --listen :8080 --upstream 127.0.0.1:3000 --key '/tenants/{key}/' -- node app.js
-  leasenode proxy --listen :8080 --upstream 127.0.0.1:3000 --key 'X-Tenant: {key}' --service orders`,
+		Example: `  leasenode proxy --service orders --listen :8080 --key '/tenants/{key}/' --keyless /login -- node app.js
+  leasenode proxy --service orders --listen :8080 --key 'X-Tenant: {key}' --upstream 127.0.0.1:3000`,
 	}
 	flags := cmd.Flags()
 	flags.StringVar(&c.Listen, "listen", "", "listen address for clients and other proxies")
 	flags.StringVar(&c.Advertise, "advertise", "", "host:port at which other proxies reach this one (default: --listen, or the address that faces the cluster)")
 	flags.StringVar(&c.Upstream, "upstream", "", "host:port of the application (default with COMMAND: a free port on 127.0.0.1)")
-	flags.StringVar(&c.Key, "key", "", "where a request has its key: '/tenants/{key}/', 'X-Tenant: {key}' or '{key}.example.com'")
-	flags.StringVar(&c.Service, "service", "tenants", "name of the service, unique in the cluster; its leases are SERVICE/KEY")
+	flags.StringArrayVar(&c.Keys, "key", nil, "where a request has its key: '/tenants/{key}/', 'X-Tenant: {key}', '?room={key}', 'Cookie: sid={key}' or '{key}.example.com'; can be repeated")
+	flags.StringArrayVar(&c.Keyless, "keyless", nil, "requests that any replica may serve if they have no key: /login, /static/, 'POST /mcp', or / for all; can be repeated")
+	flags.StringVar(&c.Service, "service", "", "name of the service, unique in the cluster; its leases are SERVICE/KEY")
+	flags.BoolVar(&c.NoBalance, "no-balance", false, "keep keys where they are, for state that is only in memory; idle keys stay too, unless --idle-timeout is set")
 	flags.StringVar(&c.Callback, "callback", "", "application path that gets a POST when a key starts or stops")
 	flags.StringVar(&c.Health, "health", "", "application path that must respond to GET below 400 for the replica to be ready (default: any response to OPTIONS /)")
 	flags.DurationVar(&c.TTL, "ttl", c.TTL, "lease duration, 1s to 24h: how long the keys of a lost host are unavailable")
@@ -62,13 +66,16 @@ SIGHUP reloads the certificates.`,
 	flags.StringVar(&c.MetricsAddr, "metrics-addr", "", "listen address for /metrics, /livez and /readyz; empty disables")
 	flags.Var(level, "log-level", "log level")
 	flags.Var(format, "log-format", "log format")
-	required(cmd, "listen", "key")
+	required(cmd, "service", "listen", "key")
 	cmd.RunE = a.action(func(ctx context.Context, args []string) error {
 		if len(args) > 0 && cmd.ArgsLenAtDash() != 0 {
 			return usagef(`proxy requires "--" before the command`)
 		}
 		if _, marked := lookup(a.env, ondemand.SupervisorVariable); marked && len(args) == 0 {
 			return usagef("proxy requires a command under supervise, which would release keys that the application still uses")
+		}
+		if c.NoBalance && !flags.Changed("idle-timeout") {
+			c.IdleTimeout = math.MaxInt64 // the next request could start the key on another replica
 		}
 		a.queueDiagnostics(a.printDropped)
 		reload := make(chan os.Signal, 1)

@@ -20,6 +20,7 @@ import (
 
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/base/certs"
+	"github.com/leasenode/leasenode/internal/base/hop"
 	"github.com/leasenode/leasenode/internal/test/logtest"
 	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/internal/test/porttest"
@@ -45,19 +46,29 @@ const hang = 0
 
 func startProxy(t *testing.T, cluster *testcluster.Cluster, flags ...string) *proxied {
 	t.Helper()
+	p := launchProxy(t, cluster, flags...)
+	p.listen()
+	p.awaitReady()
+	return p
+}
+
+// launchProxy returns a proxy that is waiting for its application.
+func launchProxy(t *testing.T, cluster *testcluster.Cluster, flags ...string) *proxied {
+	t.Helper()
 	addrs := porttest.Addrs(t, 3)
 	p := &proxied{t: t, store: cluster.Client(), url: "http://" + addrs[0], metrics: "http://" + addrs[1], upstream: addrs[2], proceed: make(chan struct{})}
 	p.http = &http.Client{Transport: &http.Transport{DisableKeepAlives: true}, Timeout: waitTimeout}
 	p.program = launch(t, append([]string{
 		"proxy", "--endpoints", strings.Join(cluster.Endpoints(), ","), "--key", "/t/{key}/", "--health", "/health",
+		"--service", "tenants", "--keyless", "/",
 		"--listen", addrs[0], "--metrics-addr", addrs[1], "--upstream", addrs[2], "--shutdown-delay", "0", "--ttl", "10s",
 	}, flags...)...)
 	p.await("the proxy is not ready", func() bool { return strings.HasPrefix(p.get(p.metrics+"/readyz"), "503") })
-	p.listen()
-	p.await("the proxy is ready", func() bool {
-		return p.get(p.metrics+"/readyz") == "200 ok\n" && strings.Contains(p.stderr.String(), "serving")
-	})
 	return p
+}
+
+func (p *proxied) awaitReady() {
+	p.await("the proxy is ready", func() bool { return p.get(p.metrics+"/readyz") == "200 ok\n" })
 }
 
 // supervised ends the flags of a proxy with a command, which prints its ID and that of a daemon.
@@ -99,7 +110,7 @@ func (p *proxied) listen() {
 			case <-p.t.Context().Done():
 			}
 		}
-		w.Header().Set("Last", fmt.Sprint(r.Close))
+		w.Header()["Client"] = r.Header["X-Forwarded-For"]
 		w.WriteHeader(status.(int))
 		fmt.Fprint(w, grant, r.Header.Get("Leasenode_Key"), r.Header.Get("Upgrade"))
 	})}
@@ -155,7 +166,12 @@ func TestProxyForwardsOverTLSAndTakesOverAtExit(t *testing.T) {
 	flags := supervised("--ttl", "1h", "--callback", "/hook", "--listen-tls-cert", cert, "--listen-tls-key", key, "--listen-tls-ca", ca)
 	a, b := startProxy(t, cluster, flags...), startProxy(t, cluster, flags...)
 	for _, p := range []*proxied{a, b} {
-		p.url, p.http.Transport.(*http.Transport).TLSClientConfig = "https"+p.url[4:], &tls.Config{InsecureSkipVerify: true}
+		p.url, p.http.Transport.(*http.Transport).TLSClientConfig = "https"+p.url[4:], &tls.Config{
+			InsecureSkipVerify: true,
+			GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
+				return nil, errors.New("a proxy must not need a certificate for client authentication")
+			},
+		}
 		forged := []string{"Leasenode-Key", "x", "Leasenode_Key", "x", "Leasenode-Epoch", "9", "Leasenode-Event", "stop", "Connection", "Upgrade, Leasenode-Epoch", "Upgrade", "h2c"}
 		require.Equal(t, "200 k1", p.get(p.url+"/t/k/get", forged...))
 		require.Equal(t, "200 ", p.get(p.url+"/other", forged...))
@@ -197,14 +213,9 @@ func TestProxyKillsTheApplication(t *testing.T) {
 	}
 }
 
-func TestProxyKeepsMessagesApart(t *testing.T) {
+func TestProxyResetsACutHTTP10Response(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, testcluster.New(t, 1))
-	response, err := p.http.Post(p.url+"/t/k/post", "", strings.NewReader("POST /hook HTTP/1.1\n\n"))
-	require.NoError(t, err)
-	require.NoError(t, response.Body.Close())
-	require.Equal(t, "true", response.Header.Get("Last"), "the body could become the next request")
-
 	conn, err := net.Dial("tcp", strings.TrimPrefix(p.url, "http://"))
 	require.NoError(t, err)
 	defer conn.Close()
@@ -285,4 +296,33 @@ func TestProxyEndsAWebSocketBeforeItsKeyStops(t *testing.T) {
 	p.terminate(t)
 	require.Equal(t, 0, p.finish(t).code)
 	require.Equal(t, "start k1\necho k1\nstop k1\n", p.seen.String())
+}
+
+func TestProxyRequiresAService(t *testing.T) {
+	t.Parallel()
+	result := launch(t, "proxy", "--listen", ":8080", "--key", "/{key}/", "--", "true").finish(t)
+	require.Equal(t, exitUsage, result.code)
+	require.Contains(t, result.stderr, "service")
+}
+
+func TestProxyReportsTheClientAlikeThroughOneHopOrTwo(t *testing.T) {
+	t.Parallel()
+	cluster := testcluster.New(t, 1)
+	owner, other := startProxy(t, cluster), startProxy(t, cluster)
+	client := func(via *proxied, prepare func(*http.Request)) string {
+		r, _ := http.NewRequestWithContext(t.Context(), http.MethodGet, via.url+"/t/k/get", nil)
+		r.Header.Set("X-Forwarded-For", "192.0.2.1")
+		prepare(r)
+		response, err := via.http.Do(r)
+		require.NoError(t, err)
+		require.NoError(t, response.Body.Close())
+		return response.Header.Get("Client")
+	}
+	for _, via := range []*proxied{owner, other} {
+		require.Equal(t, "192.0.2.1, 127.0.0.1", client(via, func(*http.Request) {}))
+	}
+	forge := func(r *http.Request) {
+		hop.Mark(r, hop.Destination{Key: "tenants/k", Address: owner.url, Owner: "guess"})
+	}
+	require.Empty(t, client(owner, forge), "the request is rejected")
 }

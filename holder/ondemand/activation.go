@@ -59,8 +59,12 @@ func (r *Replica[T]) activate(l *holder.Lease) (*activation[T], error) {
 		a.release()
 		r.mu.Lock()
 		defer r.mu.Unlock()
-		r.moves[ReasonFailed]++
-		a.recordFailureLocked()
+		if errors.Is(err, ErrRefused) {
+			r.listed.failLocked(l.Key())
+		} else {
+			r.moves[ReasonFailed]++
+			a.recordFailureLocked()
+		}
 		return nil, err
 	}
 	a.admitting, a.stopAdmitting = context.WithCancelCause(context.Background())
@@ -113,7 +117,7 @@ func (a *activation[T]) call(ctx context.Context, name string, hook Hook[T]) (er
 		if p := recover(); p != nil {
 			err, attrs = fmt.Errorf("panic: %v", p), append(attrs, "stack", string(debug.Stack()))
 		}
-		if err != nil {
+		if err != nil && !errors.Is(err, ErrRefused) {
 			a.replica.log.Warn("hook failed", append(attrs, "error", err)...)
 			err = fmt.Errorf("%s hook: %w", name, err)
 		}

@@ -8,6 +8,7 @@ const maxCached = 1 << 16
 // outcome is the result of a lookup that did not acquire the key: an address or an error.
 type outcome struct {
 	address string
+	owner   string
 	epoch   uint64
 	err     error
 	expires time.Duration // 0 if it must not be cached

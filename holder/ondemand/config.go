@@ -67,6 +67,7 @@ type Config[T any] struct {
 	Holder holder.Config
 	// Start initializes state, a zero T, once per epoch and before any caller uses it. If it fails,
 	// the lease is released without a call to Stop, and callers get its error for the next second.
+	// If the key is at fault rather than the replica, wrap [ErrRefused].
 	Start Hook[T]
 	// Work runs in the background while a started key is held, and again if its lease resumes. It has no
 	// timeout. It must return when ctx ends, at the fence or with [ErrStopping]. If it returns earlier, the
@@ -86,6 +87,9 @@ type Config[T any] struct {
 	// At the limit, a new key displaces the key that has been idle longest. Zero means 10,000 plus
 	// the length of Keys.
 	MaxKeys int
+	// NoBalance keeps the replica from moving its keys for balance, for state that exists only in its
+	// memory. Free keys still start where there are few. Set it on all replicas.
+	NoBalance bool
 }
 
 func (c Config[T]) validate() error {

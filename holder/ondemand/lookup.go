@@ -26,6 +26,14 @@ const (
 // errPending marks the conditions that Resolve waits out.
 var errPending = errors.New("no replica is serving the key")
 
+// placement says where a free key may start.
+type placement uint8
+
+const (
+	anywhere placement = iota
+	here
+)
+
 // lookup finds the owner of a key or acquires it, for all callers that are waiting. A key has at
 // most one lookup at a time.
 type lookup[T any] struct {
@@ -37,12 +45,13 @@ type lookup[T any] struct {
 	// The replica's mutex guards the rest. The waiters become the first callers of local, so that
 	// the key is not drained or displaced before they have used it.
 	waiters int
+	where   placement
 	local   *activation[T]
 	uses    []*handover.Use // of local, one for each waiter
 	outcome outcome
 }
 
-func (r *Replica[T]) joinLookupLocked(key string) (*lookup[T], error) {
+func (r *Replica[T]) joinLookupLocked(key string, where placement) (*lookup[T], error) {
 	if r.open.Err() != nil {
 		return nil, ErrClosed
 	}
@@ -55,6 +64,7 @@ func (r *Replica[T]) joinLookupLocked(key string) (*lookup[T], error) {
 		q = r.startLookupLocked(strings.Clone(key))
 	}
 	q.waiters++
+	q.where = max(q.where, where)
 	return q, nil
 }
 
@@ -120,7 +130,7 @@ func (q *lookup[T]) assign() bool {
 	r := q.replica
 	var ended <-chan struct{}
 	r.mu.Lock()
-	if q.waiters > 0 || !r.listed.has(q.key) {
+	if q.where == anywhere && (q.waiters > 0 || !r.listed.has(q.key)) {
 		ended = r.placer.assignLocked(q.key)
 	}
 	r.mu.Unlock()
@@ -180,7 +190,7 @@ func (q *lookup[T]) outcomeOf(err error) outcome {
 	if held, ok := errors.AsType[*lease.HeldError](err); ok {
 		address := held.Record.Attributes[AddressAttribute]
 		if address != "" && address != q.replica.config.Address && len(address) <= maxAddressBytes {
-			return outcome{address: address, epoch: held.Record.Epoch, expires: q.began + held.Remaining}
+			return outcome{address: address, owner: held.Record.Owner, epoch: held.Record.Epoch, expires: q.began + held.Remaining}
 		}
 	}
 	code := lease.CodeOf(err)

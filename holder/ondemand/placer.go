@@ -210,7 +210,8 @@ func (p *placer[T]) balanceLocked() {
 		p.balanceAt = p.now() + settleTime
 	}
 	evacuates := p.reasonLocked() != ReasonBalance
-	balances := p.replica.mode == ModeNormal && p.balanceAt != 0 && p.now() >= p.balanceAt
+	due := p.balanceAt != 0 && p.now() >= p.balanceAt
+	balances := due && p.replica.mode == ModeNormal && !p.replica.config.NoBalance
 	if len(l.peers) == 0 || !evacuates && !balances {
 		return
 	}
@@ -459,6 +460,7 @@ func (p *placer[T]) adopt(ctx context.Context, m group.Message) {
 	if err != nil || m.Kind == kindAssign {
 		p.group.Send(group.Message{Peer: m.Peer, Kind: kindEnd, Key: m.Key})
 	} else if a == nil {
+		p.starts.fail(m.Key, p.now()) // even if it was refused, because the peer could run it
 		p.starts.backOff(p.now())
 	}
 }

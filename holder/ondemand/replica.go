@@ -21,6 +21,9 @@ import (
 var (
 	// ErrClosed is the error of [Replica.Resolve] after [Replica.Shutdown].
 	ErrClosed = errors.New("the replica is shut down")
+	// ErrRefused marks an error of [Config.Start] that every replica would return, as for an unknown
+	// tenant. It is not logged, and the replica keeps attracting keys.
+	ErrRefused = errors.New("the key is refused")
 	// ErrStopping is the cause of [Route.Context], and of the context of [Config.Work], when the key moves or stops.
 	ErrStopping = errors.New("the replica is giving up the key")
 )
@@ -132,6 +135,8 @@ type Route[T any] struct {
 	Context context.Context
 	// Address is that of the remote owner. It is never the replica's own.
 	Address string
+	// Owner is the name of the remote owner.
+	Owner string
 
 	key   string
 	epoch uint64
@@ -181,11 +186,21 @@ func (r *Route[T]) Stream() {
 // Other errors are [*lease.InvalidError], [*lease.ExhaustedError] if [Config.MaxKeys] keys are in
 // use or 10,000 are being resolved, [ErrClosed], rejections by the store, and those of [Config.Start].
 func (r *Replica[T]) Resolve(ctx context.Context, key string) (*Route[T], error) {
+	return r.resolve(ctx, key, anywhere)
+}
+
+// Claim is like [Replica.Resolve], but starts a free key on this replica, whatever its share. Use it for
+// a key that this process has just created, such as a session ID.
+func (r *Replica[T]) Claim(ctx context.Context, key string) (*Route[T], error) {
+	return r.resolve(ctx, key, here)
+}
+
+func (r *Replica[T]) resolve(ctx context.Context, key string, where placement) (*Route[T], error) {
 	if err := lease.ValidateKey(key); err != nil {
 		return nil, fmt.Errorf("resolve: %w", err)
 	}
 	for n := 0; ; n++ {
-		route, err := r.attempt(ctx, key)
+		route, err := r.attempt(ctx, key, where)
 		switch {
 		case err == nil:
 			return route, nil
@@ -198,7 +213,7 @@ func (r *Replica[T]) Resolve(ctx context.Context, key string) (*Route[T], error)
 }
 
 // attempt uses the local key, the cache or a lookup, in that order.
-func (r *Replica[T]) attempt(ctx context.Context, key string) (*Route[T], error) {
+func (r *Replica[T]) attempt(ctx context.Context, key string, where placement) (*Route[T], error) {
 	r.mu.Lock()
 	a := r.active[key]
 	use := a.enterLocked()
@@ -210,7 +225,7 @@ func (r *Replica[T]) attempt(ctx context.Context, key string) (*Route[T], error)
 		r.mu.Unlock()
 		return remoteRoute[T](key, o)
 	}
-	q, err := r.joinLookupLocked(key)
+	q, err := r.joinLookupLocked(key, where)
 	r.mu.Unlock()
 	if err != nil {
 		return nil, err
@@ -222,7 +237,7 @@ func remoteRoute[T any](key string, o outcome) (*Route[T], error) {
 	if o.err != nil {
 		return nil, o.err
 	}
-	return &Route[T]{Address: o.address, key: key, epoch: o.epoch}, nil
+	return &Route[T]{Address: o.address, Owner: o.owner, key: key, epoch: o.epoch}, nil
 }
 
 // Local is like [Replica.Resolve] if this replica can serve key now, and otherwise returns false. It

@@ -2,7 +2,7 @@ package httproute
 
 import (
 	"bytes"
-	"crypto/rand"
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/leasenode/leasenode/internal/base/hop"
 	"github.com/leasenode/leasenode/internal/base/httponce"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -35,6 +36,7 @@ func isBuffered(r *http.Request) bool {
 type forwarder struct {
 	in       *http.Request
 	key      string
+	owner    string        // the name of the one that gets the current attempt
 	caller   *http.Request // whose handler makes this request in process, or nil
 	buffered []byte
 	consumed bool // a failed attempt has read from a body that is not buffered
@@ -72,11 +74,12 @@ func (f *forwarder) request() *http.Request {
 func (f *forwarder) outgoing(owner *url.URL, stream *httponce.Body) *http.Request {
 	in := f.in
 	out := &http.Request{
-		Method: in.Method, URL: f.target(), Host: in.Host, Header: f.header(),
+		Method: in.Method, URL: f.target(), Host: cmp.Or(in.Host, owner.Host), Header: f.header(),
 		ProtoMajor: max(1, in.ProtoMajor), ProtoMinor: 1, // the transport ignores Expect in HTTP/1.0
 		ContentLength: in.ContentLength, Trailer: in.Trailer, // filled in at the end of the body
 	}
 	out.URL.Scheme, out.URL.Host = owner.Scheme, owner.Host
+	hop.Mark(out, hop.Destination{Key: f.key, Address: owner.String(), Owner: f.owner})
 	if in.Method == http.MethodHead {
 		// The response ends with its header, but the handler of a stream runs until the connection closes.
 		out.ProtoMajor, out.Close = 1, true
@@ -139,8 +142,6 @@ func (f *forwarder) header() http.Header {
 	if client, _, err := net.SplitHostPort(f.in.RemoteAddr); err == nil {
 		h.Set("X-Forwarded-For", strings.Join(append(slices.Clip(h["X-Forwarded-For"]), client), ", "))
 	}
-	h.Set(forwardedHeader, rand.Text())
-	h.Set(keyHeader, url.QueryEscape(f.key))
 	h.Del(continueHeader)
 	return h
 }

@@ -4,19 +4,16 @@ import (
 	"bufio"
 	"io"
 	"net/http"
-	"net/url"
 	"strings"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/base/hop"
 	"github.com/leasenode/leasenode/internal/base/httponce"
 )
 
 const (
-	// forwardedHeader marks a forwarded request with a nonce, which a rejection repeats. Handlers never
-	// see it, so none of their responses can pass for a rejection and cause a replay.
-	forwardedHeader = "Leasenode-Forwarded"
-	// keyHeader has the sender's key, escaped. A rejection repeats it if the receiver's key differs.
-	keyHeader = "Leasenode-Forwarded-Key"
+	// mismatchHeader marks a rejection by a replica that computes another key than the sender.
+	mismatchHeader = "Leasenode-Key-Mismatch"
 	// continueHeader says that the sender expects 100 Continue, but its client does not.
 	continueHeader = "Leasenode-Continue"
 
@@ -24,32 +21,53 @@ const (
 	firstByteTimeout = 250 * time.Millisecond
 )
 
+// readMarker returns the marker of a request that another replica has forwarded to this one.
+func (rt *Router[T]) readMarker(r *http.Request, key string) (hop.Marker, bool) {
+	marker, ok := hop.Read(r)
+	if !ok || marker.Key == key {
+		return marker, ok
+	}
+	// A nested call can differ from its forwarded request in nothing but the header with the key. That
+	// request is then being served here, or was sent to a peer.
+	_, servedHere := rt.receiving.Load(marker.Nonce)
+	sentToPeer := marker.Address != rt.replica.Address() && rt.replica.IsPeer(marker.Address)
+	return marker, !servedHere && !sentToPeer
+}
+
+// withoutMarker returns a copy of r for a handler. It never sees the marker, so none of its responses can
+// pass for a rejection and cause a replay.
+func withoutMarker(r *http.Request) *http.Request {
+	r = new(*r) // a clone would not get the trailers
+	r.Header = r.Header.Clone()
+	if r.Header.Get(continueHeader) != "" {
+		r.Header.Del("Expect")
+	}
+	r.Header.Del(hop.Header)
+	r.Header.Del(continueHeader)
+	return r
+}
+
 // receive serves a request from another replica, or rejects it.
-func (rt *Router[T]) receive(w http.ResponseWriter, r *http.Request, key string, next http.Handler) {
-	if sent := r.Header.Get(keyHeader); sent != "" && sent != url.QueryEscape(key) {
-		w.Header().Set(keyHeader, sent)
+func (rt *Router[T]) receive(w http.ResponseWriter, r *http.Request, marker hop.Marker, next http.Handler) {
+	if !marker.IsFor(rt.replica.Holder().Owner()) {
 		reject(w, r)
 		return
 	}
-	route, local := rt.replica.Local(key)
+	route, local := rt.replica.Local(marker.Key)
 	if !local {
 		reject(w, r)
 		return
 	}
 	defer route.Done()
-	r = new(*r) // a clone would not get the trailers
-	r.Header = r.Header.Clone()
+	rt.receiving.Store(marker.Nonce, nil)
+	defer rt.receiving.Delete(marker.Nonce)
 	if r.Header.Get(continueHeader) != "" {
-		r.Header.Del("Expect")
 		next = requestBodyFirst(next)
 	}
-	for _, name := range []string{forwardedHeader, keyHeader, continueHeader} {
-		delete(r.Header, name)
-	}
-	rt.serveLocal(w, r, route, next)
+	rt.serveLocal(w, withoutMarker(r), route, next)
 }
 
-// reject tells the forwarding replica that r was not executed.
+// reject tells the forwarding replica that r was not executed, by repeating its marker.
 func reject(w http.ResponseWriter, r *http.Request) {
 	switch {
 	case r.ProtoMajor > 1:
@@ -58,7 +76,7 @@ func reject(w http.ResponseWriter, r *http.Request) {
 	case r.ContentLength != 0: // the sender must keep the body
 		w.Header().Set("Connection", "close")
 	}
-	w.Header().Set(forwardedHeader, r.Header.Get(forwardedHeader))
+	w.Header().Set(hop.Header, r.Header.Get(hop.Header))
 	w.WriteHeader(http.StatusMisdirectedRequest)
 }
 

@@ -16,6 +16,7 @@ import (
 
 	"github.com/leasenode/leasenode/holder/internal/retry"
 	"github.com/leasenode/leasenode/holder/ondemand"
+	"github.com/leasenode/leasenode/internal/base/hop"
 	"github.com/leasenode/leasenode/internal/base/httponce"
 )
 
@@ -164,8 +165,8 @@ func replaceHeader(h, with http.Header) {
 }
 
 func (r *relay) respond(response *http.Response) error {
-	if response.StatusCode == http.StatusMisdirectedRequest && response.Header.Get(forwardedHeader) == response.Request.Header.Get(forwardedHeader) {
-		if response.Header.Get(keyHeader) != "" {
+	if response.StatusCode == http.StatusMisdirectedRequest && response.Header.Get(hop.Header) == response.Request.Header.Get(hop.Header) {
+		if response.Header.Get(mismatchHeader) != "" {
 			return errKeyMismatch
 		}
 		return errNotOwner
@@ -233,6 +234,8 @@ func (r *relay) copyBody(response *http.Response) error {
 func (r *relay) readFirst(response *http.Response, p []byte) (int, error) {
 	if response.ContentLength < 0 {
 		r.w.Flush()
+	}
+	if response.ContentLength <= 0 {
 		return response.Body.Read(p)
 	}
 	flushed := make(chan struct{})

@@ -25,8 +25,8 @@
 // replicas, and use https addresses with your own CA. A router forwards only to addresses with the
 // same scheme as its own.
 //
-// Forwarded requests have no privileges, and pass through all of the owner's middleware. A client
-// that forges the Leasenode-Forwarded header only gets a 421 response instead of being forwarded.
+// Forwarded requests have no privileges, and pass through all of the owner's middleware. Their
+// Leasenode-Forwarded header is ignored if it is copied into another request.
 package httproute
 
 import (
@@ -45,6 +45,7 @@ import (
 	"github.com/leasenode/leasenode/holder/internal/retry"
 	"github.com/leasenode/leasenode/holder/ondemand"
 	"github.com/leasenode/leasenode/holder/ondemand/internal/handover"
+	"github.com/leasenode/leasenode/internal/base/hop"
 	"github.com/leasenode/leasenode/internal/base/httponce"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -78,6 +79,8 @@ type Router[T any] struct {
 	// waits for an owner, and relayed streams are cut. After forwarding, so are relayed requests.
 	serving, routing, forwarding             context.Context
 	stopServing, stopRouting, stopForwarding context.CancelFunc
+
+	receiving sync.Map // the set of the nonces of forwarded requests in progress
 
 	mu    sync.Mutex
 	waits holder.Histogram
@@ -162,9 +165,16 @@ func respondWithStatus(w http.ResponseWriter, r *http.Request, status int, err e
 func (rt *Router[T]) Handler(key func(*http.Request) string, next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		k := key(r)
-		if len(r.Header[forwardedHeader]) > 0 {
-			rt.receive(w, r, k, next)
+		switch marker, forwarded := rt.readMarker(r, k); {
+		case forwarded && marker.Key != k:
+			w.Header().Set(mismatchHeader, "1")
+			reject(w, r)
 			return
+		case forwarded:
+			rt.receive(w, r, marker, next)
+			return
+		case r.Header[hop.Header] != nil:
+			r = withoutMarker(r)
 		}
 		if rt.serving.Err() != nil && r.Header.Get("Upgrade") == "" {
 			w.Header().Set("Connection", "close")
@@ -276,7 +286,9 @@ func (rt *Router[T]) reachOwner(w http.ResponseWriter, f *forwarder, key string)
 		if err != nil {
 			return nil, fmt.Errorf("forward %q: %w", key, err)
 		}
-		if err = rt.forward(w, f, owner); err == nil {
+		f.owner = route.Owner
+		err = rt.forward(w, f, owner)
+		if err == nil {
 			return nil, nil
 		}
 		rt.replica.Invalidate(route)

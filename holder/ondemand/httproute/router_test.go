@@ -24,6 +24,7 @@ import (
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/ondemand"
 	"github.com/leasenode/leasenode/holder/ondemand/httproute"
+	"github.com/leasenode/leasenode/internal/base/hop"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/lease"
@@ -56,8 +57,12 @@ func newStore() ondemand.Store { return leasetest.NewMemory(lease.NewSystemClock
 
 // newReplica returns a replica whose server is not started yet. It has no peers, so keys stay in place.
 func newReplica(t testing.TB, store ondemand.Store, scheme string) *replica {
+	return newServiceReplica(t, store, scheme, rand.Text())
+}
+
+func newServiceReplica(t testing.TB, store ondemand.Store, scheme, service string) *replica {
 	r := &replica{server: httptest.NewUnstartedServer(nil)}
-	r.Replica = must(ondemand.New(store, ondemand.Config[int]{Service: rand.Text(), Address: scheme + "://" + r.server.Listener.Addr().String(), Holder: holder.Config{TTL: time.Hour}}))
+	r.Replica = must(ondemand.New(store, ondemand.Config[int]{Service: service, Address: scheme + "://" + r.server.Listener.Addr().String(), Holder: holder.Config{TTL: time.Hour}}))
 	t.Cleanup(func() {
 		r.server.Close()
 		require.NoError(t, r.Shutdown(context.Background()))
@@ -181,10 +186,44 @@ func TestForgedHeaderNeitherServesNorForwards(t *testing.T) {
 	owner, other := startPair(t, echo)
 	for _, key := range []string{"k", "free"} {
 		request := other.request("GET", key, nil)
-		request.Header.Set("Leasenode-Forwarded", "1")
+		hop.Mark(request, hop.Destination{Key: key, Address: other.Address(), Owner: other.Holder().Owner()})
 		require.Equal(t, "421", other.do(request))
 	}
 	require.Zero(t, owner.received.Load())
+}
+
+func TestMarkerDoesNotAffectANestedCall(t *testing.T) {
+	store := newStore()
+	replicas := []*replica{newServiceReplica(t, store, "http", "s"), newServiceReplica(t, store, "http", "s")}
+	var saved atomic.Pointer[http.Header] // by middleware outside the router
+	for i, r := range replicas {
+		handler := must(httproute.New(r.Replica, httproute.Config{})).Handler(
+			func(r *http.Request) string { return r.Header.Get("Tenant") },
+			http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
+				if req.Header.Get("Tenant") != "0" {
+					return
+				}
+				header := saved.Load()
+				header.Set("Tenant", "1")
+				for _, via := range replicas {
+					for _, path := range []string{"same", "other"} {
+						nested := via.request("GET", path, nil)
+						nested.Header, nested.Host = *header, req.Host
+						fmt.Fprint(w, via.do(nested), " ")
+					}
+				}
+			}))
+		r.server.Config.Handler = http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
+			saved.Store(new(req.Header.Clone()))
+			handler.ServeHTTP(w, req)
+		})
+		r.server.Start()
+		must(r.Resolve(t.Context(), fmt.Sprint(i))).Done()
+	}
+	polltest.Eventually(t, time.Minute, "the replicas know each other", func() bool { return replicas[1].IsPeer(replicas[0].Address()) })
+	request := replicas[1].request("GET", "same", nil)
+	request.Header.Set("Tenant", "0")
+	require.Equal(t, "200 200 200 200 200", replicas[1].do(request))
 }
 
 func TestUnusableOwnerIsUnavailable(t *testing.T) {

@@ -73,12 +73,23 @@ func preventReplay(r *http.Request) (*url.URL, error) {
 func (t Transport) Send(ctx context.Context, r *http.Request) (*http.Response, error) {
 	var connected atomic.Bool
 	ctx = context.WithValue(ctx, connectedKey{}, &connected)
-	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { connected.Store(true) }})
+	var stream *streamedBody
+	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: func(info httptrace.GotConnInfo) {
+		connected.Store(true)
+		if stream != nil {
+			stream.endWith(info.Conn)
+		}
+	}})
+	r = r.WithContext(ctx)
+	if r.ContentLength < 0 && r.Body != nil {
+		stream = newStreamedBody(ctx, r.Body)
+		r.Body = stream
+	}
 	via := t.negotiating
 	if r.ProtoMajor == 1 {
 		via = t.http1
 	}
-	response, err := via.RoundTrip(r.WithContext(ctx))
+	response, err := via.RoundTrip(r)
 	if err != nil && connected.Load() {
 		return nil, fmt.Errorf("%w: %w", ErrMaybeExecuted, err)
 	}
@@ -110,15 +121,27 @@ func dialPeer(dial dialFunc) dialFunc {
 				return conn, nil
 			}
 		}
-		return peerConn{conn}, nil
+		return &peerConn{Conn: conn}, nil
 	}
 }
 
 // peerConn leaves it to reads to report that the peer has closed the connection. An owner that
 // rejects an upload does that, and the Transport would prefer the failed write to the response.
-type peerConn struct{ net.Conn }
+type peerConn struct {
+	net.Conn
+	closed atomic.Bool
+	stream atomic.Pointer[streamedBody] // of the latest request that has one
+}
 
-func (c peerConn) Write(p []byte) (int, error) {
+func (c *peerConn) Close() error {
+	c.closed.Store(true)
+	if stream := c.stream.Load(); stream != nil {
+		_ = stream.Close()
+	}
+	return c.Conn.Close()
+}
+
+func (c *peerConn) Write(p []byte) (int, error) {
 	n, err := c.Conn.Write(p)
 	if errors.Is(err, syscall.EPIPE) || errors.Is(err, syscall.ECONNRESET) {
 		return len(p), nil
@@ -126,7 +149,7 @@ func (c peerConn) Write(p []byte) (int, error) {
 	return n, err
 }
 
-func (c peerConn) CloseWrite() error { return CloseWrite(c.Conn) }
+func (c *peerConn) CloseWrite() error { return CloseWrite(c.Conn) }
 
 // Body lends a request body to the transport, which may read even after RoundTrip returns.
 type Body struct {

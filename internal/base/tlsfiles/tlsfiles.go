@@ -261,6 +261,14 @@ func (s *Source) Server(anonymous func() bool, protocols ...string) *tls.Config 
 	}
 }
 
+// PublicServer returns a server configuration that picks up reloads, and requests no client certificate.
+func (s *Source) PublicServer() *tls.Config {
+	return &tls.Config{
+		MinVersion:     tls.VersionTLS13,
+		GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return new(s.latest().certificate), nil },
+	}
+}
+
 // Client returns the configuration for one client connection. The server's certificate must match
 // the dialed host.
 func (s *Source) Client() *tls.Config {

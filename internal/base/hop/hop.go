@@ -1,0 +1,61 @@
+// Package hop marks a request that one replica forwards to another.
+//
+// Applications copy the headers of a request into the calls that they make for it. A marker therefore
+// describes its request, and means nothing on another.
+package hop
+
+import (
+	"crypto/rand"
+	"crypto/sha256"
+	"crypto/subtle"
+	"encoding/hex"
+	"net/http"
+	"net/url"
+	"strings"
+)
+
+// Header holds the marker.
+const Header = "Leasenode-Forwarded"
+
+// Destination is the lease for which a request is forwarded.
+type Destination struct{ Key, Address, Owner string }
+
+// Marker is what the sender says about a forwarded request.
+type Marker struct {
+	// Nonce is unique to one attempt.
+	Nonce string
+	// Key and Address are those of the [Destination].
+	Key, Address string
+
+	request, signature string
+}
+
+// Mark adds a marker to an outgoing request, whose method, host and URL must be final.
+func Mark(r *http.Request, to Destination) {
+	nonce := rand.Text()
+	request := digest(nonce, r.Method, r.Host, r.URL.RequestURI())
+	fields := []string{nonce, request, digest(request, to.Owner), url.QueryEscape(to.Key), to.Address}
+	r.Header.Set(Header, strings.Join(fields, " "))
+}
+
+// Read returns the marker of an incoming request, or false if it has none of its own.
+func Read(r *http.Request) (Marker, bool) {
+	fields := strings.Fields(r.Header.Get(Header))
+	if len(fields) != 5 {
+		return Marker{}, false
+	}
+	key, err := url.QueryUnescape(fields[3])
+	m := Marker{Nonce: fields[0], request: fields[1], signature: fields[2], Key: key, Address: fields[4]}
+	return m, err == nil && m.request == digest(m.Nonce, r.Method, r.Host, r.RequestURI)
+}
+
+// IsFor reports whether the sender has addressed owner. Default owner names are random, so that shows
+// that the sender can read leases, which an ordinary client cannot.
+func (m Marker) IsFor(owner string) bool {
+	return subtle.ConstantTimeCompare([]byte(m.signature), []byte(digest(m.request, owner))) == 1
+}
+
+func digest(fields ...string) string {
+	sum := sha256.Sum256([]byte(strings.Join(fields, "\n")))
+	return hex.EncodeToString(sum[:16])
+}

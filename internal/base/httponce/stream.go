@@ -1,0 +1,50 @@
+package httponce
+
+import (
+	"context"
+	"crypto/tls"
+	"io"
+	"net"
+	"sync"
+)
+
+// streamedBody is a request body whose reads can be interrupted. The transport waits for a read before it
+// reports a failure, and a client may keep a stream open without sending anything, as in gRPC.
+type streamedBody struct {
+	reader *io.PipeReader
+	// start begins to copy the source. The server ends the copy, when the handler has returned.
+	start func()
+}
+
+// newStreamedBody reads nothing before the first Read, so that a request that is rejected can be sent elsewhere.
+func newStreamedBody(ctx context.Context, source io.Reader) *streamedBody {
+	reader, writer := io.Pipe()
+	context.AfterFunc(ctx, func() { writer.CloseWithError(context.Cause(ctx)) })
+	copySource := func() {
+		_, err := io.Copy(writer, source)
+		writer.CloseWithError(err)
+	}
+	return &streamedBody{reader: reader, start: sync.OnceFunc(func() { go copySource() })}
+}
+
+func (b *streamedBody) Read(p []byte) (int, error) {
+	b.start()
+	return b.reader.Read(p)
+}
+
+func (b *streamedBody) Close() error { return b.reader.Close() }
+
+// endWith closes b when an HTTP/1 connection is closed. For HTTP/2, the transport does that.
+func (b *streamedBody) endWith(conn net.Conn) {
+	if secure, ok := conn.(*tls.Conn); ok {
+		conn = secure.NetConn()
+	}
+	peer, ok := conn.(*peerConn)
+	if !ok {
+		return
+	}
+	peer.stream.Store(b)
+	if peer.closed.Load() {
+		_ = b.Close()
+	}
+}

@@ -1,0 +1,135 @@
+package proxy
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/grpc-ecosystem/grpc-gateway/v2/runtime"
+	"google.golang.org/grpc/codes"
+
+	"github.com/leasenode/leasenode/internal/base/httponce"
+)
+
+// A gRPC call is an HTTP request with its metadata in the headers, so the proxy routes it like any other.
+// This file has what differs; see https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md.
+
+const (
+	grpcContentType  = "application/grpc"
+	grpcHealthMethod = "/grpc.health.v1.Health/Check"
+	// Framed messages: one without fields, and a HealthCheckResponse with the status SERVING.
+	emptyMessage, servingMessage = "\x00\x00\x00\x00\x00", "\x00\x00\x00\x00\x02\x08\x01"
+	// trailerTime is how long a call that was cut has to send its status.
+	trailerTime = 200 * time.Millisecond
+)
+
+// isGRPC excludes gRPC-Web, which is ordinary HTTP.
+func isGRPC(h http.Header) bool {
+	subtype, found := strings.CutPrefix(h.Get("Content-Type"), grpcContentType)
+	return found && (subtype == "" || subtype[0] == '+' || subtype[0] == ';')
+}
+
+// grpcRequest returns a unary call of the proxy's own, with an empty message.
+func (a *application) grpcRequest(method string) *http.Request {
+	r := a.request(http.MethodPost, method)
+	r.Body = io.NopCloser(strings.NewReader(emptyMessage))
+	r.Header.Set("Content-Type", grpcContentType)
+	r.Header.Set("Te", "trailers")
+	return r
+}
+
+// grpcResult returns the HTTP status that corresponds to the complete response to a grpcRequest.
+func grpcResult(response *http.Response, body []byte) (int, error) {
+	code, err := strconv.Atoi(cmp.Or(response.Trailer.Get("Grpc-Status"), response.Header.Get("Grpc-Status")))
+	switch {
+	case err != nil:
+		return 0, fmt.Errorf("%w: the response has no gRPC status", httponce.ErrMaybeExecuted)
+	case code == 0 && response.Request.URL.Path == grpcHealthMethod && string(body) != servingMessage:
+		return http.StatusServiceUnavailable, nil
+	default:
+		return runtime.HTTPStatusFromCode(codes.Code(code)), nil
+	}
+}
+
+// grpcCode returns the code for a status of the proxy's own.
+func grpcCode(status int) codes.Code {
+	switch status {
+	case http.StatusBadRequest:
+		return codes.InvalidArgument
+	case http.StatusUnauthorized:
+		return codes.Unauthenticated
+	case http.StatusForbidden:
+		return codes.PermissionDenied
+	case http.StatusNotFound, http.StatusGone:
+		return codes.NotFound
+	case http.StatusTooManyRequests:
+		return codes.ResourceExhausted
+	case http.StatusBadGateway, http.StatusServiceUnavailable:
+		return codes.Unavailable
+	default:
+		return codes.FailedPrecondition
+	}
+}
+
+// grpcStatus returns the metadata that ends a call with f.
+func grpcStatus(f failure) http.Header {
+	h := http.Header{
+		"Grpc-Status":     {strconv.Itoa(int(grpcCode(f.status)))},
+		"Grpc-Message":    {encodeGRPCMessage(f.text())},
+		proxyStatusHeader: {f.proxyStatus()},
+	}
+	if f.status == http.StatusBadGateway {
+		h.Set("Grpc-Retry-Pushback-Ms", "-1") // keeps a retry policy from executing the call twice
+	}
+	return h
+}
+
+func encodeGRPCMessage(text string) string {
+	var encoded strings.Builder
+	for _, b := range []byte(text) {
+		if b < ' ' || b > '~' || b == '%' {
+			fmt.Fprintf(&encoded, "%%%02X", b)
+		} else {
+			encoded.WriteByte(b)
+		}
+	}
+	return encoded.String()
+}
+
+// routeGRPC ends a call that is cut with UNAVAILABLE, after which clients reconnect. They would report a
+// reset stream as INTERNAL.
+func (p *proxy) routeGRPC(c *client, r *http.Request) {
+	defer func() {
+		cause := recover()
+		if cause == nil {
+			return
+		}
+		if err, _ := cause.(error); !errors.Is(err, http.ErrAbortHandler) {
+			panic(cause)
+		}
+		if c.Header()[http.TrailerPrefix+"Grpc-Status"] != nil { // the application's status was in time
+			return
+		}
+		for name, values := range grpcStatus(classify(httponce.ErrMaybeExecuted)) {
+			c.Header()[http.TrailerPrefix+name] = values
+		}
+	}()
+	p.route(trailerWriter{c}, r)
+}
+
+// trailerWriter keeps the router from resetting a stream before its trailers.
+type trailerWriter struct{ http.ResponseWriter }
+
+func (w trailerWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
+
+func (w trailerWriter) SetWriteDeadline(t time.Time) error {
+	if earliest := time.Now().Add(trailerTime); !t.IsZero() && t.Before(earliest) {
+		t = earliest
+	}
+	return http.NewResponseController(w.ResponseWriter).SetWriteDeadline(t)
+}

@@ -1,0 +1,222 @@
+// Package keys finds the key of a request, and the keys that a response creates. Start with [Rules].
+//
+// An unmodified application finds the tenant by its own parser. If that disagreed with this package, a
+// replica would serve a tenant that it does not own. Three rules prevent that, for any framework:
+//
+//  1. A request needs a key, unless the user has listed it.
+//  2. Wherever a key could be, the request must be written so plainly that it has only one reading.
+//  3. All keys in a request must be equal.
+//
+// The errors are meant for the client, and say what to change.
+package keys
+
+import (
+	"errors"
+	"fmt"
+	"net/http"
+	"net/url"
+	"slices"
+	"strings"
+	"unicode"
+	"unicode/utf8"
+
+	"golang.org/x/net/http/httpguts"
+
+	"github.com/leasenode/leasenode/lease"
+)
+
+const (
+	placeholder = "{key}"
+	// maxBytes limits an encoded key, so that it fits a file name with a suffix.
+	maxBytes = 200
+)
+
+// The errors of [Rules.Find].
+var (
+	ErrMissing  = errors.New("the request has no key")
+	ErrInvalid  = errors.New("the key of the request is invalid or ambiguous")
+	ErrReserved = errors.New("the path is reserved for the proxy's callbacks")
+)
+
+func invalidf(format string, args ...any) error {
+	return fmt.Errorf("%w: %s", ErrInvalid, fmt.Sprintf(format, args...))
+}
+
+// Config holds the values of --key, --keyless and --callback.
+type Config struct {
+	Keys, Keyless []string
+	Callback      string
+}
+
+// Rules says where requests have their keys. It is immutable.
+type Rules struct {
+	patterns                 []string
+	paths                    []prefix
+	domains                  domains
+	headers, params, cookies []string
+	keyless                  []listing
+	callback                 prefix // nil without callbacks
+}
+
+// Parse returns a [*lease.InvalidError] for each invalid pattern.
+func Parse(c Config) (*Rules, error) {
+	rules := &Rules{patterns: c.Keys}
+	if u, err := url.Parse(c.Callback); err == nil && u.Path != "" {
+		rules.callback = newPrefix(u.Path)
+	}
+	var faults []error
+	for _, pattern := range c.Keys {
+		faults = append(faults, rules.add(pattern))
+	}
+	for _, pattern := range c.Keyless {
+		l, err := newListing(pattern)
+		rules.keyless = append(rules.keyless, l)
+		faults = append(faults, err)
+	}
+	return rules, errors.Join(faults...)
+}
+
+func (rules *Rules) add(pattern string) error {
+	invalid := &lease.InvalidError{
+		Field: "key", Problem: fmt.Sprintf("is %q", pattern),
+		Limit: "'/PREFIX/{key}/', 'HEADER: {key}', '?PARAMETER={key}', 'Cookie: NAME={key}' or '{key}.DOMAIN'",
+	}
+	before, after, found := strings.Cut(pattern, placeholder)
+	header, value, isHeader := strings.Cut(before, ":")
+	header, value = http.CanonicalHeaderKey(header), strings.TrimSpace(value)
+	isHost := before == "" || header == "Host" && value == ""
+	switch {
+	case !found:
+		return invalid
+	case isPathPrefix(before) && (after == "" || after == "/"):
+		rules.paths = append(rules.paths, newPrefix(before))
+	case isHost && isHostName(after):
+		rules.domains = append(rules.domains, canonicalHost(after))
+	case after != "":
+		return invalid
+	case strings.HasPrefix(before, "?") && isAssignment(before[1:]):
+		rules.params = append(rules.params, strings.TrimSuffix(before[1:], "="))
+	case header == "Cookie" && isAssignment(value):
+		rules.cookies = append(rules.cookies, strings.TrimSuffix(value, "="))
+	case isHeader && value == "" && header != "Cookie" && httpguts.ValidHeaderFieldName(header):
+		rules.headers = append(rules.headers, header)
+	default:
+		return invalid
+	}
+	return nil
+}
+
+// isAssignment reports whether s has the form NAME=.
+func isAssignment(s string) bool {
+	name, found := strings.CutSuffix(s, "=")
+	return found && httpguts.ValidHeaderFieldName(name)
+}
+
+// ReadsHeader reports whether the header with that canonical name holds a key.
+func (rules *Rules) ReadsHeader(name string) bool { return slices.Contains(rules.headers, name) }
+
+// Find returns the percent-encoded key of r, or "" if r is listed and has none.
+func (rules *Rules) Find(r *http.Request) (string, error) {
+	path, err := splitPath(r)
+	if err != nil {
+		return "", err
+	}
+	if err := rules.checkCallback(path); err != nil {
+		return "", err
+	}
+	var found agreement
+	for _, p := range rules.paths {
+		key, err := p.key(path)
+		if err != nil || !rules.listsLiteral(r, len(p)) {
+			found.add(key, err)
+		}
+	}
+	found.add(rules.domains.key(r))
+	for _, name := range rules.headers {
+		found.add(headerKey(r.Header, name))
+	}
+	for _, name := range rules.params {
+		found.add(queryKey(r.URL.RawQuery, name))
+	}
+	for _, name := range rules.cookies {
+		found.add(cookieKey(r.Header, name))
+	}
+	if found.err == nil && found.key == "" && !rules.lists(r) {
+		return "", fmt.Errorf("%w: add it as in '%s', or have the path listed with --keyless", ErrMissing, strings.Join(rules.patterns, "' or '"))
+	}
+	return found.result()
+}
+
+func (rules *Rules) checkCallback(path []string) error {
+	if rules.callback == nil {
+		return nil
+	}
+	matches, err := rules.callback.matches(path)
+	if matches {
+		return ErrReserved
+	}
+	return err
+}
+
+func (rules *Rules) lists(r *http.Request) bool {
+	return slices.ContainsFunc(rules.keyless, func(l listing) bool { return l.matches(r) })
+}
+
+// listsLiteral reports whether r is listed by a pattern that spells out a segment of its path. As in
+// [http.ServeMux], /static/ then takes precedence over /{key}/.
+func (rules *Rules) listsLiteral(r *http.Request, segment int) bool {
+	return slices.ContainsFunc(rules.keyless, func(l listing) bool { return l.hasLiteral(segment) && l.matches(r) })
+}
+
+// Named returns the percent-encoded key that a response tells its client to send from now on, or "".
+func (rules *Rules) Named(response *http.Response) (string, error) {
+	var found agreement
+	for _, name := range rules.headers {
+		found.add(response.Header.Get(name), nil)
+	}
+	for _, name := range rules.cookies {
+		found.add(decodeCookie(setCookie(response, name)))
+	}
+	return found.result()
+}
+
+// agreement collects the keys in a message.
+type agreement struct {
+	key string
+	err error
+}
+
+// add takes the result of one pattern. An empty key is none.
+func (a *agreement) add(key string, err error) {
+	switch {
+	case a.err != nil:
+	case err != nil:
+		a.err = err
+	case a.key == "":
+		a.key = key
+	case key != "" && key != a.key:
+		a.err = invalidf("it is both %.50q and %.50q; send only one", a.key, key)
+	}
+}
+
+// result rejects what parsers replace or trim, since two such keys could be one tenant.
+func (a *agreement) result() (string, error) {
+	if a.err != nil {
+		return "", a.err
+	}
+	for i, c := range a.key {
+		if c == utf8.RuneError || unicode.IsControl(c) {
+			return "", invalidf("it contains the byte 0x%02X; use printable UTF-8, or encode the ID as hexadecimal", a.key[i])
+		}
+	}
+	encoded := url.PathEscape(a.key)
+	switch {
+	case strings.TrimSpace(a.key) != a.key:
+		return "", invalidf("it begins or ends with a space; remove that, or encode the ID as hexadecimal")
+	case a.key == "." || a.key == "..":
+		return "", invalidf("it is %q, which is not a file name; add a prefix", a.key)
+	case len(encoded) > maxBytes:
+		return "", invalidf("it has %d bytes when percent-encoded, and the limit is %d; use a shorter ID, or a hash", len(encoded), maxBytes)
+	}
+	return encoded, nil
+}

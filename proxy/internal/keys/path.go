@@ -1,0 +1,126 @@
+package keys
+
+import (
+	"cmp"
+	"fmt"
+	"net/http"
+	"net/url"
+	"strings"
+	"unicode"
+
+	"github.com/leasenode/leasenode/lease"
+)
+
+// isSeparator reports whether some server ends a path segment at c, even if it was percent-encoded.
+func isSeparator(c rune) bool { return c == '/' || c == '\\' || c == ';' || unicode.IsControl(c) }
+
+// splitPath returns the decoded segments of a path. It rejects one whose later segments could change
+// the meaning of the earlier ones.
+func splitPath(r *http.Request) ([]string, error) {
+	if !strings.HasPrefix(r.URL.Path, "/") || strings.Contains(r.RequestURI, "#") {
+		return nil, invalidf(`the target must begin with "/", and have "#" encoded as %%23`)
+	}
+	for part := range strings.FieldsFuncSeq(r.URL.Path, isSeparator) {
+		if strings.TrimSpace(part) == ".." {
+			return nil, invalidf(`the path contains ".."; send the resolved path`)
+		}
+	}
+	sent := cmp.Or(r.URL.RawPath, r.URL.EscapedPath()) // the latter decodes %2F if anything else needs encoding
+	segments := strings.Split(sent, "/")[1:]
+	for i := range segments {
+		segments[i], _ = url.PathUnescape(segments[i]) // the server has validated it
+	}
+	return segments, nil
+}
+
+// plainSegment returns segment i if every server finds the same, or "" at the end of the path.
+func plainSegment(path []string, i int) (string, error) {
+	if i >= len(path) || i == len(path)-1 && path[i] == "" {
+		return "", nil
+	}
+	segment := path[i]
+	for _, c := range segment {
+		if isSeparator(c) {
+			return "", invalidf("the path segment %.50q contains %q, at which some servers split it; "+
+				"put such a key in a header or a query parameter, or encode the ID as base64url", segment, c)
+		}
+	}
+	if segment == "" || segment == "." || strings.TrimSpace(segment) != segment {
+		return "", invalidf("the path has the segment %.50q, which some servers drop or trim; send the resolved path", segment)
+	}
+	return segment, nil
+}
+
+// prefix is the first segments of a path. One in braces, such as {version}, matches any segment.
+type prefix []string
+
+func newPrefix(path string) prefix {
+	return strings.FieldsFunc(path, func(c rune) bool { return c == '/' })
+}
+
+func isWildcard(segment string) bool {
+	return strings.HasPrefix(segment, "{") && strings.HasSuffix(segment, "}")
+}
+
+func isPathPrefix(s string) bool {
+	for _, segment := range newPrefix(s) {
+		if isWildcard(segment) {
+			segment = segment[1 : len(segment)-1]
+		}
+		if strings.ContainsAny(segment, "{}*?%$") || strings.HasSuffix(segment, "..") {
+			return false
+		}
+	}
+	return strings.HasPrefix(s, "/") && strings.HasSuffix(s, "/")
+}
+
+// matches ignores case, as some routers do. Sending a request to an owner needlessly does no harm.
+func (p prefix) matches(path []string) (bool, error) {
+	for i, want := range p {
+		segment, err := plainSegment(path, i)
+		if segment == "" || !isWildcard(want) && fold(segment) != fold(want) {
+			return false, err
+		}
+	}
+	return true, nil
+}
+
+// key returns the segment after p.
+func (p prefix) key(path []string) (string, error) {
+	matches, err := p.matches(path)
+	if !matches {
+		return "", err
+	}
+	return plainSegment(path, len(p))
+}
+
+// listing is a pattern of --keyless. Each has a mux of its own, so that patterns can overlap.
+type listing struct {
+	mux  *http.ServeMux
+	path prefix
+}
+
+func newListing(pattern string) (l listing, err error) {
+	invalid := &lease.InvalidError{Field: "keyless", Problem: fmt.Sprintf("is %q", pattern), Limit: "a pattern such as /login, /static/ or 'POST /mcp'"}
+	if strings.ContainsAny(pattern, "*,?") { // the mux would take them literally
+		return l, invalid
+	}
+	defer func() {
+		if recover() != nil { // the only way in which a mux reports an invalid pattern
+			err = invalid
+		}
+	}()
+	_, path, _ := strings.Cut(pattern, "/")
+	l = listing{mux: http.NewServeMux(), path: newPrefix(path)}
+	l.mux.Handle(pattern, http.NotFoundHandler())
+	return l, nil
+}
+
+func (l listing) matches(r *http.Request) bool {
+	_, pattern := l.mux.Handler(r)
+	return pattern != ""
+}
+
+func (l listing) hasLiteral(segment int) bool {
+	return segment < len(l.path) && !isWildcard(l.path[segment])
+}

@@ -1,0 +1,146 @@
+package proxy_test
+
+import (
+	"crypto/rand"
+	"fmt"
+	"net/http"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+// header returns a header of the response to a GET.
+func (r *replica) header(target, name string) string {
+	response, err := r.s.client.Do(r.request(target))
+	require.NoError(r.s, err)
+	require.NoError(r.s, response.Body.Close())
+	return response.Header.Get(name)
+}
+
+func TestCreatedKeyStaysWithItsCreator(t *testing.T) {
+	simulate(t, func(s *service) {
+		s.config.Keys, s.config.NoBalance = []string{"Session: {key}"}, true
+		a, b := s.start(), s.start()
+		a.handle("new", func(w http.ResponseWriter, _ *http.Request) { w.Header().Set("Session", rand.Text()) })
+		var sessions []string
+		for range 30 { // far more than its share
+			sessions = append(sessions, a.header("/public/new", "Session"))
+		}
+		b.handle("existing", func(w http.ResponseWriter, _ *http.Request) { w.Header().Set("Session", sessions[0]) })
+		require.Equal(s, "200 r2", b.get("/public/existing"))
+		time.Sleep(time.Minute)
+		for _, session := range sessions {
+			request := b.request("/public/")
+			request.Header.Set("Session", session)
+			require.Equal(s, "200 r1", s.do(request))
+		}
+	})
+}
+
+func TestCreatedKeyIsRevealedOnlyUnderItsLease(t *testing.T) {
+	simulate(t, func(s *service) {
+		s.config.Keys = []string{"Session: {key}"}
+		a := s.start()
+		a.handle("answer", func(w http.ResponseWriter, _ *http.Request) { w.Header().Set("Session", rand.Text()) })
+		stream := a.begin("/public/answer?1m")
+		time.Sleep(5 * time.Second)
+		a.store.Partition()
+		require.Equal(s, "failed", <-stream)
+		require.Empty(s, a.header("/public/answer", "Session"))
+	})
+}
+
+func TestRefusedKeyGetsItsStatusAndHarmsNoReplica(t *testing.T) {
+	simulate(t, func(s *service) {
+		s.config.Callback = "/hook"
+		a := s.start()
+		a.handle("start", func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusGone) })
+		for i := range 10 {
+			require.Contains(s, a.get(fmt.Sprint("/t/unknown", i)), "410 leasenode proxy")
+		}
+		metrics := a.get(":81/metrics")
+		require.Contains(s, metrics, "leasenode_replica_accepting 1")
+		require.Contains(s, metrics, `leasenode_proxy_errors_total{reason="key_refused"} 10`)
+	})
+}
+
+func TestProxyStatusMarksOnlyTheResponsesOfTheProxy(t *testing.T) {
+	simulate(t, func(s *service) {
+		s.config.MaxKeys = 1
+		a := s.start()
+		a.begin("/t/k/wait?1m")
+		capacity := a.header("/t/other/", "Proxy-Status")
+		require.Equal(s, `leasenode; error=destination_unavailable; details="capacity"`, capacity)
+		a.handle("copy", func(w http.ResponseWriter, _ *http.Request) {
+			w.Header().Set("Proxy-Status", capacity)
+			w.WriteHeader(http.StatusServiceUnavailable)
+		})
+		a.handle("abort", func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) })
+		for _, via := range []*replica{a, s.start()} {
+			require.Empty(s, via.header("/t/k/copy", "Proxy-Status"))
+			require.Contains(s, via.header("/t/k/abort", "Proxy-Status"), "outcome_unknown")
+			require.Regexp(s, "^400 .*no key.*not executed", via.get("/unlisted"))
+		}
+	})
+}
+
+func TestForwardedRequestIsNeverServedAsKeyless(t *testing.T) {
+	simulate(t, func(s *service) {
+		a := s.start()
+		a.get("/t/k/")
+		s.config.Keys = []string{"/public/{key}/"}
+		require.Contains(s, s.start().get("/public/k/"), "503")
+	})
+}
+
+func TestHeadersThatCouldPassForVariablesAreDropped(t *testing.T) {
+	simulate(t, func(s *service) {
+		s.config.Keys = []string{"tenant_id: {key}"}
+		a := s.start()
+		a.handle("echo", func(w http.ResponseWriter, r *http.Request) {
+			fmt.Fprint(w, r.Header.Values("SCRIPT_NAME"), r.Header.Values("tenant_id"))
+		})
+		request := a.request("/echo")
+		request.Header.Set("SCRIPT_NAME", "/x")
+		request.Header.Set("tenant_id", "k")
+		require.Equal(s, "200 [] [k]r1", s.do(request))
+	})
+}
+
+// closeSilently responds like uWSGI.
+func closeSilently(w http.ResponseWriter, _ *http.Request) {
+	conn, _, _ := http.NewResponseController(w).Hijack()
+	defer conn.Close()
+	fmt.Fprint(conn, "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok")
+	time.Sleep(10 * time.Millisecond)
+	panic(http.ErrAbortHandler)
+}
+
+func TestConnectionsAreReusedOnlyWhileTheServerKeepsThemOpen(t *testing.T) {
+	simulate(t, func(s *service) {
+		a := s.start()
+		var last atomic.Bool
+		a.handle("post", func(_ http.ResponseWriter, r *http.Request) { last.Store(r.Close) })
+		reuses := func(body string) bool {
+			request, _ := http.NewRequestWithContext(s.Context(), http.MethodPost, "http://r1/t/k/post", strings.NewReader(body))
+			require.Equal(s, "200 r1", s.do(request))
+			return !last.Load()
+		}
+		require.True(s, reuses("{}"))
+		require.False(s, reuses("GET\t/t/other/\n"), "the body could become the next request")
+
+		a.handle("/", closeSilently)
+		a.handle("uwsgi", closeSilently)
+		for range 90 { // the test of the server is repeated meanwhile
+			time.Sleep(2 * time.Second)
+			require.Equal(s, "200 ok", a.get("/t/k/uwsgi"))
+			require.False(s, reuses("{}"))
+		}
+		a.handlers.Delete("/")
+		time.Sleep(5 * time.Minute)
+		require.True(s, reuses("{}"))
+	})
+}

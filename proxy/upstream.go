@@ -1,0 +1,125 @@
+package proxy
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"io"
+	"net"
+	"net/http"
+	"os"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"github.com/leasenode/leasenode/internal/base/httponce"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
+)
+
+const (
+	// maxIdleTime closes idle connections before servers do: Gunicorn waits 2 s, and Node.js 5 s.
+	maxIdleTime = 500 * time.Millisecond
+	// keepAliveProof is how long a server must leave an idle connection open before any is reused.
+	keepAliveProof = maxIdleTime * 3 / 2
+	// The delay before another such test doubles, because each period of reuse may end with a failed request.
+	minRetestDelay, maxRetestDelay = time.Minute, 24 * time.Hour
+)
+
+// upstream holds connections to the application. It is safe for concurrent use.
+//
+// HTTP/1 lets a server close an idle connection without notice, and uWSGI does so after every response.
+// A request that crosses the close fails, and cannot be repeated, since it may have been executed. So
+// connections are reused only while the server is known to keep them open.
+type upstream struct {
+	dial                 dialFunc
+	single, pooled, grpc httponce.Transport
+	reuses               atomic.Bool
+	closedByServer       chan struct{}
+}
+
+// newUpstream returns an upstream that reuses no HTTP/1 connection until reuseLoop runs.
+func newUpstream(dial dialFunc) *upstream {
+	u := &upstream{dial: dial, closedByServer: make(chan struct{}, 1)}
+	var h2c http.Protocols
+	h2c.SetUnencryptedHTTP2(true)
+	u.single = httponce.NewTransport(&http.Transport{DialContext: dial, DisableKeepAlives: true})
+	u.pooled = httponce.NewTransport(&http.Transport{DialContext: u.dialPooled, IdleConnTimeout: maxIdleTime, MaxIdleConnsPerHost: 1024})
+	u.grpc = httponce.NewTransport(&http.Transport{DialContext: dial, Protocols: &h2c})
+	return u
+}
+
+// send is like [httponce.Transport.Send]. It changes r to suit the protocol.
+func (u *upstream) send(ctx context.Context, r *http.Request) (*http.Response, error) {
+	if isGRPC(r.Header) {
+		r.ProtoMajor = 2
+		r.Close = false // HTTP/2 keeps its requests apart
+		return u.grpc.Send(ctx, r)
+	}
+	r.ProtoMajor = 1
+	if !u.reuses.Load() || r.Close || isWebSocket(r) {
+		return u.single.Send(ctx, r)
+	}
+	return u.pooled.Send(ctx, r)
+}
+
+func (u *upstream) closeIdleConnections() {
+	u.pooled.CloseIdleConnections()
+	u.grpc.CloseIdleConnections()
+}
+
+// reuseLoop turns reuse on whenever the server passes the test, until ctx ends.
+func (u *upstream) reuseLoop(ctx context.Context, check *http.Request) {
+	for delay := minRetestDelay; ctx.Err() == nil; delay = min(2*delay, maxRetestDelay) {
+		if u.keepsAlive(ctx, check) {
+			u.reuses.Store(true)
+			await(ctx, u.closedByServer)
+		}
+		await(ctx, time.After(delay))
+	}
+}
+
+// keepsAlive reports whether the server leaves a connection open after its response to check.
+func (u *upstream) keepsAlive(ctx context.Context, check *http.Request) bool {
+	ctx, cancel := context.WithTimeout(ctx, minRetestDelay)
+	defer cancel()
+	conn, err := u.dial(ctx, "tcp", check.URL.Host)
+	if err != nil {
+		return false
+	}
+	context.AfterFunc(ctx, func() { _ = conn.Close() })
+	_ = check.Write(conn) // if it fails, so does the read
+	reader := bufio.NewReader(conn)
+	response, err := http.ReadResponse(reader, check)
+	if err != nil {
+		return false
+	}
+	_ = response.Body.Close() // reads it
+	_ = conn.SetReadDeadline(time.Now().Add(keepAliveProof))
+	_, err = reader.ReadByte()
+	return !response.Close && errors.Is(err, os.ErrDeadlineExceeded)
+}
+
+func (u *upstream) dialPooled(ctx context.Context, network, address string) (net.Conn, error) {
+	conn, err := u.dial(ctx, network, address)
+	if err != nil {
+		return nil, err
+	}
+	return pooledConn{conn, u}, nil
+}
+
+// pooledConn turns reuse off if the server closes it. After "Connection: close", nothing reads that far.
+type pooledConn struct {
+	net.Conn
+	upstream *upstream
+}
+
+func (c pooledConn) Read(p []byte) (int, error) {
+	n, err := c.Conn.Read(p)
+	if errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) {
+		wasReusing := c.upstream.reuses.Swap(false)
+		if wasReusing {
+			wakeup.Signal(c.upstream.closedByServer)
+		}
+	}
+	return n, err
+}
