@@ -99,17 +99,19 @@ func (e *exchange) prepareBody(r *http.Request) error {
 }
 
 func (e *exchange) send(r *http.Request) (*http.Response, error) {
-	if err := e.check(); err != nil {
-		return nil, err
+	if r.Body != nil { // otherwise the router has just checked
+		if err := e.check(); err != nil {
+			return nil, err
+		}
 	}
-	via := e.in.upstream
+	via, now := e.in.upstream, e.in.now()
 	if e.route != nil {
 		maps.Copy(r.Header, e.route.State.header)
-		e.in.unanswered.add(e, sentRequest{e.route.State.key, e.in.now()})
+		e.in.unanswered.add(e, sentRequest{e.route.State.key, now})
 	} else if e.in.ended() {
 		via = e.in.app.upstream // a restarted application can serve it before it gets keys
 	}
-	clientOf(e.w).sentAt.Store(int64(e.in.now()))
+	clientOf(e.w).sentAt.Store(int64(now))
 	response, err := via.send(r.Context(), r)
 	e.pending = err == nil || errors.Is(err, httponce.ErrMaybeExecuted)
 	if err != nil {
