@@ -43,7 +43,6 @@ func (cs *clients) add(w http.ResponseWriter, r *http.Request) (*client, *http.R
 	if r.ContentLength != 0 {
 		c.body.source = r.Body
 		c.body.client = c
-		c.body.mayIdle = isGRPC(r.Header)
 		r = new(*r) // the server inspects the body of the original
 		r.Body = &c.body
 	}
@@ -117,7 +116,7 @@ func (c *client) Unwrap() http.ResponseWriter { return c.ResponseWriter }
 type clientBody struct {
 	source   io.Reader
 	client   *client
-	mayIdle  bool // like a WebSocket
+	mayIdle  bool // it is a gRPC stream, which the application can time out
 	complete atomic.Bool
 }
 

@@ -19,18 +19,24 @@ import (
 const proxyStatusHeader, proxyName = "Proxy-Status", "leasenode"
 
 var (
-	errBadBody      = errors.New("the request body cannot be read")
-	errOtherKeys    = errors.New("the replicas disagree about the key; give them all the same --key")
-	errStartFailed  = errors.New("the application has failed to start the key")
-	errUnreachable  = errors.New("the application is not available")
-	errKeyNotPlaced = errors.New("the replica cannot own the key that the response names")
+	errBadBody     = errors.New("the request body cannot be read")
+	errOtherKeys   = errors.New("the replicas disagree about the key; give them all the same --key")
+	errStartFailed = errors.New("the application has failed to start the key")
+	errUnreachable = errors.New("the exchange with the application has failed")
 )
+
+// notPlacedError says why the replica cannot own a key that a response names.
+type notPlacedError struct{ cause error }
+
+const notPlacedMessage = "the replica cannot own the key that the response names: "
+
+func (e notPlacedError) Error() string { return notPlacedMessage + e.cause.Error() }
 
 // refusedError is a 4xx status of the start callback.
 type refusedError struct{ status int }
 
 func (e refusedError) Error() string {
-	return fmt.Sprintf("the application's start callback has refused the key with status %d", e.status)
+	return fmt.Sprintf("the application has refused the key, by responding %d to the start event on its --callback path", e.status)
 }
 
 func (refusedError) Unwrap() error { return ondemand.ErrRefused }
@@ -49,9 +55,11 @@ func classify(err error) failure {
 	unavailable := func(reason, message string) failure {
 		return failure{http.StatusServiceUnavailable, "destination_unavailable", reason, message}
 	}
-	switch refused, isRefused := errors.AsType[refusedError](err); {
-	case errors.Is(err, errKeyNotPlaced):
-		return failure{http.StatusBadGateway, "proxy_internal_error", "key_not_placed", errKeyNotPlaced.Error()}
+	refused, isRefused := errors.AsType[refusedError](err)
+	notPlaced, isNotPlaced := errors.AsType[notPlacedError](err)
+	switch {
+	case isNotPlaced:
+		return failure{http.StatusBadGateway, "proxy_internal_error", "key_not_placed", notPlacedMessage + classify(notPlaced.cause).message}
 	case errors.Is(err, httponce.ErrMaybeExecuted):
 		return failure{http.StatusBadGateway, "connection_terminated", "outcome_unknown", "the replica failed or gave up the key before the response was complete"}
 	case errors.Is(err, keys.ErrMissing):
@@ -68,6 +76,8 @@ func classify(err error) failure {
 		return unavailable("start_failed", errStartFailed.Error())
 	case errors.Is(err, errQuarantined):
 		return unavailable("quarantined", errQuarantined.Error())
+	case errors.Is(err, errOtherKeys):
+		return unavailable("no_owner", errOtherKeys.Error())
 	case errors.Is(err, errUnreachable):
 		return unavailable("application_unavailable", errUnreachable.Error())
 	case lease.CodeOf(err) == lease.CodeExhausted:
@@ -92,9 +102,7 @@ func (f failure) text() string {
 // respond sends a response of the proxy's own.
 func (p *proxy) respond(w http.ResponseWriter, r *http.Request, err error) {
 	f := classify(err)
-	if clientLeft := errors.Is(context.Cause(r.Context()), context.Canceled); !clientLeft {
-		p.record(f, err)
-	}
+	p.record(r, f, err)
 	w.Header().Del("Retry-After")
 	if isGRPC(r.Header) {
 		w.Header().Set("Content-Type", grpcContentType)
@@ -111,21 +119,16 @@ func (p *proxy) respond(w http.ResponseWriter, r *http.Request, err error) {
 }
 
 // record omits the text of a client's mistake, which can quote a session ID.
-func (p *proxy) record(f failure, err error) {
+func (p *proxy) record(r *http.Request, f failure, err error) {
+	if clientLeft := errors.Is(context.Cause(r.Context()), context.Canceled); clientLeft {
+		return
+	}
 	p.failures.WithLabelValues(f.reason).Inc()
 	if f.status >= http.StatusInternalServerError {
 		p.Log.Warn("cannot serve the request", "status", f.status, "reason", f.reason, "error", err)
 	} else {
 		p.Log.Warn("rejected a request; the response says why", "status", f.status, "reason", f.reason)
 	}
-}
-
-// respondForApplication responds to a request that has failed between the proxy and its application.
-func (p *proxy) respondForApplication(w http.ResponseWriter, r *http.Request, err error) {
-	if isWebSocket(r) { // an upgrade can fail after the response
-		err = fmt.Errorf("%w: %w", httponce.ErrMaybeExecuted, err)
-	}
-	p.respond(w, r, fmt.Errorf("%w: %w", errUnreachable, err))
 }
 
 // respondForRouter responds to a request that has not reached the application of this proxy.

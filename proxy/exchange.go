@@ -24,20 +24,21 @@ var errUnknownKey = errors.New("the application has not started the key")
 // exchange is a request to the application, and the body of its response. It ends with the request's
 // context: when the client leaves, or the key is fenced or cut.
 type exchange struct {
-	in      *instance
-	route   *ondemand.Route[tenant] // nil without a key
-	created *ondemand.Route[tenant] // of a new key that the response names, or nil
-	unbind  func() bool             // from the context of created
-	w       http.ResponseWriter
-	upload  httponce.Body
-	body    io.ReadCloser
-	pending bool // the application may have the request, and has not completed the response
+	in       *instance
+	route    *ondemand.Route[tenant] // nil without a key
+	created  *ondemand.Route[tenant] // of a new key that the response names, or nil
+	unbind   func() bool             // from the context of created
+	w        http.ResponseWriter
+	upload   httponce.Body
+	response *http.Response
+	body     io.ReadCloser // the original one of response
+	pending  bool          // the application may have the request, and has not completed the response
 }
 
 // passKeyless passes a request without a key to the application.
 func (p *proxy) passKeyless(w http.ResponseWriter, r *http.Request, in *instance) {
 	if p.keyless.Err() != nil {
-		p.respondForApplication(w, r, errShuttingDown)
+		p.respond(w, r, errUnreachable)
 		return
 	}
 	ctx, cancel := context.WithCancel(r.Context())
@@ -59,6 +60,12 @@ func (p *proxy) pass(w http.ResponseWriter, r *http.Request, e *exchange) {
 	reverse := p.reverse
 	reverse.Rewrite = e.rewrite
 	reverse.Transport = e
+	reverse.ErrorHandler = func(w http.ResponseWriter, r *http.Request, err error) {
+		if e.upgraded() { // an upgrade can fail after the response
+			err = fmt.Errorf("%w: %w", httponce.ErrMaybeExecuted, err)
+		}
+		p.respond(w, r, fmt.Errorf("%w: %w", errUnreachable, err))
+	}
 	reverse.ServeHTTP(w, r)
 }
 
@@ -79,7 +86,8 @@ func (e *exchange) RoundTrip(r *http.Request) (*http.Response, error) {
 // prepareBody buffers a small body, and streams any other.
 //
 // Some servers parse a body that the handler has not read as the next request, whose key the proxy has
-// never seen. A request needs a line break, so a body that may have one is the last on its connection.
+// never seen. [upstream.keepsAlive] tests for that, but only with one handler. So a body that could be a whole
+// request, which needs a line break, is also the last on its connection.
 func (e *exchange) prepareBody(r *http.Request) error {
 	switch {
 	case r.Body == nil:
@@ -121,9 +129,11 @@ func (e *exchange) send(r *http.Request) (*http.Response, error) {
 	e.in.app.noteResponse()
 	e.body = response.Body
 	response.Body = e
+	e.response = response
 	removeProxyStatus(response.Header)
+	allowGRPCTrailers(response)
 	if err := e.claimNamedKey(r.Context(), response); err != nil {
-		return nil, fmt.Errorf("%w: %w", errKeyNotPlaced, err)
+		return nil, notPlacedError{err}
 	}
 	if err := e.check(); err != nil {
 		return nil, fmt.Errorf("%w: %w", httponce.ErrMaybeExecuted, err)
@@ -149,7 +159,7 @@ func (e *exchange) claimNamedKey(ctx context.Context, response *http.Response) e
 		return err
 	}
 	e.created = route
-	if response.StatusCode == http.StatusSwitchingProtocols {
+	if e.upgraded() {
 		route.Stream()
 	}
 	e.unbind = context.AfterFunc(route.Context, func() {
@@ -174,14 +184,19 @@ func (e *exchange) checkRoute(route *ondemand.Route[tenant]) error {
 	}
 }
 
+func (e *exchange) upgraded() bool {
+	return e.response != nil && e.response.StatusCode == http.StatusSwitchingProtocols
+}
+
 // Read returns only what the application has sent while it owned the key, including the end.
 func (e *exchange) Read(p []byte) (int, error) {
 	n, err := e.body.Read(p)
 	if n > 0 {
 		e.in.app.noteResponse()
 	}
-	if _, upgraded := e.body.(io.Writer); !upgraded && errors.Is(err, io.EOF) {
+	if !e.upgraded() && errors.Is(err, io.EOF) {
 		e.pending = false
+		removeProxyStatus(e.response.Trailer)
 	}
 	if err := e.check(); err != nil {
 		return 0, err
@@ -220,7 +235,7 @@ func (e *exchange) finish() {
 func (e *exchange) noteCut(route *ondemand.Route[tenant]) {
 	if route != nil {
 		route.State.cutAt.Store(int64(e.in.now()))
-		if _, upgraded := e.body.(io.Writer); upgraded {
+		if e.upgraded() {
 			route.State.socketCutAt.Store(int64(e.in.now()))
 		}
 	}

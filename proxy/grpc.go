@@ -56,6 +56,15 @@ func grpcResult(response *http.Response, body []byte) (int, error) {
 	}
 }
 
+// allowGRPCTrailers removes the length of a response whose status is still to come. Proxies forward to
+// each other in HTTP/1.1, where only a chunked response has trailers.
+func allowGRPCTrailers(response *http.Response) {
+	if isGRPC(response.Header) && response.Header["Grpc-Status"] == nil {
+		response.Header.Del("Content-Length")
+		response.ContentLength = -1
+	}
+}
+
 // grpcCode returns the code for a status of the proxy's own.
 func grpcCode(status int) codes.Code {
 	switch status {
@@ -115,7 +124,9 @@ func (p *proxy) routeGRPC(c *client, r *http.Request) {
 		if c.Header()[http.TrailerPrefix+"Grpc-Status"] != nil { // the application's status was in time
 			return
 		}
-		for name, values := range grpcStatus(classify(httponce.ErrMaybeExecuted)) {
+		f := classify(httponce.ErrMaybeExecuted)
+		p.record(r, f, httponce.ErrMaybeExecuted)
+		for name, values := range grpcStatus(f) {
 			c.Header()[http.TrailerPrefix+name] = values
 		}
 	}()

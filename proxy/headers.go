@@ -8,6 +8,7 @@ import (
 	"unicode"
 
 	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/internal/base/httponce"
 )
 
 // The headers that the proxy adds. Only it can send those that begin with reservedPrefix.
@@ -39,6 +40,7 @@ func (e *exchange) rewrite(r *httputil.ProxyRequest) {
 	r.Out.URL.Scheme = "http"
 	r.Out.URL.Host = e.in.Upstream
 	r.Out.URL.RawQuery = r.In.URL.RawQuery
+	httponce.KeepRawPath(r.Out.URL)
 	r.Out.Trailer = nil
 	h := r.Out.Header
 	h["X-Forwarded-For"] = r.In.Header["X-Forwarded-For"]

@@ -106,7 +106,7 @@ func (p *proxy) checkLoop(ctx context.Context) {
 
 func (p *proxy) logFailedCheck(err error) {
 	if errors.Is(err, errUnhealthy) {
-		p.Log.Warn("not ready", "error", err)
+		p.Log.Warn("not ready; check --health, or omit it if the application has no such check", "error", err)
 		return
 	}
 	p.Log.Warn("the application fails its health check; it must listen on --upstream, or else on $PORT", "upstream", p.Upstream, "error", err)
@@ -140,7 +140,7 @@ func (p *proxy) check(ctx context.Context) error {
 // sendCheck tries gRPC if the application accepts connections, but has never responded in HTTP/1.
 func (a *application) sendCheck(ctx context.Context, via *upstream) (status int, err error) {
 	known := a.protocol.Load()
-	if known != speaksGRPC {
+	if known != speaksGRPC && a.Health != grpcHealthMethod {
 		status, err = a.send(ctx, via, a.httpCheck())
 		if err == nil {
 			a.protocol.Store(speaksHTTP)

@@ -62,6 +62,10 @@ type instance struct {
 }
 
 func (p *proxy) newInstance() (in *instance, err error) {
+	address := p.address(p.serving)
+	if err := p.checkCertificate(address); err != nil {
+		return nil, err
+	}
 	in = &instance{
 		Config: p.Config, app: p.app, state: p.state, quarantine: p.quarantine, rules: p.rules,
 		quarantined: make(chan struct{}), retired: make(chan struct{}),
@@ -69,7 +73,7 @@ func (p *proxy) newInstance() (in *instance, err error) {
 	}
 	in.alive, in.end = context.WithCancelCause(p.app.present)
 	in.upstream = newUpstream(in.dial)
-	in.replica, err = ondemand.New(gate{p.store, in}, in.replicaConfig(p.address(p.serving)))
+	in.replica, err = ondemand.New(gate{p.store, in}, in.replicaConfig(address))
 	if err != nil {
 		return nil, err
 	}

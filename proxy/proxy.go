@@ -5,10 +5,12 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
+	"fmt"
 	"log/slog"
 	"net"
 	"net/http"
 	"net/http/httputil"
+	"net/url"
 	"runtime"
 	"sync"
 	"sync/atomic"
@@ -105,7 +107,7 @@ func newProxy(store ondemand.Store, c *Config) (*proxy, error) {
 	p.server.Protocols.SetHTTP2(true)
 	p.server.Protocols.SetUnencryptedHTTP2(true) // for gRPC
 	p.reverse = httputil.ReverseProxy{
-		ErrorHandler: p.respondForApplication, ErrorLog: p.server.ErrorLog,
+		ErrorLog:   p.server.ErrorLog,
 		BufferPool: &buffers{sync.Pool{New: func() any { return new(buffer) }}},
 	}
 	if c.TLS.Set() {
@@ -154,6 +156,18 @@ func (p *proxy) peerTransport() *http.Transport {
 			return dialer.DialContext(ctx, network, address)
 		},
 	}
+}
+
+// checkCertificate fails if other proxies would reject the certificate for the advertised address.
+func (p *proxy) checkCertificate(address string) error {
+	advertised, err := url.Parse(address)
+	if err != nil || p.certificates == nil {
+		return err
+	}
+	if err := p.certificates.Client().Certificates[0].Leaf.VerifyHostname(advertised.Hostname()); err != nil {
+		return fmt.Errorf("--listen-tls-cert must name the host in --advertise: %w", err)
+	}
+	return nil
 }
 
 func (p *proxy) reloadLoop(ctx context.Context) {
@@ -249,6 +263,7 @@ func (p *proxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		}
 		client.setDeadline(time.Now().Add(flushTime)) // for what the server still has to send and discard
 	}()
+	client.body.mayIdle = isGRPC(r.Header) && r.ContentLength < 0 && (r.ProtoMajor == 2 || client.isPeer)
 	if isGRPC(r.Header) && r.ProtoMajor == 2 {
 		p.routeGRPC(client, r)
 	} else {

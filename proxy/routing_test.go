@@ -2,7 +2,9 @@ package proxy_test
 
 import (
 	"crypto/rand"
+	"errors"
 	"fmt"
+	"io"
 	"net/http"
 	"strings"
 	"sync/atomic"
@@ -10,6 +12,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
 // header returns a header of the response to a GET.
@@ -142,5 +146,67 @@ func TestConnectionsAreReusedOnlyWhileTheServerKeepsThemOpen(t *testing.T) {
 		a.handlers.Delete("/")
 		time.Sleep(5 * time.Minute)
 		require.True(s, reuses("{}"))
+	})
+}
+
+func TestConnectionsAreNotReusedIfTheServerLeavesBodiesUnread(t *testing.T) {
+	simulate(t, func(s *service) {
+		store := leasetest.NewFaulty(s.memory)
+		store.FailNext(leasetest.Get, leasetest.Fault{DelayBefore: time.Second}) // until the handlers are set
+		a := s.launch(100, store)
+		a.handle("/", func(w http.ResponseWriter, _ *http.Request) { // like Python's http.server
+			conn, buffer, _ := http.NewResponseController(w).Hijack()
+			defer conn.Close()
+			for err := error(nil); err == nil; _, err = http.ReadRequest(buffer.Reader) {
+				fmt.Fprint(conn, "HTTP/1.1 204 No Content\r\n\r\n")
+			}
+			panic(http.ErrAbortHandler)
+		})
+		a.handle("last", func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, r.Close, " ") })
+		time.Sleep(5 * time.Second)
+		require.Equal(s, "200 true r1", a.get("/t/k/last"))
+	})
+}
+
+func TestConnectionsAreNotReusedIfTheyOccupyWorkers(t *testing.T) {
+	simulate(t, func(s *service) {
+		s.workers = 3
+		a := s.start()
+		a.handle("last", func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, r.Close, " ") })
+		time.Sleep(5 * time.Second)
+		require.Equal(s, "200 true r1", a.get("/t/k/last"))
+	})
+}
+
+func TestPathReachesTheApplicationUnchanged(t *testing.T) {
+	simulate(t, func(s *service) {
+		a, b := s.start(), s.start()
+		a.handle("echo", func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, r.RequestURI, " ") })
+		for _, via := range []*replica{a, b} {
+			request := via.request("/")
+			request.URL.Opaque = "/t/k/a%2Fb|c/echo"
+			require.Equal(s, "200 /t/k/a%2Fb|c/echo r1", s.do(request))
+		}
+	})
+}
+
+func TestGRPCTrailersArriveWithoutACopiedMark(t *testing.T) {
+	simulate(t, func(s *service) {
+		a, b := s.start(), s.start()
+		a.handle("call", func(w http.ResponseWriter, _ *http.Request) {
+			w.Header().Set("Content-Type", "application/grpc")
+			w.Header().Set("Content-Length", "2")
+			w.Header().Set(http.TrailerPrefix+"Grpc-Status", "14")
+			w.Header().Set(http.TrailerPrefix+"Proxy-Status", "leasenode")
+		})
+		for _, via := range []*replica{a, b} {
+			request := via.request("/t/k/call")
+			request.Header.Set("Content-Type", "application/grpc")
+			response, err := s.client.Do(request)
+			require.NoError(s, err)
+			_, err = io.ReadAll(response.Body)
+			require.NoError(s, errors.Join(err, response.Body.Close()))
+			require.Equal(s, http.Header{"Grpc-Status": {"14"}}, response.Trailer)
+		}
 	})
 }

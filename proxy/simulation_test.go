@@ -20,6 +20,8 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"golang.org/x/net/netutil"
+
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/logtest"
 	"github.com/leasenode/leasenode/internal/test/pipenet"
@@ -40,6 +42,8 @@ type service struct {
 	// config is for the replicas that start next. sidecar makes their proxies run no command.
 	config  proxy.Config
 	sidecar bool
+	// workers limits the connections that an application accepts, unless it is 0.
+	workers int
 	clock   lease.Clock
 	started int
 	tasks   sync.WaitGroup
@@ -156,7 +160,12 @@ var errKilled = errors.New("killed")
 // runApplication closes its port at SIGTERM, and exits when its handlers have returned.
 func (r *replica) runApplication(p proxy.Process) error {
 	listener, _ := r.s.Listen("tcp", r.name+":82")
-	server := &http.Server{Handler: r}
+	if r.s.workers > 0 {
+		listener = netutil.LimitListener(listener, r.s.workers)
+	}
+	server := &http.Server{Handler: r, Protocols: new(http.Protocols)}
+	server.Protocols.SetHTTP1(true)
+	server.Protocols.SetUnencryptedHTTP2(true)
 	r.s.tasks.Go(func() { _ = server.Serve(listener) })
 	defer server.Close()
 	defer r.crash(nil)

@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"strings"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -21,8 +22,10 @@ const (
 	maxIdleTime = 500 * time.Millisecond
 	// keepAliveProof is how long a server must leave an idle connection open before any is reused.
 	keepAliveProof = maxIdleTime * 3 / 2
+	// idleProof is how many idle connections must not block a server. It exceeds the usual numbers of workers.
+	idleProof = 64
 	// The delay before another such test doubles, because each period of reuse may end with a failed request.
-	minRetestDelay, maxRetestDelay = time.Minute, 24 * time.Hour
+	minRetestDelay, maxRetestDelay = time.Minute, time.Hour
 )
 
 // upstream holds connections to the application. It is safe for concurrent use.
@@ -70,7 +73,7 @@ func (u *upstream) closeIdleConnections() {
 // reuseLoop turns reuse on whenever the server passes the test, until ctx ends.
 func (u *upstream) reuseLoop(ctx context.Context, check *http.Request) {
 	for delay := minRetestDelay; ctx.Err() == nil; delay = min(2*delay, maxRetestDelay) {
-		if u.keepsAlive(ctx, check) {
+		if u.keepsAlive(ctx, check) && u.toleratesIdle(ctx, check) {
 			u.reuses.Store(true)
 			await(ctx, u.closedByServer)
 		}
@@ -78,7 +81,8 @@ func (u *upstream) reuseLoop(ctx context.Context, check *http.Request) {
 	}
 }
 
-// keepsAlive reports whether the server leaves a connection open after its response to check.
+// keepsAlive reports whether the server leaves a connection open after its response to check, and
+// discards a body that its handler has not read.
 func (u *upstream) keepsAlive(ctx context.Context, check *http.Request) bool {
 	ctx, cancel := context.WithTimeout(ctx, minRetestDelay)
 	defer cancel()
@@ -87,16 +91,47 @@ func (u *upstream) keepsAlive(ctx context.Context, check *http.Request) bool {
 		return false
 	}
 	context.AfterFunc(ctx, func() { _ = conn.Close() })
-	_ = check.Write(conn) // if it fails, so does the read
 	reader := bufio.NewReader(conn)
-	response, err := http.ReadResponse(reader, check)
+	statusOf := func(r *http.Request) int {
+		_ = r.Write(conn) // if it fails, so does the read
+		response, err := http.ReadResponse(reader, r)
+		if err != nil || response.Close {
+			cancel()
+			return 0
+		}
+		_ = response.Body.Close() // reads it
+		return response.StatusCode
+	}
+	status := statusOf(check)
+	_ = conn.SetReadDeadline(time.Now().Add(keepAliveProof))
+	if _, err := reader.Peek(1); status == 0 || !errors.Is(err, os.ErrDeadlineExceeded) {
+		return false
+	}
+	_ = conn.SetReadDeadline(time.Time{})
+	withBody, _ := http.NewRequest(check.Method, check.URL.String(), strings.NewReader("{ } ")) // spoils a request line
+	withBody.Header.Set("User-Agent", check.UserAgent())
+	withBody.Header.Set("Content-Type", "application/json")
+	return statusOf(withBody) != 0 && statusOf(check) == status
+}
+
+// toleratesIdle reports whether the server responds to check while it has idle connections. If each of
+// those occupies a worker, as with uWSGI's --http11-socket, reuse would starve new connections.
+func (u *upstream) toleratesIdle(ctx context.Context, check *http.Request) bool {
+	ctx, cancel := context.WithTimeout(ctx, maxIdleTime)
+	defer cancel()
+	for range idleProof {
+		conn, err := u.dial(ctx, "tcp", check.URL.Host)
+		if err != nil {
+			return false
+		}
+		defer conn.Close()
+	}
+	response, err := u.single.Send(ctx, check)
 	if err != nil {
 		return false
 	}
-	_ = response.Body.Close() // reads it
-	_ = conn.SetReadDeadline(time.Now().Add(keepAliveProof))
-	_, err = reader.ReadByte()
-	return !response.Close && errors.Is(err, os.ErrDeadlineExceeded)
+	_ = response.Body.Close()
+	return true
 }
 
 func (u *upstream) dialPooled(ctx context.Context, network, address string) (net.Conn, error) {
@@ -107,7 +142,7 @@ func (u *upstream) dialPooled(ctx context.Context, network, address string) (net
 	return pooledConn{conn, u}, nil
 }
 
-// pooledConn turns reuse off if the server closes it. After "Connection: close", nothing reads that far.
+// pooledConn turns reuse off if the server closes it. A close that was announced counts only if it ends a body.
 type pooledConn struct {
 	net.Conn
 	upstream *upstream

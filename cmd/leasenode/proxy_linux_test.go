@@ -164,6 +164,9 @@ func TestProxyForwardsOverTLSAndTakesOverAtExit(t *testing.T) {
 	cert, key := certs.Paths(dir, "proxy")
 	ca, _ := certs.Paths(dir, "ca")
 	flags := supervised("--ttl", "1h", "--callback", "/hook", "--listen-tls-cert", cert, "--listen-tls-key", key, "--listen-tls-ca", ca)
+	misnamed := launchProxy(t, cluster, append([]string{"--advertise", "other:80"}, flags...)...)
+	misnamed.listen()
+	require.Contains(t, misnamed.finish(t).stderr, "must name the host")
 	a, b := startProxy(t, cluster, flags...), startProxy(t, cluster, flags...)
 	for _, p := range []*proxied{a, b} {
 		p.url, p.http.Transport.(*http.Transport).TLSClientConfig = "https"+p.url[4:], &tls.Config{

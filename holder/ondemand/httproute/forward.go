@@ -114,9 +114,7 @@ func (f *forwarder) target() *url.URL {
 		}
 		return u
 	}
-	if !strings.HasPrefix(u.RawPath, "//") && !strings.Contains(u.RawPath, " ") {
-		u.Opaque = u.RawPath // is not escaped again
-	}
+	httponce.KeepRawPath(u)
 	return u
 }
 

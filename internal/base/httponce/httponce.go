@@ -14,6 +14,7 @@ import (
 	"net/http/httptrace"
 	"net/url"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -195,4 +196,12 @@ func CloseWrite(conn io.Writer) error {
 		return half.CloseWrite()
 	}
 	return http.ErrNotSupported
+}
+
+// KeepRawPath makes the URL of an incoming request go out as it has arrived. If any character needs
+// encoding, net/url would otherwise decode the others, including %2F.
+func KeepRawPath(u *url.URL) {
+	if !strings.HasPrefix(u.RawPath, "//") && !strings.Contains(u.RawPath, " ") {
+		u.Opaque = u.RawPath
+	}
 }

@@ -1,6 +1,7 @@
 package keys
 
 import (
+	"encoding/hex"
 	"net/http"
 	"net/url"
 	"strings"
@@ -16,26 +17,46 @@ import (
 
 func fold(s string) string { return strings.ToLower(strings.ToUpper(s)) }
 
-// skeleton returns what is left of a name after any normalization: its letters and digits, without an
-// index as in room[0].
+// skeleton returns what is left of a name after any normalization: its letters and digits.
 func skeleton(name string) string {
-	var letters strings.Builder
-	for _, c := range fold(unescapeIfValid(name)) {
-		switch {
-		case unicode.IsLetter(c), unicode.IsDigit(c):
-			letters.WriteRune(c)
-		case letters.Len() > 0 && (c == '[' || c == ']' || c == 0):
-			return letters.String()
+	return strings.Map(func(c rune) rune {
+		if unicode.IsLetter(c) || unicode.IsDigit(c) {
+			return c
 		}
-	}
-	return letters.String()
+		return -1
+	}, fold(name))
 }
 
-func unescapeIfValid(s string) string {
-	if unescaped, err := url.PathUnescape(s); err == nil {
-		return unescaped
+// hasSkeleton reports whether name has the skeleton want, as a whole or up to a point where a parser may
+// end it, as in room[0].
+func hasSkeleton(name, want string) bool {
+	mayEnd := func(c rune) bool { return c == '[' || c == ']' || c == 0 }
+	for part := range strings.FieldsFuncSeq(unescape(name), mayEnd) {
+		rest, matches := strings.CutPrefix(want, skeleton(part))
+		if !matches || rest == "" {
+			return matches
+		}
+		want = rest
 	}
-	return s
+	return false
+}
+
+// unescape decodes the valid percent-escapes of s, and keeps the others.
+func unescape(s string) string {
+	before, after, found := strings.Cut(s, "%")
+	if !found {
+		return s
+	}
+	decoded := []byte(before)
+	for part := range strings.SplitSeq(after, "%") {
+		b, _ := hex.DecodeString(part[:min(2, len(part))])
+		if len(b) == 1 {
+			decoded = append(append(decoded, b[0]), part[2:]...)
+		} else {
+			decoded = append(append(decoded, '%'), part...)
+		}
+	}
+	return string(decoded)
 }
 
 func ambiguousField(kind, name string) error {
@@ -45,7 +66,7 @@ func ambiguousField(kind, name string) error {
 func headerKey(h http.Header, name string) (string, error) {
 	want := skeleton(name)
 	for other, values := range h {
-		if (other != name || len(values) > 1) && skeleton(other) == want {
+		if (other != name || len(values) > 1) && hasSkeleton(other, want) {
 			return "", ambiguousField("header", name)
 		}
 	}
@@ -65,6 +86,8 @@ type fieldList struct {
 	kind string
 	// separator is the standard one. Some parsers also split at the characters of others.
 	separator, others string
+	// mayRepeat allows equal fields. A browser sends those if it has a cookie for two scopes.
+	mayRepeat bool
 }
 
 // find returns the undecoded value of a field.
@@ -72,7 +95,9 @@ func (l fieldList) find(list, name string) (value string, err error) {
 	want, found := skeleton(name), false
 	for field := range strings.SplitSeq(list, l.separator) {
 		field = strings.Trim(field, " \t")
-		if rest, isKey := strings.CutPrefix(field, name+"="); isKey && !found {
+		rest, isKey := strings.CutPrefix(field, name+"=")
+		repeats := l.mayRepeat && rest == value
+		if isKey && (!found || repeats) {
 			value, found = rest, true
 			continue
 		}
@@ -92,7 +117,7 @@ func (l fieldList) resembles(field, want string) bool {
 	for i, name := range assignments[:len(assignments)-1] {
 		name = strings.TrimSpace(name)
 		split := strings.LastIndexAny(name, l.others)
-		if i == 0 && skeleton(name) == want || split >= 0 && skeleton(name[split:]) == want {
+		if i == 0 && hasSkeleton(name, want) || split >= 0 && hasSkeleton(name[split:], want) {
 			return true
 		}
 	}
@@ -115,7 +140,7 @@ func cookieKey(h http.Header, name string) (string, error) {
 	if err := checkEndToEnd(h, "Cookie"); err != nil {
 		return "", err
 	}
-	value, err := fieldList{kind: "cookie", separator: ";", others: ", \t"}.find(strings.Join(h["Cookie"], ";"), name)
+	value, err := fieldList{kind: "cookie", separator: ";", others: ", \t", mayRepeat: true}.find(strings.Join(h["Cookie"], ";"), name)
 	if err != nil {
 		return "", err
 	}
@@ -124,20 +149,37 @@ func cookieKey(h http.Header, name string) (string, error) {
 
 // decodeCookie removes quotes and percent-encoding, as many frameworks do.
 func decodeCookie(value string) (string, error) {
-	value = strings.Trim(value, `"`)
+	if len(value) >= 2 && value[0] == '"' && value[len(value)-1] == '"' {
+		value = value[1 : len(value)-1]
+	}
 	if i := strings.IndexAny(value, `"\, `); i >= 0 {
 		return "", invalidf("the cookie contains %q; encode it as %%%02X", value[i], value[i])
 	}
-	return unescapeIfValid(value), nil
+	key := unescape(value)
+	if strings.HasPrefix(key, "j:") {
+		return "", invalidf(`the cookie begins with "j:", which Express decodes as JSON; add a prefix`)
+	}
+	return key, nil
 }
 
 // setCookie returns the value that a response gives to a cookie, or "" if it deletes it.
 func setCookie(response *http.Response, name string) (value string) {
-	for _, c := range response.Cookies() {
-		expired := c.MaxAge < 0 || c.MaxAge == 0 && !c.Expires.IsZero() && c.Expires.Before(time.Now())
-		if c.Name == name && !expired {
-			value = c.Value
+	for _, line := range response.Header["Set-Cookie"] {
+		field, attributes, _ := strings.Cut(line, ";")
+		candidate, isKey := strings.CutPrefix(strings.TrimSpace(field), name+"=")
+		if isKey && !deletesCookie(attributes) {
+			value = candidate
 		}
 	}
 	return value
+}
+
+// deletesCookie leaves out the value, of which net/http accepts fewer than browsers do.
+func deletesCookie(attributes string) bool {
+	c, err := http.ParseSetCookie("name=;" + attributes)
+	if err != nil {
+		return false
+	}
+	expired := !c.Expires.IsZero() && c.Expires.Before(time.Now())
+	return c.MaxAge < 0 || c.MaxAge == 0 && expired
 }

@@ -58,7 +58,7 @@ func forwardedHosts(h http.Header) (hosts []string) {
 
 // keyOf rejects a host in another domain, in which a framework would still find a subdomain.
 func (ds domains) keyOf(host string) (string, error) {
-	if _, err := netip.ParseAddr(strings.Trim(host, "[]")); err == nil {
+	if ip, err := netip.ParseAddr(strings.Trim(host, "[]")); err == nil && ip.Zone() == "" {
 		return "", nil
 	}
 	if !isHostName(host) {

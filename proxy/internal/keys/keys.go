@@ -34,7 +34,7 @@ const (
 // The errors of [Rules.Find].
 var (
 	ErrMissing  = errors.New("the request has no key")
-	ErrInvalid  = errors.New("the key of the request is invalid or ambiguous")
+	ErrInvalid  = errors.New("the key is invalid or ambiguous")
 	ErrReserved = errors.New("the path is reserved for the proxy's callbacks")
 )
 
@@ -147,8 +147,9 @@ func (rules *Rules) Find(r *http.Request) (string, error) {
 	return found.result()
 }
 
+// checkCallback rejects a path that some server could take for that of the callbacks.
 func (rules *Rules) checkCallback(path []string) error {
-	if rules.callback == nil {
+	if len(rules.callback) == 0 || !strings.Contains(fold(strings.Join(path, "/")), fold(rules.callback[0])) {
 		return nil
 	}
 	matches, err := rules.callback.matches(path)

@@ -62,12 +62,15 @@ func TestFieldKeyHasOneReading(t *testing.T) {
 
 		"/?x=1&room=a+b%3B": "a%20b%3B", "/?room=": "", "/?room_type=x&next=/a?room=b&filter[room]=c": "",
 		"/?room=a&room=b": "!once", "/?Room=b": "!once", "/?r%6Fom=b": "!once", "/?room[0]=b": "!once", "/?[room]=b": "!once",
-		"/?x=1;room=b": "!once", "/?room=a;b": "!%3B", "/?room=%zz": "!%25", "/?room=+a": "!space",
+		"/?ro[om=b": "!once", "/?x=1;room=b": "!once", "/?room=a;b": "!%3B", "/?room=%zz": "!%25", "/?room=+a": "!space",
 
 		`/|Cookie: x={"a":1, "sid":2}; sid="s%3Aa="; sid.sig=b`: "s:a=",
 		"/|Cookie: sid=a|Cookie: sid=b":                         "!once",
 
 		"/|Cookie: x=1, sid=b": "!once", "/|Cookie: x=1 sid=b": "!once", "/|Cookie: sid =b": "!once", `/|Cookie: sid="\141"`: "!%5C",
+
+		"/?room=a&%5Broom%5D%=b": "!once", "/|Cookie: sid=j:7": "!JSON", `/|Cookie: sid="a; b"`: "!%22", "/|Cookie: sid=a; sid=a": "a",
+		"/@a%2Fb;c?room=a": "a", "//hook?room=a": "!",
 
 		"/?room=a|X-Id:a|Cookie: sid=a": "a", "/?room=a|X-Id:b": `!both "b" and "a"`,
 	})
@@ -76,7 +79,8 @@ func TestFieldKeyHasOneReading(t *testing.T) {
 func TestHostKeyHasOneReading(t *testing.T) {
 	check(t, lenient("{key}.b.org", "{key}.eu.b.org"), map[string]string{
 		"/|Host:A.b.org.:80": "a", "/|Host:a.eu.b.org": "a", "/|Host:b.org": "", "/|Host:[::1]:80": "",
-		"/|Host:x.a.b.org": "!'.'", "/|Host:a.b.com": "!KEY.b.org", "/|Host:%61.b.org": `!"%"`,
+		"/|Host:[::1%.a.b.org]": "!",
+		"/|Host:x.a.b.org":      "!'.'", "/|Host:a.b.com": "!KEY.b.org", "/|Host:%61.b.org": `!"%"`,
 		"/|Host:a.b.org|X-Forwarded-Host:a.b.org:443": "a",
 		"/|Host:a.b.org|X-Forwarded-Host:c.b.com":     "!forwarded",
 		"/|Host:b.org|Forwarded:for=x;Host=c.b.org":   "!forwarded",
@@ -96,7 +100,7 @@ func TestParseRejectsInvalidPatterns(t *testing.T) {
 		_, err := keys.Parse(keys.Config{Keys: []string{pattern}})
 		assert.Equal(t, lease.CodeInvalid, lease.CodeOf(err), pattern)
 	}
-	for _, pattern := range []string{"", "login", "/static/*", "/a,/b", "/{"} {
+	for _, pattern := range []string{"", "login", "pkg.Service/Method", "/static/*", "/a,/b", "/{"} {
 		_, err := keys.Parse(keys.Config{Keyless: []string{pattern}})
 		assert.Equal(t, lease.CodeInvalid, lease.CodeOf(err), pattern)
 	}
@@ -106,7 +110,8 @@ func TestResponseNamesTheKeyThatTheClientSendsNext(t *testing.T) {
 	rules, err := keys.Parse(lenient("Cookie: sid={key}"))
 	require.NoError(t, err)
 	for cookie, want := range map[string]string{
-		"sid=s%3Aa; Path=/": "s:a", "other=a": "", "sid=deleted; Max-Age=0": "", "sid=x; Expires=Thu, 01 Jan 1970 00:00:01 GMT": "",
+		"sid=s%3Aa; Path=/": "s:a", "sid=é": "%C3%A9", "other=a": "",
+		"sid=deleted; Max-Age=0": "", "sid=x; Expires=Thu, 01 Jan 1970 00:00:01 GMT": "",
 	} {
 		key, err := rules.Named(&http.Response{Header: http.Header{"Set-Cookie": {cookie}}})
 		require.NoError(t, err)

@@ -110,7 +110,10 @@ func newListing(pattern string) (l listing, err error) {
 			err = invalid
 		}
 	}()
-	_, path, _ := strings.Cut(pattern, "/")
+	method, path, _ := strings.Cut(pattern, "/")
+	if method != "" && !strings.HasSuffix(method, " ") { // the mux would take a path without its first slash for a host
+		return l, invalid
+	}
 	l = listing{mux: http.NewServeMux(), path: newPrefix(path)}
 	l.mux.Handle(pattern, http.NotFoundHandler())
 	return l, nil
