@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/base/hop"
 	"github.com/leasenode/leasenode/proxy/internal/core"
 )
 
@@ -27,6 +28,7 @@ type client struct {
 	body clientBody
 	// forwarded means that the client claims to be another proxy, and isPeer that it has proved it.
 	forwarded, isPeer bool
+	completed         bool // the whole response has been written
 
 	timedOut atomic.Bool
 	blocked  atomic.Int32 // reads and writes in progress
@@ -86,6 +88,27 @@ func clientOf(w http.ResponseWriter) *client {
 		return c
 	}
 	return clientOf(w.(interface{ Unwrap() http.ResponseWriter }).Unwrap())
+}
+
+// identify records what kind of client has sent r to the replica with the name owner.
+func (c *client) identify(r *http.Request, owner string) {
+	marker, forwarded := hop.Read(r)
+	c.forwarded = forwarded
+	c.isPeer = forwarded && marker.IsFor(owner)
+	canStream := r.ProtoMajor == 2 || c.isPeer
+	c.body.mayIdle = canStream && r.ContentLength < 0 && isGRPC(r.Header)
+}
+
+// limitRemainder sets a deadline for what the server still has to send and discard after the handler.
+func (p *proxy) limitRemainder(c *client, r *http.Request) {
+	deadline := time.Now()
+	switch {
+	case c.timedOut.Load():
+		p.Log.Warn("disconnected a client that has exceeded --client-timeout", "client", r.RemoteAddr)
+	case c.completed:
+		deadline = deadline.Add(p.ClientTimeout)
+	}
+	c.setDeadline(deadline)
 }
 
 // setDeadline limits the writes of the response, and the reads of what remains of the request.

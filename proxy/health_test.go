@@ -46,6 +46,24 @@ func TestHungApplicationIsKilledDespiteNewUploads(t *testing.T) {
 	})
 }
 
+func TestWaitingRequestSurvivesARestartOfTheApplication(t *testing.T) {
+	simulate(t, func(s *service) {
+		s.sidecar = true
+		a := s.start()
+		a.get("/t/k/")
+		a.crash(nil)
+		time.Sleep(2 * time.Second)
+		result := a.begin("/t/k/")
+		listener, _ := s.Listen("tcp", "r1:82")
+		restarted := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			fmt.Fprint(w, "epoch ", r.Header.Get("Leasenode-Epoch"))
+		})}
+		s.tasks.Go(func() { _ = restarted.Serve(listener) })
+		defer restarted.Close()
+		require.Equal(s, "200 epoch 2", <-result)
+	})
+}
+
 func TestUnhealthyApplicationGivesItsKeysOnlyToAHealthyOne(t *testing.T) {
 	simulate(t, func(s *service) {
 		s.config.Health = "/health"

@@ -19,7 +19,6 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/leasenode/leasenode/holder/ondemand"
-	"github.com/leasenode/leasenode/internal/base/hop"
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/proxy/internal/keys"
@@ -246,30 +245,20 @@ func (p *proxy) serveInstances() {
 }
 
 func (p *proxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	marker, forwarded := hop.Read(r)
-	if p.serving.Err() != nil && !isWebSocket(r) && !forwarded {
+	client, r := p.clients.add(w, r)
+	defer p.clients.remove(client)
+	client.identify(r, p.current.Load().replica.Holder().Owner())
+	if p.serving.Err() != nil && !isWebSocket(r) && !client.forwarded {
 		w.Header().Set("Connection", "close") // so that the client's next request goes through its load balancer
 	}
-	client, r := p.clients.add(w, r)
-	client.forwarded = forwarded
-	client.isPeer = forwarded && marker.IsFor(p.current.Load().replica.Holder().Owner())
-	defer p.clients.remove(client)
+	defer p.limitRemainder(client, r)
 	setLinger(r, resetOnClose)
-	var flushTime time.Duration // none if the response is aborted
-	defer func() {
-		if client.timedOut.Load() {
-			p.Log.Warn("disconnected a client that has exceeded --client-timeout", "client", r.RemoteAddr)
-			flushTime = 0
-		}
-		client.setDeadline(time.Now().Add(flushTime)) // for what the server still has to send and discard
-	}()
-	client.body.mayIdle = isGRPC(r.Header) && r.ContentLength < 0 && (r.ProtoMajor == 2 || client.isPeer)
 	if isGRPC(r.Header) && r.ProtoMajor == 2 {
 		p.routeGRPC(client, r)
 	} else {
 		p.route(client, r)
 	}
-	flushTime = p.ClientTimeout
+	client.completed = true // a response is aborted by a panic
 	setLinger(r, deliverOnClose)
 }
 

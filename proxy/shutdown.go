@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -16,7 +17,7 @@ const minCloseTime = 4 * ondemand.MaxAddressAge
 // shutDown takes the proxy through its remaining phases. A step is skipped if the application has ended.
 // The error says what was abandoned.
 func (p *proxy) shutDown(in *instance) error {
-	planned := in.alive.Err() == nil
+	planned := !in.ended()
 	p.enter(core.Leaving)
 	if p.app.present.Err() == nil {
 		p.Log.Info("stopping; serving until load balancers have noticed", "shutdown_delay", p.ShutdownDelay)
@@ -28,33 +29,37 @@ func (p *proxy) shutDown(in *instance) error {
 
 	p.enter(core.Cutting)
 	unreleased := p.cut(in)
-	var unstopped error
-	if keys := in.openKeys.Load(); planned && in.alive.Err() != nil && keys > 0 {
-		unstopped = fmt.Errorf("the application ended before %d keys were handed over", keys)
-	}
+	unstopped := in.unstoppedKeys()
 
 	p.enter(core.Exiting)
 	exit := p.stopApplication()
 	<-in.retired
-	if planned && unreleased == nil {
-		unreleased = in.releaseErr
+	if !planned {
+		p.closeServer(in, 0) // a quick restart matters more than the requests that are being forwarded
+		return exit
 	}
-	if keys := in.fencedKeys.Load(); keys > 0 {
-		unstopped = errors.Join(unstopped, fmt.Errorf("%d keys lost their lease before the application had stopped them", keys))
-	}
-	closeAfter := minCloseTime
-	if planned { // after a crash, a quick restart matters more than the requests that are being forwarded
-		closeAfter = max(closeAfter, in.replica.DrainTimeLeft()+time.Second)
-	}
-	closing := time.AfterFunc(closeAfter, func() { _ = p.server.Close() })
-	defer closing.Stop()
-	_ = in.router.Shutdown(context.Background(), p.server) // it would repeat in.releaseErr
+	p.closeServer(in, in.replica.DrainTimeLeft())
 
-	if abandoned := errors.Join(unstopped, unreleased); abandoned != nil {
-		p.Log.Error("the shutdown has abandoned keys", "error", abandoned)
-		return errors.Join(exit, fmt.Errorf("incomplete shutdown: %v", abandoned))
+	abandoned := errors.Join(unstopped, in.lostKeys(), cmp.Or(unreleased, in.releaseErr))
+	if abandoned == nil {
+		return exit
 	}
-	return exit
+	p.Log.Error("the shutdown has abandoned keys", "error", abandoned)
+	return errors.Join(exit, fmt.Errorf("incomplete shutdown: %v", abandoned))
+}
+
+func (in *instance) unstoppedKeys() error {
+	if keys := in.openKeys.Load(); keys > 0 && in.ended() {
+		return fmt.Errorf("the application ended before %d keys were handed over", keys)
+	}
+	return nil
+}
+
+func (in *instance) lostKeys() error {
+	if keys := in.fencedKeys.Load(); keys > 0 {
+		return fmt.Errorf("%d keys lost their lease before the application had stopped them", keys)
+	}
+	return nil
 }
 
 func (p *proxy) enter(phase core.Phase) {
@@ -107,4 +112,11 @@ func (p *proxy) stopApplication() error {
 		p.Log.Info("waiting for the application to exit")
 	}
 	return p.app.stop()
+}
+
+// closeServer lets the requests that are being forwarded run for forwardingTime.
+func (p *proxy) closeServer(in *instance, forwardingTime time.Duration) {
+	closing := time.AfterFunc(max(minCloseTime, forwardingTime+time.Second), func() { _ = p.server.Close() })
+	defer closing.Stop()
+	_ = in.router.Shutdown(context.Background(), p.server) // it would repeat in.releaseErr
 }

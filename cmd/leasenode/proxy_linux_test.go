@@ -91,7 +91,7 @@ func (p *proxied) listen() {
 			fmt.Fprintln(&p.seen, what, grant)
 		}
 		if status == hang {
-			<-r.Context().Done()
+			<-p.t.Context().Done()
 			return
 		}
 		switch what {

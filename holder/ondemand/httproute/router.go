@@ -273,7 +273,8 @@ func (rt *Router[T]) dispatch(w http.ResponseWriter, r *http.Request, key string
 func (rt *Router[T]) reachOwner(w http.ResponseWriter, f *forwarder, key string) (*ondemand.Route[T], error) {
 	ctx, cancel := context.WithTimeout(f.in.Context(), rt.config.RouteTimeout)
 	defer cancel()
-	unbind := context.AfterFunc(rt.routing, cancel)
+	ctx, giveUp := context.WithCancelCause(ctx)
+	unbind := context.AfterFunc(rt.routing, func() { giveUp(ondemand.ErrClosed) })
 	defer unbind()
 	began, waited := time.Now(), time.Duration(0)
 	defer func() { rt.observeWait(waited) }()
