@@ -45,8 +45,7 @@ type Config struct {
 func DefaultConfig() Config {
 	return Config{
 		// A lost host's keys are served again within 5 s. See also renewalsPerTTL.
-		TTL:         4 * time.Second,
-		IdleTimeout: 5 * time.Minute,
+		TTL: 4 * time.Second,
 		// HAProxy notices a failing check within 6 s. With the drain, the application has 5 of
 		// Kubernetes' 30 s to exit even if a request has to be cut.
 		ShutdownDelay: 7 * time.Second,
@@ -107,7 +106,7 @@ func (c *Config) validate() error {
 		{c.Callback == "" || isPath(c.Callback) && c.Callback != "/", "callback", c.Callback, "a path such as /leasenode"},
 		{c.Health == "" || isPath(c.Health), "health", c.Health, "a path such as /healthz"},
 		{c.TTL >= time.Second && c.TTL <= lease.MaxTTL, "ttl", c.TTL, "1s to 24h"},
-		{c.IdleTimeout > 0, "idle-timeout", c.IdleTimeout, "positive"},
+		{c.IdleTimeout >= 0, "idle-timeout", c.IdleTimeout, "0 or more"},
 		{c.DrainTimeout > 0, "drain-timeout", c.DrainTimeout, "positive"},
 		{c.ShutdownDelay >= 0, "shutdown-delay", c.ShutdownDelay, "0 or more"},
 		{c.GracePeriod >= 0, "grace-period", c.GracePeriod, "0 or more"},

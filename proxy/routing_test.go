@@ -35,7 +35,7 @@ func TestCreatedKeyStaysWithItsCreator(t *testing.T) {
 		}
 		b.handle("existing", func(w http.ResponseWriter, _ *http.Request) { w.Header().Set("Session", sessions[0]) })
 		require.Equal(s, "200 r2", b.get("/public/existing"))
-		time.Sleep(time.Minute)
+		time.Sleep(6 * time.Minute) // longer than the usual idle timeout
 		for _, session := range sessions {
 			request := b.request("/public/")
 			request.Header.Set("Session", session)

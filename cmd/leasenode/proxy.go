@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"log/slog"
-	"math"
 	"os"
 	"os/signal"
 	"slices"
@@ -49,11 +48,11 @@ SIGHUP reloads the certificates.`,
 	flags.StringArrayVar(&c.Keys, "key", nil, "where a request has its key: '/tenants/{key}/', 'X-Tenant: {key}', '?room={key}', 'Cookie: sid={key}' or '{key}.example.com'; can be repeated")
 	flags.StringArrayVar(&c.Keyless, "keyless", nil, "requests that any replica may serve if they have no key: /login, /static/, 'POST /mcp', or / for all; can be repeated")
 	flags.StringVar(&c.Service, "service", "", "name of the service, unique in the cluster; its leases are SERVICE/KEY")
-	flags.BoolVar(&c.NoBalance, "no-balance", false, "keep keys where they are, for state that is only in memory; idle keys stay too, unless --idle-timeout is set")
+	flags.BoolVar(&c.NoBalance, "no-balance", false, "keep keys where they are, for state that is only in memory")
 	flags.StringVar(&c.Callback, "callback", "", "application path that gets a POST when a key starts or stops")
 	flags.StringVar(&c.Health, "health", "", "application path that must respond to GET below 400 for the replica to be ready (default: any response to OPTIONS /)")
 	flags.DurationVar(&c.TTL, "ttl", c.TTL, "lease duration, 1s to 24h: how long the keys of a lost host are unavailable")
-	flags.DurationVar(&c.IdleTimeout, "idle-timeout", c.IdleTimeout, "how long a key is kept without a request")
+	flags.DurationVar(&c.IdleTimeout, "idle-timeout", 0, "how long a key is kept without a request (0 or default: 5m, or no limit with --no-balance)")
 	flags.DurationVar(&c.DrainTimeout, "drain-timeout", c.DrainTimeout, "how long a key that has to move waits for its requests before it cuts them")
 	flags.DurationVar(&c.GracePeriod, "grace-period", c.GracePeriod, "how long an application without --callback has to save a key after a connection is cut")
 	flags.DurationVar(&c.ShutdownDelay, "shutdown-delay", c.ShutdownDelay, "how long to keep serving after SIGTERM, until load balancers have noticed")
@@ -73,9 +72,6 @@ SIGHUP reloads the certificates.`,
 		}
 		if _, marked := lookup(a.env, ondemand.SupervisorVariable); marked && len(args) == 0 {
 			return usagef("proxy requires a command under supervise, which would release keys that the application still uses")
-		}
-		if c.NoBalance && !flags.Changed("idle-timeout") {
-			c.IdleTimeout = math.MaxInt64 // the next request could start the key on another replica
 		}
 		a.queueDiagnostics(a.printDropped)
 		reload := make(chan os.Signal, 1)

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"math"
 	"os"
 	"path/filepath"
 	"runtime/debug"
@@ -78,7 +79,8 @@ type Config[T any] struct {
 	Stop Hook[T]
 	// HookTimeout limits the contexts of Start and Stop. Zero means 30 s.
 	HookTimeout time.Duration
-	// IdleTimeout is how long an unlisted key is kept without a caller. Zero means 5 min.
+	// IdleTimeout is how long an unlisted key is kept without a caller. Zero means 5 min, or no limit
+	// with NoBalance, because the next caller could start the key on another replica.
 	IdleTimeout time.Duration
 	// DrainTimeout is how long a move waits for the callers of a key, before it cancels their
 	// [Route.Context]. The key admits new callers meanwhile. Zero means [DefaultDrainTimeout].
@@ -130,6 +132,9 @@ func notNegative[N int | time.Duration](field string, n N) error {
 
 func (c Config[T]) withDefaults() Config[T] {
 	c.HookTimeout = cmp.Or(c.HookTimeout, 30*time.Second)
+	if c.NoBalance && c.IdleTimeout == 0 {
+		c.IdleTimeout = math.MaxInt64
+	}
 	c.IdleTimeout = cmp.Or(c.IdleTimeout, 5*time.Minute)
 	c.DrainTimeout = cmp.Or(c.DrainTimeout, DefaultDrainTimeout)
 	c.MaxKeys = cmp.Or(c.MaxKeys, 10_000+len(c.Keys))
