@@ -84,54 +84,65 @@ func (u *upstream) reuseLoop(ctx context.Context, check *http.Request) {
 // keepsAlive reports whether the server leaves a connection open after its response to check, and
 // discards a body that its handler has not read.
 func (u *upstream) keepsAlive(ctx context.Context, check *http.Request) bool {
-	ctx, cancel := context.WithTimeout(ctx, minRetestDelay)
+	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	conn, err := u.dial(ctx, "tcp", check.URL.Host)
-	if err != nil {
+	conn, status := u.openTest(ctx, check)
+	if status == 0 {
 		return false
 	}
-	context.AfterFunc(ctx, func() { _ = conn.Close() })
-	reader := bufio.NewReader(conn)
-	statusOf := func(r *http.Request) int {
-		_ = r.Write(conn) // if it fails, so does the read
-		response, err := http.ReadResponse(reader, r)
-		if err != nil || response.Close {
-			cancel()
-			return 0
-		}
-		_ = response.Body.Close() // reads it
-		return response.StatusCode
-	}
-	status := statusOf(check)
-	_ = conn.SetReadDeadline(time.Now().Add(keepAliveProof))
-	if _, err := reader.Peek(1); status == 0 || !errors.Is(err, os.ErrDeadlineExceeded) {
+	_ = conn.SetDeadline(time.Now().Add(keepAliveProof))
+	_, err := conn.reader.Peek(1)
+	if !errors.Is(err, os.ErrDeadlineExceeded) {
 		return false
 	}
-	_ = conn.SetReadDeadline(time.Time{})
 	withBody, _ := http.NewRequest(check.Method, check.URL.String(), strings.NewReader("{ } ")) // spoils a request line
 	withBody.Header.Set("User-Agent", check.UserAgent())
 	withBody.Header.Set("Content-Type", "application/json")
-	return statusOf(withBody) != 0 && statusOf(check) == status
+	return conn.statusOf(withBody) != 0 && conn.statusOf(check) == status
 }
 
 // toleratesIdle reports whether the server responds to check while it has idle connections. If each of
 // those occupies a worker, as with uWSGI's --http11-socket, reuse would starve new connections.
 func (u *upstream) toleratesIdle(ctx context.Context, check *http.Request) bool {
-	ctx, cancel := context.WithTimeout(ctx, maxIdleTime)
+	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	for range idleProof {
-		conn, err := u.dial(ctx, "tcp", check.URL.Host)
-		if err != nil {
+		if _, status := u.openTest(ctx, check); status == 0 {
 			return false
 		}
-		defer conn.Close()
 	}
-	response, err := u.single.Send(ctx, check)
-	if err != nil {
-		return false
-	}
-	_ = response.Body.Close()
 	return true
+}
+
+// testConn is a connection with which the proxy tests the server.
+type testConn struct {
+	net.Conn
+	reader *bufio.Reader
+}
+
+// openTest returns a connection that is closed when ctx ends, and the [testConn.statusOf] check on it.
+func (u *upstream) openTest(ctx context.Context, check *http.Request) (testConn, int) {
+	dialing, cancel := context.WithTimeout(ctx, maxIdleTime)
+	defer cancel()
+	conn, err := u.dial(dialing, "tcp", check.URL.Host)
+	if err != nil {
+		return testConn{}, 0
+	}
+	context.AfterFunc(ctx, func() { _ = conn.Close() })
+	c := testConn{conn, bufio.NewReader(conn)}
+	return c, c.statusOf(check)
+}
+
+// statusOf returns the status of the response to r, or 0 if it is late or ends the connection.
+func (c testConn) statusOf(r *http.Request) int {
+	_ = c.SetDeadline(time.Now().Add(maxIdleTime))
+	_ = r.Write(c) // if it fails, so does the read
+	response, err := http.ReadResponse(c.reader, r)
+	if err != nil || response.Close {
+		return 0
+	}
+	_ = response.Body.Close() // reads it
+	return response.StatusCode
 }
 
 func (u *upstream) dialPooled(ctx context.Context, network, address string) (net.Conn, error) {
