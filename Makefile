@@ -7,7 +7,8 @@ BUILD_FLAGS = -trimpath -gcflags=all=-dwarf=false
 export GOFLAGS := $(strip $(BUILD_FLAGS) $(filter-out $(BUILD_FLAGS),$(shell $(GO) env GOFLAGS)))
 
 # .ci/install puts its tools here.
-export PATH := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/leasenode/tools/bin:$(PATH)
+TOOLS_PREFIX = $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/leasenode/tools
+export PATH := $(TOOLS_PREFIX)/bin:$(PATH)
 
 # The directory of every Go module.
 ALL_MODULES = $(sort $(patsubst ./%,%,$(patsubst %/go.mod,%,$(shell find . \
@@ -126,6 +127,14 @@ test-kubernetes: test-binaries image-files ## install Kubernetes and execute its
 	CGO_ENABLED=0 $(GO) build -o $(TEST_BIN)/ ./deploy/compose/demo
 	$(GO) build -C deploy/kubernetes/charttest -o $(TEST_BIN)/ ./certmanager
 	@cd deploy/kubernetes/charttest && $(GO_TEST) -exec="$$PWD/with-cluster" ./guidetest -count=1 -v -parallel 4 -timeout 40m $(ARGS)
+
+# The cases mostly wait, so two CPUs can run seven at once. Debian installs HAProxy in /usr/sbin.
+.PHONY: test-compat
+test-compat: export PATH := $(TOOLS_PREFIX)-compat/bin:$(TOOLS_PREFIX)-node24/bin:$(PATH):/usr/sbin
+test-compat: test-binaries ## install third-party servers and test them behind the proxy (Debian); ARGS="-run TestCompatibility/uwsgi"
+	.ci/install compat
+	cd proxy/internal/compat/testdata && npm ci --ignore-scripts --prefer-offline --no-audit --no-fund
+	@$(GO_TEST) ./proxy/internal/compat -count=1 -v -parallel 7 -timeout 10m $(ARGS) -compat
 
 .PHONY: test-systemd
 test-systemd: build ## execute the systemd guide on three containers (Debian); needs root; ARGS=tls|plain
@@ -276,7 +285,7 @@ spec-timing: ## prove with Z3 that a holder stops before the next grant
 .PHONY: nightly
 nightly: ## run everything that takes too long for CI; takes hours
 	$(MAKE) --keep-going STRICT= GOFLAGS="$(GOFLAGS) -count=1" MODULES="$(ALL_MODULES)" LINT_MODULES="$(ALL_MODULES)" \
-		verify-modules lint typescript test-long test-modules test-kubernetes test-systemd simulate simulate-coverage fuzz chaos-all test-reproducible
+		verify-modules lint typescript test-long test-modules test-compat test-kubernetes test-systemd simulate simulate-coverage fuzz chaos-all test-reproducible
 
 # Without the race detector, these tests explore more cases in the same time.
 .PHONY: test-long

@@ -1,0 +1,10 @@
+// Package compat tests "leasenode proxy" with third-party servers and their own clients. It has
+// only tests, which "make test-compat" runs. Start with TestCompatibility.
+//
+// The tests execute the commands and the HAProxy configuration of docs/guides/compatibility.md.
+// The applications in testdata/servers know nothing about leasenode. Each appends the edits that it
+// serves to the key's journal, a file that all replicas share. The users in testdata/clients print
+// the outcome of each edit. The tests compare the outcomes, the journals and the cluster's epochs.
+//
+// To add an application, write a server, a client, a section of the guide and a row in applications.
+package compat

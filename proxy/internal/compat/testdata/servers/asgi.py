@@ -1,0 +1,13 @@
+import journal
+from starlette.applications import Starlette
+from starlette.responses import JSONResponse
+from starlette.routing import Route
+
+
+async def add_edit(request):
+    body = await request.json()
+    receipt = journal.append(request.path_params["tenant"], body["edit"])
+    return JSONResponse(receipt)
+
+
+app = Starlette(routes=[Route("/tenants/{tenant}/edits", add_edit, methods=["POST"])])
