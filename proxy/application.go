@@ -95,7 +95,11 @@ func (a *application) isExposed() bool {
 }
 
 // noteResponse records a sign of life.
-func (a *application) noteResponse() { a.responded.Store(true) }
+func (a *application) noteResponse() {
+	if !a.responded.Load() { // a store would contend with every other request
+		a.responded.Store(true)
+	}
+}
 
 // request returns a request of the proxy's own.
 func (a *application) request(method, path string) *http.Request {

@@ -101,6 +101,11 @@ func (c *client) identify(r *http.Request, owner string) {
 
 // limitRemainder sets a deadline for what the server still has to send and discard after the handler.
 func (p *proxy) limitRemainder(c *client, r *http.Request) {
+	endsWithBody := r.ProtoMajor == 1 && r.Header["Upgrade"] == nil && c.Header()["Content-Length"] != nil
+	if c.completed && endsWithBody && !c.hasUnreadBody() {
+		_ = c.FlushError() // then nothing remains, which saves most requests a timer
+		return
+	}
 	deadline := time.Now()
 	switch {
 	case c.timedOut.Load():
@@ -111,11 +116,13 @@ func (p *proxy) limitRemainder(c *client, r *http.Request) {
 	c.setDeadline(deadline)
 }
 
+func (c *client) hasUnreadBody() bool { return c.body.source != nil && !c.body.complete.Load() }
+
 // setDeadline limits the writes of the response, and the reads of what remains of the request.
 func (c *client) setDeadline(t time.Time) {
 	controller := http.NewResponseController(c.ResponseWriter)
 	_ = controller.SetWriteDeadline(t) // it fails only if the connection is closed
-	if c.body.source != nil && !c.body.complete.Load() {
+	if c.hasUnreadBody() {
 		_ = controller.SetReadDeadline(t)
 	}
 }

@@ -44,8 +44,8 @@ type Config struct {
 // DefaultConfig returns the defaults of the flags.
 func DefaultConfig() Config {
 	return Config{
-		// A lost host's keys are served again within 5 s. See also renewalsPerTTL.
-		TTL: 4 * time.Second,
+		// A lost host's keys are served again within 5 s, even if a thousand have to start. See also renewalsPerTTL.
+		TTL: 3500 * time.Millisecond,
 		// HAProxy notices a failing check within 6 s. With the drain, the application has 5 of
 		// Kubernetes' 30 s to exit even if a request has to be cut.
 		ShutdownDelay: 7 * time.Second,
@@ -69,13 +69,14 @@ type Process struct {
 type system struct {
 	listen func(network, address string) (net.Listener, error)
 	dial   dialFunc
-	clock  lease.Clock
+	// leaseClock includes suspend, which makes each reading a system call. clock is for everything else.
+	leaseClock, clock lease.Clock
 }
 
 type dialFunc = func(ctx context.Context, network, address string) (net.Conn, error)
 
 func newSystem() *system {
-	return &system{listen: net.Listen, dial: new(net.Dialer).DialContext, clock: holder.NewClock()}
+	return &system{listen: net.Listen, dial: new(net.Dialer).DialContext, leaseClock: holder.NewClock(), clock: lease.NewSystemClock()}
 }
 
 func (c *Config) now() time.Duration { return c.system.clock.Monotonic() }

@@ -17,6 +17,7 @@
 //	headers.go      what the application is told, and what it must not see
 //	exchange.go     one request to the application, and the lease checks on its response
 //	upstream.go     when connections to the application are reused
+//	pool.go         those connections
 //	grpc.go         what differs for gRPC
 //	errors.go       the proxy's own responses
 //	clients.go      clients that are too slow

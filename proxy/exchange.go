@@ -9,6 +9,7 @@ import (
 	"io"
 	"maps"
 	"net/http"
+	"net/http/httptrace"
 	"sync"
 
 	"github.com/leasenode/leasenode/holder/ondemand"
@@ -74,6 +75,7 @@ func (e *exchange) RoundTrip(r *http.Request) (*http.Response, error) {
 	if err := e.prepareBody(r); err != nil {
 		return nil, err
 	}
+	httptrace.ContextClientTrace(r.Context()).Got1xxResponse = nil // they would leave without a check of the lease
 	fromHTTP1 := r.ProtoMajor == 1
 	response, err := e.send(r)
 	if fromHTTP1 && e.upload.Source != nil && !e.upload.Complete() {

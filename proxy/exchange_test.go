@@ -1,6 +1,7 @@
 package proxy_test
 
 import (
+	"bufio"
 	"fmt"
 	"io"
 	"net/http"
@@ -77,13 +78,23 @@ func TestResponseIsWithheldAfterAPause(t *testing.T) {
 	}
 }
 
+func TestInformationalResponseIsDropped(t *testing.T) {
+	simulate(t, func(s *service) {
+		a := s.start()
+		a.handle("hints", func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusEarlyHints) })
+		conn := a.send("POST /t/k/hints HTTP/1.1\nHost: a\nContent-Length: 2\n\n\n")
+		status, _ := bufio.NewReader(conn).ReadString('\n')
+		require.Contains(s, status, " 200 ")
+	})
+}
+
 func TestOutageOfTheClusterIsInvisibleIfItIsShort(t *testing.T) {
 	inEveryMode(t, func(s *service) {
 		a := s.start()
 		result := a.begin("/t/k/answer?100s")
 		for i := range 20 {
 			a.store.Partition()
-			time.Sleep(2500 * time.Millisecond)
+			time.Sleep(2200 * time.Millisecond) // a hung disk stops writes for 1.5 s
 			a.store.Heal()
 			time.Sleep(time.Second + time.Duration(i)*70*time.Millisecond)
 		}

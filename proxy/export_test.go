@@ -7,5 +7,5 @@ import (
 
 // Simulate replaces the network and the clock of the proxy.
 func (c *Config) Simulate(network *pipenet.Network, clock lease.Clock) {
-	c.system = &system{listen: network.Listen, dial: network.Dial, clock: clock}
+	c.system = &system{listen: network.Listen, dial: network.Dial, leaseClock: clock, clock: clock}
 }

@@ -100,7 +100,7 @@ func (in *instance) replicaConfig(address string) ondemand.Config[tenant] {
 	config := ondemand.Config[tenant]{
 		Service:      in.Service,
 		Address:      address,
-		Holder:       holder.Config{TTL: in.TTL, RenewInterval: in.TTL / renewalsPerTTL, Logger: in.Log, Clock: in.system.clock},
+		Holder:       holder.Config{TTL: in.TTL, RenewInterval: in.TTL / renewalsPerTTL, Logger: in.Log, Clock: in.system.leaseClock},
 		Start:        in.start,
 		Stop:         in.stop,
 		IdleTimeout:  in.IdleTimeout,

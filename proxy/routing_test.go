@@ -138,6 +138,9 @@ func TestConnectionsAreReusedOnlyWhileTheServerKeepsThemOpen(t *testing.T) {
 
 		a.handle("/", closeSilently)
 		a.handle("uwsgi", closeSilently)
+		require.Equal(s, "200 ok", a.get("/t/k/uwsgi"))
+		time.Sleep(20 * time.Millisecond)
+		require.Equal(s, "200 ok", a.get("/t/k/uwsgi"), "it notices the close")
 		for range 90 { // the test of the server is repeated meanwhile
 			time.Sleep(2 * time.Second)
 			require.Equal(s, "200 ok", a.get("/t/k/uwsgi"))

@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"encoding/binary"
+	"errors"
 	"math"
 	"net"
 	"net/netip"
@@ -60,4 +61,19 @@ func limitUnsentBytes(conn *net.TCPConn) {
 	if raw, err := conn.SyscallConn(); err == nil {
 		_ = raw.Control(func(fd uintptr) { _ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, 64<<10) })
 	}
+}
+
+// pollQuiet reports, without waiting, whether a read of conn would block.
+func pollQuiet(conn net.Conn) (quiet, known bool) {
+	upstream, ok := conn.(*upstreamConn)
+	if !ok {
+		return false, false
+	}
+	if raw, err := upstream.Conn.(*net.TCPConn).SyscallConn(); err == nil {
+		_ = raw.Control(func(fd uintptr) {
+			_, err := unix.Read(int(fd), make([]byte, 1))
+			quiet = errors.Is(err, unix.EAGAIN)
+		})
+	}
+	return quiet, true
 }

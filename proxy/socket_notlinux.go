@@ -11,3 +11,5 @@ import (
 func listenerID(netip.AddrPort) uint64 { return 0 }
 
 func limitUnsentBytes(*net.TCPConn) {}
+
+func pollQuiet(net.Conn) (quiet, known bool) { return false, false }

@@ -4,13 +4,11 @@ import (
 	"bufio"
 	"context"
 	"errors"
-	"io"
 	"net"
 	"net/http"
 	"os"
 	"strings"
 	"sync/atomic"
-	"syscall"
 	"time"
 
 	"github.com/leasenode/leasenode/internal/base/httponce"
@@ -18,8 +16,6 @@ import (
 )
 
 const (
-	// maxIdleTime closes idle connections before servers do: Gunicorn waits 2 s, and Node.js 5 s.
-	maxIdleTime = 500 * time.Millisecond
 	// keepAliveProof is how long a server must leave an idle connection open before any is reused.
 	keepAliveProof = maxIdleTime * 3 / 2
 	// idleProof is how many idle connections must not block a server. It exceeds the usual numbers of workers.
@@ -34,24 +30,26 @@ const (
 // A request that crosses the close fails, and cannot be repeated, since it may have been executed. So
 // connections are reused only while the server is known to keep them open.
 type upstream struct {
-	dial                 dialFunc
-	single, pooled, grpc httponce.Transport
-	reuses               atomic.Bool
-	closedByServer       chan struct{}
+	dial         dialFunc
+	single, grpc httponce.Transport
+	pool         *pool
+	reuses       atomic.Bool
+	reuseStopped chan struct{}
 }
 
 // newUpstream returns an upstream that reuses no HTTP/1 connection until reuseLoop runs.
 func newUpstream(dial dialFunc) *upstream {
-	u := &upstream{dial: dial, closedByServer: make(chan struct{}, 1)}
+	u := &upstream{dial: dial, reuseStopped: make(chan struct{}, 1)}
 	var h2c http.Protocols
 	h2c.SetUnencryptedHTTP2(true)
 	u.single = httponce.NewTransport(&http.Transport{DialContext: dial, DisableKeepAlives: true})
-	u.pooled = httponce.NewTransport(&http.Transport{DialContext: u.dialPooled, IdleConnTimeout: maxIdleTime, MaxIdleConnsPerHost: 1024})
+	u.pool = &pool{dial: dial, misbehaved: u.stopReuse}
 	u.grpc = httponce.NewTransport(&http.Transport{DialContext: dial, Protocols: &h2c})
 	return u
 }
 
-// send is like [httponce.Transport.Send]. It changes r to suit the protocol.
+// send is like [httponce.Transport.Send]. It changes r to suit the protocol. A request whose
+// body is not in memory must have Close set.
 func (u *upstream) send(ctx context.Context, r *http.Request) (*http.Response, error) {
 	if isGRPC(r.Header) {
 		r.ProtoMajor = 2
@@ -62,12 +60,18 @@ func (u *upstream) send(ctx context.Context, r *http.Request) (*http.Response, e
 	if !u.reuses.Load() || r.Close || isWebSocket(r) {
 		return u.single.Send(ctx, r)
 	}
-	return u.pooled.Send(ctx, r)
+	return u.pool.send(ctx, r)
 }
 
 func (u *upstream) closeIdleConnections() {
-	u.pooled.CloseIdleConnections()
 	u.grpc.CloseIdleConnections()
+}
+
+func (u *upstream) stopReuse() {
+	wasReusing := u.reuses.Swap(false)
+	if wasReusing {
+		wakeup.Signal(u.reuseStopped)
+	}
 }
 
 // reuseLoop turns reuse on whenever the server passes the test, until ctx ends.
@@ -75,7 +79,7 @@ func (u *upstream) reuseLoop(ctx context.Context, check *http.Request) {
 	for delay := minRetestDelay; ctx.Err() == nil; delay = min(2*delay, maxRetestDelay) {
 		if u.keepsAlive(ctx, check) && u.toleratesIdle(ctx, check) {
 			u.reuses.Store(true)
-			await(ctx, u.closedByServer)
+			await(ctx, u.reuseStopped)
 		}
 		await(ctx, time.After(delay))
 	}
@@ -143,29 +147,4 @@ func (c testConn) statusOf(r *http.Request) int {
 	}
 	_ = response.Body.Close() // reads it
 	return response.StatusCode
-}
-
-func (u *upstream) dialPooled(ctx context.Context, network, address string) (net.Conn, error) {
-	conn, err := u.dial(ctx, network, address)
-	if err != nil {
-		return nil, err
-	}
-	return pooledConn{conn, u}, nil
-}
-
-// pooledConn turns reuse off if the server closes it. A close that was announced counts only if it ends a body.
-type pooledConn struct {
-	net.Conn
-	upstream *upstream
-}
-
-func (c pooledConn) Read(p []byte) (int, error) {
-	n, err := c.Conn.Read(p)
-	if errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) {
-		wasReusing := c.upstream.reuses.Swap(false)
-		if wasReusing {
-			wakeup.Signal(c.upstream.closedByServer)
-		}
-	}
-	return n, err
 }

@@ -13,9 +13,9 @@ import (
 
 const (
 	faultRounds = 3
-	// faultDuration is twice the proxy's default TTL, so that no lease can outlast a fault.
+	// faultDuration is over twice the proxy's default TTL, so that no lease can outlast a fault.
 	faultDuration = 8 * time.Second
-	// recoveryTime is one TTL, in which every lease is renewed before the next fault.
+	// recoveryTime exceeds one TTL, in which every lease is renewed before the next fault.
 	recoveryTime = 4 * time.Second
 )
 

@@ -78,7 +78,8 @@ func isPathPrefix(s string) bool {
 func (p prefix) matches(path []string) (bool, error) {
 	for i, want := range p {
 		segment, err := plainSegment(path, i)
-		if segment == "" || !isWildcard(want) && fold(segment) != fold(want) {
+		equal := segment == want || isWildcard(want) || fold(segment) == fold(want)
+		if segment == "" || !equal {
 			return false, err
 		}
 	}
