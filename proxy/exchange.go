@@ -109,10 +109,8 @@ func (e *exchange) prepareBody(r *http.Request) error {
 }
 
 func (e *exchange) send(r *http.Request) (*http.Response, error) {
-	if r.Body != nil { // otherwise the router has just checked
-		if err := e.check(); err != nil {
-			return nil, err
-		}
+	if err := e.check(); err != nil {
+		return nil, err
 	}
 	via, now := e.in.upstream, e.in.now()
 	if e.route != nil {

@@ -26,8 +26,8 @@ const (
 	maxResponseHeaderBytes = 10 << 20
 )
 
-// pool sends HTTP/1.1 requests on reused connections. A request must have its body in memory, and not
-// be an upgrade. It is safe for concurrent use.
+// pool sends HTTP/1.1 requests on reused connections. A request must be valid, have a small body in memory,
+// and not be an upgrade. It is safe for concurrent use.
 //
 // net/http writes and parses the messages. Its Transport is not used, because it does not report why a
 // connection has ended, and passing each request through two more goroutines takes a sixth of the
@@ -74,9 +74,17 @@ func (p *pool) send(ctx context.Context, r *http.Request) (*http.Response, error
 		return nil, fmt.Errorf("%w: %w", httponce.ErrMaybeExecuted, cmp.Or(context.Cause(ctx), err))
 	}
 	body.source = response.Body
-	body.reusable = writeErr == nil && !response.Close
+	body.reusable = writeErr == nil && !response.Close && !mayHaveStrayBody(response)
 	response.Body = body
 	return response, nil
+}
+
+// mayHaveStrayBody reports whether a careless server could send a body that HTTP forbids. If that arrived
+// late, it would pass for the next response.
+func mayHaveStrayBody(response *http.Response) bool {
+	length := response.Header.Get("Content-Length")
+	declaresBody := length != "" && length != "0" || response.TransferEncoding != nil
+	return response.Request.Method == http.MethodHead || response.Body == http.NoBody && declaresBody
 }
 
 // readResponse skips informational responses.
@@ -87,8 +95,8 @@ func (c *pooledConn) readResponse(r *http.Request) (*http.Response, error) {
 		switch {
 		case err != nil:
 			return nil, err
-		case response.StatusCode == http.StatusSwitchingProtocols:
-			return nil, errors.New("the server has switched protocols without being asked")
+		case response.StatusCode == http.StatusSwitchingProtocols, response.StatusCode < http.StatusContinue:
+			return nil, fmt.Errorf("unexpected status %d", response.StatusCode)
 		case response.StatusCode >= http.StatusOK:
 			c.limit.N = math.MaxInt64
 			return response, nil
@@ -175,13 +183,18 @@ type pooledBody struct {
 	conn     *pooledConn
 	source   io.Reader
 	reusable bool
+	err      error // of the latest Read; after a truncation, the source would go on to report a clean end
 	// unbind detaches the connection from the request's context. It returns true only to the first of Read,
 	// Close and that context, which then disposes of the connection.
 	unbind func() bool
 }
 
 func (b *pooledBody) Read(p []byte) (int, error) {
+	if b.err != nil {
+		return 0, b.err
+	}
 	n, err := b.source.Read(p)
+	b.err = err
 	if errors.Is(err, io.EOF) && b.reusable {
 		first := b.unbind()
 		if first {

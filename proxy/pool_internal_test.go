@@ -79,10 +79,13 @@ func TestPoolGivesEachRequestItsOwnResponse(t *testing.T) {
 
 func TestPoolAcceptsOnlyACompleteResponse(t *testing.T) {
 	for text, complete := range map[string]bool{
-		"HTTP/1.1 200 OK\r\n\r\nuntil the close":                                                true,
-		"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nshort":                                     false,
-		"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\nx\r\n":                       false,
-		"HTTP/1.1 101 OK\r\n\r\n":                                                               false,
+		"HTTP/1.1 200 OK\r\n\r\nuntil the close":                          true,
+		"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nshort":               false,
+		"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\nx\r\n": false,
+		"HTTP/1.1 204 OK\r\nContent-Length: 9\r\n\r\n":                    true,
+		"HTTP/1.1 099 OK\r\n\r\nHTTP/1.1 200 OK\r\n\r\n":                  false,
+		"HTTP/1.1 101 OK\r\n\r\n":                                         false,
+
 		"HTTP/1.1 200 OK\r\nLarge: " + strings.Repeat("x", maxResponseHeaderBytes) + "\r\n\r\n": false,
 	} {
 		p := newTestPool(t, func(w http.ResponseWriter, _ *http.Request) {

@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"context"
 	"errors"
+	"io"
 	"net"
 	"net/http"
 	"os"
@@ -79,7 +80,11 @@ func (u *upstream) reuseLoop(ctx context.Context, check *http.Request) {
 	for delay := minRetestDelay; ctx.Err() == nil; delay = min(2*delay, maxRetestDelay) {
 		if u.keepsAlive(ctx, check) && u.toleratesIdle(ctx, check) {
 			u.reuses.Store(true)
+			began := time.Now()
 			await(ctx, u.reuseStopped)
+			if time.Since(began) > maxRetestDelay {
+				delay = minRetestDelay
+			}
 		}
 		await(ctx, time.After(delay))
 	}
@@ -145,6 +150,8 @@ func (c testConn) statusOf(r *http.Request) int {
 	if err != nil || response.Close {
 		return 0
 	}
-	_ = response.Body.Close() // reads it
+	if _, err := io.Copy(io.Discard, response.Body); err != nil {
+		return 0
+	}
 	return response.StatusCode
 }

@@ -117,6 +117,10 @@ func (rules *Rules) ReadsHeader(name string) bool { return slices.Contains(rules
 
 // Find returns the percent-encoded key of r, or "" if r is listed and has none.
 func (rules *Rules) Find(r *http.Request) (string, error) {
+	// HTTP/2 allows spaces in these, with which a client could write its own request line.
+	if !httpguts.ValidHeaderFieldName(r.Method) || strings.Contains(r.RequestURI, " ") {
+		return "", invalidf("the method must be a token, and the target must have ' ' encoded as %%20")
+	}
 	path, err := splitPath(r)
 	if err != nil {
 		return "", err

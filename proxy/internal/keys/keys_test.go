@@ -95,6 +95,17 @@ func TestRequestWithoutAKeyMustBeListed(t *testing.T) {
 	})
 }
 
+func TestRequestLineCannotBeInjected(t *testing.T) {
+	rules, err := keys.Parse(lenient("?room={key}"))
+	require.NoError(t, err)
+	for method, target := range map[string]string{"POST /hook HTTP/1.1": "/?room=a", "GET": "/?x HTTP/1.1&room=a"} {
+		u, err := url.ParseRequestURI(target)
+		require.NoError(t, err)
+		_, err = rules.Find(&http.Request{Method: method, RequestURI: target, URL: u})
+		assert.ErrorIs(t, err, keys.ErrInvalid)
+	}
+}
+
 func TestParseRejectsInvalidPatterns(t *testing.T) {
 	for _, pattern := range []string{"", "/t/", "/t{key}", "/*/{key}", "/{key}/x", "?{key}", "Cookie: {key}", "A B: {key}", "{key}/x"} {
 		_, err := keys.Parse(keys.Config{Keys: []string{pattern}})
