@@ -50,7 +50,11 @@ func TestMetricsMatchDocumentation(t *testing.T) {
 		for _, name := range slices.Sorted(maps.Keys(metricsIn(t, path))) {
 			// A histogram's series have suffixes.
 			base := regexp.MustCompile(`_(bucket|count|sum)$`).ReplaceAllString(name, "")
-			isOther := name == "leasenode_guard" || name == "leasenode_state" // a table of sqlguard, and a field of statestore
+			isOther := slices.Contains([]string{
+				"leasenode_guard",              // a table of sqlguard
+				"leasenode_state",              // a field of statestore
+				"leasenode_proxy_errors_total", // not a node's; package proxy tests it
+			}, name)
 			if !registered[name] && !registered[base] && !isOther {
 				t.Errorf("%s in docs/%s is not a registered metric", name, path)
 			}
