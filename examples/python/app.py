@@ -22,7 +22,7 @@ def start(key, epoch, forgotten):
         {"key": key, "epoch": epoch, "forgotten": forgotten},
     ).fetchall()
     if not rows:
-        return "409 Conflict", ""
+        return "503 Service Unavailable", ""
     counters[key, epoch] = rows[0][0]
     return "200 OK", ""
 

@@ -26,6 +26,7 @@ import (
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/holder/ondemand"
 	"github.com/leasenode/leasenode/holder/ondemand/httproute"
+	"github.com/leasenode/leasenode/internal/base/hop"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
@@ -151,7 +152,9 @@ func (f *fleet) post(addr string, tenant int, header http.Header) (pid int) {
 		size = 0
 	}
 	request, _ := http.NewRequestWithContext(f.T.Context(), http.MethodPost, fmt.Sprintf("http://%s/tenants/%d", addr, tenant), strings.NewReader(strings.Repeat("x", size)))
-	request.Header = header
+	if owner := header.Get(hop.Header); owner != "" {
+		hop.Mark(request, hop.Destination{Key: fmt.Sprint("tenants/", tenant), Address: "http://" + addr, Owner: owner})
+	}
 	response, err := f.web.Do(request)
 	if err != nil {
 		f.T.Error(err)
@@ -305,6 +308,7 @@ func TestRoutingStaysBalancedAndLosesNoRequest(t *testing.T) {
 
 func TestRoutingKeepsOneOwnerThroughKillsAndPartitions(t *testing.T) {
 	f := startFleet(t)
+	owner := f.ownerAt(f.addrs[0])
 	f.underLoad(func() {
 		f.balanced[0].Lock()
 		f.control(0, "/partition")
@@ -316,7 +320,7 @@ func TestRoutingKeepsOneOwnerThroughKillsAndPartitions(t *testing.T) {
 					return
 				}
 			}
-			f.post(f.addrs[0], tenant, http.Header{"Leasenode-Forwarded": {"by a replica with a stale cache"}})
+			f.post(f.addrs[0], tenant, http.Header{hop.Header: {owner}}) // as a replica with a stale cache does
 		})
 		f.control(0, "/heal")
 		f.balanced[0].Unlock()
@@ -327,4 +331,18 @@ func TestRoutingKeepsOneOwnerThroughKillsAndPartitions(t *testing.T) {
 		}
 	})
 	f.wantTakeovers(routedTenants / 2)
+}
+
+// ownerAt returns the owner name of the replica at addr.
+func (f *fleet) ownerAt(addr string) (owner string) {
+	f.Eventually("the replica has joined", func(ctx context.Context) bool {
+		page, _ := f.client.List(ctx, lease.ListRequest{Prefix: ondemand.MemberPrefix})
+		for _, result := range page.Results {
+			if strings.Contains(result.Record.Attributes["report"], addr) {
+				owner = result.Record.Owner
+			}
+		}
+		return owner != ""
+	})
+	return owner
 }
