@@ -42,6 +42,9 @@ func (c *upstreamConn) Read(p []byte) (int, error) {
 	}
 	n, err := c.Conn.Read(p)
 	c.awaitsResponse.Store(false)
+	if n > 0 && c.closed.Load() { // this read has overtaken Close
+		c.app.noteResponse()
+	}
 	return n, err
 }
 
