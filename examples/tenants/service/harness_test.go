@@ -14,6 +14,7 @@ import (
 	"github.com/leasenode/leasenode/examples/tenants/service"
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/statestore/statestoretest"
+	"github.com/leasenode/leasenode/internal/base/hop"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
@@ -36,6 +37,7 @@ func newHarness(t *testing.T) *harness {
 // replica is a running instance of the service.
 type replica struct {
 	*harness
+	name    string
 	url     string
 	cluster *leasetest.Faulty // its connection to the lease store
 	stop    func()            // returns after it has released its tenants
@@ -47,7 +49,7 @@ func (w *harness) start(name string) *replica {
 		w.Fatal(err)
 	}
 	dir := w.TempDir()
-	r := &replica{harness: w, url: "http://" + listener.Addr().String(), cluster: leasetest.NewFaulty(w.leases)}
+	r := &replica{harness: w, name: name, url: "http://" + listener.Addr().String(), cluster: leasetest.NewFaulty(w.leases)}
 	ctx, cancel := context.WithCancel(w.Context())
 	ended := make(chan struct{})
 	go func() {
@@ -68,22 +70,23 @@ func (w *harness) start(name string) *replica {
 // send returns a summary of the response, or its status code if that is not 200.
 func (r *replica) send(method, path string) string {
 	r.Helper()
-	return r.sendWithHeader(http.Header{}, method, path)
+	return r.sendPrepared(func(*http.Request) {}, method, path)
 }
 
 // sendLocal sends a request that is not forwarded.
 func (r *replica) sendLocal(method, path string) string {
 	r.Helper()
-	return r.sendWithHeader(http.Header{"Leasenode-Forwarded": {"test"}}, method, path)
+	to := hop.Destination{Key: "notes/" + strings.Split(path, "/")[1], Address: r.url, Owner: r.name}
+	return r.sendPrepared(func(request *http.Request) { hop.Mark(request, to) }, method, path)
 }
 
-func (r *replica) sendWithHeader(header http.Header, method, path string) string {
+func (r *replica) sendPrepared(prepare func(*http.Request), method, path string) string {
 	r.Helper()
 	request, err := http.NewRequestWithContext(r.Context(), method, r.url+path, strings.NewReader("text"))
 	if err != nil {
 		r.Fatal(err)
 	}
-	request.Header = header
+	prepare(request)
 	response, err := http.DefaultClient.Do(request)
 	if err != nil {
 		r.Fatal(err)
