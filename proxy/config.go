@@ -46,7 +46,7 @@ func DefaultConfig() Config {
 	return Config{
 		// A lost host's keys are served again within 5 s, even if a thousand have to start. See also renewalsPerTTL.
 		TTL: 3500 * time.Millisecond,
-		// HAProxy notices a failing check within 6 s. With the drain, the application has 5 of
+		// HAProxy notices a failing check within 6 s. With the drain, the application has up to 5 of
 		// Kubernetes' 30 s to exit even if a request has to be cut.
 		ShutdownDelay: 7 * time.Second,
 		DrainTimeout:  ondemand.DefaultDrainTimeout,
