@@ -28,6 +28,8 @@ func layers() []string {
 		"internal/base/...",
 		"internal/rpc/...",
 		"holder/...",
+		"internal/tenantdb/internal/...",
+		"internal/tenantdb",
 		"proxy/internal/...",
 		"proxy",
 		"internal/state/...",
@@ -82,6 +84,8 @@ func bans() []ban {
 	return []ban{
 		{list{"lease", "lease/tenant", "internal/state/query"}, list{thirdParty, "lease/leasetest"}, "the domain uses only the standard library"},
 		{list{"holder/..."}, server, "applications embed it"},
+		{list{"holder/...", "node", "testcluster"}, list{"github.com/benbjohnson/...", "modernc.org/...", "github.com/aws/..."}, "only the proxy has databases"},
+		{list{"internal/tenantdb/internal/catalog"}, list{thirdParty}, "it only makes decisions"},
 		{list{"holder", "holder/client", "holder/ondemand/...", "holder/guard/...", "holder/statestore/..."}, list{"github.com/prometheus/..."}, "metrics are optional"},
 		{list{"holder", "holder/ondemand/...", "holder/guard", "holder/statestore"}, list{grpc}, "it works with any lease.Store"},
 		{list{"holder/client"}, list{"holder"}, "the client is usable without a holder"},

@@ -1,0 +1,234 @@
+//go:build unix
+
+package tenantdb
+
+import (
+	"context"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/leasenode/leasenode/internal/test/testsize"
+)
+
+func TestDatabaseFollowsItsLease(t *testing.T) {
+	s := newService(t)
+	a, b := s.replica(), s.replica()
+	a.start(acme).write("a", "b") // and crashes
+	require.Empty(t, a.start(strings.ToLower(acme)).notes())
+	before, _ := s.files(dataDir)
+	reader := b.start(acme)
+	require.Equal(t, "ab", reader.notes())
+	reader.stop()
+	after, _ := s.files(dataDir)
+	require.Equal(t, before, after, "an epoch that only reads uploads no data")
+
+	writer := a.start(acme)
+	writer.commit("c") // without a response
+	writer.stop()
+	require.NoDirExists(t, filepath.Dir(writer.Path()))
+	require.Equal(t, "abc", b.start(acme).notes())
+}
+
+func TestCommitWithoutAResponseIsStored(t *testing.T) {
+	s := newService(t)
+	s.replica().start(acme).commit("a")
+	s.await("the commit is stored", func() bool {
+		notes, _ := s.export(time.Time{})
+		return notes == "a"
+	})
+}
+
+func TestWritesShareAnUploadAndReadsMakeNoRequest(t *testing.T) {
+	r := newService(t).replica()
+	o := r.start(acme).write("a")
+	r.objects.requests.Store(0)
+	require.Equal(t, "a", o.notes())
+	require.True(t, o.Barrier().Passed())
+
+	release := r.objects.hold(t)
+	o.commit("b")
+	first := o.Barrier()
+	r.await("the upload has begun", func() bool { return r.objects.requests.Load() == 1 })
+	require.True(t, first == o.Barrier(), "a read waits for the upload in progress")
+	var last Barrier
+	for range 10 {
+		o.commit("c")
+		last = o.Barrier()
+		require.False(t, last.Passed() || last == first, "the upload in progress lacks this commit")
+	}
+	release()
+	require.NoError(t, last.Wait(t.Context()))
+	require.EqualValues(t, 2, r.objects.requests.Load())
+}
+
+func TestSlowUploadFailsItsResponseAndStillSucceeds(t *testing.T) {
+	r := newService(t).replica(func(c *Config) { c.Timeout = 10 * time.Millisecond })
+	o := r.start(acme)
+	release := r.objects.hold(t)
+	o.commit("a")
+	barrier := o.Barrier()
+	require.ErrorIs(t, barrier.Wait(t.Context()), ErrNotStored)
+	require.ErrorIs(t, r.Flush(t.Context()), ErrNotStored)
+	release()
+	r.await("the commit is stored", barrier.Passed)
+}
+
+func TestLateUploadIsNeverRestored(t *testing.T) {
+	for name, acknowledged := range map[string][]string{"snapshot": nil, "change": {"a"}} {
+		t.Run(name, func(t *testing.T) {
+			s := newService(t)
+			a, b := s.replica(), s.replica()
+			former := a.start(acme).write(acknowledged...)
+			release := a.objects.hold(t)
+			former.commit("late")
+			b.start(acme)
+			release()
+			former.flush()
+			require.Equal(t, strings.Join(acknowledged, ""), b.start(acme).notes())
+		})
+	}
+}
+
+func TestFormerOwnerDeletesNothing(t *testing.T) {
+	s := newService(t)
+	former := s.replica(withoutHistory).start(acme).write("a")
+	s.replica().start(acme)
+	former.write(strings.Split(strings.Repeat("x", 32), "")...)
+	s.await("its garbage collection has found the lease lost", func() bool { return !former.lease.Held() })
+	require.Equal(t, "a", s.replica().start(acme).notes())
+}
+
+func TestSpaceFollowsTheDatabase(t *testing.T) {
+	s := newService(t)
+	r := s.replica(withoutHistory)
+	awaitSmall := func() {
+		s.await("the garbage is deleted", func() bool {
+			paths, bytes := s.files("")
+			return len(paths) < 24 && bytes < 100<<10
+		})
+	}
+	r.start(acme).write("a").stop()
+	for range 30 {
+		r.start(acme).stop()
+	}
+	o := r.start(acme)
+	awaitSmall()
+	o.write(strings.Split(strings.Repeat("b", 33), "")...)
+	awaitSmall()
+	o.exec("CREATE TABLE large AS SELECT randomblob(3000000)")
+	o.flush()
+	o.exec("DROP TABLE large; VACUUM")
+	o.flush()
+	awaitSmall()
+	require.Equal(t, "a"+strings.Repeat("b", 33), r.start(acme).notes())
+}
+
+// The application is like a typical one for Node.js: it has one connection, and has never needed a busy timeout.
+func TestCheckpointsLimitTheWALAndNeverBlockARequest(t *testing.T) {
+	r := newService(t).replica()
+	o := r.start(acme).write("")
+	o.exec("PRAGMA busy_timeout = 0; CREATE TABLE large AS SELECT '' AS data")
+	requests := testsize.Pick(500, 60)
+	var clients sync.WaitGroup
+	for range 2 {
+		clients.Go(func() {
+			for range requests {
+				require.NoError(t, o.BeginRequest(t.Context()))
+				_, err := o.sql.Exec("UPDATE large SET data = zeroblob(100000 + abs(random()) % 1000); INSERT INTO notes VALUES ('a')")
+				o.EndRequest()
+				require.NoError(t, err)
+				o.flush()
+			}
+		})
+	}
+	clients.Wait()
+	wal, err := os.Stat(o.Path() + "-wal")
+	require.NoError(t, err)
+	require.Less(t, wal.Size(), int64(9<<20))
+	require.Len(t, r.start(acme).notes(), 2*requests)
+}
+
+func TestCloseWaitsForATransaction(t *testing.T) {
+	r := newService(t).replica()
+	o := r.start(acme).write("a")
+	o.exec("BEGIN; INSERT INTO notes VALUES ('b')")
+	waiting := &pollingContext{Context: t.Context(), onPoll: sync.OnceFunc(func() { o.exec("COMMIT") })}
+	require.NoError(t, o.Close(waiting))
+	require.Equal(t, "ab", r.start(acme).notes())
+}
+
+// pollingContext tells when its user considers giving up.
+type pollingContext struct {
+	context.Context
+	onPoll func()
+}
+
+func (c *pollingContext) Err() error {
+	c.onPoll()
+	return nil
+}
+
+func TestStaleConnectionFails(t *testing.T) {
+	const insert = "INSERT INTO notes VALUES ('lost')"
+	for name, test := range map[string]struct{ before, after string }{
+		"idle":              {"SELECT * FROM notes", insert},
+		"read":              {"SELECT * FROM notes", "SELECT * FROM notes"},
+		"read transaction":  {"BEGIN; SELECT * FROM notes", insert + "; COMMIT"},
+		"write transaction": {"BEGIN; " + insert, "COMMIT"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			r := newService(t).replica()
+			r.start(acme).write("a").stop()
+			o := r.start(acme)
+			o.exec(test.before)
+			fenced, cancel := context.WithCancel(t.Context())
+			cancel()
+			require.NoError(t, o.Close(fenced))
+			for _, statement := range []string{test.after, insert, "CREATE TABLE other (x)"} {
+				_, err := o.sql.Exec(statement)
+				require.Error(t, err, statement)
+				_, _ = o.sql.Exec("ROLLBACK")
+			}
+			require.Equal(t, "a", r.start(acme).notes())
+		})
+	}
+}
+
+func TestChangeBehindSQLiteFailsTheResponse(t *testing.T) {
+	for name, change := range map[string]func(path string) error{
+		"deleted":           os.Remove,
+		"index deleted":     func(path string) error { return os.Remove(path + "-shm") },
+		"workspace deleted": func(path string) error { return os.RemoveAll(filepath.Dir(filepath.Dir(path))) },
+		"overwritten":       func(path string) error { return os.WriteFile(path, []byte("other"), 0o600) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			r := newService(t).replica()
+			r.start(acme).write("a").stop()
+			o := r.start(acme)
+			require.NoError(t, change(o.Path()))
+			require.ErrorIs(t, o.Barrier().Wait(t.Context()), ErrNotStored)
+			require.Error(t, o.BeginRequest(t.Context()))
+			o.stop()
+			require.Equal(t, "a", r.start(acme).notes())
+		})
+	}
+}
+
+func TestApplicationMayCheckpointAndDisconnect(t *testing.T) {
+	r := newService(t).replica()
+	o := r.start(acme)
+	for _, mode := range []string{"PASSIVE", "FULL", "RESTART", "TRUNCATE"} {
+		c := connect(t, o.Path())
+		c.commit(mode[:1])
+		c.exec("PRAGMA busy_timeout = 0; PRAGMA wal_checkpoint(" + mode + ")")
+		require.NoError(t, c.sql.Close())
+		o.flush()
+	}
+	require.Equal(t, "PFRT", r.start(acme).notes())
+}

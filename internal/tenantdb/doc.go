@@ -1,0 +1,27 @@
+// Package tenantdb gives each key of a service a SQLite database that follows its lease.
+//
+// The owner of a key restores the database from a store to a local copy, which the application opens. It
+// uploads the commits as Litestream's LTX files. The store has:
+//
+//	leasenode.json       the manifest, which identifies the store
+//	data/KEY/EPOCH/...   a Litestream replica for each epoch that has written
+//	markers/KEY/...      empty objects whose names say which version an epoch has had
+//
+// Four rules keep every acknowledged write. docs/spec/database.pml shows that each is necessary.
+//
+//  1. An owner writes only under its own epoch.
+//  2. Before it serves, it marks the version that it has restored.
+//  3. A response waits for its [Barrier], and the lease is checked after that. The caller does both.
+//  4. An owner deletes an object only if it has renewed its lease after storing the replacement.
+//
+// Start with [Manager.Open], and then look for the subject:
+//
+//	database.go       the uploads of an open database, and waiting for them
+//	maintenance.go    its compaction and garbage collection
+//	cleanup.go        tenants that are forgotten or not open
+//	tenant.go         the names of objects, and restoring
+//	registration.go   how a missing store differs from a new one
+//	transfer.go       export and import
+//
+// The decisions are in internal/catalog. docs/guides/sqlite.md states the guarantees.
+package tenantdb

@@ -1,0 +1,234 @@
+//go:build unix
+
+package tenantdb
+
+import (
+	"context"
+	"database/sql"
+	"io"
+	"io/fs"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"go.uber.org/goleak"
+
+	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/internal/tenantdb/internal/objects"
+	"github.com/leasenode/leasenode/internal/test/polltest"
+	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/lease/leasetest"
+)
+
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+
+const acme, waitTimeout = "notes/Acme", 30 * time.Second
+
+// service is a cluster and a store in a directory.
+type service struct {
+	t       *testing.T
+	cluster *leasetest.Memory
+	dir     string
+}
+
+func newService(t *testing.T) *service {
+	t.Parallel()
+	return &service{t, leasetest.NewMemory(lease.NewSystemClock()), filepath.Join(t.TempDir(), "store")}
+}
+
+func (s *service) store(at Location) *Store {
+	store, err := OpenStore(s.t.Context(), at, 0)
+	require.NoError(s.t, err)
+	return store
+}
+
+func (s *service) await(what string, holds func() bool) {
+	s.t.Helper()
+	polltest.Eventually(s.t, waitTimeout, what, holds)
+}
+
+// files returns the paths of the objects under a directory of the store, and their size.
+func (s *service) files(dir string) (paths []string, bytes int64) {
+	_ = filepath.Walk(filepath.Join(s.dir, dir), func(path string, info fs.FileInfo, err error) error {
+		if err == nil && !info.IsDir() {
+			paths = append(paths, path)
+			bytes += info.Size()
+		}
+		return nil
+	})
+	return paths, bytes
+}
+
+// export returns the notes of a version.
+func (s *service) export(at time.Time) (string, error) {
+	path := filepath.Join(s.t.TempDir(), "export.db")
+	_, err := s.store(Location{s.dir, "notes"}).Export(s.t.Context(), ExportRequest{Key: acme, Path: path, At: at})
+	if err != nil {
+		return "", err
+	}
+	return connect(s.t, path).notes(), nil
+}
+
+// replica is the manager of one proxy.
+type replica struct {
+	*service
+	*Manager
+	objects *observedStore
+}
+
+func (s *service) replica(changes ...func(*Config)) *replica {
+	store := s.store(Location{s.dir, "notes"})
+	require.NoError(s.t, store.Register(s.t.Context(), s.cluster))
+	observed := &observedStore{Store: store.objects}
+	store.objects = observed
+	config := Config{
+		Store: store, Cluster: s.cluster, TempDir: s.t.TempDir(), Retention: time.Hour, Timeout: waitTimeout,
+		Metrics: NewMetrics(nil), Clock: lease.NewSystemClock(), Log: slog.New(slog.NewTextHandler(s.t.Output(), nil)),
+	}
+	for _, change := range changes {
+		change(&config)
+	}
+	m, err := NewManager(config)
+	require.NoError(s.t, err)
+	s.t.Cleanup(func() { require.NoError(s.t, m.Close()) })
+	return &replica{s, m, observed}
+}
+
+func withoutHistory(c *Config) { c.Retention = 0 }
+
+// acquire takes the key without telling its owner, as if that owner's clock had stopped.
+func (s *service) acquire(key string) *holder.Lease {
+	current, _ := s.cluster.Get(s.t.Context(), lease.GetRequest{Key: key})
+	_, _ = s.cluster.Release(s.t.Context(), lease.ReleaseRequest{Key: key, Owner: current.Record.Owner, Epoch: current.Record.Epoch})
+	h, err := holder.New(s.cluster, holder.Config{TTL: time.Hour, Logger: slog.New(slog.DiscardHandler)})
+	require.NoError(s.t, err)
+	s.t.Cleanup(h.Close)
+	held, err := h.Acquire(s.t.Context(), key)
+	require.NoError(s.t, err)
+	return held
+}
+
+func (r *replica) startError(key string) error {
+	_, err := r.Open(r.t.Context(), r.acquire(key))
+	return err
+}
+
+// owner is an open database, and an application's connection to it.
+type owner struct {
+	*Database
+	connection
+}
+
+func (r *replica) start(key string) owner {
+	r.t.Helper()
+	d, err := r.Open(r.t.Context(), r.acquire(key))
+	require.NoError(r.t, err)
+	return owner{d, connect(r.t, d.Path())}
+}
+
+// write commits each note, and waits until it is stored.
+func (o owner) write(notes ...string) owner {
+	o.t.Helper()
+	for _, note := range notes {
+		o.commit(note)
+		o.flush()
+	}
+	return o
+}
+
+func (o owner) flush() { require.NoError(o.t, o.Barrier().Wait(o.t.Context())) }
+
+func (o owner) stop() {
+	require.NoError(o.t, o.Close(o.t.Context()))
+	require.NoError(o.t, o.lease.Release(o.t.Context()))
+}
+
+type connection struct {
+	t   *testing.T
+	sql *sql.DB
+}
+
+func connect(t *testing.T, path string) connection {
+	db, err := sql.Open("sqlite", path+"?_pragma=busy_timeout(30000)&_pragma=synchronous(OFF)")
+	require.NoError(t, err)
+	db.SetMaxOpenConns(1)
+	t.Cleanup(func() { _ = db.Close() })
+	return connection{t, db}
+}
+
+func (c connection) exec(statement string, args ...any) {
+	c.t.Helper()
+	_, err := c.sql.Exec(statement, args...)
+	require.NoError(c.t, err)
+}
+
+func (c connection) query(statement string) (result string) {
+	c.t.Helper()
+	require.NoError(c.t, c.sql.QueryRow(statement).Scan(&result))
+	return result
+}
+
+func (c connection) commit(note string) {
+	c.t.Helper()
+	c.exec("BEGIN IMMEDIATE; CREATE TABLE IF NOT EXISTS notes (body); INSERT INTO notes VALUES (?); COMMIT", note)
+}
+
+// notes concatenates the notes, without writing.
+func (c connection) notes() string {
+	c.t.Helper()
+	require.Equal(c.t, "ok", c.query("PRAGMA integrity_check"))
+	if c.query("SELECT count(*) FROM sqlite_schema WHERE name = 'notes'") == "0" {
+		return ""
+	}
+	return c.query("SELECT group_concat(body, '') FROM notes")
+}
+
+// observedStore counts requests, and can hold uploads back.
+type observedStore struct {
+	objects.Store
+	requests atomic.Int64
+	held     sync.RWMutex
+}
+
+// hold blocks the uploads of files, even past their context, until release is called or the test ends.
+func (s *observedStore) hold(t *testing.T) (release func()) {
+	s.held.Lock()
+	release = sync.OnceFunc(s.held.Unlock)
+	t.Cleanup(release)
+	return release
+}
+
+func (s *observedStore) Put(ctx context.Context, name string, content *io.SectionReader) error {
+	s.requests.Add(1)
+	if strings.HasPrefix(name, dataDir) {
+		s.held.RLock()
+		defer s.held.RUnlock()
+	}
+	return s.Store.Put(ctx, name, content)
+}
+
+func (s *observedStore) List(ctx context.Context, dir string, visit func(objects.Object)) error {
+	s.requests.Add(1)
+	return s.Store.List(ctx, dir, visit)
+}
+
+func (s *observedStore) Get(ctx context.Context, name string) (io.ReadCloser, error) {
+	s.requests.Add(1)
+	return s.Store.Get(ctx, name)
+}
+
+// unmount replaces the store with an empty directory.
+func (s *service) unmount() (mount func()) {
+	require.NoError(s.t, os.Rename(s.dir, s.dir+".away"))
+	require.NoError(s.t, os.Mkdir(s.dir, 0o700))
+	return func() {
+		require.NoError(s.t, os.Remove(s.dir), "something was written to the mount point")
+		require.NoError(s.t, os.Rename(s.dir+".away", s.dir))
+	}
+}

@@ -1,0 +1,48 @@
+package catalog
+
+import (
+	"cmp"
+	"slices"
+)
+
+const (
+	// minUploads is how many uploads are worth a compaction. A restore downloads that many at once.
+	minUploads = 32
+	// maxUploads limits the files that one compaction opens, after uploads have piled up.
+	maxUploads = 256
+	// negligibleBytes is not worth saving.
+	negligibleBytes = 1 << 20
+)
+
+// Compaction returns the consecutive files of a chain that should be merged now, or nil.
+//
+// This is size-tiered compaction: recent uploads are merged with every older file that is at most twice
+// as large as what follows it. Apart from those uploads, a chain therefore has a logarithmic number of
+// files, and a page is rewritten a logarithmic number of times.
+func Compaction(chain []File, databaseBytes int64) []File {
+	if len(chain) < 2 {
+		return nil
+	}
+	first := len(chain) // of the uploads that no compaction has included
+	for first > 1 && chain[first-1].Min == chain[first-1].Max {
+		first--
+	}
+	end := min(len(chain), first+maxUploads)
+	if totalSize(chain) > 2*databaseBytes+negligibleBytes { // large writes, or the database has shrunk
+		return chain[:end]
+	}
+	if end-first < minUploads {
+		return nil
+	}
+	for first > 0 && chain[first-1].Size <= 2*totalSize(chain[first:end]) {
+		first--
+	}
+	return chain[first:end]
+}
+
+// Insert adds an upload or a compacted file to a chain, and removes the files that it includes.
+func Insert(chain []File, f File) []File {
+	chain = slices.DeleteFunc(chain, func(g File) bool { return f.Min <= g.Min && g.Max <= f.Max })
+	i, _ := slices.BinarySearchFunc(chain, f, func(g, f File) int { return cmp.Compare(g.Min, f.Min) })
+	return slices.Insert(chain, i, f)
+}

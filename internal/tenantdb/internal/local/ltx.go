@@ -1,0 +1,183 @@
+package local
+
+import (
+	"bufio"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"syscall"
+	"time"
+
+	"github.com/benbjohnson/litestream"
+	"github.com/benbjohnson/litestream/file"
+	"github.com/superfly/ltx"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/leasenode/leasenode/internal/tenantdb/internal/catalog"
+)
+
+// maxDownloads limits the concurrent downloads of one restore.
+const maxDownloads = 32
+
+// ErrCorrupt means that an LTX file is malformed, or does not match its checksum.
+var ErrCorrupt = errors.New("a file is corrupt")
+
+// FileName returns Litestream's name for a file.
+func FileName(f catalog.File) string { return ltx.FormatFilename(ltx.TXID(f.Min), ltx.TXID(f.Max)) }
+
+// ParseFileName is the inverse of [FileName].
+func ParseFileName(name string) (f catalog.File, ok bool) {
+	first, last, err := ltx.ParseFilename(name)
+	return catalog.File{Min: uint64(first), Max: uint64(last)}, err == nil && 0 < first && first <= last
+}
+
+// Level returns the compaction level at which Litestream looks for a file.
+func Level(f catalog.File) int {
+	switch {
+	case f.IsSnapshot():
+		return litestream.SnapshotLevel
+	case f.Min < f.Max:
+		return 1
+	default:
+		return 0
+	}
+}
+
+// CaptureTime reads the beginning of an LTX file, and returns when its last commit was captured. The error is
+// [ErrCorrupt], or that of content.
+func CaptureTime(content io.Reader) (time.Time, error) {
+	beginning, err := io.ReadAll(io.LimitReader(content, ltx.HeaderSize))
+	if err != nil {
+		return time.Time{}, err
+	}
+	var header ltx.Header
+	if err := header.UnmarshalBinary(beginning); err != nil {
+		return time.Time{}, fmt.Errorf("%w: %v", ErrCorrupt, err)
+	}
+	return time.UnixMilli(header.Timestamp), nil
+}
+
+// Fetcher opens a stored file.
+type Fetcher func(context.Context, catalog.File) (io.ReadCloser, error)
+
+// Restore writes the database of a chain to the directory. The error is [ErrCorrupt], or comes from fetch or
+// from the local disk. It downloads the files first, so that a failing network never passes for corruption.
+func (d Dir) Restore(ctx context.Context, chain []catalog.File, fetch Fetcher) error {
+	if len(chain) == 0 {
+		return nil
+	}
+	downloads := file.NewReplicaClient(string(d))
+	defer os.RemoveAll(litestream.LTXDir(string(d)))
+	if err := os.MkdirAll(downloads.LTXLevelDir(0), 0o700); err != nil {
+		return err
+	}
+	group, downloading := errgroup.WithContext(ctx)
+	group.SetLimit(maxDownloads)
+	for _, f := range chain {
+		group.Go(func() error { return fetch.download(downloading, f, downloads.LTXLevelDir(0)) })
+	}
+	if err := group.Wait(); err != nil {
+		return err
+	}
+	last := chain[len(chain)-1]
+	options := litestream.RestoreOptions{OutputPath: d.Path(), TXID: ltx.TXID(last.Max)}
+	err := litestream.NewReplicaWithClient(nil, bufferedClient{downloads}).Restore(ctx, options)
+	if _, fromSystem := errors.AsType[syscall.Errno](err); err == nil || fromSystem || ctx.Err() != nil {
+		return err
+	}
+	return fmt.Errorf("%w in epoch %d: %v", ErrCorrupt, last.Epoch, err)
+}
+
+func (fetch Fetcher) download(ctx context.Context, f catalog.File, dir string) error {
+	content, err := fetch(ctx, f)
+	if err != nil {
+		return err
+	}
+	defer content.Close()
+	file, err := os.Create(filepath.Join(dir, FileName(f)))
+	if err != nil {
+		return err
+	}
+	defer file.Close()
+	size, err := io.Copy(file, content)
+	if err != nil {
+		return err
+	}
+	if !hasHeaderOf(file, f) || !hasTrailer(file, size) {
+		return fmt.Errorf("%w in epoch %d: %s", ErrCorrupt, f.Epoch, FileName(f))
+	}
+	return nil
+}
+
+// hasHeaderOf detects an intact file that has the name of another, which would restore an older version.
+func hasHeaderOf(file io.ReaderAt, f catalog.File) bool {
+	header, _, err := ltx.DecodeHeader(io.NewSectionReader(file, 0, ltx.HeaderSize))
+	return err == nil && uint64(header.MinTXID) == f.Min && uint64(header.MaxTXID) == f.Max
+}
+
+// hasTrailer detects a truncated file, on which Litestream can panic in a goroutine of its own.
+func hasTrailer(file io.ReaderAt, size int64) bool {
+	var end struct{ IndexBytes, DatabaseChecksum, FileChecksum uint64 }
+	length := int64(binary.Size(end))
+	if err := binary.Read(io.NewSectionReader(file, size-length, length), binary.BigEndian, &end); err != nil {
+		return false
+	}
+	return end.IndexBytes < uint64(size) && end.DatabaseChecksum == 0 && end.FileChecksum&uint64(ltx.ChecksumFlag) != 0
+}
+
+// bufferedClient saves the three system calls that Litestream makes for each page.
+type bufferedClient struct{ litestream.ReplicaClient }
+
+func (c bufferedClient) OpenLTXFile(ctx context.Context, level int, first, last ltx.TXID, offset, size int64) (io.ReadCloser, error) {
+	file, err := c.ReplicaClient.OpenLTXFile(ctx, level, first, last, offset, size)
+	if err != nil {
+		return nil, err
+	}
+	return struct {
+		io.Reader
+		io.Closer
+	}{bufio.NewReaderSize(file, 32<<10), file}, nil
+}
+
+// Merge compacts consecutive files at [Dir.FilePath] into a new one there.
+func (d Dir) Merge(ctx context.Context, files []catalog.File) (catalog.File, error) {
+	merged := catalog.File{Epoch: files[0].Epoch, Min: files[0].Min, Max: files[len(files)-1].Max}
+	var inputs []io.Reader
+	for _, f := range files {
+		input, err := os.Open(d.FilePath(f))
+		if err != nil {
+			return merged, err
+		}
+		defer input.Close()
+		inputs = append(inputs, bufio.NewReader(input))
+	}
+	output, err := os.Create(d.FilePath(merged))
+	if err != nil {
+		return merged, err
+	}
+	defer output.Close()
+	unbind := context.AfterFunc(ctx, func() { _ = output.Close() }) // the compactor ignores its context
+	defer unbind()
+	if err := compact(ctx, output, inputs); err != nil {
+		return merged, errors.Join(err, os.Remove(output.Name()))
+	}
+	merged.Size, err = output.Seek(0, io.SeekCurrent)
+	return merged, err
+}
+
+func compact(ctx context.Context, output io.Writer, inputs []io.Reader) error {
+	buffer := bufio.NewWriterSize(output, 64<<10)
+	compactor, err := ltx.NewCompactor(buffer, inputs)
+	if err != nil {
+		return err
+	}
+	compactor.HeaderFlags = ltx.HeaderFlagNoChecksum // of the whole database, as in Litestream; the file has its own
+	if err := compactor.Compact(ctx); err != nil {
+		return err
+	}
+	return buffer.Flush()
+}

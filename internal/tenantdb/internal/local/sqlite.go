@@ -1,0 +1,126 @@
+package local
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"fmt"
+	"net/url"
+	"os"
+	"time"
+
+	"modernc.org/sqlite"
+	sqlite3 "modernc.org/sqlite/lib"
+
+	"github.com/leasenode/leasenode/internal/base/atomicfile"
+)
+
+// busyTimeout is how long one attempt waits for a lock of the application.
+const busyTimeout = 250 * time.Millisecond
+
+// connect returns a single connection, so a transaction lasts until it is closed. It does not sync, because no
+// copy is used after a crash.
+func connect(path string) *sql.DB {
+	return connectWith(path, "_pragma=synchronous(OFF)")
+}
+
+func connectWith(path, options string) *sql.DB {
+	name := fmt.Sprintf("file:%s?_pragma=busy_timeout(%d)&%s", url.PathEscape(path), busyTimeout.Milliseconds(), options)
+	db, _ := sql.Open("sqlite", name) // the first statement reports errors
+	db.SetMaxOpenConns(1)
+	return db
+}
+
+func hasCode(err error, primary int) bool {
+	failure, ok := errors.AsType[*sqlite.Error](err)
+	return ok && failure.Code()&0xff == primary
+}
+
+func isBusy(err error) bool { return hasCode(err, sqlite3.SQLITE_BUSY) }
+
+// whileBusy repeats attempt until it gets its locks, or ctx ends.
+func whileBusy(ctx context.Context, attempt func() error) error {
+	for {
+		err := attempt()
+		if !isBusy(err) || ctx.Err() != nil {
+			return err
+		}
+		time.Sleep(time.Millisecond) // SQLite does not wait for every kind of lock
+	}
+}
+
+// Load copies a database into the directory, including the commits in its WAL, and checks it.
+func (d Dir) Load(ctx context.Context, path string) error {
+	info, err := os.Stat(path)
+	if err != nil {
+		return err
+	}
+	if info.Size() == 0 { // SQLite would accept it, but it is probably a failed download
+		return fmt.Errorf("%s is empty", path)
+	}
+	err = d.backUp(ctx, path)
+	if err == nil {
+		err = d.check(ctx)
+	}
+	if err != nil {
+		return fmt.Errorf("read %s: %w", path, err)
+	}
+	return nil
+}
+
+// backUp uses the backup API. VACUUM INTO would change row IDs, and need the application's collations.
+func (d Dir) backUp(ctx context.Context, path string) error {
+	source := connectWith(path, "mode=ro")
+	defer source.Close()
+	conn, err := source.Conn(ctx)
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	type backupSource interface {
+		NewBackup(path string) (*sqlite.Backup, error)
+	}
+	return conn.Raw(func(conn any) error {
+		backup, err := conn.(backupSource).NewBackup(d.Path())
+		if err != nil {
+			return err
+		}
+		if _, err := backup.Step(-1); err != nil {
+			_ = backup.Finish() // it repeats the error
+			return err
+		}
+		return backup.Finish()
+	})
+}
+
+func (d Dir) check(ctx context.Context) error {
+	db := connect(d.Path())
+	defer db.Close()
+	var result string
+	err := db.QueryRowContext(ctx, "PRAGMA quick_check(1)").Scan(&result)
+	switch {
+	case hasCode(err, sqlite3.SQLITE_ERROR): // the check needs an extension of the application
+		return nil
+	case err == nil && result != "ok":
+		return fmt.Errorf("the database is corrupt: %q", result)
+	default:
+		return err
+	}
+}
+
+// Save moves the database to a path next to the directory, as a single file without Litestream's tables.
+func (d Dir) Save(ctx context.Context, path string) error {
+	db := connect(d.Path())
+	_, err := db.ExecContext(ctx, `
+		PRAGMA journal_mode = DELETE;
+		DROP TABLE IF EXISTS _litestream_seq;
+		DROP TABLE IF EXISTS _litestream_lock`)
+	if err := errors.Join(err, db.Close(), os.Chmod(d.Path(), 0o600)); err != nil {
+		return err
+	}
+	file, err := os.OpenFile(d.Path(), os.O_WRONLY, 0)
+	if err != nil {
+		return err
+	}
+	return atomicfile.Commit(file, path)
+}

@@ -1,0 +1,91 @@
+package local
+
+import (
+	"bytes"
+	"encoding/binary"
+	"errors"
+	"io/fs"
+	"os"
+)
+
+// The WAL index is the "-shm" file that all connections share. Different versions of SQLite can use it at the
+// same time, so its format is stable: https://sqlite.org/walformat.html#the_wal_index_file_format.
+const (
+	headerBytes             = 96 // two copies
+	pageSizeOffset          = 14
+	framesOffset            = 16
+	pagesOffset             = 20
+	backfillAttemptedOffset = 128
+	blockBytes              = 32 << 10 // the second half of each block is a hash table
+)
+
+// State changes with every commit, before any connection can see that commit.
+//
+// It is the header of the WAL index. PRAGMA data_version compares the same bytes, but needs a connection and
+// several locks, which is too much for every response and for thousands of idle databases.
+type State [headerBytes]byte
+
+// State returns the current state.
+func (c *Copy) State() (s State, err error) {
+	_, err = c.index.ReadAt(s[:], 0)
+	return s, err
+}
+
+// WALFrames returns the number of pages that the WAL holds.
+func (s State) WALFrames() int { return int(binary.NativeEndian.Uint32(s[framesOffset:])) }
+
+// DatabaseBytes returns the size of the database.
+func (s State) DatabaseBytes() int64 {
+	pageSize := int64(binary.NativeEndian.Uint16(s[pageSizeOffset:]))
+	if pageSize == 1 {
+		pageSize = 1 << 16
+	}
+	return pageSize * int64(binary.NativeEndian.Uint32(s[pagesOffset:]))
+}
+
+// hasBegunCheckpoint reports whether any connection has tried to copy the current WAL to the database.
+func (c *Copy) hasBegunCheckpoint() bool {
+	var frames [4]byte
+	_, _ = c.index.ReadAt(frames[:], backfillAttemptedOffset)
+	return frames != [4]byte{}
+}
+
+// invalidate makes every connection to a database fail. SQLite would accept writes to a deleted file.
+//
+// Without the three headers, the next transaction finds that the file is not a database. A transaction in
+// progress does not read them again, but it cannot add its frames to a hash table that is full. Truncating the
+// files instead would crash an application that has mapped them.
+func invalidate(dir Dir) error {
+	var failures []error
+	for _, path := range []string{dir.walPath(), dir.Path(), dir.indexPath()} {
+		file, err := os.OpenFile(path, os.O_WRONLY, 0)
+		if errors.Is(err, fs.ErrNotExist) {
+			continue
+		}
+		if err != nil {
+			return err
+		}
+		defer file.Close() // only at the end, because it drops the locks
+		if path == dir.indexPath() {
+			failures = append(failures, fillHashTables(file))
+		}
+		_, err = file.WriteAt(make([]byte, headerBytes), 0)
+		failures = append(failures, err)
+	}
+	return errors.Join(failures...)
+}
+
+func fillHashTables(index *os.File) error {
+	info, err := index.Stat()
+	if err != nil {
+		return err
+	}
+	slot := binary.NativeEndian.AppendUint16(nil, 1)
+	table := bytes.Repeat(slot, blockBytes/2/len(slot))
+	for offset := int64(blockBytes / 2); offset < info.Size(); offset += blockBytes {
+		if _, err := index.WriteAt(table, offset); err != nil {
+			return err
+		}
+	}
+	return nil
+}

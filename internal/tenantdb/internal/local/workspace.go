@@ -1,0 +1,109 @@
+package local
+
+import (
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"runtime"
+	"strings"
+	"sync"
+
+	"github.com/gofrs/flock"
+)
+
+const workspacePrefix = "leasenode-sqlite-"
+
+// Workspace is the directory with all copies of one process. It is safe for concurrent use.
+type Workspace struct {
+	mu   sync.Mutex
+	path string
+	// lock tells other processes, and systemd-tmpfiles, that the directory is in use.
+	lock *flock.Flock
+	dirs int
+}
+
+// NewWorkspace creates a workspace in parent. It first invalidates and deletes the copies that dead processes
+// have left there, because an application can outlive its proxy.
+func NewWorkspace(parent string) (*Workspace, error) {
+	if runtime.GOOS == "windows" {
+		return nil, fmt.Errorf("%w on Windows", errors.ErrUnsupported)
+	}
+	parent, err := filepath.Abs(parent)
+	if err != nil {
+		return nil, err
+	}
+	if strings.ContainsAny(parent, "%?#") { // Litestream uses the path as a URI
+		return nil, fmt.Errorf("%s contains %%, ? or #", parent)
+	}
+	if err := removeAbandoned(parent); err != nil {
+		return nil, err
+	}
+	w := new(Workspace)
+	return w, w.create(parent)
+}
+
+// create names the directory only when it is locked, so that it never looks abandoned.
+func (w *Workspace) create(parent string) error {
+	unnamed, err := os.MkdirTemp(parent, "."+workspacePrefix)
+	if err != nil {
+		return err
+	}
+	w.path = filepath.Join(parent, workspacePrefix+rand.Text()[:12])
+	w.lock = directoryLock(unnamed)
+	if err := w.lock.Lock(); err != nil {
+		return errors.Join(err, os.Remove(unnamed))
+	}
+	return os.Rename(unnamed, w.path)
+}
+
+func directoryLock(path string) *flock.Flock { return flock.New(path, flock.SetFlag(os.O_RDONLY)) }
+
+func removeAbandoned(parent string) error {
+	entries, err := os.ReadDir(parent)
+	if err != nil {
+		return err
+	}
+	for _, entry := range entries {
+		if !strings.HasPrefix(entry.Name(), workspacePrefix) || !isOwnDirectory(entry) {
+			continue
+		}
+		path := filepath.Join(parent, entry.Name())
+		other := &Workspace{path: path, lock: directoryLock(path)}
+		abandoned, _ := other.lock.TryLock()
+		if abandoned {
+			err = errors.Join(err, other.Close())
+		}
+	}
+	return err
+}
+
+// NewDir creates a directory with a path that was never used.
+func (w *Workspace) NewDir() (Dir, error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if _, err := os.Stat(w.path); errors.Is(err, os.ErrNotExist) { // something has cleaned up temporary files
+		_ = w.lock.Close()
+		if err := w.create(filepath.Dir(w.path)); err != nil {
+			return "", err
+		}
+	}
+	w.dirs++
+	path := filepath.Join(w.path, fmt.Sprint(w.dirs))
+	return Dir(path), os.Mkdir(path, 0o700)
+}
+
+// Close invalidates the remaining copies, and deletes the workspace.
+func (w *Workspace) Close() error {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	defer w.lock.Close()
+	entries, _ := os.ReadDir(w.path)
+	for _, entry := range entries {
+		if err := invalidate(Dir(filepath.Join(w.path, entry.Name()))); err != nil {
+			return err
+		}
+	}
+	return os.RemoveAll(w.path)
+}

@@ -1,0 +1,59 @@
+// Package objects stores named objects in a directory or in S3.
+//
+// Litestream's own clients cannot list across prefixes, and each has a connection pool and credentials of
+// its own. A proxy has thousands of prefixes, so it shares one of these instead.
+package objects
+
+import (
+	"context"
+	"errors"
+	"io"
+	"strings"
+	"time"
+)
+
+// Manifest is the object that every store has. Its absence distinguishes a missing store from an empty one.
+const Manifest = "leasenode.json"
+
+var (
+	// ErrNotFound means that an object does not exist.
+	ErrNotFound = errors.New("no such object")
+	// ErrMissingStore means that the store has no [Manifest].
+	ErrMissingStore = errors.New("the store is missing; mount it, or correct --sqlite")
+	// ErrUnavailable means that the store has not responded, or is overloaded.
+	ErrUnavailable = errors.New("the store is unavailable")
+)
+
+// Object is an entry of a listing.
+type Object struct {
+	Name string
+	Size int64
+	Time time.Time
+}
+
+// Store holds objects whose names are slash-separated paths. It is safe for concurrent use, also by several
+// processes. After an error, a Put or a Delete may still take effect at any later time.
+type Store interface {
+	// Put stores an object atomically. When it returns nil, the object is durable, and every client sees it.
+	Put(ctx context.Context, name string, content *io.SectionReader) error
+	// Get opens a durable object. If there is none, it returns [ErrNotFound], or [ErrMissingStore] for the [Manifest].
+	Get(ctx context.Context, name string) (io.ReadCloser, error)
+	// List visits the objects under a directory, those of one subdirectory after another. It includes every
+	// object that exists throughout the call.
+	List(ctx context.Context, dir string, visit func(Object)) error
+	// Delete deletes objects in any order. They need not exist.
+	Delete(ctx context.Context, names []string) error
+	// LevelDir returns the directory in which Litestream expects the files of a compaction level.
+	LevelDir(level int) string
+	// Close closes idle connections.
+	Close()
+}
+
+// Open returns the store at a location, which is s3://BUCKET/PREFIX or a directory. It sends no request. A
+// request to S3 is repeated or fails if it makes no progress for stallTimeout.
+func Open(ctx context.Context, location string, stallTimeout time.Duration) (Store, error) {
+	if strings.Contains(location, "://") {
+		return openBucket(ctx, location, stallTimeout)
+	}
+	return openDirectory(location)
+}

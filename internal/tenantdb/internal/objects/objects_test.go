@@ -1,0 +1,154 @@
+package objects_test
+
+import (
+	"bytes"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/leasenode/leasenode/internal/tenantdb/internal/objects"
+	"github.com/leasenode/leasenode/internal/test/seaweed"
+)
+
+type store struct {
+	objects.Store
+	t *testing.T
+}
+
+func open(t *testing.T, location string, stallTimeout time.Duration) store {
+	s, err := objects.Open(t.Context(), location, stallTimeout)
+	require.NoError(t, err)
+	t.Cleanup(s.Close)
+	return store{s, t}
+}
+
+func (s store) put(name string, content []byte) error {
+	return s.Put(s.t.Context(), name, io.NewSectionReader(bytes.NewReader(content), 0, int64(len(content))))
+}
+
+func (s store) get(name string) ([]byte, error) {
+	content, err := s.Get(s.t.Context(), name)
+	if err != nil {
+		return nil, err
+	}
+	defer content.Close()
+	return io.ReadAll(content)
+}
+
+func (s store) list(dir string) (names []string) {
+	require.NoError(s.t, s.List(s.t.Context(), dir, func(o objects.Object) { names = append(names, o.Name) }))
+	return names
+}
+
+func (s store) checkContract(count int, content []byte) {
+	t := s.t
+	_, err := s.get(objects.Manifest)
+	require.ErrorIs(t, err, objects.ErrMissingStore)
+	require.NoError(t, s.put(objects.Manifest, content))
+	stored, err := s.get(objects.Manifest)
+	require.NoError(t, err)
+	require.True(t, bytes.Equal(content, stored))
+
+	const dir = "data/a%2Fb+c@d&e=f:$~!0" // every character that a key can have
+	var names []string
+	for i := range count {
+		names = append(names, fmt.Sprintf("%s/%d/%d", dir, i%3, i))
+		require.NoError(t, s.put(names[i], nil))
+	}
+	require.NoError(t, s.put(dir+"1/other", nil))
+	require.ElementsMatch(t, names, s.list(dir))
+	require.NoError(t, s.Delete(t.Context(), append(names, "data/absent")))
+	require.Empty(t, s.list(dir))
+	require.Equal(t, []string{dir + "1/other"}, s.list("data"))
+	_, err = s.get(names[0])
+	require.ErrorIs(t, err, objects.ErrNotFound)
+}
+
+func TestDirectoryMeetsTheContract(t *testing.T) {
+	open(t, filepath.Join(t.TempDir(), "new", "store"), time.Minute).checkContract(5, []byte("content"))
+}
+
+// serveS3 makes handler the endpoint, with a certificate from a private CA.
+func serveS3(t *testing.T, handler http.HandlerFunc) {
+	server := httptest.NewUnstartedServer(handler)
+	server.EnableHTTP2 = true
+	server.StartTLS()
+	t.Cleanup(server.Close)
+	bundle := filepath.Join(t.TempDir(), "ca.pem")
+	require.NoError(t, os.WriteFile(bundle, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw}), 0o600))
+	for _, variable := range new(seaweed.Server).Env(server.URL) {
+		name, value, _ := strings.Cut(variable, "=")
+		t.Setenv(name, value)
+	}
+	t.Setenv("AWS_CA_BUNDLE", bundle)
+}
+
+func TestBucketMeetsTheContract(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts SeaweedFS")
+	}
+	server, err := seaweed.Start(t.Context(), t.TempDir())
+	if errors.Is(err, exec.ErrNotFound) {
+		t.Skip(err)
+	}
+	require.NoError(t, err)
+	t.Cleanup(server.Stop)
+	target, _ := url.Parse(server.URL)
+	var rejectBatches atomic.Bool
+	var parts atomic.Int64
+	serveS3(t, func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Query().Has("partNumber") {
+			parts.Add(1)
+		}
+		if r.URL.Query().Has("delete") && rejectBatches.Load() {
+			w.WriteHeader(http.StatusNotImplemented)
+			return
+		}
+		httputil.NewSingleHostReverseProxy(target).ServeHTTP(w, r)
+	})
+	open(t, "s3://"+server.Bucket+"/large/", time.Minute).checkContract(1100, bytes.Repeat([]byte("content"), 10<<20))
+	require.Greater(t, parts.Load(), int64(1))
+	rejectBatches.Store(true)
+	open(t, "s3://"+server.Bucket, time.Minute).checkContract(5, []byte("content"))
+}
+
+func TestBucketDistrustsOddResponses(t *testing.T) {
+	serveS3(t, func(w http.ResponseWriter, r *http.Request) {
+		switch r.URL.Path {
+		case "/bucket/redirected":
+			http.Redirect(w, r, "/login", http.StatusFound)
+		case "/bucket/denied":
+			w.WriteHeader(http.StatusForbidden)
+		case "/bucket/stalled":
+			<-r.Context().Done()
+		}
+	})
+	s := open(t, "s3://bucket", time.Minute)
+	require.NoError(t, s.put("accepted", nil))
+	require.ErrorContains(t, s.put("redirected", nil), "302")
+	require.NotErrorIs(t, s.put("denied", nil), objects.ErrUnavailable)
+	require.Error(t, s.List(t.Context(), "data", nil), "an empty body is not an empty listing")
+	require.ErrorIs(t, open(t, "s3://bucket", 50*time.Millisecond).put("stalled", nil), objects.ErrUnavailable)
+}
+
+func TestOpenRejectsOtherURLs(t *testing.T) {
+	for _, location := range []string{"gs://bucket", "s3://", "s3://id:secret@bucket", "s3://host:9000/bucket", "s3://bucket?endpoint=x"} {
+		_, err := objects.Open(t.Context(), location, time.Minute)
+		require.ErrorContains(t, err, "AWS_ENDPOINT_URL")
+		require.NotContains(t, err.Error(), "secret")
+	}
+}

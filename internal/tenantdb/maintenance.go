@@ -1,0 +1,74 @@
+package tenantdb
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"time"
+
+	"github.com/leasenode/leasenode/internal/base/wakeup"
+	"github.com/leasenode/leasenode/internal/tenantdb/internal/catalog"
+)
+
+// maintenanceRetryDelay follows a failure that no client is waiting for.
+const maintenanceRetryDelay = 10 * time.Second
+
+// maintenanceLoop keeps the objects of an open database few and small, without delaying its uploads.
+func (d *Database) maintenanceLoop() {
+	for await(d.usable, d.maintenanceDue) {
+		err := errors.Join(d.compact(), d.collectGarbage())
+		if err == nil {
+			continue
+		}
+		if d.lease.Held() {
+			d.reportFailure(err)
+		}
+		sleep(d.usable, maintenanceRetryDelay)
+		wakeup.Signal(d.maintenanceDue)
+	}
+}
+
+func (d *Database) compactionLocked() []catalog.File {
+	return catalog.Compaction(d.chain, d.stored.DatabaseBytes())
+}
+
+func (d *Database) compact() error {
+	d.mu.Lock()
+	inputs := slices.Clone(d.compactionLocked())
+	d.mu.Unlock()
+	if inputs == nil {
+		return nil
+	}
+	merged, err := d.copy.Merge(d.usable, inputs)
+	if err == nil {
+		err = d.store(merged)
+	}
+	if err != nil {
+		return fmt.Errorf("compact: %w", err)
+	}
+	for _, f := range inputs {
+		_ = os.Remove(d.copy.FilePath(f)) // at the latest, it is deleted with the copy
+	}
+	wakeup.Signal(d.maintenanceDue) // more may have piled up
+	return nil
+}
+
+// collectGarbage makes no request unless there is garbage.
+func (d *Database) collectGarbage() error {
+	config := &d.manager.config
+	d.mu.Lock()
+	objects := d.objects // others only append
+	d.mu.Unlock()
+	garbage, due := objects.garbage(config.Clock.Wall(), config.Retention)
+	if !due {
+		return nil
+	}
+	if err := d.tenant.delete(d.usable, d.lease, garbage); err != nil {
+		return fmt.Errorf("delete garbage: %w", err)
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.objects = listing{Catalog: d.objects.Without(garbage.Catalog)}
+	return nil
+}

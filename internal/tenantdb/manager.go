@@ -1,0 +1,197 @@
+package tenantdb
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/semaphore"
+
+	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/internal/tenantdb/internal/local"
+	"github.com/leasenode/leasenode/lease"
+)
+
+const (
+	// pollInterval leaves most of a second to store a commit that no response waits for.
+	pollInterval = 400 * time.Millisecond
+	// maxTransitions limits the databases that are being opened, and those that are being closed. Each needs
+	// additional file descriptors.
+	maxTransitions = 64
+)
+
+// Config configures a [Manager].
+type Config struct {
+	// Store must be registered.
+	Store   *Store
+	Cluster Cluster
+	// TempDir is where the local copies are.
+	TempDir string
+	// Retention is how long a version can be exported after it was replaced.
+	Retention time.Duration
+	// Timeout limits the wait for an upload. The upload itself continues.
+	Timeout time.Duration
+	Metrics *Metrics
+	// Clock measures durations, and the age of history. No decision about the current version reads it.
+	Clock lease.Clock
+	// Log must not block.
+	Log *slog.Logger
+}
+
+// Manager opens the databases of one process, and cleans up the store. It is safe for concurrent use.
+type Manager struct {
+	config           Config
+	workspace        *local.Workspace
+	opening, closing *semaphore.Weighted
+	forgotten        forgotten
+	stop             context.CancelFunc
+	tasks            sync.WaitGroup
+
+	mu   sync.Mutex
+	open map[*Database]struct{}
+}
+
+// MaxOpen returns how many open databases leave a quarter of the process's file descriptors for other uses.
+func MaxOpen() int { return max(1, local.MaxDescriptors()/4*3/local.Descriptors) }
+
+// NewManager returns a running manager. The caller must call Close.
+func NewManager(c Config) (*Manager, error) {
+	workspace, err := local.NewWorkspace(c.TempDir)
+	if err != nil {
+		return nil, fmt.Errorf("create the directory for local copies, which TMPDIR selects: %w", err)
+	}
+	ctx, stop := context.WithCancel(context.Background())
+	m := &Manager{
+		config: c, workspace: workspace, stop: stop, open: map[*Database]struct{}{},
+		opening: semaphore.NewWeighted(maxTransitions), closing: semaphore.NewWeighted(maxTransitions),
+		forgotten: forgotten{floors: map[string]uint64{}, wake: make(chan struct{}, 1)},
+	}
+	m.tasks.Go(func() { m.pollLoop(ctx) })
+	m.tasks.Go(func() { m.watchLoop(ctx) })
+	m.tasks.Go(func() { m.eraseLoop(ctx) })
+	m.tasks.Go(func() { m.cleanupLoop(ctx) })
+	return m, nil
+}
+
+// Open restores or creates the database of a lease. It may be called only once for each epoch, and takes as long
+// as the download makes progress. [ErrCorrupt] and [ErrForeign] would occur on every replica.
+func (m *Manager) Open(ctx context.Context, held *holder.Lease) (*Database, error) {
+	began := m.config.Clock.Monotonic()
+	d, err := m.restore(ctx, held)
+	if err != nil {
+		if ctx.Err() == nil {
+			m.config.Metrics.restoreFailures.Inc()
+		}
+		return nil, fmt.Errorf("restore %s: %w", held.Key(), err)
+	}
+	duration := m.config.Clock.Monotonic() - began
+	m.config.Metrics.restores.Observe(duration.Seconds())
+	level := slog.LevelDebug
+	if duration >= time.Second {
+		level = slog.LevelInfo
+	}
+	d.log.Log(ctx, level, "restored the database", "bytes", d.stored.DatabaseBytes(), "duration", duration)
+	d.start()
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.open[d] = struct{}{}
+	m.config.Metrics.databases.Inc()
+	return d, nil
+}
+
+func (m *Manager) restore(ctx context.Context, held *holder.Lease) (*Database, error) {
+	if err := m.opening.Acquire(ctx, 1); err != nil {
+		return nil, err
+	}
+	defer m.opening.Release(1)
+	dir, err := m.workspace.NewDir()
+	if err != nil {
+		return nil, err
+	}
+	d := newDatabase(m, held)
+	err = withRelisting(func() (err error) {
+		d.objects, err = d.tenant.listFor(ctx, held)
+		if err != nil {
+			return err
+		}
+		return d.tenant.restore(ctx, d.objects.Catalog, d.objects.Head(), dir)
+	})
+	if err == nil {
+		err = d.markHead(ctx)
+	}
+	if lost := held.Check(); lost != nil { // the successor may have deleted what seemed to be missing
+		err = lost
+	}
+	if err != nil {
+		return nil, errors.Join(err, dir.Remove())
+	}
+	return d, d.openCopy(dir)
+}
+
+func (m *Manager) remove(d *Database) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	delete(m.open, d)
+	m.config.Metrics.databases.Dec()
+}
+
+func (m *Manager) databases() []*Database {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return slices.Collect(maps.Keys(m.open))
+}
+
+// pollLoop starts the upload of commits that no response waits for.
+func (m *Manager) pollLoop(ctx context.Context) {
+	for sleep(ctx, pollInterval) {
+		for _, d := range m.databases() {
+			d.pendingUpload()
+		}
+	}
+}
+
+// Flush waits until the commits of all open databases are stored, or returns [ErrNotStored] after the timeout.
+func (m *Manager) Flush(ctx context.Context) error {
+	ctx, cancel := context.WithTimeoutCause(ctx, m.config.Timeout, ErrNotStored)
+	defer cancel()
+	var barriers []Barrier
+	for _, d := range m.databases() {
+		barriers = append(barriers, d.Barrier())
+	}
+	for _, b := range barriers {
+		if err := b.Wait(ctx); err != nil && b.database.usable.Err() == nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Close closes the databases that are still open, without waiting for transactions, and deletes all local files.
+func (m *Manager) Close() error {
+	now, cancel := context.WithCancel(context.Background())
+	cancel()
+	for _, d := range m.databases() {
+		m.tasks.Go(func() { _ = d.Close(now) }) // logged
+	}
+	m.stop()
+	m.tasks.Wait()
+	return m.workspace.Close()
+}
+
+// await reports whether c was ready before ctx ended.
+func await[T any](ctx context.Context, c <-chan T) bool {
+	select {
+	case <-c:
+		return ctx.Err() == nil
+	case <-ctx.Done():
+		return false
+	}
+}
+
+// sleep reports whether d has passed before ctx ended.
+func sleep(ctx context.Context, d time.Duration) bool { return await(ctx, time.After(d)) }

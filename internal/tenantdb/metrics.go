@@ -1,0 +1,43 @@
+package tenantdb
+
+import (
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promauto"
+)
+
+// Metrics describes all databases of a process together.
+type Metrics struct {
+	databases                       prometheus.Gauge
+	waits, restores                 prometheus.Histogram
+	uploadFailures, restoreFailures prometheus.Counter
+}
+
+// NewMetrics registers the metrics with r, unless r is nil.
+func NewMetrics(r prometheus.Registerer) *Metrics {
+	factory := promauto.With(r)
+	seconds := []float64{.001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10, 30, 60, 300}
+	return &Metrics{
+		databases: factory.NewGauge(prometheus.GaugeOpts{
+			Name: "leasenode_proxy_sqlite_databases",
+			Help: "Databases that are open.",
+		}),
+		waits: factory.NewHistogram(prometheus.HistogramOpts{
+			Name:    "leasenode_proxy_sqlite_wait_seconds",
+			Help:    "Time that output has waited for commits to be stored, if it had to wait.",
+			Buckets: seconds,
+		}),
+		restores: factory.NewHistogram(prometheus.HistogramOpts{
+			Name:    "leasenode_proxy_sqlite_restore_seconds",
+			Help:    "Time to restore or create the database of a starting key.",
+			Buckets: seconds,
+		}),
+		uploadFailures: factory.NewCounter(prometheus.CounterOpts{
+			Name: "leasenode_proxy_sqlite_upload_failures_total",
+			Help: "Failed attempts to upload, compact or delete, because of the store or the local disk.",
+		}),
+		restoreFailures: factory.NewCounter(prometheus.CounterOpts{
+			Name: "leasenode_proxy_sqlite_restore_failures_total",
+			Help: "Starts of a key that have failed because its database could not be restored.",
+		}),
+	}
+}

@@ -1,0 +1,235 @@
+//go:build unix
+
+package tenantdb
+
+import (
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/benbjohnson/litestream"
+	"github.com/benbjohnson/litestream/file"
+	"github.com/stretchr/testify/require"
+
+	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/lease/leasetest"
+)
+
+func TestMissingObjectFailsOnlyItsTenant(t *testing.T) {
+	s := newService(t)
+	r := s.replica()
+	r.start(acme).write("a").stop()
+	o := r.start(acme).write("b", "c", "d")
+	o.stop()
+	epoch := o.tenant.replicaDir(2)
+	paths, _ := s.files(epoch)
+	require.Len(t, paths, 3)
+	away := filepath.Join(t.TempDir(), "away")
+	for _, path := range append(paths, filepath.Join(s.dir, epoch), filepath.Join(s.dir, epoch, "..")) {
+		require.NoError(t, os.Rename(path, away))
+		require.ErrorIs(t, r.startError(acme), ErrCorrupt, path)
+		_, err := s.export(time.Time{})
+		require.ErrorIs(t, err, ErrCorrupt, path)
+		r.start("notes/other").write("x").stop()
+		require.NoError(t, os.Rename(away, path))
+	}
+	require.Equal(t, "abcd", r.start(acme).notes())
+}
+
+func TestMissingEpochIsNoticedAfterACrash(t *testing.T) {
+	r := newService(t).replica()
+	r.start(acme).write("a")
+	require.NoError(t, os.RemoveAll(filepath.Join(r.dir, dataDir)))
+	require.ErrorIs(t, r.startError(acme), ErrCorrupt)
+}
+
+func TestCorruptObjectIsNeverRestored(t *testing.T) {
+	s := newService(t)
+	r := s.replica()
+	r.start(acme).write("a", "b").stop()
+	paths, _ := s.files(dataDir)
+	intact, err := os.ReadFile(paths[0])
+	require.NoError(t, err)
+	older, err := os.ReadFile(paths[1])
+	require.NoError(t, err)
+	corruptions := [][]byte{nil, older}
+	for i := len(intact) - 40; i < len(intact); i++ {
+		flipped := slices.Clone(intact)
+		flipped[i] ^= 1
+		corruptions = append(corruptions, intact[:i], flipped)
+	}
+	for i, content := range corruptions {
+		require.NoError(t, os.WriteFile(paths[0], content, 0o600))
+		require.ErrorIs(t, r.startError(acme), ErrCorrupt, "corruption %d", i)
+	}
+	notes, err := s.export(time.Now())
+	require.NoError(t, err)
+	require.Equal(t, "a", notes, "an operator can get the last intact version")
+}
+
+func TestMissingMountIsNotAnEmptyStore(t *testing.T) {
+	s := newService(t)
+	r := s.replica(func(c *Config) { c.Timeout = 200 * time.Millisecond })
+	o := r.start(acme)
+	mount := s.unmount()
+	o.commit("a")
+	require.ErrorIs(t, o.Barrier().Wait(t.Context()), ErrNotStored)
+	require.ErrorIs(t, r.startError("notes/other"), ErrMissingStore)
+	require.ErrorIs(t, s.store(Location{s.dir, "notes"}).Register(t.Context(), s.cluster), ErrMissingStore)
+	mount()
+	s.await("the commit is stored", o.Barrier().Passed)
+}
+
+func TestRegistrationAllowsOneStorePerService(t *testing.T) {
+	s := newService(t)
+	results := make(chan error)
+	for range 2 {
+		store := s.store(Location{t.TempDir(), "notes"})
+		go func() { results <- store.Register(t.Context(), s.cluster) }()
+	}
+	require.NotEqual(t, <-results == nil, <-results == nil, "exactly one of two directories is accepted")
+
+	other := s.store(Location{s.dir, "notes"})
+	require.NoError(t, other.Register(t.Context(), leasetest.NewMemory(lease.NewSystemClock())))
+	require.ErrorIs(t, other.Register(t.Context(), s.cluster), ErrMissingStore)
+	require.ErrorContains(t, s.store(Location{s.dir, "blog"}).Register(t.Context(), s.cluster), `belongs to the service "notes"`)
+}
+
+func TestForgetErasesOpenAndIdleTenants(t *testing.T) {
+	s := newService(t)
+	awaitEmpty := func() {
+		s.await("only the manifest is left", func() bool {
+			paths, _ := s.files("")
+			return len(paths) == 1
+		})
+	}
+	r := s.replica()
+	o := r.start(acme).write("a")
+	require.NoError(t, o.lease.Forget(t.Context()))
+	require.ErrorIs(t, o.Barrier().Wait(t.Context()), ErrNotStored)
+	o.stop()
+	awaitEmpty()
+
+	r.start(acme).write("b").stop()
+	r.Manager.stop() // no proxy sees the next forget
+	r.tasks.Wait()
+	require.NoError(t, s.acquire(acme).Forget(t.Context()))
+	o = r.start(acme)
+	require.Empty(t, o.notes())
+	require.NoError(t, o.lease.Forget(t.Context()))
+	r = s.replica()
+	awaitEmpty()
+
+	require.NoError(t, r.config.Store.putBytes(t.Context(), o.tenant.replicaDir(1)+"/late.tmp", nil))
+	require.NoError(t, r.cleanUp(t.Context()))
+	awaitEmpty()
+}
+
+func TestCleanupExpiresTheHistoryOfIdleTenants(t *testing.T) {
+	s := newService(t)
+	clock := leasetest.NewManualClock(time.Now())
+	r := s.replica(func(c *Config) { c.Clock = clock })
+	r.start("notes/open").write("a").stop()
+	r.start("notes/open").write("b")
+	r.start(acme).write("a").stop()
+	o := r.start(acme).write("b")
+	o.stop()
+	require.NoError(t, r.config.Store.putBytes(t.Context(), o.tenant.replicaDir(1)+"/crashed.tmp", nil))
+	for _, want := range []int{4, 2} {
+		require.NoError(t, r.cleanUp(t.Context()))
+		s.await("the garbage is deleted", func() bool {
+			paths, _ := s.files(dataDir)
+			return len(paths) == want
+		})
+		clock.Advance(2 * time.Hour)
+	}
+	require.Equal(t, "ab", r.start(acme).notes())
+}
+
+// instant returns a time that no upload shares, at the resolution of LTX files.
+func (s *service) instant() time.Time {
+	now := time.Now()
+	s.await("the next millisecond", func() bool { return time.Now().UnixMilli() > now.UnixMilli() })
+	return now
+}
+
+func TestExportFindsEarlierVersionsAcrossMovesAndImports(t *testing.T) {
+	s := newService(t)
+	r := s.replica()
+	beginning := s.instant()
+	times := map[string]time.Time{}
+	for range 2 {
+		o := r.start(acme)
+		for range 2 {
+			notes := o.write("a").notes()
+			times[notes] = s.instant()
+		}
+	}
+	path := filepath.Join(t.TempDir(), "in use %41.db")
+	source := connect(t, path)
+	source.exec("PRAGMA page_size = 65536; PRAGMA journal_mode = WAL")
+	source.commit("imported")
+	snapshot, err := NewSnapshot(t.Context(), path)
+	require.NoError(t, err)
+	defer snapshot.Close()
+	require.NoError(t, r.config.Store.Import(t.Context(), s.acquire(acme), snapshot))
+	times["imported"] = s.instant()
+	r.start(acme).write("!")
+	times["imported!"] = time.Time{}
+
+	for want, at := range times {
+		notes, err := s.export(at)
+		require.NoError(t, err)
+		require.Equal(t, want, notes)
+	}
+	_, err = s.export(beginning)
+	require.ErrorContains(t, err, "the oldest retained version")
+}
+
+func TestImportRejectsWhatIsNotADatabase(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "db")
+	c := connect(t, path)
+	c.commit("a")
+	corrupt, err := os.ReadFile(path)
+	require.NoError(t, err)
+	clear(corrupt[4096:])
+	for _, content := range [][]byte{nil, []byte("CREATE TABLE notes (body)"), corrupt} {
+		require.NoError(t, os.WriteFile(path, content, 0o600))
+		_, err := NewSnapshot(t.Context(), path)
+		require.ErrorContains(t, err, path)
+	}
+}
+
+func TestExportIsOrdinaryAndLitestreamReadsTheStore(t *testing.T) {
+	r := newService(t).replica(withoutHistory)
+	o := r.start(acme)
+	o.exec("CREATE TABLE large AS SELECT randomblob(100000)")
+	o.write(slices.Repeat([]string{"a"}, 40)...)
+	r.await("the uploads are compacted", func() bool {
+		paths, _ := r.files(dataDir)
+		return len(paths) < 12
+	})
+	o.stop()
+	request := ExportRequest{Key: acme, Path: filepath.Join(t.TempDir(), "export.db")}
+	result, err := r.config.Store.Export(t.Context(), request)
+	require.NoError(t, err)
+	exported := connect(t, request.Path)
+	require.Equal(t, "large,notes", exported.query("SELECT group_concat(name) FROM sqlite_schema"))
+	require.Equal(t, "delete", exported.query("PRAGMA journal_mode"))
+	_, err = r.config.Store.Export(t.Context(), request)
+	require.ErrorIs(t, err, fs.ErrExist)
+
+	options := litestream.RestoreOptions{OutputPath: request.Path + "2"}
+	require.NoError(t, litestream.NewReplicaWithClient(nil, file.NewReplicaClient(result.Replica)).Restore(t.Context(), options))
+	require.Len(t, connect(t, options.OutputPath).notes(), 40)
+}
+
+func TestServiceOfRejectsKeysThatNoTenantHas(t *testing.T) {
+	for _, key := range []string{"acme", "/acme", "notes/", "notes/..", "notes/a/b", "notes/a b", "notes/a!b", "notes/%"} {
+		_, err := ServiceOf(key)
+		require.Equal(t, lease.CodeInvalid, lease.CodeOf(err), key)
+	}
+}

@@ -1,0 +1,222 @@
+package tenantdb
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/internal/tenantdb/internal/catalog"
+	"github.com/leasenode/leasenode/internal/tenantdb/internal/local"
+	"github.com/leasenode/leasenode/internal/tenantdb/internal/objects"
+)
+
+const (
+	dataDir, markersDir = "data", "markers"
+	// hashSeparator never occurs in a percent-encoded key.
+	hashSeparator = "!"
+	epochDigits   = 20
+)
+
+// tenant is the part of a store that belongs to one key.
+type tenant struct {
+	store *Store
+	dir   string
+}
+
+// tenant takes the key of a lease. A key with capital letters gets a hash, because file systems may ignore case.
+func (s *Store) tenant(key string) tenant {
+	dir := strings.TrimPrefix(key, s.service+"/")
+	if dir != strings.ToLower(dir) {
+		dir += fmt.Sprintf("%s%.16x", hashSeparator, sha256.Sum256([]byte(dir)))
+	}
+	return tenant{s, dir}
+}
+
+// key is the inverse of [Store.tenant].
+func (t tenant) key() string {
+	key, _, _ := strings.Cut(t.dir, hashSeparator)
+	return t.store.service + "/" + key
+}
+
+func (t tenant) replicaDir(epoch uint64) string {
+	return fmt.Sprintf("%s/%s/%0*d", dataDir, t.dir, epochDigits, epoch)
+}
+
+func (t tenant) fileName(f catalog.File) string {
+	return path.Join(t.replicaDir(f.Epoch), t.store.objects.LevelDir(local.Level(f)), local.FileName(f))
+}
+
+func (t tenant) markerName(m catalog.Marker) string {
+	return fmt.Sprintf("%s/%s/%0*d-%d-%d-%s", markersDir, t.dir, epochDigits, m.Epoch, m.Version.Epoch, m.Version.TXID, m.Cluster)
+}
+
+// parseName returns the directory of the tenant that has stored an object, and its epoch, or 0.
+func parseName(name string) (dir string, epoch uint64) {
+	parts := strings.Split(name, "/")
+	if len(parts) < 3 || len(parts[2]) < epochDigits {
+		return "", 0
+	}
+	epoch, _ = strconv.ParseUint(parts[2][:epochDigits], 10, 64)
+	return parts[1], epoch
+}
+
+// listing is what the store has for a tenant.
+type listing struct {
+	catalog.Catalog
+	// debris names the unfinished files of former owners.
+	debris []string
+}
+
+// add ignores an object that no proxy has stored.
+func (l *listing) add(t tenant, o objects.Object) {
+	_, epoch := parseName(o.Name)
+	f, isFile := local.ParseFileName(path.Base(o.Name))
+	f.Epoch, f.Size, f.Time = epoch, o.Size, o.Time
+	var m catalog.Marker
+	_, _ = fmt.Sscanf(path.Base(o.Name), "%d-%d-%d-%s", &m.Epoch, &m.Version.Epoch, &m.Version.TXID, &m.Cluster)
+	switch {
+	case strings.HasSuffix(o.Name, objects.TempSuffix):
+		l.debris = append(l.debris, o.Name)
+	case isFile && o.Name == t.fileName(f):
+		l.Files = append(l.Files, f)
+	case o.Name == t.markerName(m):
+		l.Markers = append(l.Markers, m)
+	}
+}
+
+// list returns the objects of the epochs above a forgotten floor. It lists the markers first, because the files
+// that a marker names were stored before it.
+func (t tenant) list(ctx context.Context, floor uint64) (listing, error) {
+	var l listing
+	for _, dir := range []string{markersDir, dataDir} {
+		err := t.store.objects.List(ctx, dir+"/"+t.dir, func(o objects.Object) {
+			if _, epoch := parseName(o.Name); epoch > floor {
+				l.add(t, o)
+			}
+		})
+		if err != nil {
+			return listing{}, err
+		}
+	}
+	if l.Epoch() == 0 { // a new tenant, unless the whole store is gone
+		return l, t.store.checkManifest(ctx)
+	}
+	return l, nil
+}
+
+// listFor returns the objects that the holder of a new lease may continue.
+func (t tenant) listFor(ctx context.Context, held *holder.Lease) (listing, error) {
+	l, err := t.list(ctx, held.ForgottenAtEpoch())
+	if err == nil && !l.Admits(t.store.cluster, held.Epoch()) {
+		err = cmp.Or(held.Check(), foreignError(l.Catalog))
+	}
+	return l, err
+}
+
+// withRelisting repeats a restore that has found an object missing. A listing is not atomic, so it can have a
+// gap while another process uploads or compacts.
+func withRelisting(listAndRestore func() error) (err error) {
+	for range 3 {
+		err = listAndRestore()
+		if _, gap := errors.AsType[gapError](err); !gap {
+			return err
+		}
+	}
+	return corruptError(err)
+}
+
+// gapError says which object is missing.
+type gapError struct{ error }
+
+func (t tenant) fetch(ctx context.Context, f catalog.File) (io.ReadCloser, error) {
+	content, err := t.store.objects.Get(ctx, t.fileName(f))
+	if errors.Is(err, objects.ErrNotFound) {
+		return nil, gapError{err}
+	}
+	return content, err
+}
+
+func (t tenant) restore(ctx context.Context, c catalog.Catalog, v catalog.Version, dir local.Dir) error {
+	chain, err := c.Chain(v)
+	if err != nil {
+		return gapError{err}
+	}
+	err = dir.Restore(ctx, chain, t.fetch)
+	if errors.Is(err, local.ErrCorrupt) {
+		return corruptError(err)
+	}
+	return err
+}
+
+// marker returns the marker by which the holder of a lease says that it has a version.
+func (t tenant) marker(held *holder.Lease, v catalog.Version) catalog.Marker {
+	return catalog.Marker{Epoch: held.Epoch(), Version: v, Cluster: t.store.cluster}
+}
+
+func (t tenant) mark(ctx context.Context, m catalog.Marker) error {
+	return t.store.putBytes(ctx, t.markerName(m), nil)
+}
+
+// upload stores a file of a copy.
+func (t tenant) upload(ctx context.Context, dir local.Dir, f catalog.File) error {
+	file, err := os.Open(dir.FilePath(f))
+	if err != nil {
+		return err
+	}
+	defer file.Close()
+	return t.store.objects.Put(ctx, t.fileName(f), io.NewSectionReader(file, 0, f.Size))
+}
+
+// minMarkers is how many unneeded markers are worth a request of their own. Each move leaves one.
+const minMarkers = 16
+
+// garbage returns the objects to delete, and whether that is worth a request.
+func (l listing) garbage(now time.Time, retention time.Duration) (garbage listing, due bool) {
+	garbage = listing{l.Garbage(now, retention), l.debris}
+	return garbage, len(garbage.Files) > 0 || len(garbage.debris) > 0 || len(garbage.Markers) >= minMarkers
+}
+
+// delete deletes garbage. The renewal proves, without a clock, that no successor has listed the store before
+// what replaces the garbage was there. The deletions are then harmless, however late they arrive.
+func (t tenant) delete(ctx context.Context, held *holder.Lease, garbage listing) error {
+	if err := held.Renew(ctx); err != nil {
+		return err
+	}
+	var names []string
+	for _, f := range garbage.Files {
+		names = append(names, t.fileName(f))
+	}
+	for _, m := range garbage.Markers {
+		names = append(names, t.markerName(m))
+	}
+	return t.store.objects.Delete(ctx, append(names, garbage.debris...))
+}
+
+// erase deletes every object up to a forgotten floor. It needs no lease, because no owner reads those.
+func (t tenant) erase(ctx context.Context, floor uint64) (erased int, err error) {
+	for _, dir := range []string{dataDir, markersDir} {
+		var names []string
+		err := t.store.objects.List(ctx, dir+"/"+t.dir, func(o objects.Object) {
+			if _, epoch := parseName(o.Name); 0 < epoch && epoch <= floor {
+				names = append(names, o.Name)
+			}
+		})
+		if err == nil {
+			err = t.store.objects.Delete(ctx, names)
+		}
+		if err != nil {
+			return erased, err
+		}
+		erased += len(names)
+	}
+	return erased, nil
+}

@@ -1,0 +1,220 @@
+package tenantdb
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net/url"
+	"os"
+	"path/filepath"
+	"slices"
+	"sort"
+	"strings"
+	"time"
+
+	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/internal/tenantdb/internal/catalog"
+	"github.com/leasenode/leasenode/internal/tenantdb/internal/local"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// ServiceOf returns the service in the key of a tenant's lease, or a [*lease.InvalidError] for another key.
+func ServiceOf(key string) (string, error) {
+	service, name, _ := strings.Cut(key, "/")
+	decoded, _ := url.PathUnescape(name)
+	isSegment := name != "" && name != "." && name != ".."
+	if service == "" || !isSegment || name != url.PathEscape(decoded) {
+		return "", &lease.InvalidError{Field: "key", Problem: fmt.Sprintf("is %.300q", key), Limit: "SERVICE/KEY, with KEY percent-encoded as in the Leasenode-Key header"}
+	}
+	return service, nil
+}
+
+// ExportRequest is the argument of [Store.Export].
+type ExportRequest struct {
+	// Key is SERVICE/KEY.
+	Key string
+	// Path must not exist.
+	Path string
+	// At selects the newest intact version that is not later. The zero value selects the current one.
+	At time.Time
+}
+
+// Exported describes the version that was exported.
+type Exported struct {
+	Epoch uint64 `json:"epoch"`
+	// Time is when its last commit was uploaded, on the clock of the proxy.
+	Time time.Time `json:"time"`
+	// Replica is where Litestream finds that epoch.
+	Replica string `json:"replica"`
+}
+
+// Export writes a database to an ordinary SQLite file. It only reads the store, so it needs no cluster, and the
+// tenant can be in use. The current version has every write that was acknowledged before the call.
+func (s *Store) Export(ctx context.Context, req ExportRequest) (result Exported, err error) {
+	for _, suffix := range []string{"", "-wal", "-journal"} { // SQLite would apply an old log to the new file
+		if _, err := os.Lstat(req.Path + suffix); err == nil {
+			return result, fmt.Errorf("%s: %w", req.Path+suffix, fs.ErrExist)
+		}
+	}
+	if err := s.checkManifest(ctx); err != nil {
+		return result, err
+	}
+	temp, err := os.MkdirTemp(filepath.Dir(req.Path), ".leasenode-export-")
+	if err != nil {
+		return result, err
+	}
+	defer os.RemoveAll(temp)
+	err = withRelisting(func() (err error) {
+		result, err = s.tenant(req.Key).restoreAt(ctx, req.At, local.Dir(temp))
+		return err
+	})
+	if err != nil {
+		return result, err
+	}
+	return result, local.Dir(temp).Save(ctx, req.Path)
+}
+
+func (t tenant) restoreAt(ctx context.Context, at time.Time, dir local.Dir) (Exported, error) {
+	l, err := t.list(ctx, 0)
+	if err != nil {
+		return Exported{}, err
+	}
+	if l.Head() == (catalog.Version{}) {
+		return Exported{}, fmt.Errorf("%s has no data of %s", t.store.url, t.key())
+	}
+	history := l.History()
+	if _, err := l.Chain(l.Head()); err != nil && (at.IsZero() || len(history) == 0) {
+		return Exported{}, gapError{err}
+	}
+	last := history[len(history)-1]
+	if at.IsZero() {
+		err = t.restore(ctx, l.Catalog, last.Version(), dir)
+	} else {
+		last, err = t.restoreIntact(ctx, l.Catalog, at, dir)
+	}
+	if err != nil {
+		return Exported{}, err
+	}
+	captured, err := t.captureTime(ctx, last)
+	return Exported{Epoch: last.Epoch, Time: captured.UTC(), Replica: t.store.url + "/" + t.replicaDir(last.Epoch)}, err
+}
+
+// restoreIntact restores the newest version that is neither later than at nor corrupt, and returns its last file.
+func (t tenant) restoreIntact(ctx context.Context, c catalog.Catalog, at time.Time, dir local.Dir) (catalog.File, error) {
+	candidates, err := t.until(ctx, c.History(), at)
+	for _, f := range slices.Backward(candidates) {
+		err = t.restore(ctx, c, f.Version(), dir)
+		if !errors.Is(err, ErrCorrupt) {
+			return f, err
+		}
+	}
+	return catalog.File{}, err
+}
+
+// until returns the part of a history that is not later than at. It reads the times from the files, because those
+// of a listing are rounded, and change when a store is copied.
+func (t tenant) until(ctx context.Context, history []catalog.File, at time.Time) ([]catalog.File, error) {
+	var captured time.Time
+	var failure error
+	later := sort.Search(len(history), func(i int) bool {
+		var err error
+		captured, err = t.captureTime(ctx, history[i])
+		if errors.Is(err, local.ErrCorrupt) { // the operator is looking for what precedes it
+			return true
+		}
+		failure = errors.Join(failure, err)
+		return captured.After(at)
+	})
+	switch {
+	case failure != nil:
+		return nil, failure
+	case later == 0 && captured.IsZero():
+		return nil, ErrCorrupt
+	case later == 0:
+		return nil, fmt.Errorf("the oldest retained version of %s is from %s", t.key(), captured.UTC().Format(time.RFC3339Nano))
+	}
+	return history[:later], nil
+}
+
+func (t tenant) captureTime(ctx context.Context, f catalog.File) (time.Time, error) {
+	content, err := t.fetch(ctx, f)
+	if err != nil {
+		return time.Time{}, err
+	}
+	defer content.Close()
+	return local.CaptureTime(content)
+}
+
+// Snapshot is a database that is ready to be imported.
+type Snapshot struct {
+	workspace *local.Workspace
+	copy      *local.Copy
+	file      catalog.File
+}
+
+// NewSnapshot reads and checks a SQLite database, which may be in use. The caller must call Close.
+func NewSnapshot(ctx context.Context, path string) (*Snapshot, error) {
+	workspace, err := local.NewWorkspace(os.TempDir())
+	if err != nil {
+		return nil, err
+	}
+	s := &Snapshot{workspace: workspace}
+	if err := s.load(ctx, path); err != nil {
+		s.Close()
+		return nil, err
+	}
+	return s, nil
+}
+
+func (s *Snapshot) load(ctx context.Context, path string) error {
+	dir, err := s.workspace.NewDir()
+	if err != nil {
+		return err
+	}
+	if err := dir.Load(ctx, path); err != nil {
+		return err
+	}
+	s.copy, err = local.Open(dir, 0)
+	if err != nil {
+		return err
+	}
+	files, err := s.copy.Capture(ctx)
+	if err != nil {
+		return err
+	}
+	s.file = files[0]
+	return nil
+}
+
+// Close deletes the temporary files.
+func (s *Snapshot) Close() {
+	if s.copy != nil {
+		_ = s.copy.Close()
+	}
+	_ = s.workspace.Close()
+}
+
+// Import makes a snapshot the database of a lease that has not been used for anything else. The previous
+// database becomes history, and may be corrupt. The store must be registered.
+//
+// After [lease.ErrOutcomeUnknown], the tenant has either database, and it is safe to retry with a new lease.
+func (s *Store) Import(ctx context.Context, held *holder.Lease, snapshot *Snapshot) error {
+	t := s.tenant(held.Key())
+	if _, err := t.listFor(ctx, held); err != nil {
+		return err
+	}
+	f := snapshot.file
+	f.Epoch = held.Epoch()
+	err := t.upload(ctx, snapshot.copy.Dir, f)
+	if err == nil {
+		err = t.mark(ctx, t.marker(held, f.Version()))
+	}
+	if err == nil {
+		err = held.Renew(ctx)
+	}
+	if err != nil {
+		return fmt.Errorf("%v: %w", err, lease.ErrOutcomeUnknown)
+	}
+	return nil
+}
