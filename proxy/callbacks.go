@@ -14,6 +14,7 @@ import (
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/ondemand"
 	"github.com/leasenode/leasenode/internal/base/httponce"
+	"github.com/leasenode/leasenode/internal/tenantdb"
 	"github.com/leasenode/leasenode/proxy/internal/core"
 )
 
@@ -29,9 +30,10 @@ var errShuttingDown = errors.New("the replica is shutting down, and no other has
 type tenant struct {
 	key                string
 	header             http.Header
-	unknown            chan struct{} // signaled if the application does not know the key
-	stopped            atomic.Bool   // the stop callback has begun
-	cutAt, socketCutAt atomic.Int64  // see [core.Cuts]
+	database           *tenantdb.Database // nil without --sqlite
+	unknown            chan struct{}      // signaled if the application does not know the key
+	stopped            atomic.Bool        // the stop callback has begun
+	cutAt, socketCutAt atomic.Int64       // see [core.Cuts]
 }
 
 func (t *tenant) cuts() core.Cuts {
@@ -48,18 +50,24 @@ func (in *instance) start(ctx context.Context, l *holder.Lease, t *tenant) error
 	if !in.state.load().StartsKeys() {
 		return errShuttingDown
 	}
-	err := cmp.Or(context.Cause(in.alive), in.quarantine.check(t.key))
-	if err == nil && in.Callback != "" {
-		err = in.callStart(ctx, l, t)
+	if err := cmp.Or(context.Cause(in.alive), in.quarantine.check(t.key)); err != nil {
+		return err
 	}
-	if err == nil {
-		in.openKeys.Add(1)
+	if err := in.openDatabase(ctx, l, t); err != nil {
+		return err
 	}
-	return err
+	if in.Callback != "" {
+		if err := in.callStart(ctx, l, t); err != nil {
+			in.closeDatabase(ctx, t)
+			return err
+		}
+	}
+	in.openKeys.Add(1)
+	return nil
 }
 
 // stop is the replica's Stop hook. It returns when the key can be released.
-func (in *instance) stop(_ context.Context, l *holder.Lease, t *tenant) error {
+func (in *instance) stop(ctx context.Context, l *holder.Lease, t *tenant) error {
 	unbind := context.AfterFunc(l.Context(), func() {
 		if !in.ended() && in.state.load().Phase() >= core.Draining {
 			in.fencedKeys.Add(1)
@@ -76,19 +84,29 @@ func (in *instance) stop(_ context.Context, l *holder.Lease, t *tenant) error {
 	if !in.ended() {
 		in.openKeys.Add(-1)
 	}
+	in.closeDatabase(ctx, t)
 	return nil
 }
 
-// stopAtFence is the replica's Work hook if there are callbacks. The application cannot see a fence, so
-// it is told to stop. The key then needs a new epoch.
-func (in *instance) stopAtFence(ctx context.Context, l *holder.Lease, t *tenant) error {
-	if await(ctx, t.unknown) {
+// watch is the replica's Work hook. It returns early if the key needs a new epoch.
+func (in *instance) watch(ctx context.Context, l *holder.Lease, t *tenant) error {
+	select {
+	case <-t.unknown:
 		return errUnknownKey
+	case <-t.databaseFailure().Done():
+		return context.Cause(t.databaseFailure())
+	case <-ctx.Done():
 	}
-	if errors.Is(context.Cause(ctx), ondemand.ErrStopping) {
+	if in.Callback == "" || errors.Is(context.Cause(ctx), ondemand.ErrStopping) {
 		return nil
 	}
+	return in.stopAtFence(ctx, l, t)
+}
+
+// stopAtFence tells the application to stop, because it cannot see a fence. The key then needs a new epoch.
+func (in *instance) stopAtFence(fenced context.Context, l *holder.Lease, t *tenant) error {
 	in.callStop(t)
+	in.closeDatabase(fenced, t)
 	ctx, cancel := context.WithTimeout(in.alive, in.TTL)
 	defer cancel()
 	_ = l.AwaitHeld(ctx) // a fenced lease has no time left to retry its release
@@ -110,7 +128,7 @@ func (in *instance) callStart(ctx context.Context, l *holder.Lease, t *tenant) e
 	if errors.Is(err, httponce.ErrMaybeExecuted) {
 		in.callStop(t)
 		if in.ended() {
-			<-in.quarantined
+			<-in.releasable
 		} else { // only a worker has crashed
 			in.quarantine.impose(ctx, []string{t.key})
 		}
@@ -130,7 +148,7 @@ func (in *instance) callStop(t *tenant) {
 	for delay := 100 * time.Millisecond; ; delay = min(2*delay, 5*time.Second) {
 		via, ended := in.upstream, in.ended()
 		if ended {
-			// An application that has only hung still has the key. If another process responds, the gate
+			// An application that has only hung still has the key. If another process responds, [guardedStore]
 			// blocks the release.
 			via = in.app.upstream
 			if !in.app.awaitHealthy(in.app.present) {

@@ -15,6 +15,7 @@ import (
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/ondemand"
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
+	"github.com/leasenode/leasenode/internal/tenantdb"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/proxy/internal/core"
 )
@@ -29,6 +30,8 @@ type Config struct {
 	ShutdownDelay, GracePeriod               time.Duration
 	HangTimeout, ClientTimeout               time.Duration
 	MaxKeys                                  int
+	SQLite                                   string
+	SQLiteRetention, SQLiteTimeout           time.Duration
 	TLS                                      tlsfiles.Files
 	Endpoints                                []string
 	// Command runs the application, and returns when all its processes have exited. It is nil if
@@ -54,6 +57,9 @@ func DefaultConfig() Config {
 		HangTimeout:   time.Minute,
 		ClientTimeout: 30 * time.Second,
 		MaxKeys:       10_000,
+		// Any time of yesterday can be exported.
+		SQLiteRetention: 48 * time.Hour,
+		SQLiteTimeout:   tenantdb.DefaultTimeout,
 	}
 }
 
@@ -114,6 +120,8 @@ func (c *Config) validate() error {
 		{c.HangTimeout >= 3*core.TickInterval, "hang-timeout", c.HangTimeout, "at least 3s"},
 		{c.ClientTimeout >= core.TickInterval, "client-timeout", c.ClientTimeout, "at least 1s"},
 		{c.MaxKeys > 0, "capacity", c.MaxKeys, "positive"},
+		{c.SQLiteRetention >= 0, "sqlite-retention", c.SQLiteRetention, "0 or more"},
+		{c.SQLiteTimeout > 0, "sqlite-timeout", c.SQLiteTimeout, "positive"},
 	} {
 		if !f.valid {
 			faults = append(faults, &lease.InvalidError{Field: f.flag, Problem: fmt.Sprintf("is %q", fmt.Sprint(f.value)), Limit: f.limit})

@@ -15,7 +15,9 @@
 //
 //	internal/keys   where a request has its key
 //	headers.go      what the application is told, and what it must not see
-//	exchange.go     one request to the application, and the lease checks on its response
+//	exchange.go     one request to the application
+//	output.go       the gate that its response must pass
+//	database.go     when the database of a key is opened and closed
 //	upstream.go     when connections to the application are reused
 //	pool.go         those connections
 //	grpc.go         what differs for gRPC

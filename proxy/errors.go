@@ -11,6 +11,7 @@ import (
 
 	"github.com/leasenode/leasenode/holder/ondemand"
 	"github.com/leasenode/leasenode/internal/base/httponce"
+	"github.com/leasenode/leasenode/internal/tenantdb"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/proxy/internal/keys"
 )
@@ -52,6 +53,7 @@ type failure struct {
 
 // classify is the only place where errors become responses.
 func classify(err error) failure {
+	const seeLog = "; the proxy's log says why"
 	unavailable := func(reason, message string) failure {
 		return failure{http.StatusServiceUnavailable, "destination_unavailable", reason, message}
 	}
@@ -60,6 +62,8 @@ func classify(err error) failure {
 	switch {
 	case isNotPlaced:
 		return failure{http.StatusBadGateway, "proxy_internal_error", "key_not_placed", notPlacedMessage + classify(notPlaced.cause).message}
+	case errors.Is(err, tenantdb.ErrNotStored):
+		return failure{http.StatusBadGateway, "proxy_internal_error", "not_stored", tenantdb.ErrNotStored.Error() + seeLog}
 	case errors.Is(err, httponce.ErrMaybeExecuted):
 		return failure{http.StatusBadGateway, "connection_terminated", "outcome_unknown", "the replica failed or gave up the key before the response was complete"}
 	case errors.Is(err, keys.ErrMissing):
@@ -72,6 +76,14 @@ func classify(err error) failure {
 		return failure{http.StatusNotFound, "http_request_denied", "reserved_path", err.Error()}
 	case isRefused:
 		return failure{refused.status, "http_request_denied", "key_refused", refused.Error()}
+	case errors.Is(err, tenantdb.ErrCorrupt):
+		return unavailable("database_corrupt", tenantdb.ErrCorrupt.Error())
+	case errors.Is(err, tenantdb.ErrForeign):
+		return unavailable("database_unavailable", tenantdb.ErrForeign.Error())
+	case errors.Is(err, tenantdb.ErrMissingStore):
+		return unavailable("database_unavailable", tenantdb.ErrMissingStore.Error())
+	case errors.Is(err, errNoDatabase):
+		return unavailable("database_unavailable", errNoDatabase.Error()+seeLog)
 	case errors.Is(err, errStartFailed):
 		return unavailable("start_failed", errStartFailed.Error())
 	case errors.Is(err, errQuarantined):
@@ -83,7 +95,7 @@ func classify(err error) failure {
 	case lease.CodeOf(err) == lease.CodeExhausted:
 		return unavailable("capacity", "the replica or the cluster has no capacity for another key")
 	default:
-		return unavailable("no_owner", "no replica that owns the key can be reached; the proxy's log says why")
+		return unavailable("no_owner", "no replica that owns the key can be reached"+seeLog)
 	}
 }
 

@@ -10,7 +10,9 @@ import (
 	"maps"
 	"net/http"
 	"net/http/httptrace"
+	"net/http/httputil"
 	"sync"
+	"sync/atomic"
 
 	"github.com/leasenode/leasenode/holder/ondemand"
 	"github.com/leasenode/leasenode/internal/base/httponce"
@@ -31,9 +33,13 @@ type exchange struct {
 	unbind   func() bool             // from the context of created
 	w        http.ResponseWriter
 	upload   httponce.Body
-	response *http.Response
-	body     io.ReadCloser // the original one of response
-	pending  bool          // the application may have the request, and has not completed the response
+	ctx      context.Context // of the request
+	buffers  httputil.BufferPool
+	received *http.Response            // from the application; reading its body to the end sets its trailers
+	response *http.Response            // a copy for the client, whose body is the exchange
+	body     io.ReadCloser             // of received
+	ahead    atomic.Pointer[readAhead] // nil until output has had to wait
+	pending  bool                      // the application may have the request, and has not completed the response
 }
 
 // passKeyless passes a request without a key to the application.
@@ -56,6 +62,8 @@ func (p *proxy) passKeyless(w http.ResponseWriter, r *http.Request, in *instance
 // pass passes a request to the application, and its response to the client.
 func (p *proxy) pass(w http.ResponseWriter, r *http.Request, e *exchange) {
 	e.w = w
+	e.ctx = r.Context()
+	e.buffers = p.reverse.BufferPool
 	defer e.finish()
 	w.Header()["Content-Type"] = nil // not to be guessed
 	reverse := p.reverse
@@ -108,9 +116,43 @@ func (e *exchange) prepareBody(r *http.Request) error {
 	return nil
 }
 
+// send returns the response when its header may leave.
 func (e *exchange) send(r *http.Request) (*http.Response, error) {
-	if err := e.check(); err != nil {
+	if err := e.receiveHeader(r); err != nil {
 		return nil, err
+	}
+	e.body = e.received.Body
+	response := new(*e.received)
+	response.Trailer = response.Trailer.Clone()
+	response.Body = e
+	e.response = response
+	removeProxyStatus(response.Header)
+	allowGRPCTrailers(response)
+	if err := e.claimNamedKey(r.Context(), response); err != nil {
+		return nil, notPlacedError{err}
+	}
+	commits := e.barriers()
+	e.readAheadUnless(commits)
+	if err := e.gate(commits); err != nil {
+		return nil, fmt.Errorf("%w: %w", httponce.ErrMaybeExecuted, err)
+	}
+	if response.StatusCode == http.StatusMisdirectedRequest && e.route != nil && e.in.Callback != "" {
+		wakeup.Signal(e.route.State.unknown)
+		return nil, errUnknownKey
+	}
+	return response, nil
+}
+
+// receiveHeader sends the request, and sets e.received.
+func (e *exchange) receiveHeader(r *http.Request) (err error) {
+	if e.route != nil && e.route.State.database != nil {
+		if err := e.route.State.database.BeginRequest(r.Context()); err != nil {
+			return fmt.Errorf("%w: %w", errNoDatabase, err)
+		}
+		defer e.route.State.database.EndRequest()
+	}
+	if err := e.check(); err != nil {
+		return err
 	}
 	via, now := e.in.upstream, e.in.now()
 	if e.route != nil {
@@ -120,29 +162,14 @@ func (e *exchange) send(r *http.Request) (*http.Response, error) {
 		via = e.in.app.upstream // a restarted application can serve it before it gets keys
 	}
 	clientOf(e.w).sentAt.Store(int64(now))
-	response, err := via.send(r.Context(), r)
+	e.received, err = via.send(r.Context(), r)
 	e.pending = err == nil || errors.Is(err, httponce.ErrMaybeExecuted)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	e.in.unanswered.remove(e)
 	e.in.app.noteResponse()
-	e.body = response.Body
-	response.Body = e
-	e.response = response
-	removeProxyStatus(response.Header)
-	allowGRPCTrailers(response)
-	if err := e.claimNamedKey(r.Context(), response); err != nil {
-		return nil, notPlacedError{err}
-	}
-	if err := e.check(); err != nil {
-		return nil, fmt.Errorf("%w: %w", httponce.ErrMaybeExecuted, err)
-	}
-	if response.StatusCode == http.StatusMisdirectedRequest && e.route != nil && e.in.Callback != "" {
-		wakeup.Signal(e.route.State.unknown)
-		return nil, errUnknownKey
-	}
-	return response, nil
+	return nil
 }
 
 // claimNamedKey makes this replica the owner of a new key that the response names, such as a session ID.
@@ -188,20 +215,18 @@ func (e *exchange) upgraded() bool {
 	return e.response != nil && e.response.StatusCode == http.StatusSwitchingProtocols
 }
 
-// Read returns only what the application has sent while it owned the key, including the end.
+// Read returns only what has passed the output gate, including the end.
 func (e *exchange) Read(p []byte) (int, error) {
-	n, err := e.body.Read(p)
-	if n > 0 {
-		e.in.app.noteResponse()
-	}
-	if !e.upgraded() && errors.Is(err, io.EOF) {
+	c := e.nextChunk(p)
+	if !e.upgraded() && errors.Is(c.err, io.EOF) {
 		e.pending = false
+		e.response.Trailer = e.received.Trailer
 		removeProxyStatus(e.response.Trailer)
 	}
-	if err := e.check(); err != nil {
+	if err := e.gate(c.barriers); err != nil {
 		return 0, err
 	}
-	return n, err
+	return len(c.data), c.err
 }
 
 // Write is called only after an upgrade.
@@ -221,6 +246,9 @@ func (e *exchange) finish() {
 	e.upload.Detach()
 	if e.body != nil {
 		_ = e.body.Close()
+	}
+	if ahead := e.ahead.Load(); ahead != nil {
+		ahead.stop()
 	}
 	if e.pending {
 		e.noteCut(e.route)

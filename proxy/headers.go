@@ -18,6 +18,7 @@ const (
 	keyHeader       = "Leasenode-Key"
 	epochHeader     = "Leasenode-Epoch"
 	forgottenHeader = "Leasenode-Forgotten-At-Epoch"
+	databaseHeader  = "Leasenode-Database"
 	eventHeader     = "Leasenode-Event"
 )
 

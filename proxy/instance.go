@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"net"
 	"net/http"
 	"strings"
@@ -17,6 +18,7 @@ import (
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/ondemand"
 	"github.com/leasenode/leasenode/holder/ondemand/httproute"
+	"github.com/leasenode/leasenode/internal/tenantdb"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/proxy/internal/keys"
 )
@@ -39,21 +41,23 @@ type instance struct {
 	state      *state
 	quarantine *quarantine
 	rules      *keys.Rules
+	databases  *tenantdb.Manager // nil without --sqlite
 
 	// alive ends when the application may have lost its state, or has hung. Its keys then end too.
-	alive       context.Context
-	end         context.CancelCauseFunc
-	quarantined chan struct{} // is closed after that, when keys can be released without harm to their next owner
-	retired     chan struct{} // is closed after that, when another instance may begin
-	releaseErr  error         // set before retired is closed
+	alive      context.Context
+	end        context.CancelCauseFunc
+	releasable chan struct{} // is closed after that, when keys can be released without harm to their next owner
+	retired    chan struct{} // is closed after that, when another instance may begin
+	releaseErr error         // set before retired is closed
 
-	listener      atomic.Uint64 // see [listenerID]
-	upstream      *upstream
-	starts, stops chan struct{} // semaphores
-	starting      sync.Map      // the set of each *tenant whose start callback has no response
-	openKeys      atomic.Int64  // started, and not stopped while the instance was alive
-	fencedKeys    atomic.Int64  // in a shutdown, before they had stopped
-	unanswered    unanswered
+	listener         atomic.Uint64 // see [listenerID]
+	upstream         *upstream
+	starts, stops    chan struct{} // semaphores
+	starting         sync.Map      // the set of each *tenant whose start callback has no response
+	openKeys         atomic.Int64  // started, and not stopped while the instance was alive
+	fencedKeys       atomic.Int64  // in a shutdown, before they had stopped
+	discardedCommits atomic.Bool   // in a shutdown
+	unanswered       unanswered
 
 	replica *ondemand.Replica[tenant]
 	router  *httproute.Router[tenant]
@@ -67,13 +71,13 @@ func (p *proxy) newInstance() (in *instance, err error) {
 		return nil, err
 	}
 	in = &instance{
-		Config: p.Config, app: p.app, state: p.state, quarantine: p.quarantine, rules: p.rules,
-		quarantined: make(chan struct{}), retired: make(chan struct{}),
+		Config: p.Config, app: p.app, state: p.state, quarantine: p.quarantine, rules: p.rules, databases: p.databases,
+		releasable: make(chan struct{}), retired: make(chan struct{}),
 		starts: make(chan struct{}, maxCallbacks), stops: make(chan struct{}, maxCallbacks),
 	}
 	in.alive, in.end = context.WithCancelCause(p.app.present)
 	in.upstream = newUpstream(in.dial)
-	in.replica, err = ondemand.New(gate{p.store, in}, in.replicaConfig(address))
+	in.replica, err = ondemand.New(guardedStore{p.store, in}, in.replicaConfig(address))
 	if err != nil {
 		return nil, err
 	}
@@ -108,8 +112,11 @@ func (in *instance) replicaConfig(address string) ondemand.Config[tenant] {
 		MaxKeys:      in.MaxKeys,
 		NoBalance:    in.NoBalance,
 	}
-	if in.Callback != "" {
-		config.Work = in.stopAtFence
+	if in.Callback != "" || in.databases != nil {
+		config.Work = in.watch
+	}
+	if in.databases != nil {
+		config.HookTimeout = math.MaxInt64 // a large database must be able to start
 	}
 	return config
 }
@@ -161,72 +168,73 @@ func (in *instance) retire() {
 	defer cancel()
 	releasing, cancel := context.WithTimeout(ctx, maxRetireTime)
 	defer cancel()
-	var quarantining sync.WaitGroup
-	defer quarantining.Wait()
-	quarantining.Go(func() {
-		defer close(in.quarantined)
+	var preparing sync.WaitGroup
+	defer preparing.Wait()
+	preparing.Go(func() {
+		defer close(in.releasable)
 		in.quarantine.impose(releasing, in.suspects())
+		in.flushAfterCrash(releasing)
 	})
 	if in.Command != nil {
-		// A crash closes the port just before it is reported. Only then does the gate let releases pass.
+		// A crash closes the port just before it is reported. Only then does [guardedStore] let releases pass.
 		in.releaseErr = in.replica.Holder().Shutdown(releasing)
 	}
 	in.replica.Holder().Close()
 	_ = in.replica.Drain(ctx) // a stop callback that is later still has its epoch
 }
 
-// gate is the store of an instance. Whatever the holder attempts, once the instance has ended, no key
+// guardedStore is the store of an instance. Whatever the holder attempts, once the instance has ended, no key
 // is released until the application has exited. Nor is one renewed, because a renewal can carry releases.
-type gate struct {
+type guardedStore struct {
 	ondemand.Store
 	in *instance
 }
 
 // wait returns nil when keys can be renewed and released.
-func (g gate) wait(ctx context.Context) error {
-	if !g.in.ended() || await(ctx, g.in.app.exited) && await(ctx, g.in.quarantined) {
+func (g guardedStore) wait(ctx context.Context) error {
+	if !g.in.ended() || await(ctx, g.in.app.exited) && await(ctx, g.in.releasable) {
 		return nil
 	}
 	return fmt.Errorf("the application is not known to have exited: %w", lease.ErrUnavailable)
 }
 
 // waitFor is like wait, but exempts the membership lease.
-func (g gate) waitFor(ctx context.Context, key string) error {
+func (g guardedStore) waitFor(ctx context.Context, key string) error {
 	if !strings.HasPrefix(key, g.in.Service+"/") {
 		return nil
 	}
 	return g.wait(ctx)
 }
 
-func (g gate) Renew(ctx context.Context, req lease.RenewRequest) (lease.Result, error) {
+func (g guardedStore) Renew(ctx context.Context, req lease.RenewRequest) (lease.Result, error) {
 	if err := g.waitFor(ctx, req.Key); err != nil {
 		return lease.Result{}, err
 	}
 	return g.Store.Renew(ctx, req)
 }
 
-func (g gate) BatchRenew(ctx context.Context, reqs []lease.RenewRequest) ([]lease.Outcome, error) {
+func (g guardedStore) BatchRenew(ctx context.Context, reqs []lease.RenewRequest) ([]lease.Outcome, error) {
 	if err := g.wait(ctx); err != nil {
 		return nil, err
 	}
 	return g.Store.BatchRenew(ctx, reqs)
 }
 
-func (g gate) RenewSession(ctx context.Context, req lease.RenewSessionRequest) (lease.SessionResult, error) {
+func (g guardedStore) RenewSession(ctx context.Context, req lease.RenewSessionRequest) (lease.SessionResult, error) {
 	if err := g.wait(ctx); err != nil {
 		return lease.SessionResult{}, err
 	}
 	return g.Store.RenewSession(ctx, req)
 }
 
-func (g gate) Release(ctx context.Context, req lease.ReleaseRequest) (lease.Result, error) {
+func (g guardedStore) Release(ctx context.Context, req lease.ReleaseRequest) (lease.Result, error) {
 	if err := g.waitFor(ctx, req.Key); err != nil {
 		return lease.Result{}, err
 	}
 	return g.Store.Release(ctx, req)
 }
 
-func (g gate) BatchRelease(ctx context.Context, reqs []lease.ReleaseRequest) ([]lease.Outcome, error) {
+func (g guardedStore) BatchRelease(ctx context.Context, reqs []lease.ReleaseRequest) ([]lease.Outcome, error) {
 	if err := g.wait(ctx); err != nil {
 		return nil, err
 	}

@@ -16,7 +16,7 @@ import (
 func TestGateClosesAsSoonAsTheApplicationIsGone(t *testing.T) {
 	ended, cancel := context.WithCancel(t.Context())
 	cancel() // a call that would wait fails
-	g := gate{in: &instance{app: startApplication(&Config{}), alive: t.Context()}}
+	g := guardedStore{in: &instance{app: startApplication(&Config{}), alive: t.Context()}}
 	require.NoError(t, g.wait(ended))
 	g.in.app.leave() // the cancellation has not reached alive yet
 	_, err := g.BatchRelease(ended, nil)

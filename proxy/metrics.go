@@ -13,11 +13,9 @@ import (
 
 // metricsHandler serves --metrics-addr.
 func (p *proxy) metricsHandler() http.Handler {
-	process := prometheus.NewRegistry()
-	process.MustRegister(p.failures, collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /metrics", func(w http.ResponseWriter, r *http.Request) {
-		all := prometheus.Gatherers{process}
+		all := prometheus.Gatherers{p.metrics}
 		if in := p.current.Load(); in != nil {
 			all = append(all, in.metrics)
 		}
@@ -26,6 +24,12 @@ func (p *proxy) metricsHandler() http.Handler {
 	mux.HandleFunc("GET /livez", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "ok") })
 	mux.HandleFunc("GET /readyz", p.serveReadiness)
 	return mux
+}
+
+func newProcessMetrics(failures prometheus.Collector) *prometheus.Registry {
+	registry := prometheus.NewRegistry()
+	registry.MustRegister(failures, collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+	return registry
 }
 
 func newInstanceMetrics(in *instance) *prometheus.Registry {

@@ -20,6 +20,7 @@ import (
 
 	"github.com/leasenode/leasenode/holder/ondemand"
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
+	"github.com/leasenode/leasenode/internal/tenantdb"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/proxy/internal/keys"
 )
@@ -38,6 +39,8 @@ type proxy struct {
 	*Config
 	store        ondemand.Store
 	rules        *keys.Rules
+	metrics      *prometheus.Registry
+	databases    *tenantdb.Manager // nil without --sqlite
 	failures     *prometheus.CounterVec
 	app          *application
 	certificates *tlsfiles.Source // nil without TLS
@@ -81,8 +84,12 @@ func Run(ctx context.Context, store ondemand.Store, c Config) error {
 			return err
 		}
 	}
+	run := p.run
+	if c.SQLite != "" {
+		run = p.runWithDatabases
+	}
 	if p.awaitCluster() {
-		err = p.run()
+		err = run()
 	}
 	if cause := context.Cause(p.serving); !errors.Is(cause, context.Canceled) {
 		return cause
@@ -97,6 +104,7 @@ func newProxy(store ondemand.Store, c *Config) (*proxy, error) {
 	}
 	c.system = cmp.Or(c.system, newSystem())
 	p := &proxy{Config: c, store: store, rules: rules, failures: newFailureCounter(), state: newState(c)}
+	p.metrics = newProcessMetrics(p.failures)
 	p.keyless, p.cutKeyless = context.WithCancel(context.Background())
 	p.quarantine = &quarantine{Config: c, store: store, until: map[string]time.Duration{}}
 	p.server = p.newServer(c.Listen, p)

@@ -40,7 +40,7 @@ func (p *proxy) shutDown(in *instance) error {
 	}
 	p.closeServer(in, in.replica.DrainTimeLeft())
 
-	abandoned := errors.Join(unstopped, in.lostKeys(), cmp.Or(unreleased, in.releaseErr))
+	abandoned := errors.Join(unstopped, in.lostKeys(), in.lostCommits(), cmp.Or(unreleased, in.releaseErr))
 	if abandoned == nil {
 		return exit
 	}
@@ -58,6 +58,13 @@ func (in *instance) unstoppedKeys() error {
 func (in *instance) lostKeys() error {
 	if keys := in.fencedKeys.Load(); keys > 0 {
 		return fmt.Errorf("%d keys lost their lease before the application had stopped them", keys)
+	}
+	return nil
+}
+
+func (in *instance) lostCommits() error {
+	if in.discardedCommits.Load() {
+		return errors.New("commits that no response had acknowledged could not be stored")
 	}
 	return nil
 }

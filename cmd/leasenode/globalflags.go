@@ -27,7 +27,7 @@ func usesGlobalFlag(cmd *cobra.Command, flag string) bool {
 	case under("proxy"):
 		return flag != "timeout"
 	default:
-		return !under("backup inspect", "cert", "check", "guard", "policy", "version")
+		return !under("backup inspect", "cert", "check", "database export", "guard", "policy", "version")
 	}
 }
 

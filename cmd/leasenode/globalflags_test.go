@@ -26,6 +26,7 @@ func TestCommandsUseOrRejectConnectionFlags(t *testing.T) {
 	t.Chdir(t.TempDir())
 	blamesFlag := regexp.MustCompile(`bogus|cluster.(id|ID)|token-file is`)
 	lines := append(timedCommands(), "backup end-hold-off --no-holders-left", "supervise -- no-such-command", "proxy --service x --listen x --key x",
+		"database import x/x x --sqlite x",
 		"serve --id n1 --data-dir d --peer-addr 127.0.0.1:1 --api-addr 127.0.0.1:2 --cluster n1=127.0.0.1:1")
 	eachCommand((&app{output: newChoice("table", "json")}).rootCommand(), func(cmd *cobra.Command) {
 		line := strings.TrimPrefix(cmd.CommandPath(), "leasenode ")

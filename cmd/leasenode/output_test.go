@@ -53,6 +53,7 @@ func TestOutputEscapesInvisibleCharacters(t *testing.T) {
 			{"waiters", key},
 			{"sessions"},
 			{"proxy", "--service", d, "--listen", d, "--key", d},
+			{"database", "export", key, d, "--sqlite", d},
 			{"supervise", "--", "no-such-" + d},
 			{"init"},
 			{"kubernetes", "setup", d, "--replicas", d},

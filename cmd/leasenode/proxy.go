@@ -30,6 +30,10 @@ Leasenode-Epoch headers, and a response leaves only if the lease is still held. 
 without a key are rejected, unless --keyless lists them. Writes to other systems still
 need the epoch.
 
+With --sqlite, the Leasenode-Database header names a SQLite file that follows the key, and
+a response leaves only when the commits before it are stored. The files are in TMPDIR. S3
+is configured by the usual AWS_* variables. See docs/guides/sqlite.md.
+
 COMMAND is the application, and gets the upstream's port in PORT. When all its processes
 have exited, the proxy releases its keys immediately, and exits with its exit code. It is
 killed if the proxy dies, or if it responds to nothing for --hang-timeout. Without
@@ -39,6 +43,7 @@ On SIGTERM or SIGINT, the proxy fails /readyz, serves for --shutdown-delay, hand
 keys, sends COMMAND SIGTERM, and waits for it to exit. A second signal abandons all that.
 SIGHUP reloads the certificates.`,
 		Example: `  leasenode proxy --service orders --listen :8080 --key '/tenants/{key}/' --keyless /login -- node app.js
+  leasenode proxy --service notes --listen :8080 --key '/tenants/{key}/' --sqlite s3://bucket/notes -- python app.py
   leasenode proxy --service orders --listen :8080 --key 'X-Tenant: {key}' --upstream 127.0.0.1:3000`,
 	}
 	flags := cmd.Flags()
@@ -48,6 +53,9 @@ SIGHUP reloads the certificates.`,
 	flags.StringArrayVar(&c.Keys, "key", nil, "where a request has its key: '/tenants/{key}/', 'X-Tenant: {key}', '?room={key}', 'Cookie: sid={key}' or '{key}.example.com'; can be repeated")
 	flags.StringArrayVar(&c.Keyless, "keyless", nil, "requests that any replica may serve if they have no key: /login, /static/, 'POST /mcp', or / for all; can be repeated")
 	flags.StringVar(&c.Service, "service", "", "name of the service, unique in the cluster; its leases are SERVICE/KEY")
+	flags.StringVar(&c.SQLite, "sqlite", "", "give each key a SQLite database, stored in this directory or s3://BUCKET/PREFIX, which all replicas share")
+	flags.DurationVar(&c.SQLiteRetention, "sqlite-retention", c.SQLiteRetention, "how long earlier versions of a database can be exported")
+	flags.DurationVar(&c.SQLiteTimeout, "sqlite-timeout", c.SQLiteTimeout, "how long a response or a move waits for commits to be stored")
 	flags.BoolVar(&c.NoBalance, "no-balance", false, "keep keys where they are, for state that is only in memory")
 	flags.StringVar(&c.Callback, "callback", "", "application path that gets a POST when a key starts or stops")
 	flags.StringVar(&c.Health, "health", "", "application path that must respond to GET below 400 for the replica to be ready (default: any response to OPTIONS /)")

@@ -8,6 +8,8 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"os"
+	"os/exec"
 	"path"
 	"slices"
 	"strings"
@@ -55,10 +57,16 @@ func startProxy(t *testing.T, cluster *testcluster.Cluster, flags ...string) *pr
 // launchProxy returns a proxy that is waiting for its application.
 func launchProxy(t *testing.T, cluster *testcluster.Cluster, flags ...string) *proxied {
 	t.Helper()
+	return launchProxyIn(t, cluster, os.TempDir(), flags...)
+}
+
+func launchProxyIn(t *testing.T, cluster *testcluster.Cluster, tempDir string, flags ...string) *proxied {
+	t.Helper()
 	addrs := porttest.Addrs(t, 3)
 	p := &proxied{t: t, store: cluster.Client(), url: "http://" + addrs[0], metrics: "http://" + addrs[1], upstream: addrs[2], proceed: make(chan struct{})}
 	p.http = &http.Client{Transport: &http.Transport{DisableKeepAlives: true}, Timeout: waitTimeout}
-	p.program = launch(t, append([]string{
+	setTempDir := func(cmd *exec.Cmd) { cmd.Env = append(cmd.Env, "TMPDIR="+tempDir) }
+	p.program = launchWith(t, setTempDir, append([]string{
 		"proxy", "--endpoints", strings.Join(cluster.Endpoints(), ","), "--key", "/t/{key}/", "--health", "/health",
 		"--service", "tenants", "--keyless", "/",
 		"--listen", addrs[0], "--metrics-addr", addrs[1], "--upstream", addrs[2], "--shutdown-delay", "0", "--ttl", "10s",
@@ -82,9 +90,7 @@ func (p *proxied) pids() (command, daemon int) {
 }
 
 func (p *proxied) listen() {
-	var listener net.Listener // a child of another test can hold the previous one between fork and exec
-	p.await("the port is free", func() bool { listener, _ = net.Listen("tcp", p.upstream); return listener != nil })
-	server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	p.serve(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		what, grant := cmp.Or(r.Header.Get("Leasenode-Event"), path.Base(r.URL.Path)), r.Header.Get("Leasenode-Key")+r.Header.Get("Leasenode-Epoch")
 		status, _ := p.status.LoadOrStore(what, 200)
 		if grant != "" {
@@ -113,7 +119,13 @@ func (p *proxied) listen() {
 		w.Header()["Client"] = r.Header["X-Forwarded-For"]
 		w.WriteHeader(status.(int))
 		fmt.Fprint(w, grant, r.Header.Get("Leasenode_Key"), r.Header.Get("Upgrade"))
-	})}
+	}))
+}
+
+func (p *proxied) serve(application http.Handler) {
+	var listener net.Listener // a child of another test can hold the previous one between fork and exec
+	p.await("the port is free", func() bool { listener, _ = net.Listen("tcp", p.upstream); return listener != nil })
+	server := &http.Server{Handler: application}
 	p.server = server
 	go func() { _ = server.Serve(listener) }()
 	p.t.Cleanup(func() { _ = server.Close() })

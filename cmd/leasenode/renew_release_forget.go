@@ -9,6 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/internal/base/quote"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -20,9 +21,13 @@ type ownership struct {
 }
 
 func (o *ownership) define(cmd *cobra.Command) {
+	o.defineOptional(cmd)
+	required(cmd, "owner", "epoch")
+}
+
+func (o *ownership) defineOptional(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&o.owner, "owner", "", "owner of the lease")
 	cmd.Flags().Uint64Var(&o.epoch, "epoch", 0, "epoch of the lease")
-	required(cmd, "owner", "epoch")
 }
 
 // explain rewrites a rejection to show how the flags differ from the current lease.
@@ -149,18 +154,38 @@ at or below that epoch as erased, including later writes under the same epoch. T
 be undone. It does not remove the key or release the lease.
 
 --owner and --epoch must match the current lease, or the exit code is 4. Any client that
-knows them can run this command, but only the owner should.`,
-		Example: `  leasenode forget orders/7 --owner worker-1 --epoch 1`,
-		Args:    oneKey,
+knows them can run this command, but only the owner should.
+
+An operator uses --evict instead. The command then evicts the owner, if there is one, and
+forgets under a lease of its own. "leasenode proxy --sqlite" deletes the database of a
+forgotten key, with its history.`,
+		Example: `  leasenode forget orders/7 --owner worker-1 --epoch 1
+  leasenode forget notes/acme --evict`,
+		Args: oneKey,
 	}
-	mine.define(cmd)
+	mine.defineOptional(cmd)
+	evict := cmd.Flags().Bool("evict", false, "take the key from its owner, instead of --owner and --epoch")
 	cmd.RunE = a.action(func(ctx context.Context, args []string) error {
-		req := lease.ForgetRequest{Key: args[0], Owner: mine.owner, Epoch: mine.epoch}
-		return mine.explain(mutate(ctx, a, mutation[lease.ForgetRequest]{req, clusterClient.Forget, func(w io.Writer, result lease.Result) {
-			fmt.Fprintf(w, "forgot %s: state up to epoch %d is marked as erased\n", quote.Cell(req.Key), result.Record.ForgottenAtEpoch)
-		}}))
+		key := args[0]
+		switch hasOwner, hasEpoch := cmd.Flags().Changed("owner"), cmd.Flags().Changed("epoch"); {
+		case !*evict && hasOwner && hasEpoch:
+			return a.forget(ctx, key, mine)
+		case *evict && !hasOwner && !hasEpoch:
+			return a.withCluster(func(c clusterClient) error {
+				return a.takeOver(ctx, c, key, func(l *holder.Lease) error { return a.forget(ctx, key, ownership{l.Owner(), l.Epoch()}) })
+			})
+		default:
+			return usagef("forget requires either --owner and --epoch, or --evict")
+		}
 	})
 	return cmd
+}
+
+func (a *app) forget(ctx context.Context, key string, mine ownership) error {
+	req := lease.ForgetRequest{Key: key, Owner: mine.owner, Epoch: mine.epoch}
+	return mine.explain(mutate(ctx, a, mutation[lease.ForgetRequest]{req, clusterClient.Forget, func(w io.Writer, result lease.Result) {
+		fmt.Fprintf(w, "forgot %s: state up to epoch %d is marked as erased\n", quote.Cell(req.Key), result.Record.ForgottenAtEpoch)
+	}}))
 }
 
 // mutation bundles a request with the functions that send it and print its result.

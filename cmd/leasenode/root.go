@@ -121,7 +121,7 @@ Exit codes: 0 success, 1 failure, 2 usage error or invalid argument, 3 key is he
 	root.SetFlagErrorFunc(flagError)
 	root.Version = buildVersion().text()
 	root.SetVersionTemplate("{{.Version}}\n")
-	addGroup(root, "Lease", a.acquireCommand(), a.renewCommand(), a.releaseCommand(), a.forgetCommand(), a.lockCommand(), a.proxyCommand(), a.superviseCommand(), a.evictCommand(), a.retireCommand())
+	addGroup(root, "Lease", a.acquireCommand(), a.renewCommand(), a.releaseCommand(), a.forgetCommand(), a.lockCommand(), a.proxyCommand(), a.databaseCommand(), a.superviseCommand(), a.evictCommand(), a.retireCommand())
 	addGroup(root, "Query", a.getCommand(), a.listCommand(), a.sessionsCommand(), a.historyCommand(), a.waitersCommand(), a.watchCommand())
 	addGroup(root, "Cluster", a.devCommand(), a.serveCommand(), a.initCommand(), a.memberCommand(), a.settingsCommand(), a.backupCommand())
 	addGroup(root, "Diagnostic", a.statusCommand(), a.healthCommand(), a.checkCommand(), a.benchCommand())

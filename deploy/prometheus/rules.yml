@@ -307,3 +307,38 @@ groups:
         annotations:
           summary: 'Node {{ $labels.instance }} of cluster {{ $labels.cluster }} dropped {{ $value | printf "%.0f" }} slow watchers in 15 minutes'
           runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeslowwatchers
+
+  # For "leasenode proxy --sqlite". Scrape the proxies in a job other than leasenode.
+  - name: leasenode-proxies
+    rules:
+      - alert: LeasenodeProxyUploadsFailing
+        expr: rate(leasenode_proxy_sqlite_upload_failures_total[2m]) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: 'Proxy {{ $labels.instance }} of {{ $labels.job }} cannot store its databases: writes wait, and then fail'
+          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeproxyuploadsfailing
+
+      - alert: LeasenodeProxyUploadsSlow
+        expr: histogram_quantile(0.9, sum by (job, instance, le) (rate(leasenode_proxy_sqlite_wait_seconds_bucket[5m]))) > 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Proxy {{ $labels.instance }} of {{ $labels.job }} holds a tenth of its writes for over a second'
+          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeproxyuploadsslow
+
+      - alert: LeasenodeProxyRestoresFailing
+        expr: rate(leasenode_proxy_sqlite_restore_failures_total[5m]) > 0
+        for: 6m
+        labels: {severity: critical}
+        annotations:
+          summary: 'Proxy {{ $labels.instance }} of {{ $labels.job }} cannot restore a database: that tenant is unavailable'
+          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeproxyrestoresfailing
+
+      - alert: LeasenodeProxyRestoresSlow
+        expr: histogram_quantile(0.9, sum by (job, instance, le) (rate(leasenode_proxy_sqlite_restore_seconds_bucket[15m]))) > 10
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Proxy {{ $labels.instance }} of {{ $labels.job }} takes over 10 s for a tenth of its restores: requests fail after 30 s'
+          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeproxyrestoresslow

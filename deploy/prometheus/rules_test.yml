@@ -815,3 +815,83 @@ tests:
             exp_annotations:
               summary: 'Cluster c is 75% saturated: at 100%, new leases are rejected'
               runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodesaturation
+
+  - name: LeasenodeProxyUploadsFailing ignores an occasional failure
+    interval: 1m
+    input_series:
+      - series: 'leasenode_proxy_sqlite_upload_failures_total{job="notes",instance="a"}'
+        values: '0+10x20'
+      - series: 'leasenode_proxy_sqlite_upload_failures_total{job="notes",instance="b"}'
+        values: '0x18 3 3'
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: LeasenodeProxyUploadsFailing
+        exp_alerts:
+          - exp_labels: {severity: critical, job: notes, instance: a}
+            exp_annotations:
+              summary: 'Proxy a of notes cannot store its databases: writes wait, and then fail'
+              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeproxyuploadsfailing
+
+  - name: LeasenodeProxyUploadsSlow ignores an occasional delay
+    interval: 1m
+    input_series:
+      - series: 'leasenode_proxy_sqlite_wait_seconds_bucket{job="notes",instance="a",le="1.0"}'
+        values: '0+50x20'
+      - series: 'leasenode_proxy_sqlite_wait_seconds_bucket{job="notes",instance="a",le="2.5"}'
+        values: '0+100x20'
+      - series: 'leasenode_proxy_sqlite_wait_seconds_bucket{job="notes",instance="a",le="+Inf"}'
+        values: '0+100x20'
+      - series: 'leasenode_proxy_sqlite_wait_seconds_bucket{job="notes",instance="b",le="1.0"}'
+        values: '0+95x20'
+      - series: 'leasenode_proxy_sqlite_wait_seconds_bucket{job="notes",instance="b",le="2.5"}'
+        values: '0+100x20'
+      - series: 'leasenode_proxy_sqlite_wait_seconds_bucket{job="notes",instance="b",le="+Inf"}'
+        values: '0+100x20'
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: LeasenodeProxyUploadsSlow
+        exp_alerts:
+          - exp_labels: {severity: warning, job: notes, instance: a}
+            exp_annotations:
+              summary: 'Proxy a of notes holds a tenth of its writes for over a second'
+              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeproxyuploadsslow
+
+  - name: LeasenodeProxyRestoresFailing ignores an occasional failure
+    interval: 1m
+    input_series:
+      - series: 'leasenode_proxy_sqlite_restore_failures_total{job="notes",instance="a"}'
+        values: '0+10x20'
+      - series: 'leasenode_proxy_sqlite_restore_failures_total{job="notes",instance="b"}'
+        values: '0x18 3 3'
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: LeasenodeProxyRestoresFailing
+        exp_alerts:
+          - exp_labels: {severity: critical, job: notes, instance: a}
+            exp_annotations:
+              summary: 'Proxy a of notes cannot restore a database: that tenant is unavailable'
+              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeproxyrestoresfailing
+
+  - name: LeasenodeProxyRestoresSlow ignores an occasional delay
+    interval: 1m
+    input_series:
+      - series: 'leasenode_proxy_sqlite_restore_seconds_bucket{job="notes",instance="a",le="10.0"}'
+        values: '0+50x20'
+      - series: 'leasenode_proxy_sqlite_restore_seconds_bucket{job="notes",instance="a",le="30.0"}'
+        values: '0+100x20'
+      - series: 'leasenode_proxy_sqlite_restore_seconds_bucket{job="notes",instance="a",le="+Inf"}'
+        values: '0+100x20'
+      - series: 'leasenode_proxy_sqlite_restore_seconds_bucket{job="notes",instance="b",le="10.0"}'
+        values: '0+95x20'
+      - series: 'leasenode_proxy_sqlite_restore_seconds_bucket{job="notes",instance="b",le="30.0"}'
+        values: '0+100x20'
+      - series: 'leasenode_proxy_sqlite_restore_seconds_bucket{job="notes",instance="b",le="+Inf"}'
+        values: '0+100x20'
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: LeasenodeProxyRestoresSlow
+        exp_alerts:
+          - exp_labels: {severity: warning, job: notes, instance: a}
+            exp_annotations:
+              summary: 'Proxy a of notes takes over 10 s for a tenth of its restores: requests fail after 30 s'
+              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeproxyrestoresslow

@@ -53,8 +53,8 @@ func TestMetricsMatchDocumentation(t *testing.T) {
 			isOther := slices.Contains([]string{
 				"leasenode_guard",              // a table of sqlguard
 				"leasenode_state",              // a field of statestore
-				"leasenode_proxy_errors_total", // not a node's; package proxy tests it
 			}, name)
+			isOther = isOther || strings.HasPrefix(name, "leasenode_proxy_") // see TestProxyMetricsMatchDocumentation
 			if !registered[name] && !registered[base] && !isOther {
 				t.Errorf("%s in docs/%s is not a registered metric", name, path)
 			}

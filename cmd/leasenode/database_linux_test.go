@@ -1,0 +1,259 @@
+package main
+
+import (
+	"database/sql"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"path"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"sync/atomic"
+	"syscall"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"golang.org/x/sys/unix"
+
+	"github.com/leasenode/leasenode/testcluster"
+)
+
+// notesService is a real cluster, and a store in a directory.
+type notesService struct {
+	t              *testing.T
+	cluster        *testcluster.Cluster
+	store, tempDir string
+}
+
+func newNotesService(t *testing.T) *notesService {
+	t.Parallel()
+	return &notesService{t, testcluster.New(t, 1), filepath.Join(t.TempDir(), "store"), t.TempDir()}
+}
+
+func (s *notesService) run(args ...string) outcome {
+	return launch(s.t, append(args, "--endpoints", strings.Join(s.cluster.Endpoints(), ","))...).finish(s.t)
+}
+
+// notesProxy is a real proxy. Its application stores the query of each request as a note, and returns all notes.
+type notesProxy struct {
+	*proxied
+	database atomic.Value // the path in the latest request
+}
+
+func (s *notesService) startProxy(flags ...string) *notesProxy {
+	flags = append([]string{"--sqlite", s.store, "--grace-period", "0"}, flags...)
+	p := &notesProxy{proxied: launchProxyIn(s.t, s.cluster, s.tempDir, flags...)}
+	p.serve(p)
+	p.awaitReady()
+	return p
+}
+
+func (p *notesProxy) connect() *sql.DB {
+	db, _ := sql.Open("sqlite", p.database.Load().(string)+"?_pragma=busy_timeout(30000)")
+	return db
+}
+
+// add returns the notes, or the text of an error.
+func (p *notesProxy) add(note string) (notes string) {
+	db := p.connect()
+	defer db.Close()
+	_, err := db.Exec("CREATE TABLE IF NOT EXISTS notes (body); INSERT INTO notes SELECT ?1 WHERE ?1 != ''", note)
+	if err == nil {
+		err = db.QueryRow("SELECT coalesce(group_concat(body, ''), '') FROM notes").Scan(&notes)
+	}
+	if err != nil {
+		return err.Error()
+	}
+	return notes
+}
+
+func (p *notesProxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	if r.Header.Get("Leasenode-Key") == "" {
+		return
+	}
+	p.database.Store(r.Header.Get("Leasenode-Database"))
+	switch path.Base(r.URL.Path) {
+	case "hook":
+		p.add("(" + r.Header.Get("Leasenode-Event") + ")")
+	case "stream":
+		w.(http.Flusher).Flush()
+		<-p.proceed
+		fmt.Fprint(w, p.add(r.URL.RawQuery))
+	case "socket":
+		conn, _, _ := http.NewResponseController(w).Hijack()
+		defer conn.Close()
+		fmt.Fprint(conn, "HTTP/1.1 101 OK\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n")
+		<-p.proceed
+		fmt.Fprint(conn, p.add(r.URL.RawQuery))
+	case "large":
+		w.Header().Set("Trailer", "Notes")
+		notes := p.add(r.URL.RawQuery)
+		fmt.Fprint(w, largeBody())
+		w.Header().Set("Notes", notes)
+	default:
+		fmt.Fprint(w, p.add(r.URL.RawQuery))
+	}
+}
+
+func largeBody() string { return strings.Repeat("1234567", 300_000) }
+
+func (p *notesProxy) note(note string) string { return p.get(p.url + "/t/k/notes?" + note) }
+
+// begin returns a response whose header has arrived.
+func (p *notesProxy) begin(target string) *http.Response {
+	r, _ := http.NewRequestWithContext(p.t.Context(), http.MethodGet, p.url+"/t/k/"+target, nil)
+	if strings.HasPrefix(target, "socket") {
+		r.Header = http.Header{"Connection": {"Upgrade"}, "Upgrade": {"websocket"}}
+	}
+	response, err := p.http.Transport.RoundTrip(r)
+	require.NoError(p.t, err)
+	p.t.Cleanup(func() { _ = response.Body.Close() })
+	return response
+}
+
+// awaitNotes retries for as long as the proxy says that it has not executed the request.
+func (p *notesProxy) awaitNotes() (response string) {
+	p.await("the tenant is served", func() bool {
+		response = p.note("")
+		return !strings.HasPrefix(response, "503")
+	})
+	return response
+}
+
+func TestOutputGateHoldsEveryKindOfResponse(t *testing.T) {
+	for _, kind := range []string{"stream", "socket"} {
+		t.Run(kind, func(t *testing.T) {
+			s := newNotesService(t)
+			p := s.startProxy("--sqlite-timeout", "100ms")
+			response := p.begin(kind + "?a")
+			require.NoError(t, os.Rename(s.store, s.store+".away"))
+			p.proceed <- struct{}{}
+			output, _ := io.ReadAll(response.Body)
+			require.Empty(t, output)
+			require.Regexp(t, "^502 .*could not be stored.*may have been executed", p.note(""), "a read has seen the commit")
+			require.Regexp(t, "^503 .*mount it", p.get(p.url+"/t/other/notes"))
+			require.Regexp(t, "sqlite_restore_failures_total [1-9]", p.get(p.metrics+"/metrics"))
+			p.await("the failure is counted", func() bool { return !strings.Contains(p.get(p.metrics+"/metrics"), "upload_failures_total 0") })
+			p.terminate(t)
+			require.Equal(t, exitFailed, p.finish(t).code, "the shutdown has discarded a commit")
+		})
+	}
+}
+
+func TestOutputGatePassesStoredResponsesIntact(t *testing.T) {
+	p := newNotesService(t).startProxy()
+	close(p.proceed)
+	for _, test := range []struct{ target, body, trailer string }{{"stream?a", "a", ""}, {"socket?b", "ab", ""}, {"large?c", largeBody(), "abc"}} {
+		response := p.begin(test.target)
+		body, err := io.ReadAll(response.Body)
+		require.NoError(t, err)
+		require.True(t, test.body == string(body), test.target)
+		require.Equal(t, test.trailer, response.Trailer.Get("Notes"))
+	}
+}
+
+func TestProxyMetricsMatchDocumentation(t *testing.T) {
+	p := newNotesService(t).startProxy()
+	require.Equal(t, "200 a", p.note("a"))
+	require.Contains(t, p.get(p.url+"/t/%20/"), "400")
+	reference, err := os.ReadFile("../../docs/reference/metrics.md")
+	require.NoError(t, err)
+	metrics := p.get(p.metrics + "/metrics")
+	name := regexp.MustCompile(`leasenode_proxy_\w+`)
+	types := regexp.MustCompile(`# TYPE .*`).FindAllString(metrics, -1)
+	require.ElementsMatch(t, name.FindAllString(string(reference), -1), name.FindAllString(fmt.Sprint(types), -1))
+	require.Contains(t, metrics, "sqlite_databases 1\n")
+	require.Contains(t, metrics, "sqlite_restore_seconds_count 1\n")
+}
+
+func TestProxyStoresTheCommitsOfCallbacks(t *testing.T) {
+	s := newNotesService(t)
+	p := s.startProxy("--callback", "/hook")
+	require.Equal(t, "200 (start)a", p.note("a"))
+	p.terminate(t)
+	p.awaitFree("k")
+	require.Equal(t, "200 (start)a(stop)", s.startProxy().note(""))
+}
+
+func TestProxyStoresWhatTheApplicationSavesAtItsExit(t *testing.T) {
+	s := newNotesService(t)
+	p := s.startProxy("--", "sh", "-c", "trap 'echo terminated' TERM; sleep 1000 & echo $$ $!; wait; exec sleep 1000")
+	defer close(p.proceed)
+	p.begin("socket") // so the key stays until the exit
+	command, _ := p.pids()
+	p.terminate(t)
+	p.await("the application is saving", func() bool { return strings.Contains(p.stdout.String(), "terminated") })
+	require.NoError(t, os.Rename(s.store, s.store+".away"))
+	p.add("saved")
+	require.NoError(t, p.server.Close())
+	require.NoError(t, syscall.Kill(command, syscall.SIGKILL))
+	p.await("the store has failed for longer than a crash would wait", func() bool {
+		return regexp.MustCompile(`upload_failures_total ([7-9]|\d\d)`).MatchString(p.get(p.metrics + "/metrics"))
+	})
+	require.Positive(t, p.lease("k").Remaining)
+	require.NoError(t, os.Rename(s.store+".away", s.store))
+	require.Equal(t, "200 saved", s.startProxy().awaitNotes())
+}
+
+func TestRestartedProxyInvalidatesTheCopiesOfItsPredecessor(t *testing.T) {
+	s := newNotesService(t)
+	p := s.startProxy()
+	require.Equal(t, "200 a", p.note("a"))
+	stale := p.connect()
+	defer stale.Close()
+	s.startProxy()
+	_, err := stale.Exec("SELECT * FROM notes")
+	require.NoError(t, err, "the copies of a running proxy must stay")
+	p.signal(t, syscall.SIGKILL)
+	p.finish(t)
+	s.startProxy()
+	_, err = stale.Exec("INSERT INTO notes VALUES ('lost')")
+	require.ErrorContains(t, err, "file is not a database")
+	require.NoFileExists(t, p.database.Load().(string))
+}
+
+// A limit on the size of files fails the proxy's writes as a full disk does, and needs no mount.
+func TestProxyLosesNothingWhenItsDiskIsFull(t *testing.T) {
+	p := newNotesService(t).startProxy()
+	limitFiles := func(bytes uint64) {
+		require.NoError(t, unix.Prlimit(p.cmd.Process.Pid, unix.RLIMIT_FSIZE, &unix.Rlimit{Cur: bytes, Max: unix.RLIM_INFINITY}, nil))
+	}
+	require.Equal(t, "200 a", p.note("a"))
+	limitFiles(100)
+	require.Regexp(t, "^502 .*could not be stored", p.note("b"))
+	p.awaitFree("k")
+	require.Regexp(t, "^503 .*the database is unavailable", p.note("c"))
+	limitFiles(unix.RLIM_INFINITY)
+	require.Equal(t, "200 a", p.awaitNotes())
+}
+
+func TestProxyRejectsTheDatabasesOfAnotherCluster(t *testing.T) {
+	s := newNotesService(t)
+	require.Equal(t, "200 a", s.startProxy().note("a"))
+	s.cluster = testcluster.New(t, 1)
+	p := s.startProxy()
+	p.await("failed starts have passed the stored epoch", func() bool {
+		require.Regexp(t, "^503 .*another cluster.*--epoch-floor", p.note(""))
+		return p.lease("k").Record.Epoch > 1
+	})
+	require.Equal(t, "200 b", p.get(p.url+"/t/other/notes?b"))
+}
+
+func TestDatabaseCommandsTakeATenantFromItsOwner(t *testing.T) {
+	s := newNotesService(t)
+	p := s.startProxy("--ttl", "5s")
+	file := filepath.Join(t.TempDir(), "k.db")
+	require.Equal(t, "200 a", p.note("a"))
+	require.Contains(t, s.run("database", "export", "tenants/k", file, "--sqlite", s.store, "--at", "0s").stdout, "exported tenants/k")
+	require.Equal(t, "200 ab", p.note("b"))
+	require.Contains(t, s.run("database", "import", "tenants/k", file, "--sqlite", t.TempDir()).stderr, "retire --with-floor --prefix tenants/sqlite/")
+	require.Contains(t, s.run("database", "import", "tenants/k", file, "--sqlite", s.store).stdout, "epoch 2")
+	require.Equal(t, "200 a", p.note(""))
+
+	require.Equal(t, exitUsage, s.run("forget", "tenants/k").code)
+	require.Contains(t, s.run("forget", "tenants/k", "--evict").stdout, "epoch 4")
+	p.await("the data is erased", func() bool { return !isDir(filepath.Join(s.store, "data", "k")) })
+	require.Equal(t, "200 ", p.note(""))
+}
