@@ -50,7 +50,16 @@ func (e *exchange) receive(p []byte) chunk {
 	if n > 0 {
 		e.in.app.noteResponse()
 	}
+	if e.arrivedWithHeader() {
+		return chunk{data: p[:n], err: err}
+	}
 	return chunk{p[:n], err, e.barriers()}
+}
+
+// arrivedWithHeader reports whether the barriers of the header cover the whole body, as for most short responses.
+func (e *exchange) arrivedWithHeader() bool {
+	body, isPooled := e.body.(*pooledBody)
+	return isPooled && body.arrived
 }
 
 // nextChunk reads the next output into p. It has not passed the gate.
@@ -67,7 +76,7 @@ func (e *exchange) nextChunk(p []byte) chunk {
 
 // readAheadUnless starts to read ahead, unless the barriers have passed.
 func (e *exchange) readAheadUnless(b barriers) {
-	if b.passed() {
+	if b.passed() || e.arrivedWithHeader() {
 		return
 	}
 	ctx, cancel := context.WithCancel(e.ctx)

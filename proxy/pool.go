@@ -75,6 +75,7 @@ func (p *pool) send(ctx context.Context, r *http.Request) (*http.Response, error
 	}
 	body.source = response.Body
 	body.reusable = writeErr == nil && !response.Close && !mayHaveStrayBody(response)
+	body.arrived = 0 <= response.ContentLength && response.ContentLength <= int64(c.reader.Buffered())
 	response.Body = body
 	return response, nil
 }
@@ -183,6 +184,7 @@ type pooledBody struct {
 	conn     *pooledConn
 	source   io.Reader
 	reusable bool
+	arrived  bool  // completely, with the header
 	err      error // of the latest Read; after a truncation, the source would go on to report a clean end
 	// unbind detaches the connection from the request's context. It returns true only to the first of Read,
 	// Close and that context, which then disposes of the connection.

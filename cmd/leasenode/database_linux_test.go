@@ -77,6 +77,10 @@ func (p *notesProxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	switch path.Base(r.URL.Path) {
 	case "hook":
 		p.add("(" + r.Header.Get("Leasenode-Event") + ")")
+	case "sized":
+		w.Header().Set("Content-Length", "1")
+		w.Header().Set("Content-Type", "text/event-stream") // so that the proxy flushes the header
+		fallthrough
 	case "stream":
 		w.(http.Flusher).Flush()
 		<-p.proceed
@@ -123,7 +127,7 @@ func (p *notesProxy) awaitNotes() (response string) {
 }
 
 func TestOutputGateHoldsEveryKindOfResponse(t *testing.T) {
-	for _, kind := range []string{"stream", "socket"} {
+	for _, kind := range []string{"stream", "sized", "socket"} {
 		t.Run(kind, func(t *testing.T) {
 			s := newNotesService(t)
 			p := s.startProxy("--sqlite-timeout", "100ms")

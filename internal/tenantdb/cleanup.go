@@ -86,10 +86,8 @@ func (m *Manager) noteEvent(e lease.Event) {
 	case lease.Retired:
 		m.noteFloor(e.Record.Key, 0)
 	case lease.Forgotten:
-		for _, d := range m.databases() { // sooner than its next renewal would
-			if d.lease.Key() == e.Record.Key && d.lease.Epoch() <= e.Record.ForgottenAtEpoch {
-				d.fail(errForgotten)
-			}
+		if d := m.database(e.Record.Key); d != nil && d.lease.Epoch() <= e.Record.ForgottenAtEpoch {
+			d.fail(errForgotten) // sooner than its next renewal would
 		}
 		m.noteFloor(e.Record.Key, e.Record.ForgottenAtEpoch)
 	}

@@ -200,6 +200,14 @@ func TestStaleConnectionFails(t *testing.T) {
 	}
 }
 
+func TestNewEpochInvalidatesACopyThatIsStillOpen(t *testing.T) {
+	r := newService(t).replica()
+	former := r.start(acme).write("a")
+	r.start(acme)
+	_, err := former.sql.Exec("INSERT INTO notes VALUES ('lost')")
+	require.ErrorContains(t, err, "file is not a database")
+}
+
 func TestChangeBehindSQLiteFailsTheResponse(t *testing.T) {
 	for name, change := range map[string]func(path string) error{
 		"deleted":           os.Remove,

@@ -53,7 +53,7 @@ type Manager struct {
 	tasks            sync.WaitGroup
 
 	mu   sync.Mutex
-	open map[*Database]struct{}
+	open map[string]*Database // by key
 }
 
 // MaxOpen returns how many open databases leave a quarter of the process's file descriptors for other uses.
@@ -67,7 +67,7 @@ func NewManager(c Config) (*Manager, error) {
 	}
 	ctx, stop := context.WithCancel(context.Background())
 	m := &Manager{
-		config: c, workspace: workspace, stop: stop, open: map[*Database]struct{}{},
+		config: c, workspace: workspace, stop: stop, open: map[string]*Database{},
 		opening: semaphore.NewWeighted(maxTransitions), closing: semaphore.NewWeighted(maxTransitions),
 		forgotten: forgotten{floors: map[string]uint64{}, wake: make(chan struct{}, 1)},
 	}
@@ -82,6 +82,11 @@ func NewManager(c Config) (*Manager, error) {
 // as the download makes progress. [ErrCorrupt] and [ErrForeign] would occur on every replica.
 func (m *Manager) Open(ctx context.Context, held *holder.Lease) (*Database, error) {
 	began := m.config.Clock.Monotonic()
+	if former := m.database(held.Key()); former != nil && former.lease.Epoch() < held.Epoch() {
+		// The application must not serve the new epoch through a connection that still works.
+		former.fail(errClosed)
+		_ = former.Close(ctx)
+	}
 	d, err := m.restore(ctx, held)
 	if err != nil {
 		if ctx.Err() == nil {
@@ -97,10 +102,11 @@ func (m *Manager) Open(ctx context.Context, held *holder.Lease) (*Database, erro
 	}
 	d.log.Log(ctx, level, "restored the database", "bytes", d.stored.DatabaseBytes(), "duration", duration)
 	d.start()
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.open[d] = struct{}{}
-	m.config.Metrics.databases.Inc()
+	added := m.add(d)
+	if !added {
+		d.discard()
+		return nil, fmt.Errorf("restore %s: another epoch has opened it meanwhile", held.Key())
+	}
 	return d, nil
 }
 
@@ -133,17 +139,36 @@ func (m *Manager) restore(ctx context.Context, held *holder.Lease) (*Database, e
 	return d, d.openCopy(dir)
 }
 
+// add reports whether the key had no open database.
+func (m *Manager) add(d *Database) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.open[d.lease.Key()] != nil {
+		return false
+	}
+	m.open[d.lease.Key()] = d
+	m.config.Metrics.databases.Inc()
+	return true
+}
+
+// database returns the open database of a key, or nil.
+func (m *Manager) database(key string) *Database {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.open[key]
+}
+
 func (m *Manager) remove(d *Database) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	delete(m.open, d)
+	delete(m.open, d.lease.Key())
 	m.config.Metrics.databases.Dec()
 }
 
 func (m *Manager) databases() []*Database {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return slices.Collect(maps.Keys(m.open))
+	return slices.Collect(maps.Values(m.open))
 }
 
 // pollLoop starts the upload of commits that no response waits for.

@@ -79,7 +79,11 @@ func (s *Store) readManifest(ctx context.Context) (m manifest, err error) {
 		return m, err
 	}
 	defer content.Close()
-	err = json.NewDecoder(io.LimitReader(content, maxManifestBytes)).Decode(&m)
+	text, err := io.ReadAll(io.LimitReader(content, maxManifestBytes))
+	if err != nil {
+		return m, fmt.Errorf("%w: %w", ErrUnavailable, err)
+	}
+	err = json.Unmarshal(text, &m)
 	switch {
 	case err != nil:
 		return m, fmt.Errorf("read %s/%s: %w", s.url, objects.Manifest, err)

@@ -77,13 +77,15 @@ func (c *Copy) open() error {
 }
 
 // Verify fails if something other than SQLite has changed the files, in which case [Copy.State] misses writes.
-func (c *Copy) Verify() error {
-	for path, opened := range c.files {
+func (c *Copy) Verify() error { return c.verify(c.Path(), c.indexPath()) }
+
+func (c *Copy) verify(paths ...string) error {
+	for _, path := range paths {
 		now, err := os.Stat(path)
 		if err != nil {
 			return err
 		}
-		if !os.SameFile(now, opened) || path == c.Path() && c.isOverwritten(now) {
+		if !os.SameFile(now, c.files[path]) || path == c.Path() && c.isOverwritten(now) {
 			return fmt.Errorf("%s was replaced; the application must change it only through SQLite, in WAL mode", path)
 		}
 	}
@@ -109,7 +111,7 @@ func (c *Copy) Capture(ctx context.Context) ([]catalog.File, error) {
 	if err := whileBusy(ctx, func() error { return c.litestream.Sync(ctx) }); err != nil {
 		return nil, err
 	}
-	if err := c.Verify(); err != nil {
+	if err := c.verify(c.Path(), c.walPath()); err != nil {
 		return nil, err
 	}
 	c.litestream.SQLDB().SetMaxIdleConns(0)
@@ -197,7 +199,7 @@ func (c *Copy) Close() error {
 type Dir string
 
 // Path returns the path of the database.
-func (d Dir) Path() string { return filepath.Join(string(d), "db.sqlite") }
+func (d Dir) Path() string { return string(d) + "/db.sqlite" }
 
 func (d Dir) walPath() string   { return d.Path() + "-wal" }
 func (d Dir) indexPath() string { return d.Path() + "-shm" }
