@@ -183,7 +183,7 @@ func (b Barrier) Wait(ctx context.Context) error {
 }
 
 // uploadLoop runs one upload at a time, so all commits during one share the next. It retries errors of the
-// store. An error of the local copy ends it, because Litestream may then have lost its place in the WAL.
+// store. An error of the local copy ends it, because commits may then have left the WAL unread.
 func (d *Database) uploadLoop() error {
 	checkpointed := 0 // the frames that the last checkpoint has left in the WAL
 	for await(d.usable, d.uploadDue) {

@@ -240,3 +240,23 @@ func TestApplicationMayCheckpointAndDisconnect(t *testing.T) {
 	}
 	require.Equal(t, "PFRT", r.start(acme).notes())
 }
+
+func TestEarlierPathNeverBecomesANewDatabase(t *testing.T) {
+	r := newService(t).replica()
+	for range 10 {
+		o := r.start(acme).write("a")
+		var application sync.WaitGroup
+		running, stop := context.WithCancel(t.Context())
+		application.Go(func() {
+			for running.Err() == nil {
+				if file, err := os.OpenFile(o.Path(), os.O_CREATE|os.O_EXCL, 0o600); err == nil {
+					_ = file.Close()
+				}
+			}
+		})
+		o.stop()
+		stop()
+		application.Wait()
+		require.NoFileExists(t, o.Path())
+	}
+}

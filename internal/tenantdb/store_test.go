@@ -189,6 +189,17 @@ func TestExportFindsEarlierVersionsAcrossMovesAndImports(t *testing.T) {
 	require.ErrorContains(t, err, "the oldest retained version")
 }
 
+func TestExportIgnoresCorruptionOfOtherVersions(t *testing.T) {
+	r := newService(t).replica()
+	o := r.start(acme).write("a", "b")
+	r.start(acme).write("c")
+	paths, _ := r.files(o.tenant.replicaDir(1))
+	require.NoError(t, os.Truncate(paths[0], 0))
+	notes, err := r.export(time.Now())
+	require.NoError(t, err)
+	require.Equal(t, "abc", notes)
+}
+
 func TestImportRejectsWhatIsNotADatabase(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "db")
 	c := connect(t, path)

@@ -150,7 +150,10 @@ func (t tenant) restore(ctx context.Context, c catalog.Catalog, v catalog.Versio
 	if err != nil {
 		return gapError{err}
 	}
-	err = dir.Restore(ctx, chain, t.fetch)
+	return explainCorruption(dir.Restore(ctx, chain, t.fetch))
+}
+
+func explainCorruption(err error) error {
 	if errors.Is(err, local.ErrCorrupt) {
 		return corruptError(err)
 	}

@@ -9,7 +9,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"sort"
 	"strings"
 	"time"
 
@@ -87,54 +86,53 @@ func (t tenant) restoreAt(ctx context.Context, at time.Time, dir local.Dir) (Exp
 	if _, err := l.Chain(l.Head()); err != nil && (at.IsZero() || len(history) == 0) {
 		return Exported{}, gapError{err}
 	}
-	last := history[len(history)-1]
 	if at.IsZero() {
-		err = t.restore(ctx, l.Catalog, last.Version(), dir)
-	} else {
-		last, err = t.restoreIntact(ctx, l.Catalog, at, dir)
+		return t.restoreThrough(ctx, l.Catalog, history[len(history)-1], dir)
 	}
+	var result Exported
+	candidates, err := t.until(ctx, history, at)
+	for _, last := range slices.Backward(candidates) {
+		result, err = t.restoreThrough(ctx, l.Catalog, last, dir)
+		if !errors.Is(err, ErrCorrupt) {
+			break
+		}
+	}
+	return result, err
+}
+
+// restoreThrough restores the version that a file results in. After an error, dir has no database.
+func (t tenant) restoreThrough(ctx context.Context, c catalog.Catalog, last catalog.File, dir local.Dir) (Exported, error) {
+	captured, err := t.captureTime(ctx, last)
 	if err != nil {
 		return Exported{}, err
 	}
-	captured, err := t.captureTime(ctx, last)
-	return Exported{Epoch: last.Epoch, Time: captured.UTC(), Replica: t.store.url + "/" + t.replicaDir(last.Epoch)}, err
-}
-
-// restoreIntact restores the newest version that is neither later than at nor corrupt, and returns its last file.
-func (t tenant) restoreIntact(ctx context.Context, c catalog.Catalog, at time.Time, dir local.Dir) (catalog.File, error) {
-	candidates, err := t.until(ctx, c.History(), at)
-	for _, f := range slices.Backward(candidates) {
-		err = t.restore(ctx, c, f.Version(), dir)
-		if !errors.Is(err, ErrCorrupt) {
-			return f, err
-		}
-	}
-	return catalog.File{}, err
+	result := Exported{Epoch: last.Epoch, Time: captured.UTC(), Replica: t.store.url + "/" + t.replicaDir(last.Epoch)}
+	return result, t.restore(ctx, c, last.Version(), dir)
 }
 
 // until returns the part of a history that is not later than at. It reads the times from the files, because those
 // of a listing are rounded, and change when a store is copied.
 func (t tenant) until(ctx context.Context, history []catalog.File, at time.Time) ([]catalog.File, error) {
-	var captured time.Time
-	var failure error
-	later := sort.Search(len(history), func(i int) bool {
-		var err error
-		captured, err = t.captureTime(ctx, history[i])
-		if errors.Is(err, local.ErrCorrupt) { // the operator is looking for what precedes it
-			return true
+	notFound := ErrCorrupt
+	for earlier := 0; earlier < len(history); { // a binary search that drops unreadable files
+		middle := (earlier + len(history)) / 2
+		captured, err := t.captureTime(ctx, history[middle])
+		switch {
+		case errors.Is(err, ErrCorrupt):
+			history = slices.Delete(history, middle, middle+1)
+		case err != nil:
+			return nil, err
+		case captured.After(at):
+			history = history[:middle]
+			notFound = fmt.Errorf("the oldest retained version of %s is from %s", t.key(), captured.UTC().Format(time.RFC3339Nano))
+		default:
+			earlier = middle + 1
 		}
-		failure = errors.Join(failure, err)
-		return captured.After(at)
-	})
-	switch {
-	case failure != nil:
-		return nil, failure
-	case later == 0 && captured.IsZero():
-		return nil, ErrCorrupt
-	case later == 0:
-		return nil, fmt.Errorf("the oldest retained version of %s is from %s", t.key(), captured.UTC().Format(time.RFC3339Nano))
 	}
-	return history[:later], nil
+	if len(history) == 0 {
+		return nil, notFound
+	}
+	return history, nil
 }
 
 func (t tenant) captureTime(ctx context.Context, f catalog.File) (time.Time, error) {
@@ -143,7 +141,8 @@ func (t tenant) captureTime(ctx context.Context, f catalog.File) (time.Time, err
 		return time.Time{}, err
 	}
 	defer content.Close()
-	return local.CaptureTime(content)
+	captured, err := local.CaptureTime(content)
+	return captured, explainCorruption(err)
 }
 
 // Snapshot is a database that is ready to be imported.

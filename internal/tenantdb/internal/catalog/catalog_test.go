@@ -39,6 +39,13 @@ func TestGarbageIsEmptyIfTheHeadIsIncomplete(t *testing.T) {
 	require.Zero(t, c.Garbage(time.Now(), 0))
 }
 
+func TestHistorySurvivesADatabaseThatShrinks(t *testing.T) {
+	large := file(1, 1, 1)
+	large.Size = 100 << 20
+	c := catalog.Catalog{Files: []catalog.File{large, file(2, 1, 1)}}
+	require.Empty(t, c.Garbage(time.Time{}, time.Hour).Files)
+}
+
 func TestCatalogAdmitsAnotherClusterOnlyFarAbove(t *testing.T) {
 	c := catalog.Catalog{Markers: []catalog.Marker{marker(7, catalog.File{})}}
 	require.False(t, c.Admits("ours", 7))

@@ -8,7 +8,7 @@ import (
 )
 
 // History is thinned while a tenant has more than maxFiles files, or more than maxCopies times the bytes
-// that its current version needs.
+// of its database. The largest snapshot counts too, so that deleting the data does not delete its history.
 const (
 	maxFiles  = 256
 	maxCopies = 4
@@ -76,10 +76,14 @@ func (c Catalog) Garbage(now time.Time, retention time.Duration) Catalog {
 		return Catalog{}
 	}
 	history := c.History()
+	databaseBytes := totalSize(chain)
+	for _, f := range history {
+		databaseBytes = max(databaseBytes, f.Size)
+	}
 	var needed Catalog
 	for density := everyVersion; density >= minDensity; density /= 4 {
 		needed.Files = thinning{now, retention, density}.files(history)
-		if len(needed.Files) <= maxFiles && totalSize(needed.Files) <= maxCopies*totalSize(chain)+negligibleBytes {
+		if len(needed.Files) <= maxFiles && totalSize(needed.Files) <= maxCopies*databaseBytes+negligibleBytes {
 			break
 		}
 	}

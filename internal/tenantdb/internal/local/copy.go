@@ -10,46 +10,37 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
-	"log/slog"
-	"math"
 	"os"
 	"path/filepath"
-	"sync/atomic"
-
-	"github.com/benbjohnson/litestream"
-	"github.com/benbjohnson/litestream/file"
-	"github.com/superfly/ltx"
+	"sync"
 
 	"github.com/leasenode/leasenode/internal/tenantdb/internal/catalog"
 )
 
 // Descriptors is how many file descriptors an open copy keeps at most.
-const Descriptors = 7
+const Descriptors = 6
 
-// prepare creates the tables that Litestream would otherwise create while the application is writing. The
-// update gives the WAL a frame, which [invalidate] needs.
-const prepare = `
-	PRAGMA journal_mode = WAL;
-	BEGIN;
-	CREATE TABLE IF NOT EXISTS _litestream_seq (id INTEGER PRIMARY KEY, seq INTEGER);
-	CREATE TABLE IF NOT EXISTS _litestream_lock (id INTEGER);
-	INSERT INTO _litestream_seq VALUES (1, 1) ON CONFLICT (id) DO UPDATE SET seq = seq + 1;
-	COMMIT`
+const beginRead = "BEGIN; PRAGMA schema_version"
 
 // Copy is the database of one epoch. One goroutine may call Capture and Checkpoint, and another BlockWriters.
 // The other methods are safe for concurrent use until Close.
 type Copy struct {
 	Dir
-	epoch uint64
-	index *os.File
-	files map[string]os.FileInfo // as they were opened, by path
+	epoch           uint64
+	database, index *os.File
 
-	// Litestream begins with a snapshot, so it runs only from the first commit on. Until then, the read
-	// transaction of reader keeps the application from restarting or deleting the WAL.
-	reader     *sql.DB
-	litestream *litestream.DB
-	captured   atomic.Uint64 // the last transaction ID that Capture has returned
-	writer     *sql.DB       // has the write lock after BlockWriters
+	// reader always has a read transaction, which began before any commit that has not been captured. SQLite
+	// does not checkpoint beyond a reader, and restarts the WAL only if all of it is checkpointed. So whatever
+	// the application does, no commit leaves the WAL before it is captured. The technique is Litestream's.
+	reader *sql.DB
+	writer *sql.DB // has the write lock after BlockWriters
+
+	captured State          // of the last LTX file
+	lastID   uint64         // its transaction ID
+	pending  []catalog.File // Capture has not returned them yet
+
+	mu    sync.RWMutex           // is held during a checkpoint
+	files map[string]os.FileInfo // by path, as of the last checkpoint
 }
 
 // Open opens the database in dir, or creates it. The copy takes over dir, even if Open fails.
@@ -61,9 +52,14 @@ func Open(dir Dir, epoch uint64) (*Copy, error) {
 	return c, nil
 }
 
-func (c *Copy) open() error {
-	_, err := c.reader.Exec(prepare + "; BEGIN; SELECT count(*) FROM _litestream_seq")
-	if err != nil {
+func (c *Copy) open() (err error) {
+	if _, err := c.reader.Exec("PRAGMA journal_mode = WAL"); err != nil {
+		return err
+	}
+	if err := beginWAL(c.reader); err != nil {
+		return err
+	}
+	if _, err := c.reader.Exec(beginRead); err != nil {
 		return err
 	}
 	for _, path := range []string{c.Path(), c.walPath(), c.indexPath()} {
@@ -72,7 +68,25 @@ func (c *Copy) open() error {
 			return err
 		}
 	}
+	c.database, err = os.Open(c.Path())
+	if err != nil {
+		return err
+	}
 	c.index, err = os.Open(c.indexPath())
+	return err
+}
+
+// beginWAL commits a page without changing it. The first commit of a WAL rewrites its header and its index, so
+// if that were left to the application, it could undo [invalidate]. It also shrinks a WAL of over 16 MiB.
+func beginWAL(db *sql.DB) error {
+	if _, err := db.Exec("PRAGMA journal_size_limit = 16777216; BEGIN IMMEDIATE"); err != nil {
+		return err
+	}
+	var version int
+	if err := db.QueryRow("PRAGMA user_version").Scan(&version); err != nil {
+		return err
+	}
+	_, err := db.Exec(fmt.Sprintf("PRAGMA user_version = %d; COMMIT", version))
 	return err
 }
 
@@ -80,102 +94,70 @@ func (c *Copy) open() error {
 func (c *Copy) Verify() error { return c.verify(c.Path(), c.indexPath()) }
 
 func (c *Copy) verify(paths ...string) error {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
 	for _, path := range paths {
 		now, err := os.Stat(path)
 		if err != nil {
 			return err
 		}
-		if !os.SameFile(now, c.files[path]) || path == c.Path() && c.isOverwritten(now) {
-			return fmt.Errorf("%s was replaced; the application must change it only through SQLite, in WAL mode", path)
+		if !os.SameFile(now, c.files[path]) || path == c.Path() && c.isOverwrittenLocked(now) {
+			return fmt.Errorf("%s was replaced, overwritten or touched; the application must change it only through SQLite, in WAL mode", path)
 		}
 	}
 	return nil
 }
 
-// isOverwritten detects an application that saves the whole file, or copies a template over a new database.
+// isOverwrittenLocked detects an application that saves the whole file, or copies a template over a new database.
 // SQLite writes to that file only in checkpoints.
-func (c *Copy) isOverwritten(now os.FileInfo) bool {
-	opened := c.files[c.Path()]
-	changed := now.Size() != opened.Size() || !now.ModTime().Equal(opened.ModTime())
-	return changed && !c.hasBegunCheckpoint() && c.captured.Load() == 0
+func (c *Copy) isOverwrittenLocked(now os.FileInfo) bool {
+	before := c.files[c.Path()]
+	changed := now.Size() != before.Size() || !now.ModTime().Equal(before.ModTime())
+	return changed && !c.hasBegunCheckpoint()
 }
 
-// Capture writes every commit that preceded the call to LTX files at [Dir.FilePath], and returns the new ones
-// in order. The first of all is a snapshot. After an error, the copy can only be closed.
-func (c *Copy) Capture(ctx context.Context) ([]catalog.File, error) {
-	if c.litestream == nil {
-		if err := c.openLitestream(); err != nil {
-			return nil, err
-		}
-	}
-	if err := whileBusy(ctx, func() error { return c.litestream.Sync(ctx) }); err != nil {
-		return nil, err
-	}
-	if err := c.verify(c.Path(), c.walPath()); err != nil {
-		return nil, err
-	}
-	c.litestream.SQLDB().SetMaxIdleConns(0)
-	_ = c.reader.Close() // Litestream has its own read transaction
-	return c.takeFiles()
-}
-
-func (c *Copy) openLitestream() error {
-	db := litestream.NewDB(c.Path())
-	db.SetLogger(slog.New(slog.DiscardHandler))
-	db.MonitorInterval = 0
-	db.BusyTimeout = busyTimeout
-	// The caller schedules checkpoints. The truncating kind could miss commits if it fails halfway.
-	db.CheckpointInterval = 0
-	db.MinCheckpointPageN = math.MaxInt32
-	db.TruncatePageN = math.MaxInt32
-	// Open requires a replica, but the caller uploads the files.
-	db.Replica = litestream.NewReplicaWithClient(db, file.NewReplicaClient(string(c.Dir)))
-	err := db.Open()
-	db.Replica = nil
-	c.litestream = db
-	return err
-}
-
-// takeFiles links the new files out of Litestream's directory, where only the newest must stay.
-func (c *Copy) takeFiles() ([]catalog.File, error) {
-	position, err := c.litestream.Pos()
-	if err != nil {
-		return nil, err
-	}
-	var files []catalog.File
-	for id := ltx.TXID(c.captured.Load() + 1); id <= position.TXID; id++ {
-		source := c.litestream.LTXPath(0, id, id)
-		info, err := os.Stat(source)
-		if err != nil {
-			return nil, err
-		}
-		f := catalog.File{Epoch: c.epoch, Min: uint64(id), Max: uint64(id), Size: info.Size()}
-		if err := os.Link(source, c.FilePath(f)); err != nil {
-			return nil, err
-		}
-		_ = os.Remove(c.litestream.LTXPath(0, id-1, id-1))
-		files = append(files, f)
-	}
-	c.captured.Store(uint64(position.TXID))
-	return files, nil
-}
-
-// Checkpoint lets SQLite reuse the WAL, unless the application has a transaction open. It must follow a
-// Capture. It briefly takes the write lock, and commits. After an error, the copy can only be closed.
+// Checkpoint lets SQLite reuse the WAL, unless the application has a transaction open. It briefly takes the write
+// lock, and commits. After an error, the copy can only be closed.
 func (c *Copy) Checkpoint(ctx context.Context) error {
-	if err := c.litestream.Checkpoint(ctx, litestream.CheckpointModePassive); !isBusy(err) {
+	writer := connect(c.Path())
+	defer writer.Close()
+	if err := lockEagerly(writer); err != nil {
+		return unlessBusy(err)
+	}
+	if err := c.capture(ctx); err != nil {
 		return err
 	}
-	return nil
+	if err := c.advanceReader(); err != nil {
+		return err
+	}
+	if _, err := writer.Exec("ROLLBACK"); err != nil {
+		return err
+	}
+	return unlessBusy(beginWAL(writer))
+}
+
+// advanceReader checkpoints between two read transactions. The caller has the write lock, and has captured all.
+func (c *Copy) advanceReader() error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if _, err := c.reader.Exec("ROLLBACK; PRAGMA wal_checkpoint(PASSIVE); " + beginRead); err != nil {
+		return err
+	}
+	info, err := c.database.Stat()
+	if err == nil {
+		c.files[c.Path()] = info
+	}
+	return err
 }
 
 // BlockWriters waits for a write transaction in progress, and prevents others until Close.
 func (c *Copy) BlockWriters(ctx context.Context) error {
 	c.writer = connect(c.Path())
-	return whileBusy(ctx, func() error {
-		_, err := c.writer.Exec("BEGIN IMMEDIATE")
-		return err
-	})
+	err := lockEagerly(c.writer)
+	for isBusy(err) && ctx.Err() == nil {
+		_, err = c.writer.Exec("BEGIN IMMEDIATE")
+	}
+	return err
 }
 
 // Close makes the application's connections fail, and deletes the copy.
@@ -185,12 +167,8 @@ func (c *Copy) Close() error {
 	if c.writer != nil {
 		_ = c.writer.Close()
 	}
-	if c.litestream != nil {
-		withoutSync, cancel := context.WithCancel(context.Background())
-		cancel()
-		_ = c.litestream.Close(withoutSync)
-	}
 	_ = c.reader.Close()
+	_ = c.database.Close()
 	_ = c.index.Close()
 	return errors.Join(err, c.Remove())
 }
@@ -207,5 +185,11 @@ func (d Dir) indexPath() string { return d.Path() + "-shm" }
 // FilePath returns the path of a file from [Copy.Capture] or [Dir.Merge].
 func (d Dir) FilePath(f catalog.File) string { return filepath.Join(string(d), FileName(f)) }
 
-// Remove deletes the directory.
-func (d Dir) Remove() error { return os.RemoveAll(string(d)) }
+// Remove deletes the directory. It renames it first, so that the application cannot create a new database there.
+func (d Dir) Remove() error {
+	removed := string(d) + ".removed"
+	if err := os.Rename(string(d), removed); err != nil { // as on a full disk
+		removed = string(d)
+	}
+	return os.RemoveAll(removed)
+}

@@ -23,6 +23,9 @@ import (
 // maxDownloads limits the concurrent downloads of one restore.
 const maxDownloads = 32
 
+// headerFlags omits the checksum of the whole database, as Litestream does. Each file still has its own.
+const headerFlags = ltx.HeaderFlagNoChecksum
+
 // ErrCorrupt means that an LTX file is malformed, or does not match its checksum.
 var ErrCorrupt = errors.New("a file is corrupt")
 
@@ -175,7 +178,7 @@ func compact(ctx context.Context, output io.Writer, inputs []io.Reader) error {
 	if err != nil {
 		return err
 	}
-	compactor.HeaderFlags = ltx.HeaderFlagNoChecksum // of the whole database, as in Litestream; the file has its own
+	compactor.HeaderFlags = headerFlags
 	if err := compactor.Compact(ctx); err != nil {
 		return err
 	}

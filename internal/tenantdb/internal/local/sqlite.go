@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net/url"
 	"os"
+	"runtime"
 	"time"
 
 	"modernc.org/sqlite"
@@ -38,14 +39,25 @@ func hasCode(err error, primary int) bool {
 
 func isBusy(err error) bool { return hasCode(err, sqlite3.SQLITE_BUSY) }
 
-// whileBusy repeats attempt until it gets its locks, or ctx ends.
-func whileBusy(ctx context.Context, attempt func() error) error {
-	for {
-		err := attempt()
-		if !isBusy(err) || ctx.Err() != nil {
+func unlessBusy(err error) error {
+	if isBusy(err) {
+		return nil
+	}
+	return err
+}
+
+// lockEagerly begins a write transaction, or fails after busyTimeout. SQLite's own wait sleeps between attempts, and
+// would always miss the gap between two transactions of a busy job.
+func lockEagerly(db *sql.DB) error {
+	if _, err := db.Exec("PRAGMA busy_timeout = 0"); err != nil {
+		return err
+	}
+	defer db.Exec(fmt.Sprint("PRAGMA busy_timeout = ", busyTimeout.Milliseconds()))
+	for began := time.Now(); ; runtime.Gosched() {
+		_, err := db.Exec("BEGIN IMMEDIATE")
+		if !isBusy(err) || time.Since(began) >= busyTimeout {
 			return err
 		}
-		time.Sleep(time.Millisecond) // SQLite does not wait for every kind of lock
 	}
 }
 
@@ -108,13 +120,10 @@ func (d Dir) check(ctx context.Context) error {
 	}
 }
 
-// Save moves the database to a path next to the directory, as a single file without Litestream's tables.
+// Save moves the database to a path next to the directory, as a single file.
 func (d Dir) Save(ctx context.Context, path string) error {
 	db := connect(d.Path())
-	_, err := db.ExecContext(ctx, `
-		PRAGMA journal_mode = DELETE;
-		DROP TABLE IF EXISTS _litestream_seq;
-		DROP TABLE IF EXISTS _litestream_lock`)
+	_, err := db.ExecContext(ctx, "PRAGMA journal_mode = DELETE")
 	if err := errors.Join(err, db.Close(), os.Chmod(d.Path(), 0o600)); err != nil {
 		return err
 	}

@@ -2,6 +2,8 @@ package local
 
 import (
 	"bytes"
+	"cmp"
+	"context"
 	"encoding/binary"
 	"errors"
 	"io/fs"
@@ -15,6 +17,7 @@ const (
 	pageSizeOffset          = 14
 	framesOffset            = 16
 	pagesOffset             = 20
+	saltsOffset             = 32
 	backfillAttemptedOffset = 128
 	blockBytes              = 32 << 10 // the second half of each block is a hash table
 )
@@ -35,12 +38,39 @@ func (c *Copy) State() (s State, err error) {
 func (s State) WALFrames() int { return int(binary.NativeEndian.Uint32(s[framesOffset:])) }
 
 // DatabaseBytes returns the size of the database.
-func (s State) DatabaseBytes() int64 {
-	pageSize := int64(binary.NativeEndian.Uint16(s[pageSizeOffset:]))
-	if pageSize == 1 {
-		pageSize = 1 << 16
+func (s State) DatabaseBytes() int64 { return s.pageSize() * int64(s.pages()) }
+
+func (s State) pages() uint32 { return binary.NativeEndian.Uint32(s[pagesOffset:]) }
+
+func (s State) pageSize() int64 {
+	size := int64(binary.NativeEndian.Uint16(s[pageSizeOffset:]))
+	if size == 1 {
+		return 1 << 16
 	}
-	return pageSize * int64(binary.NativeEndian.Uint32(s[pagesOffset:]))
+	return size
+}
+
+// salts change when the WAL restarts.
+func (s State) salts() [2]uint32 {
+	return [2]uint32{binary.BigEndian.Uint32(s[saltsOffset:]), binary.BigEndian.Uint32(s[saltsOffset+4:])}
+}
+
+// settledState returns a state that no commit is in the middle of writing.
+func (c *Copy) settledState(ctx context.Context) (State, error) {
+	for ctx.Err() == nil {
+		s, err := c.State()
+		if err != nil || s != (State{}) && bytes.Equal(s[:headerBytes/2], s[headerBytes/2:]) {
+			return s, err
+		}
+		// A reader waits for the writer or, if that has crashed, repairs the index.
+		db := connect(c.Path())
+		_, err = db.Exec(beginRead)
+		_ = db.Close()
+		if err := cmp.Or(unlessBusy(err), c.Verify()); err != nil {
+			return s, err
+		}
+	}
+	return State{}, context.Cause(ctx)
 }
 
 // hasBegunCheckpoint reports whether any connection has tried to copy the current WAL to the database.

@@ -105,5 +105,5 @@ func (w *Workspace) Close() error {
 			return err
 		}
 	}
-	return os.RemoveAll(w.path)
+	return Dir(w.path).Remove()
 }

@@ -1,0 +1,134 @@
+//go:build unix
+
+package local
+
+import (
+	"context"
+	"database/sql"
+	"encoding/binary"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"os"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/leasenode/leasenode/internal/tenantdb/internal/catalog"
+	"github.com/leasenode/leasenode/internal/test/testsize"
+)
+
+// recording is a copy, an application's connection to it, and what has been captured.
+type recording struct {
+	t     *testing.T
+	copy  *Copy
+	app   *sql.DB
+	chain []catalog.File
+}
+
+func newRecording(t *testing.T) *recording {
+	t.Parallel()
+	c, err := Open(Dir(t.TempDir()), 1)
+	require.NoError(t, err)
+	r := &recording{t: t, copy: c, app: connect(c.Path())}
+	t.Cleanup(func() {
+		require.NoError(t, r.app.Close())
+		require.NoError(t, c.Close())
+	})
+	r.exec("PRAGMA busy_timeout = 0; CREATE TABLE t (data)")
+	return r
+}
+
+func (r *recording) exec(statement string) {
+	_, err := r.app.Exec(statement)
+	require.NoError(r.t, err, statement)
+}
+
+func (r *recording) capture() {
+	files, err := r.copy.Capture(r.t.Context())
+	require.NoError(r.t, err)
+	r.chain = append(r.chain, files...)
+}
+
+// compare requires the captured files to restore what the application sees.
+func (r *recording) compare() {
+	r.capture()
+	dir := Dir(r.t.TempDir())
+	fetch := func(_ context.Context, f catalog.File) (io.ReadCloser, error) { return os.Open(r.copy.FilePath(f)) }
+	require.NoError(r.t, dir.Restore(r.t.Context(), r.chain, fetch))
+	require.NoError(r.t, dir.check(r.t.Context()))
+	restored := connect(dir.Path())
+	defer restored.Close()
+	const query = "SELECT json_group_array(hex(substr(data, -8))) FROM t"
+	var want, got string
+	require.NoError(r.t, r.app.QueryRow(query).Scan(&want))
+	require.NoError(r.t, restored.QueryRow(query).Scan(&got))
+	require.Equal(r.t, want, got)
+}
+
+// A process that is killed in its commit leaves valid frames in the WAL, and an index that lacks them in one or
+// both copies of its header.
+func TestCaptureAgreesWithSQLiteAfterAKilledCommit(t *testing.T) {
+	for _, unwritten := range []int{headerBytes, headerBytes / 2} {
+		t.Run(fmt.Sprint(unwritten), func(t *testing.T) {
+			r := newRecording(t)
+			r.capture()
+			r.exec("INSERT INTO t VALUES ('before')")
+			before, err := r.copy.State()
+			require.NoError(t, err)
+			r.exec("INSERT INTO t VALUES (randomblob(100000))")
+			index, err := os.OpenFile(r.copy.indexPath(), os.O_WRONLY, 0)
+			require.NoError(t, err)
+			defer index.Close()
+			_, err = index.Write(before[:unwritten])
+			require.NoError(t, err)
+			r.compare()
+			r.exec("INSERT INTO t VALUES ('after')")
+			r.compare()
+		})
+	}
+}
+
+func TestCaptureFollowsRandomWritesAndCheckpoints(t *testing.T) {
+	statements := []string{
+		"INSERT INTO t VALUES (randomblob(10))",
+		"INSERT INTO t VALUES (randomblob(30000))",
+		"UPDATE t SET data = randomblob(length(data)) WHERE rowid % 5 = 0",
+		"DELETE FROM t WHERE rowid % 3 = 0",
+		"BEGIN; INSERT INTO t VALUES (randomblob(200000)); ROLLBACK",
+		"BEGIN; INSERT INTO t VALUES (zeroblob(50000)); DELETE FROM t WHERE length(data) = 50000; COMMIT",
+		"VACUUM",
+		"PRAGMA wal_checkpoint(PASSIVE)",
+		"PRAGMA wal_checkpoint(TRUNCATE)",
+	}
+	for seed := range testsize.Pick[uint64](10, 2) {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			r := newRecording(t)
+			r.exec("PRAGMA cache_size = 20; PRAGMA journal_size_limit = 0") // so that transactions spill into the WAL
+			random := rand.New(rand.NewPCG(seed, 0))
+			for range 150 {
+				r.exec(statements[random.IntN(len(statements))])
+				switch random.IntN(20) {
+				case 0:
+					r.compare()
+				case 1, 2:
+					require.NoError(t, r.copy.Checkpoint(t.Context()))
+				case 3, 4, 5:
+					r.capture()
+				}
+			}
+			r.compare()
+		})
+	}
+}
+
+func TestCaptureSkipsTheLockPage(t *testing.T) {
+	withPages := func(pages uint32) (s State) {
+		binary.NativeEndian.PutUint16(s[pageSizeOffset:], 4096)
+		binary.NativeEndian.PutUint32(s[pagesOffset:], pages)
+		return s
+	}
+	const gibibyte = 1 << 30 / 4096
+	source := pageSource{state: withPages(gibibyte + 2)}
+	require.Equal(t, []uint32{gibibyte, gibibyte + 2}, source.pagesSince(withPages(gibibyte-1)))
+}
