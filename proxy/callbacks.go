@@ -53,6 +53,9 @@ func (in *instance) start(ctx context.Context, l *holder.Lease, t *tenant) error
 	if err := cmp.Or(context.Cause(in.alive), in.quarantine.check(t.key)); err != nil {
 		return err
 	}
+	if in.databases != nil {
+		ctx = l.Context() // without the timeout of a hook, or a large database could never start
+	}
 	if err := in.openDatabase(ctx, l, t); err != nil {
 		return err
 	}
@@ -67,7 +70,7 @@ func (in *instance) start(ctx context.Context, l *holder.Lease, t *tenant) error
 }
 
 // stop is the replica's Stop hook. It returns when the key can be released.
-func (in *instance) stop(ctx context.Context, l *holder.Lease, t *tenant) error {
+func (in *instance) stop(_ context.Context, l *holder.Lease, t *tenant) error {
 	unbind := context.AfterFunc(l.Context(), func() {
 		if !in.ended() && in.state.load().Phase() >= core.Draining {
 			in.fencedKeys.Add(1)
@@ -84,7 +87,7 @@ func (in *instance) stop(ctx context.Context, l *holder.Lease, t *tenant) error 
 	if !in.ended() {
 		in.openKeys.Add(-1)
 	}
-	in.closeDatabase(ctx, t)
+	in.closeDatabase(l.Context(), t)
 	return nil
 }
 

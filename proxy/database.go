@@ -17,6 +17,9 @@ import (
 // maxCrashFlushTime is how long the keys of a crashed application wait for its unacknowledged commits to be stored.
 const maxCrashFlushTime = time.Second
 
+// maxStampTime is how long an exit waits to stamp the store.
+const maxStampTime = 2 * time.Second
+
 var errNoDatabase = errors.New("the database is unavailable")
 
 // runWithDatabases is [proxy.run] with --sqlite.
@@ -43,7 +46,19 @@ func (p *proxy) runWithDatabases() error {
 	if p.Command != nil {
 		p.Command = p.flushingAtExit(p.Command)
 	}
-	return errors.Join(p.run(), p.databases.Close())
+	p.Log.Info("storing the databases", "store", p.SQLite)
+	unbind := context.AfterFunc(p.databases.Context(), func() { p.fail(context.Cause(p.databases.Context())) })
+	err = p.run()
+	unbind()
+	if err := errors.Join(err, p.databases.Close()); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), maxStampTime)
+	defer cancel()
+	if err := store.Stamp(ctx, p.store); err != nil {
+		p.Log.Warn("cannot stamp the store, so a copy from before this shutdown could pass for it", "error", err)
+	}
+	return nil
 }
 
 // awaitStore reports whether the store is that of the service. It waits out an outage, but not a mistake.

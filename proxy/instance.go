@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math"
 	"net"
 	"net/http"
 	"strings"
@@ -114,9 +113,6 @@ func (in *instance) replicaConfig(address string) ondemand.Config[tenant] {
 	}
 	if in.Callback != "" || in.databases != nil {
 		config.Work = in.watch
-	}
-	if in.databases != nil {
-		config.HookTimeout = math.MaxInt64 // a large database must be able to start
 	}
 	return config
 }

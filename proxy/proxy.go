@@ -91,7 +91,7 @@ func Run(ctx context.Context, store ondemand.Store, c Config) error {
 	if p.awaitCluster() {
 		err = run()
 	}
-	if cause := context.Cause(p.serving); !errors.Is(cause, context.Canceled) {
+	if cause := context.Cause(p.serving); cause != nil && !errors.Is(cause, context.Canceled) {
 		return cause
 	}
 	return err

@@ -17,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
 
+	"github.com/leasenode/leasenode/internal/test/porttest"
 	"github.com/leasenode/leasenode/testcluster"
 )
 
@@ -239,10 +240,30 @@ func TestProxyRejectsTheDatabasesOfAnotherCluster(t *testing.T) {
 	s.cluster = testcluster.New(t, 1)
 	p := s.startProxy()
 	p.await("failed starts have passed the stored epoch", func() bool {
-		require.Regexp(t, "^503 .*another cluster.*--epoch-floor", p.note(""))
+		require.Regexp(t, "^503 .*another cluster.*raise the epochs", p.note(""))
 		return p.lease("k").Record.Epoch > 1
 	})
 	require.Equal(t, "200 b", p.get(p.url+"/t/other/notes?b"))
+}
+
+func TestProxyExitsUnlessItHasTheStoreOfItsService(t *testing.T) {
+	s := newNotesService(t)
+	startWith := func(store string) outcome {
+		return s.run("proxy", "--service", "tenants", "--key", "/{key}/", "--listen", porttest.Addrs(t, 1)[0], "--upstream", "127.0.0.1:1", "--sqlite", store)
+	}
+	require.Equal(t, exitUsage, startWith("gs://bucket").code)
+	p := s.startProxy()
+	early := t.TempDir()
+	require.NoError(t, os.CopyFS(early, os.DirFS(s.store)))
+	p.terminate(t)
+	require.Equal(t, exitOK, p.finish(t).code)
+	require.Contains(t, startWith(early).stderr, "an outdated copy")
+
+	p = s.startProxy()
+	require.Equal(t, exitOK, s.run("retire", "--with-floor", "--prefix", "tenants/sqlite/").code)
+	require.Equal(t, exitFailed, p.finish(t).code)
+	s.store = early
+	require.Equal(t, "200 a", s.startProxy().note("a"))
 }
 
 func TestDatabaseCommandsTakeATenantFromItsOwner(t *testing.T) {
@@ -250,14 +271,56 @@ func TestDatabaseCommandsTakeATenantFromItsOwner(t *testing.T) {
 	p := s.startProxy("--ttl", "5s")
 	file := filepath.Join(t.TempDir(), "k.db")
 	require.Equal(t, "200 a", p.note("a"))
-	require.Contains(t, s.run("database", "export", "tenants/k", file, "--sqlite", s.store, "--at", "0s").stdout, "exported tenants/k")
+	require.Contains(t, launch(t, "database", "export", "tenants/k", file, "--sqlite", s.store, "--at", "0s").finish(t).stdout, "exported tenants/k")
 	require.Equal(t, "200 ab", p.note("b"))
-	require.Contains(t, s.run("database", "import", "tenants/k", file, "--sqlite", t.TempDir()).stderr, "retire --with-floor --prefix tenants/sqlite/")
+	require.Contains(t, s.run("database", "import", "tenants/k", file, "--sqlite", t.TempDir()).stderr, "the store is missing")
 	require.Contains(t, s.run("database", "import", "tenants/k", file, "--sqlite", s.store).stdout, "epoch 2")
 	require.Equal(t, "200 a", p.note(""))
 
+	require.Contains(t, s.run("forget", "tenant/k", "--evict").stderr, "check its spelling")
 	require.Equal(t, exitUsage, s.run("forget", "tenants/k").code)
 	require.Contains(t, s.run("forget", "tenants/k", "--evict").stdout, "epoch 4")
 	p.await("the data is erased", func() bool { return !isDir(filepath.Join(s.store, "data", "k")) })
 	require.Equal(t, "200 ", p.note(""))
+}
+
+func TestProxyBalancesTenantsWithTheirDatabases(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for balancing to begin")
+	}
+	s := newNotesService(t)
+	a := s.startProxy()
+	keys := strings.Split("abcdefgh", "")
+	for _, key := range keys {
+		require.Equal(t, "200 "+key, a.get(a.url+"/t/"+key+"/notes?"+key))
+	}
+	b := s.startProxy()
+	b.await("tenants move", func() bool { return !strings.Contains(b.get(b.metrics+"/metrics"), "sqlite_databases 0") })
+	for _, key := range keys {
+		require.Equal(t, "200 "+key, a.get(a.url+"/t/"+key+"/notes"))
+	}
+}
+
+func TestSlowRestoreOutlastsItsRequest(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for a request to time out")
+	}
+	s := newNotesService(t)
+	p := s.startProxy()
+	require.Equal(t, "200 a", p.note("a"))
+	p.terminate(t)
+	p.finish(t)
+	snapshots, _ := filepath.Glob(s.store + "/data/k/*/ltx/9/*")
+	content, err := os.ReadFile(snapshots[0])
+	require.NoError(t, err)
+	require.NoError(t, os.Remove(snapshots[0]))
+	require.NoError(t, unix.Mkfifo(snapshots[0], 0o600)) // its download lasts until it is written
+
+	p = s.startProxy()
+	p.http.Timeout = 0
+	for range 2 {
+		require.Regexp(t, "^503 ", p.note(""))
+	}
+	require.NoError(t, os.WriteFile(snapshots[0], content, 0o600))
+	require.Equal(t, "200 a", p.note(""))
 }

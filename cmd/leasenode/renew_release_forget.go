@@ -171,14 +171,27 @@ forgotten key, with its history.`,
 		case !*evict && hasOwner && hasEpoch:
 			return a.forget(ctx, key, mine)
 		case *evict && !hasOwner && !hasEpoch:
-			return a.withCluster(func(c clusterClient) error {
-				return a.takeOver(ctx, c, key, func(l *holder.Lease) error { return a.forget(ctx, key, ownership{l.Owner(), l.Epoch()}) })
-			})
+			return a.withCluster(func(c clusterClient) error { return a.evictAndForget(ctx, c, key) })
 		default:
 			return usagef("forget requires either --owner and --epoch, or --evict")
 		}
 	})
 	return cmd
+}
+
+// evictAndForget rejects an unknown key, so that a misspelled one is not reported as erased.
+func (a *app) evictAndForget(ctx context.Context, c clusterClient, key string) error {
+	reading, cancel := a.withTimeout(ctx, 0)
+	defer cancel()
+	current, err := c.Get(reading, lease.GetRequest{Key: key})
+	if err != nil {
+		return err
+	}
+	if current.Record.Epoch == 0 {
+		return fmt.Errorf("%q is not in the cluster: check its spelling, which is percent-encoded for a tenant; if it was retired, first run %s",
+			key, a.suggestFor("acquire", key, "--owner", "operator", "--ttl", "1s"))
+	}
+	return a.takeOver(ctx, c, key, func(l *holder.Lease) error { return a.forget(ctx, key, ownership{l.Owner(), l.Epoch()}) })
 }
 
 func (a *app) forget(ctx context.Context, key string, mine ownership) error {

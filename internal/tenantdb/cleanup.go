@@ -3,7 +3,9 @@ package tenantdb
 import (
 	"cmp"
 	"context"
+	"errors"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -62,7 +64,8 @@ func (f *forgotten) pop() string {
 	return key
 }
 
-// watchLoop follows the forgotten floors. Its first listing has those that were raised while no proxy ran.
+// watchLoop follows the forgotten floors, including that of the store's record.
+// Its first listing has those that were raised while no proxy ran.
 func (m *Manager) watchLoop(ctx context.Context) {
 	request := lease.WatchRequest{Prefix: m.config.Store.service + "/", Sync: true}
 	for ctx.Err() == nil {
@@ -76,8 +79,22 @@ func (m *Manager) watchLoop(ctx context.Context) {
 			for _, e := range update.Events {
 				m.noteEvent(e)
 			}
+			if update.Synced || slices.ContainsFunc(update.Events, m.changesRecord) {
+				m.checkStore(ctx)
+			}
 		}
 		sleep(ctx, maintenanceRetryDelay)
+	}
+}
+
+func (m *Manager) changesRecord(e lease.Event) bool {
+	return (e.Kind == lease.Forgotten || e.Kind == lease.Retired) && e.Record.Key == m.config.Store.recordKey()
+}
+
+// checkStore stops the manager if its writes would be lost to the service. An outage proves nothing.
+func (m *Manager) checkStore(ctx context.Context) {
+	if err := m.config.Store.checkRecord(ctx, m.config.Cluster); errors.Is(err, ErrWrongStore) {
+		m.stop(err)
 	}
 }
 

@@ -62,14 +62,12 @@ type upload struct {
 func newUpload() *upload { return &upload{done: make(chan struct{})} }
 
 func newDatabase(m *Manager, held *holder.Lease) *Database {
-	d := &Database{
+	return &Database{
 		manager: m, tenant: m.config.Store.tenant(held.Key()), lease: held,
 		log:      m.config.Log.With("key", held.Key(), "epoch", held.Epoch()),
 		requests: semaphore.NewWeighted(allRequests), next: newUpload(),
 		uploadDue: make(chan struct{}, 1), maintenanceDue: make(chan struct{}, 1),
 	}
-	d.usable, d.fail = context.WithCancelCause(context.Background())
-	return d
 }
 
 func (d *Database) openCopy(dir local.Dir) (err error) {
@@ -85,6 +83,7 @@ func (d *Database) openCopy(dir local.Dir) (err error) {
 }
 
 func (d *Database) start() {
+	d.usable, d.fail = context.WithCancelCause(d.manager.running)
 	wakeup.Signal(d.maintenanceDue)
 	d.tasks.Go(func() { d.fail(d.uploadLoop()) })
 	d.tasks.Go(d.maintenanceLoop)

@@ -110,7 +110,7 @@ func TestSpaceFollowsTheDatabase(t *testing.T) {
 	awaitSmall := func() {
 		s.await("the garbage is deleted", func() bool {
 			paths, bytes := s.files("")
-			return len(paths) < 24 && bytes < 100<<10
+			return len(paths) < 26 && bytes < 100<<10
 		})
 	}
 	r.start(acme).write("a").stop()

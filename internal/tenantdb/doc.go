@@ -4,6 +4,7 @@
 // uploads the commits as Litestream's LTX files. The store has:
 //
 //	leasenode.json       the manifest, which identifies the store
+//	stamps/...           empty objects that distinguish the store from its copies
 //	data/KEY/EPOCH/...   a Litestream replica for each epoch that has written
 //	markers/KEY/...      empty objects whose names say which version an epoch has had
 //
@@ -20,7 +21,7 @@
 //	maintenance.go    its compaction and garbage collection
 //	cleanup.go        tenants that are forgotten or not open
 //	tenant.go         the names of objects, and restoring
-//	registration.go   how a missing store differs from a new one
+//	registration.go   how a missing or copied store is recognized
 //	transfer.go       export and import
 //
 // The decisions are in internal/catalog. docs/guides/sqlite.md states the guarantees.

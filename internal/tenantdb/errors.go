@@ -13,9 +13,11 @@ var (
 	// ErrCorrupt means that the current version of a database cannot be restored.
 	ErrCorrupt = errors.New(`an object of the database is missing or corrupt; put it back, or recover an earlier version with "leasenode database export --at" and "import"`)
 	// ErrForeign means that the cluster has not granted the epochs in the store.
-	ErrForeign = errors.New(`the database has epochs of another cluster; use another store, or stop that cluster and continue its epochs with "leasenode init --restore" or "--epoch-floor"`)
-	// ErrMissingStore means that the store is not the one that the service has used.
+	ErrForeign = errors.New(`the database has epochs of another cluster; stop that one, and raise the epochs of this one as in "Replace a cluster" in docs/guides/sqlite.md`)
+	// ErrMissingStore means that the store has no manifest.
 	ErrMissingStore = objects.ErrMissingStore
+	// ErrWrongStore means that the cluster has recorded another store, or a later state of this one.
+	ErrWrongStore = errors.New("it is not the store that the service uses; correct --sqlite")
 	// ErrUnavailable means that the store has not responded, or is overloaded.
 	ErrUnavailable = objects.ErrUnavailable
 	// ErrNotStored means that commits are not known to be in the store. They may still get there.
@@ -30,5 +32,5 @@ var (
 func corruptError(cause error) error { return fmt.Errorf("%v: %w", cause, ErrCorrupt) }
 
 func foreignError(c catalog.Catalog) error {
-	return fmt.Errorf("%w (the floor must be at least %d)", ErrForeign, c.Epoch()+catalog.ClusterGap)
+	return fmt.Errorf("%w (they must exceed %d)", ErrForeign, c.Epoch()+catalog.ClusterGap)
 }

@@ -214,7 +214,9 @@ func (s *observedStore) Put(ctx context.Context, name string, content *io.Sectio
 }
 
 func (s *observedStore) List(ctx context.Context, dir string, visit func(objects.Object)) error {
-	s.requests.Add(1)
+	if dir != stampsDir { // those are checked in the background, once
+		s.requests.Add(1)
+	}
 	return s.Store.List(ctx, dir, visit)
 }
 

@@ -49,7 +49,8 @@ type Manager struct {
 	workspace        *local.Workspace
 	opening, closing *semaphore.Weighted
 	forgotten        forgotten
-	stop             context.CancelFunc
+	running          context.Context
+	stop             context.CancelCauseFunc
 	tasks            sync.WaitGroup
 
 	mu   sync.Mutex
@@ -65,9 +66,9 @@ func NewManager(c Config) (*Manager, error) {
 	if err != nil {
 		return nil, fmt.Errorf("create the directory for local copies, which TMPDIR selects: %w", err)
 	}
-	ctx, stop := context.WithCancel(context.Background())
+	ctx, stop := context.WithCancelCause(context.Background())
 	m := &Manager{
-		config: c, workspace: workspace, stop: stop, open: map[string]*Database{},
+		config: c, workspace: workspace, running: ctx, stop: stop, open: map[string]*Database{},
 		opening: semaphore.NewWeighted(maxTransitions), closing: semaphore.NewWeighted(maxTransitions),
 		forgotten: forgotten{floors: map[string]uint64{}, wake: make(chan struct{}, 1)},
 	}
@@ -77,6 +78,9 @@ func NewManager(c Config) (*Manager, error) {
 	m.tasks.Go(func() { m.cleanupLoop(ctx) })
 	return m, nil
 }
+
+// Context ends with [ErrWrongStore] if the service changes to another store. All databases then fail.
+func (m *Manager) Context() context.Context { return m.running }
 
 // Open restores or creates the database of a lease. It may be called only once for each epoch, and takes as long
 // as the download makes progress. [ErrCorrupt] and [ErrForeign] would occur on every replica.
@@ -111,6 +115,9 @@ func (m *Manager) Open(ctx context.Context, held *holder.Lease) (*Database, erro
 }
 
 func (m *Manager) restore(ctx context.Context, held *holder.Lease) (*Database, error) {
+	if err := context.Cause(m.running); err != nil {
+		return nil, err
+	}
 	if err := m.opening.Acquire(ctx, 1); err != nil {
 		return nil, err
 	}
@@ -200,10 +207,12 @@ func (m *Manager) Flush(ctx context.Context) error {
 func (m *Manager) Close() error {
 	now, cancel := context.WithCancel(context.Background())
 	cancel()
+	var closing sync.WaitGroup
 	for _, d := range m.databases() {
-		m.tasks.Go(func() { _ = d.Close(now) }) // logged
+		closing.Go(func() { _ = d.Close(now) }) // logged
 	}
-	m.stop()
+	closing.Wait()
+	m.stop(errClosed)
 	m.tasks.Wait()
 	return m.workspace.Close()
 }

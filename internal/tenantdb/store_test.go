@@ -94,16 +94,45 @@ func TestRegistrationAllowsOneStorePerService(t *testing.T) {
 
 	other := s.store(Location{s.dir, "notes"})
 	require.NoError(t, other.Register(t.Context(), leasetest.NewMemory(lease.NewSystemClock())))
-	require.ErrorIs(t, other.Register(t.Context(), s.cluster), ErrMissingStore)
+	require.ErrorIs(t, other.Register(t.Context(), s.cluster), ErrWrongStore)
 	require.ErrorContains(t, s.store(Location{s.dir, "blog"}).Register(t.Context(), s.cluster), `belongs to the service "notes"`)
+}
+
+func TestOnlyOneCopyOfAStoreIsUsed(t *testing.T) {
+	s := newService(t)
+	r := s.replica()
+	o := r.start(acme).write("a")
+	moved := s.store(Location{t.TempDir(), "notes"})
+	require.NoError(t, os.CopyFS(moved.url, os.DirFS(s.dir)))
+	for range 2 * keptStamps {
+		require.NoError(t, moved.Register(t.Context(), s.cluster))
+	}
+	stamps, err := moved.checkStamps(t.Context(), 1)
+	require.NoError(t, err)
+	require.Len(t, stamps, keptStamps+1)
+	require.ErrorIs(t, s.store(Location{s.dir, "notes"}).Register(t.Context(), s.cluster), ErrWrongStore)
+	s.await("the running replica has noticed", func() bool { return o.Context().Err() != nil })
+	require.ErrorIs(t, r.startError("notes/other"), ErrWrongStore)
+}
+
+func TestForgetSparesTheHigherEpochsOfAnotherCluster(t *testing.T) {
+	r := newService(t).replica()
+	r.start(acme).write("a")
+	r.start(acme)
+	other := r.store(Location{r.dir, "notes"})
+	other.cluster = "other"
+	_, err := other.tenant(acme).erase(t.Context(), 1)
+	require.ErrorIs(t, err, ErrForeign)
+	require.Equal(t, "a", r.start(acme).notes())
 }
 
 func TestForgetErasesOpenAndIdleTenants(t *testing.T) {
 	s := newService(t)
 	awaitEmpty := func() {
-		s.await("only the manifest is left", func() bool {
-			paths, _ := s.files("")
-			return len(paths) == 1
+		s.await("the tenant has no object", func() bool {
+			files, _ := s.files(dataDir)
+			markers, _ := s.files(markersDir)
+			return len(files)+len(markers) == 0
 		})
 	}
 	r := s.replica()
@@ -114,12 +143,11 @@ func TestForgetErasesOpenAndIdleTenants(t *testing.T) {
 	awaitEmpty()
 
 	r.start(acme).write("b").stop()
-	r.Manager.stop() // no proxy sees the next forget
-	r.tasks.Wait()
+	require.NoError(t, r.Close()) // no proxy sees the next forget
 	require.NoError(t, s.acquire(acme).Forget(t.Context()))
-	o = r.start(acme)
-	require.Empty(t, o.notes())
-	require.NoError(t, o.lease.Forget(t.Context()))
+	unerased, err := o.tenant.listFor(t.Context(), s.acquire(acme))
+	require.NoError(t, err)
+	require.Zero(t, unerased.Head())
 	r = s.replica()
 	awaitEmpty()
 

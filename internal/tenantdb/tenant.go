@@ -206,6 +206,13 @@ func (t tenant) delete(ctx context.Context, held *holder.Lease, garbage listing)
 
 // erase deletes every object up to a forgotten floor. It needs no lease, because no owner reads those.
 func (t tenant) erase(ctx context.Context, floor uint64) (erased int, err error) {
+	l, err := t.list(ctx, floor)
+	if err != nil {
+		return 0, err
+	}
+	if l.IsForeign(t.store.cluster) { // the floor says nothing about those epochs
+		return 0, foreignError(l.Catalog)
+	}
 	for _, dir := range []string{dataDir, markersDir} {
 		var names []string
 		err := t.store.objects.List(ctx, dir+"/"+t.dir, func(o objects.Object) {

@@ -96,8 +96,13 @@ const ClusterGap = 1_000_000_000
 // Admits reports whether the owner of an epoch may continue the database.
 func (c Catalog) Admits(cluster string, epoch uint64) bool {
 	stored := c.Epoch()
-	foreign := slices.ContainsFunc(c.Markers, func(m Marker) bool { return m.Epoch == stored && m.Cluster != cluster })
-	return epoch > stored && (!foreign || epoch-stored > ClusterGap)
+	return epoch > stored && (!c.IsForeign(cluster) || epoch-stored > ClusterGap)
+}
+
+// IsForeign reports whether another cluster has granted the highest epoch.
+func (c Catalog) IsForeign(cluster string) bool {
+	stored := c.Epoch()
+	return slices.ContainsFunc(c.Markers, func(m Marker) bool { return m.Epoch == stored && m.Cluster != cluster })
 }
 
 // Chain returns the fewest files that restore a version: a snapshot, and then the changes in order. If

@@ -84,6 +84,9 @@ func (d Dir) Load(ctx context.Context, path string) error {
 func (d Dir) backUp(ctx context.Context, path string) error {
 	source := connectWith(path, "mode=ro")
 	defer source.Close()
+	if _, err := source.ExecContext(ctx, "PRAGMA schema_version"); err != nil { // its errors are clearer
+		return err
+	}
 	conn, err := source.Conn(ctx)
 	if err != nil {
 		return err

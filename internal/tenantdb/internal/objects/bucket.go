@@ -157,7 +157,7 @@ func (b *bucket) Get(ctx context.Context, name string) (io.ReadCloser, error) {
 		return nil, fmt.Errorf("%s: %w", name, ErrNotFound)
 	}
 	if err != nil {
-		return nil, classify(err)
+		return nil, fmt.Errorf("read s3://%s/%s (check the bucket, the credentials, AWS_REGION and AWS_ENDPOINT_URL): %w", b.name, *b.key(name), classify(err))
 	}
 	return object.Body, nil
 }

@@ -19,7 +19,7 @@ var (
 	// ErrNotFound means that an object does not exist.
 	ErrNotFound = errors.New("no such object")
 	// ErrMissingStore means that the store has no [Manifest].
-	ErrMissingStore = errors.New("the store is missing; mount it, or correct --sqlite")
+	ErrMissingStore = errors.New("the store is missing; correct --sqlite or, for a directory, mount it")
 	// ErrUnavailable means that the store has not responded, or is overloaded.
 	ErrUnavailable = errors.New("the store is unavailable")
 )
@@ -52,7 +52,7 @@ type Store interface {
 // Open returns the store at a location, which is s3://BUCKET/PREFIX or a directory. It sends no request. A
 // request to S3 is repeated or fails if it makes no progress for stallTimeout.
 func Open(ctx context.Context, location string, stallTimeout time.Duration) (Store, error) {
-	if strings.Contains(location, "://") {
+	if scheme, _, found := strings.Cut(location, ":/"); found && len(scheme) > 1 { // a single letter is a drive
 		return openBucket(ctx, location, stallTimeout)
 	}
 	return openDirectory(location)

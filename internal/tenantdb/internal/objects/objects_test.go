@@ -146,7 +146,7 @@ func TestBucketDistrustsOddResponses(t *testing.T) {
 }
 
 func TestOpenRejectsOtherURLs(t *testing.T) {
-	for _, location := range []string{"gs://bucket", "s3://", "s3://id:secret@bucket", "s3://host:9000/bucket", "s3://bucket?endpoint=x"} {
+	for _, location := range []string{"gs://bucket", "s3://", "s3:/bucket", "s3://id:secret@bucket", "s3://host:9000/bucket", "s3://bucket?endpoint=x"} {
 		_, err := objects.Open(t.Context(), location, time.Minute)
 		require.ErrorContains(t, err, "AWS_ENDPOINT_URL")
 		require.NotContains(t, err.Error(), "secret")
