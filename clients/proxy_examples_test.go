@@ -3,11 +3,9 @@
 package clients_test
 
 import (
-	"cmp"
 	"context"
 	"io"
 	"net/http"
-	"net/url"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -18,29 +16,50 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/leasenode/leasenode/holder"
-	"github.com/leasenode/leasenode/holder/statestore"
 	"github.com/leasenode/leasenode/internal/test/clustertest"
 )
 
-// startProxy runs app behind a proxy at addr. It returns a function that kills app and waits for the
-// proxy to exit.
-func startProxy(t *testing.T, c *clustertest.Cluster, addr string, app *exec.Cmd) (kill func()) {
-	pidFile := filepath.Join(t.TempDir(), "pid")
-	cmd := groupCommand(t, programs.Leasenode(t), "proxy", "--endpoints", c.Endpoints()[0], "--listen", addr,
-		"--upstream", c.FreeAddr(), "--ttl", "1m", "--service", "tenants", "--key", "/tenants/{key}/",
-		"--callback", "/leasenode", "--", "sh", "-c", `echo $$ >"$0"; exec "$@"`, pidFile)
-	cmd.Args, cmd.Stderr = append(cmd.Args, app.Args...), t.Output()
-	require.NoError(t, cmd.Start())
-	t.Cleanup(func() { _ = cmd.Wait() })
-	return func() {
-		text, err := os.ReadFile(pidFile)
-		require.NoError(t, err)
-		pid, err := strconv.Atoi(strings.TrimSpace(string(text)))
-		require.NoError(t, err)
-		require.NoError(t, syscall.Kill(pid, syscall.SIGKILL))
-		_ = cmd.Wait()
-	}
+// replica is an application behind a proxy.
+type replica struct {
+	addr    string
+	proxy   *exec.Cmd
+	pidFile string // of the application
+}
+
+// startReplica gives the replica its own temporary directory, so replicas share only the store.
+func startReplica(t *testing.T, c *clustertest.Cluster, store string, app *exec.Cmd) replica {
+	dir := t.TempDir()
+	r := replica{addr: c.FreeAddr(), pidFile: filepath.Join(dir, "pid")}
+	r.proxy = groupCommand(t, programs.Leasenode(t), "proxy", "--endpoints", c.Endpoints()[0], "--listen", r.addr,
+		"--upstream", c.FreeAddr(), "--ttl", "10s", "--shutdown-delay", "0", "--service", "notes", "--key", "/tenants/{key}/",
+		"--sqlite", store, "--", "sh", "-c", `echo $$ >"$0"; exec "$@"`, r.pidFile)
+	r.proxy.Args = append(r.proxy.Args, app.Args...)
+	r.proxy.Env = append(os.Environ(), "TMPDIR="+dir)
+	r.proxy.Stderr = t.Output()
+	require.NoError(t, r.proxy.Start())
+	t.Cleanup(func() { _ = r.proxy.Wait() })
+	return r
+}
+
+func (r replica) notes(tenant string) string { return r.addr + "/tenants/" + tenant + "/notes" }
+
+func (r replica) killApplication(t *testing.T) {
+	text, err := os.ReadFile(r.pidFile)
+	require.NoError(t, err)
+	pid, err := strconv.Atoi(strings.TrimSpace(string(text)))
+	require.NoError(t, err)
+	require.NoError(t, syscall.Kill(pid, syscall.SIGKILL))
+	require.Error(t, r.proxy.Wait())
+}
+
+func (r replica) killProxy(t *testing.T) {
+	require.NoError(t, r.proxy.Process.Kill())
+	require.Error(t, r.proxy.Wait())
+}
+
+func (r replica) shutDown(t *testing.T) {
+	require.NoError(t, r.proxy.Process.Signal(syscall.SIGTERM))
+	require.NoError(t, r.proxy.Wait())
 }
 
 // callProxy retries a request until it is executed, and returns the body of the successful response.
@@ -63,68 +82,38 @@ func callProxy(t *testing.T, c *clustertest.Cluster, method, target, body string
 	return string(result)
 }
 
-func TestNodeExampleHandsOffState(t *testing.T) {
+func TestNodeExampleKeepsNotes(t *testing.T) {
 	longParallel(t)
-	c, dir := clustertest.Start(t, programs.Leasenode(t), 1), t.TempDir()
-	node, _ := exec.LookPath("node24") // from .ci/install
-	start := func() (tenants string, kill func()) {
-		addr, check := c.FreeAddr(), []string{"-e", "new (require('node:sqlite').DatabaseSync)(':memory:').serialize()"}
-		app := command(t, cmp.Or(node, "node"), check, "../examples/node/app.mjs", dir, "http://"+addr)
-		return addr + "/tenants/", startProxy(t, c, addr, app)
-	}
-	a, killA := start()
-	b, killB := start()
-	callProxy(t, c, "POST", a+"acme/notes", "one")
-	callProxy(t, c, "POST", b+"acme/notes", "two")
-	killA()
-	callProxy(t, c, "POST", b+"acme/notes", "three")
-	c.Eventually("only a marker and a checkpoint remain", func(context.Context) bool {
-		names, _ := filepath.Glob(dir + "/*/*/*/*")
-		return len(names) == 2
-	})
-	killB()
-
-	// Go moves Node's checkpoint to a key whose directory name is escaped and truncated.
-	objects, err := statestore.OpenDirectory(dir)
-	require.NoError(t, err)
-	h, err := holder.New(c.Dial(), holder.Config{})
-	require.NoError(t, err)
-	defer func() { _ = h.Shutdown(t.Context()) }()
-	var checkpoint []byte
-	require.NoError(t, h.Run(t.Context(), "tenants/acme", func(ctx context.Context, l *holder.Lease) error {
-		_, checkpoint, err = statestore.Open(ctx, objects, l)
-		return cmp.Or(err, l.Forget(ctx))
-	}))
-	long := url.PathEscape(strings.Repeat("É_x", 20))
-	require.NoError(t, h.Run(t.Context(), "tenants/"+long, func(ctx context.Context, l *holder.Lease) error {
-		state, _, err := statestore.Open(ctx, objects, l)
-		if err == nil {
-			err = state.Publish(ctx, checkpoint)
-		}
-		_, _, reopenErr := statestore.Open(ctx, objects, l) // leaves a marker for Node to follow
-		return cmp.Or(err, reopenErr)
-	}))
-	a, _ = start()
-	require.JSONEq(t, `["one","two","three"]`, callProxy(t, c, "GET", a+long+"/notes", ""))
-	require.JSONEq(t, `[]`, callProxy(t, c, "GET", a+"acme/notes", ""))
+	check := []string{"-e", "require('../examples/node/node_modules/libsql')"} // from "make node-example"
+	testKeepsNotes(t, command(t, "node", check, "../examples/node/app.mjs"))
 }
 
-func TestPythonExampleFencesWrites(t *testing.T) {
+func TestPythonExampleKeepsNotes(t *testing.T) {
 	longParallel(t)
-	db, check := filepath.Join(t.TempDir(), "db"), []string{"-c", "import sqlite3"}
-	app := command(t, "python3", check, "../examples/python/app.py", db)
-	c := clustertest.Start(t, programs.Leasenode(t), 1)
-	increment := func(addr string) string { return callProxy(t, c, "POST", addr+"/tenants/acme/count", "") }
-	a, b := c.FreeAddr(), c.FreeAddr()
-	killA, _ := startProxy(t, c, a, app), startProxy(t, c, b, app)
-	require.Equal(t, "1", increment(a))
-	require.Equal(t, "2", increment(b))
-	killA()
-	require.Equal(t, "3", increment(b))
+	check := []string{"-c", "import sqlite3"}
+	testKeepsNotes(t, command(t, "python3", check, "../examples/python/app.py"))
+}
 
-	// The cached value must not overwrite that of a newer owner.
-	const takeOver = `import sqlite3, sys
-sqlite3.connect(sys.argv[1]).executescript("UPDATE counters SET epoch = epoch + 1, value = 10")`
-	require.NoError(t, command(t, "python3", check, "-c", takeOver, db).Run())
-	require.Equal(t, "11", increment(b))
+// testKeepsNotes runs one replica at a time, so the one that it stops is always the owner.
+func testKeepsNotes(t *testing.T, app *exec.Cmd) {
+	c := clustertest.Start(t, programs.Leasenode(t), 1)
+	store := t.TempDir()
+
+	owner := startReplica(t, c, store, app)
+	callProxy(t, c, "POST", owner.notes("acme"), "one")
+	owner.killApplication(t)
+
+	owner = startReplica(t, c, store, app)
+	require.JSONEq(t, `["one"]`, callProxy(t, c, "GET", owner.notes("acme"), ""))
+	callProxy(t, c, "POST", owner.notes("acme"), "two")
+	owner.killProxy(t)
+
+	owner = startReplica(t, c, store, app)
+	require.JSONEq(t, `["one","two"]`, callProxy(t, c, "GET", owner.notes("acme"), ""))
+	callProxy(t, c, "POST", owner.notes("acme"), "três")
+	owner.shutDown(t)
+
+	owner = startReplica(t, c, store, app)
+	require.JSONEq(t, `["one","two","três"]`, callProxy(t, c, "GET", owner.notes("acme"), ""))
+	require.JSONEq(t, `[]`, callProxy(t, c, "GET", owner.notes("other"), ""))
 }
