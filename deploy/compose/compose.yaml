@@ -29,7 +29,9 @@ x-replica: &replica
   image: leasenode-demo
   build: {context: ../.., dockerfile: deploy/compose/demo/Dockerfile}
   pull_policy: never
-  command: [proxy, "--listen=:8080", --service=demo, "--key=/tenants/{key}/", --, /demo]
+  command: [proxy, "--listen=:8080", --service=demo, "--key=/tenants/{key}/", --sqlite=/store, --, /demo]
+  volumes: [store:/store] # shared by the replicas; on several hosts, use S3
+  tmpfs: ["/tmp:mode=1777"] # for the local copies of the databases
   stop_grace_period: 30s # for the handover of the keys
   environment: *endpoints
   networks: [cluster, outside]
@@ -108,4 +110,4 @@ networks:
   cluster: {name: leasenode, internal: true}
   outside: {}
 
-volumes: {n1: {}, n2: {}, n3: {}}
+volumes: {n1: {}, n2: {}, n3: {}, store: {}}

@@ -4,6 +4,7 @@ import (
 	"os"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -20,7 +21,7 @@ const (
 )
 
 // TestTour runs the README's commands in one shell and compares their output with the README,
-// ignoring numbers, IDs and node names.
+// ignoring numbers, IDs and node names. The demo's count must never fall back, which would show a lost write.
 func TestTour(t *testing.T) {
 	needEngine(t)
 	if out := docker(t, "ps", "--all", "--quiet", "--filter", "label=com.docker.compose.project=leasenode"); out != "" {
@@ -34,12 +35,18 @@ func TestTour(t *testing.T) {
 	if len(blocks) < 10 {
 		t.Fatalf("found only %d code blocks in the README, want at least 10", len(blocks))
 	}
+	count := 0
 	for _, b := range blocks {
 		if strings.Contains(b.commands, pulled) {
 			continue
 		}
 		t.Logf("%s", b.commands)
+		if strings.Contains(b.commands, "down --volumes") {
+			require.Positive(t, count, "no request was counted")
+			count = 0
+		}
 		out, code := shell.run(t, b.commands)
+		count = requireRisingCount(t, count, out)
 		if b.shown == "" && code != "0" {
 			t.Fatalf("exit code %s: %s", code, out)
 		}
@@ -49,8 +56,23 @@ func TestTour(t *testing.T) {
 			}
 			time.Sleep(time.Second)
 			out, _ = shell.run(t, b.commands)
+			count = requireRisingCount(t, count, out)
 		}
 	}
+}
+
+// requireRisingCount checks that the demo's responses in out continue after last, and returns the
+// latest count. A gap is allowed, because a request that failed may have been counted.
+func requireRisingCount(t *testing.T, last int, out string) int {
+	t.Helper()
+	for _, match := range regexp.MustCompile(`replica-\d epoch \d+ request (\d+)`).FindAllStringSubmatch(out, -1) {
+		t.Log(match[0])
+		count, err := strconv.Atoi(match[1])
+		require.NoError(t, err)
+		require.Greater(t, count, last, "an acknowledged write was lost")
+		last = count
+	}
+	return last
 }
 
 // block is a README command block and its expected output, if any.

@@ -1,4 +1,4 @@
-# A service whose tenants each have one owner. See ../README.md#deploy-a-service.
+# A service whose tenants each have one owner and a SQLite database. See ../README.md#deploy-a-service.
 apiVersion: apps/v1
 kind: Deployment
 metadata: {name: tenants}
@@ -25,11 +25,14 @@ spec:
             - --metrics-addr=:8081
             - --service=orders
             - --key=/tenants/{key}/
+            - --sqlite=$(STORE)
             - --endpoints=leasenode.default.svc:7201
             - --tls-ca=/etc/leasenode/ca.crt
             - --token-file=/etc/leasenode/token
             - --
             - /demo # your application, which listens on 127.0.0.1:$PORT
+          envFrom:
+            - secretRef: {name: tenants-store} # STORE, and the AWS SDK's variables
           readinessProbe:
             httpGet: {path: /readyz, port: 8081}
             periodSeconds: 2
@@ -39,7 +42,11 @@ spec:
             capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: leasenode, mountPath: /etc/leasenode}
+            - {name: tmp, mountPath: /tmp}
       volumes:
+        # For the local copies of the databases. Every acknowledged write is also in the store.
+        - name: tmp
+          emptyDir: {}
         - name: leasenode
           projected:
             sources:

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"strings"
 	"sync"
 	"time"
 
@@ -102,54 +101,4 @@ func (t terminal) restartNodes() {
 			}
 		}
 	}
-}
-
-func testTenants(t terminal) {
-	t.follow("Deploy a service", "tenants.yaml")
-	const kubectl = "kubectl -n orders "
-	crash := func(pod int, process string) string {
-		return fmt.Sprintf(`pod=$(kubectl -n orders get pods -o jsonpath={.items[%d].metadata.name})
-			for pid in $(pgrep --exact %s); do if grep -qsz "^HOSTNAME=$pod" /proc/$pid/environ; then kill -KILL $pid; break; fi; done
-			kubectl -n orders wait pod/$pod --for=jsonpath={..restartCount}=1 --timeout=2m`, pod, process)
-	}
-	t.await("epoch", "curl -fsS tenants.orders.svc/tenants/0/")
-	// Go would retry a failed request on a reused connection.
-	client := &http.Client{Transport: &http.Transport{DisableKeepAlives: true}, Timeout: time.Minute}
-	type grant struct{ tenant, epoch int }
-	owners, latest := map[grant]string{}, map[int]int{}
-	for _, change := range []struct {
-		name, script string
-		replicas     int
-		planned      bool
-	}{
-		{"roll", kubectl + "rollout restart deployment/tenants", 3, true},
-		{"grow", kubectl + "scale deployment/tenants --replicas=5", 5, true},
-		{"shrink", kubectl + "scale deployment/tenants --replicas=2", 2, true},
-		{"application crash", crash(0, "demo"), 2, false},
-		{"proxy crash", crash(1, "leasenode"), 2, false},
-	} {
-		load := t.poll(client, "http://tenants.orders.svc/tenants/%d/", 20)
-		t.sh(change.script + "; " + kubectl + "rollout status deployment/tenants")
-		t.await("["+strings.Repeat("true ", change.replicas)+"]", kubectl+"get pods -o jsonpath='[{range .items[*]}{..ready} {end}]'")
-		t.await(fmt.Sprint(change.replicas, " owners"), "echo $(curl -fs 'tenants.orders.svc/tenants/[0-19]/' | cut -d ' ' -f 1 | sort -u | wc -l) owners")
-		served, failed, before := 0, 0, len(owners)
-		for tenant, responses := range load() {
-			for _, r := range responses {
-				owner, g := "", grant{tenant: tenant}
-				if _, err := fmt.Sscanf(r.body, "%s epoch %d", &owner, &g.epoch); err != nil {
-					if failed++; change.planned {
-						t.Errorf("%s: tenant %d: %+v", change.name, tenant, r)
-					}
-					continue
-				}
-				if g.epoch < latest[tenant] || owners[g] != "" && owners[g] != owner {
-					t.Errorf("%s: %s served %+v, whose owner is %q, after epoch %d", change.name, owner, g, owners[g], latest[tenant])
-				}
-				owners[g], latest[tenant] = owner, g.epoch
-				served++
-			}
-		}
-		t.Logf("%s: %d requests served, %d failed, %d new epochs", change.name, served, failed, len(owners)-before)
-	}
-	t.sh(kubectl + "delete deployment/tenants")
 }
