@@ -71,13 +71,13 @@ test: TESTRUN_FLAGS = -defer $(TEST_BIN)/skipped
 test: test-binaries ## run the short tests of the root module; needs only Go; ARGS="-run X"
 	@$(GO_TEST) $(SHORT_FLAGS) $(ARGS) $(SLOW_PACKAGES) ./...
 
-# Without npm, the tests of the TypeScript client skip themselves, which fails under STRICT=1.
-TYPESCRIPT = $(if $(shell command -v npm),typescript)
+# Without npm, the tests of the TypeScript client and examples/node skip themselves, which fails under STRICT=1.
+NPM_TARGETS = $(if $(shell command -v npm),typescript node-example)
 
 .PHONY: test-slow
 test-slow: STRICT = 1
 test-slow: TESTRUN_FLAGS = -resume $(TEST_BIN)/skipped
-test-slow: test-binaries $(TYPESCRIPT) ## run the tests that the last "make test STRICT=1" skipped
+test-slow: test-binaries $(NPM_TARGETS) ## run the tests that the last "make test STRICT=1" skipped
 	@$(GO_TEST) $(PARALLEL_PACKAGES) -timeout 20m $(ARGS)
 
 # The packages in bench put clusters under load, so they run one at a time.
@@ -89,7 +89,7 @@ test-modules: test-binaries ## test the other Go modules; MODULES=examples/tenan
 	@$(call in-each,$(filter-out .,$(MODULES)),$(GO_TEST) $(MODULE_FLAGS) ./... $(ARGS))
 
 .PHONY: test-clients
-test-clients: test-binaries $(TYPESCRIPT) ## test the TypeScript and Python clients; ARGS="-run TypeScript"
+test-clients: test-binaries $(NPM_TARGETS) ## test the TypeScript and Python clients; ARGS="-run TypeScript"
 	@$(GO_TEST) ./clients -count=1 -v -timeout 20m $(ARGS)
 
 # The race detector would only slow these packages down: they process files or histories, or test
@@ -183,9 +183,9 @@ image: image-files ## build the container image without a base image; IMAGE=leas
 		--file deploy/image/Dockerfile $(IMAGE_FILES)
 
 .PHONY: demo-image
-demo-image: ## build the demo image for deploy/compose
-	@rm -rf bin/image/demo && mkdir -p bin/image/demo
-	CGO_ENABLED=0 GOOS=linux GOARCH=$(ARCH) $(GO) build -o bin/image/demo/ ./deploy/compose/demo ./cmd/leasenode
+demo-image: image-files ## build the demo image for deploy/compose
+	@rm -rf bin/image/demo && cp -R $(IMAGE_FILES) bin/image/demo
+	CGO_ENABLED=0 GOOS=linux GOARCH=$(ARCH) $(GO) build -o bin/image/demo/root/ ./deploy/compose/demo
 	docker build --platform linux/$(ARCH) --tag leasenode-demo --target prebuilt \
 		--file deploy/compose/demo/Dockerfile bin/image/demo
 
@@ -208,6 +208,12 @@ generate: ## regenerate Go code and the OpenAPI document from the .proto files; 
 .PHONY: typescript
 typescript: ## build the TypeScript client into clients/typescript/dist; needs npm
 	cd clients/typescript && npm ci --prefer-offline --no-audit --no-fund && npm run build && npx tsc -p test
+
+.PHONY: node-example
+node-example: examples/node/node_modules ## install the dependencies of examples/node; needs npm
+
+examples/node/node_modules: examples/node/package-lock.json
+	cd examples/node && npm ci --prefer-offline --no-audit --no-fund
 
 .PHONY: manifests
 manifests: ## regenerate the Kubernetes manifests from the Helm chart
@@ -289,7 +295,7 @@ nightly: ## run everything that takes too long for CI; takes hours
 
 # Without the race detector, these tests explore more cases in the same time.
 .PHONY: test-long
-test-long: test-binaries $(TYPESCRIPT) ## run the root module's tests at full length: seeds, mutants, crash loops
+test-long: test-binaries $(NPM_TARGETS) ## run the root module's tests at full length: seeds, mutants, crash loops
 	@$(GO_TEST) $(PARALLEL_PACKAGES) -timeout 40m $(ARGS) $(LONG_PACKAGES) ./...
 
 # HOLDER is the language of the holders under test. Go holders are built into the harness.
@@ -305,16 +311,19 @@ chaos: $(filter typescript,$(HOLDER)) ## inject faults into a real cluster and c
 	$(GO) run ./jepsen-like $(CHAOS_$(HOLDER)) $(ARGS)
 
 .PHONY: chaos-tenants
-chaos-tenants: build ## run the chaos test against examples/tenants and examples/node; ARGS="--time 5m"
+chaos-tenants: build ## run the chaos test against examples/tenants; ARGS="--time 5m"
 	cd examples/tenants && $(GO) build -o ../../bin/ .
 	$(GO) run ./jepsen-like --append 'PUT /{key}/{value}' --read 'GET /{key}' $(ARGS) -- \
 		$(CURDIR)/bin/tenants --endpoints {endpoints} --dir {dir} --name {name} --listen {listen} --advertise {advertise}
-	$(GO) run ./jepsen-like --append 'POST /tenants/{key}/notes' --read 'GET /tenants/{key}/notes' $(ARGS) -- \
-		$(CURDIR)/bin/leasenode proxy --service tenants --key '/tenants/{key}/' --callback /leasenode -- \
-		"$$(command -v node24 || echo node)" $(CURDIR)/examples/node/app.mjs {dir} http://{listen}
+
+# The runs mostly wait, so two CPUs can run eight at once.
+.PHONY: chaos-sqlite
+chaos-sqlite: SEEDS = 5
+chaos-sqlite: test-binaries node-example ## run the chaos test against proxy --sqlite; needs SeaweedFS; SEEDS=5 FIRST=1 ARGS="-run /python-s3"
+	@$(GO_TEST) ./jepsen-like/internal/sqlitetest -count=1 -v -parallel 8 -timeout 60m $(ARGS) -first $(FIRST) -seeds $(SEEDS)
 
 .PHONY: chaos-all
-chaos-all: chaos chaos-tenants ## run the chaos test with every kind of holder
+chaos-all: chaos chaos-tenants chaos-sqlite ## run the chaos test with every kind of holder
 	$(MAKE) chaos HOLDER=typescript
 	$(MAKE) chaos HOLDER=python
 
@@ -383,3 +392,11 @@ bench-fleet: build ## compare with etcd when renewing many leases (Linux); write
 .PHONY: bench-tenants
 bench-tenants: build ## measure leasenode proxy (Linux, node, haproxy, nginx); writes bench/TENANTS.md
 	$(call run-bench,tenants) --out TENANTS.md $(ARGS)
+
+# The comparison is the stock litestream command, of the version that leasenode links.
+LITESTREAM = github.com/benbjohnson/litestream
+
+.PHONY: bench-sqlite
+bench-sqlite: build ## measure leasenode proxy --sqlite (Linux, SeaweedFS); writes bench/SQLITE.md
+	CGO_ENABLED=0 GOBIN="$(CURDIR)/bin" $(GO) install $(LITESTREAM)/cmd/litestream@$$($(GO) list -m -f '{{.Version}}' $(LITESTREAM))
+	$(call run-bench,sqlite) --litestream ../bin/litestream --out SQLITE.md $(ARGS)

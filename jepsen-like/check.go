@@ -55,6 +55,9 @@ func optionsFor(run history.Run) check.Options {
 	if run.Info.Options[optionHolders] == "0" {
 		skip("--holders is 0", "exclusion", "local-views", "fencing")
 	}
+	if len(run.Info.Nodes) == 1 {
+		skip("--nodes is 1", "digests")
+	}
 	for _, fault := range run.Faults {
 		switch nemesis.Kind(fault.Kind) {
 		case nemesis.ClockFast:

@@ -13,6 +13,12 @@ func (c *runConfig) plan() error {
 	if err != nil {
 		return usagef("--faults: %v", err)
 	}
+	for _, name := range c.faults {
+		if !c.store.Allows(nemesis.Kind(name)) {
+			return usagef("--faults: %s requires a --store that supports it", name)
+		}
+	}
+	kinds = slices.DeleteFunc(kinds, func(k nemesis.Kind) bool { return !c.store.Allows(k) })
 	if c.command == nil {
 		kinds = slices.DeleteFunc(kinds, func(k nemesis.Kind) bool { return needsService(k) && !slices.Contains(c.faults, string(k)) })
 	}

@@ -170,5 +170,11 @@ func (s *settings) do(ctx context.Context, p environment, flags *pflag.FlagSet) 
 	return chaos(ctx, p, c)
 }
 
+// These result in about 130 requests per second.
+const (
+	defaultServiceKeys  = 16
+	defaultServicePause = 400 * time.Millisecond
+)
+
 // With a TTL of 10 s, a service needs about 75 s for one of each owner fault.
 const defaultTime, defaultServiceTime = time.Minute, 85 * time.Second

@@ -27,6 +27,8 @@ func TestServiceVerdicts(t *testing.T) {
 		want        string
 	}{
 		{"none", "owner", direct, exitPass, "PASS"},
+		{"ignores-the-store", "store-slow", slices.Concat(direct, []string{"--store", "http://127.0.0.1:1"}), exitError, "had no effect"},
+		{"ignores-errors", "store-unmounted", slices.Concat(direct, []string{"--store", "dir"}), exitFail, "application lost"},
 		{"acknowledges-early", "kill-owner", []string{"--adapter", self + " service adapter"}, exitFail, "application lost"},
 		{"writes-without-epoch", "pause-owner", direct, exitFail, "application lost"},
 	} {

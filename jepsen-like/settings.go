@@ -28,6 +28,7 @@ type settings struct {
 
 	command []string // of a service
 	api     service.API
+	store   service.DataStore
 
 	workloadCommand string
 
@@ -68,6 +69,7 @@ func (s *settings) define(flags *pflag.FlagSet) {
 	flags.StringVar(&s.api.Read, "read", "", "request whose response has each of a key's values once, in any format")
 	flags.StringArrayVar(&s.api.Headers, "header", nil, "'NAME: VALUE' to send with both requests; repeatable")
 	flags.StringVar(&s.api.Adapter, "adapter", "", "instead of --append and --read, a command that serves POST and GET /REPLICA/KEY on $PORT, split on spaces")
+	flags.StringVar((*string)(&s.store), "store", "", "where the service stores its data, to inject faults there: dir for {dir}, or the http:// URL of an S3 server")
 	flags.IntVar(&s.nodes, "nodes", 3, "number of nodes: 1, 3, 5, 7 or 9")
 	flags.DurationVar(&s.time, "time", defaultTime, "duration of the run, or 85s for a service; slow recoveries and owner faults extend it")
 	flags.StringSliceVar(&s.faults, "faults", []string{"all"}, "faults or groups to inject, or all or none; owner for your own program")
@@ -75,9 +77,9 @@ func (s *settings) define(flags *pflag.FlagSet) {
 	flags.Float64Var(&s.intensity, "intensity", 1.5, "average number of concurrent faults")
 	flags.StringVar(&s.out, "out", "", "output directory; must be empty or not exist (default: a temporary directory)")
 	flags.IntVar(&s.clients, "clients", 5, "number of clients that send random operations")
-	flags.DurationVar(&s.pause, "pause", 50*time.Millisecond, "mean delay between a client's operations")
+	flags.DurationVar(&s.pause, "pause", 50*time.Millisecond, "mean delay between a client's operations, or 400ms for a service's clients")
 	flags.IntVar(&s.holders, "holders", 3, "number of built-in holders, or of instances of --workload-command")
-	flags.IntVar(&s.keys, "keys", 4, "number of keys that clients contend for at a time")
+	flags.IntVar(&s.keys, "keys", 4, "number of keys that clients contend for at a time, or 16 for a service")
 	flags.StringVar(&s.workloadCommand, "workload-command", "", "command to run instead of the built-in holders, split on spaces; see docs/guides/chaos-testing.md")
 	flags.StringVar(&s.node, "node", "", "node binary: leasenode or chaosnode (default: leasenode, unless --faults or --broken requires chaosnode)")
 	flags.StringVar(&s.logStore, "log-store", mixedLogs, "log store: bolt, wal, or mixed to alternate between nodes")
@@ -95,6 +97,8 @@ type runConfig struct {
 	schedule     nemesis.Schedule
 	omitted      []nemesis.Kind // faults that the node binary does not support
 	workloadArgs []string       // --workload-command; nil for the built-in holders
+	serviceKeys  int            // --keys for the clients of a service
+	servicePause time.Duration  // --pause for the clients of a service
 	binary       string         // of the nodes
 	rerun        string         // command that repeats the run
 }
@@ -106,9 +110,7 @@ func (s settings) resolve(flags *pflag.FlagSet) (runConfig, error) {
 		c.seed = uint64(time.Now().UnixNano() % 1_000_000)
 	}
 	if c.command != nil {
-		if c.holders = 0; !flags.Changed("time") {
-			c.time = defaultServiceTime
-		}
+		c.applyServiceDefaults(flags)
 	}
 	if c.hasApplication() && !flags.Changed("faults") {
 		c.faults = []string{string(nemesis.Owner)}
@@ -130,6 +132,21 @@ func (s settings) resolve(flags *pflag.FlagSet) (runConfig, error) {
 	return c, err
 }
 
+func (c *runConfig) applyServiceDefaults(flags *pflag.FlagSet) {
+	c.holders = 0
+	if !flags.Changed("time") {
+		c.time = defaultServiceTime
+	}
+	c.serviceKeys = defaultServiceKeys
+	if flags.Changed("keys") {
+		c.serviceKeys = c.keys
+	}
+	c.servicePause = defaultServicePause
+	if flags.Changed("pause") {
+		c.servicePause = c.pause
+	}
+}
+
 func (c *runConfig) hasApplication() bool { return c.command != nil || len(c.workloadArgs) > 0 }
 
 func (c *runConfig) validate(flags *pflag.FlagSet) error {
@@ -139,9 +156,11 @@ func (c *runConfig) validate(flags *pflag.FlagSet) error {
 	switch {
 	case c.command != nil && c.api.Validate() != nil:
 		return usagef("%v", c.api.Validate())
+	case c.store.Validate() != nil:
+		return usagef("%v", c.store.Validate())
 	case c.command != nil && (len(c.workloadArgs) > 0 || flags.Changed("holders")):
 		return usagef("a service replaces --holders and --workload-command")
-	case c.command == nil && slices.ContainsFunc([]string{"append", "read", "header", "adapter"}, flags.Changed):
+	case c.command == nil && slices.ContainsFunc([]string{"append", "read", "header", "adapter", "store"}, flags.Changed):
 		return usagef("missing the command that starts a replica: add -- COMMAND ARG...")
 	case c.nodes%2 == 0:
 		return usagef("--nodes is %d: it must be odd; an even number adds no fault tolerance", c.nodes)

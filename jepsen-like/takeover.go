@@ -58,7 +58,8 @@ func (t *chaosRun) recordIfInconclusive(ctx context.Context, err error) error {
 
 func (t *chaosRun) testService(ctx context.Context, sys system) error {
 	s, err := service.Start(ctx, service.Config{
-		API: t.api, Command: t.command, Dir: t.dir, BinaryDir: filepath.Dir(t.binary), OwnPrefix: keyPrefix, Seed: t.seed,
+		API: t.api, Command: t.command, DataStore: t.store, KeyCount: t.serviceKeys, Pause: t.servicePause,
+		Dir: t.dir, BinaryDir: filepath.Dir(t.binary), OwnPrefix: keyPrefix, Seed: t.seed,
 		Recovery: t.recovery, Cluster: sys.Cluster, Store: sys.client, Recorder: t.recorder, Now: t.now,
 	})
 	if err == nil {

@@ -48,7 +48,7 @@ func serviceData(s *subject, f *checkResult) string {
 	for _, e := range s.run.Events {
 		switch {
 		case slices.Contains(f.Notes, e.Detail):
-		case e.What == history.NoTakeover:
+		case e.What == history.NoTakeover, e.What == history.NoEffect:
 			f.unknown("%s", e.Detail)
 		case e.What == history.Untested:
 			f.note("%s", e.Detail)

@@ -244,6 +244,7 @@ const (
 	NoTakeover = "no takeover" // Detail has the reason
 	OwnsAs     = "owns as"     // Detail is an owner name of the replica
 	Untested   = "untested"    // Detail says which fault had no effect
+	NoEffect   = "no effect"   // like Untested, but the run is inconclusive
 )
 
 // Canary is the Node of the events of the workload that observes a slow cluster.

@@ -93,6 +93,12 @@ const (
 	Scale             Kind = "scale"
 	PartitionReplicas Kind = "partition-replicas"
 	KillReplicas      Kind = "kill-replicas"
+
+	StoreSlow       Kind = "store-slow"
+	StoreFailing    Kind = "store-failing"
+	StoreUnmounted  Kind = "store-unmounted"
+	StoreLate       Kind = "store-late"
+	StoreLatePaused Kind = "store-late-paused"
 )
 
 // About describes a fault for the help text.
@@ -172,6 +178,11 @@ func Kinds() []About {
 		{Kind: KillOwner, Group: Owner, Text: "kill a key's owner, and restart it after a takeover"},
 		{Kind: PartitionReplicas, Group: Owner, Text: "cut the connections of a service's other replicas to an owner"},
 		{Kind: KillReplicas, Group: Owner, Text: "kill every process of a service, and restart it"},
+		{Kind: StoreSlow, Group: Owner, Text: "delay requests to the store, and kill an owner (--store URL)"},
+		{Kind: StoreFailing, Group: Owner, Text: "fail requests to the store while keys move (--store)"},
+		{Kind: StoreUnmounted, Group: Owner, Text: "replace the store with an empty directory, and kill an owner (--store dir)"},
+		{Kind: StoreLate, Group: Owner, Text: "deliver a partitioned owner's uploads after a takeover (--store URL)"},
+		{Kind: StoreLatePaused, Group: Owner, Text: "complete a paused owner's uploads after a takeover (--store)"},
 	}
 }
 

@@ -18,6 +18,7 @@ import (
 	"github.com/leasenode/leasenode/internal/base/proccluster"
 	"github.com/leasenode/leasenode/internal/chaos/faultynet"
 	"github.com/leasenode/leasenode/jepsen-like/internal/cluster"
+	"github.com/leasenode/leasenode/jepsen-like/internal/faultystore"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -35,8 +36,10 @@ type replica struct {
 	name, listen string
 	args, env    []string
 	route        *cluster.Route
-	link         *faultynet.Link  // carries the connections from other replicas
-	front        *faultynet.Proxy // listens on the advertised address
+	link         *faultynet.Link    // carries the connections from other replicas
+	front        *faultynet.Proxy   // listens on the advertised address
+	s3           *faultystore.Proxy // nil unless the store is S3
+	mount        faultystore.Mount  // zero unless the store is a directory
 	inRotation   atomic.Bool
 
 	process *proccluster.Process // nil while it is meant to be down
@@ -53,13 +56,22 @@ func (s *Service) newReplica(name string, command []string) (*replica, error) {
 	if r.route, err = s.Cluster.OpenRoute(); err != nil {
 		return nil, err
 	}
+	r.front, err = faultynet.Open(faultynet.Config{Listen: addrs[1], Target: r.listen, Upstream: r.link, Downstream: r.link})
+	if err != nil {
+		return nil, err
+	}
+	s.all = append(s.all, r)
+	dir, err := r.connectStore(s.random.Uint64())
+	if err != nil {
+		return nil, err
+	}
 	_, port, _ := net.SplitHostPort(r.listen)
 	for _, v := range [][3]string{
 		{"{endpoints}", "LEASENODE_ENDPOINTS", strings.Join(r.route.Endpoints(), ",")},
 		{"{listen}", "LEASENODE_LISTEN", r.listen},
 		{"{port}", "PORT", port},
 		{"{advertise}", "LEASENODE_ADVERTISE", addrs[1]},
-		{"{dir}", "LEASENODE_RESOURCE", filepath.Join(s.Dir, "resource")},
+		{"{dir}", "LEASENODE_RESOURCE", dir},
 		{"{name}", "LEASENODE_HOLDER", name},
 	} {
 		r.env = append(r.env, v[1]+"="+v[2])
@@ -68,10 +80,20 @@ func (s *Service) newReplica(name string, command []string) (*replica, error) {
 		}
 	}
 	r.env = append(r.env, "LEASENODE_SHUTDOWN_DELAY=0s") // the harness needs no time to notice a shutdown
-	if r.front, err = faultynet.Open(faultynet.Config{Listen: addrs[1], Target: r.listen, Upstream: r.link, Downstream: r.link}); err == nil {
-		s.all = append(s.all, r)
+	r.env = append(r.env, "TMPDIR="+r.tempDir())
+	return r, nil
+}
+
+// tempDir has the replica's local files. As in a container, they do not survive its exit.
+func (r *replica) tempDir() string { return filepath.Join(r.Dir, "holders", r.name+".tmp") }
+
+// removeTempDir tries twice, because a descendant that was just killed can still create a file.
+func (r *replica) removeTempDir() error {
+	if err := os.RemoveAll(r.tempDir()); err == nil {
+		return nil
 	}
-	return r, err
+	time.Sleep(thinkTime)
+	return os.RemoveAll(r.tempDir())
 }
 
 func (r *replica) record(what, detail string) {
@@ -80,6 +102,9 @@ func (r *replica) record(what, detail string) {
 
 // start returns when the replica accepts connections.
 func (r *replica) start(ctx context.Context) (err error) {
+	if err := os.MkdirAll(r.tempDir(), 0o700); err != nil {
+		return err
+	}
 	log := filepath.Join(r.Dir, "holders", r.name+".log")
 	args := slices.Concat(r.env, []string{"PATH=" + os.Getenv("PATH") + ":" + r.BinaryDir}, r.args)
 	if r.process, err = proccluster.Start(proccluster.Command{Name: r.name, Path: "/usr/bin/env", Args: args, Log: log}); err != nil {
@@ -138,7 +163,7 @@ func (r *replica) kill(context.Context) error {
 	r.record("exited", r.process.ExitReason())
 	r.process, r.tree, r.leaves = nil, nil, nil
 	r.front.Down()
-	return err
+	return errors.Join(err, r.removeTempDir())
 }
 
 // revive restarts the replica if it has exited on its own, as a service manager would.

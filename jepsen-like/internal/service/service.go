@@ -22,17 +22,20 @@ import (
 	"github.com/leasenode/leasenode/internal/base/portblock"
 	"github.com/leasenode/leasenode/internal/chaos/faults"
 	"github.com/leasenode/leasenode/jepsen-like/internal/cluster"
+	"github.com/leasenode/leasenode/jepsen-like/internal/faultystore"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/jepsen-like/internal/nemesis"
 	"github.com/leasenode/leasenode/lease"
 )
 
 const (
-	keyCount, replicaCount = 16, 3
+	replicaCount = 3
 	// spareReplicas are added by [nemesis.Scale].
 	spareReplicas = 2
-	// thinkTime is the mean delay between the requests for one key to one replica.
+	// thinkTime lets a replica serve a request before the harness takes its next step.
 	thinkTime = 400 * time.Millisecond
+	// busyKeyPause gives one key dozens of writes between two faults, so that a service also compacts.
+	busyKeyPause = 200 * time.Millisecond
 	// settleTime lets a service move keys to a replica that has joined or returned.
 	settleTime = 5 * time.Second
 )
@@ -43,7 +46,11 @@ var ErrNotServed = errors.New("the service did not serve a key in time")
 // Config describes a service, and the run that tests it.
 type Config struct {
 	API
-	Command []string
+	Command   []string
+	DataStore DataStore
+	KeyCount  int
+	// Pause is the mean delay between the requests for one key to one replica.
+	Pause time.Duration
 	// Dir is the run's directory, and BinaryDir is added to PATH.
 	Dir, BinaryDir string
 	// OwnPrefix begins the lease keys of the harness.
@@ -101,7 +108,7 @@ func Start(ctx context.Context, c Config) (s *Service, err error) {
 		}
 		s.adapter, initial = adapter.listen, append(initial, adapter)
 	}
-	for err = each(ctx, initial, (*replica).start); err == nil && len(s.keys) < keyCount; {
+	for err = each(ctx, initial, (*replica).start); err == nil && len(s.keys) < c.KeyCount; {
 		err = s.addKey(ctx)
 	}
 	for _, r := range slices.Concat(s.replicas, s.spares) {
@@ -165,7 +172,11 @@ func (s *Service) survey(ctx context.Context) map[string]*replica {
 }
 
 func (s *Service) requestLoop(to *replica, k *key, random *rand.Rand) {
-	for sleep(s.load, time.Duration(random.Int64N(int64(2*thinkTime)))) {
+	pause := s.Pause
+	if k == s.keys[0] {
+		pause = min(pause, busyKeyPause)
+	}
+	for sleep(s.load, time.Duration(random.Int64N(int64(2*pause)))) {
 		switch {
 		case !to.inRotation.Load():
 		case random.IntN(2) == 0 || s.readOnly.Load():
@@ -312,6 +323,16 @@ func (s *Service) Inject(ctx context.Context, kind nemesis.Kind) (err error) {
 		s.survey(ctx)
 		s.burst(ctx, s.spares[0], s.keys)
 		err = errors.Join(err, each(ctx, s.spares, (*replica).stop))
+	case nemesis.StoreSlow:
+		err = s.slowStore(ctx, victim, keys, &fault)
+	case nemesis.StoreFailing:
+		err = s.failStore(ctx, victim, &fault)
+	case nemesis.StoreUnmounted:
+		err = s.disturbMounts(ctx, victim, faultystore.Mount.Detach)
+	case nemesis.StoreLate:
+		err = s.lateUploads(ctx, victim, keys, &fault)
+	case nemesis.StoreLatePaused:
+		err = s.lateUploadsWhilePaused(ctx, victim, keys, &fault)
 	}
 	return s.recover(ctx, fault, err)
 }
@@ -326,20 +347,27 @@ func (s *Service) recover(ctx context.Context, fault history.Fault, err error) e
 	return err
 }
 
-// pause suspends the victim until a takeover. The other replicas are down when it resumes: otherwise their
-// next write would repair what it overwrites or deletes, before any replica loads that.
+// pause suspends the victim until a takeover.
 func (s *Service) pause(ctx context.Context, victim *replica, keys []*key, fault *history.Fault) error {
 	s.freeze(ctx, victim, keys, fault)
 	signal(victim.tree, suspend)
 	err := s.readAfterTakeover(ctx, victim, keys)
+	return errors.Join(err, s.resumeAlone(ctx, victim, fault, func() {
+		signal(victim.leaves, resume) // before a supervisor can kill them
+		sleep(ctx, thinkTime)
+		signal(victim.tree, resume)
+	}))
+}
+
+// resumeAlone calls resumeVictim while the other replicas are down. Otherwise their next write would
+// repair what the victim overwrites or deletes, before any replica loads that.
+func (s *Service) resumeAlone(ctx context.Context, victim *replica, fault *history.Fault, resumeVictim func()) error {
 	fault.Until = s.Now()
 	s.Recorder.AddFault(*fault)
 	fault.Kind, fault.From = "resume-owner", fault.Until // the following wait is not that of a takeover
 	others := slices.DeleteFunc(slices.Clone(s.replicas), func(r *replica) bool { return r == victim })
-	err = errors.Join(err, each(ctx, others, (*replica).stop))
-	signal(victim.leaves, resume) // before a supervisor can kill them
-	sleep(ctx, thinkTime)
-	signal(victim.tree, resume)
+	err := each(ctx, others, (*replica).stop)
+	resumeVictim()
 	return errors.Join(err, each(ctx, others, (*replica).start))
 }
 
@@ -384,6 +412,9 @@ func (s *Service) Close() (err error) {
 		r.scan()
 		err = errors.Join(err, r.kill(s.load))
 		r.front.Close()
+		if r.s3 != nil {
+			r.s3.Close()
+		}
 	}
 	if s.ports != nil {
 		err = errors.Join(err, s.ports.Close())

@@ -1,0 +1,126 @@
+package sqlitetest_test
+
+import (
+	"flag"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/leasenode/leasenode/internal/test/memdir"
+	"github.com/leasenode/leasenode/internal/test/proctest"
+	"github.com/leasenode/leasenode/internal/test/seaweed"
+)
+
+const root = "../../.."
+
+var (
+	seeds = flag.Int("seeds", 0, "how many seeds to run for each example and store; 0 skips the test")
+	first = flag.Int("first", 1, "the first seed")
+)
+
+// The exit codes of the harness.
+const (
+	exitPass      = 0
+	exitViolation = 1
+)
+
+func TestSQLiteChaos(t *testing.T) {
+	if *seeds == 0 {
+		t.Skip(`takes minutes; run "make chaos-sqlite"`)
+	}
+	var binaries proctest.Binaries
+	t.Cleanup(func() { _ = binaries.Remove() })
+	server, err := seaweed.Start(t.Context(), t.TempDir())
+	require.NoError(t, err)
+	t.Cleanup(server.Stop)
+	h := harness{path: binaries.Chaosnode(t), leasenode: binaries.Leasenode(t), s3: server}
+	examples := map[string][]string{
+		"node":   {"node", "examples/node/app.mjs"},
+		"python": {"python3", "examples/python/app.py"},
+	}
+
+	for _, c := range controls() {
+		t.Run("control-"+c.Name, func(t *testing.T) {
+			proxy := c.build(t) // before any run starts, because the compiler would starve it
+			t.Parallel()
+			code, output := h.run(t, trial{proxy: proxy, application: examples["node"], store: "s3", faults: c.faults, seed: *first})
+			require.Equal(t, exitViolation, code, "the harness must notice a proxy without this rule: %s", c.Rule)
+			require.Regexp(t, `application lost \d+ of \d+ acknowledged writes`, output)
+		})
+	}
+	for seed := *first; seed < *first+*seeds; seed++ {
+		for name, application := range examples {
+			for _, store := range []string{"dir", "s3"} {
+				t.Run(fmt.Sprintf("%s-%s-%d", name, store, seed), func(t *testing.T) {
+					t.Parallel()
+					code, _ := h.run(t, trial{proxy: h.leasenode, application: application, store: store, faults: "owner", seed: seed})
+					require.Equal(t, exitPass, code, "exit code of the harness")
+				})
+			}
+		}
+	}
+}
+
+// harness is what all trials share.
+type harness struct {
+	path, leasenode string
+	s3              *seaweed.Server
+}
+
+// trial is one run of the harness.
+type trial struct {
+	proxy       string // a leasenode binary
+	application []string
+	store       string // dir or s3
+	faults      string
+	seed        int
+}
+
+// run returns the exit code and the output of the harness.
+func (h harness) run(t *testing.T, tr trial) (int, string) {
+	store, location := "dir", "{dir}"
+	if tr.store == "s3" {
+		store = h.s3.URL
+		location = "s3://" + h.s3.Bucket + "/" + t.Name()
+	}
+	args := []string{
+		"--append", "POST /tenants/{key}/notes", "--read", "GET /tenants/{key}/notes",
+		"--store", store, "--faults", tr.faults, "--seed", strconv.Itoa(tr.seed),
+		"--leasenode", h.leasenode, "--out", runDir(t),
+		// Each fault runs once, and brings its own burst of writes. With little other load, trials can share a CPU.
+		"--time", "1s", "--pause", "2s", "--keys", "6", "--clients", "0",
+		"--nodes", "1", // no fault here affects a node
+		"--", tr.proxy, "proxy", "--service", "notes", "--key", "/tenants/{key}/", "--sqlite", location,
+		"--sqlite-retention", "1s", // so that garbage is deleted during the run
+		"--",
+	}
+	cmd := exec.CommandContext(t.Context(), h.path, slices.Concat(args, tr.application)...)
+	cmd.Dir = root
+	cmd.Env = append(cmd.Environ(), h.s3.Env(h.s3.URL)...)
+	output, err := cmd.CombinedOutput()
+	require.NotNil(t, cmd.ProcessState, "start the harness: %v", err)
+	t.Logf("%s", output)
+	return cmd.ProcessState.ExitCode(), string(output)
+}
+
+// runDir returns a directory in memory, so that trials do not wait for each other's fsync. If the
+// test fails, it is copied to bin/failures.
+func runDir(t *testing.T) string {
+	dir := memdir.New(t)
+	t.Cleanup(func() {
+		if !t.Failed() {
+			return
+		}
+		saved := filepath.Join("bin", "failures", t.Name())
+		require.NoError(t, os.RemoveAll(filepath.Join(root, saved)))
+		require.NoError(t, os.CopyFS(filepath.Join(root, saved), os.DirFS(dir)))
+		t.Logf("the report and the logs are in %s", saved)
+	})
+	return dir
+}

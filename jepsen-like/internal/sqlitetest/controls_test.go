@@ -1,0 +1,91 @@
+package sqlitetest_test
+
+import (
+	"os/exec"
+	"path/filepath"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/leasenode/leasenode/internal/test/mutants"
+)
+
+// control is a proxy without one safety rule, and the faults under which it must lose data.
+type control struct {
+	mutants.Mutant
+	faults string
+}
+
+func controls() []control {
+	// A proxy that restores the wrong version can find its files deleted. The tenant then fails, and no read shows the loss.
+	keepGarbage := mutants.Edit{File: "internal/tenantdb/database.go", Old: "d.tasks.Go(d.maintenanceLoop)", New: ""}
+	return []control{
+		{faults: "store-slow,store-late", Mutant: mutants.Mutant{
+			Name: "no-gate",
+			Rule: "a response waits until its commits are stored",
+			Edits: []mutants.Edit{
+				{File: "proxy/output.go", Old: "err := barrier.Wait(e.ctx)", New: "_, err := barrier, error(nil)"},
+			},
+		}},
+		{faults: "store-late", Mutant: mutants.Mutant{
+			Name: "no-lease-check",
+			Rule: "a response leaves only if the lease is held after the upload",
+			Edits: []mutants.Edit{
+				{File: "proxy/output.go", Old: "return e.check()", New: "return nil"},
+				// A fence cancels the request, which is a second check.
+				{File: "proxy/output.go", Old: "barrier.Wait(e.ctx)", New: "barrier.Wait(context.Background())"},
+			},
+		}},
+		{faults: "rolling-restart,store-late", Mutant: mutants.Mutant{
+			Name: "no-epoch-prefix",
+			Rule: "each epoch writes under its own prefix",
+			Edits: []mutants.Edit{
+				{File: "internal/tenantdb/database.go", Old: "local.Open(dir, d.lease.Epoch())", New: "local.Open(dir, 1)"},
+				{File: "internal/tenantdb/tenant.go", Old: "Marker{Epoch: held.Epoch(),", New: "Marker{Epoch: 1,"},
+				keepGarbage,
+			},
+		}},
+		// Without the prefix, ordinary moves lose data too, because each epoch numbers its uploads from 1.
+		// This control goes wrong only if an upload arrives late.
+		{faults: "store-late-paused", Mutant: mutants.Mutant{
+			Name: "last-upload-wins",
+			Rule: "a restore ignores the late uploads of former owners",
+			Edits: []mutants.Edit{keepGarbage, {
+				File: "internal/tenantdb/internal/catalog/catalog.go",
+				Old:  "Head() (head Version) {",
+				New: `Head() (head Version) {
+					if len(c.Files) > 0 {
+						last := slices.MaxFunc(c.Files, func(f, g File) int {
+							return cmp.Or(f.Time.Compare(g.Time), f.Version().Compare(g.Version()))
+						})
+						c = Catalog{Files: slices.DeleteFunc(slices.Clone(c.Files), func(f File) bool { return f.Epoch != last.Epoch })}
+					}`,
+			}},
+		}},
+	}
+}
+
+// Every control must still match the source.
+func TestControlsAreUpToDate(t *testing.T) {
+	for _, c := range controls() {
+		c.overlay(t)
+	}
+}
+
+func (c control) overlay(t *testing.T) string {
+	dir, err := filepath.Abs(root)
+	require.NoError(t, err)
+	overlay, err := c.Overlay(dir, t.TempDir())
+	require.NoError(t, err)
+	return overlay
+}
+
+// build returns the path of the control's leasenode binary.
+func (c control) build(t *testing.T) string {
+	binary := filepath.Join(t.TempDir(), "leasenode")
+	cmd := exec.CommandContext(t.Context(), "go", "build", "-ldflags=-w", "-overlay", c.overlay(t), "-o", binary, "./cmd/leasenode")
+	cmd.Dir = root
+	output, err := cmd.CombinedOutput()
+	require.NoError(t, err, "%s", output)
+	return binary
+}

@@ -1,0 +1,6 @@
+// Package sqlitetest runs the chaos harness against "leasenode proxy --sqlite". It has only tests,
+// which "make chaos-sqlite" runs. Start with TestSQLiteChaos.
+//
+// The Node.js and Python examples must pass on a directory and on SeaweedFS. Each control is a proxy
+// without one safety rule, and must lose data: that shows that the faults reach the rule.
+package sqlitetest
