@@ -22,6 +22,7 @@ import (
 	"github.com/leasenode/leasenode/bench/internal/peers"
 	"github.com/leasenode/leasenode/bench/internal/proc"
 	"github.com/leasenode/leasenode/bench/internal/report"
+	"github.com/leasenode/leasenode/bench/internal/sqliteapp"
 	"github.com/leasenode/leasenode/bench/internal/suite"
 	"github.com/leasenode/leasenode/bench/internal/tenants"
 )
@@ -32,6 +33,7 @@ const usage = `usage: bench SUITE [flags]
   fleet    renewing many leases, overload and outages
   gray     slow disks, slow links and silent leaders
   tenants  takeover, deployments, leader faults and throughput of leasenode proxy
+  sqlite   writes, reads, moves and idle tenants with leasenode proxy --sqlite
 
 "bench SUITE --help" lists the flags.
 `
@@ -53,12 +55,21 @@ func start(args []string, stdout, stderr io.Writer) int {
 	if len(args) == 3 && args[0] == tenants.BareCommand {
 		return exit(1, tenants.ServeBare(args[1], args[2]))
 	}
+	if len(args) == 2 && args[0] == sqliteapp.Command {
+		return exit(1, sqliteapp.Serve(args[1]))
+	}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	if len(args) == 2 && args[0] == gray.TrialCommand {
 		return exit(1, gray.ServeTrial(ctx, args[1]))
 	}
-	suites := map[string]suite.Suite{"peers": &peers.Suite{}, "fleet": &fleet.Suite{}, "gray": &gray.Suite{}, "tenants": &tenants.Suite{}}
+	suites := map[string]suite.Suite{
+		"peers":   &peers.Suite{},
+		"fleet":   &fleet.Suite{},
+		"gray":    &gray.Suite{},
+		"tenants": &tenants.Suite{},
+		"sqlite":  &tenants.SQLiteSuite{},
+	}
 	if len(args) == 0 || suites[args[0]] == nil {
 		fmt.Fprint(stderr, usage)
 		return 2

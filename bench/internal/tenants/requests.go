@@ -7,10 +7,13 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"strconv"
 	"strings"
 	"time"
 
 	"github.com/gorilla/websocket"
+
+	"github.com/leasenode/leasenode/bench/internal/sqliteapp"
 )
 
 const (
@@ -24,27 +27,39 @@ var errTruncated = errors.New("an incomplete response ended cleanly")
 
 func path(tenant int) string { return fmt.Sprintf("/tenants/%d/", tenant) }
 
-// owner is an application's response to a short request. The epoch is 0 without a lease.
-type owner struct{ pid, epoch int }
+// owner is an application's response to a short request. The epoch is 0 without a lease, and rows
+// is 0 without a database.
+type owner struct{ pid, epoch, rows int }
 
 // get sends a short request directly to a proxy.
 func (s *service) get(ctx context.Context, proxy int, path string) (owner, error) {
-	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+s.addrs[proxy]+path, nil)
+	return s.send(ctx, http.MethodGet, "http://"+s.addrs[proxy]+path)
+}
+
+func (s *service) send(ctx context.Context, method, url string) (owner, error) {
+	request, err := http.NewRequestWithContext(ctx, method, url, nil)
 	if err != nil {
 		return owner{}, err
 	}
 	return readOwner(s.client.Do(request))
 }
 
-func readOwner(response *http.Response, failure error) (o owner, _ error) {
+func readOwner(response *http.Response, failure error) (o owner, err error) {
 	if failure != nil {
 		return o, failure
 	}
 	defer func() { _ = response.Body.Close() }()
-	if _, err := fmt.Fscanf(response.Body, "%d %d", &o.pid, &o.epoch); err != nil || response.StatusCode != http.StatusOK {
-		return o, fmt.Errorf("unexpected response with status %s", response.Status)
+	if response.StatusCode != http.StatusOK {
+		body, _ := io.ReadAll(response.Body)
+		return o, fmt.Errorf("%s: %q", response.Status, body)
 	}
-	return o, nil
+	if _, err := fmt.Fscanf(response.Body, "%d %d", &o.pid, &o.epoch); err != nil {
+		return o, fmt.Errorf("unexpected response: %w", err)
+	}
+	if rows := response.Header.Get(sqliteapp.RowsHeader); rows != "" {
+		o.rows, err = strconv.Atoi(rows)
+	}
+	return o, err
 }
 
 // post returns the body of a response through the load balancer. It uses POST because

@@ -39,6 +39,10 @@ func atLeast(bound float64) limit {
 	return limit{fmt.Sprint(">= ", bound), func(v float64) bool { return v >= bound }}
 }
 
+func exactly(want float64) limit {
+	return limit{fmt.Sprint("= ", want), func(v float64) bool { return v == want }}
+}
+
 // record adds a value to a figure.
 func (r *results) record(name string, value float64) {
 	if r.figures[name] == nil {
@@ -52,15 +56,23 @@ func (r *results) require(name string, l limit) {
 	r.targets = append(r.targets, target{name, l})
 }
 
-// check records a figure that is measured once, and sets its target.
+// check adds a value to a figure. The first value also sets its target.
 func (r *results) check(name string, value float64, l limit) {
+	if r.figures[name] == nil {
+		r.require(name, l)
+	}
 	r.record(name, value)
-	r.require(name, l)
+}
+
+// last returns the latest value of a figure, which must have one.
+func (r *results) last(name string) float64 {
+	values := r.figures[name]
+	return values[len(values)-1]
 }
 
 func (r *results) median(name string) float64 { return measure.Median(r.figures[name]) }
 
-func (r *results) report() *report.Report {
+func (r *results) report(intro string) *report.Report {
 	out := &report.Report{Intro: intro}
 	out.AddVersion(r.version)
 	out.Body = "## Targets\n\n" + report.Header("figure", "measured", "target", "result")

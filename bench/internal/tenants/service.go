@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net/http"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"github.com/leasenode/leasenode/bench/internal/sut"
@@ -22,12 +23,17 @@ const (
 //go:embed app.js
 var app string
 
-// mode is whether a service uses callbacks. It is also the name of the service.
+// mode is how an application manages its state. It is also the name of the service.
 type mode string
 
 const (
 	withCallbacks    mode = "callbacks"
 	withoutCallbacks mode = "no-callbacks"
+
+	// These run sqliteapp instead of app.js.
+	withSQLite     mode = "sqlite"
+	withLocalFiles mode = "local-files"
+	withoutState   mode = "no-state"
 )
 
 // service is a set of proxies and, optionally, their load balancer.
@@ -36,6 +42,7 @@ type service struct {
 	mode   mode
 	ports  *portblock.Block
 	client *http.Client
+	env    []string // of its processes; nil inherits
 
 	// These are indexed by replica.
 	proxies      proccluster.Cluster
@@ -82,6 +89,7 @@ func (s *service) startProcess(name string, command []string) (*proccluster.Proc
 		Name: name,
 		Path: command[0],
 		Args: command[1:],
+		Env:  s.env,
 		Log:  filepath.Join(s.trial.dir, name+".log"),
 	})
 }
@@ -124,20 +132,30 @@ func (s *service) startReplicas(ctx context.Context) error {
 	return nil
 }
 
+// started returns the proxies that have been started. Replicas start in order.
+func (s *service) started() proccluster.Cluster {
+	if next := slices.Index(s.proxies, nil); next >= 0 {
+		return s.proxies[:next]
+	}
+	return s.proxies
+}
+
 // keys returns the number of keys on each replica that has been started.
 func (s *service) keys(ctx context.Context) ([]float64, error) {
+	return s.metric(ctx, "leasenode_replica_keys")
+}
+
+// metric returns the value of a metric on each replica that has been started.
+func (s *service) metric(ctx context.Context, name string) ([]float64, error) {
 	var counts []float64
-	for i, proxy := range s.proxies {
-		if proxy == nil {
-			continue
-		}
+	for i, proxy := range s.started() {
 		metrics, err := sut.Scrape(ctx, "http://"+s.metricsAddrs[i]+"/metrics")
 		if err != nil {
 			return nil, err
 		}
-		count, ok := metrics["leasenode_replica_keys"]
+		count, ok := metrics[name]
 		if !ok {
-			return nil, fmt.Errorf("%s does not report leasenode_replica_keys", proxy)
+			return nil, fmt.Errorf("%s does not report %s", proxy, name)
 		}
 		counts = append(counts, count)
 	}

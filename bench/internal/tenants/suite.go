@@ -5,6 +5,9 @@
 // It needs node, Debian's haproxy and nginx, and the kernel features of package slow.
 //
 // Start reading at [Suite.Run]. Each phase has a file of its name.
+//
+// [SQLiteSuite] measures --sqlite, in the files that begin with "sqlite". It needs only weed
+// (SeaweedFS) and litestream.
 package tenants
 
 import (
@@ -68,7 +71,7 @@ func (s *Suite) Run(ctx context.Context, o suite.Options) (*report.Report, error
 			return nil, fmt.Errorf("%s: %w", name, err)
 		}
 	}
-	return s.results.report(), nil
+	return s.results.report(intro), nil
 }
 
 // logf writes a status line, with a time to look up in the proxies' logs.

@@ -19,6 +19,8 @@ const (
 	perReplica     = 1000
 	callers        = 32
 	takeoverRounds = 3
+	// sessionJoinTime is enough for new leases to join their sessions.
+	sessionJoinTime = 5 * time.Second
 
 	crashed, lost          = "application killed", "host lost"
 	firstServed, allServed = ", seconds to the first tenant", ", seconds to all tenants"
@@ -42,7 +44,7 @@ func (t *trial) crash(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return v.takeOver(ctx, crashed, func() error { return syscall.Kill(v.appPID, syscall.SIGKILL) })
+	return v.takeOver(ctx, crashed, v.killApplication)
 }
 
 func (t *trial) loseHost(ctx context.Context) error {
@@ -74,6 +76,14 @@ func (t *trial) newVictim(ctx context.Context) (*victim, error) {
 	if err != nil {
 		return nil, err
 	}
+	v := s.victim(owners)
+	if len(v.tenants) < perReplica*9/10 {
+		return nil, fmt.Errorf("the victim has %d tenants, want about %d", len(v.tenants), perReplica)
+	}
+	return v, nil
+}
+
+func (s *service) victim(owners []owner) *victim {
 	processes, _ := s.proxies[0].Tree()
 	v := &victim{service: s, processes: processes, owners: owners}
 	for tenant, o := range owners {
@@ -82,10 +92,7 @@ func (t *trial) newVictim(ctx context.Context) (*victim, error) {
 			v.tenants = append(v.tenants, tenant)
 		}
 	}
-	if len(v.tenants) < perReplica*9/10 {
-		return nil, fmt.Errorf("the victim has %d tenants, want about %d", len(v.tenants), perReplica)
-	}
-	return v, nil
+	return v
 }
 
 // fill starts the replicas and returns the owners of their tenants.
@@ -101,9 +108,11 @@ func (s *service) fill(ctx context.Context) ([]owner, error) {
 	if err := each(len(owners), read); err != nil {
 		return nil, err
 	}
-	sut.Sleep(ctx, 5*time.Second)          // new leases join their sessions
+	sut.Sleep(ctx, sessionJoinTime)
 	return owners, each(len(owners), read) // some may have moved
 }
+
+func (v *victim) killApplication() error { return syscall.Kill(v.appPID, syscall.SIGKILL) }
 
 func (v *victim) signal(signal syscall.Signal) (err error) {
 	for _, process := range v.processes {
@@ -150,6 +159,9 @@ func (v *victim) takeOver(ctx context.Context, name string, fault func() error) 
 func (o owner) checkReplaces(old owner) error {
 	if o.pid == old.pid || o.epoch <= old.epoch {
 		return fmt.Errorf("a tenant of %+v is served by %+v, want another process and a higher epoch", old, o)
+	}
+	if o.rows != old.rows {
+		return fmt.Errorf("a tenant has %d rows after it moved, want %d", o.rows, old.rows)
 	}
 	return nil
 }

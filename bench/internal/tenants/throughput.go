@@ -35,10 +35,14 @@ http {
 
 // ServeBare forwards requests from addr to upstream.
 func ServeBare(addr, upstream string) error {
+	return http.ListenAndServe(addr, newBareProxy(upstream))
+}
+
+func newBareProxy(upstream string) http.Handler {
 	proxy := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: upstream})
 	proxy.Transport = &http.Transport{MaxIdleConnsPerHost: 128, DisableCompression: true}
 	proxy.BufferPool = &buffers{sync.Pool{New: func() any { return new([32 << 10]byte) }}}
-	return http.ListenAndServe(addr, proxy)
+	return proxy
 }
 
 type buffers struct{ pool sync.Pool }

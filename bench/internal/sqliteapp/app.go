@@ -1,0 +1,124 @@
+// Package sqliteapp is the application that "bench sqlite" runs behind the proxies. It is written
+// in Go because a slower application would hide the cost of the proxy.
+//
+// POST ?rows=N inserts N rows in one transaction, and GET reads the last row's ID. Both respond
+// with the process ID and the epoch, and with that row's ID in [RowsHeader].
+package sqliteapp
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"fmt"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strconv"
+	"sync"
+
+	_ "modernc.org/sqlite" // registers the driver
+)
+
+const (
+	// Command is the first argument of the child process that calls [Serve].
+	Command = "sqlite-app"
+	// RowsHeader is the response header with the tenant's number of rows.
+	RowsHeader = "Rows"
+	// RowBytes is the size of a row. Its content is random, so that it cannot be compressed.
+	RowBytes = 1000
+
+	pragmas = "?_pragma=busy_timeout(30000)&_pragma=journal_mode(wal)&_pragma=synchronous(normal)"
+	schema  = `CREATE TABLE IF NOT EXISTS notes (id INTEGER PRIMARY KEY, body BLOB)`
+	insert  = `WITH RECURSIVE series(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM series WHERE n < ?)
+		INSERT INTO notes (body) SELECT randomblob(?) FROM series`
+)
+
+// Serve listens on $PORT until it fails. The databases are in localDir or, if that is empty, where
+// Leasenode-Database says. With neither, the application has no state.
+func Serve(localDir string) error {
+	return http.ListenAndServe("127.0.0.1:"+os.Getenv("PORT"), &app{localDir: localDir})
+}
+
+type app struct {
+	localDir string
+	// databases maps a path to a function that opens it once. They stay open until the process exits.
+	databases sync.Map
+}
+
+func (a *app) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	if path := a.pathFor(r); path != "" {
+		rows, err := a.execute(r, path)
+		if err != nil {
+			http.Error(w, err.Error(), http.StatusInternalServerError)
+			return
+		}
+		w.Header().Set(RowsHeader, strconv.FormatInt(rows, 10))
+	}
+	fmt.Fprintf(w, "%d %s", os.Getpid(), r.Header.Get("Leasenode-Epoch"))
+}
+
+// pathFor returns the path of the request's database, or "" if it has none.
+func (a *app) pathFor(r *http.Request) string {
+	key := r.Header.Get("Leasenode-Key")
+	if a.localDir != "" && key != "" {
+		return filepath.Join(a.localDir, key+".db")
+	}
+	return r.Header.Get("Leasenode-Database")
+}
+
+// execute returns the number of rows after the request.
+func (a *app) execute(r *http.Request, path string) (rows int64, _ error) {
+	db, err := a.database(path)
+	if err != nil {
+		return 0, err
+	}
+	if r.Method == http.MethodGet {
+		err := db.QueryRow(`SELECT coalesce(max(id), 0) FROM notes`).Scan(&rows)
+		return rows, err
+	}
+	count, err := strconv.Atoi(r.URL.Query().Get("rows"))
+	if err != nil {
+		return 0, err
+	}
+	result, err := db.Exec(insert, count, RowBytes)
+	if err != nil {
+		return 0, err
+	}
+	return result.LastInsertId()
+}
+
+func (a *app) database(path string) (*sql.DB, error) {
+	openOnce := sync.OnceValues(func() (*sql.DB, error) { return open(path) })
+	first, _ := a.databases.LoadOrStore(path, openOnce)
+	return first.(func() (*sql.DB, error))()
+}
+
+func open(path string) (*sql.DB, error) {
+	db, err := sql.Open("sqlite", path+pragmas)
+	if err != nil {
+		return nil, err
+	}
+	db.SetMaxOpenConns(1) // writers queue here, instead of sleeping in SQLite's busy handler
+	if _, err := db.Exec(schema); err != nil {
+		return nil, errors.Join(err, db.Close())
+	}
+	return db, nil
+}
+
+// CheckRows scans the database at path, and returns an error unless it has that many complete rows.
+func CheckRows(ctx context.Context, path string, want int) error {
+	db, err := sql.Open("sqlite", path)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = db.Close() }()
+	var rows int
+	err = db.QueryRowContext(ctx, `SELECT count(*) FROM notes WHERE length(body) = ?`, RowBytes).Scan(&rows)
+	if err != nil {
+		return fmt.Errorf("read %s: %w", path, err)
+	}
+	if rows != want {
+		return fmt.Errorf("%s has %d rows, want %d", path, rows, want)
+	}
+	return nil
+}

@@ -1,0 +1,118 @@
+package tenants
+
+import (
+	"context"
+	"fmt"
+	"math"
+	"syscall"
+	"time"
+
+	"github.com/leasenode/leasenode/bench/internal/proc"
+	"github.com/leasenode/leasenode/bench/internal/report"
+	"github.com/leasenode/leasenode/bench/internal/sut"
+)
+
+const (
+	// A proxy uses at most this share of its file descriptors for tenants; see tenantdb.MaxOpen.
+	descriptorShare      = 0.75
+	descriptorsPerTenant = 6
+	// backgroundTime lets the background work that follows the last write finish.
+	backgroundTime = 2 * time.Second
+)
+
+func (t *sqliteTrial) idlePhase(ctx context.Context) error {
+	tenants := t.scale.openTenants
+	name := t.figure("%s open tenants", report.Count(tenants))
+	s, err := t.startServiceFor(ctx, tenants)
+	if err != nil {
+		return err
+	}
+	memoryBefore, err := s.residentKiB()
+	if err != nil {
+		return err
+	}
+	began := time.Now()
+	if _, err := s.createTenants(ctx, tenants); err != nil {
+		return err
+	}
+	t.results.record(name+", seconds to create", time.Since(began).Seconds())
+
+	sut.Sleep(ctx, backgroundTime)
+	requestsBefore := t.store.requests()
+	sut.Sleep(ctx, t.scale.idle)
+	requests := t.store.requests() - requestsBefore
+	memory, err := s.residentKiB()
+	if err != nil {
+		return err
+	}
+	if err := s.checkOpen(ctx, tenants); err != nil {
+		return err
+	}
+	t.results.check(name+", KiB each", (memory-memoryBefore)/float64(tenants), atMost(512))
+	if t.store.isS3() {
+		t.results.check(fmt.Sprintf("%s, requests to the store while idle for %v", name, t.scale.idle), requests, exactly(0))
+	}
+
+	began = time.Now()
+	if err := s.shutDown(); err != nil {
+		return err
+	}
+	t.results.record(name+", seconds to shut down", time.Since(began).Seconds())
+	return nil
+}
+
+// startServiceFor starts as few proxies as can keep the tenants open.
+func (t *sqliteTrial) startServiceFor(ctx context.Context, tenants int) (*service, error) {
+	var limit syscall.Rlimit
+	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit); err != nil {
+		return nil, err
+	}
+	proxies, err := proxiesFor(tenants, limit.Max)
+	if err != nil {
+		return nil, err
+	}
+	name := t.figure("proxies that share the open tenants, at a limit of %s file descriptors", report.Count(int(limit.Max)))
+	t.results.record(name, float64(proxies))
+	s, err := t.startService(ctx, withSQLite)
+	if err != nil {
+		return nil, err
+	}
+	return s, t.growTo(ctx, s, proxies)
+}
+
+func proxiesFor(tenants int, descriptorsMax uint64) (int, error) {
+	capacity := math.Floor(float64(descriptorsMax) * descriptorShare / descriptorsPerTenant)
+	proxies := int(math.Ceil(float64(tenants) / capacity))
+	if proxies > replicasMax {
+		return 0, fmt.Errorf("%d file descriptors are too few for %d tenants: raise ulimit -Hn", descriptorsMax, tenants)
+	}
+	return proxies, nil
+}
+
+// residentKiB returns the memory of all proxies, without their applications.
+func (s *service) residentKiB() (total float64, _ error) {
+	for _, proxy := range s.started() {
+		memory, err := proc.MemoryOf(proxy.PID())
+		if err != nil {
+			return 0, err
+		}
+		total += float64(memory.Resident) / 1024
+	}
+	return total, nil
+}
+
+// checkOpen returns an error if the proxies have closed any tenant, which would lower their cost.
+func (s *service) checkOpen(ctx context.Context, tenants int) error {
+	counts, err := s.metric(ctx, "leasenode_proxy_sqlite_databases")
+	if err != nil {
+		return err
+	}
+	open := 0
+	for _, count := range counts {
+		open += int(count)
+	}
+	if open != tenants {
+		return fmt.Errorf("the proxies have %v databases open, want %d in total", counts, tenants)
+	}
+	return nil
+}

@@ -1,0 +1,129 @@
+package tenants
+
+import (
+	"context"
+	"fmt"
+	"net/url"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"time"
+
+	"github.com/leasenode/leasenode/bench/internal/sqliteapp"
+	"github.com/leasenode/leasenode/bench/internal/sut"
+)
+
+func (t *sqliteTrial) movePhase(ctx context.Context) error {
+	s, err := t.startService(ctx, withSQLite)
+	if err != nil {
+		return err
+	}
+	owners, err := s.createSmallAndLarge(ctx)
+	if err != nil {
+		return err
+	}
+	for range t.scale.rounds {
+		// The successor starts afterwards, so that it cannot restore anything before the first read.
+		if err := s.shutDown(); err != nil {
+			return err
+		}
+		if err := t.startReplica(ctx, s, 0); err != nil {
+			return err
+		}
+		for _, size := range []int{smallMB, largeMB} {
+			if err := t.firstRead(ctx, s, movedTenant{size: size, former: owners[size]}); err != nil {
+				return err
+			}
+			began := time.Now()
+			owners[size], err = s.insert(ctx, size, 1)
+			if err != nil {
+				return err
+			}
+			t.results.record(t.figure("first write after a move at %d MB, ms", size), millisecondsSince(began))
+		}
+	}
+	return nil
+}
+
+// movedTenant is smallMB or largeMB, with the response to its last write.
+type movedTenant struct {
+	size   int
+	former owner
+}
+
+// firstRead compares a tenant's first read with "litestream restore". The read comes first, so
+// that only litestream can gain from a cache in the store.
+func (t *sqliteTrial) firstRead(ctx context.Context, s *service, tenant movedTenant) error {
+	began := time.Now()
+	o, err := s.get(ctx, 0, path(tenant.size))
+	if err != nil {
+		return err
+	}
+	read := millisecondsSince(began)
+	if err := o.checkReplaces(tenant.former); err != nil {
+		return err
+	}
+	restore, err := t.stockRestore(ctx, tenant)
+	if err != nil {
+		return err
+	}
+	name := t.figure("first read after a move at %d MB", tenant.size)
+	t.results.record(name+", ms", read)
+	t.results.record(t.figure("litestream restore at %d MB, ms", tenant.size), restore)
+	t.results.check(name+", time relative to litestream restore", read/restore, atMost(1.5))
+	return nil
+}
+
+// stockRestore runs "litestream restore" on the former owner's epoch, and checks the result.
+func (t *sqliteTrial) stockRestore(ctx context.Context, tenant movedTenant) (milliseconds float64, _ error) {
+	replica := fmt.Sprintf("%s/data/%d/%020d", t.store.url, tenant.size, tenant.former.epoch)
+	if t.store.isS3() {
+		// Without a region, litestream would spend a request on looking it up.
+		replica += "?region=us-east-1&endpoint=" + url.QueryEscape(t.store.link.URL)
+	}
+	file := filepath.Join(t.dir, "restored.db")
+	command := exec.CommandContext(ctx, t.litestream, "restore", "-o", file, replica)
+	command.Env = append(os.Environ(), t.store.env...)
+	command.Env = append(command.Env, "AWS_CA_BUNDLE=") // litestream fails if it is set
+	began := time.Now()
+	output, err := command.CombinedOutput()
+	if err != nil {
+		return 0, fmt.Errorf("litestream restore: %w: %s", err, output)
+	}
+	milliseconds = millisecondsSince(began)
+	if err := sqliteapp.CheckRows(ctx, file, tenant.former.rows); err != nil {
+		return 0, err
+	}
+	return milliseconds, os.Remove(file)
+}
+
+func (t *sqliteTrial) crashPhase(ctx context.Context) error {
+	if err := t.crashReplica(ctx, withoutState, t.figure("crash without state")); err != nil {
+		return err
+	}
+	return t.crashReplica(ctx, withSQLite, t.figure("crash"))
+}
+
+// crashReplica measures the takeover from a replica that has all tenants of a new service.
+func (t *sqliteTrial) crashReplica(ctx context.Context, m mode, name string) error {
+	s, err := t.startService(ctx, m)
+	if err != nil {
+		return err
+	}
+	owners, err := s.createTenants(ctx, t.scale.crashTenants)
+	if err != nil {
+		return err
+	}
+	if err := t.growTo(ctx, s, replicas); err != nil {
+		return err
+	}
+	sut.Sleep(ctx, sessionJoinTime)
+	v := s.victim(owners)
+	if len(v.tenants) != len(owners) {
+		return fmt.Errorf("the victim has %d tenants, want %d", len(v.tenants), len(owners))
+	}
+	if err := v.takeOver(ctx, name, v.killApplication); err != nil {
+		return err
+	}
+	return s.proxies.Kill() // so that they do not slow the next service
+}

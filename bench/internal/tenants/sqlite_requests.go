@@ -1,0 +1,117 @@
+package tenants
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/leasenode/leasenode/bench/internal/measure"
+)
+
+// writesPerRound is enough for a round to include a compaction.
+const writesPerRound = 40
+
+func (t *sqliteTrial) writesPhase(ctx context.Context) error {
+	s, err := t.startService(ctx, withSQLite)
+	if err != nil {
+		return err
+	}
+	if _, err := s.createSmallAndLarge(ctx); err != nil {
+		return err
+	}
+	requestsBefore := t.store.requests()
+	for range t.scale.rounds {
+		if err := t.writesRound(ctx, s); err != nil {
+			return err
+		}
+	}
+	if t.store.isS3() {
+		writes := float64(2 * writesPerRound * t.scale.rounds)
+		requests := t.store.requests() - requestsBefore
+		t.results.record(t.figure("mean requests to the store per write"), requests/writes)
+	}
+	return nil
+}
+
+// writesRound writes to the small and the large tenant in turn.
+func (t *sqliteTrial) writesRound(ctx context.Context, s *service) error {
+	sizes := []int{smallMB, largeMB}
+	took := map[int][]float64{}
+	for _, size := range slices.Repeat(sizes, writesPerRound) {
+		requestsBefore := t.store.requests()
+		began := time.Now()
+		if _, err := s.insert(ctx, size, 1); err != nil {
+			return err
+		}
+		milliseconds := millisecondsSince(began)
+		took[size] = append(took[size], milliseconds)
+		t.results.record(t.figure("write at %d MB, ms", size), milliseconds)
+		if t.store.isS3() {
+			requests := t.store.requests() - requestsBefore
+			t.results.check(t.figure("requests to the store during a write at %d MB", size), requests, exactly(1))
+		}
+	}
+	ratio := measure.Median(took[largeMB]) / measure.Median(took[smallMB])
+	t.results.check(t.figure("time of a write at %d MB relative to %d MB", largeMB, smallMB), ratio, atMost(1.5))
+	return nil
+}
+
+func (t *sqliteTrial) writersPhase(ctx context.Context) error {
+	s, err := t.startService(ctx, withSQLite)
+	if err != nil {
+		return err
+	}
+	if _, err := s.createTenants(ctx, 1); err != nil {
+		return err
+	}
+	names := map[int]string{1: t.figure("one writer, writes/s"), callers: t.figure("%d writers, writes/s", callers)}
+	ratio := t.figure("rate of %d writers relative to one", callers)
+	for range t.scale.rounds {
+		for _, writers := range []int{1, callers} {
+			perSecond, err := s.writeRate(ctx, writers)
+			if err != nil {
+				return err
+			}
+			t.results.record(names[writers], perSecond)
+		}
+		t.results.record(ratio, t.results.last(names[callers])/t.results.last(names[1]))
+	}
+	if t.store.isS3() {
+		t.results.require(ratio, atLeast(10))
+	}
+	return nil
+}
+
+// writeRate returns how many rows concurrent writers add to tenant 0 in a second.
+func (s *service) writeRate(ctx context.Context, writers int) (float64, error) {
+	load := measure.Load{Clients: writers, Warm: 200 * time.Millisecond, Window: time.Second}
+	result, err := load.Run(ctx, func(ctx context.Context, _ int) error {
+		_, err := s.insert(ctx, 0, 1)
+		return err
+	})
+	return result.Rate(), errors.Join(err, result.FirstFailure)
+}
+
+func (t *sqliteTrial) readsPhase(ctx context.Context) error {
+	for _, m := range []mode{withSQLite, withLocalFiles} {
+		s, err := t.startService(ctx, m)
+		if err != nil {
+			return err
+		}
+		if _, err := s.createTenants(ctx, callers); err != nil {
+			return err
+		}
+	}
+	names := map[mode]string{withSQLite: t.figure("reads"), withLocalFiles: t.figure("reads without --sqlite")}
+	for range t.scale.readRounds {
+		for _, s := range t.services {
+			if err := s.round(ctx, 0, names[s.mode]); err != nil {
+				return err
+			}
+		}
+		ratio := t.results.last(names[withSQLite]+rate) / t.results.last(names[withLocalFiles]+rate)
+		t.results.check(t.figure("rate of reads relative to that without --sqlite"), ratio, atLeast(0.8))
+	}
+	return nil
+}
