@@ -80,7 +80,7 @@ func (m *Manager) watchLoop(ctx context.Context) {
 				m.noteEvent(e)
 			}
 			if update.Synced || slices.ContainsFunc(update.Events, m.changesRecord) {
-				m.checkStore(ctx)
+				wakeup.Signal(m.recordChanged)
 			}
 		}
 		sleep(ctx, maintenanceRetryDelay)
@@ -91,10 +91,16 @@ func (m *Manager) changesRecord(e lease.Event) bool {
 	return (e.Kind == lease.Forgotten || e.Kind == lease.Retired) && e.Record.Key == m.config.Store.recordKey()
 }
 
-// checkStore stops the manager if its writes would be lost to the service. An outage proves nothing.
-func (m *Manager) checkStore(ctx context.Context) {
-	if err := m.config.Store.checkRecord(ctx, m.config.Cluster); errors.Is(err, ErrWrongStore) {
-		m.stop(err)
+// checkStoreLoop stops the manager if its writes would be lost to the service.
+func (m *Manager) checkStoreLoop(ctx context.Context) {
+	for await(ctx, m.recordChanged) {
+		err := m.config.Store.checkRecord(ctx, m.config.Cluster)
+		if errors.Is(err, ErrWrongStore) {
+			m.stop(err)
+		} else if err != nil { // an outage proves nothing, and is a likely reason to change the store
+			sleep(ctx, maxRetryDelay)
+			wakeup.Signal(m.recordChanged)
+		}
 	}
 }
 

@@ -49,6 +49,7 @@ type Manager struct {
 	workspace        *local.Workspace
 	opening, closing *semaphore.Weighted
 	forgotten        forgotten
+	recordChanged    chan struct{}
 	running          context.Context
 	stop             context.CancelCauseFunc
 	tasks            sync.WaitGroup
@@ -68,12 +69,13 @@ func NewManager(c Config) (*Manager, error) {
 	}
 	ctx, stop := context.WithCancelCause(context.Background())
 	m := &Manager{
-		config: c, workspace: workspace, running: ctx, stop: stop, open: map[string]*Database{},
+		config: c, workspace: workspace, running: ctx, recordChanged: make(chan struct{}, 1), stop: stop, open: map[string]*Database{},
 		opening: semaphore.NewWeighted(maxTransitions), closing: semaphore.NewWeighted(maxTransitions),
 		forgotten: forgotten{floors: map[string]uint64{}, wake: make(chan struct{}, 1)},
 	}
 	m.tasks.Go(func() { m.pollLoop(ctx) })
 	m.tasks.Go(func() { m.watchLoop(ctx) })
+	m.tasks.Go(func() { m.checkStoreLoop(ctx) })
 	m.tasks.Go(func() { m.eraseLoop(ctx) })
 	m.tasks.Go(func() { m.cleanupLoop(ctx) })
 	return m, nil

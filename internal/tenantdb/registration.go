@@ -9,9 +9,11 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/internal/tenantdb/internal/catalog"
 	"github.com/leasenode/leasenode/internal/tenantdb/internal/objects"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -106,7 +108,7 @@ func (s *Store) create(ctx context.Context) (id string, err error) {
 }
 
 func (s *Store) stamp(ctx context.Context, record *holder.Lease) error {
-	stamps, err := s.checkStamps(ctx, record.ForgottenAtEpoch())
+	stamps, err := s.checkStamps(ctx, lease.Record{Epoch: record.Epoch(), ForgottenAtEpoch: record.ForgottenAtEpoch()})
 	if err != nil {
 		return err
 	}
@@ -119,9 +121,16 @@ func (s *Store) stamp(ctx context.Context, record *holder.Lease) error {
 	return s.objects.Delete(ctx, stamps[:max(0, len(stamps)-keptStamps)])
 }
 
-// checkStamps returns the names of the stamps in order, or an error if none is as high as the floor of the record.
-func (s *Store) checkStamps(ctx context.Context, floor uint64) (names []string, err error) {
-	if err := s.objects.List(ctx, stampsDir, func(o objects.Object) { names = append(names, o.Name) }); err != nil {
+// checkStamps returns the names of this cluster's stamps in order, or an error if none reaches the record's floor.
+func (s *Store) checkStamps(ctx context.Context, record lease.Record) (names []string, err error) {
+	floor := record.ForgottenAtEpoch
+	err = s.objects.List(ctx, stampsDir, func(o objects.Object) {
+		epoch, err := strconv.ParseUint(strings.TrimPrefix(o.Name, stampsDir+"/"), 10, 64)
+		if err == nil && epoch < record.Epoch+catalog.ClusterGap {
+			names = append(names, o.Name)
+		}
+	})
+	if err != nil {
 		return nil, err
 	}
 	slices.Sort(names)
@@ -140,7 +149,7 @@ func (s *Store) checkRecord(ctx context.Context, cluster Cluster) error {
 	if current.Record.ForgottenAtEpoch == 0 {
 		return s.retiredError()
 	}
-	_, err = s.checkStamps(ctx, current.Record.ForgottenAtEpoch)
+	_, err = s.checkStamps(ctx, current.Record)
 	return err
 }
 

@@ -104,10 +104,15 @@ func TestOnlyOneCopyOfAStoreIsUsed(t *testing.T) {
 	o := r.start(acme).write("a")
 	moved := s.store(Location{t.TempDir(), "notes"})
 	require.NoError(t, os.CopyFS(moved.url, os.DirFS(s.dir)))
+	for _, stray := range []string{stampsDir + "/Thumbs.db", stampName(1e15)} {
+		require.NoError(t, r.config.Store.putBytes(t.Context(), stray, nil))
+	}
+	mount := s.unmount()
 	for range 2 * keptStamps {
 		require.NoError(t, moved.Register(t.Context(), s.cluster))
 	}
-	stamps, err := moved.checkStamps(t.Context(), 1)
+	mount()
+	stamps, err := moved.checkStamps(t.Context(), lease.Record{})
 	require.NoError(t, err)
 	require.Len(t, stamps, keptStamps+1)
 	require.ErrorIs(t, s.store(Location{s.dir, "notes"}).Register(t.Context(), s.cluster), ErrWrongStore)

@@ -3,10 +3,10 @@ package local
 import (
 	"bufio"
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
-	"log/slog"
 	"maps"
 	"os"
 	"slices"
@@ -21,9 +21,8 @@ import (
 // Capture writes every commit that preceded the call to LTX files at [Dir.FilePath], and returns the new ones
 // in order. The first of all is a snapshot. After an error, the copy can only be closed.
 //
-// It connects Litestream's WAL reader to its encoder, as litestream.DB does, but stops where the WAL index says
-// that the commits end. litestream.DB reads on, and so takes the frames of a process that was killed in its commit.
-// It then misses the real commits that overwrite them.
+// Like a SQLite connection, it takes the frames that the WAL index has published. Litestream takes those with a valid
+// checksum instead, which can be too many or too few; see docs/internals/decisions/16-databases.md.
 func (c *Copy) Capture(ctx context.Context) ([]catalog.File, error) {
 	if err := c.capture(ctx); err != nil {
 		return nil, err
@@ -42,7 +41,8 @@ func (c *Copy) capture(ctx context.Context) error {
 	if now.salts() == c.captured.salts() {
 		skipped = c.captured.WALFrames()
 	}
-	if now.WALFrames() == skipped {
+	isEmpty := now.WALFrames() == 0 && skipped == 0
+	if isEmpty || now.endsLike(c.captured) {
 		return nil
 	}
 	wal, err := os.Open(c.walPath())
@@ -51,7 +51,7 @@ func (c *Copy) capture(ctx context.Context) error {
 	}
 	defer wal.Close()
 	source := pageSource{state: now, database: c.database, wal: wal}
-	if err := source.readFrames(ctx, skipped); err != nil {
+	if err := source.readFrames(skipped, c.lastFrame); err != nil {
 		return fmt.Errorf("read %s: %w", wal.Name(), err)
 	}
 	f, err := c.writeFile(ctx, source)
@@ -59,6 +59,7 @@ func (c *Copy) capture(ctx context.Context) error {
 		return err
 	}
 	c.captured = now
+	c.lastFrame = source.last
 	c.lastID = f.Max
 	c.pending = append(c.pending, f)
 	return c.verify(c.Path(), c.walPath())
@@ -69,34 +70,48 @@ type pageSource struct {
 	state         State
 	database, wal *os.File
 	frames        map[uint32]int64 // the offset of each changed page in the WAL
+	last          frameHeader
 }
 
-// readFrames finds the pages that have changed after the skipped frames.
-func (s *pageSource) readFrames(ctx context.Context, skipped int) error {
-	offset := func(frame int) int64 {
-		return litestream.WALHeaderSize + int64(frame)*(litestream.WALFrameHeaderSize+s.state.pageSize())
-	}
-	if skipped > s.state.WALFrames() {
-		return errors.New("commits have disappeared")
-	}
-	log := slog.New(slog.DiscardHandler)
-	reader, err := litestream.NewWALReader(s.wal, log)
-	if salts := s.state.salts(); skipped > 0 {
-		reader, err = litestream.NewWALReaderWithOffset(ctx, s.wal, offset(skipped), salts[0], salts[1], log)
-	}
-	if err != nil {
-		return err
+// frameHeader precedes each page in the WAL: https://sqlite.org/fileformat2.html#wal_file_format.
+type frameHeader struct {
+	Page, Commit    uint32
+	Salts, Checksum [2]uint32
+}
+
+// readFrames finds the pages that have changed after the skipped frames, which must still end with lastSkipped.
+func (s *pageSource) readFrames(skipped int, lastSkipped frameHeader) error {
+	if skipped > 0 {
+		if _, err := s.readHeader(skipped - 1); err != nil {
+			return err
+		}
+		if s.last != lastSkipped || skipped >= s.state.WALFrames() {
+			return errors.New("commits have disappeared")
+		}
 	}
 	s.frames = map[uint32]int64{}
-	page := make([]byte, s.state.pageSize())
 	for frame := skipped; frame < s.state.WALFrames(); frame++ {
-		number, _, err := reader.ReadFrame(ctx, page) // it verifies the checksum
+		offset, err := s.readHeader(frame)
 		if err != nil {
-			return fmt.Errorf("frame %d: %w", frame+1, err)
+			return err
 		}
-		s.frames[number] = offset(frame) + litestream.WALFrameHeaderSize
+		s.frames[s.last.Page] = offset
 	}
 	return nil
+}
+
+// readHeader sets s.last, and returns the offset of the frame's page.
+func (s *pageSource) readHeader(frame int) (int64, error) {
+	const size = litestream.WALFrameHeaderSize
+	offset := litestream.WALHeaderSize + int64(frame)*(size+s.state.pageSize())
+	if err := binary.Read(io.NewSectionReader(s.wal, offset, size), binary.BigEndian, &s.last); err != nil {
+		return 0, err
+	}
+	unsalted := s.last.Salts == [2]uint32{} // as after a large ROLLBACK TO in SQLite 3.40
+	if s.last.Page == 0 || s.last.Salts != s.state.salts() && !unsalted {
+		return 0, fmt.Errorf("frame %d does not belong to this WAL", frame+1)
+	}
+	return offset + size, nil
 }
 
 // pagesSince returns the numbers of the pages that have changed or were added, in order.

@@ -44,6 +44,14 @@ func (r *recording) exec(statement string) {
 	require.NoError(r.t, err, statement)
 }
 
+func (r *recording) overwrite(path string, offset int64, content []byte) {
+	file, err := os.OpenFile(path, os.O_WRONLY, 0)
+	require.NoError(r.t, err)
+	defer file.Close()
+	_, err = file.WriteAt(content, offset)
+	require.NoError(r.t, err)
+}
+
 func (r *recording) capture() {
 	files, err := r.copy.Capture(r.t.Context())
 	require.NoError(r.t, err)
@@ -77,14 +85,30 @@ func TestCaptureAgreesWithSQLiteAfterAKilledCommit(t *testing.T) {
 			before, err := r.copy.State()
 			require.NoError(t, err)
 			r.exec("INSERT INTO t VALUES (randomblob(100000))")
-			index, err := os.OpenFile(r.copy.indexPath(), os.O_WRONLY, 0)
-			require.NoError(t, err)
-			defer index.Close()
-			_, err = index.Write(before[:unwritten])
-			require.NoError(t, err)
+			r.overwrite(r.copy.indexPath(), 0, before[:unwritten])
 			r.compare()
 			r.exec("INSERT INTO t VALUES ('after')")
 			r.compare()
+		})
+	}
+}
+
+// After a large ROLLBACK TO, SQLite 3.40 commits frames without salts and checksums. A recovery discards those.
+func TestCaptureTakesFramesWithoutChecksumsAndNoticesTheirLoss(t *testing.T) {
+	for commits := range 3 {
+		t.Run(fmt.Sprint(commits), func(t *testing.T) {
+			r := newRecording(t)
+			r.exec("INSERT INTO t VALUES ('unsalted')")
+			wal, err := os.Stat(r.copy.walPath())
+			require.NoError(t, err)
+			r.overwrite(r.copy.walPath(), wal.Size()-4096-16, make([]byte, 16))
+			r.compare()
+			r.overwrite(r.copy.indexPath(), 0, make([]byte, headerBytes))
+			for range commits {
+				r.exec("INSERT INTO t VALUES ('after the recovery')")
+			}
+			_, err = r.copy.Capture(t.Context())
+			require.ErrorContains(t, err, "commits have disappeared")
 		})
 	}
 }

@@ -35,9 +35,10 @@ type Copy struct {
 	reader *sql.DB
 	writer *sql.DB // has the write lock after BlockWriters
 
-	captured State          // of the last LTX file
-	lastID   uint64         // its transaction ID
-	pending  []catalog.File // Capture has not returned them yet
+	captured  State          // of the last LTX file
+	lastFrame frameHeader    // of that state
+	lastID    uint64         // its transaction ID
+	pending   []catalog.File // Capture has not returned them yet
 
 	mu    sync.RWMutex           // is held during a checkpoint
 	files map[string]os.FileInfo // by path, as of the last checkpoint

@@ -18,6 +18,7 @@ const (
 	framesOffset            = 16
 	pagesOffset             = 20
 	saltsOffset             = 32
+	checksumOffset          = 40
 	backfillAttemptedOffset = 128
 	blockBytes              = 32 << 10 // the second half of each block is a hash table
 )
@@ -53,6 +54,11 @@ func (s State) pageSize() int64 {
 // salts change when the WAL restarts.
 func (s State) salts() [2]uint32 {
 	return [2]uint32{binary.BigEndian.Uint32(s[saltsOffset:]), binary.BigEndian.Uint32(s[saltsOffset+4:])}
+}
+
+// endsLike reports whether two states have the same last frame. A recovery changes their other fields.
+func (s State) endsLike(other State) bool {
+	return bytes.Equal(s[framesOffset:checksumOffset], other[framesOffset:checksumOffset])
 }
 
 // settledState returns a state that no commit is in the middle of writing.
