@@ -316,11 +316,11 @@ chaos-tenants: build ## run the chaos test against examples/tenants; ARGS="--tim
 	$(GO) run ./jepsen-like --append 'PUT /{key}/{value}' --read 'GET /{key}' $(ARGS) -- \
 		$(CURDIR)/bin/tenants --endpoints {endpoints} --dir {dir} --name {name} --listen {listen} --advertise {advertise}
 
-# The runs mostly wait, so two CPUs can run eight at once.
+# The runs mostly wait, so two CPUs can run three at once. With eight, replicas have starved.
 .PHONY: chaos-sqlite
 chaos-sqlite: SEEDS = 5
 chaos-sqlite: test-binaries node-example ## run the chaos test against proxy --sqlite; needs SeaweedFS; SEEDS=5 FIRST=1 ARGS="-run /python-s3"
-	@$(GO_TEST) ./jepsen-like/internal/sqlitetest -count=1 -v -parallel 8 -timeout 60m $(ARGS) -first $(FIRST) -seeds $(SEEDS)
+	@$(GO_TEST) ./jepsen-like/internal/sqlitetest -count=1 -v -parallel 3 -timeout 60m $(ARGS) -first $(FIRST) -seeds $(SEEDS)
 
 .PHONY: chaos-all
 chaos-all: chaos chaos-tenants chaos-sqlite ## run the chaos test with every kind of holder
