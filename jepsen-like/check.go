@@ -130,11 +130,10 @@ type summary struct {
 }
 
 func printSummary(w io.Writer, s summary) {
-	summary := s.verdict.Summary()
-	if s.harnessErr != nil && s.verdict.Status() == check.Pass {
-		summary = fmt.Sprintf("INCOMPLETE: %v; until then,%s", s.harnessErr, strings.TrimPrefix(summary, "PASS:"))
+	fmt.Fprintf(w, "\n%s", s.verdict.Details())
+	if s.harnessErr != nil {
+		fmt.Fprintf(w, "error: %v\n", s.harnessErr)
 	}
-	fmt.Fprintf(w, "\n%s", summary)
 	if s.interrupted {
 		fmt.Fprintln(w, "note: the run was interrupted; checked the partial history")
 	}
@@ -158,4 +157,9 @@ func printSummary(w io.Writer, s summary) {
 	if s.rerun != "" {
 		fmt.Fprintf(w, "rerun:  %s\n", s.rerun)
 	}
+	conclusion := s.verdict.Conclusion()
+	if s.harnessErr != nil && s.verdict.Status() == check.Pass {
+		conclusion = "INCOMPLETE: until the error above," + strings.TrimPrefix(conclusion, "PASS:")
+	}
+	fmt.Fprintf(w, "\n%s", conclusion)
 }

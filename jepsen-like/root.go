@@ -32,7 +32,8 @@ func usagef(format string, args ...any) error { return &usageError{fmt.Sprintf(f
 // errFailed means that a check failed. The violations have already been printed.
 var errFailed = errors.New("a guarantee was violated")
 
-var errUnknown = errors.New("a check was inconclusive; see above")
+// errUnknown means that the run is inconclusive or incomplete, which has been printed too.
+var errUnknown = errors.New("a check was inconclusive")
 
 // run executes one command line and returns the exit code.
 func run(ctx context.Context, p environment) int {
@@ -48,6 +49,8 @@ func run(ctx context.Context, p environment) int {
 		return exitPass
 	case errors.Is(err, errFailed):
 		return exitFail
+	case errors.Is(err, errUnknown):
+		return exitError
 	case isUsage || !running:
 		if isUsage {
 			err = usage

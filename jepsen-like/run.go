@@ -32,10 +32,7 @@ func chaos(ctx context.Context, p environment, c runConfig) error {
 	}
 	printSummary(p.stdout, summary{dir: c.out, run: r.run, verdict: v, warnings: r.warnings, interrupted: r.interrupted, harnessErr: harnessErr, recovery: c.recovery, rerun: c.rerun})
 	if harnessErr != nil && v.Status() != check.Fail {
-		return harnessErr
-	}
-	if harnessErr != nil {
-		fmt.Fprintf(p.stderr, "leasenode-chaos: %v\n", harnessErr)
+		return errUnknown
 	}
 	return outcome(v)
 }

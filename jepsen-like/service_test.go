@@ -6,6 +6,7 @@ import (
 	"net/http/httputil"
 	"net/url"
 	"os"
+	"path/filepath"
 	"slices"
 	"sync"
 	"testing"
@@ -29,21 +30,27 @@ func TestServiceVerdicts(t *testing.T) {
 		{"none", "owner", direct, exitPass, "PASS"},
 		{"ignores-the-store", "store-slow", slices.Concat(direct, []string{"--store", "http://127.0.0.1:1"}), exitError, "had no effect"},
 		{"ignores-errors", "store-unmounted", slices.Concat(direct, []string{"--store", "dir"}), exitFail, "application lost"},
+		{"caches-not-found", "terminate-owner", direct, exitFail, "before any fault"},
+		{"races", "terminate-owner", direct, exitFail, "before any fault"},
 		{"acknowledges-early", "kill-owner", []string{"--adapter", self + " service adapter"}, exitFail, "application lost"},
 		{"writes-without-epoch", "pause-owner", direct, exitFail, "application lost"},
 	} {
 		t.Run(c.bug, func(t *testing.T) {
 			t.Parallel()
-			chaosWith(t, t.Context(), slices.Concat(c.api, []string{
+			r := chaosWith(t, t.Context(), slices.Concat(c.api, []string{
 				"--faults", c.faults, "--time", "10s", "--clients", "0", "--", "leasenode", "proxy", "--service", "tenants", "--key", "/{key}", "--ttl", "4s", "--", self, "service", c.bug,
-			})...).expect(t, c.code, c.want)
+			})...)
+			r.expect(t, c.code, c.want)
+			require.Regexp(t, `\n(PASS|FAIL|INCONCLUSIVE): .*\n$`, r.stdout+r.stderr, "the verdict comes last")
+			created, _ := filepath.Glob(filepath.Join(r.dir, "resource", "k1[6-9]x*"))
+			require.NotEmpty(t, created, "keys are created during the faults")
 		})
 	}
 }
 
 // runService keeps a file per key, and may have a bug.
 func runService(bug string) error {
-	var locks sync.Map
+	var locks, notFound sync.Map
 	return http.ListenAndServe("127.0.0.1:"+os.Getenv("PORT"), http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if bug == "adapter" {
 			(&httputil.ReverseProxy{Rewrite: func(r *httputil.ProxyRequest) { r.Out.URL, _ = url.Parse("http:/" + r.In.URL.Path) }}).ServeHTTP(w, r)
@@ -51,8 +58,10 @@ func runService(bug string) error {
 		}
 		name := os.Getenv("LEASENODE_RESOURCE") + r.URL.Path
 		lock, _ := locks.LoadOrStore(name, new(sync.Mutex))
-		lock.(*sync.Mutex).Lock()
-		defer lock.(*sync.Mutex).Unlock()
+		if bug != "races" {
+			lock.(*sync.Mutex).Lock()
+			defer lock.(*sync.Mutex).Unlock()
+		}
 		value, _ := io.ReadAll(r.Body)
 		values, _ := os.ReadFile(name)
 		store := func() {
@@ -61,11 +70,19 @@ func runService(bug string) error {
 			_ = file.Close()
 		}
 		switch {
+		case r.Method == http.MethodGet && bug == "caches-not-found":
+			_, cached := notFound.LoadAndDelete(name)
+			if values == nil {
+				notFound.Store(name, true)
+			}
+			if !cached {
+				_, _ = w.Write(values)
+			}
 		case r.Method != http.MethodPost:
 			_, _ = w.Write(values)
 		case bug == "acknowledges-early":
 			time.AfterFunc(300*time.Millisecond, store)
-		case bug == "writes-without-epoch":
+		case bug == "writes-without-epoch", bug == "races":
 			time.Sleep(100 * time.Millisecond) // an upload
 			_ = os.WriteFile(name, append(values, value...), 0o600)
 		default:

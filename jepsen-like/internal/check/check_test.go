@@ -259,8 +259,8 @@ func TestMissingDataIsInconclusive(t *testing.T) {
 			if got := verdict.Check(name).Status; got != check.Unknown || verdict.Status() != check.Unknown {
 				t.Errorf("%s is %s and the run %s, want unknown", name, got, verdict.Status())
 			}
-			if !strings.HasPrefix(verdict.Summary(), "INCONCLUSIVE: the cluster ") {
-				t.Errorf("Summary() does not start with INCONCLUSIVE:\n%s", verdict.Summary())
+			if !strings.HasPrefix(verdict.Conclusion(), "INCONCLUSIVE: the cluster ") {
+				t.Errorf("Conclusion() does not start with INCONCLUSIVE:\n%s", verdict.Summary())
 			}
 			verdict = check.Run(run, check.Options{Skip: map[string]string{name: "not recorded"}})
 			if got := verdict.Check(name).Status; got != check.Skipped || verdict.Status() != check.Pass {

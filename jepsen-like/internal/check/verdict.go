@@ -181,21 +181,29 @@ func (v Verdict) result() string {
 	}
 }
 
-// Summary formats the verdict: its headline, the application's results, then the cluster's.
-func (v Verdict) Summary() string {
+// Summary is [Verdict.Details] and [Verdict.Conclusion].
+func (v Verdict) Summary() string { return v.Details() + v.Conclusion() }
+
+// Details formats the checks. Those of the application come last, so that they stay on the screen.
+func (v Verdict) Details() string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "%s: %s\n", v.Status().Label(), v.Headline())
 	application, cluster := v.Split()
-	if len(application.Checks) > 0 {
-		b.WriteString("application:\n" + application.table())
-	}
+	b.WriteString("cluster:\n" + cluster.table())
 	if len(v.Waits) > 0 {
 		b.WriteString("longest wait of a client:\n")
 	}
 	for _, w := range v.Waits {
 		fmt.Fprintf(&b, "  %-21s  %s\n", w.Fault, w)
 	}
-	return b.String() + "cluster:\n" + cluster.table()
+	if len(application.Checks) > 0 {
+		b.WriteString("application:\n" + application.table())
+	}
+	return b.String()
+}
+
+// Conclusion is the line with the verdict.
+func (v Verdict) Conclusion() string {
+	return fmt.Sprintf("%s: %s\n", v.Status().Label(), v.Headline())
 }
 
 // table formats each check with its first violations.

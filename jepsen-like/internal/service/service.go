@@ -38,6 +38,10 @@ const (
 	busyKeyPause = 200 * time.Millisecond
 	// settleTime lets a service move keys to a replica that has joined or returned.
 	settleTime = 5 * time.Second
+	// raceTime is how long concurrent writes run before the first fault, which would be blamed for a race.
+	raceTime = 3 * time.Second
+	// maxCreatedKeys limits the keys that are created during the faults. They are spread over the run.
+	maxCreatedKeys = 200
 )
 
 // ErrNotServed means that the service has not recovered from a fault in time.
@@ -77,6 +81,10 @@ type Service struct {
 	stopLoad              context.CancelFunc
 	requests              sync.WaitGroup
 	readOnly              atomic.Bool
+
+	creating     sync.WaitGroup
+	stopCreating context.CancelFunc
+	created      []*key // during the faults; createLoop owns it while it runs
 }
 
 type key struct {
@@ -111,6 +119,12 @@ func Start(ctx context.Context, c Config) (s *Service, err error) {
 	for err = each(ctx, initial, (*replica).start); err == nil && len(s.keys) < c.KeyCount; {
 		err = s.addKey(ctx)
 	}
+	if err == nil {
+		err = s.race(ctx)
+	}
+	creating, stop := context.WithCancel(s.load)
+	s.stopCreating = stop
+	s.creating.Go(func() { s.createLoop(creating) })
 	for _, r := range slices.Concat(s.replicas, s.spares) {
 		for _, k := range s.keys {
 			random := rand.New(rand.NewPCG(s.random.Uint64(), 0))
@@ -120,12 +134,67 @@ func Start(ctx context.Context, c Config) (s *Service, err error) {
 	return s, cmp.Or(context.Cause(ctx), err)
 }
 
-// addKey makes the first write to a key, which shows its lease. The name is new even to a database that
-// outlives the run.
-func (s *Service) addKey(ctx context.Context) error {
-	k, before := &key{name: fmt.Sprintf("k%02dx%04x", len(s.keys), rand.N(1<<16))}, s.survey(ctx)
+// newKey returns a key whose name is new even to a database that outlives the run.
+func newKey(number int) *key {
+	k := &key{name: fmt.Sprintf("k%02dx%04x", number, rand.N(1<<16))}
 	k.lease.Store(new(""))
+	return k
+}
+
+// race writes to one key at a time through all replicas at once, and then reads the result.
+func (s *Service) race(ctx context.Context) error {
+	until := s.Now() + raceTime
+	for n := 0; s.Now() < until && sleep(ctx, thinkTime/8); n++ {
+		s.writeConcurrently(ctx, s.keys[n%len(s.keys)], slices.Repeat(s.replicas, 3))
+	}
+	return each(ctx, s.keys, func(k *key, ctx context.Context) error { return s.await(ctx, k, s.read) })
+}
+
+// writeConcurrently sends a write through each replica that is in rotation, and waits for them or the recovery time.
+func (s *Service) writeConcurrently(ctx context.Context, k *key, replicas []*replica) {
+	ctx, cancel := context.WithTimeout(ctx, s.Recovery)
+	defer cancel()
+	var writes sync.WaitGroup
+	for _, to := range replicas {
+		if to.inRotation.Load() {
+			writes.Go(func() { s.append(ctx, to, k) })
+		}
+	}
+	writes.Wait()
+}
+
+// createLoop creates keys during the faults, so that those also meet a key's first read and first writes.
+func (s *Service) createLoop(ctx context.Context) {
+	for n := 0; n < maxCreatedKeys && sleep(ctx, max(3*s.Pause, s.Now()/50)); n++ {
+		k := newKey(s.KeyCount + n)
+		s.created = append(s.created, k)
+		s.creating.Go(func() {
+			s.readUntilServed(ctx, k)
+			s.writeConcurrently(ctx, k, s.replicas)
+			s.readUntilServed(ctx, k)
+		})
+	}
+}
+
+func (s *Service) readUntilServed(ctx context.Context, k *key) {
+	for ; ctx.Err() == nil; sleep(ctx, thinkTime) {
+		to := s.replicas[rand.N(len(s.replicas))]
+		if to.inRotation.Load() {
+			read := s.read(ctx, to, k)
+			if read.Outcome == history.OK {
+				return
+			}
+		}
+	}
+}
+
+// addKey makes the first write to a key, which shows its lease.
+func (s *Service) addKey(ctx context.Context) error {
+	k, before := newKey(len(s.keys)), s.survey(ctx)
 	s.keys = append(s.keys, k)
+	if err := s.await(ctx, k, s.read); err != nil { // a service may remember that the key did not exist
+		return fmt.Errorf("check --read, which must respond 2xx or 404 for a new key: %w", err)
+	}
 	if err := s.await(ctx, k, s.append); err != nil {
 		return fmt.Errorf("check --append: %w", err)
 	}
@@ -138,7 +207,7 @@ func (s *Service) addKey(ctx context.Context) error {
 	err := s.await(ctx, k, func(ctx context.Context, to *replica, k *key) history.Request {
 		r := s.read(ctx, to, k)
 		if len(r.Values) == 0 {
-			r.Outcome, r.Error = history.Unknown, cmp.Or(r.Error, "the response is a 404, or lacks the appended value")
+			r.Outcome, r.Error = history.Unknown, cmp.Or(r.Error, "the response is a 404, or lacks the appended value; does the service cache what it read before the write?")
 		}
 		return r
 	})
@@ -197,7 +266,7 @@ func (s *Service) await(ctx context.Context, k *key, op operation, excluded ...*
 	defer cancel()
 	var failure atomic.Value
 	failure.Store("no response")
-	for n := slices.Index(s.keys, k); waiting.Err() == nil; n++ {
+	for n := max(0, slices.Index(s.keys, k)); waiting.Err() == nil; n++ {
 		if to := s.replicas[n%len(s.replicas)]; !slices.Contains(excluded, to) {
 			s.requests.Go(func() {
 				if r := op(s.load, to, k); r.Outcome == history.OK {
@@ -218,12 +287,11 @@ func (s *Service) await(ctx context.Context, k *key, op operation, excluded ...*
 // awaitServed returns when every key has been written, or read at the end of the run.
 func (s *Service) awaitServed(ctx context.Context, excluded ...*replica) error {
 	defer s.survey(ctx)
-	return each(ctx, s.keys, func(k *key, ctx context.Context) error {
-		if s.readOnly.Load() {
-			return s.await(ctx, k, s.read, excluded...)
-		}
-		return s.await(ctx, k, s.append, excluded...)
-	})
+	keys, op := s.keys, s.append
+	if s.readOnly.Load() {
+		keys, op = slices.Concat(s.keys, s.created), s.read
+	}
+	return each(ctx, keys, func(k *key, ctx context.Context) error { return s.await(ctx, k, op, excluded...) })
 }
 
 // burst sends several writes per key, and returns when some are complete and most are in flight.
@@ -269,8 +337,12 @@ func (s *Service) freeze(ctx context.Context, victim *replica, keys []*key, next
 func (s *Service) victim(ctx context.Context) (*replica, []*key) {
 	held, counts := s.survey(ctx), map[*replica]int{}
 	victim := s.replicas[s.random.IntN(len(s.replicas))]
-	for _, r := range held {
-		if counts[r]++; slices.Contains(s.replicas, r) && counts[r] > counts[victim] {
+	for name, r := range held {
+		counts[r]++
+		if slices.ContainsFunc(s.keys, func(k *key) bool { return *k.lease.Load() == name }) {
+			counts[r] += maxCreatedKeys // a key under load outweighs all others
+		}
+		if slices.Contains(s.replicas, r) && counts[r] > counts[victim] {
 			victim = r
 		}
 	}
@@ -398,6 +470,8 @@ func (s *Service) isolate(ctx context.Context, victim *replica) {
 
 // Finish restarts all replicas, so that the last read of each key comes from storage.
 func (s *Service) Finish(ctx context.Context) error {
+	s.stopCreating()
+	s.creating.Wait()
 	s.readOnly.Store(true)
 	fault := history.Fault{Kind: "final-restart", From: s.Now()}
 	return s.recover(ctx, fault, errors.Join(each(ctx, s.replicas, (*replica).stop), each(ctx, s.replicas, (*replica).start)))
@@ -406,6 +480,7 @@ func (s *Service) Finish(ctx context.Context) error {
 // Close stops the load, and kills the replicas.
 func (s *Service) Close() (err error) {
 	s.stopLoad()
+	s.creating.Wait()
 	s.requests.Wait()
 	s.transport.CloseIdleConnections()
 	for _, r := range s.all {
