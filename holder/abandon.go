@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/leasenode/leasenode/holder/internal/core"
 	"github.com/leasenode/leasenode/holder/internal/retry"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -18,6 +19,9 @@ const (
 	// finalWait is the length of the poll that follows a canceled wait. Unlike a plain acquire, it
 	// replaces the earlier poll at a leader that has not seen the cancellation yet.
 	finalWait = 20 * time.Millisecond
+	// maxLastingCleanups limits the abandoned acquires that are resolved however long an outage lasts. Those from
+	// its beginning matter, because the later ones cannot have been granted.
+	maxLastingCleanups = 1000
 )
 
 // graceIfEnded returns ctx, or a context with a timeout of cleanupGrace if ctx has already ended.
@@ -106,7 +110,7 @@ func (h *Holder) finishCleanups(ctx context.Context) {
 func (q *acquisition) abandon(unknown error) {
 	h := q.holder
 	q.resolved = unknown
-	q.undone = h.startCleanup(q.req.Key, unknown, q.req.TTL, func(ctx context.Context) {
+	q.undone = h.startCleanup(q.req.Key, unknown, q.cleanupLimit(), func(ctx context.Context) {
 		result, err := q.repeat(ctx)
 		switch code := lease.CodeOf(err); {
 		case code == lease.CodeHeld:
@@ -118,6 +122,17 @@ func (q *acquisition) abandon(unknown error) {
 			h.log.Warn("cannot determine whether an abandoned acquire was granted; if so, it will expire", "key", q.req.Key, "within", q.req.TTL, "error", err)
 		}
 	})
+}
+
+// cleanupLimit returns how long to look for a grant of q. It does not expire while the cluster clock is paused.
+func (q *acquisition) cleanupLimit() time.Duration {
+	h := q.holder
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if len(h.cleanups) < maxLastingCleanups && h.cleanups[q.req.Key] == nil {
+		return core.Never
+	}
+	return q.req.TTL
 }
 
 // repeat sends the request of q again until it is served. The cluster releases the grant of a

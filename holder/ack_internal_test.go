@@ -32,3 +32,14 @@ func TestTimingProofUsesTheMarginsOfTheCode(t *testing.T) {
 		}
 	}
 }
+
+func TestDetachedLeaseNeverGetsALaterSessionDeadline(t *testing.T) {
+	l := new(Lease)
+	l.view.Store(&core.View{Attached: true, Deadline: time.Second})
+	_, deadline := l.deadlineWith(func() int64 {
+		// Between the reader's steps, a renewal detaches the lease, and then extends the session.
+		l.view.Store(&core.View{Deadline: 2 * time.Second})
+		return int64(time.Hour)
+	})
+	require.Equal(t, 2*time.Second, deadline)
+}

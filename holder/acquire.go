@@ -23,7 +23,7 @@ import (
 //   - [*lease.LostError]: the grant arrived too late to be used, and was released.
 //   - [lease.ErrUnavailable]: ctx ended, and the key was not granted.
 //   - [lease.ErrOutcomeUnknown]: ctx ended, and the key may have been granted. If so, the holder
-//     releases it in the background, and keeps trying for the duration of the grant.
+//     releases it in the background, and keeps trying until the store responds.
 //   - [*lease.InvalidError], [*lease.ExhaustedError], [*lease.RestoringError] and
 //     [*lease.RolledBackError].
 func (h *Holder) Acquire(ctx context.Context, key string, options ...AcquireOption) (*Lease, error) {

@@ -33,7 +33,10 @@ func (t *attemptObserver) onAttempt(err error) {
 // finished observes the end of the call. The caller must hold no mutex.
 func (t *attemptObserver) finished(err error) {
 	if lease.CodeOf(err) == lease.CodeRolledBack {
-		t.holder.step((*core.Core).RolledBack)
+		t.holder.step(func(c *core.Core) {
+			c.RolledBack()
+			clear(t.holder.unreleased)
+		})
 	}
 	if !t.reported || !retry.Unserved(err) { // otherwise onAttempt has counted it
 		t.count(err)

@@ -70,6 +70,9 @@ type Holder struct {
 	// the acquires that cleanups have failed to resolve since Shutdown began.
 	cleanups   map[string]*cleanup
 	unresolved int
+	// unreleased has the leases whose release has failed in an outage. It is nil unless releaseLoop runs, or has run
+	// until Shutdown.
+	unreleased map[*Lease]struct{}
 }
 
 // New returns a holder that acquires leases from store, usually a client.Client. It does not
@@ -122,6 +125,7 @@ func (h *Holder) close(ctx context.Context) {
 			h.log.Warn("closed without releasing leases; they will expire", "leases", n)
 		}
 		c.Close()
+		clear(h.unreleased)
 	})
 	h.cancelOpen()
 	h.cancelLifetime()

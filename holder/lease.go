@@ -98,12 +98,17 @@ func (l *Lease) check() (left time.Duration, fence *lease.FencedError) {
 
 // deadline returns the published view and deadline.
 func (l *Lease) deadline() (*core.View, time.Duration) {
+	return l.deadlineWith(l.holder.sessionDeadline.Load)
+}
+
+// deadlineWith reads the view before and after the session's deadline, as the reader of a seqlock does.
+func (l *Lease) deadlineWith(sessionDeadline func() int64) (*core.View, time.Duration) {
 	for {
 		view := l.view.Load()
 		if !view.Attached {
 			return view, view.Deadline
 		}
-		session := time.Duration(l.holder.sessionDeadline.Load())
+		session := time.Duration(sessionDeadline())
 		if view == l.view.Load() { // otherwise that deadline may be from after a detachment
 			return view, max(view.Deadline, session)
 		}
@@ -257,8 +262,8 @@ func (l *Lease) call(ctx context.Context, op lease.Op, send func() error) (err e
 //
 // It returns nil once the lease has ended at the store, even if it had already expired. If the
 // store is unreachable until ctx ends or the lease runs out, it returns [lease.ErrUnavailable] or
-// [lease.ErrOutcomeUnknown]. You can then retry, or leave it: the key is free within two TTLs,
-// excluding time without a leader.
+// [lease.ErrOutcomeUnknown]. You need not retry: the holder does, until the store responds or the
+// holder is closed.
 //
 // ctx limits only the wait: if it ends, the holder completes the release in the background. If it
 // has already ended, as it often has in a deferred call, Release waits for up to a second.
@@ -270,10 +275,10 @@ func (l *Lease) Release(ctx context.Context) error {
 	err := l.release(ctx)
 	if err != nil && (ctx.Err() != nil || retry.TimeLeft(ctx) < retry.MinAttempt) {
 		l.holder.startCleanup(l.Key(), err, l.holder.config.TTL, func(ctx context.Context) {
-			if err := l.release(ctx); err != nil {
-				l.holder.log.Debug("cannot complete a canceled release", "key", l.Key(), "epoch", l.Epoch(), "error", err)
-			}
+			l.holder.releaseEventually(l, l.release(ctx))
 		})
+	} else {
+		l.holder.releaseEventually(l, err)
 	}
 	return err
 }

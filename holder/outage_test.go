@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
@@ -222,4 +223,66 @@ func TestFenceCauses(t *testing.T) {
 			}
 		})
 	}
+}
+
+// The store's clock is paused in these tests, as the cluster's is without a leader.
+func TestKeysAreFreeAsSoonAsAnOutageEnds(t *testing.T) {
+	for name, giveUp := range map[string]func(*testing.T, *harness, *holder.Holder){
+		"failed releases": func(t *testing.T, w *harness, h *holder.Holder) {
+			var leases []*holder.Lease
+			for i := range testsize.Pick(lease.MaxBatchRelease+1, 2) {
+				leases = append(leases, acquire(t, h, fmt.Sprint(i)))
+			}
+			w.faulty.Partition()
+			for _, l := range leases {
+				require.Error(t, l.Release(t.Context()))
+			}
+		},
+		"canceled release": func(t *testing.T, w *harness, h *holder.Holder) {
+			l := acquire(t, h, testKey)
+			w.faulty.Hang()
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+			defer cancel()
+			require.Error(t, l.Release(ctx))
+		},
+		"lost grant": func(t *testing.T, w *harness, h *holder.Holder) {
+			w.faulty.FailNext(leasetest.Acquire, leasetest.Fault{DelayAfter: time.Hour})
+			time.AfterFunc(time.Millisecond, w.faulty.Partition)
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+			defer cancel()
+			_, err := h.Acquire(ctx, testKey)
+			require.ErrorIs(t, err, lease.ErrOutcomeUnknown)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withHarness(t, func(t *testing.T, w *harness) {
+				held := func() int {
+					page, err := w.memory.List(t.Context(), lease.ListRequest{Selection: lease.HeldOnly})
+					require.NoError(t, err)
+					return len(page.Results)
+				}
+				giveUp(t, w, w.holder("r1", lease.NewSystemClock()))
+				time.Sleep(2 * ttl)
+				w.faulty.Partition()
+				time.Sleep(ttl)
+				require.Positive(t, held())
+				w.faulty.Heal()
+				time.Sleep(1500 * time.Millisecond)
+				require.Zero(t, held())
+			})
+		})
+	}
+}
+
+func TestShutdownReleasesWhatAnOutageHasLeft(t *testing.T) {
+	withHarness(t, func(t *testing.T, w *harness) {
+		h := w.holder("r1", lease.NewSystemClock())
+		l := acquire(t, h, testKey)
+		w.faulty.Partition()
+		require.Error(t, l.Release(t.Context()))
+		time.Sleep(3*ttl + time.Millisecond)
+		w.faulty.Heal()
+		require.NoError(t, h.Shutdown(t.Context()))
+		require.Zero(t, w.record().Remaining)
+	})
 }

@@ -117,10 +117,14 @@ func (h *Holder) stopAccepting() {
 // a channel that is closed when one of them returns.
 func (h *Holder) endIdle(failed map[*Lease]error) (idle []*Lease, timeout time.Duration, returned <-chan struct{}) {
 	h.step(func(c *core.Core) {
+		all := map[*Lease]struct{}{}
+		maps.Copy(all, h.unreleased)
 		for _, state := range c.Leases() {
-			l := leaseOf(state)
-			if _, working := h.working[l]; !working && failed[l] == nil {
-				idle, timeout = append(idle, l), max(timeout, c.GiveUp(state))
+			all[leaseOf(state)] = struct{}{}
+		}
+		for l := range all {
+			if _, working := h.working[l]; !working && failed[l] == nil && !l.Ended() {
+				idle, timeout = append(idle, l), max(timeout, c.GiveUp(&l.state))
 			}
 		}
 		if len(h.working)+h.acquiring+len(h.cleanups) > 0 {

@@ -38,6 +38,7 @@ func (h *Holder) releaseLate(ctx context.Context, l *Lease) bool {
 	note(errReleasing)
 	failed := h.retryTransient(ctx, l.sendRelease)
 	note(failed)
+	h.releaseEventually(l, failed)
 	if failed != nil {
 		h.log.Warn("cannot release a lease that was granted too late; it will expire", "key", l.Key(), "epoch", l.Epoch(), "error", failed)
 	}

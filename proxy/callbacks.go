@@ -110,10 +110,7 @@ func (in *instance) watch(ctx context.Context, l *holder.Lease, t *tenant) error
 func (in *instance) stopAtFence(fenced context.Context, l *holder.Lease, t *tenant) error {
 	in.callStop(t)
 	in.closeDatabase(fenced, t)
-	ctx, cancel := context.WithTimeout(in.alive, in.TTL)
-	defer cancel()
-	_ = l.AwaitHeld(ctx) // a fenced lease has no time left to retry its release
-	return l.Release(ctx)
+	return l.Release(in.alive)
 }
 
 func (in *instance) callStart(ctx context.Context, l *holder.Lease, t *tenant) error {

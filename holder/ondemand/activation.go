@@ -305,8 +305,8 @@ func (a *activation[T]) work(ctx context.Context) {
 }
 
 // awaitResumption gives a fenced lease one TTL to resume. A partitioned replica cannot learn that it
-// has lost the key, and must stop it nevertheless. A listed key keeps waiting: after an outage, its
-// abandoned lease would block the work for another TTL.
+// has lost the key, and must stop it nevertheless. A listed key keeps waiting, because it would
+// only have to start again.
 func (a *activation[T]) awaitResumption() bool {
 	if a.replica.listed.has(a.lease.Key()) {
 		return a.lease.AwaitHeld(a.admitting) == nil

@@ -80,7 +80,7 @@ func (c *Core) Advance(now time.Duration) {
 		if l.phase.Active() {
 			c.check(l)
 		} else {
-			c.remove(l) // it has expired
+			c.remove(l) // the shell remembers a release that has failed
 		}
 	}
 }

@@ -5,7 +5,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/leasenode/leasenode/holder/internal/retry"
 	"github.com/leasenode/leasenode/internal/base/timerheap"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -185,32 +184,3 @@ func (c *Core) EndRescue(l *Lease) {
 		c.setUpkeep(l, unmanaged)
 	}
 }
-
-// progress tracks the renewals of a lease or a session. They overlap, and end in any order.
-type progress struct {
-	// started and succeeded are the numbers of the latest renewal and the latest successful one.
-	started, succeeded uint64
-	// rejection is the error of the latest renewal, if the store rejected it.
-	rejection error
-}
-
-func (p *progress) start() uint64 {
-	p.started++
-	return p.started
-}
-
-// finish records the outcome of a renewal, and reports whether it is the latest.
-func (p *progress) finish(number uint64, err error) bool {
-	switch {
-	case err == nil:
-		p.succeeded, p.rejection = max(p.succeeded, number), nil
-	case number < p.succeeded:
-	case retry.Possible(err):
-		p.rejection = nil
-	default:
-		p.rejection = err
-	}
-	return number == p.started
-}
-
-func (p progress) unconfirmed() bool { return p.started > p.succeeded }

@@ -106,6 +106,11 @@ func holderCore() []Mutant {
 			Edits:   []Edit{{core, "c.session = nil", ""}},
 			Package: "./holder", Test: "TestSessionIsDroppedAfterARollback",
 		},
+		{
+			Name: "lease-reads-view-once", Rule: "a detached lease does not get the session's later deadline",
+			Edits:   []Edit{{"holder/lease.go", "if view == l.view.Load() {", "if true {"}},
+			Package: "./holder", Test: "TestDetachedLeaseNeverGetsALaterSessionDeadline",
+		},
 	}
 	for i, m := range table {
 		table[i].Package, table[i].Test = cmp.Or(m.Package, "./"+dir), cmp.Or(m.Test, "TestCoreMatchesModel")

@@ -1,0 +1,80 @@
+package holder
+
+import (
+	"context"
+	"time"
+
+	"github.com/leasenode/leasenode/holder/internal/retry"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// The cluster clock pauses in an outage, so no amount of local time shows that a lease has expired. If the
+// holder forgot a release that has failed, the key would stay taken for up to a TTL after the outage.
+
+// releaseRetryDelay is the pause between the attempts. In an outage, each lasts until it times out.
+const releaseRetryDelay = 250 * time.Millisecond
+
+// releaseEventually keeps releasing l in the background, if err says that the store has not served its release.
+func (h *Holder) releaseEventually(l *Lease, err error) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if err == nil || !retry.Possible(err) || h.core.Draining() {
+		return
+	}
+	if h.unreleased == nil {
+		h.unreleased = map[*Lease]struct{}{}
+		h.wg.Go(h.releaseLoop)
+	}
+	h.unreleased[l] = struct{}{}
+}
+
+// releaseLoop runs until no lease is left, or Shutdown takes over.
+func (h *Holder) releaseLoop() {
+	for retry.Sleep(h.open, releaseRetryDelay) {
+		for served := true; served; {
+			batch := h.nextUnreleased()
+			if batch == nil {
+				return
+			}
+			served = h.releaseAgain(h.open, batch)
+		}
+	}
+}
+
+// nextUnreleased returns the next batch. After nil, releaseLoop must end.
+func (h *Holder) nextUnreleased() (batch []*Lease) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for l := range h.unreleased {
+		if l.Ended() {
+			delete(h.unreleased, l)
+			continue
+		}
+		batch = append(batch, l)
+		if len(batch) == lease.MaxBatchRelease {
+			break
+		}
+	}
+	if batch == nil {
+		h.unreleased = nil
+	}
+	return batch
+}
+
+// releaseAgain reports whether every release has had a final result.
+func (h *Holder) releaseAgain(ctx context.Context, batch []*Lease) (served bool) {
+	ctx, cancel := h.withRequestTimeout(ctx)
+	defer cancel()
+	outcomes := h.sendReleases(ctx, batch)
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	served = true
+	for i, l := range batch {
+		if err := outcomes[i].Err; err != nil && retry.Possible(err) {
+			served = false
+		} else {
+			delete(h.unreleased, l)
+		}
+	}
+	return served
+}
