@@ -2,12 +2,14 @@ package proxy
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"net"
 	"net/http"
 	"net/netip"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"github.com/leasenode/leasenode/internal/base/httponce"
@@ -34,10 +36,11 @@ type application struct {
 	passed    atomic.Pointer[chan struct{}] // is closed when the next health check passes
 
 	// exited is closed when all processes have exited, which is never known without a command.
-	exited    chan struct{}
-	err       error // of the command; set before present ends
-	terminate context.CancelFunc
-	kill      context.CancelCauseFunc
+	exited       chan struct{}
+	serverExited atomic.Pointer[func() bool] // see [findServer]; nil if the server is not among them
+	err          error                       // of the command; set before present ends
+	terminate    context.CancelFunc
+	kill         context.CancelCauseFunc
 }
 
 // startApplication runs the command, if there is one. The caller must call stop.
@@ -63,15 +66,39 @@ func startApplication(c *Config) *application {
 func (a *application) supervise(run Process) {
 	defer a.leave()
 	a.err = a.Command(run)
+	switch serverExited := a.serverExited.Load(); {
+	case serverExited == nil:
+	case (*serverExited)() && a.refusesConnections():
+		close(a.exited)
+	default:
+		a.Log.Warn("the command has exited, but its server has not; its keys must expire")
+	}
+}
+
+// identifyServer must precede the first key of an instance. The exit of the command says nothing about a server
+// that runs elsewhere, as with "docker run". Nor does a closed port: the server may still be saving.
+func (a *application) identifyServer() {
+	if a.Command == nil {
+		return
+	}
+	_, port, _ := net.SplitHostPort(a.Upstream)
+	exited, err := a.system.findServer(port)
+	if err != nil {
+		a.serverExited.Store(nil)
+		a.Log.Warn("cannot tell when the application exits, so its keys will then have to expire", "reason", err)
+		return
+	}
+	a.serverExited.Store(&exited)
+}
+
+func (a *application) refusesConnections() bool {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
 	conn, err := a.dial(ctx, "tcp", a.Upstream)
-	if err != nil {
-		close(a.exited)
-		return
+	if err == nil {
+		_ = conn.Close()
 	}
-	_ = conn.Close()
-	a.Log.Warn("the command has exited, but another process serves the upstream; its keys must expire") // as after "docker run"
+	return errors.Is(err, syscall.ECONNREFUSED)
 }
 
 // stop terminates the command, and returns its error when it has exited, however long that takes.

@@ -71,10 +71,11 @@ type Process struct {
 	Terminate, Kill context.Context
 }
 
-// system is the network and the clock of a proxy.
+// system is the network, the processes and the clock of a proxy.
 type system struct {
-	listen func(network, address string) (net.Listener, error)
-	dial   dialFunc
+	listen     func(network, address string) (net.Listener, error)
+	dial       dialFunc
+	findServer func(port string) (exited func() bool, err error)
 	// leaseClock includes suspend, which makes each reading a system call. clock is for everything else.
 	leaseClock, clock lease.Clock
 }
@@ -82,7 +83,7 @@ type system struct {
 type dialFunc = func(ctx context.Context, network, address string) (net.Conn, error)
 
 func newSystem() *system {
-	return &system{listen: net.Listen, dial: new(net.Dialer).DialContext, leaseClock: holder.NewClock(), clock: lease.NewSystemClock()}
+	return &system{listen: net.Listen, dial: new(net.Dialer).DialContext, findServer: findServer, leaseClock: holder.NewClock(), clock: lease.NewSystemClock()}
 }
 
 func (c *Config) now() time.Duration { return c.system.clock.Monotonic() }

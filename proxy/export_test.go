@@ -5,7 +5,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Simulate replaces the network and the clock of the proxy.
+// Simulate replaces the network and the clock of the proxy. The server counts as a process of the command.
 func (c *Config) Simulate(network *pipenet.Network, clock lease.Clock) {
 	c.system = &system{listen: network.Listen, dial: network.Dial, leaseClock: clock, clock: clock}
+	c.system.findServer = func(string) (func() bool, error) { return func() bool { return true }, nil }
 }

@@ -229,6 +229,7 @@ func (p *proxy) run() error {
 func (p *proxy) serveInstances() {
 	defer context.AfterFunc(p.app.present, func() { p.fail(nil) })()
 	for p.app.awaitHealthy(p.serving) {
+		p.app.identifyServer()
 		in, err := p.newInstance()
 		if err != nil {
 			p.fail(err)

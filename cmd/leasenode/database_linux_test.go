@@ -184,7 +184,7 @@ func TestProxyStoresTheCommitsOfCallbacks(t *testing.T) {
 
 func TestProxyStoresWhatTheApplicationSavesAtItsExit(t *testing.T) {
 	s := newNotesService(t)
-	p := s.startProxy("--", "sh", "-c", "trap 'echo terminated' TERM; sleep 1000 & echo $$ $!; wait; exec sleep 1000")
+	p := s.startProxy("--", "sh", "-c", "trap 'echo terminated' TERM; $RELAY & echo $$ $!; wait; exec sleep 1000")
 	defer close(p.proceed)
 	p.begin("socket") // so the key stays until the exit
 	command, _ := p.pids()
@@ -192,7 +192,6 @@ func TestProxyStoresWhatTheApplicationSavesAtItsExit(t *testing.T) {
 	p.await("the application is saving", func() bool { return strings.Contains(p.stdout.String(), "terminated") })
 	require.NoError(t, os.Rename(s.store, s.store+".away"))
 	p.add("saved")
-	require.NoError(t, p.server.Close())
 	require.NoError(t, syscall.Kill(command, syscall.SIGKILL))
 	p.await("the store has failed for longer than a crash would wait", func() bool {
 		return regexp.MustCompile(`upload_failures_total ([7-9]|\d\d)`).MatchString(p.get(p.metrics + "/metrics"))

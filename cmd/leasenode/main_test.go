@@ -22,6 +22,7 @@ import (
 var binaries proctest.Binaries
 
 func TestMain(m *testing.M) {
+	runHelper(os.Args[1:])
 	proctest.DefaultSignals()
 	goleak.VerifyTestMain(m, goleak.Cleanup(func(code int) {
 		_ = binaries.Remove()

@@ -36,8 +36,9 @@ is configured by the usual AWS_* variables. See docs/guides/sqlite.md.
 
 COMMAND is the application, and gets the upstream's port in PORT. When all its processes
 have exited, the proxy releases its keys immediately, and exits with its exit code. It is
-killed if the proxy dies, or if it responds to nothing for --hang-timeout. Without
-COMMAND, nothing proves that a failed application has stopped, so its keys must expire.
+killed if the proxy dies, or if it responds to nothing for --hang-timeout. Unless one
+of its own processes listens on the port, on Linux, nothing proves that a failed application
+has stopped, so its keys must expire.
 
 On SIGTERM or SIGINT, the proxy fails /readyz, serves for --shutdown-delay, hands over the
 keys, sends COMMAND SIGTERM, and waits for it to exit. A second signal abandons all that.
@@ -78,8 +79,9 @@ SIGHUP reloads the certificates.`,
 		if len(args) > 0 && cmd.ArgsLenAtDash() != 0 {
 			return usagef(`proxy requires "--" before the command`)
 		}
-		if _, marked := lookup(a.env, ondemand.SupervisorVariable); marked && len(args) == 0 {
-			return usagef("proxy requires a command under supervise, which would release keys that the application still uses")
+		// The exit of a proxy does not prove that of its application, so supervise must not release its keys.
+		if err := os.Unsetenv(ondemand.SupervisorVariable); err != nil {
+			return err
 		}
 		a.queueDiagnostics(a.printDropped)
 		reload := make(chan os.Signal, 1)

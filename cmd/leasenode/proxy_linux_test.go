@@ -30,7 +30,8 @@ import (
 	"github.com/leasenode/leasenode/testcluster"
 )
 
-// proxied is a real proxy, whose application is a server in the test. Its command, if any, only sleeps.
+// proxied is a real proxy, whose application is a server in the test. Its command, if any, only sleeps,
+// or runs $RELAY to listen in place of that server.
 type proxied struct {
 	*program
 	t                      *testing.T
@@ -62,11 +63,16 @@ func launchProxy(t *testing.T, cluster *testcluster.Cluster, flags ...string) *p
 
 func launchProxyIn(t *testing.T, cluster *testcluster.Cluster, tempDir string, flags ...string) *proxied {
 	t.Helper()
-	addrs := porttest.Addrs(t, 3)
+	addrs := porttest.Addrs(t, 4)
 	p := &proxied{t: t, store: cluster.Client(), url: "http://" + addrs[0], metrics: "http://" + addrs[1], upstream: addrs[2], proceed: make(chan struct{})}
 	p.http = &http.Client{Transport: &http.Transport{DisableKeepAlives: true}, Timeout: waitTimeout}
-	setTempDir := func(cmd *exec.Cmd) { cmd.Env = append(cmd.Env, "TMPDIR="+tempDir) }
-	p.program = launchWith(t, setTempDir, append([]string{
+	if strings.Contains(fmt.Sprint(flags), "$RELAY") {
+		p.upstream = addrs[3]
+	}
+	setEnv := func(cmd *exec.Cmd) {
+		cmd.Env = append(cmd.Env, "TMPDIR="+tempDir, "RELAY="+os.Args[0]+" relay "+addrs[3])
+	}
+	p.program = launchWith(t, setEnv, append([]string{
 		"proxy", "--endpoints", strings.Join(cluster.Endpoints(), ","), "--key", "/t/{key}/", "--health", "/health",
 		"--service", "tenants", "--keyless", "/",
 		"--listen", addrs[0], "--metrics-addr", addrs[1], "--upstream", addrs[2], "--shutdown-delay", "0", "--ttl", "10s",
@@ -175,7 +181,10 @@ func TestProxyForwardsOverTLSAndTakesOverAtExit(t *testing.T) {
 	require.NoError(t, errors.Join(certs.CreateCA(dir, time.Now()), certs.Issue(dir, certs.Request{Name: "proxy", Hosts: []string{"127.0.0.1"}}, time.Now())))
 	cert, key := certs.Paths(dir, "proxy")
 	ca, _ := certs.Paths(dir, "ca")
-	flags := supervised("--ttl", "1h", "--callback", "/hook", "--listen-tls-cert", cert, "--listen-tls-key", key, "--listen-tls-ca", ca)
+	flags := []string{
+		"--ttl", "1h", "--callback", "/hook", "--listen-tls-cert", cert, "--listen-tls-key", key, "--listen-tls-ca", ca,
+		"--", "sh", "-c", "setsid sleep 1000 & echo $$ $!; exec $RELAY",
+	}
 	misnamed := launchProxy(t, cluster, append([]string{"--advertise", "other:80"}, flags...)...)
 	misnamed.listen()
 	require.Contains(t, misnamed.finish(t).stderr, "must name the host")
@@ -196,8 +205,6 @@ func TestProxyForwardsOverTLSAndTakesOverAtExit(t *testing.T) {
 	require.Contains(t, a.get(a.metrics+"/metrics"), "leasenode_holder_leases_held 1")
 
 	command, daemon := a.pids()
-	require.NoError(t, a.server.Close())
-	a.await("the port is closed", func() bool { return strings.Contains(a.get("http://"+a.upstream), "refused") })
 	require.NoError(t, syscall.Kill(command, syscall.SIGKILL))
 	require.True(t, a.awaitFree("k"))
 	require.Error(t, syscall.Kill(daemon, 0), "the key was released while a descendant ran")
@@ -207,6 +214,18 @@ func TestProxyForwardsOverTLSAndTakesOverAtExit(t *testing.T) {
 	b.terminate(t)
 	require.Equal(t, 0, b.finish(t).code)
 	require.Equal(t, "start k2\nget k2\nstop k2\n", b.seen.String())
+}
+
+// As with "docker run", the server is not a process of the command. It may still be saving after it closes its port.
+func TestProxyReleasesNothingForAServerOutsideItsCommand(t *testing.T) {
+	t.Parallel()
+	p := startProxy(t, testcluster.New(t, 1), supervised("--ttl", "4s")...)
+	command, _ := p.pids()
+	require.Equal(t, "200 k1", p.get(p.url+"/t/k/get"))
+	require.NoError(t, p.server.Close())
+	require.NoError(t, syscall.Kill(command, syscall.SIGKILL))
+	require.False(t, p.awaitFree("k"))
+	require.Contains(t, p.stderr.String(), "cannot tell when the application exits")
 }
 
 func TestProxyKillsTheApplication(t *testing.T) {

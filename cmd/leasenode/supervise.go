@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"crypto/rand"
 	"errors"
 	"fmt"
 	"slices"
@@ -15,6 +14,7 @@ import (
 
 	"github.com/leasenode/leasenode/cmd/leasenode/internal/supervisor"
 	"github.com/leasenode/leasenode/holder/ondemand"
+	"github.com/leasenode/leasenode/internal/base/lifeline"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -22,7 +22,9 @@ const (
 	// superviseMaxPause is practically unlimited, because a replica fences itself.
 	superviseMaxPause       = 10 * 365 * 24 * time.Hour
 	superviseReleaseTimeout = 3 * time.Second
-	superviseMaxBatches     = 4 // in flight
+	// superviseExitTimeout is how long a replica may outlive the command, and still have its keys released.
+	superviseExitTimeout = time.Second
+	superviseMaxBatches  = 4 // in flight
 )
 
 func (a *app) superviseCommand() *cobra.Command {
@@ -33,8 +35,9 @@ func (a *app) superviseCommand() *cobra.Command {
 		Long: `Run COMMAND, a service that uses the Go package ondemand. When all of its processes have
 exited, release its keys, so that other replicas need not wait for them to expire.
 
-COMMAND marks its leases with the token in LEASENODE_SUPERVISOR. Never pass that variable
-to a process that can outlive COMMAND, such as a container or a remote shell.
+The replica stays connected to the socket in LEASENODE_SUPERVISOR, and its keys are released
+only when the kernel has closed that connection. If it outlives COMMAND or cannot connect,
+as from a container, its keys expire instead.
 
 COMMAND starts even if the cluster is unreachable. supervise warns if it lacks the read or
 hold permission, or finds no replica within --timeout. Releasing takes at most 3s, or
@@ -56,7 +59,7 @@ is COMMAND, and its leases expire.`,
 		a.queueDiagnostics(a.printDropped)
 		a.signals.Subscribe() // they are forwarded instead of canceling ctx
 		return a.commandExit(a.withCluster(func(c clusterClient) error {
-			s.cluster, s.token = c, rand.Text()
+			s.cluster = c
 			return s.run(context.WithoutCancel(ctx), args)
 		}))
 	})
@@ -101,6 +104,11 @@ func (s *superviseCall) run(ctx context.Context, args []string) error {
 	if err := supervisor.CheckExecutable(args[0]); err != nil {
 		return err
 	}
+	replicas, err := lifeline.Listen()
+	if err != nil {
+		return err
+	}
+	s.token = replicas.Token
 	running, exited := context.WithCancel(ctx)
 	var checking sync.WaitGroup
 	defer checking.Wait()
@@ -110,10 +118,15 @@ func (s *superviseCall) run(ctx context.Context, args []string) error {
 		}
 	})
 	result := supervisor.Command{
-		Args: args, Env: append(slices.Clone(a.env), ondemand.SupervisorVariable+"="+s.token),
+		Args: args, Env: append(slices.Clone(a.env), ondemand.SupervisorVariable+"="+replicas.Address),
 		Stdin: a.stdin, Stdout: a.stdout, Stderr: a.stderr, Margin: 2 * time.Second, Grace: time.Second, Name: a.name,
 	}.Supervise(ctx, superviseMaxPause, &a.signals)
 	exited()
+	stopped := replicas.Close(superviseExitTimeout)
+	if !stopped {
+		a.notice("leasenode: a replica has outlived the command, so its keys are not released")
+		return result
+	}
 	releasing, cancel := context.WithTimeout(ctx, a.timeoutOr(superviseReleaseTimeout))
 	defer cancel()
 	for _, prefix := range s.prefixes {

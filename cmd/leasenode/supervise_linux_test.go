@@ -1,12 +1,14 @@
 package main
 
 import (
+	"os"
 	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/leasenode/leasenode/internal/base/lifeline"
 	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/internal/test/porttest"
 )
@@ -15,12 +17,12 @@ func TestSuperviseReleasesItsLeasesAfterTheLastProcess(t *testing.T) {
 	t.Parallel()
 	d := startDev(t, 1)
 	// SIGTERM ends the command, but its child continues, and only then acquires "late".
-	const script = `endpoints=$1
-		take() { "$0" acquire "$1" --endpoints "$endpoints" --owner o --ttl 1h --attr supervisor="${2:-$LEASENODE_SUPERVISOR}"; }
+	const script = `endpoints=$1 token=$("$2" token "$LEASENODE_SUPERVISOR")
+		take() { "$0" acquire "$1" --endpoints "$endpoints" --owner o --ttl 1h --attr supervisor="${2:-$token}"; }
 		take replicas/s/a && take early && take other token || exit
 		(trap '' TERM; echo ready; while kill -0 $$ 2>&-; do sleep 0.01; done; take late) &
 		wait`
-	p := launch(t, "supervise", "--endpoints", d.endpoints(), "--timeout", "1m", "--", "sh", "-c", script, binaries.Leasenode(t), d.endpoints())
+	p := launch(t, "supervise", "--endpoints", d.endpoints(), "--timeout", "1m", "--", "sh", "-c", script, binaries.Leasenode(t), d.endpoints(), os.Args[0])
 	polltest.Eventually(t, waitTimeout, "the command holds its keys", func() bool { return strings.Contains(p.stdout.String(), "ready") })
 	p.terminate(t)
 	out := p.finish(t)
@@ -32,6 +34,20 @@ func TestSuperviseReleasesItsLeasesAfterTheLastProcess(t *testing.T) {
 	var member listJSON
 	d.runJSON(t, &member, "list", "--prefix", "replicas/")
 	assert.EqualValues(t, 2, member.Leases[0].Epoch, "the grant that ends the membership")
+}
+
+// The test is the replica, and gets the variable as a container gets it from its launcher.
+func TestSuperviseKeepsTheKeysOfAReplicaThatOutlivesItsCommand(t *testing.T) {
+	t.Parallel()
+	d := startDev(t, 1)
+	p := launch(t, "supervise", "--endpoints", d.endpoints(), "--", "sh", "-c", "echo $LEASENODE_SUPERVISOR; exec sleep 1000")
+	polltest.Eventually(t, waitTimeout, "the command runs", func() bool { return p.stdout.String() != "" })
+	token, err := lifeline.Connect(strings.TrimSpace(p.stdout.String()))
+	require.NoError(t, err)
+	d.client(t, "acquire", "in-use", "--owner", "o", "--ttl", "1h", "--attr", "supervisor="+token)
+	p.terminate(t)
+	assert.Contains(t, p.finish(t).stderr, "has outlived the command")
+	assert.Contains(t, d.client(t, "list", "--held").stdout, "in-use")
 }
 
 func TestSuperviseWarnsAndRunsWithoutCluster(t *testing.T) {

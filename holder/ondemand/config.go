@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/internal/base/lifeline"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -21,9 +22,9 @@ const (
 	// AddressAttribute is the reserved lease attribute that holds [Config.Address]. Every client with
 	// permission to acquire a key can set it, and so attract the requests for that key.
 	AddressAttribute = "address"
-	// SupervisorVariable is the environment variable in which "leasenode supervise" passes a token. A replica
-	// puts it in the reserved SupervisorAttribute of its keys and its membership lease, which are then
-	// released when the process exits. Other leases of [Replica.Holder] expire as usual.
+	// SupervisorVariable is the environment variable with the address of "leasenode supervise". A replica gets a
+	// token from there, and puts it in the reserved SupervisorAttribute of its keys and its membership lease. Those are
+	// released when the kernel shows that the process has exited. Other leases of [Replica.Holder] expire as usual.
 	SupervisorVariable, SupervisorAttribute = "LEASENODE_SUPERVISOR", "supervisor"
 	// MemberPrefix begins the keys of membership leases. See [Config.Service].
 	MemberPrefix = "replicas/"
@@ -94,9 +95,9 @@ type Config[T any] struct {
 	NoBalance bool
 }
 
-func (c Config[T]) validate() error {
+func (c Config[T]) validate(token supervisorToken) error {
 	keys := c.withDefaults().Holder
-	keys.Attributes = withSupervisor(keys.Attributes)
+	keys.Attributes = token.mark(keys.Attributes)
 	faults := []error{keys.Validate(), lease.ValidatePrefix(c.Service)}
 	_, reserved := c.Holder.Attributes[AddressAttribute]
 	_, supervised := c.Holder.Attributes[SupervisorAttribute]
@@ -148,13 +149,24 @@ func (c Config[T]) withDefaults() Config[T] {
 	return c
 }
 
-// withSupervisor returns attributes plus the token of this process's supervisor, if it has one.
-func withSupervisor(attributes map[string]string) map[string]string {
-	token := os.Getenv(SupervisorVariable)
+// supervisorToken is empty if no supervisor watches this process.
+type supervisorToken string
+
+func connectSupervisor() (supervisorToken, error) {
+	address := os.Getenv(SupervisorVariable)
+	if address == "" {
+		return "", nil
+	}
+	token, err := lifeline.Connect(address)
+	return supervisorToken(token), err
+}
+
+// mark returns attributes plus the token.
+func (token supervisorToken) mark(attributes map[string]string) map[string]string {
 	if token == "" {
 		return attributes
 	}
-	marked := map[string]string{SupervisorAttribute: token}
+	marked := map[string]string{SupervisorAttribute: string(token)}
 	maps.Copy(marked, attributes)
 	return marked
 }

@@ -76,7 +76,7 @@ func newPlacer[T any](r *Replica[T]) *placer[T] {
 	p := &placer[T]{replica: r, wake: make(chan struct{}, 1), offers: map[string]*offer[T]{}, adoptions: map[string]adoption{}}
 	p.group = group.New(group.Config{
 		Store: r.store, Prefix: MemberPrefix + r.config.Service + "/", Owner: r.holder.Owner(), TTL: r.config.Holder.TTL,
-		Attributes: withSupervisor(nil), Report: p.report, Receive: p.receive, Log: r.log,
+		Attributes: r.token.mark(nil), Report: p.report, Receive: p.receive, Log: r.log,
 	})
 	return p
 }
@@ -429,8 +429,9 @@ func (p *placer[T]) adoptLocked(m group.Message) bool {
 		return false
 	}
 	r.reserveLocked(m.Key)
-	p.group.Publish() // shows the peer that this replica responds, however long the start takes
-	ctx, cancel := context.WithTimeout(r.keeping, lookupTimeout+r.config.DrainTimeout+r.config.HookTimeout)
+	p.group.Publish()                                                                              // shows the peer that this replica responds, however long the start takes
+	moveTime := min(r.config.DrainTimeout, lease.MaxTTL) + min(r.config.HookTimeout, lease.MaxTTL) // without overflow
+	ctx, cancel := context.WithTimeout(r.keeping, lookupTimeout+moveTime)
 	p.adoptions[m.Key] = adoption{m.Peer, cancel}
 	r.wg.Go(func() {
 		defer cancel()

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"runtime"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -17,6 +18,7 @@ import (
 
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/ondemand"
+	"github.com/leasenode/leasenode/internal/base/lifeline"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
@@ -522,7 +524,9 @@ func TestAssignmentDoesNotWaitForADeadReplica(t *testing.T) {
 }
 
 func TestSupervisorTokenMarksOnlyKeysAndMemberships(t *testing.T) {
-	t.Setenv(ondemand.SupervisorVariable, "token")
+	supervisor, err := lifeline.Listen()
+	require.NoError(t, err)
+	t.Setenv(ondemand.SupervisorVariable, supervisor.Address)
 	withFleet(t, func(f *fleet) {
 		a := f.join(2, config{})[0]
 		a.visit(30) // some are assigned, and some move
@@ -533,7 +537,18 @@ func TestSupervisorTokenMarksOnlyKeysAndMemberships(t *testing.T) {
 		require.NoError(f, err)
 		require.Len(f, page.Results, 33)
 		for _, r := range page.Results {
-			assert.Equal(f, r.Record.Key != "job", r.Record.Attributes[ondemand.SupervisorAttribute] == "token", r.Record.Key)
+			assert.Equal(f, r.Record.Key != "job", r.Record.Attributes[ondemand.SupervisorAttribute] == supervisor.Token, r.Record.Key)
+		}
+	})
+	runtime.GC()
+	require.False(t, supervisor.Close(50*time.Millisecond), "this process has not exited")
+	withFleet(t, func(f *fleet) {
+		f.join(1, config{})[0].visit(1)
+		page, err := f.memory.List(f.Context(), lease.ListRequest{})
+		require.NoError(f, err)
+		require.NotEmpty(f, page.Results)
+		for _, r := range page.Results {
+			assert.NotContains(f, r.Record.Attributes, ondemand.SupervisorAttribute, "the variable alone is not enough")
 		}
 	})
 }

@@ -42,6 +42,7 @@ type Replica[T any] struct {
 	config Config[T]
 	store  Store
 	holder *holder.Holder
+	token  supervisorToken
 	asKey  holder.AcquireOption // sets the attributes of the replica's keys
 	log    logqueue.Logger
 	clock  lease.Clock // for idle keys, placement and the cache; exclusion does not depend on it
@@ -75,7 +76,8 @@ type Replica[T any] struct {
 // needs permission to read and hold the keys, and the prefix of [Config.Service]. If config is invalid,
 // the error joins a [*lease.InvalidError] for each problem. Call [Replica.Shutdown] when you are done.
 func New[T any](store Store, config Config[T]) (*Replica[T], error) {
-	if err := config.validate(); err != nil {
+	token, unsupervised := connectSupervisor()
+	if err := config.validate(token); err != nil {
 		return nil, fmt.Errorf("new replica: %w", err)
 	}
 	config = config.withDefaults()
@@ -85,9 +87,12 @@ func New[T any](store Store, config Config[T]) (*Replica[T], error) {
 	if err != nil {
 		return nil, fmt.Errorf("new replica: %w", err)
 	}
+	if unsupervised != nil {
+		log.Warn("cannot reach the supervisor; after a crash, the keys must expire", "error", unsupervised)
+	}
 	r := &Replica[T]{
-		config: config, store: store, holder: h, log: log, clock: lease.NewSystemClock(),
-		asKey:     holder.WithAttributes(withSupervisor(config.Holder.Attributes)),
+		config: config, store: store, holder: h, token: token, log: log, clock: lease.NewSystemClock(),
+		asKey:     holder.WithAttributes(token.mark(config.Holder.Attributes)),
 		releasing: make(chan struct{}, maxRequests), reserved: map[string]chan struct{}{}, moves: newMoves(),
 		lookups: map[string]*lookup[T]{}, active: map[string]*activation[T]{}, cache: newCache(),
 	}

@@ -1,0 +1,108 @@
+// Package lifeline lets a supervisor prove that the processes that have its token have exited.
+//
+// A token in the environment proves nothing: a launcher can copy it to a process that outlives the supervised
+// command. So the environment has only the address of a Unix socket. A process gets the token by connecting, and
+// never closes that connection. The kernel does, when the process exits.
+package lifeline
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"path/filepath"
+	"runtime"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+)
+
+const (
+	tokenBytes = 26 // of rand.Text
+	// connectTimeout limits the wait for a supervisor that is paused.
+	connectTimeout = 5 * time.Second
+)
+
+// Supervisor gives its token to each process that connects.
+type Supervisor struct {
+	// Address is the argument of [Connect], and Token its result.
+	Address, Token string
+
+	listener            net.Listener
+	accepting, watching sync.WaitGroup
+	watched             context.Context
+	stopWatching        context.CancelFunc
+	running             atomic.Int64 // processes that may have the token, and are not known to have exited
+}
+
+// Listen returns a supervisor with a new token. The caller must call Close.
+func Listen() (*Supervisor, error) {
+	name := "leasenode-" + rand.Text()
+	s := &Supervisor{Address: filepath.Join(os.TempDir(), name), Token: rand.Text()[:tokenBytes]}
+	if runtime.GOOS == "linux" {
+		s.Address = "@" + name // an abstract socket needs no writable directory
+	}
+	listener, err := net.Listen("unix", s.Address)
+	if err != nil {
+		return nil, err
+	}
+	s.listener = listener
+	s.watched, s.stopWatching = context.WithCancel(context.Background())
+	s.accepting.Go(s.acceptLoop)
+	return s, nil
+}
+
+func (s *Supervisor) acceptLoop() {
+	defer s.listener.Close()
+	for {
+		conn, err := s.listener.Accept()
+		if err != nil {
+			return
+		}
+		s.running.Add(1)
+		s.watching.Go(func() { s.watch(conn) })
+	}
+}
+
+func (s *Supervisor) watch(conn net.Conn) {
+	defer conn.Close()
+	unbind := context.AfterFunc(s.watched, func() { _ = conn.Close() })
+	defer unbind()
+	_, _ = io.WriteString(conn, s.Token)
+	_, err := conn.Read(make([]byte, 1))
+	if errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) {
+		s.running.Add(-1)
+	}
+}
+
+// Close gives the token to no further process. It reports whether all that have it exit within the timeout.
+func (s *Supervisor) Close(timeout time.Duration) (exited bool) {
+	_ = s.listener.Close()
+	s.accepting.Wait()
+	timer := time.AfterFunc(timeout, s.stopWatching)
+	defer timer.Stop()
+	s.watching.Wait()
+	return s.running.Load() == 0
+}
+
+// Connect returns the token of the supervisor at an address. Each success uses a file descriptor until the process exits.
+func Connect(address string) (token string, err error) {
+	conn, err := net.DialTimeout("unix", address, connectTimeout)
+	if err != nil {
+		return "", err
+	}
+	defer conn.Close()
+	_ = conn.SetReadDeadline(time.Now().Add(connectTimeout))
+	text := make([]byte, tokenBytes)
+	if _, err := io.ReadFull(conn, text); err != nil {
+		return "", fmt.Errorf("read the token: %w", err)
+	}
+	if err := keepOpen(conn.(*net.UnixConn)); err != nil {
+		return "", err
+	}
+	return string(text), nil
+}

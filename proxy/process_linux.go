@@ -1,0 +1,66 @@
+package proxy
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"strconv"
+
+	"github.com/prometheus/procfs"
+	"golang.org/x/sys/unix"
+)
+
+// findServer looks for the descendants of this process that listen on a port. It returns a function that reports
+// whether they have all exited. One can outlive the command if the init of another PID namespace adopts it.
+func findServer(port string) (exited func() bool, err error) {
+	system, err := procfs.NewDefaultFS()
+	if err != nil {
+		return nil, err
+	}
+	candidates, err := descendants(system)
+	if err != nil {
+		return nil, err
+	}
+	sockets := listeningSockets(system, port)
+	var servers []procfs.Proc
+	for _, process := range candidates {
+		files, _ := process.FileDescriptorTargets() // fails for another user's process
+		if slices.ContainsFunc(files, func(file string) bool { return sockets[file] }) {
+			servers = append(servers, process)
+		}
+	}
+	if servers == nil {
+		return nil, errors.New("no process of the command is seen to listen on the upstream's port")
+	}
+	mayRun := func(p procfs.Proc) bool { return !errors.Is(unix.Kill(p.PID, 0), unix.ESRCH) }
+	return func() bool { return !slices.ContainsFunc(servers, mayRun) }, nil
+}
+
+// listeningSockets returns the names that the sockets have in /proc/PID/fd.
+func listeningSockets(system procfs.FS, port string) map[string]bool {
+	v4, _ := system.NetTCP()
+	v6, _ := system.NetTCP6() // IPv6 may be disabled
+	names := map[string]bool{}
+	for _, socket := range slices.Concat(v4, v6) {
+		if socket.St == unix.BPF_TCP_LISTEN && strconv.FormatUint(socket.LocalPort, 10) == port {
+			names[fmt.Sprintf("socket:[%d]", socket.Inode)] = true
+		}
+	}
+	return names
+}
+
+func descendants(system procfs.FS) ([]procfs.Proc, error) {
+	all, err := system.AllProcs()
+	children := map[int][]procfs.Proc{}
+	for _, process := range all {
+		if stat, err := process.Stat(); err == nil && process.PID != os.Getpid() {
+			children[stat.PPID] = append(children[stat.PPID], process)
+		}
+	}
+	found := children[os.Getpid()]
+	for i := 0; i < len(found); i++ {
+		found = append(found, children[found[i].PID]...)
+	}
+	return found, err
+}
