@@ -13,10 +13,11 @@ import (
 // connection with renewals.
 type longConn struct {
 	*channel
-	addr    string
-	created time.Time
-	calls   int  // in progress
-	retired bool // it takes no new calls
+	addr     string
+	created  time.Time
+	calls    int  // in progress
+	retired  bool // it takes no new calls
+	checking bool // see checkLongConn
 }
 
 // longConn returns a connection to addr for one long call. Call releaseLongConn after it.

@@ -29,17 +29,15 @@ type channel struct {
 	socket atomic.Pointer[socket]
 }
 
-// socket records whether anything arrives. Responses would not do: a large one can take long.
+// socket counts the bytes that arrive. Responses would not do: a large one can take long.
 type socket struct {
 	net.Conn
-	heard atomic.Bool
+	received atomic.Int64
 }
 
 func (s *socket) Read(b []byte) (int, error) {
 	n, err := s.Conn.Read(b)
-	if n > 0 {
-		s.heard.Store(true)
-	}
+	s.received.Add(int64(n))
 	return n, err
 }
 
@@ -86,18 +84,40 @@ func (c *conns) checkNodesLocked() {
 	}
 }
 
+// checkLongConn checks an established connection in the background. A firewall or load balancer can
+// drop it while others to the same address work.
+func (c *conns) checkLongConn(l *longConn) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.closed || l.checking || l.GetState() != connectivity.Ready {
+		return
+	}
+	l.checking = true
+	c.background.Go(func() {
+		old := []*channel{l.channel}
+		dead := c.areDead(l.addr, old)
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		l.checking = false
+		if dead {
+			c.replaceLocked(l.addr, old)
+		}
+	})
+}
+
 // areDead reports whether all of old stay silent while a new connection to addr responds.
 func (c *conns) areDead(addr string, old []*channel) bool {
 	var probes sync.WaitGroup
 	defer probes.Wait()
 	ctx, cancel := context.WithTimeout(c.lifetime, checkTimeout)
 	defer cancel()
+	before := map[*channel]int64{}
 	for _, ch := range old {
-		ch.socket.Load().heard.Store(false)
+		before[ch] = ch.socket.Load().received.Load()
 		probes.Go(func() { probe(ctx, ch) })
 	}
 	silentAfter := func(d time.Duration) bool {
-		return retry.Sleep(ctx, d) && !slices.ContainsFunc(old, func(ch *channel) bool { return ch.socket.Load().heard.Load() })
+		return retry.Sleep(ctx, d) && !slices.ContainsFunc(old, func(ch *channel) bool { return ch.socket.Load().received.Load() != before[ch] })
 	}
 	if !silentAfter(c.hedges.delay(ctx, silenceThreshold)) {
 		return false

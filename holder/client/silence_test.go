@@ -10,8 +10,10 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/test/bufconn"
 
+	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
@@ -78,6 +80,41 @@ func TestSilentConnectionsAreReplacedTogether(t *testing.T) {
 			calls.Wait()
 			assert.LessOrEqual(t, time.Since(start), 3*time.Second, name)
 			assert.Equal(t, tc.slow == 0, interrupted.Load() > 0, "%s: the wait was interrupted", name)
+		})
+	}
+}
+
+func TestWatchLeavesADroppedConnectionButNotASlowNode(t *testing.T) {
+	const slow = 10 * time.Second
+	for drops, want := range []time.Duration{slow, 6 * time.Second} {
+		bubble.Test(t, func(t *testing.T) {
+			l, server := bufconn.Listen(1<<16), grpc.NewServer(grpc.WaitForHandlers(true))
+			leasepb.RegisterLeaseServiceServer(server, &watchNode{serve: func(_ lease.WatchRequest, send func(lease.WatchUpdate)) error {
+				send(lease.WatchUpdate{Position: positionAt(1)})
+				time.Sleep(slow)
+				send(lease.WatchUpdate{Position: positionAt(2)})
+				return nil
+			}})
+			go func() { _ = server.Serve(l) }()
+			defer server.Stop()
+			defer time.Sleep(slow) // Stop holds a mutex while it waits for handlers, which stops the bubble's clock
+			var generation atomic.Int32
+			c, err := client.Dial([]string{"a"}, client.WithFixedEndpoints(), client.WithDialer(func(ctx context.Context, _ string) (net.Conn, error) {
+				conn, err := l.DialContext(ctx)
+				dialed := generation.Load()
+				return firewalledConn{conn, func() bool { return generation.Load() != dialed }}, err
+			}))
+			require.NoError(t, err)
+			defer func() { _ = c.Close() }()
+			start := time.Now()
+			time.AfterFunc(time.Second, func() { generation.Add(int32(drops)) })
+			for _, err := range c.Watch(t.Context(), lease.WatchRequest{}) {
+				require.NoError(t, err)
+				if time.Since(start) > time.Second {
+					break
+				}
+			}
+			assert.InDelta(t, want.Seconds(), time.Since(start).Seconds(), 0.5, "second update after %d drops", drops)
 		})
 	}
 }

@@ -18,10 +18,12 @@ import (
 
 const (
 	// startTimeout is how long a node may take to start a watch. It doubles after each failed round
-	// through all nodes, up to idleTimeout. idleTimeout limits the gap between later messages;
-	// nodes send their position every 5 s.
+	// through all nodes, up to idleTimeout. idleTimeout limits the gap between later messages.
 	startTimeout = 3 * time.Second
 	idleTimeout  = 15 * time.Second
+	// overdueAfter is the longest gap between messages that the protocol allows. After it, the
+	// connection is checked.
+	overdueAfter = 5 * time.Second
 	// maxWatchBackoff is higher than for other calls, since thousands of watches may have to resume
 	// together.
 	maxWatchBackoff = 4 * time.Second
@@ -209,7 +211,9 @@ func (w *watch) read(ctx context.Context, addr string, wait time.Duration, yield
 	}
 	again := w.delivered // the duplicates that this stream will send
 	for {
+		overdue := time.AfterFunc(overdueAfter, func() { w.conns.checkLongConn(conn) })
 		u, err := receive(stream)
+		overdue.Stop()
 		idle.Stop()
 		if err != nil {
 			return begun, err

@@ -61,6 +61,8 @@ export class Transport {
   readonly #onClusterError: TransportOptions['onClusterError'];
   readonly #token: () => string | Promise<string>;
   readonly #discovery: Discovery | undefined;
+  /** The nodes with an open probe. */
+  readonly #probed = new Set<string>();
 
   constructor(endpoints: readonly string[], options: TransportOptions) {
     this.identity = options.identity;
@@ -102,6 +104,15 @@ export class Transport {
       // The reason of a cancellation can be a LeaseError too, but says nothing about the outcome.
       const canceled = error === signal.reason && error !== this.identity.rolledBack.reason;
       throw error instanceof LeaseError && !canceled ? error : noResponseError(request, node, error);
+    }
+  }
+
+  /** Sends a request on a new connection. If that responds, long reads that stay silent end early. */
+  async probe(node: string, signal: AbortSignal): Promise<void> {
+    if (!this.#probed.has(node)) {
+      this.#probed.add(node);
+      await this.send(node, { operation: 'status', path: '/v1/status', mutates: false, fresh: true, read: () => {} }, signal).catch(() => {});
+      this.#probed.delete(node);
     }
   }
 

@@ -5,7 +5,9 @@ import { backoff, requestedDelay } from './retry.js';
 import { noResponseError, type Transport } from './transport.js';
 import type { WatchMessage, WatchOptions } from './types.js';
 
-/** Messages arrive at least every 5 s, so a connection that is silent for this long is dead. */
+/** Nodes send a message at least this often. */
+const overdueMs = 5000;
+/** After this time, a watch leaves a node even if a new connection is silent too. */
 const maxSilenceMs = 12_000;
 
 /** Errors after which a watch reconnects. */
@@ -61,7 +63,7 @@ async function* messages(transport: Transport, c: Connection): AsyncGenerator<Wa
     reader = body.getReader();
     const events = new EventParser();
     for (;;) {
-      const { done, value } = await withIdleTimeout(transport, c, reader.read());
+      const { done, value } = await withProbe(transport, c.node, withIdleTimeout(transport, c, reader.read()));
       if (done) {
         throw new UnavailableError(`${c.node} closed the watch`);
       }
@@ -85,6 +87,21 @@ function withIdleTimeout<T>({ connections }: Transport, c: Connection, reading: 
   const silence = new Limit(maxSilenceMs);
   silence.signal.addEventListener('abort', () => c.connection.abort(silence.signal.reason));
   return connections.longRead(silence, unlessAborted(reading, c.connection.signal));
+}
+
+/** Probes the node while a read is overdue. */
+async function withProbe<T>(transport: Transport, node: string, reading: Promise<T>): Promise<T> {
+  let probe: AbortController | undefined;
+  const overdue = setTimeout(() => {
+    probe = new AbortController();
+    void transport.probe(node, probe.signal);
+  }, overdueMs);
+  try {
+    return await reading;
+  } finally {
+    clearTimeout(overdue);
+    probe?.abort();
+  }
 }
 
 /** Parses a stream of server-sent events. */

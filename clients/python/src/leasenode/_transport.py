@@ -118,6 +118,7 @@ class Transport:
         self._warn_tls = Throttle(self.runtime.warn, 60)
         self._discovery: asyncio.Task[None] | None = None
         self._serving = ""
+        self._probed: set[str] = set()  # the URLs with an open probe
         self._failed_over = asyncio.Event()
 
     def discover(self, url: str) -> None:
@@ -149,6 +150,18 @@ class Transport:
             if not members:
                 raise ValueError("the node is not a member")
             self.endpoints.learn({m["id"]: m["api_addr"] and f"{scheme}://{m['api_addr']}" for m in members})
+
+    async def probe(self, url: str) -> None:
+        """Sends a request on a new connection. If that responds, long reads that stay silent end early."""
+        if url in self._probed:
+            return
+        self._probed.add(url)
+        try:
+            with contextlib.suppress(LeaseError):
+                async with self.open(url, Request("status"), fresh=True):
+                    pass
+        finally:
+            self._probed.remove(url)
 
     async def send(self, url: str, request: Request, *, fresh: bool = False) -> Response | LeaseError:
         try:

@@ -1,13 +1,15 @@
 import asyncio
+import contextlib
 import json
 from collections.abc import AsyncGenerator, Callable, Generator
 
 from ._errors import UNSERVED, ClosedError, LeaseError, parse_error
 from ._records import JSON, Event, WatchMessage, parse_record
 from ._retry import backoff
-from ._transport import MAX_RESPONSE_BYTES, Request, Transport
+from ._transport import MAX_RESPONSE_BYTES, Request, Stream, Transport
 
-MAX_SILENCE = 12.0  # nodes send a message at least every 5 s
+OVERDUE_AFTER = 5.0  # nodes send a message at least this often
+MAX_SILENCE = 12.0
 
 
 class Watch:
@@ -77,7 +79,7 @@ class Reader:
         transport = self._transport
         async with transport.connections.long_read(MAX_SILENCE) as silence, transport.open(url, self._request) as stream:
             rest = b""
-            while chunk := await stream.content.readany():
+            while chunk := await self._next_chunk(url, stream):
                 silence.reschedule(None)  # a slow consumer is not a silent node
                 *lines, rest = (rest + chunk).split(b"\n")
                 if len(rest) > MAX_RESPONSE_BYTES:
@@ -92,6 +94,16 @@ class Reader:
                         self._transport.discover(url)
                         await self._messages.put(message)
                 silence.reschedule(asyncio.get_running_loop().time() + MAX_SILENCE)
+
+    async def _next_chunk(self, url: str, stream: Stream) -> bytes:
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(OVERDUE_AFTER):
+                return await stream.content.readany()
+        probe = asyncio.create_task(self._transport.probe(url))
+        try:
+            return await stream.content.readany()
+        finally:
+            probe.cancel()
 
     def _accept(self, data: JSON) -> WatchMessage:
         if "error" in data:
