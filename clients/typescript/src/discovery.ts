@@ -1,6 +1,6 @@
 import type { Endpoints } from './endpoints.js';
 import { isUnserved } from './errors.js';
-import { Limit } from './limit.js';
+import { Limit, configureTimer } from './limit.js';
 
 const intervalMs = 30_000;
 const minIntervalMs = 1000;
@@ -30,7 +30,7 @@ export class Discovery {
         void discovery.#refresh(discovery.endpoints.current);
       }
     }, ms);
-    (timer as { unref?(): void }).unref?.();
+    configureTimer(timer, { keepAlive: false });
     return timer;
   }
 

@@ -88,6 +88,11 @@ export async function unlessAborted<T>(promise: Promise<T>, signal: AbortSignal)
   }
 }
 
+/** Sets whether `timer` keeps a Node.js process alive. */
+export function configureTimer(timer: ReturnType<typeof setTimeout> | undefined, { keepAlive }: { keepAlive: boolean }): void {
+  (timer as { ref?(): void; unref?(): void } | undefined)?.[keepAlive ? 'ref' : 'unref']?.();
+}
+
 /** Resolves to true after `ms`, and to false as soon as `signal` is aborted. */
 export async function sleep(ms: number, signal?: AbortSignal): Promise<boolean> {
   let timer: ReturnType<typeof setTimeout> | undefined;

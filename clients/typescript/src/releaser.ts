@@ -1,11 +1,15 @@
 import { batches } from './batch.js';
 import type { AcquireOptions, Client } from './client.js';
-import { HeldError, LeaseError, LostError, OutcomeUnknownError } from './errors.js';
+import { HeldError, LeaseError, LostError, OutcomeUnknownError, isUnserved } from './errors.js';
 import type { Grant } from './grant.js';
-import { Limit, settled, sleep } from './limit.js';
+import { Limit, configureTimer, settled, sleep } from './limit.js';
 import { backoff, requestedDelay } from './retry.js';
 import { releaseGraceMs, type Timing } from './timing.js';
 import type { CallOptions, Result } from './types.js';
+
+/** Overdue releases are retried in rounds. The process can exit in the pause before each. */
+const roundMs = 5000;
+const pauseMs = 250;
 
 /** Releaser frees the keys that a holder has given up, whether or not a caller still waits for that. */
 export class Releaser {
@@ -13,11 +17,14 @@ export class Releaser {
   readonly #stopped = new Set<Grant>();
   readonly #releases = new Map<Grant, Promise<void>>();
   readonly #abandoned = new Map<string, Promise<unknown>>(); // by key
+  /** Leases whose release an outage has outlasted. It pauses the cluster clock, so they may not have expired. */
+  readonly #overdue = new Set<Grant>();
+  #retrying = false;
 
   /** `closed` cancels the requests in progress. */
   constructor(readonly client: Client, readonly timing: Timing, readonly closed: AbortSignal) {}
 
-  get stopped(): Grant[] { return [...this.#stopped].filter((grant) => this.#mayBlock(grant)); }
+  get stopped(): Grant[] { return [...new Set([...this.#stopped, ...this.#overdue])].filter((grant) => this.#mayBlock(grant)); }
 
   /** Remembers a lease for the shutdown. Its work may still be running. */
   add(grant: Grant): void {
@@ -70,16 +77,48 @@ export class Releaser {
   idle(): Promise<unknown> { return Promise.allSettled([...this.#releases.values(), ...this.#abandoned.values()]); }
 
   /** A renewal without a response may have extended the lease. */
-  #mayBlock(grant: Grant): boolean { return !grant.ended && grant.expiresInMs > -this.timing.ttlMs; }
+  #mayBlock(grant: Grant): boolean { return !grant.ended && (this.#overdue.has(grant) || grant.expiresInMs > -this.timing.ttlMs); }
 
   #start(batch: Grant[]): Promise<void> {
     const done = this.#retry(Math.max(...batch.map((grant) => grant.expiresInMs)), (options) => this.#send(batch, options)).finally(() => {
       batch.forEach((grant) => this.#releases.delete(grant));
       batch.filter((grant) => grant.ended).forEach((grant) => this.#stopped.delete(grant));
     });
-    done.catch((error: LeaseError) => this.client.warnings.notReleased(batch[0]!.key, error));
+    done.catch((error: LeaseError) => {
+      this.client.warnings.notReleased(batch[0]!.key, error);
+      if (isTransient(error)) {
+        batch.forEach((grant) => this.#overdue.add(grant));
+        void this.#retryOverdue();
+      }
+    });
     batch.forEach((grant) => this.#releases.set(grant, done));
     return done;
+  }
+
+  /** Retries until the cluster responds or the holder is closed. */
+  async #retryOverdue(): Promise<void> {
+    if (this.#retrying) {
+      return;
+    }
+    this.#retrying = true;
+    while (this.#overdue.size > 0 && !this.closed.aborted) {
+      await new Promise((resolve) => { configureTimer(setTimeout(resolve, pauseMs), { keepAlive: false }); });
+      // The rounds of all holders end together. Otherwise one of them would always have a request open.
+      const options = { timeoutMs: Math.ceil(roundMs - (performance.now() % roundMs)), signal: this.closed };
+      await Promise.all([...batches(this.#overdue)].map((batch) => this.#resend(batch, options)));
+    }
+    this.#retrying = false;
+  }
+
+  async #resend(batch: Grant[], options: CallOptions): Promise<void> {
+    try {
+      await this.#send(batch, options);
+    } catch (error) {
+      if (isTransient(error as LeaseError)) {
+        return;
+      }
+    }
+    batch.forEach((grant) => this.#overdue.delete(grant));
   }
 
   async #send(batch: Grant[], options: CallOptions): Promise<void> {
@@ -117,3 +156,6 @@ export class Releaser {
     }
   }
 }
+
+/** Reports whether `error` is due to an outage or an overload. */
+function isTransient(error: LeaseError): boolean { return error.retryAfterMs > 0 || isUnserved(error); }

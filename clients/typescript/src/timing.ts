@@ -44,6 +44,6 @@ export class Timing {
   /** The delay after a failed renewal. Unlike a backoff, it shrinks as the deadline approaches. */
   retryDelay(left: number): number { return Math.max(Math.min(left / 8, 1000), Math.min(20, this.window / 32)); }
 
-  /** How long to try to free a key that expires in `leftMs`. It is bounded because it keeps the process alive. */
+  /** How long an attempt to free a key that expires in `leftMs` keeps the process alive. */
   release(leftMs: number): number { return Math.ceil(Math.min(Math.max(leftMs, releaseGraceMs), 60_000)); }
 }

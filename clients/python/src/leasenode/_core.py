@@ -11,7 +11,7 @@ from typing import Any
 
 from ._call import Call
 from ._clock import now
-from ._errors import ClosedError, LeaseError, is_conclusive, require
+from ._errors import ClosedError, LeaseError, is_conclusive, is_transient, require
 from ._grant import EXPIRED, MAX_TTL, RELEASED, Grant, Timing
 from ._key_queue import KeyQueue
 from ._nesting import Nesting
@@ -21,6 +21,8 @@ from ._retry import backoff
 from ._runtime import RELEASE_TIMEOUT
 from ._transport import Request, Response, Transport
 from ._wait import Wait, poll_request
+
+RELEASE_RETRY_DELAY = 0.25  # between calls, each of which retries until its timeout
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
@@ -63,6 +65,8 @@ class Core:
         self._claims: set[Claim] = set()  # not finished
         self._grants: dict[Grant, Claim] = {}  # not released; includes lost leases, which can still block their keys
         self._cleanups: dict[asyncio.Task[None], list[Grant]] = {}  # releases and abandoned acquires
+        self._overdue: set[Grant] = set()  # an outage has outlasted their release; an exit does not wait for them
+        self._retrying: asyncio.Task[None] | None = None
         self._changed = asyncio.Event()
 
     def busy(self) -> bool:
@@ -105,6 +109,7 @@ class Core:
         releasing.result()
 
     async def shutdown(self, timeout: float, enclosing: set[Grant]) -> list[Record]:
+        self._release(list(self._overdue))
         grants = set(self._grants).union(*self._cleanups.values())
         self._stop(lambda claim: not claim.scoped)
         with contextlib.suppress(TimeoutError):
@@ -124,6 +129,9 @@ class Core:
 
     def _stop(self, releasable: Callable[[Claim], bool]) -> None:
         self.stopping = True
+        self._overdue.clear()
+        if self._retrying:
+            self._retrying.cancel()
         for claim in self._claims:
             if claim.task:
                 claim.task.cancel()
@@ -157,16 +165,38 @@ class Core:
         def ended(task: asyncio.Task[None]) -> None:
             del self._cleanups[task]
             self._changed.set()
-            if not task.cancelled() and task.exception() and grants:
-                self.runtime.warn(f"cannot release {grants[0].record.key!r}, which will expire: {task.exception()}")
+            if not task.cancelled() and (error := task.exception()) and grants:
+                self._release_failed(grants, error)
 
         task = asyncio.create_task(work)
         self._cleanups[task] = grants
         task.add_done_callback(ended)
         return task
 
+    def _release_failed(self, grants: list[Grant], error: BaseException) -> None:
+        if self.stopping or not is_transient(error):
+            self.runtime.warn(f"cannot release {grants[0].record.key!r}, which will expire: {error}")
+            return
+        self.runtime.warn(f"cannot release {grants[0].record.key!r}; retrying in the background: {error}")
+        self._overdue.update(grants)
+        self._retrying = self._retrying or asyncio.create_task(self._release_loop())
+
+    async def _release_loop(self) -> None:
+        """Retries until the cluster responds. Its clock pauses in an outage, so the leases may not have expired."""
+        while self._overdue:
+            await asyncio.sleep(RELEASE_RETRY_DELAY)
+            grants = list(self._overdue)
+            try:
+                await release(self._transport, grants, self._timeout)
+            except LeaseError as error:
+                if is_transient(error):
+                    continue
+                self._release_failed(grants, error)
+            self._overdue.difference_update(grants)
+        self._retrying = None
+
     def _release(self, grants: list[Grant]) -> asyncio.Task[None]:
-        """Fences the leases, and tries to release them for as long as they can last."""
+        """Fences the leases, and tries to release them for their duration. After that, _release_loop takes over."""
         timeout = self._timeout
         for grant in grants:
             grant.end(RELEASED, "it was released")

@@ -80,3 +80,8 @@ def is_conclusive(error: LeaseError) -> bool:
     if error.reason == "INVALID":
         return error.metadata.get("field") != "ttl_ms"  # that limit is a setting
     return error.reason in ("LEASE_HELD", "LEASE_LOST", "SESSION_LOST", "RESTORING", "ROLLED_BACK")
+
+
+def is_transient(error: BaseException) -> bool:
+    """Reports whether error is due to an outage or an overload."""
+    return isinstance(error, LeaseError) and (error.reason in UNSERVED or error.retry_after > 0)
