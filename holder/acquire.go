@@ -35,6 +35,8 @@ func (h *Holder) Acquire(ctx context.Context, key string, options ...AcquireOpti
 // has waited. Use [WithWaitObserver] to follow the wait.
 //
 // Concurrent calls for one key queue in the holder, and only the first waits at the store.
+// Locks are not reentrant: if ctx is derived from that of a [Work] that holds key, and has no
+// deadline, Await returns a [*lease.InvalidError].
 //
 // If ctx ends and the key was definitely not granted, the error is a [*lease.HeldError] joined with
 // the context's cause, or [lease.ErrUnavailable] during an outage. Otherwise it is
@@ -77,6 +79,11 @@ func (h *Holder) acquire(ctx context.Context, key string, mode acquireMode, o ac
 	if ctx.Err() != nil {
 		return nil, fmt.Errorf("acquire %q: %w: %w", key, lease.ErrUnavailable, context.Cause(ctx))
 	}
+	if mode == waitIfHeld {
+		if err := h.checkNesting(ctx, key, o); err != nil {
+			return nil, err
+		}
+	}
 	if o.slots != nil {
 		return h.acquireSlot(ctx, key, mode, o)
 	}
@@ -102,6 +109,7 @@ func (q *acquisition) run(ctx context.Context) (*Lease, error) {
 		if err != nil {
 			return nil, err
 		}
+		q.firstSince = time.Now()
 	} else if err := q.holder.awaitCleanup(ctx, q.req.Key); err != nil {
 		return nil, err
 	}
@@ -130,6 +138,8 @@ type acquisition struct {
 	accept func(*Lease, grant) error
 	// notify is the wait observer, or nil.
 	notify func(error)
+	// firstSince is when a wait became the holder's first for its key.
+	firstSince time.Time
 	// req is the request of the next call. The key is granted once for each request ID.
 	req      lease.AcquireRequest
 	since    time.Time
@@ -146,6 +156,7 @@ type acquisition struct {
 func (q *acquisition) onWaiting(err error) {
 	if q.mode == waitIfHeld {
 		q.holder.waiting.report(q.req.Key, err)
+		q.warnOfSelfWait(err)
 	}
 	if q.notify != nil {
 		q.notify(err)

@@ -35,6 +35,7 @@ type Holder struct {
 	pacer          *retry.Pacer
 	rejections     warnLimiter
 	openRejections warnLimiter
+	selfWaits      warnLimiter
 	waiting        waitQueues
 
 	// sessionDeadline is the published [core.Core.SessionDeadline]; see [Lease.deadline].
@@ -131,6 +132,7 @@ func (h *Holder) close(ctx context.Context) {
 	h.cancelLifetime()
 	h.finishCleanups(ctx)
 	h.wg.Wait()
+	defer h.warnIfBlocked("still waiting for OnChange to return; it must not close the holder")()
 	h.changes.close()
 }
 

@@ -136,7 +136,7 @@ func (l *Lease) Context() (ctx context.Context) {
 	l.holder.step(func(c *core.Core) {
 		fence := c.View(&l.state).Fence
 		if l.ctx == nil || (fence == nil && l.ctx.Err() != nil) {
-			l.ctx, l.cancel = context.WithCancelCause(context.Background())
+			l.ctx, l.cancel = context.WithCancelCause(l.holder.enclose(context.Background(), l))
 			if fence != nil {
 				l.cancel(fence)
 			}
@@ -267,10 +267,11 @@ func (l *Lease) call(ctx context.Context, op lease.Op, send func() error) (err e
 //
 // ctx limits only the wait: if it ends, the holder completes the release in the background. If it
 // has already ended, as it often has in a deferred call, Release waits for up to a second.
+// Release cancels the context of the lease and its [Work], so it outlasts that by up to 3 s.
 //
 // Before the minimum of [WithAtLeast] has passed, the store keeps the key taken for the rest of it.
 func (l *Lease) Release(ctx context.Context) error {
-	ctx, cancel := graceIfEnded(ctx)
+	ctx, cancel := l.holder.releaseContext(ctx)
 	defer cancel()
 	err := l.release(ctx)
 	if err != nil && (ctx.Err() != nil || retry.TimeLeft(ctx) < retry.MinAttempt) {

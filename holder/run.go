@@ -164,7 +164,7 @@ func (r runner) runWork(ctx context.Context, l *Lease, work Work) (*lease.Fenced
 	unbind := context.AfterFunc(held, func() { cancel(context.Cause(held)) })
 	defer unbind()
 	defer r.watchHardDeadline(l)()
-	err := work(ctx, l)
+	err := work(r.holder.enclose(ctx, l), l)
 	_ = l.Check() // cancels held if its timer is late
 	var fence *lease.FencedError
 	if errors.As(context.Cause(held), &fence) && fence.Cause == lease.CauseReleased && l.Ended() {

@@ -27,7 +27,7 @@ var errWorking = fmt.Errorf("its work is still running: %w", lease.ErrUnavailabl
 // ends. Unreleased leases are listed in a [*NotReleasedError], and expire. If the outcome of an
 // acquire stays unknown, the error is [lease.ErrOutcomeUnknown]. Finally, Shutdown flushes the log
 // for up to a second, even if ctx has ended. A ctx that has ended before the call counts as a
-// timeout of a second.
+// timeout of a second. The context of a [Work], which Shutdown cancels, counts as one of 3 s.
 //
 // Further calls wait for the first and return its result, unless their own context ends. After
 // [Holder.Close], Shutdown releases nothing and returns nil.
@@ -60,7 +60,7 @@ type shutdown struct {
 
 // shutdownOnce is the first call of Shutdown.
 func (h *Holder) shutdownOnce(ctx context.Context) error {
-	ctx, cancel := graceIfEnded(ctx)
+	ctx, cancel := h.releaseContext(ctx)
 	defer cancel()
 	h.stopAccepting()
 	left := map[*Lease]error{} // the leases that were not released, and why
@@ -144,6 +144,7 @@ func (h *Holder) noteReturnLocked() {
 
 // awaitReturn waits for returned. It returns false if ctx ends or the holder is closed first.
 func (h *Holder) awaitReturn(ctx context.Context, returned <-chan struct{}) bool {
+	defer h.warnIfBlocked("Shutdown is still waiting for work or requests; work that calls it must pass its own context")()
 	select {
 	case <-returned:
 		return true

@@ -34,6 +34,17 @@ func (l *Lease) Slot() int { return l.slot }
 
 func slotKey(key string, slot int) string { return key + "/" + strconv.Itoa(slot) }
 
+// candidates returns the keys of which a call for key acquires one.
+func (o acquireOptions) candidates(key string) (keys []string) {
+	if o.slots == nil {
+		return []string{key}
+	}
+	for slot := range *o.slots {
+		keys = append(keys, slotKey(key, slot))
+	}
+	return keys
+}
+
 // errSurplus means that a slot was granted after another one.
 var errSurplus = errors.New("another slot was granted first")
 

@@ -1,0 +1,91 @@
+package holder_test
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/lease"
+)
+
+func TestNestedWaitFailsOnlyIfItCannotEnd(t *testing.T) {
+	withLiveHarness(t, func(t *testing.T, w *harness) {
+		h := w.holder("r1", lease.NewSystemClock())
+		var nest func(ctx context.Context, keys []string, options ...holder.RunOption) error
+		nest = func(ctx context.Context, keys []string, options ...holder.RunOption) error {
+			if len(keys) == 0 {
+				return nil
+			}
+			return h.Run(ctx, keys[0], func(ctx context.Context, _ *holder.Lease) error { return nest(ctx, keys[1:], options...) }, options...)
+		}
+		ctx := t.Context()
+		wantCode(t, "own key", nest(ctx, []string{"a", "b", "a"}), lease.CodeInvalid)
+		require.NoError(t, nest(ctx, []string{"a", "a"}, holder.WithSlots(2)), "second of two slots")
+		wantCode(t, "third of two slots", nest(ctx, []string{"a", "a", "a"}, holder.WithSlots(2)), lease.CodeInvalid)
+
+		require.NoError(t, h.Run(ctx, "a", func(ctx context.Context, l *holder.Lease) error {
+			limited, cancel := context.WithTimeout(ctx, time.Second)
+			defer cancel()
+			require.ErrorIs(t, nest(limited, []string{"a"}), context.DeadlineExceeded)
+			require.NoError(t, l.Release(ctx))
+			return nest(context.WithoutCancel(ctx), []string{"a"})
+		}), "after the release")
+	})
+}
+
+// slowReleaser gives up on a release if its context ends first.
+type slowReleaser struct{ lease.Store }
+
+func (s slowReleaser) Release(ctx context.Context, req lease.ReleaseRequest) (lease.Result, error) {
+	time.Sleep(time.Millisecond)
+	if ctx.Err() != nil {
+		return lease.Result{}, lease.ErrUnavailable
+	}
+	return s.Store.Release(ctx, req)
+}
+
+func TestReleaseOutlastsTheContextThatItCancels(t *testing.T) {
+	withLiveHarness(t, func(t *testing.T, w *harness) {
+		h := newHolder(t, slowReleaser{w.memory}, holder.Config{Clock: lease.NewSystemClock()})
+		require.NoError(t, h.Run(t.Context(), testKey, func(ctx context.Context, l *holder.Lease) error { return l.Release(ctx) }))
+		l := acquire(t, h, testKey)
+		require.NoError(t, l.Release(l.Context()))
+	})
+}
+
+func TestShutdownInWorkReleasesAllLeases(t *testing.T) {
+	withLiveHarness(t, func(t *testing.T, w *harness) {
+		h := w.holder("r1", lease.NewSystemClock())
+		acquire(t, h, "other")
+		err := h.Run(t.Context(), testKey, func(ctx context.Context, _ *holder.Lease) error {
+			w.faulty.Partition() // so that the releases outlast ctx
+			time.AfterFunc(100*time.Millisecond, w.faulty.Heal)
+			return h.Shutdown(ctx)
+		})
+		require.ErrorAs(t, err, new(*holder.NotReleasedError))
+		require.Equal(t, "acquire:1 release:1", history(t, w.memory, "other"))
+		require.Zero(t, w.record().Remaining)
+	})
+}
+
+func TestHolderWarnsOfCallersThatMayWaitForThemselves(t *testing.T) {
+	withLiveHarness(t, func(t *testing.T, w *harness) {
+		logged := captureDefaultLog(t)
+		h := w.holder("r1", lease.NewSystemClock())
+		unrelated := func() context.Context {
+			ctx, cancel := context.WithTimeout(t.Context(), 15*time.Minute)
+			t.Cleanup(cancel)
+			return ctx
+		}
+		require.Error(t, h.Run(t.Context(), testKey, func(context.Context, *holder.Lease) error {
+			_, err := h.Await(unrelated(), testKey)
+			require.Error(t, err)
+			return h.Shutdown(unrelated())
+		}))
+		require.Contains(t, logged.String(), "not reentrant")
+		wantLogged(t, logged, 1, "Shutdown is still waiting")
+	})
+}
