@@ -89,7 +89,7 @@ const waitOptions = ['signal', 'waitMs', 'onWaiting', 'atLeastMs'] as const;
 
 /**
  * A Holder renews leases in the background and fences them by its local clock. Use one per process. It keeps
- * the process alive while it has leases.
+ * the process alive while work of `run` holds a lease. A program that ends with other leases leaves them to expire.
  */
 export class Holder {
   /** The owner name of the leases. */
@@ -176,8 +176,7 @@ export class Holder {
         const lease = await this.#waitFor(key, wait, [LostError, RolledBackError]);
         // Register the work before it starts: it may call shutdown.
         const run = Promise.resolve().then(() => this.#nesting.run(lease, () => hold(lease, work, { stop: limit.signal, resume: reacquire })));
-        this.#runs.set(lease, run);
-        const outcome = await run.finally(() => this.#runs.delete(lease));
+        const outcome = await this.#track(lease, run);
         if (!(outcome instanceof FencedError)) {
           return outcome.value;
         }
@@ -242,6 +241,16 @@ export class Holder {
     }
   }
 
+  /** Registers work until it ends. It may wait for nothing but its signal, so the process must stay alive. */
+  #track<T>(lease: Lease, run: Promise<T>): Promise<T> {
+    this.#runs.set(lease, run);
+    this.#renewer.keepAlive = true;
+    return run.finally(() => {
+      this.#runs.delete(lease);
+      this.#renewer.keepAlive = this.#runs.size > 0;
+    });
+  }
+
   async #drain(limit: Limit): Promise<Lease[]> {
     this.#stopping.abort(new UnavailableError('the holder is shutting down'));
     const leases = (): Grant[] => [...this.#renewer.grants, ...this.#releaser.stopped];
@@ -253,6 +262,10 @@ export class Holder {
     }
     try {
       await settled(Promise.allSettled([...this.#runs.values(), ...this.#acquires]).then(() => this.#releaser.idle()), limit.signal);
+      const working = [...this.#runs.keys()].find((lease) => lease.held);
+      if (working) {
+        this.#client.warnings.stillWorking(working.key);
+      }
       return leases();
     } finally {
       limit.end();
@@ -289,6 +302,7 @@ export class Holder {
   }
 
   async #open(key: string, options: CallOptions & WaitForOptions): Promise<Grant> {
+    this.#stopping.signal.throwIfAborted();
     const limit = new Limit(Infinity, options.signal, this.#stopping.signal);
     try {
       const cleanup = this.#releaser.abandoned(key);

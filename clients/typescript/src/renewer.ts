@@ -1,6 +1,7 @@
 import { batches } from './batch.js';
 import { isUnserved, type LeaseError } from './errors.js';
 import { renewAll, type Grant, type GrantHost, type Report } from './grant.js';
+import { configureTimer } from './limit.js';
 import { Session } from './session.js';
 import { maxSleepMs } from './timing.js';
 
@@ -26,10 +27,17 @@ export class Renewer {
   #requests = new AbortController();
   #timer: ReturnType<typeof setTimeout> | undefined;
   #wakesAt = Infinity;
+  #keepAlive = false;
 
   constructor(readonly host: GrantHost, readonly report: Report) {}
 
   get grants(): ReadonlySet<Grant> { return this.#grants; }
+
+  /** Whether the leases keep a Node.js process alive between their renewals. */
+  set keepAlive(keepAlive: boolean) {
+    this.#keepAlive = keepAlive;
+    configureTimer(this.#timer, { keepAlive });
+  }
 
   /** Adds a lease. The first starts the rounds. */
   add(grant: Grant): void {
@@ -79,6 +87,7 @@ export class Renewer {
       clearTimeout(this.#timer);
       this.#wakesAt = at;
       this.#timer = setTimeout(() => this.#tick(), Math.ceil(Math.min(maxSleepMs, Math.max(0, at - this.#now()))));
+      configureTimer(this.#timer, { keepAlive: this.#keepAlive });
     }
   }
 

@@ -19,6 +19,8 @@ const maxPollTimeoutMs = 30_000;
 const maxWaitedMs = 600_000;
 /** How often a wait that lacks a hedge token checks again. */
 const budgetIntervalMs = 250;
+/** Long enough that callers which take turns at a key cause no warning. */
+const selfWaitWarningMs = 10_000;
 
 /** Returns the fields that make an acquire a poll. It displaces the polls that have waited less. */
 export function pollFields(ms: number, waitBegan: number): Record<string, number> {
@@ -54,6 +56,7 @@ export class Wait {
   readonly #request: Request<Result>;
   readonly #options: WaitOptions;
   readonly #budget: PollBudget;
+  readonly #createdAt = performance.now();
   readonly #polls = new AbortController();
   #timer: ReturnType<typeof setTimeout> | undefined;
   #settle: { resolve: (granted: Result | undefined) => void; reject: (error: unknown) => void } | undefined;
@@ -185,6 +188,9 @@ export class Wait {
         this.#request.unknown = undefined;
       }
       this.#held = error;
+      if (error.record.owner === this.#request.body?.['owner'] && performance.now() - this.#createdAt >= selfWaitWarningMs) {
+        this.#transport.warnings.selfWait(error.record.key);
+      }
       this.#options.onPoll(error);
     } else if (error instanceof LostError && this.#options.renew()) {
       // A poll was granted, but its response was lost and the lease expired unused.

@@ -56,6 +56,14 @@ export class Warnings {
     this.#limited('release', leaseRepeatMs, `${JSON.stringify(key)} may stay taken until it expires: ${error.message}`);
   }
 
+  selfWait(key: string): void {
+    this.#limited('wait', maxRepeatMs, `still waiting for ${JSON.stringify(key)}, which the same owner holds; locks are not reentrant`);
+  }
+
+  stillWorking(key: string): void {
+    this.#warn(`shut down while the work of ${JSON.stringify(key)} was still running; work must obey its signal, and not await the shutdown`);
+  }
+
   notReloaded(error: LeaseError): void {
     this.#limited('reload', leaseRepeatMs, `using the previous credentials: ${error.message}`);
   }

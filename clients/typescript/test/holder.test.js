@@ -440,6 +440,18 @@ test('node-cron recipe of the README runs a job on one host', async () => {
   assert.equal(hosts.filter(({ stdout }) => /^sent$/m.test(stdout)).length, 1);
 });
 
+test('work keeps the process alive, and a forgotten lease does not', async () => {
+  const program = `import { Holder } from 'leasenode';
+    const holder = new Holder(undefined, { ttlMs: ${ttl} });
+    await holder.acquire('exit/forgotten');
+    await holder.run('exit/work', () => new Promise((resolve) => { setTimeout(resolve, 1500).unref(); }));
+    console.log('done');`;
+  const { stdout } = await promisify(execFile)(process.execPath, ['--input-type=module', '-e', program], {
+    cwd: new URL('..', import.meta.url), env: { LEASENODE_ENDPOINTS: cluster.nodes.map(({ api }) => api).join() }, timeout: testTimeoutMs,
+  });
+  assert.equal(stdout, 'done\n');
+});
+
 test('client opens, renews and lists sessions', async () => {
   const { client } = replica('r1');
   const { session } = await client.openSession({ owner: 'raw', ttlMs: ttl });

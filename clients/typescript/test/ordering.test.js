@@ -36,6 +36,8 @@ test('call times out while it waits for its token', async () => {
 });
 
 test('holder reports failed renewals and fences while its callbacks hang', { timeout: 30_000 }, async (t) => {
+  const keepAlive = setInterval(() => {}, 1000); // a lease alone lets the process exit
+  t.after(() => clearInterval(keepAlive));
   let now = 0;
   const client = new Client(nodes, { clock: () => now, token: () => (now === 0 ? '' : never()), fetch: async () => Response.json(record('1')) });
   const onRenewalError = () => {

@@ -115,6 +115,7 @@ class Transport:
         self.queues: weakref.WeakValueDictionary[str, KeyQueue] = weakref.WeakValueDictionary()
         self.connections = Connections()
         self.runtime.resources.push_async_callback(self.connections.close)
+        self.warn_of_self_wait = Throttle(self.runtime.warn, 600)
         self._warn_tls = Throttle(self.runtime.warn, 60)
         self._discovery: asyncio.Task[None] | None = None
         self._serving = ""

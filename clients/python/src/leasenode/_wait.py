@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from ._call import Task, abandon, completed
 from ._clock import now
-from ._errors import UNSERVED, LeaseError
+from ._errors import UNSERVED, HeldError, LeaseError
 from ._retry import backoff
 from ._transport import Request, Response, Transport
 
@@ -15,6 +15,7 @@ MIN_POLL = 0.01
 FIRST_POLL = 0.25
 MAX_POLL = 10.0
 MAX_WAITED = 600.0
+SELF_WAIT_WARNING = 10.0  # long enough that callers which take turns at a key cause no warning
 BUDGET_INTERVAL = 0.25  # how often a wait that lacks a hedge token checks again
 
 
@@ -69,7 +70,7 @@ class Wait:
         self._transport, self._request = transport, request
         self._longest = max(MIN_POLL, min(MAX_POLL, longest_poll))
         self._polls: dict[Task, Poll] = {}
-        self._next = now()
+        self._next = self._created = now()
         self._url = ""  # of the newest poll
         self._failures = 0
         self._starting = True  # the next poll is the first, or follows a failure
@@ -132,6 +133,7 @@ class Wait:
         over_quota = "quota" in error.metadata and not error.retry_after
         if error.reason == "LEASE_HELD":
             self._failures = 0
+            self._warn_of_self_wait(error)
             if self._budget.denied:
                 self._next = now()
             elif not self._polls:
@@ -143,3 +145,9 @@ class Wait:
             self._next = now() + backoff(self._failures, error)
             self._failures += 1
             self._starting = True
+
+    def _warn_of_self_wait(self, error: LeaseError) -> None:
+        if not isinstance(error, HeldError) or now() - self._created < SELF_WAIT_WARNING:
+            return
+        if error.record.owner == (self._request.body or {}).get("owner"):
+            self._transport.warn_of_self_wait(f"still waiting for {error.record.key!r}, which the same owner holds; locks are not reentrant")
