@@ -67,11 +67,15 @@ type driverRequest struct {
 	// Op is one of:
 	//   - acquire, release or shutdown
 	//   - run, a scoped call that reacquires and works until it is fenced
-	//   - job, a scoped call with default options whose work returns at once
+	//   - job, a scoped call with default options whose work does Work and returns
+	//   - watch, which reports synced after the listing, and changed for each later event
+	//   - return, which returns from the main function without a shutdown
 	//   - cancel, which cancels all open calls, and must be the last request
 	Op        string `json:"op"`
 	Key       string `json:"key"`
 	AtLeastMs int64  `json:"at_least_ms,omitempty"`
+	// Work is empty, release, shutdown, throw, or wait for the job's own key.
+	Work string `json:"work,omitempty"`
 }
 
 type driverEvent struct {
@@ -201,10 +205,13 @@ func TestGoDriver(t *testing.T) {
 	t.Cleanup(running.Wait)
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	d := &goDriver{holder: h, cancel: cancel}
+	d := &goDriver{client: c, holder: h, cancel: cancel}
 	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
 		var request driverRequest
 		require.NoError(t, json.Unmarshal(lines.Bytes(), &request))
+		if request.Op == "return" {
+			return
+		}
 		running.Go(func() {
 			if err := d.execute(ctx, request); err != nil {
 				d.emit(driverEvent{Event: "error", Key: request.Key, Reason: string(lease.CodeOf(err))})
@@ -214,6 +221,7 @@ func TestGoDriver(t *testing.T) {
 }
 
 type goDriver struct {
+	client *client.Client
 	holder *holder.Holder
 	cancel context.CancelFunc
 	leases sync.Map
@@ -248,10 +256,12 @@ func (d *goDriver) execute(ctx context.Context, request driverRequest) error {
 		}, holder.WithReacquire())
 		fmt.Fprintln(os.Stderr, "run returned:", err)
 	case "job":
-		if err := d.holder.Run(ctx, key, func(context.Context, *holder.Lease) error { return nil }, atLeast); err != nil {
+		if err := d.job(ctx, request, atLeast); err != nil {
 			return err
 		}
 		d.emit(driverEvent{Event: "finished", Key: key})
+	case "watch":
+		return d.watch(ctx, key)
 	case "cancel":
 		d.cancel()
 	case "shutdown":
@@ -259,6 +269,43 @@ func (d *goDriver) execute(ctx context.Context, request driverRequest) error {
 			return err
 		}
 		d.emit(driverEvent{Event: "shutdown"})
+	}
+	return nil
+}
+
+func (d *goDriver) job(ctx context.Context, request driverRequest, option holder.RunOption) (err error) {
+	defer func() {
+		if thrown := recover(); thrown != nil {
+			err = fmt.Errorf("panic: %v", thrown)
+		}
+	}()
+	return d.holder.Run(ctx, request.Key, func(ctx context.Context, l *holder.Lease) error {
+		switch request.Work {
+		case "release":
+			return l.Release(ctx)
+		case "shutdown":
+			return d.holder.Shutdown(ctx)
+		case "throw":
+			panic("the work failed")
+		case "wait":
+			_, err := d.holder.Await(ctx, l.Key())
+			return err
+		}
+		return nil
+	}, option)
+}
+
+func (d *goDriver) watch(ctx context.Context, key string) error {
+	for update, err := range d.client.Watch(ctx, lease.WatchRequest{Key: key, Sync: true}) {
+		if err != nil {
+			return err
+		}
+		if update.Synced {
+			d.emit(driverEvent{Event: "synced"})
+		}
+		for range update.Events {
+			d.emit(driverEvent{Event: "changed"})
+		}
 	}
 	return nil
 }

@@ -48,6 +48,12 @@ func TestScenarios(t *testing.T) {
 		{"giving up by shutdown", scenarioGiveUp("shutdown"), false},
 		{"giving up by timeout", scenarioTimeout, false},
 		{"giving up after eviction", scenarioEvictionAndShutdown, false},
+		{"mistakes in the work", scenarioMistakesInWork, false},
+		{"shutdown in the work", scenarioShutdownInWork, false},
+		{"forgotten release", scenarioForgottenRelease, false},
+		{"return with a lease", scenarioReturnWithLease, false},
+		{"return in an outage", scenarioReturnInOutage, false},
+		{"release after an outage", scenarioReleaseAfterOutage, false},
 		{"maintenance", scenarioMaintenance, false},
 		{"membership", scenarioMembership, false},
 		{"CA rotation", scenarioCARotation, false},
@@ -63,6 +69,7 @@ func TestScenarios(t *testing.T) {
 		{"outage", scenarioOutage, false},
 		{"frozen nodes", scenarioFrozenNodes, false},
 		{"silent connections", scenarioSilentConnections, false},
+		{"silent watch", scenarioSilentWatch, false},
 		{"wrong cluster", scenarioWrongCluster, false},
 		{"rollback and restore", scenarioRollback, false},
 		{"restore in place", scenarioRestoreInPlace, false},
@@ -360,4 +367,16 @@ func scenarioSilentConnections(t *testing.T, l language) {
 		}
 		r.generation.Add(1)
 	}
+}
+
+func scenarioSilentWatch(t *testing.T, l language) {
+	cluster := scenarioCluster(t, 1)
+	d, r := l.startRelayed(t, driverConfig{}, cluster)
+	d.do(driverRequest{Op: "watch", Key: scenarioKey}, "synced")
+	r.generation.Add(1)
+	dropped := time.Now()
+	occupy(t, cluster.Dial(), scenarioKey)
+	d.await("changed")
+	t.Log("resumed after", time.Since(dropped))
+	require.Less(t, time.Since(dropped), 11500*time.Millisecond, "the shortest idle timeout is 12 s")
 }

@@ -21,7 +21,20 @@ async def work(lease: leasenode.Lease) -> None:
         emit("stopped", key=lease.key)
 
 
-async def handle(holder: leasenode.Holder, leases: dict[str, leasenode.Lease], command: dict[str, Any]) -> None:
+async def job(holder: leasenode.Holder, lease: leasenode.Lease, action: str) -> None:
+    match action:
+        case "release":
+            await lease.release_async()
+        case "shutdown":
+            await holder.shutdown_async()
+        case "throw":
+            raise leasenode.LeaseError("THROWN", "the work failed")
+        case "wait":
+            async with holder.lock(lease.key):
+                pass
+
+
+async def handle(client: leasenode.Client, holder: leasenode.Holder, leases: dict[str, leasenode.Lease], command: dict[str, Any]) -> None:
     key, at_least = command.get("key", ""), command.get("at_least_ms", 0) / 1000
     try:
         match command["op"]:
@@ -35,9 +48,15 @@ async def handle(holder: leasenode.Holder, leases: dict[str, leasenode.Lease], c
                 with contextlib.suppress(leasenode.ClosedError):
                     await holder.run_async(key, work, reacquire=True)
             case "job":
-                async with holder.lock(key, at_least=at_least):
-                    pass
+                async with holder.lock(key, at_least=at_least) as lease:
+                    await job(holder, lease, command.get("work", ""))
                 emit("finished", key=key)
+            case "watch":
+                async for message in client.watch(key=key):
+                    if message.synced:
+                        emit("synced")
+                    for _ in message.events:
+                        emit("changed")
             case "cancel":
                 for task in asyncio.all_tasks():
                     if task.get_name() == "command":
@@ -53,10 +72,15 @@ async def main() -> None:
     config = json.loads(sys.argv[1])
     leases: dict[str, leasenode.Lease] = {}
     options = {"ttl": config["ttl_ms"] / 1000} if "ttl_ms" in config else {}
-    async with asyncio.TaskGroup() as tasks, leasenode.Client() as client:
+    client = leasenode.Client()
+    async with asyncio.TaskGroup() as tasks:
         holder = leasenode.Holder(client, **options)
         while line := await asyncio.to_thread(sys.stdin.readline):
-            tasks.create_task(handle(holder, leases, json.loads(line)), name="command")
+            command = json.loads(line)
+            if command["op"] == "return":
+                return
+            tasks.create_task(handle(client, holder, leases, command), name="command")
+        client.close()
 
 
 asyncio.run(main())

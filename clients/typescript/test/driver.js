@@ -5,12 +5,20 @@ import { createInterface } from 'node:readline';
 import { Client, Holder } from 'leasenode';
 
 const config = JSON.parse(process.argv[2]);
-const holder = new Holder(new Client(), { ttlMs: config.ttl_ms });
+const client = new Client();
+const holder = new Holder(client, { ttlMs: config.ttl_ms });
 const calls = new AbortController();
 setMaxListeners(0, calls.signal);
 const leases = new Map();
 const emit = (event) => console.log(JSON.stringify(event));
 let stopping = false;
+
+const jobs = {
+  release: (lease) => lease.release(),
+  shutdown: () => holder.shutdown(),
+  throw: () => { throw new Error('the work failed'); },
+  wait: (lease) => holder.waitFor(lease.key),
+};
 
 const operations = {
   async acquire({ key, at_least_ms: atLeastMs }) {
@@ -29,10 +37,17 @@ const operations = {
   }, { reacquire: true, signal: calls.signal }).catch((error) => {
     if (!stopping) throw error;
   }),
-  async job({ key, at_least_ms: atLeastMs }) {
-    await holder.run(key, () => {}, { atLeastMs, signal: calls.signal });
+  async job({ key, work, at_least_ms: atLeastMs }) {
+    await holder.run(key, (_, lease) => jobs[work]?.(lease), { atLeastMs, signal: calls.signal });
     emit({ event: 'finished', key });
   },
+  async watch({ key }) {
+    for await (const { synced, events } of client.watch({ key, sync: true })) {
+      if (synced) emit({ event: 'synced' });
+      events.forEach(() => emit({ event: 'changed' }));
+    }
+  },
+  return: async () => process.stdin.destroy(),
   cancel: async () => calls.abort(),
   async shutdown() {
     stopping = true;
@@ -41,8 +56,8 @@ const operations = {
   },
 };
 
-for await (const line of createInterface({ input: process.stdin })) {
+process.stdin.on('end', () => process.exit());
+createInterface({ input: process.stdin }).on('line', (line) => {
   const request = JSON.parse(line);
   operations[request.op](request).catch((error) => emit({ event: 'error', key: request.key, reason: error.reason ?? error.message }));
-}
-process.exit();
+});
