@@ -164,7 +164,7 @@ STAMP = $(shell if top=$$(git rev-parse --show-prefix 2>&1) && [ -z "$$top" ]; t
 
 .PHONY: build
 build: ## build the binary into bin/
-	@echo "building bin/leasenode; the first time, this takes about a minute" >&2
+	@echo "building bin/leasenode; the first time, this takes about two minutes" >&2
 	@$(GO) build -ldflags "$(STAMP)" -o bin/ ./cmd/leasenode
 
 .PHONY: release

@@ -54,7 +54,7 @@ func (c *runConfig) buildBinary(ctx context.Context, w io.Writer) (release func(
 		return func() {}, err
 	}
 	release = func() { _ = os.RemoveAll(dir) }
-	fmt.Fprintln(w, "leasenode-chaos: building leasenode; the first time, this takes about a minute")
+	fmt.Fprintln(w, "leasenode-chaos: building leasenode; the first time, this takes about two minutes")
 	if out, err := exec.CommandContext(ctx, "go", "build", "-o", dir, nodePackage).CombinedOutput(); err != nil {
 		release()
 		return release, fmt.Errorf("build leasenode: %w\n%sif Go is not installed, pass a binary with --leasenode", err, out)
