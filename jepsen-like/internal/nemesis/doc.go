@@ -1,7 +1,8 @@
 // Package nemesis generates fault schedules from a seed and injects them into a cluster.
 //
-// [Plan] is deterministic. [Run] applies the resulting [Schedule] to a real or simulated
-// [faults.Target], and always heals the target before it returns.
+// [Plan] is deterministic. The resulting [Schedule] is plain data that you can save, replay and
+// minimize with [Shrink]. [Run] applies it to a real or simulated [faults.Target], and always heals
+// the target before it returns.
 //
 // A schedule consists of phases. Each injects a random combination of faults, heals them, and
 // leaves time for recovery. Only the leader is resolved at run time; a step that targets it also

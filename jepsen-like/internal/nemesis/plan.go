@@ -1,7 +1,6 @@
 package nemesis
 
 import (
-	"cmp"
 	"math/rand/v2"
 	"slices"
 	"time"
@@ -64,7 +63,7 @@ func Plan(o Options) Schedule {
 			s.Steps = append(s.Steps, p.phase(phase)...)
 		}
 	}
-	slices.SortStableFunc(s.Steps, func(a, b Step) int { return cmp.Compare(a.At, b.At) })
+	s.sort()
 	return s
 }
 

@@ -32,10 +32,19 @@ func TestPlanIsDeterministic(t *testing.T) {
 	}
 }
 
-func TestPlanIsValid(t *testing.T) {
+func TestPlanIsValidAndRoundTrips(t *testing.T) {
 	for seed := range uint64(60) {
 		for nodes := 1; nodes <= 5; nodes++ {
 			plan := nemesis.Plan(nemesis.Options{Seed: seed, Nodes: nodes, Holders: int(seed % 3), Time: time.Duration(seed) * time.Second, Kinds: allKinds(t)})
+			text, err := plan.Encode()
+			require.NoError(t, err)
+			decoded, err := nemesis.Decode(text)
+			if err != nil {
+				t.Fatalf("seed %d, %d nodes: Decode() = %v, want nil\n%s", seed, nodes, err, text)
+			}
+			if !reflect.DeepEqual(plan, decoded) {
+				t.Fatalf("seed %d: the decoded plan differs:\n%+v\n%+v", seed, plan, decoded)
+			}
 			for _, phase := range plan.Phases {
 				checkPhase(t, plan, phase)
 			}
@@ -130,6 +139,25 @@ func TestParseGroupsAndKinds(t *testing.T) {
 		return strings.HasPrefix(string(k), "clock") || strings.HasPrefix(string(k), "disk")
 	}) {
 		t.Errorf("Possible() = %v, want only kinds other than clock and disk", left)
+	}
+}
+
+func TestDecodeRejectsInvalidSteps(t *testing.T) {
+	head := `{"seed":1,"nodes":3,"holders":1,"time":9,"phases":[{"from":0,"heal":6000000000,"until":9000000000}],"steps":[`
+	for step, wantErr := range map[string]string{
+		`{"kind":"fire","at":1,"for":1}`:                            "unknown fault",
+		`{"kind":"kill","at":1,"for":1}`:                            "a node is required",
+		`{"kind":"kill","at":1,"for":1,"nodes":[3]}`:                "node 3 is out of range for 3",
+		`{"kind":"kill","at":1,"for":-1,"nodes":[0]}`:               "negative",
+		`{"kind":"kill","at":7000000000,"for":1,"nodes":[0]}`:       "outside the fault period",
+		`{"kind":"pause-holder","at":1,"for":1,"holder":1}`:         "holder 1 is out of range for 1",
+		`{"kind":"flapping","at":1,"for":9,"nodes":[0],"every":1}`:  "at least 1ms",
+		`{"kind":"kill","at":1,"for":1,"nodes":[0],"colour":"red"}`: "colour",
+	} {
+		_, err := nemesis.Decode([]byte(head + step + "]}"))
+		if err == nil || !strings.Contains(err.Error(), wantErr) {
+			t.Errorf("Decode() with step %s = %v, want %q", step, err, wantErr)
+		}
 	}
 }
 

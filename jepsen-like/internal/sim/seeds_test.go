@@ -2,6 +2,7 @@ package sim_test
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"flag"
 	"fmt"
@@ -26,15 +27,17 @@ import (
 )
 
 var (
-	oneSeed   = flag.Uint64("seed", 0, "run this seed only, -repeat times")
-	firstSeed = flag.Uint64("first", 1, "the first seed")
-	seeds     = flag.Uint64("seeds", 0, "how many seeds to run; 0 for the default")
-	nodes     = flag.Int("nodes", 0, "how many nodes; 0 for 3, and 5 with every fourth seed")
-	logStore  = flag.String("log-store", "", "log store, bolt or wal; empty to choose by seed")
-	length    = flag.Duration("length", 20*time.Second, "how long each seed's schedule is, in simulated time")
-	repeat    = flag.Int("repeat", 10, "how often to run the seed of -seed: the seed does not determine goroutine scheduling")
-	out       = flag.String("out", "", "an existing directory for the history, logs and report of each seed that fails")
-	hangTime  = flag.Duration("hang", time.Minute, "real time without progress of simulated time after which a seed counts as hung")
+	oneSeed    = flag.Uint64("seed", 0, "run this seed only, -repeat times")
+	firstSeed  = flag.Uint64("first", 1, "the first seed")
+	seeds      = flag.Uint64("seeds", 0, "how many seeds to run; 0 for the default")
+	nodes      = flag.Int("nodes", 0, "how many nodes; 0 for 3, and 5 with every fourth seed")
+	logStore   = flag.String("log-store", "", "log store, bolt or wal; empty to choose by seed")
+	length     = flag.Duration("length", 20*time.Second, "how long each seed's schedule is, in simulated time")
+	repeat     = flag.Int("repeat", 10, "how often to run the seed of -seed: the seed does not determine goroutine scheduling")
+	out        = flag.String("out", "", "an existing directory for the history, schedule, logs and report of each seed that fails")
+	shrinkTime = flag.Duration("shrink", 0, "look for a smaller schedule that still fails, for as long as this")
+	hangTime   = flag.Duration("hang", time.Minute, "real time without progress of simulated time after which a seed counts as hung")
+	schedule   = flag.String("schedule", "", "a file with a schedule to run, -repeat times, instead of a seed's")
 )
 
 // shortSeed runs under -short. It uses both log stores.
@@ -43,6 +46,12 @@ const shortSeed = 2
 // TestSeeds simulates and checks one fault schedule per seed.
 func TestSeeds(t *testing.T) {
 	switch {
+	case *schedule != "":
+		text, err := os.ReadFile(*schedule)
+		require.NoError(t, err)
+		s, err := nemesis.Decode(text)
+		require.NoError(t, err)
+		runRepeatedly(t, s)
 	case *oneSeed != 0:
 		runRepeatedly(t, plan(*oneSeed))
 	default:
@@ -65,6 +74,16 @@ func TestSeeds(t *testing.T) {
 				evidence[c.Name] += min(1, c.Examined)
 			}
 		})
+	}
+}
+
+func TestScheduleOfEachSeedCanBeReplayed(t *testing.T) {
+	for seed := range uint64(100) {
+		text, err := plan(seed).Encode()
+		require.NoError(t, err)
+		decoded, err := nemesis.Decode(text)
+		require.NoError(t, err, "seed %d", seed)
+		require.Equal(t, plan(seed), decoded)
 	}
 }
 
@@ -136,6 +155,9 @@ func runOnce(t *testing.T, s nemesis.Schedule, suffix string) check.Verdict {
 		return v
 	}
 	t.Errorf("caught by %s\n%s%s", strings.Join(failedChecks(v), ", "), v.Summary(), rerunCommand(s))
+	if *shrinkTime > 0 {
+		shrink(t, s, v)
+	}
 	return v
 }
 
@@ -149,8 +171,7 @@ func simulate(t *testing.T, s nemesis.Schedule, dir string) check.Verdict {
 	o := sim.Options{Schedule: s, Dir: memdir.New(t), Log: storage.LogKind(*logStore)}
 	closeOut := func() error { return nil }
 	if dir != "" {
-		require.NoError(t, os.MkdirAll(dir, 0o755))
-		file, err := os.Create(filepath.Join(dir, "history.jsonl"))
+		file, err := prepareRunDir(dir, s)
 		require.NoError(t, err)
 		var log bytes.Buffer
 		log.WriteString(sim.Describe(s.Seed, s.Nodes))
@@ -172,6 +193,21 @@ func simulate(t *testing.T, s nemesis.Schedule, dir string) check.Verdict {
 	return v
 }
 
+// prepareRunDir creates a run's directory, saves its schedule, and returns its history file.
+func prepareRunDir(dir string, s nemesis.Schedule) (*os.File, error) {
+	if err := os.MkdirAll(dir, 0o755); err != nil {
+		return nil, err
+	}
+	text, err := s.Encode()
+	if err != nil {
+		return nil, err
+	}
+	if err := os.WriteFile(filepath.Join(dir, "schedule.json"), text, 0o644); err != nil {
+		return nil, err
+	}
+	return os.Create(filepath.Join(dir, "history.jsonl"))
+}
+
 // failedChecks returns the names of the failed and inconclusive checks.
 func failedChecks(v check.Verdict) []string {
 	var names []string
@@ -181,4 +217,29 @@ func failedChecks(v check.Verdict) []string {
 		}
 	}
 	return names
+}
+
+// shrinkAttempts is how many runs a smaller schedule must pass before it is discarded.
+const shrinkAttempts = 5
+
+// shrink looks for a smaller schedule that fails in the same way, and prints it.
+func shrink(t *testing.T, s nemesis.Schedule, found check.Verdict) {
+	ctx, cancel := context.WithTimeout(context.Background(), *shrinkTime)
+	defer cancel()
+	small := nemesis.Shrink(ctx, s, func(smaller nemesis.Schedule) bool {
+		for range shrinkAttempts {
+			if ctx.Err() != nil {
+				return false
+			}
+			for _, c := range simulate(t, smaller, "").Checks {
+				if c.Status == check.Fail && found.Check(c.Name).Status == check.Fail {
+					return true
+				}
+			}
+		}
+		return false
+	})
+	text, err := small.Encode()
+	require.NoError(t, err)
+	t.Logf("the smallest schedule found that fails, for -schedule FILE:\n%s", text)
 }
