@@ -118,8 +118,11 @@ func newBootstrapper(identity *Identity, cfg BootstrapConfig, logger hclog.Logge
 }
 
 // dialAll exchanges handshakes with all other listed nodes. One that does not respond counts as
-// missing again: it may come back with another data directory.
+// missing again: it may come back with another data directory. One response can show that the cluster
+// exists, and then the others are not needed.
 func (b *bootstrapper) dialAll(ctx context.Context, port *Port) {
+	ctx, abort := context.WithCancel(ctx)
+	defer abort()
 	var dials sync.WaitGroup
 	for id := range b.list {
 		if id == b.identity.ID {
@@ -129,6 +132,9 @@ func (b *bootstrapper) dialAll(ctx context.Context, port *Port) {
 			ctx, cancel := context.WithTimeout(ctx, port.handshakeTimeout())
 			defer cancel()
 			conn, _, err := port.dial(ctx, id, PurposeBootstrap)
+			if _, _, fault := b.outcome(); fault != nil {
+				abort()
+			}
 			if err == nil {
 				_ = conn.Close() // the handshake is all that was needed
 				return

@@ -5,23 +5,49 @@ import (
 	"net"
 	"sync"
 	"time"
+
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
 // contactInterval is how often a node stores its progress and reports it to the members. A rollback
 // by less than about twice as long can go undetected.
 const contactInterval = time.Second
 
-// Contact exchanges handshakes with all members, waiting up to the handshake timeout for each. Call
-// it after [Port.Serve] and before the node votes. It returns the error of [Identity.Usable].
+// Contact exchanges handshakes with all members, any of which may know that this node was rolled back
+// or removed. It waits up to the handshake timeout for a quorum, and then only briefly for the rest: a
+// later response still stops the node. Call it after [Port.Serve] and before the node votes. It returns
+// the error of [Identity.Usable], also if ctx ends the wait.
 //
 // Until the port is closed, it then contacts members in the background to report this start, a new
 // address or new progress.
 func (p *Port) Contact(ctx context.Context) error {
 	c := &contacts{port: p, reported: map[string]uint64{}, busy: map[string]bool{}, conns: map[string]net.Conn{}}
-	c.contactAll(ctx)
-	c.wg.Wait()
+	c.contactAll(p.ctx)
+	c.await(ctx)
 	p.wg.Go(c.loop)
 	return p.cfg.Identity.Usable()
+}
+
+// contactGrace is how long a starting node waits for the remaining members once a quorum has responded.
+// The cluster may need this node's vote meanwhile, so the default, 500 ms, is about one failover.
+func (p *Port) contactGrace() time.Duration { return p.cfg.Timeout / 10 }
+
+// reachedQuorum reports whether this node and the members that it has authenticated include a majority
+// of the voters. Either side may have dialed.
+func (p *Port) reachedQuorum() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	voters, reached := 0, 0
+	for _, m := range p.members.Members {
+		if m.Learner {
+			continue
+		}
+		voters++
+		if _, ok := p.peers[p.members.ServerID(m.ID, m.Incarnation)]; ok || m.ID == p.cfg.Identity.ID {
+			reached++
+		}
+	}
+	return reached > voters/2
 }
 
 // Committed returns the highest index that another member has reported as committed.
@@ -46,6 +72,29 @@ type contacts struct {
 	busy map[string]bool
 	// conns holds the connections of the latest round, by raft ID.
 	conns map[string]net.Conn
+}
+
+// await returns when all exchanges have ended, contactGrace after a quorum has responded, or when ctx ends.
+func (c *contacts) await(ctx context.Context) {
+	var grace <-chan time.Time
+	for !c.idle() {
+		if grace == nil && c.port.reachedQuorum() {
+			grace = time.After(c.port.contactGrace())
+		}
+		select {
+		case <-c.port.contacted:
+		case <-grace:
+			return
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+func (c *contacts) idle() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return len(c.busy) == 0
 }
 
 func (c *contacts) loop() {
@@ -117,6 +166,7 @@ func (c *contacts) startLocked(target string, exchange func()) {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		delete(c.busy, target)
+		wakeup.Signal(c.port.contacted)
 	})
 }
 

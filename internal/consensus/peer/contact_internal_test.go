@@ -2,6 +2,7 @@ package peer
 
 import (
 	"context"
+	"errors"
 	"net"
 	"sync/atomic"
 	"testing"
@@ -37,4 +38,51 @@ func TestProgressReportsReuseConnection(t *testing.T) {
 			require.NoError(t, (<-dialed).Close()) // must not delay the next report
 		}
 	})
+}
+
+// Only n3 knows that n1 was rolled back.
+func TestContactWaitsBrieflyBeyondAQuorum(t *testing.T) {
+	const grace, late, never = DefaultTimeout / 10, 2 * time.Second, time.Hour
+	for name, test := range map[string]struct {
+		n2, n3 time.Duration // until they respond
+		want   time.Duration
+	}{
+		"prompt witness": {n3: grace / 2, want: grace / 2},
+		"late witness":   {n3: late, want: grace},
+		"late quorum":    {n2: late, n3: late + grace/2, want: late + grace/2},
+		"no quorum":      {n2: never, n3: late, want: DefaultTimeout * 3 / 5},
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble.Test(t, func(t *testing.T) {
+				n1, n2, n3 := offlinePort(t, t.TempDir(), "n1"), offlinePort(t, t.TempDir(), "n2"), offlinePort(t, t.TempDir(), "n3")
+				m := InitialMembership(tableOf(n1, n2, n3))
+				require.NoError(t, errors.Join(n1.SetMembership(m), n2.SetMembership(m), n3.SetMembership(m)))
+				require.NoError(t, n3.cfg.Identity.setLastStart("n1", LastStart{StartCount: 9}))
+				ports := map[string]*Port{"n2": n2, "n3": n3}
+				delays := map[string]time.Duration{"n2": test.n2, "n3": test.n3}
+				expelled := make(chan error, 1)
+				n1.cfg.Expelled = func(err error) { expelled <- err }
+				n1.cfg.AddrOf = func(name string) (string, bool) { return name, true }
+				n1.cfg.Dial = func(ctx context.Context, name string) (net.Conn, error) {
+					select {
+					case <-ctx.Done():
+						return nil, ctx.Err()
+					case <-time.After(delays[name]):
+					}
+					client, server := net.Pipe()
+					ports[name].wg.Go(func() { ports[name].serveConn(server) })
+					return client, nil
+				}
+
+				began := time.Now()
+				starting, started := context.WithCancel(t.Context())
+				err := n1.Contact(starting)
+				started()
+				require.Equal(t, test.want, time.Since(began))
+				require.Equal(t, test.n3 <= test.want, err != nil, "Contact() = %v", err)
+				require.ErrorAs(t, <-expelled, new(*RolledBackError))
+				require.Equal(t, max(test.want, test.n3), time.Since(began))
+			})
+		})
+	}
 }

@@ -117,13 +117,16 @@ func (p *Port) handshakeAt(ctx context.Context, addr string, purpose Purpose) (H
 
 // joiner sends join requests until the cluster has added this node.
 type joiner struct {
-	port   *Port
-	logger hclog.Logger
-	// addrs are the addresses to contact: the configured ones and those learned from responses.
-	addrs []string
+	port     *Port
+	logger   hclog.Logger
+	requests sync.WaitGroup
+	stop     context.CancelFunc // ends the requests once a member has accepted this node
 
-	mu       sync.Mutex
-	cluster  string // of the first response
+	mu sync.Mutex
+	// addrs are the addresses to contact: the configured ones and those learned from responses.
+	addrs    []string
+	busy     map[string]bool // the addresses with a request in progress
+	cluster  string          // of the first response
 	accepted *Membership
 	vouchers []Voucher
 	settings setting.Values
@@ -145,37 +148,52 @@ func JoinMembers(ctx context.Context, port *Port, members Table) (Membership, er
 // added. It stores the membership in the identity and returns it. While waiting, it logs the
 // command that the operator must run.
 func Join(ctx context.Context, port *Port, addrs []string) (Membership, error) {
-	j := &joiner{port: port, logger: port.cfg.Logger, addrs: slices.Clone(addrs), logged: map[string]string{}}
-	for {
-		j.requestAll(ctx)
-		if m := j.accepted; m != nil {
-			identity := port.cfg.Identity
-			if err := identity.change(func() { identity.Vouchers = j.vouchers }); err != nil {
-				return Membership{}, err
-			}
-			return *m, port.cfg.Identity.Join(*m, j.settings)
-		}
+	requesting, stop := context.WithCancel(ctx)
+	defer stop()
+	j := &joiner{
+		port: port, logger: port.cfg.Logger, stop: stop,
+		addrs: slices.Clone(addrs), busy: map[string]bool{}, logged: map[string]string{},
+	}
+	for requesting.Err() == nil {
+		j.requestAll(requesting)
 		select {
-		case <-ctx.Done():
-			return Membership{}, fmt.Errorf("join the cluster of %s: no member has added this node: %w", strings.Join(addrs, ", "), context.Cause(ctx))
+		case <-requesting.Done():
 		case <-time.After(joinInterval):
+		}
+	}
+	j.requests.Wait()
+	if j.accepted == nil {
+		return Membership{}, fmt.Errorf("join the cluster of %s: no member has added this node: %w", strings.Join(addrs, ", "), context.Cause(ctx))
+	}
+	identity := port.cfg.Identity
+	if err := identity.change(func() { identity.Vouchers = j.vouchers }); err != nil {
+		return Membership{}, err
+	}
+	return *j.accepted, identity.Join(*j.accepted, j.settings)
+}
+
+// requestAll starts a request to each address that has none in progress, so a silent one delays no other.
+func (j *joiner) requestAll(ctx context.Context) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	for _, addr := range j.addrs {
+		if !j.busy[addr] {
+			j.busy[addr] = true
+			j.requests.Go(func() { j.request(ctx, addr) })
 		}
 	}
 }
 
-func (j *joiner) requestAll(ctx context.Context) {
-	var requests sync.WaitGroup
-	for _, addr := range slices.Clone(j.addrs) {
-		requests.Go(func() {
-			response, err := j.port.handshakeAt(ctx, addr, PurposeJoin)
-			if err != nil {
-				j.log(addr, hclog.Warn, "join request failed", "error", err)
-				return
-			}
-			j.receive(addr, response)
-		})
+func (j *joiner) request(ctx context.Context, addr string) {
+	response, err := j.port.handshakeAt(ctx, addr, PurposeJoin)
+	if err == nil {
+		j.receive(addr, response)
+	} else if ctx.Err() == nil {
+		j.log(addr, hclog.Warn, "join request failed", "error", err)
 	}
-	requests.Wait()
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	delete(j.busy, addr)
 }
 
 // receive handles the response of a member.
@@ -210,6 +228,7 @@ func (j *joiner) receive(addr string, h Handshake) {
 	member, known := h.Membership.Members.Member(own.ID)
 	switch {
 	case accepted:
+		j.stop()
 	case other:
 		j.log(addr, hclog.Error, "join target belongs to another cluster; check --cluster or --join", "node", h.ID, "cluster", h.Cluster, "expected_cluster", cluster)
 	case known:

@@ -61,6 +61,8 @@ type Port struct {
 	stop      context.CancelFunc
 	wg        sync.WaitGroup
 	listeners map[Purpose]*muxListener
+	// contacted wakes [Port.Contact] when a member is authenticated or an exchange ends.
+	contacted chan struct{}
 
 	mu            sync.Mutex
 	peers         map[string]Handshake // the latest handshake of each peer, by raft ID
@@ -86,6 +88,7 @@ func (p *Port) handshakeTimeout() time.Duration { return p.cfg.Timeout * 3 / 5 }
 func OpenPort(cfg PortConfig) *Port {
 	cfg.Timeout = cmp.Or(cfg.Timeout, DefaultTimeout)
 	p := &Port{cfg: cfg, peers: map[string]Handshake{}, pending: map[string]pendingNode{}, warned: map[string]string{}, listeners: map[Purpose]*muxListener{}, handshaking: map[net.Conn]struct{}{}, outgoing: map[*activity]struct{}{}, rejections: map[string]string{}}
+	p.contacted = make(chan struct{}, 1)
 	p.ctx, p.stop = context.WithCancel(context.Background())
 	for _, purpose := range []Purpose{PurposeRaft, PurposeCall, PurposePing} {
 		p.listeners[purpose] = newMuxListener(cfg.Listener.Addr())

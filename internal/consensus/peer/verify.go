@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"strings"
+
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
 // Rejections that the rejected node acts on. They are part of the protocol.
@@ -109,6 +111,7 @@ func (p *Port) authenticate(h Handshake) error {
 	p.mu.Lock()
 	p.peers[id] = h
 	p.mu.Unlock()
+	wakeup.Signal(p.contacted)
 	return nil
 }
 
