@@ -91,6 +91,7 @@ type memTransport struct {
 }
 
 func (*memTransport) SetTermFunc(func() uint64) {}
+func (*memTransport) CancelRequests()           {}
 
 func (t *memTransport) over(to raft.ServerID, call func() error) error {
 	if !t.net.pass(link{t.id, to}) {

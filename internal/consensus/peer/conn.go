@@ -93,6 +93,11 @@ func (c *dialedConn) Close() error {
 // replace makes all reads and writes fail, so that the user dials again.
 func (c *dialedConn) replace() {
 	c.replaced.Store(true)
+	c.interrupt()
+}
+
+// interrupt makes all reads and writes fail. It does not block.
+func (c *dialedConn) interrupt() {
 	conn := c.Conn
 	if secured, ok := conn.(*tls.Conn); ok {
 		conn = secured.NetConn() // sending the closing alert could block

@@ -14,6 +14,7 @@ import (
 // resolved again each time. Closing the transport closes the port's raft connections.
 func NewTransport(port *Port, logger hclog.Logger) *Transport {
 	stream := &streamLayer{Listener: port.Listener(PurposeRaft), port: port}
+	stream.ctx, stream.cancel = context.WithCancel(port.ctx)
 	return &Transport{stream: stream, NetworkTransport: raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
 		ServerAddressProvider: idAddresses{},
 		Stream:                stream,
@@ -36,6 +37,10 @@ type Transport struct {
 // request is canceled at its next keepalive once term returns another value, or 0.
 func (t *Transport) SetTermFunc(term func() uint64) { t.stream.term = term }
 
+// CancelRequests makes all outgoing requests fail, including later ones and those to a silent peer,
+// which sends no keepalive.
+func (t *Transport) CancelRequests() { t.stream.cancel() }
+
 // Close also closes the pooled connections (RW29).
 func (t *Transport) Close() error {
 	err := t.NetworkTransport.Close()
@@ -54,16 +59,20 @@ type streamLayer struct {
 	net.Listener
 	port *Port
 	term func() uint64
+	// ctx is the lifetime of the outgoing connections.
+	ctx    context.Context
+	cancel context.CancelFunc
 }
 
 func (s *streamLayer) Dial(id raft.ServerAddress, _ time.Duration) (net.Conn, error) {
-	ctx, cancel := context.WithTimeout(s.port.ctx, s.port.cfg.Timeout)
+	ctx, cancel := context.WithTimeout(s.ctx, s.port.cfg.Timeout)
 	defer cancel()
 	conn, err := s.port.dialWatched(ctx, string(id), PurposeRaft)
 	if err != nil {
 		return nil, err
 	}
-	return &senderConn{Conn: conn, reader: bufio.NewReader(conn), timeout: s.port.cfg.Timeout, term: s.term, allowSilence: conn.allowSilence}, nil
+	bound := boundConn{Conn: conn, unbind: context.AfterFunc(s.ctx, conn.interrupt)}
+	return &senderConn{Conn: bound, reader: bufio.NewReader(conn), timeout: s.port.cfg.Timeout, term: s.term, allowSilence: conn.allowSilence}, nil
 }
 
 func (s *streamLayer) Accept() (net.Conn, error) {
@@ -72,4 +81,15 @@ func (s *streamLayer) Accept() (net.Conn, error) {
 		return nil, err
 	}
 	return &receiverConn{Conn: conn, timeout: s.port.cfg.Timeout, bulkAt: &s.port.bulkAt}, nil
+}
+
+// boundConn is a connection that a context interrupts.
+type boundConn struct {
+	net.Conn
+	unbind func() bool
+}
+
+func (c boundConn) Close() error {
+	c.unbind()
+	return c.Conn.Close()
 }

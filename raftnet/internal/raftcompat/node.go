@@ -20,6 +20,8 @@ type Transport interface {
 	// SetTermFunc lets the transport cancel requests whose term has ended. term returns the current
 	// term, or 0 once the node is stopping.
 	SetTermFunc(term func() uint64)
+	// CancelRequests makes all outgoing requests fail from now on. It does not block.
+	CancelRequests()
 }
 
 // Config holds the dependencies of a [Node]. All fields are required. The callbacks may run before
@@ -115,7 +117,9 @@ func New(ctx context.Context, cfg Config) (*Node, error) {
 // Close shuts raft down, and returns when the stores are no longer in use.
 func (n *Node) Close() error {
 	defer n.stores.writers.Wait()
-	return n.Shutdown().Error()
+	shutdown := n.Shutdown()
+	n.cfg.Transport.CancelRequests() // raft waits for them before it closes the transport (RW30)
+	return shutdown.Error()
 }
 
 func (n *Node) isLeader() bool {

@@ -25,6 +25,7 @@ type libraryTransport interface {
 type plainTransport struct{ libraryTransport }
 
 func (plainTransport) SetTermFunc(func() uint64) {}
+func (plainTransport) CancelRequests()           {}
 
 func twoVoters() raft.Configuration {
 	return raft.Configuration{Servers: []raft.Server{{ID: "a", Address: "a"}, {ID: "b", Address: "b"}}}
