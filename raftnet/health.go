@@ -67,17 +67,29 @@ func (m *monitor) progress() failover.Progress {
 	}
 }
 
-// roundTimeout returns how long to wait for the given members to store an entry, at the present speed
-// of the disks and links.
+// roundTimeout returns how long to wait for this node and the given members to store an entry. It
+// allows for their distance, but expects their disks to be about as fast as a quorum's: a write that
+// hangs must not extend the wait for itself.
 func (m *monitor) roundTimeout(ids ...raft.ServerID) time.Duration {
-	h := m.health()
+	h, quorum := m.health(), m.detector.QuorumLatency()
 	slowest := h.CommitLatency
 	for _, id := range ids {
 		if p := h.Peers[string(id)]; p.Responsive {
-			slowest = max(slowest, h.WriteLatency+p.RoundTrip+p.WriteLatency)
+			slowest = max(slowest, h.WriteLatency+p.RoundTrip+min(p.WriteLatency, quorum))
 		}
 	}
 	return min(time.Second+3*slowest, 2*m.cfg.Tuning.ElectionTimeout)
+}
+
+// handoverSteps is the number of writes that a successor makes before it asks for votes: the last
+// entry, its term, and two for its own vote.
+const handoverSteps = 4
+
+// handoverTimeout returns how long a leader may hold back requests in order to step down. The
+// followers do not see that as a stall, so nothing else ends it. It depends on neither the leader's
+// speed nor the successor's, because either may be the faulty node.
+func (m *monitor) handoverTimeout() time.Duration {
+	return min(time.Second+handoverSteps*m.detector.QuorumLatency(), 2*m.cfg.Tuning.ElectionTimeout)
 }
 
 const mainLoopInterval = 200 * time.Millisecond

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"sync"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -26,11 +28,14 @@ type leaderTransfer struct {
 	monitor  *monitor
 	proposer *proposer
 	changing chan struct{} // shared with [membership]
+	// requests are the TimeoutNow calls in progress. One to a silent voter lasts until it times out,
+	// or raft is closed.
+	requests sync.WaitGroup
 }
 
 // transferTo transfers leadership to a voter and returns once this node has stepped down. Proposals
 // are paused so that the voter can catch up. Queued requests fail as unavailable when the leader
-// changes, or are proposed if it does not change within roundTimeout. raft's own transfer is not
+// changes, or are proposed if the transfer fails. raft's own transfer is not
 // used: if interrupted, it can leave a leader that rejects every entry (RW26).
 //
 // The errors carry no code, because their meaning depends on the caller's request.
@@ -39,35 +44,79 @@ func (t *leaderTransfer) transferTo(ctx context.Context, id raft.ServerID) error
 		return errors.New("no other voter can take over leadership")
 	}
 	name := peer.NodeName(string(id))
-	ctx, cancel := context.WithTimeout(ctx, t.monitor.roundTimeout(id))
-	defer cancel()
 	t.proposer.pause()
 	defer t.proposer.resume()
-	if !t.pollUntil(ctx, transferPoll, func() bool {
-		return t.proposer.idle() && t.matched(id) >= t.raft.LastIndex() || t.raft.State() != raft.Leader
-	}) {
-		return fmt.Errorf("cannot transfer leadership to %q: it did not catch up in time", name)
+	if !t.finishEntries(ctx) {
+		return fmt.Errorf("cannot transfer leadership to %q: pending entries did not commit in time", name)
 	}
-	if t.raft.State() != raft.Leader {
+	ctx, cancel := context.WithTimeout(ctx, t.monitor.handoverTimeout())
+	defer cancel()
+	if err := t.awaitVoter(ctx, id, func() bool { return t.matched(id) >= t.raft.LastIndex() || !t.Elected() }); err != nil {
+		return fmt.Errorf("cannot transfer leadership to %q: it did not catch up (%w)", name, err)
+	}
+	if !t.Elected() {
 		return fmt.Errorf("lost leadership before the transfer to %q", name) // TimeoutNow would depose the successor
 	}
-	header := raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(t.cfg.ID), Addr: t.cfg.Transport.EncodePeer(raft.ServerID(t.cfg.ID), t.cfg.Transport.LocalAddr())}
-	if err := t.await(ctx, futureFunc(func() error {
-		return t.cfg.Transport.TimeoutNow(id, raft.ServerAddress(id), &raft.TimeoutNowRequest{RPCHeader: header}, &raft.TimeoutNowResponse{})
-	})); err != nil {
+	if err := t.requestCampaign(ctx, id); err != nil {
 		return fmt.Errorf("%q %w (%w)", name, errMayBeElected, err)
-	}
-	if !t.pollUntil(ctx, transferPoll, func() bool { return t.raft.State() != raft.Leader }) {
-		return fmt.Errorf("%q %w", name, errMayBeElected)
 	}
 	t.cfg.Logger.Info("transferred leadership", "to", name)
 	return nil
 }
 
-// futureFunc adapts a blocking call to raft.Future.
-type futureFunc func() error
+// finishEntries waits for the entries in flight, and reports whether they have ended. It can allow for
+// this node's own speed, because the followers replace a leader whose entries stall.
+func (t *leaderTransfer) finishEntries(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, t.monitor.roundTimeout(t.voters()...))
+	defer cancel()
+	return t.pollUntil(ctx, transferPoll, func() bool {
+		_, writing := t.monitor.writes.running() // not every entry comes from the proposer
+		return t.proposer.idle() && !writing || !t.Elected()
+	})
+}
 
-func (f futureFunc) Error() error { return f() }
+// requestCampaign sends TimeoutNow to a voter, and waits until this node has stepped down.
+func (t *leaderTransfer) requestCampaign(ctx context.Context, id raft.ServerID) error {
+	transport := t.cfg.Transport
+	request := &raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{
+		ProtocolVersion: raft.ProtocolVersionMax,
+		ID:              []byte(t.cfg.ID),
+		Addr:            transport.EncodePeer(raft.ServerID(t.cfg.ID), transport.LocalAddr()),
+	}}
+	result := make(chan error, 1)
+	t.requests.Go(func() {
+		result <- transport.TimeoutNow(id, raft.ServerAddress(id), request, &raft.TimeoutNowResponse{})
+	})
+	if err := t.awaitVoter(ctx, id, func() bool { return len(result) > 0 }); err != nil {
+		return err
+	}
+	if err := <-result; err != nil {
+		return err
+	}
+	return t.awaitVoter(ctx, id, func() bool { return !t.Elected() })
+}
+
+// awaitVoter waits until done holds. It fails if ctx ends, or if the voter stops responding to pings.
+func (t *leaderTransfer) awaitVoter(ctx context.Context, id raft.ServerID, done func() bool) error {
+	began := time.Now()
+	silent := func() bool {
+		// A voter that has just started counts as unresponsive until its next ping.
+		return time.Since(began) >= t.cfg.Tuning.MinSilence && !t.monitor.detector.Peers()[string(id)].Responsive
+	}
+	err := errors.New("timed out")
+	t.pollUntil(ctx, transferPoll, func() bool {
+		switch {
+		case done():
+			err = nil
+		case silent():
+			err = errors.New("no response to pings")
+		default:
+			return false
+		}
+		return true
+	})
+	return err
+}
 
 // resign transfers the leadership if this node is the leader and not the only
 // member.
@@ -107,7 +156,7 @@ const (
 	advantageWrites   = 2
 	advantageDecay    = 10
 	// transferBackoff is the minimum time between transfers by one node. It limits flapping if
-	// leadership itself causes the slowness.
+	// leadership itself causes the slowness. After a failed transfer, it applies only to that voter.
 	transferBackoff = 30 * time.Second
 )
 
@@ -122,18 +171,33 @@ type advantage struct {
 // that is too stalled for that is deposed by its followers: see package failover.
 func (t *leaderTransfer) slowLeaderLoop() {
 	var advantages map[string]advantage
-	var attemptedAt time.Time
+	var transferredAt time.Time
+	failedAt := map[string]time.Time{}
 	t.pollUntil(t.ctx, slowLeaderPoll, func() bool {
 		advantages = t.healthierVoters(advantages)
+		maps.DeleteFunc(failedAt, func(_ string, at time.Time) bool { return time.Since(at) >= transferBackoff })
+		if time.Since(transferredAt) < transferBackoff {
+			return false
+		}
 		for id, a := range advantages {
-			lasting := a.total == t.maxAdvantage() && t.monitor.writes.recent().Count() >= a.writes+advantageWrites
-			if lasting && t.matched(raft.ServerID(id)) > a.index && time.Since(attemptedAt) >= transferBackoff {
-				t.yieldTo(id)
-				attemptedAt = time.Now()
+			if _, failed := failedAt[id]; failed || !t.isProven(id, a) {
+				continue
 			}
+			if transferred := t.yieldTo(id); transferred {
+				transferredAt = time.Now()
+			} else {
+				failedAt[id] = time.Now()
+			}
+			break // the advantages are outdated, and the queued requests go first
 		}
 		return false
 	})
+}
+
+// isProven reports whether a voter's advantage has lasted, while both nodes stored entries.
+func (t *leaderTransfer) isProven(id string, a advantage) bool {
+	lasting := a.total == t.maxAdvantage() && t.monitor.writes.recent().Count() >= a.writes+advantageWrites
+	return lasting && t.matched(raft.ServerID(id)) > a.index
 }
 
 func (t *leaderTransfer) maxAdvantage() time.Duration {
@@ -177,21 +241,24 @@ func clearlyHealthier(p failover.Peer, ownWrite time.Duration) bool {
 	return p.Responsive && p.Electable && ownWrite > diskFactor*(p.WriteLatency+max(p.RoundTrip, p.QuorumRoundTrip))+diskMargin
 }
 
-func (t *leaderTransfer) yieldTo(id string) {
+// yieldTo transfers the leadership to a healthier voter, and reports whether it did.
+func (t *leaderTransfer) yieldTo(id string) bool {
 	select {
 	case t.changing <- struct{}{}:
 		defer func() { <-t.changing }()
 	case <-t.ctx.Done():
-		return
+		return false
 	}
 	own, other := t.monitor.detector.Report(), t.monitor.detector.Peers()[id]
 	if !own.IsLeader || !other.Electable { // after a membership change
-		return
+		return false
 	}
 	t.cfg.Metrics.failoverEvent(transferStarted)
 	t.cfg.Logger.Warn("leader is slow; transferring leadership to a healthier voter", "to", peer.NodeName(id),
 		"write_latency", own.WriteLatency, "peer_write_latency", other.WriteLatency)
 	if err := t.transferTo(t.ctx, raft.ServerID(id)); err != nil {
 		t.cfg.Logger.Warn("leadership transfer failed", "error", err)
+		return false
 	}
+	return true
 }

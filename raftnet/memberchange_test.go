@@ -136,3 +136,24 @@ func TestPartialReplacementHasUnknownOutcome(t *testing.T) {
 		})
 	}
 }
+
+func TestTransferToHungVoterIsRejectedPromptly(t *testing.T) {
+	withIdleCluster(t, 3, func(t *testing.T, _ *cluster, l *member, followers []*member) {
+		defer followers[0].log.hang()()
+		time.Sleep(4 * time.Second) // it reports this as its write latency
+		began := time.Now()
+		err := l.ChangeMember(t.Context(), lease.MemberChange{Action: lease.MemberTransfer, ID: string(followers[0].id)})
+		require.ErrorAs(t, err, new(*lease.MemberError))
+		require.LessOrEqual(t, time.Since(began), time.Second)
+	})
+}
+
+func TestTransferSucceedsInUniformlySlowCluster(t *testing.T) {
+	withIdleCluster(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
+		c.setRoundTrip(600*time.Millisecond, c.members...)
+		slowDisks(time.Second, c.members...)
+		defer slowDisks(0, c.members...)
+		c.write(8 * time.Second)
+		require.NoError(t, l.ChangeMember(t.Context(), lease.MemberChange{Action: lease.MemberTransfer, ID: string(followers[1].id)}))
+	})
+}

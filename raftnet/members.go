@@ -174,8 +174,8 @@ func (ms *membership) responding(ctx context.Context, ids ...raft.ServerID) []st
 	return names
 }
 
-// storing returns the names of the given members that store an entry appended after the call. A
-// member with a full disk responds, but cannot be part of a quorum.
+// storing returns the names of the given members that store an entry appended after the call, as soon
+// as they are a majority of ids. A member with a full disk responds, but cannot be part of a quorum.
 func (ms *membership) storing(ctx context.Context, ids ...raft.ServerID) ([]string, error) {
 	l := ms.current()
 	if l == nil {
@@ -187,7 +187,6 @@ func (ms *membership) storing(ctx context.Context, ids ...raft.ServerID) ([]stri
 	if _, err := ms.applyEntry(fsm.EncodeBatch(stamp, nil)); err != nil {
 		return nil, err
 	}
-	alive := ms.responding(ctx, ids...)
 	ctx, cancel := context.WithTimeout(ctx, ms.roundTimeout(ids...))
 	defer cancel()
 	var names []string
@@ -198,7 +197,7 @@ func (ms *membership) storing(ctx context.Context, ids ...raft.ServerID) ([]stri
 				names = append(names, peer.NodeName(string(id)))
 			}
 		}
-		return len(names) >= len(alive)
+		return len(names) > len(ids)/2
 	})
 	if ms.cfg.Abstain() || !ms.Elected() || ms.Term() != l.term { // the others are not at fault
 		return nil, ms.notLeader()

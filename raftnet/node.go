@@ -116,6 +116,7 @@ func (n *Node) Close() error {
 		n.wg.Wait()
 		n.waitFutures()
 		err = n.raft.Close()
+		n.transfers.requests.Wait()
 		n.cfg.Metrics.unregisterGauges()
 	})
 	return err
@@ -124,7 +125,7 @@ func (n *Node) Close() error {
 // drain closes the queue to new requests and waits until all earlier ones have an outcome. It
 // queues a last tick for that: when the tick is done, so is everything before it.
 func (n *Node) drain() {
-	ctx, cancel := context.WithTimeout(n.ctx, max(stopWait, n.monitor.roundTimeout()))
+	ctx, cancel := context.WithTimeout(n.ctx, max(stopWait, n.monitor.handoverTimeout()))
 	defer cancel()
 	n.waits.close(fmt.Errorf("this node is stopping: %w", lease.ErrUnavailable))
 	last := newCall(ctx, [][]byte{nil})

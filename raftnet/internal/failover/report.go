@@ -29,6 +29,17 @@ func (d *Detector) quorumRoundTripLocked(s Status) time.Duration {
 	return d.quorumDelayLocked(s, func(l *link) (time.Duration, bool) { return l.roundTrips.Last(), l.failures == 0 })
 }
 
+// QuorumLatency returns the time in which the fastest quorum receives and stores an entry from this
+// node. Neither this node's disk nor a minority can raise it. It does not block.
+func (d *Detector) QuorumLatency() time.Duration {
+	s := d.cfg.Node.Status()
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.quorumDelayLocked(s, func(l *link) (time.Duration, bool) {
+		return l.roundTrips.Median() + l.report.WriteLatency, d.responsiveLocked(l)
+	})
+}
+
 // quorumDelayLocked returns the longest delay within the fastest quorum of the voters that have one.
 func (d *Detector) quorumDelayLocked(s Status, delayOf func(*link) (time.Duration, bool)) time.Duration {
 	voters, delays := 1, []time.Duration{0}
