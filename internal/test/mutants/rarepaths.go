@@ -39,6 +39,16 @@ func rarePaths() []Mutant {
 			Test:  "TestCandidateThatCanOnlyPingYields", Check: "progress",
 		},
 		{
+			Name: "handover-waits-for-the-suspect", Rule: "a slow leader's own latency does not extend the pause of a leadership transfer",
+			Edits: []Edit{{"raftnet/leadertransfer.go", "t.monitor.handoverTimeout()", "t.monitor.roundTimeout(id)"}},
+			Test:  "TestFailedTransferDoesNotStopWrites", Check: "progress",
+		},
+		{
+			Name: "start-waits-for-all-members", Rule: "a silent member does not delay the start of a node that has reached a quorum",
+			Edits: []Edit{{"internal/consensus/peer/contact.go", "return reached > voters/2", "return reached == voters"}},
+			Test:  "TestSilentMemberDoesNotDelayStart", Check: "progress",
+		},
+		{
 			Name: "snapshot-holds-a-transaction", Rule: "a snapshot holds no read transaction while raft waits",
 			Edits: []Edit{
 				{"fsm/snapshot.go", "\tf.endUse(s)\n\treturn snapshot{", "\ttx, _ := s.store.begin()\n\treturn snapshot{release: func() { tx.close(); f.endUse(s) }, "},

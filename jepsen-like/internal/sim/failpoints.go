@@ -29,6 +29,8 @@ const (
 	loseSnapshotResponse      failpoint = "lose-snapshot-response"
 	loseResponseAfterSnapshot failpoint = "lose-response-after-snapshot"
 	loseVoteResponse          failpoint = "lose-vote-response"
+	// The target of a leadership transfer acknowledges the request, but does not campaign.
+	ignoreTimeoutNow failpoint = "ignore-timeout-now"
 	// A snapshot transfer stops halfway: for a while, or forever with the connection left open.
 	pauseTransfer failpoint = "pause-transfer"
 	stallTransfer failpoint = "stall-transfer"
@@ -61,6 +63,7 @@ func drawFailpoints(random *rand.Rand) map[failpoint]float64 {
 		delete(enabled, disabled)
 	}
 	enabled[oneOf(random, crashAfterSnapshot, crashAfterTruncation, crashAfterVote)] = oneOf(random, 0, 0, 0.1, 0.4)
+	enabled[ignoreTimeoutNow] = 0.3
 	return enabled
 }
 

@@ -10,7 +10,7 @@ import (
 
 // planGray returns a schedule that could mislead a failure detector. In each phase, one node has a
 // recurring fault, and then the leader or all connections fail. Faults do not overlap, so a quorum
-// is always healthy.
+// is always healthy, except while a node restarts beside a silent one.
 func planGray(seed uint64, nodes int, length time.Duration) nemesis.Schedule {
 	p := grayPlanner{
 		Schedule: nemesis.Plan(nemesis.Options{Seed: seed, Nodes: nodes, Holders: holders, Time: length, PhaseTime: 20 * time.Second}),
@@ -50,7 +50,13 @@ func (p *grayPlanner) addPhase() {
 	last.Nodes, last.Leader, last.For = leader, true, hangTime
 	// Connections that were half-open stay silent, while new ones work.
 	drop := nemesis.Step{Kind: nemesis.HalfOpen, Nodes: oneOf(p.random, nil, leader), Link: faults.LinkState{HalfOpen: true}, For: time.Millisecond}
-	p.add(oneOf(p.random, last, last, last, drop))
+	last = oneOf(p.random, last, last, last, drop)
+	failedAt := p.now
+	p.add(last)
+	if silent := last.Kind == nemesis.PauseNode || last.Kind == nemesis.Isolate; silent && p.random.IntN(2) == 0 {
+		p.now = failedAt + time.Second // after the failover
+		p.add(nemesis.Step{Kind: nemesis.KillNode, Nodes: follower, For: 300 * time.Millisecond})
+	}
 }
 
 // addRecurring repeats a fault, with a constant or a growing length, and leaves time for a hang.

@@ -47,6 +47,8 @@ type nodeHost struct {
 	synced   syncHistory
 	// faultyUntil is when the effect of the last failpoint ends.
 	faultyUntil time.Duration
+	// voters is the latest result of expectedVoters for this disk.
+	voters []string
 }
 
 // nextVersion is a synthetic entry version with the format of the current one.
@@ -138,7 +140,7 @@ func (proc *process) run(config node.Config, deps node.Deps) {
 
 // wipeLocked empties a stopped node's disk.
 func (m *nodeHost) wipeLocked() {
-	m.removed = false
+	m.removed, m.voters = false, nil
 	err := os.RemoveAll(m.dir)
 	if err == nil {
 		err = os.Mkdir(m.dir, 0o700)

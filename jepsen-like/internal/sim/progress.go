@@ -119,7 +119,7 @@ func (c *Cluster) healthyQuorums(usable func(faults.LinkState) bool) (quorums []
 	var configurations [][]string
 	var voters []*nodeHost
 	for _, m := range c.machines {
-		if names := m.knownVoters(); len(names) > 0 {
+		if names := m.expectedVoters(); len(names) > 0 {
 			configurations = append(configurations, names)
 			if slices.Contains(names, m.config.ID) {
 				voters = append(voters, m)
@@ -141,6 +141,21 @@ func (c *Cluster) healthyQuorums(usable func(faults.LinkState) bool) (quorums []
 func isMajority(group, voters []string) bool {
 	missing := slices.DeleteFunc(slices.Clone(voters), func(name string) bool { return slices.Contains(group, name) })
 	return 2*len(missing) < len(voters)
+}
+
+// expectedVoters is knownVoters, except that a starting node has the voters of its previous process.
+// So the time that it takes to start raft counts toward the bounds.
+func (m *nodeHost) expectedVoters() []string {
+	names := m.knownVoters()
+	m.cluster.mu.Lock()
+	defer m.cluster.mu.Unlock()
+	if m.process == nil {
+		return nil
+	}
+	if names != nil {
+		m.voters = names
+	}
+	return m.voters
 }
 
 // knownVoters returns the voters in the configuration of m, or nil if raft does not run.

@@ -17,8 +17,9 @@ import (
 
 // message describes a raft RPC to a messageFilter.
 type message struct {
-	to        raft.ServerID
-	heartbeat bool
+	to         raft.ServerID
+	heartbeat  bool
+	timeoutNow bool
 }
 
 // messageFilter decides which of raft's messages get through. It is called by many goroutines.
@@ -84,7 +85,7 @@ func (t *transport) mayDepose(id raft.ServerID, target raft.ServerAddress, args 
 		return
 	}
 	if slices.Contains(m.knownVoters(), peer.NodeName(string(id))) && t.proc.deposing.Swap(false) {
-		_ = t.TimeoutNow(id, target, &raft.TimeoutNowRequest{RPCHeader: args.RPCHeader}, &raft.TimeoutNowResponse{}) // it may be lost
+		_ = t.Transport.TimeoutNow(id, target, &raft.TimeoutNowRequest{RPCHeader: args.RPCHeader}, &raft.TimeoutNowResponse{}) // it may be lost
 	}
 }
 
@@ -148,6 +149,16 @@ func (t *transport) RequestPreVote(id raft.ServerID, target raft.ServerAddress, 
 		return err
 	}
 	return t.Transport.RequestPreVote(id, target, args, resp)
+}
+
+func (t *transport) TimeoutNow(id raft.ServerID, target raft.ServerAddress, args *raft.TimeoutNowRequest, resp *raft.TimeoutNowResponse) error {
+	if err := t.pass(message{to: id, timeoutNow: true}); err != nil {
+		return err
+	}
+	if _, fires := t.proc.fires(ignoreTimeoutNow); fires {
+		return nil
+	}
+	return t.Transport.TimeoutNow(id, target, args, resp)
 }
 
 // peerConn is a connection to a peer on which a snapshot can stop halfway. The transport cannot do
