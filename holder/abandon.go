@@ -32,24 +32,29 @@ func graceIfEnded(ctx context.Context) (context.Context, context.CancelFunc) {
 	return context.WithTimeout(context.WithoutCancel(ctx), cleanupGrace)
 }
 
-// cleanup is a background task that frees a key.
+// cleanup stands for the background tasks that free a key.
 type cleanup struct {
-	cause error // what the caller got
+	cause error // what the first caller got
+	tasks int
 	done  chan struct{}
 }
 
 // startCleanup runs free in the background, for at most limit, and at most a TTL into Shutdown. It
 // returns a channel that is closed when free has returned. After Close, free is not called.
 func (h *Holder) startCleanup(key string, cause error, limit time.Duration, free func(context.Context)) <-chan struct{} {
-	c := &cleanup{cause: cause, done: make(chan struct{})}
+	done := make(chan struct{})
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.cleaning.Err() != nil {
-		close(c.done)
-		return c.done
+		close(done)
+		return done
 	}
-	previous := h.cleanups[key]
-	h.cleanups[key] = c
+	c := h.cleanups[key]
+	if c == nil {
+		c = &cleanup{cause: cause, done: make(chan struct{})}
+		h.cleanups[key] = c
+	}
+	c.tasks++
 	h.wg.Go(func() {
 		ctx, cancel := context.WithTimeout(h.cleaning, limit)
 		defer cancel()
@@ -59,18 +64,17 @@ func (h *Holder) startCleanup(key string, cause error, limit time.Duration, free
 		})
 		defer unbind()
 		free(ctx)
-		if previous != nil {
-			<-previous.done
-		}
 		h.mu.Lock()
 		defer h.mu.Unlock()
-		if h.cleanups[key] == c {
+		c.tasks--
+		if c.tasks == 0 {
 			delete(h.cleanups, key)
+			close(c.done)
 		}
-		close(c.done)
+		close(done)
 		h.noteReturnLocked()
 	})
-	return c.done
+	return done
 }
 
 // awaitCleanup waits for the cleanups of key, so that a retry is not rejected because of the grant

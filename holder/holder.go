@@ -67,7 +67,7 @@ type Holder struct {
 	// Shutdown began, with the reason.
 	acquiring int
 	late      map[*Lease]error
-	// cleanups has the latest cleanup of each key, which outlasts the earlier ones. unresolved counts
+	// cleanups has the cleanups in progress, by key. unresolved counts
 	// the acquires that cleanups have failed to resolve since Shutdown began.
 	cleanups   map[string]*cleanup
 	unresolved int

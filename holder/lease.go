@@ -316,4 +316,7 @@ func (l *Lease) sendRelease(ctx context.Context) error {
 // Ended reports whether there is nothing left to release: the lease is known to have ended at the
 // store, or will end after the minimum of [WithAtLeast]. An evicted lease can be lost without
 // having ended. Release it once the work has stopped, so that the next owner need not wait.
-func (l *Lease) Ended() bool { return l.view.Load().Phase.Ended() }
+func (l *Lease) Ended() bool {
+	view := l.view.Load()
+	return view != nil && view.Phase.Ended() // a grant that came too late has no view
+}

@@ -245,6 +245,13 @@ func TestKeysAreFreeAsSoonAsAnOutageEnds(t *testing.T) {
 			defer cancel()
 			require.Error(t, l.Release(ctx))
 		},
+		"overload": func(t *testing.T, w *harness, h *holder.Holder) {
+			l := acquire(t, h, testKey)
+			w.faulty.FailNext(leasetest.Release, leasetest.Fault{Err: &lease.ExhaustedError{RetryAfter: time.Second}})
+			require.Error(t, l.Release(t.Context()))
+			w.faulty.Partition()
+		},
+		"late grant": func(t *testing.T, w *harness, _ *holder.Holder) { giveUpLateGrant(t, w) },
 		"lost grant": func(t *testing.T, w *harness, h *holder.Holder) {
 			w.faulty.FailNext(leasetest.Acquire, leasetest.Fault{DelayAfter: time.Hour})
 			time.AfterFunc(time.Millisecond, w.faulty.Partition)
@@ -274,12 +281,25 @@ func TestKeysAreFreeAsSoonAsAnOutageEnds(t *testing.T) {
 	}
 }
 
+// giveUpLateGrant has a grant arrive after its deadline, in an outage.
+func giveUpLateGrant(t *testing.T, w *harness) *holder.Holder {
+	clock := w.replicaClock()
+	h := w.holder("r1", clock)
+	w.faulty.AfterAcquire(func(lease.Result) {
+		w.faulty.AfterAcquire(nil)
+		clock.Advance(ttl)
+		w.faulty.Partition()
+	})
+	ctx, cancel := context.WithTimeout(t.Context(), 2*ttl)
+	defer cancel()
+	_, err := h.Acquire(ctx, testKey)
+	require.Error(t, err)
+	return h
+}
+
 func TestShutdownReleasesWhatAnOutageHasLeft(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
-		h := w.holder("r1", lease.NewSystemClock())
-		l := acquire(t, h, testKey)
-		w.faulty.Partition()
-		require.Error(t, l.Release(t.Context()))
+		h := giveUpLateGrant(t, w)
 		time.Sleep(3*ttl + time.Millisecond)
 		w.faulty.Heal()
 		require.NoError(t, h.Shutdown(t.Context()))

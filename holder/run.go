@@ -61,7 +61,7 @@ type runner struct {
 //
 // To stop Run, cancel ctx. It then returns within 3 s after work does, even if the store is
 // unreachable. If work returns first, Run tries to release the lease until it runs out or ctx ends.
-// A failed release is logged and not returned; the lease expires. [Holder.Shutdown] stops all calls
+// A failed release is logged and not returned; the holder retries it. [Holder.Shutdown] stops all calls
 // to Run and releases their leases.
 func (h *Holder) Run(ctx context.Context, key string, work Work, options ...RunOption) error {
 	r := runner{holder: h}
@@ -186,7 +186,7 @@ func (r runner) release(ctx context.Context, l *Lease) {
 	defer cancel()
 	if err := l.Release(ctx); err != nil {
 		left := l.notReleased(err)
-		r.holder.log.Warn("cannot release the lease; it will expire", "key", l.Key(), "epoch", l.Epoch(), "within", left.Remaining, "error", err)
+		r.holder.log.Warn("cannot release the lease; the key stays taken until a retry succeeds or it expires", "key", l.Key(), "epoch", l.Epoch(), "within", left.Remaining, "error", err)
 	}
 }
 

@@ -119,6 +119,7 @@ func (h *Holder) endIdle(failed map[*Lease]error) (idle []*Lease, timeout time.D
 	h.step(func(c *core.Core) {
 		all := map[*Lease]struct{}{}
 		maps.Copy(all, h.unreleased)
+		clear(h.unreleased)
 		for _, state := range c.Leases() {
 			all[leaseOf(state)] = struct{}{}
 		}

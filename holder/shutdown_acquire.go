@@ -40,7 +40,7 @@ func (h *Holder) releaseLate(ctx context.Context, l *Lease) bool {
 	note(failed)
 	h.releaseEventually(l, failed)
 	if failed != nil {
-		h.log.Warn("cannot release a lease that was granted too late; it will expire", "key", l.Key(), "epoch", l.Epoch(), "error", failed)
+		h.log.Warn("cannot release a lease that was granted too late; the key stays taken until a retry succeeds or it expires", "key", l.Key(), "epoch", l.Epoch(), "error", failed)
 	}
 	return failed == nil
 }

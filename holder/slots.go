@@ -75,7 +75,7 @@ func (h *Holder) acquireSlot(ctx context.Context, key string, mode acquireMode, 
 		outcome := lease.ErrUnavailable
 		grace, cancel := withGrace(ctx, releaseGrace)
 		if err := l.Release(grace); err != nil {
-			h.log.Warn("cannot release a slot that was fenced before use; it will expire", "key", l.Key(), "epoch", l.Epoch(), "error", err)
+			h.log.Warn("cannot release a slot that was fenced before use; the key stays taken until a retry succeeds or it expires", "key", l.Key(), "epoch", l.Epoch(), "error", err)
 			outcome = lease.ErrOutcomeUnknown
 		}
 		cancel()

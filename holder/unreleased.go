@@ -14,11 +14,20 @@ import (
 // releaseRetryDelay is the pause between the attempts. In an outage, each lasts until it times out.
 const releaseRetryDelay = 250 * time.Millisecond
 
+// needsRetry reports whether a release has met an outage or an overload. A cluster that was rolled back may have
+// granted the same epoch again.
+func needsRetry(err error) bool {
+	if err == nil || lease.CodeOf(err) == lease.CodeRolledBack {
+		return false
+	}
+	return retry.Possible(err) || lease.RetryAfter(err) > 0
+}
+
 // releaseEventually keeps releasing l in the background, if err says that the store has not served its release.
 func (h *Holder) releaseEventually(l *Lease, err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if err == nil || !retry.Possible(err) || h.core.Draining() {
+	if !needsRetry(err) || h.core.Draining() {
 		return
 	}
 	if h.unreleased == nil {
@@ -70,7 +79,7 @@ func (h *Holder) releaseAgain(ctx context.Context, batch []*Lease) (served bool)
 	defer h.mu.Unlock()
 	served = true
 	for i, l := range batch {
-		if err := outcomes[i].Err; err != nil && retry.Possible(err) {
+		if needsRetry(outcomes[i].Err) {
 			served = false
 		} else {
 			delete(h.unreleased, l)
