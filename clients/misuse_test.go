@@ -92,6 +92,22 @@ func scenarioReleaseAfterOutage(t *testing.T, l language) {
 	awaitFree(cluster, scenarioKey)
 }
 
+func scenarioLostGrantBeforeOutage(t *testing.T, l language) {
+	cluster := scenarioCluster(t, 1)
+	d, r := l.startRelayed(t, driverConfig{TTLMs: scenarioTTLMs}, cluster)
+	c := cluster.Dial()
+	r.lose(responses, scenarioKey)
+	began := time.Now()
+	d.send(driverRequest{Op: "acquire", Key: scenarioKey})
+	cluster.Eventually("the key is granted", func(context.Context) bool { return remaining(t, c, scenarioKey) > 0 })
+	extend(t, c)
+	require.Equal(t, "OUTCOME_UNKNOWN", d.expect("error").Reason)
+	callTimeout := time.Since(began)
+	<-time.After(max(callTimeout, scenarioTTLMs*time.Millisecond) + 2*time.Second) // by local time, the grant has expired
+	r.heal()
+	awaitFree(cluster, scenarioKey)
+}
+
 func scenarioReturnInOutage(t *testing.T, l language) {
 	d, _ := failRelease(t, l)
 	d.wantExit()

@@ -53,6 +53,7 @@ func TestScenarios(t *testing.T) {
 		{"forgotten release", scenarioForgottenRelease, false},
 		{"return with a lease", scenarioReturnWithLease, false},
 		{"return in an outage", scenarioReturnInOutage, false},
+		{"lost grant before an outage", scenarioLostGrantBeforeOutage, false},
 		{"release after an outage", scenarioReleaseAfterOutage, false},
 		{"maintenance", scenarioMaintenance, false},
 		{"membership", scenarioMembership, false},

@@ -10,6 +10,8 @@ import type { CallOptions, Result } from './types.js';
 /** Overdue releases are retried in rounds. The process can exit in the pause before each. */
 const roundMs = 5000;
 const pauseMs = 250;
+/** Only the acquires from the beginning of an outage can have been granted. */
+const maxUnresolved = 1000;
 
 /** Releaser frees the keys that a holder has given up, whether or not a caller still waits for that. */
 export class Releaser {
@@ -19,6 +21,8 @@ export class Releaser {
   readonly #abandoned = new Map<string, Promise<unknown>>(); // by key
   /** Leases whose release an outage has outlasted. It pauses the cluster clock, so they may not have expired. */
   readonly #overdue = new Set<Grant>();
+  /** For each key, the first abandoned acquire that an outage has outlasted. */
+  readonly #unresolved = new Map<string, (options: CallOptions) => Promise<void>>();
   #retrying = false;
 
   /** `closed` cancels the requests in progress. */
@@ -54,10 +58,15 @@ export class Releaser {
     if (this.closed.aborted) {
       return;
     }
-    const done = this.#retry(Math.max(request.ttlMs, request.atLeastMs ?? 0), async (options) => {
+    const resolve = async (options: CallOptions): Promise<void> => {
       const { key, owner, epoch } = await repeat(options);
       await this.client.release({ key, owner, epoch, ...options });
-    }).catch((error: LeaseError) => {
+    };
+    const done = this.#retry(Math.max(request.ttlMs, request.atLeastMs ?? 0), resolve).catch((error: LeaseError) => {
+      if (isTransient(error) && !this.#unresolved.has(request.key) && this.#unresolved.size < maxUnresolved) {
+        this.#unresolved.set(request.key, resolve);
+        void this.#retryOverdue();
+      }
       if (!(error instanceof HeldError || error instanceof LostError || this.closed.aborted)) {
         this.client.warnings.notReleased(request.key, error);
       }
@@ -101,13 +110,27 @@ export class Releaser {
       return;
     }
     this.#retrying = true;
-    while (this.#overdue.size > 0 && !this.closed.aborted) {
+    while (this.#overdue.size + this.#unresolved.size > 0 && !this.closed.aborted) {
       await new Promise((resolve) => { configureTimer(setTimeout(resolve, pauseMs), { keepAlive: false }); });
       // The rounds of all holders end together. Otherwise one of them would always have a request open.
       const options = { timeoutMs: Math.ceil(roundMs - (performance.now() % roundMs)), signal: this.closed };
-      await Promise.all([...batches(this.#overdue)].map((batch) => this.#resend(batch, options)));
+      const releases = [...batches(this.#overdue)].map((batch) => this.#resend(batch, options));
+      await Promise.all([...releases, this.#resolveAll(options)]);
     }
     this.#retrying = false;
+  }
+
+  async #resolveAll(options: CallOptions): Promise<void> {
+    for (const [key, resolve] of this.#unresolved) {
+      try {
+        await resolve(options);
+      } catch (error) {
+        if (isTransient(error as LeaseError)) {
+          return;
+        }
+      }
+      this.#unresolved.delete(key);
+    }
   }
 
   async #resend(batch: Grant[], options: CallOptions): Promise<void> {

@@ -23,6 +23,7 @@ from ._transport import Request, Response, Transport
 from ._wait import Wait, poll_request
 
 RELEASE_RETRY_DELAY = 0.25  # between calls, each of which retries until its timeout
+MAX_UNRESOLVED = 1000  # only the acquires from the beginning of an outage can have been granted
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
@@ -66,6 +67,7 @@ class Core:
         self._grants: dict[Grant, Claim] = {}  # not released; includes lost leases, which can still block their keys
         self._cleanups: dict[asyncio.Task[None], list[Grant]] = {}  # releases and abandoned acquires
         self._overdue: set[Grant] = set()  # an outage has outlasted their release; an exit does not wait for them
+        self._unresolved: dict[str, asyncio.Task[None]] = {}  # the same for the first abandoned acquire of each key
         self._retrying: asyncio.Task[None] | None = None
         self._changed = asyncio.Event()
 
@@ -130,6 +132,8 @@ class Core:
     def _stop(self, releasable: Callable[[Claim], bool]) -> None:
         self.stopping = True
         self._overdue.clear()
+        for task in self._unresolved.values():
+            task.cancel()
         if self._retrying:
             self._retrying.cancel()
         for claim in self._claims:
@@ -280,5 +284,26 @@ class Core:
         # A new poll displaces one whose connection a proxy or a forked child keeps open.
         retry = poll_request(request, 0.001, began) if options.wait else Request("acquire", request.body)
         async with self._queue(options.key).resolving(now() + timeout) as first:
-            if first:
-                await self._release([Grant(self.runtime, await self._try(retry, now() + timeout), options.timing, 0)])
+            if not first:
+                return
+            try:
+                response = await self._try(retry, now() + timeout)
+            except LeaseError as error:
+                has_capacity = options.key not in self._unresolved and len(self._unresolved) < MAX_UNRESOLVED
+                if is_transient(error) and has_capacity and not self.stopping:
+                    self._unresolved[options.key] = asyncio.create_task(self._resolve_loop(retry, options))
+                raise
+            await self._release([Grant(self.runtime, response, options.timing, 0)])
+
+    async def _resolve_loop(self, retry: Request, options: Options) -> None:
+        """Repeats an abandoned acquire until the cluster responds, and releases its grant."""
+        while True:
+            await asyncio.sleep(RELEASE_RETRY_DELAY)
+            try:
+                response = await self._try(Request("acquire", retry.body), now() + self._timeout)
+                self._release([Grant(self.runtime, response, options.timing, 0)])
+            except LeaseError as error:
+                if is_transient(error):
+                    continue
+            del self._unresolved[options.key]
+            return
