@@ -77,18 +77,18 @@ func (a *application) supervise(run Process) {
 
 // identifyServer must precede the first key of an instance. The exit of the command says nothing about a server
 // that runs elsewhere, as with "docker run". Nor does a closed port: the server may still be saving.
-func (a *application) identifyServer() {
+func (a *application) identifyServer() error {
 	if a.Command == nil {
-		return
+		return nil
 	}
 	_, port, _ := net.SplitHostPort(a.Upstream)
 	exited, err := a.system.findServer(port)
 	if err != nil {
 		a.serverExited.Store(nil)
-		a.Log.Warn("cannot tell when the application exits, so its keys will then have to expire", "reason", err)
-		return
+		return err
 	}
 	a.serverExited.Store(&exited)
+	return nil
 }
 
 func (a *application) refusesConnections() bool {

@@ -22,6 +22,7 @@ import (
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
 	"github.com/leasenode/leasenode/internal/tenantdb"
 	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/proxy/internal/core"
 	"github.com/leasenode/leasenode/proxy/internal/keys"
 )
 
@@ -229,7 +230,10 @@ func (p *proxy) run() error {
 func (p *proxy) serveInstances() {
 	defer context.AfterFunc(p.app.present, func() { p.fail(nil) })()
 	for p.app.awaitHealthy(p.serving) {
-		p.app.identifyServer()
+		if err := p.app.identifyServer(); err != nil {
+			p.Log.Warn("cannot tell when the application exits, so its keys will then have to expire", "reason", err)
+			p.update((*core.Core).LoseSupervision)
+		}
 		in, err := p.newInstance()
 		if err != nil {
 			p.fail(err)

@@ -228,6 +228,15 @@ func TestProxyReleasesNothingForAServerOutsideItsCommand(t *testing.T) {
 	require.Contains(t, p.stderr.String(), "cannot tell when the application exits")
 }
 
+func TestProxyDoesNotAwaitAnExitThatItCannotSee(t *testing.T) {
+	t.Parallel()
+	p := startProxy(t, testcluster.New(t, 1), supervised("--drain-timeout", "1ms", "--grace-period", "0")...)
+	go p.get(p.url + "/t/k/slow")
+	p.awaitSeen("slow k1")
+	p.terminate(t)
+	require.True(t, p.awaitFree("k"))
+}
+
 func TestProxyKillsTheApplication(t *testing.T) {
 	t.Parallel()
 	for name, fault := range map[string]func(*proxied){

@@ -151,6 +151,9 @@ func (c Core) AwaitsExit() bool { return c.config.Supervised && c.phase != Servi
 // the exit is the only sign that the application has finished with a connection.
 func (c Core) CutsLast() bool { return c.config.Supervised && !c.config.Callbacks }
 
+// LoseSupervision records that the exit of the command does not show that of the application.
+func (c *Core) LoseSupervision() { c.config.Supervised = false }
+
 // Cuts says when connections for a key last ended without a complete response, or has [LongAgo].
 type Cuts struct{ Any, WebSocket time.Duration }
 
