@@ -11,6 +11,8 @@ import (
 
 	"golang.org/x/net/http2"
 	"golang.org/x/time/rate"
+
+	"github.com/leasenode/leasenode/internal/base/connlimit"
 )
 
 const (
@@ -24,12 +26,13 @@ const (
 var errAnonymousBacklog = errors.New("too many unfinished requests on an unauthenticated connection")
 
 // anonymousConn limits the cost of a connection until one of its requests is authenticated: it is
-// served at a fixed rate, and is not read while it has a backlog. It delays instead of rejecting,
+// served at a limited rate, and is not read while it has a backlog. It delays instead of rejecting,
 // because the credentials of the first request may still be under verification.
 //
 // It works below the servers, which also spend memory and time on input that reaches no handler.
 type anonymousConn struct {
 	net.Conn
+	shared   *connlimit.Conn // the limits of its address and port
 	admitted atomic.Bool
 	pace     *rate.Limiter
 	limited  context.Context // ends on admit or Close
@@ -44,9 +47,9 @@ type anonymousConn struct {
 	streams map[uint32]int // the request bytes of each open stream
 }
 
-func newAnonymousConn(conn net.Conn) *anonymousConn {
+func newAnonymousConn(conn net.Conn, shared *connlimit.Conn) *anonymousConn {
 	c := &anonymousConn{
-		Conn: conn, pace: rate.NewLimiter(anonymousRate, anonymousBurst), written: make(chan struct{}, 1),
+		Conn: conn, shared: shared, pace: rate.NewLimiter(anonymousRate, anonymousBurst), written: make(chan struct{}, 1),
 		preface: http2.ClientPreface, streams: map[uint32]int{},
 	}
 	c.limited, c.lift = context.WithCancel(context.Background())
@@ -58,6 +61,7 @@ func (c *anonymousConn) admit() {
 	if c != nil && !c.admitted.Load() {
 		c.admitted.Store(true)
 		c.lift()
+		c.shared.Trust()
 	}
 }
 
@@ -85,7 +89,9 @@ func (c *anonymousConn) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b[:size])
 	if n > 0 {
 		c.noteRead(b[:n])
-		c.charge(n)
+		if err := c.charge(n); err != nil {
+			return 0, err
+		}
 	}
 	return n, err
 }
@@ -134,7 +140,9 @@ func (c *anonymousConn) Write(b []byte) (int, error) {
 	c.writing = true
 	c.mu.Unlock()
 	defer c.noteWritten(b)
-	c.charge(len(b))
+	if err := c.charge(len(b)); err != nil {
+		return 0, err
+	}
 	return c.Conn.Write(b)
 }
 
@@ -156,9 +164,10 @@ func (c *anonymousConn) noteWritten(b []byte) {
 	}
 }
 
-// charge waits until the rate allows one read or write.
-func (c *anonymousConn) charge(size int) {
+// charge waits until the limits allow one read or write.
+func (c *anonymousConn) charge(size int) error {
 	_ = c.pace.WaitN(c.limited, min(1+size/anonymousUnit, anonymousBurst)) // fails once the limits are lifted
+	return c.shared.ChargeTransfer(size)
 }
 
 // frameScanner finds the frame headers in one direction of an HTTP/2 connection.

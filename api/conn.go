@@ -11,6 +11,7 @@ import (
 
 	"github.com/leasenode/leasenode/api/internal/admission"
 	"github.com/leasenode/leasenode/api/internal/sendbudget"
+	"github.com/leasenode/leasenode/internal/base/connlimit"
 )
 
 // clientConn is a connection of a client to the API port.
@@ -57,9 +58,8 @@ type connInfo struct {
 func (c connCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	var conn net.Conn
 	var info credentials.AuthInfo
-	limited := &handshakeConn{Conn: raw}
-	err := c.handshake(context.Background(), limited, func() (err error) {
-		conn, info, err = c.TransportCredentials.ServerHandshake(limited)
+	err := c.handshake(raw, func() (err error) {
+		conn, info, err = c.TransportCredentials.ServerHandshake(raw)
 		return err
 	})
 	if err != nil {
@@ -67,8 +67,10 @@ func (c connCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.Au
 	}
 	var anonymous *anonymousConn
 	if c.hasPolicy {
-		anonymous = newAnonymousConn(conn)
+		anonymous = newAnonymousConn(conn, connlimit.Of(raw))
 		conn = anonymous
+	} else {
+		connlimit.Of(raw).Trust() // the handshake has required a certificate
 	}
 	identity, responses := identityIn(info), c.responses.Wrap(conn)
 	name := clientName(identity, raw.RemoteAddr())
@@ -76,6 +78,17 @@ func (c connCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.Au
 	client.owner = &connOwner{raw: raw, budget: client.Conn}
 	client.owner.identify(name)
 	return client, connInfo{info, client}, nil
+}
+
+// handshake calls run, which performs the TLS handshake of raw, within the limits of the port.
+func (c connCredentials) handshake(raw net.Conn, run func() error) error {
+	err := connlimit.Of(raw).Handshake(run)
+	if err != nil {
+		c.mismatches.Do(func() {
+			c.logger.Warn("client TLS handshake failed", "client", raw.RemoteAddr().String(), "error", err)
+		})
+	}
+	return err
 }
 
 // warnOfTLSMismatch logs a warning if only one side of conn uses TLS, given the client's first byte.

@@ -6,15 +6,9 @@ import (
 	"sync/atomic"
 
 	"github.com/leasenode/leasenode/api/internal/sendbudget"
+	"github.com/leasenode/leasenode/internal/base/connlimit"
 	"github.com/leasenode/leasenode/internal/base/flow"
 )
-
-// LimitedConn is a connection from a listener that limits the connections of each identity.
-type LimitedConn interface {
-	// Admit counts the connection against identity until it is closed, or reports false if the
-	// identity has too many. It is called at most once.
-	Admit(identity string) bool
-}
 
 // connOwner attributes a connection to the first identity that authenticates on it. With a token, or
 // over HTTP, that is known only at the first call.
@@ -33,7 +27,7 @@ func (o *connOwner) identify(name string) {
 	}
 	o.once.Do(func() {
 		o.budget.SetClient(name)
-		if limited, ok := o.raw.(LimitedConn); ok && !limited.Admit(name) {
+		if admitted := connlimit.Of(o.raw).Admit(name); !admitted {
 			_ = o.raw.Close()
 		}
 	})

@@ -4,10 +4,12 @@ import (
 	"context"
 	"net"
 	"net/netip"
+	"time"
 
 	"google.golang.org/grpc"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 
+	"github.com/leasenode/leasenode/internal/base/connlimit"
 	"github.com/leasenode/leasenode/internal/base/flow"
 	"github.com/leasenode/leasenode/internal/rpc/callstream"
 	"github.com/leasenode/leasenode/lease"
@@ -23,8 +25,10 @@ func (n Config) authenticate(ctx context.Context) (context.Context, error) {
 	if conn == nil { // the peer port authenticates connections
 		return flow.With(ctx, callstream.ReceivedFlow(ctx)), nil
 	}
+	began := time.Now()
 	name, err := n.flowOf(ctx, conn)
 	if err != nil {
+		connlimit.Of(conn.owner.raw).ChargeRequest(time.Since(began))
 		return context.WithValue(ctx, denialKey{}, err), err
 	}
 	return flow.With(ctx, name), nil

@@ -23,6 +23,7 @@ import (
 	"github.com/leasenode/leasenode/api/internal/admission"
 	"github.com/leasenode/leasenode/api/internal/sendbudget"
 	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/base/connlimit"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 )
 
@@ -75,26 +76,26 @@ const sendBufferBytes = 128 << 10
 
 // open returns raw as a connection for the HTTP server that counts against the node's budgets. It
 // runs the TLS handshake unless config is nil.
-func (g *Gateway) open(ctx context.Context, raw *peekedConn, config *tls.Config) net.Conn {
+func (g *Gateway) open(raw *peekedConn, config *tls.Config) net.Conn {
 	if buffered, ok := raw.Conn.(interface{ SetWriteBuffer(bytes int) error }); ok {
 		_ = buffered.SetWriteBuffer(sendBufferBytes) // a closed connection fails again on use
 	}
-	limited := &handshakeConn{Conn: raw}
-	responses := g.clients.responses.Wrap(limited)
+	responses := g.clients.responses.Wrap(raw)
 	budget := g.clients.budget.Wrap(responses, clientName("", raw.RemoteAddr()))
 	conn := &gatewayConn{Conn: budget, responses: responses, owner: &connOwner{raw: raw, budget: budget}}
 	if config == nil {
 		return conn
 	}
 	secured := tls.Server(budget, config)
-	if err := g.clients.handshake(ctx, limited, secured.Handshake); err != nil {
+	if err := g.clients.handshake(raw, secured.Handshake); err != nil {
+		raw.first = nil // or the HTTP server would compute a handshake that the limits have rejected
 		if _, plaintext := errors.AsType[tls.RecordHeaderError](err); !plaintext {
 			// A reset could hide the alert, which tells a client that its request was not applied.
 			_, _ = io.CopyN(io.Discard, raw, maxAnonymousBytes) // until the deadline of the handshake
 		}
 		return secured // the HTTP server gets the same error, and tells a plaintext client to use HTTPS
 	}
-	conn.anonymous, conn.tls = newAnonymousConn(secured), new(secured.ConnectionState())
+	conn.anonymous, conn.tls = newAnonymousConn(secured, connlimit.Of(raw)), new(secured.ConnectionState())
 	conn.Conn = conn.anonymous
 	return conn
 }

@@ -6,7 +6,9 @@ import (
 	"net"
 	"net/http"
 	"strings"
+	"time"
 
+	"github.com/leasenode/leasenode/internal/base/connlimit"
 	"github.com/leasenode/leasenode/internal/server/access"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -17,39 +19,45 @@ type HTTPGuard struct{ authorizer *authorizer }
 // NewHTTPGuard returns the guard of n.
 func NewHTTPGuard(n Config) HTTPGuard { return HTTPGuard{newAuthorizer(n)} }
 
-// Secure returns a TLS listener for server, which must serve only HTTP/1. Its connections are
+// Secure returns a TLS listener for server, which must have its handler and serve only HTTP/1. Its connections are
 // rate-limited until [HTTPGuard.Restrict] allows one of their requests.
 func (HTTPGuard) Secure(server *http.Server, ln net.Listener, config *tls.Config) net.Listener {
+	server.ConnState = connlimit.TrackHandshake
 	server.ConnContext = func(ctx context.Context, conn net.Conn) context.Context {
-		return context.WithValue(ctx, anonymousConnKey{}, conn.(*tls.Conn).NetConn())
+		return context.WithValue(ctx, guardedConnKey{}, connlimit.Of(conn))
 	}
-	return tls.NewListener(anonymousListener{ln}, config)
+	next := server.Handler
+	server.DisableGeneralOptionsHandler = true // it would bypass the charge
+	server.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if err := guardedConn(r).ChargeTransfer(0); err != nil { // one read can hold a hundred requests
+			http.Error(w, err.Error(), http.StatusServiceUnavailable)
+			return
+		}
+		next.ServeHTTP(w, r)
+	})
+	return tls.NewListener(ln, config)
 }
 
-type (
-	anonymousConnKey  struct{}
-	anonymousListener struct{ net.Listener }
-)
+type guardedConnKey struct{}
 
-func (l anonymousListener) Accept() (net.Conn, error) {
-	conn, err := l.Listener.Accept()
-	if err != nil {
-		return nil, err
-	}
-	limited := newAnonymousConn(conn)
-	limited.serial = true // it is below TLS
-	return limited, nil
+// guardedConn returns nil without TLS.
+func guardedConn(r *http.Request) *connlimit.Conn {
+	conn, _ := r.Context().Value(guardedConnKey{}).(*connlimit.Conn)
+	return conn
 }
 
 // Restrict serves next only to clients whose certificate or token has the permission. Without a
 // policy it allows any client with a certificate, or every client if TLS is off.
 func (g HTTPGuard) Restrict(permission access.Permission, next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		began := time.Now()
 		err := g.check(r, permission)
+		if err != nil {
+			guardedConn(r).ChargeRequest(time.Since(began))
+		}
 		switch lease.CodeOf(err) {
 		case "":
-			conn, _ := r.Context().Value(anonymousConnKey{}).(*anonymousConn)
-			conn.admit()
+			guardedConn(r).Trust()
 			next.ServeHTTP(w, r)
 		case lease.CodeUnauthenticated:
 			w.Header().Set("WWW-Authenticate", "Bearer")

@@ -83,7 +83,7 @@ func (p *Port) route(raw net.Conn) {
 	peeked := &peekedConn{raw, first.Bytes()}
 	conn, server := net.Conn(peeked), p.grpc
 	if isHTTP {
-		conn, server = p.gateway.open(p.ctx, peeked, p.httpTLS), p.http
+		conn, server = p.gateway.open(peeked, p.httpTLS), p.http
 	}
 	_ = raw.SetDeadline(time.Time{}) // each server sets its own
 	if !p.deliver(server, accepted{conn: conn}) {
@@ -154,11 +154,8 @@ func (c *peekedConn) Read(b []byte) (int, error) {
 	return n, nil
 }
 
-// Admit implements [LimitedConn] by delegating to the wrapped connection.
-func (c *peekedConn) Admit(identity string) bool {
-	limited, ok := c.Conn.(LimitedConn)
-	return !ok || limited.Admit(identity)
-}
+// NetConn returns the wrapped connection, for connlimit.Of.
+func (c *peekedConn) NetConn() net.Conn { return c.Conn }
 
 // portListener yields the connections of one server.
 type portListener struct {

@@ -8,8 +8,8 @@ import (
 	"net"
 
 	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/base/connlimit"
 	"github.com/leasenode/leasenode/internal/consensus/peer"
-	"github.com/leasenode/leasenode/node/internal/connlimit"
 )
 
 type listeners struct{ peer, api, metrics net.Listener }
@@ -19,7 +19,7 @@ type listeners struct{ peer, api, metrics net.Listener }
 func (n *Node) listen(context.Context) error {
 	limiter, err := connlimit.New(connlimit.Config{
 		Descriptors: n.deps.Descriptors, PerClient: int(cmp.Or(n.cfg.ClientConnections, DefaultClientConnections)),
-		Logger: n.deps.Logger, Registry: n.deps.Registry,
+		ClientTLS: n.cfg.TLS.Set(), PeerTLS: n.cfg.PeerTLS.Set(), Logger: n.deps.Logger, Registry: n.deps.Registry,
 	})
 	if err != nil {
 		return fmt.Errorf("register connection metrics: %w", err)

@@ -44,8 +44,6 @@ type FlowLimiters struct {
 	// listings are for paged calls, which may wait for the client to read. In a shared limiter they
 	// would block the flow's other calls.
 	listings *limiter
-	// handshakes are for new connections, whose client is known by its address only.
-	handshakes *limiter
 	// reads are for [FlowLimiters.PacedRead].
 	reads   *limiter
 	gosched func() // runtime.Gosched, which takes no time on a test's clock
@@ -59,15 +57,14 @@ func NewFlowLimiters(throttled *prometheus.GaugeVec) *FlowLimiters {
 	}
 	processors := max(1, runtime.GOMAXPROCS(0)/2)
 	return &FlowLimiters{
-		calls:      limit("calls", clientCalls, busyRetryAfter),
-		renewals:   limit("renewals", clientCalls, 0),
-		sessions:   limit("sessions", clientCalls, 0),
-		polls:      limit("polls", clientCalls, busyRetryAfter),
-		pages:      limit("pages", processors, busyRetryAfter),
-		listings:   limit("listings", clientListings, busyRetryAfter),
-		handshakes: limit("handshakes", processors, busyRetryAfter),
-		reads:      limit("reads", processors, busyRetryAfter),
-		gosched:    runtime.Gosched,
+		calls:    limit("calls", clientCalls, busyRetryAfter),
+		renewals: limit("renewals", clientCalls, 0),
+		sessions: limit("sessions", clientCalls, 0),
+		polls:    limit("polls", clientCalls, busyRetryAfter),
+		pages:    limit("pages", processors, busyRetryAfter),
+		listings: limit("listings", clientListings, busyRetryAfter),
+		reads:    limit("reads", processors, busyRetryAfter),
+		gosched:  runtime.Gosched,
 	}
 }
 
@@ -131,11 +128,6 @@ func (c *FlowLimiters) kindOf(method string, req any) *limiter {
 		}
 	}
 	return c.calls
-}
-
-// AcquireHandshake waits for a slot to compute a step of a TLS handshake.
-func (c *FlowLimiters) AcquireHandshake(ctx context.Context, address string) (done func(), err error) {
-	return c.handshakes.acquire(ctx, address, 1)
 }
 
 // BatchSize returns the number of requests in a batch, or 0 if req is not a batch or is too large.

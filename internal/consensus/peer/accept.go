@@ -4,6 +4,8 @@ import (
 	"errors"
 	"net"
 	"time"
+
+	"github.com/leasenode/leasenode/internal/base/connlimit"
 )
 
 func (p *Port) acceptLoop() {
@@ -67,6 +69,7 @@ func (p *Port) respond(conn net.Conn) (Handshake, error) {
 		// It may be a client of the same CA, which must not learn the membership.
 		return handshake, errors.Join(rejected, writeHandshake(conn, Handshake{ID: p.cfg.Identity.ID, Rejection: rejected.Reason}))
 	}
+	connlimit.Of(conn).Trust()
 	err = p.verifyCaller(handshake)
 	response := p.responseTo(handshake)
 	if rejected, ok := errors.AsType[*RejectedError](err); ok {

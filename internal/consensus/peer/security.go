@@ -13,6 +13,7 @@ import (
 	"strings"
 	"syscall"
 
+	"github.com/leasenode/leasenode/internal/base/connlimit"
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
 )
 
@@ -112,7 +113,8 @@ func (p *Port) secure(conn net.Conn) (net.Conn, error) {
 		return conn, p.rejectMode(conn, needsNoTLS)
 	case encrypted:
 		secured := tls.Server(conn, security.Source.Server(nil))
-		if err := secured.HandshakeContext(p.ctx); err != nil {
+		handshake := func() error { return secured.HandshakeContext(p.ctx) }
+		if err := connlimit.Of(conn).Handshake(handshake); err != nil {
 			return conn, fmt.Errorf("TLS handshake: %w", err)
 		}
 		return secured, nil
@@ -153,6 +155,9 @@ type peekedConn struct {
 	net.Conn
 	peeked []byte
 }
+
+// NetConn returns the wrapped connection, for [connlimit.Of].
+func (c *peekedConn) NetConn() net.Conn { return c.Conn }
 
 func (c *peekedConn) Read(b []byte) (int, error) {
 	if len(c.peeked) > 0 {

@@ -48,10 +48,9 @@ func TestConnectionsAreLimitedPerAddress(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		const perAddress = 2
 		p := pipeListener{conns: make(chan net.Conn)}
-		rejected := rejectedConnections().WithLabelValues("api")
 		accepted := make(chan net.Conn, 10)
 		go func() {
-			limit := newListener(p, newPool(limits{total: 100, perAddress: perAddress}), rejected, hclog.NewNullLogger())
+			limit := newPool(limits{total: 100, perAddress: perAddress}, hclog.NewNullLogger()).Limit(p)
 			for {
 				conn, err := limit.Accept()
 				if err != nil {
@@ -145,8 +144,8 @@ func TestConnectionsLeaveDescriptorsForStorage(t *testing.T) {
 
 func TestConnectionsAreLimitedPerIdentity(t *testing.T) {
 	p := pipeListener{conns: make(chan net.Conn, 1)}
-	pool := newPool(limits{total: 12, perAddress: 8})
-	limit := newListener(p, pool, rejectedConnections().WithLabelValues("api"), hclog.NewNullLogger())
+	pool := newPool(limits{total: 12, perAddress: 8}, hclog.NewNullLogger())
+	limit := pool.Limit(p)
 	var open []net.Conn
 	for _, c := range []struct {
 		identity, host string
@@ -157,7 +156,7 @@ func TestConnectionsAreLimitedPerIdentity(t *testing.T) {
 			p.connect(c.host)
 			accepted, err := limit.Accept()
 			require.NoError(t, err)
-			if conn := (&notifyingConn{accepted, func() {}}); conn.Admit(c.identity) {
+			if conn := (&notifyingConn{accepted, func() {}}); Of(conn).Admit(c.identity) {
 				open = append(open, conn)
 			} else {
 				_ = conn.Close()

@@ -1,0 +1,258 @@
+package connlimit
+
+import (
+	"container/list"
+	"context"
+	"sync"
+	"time"
+
+	"github.com/hashicorp/golang-lru/v2/simplelru"
+)
+
+const (
+	// burst is the CPU time that an idle budget saves up: enough for a few hundred handshakes.
+	burst = 500 * time.Millisecond
+	// refillInterval is how often an exhausted budget serves its queues.
+	refillInterval = 5 * time.Millisecond
+	// maxAddresses limits the addresses that are remembered. The total limits a caller that has more.
+	maxAddresses = 16384
+)
+
+// stage is the progress of an untrusted connection, which decides its place in the queues.
+type stage int
+
+const (
+	// arriving connections have not been served yet.
+	arriving stage = iota
+	// starting connections go first. Otherwise a valid caller would queue for every step up to its first request.
+	starting
+	// anonymous connections have had their chance to authenticate.
+	anonymous
+)
+
+// bucket is a token bucket of CPU time. It can be overdrawn, because some costs are known only afterwards.
+type bucket struct {
+	cores             float64
+	capacity, balance time.Duration
+	updated           time.Time
+}
+
+func newBucket(cores float64, capacity time.Duration) bucket {
+	return bucket{cores: cores, capacity: capacity, balance: capacity, updated: time.Now()}
+}
+
+func (b *bucket) balanceAt(now time.Time) time.Duration {
+	earned := now.Sub(b.updated).Seconds() * b.cores
+	return time.Duration(min(b.balance.Seconds()+earned, b.capacity.Seconds()) * float64(time.Second))
+}
+
+func (b *bucket) take(now time.Time, cost time.Duration) {
+	b.balance = b.balanceAt(now) - cost
+	b.updated = now
+}
+
+// work is something that a connection has to pay for.
+type work struct {
+	address string
+	stage   stage
+	cost    time.Duration
+	// needsSlot is set for a step of a handshake. The caller chooses its algorithms, and so its cost.
+	needsSlot bool
+}
+
+type waiter struct {
+	work
+	granted chan struct{}
+}
+
+// account is the part of a budget for one address.
+type account struct {
+	bucket
+	urgent, normal queue // the first is for starting connections
+}
+
+// queue holds waiters of one account.
+type queue struct {
+	account          *account
+	arrivals, others list.List     // of *waiter, oldest first
+	place            *list.Element // Invariant: it is in a ring of the budget if and only if it has waiters.
+	turn             int
+}
+
+func (q *queue) listFor(s stage) *list.List {
+	if s == arriving {
+		return &q.arrivals
+	}
+	return &q.others
+}
+
+// advance returns the waiter whose turn it is. The newest arrival has turns of its own, because the
+// callers in a long queue time out before they reach its front. q must not be empty.
+func (q *queue) advance() *list.Element {
+	candidates := [...]*list.Element{q.arrivals.Front(), q.arrivals.Back(), q.others.Front()}
+	for {
+		q.turn = (q.turn + 1) % len(candidates)
+		if next := candidates[q.turn]; next != nil {
+			return next
+		}
+	}
+}
+
+// budget shares CPU time between addresses, which take turns. It is safe for concurrent use. Its
+// timer runs only while something waits, so it needs no Close.
+type budget struct {
+	mu             sync.Mutex
+	total          bucket
+	accounts       *simplelru.LRU[string, *account] // they outlive connections, so reconnecting gains nothing
+	urgent, normal list.List                        // rings of *queue
+	freeSlots      int
+	waiting        int
+	refill         *time.Timer // nil unless it is pending
+}
+
+func newBudget(cores float64, slots int) *budget {
+	b := &budget{total: newBucket(cores, burst), freeSlots: slots}
+	b.accounts, _ = simplelru.NewLRU[string, *account](maxAddresses, nil) // fails only for a size below 1
+	return b
+}
+
+// spend waits for the turn of w, and reports false if ctx ends first. Work that need not wait always succeeds.
+func (b *budget) spend(ctx context.Context, w work) bool {
+	granted := make(chan struct{})
+	b.mu.Lock()
+	q, entry := b.enqueueLocked(&waiter{w, granted})
+	b.dispatchLocked()
+	b.mu.Unlock()
+	select {
+	case <-granted:
+		return true
+	case <-ctx.Done():
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	select {
+	case <-granted:
+		return true
+	default:
+		b.removeLocked(q, entry)
+		return false
+	}
+}
+
+// releaseSlot ends work that needed a slot, and charges what it has cost in addition.
+func (b *budget) releaseSlot(address string, cost time.Duration) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.freeSlots++
+	b.takeLocked(b.accountLocked(address), cost)
+	b.dispatchLocked()
+}
+
+func (b *budget) refund(address string, cost time.Duration) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.takeLocked(b.accountLocked(address), -cost)
+	b.dispatchLocked()
+}
+
+// queued returns the number of waiters. b may be nil.
+func (b *budget) queued() int {
+	if b == nil {
+		return 0
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.waiting
+}
+
+func (b *budget) accountLocked(address string) *account {
+	a, ok := b.accounts.Get(address)
+	if !ok {
+		a = &account{bucket: newBucket(shareOf(b.total.cores), shareOf(burst))}
+		a.urgent.account, a.normal.account = a, a
+		b.accounts.Add(address, a)
+	}
+	return a
+}
+
+func (b *budget) takeLocked(a *account, cost time.Duration) {
+	now := time.Now()
+	a.take(now, cost)
+	b.total.take(now, cost)
+}
+
+func (b *budget) ringFor(s stage) *list.List {
+	if s == starting {
+		return &b.urgent
+	}
+	return &b.normal
+}
+
+func (b *budget) enqueueLocked(w *waiter) (*queue, *list.Element) {
+	a := b.accountLocked(w.address)
+	q := &a.normal
+	if w.stage == starting {
+		q = &a.urgent
+	}
+	if q.place == nil {
+		q.place = b.ringFor(w.stage).PushBack(q)
+	}
+	b.waiting++
+	return q, q.listFor(w.stage).PushBack(w)
+}
+
+func (b *budget) removeLocked(q *queue, entry *list.Element) *waiter {
+	w := entry.Value.(*waiter)
+	q.listFor(w.stage).Remove(entry)
+	b.waiting--
+	if q.arrivals.Len()+q.others.Len() == 0 {
+		b.ringFor(w.stage).Remove(q.place)
+		q.place = nil
+	}
+	return w
+}
+
+// dispatchLocked grants all work that the budget allows.
+func (b *budget) dispatchLocked() {
+	for b.waiting > 0 && b.freeSlots > 0 {
+		q := b.advanceLocked(time.Now())
+		if q == nil {
+			b.scheduleRefillLocked()
+			return
+		}
+		w := b.removeLocked(q, q.advance())
+		b.takeLocked(q.account, w.cost)
+		if w.needsSlot {
+			b.freeSlots--
+		}
+		close(w.granted)
+	}
+}
+
+// advanceLocked returns the queue whose turn it is, or nil if none can pay.
+func (b *budget) advanceLocked(now time.Time) *queue {
+	if b.total.balanceAt(now) <= 0 {
+		return nil
+	}
+	for _, ring := range []*list.List{&b.urgent, &b.normal} {
+		for place := ring.Front(); place != nil; place = place.Next() {
+			if q := place.Value.(*queue); q.account.balanceAt(now) > 0 {
+				ring.MoveToBack(place)
+				return q
+			}
+		}
+	}
+	return nil
+}
+
+func (b *budget) scheduleRefillLocked() {
+	if b.refill != nil {
+		return
+	}
+	b.refill = time.AfterFunc(refillInterval, func() {
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		b.refill = nil
+		b.dispatchLocked()
+	})
+}

@@ -1,0 +1,188 @@
+package connlimit
+
+import (
+	"container/list"
+	"context"
+	"crypto/tls"
+	"errors"
+	"net"
+	"net/http"
+	"sync/atomic"
+	"time"
+)
+
+// Conn is a connection in a [Pool]. It is safe for concurrent use. A nil Conn has no limits, and
+// supports all methods but those of the socket.
+type Conn struct {
+	net.Conn
+	pool    *Pool
+	meter   meter // without a budget if the pool has none
+	trusted atomic.Bool
+
+	open, untrusted       context.Context // both end with the connection or its listener
+	endOpen, endUntrusted context.CancelFunc
+
+	// The mutex of the pool guards these.
+	source   *source
+	state    state
+	place    *list.Element // in source.evictable
+	identity string        // "" while none is counted
+}
+
+// Of returns the Conn that conn is or wraps, or nil. A wrapper needs a NetConn method, like [tls.Conn].
+func Of(conn net.Conn) *Conn {
+	switch c := conn.(type) {
+	case *Conn:
+		return c
+	case interface{ NetConn() net.Conn }:
+		return Of(c.NetConn())
+	default:
+		return nil
+	}
+}
+
+// Trust records that the caller is valid, which ends the charges and protects c from eviction. It is idempotent.
+func (c *Conn) Trust() {
+	if c == nil || c.trusted.Load() {
+		return
+	}
+	c.trusted.Store(true)
+	c.endUntrusted()
+	c.meter.endHandshake()
+	c.meter.refund()
+	c.pool.known.Add(c.meter.address, struct{}{})
+	c.protect()
+}
+
+func (c *Conn) protect() {
+	if ok := c.pool.protect(c); !ok {
+		_ = c.Close()
+	}
+}
+
+// Admit counts c against identity until it is closed, or reports false if the identity has too many
+// connections. Call it at most once.
+func (c *Conn) Admit(identity string) bool {
+	if c == nil {
+		return true
+	}
+	ok := c.pool.admitIdentity(c, identity)
+	if !ok {
+		c.pool.reportRejection("per-identity limit reached", "identity", identity, "address", c.meter.address,
+			"limit", shareOf(c.pool.perAddress), "total_limit", shareOf(c.pool.total))
+	}
+	return ok
+}
+
+func (c *Conn) hasBudget() bool { return c != nil && c.meter.budget != nil }
+
+func (c *Conn) isMetered() bool { return c.hasBudget() && !c.trusted.Load() }
+
+// Handshake calls run, which performs the TLS handshake of c, and charges the time that it computes.
+// It may fail without calling run, and then closes c.
+func (c *Conn) Handshake(run func() error) error {
+	if !c.isMetered() {
+		return run()
+	}
+	c.meter.handshaking.Store(true)
+	defer c.meter.endHandshake()
+	if err := c.spend(work{needsSlot: true}); err != nil { // the ClientHello may have been read already
+		return err
+	}
+	return run()
+}
+
+// TrackHandshake is [Conn.Handshake] for an [http.Server] that terminates TLS. Use it as its ConnState.
+func TrackHandshake(conn net.Conn, state http.ConnState) {
+	_, secured := conn.(*tls.Conn)
+	switch c := Of(conn); {
+	case !secured || !c.isMetered():
+	case state == http.StateNew:
+		c.meter.handshaking.Store(true)
+	default:
+		c.meter.endHandshake()
+	}
+}
+
+// ChargeTransfer waits until an untrusted connection may process that many bytes. Read charges its own;
+// servers call this for what they write, and for each frame. If it fails, c is closed.
+func (c *Conn) ChargeTransfer(bytes int) error {
+	if !c.isMetered() {
+		return nil
+	}
+	return c.spend(work{cost: transferCost(bytes)})
+}
+
+// ChargeRequest delays an unauthenticated request, which takes cost more than the cheapest one. It also
+// applies to a trusted connection, which a load balancer may share between callers. It has no context,
+// because the caller could then cancel a request instead of paying.
+func (c *Conn) ChargeRequest(cost time.Duration) {
+	if c.hasBudget() {
+		c.meter.spend(c.open, work{cost: stepCost + min(cost, maxMeasuredCost)})
+	}
+}
+
+func (c *Conn) spend(w work) error {
+	granted := c.meter.spend(c.untrusted, w)
+	if granted || c.trusted.Load() {
+		return nil
+	}
+	_ = c.Close()
+	return errOverBudget
+}
+
+// Read implements [net.Conn].
+func (c *Conn) Read(b []byte) (int, error) {
+	if !c.isMetered() {
+		return c.Conn.Read(b)
+	}
+	c.meter.releaseSlot()
+	n, err := c.Conn.Read(b)
+	if n == 0 {
+		return 0, err
+	}
+	if err := c.spend(work{cost: transferCost(n), needsSlot: c.meter.handshaking.Load()}); err != nil {
+		return 0, err
+	}
+	return n, err
+}
+
+// Write implements [net.Conn]. It never waits for the budget, because closing a TLS connection writes.
+func (c *Conn) Write(b []byte) (int, error) {
+	c.meter.releaseSlot()
+	return c.Conn.Write(b)
+}
+
+// Close implements [net.Conn]. A handshake that is computing keeps its slot until it notices.
+func (c *Conn) Close() error {
+	c.endOpen()
+	c.pool.remove(c)
+	return c.Conn.Close()
+}
+
+// SetWriteBuffer is [net.TCPConn.SetWriteBuffer].
+func (c *Conn) SetWriteBuffer(bytes int) error { return setWriteBuffer(c.Conn, bytes) }
+
+func setWriteBuffer(conn net.Conn, bytes int) error {
+	if tcp, ok := conn.(interface{ SetWriteBuffer(bytes int) error }); ok {
+		return tcp.SetWriteBuffer(bytes)
+	}
+	return errors.ErrUnsupported
+}
+
+// OnClose returns a connection that calls closed before it closes conn, and keeps its limits.
+func OnClose(conn net.Conn, closed func()) net.Conn { return &notifyingConn{conn, closed} }
+
+type notifyingConn struct {
+	net.Conn
+	closed func()
+}
+
+func (c *notifyingConn) NetConn() net.Conn { return c.Conn }
+
+func (c *notifyingConn) SetWriteBuffer(bytes int) error { return setWriteBuffer(c.Conn, bytes) }
+
+func (c *notifyingConn) Close() error {
+	c.closed()
+	return c.Conn.Close()
+}

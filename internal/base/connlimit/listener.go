@@ -1,0 +1,86 @@
+package connlimit
+
+import (
+	"context"
+	"net"
+	"net/netip"
+	"time"
+)
+
+// rejectionTime is how long a rejected or evicted connection stays open, so that a client that reconnects
+// in a tight loop cannot saturate a CPU.
+const rejectionTime = 3 * time.Second
+
+// listener rejects the connections that its pool does not admit.
+type listener struct {
+	net.Listener
+	pool *Pool
+	open context.Context
+	stop context.CancelFunc
+}
+
+// Limit returns a listener that accepts from ln within the limits of p. Closing it ends all waits for the budget.
+func (p *Pool) Limit(ln net.Listener) net.Listener {
+	l := &listener{Listener: ln, pool: p}
+	l.open, l.stop = context.WithCancel(context.Background())
+	return l
+}
+
+// Close implements [net.Listener].
+func (l *listener) Close() error {
+	l.stop()
+	return l.Listener.Close()
+}
+
+// Accept implements [net.Listener].
+func (l *listener) Accept() (net.Conn, error) {
+	for {
+		conn, err := l.Listener.Accept()
+		if err != nil {
+			return nil, err
+		}
+		host, _, err := net.SplitHostPort(conn.RemoteAddr().String())
+		if err != nil { // not an IP connection, as in the simulation
+			return conn, nil
+		}
+		c := l.newConn(conn, networkOf(host))
+		excess := l.pool.add(c, host)
+		if excess != nil {
+			l.reject(excess)
+		}
+		if excess != c {
+			return c, nil
+		}
+	}
+}
+
+func (l *listener) newConn(conn net.Conn, address string) *Conn {
+	c := &Conn{Conn: conn, pool: l.pool, meter: meter{budget: l.pool.budgetFor(address), address: address}}
+	c.open, c.endOpen = context.WithCancel(l.open)
+	c.untrusted, c.endUntrusted = context.WithCancel(c.open)
+	return c
+}
+
+func (l *listener) reject(c *Conn) {
+	p := l.pool
+	p.reportRejection("per-address or total limit reached", "address", c.meter.address,
+		"limit", p.perAddress, "total_limit", p.total, "listen_addr", l.Addr().String())
+	if p.stateOf(c) == closed {
+		_ = c.Close()
+		return
+	}
+	time.AfterFunc(rejectionTime, func() {
+		if p.stateOf(c) == lingering {
+			_ = c.Close()
+		}
+	})
+}
+
+// networkOf returns the address that pays for host. An IPv6 client has a whole network of addresses.
+func networkOf(host string) string {
+	ip, err := netip.ParseAddr(host)
+	if err != nil || ip.Unmap().Is4() {
+		return host
+	}
+	return netip.PrefixFrom(ip, 64).Masked().String()
+}

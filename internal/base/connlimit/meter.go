@@ -1,0 +1,116 @@
+package connlimit
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+const (
+	// connectionCost estimates the CPU time to set up and close a connection, without its handshake.
+	connectionCost = 300 * time.Microsecond
+	// stepCost estimates the CPU time for a read, a write or a denial, and for each stepBytes of it.
+	stepCost, stepBytes = 50 * time.Microsecond, 2 << 10
+	// maxMeasuredCost limits a measured time, which includes any pause of the process. It is about what
+	// crypto/x509 spends on the worst certificate chain.
+	maxMeasuredCost = 250 * time.Millisecond
+	// A connection is starting for this many steps and this long. A gRPC client needs about 20 steps and two round trips.
+	startingSteps, startingTime = 40, 3 * time.Second
+	// maxWait is the timeout of a node's handshakes. A wait does not see the deadlines of its connection.
+	maxWait = 10 * time.Second
+)
+
+var errOverBudget = errors.New("too much unauthenticated traffic")
+
+// meter charges the work of one connection to a budget. It is safe for concurrent use.
+type meter struct {
+	budget  *budget
+	address string
+
+	handshaking atomic.Bool
+	slotTaken   atomic.Pointer[time.Time] // nil while it has no slot
+
+	mu      sync.Mutex
+	steps   int
+	started time.Time
+	spent   time.Duration
+}
+
+// spend is [budget.spend] for the connection.
+func (m *meter) spend(ctx context.Context, w work) bool {
+	m.releaseSlot()
+	w.address, w.stage = m.address, m.stage()
+	if w.stage == arriving {
+		w.cost += connectionCost
+	}
+	ctx, cancel := context.WithTimeout(ctx, maxWait)
+	defer cancel()
+	granted := m.budget.spend(ctx, w)
+	if !granted {
+		return false
+	}
+	m.record(w.cost)
+	if w.needsSlot {
+		m.slotTaken.Store(new(time.Now()))
+		if !m.handshaking.Load() { // it has ended during the wait
+			m.releaseSlot()
+		}
+	}
+	return true
+}
+
+func (m *meter) stage() stage {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	switch {
+	case m.steps == 0:
+		return arriving
+	case m.steps < startingSteps && time.Since(m.started) < startingTime:
+		return starting
+	default:
+		return anonymous
+	}
+}
+
+func (m *meter) record(cost time.Duration) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.steps == 0 {
+		m.started = time.Now()
+	}
+	m.steps++
+	m.spent += cost
+}
+
+// releaseSlot must precede any wait for the client, which could otherwise block all handshakes.
+func (m *meter) releaseSlot() {
+	taken := m.slotTaken.Swap(nil)
+	if taken == nil {
+		return
+	}
+	cost := min(time.Since(*taken), maxMeasuredCost)
+	m.mu.Lock()
+	m.spent += cost
+	m.mu.Unlock()
+	m.budget.releaseSlot(m.address, cost)
+}
+
+func (m *meter) endHandshake() {
+	m.handshaking.Store(false)
+	m.releaseSlot()
+}
+
+// refund returns all that the connection has spent, so that valid callers do not use up the budget.
+func (m *meter) refund() {
+	m.mu.Lock()
+	spent := m.spent
+	m.spent = 0
+	m.mu.Unlock()
+	if spent > 0 {
+		m.budget.refund(m.address, spent)
+	}
+}
+
+func transferCost(bytes int) time.Duration { return stepCost * time.Duration(1+bytes/stepBytes) }

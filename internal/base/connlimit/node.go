@@ -1,0 +1,106 @@
+package connlimit
+
+import (
+	"cmp"
+	"errors"
+	"net"
+
+	"github.com/hashicorp/go-hclog"
+	"github.com/prometheus/client_golang/prometheus"
+)
+
+const (
+	// minDescriptors is the lowest limit whose reserves are enough for a cluster of nine nodes.
+	minDescriptors = 1000
+	// maxDescriptors represents no limit.
+	maxDescriptors = 1 << 30
+	// peerConnections limits the connections per IP address to the peer port. A peer needs about
+	// 20, and all nodes may share one address.
+	peerConnections = 500
+	// maxUntrusted limits the unauthenticated connections of a port, and so their memory.
+	maxUntrusted = 4096
+	// apiCPU and otherCPU are the shares of all processors for unauthenticated work on a port. Each port
+	// has two such budgets, which leaves a node five eighths.
+	apiCPU, otherCPU = 1.0 / 8, 1.0 / 32
+)
+
+// Port names a port, as in flags and metrics.
+type Port string
+
+// The ports of a node.
+const (
+	API     Port = "api"
+	Peer    Port = "peer"
+	Metrics Port = "metrics"
+)
+
+// Config configures a [Limiter].
+type Config struct {
+	// Descriptors is how many file descriptors the node may use; 0 for no limit.
+	Descriptors int
+	// PerClient limits the connections per IP address to the API and metrics ports.
+	PerClient int
+	// ClientTLS and PeerTLS say which ports authenticate. On the others, every caller is trusted.
+	ClientTLS, PeerTLS bool
+	Logger             hclog.Logger
+	Registry           prometheus.Registerer
+}
+
+func (c Config) authenticates(port Port) bool {
+	if port == Peer {
+		return c.PeerTLS
+	}
+	return c.ClientTLS
+}
+
+// Limiter has a connection pool for each port of a node. It is safe for concurrent use.
+type Limiter struct {
+	pools map[Port]*Pool
+}
+
+// New returns a limiter, or an error if its metrics cannot be registered.
+func New(cfg Config) (*Limiter, error) {
+	limit := cmp.Or(cfg.Descriptors, maxDescriptors)
+	reserved := limit / 4
+	pool := func(port Port, l limits) *Pool {
+		l.perAddress = min(l.perAddress, shareOf(l.total))
+		if cfg.authenticates(port) {
+			l.maxEvictable = maxUntrusted
+		} else {
+			l.cpu = 0
+		}
+		return newPool(l, cfg.Logger)
+	}
+	peer := pool(Peer, limits{total: min(limit/4, 4096), perAddress: peerConnections, cpu: otherCPU})
+	metrics := pool(Metrics, limits{total: min(limit/16, 4096), perAddress: cfg.PerClient, cpu: otherCPU})
+	client := pool(API, limits{total: limit - reserved - peer.total - metrics.total, perAddress: cfg.PerClient, cpu: apiCPU})
+	cfg.Logger.Info("connection limits", "file_descriptors", limit, "client", client.total, "client_per_address", client.perAddress, "peer", peer.total, "metrics", metrics.total)
+	if limit < minDescriptors {
+		cfg.Logger.Warn("the file descriptor limit is too low: raise it (ulimit -Hn)", "limit", limit, "minimum", minDescriptors)
+	}
+	l := &Limiter{pools: map[Port]*Pool{API: client, Peer: peer, Metrics: metrics}}
+	r := cfg.Registry
+	return l, errors.Join(client.register(r, API, "client"), peer.register(r, Peer, "peer"), metrics.register(r, Metrics, "metrics"))
+}
+
+// Limit returns a listener that accepts from ln within the limits of port.
+func (l *Limiter) Limit(port Port, ln net.Listener) net.Listener { return l.pools[port].Limit(ln) }
+
+func (p *Pool) register(registry prometheus.Registerer, port Port, pool string) error {
+	gauge := func(name, help string, value func() int) error {
+		opts := prometheus.GaugeOpts{Name: name, Help: help, ConstLabels: prometheus.Labels{"pool": pool}}
+		return registry.Register(prometheus.NewGaugeFunc(opts, func() float64 { return float64(value()) }))
+	}
+	rejected := prometheus.NewCounterFunc(prometheus.CounterOpts{
+		Name:        "leasenode_connections_rejected_total",
+		Help:        "Connections rejected or evicted by a per-address, per-identity or total limit, by port (peer, api or metrics).",
+		ConstLabels: prometheus.Labels{"port": string(port)},
+	}, func() float64 { return float64(p.rejected.Load()) })
+	queued := func() int { return p.knownBudget.queued() + p.unknownBudget.queued() }
+	return errors.Join(
+		gauge("leasenode_connections", "Open incoming connections, by pool (client, peer or metrics).", p.open),
+		gauge("leasenode_max_connections", "Limit of incoming connections, derived from the file descriptor limit, by pool.", func() int { return p.total }),
+		gauge("leasenode_unauthenticated_waiting", "Handshakes, reads, writes and denials that are waiting for CPU time, by pool.", queued),
+		registry.Register(rejected),
+	)
+}

@@ -1,0 +1,249 @@
+package connlimit
+
+import (
+	"container/list"
+	"runtime"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	lru "github.com/hashicorp/golang-lru/v2"
+	"golang.org/x/time/rate"
+)
+
+const (
+	// maxLingering limits the connections of a pool that wait for [rejectionTime].
+	maxLingering = 2048
+	// evictionSamples is how many addresses an eviction compares. Comparing all would make a flood more expensive.
+	evictionSamples = 8
+)
+
+// limits are those of one port.
+type limits struct {
+	// total and perAddress limit the open connections.
+	total, perAddress int
+	// maxEvictable limits the untrusted ones among them. 0 means that none is ever evicted.
+	maxEvictable int
+	// cpu is the share of all processors in each budget. 0 means that nothing is charged.
+	cpu float64
+}
+
+// Logger is what a pool needs of hclog and slog.
+type Logger interface {
+	Warn(message string, args ...any)
+}
+
+// state is how a connection counts in its pool.
+type state int
+
+const (
+	closed state = iota
+	evictable
+	protected
+	lingering // rejected or evicted, and about to be closed
+)
+
+// counts has the number of connections in each state.
+type counts [lingering + 1]int
+
+func (n *counts) admitted() int { return n[evictable] + n[protected] }
+func (n *counts) open() int     { return n.admitted() + n[lingering] }
+
+func (n *counts) move(from, to state) {
+	n[from]--
+	n[to]++
+}
+
+// source has the connections of one IP address.
+type source struct {
+	host      string
+	counts    counts
+	evictable list.List // of *Conn, oldest first
+}
+
+// Pool limits the incoming connections of a port. It is safe for concurrent use.
+type Pool struct {
+	limits
+	// known has the addresses at which a caller was trusted. They have their own budget, so that no number
+	// of other addresses keeps members and clients from reconnecting.
+	known                      *lru.Cache[string, struct{}]
+	knownBudget, unknownBudget *budget
+
+	rejected atomic.Uint64
+	logger   Logger
+	warn     rate.Sometimes
+
+	mu         sync.Mutex
+	counts     counts               // Invariant: at most total are open.
+	sources    map[string]*source   // those with open connections
+	candidates map[*source]struct{} // those with evictable connections
+	// identities has the authenticated connections among the open ones.
+	identities map[identityAt]int
+}
+
+// identityAt is an identity at one IP address, or at all if host is empty.
+type identityAt struct{ identity, host string }
+
+// shareOf returns how much of a limit one address or identity can use, so that it cannot lock out all others.
+func shareOf[T int | float64 | time.Duration](limit T) T { return limit - limit/4 }
+
+func newPool(limits limits, logger Logger) *Pool {
+	p := &Pool{
+		limits: limits, logger: logger, warn: rate.Sometimes{Interval: 10 * time.Second},
+		sources: map[string]*source{}, candidates: map[*source]struct{}{}, identities: map[identityAt]int{},
+	}
+	p.known, _ = lru.New[string, struct{}](maxAddresses) // fails only for a size below 1
+	if limits.cpu > 0 {
+		processors := runtime.GOMAXPROCS(0)
+		cores, slots := limits.cpu*float64(processors), max(1, processors/2)
+		p.knownBudget, p.unknownBudget = newBudget(cores, slots), newBudget(cores, slots)
+	}
+	return p
+}
+
+func (p *Pool) budgetFor(address string) *budget {
+	if p.known.Contains(address) {
+		return p.knownBudget
+	}
+	return p.unknownBudget
+}
+
+// add counts c. If that exceeds a limit, it returns the connection to close, which may be c.
+func (p *Pool) add(c *Conn, host string) (excess *Conn) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.sources[host] == nil {
+		p.sources[host] = &source{host: host}
+	}
+	c.source = p.sources[host]
+	if p.maxEvictable > 0 {
+		p.moveLocked(c, evictable)
+	} else {
+		p.moveLocked(c, protected)
+	}
+	excess = p.excessLocked(c)
+	switch {
+	case excess == nil:
+	case p.mayLingerLocked(excess.source):
+		p.moveLocked(excess, lingering)
+	default:
+		p.moveLocked(excess, closed)
+	}
+	return excess
+}
+
+// excessLocked chooses the oldest evictable connection of an address that has many, or else the newcomer.
+func (p *Pool) excessLocked(newcomer *Conn) *Conn {
+	from := newcomer.source
+	switch {
+	case from.counts.admitted() > p.perAddress:
+	case p.counts.open() > p.total, p.counts[evictable] > p.maxEvictable:
+		from = p.largestLocked(from)
+	default:
+		return nil
+	}
+	if oldest := from.evictable.Front(); oldest != nil {
+		return oldest.Value.(*Conn)
+	}
+	return newcomer
+}
+
+// largestLocked returns the source with the most evictable connections among own and a random sample. It prefers others.
+func (p *Pool) largestLocked(own *source) *source {
+	largest, sampled := own, 0
+	for s := range p.candidates {
+		if s != own && s.evictable.Len() >= largest.evictable.Len() {
+			largest = s
+		}
+		sampled++
+		if sampled == evictionSamples {
+			break
+		}
+	}
+	return largest
+}
+
+// mayLingerLocked reports whether descriptors are plentiful.
+func (p *Pool) mayLingerLocked(s *source) bool {
+	return p.counts.open() <= p.total/2 && p.counts[lingering] < maxLingering && s.counts[lingering] < p.perAddress
+}
+
+func (p *Pool) moveLocked(c *Conn, to state) {
+	s := c.source
+	if c.state == evictable {
+		s.evictable.Remove(c.place)
+	}
+	if to == evictable {
+		c.place = s.evictable.PushBack(c)
+		p.candidates[s] = struct{}{}
+	}
+	p.counts.move(c.state, to)
+	s.counts.move(c.state, to)
+	c.state = to
+	if s.evictable.Len() == 0 {
+		delete(p.candidates, s)
+	}
+	if s.counts.open() == 0 {
+		delete(p.sources, s.host)
+	}
+}
+
+// protect exempts c from eviction. It reports false if c was evicted and its place is taken.
+func (p *Pool) protect(c *Conn) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if c.state == closed || c.state == lingering && c.source.counts.admitted() >= p.perAddress {
+		return false
+	}
+	p.moveLocked(c, protected)
+	return true
+}
+
+// remove stops counting c. It is idempotent.
+func (p *Pool) remove(c *Conn) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if c.state != closed {
+		p.moveLocked(c, closed)
+	}
+	if c.identity == "" {
+		return
+	}
+	for _, key := range []identityAt{{c.identity, c.source.host}, {identity: c.identity}} {
+		p.identities[key]--
+		if p.identities[key] == 0 {
+			delete(p.identities, key)
+		}
+	}
+	c.identity = ""
+}
+
+func (p *Pool) admitIdentity(c *Conn, identity string) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	here, anywhere := identityAt{identity, c.source.host}, identityAt{identity: identity}
+	if c.state == closed || p.identities[here] >= shareOf(p.perAddress) || p.identities[anywhere] >= shareOf(p.total) {
+		return false
+	}
+	p.identities[here]++
+	p.identities[anywhere]++
+	c.identity = identity
+	return true
+}
+
+func (p *Pool) stateOf(c *Conn) state {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return c.state
+}
+
+func (p *Pool) open() int {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.counts.open()
+}
+
+func (p *Pool) reportRejection(reason string, args ...any) {
+	p.rejected.Add(1)
+	p.warn.Do(func() { p.logger.Warn("rejecting connections: "+reason, args...) })
+}

@@ -1,0 +1,222 @@
+package connlimit
+
+import (
+	"fmt"
+	"io"
+	"net"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+	"github.com/stretchr/testify/require"
+
+	"github.com/leasenode/leasenode/internal/test/bubble"
+)
+
+const (
+	testCores = 0.1
+	balancer  = "10.0.0.1"
+)
+
+// testPort is a pool on the fake clock, whose budgets have testCores and one slot.
+type testPort struct {
+	*testing.T
+	pool     *Pool
+	pipes    pipeListener
+	listener net.Listener
+	tasks    sync.WaitGroup
+}
+
+func withPort(t *testing.T, l limits, test func(*testPort)) {
+	bubble.Test(t, func(t *testing.T) {
+		p := &testPort{T: t, pool: newPool(l, hclog.NewNullLogger()), pipes: pipeListener{conns: make(chan net.Conn, 1)}}
+		p.pool.knownBudget, p.pool.unknownBudget = newBudget(testCores, 1), newBudget(testCores, 1)
+		p.listener = p.pool.Limit(p.pipes)
+		t.Cleanup(func() {
+			p.tasks.Wait()
+			require.Empty(t, p.pool.sources)
+			require.Zero(t, p.pool.knownBudget.queued()+p.pool.unknownBudget.queued())
+			require.Equal(t, 2, p.pool.knownBudget.freeSlots+p.pool.unknownBudget.freeSlots)
+		})
+		test(p)
+	})
+}
+
+func roomy() limits { return limits{total: 10_000, perAddress: 2000, maxEvictable: maxUntrusted} }
+
+func (p *testPort) accept(host string) *Conn {
+	p.pipes.connect(host)
+	conn, err := p.listener.Accept()
+	require.NoError(p, err)
+	p.Cleanup(func() { _ = conn.Close() })
+	return Of(conn)
+}
+
+// flood repeats step on each of 200 connections, and returns the number of steps so far.
+func (p *testPort) flood(host func(int) string, step func(*Conn) error) *atomic.Int64 {
+	var steps atomic.Int64
+	for i := range 200 {
+		c := p.accept(host(i))
+		p.tasks.Go(func() {
+			for p.Context().Err() == nil && step(c) == nil {
+				steps.Add(1)
+			}
+		})
+	}
+	return &steps
+}
+
+// authenticate returns how long a new connection takes for the steps up to its first request.
+func (p *testPort) authenticate(host string) time.Duration {
+	c, began := p.accept(host), time.Now()
+	for range 20 {
+		require.NoError(p, c.ChargeTransfer(100))
+	}
+	c.Trust()
+	return time.Since(began)
+}
+
+func oneAddress(int) string      { return balancer }
+func manyAddresses(i int) string { return fmt.Sprint("10.0.1.", i) }
+
+// Each of these steps costs a millisecond.
+func transfer(c *Conn) error { return c.ChargeTransfer(19 * stepBytes) }
+
+func handshake(c *Conn) error {
+	return c.Handshake(func() error {
+		time.Sleep(time.Millisecond)
+		return nil
+	})
+}
+
+func denialOnTrustedConn(c *Conn) error {
+	c.Trust()
+	c.ChargeRequest(time.Millisecond - stepCost)
+	return nil
+}
+
+func TestBudgetLimitsAddressAndTotal(t *testing.T) {
+	for name, step := range map[string]func(*Conn) error{"transfers": transfer, "handshakes": handshake} {
+		for _, from := range []struct {
+			name      string
+			host      func(int) string
+			perSecond int
+		}{
+			{"one address", oneAddress, 75},
+			{"one IPv6 network", func(i int) string { return fmt.Sprint("2001:db8::", i) }, 75},
+			{"many addresses", manyAddresses, 100},
+		} {
+			t.Run(name+" from "+from.name, func(t *testing.T) {
+				withPort(t, roomy(), func(p *testPort) { p.checkRate(p.flood(from.host, step), from.perSecond) })
+			})
+		}
+	}
+}
+
+func TestBudgetLimitsDenialsOnSharedConnections(t *testing.T) {
+	withPort(t, roomy(), func(p *testPort) {
+		p.authenticate(balancer)
+		p.checkRate(p.flood(oneAddress, denialOnTrustedConn), 75)
+	})
+}
+
+func (p *testPort) checkRate(steps *atomic.Int64, perSecond int) {
+	time.Sleep(time.Second) // for the burst
+	steps.Store(0)
+	time.Sleep(time.Second)
+	require.LessOrEqual(p, int(steps.Load()), perSecond+2)
+	require.Greater(p, int(steps.Load()), perSecond*2/3, "a first step also pays for its connection")
+}
+
+func TestBudgetServesValidCallerAtFloodingAddress(t *testing.T) {
+	withPort(t, roomy(), func(p *testPort) {
+		established := p.accept(balancer)
+		established.Trust()
+		p.flood(oneAddress, transfer)
+		time.Sleep(time.Minute)
+		require.Less(p, p.authenticate(balancer), 500*time.Millisecond)
+		began := time.Now()
+		require.NoError(p, transfer(established))
+		require.Zero(p, time.Since(began))
+	})
+}
+
+func TestBudgetOfKnownAddressesIsSeparate(t *testing.T) {
+	withPort(t, roomy(), func(p *testPort) {
+		p.authenticate(balancer)
+		p.flood(manyAddresses, handshake)
+		time.Sleep(time.Second)
+		require.Zero(p, p.authenticate(balancer))
+	})
+}
+
+func TestBudgetRefundsValidCallers(t *testing.T) {
+	withPort(t, roomy(), func(p *testPort) {
+		for range 500 { // more than the burst pays for
+			require.Zero(p, p.authenticate(balancer))
+		}
+	})
+}
+
+func TestHandshakeHoldsSlotOnlyWhileItComputes(t *testing.T) {
+	withPort(t, roomy(), func(p *testPort) {
+		var begun atomic.Int32
+		computed := make(chan struct{})
+		for i := range 3 {
+			c := p.accept(manyAddresses(i))
+			p.tasks.Go(func() {
+				_ = c.Handshake(func() error {
+					begun.Add(1)
+					<-computed
+					_, err := io.ReadAll(c) // the client stalls
+					return err
+				})
+			})
+		}
+		synctest.Wait()
+		require.EqualValues(p, 1, begun.Load())
+		close(computed)
+		synctest.Wait()
+		require.EqualValues(p, 3, begun.Load())
+	})
+}
+
+func TestPoolEvictsOldestUntrustedConnection(t *testing.T) {
+	for name, c := range map[string]struct {
+		limits   limits
+		newcomer string
+	}{
+		"full address":       {limits{total: 100, perAddress: 3, maxEvictable: 100}, balancer},
+		"full pool":          {limits{total: 4, perAddress: 4, maxEvictable: 100}, "10.0.0.3"},
+		"too many untrusted": {limits{total: 100, perAddress: 100, maxEvictable: 3}, "10.0.0.3"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withPort(t, c.limits, func(p *testPort) {
+				bystander, trusted := p.accept("10.0.0.2"), p.accept(balancer)
+				trusted.Trust()
+				oldest, younger, newcomer := p.accept(balancer), p.accept(balancer), p.accept(c.newcomer)
+				time.Sleep(rejectionTime)
+				synctest.Wait()
+				require.False(p, isOpen(oldest))
+				for _, conn := range []*Conn{bystander, trusted, younger, newcomer} {
+					require.True(p, isOpen(conn))
+				}
+			})
+		})
+	}
+}
+
+func TestPoolKeepsEvictedConnectionThatAuthenticatesInTime(t *testing.T) {
+	withPort(t, limits{total: 100, perAddress: 100, maxEvictable: 1}, func(p *testPort) {
+		evicted := p.accept(balancer)
+		p.accept(balancer)
+		evicted.Trust()
+		time.Sleep(2 * rejectionTime)
+		require.True(p, isOpen(evicted))
+	})
+}
+
+func isOpen(c *Conn) bool { return c.SetDeadline(time.Time{}) == nil }
