@@ -371,6 +371,11 @@ bench: ## run the Go benchmarks
 bench-flood: test-binaries ## measure renewal latency with and without each request flood (Linux)
 	@$(FLOOD_TEST) -flood 10s -flood-baseline 3s
 
+.PHONY: bench-anonymous
+bench-anonymous: FLOOD = anonymous
+bench-anonymous: test-binaries ## measure renewal latency during a minute of each flood without credentials (Linux)
+	@$(FLOOD_TEST) -flood 1m -flood-baseline 3s
+
 # $(call run-bench,SUITE) builds and runs the bench command. ARGS=--help lists its options.
 run-bench = cd bench && $(GO) build -o ../bin/bench . && ../bin/bench $(1) --leasenode ../bin/leasenode
 

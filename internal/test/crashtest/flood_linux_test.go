@@ -85,12 +85,12 @@ func TestFloodFencesNoOtherIdentity(t *testing.T) {
 }
 
 func testFlood(t *testing.T, f flood) {
-	c := startSharedCluster(t, f)
+	c := startSharedCluster(t, f, floodPolicy, "--client-connections", fmt.Sprint(addressConns))
 	holders, probe := c.holdLeases(), c.latencyProbe()
 	if *baselineTime > 0 {
 		t.Logf("without the flood: %s", probe(*baselineTime))
 	}
-	stop := c.startFlood()
+	stop := c.startFlood(floodSpec{Kind: f.kind})
 	var measured sync.WaitGroup
 	defer measured.Wait()
 	measured.Go(func() { t.Logf("with the flood: %s", probe(f.duration)) })
@@ -118,7 +118,7 @@ func testFlood(t *testing.T, f flood) {
 	}
 }
 
-// sharedCluster has TLS and floodPolicy. Its Dial returns clients of the victim.
+// sharedCluster has TLS and a policy. Its Dial returns clients of the victim.
 type sharedCluster struct {
 	*cluster
 	flood   flood
@@ -126,17 +126,17 @@ type sharedCluster struct {
 	http    *http.Client
 }
 
-func startSharedCluster(t *testing.T, f flood) sharedCluster {
+func startSharedCluster(t *testing.T, f flood, policy string, flags ...string) sharedCluster {
 	t.Helper()
 	c := newCluster(t, 3)
 	c.enableMetrics()
 	t.Setenv("GOMEMLIMIT", fmt.Sprint(f.memoryMiB()*9/10, "MiB")) // as in a container with that limit
 	a := c.newAuthority()
 	config, err := tlsConfig(a.dir, "client")
-	require.NoError(t, errors.Join(err, certs.Issue(a.dir, certs.Request{Name: "flooder"}, time.Now()), os.WriteFile(a.path("policy.yaml"), []byte(floodPolicy), 0o600)))
+	require.NoError(t, errors.Join(err, certs.Issue(a.dir, certs.Request{Name: "flooder"}, time.Now()), os.WriteFile(a.path("policy.yaml"), []byte(policy), 0o600)))
 	c.Options = a.options()
 	c.Flags = func(node int) []string {
-		return append(a.flags(c.Nodes[node].ID), "--policy", a.path("policy.yaml"), "--calls-mib", fmt.Sprint(f.callsMiB), "--client-connections", fmt.Sprint(addressConns))
+		return slices.Concat(a.flags(c.Nodes[node].ID), []string{"--policy", a.path("policy.yaml"), "--calls-mib", fmt.Sprint(f.callsMiB)}, flags)
 	}
 	c.StartAll()
 	c.AwaitServing()
@@ -144,10 +144,11 @@ func startSharedCluster(t *testing.T, f flood) sharedCluster {
 }
 
 // startFlood returns when the flood begins. stop returns the flooder's results by gRPC code.
-func (c sharedCluster) startFlood() (stop func() map[string]int) {
+func (c sharedCluster) startFlood(f floodSpec) (stop func() map[string]int) {
 	c.T.Helper()
 	cmd := exec.Command(os.Args[0])
-	spec, err := json.Marshal(floodSpec{Kind: c.flood.kind, CertDir: c.certDir, Nodes: c.Nodes})
+	f.CertDir, f.Nodes = c.certDir, c.Nodes
+	spec, err := json.Marshal(f)
 	out, outErr := os.Create(filepath.Join(c.T.TempDir(), "results"))
 	// One processor: the flooder competes with the nodes for this machine.
 	cmd.Env, cmd.Stdout, cmd.Stderr = append(os.Environ(), "GOMAXPROCS=1", "GOMEMLIMIT=off", floodEnv+"="+string(spec)), out, os.Stderr
@@ -202,7 +203,7 @@ func (c sharedCluster) latencyProbe() func(time.Duration) string {
 	granted, err := store.Acquire(c.T.Context(), lease.AcquireRequest{Key: key, Owner: owner, TTL: time.Hour})
 	require.NoError(c.T, err)
 	return func(d time.Duration) string {
-		ctx, cancel := context.WithTimeout(c.T.Context(), d+victimTTL)
+		ctx, cancel := context.WithTimeout(c.T.Context(), d+c.flood.ttl)
 		defer cancel()
 		began, took, errs := time.Now(), make([]time.Duration, d/interval), make([]error, d/interval)
 		var renewed sync.WaitGroup
@@ -218,8 +219,9 @@ func (c sharedCluster) latencyProbe() func(time.Duration) string {
 		if err := cmp.Or(errs...); err != nil {
 			c.T.Errorf("a renewal of the victim failed: %v", err)
 		}
+		slowestAt := time.Duration(slices.Index(took, slices.Max(took))) * interval
 		slices.Sort(took)
-		return fmt.Sprintf("p50 %v, p99 %v", took[len(took)/2], took[len(took)*99/100])
+		return fmt.Sprintf("p50 %v, p99 %v, slowest %v at %v", took[len(took)/2], took[len(took)*99/100], took[len(took)-1], slowestAt)
 	}
 }
 

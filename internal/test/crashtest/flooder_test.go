@@ -43,6 +43,9 @@ const (
 type floodSpec struct {
 	Kind, CertDir string
 	Nodes         []proccluster.Node
+	// Addresses is the number of source addresses of a flood without credentials, and otherwise 0.
+	Addresses   int
+	ForgedToken string
 }
 
 // flooder sends requests without pause or backoff.
@@ -78,6 +81,9 @@ func tlsConfig(dir, identity string) (*tls.Config, error) {
 func (f *flooder) start(spec string) (err error) {
 	if err := json.Unmarshal([]byte(spec), &f.floodSpec); err != nil {
 		return err
+	}
+	if f.Addresses > 0 {
+		return f.floodAnonymously()
 	}
 	if f.tls, err = tlsConfig(f.CertDir, "flooder"); err != nil {
 		return err
@@ -222,8 +228,7 @@ func (f *flooder) watch(ctx context.Context, stub leasepb.LeaseServiceClient, ca
 	return err
 }
 
-// connect floods the ports of a node with connections. Its unauthenticated ones on the API port stay below
-// the limit of the address: a node cannot tell them from those of the victim.
+// connect floods the ports of a node with connections.
 func (f *flooder) connect(n proccluster.Node) {
 	repeat(16, func(int) { // opens connections continuously and never closes them
 		_, err := f.dial(n.APIAddr)
