@@ -2,7 +2,6 @@ package proxy
 
 import (
 	"context"
-	"crypto/tls"
 	"errors"
 	"io"
 	"net"
@@ -11,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/base/connlimit"
 	"github.com/leasenode/leasenode/internal/base/hop"
 	"github.com/leasenode/leasenode/proxy/internal/core"
 )
@@ -29,6 +29,7 @@ type client struct {
 	// forwarded means that the client claims to be another proxy, and isPeer that it has proved it.
 	forwarded, isPeer bool
 	completed         bool // the whole response has been written
+	ahead             int  // the requests that were in progress when it arrived
 
 	timedOut atomic.Bool
 	blocked  atomic.Int32 // reads and writes in progress
@@ -53,6 +54,7 @@ func (cs *clients) add(w http.ResponseWriter, r *http.Request) (*client, *http.R
 	if cs.open == nil {
 		cs.open = map[*client]struct{}{}
 	}
+	c.ahead = len(cs.open)
 	cs.open[c] = struct{}{}
 	return c, r
 }
@@ -171,8 +173,8 @@ type connKey struct{}
 
 // acceptClient implements [http.Server.ConnContext].
 func acceptClient(ctx context.Context, conn net.Conn) context.Context {
-	if secure, ok := conn.(*tls.Conn); ok {
-		conn = secure.NetConn()
+	if limited := connlimit.Of(conn); limited != nil {
+		conn = limited.Conn
 	}
 	tcp, ok := conn.(*net.TCPConn)
 	if !ok {

@@ -14,6 +14,7 @@ import (
 
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/ondemand"
+	"github.com/leasenode/leasenode/internal/base/connlimit"
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
 	"github.com/leasenode/leasenode/internal/tenantdb"
 	"github.com/leasenode/leasenode/lease"
@@ -78,12 +79,17 @@ type system struct {
 	findServer func(port string) (exited func() bool, err error)
 	// leaseClock includes suspend, which makes each reading a system call. clock is for everything else.
 	leaseClock, clock lease.Clock
+	// descriptors is the limit of open files, or 0.
+	descriptors int
 }
 
 type dialFunc = func(ctx context.Context, network, address string) (net.Conn, error)
 
 func newSystem() *system {
-	return &system{listen: net.Listen, dial: new(net.Dialer).DialContext, findServer: findServer, leaseClock: holder.NewClock(), clock: lease.NewSystemClock()}
+	return &system{
+		listen: net.Listen, dial: new(net.Dialer).DialContext, descriptors: connlimit.Descriptors(), findServer: findServer,
+		leaseClock: holder.NewClock(), clock: lease.NewSystemClock(),
+	}
 }
 
 func (c *Config) now() time.Duration { return c.system.clock.Monotonic() }

@@ -92,6 +92,8 @@ func classify(err error) failure {
 		return unavailable("no_owner", errOtherKeys.Error())
 	case errors.Is(err, errUnreachable):
 		return unavailable("application_unavailable", errUnreachable.Error())
+	case errors.Is(err, errTooManyRequests):
+		return unavailable("capacity", errTooManyRequests.Error())
 	case lease.CodeOf(err) == lease.CodeExhausted:
 		return unavailable("capacity", "the replica or the cluster has no capacity for another key")
 	default:

@@ -5,8 +5,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Simulate replaces the network and the clock of the proxy. The server counts as a process of the command.
-func (c *Config) Simulate(network *pipenet.Network, clock lease.Clock) {
-	c.system = &system{listen: network.Listen, dial: network.Dial, leaseClock: clock, clock: clock}
+// Simulate replaces the network, the clock and the descriptor limit of the proxy. The server counts as a
+// process of the command.
+func (c *Config) Simulate(network *pipenet.Network, clock lease.Clock, descriptors int) {
+	c.system = &system{listen: network.Listen, dial: network.Dial, leaseClock: clock, clock: clock, descriptors: descriptors}
 	c.system.findServer = func(string) (func() bool, error) { return func() bool { return true }, nil }
 }

@@ -19,6 +19,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/leasenode/leasenode/holder/ondemand"
+	"github.com/leasenode/leasenode/internal/base/connlimit"
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
 	"github.com/leasenode/leasenode/internal/tenantdb"
 	"github.com/leasenode/leasenode/lease"
@@ -50,6 +51,7 @@ type proxy struct {
 	state        *state
 	quarantine   *quarantine
 	clients      clients
+	limits       connlimit.Proxy
 
 	serving    context.Context // until shutdown begins
 	fail       context.CancelCauseFunc
@@ -78,10 +80,9 @@ func Run(ctx context.Context, store ondemand.Store, c Config) error {
 	defer p.fail(nil)
 	defer context.AfterFunc(ctx, func() { p.fail(nil) })()
 	if c.MetricsAddr != "" {
-		server := p.newServer(c.MetricsAddr, p.metricsHandler())
-		server.ReadTimeout = c.ClientTimeout
+		server := p.newMetricsServer()
 		defer server.Close()
-		if err := p.listen(server); err != nil {
+		if err := p.listen(server, p.limits.Metrics); err != nil {
 			return err
 		}
 	}
@@ -108,8 +109,10 @@ func newProxy(store ondemand.Store, c *Config) (*proxy, error) {
 	p.metrics = newProcessMetrics(p.failures)
 	p.keyless, p.cutKeyless = context.WithCancel(context.Background())
 	p.quarantine = &quarantine{Config: c, store: store, until: map[string]time.Duration{}}
+	p.limits = newLimits(c)
 	p.server = p.newServer(c.Listen, p)
 	p.server.ConnContext = acceptClient
+	p.server.ConnState = connlimit.TrackRequests
 	p.server.Protocols = new(http.Protocols)
 	p.server.Protocols.SetHTTP1(true)
 	p.server.Protocols.SetHTTP2(true)
@@ -136,11 +139,12 @@ func (p *proxy) newServer(address string, h http.Handler) *http.Server {
 	}
 }
 
-func (p *proxy) listen(server *http.Server) error {
+func (p *proxy) listen(server *http.Server, connections *connlimit.Pool) error {
 	listener, err := p.system.listen("tcp", server.Addr)
 	if err != nil {
 		return err
 	}
+	listener = connections.Limit(listener)
 	p.tasks.Go(func() {
 		if server.TLSConfig != nil {
 			p.fail(server.ServeTLS(listener, "", ""))
@@ -242,7 +246,7 @@ func (p *proxy) serveInstances() {
 		old := p.current.Swap(in)
 		if old != nil {
 			p.tasks.Go(func() { _ = old.router.Shutdown(context.Background(), &http.Server{}) })
-		} else if err := p.listen(p.server); err != nil {
+		} else if err := p.listen(p.server, p.limits.Clients); err != nil {
 			p.fail(err)
 			return
 		}
@@ -287,6 +291,8 @@ func (p *proxy) route(w http.ResponseWriter, r *http.Request) {
 		p.respond(w, r, errOtherKeys)
 	case err != nil:
 		p.respond(w, r, err)
+	case clientOf(w).ahead >= p.limits.Requests:
+		p.respond(w, r, errTooManyRequests)
 	case key != "":
 		in.router.Handler(func(*http.Request) string { return p.Service + "/" + key }, in.handler).ServeHTTP(w, r)
 	default:

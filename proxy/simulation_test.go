@@ -42,6 +42,8 @@ type service struct {
 	// config is for the replicas that start next. sidecar makes their proxies run no command.
 	config  proxy.Config
 	sidecar bool
+	// descriptors is the file descriptor limit of a proxy, or 0.
+	descriptors int
 	// workers limits the connections that an application accepts, unless it is 0.
 	workers int
 	clock   lease.Clock
@@ -133,7 +135,7 @@ func (s *service) launch(threads int, store *leasetest.Faulty) *replica {
 	c := s.config
 	c.Listen, c.MetricsAddr, c.Upstream = r.name+":80", r.name+":81", r.name+":82"
 	c.Log = slog.New(slog.NewTextHandler(&r.log, &slog.HandlerOptions{Level: slog.LevelWarn}))
-	c.Simulate(&s.Network, s.clock)
+	c.Simulate(&s.Network, s.clock, s.descriptors)
 	if s.sidecar {
 		s.tasks.Go(func() {
 			_ = r.runApplication(proxy.Process{Terminate: context.Background(), Kill: context.Background()})

@@ -61,6 +61,9 @@ type Manager struct {
 // MaxOpen returns how many open databases leave a quarter of the process's file descriptors for other uses.
 func MaxOpen() int { return max(1, local.MaxDescriptors()/4*3/local.Descriptors) }
 
+// DescriptorsFor returns how many file descriptors that many databases need, up to [MaxOpen].
+func DescriptorsFor(databases int) int { return min(databases, MaxOpen()) * local.Descriptors }
+
 // NewManager returns a running manager. The caller must call Close.
 func NewManager(c Config) (*Manager, error) {
 	workspace, err := local.NewWorkspace(c.TempDir)

@@ -46,12 +46,19 @@ func (c *Conn) Trust() {
 	if c == nil || c.trusted.Load() {
 		return
 	}
-	c.trusted.Store(true)
+	c.endCharges()
+	c.pool.known.Add(c.meter.address, struct{}{})
+	c.protect()
+}
+
+func (c *Conn) endCharges() {
+	wasTrusted := c.trusted.Swap(true)
+	if wasTrusted {
+		return
+	}
 	c.endUntrusted()
 	c.meter.endHandshake()
 	c.meter.refund()
-	c.pool.known.Add(c.meter.address, struct{}{})
-	c.protect()
 }
 
 func (c *Conn) protect() {
@@ -115,11 +122,12 @@ func (c *Conn) ChargeTransfer(bytes int) error {
 
 // ChargeRequest delays an unauthenticated request, which takes cost more than the cheapest one. It also
 // applies to a trusted connection, which a load balancer may share between callers. It has no context,
-// because the caller could then cancel a request instead of paying.
-func (c *Conn) ChargeRequest(cost time.Duration) {
-	if c.hasBudget() {
-		c.meter.spend(c.open, work{cost: stepCost + min(cost, maxMeasuredCost)})
+// because the caller could then cancel a request instead of paying. It reports false if it has given up waiting.
+func (c *Conn) ChargeRequest(cost time.Duration) bool {
+	if !c.hasBudget() {
+		return true
 	}
+	return c.meter.spend(c.open, work{cost: stepCost + min(cost, maxMeasuredCost)})
 }
 
 func (c *Conn) spend(w work) error {

@@ -9,5 +9,6 @@
 // Nothing distinguishes a valid caller before its first request. So a flood of handshakes delays
 // the new connections of its own address, and leaves established ones alone.
 //
-// [New] has the limits of a node. docs/reference/limits.md lists what callers can spend.
+// [New] has the limits of a node, and [NewProxy] those of a proxy.
+// docs/reference/limits.md lists what callers can spend.
 package connlimit

@@ -1,0 +1,77 @@
+package connlimit
+
+import (
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+	"github.com/stretchr/testify/require"
+)
+
+func TestProxyEvictsOnlyConnectionsWithoutRequest(t *testing.T) {
+	for name, c := range map[string]struct{ tls, http2 bool }{"http": {}, "h2c": {http2: true}, "https": {tls: true}, "h2": {tls: true, http2: true}} {
+		t.Run(name, func(t *testing.T) {
+			pool := NewProxy(ProxyConfig{Descriptors: 32, TLS: c.tls, Logger: hclog.NewNullLogger()}).Clients
+			server := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				fillPool(t, pool, r.Host)
+				_, _ = io.WriteString(w, "complete")
+			}))
+			defer server.Close()
+			protocols := new(http.Protocols)
+			protocols.SetHTTP1(!c.http2)
+			protocols.SetHTTP2(c.http2)
+			protocols.SetUnencryptedHTTP2(c.http2)
+			idle := make(chan *Conn, 2) // HTTP/2 is also idle before its first request
+			server.Listener, server.EnableHTTP2, server.Config.Protocols = pool.Limit(server.Listener), c.http2, protocols
+			server.Config.ErrorLog = hclog.NewNullLogger().StandardLogger(nil)
+			server.Config.ConnState = func(conn net.Conn, state http.ConnState) {
+				TrackRequests(conn, state)
+				if state == http.StateIdle {
+					idle <- Of(conn)
+				}
+			}
+			if c.tls {
+				server.StartTLS()
+			} else {
+				server.Start()
+			}
+			server.Client().Transport.(*http.Transport).Protocols = protocols
+
+			response, err := server.Client().Get(server.URL)
+			require.NoError(t, err)
+			defer response.Body.Close()
+			body, err := io.ReadAll(response.Body)
+			require.NoError(t, err)
+			require.Equal(t, "complete", string(body))
+
+			if c.http2 {
+				<-idle
+			}
+			conn := <-idle
+			fillPool(t, pool, server.Listener.Addr().String())
+			require.Equal(t, closed, pool.stateOf(conn))
+		})
+	}
+}
+
+// fillPool opens silent connections until the first of them is evicted.
+func fillPool(t *testing.T, pool *Pool, addr string) {
+	var conns []net.Conn
+	for range pool.total + 1 {
+		conn, err := net.Dial("tcp", addr)
+		if err != nil {
+			t.Error(err)
+			return
+		}
+		t.Cleanup(func() { _ = conn.Close() })
+		conns = append(conns, conn)
+	}
+	_ = conns[0].SetDeadline(time.Now().Add(time.Minute))
+	if _, err := io.ReadAll(conns[0]); err != nil {
+		t.Errorf("the oldest silent connection was not closed: %v", err)
+	}
+}
