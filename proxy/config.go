@@ -148,12 +148,28 @@ func (c *Config) checkPorts() error {
 	if c.Command == nil {
 		return nil
 	}
-	upstream, err := c.system.listen("tcp", cmp.Or(c.Upstream, "127.0.0.1:0"))
+	upstream, err := c.listenUpstream()
 	if err != nil {
 		return fmt.Errorf("--upstream must be free for the command: %w", err)
 	}
 	c.Upstream = cmp.Or(c.Upstream, upstream.Addr().String())
 	return upstream.Close()
+}
+
+// listenUpstream listens where the command will. The port is unprotected until the command has started, so it is
+// chosen above those that Linux hands out, and by the process ID, which no proxy that starts at the same time has.
+func (c *Config) listenUpstream() (net.Listener, error) {
+	if c.Upstream != "" {
+		return c.system.listen("tcp", c.Upstream)
+	}
+	const first, ports, stride = 61000, 4536, 1009
+	for attempt := range 100 {
+		port := first + (os.Getpid()+attempt*stride)%ports
+		if listener, err := c.system.listen("tcp", fmt.Sprint("127.0.0.1:", port)); err == nil {
+			return listener, nil
+		}
+	}
+	return c.system.listen("tcp", "127.0.0.1:0")
 }
 
 // address returns the URL at which other proxies reach this one.

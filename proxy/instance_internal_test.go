@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"context"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"testing"
@@ -42,4 +43,14 @@ func TestResponseToAnAbandonedRequestIsASignOfLife(t *testing.T) {
 	require.ErrorIs(t, err, context.Canceled)
 	polltest.Eventually(t, time.Minute, "the response is noticed", app.responded.Load)
 	require.NoError(t, app.stop())
+}
+
+func TestUpstreamPortIsNotAnEphemeralOne(t *testing.T) {
+	c := &Config{system: newSystem()}
+	for range 2 { // the second finds its first choice taken
+		listener, err := c.listenUpstream()
+		require.NoError(t, err)
+		defer listener.Close()
+		require.Greater(t, listener.Addr().(*net.TCPAddr).Port, 60999)
+	}
 }
