@@ -12,7 +12,10 @@ import (
 	"github.com/leasenode/leasenode/internal/consensus/peer"
 )
 
-type listeners struct{ peer, api, metrics net.Listener }
+type listeners struct {
+	peer, api, metrics net.Listener
+	limiter            *connlimit.Limiter
+}
 
 // listen opens all listeners before any state is written, so that a port conflict has no side
 // effects.
@@ -24,6 +27,7 @@ func (n *Node) listen(context.Context) error {
 	if err != nil {
 		return fmt.Errorf("register connection metrics: %w", err)
 	}
+	n.listeners.limiter = limiter
 	open := func(port connlimit.Port, addr string, ln *net.Listener) error {
 		if addr == "" {
 			return nil
@@ -55,6 +59,7 @@ func (n *Node) openPort(context.Context) error {
 	n.peers = newPeerConns()
 	n.port = peer.OpenPort(peer.PortConfig{
 		Identity: identity, APIAddr: n.cfg.APIAddr, PeerAddr: n.cfg.PeerAddr, EntryVersion: n.advertisedVersion(), Security: n.peerSecurity(), Listener: n.listeners.peer,
+		OnDialed:  n.listeners.limiter.ExpectMember,
 		TestClock: n.deps.TestClock, Dial: n.dialPeer, AddrOf: dialAddrs(n.cfg.Dial), Expelled: n.fail,
 		Timeout: n.cfg.ElectionTimeout, Seeds: n.seeds(), Applied: n.appliedIndex, Logger: n.deps.Logger.Named("port"),
 	})

@@ -251,7 +251,7 @@ func (p *proxy) serveInstances() {
 			return
 		}
 		p.listening.Store(true)
-		p.Log.Info("serving", "address", in.replica.Address(), "upstream", p.Upstream, "service", p.Service)
+		p.Log.Info("serving", "address", in.replica.Address(), "upstream", p.Upstream, "service", p.Service, "max_requests", p.limits.Requests)
 		if p.app.isExposed() {
 			p.Log.Warn("the application listens on all addresses, so callers can bypass the proxy and forge its headers; bind it to 127.0.0.1")
 		}

@@ -86,8 +86,8 @@ func (m *monitor) roundTimeout(ids ...raft.ServerID) time.Duration {
 const handoverSteps = 4
 
 // handoverTimeout returns how long a leader may hold back requests in order to step down. The
-// followers do not see that as a stall, so nothing else ends it. It depends on neither the leader's
-// speed nor the successor's, because either may be the faulty node.
+// followers do not see that as a stall, so nothing else ends it. It follows the fastest quorum,
+// because the leader or its successor may be the faulty node.
 func (m *monitor) handoverTimeout() time.Duration {
 	return min(time.Second+handoverSteps*m.detector.QuorumLatency(), 2*m.cfg.Tuning.ElectionTimeout)
 }

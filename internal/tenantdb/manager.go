@@ -1,11 +1,13 @@
 package tenantdb
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"log/slog"
 	"maps"
+	"math"
 	"slices"
 	"sync"
 	"time"
@@ -13,6 +15,7 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/internal/base/connlimit"
 	"github.com/leasenode/leasenode/internal/tenantdb/internal/local"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -59,7 +62,10 @@ type Manager struct {
 }
 
 // MaxOpen returns how many open databases leave a quarter of the process's file descriptors for other uses.
-func MaxOpen() int { return max(1, local.MaxDescriptors()/4*3/local.Descriptors) }
+func MaxOpen() int {
+	descriptors := cmp.Or(connlimit.Descriptors(), math.MaxInt32)
+	return max(1, descriptors/4*3/local.Descriptors)
+}
 
 // DescriptorsFor returns how many file descriptors that many databases need, up to [MaxOpen].
 func DescriptorsFor(databases int) int { return min(databases, MaxOpen()) * local.Descriptors }

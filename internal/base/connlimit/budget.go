@@ -14,6 +14,9 @@ const (
 	burst = 500 * time.Millisecond
 	// refillInterval is how often an exhausted budget serves its queues.
 	refillInterval = 5 * time.Millisecond
+	// An address is quiet while it spends less than quietCores, after quietBurst. That is enough for health probes.
+	// It may overdraw the total, so that a few expensive handshakes of others do not make it wait for seconds.
+	quietCores, quietBurst = 0.002, 50 * time.Millisecond
 	// maxAddresses limits the addresses that are remembered. The total limits a caller that has more.
 	maxAddresses = 16384
 )
@@ -68,7 +71,8 @@ type waiter struct {
 // account is the part of a budget for one address.
 type account struct {
 	bucket
-	urgent, normal queue // the first is for starting connections
+	quiet          bucket // has a positive balance while the address is quiet
+	urgent, normal queue  // the first is for starting connections
 }
 
 // queue holds waiters of one account.
@@ -103,6 +107,7 @@ func (q *queue) advance() *list.Element {
 type budget struct {
 	mu             sync.Mutex
 	total          bucket
+	overdraft      time.Duration                    // of the total, for quiet addresses; it is more than the others can cause
 	accounts       *simplelru.LRU[string, *account] // they outlive connections, so reconnecting gains nothing
 	urgent, normal list.List                        // rings of *queue
 	freeSlots      int
@@ -111,7 +116,7 @@ type budget struct {
 }
 
 func newBudget(cores float64, slots int) *budget {
-	b := &budget{total: newBucket(cores, burst), freeSlots: slots}
+	b := &budget{total: newBucket(cores, burst), freeSlots: slots, overdraft: time.Duration(slots+1) * maxMeasuredCost}
 	b.accounts, _ = simplelru.NewLRU[string, *account](maxAddresses, nil) // fails only for a size below 1
 	return b
 }
@@ -148,6 +153,13 @@ func (b *budget) releaseSlot(address string, cost time.Duration) {
 	b.dispatchLocked()
 }
 
+// retakeSlot continues work that has released its slot for a moment. It does not wait, so others do.
+func (b *budget) retakeSlot() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.freeSlots--
+}
+
 func (b *budget) refund(address string, cost time.Duration) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -168,7 +180,7 @@ func (b *budget) queued() int {
 func (b *budget) accountLocked(address string) *account {
 	a, ok := b.accounts.Get(address)
 	if !ok {
-		a = &account{bucket: newBucket(shareOf(b.total.cores), shareOf(burst))}
+		a = &account{bucket: newBucket(shareOf(b.total.cores), shareOf(burst)), quiet: newBucket(quietCores, quietBurst)}
 		a.urgent.account, a.normal.account = a, a
 		b.accounts.Add(address, a)
 	}
@@ -178,6 +190,8 @@ func (b *budget) accountLocked(address string) *account {
 func (b *budget) takeLocked(a *account, cost time.Duration) {
 	now := time.Now()
 	a.take(now, cost)
+	a.quiet.take(now, cost)
+	a.quiet.balance = max(a.quiet.balance, -burst) // so that a flood is forgiven within minutes
 	b.total.take(now, cost)
 }
 
@@ -231,12 +245,14 @@ func (b *budget) dispatchLocked() {
 
 // advanceLocked returns the queue whose turn it is, or nil if none can pay.
 func (b *budget) advanceLocked(now time.Time) *queue {
-	if b.total.balanceAt(now) <= 0 {
+	total := b.total.balanceAt(now)
+	if total <= -b.overdraft {
 		return nil
 	}
 	for _, ring := range []*list.List{&b.urgent, &b.normal} {
 		for place := ring.Front(); place != nil; place = place.Next() {
-			if q := place.Value.(*queue); q.account.balanceAt(now) > 0 {
+			q := place.Value.(*queue)
+			if q.account.balanceAt(now) > 0 && (total > 0 || q.account.quiet.balanceAt(now) > 0) {
 				ring.MoveToBack(place)
 				return q
 			}

@@ -157,8 +157,14 @@ func (c *Conn) Read(b []byte) (int, error) {
 
 // Write implements [net.Conn]. It never waits for the budget, because closing a TLS connection writes.
 func (c *Conn) Write(b []byte) (int, error) {
+	computing := c.meter.slotTaken.Load() != nil
 	c.meter.releaseSlot()
-	return c.Conn.Write(b)
+	n, err := c.Conn.Write(b)
+	if computing { // it can continue without a read, if the client has sent a second ClientHello in advance
+		c.meter.budget.retakeSlot()
+		c.meter.holdSlot()
+	}
+	return n, err
 }
 
 // Close implements [net.Conn]. A handshake that is computing keeps its slot until it notices.

@@ -53,12 +53,20 @@ func (m *meter) spend(ctx context.Context, w work) bool {
 	}
 	m.record(w.cost)
 	if w.needsSlot {
-		m.slotTaken.Store(new(time.Now()))
-		if !m.handshaking.Load() { // it has ended during the wait
-			m.releaseSlot()
-		}
+		m.holdSlot()
 	}
 	return true
+}
+
+// holdSlot begins to measure the time in a slot that the budget has granted.
+func (m *meter) holdSlot() {
+	first := m.slotTaken.CompareAndSwap(nil, new(time.Now()))
+	if !first {
+		m.budget.releaseSlot(m.address, 0)
+	}
+	if !m.handshaking.Load() { // it has ended meanwhile
+		m.releaseSlot()
+	}
 }
 
 func (m *meter) stage() stage {

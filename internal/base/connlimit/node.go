@@ -86,6 +86,14 @@ func New(cfg Config) (*Limiter, error) {
 // Limit returns a listener that accepts from ln within the limits of port.
 func (l *Limiter) Limit(port Port, ln net.Listener) net.Listener { return l.pools[port].Limit(ln) }
 
+// ExpectMember records the address of a member that this node has dialed and authenticated. Otherwise, after a
+// restart, that member would share its budget with every stranger.
+func (l *Limiter) ExpectMember(addr net.Addr) {
+	if host, _, err := net.SplitHostPort(addr.String()); err == nil {
+		l.pools[Peer].known.Add(networkOf(host), struct{}{})
+	}
+}
+
 func (p *Pool) register(registry prometheus.Registerer, port Port, pool string) error {
 	gauge := func(name, help string, value func() int) error {
 		opts := prometheus.GaugeOpts{Name: name, Help: help, ConstLabels: prometheus.Labels{"pool": pool}}

@@ -124,7 +124,7 @@ func TestBudgetLimitsDenialsOnSharedConnections(t *testing.T) {
 }
 
 func (p *testPort) checkRate(steps *atomic.Int64, perSecond int) {
-	time.Sleep(time.Second) // for the burst
+	time.Sleep(2 * time.Second) // for the burst and the overdraft
 	steps.Store(0)
 	time.Sleep(time.Second)
 	require.LessOrEqual(p, int(steps.Load()), perSecond+2)
@@ -150,6 +150,49 @@ func TestBudgetOfKnownAddressesIsSeparate(t *testing.T) {
 		p.flood(manyAddresses, handshake)
 		time.Sleep(time.Second)
 		require.Zero(p, p.authenticate(balancer))
+	})
+}
+
+func TestBudgetKnowsAMemberThatWasDialed(t *testing.T) {
+	withPort(t, roomy(), func(p *testPort) {
+		limiter := &Limiter{pools: map[Port]*Pool{Peer: p.pool}}
+		limiter.ExpectMember(&net.TCPAddr{IP: net.ParseIP(balancer), Port: 7101})
+		p.flood(manyAddresses, handshake)
+		time.Sleep(2 * time.Second)
+		require.Zero(p, p.authenticate(balancer))
+	})
+}
+
+func TestBudgetServesAQuietAddressBetweenExpensiveHandshakes(t *testing.T) {
+	withPort(t, roomy(), func(p *testPort) {
+		for i := range 2 {
+			c := p.accept(manyAddresses(i))
+			p.tasks.Go(func() {
+				for p.Context().Err() == nil {
+					c.ChargeRequest(maxMeasuredCost)
+				}
+			})
+		}
+		time.Sleep(20 * time.Second)
+		for range 10 {
+			began := time.Now()
+			require.NoError(p, handshake(p.accept(balancer)))
+			require.Less(p, time.Since(began), 500*time.Millisecond, "a probe times out after 2 s")
+			time.Sleep(2 * time.Second)
+		}
+	})
+}
+
+func TestHandshakeIsChargedAfterAWrite(t *testing.T) {
+	withPort(t, roomy(), func(p *testPort) {
+		c := p.accept(balancer)
+		require.NoError(p, c.Handshake(func() error {
+			_ = c.SetWriteDeadline(time.Now())
+			_, _ = c.Write([]byte("HelloRetryRequest"))
+			time.Sleep(5 * time.Millisecond)
+			return nil
+		}))
+		require.GreaterOrEqual(p, c.meter.spent, 5*time.Millisecond)
 	})
 }
 

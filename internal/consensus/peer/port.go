@@ -15,6 +15,8 @@ import (
 
 // PortConfig holds the settings and the dependencies of a [Port].
 type PortConfig struct {
+	// OnDialed, if not nil, gets the address of each node that has accepted a connection of this one. It must not block.
+	OnDialed func(net.Addr)
 	// Identity is this node's identity. The port stores newer memberships and the latest starts
 	// of peers in it.
 	Identity *Identity
@@ -242,6 +244,9 @@ func (p *Port) dialWith(ctx context.Context, id string, handshake Handshake) (ne
 	if err != nil {
 		_ = conn.Close()
 		return nil, response, err
+	}
+	if p.cfg.OnDialed != nil {
+		p.cfg.OnDialed(conn.RemoteAddr())
 	}
 	return conn, response, nil
 }
