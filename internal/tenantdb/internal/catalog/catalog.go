@@ -91,7 +91,8 @@ func (c Catalog) Head() (head Version) {
 
 // ClusterGap is how far above another cluster's epochs a cluster must be to continue its databases. That
 // shows an operator's decision, as in a restore. Merely higher epochs do not: every failed start uses one.
-const ClusterGap = 1_000_000_000
+// A restore continues at the time in microseconds, so the gap is reached 10 s after the previous one.
+const ClusterGap = 10_000_000
 
 // Admits reports whether the owner of an epoch may continue the database.
 func (c Catalog) Admits(cluster string, epoch uint64) bool {
