@@ -85,6 +85,7 @@ func TestTimeout(t *testing.T) {
 		}
 		switch command.Name() {
 		case "dev": // below
+		case "database": // needs a file and a store, and a transfer takes as long as it makes progress
 		case "health": // see TestHealthTimeout
 		case "serve", "dev-node", "proxy": // run until they are stopped
 		case "guard", "check", "cert", "policy", "version": // send no requests

@@ -40,6 +40,14 @@ func TestProgressReportsReuseConnection(t *testing.T) {
 	})
 }
 
+// socketLikePipe can set its deadline after the other side has closed, as it does after a rejection.
+type socketLikePipe struct{ net.Conn }
+
+func (c socketLikePipe) SetDeadline(t time.Time) error {
+	_ = c.Conn.SetDeadline(t)
+	return nil
+}
+
 // Only n3 knows that n1 was rolled back.
 func TestContactWaitsBrieflyBeyondAQuorum(t *testing.T) {
 	const grace, late, never = DefaultTimeout / 10, 2 * time.Second, time.Hour
@@ -71,7 +79,7 @@ func TestContactWaitsBrieflyBeyondAQuorum(t *testing.T) {
 					}
 					client, server := net.Pipe()
 					ports[name].wg.Go(func() { ports[name].serveConn(server) })
-					return client, nil
+					return socketLikePipe{client}, nil
 				}
 
 				began := time.Now()
