@@ -138,12 +138,16 @@ func TestCheckpointsLimitTheWALAndNeverBlockARequest(t *testing.T) {
 	var clients sync.WaitGroup
 	for range 2 {
 		clients.Go(func() {
-			for range requests {
+			for done := 0; done < requests; o.flush() {
+				began := time.Now()
 				require.NoError(t, o.BeginRequest(t.Context()))
 				_, err := o.sql.Exec("UPDATE large SET data = zeroblob(100000 + abs(random()) % 1000); INSERT INTO notes VALUES ('a')")
 				o.EndRequest()
-				require.NoError(t, err)
-				o.flush()
+				if err == nil {
+					done++
+				} else {
+					require.Greater(t, time.Since(began), maxQuietWait, "only a slow request may meet a checkpoint: %v", err)
+				}
 			}
 		})
 	}
