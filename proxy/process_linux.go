@@ -39,7 +39,9 @@ func findServer(port string) (exited func() bool, err error) {
 
 // listeningSockets returns the names that the sockets have in /proc/PID/fd.
 func listeningSockets(system procfs.FS, port string) map[string]bool {
+	//lint:ignore SA1019 Netlink is faster, but some sandboxes lack it, and this runs once per start.
 	v4, _ := system.NetTCP()
+	//lint:ignore SA1019 See above.
 	v6, _ := system.NetTCP6() // IPv6 may be disabled
 	names := map[string]bool{}
 	for _, socket := range slices.Concat(v4, v6) {

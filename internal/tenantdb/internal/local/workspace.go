@@ -34,7 +34,7 @@ func NewWorkspace(parent string) (*Workspace, error) {
 	if err != nil {
 		return nil, err
 	}
-	if strings.ContainsAny(parent, "%?#") { // Litestream uses the path as a URI
+	if strings.ContainsAny(parent, "%?#") { // many SQLite drivers parse the path as a URI
 		return nil, fmt.Errorf("%s contains %%, ? or #", parent)
 	}
 	if err := removeAbandoned(parent); err != nil {
