@@ -31,6 +31,30 @@ type leaderTransfer struct {
 	// requests are the TimeoutNow calls in progress. One to a silent voter lasts until it times out,
 	// or raft is closed.
 	requests sync.WaitGroup
+	failures failedTransfers
+}
+
+// failedTransfers remembers the voters that have failed to take over, whoever asked for the transfer.
+// It is safe for concurrent use.
+type failedTransfers struct {
+	mu sync.Mutex
+	at map[string]time.Time
+}
+
+func (f *failedTransfers) record(id string) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.at == nil {
+		f.at = map[string]time.Time{}
+	}
+	maps.DeleteFunc(f.at, func(_ string, at time.Time) bool { return time.Since(at) >= transferBackoff })
+	f.at[id] = time.Now()
+}
+
+func (f *failedTransfers) isRecent(id string) bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return time.Since(f.at[id]) < transferBackoff
 }
 
 // transferTo transfers leadership to a voter and returns once this node has stepped down. Proposals
@@ -39,10 +63,15 @@ type leaderTransfer struct {
 // used: if interrupted, it can leave a leader that rejects every entry (RW26).
 //
 // The errors carry no code, because their meaning depends on the caller's request.
-func (t *leaderTransfer) transferTo(ctx context.Context, id raft.ServerID) error {
+func (t *leaderTransfer) transferTo(ctx context.Context, id raft.ServerID) (err error) {
 	if id == "" {
 		return errors.New("no other voter can take over leadership")
 	}
+	defer func() {
+		if err != nil {
+			t.failures.record(string(id))
+		}
+	}()
 	name := peer.NodeName(string(id))
 	t.proposer.pause()
 	defer t.proposer.resume()
@@ -172,21 +201,17 @@ type advantage struct {
 func (t *leaderTransfer) slowLeaderLoop() {
 	var advantages map[string]advantage
 	var transferredAt time.Time
-	failedAt := map[string]time.Time{}
 	t.pollUntil(t.ctx, slowLeaderPoll, func() bool {
 		advantages = t.healthierVoters(advantages)
-		maps.DeleteFunc(failedAt, func(_ string, at time.Time) bool { return time.Since(at) >= transferBackoff })
 		if time.Since(transferredAt) < transferBackoff {
 			return false
 		}
 		for id, a := range advantages {
-			if _, failed := failedAt[id]; failed || !t.isProven(id, a) {
+			if t.failures.isRecent(id) || !t.isProven(id, a) {
 				continue
 			}
 			if transferred := t.yieldTo(id); transferred {
 				transferredAt = time.Now()
-			} else {
-				failedAt[id] = time.Now()
 			}
 			break // the advantages are outdated, and the queued requests go first
 		}
@@ -249,8 +274,9 @@ func (t *leaderTransfer) yieldTo(id string) bool {
 	case <-t.ctx.Done():
 		return false
 	}
+	// The membership change that this has waited for may have been a transfer to the same voter.
 	own, other := t.monitor.detector.Report(), t.monitor.detector.Peers()[id]
-	if !own.IsLeader || !other.Electable { // after a membership change
+	if !own.IsLeader || !other.Electable || t.failures.isRecent(id) {
 		return false
 	}
 	t.cfg.Metrics.failoverEvent(transferStarted)
