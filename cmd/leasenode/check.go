@@ -31,7 +31,7 @@ log, snapshots and state. DIR may also contain several data directories, like th
 DIR is locked but not modified; the state is rebuilt in $TMPDIR. It may include
 uncommitted entries, and lack entries that were committed without this node.
 
-See docs/reference/cli-output.md for the fields of -o json.
+See docs/reference/cli.md for the fields of -o json.
 
 Exit codes: 0 no problems found (the last line says if a node was not compared);
 13 corrupt or diverged data; 1 the directory is in use, unreadable, not a data directory,

@@ -17,10 +17,12 @@ import (
 	"github.com/leasenode/leasenode/internal/test/polltest"
 )
 
-// The script is that of docs/operations/audit-log.md.
+// The script is that of "Keep an audit log" in docs/operations/monitoring.md.
 func TestAuditScriptResumesAfterCrash(t *testing.T) {
 	t.Parallel()
-	_, script, _ := strings.Cut(readText(t, "../../docs/operations/audit-log.md"), "```sh\n")
+	_, section, found := strings.Cut(readText(t, "../../docs/operations/monitoring.md"), "## Keep an audit log\n")
+	require.True(t, found, "the section is missing")
+	_, script, _ := strings.Cut(section, "```sh\n")
 	script, _, _ = strings.Cut(script, "```")
 	d, dir := startDev(t, 1), t.TempDir()
 	start := func() *program {

@@ -9,7 +9,7 @@
 // for --data-dir. The command line takes precedence.
 //
 // Scripts can rely on exit codes and on the output of -o json, including errors. Messages and
-// tables may change. See docs/reference/cli.md and docs/reference/exit-codes.md.
+// tables may change. See docs/reference/cli.md.
 //
 // Start reading at run in root.go. Each command has its own file, reaches the cluster through
 // connect.go, and prints through output.go and errors.go. Larger commands are implemented in

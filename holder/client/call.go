@@ -62,7 +62,7 @@ type exchange[R any] struct {
 }
 
 // call sends r until a node serves it or ctx ends. It retries attempts that fail, and hedges those
-// that are slow: see docs/reference/retries.md. It returns after all attempts have, and updates r.unknown.
+// that are slow: see docs/reference/write-a-client.md. It returns after all attempts have, and updates r.unknown.
 func call[R any](ctx context.Context, c *conns, r *rpc[R]) (resp R, err error) {
 	attempts, cancel := context.WithCancel(ctx)
 	defer cancel()

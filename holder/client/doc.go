@@ -7,6 +7,6 @@
 // A Client neither renews leases nor tracks their deadlines. To own keys, pass it to
 // [github.com/leasenode/leasenode/holder.New].
 //
-// Calls retry until their context ends, so give them a deadline; docs/reference/retries.md has the
+// Calls retry until their context ends, so give them a deadline; docs/reference/write-a-client.md has the
 // rules. The package links no consensus or storage code.
 package client

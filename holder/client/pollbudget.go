@@ -6,7 +6,7 @@ import (
 )
 
 // pollBudget charges the extra polls of one wait to the client's hedge budget: see
-// docs/reference/retries.md. It is not safe for concurrent use.
+// docs/reference/write-a-client.md. It is not safe for concurrent use.
 type pollBudget struct {
 	conns  *conns
 	open   map[int]pollResult // by number, including overdue polls

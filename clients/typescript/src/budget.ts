@@ -7,7 +7,7 @@ interface OpenPoll {
   overdue?: boolean;
 }
 
-/** PollBudget charges the extra polls of one wait to the client's hedge budget: see docs/reference/retries.md. */
+/** PollBudget charges the extra polls of one wait to the client's hedge budget: see docs/reference/write-a-client.md. */
 export class PollBudget {
   readonly #transport: Transport;
   /** By number, including overdue polls. */

@@ -11,7 +11,7 @@ const slowResponseMs = 100;
 
 /**
  * Connections replaces all connections when a new one responds while the pooled ones are silent. See
- * "Silent connections" in docs/reference/retries.md.
+ * "Silent connections" in docs/reference/write-a-client.md.
  */
 export class Connections {
   replacedAt = -Infinity;

@@ -9,7 +9,7 @@ import { maxSleepMs } from './timing.js';
 const maxOpenBatches = 32;
 
 /**
- * Renewer fences a holder's leases at their deadlines and renews them in rounds: see docs/reference/retries.md.
+ * Renewer fences a holder's leases at their deadlines and renews them in rounds: see docs/reference/write-a-client.md.
  * A round renews the session, and attaches the standalone leases to it.
  */
 export class Renewer {

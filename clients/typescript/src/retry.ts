@@ -1,4 +1,4 @@
-// The retry policy of calls, waits, watches and renewals. It follows the Go client: see docs/reference/retries.md.
+// The retry policy of calls, waits, watches and renewals. It follows the Go client: see docs/reference/write-a-client.md.
 
 /** An attempt with less time than this would only make the outcome unknown. */
 export const minAttemptMs = 50;

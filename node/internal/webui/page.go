@@ -1,5 +1,5 @@
 // Package webui serves the web UI, a live view of leases and members with operator actions. See
-// docs/operations/web-ui.md.
+// docs/operations/monitoring.md.
 //
 // The static directory holds plain HTML, CSS and ES modules, with no build step. The UI is an
 // ordinary client of the HTTP API and has no permissions of its own. Start reading at app.js.

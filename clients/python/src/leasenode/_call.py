@@ -1,4 +1,4 @@
-"""Retries and hedging; see docs/reference/retries.md."""
+"""Retries and hedging; see docs/reference/write-a-client.md."""
 
 import asyncio
 import math

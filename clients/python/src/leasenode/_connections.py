@@ -1,4 +1,4 @@
-"""The connection pool; see "Silent connections" in docs/reference/retries.md."""
+"""The connection pool; see "Silent connections" in docs/reference/write-a-client.md."""
 
 import asyncio
 import contextlib

@@ -19,7 +19,7 @@ MAX_TTL = 86400.0
 
 @dataclass(frozen=True, kw_only=True)
 class Timing:
-    """See "Renewals" in docs/reference/retries.md."""
+    """See "Renewals" in docs/reference/write-a-client.md."""
 
     ttl: float
     margin: float

@@ -1,4 +1,4 @@
-"""Cluster pinning and rollback detection; see "Cluster identity" in docs/reference/grpc-api.md."""
+"""Cluster pinning and rollback detection; see "Cluster identity" in docs/reference/write-a-client.md."""
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace

@@ -1,4 +1,4 @@
-"""Renewal and release; see "Renewals" in docs/reference/retries.md."""
+"""Renewal and release; see "Renewals" in docs/reference/write-a-client.md."""
 
 import asyncio
 import contextlib

@@ -1,4 +1,4 @@
-"""When and where to send attempts; see docs/reference/retries.md."""
+"""When and where to send attempts; see docs/reference/write-a-client.md."""
 
 import math
 import random

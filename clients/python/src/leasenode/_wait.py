@@ -1,4 +1,4 @@
-"""Overlapping polls; see "Waiting for a key" in docs/reference/grpc-api.md."""
+"""Overlapping polls; see "Waiting for a key" in docs/reference/write-a-client.md."""
 
 import asyncio
 import math
@@ -37,7 +37,7 @@ class Poll:
 
 
 class PollBudget:
-    """Charges the extra polls of one wait to the client's hedge budget; see docs/reference/retries.md."""
+    """Charges the extra polls of one wait to the client's hedge budget; see docs/reference/write-a-client.md."""
 
     def __init__(self, transport: Transport) -> None:
         self._endpoints, self._hedges = transport.endpoints, transport.hedges
