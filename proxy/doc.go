@@ -31,5 +31,5 @@
 //	instance.go     what happens to the keys when the application exits or restarts
 //	shutdown.go     the shutdown sequence
 //
-// docs/guides/proxy.md states the guarantees.
+// docs/reference/proxy.md specifies what applications and clients see.
 package proxy
