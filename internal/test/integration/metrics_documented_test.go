@@ -51,8 +51,8 @@ func TestMetricsMatchDocumentation(t *testing.T) {
 			// A histogram's series have suffixes.
 			base := regexp.MustCompile(`_(bucket|count|sum)$`).ReplaceAllString(name, "")
 			isOther := slices.Contains([]string{
-				"leasenode_guard",              // a table of sqlguard
-				"leasenode_state",              // a field of statestore
+				"leasenode_guard", // a table of sqlguard
+				"leasenode_state", // a field of statestore
 			}, name)
 			isOther = isOther || strings.HasPrefix(name, "leasenode_proxy_") // see TestProxyMetricsMatchDocumentation
 			if !registered[name] && !registered[base] && !isOther {
