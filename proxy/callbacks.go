@@ -21,7 +21,7 @@ import (
 const (
 	maxCallbacks = 256 // concurrent, of each kind
 	// slowCallback is when a callback is logged. It has no timeout, which would prove nothing.
-	slowCallback = 10 * time.Second
+	slowCallback = time.Second
 )
 
 var errShuttingDown = errors.New("the replica is shutting down, and no other has taken the key")
@@ -161,7 +161,7 @@ func (in *instance) callStop(t *tenant) {
 		if err == nil || in.app.present.Err() != nil {
 			return
 		}
-		in.Log.Warn("key is not released until its stop callback succeeds", "key", t.key, "error", err)
+		in.Log.Warn("key is not released until its stop callback succeeds", "key", in.Service+"/"+t.key, "error", err)
 		select {
 		case <-time.After(delay):
 		case <-in.app.present.Done():
@@ -181,7 +181,7 @@ func (in *instance) call(event string, t *tenant, via *upstream) error {
 	maps.Copy(r.Header, t.header)
 	r.Header.Set(eventHeader, event)
 	slow := time.AfterFunc(slowCallback, func() {
-		in.Log.Warn("key is unavailable until its callback responds", "key", t.key, "event", event)
+		in.Log.Warn("key is unavailable until its callback responds", "key", in.Service+"/"+t.key, "event", event)
 	})
 	defer slow.Stop()
 	status, err := in.app.send(in.app.present, via, r)

@@ -156,3 +156,13 @@ func TestQuarantineAppliesIfOnlyAWorkerCrashes(t *testing.T) {
 		require.Equal(s, "200 r2", b.get("/t/poison/"))
 	})
 }
+
+func TestSlowCallbackIsLoggedWithItsLease(t *testing.T) {
+	simulate(t, func(s *service) {
+		s.config.Callback = "/hook"
+		a := s.start()
+		a.handle("start", func(http.ResponseWriter, *http.Request) { time.Sleep(2 * time.Second) })
+		a.get("/t/k/")
+		require.Contains(s, a.log.String(), "key="+s.config.Service+"/k event=start")
+	})
+}

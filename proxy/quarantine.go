@@ -77,7 +77,7 @@ func (q *quarantine) impose(ctx context.Context, suspects []string) {
 		calls.Go(func() {
 			err := q.acquire(ctx, key, len(suspects))
 			if err != nil && lease.CodeOf(err) != lease.CodeHeld {
-				q.Log.Warn("cannot quarantine the key", "key", key, "error", err)
+				q.Log.Warn("cannot quarantine the key", "key", q.Service+"/"+key, "error", err)
 			}
 		})
 	}
@@ -95,7 +95,7 @@ func (q *quarantine) acquire(ctx context.Context, key string, suspects int) erro
 		sincePrevious = previous.Now.Sub(previous.Record.LeaseUntil)
 	}
 	duration := core.Quarantine(suspects, sincePrevious)
-	q.Log.Warn("the application may have crashed or hung on this key, so no replica serves it for a while", "key", key, "quarantine", duration)
+	q.Log.Warn("the application may have crashed or hung on this key, so no replica serves it for a while", "key", q.Service+"/"+key, "quarantine", duration)
 	_, err = q.store.Acquire(ctx, lease.AcquireRequest{Key: q.prefix() + key, Owner: "quarantine", TTL: duration, RequestID: rand.Text()})
 	return err
 }
