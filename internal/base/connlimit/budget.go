@@ -12,6 +12,9 @@ import (
 const (
 	// burst is the CPU time that an idle budget saves up: enough for a few hundred handshakes.
 	burst = 500 * time.Millisecond
+	// startingCredit is how far starting connections may overdraw a budget. Otherwise, on a slow node, each
+	// would wait for the debt of its own first step, time out, and be retried without ever earning its refund.
+	startingCredit = maxMeasuredCost
 	// refillInterval is how often an exhausted budget serves its queues.
 	refillInterval = 5 * time.Millisecond
 	// An address is quiet while it spends less than quietCores, after quietBurst. That is enough for health probes.
@@ -105,6 +108,8 @@ func (q *queue) advance() *list.Element {
 // budget shares CPU time between addresses, which take turns. It is safe for concurrent use. Its
 // timer runs only while something waits, so it needs no Close.
 type budget struct {
+	cpuTime func() time.Duration // of the process
+
 	mu             sync.Mutex
 	total          bucket
 	overdraft      time.Duration                    // of the total, for quiet addresses; it is more than the others can cause
@@ -116,7 +121,12 @@ type budget struct {
 }
 
 func newBudget(cores float64, slots int) *budget {
-	b := &budget{total: newBucket(cores, burst), freeSlots: slots, overdraft: time.Duration(slots+1) * maxMeasuredCost}
+	b := &budget{
+		cpuTime:   processCPUTime,
+		total:     newBucket(cores, burst),
+		overdraft: startingCredit + time.Duration(slots+1)*maxMeasuredCost,
+		freeSlots: slots,
+	}
 	b.accounts, _ = simplelru.NewLRU[string, *account](maxAddresses, nil) // fails only for a size below 1
 	return b
 }
@@ -250,9 +260,13 @@ func (b *budget) advanceLocked(now time.Time) *queue {
 		return nil
 	}
 	for _, ring := range []*list.List{&b.urgent, &b.normal} {
+		var floor time.Duration
+		if ring == &b.urgent {
+			floor = -startingCredit
+		}
 		for place := ring.Front(); place != nil; place = place.Next() {
 			q := place.Value.(*queue)
-			if q.account.balanceAt(now) > 0 && (total > 0 || q.account.quiet.balanceAt(now) > 0) {
+			if q.account.balanceAt(now) > floor && (total > floor || q.account.quiet.balanceAt(now) > 0) {
 				ring.MoveToBack(place)
 				return q
 			}

@@ -13,7 +13,7 @@ const (
 	connectionCost = 300 * time.Microsecond
 	// stepCost estimates the CPU time for a read, a write or a denial, and for each stepBytes of it.
 	stepCost, stepBytes = 50 * time.Microsecond, 2 << 10
-	// maxMeasuredCost limits a measured time, which includes any pause of the process. It is about what
+	// maxMeasuredCost limits a measured time, which can include other work of the process. It is about what
 	// crypto/x509 spends on the worst certificate chain.
 	maxMeasuredCost = 250 * time.Millisecond
 	// A connection is starting for this many steps and this long. A gRPC client needs about 20 steps and two round trips.
@@ -30,12 +30,18 @@ type meter struct {
 	address string
 
 	handshaking atomic.Bool
-	slotTaken   atomic.Pointer[time.Time] // nil while it has no slot
+	slotTaken   atomic.Pointer[reading] // nil while it has no slot
 
 	mu      sync.Mutex
 	steps   int
 	started time.Time
 	spent   time.Duration
+}
+
+// reading is the start of a measurement.
+type reading struct {
+	at  time.Time
+	cpu time.Duration // of the process
 }
 
 // spend is [budget.spend] for the connection.
@@ -60,7 +66,7 @@ func (m *meter) spend(ctx context.Context, w work) bool {
 
 // holdSlot begins to measure the time in a slot that the budget has granted.
 func (m *meter) holdSlot() {
-	first := m.slotTaken.CompareAndSwap(nil, new(time.Now()))
+	first := m.slotTaken.CompareAndSwap(nil, &reading{at: time.Now(), cpu: m.budget.cpuTime()})
 	if !first {
 		m.budget.releaseSlot(m.address, 0)
 	}
@@ -98,7 +104,9 @@ func (m *meter) releaseSlot() {
 	if taken == nil {
 		return
 	}
-	cost := min(time.Since(*taken), maxMeasuredCost)
+	// Go has no CPU time per goroutine, so take the least of its upper limits. The elapsed time alone
+	// would make a throttled node charge its own pauses to the members that connect.
+	cost := min(time.Since(taken.at), m.budget.cpuTime()-taken.cpu, maxMeasuredCost)
 	m.mu.Lock()
 	m.spent += cost
 	m.mu.Unlock()

@@ -20,8 +20,11 @@ const (
 	// maxUntrusted limits the unauthenticated connections of a port, and so their memory.
 	maxUntrusted = 4096
 	// apiCPU and otherCPU are the shares of all processors for unauthenticated work on a port. Each port
-	// has two such budgets, which leaves a node five eighths.
+	// has two such budgets, which leaves a node more than half.
 	apiCPU, otherCPU = 1.0 / 8, 1.0 / 32
+	// memberCPU is the share for the members' addresses on the peer port. It must cover all their retries on
+	// a slow node, or handshakes that have timed out would crowd out the new ones, and prevent an election.
+	memberCPU = 1.0 / 8
 )
 
 // Port names a port, as in flags and metrics.
@@ -71,7 +74,7 @@ func New(cfg Config) (*Limiter, error) {
 		}
 		return newPool(l, cfg.Logger)
 	}
-	peer := pool(Peer, limits{total: min(limit/4, 4096), perAddress: peerConnections, cpu: otherCPU})
+	peer := pool(Peer, limits{total: min(limit/4, 4096), perAddress: peerConnections, cpu: otherCPU, knownCPU: memberCPU})
 	metrics := pool(Metrics, limits{total: min(limit/16, 4096), perAddress: cfg.PerClient, cpu: otherCPU})
 	client := pool(API, limits{total: limit - reserved - peer.total - metrics.total, perAddress: cfg.PerClient, cpu: apiCPU})
 	cfg.Logger.Info("connection limits", "file_descriptors", limit, "client", client.total, "client_per_address", client.perAddress, "peer", peer.total, "metrics", metrics.total)

@@ -26,6 +26,8 @@ type limits struct {
 	maxEvictable int
 	// cpu is the share of all processors in each budget. 0 means that nothing is charged.
 	cpu float64
+	// knownCPU, if it is higher, replaces cpu for the addresses at which a caller was trusted.
+	knownCPU float64
 }
 
 // Logger is what a pool needs of hclog and slog.
@@ -95,8 +97,9 @@ func newPool(limits limits, logger Logger) *Pool {
 	p.known, _ = lru.New[string, struct{}](maxAddresses) // fails only for a size below 1
 	if limits.cpu > 0 {
 		processors := runtime.GOMAXPROCS(0)
-		cores, slots := limits.cpu*float64(processors), max(1, processors/2)
-		p.knownBudget, p.unknownBudget = newBudget(cores, slots), newBudget(cores, slots)
+		slots := max(1, processors/2)
+		p.unknownBudget = newBudget(limits.cpu*float64(processors), slots)
+		p.knownBudget = newBudget(max(limits.cpu, limits.knownCPU)*float64(processors), slots)
 	}
 	return p
 }

@@ -34,6 +34,8 @@ func withPort(t *testing.T, l limits, test func(*testPort)) {
 	bubble.Test(t, func(t *testing.T) {
 		p := &testPort{T: t, pool: newPool(l, hclog.NewNullLogger()), pipes: pipeListener{conns: make(chan net.Conn, 1)}}
 		p.pool.knownBudget, p.pool.unknownBudget = newBudget(testCores, 1), newBudget(testCores, 1)
+		began := time.Now()
+		p.setCPUTime(func() time.Duration { return time.Since(began) }) // a sleep counts as computing
 		p.listener = p.pool.Limit(p.pipes)
 		t.Cleanup(func() {
 			p.tasks.Wait()
@@ -43,6 +45,11 @@ func withPort(t *testing.T, l limits, test func(*testPort)) {
 		})
 		test(p)
 	})
+}
+
+func (p *testPort) setCPUTime(read func() time.Duration) {
+	p.pool.knownBudget.cpuTime = read
+	p.pool.unknownBudget.cpuTime = read
 }
 
 func roomy() limits { return limits{total: 10_000, perAddress: 2000, maxEvictable: maxUntrusted} }
@@ -94,7 +101,10 @@ func handshake(c *Conn) error {
 
 func denialOnTrustedConn(c *Conn) error {
 	c.Trust()
-	c.ChargeRequest(time.Millisecond - stepCost)
+	granted := c.ChargeRequest(time.Millisecond - stepCost)
+	if !granted {
+		return errOverBudget
+	}
 	return nil
 }
 
@@ -126,9 +136,10 @@ func TestBudgetLimitsDenialsOnSharedConnections(t *testing.T) {
 func (p *testPort) checkRate(steps *atomic.Int64, perSecond int) {
 	time.Sleep(2 * time.Second) // for the burst and the overdraft
 	steps.Store(0)
-	time.Sleep(time.Second)
-	require.LessOrEqual(p, int(steps.Load()), perSecond+2)
-	require.Greater(p, int(steps.Load()), perSecond*2/3, "a first step also pays for its connection")
+	const seconds = 60
+	time.Sleep(seconds * time.Second)
+	require.LessOrEqual(p, int(steps.Load()), seconds*(perSecond+2)+int(startingCredit/time.Millisecond))
+	require.Greater(p, int(steps.Load()), seconds*perSecond*2/3, "a first step also pays for its connection")
 }
 
 func TestBudgetServesValidCallerAtFloodingAddress(t *testing.T) {
@@ -194,6 +205,33 @@ func TestHandshakeIsChargedAfterAWrite(t *testing.T) {
 		}))
 		require.GreaterOrEqual(p, c.meter.spent, 5*time.Millisecond)
 	})
+}
+
+func TestHandshakeIsNotChargedForAPause(t *testing.T) {
+	withPort(t, roomy(), func(p *testPort) {
+		p.setCPUTime(func() time.Duration { return 0 })
+		c := p.accept(balancer)
+		require.NoError(p, c.Handshake(slowStep))
+		require.Less(p, c.meter.spent, time.Millisecond)
+	})
+}
+
+func TestBudgetLetsStartedHandshakesFinish(t *testing.T) {
+	withPort(t, roomy(), func(p *testPort) {
+		var c *Conn
+		for range 10 { // the earlier callers have timed out, so nothing is refunded
+			c = p.accept(balancer)
+			require.NoError(p, c.Handshake(slowStep))
+		}
+		began := time.Now()
+		require.NoError(p, c.ChargeTransfer(1))
+		require.Zero(p, time.Since(began))
+	})
+}
+
+func slowStep() error {
+	time.Sleep(100 * time.Millisecond)
+	return nil
 }
 
 func TestBudgetRefundsValidCallers(t *testing.T) {
