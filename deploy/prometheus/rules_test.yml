@@ -824,6 +824,9 @@ tests:
       - series: 'leasenode_proxy_sqlite_upload_failures_total{job="notes",instance="b"}'
         values: '0x18 3 3'
     alert_rule_test:
+      - eval_time: 2m
+        alertname: LeasenodeProxyUploadsFailing
+        exp_alerts: []
       - eval_time: 20m
         alertname: LeasenodeProxyUploadsFailing
         exp_alerts:
@@ -848,6 +851,9 @@ tests:
       - series: 'leasenode_proxy_sqlite_wait_seconds_bucket{job="notes",instance="b",le="+Inf"}'
         values: '0+100x20'
     alert_rule_test:
+      - eval_time: 2m
+        alertname: LeasenodeProxyUploadsSlow
+        exp_alerts: []
       - eval_time: 20m
         alertname: LeasenodeProxyUploadsSlow
         exp_alerts:
@@ -864,6 +870,9 @@ tests:
       - series: 'leasenode_proxy_sqlite_restore_failures_total{job="notes",instance="b"}'
         values: '0x18 3 3'
     alert_rule_test:
+      - eval_time: 2m
+        alertname: LeasenodeProxyRestoresFailing
+        exp_alerts: []
       - eval_time: 20m
         alertname: LeasenodeProxyRestoresFailing
         exp_alerts:
@@ -888,6 +897,9 @@ tests:
       - series: 'leasenode_proxy_sqlite_restore_seconds_bucket{job="notes",instance="b",le="+Inf"}'
         values: '0+100x20'
     alert_rule_test:
+      - eval_time: 2m
+        alertname: LeasenodeProxyRestoresSlow
+        exp_alerts: []
       - eval_time: 20m
         alertname: LeasenodeProxyRestoresSlow
         exp_alerts:
