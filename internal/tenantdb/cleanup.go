@@ -138,7 +138,7 @@ func (m *Manager) eraseLoop(ctx context.Context) {
 			}
 		}
 		for _, key := range failed {
-			m.forgotten.eraseIfForgotten(key, 1)
+			m.forgotten.eraseIfForgotten(key, 1) // any epoch may be left, even the first
 		}
 		if failed != nil {
 			sleep(ctx, maintenanceRetryDelay)

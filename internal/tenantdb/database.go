@@ -298,8 +298,8 @@ func (d *Database) reportFailure(err error) {
 func (d *Database) checkpoint() (frames int, err error) {
 	ctx, cancel := context.WithTimeout(d.usable, maxQuietWait)
 	defer cancel()
-	busy := d.requests.Acquire(ctx, allRequests)
-	if busy == nil {
+	// Without a gap between requests, it proceeds anyway, or the WAL would grow without limit.
+	if err := d.requests.Acquire(ctx, allRequests); err == nil {
 		defer d.requests.Release(allRequests)
 	}
 	if err := d.copy.Checkpoint(d.usable); err != nil {

@@ -102,7 +102,9 @@ func (c *Copy) verify(paths ...string) error {
 		if err != nil {
 			return err
 		}
-		if !os.SameFile(now, c.files[path]) || path == c.Path() && c.isOverwrittenLocked(now) {
+		replaced := !os.SameFile(now, c.files[path])
+		overwritten := path == c.Path() && c.isOverwrittenLocked(now)
+		if replaced || overwritten {
 			return fmt.Errorf("%s was replaced, overwritten or touched; the application must change it only through SQLite, in WAL mode", path)
 		}
 	}

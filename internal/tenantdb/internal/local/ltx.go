@@ -89,7 +89,9 @@ func (d Dir) Restore(ctx context.Context, chain []catalog.File, fetch Fetcher) e
 	last := chain[len(chain)-1]
 	options := litestream.RestoreOptions{OutputPath: d.Path(), TXID: ltx.TXID(last.Max)}
 	err := litestream.NewReplicaWithClient(nil, bufferedClient{downloads}).Restore(ctx, options)
-	if _, fromSystem := errors.AsType[syscall.Errno](err); err == nil || fromSystem || ctx.Err() != nil {
+	_, fromSystem := errors.AsType[syscall.Errno](err)
+	corrupt := err != nil && !fromSystem && ctx.Err() == nil
+	if !corrupt {
 		return err
 	}
 	return fmt.Errorf("%w in epoch %d: %v", ErrCorrupt, last.Epoch, err)

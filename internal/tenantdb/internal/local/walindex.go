@@ -65,7 +65,8 @@ func (s State) endsLike(other State) bool {
 func (c *Copy) settledState(ctx context.Context) (State, error) {
 	for ctx.Err() == nil {
 		s, err := c.State()
-		if err != nil || s != (State{}) && bytes.Equal(s[:headerBytes/2], s[headerBytes/2:]) {
+		settled := s != (State{}) && bytes.Equal(s[:headerBytes/2], s[headerBytes/2:])
+		if err != nil || settled {
 			return s, err
 		}
 		// A reader waits for the writer or, if that has crashed, repairs the index.
