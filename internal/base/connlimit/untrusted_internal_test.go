@@ -207,6 +207,16 @@ func TestHandshakeIsChargedAfterAWrite(t *testing.T) {
 	})
 }
 
+// The other tests replace this clock. If it stood still, all handshakes would be free.
+func TestBudgetCPUTimeAdvances(t *testing.T) {
+	cpuTime := newBudget(testCores, 1).cpuTime
+	before := cpuTime()
+	deadline := time.Now().Add(time.Minute)
+	for cpuTime()-before < 10*time.Millisecond {
+		require.True(t, time.Now().Before(deadline))
+	}
+}
+
 func TestHandshakeIsNotChargedForAPause(t *testing.T) {
 	withPort(t, roomy(), func(p *testPort) {
 		p.setCPUTime(func() time.Duration { return 0 })
