@@ -94,7 +94,7 @@ test-clients: test-binaries $(NPM_TARGETS) ## test the TypeScript and Python cli
 
 # The race detector would only slow these packages down: they process files or histories, or test
 # other programs. The simulation runs the checker's concurrent search under the detector.
-PLAIN_PACKAGES = ./clients ./deploy/containertest ./docs/spec ./internal/admin/inspect \
+PLAIN_PACKAGES = ./clients ./deploy/containertest ./docs/spec ./admin/inspect \
 	$(addprefix ./internal/test/,importrules mutants proctest repo) \
 	$(addprefix ./jepsen-like/internal/,check model report sim/coverage)
 RACE_PACKAGES = $(filter-out $(shell $(GO) list $(PLAIN_PACKAGES)),$(shell $(GO) list $(SLOW_PACKAGES) ./...))

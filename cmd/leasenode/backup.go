@@ -11,8 +11,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/leasenode/leasenode/internal/admin/backup"
-	"github.com/leasenode/leasenode/internal/admin/inspect"
+	"github.com/leasenode/leasenode/admin/backup"
+	"github.com/leasenode/leasenode/admin/inspect"
 	"github.com/leasenode/leasenode/internal/base/quote"
 	"github.com/leasenode/leasenode/lease"
 )

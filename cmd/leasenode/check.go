@@ -14,8 +14,8 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/leasenode/leasenode/admin/inspect"
 	"github.com/leasenode/leasenode/cmd/leasenode/internal/devcluster"
-	"github.com/leasenode/leasenode/internal/admin/inspect"
 	"github.com/leasenode/leasenode/internal/base/quote"
 	"github.com/leasenode/leasenode/node"
 )

@@ -120,7 +120,7 @@ func TestJSONFieldsAreDocumented(t *testing.T) {
 	}
 	sources, err := filepath.Glob("*.go")
 	require.NoError(t, err)
-	sources = append(sources, "../../internal/admin/inspect/result.go")
+	sources = append(sources, "../../admin/inspect/result.go")
 	seen := 0
 	for _, source := range sources {
 		if strings.HasSuffix(source, "_test.go") {

@@ -7,7 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/leasenode/leasenode/internal/admin/backup"
+	"github.com/leasenode/leasenode/admin/backup"
 	"github.com/leasenode/leasenode/lease"
 )
 

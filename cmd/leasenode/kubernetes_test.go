@@ -20,9 +20,9 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/leasenode/leasenode/admin/backup"
 	"github.com/leasenode/leasenode/cmd/leasenode/internal/kube"
 	"github.com/leasenode/leasenode/holder/client"
-	"github.com/leasenode/leasenode/internal/admin/backup"
 	"github.com/leasenode/leasenode/lease"
 )
 

@@ -16,7 +16,7 @@
 // separate packages:
 //
 //	serve  node
-//	check  internal/admin/inspect
+//	check  admin/inspect
 //	dev    cmd/leasenode/internal/devcluster
 //	lock   cmd/leasenode/internal/supervisor
 //	proxy  proxy

@@ -167,7 +167,7 @@ inline commit() {
   fi
 }
 
-/* Backup and restore (internal/admin/backup/restore.go, fsm/restore_apply.go). */
+/* Backup and restore (admin/backup/restore.go, fsm/restore_apply.go). */
 typedef Saved { bool exists, hasOther; byte owner, epoch, forgotten, top };
 Saved saved;
 bool loaded;   /* the records of an unfinished restore */

@@ -83,7 +83,7 @@
     (= (grant j) (ite (does i acquire) current (ite (does i regrant) replaced
       (ite (and (does i restore) (= (grant i) current)) restored (grant i)))))
     (= (longest j) (ite (or (does i acquire) (does i renew)) (greater (longest i) (ttl i)) (longest i)))
-    (ite (does i restore) ; internal/admin/backup/restore.go
+    (ite (does i restore) ; admin/backup/restore.go
       (>= (until j) (+ (now j) (ite (on hold-off) (longest i) 0.0)))
       (= (until j) (ite (does i acquire) end
         (ite (does i renew) (ite (on never-shorten) (greater (until i) end) end)

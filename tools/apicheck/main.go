@@ -39,7 +39,10 @@ func main() {
 }
 
 func isPublic(p *packages.Package) bool {
-	unstable := []string{module + "/api", module + "/fsm", module + "/raftnet", module + "/node"}
+	unstable := []string{
+		module + "/api", module + "/fsm", module + "/raftnet", module + "/node", module + "/proxy",
+		module + "/admin/backup", module + "/admin/inspect",
+	}
 	return p.Name != "main" && len(p.GoFiles) > 0 &&
 		!strings.Contains(p.PkgPath+"/", "/internal/") && !slices.Contains(unstable, p.PkgPath)
 }

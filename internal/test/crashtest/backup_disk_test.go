@@ -16,7 +16,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/leasenode/leasenode/internal/admin/backup"
+	"github.com/leasenode/leasenode/admin/backup"
 	"github.com/leasenode/leasenode/lease"
 )
 

@@ -14,7 +14,7 @@ func public() []string {
 		"holder", "holder/client", "holder/holdermetrics", "holder/ondemand", "holder/ondemand/httproute",
 		"holder/statestore", "holder/statestore/statestoretest",
 		"holder/guard", "holder/guard/httpguard", "holder/guard/sqlguard",
-		"api", "fsm", "raftnet", "node", "proxy", // documented as unstable
+		"api", "fsm", "raftnet", "node", "proxy", "admin/backup", "admin/inspect", // documented as unstable
 	}
 }
 
@@ -41,7 +41,7 @@ func layers() []string {
 		"api/internal/...",
 		"api",
 		"node/...",
-		"internal/admin/...",
+		"admin/...",
 		"cmd/leasenode/internal/...",
 		"cmd/leasenode",
 		"deploy/...",
@@ -53,11 +53,10 @@ func layers() []string {
 	}
 }
 
-// isShared reports whether path is in the top-level internal directory, and is neither test support
-// nor an administrative tool. Such a package needs users in two directories, and must not
-// depend on [serverLayers].
+// isShared reports whether path is in the top-level internal directory, and is not test support.
+// Such a package needs users in two directories, and must not depend on [serverLayers].
 func isShared(path string) bool {
-	return strings.HasPrefix(path, "internal/") && !strings.HasPrefix(path, "internal/test/") && !strings.HasPrefix(path, "internal/admin/")
+	return strings.HasPrefix(path, "internal/") && !strings.HasPrefix(path, "internal/test/")
 }
 
 // serverLayers returns the directories of the server. The generated protocol, api/leasepb, is exempt.

@@ -72,7 +72,7 @@ func operators() []Mutant {
 		},
 		{
 			Name: "restored-without-the-time", Rule: "a second restore of a backup does not reuse the epochs of the first",
-			Edits: []Edit{{"internal/admin/backup/restore.go", "begin.BaseEpoch = max(highest+o.Jump, clockEpoch(o.Now))", "begin.BaseEpoch = highest + 1_000_000_000"}},
+			Edits: []Edit{{"admin/backup/restore.go", "begin.BaseEpoch = max(highest+o.Jump, clockEpoch(o.Now))", "begin.BaseEpoch = highest + 1_000_000_000"}},
 			Test:  "TestRestorePreservesExclusionAndEpochs",
 		},
 		{

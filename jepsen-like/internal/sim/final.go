@@ -8,8 +8,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/leasenode/leasenode/admin/inspect"
 	"github.com/leasenode/leasenode/api"
-	"github.com/leasenode/leasenode/internal/admin/inspect"
 	"github.com/leasenode/leasenode/jepsen-like/internal/workload"
 	"github.com/leasenode/leasenode/lease"
 )

@@ -9,8 +9,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/leasenode/leasenode/admin/backup"
 	"github.com/leasenode/leasenode/fsm"
-	"github.com/leasenode/leasenode/internal/admin/backup"
 	"github.com/leasenode/leasenode/lease"
 )
 

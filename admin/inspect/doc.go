@@ -7,4 +7,6 @@
 //
 // node.go reads one directory, replay.go rebuilds the state, compare.go compares nodes, and
 // result.go defines the JSON report.
+//
+// The API of this package is unstable and may change in any release.
 package inspect

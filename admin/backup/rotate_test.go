@@ -13,8 +13,8 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/leasenode/leasenode/admin/backup"
 	"github.com/leasenode/leasenode/fsm"
-	"github.com/leasenode/leasenode/internal/admin/backup"
 )
 
 // fileNames returns the names of the files in dir.
