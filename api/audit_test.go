@@ -23,9 +23,11 @@ func TestAuditLogNamesAuthenticatedIdentity(t *testing.T) {
 	logs := map[string]*logtest.Buffer{"n1": {}, "n2": {}}
 	withPolicy := func(f *fakeNode, n *api.Config) {
 		n.Access, n.Logger = access.NewControl(policy), hclog.New(&hclog.LoggerOptions{Output: logs[n.ID]})
-		f.leader, f.leads = api.Leader{ID: "n1", APIAddr: "n1:7201"}, n.ID == "n1"
+		f.leader = api.Leader{ID: "n1", APIAddr: "n1:7201"}
+		f.leads = n.ID == "n1"
 	}
-	leader, follower := startWith(t, "n1", withPolicy), startWith(t, "n2", withPolicy)
+	leader := startWith(t, "n1", withPolicy)
+	follower := startWith(t, "n2", withPolicy)
 	follower.locked(func() { follower.peers["n1"] = leader.streamed(t, leader.peer) })
 	ctx := metadata.AppendToOutgoingContext(testContext(t), "authorization", "Bearer secret", "leasenode-identity-bin", "mallory")
 	for _, n := range []*testNode{leader, follower} {

@@ -202,7 +202,8 @@ func (a *authorizer) watch(r lease.WatchRequest, stream grpc.ServerStreamingServ
 	}
 	need := access.Requirement{Permission: access.Read, Key: r.Key}
 	if r.Key == "" {
-		need.Key, need.Prefix = r.Prefix, true
+		need.Key = r.Prefix
+		need.Prefix = true
 	}
 	ctx, release, err := a.control.While(stream.Context(), clientOf(stream.Context()), need)
 	if err != nil {

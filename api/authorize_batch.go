@@ -52,7 +52,8 @@ func (r rejections) insertInto(results []*leasepb.BatchResult) []*leasepb.BatchR
 			all = append(all, rejection)
 			continue
 		}
-		all, results = append(all, results[0]), results[1:]
+		all = append(all, results[0])
+		results = results[1:]
 	}
 	return all
 }

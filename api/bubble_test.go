@@ -46,7 +46,9 @@ func startPairInBubble(t *testing.T) (leader, follower *testNode) {
 	t.Helper()
 	hint := api.Leader{ID: "n1", APIAddr: "n1:7201"}
 	leader = startWith(t, "n1", func(f *fakeNode, _ *api.Config) {
-		f.network, f.leader, f.leads = memoryNetwork{}, hint, true
+		f.network = memoryNetwork{}
+		f.leader = hint
+		f.leads = true
 	})
 	follower = startWith(t, "n2", func(f *fakeNode, _ *api.Config) {
 		f.network, f.leader, f.peers["n1"] = leader.network, hint, leader.streamed(t, leader.peer)

@@ -53,7 +53,8 @@ func repliesToEach(stream leasepb.CallStreamService_StreamClient, message *lease
 			return err
 		}
 	}
-	open, left := map[uint64]int{more.GetId(): 1}, 1
+	open := map[uint64]int{more.GetId(): 1}
+	left := 1
 	for _, call := range message.GetCalls() {
 		if !call.GetCancel() {
 			open[call.GetId()]++

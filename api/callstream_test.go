@@ -62,7 +62,8 @@ func TestStreamCallMatchesUnaryCall(t *testing.T) {
 
 // sameFailure compares statuses by their decoded details, because map encoding is not deterministic.
 func sameFailure(a, b error) bool {
-	x, y := status.Convert(a), status.Convert(b)
+	x := status.Convert(a)
+	y := status.Convert(b)
 	return x.Code() == y.Code() && x.Message() == y.Message() && slices.EqualFunc(x.Details(), y.Details(), func(a, b any) bool {
 		return proto.Equal(a.(proto.Message), b.(proto.Message))
 	})

@@ -81,7 +81,8 @@ func (g clusterGuard) header() metadata.MD {
 // clients rely on to detect a rollback.
 func (s *leaseServer) confirmedLeader() *leasepb.Leader {
 	backend := s.node.Backend()
-	leader, index := s.leader(), backend.AppliedIndex()
+	leader := s.leader()
+	index := backend.AppliedIndex()
 	if leader != nil && backend.IsLeader() { // a deposed leader may have applied more than its successor
 		leader.AppliedIndex = &index
 	}

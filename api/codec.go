@@ -81,7 +81,8 @@ func (c codec) Unmarshal(data mem.BufferSlice, into any) error {
 	if !ok {
 		return c.CodecV2.Unmarshal(data, into)
 	}
-	if e.err = e.admit(int64(data.Len())); e.err == nil {
+	e.err = e.admit(int64(data.Len()))
+	if e.err == nil {
 		e.err = c.decode(data, e)
 	}
 	return nil
@@ -249,7 +250,8 @@ func rejectUndecoded(ctx context.Context, intercept grpc.UnaryServerInterceptor,
 
 // decodeStream is an interceptor that does for streams what [Config.decodeEnvelope] does.
 func (n Config) decodeStream(service any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
-	ctx, conn := stream.Context(), connOf(stream.Context())
+	ctx := stream.Context()
+	conn := connOf(stream.Context())
 	decoding := decodingStream{ServerStream: stream, info: info}
 	switch {
 	case info.FullMethod == healthpb.Health_Watch_FullMethodName:
@@ -285,7 +287,8 @@ type decodingStream struct {
 // RecvMsg implements grpc.ServerStream. The handler accounts for a request that it keeps.
 func (s decodingStream) RecvMsg(request any) (err error) {
 	e := s.blank
-	e.request, e.streamed = request, s.info.IsClientStream
+	e.request = request
+	e.streamed = s.info.IsClientStream
 	defer e.memory.Release()
 	switch body, isHTTP := readerOf(s.Context()).(bodyReader); {
 	case !e.streamed:

@@ -72,7 +72,8 @@ func (c connCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.Au
 	} else {
 		connlimit.Of(raw).Trust() // the handshake has required a certificate
 	}
-	identity, responses := identityIn(info), c.responses.Wrap(conn)
+	identity := identityIn(info)
+	responses := c.responses.Wrap(conn)
 	name := clientName(identity, raw.RemoteAddr())
 	client := &clientConn{Conn: c.budget.Wrap(responses, name), responses: responses, identity: identity, client: name, anonymous: anonymous, limiters: c.limiters}
 	client.owner = &connOwner{raw: raw, budget: client.Conn}

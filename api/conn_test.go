@@ -34,7 +34,8 @@ func nodeCertificate(t *testing.T) *tlsfiles.Source {
 }
 
 func TestTLSHandshakeFailureIsLogged(t *testing.T) {
-	source, log := nodeCertificate(t), &logtest.Buffer{}
+	source := nodeCertificate(t)
+	log := &logtest.Buffer{}
 	n := startWith(t, "n1", func(_ *fakeNode, n *api.Config) {
 		n.Credentials, n.Logger = credentials.NewTLS(source.Server(nil, "h2")), hclog.New(&hclog.LoggerOptions{Output: log})
 	})

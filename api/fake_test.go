@@ -203,7 +203,8 @@ func (f *fakeNode) List(q query.List) (query.ListView, error) {
 			view.More = true
 			return view, nil
 		}
-		view.Records, view.Next = append(view.Records, r), r.Key
+		view.Records = append(view.Records, r)
+		view.Next = r.Key
 	}
 	return view, nil
 }

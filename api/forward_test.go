@@ -147,7 +147,8 @@ func TestNewLeaderQueuesCallsUntilTermOpens(t *testing.T) {
 }
 
 func TestForwardDoesNotLoop(t *testing.T) {
-	a, b := start(t, "n1"), start(t, "n2")
+	a := start(t, "n1")
+	b := start(t, "n2")
 	a.locked(func() { a.leader, a.peers["n2"] = api.Leader{ID: "n2"}, b.peer })
 	b.locked(func() { b.leader, b.peers["n1"] = api.Leader{ID: "n1"}, a.peer })
 	for method, call := range callsByMethod() {
@@ -352,8 +353,10 @@ func TestBatchReleaseHasResultPerRelease(t *testing.T) {
 	release := func(key string) *leasepb.ReleaseRequest {
 		return &leasepb.ReleaseRequest{Key: key, Owner: "o", Epoch: 1}
 	}
-	noEpoch, withSuccessor := release("a"), release("a")
-	noEpoch.Epoch, withSuccessor.To = 0, "b"
+	noEpoch := release("a")
+	withSuccessor := release("a")
+	noEpoch.Epoch = 0
+	withSuccessor.To = "b"
 	for _, client := range []leasepb.LeaseServiceClient{leader.leases, follower.leases} {
 		resp, err := client.BatchRelease(testContext(t), &leasepb.BatchReleaseRequest{Releases: []*leasepb.ReleaseRequest{release("a"), noEpoch, release("unknown"), withSuccessor, release("b")}})
 		require.NoError(t, err)

@@ -174,7 +174,8 @@ func (g *Gateway) AdmitBody(r *http.Request, response http.Header) (reserve func
 	ctx, end := g.Begin(r, response)
 	defer end()
 	n := g.leases.node
-	if ctx, err = n.authenticate(callOf(ctx).context(ctx)); err != nil {
+	ctx, err = n.authenticate(callOf(ctx).context(ctx))
+	if err != nil {
 		return nil, nil, rejectUndecoded(ctx, g.intercept.call, unreadMethod, err)
 	}
 	renewal := strings.HasPrefix(r.URL.Path, "/v1/renew") || strings.HasPrefix(r.URL.Path, "/v1/release") || r.URL.Path == "/v1/open-session"
@@ -205,7 +206,8 @@ func (c *gatewayCall) context(ctx context.Context) context.Context {
 
 // fill copies request into e, bypassing the codec.
 func (e *envelope) fill(request any) {
-	if e.err = e.memory.Add(admission.CallBytes(proto.Size(request.(proto.Message)), admission.BatchSize(request))); e.err == nil {
+	e.err = e.memory.Add(admission.CallBytes(proto.Size(request.(proto.Message)), admission.BatchSize(request)))
+	if e.err == nil {
 		proto.Merge(e.request.(proto.Message), request.(proto.Message))
 	}
 }
@@ -220,7 +222,8 @@ func callOf(ctx context.Context) *gatewayCall {
 
 // Invoke implements [grpc.ClientConnInterface]. The context has to come from [Gateway.Begin].
 func (g *Gateway) Invoke(ctx context.Context, method string, request, response any, _ ...grpc.CallOption) error {
-	call, m := callOf(ctx), g.methods[method]
+	call := callOf(ctx)
+	m := g.methods[method]
 	if m.handle == nil {
 		return status.Errorf(codes.Unimplemented, "unknown method %s", method)
 	}

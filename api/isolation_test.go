@@ -52,7 +52,8 @@ func TestStalledHandshakesDoNotBlockTheirAddress(t *testing.T) {
 	n := startWith(t, "n1", func(_ *fakeNode, n *api.Config) { n.Credentials = credentials.NewTLS(source.Server(nil, "h2")) })
 	addr := strings.TrimPrefix(n.public.Target(), "passthrough:///")
 	config := source.Client()
-	config.NextProtos, config.ServerName = []string{"h2"}, "127.0.0.1"
+	config.NextProtos = []string{"h2"}
+	config.ServerName = "127.0.0.1"
 	for range 100 {
 		conn, err := net.Dial("tcp", addr)
 		require.NoError(t, err)

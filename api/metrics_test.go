@@ -68,7 +68,9 @@ func testMetricsSeparateCancellationFromTimeout(t *testing.T) {
 					return err
 				}},
 			} {
-				canceled, unserved, samples := requestCount(t, n, method, "Canceled"), requestCount(t, n, method, call.unserved), latencySamples(t, n, method)
+				canceled := requestCount(t, n, method, "Canceled")
+				unserved := requestCount(t, n, method, call.unserved)
+				samples := latencySamples(t, n, method)
 				ctx, cancel := context.WithCancel(testContext(t))
 				go func() {
 					<-begun

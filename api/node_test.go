@@ -240,7 +240,8 @@ func healthOf(t *testing.T, n *testNode, service string) healthpb.HealthCheckRes
 }
 
 func TestHealthTracksServingState(t *testing.T) {
-	other, n := startLeader(t), start(t, "n2")
+	other := startLeader(t)
+	n := start(t, "n2")
 	want := func(what string, overall, local healthpb.HealthCheckResponse_ServingStatus) {
 		t.Helper()
 		polltest.Eventually(t, 20*time.Second, what, func() bool {
@@ -263,7 +264,8 @@ func TestHealthTracksServingState(t *testing.T) {
 
 // A restarted node forwards requests before it is ready. Rolling restarts wait for readiness.
 func TestReadinessWaitsForCatchUp(t *testing.T) {
-	leader, n := startLeader(t), startWith(t, "n2", func(f *fakeNode, _ *api.Config) { f.applied = 41 })
+	leader := startLeader(t)
+	n := startWith(t, "n2", func(f *fakeNode, _ *api.Config) { f.applied = 41 })
 	n.locked(func() { n.leader = api.Leader{ID: "n1"} })
 	polltest.Eventually(t, 20*time.Second, "the node forwards requests", func() bool { return healthOf(t, n, "leasenode.v1.LeaseService") == up })
 	notReady := func(why string) {

@@ -81,9 +81,11 @@ func (p *Port) route(raw net.Conn) {
 	}
 	p.gateway.clients.warnOfTLSMismatch(raw, first.Bytes()[0])
 	peeked := &peekedConn{raw, first.Bytes()}
-	conn, server := net.Conn(peeked), p.grpc
+	conn := net.Conn(peeked)
+	server := p.grpc
 	if isHTTP {
-		conn, server = p.gateway.open(peeked, p.httpTLS), p.http
+		conn = p.gateway.open(peeked, p.httpTLS)
+		server = p.http
 	}
 	_ = raw.SetDeadline(time.Time{}) // each server sets its own
 	if !p.deliver(server, accepted{conn: conn}) {
@@ -148,7 +150,8 @@ func (c *peekedConn) Read(b []byte) (int, error) {
 		return c.Conn.Read(b)
 	}
 	n := copy(b, c.first)
-	if c.first = c.first[n:]; len(c.first) == 0 {
+	c.first = c.first[n:]
+	if len(c.first) == 0 {
 		c.first = nil // frees the buffer
 	}
 	return n, nil

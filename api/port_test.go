@@ -59,13 +59,16 @@ func TestPortClosesUndecidedConnections(t *testing.T) {
 		const hugeHello = "\x16\x03\x01\x40\x00\x01\x00\xff\xff"
 		for first, want := range map[string]time.Duration{"": 10 * time.Second, hugeHello: 10 * time.Second, hugeHello + strings.Repeat("x", 16<<10): 0} {
 			start := time.Now()
-			if _, _ = io.ReadAll(send(first)); time.Since(start) != want {
+			_, _ = io.ReadAll(send(first))
+			if time.Since(start) != want {
 				t.Errorf("%d bytes: closed after %v, want %v", len(first), time.Since(start), want)
 			}
 		}
-		start, pending := time.Now(), io.MultiReader(send(""), send("GET"))
+		start := time.Now()
+		pending := io.MultiReader(send(""), send("GET"))
 		_ = port.Close()
-		if _, _ = io.ReadAll(pending); time.Since(start) > 0 {
+		_, _ = io.ReadAll(pending)
+		if time.Since(start) > 0 {
 			t.Errorf("connections outlived Close by %v", time.Since(start))
 		}
 	})

@@ -99,7 +99,8 @@ func countFailures(mutations []lease.Mutation, outcomes []lease.Outcome, err err
 
 // proposePaid proposes the mutations that can succeed, and as many others as the caller's rate admits.
 func (s *leaseServer) proposePaid(ctx context.Context, mutations []lease.Mutation, propose proposer) ([]lease.Outcome, error) {
-	backend, identity := s.node.Backend(), flow.Of(ctx)
+	backend := s.node.Backend()
+	identity := flow.Of(ctx)
 	outcomes := make([]lease.Outcome, len(mutations))
 	var admitted []lease.Mutation
 	for i, m := range mutations {

@@ -37,7 +37,9 @@ func TestReadUsesLeaderClockForRemainingTime(t *testing.T) {
 	} {
 		n.locked(func() {
 			n.records = []lease.Record{{Key: "k", Owner: "o", Epoch: 1, LeaseUntil: c.until}}
-			n.now, n.reading, n.ticks = c.now, c.read, 0
+			n.now = c.now
+			n.reading = c.read
+			n.ticks = 0
 		})
 		a := get(t, n, 0)
 		if a.GetRemainingMs() != c.remaining || n.ticks != c.ticks {
@@ -126,7 +128,8 @@ func TestListPageIsConsistent(t *testing.T) {
 		for _, l := range resp.GetLeases() {
 			seen = append(seen, fmt.Sprintf("%s:%d", l.GetKey(), l.GetRemainingMs()))
 		}
-		if req.PageToken = resp.GetNextPageToken(); req.PageToken == "" {
+		req.PageToken = resp.GetNextPageToken()
+		if req.PageToken == "" {
 			break
 		}
 	}

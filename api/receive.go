@@ -65,7 +65,8 @@ func (c codec) readRequest(stream messageReader, e *envelope) error {
 		return nil
 	}
 	size := binary.BigEndian.Uint32(header[1:])
-	if e.err = e.admit(int64(size)); e.err != nil {
+	e.err = e.admit(int64(size))
+	if e.err != nil {
 		return nil
 	}
 	data, err := stream.Read(int(size))

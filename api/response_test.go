@@ -144,7 +144,8 @@ func TestUnreadBatchesUseBoundedMemory(t *testing.T) {
 		}
 	}
 	own := &leasepb.BatchRenewRequest{Renewals: manyRenewals(100)}
-	peakUnread, slowest := 0.0, time.Duration(0)
+	peakUnread := 0.0
+	slowest := time.Duration(0)
 	for end := time.Now().Add(4 * time.Second); time.Now().Before(end); {
 		began := time.Now()
 		if result, err := n.leases.BatchRenew(testContext(t), own); err != nil || len(result.GetResults()) != 100 {
@@ -340,7 +341,8 @@ func TestUnreadSmallResponsesStayWithinTheBudget(t *testing.T) {
 					t.Error(err)
 				}
 				synctest.Wait()
-				unread, closed := gauge(t, n.testNode, unreadBytes), gauge(t, n.testNode, unreadClosed)
+				unread := gauge(t, n.testNode, unreadBytes)
+				closed := gauge(t, n.testNode, unreadClosed)
 				if unread > budget || unread < budget/4 || closed == 0 || closed == connections {
 					t.Errorf("%.0f bytes are unread, want 0.25 to 1 times %d; %.0f of %d connections were closed, want only some", unread, budget, closed, connections)
 				}

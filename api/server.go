@@ -82,7 +82,8 @@ func NewPublicServer(n Config, h *Health, registry prometheus.Registerer) (*Publ
 	if err := n.Calls.Register(registry); err != nil {
 		return nil, err
 	}
-	a, limiters := newAuthorizer(n), admission.NewFlowLimiters(m.throttled)
+	a := newAuthorizer(n)
+	limiters := admission.NewFlowLimiters(m.throttled)
 	quotas, err := newQuotaGuard(n, registry)
 	if err != nil {
 		return nil, err

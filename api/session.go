@@ -108,7 +108,8 @@ func isLost(err error) bool {
 // releases of such keys from r. The leader does both, because another node may not know all keys, and
 // with another policy could drop the release of a key that stays attached.
 func (s *leaseServer) applyPolicy(ctx context.Context, r *lease.RenewSessionRequest) error {
-	backend, identity := s.node.Backend(), callerOf(ctx)
+	backend := s.node.Backend()
+	identity := callerOf(ctx)
 	if s.node.Access == nil || identity == "" { // only a node without a policy forwards anonymous calls
 		return nil
 	}
@@ -166,7 +167,8 @@ func (s *leaseServer) sessionResponse(o lease.Outcome) (*leasepb.SessionResponse
 	result := *o.Session
 	if result.Acknowledged < result.Detachments {
 		var err error
-		if result.Detached, err = s.node.Backend().Detached(result); err != nil {
+		result.Detached, err = s.node.Backend().Detached(result)
+		if err != nil {
 			return nil, fmt.Errorf("%w: reading the detached keys: %v", lease.ErrOutcomeUnknown, err)
 		}
 	}

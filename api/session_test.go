@@ -55,7 +55,8 @@ rules: [{identities: ["*"], permissions: [hold], keys: ["*"]}]`, identity, sha25
 	control := access.NewControl(policyFor("first"))
 	n := startWith(t, "n1", func(f *fakeNode, node *api.Config) { f.leads, node.Access = true, control })
 	ctx := metadata.AppendToOutgoingContext(testContext(t), "authorization", "Bearer secret", "leasenode-flow-bin", "forged")
-	client, req := leasepb.NewLeaseServiceClient(n.public), &leasepb.RenewSessionRequest{Session: 1, Owner: "o"}
+	client := leasepb.NewLeaseServiceClient(n.public)
+	req := &leasepb.RenewSessionRequest{Session: 1, Owner: "o"}
 	encoded, err := proto.Marshal(req)
 	require.NoError(t, err)
 	stream, err := leasepb.NewCallStreamServiceClient(n.public).Stream(ctx)
@@ -90,7 +91,8 @@ func TestRenewSessionReservesOnlyLargePages(t *testing.T) {
 			return []lease.Outcome{{Session: &lease.SessionResult{}}}, nil
 		}
 	})
-	client, large := leasepb.NewLeaseServiceClient(n.public), &leasepb.RenewSessionRequest{Session: backloggedSession, Owner: "o"}
+	client := leasepb.NewLeaseServiceClient(n.public)
+	large := &leasepb.RenewSessionRequest{Session: backloggedSession, Owner: "o"}
 	encoded, err := proto.Marshal(large)
 	require.NoError(t, err)
 	stream, err := leasepb.NewCallStreamServiceClient(n.public).Stream(testContext(t))

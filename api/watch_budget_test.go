@@ -45,7 +45,8 @@ func (r *watchReader) read(stream grpc.ServerStreamingClient[leasepb.WatchRespon
 	for {
 		m, err := stream.Recv()
 		r.mu.Lock()
-		if r.err = err; err != nil {
+		r.err = err
+		if err != nil {
 			r.mu.Unlock()
 			return
 		}
@@ -164,7 +165,8 @@ func TestWatchMessageCountsUntilReadOrClosed(t *testing.T) {
 					t.Errorf("%v watches were canceled too early", canceled)
 				}
 				time.Sleep(20 * time.Second)
-				canceled, left := gauge(t, n.testNode, "leasenode_slow_watchers_total"), gauge(t, n.testNode, "leasenode_watchers")
+				canceled := gauge(t, n.testNode, "leasenode_slow_watchers_total")
+				left := gauge(t, n.testNode, "leasenode_watchers")
 				if pending := gauge(t, n.testNode, pendingBytes); canceled != 1 || left != 0 || pending < 90_000 || pending > 110_000 {
 					t.Errorf("%v watches canceled, %v open, %v bytes pending, want 1, 0 and about 100000", canceled, left, pending)
 				}
@@ -261,12 +263,14 @@ func TestUnreadListingsStayWithinTheBudget(t *testing.T) {
 		}
 		client, _ := n.client()
 		stream, _ := n.startWatch(client, &leasepb.WatchRequest{Sync: true})
-		began, seen := time.Now(), 0
+		began := time.Now()
+		seen := 0
 		for u := recvUpdate(t, stream); ; u = recvUpdate(t, stream) {
 			if used := gauge(t, n.testNode, pendingBytes); used > budget {
 				t.Errorf("%v bytes were pending, want at most %d", used, budget)
 			}
-			if seen += len(u.Records); u.Synced {
+			seen += len(u.Records)
+			if u.Synced {
 				break
 			}
 		}

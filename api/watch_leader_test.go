@@ -36,7 +36,8 @@ func TestWatchEndsWithoutALeader(t *testing.T) {
 						if silent := time.Since(last); silent > 5*time.Second {
 							t.Errorf("watch was silent for %v, want at most 5s", silent)
 						}
-						if last = time.Now(); err != nil {
+						last = time.Now()
+						if err != nil {
 							if err := wire.FromCall(err, wire.Reads); !errors.Is(err, lease.ErrUnavailable) {
 								t.Errorf("watch ended with %v, want ErrUnavailable", err)
 							}
@@ -47,7 +48,8 @@ func TestWatchEndsWithoutALeader(t *testing.T) {
 				}()
 				leads := func(isLeader bool) {
 					n.locked(func() {
-						if n.leads, n.leader = isLeader, (api.Leader{}); isLeader {
+						n.leads, n.leader = isLeader, (api.Leader{})
+						if isLeader {
 							n.leader = api.Leader{ID: "n1"}
 						}
 					})
@@ -211,7 +213,8 @@ func TestWatchSendsPositionBeforeEvents(t *testing.T) {
 
 func TestWatchSendsPositionFirstUnderLoad(t *testing.T) {
 	n := startWatched(t, eventlog.Limits{}, watch.Options{})
-	stop, stopped := make(chan struct{}), make(chan struct{})
+	stop := make(chan struct{})
+	stopped := make(chan struct{})
 	go func() {
 		defer close(stopped)
 		for {

@@ -52,7 +52,8 @@ func (eventLogState) Attached(lease.SessionID, string, int) ([]string, error) { 
 func startWatched(t *testing.T, limits eventlog.Limits, options watch.Options) *testNode {
 	t.Helper()
 	n := startWith(t, "n1", func(f *fakeNode, node *api.Config) {
-		f.eventLog, node.Watch = eventlog.Open(eventLogState{f}, limits), options
+		f.eventLog = eventlog.Open(eventLogState{f}, limits)
+		node.Watch = options
 		f.leads, f.leader, f.applied = true, api.Leader{ID: "n1", APIAddr: "n1:7201"}, 0
 	})
 	t.Cleanup(n.eventLog.Close)
@@ -70,7 +71,8 @@ func (f *fakeNode) applyEntry(changes ...eventlog.RecordChange) uint64 {
 			f.records = slices.Insert(f.records, at, lease.Record{})
 		}
 		attributes := f.records[at].Attributes
-		if f.records[at] = *c.After; c.Op == lease.OpRenew {
+		f.records[at] = *c.After
+		if c.Op == lease.OpRenew {
 			f.records[at].Attributes = attributes
 		}
 		if c.Op == lease.OpRetire {
@@ -276,13 +278,15 @@ func TestWatchListingIsConsistent(t *testing.T) {
 			pages++
 			regrant := func(key string, epoch uint64) eventlog.RecordChange {
 				c := grantChange(key, nil)
-				c.Before, c.After.Epoch = new(*c.After), epoch
+				c.Before = new(*c.After)
+				c.After.Epoch = epoch
 				return c
 			}
 			changes := []eventlog.RecordChange{regrant("k/0000", uint64(pages+1)), regrant("k/1500", uint64(pages+1)), regrant("k/2499", uint64(pages+1)), grantChange(fmt.Sprintf("k/0000/%d", pages), nil), grantChange(fmt.Sprintf("z/%d", pages), nil)}
 			if pages == 1 {
 				retired := grantChange("k/0001", nil)
-				retired.Op, retired.Before = lease.OpRetire, retired.After
+				retired.Op = lease.OpRetire
+				retired.Before = retired.After
 				changes = append(changes, retired)
 			}
 			n.applyEntry(changes...)
@@ -347,7 +351,8 @@ func TestWatchListingCompletesRenewedRecords(t *testing.T) {
 			afterPage = afterPage[1:]
 		}
 	})
-	stream, got := n.watch(t, &leasepb.WatchRequest{Sync: true}), map[string]lease.Record{}
+	stream := n.watch(t, &leasepb.WatchRequest{Sync: true})
+	got := map[string]lease.Record{}
 	var u lease.WatchUpdate
 	for !u.Synced {
 		u = recvUpdate(t, stream)
@@ -357,7 +362,8 @@ func TestWatchListingCompletesRenewedRecords(t *testing.T) {
 	}
 	for i, renewal := range renewals {
 		want := *renewal.After
-		if want.Attributes = attributes; i == 0 && u.Position.Index == 3 {
+		want.Attributes = attributes
+		if i == 0 && u.Position.Index == 3 {
 			want = *replacement.After
 		}
 		if r := got[want.Key]; !reflect.DeepEqual(r, want) {
@@ -380,7 +386,8 @@ func TestWatchListingHasSessionsOnlyOfHeldLeases(t *testing.T) {
 			n.applyEntry()
 		}
 	})
-	stream, got := n.watch(t, &leasepb.WatchRequest{Sync: true}), map[string]lease.SessionID{}
+	stream := n.watch(t, &leasepb.WatchRequest{Sync: true})
+	got := map[string]lease.SessionID{}
 	for u := (lease.WatchUpdate{}); !u.Synced; {
 		u = recvUpdate(t, stream)
 		for _, r := range u.Records {
@@ -394,7 +401,8 @@ func TestWatchListingEndsLeaseThatIsDetachedMeanwhile(t *testing.T) {
 	n := startWatched(t, eventlog.Limits{}, watch.Options{ListRecords: 1})
 	attached := grantChange("a", nil)
 	detached := eventlog.RecordChange{Op: lease.OpDetach, Before: attached.After, After: new(*attached.After)}
-	attached.After.Session, attached.InSession = 1, true
+	attached.After.Session = 1
+	attached.InSession = true
 	n.applyEntry(attached, grantChange("b", nil))
 	n.locked(func() {
 		n.afterList = func() {
@@ -403,7 +411,8 @@ func TestWatchListingEndsLeaseThatIsDetachedMeanwhile(t *testing.T) {
 			n.applyEntry()
 		}
 	})
-	stream, got := n.watch(t, &leasepb.WatchRequest{Sync: true}), map[string]lease.SessionID{}
+	stream := n.watch(t, &leasepb.WatchRequest{Sync: true})
+	got := map[string]lease.SessionID{}
 	for u := (lease.WatchUpdate{}); !u.Synced; {
 		u = recvUpdate(t, stream)
 		for _, r := range u.Records {
@@ -434,7 +443,8 @@ func TestWatchRejectsInvalidRequests(t *testing.T) {
 		"the past":           {&leasepb.WatchRequest{After: "c-1:19"}, lease.CodeCompacted, codes.OutOfRange},
 	} {
 		_, err := n.watch(t, c.req).Recv()
-		if wantCode(t, err, wire.Reads, c.code); status.Code(err) != c.grpc {
+		wantCode(t, err, wire.Reads, c.code)
+		if status.Code(err) != c.grpc {
 			t.Errorf("%s: Watch = %v, want %v", name, err, c.grpc)
 		}
 	}

@@ -103,7 +103,8 @@ func parse(s suite.Suite, args []string, stderr io.Writer) (*command, error) {
 }
 
 func (c *command) run(ctx context.Context, stdout io.Writer) (err error) {
-	if c.Dir, err = os.MkdirTemp(c.parent, "run-"); err != nil {
+	c.Dir, err = os.MkdirTemp(c.parent, "run-")
+	if err != nil {
 		return fmt.Errorf("create run directory: %w", err)
 	}
 	if c.Keep {

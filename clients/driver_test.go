@@ -118,7 +118,8 @@ func (l language) start(t *testing.T, config driverConfig, clusters ...*clustert
 	stdout, writer, err := os.Pipe()
 	require.NoError(t, err)
 	defer writer.Close()
-	cmd.Stdout, cmd.Stderr = writer, log
+	cmd.Stdout = writer
+	cmd.Stderr = log
 	stdin, err := cmd.StdinPipe()
 	require.NoError(t, err)
 	require.NoError(t, cmd.Start())

@@ -110,7 +110,8 @@ func scenarioTimeout(t *testing.T, l language) {
 // The holder cannot know when the work under a plain acquire stops, so the key waits for the shutdown.
 func scenarioEvictionAndShutdown(t *testing.T, l language) {
 	cluster := scenarioCluster(t, 1)
-	c, d := cluster.Dial(), l.start(t, driverConfig{TTLMs: scenarioTTLMs}, cluster)
+	c := cluster.Dial()
+	d := l.start(t, driverConfig{TTLMs: scenarioTTLMs}, cluster)
 	d.do(driverRequest{Op: "acquire", Key: scenarioKey}, "acquired")
 	evict(t, c)
 	cluster.Eventually("a warning reports the eviction", func(context.Context) bool { return strings.Contains(d.log(), "evicted") })

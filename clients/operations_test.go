@@ -49,7 +49,8 @@ func awaitRenewal(cluster *clustertest.Cluster) {
 
 func changeMember(cluster *clustertest.Cluster, action lease.MemberAction, node int) {
 	cluster.T.Helper()
-	c, change := cluster.Dial(), lease.MemberChange{Action: action, ID: cluster.Nodes[node].ID}
+	c := cluster.Dial()
+	change := lease.MemberChange{Action: action, ID: cluster.Nodes[node].ID}
 	cluster.Eventually(change.String(), func(ctx context.Context) bool { return c.ChangeMember(ctx, change) == nil })
 }
 
@@ -135,7 +136,8 @@ func tlsEnv(files client.TLSFiles) []string {
 
 // Rotating the CA includes renewing every certificate.
 func scenarioCARotation(t *testing.T, l language) {
-	dir, next := newAuthority(t), newAuthority(t)
+	dir := newAuthority(t)
+	next := newAuthority(t)
 	cluster, files := secureCluster(t, dir)
 	d := l.start(t, driverConfig{TTLMs: procedureTTLMs, env: tlsEnv(files)}, cluster)
 	d.do(driverRequest{Op: "run", Key: scenarioKey}, "started")
@@ -161,8 +163,11 @@ func scenarioCARotation(t *testing.T, l language) {
 }
 
 func scenarioTokenRotation(t *testing.T, l language) {
-	dir, former, next := newAuthority(t), rand.Text(), rand.Text()
-	policy, token := filepath.Join(dir, "policy.yaml"), filepath.Join(dir, "token")
+	dir := newAuthority(t)
+	former := rand.Text()
+	next := rand.Text()
+	policy := filepath.Join(dir, "policy.yaml")
+	token := filepath.Join(dir, "token")
 	accept := func(tokens ...string) {
 		text := []byte("rules: [{identities: [worker], permissions: [hold, read], keys: ['*']}]\ntokens:\n")
 		for _, token := range tokens {

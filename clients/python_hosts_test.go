@@ -23,7 +23,8 @@ import (
 
 func TestPythonUnderMonkeyPatching(t *testing.T) {
 	longParallel(t)
-	trusted, other := t.TempDir(), t.TempDir()
+	trusted := t.TempDir()
+	other := t.TempDir()
 	require.NoError(t, certs.CreateCA(trusted, time.Now()))
 	require.NoError(t, certs.CreateCA(other, time.Now()))
 	require.NoError(t, certs.Issue(trusted, certs.Request{Name: "n1", Hosts: []string{"127.0.0.1", "localhost"}}, time.Now()))
@@ -112,7 +113,8 @@ func (h pythonHost) start(name string, args ...string) *os.Process {
 	require.NoError(h.t, err)
 	defer log.Close()
 	cmd := h.command(args...)
-	cmd.Stdout, cmd.Stderr = log, log
+	cmd.Stdout = log
+	cmd.Stderr = log
 	require.NoError(h.t, cmd.Start())
 	h.t.Cleanup(func() {
 		_ = cmd.Wait() // killed by the test's context

@@ -123,7 +123,8 @@ func startPostgres(t *testing.T, cluster *clustertest.Cluster) string {
 	}
 	tool := func(name string, args ...string) *exec.Cmd {
 		cmd := groupCommand(t, filepath.Join(filepath.Dir(initdb), name), args...)
-		cmd.Dir, cmd.SysProcAttr.Credential = dir, credential
+		cmd.Dir = dir
+		cmd.SysProcAttr.Credential = credential
 		return cmd
 	}
 	outputIn(t, dir, tool("initdb", "-D", dir, "-U", "postgres", "-A", "trust", "-E", "UTF8", "--no-locale", "--no-sync"))

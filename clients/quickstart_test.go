@@ -35,7 +35,8 @@ func TestGoQuickStart(t *testing.T) {
 		t.Skip("builds another module")
 	}
 	t.Parallel()
-	project, cluster := t.TempDir(), scenarioCluster(t, 1)
+	project := t.TempDir()
+	cluster := scenarioCluster(t, 1)
 	root, err := filepath.Abs("..")
 	require.NoError(t, err)
 	sums, err := os.ReadFile("../go.sum") // so that the module cache is enough

@@ -116,7 +116,8 @@ func read(t *testing.T, c *client.Client, key string) lease.Result {
 
 func scenarioShutdown(t *testing.T, l language) {
 	cluster := scenarioCluster(t, 1)
-	c, d := cluster.Dial(), l.start(t, driverConfig{TTLMs: scenarioLongTTLMs}, cluster)
+	c := cluster.Dial()
+	d := l.start(t, driverConfig{TTLMs: scenarioLongTTLMs}, cluster)
 	acquire := driverRequest{Op: "acquire", Key: "plain"}
 	require.Equal(t, uint64(1), d.do(acquire, "acquired").Epoch, "epoch")
 	require.Equal(t, "LEASE_HELD", d.do(acquire, "error").Reason, "second acquire")
@@ -132,7 +133,8 @@ func scenarioShutdown(t *testing.T, l language) {
 
 func scenarioAtLeast(t *testing.T, l language) {
 	cluster := scenarioCluster(t, 1)
-	c, d := cluster.Dial(), l.start(t, driverConfig{TTLMs: 60_000}, cluster)
+	c := cluster.Dial()
+	d := l.start(t, driverConfig{TTLMs: 60_000}, cluster)
 	d.do(driverRequest{Op: "acquire", Key: "passed", AtLeastMs: 1}, "acquired")
 	granted := remaining(t, c, "passed")
 	cluster.Eventually("the minimum has passed", func(context.Context) bool { return remaining(t, c, "passed") < granted-50*time.Millisecond })
@@ -154,7 +156,8 @@ func scenarioAtLeast(t *testing.T, l language) {
 func scenarioScheduledJob(t *testing.T, l language) {
 	const minimum = 5 * time.Minute
 	cluster := scenarioCluster(t, 1)
-	c, d := cluster.Dial(), l.start(t, driverConfig{TTLMs: scenarioLongTTLMs}, cluster)
+	c := cluster.Dial()
+	d := l.start(t, driverConfig{TTLMs: scenarioLongTTLMs}, cluster)
 	job := driverRequest{Op: "job", Key: "job", AtLeastMs: minimum.Milliseconds()}
 	d.do(job, "finished")
 	require.Equal(t, "LEASE_HELD", d.do(job, "error").Reason, "second job of the round")
@@ -177,7 +180,8 @@ func history(t *testing.T, c *client.Client, key string) []lease.HistoryEntry {
 func scenarioDefaults(t *testing.T, l language) {
 	const ttl, margin = 10 * time.Second, 2 * time.Second
 	cluster := scenarioCluster(t, 1)
-	c, d := cluster.Dial(), l.start(t, driverConfig{}, cluster)
+	c := cluster.Dial()
+	d := l.start(t, driverConfig{}, cluster)
 	d.wantWorking() // so that its start is not measured
 	sent := time.Now()
 	left := time.Duration(d.do(driverRequest{Op: "acquire", Key: scenarioKey}, "acquired").RemainingMs) * time.Millisecond
@@ -216,7 +220,8 @@ func scenarioLocalWaiters(t *testing.T, l language) {
 func scenarioFrozenHolder(t *testing.T, l language) {
 	cluster := scenarioCluster(t, 1)
 	config, run := driverConfig{TTLMs: scenarioTTLMs}, driverRequest{Op: "run", Key: scenarioKey}
-	first, second := l.start(t, config, cluster), l.start(t, config, cluster)
+	first := l.start(t, config, cluster)
+	second := l.start(t, config, cluster)
 	first.do(run, "started")
 	require.NoError(t, first.process.Signal(syscall.SIGSTOP))
 	require.Equal(t, uint64(2), second.do(run, "started").Epoch, "epoch of the successor")
@@ -265,7 +270,9 @@ func scenarioWrongCluster(t *testing.T, l language) {
 // A holder with the addresses of two clusters pins the first that responds, does not use the epoch
 // that it repeats after a rollback, and follows a restore into the second.
 func scenarioRollback(t *testing.T, l language) {
-	old, other, snapshot := scenarioCluster(t, 1), scenarioCluster(t, 1), t.TempDir()
+	old := scenarioCluster(t, 1)
+	other := scenarioCluster(t, 1)
+	snapshot := t.TempDir()
 	other.KillAll()
 	old.KillAll()
 	require.NoError(t, os.CopyFS(snapshot, os.DirFS(old.Nodes[0].DataDir)))
@@ -348,7 +355,8 @@ func scenarioRestoreInPlace(t *testing.T, l language) {
 func outputIn(t *testing.T, dir string, cmd *exec.Cmd) string {
 	t.Helper()
 	var stderr strings.Builder
-	cmd.Dir, cmd.Stderr = dir, &stderr
+	cmd.Dir = dir
+	cmd.Stderr = &stderr
 	out, err := cmd.Output()
 	if err != nil {
 		t.Fatalf("%v: %v\n%s%s", cmd.Args, err, out, &stderr)

@@ -45,7 +45,8 @@ func awaitAttached(cluster *clustertest.Cluster, former lease.SessionID, keys ..
 
 func scenarioAtRest(t *testing.T, l language) {
 	cluster := scenarioCluster(t, 1)
-	c, d := cluster.Dial(), l.start(t, driverConfig{TTLMs: scenarioTTLMs}, cluster)
+	c := cluster.Dial()
+	d := l.start(t, driverConfig{TTLMs: scenarioTTLMs}, cluster)
 	session := d.runAttached(cluster, scenarioKey, otherKey)
 	cluster.Eventually("only the session is renewed for a TTL", func(context.Context) bool {
 		now, entries := read(t, c, scenarioKey).Now, append(history(t, c, scenarioKey), history(t, c, otherKey)...)
@@ -58,7 +59,8 @@ func scenarioAtRest(t *testing.T, l language) {
 // The holder releases an evicted lease once the work has stopped, and its other work continues.
 func scenarioEviction(t *testing.T, l language) {
 	cluster := scenarioCluster(t, 1)
-	c, d := cluster.Dial(), l.start(t, driverConfig{TTLMs: scenarioTTLMs}, cluster)
+	c := cluster.Dial()
+	d := l.start(t, driverConfig{TTLMs: scenarioTTLMs}, cluster)
 	session := d.runAttached(cluster, scenarioKey, otherKey)
 	evict(t, c)
 	require.Equal(t, scenarioKey, d.expect("stopped").Key, "key")
@@ -70,7 +72,8 @@ func scenarioEviction(t *testing.T, l language) {
 // The holder stops the work on a key that another process has released, and its other work continues.
 func scenarioForeignRelease(t *testing.T, l language) {
 	cluster := scenarioCluster(t, 1)
-	c, d := cluster.Dial(), l.start(t, driverConfig{TTLMs: scenarioTTLMs}, cluster)
+	c := cluster.Dial()
+	d := l.start(t, driverConfig{TTLMs: scenarioTTLMs}, cluster)
 	session := d.runAttached(cluster, scenarioKey, otherKey)
 	r := read(t, c, scenarioKey).Record
 	_, err := c.Release(t.Context(), lease.ReleaseRequest{Key: r.Key, Owner: r.Owner, Epoch: r.Epoch})
@@ -84,7 +87,8 @@ func scenarioForeignRelease(t *testing.T, l language) {
 // Another process cannot hide its release by acknowledging the detachment.
 func scenarioForeignAcknowledgement(t *testing.T, l language) {
 	cluster := scenarioCluster(t, 1)
-	c, d := cluster.Dial(), l.start(t, driverConfig{TTLMs: scenarioTTLMs}, cluster)
+	c := cluster.Dial()
+	d := l.start(t, driverConfig{TTLMs: scenarioTTLMs}, cluster)
 	session := d.runAttached(cluster, scenarioKey, otherKey)
 	r := read(t, c, scenarioKey).Record
 	require.NoError(t, d.process.Signal(syscall.SIGSTOP))
@@ -131,7 +135,8 @@ func scenarioFailedRelease(t *testing.T, l language) {
 // A lease that outlasts its session resumes in a new one. The other is acquired again.
 func scenarioExpiredSession(t *testing.T, l language) {
 	cluster := scenarioCluster(t, 1)
-	c, d := cluster.Dial(), l.start(t, driverConfig{TTLMs: scenarioTTLMs}, cluster)
+	c := cluster.Dial()
+	d := l.start(t, driverConfig{TTLMs: scenarioTTLMs}, cluster)
 	session := d.runAttached(cluster, scenarioKey, otherKey)
 	extend(t, c)
 	require.NoError(t, d.process.Signal(syscall.SIGSTOP))

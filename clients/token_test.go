@@ -42,7 +42,8 @@ func TestClientsRereadTheirToken(t *testing.T) {
 	if testing.Short() {
 		t.Skip("waits for several tokens to expire")
 	}
-	issuer, dir := issuertest.Start(t), newAuthority(t)
+	issuer := issuertest.Start(t)
+	dir := newAuthority(t)
 	policy := filepath.Join(dir, "policy.yaml")
 	require.NoError(t, os.WriteFile(policy, []byte("rules: [{identities: [w1], permissions: [hold, read], keys: ['*']}]\n"+issuer.Policy), 0o600))
 	// run starts a node and runs a client for three token lifetimes.

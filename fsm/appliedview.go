@@ -110,7 +110,8 @@ func (f *FSM) lookUp(keys []string, view func(lookup) error) (err error) {
 func (l *lookup) record(key string) (_ lease.Record, err error) {
 	value, ok := l.values[key]
 	if !ok {
-		if value, err = l.file.get(recordsBucket, key); err != nil {
+		value, err = l.file.get(recordsBucket, key)
+		if err != nil {
 			return lease.Record{}, err
 		}
 	}

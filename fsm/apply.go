@@ -80,7 +80,8 @@ func (c change) key() string {
 func applyEntry(base records, m meta, e entry) (effects, error) {
 	if e.kind == kindOpening {
 		if !m.opened {
-			m.opened, m.settings = true, e.opening.Settings
+			m.opened = true
+			m.settings = e.opening.Settings
 			m.base = e.opening.EpochFloor
 			if e.opening.AwaitRestore {
 				m.restore.id = awaitedRestore
@@ -121,7 +122,8 @@ func applyEntry(base records, m meta, e entry) (effects, error) {
 	}
 	outcomes := make([]lease.Outcome, len(e.mutations))
 	for i, mutation := range e.mutations {
-		if outcomes[i], err = b.mutate(mutation, uint32(i)); err != nil {
+		outcomes[i], err = b.mutate(mutation, uint32(i))
+		if err != nil {
 			return effects{}, err
 		}
 	}
@@ -192,7 +194,8 @@ func (b *batchState) record(key string) (*stored, error) {
 	s, ok := b.latest[key]
 	if !ok {
 		var err error
-		if s, err = b.base.record(key); err != nil {
+		s, err = b.base.record(key)
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -246,7 +249,9 @@ func (s step) acquire() (lease.Outcome, error) {
 	if s.before == nil {
 		s.record.Epoch = s.batch.meta.base // a retired key must not reuse an epoch
 	}
-	s.record.Owner, s.record.Attributes, s.record.Evicted = m.Owner, m.Attributes, false
+	s.record.Owner = m.Owner
+	s.record.Attributes = m.Attributes
+	s.record.Evicted = false
 	s.record.Epoch++
 	s.record.LeaseUntil = now.Add(m.TTL)
 	return s.changed(m.TTL)
@@ -332,7 +337,8 @@ func (s step) unchanged(remaining time.Duration) lease.Outcome {
 // Every change other than a renewal detaches the lease.
 func (s step) changed(remaining time.Duration) (lease.Outcome, error) {
 	o := s.batch.operation(s.mutation.Op, s.ordinal, s.record)
-	o.by, o.requestID = s.mutation.By, s.mutation.RequestID
+	o.by = s.mutation.By
+	o.requestID = s.mutation.RequestID
 	var after *stored
 	if o.op == lease.OpRenew {
 		after = s.before.renewed(s.record, o.moment, s.batch.meta.settings)

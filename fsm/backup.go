@@ -165,9 +165,14 @@ func (l *backupLoader) read(r *frameReader) error {
 		return err
 	}
 	b := &l.backup
-	b.Digest, b.Now, b.Keys, b.BaseEpoch, b.Settings = m.digest(), m.now, m.keys, m.base, m.settings
+	b.Digest = m.digest()
+	b.Now = m.now
+	b.Keys = m.keys
+	b.BaseEpoch = m.base
+	b.Settings = m.settings
 	b.LongestTTL = max(b.LongestTTL, min(m.longestTTL, m.settings.TTLLimit()))
-	b.Sessions, b.LastSession = m.sessions, m.lastSession
+	b.Sessions = m.sessions
+	b.LastSession = m.lastSession
 	b.HoldOff, _ = m.restoring()
 	b.Predecessors = m.restore.predecessors
 	return nil

@@ -139,24 +139,28 @@ func (r *reader) op(m *lease.Mutation) {
 	switch m.Op = lease.Op(r.byte()); m.Op {
 	case sessionMarker:
 		m.Session, m.Identity = lease.SessionID(r.uvarint()), r.text()
-		if m.Op = lease.Op(r.byte()); m.Session == 0 || m.Op != lease.OpRenew {
+		m.Op = lease.Op(r.byte())
+		if m.Session == 0 || m.Op != lease.OpRenew {
 			r.fail("session of 0, or on an operation other than renew")
 		}
 	case quotaMarker:
 		m.Quota = &lease.PrefixQuota{Prefix: r.text(), Keys: r.uvarint(), AttributeBytes: r.uvarint()}
-		if m.Op = lease.Op(r.byte()); m.Op != lease.OpAcquire {
+		m.Op = lease.Op(r.byte())
+		if m.Op != lease.OpAcquire {
 			r.fail("quota on an operation other than acquire")
 		}
 	case keepMarker:
 		m.Keep = time.Duration(r.varint())
-		if m.Op = lease.Op(r.byte()); m.Op != lease.OpRelease || m.Keep == 0 {
+		m.Op = lease.Op(r.byte())
+		if m.Op != lease.OpRelease || m.Keep == 0 {
 			r.fail("keep of 0, or on an operation other than release")
 		}
 	}
 }
 
 func (r *reader) mutation(m *lease.Mutation, version uint64) error {
-	if r.op(m); r.err == nil && OperationVersion(m.Op) > version {
+	r.op(m)
+	if r.err == nil && OperationVersion(m.Op) > version {
 		return &UnknownEntryError{Field: "operation", Number: uint64(m.Op)}
 	}
 	switch m.Op {
@@ -231,8 +235,10 @@ func (r *reader) wall() time.Time { return wallTime(r.atMost(maxWall, "wall time
 func (r *reader) opening() Opening {
 	o := Opening{Wall: r.wall(), Settings: r.settings()}
 	if r.left() > 0 {
-		if o.EpochFloor = r.atMost(lease.MaxEpochFloor, "epoch floor"); o.EpochFloor == 0 {
-			if o.AwaitRestore = r.left() > 0 && r.bool(); !o.AwaitRestore {
+		o.EpochFloor = r.atMost(lease.MaxEpochFloor, "epoch floor")
+		if o.EpochFloor == 0 {
+			o.AwaitRestore = r.left() > 0 && r.bool()
+			if !o.AwaitRestore {
 				r.fail("an epoch floor of 0 must be omitted")
 			}
 		}

@@ -24,7 +24,8 @@ func flipKey(i int) string { return fmt.Sprintf("t%d/%0300d", i%3, i) }
 // flipMachine returns a machine with held and free keys, both indexes, and changes in both buffers.
 func flipMachine(t *testing.T) *machine {
 	limits := fsm.DefaultLimits()
-	limits.BufferRecords, limits.MmapBytes = 32, 16<<20
+	limits.BufferRecords = 32
+	limits.MmapBytes = 16 << 20
 	m := newMachineWith(t, fsm.Config{Limits: limits})
 	m.log(fsm.EncodeOpening(fsm.Opening{Wall: startTime, Settings: fsm.Settings{HistoryOperations: 60}}))
 	for i := 0; i < flipKeys; i += 4 {
@@ -56,7 +57,9 @@ func flipCalls(r *rand.Rand) (calls []flipCall) {
 			key := key()
 			calls = append(calls, flipCall{"get", func(m *machine) (any, error) { return m.Get(key) }})
 		}
-		a, b, c := key(), key(), key()
+		a := key()
+		b := key()
+		c := key()
 		calls = append(calls,
 			apply(func(int) lease.Mutation { return acquire(key(), "y", "", time.Hour) }),
 			apply(func(int) lease.Mutation { return renew(key(), "x", 1, time.Hour) }),
@@ -108,11 +111,13 @@ func TestBitFlipsNeverAffectResponses(t *testing.T) {
 	detected, detectedByCall := 0, map[string]int{}
 	for seed := range seeds {
 		r := rand.New(rand.NewPCG(uint64(seed), 0))
-		calls, intact := flipCalls(r), flipMachine(t)
+		calls := flipCalls(r)
+		intact := flipMachine(t)
 		want := make([]any, len(calls))
 		for i, call := range calls {
 			var err error
-			if want[i], err = call.do(intact); err != nil {
+			want[i], err = call.do(intact)
+			if err != nil {
 				t.Fatalf("%s on an intact machine: %v", call.name, err)
 			}
 		}
@@ -136,7 +141,8 @@ func TestBitFlipsNeverAffectResponses(t *testing.T) {
 
 // runWithFlip makes the calls on a new machine, and returns the name of the one that detected the flip.
 func runWithFlip(t *testing.T, r *rand.Rand, calls []flipCall, want []any) (detectedBy string) {
-	m, flipAt := flipMachine(t), r.IntN(len(calls)/3)
+	m := flipMachine(t)
+	flipAt := r.IntN(len(calls) / 3)
 	behind := false // an entry was not applied, so the intact machine has another state
 	for i, call := range calls {
 		if i == flipAt {
@@ -158,7 +164,8 @@ func runWithFlip(t *testing.T, r *rand.Rand, calls []flipCall, want []any) (dete
 
 func TestHistoryTrimmingIsBoundedPerFlush(t *testing.T) {
 	limits := fsm.DefaultLimits()
-	limits.BufferRecords, limits.TrimEntries = 32, 10
+	limits.BufferRecords = 32
+	limits.TrimEntries = 10
 	m := newMachineWith(t, fsm.Config{Limits: limits})
 	m.log(fsm.EncodeOpening(fsm.Opening{Wall: startTime}))
 	for i := range 240 {

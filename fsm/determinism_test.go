@@ -22,7 +22,8 @@ import (
 func TestStateIsIndependentOfBatchingAndSnapshots(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		logs, _ := drawLog(rt)
-		one, other := newMachine(t), newMachine(t)
+		one := newMachine(t)
+		other := newMachine(t)
 		var want, got []any
 		for _, log := range logs {
 			want = append(want, one.Apply(log))
@@ -70,7 +71,8 @@ func compareMachines(t *rapid.T, one, other *machine) {
 }
 
 func TestDigestsDoNotDependOnBatching(t *testing.T) {
-	one, other := openMachine(t, fsm.Settings{}), openMachine(t, fsm.Settings{})
+	one := openMachine(t, fsm.Settings{})
+	other := openMachine(t, fsm.Settings{})
 	var logs []*raft.Log
 	for one.index < 300 {
 		one.since += time.Millisecond

@@ -60,7 +60,8 @@ func (m *eventModel) apply(index uint64, stamp fsm.Stamp, ops []lease.Mutation, 
 		if ops[i].Op != lease.OpDetach {
 			m.events = append(m.events, lease.Event{Kind: lease.EventKindOf(ops[i].Op), Record: r, By: ops[i].By, Index: index, At: m.now, Wall: stamp.Wall})
 		}
-		if delete(m.live, r.Key); !r.ExpiredAt(m.now) {
+		delete(m.live, r.Key)
+		if !r.ExpiredAt(m.now) {
 			m.live[r.Key] = r
 		}
 	}
@@ -100,7 +101,8 @@ func (r *eventReader) readTo(index uint64) error {
 	for {
 		batch, err := r.NextWithin(cmp.Or(r.budget, math.MaxInt))
 		if short, ok := errors.AsType[*query.BudgetError](err); ok {
-			if batch, err = r.NextWithin(short.Bytes); err == nil && (len(batch.Events) == 0 || batch.Events[0].Index != batch.Events[len(batch.Events)-1].Index) {
+			batch, err = r.NextWithin(short.Bytes)
+			if err == nil && (len(batch.Events) == 0 || batch.Events[0].Index != batch.Events[len(batch.Events)-1].Index) {
 				return fmt.Errorf("NextWithin(%d) = %+v, want exactly one entry", short.Bytes, batch)
 			}
 		}
@@ -112,7 +114,8 @@ func (r *eventReader) readTo(index uint64) error {
 			if batch.Index < r.index {
 				return fmt.Errorf("index decreased from %d to %d", r.index, batch.Index)
 			}
-			if r.index = batch.Index; r.index >= index {
+			r.index = batch.Index
+			if r.index >= index {
 				return nil
 			}
 		}
@@ -143,7 +146,8 @@ func drawFilter(t *rapid.T) query.KeyFilter {
 func TestEventsMatchModel(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		logs, batches := drawLog(rt)
-		one, model := newMachine(t), &eventModel{now: instant(0), live: map[string]lease.Record{}}
+		one := newMachine(t)
+		model := &eventModel{now: instant(0), live: map[string]lease.Record{}}
 		snapshotAt := rapid.IntRange(1, len(logs)).Draw(rt, "snapshot after")
 		// The event log of this machine sees only the final state.
 		late := newMachineWith(t, fsm.Config{EventLog: eventlog.Limits{GroupEvents: 1}})
@@ -161,7 +165,8 @@ func TestEventsMatchModel(t *testing.T) {
 		join(one, 0)
 		for i, log := range logs {
 			if i == snapshotAt {
-				one.index, one.term = 0, 0
+				one.index = 0
+				one.term = 0
 				other = one.restored()
 				machines = append(machines, other)
 				await(rt, other, one.AppliedIndex())
@@ -260,7 +265,9 @@ func TestWatcherFailsWhenTooSlow(t *testing.T) {
 	m := &machine{t: t, term: 1, FSM: f}
 	defer m.Close()
 	m.log(fsm.EncodeOpening(fsm.Opening{Wall: startTime}))
-	slow, idle, renewed := watchEvents(t, m, query.KeyFilter{}, 1), watchEvents(t, m, query.KeyFilter{Key: "quiet"}, 1), watchEvents(t, m, query.KeyFilter{Renewals: true}, 1)
+	slow := watchEvents(t, m, query.KeyFilter{}, 1)
+	idle := watchEvents(t, m, query.KeyFilter{Key: "quiet"}, 1)
+	renewed := watchEvents(t, m, query.KeyFilter{Renewals: true}, 1)
 	require.NoError(t, errors.Join(idle.readTo(1), slow.readTo(1), renewed.readTo(1)))
 	m.mustApply(acquire("k", "o", "", time.Minute))
 	for range 300 {
@@ -316,7 +323,8 @@ func TestWatcherFailsAfterRestoreOrOverflow(t *testing.T) {
 			m.log(fsm.EncodeOpening(fsm.Opening{Wall: startTime}))
 			m.mustApply(acquire("k", "o", "", time.Minute))
 			m.mustApply(acquire("l", "o", "", time.Second))
-			behind, ahead := watchEvents(t, m, query.KeyFilter{}, 1), watchEvents(t, m, query.KeyFilter{}, 1)
+			behind := watchEvents(t, m, query.KeyFilter{}, 1)
+			ahead := watchEvents(t, m, query.KeyFilter{}, 1)
 			await(t, m, m.index)
 			require.NoError(t, ahead.readTo(m.index))
 			require.NoError(t, lose(m))

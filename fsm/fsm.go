@@ -96,7 +96,8 @@ func Open(config Config) (*FSM, error) {
 			return nil, fmt.Errorf("deleting an old state file: %w", err)
 		}
 	}
-	if f.file, err = f.createFile(); err != nil {
+	f.file, err = f.createFile()
+	if err != nil {
 		return nil, err
 	}
 	f.applied = newAppliedView()
@@ -173,7 +174,8 @@ func (f *FSM) Apply(log *raft.Log) any { return f.ApplyBatch([]*raft.Log{log})[0
 func (f *FSM) ApplyBatch(logs []*raft.Log) []any {
 	var responses []any
 	err := f.change(func() (err error) {
-		if err = f.failure(); err == nil {
+		err = f.failure()
+		if err == nil {
 			responses, err = f.applyBatch(logs)
 		}
 		return err

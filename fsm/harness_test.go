@@ -169,7 +169,9 @@ func (m *machine) restored() *machine {
 	m.t.Helper()
 	other := newMachine(m.t)
 	require.NoError(m.t, other.restore(m.snapshot()))
-	other.index, other.term, other.since = m.index, m.term, m.since
+	other.index = m.index
+	other.term = m.term
+	other.since = m.since
 	return other
 }
 

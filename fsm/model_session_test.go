@@ -109,7 +109,9 @@ func checkSessions(t *rapid.T, m *machine, w *model) {
 	for req := (lease.SessionsRequest{PageSize: 2}); ; {
 		page, err := m.Sessions(req)
 		require.NoError(t, err)
-		if listed, req.After = append(listed, page.Sessions...), page.Next; page.Next == 0 {
+		listed = append(listed, page.Sessions...)
+		req.After = page.Next
+		if page.Next == 0 {
 			break
 		}
 	}

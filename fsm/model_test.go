@@ -162,10 +162,12 @@ func drawMutation(t *rapid.T) lease.Mutation {
 		m.Acknowledged = rapid.Uint64Range(0, 3).Draw(t, "acknowledged")
 	case lease.OpEvict:
 		m.Epoch = rapid.Uint64Range(0, 4).Draw(t, "epoch")
-		m.Mode, m.Owner = rapid.SampledFrom([]lease.Mode{lease.EvictAtEnd, lease.EvictNow}).Draw(t, "mode"), ""
+		m.Mode = rapid.SampledFrom([]lease.Mode{lease.EvictAtEnd, lease.EvictNow}).Draw(t, "mode")
+		m.Owner = ""
 		return m
 	case lease.OpRetire:
-		m.Mode, m.Owner = rapid.SampledFrom([]lease.Mode{lease.RetireIdle, lease.RetireFree, lease.RetireWithFloor}).Draw(t, "mode"), ""
+		m.Mode = rapid.SampledFrom([]lease.Mode{lease.RetireIdle, lease.RetireFree, lease.RetireWithFloor}).Draw(t, "mode")
+		m.Owner = ""
 		return m
 	}
 	if m.Op == lease.OpAcquire {
@@ -184,7 +186,9 @@ func drawMutation(t *rapid.T) lease.Mutation {
 func drawLog(t *rapid.T) ([]*raft.Log, map[uint64][]lease.Mutation) {
 	var logs []*raft.Log
 	batches := map[uint64][]lease.Mutation{}
-	index, term, since := uint64(0), uint64(0), time.Duration(0)
+	index := uint64(0)
+	term := uint64(0)
+	since := time.Duration(0)
 	w := &model{keys: map[string]*modelKey{}}
 	add := func(kind raft.LogType, data []byte) {
 		index++
@@ -284,7 +288,8 @@ func checkHistories(t *rapid.T, m *machine, w *model) {
 		if err != nil || !reflect.DeepEqual(view, query.View{Record: k.Record, Now: w.now, Index: view.Index}) {
 			t.Fatalf("Get() = %v, %v; want %v", view, err, k.Record)
 		}
-		grants, renewals := uint64(0), uint64(0)
+		grants := uint64(0)
+		renewals := uint64(0)
 		for _, e := range m.history(key, 3) {
 			switch e.Op {
 			case lease.OpAcquire:

@@ -112,7 +112,8 @@ func (p *prefixCounts) get(prefix string, count func() int) int {
 }
 
 func (p *prefixCounts) update(c change) {
-	key, delta := c.key(), c.keyDelta()
+	key := c.key()
+	delta := c.keyDelta()
 	if delta == 0 {
 		return
 	}

@@ -29,7 +29,8 @@ func TestKeyQuotaIsExact(t *testing.T) {
 	})
 	outer := t
 	rapid.Check(t, func(t *rapid.T) {
-		m, keys := newMachine(outer), map[string]bool{}
+		m := newMachine(outer)
+		keys := map[string]bool{}
 		defer m.Close()
 		m.log(fsm.EncodeOpening(fsm.Opening{Wall: startTime}))
 		for range 10 {
@@ -76,7 +77,8 @@ func TestLoweredQuotaDoesNotRejectRetry(t *testing.T) {
 	m.mustApply(a)
 	a.Quota.AttributeBytes--
 	m.mustApply(a)
-	a.RequestID, m.since = "next", time.Minute
+	a.RequestID = "next"
+	m.since = time.Minute
 	if err := m.do(a)[0].Err; lease.CodeOf(err) != lease.CodeExhausted {
 		t.Errorf("acquire with attributes over quota = %v, want EXHAUSTED", err)
 	}

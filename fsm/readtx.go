@@ -40,7 +40,8 @@ func (f *FSM) read(view func(tx *readTx) error) (err error) {
 		if err := f.flushLocked(); err != nil {
 			return err
 		}
-		if s, failed = f.use(); failed == nil {
+		s, failed = f.use()
+		if failed == nil {
 			tx.file, failed = s.store.begin()
 			tx.buffered, tx.meta = newRows(), f.applied.latest()
 		}

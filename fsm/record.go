@@ -124,7 +124,8 @@ func appendRecord(b []byte, s *stored) []byte {
 	b = binary.AppendUvarint(b, uint64(len(s.renewals)))
 	before := s.history[0].moment
 	for _, r := range s.renewals {
-		b, before = binary.AppendUvarint(appendMoment(b, before, r.moment), uint64(r.session)), r.moment
+		b = binary.AppendUvarint(appendMoment(b, before, r.moment), uint64(r.session))
+		before = r.moment
 	}
 	return b
 }
@@ -135,14 +136,16 @@ func appendHistory(b []byte, history []operation) []byte {
 	b = binary.AppendUvarint(b, uint64(len(history)))
 	var before moment
 	for _, o := range history {
-		b, before = appendMoment(append(b, byte(o.op)), before, o.moment), o.moment
+		b = appendMoment(append(b, byte(o.op)), before, o.moment)
+		before = o.moment
 		if o.op == lease.OpEvict {
 			b = appendText(b, o.by)
 		}
 		if !o.grants() {
 			continue
 		}
-		if grants--; grants > 0 {
+		grants--
+		if grants > 0 {
 			b = appendText(b, o.owner)
 			b = appendText(b, o.requestID)
 		}
@@ -158,7 +161,8 @@ func decodeRecord(key, value string) (*stored, error) {
 	r.numbers(&s.record)
 	s.requestID = r.ownerAndAttributes(&s.record)
 	s.ttl = time.Duration(r.atMost(uint64(lease.MaxTTL), "TTL"))
-	if s.history = r.history(s); r.err == nil {
+	s.history = r.history(s)
+	if r.err == nil {
 		s.renewals = r.renewals(s.history[0].moment)
 	}
 	if r.err == nil && !s.inOrder() {
@@ -191,7 +195,8 @@ func corruptRecord(key string, f *decodeError) error {
 func decodeNumbers(key string, value []byte) (lease.Record, error) {
 	record := lease.Record{Key: key}
 	r := &reader{in: string(value[:min(len(value), 1+4*binary.MaxVarintLen64)])}
-	if r.numbers(&record); r.err != nil {
+	r.numbers(&record)
+	if r.err != nil {
 		return lease.Record{}, corruptRecord(key, r.err)
 	}
 	return record, nil
@@ -232,7 +237,8 @@ func (r *reader) history(s *stored) []operation {
 		case o.op == lease.OpRestore && len(history) > 0:
 			r.fail("restore is not the first history entry")
 		case o.grants() && o.epoch == s.record.Epoch:
-			o.owner, o.requestID = s.record.Owner, s.requestID
+			o.owner = s.record.Owner
+			o.requestID = s.requestID
 		case o.grants():
 			o.owner, o.requestID = r.text(), r.text()
 		case len(history) == 0:

@@ -118,7 +118,8 @@ func TestRestoreInSteps(t *testing.T) {
 }
 
 func TestEndHoldOff(t *testing.T) {
-	m, end := openMachine(t, fsm.Settings{}), fsm.RestoreStep{EndHoldOff: true}
+	m := openMachine(t, fsm.Settings{})
+	end := fsm.RestoreStep{EndHoldOff: true}
 	steps := restoreSteps()
 	for i, s := range steps {
 		if _, rejected := m.step(end).(*lease.RestoreError); !rejected {

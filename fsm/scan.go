@@ -49,7 +49,8 @@ func scanState(tx *readTx, emit func(kind byte, payload []byte) error) error {
 	var counts, payload []byte
 	for kind := byte(frameSession); kind < frameEnd; kind++ {
 		for key, value := range tx.file.from(bucketOf(kind), "") {
-			if payload = payload[:0]; kind <= frameRecord { // the other keys have a fixed length
+			payload = payload[:0]
+			if kind <= frameRecord { // the other keys have a fixed length
 				payload = binary.AppendUvarint(payload, uint64(len(key)))
 			}
 			payload = append(append(payload, key...), value...)

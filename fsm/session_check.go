@@ -30,7 +30,8 @@ func (c *sessionChecker) row(m *meta, r row, sum *hashSum) error {
 		c.attachments += xxhash.Sum64String(r.key)
 		return nil
 	case len(r.key) == rowPrefixBytes+8 && r.key[0] == rowDetachment && lease.ValidateKey(string(r.value)) == nil:
-		id, n := rowSession(r.key), (&reader{in: r.key, off: rowPrefixBytes}).fixed64()
+		id := rowSession(r.key)
+		n := (&reader{in: r.key, off: rowPrefixBytes}).fixed64()
 		c.detachments -= detachmentHash(id, n) - detachmentHash(id, n-1)
 		sum.add(valueHash(r.key, r.value))
 		return nil

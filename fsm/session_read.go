@@ -148,7 +148,8 @@ func (f *FSM) Detached(renewal lease.SessionResult) (keys []string, err error) {
 	err = f.lookUp(nil, func(l lookup) error {
 		bytes := 0
 		for r := range l.detachments(renewal.Session.ID, detachmentRange{after: renewal.Acknowledged, last: renewal.Detachments}) {
-			if bytes += len(r.value); bytes > lease.MaxDetachedBytes || len(keys) == f.limits.DetachedKeys {
+			bytes += len(r.value)
+			if bytes > lease.MaxDetachedBytes || len(keys) == f.limits.DetachedKeys {
 				break
 			}
 			keys = append(keys, string(r.value))
@@ -174,7 +175,8 @@ func (f *FSM) Unacknowledged(id lease.SessionID, acknowledged uint64) (n uint64)
 func (f *FSM) attached(id lease.SessionID, from string, limit int) (keys []string, err error) {
 	err = f.lookUp(nil, func(l lookup) error {
 		for r := range l.rows(rowKey(rowAttachment, id, from), rowPrefixBytes) {
-			if keys = append(keys, r.key[rowPrefixBytes:]); len(keys) == limit {
+			keys = append(keys, r.key[rowPrefixBytes:])
+			if len(keys) == limit {
 				break
 			}
 		}

@@ -160,18 +160,21 @@ func (m *machine) attachedKeys(id lease.SessionID) (keys []string) {
 		if !ok {
 			return keys
 		}
-		keys, from = append(keys, key), key+"\x00"
+		keys = append(keys, key)
+		from = key + "\x00"
 	}
 }
 
 // Some keys leave the session before the event log looks for them.
 func TestSessionExpiryReportsEveryKey(t *testing.T) {
-	m, n := openMachine(t, fsm.Settings{}), testsize.Pick(100_000, 3000)
+	m := openMachine(t, fsm.Settings{})
+	n := testsize.Pick(100_000, 3000)
 	id := m.fillSession(n, benchKey)
 	m.since = time.Second
 	m.mustApplySession(renewSession(id, "x", 0))
 	m.snapshot()
-	w, commits := watchEvents(t, m, query.KeyFilter{}, m.index), m.Commits()
+	w := watchEvents(t, m, query.KeyFilter{}, m.index)
+	commits := m.Commits()
 	m.since = time.Hour
 	m.ApplyBatch([]*raft.Log{
 		m.entry(batch(m.stamp(), acquire(benchKey(n-1), "y", "", time.Minute))),
@@ -235,7 +238,8 @@ func TestRestoreNeverReusesSessionIDs(t *testing.T) {
 	apply := func(m *machine, s fsm.RestoreStep) any {
 		return m.log(fsm.EncodeRestore(m.stamp(), fsm.EncodeRestoreStep(s)))
 	}
-	m, steps := newMachine(t), restoreSteps()
+	m := newMachine(t)
+	steps := restoreSteps()
 	m.log(fsm.EncodeOpening(fsm.Opening{Wall: startTime, AwaitRestore: true}))
 	for _, step := range steps {
 		require.IsType(t, &lease.RestoringError{}, m.do(openSession("x", time.Second))[0].Err)

@@ -210,7 +210,8 @@ func (c *checker) take(kind byte, payload []byte) error {
 	switch kind {
 	case frameMeta:
 		m, f := decodeMeta(string(payload))
-		if c.meta = m; f == nil {
+		c.meta = m
+		if f == nil {
 			return c.into.meta(m)
 		}
 		return c.inFrame(f)

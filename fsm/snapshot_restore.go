@@ -80,7 +80,8 @@ func (b *builder) commit() error {
 	if err := b.file.store.write(b.batch, loadFill); err != nil {
 		return fmt.Errorf("writing the new state file: %w", err)
 	}
-	b.batch, b.bytes = storeBatch{}, 0
+	b.batch = storeBatch{}
+	b.bytes = 0
 	return nil
 }
 
@@ -98,7 +99,8 @@ func (b *builder) put(kind byte, key, value []byte) error {
 	}
 	to := &b.batch[bucketOf(kind)]
 	*to = append(*to, keyValue{slices.Clone(key), slices.Clone(value)})
-	if b.bytes += len(key) + len(value); b.bytes >= b.limit {
+	b.bytes += len(key) + len(value)
+	if b.bytes >= b.limit {
 		return b.commit()
 	}
 	return nil

@@ -30,7 +30,8 @@ func TestSnapshotEncodingIsStable(t *testing.T) {
 func TestSnapshotGoldenFileRestores(t *testing.T) {
 	data, err := os.ReadFile("testdata/snapshot")
 	require.NoError(t, err)
-	m, want := newMachine(t), populated(t)
+	m := newMachine(t)
+	want := populated(t)
 	require.NoError(t, m.restore(data))
 	if m.lastDigest() != want.lastDigest() || m.Keys() != 2 || m.AppliedIndex() != want.AppliedIndex() {
 		t.Errorf("restored state (index %d, %d keys) differs from the original", m.AppliedIndex(), m.Keys())
@@ -186,7 +187,8 @@ type failingSink struct {
 var errSink = errors.New("no space left")
 
 func (s *failingSink) Write(b []byte) (int, error) {
-	if s.left -= len(b); s.left < 0 {
+	s.left -= len(b)
+	if s.left < 0 {
 		return 0, errSink
 	}
 	return s.sink.Write(b)
@@ -206,7 +208,8 @@ func TestSnapshotWriteErrorCancelsSink(t *testing.T) {
 // raft may call Persist only after many more entries are applied, and the state file is remapped.
 func TestApplyDoesNotWaitForAPendingSnapshot(t *testing.T) {
 	limits := fsm.DefaultLimits()
-	limits.MmapBytes, limits.BufferRecords = 1, 1
+	limits.MmapBytes = 1
+	limits.BufferRecords = 1
 	m := newMachineWith(t, fsm.Config{Limits: limits})
 	m.log(fsm.EncodeOpening(fsm.Opening{Wall: startTime, Settings: fsm.Settings{HistoryOperations: 100}}))
 	s, err := m.Snapshot()
@@ -381,7 +384,8 @@ func liveHeap() uint64 {
 func (p *heapPeak) start() { p.base = liveHeap() }
 
 func (p *heapPeak) sample() {
-	if p.calls++; p.calls%20 != 0 {
+	p.calls++
+	if p.calls%20 != 0 {
 		return
 	}
 	if live := liveHeap(); live > p.base {

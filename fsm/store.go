@@ -60,7 +60,8 @@ func createStore(path string, limits Limits) (*store, error) {
 	}
 	s := &store{db: db, pageSize: db.Info().PageSize}
 	s.residentPages = limits.ResidentBytes / s.pageSize
-	if s.file, err = os.Open(path); err != nil {
+	s.file, err = os.Open(path)
+	if err != nil {
 		return nil, errors.Join(err, db.Close(), os.Remove(path))
 	}
 	s.tracker.pageReader = s.newReader()
@@ -270,7 +271,8 @@ type cursor struct {
 func (c *cursor) descend(r *pageRef, key []byte) (exact bool) {
 	for r.children != nil {
 		i, _ := r.resident.search(key)
-		c.path, r = append(c.path, r.children[i+1:]), r.children[i]
+		c.path = append(c.path, r.children[i+1:])
+		r = r.children[i]
 	}
 	if c.tx.err == nil && c.leaf != r {
 		c.leaf = r

@@ -24,13 +24,16 @@ func newTestStore(t *testing.T) *store {
 // The tree grows to several levels and shrinks to an inline bucket, while readers keep older versions.
 func TestStoreAgreesWithAMap(t *testing.T) {
 	const keys = 300
-	s, r, model := newTestStore(t), rand.New(rand.NewPCG(1, 1)), map[string][]byte{}
+	s := newTestStore(t)
+	r := rand.New(rand.NewPCG(1, 1))
+	model := map[string][]byte{}
 	key := func(i int) string { return fmt.Sprintf("%0400d", i%keys) }
 	write := func(deletePercent int) {
 		var writes []keyValue
 		for i, n := r.IntN(keys), r.IntN(keys); n > 0; i, n = i+1, n-1 {
 			w := keyValue{key: []byte(key(i))}
-			if delete(model, key(i)); r.IntN(100) >= deletePercent {
+			delete(model, key(i))
+			if r.IntN(100) >= deletePercent {
 				w.value = bytes.Repeat([]byte{byte(n)}, 1<<r.IntN(14))
 				model[key(i)] = w.value
 			}
@@ -42,7 +45,8 @@ func TestStoreAgreesWithAMap(t *testing.T) {
 		tx, err := s.begin()
 		require.NoError(t, err)
 		defer tx.close()
-		want, start := maps.Clone(model), key(r.IntN(keys))
+		want := maps.Clone(model)
+		start := key(r.IntN(keys))
 		for range 3 {
 			write([]int{10, 90, 100}[round/4%3])
 		}

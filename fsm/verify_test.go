@@ -42,8 +42,11 @@ func TestVerifyAcceptsReachableStates(t *testing.T) {
 		m := openMachine(t, fsm.Settings{MaxKeys: 4, HistoryGrants: 2, HistoryRenewals: 2, HistoryOperations: 9})
 		for range 300 {
 			m.since += time.Duration(r.Int64N(int64(time.Second)))
-			key, owner, epoch := fmt.Sprintf("k%d", r.IntN(5)), fmt.Sprintf("o%d", r.IntN(2)), uint64(0)
-			if epoch = m.get(key).Record.Epoch; epoch == 0 {
+			key := fmt.Sprintf("k%d", r.IntN(5))
+			owner := fmt.Sprintf("o%d", r.IntN(2))
+			epoch := uint64(0)
+			epoch = m.get(key).Record.Epoch
+			if epoch == 0 {
 				epoch = 1
 			}
 			ttl := lease.MinTTL + time.Duration(r.IntN(3000))*time.Millisecond

@@ -13,7 +13,8 @@ import (
 func (f *FSM) Get(key string) (query.View, error) {
 	view := query.View{Record: lease.Record{Key: key}}
 	err := f.lookUp([]string{key}, func(l lookup) (err error) {
-		view.Now, view.Index = l.meta.now, l.meta.index
+		view.Now = l.meta.now
+		view.Index = l.meta.index
 		view.Record, err = l.record(key)
 		return err
 	})
@@ -24,7 +25,8 @@ func (f *FSM) Get(key string) (query.View, error) {
 func (f *FSM) List(q query.List) (query.ListView, error) {
 	view := query.ListView{Next: q.After}
 	err := f.read(func(tx *readTx) error {
-		view.Now, view.Index = tx.meta.now, tx.meta.index
+		view.Now = tx.meta.now
+		view.Index = tx.meta.index
 		return fillList(&view, tx, q)
 	})
 	return view, err
@@ -44,7 +46,8 @@ func fillList(v *query.ListView, tx *readTx, q query.List) error {
 			v.More = true
 			break
 		}
-		if v.Next = key; size > 0 {
+		v.Next = key
+		if size > 0 {
 			v.Records = append(v.Records, record)
 		}
 	}

@@ -77,12 +77,14 @@ func (h *historyPage) fillFromAll(tx *readTx) error {
 		switch {
 		case !strings.HasPrefix(ref.key, h.prefix):
 		case ref.retired != nil:
-			o, kept = *ref.retired, true
+			o = *ref.retired
+			kept = true
 			o.position = position
 		default:
 			s, known := found[ref.key]
 			if !known {
-				if s, err = find(tx, ref.key); err != nil {
+				s, err = find(tx, ref.key)
+				if err != nil {
 					return err
 				}
 				found[ref.key] = s
@@ -140,7 +142,8 @@ func (m *mergedHistory) next() (position query.OpPosition, ref reference, ok boo
 	if s.key == nil {
 		return query.OpPosition{}, reference{}, false, nil
 	}
-	position, ref = s.position(), s.references[0]
+	position = s.position()
+	ref = s.references[0]
 	return position, ref, true, s.advance()
 }
 
@@ -151,7 +154,8 @@ func (s *indexCursor) position() query.OpPosition {
 
 // advance skips one operation.
 func (s *indexCursor) advance() error {
-	if s.references = s.references[1:]; len(s.references) > 0 {
+	s.references = s.references[1:]
+	if len(s.references) > 0 {
 		return nil
 	}
 	return s.load(s.cursor.next())
@@ -164,7 +168,8 @@ func (s *indexCursor) load(key, value []byte) error {
 		return nil
 	}
 	var f *decodeError
-	if s.references, f = decodeReferences(string(value)); f != nil {
+	s.references, f = decodeReferences(string(value))
+	if f != nil {
 		return corruptIndex(key, f)
 	}
 	return nil

@@ -86,7 +86,8 @@ func (m meta) checkRemoval(c change) error {
 // writeAttachment checks c against the sessions that it involves, counts their leases, and sets
 // c.inSession.
 func (b *batchState) writeAttachment(c *change) error {
-	from, to := c.before.session(), c.after.session()
+	from := c.before.session()
+	to := c.after.session()
 	if from != 0 && from != to {
 		s, err := b.session(from)
 		if err != nil {

@@ -15,7 +15,9 @@ func TestSessionInvariants(t *testing.T) {
 	record := func(owner string, epoch uint64, id lease.SessionID) *stored {
 		return &stored{record: lease.Record{Key: "k", Owner: owner, Epoch: epoch, Session: id}}
 	}
-	expired, live, stolen := at(1, 10), at(2, 20), at(2, 20)
+	expired := at(1, 10)
+	live := at(2, 20)
+	stolen := at(2, 20)
 	stolen.Identity = "thief"
 	b := newBatchState(nil, meta{now: 10, lastSession: 2, base: 1}, entry{})
 	b.putSession(expired)

@@ -98,7 +98,8 @@ func (b *writeBuffer) record(key string) (*stored, error) {
 
 // set replaces a loaded record by s, or removes it if s is nil.
 func (b *writeBuffer) set(r *bufferedRecord, s *stored) {
-	r.current, r.dirty = s, true
+	r.current = s
+	r.dirty = true
 	if !r.changed {
 		r.changed = true
 		b.changed = append(b.changed, r)
@@ -115,7 +116,8 @@ func (b *writeBuffer) load(key string) (*bufferedRecord, error) {
 	}
 	r := &bufferedRecord{key: key, value: slices.Clone(value), inFile: value != nil}
 	if r.value != nil {
-		if r.current, err = decodeRecord(key, string(r.value)); err != nil {
+		r.current, err = decodeRecord(key, string(r.value))
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -130,7 +132,8 @@ func (b *writeBuffer) nextMeta(index, term uint64) (meta, error) {
 	if index <= m.index || term < m.term {
 		return meta{}, &InvariantError{Problem: fmt.Sprintf("entry %d of term %d would follow entry %d of term %d", index, term, m.index, m.term)}
 	}
-	m.index, m.term = index, term
+	m.index = index
+	m.term = term
 	return m, nil
 }
 
@@ -138,10 +141,12 @@ func (b *writeBuffer) nextMeta(index, term uint64) (meta, error) {
 // the buffer is unchanged, unless it has failed.
 func (b *writeBuffer) apply(log *raft.Log) (response any, events eventlog.AppliedEntry, err error) {
 	e, err := b.effectsOf(log)
-	if err = cmp.Or(b.file.err, err); err != nil {
+	err = cmp.Or(b.file.err, err)
+	if err != nil {
 		return nil, events, err
 	}
-	if events, err = b.applyEffects(e, len(log.Data)); err != nil {
+	events, err = b.applyEffects(e, len(log.Data))
+	if err != nil {
 		b.failed = true
 		return nil, events, err
 	}
@@ -198,7 +203,8 @@ func (b *writeBuffer) applyEffects(e effects, size int) (eventlog.AppliedEntry, 
 
 // indexAttachment moves the key of c between sessions.
 func (b *writeBuffer) indexAttachment(c change) {
-	from, to := c.before.session(), c.after.session()
+	from := c.before.session()
+	to := c.after.session()
 	if from != to && from != 0 {
 		b.changedRows = append(b.changedRows, row{key: rowKey(rowAttachment, from, c.key())})
 	}
@@ -278,10 +284,12 @@ func (c change) event() eventlog.RecordChange {
 		e.Before = new(c.before.record)
 	}
 	if c.after == nil {
-		e.After, e.By = e.Before, c.retired.by
+		e.After = e.Before
+		e.By = c.retired.by
 		return e
 	}
-	if e.After = new(c.after.record); c.op == lease.OpRenew {
+	e.After = new(c.after.record)
+	if c.op == lease.OpRenew {
 		e.After.Attributes = nil
 	} else {
 		e.By = c.after.history[len(c.after.history)-1].by
@@ -315,7 +323,8 @@ func (b *writeBuffer) indexOperations(which int, changes []change) error {
 			return err
 		}
 		r := &reader{in: string(value[:min(len(value), 10)])}
-		if *n -= min(*n, r.uvarint()); r.err != nil {
+		*n -= min(*n, r.uvarint())
+		if r.err != nil {
 			return corruptIndex(key, r.err)
 		}
 	}
@@ -328,10 +337,13 @@ func (b *writeBuffer) removeOldest(which int) (key, value []byte, err error) {
 	if index.oldest == nil {
 		index.oldest = b.file.seek(which, nil)
 	}
-	if key, value = index.oldest.next(); key != nil {
+	key, value = index.oldest.next()
+	if key != nil {
 		index.removed = append(index.removed, keyValue{key: slices.Clone(key)})
 	} else if len(index.added) > 0 {
-		key, value, index.added = index.added[0].key, index.added[0].value, index.added[1:]
+		key = index.added[0].key
+		value = index.added[0].value
+		index.added = index.added[1:]
 	}
 	return key, value, b.file.err
 }
@@ -353,7 +365,8 @@ func (b *writeBuffer) publish() {
 		b.meta.sum.add(valueHash(r.key, r.value))
 	}
 	b.view.publish(b.meta, b.changed, b.changedRows)
-	b.changed, b.changedRows = b.changed[:0], b.changedRows[:0]
+	b.changed = b.changed[:0]
+	b.changedRows = b.changedRows[:0]
 }
 
 // commit ends the read transaction and writes all changes.

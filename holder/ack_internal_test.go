@@ -15,7 +15,8 @@ import (
 
 func TestTimingProofUsesTheMarginsOfTheCode(t *testing.T) {
 	c := Config{TTL: 10 * time.Second}.withDefaults()
-	state, l := core.New(core.Config{Timing: c.timing(), Emit: func(core.Update) {}}), &core.Lease{}
+	state := core.New(core.Config{Timing: c.timing(), Emit: func(core.Update) {}})
+	l := &core.Lease{}
 	require.True(t, state.Grant(l, core.Acquire{TTL: c.TTL}, lease.Result{Remaining: c.TTL}))
 	margin, hard := c.TTL-state.View(l).Deadline, c.TTL-c.timing().UntilHardDeadline(core.Held, state.View(l).Deadline)
 	divisor := c.TTL.Seconds() / margin.Seconds()

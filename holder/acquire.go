@@ -250,12 +250,14 @@ func (q *acquisition) retryAfter(ctx context.Context, err error) error {
 		if q.mode != waitIfHeld || !retry.Sleep(ctx, q.holder.pollDelay(0)) {
 			return err
 		}
-		q.req.RequestID, q.failed = rand.Text(), 0
+		q.req.RequestID = rand.Text()
+		q.failed = 0
 		return nil
 	case rejected && q.mode == waitIfHeld:
 		q.onWaiting(held)
 		if q.waitAgain(ctx, held.Remaining) {
-			q.failed, q.unknown = 0, nil
+			q.failed = 0
+			q.unknown = nil
 			return nil
 		}
 		return fmt.Errorf("%w: %w", held, context.Cause(ctx))
@@ -280,7 +282,8 @@ func (q *acquisition) retryAfter(ctx context.Context, err error) error {
 		}
 		return nil
 	case lost: // the response was lost and the lease has ended, so this holder never held it
-		q.req.RequestID, q.unknown = rand.Text(), nil
+		q.req.RequestID = rand.Text()
+		q.unknown = nil
 	case errors.Is(err, lease.ErrOutcomeUnknown):
 		q.unknown = err
 	case !errors.Is(err, lease.ErrUnavailable):

@@ -79,7 +79,9 @@ func TestAtLeastAcceptsTheGrantOfALongPoll(t *testing.T) {
 
 func TestAtLeastWaitsOnlyOnRequest(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
-		h, once, runs := w.holder("a", lease.NewSystemClock()), holder.WithAtLeast(time.Minute), 0
+		h := w.holder("a", lease.NewSystemClock())
+		once := holder.WithAtLeast(time.Minute)
+		runs := 0
 		job := func(context.Context, *holder.Lease) error { runs++; return nil }
 		require.NoError(t, h.Run(t.Context(), testKey, job, once), "first run")
 		wantCode(t, "second run", h.Run(t.Context(), testKey, job, once), lease.CodeHeld)

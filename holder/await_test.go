@@ -140,7 +140,8 @@ func TestAcquireOutcomeStaysUnknownAfterLostResponse(t *testing.T) {
 
 func TestAcquireHonoursRetryAfter(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
-		h, began := w.holder("r1", lease.NewSystemClock()), time.Now()
+		h := w.holder("r1", lease.NewSystemClock())
+		began := time.Now()
 		limited := &lease.ExhaustedError{RetryAfter: time.Minute}
 		w.faulty.FailNext(leasetest.Acquire, leasetest.Fault{Err: limited})
 		_, err := h.Acquire(t.Context(), testKey)

@@ -36,7 +36,8 @@ func TestManyLeasesUseFewResources(t *testing.T) {
 	}
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock())
-		before, goroutines := heapInUse(), runtime.NumGoroutine()
+		before := heapInUse()
+		goroutines := runtime.NumGoroutine()
 		stored := leasetest.NewMemory(lease.NewSystemClock()) // to subtract the store's own memory
 		leases := acquireMany(t, h, n)
 		after := heapInUse()
@@ -100,7 +101,8 @@ type batchRecorder struct {
 func (r *batchRecorder) BatchRenew(ctx context.Context, reqs []lease.RenewRequest) ([]lease.Outcome, error) {
 	r.mu.Lock()
 	for _, req := range reqs {
-		if r.perKey[req.Key]++; r.perKey[req.Key] > 1 {
+		r.perKey[req.Key]++
+		if r.perKey[req.Key] > 1 {
 			r.overlap = true
 		}
 	}

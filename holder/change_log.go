@@ -42,7 +42,8 @@ func (f *changeLog) logChange(from State, c Change) {
 	case c.State == StateReleasing || f.closing && c.State != StateLost:
 		level = slog.LevelDebug
 	}
-	if f.budget--; f.budget < 0 && level < slog.LevelWarn || !f.log.Enabled(context.Background(), level) {
+	f.budget--
+	if f.budget < 0 && level < slog.LevelWarn || !f.log.Enabled(context.Background(), level) {
 		return
 	}
 	about := []any{"key", c.Lease.Key(), "epoch", c.Lease.Epoch()}
@@ -57,9 +58,13 @@ func (f *changeLog) logChange(from State, c Change) {
 
 // enter counts a lease as fenced, and returns the level for its line: the first of many is a warning.
 func (f *changeLog) enter() slog.Level {
-	if f.fenced++; f.fenced == 1 {
+	f.fenced++
+	if f.fenced == 1 {
 		f.began = time.Now()
-		f.total, f.resumed, f.lost, f.abandoned = 1, 0, 0, 0
+		f.total = 1
+		f.resumed = 0
+		f.lost = 0
+		f.abandoned = 0
 		return slog.LevelWarn
 	}
 	f.total++
@@ -76,7 +81,8 @@ func (f *changeLog) leave(l *Lease, state State) {
 	default:
 		f.abandoned++
 	}
-	if f.fenced--; f.fenced > 0 {
+	f.fenced--
+	if f.fenced > 0 {
 		return
 	}
 	level := slog.LevelInfo

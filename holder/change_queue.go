@@ -86,7 +86,8 @@ func (c *changeQueue) take() (batch []Change, closed bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	batch = c.queue
-	c.queue, c.limit = nil, maxChanges
+	c.queue = nil
+	c.limit = maxChanges
 	for _, change := range batch {
 		change.Lease.reported = true
 	}

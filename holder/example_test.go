@@ -125,7 +125,8 @@ func (a *accounts) update(balance int, token uint64) int {
 	if a.token > token {
 		return 0
 	}
-	a.balance, a.token = balance, token
+	a.balance = balance
+	a.token = token
 	return 1
 }
 
@@ -143,7 +144,8 @@ func ExampleLease_Epoch_sqlTable() {
 		fmt.Println(l.Owner(), "wrote", table.balance)
 	}
 
-	h1, h2 := replica(store, "replica-1"), replica(store, "replica-2")
+	h1 := replica(store, "replica-1")
+	h2 := replica(store, "replica-2")
 	defer h1.Close()
 	defer h2.Close()
 	first, _ := h1.Acquire(ctx, "accounts/7")

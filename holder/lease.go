@@ -88,7 +88,8 @@ func (l *Lease) Check() error {
 // lease is held. Otherwise the core decides, so that the context is canceled before the caller continues.
 func (l *Lease) check() (left time.Duration, fence *lease.FencedError) {
 	if view, deadline := l.deadline(); view.Fence == nil {
-		if left = deadline - l.holder.clock.Monotonic(); left > 0 {
+		left = deadline - l.holder.clock.Monotonic()
+		if left > 0 {
 			return left, nil
 		}
 	}
@@ -181,7 +182,8 @@ func (l *Lease) awaitHeld(ctx context.Context) (fence *lease.FencedError) {
 		var updated <-chan struct{}
 		l.holder.step(func(c *core.Core) {
 			view := c.View(&l.state)
-			if fence = view.Fence; view.Phase == core.Fenced && l.state.Rejection() == nil {
+			fence = view.Fence
+			if view.Phase == core.Fenced && l.state.Rejection() == nil {
 				updated = l.nextUpdate()
 			}
 		})
@@ -237,7 +239,8 @@ func (l *Lease) Forget(ctx context.Context) error {
 func (l *Lease) call(ctx context.Context, op lease.Op, send func() error) (err error) {
 	var turn chan struct{}
 	l.holder.step(func(c *core.Core) {
-		if err = c.BeginCall(&l.state, op); err == nil {
+		err = c.BeginCall(&l.state, op)
+		if err == nil {
 			turn = l.requests.enqueueLocked()
 		}
 	})

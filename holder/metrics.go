@@ -40,7 +40,8 @@ func (h *Holder) Metrics() Metrics {
 	})
 	for _, l := range leases {
 		if left := leaseOf(l).Remaining(); left > 0 {
-			if m.Held++; m.Held == 1 || left < m.MinRemaining {
+			m.Held++
+			if m.Held == 1 || left < m.MinRemaining {
 				m.MinRemaining = left
 			}
 		}

@@ -55,7 +55,8 @@ func TestOnChangeCoalescesWhileBlocked(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		const churn = 5_000 // leases, of three changes each
 		unblock := make(chan struct{})
-		calls, latest := 0, map[*holder.Lease]string{}
+		calls := 0
+		latest := map[*holder.Lease]string{}
 		h := w.holder("r1", lease.NewSystemClock(), func(c *holder.Config) {
 			c.OnChange = func(change holder.Change) {
 				<-unblock
@@ -102,7 +103,9 @@ func TestStatsCountLeaseEvents(t *testing.T) {
 		if got.Failed == 0 || got.Renewed == 0 || got.Requests < got.Failed+got.Renewed+3 {
 			t.Errorf("Stats() = %+v, want failures and renewals, all counted as requests", got)
 		}
-		got.Failed, got.Renewed, got.Requests = 0, 0, 0
+		got.Failed = 0
+		got.Renewed = 0
+		got.Requests = 0
 		assert.Equal(t, holder.Stats{Acquired: 2, Releasing: 1, Released: 1, Fenced: 2, Resumed: 1, Lost: 1}, got, "stats")
 	})
 }

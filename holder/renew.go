@@ -49,7 +49,8 @@ func (h *Holder) openSession(o *core.Opening) {
 	ctx, cancel := h.withRequestTimeout(h.lifetime)
 	defer cancel()
 	req, t := o.Request, h.newAttemptObserver(nil)
-	req.Clock, req.OnAttempt = h.clock, t.onAttempt
+	req.Clock = h.clock
+	req.OnAttempt = t.onAttempt
 	result, err := h.store.OpenSession(ctx, req)
 	t.finished(err)
 	h.step(func(c *core.Core) { c.Opened(o, result, err) })
@@ -62,7 +63,8 @@ func (h *Holder) renewSession(r *core.SessionRenewal) {
 	ctx, cancel := h.withRequestTimeout(h.lifetime)
 	defer cancel()
 	req, t, began := r.Request, h.newAttemptObserver(nil), h.clock.Monotonic()
-	req.Clock, req.OnAttempt = h.clock, t.onAttempt
+	req.Clock = h.clock
+	req.OnAttempt = t.onAttempt
 	result, err := h.store.RenewSession(ctx, req)
 	t.finished(err)
 	h.observeRenewal(began)

@@ -253,7 +253,8 @@ func TestRunResumesAfterLongOutageWithPausedClock(t *testing.T) {
 				var healed time.Time
 				runs := 0
 				require.NoError(t, h.Run(t.Context(), testKey, func(ctx context.Context, l *holder.Lease) error {
-					if runs++; runs == 2 {
+					runs++
+					if runs == 2 {
 						assert.EqualValues(t, 1, l.Epoch(), "epoch")
 						if took := time.Since(healed); took > 2*time.Second {
 							t.Errorf("the work restarted %v after the outage, want at most 2s", took)

@@ -30,7 +30,8 @@ func (t *sequencer) enqueueLocked() chan struct{} {
 // finishLocked ends the request in progress and starts the next.
 func (t *sequencer) finishLocked() {
 	if len(t.waiting) == 0 {
-		t.busy, t.waiting = false, nil
+		t.busy = false
+		t.waiting = nil
 		return
 	}
 	close(t.waiting[0])

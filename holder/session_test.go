@@ -166,7 +166,8 @@ func TestSessionRenewsAllLeasesInOneRequest(t *testing.T) {
 
 func TestSessionIsNotOpenedForShortOrManualLeases(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
-		h, renewed := w.holder("r1", lease.NewSystemClock()), acquire(t, w.holder("r2", lease.NewSystemClock(), manual), "manual")
+		h := w.holder("r1", lease.NewSystemClock())
+		renewed := acquire(t, w.holder("r2", lease.NewSystemClock(), manual), "manual")
 		for range 50 {
 			l := acquire(t, h, testKey)
 			time.Sleep(ttl / 25)
@@ -378,7 +379,8 @@ func TestSessionLossRenewsInKeyOrder(t *testing.T) {
 
 func TestSessionSurvivesALateAttachmentToItsPredecessor(t *testing.T) {
 	withSession(t, func(t *testing.T, s *sessionTest) {
-		l, first := acquire(t, s.h, testKey), s.stored(s.other).Record.Session
+		l := acquire(t, s.h, testKey)
+		first := s.stored(s.other).Record.Session
 		late := s.gates.renew.next()
 		s.sessions.FailNext(leasetest.RenewSession, leasetest.Fault{Err: &lease.SessionLostError{}})
 		time.Sleep(window)
@@ -416,7 +418,8 @@ func TestSessionFencesAtItsDeadlineAndResumes(t *testing.T) {
 		withSession(t, func(t *testing.T, s *sessionTest) {
 			for range 2 {
 				s.sessions.FailAll(leasetest.RenewSession, leasetest.Fault{Err: err})
-				held, deadline := s.other.Context(), time.Now().Add(s.other.Remaining())
+				held := s.other.Context()
+				deadline := time.Now().Add(s.other.Remaining())
 				<-held.Done()
 				assert.Zero(t, time.Since(deadline), "delay of the fence")
 				assert.Equal(t, "lease_expired_locally, "+cause, fence(context.Cause(held)))

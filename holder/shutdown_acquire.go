@@ -31,7 +31,8 @@ func (h *Holder) releaseLate(ctx context.Context, l *Lease) bool {
 	note := func(failed error) {
 		h.mu.Lock()
 		defer h.mu.Unlock()
-		if delete(h.late, l); failed != nil && h.core.Draining() && !h.closed {
+		delete(h.late, l)
+		if failed != nil && h.core.Draining() && !h.closed {
 			h.late[l] = failed
 		}
 	}

@@ -28,7 +28,8 @@ func (w *harness) heldInStore() int {
 		page, err := w.memory.List(context.WithoutCancel(w.t.Context()), req)
 		assert.NoError(w.t, err) // also called from timers
 		n += len(page.Results)
-		if req.PageToken = page.NextPageToken; req.PageToken == "" {
+		req.PageToken = page.NextPageToken
+		if req.PageToken == "" {
 			return n
 		}
 	}
@@ -160,7 +161,8 @@ func TestShutdownWaitsForWork(t *testing.T) {
 func TestShutdownDoesNotReleaseWhileWorkRuns(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock())
-		finish, done := make(chan struct{}), make(chan error, 1)
+		finish := make(chan struct{})
+		done := make(chan error, 1)
 		go func() {
 			done <- h.Run(t.Context(), testKey, func(context.Context, *holder.Lease) error { <-finish; return nil })
 		}()
@@ -335,7 +337,8 @@ func TestOutageLogsAreAggregated(t *testing.T) {
 				w.faulty.Heal()
 				time.Sleep(ttl)
 				synctest.Wait()
-				stats, text := h.Stats(), log.String()
+				stats := h.Stats()
+				text := log.String()
 				assert.Equal(t, uint64(leases), stats.Fenced, "fenced")
 				summary := fmt.Sprintf("fenced=%d resumed=%d lost=%d abandoned=0", leases, stats.Resumed, stats.Lost)
 				if strings.Count(text, "msg=fenced") != 1 || strings.Count(text, c.summary) != 1 || strings.Count(text, summary) != 1 || strings.Count(text, "\n") > 5 {

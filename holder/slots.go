@@ -124,7 +124,8 @@ func (r *slotRace) accept(l *Lease, slot int, g grant) error {
 // concurrent caller would find none.
 func (r *slotRace) tryEach(ctx context.Context) (err error) {
 	for _, q := range r.slots {
-		if _, err = q.run(ctx); lease.CodeOf(err) != lease.CodeHeld {
+		_, err = q.run(ctx)
+		if lease.CodeOf(err) != lease.CodeHeld {
 			return q.awaitUndone(ctx, err)
 		}
 	}

@@ -124,7 +124,8 @@ func TestRunReacquiresAnotherSlot(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		var slots []int
 		require.NoError(t, w.holder("a", lease.NewSystemClock()).Run(t.Context(), testKey, func(ctx context.Context, l *holder.Lease) error {
-			if slots = append(slots, l.Slot()); len(slots) == 1 {
+			slots = append(slots, l.Slot())
+			if len(slots) == 1 {
 				_, err := w.memory.Release(ctx, lease.ReleaseRequest{Key: l.Key(), Owner: "a", Epoch: l.Epoch()})
 				require.NoError(t, err, "release at the store")
 				w.takeSlots(time.Hour)

@@ -18,7 +18,9 @@ import (
 
 // captureDefaultLog replaces the default logger, so the test must not be parallel.
 func captureDefaultLog(t *testing.T) *logtest.Buffer {
-	logger, output, flags := slog.Default(), log.Writer(), log.Flags()
+	logger := slog.Default()
+	output := log.Writer()
+	flags := log.Flags()
 	t.Cleanup(func() {
 		slog.SetDefault(logger)
 		log.SetOutput(output)

@@ -19,13 +19,15 @@ const nodePackage = "./cmd/leasenode"
 func (c *runConfig) findBinary(ctx context.Context, w io.Writer) (release func(), err error) {
 	release = func() {}
 	if c.oldBinary != "" {
-		if c.oldBinary, err = existing(c.oldBinary); err != nil {
+		c.oldBinary, err = existing(c.oldBinary)
+		if err != nil {
 			return release, usagef("--old-binary: %v", err)
 		}
 	}
 	given := map[string]string{realNode: c.leasenode, chaosNode: c.chaosnode}[c.node]
 	if given != "" {
-		if c.binary, err = existing(given); err != nil {
+		c.binary, err = existing(given)
+		if err != nil {
 			return release, usagef("--%s: %v", c.node, err)
 		}
 		return release, nil
@@ -36,13 +38,15 @@ func (c *runConfig) findBinary(ctx context.Context, w io.Writer) (release func()
 		return release, err
 	}
 	// Prefer a binary of the same version as the harness to the one in PATH.
-	if c.binary, err = exec.LookPath(filepath.Join(filepath.Dir(self), realNode)); err == nil {
+	c.binary, err = exec.LookPath(filepath.Join(filepath.Dir(self), realNode))
+	if err == nil {
 		return release, nil
 	}
 	if _, err := os.Stat(nodePackage); err == nil {
 		return c.buildBinary(ctx, w)
 	}
-	if c.binary, err = exec.LookPath(realNode); err != nil {
+	c.binary, err = exec.LookPath(realNode)
+	if err != nil {
 		return release, usagef("leasenode is neither in %s nor in PATH: install it, or pass --leasenode", filepath.Dir(self))
 	}
 	return release, nil

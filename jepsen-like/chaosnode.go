@@ -66,8 +66,10 @@ func runChaosnode(ctx context.Context, p environment) int {
 		return exitUsage
 	}
 	deps := node.SystemDeps(hclog.New(&hclog.LoggerOptions{Name: o.config.ID, Level: hclog.LevelFromString(o.logLevel), Output: p.stderr}))
-	clock, drive := driftclock.New(deps.Clock), faultydisk.New()
-	deps.Clock, deps.OpenStores = clock, drive.Open
+	clock := driftclock.New(deps.Clock)
+	drive := faultydisk.New()
+	deps.Clock = clock
+	deps.OpenStores = drive.Open
 	tune(&deps.Tuning)
 	if o.broken != "" {
 		if err := faulty.Break(&deps, o.broken); err != nil {
@@ -97,7 +99,10 @@ func runChaosnode(ctx context.Context, p environment) int {
 // tune lowers the snapshot thresholds, so that a node takes a snapshot every second or two and
 // receives one after a few seconds of downtime.
 func tune(t *raftnet.Tuning) {
-	t.SnapshotBytes, t.TrailingBytes, t.LogRatio, t.SnapshotInterval = 96<<10, 12<<10, 0, 500*time.Millisecond
+	t.SnapshotBytes = 96 << 10
+	t.TrailingBytes = 12 << 10
+	t.LogRatio = 0
+	t.SnapshotInterval = 500 * time.Millisecond
 }
 
 func serve(ctx context.Context, config node.Config, deps node.Deps) error {

@@ -129,7 +129,8 @@ func readRecords(ctx context.Context, r stateReader) (records []lease.Record, _ 
 		for _, result := range page.Results {
 			records = append(records, result.Record)
 		}
-		if token = page.NextPageToken; token == "" {
+		token = page.NextPageToken
+		if token == "" {
 			return records, nil
 		}
 	}
@@ -142,7 +143,8 @@ func readHistory(ctx context.Context, r stateReader) (stored []lease.HistoryEntr
 			return nil, err
 		}
 		stored = append(stored, page.Entries...)
-		if token = page.NextPageToken; token == "" {
+		token = page.NextPageToken
+		if token == "" {
 			return stored, nil
 		}
 	}

@@ -63,7 +63,8 @@ func (ps *holderSet) start(p holderSpec) error {
 	hp.cmd.Env = append(os.Environ(), p.env...)
 	ownGroup(hp.cmd)
 	var err error
-	if hp.log, err = os.OpenFile(p.log, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o644); err != nil {
+	hp.log, err = os.OpenFile(p.log, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o644)
+	if err != nil {
 		return err
 	}
 	hp.cmd.Stderr = hp.log
@@ -71,7 +72,8 @@ func (ps *holderSet) start(p holderSpec) error {
 	if err != nil {
 		return errors.Join(err, hp.log.Close())
 	}
-	if hp.stdin, err = hp.cmd.StdinPipe(); err != nil {
+	hp.stdin, err = hp.cmd.StdinPipe()
+	if err != nil {
 		return errors.Join(err, hp.log.Close())
 	}
 	if err := hp.cmd.Start(); err != nil {
@@ -183,7 +185,8 @@ func (ps *holderSet) stop() error {
 func (hp *holderProcess) end(signal func(*exec.Cmd) error) {
 	hp.mu.Lock()
 	defer hp.mu.Unlock()
-	if hp.terminating = !hp.hasExited(); hp.terminating {
+	hp.terminating = !hp.hasExited()
+	if hp.terminating {
 		_ = resumeGroup(hp.cmd) // fails only if it has exited
 		_ = signal(hp.cmd)
 	}

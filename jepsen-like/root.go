@@ -117,7 +117,8 @@ inconclusive check.`,
 // invocation returns the shell command that starts the program at path again.
 func invocation(path string) string {
 	// The executable of "go run" is temporary or in the build cache.
-	dir, name := filepath.Base(filepath.Dir(path)), strings.TrimSuffix(filepath.Base(path), ".exe")
+	dir := filepath.Base(filepath.Dir(path))
+	name := strings.TrimSuffix(filepath.Base(path), ".exe")
 	if name == "jepsen-like" && (dir == "exe" || strings.HasSuffix(dir, "-d")) {
 		return "go run ./jepsen-like"
 	}
@@ -140,7 +141,8 @@ func rerunCommand(program string, c runConfig, flags *pflag.FlagSet) string {
 	for _, header := range c.api.Headers {
 		words = append(words, "--header", quoted(header))
 	}
-	if words = append(words, "--seed", strconv.FormatUint(c.seed, 10)); c.command != nil {
+	words = append(words, "--seed", strconv.FormatUint(c.seed, 10))
+	if c.command != nil {
 		words = append(words, "--")
 	}
 	for _, arg := range c.command {

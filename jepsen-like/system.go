@@ -66,7 +66,8 @@ func holderName(n int) string { return fmt.Sprintf("h%d", n+1) }
 // holderSpec returns the command for holder n.
 func (t *chaosRun) holderSpec(n int, sys system) (holderSpec, error) {
 	p := holderSpec{name: holderName(n), log: filepath.Join(t.dir, "holders", holderName(n)+".log")}
-	addrs, resource := strings.Join(sys.Endpoints(), ","), filepath.Join(t.dir, "resource")
+	addrs := strings.Join(sys.Endpoints(), ",")
+	resource := filepath.Join(t.dir, "resource")
 	if len(t.runConfig.workloadArgs) > 0 {
 		r, err := sys.OpenRoute()
 		if err != nil {

@@ -35,7 +35,8 @@ func (e noTakeoverError) Error() string { return string(e) }
 // injectFaults runs the schedule. It repeats the owner faults, one at a time, while the cluster is healthy.
 func (t *chaosRun) injectFaults(ctx context.Context, sys system, inject func(context.Context, nemesis.Kind) error) error {
 	t.loaded = true
-	until, kinds := t.now()+t.schedule.Time, t.schedule.Takeovers
+	until := t.now() + t.schedule.Time
+	kinds := t.schedule.Takeovers
 	err := t.underLoad(ctx, sys)
 	for n := 0; err == nil && len(kinds) > 0 && (n < len(kinds) || t.now() < until); n++ {
 		kind := kinds[n%len(kinds)]

@@ -102,7 +102,8 @@ func (a *application) work(ctx context.Context, l *holder.Lease) {
 	a.firstEpoch.CompareAndSwap(0, grant.Epoch)
 	var nextWrite time.Duration
 	for ; ctx.Err() == nil; time.Sleep(50 * time.Millisecond) {
-		before, remaining := reporter.Now(), l.Remaining()
+		before := reporter.Now()
+		remaining := l.Remaining()
 		if a.bug == "never-checks" {
 			remaining = 100 * time.Millisecond
 		}

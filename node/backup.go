@@ -139,7 +139,8 @@ func (s *spool) Write(b []byte) (int, error) {
 func (s *spool) finish(err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.end = err; err == nil {
+	s.end = err
+	if err == nil {
 		s.end = io.EOF
 	}
 	s.changed.Broadcast()

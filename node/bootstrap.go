@@ -41,10 +41,12 @@ func (n *Node) bootstrap(ctx context.Context) (peer.Membership, error) {
 
 // join establishes the node's membership if necessary, then accepts connections from members.
 func (n *Node) join(ctx context.Context) error {
-	members, how := n.identity.Current(), "this node is a member of a cluster"
+	members := n.identity.Current()
+	how := "this node is a member of a cluster"
 	if !members.Exists() {
 		var err error
-		if members, how, err = n.bootstrapOrJoin(ctx); err != nil {
+		members, how, err = n.bootstrapOrJoin(ctx)
+		if err != nil {
 			return err
 		}
 	}

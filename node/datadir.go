@@ -52,7 +52,8 @@ func withRemedy(err error) error {
 // openDirectory locks the data directory. On a full disk it waits for space instead of
 // crash-looping.
 func (n *Node) openDirectory(ctx context.Context) (err error) {
-	if n.lock, err = lockDirectory(n.cfg.DataDir); err != nil {
+	n.lock, err = lockDirectory(n.cfg.DataDir)
+	if err != nil {
 		return err
 	}
 	return storage.WaitForSpace(ctx, storage.Config{Dir: n.cfg.DataDir, Free: n.deps.FreeSpace, Logger: n.deps.Logger.Named("disk")})

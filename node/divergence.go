@@ -67,9 +67,11 @@ func (c *digestChecker) check(voters []string, states []*peerpb.StateResponse) e
 		case against >= quorum:
 			return &DivergedError{Index: index, Digests: at[index], Own: c.own}
 		case with >= quorum && index >= c.tiedAt:
-			c.tiedAt, c.tied = 0, nil
+			c.tiedAt = 0
+			c.tied = nil
 		case against > 0 && c.tiedAt == 0:
-			c.tiedAt, c.tied = index, at[index]
+			c.tiedAt = index
+			c.tied = at[index]
 		}
 	}
 	if c.tiedAt == 0 {
@@ -87,7 +89,8 @@ func countVotes(own string, voters []string, digests map[string]string) (with, a
 	votes := map[string]int{}
 	for _, id := range voters {
 		if sum, known := digests[id]; known {
-			if votes[sum]++; sum != own {
+			votes[sum]++
+			if sum != own {
 				against = max(against, votes[sum])
 			}
 		}

@@ -79,11 +79,13 @@ func TestPolicyReloadWaitsForKeyFile(t *testing.T) {
 	p := &policyFile{logger: hclog.NewNullLogger(), issuers: issuers, control: access.NewControl(previous)}
 	keys := filepath.Join(t.TempDir(), "jwks.json")
 	text := fmt.Appendf(nil, rules+"issuers: [{issuer: 'https://example.org', audience: a, jwks_file: %q}]\n", keys)
-	if p.apply(text); !p.failed() {
+	p.apply(text)
+	if !p.failed() {
 		t.Error("a policy without its key file was applied")
 	}
 	require.NoError(t, os.WriteFile(keys, []byte(`{"keys": []}`), 0o600))
-	if p.apply(text); p.failed() {
+	p.apply(text)
+	if p.failed() {
 		t.Error("the policy was not applied when its key file appeared")
 	}
 }

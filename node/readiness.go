@@ -99,7 +99,8 @@ type stallDetector struct {
 func (d *stallDetector) check(furthest uint64) {
 	applied := d.applied()
 	if applied != d.index {
-		d.index, d.rounds = applied, 0
+		d.index = applied
+		d.rounds = 0
 		d.stalledAt.Store(nil)
 	}
 	// A committed entry stays committed, even if the peer that reported it no longer responds.
@@ -110,7 +111,8 @@ func (d *stallDetector) check(furthest uint64) {
 	if applied >= furthest {
 		return
 	}
-	if d.rounds++; d.rounds == stallRounds {
+	d.rounds++
+	if d.rounds == stallRounds {
 		d.stalledAt.Store(&applied)
 	}
 }

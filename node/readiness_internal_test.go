@@ -25,7 +25,8 @@ func TestStallDetector(t *testing.T) {
 				t.Errorf("%s, round %d: stalled = %v, want the pattern %s", c.name, i+1, d.stalled(), c.want)
 			}
 		}
-		if applied++; d.stalled() {
+		applied++
+		if d.stalled() {
 			t.Errorf("%s: still stalled after applying an entry", c.name)
 		}
 	}

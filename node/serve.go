@@ -43,7 +43,8 @@ func (n *Node) serve(context.Context) error {
 	if err != nil {
 		return err
 	}
-	self.Backup, self.Init = backups.save, n.Init
+	self.Backup = backups.save
+	self.Init = n.Init
 	self.OnMismatch = metrics.mismatch
 	public, err := api.NewPublicServer(self, n.health, n.deps.Registry)
 	if err != nil {

@@ -17,7 +17,8 @@ import (
 
 func TestDisconnectReachesTheApplication(t *testing.T) {
 	inEveryMode(t, func(s *service) {
-		a, b := s.start(), s.start()
+		a := s.start()
+		b := s.start()
 		for _, via := range []*replica{a, b} {
 			for _, action := range []string{"wait", "answer"} {
 				conn := via.send("GET /t/k/" + action + "?1h HTTP/1.1\nHost: a\n\n")
@@ -34,8 +35,10 @@ func TestDisconnectReachesTheApplication(t *testing.T) {
 
 func TestGracePeriodDelaysOnlyAKeyThatWasCut(t *testing.T) {
 	simulate(t, func(s *service) {
-		s.config.GracePeriod, s.config.IdleTimeout = 20*time.Second, time.Second
-		a, b := s.start(), s.start()
+		s.config.GracePeriod = 20 * time.Second
+		s.config.IdleTimeout = time.Second
+		a := s.start()
+		b := s.start()
 		a.get("/t/complete/")
 		conn, _ := a.openSocket("/t/cut/socket?19s")
 		require.NoError(s, conn.Close())
@@ -104,7 +107,8 @@ func TestOutageOfTheClusterIsInvisibleIfItIsShort(t *testing.T) {
 
 func TestLostHostIsReplacedWithinFiveSeconds(t *testing.T) {
 	simulate(t, func(s *service) {
-		a, b := s.start(), s.start()
+		a := s.start()
+		b := s.start()
 		a.get("/t/k/")
 		time.Sleep(10 * time.Second)
 		a.store.Partition()

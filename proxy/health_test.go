@@ -29,7 +29,8 @@ func TestBusyApplicationKeepsItsKeys(t *testing.T) {
 
 func TestHungApplicationIsKilledDespiteNewUploads(t *testing.T) {
 	simulate(t, func(s *service) {
-		a, b := s.startWithThreads(1), s.start()
+		a := s.startWithThreads(1)
+		b := s.start()
 		a.get("/t/k/")
 		result := a.begin("/t/culprit/compute?1h")
 		began := time.Now()
@@ -67,7 +68,8 @@ func TestWaitingRequestSurvivesARestartOfTheApplication(t *testing.T) {
 func TestUnhealthyApplicationGivesItsKeysOnlyToAHealthyOne(t *testing.T) {
 	simulate(t, func(s *service) {
 		s.config.Health = "/health"
-		a, b := s.start(), s.start()
+		a := s.start()
+		b := s.start()
 		a.get("/t/k/")
 		for _, r := range []*replica{a, b} {
 			r.handle("health", func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusInternalServerError) })

@@ -26,8 +26,10 @@ func (r *replica) header(target, name string) string {
 
 func TestCreatedKeyStaysWithItsCreator(t *testing.T) {
 	simulate(t, func(s *service) {
-		s.config.Keys, s.config.NoBalance = []string{"Session: {key}"}, true
-		a, b := s.start(), s.start()
+		s.config.Keys = []string{"Session: {key}"}
+		s.config.NoBalance = true
+		a := s.start()
+		b := s.start()
 		a.handle("new", func(w http.ResponseWriter, _ *http.Request) { w.Header().Set("Session", rand.Text()) })
 		var sessions []string
 		for range 30 { // far more than its share
@@ -183,7 +185,8 @@ func TestConnectionsAreNotReusedIfTheyOccupyWorkers(t *testing.T) {
 
 func TestPathReachesTheApplicationUnchanged(t *testing.T) {
 	simulate(t, func(s *service) {
-		a, b := s.start(), s.start()
+		a := s.start()
+		b := s.start()
 		a.handle("echo", func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, r.RequestURI, " ") })
 		for _, via := range []*replica{a, b} {
 			request := via.request("/")
@@ -195,7 +198,8 @@ func TestPathReachesTheApplicationUnchanged(t *testing.T) {
 
 func TestGRPCTrailersArriveWithoutACopiedMark(t *testing.T) {
 	simulate(t, func(s *service) {
-		a, b := s.start(), s.start()
+		a := s.start()
+		b := s.start()
 		a.handle("call", func(w http.ResponseWriter, _ *http.Request) {
 			w.Header().Set("Content-Type", "application/grpc")
 			w.Header().Set("Content-Length", "2")

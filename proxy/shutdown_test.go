@@ -135,7 +135,8 @@ func TestShutdownTreatsOwnedForwardedAndKeylessRequestsAlike(t *testing.T) {
 	for _, prefix := range []string{"/t/owned/", "/t/forwarded/", "/public/"} {
 		for action, want := range map[string]string{"answer?20s": "200 r", "answer?1h": "failed", "wait?1h": "502"} {
 			inEveryMode(t, func(s *service) {
-				a, b := s.start(), s.start()
+				a := s.start()
+				b := s.start()
 				b.get("/t/forwarded/")
 				result := a.begin(prefix + action)
 				require.Less(s, timed(func() { require.NoError(s, a.stop()) }), 30*time.Second)
@@ -201,7 +202,8 @@ func TestShutdownWaitsForEveryStopCallback(t *testing.T) {
 func TestShutdownReportsKeysThatWereNotStopped(t *testing.T) {
 	for _, sidecar := range []bool{false, true} {
 		simulate(t, func(s *service) {
-			s.config.Callback, s.sidecar = "/hook", sidecar
+			s.config.Callback = "/hook"
+			s.sidecar = sidecar
 			a := s.start()
 			a.handle("stop", func(http.ResponseWriter, *http.Request) { a.crash(nil) })
 			a.get("/t/k/")
@@ -267,7 +269,8 @@ func TestShutdownReportsALeaseLostWhileSaving(t *testing.T) {
 
 func TestShutdownKeepsTheKeysOfAnApplicationThatWasSignaledToo(t *testing.T) {
 	simulate(t, func(s *service) {
-		a, b := s.start(), s.start()
+		a := s.start()
+		b := s.start()
 		a.openSocket("/t/doc/socket?10s")
 		a.signal()
 		time.Sleep(time.Millisecond)

@@ -133,7 +133,9 @@ func (s *service) launch(threads int, store *leasetest.Faulty) *replica {
 	r.store.FailAll(leasetest.Acquire, leasetest.Fault{DelayBefore: 2 * time.Millisecond})
 	r.running, r.crash = context.WithCancelCause(s.Context())
 	c := s.config
-	c.Listen, c.MetricsAddr, c.Upstream = r.name+":80", r.name+":81", r.name+":82"
+	c.Listen = r.name + ":80"
+	c.MetricsAddr = r.name + ":81"
+	c.Upstream = r.name + ":82"
 	c.Log = slog.New(slog.NewTextHandler(&r.log, &slog.HandlerOptions{Level: slog.LevelWarn}))
 	c.Simulate(&s.Network, s.clock, s.descriptors)
 	if s.sidecar {

@@ -25,7 +25,9 @@ func listenerID(address netip.AddrPort) uint64 {
 		ID               socketID
 	}
 	request.Header = unix.NlMsghdr{Len: uint32(binary.Size(request)), Type: unix.SOCK_DIAG_BY_FAMILY, Flags: unix.NLM_F_REQUEST}
-	request.Family, request.Protocol, request.ID.Cookie = unix.AF_INET6, unix.IPPROTO_TCP, math.MaxUint64
+	request.Family = unix.AF_INET6
+	request.Protocol = unix.IPPROTO_TCP
+	request.ID.Cookie = math.MaxUint64
 	if copy(request.ID.Address[:], address.Addr().Unmap().AsSlice()) == net.IPv4len {
 		request.Family = unix.AF_INET
 	}

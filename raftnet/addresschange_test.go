@@ -18,7 +18,8 @@ func TestResponseFromOldAddressIsDropped(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		c := openCluster(t, 2)
 		defer c.close()
-		leader, follower := c.leader(), c.members[0]
+		leader := c.leader()
+		follower := c.members[0]
 		if follower == leader {
 			follower = c.members[1]
 		}

@@ -25,8 +25,10 @@ func recordEntry(l *renewalLoad, fill float64, lanes ...laneName) {
 	var items []*item
 	for _, name := range lanes {
 		c := callOf(name, 1, 1)
-		if c.arrived = time.Now(); name.priority == priorityRenewal {
-			c.ttl, c.items[0].load = time.Second, loadRecurring
+		c.arrived = time.Now()
+		if name.priority == priorityRenewal {
+			c.ttl = time.Second
+			c.items[0].load = loadRecurring
 		}
 		items = append(items, &c.items[0])
 	}
@@ -114,8 +116,10 @@ func TestAcquiresThatDelayRenewalsCloseAdmission(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		l := newRenewalLoad(DefaultLimits())
 		for range 100 {
-			renewal, acquire := callOf(laneName{priority: priorityRenewal, flow: "owner"}, 1, 1), callOf(laneName{priority: priorityNormal, flow: "surge"}, 2, 1)
-			renewal.arrived, renewal.ttl = time.Now().Add(-time.Second), 10*time.Second
+			renewal := callOf(laneName{priority: priorityRenewal, flow: "owner"}, 1, 1)
+			acquire := callOf(laneName{priority: priorityNormal, flow: "surge"}, 2, 1)
+			renewal.arrived = time.Now().Add(-time.Second)
+			renewal.ttl = 10 * time.Second
 			renewal.items[0].load, acquire.items[0].load, acquire.items[1].load = loadRecurring, loadAcquire, loadAcquire
 			time.Sleep(50 * time.Millisecond)
 			l.record([]*item{&renewal.items[0], &acquire.items[0], &acquire.items[1]}, 1, 50*time.Millisecond)
@@ -131,7 +135,9 @@ func TestOneLateEntryDoesNotCloseAdmission(t *testing.T) {
 		l := newRenewalLoad(DefaultLimits())
 		for i, want := range []bool{false, true} {
 			renewal := callOf(laneName{priority: priorityRenewal, flow: "owner"}, 1, 1)
-			renewal.arrived, renewal.ttl, renewal.items[0].load = time.Now(), 10*time.Second, loadRecurring
+			renewal.arrived = time.Now()
+			renewal.ttl = 10 * time.Second
+			renewal.items[0].load = loadRecurring
 			time.Sleep(3 * time.Second) // the process is paused
 			l.record([]*item{&renewal.items[0]}, 0, time.Millisecond)
 			time.Sleep(loadInterval)
@@ -158,7 +164,9 @@ func TestPunctualAttachmentsAreNotLoad(t *testing.T) {
 		l := newRenewalLoad(DefaultLimits())
 		for range 200 {
 			c := callOf(laneName{priority: priorityRenewal}, 1, 1)
-			c.arrived, c.ttl, c.items[0].load = time.Now(), time.Second, loadAttachment
+			c.arrived = time.Now()
+			c.ttl = time.Second
+			c.items[0].load = loadAttachment
 			time.Sleep(50 * time.Millisecond)
 			l.record([]*item{&c.items[0]}, 1, 50*time.Millisecond)
 		}

@@ -55,7 +55,9 @@ const (
 func newCall(ctx context.Context, bodies [][]byte) *call {
 	c := &call{ctx: ctx, items: make([]item, len(bodies)), outcomes: make([]lease.Outcome, len(bodies)), done: make(chan struct{})}
 	for i, body := range bodies {
-		c.items[i].call, c.items[i].body, c.items[i].outcome = c, body, &c.outcomes[i]
+		c.items[i].call = c
+		c.items[i].body = body
+		c.items[i].outcome = &c.outcomes[i]
 	}
 	c.left.Store(int64(len(bodies)))
 	return c

@@ -65,7 +65,8 @@ func (c *runningClock) Monotonic() time.Duration {
 		if time.Since(last.began) > c.tick+maxTickDelay {
 			step = min(step, c.tick)
 		}
-		if next.running = last.running + step; c.latest.CompareAndSwap(last, next) {
+		next.running = last.running + step
+		if c.latest.CompareAndSwap(last, next) {
 			return next.running
 		}
 	}

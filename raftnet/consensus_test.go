@@ -226,7 +226,8 @@ func TestLeaseIsNeverShortenedByLeaderChanges(t *testing.T) {
 		defer c.close()
 		var began time.Time
 		var lost time.Duration // time without a leader, and a tick, since the grant
-		grants, minutes := 0, testsize.Pick(5, 2)
+		grants := 0
+		minutes := testsize.Pick(5, 2)
 		for start := time.Now(); time.Since(start) < time.Duration(minutes)*time.Minute; {
 			l := c.leader()
 			sent := time.Now()

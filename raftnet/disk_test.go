@@ -144,7 +144,10 @@ func TestLeaderReplacesCorruptSnapshot(t *testing.T) {
 	snapshots := map[string]*losingSnapshots{}
 	withDisks(t, func(cfg *raftnet.Config) {
 		snapshots[cfg.ID] = &losingSnapshots{SnapshotStore: cfg.Stores.Snapshots}
-		cfg.Stores.Snapshots, cfg.Tuning.SnapshotBytes, cfg.Tuning.TrailingBytes, cfg.Tuning.SnapshotInterval = snapshots[cfg.ID], 10*512, 1, time.Second
+		cfg.Stores.Snapshots = snapshots[cfg.ID]
+		cfg.Tuning.SnapshotBytes = 10 * 512
+		cfg.Tuning.TrailingBytes = 1
+		cfg.Tuning.SnapshotInterval = time.Second
 	}, func(t *testing.T, c diskCluster) {
 		leader := c.leader()
 		behind := c.others(leader)[0]

@@ -51,6 +51,7 @@ func (p *proposer) adaptEntries(items int) entryCost {
 	normal := cost.normalLimit(p.load.saturation())
 	p.queue.mu.Lock()
 	defer p.queue.mu.Unlock()
-	p.queue.maxItems, p.queue.maxNormal = cost.itemLimit(), normal
+	p.queue.maxItems = cost.itemLimit()
+	p.queue.maxNormal = normal
 	return cost
 }

@@ -79,7 +79,8 @@ func TestDistantVoterDoesNotDelayNextCandidate(t *testing.T) {
 // Restoring a snapshot blocks the main loop. Each election meanwhile would cost the voter two writes later.
 func TestElectionsDoNotPileUpAtABlockedVoter(t *testing.T) {
 	withIdleCluster(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
-		term, blocked := l.Term(), make(chan struct{})
+		term := l.Term()
+		blocked := make(chan struct{})
 		raftnet.Raft(followers[1].Node).RegisterObserver(raft.NewObserver(nil, false, func(*raft.Observation) bool { <-blocked; return false }))
 		c.kill(l)
 		time.Sleep(4 * time.Second)

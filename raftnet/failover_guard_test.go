@@ -173,7 +173,8 @@ func TestRequestsWaitUntilTermIsOpened(t *testing.T) {
 		for !next.Elected() {
 			time.Sleep(time.Millisecond)
 		}
-		done, confirmed := make(chan error, 1), make(chan error, 1)
+		done := make(chan error, 1)
+		confirmed := make(chan error, 1)
 		go func() {
 			_, err := next.do(acquire("k", "o", time.Hour))
 			done <- err

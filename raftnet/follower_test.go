@@ -78,7 +78,8 @@ func useStores(t *testing.T, cfg *raftnet.Config, stores *storage.Stores) {
 	var first raft.Log
 	require.NoError(t, cfg.Stores.Logs.GetLog(1, &first))
 	require.NoError(t, errors.Join(stores.Logs.StoreLog(&first), stores.Stable.SetUint64([]byte("CurrentTerm"), 1)))
-	cfg.Stores, cfg.Abstain = raftnet.Stores{Logs: stores.Logs, Stable: stores.Stable, Snapshots: stores.Snapshots}, stores.Full
+	cfg.Stores = raftnet.Stores{Logs: stores.Logs, Stable: stores.Stable, Snapshots: stores.Snapshots}
+	cfg.Abstain = stores.Full
 }
 
 func fromLeader() raft.RPCHeader {

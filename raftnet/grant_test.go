@@ -33,7 +33,8 @@ func TestGrantBelongsToPollInEntry(t *testing.T) {
 		sent := time.Now()
 		resume()
 		require.NoError(t, errors.Join(<-released, <-filled))
-		one, two := first.granted(t, "a", 2), second.granted(t, "a", 2)
+		one := first.granted(t, "a", 2)
+		two := second.granted(t, "a", 2)
 		end := one.Now.Add(one.Remaining)
 		if one.Remaining != heldTTL || two.Now.Add(two.Remaining) > end {
 			t.Errorf("first poll has %v at %d, second %v at %d; want the full TTL, then no later expiry", one.Remaining, one.Now, two.Remaining, two.Now)
@@ -67,7 +68,8 @@ func TestPollReplacesOlderPoll(t *testing.T) {
 // A grant for a call that has ended is released if no other call can learn of it.
 func TestGrantToCanceledCallIsReleased(t *testing.T) {
 	withHeldKey(t, 3, func(t *testing.T, c *cluster, l *member) {
-		a, b := l.poll("a", 10*time.Second, 0), l.poll("b", 10*time.Second, 0)
+		a := l.poll("a", 10*time.Second, 0)
+		b := l.poll("b", 10*time.Second, 0)
 		resume := l.log.hang()
 		released := make(chan error, 1)
 		go func() { _, err := l.do(release("holder", 1)); released <- err }()
@@ -125,7 +127,8 @@ func TestGrantVisibleToAnotherCallIsNotReleased(t *testing.T) {
 
 func TestReleaseToAWaiter(t *testing.T) {
 	withHeldKey(t, 3, func(t *testing.T, c *cluster, l *member) {
-		a, b := l.poll("a", 10*time.Second, 0), l.poll("b", 10*time.Second, 0)
+		a := l.poll("a", 10*time.Second, 0)
+		b := l.poll("b", 10*time.Second, 0)
 		ctx := context.Background()
 		_, err := l.ReleaseTo(ctx, release("holder", 1), "nobody")
 		if rejected, ok := errors.AsType[*lease.NotWaitingError](err); !ok || *rejected != (lease.NotWaitingError{Key: "k", Owner: "nobody"}) {
@@ -149,7 +152,8 @@ func TestReleaseToRequiresCurrentOwner(t *testing.T) {
 	withHeldKey(t, 3, func(t *testing.T, _ *cluster, l *member) {
 		end := time.Now().Add(heldTTL)
 		time.Sleep(heldTTL - 6*time.Second)
-		first, last := l.poll("first", 10*time.Second, 0), l.poll("last", 10*time.Second, 0)
+		first := l.poll("first", 10*time.Second, 0)
+		last := l.poll("last", 10*time.Second, 0)
 		time.Sleep(time.Until(end.Add(-2 * time.Millisecond)))
 		done := make(chan struct{})
 		for range 8 {

@@ -71,7 +71,8 @@ func (m *monitor) progress() failover.Progress {
 // allows for their distance, but expects their disks to be about as fast as a quorum's: a write that
 // hangs must not extend the wait for itself.
 func (m *monitor) roundTimeout(ids ...raft.ServerID) time.Duration {
-	h, quorum := m.health(), m.detector.QuorumLatency()
+	h := m.health()
+	quorum := m.detector.QuorumLatency()
 	slowest := h.CommitLatency
 	for _, id := range ids {
 		if p := h.Peers[string(id)]; p.Responsive {
@@ -159,7 +160,9 @@ func (m *monitor) quorumLoop() {
 }
 
 func (m *monitor) quorumResponds() bool {
-	voters, peers, responding := m.voters(), m.detector.Peers(), 0
+	voters := m.voters()
+	peers := m.detector.Peers()
+	responding := 0
 	for _, id := range voters {
 		if p := peers[string(id)]; p.Responsive || p.Silence < m.cfg.Tuning.MinSilence { // includes this node
 			responding++

@@ -161,7 +161,8 @@ func (t *leaderTransfer) resign() {
 // bestFollower returns the voter with the most complete log among those that could lead, or "" if there is none.
 func (t *leaderTransfer) bestFollower() raft.ServerID {
 	var best raft.ServerID
-	highest, peers := uint64(0), t.monitor.detector.Peers()
+	highest := uint64(0)
+	peers := t.monitor.detector.Peers()
 	for _, id := range t.voters() {
 		p := peers[string(id)]
 		if matched := t.matched(id); p.Responsive && p.Electable && matched >= highest {
@@ -275,7 +276,8 @@ func (t *leaderTransfer) yieldTo(id string) bool {
 		return false
 	}
 	// The membership change that this has waited for may have been a transfer to the same voter.
-	own, other := t.monitor.detector.Report(), t.monitor.detector.Peers()[id]
+	own := t.monitor.detector.Report()
+	other := t.monitor.detector.Peers()[id]
 	if !own.IsLeader || !other.Electable || t.failures.isRecent(id) {
 		return false
 	}

@@ -16,7 +16,8 @@ func TestRequeuedOwnerSharesNextEntry(t *testing.T) {
 	var used [2]uint64
 	for range 3 {
 		withHeldKey(t, 3, func(t *testing.T, c *cluster, l *member) {
-			a, b := l.poll("a", 10*time.Second, 0), l.poll("b", 10*time.Second, 0)
+			a := l.poll("a", 10*time.Second, 0)
+			b := l.poll("b", 10*time.Second, 0)
 			time.Sleep(time.Second)
 			before := l.fsm.AppliedIndex()
 			l.mustDo(t, release("holder", 1))
@@ -72,7 +73,8 @@ func TestNewAttemptIsProposedInTime(t *testing.T) {
 // HeldError. After the lease has ended, it returns LEASE_LOST.
 func TestRetryAmongWaitersIsIdempotent(t *testing.T) {
 	withHeldKey(t, 3, func(t *testing.T, c *cluster, l *member) {
-		a, b := l.poll("a", 10*time.Second, 0), l.poll("b", 10*time.Second, 0)
+		a := l.poll("a", 10*time.Second, 0)
+		b := l.poll("b", 10*time.Second, 0)
 		l.mustDo(t, release("holder", 1))
 		a.granted(t, "a", 2)
 		l.poll("a", 10*time.Second, 0).granted(t, "a", 2)

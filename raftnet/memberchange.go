@@ -142,7 +142,8 @@ func (m *memberChange) promote(ctx context.Context) error {
 		return m.alreadyDone(ctx)
 	}
 	alive := m.responding(ctx, m.target.ID)
-	matched, last := m.matched(m.target.ID), m.raft.LastIndex()
+	matched := m.matched(m.target.ID)
+	last := m.raft.LastIndex()
 	added, _ := m.raft.Committed.Get()
 	switch {
 	case len(alive) == 0:

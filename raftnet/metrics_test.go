@@ -66,7 +66,8 @@ func TestEntriesAreCountedByOutcome(t *testing.T) {
 // A grant to a call that had ended is released, and does not count as a handoff.
 func TestHandoffMetricExcludesUndeliveredGrants(t *testing.T) {
 	withHeldKey(t, 3, func(t *testing.T, _ *cluster, l *member) {
-		a, b := l.poll("a", 10*time.Second, 0), l.poll("b", 10*time.Second, 0)
+		a := l.poll("a", 10*time.Second, 0)
+		b := l.poll("b", 10*time.Second, 0)
 		resume := l.log.hang()
 		released := make(chan error, 1)
 		go func() { _, err := l.do(release("holder", 1)); released <- err }()

@@ -65,9 +65,12 @@ func newNode(cfg Config) *Node {
 	r.cfg.Clock = newRunningClock(cfg.Clock, cfg.Tuning.Tick)
 	n := &Node{replica: r, monitor: newMonitor(r)}
 	r.ctx, n.stop = context.WithCancel(context.Background())
-	queue, load := newProposalQueue(cfg.Tuning.QueueBytes), newRenewalLoad(cfg.Tuning.Limits)
+	queue := newProposalQueue(cfg.Tuning.QueueBytes)
+	load := newRenewalLoad(cfg.Tuning.Limits)
 	n.waits = newWaitQueues(r.ctx, queue, cfg.Metrics)
-	n.waits.now, n.waits.clusterNow, n.waits.current = cfg.Clock.Monotonic, r.Reading, cfg.FSM.Get
+	n.waits.now = cfg.Clock.Monotonic
+	n.waits.clusterNow = r.Reading
+	n.waits.current = cfg.FSM.Get
 	n.admission = &admission{replica: r, load: load, waits: n.waits}
 	n.proposer = newProposer(r, queue, n.waits, load, &n.monitor.timings)
 	n.reads = &readIndex{replica: r, wake: make(chan struct{}, 1)}

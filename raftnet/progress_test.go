@@ -30,7 +30,8 @@ func TestOccasionalLargeEntriesOnSlowLinksCostFewElections(t *testing.T) {
 			m.config.Peers.(*pingPort).receiving.Store(true)
 		}
 		for i := range 3 {
-			if slowEntries(4*time.Second, l); i < 2 {
+			slowEntries(4*time.Second, l)
+			if i < 2 {
 				c.awaitFailover(l, stallFailover)
 			}
 			time.Sleep(stallFailover)
@@ -74,7 +75,8 @@ func TestStallThresholdBacksOffWhenEveryLeaderIsSlow(t *testing.T) {
 		slowEntries(10*time.Second, c.members...)
 		time.Sleep(time.Minute)
 		l := c.leader()
-		term, committed := l.Term(), raftnet.Raft(l.Node).CommitIndex()
+		term := l.Term()
+		committed := raftnet.Raft(l.Node).CommitIndex()
 		time.Sleep(time.Minute)
 		if got := raftnet.Raft(l.Node).CommitIndex(); l.Term() != term || got <= committed {
 			t.Errorf("term %d to %d, commit index %d to %d, want commits in one term", term, l.Term(), committed, got)
@@ -136,7 +138,8 @@ func TestLogLimitsFollowTheSnapshotSize(t *testing.T) {
 		const entries, entryBytes = 100, 4000
 		var stores raftnet.Stores
 		c := openClusterWith(t, 1, func(cfg *raftnet.Config) {
-			cfg.Tuning.SnapshotBytes, cfg.Tuning.TrailingBytes = 1, 1
+			cfg.Tuning.SnapshotBytes = 1
+			cfg.Tuning.TrailingBytes = 1
 			cfg.Stores.SnapshotBytes = func() uint64 { return entries * entryBytes }
 			stores = cfg.Stores
 		})

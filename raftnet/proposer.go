@@ -218,7 +218,8 @@ func (p *proposer) nextItems() []*item {
 	p.carryOver = nil
 	size := 0
 	for i, it := range items {
-		if size += len(it.body); size > p.cfg.Tuning.BatchBytes && i > 0 {
+		size += len(it.body)
+		if size > p.cfg.Tuning.BatchBytes && i > 0 {
 			p.carryOver = items[i:]
 			return items[:i:i]
 		}

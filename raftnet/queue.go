@@ -80,7 +80,8 @@ func newProposalQueue(maxBytes int) *proposalQueue {
 // add queues all items of c, or none. A lane may use no more than is free, so the largest is
 // rejected first and always leaves space for others.
 func (q *proposalQueue) add(c *call) error {
-	name, size := laneName{c.priority, flow.Of(c.ctx), c.sessionCost > 0}, 0
+	name := laneName{c.priority, flow.Of(c.ctx), c.sessionCost > 0}
+	size := 0
 	for i := range c.items {
 		size += len(c.items[i].body)
 	}
@@ -142,7 +143,8 @@ func (q *proposalQueue) takeBatch(maxBytes int) []*item {
 		return b.items
 	}
 	q.fillLocked(&b, priorityRenewal)
-	b.maxItems, b.maxBytes = min(q.maxItems, len(b.items)+q.maxNormal), maxBytes
+	b.maxItems = min(q.maxItems, len(b.items)+q.maxNormal)
+	b.maxBytes = maxBytes
 	drained := q.fillLocked(&b, priorityNormal)
 	b.maxItems = q.maxItems
 	if q.fillLocked(&b, priorityRenewal) && drained {
@@ -179,7 +181,8 @@ func (q *proposalQueue) fillLocked(b *batch, p priority) bool {
 			}
 		}
 		q.turns[p][0], q.turns[p] = nil, q.turns[p][1:]
-		if l.spent -= turnCost; len(l.items) > 0 {
+		l.spent -= turnCost
+		if len(l.items) > 0 {
 			q.turns[p] = append(q.turns[p], l)
 		} else {
 			delete(q.lanes, l.name)

@@ -24,7 +24,8 @@ func callOf(name laneName, items, size int) *call {
 // nextEntry queues calls, and returns how many items of each are in the next entry.
 func nextEntry(t *testing.T, calls ...*call) []int {
 	t.Helper()
-	q, counts := newProposalQueue(DefaultLimits().QueueBytes), make([]int, len(calls))
+	q := newProposalQueue(DefaultLimits().QueueBytes)
+	counts := make([]int, len(calls))
 	for _, c := range calls {
 		require.NoError(t, q.add(c))
 	}
@@ -120,7 +121,8 @@ func TestOvertakenAcquireKeepsItsWaitersGrant(t *testing.T) {
 	w.queue = &waitQueue{key: "k", waiters: map[attemptName]*waiter{w.name: w}}
 	qs.keys["k"] = w.queue
 	qs.takeBatch(fsm.MaxEntryBytes)
-	if qs.forgetIfDone(w); qs.queue.length() != 0 {
+	qs.forgetIfDone(w)
+	if qs.queue.length() != 0 {
 		t.Error("a grant is released although a caller is about to learn of it")
 	}
 }
@@ -180,7 +182,8 @@ func TestWaiterIsForgottenWhenItsGrantOvertakesItsQueuedItem(t *testing.T) {
 
 func TestRenewalsOvertakeTheAcquiresOfWaiters(t *testing.T) {
 	p := &proposer{replica: &replica{cfg: Config{Tuning: DefaultTuning()}}, queue: newProposalQueue(1 << 20), waits: &waitQueues{}}
-	waiters, renewal := callOf(laneName{}, 1000, 4000), callOf(laneName{priority: priorityRenewal, flow: "b"}, 1, 40)
+	waiters := callOf(laneName{}, 1000, 4000)
+	renewal := callOf(laneName{priority: priorityRenewal, flow: "b"}, 1, 40)
 	for i := range waiters.items {
 		p.carryOver = append(p.carryOver, &waiters.items[i])
 	}
@@ -191,7 +194,8 @@ func TestRenewalsOvertakeTheAcquiresOfWaiters(t *testing.T) {
 }
 
 func TestSessionRenewalOvertakesItsFlowsBacklog(t *testing.T) {
-	backlog, session := callOf(laneName{priority: priorityRenewal}, 2*maxEntryItems, 1), callOf(laneName{priority: priorityRenewal}, 1, 1)
+	backlog := callOf(laneName{priority: priorityRenewal}, 2*maxEntryItems, 1)
+	session := callOf(laneName{priority: priorityRenewal}, 1, 1)
 	session.sessionCost = 1
 	require.Equal(t, 1, nextEntry(t, backlog, session)[1])
 }
@@ -199,7 +203,8 @@ func TestSessionRenewalOvertakesItsFlowsBacklog(t *testing.T) {
 func TestDetachmentsOvertakeTheirFlowsBacklog(t *testing.T) {
 	const keys = 1000
 	for _, p := range []priority{priorityNormal, priorityRenewal} {
-		backlog, detachments := callOf(laneName{priority: p}, 2*maxEntryItems, 1), callOf(laneName{}, keys, 1)
+		backlog := callOf(laneName{priority: p}, 2*maxEntryItems, 1)
+		detachments := callOf(laneName{}, keys, 1)
 		new(Node).classify(detachments, slices.Repeat([]lease.Mutation{{Op: lease.OpDetach}}, keys))
 		require.Equal(t, keys, nextEntry(t, backlog, detachments)[1], "behind a backlog of priority %d", p)
 	}

@@ -57,14 +57,20 @@ func (n *Node) classify(c *call, mutations []lease.Mutation) {
 	}
 	switch {
 	case last.Op == lease.OpRenew && follows(lease.OpRenew):
-		c.priority, c.ttl = priorityRenewal, last.TTL
+		c.priority = priorityRenewal
+		c.ttl = last.TTL
 	case last.Op == lease.OpOpenSession && len(mutations) == 1:
-		c.priority, c.sessionCost, c.ttl = priorityRenewal, openCost, last.TTL
+		c.priority = priorityRenewal
+		c.sessionCost = openCost
+		c.ttl = last.TTL
 	case last.Op == lease.OpDetach && follows(lease.OpDetach): // a renewal of the session waits for them
-		c.priority, c.sessionCost = priorityRenewal, 1
+		c.priority = priorityRenewal
+		c.sessionCost = 1
 	case last.Op == lease.OpRenewSession && follows(lease.OpRelease):
 		s, known := n.cfg.FSM.Session(last.Session)
-		c.priority, c.sessionCost, c.ttl = priorityRenewal, 1, s.TTL
+		c.priority = priorityRenewal
+		c.sessionCost = 1
+		c.ttl = s.TTL
 		if known && len(mutations) == 1 && n.onSchedule(s) {
 			c.lingerUntil = c.arrived.Add(min(s.TTL/sessionLingerShare, maxSessionLinger))
 		}
@@ -95,7 +101,8 @@ func (n *Node) onSchedule(s lease.Session) bool {
 // does for one mutation.
 func (n *Node) ReleaseTo(ctx context.Context, m lease.Mutation, to string) (lease.Result, error) {
 	c := newCall(ctx, [][]byte{fsm.EncodeMutation(m)})
-	c.items[0].mutation, c.items[0].to = &m, to
+	c.items[0].mutation = &m
+	c.items[0].to = to
 	outcomes, err := n.proposer.propose(ctx, c)
 	if err != nil {
 		return lease.Result{}, err

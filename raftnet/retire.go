@@ -88,7 +88,8 @@ func (r *retirer) round() error {
 // keys are held, so that their cost follows the number of free keys.
 func (r *retirer) affords(q query.Idle, keys int) bool {
 	free := int(r.cfg.FSM.Keys()) - r.cfg.FSM.EventLog().Held()
-	if r.credit[q] += scanCredit * max(1, free); r.credit[q] < keys {
+	r.credit[q] += scanCredit * max(1, free)
+	if r.credit[q] < keys {
 		return false
 	}
 	delete(r.credit, q)
@@ -115,7 +116,8 @@ func (r *retirer) makeRoom(prefix string, limit uint64) error {
 	if err != nil {
 		return err
 	}
-	if r.keys[prefix] = keys; !nearLimit(keys) || len(ends) == 0 {
+	r.keys[prefix] = keys
+	if !nearLimit(keys) || len(ends) == 0 {
 		return nil
 	}
 	excess := keys - int(retireTo*float64(limit))
@@ -160,7 +162,8 @@ func (r *retirer) scan(q query.Idle, visit func(query.IdleView) error) error {
 	q.MaxExamined = r.cfg.Tuning.RetireExamined
 	for {
 		var isLeader bool
-		if q.Now, isLeader = r.Reading(); !isLeader {
+		q.Now, isLeader = r.Reading()
+		if !isLeader {
 			return r.notLeader()
 		}
 		page, err := r.cfg.FSM.Idle(q)

@@ -56,7 +56,8 @@ func withKeyLimit(t *testing.T, limit uint64, test func(t *testing.T, l *member,
 			bubble.Test(t, func(t *testing.T) {
 				var outside []string
 				c := openClusterWith(t, 1, func(c *raftnet.Config) {
-					c.Tuning.RetireKeys, c.Tuning.RetireExamined = 4, 16
+					c.Tuning.RetireKeys = 4
+					c.Tuning.RetireExamined = 16
 					if quota == nil {
 						c.Settings.MaxKeys = limit
 						return

@@ -156,7 +156,8 @@ func (l *renewalLoad) record(items []*item, fill float64, commit time.Duration) 
 	for c, count := range renewals {
 		delay := c.latency(now, commit) - normalCommits*commit
 		late := min(lateLimit, float64(delay)/float64(max(c.ttl/lateShare, minLate)))
-		name, load := flow.Of(c.ctx), weight*float64(count)*max(0, late)
+		name := flow.Of(c.ctx)
+		load := weight * float64(count) * max(0, late)
 		if c.kind == loadRecurring {
 			load = max(load, weight*float64(count)*min(1, fill)) + l.perSession*float64(c.sessionCost)
 			l.recurring.flows[name] += load
@@ -195,11 +196,13 @@ func (l *flowLoads) age(elapsed time.Duration, limit float64) {
 	var heaviest string
 	kept := decay(elapsed, loadWindow)
 	for name, load := range l.flows {
-		if total += load; load > most {
+		total += load
+		if load > most {
 			most, heaviest = load, name
 		}
 		const negligible = 1e-9
-		if l.flows[name] = load * kept; load*kept < negligible {
+		l.flows[name] = load * kept
+		if load*kept < negligible {
 			delete(l.flows, name)
 		}
 	}

@@ -76,7 +76,8 @@ func TestWaiterFollowsSession(t *testing.T) {
 		renewal := l.openSession(t)
 		l.mustDo(t, acquire("k", "holder", sessionTTL))
 		l.mustDo(t, attach(renewal.Session))
-		first, second := l.poll("first", time.Minute, 0), l.poll("second", 5*time.Second, 0)
+		first := l.poll("first", time.Minute, 0)
+		second := l.poll("second", 5*time.Second, 0)
 		time.Sleep(time.Second / 10)
 		before := l.fsm.AppliedIndex()
 		for range 30 {

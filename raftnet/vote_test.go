@@ -16,7 +16,8 @@ func TestVotesForUnknownCandidates(t *testing.T) {
 		c := openCluster(t, 1)
 		defer c.close()
 		voter := c.leader()
-		term, last := raftnet.Raft(voter.Node).CurrentTerm(), raftnet.Raft(voter.Node).LastIndex()
+		term := raftnet.Raft(voter.Node).CurrentTerm()
+		last := raftnet.Raft(voter.Node).LastIndex()
 		_, transport := raft.NewInmemTransport("candidates")
 		transport.Connect("voter", voter.net.(*memTransport).InmemTransport)
 		for _, test := range []struct {

@@ -263,13 +263,16 @@ func (qs *waitQueues) forgetIfDone(w *waiter) {
 	}
 	delete(q.waiters, w.name)
 	qs.count.Add(-1)
-	if qs.byFlow[w.flow]--; qs.byFlow[w.flow] == 0 {
+	qs.byFlow[w.flow]--
+	if qs.byFlow[w.flow] == 0 {
 		delete(qs.byFlow, w.flow)
 	}
 	if w.grant != nil && !w.delivered && !w.plainAcquire {
 		m := lease.Mutation{Op: lease.OpRelease, Key: w.grant.Key, Owner: w.grant.Owner, Epoch: w.grant.Epoch}
 		c := newCall(qs.nodeCtx, [][]byte{fsm.EncodeMutation(m)})
-		c.items[0].mutation, c.priority, c.term = &m, priorityFirst, qs.term
+		c.items[0].mutation = &m
+		c.priority = priorityFirst
+		c.term = qs.term
 		_ = qs.queue.add(c) // if the queue is full, the lease expires
 	}
 	if len(q.waiters) == 0 {
@@ -294,7 +297,8 @@ func (qs *waitQueues) waiters(req lease.WaitersRequest) lease.WaitersPage {
 		return lease.WaitersPage{}
 	}
 	page := lease.WaitersPage{Total: len(q.order)}
-	now, first := qs.now(), min(req.Skip, len(q.order))
+	now := qs.now()
+	first := min(req.Skip, len(q.order))
 	for i, w := range q.order[first:min(first+req.PageSize, len(q.order))] {
 		page.Waiters = append(page.Waiters, lease.Waiter{
 			Position: first + i + 1, Owner: w.name.owner, Waited: now - w.since, Absent: w.newest() == nil,

@@ -43,7 +43,8 @@ func (qs *waitQueues) updateRecord(number uint64, m *lease.Mutation, outcome lea
 		}
 		record.Attributes = q.record.Attributes
 	}
-	q.record, q.recordFrom = record, number
+	q.record = record
+	q.recordFrom = number
 	qs.schedule(q)
 }
 
@@ -123,7 +124,8 @@ func (qs *waitQueues) wakeDue() time.Duration {
 		if deadline > now {
 			return deadline.Sub(now)
 		}
-		if qs.refresh(q); q.deadline > now {
+		qs.refresh(q)
+		if q.deadline > now {
 			continue
 		}
 		q.waking = true
@@ -132,7 +134,8 @@ func (qs *waitQueues) wakeDue() time.Duration {
 			ctx = flow.With(ctx, p.waiter.flow)
 		}
 		c := newCall(ctx, [][]byte{nil})
-		c.items[0].mutation, c.items[0].wake = &lease.Mutation{Key: q.key}, true
+		c.items[0].mutation = &lease.Mutation{Key: q.key}
+		c.items[0].wake = true
 		if err := qs.queue.add(c); err != nil {
 			q.waking = false
 			return waitRecheck

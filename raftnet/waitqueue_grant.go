@@ -147,7 +147,8 @@ func (qs *waitQueues) plan(items []*item) []*item {
 func (qs *waitQueues) replan(items []*item) []*item {
 	qs.mu.Lock()
 	defer qs.mu.Unlock()
-	planned, released := make([]*item, 0, len(items)), map[string]bool{}
+	planned := make([]*item, 0, len(items))
+	released := map[string]bool{}
 	for _, it := range items {
 		switch m := it.mutation; {
 		case m == nil || qs.keys[m.Key] == nil:

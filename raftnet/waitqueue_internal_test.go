@@ -255,7 +255,8 @@ func (w *queueSim) grantToAll(t *rapid.T) {
 func TestGrantIsReleasedWhenLastPollExpires(t *testing.T) {
 	w := newQueueSim(t, 1)
 	a := w.clients[0]
-	first, second := w.send(a), w.send(a)
+	first := w.send(a)
+	second := w.send(a)
 	w.deliver(first)
 	w.appendEntry()
 	w.deliver(second)

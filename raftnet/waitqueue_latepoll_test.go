@@ -124,10 +124,13 @@ func TestLatePollReplacesUnproposedPoll(t *testing.T) {
 func TestLatePollFindsGrant(t *testing.T) {
 	withHeldKey(t, 3, func(t *testing.T, _ *cluster, l *member) {
 		newer := l.poll("a", 10*time.Second, time.Second)
-		late, later := l.poll("a", 10*time.Second, time.Millisecond), l.poll("a", 10*time.Second, 0)
+		late := l.poll("a", 10*time.Second, time.Millisecond)
+		later := l.poll("a", 10*time.Second, 0)
 		before := l.fsm.AppliedIndex()
 		l.mustDo(t, release("holder", 1))
-		one, two, three := newer.granted(t, "a", 2), late.granted(t, "a", 2), later.granted(t, "a", 2)
+		one := newer.granted(t, "a", 2)
+		two := late.granted(t, "a", 2)
+		three := later.granted(t, "a", 2)
 		if !one.Changed || two.Changed || three.Changed {
 			t.Errorf("Changed = %v, %v, %v; want true, false, false", one.Changed, two.Changed, three.Changed)
 		}
@@ -245,7 +248,8 @@ func TestReplacedPollAcquiresFreeKey(t *testing.T) {
 		first := l.poll("a", 250*time.Millisecond, 0)
 		second := l.poll("a", 10*time.Second, 10*time.Millisecond)
 		resume()
-		one, two := first.granted(t, "a", 2), second.granted(t, "a", 2)
+		one := first.granted(t, "a", 2)
+		two := second.granted(t, "a", 2)
 		if !one.Changed || two.Changed {
 			t.Errorf("Changed = %v, %v; want true, false", one.Changed, two.Changed)
 		}

@@ -108,7 +108,9 @@ func (w *queueSim) reading() lease.Instant { return lease.Instant(time.Hour + w.
 // newAttempt starts another acquire, with a new request ID.
 func (w *queueSim) newAttempt(c *simClient) {
 	w.names++
-	c.id, c.began, c.holding = fmt.Sprint(c.name, w.names), w.now, 0
+	c.id = fmt.Sprint(c.name, w.names)
+	c.began = w.now
+	c.holding = 0
 }
 
 func (w *queueSim) acquire(c *simClient) lease.Mutation {
@@ -130,7 +132,8 @@ func (w *queueSim) deliver(call *simPoll) {
 	if err != nil {
 		w.t.Fatalf("join: %v", err)
 	}
-	call.p, call.end = p, w.now+simWait
+	call.p = p
+	call.end = w.now + simWait
 	for _, o := range w.calls {
 		if o != call && o.p != nil && o.id == call.id && o.waited <= call.waited {
 			o.replaced = true
@@ -164,7 +167,8 @@ func (w *queueSim) advance(d time.Duration) {
 // propose queues a mutation as [Node.Propose] does, or [Node.ReleaseTo] if to is not empty.
 func (w *queueSim) propose(m lease.Mutation, to string) {
 	c := newCall(context.Background(), [][]byte{fsm.EncodeMutation(m)})
-	c.items[0].mutation, c.items[0].to = &m, to
+	c.items[0].mutation = &m
+	c.items[0].to = to
 	if err := w.queues.enqueue(c); err != nil {
 		w.t.Fatalf("propose: %v", err)
 	}

@@ -123,7 +123,8 @@ func (qs *waitQueues) tryNext(w *waiter) {
 func (qs *waitQueues) propose(p *poll) error {
 	c := newCall(p.ctx, [][]byte{p.body})
 	c.lingerUntil = p.waiter.linger()
-	c.items[0].mutation, c.items[0].poll = &p.mutation, p
+	c.items[0].mutation = &p.mutation
+	c.items[0].poll = p
 	if err := qs.queue.add(c); err != nil {
 		return err
 	}
@@ -147,7 +148,8 @@ func (qs *waitQueues) withdraw(p *poll) bool {
 // poll's wait duration.
 func (qs *waitQueues) respond(p *poll, outcome lease.Outcome) {
 	qs.withdraw(p) // the queue would drop its item without an outcome, once its call has ended
-	p.completed, p.outcome = true, outcome
+	p.completed = true
+	p.outcome = outcome
 	close(p.done)
 	w := p.waiter
 	at := slices.Index(w.polls, p)

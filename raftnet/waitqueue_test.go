@@ -21,7 +21,8 @@ import (
 // The first waiter gets the key first, in the same entry as the release.
 func TestWaitersAreServedInOrder(t *testing.T) {
 	withHeldKey(t, 3, func(t *testing.T, c *cluster, l *member) {
-		a, b := l.poll("a", 10*time.Second, 0), l.poll("b", 10*time.Second, 0)
+		a := l.poll("a", 10*time.Second, 0)
+		b := l.poll("b", 10*time.Second, 0)
 		before := l.fsm.AppliedIndex()
 		l.mustDo(t, release("holder", 1))
 		a.granted(t, "a", 2)
@@ -46,7 +47,8 @@ func TestWaitersAreServedInOrder(t *testing.T) {
 func TestPollTimeoutReportsPosition(t *testing.T) {
 	withHeldKey(t, 1, func(t *testing.T, c *cluster, l *member) {
 		began := time.Now()
-		a, b := l.poll("a", 2*time.Second, 0), l.poll("b", time.Second, 0)
+		a := l.poll("a", 2*time.Second, 0)
+		b := l.poll("b", time.Second, 0)
 		b.wantPosition(t, "b", 2)
 		if took := time.Since(began); took != time.Second {
 			t.Errorf("poll of b returned after %v, want 1s", took)
@@ -68,7 +70,8 @@ func TestHandoffAtExpiry(t *testing.T) {
 		gone := l.poll("gone", time.Second, 0)
 		gone.wantPosition(t, "gone", 1)
 		time.Sleep(heldTTL - 6*time.Second)
-		away, b := l.poll("away", time.Second, time.Minute), l.poll("b", 10*time.Second, 0)
+		away := l.poll("away", time.Second, time.Minute)
+		b := l.poll("b", 10*time.Second, 0)
 		away.wantPosition(t, "away", 1)
 		b.granted(t, "b", 2)
 		if late := time.Since(end); late < 0 || late > 5*time.Millisecond {
@@ -108,7 +111,8 @@ func TestWaitReportsAttributesAfterRenewal(t *testing.T) {
 // position, but is skipped.
 func TestWaitersWithoutAPollAreSkipped(t *testing.T) {
 	withHeldKey(t, 3, func(t *testing.T, c *cluster, l *member) {
-		a, b := l.poll("a", 10*time.Second, 0), l.poll("b", time.Second, 0)
+		a := l.poll("a", 10*time.Second, 0)
+		b := l.poll("b", time.Second, 0)
 		d := l.poll("d", 10*time.Second, 0)
 		a.cancel()
 		if got := <-a.result; !errors.Is(got.err, lease.ErrUnavailable) {
@@ -127,7 +131,8 @@ func TestWaitersWithoutAPollAreSkipped(t *testing.T) {
 // same entry, or when the lease has just expired.
 func TestPlainAcquireDoesNotOvertake(t *testing.T) {
 	withHeldKey(t, 3, func(t *testing.T, c *cluster, l *member) {
-		a, b := l.poll("a", 10*time.Second, 0), l.poll("b", 10*time.Second, 0)
+		a := l.poll("a", 10*time.Second, 0)
+		b := l.poll("b", 10*time.Second, 0)
 		resume := l.log.hang() // mutations that come now are packed into one entry
 		outcomes := make(chan []lease.Outcome, 3)
 		propose := func(ms ...lease.Mutation) {
@@ -191,7 +196,8 @@ func TestPlainAcquireDoesNotOvertakeAtExpiry(t *testing.T) {
 // waiter depends on how long it has waited.
 func TestWaitQueuesEndWithTheLeadership(t *testing.T) {
 	withHeldKey(t, 3, func(t *testing.T, c *cluster, l *member) {
-		a, b := l.poll("a", 10*time.Second, 0), l.poll("b", 10*time.Second, 0)
+		a := l.poll("a", 10*time.Second, 0)
+		b := l.poll("b", 10*time.Second, 0)
 		time.Sleep(time.Second) // so that none of them is in flight
 		began := time.Now()
 		c.isolate(l)

@@ -22,7 +22,8 @@ func TestStaleConfigurationIndexIsRetryable(t *testing.T) {
 		c := openCluster(t, 1)
 		defer c.close()
 		err := raftnet.Raft(c.leader().Node).AddNonvoter("n1", "n1", 99, 0).Error()
-		if err = raftnet.ClassifyChangeError(err); !errors.Is(err, lease.ErrUnavailable) {
+		err = raftnet.ClassifyChangeError(err)
+		if !errors.Is(err, lease.ErrUnavailable) {
 			t.Errorf("ClassifyChangeError(stale index) = %v, want %v", err, lease.ErrUnavailable)
 		}
 	})

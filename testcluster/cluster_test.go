@@ -49,7 +49,8 @@ func TestPartitionAffectsOneClient(t *testing.T) {
 		require.NoError(t, err)
 		return l
 	}
-	a, b := cluster.Client(), cluster.Client()
+	a := cluster.Client()
+	b := cluster.Client()
 	first := await(a, "a")
 	cluster.Partition(a)
 	second := await(b, "b")

@@ -24,7 +24,8 @@ func (n *network) disconnect() {
 	for _, conn := range n.conns {
 		_ = conn.Close()
 	}
-	n.disconnected, n.conns = true, nil
+	n.disconnected = true
+	n.conns = nil
 }
 
 func (n *network) reconnect() {

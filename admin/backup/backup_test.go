@@ -95,7 +95,8 @@ func TestSaveAndRead(t *testing.T) {
 }
 
 func TestSaveFollowsSymbolicLinks(t *testing.T) {
-	link, target := filepath.Join(t.TempDir(), "link"), filepath.Join(t.TempDir(), "backup")
+	link := filepath.Join(t.TempDir(), "link")
+	target := filepath.Join(t.TempDir(), "backup")
 	require.NoError(t, errors.Join(os.WriteFile(target, nil, 0o600), os.Symlink(target, link)))
 	_, err := backup.Save(link, writeBytes(sampleBackup(t)))
 	require.NoError(t, err)
@@ -133,7 +134,9 @@ func TestSaveFailureKeepsPreviousBackup(t *testing.T) {
 func TestRestoreOptions(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "backup")
 	require.NoError(t, os.WriteFile(path, sampleBackup(t), 0o600))
-	second, month, negative := time.Second, 31*24*time.Hour, -time.Second
+	second := time.Second
+	month := 31 * 24 * time.Hour
+	negative := -time.Second
 	for field, o := range map[string]backup.Options{
 		" --jump":    {Jump: fsm.MaxBase / 2},            // the backup has epochs
 		"--jump ":    {Now: time.Unix(1_700_000_000, 0)}, // before the backup

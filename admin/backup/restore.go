@@ -64,7 +64,8 @@ func Prepare(path string, o Options) (*Restore, error) {
 // Clients of lostCluster, an optional cluster ID, follow it. Call [Restore.UseSettings] before Run.
 func PrepareEmpty(lostCluster string, o Options) (*Restore, error) {
 	var b fsm.Backup
-	b.ClusterID, b.Created = lostCluster, o.Now
+	b.ClusterID = lostCluster
+	b.Created = o.Now
 	begin, err := plan(b, o)
 	if err != nil {
 		return nil, err
@@ -192,7 +193,8 @@ func (r *sender) add(record lease.Record) error {
 		size += len(name) + len(value) + recordOverhead
 	}
 	r.next = append(r.next, record)
-	if r.bytes += size; r.bytes >= r.stepBytes {
+	r.bytes += size
+	if r.bytes >= r.stepBytes {
 		return r.flush()
 	}
 	return nil
@@ -209,6 +211,7 @@ func (r *sender) flush() error {
 			r.next = r.next[1:]
 		}
 	}
-	r.next, r.bytes = nil, 0
+	r.next = nil
+	r.bytes = 0
 	return nil
 }

@@ -15,7 +15,8 @@ import (
 
 // A restored cluster starts above the epochs of all previous ones, whichever backup it uses.
 func TestRestoreAlwaysRaisesBaseEpoch(t *testing.T) {
-	dir, now := t.TempDir(), startTime
+	dir := t.TempDir()
+	now := startTime
 	var highest uint64 // across all clusters
 	// restore restores the backup named from, and saves one of the new cluster a second later.
 	restore := func(from, to string, jump uint64) {
@@ -55,7 +56,8 @@ func TestRestoreAlwaysRaisesBaseEpoch(t *testing.T) {
 // Each cluster in a chain of restores is saved two hours into its hold-off. The first backup has
 // a ttl of one hour.
 func TestRestoreInheritsHoldOff(t *testing.T) {
-	path, data := filepath.Join(t.TempDir(), "backup"), sampleBackup(t)
+	path := filepath.Join(t.TempDir(), "backup")
+	data := sampleBackup(t)
 	o := backup.Options{Now: startTime, HoldOff: new(6 * time.Hour)}
 	for _, want := range []time.Duration{6 * time.Hour, 4 * time.Hour, 2 * time.Hour, time.Hour} {
 		_, err := backup.Save(path, writeBytes(data))
@@ -75,7 +77,8 @@ func TestRestoreInheritsHoldOff(t *testing.T) {
 
 func TestRestoreJumpsAboveSessionIDs(t *testing.T) {
 	const jump = 1 << 60 // ahead of the clock
-	c, path := newCluster(t), filepath.Join(t.TempDir(), "backup")
+	c := newCluster(t)
+	path := filepath.Join(t.TempDir(), "backup")
 	open := fsm.EncodeMutation(lease.OpenSessionRequest{Owner: "x", TTL: time.Hour}.Mutation())
 	c.apply(fsm.EncodeBatch(fsm.Stamp{Term: 1}, [][]byte{open, open}))
 	s, err := backup.Save(path, writeBytes(c.save(fsm.BackupInfo{ClusterID: "c", Created: startTime})))

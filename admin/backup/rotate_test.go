@@ -33,7 +33,8 @@ func fileNames(t *testing.T, dir string) []string {
 // backups and unrelated files.
 func TestSaveInKeepsTheLatest(t *testing.T) {
 	dir := t.TempDir()
-	abandoned, present := filepath.Join(dir, "leasenode-1.part"), filepath.Join(dir, "leasenode-2.part")
+	abandoned := filepath.Join(dir, "leasenode-1.part")
+	present := filepath.Join(dir, "leasenode-2.part")
 	for _, path := range []string{abandoned, present, filepath.Join(dir, "leasenode-mine.backup")} {
 		require.NoError(t, os.WriteFile(path, nil, 0o600))
 	}
@@ -78,7 +79,8 @@ func TestSaveInMissingDirectory(t *testing.T) {
 func TestSaveToAPipe(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "pipe")
 	require.NoError(t, syscall.Mkfifo(path, 0o600))
-	good, read := sampleBackup(t), make(chan []byte)
+	good := sampleBackup(t)
+	read := make(chan []byte)
 	go func() {
 		data, _ := os.ReadFile(path) // an error fails the comparison below
 		read <- data

@@ -56,7 +56,8 @@ func (n *dataDir) writeBackup(ctx context.Context, w io.Writer) error {
 	if r == nil {
 		return n.unusable()
 	}
-	if err = r.finish(ctx); err == nil && len(n.problems) > 0 {
+	err = r.finish(ctx)
+	if err == nil && len(n.problems) > 0 {
 		err = n.unusable()
 	}
 	if err == nil {

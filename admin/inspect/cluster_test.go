@@ -52,7 +52,9 @@ func stoppedCluster(t *testing.T) clusterFixture {
 	t.Helper()
 	registries := make([]*prometheus.Registry, 3)
 	c := nodetest.New(t, 3, func(i int, _ *node.Config, deps *node.Deps) {
-		deps.Tuning.SnapshotBytes, deps.Tuning.TrailingBytes, deps.Tuning.LogRatio = snapshotBytes, trailingBytes, 0
+		deps.Tuning.SnapshotBytes = snapshotBytes
+		deps.Tuning.TrailingBytes = trailingBytes
+		deps.Tuning.LogRatio = 0
 		registries[i] = deps.Registry
 	})
 	c.StartNodes()
@@ -80,7 +82,8 @@ func (s *clusterFixture) fill(t *testing.T, apis []string, registries []*prometh
 		}
 		require.NoError(t, err)
 		s.keys[key] = result.Record
-		if s.held[key] = true; result.Remaining == 0 {
+		s.held[key] = true
+		if result.Remaining == 0 {
 			delete(s.held, key)
 		}
 		if (i+1)%pace == 0 {

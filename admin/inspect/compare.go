@@ -44,7 +44,8 @@ func compareLogs(ctx context.Context, nodes []*dataDir) (*comparison, error) {
 			return nil, context.Cause(ctx)
 		}
 		low, high := c.overlap()
-		if c.index = c.latestCommon(low, high); c.index > 0 {
+		c.index = c.latestCommon(low, high)
+		if c.index > 0 {
 			return c, nil
 		}
 		c.checkCommitted(low)

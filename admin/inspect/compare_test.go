@@ -47,7 +47,9 @@ func (s clusterFixture) checkComparison(t *testing.T) {
 		expectProblem(t, result, Problem{Kind: Diverged, Part: PartIdentity, Message: "different clusters"})
 	})
 	t.Run("diverged state", func(t *testing.T) {
-		a, b, c := s.withEntry(t, 0, acquireBy("a")), s.withEntry(t, 0, acquireBy("b")), s.withEntry(t, 0, acquireBy("b"))
+		a := s.withEntry(t, 0, acquireBy("a"))
+		b := s.withEntry(t, 0, acquireBy("b"))
+		c := s.withEntry(t, 0, acquireBy("b"))
 		result := mustInspect(t, a, b, c)
 		assert.Equal(t, Corrupt, verdictOf(result))
 		assert.Equal(t, fmt.Sprint([]string{a}), fmt.Sprint(result.Comparison.Diverged))
@@ -56,7 +58,8 @@ func (s clusterFixture) checkComparison(t *testing.T) {
 		assert.Len(t, result.Comparison.Diverged, 2)
 	})
 	t.Run("conflicting uncommitted entries", func(t *testing.T) {
-		a, b := s.withEntry(t, 1, acquireBy("a")), s.withEntry(t, 2, acquireBy("b"))
+		a := s.withEntry(t, 1, acquireBy("a"))
+		b := s.withEntry(t, 2, acquireBy("b"))
 		result := mustInspect(t, a, b)
 		assert.Empty(t, verdictOf(result))
 		assert.Equal(t, result.Nodes[0].Log.LastIndex-1, result.Comparison.Index)

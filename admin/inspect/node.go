@@ -95,7 +95,9 @@ func (n *dataDir) addProblemOnce(p Problem) {
 func (n *dataDir) addCorruption(part string, err error) error {
 	p := Problem{Kind: Corrupt, Part: part, Message: err.Error()}
 	if corrupt, ok := errors.AsType[*storage.CorruptError](err); ok {
-		p.File, p.Location, p.Index = corrupt.File, corrupt.Location, corrupt.Index
+		p.File = corrupt.File
+		p.Location = corrupt.Location
+		p.Index = corrupt.Index
 	} else if gap, ok := errors.AsType[*storage.GapError](err); ok {
 		p.File, p.Location, p.Index = n.logPath(), fmt.Sprintf("entry %d", gap.From), gap.From
 	} else {
@@ -180,7 +182,8 @@ func (n *dataDir) correctPosition(s *storage.Snapshot) {
 	}
 	defer func() { _ = file.Close() }()
 	if index, term, err := fsm.SnapshotPosition(file); err == nil && s.Corruption == nil && index > s.Index {
-		s.Index, s.Term = index, term
+		s.Index = index
+		s.Term = term
 	}
 }
 

@@ -34,10 +34,12 @@ func (n *dataDir) buildState(ctx context.Context, compareAt uint64) error {
 	if err == nil {
 		err = r.finish(ctx)
 	}
-	if err = errors.Join(err, r.close()); err != nil || inReach || compareAt == 0 {
+	err = errors.Join(err, r.close())
+	if err != nil || inReach || compareAt == 0 {
 		return err
 	}
-	if r, err = n.newReplay(compareAt); err != nil || r == nil {
+	r, err = n.newReplay(compareAt)
+	if err != nil || r == nil {
 		return err
 	}
 	return errors.Join(r.computeDigest(ctx, compareAt), r.close())
@@ -103,7 +105,8 @@ func (r *replay) restore(s storage.Snapshot) (bool, error) {
 	} else if _, ok := errors.AsType[*fsm.UnknownSnapshotError](err); ok || newerEntries {
 		p.Kind = Unsupported
 	} else {
-		r.snapshot, r.upTo = s.Index, s.Index
+		r.snapshot = s.Index
+		r.upTo = s.Index
 		if l := r.node.log; l != nil {
 			term, ok := l.termAt(s.Index + 1)
 			r.superseded = ok && term < s.Term
@@ -177,7 +180,8 @@ func (r *replay) stopAt(entry *raft.Log, err error) error {
 	}
 	p.Message = fmt.Sprintf("%s contains an entry that cannot be applied: %v", p.File, err)
 	r.node.addProblemOnce(p)
-	r.stopped, r.upTo = true, entry.Index-1
+	r.stopped = true
+	r.upTo = entry.Index - 1
 	return nil
 }
 
@@ -188,7 +192,8 @@ func (r *replay) computeDigest(ctx context.Context, index uint64) error {
 	}
 	if digests := r.state.Digests(); len(digests) > 0 {
 		last := digests[len(digests)-1]
-		r.node.digest, r.node.digestIndex = digestText(last), last.Index
+		r.node.digest = digestText(last)
+		r.node.digestIndex = last.Index
 	}
 	return nil
 }

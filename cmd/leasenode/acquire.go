@@ -52,7 +52,8 @@ it can claim the grant.`,
 	flags.StringVar(&call.req.RequestID, "request-id", "", "request ID of the attempt to retry")
 	required(cmd, "owner")
 	cmd.RunE = a.action(func(ctx context.Context, args []string) error {
-		call.req.Key, call.req.Attributes = args[0], attrs
+		call.req.Key = args[0]
+		call.req.Attributes = attrs
 		return call.run(ctx)
 	})
 	return cmd
@@ -85,7 +86,8 @@ func (q *acquireCall) run(ctx context.Context) error {
 		return err
 	}
 	if q.req.RequestID == "" {
-		q.req.RequestID, q.ownID = rand.Text(), true
+		q.req.RequestID = rand.Text()
+		q.ownID = true
 	}
 	return q.app.withCluster(func(c clusterClient) error {
 		if q.wait > 0 {

@@ -265,7 +265,8 @@ const restoreReportInterval = 5 * time.Second
 func (a *app) runRestore(ctx context.Context, c clusterClient, restore *backup.Restore) (restoreJSON, error) {
 	ctx, progressed, cancel := a.withIdleTimeout(ctx)
 	defer cancel()
-	reported, steps := time.Now(), 0
+	reported := time.Now()
+	steps := 0
 	progress, err := restore.Run(ctx, c, func(p lease.RestoreProgress) {
 		progressed()
 		steps++

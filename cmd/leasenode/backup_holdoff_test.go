@@ -11,7 +11,8 @@ import (
 
 func TestHoldOffIsShownAndEnded(t *testing.T) {
 	t.Parallel()
-	d, file := startDev(t, 1, "--test-clock"), filepath.Join(t.TempDir(), "backup")
+	d := startDev(t, 1, "--test-clock")
+	file := filepath.Join(t.TempDir(), "backup")
 	assert.Equal(t, exitOK, d.client(t, "backup", "save", file).code, "save")
 	assert.Equal(t, exitUsage, d.client(t, "backup", "restore", file, "--hold-off", "0").code, "skip without confirmation")
 	assert.Equal(t, exitOK, d.client(t, "backup", "restore", file, "--hold-off", "2h").code, "restore")

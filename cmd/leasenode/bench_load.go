@@ -55,7 +55,8 @@ func (b *bench) prepare(ctx context.Context, n int) ([]lease.Record, error) {
 	preparing, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
 	preparation := load{clients: b.plan.clients, count: n, request: func(ctx context.Context, i int) (err error) {
-		if leases[i], err = b.acquire(ctx); err != nil {
+		leases[i], err = b.acquire(ctx)
+		if err != nil {
 			fail(err)
 		}
 		return err

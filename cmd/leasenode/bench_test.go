@@ -17,7 +17,8 @@ import (
 )
 
 func TestMergedLatencyPercentiles(t *testing.T) {
-	m, slow := newMeasurement(), newMeasurement()
+	m := newMeasurement()
+	slow := newMeasurement()
 	for ms := range time.Duration(99) {
 		m.add((ms+1)*time.Millisecond, nil)
 	}

@@ -18,7 +18,8 @@ import (
 )
 
 func TestCheckRejectsNonDataDirectory(t *testing.T) {
-	empty, other := t.TempDir(), t.TempDir()
+	empty := t.TempDir()
+	other := t.TempDir()
 	file := filepath.Join(other, "file")
 	require.NoError(t, os.WriteFile(file, []byte("x"), 0o600))
 	for _, dir := range []string{empty, other} {

@@ -28,7 +28,8 @@ const devStartTimeout = time.Minute
 
 func (a *app) devCommand() *cobra.Command {
 	var plan devcluster.Plan
-	logLevel, logStore := newLogLevel(), newLogStore()
+	logLevel := newLogLevel()
+	logStore := newLogStore()
 	cmd := &cobra.Command{
 		Use:   "dev",
 		Short: "Run a local development cluster",
@@ -63,7 +64,8 @@ expire leases without waiting.`,
 	flags.Var(logStore, "log-store", "Raft log store (default: the existing store, or bolt)")
 	flags.Var(logLevel, "log-level", "node log level")
 	cmd.RunE = a.action(func(ctx context.Context, _ []string) error {
-		plan.LogLevel, plan.LogStore = logLevel.value, logStore.value
+		plan.LogLevel = logLevel.value
+		plan.LogStore = logStore.value
 		if plan.APIPort == 0 && !flags.Changed("peer-port") {
 			plan.PeerPort = 0
 		}
@@ -250,7 +252,8 @@ type startedJSON struct {
 // fails if any does not.
 func (a *app) devRestart(ctx context.Context, dir string, ids []string) error {
 	ids = slices.Compact(slices.Sorted(slices.Values(ids)))
-	pids, errs := make([]int, len(ids)), make([]error, len(ids))
+	pids := make([]int, len(ids))
+	errs := make([]error, len(ids))
 	var restarting sync.WaitGroup
 	for i, id := range ids {
 		restarting.Go(func() {

@@ -118,8 +118,11 @@ func TestLostLogLinesAreCounted(t *testing.T) {
 
 func TestHangupReloadsCertificates(t *testing.T) {
 	t.Parallel()
-	dir, port, now := t.TempDir(), porttest.Row(t, 2), time.Now()
-	ca, peer := filepath.Join(dir, certs.CAFile), portblock.Addr(port+1)
+	dir := t.TempDir()
+	port := porttest.Row(t, 2)
+	now := time.Now()
+	ca := filepath.Join(dir, certs.CAFile)
+	peer := portblock.Addr(port + 1)
 	cert, key := certs.Paths(dir, "n1")
 	require.NoError(t, errors.Join(certs.CreateCA(dir, now), certs.Issue(dir, certs.Request{Name: "n1"}, now)))
 	p := launch(t, "serve", "--id", "n1", "--data-dir", t.TempDir(), "--api-addr", portblock.Addr(port),

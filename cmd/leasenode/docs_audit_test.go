@@ -24,7 +24,8 @@ func TestAuditScriptResumesAfterCrash(t *testing.T) {
 	require.True(t, found, "the section is missing")
 	_, script, _ := strings.Cut(section, "```sh\n")
 	script, _, _ = strings.Cut(script, "```")
-	d, dir := startDev(t, 1), t.TempDir()
+	d := startDev(t, 1)
+	dir := t.TempDir()
 	start := func() *program {
 		return launchWith(t, func(cmd *exec.Cmd) {
 			cmd.Env = append(cmd.Env, "LEASENODE_ENDPOINTS="+d.endpoints(), "PATH="+filepath.Dir(cmd.Path)+":"+os.Getenv("PATH"))

@@ -118,7 +118,8 @@ func (a *app) evictEach(ctx context.Context, c clusterClient, leases []lease.Res
 		var calls sync.WaitGroup
 		for i, l := range batch {
 			one := req
-			one.Key, one.Epoch = l.Record.Key, l.Record.Epoch
+			one.Key = l.Record.Key
+			one.Epoch = l.Record.Epoch
 			calls.Go(func() { outcomes[i].Result, outcomes[i].Err = c.Evict(callCtx, one) })
 		}
 		calls.Wait()

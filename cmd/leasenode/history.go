@@ -51,7 +51,8 @@ an RFC 3339 timestamp. It reads the whole history and filters by wall clock time
 		var from time.Time
 		if since != "" {
 			var err error
-			if from, err = parseSince(since, time.Now().In(a.zone)); err != nil {
+			from, err = parseSince(since, time.Now().In(a.zone))
+			if err != nil {
 				return err
 			}
 		}

@@ -18,8 +18,10 @@ func TestKubernetesJoinAddsAndReplaces(t *testing.T) {
 		t.Skip("starts processes")
 	}
 	t.Parallel()
-	d, ports := startDev(t, 3), porttest.Row(t, 3)
-	addr, metrics := portblock.Addr(ports), portblock.Addr(ports+2)
+	d := startDev(t, 3)
+	ports := porttest.Row(t, 3)
+	addr := portblock.Addr(ports)
+	metrics := portblock.Addr(ports + 2)
 	passes := func(path string) bool {
 		response, err := http.Get("http://" + metrics + path)
 		return err == nil && response.Body.Close() == nil && response.StatusCode == http.StatusOK

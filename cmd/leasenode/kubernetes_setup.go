@@ -65,7 +65,8 @@ other pods are voters. It retries until it succeeds, or exits with code 2 if it 
 		s.release.Name, s.release.Server = args[0], net.JoinHostPort(host, port)
 		return a.converge(ctx, func(c clusterClient) (err error) {
 			// Restored epochs derive from the time, which must be read after the old cluster has stopped.
-			if s.options, err = flags.options(cmd); err != nil {
+			s.options, err = flags.options(cmd)
+			if err != nil {
 				return err
 			}
 			return s.attempt(ctx, c)
@@ -187,7 +188,8 @@ func (s *releaseSetup) initialize(ctx context.Context, c clusterClient) error {
 	if err := s.release.Record(ctx, kube.Cluster{Origin: origin, ID: proposed.ClusterID}); err != nil {
 		return err
 	}
-	req.DryRun, req.ExpectedID = false, proposed.ClusterID
+	req.DryRun = false
+	req.ExpectedID = proposed.ClusterID
 	result, err := s.requestInit(ctx, c, req)
 	if err == nil {
 		s.notice("%s", initText(result))
@@ -222,7 +224,8 @@ func (s *releaseSetup) complete(ctx context.Context, c clusterClient, status cli
 	if err == nil && !exists {
 		err = s.release.Record(ctx, kube.Cluster{Origin: originInit, ID: status.ClusterID})
 	}
-	origin, incomplete := s.origin(), status.Restoring && status.HoldOff == 0
+	origin := s.origin()
+	incomplete := status.Restoring && status.HoldOff == 0
 	// A rollback can bring back the values of an earlier cluster, whose restore must not be repeated.
 	outdated := origin == originInit || clusters[origin] != "" && clusters[origin] != status.ClusterID
 	switch {

@@ -87,7 +87,8 @@ func (f *fakeRelease) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 func (f *fakeRelease) setup(t *testing.T) *releaseSetup {
 	t.Helper()
-	server, dir := httptest.NewTLSServer(f), t.TempDir()
+	server := httptest.NewTLSServer(f)
+	dir := t.TempDir()
 	t.Cleanup(server.Close)
 	ca := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw})
 	require.NoError(t, errors.Join(os.WriteFile(filepath.Join(dir, "ca.crt"), ca, 0o600), os.WriteFile(filepath.Join(dir, "token"), nil, 0o600)))
@@ -138,8 +139,11 @@ func TestKubernetesSetupChanges(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			f := &fakeRelease{fakeCluster: fakeCluster{status: c.status}, job: c.job, record: c.record, fails: c.fails}
 			s := f.setup(t)
-			s.file, s.lostCluster, s.replicas = c.file, c.lost, maxReplicas-c.surplus
-			s.epochFloor, s.options.Jump = c.floor, c.jump
+			s.file = c.file
+			s.lostCluster = c.lost
+			s.replicas = maxReplicas - c.surplus
+			s.epochFloor = c.floor
+			s.options.Jump = c.jump
 			err := s.attempt(t.Context(), f)
 			f.mu.Lock()
 			defer f.mu.Unlock()
@@ -153,7 +157,8 @@ func TestKubernetesSetupChanges(t *testing.T) {
 func TestKubernetesSetupWaitsForTheLeadersFirstEntry(t *testing.T) {
 	status := client.Status{ClusterID: "new", Leader: "n-0", Members: []client.Member{{ID: "n-0", Healthy: true}}}
 	leader := &fakeRelease{fakeCluster: fakeCluster{status: status}}
-	status.MaxKeys, status.Restoring = 1, true
+	status.MaxKeys = 1
+	status.Restoring = true
 	if got, err := leader.setup(t).leaderStatus(t.Context(), fakeCluster{status: status}); err == nil {
 		t.Errorf("accepted a status with Restoring = %t", got.Restoring)
 	}

@@ -98,7 +98,8 @@ func (a *app) list(ctx context.Context, keys keySelection, limit int) error {
 				return err
 			}
 			for _, item := range page {
-				if result.More = limit > 0 && len(result.Leases) == limit; result.More {
+				result.More = limit > 0 && len(result.Leases) == limit
+				if result.More {
 					return nil
 				}
 				result.Leases = append(result.Leases, recordOf(item.Record, item.Remaining))

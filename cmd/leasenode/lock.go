@@ -80,7 +80,8 @@ Exit codes: that of COMMAND, or 128+n for signal n; 2 usage error; 3 still held 
 			r.options = append(r.options, holder.WithSlots(r.slots))
 		}
 		var err error
-		if r.key, r.command, err = splitAtDash(cmd.ArgsLenAtDash(), args); err != nil {
+		r.key, r.command, err = splitAtDash(cmd.ArgsLenAtDash(), args)
+		if err != nil {
 			return err
 		}
 		a.queueDiagnostics(a.printDropped)

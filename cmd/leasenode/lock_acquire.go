@@ -20,7 +20,8 @@ func (r *lockCall) untilSignal(ctx context.Context, grace time.Duration, work fu
 	ctx, cancel := context.WithCancel(ctx)
 	var wg sync.WaitGroup
 	wg.Go(func() {
-		if caught = r.app.signals.AwaitStop(ctx); caught != 0 {
+		caught = r.app.signals.AwaitStop(ctx)
+		if caught != 0 {
 			select {
 			case <-time.After(grace):
 				cancel()

@@ -37,7 +37,8 @@ func openTerminal(t *testing.T) (ptmx, tty *os.File) {
 	t.Cleanup(func() { _ = ptmx.Close() })
 	raw, err := ptmx.SyscallConn()
 	require.NoError(t, err)
-	number, failed := 0, error(nil)
+	number := 0
+	failed := error(nil)
 	err = raw.Control(func(fd uintptr) {
 		unlocked := unix.IoctlSetPointerInt(int(fd), unix.TIOCSPTLCK, 0)
 		number, failed = unix.IoctlGetInt(int(fd), unix.TIOCGPTN)
@@ -63,7 +64,9 @@ func startScreen(t *testing.T, script string, args ...string) *screen {
 	t.Helper()
 	ptmx, tty := openTerminal(t)
 	cmd := exec.Command("sh", append([]string{"-c", script, "sh"}, args...)...)
-	cmd.Stdin, cmd.Stdout, cmd.Stderr = tty, tty, tty
+	cmd.Stdin = tty
+	cmd.Stdout = tty
+	cmd.Stderr = tty
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Setctty: true}
 	require.NoError(t, cmd.Start())
 	_ = tty.Close()

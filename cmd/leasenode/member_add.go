@@ -69,12 +69,16 @@ type learnerProgress struct {
 // done reports whether the learner has been caught up for long enough, or was promoted or removed
 // by someone else. It prints progress periodically.
 func (p *learnerProgress) done(s client.Status) bool {
-	latest, applied, voter, member := uint64(0), uint64(0), false, false
+	latest := uint64(0)
+	applied := uint64(0)
+	voter := false
+	member := false
 	for _, m := range s.Members {
 		latest = max(latest, m.AppliedIndex)
 		if m.ID == p.id {
 			applied, voter = m.AppliedIndex, m.Role != "learner"
-			member, p.seen = true, true
+			member = true
+			p.seen = true
 		}
 	}
 	switch behind := latest - applied; {

@@ -42,7 +42,8 @@ func (t *outageTimer) stop() (reported bool) {
 	if t.timer == nil {
 		return false
 	}
-	if reported = !t.timer.Stop(); reported {
+	reported = !t.timer.Stop()
+	if reported {
 		<-t.reported
 	}
 	t.timer = nil

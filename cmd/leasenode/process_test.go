@@ -42,7 +42,8 @@ func launch(t *testing.T, args ...string) *program {
 func launchWith(t *testing.T, change func(*exec.Cmd), args ...string) *program {
 	t.Helper()
 	p := &program{cmd: exec.Command(binaries.Leasenode(t), args...), ended: make(chan struct{})}
-	p.cmd.Stdout, p.cmd.Stderr = &p.stdout, &p.stderr
+	p.cmd.Stdout = &p.stdout
+	p.cmd.Stderr = &p.stderr
 	// A hedge would change the output: a second renewal in the history, or a key that is "already free".
 	p.cmd.Env = append(os.Environ(), "LEASENODE_HEDGE_DELAY=5s")
 	p.cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // as a shell starts it

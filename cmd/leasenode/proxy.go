@@ -20,7 +20,8 @@ import (
 
 func (a *app) proxyCommand() *cobra.Command {
 	c := proxy.DefaultConfig()
-	level, format := newLogLevel(), newChoice("text", "json")
+	level := newLogLevel()
+	format := newChoice("text", "json")
 	cmd := &cobra.Command{
 		Use:   "proxy [flags] [-- COMMAND ARG...]",
 		Short: "Route each key's HTTP requests to one replica of a service",
@@ -88,7 +89,9 @@ SIGHUP reloads the certificates.`,
 		signal.Notify(reload, syscall.SIGHUP)
 		defer signal.Stop(reload)
 		logger := (&serveOptions{logLevel: level, logFormat: format}).logger(a.diagnostics).Named("proxy")
-		c.Log, c.Reload, c.Endpoints = slog.New(logHandler{logger}), reload, a.endpoints
+		c.Log = slog.New(logHandler{logger})
+		c.Reload = reload
+		c.Endpoints = a.endpoints
 		if len(args) > 0 {
 			c.Command = a.proxiedCommand(args, c.HangTimeout)
 		}

@@ -93,7 +93,8 @@ func nextMessage(stream grpc.ClientStream) string {
 func TestProxyRoutesGRPC(t *testing.T) {
 	t.Parallel()
 	cluster := testcluster.New(t, 1)
-	owner, other := startGRPCProxy(t, cluster), startGRPCProxy(t, cluster)
+	owner := startGRPCProxy(t, cluster)
+	other := startGRPCProxy(t, cluster)
 	for _, via := range []*grpcProxied{owner, other} {
 		for _, text := range []string{"", strings.Repeat("x", 1<<20)} {
 			var reply wrapperspb.StringValue
@@ -122,7 +123,8 @@ func TestProxyEndsIdleGRPCStreamsWithUnavailable(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			cluster := testcluster.New(t, 1)
-			owner, other := startGRPCProxy(t, cluster), startGRPCProxy(t, cluster)
+			owner := startGRPCProxy(t, cluster)
+			other := startGRPCProxy(t, cluster)
 			var streams []grpc.ClientStream
 			for _, via := range []*grpcProxied{owner, other} {
 				started := via.open("k", "a")

@@ -97,7 +97,8 @@ func (p *proxied) pids() (command, daemon int) {
 
 func (p *proxied) listen() {
 	p.serve(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		what, grant := cmp.Or(r.Header.Get("Leasenode-Event"), path.Base(r.URL.Path)), r.Header.Get("Leasenode-Key")+r.Header.Get("Leasenode-Epoch")
+		what := cmp.Or(r.Header.Get("Leasenode-Event"), path.Base(r.URL.Path))
+		grant := r.Header.Get("Leasenode-Key") + r.Header.Get("Leasenode-Epoch")
 		status, _ := p.status.LoadOrStore(what, 200)
 		if grant != "" {
 			fmt.Fprintln(&p.seen, what, grant)
@@ -177,7 +178,8 @@ func (p *proxied) awaitFree(key string) (released bool) {
 
 func TestProxyForwardsOverTLSAndTakesOverAtExit(t *testing.T) {
 	t.Parallel()
-	cluster, dir := testcluster.New(t, 1), t.TempDir()
+	cluster := testcluster.New(t, 1)
+	dir := t.TempDir()
 	require.NoError(t, errors.Join(certs.CreateCA(dir, time.Now()), certs.Issue(dir, certs.Request{Name: "proxy", Hosts: []string{"127.0.0.1"}}, time.Now())))
 	cert, key := certs.Paths(dir, "proxy")
 	ca, _ := certs.Paths(dir, "ca")
@@ -188,7 +190,8 @@ func TestProxyForwardsOverTLSAndTakesOverAtExit(t *testing.T) {
 	misnamed := launchProxy(t, cluster, append([]string{"--advertise", "other:80"}, flags...)...)
 	misnamed.listen()
 	require.Contains(t, misnamed.finish(t).stderr, "must name the host")
-	a, b := startProxy(t, cluster, flags...), startProxy(t, cluster, flags...)
+	a := startProxy(t, cluster, flags...)
+	b := startProxy(t, cluster, flags...)
 	for _, p := range []*proxied{a, b} {
 		p.url, p.http.Transport.(*http.Transport).TLSClientConfig = "https"+p.url[4:], &tls.Config{
 			InsecureSkipVerify: true,
@@ -351,7 +354,8 @@ func TestProxyRequiresAService(t *testing.T) {
 func TestProxyReportsTheClientAlikeThroughOneHopOrTwo(t *testing.T) {
 	t.Parallel()
 	cluster := testcluster.New(t, 1)
-	owner, other := startProxy(t, cluster), startProxy(t, cluster)
+	owner := startProxy(t, cluster)
+	other := startProxy(t, cluster)
 	client := func(via *proxied, prepare func(*http.Request)) string {
 		r, _ := http.NewRequestWithContext(t.Context(), http.MethodGet, via.url+"/t/k/get", nil)
 		r.Header.Set("X-Forwarded-For", "192.0.2.1")

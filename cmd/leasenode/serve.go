@@ -84,7 +84,8 @@ immediately. SIGHUP reloads the certificates and the policy.`,
 // serveAction returns a RunE that calls run with a node's configuration and dependencies.
 func (a *app) serveAction(cmd *cobra.Command, options *serveOptions, run func(context.Context, node.Config, node.Deps) error) func(*cobra.Command, []string) error {
 	return a.action(func(ctx context.Context, _ []string) error {
-		options.config.TLS, options.config.Version = a.tls, release
+		options.config.TLS = a.tls
+		options.config.Version = release
 		config, err := options.parse()
 		if err != nil {
 			return err
@@ -145,13 +146,15 @@ func (o *serveOptions) define(cmd *cobra.Command) {
 func (o *serveOptions) parse() (node.Config, error) {
 	var err error
 	if o.cluster != "" {
-		if o.config.Cluster, err = node.ParsePeers(o.cluster); err != nil {
+		o.config.Cluster, err = node.ParsePeers(o.cluster)
+		if err != nil {
 			return node.Config{}, usagef("--cluster: %w", err)
 		}
 	}
 	o.config.Join, o.config.PeerTLSMode = o.join, node.PeerTLSMode(o.peerTLSMode.value)
 	if o.dial != "" {
-		if o.config.Dial, err = node.ParsePeers(o.dial); err != nil {
+		o.config.Dial, err = node.ParsePeers(o.dial)
+		if err != nil {
 			return node.Config{}, usagef("--dial: %w", err)
 		}
 	}

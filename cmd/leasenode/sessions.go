@@ -54,7 +54,8 @@ func (a *app) sessions(ctx context.Context, req lease.SessionsRequest) error {
 	err := a.pages(ctx, func(ctx context.Context, c clusterClient) (more bool, err error) {
 		page, err := c.Sessions(ctx, req)
 		for _, s := range page.Sessions {
-			left, identity := max(0, s.Until.Sub(page.Now)), "-"
+			left := max(0, s.Until.Sub(page.Now))
+			identity := "-"
 			if s.Identity != "" {
 				identity = quote.Cell(s.Identity)
 			}

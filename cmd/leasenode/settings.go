@@ -73,7 +73,8 @@ func parseSettings(args []string) (map[string]uint64, error) {
 		name, text, found := strings.Cut(arg, "=")
 		value, err := strconv.ParseUint(text, 10, 64)
 		if d, fault := time.ParseDuration(text); fault == nil && d > 0 && err != nil && strings.HasSuffix(name, "-ms") {
-			value, err = uint64(d.Milliseconds()), nil
+			value = uint64(d.Milliseconds())
+			err = nil
 		}
 		if err != nil && fsm.SettingVersion(name) == 0 { // otherwise the cluster, which may be newer, checks the name
 			names := slices.Sorted(maps.Keys(fsm.Settings{}.ByName()))

@@ -203,7 +203,8 @@ func policiesText(s client.Status) string {
 // leaderText names the leader, or says why there is none.
 func leaderText(v view) string {
 	all := len(v.Members)
-	healthy, reachable := healthyMembers(v.Status), 0
+	healthy := healthyMembers(v.Status)
+	reachable := 0
 	who := "the queried node"
 	for _, m := range v.Members {
 		if isReachable(m) {

@@ -14,7 +14,8 @@ import (
 func TestUnauthenticatedPortIsReported(t *testing.T) {
 	t.Parallel()
 	port := porttest.Row(t, 2)
-	api, peer := portblock.Addr(port), portblock.Addr(port+1)
+	api := portblock.Addr(port)
+	peer := portblock.Addr(port + 1)
 	p := launch(t, "serve", "--id", "n1", "--data-dir", t.TempDir(), "--api-addr", api, "--api-listen", ":"+strconv.Itoa(port), "--peer-addr", peer, "--cluster", "n1="+peer)
 	polltest.Eventually(t, waitTimeout, "the node warns", func() bool { return strings.Contains(p.stderr.String(), "ports=api\n") })
 	for format, want := range map[string]string{"table": "n1 accepts unauthenticated connections from the network (api)", "json": `"unauthenticated":["api"]`} {

@@ -51,7 +51,8 @@ func clusterStatus(leader string, responding, healthy []string) client.Status {
 	for _, id := range []string{"n1", "n2", "n3"} {
 		m := client.Member{ID: id, PeerAddr: id + ":9", Role: "follower"}
 		if slices.Contains(responding, id) {
-			m.APIAddr, m.AppliedIndex = "h"+id[1:]+":1", 7
+			m.APIAddr = "h" + id[1:] + ":1"
+			m.AppliedIndex = 7
 		}
 		m.Healthy = slices.Contains(healthy, id)
 		status.Members = append(status.Members, m)
@@ -116,7 +117,8 @@ func TestStatusWithoutLeader(t *testing.T) {
 // does not count, for the exit code and for the choice of the node.
 func TestStatusWithUnhealthyLeader(t *testing.T) {
 	all := []string{"n1", "n2", "n3"}
-	elected, gone := clusterStatus("n2", all, []string{"n1", "n3"}), clusterStatus("n2", []string{"n1", "n3"}, []string{"n1", "n3"})
+	elected := clusterStatus("n2", all, []string{"n1", "n3"})
+	gone := clusterStatus("n2", []string{"n1", "n3"}, []string{"n1", "n3"})
 	alone := clusterStatus("n2", []string{"n1"}, []string{"n1"})
 	for want, status := range map[string]client.Status{
 		"leader    n2 (not serving): an election is in progress": elected,
@@ -186,7 +188,8 @@ func TestEndpointsAreValidated(t *testing.T) {
 func TestStatusDuringBootstrap(t *testing.T) {
 	beforeInit := func(id string, missing ...string) client.Status {
 		s := clusterStatus("", []string{id}, nil)
-		s.ClusterID, s.MissingPeers = "", missing
+		s.ClusterID = ""
+		s.MissingPeers = missing
 		return s
 	}
 	const endpoints = "h1:1,h2:1" // all running nodes

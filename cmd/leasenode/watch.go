@@ -44,9 +44,11 @@ With -o json, each line is an object. Pass its "position" to --after to resume o
 	flags.StringVar(&key, "key", "", "watch a single key")
 	flags.StringVar(&after, "after", "", "resume after this position")
 	cmd.RunE = a.action(func(ctx context.Context, _ []string) (err error) {
-		req.Key, req.Selection = key, lease.HeldOnly
+		req.Key = key
+		req.Selection = lease.HeldOnly
 		if after != "" {
-			if req.After, err = lease.ParsePosition(after); err != nil {
+			req.After, err = lease.ParsePosition(after)
+			if err != nil {
 				return err
 			}
 		}

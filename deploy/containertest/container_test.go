@@ -108,7 +108,8 @@ func TestDNSDelaysAndAddressChanges(t *testing.T) {
 	}
 	n1 := start("n1")
 	n1.awaitLog(t, "the cluster is not initialized")
-	n2, n3 := start("n2"), start("n3")
+	n2 := start("n2")
+	n3 := start("n3")
 	n1.initCluster(t)
 	awaitReady(t, n1, n2, n3)
 

@@ -34,7 +34,8 @@ func startShell(t *testing.T) *shell {
 	require.NoError(t, err)
 	out, err := cmd.StdoutPipe()
 	require.NoError(t, err)
-	if s.stderr, err = os.Create(filepath.Join(dir, "stderr")); err != nil {
+	s.stderr, err = os.Create(filepath.Join(dir, "stderr"))
+	if err != nil {
 		t.Fatal(err)
 	}
 	cmd.Stderr = s.stderr

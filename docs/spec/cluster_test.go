@@ -99,7 +99,10 @@ func (c *cluster) stray(op, owner string, epoch uint64, ttl time.Duration) strin
 		"RetireIdle":      {Op: lease.OpRetire, Mode: lease.RetireIdle},
 		"RetireWithFloor": {Op: lease.OpRetire, Mode: lease.RetireWithFloor},
 	}[op]
-	m.Key, m.Owner, m.Epoch, m.TTL = key, owner, epoch, ttl
+	m.Key = key
+	m.Owner = owner
+	m.Epoch = epoch
+	m.TTL = ttl
 	_, result := c.commit(m)
 	return result
 }

@@ -74,7 +74,9 @@ func (w world) perform(line string) string {
 	var ticks time.Duration
 	_, err := fmt.Sscan(line, &step, &slot, &op, &owner, &epoch, &ticks)
 	require.NoError(w.t, err)
-	cluster, client, result := w.cluster, w.clients[slot], noResult
+	cluster := w.cluster
+	client := w.clients[slot]
+	result := noResult
 	switch step {
 	case "Tick":
 		cluster.tick()
@@ -123,7 +125,9 @@ func (w world) tickHolders() {
 func (w world) state() string {
 	view, err := w.cluster.fsm.Get(key)
 	require.NoError(w.t, err)
-	r, a, b := view.Record, w.clients[0], w.clients[1]
+	r := view.Record
+	a := w.clients[0]
+	b := w.clients[1]
 	released := w.cluster.highest > 0 && (a.released[w.cluster.highest] || b.released[w.cluster.highest])
 	return fmt.Sprintf("record %s %d %v %d %d holders %v %v %d",
 		cmp.Or(r.Owner, "0"), r.Epoch, inTicks(r.RemainingAt(view.Now)), bit(r.Evicted), r.ForgottenAtEpoch,

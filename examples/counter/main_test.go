@@ -55,7 +55,8 @@ func TestCounterForwardsAndTakesOver(t *testing.T) {
 			return true
 		})
 	}
-	a, b := c.FreeAddr(), c.FreeAddr()
+	a := c.FreeAddr()
+	b := c.FreeAddr()
 	first, _ := start(a), start(b)
 	want(a, a+" epoch 1 request 1\n")
 	want(b, a+" epoch 1 request 2\n")

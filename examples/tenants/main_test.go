@@ -45,7 +45,8 @@ func TestTakeoverAfterReplicaIsKilled(t *testing.T) {
 	defer ports.Close()
 	var first [3]int
 	for i := range first {
-		if first[i], err = ports.Row(3); err != nil {
+		first[i], err = ports.Row(3)
+		if err != nil {
 			t.Fatal(err)
 		}
 	}

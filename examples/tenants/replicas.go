@@ -18,7 +18,8 @@ func (s settings) startReplicas(ctx context.Context) error {
 	var all sync.WaitGroup
 	defer all.Wait()
 	for i := range 3 {
-		name, listen := fmt.Sprintf("r%d", i+1), fmt.Sprintf("127.0.0.1:%d", s.port+i)
+		name := fmt.Sprintf("r%d", i+1)
+		listen := fmt.Sprintf("127.0.0.1:%d", s.port+i)
 		cmd := exec.CommandContext(ctx, self, append(os.Args[1:], "--name", name, "--listen", listen)...)
 		cmd.Stderr = os.Stderr
 		cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) }

@@ -80,7 +80,8 @@ func (c *Client) backupFrom(ctx context.Context, addr string, w io.Writer, last 
 	stream, err := leasepb.NewClusterServiceClient(c.conns.pinned(conn)).Backup(ctx, &leasepb.BackupRequest{})
 	for err == nil {
 		var part *leasepb.BackupResponse
-		if part, err = stream.Recv(); err == nil {
+		part, err = stream.Recv()
+		if err == nil {
 			started = true
 			if _, err := w.Write(part.GetData()); err != nil {
 				return true, fmt.Errorf("write the backup: %w", err)

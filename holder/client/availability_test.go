@@ -47,7 +47,8 @@ func withGatedNode(t *testing.T, test func(t *testing.T, c *client.Client, open 
 		var open atomic.Bool
 		listener := bufconn.Listen(1 << 16)
 		b := &backend{id: "n1", store: leasetest.NewMemory(lease.NewSystemClock())}
-		b.leader.ID, b.leader.APIAddr = "n1", testAddr
+		b.leader.ID = "n1"
+		b.leader.APIAddr = testAddr
 		server := grpc.NewServer(grpc.UnaryInterceptor(b.intercept), grpc.WaitForHandlers(true))
 		leasepb.RegisterLeaseServiceServer(server, b)
 		served := make(chan struct{})

@@ -67,7 +67,8 @@ func call[R any](ctx context.Context, c *conns, r *rpc[R]) (resp R, err error) {
 	attempts, cancel := context.WithCancel(ctx)
 	defer cancel()
 	x := &exchange[R]{rpc: *r, route: route{targets: r.targets, policy: cmp.Or(r.hedges, &c.hedges), began: time.Now()}, conns: c, cancel: cancel, results: make(chan attemptResult[R], 1)}
-	x.tokens, x.failures = float64(1+r.weight), 2*r.weight
+	x.tokens = float64(1 + r.weight)
+	x.failures = 2 * r.weight
 	first, err := c.begin(&x.route)
 	if err != nil {
 		return resp, retry.GiveUp(ctx, err, r.unknown)
@@ -193,7 +194,8 @@ func (x *exchange[R]) receive(ctx context.Context, r attemptResult[R]) time.Dura
 	x.report(ctx, r.link.addr, r.failed)
 	if r.failed == nil {
 		if !x.served {
-			x.served, x.resp = true, r.resp
+			x.served = true
+			x.resp = r.resp
 			x.conns.noteServed(&x.route, r.attempt, leaderIn(r.resp))
 		} else if x.effect == wire.Mutates && x.unknown == nil { // the response is discarded
 			x.unknown = x.explain(x.conns, r.link.addr, errOverdue)

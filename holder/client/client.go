@@ -145,7 +145,8 @@ func (c *Client) acquire(ctx context.Context, a acquireCall) (lease.Result, erro
 		if lease.CodeOf(err) != lease.CodeLost || !a.ownRequestID || a.unknown == nil && errors.Is(before, r.unknown) {
 			return result, err
 		}
-		p.RequestId, a.unknown = rand.Text(), nil
+		p.RequestId = rand.Text()
+		a.unknown = nil
 	}
 }
 
@@ -217,7 +218,8 @@ func (c *Client) BatchRelease(ctx context.Context, reqs []lease.ReleaseRequest) 
 	invalid := make([]error, len(reqs))
 	for i, req := range reqs {
 		p.Releases[i] = wire.ReleaseToProto(req)
-		if invalid[i] = req.ValidateInBatch(); invalid[i] != nil {
+		invalid[i] = req.ValidateInBatch()
+		if invalid[i] != nil {
 			p.Releases[i] = &leasepb.ReleaseRequest{}
 		}
 	}

@@ -89,7 +89,8 @@ func TestClientFollowsLeaderHintInRejection(t *testing.T) {
 	nodes, _ := startCluster(t, 2)
 	leader, follower := nodes[0], nodes[1]
 	mustAcquire(t, dial(t, leader), acquireK)
-	c, before := dial(t, follower), leader.count()
+	c := dial(t, follower)
+	before := leader.count()
 	for range 3 {
 		if _, err := c.Acquire(timeoutContext(t, long), acquireK); lease.CodeOf(err) != lease.CodeHeld {
 			t.Fatal(err)

@@ -96,7 +96,8 @@ func newConns(endpoints []string, options []Option) (*conns, error) {
 	c.lifetime, c.end = context.WithCancel(context.Background())
 	c.availability.Log = logqueue.New(nil)
 	c.clock = clock.New()
-	c.names, c.proxy = newNameCache(), http.ProxyFromEnvironment
+	c.names = newNameCache()
+	c.proxy = http.ProxyFromEnvironment
 	for _, option := range options {
 		option(c)
 	}
@@ -292,7 +293,10 @@ func (c *conns) close() error {
 	defer c.background.Wait()
 	c.mu.Lock()
 	links, long := c.links, c.long
-	c.closed, c.open, c.links, c.long = true, nil, nil, nil
+	c.closed = true
+	c.open = nil
+	c.links = nil
+	c.long = nil
 	c.mu.Unlock()
 	var err error
 	for l := range links {

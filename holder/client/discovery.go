@@ -86,7 +86,8 @@ func (c *conns) setMembers(members []*leasepb.Member) {
 			known = append(known, addr)
 		}
 	}
-	c.members, c.known = addrs, known
+	c.members = addrs
+	c.known = known
 	if !c.closed {
 		c.resolveAhead(known)
 	}

@@ -46,7 +46,8 @@ func TestClientDiscoversMembers(t *testing.T) {
 				nodes := map[string]*bufconn.Listener{before: bufconn.Listen(1 << 16), after: bufconn.Listen(1 << 16)}
 				for addr, listener := range nodes {
 					m := &member{backend: &backend{id: addr, store: store}, members: []*leasepb.Member{{Id: "n1", ApiAddr: before}, {Id: "n2", ApiAddr: after}}}
-					m.leader.ID, m.leader.APIAddr = addr, addr
+					m.leader.ID = addr
+					m.leader.APIAddr = addr
 					server := grpc.NewServer(grpc.UnaryInterceptor(m.intercept), grpc.WaitForHandlers(true))
 					servers[addr] = server
 					leasepb.RegisterLeaseServiceServer(server, m)

@@ -76,7 +76,8 @@ func (p *hedgePolicy) spend(tokens float64) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	now := time.Now()
-	p.spent, p.refilled = max(0, p.spent-now.Sub(p.refilled).Seconds()*hedgesPerSecond), now
+	p.spent = max(0, p.spent-now.Sub(p.refilled).Seconds()*hedgesPerSecond)
+	p.refilled = now
 	if p.spent+tokens > hedgeBurst {
 		return false
 	}

@@ -207,13 +207,15 @@ func TestReconnectReachesAnotherNodeBehindLoadBalancer(t *testing.T) {
 		for _, wait := range []time.Duration{0, time.Minute} {
 			bubble.Test(t, func(t *testing.T) {
 				store := leasetest.NewMemory(lease.NewSystemClock())
-				bad, good := bufconn.Listen(1<<16), bufconn.Listen(1<<16)
+				bad := bufconn.Listen(1 << 16)
+				good := bufconn.Listen(1 << 16)
 				fail(serveNode(t, bad, &backend{store: store}))
 				serveNode(t, good, &backend{store: store})
 				start := time.Now()
 				var dials atomic.Int32
 				c, err := client.Dial([]string{"balancer"}, client.WithFixedEndpoints(), client.WithDialer(func(ctx context.Context, _ string) (net.Conn, error) {
-					if dials.Add(1); time.Since(start) < 2*time.Second {
+					dials.Add(1)
+					if time.Since(start) < 2*time.Second {
 						return bad.DialContext(ctx)
 					}
 					return good.DialContext(ctx)

@@ -40,7 +40,8 @@ func (n *nameCache) refresh(ctx context.Context, addr string) {
 func (n *nameCache) Build(target resolver.Target, conn resolver.ClientConn, options resolver.BuildOptions) (resolver.Resolver, error) {
 	r := &cachedResolver{ClientConn: conn, cache: n, addr: target.Endpoint()}
 	var err error
-	if r.Resolver, err = n.Builder.Build(target, r, options); err != nil {
+	r.Resolver, err = n.Builder.Build(target, r, options)
+	if err != nil {
 		return nil, err
 	}
 	r.timer = time.AfterFunc(lookupTimeout, r.fallBack)

@@ -31,7 +31,8 @@ func TestNewConnectionUsesLastAddressUntilDNSResponds(t *testing.T) {
 	defer c.close()
 	c.background.Wait()
 	for _, step := range []struct{ cached, fresh string }{{"127.0.0.1:1", "10.0.0.2:1"}, {"10.0.0.2:1", "10.0.0.3:1"}} {
-		dns, conn := manual.NewBuilderWithScheme("dns"), addressRecorder{addrs: make(chan string, 2)}
+		dns := manual.NewBuilderWithScheme("dns")
+		conn := addressRecorder{addrs: make(chan string, 2)}
 		c.names.Builder = dns
 		r, err := c.names.Build(resolver.Target{URL: url.URL{Path: "/127.0.0.1:1"}}, conn, resolver.BuildOptions{})
 		require.NoError(t, err)

@@ -57,7 +57,8 @@ func (w *wait) connect(ctx context.Context, r pollResult) bool {
 // next goes elsewhere, but it stays open: it may carry the grant.
 func (w *wait) runPoll(ctx context.Context, r pollResult, p *leasepb.AcquireRequest, timeout time.Duration) {
 	c, overdue, reported := w.client.conns, r, make(chan struct{})
-	overdue.failed, overdue.overdue = errOverdue, true
+	overdue.failed = errOverdue
+	overdue.overdue = true
 	slow := time.AfterFunc(r.length+c.hedges.delay(ctx, slowHedgeDelay), func() {
 		defer close(reported)
 		w.deliver(ctx, overdue)
@@ -66,7 +67,8 @@ func (w *wait) runPoll(ctx context.Context, r pollResult, p *leasepb.AcquireRequ
 	defer cancel()
 	r.sentAt = w.clock.Monotonic()
 	r.resp, r.failed = leasepb.NewLeaseServiceClient(c.pinned(r.conn)).Acquire(open, p)
-	if r.late = !slow.Stop(); r.late {
+	r.late = !slow.Stop()
+	if r.late {
 		<-reported
 		if !r.repeatsFailure() {
 			c.reinstate(r.conn)

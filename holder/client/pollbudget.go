@@ -19,7 +19,8 @@ type pollBudget struct {
 // allow reports whether the wait may send a poll now, and takes a token if that is a hedge.
 func (b *pollBudget) allow() bool {
 	hedge := !b.queued && b.expectsResponse()
-	if b.denied = hedge && !b.conns.hedges.spend(1); b.denied {
+	b.denied = hedge && !b.conns.hedges.spend(1)
+	if b.denied {
 		return false
 	}
 	b.paid = hedge

@@ -37,7 +37,8 @@ func TestKeyQuotaEndsWaitUnlessOpenPollIsGranted(t *testing.T) {
 			}
 			return nil, wire.StatusOf(&lease.ExhaustedError{Quota: lease.QuotaKeys}, wire.Leader{}).Err()
 		}
-		began, req := time.Now(), lease.AcquireRequest{Key: "free", Owner: "o", TTL: time.Minute, Wait: time.Minute}
+		began := time.Now()
+		req := lease.AcquireRequest{Key: "free", Owner: "o", TTL: time.Minute, Wait: time.Minute}
 		mustAcquire(t, c, req)
 		if _, err := c.Acquire(t.Context(), req); lease.CodeOf(err) != lease.CodeExhausted || time.Since(began) > time.Second {
 			t.Errorf("Acquire = %v after %v, want EXHAUSTED within 1s", err, time.Since(began))

@@ -184,7 +184,8 @@ func (t *lastError) allFutile(c *conns, addr string, failed error) bool {
 func (t *lastError) add(ctx context.Context, failed, err error) {
 	fromServer := wire.IsServerStatus(failed)
 	if t.err == nil || ctx.Err() == nil && (fromServer || !t.fromServer) {
-		t.err, t.fromServer = err, fromServer
+		t.err = err
+		t.fromServer = fromServer
 	}
 }
 

@@ -22,7 +22,10 @@ func TestLastErrorKeepsMostInformative(t *testing.T) {
 		ctx         context.Context
 		failed, err error
 	}
-	first, later, unreachable, canceled := errors.New("first response"), errors.New("later response"), errors.New("unreachable"), errors.New("canceled")
+	first := errors.New("first response")
+	later := errors.New("later response")
+	unreachable := errors.New("unreachable")
+	canceled := errors.New("canceled")
 	for name, c := range map[string]struct {
 		attempts []attempt
 		want     error

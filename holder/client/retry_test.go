@@ -290,8 +290,12 @@ func TestBatchRenewPreservesOrder(t *testing.T) {
 	c := dial(t, nodes...)
 	mustAcquire(t, c, acquireK)
 	good := lease.RenewRequest{Key: "k", Owner: "o", Epoch: 1, TTL: time.Second}
-	lost, invalid, fraction := good, good, good
-	lost.Epoch, invalid.Owner, fraction.TTL = 7, " ", time.Second+1
+	lost := good
+	invalid := good
+	fraction := good
+	lost.Epoch = 7
+	invalid.Owner = " "
+	fraction.TTL = time.Second + 1
 	loseResponses(nodes[0], 1, noop)
 	outcomes, err := c.BatchRenew(timeoutContext(t, long), []lease.RenewRequest{invalid, good, fraction, lost, good})
 	require.NoError(t, err)
@@ -316,8 +320,12 @@ func TestBatchReleaseRetriesAndPreservesOrder(t *testing.T) {
 	c := dial(t, nodes...)
 	mustAcquire(t, c, acquireK)
 	good := lease.ReleaseRequest{Key: "k", Owner: "o", Epoch: 1}
-	lost, invalid, named := good, good, good
-	lost.Epoch, invalid.Owner, named.To = 7, " ", "b"
+	lost := good
+	invalid := good
+	named := good
+	lost.Epoch = 7
+	invalid.Owner = " "
+	named.To = "b"
 	loseResponses(nodes[0], 1, noop)
 	outcomes, err := c.BatchRelease(timeoutContext(t, long), []lease.ReleaseRequest{invalid, good, named, lost, good})
 	require.NoError(t, err)
@@ -360,7 +368,8 @@ func TestMalformedResponsesAreErrors(t *testing.T) {
 // Protobuf cannot encode invalid UTF-8. That must not look like an outage, or fail a whole batch.
 func TestInvalidUTF8IsNotSent(t *testing.T) {
 	nodes, _ := startCluster(t, 1)
-	c, ctx := dial(t, nodes...), timeoutContext(t, long)
+	c := dial(t, nodes...)
+	ctx := timeoutContext(t, long)
 	wantInvalid := func(err error, field string) {
 		t.Helper()
 		var invalid *lease.InvalidError

@@ -63,13 +63,15 @@ func (c *conns) begin(r *route) (*attempt, error) {
 		}
 		if redial {
 			l.suspected = time.Now()
-			if l, err = c.newLinkLocked(addr); err != nil {
+			l, err = c.newLinkLocked(addr)
+			if err != nil {
 				return nil, err
 			}
 		}
 		l.attempts++
 		a := &attempt{link: l, began: time.Now()}
-		r.open, r.retrying = append(r.open, a), false
+		r.open = append(r.open, a)
+		r.retrying = false
 		r.tried = append(slices.DeleteFunc(r.tried, func(tried string) bool { return tried == addr }), addr)
 		return a, nil
 	}
@@ -171,7 +173,8 @@ func (c *conns) noteServed(r *route, a *attempt, leader wire.Leader) {
 		c.mu.Unlock()
 		return
 	}
-	l.suspected, l.silent = time.Time{}, false
+	l.suspected = time.Time{}
+	l.silent = false
 	for _, other := range r.open {
 		if other.began.Before(a.began) && !other.link.suspected.IsZero() {
 			other.link.silent = true

@@ -46,7 +46,8 @@ func TestSilentConnectionsAreReplacedTogether(t *testing.T) {
 		"slow node":      {calls: 100, endpoints: []string{"a"}, slow: 3 * time.Second},
 	} {
 		bubble.Test(t, func(t *testing.T) {
-			l, store := bufconn.Listen(1<<16), leasetest.NewMemory(lease.NewSystemClock())
+			l := bufconn.Listen(1 << 16)
+			store := leasetest.NewMemory(lease.NewSystemClock())
 			node := serveNode(t, l, &backend{store: store})
 			var generation, interrupted atomic.Int32
 			c, err := client.Dial(tc.endpoints, client.WithFixedEndpoints(), client.WithDialer(func(ctx context.Context, _ string) (net.Conn, error) {
@@ -70,7 +71,8 @@ func TestSilentConnectionsAreReplacedTogether(t *testing.T) {
 				assert.NoError(t, err, name)
 			})
 			time.Sleep(time.Second)
-			if delayResponses(tc.slow, node); tc.slow == 0 {
+			delayResponses(tc.slow, node)
+			if tc.slow == 0 {
 				generation.Add(1)
 			}
 			start := time.Now()
@@ -88,7 +90,8 @@ func TestWatchLeavesADroppedConnectionButNotASlowNode(t *testing.T) {
 	const slow = 10 * time.Second
 	for drops, want := range []time.Duration{slow, 6 * time.Second} {
 		bubble.Test(t, func(t *testing.T) {
-			l, server := bufconn.Listen(1<<16), grpc.NewServer(grpc.WaitForHandlers(true))
+			l := bufconn.Listen(1 << 16)
+			server := grpc.NewServer(grpc.WaitForHandlers(true))
 			leasepb.RegisterLeaseServiceServer(server, &watchNode{serve: func(_ lease.WatchRequest, send func(lease.WatchUpdate)) error {
 				send(lease.WatchUpdate{Position: positionAt(1)})
 				time.Sleep(slow)

@@ -83,7 +83,9 @@ func (c *Client) wait(ctx context.Context, a acquireCall) (lease.Result, error) 
 	c.conns.waits.Add(-1)
 	switch {
 	case errors.Is(err, errWaitTimedOut):
-		w.req.Wait, w.req.Waited, w.req.Clock = 0, 0, w.clock
+		w.req.Wait = 0
+		w.req.Waited = 0
+		w.req.Clock = w.clock
 		result, err = c.acquire(ctx, w.acquireCall)
 	case errors.Is(err, errWaitCanceled):
 		err = w.canceled(ctx)
@@ -138,7 +140,8 @@ func (w *wait) pollLoop(ctx, pollCtx context.Context) (lease.Result, error) {
 			}
 			delay := length * 3 / 4
 			if w.starting {
-				delay, w.starting = min(delay, secondPollAfter), false
+				delay = min(delay, secondPollAfter)
+				w.starting = false
 			}
 			next.Reset(delay)
 		case r := <-w.results:
@@ -186,7 +189,8 @@ func (w *wait) scheduleNext(ctx context.Context, next *time.Timer, r pollResult)
 	switch {
 	case r.number < w.sent && w.sent >= w.attempt && !stranded: // a newer poll is in flight, or has set the time
 	case w.throttled != nil:
-		w.starting, w.paced = true, true
+		w.starting = true
+		w.paced = true
 		next.Reset(time.Until(w.end))
 		rejection := w.throttled
 		w.polls.Go(func() { // meanwhile an older poll may be granted
@@ -225,8 +229,10 @@ func (w *wait) sendPoll(lifetime context.Context, length time.Duration) error {
 	if err != nil {
 		return err
 	}
-	w.sent, w.sentTo = w.sent+1, conn.addr
-	m, now := w.req.Mutation(), time.Now()
+	w.sent = w.sent + 1
+	w.sentTo = conn.addr
+	m := w.req.Mutation()
+	now := time.Now()
 	if w.throttled != nil && w.held == nil {
 		// It has not joined the queue, so it must not use the memory that nodes reserve for waiters that have.
 		w.began = now
@@ -252,7 +258,8 @@ func (w *wait) sendPoll(lifetime context.Context, length time.Duration) error {
 // handleResult handles the result of a poll under the current request ID. It returns done if that
 // ends the wait.
 func (w *wait) handleResult(ctx context.Context, r pollResult) (result lease.Result, err error, done bool) {
-	a, conns := w.rpc(), w.client.conns
+	a := w.rpc()
+	conns := w.client.conns
 	if r.failed == nil {
 		w.noteAdmitted()
 		conns.noteResponse(r.conn.addr, wire.LeaderFromProto(r.resp.GetLeader()))
@@ -276,7 +283,8 @@ func (w *wait) handleResult(ctx context.Context, r pollResult) (result lease.Res
 	case errors.As(err, &held):
 		conns.noteResponse(r.conn.addr, wire.LeaderOf(r.failed))
 		w.noteAdmitted()
-		w.failures, w.held = 0, held
+		w.failures = 0
+		w.held = held
 		if r.number >= w.unknownPoll {
 			w.unknown = nil
 		}
@@ -285,7 +293,9 @@ func (w *wait) handleResult(ctx context.Context, r pollResult) (result lease.Res
 	case lost && w.ownRequestID:
 		// A poll was granted, but its response was lost and the lease has ended, so the caller
 		// never held it. Continue with a new ID; the time waited preserves the queue position.
-		w.req.RequestID, w.attempt, w.unknown = rand.Text(), w.sent+1, nil
+		w.req.RequestID = rand.Text()
+		w.attempt = w.sent + 1
+		w.unknown = nil
 	case exhausted && limit.RetryAfter > 0:
 		w.throttled = err
 		w.notify(err)
@@ -330,7 +340,8 @@ func (w *wait) notify(err error) {
 // canceled returns the error of a wait whose context has ended. It is called after all polls have
 // returned. One that was in flight may have been granted; the cluster then releases the lease.
 func (w *wait) canceled(ctx context.Context) error {
-	operation, cause := operationOf(lease.OpAcquire, w.req.Key), context.Cause(ctx)
+	operation := operationOf(lease.OpAcquire, w.req.Key)
+	cause := context.Cause(ctx)
 	latest := w.unserved.Load()
 	switch {
 	case w.unknown != nil || w.inFlight > 0:

@@ -18,7 +18,8 @@ import (
 // soon to keep its queue position.
 func TestWaitReplacesSupersededPollPromptly(t *testing.T) {
 	node, store := liveNode(t)
-	third, polls := make(chan struct{}), pollOrder{node: node}
+	third := make(chan struct{})
+	polls := pollOrder{node: node}
 	node.fault = func(_ context.Context, n int, serve serveCall) (any, error) {
 		switch polls.rank(n) {
 		case 1:
@@ -72,7 +73,9 @@ func wantEarlyPoll(t *testing.T, client *client.Client, store lease.Store, soon 
 // request ID even though a newer poll is in flight.
 func TestWaitSwitchesRequestIDPromptly(t *testing.T) {
 	node, store := liveNode(t)
-	second, third, polls := make(chan struct{}), make(chan struct{}), pollOrder{node: node}
+	second := make(chan struct{})
+	third := make(chan struct{})
+	polls := pollOrder{node: node}
 	var lost atomic.Bool
 	node.fault = func(ctx context.Context, n int, serve serveCall) (any, error) {
 		switch polls.rank(n) {

@@ -62,7 +62,8 @@ func TestWaitSendsOverlappingPolls(t *testing.T) {
 			defer func() {
 				mu.Lock()
 				defer mu.Unlock()
-				if inFlight--; time.Since(began) < 3*time.Second {
+				inFlight--
+				if time.Since(began) < 3*time.Second {
 					minInFlight = min(minInFlight, inFlight)
 				}
 			}()
@@ -140,9 +141,11 @@ func TestWaitCancellationReportsPollFailure(t *testing.T) {
 			return nil, wire.StatusOf(fmt.Errorf("no leader is known: %w", lease.ErrUnavailable), wire.Leader{}).Err()
 		}
 		ctx, cancel := context.WithCancelCause(t.Context())
-		errStop, attempts := errors.New("enough"), 0
+		errStop := errors.New("enough")
+		attempts := 0
 		onAttempt := func(error) {
-			if attempts++; attempts == 4 {
+			attempts++
+			if attempts == 4 {
 				cancel(errStop)
 			}
 		}
@@ -158,7 +161,8 @@ func TestWaitCancellationReportsPollFailure(t *testing.T) {
 // as lost.
 func TestWaitSurvivesLeaderChange(t *testing.T) {
 	store := liveStore(t)
-	a, b := startNode(t, "a", store), startNode(t, "b", store)
+	a := startNode(t, "a", store)
+	b := startNode(t, "b", store)
 	b.leader = a.leader
 	queued := make(chan struct{}, 8)
 	onAttempt := lease.WaitObserver(func(lease.HeldError) { queued <- struct{}{} })

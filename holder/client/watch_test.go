@@ -103,7 +103,8 @@ func TestWatchHasNoGapsOrDuplicates(t *testing.T) {
 			}
 			send(u)
 			u = lease.WatchUpdate{}
-			if left--; left == 0 && i < len(log)-1 {
+			left--
+			if left == 0 && i < len(log)-1 {
 				return []error{lease.ErrUnavailable, &lease.WatchTooSlowError{}, errors.New("a bug"), context.Canceled}[rand.N(4)]
 			}
 		}
@@ -336,7 +337,8 @@ func TestRenewalsKeepTheAttributesOfTheirEpoch(t *testing.T) {
 		if err != nil || result.Record.Attributes["addr"] != want[0] {
 			t.Fatalf("Observe = %+v, %v, want the address %q", result, err, want[0])
 		}
-		if want = want[1:]; len(want) == 0 {
+		want = want[1:]
+		if len(want) == 0 {
 			break
 		}
 	}

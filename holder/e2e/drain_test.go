@@ -20,9 +20,11 @@ import (
 )
 
 func TestEvictionOfHalfTheKeysDisturbsNoOthers(t *testing.T) {
-	c, half := startCluster(t), testsize.Pick(100_000, 1500)
+	c := startCluster(t)
+	half := testsize.Pick(100_000, 1500)
 	h := c.holder(c.Dial(), holder.Config{Owner: "big", TTL: 10 * time.Second})
-	kept, evicted := c.awaitMany(h, "kept/", half), c.awaitMany(h, "evicted/", half)
+	kept := c.awaitMany(h, "kept/", half)
+	evicted := c.awaitMany(h, "evicted/", half)
 	c.Eventually("all leases are attached", func(ctx context.Context) bool {
 		page, err := c.client.Sessions(ctx, lease.SessionsRequest{})
 		return err == nil && slices.ContainsFunc(page.Sessions, func(s lease.Session) bool { return s.Leases == uint64(2*half) })
@@ -33,7 +35,8 @@ func TestEvictionOfHalfTheKeysDisturbsNoOthers(t *testing.T) {
 		work = append(work, l.Context())
 	}
 
-	stop, began := c.probeAcquires(), time.Now()
+	stop := c.probeAcquires()
+	began := time.Now()
 	defer stop()
 	evict := exec.CommandContext(t.Context(), c.Binary, "evict", "--endpoints", strings.Join(c.Endpoints(), ","), "--owner", "big", "--prefix", "evicted/")
 	evict.Stderr = t.Output()
@@ -63,7 +66,8 @@ func (c *cluster) awaitMany(h *holder.Holder, prefix string, n int) []*holder.Le
 			ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 			defer cancel()
 			key := fmt.Sprintf("%s%06d", prefix, i)
-			if leases[i], err = h.Acquire(ctx, key); err != nil { // Await costs more, but outlasts admission control
+			leases[i], err = h.Acquire(ctx, key)
+			if err != nil { // Await costs more, but outlasts admission control
 				leases[i], err = h.Await(ctx, key)
 			}
 			return err
@@ -90,7 +94,8 @@ func (c *cluster) probeAcquires() (stop func() time.Duration) {
 		defer close(done)
 		for last, pace := time.Now(), time.Tick(20*time.Millisecond); ctx.Err() == nil; <-pace {
 			granted := acquire(ctx)
-			if slowest = max(slowest, time.Since(last)); granted {
+			slowest = max(slowest, time.Since(last))
+			if granted {
 				last = time.Now()
 			}
 		}

@@ -98,7 +98,8 @@ func (ts *tenures) check(t *testing.T) {
 // The leader is killed repeatedly while 150 holders keep their keys and 50 contend for 25 keys.
 func TestLeaderKillsFenceNoHolder(t *testing.T) {
 	const perClient = 10
-	keepers, pairs := testsize.Pick(150, 30), testsize.Pick(25, 5)
+	keepers := testsize.Pick(150, 30)
+	pairs := testsize.Pick(25, 5)
 	c := startCluster(t)
 	var clients []*client.Client
 	for range (keepers + 2*pairs) / perClient {
@@ -193,7 +194,8 @@ func TestRunResumesAfterOutageLongerThanTTL(t *testing.T) {
 		if err := l.Check(); err != nil || l.Epoch() != 1 {
 			t.Errorf("run %d at epoch %d: Check = %v, want nil at epoch 1", runs, l.Epoch(), err)
 		}
-		if runs++; runs == 2 {
+		runs++
+		if runs == 2 {
 			return nil
 		}
 		down := c.quorum()

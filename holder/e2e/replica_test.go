@@ -49,7 +49,8 @@ func replica(endpoints string) {
 		switch command {
 		case "acquire":
 			var got *holder.Lease
-			if got, err = h.Acquire(ctx, key); err == nil {
+			got, err = h.Acquire(ctx, key)
+			if err == nil {
 				l = got
 			}
 		case "check":
@@ -92,7 +93,8 @@ func startReplica(t *testing.T, c *cluster, owner string, ttl time.Duration) *pr
 	p.cmd.Stderr = os.Stderr
 	read, write, err := os.Pipe()
 	require.NoError(t, err)
-	p.cmd.Stdin, p.in = read, write
+	p.cmd.Stdin = read
+	p.in = write
 	out, err := p.cmd.StdoutPipe()
 	if err == nil {
 		err = p.cmd.Start()

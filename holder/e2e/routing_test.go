@@ -232,11 +232,13 @@ func (f *fleet) placement() (loads []int, grants int) {
 		page, err := f.client.List(f.timeoutContext(), request)
 		require.NoError(f.T, err)
 		for _, r := range page.Results {
-			if grants += int(r.Record.Epoch); r.Remaining > 0 {
+			grants += int(r.Record.Epoch)
+			if r.Remaining > 0 {
 				byAddress[r.Record.Attributes[ondemand.AddressAttribute]]++
 			}
 		}
-		if request.PageToken = page.NextPageToken; request.PageToken == "" {
+		request.PageToken = page.NextPageToken
+		if request.PageToken == "" {
 			break
 		}
 	}
@@ -261,11 +263,13 @@ func (f *fleet) settle(name string, change func()) int {
 	const quietTime = 4 * time.Second // longer than an imbalance lasts before keys move
 	loads, before := f.placement()
 	change()
-	began, grants := time.Now(), before
+	began := time.Now()
+	grants := before
 	var skewed, moved time.Duration // when each was last seen
 	for tick := time.Tick(500 * time.Millisecond); time.Since(began) < max(skewed, moved)+quietTime; <-tick {
 		previous := grants
-		if loads, grants = f.placement(); grants != previous || sum(loads) < routedTenants {
+		loads, grants = f.placement()
+		if grants != previous || sum(loads) < routedTenants {
 			moved = time.Since(began)
 		}
 		if mean := routedTenants / len(loads); max(slices.Max(loads)-mean, mean-slices.Min(loads)) > mean/5 {

@@ -34,10 +34,12 @@ const grace = 3 * time.Second
 // unavailable.
 func (s *service) runEvent(e event) {
 	s.T.Helper()
-	began, before := reporter.Now(), s.latest()
+	began := reporter.Now()
+	before := s.latest()
 	e.inject(s)
 	s.waitAllOwned()
-	ended, after := reporter.Now(), s.latest()
+	ended := reporter.Now()
+	after := s.latest()
 	s.Eventually("a probe has seen the end of the outage", func(context.Context) bool {
 		s.mu.Lock()
 		defer s.mu.Unlock()
@@ -52,7 +54,8 @@ func (s *service) runEvent(e event) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	outage := longestGap(s.probes, began, ended)
-	worst, worstKey := time.Duration(0), ""
+	worst := time.Duration(0)
+	worstKey := ""
 	for key, samples := range s.samples {
 		spans := make([]span, len(samples))
 		for i, a := range samples {

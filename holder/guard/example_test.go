@@ -21,7 +21,8 @@ type storage struct {
 func (s *storage) loadEpoch() (uint64, error) { return s.epoch, nil }
 
 func (s *storage) save(epoch uint64, data string) error {
-	s.epoch, s.data = epoch, data
+	s.epoch = epoch
+	s.data = data
 	return nil
 }
 

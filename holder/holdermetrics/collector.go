@@ -52,7 +52,8 @@ func (c *collector) Describe(ch chan<- *prometheus.Desc) {
 }
 
 func (c *collector) Collect(ch chan<- prometheus.Metric) {
-	m, stats := c.holder.Metrics(), c.holder.Stats()
+	m := c.holder.Metrics()
+	stats := c.holder.Stats()
 	ch <- prometheus.MustNewConstMetric(c.held, prometheus.GaugeValue, float64(m.Held))
 	if m.Held > 0 { // a 0 would trigger alerts on every standby replica
 		ch <- prometheus.MustNewConstMetric(c.deadline, prometheus.GaugeValue, m.MinRemaining.Seconds())

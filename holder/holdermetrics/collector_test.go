@@ -27,7 +27,8 @@ import (
 // scrape returns the exposition of c, which must contain the samples and only documented metrics.
 func scrape(t *testing.T, c prometheus.Collector, samples ...string) string {
 	t.Helper()
-	registry, response := prometheus.NewPedanticRegistry(), httptest.NewRecorder()
+	registry := prometheus.NewPedanticRegistry()
+	response := httptest.NewRecorder()
 	registry.MustRegister(c)
 	promhttp.HandlerFor(registry, promhttp.HandlerOpts{}).ServeHTTP(response, httptest.NewRequest("GET", "/", nil))
 	text := response.Body.String()

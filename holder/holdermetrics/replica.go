@@ -14,7 +14,8 @@ func NewReplicaCollector[T any](r *ondemand.Replica[T]) prometheus.Collector {
 	accepting := prometheus.NewDesc("leasenode_replica_accepting", "Whether the replica takes new keys.", nil, nil)
 	moves := prometheus.NewDesc("leasenode_replica_moves_total", "Keys that the replica has given up.", []string{"reason"}, nil)
 	return prometheus.CollectorFunc(func(ch chan<- prometheus.Metric) {
-		m, accepts := r.Metrics(), 0.0
+		m := r.Metrics()
+		accepts := 0.0
 		if m.Accepting {
 			accepts = 1
 		}

@@ -60,7 +60,8 @@ func (r *Replica[T]) draining() bool { return r.keeping.Err() != nil }
 
 // planDrainLocked leaves at least half of the time of ctx for stopping the keys.
 func (r *Replica[T]) planDrainLocked(ctx context.Context) {
-	now, timeout := r.clock.Monotonic(), r.config.DrainTimeout
+	now := r.clock.Monotonic()
+	timeout := r.config.DrainTimeout
 	if !r.drain.begun {
 		r.drain = drainPlan[T]{begun: true, searchBy: now + timeout, deadline: now + timeout, timeout: timeout}
 	}

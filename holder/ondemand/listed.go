@@ -98,8 +98,11 @@ func (l *listedKeys[T]) takeLocked() {
 	if len(l.free) == 0 {
 		return
 	}
-	now, replicas, examined := p.now(), len(p.loadsLocked().peers)+1, 0
-	share, delay := (len(l.keys)+replicas-1)/replicas, orphanDelay
+	now := p.now()
+	replicas := len(p.loadsLocked().peers) + 1
+	examined := 0
+	share := (len(l.keys) + replicas - 1) / replicas
+	delay := orphanDelay
 	if !p.wantsFreeKeysLocked() {
 		share = 0
 		if replicas > 1 {
@@ -107,7 +110,8 @@ func (l *listedKeys[T]) takeLocked() {
 		}
 	}
 	for key, f := range l.free {
-		if examined++; examined > maxExamined || l.lookups >= maxRequests {
+		examined++
+		if examined > maxExamined || l.lookups >= maxRequests {
 			return
 		}
 		o, cached := r.cache.get(key, now)

@@ -70,7 +70,8 @@ func (r *Replica[T]) joinLookupLocked(key string, where placement) (*lookup[T], 
 
 func (r *Replica[T]) startLookupLocked(key string) *lookup[T] {
 	q := &lookup[T]{replica: r, key: key, began: r.clock.Monotonic(), done: make(chan struct{})}
-	if r.lookups[key] = q; r.listed.has(key) {
+	r.lookups[key] = q
+	if r.listed.has(key) {
 		r.listed.lookups++
 	}
 	r.wg.Go(func() { q.finish(q.run()) })
@@ -81,7 +82,9 @@ func (q *lookup[T]) await(ctx context.Context) (*Route[T], error) {
 	err := await(ctx, q.done)
 	q.replica.mu.Lock()
 	q.waiters--
-	local, uses, index := q.local, q.uses, q.waiters
+	local := q.local
+	uses := q.uses
+	index := q.waiters
 	q.replica.mu.Unlock()
 	switch {
 	case local != nil:
@@ -208,7 +211,8 @@ func (q *lookup[T]) finish(a *activation[T], o outcome) {
 	r := q.replica
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	q.local, q.outcome = a, o
+	q.local = a
+	q.outcome = o
 	delete(r.lookups, q.key)
 	r.cache.put(q.key, o, q.began)
 	if a != nil {

@@ -51,7 +51,8 @@ func (ps peers) updated(members []group.Member, ownAddress string) peers {
 			p = &peer{}
 		}
 		if p.Epoch != m.Epoch {
-			p.Member, p.ignoredUntil = m, 0
+			p.Member = m
+			p.ignoredUntil = 0
 		}
 		next[m.Name] = p
 	}

@@ -144,7 +144,8 @@ func (p *placer[T]) recordProbe(to *peer, err error) int {
 	p.replica.mu.Lock()
 	defer p.replica.mu.Unlock()
 	to.probing = false
-	if to.reachable, to.probeAt = err == nil, p.now()+probeInterval; err == nil {
+	to.reachable, to.probeAt = err == nil, p.now()+probeInterval
+	if err == nil {
 		to.failedProbes = 0
 	} else if to.failedProbes++; to.failedProbes >= complaintProbes {
 		p.group.Send(group.Message{Peer: to.Name, Kind: kindUnreachable})

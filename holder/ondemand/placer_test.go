@@ -41,7 +41,8 @@ func (f *fleet) join(n int, c config) (replicas []*replica) {
 	start, work := c.Start, c.Work
 	c.Holder = holder.Config{TTL: ttl, Logger: slog.New(slog.DiscardHandler), Clock: lease.NewSystemClock()}
 	c.Start = func(ctx context.Context, l *holder.Lease, state *int) error {
-		if f.starts.Add(1); start != nil {
+		f.starts.Add(1)
+		if start != nil {
 			return start(ctx, l, state)
 		}
 		return nil
@@ -60,7 +61,8 @@ func (f *fleet) join(n int, c config) (replicas []*replica) {
 	for range n {
 		r := &replica{t: f.T, store: leasetest.NewFaulty(f.memory)}
 		r.store.FailAll(leasetest.Acquire, leasetest.Fault{DelayBefore: f.latency})
-		if f.joined++; c.Keys == nil {
+		f.joined++
+		if c.Keys == nil {
 			c.Address = fmt.Sprint("r", f.joined)
 		}
 		var err error
@@ -103,7 +105,8 @@ func (r *replica) visit(n int) (failed int) {
 func (f *fleet) wantBalance(n int, replicas ...*replica) int {
 	f.Helper()
 	time.Sleep(30 * time.Second)
-	starts, mean := f.starts.Swap(0), float64(n)/float64(len(replicas))
+	starts := f.starts.Swap(0)
+	mean := float64(n) / float64(len(replicas))
 	for _, r := range replicas {
 		require.InDelta(f, mean, r.Metrics().Keys, max(0.99, mean/5))
 		n -= r.Metrics().Keys
@@ -131,7 +134,8 @@ func TestPlacementStaysBalancedWithFewMoves(t *testing.T) {
 					owned := r.Metrics().Keys
 					f.starts.Store(0)
 					require.NoError(f, r.Shutdown(f.Context()))
-					if require.EqualValues(f, owned, r.Metrics().Moves[ondemand.ReasonDrain]); i == 0 {
+					require.EqualValues(f, owned, r.Metrics().Moves[ondemand.ReasonDrain])
+					if i == 0 {
 						require.Equal(f, owned, f.wantBalance(n, all[1:]...), "each drained key starts once")
 					}
 					all[i] = f.join(1, c)[0]
@@ -181,7 +185,8 @@ func TestBalancingMovesStreamsLateAndOverlappingCallersLast(t *testing.T) {
 		a := f.join(1, config{})[0]
 		a.visit(2)
 		a.use("overlapping")
-		request, stream := a.use("overlapping"), a.use("stream")
+		request := a.use("overlapping")
+		stream := a.use("stream")
 		stream.Stream()
 		all := append(f.join(1, config{}), a)
 		f.wantBalance(4, all...)
@@ -273,13 +278,15 @@ func TestWorkRestartsAfterFenceOrEarlyReturn(t *testing.T) {
 	withService(t, func(s service) {
 		runs := make(chan context.Context, 10)
 		a := s.start(config{Keys: []string{"k"}, Work: func(ctx context.Context, l *holder.Lease, _ *int) error {
-			if runs <- ctx; l.Epoch() > 1 {
+			runs <- ctx
+			if l.Epoch() > 1 {
 				<-ctx.Done()
 			}
 			return nil
 		}})
 		<-runs
-		began, second := time.Now(), <-runs
+		began := time.Now()
+		second := <-runs
 		require.GreaterOrEqual(s, time.Since(began), time.Second)
 		a.store.Partition()
 		<-second.Done()
@@ -513,7 +520,8 @@ func TestAssignmentDoesNotWaitForADeadReplica(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			withFleet(t, func(f *fleet) {
-				all, began := f.join(2, config{}), time.Now()
+				all := f.join(2, config{})
+				began := time.Now()
 				all[1].store.Partition()
 				reveal(f, all[1])
 				require.Zero(f, all[0].visit(20))

@@ -269,14 +269,16 @@ func (r *Replica[T]) Invalidate(route *Route[T]) {
 }
 
 func (r *Replica[T]) reserveLocked(key string) {
-	if r.reserved[key] = make(chan struct{}); r.listed.has(key) {
+	r.reserved[key] = make(chan struct{})
+	if r.listed.has(key) {
 		r.listed.reserved++
 	}
 }
 
 func (r *Replica[T]) unreserveLocked(key string) {
 	close(r.reserved[key])
-	if delete(r.reserved, key); r.listed.has(key) {
+	delete(r.reserved, key)
+	if r.listed.has(key) {
 		r.listed.reserved--
 	}
 	wakeup.Signal(r.placer.wake)

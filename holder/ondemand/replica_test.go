@@ -136,7 +136,8 @@ func TestCallersShareAnAcquireThatOutlivesTheFirst(t *testing.T) {
 
 func TestRemoteOwnerIsCachedWhileItsAddressIsConfirmed(t *testing.T) {
 	withService(t, func(s service) {
-		a, b := s.start(config{Address: "a"}), s.start(config{Address: "b"})
+		a := s.start(config{Address: "a"})
+		b := s.start(config{Address: "b"})
 		for _, key := range []string{"x", "y"} {
 			a.wantRoute(key, "epoch 1").Done()
 			b.wantRoute(key, "a")
@@ -194,7 +195,8 @@ func TestLocalReadsTheClockAfterAPause(t *testing.T) {
 
 func TestLostKeyStopsBeforeItStartsAgain(t *testing.T) {
 	withService(t, func(s service) {
-		a, b := s.start(config{Address: "a"}), s.start(config{Address: "b"})
+		a := s.start(config{Address: "a"})
+		b := s.start(config{Address: "b"})
 		stuck := a.wantRoute("k", "epoch 1")
 		a.store.Partition()
 		time.Sleep(2 * ttl)
@@ -214,7 +216,8 @@ func TestLostKeyStopsBeforeItStartsAgain(t *testing.T) {
 func TestRestartedReplicaWaitsForItsPredecessor(t *testing.T) {
 	withService(t, func(s service) {
 		same := config{Address: "a", Holder: holder.Config{Owner: "a"}}
-		crashed, began := s.start(same), time.Now()
+		crashed := s.start(same)
+		began := time.Now()
 		crashed.wantRoute("k", "epoch 1")
 		crashed.store.Partition()
 		s.start(same).wantRoute("k", "epoch 2")
@@ -271,7 +274,8 @@ func TestMaxKeysDisplacesTheLongestIdleKey(t *testing.T) {
 	withService(t, func(s service) {
 		a := s.start(config{Address: "a", MaxKeys: 2})
 		s.start(config{Address: "b"}).wantRoute("remote", "epoch 1")
-		x, y := a.wantRoute("x", "epoch 1"), a.wantRoute("y", "epoch 1")
+		x := a.wantRoute("x", "epoch 1")
+		y := a.wantRoute("y", "epoch 1")
 		a.wantCode("w", lease.CodeExhausted)
 		a.wantRoute("remote", "b")
 		y.Done()
@@ -307,7 +311,8 @@ func TestDrainedReplicaHoldsKeysOnlyForWaitingCallers(t *testing.T) {
 
 func TestShutdownWaitsForCallers(t *testing.T) {
 	withService(t, func(s service) {
-		a, b := s.start(config{Address: "a"}), s.start(config{Address: "b"})
+		a := s.start(config{Address: "a"})
+		b := s.start(config{Address: "b"})
 		busy := a.wantRoute("x", "epoch 1")
 		a.wantRoute("y", "epoch 1").Done()
 		result := make(chan error, 1)

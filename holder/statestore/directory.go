@@ -100,7 +100,8 @@ func (d *Directory) write(content []byte) (path string, err error) {
 	if err == nil {
 		err = file.Sync()
 	}
-	if err = errors.Join(err, file.Close()); err != nil {
+	err = errors.Join(err, file.Close())
+	if err != nil {
 		return "", errors.Join(err, os.Remove(file.Name()))
 	}
 	return file.Name(), nil
@@ -144,7 +145,8 @@ func (d *Directory) mkdirAll(path string) error {
 	}
 	err := os.Mkdir(path, 0o755)
 	if errors.Is(err, fs.ErrNotExist) {
-		if err = d.mkdirAll(filepath.Dir(path)); err == nil {
+		err = d.mkdirAll(filepath.Dir(path))
+		if err == nil {
 			err = os.Mkdir(path, 0o755)
 		}
 	}
@@ -165,7 +167,8 @@ func (d *Directory) Get(ctx context.Context, name string) ([]byte, error) {
 	}
 	object, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
-		if _, err = os.Stat(d.dir); err == nil {
+		_, err = os.Stat(d.dir)
+		if err == nil {
 			return nil, fmt.Errorf("get %s: %w", name, ErrNotFound)
 		}
 	}

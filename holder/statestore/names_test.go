@@ -36,8 +36,10 @@ func TestObjectNames(t *testing.T) {
 func TestKeyDirIsUnique(t *testing.T) {
 	keys := rapid.OneOf(rapid.StringMatching(`[a-c_./2f]{1,12}`), rapid.StringN(1, -1, lease.MaxKeyBytes))
 	rapid.Check(t, func(t *rapid.T) {
-		a, b := keys.Draw(t, "a"), keys.Draw(t, "b")
-		dirA, dirB := keyDir(a), keyDir(b)
+		a := keys.Draw(t, "a")
+		b := keys.Draw(t, "b")
+		dirA := keyDir(a)
+		dirB := keyDir(b)
 		if (a == b) != (dirA == dirB) {
 			t.Errorf("keyDir(%q) = %s, and keyDir(%q) = %s", a, dirA, b, dirB)
 		}

@@ -60,7 +60,8 @@ func (s *State) open(ctx context.Context) ([]byte, error) {
 	if from != none {
 		h.From = from.String()
 	}
-	s.newest, s.last = from, s.marker
+	s.newest = from
+	s.last = s.marker
 	if _, err := s.put(ctx, h, nil); err != nil {
 		return nil, err
 	}
@@ -125,7 +126,8 @@ func (s *State) list(ctx context.Context) ([]ref, error) {
 	refs := make([]ref, len(names))
 	for i, name := range names {
 		var ok bool
-		if refs[i], ok = parseRef(strings.TrimPrefix(name, s.dir)); !ok {
+		refs[i], ok = parseRef(strings.TrimPrefix(name, s.dir))
+		if !ok {
 			return nil, &CorruptError{Object: name, Problem: "its name is malformed"}
 		}
 	}

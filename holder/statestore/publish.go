@@ -71,7 +71,8 @@ func (s *State) put(ctx context.Context, h header, checkpoint []byte) (Outcome, 
 	if err != nil {
 		return NotPublished, err
 	}
-	name, outcome := s.name(s.last), NotPublished
+	name := s.name(s.last)
+	outcome := NotPublished
 	for range putAttempts {
 		err = s.objects.PutIfAbsent(ctx, name, object)
 		switch {

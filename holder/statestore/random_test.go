@@ -219,7 +219,8 @@ func (r *randomRun) checkRestored(epoch uint64, changes []string) {
 				r.t.Errorf("epoch %d did not restore the older change %s, but epoch %d did", r.at, change, epoch)
 			}
 		}
-		r.at, r.last = epoch, changes
+		r.at = epoch
+		r.last = changes
 	}
 	for _, change := range changes {
 		if r.rejected[change] {

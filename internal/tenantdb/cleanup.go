@@ -208,7 +208,9 @@ func (s *Store) listTenants(ctx context.Context, visit func(t tenant, files list
 		}
 		if dir != current.dir {
 			finish()
-			current, files, oldest = tenant{s, strings.Clone(dir)}, listing{}, epoch
+			current = tenant{s, strings.Clone(dir)}
+			files = listing{}
+			oldest = epoch
 		}
 		files.add(current, o)
 	})

@@ -18,7 +18,8 @@ import (
 
 func TestDatabaseFollowsItsLease(t *testing.T) {
 	s := newService(t)
-	a, b := s.replica(), s.replica()
+	a := s.replica()
+	b := s.replica()
 	a.start(acme).write("a", "b") // and crashes
 	require.Empty(t, a.start(strings.ToLower(acme)).notes())
 	before, _ := s.files(dataDir)
@@ -83,7 +84,8 @@ func TestLateUploadIsNeverRestored(t *testing.T) {
 	for name, acknowledged := range map[string][]string{"snapshot": nil, "change": {"a"}} {
 		t.Run(name, func(t *testing.T) {
 			s := newService(t)
-			a, b := s.replica(), s.replica()
+			a := s.replica()
+			b := s.replica()
 			former := a.start(acme).write(acknowledged...)
 			release := a.objects.hold(t)
 			former.commit("late")

@@ -80,7 +80,9 @@ type listing struct {
 func (l *listing) add(t tenant, o objects.Object) {
 	_, epoch := parseName(o.Name)
 	f, isFile := local.ParseFileName(path.Base(o.Name))
-	f.Epoch, f.Size, f.Time = epoch, o.Size, o.Time
+	f.Epoch = epoch
+	f.Size = o.Size
+	f.Time = o.Time
 	var m catalog.Marker
 	_, _ = fmt.Sscanf(path.Base(o.Name), "%d-%d-%d-%s", &m.Epoch, &m.Version.Epoch, &m.Version.TXID, &m.Cluster)
 	switch {

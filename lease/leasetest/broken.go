@@ -157,7 +157,8 @@ func keepsAttributes(ctx context.Context, s lease.Store, req lease.AcquireReques
 func renewsForAnyone(ctx context.Context, s lease.Store, req lease.RenewRequest) (lease.Result, error) {
 	result, err := s.Renew(ctx, req)
 	if lost, ok := errors.AsType[*lease.LostError](err); ok && lost.Remaining > 0 {
-		req.Owner, req.Epoch = lost.Record.Owner, lost.Record.Epoch
+		req.Owner = lost.Record.Owner
+		req.Epoch = lost.Record.Epoch
 		return s.Renew(ctx, req)
 	}
 	return result, err
@@ -170,7 +171,9 @@ func renewsAfterExpiry(ctx context.Context, s lease.Store, req lease.RenewReques
 		return result, err
 	}
 	result, err = s.Get(ctx, lease.GetRequest{Key: req.Key})
-	result.Record.LeaseUntil, result.Remaining, result.Changed = result.Now.Add(req.TTL), req.TTL, true
+	result.Record.LeaseUntil = result.Now.Add(req.TTL)
+	result.Remaining = req.TTL
+	result.Changed = true
 	return result, err
 }
 
@@ -191,7 +194,8 @@ func overstatesRemaining(ctx context.Context, s lease.Store, req lease.RenewRequ
 func releasesForAnyone(ctx context.Context, s lease.Store, req lease.ReleaseRequest) (lease.Result, error) {
 	result, err := s.Release(ctx, req)
 	if lost, ok := errors.AsType[*lease.LostError](err); ok && lost.Record.Epoch > 0 {
-		req.Owner, req.Epoch = lost.Record.Owner, lost.Record.Epoch
+		req.Owner = lost.Record.Owner
+		req.Epoch = lost.Record.Epoch
 		return s.Release(ctx, req)
 	}
 	return result, err
@@ -225,7 +229,8 @@ func forgetsForAnyone(s lease.Store) lease.Store {
 	return Override{Store: s, OnForget: func(ctx context.Context, req lease.ForgetRequest) (lease.Result, error) {
 		result, err := s.Forget(ctx, req)
 		if lost, ok := errors.AsType[*lease.LostError](err); ok && lost.Remaining > 0 {
-			req.Owner, req.Epoch = lost.Record.Owner, lost.Record.Epoch
+			req.Owner = lost.Record.Owner
+			req.Epoch = lost.Record.Epoch
 			return s.Forget(ctx, req)
 		}
 		return result, err

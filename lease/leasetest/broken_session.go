@@ -33,7 +33,8 @@ func resumesSession(ctx context.Context, s lease.Store, req lease.RenewSessionRe
 
 func hidesDetached(ctx context.Context, s lease.Store, req lease.RenewSessionRequest) (lease.SessionResult, error) {
 	result, err := s.RenewSession(ctx, req)
-	result.Detachments, result.Detached = 0, nil
+	result.Detachments = 0
+	result.Detached = nil
 	return result, err
 }
 

@@ -28,7 +28,8 @@ func brokenStores(t *testing.T) map[string]brokenCase {
 	}
 	wraps := leasetest.BrokenStores()
 	for name, c := range cases {
-		if c.wrap = wraps[name]; c.wrap == nil {
+		c.wrap = wraps[name]
+		if c.wrap == nil {
 			t.Fatalf("unknown broken store %s", name)
 		}
 		cases[name] = c

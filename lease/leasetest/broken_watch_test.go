@@ -180,7 +180,8 @@ func (w alteredWatch) Watch(ctx context.Context, req lease.WatchRequest) updates
 	return func(yield func(lease.WatchUpdate, error) bool) {
 		for u, err := range w.Watcher.Watch(ctx, req) {
 			if err != nil && w.onError != nil {
-				if err = w.onError(err); err == nil {
+				err = w.onError(err)
+				if err == nil {
 					return
 				}
 			}

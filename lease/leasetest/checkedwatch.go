@@ -42,7 +42,9 @@ func (t *checkRun) watch(req lease.WatchRequest) *checkedWatch {
 	ctx, cancel := context.WithCancelCause(t.ctx)
 	next, stop := iter.Pull2(t.subject.Watcher.Watch(ctx, req))
 	t.cleanups = append(t.cleanups, func() { cancel(context.Canceled); stop() })
-	w.pull, w.end, w.position = next, cancel, req.After
+	w.pull = next
+	w.end = cancel
+	w.position = req.After
 	return w
 }
 
@@ -73,7 +75,8 @@ func (w *checkedWatch) checkUpdate(u lease.WatchUpdate) {
 	t := w.t
 	w.inListing = (w.inListing || u.Reset) && !u.Synced
 	if u.Reset {
-		w.position, w.entry = lease.Position{}, 0
+		w.position = lease.Position{}
+		w.entry = 0
 	}
 	switch none := u.Position == (lease.Position{}); {
 	case w.inListing && (!none || len(u.Events) > 0):
@@ -197,7 +200,8 @@ func (w *checkedWatch) listing() listing {
 			l.records[r.Key] = r
 		}
 		if u.Synced {
-			l.at, l.now = u.Position, u.Now
+			l.at = u.Position
+			l.now = u.Now
 			return l
 		}
 	}

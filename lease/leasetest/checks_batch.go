@@ -34,7 +34,8 @@ func (t *checkRun) batch(reqs ...lease.RenewRequest) []lease.Outcome {
 }
 
 func batchInOrder(t *checkRun) {
-	a, b := t.claimant("a"), t.claimant("b")
+	a := t.claimant("a")
+	b := t.claimant("b")
 	keys := []string{t.key("1"), t.key("2"), t.key("3"), t.key("never"), t.key("over")}
 	for _, key := range keys[:3] {
 		a.of(key).granted(1)
@@ -103,7 +104,8 @@ func (t *checkRun) released(out lease.Outcome, key string) {
 }
 
 func releasesInOrder(t *checkRun) {
-	a, b := t.claimant("a"), t.claimant("b")
+	a := t.claimant("a")
+	b := t.claimant("b")
 	keys := []string{t.key("1"), t.key("2"), t.key("3"), t.key("never"), t.key("4")}
 	for _, i := range []int{0, 1, 2, 4} {
 		a.of(keys[i]).granted(1)
@@ -133,8 +135,10 @@ func releasesInOrder(t *checkRun) {
 }
 
 func releasesRepeated(t *checkRun) {
-	a, b := t.claimant("a"), t.claimant("b")
-	again, taken := a.of(t.key("again")), a.of(t.key("taken"))
+	a := t.claimant("a")
+	b := t.claimant("b")
+	again := a.of(t.key("again"))
+	taken := a.of(t.key("taken"))
 	again.granted(1)
 	taken.granted(1)
 	out := t.releases(again.releaseRequest(1), again.releaseRequest(1), taken.releaseRequest(1))

@@ -16,7 +16,8 @@ func epochChecks() []Check {
 }
 
 func nextEpochAfterExpiry(t *checkRun) {
-	a, b := t.claimant("a"), t.claimant("b")
+	a := t.claimant("a")
+	b := t.claimant("b")
 	a.granted(1)
 	t.advance(ttl + time.Hour)
 	b.granted(2)
@@ -26,7 +27,8 @@ func nextEpochAfterExpiry(t *checkRun) {
 }
 
 func nextEpochAfterRelease(t *checkRun) {
-	a, b := t.claimant("a"), t.claimant("b")
+	a := t.claimant("a")
+	b := t.claimant("b")
 	a.granted(1)
 	t.done(a.release(1))
 	b.granted(2)
@@ -57,7 +59,8 @@ func epochsNeverRepeat(t *checkRun) {
 }
 
 func supersededIsRejected(t *checkRun) {
-	a, b := t.claimant("a"), t.claimant("b")
+	a := t.claimant("a")
+	b := t.claimant("b")
 	a.granted(1)
 	t.advance(ttl)
 	b.granted(2)

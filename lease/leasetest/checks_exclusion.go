@@ -20,7 +20,8 @@ func exclusionChecks() []Check {
 }
 
 func excludesOthers(t *checkRun) {
-	a, b := t.claimant("a"), t.claimant("b")
+	a := t.claimant("a")
+	b := t.claimant("b")
 	a.granted(1)
 	left := ttl
 	for _, d := range []time.Duration{time.Millisecond, ttl / 2, ttl/2 - 2*time.Millisecond} {
@@ -47,10 +48,12 @@ func excludesItsHolder(t *checkRun) {
 }
 
 func expiresOnTime(t *checkRun) {
-	a, b := t.claimant("a"), t.claimant("b")
+	a := t.claimant("a")
+	b := t.claimant("b")
 	for _, length := range []time.Duration{lease.MinTTL, 12345 * time.Millisecond} {
 		t.subtest(length.String(), func(t *checkRun) {
-			a, b := t.claimant("a").forTTL(length), t.claimant("b")
+			a := t.claimant("a").forTTL(length)
+			b := t.claimant("b")
 			a.granted(1)
 			t.advance(length - time.Millisecond)
 			t.wantState(a.read(), expectedRecord{owner: "a", epoch: 1, left: time.Millisecond})
@@ -71,7 +74,8 @@ func expiresOnTime(t *checkRun) {
 
 func oneOfMany(t *checkRun) {
 	const contenders = 8
-	results, errs := make([]lease.Result, contenders), make([]error, contenders)
+	results := make([]lease.Result, contenders)
+	errs := make([]error, contenders)
 	var group sync.WaitGroup
 	for i := range contenders {
 		group.Go(func() {

@@ -9,7 +9,8 @@ func forgetChecks() []Check {
 }
 
 func onlyTheHolderForgets(t *checkRun) {
-	a, b := t.claimant("a"), t.claimant("b")
+	a := t.claimant("a")
+	b := t.claimant("b")
 	t.lost(a.forget(1))
 	a.granted(1)
 	t.lost(b.forget(1))
@@ -26,7 +27,8 @@ func onlyTheHolderForgets(t *checkRun) {
 }
 
 func floorStays(t *checkRun) {
-	a, b := t.claimant("a"), t.claimant("b")
+	a := t.claimant("a")
+	b := t.claimant("b")
 	a.granted(1)
 	forgot := t.done(a.forget(1))
 	t.wantState(forgot, expectedRecord{owner: "a", epoch: 1, left: ttl, floor: 1})

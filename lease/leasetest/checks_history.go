@@ -71,7 +71,8 @@ func (t *checkRun) describeEntries(entries []lease.HistoryEntry) []string {
 }
 
 func historyInOrder(t *checkRun) {
-	a, b := t.claimant("a"), t.claimant("b")
+	a := t.claimant("a")
+	b := t.claimant("b")
 	a.granted(1)
 	t.advance(time.Second)
 	t.done(a.renew(1))
@@ -116,7 +117,8 @@ func (t *checkRun) renewWithoutExtending() claimant {
 // mutateWithNoOps acquires, forgets and releases a key, interleaved with rejected operations and
 // no-ops. It returns the owner.
 func (t *checkRun) mutateWithNoOps() claimant {
-	a, b := t.claimant("a").withRequestID("one"), t.claimant("b")
+	a := t.claimant("a").withRequestID("one")
+	b := t.claimant("b")
 	a.granted(1)
 	t.done(a.acquire())
 	t.held(b.acquire())
@@ -132,7 +134,8 @@ func (t *checkRun) mutateWithNoOps() claimant {
 }
 
 func historyOfAllKeys(t *checkRun) {
-	one, two := t.claimant("a").of(t.key("one")), t.claimant("b").of(t.key("two"))
+	one := t.claimant("a").of(t.key("one"))
+	two := t.claimant("b").of(t.key("two"))
 	one.granted(1)
 	two.granted(1)
 	t.advance(time.Second)

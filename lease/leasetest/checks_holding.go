@@ -17,7 +17,8 @@ func renewChecks() []Check {
 }
 
 func renewalExtends(t *checkRun) {
-	a, b := t.claimant("a"), t.claimant("b")
+	a := t.claimant("a")
+	b := t.claimant("b")
 	a.granted(1)
 	for _, length := range []time.Duration{ttl, time.Minute} {
 		t.advance(ttl - time.Millisecond)
@@ -108,7 +109,8 @@ func releaseChecks() []Check {
 }
 
 func releaseEnds(t *checkRun) {
-	a, b := t.claimant("a"), t.claimant("b")
+	a := t.claimant("a")
+	b := t.claimant("b")
 	a.granted(1)
 	t.advance(ttl / 4)
 	released := t.done(a.release(1))
@@ -120,7 +122,8 @@ func releaseEnds(t *checkRun) {
 }
 
 func releaseDelayed(t *checkRun) {
-	a, b := t.claimant("a").withRequestID("r").forTTL(2*ttl), t.claimant("b")
+	a := t.claimant("a").withRequestID("r").forTTL(2 * ttl)
+	b := t.claimant("b")
 	a.granted(1)
 	t.done(a.renew(1))
 	released := t.done(a.releaseAfter(1, ttl))
@@ -141,7 +144,9 @@ func releaseDelayLimits(t *checkRun) {
 	a := t.claimant("a")
 	end := a.granted(1).Record.LeaseUntil
 	for _, req := range []lease.ReleaseRequest{{Keep: -ttl}, {Keep: lease.MaxTTL + ttl}, {Keep: ttl, To: "b"}} {
-		req.Key, req.Owner, req.Epoch = a.key, a.owner, 1
+		req.Key = a.key
+		req.Owner = a.owner
+		req.Epoch = 1
 		_, err := do(t, a.step("invalid release", 1), func() (lease.Result, error) { return t.subject.Store.Release(t.ctx, req) })
 		t.invalid("keep", err)
 	}
@@ -151,7 +156,8 @@ func releaseDelayLimits(t *checkRun) {
 }
 
 func releaseIsIdempotent(t *checkRun) {
-	released, expired := t.claimant("a").of(t.key("released")), t.claimant("a").of(t.key("expired"))
+	released := t.claimant("a").of(t.key("released"))
+	expired := t.claimant("a").of(t.key("expired"))
 	released.granted(1)
 	expired.granted(1)
 	end := t.done(released.release(1)).Record.LeaseUntil

@@ -69,7 +69,8 @@ func retryAfterEnd(t *checkRun) {
 }
 
 func retryAfterOthers(t *checkRun) {
-	a, b := t.claimant("a").withRequestID("one"), t.claimant("b").withRequestID("two")
+	a := t.claimant("a").withRequestID("one")
+	b := t.claimant("b").withRequestID("two")
 	a.granted(1)
 	t.done(a.release(1))
 	b.granted(2)
@@ -86,7 +87,8 @@ func retryAfterOthers(t *checkRun) {
 }
 
 func retryIsRemembered(t *checkRun) {
-	a, b := t.claimant("a").withRequestID("one"), t.claimant("b")
+	a := t.claimant("a").withRequestID("one")
+	b := t.claimant("b")
 	a.granted(1)
 	for epoch := uint64(2); epoch <= RetainedGrants; epoch++ {
 		t.advance(ttl)
@@ -98,7 +100,8 @@ func retryIsRemembered(t *checkRun) {
 }
 
 func requestIDIsTheOwners(t *checkRun) {
-	a, b := t.claimant("a").withRequestID("secret-one"), t.claimant("b").withRequestID("secret-one")
+	a := t.claimant("a").withRequestID("secret-one")
+	b := t.claimant("b").withRequestID("secret-one")
 	a.granted(1)
 	held := t.held(b.acquire())
 	if strings.Contains(held.Error(), "secret-one") {
@@ -137,7 +140,8 @@ func attributeChecks() []Check {
 
 func attributesOfTheGrant(t *checkRun) {
 	first := map[string]string{"addr": "10.0.0.1:80", "version": "1", "empty": "", "nämé": "😀 value"}
-	a, b := t.claimant("a").with(first), t.claimant("b").with(map[string]string{"version": "2"})
+	a := t.claimant("a").with(first)
+	b := t.claimant("b").with(map[string]string{"version": "2"})
 	t.attributes(a.granted(1), first)
 	t.attributes(a.read(), first)
 	t.attributes(t.done(a.with(nil).renew(1)), nil)

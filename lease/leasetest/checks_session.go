@@ -85,7 +85,8 @@ func sessionExtendsAttached(t *checkRun) {
 	standalone.granted(1)
 	s.renewed(1)
 	history := attached.history()
-	if equal(t, "number of entries", len(history), 2); t.err == nil {
+	equal(t, "number of entries", len(history), 2)
+	if t.err == nil {
 		equal(t, "session in the history", history[1].Session, s.Session)
 	}
 	equal(t, "session after a plain renewal", t.done(attached.renew(1)).Record.Session, s.Session)
@@ -126,7 +127,8 @@ func sessionNeverResumes(t *checkRun) {
 }
 
 func sessionBelongsToOwner(t *checkRun) {
-	s, b := t.claimant("a").openSession(), t.claimant("b")
+	s := t.claimant("a").openSession()
+	b := t.claimant("b")
 	b.granted(1)
 	equal(t, "session", s.attach(b), 0)
 	s.renewed(0)
@@ -135,8 +137,13 @@ func sessionBelongsToOwner(t *checkRun) {
 }
 
 func sessionReportsDetached(t *checkRun) {
-	s, other := t.claimant("a").openSession(), t.claimant("a").openSession()
-	kept, released, delayed, forgotten, moved := s.hold("kept"), s.hold("released"), s.hold("delayed"), s.hold("forgotten"), s.hold("moved")
+	s := t.claimant("a").openSession()
+	other := t.claimant("a").openSession()
+	kept := s.hold("kept")
+	released := s.hold("released")
+	delayed := s.hold("delayed")
+	forgotten := s.hold("forgotten")
+	moved := s.hold("moved")
 	t.done(released.release(1))
 	t.done(delayed.releaseAfter(1, lease.MaxTTL))
 	t.done(forgotten.forget(1))
@@ -159,9 +166,11 @@ func sessionReportsDetached(t *checkRun) {
 
 func sessionPagesDetached(t *checkRun) {
 	const fullPage, movesPerBatch = lease.MaxDetachedBytes / lease.MaxKeyBytes, 100
-	s, other := t.claimant("a").openSession(), t.claimant("a").openSession()
+	s := t.claimant("a").openSession()
+	other := t.claimant("a").openSession()
 	c := s.hold(strings.Repeat("x", lease.MaxKeyBytes-len(t.keys)))
-	away, back := c.renewal(1), c.renewal(1)
+	away := c.renewal(1)
+	back := c.renewal(1)
 	away.Session, back.Session = other.Session, s.Session
 	for range fullPage/movesPerBatch + 1 {
 		_, err := do(t, "move a lease between two sessions", func() ([]lease.Outcome, error) {
@@ -194,7 +203,9 @@ func sessionShowsAcknowledged(t *checkRun) {
 
 func sessionAppliesReleases(t *checkRun) {
 	s := t.claimant("a").openSession()
-	released, delayed, kept := s.hold("released"), s.hold("delayed"), s.hold("kept")
+	released := s.hold("released")
+	delayed := s.hold("delayed")
+	kept := s.hold("kept")
 	s.Releases = []lease.ReleaseRequest{kept.releaseRequest(2), {Key: released.key, Owner: "a", Epoch: 1}}
 	equal(t, "detachments", s.renewed(2).Detachments, 1)
 	t.wantState(released.read(), expectedRecord{owner: "a", epoch: 1})

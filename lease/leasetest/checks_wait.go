@@ -149,7 +149,9 @@ func waitsInOrder(t *checkRun) {
 	t.needsTimelyPolls()
 	a := t.claimant("a")
 	a.granted(1)
-	b, c, d := t.claimant("b").startWait(longWait), t.claimant("c").startWait(longWait), t.claimant("d").startWait(longWait)
+	b := t.claimant("b").startWait(longWait)
+	c := t.claimant("c").startWait(longWait)
+	d := t.claimant("d").startWait(longWait)
 	t.handedOver(a.release(1))
 	b.granted(2)
 	c.stillWaiting()
@@ -167,9 +169,11 @@ func waitsInOrder(t *checkRun) {
 
 func plainDoesNotOvertake(t *checkRun) {
 	t.needsTimelyPolls()
-	a, x := t.claimant("a"), t.claimant("x")
+	a := t.claimant("a")
+	x := t.claimant("x")
 	a.granted(1)
-	b, c := t.claimant("b").startWait(longWait), t.claimant("c").startWait(longWait)
+	b := t.claimant("b").startWait(longWait)
+	c := t.claimant("c").startWait(longWait)
 	t.held(x.acquire())
 	t.handedOver(a.release(1))
 	equal(t, "holder", t.held(x.acquire()).Record.Owner, "b")
@@ -182,7 +186,8 @@ func plainDoesNotOvertake(t *checkRun) {
 func handedOverAtTheEnd(t *checkRun) {
 	t.needsTimelyPolls()
 	t.claimant("a").granted(1)
-	b, c := t.claimant("b").startWait(longWait), t.claimant("c").startWait(longWait)
+	b := t.claimant("b").startWait(longWait)
+	c := t.claimant("c").startWait(longWait)
 	t.advance(ttl - time.Millisecond)
 	b.stillWaiting()
 	t.advance(time.Millisecond)
@@ -206,7 +211,8 @@ func leavesTheQueue(t *checkRun) {
 	t.needsTimelyPolls()
 	a := t.claimant("a")
 	a.granted(1)
-	b, c := t.claimant("b").startWait(longWait), t.claimant("c").startWait(longWait)
+	b := t.claimant("b").startWait(longWait)
+	c := t.claimant("c").startWait(longWait)
 	b.leave()
 	b.await()
 	if b.err == nil {
@@ -270,7 +276,8 @@ func handsOverTo(t *checkRun) {
 		})
 	}
 	to := func(owner string) error { _, err := release(owner); return err }
-	b, c := t.claimant("b").startWait(longWait), t.claimant("c").startWait(longWait)
+	b := t.claimant("b").startWait(longWait)
+	c := t.claimant("c").startWait(longWait)
 	t.invalid("to", to(" "))
 	t.invalid("to", to(strings.Repeat("o", lease.MaxOwnerBytes+1)))
 	t.notWaiting("nobody", to("nobody"))

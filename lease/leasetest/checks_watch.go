@@ -28,7 +28,8 @@ func (t *checkRun) all() lease.WatchRequest {
 func reportsChanges(t *checkRun) {
 	w := t.watch(t.all())
 	w.initialPosition()
-	a, b := t.claimant("a").with(map[string]string{"addr": "h:1", "v": "é"}), t.claimant("b")
+	a := t.claimant("a").with(map[string]string{"addr": "h:1", "v": "é"})
+	b := t.claimant("b")
 	var results []lease.Result
 	did := func(result lease.Result) { results = append(results, result) }
 	did(a.granted(1))
@@ -73,7 +74,8 @@ func reportsRenewals(t *checkRun) {
 }
 
 func reportsRenewalsOnRequest(t *checkRun) {
-	every, few := t.watch(lease.WatchRequest{Key: t.key("k"), Renewals: true}), t.watch(lease.WatchRequest{Key: t.key("k")})
+	every := t.watch(lease.WatchRequest{Key: t.key("k"), Renewals: true})
+	few := t.watch(lease.WatchRequest{Key: t.key("k")})
 	every.initialPosition()
 	few.initialPosition()
 	a := t.claimant("a")
@@ -138,7 +140,9 @@ func expiresAfterTheDelay(t *checkRun) {
 func expiresOnce(t *checkRun) {
 	w := t.watch(lease.WatchRequest{Prefix: t.keys})
 	w.initialPosition()
-	kept, renewed, released := t.claimant("a").of(t.key("kept")), t.claimant("b").of(t.key("renewed")), t.claimant("c").of(t.key("released"))
+	kept := t.claimant("a").of(t.key("kept"))
+	renewed := t.claimant("b").of(t.key("renewed"))
+	released := t.claimant("c").of(t.key("released"))
 	kept.granted(1)
 	renewed.granted(1)
 	released.granted(1)

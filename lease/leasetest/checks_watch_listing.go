@@ -31,7 +31,8 @@ func (t *checkRun) listed(selection lease.Selection) listing {
 			l.records[result.Record.Key] = result.Record
 		}
 		l.now = page.Now
-		if req.PageToken = page.NextPageToken; req.PageToken == "" {
+		req.PageToken = page.NextPageToken
+		if req.PageToken == "" {
 			return l
 		}
 	}
@@ -88,7 +89,8 @@ func followsTheListing(t *checkRun) {
 	equal(t, "number of listed records", len(l.records), many)
 	t.populate()
 	for _, i := range []int{0, 7, many - 2} {
-		renews, again := t.claimant("o").of(t.key(fmt.Sprint(i))), t.claimant("o").of(t.key(fmt.Sprint(i+1)))
+		renews := t.claimant("o").of(t.key(fmt.Sprint(i)))
+		again := t.claimant("o").of(t.key(fmt.Sprint(i + 1)))
 		t.done(renews.renew(1))
 		t.done(again.release(1))
 		again.granted(2)

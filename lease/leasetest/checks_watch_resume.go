@@ -39,7 +39,8 @@ func resumesFromEachPosition(t *checkRun) {
 	req := t.all()
 	w := t.watch(req)
 	positions := []lease.Position{w.initialPosition()}
-	a, b := t.claimant("a"), t.claimant("b").of(t.key("b"))
+	a := t.claimant("a")
+	b := t.claimant("b").of(t.key("b"))
 	for epoch := uint64(1); epoch <= 2; epoch++ {
 		a.granted(epoch)
 		b.granted(epoch)
@@ -177,7 +178,8 @@ func watchEndsWithItsContext(t *checkRun) {
 		w = t.watch(lease.WatchRequest{Key: t.key("k")})
 		w.initialPosition()
 		w.end(cause)
-		if err = t.ended(w, cause); !errors.Is(err, lease.ErrUnavailable) {
+		err = t.ended(w, cause)
+		if !errors.Is(err, lease.ErrUnavailable) {
 			return
 		}
 	}

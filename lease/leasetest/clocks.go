@@ -107,7 +107,9 @@ func (c *JumpingClock) Arm(reads int, jump time.Duration) {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.armed, c.reads, c.jump = true, reads, jump
+	c.armed = true
+	c.reads = reads
+	c.jump = jump
 }
 
 // Monotonic applies the jump if it is due, and returns the monotonic time. Calls to Wall do not

@@ -105,7 +105,8 @@ func TestMemoryCompactDuringWatch(t *testing.T) {
 				break
 			}
 			require.NoError(t, err)
-			if next = u.Position; len(got) == 0 {
+			next = u.Position
+			if len(got) == 0 {
 				acquire(t, store, "k")
 				store.Compact()
 			}
@@ -143,7 +144,8 @@ func TestMemoryWatchResumesAfterCompact(t *testing.T) {
 
 func TestMemoryWatchRejectsForeignPosition(t *testing.T) {
 	clock := newClock()
-	a, b := leasetest.NewMemory(clock), leasetest.NewMemory(clock)
+	a := leasetest.NewMemory(clock)
+	b := leasetest.NewMemory(clock)
 	if _, err := firstUpdate(t, a, lease.WatchRequest{After: position(t, b)}); lease.CodeOf(err) != lease.CodeInvalid {
 		t.Errorf("Watch(position of another store) = %v, want INVALID", err)
 	}

@@ -96,7 +96,8 @@ func TestFaultyHangsUntilHealed(t *testing.T) {
 
 func TestFaultyFailNextAppliesOnce(t *testing.T) {
 	faulty := newFaulty()
-	first, second := errors.New("first"), errors.New("second")
+	first := errors.New("first")
+	second := errors.New("second")
 	for _, method := range []leasetest.Method{
 		leasetest.Acquire, leasetest.Renew, leasetest.BatchRenew, leasetest.Release, leasetest.BatchRelease,
 		leasetest.OpenSession, leasetest.RenewSession, leasetest.Forget, leasetest.Get, leasetest.List, leasetest.History,
@@ -118,7 +119,8 @@ func TestFaultyFailNextAppliesOnce(t *testing.T) {
 
 func TestFaultyFailAllLastsUntilReplaced(t *testing.T) {
 	faulty := newFaulty()
-	standing, once := errors.New("standing"), errors.New("once")
+	standing := errors.New("standing")
+	once := errors.New("once")
 	faulty.FailAll(leasetest.Renew, leasetest.Fault{Err: standing})
 	faulty.FailNext(leasetest.Renew, leasetest.Fault{Err: once})
 	for _, want := range []error{once, standing, standing} {

@@ -93,7 +93,8 @@ func TestMemoryGlobalHistoryIsBounded(t *testing.T) {
 			}
 			next++
 		}
-		if req.PageToken = page.NextPageToken; req.PageToken == "" {
+		req.PageToken = page.NextPageToken
+		if req.PageToken == "" {
 			if next != kept+more {
 				t.Errorf("history ends before key %d, want all retained keys", next)
 			}

@@ -79,7 +79,8 @@ func (w *memoryWatch) begin() error {
 	m.tickLocked()
 	switch {
 	case after == (lease.Position{}):
-		w.at, w.lists = m.index, w.request.Sync
+		w.at = m.index
+		w.lists = w.request.Sync
 	case after.ClusterID != m.cluster:
 		return &lease.InvalidError{Field: "after", Problem: fmt.Sprintf("belongs to cluster %.80q", after.ClusterID), Limit: fmt.Sprintf("a position in cluster %q", m.cluster)}
 	case after.Index > m.index:
@@ -118,7 +119,8 @@ func (w *memoryWatch) next() ([]lease.WatchUpdate, wakeup, error) {
 	var updates []lease.WatchUpdate
 	if w.lists {
 		updates = m.listingLocked(w.request, now)
-		w.lists, w.at = false, m.index
+		w.lists = false
+		w.at = m.index
 	} else if u := w.eventsLocked(now); len(u.Events) > 0 || time.Since(w.lastUpdate) >= progressInterval {
 		updates = []lease.WatchUpdate{u}
 	}

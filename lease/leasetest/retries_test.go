@@ -69,7 +69,8 @@ func runWithRetries(t *testing.T, check leasetest.Check, retries bool, lost func
 		// An empty store has no position of its own to reject.
 		_, err = s.Store.Acquire(t.Context(), lease.AcquireRequest{Key: "before", Owner: "o", TTL: lease.MinTTL})
 		require.NoError(t, err)
-		s.Store, s.Retries = &retryingStore{Store: s.Store, lost: lost}, retries
+		s.Store = &retryingStore{Store: s.Store, lost: lost}
+		s.Retries = retries
 		err = check.Run(t.Context(), s)
 	})
 	return err
@@ -146,7 +147,8 @@ func TestChecksDoNotMaskFaultsWithRetries(t *testing.T) {
 		}
 		for _, retried := range []int{0, 2} { // mutation 2 starts the second phase
 			bubble.Test(t, func(t *testing.T) {
-				s, faultInjected := subject(healthy), false
+				s := subject(healthy)
+				faultInjected := false
 				inner := s.Store
 				s.Retries = true
 				s.Store = &retryingStore{lost: func(mutation int) bool { return mutation == retried }, Store: leasetest.Override{

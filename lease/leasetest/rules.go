@@ -23,7 +23,8 @@ func decide(before keyState, m lease.Mutation, now lease.Instant) (after keyStat
 		after.record.LeaseUntil = max(r.LeaseUntil, now.Add(m.TTL))
 	case lease.OpRelease:
 		if !over && (m.Keep == 0 || !before.released) {
-			after.record.LeaseUntil, after.released = min(r.LeaseUntil, now.Add(m.Keep)), true
+			after.record.LeaseUntil = min(r.LeaseUntil, now.Add(m.Keep))
+			after.released = true
 			return after, true, nil
 		}
 	case lease.OpForget:
@@ -44,7 +45,8 @@ func acquire(before keyState, m lease.Mutation, now lease.Instant) (after keySta
 		return before, false, &lease.HeldError{Record: resultAt(r, now).Record, Remaining: r.RemainingAt(now)}
 	}
 	after = before
-	after.requestID, after.released = m.RequestID, false
+	after.requestID = m.RequestID
+	after.released = false
 	after.record.Owner = m.Owner
 	after.record.Epoch++
 	after.record.LeaseUntil = now.Add(m.TTL)

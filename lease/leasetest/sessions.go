@@ -17,7 +17,8 @@ type session struct {
 
 func (s *session) acknowledge(detachments uint64) {
 	for len(s.detached) > 0 && s.acknowledged < detachments {
-		s.acknowledged, s.detached = s.acknowledged+1, s.detached[1:]
+		s.acknowledged = s.acknowledged + 1
+		s.detached = s.detached[1:]
 	}
 }
 
@@ -25,7 +26,8 @@ func (s *session) acknowledge(detachments uint64) {
 func (s *session) page() (keys []string) {
 	bytes := 0
 	for _, key := range s.detached {
-		if bytes += len(key); bytes > lease.MaxDetachedBytes || len(keys) == lease.MaxDetachedKeys {
+		bytes += len(key)
+		if bytes > lease.MaxDetachedBytes || len(keys) == lease.MaxDetachedKeys {
 			break
 		}
 		keys = append(keys, key)
@@ -117,7 +119,8 @@ func (m *Memory) RenewSession(ctx context.Context, req lease.RenewSessionRequest
 	result := s.renew(now)
 	for i, e := range m.events.expiries {
 		if r := &m.keys[e.key].record; r.Session == s.ID && r.LeaseUntil < s.Until {
-			r.LeaseUntil, m.events.expiries[i].at = s.Until, s.Until
+			r.LeaseUntil = s.Until
+			m.events.expiries[i].at = s.Until
 		}
 	}
 	slices.SortFunc(m.events.expiries, expiry.compare)

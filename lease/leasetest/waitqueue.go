@@ -105,7 +105,8 @@ func (m *Memory) joinLocked(mutation lease.Mutation, call *waitingCall) *waiter 
 			w.call.outcome.Err = m.heldLocked(w)
 			close(w.call.done)
 		}
-		w.mutation, w.call = mutation, call
+		w.mutation = mutation
+		w.call = call
 		return w
 	}
 	w := &waiter{mutation: mutation, call: call}

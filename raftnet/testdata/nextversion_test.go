@@ -43,7 +43,8 @@ func (*upgrading) Pending() []peer.PendingNode {
 }
 
 func (u *upgrading) configure(cfg *raftnet.Config) {
-	cfg.Members, cfg.Tuning.VersionDelay = u, time.Second
+	cfg.Members = u
+	cfg.Tuning.VersionDelay = time.Second
 }
 
 // upgrade gives the leader enough time to raise the version.

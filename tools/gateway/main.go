@@ -63,7 +63,8 @@ func run() error {
 	if err != nil {
 		return err
 	}
-	if document, err = finishDocument(document); err != nil {
+	document, err = finishDocument(document)
+	if err != nil {
 		return fmt.Errorf("OpenAPI document: %w", err)
 	}
 	out, err := proto.Marshal(&pluginpb.CodeGeneratorResponse{
@@ -87,7 +88,8 @@ func generate(plugin string, request *pluginpb.CodeGeneratorRequest) (string, er
 		return "", err
 	}
 	cmd := exec.Command("go", "tool", plugin)
-	cmd.Stdin, cmd.Stderr = bytes.NewReader(in), os.Stderr
+	cmd.Stdin = bytes.NewReader(in)
+	cmd.Stderr = os.Stderr
 	out, err := cmd.Output()
 	response := &pluginpb.CodeGeneratorResponse{}
 	if err := cmp.Or(err, proto.Unmarshal(out, response)); err != nil {

@@ -48,7 +48,8 @@ func TestRun(t *testing.T) {
 }
 
 func TestResumeRunsOnlyDeferredTests(t *testing.T) {
-	first, second := newConfig(t, "", "-short -run Pass|Slow ./testdata/sample"), newConfig(t, "", "")
+	first := newConfig(t, "", "-short -run Pass|Slow ./testdata/sample")
+	second := newConfig(t, "", "")
 	first.deferFile = filepath.Join(t.TempDir(), "deferred")
 	second.resumeFile = first.deferFile
 	if err := run(first, t.Output()); err != nil {

@@ -141,7 +141,8 @@ func (r *Reservation) Release() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.used -= r.bytes
-	if s.flows[r.flow] -= r.bytes; s.flows[r.flow] == 0 {
+	s.flows[r.flow] -= r.bytes
+	if s.flows[r.flow] == 0 {
 		delete(s.flows, r.flow)
 	}
 	r.bytes = 0

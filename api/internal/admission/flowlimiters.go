@@ -135,13 +135,17 @@ func BatchSize(req any) int {
 	var n, limit int
 	switch r := req.(type) {
 	case *leasepb.BatchRenewRequest:
-		n, limit = len(r.GetRenewals()), lease.MaxBatchRenew
+		n = len(r.GetRenewals())
+		limit = lease.MaxBatchRenew
 	case *leasepb.BatchReleaseRequest:
-		n, limit = len(r.GetReleases()), lease.MaxBatchRelease
+		n = len(r.GetReleases())
+		limit = lease.MaxBatchRelease
 	case *leasepb.RenewSessionRequest:
-		n, limit = len(r.GetReleases()), lease.MaxBatchRelease
+		n = len(r.GetReleases())
+		limit = lease.MaxBatchRelease
 	case *leasepb.RetireRequest:
-		n, limit = len(r.GetKeys()), lease.MaxBatchRetire
+		n = len(r.GetKeys())
+		limit = lease.MaxBatchRetire
 	}
 	if n > limit {
 		return 0

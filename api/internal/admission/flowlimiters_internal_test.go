@@ -26,7 +26,8 @@ func TestFlowLimitersLimitEachKind(t *testing.T) {
 				<-ctx.Done()
 				return nil, ctx.Err()
 			}
-			ctx, info := flow.With(t.Context(), client), &grpc.UnaryServerInfo{FullMethod: method}
+			ctx := flow.With(t.Context(), client)
+			info := &grpc.UnaryServerInfo{FullMethod: method}
 			for range n {
 				go func() { _, _ = c.Unary(ctx, request, info, handle) }()
 			}

@@ -63,11 +63,13 @@ func (l *limiter) acquire(ctx context.Context, name string, weight int) (done fu
 func (l *limiter) join(name string, n int64) (f *flowSlots, queued bool, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if f = l.flows[name]; f == nil {
+	f = l.flows[name]
+	if f == nil {
 		f = &flowSlots{slots: semaphore.NewWeighted(int64(l.slots))}
 		l.flows[name] = f
 	}
-	if queued = !f.slots.TryAcquire(n); queued {
+	queued = !f.slots.TryAcquire(n)
+	if queued {
 		if f.waiting >= l.maxWaiting {
 			return nil, false, &lease.ExhaustedError{Resource: "queued calls of one client on this node", Limit: uint64(l.maxWaiting), RetryAfter: l.retryAfter}
 		}
@@ -80,7 +82,8 @@ func (l *limiter) join(name string, n int64) (f *flowSlots, queued bool, err err
 func (l *limiter) leave(name string, f *flowSlots) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if f.requests--; f.requests == 0 {
+	f.requests--
+	if f.requests == 0 {
 		delete(l.flows, name)
 	}
 }

@@ -109,7 +109,8 @@ func (l *Quotas) Poll(w Waiter) (done func(), err error) {
 	return func() {
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		if open.count--; open.count == 0 {
+		open.count--
+		if open.count == 0 {
 			delete(l.waiters, w)
 		}
 	}, nil
@@ -130,7 +131,8 @@ func (l *Quotas) Watch(identity string) (done func(), err error) {
 	return func() {
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		if l.watches[identity]--; l.watches[identity] == 0 {
+		l.watches[identity]--
+		if l.watches[identity] == 0 {
 			delete(l.watches, identity)
 		}
 	}, nil

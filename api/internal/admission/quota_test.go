@@ -21,7 +21,8 @@ func limiter(q *access.IdentityQuota) *admission.Quotas {
 // drain returns how many requests are admitted at once, and the first rejection.
 func drain(request func() error) (n int, err error) {
 	for ; n < 1000; n++ {
-		if err = request(); err != nil {
+		err = request()
+		if err != nil {
 			break
 		}
 	}
@@ -44,7 +45,8 @@ func TestQuotaLimitsRequestRate(t *testing.T) {
 
 func TestQuotaExemptsOverlappingPolls(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		l, previous := limiter(&access.IdentityQuota{RequestsPerSecond: 1, Burst: 1}), func() {}
+		l := limiter(&access.IdentityQuota{RequestsPerSecond: 1, Burst: 1})
+		previous := func() {}
 		poll := func() error {
 			done, err := l.Poll(admission.Waiter{Identity: "a"})
 			if err == nil {
@@ -69,7 +71,8 @@ func TestQuotaExemptsOverlappingPolls(t *testing.T) {
 }
 
 func TestQuotaLimitsWatchesAndMetricLabels(t *testing.T) {
-	l, registry := limiter(&access.IdentityQuota{Watches: 1}), prometheus.NewRegistry()
+	l := limiter(&access.IdentityQuota{Watches: 1})
+	registry := prometheus.NewRegistry()
 	require.NoError(t, l.Register(registry))
 	for i := range 500 {
 		identity := strconv.Itoa(i)

@@ -125,7 +125,8 @@ func (c *Conn) Reserve(ctx context.Context, r Request) (*Reservation, error) {
 		}
 	}
 	w := &pendingRequest{Request: r, granted: make(chan *Reservation, 1)}
-	if c.waiters[r.Priority] = append(c.waiters[r.Priority], w); len(c.waiters[r.Priority]) == 1 {
+	c.waiters[r.Priority] = append(c.waiters[r.Priority], w)
+	if len(c.waiters[r.Priority]) == 1 {
 		b.waiting[r.Priority] = append(b.waiting[r.Priority], c)
 	}
 	b.serveLocked() // waiters ahead may be blocked only by their own shares
@@ -208,7 +209,8 @@ func (c *Conn) clientFitsLocked(n int) bool {
 func (c *Conn) useLocked(n int) {
 	c.used += n
 	c.budget.used += n
-	if c.budget.clients[c.client] += n; c.budget.clients[c.client] == 0 {
+	c.budget.clients[c.client] += n
+	if c.budget.clients[c.client] == 0 {
 		delete(c.budget.clients, c.client)
 	}
 }

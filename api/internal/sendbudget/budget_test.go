@@ -69,7 +69,8 @@ func fill(t *testing.T, conns []*sendbudget.Conn) []*sendbudget.Reservation {
 func TestBudgetServesReadersFirstThenRoundRobin(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		all := conns(t, 10)
-		full, waiting := fill(t, all[:7]), all[7:]
+		full := fill(t, all[:7])
+		waiting := all[7:]
 		served := make(chan string, 4)
 		for _, w := range []struct {
 			name     string

@@ -43,7 +43,8 @@ func (r *capacity) leave(w *capacityWaiter) {
 
 // release returns the bytes granted to a waiter.
 func (r *capacity) release(flow string, bytes int) {
-	if r.reserved[flow] -= bytes; r.reserved[flow] == 0 {
+	r.reserved[flow] -= bytes
+	if r.reserved[flow] == 0 {
 		delete(r.reserved, flow)
 	}
 	r.add(-bytes)

@@ -101,7 +101,8 @@ func (r *Reservation) Message(data []byte, due time.Time) *Message {
 	if !r.released {
 		r.conn.useLocked(n - r.bytes)
 	}
-	r.bytes, r.since = n, due
+	r.bytes = n
+	r.since = due
 	b.serveLocked()
 	return &Message{data: data, pool: r}
 }
@@ -124,7 +125,8 @@ func (r *Reservation) releaseLocked() {
 	r.released = true
 	close(r.done)
 	delete(c.reservations, r)
-	if c.useLocked(-r.bytes); c.used == 0 {
+	c.useLocked(-r.bytes)
+	if c.used == 0 {
 		delete(c.budget.active, c)
 	}
 }

@@ -157,7 +157,8 @@ func (c *ResponseConn) addLocked(bytes int) {
 		b.unreadConns[c] = struct{}{}
 	}
 	b.unread += bytes
-	if c.unread += bytes; c.unread == 0 {
+	c.unread += bytes
+	if c.unread == 0 {
 		delete(b.unreadConns, c)
 	}
 	c.capacity.add(bytes)

@@ -38,7 +38,9 @@ func (w *watch) list(ctx context.Context) (uint64, error) {
 	o := w.server.options
 	l := &listing{watch: w, query: query.List{Prefix: w.request.Prefix, Selection: w.request.Selection, Limit: o.ListRecords, MaxBytes: o.ListBytes, MaxExamined: o.ListExamined}}
 	if w.request.Key != "" { // the first key with that prefix
-		l.query.Prefix, l.query.Limit, l.query.MaxBytes = w.request.Key, 1, maxRecordBytes
+		l.query.Prefix = w.request.Key
+		l.query.Limit = 1
+		l.query.MaxBytes = maxRecordBytes
 	}
 	defer l.close()
 	for {
@@ -152,12 +154,14 @@ func (l *listing) sendEvents(ctx context.Context, r *reservation, events []lease
 	for len(events) > 0 && err == nil {
 		if r == nil {
 			needed := messageBytes(maxRecordBytes + recordOverhead)
-			if r, err = l.watch.reserve(ctx, needed, max(needed, l.watch.server.options.BatchBytes)); err != nil {
+			r, err = l.watch.reserve(ctx, needed, max(needed, l.watch.server.options.BatchBytes))
+			if err != nil {
 				return err
 			}
 		}
 		var u lease.WatchUpdate
-		if u, events, err = l.changedRecords(events, r.eventBytes(), page); len(u.Records) > 0 {
+		u, events, err = l.changedRecords(events, r.eventBytes(), page)
+		if len(u.Records) > 0 {
 			err = l.watch.sendListed(ctx, r, u)
 		} else {
 			r.cancel()
@@ -186,16 +190,19 @@ func (l *listing) changedRecords(events []lease.Event, bytes int, page *pageEnd)
 			if current.Record.Epoch != e.Record.Epoch {
 				// The attributes are gone with the lease, so the listing must reach its replacement.
 				if page.last {
-					page.index, page.now = current.Index, current.Now
+					page.index = current.Index
+					page.now = current.Now
 				}
 				continue
 			}
 			e.Record.Attributes = current.Record.Attributes
 		}
-		if bytes -= recordBytes(e.Record); bytes < 0 {
+		bytes -= recordBytes(e.Record)
+		if bytes < 0 {
 			return u, events[i:], nil
 		}
-		u.Records, u.Now = append(u.Records, listed(e.Record, e.At)), e.At
+		u.Records = append(u.Records, listed(e.Record, e.At))
+		u.Now = e.At
 	}
 	return u, nil, nil
 }

@@ -139,7 +139,8 @@ func (w *watch) follow(ctx context.Context, watcher query.Watcher, last time.Tim
 		select {
 		case <-watcher.Ready():
 		case <-timer.C:
-			if leaderless++; w.node.Serving() {
+			leaderless++
+			if w.node.Serving() {
 				leaderless = 0
 			}
 			if leaderless > 1 {
@@ -172,7 +173,8 @@ func (w *watch) sendNext(ctx context.Context, watcher query.Watcher, due bool) (
 	if completes := !batch.More && batch.Index >= w.partial; !completes || w.partial == 0 && !due {
 		return sentNothing, nil
 	}
-	if r, err = w.reserve(ctx, sendbudget.SmallBytes, sendbudget.SmallBytes); err != nil {
+	r, err = w.reserve(ctx, sendbudget.SmallBytes, sendbudget.SmallBytes)
+	if err != nil {
 		return sentNothing, err
 	}
 	return sentProgress, w.sendBatch(ctx, r, batch)
@@ -203,7 +205,8 @@ func (w *watch) next(ctx context.Context, watcher query.Watcher) (*reservation, 
 			return nil, query.Batch{}, err
 		}
 		needed := messageBytes(over.Bytes)
-		if r, err = w.reserve(ctx, needed, max(w.server.options.BatchBytes, needed)); err != nil {
+		r, err = w.reserve(ctx, needed, max(w.server.options.BatchBytes, needed))
+		if err != nil {
 			return nil, query.Batch{}, err
 		}
 	}
@@ -212,10 +215,12 @@ func (w *watch) next(ctx context.Context, watcher query.Watcher) (*reservation, 
 // sendBatch sends batch with the reservation r. It does not refer to batch while it waits for
 // the client.
 func (w *watch) sendBatch(ctx context.Context, r *reservation, batch query.Batch) error {
-	events, sent := len(batch.Events), w.sent
+	events := len(batch.Events)
+	sent := w.sent
 	u := lease.WatchUpdate{Events: batch.Events}
 	if batch.More {
-		w.partial, u.Now = batch.Events[events-1].Index, batch.Events[events-1].At
+		w.partial = batch.Events[events-1].Index
+		u.Now = batch.Events[events-1].At
 	} else {
 		w.partial, u.Position, u.Now = 0, w.position(batch.Index), batch.Now
 		sent = u.Position

@@ -28,7 +28,8 @@ func (t Target) Only(addr string) Target {
 func (t Target) Etcd() (*clientv3.Client, error) {
 	config := clientv3.Config{Endpoints: t.Addrs, Logger: zap.NewNop()}
 	if t.EtcdKeepalive {
-		config.DialKeepAliveTime, config.DialKeepAliveTimeout = 10*time.Second, 3*time.Second
+		config.DialKeepAliveTime = 10 * time.Second
+		config.DialKeepAliveTimeout = 3 * time.Second
 	}
 	return clientv3.New(config)
 }

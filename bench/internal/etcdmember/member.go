@@ -82,7 +82,8 @@ func parse(args []string) (Member, error) {
 
 func (m Member) config() *embed.Config {
 	config := embed.NewConfig()
-	config.Name, config.Dir = m.Name, m.DataDir
+	config.Name = m.Name
+	config.Dir = m.DataDir
 	client, peer := url.URL{Scheme: "http", Host: m.ClientAddr}, url.URL{Scheme: "http", Host: m.PeerAddr}
 	config.ListenClientUrls, config.AdvertiseClientUrls = []url.URL{{Scheme: client.Scheme, Host: m.ClientListen}}, []url.URL{client}
 	config.ListenPeerUrls, config.AdvertisePeerUrls = []url.URL{{Scheme: peer.Scheme, Host: m.PeerListen}}, []url.URL{peer}

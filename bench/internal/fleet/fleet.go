@@ -74,7 +74,8 @@ func (f *fleet) next() (c claim, ok bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if len(f.retries) > 0 {
-		c, f.retries = f.retries[0], f.retries[1:]
+		c = f.retries[0]
+		f.retries = f.retries[1:]
 		return c, true
 	}
 	if f.issued >= f.offered.Load() {

@@ -228,7 +228,8 @@ func (o *etcdOwner) keepAlive(l *etcdLease) {
 	}
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	l.ended, o.shared = true, nil
+	l.ended = true
+	o.shared = nil
 	for _, key := range l.keys {
 		o.fleet.fenced()
 		o.fleet.requeue(claim{o, key})

@@ -111,7 +111,8 @@ func (t *trial) hold(ctx context.Context, d time.Duration) error {
 // than 2 %, and then offers twice their number.
 func (t *trial) exceedCapacity(ctx context.Context) error {
 	for began := time.Now(); time.Since(began) < t.fillTimeout && !t.fleet.full(); {
-		held, rejections := t.fleet.held.Load(), t.fleet.rejections.Load()
+		held := t.fleet.held.Load()
+		rejections := t.fleet.rejections.Load()
 		if err := t.hold(ctx, 2*t.ttl); err != nil {
 			return err
 		}
@@ -138,7 +139,8 @@ func (t *trial) awaitRejection(ctx context.Context) error {
 
 // disturb forces a snapshot, lists all leases, kills the leader and restarts it.
 func (t *trial) disturb(ctx context.Context) error {
-	began, window := time.Now(), t.scaled(disturbance)
+	began := time.Now()
+	window := t.scaled(disturbance)
 	ctx, cancel := context.WithTimeout(ctx, 2*disturbance)
 	defer cancel()
 	if err := t.snapshot(ctx); err != nil {
@@ -205,7 +207,8 @@ func (t *trial) checkLive(ctx context.Context, prefix string, want int64) error 
 			return err
 		}
 		live += int64(len(page.Results))
-		if req.PageToken = page.NextPageToken; req.PageToken == "" {
+		req.PageToken = page.NextPageToken
+		if req.PageToken == "" {
 			break
 		}
 	}
@@ -308,7 +311,8 @@ func (t *trial) suspendQuorum(ctx context.Context, stable time.Duration) error {
 	}
 	const limit = time.Minute
 	for resumed := time.Now(); time.Since(resumed) < limit && await(ctx, limit-time.Since(resumed), t.fleet.full); {
-		took, fences := time.Since(resumed), t.fleet.fences.Load()
+		took := time.Since(resumed)
+		fences := t.fleet.fences.Load()
 		if !await(ctx, stable, func() bool { return t.fleet.fences.Load() > fences }) {
 			t.recovery = took
 			t.note("all held again %.1f s later", took.Seconds())

@@ -74,7 +74,8 @@ func (r result) row() string {
 	if len(r.samples) == 0 {
 		return report.Line(r.scenario.name, r.system, "", "", "", "", "", "", "", "", "", strings.Join(notes, "; "))
 	}
-	w, s := r.window.summary(), r.samples.summary()
+	w := r.window.summary()
+	s := r.samples.summary()
 	notes = append(notes, fmt.Sprintf("RSS at the end of the window %d MiB", r.restingMemory()/mib))
 	if w.saturation >= 0 {
 		notes = append(notes, "peak saturation in the window "+formatSaturation(w.saturation))

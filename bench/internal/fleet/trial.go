@@ -69,7 +69,8 @@ func (t *trial) run(ctx context.Context) error {
 	defer func() { _ = t.cluster.Close() }()
 	t.version = t.cluster.Name() + " " + strings.TrimPrefix(t.cluster.Version(), "leasenode ")
 	if t.system == leasenode {
-		if t.admin, err = t.cluster.Target().Leasenode(); err != nil {
+		t.admin, err = t.cluster.Target().Leasenode()
+		if err != nil {
 			return err
 		}
 		defer func() { _ = t.admin.Close() }()
@@ -93,7 +94,8 @@ func (t *trial) run(ctx context.Context) error {
 	wg.Go(func() { t.fleet.run(ctx, t.callers) })
 	wg.Go(func() { t.monitor.sampleLoop(ctx) })
 	wg.Go(func() { t.monitor.progressLoop(ctx, t.Progress, t.name()) })
-	if err = t.measure(ctx); err == nil && t.scenario.finish != nil {
+	err = t.measure(ctx)
+	if err == nil && t.scenario.finish != nil {
 		err = t.scenario.finish(t, ctx)
 		t.samples = t.monitor.sample()
 	}

@@ -77,7 +77,8 @@ func parseFault(text string) (fault, error) {
 		return f, fmt.Errorf("unknown fault %q; the defaults are %s", name, defaultFaults)
 	case s.hasDelay:
 		var err error
-		if f.Delay, err = time.ParseDuration(delay); err != nil || f.Delay <= 0 {
+		f.Delay, err = time.ParseDuration(delay)
+		if err != nil || f.Delay <= 0 {
 			return f, fmt.Errorf("%s needs a positive delay, as in %[1]s=200ms", name)
 		}
 	case given:

@@ -161,7 +161,8 @@ func spawnTrial(ctx context.Context, t trial, ready func() error) (r result, err
 	if err := cmd.Start(); err != nil {
 		return r, fmt.Errorf("start a process in a new network namespace: %w", err)
 	}
-	if _, err = out.Read(make([]byte, 1)); err == nil {
+	_, err = out.Read(make([]byte, 1))
+	if err == nil {
 		err = errors.Join(ready(), in.Close(), json.NewDecoder(out).Decode(&r))
 	}
 	return r, cmp.Or(cmd.Wait(), err)

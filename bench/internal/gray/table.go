@@ -29,7 +29,8 @@ func summarize(results []result) summary {
 	var s summary
 	var gaps []float64
 	for _, r := range results {
-		s.Sent, s.Succeeded = s.Sent+r.Sent, s.Succeeded+r.Succeeded
+		s.Sent = s.Sent + r.Sent
+		s.Succeeded = s.Succeeded + r.Succeeded
 		s.Stopped, s.Exits, s.Elections = max(s.Stopped, r.Stopped), max(s.Exits, r.Exits), max(s.Elections, r.Elections)
 		s.Baseline, s.Latency, s.Gap = max(s.Baseline, r.Baseline), max(s.Latency, r.Latency), max(s.Gap, r.Gap)
 		s.Recovered, s.OwnersBack = max(s.Recovered, r.Recovered), max(s.OwnersBack, r.OwnersBack)
@@ -56,7 +57,8 @@ func (c *Suite) report(rows []*row) (*report.Report, error) {
 	var failures []error
 	for i, r := range rows {
 		target := r.fault.spec().target
-		title, goal := r.fault.String(), target.text
+		title := r.fault.String()
+		goal := target.text
 		if i > 0 && rows[i-1].fault == r.fault {
 			title, goal = "", ""
 		}

@@ -88,7 +88,8 @@ func (b *testbed) addHost(node int) (err error) {
 		return err
 	}
 	h := sut.Host{ClientListen: nodeIP(node) + ":7201", PeerListen: nodeIP(node) + ":7101"}
-	h.ClientAddr, h.PeerAddr = h.ClientListen, h.PeerListen
+	h.ClientAddr = h.ClientListen
+	h.PeerAddr = h.PeerListen
 	h.Start = t.Start
 	switch {
 	case b.fault.Kind == clientRTT:
@@ -97,7 +98,8 @@ func (b *testbed) addHost(node int) (err error) {
 		h.PeerAddr, err = b.addProxy(h.PeerListen)
 	case b.fault.spec().disk:
 		var d *slow.Disk
-		if d, err = slow.OpenDisk(t); err == nil {
+		d, err = slow.OpenDisk(t)
+		if err == nil {
 			b.disks = append(b.disks, d)
 		}
 	}

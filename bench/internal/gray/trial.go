@@ -65,7 +65,8 @@ type runner struct {
 // run runs the trial in this process's network namespace, and calls ready just before the fault.
 func (t trial) run(ctx context.Context, ready func()) (_ result, err error) {
 	r := &runner{trial: t, owners: owners{stopped: map[string]bool{}}}
-	if r.testbed, err = openTestbed(t.Fault); err != nil {
+	r.testbed, err = openTestbed(t.Fault)
+	if err != nil {
 		return result{}, err
 	}
 	defer r.testbed.close()
@@ -198,7 +199,8 @@ func (r *runner) measure(ctx context.Context, ready func()) (result, error) {
 	if err != nil {
 		return result{}, fmt.Errorf("%d nodes exited and %d owners stopped: %w", exits, res.Stopped, err)
 	}
-	res.Exits, res.Elections = exits, last-term
+	res.Exits = exits
+	res.Elections = last - term
 	return res, nil
 }
 
@@ -228,7 +230,8 @@ func (r *runner) survivors(leader int) (addrs []string, exits int) {
 
 func (r *runner) leadership(ctx context.Context) (leader int, term uint64, err error) {
 	err = retry(ctx, func(ctx context.Context) error {
-		if term, err = r.term(ctx, r.cluster.Addrs()); err == nil {
+		term, err = r.term(ctx, r.cluster.Addrs())
+		if err == nil {
 			leader, err = r.cluster.Leader(ctx)
 		}
 		return err
@@ -243,7 +246,8 @@ func (r *runner) term(ctx context.Context, addrs []string) (term uint64, err err
 	}
 	defer func() { _ = s.Close() }()
 	err = retry(ctx, func(ctx context.Context) error {
-		if term, err = s.term(ctx); err != nil {
+		term, err = s.term(ctx)
+		if err != nil {
 			return fmt.Errorf("read the term: %w", err)
 		}
 		return nil

@@ -86,7 +86,8 @@ type Ratio struct {
 // Ratio returns the ratio to a peer; false if one of the two has no figure, or the peer's
 // is 0.
 func (r Row) Ratio(peer System) (Ratio, bool) {
-	ours, theirs := r.Figure(Leasenode), r.Figure(peer)
+	ours := r.Figure(Leasenode)
+	theirs := r.Figure(peer)
 	if math.IsNaN(ours) || math.IsNaN(theirs) || theirs == 0 {
 		return Ratio{}, false
 	}

@@ -24,7 +24,8 @@ func Probe(ctx context.Context, dir string, delays Delays) (t Timings, err error
 		return t, err
 	}
 	defer in.Close()
-	if t.RoundTrips, err = in.roundTrips(ctx); err != nil {
+	t.RoundTrips, err = in.roundTrips(ctx)
+	if err != nil {
 		return t, fmt.Errorf("measure round trips: %w", err)
 	}
 	err = in.thread.Do(func() (err error) {

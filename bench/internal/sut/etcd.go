@@ -25,7 +25,8 @@ func StartEtcd(ctx context.Context, home Home) (*Cluster, error) {
 	for _, m := range places {
 		list = append(list, m.name+"=http://"+m.peer)
 	}
-	c.version, c.probe = etcdmember.Version(), c.probeEtcd
+	c.version = etcdmember.Version()
+	c.probe = c.probeEtcd
 	for _, m := range places {
 		c.addrs = append(c.addrs, m.client)
 		c.commands = append(c.commands, m.command("etcd member", self, etcdmember.Member{

@@ -60,7 +60,8 @@ func (h Home) newCluster(system string) (*Cluster, []member, error) {
 
 // inject sets up the delays. To add a round trip, it changes the members' advertised peer addresses.
 func (c *Cluster) inject(delays slow.Delays, places []member) (err error) {
-	if c.injector, err = slow.Open(delays); err != nil || delays.RoundTrip == 0 {
+	c.injector, err = slow.Open(delays)
+	if err != nil || delays.RoundTrip == 0 {
 		return err
 	}
 	addrs, err := c.ports.Addrs(len(places))

@@ -42,7 +42,8 @@ func StartZooKeeper(ctx context.Context, home Home) (*Cluster, error) {
 		c.commands = append(c.commands, m.command("ZooKeeper", java,
 			"-cp", m.dir+":"+zooKeeperJar, "org.apache.zookeeper.server.quorum.QuorumPeerMain", filepath.Join(m.dir, "zoo.cfg")))
 	}
-	if c, err = c.start(ctx); err != nil {
+	c, err = c.start(ctx)
+	if err != nil {
 		return nil, err
 	}
 	text, err := queryZooKeeper(ctx, c.addrs[0])

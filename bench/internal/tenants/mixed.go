@@ -109,7 +109,8 @@ func (d *deployment) figure(name string) string {
 
 func (d *deployment) checkCuts(r *results) {
 	for _, k := range d.kinds {
-		name, requests := d.figure(string(k)), d.history.of(k)
+		name := d.figure(string(k))
+		requests := d.history.of(k)
 		r.check(name+" completed", requests.count(outcome.completed), atLeast(tenantsPerKind))
 		switch k {
 		case short:
@@ -144,7 +145,8 @@ func (r *results) checkLongest(name string, requests history, bound time.Duratio
 }
 
 func (d *deployment) checkReplicas(r *results) {
-	balanced, inTime := atMost(imbalanceMax), below(shutdownMax.Seconds())
+	balanced := atMost(imbalanceMax)
+	inTime := below(shutdownMax.Seconds())
 	r.check(d.figure("% from the mean 60 s after the restart"), d.restartImbalance, balanced)
 	r.check(d.figure("% from the mean 60 s after the scale-out"), d.scaleOutImbalance, balanced)
 	r.check(d.figure("shutdowns with exit code 0"), float64(d.cleanExits), atLeast(replicas))

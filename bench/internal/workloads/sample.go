@@ -75,7 +75,8 @@ type reading struct {
 func (m *meter) read() {
 	r := reading{syncs: m.cluster.DelayedSyncs()}
 	var err error
-	if r.generator, err = proc.OwnCPU(); err != nil {
+	r.generator, err = proc.OwnCPU()
+	if err != nil {
 		m.fail(err)
 	}
 	for _, pid := range m.cluster.Pids() {

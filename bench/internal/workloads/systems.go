@@ -84,7 +84,8 @@ func (s *sessions) batchRenewers() []system {
 	batch := s.leasenodeWork(leasenode, func(ctx context.Context, l *client.Leasenode) (rounds, error) {
 		return same(l.BatchRenew(ctx, batchCallers))
 	})
-	batch.clients, batch.units = batchCallers, lease.MaxBatchRenew
+	batch.clients = batchCallers
+	batch.units = lease.MaxBatchRenew
 	return []system{
 		s.etcdWork(etcd, func(ctx context.Context, e *client.Etcd) (rounds, error) { return same(e.KeepAlive(ctx, s.callers)) }),
 		batch,

@@ -36,12 +36,14 @@ func start(t *testing.T, home sut.Home) workloads.Clusters {
 	t.Helper()
 	var clusters workloads.Clusters
 	var err error
-	if clusters.Etcd, err = sut.StartEtcd(t.Context(), home); err != nil {
+	clusters.Etcd, err = sut.StartEtcd(t.Context(), home)
+	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { closeCluster(t, clusters.Etcd) })
 	for logStore, into := range map[string]**sut.Cluster{"bolt": &clusters.Leasenode, "wal": &clusters.LeasenodeWAL} {
-		if *into, err = sut.StartLeasenode(t.Context(), home, sut.Leasenode{Binary: binaries.Leasenode(t), LogStore: logStore}); err != nil {
+		*into, err = sut.StartLeasenode(t.Context(), home, sut.Leasenode{Binary: binaries.Leasenode(t), LogStore: logStore})
+		if err != nil {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { closeCluster(t, *into) })
@@ -92,7 +94,8 @@ func TestDelaysApplyToEverySystem(t *testing.T) {
 	home := sut.Home{Dir: memdir.New(t), Delays: delays}
 	clusters := start(t, home)
 	var err error
-	if clusters.ZooKeeper, err = sut.StartZooKeeper(t.Context(), home); err == nil {
+	clusters.ZooKeeper, err = sut.StartZooKeeper(t.Context(), home)
+	if err == nil {
 		t.Cleanup(func() { closeCluster(t, clusters.ZooKeeper) })
 	} else if !errors.Is(err, sut.ErrNotInstalled) {
 		t.Fatal(err)

@@ -19,7 +19,8 @@ func TestScalingAndRestoreKeepPodsAndCertificates(t *testing.T) {
 	for _, v := range []values{{}, {"replicas": 5}, {"backup": values{"restore": "a.backup"}}, {"backup": values{"restoreEmpty": "0a"}}} {
 		v["tls"] = values{"enabled": true}
 		all := objects(t, "leasenode", v)
-		set, job := only[*apps.StatefulSet](t, all), only[*batch.Job](t, all)
+		set := only[*apps.StatefulSet](t, all)
+		job := only[*batch.Job](t, all)
 		kept := []any{set.Spec.Template}
 		for _, object := range all {
 			if _, ok := object.(*unstructured.Unstructured); ok {

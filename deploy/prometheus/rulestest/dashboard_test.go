@@ -30,7 +30,8 @@ func TestDashboard(t *testing.T) {
 		t.Fatal(err)
 	}
 	variables := strings.NewReplacer("$cluster", "main", "$__rate_interval", "1m")
-	queries, promQL := 0, parser.NewParser(parser.Options{})
+	queries := 0
+	promQL := parser.NewParser(parser.Options{})
 	for _, panel := range board.Panels {
 		if panel.Panel == nil {
 			continue // a row

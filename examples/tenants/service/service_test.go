@@ -8,7 +8,8 @@ import (
 
 func TestTakeoverPreservesWrites(t *testing.T) {
 	w := newHarness(t)
-	r1, r2 := w.start("r1"), w.start("r2")
+	r1 := w.start("r1")
+	r2 := w.start("r2")
 	w.want(r1.send("PUT", "/ann/milk"), "r1: 1=milk@1")
 	w.want(r2.send("PUT", "/ann/bread"), "r1: 2=bread@1")
 	w.want(r2.send("PUT", "/bob/milk"), "r2: 1=milk@1")
@@ -21,7 +22,8 @@ func TestTakeoverPreservesWrites(t *testing.T) {
 
 func TestUnpublishedWritesAreNotVisible(t *testing.T) {
 	w := newHarness(t)
-	r1, r2 := w.start("r1"), w.start("r2")
+	r1 := w.start("r1")
+	r2 := w.start("r2")
 	w.want(r1.send("PUT", "/ann/milk"), "r1: 1=milk@1")
 	w.bucket.Partition()
 	w.want(r1.send("PUT", "/ann/bread"), "500")
@@ -36,7 +38,8 @@ func TestUnpublishedWritesAreNotVisible(t *testing.T) {
 
 func TestFormerOwnerRejectsRequests(t *testing.T) {
 	w := newHarness(t)
-	r1, r2 := w.start("r1"), w.start("r2")
+	r1 := w.start("r1")
+	r2 := w.start("r2")
 	w.want(r1.send("PUT", "/ann/milk"), "r1: 1=milk@1")
 	r1.cluster.Partition()
 	w.clock.Advance(ttl)
@@ -49,7 +52,8 @@ func TestFormerOwnerRejectsRequests(t *testing.T) {
 
 func TestWriteThatOutlastsLeaseIsNotAcknowledged(t *testing.T) {
 	w := newHarness(t)
-	r1, r2 := w.start("r1"), w.start("r2")
+	r1 := w.start("r1")
+	r2 := w.start("r2")
 	w.want(r1.send("GET", "/ann"), "r1:")
 	r1.cluster.Partition()
 	w.bucket.SlowPuts(regexp.MustCompile(``), func(context.Context) { w.clock.Advance(ttl) })

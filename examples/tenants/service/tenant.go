@@ -62,7 +62,8 @@ func (t *tenant) publish(ctx context.Context) error {
 		return err
 	}
 	t.dirty = false
-	if t.checkpoints++; t.checkpoints%gcEvery == 0 {
+	t.checkpoints++
+	if t.checkpoints%gcEvery == 0 {
 		_ = t.state.GarbageCollect(ctx) // the next collection retries
 	}
 	return nil

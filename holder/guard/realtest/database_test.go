@@ -55,7 +55,8 @@ func postgreSQL(t testing.TB) database {
 func mySQL(t testing.TB) database {
 	path := findBinary(t, "mysqld", "/usr/sbin")
 	s := newServer(t)
-	data, socket := filepath.Join(s.dir, "data"), filepath.Join(s.dir, "socket")
+	data := filepath.Join(s.dir, "data")
+	socket := filepath.Join(s.dir, "socket")
 	version, output := s.command(t.Context(), path, "--version")
 	if err := version.Run(); err != nil {
 		t.Fatalf("%v: %s", err, output)
@@ -70,7 +71,10 @@ func mySQL(t testing.TB) database {
 		dialect: sqlguard.MySQL,
 		open: func() (*sql.DB, error) {
 			config := mysql.NewConfig()
-			config.User, config.Net, config.Addr, config.DBName = "root", "unix", socket, "mysql"
+			config.User = "root"
+			config.Net = "unix"
+			config.Addr = socket
+			config.DBName = "mysql"
 			return sql.Open("mysql", config.FormatDSN())
 		},
 		levels: []sql.IsolationLevel{sql.LevelReadCommitted, sql.LevelRepeatableRead, sql.LevelSerializable},

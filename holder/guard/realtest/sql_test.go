@@ -132,7 +132,8 @@ func testInvalidTokenIsRejected(t *testing.T, d table) {
 func testSlowWriteIsNotOvertaken(t *testing.T, slow, others table) {
 	const overtakeTime = 50 * time.Millisecond // enough for a write that does not wait
 	for round := range 4 {
-		key, results := rand.Text(), map[uint64]chan error{5: make(chan error, 1), 6: make(chan error, 1)}
+		key := rand.Text()
+		results := map[uint64]chan error{5: make(chan error, 1), 6: make(chan error, 1)}
 		if round >= 2 {
 			require.NoError(t, slow.stamp(t, key, 5))
 		}

@@ -161,7 +161,8 @@ func (w *world) sendSession(r *core.SessionRenewal) {
 			return func() { _ = w.core.SessionRenewed(r, lease.SessionResult{Remaining: ttl}, nil) }
 		}
 		result, err := w.renewSession(r.Request)
-		if result.SentAt = w.sentAt(began); result.Detachments > result.Acknowledged+1 {
+		result.SentAt = w.sentAt(began)
+		if result.Detachments > result.Acknowledged+1 {
 			w.seen["several pages"]++
 		}
 		return func() {
@@ -179,13 +180,15 @@ func (w *world) sendBatch(batch []core.Renewal) {
 	}
 	fail := func(err error) { w.core.BatchRenewed(batch, slices.Repeat([]lease.Outcome{{Err: err}}, len(batch))) }
 	w.start(&call{name: name, fail: fail, apply: func() func() {
-		outcomes, lost := make([]lease.Outcome, len(batch)), map[uint64]bool{}
+		outcomes := make([]lease.Outcome, len(batch))
+		lost := map[uint64]bool{}
 		for i, r := range batch {
 			req := w.core.Request(r)
 			if w.sometimes() {
 				req.Session = 0
 			}
-			if outcomes[i].Result.Remaining = ttl; !w.sometimes() {
+			outcomes[i].Result.Remaining = ttl
+			if !w.sometimes() {
 				outcomes[i] = w.renew(req)
 			}
 			outcomes[i].Result.SentAt, lost[req.Epoch] = w.sentAt(began), outcomes[i].Err != nil
@@ -280,7 +283,8 @@ func TestCoreMatchesModel(t *testing.T) {
 	for seed := range uint64(testsize.Pick(20_000, 3000)) {
 		w := newWorld(t, seed)
 		w.attach(3)
-		w.seen, w.faulty = seen, true
+		w.seen = seen
+		w.faulty = true
 		for range w.random.IntN(300) {
 			w.randomEvent()
 		}

@@ -137,7 +137,8 @@ func (c *Core) Grant(l *Lease, call Acquire, result lease.Result) bool {
 	if c.pastDeadline(l) || c.draining {
 		return false
 	}
-	if c.active++; c.active == 1 {
+	c.active++
+	if c.active == 1 {
 		c.startRounds(sent)
 	}
 	l.floor = result.Record.ForgottenAtEpoch
@@ -244,7 +245,8 @@ func (p *progress) start() uint64 {
 func (p *progress) finish(number uint64, err error) bool {
 	switch {
 	case err == nil:
-		p.succeeded, p.rejection = max(p.succeeded, number), nil
+		p.succeeded = max(p.succeeded, number)
+		p.rejection = nil
 	case number < p.succeeded:
 	case retry.Possible(err):
 		p.rejection = nil
@@ -281,7 +283,9 @@ func (c *Core) startRenewal(l *Lease, size int) Renewal {
 
 // Renewed handles the outcome of r, and returns its error.
 func (c *Core) Renewed(r Renewal, outcome lease.Outcome) error {
-	l, result, err := r.lease, outcome.Result, outcome.Err
+	l := r.lease
+	result := outcome.Result
+	err := outcome.Err
 	if err == nil && (result.Record.Epoch != l.Epoch || result.Record.Owner != c.config.Owner) {
 		err = fmt.Errorf("response is for another grant: %w", lease.ErrOutcomeUnknown)
 	}

@@ -88,7 +88,8 @@ func (c *cluster) renew(req lease.RenewRequest) lease.Outcome {
 // release with a keep of a TTL is an eviction.
 func (c *cluster) release(g *grant, keep time.Duration) {
 	g.detach()
-	g.own, g.ended = min(g.own, c.now+keep), true
+	g.own = min(g.own, c.now+keep)
+	g.ended = true
 }
 
 func (c *cluster) open() lease.SessionResult {

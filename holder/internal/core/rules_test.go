@@ -39,7 +39,8 @@ func TestRenewalDoesNotNameAnExpiredSession(t *testing.T) {
 func TestRejectionBeforeASuccessIsIgnored(t *testing.T) {
 	w := newWorld(t, 1)
 	l := w.grantMany(1)[0]
-	first, second := w.core.Renew(&l.Lease), w.core.Renew(&l.Lease)
+	first := w.core.Renew(&l.Lease)
+	second := w.core.Renew(&l.Lease)
 	require.NoError(t, w.core.Renewed(second, w.renew(w.core.Request(second))))
 	require.Error(t, w.core.Renewed(first, lease.Outcome{Err: &lease.ForbiddenError{}}))
 	require.NoError(t, l.Rejection())

@@ -69,13 +69,15 @@ func (c *Core) TakeRequests() (r Requests) {
 		return r
 	}
 	if c.now >= s.open {
-		if s.open = Never; c.session == nil && !s.opening {
+		s.open = Never
+		if c.session == nil && !s.opening {
 			s.opening = true
 			r.Open = &Opening{Request: lease.OpenSessionRequest{Owner: c.config.Owner, TTL: c.config.TTL}, began: c.now}
 		}
 	}
 	if c.now >= min(s.round, s.sessionDue) {
-		if s.sessionDue = Never; c.session != nil {
+		s.sessionDue = Never
+		if c.session != nil {
 			r.Session = c.startSessionRenewal()
 		}
 	}
@@ -110,7 +112,8 @@ func (c *Core) startRounds(sent time.Duration) {
 // stop it.
 func (c *Core) planRound(from time.Duration) {
 	s, interval := &c.schedule, c.config.interval()
-	s.round, s.open = from+Spread(interval, c.random.Int64N), Never
+	s.round = from + Spread(interval, c.random.Int64N)
+	s.open = Never
 	if !c.config.Manual && c.session == nil {
 		s.open = from + interval/8
 	}
@@ -142,7 +145,8 @@ func (c *Core) startBatch() []Renewal {
 			batch = append(batch, c.startRenewal(l, size))
 		}
 	}
-	if s.queue = s.queue[size:]; len(s.queue) == 0 {
+	s.queue = s.queue[size:]
+	if len(s.queue) == 0 {
 		s.queue = nil
 	}
 	return batch

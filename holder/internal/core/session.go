@@ -110,7 +110,8 @@ func (c *Core) dropSession() {
 		c.detach(l, c.now)
 	}
 	c.session.givenUp = nil // its former leases still refer to it
-	c.session, c.schedule.sessionDue = nil, Never
+	c.session = nil
+	c.schedule.sessionDue = Never
 }
 
 // carryRelease makes the session's renewals release l until that is confirmed (CarryReleases). Any
@@ -181,7 +182,8 @@ func (c *Core) SessionRenewed(r *SessionRenewal, result lease.SessionResult, err
 		return err
 	}
 	for _, l := range r.carried { // ConfirmOnlyCarried
-		l.ownEnd, l.session = max(l.ownEnd, s.end), nil
+		l.ownEnd = max(l.ownEnd, s.end)
+		l.session = nil
 	}
 	sent := c.sentAt(r.began, result.SentAt)
 	c.process(keys) // DetachBeforeTime
@@ -214,7 +216,8 @@ func (c *Core) process(keys []string) {
 // extend counts a renewal once every earlier detachment is processed (AwaitAllPages, AwaitDeferredPages).
 func (s *session) extend(e extension) {
 	if s.deferred != nil && s.deferred.detachments <= s.processed {
-		s.end, s.deferred = max(s.end, s.deferred.end), nil
+		s.end = max(s.end, s.deferred.end)
+		s.deferred = nil
 	}
 	if e.detachments <= s.processed {
 		s.end = max(s.end, e.end)

@@ -152,7 +152,8 @@ func (g *Group) publishLoop(ctx context.Context) {
 		attempt, cancel := context.WithTimeout(ctx, g.cfg.TTL)
 		err := next(attempt)
 		cancel()
-		if next = g.publish; err != nil {
+		next = g.publish
+		if err != nil {
 			if ctx.Err() == nil && !retry.Unserved(err) && lease.CodeOf(err) != lease.CodeLost {
 				g.cfg.Log.Warn("cannot hold the membership lease, so keys are not balanced; retrying", "prefix", g.cfg.Prefix, "error", err)
 			}

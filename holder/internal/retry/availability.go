@@ -50,7 +50,8 @@ func (a *Availability) Served() {
 
 func (a *Availability) clearLocked() {
 	a.failing.Store(false)
-	a.endpoints, a.next = nil, firstOutageLog
+	a.endpoints = nil
+	a.next = firstOutageLog
 }
 
 // logRejectedLocked logs a wrong cluster or a rollback immediately, with a rate limit. Both need an

@@ -25,7 +25,8 @@ func TestCallBackoffGrowsSlowly(t *testing.T) {
 func TestDoublingHasJitterWithinItsLimits(t *testing.T) {
 	b := Doubling(time.Second, time.Minute)
 	for n, ceiling := range map[int]time.Duration{0: time.Second, 3: 8 * time.Second, 6: time.Minute, 1 << 30: time.Minute} {
-		lowest, highest := b.Delay(n), b.Delay(n)
+		lowest := b.Delay(n)
+		highest := b.Delay(n)
 		for range 1000 {
 			d := b.Delay(n)
 			lowest, highest = min(lowest, d), max(highest, d)

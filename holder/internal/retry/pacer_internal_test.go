@@ -12,7 +12,8 @@ import (
 func TestLimitsOfSingleKeysAreNotPaced(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		for _, limit := range []*lease.ExhaustedError{{Key: "k", RetryAfter: time.Second}, {Quota: lease.QuotaWaiters, RetryAfter: time.Second}} {
-			p, began := NewPacer(), time.Now()
+			p := NewPacer()
+			began := time.Now()
 			var all sync.WaitGroup
 			for range 20 {
 				all.Go(func() { p.Wait(t.Context(), limit) })

@@ -50,7 +50,8 @@ func newForwarder(r *http.Request, key string) (*forwarder, error) {
 	f.caller, _ = r.Context().Value(callerKey{}).(*http.Request)
 	if isBuffered(r) {
 		var err error
-		if f.buffered, err = io.ReadAll(io.LimitReader(r.Body, r.ContentLength+1)); err != nil {
+		f.buffered, err = io.ReadAll(io.LimitReader(r.Body, r.ContentLength+1))
+		if err != nil {
 			return nil, fmt.Errorf("read the request body: %w", err)
 		}
 		if int64(len(f.buffered)) != r.ContentLength {
@@ -78,11 +79,13 @@ func (f *forwarder) outgoing(owner *url.URL, stream *httponce.Body) *http.Reques
 		ProtoMajor: max(1, in.ProtoMajor), ProtoMinor: 1, // the transport ignores Expect in HTTP/1.0
 		ContentLength: in.ContentLength, Trailer: in.Trailer, // filled in at the end of the body
 	}
-	out.URL.Scheme, out.URL.Host = owner.Scheme, owner.Host
+	out.URL.Scheme = owner.Scheme
+	out.URL.Host = owner.Host
 	hop.Mark(out, hop.Destination{Key: f.key, Address: owner.String(), Owner: f.owner})
 	if in.Method == http.MethodHead {
 		// The response ends with its header, but the handler of a stream runs until the connection closes.
-		out.ProtoMajor, out.Close = 1, true
+		out.ProtoMajor = 1
+		out.Close = true
 	}
 	if in.RequestURI == "" && in.ContentLength == 0 && in.Body != nil && in.Body != http.NoBody {
 		out.ContentLength = -1 // from http.NewRequest

@@ -136,7 +136,8 @@ func (b *requestedBody) peek() {
 }
 
 func (b *requestedBody) Read(p []byte) (int, error) {
-	if <-b.ready; b.err != nil {
+	<-b.ready
+	if b.err != nil {
 		return 0, b.err
 	}
 	return b.reader.Read(p)

@@ -116,13 +116,15 @@ func (r *relay) cancelWhenSilent(ctx context.Context, isPeer func() bool) {
 // waitForOwner and waitForClient apply the server's WriteTimeout to each write. The owner applies it to
 // the whole response, unless its handler extends it.
 func (r *relay) waitForOwner() {
-	if r.waitingSince.Store(new(time.Now())); r.writeTimeout > 0 {
+	r.waitingSince.Store(new(time.Now()))
+	if r.writeTimeout > 0 {
 		_ = r.w.SetWriteDeadline(time.Time{})
 	}
 }
 
 func (r *relay) waitForClient() {
-	if r.waitingSince.Store(nil); r.writeTimeout > 0 {
+	r.waitingSince.Store(nil)
+	if r.writeTimeout > 0 {
 		_ = r.w.SetWriteDeadline(time.Now().Add(r.writeTimeout))
 	}
 }
@@ -193,7 +195,8 @@ func (r *relay) writeHeader(response *http.Response) {
 		h["Content-Type"], h["Date"] = nil, nil // suppresses the defaults
 	}
 	response.Header.Del("Connection")
-	if maps.Copy(h, response.Header); r.encoded {
+	maps.Copy(h, response.Header)
+	if r.encoded {
 		h.Del("Content-Length")
 	}
 	for name := range response.Trailer {
@@ -268,7 +271,8 @@ func (r *relay) tunnel(response *http.Response, owner io.ReadWriteCloser) error 
 		defer client.Close()
 		fmt.Fprintf(buffer, "HTTP/1.1 %s\r\n", response.Status)
 		_ = response.Header.Write(buffer) // Flush reports errors
-		if fmt.Fprint(buffer, "\r\n"); buffer.Flush() == nil {
+		fmt.Fprint(buffer, "\r\n")
+		if buffer.Flush() == nil {
 			_, _ = io.Copy(client, owner)
 		}
 	})

@@ -155,7 +155,8 @@ func scenarios(client *http.Client) map[string]scenario {
 		"truncated":       {handler: func(w writer, _ request) { w.Header().Set("Content-Length", "2"); fmt.Fprint(w, "a") }, want: `"a" failed=true`},
 		"call in process": {size: 1e5, want: "far read 100000", handler: callTenant(func(w writer, r request, s *http.Server) { s.Handler.ServeHTTP(w, r) })},
 		"call over HTTP": {size: 1e5, want: "far read 100000", handler: callTenant(func(w writer, r request, s *http.Server) {
-			r.URL, r.RequestURI = must(url.Parse(s.Addr+r.URL.Path)), ""
+			r.URL = must(url.Parse(s.Addr + r.URL.Path))
+			r.RequestURI = ""
 			response := must(client.Do(r))
 			defer response.Body.Close()
 			must(w.Write(must(io.ReadAll(response.Body))))
@@ -176,7 +177,9 @@ func (s scenario) result(client *http.Client, via *replica) string {
 	request.Host, request.ContentLength = "example.com", int64(max(s.size, -1))
 	reader, writer := io.Pipe()
 	if s.converse != nil {
-		request.Body, request.GetBody, request.ContentLength = reader, nil, -1
+		request.Body = reader
+		request.GetBody = nil
+		request.ContentLength = -1
 	}
 	if s.prepare != nil {
 		s.prepare(request)
@@ -202,7 +205,8 @@ func (s scenario) start(t *testing.T, store ondemand.Store, scheme, key string) 
 	var handler atomic.Pointer[http.Handler]
 	r.server.Config.Addr = r.Address()
 	r.server.Config.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { (*handler.Load()).ServeHTTP(w, r) })
-	if r.server.EnableHTTP2 = scheme == "https"; scheme == "https" {
+	r.server.EnableHTTP2 = scheme == "https"
+	if scheme == "https" {
 		r.server.StartTLS()
 	} else {
 		r.server.Start()
@@ -243,7 +247,8 @@ func TestForwardingIsInvisible(t *testing.T) {
 				}
 				t.Run(name, func(t *testing.T) {
 					store := newStore()
-					owner, other := s.start(t, store, scheme, "k"), s.start(t, store, scheme, "far")
+					owner := s.start(t, store, scheme, "k")
+					other := s.start(t, store, scheme, "far")
 					direct := s.result(client, owner)
 					require.Contains(t, direct, s.want)
 					require.Equal(t, direct, s.result(client, other))

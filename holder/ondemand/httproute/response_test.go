@@ -75,7 +75,8 @@ func (s *service) restart(t *testing.T, host string) (longest time.Duration) {
 		response := must(s.client.Post("http://"+via+"/k", "", bytes.NewReader(make([]byte, 1e5))))
 		require.Len(t, must(io.ReadAll(response.Body)), 1e5)
 		require.NoError(t, response.Body.Close())
-		if longest = max(longest, time.Since(began)); i == 0 {
+		longest = max(longest, time.Since(began))
+		if i == 0 {
 			stopping.Go(func() { assert.NoError(t, s.stop[host]()) })
 		}
 		time.Sleep(200 * time.Millisecond)

@@ -181,7 +181,8 @@ func (rt *Router[T]) Handler(key func(*http.Request) string, next http.Handler) 
 		}
 		route, local := rt.replica.Local(k)
 		if !local {
-			if route, r = rt.dispatch(w, r, k); route == nil {
+			route, r = rt.dispatch(w, r, k)
+			if route == nil {
 				return
 			}
 		}
@@ -276,11 +277,13 @@ func (rt *Router[T]) reachOwner(w http.ResponseWriter, f *forwarder, key string)
 	ctx, giveUp := context.WithCancelCause(ctx)
 	unbind := context.AfterFunc(rt.routing, func() { giveUp(ondemand.ErrClosed) })
 	defer unbind()
-	began, waited := time.Now(), time.Duration(0)
+	began := time.Now()
+	waited := time.Duration(0)
 	defer func() { rt.observeWait(waited) }()
 	for n := 0; ; n++ {
 		route, err := rt.replica.Resolve(ctx, key)
-		if waited = time.Since(began); err != nil || route.Lease != nil {
+		waited = time.Since(began)
+		if err != nil || route.Lease != nil {
 			return route, err
 		}
 		owner, err := rt.parsePeer(route.Address)

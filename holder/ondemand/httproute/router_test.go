@@ -120,7 +120,8 @@ func TestForwardingAppendsTheClientAddress(t *testing.T) {
 
 func TestKeyMismatchFailsImmediately(t *testing.T) {
 	store := newStore()
-	owner, other := start(t, store, echo), newReplica(t, store, "http")
+	owner := start(t, store, echo)
+	other := newReplica(t, store, "http")
 	must(owner.Resolve(t.Context(), "k")).Done()
 	must(owner.Resolve(t.Context(), "staging/k")).Done()
 	var failure error
@@ -135,7 +136,8 @@ func TestBodySurvivesAChangeOfOwner(t *testing.T) {
 		for _, length := range []int{size, -1} {
 			for next := range 2 {
 				store := newStore()
-				former, others := start(t, store, nil), []*replica{start(t, store, echo), start(t, store, echo)}
+				former := start(t, store, nil)
+				others := []*replica{start(t, store, echo), start(t, store, echo)}
 				must(former.Resolve(t.Context(), "k")).Done()
 				former.before.Store(new(func() {
 					_ = former.Drain(t.Context())
@@ -208,7 +210,8 @@ func TestMarkerDoesNotAffectANestedCall(t *testing.T) {
 				for _, via := range replicas {
 					for _, path := range []string{"same", "other"} {
 						nested := via.request("GET", path, nil)
-						nested.Header, nested.Host = *header, req.Host
+						nested.Header = *header
+						nested.Host = req.Host
 						fmt.Fprint(w, via.do(nested), " ")
 					}
 				}
@@ -430,7 +433,8 @@ func compareLatency(b *testing.B, keys int, handler http.HandlerFunc) {
 		}
 	}
 	median := func(values []float64) float64 { slices.Sort(values); return values[len(values)/2] }
-	bare, routed := median(latencies[0]), median(latencies[1])
+	bare := median(latencies[0])
+	routed := median(latencies[1])
 	b.ReportMetric(bare, "bare-ns")
 	b.ReportMetric(routed, "routed-ns")
 	b.ReportMetric(routed/bare, "routed/bare")

@@ -63,7 +63,8 @@ func Resolve(path string) (string, error) {
 		target = dir + target // Join would drop ".." without regard to links
 	}
 	dir, name := filepath.Split(target)
-	if dir, err = filepath.EvalSymlinks(dir + "."); err != nil {
+	dir, err = filepath.EvalSymlinks(dir + ".")
+	if err != nil {
 		return "", err
 	}
 	return Resolve(filepath.Join(dir, name))

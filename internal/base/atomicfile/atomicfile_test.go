@@ -73,7 +73,8 @@ func TestDiscard(t *testing.T) {
 }
 
 func TestWriteFollowsSymbolicLinks(t *testing.T) {
-	link, target := filepath.Join(t.TempDir(), "link"), filepath.Join(t.TempDir(), "file")
+	link := filepath.Join(t.TempDir(), "link")
+	target := filepath.Join(t.TempDir(), "file")
 	relative, err := filepath.Rel(filepath.Dir(link), target)
 	require.NoError(t, err)
 	require.NoError(t, os.Symlink(relative, link))

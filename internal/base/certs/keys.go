@@ -75,7 +75,8 @@ func WriteSecret(path string, secret []byte) error {
 		return err
 	}
 	_, err = file.Write(secret)
-	if err = errors.Join(err, file.Close()); err != nil {
+	err = errors.Join(err, file.Close())
+	if err != nil {
 		return errors.Join(err, os.Remove(path))
 	}
 	return nil

@@ -26,7 +26,9 @@ func TestProxyEvictsOnlyConnectionsWithoutRequest(t *testing.T) {
 			protocols.SetHTTP2(c.http2)
 			protocols.SetUnencryptedHTTP2(c.http2)
 			idle := make(chan *Conn, 2) // HTTP/2 is also idle before its first request
-			server.Listener, server.EnableHTTP2, server.Config.Protocols = pool.Limit(server.Listener), c.http2, protocols
+			server.Listener = pool.Limit(server.Listener)
+			server.EnableHTTP2 = c.http2
+			server.Config.Protocols = protocols
 			server.Config.ErrorLog = hclog.NewNullLogger().StandardLogger(nil)
 			server.Config.ConnState = func(conn net.Conn, state http.ConnState) {
 				TrackRequests(conn, state)

@@ -78,7 +78,8 @@ func (p *testPort) flood(host func(int) string, step func(*Conn) error) *atomic.
 
 // authenticate returns how long a new connection takes for the steps up to its first request.
 func (p *testPort) authenticate(host string) time.Duration {
-	c, began := p.accept(host), time.Now()
+	c := p.accept(host)
+	began := time.Now()
 	for range 20 {
 		require.NoError(p, c.ChargeTransfer(100))
 	}
@@ -286,9 +287,12 @@ func TestPoolEvictsOldestUntrustedConnection(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			withPort(t, c.limits, func(p *testPort) {
-				bystander, trusted := p.accept("10.0.0.2"), p.accept(balancer)
+				bystander := p.accept("10.0.0.2")
+				trusted := p.accept(balancer)
 				trusted.Trust()
-				oldest, younger, newcomer := p.accept(balancer), p.accept(balancer), p.accept(c.newcomer)
+				oldest := p.accept(balancer)
+				younger := p.accept(balancer)
+				newcomer := p.accept(c.newcomer)
 				time.Sleep(rejectionTime)
 				synctest.Wait()
 				require.False(p, isOpen(oldest))

@@ -54,8 +54,10 @@ func NewTransport(base *http.Transport) Transport {
 	t.DisableCompression = true // the client negotiates that
 
 	http1 := t.Clone()
-	http1.Protocols, http1.TLSNextProto = new(http.Protocols), nil
-	if http1.Protocols.SetHTTP1(true); http1.TLSClientConfig != nil {
+	http1.Protocols = new(http.Protocols)
+	http1.TLSNextProto = nil
+	http1.Protocols.SetHTTP1(true)
+	if http1.TLSClientConfig != nil {
 		http1.TLSClientConfig.NextProtos = nil
 	}
 	return Transport{http1: http1, negotiating: t}

@@ -36,9 +36,11 @@ type Logger struct {
 // New returns a logger that queues records for target. If target already has a queue, the two share
 // it. If target is nil, warnings and errors go to the current [slog.Default].
 func New(target *slog.Logger) Logger {
-	q, level := newQueue(), slog.Level(math.MinInt)
+	q := newQueue()
+	level := slog.Level(math.MinInt)
 	if target == nil {
-		target, level = slog.Default().With("library", "leasenode"), slog.LevelWarn
+		target = slog.Default().With("library", "leasenode")
+		level = slog.LevelWarn
 	}
 	if target.Handler() == slog.DiscardHandler {
 		return Logger{slog.New(slog.DiscardHandler), q}
@@ -165,7 +167,8 @@ func (q *queue) pop() *entry {
 	defer q.mu.Unlock()
 	if len(q.entries) == 0 {
 		close(q.delivery.done)
-		q.entries, q.delivery = nil, nil
+		q.entries = nil
+		q.delivery = nil
 		clear(q.newest)
 		return nil
 	}

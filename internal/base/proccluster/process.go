@@ -56,7 +56,9 @@ func Start(c Command) (*Process, error) {
 		return nil, fmt.Errorf("open the log of %s: %w", c.Name, err)
 	}
 	cmd := exec.Command(c.Path, c.Args...)
-	cmd.Dir, cmd.Stdout, cmd.Stderr = c.Dir, log, log
+	cmd.Dir = c.Dir
+	cmd.Stdout = log
+	cmd.Stderr = log
 	if c.Stdin != nil {
 		cmd.Stdin = c.Stdin
 	}

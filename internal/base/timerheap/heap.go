@@ -18,7 +18,8 @@ type Heap[T ~int64, V any] struct{ timers timers[T, V] }
 
 // Set schedules value, adding t to the heap or updating it.
 func (h *Heap[T, V]) Set(t *Timer[T, V], value V, at T) {
-	t.value, t.at = value, at
+	t.value = value
+	t.at = at
 	if t.place == 0 {
 		heap.Push(&h.timers, t)
 	} else {

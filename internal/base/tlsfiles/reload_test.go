@@ -18,7 +18,8 @@ import (
 // The file's size and modification time never change, so only Reload and the retry can read it.
 func TestFailedReloadIsRetried(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		dir, now := t.TempDir(), time.Now()
+		dir := t.TempDir()
+		now := time.Now()
 		ca := filepath.Join(dir, certs.CAFile)
 		require.NoError(t, certs.CreateCA(dir, now))
 		valid, err := os.ReadFile(ca)

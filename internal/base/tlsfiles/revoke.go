@@ -61,7 +61,8 @@ func (s *Source) record(conn net.Conn, c chain, authorities *x509.CertPool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if tracked := s.conns[id]; tracked != nil && tracked.checked == nil && len(c.certificates) > 0 {
-		tracked.chain, tracked.checked = c, authorities
+		tracked.chain = c
+		tracked.checked = authorities
 	}
 }
 
@@ -76,7 +77,8 @@ func (s *Source) CloseRevoked(ctx context.Context, closed func(connections int))
 			return
 		case <-ticker.C:
 		}
-		authorities, n := s.latest().authorities, 0
+		authorities := s.latest().authorities
+		n := 0
 		for _, tracked := range s.takeUnchecked(authorities) {
 			if tracked.chain.verify(authorities) != nil {
 				_ = tracked.conn.Close() // it may already be closed

@@ -21,7 +21,9 @@ import (
 // A client can delay its certificate, and send it together with a request.
 func TestHandshakeRejectsConcurrentlyRemovedCA(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		dir, next, now := t.TempDir(), t.TempDir(), time.Now()
+		dir := t.TempDir()
+		next := t.TempDir()
+		now := time.Now()
 		require.NoError(t, errors.Join(certs.CreateCA(dir, now), certs.CreateCA(next, now), certs.Issue(dir, certs.Request{Name: "n1", Hosts: []string{"n1"}}, now)))
 		cert, key := certs.Paths(dir, "n1")
 		ca := filepath.Join(dir, certs.CAFile)

@@ -192,7 +192,8 @@ func (s *Source) latest() material {
 	}
 	s.checked = time.Now()
 	if stamps := s.stamps(); stamps != s.seen {
-		s.seen, s.stale = stamps, false
+		s.seen = stamps
+		s.stale = false
 		s.readLocked()
 	} else if s.stale { // the cause may have been a permission, or a lack of file descriptors
 		s.readLocked()
@@ -204,7 +205,8 @@ func (s *Source) latest() material {
 func (s *Source) Reload() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.seen, s.stale = s.stamps(), false
+	s.seen = s.stamps()
+	s.stale = false
 	s.readLocked()
 }
 
@@ -241,7 +243,8 @@ func (s *Source) Server(anonymous func() bool, protocols ...string) *tls.Config 
 	return &tls.Config{
 		MinVersion: tls.VersionTLS13,
 		GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
-			m, auth := s.latest(), tls.RequireAndVerifyClientCert
+			m := s.latest()
+			auth := tls.RequireAndVerifyClientCert
 			if anonymous != nil && anonymous() {
 				auth = tls.VerifyClientCertIfGiven
 			}

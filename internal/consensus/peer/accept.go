@@ -96,7 +96,8 @@ func (p *Port) responseTo(h Handshake) Handshake {
 	case h.Purpose == PurposeBootstrap:
 		response.LastStarts = nil
 	case h.Membership == nil || h.Membership.ClusterID() != response.Cluster: // it has never been a member
-		response.LastStarts, response.Membership = nil, nil
+		response.LastStarts = nil
+		response.Membership = nil
 	}
 	return response
 }

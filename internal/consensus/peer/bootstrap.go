@@ -226,7 +226,8 @@ func (b *bootstrapper) adoptLocked(h Handshake) {
 		b.warnLocked(h.ID, "peer sent the membership of another cluster")
 	case fromInitialMember && own.Incarnation == first.Incarnation && own.Incarnation == b.identity.Incarnation:
 		if h.Bootstrap != nil { // otherwise the next round fetches the settings
-			b.members, b.agreedSettings = members, h.Bootstrap.Settings
+			b.members = members
+			b.agreedSettings = h.Bootstrap.Settings
 		}
 	case listed || wasInitial || b.list[h.ID] != "" && h.Bootstrap != nil:
 		b.fault = &ClusterExistsError{ID: b.identity.ID, Members: members}

@@ -98,7 +98,8 @@ func (b *bootstrapper) propose(req lease.InitRequest) (Membership, error) {
 	case len(missing) > 0:
 		return Membership{}, fmt.Errorf("node %q is waiting for %s: %w", b.identity.ID, b.withMismatches(strings.Join(missing, ", ")), lease.ErrUnavailable)
 	}
-	proposed.EpochFloor, proposed.AwaitRestore = req.EpochFloor, req.AwaitRestore
+	proposed.EpochFloor = req.EpochFloor
+	proposed.AwaitRestore = req.AwaitRestore
 	return proposed, nil
 }
 
@@ -134,7 +135,9 @@ func (b *bootstrapper) decideLocked(a Approval) {
 		return
 	}
 	if m := InitialMembership(b.newTable()); m.ClusterID() == a.ClusterID && a.EpochFloor <= lease.MaxEpochFloor {
-		m.EpochFloor, m.AwaitRestore = a.EpochFloor, a.AwaitRestore
-		b.members, b.agreedSettings = m, b.settings
+		m.EpochFloor = a.EpochFloor
+		m.AwaitRestore = a.AwaitRestore
+		b.members = m
+		b.agreedSettings = b.settings
 	}
 }

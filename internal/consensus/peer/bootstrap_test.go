@@ -88,7 +88,8 @@ func TestBootstrapFormsOneCluster(t *testing.T) {
 
 func TestBootstrapWaitsForAllNodes(t *testing.T) {
 	ps := newPeers(t, "n1", "n2", "n3")
-	n1, n2 := ps.open("n1", memdir.New(t)), ps.open("n2", memdir.New(t))
+	n1 := ps.open("n1", memdir.New(t))
+	n2 := ps.open("n2", memdir.New(t))
 	_, errs := ps.bootstrap(timeoutContext(t, time.Second), n1, n2)
 	for _, err := range errs {
 		if !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "n3") {
@@ -115,7 +116,8 @@ func TestWipedNodesCannotBootstrapASecondCluster(t *testing.T) {
 func TestBootstrapAdoptsMembershipAfterCrash(t *testing.T) {
 	ps := newPeers(t, "n1", "n2", "n3")
 	n3 := ps.open("n3", memdir.New(t))
-	n1, n2 := ps.open("n1", memdir.New(t)), ps.open("n2", memdir.New(t))
+	n1 := ps.open("n1", memdir.New(t))
+	n2 := ps.open("n2", memdir.New(t))
 	ps.mustBootstrap(n1, n2, n3)
 	n3.close()
 	// as if n3 had crashed before it stored the membership
@@ -230,7 +232,8 @@ func TestBootstrapRejectsMemberListMismatch(t *testing.T) {
 			ps := newPeers(t, "n1", "n2")
 			ps.log = &log
 			other := &testPeers{t: t, addrs: others(ps.addrs), log: &otherLog}
-			n1, n2 := ps.open("n1", memdir.New(t)), other.openAt("n2", ps.addrs["n2"], memdir.New(t))
+			n1 := ps.open("n1", memdir.New(t))
+			n2 := other.openAt("n2", ps.addrs["n2"], memdir.New(t))
 			ctx, stop := context.WithCancel(t.Context())
 			began := time.Now()
 			var bootstraps sync.WaitGroup

@@ -122,7 +122,8 @@ func (c *contacts) loop() {
 // contactAll starts the exchanges that are due.
 func (c *contacts) contactAll(ctx context.Context) {
 	p := c.port
-	members, progress := p.membership(), p.cfg.Identity.progress()
+	members := p.membership()
+	progress := p.cfg.Identity.progress()
 	own, _ := members.Members.Member(p.cfg.Identity.ID)
 	moved := p.cfg.PeerAddr != "" && own.Addr != p.cfg.PeerAddr
 	// A node that is removed before it receives the entry that added it has no other way to find
@@ -176,7 +177,8 @@ func (c *contacts) contact(ctx context.Context, id string, progress uint64) {
 	conn, err := c.probe(ctx, id)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.reported[id], c.conns[id] = progress, conn; err != nil {
+	c.reported[id], c.conns[id] = progress, conn
+	if err != nil {
 		delete(c.reported, id)
 		delete(c.conns, id)
 	}

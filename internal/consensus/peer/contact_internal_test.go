@@ -19,7 +19,8 @@ func TestProgressReportsReuseConnection(t *testing.T) {
 		require.NoError(t, n2.authenticate(n1.newHandshake(PurposeProbe)))
 		var applied atomic.Uint64
 		dialed := make(chan net.Conn, 10)
-		n1.cfg.Applied, n1.cfg.AddrOf = applied.Load, func(string) (string, bool) { return "n2:1", true }
+		n1.cfg.Applied = applied.Load
+		n1.cfg.AddrOf = func(string) (string, bool) { return "n2:1", true }
 		n1.cfg.Dial = func(context.Context, string) (net.Conn, error) {
 			client, server := net.Pipe()
 			n2.wg.Go(func() { n2.serveConn(server) })
@@ -62,7 +63,9 @@ func TestContactWaitsBrieflyBeyondAQuorum(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			bubble.Test(t, func(t *testing.T) {
-				n1, n2, n3 := offlinePort(t, t.TempDir(), "n1"), offlinePort(t, t.TempDir(), "n2"), offlinePort(t, t.TempDir(), "n3")
+				n1 := offlinePort(t, t.TempDir(), "n1")
+				n2 := offlinePort(t, t.TempDir(), "n2")
+				n3 := offlinePort(t, t.TempDir(), "n3")
 				m := InitialMembership(tableOf(n1, n2, n3))
 				require.NoError(t, errors.Join(n1.SetMembership(m), n2.SetMembership(m), n3.SetMembership(m)))
 				require.NoError(t, n3.cfg.Identity.setLastStart("n1", LastStart{StartCount: 9}))

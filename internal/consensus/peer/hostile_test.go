@@ -53,7 +53,8 @@ func TestTLSMismatchIsReportedOnBothSides(t *testing.T) {
 	log := &logtest.Buffer{}
 	ps := newPeers(t, "n1", "n2")
 	ps.log = log
-	n1, n2 := ps.open("n1", memdir.New(t)), ps.open("n2", memdir.New(t))
+	n1 := ps.open("n1", memdir.New(t))
+	n2 := ps.open("n2", memdir.New(t))
 	ps.mustBootstrap(n1, n2)
 	n1.close()
 	ps.security = map[string]*peer.Security{"n1": certFromNewCA(t, "n1")}
@@ -73,9 +74,11 @@ func TestTLSMismatchIsReportedOnBothSides(t *testing.T) {
 // TestHandshakeRejectsForgery poses as a member with a high start count, for each purpose, without the
 // certificate of that member. The response reveals nothing about the cluster, and the member is not locked out.
 func TestHandshakeRejectsForgery(t *testing.T) {
-	ps, ca := newPeers(t, "n1", "n2"), newCA(t)
+	ps := newPeers(t, "n1", "n2")
+	ca := newCA(t)
 	ps.security = map[string]*peer.Security{"n1": issueCert(t, ca, "n1"), "n2": issueCert(t, ca, "n2")}
-	n1, n2 := ps.open("n1", memdir.New(t)), ps.open("n2", memdir.New(t))
+	n1 := ps.open("n1", memdir.New(t))
+	n2 := ps.open("n2", memdir.New(t))
 	ps.mustBootstrap(n1, n2)
 	n2.close() // or it would respond instead of the forger
 	forged := peer.Handshake{ID: "n2", Incarnation: n2.identity.Incarnation, Cluster: n2.identity.ClusterID(), StartCount: 1 << 40}
@@ -135,7 +138,8 @@ func (r recordingConn) Write(b []byte) (int, error) {
 func TestHandshakeRejectsReplay(t *testing.T) {
 	sent := &logtest.Buffer{}
 	ps := newPeers(t, "n1", "n2")
-	n1, n2 := ps.open("n1", memdir.New(t)), ps.open("n2", memdir.New(t))
+	n1 := ps.open("n1", memdir.New(t))
+	n2 := ps.open("n2", memdir.New(t))
 	ps.mustBootstrap(n1, n2)
 	n2.close()
 	ps.dial = func(ctx context.Context, addr string) (net.Conn, error) {
@@ -182,7 +186,8 @@ func TestHandshakeRejectsReplay(t *testing.T) {
 // send a large one slowly.
 func TestSlowHandshakesDoNotBlockPeers(t *testing.T) {
 	ps := newPeers(t, "n1", "n2")
-	n1, n2 := ps.open("n1", memdir.New(t)), ps.open("n2", memdir.New(t))
+	n1 := ps.open("n1", memdir.New(t))
+	n2 := ps.open("n2", memdir.New(t))
 	ps.mustBootstrap(n1, n2)
 	head := binary.BigEndian.AppendUint32([]byte("LNP2"), 64<<10) // the maximum size
 	var slow []net.Conn

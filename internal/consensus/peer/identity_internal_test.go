@@ -14,7 +14,8 @@ func TestIdentityWriteIsRetried(t *testing.T) {
 	identity, err := OpenIdentity(dir, "n1")
 	obstacle := filepath.Join(dir, IdentityFile+".new")
 	require.NoError(t, errors.Join(err, os.Mkdir(obstacle, 0o700)))
-	members, start := InitialMembership(Table{{ID: "n1"}, {ID: "n2"}}), LastStart{StartCount: 2}
+	members := InitialMembership(Table{{ID: "n1"}, {ID: "n2"}})
+	start := LastStart{StartCount: 2}
 	if identity.update(members) == nil || identity.setLastStart("n2", start) == nil {
 		t.Fatal("write succeeded, want an error")
 	}

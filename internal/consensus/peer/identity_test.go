@@ -57,7 +57,8 @@ func TestIdentityRejects(t *testing.T) {
 }
 
 func TestLostLogIsRejected(t *testing.T) {
-	dir, other := t.TempDir(), t.TempDir()
+	dir := t.TempDir()
+	other := t.TempDir()
 	startNode := func(dir string) error {
 		identity, err := peer.OpenIdentity(dir, "n1")
 		if err != nil {

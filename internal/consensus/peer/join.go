@@ -213,7 +213,8 @@ func (j *joiner) receive(addr string, h Handshake) {
 	}
 	other := j.cluster != h.Cluster || h.Membership.ClusterID() != h.Cluster
 	if !other && len(h.Issued) > 0 && h.Membership.Has(own.ID, own.Incarnation) && (j.accepted == nil || j.accepted.Index < h.Membership.Index) {
-		j.accepted, j.vouchers = h.Membership, h.Issued
+		j.accepted = h.Membership
+		j.vouchers = h.Issued
 		if h.Bootstrap != nil {
 			j.settings = h.Bootstrap.Settings
 		}

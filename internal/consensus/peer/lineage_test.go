@@ -17,8 +17,10 @@ import (
 // its own starts do not make up for the one that it does not have.
 func TestStaleCopyIsRejectedAfterRestarts(t *testing.T) {
 	ps := newPeers(t, "n1", "n2")
-	dir, old := memdir.New(t), memdir.New(t)
-	n1, n2 := ps.open("n1", memdir.New(t)), ps.open("n2", dir)
+	dir := memdir.New(t)
+	old := memdir.New(t)
+	n1 := ps.open("n1", memdir.New(t))
+	n2 := ps.open("n2", dir)
 	ps.mustBootstrap(n1, n2)
 	n2.close()
 	require.NoError(t, os.CopyFS(old, os.DirFS(dir)))

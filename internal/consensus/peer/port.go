@@ -104,7 +104,8 @@ func OpenPort(cfg PortConfig) *Port {
 func (p *Port) Serve(m Membership) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.members, p.bootstrapping = m, nil
+	p.members = m
+	p.bootstrapping = nil
 }
 
 // Listener returns the listener for the connections of a purpose, [PurposeRaft], [PurposeCall] or [PurposePing].
@@ -284,13 +285,18 @@ func (p *Port) exchange(ctx context.Context, conn net.Conn, handshake Handshake)
 func (p *Port) newHandshake(purpose Purpose) Handshake {
 	id := p.cfg.Identity
 	h := id.handshake()
-	h.Purpose, h.APIAddr, h.PeerAddr, h.EntryVersion, h.TestClock = purpose, p.cfg.APIAddr, p.cfg.PeerAddr, p.cfg.EntryVersion, p.cfg.TestClock
+	h.Purpose = purpose
+	h.APIAddr = p.cfg.APIAddr
+	h.PeerAddr = p.cfg.PeerAddr
+	h.EntryVersion = p.cfg.EntryVersion
+	h.TestClock = p.cfg.TestClock
 	h.Committed = max(h.Progress, p.applied())
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.members.Exists() {
 		members := p.members
-		h.Cluster, h.Membership = members.ClusterID(), &members
+		h.Cluster = members.ClusterID()
+		h.Membership = &members
 		if purpose == PurposeBootstrap || purpose == PurposeJoin {
 			h.Bootstrap = &BootstrapView{Settings: id.Settings}
 		}

@@ -105,7 +105,9 @@ func TestUnknownMembersAreRejectedInBothDirections(t *testing.T) {
 	reopen := func(change func(identity *peer.Identity)) *testPeer {
 		identity, err := peer.OpenIdentity(memdir.New(t), "n3")
 		require.NoError(t, err)
-		identity.Incarnation, identity.StartCount, identity.Membership = all[2].identity.Incarnation, 9, members
+		identity.Incarnation = all[2].identity.Incarnation
+		identity.StartCount = 9
+		identity.Membership = members
 		change(identity)
 		require.NoError(t, identity.SetJoined())
 		return &testPeer{identity: identity}
@@ -147,7 +149,8 @@ func TestUnknownMembersAreRejectedInBothDirections(t *testing.T) {
 
 func TestPortSurvivesNoise(t *testing.T) {
 	ps := newPeers(t, "n1", "n2")
-	n1, n2 := ps.open("n1", memdir.New(t)), ps.open("n2", memdir.New(t))
+	n1 := ps.open("n1", memdir.New(t))
+	n2 := ps.open("n2", memdir.New(t))
 	ps.mustBootstrap(n1, n2)
 	silent, err := net.Dial("tcp", n1.addr) // holds its connection open and sends nothing
 	require.NoError(t, err)
@@ -192,7 +195,8 @@ func TestCopyOfRunningNodeIsRejected(t *testing.T) {
 // also after its own restart. It also rejects a second process with the same start count.
 func TestOlderCopyIsRejected(t *testing.T) {
 	ps := newPeers(t, "n1", "n2")
-	n1, n2 := ps.open("n1", memdir.New(t)), ps.open("n2", memdir.New(t))
+	n1 := ps.open("n1", memdir.New(t))
+	n2 := ps.open("n2", memdir.New(t))
 	ps.mustBootstrap(n1, n2)
 	older := copyDir(t, n2.dir)
 	connect := func() {
@@ -226,7 +230,8 @@ func copyDir(t *testing.T, dir string) string {
 // Pipelined replication can deadlock when a follower falls behind.
 func TestTransportHasNoPipeline(t *testing.T) {
 	ps := newPeers(t, "n1", "n2")
-	n1, n2 := ps.open("n1", memdir.New(t)), ps.open("n2", memdir.New(t))
+	n1 := ps.open("n1", memdir.New(t))
+	n2 := ps.open("n2", memdir.New(t))
 	ps.mustBootstrap(n1, n2)
 	transport := peer.NewTransport(n1.port, hclog.NewNullLogger())
 	defer transport.Close()
@@ -237,11 +242,13 @@ func TestTransportHasNoPipeline(t *testing.T) {
 
 func TestNodeWithoutEntriesLearnsOfItsRemoval(t *testing.T) {
 	ps := newPeers(t, "n1", "n2")
-	n1, n2 := ps.open("n1", memdir.New(t)), ps.open("n2", memdir.New(t))
+	n1 := ps.open("n1", memdir.New(t))
+	n2 := ps.open("n2", memdir.New(t))
 	ps.mustBootstrap(n1, n2)
 	err := n2.port.Contact(t.Context())
 	m := n1.identity.Current()
-	m.Index, m.Members = m.Index+1, m.Members[:1]
+	m.Index = m.Index + 1
+	m.Members = m.Members[:1]
 	require.NoError(t, errors.Join(err, n1.port.SetMembership(m)))
 	polltest.Eventually(t, time.Minute, "n2 knows that it was removed", func() bool { return n2.identity.Usable() != nil })
 }
@@ -256,9 +263,11 @@ func TestCloseClosesPooledConnections(t *testing.T) {
 		}
 		return conn, err
 	}
-	n1, n2 := ps.open("n1", memdir.New(t)), ps.open("n2", memdir.New(t))
+	n1 := ps.open("n1", memdir.New(t))
+	n2 := ps.open("n2", memdir.New(t))
 	ps.mustBootstrap(n1, n2)
-	from, to := peer.NewTransport(n1.port, hclog.NewNullLogger()), peer.NewTransport(n2.port, hclog.NewNullLogger())
+	from := peer.NewTransport(n1.port, hclog.NewNullLogger())
+	to := peer.NewTransport(n2.port, hclog.NewNullLogger())
 	defer to.Close()
 	from.SetTermFunc(func() uint64 { return 1 })
 	go func() {

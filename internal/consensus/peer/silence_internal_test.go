@@ -75,7 +75,8 @@ func withFaultyLink(t *testing.T, test func(*testing.T, *faultyLink)) {
 // requester returns a function that sends one request, which n2 takes that long to serve.
 func (l *faultyLink) requester(t *testing.T, purpose Purpose, serving time.Duration) func() error {
 	if purpose == PurposeRaft {
-		from, to := NewTransport(l.n1, hclog.NewNullLogger()), NewTransport(l.n2, hclog.NewNullLogger())
+		from := NewTransport(l.n1, hclog.NewNullLogger())
+		to := NewTransport(l.n2, hclog.NewNullLogger())
 		from.SetTermFunc(func() uint64 { return 1 })
 		l.wg.Go(func() {
 			rpc := <-to.Consumer()
@@ -118,7 +119,8 @@ func TestSilenceReplacesConnectionsOnlyIfNewOneResponds(t *testing.T) {
 		for _, purpose := range []Purpose{PurposeRaft, PurposeCall} {
 			t.Run(name+"/"+string(purpose), func(t *testing.T) {
 				withFaultyLink(t, func(t *testing.T, l *faultyLink) {
-					idle, request := l.requester(t, PurposePing, 0), l.requester(t, purpose, time.Minute)
+					idle := l.requester(t, PurposePing, 0)
+					request := l.requester(t, purpose, time.Minute)
 					l.fail(test.newFor, test.hold)
 					healed := time.Now().Add(test.newFor)
 					if err := request(); test.want == nil {
@@ -136,7 +138,8 @@ func TestSilenceReplacesConnectionsOnlyIfNewOneResponds(t *testing.T) {
 
 func TestSilenceSparesLongRequest(t *testing.T) {
 	withFaultyLink(t, func(t *testing.T, l *faultyLink) {
-		ping, snapshot := l.requester(t, PurposePing, 0), l.requester(t, PurposeRaft, time.Minute)
+		ping := l.requester(t, PurposePing, 0)
+		snapshot := l.requester(t, PurposeRaft, time.Minute)
 		time.Sleep(10 * time.Second)
 		l.fail(0, 4*time.Second)
 		assert.ErrorIs(t, ping(), errReplaced)
@@ -155,7 +158,8 @@ func TestSilenceRestartsDialAfterPartition(t *testing.T) {
 
 func TestSilenceIsNotProbedWhileLongRequestProgresses(t *testing.T) {
 	withFaultyLink(t, func(t *testing.T, l *faultyLink) {
-		ping, snapshot := l.requester(t, PurposePing, 0), l.requester(t, PurposeRaft, time.Minute)
+		ping := l.requester(t, PurposePing, 0)
+		snapshot := l.requester(t, PurposeRaft, time.Minute)
 		time.Sleep(10 * time.Second)
 		l.fail(0, 1400*time.Millisecond)
 		assert.NoError(t, errors.Join(ping(), snapshot()))

@@ -69,7 +69,8 @@ func (c *senderConn) Close() error {
 
 func (c *senderConn) endRequest() error {
 	await := c.await
-	if c.await = nil; await == nil {
+	c.await = nil
+	if await == nil {
 		return nil
 	}
 	return await()

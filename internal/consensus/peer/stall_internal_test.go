@@ -49,7 +49,8 @@ func (c *raftConns) serveSlowly() {
 }
 
 func (c *raftConns) call() (response [2]byte, err error) {
-	if _, err = c.sender.Write(make([]byte, requestBytes)); err == nil {
+	_, err = c.sender.Write(make([]byte, requestBytes))
+	if err == nil {
 		_, err = io.ReadFull(c.sender, response[:])
 	}
 	return response, err

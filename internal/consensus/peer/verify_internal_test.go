@@ -47,7 +47,8 @@ func offlinePair(t *testing.T) (n1, n2 *Port) {
 
 // sponsor adds a node to the cluster of p. No other member learns of it.
 func sponsor(t *testing.T, p *Port, id string) *Port {
-	added, m := offlinePort(t, t.TempDir(), id), p.membership()
+	added := offlinePort(t, t.TempDir(), id)
+	m := p.membership()
 	if issued := p.responseTo(added.newHandshake(PurposeJoin)).Issued; issued != nil {
 		t.Error("a pending node has received a voucher")
 	}
@@ -100,7 +101,8 @@ func TestHandshakeHidesMembershipFromNonMembers(t *testing.T) {
 func TestCopyOfRunningNodeIsDetectedAsRollback(t *testing.T) {
 	witness, n2 := offlinePair(t)
 	require.NoError(t, n2.cfg.Identity.checkpoint(10))
-	delayed, copied := n2.newHandshake(PurposeProbe), t.TempDir()
+	delayed := n2.newHandshake(PurposeProbe)
+	copied := t.TempDir()
 	require.NoError(t, os.CopyFS(copied, os.DirFS(dirOf(n2))))
 	require.NoError(t, witness.authenticate(delayed))
 	require.NoError(t, n2.cfg.Identity.checkpoint(20))
@@ -140,7 +142,8 @@ func TestCrashLoopDoesNotHideRollback(t *testing.T) {
 
 func TestRolledBackNodeRejectsPeersWhileItsDiskIsSlow(t *testing.T) {
 	n1, n2 := offlinePair(t)
-	plain, proof := n1.newHandshake(PurposeRaft), n1.newHandshake(PurposeRaft)
+	plain := n1.newHandshake(PurposeRaft)
+	proof := n1.newHandshake(PurposeRaft)
 	proof.LastStarts = map[string]LastStart{"n2": {StartCount: 9}}
 	require.NoError(t, n2.authenticate(plain))
 	var wg sync.WaitGroup

@@ -73,7 +73,8 @@ func openBolt(path string) (*opened, error) {
 	if err != nil {
 		return nil, openFailed(path, err)
 	}
-	if newest++; m.transaction != newest {
+	newest++
+	if m.transaction != newest {
 		err = fmt.Errorf("the newest transaction is %d, expected %d: another process wrote to the file", m.transaction, newest)
 	} else {
 		_, err = protect(path, func() error { return m.Write(LogChange{Metadata: scan.metadata.encode()}) })
@@ -113,7 +114,8 @@ func newBoltBackend(path string) (*boltBackend, error) {
 	if err != nil {
 		return nil, err
 	}
-	if m.transaction, err = newestTransaction(path); err != nil {
+	m.transaction, err = newestTransaction(path)
+	if err != nil {
 		return nil, errors.Join(err, m.store.Close())
 	}
 	return m, nil
@@ -137,7 +139,8 @@ func finishBoltDeletion(scan *boltScan) error {
 			return err
 		}
 		err = db.Update(func(tx *bbolt.Tx) error {
-			logs, pending := tx.Bucket([]byte(boltLogs)), scan.seal.pending
+			logs := tx.Bucket([]byte(boltLogs))
+			pending := scan.seal.pending
 			for i := pending.First; i > 0 && i <= pending.Last; i++ {
 				if err := logs.Delete(entryKey(i)); err != nil {
 					return fmt.Errorf("delete entry %d: %w", i, err)

@@ -283,7 +283,8 @@ func TestBoltFailureDuringDeletion(t *testing.T) {
 // raft-boltdb deletes with a cursor, which skipped entries in some versions of bbolt.
 func TestBoltLargeDeletions(t *testing.T) {
 	o := original{dir: memdir.New(t)}
-	first, last := uint64(1), uint64(3000)
+	first := uint64(1)
+	last := uint64(3000)
 	s := open(t, config(t, o.dir))
 	require.NoError(t, s.Logs.StoreLogs(entries(first, last, 1)))
 	r := rand.New(rand.NewPCG(7, 7))

@@ -78,7 +78,8 @@ func newestTransaction(path string) (uint64, error) {
 		return 0, fmt.Errorf("open the log: %w", err)
 	}
 	p, err := pagesOf(f, path)
-	if err = errors.Join(err, f.Close()); err != nil {
+	err = errors.Join(err, f.Close())
+	if err != nil {
 		return 0, err
 	}
 	return p.meta.transaction, nil
@@ -109,7 +110,8 @@ func (s *boltScan) visit(bucket string, key, value []byte) error {
 // begin verifies that the metadata record is the newest one, and decodes it.
 func (s *boltScan) begin(data []byte) error {
 	var err error
-	if s.seal, err = decodeSeal(data); err != nil {
+	s.seal, err = decodeSeal(data)
+	if err != nil {
 		return s.corrupt("metadata record", err.Error())
 	}
 	newest := s.pages.meta.transaction

@@ -99,7 +99,8 @@ func corruptBolt(r *rand.Rand, b []byte) ([]byte, string) {
 		clear(b[at : at+n])
 		return b, fmt.Sprintf("%d zeros at %d", n, at)
 	case kind == 2:
-		from, to := r.IntN(len(b)/pageSize), r.IntN(len(b)/pageSize)
+		from := r.IntN(len(b) / pageSize)
+		to := r.IntN(len(b) / pageSize)
 		copy(b[to*pageSize:(to+1)*pageSize], b[from*pageSize:])
 		return b, fmt.Sprintf("page %d copied over page %d", from, to)
 	case kind == 3: // a meta page
@@ -112,7 +113,8 @@ func corruptBolt(r *rand.Rand, b []byte) ([]byte, string) {
 		b[at] ^= 1 << bit
 		return b, fmt.Sprintf("bit %d of %d", bit, at)
 	default:
-		at, bit := r.IntN(len(b)), r.IntN(8)
+		at := r.IntN(len(b))
+		bit := r.IntN(8)
 		b[at] ^= 1 << bit
 		return b, fmt.Sprintf("bit %d of %d", bit, at)
 	}
@@ -168,7 +170,8 @@ func TestBoltDetectsLostWrite(t *testing.T) {
 		states = append(states, state)
 	}
 	closeStores(t, s)
-	last, rejections := states[len(states)-1], 0
+	last := states[len(states)-1]
+	rejections := 0
 	for n, state := range states {
 		for at := metas * pageSize; at < min(len(state), len(last)); at += pageSize {
 			if bytes.Equal(state[at:at+pageSize], last[at:at+pageSize]) {

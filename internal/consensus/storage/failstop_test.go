@@ -313,7 +313,8 @@ func TestFailStopCallsOnFailureFirst(t *testing.T) {
 
 func testFailStopCallsOnFailureFirst(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		unblock, hang := make(chan struct{}), make(chan struct{})
+		unblock := make(chan struct{})
+		hang := make(chan struct{})
 		inner := &slow{}
 		f := &faulty{failRead: 1, Backend: inner}
 		cfg := config(t, t.TempDir())
@@ -412,7 +413,8 @@ func TestDeletedLogFileStopsTheStores(t *testing.T) {
 			"replaced": func(path string) error { return errors.Join(os.Remove(path), os.WriteFile(path, nil, 0o600)) },
 		} {
 			bubble.Test(t, func(t *testing.T) {
-				cfg, failures := config(t, t.TempDir()), make(chan error, 1)
+				cfg := config(t, t.TempDir())
+				failures := make(chan error, 1)
 				cfg.OnFailure = func(err error) { failures <- err }
 				s := open(t, cfg)
 				time.Sleep(2 * time.Second)

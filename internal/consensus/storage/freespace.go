@@ -104,7 +104,8 @@ func (s *freeSpace) checkLocked() {
 	end := s.watchdog.begin(opFreeSpace)
 	free, err := s.free(s.dir)
 	end()
-	s.checkedAt, s.fault = time.Now(), err
+	s.checkedAt = time.Now()
+	s.fault = err
 	if err != nil {
 		s.full.Store(false)
 		return

@@ -111,7 +111,8 @@ func testReserveHoldsDuringWriteBurst(t *testing.T) {
 		for i := uint64(1); err == nil; i++ {
 			big := entry(i, 1)
 			big.Data = make([]byte, 100<<10)
-			if err = s.Logs.StoreLog(big); err == nil {
+			err = s.Logs.StoreLog(big)
+			if err == nil {
 				written.Add(100 << 10)
 			}
 		}

@@ -72,7 +72,11 @@ func Inspect(dir string) (*Report, error) {
 
 func (r *Report) read(scanned *scanResult) {
 	h := scanned.metadata
-	r.First, r.Last, r.Verified, r.VerifiedTerm, r.Covered = h.first, h.last, scanned.verified, scanned.lastTerm, h.snapshotIndex
+	r.First = h.first
+	r.Last = h.last
+	r.Verified = scanned.verified
+	r.VerifiedTerm = scanned.lastTerm
+	r.Covered = h.snapshotIndex
 	number := func(key string) uint64 {
 		if v := h.stable[key]; len(v) == 8 {
 			return binary.BigEndian.Uint64(v)

@@ -116,7 +116,9 @@ func (l *logStore) appendLocked(logs []*raft.Log) (LogChange, *metadata, error) 
 			return c, nil, fmt.Errorf("entry %d does not follow entry %d, and snapshots end at %d", begin, next.last, next.snapshotIndex)
 		}
 		c.Delete = Range{next.first, next.last}
-		next.first, next.before, next.sum = begin, 0, 0
+		next.first = begin
+		next.before = 0
+		next.sum = 0
 		next.last = begin - 1
 	}
 	for _, log := range logs {
@@ -166,7 +168,10 @@ func (l *logStore) deleteFrontLocked(high uint64) error {
 	next := *l.store.metadata()
 	c := LogChange{Delete: Range{next.first, high}}
 	if high == next.last {
-		next.first, next.last, next.before, next.sum = 0, 0, 0, 0
+		next.first = 0
+		next.last = 0
+		next.before = 0
+		next.sum = 0
 		return l.store.write(c, &next)
 	}
 	v, err := l.store.entryLocked(high)
@@ -181,7 +186,10 @@ func (l *logStore) deleteEndLocked(low uint64) error {
 	next := *l.store.metadata()
 	c := LogChange{Delete: Range{low, next.last}}
 	if low == next.first {
-		next.first, next.last, next.before, next.sum = 0, 0, 0, 0
+		next.first = 0
+		next.last = 0
+		next.before = 0
+		next.sum = 0
 	} else {
 		v, err := l.store.entryLocked(low - 1)
 		if err != nil {

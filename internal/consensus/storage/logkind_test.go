@@ -47,7 +47,8 @@ func testOpenRejectsLogKindMismatch(t *testing.T) {
 	o := newOriginal(t)
 	want := tree(t, o.dir)
 	cfg := config(t, o.dir)
-	cfg.Log, cfg.Initialized = otherKind(t), true
+	cfg.Log = otherKind(t)
+	cfg.Initialized = true
 	_, err := storage.Open(cfg)
 	rejected, ok := errors.AsType[*storage.KindError](err)
 	if !ok || rejected.Kind != kindOf(t) || rejected.Wanted != otherKind(t) || filepath.Dir(rejected.Path) != o.dir || !strings.Contains(err.Error(), "use --log-store "+string(kindOf(t))) {
@@ -56,7 +57,8 @@ func testOpenRejectsLogKindMismatch(t *testing.T) {
 	checkUnchanged(t, o.dir, want)
 	for _, wanted := range []storage.LogKind{"", kindOf(t)} {
 		cfg := config(t, o.dir)
-		cfg.Log, cfg.Initialized = wanted, true
+		cfg.Log = wanted
+		cfg.Initialized = true
 		s := open(t, cfg)
 		checkLog(t, s.Logs, o.log)
 		closeStores(t, s)
@@ -122,7 +124,8 @@ func TestLogKindSelection(t *testing.T) {
 	}
 	for _, kind := range storage.LogKinds() {
 		missing := config(t, t.TempDir())
-		missing.Initialized, missing.Log = true, kind
+		missing.Initialized = true
+		missing.Log = kind
 		if _, err := storage.Open(missing); !isCorrupt(err) {
 			t.Errorf("Open(missing log) = %v, want a CorruptError", err)
 		}

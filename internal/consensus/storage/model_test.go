@@ -34,7 +34,8 @@ func testStoresMatchModel(t *testing.T) {
 				more := entries(last+1, last+n, m.vote.current)
 				more[0].Data = make([]byte, rapid.IntRange(0, 30_000).Draw(rt, "bytes"))
 				require.NoError(rt, s.Logs.StoreLogs(more))
-				m.log, last = append(slices.Clip(m.log), more...), last+n
+				m.log = append(slices.Clip(m.log), more...)
+				last = last + n
 			},
 			"vote": func(rt *rapid.T) {
 				m.vote.current++
@@ -48,7 +49,8 @@ func testStoresMatchModel(t *testing.T) {
 				}
 				low := rapid.Uint64Range(max(m.covered+1, m.log[0].Index), last).Draw(rt, "low")
 				require.NoError(rt, s.Logs.DeleteRange(low, last))
-				m.log, last = m.log[:low-m.log[0].Index], low-1
+				m.log = m.log[:low-m.log[0].Index]
+				last = low - 1
 			},
 			"truncate prefix": func(rt *rapid.T) {
 				if len(m.log) == 0 {

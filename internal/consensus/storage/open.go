@@ -159,7 +159,8 @@ func (s *Stores) openLog(cfg Config) error {
 
 func (s *Stores) openSnapshots(cfg Config) error {
 	var err error
-	if s.snapshots, err = openSnapshots(cfg, s); err != nil {
+	s.snapshots, err = openSnapshots(cfg, s)
+	if err != nil {
 		return err
 	}
 	s.Snapshots = s.snapshots

@@ -86,8 +86,12 @@ func startPeers(t *testing.T, dirs []string) []*peer {
 		}
 		conf := raft.DefaultConfig()
 		conf.LocalID, conf.Logger = members.Servers[i].ID, hclog.NewNullLogger()
-		conf.HeartbeatTimeout, conf.ElectionTimeout, conf.LeaderLeaseTimeout = 100*time.Millisecond, 100*time.Millisecond, 50*time.Millisecond
-		conf.CommitTimeout, conf.TrailingLogs, conf.SnapshotInterval = 5*time.Millisecond, 5, time.Hour
+		conf.HeartbeatTimeout = 100 * time.Millisecond
+		conf.ElectionTimeout = 100 * time.Millisecond
+		conf.LeaderLeaseTimeout = 50 * time.Millisecond
+		conf.CommitTimeout = 5 * time.Millisecond
+		conf.TrailingLogs = 5
+		conf.SnapshotInterval = time.Hour
 		p := &peer{counter: &counter{}, stores: open(t, config(t, dir))}
 		if exists, err := raft.HasExistingState(p.stores.Logs, p.stores.Stable, p.stores.Snapshots); err != nil || !exists {
 			require.NoError(t, err)

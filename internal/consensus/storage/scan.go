@@ -23,7 +23,8 @@ func (m *scanResult) begin(h *metadata) error {
 	if h.last < h.first || (h.first == 0) != (h.last == 0) {
 		return m.corrupt("metadata record", "invalid index range")
 	}
-	m.metadata, m.sum = h, h.before
+	m.metadata = h
+	m.sum = h.before
 	return nil
 }
 

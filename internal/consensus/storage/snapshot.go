@@ -152,7 +152,8 @@ func writeSum(dir string) error {
 	if err == nil {
 		err = f.Sync()
 	}
-	if err = errors.Join(err, f.Close()); err != nil {
+	err = errors.Join(err, f.Close())
+	if err != nil {
 		return err
 	}
 	return atomicfile.SyncDir(dir)
@@ -169,7 +170,8 @@ func verifySnapshot(dir string, s *Snapshot) {
 	if err == nil && (meta.Index != s.Index || meta.Term != s.Term) {
 		err = &CorruptError{File: filepath.Join(snapshotDir, metaFile), Location: "file contents", Problem: "index or term mismatch"}
 	}
-	if s.Corruption = err; err == nil {
+	s.Corruption = err
+	if err == nil {
 		s.meta = meta
 	}
 }

@@ -109,7 +109,8 @@ func (s *snapshotStore) List() ([]*raft.SnapshotMeta, error) {
 		if len(usable) == 0 {
 			s.newest.Store(&found[i])
 		}
-		if usable = append(usable, found[i].meta); len(usable) == retainedSnapshots {
+		usable = append(usable, found[i].meta)
+		if len(usable) == retainedSnapshots {
 			break
 		}
 	}
@@ -150,7 +151,8 @@ func (s *snapshotStore) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, erro
 	_, state, err := s.inner.Open(id)
 	if err != nil {
 		found := Snapshot{ID: id, Index: meta.Index, Term: meta.Term}
-		if verifySnapshot(s.dir, &found); found.Corruption != nil {
+		verifySnapshot(s.dir, &found)
+		if found.Corruption != nil {
 			err = found.Corruption
 		}
 		return nil, nil, err
@@ -300,7 +302,8 @@ func (k *sink) end(do func() error) error {
 		return k.err
 	}
 	k.ended = true
-	if k.err = k.store.failStop.failure(); k.err == nil {
+	k.err = k.store.failStop.failure()
+	if k.err == nil {
 		k.err = do()
 	}
 	s := k.store

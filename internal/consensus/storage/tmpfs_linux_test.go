@@ -65,7 +65,8 @@ func TestRealDiskFillsAndRecovers(t *testing.T) { forEachKind(t, testRealDiskFil
 func testRealDiskFillsAndRecovers(t *testing.T) {
 	dir := smallDisk(t, "size=40m")
 	cfg := config(t, dir)
-	cfg.Free, cfg.Reserve = nil, 2<<20
+	cfg.Free = nil
+	cfg.Reserve = 2 << 20
 	filler := filepath.Join(dir, "filler")
 	require.NoError(t, os.WriteFile(filler, make([]byte, 16<<20), 0o600))
 	s := open(t, cfg)
@@ -123,7 +124,8 @@ func TestRealDiskENOSPCStopsBolt(t *testing.T) {
 	var err error
 	last := uint64(50)
 	for err == nil {
-		if err = s.Logs.StoreLog(entry(last+1, 1)); err == nil {
+		err = s.Logs.StoreLog(entry(last+1, 1))
+		if err == nil {
 			last++
 		}
 	}
@@ -154,7 +156,8 @@ func TestRealDiskENOSPCDoesNotStopWAL(t *testing.T) {
 		var err error
 		last := uint64(50)
 		for err == nil {
-			if err = s.Logs.StoreLog(entry(last+1, 1)); err == nil {
+			err = s.Logs.StoreLog(entry(last+1, 1))
+			if err == nil {
 				last++
 			}
 		}

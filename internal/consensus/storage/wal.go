@@ -145,7 +145,8 @@ func (m *walBackend) Write(c LogChange) error {
 		return ErrClosed
 	}
 	record, starts := encodeChange(m.record[:0], c)
-	if m.record = record; cap(record) > maxReusedBuffer {
+	m.record = record
+	if cap(record) > maxReusedBuffer {
 		m.record = nil
 	}
 	at, err := m.log.Append(record)

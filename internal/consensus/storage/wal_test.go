@@ -176,7 +176,8 @@ func TestWALDiscardsTornRecord(t *testing.T) {
 				want := &before
 				state := map[string][]byte{}
 				for name, content := range written {
-					if state[name] = content; try > 0 && old[name] != nil {
+					state[name] = content
+					if try > 0 && old[name] != nil {
 						state[name] = tearRecord(r, old[name], content)
 					}
 					if filepath.Base(name) == "mark" && try > 0 {
@@ -246,7 +247,8 @@ func TestWALRemovesTruncatedSegments(t *testing.T) {
 
 func TestWALVerifiesLongLog(t *testing.T) {
 	t.Run(string(storage.LogWAL), func(t *testing.T) {
-		dir, n := t.TempDir(), testsize.Pick[uint64](20_000, 5000)
+		dir := t.TempDir()
+		n := testsize.Pick[uint64](20_000, 5000)
 		s := open(t, config(t, dir))
 		require.NoError(t, s.Logs.StoreLogs(entries(1, n, 1)))
 		closeStores(t, s)

@@ -49,13 +49,15 @@ func decodeChange(b []byte) (c LogChange, starts []uint32, err error) {
 	}
 	size := len(b)
 	end := 4 + int(binary.BigEndian.Uint32(b))
-	c.Metadata, b = b[4:end], b[end:]
+	c.Metadata = b[4:end]
+	b = b[end:]
 	c.Delete = Range{binary.BigEndian.Uint64(b), binary.BigEndian.Uint64(b[8:])}
 	for b = b[16:]; len(b) > 0; {
 		if len(b) < entryFixed || uint64(len(b)-entryFixed) < uint64(binary.BigEndian.Uint32(b[8:])) {
 			return LogChange{}, nil, errShort
 		}
-		index, end := binary.BigEndian.Uint64(b), entryFixed+int(binary.BigEndian.Uint32(b[8:]))
+		index := binary.BigEndian.Uint64(b)
+		end := entryFixed + int(binary.BigEndian.Uint32(b[8:]))
 		starts = append(starts, uint32(size-len(b)+entryFixed))
 		c.Put = append(c.Put, Entry{index, b[entryFixed:end]})
 		b = b[end:]
@@ -86,7 +88,8 @@ func (x *walIndex) visit(r wal.ScannedRecord) error {
 	if err != nil {
 		return fmt.Errorf("record %d: %w", r.Number, err)
 	}
-	if x.metadata, err = decodeMetadata(c.Metadata); err != nil {
+	x.metadata, err = decodeMetadata(c.Metadata)
+	if err != nil {
 		return fmt.Errorf("record %d: %w", r.Number, err)
 	}
 	x.apply(c, r.At, starts)

@@ -85,7 +85,8 @@ func (w *watchdog) check() *HangError {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for c := range w.calls {
-		if c.age += wakeInterval; c.age > hangTimeout {
+		c.age += wakeInterval
+		if c.age > hangTimeout {
 			return &HangError{Op: c.op}
 		}
 	}

@@ -41,7 +41,8 @@ func TestRepliesMatchCalls(t *testing.T) {
 }
 
 func TestQueuedCallsAreBatched(t *testing.T) {
-	full, read := make(chan struct{}), make(chan struct{})
+	full := make(chan struct{})
+	read := make(chan struct{})
 	s := &fakeServer{stream: func(s *fakeServer, stream bidi) error {
 		close(full)
 		<-read // until then the window of the stream fills up
@@ -137,7 +138,8 @@ func TestCallDeadline(t *testing.T) {
 		}
 		ctx, cancel = context.WithTimeout(t.Context(), 0)
 		defer cancel()
-		if _, err = renew(ctx, conn, "k"); !errors.Is(wire.FromCall(err, wire.Mutates), lease.ErrUnavailable) {
+		_, err = renew(ctx, conn, "k")
+		if !errors.Is(wire.FromCall(err, wire.Mutates), lease.ErrUnavailable) {
 			t.Errorf("Renew past its deadline = %v, want ErrUnavailable", err)
 		}
 		if _, err := renew(t.Context(), conn, "the next"); err != nil {

@@ -74,7 +74,8 @@ func isProxyRejection(err error) bool {
 	if err == nil || wire.IsServerStatus(err) {
 		return false
 	}
-	st, httpStatus := status.Convert(err), 0
+	st := status.Convert(err)
+	httpStatus := 0
 	if _, err := fmt.Sscanf(st.Message(), wire.HTTPStatusPrefix+"%d", &httpStatus); err == nil {
 		return httpStatus > 400 && httpStatus <= 431 && httpStatus != 405 && httpStatus != 408 && httpStatus != 413
 	}

@@ -104,7 +104,8 @@ func (q *replyQueue) send(stream grpc.BidiStreamingServer[leasepb.CallBatch, lea
 // drop discards the unsent replies of a stream that has ended.
 func (q *replyQueue) drop() {
 	q.mu.Lock()
-	q.queue, q.bytes = nil, 0
+	q.queue = nil
+	q.bytes = 0
 	more := q.countLocked()
 	q.mu.Unlock()
 	q.count(more)
@@ -123,7 +124,8 @@ func (q *replyQueue) next() (message *leasepb.ReplyBatch, bytes int) {
 		n++
 	}
 	message = &leasepb.ReplyBatch{Replies: q.queue[:n:n]}
-	if q.queue = q.queue[n:]; len(q.queue) == 0 {
+	q.queue = q.queue[n:]
+	if len(q.queue) == 0 {
 		q.queue = nil
 	}
 	q.bytes -= bytes

@@ -211,7 +211,8 @@ func (c *serverCalls) reply(ctx context.Context, call *leasepb.Call) *leasepb.Re
 	response, err := c.handle(ctx, call)
 	if err == nil {
 		var encoded []byte
-		if encoded, err = proto.Marshal(response); err == nil {
+		encoded, err = proto.Marshal(response)
+		if err == nil {
 			return &leasepb.Reply{Id: call.GetId(), Response: encoded}
 		}
 	}

@@ -194,7 +194,9 @@ func (s *stream) end(why error) {
 	for _, call := range s.calls {
 		s.failLocked(call, why)
 	}
-	s.queue, s.cancels, s.abandoned = nil, nil, 0
+	s.queue = nil
+	s.cancels = nil
+	s.abandoned = 0
 }
 
 // receiveLoop receives replies until the stream ends, and returns the reason.

@@ -113,7 +113,9 @@ func TestCloseWaitsForStreams(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		grpcConn, err := grpc.NewClient("passthrough:///n1", grpc.WithTransportCredentials(insecure.NewCredentials()))
 		require.NoError(t, err)
-		conn, s, slow := Over(grpcConn), unconnectedStream(), &slowStream{end: make(chan struct{})}
+		conn := Over(grpcConn)
+		s := unconnectedStream()
+		slow := &slowStream{end: make(chan struct{})}
 		conn.streams.Go(func() { s.run(slow) })
 		synctest.Wait()
 		s.cancel()

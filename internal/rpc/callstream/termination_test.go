@@ -58,10 +58,12 @@ func TestUnsentCallIsUnavailable(t *testing.T) {
 	defer l.Close() // accepts connections, but never speaks HTTP/2
 	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()
-	if _, err = renew(ctx, dial(t, l.Addr().String()), "k"); !errors.Is(wire.FromCall(err, wire.Mutates), lease.ErrUnavailable) {
+	_, err = renew(ctx, dial(t, l.Addr().String()), "k")
+	if !errors.Is(wire.FromCall(err, wire.Mutates), lease.ErrUnavailable) {
 		t.Errorf("silent server: got %v, want ErrUnavailable", err)
 	}
-	if _, err = renew(t.Context(), dial(t, "127.0.0.1:1"), "k"); !errors.Is(wire.FromCall(err, wire.Mutates), lease.ErrUnavailable) {
+	_, err = renew(t.Context(), dial(t, "127.0.0.1:1"), "k")
+	if !errors.Is(wire.FromCall(err, wire.Mutates), lease.ErrUnavailable) {
 		t.Errorf("connection refused: got %v, want ErrUnavailable", err)
 	}
 }
@@ -91,7 +93,8 @@ func checkNoUnaryFallback(t *testing.T, end error) {
 		if err := stream.Send(repliesTo(calls)); err != nil {
 			return err
 		}
-		if _, err = s.receive(stream); err != nil {
+		_, err = s.receive(stream)
+		if err != nil {
 			return err
 		}
 		return end

@@ -56,7 +56,8 @@ func goldenSessions() []golden {
 	session := lease.Session{ID: 300, Owner: "o", Identity: "worker", TTL: time.Minute, Until: goldenRecord.LeaseUntil, Leases: 2}
 	result := lease.SessionResult{Session: session, Now: goldenResult.Now, Remaining: time.Second, Detachments: 9, Acknowledged: 6, Detached: []string{"k", "j"}}
 	page := lease.SessionsPage{Sessions: []lease.Session{session}, Now: goldenResult.Now, Next: 300}
-	renewed, listed := wire.SessionResultToProto(result), wire.SessionsPageToProto(page)
+	renewed := wire.SessionResultToProto(result)
+	listed := wire.SessionsPageToProto(page)
 	renewed.Leader, listed.Leader = wire.LeaderToProto(leader), wire.LeaderToProto(leader)
 	record := lease.Record{Key: "k", Session: 300}
 	history := lease.HistoryPage{Entries: []lease.HistoryEntry{{Op: lease.OpRenew, Session: 300, Wall: time.UnixMilli(1).UTC()}}}

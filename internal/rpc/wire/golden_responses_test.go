@@ -83,7 +83,8 @@ func goldenWatches() []golden {
 	timed := lease.WatchUpdate{Position: goldenPosition, Now: goldenResult.Now, Events: slices.Clone(events.Events[:1])}
 	timed.Events[0].Wall = time.UnixMilli(1_764_000_000_456).UTC()
 	by := lease.WatchUpdate{Position: goldenPosition, Now: goldenResult.Now, Events: slices.Clone(events.Events[:1])}
-	by.Events[0].Kind, by.Events[0].By = lease.Evicted, "ops"
+	by.Events[0].Kind = lease.Evicted
+	by.Events[0].By = "ops"
 	part := lease.WatchUpdate{Events: events.Events[:1]}
 	listing := lease.WatchUpdate{Records: []lease.Record{goldenRecord, {Key: "k", Owner: "o", Epoch: 1}}}
 	synced := lease.WatchUpdate{Synced: true, Position: goldenPosition, Now: goldenResult.Now}

@@ -54,7 +54,8 @@ func load(t *testing.T) map[string][]byte {
 	}
 	stored := map[string][]byte{}
 	for line := range strings.Lines(string(text)) {
-		if line = strings.TrimSpace(line); line == "" || line[0] == '#' {
+		line = strings.TrimSpace(line)
+		if line == "" || line[0] == '#' {
 			continue
 		}
 		name, digits, _ := strings.Cut(line, ":")

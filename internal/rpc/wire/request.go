@@ -36,7 +36,8 @@ func AcquireToProto(r lease.AcquireRequest) (*leasepb.AcquireRequest, error) {
 func AcquireFromProto(p *leasepb.AcquireRequest) (lease.Mutation, error) {
 	m := lease.Mutation{Op: lease.OpAcquire, Key: p.GetKey(), Owner: p.GetOwner(), RequestID: p.GetRequestId(), Attributes: p.GetAttributes()}
 	var err error
-	if m.TTL, err = lease.TTLFromMillis(int64(p.GetTtlMs())); err != nil {
+	m.TTL, err = lease.TTLFromMillis(int64(p.GetTtlMs()))
+	if err != nil {
 		return lease.Mutation{}, err
 	}
 	return m, m.Validate()
@@ -64,10 +65,12 @@ func PollFromProto(p *leasepb.AcquireRequest) (lease.Poll, error) {
 		return lease.Poll{Mutation: m}, nil
 	}
 	poll := lease.Poll{Mutation: m}
-	if poll.Wait, err = waitFromMillis("wait", p.GetWaitMs()); err != nil {
+	poll.Wait, err = waitFromMillis("wait", p.GetWaitMs())
+	if err != nil {
 		return lease.Poll{}, err
 	}
-	if poll.Waited, err = waitFromMillis("waited", p.GetWaitedMs()); err != nil {
+	poll.Waited, err = waitFromMillis("waited", p.GetWaitedMs())
+	if err != nil {
 		return lease.Poll{}, err
 	}
 	return poll, poll.Validate()
@@ -94,7 +97,8 @@ func RenewToProto(r lease.RenewRequest) (*leasepb.RenewRequest, error) {
 func RenewFromProto(p *leasepb.RenewRequest) (lease.Mutation, error) {
 	m := lease.Mutation{Op: lease.OpRenew, Key: p.GetKey(), Owner: p.GetOwner(), Epoch: p.GetEpoch(), Session: lease.SessionID(p.GetSession())}
 	var err error
-	if m.TTL, err = lease.TTLFromMillis(int64(p.GetTtlMs())); err != nil {
+	m.TTL, err = lease.TTLFromMillis(int64(p.GetTtlMs()))
+	if err != nil {
 		return lease.Mutation{}, err
 	}
 	return m, m.Validate()

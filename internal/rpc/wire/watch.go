@@ -79,10 +79,12 @@ func UpdateFromProto(p *leasepb.WatchResponse) (lease.WatchUpdate, error) {
 
 func updateFromProto(p *leasepb.WatchResponse) (u lease.WatchUpdate, err error) {
 	u.Synced = p.GetSynced()
-	if u.Position, err = positionFromProto(p.GetPosition()); err != nil {
+	u.Position, err = positionFromProto(p.GetPosition())
+	if err != nil {
 		return u, fmt.Errorf("the position is %.80q", p.GetPosition())
 	}
-	if u.Now, err = instantFromProto("now_ms", p.GetNowMs()); err != nil {
+	u.Now, err = instantFromProto("now_ms", p.GetNowMs())
+	if err != nil {
 		return u, err
 	}
 	for _, r := range p.GetRecords() {
@@ -95,10 +97,12 @@ func updateFromProto(p *leasepb.WatchResponse) (u lease.WatchUpdate, err error) 
 	for _, e := range p.GetEvents() {
 		event := lease.Event{Index: e.GetIndex(), Wall: wallFromProto(e.GetWallTime()), By: e.GetBy()}
 		event.Kind, _ = lease.ParseEventKind(e.GetEvent())
-		if event.Record, err = RecordFromProto(e.GetRecord()); err != nil {
+		event.Record, err = RecordFromProto(e.GetRecord())
+		if err != nil {
 			return u, err
 		}
-		if event.At, err = instantFromProto("at_ms", e.GetAtMs()); err != nil {
+		event.At, err = instantFromProto("at_ms", e.GetAtMs())
+		if err != nil {
 			return u, err
 		}
 		u.Events = append(u.Events, event)

@@ -19,7 +19,8 @@ func TestWatchMessagesRoundTrip(t *testing.T) {
 		} else {
 			req.Prefix = rapid.StringN(0, 9, -1).Draw(t, "prefix")
 		}
-		if req.Sync = rapid.Bool().Draw(t, "sync"); !req.Sync {
+		req.Sync = rapid.Bool().Draw(t, "sync")
+		if !req.Sync {
 			req.After = positions().Draw(t, "after")
 		}
 		gotReq, err := wire.WatchFromProto(roundTrip(t, wire.WatchToProto(req)))

@@ -43,7 +43,8 @@ func TestRecordsResultsAndPagesRoundTrip(t *testing.T) {
 
 		page := lease.ListPage{Now: a.Now, NextPageToken: rapid.String().Draw(t, "token")}
 		for _, item := range rapid.SliceOfN(results(), 0, 4).Draw(t, "results") {
-			item.Now, item.Changed = page.Now, false
+			item.Now = page.Now
+			item.Changed = false
 			page.Results = append(page.Results, item)
 		}
 		gotPage, err := wire.ListPageFromProto(roundTrip(t, wire.ListPageToProto(page)))

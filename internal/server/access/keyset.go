@@ -39,7 +39,8 @@ func (s KeySet) Outside(limit int, seek func(from string) (key string, ok bool, 
 		if i := s.match(key); i >= 0 {
 			from = s.patterns[i].end()
 		} else {
-			keys, from = append(keys, key), key+"\x00"
+			keys = append(keys, key)
+			from = key + "\x00"
 		}
 	}
 	return keys, nil

@@ -19,7 +19,8 @@ rules:
   - {identities: [other], permissions: [hold], keys: [f]}`))
 	require.NoError(t, err)
 	for _, denied := range []string{"", "a", "a0", "c!", "d", "e", "f", "a d e"} {
-		keys, seeks := strings.Fields("a/b/1 a/b/2 a/c a/d a/\U0010FFFF c "+denied), 0
+		keys := strings.Fields("a/b/1 a/b/2 a/c a/d a/\U0010FFFF c " + denied)
+		seeks := 0
 		slices.Sort(keys)
 		got, err := policy.Holdable("worker", "o").Outside(2, func(from string) (string, bool, error) {
 			seeks++

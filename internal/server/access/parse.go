@@ -48,16 +48,20 @@ func Parse(text []byte) (*Policy, error) {
 	}
 	sum := sha256.Sum256(text)
 	p := &Policy{hash: hex.EncodeToString(sum[:])[:12]}
-	if p.rules, err = parseRules(parsed.Rules); err != nil {
+	p.rules, err = parseRules(parsed.Rules)
+	if err != nil {
 		return nil, err
 	}
-	if p.issuers, err = parseIssuers(parsed.Issuers, p.rules); err != nil {
+	p.issuers, err = parseIssuers(parsed.Issuers, p.rules)
+	if err != nil {
 		return nil, err
 	}
-	if p.quotas, err = parseQuotas(parsed.Quotas); err != nil {
+	p.quotas, err = parseQuotas(parsed.Quotas)
+	if err != nil {
 		return nil, err
 	}
-	if p.tokens, err = parseTokens(parsed.Tokens); err != nil {
+	p.tokens, err = parseTokens(parsed.Tokens)
+	if err != nil {
 		return nil, err
 	}
 	return p, nil

@@ -57,7 +57,8 @@ func (b *bodies) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			return
 		}
 		defer release()
-		if data, err = readBody(r, reserve); err != nil {
+		data, err = readBody(r, reserve)
+		if err != nil {
 			writeFailure(writer, r, err)
 			return
 		}
@@ -89,7 +90,8 @@ func readBody(r *http.Request, reserve func(bytes int) error) (data []byte, err 
 	var buffer bytes.Buffer
 	for err == nil && buffer.Len() <= wire.MaxRequestBytes {
 		var n int64
-		if n, err = io.CopyN(&buffer, r.Body, chunkBytes); n > 0 {
+		n, err = io.CopyN(&buffer, r.Body, chunkBytes)
+		if n > 0 {
 			if err := reserve(2 * int(n)); err != nil { // the buffer grows by doubling
 				return nil, err
 			}

@@ -144,7 +144,8 @@ func checkValues(data []byte) error {
 				}
 			}
 		case c == ',' || c == '{' || c == '[':
-			if values++; values > maxValues {
+			values++
+			if values > maxValues {
 				return &lease.InvalidError{Field: "request", Problem: "has too many values", Limit: fmt.Sprintf("at most %d values", maxValues)}
 			}
 		case c >= '0' && c <= '9':

@@ -23,7 +23,8 @@ func RestrictHosts(hosts []string, next http.Handler) http.Handler {
 		allowed = append(allowed, hostname(host))
 	}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		host, exempt := hostname(r.Host), r.TLS != nil || r.Header.Get(clientHeader) != ""
+		host := hostname(r.Host)
+		exempt := r.TLS != nil || r.Header.Get(clientHeader) != ""
 		if _, err := netip.ParseAddr(host); err == nil || exempt || slices.Contains(allowed, host) || strings.HasSuffix(host, ".localhost") {
 			next.ServeHTTP(w, r)
 			return

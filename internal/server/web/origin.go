@@ -38,7 +38,8 @@ func newOrigins(trusted []string) (*origins, error) {
 // guard serves next to the node's own origin, trusted origins and non-browser clients.
 func (o *origins) guard(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		header, origin := w.Header(), r.Header.Get("Origin")
+		header := w.Header()
+		origin := r.Header.Get("Origin")
 		header.Set("X-Content-Type-Options", "nosniff")
 		header.Add("Vary", "Origin")
 		if slices.Contains(o.trusted, origin) {

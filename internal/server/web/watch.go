@@ -88,7 +88,8 @@ type eventStream struct {
 
 // send writes and flushes a message.
 func (s *eventStream) send(message *leasepb.WatchResponse) error {
-	message.Reset_, s.reset = s.reset, false
+	message.Reset_ = s.reset
+	s.reset = false
 	var id string
 	switch {
 	case message.GetPosition() != "":

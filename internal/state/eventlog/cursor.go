@@ -11,7 +11,10 @@ func (c *cursor) next() (*group, *event, bool) {
 	renewedGroup, renewed, also := c[renewals].event()
 	class := lifecycle
 	if also && (!ok || position{renewedGroup.index, renewed.order}.before(position{g.index, e.order})) {
-		class, g, e, ok = renewals, renewedGroup, renewed, true
+		class = renewals
+		g = renewedGroup
+		e = renewed
+		ok = true
 	}
 	if ok {
 		c[class].advance()
@@ -57,7 +60,9 @@ func (c *ringCursor) event() (g *group, e *event, ok bool) {
 }
 
 func (c *ringCursor) advance() {
-	if c.next++; c.next == len(c.groups[0].events) {
-		c.groups, c.next = c.groups[1:], 0
+	c.next++
+	if c.next == len(c.groups[0].events) {
+		c.groups = c.groups[1:]
+		c.next = 0
 	}
 }

@@ -57,7 +57,8 @@ func (b *groupBuilder) take(entry AppliedEntry) *group {
 		return nil
 	}
 	g := &group{index: entry.Index, now: entry.Now, wall: entry.Wall, events: slices.Clone(b.events), text: string(b.text)}
-	b.events, b.text = b.events[:0], b.text[:0]
+	b.events = b.events[:0]
+	b.text = b.text[:0]
 	return g
 }
 

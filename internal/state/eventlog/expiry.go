@@ -40,7 +40,8 @@ func (x *expiryIndex) schedule(r *lease.Record) {
 
 // add adds the unexpired lease c.After.
 func (x *expiryIndex) add(c RecordChange) {
-	if x.held++; !c.InSession {
+	x.held++
+	if !c.InSession {
 		x.schedule(c.After)
 	}
 }

@@ -24,7 +24,8 @@ func BenchmarkExpiryIndex(b *testing.B) {
 	}
 	each := float64(heap()-before) / leases
 	for i := 0; b.Loop(); i++ {
-		k, round := key(i%leases), i/leases+1
+		k := key(i % leases)
+		round := i/leases + 1
 		x.update(RecordChange{
 			Before: &lease.Record{Key: k, Epoch: 1, LeaseUntil: until(i%leases, round)},
 			After:  &lease.Record{Key: k, Epoch: 1, LeaseUntil: until(i%leases, round+1)},

@@ -89,7 +89,8 @@ func (p *entryProcessor) add(kind lease.EventKind, c RecordChange) {
 	}
 	p.order++
 	p.events++
-	if p.bytes += p.log.builders[class].add(kind, p.order, c); p.events >= p.log.limits.GroupEvents || p.bytes >= p.log.limits.GroupBytes {
+	p.bytes += p.log.builders[class].add(kind, p.order, c)
+	if p.events >= p.log.limits.GroupEvents || p.bytes >= p.log.limits.GroupBytes {
 		p.publish()
 	}
 }
@@ -133,14 +134,16 @@ func (p *entryProcessor) publishLocked() {
 	}
 	l.tail = position{p.entry.Index, p.order}
 	l.subscriptions.wakePartial()
-	p.events, p.bytes = 0, 0
+	p.events = 0
+	p.bytes = 0
 }
 
 // recordsBefore returns the records of keys as they were before the entry. The state may be
 // ahead of the entry, by queued entries at most; their changes have the earlier records.
 func (p *entryProcessor) recordsBefore(keys []string) ([]lease.Record, error) {
 	if p.before == nil {
-		p.before, p.beforeIndex = map[string]lease.Record{}, p.entry.Index
+		p.before = map[string]lease.Record{}
+		p.beforeIndex = p.entry.Index
 		p.noteBefore(p.entry)
 	}
 	records, index, err := p.log.state.Records(keys)

@@ -98,8 +98,10 @@ func (q *queue) pop() (e AppliedEntry, ok bool) {
 	e = q.entries[q.first]
 	q.entries[q.first] = AppliedEntry{}
 	q.bytes -= e.Bytes
-	if q.first++; q.first == len(q.entries) {
-		q.entries, q.first = q.entries[:0], 0
+	q.first++
+	if q.first == len(q.entries) {
+		q.entries = q.entries[:0]
+		q.first = 0
 	}
 	return e, true
 }

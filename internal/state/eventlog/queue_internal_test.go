@@ -7,7 +7,8 @@ func TestQueueDoesNotCountDroppedEntries(t *testing.T) {
 	q.invalidate()
 	q.add([]AppliedEntry{{Index: 1, Bytes: 60}})
 	q.revalidate()
-	if q.add([]AppliedEntry{{Index: 2, Bytes: 60}}); q.isInvalidated() {
+	q.add([]AppliedEntry{{Index: 2, Bytes: 60}})
+	if q.isInvalidated() {
 		t.Error("the queue overflowed with 60 of 100 bytes")
 	}
 }

@@ -49,15 +49,18 @@ func (r *batchReader) readSome() (done bool, err error) {
 			return true, nil
 		}
 		if g.index != w.position.index && r.reachedTarget() {
-			r.batch.Index, r.batch.Now = w.position.index, r.now
+			r.batch.Index = w.position.index
+			r.batch.Now = r.now
 			return true, nil
 		}
-		w.position, r.now = position{g.index, e.order}, g.now
+		w.position = position{g.index, e.order}
+		r.now = g.now
 		if !w.filter.Has(e.keyText(g)) {
 			continue
 		}
 		r.picked = append(r.picked, pickedEvent{g, e})
-		if r.bytes += e.bytes(); r.full() {
+		r.bytes += e.bytes()
+		if r.full() {
 			r.batch.More = true
 			return true, nil
 		}
@@ -82,7 +85,8 @@ func (r *batchReader) endAtHeadLocked() {
 		r.batch.More = true
 		return
 	}
-	r.batch.Index, r.batch.Now = l.head.Index, l.head.Now
+	r.batch.Index = l.head.Index
+	r.batch.Now = l.head.Now
 	if w.position == endOf(w.position.index) { // it may have begun beyond the head
 		r.batch.Index = max(r.batch.Index, w.position.index)
 	}
@@ -96,7 +100,8 @@ func (r *batchReader) truncate() error {
 		if i > 0 && p.group.index != r.picked[i-1].group.index {
 			n = i
 		}
-		if bytes += p.event.bytes(); bytes > r.maxBytes && n > 0 {
+		bytes += p.event.bytes()
+		if bytes > r.maxBytes && n > 0 {
 			break
 		}
 		if n == 0 {

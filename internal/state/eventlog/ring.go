@@ -72,7 +72,8 @@ func (r *ring) add(g *group) {
 	if r.first > 64 && r.first > len(r.groups)/2 {
 		n := copy(r.groups, r.groups[r.first:])
 		clear(r.groups[n:])
-		r.groups, r.first = r.groups[:n], 0
+		r.groups = r.groups[:n]
+		r.first = 0
 	}
 }
 

@@ -73,7 +73,8 @@ func (x *subscriptionIndex) subscribe(s query.KeyFilter) *subscribers {
 func (x *subscriptionIndex) unsubscribe(s query.KeyFilter) {
 	class, texts, text := x.find(s)
 	subs := texts[text]
-	if subs.watchers--; subs.watchers > 0 {
+	subs.watchers--
+	if subs.watchers > 0 {
 		return
 	}
 	delete(texts, text)
@@ -87,7 +88,8 @@ func (s *subscriptions) countPrefix(length, change int) {
 	if !found {
 		s.lengths = slices.Insert(s.lengths, at, prefixLength{length: length})
 	}
-	if s.lengths[at].prefixes += change; s.lengths[at].prefixes == 0 {
+	s.lengths[at].prefixes += change
+	if s.lengths[at].prefixes == 0 {
 		s.lengths = slices.Delete(s.lengths, at, at+1)
 	}
 }

@@ -86,7 +86,8 @@ func (w *watcher) NextWithin(maxBytes int) (query.Batch, error) {
 	r := batchReader{watcher: w, maxBytes: maxBytes}
 	for done := false; !done; {
 		var err error
-		if done, err = r.readSome(); err != nil {
+		done, err = r.readSome()
+		if err != nil {
 			return query.Batch{}, err
 		}
 	}

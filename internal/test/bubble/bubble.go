@@ -39,7 +39,8 @@ type threadLimit struct {
 func (l *threadLimit) limit() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.bubbles++; l.bubbles == 1 {
+	l.bubbles++
+	if l.bubbles == 1 {
 		l.before = runtime.GOMAXPROCS(1)
 	}
 }
@@ -47,7 +48,8 @@ func (l *threadLimit) limit() {
 func (l *threadLimit) restore() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.bubbles--; l.bubbles == 0 {
+	l.bubbles--
+	if l.bubbles == 0 {
 		runtime.GOMAXPROCS(l.before)
 	}
 }

@@ -101,7 +101,8 @@ func (c *Cluster) Start(node int) *proccluster.Process {
 	if c.Command != nil {
 		command = c.Command(node)
 	}
-	command.Name, command.Log = n.ID, n.Log
+	command.Name = n.ID
+	command.Log = n.Log
 	run, err := proccluster.Start(command)
 	if err != nil {
 		c.T.Fatal(err)

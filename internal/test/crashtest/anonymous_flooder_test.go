@@ -96,8 +96,10 @@ func pipeline(path, headers string) attack {
 
 // resetStreams starts gRPC calls and cancels them.
 func resetStreams(protocols ...string) attack {
-	out, block := bytes.NewBufferString(http2.ClientPreface), &bytes.Buffer{}
-	frames, encoder := http2.NewFramer(out, nil), hpack.NewEncoder(block)
+	out := bytes.NewBufferString(http2.ClientPreface)
+	block := &bytes.Buffer{}
+	frames := http2.NewFramer(out, nil)
+	encoder := hpack.NewEncoder(block)
 	_ = frames.WriteSettings() // a buffer cannot fail
 	for id := uint32(1); id < 2000; id += 2 {
 		for _, h := range [][2]string{{":method", "POST"}, {":scheme", "https"}, {":authority", "127.0.0.1"}, {":path", "/grpc.health.v1.Health/Check"}, {"content-type", "application/grpc"}} {

@@ -33,14 +33,16 @@ func TestFloodWithoutCredentialsFencesNobody(t *testing.T) {
 }
 
 func testAnonymousFlood(t *testing.T, spec floodSpec) {
-	issuer, keys := issuertest.Start(t), filepath.Join(t.TempDir(), "jwks.json")
+	issuer := issuertest.Start(t)
+	keys := filepath.Join(t.TempDir(), "jwks.json")
 	require.NoError(t, os.WriteFile(keys, issuer.JWKS(), 0o600))
 	claims := issuer.Claims("client", time.Hour)
 	policy := fmt.Sprintf("%sissuers: [{issuer: %q, audience: %q, jwks_file: %q}]", floodPolicy, claims.Issuer, claims.Audience[0], keys)
 	token := issuer.Token("client", time.Hour)
 	spec.ForgedToken = token[:len(token)-8] + "AAAAAAAA" // only the signature check fails
 	c := startSharedCluster(t, flood{callsMiB: 1024, ttl: holder.DefaultTTL}, policy)
-	holders, probe := c.holdLeases(), c.latencyProbe()
+	holders := c.holdLeases()
+	probe := c.latencyProbe()
 	if *baselineTime > 0 {
 		t.Logf("without the flood: %s", probe(*baselineTime))
 	}

@@ -96,7 +96,8 @@ func recoverByRestores(c *cluster, b *runbook) {
 func rehearseRecovery(c *cluster, b *runbook) {
 	r := startReplicas(c)
 	r.ownAll(4)
-	rehearsal, script := newCluster(c.T, 3), b.take(docRehearse, 1)[0]
+	rehearsal := newCluster(c.T, 3)
+	script := b.take(docRehearse, 1)[0]
 	for k, n := range rehearsal.Nodes {
 		rehearsal.Start(k)
 		script = strings.ReplaceAll(script, fmt.Sprintf("10.0.1.%d:7201", k+1), n.APIAddr)

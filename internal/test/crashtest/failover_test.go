@@ -81,10 +81,12 @@ func (w *writers) gap(since time.Time) time.Duration {
 	times := slices.Clone(w.succeeded)
 	w.mu.Unlock()
 	slices.SortFunc(times, time.Time.Compare)
-	longest, last := time.Duration(0), since
+	longest := time.Duration(0)
+	last := since
 	for _, at := range times {
 		if at.After(since) {
-			longest, last = max(longest, at.Sub(last)), at
+			longest = max(longest, at.Sub(last))
+			last = at
 		}
 	}
 	return max(longest, time.Since(last))

@@ -86,7 +86,8 @@ func TestFloodFencesNoOtherIdentity(t *testing.T) {
 
 func testFlood(t *testing.T, f flood) {
 	c := startSharedCluster(t, f, floodPolicy, "--client-connections", fmt.Sprint(addressConns))
-	holders, probe := c.holdLeases(), c.latencyProbe()
+	holders := c.holdLeases()
+	probe := c.latencyProbe()
 	if *baselineTime > 0 {
 		t.Logf("without the flood: %s", probe(*baselineTime))
 	}
@@ -147,11 +148,14 @@ func startSharedCluster(t *testing.T, f flood, policy string, flags ...string) s
 func (c sharedCluster) startFlood(f floodSpec) (stop func() map[string]int) {
 	c.T.Helper()
 	cmd := exec.Command(os.Args[0])
-	f.CertDir, f.Nodes = c.certDir, c.Nodes
+	f.CertDir = c.certDir
+	f.Nodes = c.Nodes
 	spec, err := json.Marshal(f)
 	out, outErr := os.Create(filepath.Join(c.T.TempDir(), "results"))
 	// One processor: the flooder competes with the nodes for this machine.
-	cmd.Env, cmd.Stdout, cmd.Stderr = append(os.Environ(), "GOMAXPROCS=1", "GOMEMLIMIT=off", floodEnv+"="+string(spec)), out, os.Stderr
+	cmd.Env = append(os.Environ(), "GOMAXPROCS=1", "GOMEMLIMIT=off", floodEnv+"="+string(spec))
+	cmd.Stdout = out
+	cmd.Stderr = os.Stderr
 	_, inErr := cmd.StdinPipe()
 	require.NoError(c.T, errors.Join(err, inErr, outErr, cmd.Start(), out.Close()))
 	kill := sync.OnceFunc(func() { _ = cmd.Process.Kill(); _ = cmd.Wait() })
@@ -205,7 +209,9 @@ func (c sharedCluster) latencyProbe() func(time.Duration) string {
 	return func(d time.Duration) string {
 		ctx, cancel := context.WithTimeout(c.T.Context(), d+c.flood.ttl)
 		defer cancel()
-		began, took, errs := time.Now(), make([]time.Duration, d/interval), make([]error, d/interval)
+		began := time.Now()
+		took := make([]time.Duration, d/interval)
+		errs := make([]error, d/interval)
 		var renewed sync.WaitGroup
 		for i := range took {
 			due := began.Add(time.Duration(i) * interval)

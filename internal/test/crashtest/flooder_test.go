@@ -85,7 +85,8 @@ func (f *flooder) start(spec string) (err error) {
 	if f.Addresses > 0 {
 		return f.floodAnonymously()
 	}
-	if f.tls, err = tlsConfig(f.CertDir, "flooder"); err != nil {
+	f.tls, err = tlsConfig(f.CertDir, "flooder")
+	if err != nil {
 		return err
 	}
 	// Copying encoded fields is cheaper than encoding them for each call.
@@ -184,7 +185,9 @@ func floodRenewal(key int) *leasepb.RenewRequest {
 func (f *flooder) call(stub leasepb.LeaseServiceClient, caller int) (err error) {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
-	id, prefix, stale := fmt.Sprint(rand.Int64()), "flooder/", caller%2 == 1
+	id := fmt.Sprint(rand.Int64())
+	prefix := "flooder/"
+	stale := caller%2 == 1
 	acquire := &leasepb.AcquireRequest{Key: floodKey(rand.Int()), Owner: id, RequestId: id, TtlMs: 1000, Attributes: f.attributes}
 	switch f.Kind {
 	case "acquire":
@@ -221,7 +224,8 @@ func (f *flooder) watch(ctx context.Context, stub leasepb.LeaseServiceClient, ca
 		<-stream.Context().Done()
 	}
 	for err == nil {
-		if _, err = stream.Recv(); err == nil {
+		_, err = stream.Recv()
+		if err == nil {
 			printCode(nil)
 		}
 	}

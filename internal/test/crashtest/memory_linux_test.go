@@ -32,7 +32,8 @@ func TestStartupDoesNotRetainLogInMemory(t *testing.T) {
 			p := c.Start(0)
 			c.AwaitServing()
 			rssMiB := anonRSSKiB(t, p.PID()) >> 10
-			if t.Logf("anonymous RSS after startup: %d MiB", rssMiB); rssMiB > 90 {
+			t.Logf("anonymous RSS after startup: %d MiB", rssMiB)
+			if rssMiB > 90 {
 				t.Error("anonymous RSS exceeds 90 MiB: the log was retained")
 			}
 		})
@@ -43,7 +44,8 @@ func TestStartupDoesNotRetainLogInMemory(t *testing.T) {
 func writeLog(c *cluster, bytes int) {
 	c.T.Helper()
 	const writers, value = 200, 4000
-	client, attributes := c.Dial(), map[string]string{"a": strings.Repeat("x", value)}
+	client := c.Dial()
+	attributes := map[string]string{"a": strings.Repeat("x", value)}
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Minute)
 	defer cancel()
 	var written sync.WaitGroup

@@ -91,7 +91,8 @@ func (c *cluster) startRenewals(n int) *renewals {
 	c.T.Cleanup(r.end)
 	for i := range n {
 		store := c.Dial()
-		key, owner := fmt.Sprint("k/", i), fmt.Sprint("o-", i)
+		key := fmt.Sprint("k/", i)
+		owner := fmt.Sprint("o-", i)
 		granted, err := store.Acquire(ctx, lease.AcquireRequest{Key: key, Owner: owner, TTL: time.Hour, RequestID: key})
 		require.NoError(c.T, err)
 		r.wg.Go(func() {
@@ -152,7 +153,8 @@ func (c *cluster) rotateLeader() {
 // is closed.
 func TestCARotationDoesNotInterruptRenewals(t *testing.T) {
 	c := newCluster(t, 3)
-	former, next := c.newAuthority(), c.newAuthority()
+	former := c.newAuthority()
+	next := c.newAuthority()
 	used := c.newAuthority() // the files that nodes and clients load
 	used.copyFrom(former)
 	c.Options = used.options()

@@ -179,7 +179,8 @@ func TestWaitQueueIsFairAcrossFailovers(t *testing.T) {
 	c := startCluster(t, 3)
 	l := c.startQueueLoad(waiters)
 	c.Eventually("every owner has had a grant", func(context.Context) bool { return len(l.starved(nil)) == 0 })
-	began, slowest := time.Now(), time.Duration(0)
+	began := time.Now()
+	slowest := time.Duration(0)
 	grants := l.grantCounts()
 	for kill := range testsize.Pick(20, round) {
 		leader := c.Leader()

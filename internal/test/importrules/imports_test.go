@@ -105,7 +105,8 @@ func TestViolationsAreDetected(t *testing.T) {
 }
 
 func TestRulesMatchExistingPackages(t *testing.T) {
-	all, patterns := packages(t), slices.Concat(public(), layers())
+	all := packages(t)
+	patterns := slices.Concat(public(), layers())
 	for _, b := range bans() {
 		patterns = append(patterns, b.packages...)
 	}

@@ -47,7 +47,8 @@ func TestAnonymousCallersShareLimitsOfTheirAddress(t *testing.T) {
 	}
 	const api, peer, metrics = "127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"
 	bubble.Test(t, func(t *testing.T) {
-		files, ports := newAuthority(t).files("n1", "127.0.0.1"), map[string]*bufconn.Listener{}
+		files := newAuthority(t).files("n1", "127.0.0.1")
+		ports := map[string]*bufconn.Listener{}
 		cfg := node.Config{
 			ID: "n1", DataDir: t.TempDir(), APIAddr: api, PeerAddr: peer, MetricsAddr: metrics, Cluster: []node.Peer{{ID: "n1", Addr: peer}},
 			TLS: files, PeerTLS: files, Policy: filepath.Join(t.TempDir(), "policy.yaml"), ClientConnections: 8,
@@ -72,7 +73,8 @@ func TestAnonymousCallersShareLimitsOfTheirAddress(t *testing.T) {
 			}
 			// send returns the time for 50 requests, which is within the limit of one connection.
 			send := func(conn net.Conn, token string) time.Duration {
-				began, reader := time.Now(), bufio.NewReader(conn)
+				began := time.Now()
+				reader := bufio.NewReader(conn)
 				for range 50 {
 					fmt.Fprintf(conn, "GET %s HTTP/1.1\r\nHost: 127.0.0.1\r\nAuthorization: Bearer %s\r\n\r\n", path, token)
 					response, err := http.ReadResponse(reader, nil)

@@ -87,8 +87,11 @@ func (a attack) http1(r route) []byte {
 }
 
 func (a attack) http2(r route) []byte {
-	out, block := bytes.NewBufferString(http2.ClientPreface), &bytes.Buffer{}
-	f, encoder, window := http2.NewFramer(out, nil), hpack.NewEncoder(block), uint32(0)
+	out := bytes.NewBufferString(http2.ClientPreface)
+	block := &bytes.Buffer{}
+	f := http2.NewFramer(out, nil)
+	encoder := hpack.NewEncoder(block)
+	window := uint32(0)
 	if a.reads {
 		window = 1 << 30
 	}
@@ -181,7 +184,8 @@ func TestAnonymousConnectionCostIsBounded(t *testing.T) {
 	}
 	const api, peer, metrics = "127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"
 	bubble.Test(t, func(t *testing.T) {
-		files, ports := newAuthority(t).files("n1", "127.0.0.1"), map[string]*bufconn.Listener{}
+		files := newAuthority(t).files("n1", "127.0.0.1")
+		ports := map[string]*bufconn.Listener{}
 		cfg := node.Config{
 			ID: "n1", DataDir: t.TempDir(), APIAddr: api, PeerAddr: peer, MetricsAddr: metrics, Cluster: []node.Peer{{ID: "n1", Addr: peer}},
 			TLS: files, PeerTLS: files, Policy: filepath.Join(t.TempDir(), "policy.yaml"),
@@ -219,10 +223,12 @@ func TestAnonymousConnectionCostIsBounded(t *testing.T) {
 			{peer, nil, attack.http2, grpcRoutes()[:1], route{}}, // the handshake fails
 		} {
 			config := clientTLS(t, tlsfiles.Files{CA: files.CA})
-			config.ServerName, config.NextProtos = "127.0.0.1", target.alpn
+			config.ServerName = "127.0.0.1"
+			config.NextProtos = target.alpn
 			if target.guarded != (route{}) {
 				user := attack{headers: [][2]string{{"authorization", "Bearer secret"}, {"padding", strings.Repeat("X", 5000)}}, reads: true}
-				conn, began := tls.Client(dial(target.addr), config), time.Now()
+				conn := tls.Client(dial(target.addr), config)
+				began := time.Now()
 				require.NoError(t, conn.Handshake())
 				go func() { _, _ = io.Copy(io.Discard, conn) }() // the bubble waits for it
 				_, err := conn.Write(target.encode(user, target.guarded))
@@ -251,7 +257,9 @@ func (a attack) check(t *testing.T, name string, conn net.Conn, data []byte) {
 		runtime.ReadMemStats(&m)
 		return m
 	}
-	before, goroutines, raw := measure(), runtime.NumGoroutine(), conn
+	before := measure()
+	goroutines := runtime.NumGoroutine()
+	raw := conn
 	if secured, ok := conn.(*tls.Conn); ok {
 		require.NoError(t, secured.Handshake(), name)
 		raw = secured.NetConn()

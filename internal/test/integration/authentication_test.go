@@ -31,7 +31,8 @@ func TestAuthorizationCoversEveryMethod(t *testing.T) {
 	// With a token in the policy, a handshake needs no certificate.
 	c.write(fmt.Sprintf("%s  - {identities: [scraper], permissions: [metrics]}\ntokens:\n  - identity: reader\n    sha256: %x\n", policy, sha256.Sum256([]byte("secret"))))
 	c.startAll()
-	unknown, unauthorized := c.emptyCaller(tlsfiles.Files{CA: filepath.Join(c.authority.dir, certs.CAFile)}), c.emptyCaller(c.authority.files("scraper"))
+	unknown := c.emptyCaller(tlsfiles.Files{CA: filepath.Join(c.authority.dir, certs.CAFile)})
+	unauthorized := c.emptyCaller(c.authority.files("scraper"))
 	// These need no permission, or authorize each item separately.
 	open := []string{"Status", "GetSettings", "BatchRenew", "BatchRelease", "Stream"}
 	services := leasepb.File_api_leasepb_lease_proto.Services()
@@ -80,7 +81,8 @@ func TestTLSRejectsBadCertificatesOnEveryPort(t *testing.T) {
 		cfg.MetricsAddr = metricsAddr
 	}
 	c.startAll()
-	expired, foreign := c.authority.filesUntil(time.Now().Add(-time.Hour), "operator"), newAuthority(t).files("operator")
+	expired := c.authority.filesUntil(time.Now().Add(-time.Hour), "operator")
+	foreign := newAuthority(t).files("operator")
 	foreign.CA = expired.CA
 	type port struct{ addr, protocol string }
 	all := []port{{c.APIs[0], "h2"}, {c.Peers[0].Addr, "h2"}, {c.APIs[0], "http/1.1"}, {metricsAddr, "http/1.1"}}
@@ -112,7 +114,8 @@ func TestTLSRejectsBadCertificatesOnEveryPort(t *testing.T) {
 func TestCertificateExpiryIsReported(t *testing.T) {
 	t.Parallel()
 	const day = 24 * time.Hour
-	a, soon := newAuthority(t), time.Now().Add(6*day)
+	a := newAuthority(t)
+	soon := time.Now().Add(6 * day)
 	c := secureCluster(t, a, 1)
 	o := observe(c, nil)
 	observed := c.configure

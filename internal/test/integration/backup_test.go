@@ -60,7 +60,8 @@ func TestBackupAndRestore(t *testing.T) {
 	require.NoError(t, err)
 
 	c := startCluster(t, 3)
-	holdOff, now := time.Duration(0), time.Now()
+	holdOff := time.Duration(0)
+	now := time.Now()
 	restore, err := backup.Prepare(path, backup.Options{HoldOff: &holdOff, Now: now})
 	if err != nil || restore.Keys != keys+3 {
 		t.Fatalf("Prepare() = %+v, %v, want all keys", restore, err)

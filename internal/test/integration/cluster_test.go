@@ -37,7 +37,8 @@ func newCluster(t testing.TB, n int) *cluster {
 	t.Helper()
 	c := &cluster{t: t, clock: lease.NewSystemClock()}
 	c.Cluster = nodetest.New(t, n, func(_ int, cfg *node.Config, deps *node.Deps) {
-		deps.Clock, deps.TestClock = c.clock, c.now != nil
+		deps.Clock = c.clock
+		deps.TestClock = c.now != nil
 		if c.configure != nil {
 			c.configure(cfg, deps)
 		}

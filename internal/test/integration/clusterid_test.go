@@ -131,7 +131,8 @@ func (s *site) run(h *holder.Holder, key string) (awaitRestored func()) {
 
 func TestClusterIDMismatchIsRejectedOnEveryTransport(t *testing.T) {
 	t.Parallel()
-	own, other := startSite(t), startSite(t)
+	own := startSite(t)
+	other := startSite(t)
 	want := lease.WrongClusterError{Expected: own.id(), Actual: other.id()}
 	c := other.Client(nil, client.WithClusterID(want.Expected))
 	_, unary := c.List(own.ctx, lease.ListRequest{})
@@ -181,7 +182,8 @@ func TestClusterIDMismatchIsRejectedOnEveryTransport(t *testing.T) {
 func TestClientsFollowRestoresForwardOnly(t *testing.T) {
 	t.Parallel()
 	s := startSite(t)
-	c, first := s.Client(nil), s.id()
+	c := s.Client(nil)
+	first := s.id()
 	require.NoError(t, s.acquire(c, "k"))
 	original := s.snapshot()
 	observed, stop := iter.Pull2(s.Client(nil).Observe(s.ctx, "k"))
@@ -242,7 +244,8 @@ func TestHolderFencesAllLeasesAfterARollback(t *testing.T) {
 
 func TestRollbackOutlastsAnOutageAndEndsAtAnyEndpoint(t *testing.T) {
 	t.Parallel()
-	old, successor := startSite(t), startSite(t)
+	old := startSite(t)
+	successor := startSite(t)
 	c, err := nodetest.Dial([]string{old.APIs[0], successor.APIs[0]}, client.WithClusterID(old.id()))
 	require.NoError(t, err)
 	defer c.Close()

@@ -125,7 +125,8 @@ func (t *tamperingTransport) alter(rpc raft.RPC) {
 			continue
 		}
 		if data := t.change(entry.Data); !bytes.Equal(data, entry.Data) {
-			entry.Data, t.change = data, nil
+			entry.Data = data
+			t.change = nil
 			close(t.changed)
 		}
 	}

@@ -104,14 +104,18 @@ func TestGoldenBackupsRestore(t *testing.T) {
 		if _, err := restore.Run(c.within(time.Minute), store, func(lease.RestoreProgress) {}); err != nil {
 			t.Fatal(err)
 		}
-		got, base := c.content(), uint64(now.UnixMicro())
+		got := c.content()
+		base := uint64(now.UnixMicro())
 		equalJSON(t, got.Settings, want.Settings)
 		if len(got.Records) != len(want.Records) {
 			t.Fatalf("restored %d records, want %d", len(got.Records), len(want.Records))
 		}
 		for i, r := range want.Records {
 			// A restore expires every lease and raises its epoch to the base epoch.
-			r.Epoch, r.LeaseUntil, r.Evicted, r.Session = base, got.Records[i].LeaseUntil, false, 0
+			r.Epoch = base
+			r.LeaseUntil = got.Records[i].LeaseUntil
+			r.Evicted = false
+			r.Session = 0
 			equalJSON(t, got.Records[i], r)
 			next, err := store.Acquire(c.within(time.Minute), lease.AcquireRequest{Key: r.Key, Owner: "other", TTL: time.Minute})
 			if err != nil || next.Record.Epoch != base+1 {
@@ -163,7 +167,8 @@ func TestWriteGoldenDirectories(t *testing.T) {
 // keys are held except those whose name ends in "released".
 func (c *cluster) mutateAll(prefix string, maxKeys uint64) {
 	c.t.Helper()
-	store, ctx := c.dial(), c.within(time.Minute)
+	store := c.dial()
+	ctx := c.within(time.Minute)
 	applied := func(a lease.Result, err error) lease.Result {
 		c.t.Helper()
 		require.NoError(c.t, err)
@@ -201,7 +206,8 @@ func (c *cluster) mutateAll(prefix string, maxKeys uint64) {
 // fillUntilSnapshot grows the log until the node has taken a snapshot.
 func (c *cluster) fillUntilSnapshot() {
 	c.t.Helper()
-	store, ctx := c.dial(), c.within(time.Minute)
+	store := c.dial()
+	ctx := c.within(time.Minute)
 	for {
 		if taken, _ := filepath.Glob(filepath.Join(c.Dir, "n1", "snapshots", "*[0-9]", "meta.json")); len(taken) > 0 {
 			return
@@ -217,7 +223,8 @@ func (c *cluster) fillUntilSnapshot() {
 // content returns the cluster's current state.
 func (c *cluster) content() content {
 	c.t.Helper()
-	store, ctx := c.dial(), c.within(time.Minute)
+	store := c.dial()
+	ctx := c.within(time.Minute)
 	status, err := store.Status(ctx)
 	require.NoError(c.t, err)
 	settings, err := store.Settings(ctx)
@@ -234,7 +241,8 @@ func allRecords(ctx context.Context, t testing.TB, store *client.Client) []lease
 		for _, a := range page.Results {
 			all = append(all, a.Record)
 		}
-		if token = page.NextPageToken; token == "" {
+		token = page.NextPageToken
+		if token == "" {
 			return all
 		}
 	}
@@ -247,7 +255,8 @@ func allHistory(ctx context.Context, t testing.TB, store *client.Client) []lease
 		page, err := store.History(ctx, lease.HistoryRequest{PageToken: token})
 		require.NoError(t, err)
 		all = append(all, page.Entries...)
-		if token = page.NextPageToken; token == "" {
+		token = page.NextPageToken
+		if token == "" {
 			return all
 		}
 	}

@@ -90,7 +90,8 @@ func TestHistoryRecordsEveryHolderRequest(t *testing.T) {
 	c := newCluster(t, 3)
 	c.pauseClock()
 	c.startAll()
-	store, clock := c.dial(), leasetest.NewManualClock(time.Time{})
+	store := c.dial()
+	clock := leasetest.NewManualClock(time.Time{})
 	for renewals := 2; renewals <= 3; renewals++ {
 		key := fmt.Sprint("renewed ", renewals)
 		h, err := holder.New(store, holder.Config{Owner: "o", TTL: 10 * time.Second, Clock: clock})

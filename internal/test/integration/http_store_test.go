@@ -202,14 +202,17 @@ func (s webStore) batch(ctx context.Context, path, name string, all []fields, ou
 			outcomes[i].Err = result.Error.err(wire.Mutates)
 			continue
 		}
-		result.Lease.Changed, result.Lease.NowMS = result.Changed, result.NowMS
+		result.Lease.Changed = result.Changed
+		result.Lease.NowMS = result.NowMS
 		outcomes[i].Result = result.Lease.result()
 	}
 	return outcomes, nil
 }
 
 func (s webStore) BatchRenew(ctx context.Context, reqs []lease.RenewRequest) ([]lease.Outcome, error) {
-	all, outcomes, sentAt := make([]fields, len(reqs)), make([]lease.Outcome, len(reqs)), make([]time.Duration, len(reqs))
+	all := make([]fields, len(reqs))
+	outcomes := make([]lease.Outcome, len(reqs))
+	sentAt := make([]time.Duration, len(reqs))
 	for i, r := range reqs {
 		all[i], outcomes[i].Err = renewFields(r)
 		sentAt[i] = monotonicNow(r.Clock)
@@ -426,7 +429,9 @@ func (s webStore) wait(ctx context.Context, r lease.AcquireRequest) (lease.Resul
 	}
 	polls, stop := context.WithCancel(ctx)
 	defer stop()
-	began, results, inFlight := time.Now(), make(chan webPoll), 0
+	began := time.Now()
+	results := make(chan webPoll)
+	inFlight := 0
 	next := time.NewTimer(0)
 	defer next.Stop()
 	var held *lease.HeldError

@@ -206,10 +206,12 @@ func TestWebUIIsServedOnTheAPIPort(t *testing.T) {
 func TestForeignHostsAreRejected(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 1)
-	metrics, web := c.Reserve(), c.APIs[0]
+	metrics := c.Reserve()
+	web := c.APIs[0]
 	c.configure = func(cfg *node.Config, _ *node.Deps) {
 		cfg.MetricsAddr, cfg.AllowedHosts = metrics, []string{"leases.example"}
-		cfg.APIListen, cfg.APIAddr = cfg.APIAddr, "n1:7201"
+		cfg.APIListen = cfg.APIAddr
+		cfg.APIAddr = "n1:7201"
 	}
 	c.startAll()
 	hostname, _ := os.Hostname()
@@ -217,7 +219,8 @@ func TestForeignHostsAreRejected(t *testing.T) {
 		for page, open := range map[string]bool{web + "/": false, web + "/v1/status": false, metrics + "/metrics": false, metrics + "/debug/pprof/": false, metrics + "/livez": true} {
 			request, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+page, nil)
 			require.NoError(t, err)
-			request.Host, request.Close = host, true
+			request.Host = host
+			request.Close = true
 			response, err := http.DefaultClient.Do(request)
 			require.NoError(t, err)
 			_ = response.Body.Close()

@@ -39,7 +39,8 @@ func TestConcurrentInitsAgreeOnOneFloor(t *testing.T) {
 	accepted := make(chan uint64, 3)
 	var inits sync.WaitGroup
 	for i := range 3 {
-		operator, floor := c.dial(i), uint64(1000*(i+1))
+		operator := c.dial(i)
+		floor := uint64(1000 * (i + 1))
 		inits.Go(func() {
 			if _, err := operator.Init(ctx, lease.InitRequest{EpochFloor: floor}); err == nil {
 				accepted <- floor
@@ -67,7 +68,8 @@ func TestConcurrentInitsAgreeOnOneFloor(t *testing.T) {
 
 func TestInitChecksAllEndpointsFirst(t *testing.T) {
 	t.Parallel()
-	empty, other := newCluster(t, 1), newCluster(t, 1)
+	empty := newCluster(t, 1)
+	other := newCluster(t, 1)
 	empty.startEmpty(0)
 	other.Start(0)
 	ctx := empty.within(time.Minute)
@@ -133,7 +135,8 @@ func TestEmptyNodeJoinsWithAnyList(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			c := newCluster(t, 3)
-			c.InitialMembers, c.Peers[2].Addr = 1, "127.0.0.1:2"
+			c.InitialMembers = 1
+			c.Peers[2].Addr = "127.0.0.1:2"
 			c.Start(0)
 			c.configure = func(cfg *node.Config, _ *node.Deps) { cfg.Cluster, cfg.Join = list(c.Peers), nil }
 			operator := c.dial(0)

@@ -18,7 +18,9 @@ func TestEpochSurvivesSnapshotsAndRestarts(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
 	c.configure = func(_ *node.Config, deps *node.Deps) {
-		deps.Tuning.SnapshotBytes, deps.Tuning.TrailingBytes, deps.Tuning.LogRatio = 16<<10, 3<<10, 0
+		deps.Tuning.SnapshotBytes = 16 << 10
+		deps.Tuning.TrailingBytes = 3 << 10
+		deps.Tuning.LogRatio = 0
 	}
 	c.startAll()
 	lagging := (c.leader() + 1) % 3

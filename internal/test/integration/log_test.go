@@ -49,7 +49,8 @@ func startLogCluster(t *testing.T, tailMiB uint64) *logCluster {
 	inner := c.configure
 	c.configure = func(cfg *node.Config, deps *node.Deps) {
 		inner(cfg, deps)
-		cfg.SnapshotMiB, cfg.LogTailMiB = 1, tailMiB
+		cfg.SnapshotMiB = 1
+		cfg.LogTailMiB = tailMiB
 		inner := deps.NewTransport
 		deps.NewTransport = func(port *peer.Port, logger hclog.Logger) raftnet.Transport {
 			return &countingTransport{inner(port, logger), &c.sent}
@@ -82,7 +83,8 @@ func (c *logCluster) gauge(i int, name string) float64 {
 func (c *logCluster) write(kib int) {
 	c.t.Helper()
 	const writers = 16
-	client, big := c.dial(), map[string]string{"a": strings.Repeat("x", 4000)}
+	client := c.dial()
+	big := map[string]string{"a": strings.Repeat("x", 4000)}
 	var written sync.WaitGroup
 	for w := range writers {
 		written.Go(func() {
@@ -236,7 +238,9 @@ func TestDeletedSnapshotIsTakenAgain(t *testing.T) {
 	observed, snapshots := c.configure, ""
 	c.configure = func(cfg *node.Config, deps *node.Deps) {
 		observed(cfg, deps)
-		cfg.SnapshotMiB, deps.Tuning.TrailingBytes, deps.Tuning.SnapshotInterval = 1, 1, 50*time.Millisecond
+		cfg.SnapshotMiB = 1
+		deps.Tuning.TrailingBytes = 1
+		deps.Tuning.SnapshotInterval = 50 * time.Millisecond
 		snapshots = filepath.Join(cfg.DataDir, "snapshots")
 	}
 	c.startAll()

@@ -299,7 +299,8 @@ func TestEntryVersionUpgrade(t *testing.T) {
 	c := newCluster(t, 3)
 	versions, held := map[string]uint64{}, map[string]uint64{}
 	c.configure = func(cfg *node.Config, deps *node.Deps) {
-		deps.EntryVersion, cfg.HoldVersion = versions[cfg.ID], held[cfg.ID]
+		deps.EntryVersion = versions[cfg.ID]
+		cfg.HoldVersion = held[cfg.ID]
 		deps.Tuning.VersionDelay = 100 * time.Millisecond
 	}
 	c.startAll()
@@ -413,9 +414,11 @@ func TestMembersAreAllReplacedUnderLoad(t *testing.T) {
 	}
 	stop()
 	writing.Wait()
-	worst, grants := time.Duration(0), uint64(0)
+	worst := time.Duration(0)
+	grants := uint64(0)
 	for _, w := range writers {
-		worst, grants = max(worst, w.worst), grants+w.grants
+		worst = max(worst, w.worst)
+		grants = grants + w.grants
 		result, err := clients.Get(c.within(time.Minute), lease.GetRequest{Key: w.key})
 		if err != nil || result.Record.Epoch != w.grants || len(w.errs) > 0 {
 			t.Errorf("%s: after %d grants, Get() = %v, %v, want that epoch; writer errors: %v", w.key, w.grants, result.Record, err, errors.Join(w.errs...))

@@ -54,7 +54,8 @@ func TestMetricsPortEnforcesPermissions(t *testing.T) {
 	t.Parallel()
 	a := newAuthority(t)
 	c := secureCluster(t, a, 1)
-	addr, path := c.Reserve(), filepath.Join(t.TempDir(), "policy.yaml")
+	addr := c.Reserve()
+	path := filepath.Join(t.TempDir(), "policy.yaml")
 	issuer := issuertest.Start(t)
 	write(t, path, []byte(issuer.Policy+policy+fmt.Sprintf("  - identities: [prometheus]\n    permissions: [metrics]\ntokens:\n  - identity: prometheus\n    sha256: %x\n", sha256.Sum256([]byte("secret")))))
 	secured := c.configure
@@ -62,7 +63,8 @@ func TestMetricsPortEnforcesPermissions(t *testing.T) {
 		c.Stop(0)
 		c.configure = func(cfg *node.Config, deps *node.Deps) {
 			secured(cfg, deps)
-			cfg.MetricsAddr, cfg.Policy = addr, policy
+			cfg.MetricsAddr = addr
+			cfg.Policy = policy
 		}
 		c.startAll()
 		c.eventually("the node is ready", func(context.Context) bool {

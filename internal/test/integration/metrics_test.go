@@ -171,7 +171,8 @@ func disconnectDuringWatch(c *cluster, client *client.Client, disconnect func(st
 	c.t.Helper()
 	ctx, stop := context.WithCancel(c.within(time.Minute))
 	defer stop()
-	begun, ended := make(chan struct{}, 1), make(chan error, 1)
+	begun := make(chan struct{}, 1)
+	ended := make(chan error, 1)
 	go func() { ended <- watch(ctx, client, begun) }()
 	<-begun
 	disconnect(stop)
@@ -183,7 +184,8 @@ func disconnectDuringWait(c *cluster, client *client.Client, disconnect func(sto
 	c.t.Helper()
 	ctx, stop := context.WithCancel(c.within(time.Minute))
 	defer stop()
-	queued, left := make(chan struct{}, 8), make(chan error, 1)
+	queued := make(chan struct{}, 8)
+	left := make(chan error, 1)
 	go func() {
 		onAttempt := lease.WaitObserver(func(lease.HeldError) { queued <- struct{}{} })
 		_, err := client.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "gone", TTL: 40 * time.Second, Wait: time.Minute, OnAttempt: onAttempt})

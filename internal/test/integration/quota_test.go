@@ -44,7 +44,9 @@ func TestKeyQuotaIsClusterWide(t *testing.T) {
 	for round := range 2 {
 		var calls sync.WaitGroup
 		for i := range 12 {
-			worker, ctx, req := c.as("worker-1", i%3), c.within(time.Minute), orderRequest(100*round+i)
+			worker := c.as("worker-1", i%3)
+			ctx := c.within(time.Minute)
+			req := orderRequest(100*round + i)
 			req.Wait = time.Duration(i%2) * time.Minute
 			calls.Go(func() {
 				if _, err := worker.Acquire(ctx, req); err == nil {
@@ -92,7 +94,8 @@ func TestWaiterAndWatchQuotas(t *testing.T) {
 	var calls sync.WaitGroup
 	defer calls.Wait()
 	defer cancel()
-	req, watcher := orderRequest(1), c.as("worker-1", 0)
+	req := orderRequest(1)
+	watcher := c.as("worker-1", 0)
 	_, err := watcher.Acquire(ctx, req)
 	require.NoError(t, err)
 	req.Wait = time.Minute
@@ -127,7 +130,9 @@ func TestWaiterAndWatchQuotas(t *testing.T) {
 func TestRateQuotaSparesRenewalsAndReleases(t *testing.T) {
 	t.Parallel()
 	c, _ := startWithQuota(t, "{identities: [worker-1], requests_per_second: 1}")
-	worker, ctx, req := c.as("worker-1", 0), c.within(time.Minute), orderRequest(1)
+	worker := c.as("worker-1", 0)
+	ctx := c.within(time.Minute)
+	req := orderRequest(1)
 	_, err := c.as("client", 0).Acquire(ctx, req)
 	require.NoError(t, err)
 	for _, name := range []string{"acquire", "get"} {
@@ -145,7 +150,8 @@ func TestRateQuotaSparesRenewalsAndReleases(t *testing.T) {
 func TestRateQuotaChargesFailedRenewals(t *testing.T) {
 	t.Parallel()
 	c, awaitMetric := startWithQuota(t, "{identities: [worker-1], requests_per_second: 1}")
-	ctx, req := c.within(time.Minute), orderRequest(0)
+	ctx := c.within(time.Minute)
+	req := orderRequest(0)
 	_, err := c.as("client", 0).Acquire(ctx, req)
 	require.NoError(t, err)
 	var renewals []lease.RenewRequest // only the last names a lease

@@ -55,7 +55,8 @@ func TestFollowerWithAFullDiskIsStalledUntilItHasSpace(t *testing.T) {
 	var stream leasepb.LeaseService_WatchClient
 	var position string
 	watch := func() (err error) {
-		if stream, err = leases.Watch(c.within(time.Minute), &leasepb.WatchRequest{After: position}); err != nil {
+		stream, err = leases.Watch(c.within(time.Minute), &leasepb.WatchRequest{After: position})
+		if err != nil {
 			return err
 		}
 		first, err := stream.Recv()

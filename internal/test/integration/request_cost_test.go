@@ -31,7 +31,8 @@ func TestAcquireAllocationsAreBounded(t *testing.T) {
 	const rounds, callers, callsEach, limit = 5, 512, 4, 135.0
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // the size of batches depends on it
 	c := startCluster(t, 3)
-	cl, ctx := c.dialOnly(c.leader()), c.within(5*time.Minute)
+	cl := c.dialOnly(c.leader())
+	ctx := c.within(5 * time.Minute)
 	best := math.Inf(1)
 	for round := range rounds {
 		var before, after runtime.MemStats

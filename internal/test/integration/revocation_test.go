@@ -24,9 +24,13 @@ import (
 // Removing a CA disconnects its nodes and clients. Those of the other CA stay connected.
 func TestCARemovalClosesConnections(t *testing.T) {
 	t.Parallel()
-	c, revoked := newPolicyCluster(t, 3), newAuthority(t)
-	trusted, revokedCA := filepath.Join(c.authority.dir, certs.CAFile), filepath.Join(revoked.dir, certs.CAFile)
-	revokedPeer, revokedClient, kept := revoked.files("n3", "127.0.0.1"), revoked.files("reader"), read(t, trusted)
+	c := newPolicyCluster(t, 3)
+	revoked := newAuthority(t)
+	trusted := filepath.Join(c.authority.dir, certs.CAFile)
+	revokedCA := filepath.Join(revoked.dir, certs.CAFile)
+	revokedPeer := revoked.files("n3", "127.0.0.1")
+	revokedClient := revoked.files("reader")
+	kept := read(t, trusted)
 	both := slices.Concat(kept, read(t, revokedCA))
 	write(t, trusted, both)
 	write(t, revokedCA, both)
@@ -38,11 +42,14 @@ func TestCARemovalClosesConnections(t *testing.T) {
 		}
 	}
 	c.startAll()
-	reader, throughPeer, admin := c.with(revokedClient, 0), c.as("reader", 2), c.dial(0, 1)
+	reader := c.with(revokedClient, 0)
+	throughPeer := c.as("reader", 2)
+	admin := c.dial(0, 1)
 	for _, store := range []*client.Client{reader, throughPeer} {
 		c.eventually("the client is served", func(ctx context.Context) bool { return calls()["get"](ctx, store) == nil })
 	}
-	revokedWatch, trustedWatch := c.watchByHTTP(revokedClient), c.watchByHTTP(c.authority.files("reader"))
+	revokedWatch := c.watchByHTTP(revokedClient)
+	trustedWatch := c.watchByHTTP(c.authority.files("reader"))
 
 	write(t, trusted, kept)
 	if events, err := io.ReadAll(revokedWatch); err == nil || errors.Is(err, context.DeadlineExceeded) {
@@ -84,7 +91,8 @@ func (c *skippingClock) Monotonic() time.Duration {
 func TestHolderWithoutPermissionFencesBeforeExpiry(t *testing.T) {
 	t.Parallel()
 	const ttl = time.Hour
-	c, clock := newPolicyCluster(t, 1), &skippingClock{Clock: holder.NewClock()}
+	c := newPolicyCluster(t, 1)
+	clock := &skippingClock{Clock: holder.NewClock()}
 	c.pauseClock()
 	c.startAll()
 	h, err := holder.New(c.as("worker-1", 0), holder.Config{Owner: "worker-1", TTL: ttl, Clock: clock})

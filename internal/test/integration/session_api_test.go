@@ -27,7 +27,9 @@ func openWorkerSession(c *policyCluster, store lease.Store) lease.RenewSessionRe
 func TestSessionBelongsToOneIdentityThroughEveryNode(t *testing.T) {
 	t.Parallel()
 	c := startPolicyCluster(t)
-	worker, ctx, req := c.as("worker-1", 0), c.within(2*time.Minute), orderRequest(1)
+	worker := c.as("worker-1", 0)
+	ctx := c.within(2 * time.Minute)
+	req := orderRequest(1)
 	_, err := worker.Acquire(ctx, req)
 	require.NoError(t, err)
 	session := openWorkerSession(c, worker)
@@ -58,7 +60,9 @@ func TestRevocationDetachesEveryForbiddenKey(t *testing.T) {
 	t.Parallel()
 	const n = 4100 // more than the leader detaches at a time
 	c := startPolicyCluster(t)
-	worker, reader, ctx := c.as("worker-1", (c.leader()+1)%3), c.as("reader", 0), c.within(2*time.Minute)
+	worker := c.as("worker-1", (c.leader()+1)%3)
+	reader := c.as("reader", 0)
+	ctx := c.within(2 * time.Minute)
 	session := openWorkerSession(c, worker)
 	var keys []string
 	var attaching errgroup.Group
@@ -103,7 +107,9 @@ func TestSessionHolderLearnsOfReleaseByAnotherProcess(t *testing.T) {
 	t.Parallel()
 	c := startPolicyCluster(t)
 	for i, name := range []string{"reported", "acknowledged by the other process"} {
-		ctx, other, clock := c.within(2*time.Minute), c.as("client", 0), leasetest.NewManualClock(time.Now())
+		ctx := c.within(2 * time.Minute)
+		other := c.as("client", 0)
+		clock := leasetest.NewManualClock(time.Now())
 		h, err := holder.New(c.as("client", 1), holder.Config{Owner: "o", TTL: time.Hour, Clock: clock})
 		require.NoError(t, err)
 		defer h.Close()
@@ -131,7 +137,9 @@ func TestSessionHolderLearnsOfReleaseByAnotherProcess(t *testing.T) {
 func TestRevocationEndsOneLeaseOfSession(t *testing.T) {
 	t.Parallel()
 	c := startPolicyCluster(t)
-	ctx, reader, clock := c.within(2*time.Minute), c.as("reader", 0), leasetest.NewManualClock(time.Now())
+	ctx := c.within(2 * time.Minute)
+	reader := c.as("reader", 0)
+	clock := leasetest.NewManualClock(time.Now())
 	h, err := holder.New(c.as("worker-1", (c.leader()+1)%3), holder.Config{Owner: "worker-1", TTL: time.Hour, Clock: clock})
 	require.NoError(t, err)
 	defer h.Close()
@@ -186,7 +194,8 @@ func TestSessionQuotaIsClusterWide(t *testing.T) {
 func TestRateQuotaSparesSessionRenewals(t *testing.T) {
 	t.Parallel()
 	c, awaitMetric := startWithQuota(t, "{identities: [worker-1], requests_per_second: 1, burst: 10}")
-	worker, ctx := c.as("worker-1", (c.leader()+1)%3), c.within(2*time.Minute)
+	worker := c.as("worker-1", (c.leader()+1)%3)
+	ctx := c.within(2 * time.Minute)
 	var session lease.RenewSessionRequest
 	c.eventually("a session opens", func(ctx context.Context) bool {
 		opened, err := worker.OpenSession(ctx, lease.OpenSessionRequest{Owner: "worker-1", TTL: time.Hour})

@@ -85,7 +85,8 @@ func secureCluster(t testing.TB, a authority, nodes int) *cluster {
 
 func TestTLSRequiresTrustedCertificate(t *testing.T) {
 	t.Parallel()
-	a, otherCA := newAuthority(t), newAuthority(t)
+	a := newAuthority(t)
+	otherCA := newAuthority(t)
 	c := secureCluster(t, a, 3)
 	c.startAll()
 	c.acquire("k")
@@ -145,7 +146,8 @@ func TestPeerTLSRollingMigration(t *testing.T) {
 	c := startCluster(t, 3)
 	mode := node.PeerTLSAllow
 	c.configure = func(cfg *node.Config, _ *node.Deps) {
-		cfg.PeerTLS, cfg.PeerTLSMode = a.files(cfg.ID, "127.0.0.1"), mode
+		cfg.PeerTLS = a.files(cfg.ID, "127.0.0.1")
+		cfg.PeerTLSMode = mode
 	}
 	for round, m := range []node.PeerTLSMode{node.PeerTLSAllow, node.PeerTLSRequire} {
 		mode = m
@@ -169,7 +171,8 @@ func TestPeerTLSRollingMigration(t *testing.T) {
 
 func TestCertificatesAreReloaded(t *testing.T) {
 	t.Parallel()
-	a, next := newAuthority(t), newAuthority(t)
+	a := newAuthority(t)
+	next := newAuthority(t)
 	c := secureCluster(t, a, 1)
 	c.startAll()
 	nextClient, err := nodetest.Dial(c.APIs, client.WithTLS(client.TLSFiles(next.files("client", "127.0.0.1"))))

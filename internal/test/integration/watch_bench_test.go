@@ -28,7 +28,8 @@ func BenchmarkWatchers(b *testing.B) {
 			var latencies []time.Duration
 			ctx, stop := context.WithCancel(context.Background())
 			var watchers sync.WaitGroup
-			before, bytesPerWatcher := liveMemory(), 0.0
+			before := liveMemory()
+			bytesPerWatcher := 0.0
 			if watched != "" {
 				var begun atomic.Int64
 				reader := c.dial(0)

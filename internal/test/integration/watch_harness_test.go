@@ -111,7 +111,8 @@ func (c *cluster) checkHistory(events []lease.Event, after uint64, keys []string
 				want = append(want, fmt.Sprintf("%d %v %s %d at %d", e.Index, lease.EventKindOf(e.Op), e.Owner, e.Epoch, e.At))
 			}
 		}
-		until, held := lease.Instant(0), false
+		until := lease.Instant(0)
+		held := false
 		for _, e := range events {
 			if e.Record.Key != key {
 				continue

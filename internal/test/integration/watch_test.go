@@ -109,7 +109,8 @@ func TestWatchSyncReproducesState(t *testing.T) {
 						t.Error(err)
 						return
 					}
-					if w.take(u); u.Synced {
+					w.take(u)
+					if u.Synced {
 						synced.Add(1)
 					}
 					if e := end.Load(); e > 0 && w.position.Index >= e {

@@ -45,7 +45,8 @@ func Start(t testing.TB) *Issuer {
 	server := httptest.NewTLSServer(http.HandlerFunc(i.serve))
 	t.Cleanup(func() { server.CloseClientConnections(); server.Close() })
 	i.URL = server.URL
-	ca, token := filepath.Join(t.TempDir(), "ca.pem"), filepath.Join(t.TempDir(), "token")
+	ca := filepath.Join(t.TempDir(), "ca.pem")
+	token := filepath.Join(t.TempDir(), "token")
 	i.check(os.WriteFile(ca, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw}), 0o600))
 	i.check(os.WriteFile(token, []byte(DiscoveryToken+"\n"), 0o600))
 	i.Policy = fmt.Sprintf("issuers:\n  - {issuer: %q, audience: leasenode, ca_file: %q, token_file: %q}\n", i.URL, ca, token)

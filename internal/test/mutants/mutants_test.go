@@ -64,7 +64,8 @@ func TestMutants(t *testing.T) {
 		}
 		p := target{combined, cmp.Or(m.Package, mutants.Simulation)}
 		if slices.Contains(separate, m.Name) {
-			if p.overlay, results[i].err = m.Overlay(root, t.TempDir()); results[i].err != nil {
+			p.overlay, results[i].err = m.Overlay(root, t.TempDir())
+			if results[i].err != nil {
 				continue
 			}
 		}
@@ -158,7 +159,8 @@ func (r *result) run(t *testing.T, dir, binary string, args ...string) {
 	cmd.Dir = dir
 	cmd.Env = append(cmd.Environ(), mutants.Selector+"="+r.mutant.Name, "RAPID_NOFAILFILE=true")
 	var out bytes.Buffer
-	cmd.Stdout, cmd.Stderr = &out, &out
+	cmd.Stdout = &out
+	cmd.Stderr = &out
 	err := cmd.Run()
 	var exit *exec.ExitError
 	if err != nil && !errors.As(err, &exit) {

@@ -111,7 +111,8 @@ func (c *Cluster) Config(i int) node.Config {
 
 // Open opens node i, which the caller has to close.
 func (c *Cluster) Open(ctx context.Context, i int) (*node.Node, error) {
-	cfg, deps := c.Config(i), node.SystemDeps(hclog.NewNullLogger())
+	cfg := c.Config(i)
+	deps := node.SystemDeps(hclog.NewNullLogger())
 	deps.Listen = c.listen
 	// A leader stays until the test stops it. The nodes of many tests share the threads of one process,
 	// where on a busy machine a response can wait for a second.

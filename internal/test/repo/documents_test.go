@@ -79,7 +79,8 @@ func TestDocsLinksResolve(t *testing.T) {
 // The changelog is exempt, because it may name removed files and tests.
 func TestDocsNameExistingFilesAndTests(t *testing.T) {
 	tests := testNames(t)
-	file, test := regexp.MustCompile("`([a-z][\\w-]*(?:/[\\w.-]+)+\\.go)`"), regexp.MustCompile("`(Test[A-Z]\\w*)[`/]")
+	file := regexp.MustCompile("`([a-z][\\w-]*(?:/[\\w.-]+)+\\.go)`")
+	test := regexp.MustCompile("`(Test[A-Z]\\w*)[`/]")
 	for path, text := range documents(t) {
 		if path == "CHANGELOG.md" {
 			continue
@@ -120,7 +121,8 @@ func testNames(t *testing.T) map[string]bool {
 
 // A wrapped or joined table row renders incorrectly, so each line must have one cell per column.
 func TestDocsTablesAreWellFormed(t *testing.T) {
-	rule, bar := regexp.MustCompile(`^\|( *:?-+:? *\|)+$`), regexp.MustCompile(`(?:^|[^\\])\|`)
+	rule := regexp.MustCompile(`^\|( *:?-+:? *\|)+$`)
+	bar := regexp.MustCompile(`(?:^|[^\\])\|`)
 	for path, text := range documents(t) {
 		columns, before := 0, ""
 		for line := range strings.Lines(withoutCode(text)) {

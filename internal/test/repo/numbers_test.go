@@ -31,7 +31,8 @@ func evalConstant(e ast.Expr) constant.Value {
 	case *ast.SelectorExpr:
 		return number(units[e.Sel.Name])
 	case *ast.BinaryExpr:
-		x, y := evalConstant(e.X), evalConstant(e.Y)
+		x := evalConstant(e.X)
+		y := evalConstant(e.Y)
 		if x == nil || y == nil {
 			return nil
 		}

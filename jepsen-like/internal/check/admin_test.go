@@ -18,7 +18,8 @@ import (
 // it and the new key "l", both above the retired epoch.
 func adminRun() history.Run {
 	run := goodRun()
-	run.Ops, run.Faults = adminOps(), nil
+	run.Ops = adminOps()
+	run.Faults = nil
 	run.LocalViews = []history.LocalView{
 		{Holder: "a", Key: "k", Epoch: 1, From: 10 * ms, Until: 800 * ms},
 		{Holder: "b", Key: "k", Epoch: 2, From: 1110 * ms, Until: 1900 * ms},
@@ -69,7 +70,9 @@ func adminOps() []history.Op {
 	}
 	for i := range ops {
 		o := &ops[i]
-		o.ID, o.Attempts, o.Return = i+1, 1, o.Call+10*ms
+		o.ID = i + 1
+		o.Attempts = 1
+		o.Return = o.Call + 10*ms
 		if o.Key == "" {
 			o.Key = "k"
 		}
@@ -193,7 +196,8 @@ func adminResponseEdits() map[string]adminEdit {
 		"an eviction is not shown":   {op(3, func(o *history.Op) { o.Record.Evicted = false }), "linearizable", notLinearizable},
 		"evicted at the wrong epoch": {op(2, func(o *history.Op) { o.Epoch = 2 }), "linearizable", notLinearizable},
 		"an immediate eviction is deferred": {op(5, func(o *history.Op) {
-			o.Record.LeaseUntil, o.Remaining = at(2105*ms), 800*ms
+			o.Record.LeaseUntil = at(2105 * ms)
+			o.Remaining = 800 * ms
 		}), "linearizable", notLinearizable},
 		"retired while held":                {op(14, func(o *history.Op) { o.Outcome, o.Changed, o.Now = history.OK, true, at(2105*ms) }), "linearizable", notLinearizable},
 		"retired, and still there":          {op(11, func(o *history.Op) { o.Record = rec("c", 3, 1505*ms, 3) }), "epochs", "after the key was retired"},

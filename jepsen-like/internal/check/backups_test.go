@@ -15,7 +15,10 @@ func backedUp(requested time.Duration, saved history.Watched, records ...history
 	return func(r *history.Run) {
 		saved.Mark = history.WatchSaved
 		for i, w := range append([]history.Watched{{Mark: history.WatchBegan}, saved}, records...) {
-			if w.Watcher, w.Seq, w.When = "backup-1", i+1, requested; w.Mark == "" {
+			w.Watcher = "backup-1"
+			w.Seq = i + 1
+			w.When = requested
+			if w.Mark == "" {
 				w.Mark = history.WatchListed
 			}
 			r.Watched = append(r.Watched, w)

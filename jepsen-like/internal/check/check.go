@@ -150,7 +150,9 @@ func timing(look func(*subject, *checkResult)) func(*subject, *checkResult) {
 		look(s, f)
 		if (s.options.Application || s.options.Service) && f.Status == Fail {
 			f.note("%s; the cluster was too slow, so rerun on a less busy machine", f.Violations[0])
-			f.Status, f.Found, f.Violations = Unknown, 0, nil
+			f.Status = Unknown
+			f.Found = 0
+			f.Violations = nil
 		}
 	}
 }

@@ -90,7 +90,8 @@ func nearMisses() map[string]historyEdit {
 		"a lease that ends in the millisecond of the next grant": all(without(6), without(9), func(r *history.Run) {
 			r.Stored = slices.Delete(r.Stored, 3, 4)
 			r.Stored[3].At = at(1305 * ms)
-			r.LocalViews, r.Writes = r.LocalViews[:2], nil
+			r.LocalViews = r.LocalViews[:2]
+			r.Writes = nil
 		}, op(8, func(o *history.Op) {
 			o.Call, o.Return, o.Now, o.Record.LeaseUntil = 1300*ms, 1310*ms, at(1305*ms), at(2305*ms)
 		}), op(10, func(o *history.Op) { o.Client = "another for b" })),
@@ -98,7 +99,8 @@ func nearMisses() map[string]historyEdit {
 			r.Stored = slices.Delete(r.Stored, 2, 4)
 			r.Stored[1].At, r.Stored[2].At = at(1005*ms), at(2005*ms)
 			r.Records[0].ForgottenAtEpoch = 0
-			r.LocalViews, r.Writes = r.LocalViews[:1], nil
+			r.LocalViews = r.LocalViews[:1]
+			r.Writes = nil
 			for i := range r.Ops {
 				r.Ops[i].Record.ForgottenAtEpoch = 0
 			}
@@ -126,7 +128,8 @@ func nearMisses() map[string]historyEdit {
 				r.Stored[5].At = at(1505 * ms)
 				r.Stored = r.Stored[:6]
 				r.Records[0].LeaseUntil = at(2505 * ms)
-				r.LocalViews[3].From, r.LocalViews[3].Until = 1510*ms, 1600*ms
+				r.LocalViews[3].From = 1510 * ms
+				r.LocalViews[3].Until = 1600 * ms
 			}),
 		"an unknown acquire took effect after the client had gone": all(add(history.Op{Client: "d", Kind: history.Acquire, Owner: "d", TTL: time.Second, RequestID: "d1", Call: 900 * ms, Return: 950 * ms, Outcome: history.Unknown}),
 			op(11, func(o *history.Op) { o.Record.Epoch, o.Call, o.Return = 4, 2990*ms, 3010*ms }), op(12, func(o *history.Op) { o.Record.Epoch, o.Epoch = 4, 4 }), op(13, func(o *history.Op) { o.Record.Epoch = 4 }), op(14, func(o *history.Op) { o.Record.Epoch = 4 }),
@@ -233,7 +236,8 @@ func TestNearMissesPass(t *testing.T) {
 				o.Rate = 0.01
 			}
 			if strings.Contains(what, "trimmed") {
-				o.RetainedGrants, o.RetainedRenewals = 2, 8
+				o.RetainedGrants = 2
+				o.RetainedRenewals = 8
 			}
 			if verdict := check.Run(run, o); verdict.Status() != check.Pass {
 				t.Errorf("want PASS, got %s", verdict.Summary())

@@ -14,7 +14,8 @@ import (
 
 // clock compares the cluster clock with the harness clock.
 func clock(s *subject, f *checkResult) {
-	readings, logged := readingOf(s.run.Ops), loggedReadings(s.run)
+	readings := readingOf(s.run.Ops)
+	logged := loggedReadings(s.run)
 	f.Examined = len(readings) + len(logged)
 	tooFast(readings, logged, s.options, f)
 	backwards(readings, logged, f)

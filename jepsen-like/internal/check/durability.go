@@ -72,7 +72,8 @@ func compareFinalGrants(s *subject, records map[string]lease.Record, f *checkRes
 // compareFinalEvents finds final records that match no watch event, although a watcher was fully caught up.
 // It allows for later changes by indeterminate operations and unrecorded holders.
 func compareFinalEvents(s *subject, records map[string]lease.Record, f *checkResult) {
-	segments, p := gatherSegments(s, &checkResult{}), gatherPace(s.run)
+	segments := gatherSegments(s, &checkResult{})
+	p := gatherPace(s.run)
 	states := map[string][]lease.Record{}
 	for _, segment := range segments {
 		for _, w := range slices.Concat(segment.listed, segment.events) {
@@ -111,7 +112,8 @@ func compareFinalEvents(s *subject, records map[string]lease.Record, f *checkRes
 func (s *segment) mayBecome(r lease.Record, is history.Watched, p pace) bool {
 	var longest, latest time.Duration
 	for _, w := range s.events {
-		if latest = w.When; w.Key == r.Key {
+		latest = w.When
+		if w.Key == r.Key {
 			longest = max(longest, w.LeaseUntil.Sub(w.At))
 		}
 	}

@@ -22,7 +22,12 @@ func rec(owner string, epoch uint64, until time.Duration, floor uint64) lease.Re
 // indeterminate renewal; then "c" acquires.
 func goodRun() history.Run {
 	op := func(id int, client string, kind history.Kind, call time.Duration, o history.Op) history.Op {
-		o.ID, o.Client, o.Kind, o.Key, o.Attempts, o.Call = id, client, kind, "k", 1, call
+		o.ID = id
+		o.Client = client
+		o.Kind = kind
+		o.Key = "k"
+		o.Attempts = 1
+		o.Call = call
 		if o.Return == 0 {
 			o.Return = call + 10*ms
 		}
@@ -31,7 +36,8 @@ func goodRun() history.Run {
 		}
 		switch kind {
 		case history.Acquire, history.Renew:
-			o.Owner, o.TTL = client, time.Second
+			o.Owner = client
+			o.TTL = time.Second
 		case history.Release, history.Forget:
 			o.Owner = client
 		}
@@ -111,7 +117,8 @@ func op(id int, change func(*history.Op)) historyEdit {
 // add appends a single-attempt operation.
 func add(o history.Op) historyEdit {
 	return func(run *history.Run) {
-		o.Key, o.Attempts = "k", 1
+		o.Key = "k"
+		o.Attempts = 1
 		if o.ID == 0 {
 			o.ID = 100 + len(run.Ops)
 		}

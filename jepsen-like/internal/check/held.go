@@ -54,7 +54,8 @@ func (h historyChecker) missingGrants(had map[held]time.Duration) {
 		if e.Op != lease.OpAcquire {
 			continue
 		}
-		if owners[e.Epoch] = e.Owner; oldest == 0 || e.Epoch < oldest {
+		owners[e.Epoch] = e.Owner
+		if oldest == 0 || e.Epoch < oldest {
 			oldest = e.Epoch
 		}
 	}

@@ -90,7 +90,8 @@ func watchedGrants(s *subject, p pace) map[grantID]*watchedGrant {
 		begun := map[grantID]bool{}               // grants that this watcher saw from the start
 		attached := map[grantID]history.Watched{} // the last renewal of each attached lease
 		for _, w := range segment.events {
-			l, g := of(w), grantID{w.Key, w.Epoch}
+			l := of(w)
+			g := grantID{w.Key, w.Epoch}
 			if renewal, ok := attached[g]; ok {
 				l.extendBySession(renewal, w)
 				delete(attached, g)
@@ -123,7 +124,8 @@ func watchedGrants(s *subject, p pace) map[grantID]*watchedGrant {
 				continue // the expiry is unchanged
 			}
 			if w.LeaseUntil > l.until {
-				l.last, l.until = w.At, w.LeaseUntil
+				l.last = w.At
+				l.until = w.LeaseUntil
 			}
 		}
 		for g := range begun {

@@ -97,7 +97,8 @@ func (p location) objectIn(l map[string]any) map[string]any {
 func (h *historyFile) mutateFields(all map[string][]historyMutation, p location, content map[string]any) {
 	category := strings.TrimSpace(p.kind + " " + variant(p.kind, content))
 	add := func(what string, m historyMutation) {
-		m.line, m.what = p.line, what
+		m.line = p.line
+		m.what = what
 		name := category + ": " + what
 		all[name] = append(all[name], m)
 	}

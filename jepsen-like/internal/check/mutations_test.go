@@ -69,7 +69,9 @@ func TestHistoryMutationsAreCaught(t *testing.T) {
 func (h *historyFile) tryMutations(t *testing.T, passed map[string][]string) {
 	var mu sync.Mutex
 	var all sync.WaitGroup
-	mutations, tried, matched := h.mutations(), 0, 0
+	mutations := h.mutations()
+	tried := 0
+	matched := 0
 	slots := make(chan struct{}, runtime.GOMAXPROCS(0))
 	for _, name := range slices.Sorted(maps.Keys(mutations)) {
 		if !strings.Contains(name, *mutationFilter) {

@@ -186,7 +186,8 @@ func reportFindings(run history.Run, found []finding, f *checkResult) {
 		found = slices.DeleteFunc(found, func(x finding) bool {
 			same := x.read.Key == v.Key && faultBefore(run, x.read.Return).From == fault.From
 			if same {
-				values, v.Until = append(values, fmt.Sprintf(history.ValueFormat, x.value)), x.read.Return
+				values = append(values, fmt.Sprintf(history.ValueFormat, x.value))
+				v.Until = x.read.Return
 			}
 			return same
 		})
@@ -258,7 +259,8 @@ func longestWaits(run history.Run) []Wait {
 				break
 			}
 		}
-		end, served := requests[len(requests)-1].Return, false
+		end := requests[len(requests)-1].Return
+		served := false
 		for _, r := range slices.Backward(requests) {
 			if r.Outcome == history.OK {
 				end, served = r.Return, true
@@ -267,7 +269,8 @@ func longestWaits(run history.Run) []Wait {
 			if fault.Kind == "" || slices.Contains(fault.Targets, r.Replica) {
 				continue
 			}
-			w, old := Wait{Fault: fault.Kind, Key: key, Took: min(end, nextFault(run, fault)) - r.Call, Endless: !served}, longest[fault.Kind]
+			w := Wait{Fault: fault.Kind, Key: key, Took: min(end, nextFault(run, fault)) - r.Call, Endless: !served}
+			old := longest[fault.Kind]
 			if w.Endless && !old.Endless || w.Endless == old.Endless && w.Took > old.Took {
 				longest[fault.Kind] = w
 			}

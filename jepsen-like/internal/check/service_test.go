@@ -23,8 +23,11 @@ func TestServiceData(t *testing.T) {
 		r.Values = values
 		return r
 	}
-	otherKey, toTarget := read(30, 1), add(12, 2, unknown)
-	otherKey.Key, otherKey.Lease, toTarget.Replica = "other", "", "h1"
+	otherKey := read(30, 1)
+	toTarget := add(12, 2, unknown)
+	otherKey.Key = "other"
+	otherKey.Lease = ""
+	toTarget.Replica = "h1"
 	// In every case, value 1 is acknowledged at 2 s, and the fault starts at 10 s.
 	for name, tc := range map[string]struct {
 		requests requests

@@ -80,7 +80,8 @@ func TestSessionViolations(t *testing.T) {
 		{"local-views", "saw the lease end", func(r *history.Run) { r.LocalViews[0].Until = 5900 * ms }},
 		{"local-views", "longer than any response", func(r *history.Run) {
 			r.Ops = []history.Op{{Kind: history.EvictNow, Key: "e", Epoch: 1, Outcome: history.Unknown}}
-			r.Watched[8].LeaseUntil, r.LocalViews[0].Until = r.Watched[8].At, 7000*ms
+			r.Watched[8].LeaseUntil = r.Watched[8].At
+			r.LocalViews[0].Until = 7000 * ms
 			r.Watched = slices.Delete(r.Watched, 9, 10)
 		}},
 	} {
@@ -91,7 +92,8 @@ func TestSessionViolations(t *testing.T) {
 func TestWatchThatEndsAfterDelayedReleaseMayMissEviction(t *testing.T) {
 	v := checkSessionRun(func(r *history.Run) {
 		released := r.Watched[8]
-		released.Event, released.Evicted = lease.Released.String(), false
+		released.Event = lease.Released.String()
+		released.Evicted = false
 		r.Watched = append(r.Watched[:8], released, history.Watched{Mark: history.WatchReached, Index: 3000, At: at(3000 * ms)})
 		r.Stored = []lease.HistoryEntry{{Index: 3500, Op: lease.OpEvict, Key: "e", Owner: "a", Epoch: 1, At: at(3500 * ms)}}
 		r.Ops = []history.Op{{

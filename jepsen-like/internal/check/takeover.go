@@ -37,7 +37,8 @@ func takeover(s *subject, f *checkResult) {
 	for _, v := range s.run.LocalViews {
 		views[v.Key] = append(views[v.Key], v)
 	}
-	byKey, released := heldByKey(s.run), releasedGrants(s.run)
+	byKey := heldByKey(s.run)
+	released := releasedGrants(s.run)
 	for _, key := range slices.Sorted(maps.Keys(byKey)) {
 		k := keyUse{key: key, first: byKey[key], writes: writes[key], views: views[key]}
 		slices.SortStableFunc(k.writes, func(a, b history.Write) int { return cmp.Compare(a.At, b.At) })
@@ -106,7 +107,8 @@ func (k keyUse) observed(g held) time.Duration {
 	for _, w := range k.writes {
 		if w.Token > g.epoch && w.At >= nextRound {
 			nextRound = w.At + history.RoundInterval
-			if n++; n == minObservedRounds {
+			n++
+			if n == minObservedRounds {
 				return max(w.At, at+minObserved)
 			}
 		}
@@ -142,7 +144,9 @@ func (k keyUse) keepsWriting(g held, f *checkResult) {
 		}
 		late, last = late+1, w.At
 		if w.At >= nextRound && (progressed || w.At > reacquired) {
-			rounds, nextRound, progressed = rounds+1, w.At+history.RoundInterval, false
+			rounds = rounds + 1
+			nextRound = w.At + history.RoundInterval
+			progressed = false
 		}
 	}
 	if rounds > maxLateRounds {

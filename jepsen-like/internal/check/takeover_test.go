@@ -20,7 +20,8 @@ func TestEmptyRunPassesNoCheck(t *testing.T) {
 
 func TestSingleOwnerIsNoEvidence(t *testing.T) {
 	run := goodRun()
-	run.LocalViews, run.Writes = run.LocalViews[:2], run.Writes[:1]
+	run.LocalViews = run.LocalViews[:2]
+	run.Writes = run.Writes[:1]
 	v := check.Run(run, check.Options{Application: true, RequireEvidence: true})
 	for _, name := range []string{"exclusion", "fencing", "takeover"} {
 		if c := v.Check(name); c.Status != check.Unknown {

@@ -58,7 +58,8 @@ func editedStaleReads() map[string]historyEdit {
 		"floor without a forget":      op(7, func(o *history.Op) { o.Call, o.Return, o.Record.ForgottenAtEpoch = 310*ms, 320*ms, 1 }),
 		"expiry without an operation": op(7, func(o *history.Op) { o.Record.LeaseUntil, o.Remaining = at(1306*ms), 1001*ms }),
 		"expiry without an event": all(op(3, func(o *history.Op) { o.Attempts = 2 }), op(7, func(o *history.Op) {
-			o.Record.LeaseUntil, o.Remaining = at(1306*ms), 1001*ms
+			o.Record.LeaseUntil = at(1306 * ms)
+			o.Remaining = 1001 * ms
 		})),
 		"expired early":      op(7, func(o *history.Op) { o.Remaining = 0 }),
 		"too little remains": op(7, func(o *history.Op) { o.Remaining -= ms }),
@@ -98,7 +99,13 @@ func editedResponses() map[string]historyEdit {
 		"a read calls it held":   op(14, func(o *history.Op) { o.Remaining = ms }),
 		"held after its release": add(history.Op{Client: "d", Kind: history.Acquire, Owner: "d", TTL: time.Second, RequestID: "d1", Call: 550 * ms, Return: 560 * ms, Outcome: history.Held, Record: rec("a", 1, 1305*ms, 1), Remaining: 750 * ms}),
 		"lost though it is held": op(5, func(o *history.Op) {
-			o.Kind, o.Client, o.Owner, o.Epoch, o.TTL, o.Outcome, o.Now = history.Renew, "a", "a", 1, time.Second, history.Lost, 0
+			o.Kind = history.Renew
+			o.Client = "a"
+			o.Owner = "a"
+			o.Epoch = 1
+			o.TTL = time.Second
+			o.Outcome = history.Lost
+			o.Now = 0
 		}),
 		"release reports no change": op(6, func(o *history.Op) { o.Changed = false }),
 		"forget reports no change":  op(4, func(o *history.Op) { o.Changed = false }),
@@ -167,7 +174,8 @@ func editedWrites() map[string]historyEdit {
 			for i := range r.Stored {
 				r.Stored[i].Key = "other"
 			}
-			r.Writes[3].Key, r.Writes[3].Token = "other", 4
+			r.Writes[3].Key = "other"
+			r.Writes[3].Token = 4
 		},
 	}
 }

@@ -102,7 +102,9 @@ func segmentsOf(all []history.Watched, f *checkResult) (segments []*segment, who
 		case w.Mark == history.WatchEvent:
 			now.events, now.floors = append(now.events, w), append(now.floors, reached)
 		case w.Mark == history.WatchReached:
-			now.until, now.ended, reached = w.Index, w.At, w.Index
+			now.until = w.Index
+			now.ended = w.At
+			reached = w.Index
 		}
 	}
 	return segments, true
@@ -110,9 +112,11 @@ func segmentsOf(all []history.Watched, f *checkResult) (segments []*segment, who
 
 // agree compares two watchers' events over their common index range.
 func agree(a, b *segment, f *checkResult) {
-	from, until := max(a.from, b.from), min(a.until, b.until)
+	from := max(a.from, b.from)
+	until := min(a.until, b.until)
 	renewals := a.renewals && b.renewals
-	first, second := a.within(from, until, renewals), b.within(from, until, renewals)
+	first := a.within(from, until, renewals)
+	second := b.within(from, until, renewals)
 	for i := range max(len(first), len(second)) {
 		switch {
 		case i >= len(first):

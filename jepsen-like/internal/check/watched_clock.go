@@ -34,7 +34,8 @@ func logClock(run history.Run, f *checkResult) {
 	for i, d := range all[min(1, len(all)):] {
 		before := all[i]
 		if d.at < before.at || d.index == before.index && d.at != before.at {
-			from, until := min(before.when, d.when), max(before.when, d.when)
+			from := min(before.when, d.when)
+			until := max(before.when, d.when)
 			f.violation(Violation{From: from, Until: until, Text: fmt.Sprintf("inconsistent cluster clock: %d ms at index %d (%s), but %d ms at index %d (%s)",
 				before.at.Millis(), before.index, before.by, d.at.Millis(), d.index, d.by)})
 		}

@@ -88,7 +88,8 @@ func (k facts) compare(s *segment, f *checkResult) {
 		if e.Index <= s.from || e.Index > s.until || e.Op == lease.OpRenew && !s.renewals {
 			continue
 		}
-		if seen[of]--; seen[of] < 0 {
+		seen[of]--
+		if seen[of] < 0 {
 			last := k.subject.run.Info.Length
 			f.violation(Violation{Key: e.Key, From: last, Until: last, Text: s.watcher + " missed an entry of the stored history: " + entryText(e)})
 		}
@@ -99,7 +100,8 @@ func (k facts) compare(s *segment, f *checkResult) {
 			continue
 		}
 		of := factOfOp(op)
-		if acts[of]--; acts[of] < 0 {
+		acts[of]--
+		if acts[of] < 0 {
 			f.violation(opViolation(s.watcher+" missed an acknowledged change: "+model.Describe(op), op))
 		}
 	}
@@ -116,7 +118,8 @@ func (k facts) excused(w history.Watched, n int) bool {
 		return true // the history checker reports this
 	}
 	h := k.ofKey[w.Key]
-	h.subject, h.key = k.subject, w.Key
+	h.subject = k.subject
+	h.key = w.Key
 	of := factOf(w)
 	kind := kindOf(of.act.op)
 	possible := !kind.IsAdmin() && !k.subject.fullyRecorded(w.Key) || k.acknowledged[of.withoutIndex()] >= n ||

@@ -14,7 +14,8 @@ func (s *segment) listings(others []*segment, f *checkResult) {
 		if o == s || !o.renewals || s.from < o.from || s.from > o.until {
 			continue
 		}
-		had, has := o.stateAt(s.from), s.stateAt(s.from)
+		had := o.stateAt(s.from)
+		has := s.stateAt(s.from)
 		for _, key := range slices.Sorted(maps.Keys(had)) {
 			if w, listed := has[key]; !listed {
 				f.violation(watchViolation(had[key], "the listing of %s lacks %q at index %d, but %s had received %s", s.watcher, key, s.from, o.watcher, eventText(had[key])))
@@ -34,7 +35,8 @@ func (s *segment) listings(others []*segment, f *checkResult) {
 // matchesListed reports whether a listed record agrees with another watcher's entry. Of two
 // listings, either may have read an attached lease first.
 func matchesListed(listed, other history.Watched) bool {
-	a, b := recordOf(listed), recordOf(other)
+	a := recordOf(listed)
+	b := recordOf(other)
 	return matchesEvent(a, b) || other.Mark == history.WatchListed && matchesEvent(b, a)
 }
 
@@ -42,7 +44,8 @@ func matchesListed(listed, other history.Watched) bool {
 func (s *segment) stateAt(index uint64) map[string]history.Watched {
 	state := map[string]history.Watched{}
 	for _, w := range s.listed {
-		if state[w.Key] = w; w.Epoch == 0 { // retracts a listed record
+		state[w.Key] = w
+		if w.Epoch == 0 { // retracts a listed record
 			delete(state, w.Key)
 		}
 	}
@@ -50,7 +53,8 @@ func (s *segment) stateAt(index uint64) map[string]history.Watched {
 		if w.Index > index {
 			continue
 		}
-		if state[w.Key] = w; w.Event == lease.Retired.String() {
+		state[w.Key] = w
+		if w.Event == lease.Retired.String() {
 			delete(state, w.Key)
 		}
 	}
@@ -64,7 +68,8 @@ func (s *segment) retiredAt(index uint64) map[string]uint64 {
 		if w.Index > index {
 			continue
 		}
-		if retired[w.Key] = w.Epoch; w.Event != lease.Retired.String() {
+		retired[w.Key] = w.Epoch
+		if w.Event != lease.Retired.String() {
 			delete(retired, w.Key)
 		}
 	}

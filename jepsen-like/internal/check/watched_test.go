@@ -45,7 +45,10 @@ func receivedBy(watcher string, all []history.Watched) []history.Watched {
 		if w.At > 0 {
 			when = max(when, w.At.Sub(at(0))+10*ms)
 		}
-		w.Watcher, w.Renewals, w.Seq, w.When = watcher, watcher == "w1", i+1, when
+		w.Watcher = watcher
+		w.Renewals = watcher == "w1"
+		w.Seq = i + 1
+		w.When = when
 	}
 	return entries
 }
@@ -96,7 +99,8 @@ func editedWatches() map[string]historyEdit {
 			inserted := all[i]
 			inserted.Event = w.Event
 			if w.Index > 0 {
-				inserted.Index, inserted.At = w.Index, w.At
+				inserted.Index = w.Index
+				inserted.At = w.At
 			}
 			return slices.Insert(all, i+1, inserted)
 		}
@@ -252,7 +256,8 @@ func TestWatchViolations(t *testing.T) {
 		"expiry in the future":                    {watch(oneWatcher, altered(lease.Expired, 2, func(w *history.Watched) { w.LeaseUntil = at(3006 * ms) })), "the expiry is in the future"},
 	} {
 		run := goodRun()
-		run.LocalViews, run.Writes = nil, nil
+		run.LocalViews = nil
+		run.Writes = nil
 		c.edit(&run)
 		found := check.Run(run, check.Options{PerKey: time.Second}).Check("watch")
 		if !slices.ContainsFunc(found.Violations, func(v check.Violation) bool { return strings.Contains(v.Text, c.text) }) {

@@ -30,7 +30,8 @@ type watchedKey struct {
 func (s *segment) walk(of *subject, f *checkResult) {
 	keys := map[string]*watchedKey{}
 	for _, w := range s.listed {
-		if keys[w.Key] = listedKey(w, s.began); w.Epoch == 0 { // retired during the listing
+		keys[w.Key] = listedKey(w, s.began)
+		if w.Epoch == 0 { // retired during the listing
 			delete(keys, w.Key)
 		}
 	}
@@ -48,7 +49,8 @@ func (s *segment) walk(of *subject, f *checkResult) {
 		k := keys[w.Key]
 		if k == nil {
 			k = &watchedKey{status: ended, how: "never granted"}
-			if keys[w.Key] = k; of.begins(w.Epoch, retired) {
+			keys[w.Key] = k
+			if of.begins(w.Epoch, retired) {
 				k.record.Epoch = w.Epoch - 1 // the base epoch
 			}
 		}
@@ -56,7 +58,8 @@ func (s *segment) walk(of *subject, f *checkResult) {
 			f.violation(watchViolation(w, "%s received %s, but %s", s.watcher, eventText(w), problem))
 			k.status = unclear
 		}
-		if k.become(w, s.renewals); w.Event == lease.Retired.String() {
+		k.become(w, s.renewals)
+		if w.Event == lease.Retired.String() {
 			retired = max(retired, w.Epoch)
 			delete(keys, w.Key)
 		}
@@ -237,7 +240,8 @@ func (k *watchedKey) become(w history.Watched, renewals bool) {
 		case w.LeaseUntil == before || !exact: // possibly delayed, expiring within this millisecond
 			k.status = unclear
 		default:
-			k.status, k.how = ended, "released"
+			k.status = ended
+			k.how = "released"
 		}
 	case lease.Evicted.String():
 		switch {
@@ -245,9 +249,11 @@ func (k *watchedKey) become(w history.Watched, renewals bool) {
 		case w.LeaseUntil == before || !exact: // possibly graceful, expiring within this millisecond
 			k.status = unclear
 		default:
-			k.status, k.how = ended, "ended by an eviction"
+			k.status = ended
+			k.how = "ended by an eviction"
 		}
 	case lease.Expired.String():
-		k.status, k.how = ended, "already expired"
+		k.status = ended
+		k.how = "already expired"
 	}
 }

@@ -60,7 +60,8 @@ func TestClockDriftsAndJumps(t *testing.T) {
 	require.NoError(t, s.SetClock(0, faults.ClockState{Rate: 9}))
 	s.assertClockIsFast(client)
 	require.NoError(t, s.SetClock(0, faults.ClockState{}))
-	began, from := time.Now(), s.now(client)
+	began := time.Now()
+	from := s.now(client)
 	require.NoError(t, s.SetClock(0, faults.ClockState{Jump: 10 * time.Minute}))
 	jumped := s.now(client).Sub(from)
 	if limit := 10*time.Minute + 2*time.Since(began) + time.Second; jumped < 10*time.Minute || jumped > limit {
@@ -81,7 +82,8 @@ func TestClockDriftsAndJumps(t *testing.T) {
 // assertClockIsFast checks that the cluster clock advances much faster than real time.
 func (s *fixture) assertClockIsFast(client *client.Client) {
 	s.t.Helper()
-	from, began := s.now(client), time.Now()
+	from := s.now(client)
+	began := time.Now()
 	s.eventually("the clock advances", func() bool { return s.now(client).Sub(from) > 5*time.Second })
 	took := time.Since(began)
 	if ran := s.now(client).Sub(from); ran < 3*took {

@@ -120,14 +120,16 @@ func Open(ctx context.Context, cfg Config) (*Cluster, error) {
 func (c *Cluster) prepare() error {
 	n := c.cfg.Nodes
 	var err error
-	if c.ports, err = portblock.Claim(); err != nil {
+	c.ports, err = portblock.Claim()
+	if err != nil {
 		return err
 	}
 	at, err := takeAddresses(c.ports, n)
 	if err != nil {
 		return err
 	}
-	if c.network, err = openNetwork(at); err != nil {
+	c.network, err = openNetwork(at)
+	if err != nil {
 		return err
 	}
 	var list []string

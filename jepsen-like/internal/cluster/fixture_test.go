@@ -41,7 +41,8 @@ func start(t *testing.T, change func(*testing.T, *cluster.Config)) *fixture {
 	}}
 	change(t, &cfg)
 	var err error
-	if s.Cluster, err = cluster.Open(t.Context(), cfg); err != nil {
+	s.Cluster, err = cluster.Open(t.Context(), cfg)
+	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {

@@ -120,7 +120,8 @@ func (m *member) awaitExit(p *process) (running bool, err error) {
 	case m.diskFailed && !p.stopped:
 		wait = diskExitTimeout
 	}
-	m.diskFailed, p.writeFailed = false, false
+	m.diskFailed = false
+	p.writeFailed = false
 	select {
 	case <-p.exited:
 		return false, nil

@@ -40,7 +40,8 @@ func nodeName(i int) string { return fmt.Sprintf("n%d", i+1) }
 
 // openNetwork starts the proxies. It cleans up after an error.
 func openNetwork(at addresses) (*network, error) {
-	n, listen := len(at.peers), at.proxies
+	n := len(at.peers)
+	listen := at.proxies
 	w := &network{at: at, advertised: &Route{}, links: make([][]*faultynet.Link, n), peers: make([][]*faultynet.Proxy, n)}
 	for from := range n {
 		w.peers[from] = make([]*faultynet.Proxy, n)

@@ -58,8 +58,10 @@ func (p *process) launchControlled(c proccluster.Command, onEvent func(faults.Ev
 		return errors.Join(err, commands.Close())
 	}
 	defer nodeOut.Close()
-	c.Stdin, c.Stdout = nodeIn, nodeOut
-	if p.Process, err = proccluster.Start(c); err != nil {
+	c.Stdin = nodeIn
+	c.Stdout = nodeOut
+	p.Process, err = proccluster.Start(c)
+	if err != nil {
 		return errors.Join(err, commands.Close(), responses.Close())
 	}
 	p.commands, p.responses, p.outputDone = commands, make(chan control.Response, 1000), make(chan struct{})

@@ -20,7 +20,8 @@ func (w *network) openRoute(r *Route, listen []string) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for node := range w.at.apis {
-		upstream, downstream := faultynet.NewLink(), faultynet.NewLink()
+		upstream := faultynet.NewLink()
+		downstream := faultynet.NewLink()
 		r.upstream, r.downstream = append(r.upstream, upstream), append(r.downstream, downstream)
 		api, err := faultynet.Open(faultynet.Config{Listen: listen[node], Target: w.at.apis[node], Upstream: upstream, Downstream: downstream})
 		if err != nil {

@@ -45,7 +45,8 @@ func (c *Cluster) Leader(ctx context.Context) (node int, ok bool) {
 		if id == "" {
 			continue
 		}
-		if votes[id]++; votes[id] > votes[leader] {
+		votes[id]++
+		if votes[id] > votes[leader] {
 			leader = id
 		}
 	}

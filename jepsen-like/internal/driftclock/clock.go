@@ -54,6 +54,7 @@ func (c *Clock) Set(state faults.ClockState) error {
 	defer c.mu.Unlock()
 	now := c.inner.Monotonic()
 	c.base = c.readLocked() + state.Jump
-	c.anchor, c.rate = now, state.Rate
+	c.anchor = now
+	c.rate = state.Rate
 	return nil
 }

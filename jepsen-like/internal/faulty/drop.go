@@ -68,7 +68,8 @@ func (d *dropping) alter(rpc raft.RPC) {
 	for _, entry := range request.Entries {
 		if entry.Type == raft.LogCommand && len(entry.Data) >= dropFromBytes && rand.N(dropOneOf) == 0 {
 			d.logger.Warn("injected bug: dropping entry", "index", entry.Index)
-			entry.Type, entry.Data = raft.LogNoop, nil
+			entry.Type = raft.LogNoop
+			entry.Data = nil
 		}
 	}
 }

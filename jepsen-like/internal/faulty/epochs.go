@@ -59,7 +59,8 @@ func (r renewsForAnyone) Propose(ctx context.Context, mutations []lease.Mutation
 			continue
 		}
 		if view, err := r.state.Get(m.Key); err == nil && view.Record.Epoch > 0 {
-			m.Owner, m.Epoch = view.Record.Owner, view.Record.Epoch
+			m.Owner = view.Record.Owner
+			m.Epoch = view.Record.Epoch
 		}
 	}
 	return r.Consensus.Propose(ctx, mutations)

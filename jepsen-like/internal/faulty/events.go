@@ -77,7 +77,8 @@ func (o *otherEvents) copyFrom(right api.EventLog, from query.Watcher, records *
 				continue
 			}
 			times := 1
-			if changes++; changes%changeEvery == 0 {
+			changes++
+			if changes%changeEvery == 0 {
 				times = o.times
 			}
 			for range times {

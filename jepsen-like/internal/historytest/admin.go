@@ -62,7 +62,8 @@ func (s *adminStore) do(m lease.Mutation) (lease.Result, error) {
 
 func (s *adminStore) acquire(m lease.Mutation, k *keyState) (lease.Result, error) {
 	now := s.now()
-	left, attempt := k.RemainingAt(now), [2]string{m.Owner, m.RequestID}
+	left := k.RemainingAt(now)
+	attempt := [2]string{m.Owner, m.RequestID}
 	switch known := m.RequestID != "" && slices.Contains(k.attempts, attempt); {
 	case known && left > 0 && !k.Evicted && k.attempts[len(k.attempts)-1] == attempt:
 		return lease.Result{Record: k.Record, Now: now, Remaining: min(left, m.TTL)}, nil
@@ -82,7 +83,8 @@ func (s *adminStore) acquire(m lease.Mutation, k *keyState) (lease.Result, error
 // own applies a renew, release or forget.
 func (s *adminStore) own(m lease.Mutation, k *keyState) (lease.Result, error) {
 	now := s.now()
-	left, mine := k.RemainingAt(now), k.Epoch > 0 && k.Epoch == m.Epoch && k.Owner == m.Owner
+	left := k.RemainingAt(now)
+	mine := k.Epoch > 0 && k.Epoch == m.Epoch && k.Owner == m.Owner
 	evicted := m.Op == lease.OpRenew && k.Evicted && s.follows(NoRenewalOfTheEvicted)
 	if !mine || left == 0 && m.Op != lease.OpRelease || evicted {
 		return lease.Result{}, &lease.LostError{Record: k.Record, Remaining: left}
@@ -90,9 +92,11 @@ func (s *adminStore) own(m lease.Mutation, k *keyState) (lease.Result, error) {
 	before := k.Record
 	switch m.Op {
 	case lease.OpRenew:
-		k.LeaseUntil, left = max(k.LeaseUntil, now.Add(m.TTL)), m.TTL
+		k.LeaseUntil = max(k.LeaseUntil, now.Add(m.TTL))
+		left = m.TTL
 	case lease.OpRelease:
-		k.LeaseUntil, left = min(k.LeaseUntil, now), 0
+		k.LeaseUntil = min(k.LeaseUntil, now)
+		left = 0
 	default:
 		k.ForgottenAtEpoch = k.Epoch
 	}
@@ -107,7 +111,8 @@ func (s *adminStore) own(m lease.Mutation, k *keyState) (lease.Result, error) {
 
 func (s *adminStore) evict(m lease.Mutation, k *keyState) (lease.Result, error) {
 	now := s.now()
-	left, immediate := k.RemainingAt(now), m.Mode == lease.EvictNow
+	left := k.RemainingAt(now)
+	immediate := m.Mode == lease.EvictNow
 	switch {
 	case k.Epoch == 0 || k.Epoch != m.Epoch:
 		return lease.Result{}, &lease.LostError{Record: k.Record, Remaining: left}

@@ -111,8 +111,13 @@ func (c *client) ttl() time.Duration {
 func (c *client) send(op history.Op) {
 	g := c.world
 	g.nextID++
-	op.ID, op.Client, op.Key, op.Attempts, op.Call = g.nextID, c.name, c.key, g.setup.Attempts, g.now
-	there, back := g.upTo(40*time.Millisecond), g.upTo(40*time.Millisecond)
+	op.ID = g.nextID
+	op.Client = c.name
+	op.Key = c.key
+	op.Attempts = g.setup.Attempts
+	op.Call = g.now
+	there := g.upTo(40 * time.Millisecond)
+	back := g.upTo(40 * time.Millisecond)
 	if !g.chance(g.setup.Loss) {
 		g.after(there, func() {
 			c.perform(&op)
@@ -130,7 +135,8 @@ func (c *client) send(op history.Op) {
 		g.after(there, func() { c.perform(&lost) })
 	}
 	g.after(requestTimeout, func() {
-		op.Outcome, op.Error = history.Unknown, "request timed out"
+		op.Outcome = history.Unknown
+		op.Error = "request timed out"
 		if op.Kind == history.Get || op.Kind == history.GetStale {
 			op.Outcome = history.Unavailable
 		}
@@ -172,7 +178,9 @@ func note(op *history.Op, result lease.Result, err error) {
 	var lost *lease.LostError
 	switch {
 	case err == nil:
-		op.Outcome, op.Record, op.Changed = history.OK, result.Record, result.Changed
+		op.Outcome = history.OK
+		op.Record = result.Record
+		op.Changed = result.Changed
 		op.Now, op.Remaining = wireInstant(result.Now), result.Remaining.Truncate(time.Millisecond)
 		if op.Kind == history.Get || op.Kind == history.GetStale {
 			op.Remaining = roundUp(result.Remaining)

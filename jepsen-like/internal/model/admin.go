@@ -20,7 +20,9 @@ func (r *rules) evicted(s state, in *input) (state, bool) {
 		if in.until != in.now || in.remaining != 0 || r.lookahead && s.alive < r.evidence.aliveOf(s.epoch) {
 			return s, false
 		}
-		s.from, s.until, s.over = in.now, in.now, true
+		s.from = in.now
+		s.until = in.now
+		s.over = true
 		return s, true
 	}
 	s.from = max(s.from, in.now)

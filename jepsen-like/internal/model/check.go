@@ -74,7 +74,8 @@ func Check(key string, ops []history.Op, o Options) Result {
 	if result.Status == porcupine.Illegal && len(bases) > 1 && slices.ContainsFunc(extra, r.evidence.isRemembered) {
 		// A remembered grant may need other unobserved grants before and after it. Searching for
 		// those is expensive and rarely necessary.
-		r.evidence.first, r.anyBeginning = 1, true
+		r.evidence.first = 1
+		r.anyBeginning = true
 		operations = r.schedule(inputs, extra)
 		result.Status = porcupine.CheckOperationsTimeout(r.porcupine(), operations, o.Timeout)
 	}
@@ -137,7 +138,8 @@ func (r *rules) schedule(inputs []*input, extra []history.Op) []porcupine.Operat
 		for range r.evidence.worthwhile(op, mayHaveActed(op)) {
 			for skip := range r.beginnings(op) {
 				in := inputOf(op)
-				in.part, in.skip = possible, skip
+				in.part = possible
+				in.skip = skip
 				operations = append(operations, porcupine.Operation{
 					ClientId: client(op.Client + " (no response)"), Input: in, Output: history.Unknown, Call: int64(op.Call), Return: math.MaxInt64,
 				})

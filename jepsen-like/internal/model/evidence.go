@@ -255,7 +255,8 @@ func (ev *evidence) beginning(least uint64, bases []uint64, skip int) uint64 {
 		return 0
 	}
 	at, _ := slices.BinarySearch(bases, ev.shown[next])
-	if at -= skip; at <= 0 || bases[at-1] < least {
+	at -= skip
+	if at <= 0 || bases[at-1] < least {
 		return 0
 	}
 	return bases[at-1] + 1

@@ -37,8 +37,10 @@ func (r *rules) mayAcquire(s state, in *input) (state, bool) {
 		s.now = max(s.now, s.from) // the previous lease must have expired
 	}
 	s = s.granted(epoch, in.op.Owner, in.id)
-	s.from, s.until = s.now+in.ttl, s.now+in.ttl
-	s.open, s.openBy = in.ttl, far
+	s.from = s.now + in.ttl
+	s.until = s.now + in.ttl
+	s.open = in.ttl
+	s.openBy = far
 	return s, true
 }
 
@@ -54,7 +56,8 @@ func (r *rules) mayRenew(s state, in *input) (state, bool) {
 	if s.open >= 0 {
 		s.open, s.openBy = max(s.open, in.ttl), max(s.openBy, last)
 	} else {
-		s.open, s.openBy = in.ttl, last
+		s.open = in.ttl
+		s.openBy = last
 	}
 	s.until = max(s.until, s.from)
 	return s, true
@@ -73,8 +76,11 @@ func (r *rules) mayEnd(s state) (state, bool) {
 	if s.over || s.now > last || r.lookahead && s.alive < r.evidence.aliveOf(s.epoch) {
 		return s, false
 	}
-	s.from, s.until, s.over = s.now, s.now, true
-	s.open, s.openBy = 0, last
+	s.from = s.now
+	s.until = s.now
+	s.over = true
+	s.open = 0
+	s.openBy = last
 	return s, true
 }
 

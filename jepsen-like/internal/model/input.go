@@ -46,7 +46,8 @@ func inputOf(op history.Op) *input {
 		in.remaining = op.Remaining.Milliseconds() // rounded down for a holder
 	}
 	if op.Kind == history.Acquire && op.RequestID == "" && op.Attempts != 1 {
-		in.id, in.ownID = fmt.Sprintf("\x00own of %d", op.ID), true
+		in.id = fmt.Sprintf("\x00own of %d", op.ID)
+		in.ownID = true
 	}
 	return in
 }

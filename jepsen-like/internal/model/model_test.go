@@ -90,7 +90,9 @@ func TestIndeterminateOperations(t *testing.T) {
 	third := grant("b", 3, 5000)
 	attempt := history.Op{Kind: history.Acquire, Owner: "c", RequestID: "r", TTL: time.Second, Outcome: history.Unknown}
 	repeated := attempt
-	repeated.Outcome, repeated.Record, repeated.Remaining = history.Lost, third.Record, time.Second
+	repeated.Outcome = history.Lost
+	repeated.Record = third.Record
+	repeated.Remaining = time.Second
 	o := model.Options{Bases: []uint64{2}}
 	for name, ops := range map[string][]history.Op{
 		"released and retired":      {grant("a", 1, 5), unknown(history.Release), unknown(history.Retire), gone},

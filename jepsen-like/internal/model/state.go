@@ -60,10 +60,16 @@ func (s state) equal(other state) bool {
 
 // granted returns s with an epoch granted.
 func (s state) granted(epoch uint64, owner, id string) state {
-	s.epoch, s.owner, s.evicted, s.least = epoch, owner, false, 0
+	s.epoch = epoch
+	s.owner = owner
+	s.evicted = false
+	s.least = 0
 	s.grants = &grant{epoch: s.epoch, owner: owner, id: id, before: s.grants}
 	s.grantsHash = maphash.Comparable(seed, [2]any{s.grantsHash, [2]string{owner, id}})
-	s.shown, s.alive, s.over, s.open = 0, 0, false, -1
+	s.shown = 0
+	s.alive = 0
+	s.over = false
+	s.open = -1
 	return s
 }
 
@@ -124,7 +130,8 @@ func (s state) ends(at int64) (state, bool) {
 	if at < s.from || at > s.until {
 		return s, false
 	}
-	s.from, s.until = at, at
+	s.from = at
+	s.until = at
 	return s, true
 }
 

@@ -104,7 +104,8 @@ func (r *rules) acquired(s state, in *input) (state, bool) {
 		return s, false
 	}
 	s = s.granted(epoch, in.op.Owner, in.id)
-	s.from, s.until = in.now+in.ttl, in.now+in.ttl
+	s.from = in.now + in.ttl
+	s.until = in.now + in.ttl
 	return s, in.until == s.until && in.remaining == in.ttl
 }
 
@@ -141,7 +142,8 @@ func (r *rules) renewed(s state, in *input) (state, bool) {
 		if s.from > end || in.until != end {
 			return s, false
 		}
-		s.from, s.until = end, end
+		s.from = end
+		s.until = end
 		return s, true
 	}
 	return s.ends(in.until)
@@ -155,7 +157,9 @@ func (r *rules) released(s state, in *input) (state, bool) {
 		if s.over || in.now > s.until || in.until != in.now || r.lookahead && s.alive < r.evidence.aliveOf(s.epoch) {
 			return s, false
 		}
-		s.from, s.until, s.over = in.now, in.now, true
+		s.from = in.now
+		s.until = in.now
+		s.over = true
 		return s, true
 	default:
 		s, ok := s.ends(in.until)

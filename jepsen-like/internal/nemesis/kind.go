@@ -205,7 +205,8 @@ func Parse(words []string) ([]Kind, error) {
 		for _, about := range Kinds() {
 			named := string(about.Kind) == word
 			if named || !about.Explicit && (word == "all" || string(about.Group) == word) {
-				kinds, known = append(kinds, about.Kind), true
+				kinds = append(kinds, about.Kind)
+				known = true
 			}
 		}
 		if !known {

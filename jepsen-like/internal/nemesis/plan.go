@@ -143,13 +143,16 @@ func (p *planner) step(kind Kind, length time.Duration) Step {
 	case Isolate, Flapping, KillNode, KillSnapshot, PauseNode, SlowRestart, Restarts, TransferMember:
 		step.Nodes = nodes[:1]
 	case IsolateLeader, KillLeader, PauseLeader, Transfer:
-		step.Nodes, step.Leader = nodes[:1], true
+		step.Nodes = nodes[:1]
+		step.Leader = true
 	case LoseIncoming, LoseOutgoing, MTU, LoseDisk, RemoveMember, DemoteMember:
-		step.Nodes, step.Leader = nodes[:1], half
+		step.Nodes = nodes[:1]
+		step.Leader = half
 	case Split:
 		step.Nodes = nodes[:1+p.random.IntN((p.Nodes-1)/2)]
 	case Partial:
-		step.Nodes, step.Leader = nodes[:2+p.random.IntN(p.Nodes-2)], half
+		step.Nodes = nodes[:2+p.random.IntN(p.Nodes-2)]
+		step.Leader = half
 	case Bridge, Ring:
 		step.Nodes = nodes
 	case KillMajority, PauseMajority:
@@ -158,7 +161,8 @@ func (p *planner) step(kind Kind, length time.Duration) Step {
 		step.Holder = p.random.IntN(max(1, p.Holders))
 	case ClockBeyond, KillAll:
 	default: // network, client, clock and disk faults
-		if step.Nodes = nodes[:1]; half && GroupOf(kind) != Disk {
+		step.Nodes = nodes[:1]
+		if half && GroupOf(kind) != Disk {
 			step.Nodes = nil
 		}
 	}
@@ -179,7 +183,8 @@ func (p *planner) refine(step *Step, length time.Duration) {
 	case KillNode, KillLeader, KillMajority, KillAll, Transfer:
 		step.For = p.between(shortestFault, 2*time.Second)
 	case KillSnapshot: // long enough for a snapshot to start
-		step.For, step.Disk = p.between(2*time.Second, 5*time.Second), faults.DiskDeadly
+		step.For = p.between(2*time.Second, 5*time.Second)
+		step.Disk = faults.DiskDeadly
 	case PauseMajority:
 		step.For = p.between(shortestFault, 2*time.Second)
 	case Latency, ClientLatency:
@@ -203,7 +208,8 @@ func (p *planner) refine(step *Step, length time.Duration) {
 	case ClockJump:
 		step.Clock.Jump = p.between(5*time.Millisecond, 50*time.Millisecond)
 	case ClockBeyond:
-		step.Clock.Rate, step.For = 2, length
+		step.Clock.Rate = 2
+		step.For = length
 	case DiskIsFull:
 		step.Disk = faults.DiskFull
 	case DiskFails:

@@ -58,7 +58,9 @@ func (s Schedule) only(from, until int) Schedule {
 			steps = append(steps, step)
 		}
 	}
-	s.Phases, s.Steps, s.Time = phases, steps, end-start
+	s.Phases = phases
+	s.Steps = steps
+	s.Time = end - start
 	return s
 }
 

@@ -73,7 +73,8 @@ func (p *planner) slowPhase(phase Phase) []Step {
 		step.At = phase.From + p.between(0, length/3)
 		step.For = phase.Heal - step.At
 		if scope := p.random.IntN(3); scope > 0 { // otherwise all nodes
-			step.Nodes, step.Leader = []int{p.random.IntN(p.Nodes)}, scope == 1
+			step.Nodes = []int{p.random.IntN(p.Nodes)}
+			step.Leader = scope == 1
 		}
 		switch step.Kind {
 		case SlowPeers:

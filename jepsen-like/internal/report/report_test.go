@@ -108,14 +108,20 @@ func TestReportOfFailingRun(t *testing.T) {
 }
 
 func TestReportSizeIsLimited(t *testing.T) {
-	length, ops, perKey := 4*time.Minute, 60_000, 2*time.Second
+	length := 4 * time.Minute
+	ops := 60_000
+	perKey := 2 * time.Second
 	if testing.Short() {
-		length, ops, perKey = 20*time.Second, 20_000, 100*time.Millisecond
+		length = 20 * time.Second
+		ops = 20_000
+		perKey = 100 * time.Millisecond
 	}
 	run := exampleRun(length, 40, keys(20), leasetest.BrokenStores()["ForgetsForAnyone"])
 	for n := len(run.Ops); len(run.Ops) < ops; n++ {
 		op := run.Ops[n%1000]
-		op.ID, op.Kind, op.Outcome = n+1_000_000, history.Get, history.Unavailable
+		op.ID = n + 1_000_000
+		op.Kind = history.Get
+		op.Outcome = history.Unavailable
 		run.Ops = append(run.Ops, op)
 	}
 	_, page := writeReport(t, reportDir(t, "long"), run, check.Options{PerKey: perKey})
@@ -137,7 +143,8 @@ func TestHTMLIsEscaped(t *testing.T) {
 	}
 	run.Info.Name, run.Info.Options = injection, map[string]string{injection: injection}
 	run.Info.Nodes = []string{injection}
-	run.Faults[0].Kind, run.Faults[0].Detail = injection, injection
+	run.Faults[0].Kind = injection
+	run.Faults[0].Detail = injection
 	run.Events = append(run.Events, history.NodeEvent{Node: injection, What: injection, Detail: injection})
 	run.Recoveries = append(run.Recoveries, history.Recovery{Node: injection, Served: -1})
 	dir := reportDir(t, "evil")
@@ -192,7 +199,11 @@ func TestTimelineShowsOnlyWorkloadKeys(t *testing.T) {
 	run := history.Run{Info: history.Info{Seed: 1}}
 	for _, op := range []history.Op{{Client: "c1", Key: "of-a-client"}, {Client: "probe-n1", Key: "of-a-probe"}} {
 		op.Record.Key = op.Key
-		op.ID, op.Kind, op.Outcome, op.Attempts, op.Return = len(run.Ops)+1, history.GetStale, history.OK, 1, 1
+		op.ID = len(run.Ops) + 1
+		op.Kind = history.GetStale
+		op.Outcome = history.OK
+		op.Attempts = 1
+		op.Return = 1
 		run.Ops = append(run.Ops, op)
 	}
 	_, page := writeReport(t, reportDir(t, "lines"), run, check.Options{})

@@ -24,7 +24,8 @@ func TestStoreBarsUseWatchEvents(t *testing.T) {
 	if got := storeBars(run, func(string) int { return 0 })["k"]; !slices.Equal(got, want) {
 		t.Errorf("storeBars() = %+v, want %+v", got, want)
 	}
-	run.Records, want[1].Until = []lease.Record{{Key: "k", Epoch: 2, Session: 1, LeaseUntil: at(9000)}}, 9000
+	run.Records = []lease.Record{{Key: "k", Epoch: 2, Session: 1, LeaseUntil: at(9000)}}
+	want[1].Until = 9000
 	if got := storeBars(run, func(string) int { return 0 })["k"]; !slices.Equal(got, want) {
 		t.Errorf("storeBars() with a session = %+v, want %+v", got, want)
 	}

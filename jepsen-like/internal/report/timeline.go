@@ -74,7 +74,8 @@ func timelineOf(run history.Run, violations []violation) timeline {
 		}
 		return owners[name]
 	}
-	views, store := localViewBars(run, owner), storeBars(run, owner)
+	views := localViewBars(run, owner)
+	store := storeBars(run, owner)
 	lines, workload, leases := map[string]int{}, workloadKeys(run), run.Leases()
 	for _, key := range keysOf(run, workload, violations) {
 		lines[key] = len(t.Keys)
@@ -158,7 +159,8 @@ func workloadKeys(run history.Run) map[string]bool {
 // keysOf returns the keys to draw: first those with violations, then the workload's. Probe keys
 // appear only if they have a violation.
 func keysOf(run history.Run, workload map[string]bool, violations []violation) []string {
-	keys, violated := maps.Clone(workload), map[string]bool{}
+	keys := maps.Clone(workload)
+	violated := map[string]bool{}
 	for _, op := range counted(run.Ops) {
 		keys[op.Key] = true
 	}

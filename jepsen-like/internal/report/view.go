@@ -73,7 +73,8 @@ func viewOf(run history.Run, verdict check.Verdict, pictures map[string]string) 
 	for _, name := range slices.Sorted(maps.Keys(run.Info.Options)) {
 		v.Options = append(v.Options, fact{name, run.Info.Options[name]})
 	}
-	violations, workload := verdict.Violations(), workloadKeys(run)
+	violations := verdict.Violations()
+	workload := workloadKeys(run)
 	slices.SortStableFunc(violations, func(a, b check.Violation) int { return rank(workload, a.Key) - rank(workload, b.Key) })
 	for _, found := range violations {
 		v.Violations = append(v.Violations, violation{Violation: found, Number: len(v.Violations) + 1, Picture: pictures[found.Key]})

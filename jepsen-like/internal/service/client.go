@@ -37,7 +37,8 @@ type API struct {
 
 // Validate returns an error that names the flag at fault.
 func (a API) Validate() error {
-	request, headers := regexp.MustCompile(`^[A-Z]+ /`), strings.Join(a.Headers, "")
+	request := regexp.MustCompile(`^[A-Z]+ /`)
+	headers := strings.Join(a.Headers, "")
 	for flag, template := range map[string]string{"--append": a.Append, "--read": a.Read} {
 		if a.Adapter != "" && template != "" {
 			return fmt.Errorf("--adapter and %s are mutually exclusive", flag)
@@ -71,18 +72,21 @@ func (c *client) send(ctx context.Context, to *replica, k *key, template string,
 	status, body, err := c.exchange(ctx, path.Join(c.adapter, to.listen), template, r)
 	switch r.Return = c.Now(); {
 	case err != nil:
-		if r.Error = err.Error(); errors.Is(err, syscall.ECONNREFUSED) && !errors.Is(err, httponce.ErrMaybeExecuted) {
+		r.Error = err.Error()
+		if errors.Is(err, syscall.ECONNREFUSED) && !errors.Is(err, httponce.ErrMaybeExecuted) {
 			r.Outcome = history.Unavailable
 		}
 	case status/100 == 2, status == http.StatusNotFound && value == 0:
-		if r.Outcome = history.OK; value == 0 {
+		r.Outcome = history.OK
+		if value == 0 {
 			for _, match := range c.values.FindAllSubmatch(body, -1) {
 				n, _ := strconv.Atoi(string(match[1])) // six digits
 				r.Values = append(r.Values, n)
 			}
 		}
 	default:
-		if r.Error = fmt.Sprintf("status %d: %.200q", status, body); status/100 == 4 || status == http.StatusServiceUnavailable {
+		r.Error = fmt.Sprintf("status %d: %.200q", status, body)
+		if status/100 == 4 || status == http.StatusServiceUnavailable {
 			r.Outcome = history.Unavailable
 		}
 	}
@@ -102,7 +106,8 @@ func (c *client) exchange(ctx context.Context, base, template string, r history.
 	if err != nil {
 		return 0, nil, err
 	}
-	if request.Header.Set("Content-Type", "text/plain"); json.Valid([]byte(parts[2])) {
+	request.Header.Set("Content-Type", "text/plain")
+	if json.Valid([]byte(parts[2])) {
 		request.Header.Set("Content-Type", "application/json")
 	}
 	for _, header := range c.Headers {

@@ -53,7 +53,8 @@ func (s *Service) newReplica(name string, command []string) (*replica, error) {
 		return nil, err
 	}
 	r := &replica{Config: s.Config, name: name, listen: addrs[0], args: slices.Clone(command), link: faultynet.NewLink()}
-	if r.route, err = s.Cluster.OpenRoute(); err != nil {
+	r.route, err = s.Cluster.OpenRoute()
+	if err != nil {
 		return nil, err
 	}
 	r.front, err = faultynet.Open(faultynet.Config{Listen: addrs[1], Target: r.listen, Upstream: r.link, Downstream: r.link})
@@ -107,7 +108,8 @@ func (r *replica) start(ctx context.Context) (err error) {
 	}
 	log := filepath.Join(r.Dir, "holders", r.name+".log")
 	args := slices.Concat(r.env, []string{"PATH=" + os.Getenv("PATH") + ":" + r.BinaryDir}, r.args)
-	if r.process, err = proccluster.Start(proccluster.Command{Name: r.name, Path: "/usr/bin/env", Args: args, Log: log}); err != nil {
+	r.process, err = proccluster.Start(proccluster.Command{Name: r.name, Path: "/usr/bin/env", Args: args, Log: log})
+	if err != nil {
 		return err
 	}
 	r.record("started", "")
@@ -148,20 +150,24 @@ func resume(p *os.Process) error  { return cluster.PID(p.Pid).Continue() }
 // stop sends SIGTERM to the process, and kills whatever is left after its exit.
 func (r *replica) stop(ctx context.Context) error {
 	r.inRotation.Store(false)
-	if r.scan(); r.process != nil && ctx.Err() == nil {
+	r.scan()
+	if r.process != nil && ctx.Err() == nil {
 		_ = r.process.Stop(stopTimeout) // kill records how it has exited
 	}
 	return r.kill(ctx)
 }
 
 func (r *replica) kill(context.Context) error {
-	if r.inRotation.Store(false); r.process == nil {
+	r.inRotation.Store(false)
+	if r.process == nil {
 		return nil
 	}
 	signal(slices.Concat(r.leaves, r.tree), (*os.Process).Kill)
 	err := r.process.Kill()
 	r.record("exited", r.process.ExitReason())
-	r.process, r.tree, r.leaves = nil, nil, nil
+	r.process = nil
+	r.tree = nil
+	r.leaves = nil
 	r.front.Down()
 	return errors.Join(err, r.removeTempDir())
 }

@@ -99,7 +99,8 @@ func Start(ctx context.Context, c Config) (s *Service, err error) {
 		random: rand.New(rand.NewPCG(c.Seed, 0)), owners: map[string]bool{},
 	}
 	s.load, s.stopLoad = context.WithCancel(ctx)
-	if s.ports, err = portblock.Claim(); err != nil {
+	s.ports, err = portblock.Claim()
+	if err != nil {
 		return s, err
 	}
 	for n := range replicaCount + spareReplicas {
@@ -107,7 +108,8 @@ func Start(ctx context.Context, c Config) (s *Service, err error) {
 			return s, err
 		}
 	}
-	s.replicas, s.spares = slices.Clip(s.all[:replicaCount]), s.all[replicaCount:]
+	s.replicas = slices.Clip(s.all[:replicaCount])
+	s.spares = s.all[replicaCount:]
 	initial := s.replicas
 	if c.Adapter != "" {
 		adapter, err := s.newReplica("adapter", strings.Fields(c.Adapter))
@@ -190,7 +192,8 @@ func (s *Service) readUntilServed(ctx context.Context, k *key) {
 
 // addKey makes the first write to a key, which shows its lease.
 func (s *Service) addKey(ctx context.Context) error {
-	k, before := newKey(len(s.keys)), s.survey(ctx)
+	k := newKey(len(s.keys))
+	before := s.survey(ctx)
 	s.keys = append(s.keys, k)
 	if err := s.await(ctx, k, s.read); err != nil { // a service may remember that the key did not exist
 		return fmt.Errorf("check --read, which must respond 2xx or 404 for a new key: %w", err)
@@ -231,7 +234,8 @@ func (s *Service) survey(ctx context.Context) map[string]*replica {
 		}
 		held[l.Key], s.remaining = nil, max(s.remaining, result.Remaining)
 		if i := slices.IndexFunc(s.all, func(r *replica) bool { return r.owns(l) }); i >= 0 {
-			if held[l.Key] = s.all[i]; !s.owners[l.Owner] {
+			held[l.Key] = s.all[i]
+			if !s.owners[l.Owner] {
 				s.owners[l.Owner] = true
 				s.all[i].record(history.OwnsAs, l.Owner)
 			}
@@ -289,7 +293,8 @@ func (s *Service) awaitServed(ctx context.Context, excluded ...*replica) error {
 	defer s.survey(ctx)
 	keys, op := s.keys, s.append
 	if s.readOnly.Load() {
-		keys, op = slices.Concat(s.keys, s.created), s.read
+		keys = slices.Concat(s.keys, s.created)
+		op = s.read
 	}
 	return each(ctx, keys, func(k *key, ctx context.Context) error { return s.await(ctx, k, op, excluded...) })
 }
@@ -335,7 +340,8 @@ func (s *Service) freeze(ctx context.Context, victim *replica, keys []*key, next
 
 // victim returns the replica with the most leases, and the keys that it may own.
 func (s *Service) victim(ctx context.Context) (*replica, []*key) {
-	held, counts := s.survey(ctx), map[*replica]int{}
+	held := s.survey(ctx)
+	counts := map[*replica]int{}
 	victim := s.replicas[s.random.IntN(len(s.replicas))]
 	for name, r := range held {
 		counts[r]++

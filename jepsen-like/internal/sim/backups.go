@@ -90,7 +90,9 @@ func (r *runner) recordBackup(name string, requested time.Duration, b fsm.Backup
 		lines = append(lines, history.WatchedRecord(history.WatchListed, record))
 	}
 	for i, line := range lines {
-		line.Watcher, line.Seq, line.Node = name, i+1, b.Node
+		line.Watcher = name
+		line.Seq = i + 1
+		line.Node = b.Node
 		if i > 0 {
 			line.When = r.cluster.Now()
 		}

@@ -62,7 +62,8 @@ func reportProgress(run history.Run) check.Check {
 	c := checkEvents(run, quorumStalled, check.Check{
 		Name: "progress", Guarantee: "A healthy, connected quorum commits in time.", Unit: "windows", Examined: examined(run, quorumStalled),
 	})
-	outages, longest := 0, time.Duration(0)
+	outages := 0
+	longest := time.Duration(0)
 	for _, e := range run.Events {
 		if waited, err := time.ParseDuration(e.Detail); err == nil && e.What == quorumWaited {
 			outages, longest = outages+1, max(longest, waited)
@@ -83,7 +84,8 @@ func checkEvents(run history.Run, what string, c check.Check) check.Check {
 			continue
 		}
 		c.Status = check.Fail
-		if c.Found++; c.Found <= check.MaxViolations {
+		c.Found++
+		if c.Found <= check.MaxViolations {
 			c.Violations = append(c.Violations, check.Violation{Check: c.Name, From: e.At, Until: e.At, Text: cmp.Or(e.Node, "cluster") + ": " + e.Detail})
 		}
 	}

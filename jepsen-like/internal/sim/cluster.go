@@ -102,7 +102,8 @@ func NewCluster(cfg Config) (*Cluster, error) {
 		m := &nodeHost{cluster: c, host: host(i), limits: limits{tuning: cfg.Tuning}, drift: drift(random, nodeDrift), config: node.Config{
 			ID: nodeName(i), PeerAddr: peerAddr(i), APIAddr: apiAddr(i), Cluster: peers, DataDir: "set at each start", LogStore: cfg.logOf(i),
 		}}
-		if m.dir, err = os.MkdirTemp(dir, nodeName(i)+"-"); err != nil {
+		m.dir, err = os.MkdirTemp(dir, nodeName(i)+"-")
+		if err != nil {
 			return nil, errors.Join(err, os.RemoveAll(dir))
 		}
 		m.clock = newClock(m.drift)
@@ -154,7 +155,8 @@ func (c *Cluster) Endpoints() []string {
 func (c *Cluster) StartAll() {
 	var initial []string
 	for _, m := range c.machines {
-		if m.start(); len(m.config.Join) == 0 {
+		m.start()
+		if len(m.config.Join) == 0 {
 			initial = append(initial, m.config.APIAddr)
 		}
 	}

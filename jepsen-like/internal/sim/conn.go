@@ -52,7 +52,8 @@ func (w *wire) resetLocked(err error) {
 
 // closedLocked records that one end was closed.
 func (w *wire) closedLocked() {
-	if w.closed++; w.closed == 2 {
+	w.closed++
+	if w.closed == 2 {
 		delete(w.network.conns, w)
 	}
 }

@@ -109,7 +109,8 @@ func (d *drive) end() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if !d.ended {
-		d.ended, d.state = true, faults.DiskHealthy
+		d.ended = true
+		d.state = faults.DiskHealthy
 		close(d.changed)
 	}
 }

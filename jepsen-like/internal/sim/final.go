@@ -96,10 +96,12 @@ func (r *runner) compareNodes() error {
 		if err := r.caughtUp(ctx); err != nil {
 			return err
 		}
-		if want, err = r.model.contents(); err != nil {
+		want, err = r.model.contents()
+		if err != nil {
 			return err
 		}
-		if got, err = r.readNodes(ctx); err != nil {
+		got, err = r.readNodes(ctx)
+		if err != nil {
 			return err
 		}
 		if err := r.model.advance(ctx); err != nil {
@@ -128,10 +130,12 @@ func (r *runner) compareNodes() error {
 func (r *runner) readNodes(ctx context.Context) (all []contents, err error) {
 	all = make([]contents, len(r.clients))
 	for i, c := range r.clients {
-		if all[i].records, err = listAll(ctx, c, lease.ListRequest{Consistency: lease.Stale}); err != nil {
+		all[i].records, err = listAll(ctx, c, lease.ListRequest{Consistency: lease.Stale})
+		if err != nil {
 			return nil, err
 		}
-		if all[i].history, err = historyAll(ctx, c, lease.HistoryRequest{Consistency: lease.Stale}); err != nil {
+		all[i].history, err = historyAll(ctx, c, lease.HistoryRequest{Consistency: lease.Stale})
+		if err != nil {
 			return nil, err
 		}
 	}

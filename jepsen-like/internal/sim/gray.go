@@ -17,7 +17,9 @@ func planGray(seed uint64, nodes int, length time.Duration) nemesis.Schedule {
 		random:   newRandom(seed, "gray"),
 	}
 	for i, phase := range p.Phases {
-		p.now, p.until, p.Phases[i].Heal = phase.From, phase.Until, phase.Until
+		p.now = phase.From
+		p.until = phase.Until
+		p.Phases[i].Heal = phase.Until
 		p.addPhase()
 	}
 	return p.Schedule
@@ -47,7 +49,9 @@ func (p *grayPlanner) addPhase() {
 	p.addRecurring(first)
 
 	last := oneOf(p.random, first, oneOf(p.random, stall, pause, isolate, nemesis.Step{Kind: nemesis.KillNode}))
-	last.Nodes, last.Leader, last.For = leader, true, hangTime
+	last.Nodes = leader
+	last.Leader = true
+	last.For = hangTime
 	// Connections that were half-open stay silent, while new ones work.
 	drop := nemesis.Step{Kind: nemesis.HalfOpen, Nodes: oneOf(p.random, nil, leader), Link: faults.LinkState{HalfOpen: true}, For: time.Millisecond}
 	last = oneOf(p.random, last, last, last, drop)
@@ -61,7 +65,8 @@ func (p *grayPlanner) addPhase() {
 
 // addRecurring repeats a fault, with a constant or a growing length, and leaves time for a hang.
 func (p *grayPlanner) addRecurring(step nemesis.Step) {
-	growth, rest := oneOf(p.random, 1, 1.3, 1.7), 100*time.Millisecond+upTo(p.random, 1500*time.Millisecond)
+	growth := oneOf(p.random, 1, 1.3, 1.7)
+	rest := 100*time.Millisecond + upTo(p.random, 1500*time.Millisecond)
 	step.For = 100*time.Millisecond + upTo(p.random, 1200*time.Millisecond)
 	for p.now+step.For+rest+hangTime < p.until {
 		p.add(step)
@@ -74,7 +79,8 @@ func (p *grayPlanner) add(step nemesis.Step) {
 	if step.Kind == nemesis.Latency {
 		step.Link.Delay = step.For / 2
 	}
-	if step.At = p.now; step.At < p.until {
+	step.At = p.now
+	if step.At < p.until {
 		p.Steps = append(p.Steps, step)
 	}
 	p.now = step.End()

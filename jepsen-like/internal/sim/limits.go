@@ -33,7 +33,8 @@ func drawLimits(seed uint64, node int) limits {
 	if isSlowSeed(seed) || isLinkSeed(seed) {
 		// Tiny batches and log tails cannot keep up with the load over a slow link.
 		t := raftnet.DefaultTuning()
-		t.MaintenanceInterval, t.VersionDelay = l.tuning.MaintenanceInterval, l.tuning.VersionDelay
+		t.MaintenanceInterval = l.tuning.MaintenanceInterval
+		t.VersionDelay = l.tuning.VersionDelay
 		l.tuning = t
 	}
 	lower(newRandom(seed, "all nodes"), &l.state.TrimEntries, 2, 20)

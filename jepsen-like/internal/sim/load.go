@@ -145,7 +145,8 @@ func largeEntry(bytes int) []lease.Mutation {
 
 // varySettings changes settings until ctx ends, sometimes to invalid values.
 func (r *runner) varySettings(ctx context.Context) {
-	random, standard := newRandom(r.seed, "settings"), fsm.DefaultSettings()
+	random := newRandom(r.seed, "settings")
+	standard := fsm.DefaultSettings()
 	for sleep(ctx, upTo(random, 3*time.Second)) == nil {
 		changes := map[string]uint64{
 			"history-operations": oneOf(random, 1, 10, 100, standard.HistoryOperations, standard.HistoryOperations),

@@ -59,7 +59,8 @@ func (m *model) advance(ctx context.Context) error {
 				if o.Session == nil {
 					continue
 				}
-				if o.Session.Detached, err = m.state.Detached(*o.Session); err != nil {
+				o.Session.Detached, err = m.state.Detached(*o.Session)
+				if err != nil {
 					return err
 				}
 			}
@@ -123,7 +124,8 @@ func (m *model) contents() (contents, error) {
 		c.records[i].LeaseUntil = lease.InstantFromMillis(r.LeaseUntil.Millis())
 	}
 	for view := (query.HistoryView{More: true}); view.More; {
-		if view, err = m.state.History(query.History{After: view.Next}); err != nil {
+		view, err = m.state.History(query.History{After: view.Next})
+		if err != nil {
 			return contents{}, err
 		}
 		page, err := apiwire.HistoryPageFromProto(apiwire.HistoryPageToProto(lease.HistoryPage{Entries: view.Entries}))
@@ -142,7 +144,8 @@ func (m *model) compare(got, want contents) error {
 	}
 	for _, renewals := range []bool{false, true} { // they are trimmed separately
 		other := func(e lease.HistoryEntry) bool { return (e.Op == lease.OpRenew) != renewals }
-		got, want := slices.DeleteFunc(slices.Clone(got.history), other), slices.DeleteFunc(slices.Clone(want.history), other)
+		got := slices.DeleteFunc(slices.Clone(got.history), other)
+		want := slices.DeleteFunc(slices.Clone(want.history), other)
 		if m.trimmed {
 			want = want[max(0, len(want)-len(got)):]
 		}

@@ -200,7 +200,8 @@ func (n *network) dial(ctx context.Context, h, to host, addr string) (net.Conn, 
 	for {
 		n.mu.Lock()
 		changed := n.changed
-		there, back := n.routeStateLocked(r), n.routeStateLocked(r.back())
+		there := n.routeStateLocked(r)
+		back := n.routeStateLocked(r.back())
 		cut := there.state.Cut || back.state.Cut
 		trip := n.tripLocked(there) + n.tripLocked(back)
 		n.mu.Unlock()

@@ -22,7 +22,8 @@ func listAll(ctx context.Context, c *client.Client, req lease.ListRequest) ([]le
 		for _, result := range page.Results {
 			records = append(records, result.Record)
 		}
-		if req.PageToken = page.NextPageToken; req.PageToken == "" {
+		req.PageToken = page.NextPageToken
+		if req.PageToken == "" {
 			return records, nil
 		}
 	}
@@ -37,7 +38,8 @@ func historyAll(ctx context.Context, c *client.Client, req lease.HistoryRequest)
 			return entries, fmt.Errorf("read the history: %w", err)
 		}
 		entries = append(entries, page.Entries...)
-		if req.PageToken = page.NextPageToken; req.PageToken == "" {
+		req.PageToken = page.NextPageToken
+		if req.PageToken == "" {
 			return entries, nil
 		}
 	}

@@ -64,7 +64,8 @@ func (p *pipe) breakOff(err error) {
 	if p.rejected == nil {
 		p.rejected = err
 	}
-	p.queue, p.bytes = nil, 0
+	p.queue = nil
+	p.bytes = 0
 	p.cond.Broadcast()
 }
 
@@ -73,8 +74,10 @@ func (p *pipe) breakOff(err error) {
 func (p *pipe) abandon() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.broken, p.silent = net.ErrClosed, true
-	p.queue, p.bytes = nil, 0
+	p.broken = net.ErrClosed
+	p.silent = true
+	p.queue = nil
+	p.bytes = 0
 	if p.alarm != nil {
 		p.alarm.Stop()
 	}
@@ -107,7 +110,8 @@ func (p *pipe) silence() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.silent = true
-	p.queue, p.bytes = nil, 0
+	p.queue = nil
+	p.bytes = 0
 	p.cond.Broadcast()
 }
 
@@ -159,7 +163,8 @@ func (p *pipe) get(b []byte) (int, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for {
-		now, link := time.Now(), p.way.shared.Load()
+		now := time.Now()
+		link := p.way.shared.Load()
 		switch {
 		case p.broken != nil:
 			return 0, p.broken
@@ -191,7 +196,8 @@ func (p *pipe) drainLocked(b []byte, now time.Time, link *faults.LinkState) int 
 	for n < len(b) && len(p.queue) > 0 && !p.queue[0].at.After(now) && !link.Blocks(len(p.queue[0].data)) {
 		taken := copy(b[n:], p.queue[0].data)
 		n += taken
-		if p.queue[0].data = p.queue[0].data[taken:]; len(p.queue[0].data) == 0 {
+		p.queue[0].data = p.queue[0].data[taken:]
+		if len(p.queue[0].data) == 0 {
 			p.queue = p.queue[1:]
 		}
 	}
@@ -223,7 +229,8 @@ func (d *deadline) set(at time.Time, wake func()) {
 		d.timer.Stop()
 		d.timer = nil
 	}
-	if d.at = at; !at.IsZero() {
+	d.at = at
+	if !at.IsZero() {
 		d.timer = time.AfterFunc(time.Until(at), wake)
 	}
 }

@@ -40,9 +40,11 @@ func (c *policyConsensus) Propose(ctx context.Context, mutations []lease.Mutatio
 		case m.Op == lease.OpAcquire && strings.HasPrefix(m.Key, churnPrefix):
 			mutations[i].Quota = &lease.PrefixQuota{Prefix: churnPrefix, Keys: c.keys}
 		case m.Op == lease.OpOpenSession:
-			mutations[i].Identity, mutations[i].SessionQuota = m.Owner, c.cluster.sessionQuota
+			mutations[i].Identity = m.Owner
+			mutations[i].SessionQuota = c.cluster.sessionQuota
 		case m.Op == lease.OpRenewSession && c.cluster.impostors && c.renewals.Add(1)%impostorEvery == 0:
-			mutations[i].Identity, impostor = "impostor", i
+			mutations[i].Identity = "impostor"
+			impostor = i
 		case m.Session != 0:
 			mutations[i].Identity = m.Owner
 		}

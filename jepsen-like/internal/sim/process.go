@@ -140,7 +140,8 @@ func (proc *process) run(config node.Config, deps node.Deps) {
 
 // wipeLocked empties a stopped node's disk.
 func (m *nodeHost) wipeLocked() {
-	m.removed, m.voters = false, nil
+	m.removed = false
+	m.voters = nil
 	err := os.RemoveAll(m.dir)
 	if err == nil {
 		err = os.Mkdir(m.dir, 0o700)

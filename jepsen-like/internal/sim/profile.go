@@ -138,7 +138,8 @@ func planLinks(seed uint64, nodes int, length time.Duration) nemesis.Schedule {
 		Seed: seed, Nodes: nodes, Holders: holders, Time: length, Intensity: 1,
 		Kinds: []nemesis.Kind{nemesis.MTU, nemesis.Partial, nemesis.Bridge, nemesis.Ring, nemesis.KillNode},
 	}
-	s, random := nemesis.Plan(o), newRandom(seed, "bandwidth")
+	s := nemesis.Plan(o)
+	random := newRandom(seed, "bandwidth")
 	for _, phase := range subset(random, 0.5, s.Phases...) {
 		s.Steps = append(s.Steps, nemesis.Step{
 			Kind: nemesis.Bandwidth, At: phase.From, For: phase.Heal - phase.From, Nodes: random.Perm(nodes)[:(nodes+1)/3],

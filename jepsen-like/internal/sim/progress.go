@@ -59,7 +59,8 @@ func (w *quorumWait) observe(healthy []string, now time.Duration) {
 	for _, quorum := range healthy {
 		since[quorum] = cmp.Or(w.since[quorum], now)
 		if waited := now - since[quorum]; waited >= w.longest {
-			w.quorum, w.longest = quorum, waited
+			w.quorum = quorum
+			w.longest = waited
 		}
 	}
 	w.since = since

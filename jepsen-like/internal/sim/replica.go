@@ -71,7 +71,9 @@ func (r *replica) hold(ctx context.Context, o workload.HoldOptions, run func(con
 		return err
 	}
 	defer func() { _ = client.Close() }()
-	o.Store, o.Clock, o.Now = client, r.clock, r.now
+	o.Store = client
+	o.Clock = r.clock
+	o.Now = r.now
 	o.Resource, o.Sink = resource{r, o.Resource}, viewRecorder{r, o.Sink}
 	return run(ctx, o)
 }
@@ -94,7 +96,8 @@ type viewRecorder struct {
 }
 
 func (v viewRecorder) Held(g reporter.Grant, span reporter.Span) {
-	from, until := math.Ceil(v.replica.real(span.From)), math.Floor(v.replica.real(span.Until))
+	from := math.Ceil(v.replica.real(span.From))
+	until := math.Floor(v.replica.real(span.Until))
 	if from < until {
 		v.sink.Held(g, reporter.Span{From: time.Duration(from), Until: time.Duration(until)})
 	}

@@ -18,7 +18,8 @@ import (
 func (r *runner) restoreBackup() (err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), endTimeout)
 	defer cancel()
-	random, path := newRandom(r.seed, "restore"), filepath.Join(r.cluster.dir, "backup")
+	random := newRandom(r.seed, "restore")
+	path := filepath.Join(r.cluster.dir, "backup")
 	if _, err := backup.Save(path, func(w io.Writer) error { return oneOf(random, r.clients...).Backup(ctx, w) }); err != nil {
 		return err
 	}
@@ -41,7 +42,8 @@ func (r *runner) restoreBackup() (err error) {
 	r.cluster.killAll("the cluster is replaced")
 
 	cfg := r.cluster.options
-	cfg.Nodes, cfg.Holders = oneOf(random, 1, 1, 1, 3), 0
+	cfg.Nodes = oneOf(random, 1, 1, 1, 3)
+	cfg.Holders = 0
 	next, err := newRunner(cfg)
 	if err != nil {
 		return err
@@ -49,7 +51,8 @@ func (r *runner) restoreBackup() (err error) {
 	defer func() { err = errors.Join(err, next.close()) }()
 	next.cluster.began = r.cluster.began      // both write to one history
 	for _, m := range next.cluster.machines { // the backup may need the upgraded version
-		m.version, m.tuning.VersionDelay = r.cluster.machines[0].version, time.Millisecond
+		m.version = r.cluster.machines[0].version
+		m.tuning.VersionDelay = time.Millisecond
 	}
 	next.cluster.StartAll()
 	if err := next.restore(restore, saved.records); err != nil || len(saved.records) == 0 {
@@ -79,7 +82,8 @@ func (r *runner) restore(restore *backup.Restore, saved []lease.Record) error {
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
 		progress, err = restore.Run(ctx, r.client, func(lease.RestoreProgress) {
-			if stepsToCrash--; stepsToCrash == 0 {
+			stepsToCrash--
+			if stepsToCrash == 0 {
 				cancel()
 				r.cluster.killAll("during a restore")
 				r.cluster.StartAll()
@@ -99,7 +103,10 @@ func (r *runner) restore(restore *backup.Restore, saved []lease.Record) error {
 	}
 	want := slices.Clone(saved)
 	for i := range min(len(want), len(restored.records)) {
-		want[i].Epoch, want[i].LeaseUntil, want[i].Evicted, want[i].Session = progress.BaseEpoch, restored.records[i].LeaseUntil, false, 0
+		want[i].Epoch = progress.BaseEpoch
+		want[i].LeaseUntil = restored.records[i].LeaseUntil
+		want[i].Evicted = false
+		want[i].Session = 0
 	}
 	if err := firstDifference(restored.records, want); err != nil || len(saved) == 0 {
 		return err

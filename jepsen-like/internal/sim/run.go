@@ -105,11 +105,13 @@ func newRunner(cfg Config) (*runner, error) {
 
 func (r *runner) open() (err error) {
 	c := r.cluster
-	if r.model, err = openModel(c); err != nil {
+	r.model, err = openModel(c)
+	if err != nil {
 		return err
 	}
 	r.closers = append(r.closers, r.model.state)
-	if r.client, err = c.Client(); err != nil {
+	r.client, err = c.Client()
+	if err != nil {
 		return err
 	}
 	r.closers = append(r.closers, r.client)

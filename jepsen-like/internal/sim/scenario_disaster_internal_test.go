@@ -105,10 +105,12 @@ func (d *disaster) rebuild() {
 		ctx, cancel := withTimeout(time.Minute)
 		progress, err := restore.Run(ctx, interrupting, func(lease.RestoreProgress) {})
 		cancel()
-		if done = err == nil && progress.Finished; !done && !errors.Is(err, errInterrupted) {
+		done = err == nil && progress.Finished
+		if !done && !errors.Is(err, errInterrupted) {
 			d.t.Fatal(err)
 		}
-		if d.contend(); waited == nil {
+		d.contend()
+		if waited == nil {
 			waited = d.after.waitFor("waited")
 		}
 	}
@@ -153,7 +155,8 @@ type interruptingClient struct {
 
 func (b *interruptingClient) Restore(ctx context.Context, step []byte) (lease.RestoreProgress, error) {
 	progress, err := b.Client.Restore(ctx, step)
-	if b.after--; b.after == 0 && err == nil {
+	b.after--
+	if b.after == 0 && err == nil {
 		b.broken()
 		return lease.RestoreProgress{}, errInterrupted
 	}

@@ -39,7 +39,8 @@ func TestSaturatedClusterKeepsItsOwnersAndRecovers(t *testing.T) {
 			if lease.RetryAfter(err) > 0 {
 				break
 			}
-			if held = append(held, l); err != nil || len(held) > 200 {
+			held = append(held, l)
+			if err != nil || len(held) > 200 {
 				s.t.Fatalf("Acquire() of lease %d = %v, want an overload rejection within 200 leases", len(held), err)
 			}
 		}

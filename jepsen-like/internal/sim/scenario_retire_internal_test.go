@@ -51,7 +51,8 @@ func TestIdleKeysAreRetired(t *testing.T) {
 				t.Errorf("%s: recently used = %t, epoch = %d, want a record exactly if recently used", key, used, remaining[key])
 			}
 			before := k.tokens[key]
-			if k.grant(key, 1); k.tokens[key] <= before {
+			k.grant(key, 1)
+			if k.tokens[key] <= before {
 				s.caught("epochs", "%s is granted epoch %d after %d", key, k.tokens[key], before)
 			}
 		}
@@ -87,7 +88,8 @@ func (k *tracked) remaining() map[string]uint64 {
 		for _, result := range page.Results {
 			remaining[result.Record.Key] = result.Record.Epoch
 		}
-		if token = page.NextPageToken; token == "" {
+		token = page.NextPageToken
+		if token == "" {
 			return remaining
 		}
 	}

@@ -76,7 +76,8 @@ func TestReleaseByAnotherProcessEndsLeasesOfSession(t *testing.T) {
 			h, cleanup := s.holder(0, sessionTTL)
 			defer cleanup()
 			held := s.holdAttached(h, 6)
-			kept, node := held[0].Context(), s.machines[0].backend()
+			kept := held[0].Context()
+			node := s.machines[0].backend()
 			page, err := node.Sessions(lease.SessionsRequest{})
 			require.NoError(s.t, err)
 			session := page.Sessions[0]

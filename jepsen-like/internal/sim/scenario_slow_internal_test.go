@@ -107,7 +107,8 @@ func TestSlowClusterKeepsItsOwners(t *testing.T) {
 
 // expectAvailable runs the canary for two TTLs, and allows one leader change.
 func (s *scenario) expectAvailable(ttl time.Duration) {
-	leaderChanges, recorder := s.countLeaderChanges(), history.NewRecorder(nil)
+	leaderChanges := s.countLeaderChanges()
+	recorder := history.NewRecorder(nil)
 	workload.Canary(context.Background(), workload.CanaryOptions{
 		Dial: func() (*client.Client, error) { return s.Client() }, Clock: newClock(0),
 		TTL: ttl, Length: 2 * ttl, Now: s.Now, Sink: recorder,
@@ -156,7 +157,8 @@ func (s *scenario) writeFor(c *client.Client, length time.Duration) (stats write
 	var mu sync.Mutex
 	var wg sync.WaitGroup
 	var failure error
-	last, count := time.Now(), length/interval
+	last := time.Now()
+	count := length / interval
 	for range count {
 		wg.Go(func() {
 			ctx, cancel := withTimeout(5 * time.Second)
@@ -171,7 +173,8 @@ func (s *scenario) writeFor(c *client.Client, length time.Duration) (stats write
 		})
 		time.Sleep(interval)
 	}
-	if wg.Wait(); failure != nil {
+	wg.Wait()
+	if failure != nil {
 		s.t.Errorf("a write failed: %v", failure)
 	}
 	return stats

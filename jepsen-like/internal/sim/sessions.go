@@ -54,7 +54,8 @@ func (m *sessionModel) renewed(r lease.SessionResult) {
 	id := r.Session.ID
 	before := m.results[id]
 	want := before.Session
-	want.Until, want.Leases = r.Now.Add(want.TTL), 0
+	want.Until = r.Now.Add(want.TTL)
+	want.Leases = 0
 	for key, record := range m.attached {
 		if record.Session == id {
 			want.Leases++
@@ -79,7 +80,8 @@ func (m *sessionModel) renewed(r lease.SessionResult) {
 func (m *sessionModel) changed(result lease.Result) {
 	r, now := result.Record, result.Now
 	before := m.attached[r.Key]
-	if m.attached[r.Key] = r; r.Session == 0 {
+	m.attached[r.Key] = r
+	if r.Session == 0 {
 		delete(m.attached, r.Key)
 	} else if s := m.results[r.Session].Session; r.Session != before.Session {
 		m.cluster.expect(wrongSession, s.Owner == r.Owner && now < s.Until && s.Until <= r.LeaseUntil, "%+v was attached to %+v at %d", r, s, now)

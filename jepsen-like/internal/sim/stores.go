@@ -13,7 +13,9 @@ import (
 // openStores opens the real storage of a node on the process's drive.
 func (proc *process) openStores(cfg storage.Config) (*storage.Stores, error) {
 	proc.leads.Store(&cfg.IsLeader)
-	cfg.Free, cfg.Reserve, cfg.Wake = proc.drive.free, reserve, proc.wake
+	cfg.Free = proc.drive.free
+	cfg.Reserve = reserve
+	cfg.Wake = proc.wake
 	backend := &driveBackend{proc: proc}
 	cfg.Wrap = func(inner storage.Backend) storage.Backend {
 		backend.Backend = inner
@@ -78,7 +80,8 @@ func (s *logs) write(entries []*raft.Log, accepted func(), delay time.Duration) 
 	var leads bool
 	err := s.LogStore.Append(entries, func() {
 		var extra time.Duration
-		if leads = s.proc.elected(); leads {
+		leads = s.proc.elected()
+		if leads {
 			extra = s.proc.leaderWriteDelay()
 		}
 		accepted()

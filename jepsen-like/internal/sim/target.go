@@ -15,14 +15,18 @@ func (c *Cluster) Holders() int { return len(c.holders) }
 
 // Leader implements [faults.Target] by inspecting the processes.
 func (c *Cluster) Leader(context.Context) (int, bool) {
-	best, newest, found := 0, 0.0, false
+	best := 0
+	newest := 0.0
+	found := false
 	for i, m := range c.machines {
 		proc := m.running()
 		if proc == nil {
 			continue
 		}
 		if term, leads := proc.leading(); leads && term >= newest {
-			best, newest, found = i, term, true
+			best = i
+			newest = term
+			found = true
 		}
 	}
 	return best, found

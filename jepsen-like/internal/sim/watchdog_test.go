@@ -34,7 +34,8 @@ func inBubble(t *testing.T, o sim.Options, run func()) {
 	bubble.Test(t, func(*testing.T) {
 		deadline := time.Now().Add(o.Schedule.Time + time.Duration(1+len(o.Schedule.Phases))*maxOvertime)
 		defer every(pulseInterval, func() {
-			if silent.Store(0); time.Now().After(deadline) {
+			silent.Store(0)
+			if time.Now().After(deadline) {
 				exitHung(o, "the run does not end")
 			}
 		})()

@@ -44,7 +44,8 @@ func Administer(ctx context.Context, o AdministerOptions) {
 		}
 		op := history.Op{Client: cmp.Or(o.Name, "admin"), Key: key, Kind: []history.Kind{history.Retire, history.RetireWithFloor}[chance]}
 		if result.Remaining > 0 {
-			op.Kind, op.Epoch = []history.Kind{history.Evict, history.EvictNow}[chance], result.Record.Epoch
+			op.Kind = []history.Kind{history.Evict, history.EvictNow}[chance]
+			op.Epoch = result.Record.Epoch
 		}
 		a.invoke(ctx, to, op)
 	}

@@ -85,7 +85,8 @@ func (o CanaryOptions) own(ctx context.Context, c *client.Client, key string) er
 	}
 	defer h.Close()
 	return h.Run(ctx, key, func(held context.Context, _ *holder.Lease) error {
-		if <-held.Done(); ctx.Err() == nil {
+		<-held.Done()
+		if ctx.Err() == nil {
 			o.record(history.CanaryFenced, context.Cause(held).Error())
 		}
 		return nil

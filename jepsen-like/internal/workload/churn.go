@@ -48,7 +48,8 @@ func Churn(ctx context.Context, o ChurnOptions) {
 		}
 		keys = nil
 		for i := range 1 + random.IntN(churnKeys) {
-			name, key := fmt.Sprintf("churn%d", i+1), fmt.Sprintf("%s%d/%d", o.Prefix, i+1, round)
+			name := fmt.Sprintf("churn%d", i+1)
+			key := fmt.Sprintf("%s%d/%d", o.Prefix, i+1, round)
 			op := history.Op{Client: name, Kind: history.Acquire, Key: key, Owner: name, TTL: lease.MinTTL, RequestID: fmt.Sprintf("%s-%d", name, round)}
 			to := oneOf(random, o.Endpoints...)
 			calls.Go(func() { a.invoke(ctx, to, op) })

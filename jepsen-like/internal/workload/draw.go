@@ -60,7 +60,8 @@ func (c *caller) draw() drawn {
 
 func kindAt(chance int) history.Kind {
 	for _, w := range weights {
-		if chance -= w.of; chance < 0 {
+		chance -= w.of
+		if chance < 0 {
 			return w.kind
 		}
 	}
@@ -83,7 +84,9 @@ func (c *caller) next(d drawn) (history.Op, Endpoint) {
 		return op, to
 	case history.Acquire:
 		if again := known.lastAcquire; d.retry < chanceToRetry(again) {
-			op.Owner, op.TTL, op.RequestID = again.Owner, again.TTL, again.RequestID
+			op.Owner = again.Owner
+			op.TTL = again.TTL
+			op.RequestID = again.RequestID
 			return op, to
 		}
 		op.RequestID = d.requestID

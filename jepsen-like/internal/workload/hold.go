@@ -137,7 +137,8 @@ func (s *tenure) sample() bool {
 	remaining := s.lease.Remaining()
 	after := s.Now()
 	if remaining > 0 {
-		s.held, s.sure = true, before
+		s.held = true
+		s.sure = before
 		if until := before + remaining; after < until {
 			s.Sink.Held(s.grant, reporter.Span{From: after, Until: until})
 		}

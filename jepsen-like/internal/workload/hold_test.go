@@ -22,7 +22,8 @@ import (
 func runHolders(t *testing.T, store func(lease.Store) lease.Store, seed uint64) history.Run {
 	recorder := history.NewRecorder(nil)
 	now := sinceNow()
-	ledger, resource := workload.NewLedger(0, recorder), workload.NewMemoryResource(now)
+	ledger := workload.NewLedger(0, recorder)
+	resource := workload.NewMemoryResource(now)
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
 	memory := leasetest.NewMemory(lease.NewSystemClock())

@@ -44,14 +44,16 @@ func (l *Ledger) Victim(preferred string) (victim Owner) {
 // useLocked notes a report that holder has used g.
 func (l *Ledger) useLocked(holder string, g reporter.Grant) {
 	if o := l.owners[g.Key]; g.Epoch > o.Epoch {
-		o.Grant, o.Holder = g, holder
+		o.Grant = g
+		o.Holder = holder
 		l.owners[g.Key] = o
 	}
 }
 
 func (l *Ledger) countRoundLocked(w reporter.Write) {
 	if o := l.owners[w.Key]; w.Token == o.Epoch && w.At >= o.nextRound {
-		o.Rounds, o.nextRound = o.Rounds+1, w.At+history.RoundInterval
+		o.Rounds = o.Rounds + 1
+		o.nextRound = w.At + history.RoundInterval
 		l.owners[w.Key] = o
 	}
 }

@@ -50,7 +50,9 @@ func (o ProbeOptions) probe(ctx context.Context, to Endpoint) {
 	for n := 1; ; n++ {
 		a := invoker{now: o.Now, timeout: o.callTimeout(), sink: o.Sink}
 		write := read
-		write.Kind, write.Owner, write.TTL = history.Acquire, name, lease.MinTTL
+		write.Kind = history.Acquire
+		write.Owner = name
+		write.TTL = lease.MinTTL
 		write.RequestID = fmt.Sprintf("%s-%d-%d", name, o.Healed, n)
 		if o.Saturates {
 			write = history.Op{Client: name, Kind: history.Release, Key: read.Key, Owner: name, Epoch: 1}

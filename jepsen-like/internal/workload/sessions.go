@@ -144,7 +144,8 @@ func (s *lossyStore) RenewSession(ctx context.Context, req lease.RenewSessionReq
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if err == nil && sent.After(s.sent) {
-		s.session, s.sent = req.Session, sent
+		s.session = req.Session
+		s.sent = sent
 	}
 	return result, err
 }

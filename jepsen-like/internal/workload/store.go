@@ -62,7 +62,9 @@ func (a invoker) invoke(ctx context.Context, to Endpoint, op history.Op) history
 func (a invoker) invokeWithin(ctx context.Context, to Endpoint, op history.Op) history.Op {
 	ctx, cancel := context.WithTimeout(ctx, a.timeout)
 	defer cancel()
-	op.ID, op.Node, op.Attempts = a.sink.NextID(), to.Node, 1
+	op.ID = a.sink.NextID()
+	op.Node = to.Node
+	op.Attempts = 1
 	op.Call = a.now()
 	result, err := send(ctx, to.Store, op)
 	op.Return = a.now()
@@ -120,8 +122,11 @@ func settle(op *history.Op, result lease.Result, err error) {
 	reads := op.Kind == history.Get || op.Kind == history.GetStale
 	switch {
 	case err == nil:
-		op.Outcome, op.Record, op.Changed = history.OK, result.Record, result.Changed
-		op.Now, op.Remaining = lease.InstantFromMillis(result.Now.Millis()), result.Remaining
+		op.Outcome = history.OK
+		op.Record = result.Record
+		op.Changed = result.Changed
+		op.Now = lease.InstantFromMillis(result.Now.Millis())
+		op.Remaining = result.Remaining
 		return
 	case reads: // a failed read has no effect
 		op.Outcome = history.Unavailable
@@ -130,9 +135,13 @@ func settle(op *history.Op, result lease.Result, err error) {
 	case errors.Is(err, lease.ErrUnavailable):
 		op.Outcome = history.Unavailable
 	case errors.As(err, &held):
-		op.Outcome, op.Record, op.Remaining = history.Held, held.Record, held.Remaining
+		op.Outcome = history.Held
+		op.Record = held.Record
+		op.Remaining = held.Remaining
 	case errors.As(err, &lost):
-		op.Outcome, op.Record, op.Remaining = history.Lost, lost.Record, lost.Remaining
+		op.Outcome = history.Lost
+		op.Record = lost.Record
+		op.Remaining = lost.Remaining
 	case errors.As(err, &invalid):
 		op.Outcome = history.Invalid
 	case errors.As(err, &exhausted) && exhausted.Key == "" && op.Kind != history.Acquire: // the node is overloaded

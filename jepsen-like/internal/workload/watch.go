@@ -61,7 +61,8 @@ func StartWatchers(o WatchOptions) *Watchers {
 		{name: watchesQuiet, endpoints: anywhere},
 		{name: watchesMoved, renewals: true, endpoints: o.Endpoints, moves: true},
 	} {
-		one.WatchOptions, one.moved = o, w.moved
+		one.WatchOptions = o
+		one.moved = w.moved
 		one.random = rand.New(rand.NewPCG(o.Seed, uint64(i)+0x7761746368000000))
 		w.all = append(w.all, one)
 		w.wg.Go(func() { one.loop(ctx, first) })
@@ -155,7 +156,8 @@ func (w *watcher) watchOnce(ctx context.Context, at WatchEndpoint) {
 	}
 	w.node = at.Node
 	w.follow(ctx, at.Watcher)
-	w.open, w.listing = nil, false
+	w.open = nil
+	w.listing = false
 	if w.last != (lease.Position{}) {
 		w.add(history.Watched{Mark: history.WatchReached, Index: w.last.Index, At: w.now})
 	}
@@ -179,7 +181,8 @@ func (w *watcher) follow(ctx context.Context, store lease.Watcher) {
 // redelivers anything after the last position.
 func (w *watcher) recordUpdate(u lease.WatchUpdate) {
 	if u.Reset {
-		w.open, w.listing = nil, true
+		w.open = nil
+		w.listing = true
 		w.reach(lease.Position{})
 	}
 	for _, r := range u.Records {
@@ -187,7 +190,9 @@ func (w *watcher) recordUpdate(u lease.WatchUpdate) {
 	}
 	for _, e := range u.Events {
 		entry := history.WatchedRecord(history.WatchEvent, e.Record)
-		entry.Event, entry.Index, entry.At = e.Kind.String(), e.Index, e.At
+		entry.Event = e.Kind.String()
+		entry.Index = e.Index
+		entry.At = e.At
 		w.open = append(w.open, entry)
 	}
 	if u.Position == (lease.Position{}) {
@@ -200,7 +205,8 @@ func (w *watcher) recordUpdate(u lease.WatchUpdate) {
 	for _, entry := range w.open {
 		w.add(entry)
 	}
-	w.open, w.now = nil, u.Now
+	w.open = nil
+	w.now = u.Now
 	w.reach(u.Position)
 }
 

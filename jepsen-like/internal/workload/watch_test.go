@@ -40,16 +40,20 @@ func (c tickingWatcher) Watch(ctx context.Context, req lease.WatchRequest) iter.
 
 func TestWatchersRecordEachEventOnce(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		recorder, store := history.NewRecorder(nil), tickingWatcher{time.Now()}
+		recorder := history.NewRecorder(nil)
+		store := tickingWatcher{time.Now()}
 		watchers := workload.StartWatchers(workload.WatchOptions{
 			Seed: 3, Any: store, Now: sinceNow(), Sink: recorder,
 			Endpoints: []workload.WatchEndpoint{{Node: "n1", Watcher: store}, {Node: "n2", Watcher: store}},
 		})
 		time.Sleep(30 * time.Second)
 		watchers.Finish(t.Context(), 40)
-		lastIndex, seqs, nodes := map[string]uint64{}, map[string]int{}, map[string]bool{}
+		lastIndex := map[string]uint64{}
+		seqs := map[string]int{}
+		nodes := map[string]bool{}
 		for _, w := range recorder.Run().Watched {
-			if seqs[w.Watcher]++; w.Seq != seqs[w.Watcher] {
+			seqs[w.Watcher]++
+			if w.Seq != seqs[w.Watcher] {
 				t.Fatalf("%+v is out of order", w)
 			}
 			if w.Mark == history.WatchReset {

@@ -66,7 +66,8 @@ func TestInvalidTokensAreRejected(t *testing.T) {
 	if n := testing.AllocsPerRun(1000, func() { login(p, valid) }); n > 5 {
 		t.Errorf("%v allocations: the result is not cached", n)
 	}
-	parts, other := strings.Split(valid, "."), strings.Split(issuer.Token("b", time.Hour), ".")
+	parts := strings.Split(valid, ".")
+	other := strings.Split(issuer.Token("b", time.Hour), ".")
 	for name, token := range map[string]string{
 		"expired":         issuer.Token("a", -time.Second),
 		"no expiry":       changed(func(c *jwt.Claims) { c.Expiry = nil }),
@@ -93,7 +94,8 @@ func TestInvalidTokensAreRejected(t *testing.T) {
 }
 
 func TestIssuersHaveSeparateKeysAndPrefixes(t *testing.T) {
-	one, two := issuertest.Start(t), issuertest.Start(t)
+	one := issuertest.Start(t)
+	two := issuertest.Start(t)
 	private, err := rsa.GenerateKey(rand.Reader, 2048)
 	require.NoError(t, err)
 	key := jose.JSONWebKey{Key: private}
@@ -143,7 +145,8 @@ func TestKeyFileIsReloaded(t *testing.T) {
 		assert.Equal(t, lease.CodeUnavailable, login(p, current))
 		replace(issuer.JWKS())
 		assert.Empty(t, login(p, current))
-		if control.EndStale(); watch.Err() == nil {
+		control.EndStale()
+		if watch.Err() == nil {
 			t.Error("a watch outlives its key")
 		}
 		time.Sleep(time.Minute)
@@ -156,7 +159,8 @@ func TestUnknownKeysAreFetchedAtALimitedRate(t *testing.T) {
 	if testing.Short() {
 		t.Skip("waits for a second fetch")
 	}
-	issuer, began := issuertest.Start(t), time.Now()
+	issuer := issuertest.Start(t)
+	began := time.Now()
 	p, _ := policyWithIssuers(t, issuer.Policy)
 	old := issuer.Token("a", time.Hour)
 	polltest.Eventually(t, 30*time.Second, "the key is fetched", func() bool { return login(p, old) == "" })

@@ -92,7 +92,8 @@ type fieldList struct {
 
 // find returns the undecoded value of a field.
 func (l fieldList) find(list, name string) (value string, err error) {
-	want, found := skeleton(name), false
+	want := skeleton(name)
+	found := false
 	for field := range strings.SplitSeq(list, l.separator) {
 		field = strings.Trim(field, " \t")
 		rest, isKey := strings.CutPrefix(field, name+"=")

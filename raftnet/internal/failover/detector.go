@@ -149,7 +149,8 @@ func (d *Detector) Run(ctx context.Context) {
 // it is due again.
 func (d *Detector) step(ctx context.Context, due time.Time) time.Time {
 	d.mu.Lock()
-	status, now := d.cfg.Node.Status(), time.Now()
+	status := d.cfg.Node.Status()
+	now := time.Now()
 	d.discountLocked(now.Sub(due))
 	d.updateLinksLocked(ctx, status.Members)
 	before := d.verdict
@@ -211,9 +212,11 @@ func (d *Detector) pingLocked(s Status, now time.Time) time.Time {
 	if d.verdict.leaderless() && now.Sub(d.verdict.leaderlessAt) < pollBurst {
 		round = pollInterval
 	}
-	next, slack := now.Add(round), time.Duration(0)
+	next := now.Add(round)
+	slack := time.Duration(0)
 	if !d.verdict.leaderless() { // aligned rounds can be slightly less than an interval apart
-		next, slack = now.Add(wakeup.Delay(now, leaderInterval)), leaderInterval/2
+		next = now.Add(wakeup.Delay(now, leaderInterval))
+		slack = leaderInterval / 2
 	}
 	for _, l := range d.links {
 		if left := threshold - l.silence(); left > 0 && left < next.Sub(now) {
@@ -231,7 +234,8 @@ func (d *Detector) pingLocked(s Status, now time.Time) time.Time {
 		if now.Sub(l.dueAt) < interval-slack {
 			continue
 		}
-		if l.dueAt = now; l.waitingSince.IsZero() {
+		l.dueAt = now
+		if l.waitingSince.IsZero() {
 			// If both ends see slow links, the ping stays slow even if the links recover meanwhile.
 			l.waitingSince = now.Add(min(d.quorumRoundTripLocked(s), l.report.QuorumRoundTrip))
 		}
@@ -266,7 +270,8 @@ func (d *Detector) probeDisk() {
 	err := d.cfg.Node.ProbeDisk()
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.disk.pending = false; err == nil {
+	d.disk.pending = false
+	if err == nil {
 		d.disk.began, d.disk.ended = began, time.Now()
 		wakeup.Signal(d.changed)
 	} else { // the store reports its own failure

@@ -9,10 +9,12 @@ import (
 
 func TestDetectorIgnoresLocalPause(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		d, l := New(Config{}), &link{waitingSince: time.Now()}
+		d := New(Config{})
+		l := &link{waitingSince: time.Now()}
 		d.links["leader"] = l
 		time.Sleep(time.Second)
-		if d.discountLocked(time.Second); l.silence() != 0 {
+		d.discountLocked(time.Second)
+		if l.silence() != 0 {
 			t.Errorf("silence after a local pause = %v, want 0", l.silence())
 		}
 	})

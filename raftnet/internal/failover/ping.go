@@ -97,7 +97,8 @@ func (d *Detector) pingLoop(ctx context.Context, l *link) {
 		l.failures++
 		failures := l.failures
 		d.mu.Unlock()
-		if redial = nil; failures < maxFailures {
+		redial = nil
+		if failures < maxFailures {
 			redial = time.After(redialDelay)
 		} else if failures == maxFailures {
 			d.cfg.Logger.Debug("member is unreachable", "node", l.id, "error", err)

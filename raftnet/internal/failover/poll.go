@@ -119,7 +119,8 @@ func (d *Detector) electingLocked(s Status) bool {
 func (d *Detector) tryCampaign() {
 	status := d.cfg.Node.Status()
 	d.mu.Lock()
-	allowed, laterTerm := d.mayCampaignLocked(status), d.tallyLocked(status).laterTerm
+	allowed := d.mayCampaignLocked(status)
+	laterTerm := d.tallyLocked(status).laterTerm
 	d.mu.Unlock()
 	started := allowed && d.cfg.Node.Campaign(laterTerm, func() bool {
 		status = d.cfg.Node.Status()
@@ -129,11 +130,13 @@ func (d *Detector) tryCampaign() {
 		return d.starting
 	})
 	d.mu.Lock()
-	if d.starting = false; !started {
+	d.starting = false
+	if !started {
 		d.mu.Unlock()
 		return
 	}
-	d.electionAt, d.verdict.reason = time.Now(), ""
+	d.electionAt = time.Now()
+	d.verdict.reason = ""
 	d.attempts++
 	d.mu.Unlock()
 	wakeup.Signal(d.changed)

@@ -59,7 +59,8 @@ func (d *Detector) updateVerdictLocked(s Status) {
 // judgeElectionLocked records whether the election of the current leader has helped.
 func (d *Detector) judgeElectionLocked(s Status, now time.Time) {
 	if d.suspectedTerm != 0 && s.Term > d.suspectedTerm {
-		d.replaced, d.suspectedTerm = d.replaced+1, 0
+		d.replaced = d.replaced + 1
+		d.suspectedTerm = 0
 	}
 	leader, reportedAt := s.Progress, now
 	if l := d.links[s.Leader]; l != nil {
@@ -67,12 +68,14 @@ func (d *Detector) judgeElectionLocked(s Status, now time.Time) {
 	}
 	switch worked := reportedAt.Sub(d.verdict.workingSince) - leader.Stalled; {
 	case d.verdict.leaderless() || leader.Stalled >= d.minStall():
-		d.verdict.workingSince, d.suspectedTerm = now, s.Term
+		d.verdict.workingSince = now
+		d.suspectedTerm = s.Term
 		if s.State == raft.Leader {
 			d.attempts = max(1, d.attempts)
 		}
 	case worked >= d.minStall(), leader.Serving && reportedAt.After(d.verdict.since) && d.suspectedTerm == 0:
-		d.replaced, d.suspectedTerm = 0, 0
+		d.replaced = 0
+		d.suspectedTerm = 0
 		if worked >= d.cfg.Timeout { // any sooner, and two faulty nodes could take turns
 			d.attempts = 0
 		}
@@ -134,7 +137,8 @@ func (d *Detector) congestedLocked(s Status) bool {
 	if time.Since(d.congestedAt) > congestionMemory {
 		d.congested = nil
 	}
-	if d.congestedAt = time.Now(); len(d.congested) <= 2 {
+	d.congestedAt = time.Now()
+	if len(d.congested) <= 2 {
 		d.congested = slices.Compact(append(d.congested, s.Leader))
 	}
 	return len(d.congested) > 2

@@ -28,7 +28,8 @@ func (n *Node) rewriteAppend(r raft.AppendEntriesRequest) *raft.AppendEntriesReq
 	first, err := n.Log.FirstIndex()
 	if compacted := err == nil && (first == 0 || r.PrevLogEntry < first); compacted && r.PrevLogEntry <= applied {
 		r.Entries = r.Entries[min(applied, last)-r.PrevLogEntry:]
-		r.PrevLogEntry, r.PrevLogTerm = 0, 0
+		r.PrevLogEntry = 0
+		r.PrevLogTerm = 0
 	}
 	return &r
 }

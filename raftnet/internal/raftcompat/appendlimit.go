@@ -42,7 +42,8 @@ func (t *appendLimiter) AppendEntries(id raft.ServerID, target raft.ServerAddres
 func firstWithin(entries []*raft.Log, bytes uint64) []*raft.Log {
 	size := uint64(0)
 	for i, entry := range entries {
-		if size += sizeOfEntry(entry); size > bytes && i > 0 {
+		size += sizeOfEntry(entry)
+		if size > bytes && i > 0 {
 			return entries[:i]
 		}
 	}

@@ -121,7 +121,8 @@ func (l *backoffLimiter) awaitSpace() {
 // awaitPeer returns when a peer has responded to a ping again, when this node no longer
 // replicates to it in the term, or when this node stops.
 func (l *backoffLimiter) awaitPeer(id raft.ServerID, term uint64) {
-	failedAt, ticker := time.Now(), time.NewTicker(peerPoll)
+	failedAt := time.Now()
+	ticker := time.NewTicker(peerPoll)
 	defer ticker.Stop()
 	for !l.node.cfg.Recovered(id, failedAt) && l.replicatesTo(id, term) {
 		select {

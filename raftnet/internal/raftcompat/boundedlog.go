@@ -91,7 +91,8 @@ func (l *BoundedLog) StoreLogs(entries []*raft.Log) error {
 // cacheLocked adds the entry to the newest, and evicts the oldest beyond the limits.
 func (l *BoundedLog) cacheLocked(entry *raft.Log) {
 	if n := len(l.newest); n > 0 && entry.Index != l.newest[n-1].Index+1 {
-		l.newest, l.cached = nil, 0
+		l.newest = nil
+		l.cached = 0
 	}
 	// On the leader, entry points into raft's future, and would keep the much larger response alive.
 	l.newest, l.cached = append(l.newest, new(*entry)), l.cached+sizeOfEntry(entry)
@@ -112,7 +113,8 @@ func (l *BoundedLog) CachedSize() uint64 {
 // DeleteRange implements raft.LogStore.
 func (l *BoundedLog) DeleteRange(low, high uint64) error {
 	l.mu.Lock()
-	l.newest, l.cached = nil, 0
+	l.newest = nil
+	l.cached = 0
 	l.mu.Unlock()
 	if err := l.LogStore.DeleteRange(low, high); err != nil {
 		return err
@@ -144,7 +146,8 @@ func (l *BoundedLog) Tail(bytes uint64) uint64 {
 func (l *BoundedLog) NotifyAt(index, bytes uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.limit = l.sizes.through(index) + bytes; l.sizes.total() >= l.limit {
+	l.limit = l.sizes.through(index) + bytes
+	if l.sizes.total() >= l.limit {
 		wakeup.Signal(l.grown)
 	}
 }

@@ -27,7 +27,8 @@ func TestEntrySizes(t *testing.T) {
 			"append": func(t *rapid.T) {
 				index := rapid.Uint64Range(1, 5).Draw(t, "gap")
 				if len(model) > 0 {
-					if index += last(); index > last()+1 {
+					index += last()
+					if index > last()+1 {
 						model = nil
 					}
 				}
@@ -128,7 +129,8 @@ func (r *recordingTransport) AppendEntries(_ raft.ServerID, _ raft.ServerAddress
 	for _, entry := range args.Entries {
 		indexes = append(indexes, entry.Index)
 	}
-	r.sent, resp.Success = append(r.sent, indexes), true
+	r.sent = append(r.sent, indexes)
+	resp.Success = true
 	return nil
 }
 

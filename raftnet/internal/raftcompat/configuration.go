@@ -28,7 +28,8 @@ func (c *CommittedConfiguration) set(index uint64, servers raft.Configuration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if index > c.index {
-		c.index, c.servers = index, servers
+		c.index = index
+		c.servers = servers
 		wakeup.Signal(c.changed)
 	}
 }

@@ -18,7 +18,8 @@ func TestWorkaroundsAreDocumented(t *testing.T) {
 	page, err := fs.ReadFile(repo, "docs/internals/raft-workarounds.md")
 	require.NoError(t, err)
 	cited, tests := scanSources(t, repo)
-	link, testName := regexp.MustCompile(`\(\.\./\.\./(\S+\.go)\)`), regexp.MustCompile(`\bTest\w+`)
+	link := regexp.MustCompile(`\(\.\./\.\./(\S+\.go)\)`)
+	testName := regexp.MustCompile(`\bTest\w+`)
 	for _, match := range regexp.MustCompile(`(?m)^\| (RW\d+) .*`).FindAllStringSubmatch(string(page), -1) {
 		row, id := match[0], match[1]
 		var linked []string
@@ -49,7 +50,8 @@ func TestWorkaroundsAreDocumented(t *testing.T) {
 // scanSources returns the non-test files that cite each ID, and the names of all tests.
 func scanSources(t *testing.T, repo fs.FS) (cited map[string][]string, tests map[string]bool) {
 	cited, tests = map[string][]string{}, map[string]bool{}
-	citation, declaration := regexp.MustCompile(`RW\d\d\b`), regexp.MustCompile(`func (Test\w+)\(`)
+	citation := regexp.MustCompile(`RW\d\d\b`)
+	declaration := regexp.MustCompile(`func (Test\w+)\(`)
 	visit := func(path string, _ fs.DirEntry, err error) error {
 		if err != nil || !strings.HasSuffix(path, ".go") {
 			return err

@@ -34,7 +34,9 @@ func (s *entrySizes) last() uint64 {
 func (s *entrySizes) append(index, size uint64) {
 	total := s.total()
 	if len(s.sums) == 0 || index != s.last()+1 {
-		s.first, s.before, s.sums = index, total, s.sums[:0]
+		s.first = index
+		s.before = total
+		s.sums = s.sums[:0]
 	}
 	s.sums = append(s.sums, total+size)
 }
@@ -52,7 +54,8 @@ func (s *entrySizes) remove(low, high uint64) {
 		s.sums = s.sums[:low-s.first]
 	default:
 		gone := high + 1 - s.first
-		s.first, s.before = high+1, s.sums[gone-1]
+		s.first = high + 1
+		s.before = s.sums[gone-1]
 		// Copied rather than resliced, which would keep the memory of the removed ones.
 		s.sums = s.sums[:copy(s.sums, s.sums[gone:])]
 	}

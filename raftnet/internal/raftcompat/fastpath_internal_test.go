@@ -23,7 +23,8 @@ func tcpTransport(t *testing.T) Transport {
 // Heartbeats must be handled by raft's main loop like all other requests: the fast path can
 // change the term while a leader is about to append.
 func TestHeartbeatsTakeNoFastPath(t *testing.T) {
-	from, to := tcpTransport(t), noFastPaths{tcpTransport(t)}
+	from := tcpTransport(t)
+	to := noFastPaths{tcpTransport(t)}
 	defer from.Close()
 	defer to.Close()
 	fast := make(chan struct{}, 1)

@@ -87,7 +87,8 @@ func New(ctx context.Context, cfg Config) (*Node, error) {
 	}
 	n.stores = &overlappedStores{LogStore: cfg.Logs, StableStore: cfg.Stable, isLeader: n.isLeader}
 	var err error
-	if n.Log, err = newBoundedLog(n.stores, cfg.Limits); err != nil {
+	n.Log, err = newBoundedLog(n.stores, cfg.Limits)
+	if err != nil {
 		return nil, errors.Join(fmt.Errorf("read the log: %w", err), cfg.Transport.Close())
 	}
 	log := &configurationLog{BoundedLog: n.Log}
@@ -106,7 +107,8 @@ func New(ctx context.Context, cfg Config) (*Node, error) {
 	n.filter = newRPCFilter(transport)
 	transport = addressGuard{n.filter, log}
 
-	if n.Raft, err = raft.NewRaft(cfg.Raft, machine, log, n.stores, n.snapshots, transport); err != nil {
+	n.Raft, err = raft.NewRaft(cfg.Raft, machine, log, n.stores, n.snapshots, transport)
+	if err != nil {
 		return nil, errors.Join(fmt.Errorf("start raft: %w", err), transport.Close())
 	}
 	close(n.started)
@@ -128,7 +130,8 @@ func (n *Node) isLeader() bool {
 }
 
 func (n *Node) activeTerm() uint64 {
-	if <-n.started; n.ctx.Err() != nil {
+	<-n.started
+	if n.ctx.Err() != nil {
 		return 0
 	}
 	return n.CurrentTerm()

@@ -64,7 +64,8 @@ func withLeader(t *testing.T, test func(t *testing.T, leader, follower gatedNode
 				_, b := raft.NewInmemTransport("b")
 				a.Connect("b", b)
 				b.Connect("a", a)
-				leader, follower := startGatedNode(t, a, members), startGatedNode(t, b, members)
+				leader := startGatedNode(t, a, members)
+				follower := startGatedNode(t, b, members)
 				leader.Campaign(0, func() bool { return true })
 				settle()
 				test(t, leader, follower)
@@ -74,7 +75,9 @@ func withLeader(t *testing.T, test func(t *testing.T, leader, follower gatedNode
 }
 
 func startGatedNode(t *testing.T, transport *raft.InmemTransport, members raft.Configuration) gatedNode {
-	conf, store, snapshots := raft.DefaultConfig(), newGatedStore(), raft.NewInmemSnapshotStore()
+	conf := raft.DefaultConfig()
+	store := newGatedStore()
+	snapshots := raft.NewInmemSnapshotStore()
 	conf.LocalID, conf.Logger, conf.ElectionTimeout = raft.ServerID(transport.LocalAddr()), hclog.NewNullLogger(), time.Minute
 	require.NoError(t, raft.BootstrapCluster(conf, store, store, snapshots, transport, members))
 	n, err := New(t.Context(), Config{

@@ -32,7 +32,8 @@ func newRPCFilter(t Transport) *rpcFilter {
 // start begins forwarding requests through rewrite. Snapshots go to receive instead, each on its
 // own goroutine.
 func (f *rpcFilter) start(rewrite func(request any) any, receive func(raft.RPC, *raft.InstallSnapshotRequest)) {
-	f.rewrite, f.receive = rewrite, receive
+	f.rewrite = rewrite
+	f.receive = receive
 	f.wg.Go(f.pumpLoop)
 }
 

@@ -69,7 +69,8 @@ func (n *Node) installSnapshot(request *raft.InstallSnapshotRequest, data io.Rea
 		return false, fmt.Errorf("receive the snapshot: %w", err)
 	}
 	err = n.filter.exclusively(func() (err error) {
-		if success, err = n.fastForward(request); !success && err == nil { // the log may have grown
+		success, err = n.fastForward(request)
+		if !success && err == nil { // the log may have grown
 			success, err = n.restoreSnapshot(request, received)
 		}
 		return err

@@ -25,7 +25,8 @@ func (n *Node) TakeSnapshot(prepare func() error) error {
 	if n.delivered.Load() <= n.SnapshotIndex() && !n.snapshots.lost.Load() {
 		return raft.ErrNothingNewToSnapshot
 	}
-	if err = prepare(); err == nil {
+	err = prepare()
+	if err == nil {
 		err = n.Snapshot().Error()
 	}
 	if err == nil {

@@ -11,7 +11,8 @@ func (n *Node) LastEntry() (term, index uint64) {
 	}
 	term, index = number("last_log_term"), number("last_log_index")
 	if snapshot := number("last_snapshot_index"); snapshot > index {
-		term, index = number("last_snapshot_term"), snapshot
+		term = number("last_snapshot_term")
+		index = snapshot
 	}
 	return term, index
 }

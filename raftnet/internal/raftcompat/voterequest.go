@@ -44,7 +44,8 @@ func retryStale(call func() error) error {
 	for range staleAttempts {
 		// raft's codec wraps the errors of the connection, and predates errors.Unwrap.
 		var wrapper interface{ Cause() error }
-		if err = call(); errors.As(err, &wrapper) {
+		err = call()
+		if errors.As(err, &wrapper) {
 			err = cmp.Or(wrapper.Cause(), err)
 		}
 		if !errors.Is(err, io.EOF) && !errors.Is(err, syscall.EPIPE) && !errors.Is(err, syscall.ECONNRESET) {

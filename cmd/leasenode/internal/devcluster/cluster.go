@@ -160,7 +160,8 @@ func (c *cluster) initAndAwait(ctx context.Context, conn Client) (status client.
 		}
 	}
 	err = c.processes().Await(ctx, func(ctx context.Context) (err error) {
-		if status, err = queryStatus(ctx, conn); err == nil && (status.Leader == "" || !c.allReady(status)) {
+		status, err = queryStatus(ctx, conn)
+		if err == nil && (status.Leader == "" || !c.allReady(status)) {
 			return lease.ErrUnavailable
 		}
 		return err
@@ -238,7 +239,8 @@ func (c *cluster) startNew(ctx context.Context) (*run, error) {
 	if err := c.dir.save(plan); err != nil {
 		return nil, err
 	}
-	c.cfg.Plan, c.nodes = plan, nodes
+	c.cfg.Plan = plan
+	c.nodes = nodes
 	if err := c.start(added); err != nil {
 		return nil, err
 	}

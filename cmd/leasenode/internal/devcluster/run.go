@@ -69,7 +69,9 @@ func (e *UnavailableError) Code() lease.Code { return lease.CodeUnavailable }
 func Run(ctx context.Context, cfg Config) (err error) {
 	plan := cfg.Plan
 	if saved, _, err := readLayout(plan.Dir); err == nil { // openDir reports the error
-		plan.added, plan.removed, plan.initialized = saved.Added, saved.Removed, saved.Initialized
+		plan.added = saved.Added
+		plan.removed = saved.Removed
+		plan.initialized = saved.Initialized
 		if plan.PeerPort == 0 {
 			plan.PeerPort = saved.PeerPort
 		}

@@ -60,7 +60,8 @@ func (t *testClock) start(command proccluster.Command) (*proccluster.Process, er
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("create a pipe to %s: %w", command.Name, err), theirIn.Close(), in.Close())
 	}
-	command.Stdin, command.Stdout = theirIn, theirOut
+	command.Stdin = theirIn
+	command.Stdout = theirOut
 	p, err := proccluster.Start(command)
 	_, _ = theirIn.Close(), theirOut.Close() // the process has its own descriptors
 	if err != nil {

@@ -61,7 +61,8 @@ func (d *deadline) next(now time.Duration) (do action, delay time.Duration) {
 		d.started = true
 		do = doStart
 	case !d.polling && now >= d.pollAt():
-		d.polledAt, d.polling = now, true
+		d.polledAt = now
+		d.polling = true
 		do = doPoll
 	}
 	return do, d.delay(now)
@@ -108,7 +109,8 @@ func (d *deadline) update(remaining time.Duration) {
 		d.fenced = true
 		return
 	}
-	d.heldUntil, d.known = max(d.heldUntil, d.polledAt+remaining), true
+	d.heldUntil = max(d.heldUntil, d.polledAt+remaining)
+	d.known = true
 }
 
 // fence stops the command immediately.
@@ -121,7 +123,8 @@ func (d *deadline) kill() { d.killing = true }
 // too.
 func (d *deadline) exit(now time.Duration) {
 	if !d.exited {
-		d.exited, d.leftoversBy = true, now+d.grace
+		d.exited = true
+		d.leftoversBy = now + d.grace
 	}
 }
 

@@ -55,7 +55,8 @@ func proxyNotifications(env []string) (commandEnv []string, stop func()) {
 // resendNotification passes on one message with its file descriptors, and reports whether conn is
 // still readable. Anyone can write to conn, so the sender must be a descendant or the same user.
 func resendNotification(conn *net.UnixConn, manager *net.UnixAddr) bool {
-	text, oob := make([]byte, maxNotification), make([]byte, maxNotification)
+	text := make([]byte, maxNotification)
+	oob := make([]byte, maxNotification)
 	n, oobn, _, _, err := conn.ReadMsgUnix(text, oob)
 	if err != nil {
 		return false

@@ -147,7 +147,9 @@ func (g *guardProcess) start(in, out *os.File) error {
 	g.cmd = exec.Command(exe, append([]string{"guard", number(in), number(out), c.Grace.String(), "--"}, c.Args...)...)
 	g.cmd.Args[0] = c.Name
 	g.cmd.Env = c.Env
-	g.cmd.Stdin, g.cmd.Stdout, g.cmd.Stderr = c.Stdin, c.Stdout, c.Stderr
+	g.cmd.Stdin = c.Stdin
+	g.cmd.Stdout = c.Stdout
+	g.cmd.Stderr = c.Stderr
 	g.cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // signals to lock's group are not for the guard
 	return g.cmd.Start()
 }

@@ -55,7 +55,8 @@ func (s *Signals) Subscribe() {
 		return
 	}
 	catchSignals(s.received)
-	if s.hadTerminal = hasTerminal(); !s.hadTerminal {
+	s.hadTerminal = hasTerminal()
+	if !s.hadTerminal {
 		signal.Notify(s.received, syscall.SIGTSTP, syscall.SIGTTIN, syscall.SIGTTOU)
 	}
 	signal.Stop(s.early)

@@ -75,7 +75,8 @@ func readSignals(pid int, field string) signalSet {
 func startIdle() (p *os.Process) {
 	path, err := exec.LookPath("/bin/cat")
 	if err != nil {
-		if path, err = exec.LookPath("cat"); err != nil {
+		path, err = exec.LookPath("cat")
+		if err != nil {
 			return nil
 		}
 	}

@@ -294,7 +294,8 @@ func (s *supervisor) end() {
 // start starts the command.
 func (s *supervisor) start() {
 	var err error
-	if s.group, err = startCommand(s.args, s.env); err != nil {
+	s.group, err = startCommand(s.args, s.env)
+	if err != nil {
 		message{kind: msgFailed, number: int64(notExecutable(s.args[0], err).Code), text: err.Error()}.send(s.out)
 		s.done = true
 		return

@@ -126,7 +126,8 @@ func (s certificateSpec) sign(ca files) (files, error) {
 	}
 	parent := tls.Certificate{Leaf: template, PrivateKey: key}
 	if ca != nil {
-		if parent, err = tls.X509KeyPair(ca["tls.crt"], ca["tls.key"]); err != nil {
+		parent, err = tls.X509KeyPair(ca["tls.crt"], ca["tls.key"])
+		if err != nil {
 			return nil, err
 		}
 	}

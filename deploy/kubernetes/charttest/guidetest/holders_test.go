@@ -88,7 +88,8 @@ func (h *holders) startGo(ctx context.Context, login credentials) {
 		calls++
 		for remaining := time.Duration(0); ctx.Err() == nil; time.Sleep(100 * time.Millisecond) {
 			before := remaining
-			if remaining = l.Remaining(); remaining > before {
+			remaining = l.Remaining()
+			if remaining > before {
 				h.observers["Go"].latest.Store(&tenure{calls, l.Epoch()})
 			}
 		}

@@ -51,7 +51,8 @@ func (t terminal) try(script string) (string, error) {
 	ctx, cancel := context.WithTimeout(t.Context(), timeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, "bash", "-euo", "pipefail", "-c", script)
-	cmd.Dir, cmd.WaitDelay = t.dir, 10*time.Second
+	cmd.Dir = t.dir
+	cmd.WaitDelay = 10 * time.Second
 	cmd.Env = append(os.Environ(), "KUBECONFIG="+t.path("kubeconfig"), "LEASENODE_ENDPOINTS="+t.endpoint())
 	out, err := cmd.CombinedOutput()
 	return strings.TrimSpace(string(out)), err

@@ -76,7 +76,9 @@ type tenant struct {
 
 // checkResponses compares each successful response with the tenant's previous one, and updates tenants.
 func (t terminal) checkResponses(d disruption, tenants []tenant, responses [][]response) {
-	acknowledged, failed, moves := 0, 0, 0
+	acknowledged := 0
+	failed := 0
+	moves := 0
 	for i := range tenants {
 		for _, r := range responses[i] {
 			if r.status != http.StatusOK {

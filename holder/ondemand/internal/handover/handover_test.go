@@ -29,10 +29,12 @@ func (c *client) act(k *handover.Key, now time.Duration) bool {
 	case now < c.next, c.use == nil && !k.Admits():
 		return false
 	case c.use == nil:
-		c.use, c.next = k.Begin(now), now+c.duration
+		c.use = k.Begin(now)
+		c.next = now + c.duration
 	default:
 		k.End(c.use, now)
-		c.use, c.next = nil, now+c.pause
+		c.use = nil
+		c.next = now + c.pause
 	}
 	return true
 }

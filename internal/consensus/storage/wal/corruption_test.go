@@ -202,7 +202,8 @@ func TestScanDetectsLostWrites(t *testing.T) {
 				if name == "mark" || bytes.Equal(old[at:at+sector], o.files[name][at:at+sector]) {
 					continue
 				}
-				if rejected++; rejected%testsize.Pick(1, 10) != 0 {
+				rejected++
+				if rejected%testsize.Pick(1, 10) != 0 {
 					continue
 				}
 				o.mustReject(t, o.changed(name, func(b []byte) []byte { copy(b[at:at+sector], old[at:]); return b }), "block at %d of %s as after record %d", at, name, i+2)
@@ -217,7 +218,8 @@ func TestScanDetectsLostWrites(t *testing.T) {
 
 // The other log has the same records.
 func TestScanDetectsFilesOfAnotherLog(t *testing.T) {
-	o, other := newOriginal(t), newOriginal(t)
+	o := newOriginal(t)
+	other := newOriginal(t)
 	for name := range o.files {
 		o.mustReject(t, o.with(func(files map[string][]byte) { files[name] = other.files[name] }), "%s of another log", name)
 	}

@@ -73,7 +73,8 @@ func Create(files FS, payload []byte) error {
 	if err == nil {
 		err = g.file.Sync()
 	}
-	if err = errors.Join(err, g.file.Close()); err != nil {
+	err = errors.Join(err, g.file.Close())
+	if err != nil {
 		return fmt.Errorf("write the first record: %w", err)
 	}
 	f, err := files.Create(MarkerName)
@@ -84,7 +85,8 @@ func Create(files FS, payload []byte) error {
 	if err == nil {
 		err = f.Sync()
 	}
-	if err = errors.Join(err, f.Close(), files.Sync()); err != nil {
+	err = errors.Join(err, f.Close(), files.Sync())
+	if err != nil {
 		return fmt.Errorf("write the durable marker: %w", err)
 	}
 	return nil
@@ -179,7 +181,8 @@ func (l *Log) Append(payload []byte) (PayloadPosition, error) {
 	}
 	g := l.current()
 	raw, sum := encodeRecord(l.batch[:0], g.seed, l.block, l.lastRecord, payload)
-	if l.batch = raw; cap(raw) > maxReusedBuffer {
+	l.batch = raw
+	if cap(raw) > maxReusedBuffer {
 		l.batch = nil
 	}
 	_, err := g.file.WriteAt(raw, int64(l.block)*blockBytes)

@@ -191,7 +191,8 @@ func (m *memFS) Sync() error {
 	err := m.begin("sync names")
 	defer m.mu.Unlock()
 	if err == nil {
-		m.durable, m.changed = maps.Clone(m.names), nil
+		m.durable = maps.Clone(m.names)
+		m.changed = nil
 	}
 	return err
 }

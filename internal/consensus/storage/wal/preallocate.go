@@ -20,7 +20,8 @@ func (l *Log) rotate(parts uint32) error {
 		return err
 	}
 	l.mu.Lock()
-	l.live, l.preallocated = append(l.live, l.preallocated[0]), l.preallocated[1:]
+	l.live = append(l.live, l.preallocated[0])
+	l.preallocated = l.preallocated[1:]
 	l.mu.Unlock()
 	l.block = 1
 	wakeup.Signal(l.prepare)

@@ -89,7 +89,8 @@ func (s *scan) addRecord(at blockPosition, p blockInfo, payload []byte, follows 
 		s.corruptBlock(at, fmt.Sprintf("record %d does not match %s", p.record, MarkerName))
 	}
 	s.lost = false
-	s.end, s.lastParts = blockPosition{at.segment, at.block + p.parts}, p.parts
+	s.end = blockPosition{at.segment, at.block + p.parts}
+	s.lastParts = p.parts
 	offset := at.block*contentBytes + recordHeader
 	return s.visit(ScannedRecord{Number: p.record, At: PayloadPosition{s.segments[at.segment].number, offset}, Payload: payload})
 }

@@ -45,7 +45,8 @@ func createSegment(files FS, id uint64, number, blocks uint32) (*segment, error)
 		return nil, fmt.Errorf("create segment %d: %w", number, err)
 	}
 	g := &segment{number: number, blocks: blocks, seed: seedOf(id, number), file: f}
-	if err = g.fill(id); err == nil {
+	err = g.fill(id)
+	if err == nil {
 		err = files.Rename(unfinished, segmentName(number))
 	}
 	if err == nil {

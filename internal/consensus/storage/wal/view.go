@@ -131,7 +131,8 @@ func (s *scan) readMarker() error {
 		return fmt.Errorf("read %s: %w", MarkerName, err)
 	}
 	var ok bool
-	if s.mark, ok = decodeMarker(b); !ok || size != blockBytes {
+	s.mark, ok = decodeMarker(b)
+	if !ok || size != blockBytes {
 		s.corrupt(MarkerName, 0, "invalid marker")
 	}
 	return nil
@@ -175,7 +176,8 @@ func (s *scan) openSegment(number uint32) error {
 	b := make([]byte, blockBytes)
 	_, err = f.ReadAt(b, 0)
 	size, err2 := f.Size()
-	if err = errors.Join(err, err2); err != nil && !errors.Is(err, io.EOF) {
+	err = errors.Join(err, err2)
+	if err != nil && !errors.Is(err, io.EOF) {
 		return errors.Join(fmt.Errorf("read %s: %w", name, err), f.Close())
 	}
 	blocks, ok := decodeSegment(s.mark.id, number, b)
@@ -187,7 +189,8 @@ func (s *scan) openSegment(number uint32) error {
 	case size != int64(blocks)*blockBytes:
 		s.corrupt(name, min(size, int64(blocks)*blockBytes), fmt.Sprintf("file has %d bytes, expected %d", size, int64(blocks)*blockBytes))
 		s.partial = true
-		if blocks = uint32(min(size/blockBytes, int64(blocks), math.MaxUint32)); blocks == 0 {
+		blocks = uint32(min(size/blockBytes, int64(blocks), math.MaxUint32))
+		if blocks == 0 {
 			return f.Close()
 		}
 	}

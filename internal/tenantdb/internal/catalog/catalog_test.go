@@ -86,7 +86,8 @@ func (w *writer) move() {
 }
 
 func (w *writer) store(f catalog.File, size int64) catalog.File {
-	f.Size, f.Time = size, w.now
+	f.Size = size
+	f.Time = w.now
 	if f.IsSnapshot() {
 		f.Size = databaseBytes
 	}

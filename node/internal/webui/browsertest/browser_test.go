@@ -154,7 +154,8 @@ func (p *page) press(keys string) {
 	for _, r := range keys {
 		events := kb.Encode(r)
 		if len(events) == 3 { // the second is the char event
-			events[0].Text, events[0].UnmodifiedText = events[1].Text, events[1].UnmodifiedText
+			events[0].Text = events[1].Text
+			events[0].UnmodifiedText = events[1].UnmodifiedText
 			events = []*input.DispatchKeyEventParams{events[0], events[2]}
 		}
 		for _, event := range events {

@@ -40,7 +40,8 @@ func TestPageFollowsKeyAcrossFailover(t *testing.T) {
 	// Starting the browsers can cause an election. The pages must know the leader, and outlive it.
 	var leader int
 	c.Eventually("the pages show another node as the leader", func(ctx context.Context) bool {
-		if leader = c.Leader(); leader == node {
+		leader = c.Leader()
+		if leader == node {
 			_ = c.c.ChangeMember(ctx, lease.MemberChange{Action: lease.MemberTransfer, ID: c.Nodes[(node+1)%3].ID}) // the next poll checks it
 			return false
 		}

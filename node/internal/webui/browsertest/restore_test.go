@@ -8,7 +8,8 @@ import (
 )
 
 func TestBannerDuringTheHoldOff(t *testing.T) {
-	c, file := start(t), filepath.Join(t.TempDir(), "backup")
+	c := start(t)
+	file := filepath.Join(t.TempDir(), "backup")
 	backup := func(args ...string) {
 		t.Helper()
 		args = append([]string{"--endpoints", strings.Join(c.Endpoints(), ","), "backup"}, args...)
