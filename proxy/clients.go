@@ -26,6 +26,7 @@ type clients struct {
 type client struct {
 	http.ResponseWriter
 	body clientBody
+	key  string // of the request, for the log; empty if it has none
 	// forwarded means that the client claims to be another proxy, and isPeer that it has proved it.
 	forwarded, isPeer bool
 	completed         bool // the whole response has been written

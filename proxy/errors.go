@@ -116,7 +116,7 @@ func (f failure) text() string {
 // respond sends a response of the proxy's own.
 func (p *proxy) respond(w http.ResponseWriter, r *http.Request, err error) {
 	f := classify(err)
-	p.record(r, f, err)
+	p.record(clientOf(w).key, r, f, err)
 	w.Header().Del("Retry-After")
 	if isGRPC(r.Header) {
 		w.Header().Set("Content-Type", grpcContentType)
@@ -133,16 +133,20 @@ func (p *proxy) respond(w http.ResponseWriter, r *http.Request, err error) {
 }
 
 // record omits the text of a client's mistake, which can quote a session ID.
-func (p *proxy) record(r *http.Request, f failure, err error) {
+func (p *proxy) record(key string, r *http.Request, f failure, err error) {
 	if clientLeft := errors.Is(context.Cause(r.Context()), context.Canceled); clientLeft {
 		return
 	}
-	p.failures.WithLabelValues(f.reason).Inc()
-	if f.status >= http.StatusInternalServerError {
-		p.Log.Warn("cannot serve the request", "status", f.status, "reason", f.reason, "error", err)
-	} else {
-		p.Log.Warn("rejected a request; the response says why", "status", f.status, "reason", f.reason)
+	p.metrics.failures.WithLabelValues(f.reason).Inc()
+	fields := []any{"status", f.status, "reason", f.reason}
+	if f.status < http.StatusInternalServerError {
+		p.Log.Warn("rejected a request; the response says why", fields...)
+		return
 	}
+	if key != "" {
+		fields = append(fields, "key", p.Service+"/"+key)
+	}
+	p.Log.Warn("cannot serve the request", append(fields, "error", err)...)
 }
 
 // respondForRouter responds to a request that has not reached the application of this proxy.

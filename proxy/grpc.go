@@ -125,7 +125,7 @@ func (p *proxy) routeGRPC(c *client, r *http.Request) {
 			return
 		}
 		f := classify(httponce.ErrMaybeExecuted)
-		p.record(r, f, httponce.ErrMaybeExecuted)
+		p.record(c.key, r, f, httponce.ErrMaybeExecuted)
 		for name, values := range grpcStatus(f) {
 			c.Header()[http.TrailerPrefix+name] = values
 		}

@@ -171,16 +171,26 @@ func (a *application) awaitHealthy(ctx context.Context) bool {
 	return await(ctx, passed)
 }
 
-// serveReadiness disregards the cluster, whose outage would affect all replicas.
-func (p *proxy) serveReadiness(w http.ResponseWriter, _ *http.Request) {
-	switch in := p.current.Load(); {
+// checkReadiness returns why load balancers should avoid this proxy, or nil. It disregards the cluster,
+// whose outage would take all replicas out of service together.
+func (p *proxy) checkReadiness() error {
+	in := p.current.Load()
+	switch {
 	case p.serving.Err() != nil:
-		http.Error(w, "shutting down", http.StatusServiceUnavailable)
+		return errors.New("shutting down")
 	case !p.listening.Load() || in == nil || in.alive.Err() != nil:
-		http.Error(w, "the application is not serving", http.StatusServiceUnavailable)
+		return errors.New("the application is not serving")
 	case !p.state.load().Ready():
-		http.Error(w, errUnhealthy.Error(), http.StatusServiceUnavailable)
+		return errUnhealthy
 	default:
-		fmt.Fprintln(w, "ok")
+		return nil
 	}
+}
+
+func (p *proxy) serveReadiness(w http.ResponseWriter, _ *http.Request) {
+	if err := p.checkReadiness(); err != nil {
+		http.Error(w, err.Error(), http.StatusServiceUnavailable)
+		return
+	}
+	fmt.Fprintln(w, "ok")
 }

@@ -6,6 +6,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
+	"github.com/prometheus/client_golang/prometheus/promauto"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"github.com/leasenode/leasenode/holder/holdermetrics"
@@ -26,10 +27,38 @@ func (p *proxy) metricsHandler() http.Handler {
 	return mux
 }
 
-func newProcessMetrics(failures prometheus.Collector) *prometheus.Registry {
+// processMetrics are the metrics that outlive a restart of the application.
+type processMetrics struct {
+	*prometheus.Registry
+	requests prometheus.Counter
+	failures *prometheus.CounterVec
+}
+
+func newProcessMetrics(checkReadiness func() error) processMetrics {
 	registry := prometheus.NewRegistry()
-	registry.MustRegister(failures, collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
-	return registry
+	registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+
+	factory := promauto.With(registry)
+	factory.NewGaugeFunc(prometheus.GaugeOpts{
+		Name: "leasenode_proxy_ready",
+		Help: "Whether /readyz succeeds.",
+	}, func() float64 {
+		if checkReadiness() != nil {
+			return 0
+		}
+		return 1
+	})
+	return processMetrics{
+		Registry: registry,
+		requests: factory.NewCounter(prometheus.CounterOpts{
+			Name: "leasenode_proxy_requests_total",
+			Help: "Requests from clients, excluding those that another proxy has forwarded.",
+		}),
+		failures: factory.NewCounterVec(prometheus.CounterOpts{
+			Name: "leasenode_proxy_errors_total",
+			Help: "Responses that the proxy has sent instead of the application, by reason.",
+		}, []string{"reason"}),
+	}
 }
 
 func newInstanceMetrics(in *instance) *prometheus.Registry {
@@ -40,11 +69,4 @@ func newInstanceMetrics(in *instance) *prometheus.Registry {
 		holdermetrics.NewRouterCollector(in.router),
 	)
 	return registry
-}
-
-func newFailureCounter() *prometheus.CounterVec {
-	return prometheus.NewCounterVec(prometheus.CounterOpts{
-		Name: "leasenode_proxy_errors_total",
-		Help: "Responses that the proxy has sent instead of the application, by reason.",
-	}, []string{"reason"})
 }

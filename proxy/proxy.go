@@ -16,8 +16,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
-
 	"github.com/leasenode/leasenode/holder/ondemand"
 	"github.com/leasenode/leasenode/internal/base/connlimit"
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
@@ -41,9 +39,8 @@ type proxy struct {
 	*Config
 	store        ondemand.Store
 	rules        *keys.Rules
-	metrics      *prometheus.Registry
+	metrics      processMetrics
 	databases    *tenantdb.Manager // nil without --sqlite
-	failures     *prometheus.CounterVec
 	app          *application
 	certificates *tlsfiles.Source // nil without TLS
 	reverse      httputil.ReverseProxy
@@ -105,8 +102,8 @@ func newProxy(store ondemand.Store, c *Config) (*proxy, error) {
 		return nil, err
 	}
 	c.system = cmp.Or(c.system, newSystem())
-	p := &proxy{Config: c, store: store, rules: rules, failures: newFailureCounter(), state: newState(c)}
-	p.metrics = newProcessMetrics(p.failures)
+	p := &proxy{Config: c, store: store, rules: rules, state: newState(c)}
+	p.metrics = newProcessMetrics(p.checkReadiness)
 	p.keyless, p.cutKeyless = context.WithCancel(context.Background())
 	p.quarantine = &quarantine{Config: c, store: store, until: map[string]time.Duration{}}
 	p.limits = newLimits(c)
@@ -265,6 +262,9 @@ func (p *proxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	client, r := p.clients.add(w, r)
 	defer p.clients.remove(client)
 	client.identify(r, p.current.Load().replica.Holder().Owner())
+	if !client.forwarded {
+		p.metrics.requests.Inc()
+	}
 	if p.serving.Err() != nil && !isWebSocket(r) && !client.forwarded {
 		w.Header().Set("Connection", "close") // so that the client's next request goes through its load balancer
 	}
@@ -284,6 +284,7 @@ func (p *proxy) route(w http.ResponseWriter, r *http.Request) {
 	in := p.current.Load()
 	key, err := p.rules.Find(r)
 	if err == nil {
+		clientOf(w).key = key
 		err = p.quarantine.check(key)
 	}
 	switch {

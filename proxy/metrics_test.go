@@ -1,0 +1,42 @@
+package proxy_test
+
+import (
+	"net/http"
+	"testing"
+	"testing/synctest"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestMetricsCountAForwardedRequestOnce(t *testing.T) {
+	simulate(t, func(s *service) {
+		owner := s.start()
+		require.Equal(s, "200 r1", owner.get("/t/acme/"))
+		other := s.start()
+		require.Equal(s, "200 r1", other.get("/t/acme/"))
+
+		for _, r := range []*replica{owner, other} {
+			require.Contains(s, r.get(":81/metrics"), "leasenode_proxy_requests_total 1\n")
+		}
+	})
+}
+
+func TestMetricsFollowReadiness(t *testing.T) {
+	simulate(t, func(s *service) {
+		r := s.start()
+		require.Contains(s, r.get(":81/metrics"), "leasenode_proxy_ready 1\n")
+
+		r.signal()
+		synctest.Wait()
+		require.Contains(s, r.get(":81/metrics"), "leasenode_proxy_ready 0\n")
+	})
+}
+
+func TestLogNamesTheTenantOfAFailedRequest(t *testing.T) {
+	simulate(t, func(s *service) {
+		r := s.start()
+		r.handle("abort", func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) })
+		require.Contains(s, r.get("/t/acme/abort"), "502")
+		require.Contains(s, r.log.String(), "status=502 reason=outcome_unknown key=tenants/acme")
+	})
+}
