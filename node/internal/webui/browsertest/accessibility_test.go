@@ -23,6 +23,7 @@ func TestAccessibility(t *testing.T) {
 	c.release(released)
 	attach(t, c.c, c.acquire(lease.AcquireRequest{Key: "orders/8", Owner: "worker-2", TTL: time.Hour}), time.Hour)
 	c.waits("orders/7", "worker-2", time.Hour)
+	c.startReplica("notes", "web-1", "acme")
 	for _, s := range []screen{desktop(), phone().dark()} {
 		p := open(t, c.urls[0], s)
 		p.awaitText(".by-key", "orders/7")
@@ -33,7 +34,8 @@ func TestAccessibility(t *testing.T) {
 			{"#/leases?find=nothing", "No matching leases"},
 			{"#/leases?key=orders%2F7", "Wait queue"},
 			{"#/activity", "handed off"},
-			{"#/sessions", "1 session"},
+			{"#/sessions", "worker-2"},
+			{"#/services", "web-1"},
 			{"#/cluster", "Settings"},
 		} {
 			p.goTo(view.address)

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/leasenode/leasenode/holder/ondemand"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -25,6 +26,10 @@ func TestScreenshots(t *testing.T) {
 	attach(t, c.c, held, 10*time.Minute)
 	c.waits("leader/reports", "ctl-02", time.Minute)
 	c.waits("leader/reports", "ctl-03", time.Minute)
+	c.startReplica("notes", "web-1", "acme", "globex", "initech")
+	c.startReplica("notes", "web-2", "contoso", "northwind", "wonka")
+	c.startReplica("notes", "web-3", "fabrikam").SetMode(ondemand.ModeCordoned)
+	c.startReplica("rooms", "chat-1", "lobby", "support")
 	url := c.urls[c.follower()]
 	for _, s := range []screen{desktop(), phone(), desktop().dark(), phone().dark()} {
 		t.Run(s.name+"-"+s.scheme, func(t *testing.T) { showAll(open(t, url, s), s.name+"-"+s.scheme+".png") })
@@ -36,11 +41,12 @@ func showAll(p *page, suffix string) {
 	for _, view := range []struct{ name, address, ready string }{
 		{"leases", "#/leases", "cameras/"},
 		{"prefixes", "#/leases?by=prefixes", "search/"},
-		{"owners", "#/leases?by=owners", "ctl-01"},
+		{"owners", "#/leases?by=owners", "orders-1"},
 		{"details", "#/leases?key=leader%2Freports", "ctl-03"},
 		{"activity", "#/activity", "handed off"},
 		{"events", "#/activity?events=all", "granted"},
 		{"sessions", "#/sessions", "ctl-01"},
+		{"services", "#/services", "taking no tenants"},
 		{"cluster", "#/cluster", "n3"},
 	} {
 		p.goTo(view.address)

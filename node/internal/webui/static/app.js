@@ -8,6 +8,7 @@ import { counted, duration } from './format.js';
 import { ClusterClock, Leases } from './leases.js';
 import { LeasesView } from './leasesview.js';
 import { go, route } from './route.js';
+import { ServicesView } from './servicesview.js';
 import { SessionsView } from './sessionsview.js';
 import { Details } from './details.js';
 import { Silence } from './watch.js';
@@ -84,6 +85,7 @@ class App {
       leases: () => new LeasesView(() => this.#leases),
       activity: () => new ActivityView(() => this.#events),
       sessions: () => new SessionsView(() => this.#leases.sessions),
+      services: () => new ServicesView(() => this.#leases, () => this.#updateSoon()),
       cluster: () => new ClusterView({ status: () => this.#status, age: () => this.#statusClock.age, refresh: () => this.#readStatus() }),
     };
     this.#view?.close();
@@ -245,7 +247,7 @@ class App {
     promptToken(() => {
       this.#leases.restart();
       this.#details?.restart();
-      this.#readStatus();
+      this.#openView(this.#viewName); // a view can have a watch of its own
     });
   }
 
@@ -255,7 +257,7 @@ class App {
     if (event.ctrlKey || event.metaKey || event.altKey || document.querySelector('dialog[open]') !== null) return;
     if (event.key === 'Escape' && this.#details !== null) return this.#closeDetails();
     if (event.target instanceof HTMLInputElement && event.target.type !== 'radio') return;
-    const views = { 1: 'leases', 2: 'activity', 3: 'cluster', 4: 'sessions' };
+    const views = { 1: 'leases', 2: 'activity', 3: 'cluster', 4: 'sessions', 5: 'services' };
     if (event.key === '/') {
       if (route().view === 'cluster') go({ view: 'leases' });
       this.#follow();

@@ -42,7 +42,7 @@ export class Details {
     this.#key = key;
     this.element.append(
       h('div', { class: 'title' }, h('h2', { tabindex: -1 }, key), h('button', { type: 'button', class: 'quiet', 'aria-label': 'Close', title: 'Close (Esc)', click: close }, '×')),
-      this.#now, this.#actions, this.#facts, h('h3', {}, 'Wait queue'), this.#queue, h('h3', {}, 'Epochs'), this.#past);
+      this.#now, this.#actions, this.#facts, h('h3', {}, 'Wait queue'), this.#queue, h('h3', {}, 'Recent owners'), this.#past);
     this.#leases = new Leases({ key, withFree: true }, {
       onEvents: (events) => { if (events.some(({ event }) => event !== 'renewed')) this.#read(); },
       onChange: () => this.#follow(),

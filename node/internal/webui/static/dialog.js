@@ -62,7 +62,7 @@ export function promptToken(onChange) {
 
 /** Shows the keyboard shortcuts. */
 export function showHelp(onToken) {
-  const keys = [['/', 'find a key, an owner or an attribute'], ['↑ ↓ or k j', 'move between rows'], ['Enter', 'open key details'], ['Esc', 'close key details'], ['1 2 3 4', 'leases, activity, cluster, sessions'], ['?', 'show this help']];
+  const keys = [['/', 'find a key, an owner or an attribute'], ['↑ ↓ or k j', 'move between rows'], ['Enter', 'open key details'], ['Esc', 'close key details'], ['1 2 3 4 5', 'leases, activity, cluster, sessions, services'], ['?', 'show this help']];
   const dialog = open('Keyboard shortcuts',
     h('dl', { class: 'keys' }, keys.map(([key, what]) => [h('dt', {}, h('kbd', {}, key)), h('dd', {}, what)])),
     h('div', { class: 'buttons' }, button('Token…', () => { dialog.close(); onToken(); }), button('Close', () => dialog.close(), 'primary')));

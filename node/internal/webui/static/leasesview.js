@@ -116,6 +116,11 @@ export function findField(label, attributes = {}) {
   return h('input', { type: 'search', id: 'find', placeholder, 'aria-label': label, spellcheck: 'false', autocomplete: 'off', input: (event) => adjust({ find: event.target.value }), ...attributes });
 }
 
+/** The field that edits the route's "prefix" parameter, which limits what the page reads. */
+export function prefixField() {
+  return h('input', { type: 'search', id: 'prefix', placeholder: 'Prefix', 'aria-label': 'Key prefix', spellcheck: 'false', autocomplete: 'off', change: (event) => go({ prefix: event.target.value }) });
+}
+
 /** A segmented control made of radio buttons. */
 export function choice(label, name, options, onChange) {
   const inputs = options.map(([value, text, title]) => h('label', { title },
@@ -135,7 +140,7 @@ export class LeasesView {
   #status = h('p', { class: 'count' });
   #empty = h('div', { class: 'empty', hidden: true });
   #find = findField('Find a key, owner or attribute', { keydown: (event) => this.#press(event) });
-  #prefix = h('input', { type: 'search', id: 'prefix', placeholder: 'Prefix', 'aria-label': 'Key prefix', spellcheck: 'false', autocomplete: 'off', change: () => go({ prefix: this.#prefix.value }) });
+  #prefix = prefixField();
   #bySwitch = choice('Group by', 'by', [['', 'Keys'], ['prefixes', 'Prefixes'], ['owners', 'Owners']], (by) => go({ by }));
   #showSwitch = choice('Show', 'show', [['', 'Held'], ['soon', 'Expiring', 'Leases with an overdue renewal, and evicted leases'], ['all', 'All']], (show) => go({ show }));
 

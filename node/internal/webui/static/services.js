@@ -1,0 +1,67 @@
+// The replicas of each service, as their leases show them.
+//
+// The cluster has no notion of a service. Each replica holds a membership lease named
+// replicas/SERVICE/NAME, whose "report" attribute describes it (see holder/internal/group).
+// The other leases with the same owner are that replica's tenants.
+
+const MEMBER_PREFIX = 'replicas/';
+
+/** A replica updates its report by releasing its lease, and acquiring it again within this time. */
+const REPUBLISH_MS = 2000;
+
+/** Returns the prefix of the membership leases for a key prefix: "orders/a" gives "replicas/orders/". */
+export function memberPrefix(keyPrefix) {
+  const slash = keyPrefix.indexOf('/');
+  const service = slash < 0 ? keyPrefix : keyPrefix.slice(0, slash + 1);
+  return MEMBER_PREFIX + service;
+}
+
+/**
+ * Returns {id, service, owner, address, tenants, state} for each replica, ordered by service and
+ * owner. members and leases are rows of Leases: those under memberPrefix, and those to count.
+ */
+export function replicasOf(members, leases) {
+  const tenants = countTenantsByOwner(leases);
+  const replicas = [];
+  for (const member of members) {
+    const report = reportOf(member);
+    if (report === null) continue;
+    replicas.push({
+      id: member.key,
+      service: member.key.slice(MEMBER_PREFIX.length, member.key.lastIndexOf('/')),
+      owner: member.owner,
+      address: typeof report.address === 'string' ? report.address : '',
+      tenants: tenants.get(member.owner) ?? 0,
+      state: stateOf(member, report),
+    });
+  }
+  return replicas.sort((a, b) => a.service.localeCompare(b.service) || a.owner.localeCompare(b.owner));
+}
+
+function countTenantsByOwner(leases) {
+  const counts = new Map();
+  for (const { key, owner, endedAt } of leases) {
+    const isHeld = endedAt === undefined;
+    if (isHeld && !key.startsWith(MEMBER_PREFIX)) {
+      counts.set(owner, (counts.get(owner) ?? 0) + 1);
+    }
+  }
+  return counts;
+}
+
+/** Returns null for a lease that is not a membership, such as the quarantine of a tenant. */
+function reportOf(member) {
+  try {
+    return JSON.parse(member.attributes.report);
+  } catch {
+    return null;
+  }
+}
+
+function stateOf(member, report) {
+  const hasLeft = member.endedAt !== undefined && performance.now() - member.endedAt > REPUBLISH_MS;
+  if (hasLeft) return 'gone';
+  if (report.suspect) return 'failing to start tenants';
+  if (!report.accepting) return 'taking no tenants';
+  return 'serving';
+}

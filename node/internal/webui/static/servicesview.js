@@ -1,0 +1,95 @@
+// The services view: one row for each replica. Selecting a row lists the replica's leases.
+import { h, setText } from './dom.js';
+import { count, counted } from './format.js';
+import { Leases, MAX_LEASES } from './leases.js';
+import { findField, nameCell, prefixField, textCell } from './leasesview.js';
+import { go, route } from './route.js';
+import { memberPrefix, replicasOf } from './services.js';
+import { Table } from './table.js';
+
+/**
+ * The view. leases() returns the current Leases, in which it counts the tenants. The membership
+ * leases need a watch of their own, because they are outside the prefix that the user has entered.
+ * It calls onChange() when they change.
+ */
+export class ServicesView {
+  element;
+  #leases;
+  #onChange;
+  #members = null;
+  #watchedPrefix = null;
+  #find = findField('Find a service, replica or address');
+  #prefix = prefixField();
+  #count = h('p', { class: 'count' });
+  #empty = h('div', { class: 'empty', hidden: true }, h('p', {}));
+  #table = new Table({
+    label: 'Replicas',
+    kind: 'by-replica',
+    open: (row) => go({ view: 'leases', by: '', show: '', find: `owner:${row.owner}` }),
+    mark: (row) => (row.state === 'serving' ? '' : 'degraded'),
+    columns: [
+      { name: 'key', title: 'Service', ...nameCell((row) => row.service) },
+      { name: 'owner', title: 'Replica', ...nameCell((row) => row.owner) },
+      { name: 'number', title: 'Tenants', ...textCell((row) => count(row.tenants)) },
+      { name: 'state', title: 'State', ...textCell((row) => row.state) },
+      { name: 'address', title: 'Address', ...textCell((row) => row.address) },
+    ],
+  });
+
+  constructor(leases, onChange) {
+    this.#leases = leases;
+    this.#onChange = onChange;
+    const tools = h('div', { class: 'tools' }, this.#find, this.#prefix, this.#count);
+    const content = h('div', { class: 'holder' }, this.#table.element, this.#empty);
+    this.element = h('section', { class: 'view', 'aria-label': 'Services' }, tools, content);
+  }
+
+  focus() { this.#find.focus(); this.#find.select(); }
+
+  close() { this.#members?.close(); this.#table.close(); }
+
+  /** This view has no countdowns to redraw. */
+  tick() {}
+
+  update() {
+    const { find, prefix } = route();
+    if (this.#find.value !== find) this.#find.value = find;
+    if (document.activeElement !== this.#prefix) this.#prefix.value = prefix;
+    this.#watchMembers(memberPrefix(prefix));
+
+    const leases = this.#leases();
+    const isLoaded = this.#members.isListed && leases.isListed;
+    const replicas = isLoaded ? replicasOf(this.#members.visible(), leases.visible()) : [];
+    const rows = replicas.filter((replica) => matches(replica, find));
+    this.#table.show(rows, null);
+
+    const error = this.#members.interruption;
+    if (error) setText(this.#count, `Cannot list replicas: ${error.message}`);
+    else setText(this.#count, isLoaded ? summaryOf(rows, leases) : 'Loading…');
+
+    const isFiltered = find !== '' || prefix !== '';
+    const noServices = 'No services. Each "leasenode proxy" appears here once its application is healthy.';
+    setText(this.#empty.firstChild, isFiltered ? 'No matching replicas.' : noServices);
+    this.#empty.hidden = rows.length > 0 || !isLoaded;
+  }
+
+  #watchMembers(prefix) {
+    if (prefix === this.#watchedPrefix) return;
+    this.#watchedPrefix = prefix;
+    this.#members?.close();
+    this.#members = new Leases({ prefix, withFree: false }, { onEvents: () => {}, onChange: this.#onChange });
+  }
+}
+
+/** The leases view leaves "owner:NAME" in the search field, which then finds that replica. */
+function matches({ service, owner, address }, find) {
+  return `${service}\nowner:${owner}\n${address}`.toLowerCase().includes(find.toLowerCase());
+}
+
+function summaryOf(replicas, leases) {
+  const services = new Set(replicas.map((replica) => replica.service));
+  const tenants = replicas.reduce((sum, replica) => sum + replica.tenants, 0);
+  const totals = [counted(services.size, 'service'), counted(replicas.length, 'replica'), counted(tenants, 'tenant')].join(', ');
+  if (leases.isFull) return `${totals} among the first ${count(MAX_LEASES)} leases: filter by prefix`;
+  return totals;
+}
