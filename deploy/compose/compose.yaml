@@ -104,6 +104,7 @@ services:
     volumes:
       - ../grafana/provisioning:/etc/grafana/provisioning:ro
       - ../grafana/leasenode.json:/var/lib/grafana/dashboards/leasenode.json:ro
+      - ../grafana/leasenode-service.json:/var/lib/grafana/dashboards/leasenode-service.json:ro
 
 # The cluster network is internal because its ports are neither encrypted nor authenticated.
 networks:

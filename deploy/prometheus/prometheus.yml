@@ -37,3 +37,8 @@ scrape_configs:
         labels: {cluster: main, instance: n2}
       - targets: [n3:7301]
         labels: {cluster: main, instance: n3}
+
+  # Add a job for each service, named after it, with the --metrics-addr of its proxies.
+  # - job_name: orders
+  #   static_configs:
+  #     - targets: [web-1:8081, web-2:8081, web-3:8081]

@@ -907,3 +907,172 @@ tests:
             exp_annotations:
               summary: 'Proxy a of notes takes over 10 s for a tenth of its restores: requests fail after 30 s'
               runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeproxyrestoresslow
+
+  - name: LeasenodeServiceDown needs all replicas to be unready or unreachable
+    interval: 1m
+    input_series:
+      - series: 'leasenode_proxy_ready{job="notes",instance="a"}'
+        values: '1x4 0x16'
+      - series: 'up{job="notes",instance="a"}'
+        values: '1x20'
+      - series: 'leasenode_proxy_ready{job="notes",instance="b"}'
+        values: '1x4'
+      - series: 'up{job="notes",instance="b"}'
+        values: '1x4 0x16'
+      - series: 'leasenode_proxy_ready{job="rooms",instance="a"}'
+        values: '0x20'
+      - series: 'leasenode_proxy_ready{job="rooms",instance="b"}'
+        values: '1x20'
+      - series: 'up{job="other",instance="a"}'
+        values: '0x20'
+    alert_rule_test:
+      - eval_time: 4m
+        alertname: LeasenodeServiceDown
+        exp_alerts: []
+      - eval_time: 20m
+        alertname: LeasenodeServiceDown
+        exp_alerts:
+          - exp_labels: {severity: critical, job: notes}
+            exp_annotations:
+              summary: 'Service notes has no ready replica'
+              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeservicedown
+
+  - name: LeasenodeServiceErrors ignores mistakes of clients and a short burst
+    interval: 1m
+    input_series:
+      - series: 'leasenode_proxy_requests_total{job="notes",instance="a"}'
+        values: '0+6000x20'
+      - series: 'leasenode_proxy_errors_total{job="notes",instance="a",reason="no_owner"}'
+        values: '0+120x20'
+      - series: 'leasenode_proxy_requests_total{job="rooms",instance="a"}'
+        values: '0+6000x20'
+      - series: 'leasenode_proxy_errors_total{job="rooms",instance="a",reason="missing_key"}'
+        values: '0+3000x20'
+      - series: 'leasenode_proxy_errors_total{job="rooms",instance="a",reason="outcome_unknown"}'
+        values: '0x18 900 900'
+    alert_rule_test:
+      - eval_time: 4m
+        alertname: LeasenodeServiceErrors
+        exp_alerts: []
+      - eval_time: 20m
+        alertname: LeasenodeServiceErrors
+        exp_alerts:
+          - exp_labels: {severity: critical, job: notes}
+            exp_annotations:
+              summary: 'The proxies of notes fail 2% of requests with 502 or 503'
+              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeserviceerrors
+
+  - name: LeasenodeServiceQuarantine ignores a single quarantine
+    interval: 1m
+    input_series:
+      - series: 'leasenode_proxy_errors_total{job="notes",instance="a",reason="quarantined"}'
+        values: '0+5x20'
+      - series: 'leasenode_proxy_errors_total{job="rooms",instance="a",reason="quarantined"}'
+        values: '0x18 9 9'
+    alert_rule_test:
+      - eval_time: 4m
+        alertname: LeasenodeServiceQuarantine
+        exp_alerts: []
+      - eval_time: 20m
+        alertname: LeasenodeServiceQuarantine
+        exp_alerts:
+          - exp_labels: {severity: warning, job: notes}
+            exp_annotations:
+              summary: 'A tenant of notes keeps crashing or hanging the application'
+              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeservicequarantine
+
+  - name: LeasenodeProxyNotReady includes a proxy that is down, but not a deployment
+    interval: 1m
+    input_series:
+      - series: 'leasenode_proxy_ready{job="notes",instance="a"}'
+        values: '1x4'
+      - series: 'up{job="notes",instance="a"}'
+        values: '1x4 0x16'
+      - series: 'leasenode_proxy_ready{job="notes",instance="b"}'
+        values: '1x18 0 0'
+      - series: 'up{job="notes",instance="b"}'
+        values: '1x20'
+      - series: 'up{job="other",instance="a"}'
+        values: '0x20'
+    alert_rule_test:
+      - eval_time: 8m
+        alertname: LeasenodeProxyNotReady
+        exp_alerts: []
+      - eval_time: 20m
+        alertname: LeasenodeProxyNotReady
+        exp_alerts:
+          - exp_labels: {severity: warning, job: notes, instance: a}
+            exp_annotations:
+              summary: 'Proxy a of notes is not ready or cannot be scraped'
+              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeproxynotready
+
+  - name: LeasenodeProxyRestarts ignores one restart, and other programs
+    interval: 1m
+    input_series:
+      - series: 'leasenode_proxy_ready{job="notes",instance="a"}'
+        values: '1x20'
+      - series: 'process_start_time_seconds{job="notes",instance="a"}'
+        values: '1x10 2 3 4x8'
+      - series: 'leasenode_proxy_ready{job="notes",instance="b"}'
+        values: '1x20'
+      - series: 'process_start_time_seconds{job="notes",instance="b"}'
+        values: '1x10 2x10'
+      - series: 'process_start_time_seconds{job="other",instance="a"}'
+        values: '1+1x20'
+    alert_rule_test:
+      - eval_time: 12m
+        alertname: LeasenodeProxyRestarts
+        exp_alerts: []
+      - eval_time: 20m
+        alertname: LeasenodeProxyRestarts
+        exp_alerts:
+          - exp_labels: {severity: warning, job: notes, instance: a}
+            exp_annotations:
+              summary: 'Proxy a of notes keeps restarting'
+              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeproxyrestarts
+
+  - name: LeasenodeProxyFenced ignores evictions
+    interval: 1m
+    input_series:
+      - series: 'leasenode_proxy_ready{job="notes",instance="a"}'
+        values: '1x20'
+      - series: 'leasenode_holder_fences_total{job="notes",instance="a",cause="unreachable"}'
+        values: '0x15 40x5'
+      - series: 'leasenode_proxy_ready{job="notes",instance="b"}'
+        values: '1x20'
+      - series: 'leasenode_holder_fences_total{job="notes",instance="b",cause="evicted"}'
+        values: '0+1x20'
+    alert_rule_test:
+      - eval_time: 15m
+        alertname: LeasenodeProxyFenced
+        exp_alerts: []
+      - eval_time: 20m
+        alertname: LeasenodeProxyFenced
+        exp_alerts:
+          - exp_labels: {severity: warning, job: notes, instance: a}
+            exp_annotations:
+              summary: 'Proxy a of notes had to stop tenants, because it could not renew their leases'
+              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeproxyfenced
+
+  - name: LeasenodeProxyTakesNoTenants leaves an unready proxy to its own alert
+    interval: 1m
+    input_series:
+      - series: 'leasenode_proxy_ready{job="notes",instance="a"}'
+        values: '1x20'
+      - series: 'leasenode_replica_accepting{job="notes",instance="a"}'
+        values: '0x20'
+      - series: 'leasenode_proxy_ready{job="notes",instance="b"}'
+        values: '0x20'
+      - series: 'leasenode_replica_accepting{job="notes",instance="b"}'
+        values: '0x20'
+    alert_rule_test:
+      - eval_time: 9m
+        alertname: LeasenodeProxyTakesNoTenants
+        exp_alerts: []
+      - eval_time: 20m
+        alertname: LeasenodeProxyTakesNoTenants
+        exp_alerts:
+          - exp_labels: {severity: warning, job: notes, instance: a}
+            exp_annotations:
+              summary: 'Proxy a of notes is ready, but takes no new tenants'
+              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeproxytakesnotenants

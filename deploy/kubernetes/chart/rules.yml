@@ -1,8 +1,8 @@
 # Alerting rules for leasenode. See docs/operations/alerts.md for the runbooks, and
 # prometheus.yml for the required labels.
 #
-# critical: leases are unavailable or at risk. Page someone.
-# warning: the cluster is serving, but needs attention the same day.
+# critical: leases or tenants are unavailable or at risk. Page someone.
+# warning: the cluster or service is serving, but needs attention the same day.
 groups:
   - name: leasenode-cluster
     rules:
@@ -308,8 +308,73 @@ groups:
           summary: 'Node {{ $labels.instance }} of cluster {{ $labels.cluster }} dropped {{ $value | printf "%.0f" }} slow watchers in 15 minutes'
           runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeslowwatchers
 
-  # For "leasenode proxy --sqlite". Scrape the proxies in a job other than leasenode.
-  - name: leasenode-proxies
+  # For "leasenode proxy". Scrape the proxies of each service in a job of their own.
+  - name: leasenode-services
+    rules:
+      # A job that had proxies in the last day is a service. A target that cannot be scraped is not ready.
+      - alert: LeasenodeServiceDown
+        expr: max by (job) (leasenode_proxy_ready or (0 * up and on (job) last_over_time(leasenode_proxy_ready[1d]))) == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: 'Service {{ $labels.job }} has no ready replica'
+          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeservicedown
+
+      # Omits the responses to a client's own mistakes. The errors of a single crash end too soon to count.
+      - alert: LeasenodeServiceErrors
+        expr: |
+          sum by (job) (rate(leasenode_proxy_errors_total{reason!~"missing_key|invalid_key|invalid_body|reserved_path|key_refused"}[2m]))
+            / sum by (job) (rate(leasenode_proxy_requests_total[2m])) > 0.01
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: 'The proxies of {{ $labels.job }} fail {{ $value | humanizePercentage }} of requests with 502 or 503'
+          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeserviceerrors
+
+      # One tenant can be too small for LeasenodeServiceErrors. The log line of a quarantine names it.
+      - alert: LeasenodeServiceQuarantine
+        expr: sum by (job) (rate(leasenode_proxy_errors_total{reason="quarantined"}[3m])) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'A tenant of {{ $labels.job }} keeps crashing or hanging the application'
+          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeservicequarantine
+
+      - alert: LeasenodeProxyNotReady
+        expr: (leasenode_proxy_ready or (0 * up and on (job) last_over_time(leasenode_proxy_ready[1d]))) == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Proxy {{ $labels.instance }} of {{ $labels.job }} is not ready or cannot be scraped'
+          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeproxynotready
+
+      - alert: LeasenodeProxyRestarts
+        expr: changes(process_start_time_seconds[15m]) > 2 and on (job, instance) last_over_time(leasenode_proxy_ready[15m])
+        labels: {severity: warning}
+        annotations:
+          summary: 'Proxy {{ $labels.instance }} of {{ $labels.job }} keeps restarting'
+          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeproxyrestarts
+
+      # An eviction is intended, as in "leasenode database import".
+      - alert: LeasenodeProxyFenced
+        expr: |
+          sum by (job, instance) (increase(leasenode_holder_fences_total{cause!="evicted"}[15m])) > 0
+            and on (job, instance) leasenode_proxy_ready
+        labels: {severity: warning}
+        annotations:
+          summary: 'Proxy {{ $labels.instance }} of {{ $labels.job }} had to stop tenants, because it could not renew their leases'
+          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeproxyfenced
+
+      - alert: LeasenodeProxyTakesNoTenants
+        expr: leasenode_replica_accepting == 0 and leasenode_proxy_ready == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Proxy {{ $labels.instance }} of {{ $labels.job }} is ready, but takes no new tenants'
+          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeproxytakesnotenants
+
+  # For "leasenode proxy --sqlite".
+  - name: leasenode-databases
     rules:
       - alert: LeasenodeProxyUploadsFailing
         expr: rate(leasenode_proxy_sqlite_upload_failures_total[2m]) > 0

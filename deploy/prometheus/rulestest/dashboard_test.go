@@ -14,13 +14,19 @@ import (
 	"github.com/prometheus/prometheus/promql/parser"
 )
 
-// TestDashboard validates the dashboard against Grafana's schema, and parses its queries.
-func TestDashboard(t *testing.T) {
-	text, err := os.ReadFile("../../grafana/leasenode.json")
+func TestDashboardsAreValid(t *testing.T) {
+	plugins.RegisterDefaultPlugins()
+	for _, file := range []string{"leasenode.json", "leasenode-service.json"} {
+		t.Run(file, func(t *testing.T) { checkDashboard(t, "../../grafana/"+file) })
+	}
+}
+
+// checkDashboard validates a dashboard against Grafana's schema, and parses its queries.
+func checkDashboard(t *testing.T, path string) {
+	text, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)
 	}
-	plugins.RegisterDefaultPlugins()
 	// The strict decoder only validates. On success, it returns an empty list instead of nil.
 	if err := new(dashboard.Dashboard).UnmarshalJSONStrict(text); err != nil && err.Error() != "" {
 		t.Fatal(err)

@@ -30,15 +30,18 @@ func metricsIn(text string) map[string]bool {
 
 // No alert or panel may use a renamed metric. An integration test compares the reference with running nodes.
 func TestAlertsAndDashboardUseDocumentedMetrics(t *testing.T) {
-	documented := metricsIn(read(t, "docs/reference/metrics.md"))
-	for _, path := range []string{"deploy/prometheus/rules.yml", "deploy/prometheus/rules_test.yml", "deploy/grafana/leasenode.json"} {
+	documented := metricsIn(read(t, "docs/reference/metrics.md") + read(t, "holder/holdermetrics/README.md"))
+	for _, path := range []string{
+		"deploy/prometheus/rules.yml", "deploy/prometheus/rules_test.yml",
+		"deploy/grafana/leasenode.json", "deploy/grafana/leasenode-service.json",
+	} {
 		named := slices.Sorted(maps.Keys(metricsIn(read(t, path))))
 		if len(named) == 0 {
 			t.Errorf("%s names no metrics", path)
 		}
 		for _, name := range named {
 			if !documented[name] {
-				t.Errorf("%s names %s, which is not in docs/reference/metrics.md", path, name)
+				t.Errorf("%s names %s, which is not documented", path, name)
 			}
 		}
 	}

@@ -1,4 +1,4 @@
-# Mount leasenode.json into the directory given by options.path.
+# Mount leasenode.json and leasenode-service.json into the directory given by options.path.
 apiVersion: 1
 providers:
   - name: leasenode
