@@ -7,12 +7,15 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/base/tlsfiles"
 )
 
 // Target is how a client reaches a system.
 type Target struct {
 	// Addrs are member addresses, as host:port.
 	Addrs []string
+	// TLS is the certificate of the client; empty for a system without TLS.
+	TLS tlsfiles.Files
 	// EtcdKeepalive makes clients of etcd detect dead connections, as those of leasenode do by
 	// default.
 	EtcdKeepalive bool
@@ -31,10 +34,17 @@ func (t Target) Etcd() (*clientv3.Client, error) {
 		config.DialKeepAliveTime = 10 * time.Second
 		config.DialKeepAliveTimeout = 3 * time.Second
 	}
+	if t.TLS.Set() {
+		source, err := tlsfiles.Open(t.TLS, nil)
+		if err != nil {
+			return nil, err
+		}
+		config.TLS = source.Client()
+	}
 	return clientv3.New(config)
 }
 
 // Leasenode returns a leasenode client. The caller must close it.
 func (t Target) Leasenode(options ...client.Option) (*client.Client, error) {
-	return client.Dial(t.Addrs, options...)
+	return client.Dial(t.Addrs, append(options, client.WithTLS(client.TLSFiles(t.TLS)))...)
 }

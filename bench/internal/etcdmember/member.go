@@ -1,7 +1,7 @@
 // Package etcdmember embeds an etcd member, so that the benchmarks do not need etcd installed. A
 // benchmark re-executes itself with [Member.Args], and the child calls [Run].
 //
-// Apart from names, addresses and the data directory, it uses etcd's defaults, including
+// Apart from names, addresses, TLS and the data directory, it uses etcd's defaults, including
 // fsync.
 package etcdmember
 
@@ -13,6 +13,8 @@ import (
 
 	"go.etcd.io/etcd/api/v3/version"
 	"go.etcd.io/etcd/server/v3/embed"
+
+	"github.com/leasenode/leasenode/internal/base/tlsfiles"
 )
 
 // Command is the first argument of a member process.
@@ -31,6 +33,8 @@ type Member struct {
 	ClientListen, PeerListen string
 	// Cluster lists all members: name=URL, separated by commas.
 	Cluster string
+	// TLS, if set, is for mutual TLS with clients and between members.
+	TLS tlsfiles.Files
 }
 
 // Args returns the arguments of the process.
@@ -39,6 +43,7 @@ func (m Member) Args() []string {
 		Command, "--name", m.Name, "--data-dir", m.DataDir,
 		"--client-addr", m.ClientAddr, "--peer-addr", m.PeerAddr, "--cluster", m.Cluster,
 		"--client-listen", m.ClientListen, "--peer-listen", m.PeerListen,
+		"--tls-cert", m.TLS.Cert, "--tls-key", m.TLS.Key, "--tls-ca", m.TLS.CA,
 	}
 }
 
@@ -69,6 +74,9 @@ func parse(args []string) (Member, error) {
 	flags.StringVar(&m.PeerAddr, "peer-addr", "", "the address that it advertises to other members")
 	flags.StringVar(&m.PeerListen, "peer-listen", "", "where it listens for other members, host:port")
 	flags.StringVar(&m.Cluster, "cluster", "", "all members, name=URL")
+	flags.StringVar(&m.TLS.Cert, "tls-cert", "", "its certificate; empty for no TLS")
+	flags.StringVar(&m.TLS.Key, "tls-key", "", "the key of the certificate")
+	flags.StringVar(&m.TLS.CA, "tls-ca", "", "the CA of members and clients")
 	if err := flags.Parse(args[1:]); err != nil {
 		return Member{}, err
 	}
@@ -85,6 +93,14 @@ func (m Member) config() *embed.Config {
 	config.Name = m.Name
 	config.Dir = m.DataDir
 	client, peer := url.URL{Scheme: "http", Host: m.ClientAddr}, url.URL{Scheme: "http", Host: m.PeerAddr}
+	if m.TLS.Set() {
+		client.Scheme, peer.Scheme = "https", "https"
+		info := &config.ClientTLSInfo
+		info.CertFile, info.KeyFile, info.TrustedCAFile, info.ClientCertAuth = m.TLS.Cert, m.TLS.Key, m.TLS.CA, true
+		config.PeerTLSInfo = *info
+		// On a TLS port that it shares with HTTP, etcd serves gRPC through net/http, which is slower.
+		config.ListenClientHttpUrls = []url.URL{{Scheme: "https", Host: "127.0.0.1:0"}}
+	}
 	config.ListenClientUrls, config.AdvertiseClientUrls = []url.URL{{Scheme: client.Scheme, Host: m.ClientListen}}, []url.URL{client}
 	config.ListenPeerUrls, config.AdvertisePeerUrls = []url.URL{{Scheme: peer.Scheme, Host: m.PeerListen}}, []url.URL{peer}
 	config.InitialCluster = m.Cluster

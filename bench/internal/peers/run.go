@@ -44,7 +44,7 @@ func (c *Suite) Run(ctx context.Context, o suite.Options) (*report.Report, error
 	for _, phase := range []struct {
 		name string
 		run  func(context.Context) error
-	}{{phaseLoad, b.load}, {phaseDisk, b.disk}, {phaseNetwork, b.network}, {phaseFailover, b.failover}} {
+	}{{phaseLoad, b.load}, {phaseDisk, b.disk}, {phaseNetwork, b.network}, {phaseTLS, b.tls}, {phaseFailover, b.failover}} {
 		if !slices.Contains(c.only, phase.name) {
 			continue
 		}
@@ -118,6 +118,11 @@ func (b *benchmark) putDelayedLoad(ctx context.Context, delays slow.Delays) erro
 	})
 }
 
+// tls puts load on etcd and leasenode, with TLS and without.
+func (b *benchmark) tls(ctx context.Context) error {
+	return b.putLoad(ctx, setup{systems: withTLS}, workloads.NewTLSLoad)
+}
+
 func (b *benchmark) putLoad(ctx context.Context, s setup, newLoad func(workloads.Clusters, workloads.Progress) *workloads.Load) (err error) {
 	clusters, stop, err := b.start(ctx, s)
 	defer func() { err = errors.Join(err, stop()) }()
@@ -154,6 +159,7 @@ type systemSet uint8
 const (
 	everySystem systemSet = iota
 	mainSystems           // etcd, and leasenode with the bolt log store
+	withTLS               // the same, with and without TLS
 )
 
 // start starts new clusters. Call the returned function to stop them, even after an error.
@@ -171,6 +177,10 @@ func (b *benchmark) start(ctx context.Context, s setup) (workloads.Clusters, fun
 		}
 		return errors.Join(err, os.RemoveAll(home.Dir))
 	}
+	secured, err := home.WithTLS()
+	if err != nil {
+		return clusters, stop, err
+	}
 	for _, system := range []struct {
 		name    string
 		into    **sut.Cluster
@@ -180,6 +190,8 @@ func (b *benchmark) start(ctx context.Context, s setup) (workloads.Clusters, fun
 		{"etcd", &clusters.Etcd, true, func() (*sut.Cluster, error) { return sut.StartEtcd(ctx, home) }},
 		{"leasenode", &clusters.Leasenode, true, func() (*sut.Cluster, error) { return b.startLeasenode(ctx, home, "bolt") }},
 		{"leasenode, wal", &clusters.LeasenodeWAL, s.systems == everySystem, func() (*sut.Cluster, error) { return b.startLeasenode(ctx, home, "wal") }},
+		{"etcd, TLS", &clusters.EtcdTLS, s.systems == withTLS, func() (*sut.Cluster, error) { return sut.StartEtcd(ctx, secured) }},
+		{"leasenode, TLS", &clusters.LeasenodeTLS, s.systems == withTLS, func() (*sut.Cluster, error) { return b.startLeasenode(ctx, secured, "bolt") }},
 		{"ZooKeeper", &clusters.ZooKeeper, s.systems == everySystem, func() (*sut.Cluster, error) { return sut.StartZooKeeper(ctx, home) }},
 	} {
 		if !system.enabled {

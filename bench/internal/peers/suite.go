@@ -30,6 +30,7 @@ const (
 	phaseLoad     = "load"
 	phaseDisk     = "disk"
 	phaseNetwork  = "network"
+	phaseTLS      = "tls"
 	phaseFailover = "failover"
 )
 
@@ -45,7 +46,7 @@ const timeLimit = 20 * time.Minute
 // Flags implements [suite.Suite].
 func (c *Suite) Flags(flags *flag.FlagSet) {
 	flags.BoolVar(&c.quick, "quick", false, "use shorter rounds and fewer leader kills")
-	c.only = []string{phaseLoad, phaseDisk, phaseNetwork, phaseFailover}
+	c.only = []string{phaseLoad, phaseDisk, phaseNetwork, phaseTLS, phaseFailover}
 	suite.SubsetFlag(flags, "only", &c.only)
 }
 

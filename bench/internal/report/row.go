@@ -15,6 +15,8 @@ const (
 	Etcd      System = "etcd"
 	ZooKeeper System = "ZooKeeper"
 	Leasenode System = "leasenode"
+	// PlainLeasenode is what leasenode with TLS is compared with. It has a ratio, and no column.
+	PlainLeasenode System = "leasenode without TLS"
 )
 
 // Unit is the unit of a row's figures.

@@ -35,7 +35,7 @@ func (r Row) figure(s System) string {
 // ratios shows the ratio to each peer that has figures.
 func (r Row) ratios() string {
 	var parts []string
-	for _, peer := range []System{Etcd, ZooKeeper} {
+	for _, peer := range []System{Etcd, ZooKeeper, PlainLeasenode} {
 		ratio, ok := r.Ratio(peer)
 		if !ok {
 			continue

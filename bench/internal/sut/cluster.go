@@ -12,6 +12,7 @@ import (
 	"github.com/leasenode/leasenode/bench/internal/slow"
 	"github.com/leasenode/leasenode/internal/base/portblock"
 	"github.com/leasenode/leasenode/internal/base/proccluster"
+	"github.com/leasenode/leasenode/internal/base/tlsfiles"
 )
 
 // members is how many processes a cluster has.
@@ -37,8 +38,9 @@ const (
 // Cluster is a running system. Its methods are safe for concurrent use.
 type Cluster struct {
 	name, version string
-	addrs         []string // for clients
-	metrics       []string // URLs; leasenode only
+	addrs         []string       // for clients
+	metrics       []string       // URLs; leasenode only
+	tls           tlsfiles.Files // of members and clients; empty without TLS
 	commands      []proccluster.Command
 	hosts         []Host         // nil on the loopback interface
 	injector      *slow.Injector // nil without delays
@@ -63,7 +65,15 @@ func (c *Cluster) Version() string { return c.version }
 func (c *Cluster) Addrs() []string { return c.addrs }
 
 // Target is how clients reach the system.
-func (c *Cluster) Target() client.Target { return client.Target{Addrs: c.addrs} }
+func (c *Cluster) Target() client.Target { return client.Target{Addrs: c.addrs, TLS: c.tls} }
+
+// url returns the URL of an address of a member.
+func (c *Cluster) url(addr string) string {
+	if c.tls.Set() {
+		return "https://" + addr
+	}
+	return "http://" + addr
+}
 
 // Metrics are the URLs of the members' metrics, leasenode only.
 func (c *Cluster) Metrics() []string { return c.metrics }

@@ -23,7 +23,7 @@ func StartEtcd(ctx context.Context, home Home) (*Cluster, error) {
 	}
 	var list []string
 	for _, m := range places {
-		list = append(list, m.name+"=http://"+m.peer)
+		list = append(list, m.name+"="+c.url(m.peer))
 	}
 	c.version = etcdmember.Version()
 	c.probe = c.probeEtcd
@@ -31,7 +31,7 @@ func StartEtcd(ctx context.Context, home Home) (*Cluster, error) {
 		c.addrs = append(c.addrs, m.client)
 		c.commands = append(c.commands, m.command("etcd member", self, etcdmember.Member{
 			Name: m.name, DataDir: filepath.Join(m.dir, "data"),
-			ClientAddr: m.client, PeerAddr: m.peer, Cluster: strings.Join(list, ","),
+			ClientAddr: m.client, PeerAddr: m.peer, Cluster: strings.Join(list, ","), TLS: c.tls,
 			ClientListen: m.clientListen, PeerListen: m.peerListen,
 		}.Args()...))
 	}

@@ -5,10 +5,13 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"time"
 
 	"github.com/leasenode/leasenode/bench/internal/slow"
+	"github.com/leasenode/leasenode/internal/base/certs"
 	"github.com/leasenode/leasenode/internal/base/portblock"
 	"github.com/leasenode/leasenode/internal/base/proccluster"
+	"github.com/leasenode/leasenode/internal/base/tlsfiles"
 )
 
 // Home is the environment in which clusters are created.
@@ -20,6 +23,7 @@ type Home struct {
 	Hosts []Host
 	// Delays apply to members on the loopback interface.
 	Delays slow.Delays
+	tls    tlsfiles.Files
 }
 
 // Host is the environment of one member, such as a network namespace.
@@ -29,6 +33,24 @@ type Host struct {
 	ClientListen, PeerListen string
 	// Start starts a process on the host.
 	Start func(proccluster.Command) (*proccluster.Process, error)
+}
+
+// WithTLS returns a home inside h whose clusters of etcd and leasenode use mutual TLS, with clients
+// and between members. One certificate names all members, and serves the clients, too.
+func (h Home) WithTLS() (Home, error) {
+	dir, err := filepath.Abs(filepath.Join(h.Dir, "tls"))
+	if err != nil {
+		return Home{}, err
+	}
+	request := certs.Request{Name: "bench", Hosts: []string{"127.0.0.1"}}
+	for i := range members {
+		request.Hosts = append(request.Hosts, proccluster.NodeID(i))
+	}
+	if err := errors.Join(certs.CreateCA(dir, time.Now()), certs.Issue(dir, request, time.Now())); err != nil {
+		return Home{}, fmt.Errorf("create certificates: %w", err)
+	}
+	cert, key := certs.Paths(dir, request.Name)
+	return Home{Dir: dir, tls: tlsfiles.Files{Cert: cert, Key: key, CA: filepath.Join(dir, certs.CAFile)}}, nil
 }
 
 // member holds the directory and addresses of a member.
@@ -47,7 +69,7 @@ func (h Home) newCluster(system string) (*Cluster, []member, error) {
 	if err != nil {
 		return nil, nil, fmt.Errorf("create %s cluster: %w", system, err)
 	}
-	c := &Cluster{name: system, ports: ports, hosts: h.Hosts}
+	c := &Cluster{name: system, ports: ports, tls: h.tls, hosts: h.Hosts}
 	places, err := h.members(system, ports)
 	if err == nil && h.Delays != (slow.Delays{}) {
 		err = c.inject(h.Delays, places)

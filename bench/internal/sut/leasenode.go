@@ -43,13 +43,18 @@ func StartLeasenode(ctx context.Context, home Home, l Leasenode) (*Cluster, erro
 	if l.LogStore != "" {
 		flags = append(flags, "--log-store", l.LogStore)
 	}
+	if c.tls.Set() {
+		for _, prefix := range []string{"--tls-", "--peer-tls-"} {
+			flags = append(flags, prefix+"cert", c.tls.Cert, prefix+"key", c.tls.Key, prefix+"ca", c.tls.CA)
+		}
+	}
 	var nodes []proccluster.Node
 	for _, m := range places {
 		nodes = append(nodes, proccluster.Node{ID: m.name, DataDir: filepath.Join(m.dir, "data"), PeerAddr: m.peer, APIAddr: m.client, MetricsAddr: m.election})
 	}
 	for i, n := range nodes {
 		c.addrs = append(c.addrs, n.APIAddr)
-		c.metrics = append(c.metrics, "http://"+n.MetricsAddr+"/metrics")
+		c.metrics = append(c.metrics, c.url(n.MetricsAddr)+"/metrics")
 		args := append(n.ServeArgs(proccluster.ClusterFlag(nodes), flags...), "--api-listen", places[i].clientListen, "--peer-listen", places[i].peerListen)
 		c.commands = append(c.commands, places[i].command("leasenode", binary, args...))
 	}

@@ -26,11 +26,16 @@ const (
 	leasenode  systemName = "leasenode"
 	// leasenodeWAL uses --log-store wal.
 	leasenodeWAL systemName = "leasenode, wal"
+	// etcdTLS and leasenodeTLS use mutual TLS, with clients and between members.
+	etcdTLS      systemName = "etcd, TLS"
+	leasenodeTLS systemName = "leasenode, TLS"
 )
 
 // Clusters are the systems that take part; all but Etcd and Leasenode may be nil.
 type Clusters struct {
 	Etcd, Leasenode, LeasenodeWAL, ZooKeeper *sut.Cluster
+	// EtcdTLS and LeasenodeTLS are for [NewTLSLoad], which needs both.
+	EtcdTLS, LeasenodeTLS *sut.Cluster
 }
 
 // of returns the cluster of a system, or nil.
@@ -42,6 +47,10 @@ func (c Clusters) of(s systemName) *sut.Cluster {
 		return c.ZooKeeper
 	case leasenodeWAL:
 		return c.LeasenodeWAL
+	case etcdTLS:
+		return c.EtcdTLS
+	case leasenodeTLS:
+		return c.LeasenodeTLS
 	default:
 		return c.Leasenode
 	}

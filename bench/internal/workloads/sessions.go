@@ -8,7 +8,8 @@ import (
 	"github.com/leasenode/leasenode/bench/internal/client"
 )
 
-// sessions holds the lazily opened clients of one concurrency level.
+// sessions holds the lazily opened clients of one concurrency level. Either all of its systems
+// use TLS, or none does.
 type sessions struct {
 	clusters Clusters
 	callers  int

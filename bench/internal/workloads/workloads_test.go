@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"strings"
 	"testing"
 	"time"
 
@@ -83,6 +84,7 @@ func TestPhasesProduceFigures(t *testing.T) {
 			}
 		}
 	})
+	t.Run("tls", func(t *testing.T) { checkCostOfTLS(t, clusters) })
 	t.Run("failover", func(t *testing.T) {
 		checkResults(t, workloads.Failover(t.Context(), workloads.Targets(clusters), 1, progress))
 	})
@@ -113,6 +115,25 @@ func TestDelaysApplyToEverySystem(t *testing.T) {
 				t.Errorf("%s, %s: %v ms, want at least %v", row.Work, system, got, least)
 			}
 		}
+	}
+}
+
+// checkCostOfTLS starts clusters with TLS and checks that they are compared with those without.
+func checkCostOfTLS(t *testing.T, clusters workloads.Clusters) {
+	home, err := sut.Home{Dir: memdir.New(t)}.WithTLS()
+	if err != nil {
+		t.Fatal(err)
+	}
+	secured := start(t, home)
+	clusters.EtcdTLS, clusters.LeasenodeTLS = secured.Etcd, secured.Leasenode
+	load := workloads.NewTLSLoad(clusters, func(line string) { t.Log(line) })
+	found := load.Run(t.Context(), workloads.Plan{Rounds: 1, WarmUp: 50 * time.Millisecond, Window: 500 * time.Millisecond})
+	if err := load.Close(); err != nil {
+		t.Error(err)
+	}
+	checkResults(t, found)
+	if text := (report.Document{Goals: found.Goals}).Report().Markdown(); strings.Contains(text, string(report.Unmeasured)) {
+		t.Errorf("the goal was not evaluated:\n%s", text)
 	}
 }
 

@@ -1,0 +1,31 @@
+package workloads
+
+import "github.com/leasenode/leasenode/bench/internal/report"
+
+// tlsShareMin is the goal for throughput with TLS, relative to plaintext.
+const tlsShareMin = 0.85
+
+// NewTLSLoad is [NewLoad] for the cost of TLS: etcd and leasenode acquire with it and without it.
+func NewTLSLoad(clusters Clusters, progress Progress) *Load {
+	l := &Load{clusters: clusters, opened: &closers{}, progress: progress}
+	l.warming = l.tlsWorkload(manyCallers)
+	l.workloads = []workload{l.tlsWorkload(1), l.tlsWorkload(manyCallers)}
+	return l
+}
+
+func (l *Load) tlsWorkload(callers int) workload {
+	w := workload{work: "acquire", clients: callers}
+	for _, pair := range []struct{ etcd, leasenode systemName }{{etcd, leasenode}, {etcdTLS, leasenodeTLS}} {
+		s := &sessions{clusters: l.clusters, callers: callers, opened: l.opened}
+		w.systems = append(w.systems, s.etcdAcquirer(pair.etcd), s.leasenodeAcquirer(pair.leasenode))
+	}
+	const work = "acquire with TLS"
+	secured := map[report.System]systemName{report.Etcd: etcdTLS, report.Leasenode: leasenodeTLS, report.PlainLeasenode: leasenode}
+	w.rows = []rowPlan{
+		{work: "acquire without TLS", unit: report.PerSecond, value: rate, from: onlyEtcd},
+		{work: work, unit: report.PerSecond, value: rate, from: secured, goals: []report.Goal{atLeast(report.PlainLeasenode, tlsShareMin)}},
+		{work: work, of: "p99", unit: report.Milliseconds, value: p99, from: secured},
+	}
+	w.costs = costs(work, secured)
+	return w
+}
