@@ -21,6 +21,9 @@ const transferPoll = 2 * time.Millisecond
 // be revoked.
 var errMayBeElected = errors.New("was sent a request to campaign and may still be elected")
 
+// errTransfersClosed means that TimeoutNow was not sent, because the node was closed first.
+var errTransfersClosed = errors.New("this node is stopping")
+
 // leaderTransfer moves the leadership to another voter: on request, at shutdown, or because this
 // node's disk is slow.
 type leaderTransfer struct {
@@ -28,10 +31,38 @@ type leaderTransfer struct {
 	monitor  *monitor
 	proposer *proposer
 	changing chan struct{} // shared with [membership]
-	// requests are the TimeoutNow calls in progress. One to a silent voter lasts until it times out,
-	// or raft is closed.
-	requests sync.WaitGroup
+	requests campaignRequests
 	failures failedTransfers
+}
+
+// campaignRequests runs the TimeoutNow calls of transfers. A call to a silent voter outlasts its transfer:
+// it ends only when it times out, or when raft is closed.
+//
+// [Node.ChangeMember] transfers the leadership on its caller's goroutine, for which [Node.Close] does not
+// wait. A transfer can therefore try to start a call during Close, or after it.
+type campaignRequests struct {
+	mu      sync.Mutex
+	closed  bool
+	running sync.WaitGroup
+}
+
+// start runs call in the background. It fails if close was called.
+func (r *campaignRequests) start(call func()) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.closed {
+		return errTransfersClosed
+	}
+	r.running.Go(call)
+	return nil
+}
+
+// close rejects further calls, and waits for those in progress.
+func (r *campaignRequests) close() {
+	r.mu.Lock()
+	r.closed = true
+	r.mu.Unlock()
+	r.running.Wait()
 }
 
 // failedTransfers remembers the voters that have failed to take over, whoever asked for the transfer.
@@ -86,7 +117,11 @@ func (t *leaderTransfer) transferTo(ctx context.Context, id raft.ServerID) (err 
 	if !t.Elected() {
 		return fmt.Errorf("lost leadership before the transfer to %q", name) // TimeoutNow would depose the successor
 	}
-	if err := t.requestCampaign(ctx, id); err != nil {
+	err = t.requestCampaign(ctx, id)
+	if errors.Is(err, errTransfersClosed) {
+		return fmt.Errorf("cannot transfer leadership to %q: %w", name, err)
+	}
+	if err != nil {
 		return fmt.Errorf("%q %w (%w)", name, errMayBeElected, err)
 	}
 	t.cfg.Logger.Info("transferred leadership", "to", name)
@@ -113,9 +148,12 @@ func (t *leaderTransfer) requestCampaign(ctx context.Context, id raft.ServerID) 
 		Addr:            transport.EncodePeer(raft.ServerID(t.cfg.ID), transport.LocalAddr()),
 	}}
 	result := make(chan error, 1)
-	t.requests.Go(func() {
+	err := t.requests.start(func() {
 		result <- transport.TimeoutNow(id, raft.ServerAddress(id), request, &raft.TimeoutNowResponse{})
 	})
+	if err != nil {
+		return err
+	}
 	if err := t.awaitVoter(ctx, id, func() bool { return len(result) > 0 }); err != nil {
 		return err
 	}

@@ -119,7 +119,7 @@ func (n *Node) Close() error {
 		n.wg.Wait()
 		n.waitFutures()
 		err = n.raft.Close()
-		n.transfers.requests.Wait()
+		n.transfers.requests.close()
 		n.cfg.Metrics.unregisterGauges()
 	})
 	return err

@@ -1,0 +1,71 @@
+package raftnet_test
+
+import (
+	"bytes"
+	"runtime/debug"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+
+	"github.com/hashicorp/raft"
+	"github.com/stretchr/testify/require"
+
+	"github.com/leasenode/leasenode/internal/test/bubble"
+	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/raftnet"
+)
+
+// transferGate pauses the first transfer just before it sends TimeoutNow, and counts those requests.
+type transferGate struct {
+	used           atomic.Bool
+	paused, resume chan struct{}
+	sent           atomic.Int32
+}
+
+type transferGateTransport struct {
+	raftnet.Transport
+	gate *transferGate
+}
+
+func (t transferGateTransport) LocalAddr() raft.ServerAddress {
+	if bytes.Contains(debug.Stack(), []byte("requestCampaign")) {
+		if used := t.gate.used.Swap(true); !used {
+			close(t.gate.paused)
+			<-t.gate.resume
+		}
+	}
+	return t.Transport.LocalAddr()
+}
+
+func (t transferGateTransport) TimeoutNow(
+	id raft.ServerID, target raft.ServerAddress, args *raft.TimeoutNowRequest, resp *raft.TimeoutNowResponse,
+) error {
+	t.gate.sent.Add(1)
+	return t.Transport.TimeoutNow(id, target, args, resp)
+}
+
+// Close does not wait for the callers of ChangeMember, so it can overtake their transfers.
+func TestTransferSendsNothingAfterClose(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		gate := &transferGate{paused: make(chan struct{}), resume: make(chan struct{})}
+		c := openClusterWith(t, 3, func(config *raftnet.Config) {
+			config.Transport = transferGateTransport{config.Transport, gate}
+		})
+		defer c.close()
+		leader := c.leader()
+
+		change := lease.MemberChange{Action: lease.MemberTransfer, ID: string(c.others(leader)[0].id)}
+		result := make(chan error, 1)
+		go func() { result <- leader.ChangeMember(t.Context(), change) }()
+		<-gate.paused
+
+		require.NoError(t, leader.Close())
+		sentBefore := gate.sent.Load()
+		close(gate.resume)
+		err := <-result
+		synctest.Wait()
+
+		require.Equal(t, sentBefore, gate.sent.Load(), "TimeoutNow was sent after Close had returned")
+		require.ErrorIs(t, err, lease.ErrUnavailable)
+	})
+}
