@@ -35,7 +35,7 @@ func rarePaths() []Mutant {
 		},
 		{
 			Name: "failed-candidate-goes-first", Rule: "a node that has failed to lead lets the others campaign",
-			Edits: []Edit{{"raftnet/internal/failover/poll.go", "d.attempts-r.Attempts, ", ""}},
+			Edits: []Edit{{"raftnet/internal/failover/poll.go", "case r.Attempts != d.attempts:", "case false:"}},
 			Test:  "TestCandidateThatCanOnlyPingYields", Check: "progress",
 		},
 		{

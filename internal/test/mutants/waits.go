@@ -47,7 +47,7 @@ func failovers() []Mutant {
 	return []Mutant{
 		{
 			Name: "suspicion-is-enough", Rule: "a leader is replaced only if a quorum suspects it",
-			Edits: []Edit{{"raftnet/internal/failover/poll.go", "t.votes <= t.voters/2 {", "t.votes == 0 || s.Leader == \"\" && t.votes <= t.voters/2 {"}},
+			Edits: []Edit{{"raftnet/internal/failover/poll.go", "t = d.tallyLocked(s)", "t = d.tallyLocked(s)\nif s.Leader != \"\" {\nt.voters = 1\n}"}},
 			Test:  "TestRejectedLinkCausesNoElection",
 		},
 	}

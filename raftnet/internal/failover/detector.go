@@ -86,6 +86,10 @@ const (
 
 // Detector pings the members, and campaigns when a quorum has no working leader. It is safe for
 // concurrent use.
+//
+// [Detector.Run] repeats one step: it updates this node's verdict on the leader, checks whether to campaign,
+// and schedules the next pings. Whatever can block runs elsewhere: the pings in one pingLoop for each
+// member, and campaigns and disk probes in actLoop.
 type Detector struct {
 	cfg Config
 	wg  sync.WaitGroup
@@ -100,9 +104,9 @@ type Detector struct {
 	// is the term of a suspected leader that has no successor yet, or 0.
 	replaced      int
 	suspectedTerm uint64
-	// congested lists the latest leaders that were overdue while their data kept arriving, last at congestedAt.
-	congested   []string
-	congestedAt time.Time
+
+	congestion congestion
+
 	// electionAt is when this node last campaigned or saw a new term. elections counts the terms
 	// since it last had a working leader.
 	electionAt time.Time
@@ -118,8 +122,11 @@ type Detector struct {
 // New returns a detector. Call [Detector.Run] to start it.
 func New(cfg Config) *Detector {
 	return &Detector{
-		cfg: cfg, links: map[string]*link{},
-		changed: make(chan struct{}, 1), campaign: make(chan struct{}, 1), probe: make(chan struct{}, 1),
+		cfg:      cfg,
+		links:    map[string]*link{},
+		changed:  make(chan struct{}, 1),
+		campaign: make(chan struct{}, 1),
+		probe:    make(chan struct{}, 1),
 	}
 }
 
@@ -130,11 +137,14 @@ func (d *Detector) Run(ctx context.Context) {
 	d.mu.Lock()
 	d.verdict.term = d.cfg.Node.Status().Term // the term at startup is not a new election
 	d.mu.Unlock()
+
 	d.wg.Go(func() { d.acceptLoop(ctx) })
 	d.wg.Go(func() { d.actLoop(ctx) })
 	timer := time.NewTimer(0)
 	defer timer.Stop()
-	for due := time.Now(); ; timer.Reset(time.Until(due)) {
+
+	due := time.Now()
+	for {
 		select {
 		case <-ctx.Done():
 			return
@@ -142,21 +152,25 @@ func (d *Detector) Run(ctx context.Context) {
 		case <-timer.C:
 		}
 		due = d.step(ctx, due)
+		timer.Reset(time.Until(due))
 	}
 }
 
-// step updates the verdict and sends the pings. It was due at the given time or later, and returns when
-// it is due again.
+// step updates the verdict and sends the pings. due is the time for which this step was scheduled, and the
+// result is the time for the next one.
 func (d *Detector) step(ctx context.Context, due time.Time) time.Time {
 	d.mu.Lock()
 	status := d.cfg.Node.Status()
 	now := time.Now()
 	d.discountLocked(now.Sub(due))
 	d.updateLinksLocked(ctx, status.Members)
+
 	before := d.verdict
 	d.updateVerdictLocked(status)
 	after := d.verdict
-	if d.mayCampaignLocked(status) {
+
+	poll := d.updatePollLocked(status)
+	if d.mayCampaignLocked(status, poll) {
 		wakeup.Signal(d.campaign)
 	}
 	next := d.pingLocked(status, now)
@@ -178,9 +192,12 @@ func (d *Detector) discountLocked(late time.Duration) {
 	}
 }
 
-// thresholdLocked returns the threshold of the package comment, for the given fixed time.
+// thresholdLocked returns how long the leader may be silent or stalled. That is the fixed time, doubled for
+// each election that did not help, plus an allowance for slow links.
 func (d *Detector) thresholdLocked(s Status, fixed time.Duration) time.Duration {
-	return fixed<<min(max(0, d.replaced-1), maxDoublings) + delayFactor*d.quorumRoundTripLocked(s)
+	unhelpfulElections := max(0, d.replaced-1) // the latest one may still help
+	backedOff := fixed << min(unhelpfulElections, maxDoublings)
+	return backedOff + delayFactor*d.quorumRoundTripLocked(s)
 }
 
 // responsiveLocked reports whether the report of l is current. It allows for a distant member, whose vote
@@ -189,6 +206,7 @@ func (d *Detector) responsiveLocked(l *link) bool {
 	return l.failures < maxFailures && l.silence() < d.cfg.MinSilence+delayFactor*l.roundTrips.Median()
 }
 
+// updateLinksLocked stops pinging the nodes that were removed, and starts pinging new members.
 func (d *Detector) updateLinksLocked(ctx context.Context, members []raft.Server) {
 	for id, l := range d.links {
 		if _, member := suffrage(members, id); !member {
@@ -208,40 +226,58 @@ func (d *Detector) updateLinksLocked(ctx context.Context, members []raft.Server)
 
 // pingLocked starts the pings that are due, and returns the time of the next round.
 func (d *Detector) pingLocked(s Status, now time.Time) time.Time {
-	round, threshold := pingInterval, d.thresholdLocked(s, d.cfg.MinSilence)
-	if d.verdict.leaderless() && now.Sub(d.verdict.leaderlessAt) < pollBurst {
-		round = pollInterval
-	}
-	next := now.Add(round)
-	slack := time.Duration(0)
-	if !d.verdict.leaderless() { // aligned rounds can be slightly less than an interval apart
-		next = now.Add(wakeup.Delay(now, leaderInterval))
-		slack = leaderInterval / 2
-	}
+	threshold := d.thresholdLocked(s, d.cfg.MinSilence)
+	next := now.Add(d.roundDelayLocked(now))
+
 	for _, l := range d.links {
+		// Wake up early if the member's silence would reach the threshold before the next round.
 		if left := threshold - l.silence(); left > 0 && left < next.Sub(now) {
 			next = now.Add(left)
 		}
-		interval := idleInterval
-		switch {
-		case d.verdict.leaderless() && l.failures == 0:
-			interval = round
-		case d.verdict.leaderless():
-			interval = pingInterval
-		case l.id == d.verdict.leader:
-			interval = leaderInterval
+		if now.Sub(l.dueAt) >= d.pingSpacingLocked(l, now) {
+			d.startPingLocked(s, l, now)
 		}
-		if now.Sub(l.dueAt) < interval-slack {
-			continue
-		}
-		l.dueAt = now
-		if l.waitingSince.IsZero() {
-			// If both ends see slow links, the ping stays slow even if the links recover meanwhile.
-			l.waitingSince = now.Add(min(d.quorumRoundTripLocked(s), l.report.QuorumRoundTrip))
-		}
-		wakeup.Signal(l.due)
 	}
 	return next
+}
+
+// roundDelayLocked returns the time until the next round of pings.
+func (d *Detector) roundDelayLocked(now time.Time) time.Duration {
+	switch {
+	case !d.verdict.leaderless():
+		return wakeup.Delay(now, leaderInterval)
+	case now.Sub(d.verdict.leaderlessAt) < pollBurst:
+		return pollInterval
+	default:
+		return pingInterval
+	}
+}
+
+// pingSpacingLocked returns the shortest time between two pings over l.
+func (d *Detector) pingSpacingLocked(l *link, now time.Time) time.Duration {
+	// With a leader, rounds are aligned to the clock, so they can be slightly less than an interval apart.
+	const slack = leaderInterval / 2
+	switch {
+	case d.verdict.leaderless() && l.failures == 0:
+		return d.roundDelayLocked(now)
+	case d.verdict.leaderless():
+		return pingInterval
+	case l.id == d.verdict.leader:
+		return leaderInterval - slack
+	default:
+		return idleInterval - slack
+	}
+}
+
+// startPingLocked tells the pingLoop of l to send a ping, and records when the response is due.
+func (d *Detector) startPingLocked(s Status, l *link, now time.Time) {
+	l.dueAt = now
+	if l.waitingSince.IsZero() {
+		// If both ends see slow links, the ping stays slow even if the links recover meanwhile.
+		expectedRoundTrip := min(d.quorumRoundTripLocked(s), l.report.QuorumRoundTrip)
+		l.waitingSince = now.Add(expectedRoundTrip)
+	}
+	wakeup.Signal(l.due)
 }
 
 // actLoop runs the operations that may block on raft or the disk.
@@ -265,6 +301,7 @@ type diskProbe struct {
 	failedAt     time.Time
 }
 
+// probeDisk times one write to this node's disk, for comparison with a stalled leader.
 func (d *Detector) probeDisk() {
 	began := time.Now()
 	err := d.cfg.Node.ProbeDisk()
@@ -272,13 +309,15 @@ func (d *Detector) probeDisk() {
 	defer d.mu.Unlock()
 	d.disk.pending = false
 	if err == nil {
-		d.disk.began, d.disk.ended = began, time.Now()
+		d.disk.began = began
+		d.disk.ended = time.Now()
 		wakeup.Signal(d.changed)
 	} else { // the store reports its own failure
 		d.disk.failedAt = began
 	}
 }
 
+// suffrage reports whether the node with that raft ID is a voter, and whether it is a member at all.
 func suffrage(members []raft.Server, id string) (voter, member bool) {
 	for _, m := range members {
 		if string(m.ID) == id {

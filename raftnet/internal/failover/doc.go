@@ -1,23 +1,38 @@
 // Package failover starts an election as soon as a quorum has no working leader, so that raft's
 // own timeouts can be long enough for slow disks and networks.
 //
-// Every node pings every member over a dedicated connection. The response is a [Report], which
-// waits neither for raft's main loop nor for the disk. A node is leaderless if it knows no leader, or
-// if its leader rejects connections, has stepped down, or is silent or stalled beyond the threshold.
+// Safety does not depend on this package. It only starts elections, with raft's rules for votes.
+// A false alarm costs one unnecessary election.
 //
-// The threshold is a fixed time, doubled for each election that did not help, plus four times what
-// this node now needs to do the same work: a round trip to a quorum and, for a stall, a write. An
-// election has helped once its leader commits in time. A write that hangs is compared only with a write.
-// Time in which this node is paused or blocked does not count. Nor does a stall during which a large
-// request keeps arriving, if two earlier leaders have stalled in the same way.
+// # Suspecting the leader
+//
+// Every node pings every member over a dedicated connection. The response is a [Report], which
+// waits neither for raft's main loop nor for the disk. A node is "leaderless" if it knows no leader, or
+// if its leader rejects connections, has stepped down, or is silent or stalled for longer than a threshold.
+// A leader is "silent" while it does not respond to a ping. It is "stalled" while it responds, but reports
+// that its work makes no progress.
+//
+// # Starting an election
 //
 // A leaderless node polls the voters with further pings. It campaigns if a quorum is leaderless and
 // would vote for it, after giving better candidates time to do so. A minority therefore cannot depose
 // a leader. Nor can a delay that affects all links, because it also delays the poll until the
 // leader has responded.
 //
-// Safety does not depend on this package. It only starts elections, with raft's rules for votes.
-// A false alarm costs one unnecessary election.
+// # When the whole cluster is slow
 //
-// Start reading at [Detector].
+// An election does not help if every node is equally slow. These rules prevent an endless series of them:
+//
+//   - The threshold starts at a fixed time, and doubles for each election that did not help. An election
+//     has helped once its leader commits in time.
+//   - A node adds four times what it now needs to do the leader's work itself: a round trip to a quorum
+//     and, for a stall, a write. If the leader's write hangs, only the write is added to the fixed time.
+//   - Time in which this node is paused or blocked does not count against the leader.
+//   - A stall does not count while a large request keeps arriving, if two earlier leaders have stalled
+//     in the same way.
+//
+// # Layout
+//
+// Start reading at [Detector]. ping.go exchanges the pings, and report.go builds the responses.
+// verdict.go decides whether this node is leaderless, and poll.go whether it campaigns.
 package failover

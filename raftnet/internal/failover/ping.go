@@ -64,7 +64,8 @@ type link struct {
 	due  chan struct{} // signals that a ping is to be sent
 	stop context.CancelFunc
 
-	dueAt time.Time // of the latest signal
+	// dueAt is when due was last signaled.
+	dueAt time.Time
 	// waitingSince is when the response to the first outstanding ping was due, plus the time for which this
 	// process has not run since. It is zero if there is none.
 	waitingSince time.Time
@@ -75,6 +76,7 @@ type link struct {
 	sentAt time.Time // of the ping that report responds to
 }
 
+// silence returns how long the response to a ping is overdue, or 0 if none is.
 func (l *link) silence() time.Duration {
 	if l.waitingSince.IsZero() {
 		return 0
@@ -92,11 +94,13 @@ func (d *Detector) pingLoop(ctx context.Context, l *link) {
 		case <-l.due:
 		case <-redial:
 		}
+
 		err := d.connectAndPing(ctx, l)
 		d.mu.Lock()
 		l.failures++
 		failures := l.failures
 		d.mu.Unlock()
+
 		redial = nil
 		if failures < maxFailures {
 			redial = time.After(redialDelay)
@@ -115,24 +119,35 @@ func (d *Detector) connectAndPing(ctx context.Context, l *link) error {
 	if err != nil {
 		return err
 	}
+
 	ctx, fail := context.WithCancelCause(ctx)
 	var reader sync.WaitGroup
-	defer func() { fail(nil); _ = conn.Close(); reader.Wait() }()
-	// Reading between pings too reveals immediately that the member's process has exited.
+	defer func() {
+		fail(nil)
+		_ = conn.Close()
+		reader.Wait()
+	}()
+
+	// The reader also runs between pings, so it notices immediately when the member's process exits.
 	reports := make(chan Report)
-	reader.Go(func() { fail(readReports(ctx, conn, reports)) })
+	reader.Go(func() {
+		err := readReports(ctx, conn, reports)
+		fail(err)
+	})
 	for {
 		sentAt := time.Now()
 		_ = conn.SetDeadline(sentAt.Add(d.cfg.Timeout))
 		if _, err := conn.Write([]byte{0}); err != nil {
 			return err
 		}
+
 		select {
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		case report := <-reports:
 			d.received(l, report, sentAt)
 		}
+
 		select {
 		case <-ctx.Done():
 			return context.Cause(ctx)
@@ -141,6 +156,7 @@ func (d *Detector) connectAndPing(ctx context.Context, l *link) error {
 	}
 }
 
+// readReports forwards the reports that arrive on conn until the connection ends. It never returns nil.
 func readReports(ctx context.Context, conn net.Conn, reports chan<- Report) error {
 	lines := bufio.NewScanner(conn)
 	lines.Buffer(nil, maxReportBytes)
@@ -158,6 +174,7 @@ func readReports(ctx context.Context, conn net.Conn, reports chan<- Report) erro
 	return cmp.Or(lines.Err(), io.EOF)
 }
 
+// received records the response to the ping that was sent at sentAt.
 func (d *Detector) received(l *link, report Report, sentAt time.Time) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -165,7 +182,10 @@ func (d *Detector) received(l *link, report Report, sentAt time.Time) {
 	if d.verdict.leaderless() || report.IsLeader != l.report.IsLeader {
 		wakeup.Signal(d.changed)
 	}
-	l.report, l.sentAt, l.waitingSince, l.failures = report, sentAt, time.Time{}, 0
+	l.report = report
+	l.sentAt = sentAt
+	l.waitingSince = time.Time{}
+	l.failures = 0
 }
 
 // acceptLoop serves the pings of other members until the listener is closed.
@@ -175,15 +195,25 @@ func (d *Detector) acceptLoop(ctx context.Context) {
 		if err != nil {
 			return
 		}
-		d.wg.Go(func() {
-			defer conn.Close()
-			defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
-			for ping, out := make([]byte, 1), json.NewEncoder(conn); ; {
-				_ = conn.SetDeadline(time.Now().Add(2 * d.cfg.Timeout))
-				if _, err := io.ReadFull(conn, ping); err != nil || out.Encode(d.Report()) != nil {
-					return
-				}
-			}
-		})
+		d.wg.Go(func() { d.servePings(ctx, conn) })
+	}
+}
+
+// servePings responds to each ping on conn with a report, until the connection fails or ctx is done.
+func (d *Detector) servePings(ctx context.Context, conn net.Conn) {
+	defer conn.Close()
+	stop := context.AfterFunc(ctx, func() { _ = conn.Close() })
+	defer stop()
+
+	ping := make([]byte, 1)
+	out := json.NewEncoder(conn)
+	for {
+		_ = conn.SetDeadline(time.Now().Add(2 * d.cfg.Timeout))
+		if _, err := io.ReadFull(conn, ping); err != nil {
+			return
+		}
+		if err := out.Encode(d.Report()); err != nil {
+			return
+		}
 	}
 }

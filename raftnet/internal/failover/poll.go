@@ -10,6 +10,10 @@ import (
 	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
+// This file decides when a leaderless node campaigns. The node polls the other voters: their responses to
+// its pings show whether they are leaderless too, and would vote for it. Once a quorum would, the node waits
+// for as long as the better candidates need to try first, and then starts an election.
+
 const (
 	// pollGrace is how long a candidate waits for the remaining voters once a quorum agrees.
 	pollGrace = 20 * time.Millisecond
@@ -23,11 +27,11 @@ const (
 // tally is the result of a poll. It counts voters, including this node.
 type tally struct {
 	voters int
-	// votes are leaderless, and would vote for this node.
+	// votes counts the leaderless voters that would vote for this node.
 	votes int
-	// better are leaderless, and better candidates: by their attempts, then logs, disks and IDs.
+	// better counts the leaderless voters that are better candidates than this node.
 	better int
-	// undecided have not failed, but are not known to be leaderless.
+	// undecided counts the voters that respond, but are not known to be leaderless.
 	undecided int
 	// successor means that another node has taken over, or is doing so.
 	successor bool
@@ -35,6 +39,9 @@ type tally struct {
 	// a voter rejects a candidate that does not overtake it, and stays ahead if its own elections keep failing.
 	laterTerm uint64
 }
+
+// canWin reports whether a quorum would vote for this node, and no other node is taking over.
+func (t tally) canWin() bool { return !t.successor && t.votes > t.voters/2 }
 
 // tallyLocked evaluates the responses to the pings that were sent since this node became leaderless.
 func (d *Detector) tallyLocked(s Status) tally {
@@ -45,9 +52,14 @@ func (d *Detector) tallyLocked(s Status) tally {
 			continue
 		}
 		t.voters++
-		switch r := l.report; {
-		case !d.responsiveLocked(l):
-		case r.Electable && r.Term >= s.Term && (r.IsLeader || r.Campaigning):
+		if !d.responsiveLocked(l) {
+			continue
+		}
+
+		r := l.report
+		leadsOrCampaigns := r.IsLeader || r.Campaigning
+		switch {
+		case r.Electable && r.Term >= s.Term && leadsOrCampaigns:
 			t.successor = t.successor || l.silence() < d.thresholdLocked(s, d.cfg.MinSilence)
 		case !r.Leaderless || l.sentAt.Before(d.verdict.leaderlessAt):
 			t.undecided++
@@ -55,11 +67,12 @@ func (d *Detector) tallyLocked(s Status) tally {
 			if r.Term > s.Term {
 				t.laterTerm = max(t.laterTerm, r.Term)
 			}
-			ahead := cmp.Or(cmp.Compare(r.LastTerm, lastTerm), cmp.Compare(r.LastIndex, lastIndex))
-			if ahead <= 0 {
+			// By raft's rule, a voter rejects a candidate whose log is behind its own.
+			logOrder := cmp.Or(cmp.Compare(r.LastTerm, lastTerm), cmp.Compare(r.LastIndex, lastIndex))
+			if logOrder <= 0 {
 				t.votes++
 			}
-			if r.Electable && cmp.Or(d.attempts-r.Attempts, ahead, diskRank(s.Progress)-diskRank(r.Progress), cmp.Compare(d.cfg.ID, l.id)) > 0 {
+			if r.Electable && d.isBetterCandidateLocked(s, l, logOrder) {
 				t.better++
 			}
 		}
@@ -67,22 +80,46 @@ func (d *Detector) tallyLocked(s Status) tally {
 	return t
 }
 
+// isBetterCandidateLocked reports whether the voter of l should campaign before this node. logOrder is
+// positive if the voter's log is ahead of this node's, and negative if it is behind.
+func (d *Detector) isBetterCandidateLocked(s Status, l *link, logOrder int) bool {
+	r := l.report
+	switch {
+	case r.Attempts != d.attempts:
+		return r.Attempts < d.attempts
+	case logOrder != 0:
+		return logOrder > 0
+	case diskRank(r.Progress) != diskRank(s.Progress):
+		return diskRank(r.Progress) < diskRank(s.Progress)
+	default:
+		return l.id < d.cfg.ID
+	}
+}
+
 // diskRank is higher for a slower disk. It is coarse, so that all healthy disks are equal.
 func diskRank(p Progress) int { return bits.Len64(uint64(p.WriteLatency / slowWrite)) }
 
-// mayCampaignLocked reports whether a quorum would vote for this node, and better candidates have had
-// their turn.
-func (d *Detector) mayCampaignLocked(s Status) bool {
+// updatePollLocked counts the votes for this node, and records since when it could win. A node that is not
+// ready to be a candidate has no votes.
+func (d *Detector) updatePollLocked(s Status) tally {
 	var t tally
 	if d.readyToVoteLocked(s) && d.electable(s) {
 		t = d.tallyLocked(s)
 	}
-	if t.successor || t.votes <= t.voters/2 {
+
+	if !t.canWin() {
 		d.agreedAt = time.Time{}
-		return false
-	}
-	if d.agreedAt.IsZero() {
+	} else if d.agreedAt.IsZero() {
 		d.agreedAt = time.Now()
+	}
+	return t
+}
+
+// mayCampaignLocked reports whether a quorum would vote for this node, and better candidates have had
+// their turn. t is the result of updatePollLocked.
+func (d *Detector) mayCampaignLocked(s Status, t tally) bool {
+	if !t.canWin() {
+		return false
 	}
 	wait := time.Duration(t.better) * d.electionTimeLocked(s)
 	if t.undecided > 0 {
@@ -96,6 +133,7 @@ func (d *Detector) readyToVoteLocked(s Status) bool {
 	return d.verdict.leaderless() && d.verdict.about(s) && !s.Busy
 }
 
+// electable reports whether this node is a voter, and could serve as the leader.
 func (d *Detector) electable(s Status) bool {
 	voter, _ := suffrage(s.Members, d.cfg.ID)
 	return voter && !s.Abstains && s.Stalled < d.minStall()
@@ -105,10 +143,14 @@ func (d *Detector) electable(s Status) bool {
 // one that fails.
 func (d *Detector) electionTimeLocked(s Status) time.Duration {
 	slowest := d.quorumDelayLocked(s, func(l *link) (time.Duration, bool) {
-		// One node's slow writes may be over. If they are not, it is busy, and holds up the next poll.
-		return l.roundTrips.Last() + min(s.WriteLatency, l.report.WriteLatency), d.responsiveLocked(l) && l.report.Stalled < d.minStall()
+		// Assume the faster of the two disks, because the other one may have recovered. If it has not, its
+		// node is busy, which delays the next poll anyway.
+		delay := l.roundTrips.Last() + min(s.WriteLatency, l.report.WriteLatency)
+		working := d.responsiveLocked(l) && l.report.Stalled < d.minStall()
+		return delay, working
 	})
-	return min(d.cfg.Timeout, (2*pingInterval+electionSteps*slowest)*time.Duration(max(1, d.elections)))
+	oneElection := 2*pingInterval + electionSteps*slowest
+	return min(d.cfg.Timeout, oneElection*time.Duration(max(1, d.elections)))
 }
 
 // electingLocked reports whether the latest election may still produce a leader.
@@ -116,30 +158,50 @@ func (d *Detector) electingLocked(s Status) bool {
 	return time.Since(d.electionAt) < d.electionTimeLocked(s)
 }
 
+// tryCampaign starts an election if the poll still allows it.
 func (d *Detector) tryCampaign() {
 	status := d.cfg.Node.Status()
 	d.mu.Lock()
-	allowed := d.mayCampaignLocked(status)
+	poll := d.updatePollLocked(status)
+	allowed := d.mayCampaignLocked(status, poll)
 	laterTerm := d.tallyLocked(status).laterTerm
 	d.mu.Unlock()
-	started := allowed && d.cfg.Node.Campaign(laterTerm, func() bool {
-		status = d.cfg.Node.Status()
-		d.mu.Lock()
-		defer d.mu.Unlock()
-		d.starting = status.State != raft.Leader && d.mayCampaignLocked(status)
-		return d.starting
-	})
+
+	started := false
+	if allowed {
+		started = d.cfg.Node.Campaign(laterTerm, func() bool {
+			status = d.cfg.Node.Status()
+			return d.confirmCampaign(status)
+		})
+	}
+
 	d.mu.Lock()
 	d.starting = false
 	if !started {
 		d.mu.Unlock()
 		return
 	}
+
 	d.electionAt = time.Now()
 	d.verdict.reason = ""
 	d.attempts++
 	d.mu.Unlock()
+
 	wakeup.Signal(d.changed)
 	d.cfg.Count(Campaigned)
 	d.cfg.Logger.Info("a quorum has no working leader; starting an election", "previous_term", status.Term)
+}
+
+// confirmCampaign counts the votes again after raft has processed its pending requests, because one of them
+// may have come from a new leader. It records and returns whether the campaign goes ahead.
+func (d *Detector) confirmCampaign(s Status) bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if s.State == raft.Leader {
+		d.starting = false
+		return false
+	}
+	poll := d.updatePollLocked(s)
+	d.starting = d.mayCampaignLocked(s, poll)
+	return d.starting
 }

@@ -13,15 +13,33 @@ func (d *Detector) Report() Report {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	r := Report{
-		Term: s.Term, IsLeader: s.State == raft.Leader, Electable: d.electable(s), Attempts: d.attempts, Progress: s.Progress,
-		Campaigning:     d.starting || s.State == raft.Candidate && s.Leader == "" && (s.Busy || s.Term != d.verdict.term || d.electingLocked(s)),
-		Leaderless:      d.readyToVoteLocked(s),
-		QuorumRoundTrip: d.quorumDelayLocked(s, func(l *link) (time.Duration, bool) { return max(l.roundTrips.Median(), l.silence()), true }),
+		Term:        s.Term,
+		IsLeader:    s.State == raft.Leader,
+		Electable:   d.electable(s),
+		Attempts:    d.attempts,
+		Progress:    s.Progress,
+		Campaigning: d.campaigningLocked(s),
+		Leaderless:  d.readyToVoteLocked(s),
+		QuorumRoundTrip: d.quorumDelayLocked(s, func(l *link) (time.Duration, bool) {
+			return max(l.roundTrips.Median(), l.silence()), true
+		}),
 	}
 	if r.Leaderless {
 		r.LastTerm, r.LastIndex = d.cfg.Node.LastEntry()
 	}
 	return r
+}
+
+// campaigningLocked reports whether this node's own election is about to start, or may still succeed.
+func (d *Detector) campaigningLocked(s Status) bool {
+	if d.starting {
+		return true
+	}
+	if s.State != raft.Candidate || s.Leader != "" {
+		return false
+	}
+	termJustBegan := s.Term != d.verdict.term // no step has seen it yet
+	return s.Busy || termJustBegan || d.electingLocked(s)
 }
 
 // quorumRoundTripLocked returns the latest round trip to the nearest quorum. A minority cannot raise it.
@@ -40,9 +58,13 @@ func (d *Detector) QuorumLatency() time.Duration {
 	})
 }
 
-// quorumDelayLocked returns the longest delay within the fastest quorum of the voters that have one.
+// quorumDelayLocked returns the delay of the slowest voter in the fastest quorum. delayOf returns the delay
+// of one voter, or false to leave that voter out. If too few remain for a quorum, the result is the longest
+// of their delays.
 func (d *Detector) quorumDelayLocked(s Status, delayOf func(*link) (time.Duration, bool)) time.Duration {
-	voters, delays := 1, []time.Duration{0}
+	// This node counts as a voter without a delay.
+	voters := 1
+	delays := []time.Duration{0}
 	for _, l := range d.links {
 		if voter, _ := suffrage(s.Members, l.id); voter {
 			voters++
@@ -74,7 +96,13 @@ func (d *Detector) Peers() map[string]Peer {
 	defer d.mu.Unlock()
 	peers := make(map[string]Peer, len(d.links))
 	for id, l := range d.links {
-		peers[id] = Peer{Responsive: !l.sentAt.IsZero() && d.responsiveLocked(l), RoundTrip: l.roundTrips.Median(), Silence: l.silence(), Report: l.report, PingedAt: l.sentAt}
+		peers[id] = Peer{
+			Responsive: !l.sentAt.IsZero() && d.responsiveLocked(l),
+			RoundTrip:  l.roundTrips.Median(),
+			Silence:    l.silence(),
+			Report:     l.report,
+			PingedAt:   l.sentAt,
+		}
 	}
 	return peers
 }

@@ -9,15 +9,20 @@ import (
 	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
-// verdict is this node's opinion of the leader of a term.
+// verdict is this node's opinion of the leader of a term: whether it works and, if not, why. The detector
+// updates it in every step, and starts a new one when the term or the leader changes.
 type verdict struct {
 	term   uint64
 	leader string    // "" if raft knows none
 	since  time.Time // when term or leader last changed
-	// unblockedAt is when this node last began to follow, or finished a slow operation. It may be the
-	// cause of an earlier stall. workingSince is when the leader was last new, suspected or stalled.
-	unblockedAt, workingSince time.Time
-	// reason is why this node is leaderless, since leaderlessAt; "" if it is not.
+
+	// unblockedAt is when this node last began to follow, or finished a slow operation. Before that, the
+	// leader may have been waiting for this node, so its stall counts only from then on.
+	unblockedAt time.Time
+	// workingSince is when the leader was last new, suspected or stalled.
+	workingSince time.Time
+
+	// reason is why this node is leaderless, or "" if it is not. leaderlessAt is when it became leaderless.
 	reason       string
 	leaderlessAt time.Time
 }
@@ -27,6 +32,7 @@ func (v verdict) leaderless() bool { return v.reason != "" }
 // about reports whether v still applies to the leader of s.
 func (v verdict) about(s Status) bool { return v.term == s.Term && v.leader == s.Leader }
 
+// updateVerdictLocked brings the verdict up to date with this node's status and the latest pings.
 func (d *Detector) updateVerdictLocked(s Status) {
 	now := time.Now()
 	if s.Term != d.verdict.term {
@@ -34,57 +40,78 @@ func (d *Detector) updateVerdictLocked(s Status) {
 		d.elections++
 	}
 	if !d.verdict.about(s) {
-		d.verdict, d.agreedAt = verdict{term: s.Term, leader: s.Leader, since: now, unblockedAt: now, workingSince: now}, time.Time{}
-		if l := d.links[s.Leader]; l != nil { // it has just made contact, so earlier failures are over
-			l.failures, l.waitingSince = 0, time.Time{}
-		}
+		d.resetVerdictLocked(s, now)
 	}
+
 	if s.Leader != "" {
 		d.elections = 0
-	} else if s.Busy && d.electingLocked(s) { // its own term or vote: the election's time starts afterwards
+	} else if s.Busy && d.electingLocked(s) {
+		// This node is still storing its term or its vote. The time for the election starts afterwards.
 		d.electionAt = now
 	}
+
+	// These two times follow the clock while their condition holds, and so record when it ended.
 	if !d.verdict.leaderless() {
 		d.verdict.leaderlessAt = now
 	}
 	if s.Stalled >= d.cfg.MinSilence && !d.disk.pending {
 		d.verdict.unblockedAt = now
 	}
-	d.verdict.reason = d.leaderlessReasonLocked(s)
+
+	d.verdict.reason = d.examineLeaderLocked(s)
 	if s.Leader != "" {
 		d.judgeElectionLocked(s, now)
 	}
 }
 
-// judgeElectionLocked records whether the election of the current leader has helped.
+// resetVerdictLocked starts the verdict on a new term or a new leader.
+func (d *Detector) resetVerdictLocked(s Status, now time.Time) {
+	d.verdict = verdict{term: s.Term, leader: s.Leader, since: now, unblockedAt: now, workingSince: now}
+	d.agreedAt = time.Time{}
+
+	// The leader has just made contact, so earlier failures to reach it no longer count.
+	if l := d.links[s.Leader]; l != nil {
+		l.failures = 0
+		l.waitingSince = time.Time{}
+	}
+}
+
+// judgeElectionLocked records whether the election of the current leader has helped. Each suspected leader
+// that is replaced counts toward a higher threshold, until a leader works.
 func (d *Detector) judgeElectionLocked(s Status, now time.Time) {
 	if d.suspectedTerm != 0 && s.Term > d.suspectedTerm {
-		d.replaced = d.replaced + 1
+		d.replaced++
 		d.suspectedTerm = 0
 	}
+
+	// The leader's progress comes from its latest report, unless this node is the leader.
 	leader, reportedAt := s.Progress, now
 	if l := d.links[s.Leader]; l != nil {
 		leader, reportedAt = l.report.Progress, l.sentAt
 	}
-	switch worked := reportedAt.Sub(d.verdict.workingSince) - leader.Stalled; {
+	worked := reportedAt.Sub(d.verdict.workingSince) - leader.Stalled
+	committedInTime := leader.Serving && reportedAt.After(d.verdict.since) && d.suspectedTerm == 0
+
+	switch {
 	case d.verdict.leaderless() || leader.Stalled >= d.minStall():
 		d.verdict.workingSince = now
 		d.suspectedTerm = s.Term
 		if s.State == raft.Leader {
 			d.attempts = max(1, d.attempts)
 		}
-	case worked >= d.minStall(), leader.Serving && reportedAt.After(d.verdict.since) && d.suspectedTerm == 0:
+	case worked >= d.minStall() || committedInTime:
 		d.replaced = 0
 		d.suspectedTerm = 0
-		if worked >= d.cfg.Timeout { // any sooner, and two faulty nodes could take turns
+		// If the attempts were forgotten sooner, two faulty nodes could take turns as the leader.
+		if worked >= d.cfg.Timeout {
 			d.attempts = 0
 		}
 	}
 }
 
-// leaderlessReasonLocked returns why this node has no working leader. It returns "" if it has one, or
-// is about to.
-func (d *Detector) leaderlessReasonLocked(s Status) string {
+// examineLeaderLocked returns why this node has no working leader. It returns "" if it has one, or is about
+// to. It may start a disk probe: see examineStallLocked.
+func (d *Detector) examineLeaderLocked(s Status) string {
 	if s.State == raft.Leader || s.Leader == "" && d.electingLocked(s) {
 		return ""
 	}
@@ -102,57 +129,103 @@ func (d *Detector) leaderlessReasonLocked(s Status) string {
 		return ""
 	case !l.report.IsLeader:
 		return "stepped down"
-	case d.stalledLocked(s, l) && !d.congestedLocked(s):
-		return "stalled"
 	default:
-		return ""
+		return d.examineStallLocked(s, l)
 	}
 }
 
-// stalledLocked reports whether the leader is stalled, and this node would do better (RW28). A follower of a
-// stalled leader has nothing to write, so it must probe its disk to know. If that is as slow, an
-// election would only add writes.
-func (d *Detector) stalledLocked(s Status, leader *link) bool {
-	stalled := min(leader.report.Stalled, leader.sentAt.Sub(d.verdict.unblockedAt))
-	excess := stalled - d.thresholdLocked(s, d.minStall())
-	// For a write that hangs, the probe alone shows whether an election would help.
-	excess = max(excess, min(stalled, leader.report.WriteLatency)-d.minStall())
-	if d.disk.began.After(leader.sentAt.Add(-stalled)) && excess >= delayFactor*d.disk.ended.Sub(d.disk.began) {
-		// If this node's full disk was the cause, the leader needs time to send the entries again.
-		return time.Since(d.disk.failedAt) >= d.minStall()
+// examineStallLocked returns "stalled" if the leader is stalled and an election would help, and
+// otherwise "" (RW28).
+//
+// If this node's disk is as slow as the leader's, an election would only add writes. The follower of a
+// stalled leader has nothing to write, so it starts a disk probe to find out, and decides in a later step.
+func (d *Detector) examineStallLocked(s Status, leader *link) string {
+	began, excess := d.measureStallLocked(s, leader)
+	probedDuringStall := d.disk.began.After(began)
+	ownWrite := d.disk.ended.Sub(d.disk.began)
+	if !probedDuringStall || excess < delayFactor*ownWrite {
+		if excess >= 0 {
+			d.requestProbeLocked()
+		}
+		return ""
 	}
-	if excess >= 0 && !d.disk.pending && time.Since(d.disk.ended) >= d.minStall() {
+
+	// If this node's full disk was the cause, the leader needs time to send the entries again.
+	if time.Since(d.disk.failedAt) < d.minStall() {
+		return ""
+	}
+
+	if d.cfg.Peers.Receiving(d.minStall()) {
+		d.congestion.record(s.Leader)
+		if d.congestion.affectsAllLinks() {
+			return ""
+		}
+	}
+	return "stalled"
+}
+
+// measureStallLocked returns when the leader's stall began, and by how much it exceeds the threshold. The
+// excess is negative until the threshold is reached.
+func (d *Detector) measureStallLocked(s Status, leader *link) (began time.Time, excess time.Duration) {
+	stalled := min(leader.report.Stalled, leader.sentAt.Sub(d.verdict.unblockedAt))
+	overThreshold := stalled - d.thresholdLocked(s, d.minStall())
+
+	// A write that hangs gets no allowance for slow links or earlier elections, because the disk probe
+	// alone shows whether an election would help.
+	writing := min(stalled, leader.report.WriteLatency)
+	return leader.sentAt.Add(-stalled), max(overThreshold, writing-d.minStall())
+}
+
+// requestProbeLocked starts a disk probe, unless one is in progress or has just succeeded.
+func (d *Detector) requestProbeLocked() {
+	if !d.disk.pending && time.Since(d.disk.ended) >= d.minStall() {
 		d.disk.pending = true
 		wakeup.Signal(d.probe)
 	}
-	return false
 }
 
-// congestedLocked reports whether an overdue leader is still sending a large request, like two before it:
-// one alone may have had a bad link. Small entries commit in between, so the threshold does not back off.
-func (d *Detector) congestedLocked(s Status) bool {
-	if !d.cfg.Peers.Receiving(d.minStall()) {
-		return false
-	}
-	if time.Since(d.congestedAt) > congestionMemory {
-		d.congested = nil
-	}
-	d.congestedAt = time.Now()
-	if len(d.congested) <= 2 {
-		d.congested = slices.Compact(append(d.congested, s.Leader))
-	}
-	return len(d.congested) > 2
+// congestion remembers the leaders that stalled while a large request kept arriving.
+//
+// One such leader may have a bad link, so it is replaced. If maxCongestedLeaders in a row stall like that,
+// all links are slow, and another election would only restart the transfer. The threshold does not grow in
+// this situation, because each new leader commits some small entries first.
+type congestion struct {
+	leaders []string // in order, without consecutive duplicates
+	lastAt  time.Time
 }
 
+const maxCongestedLeaders = 3
+
+// record notes that leader is stalled while it sends a large request.
+func (c *congestion) record(leader string) {
+	if time.Since(c.lastAt) > congestionMemory {
+		c.leaders = nil
+	}
+	c.lastAt = time.Now()
+	if len(c.leaders) < maxCongestedLeaders {
+		c.leaders = slices.Compact(append(c.leaders, leader))
+	}
+}
+
+func (c *congestion) affectsAllLinks() bool { return len(c.leaders) >= maxCongestedLeaders }
+
+// minStall returns the lowest threshold for a stall.
 func (d *Detector) minStall() time.Duration { return stallFactor * d.cfg.MinSilence }
 
+// logChange logs and counts the moments at which a leader becomes suspected, and at which it recovers.
 func (d *Detector) logChange(before, after verdict) {
-	switch sameLeader := before.since.Equal(after.since); {
-	case after.leader == "":
-	case after.leaderless() && !(sameLeader && before.leaderless()):
+	if after.leader == "" {
+		return
+	}
+	sameLeader := before.since.Equal(after.since)
+	wasSuspected := sameLeader && before.leaderless()
+
+	switch {
+	case !wasSuspected && after.leaderless():
 		d.cfg.Count(Suspected)
-		d.cfg.Logger.Info("suspecting leader failure; polling the other voters", "leader", after.leader, "term", after.term, "reason", after.reason)
-	case sameLeader && before.leaderless() && !after.leaderless():
+		d.cfg.Logger.Info("suspecting leader failure; polling the other voters",
+			"leader", after.leader, "term", after.term, "reason", after.reason)
+	case wasSuspected && !after.leaderless():
 		d.cfg.Count(Recovered)
 		d.cfg.Logger.Info("suspected leader recovered", "leader", after.leader, "term", after.term)
 	}
