@@ -10,8 +10,9 @@ import (
 )
 
 const (
-	// For takeoverTime after a lease ends, its successor adds no load. It is rejected only from
-	// shedSaturation on, when the cluster has more leases than it can renew and must lose some.
+	// An acquire within takeoverTime after the end of the key's previous lease only replaces that lease, and
+	// adds no load. It is admitted until the saturation reaches shedSaturation. At that point the cluster
+	// has more leases than it can renew, and must lose some.
 	takeoverTime   = 10 * time.Second
 	shedSaturation = 3
 	// The retries of rejected callers are scheduled retrySpacing apart, within these limits.
@@ -20,6 +21,9 @@ const (
 )
 
 // admission rejects new leases while renewals saturate the cluster. It is safe for concurrent use.
+//
+// Saturation is the load of renewals as a multiple of its limit, so the cluster is saturated from 1 on.
+// [renewalLoad] measures it.
 type admission struct {
 	*replica
 	load    *renewalLoad
@@ -36,19 +40,27 @@ func (a *admission) admit(ctx context.Context, key string) error {
 	if saturation < 1 {
 		return nil
 	}
+
 	now, isLeader := a.Reading()
 	if !isLeader || a.waits.has(key) {
 		return nil
 	}
+
 	view, err := a.cfg.FSM.Get(key)
 	r := view.Record
 	takeover := r.Epoch > 0 && now.Sub(r.LeaseUntil) < takeoverTime && saturation < shedSaturation
-	if adds := err == nil && r.ExpiredAt(now) && !takeover; !adds {
+	addsLease := err == nil && r.ExpiredAt(now) && !takeover
+	if !addsLease {
 		return nil
 	}
+
 	a.cfg.Metrics.rejected.Inc()
+	held := a.cfg.FSM.EventLog().Held()
+	retryAfter := a.retries.next()
 	return &lease.ExhaustedError{
-		Resource: "leases while the cluster is saturated", Limit: uint64(a.cfg.FSM.EventLog().Held()), RetryAfter: a.retries.next(),
+		Resource:   "leases while the cluster is saturated",
+		Limit:      uint64(held),
+		RetryAfter: retryAfter,
 	}
 }
 
@@ -64,7 +76,8 @@ func (s *retrySchedule) next() time.Duration {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := time.Now()
-	delay := min(max(s.last.Sub(now), 0)+retrySpacing, maxRetryAfter)
+	untilLastRetry := max(s.last.Sub(now), 0)
+	delay := min(untilLastRetry+retrySpacing, maxRetryAfter)
 	s.last = now.Add(delay)
 	return max(delay, minRetryAfter).Round(time.Millisecond)
 }

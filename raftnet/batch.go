@@ -10,6 +10,10 @@ import (
 )
 
 // call holds the mutations of one caller, which waits for their outcomes.
+//
+// Each mutation is an [item]. It waits in the [proposalQueue] until the [proposer] packs it into a log
+// entry, and is finished when that entry is applied or fails. The items of a call can be in different
+// entries.
 type call struct {
 	ctx      context.Context // the caller's; unpacked items are dropped when it is done
 	items    []item
@@ -24,11 +28,11 @@ type call struct {
 	// lingerUntil is how long the items may wait to share an entry with others before they get
 	// their own. The zero time means no waiting.
 	lingerUntil time.Time
-	left        atomic.Int64
+	left        atomic.Int64  // the number of items without an outcome
 	done        chan struct{} // closed when all have an outcome
 }
 
-// item is one mutation of a call, or a tick if it has none.
+// item is one mutation of a call. An item without a body is a tick, which only commits the leader's clock.
 type item struct {
 	call    *call
 	body    []byte
@@ -37,23 +41,30 @@ type item struct {
 	load    loadKind       // set with the outcome
 
 	mutation *lease.Mutation // what body encodes
-	to       string          // the owner that a release names as the next; empty for the first waiter
-	poll     *poll           // the poll that owns this acquire and receives the outcome instead of call
-	cause    grantCause      // why poll is tried out of the queue's order; empty if it is not
-	wake     bool            // the lease of the key has ended: its first waiter is tried
+
+	// The remaining fields are for the wait queues; see [waitQueues.plan].
+	to    string     // the owner that a release names as the next; empty for the first waiter
+	poll  *poll      // the poll that owns this acquire and receives the outcome instead of call
+	cause grantCause // why poll is tried out of the queue's order; empty if it is not
+	wake  bool       // the lease of the key has ended: its first waiter is tried
 }
 
 // Item states. The transition out of waiting is atomic, and determines whether the item can reach
 // the log.
 const (
-	waiting int32 = iota
-	packed
-	dropped
-	finished
+	waiting  int32 = iota // in the queue
+	packed                // taken for an entry, so it may be applied
+	dropped               // withdrawn before it was packed, so it is never applied
+	finished              // its outcome is set
 )
 
 func newCall(ctx context.Context, bodies [][]byte) *call {
-	c := &call{ctx: ctx, items: make([]item, len(bodies)), outcomes: make([]lease.Outcome, len(bodies)), done: make(chan struct{})}
+	c := &call{
+		ctx:      ctx,
+		items:    make([]item, len(bodies)),
+		outcomes: make([]lease.Outcome, len(bodies)),
+		done:     make(chan struct{}),
+	}
 	for i, body := range bodies {
 		c.items[i].call = c
 		c.items[i].body = body
@@ -82,7 +93,7 @@ func (it *item) finish(outcome lease.Outcome) {
 	}
 	*it.outcome = outcome
 	it.state.Store(finished)
-	if it.call.left.Add(-1) == 0 {
+	if left := it.call.left.Add(-1); left == 0 {
 		close(it.call.done)
 	}
 }
@@ -94,8 +105,10 @@ func (c *call) abandon(cause error) []lease.Outcome {
 	unknown := fmt.Errorf("%w: %w", lease.ErrOutcomeUnknown, cause)
 	outcomes := make([]lease.Outcome, len(c.items))
 	for i := range c.items {
-		switch it := &c.items[i]; {
-		case it.state.CompareAndSwap(waiting, dropped):
+		it := &c.items[i]
+		withdrawn := it.state.CompareAndSwap(waiting, dropped)
+		switch {
+		case withdrawn:
 			outcomes[i].Err = notDone
 		case it.state.Load() == finished:
 			outcomes[i] = *it.outcome

@@ -23,10 +23,16 @@ func InitLog(identity *peer.Identity, stores Stores) error {
 	}
 	if identity.Joined {
 		if !exists {
-			return &storage.CorruptError{File: "the log", Location: "first entry", Problem: fmt.Sprintf("log is empty, but %s shows that node %q had one", peer.IdentityFile, identity.ID)}
+			return &storage.CorruptError{
+				File:     "the log",
+				Location: "first entry",
+				Problem: fmt.Sprintf("log is empty, but %s shows that node %q had one",
+					peer.IdentityFile, identity.ID),
+			}
 		}
 		return checkOwner(identity, stores.Stable)
 	}
+
 	if identity.InitialMember() {
 		err = bootstrap(identity, stores)
 	} else {
@@ -48,7 +54,11 @@ func checkOwner(identity *peer.Identity, stable raft.StableStore) error {
 	if err == nil && string(owner) == identity.Incarnation {
 		return nil
 	}
-	return &storage.CorruptError{File: "the log", Location: "owner record", Problem: fmt.Sprintf("log belongs to another data directory than that of node %q", identity.ID)}
+	return &storage.CorruptError{
+		File:     "the log",
+		Location: "owner record",
+		Problem:  fmt.Sprintf("log belongs to another data directory than that of node %q", identity.ID),
+	}
 }
 
 const (
@@ -65,17 +75,29 @@ const (
 func bootstrap(identity *peer.Identity, stores Stores) error {
 	var initial raft.Configuration
 	for _, m := range identity.Current().InitialMembers {
-		initial.Servers = append(initial.Servers, raft.Server{Suffrage: raft.Voter, ID: raft.ServerID(m.ID), Address: raft.ServerAddress(m.Addr)})
+		initial.Servers = append(initial.Servers, raft.Server{
+			Suffrage: raft.Voter,
+			ID:       raft.ServerID(m.ID),
+			Address:  raft.ServerAddress(m.Addr),
+		})
 	}
+
 	conf := raft.DefaultConfig()
 	conf.LocalID = raft.ServerID(identity.ID)
 	err := raft.BootstrapCluster(conf, stores.Logs, stores.Stable, stores.Snapshots, nil, initial)
 	if !errors.Is(err, raft.ErrCantBootstrap) {
 		return err
 	}
+
 	last, err := stores.Logs.LastIndex()
 	if err != nil || last > 0 {
 		return err
 	}
-	return stores.Logs.StoreLog(&raft.Log{Index: 1, Term: bootstrapTerm, Type: raft.LogConfiguration, Data: raft.EncodeConfiguration(initial)})
+
+	return stores.Logs.StoreLog(&raft.Log{
+		Index: 1,
+		Term:  bootstrapTerm,
+		Type:  raft.LogConfiguration,
+		Data:  raft.EncodeConfiguration(initial),
+	})
 }

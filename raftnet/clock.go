@@ -43,6 +43,7 @@ type runningClock struct {
 	latest atomic.Pointer[clockSample]
 }
 
+// clockSample is one reading of a [runningClock], together with the reading of its source.
 type clockSample struct {
 	// began is on the clock of tickLoop's timer. It precedes the reading of source, so that a pause
 	// between the two is noticed.
@@ -66,7 +67,9 @@ func (c *runningClock) Monotonic() time.Duration {
 			step = min(step, c.tick)
 		}
 		next.running = last.running + step
-		if c.latest.CompareAndSwap(last, next) {
+
+		// Start over if another goroutine has read the clock meanwhile.
+		if stored := c.latest.CompareAndSwap(last, next); stored {
 			return next.running
 		}
 	}

@@ -107,9 +107,14 @@ type Tuning struct {
 // DefaultTuning returns values for nodes on a local network.
 func DefaultTuning() Tuning {
 	return Tuning{
-		ElectionTimeout: peer.DefaultTimeout, MinSilence: 300 * time.Millisecond, Tick: time.Second,
-		SnapshotBytes: 64 << 20, SnapshotInterval: 30 * time.Second,
-		TrailingBytes: 64 << 20, VersionDelay: time.Minute, Limits: DefaultLimits(),
+		ElectionTimeout:  peer.DefaultTimeout,
+		MinSilence:       300 * time.Millisecond,
+		Tick:             time.Second,
+		SnapshotBytes:    64 << 20,
+		SnapshotInterval: 30 * time.Second,
+		TrailingBytes:    64 << 20,
+		VersionDelay:     time.Minute,
+		Limits:           DefaultLimits(),
 	}
 }
 
@@ -161,10 +166,20 @@ type Limits struct {
 // DefaultLimits returns the limits of a production node.
 func DefaultLimits() Limits {
 	return Limits{
-		AppendEntries: 64, AppendBytes: 4 << 20, CacheEntries: 256, CacheBytes: 8 << 20, LogRatio: 1,
-		BatchBytes: fsm.MaxEntryBytes, QueueBytes: 64 << 20, RenewalLoad: 0.55, PromotionLag: 1000,
-		MaintenanceInterval: time.Minute, RetireInterval: 5 * time.Second, RetireKeys: 4096, RetireExamined: 32768,
-		SessionRate: sessionRatePerCPU * min(runtime.GOMAXPROCS(0), maxSessionCPUs),
+		AppendEntries:       64,
+		AppendBytes:         4 << 20,
+		CacheEntries:        256,
+		CacheBytes:          8 << 20,
+		LogRatio:            1,
+		BatchBytes:          fsm.MaxEntryBytes,
+		QueueBytes:          64 << 20,
+		RenewalLoad:         0.55,
+		PromotionLag:        1000,
+		MaintenanceInterval: time.Minute,
+		RetireInterval:      5 * time.Second,
+		RetireKeys:          4096,
+		RetireExamined:      32768,
+		SessionRate:         sessionRatePerCPU * min(runtime.GOMAXPROCS(0), maxSessionCPUs),
 	}
 }
 

@@ -2,6 +2,10 @@ package raftnet
 
 import "time"
 
+// This file limits the number of items in a log entry. A renewal waits for the entries ahead of it, so each
+// entry must be quick to apply. Its size in bytes does not predict that, because a small mutation can
+// rewrite a large record. The proposer therefore times each entry, and derives the limits for the next one.
+
 const (
 	minEntryItems, maxEntryItems = 256, 4096
 	// Above fullBatchItems, which fits one full batch, the limit at most doubles with each entry.
@@ -19,25 +23,26 @@ type entryCost struct {
 	apply, write time.Duration
 }
 
-// itemLimit returns how many items the next entry may have. A renewal waits for the entries in flight,
-// and their size does not predict for how long: a small mutation can rewrite a large record. The overhead of
-// a small entry inflates the estimate, which at worst splits the start of a burst into more entries.
+// itemLimit returns how many items the next entry may have. After a small entry, the fixed overhead makes
+// items look more expensive than they are. At worst, that splits the start of a burst into more entries.
 func (c entryCost) itemLimit() int {
 	return min(c.capacity(), max(fullBatchItems, 2*c.items))
 }
 
 // capacity returns how many items of this cost an entry can have.
 func (c entryCost) capacity() int {
-	fit := int64(c.items) * int64(max(applyTarget, applyWrites*c.write)) / int64(max(c.apply, 1))
+	budget := max(applyTarget, applyWrites*c.write)
+	fit := int64(c.items) * int64(budget) / int64(max(c.apply, 1))
 	return int(max(minEntryItems, min(fit, maxEntryItems)))
 }
 
 // normalLimit returns how many items of priorityNormal the next entry may have. The renewals of a new
 // lease arrive seconds later, so acquires must slow down before the cluster is saturated.
-// A slow disk leaves time for more.
 func (c entryCost) normalLimit(saturation float64) int {
+	// While a slow disk writes an entry, there is time to apply more items.
 	least := minNormalItems * int(max(1, c.write/applyTarget))
-	return max(least, int(maxEntryItems*(1-saturation/throttleSaturation)))
+	headroom := 1 - saturation/throttleSaturation
+	return max(least, int(maxEntryItems*headroom))
 }
 
 // fill returns the share of its capacity that the entry used.

@@ -37,8 +37,13 @@ func newMonitor(r *replica) *monitor {
 	m := &monitor{replica: r}
 	m.quorumLost.Store(new(make(chan struct{})))
 	m.detector = failover.New(failover.Config{
-		ID: r.cfg.ID, Node: m, Peers: r.cfg.Peers, MinSilence: r.cfg.Tuning.MinSilence,
-		Timeout: r.cfg.Tuning.ElectionTimeout, Count: r.cfg.Metrics.failoverEvent, Logger: r.cfg.Logger.Named("failover"),
+		ID:         r.cfg.ID,
+		Node:       m,
+		Peers:      r.cfg.Peers,
+		MinSilence: r.cfg.Tuning.MinSilence,
+		Timeout:    r.cfg.Tuning.ElectionTimeout,
+		Count:      r.cfg.Metrics.failoverEvent,
+		Logger:     r.cfg.Logger.Named("failover"),
 	})
 	return m
 }
@@ -51,6 +56,7 @@ func (m *monitor) health() Health {
 	return h
 }
 
+// progress returns how fast this node works. Stalled is the age of its oldest unfinished operation.
 func (m *monitor) progress() failover.Progress {
 	writing, _ := m.writes.running()
 	applying, _ := m.applies.running()
@@ -97,11 +103,10 @@ const mainLoopInterval = 200 * time.Millisecond
 
 // watchMainLoop measures how long raft's main loop takes to process a request.
 func (m *monitor) watchMainLoop() {
-	m.pollUntil(m.ctx, mainLoopInterval, func() bool {
+	m.repeat(mainLoopInterval, func() {
 		m.mainLoop.start()
 		defer m.mainLoop.stop()
 		m.raft.PingMainLoop()
-		return false
 	})
 }
 
@@ -117,8 +122,13 @@ func (m *monitor) Status() failover.Status {
 	_, writing := m.writes.running()
 	looping, _ := m.mainLoop.running()
 	return failover.Status{
-		Term: m.Term(), State: m.raft.State(), Leader: m.Leader(), Members: m.raft.GetConfiguration().Configuration().Servers,
-		Abstains: m.abstains(), Busy: writing || looping >= m.cfg.Tuning.MinSilence, Progress: m.progress(),
+		Term:     m.Term(),
+		State:    m.raft.State(),
+		Leader:   m.Leader(),
+		Members:  m.raft.GetConfiguration().Configuration().Servers,
+		Abstains: m.abstains(),
+		Busy:     writing || looping >= m.cfg.Tuning.MinSilence,
+		Progress: m.progress(),
 	}
 }
 
@@ -140,22 +150,22 @@ func (m *monitor) LastEntry() (term, index uint64) { return m.raft.LastEntry() }
 
 const quorumPoll = 200 * time.Millisecond
 
-// quorumLoop keeps quorumLost closed while no quorum responds to pings. A partitioned leader does not
-// step down before the election timeout, because its links may only have become slow. But it may
-// have a successor, and its waiters should look for that.
+// quorumLoop tells waiters when this leader has lost its quorum. It closes the channel in quorumLost when
+// no quorum responds to pings, and replaces it with an open one when that is over.
+//
+// A partitioned leader does not step down before the election timeout, because its links may only have
+// become slow. But it may have a successor, and its waiters should look for that.
 func (m *monitor) quorumLoop() {
-	lost := false
-	m.pollUntil(m.ctx, quorumPoll, func() bool {
-		switch now := m.Elected() && !m.quorumResponds(); {
-		case now == lost:
-			return false
-		case now:
+	wasLost := false
+	m.repeat(quorumPoll, func() {
+		lost := m.Elected() && !m.quorumResponds()
+		switch {
+		case lost && !wasLost:
 			close(*m.quorumLost.Load())
-		default:
+		case !lost && wasLost:
 			m.quorumLost.Store(new(make(chan struct{})))
 		}
-		lost = !lost
-		return false
+		wasLost = lost
 	})
 }
 
@@ -164,7 +174,8 @@ func (m *monitor) quorumResponds() bool {
 	peers := m.detector.Peers()
 	responding := 0
 	for _, id := range voters {
-		if p := peers[string(id)]; p.Responsive || p.Silence < m.cfg.Tuning.MinSilence { // includes this node
+		// This node is not among its peers. It gets the zero value, which has no silence, and so counts.
+		if p := peers[string(id)]; p.Responsive || p.Silence < m.cfg.Tuning.MinSilence {
 			responding++
 		}
 	}
@@ -188,7 +199,9 @@ func (w *commitWait) at(term, index uint64) time.Duration {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if term != w.term || index != w.index {
-		w.term, w.index, w.since = term, index, time.Now()
+		w.term = term
+		w.index = index
+		w.since = time.Now()
 	}
 	return time.Since(w.since)
 }

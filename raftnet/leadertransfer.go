@@ -11,7 +11,6 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/leasenode/leasenode/internal/consensus/peer"
-	"github.com/leasenode/leasenode/raftnet/internal/failover"
 )
 
 // transferPoll is how often the progress of a transfer is checked.
@@ -103,20 +102,25 @@ func (t *leaderTransfer) transferTo(ctx context.Context, id raft.ServerID) (err 
 			t.failures.record(string(id))
 		}
 	}()
+
 	name := peer.NodeName(string(id))
 	t.proposer.pause()
 	defer t.proposer.resume()
-	if !t.finishEntries(ctx) {
+	if finished := t.finishEntries(ctx); !finished {
 		return fmt.Errorf("cannot transfer leadership to %q: pending entries did not commit in time", name)
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, t.monitor.handoverTimeout())
 	defer cancel()
-	if err := t.awaitVoter(ctx, id, func() bool { return t.matched(id) >= t.raft.LastIndex() || !t.Elected() }); err != nil {
+	caughtUpOrDeposed := func() bool { return t.matched(id) >= t.raft.LastIndex() || !t.Elected() }
+	if err := t.awaitVoter(ctx, id, caughtUpOrDeposed); err != nil {
 		return fmt.Errorf("cannot transfer leadership to %q: it did not catch up (%w)", name, err)
 	}
 	if !t.Elected() {
-		return fmt.Errorf("lost leadership before the transfer to %q", name) // TimeoutNow would depose the successor
+		// TimeoutNow would depose the successor.
+		return fmt.Errorf("lost leadership before the transfer to %q", name)
 	}
+
 	err = t.requestCampaign(ctx, id)
 	if errors.Is(err, errTransfersClosed) {
 		return fmt.Errorf("cannot transfer leadership to %q: %w", name, err)
@@ -154,6 +158,7 @@ func (t *leaderTransfer) requestCampaign(ctx context.Context, id raft.ServerID) 
 	if err != nil {
 		return err
 	}
+
 	if err := t.awaitVoter(ctx, id, func() bool { return len(result) > 0 }); err != nil {
 		return err
 	}
@@ -208,123 +213,4 @@ func (t *leaderTransfer) bestFollower() raft.ServerID {
 		}
 	}
 	return best
-}
-
-const (
-	slowLeaderPoll = 200 * time.Millisecond
-	// A voter is clearly healthier if its disk is diskFactor times as fast, by a margin. Slow links
-	// are no reason, because leadership itself loads them.
-	diskFactor = 3
-	diskMargin = 5 * time.Millisecond
-	// A write in progress counts from diskStall, so that the usual outliers do not.
-	diskStall = 50 * time.Millisecond
-	// The advantage must add up to advantageSilences times Tuning.MinSilence, over advantageWrites
-	// leader writes. It shrinks advantageDecay times slower than it grows, so that intermittent stalls add up.
-	advantageSilences = 10
-	advantageWrites   = 2
-	advantageDecay    = 10
-	// transferBackoff is the minimum time between transfers by one node. It limits flapping if
-	// leadership itself causes the slowness. After a failed transfer, it applies only to that voter.
-	transferBackoff = 30 * time.Second
-)
-
-// advantage records for how long a voter has been clearly healthier than this leader.
-type advantage struct {
-	total  time.Duration
-	writes int    // the leader's write count when it began
-	index  uint64 // the leader's last index when it began
-}
-
-// slowLeaderLoop transfers the leadership while this node's disk is slow and a voter's is not. A leader
-// that is too stalled for that is deposed by its followers: see package failover.
-func (t *leaderTransfer) slowLeaderLoop() {
-	var advantages map[string]advantage
-	var transferredAt time.Time
-	t.pollUntil(t.ctx, slowLeaderPoll, func() bool {
-		advantages = t.healthierVoters(advantages)
-		if time.Since(transferredAt) < transferBackoff {
-			return false
-		}
-		for id, a := range advantages {
-			if t.failures.isRecent(id) || !t.isProven(id, a) {
-				continue
-			}
-			if transferred := t.yieldTo(id); transferred {
-				transferredAt = time.Now()
-			}
-			break // the advantages are outdated, and the queued requests go first
-		}
-		return false
-	})
-}
-
-// isProven reports whether a voter's advantage has lasted, while both nodes stored entries.
-func (t *leaderTransfer) isProven(id string, a advantage) bool {
-	lasting := a.total == t.maxAdvantage() && t.monitor.writes.recent().Count() >= a.writes+advantageWrites
-	return lasting && t.matched(raft.ServerID(id)) > a.index
-}
-
-func (t *leaderTransfer) maxAdvantage() time.Duration {
-	return advantageSilences * t.cfg.Tuning.MinSilence
-}
-
-// healthierVoters returns the voters that have an advantage now, given those of the previous check.
-func (t *leaderTransfer) healthierVoters(previous map[string]advantage) map[string]advantage {
-	if !t.IsLeader() {
-		return nil
-	}
-	// When all disks become slow, the leader knows first. Its fastest write errs on the side of staying.
-	writes := t.monitor.writes.recent()
-	own := writes.Min()
-	if writing, _ := t.monitor.writes.running(); writing >= diskStall {
-		own = max(own, writing)
-	}
-	current := map[string]advantage{}
-	for id, p := range t.monitor.detector.Peers() {
-		a, ok := previous[id]
-		if !ok {
-			a = advantage{writes: writes.Count(), index: t.raft.LastIndex()}
-		}
-		switch {
-		case clearlyHealthier(p, own):
-			a.total = min(a.total+slowLeaderPoll, t.maxAdvantage())
-		case p.WriteLatency >= diskStall: // its own stalls cancel the leader's
-			a.total -= slowLeaderPoll
-		default:
-			a.total -= slowLeaderPoll / advantageDecay
-		}
-		if a.total > 0 {
-			current[id] = a
-		}
-	}
-	return current
-}
-
-func clearlyHealthier(p failover.Peer, ownWrite time.Duration) bool {
-	// The round trip to the peer includes this node's scheduling delay, which also inflates its writes.
-	return p.Responsive && p.Electable && ownWrite > diskFactor*(p.WriteLatency+max(p.RoundTrip, p.QuorumRoundTrip))+diskMargin
-}
-
-// yieldTo transfers the leadership to a healthier voter, and reports whether it did.
-func (t *leaderTransfer) yieldTo(id string) bool {
-	select {
-	case t.changing <- struct{}{}:
-		defer func() { <-t.changing }()
-	case <-t.ctx.Done():
-		return false
-	}
-	// The membership change that this has waited for may have been a transfer to the same voter.
-	own := t.monitor.detector.Report()
-	other := t.monitor.detector.Peers()[id]
-	if !own.IsLeader || !other.Electable || t.failures.isRecent(id) {
-		return false
-	}
-	t.cfg.Metrics.failoverEvent(transferStarted)
-	t.cfg.Logger.Warn("leader is slow; transferring leadership to a healthier voter", "to", peer.NodeName(id),
-		"write_latency", own.WriteLatency, "peer_write_latency", other.WriteLatency)
-	if err := t.transferTo(t.ctx, raft.ServerID(id)); err != nil {
-		t.cfg.Logger.Warn("leadership transfer failed", "error", err)
-		return false
-	}
-	return true
 }

@@ -13,7 +13,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// memberChange is a change in progress, with the committed configuration at its start.
+// memberChange is one call of [Node.ChangeMember], with the configuration that was committed at its start.
+// Each action has a method, which checks that the change is safe before it passes it to raft.
 type memberChange struct {
 	lease.MemberChange
 	*membership
@@ -26,7 +27,8 @@ type memberChange struct {
 func (ms *membership) begin(c lease.MemberChange) *memberChange {
 	index, configuration := ms.raft.Committed.Get()
 	m := &memberChange{MemberChange: c, membership: ms, servers: configuration.Servers, index: index}
-	if i := slices.IndexFunc(m.servers, func(s raft.Server) bool { return peer.NodeName(string(s.ID)) == c.ID }); i >= 0 {
+	isTarget := func(s raft.Server) bool { return peer.NodeName(string(s.ID)) == c.ID }
+	if i := slices.IndexFunc(m.servers, isTarget); i >= 0 {
 		m.target = &m.servers[i]
 	}
 	return m
@@ -76,24 +78,28 @@ func (m *memberChange) candidate() (*peer.PendingNode, error) {
 			continue
 		}
 		if found != nil {
-			return nil, m.reject("two nodes with that name are waiting to join, at %s and %s: stop one of them", found.PeerAddr, p.PeerAddr)
+			return nil, m.reject("two nodes with that name are waiting to join, at %s and %s: stop one of them",
+				found.PeerAddr, p.PeerAddr)
 		}
 		found = &p
 	}
 	return found, nil
 }
 
+// add adds a node that is waiting to join as a learner, which is a member without a vote.
 func (m *memberChange) add(ctx context.Context) error {
 	candidate, err := m.candidate()
 	switch {
 	case err != nil:
 		return err
 	case m.target != nil && candidate != nil:
-		return m.reject("a member with that name already exists with another data directory: replace it (leasenode member replace %s) or use a different --id", m.ID)
+		return m.reject("a member with that name already exists with another data directory: replace it (leasenode member replace %s) or use a different --id",
+			m.ID)
 	case m.target != nil:
 		return m.alreadyDone(ctx)
 	case candidate == nil:
-		return m.reject("no node with that name is waiting to join: start it with --id %s, an empty data directory and a member in --cluster or --join", m.ID)
+		return m.reject("no node with that name is waiting to join: start it with --id %s, an empty data directory and a member in --cluster or --join",
+			m.ID)
 	}
 	return m.addLearner(ctx, candidate)
 }
@@ -119,10 +125,12 @@ func (m *memberChange) canJoin(ctx context.Context, p *peer.PendingNode) error {
 		}
 	}
 	if settings, _ := m.cfg.FSM.Settings(); p.EntryVersion < settings.EntryVersion {
-		return m.reject("node supports log entries up to version %d, but the cluster writes version %d: upgrade its binary or start it without --hold-version", p.EntryVersion, settings.EntryVersion)
+		return m.reject("node supports log entries up to version %d, but the cluster writes version %d: upgrade its binary or start it without --hold-version",
+			p.EntryVersion, settings.EntryVersion)
 	}
 	if incarnation, err := m.cfg.Members.Identify(ctx, *p); err != nil || incarnation != p.Incarnation {
-		return m.reject("leader %s cannot reach the node at --peer-addr %s (%v): check the address and the network", peer.NodeName(m.cfg.ID), p.PeerAddr, reachProblem(err))
+		return m.reject("leader %s cannot reach the node at --peer-addr %s (%v): check the address and the network",
+			peer.NodeName(m.cfg.ID), p.PeerAddr, reachProblem(err))
 	}
 	return nil
 }
@@ -134,6 +142,7 @@ func reachProblem(err error) error {
 	return err
 }
 
+// promote makes a learner a voter, once it has caught up and stores new entries.
 func (m *memberChange) promote(ctx context.Context) error {
 	switch {
 	case m.target == nil:
@@ -141,23 +150,29 @@ func (m *memberChange) promote(ctx context.Context) error {
 	case m.target.Suffrage == raft.Voter:
 		return m.alreadyDone(ctx)
 	}
+
 	alive := m.responding(ctx, m.target.ID)
 	matched := m.matched(m.target.ID)
 	last := m.raft.LastIndex()
+	lag := last - min(last, matched)
 	added, _ := m.raft.Committed.Get()
 	switch {
 	case len(alive) == 0:
 		return m.notYet("node does not respond to the leader: start it or check its logs")
 	case matched < added:
 		return m.notYet("node has not yet replicated the entry that added it")
-	case last-min(last, matched) > m.cfg.Tuning.PromotionLag:
-		return m.notYet("node is %d entries behind (limit %d): wait for it to catch up", last-min(last, matched), m.cfg.Tuning.PromotionLag)
+	case lag > m.cfg.Tuning.PromotionLag:
+		return m.notYet("node is %d entries behind (limit %d): wait for it to catch up", lag, m.cfg.Tuning.PromotionLag)
 	}
-	if storing, err := m.storing(ctx, m.target.ID); err != nil {
+
+	storing, err := m.storing(ctx, m.target.ID)
+	if err != nil {
 		return err
-	} else if len(storing) == 0 {
+	}
+	if len(storing) == 0 {
 		return m.notYet("node does not store new entries: check its disk")
 	}
+
 	return m.changeConfiguration(ctx, func(before uint64) raft.IndexFuture {
 		return m.raft.AddVoter(m.target.ID, m.target.Address, before, m.roundTimeout())
 	})
@@ -170,7 +185,7 @@ func (m *memberChange) demote(ctx context.Context) error {
 	case m.target.Suffrage != raft.Voter:
 		return m.alreadyDone(ctx)
 	}
-	if err := m.canLoseVote(ctx); err != nil {
+	if err := m.prepareToLoseVote(ctx); err != nil {
 		return err
 	}
 	return m.changeConfiguration(ctx, func(before uint64) raft.IndexFuture {
@@ -187,7 +202,7 @@ func (m *memberChange) remove(ctx context.Context) error {
 
 func (m *memberChange) removeTarget(ctx context.Context) error {
 	if m.target.Suffrage == raft.Voter {
-		if err := m.canLoseVote(ctx); err != nil {
+		if err := m.prepareToLoseVote(ctx); err != nil {
 			return err
 		}
 	}
@@ -196,16 +211,17 @@ func (m *memberChange) removeTarget(ctx context.Context) error {
 	})
 }
 
-// canLoseVote returns an error if the member must not lose its vote now. If the member is this
+// prepareToLoseVote returns an error if the member must not lose its vote now. If the member is this
 // node, it first transfers the leadership, and returns an error too: the new leader must make
 // the change.
-func (m *memberChange) canLoseVote(ctx context.Context) error {
+func (m *memberChange) prepareToLoseVote(ctx context.Context) error {
 	var left []raft.ServerID
 	for _, s := range m.servers {
 		if s.Suffrage == raft.Voter && s.ID != m.target.ID {
 			left = append(left, s.ID)
 		}
 	}
+
 	if len(left) == 0 {
 		return m.reject("node is the last voter")
 	}
@@ -214,16 +230,19 @@ func (m *memberChange) canLoseVote(ctx context.Context) error {
 	case err != nil:
 		return err
 	case len(alive) <= len(left)/2:
-		return m.reject("the cluster would lose quorum: of %d remaining voters, only %d can store new entries (%s); start the others or check their disks", len(left), len(alive), strings.Join(alive, ", "))
+		return m.reject("the cluster would lose quorum: of %d remaining voters, only %d can store new entries (%s); start the others or check their disks",
+			len(left), len(alive), strings.Join(alive, ", "))
 	case string(m.target.ID) != m.cfg.ID:
 		return nil
 	}
+
 	if err := m.transfers.transferTo(ctx, m.transfers.bestFollower()); err != nil {
 		return fmt.Errorf("node %q must transfer leadership first: %w: %w", m.ID, err, lease.ErrUnavailable)
 	}
 	return fmt.Errorf("node %q transferred leadership; retry on the new leader: %w", m.ID, lease.ErrUnavailable)
 }
 
+// replace removes a member that has stopped, and adds the waiting node of the same name as a learner.
 func (m *memberChange) replace(ctx context.Context) error {
 	candidate, err := m.candidate()
 	switch {
@@ -234,6 +253,7 @@ func (m *memberChange) replace(ctx context.Context) error {
 	case m.target == nil: // removed by an earlier attempt
 		return m.addLearner(ctx, candidate)
 	}
+
 	alive := len(m.responding(ctx, m.target.ID)) > 0
 	switch {
 	case candidate == nil && alive:
@@ -243,6 +263,7 @@ func (m *memberChange) replace(ctx context.Context) error {
 	case alive:
 		return m.reject("member is still running: stop it first, or remove it (leasenode member remove %s)", m.ID)
 	}
+
 	if err := m.canJoin(ctx, candidate); err != nil { // first: a removal cannot be undone
 		return err
 	}
@@ -251,7 +272,8 @@ func (m *memberChange) replace(ctx context.Context) error {
 	}
 	if err := m.begin(m.MemberChange).addLearner(ctx, candidate); err != nil {
 		// Not wrapped: err may say that nothing was changed.
-		return fmt.Errorf("%w: removed the old member, but failed to add its replacement: %v", lease.ErrOutcomeUnknown, err)
+		return fmt.Errorf("%w: removed the old member, but failed to add its replacement: %v",
+			lease.ErrOutcomeUnknown, err)
 	}
 	return nil
 }
@@ -265,12 +287,17 @@ func (m *memberChange) transfer(ctx context.Context) error {
 	case string(m.target.ID) == m.cfg.ID:
 		return m.alreadyDone(ctx)
 	}
-	if storing, err := m.storing(ctx, m.target.ID); err != nil {
+
+	storing, err := m.storing(ctx, m.target.ID)
+	if err != nil {
 		return err
-	} else if len(storing) == 0 {
+	}
+	if len(storing) == 0 {
 		return m.reject("node does not respond to the leader or does not store new entries")
 	}
-	switch err := m.transfers.transferTo(ctx, m.target.ID); {
+
+	err = m.transfers.transferTo(ctx, m.target.ID)
+	switch {
 	case err == nil:
 		return nil
 	case errors.Is(err, errMayBeElected):

@@ -67,6 +67,7 @@ func (ms *membership) run() {
 		case <-ms.raft.Committed.Changed():
 		case <-wakeup.Next(directoryInterval):
 		}
+
 		if index, configuration := ms.raft.Committed.Get(); index > stored {
 			if err := ms.cfg.Members.SetConfiguration(index, configuration); err != nil {
 				ms.cfg.Logger.Error("failed to persist membership; retrying", "error", err)
@@ -90,12 +91,17 @@ func (ms *membership) updateAddress() {
 		if addr == "" || addr == peer.RecordedAddr(s) {
 			continue
 		}
+
 		ctx, cancel := context.WithTimeout(ms.ctx, ms.roundTimeout())
 		// AddNonvoter changes only the address of a member, even of a voter.
-		err := ms.await(ctx, ms.raft.AddNonvoter(s.ID, peer.RaftAddress(s.ID, addr), before, ms.roundTimeout()))
+		future := ms.raft.AddNonvoter(s.ID, peer.RaftAddress(s.ID, addr), before, ms.roundTimeout())
+		err := ms.await(ctx, future)
 		cancel()
-		if name := peer.NodeName(string(s.ID)); err != nil {
-			ms.cfg.Logger.Warn("failed to update member address; retrying", "node", name, "peer_addr", addr, "error", err)
+
+		name := peer.NodeName(string(s.ID))
+		if err != nil {
+			ms.cfg.Logger.Warn("failed to update member address; retrying",
+				"node", name, "peer_addr", addr, "error", err)
 		} else {
 			ms.cfg.Logger.Info("updated member address", "node", name, "peer_addr", addr)
 		}
@@ -108,7 +114,9 @@ func (ms *membership) updateAddress() {
 // change if another one came first.
 func (ms *membership) changeConfiguration(ctx context.Context, change func(before uint64) raft.IndexFuture) error {
 	before, _ := ms.raft.Committed.Get()
-	return classifyChangeError(ms.await(ctx, change(before)))
+	future := change(before)
+	err := ms.await(ctx, future)
+	return classifyChangeError(err)
 }
 
 // classifyChangeError is [classifyError] for configuration changes, and passes nil through. A
@@ -119,7 +127,8 @@ func classifyChangeError(err error) error {
 		return nil
 	case errors.Is(err, raft.ErrNotLeader):
 		return fmt.Errorf("leader changed: %w (%w)", lease.ErrUnavailable, err)
-	case errors.Is(err, raft.ErrEnqueueTimeout) || strings.Contains(err.Error(), "configuration changed since"): // RW24: no sentinel error
+	case errors.Is(err, raft.ErrEnqueueTimeout) || strings.Contains(err.Error(), "configuration changed since"):
+		// raft has no sentinel error for a concurrent change, so its text is matched (RW24).
 		return fmt.Errorf("another membership change is in progress: %w (%w)", lease.ErrUnavailable, err)
 	default:
 		return fmt.Errorf("%w (%w)", lease.ErrOutcomeUnknown, err)
@@ -137,6 +146,7 @@ func (ms *membership) change(ctx context.Context, c lease.MemberChange) error {
 	case <-ctx.Done():
 		return fmt.Errorf("another membership change is in progress: %w (%w)", lease.ErrUnavailable, context.Cause(ctx))
 	}
+
 	m := ms.begin(c)
 	switch c.Action {
 	case lease.MemberAdd:
@@ -181,12 +191,14 @@ func (ms *membership) storing(ctx context.Context, ids ...raft.ServerID) ([]stri
 	if l == nil {
 		return nil, ms.notLeader()
 	}
+
 	before := ms.raft.LastIndex()
 	// The entry need not be committed: the change may be what restores the quorum.
 	stamp := fsm.Stamp{Reading: l.reading(ms.cfg.Clock.Monotonic()), Term: l.term, Wall: ms.cfg.Clock.Wall()}
 	if _, err := ms.applyEntry(fsm.EncodeBatch(stamp, nil)); err != nil {
 		return nil, err
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, ms.roundTimeout(ids...))
 	defer cancel()
 	var names []string
@@ -213,31 +225,38 @@ func (ms *membership) updateEntryVersion(since versionSince) versionSince {
 	if supported != since.version {
 		return versionSince{version: supported, at: time.Now()}
 	}
+
 	settings, _ := ms.cfg.FSM.Settings()
 	if supported <= settings.EntryVersion || time.Since(since.at) < ms.cfg.Tuning.VersionDelay {
 		return since
 	}
+
 	select {
 	case ms.changing <- struct{}{}:
 		defer func() { <-ms.changing }()
 	default: // a node that is being added was checked against the current version
 		return since
 	}
+
 	var ids []raft.ServerID
 	for _, m := range ms.Members() {
 		ids = append(ids, raft.ServerID(m.ID))
 	}
+
 	ctx, cancel := context.WithTimeout(ms.ctx, ms.roundTimeout()+enqueueTimeout)
 	defer cancel()
 	// A member may have restarted with an older binary in the meantime.
-	if len(ms.responding(ctx, ids...)) < len(ids) || ms.cfg.Members.EntryVersion() != supported {
+	responding := ms.responding(ctx, ids...)
+	if len(responding) < len(ids) || ms.cfg.Members.EntryVersion() != supported {
 		return versionSince{}
 	}
 	if _, err := ms.applyChanges(ctx, fsm.RaiseEntryVersion(supported)); err != nil {
 		ms.cfg.Logger.Warn("failed to raise entry version; retrying", "version", supported, "error", err)
 		return since
 	}
-	ms.cfg.Logger.Info("raised entry version; downgrading to an older binary is no longer possible", "version", supported)
+
+	ms.cfg.Logger.Info("raised entry version; downgrading to an older binary is no longer possible",
+		"version", supported)
 	return since
 }
 

@@ -20,14 +20,14 @@ const stopWait = 2 * time.Second
 type Node struct {
 	*replica
 	// Each component uses only those above it.
-	monitor    *monitor
-	waits      *waitQueues
-	admission  *admission
-	proposer   *proposer
-	reads      *readIndex
-	transfers  *leaderTransfer
-	membership *membership
-	retirer    *retirer
+	monitor    *monitor        // measures latencies, and runs the failure detector
+	waits      *waitQueues     // holds the acquires that wait for a key
+	admission  *admission      // rejects new leases under overload
+	proposer   *proposer       // packs mutations into log entries
+	reads      *readIndex      // confirms the leadership for linearizable reads
+	transfers  *leaderTransfer // moves the leadership to another voter
+	membership *membership     // adds and removes members
+	retirer    *retirer        // removes idle keys
 
 	stop    context.CancelFunc
 	closing sync.Once
@@ -40,6 +40,7 @@ func Open(cfg Config) (*Node, error) {
 		n.stop()
 		return nil, err
 	}
+
 	cfg.Metrics.registerGauges(n)
 	n.wg.Go(n.leadershipLoop)
 	n.wg.Go(n.proposer.run)
@@ -52,6 +53,7 @@ func Open(cfg Config) (*Node, error) {
 	if cfg.Members != nil {
 		n.wg.Go(n.membership.run)
 	}
+
 	n.wg.Go(n.monitor.watchMainLoop)
 	n.wg.Go(n.transfers.slowLeaderLoop)
 	n.wg.Go(n.monitor.quorumLoop)
@@ -65,32 +67,64 @@ func newNode(cfg Config) *Node {
 	r.cfg.Clock = newRunningClock(cfg.Clock, cfg.Tuning.Tick)
 	n := &Node{replica: r, monitor: newMonitor(r)}
 	r.ctx, n.stop = context.WithCancel(context.Background())
+
 	queue := newProposalQueue(cfg.Tuning.QueueBytes)
 	load := newRenewalLoad(cfg.Tuning.Limits)
 	n.waits = newWaitQueues(r.ctx, queue, cfg.Metrics)
 	n.waits.now = cfg.Clock.Monotonic
 	n.waits.clusterNow = r.Reading
 	n.waits.current = cfg.FSM.Get
+
 	n.admission = &admission{replica: r, load: load, waits: n.waits}
 	n.proposer = newProposer(r, queue, n.waits, load, &n.monitor.timings)
 	n.reads = &readIndex{replica: r, wake: make(chan struct{}, 1)}
+
 	changing := make(chan struct{}, 1)
 	n.transfers = &leaderTransfer{replica: r, monitor: n.monitor, proposer: n.proposer, changing: changing}
-	n.membership = &membership{replica: r, transfers: n.transfers, tick: n.proposer.tick, roundTimeout: n.monitor.roundTimeout, changing: changing}
-	n.retirer = &retirer{replica: r, propose: n.Propose, clockAdvanced: make(chan struct{}, 1), keys: map[string]int{}, credit: map[query.Idle]int{}}
+	n.membership = &membership{
+		replica:      r,
+		transfers:    n.transfers,
+		tick:         n.proposer.tick,
+		roundTimeout: n.monitor.roundTimeout,
+		changing:     changing,
+	}
+	n.retirer = &retirer{
+		replica:       r,
+		propose:       n.Propose,
+		clockAdvanced: make(chan struct{}, 1),
+		keys:          map[string]int{},
+		credit:        map[query.Idle]int{},
+	}
 	return n
 }
 
 // startRaft starts raft with its stores and its transport.
 func (n *Node) startRaft() error {
-	n.monitor.stores = timedStores{LogStore: n.cfg.Stores.Logs, StableStore: n.cfg.Stores.Stable, writes: &n.monitor.writes, written: n.proposer.wakeAfterWrite, writing: make(chan struct{}, 1)}
+	n.monitor.stores = timedStores{
+		LogStore:    n.cfg.Stores.Logs,
+		StableStore: n.cfg.Stores.Stable,
+		writes:      &n.monitor.writes,
+		written:     n.proposer.wakeAfterWrite,
+		writing:     make(chan struct{}, 1),
+	}
 	var err error
 	limits := n.cfg.Tuning.Limits
 	n.raft, err = raftcompat.New(n.ctx, raftcompat.Config{
-		Raft: n.cfg.raftConfig(), FSM: n.stateMachine(), Transport: n.cfg.Transport, Logger: n.cfg.Logger,
-		Logs: n.monitor.stores, Stable: n.monitor.stores, Snapshots: n.cfg.Stores.Snapshots,
-		Limits:  raftcompat.Limits{AppendBytes: limits.AppendBytes, CacheEntries: limits.CacheEntries, CacheBytes: limits.CacheBytes},
-		Abstain: n.abstains, Recovered: n.monitor.recovered, OnFailure: n.cfg.OnFailure,
+		Raft:      n.cfg.raftConfig(),
+		FSM:       n.stateMachine(),
+		Transport: n.cfg.Transport,
+		Logger:    n.cfg.Logger,
+		Logs:      n.monitor.stores,
+		Stable:    n.monitor.stores,
+		Snapshots: n.cfg.Stores.Snapshots,
+		Limits: raftcompat.Limits{
+			AppendBytes:  limits.AppendBytes,
+			CacheEntries: limits.CacheEntries,
+			CacheBytes:   limits.CacheBytes,
+		},
+		Abstain:   n.abstains,
+		Recovered: n.monitor.recovered,
+		OnFailure: n.cfg.OnFailure,
 	})
 	if err != nil {
 		return err
@@ -133,7 +167,8 @@ func (n *Node) drain() {
 	n.waits.close(fmt.Errorf("this node is stopping: %w", lease.ErrUnavailable))
 	last := newCall(ctx, [][]byte{nil})
 	last.priority = priorityLast
-	if n.proposer.queue.add(last) != nil || n.raft.State() != raft.Leader {
+	err := n.proposer.queue.add(last)
+	if err != nil || n.raft.State() != raft.Leader {
 		return
 	}
 	select {

@@ -22,6 +22,11 @@ import (
 const inFlightEntries = 2
 
 // proposer batches queued mutations into log entries, and pipelines the entries.
+//
+// Callers add their mutations to the queue, and wait. One goroutine, run, takes a batch from the queue, lets
+// the wait queues add the acquires of waiters, stamps the entry with the cluster clock and passes it to
+// raft. Each entry in flight has a goroutine that waits for its result, and gives the callers their
+// outcomes.
 type proposer struct {
 	*replica
 	queue   *proposalQueue
@@ -47,8 +52,13 @@ type proposer struct {
 
 func newProposer(r *replica, queue *proposalQueue, waits *waitQueues, load *renewalLoad, t *timings) *proposer {
 	return &proposer{
-		replica: r, queue: queue, waits: waits, load: load, timings: t,
-		entryDone: make(chan struct{}, 1), leadershipChanged: make(chan struct{}, 1),
+		replica:           r,
+		queue:             queue,
+		waits:             waits,
+		load:              load,
+		timings:           t,
+		entryDone:         make(chan struct{}, 1),
+		leadershipChanged: make(chan struct{}, 1),
 	}
 }
 
@@ -61,6 +71,7 @@ func (p *proposer) tick(ctx context.Context) error {
 	return outcomes[0].Err
 }
 
+// propose queues the items of c, and waits for their outcomes.
 func (p *proposer) propose(ctx context.Context, c *call) ([]lease.Outcome, error) {
 	if len(c.items) == 0 {
 		return nil, nil
@@ -71,6 +82,7 @@ func (p *proposer) propose(ctx context.Context, c *call) ([]lease.Outcome, error
 	if err := p.waits.enqueue(c); err != nil {
 		return nil, err
 	}
+
 	select {
 	case <-c.done:
 		return c.outcomes, nil
@@ -93,15 +105,19 @@ func (p *proposer) run() {
 		case <-p.leadershipChanged:
 		case <-linger:
 		}
+
 		for {
 			left, queued := p.queue.lingerLeft()
-			if len(p.carryOver) == 0 && (!queued || left > 0) {
+			due := queued && left <= 0
+			if !due && len(p.carryOver) == 0 {
+				// Wait for more items, or until the queued ones have waited long enough to share an entry.
 				linger = nil
 				if queued {
 					linger = time.After(left)
 				}
 				break
 			}
+
 			if p.raft.State() != raft.Leader {
 				p.queue.failAll(p.notLeader())
 				finishAll(p.carryOver, p.notLeader())
@@ -112,6 +128,7 @@ func (p *proposer) run() {
 				wakeup.Signal(p.reopenTerm)
 				break
 			}
+
 			if !p.mayPipeline() {
 				break // until more is queued, an entry is done, or the pause ends
 			}
@@ -158,7 +175,8 @@ func (p *proposer) wakeAfterWrite() {
 
 // proposeEntry packs one entry and passes it to raft.
 func (p *proposer) proposeEntry() {
-	items := p.rejectIfDisputed(p.nextItems())
+	items := p.nextItems()
+	items = p.rejectIfDisputed(items)
 	l := p.current()
 	if l != nil {
 		items = rejectOtherTerms(items, l.term)
@@ -167,12 +185,14 @@ func (p *proposer) proposeEntry() {
 		finishAll(items, p.notLeader())
 		return
 	}
+
 	bodies := make([][]byte, 0, len(items))
 	for _, it := range items {
 		if it.body != nil {
 			bodies = append(bodies, it.body)
 		}
 	}
+
 	// The clock is read after the last mutation was added: an earlier reading could precede
 	// the sending of a request in the entry.
 	stamp := fsm.Stamp{Reading: l.reading(p.cfg.Clock.Monotonic()), Term: l.term, Wall: p.cfg.Clock.Wall()}
@@ -185,6 +205,7 @@ func (p *proposer) proposeEntry() {
 		finishAll(items, err)
 		return
 	}
+
 	p.lastBatchSize = len(items)
 	p.inFlight.Add(1)
 	p.wg.Go(func() {
@@ -196,11 +217,17 @@ func (p *proposer) proposeEntry() {
 		took := p.cfg.Clock.Monotonic() - began
 		p.cfg.Metrics.entry(outcome, len(bodies), took)
 		if outcome == entryApplied {
-			p.timings.commits.record(took)
-			cost := p.adaptEntries(len(items))
-			p.load.record(items, cost.fill(), max(took, p.timings.commits.recent().Median()))
+			p.recordCost(items, took)
 		}
 	})
+}
+
+// recordCost updates the entry limits and the load, after an entry with these items was applied.
+func (p *proposer) recordCost(items []*item, took time.Duration) {
+	p.timings.commits.record(took)
+	cost := p.adaptEntries(len(items))
+	commitLatency := max(took, p.timings.commits.recent().Median())
+	p.load.record(items, cost.fill(), commitLatency)
 }
 
 // nextItems returns the items of the next entry. The acquires of waiters, which plan adds, can
@@ -212,9 +239,12 @@ func (p *proposer) nextItems() []*item {
 		if p.waits.needPlan(items) {
 			items = p.waits.plan(items)
 		}
-	} else { // they can fill many entries
-		items = p.waits.replan(p.queue.renewalsBefore(items, p.cfg.Tuning.BatchBytes/2))
+	} else {
+		// The items that were carried over can fill many entries, so renewals must not wait behind them.
+		items = p.queue.renewalsBefore(items, p.cfg.Tuning.BatchBytes/2)
+		items = p.waits.replan(items)
 	}
+
 	p.carryOver = nil
 	size := 0
 	for i, it := range items {
@@ -256,20 +286,11 @@ func (p *proposer) awaitEntry(number uint64, items []*item, future raft.ApplyFut
 		}
 		return entryNotDone
 	}
-	switch result := p.traced(items, future.Response()).(type) {
+
+	response := p.traced(items, future.Response())
+	switch result := response.(type) {
 	case []lease.Outcome:
-		next := 0
-		for i, it := range items {
-			if it.body == nil {
-				it.finish(lease.Outcome{})
-				continue
-			}
-			if p.waits.count.Load() > 0 && !handsOver(items[i:], result[next:]) {
-				p.waits.updateRecord(number, it.mutation, result[next])
-			}
-			it.finish(result[next])
-			next++
-		}
+		p.finishApplied(number, items, result)
 		return entryApplied
 	case *fsm.TermError: // the stamp and the entry have different terms: nothing was done
 		wakeup.Signal(p.reopenTerm)
@@ -281,12 +302,31 @@ func (p *proposer) awaitEntry(number uint64, items []*item, future raft.ApplyFut
 	}
 }
 
+// finishApplied gives the items of the numbered entry their outcomes, and updates the records that the wait
+// queues have cached. There is one outcome for each item that is not a tick.
+func (p *proposer) finishApplied(number uint64, items []*item, outcomes []lease.Outcome) {
+	next := 0
+	for i, it := range items {
+		if it.body == nil {
+			it.finish(lease.Outcome{})
+			continue
+		}
+		if p.waits.count.Load() > 0 && !handsOver(items[i:], outcomes[next:]) {
+			p.waits.updateRecord(number, it.mutation, outcomes[next])
+		}
+		it.finish(outcomes[next])
+		next++
+	}
+}
+
 // classifyError returns [lease.ErrUnavailable] if the entry will never be applied, and
 // [lease.ErrOutcomeUnknown] otherwise. Only three of raft's errors are definite, and only if the
 // entry has no index, which shows that it was never appended. After lost leadership, a storage
 // error or a timeout, the entry may still commit.
 func classifyError(err error, future raft.ApplyFuture) error {
-	certain := errors.Is(err, raft.ErrNotLeader) || errors.Is(err, raft.ErrLeadershipTransferInProgress) || errors.Is(err, raft.ErrEnqueueTimeout)
+	certain := errors.Is(err, raft.ErrNotLeader) ||
+		errors.Is(err, raft.ErrLeadershipTransferInProgress) ||
+		errors.Is(err, raft.ErrEnqueueTimeout)
 	if certain && future.Index() == 0 {
 		return fmt.Errorf("%w: %w", lease.ErrUnavailable, err)
 	}

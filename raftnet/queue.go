@@ -32,12 +32,18 @@ const (
 	// In its turn, a flow adds turnCost to an entry. An item costs its size plus itemCost.
 	turnCost = 4 << 10
 	itemCost = 256
-	// maxLingering items are worth an entry. Their calls hold concurrency slots while they wait.
+	// Once maxLingering items linger, they are proposed immediately. That many are worth an entry, and
+	// their calls occupy concurrency slots while they wait.
 	maxLingering = 128
 )
 
-// proposalQueue holds the items waiting to be packed. They are ordered by priority, then by deficit
-// round robin between flows, then by arrival.
+// proposalQueue holds the items that wait to be packed into a log entry. It is safe for concurrent use.
+//
+// Items are ordered by priority first. Within a priority, each flow (one client; see package flow) has a
+// lane, which holds its items in order of arrival. The lanes take turns of equal cost, so that a busy client
+// cannot starve the others. This is deficit round robin.
+//
+// An item that is not urgent "lingers": it waits until a deadline for others with which to share an entry.
 type proposalQueue struct {
 	// added is signaled when items are queued.
 	added    chan struct{}
@@ -70,11 +76,17 @@ type lane struct {
 	name  laneName
 	items []*item
 	bytes int
-	spent int // of its turn
+	spent int // the cost of the items that it has added in its current turn
 }
 
 func newProposalQueue(maxBytes int) *proposalQueue {
-	return &proposalQueue{maxBytes: maxBytes, maxItems: maxEntryItems, maxNormal: maxEntryItems, added: make(chan struct{}, 1), lanes: map[laneName]*lane{}}
+	return &proposalQueue{
+		maxBytes:  maxBytes,
+		maxItems:  maxEntryItems,
+		maxNormal: maxEntryItems,
+		added:     make(chan struct{}, 1),
+		lanes:     map[laneName]*lane{},
+	}
 }
 
 // add queues all items of c, or none. A lane may use no more than is free, so the largest is
@@ -85,37 +97,47 @@ func (q *proposalQueue) add(c *call) error {
 	for i := range c.items {
 		size += len(c.items[i].body)
 	}
+
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.closed {
 		return fmt.Errorf("this node is stopping: %w", lease.ErrUnavailable)
 	}
+
 	l := q.lanes[name]
 	if l == nil {
 		l = &lane{name: name}
 	}
+
 	// While proposals are stalled, abandoned attempts would pile up with each retry. One item
 	// stays, because a scheduled lane must not be empty.
 	for c.priority == priorityRenewal && len(l.items) > 1 && l.items[0].call.ctx.Err() != nil {
 		q.popLocked(l)
 	}
+
 	if size > 0 && l.bytes+size > q.maxBytes-q.bytes {
 		return &lease.ExhaustedError{Resource: "bytes of queued requests", Limit: uint64(q.maxBytes)}
 	}
 	if len(l.items) == 0 {
-		q.lanes[name], q.turns[c.priority] = l, append(q.turns[c.priority], l)
+		q.lanes[name] = l
+		q.turns[c.priority] = append(q.turns[c.priority], l)
 	}
+
 	l.items = slices.Grow(l.items, len(c.items))
 	for i := range c.items {
 		l.items = append(l.items, &c.items[i])
 	}
-	l.bytes, q.bytes, q.count = l.bytes+size, q.bytes+size, q.count+len(c.items)
+
+	l.bytes += size
+	q.bytes += size
+	q.count += len(c.items)
 	switch {
 	case c.lingerUntil.IsZero():
 		q.urgent += len(c.items)
 	case q.lingerUntil.IsZero() || c.lingerUntil.Before(q.lingerUntil):
 		q.lingerUntil = c.lingerUntil
 	}
+
 	q.closed = c.priority == priorityLast
 	wakeup.Signal(q.added)
 	return nil
@@ -129,7 +151,10 @@ type batch struct {
 }
 
 func (b *batch) fits(it *item) bool {
-	return len(b.items) == 0 || len(b.items) < b.maxItems && b.bytes+len(it.body) <= b.maxBytes
+	if len(b.items) == 0 { // an item that exceeds the limits gets an entry of its own
+		return true
+	}
+	return len(b.items) < b.maxItems && b.bytes+len(it.body) <= b.maxBytes
 }
 
 // takeBatch removes the next items, of at most maxBytes together, and marks them packed. Items
@@ -137,24 +162,33 @@ func (b *batch) fits(it *item) bool {
 func (q *proposalQueue) takeBatch(maxBytes int) []*item {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+
+	// The urgent priorities go first, but leave a share of the entry free.
 	b := batch{maxItems: q.maxItems - q.maxItems/normalShare, maxBytes: maxBytes - maxBytes/normalShare}
 	b.items = make([]*item, 0, min(q.count, q.maxItems))
-	if !q.fillLocked(&b, priorityFirst) {
+	firstDrained := q.fillLocked(&b, priorityFirst)
+	if !firstDrained {
 		return b.items
 	}
 	q.fillLocked(&b, priorityRenewal)
+
+	// Normal items may use the rest, up to their own limit.
 	b.maxItems = min(q.maxItems, len(b.items)+q.maxNormal)
 	b.maxBytes = maxBytes
-	drained := q.fillLocked(&b, priorityNormal)
+	normalDrained := q.fillLocked(&b, priorityNormal)
+
+	// Renewals get whatever is still free.
 	b.maxItems = q.maxItems
-	if q.fillLocked(&b, priorityRenewal) && drained {
+	renewalsDrained := q.fillLocked(&b, priorityRenewal)
+	if renewalsDrained && normalDrained {
 		q.fillLocked(&b, priorityLast)
 	}
 	return b.items
 }
 
-// renewalsBefore returns packed items, preceded by the queued renewals that fit into maxBytes together
-// with the first of them.
+// renewalsBefore takes renewals from the queue, and returns them followed by items, which are packed
+// already. It takes only as many as fit into maxBytes together with items[0], so that items make progress
+// too.
 func (q *proposalQueue) renewalsBefore(items []*item, maxBytes int) []*item {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -167,20 +201,13 @@ func (q *proposalQueue) renewalsBefore(items []*item, maxBytes int) []*item {
 func (q *proposalQueue) fillLocked(b *batch, p priority) bool {
 	for len(q.turns[p]) > 0 {
 		l := q.turns[p][0]
-		var live *call // checked once per turn, because a context has many layers
-		for len(l.items) > 0 && l.spent < turnCost {
-			it := l.items[0]
-			if !b.fits(it) {
-				return false
-			}
-			q.popLocked(l)
-			if (it.call == live || it.call.ctx.Err() == nil) && it.state.CompareAndSwap(waiting, packed) {
-				live = it.call
-				b.items, b.bytes = append(b.items, it), b.bytes+len(it.body)
-				l.spent += len(it.body) + itemCost
-			}
+		if completed := q.takeTurnLocked(b, l); !completed {
+			return false // the lane continues its turn in the next batch
 		}
-		q.turns[p][0], q.turns[p] = nil, q.turns[p][1:]
+
+		// Move the lane to the back, or remove it if it is empty.
+		q.turns[p][0] = nil
+		q.turns[p] = q.turns[p][1:]
 		l.spent -= turnCost
 		if len(l.items) > 0 {
 			q.turns[p] = append(q.turns[p], l)
@@ -191,10 +218,40 @@ func (q *proposalQueue) fillLocked(b *batch, p priority) bool {
 	return true
 }
 
+// takeTurnLocked moves items from l to b until l is empty or has used up its turn. It returns false if b is
+// full before that.
+func (q *proposalQueue) takeTurnLocked(b *batch, l *lane) (completed bool) {
+	// Checking a context is slow, because it has many layers. live is the call that passed the check last.
+	var live *call
+	for len(l.items) > 0 && l.spent < turnCost {
+		it := l.items[0]
+		if !b.fits(it) {
+			return false
+		}
+		q.popLocked(l)
+
+		if it.call != live && it.call.ctx.Err() != nil {
+			continue
+		}
+		if taken := it.state.CompareAndSwap(waiting, packed); !taken {
+			continue
+		}
+
+		live = it.call
+		b.items = append(b.items, it)
+		b.bytes += len(it.body)
+		l.spent += len(it.body) + itemCost
+	}
+	return true
+}
+
 func (q *proposalQueue) popLocked(l *lane) {
 	it := l.items[0]
-	l.items[0], l.items = nil, l.items[1:]
-	l.bytes, q.bytes, q.count = l.bytes-len(it.body), q.bytes-len(it.body), q.count-1
+	l.items[0] = nil
+	l.items = l.items[1:]
+	l.bytes -= len(it.body)
+	q.bytes -= len(it.body)
+	q.count--
 	if it.call.lingerUntil.IsZero() {
 		q.urgent--
 	}

@@ -14,6 +14,10 @@ import (
 )
 
 // readIndex confirms the leadership for the reads that wait for it.
+//
+// It works in rounds. A round takes all waiting reads, prompts raft to send heartbeats, and ends when a
+// quorum has responded. A read that arrives during a round waits for the next one, because only responses to
+// requests that were sent after the read prove that this node was still the leader.
 type readIndex struct {
 	*replica
 	// wake is signaled when a read is added or leadership changes.
@@ -102,6 +106,7 @@ func (r *readIndex) runBarrier(prompt chan struct{}) error {
 			r.cfg.Metrics.confirmed()
 			return nil
 		}
+
 		select {
 		case <-r.ctx.Done():
 			return r.notLeader()

@@ -19,6 +19,9 @@ import (
 
 // replica is what all components of a [Node] build on: its raft instance, the term that it has
 // opened, and the lifetime of its goroutines. It calls none of them. It is safe for concurrent use.
+//
+// A leader has "opened" its term once the term's first entry is applied: see [Node.openTerm]. Only then does
+// it have the latest state and a cluster clock, and can it serve requests.
 type replica struct {
 	cfg  Config
 	raft *raftcompat.Node
@@ -107,7 +110,11 @@ func (r *replica) Members() []ConfiguredMember {
 	}
 	var members []ConfiguredMember
 	for _, s := range future.Configuration().Servers {
-		members = append(members, ConfiguredMember{ID: string(s.ID), Addr: peer.RecordedAddr(s), Voter: s.Suffrage == raft.Voter})
+		members = append(members, ConfiguredMember{
+			ID:    string(s.ID),
+			Addr:  peer.RecordedAddr(s),
+			Voter: s.Suffrage == raft.Voter,
+		})
 	}
 	return members
 }
@@ -137,6 +144,7 @@ func (r *replica) applyEntry(entry []byte) (raft.ApplyFuture, error) {
 	return r.raft.Apply(entry, enqueueTimeout), nil
 }
 
+// applyChanges commits a change of the cluster settings, and returns the resulting settings.
 func (r *replica) applyChanges(ctx context.Context, changes map[string]uint64) (fsm.Settings, error) {
 	future, err := r.applyEntry(fsm.EncodeChanges(changes))
 	if err != nil {
@@ -145,6 +153,7 @@ func (r *replica) applyChanges(ctx context.Context, changes map[string]uint64) (
 	if err := r.await(ctx, future); err != nil {
 		return fsm.Settings{}, classifyError(err, future)
 	}
+
 	switch response := future.Response().(type) {
 	case fsm.Settings:
 		return response, nil
@@ -217,4 +226,12 @@ func (r *replica) pollUntil(ctx context.Context, interval time.Duration, conditi
 		}
 	}
 	return true
+}
+
+// repeat calls do immediately, and then at every interval until the node stops.
+func (r *replica) repeat(interval time.Duration, do func()) {
+	r.pollUntil(r.ctx, interval, func() bool {
+		do()
+		return false
+	})
 }

@@ -38,10 +38,12 @@ func (n *Node) Propose(ctx context.Context, mutations []lease.Mutation) ([]lease
 		}
 		bodies[i] = fsm.EncodeMutation(m)
 	}
+
 	c := newCall(ctx, bodies)
 	for i := range mutations {
 		c.items[i].mutation = &mutations[i]
 	}
+
 	if len(mutations) > 0 {
 		n.classify(c, mutations)
 	}
@@ -52,21 +54,21 @@ func (n *Node) Propose(ctx context.Context, mutations []lease.Mutation) ([]lease
 func (n *Node) classify(c *call, mutations []lease.Mutation) {
 	c.arrived = flow.Arrival(c.ctx)
 	last := mutations[len(mutations)-1]
-	follows := func(op lease.Op) bool {
+	allOthersAre := func(op lease.Op) bool {
 		return !slices.ContainsFunc(mutations[:len(mutations)-1], func(m lease.Mutation) bool { return m.Op != op })
 	}
 	switch {
-	case last.Op == lease.OpRenew && follows(lease.OpRenew):
+	case last.Op == lease.OpRenew && allOthersAre(lease.OpRenew):
 		c.priority = priorityRenewal
 		c.ttl = last.TTL
 	case last.Op == lease.OpOpenSession && len(mutations) == 1:
 		c.priority = priorityRenewal
 		c.sessionCost = openCost
 		c.ttl = last.TTL
-	case last.Op == lease.OpDetach && follows(lease.OpDetach): // a renewal of the session waits for them
+	case last.Op == lease.OpDetach && allOthersAre(lease.OpDetach): // a renewal of the session waits for them
 		c.priority = priorityRenewal
 		c.sessionCost = 1
-	case last.Op == lease.OpRenewSession && follows(lease.OpRelease):
+	case last.Op == lease.OpRenewSession && allOthersAre(lease.OpRelease):
 		s, known := n.cfg.FSM.Session(last.Session)
 		c.priority = priorityRenewal
 		c.sessionCost = 1
@@ -77,8 +79,9 @@ func (n *Node) classify(c *call, mutations []lease.Mutation) {
 	}
 }
 
-// A session's renewal waits up to 1/sessionLingerShare of its TTL to share an entry, which costs far
-// more than the renewal. Clients hedge it only after 500 ms.
+// A log entry costs far more than one renewal in it. So the renewal of a session waits for other items with
+// which to share an entry, for up to 1/sessionLingerShare of its TTL. maxSessionLinger stays below the 500 ms
+// after which clients send a second request.
 const (
 	sessionLingerShare = 25
 	maxSessionLinger   = 400 * time.Millisecond
@@ -88,11 +91,15 @@ const (
 // retry of a lost response. After an election, the holder has less time left than the cluster clock shows.
 func (n *Node) onSchedule(s lease.Session) bool {
 	l := n.current()
-	if l == nil || s.Until.Sub(l.base) <= s.TTL {
+	if l == nil {
 		return false
 	}
-	age := s.TTL - s.Until.Sub(l.reading(n.cfg.Clock.Monotonic()))
-	return age > s.TTL/8 && age < s.TTL/2
+	renewedInThisTerm := s.Until.Sub(l.base) > s.TTL
+	if !renewedInThisTerm {
+		return false
+	}
+	sinceRenewal := s.TTL - s.Until.Sub(l.reading(n.cfg.Clock.Monotonic()))
+	return sinceRenewal > s.TTL/8 && sinceRenewal < s.TTL/2
 }
 
 // ReleaseTo commits a release, and grants the key to the owner named by to in the same entry,
@@ -132,6 +139,7 @@ func (n *Node) Wait(ctx context.Context, lp lease.Poll) (lease.Result, error) {
 		return lease.Result{}, n.monitor.noQuorum()
 	default:
 	}
+
 	if err := n.admission.admit(ctx, lp.Mutation.Key); err != nil {
 		return lease.Result{}, err
 	}
@@ -139,29 +147,36 @@ func (n *Node) Wait(ctx context.Context, lp lease.Poll) (lease.Result, error) {
 	if err != nil {
 		return lease.Result{}, err
 	}
-	timer := time.NewTimer(waitWithin(ctx, lp.Wait))
-	defer timer.Stop()
-	outcome := func() lease.Outcome {
-		for {
-			select {
-			case <-p.done:
-				if _, held := errors.AsType[*lease.HeldError](p.outcome.Err); held && quorumLost == nil {
-					return lease.Outcome{Err: n.monitor.noQuorum()} // the key may be free at a successor
-				}
-				return p.outcome
-			case <-quorumLost:
-				quorumLost = nil
-				n.waits.pollExpired(p)
-			case <-timer.C:
-				n.waits.pollExpired(p)
-			case <-ctx.Done():
-				return n.waits.pollCanceled(p, context.Cause(ctx))
-			case <-n.ctx.Done():
-				return n.waits.pollCanceled(p, errors.New("this node is stopping"))
-			}
-		}
-	}()
+	outcome := n.awaitPoll(ctx, p, quorumLost)
 	return outcome.Result, outcome.Err
+}
+
+// awaitPoll returns the outcome of p. It ends the poll when its time is up, when quorumLost is closed, or
+// when ctx is done.
+func (n *Node) awaitPoll(ctx context.Context, p *poll, quorumLost <-chan struct{}) lease.Outcome {
+	timer := time.NewTimer(waitWithin(ctx, p.wait))
+	defer timer.Stop()
+
+	hasQuorum := true
+	for {
+		select {
+		case <-p.done:
+			if _, held := errors.AsType[*lease.HeldError](p.outcome.Err); held && !hasQuorum {
+				return lease.Outcome{Err: n.monitor.noQuorum()} // the key may be free at a successor
+			}
+			return p.outcome
+		case <-quorumLost:
+			hasQuorum = false
+			quorumLost = nil // a closed channel would be selected again
+			n.waits.pollExpired(p)
+		case <-timer.C:
+			n.waits.pollExpired(p)
+		case <-ctx.Done():
+			return n.waits.pollCanceled(p, context.Cause(ctx))
+		case <-n.ctx.Done():
+			return n.waits.pollCanceled(p, errors.New("this node is stopping"))
+		}
+	}
 }
 
 // Waiters returns a page of the waiters for a key, if this node is the leader. The request must be
@@ -207,8 +222,13 @@ func (n *Node) ChangeSettings(ctx context.Context, changes map[string]uint64) (f
 	current, _ := n.cfg.FSM.Settings()
 	changed, err := current.With(changes)
 	if err == nil && changed.EntryVersion != current.EntryVersion {
-		err = &lease.InvalidError{Field: "entry-version", Problem: "cannot be set", Limit: "raised automatically once all members support a newer version"}
+		err = &lease.InvalidError{
+			Field:   "entry-version",
+			Problem: "cannot be set",
+			Limit:   "raised automatically once all members support a newer version",
+		}
 	}
+
 	if err != nil {
 		return fsm.Settings{}, err
 	}
@@ -228,6 +248,7 @@ func (n *Node) Restore(ctx context.Context, step []byte) (lease.RestoreProgress,
 	if err != nil {
 		return lease.RestoreProgress{}, err
 	}
+
 	l := n.current()
 	if l == nil {
 		return lease.RestoreProgress{}, n.notLeader()
@@ -237,6 +258,7 @@ func (n *Node) Restore(ctx context.Context, step []byte) (lease.RestoreProgress,
 			return lease.RestoreProgress{}, err
 		}
 	}
+
 	stamp := fsm.Stamp{Reading: l.reading(n.cfg.Clock.Monotonic()), Term: l.term, Wall: n.cfg.Clock.Wall()}
 	future, err := n.applyEntry(fsm.EncodeRestore(stamp, step))
 	if err != nil {
@@ -245,6 +267,7 @@ func (n *Node) Restore(ctx context.Context, step []byte) (lease.RestoreProgress,
 	if err := n.await(ctx, future); err != nil {
 		return lease.RestoreProgress{}, classifyError(err, future)
 	}
+
 	switch response := future.Response().(type) {
 	case lease.RestoreProgress:
 		return response, nil
@@ -254,6 +277,7 @@ func (n *Node) Restore(ctx context.Context, step []byte) (lease.RestoreProgress,
 		wakeup.Signal(n.reopenTerm)
 		return lease.RestoreProgress{}, fmt.Errorf("%w: %w", lease.ErrUnavailable, response)
 	default:
-		return lease.RestoreProgress{}, fmt.Errorf("%w: the state machine returned %v", lease.ErrOutcomeUnknown, response)
+		return lease.RestoreProgress{}, fmt.Errorf("%w: the state machine returned %v",
+			lease.ErrOutcomeUnknown, response)
 	}
 }

@@ -27,6 +27,9 @@ const (
 // retirer chooses the keys that a leader retires: those that have been free for retire-after-ms and,
 // near max-keys or a key quota, those that have been free longest. The state machine makes the final
 // decision, because a key may be used again after it is chosen.
+//
+// Retiring a key deletes its record. Finding the keys takes a scan, which is wasted if nearly all keys are
+// held. So a scan must be paid for with credit, which grows in each round with the number of free keys.
 type retirer struct {
 	*replica
 	propose func(context.Context, []lease.Mutation) ([]lease.Outcome, error) // [Node.Propose]
@@ -50,27 +53,28 @@ func (r *retirer) run() {
 		case <-r.clockAdvanced:
 			r.nextSweep = 0
 		}
+
 		if _, restoring := r.cfg.FSM.Restoring(); restoring || !r.IsLeader() {
 			clear(r.keys)
 			clear(r.credit)
-		} else if err := r.round(); err != nil && r.ctx.Err() == nil {
+			continue
+		}
+		if err := r.round(); err != nil && r.ctx.Err() == nil {
 			r.cfg.Logger.Warn("failed to retire idle keys; will retry", "error", err)
 		}
 	}
 }
 
+// round retires the keys that have been idle for too long, and then makes room under each key quota and
+// under max-keys.
 func (r *retirer) round() error {
 	cfg := &r.cfg
 	settings, ok := cfg.FSM.Settings()
 	if !ok {
 		return nil
 	}
-	sweep := query.Idle{For: settings.RetireIdle()}
-	if now := cfg.Clock.Monotonic(); settings.RetireAfter > 0 && now >= r.nextSweep && r.affords(sweep, int(cfg.FSM.Keys())) {
-		if err := r.retire(sweep, func(query.IdleKey) bool { return true }); err != nil {
-			return err
-		}
-		r.nextSweep = now + min(settings.RetireIdle()/10, maxSweepInterval)
+	if err := r.sweep(settings); err != nil {
+		return err
 	}
 	if cfg.KeyQuotas != nil {
 		maps.Copy(r.keys, cfg.FSM.QuotaKeys())
@@ -84,9 +88,27 @@ func (r *retirer) round() error {
 	return r.makeRoom("", settings.MaxKeys)
 }
 
-// affords reports whether q may scan that many keys in this round. Scans become rarer when nearly all
-// keys are held, so that their cost follows the number of free keys.
-func (r *retirer) affords(q query.Idle, keys int) bool {
+// sweep retires all keys that have been free for retire-after-ms, if a sweep is due.
+func (r *retirer) sweep(settings fsm.Settings) error {
+	now := r.cfg.Clock.Monotonic()
+	if settings.RetireAfter == 0 || now < r.nextSweep {
+		return nil
+	}
+	q := query.Idle{For: settings.RetireIdle()}
+	if paid := r.payForScan(q, int(r.cfg.FSM.Keys())); !paid {
+		return nil
+	}
+
+	if err := r.retire(q, func(query.IdleKey) bool { return true }); err != nil {
+		return err
+	}
+	r.nextSweep = now + min(settings.RetireIdle()/10, maxSweepInterval)
+	return nil
+}
+
+// payForScan adds this round's credit for q. If the total covers a scan of that many keys, it spends the
+// credit and returns true.
+func (r *retirer) payForScan(q query.Idle, keys int) bool {
 	free := int(r.cfg.FSM.Keys()) - r.cfg.FSM.EventLog().Held()
 	r.credit[q] += scanCredit * max(1, free)
 	if r.credit[q] < keys {
@@ -101,9 +123,15 @@ func (r *retirer) affords(q query.Idle, keys int) bool {
 func (r *retirer) makeRoom(prefix string, limit uint64) error {
 	nearLimit := func(keys int) bool { return float64(keys) > retireAbove*float64(limit) }
 	q := query.Idle{Prefix: prefix, For: fsm.MinIdle}
-	if keys, known := r.keys[prefix]; known && (!nearLimit(keys) || !r.affords(q, keys)) {
-		return nil
+	if keys, known := r.keys[prefix]; known {
+		if !nearLimit(keys) {
+			return nil
+		}
+		if paid := r.payForScan(q, keys); !paid {
+			return nil
+		}
 	}
+
 	var keys int
 	var ends []lease.Instant
 	err := r.scan(q, func(page query.IdleView) error {
@@ -116,6 +144,7 @@ func (r *retirer) makeRoom(prefix string, limit uint64) error {
 	if err != nil {
 		return err
 	}
+
 	r.keys[prefix] = keys
 	if !nearLimit(keys) || len(ends) == 0 {
 		return nil
@@ -166,6 +195,7 @@ func (r *retirer) scan(q query.Idle, visit func(query.IdleView) error) error {
 		if !isLeader {
 			return r.notLeader()
 		}
+
 		page, err := r.cfg.FSM.Idle(q)
 		if err != nil {
 			return err
@@ -173,6 +203,7 @@ func (r *retirer) scan(q query.Idle, visit func(query.IdleView) error) error {
 		if err := visit(page); err != nil || !page.More {
 			return err
 		}
+
 		q.After = page.Next
 		select {
 		case <-r.ctx.Done():

@@ -59,6 +59,7 @@ func loadKindOf(m *lease.Mutation, outcome lease.Outcome) loadKind {
 			return loadNone
 		}
 	}
+
 	switch {
 	case m == nil:
 		return loadNone
@@ -73,27 +74,31 @@ func loadKindOf(m *lease.Mutation, outcome lease.Outcome) loadKind {
 	}
 }
 
-// renewalLoad measures the share of the leader's capacity that renewals use: the time spent
-// on each entry, weighted by how full of renewals it was, or by how late they were if that is more.
+// renewalLoad measures the share of the leader's capacity that renewals use. [admission] rejects new leases
+// while that share exceeds its limit. It is safe for concurrent use.
 //
-// Time alone would not do, because a slow disk is always busy with nearly empty entries. Lateness alone
-// rises only when no headroom is left, but it reveals bottlenecks ahead of the proposal queue.
+// The load is a moving average, for each flow, of the time spent on log entries. Time alone would mislead,
+// because a slow disk is always busy, even with nearly empty entries. So each entry is weighted by how full
+// of renewals it was, or by how late they were if that is more. Lateness rises only when no headroom is
+// left, but it also reveals bottlenecks ahead of the proposal queue.
 //
-// Sessions add a fixed load per call. Their cost lies in request handling, where it slows the commits
-// too, so their entries look neither full nor late.
+// A call for a session adds a fixed load. Its cost lies in request handling, which slows the commits too, so
+// its entries look neither full nor late.
 //
-// Late attachments close admission, because each new lease needs one. They do not recur, so they
-// do not keep it closed.
-//
-// It is safe for concurrent use.
+// An attachment is the renewal that hands a new lease to its session. Late attachments count as load,
+// because each new lease needs one. They do not recur, so their load fades sooner than that of other
+// renewals.
 type renewalLoad struct {
 	limit      float64 // [Limits].RenewalLoad
 	perSession float64 // what one session renewal adds to the average
 
-	mu               sync.Mutex
-	applied, updated time.Time // of the latest renewal, and of the peaks
-	// The peaks of current fade with loadWindow. Those of recurring, which is a part of it, fade with peakWindow.
-	current, recurring flowLoads
+	mu      sync.Mutex
+	applied time.Time // when the latest renewal was applied
+	updated time.Time // when the averages and the peaks were last aged
+	// current is the whole load. Its peaks fade quickly, with loadWindow.
+	current flowLoads
+	// recurring is the part of current that will repeat. Its peaks fade slowly, with peakWindow.
+	recurring flowLoads
 }
 
 // flowLoads is a load by flow, with its peaks.
@@ -115,66 +120,99 @@ func newRenewalLoad(limits Limits) *renewalLoad {
 	}
 }
 
-// record adds an entry that was just applied. fill is [entryCost.fill], and commit the commit latency.
-func (l *renewalLoad) record(items []*item, fill float64, commit time.Duration) {
-	type group struct {
-		*call
-		kind loadKind
-	}
-	renewals, cost := map[group]int{}, 0
+// renewalGroup identifies the renewals in an entry that have the same call and the same kind.
+type renewalGroup struct {
+	*call
+	kind loadKind
+}
+
+// countRenewals counts the renewals among items in groups. It returns the cost of all items, in renewals.
+func countRenewals(items []*item, groups map[renewalGroup]int) (cost int) {
 	for _, it := range items {
 		switch {
-		case it.call.ttl == 0:
+		case it.call.ttl == 0: // not a renewal
 			cost += otherCost
 		case it.load == loadNone:
 			cost++
 		default:
-			renewals[group{it.call, it.load}]++
+			groups[renewalGroup{it.call, it.load}]++
 			cost++
 		}
 	}
-	if len(renewals) == 0 { // if it delayed any, its time counts with their entry
-		return
+	return cost
+}
+
+// lateness returns the delay of the renewals as a multiple of the delay from which they count as late. It is
+// negative if they took less than normalCommits commits.
+func (g renewalGroup) lateness(now time.Time, commit time.Duration) float64 {
+	delay := g.latency(now, commit) - normalCommits*commit
+	tolerated := max(g.ttl/lateShare, minLate)
+	return float64(delay) / float64(tolerated)
+}
+
+// record adds an entry that was just applied. fill is [entryCost.fill], and commit the commit latency.
+func (l *renewalLoad) record(items []*item, fill float64, commit time.Duration) {
+	renewals := map[renewalGroup]int{}
+	cost := countRenewals(items, renewals)
+	if len(renewals) == 0 {
+		return // if this entry has delayed renewals, that time counts with their entry
 	}
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	now := time.Now()
 	l.updateLocked(now)
-	var busy time.Duration
-	for c := range renewals {
-		busy = max(busy, c.latency(now, commit))
-	}
-	share := 1 - decay(min(busy, now.Sub(l.applied), maxEntryTime), loadWindow)
-	weight := share / float64(cost)
-	lateLimit := float64(maxLate)
-	if l.peakLocked() < l.limit/2 {
-		// Under light load, a late entry counts no more than a full one that took maxEntryTime.
-		lateLimit = min(maxLate, (1-decay(maxEntryTime, loadWindow))/share)
-	}
+
+	share := l.entryShareLocked(renewals, now, commit)
+	weight := share / float64(cost) // the share of one renewal
+	lateLimit := l.lateLimitLocked(share)
 	l.applied = now
-	var latest, latestRecurring float64
-	for c, count := range renewals {
-		delay := c.latency(now, commit) - normalCommits*commit
-		late := min(lateLimit, float64(delay)/float64(max(c.ttl/lateShare, minLate)))
-		name := flow.Of(c.ctx)
+
+	var worstLate, worstRecurringLate float64
+	for group, count := range renewals {
+		name := flow.Of(group.ctx)
+		late := min(lateLimit, group.lateness(now, commit))
 		load := weight * float64(count) * max(0, late)
-		if c.kind == loadRecurring {
-			load = max(load, weight*float64(count)*min(1, fill)) + l.perSession*float64(c.sessionCost)
+		if group.kind == loadRecurring {
+			fillLoad := weight * float64(count) * min(1, fill)
+			load = max(load, fillLoad) + l.perSession*float64(group.sessionCost)
 			l.recurring.flows[name] += load
-			latestRecurring = max(latestRecurring, late)
+			worstRecurringLate = max(worstRecurringLate, late)
 		}
 		l.current.flows[name] += load
-		latest = max(latest, late)
+		worstLate = max(worstLate, late)
 	}
-	// Acquires are load as far as renewals are late. Otherwise a surge of them would dilute the very
-	// signal that must stop it.
+
+	// While renewals are late, acquires count as load too. Otherwise a surge of acquires would lower the
+	// renewals' share of each entry, and so hide the overload that it causes.
 	for _, it := range items {
-		if latest > 0 && it.load == loadAcquire {
+		if worstLate > 0 && it.load == loadAcquire {
 			name := flow.Of(it.call.ctx)
-			l.current.flows[name] += weight * otherCost * latest
-			l.recurring.flows[name] += weight * otherCost * latestRecurring
+			l.current.flows[name] += weight * otherCost * worstLate
+			l.recurring.flows[name] += weight * otherCost * worstRecurringLate
 		}
 	}
+}
+
+// entryShareLocked returns the weight of an entry in the moving average, from 0 to 1. It follows from the
+// time that its slowest renewal took, without the time that the previous entry has accounted for.
+func (l *renewalLoad) entryShareLocked(renewals map[renewalGroup]int, now time.Time, commit time.Duration) float64 {
+	var slowest time.Duration
+	for group := range renewals {
+		slowest = max(slowest, group.latency(now, commit))
+	}
+	busy := min(slowest, now.Sub(l.applied), maxEntryTime)
+	return 1 - decay(busy, loadWindow)
+}
+
+// lateLimitLocked returns the highest lateness that counts for an entry with that share.
+func (l *renewalLoad) lateLimitLocked(share float64) float64 {
+	if l.peakLocked() < l.limit/2 {
+		// Under light load, a late entry counts no more than a full one that took maxEntryTime.
+		maxShare := 1 - decay(maxEntryTime, loadWindow)
+		return min(maxLate, maxShare/share)
+	}
+	return maxLate
 }
 
 func (l *renewalLoad) peakLocked() float64 { return max(l.current.peak, l.recurring.peak) }
@@ -206,13 +244,16 @@ func (l *flowLoads) age(elapsed time.Duration, limit float64) {
 			delete(l.flows, name)
 		}
 	}
+
 	// A peak outlasts its cause. It must not pass to a light flow that is merely the heaviest one left.
 	if total >= l.peak || most >= limit {
 		l.heaviest = heaviest
 	}
+
 	kept = decay(elapsed, l.window)
 	l.peak = kept * max(l.peak, total)
-	l.sharedPeak = kept * max(l.sharedPeak, total-most+min(most, limit/2))
+	sharedTotal := total - most + min(most, limit/2)
+	l.sharedPeak = kept * max(l.sharedPeak, sharedTotal)
 }
 
 // peakFor returns the peak that applies to a flow.
@@ -223,6 +264,8 @@ func (l *flowLoads) peakFor(name string) float64 {
 	return l.sharedPeak
 }
 
+// decay returns the fraction of a value that remains after elapsed, if it fades exponentially with the time
+// constant window.
 func decay(elapsed, window time.Duration) float64 {
 	return math.Exp(-float64(elapsed) / float64(window))
 }

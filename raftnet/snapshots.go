@@ -29,8 +29,9 @@ type snapshotter struct {
 // little.
 func (s *snapshotter) run() {
 	for {
-		wait, grown := s.cfg.Tuning.SnapshotInterval, s.raft.Log.Grown()
-		if size := s.cfg.Stores.SnapshotBytes; size != nil && s.raft.SnapshotIndex() > 0 && size() == 0 {
+		wait := s.cfg.Tuning.SnapshotInterval
+		grown := s.raft.Log.Grown()
+		if s.newestIsMissing() {
 			s.raft.MarkSnapshotLost()
 		}
 		if s.due() {
@@ -43,10 +44,11 @@ func (s *snapshotter) run() {
 			} else if s.ctx.Err() == nil {
 				s.cfg.Logger.Warn("snapshot failed; the log grows until one succeeds", "error", err)
 			}
-			grown = nil
+			grown = nil // wait before the next attempt, however much the log grows
 		} else {
 			s.raft.Log.NotifyAt(s.raft.SnapshotIndex(), s.scaleToSnapshot(s.cfg.Tuning.SnapshotBytes))
 		}
+
 		select {
 		case <-s.ctx.Done():
 			return
@@ -54,6 +56,12 @@ func (s *snapshotter) run() {
 		case <-grown:
 		}
 	}
+}
+
+// newestIsMissing reports whether raft relies on a snapshot that the store no longer has.
+func (s *snapshotter) newestIsMissing() bool {
+	size := s.cfg.Stores.SnapshotBytes
+	return size != nil && s.raft.SnapshotIndex() > 0 && size() == 0
 }
 
 func (s *snapshotter) due() bool {
@@ -66,9 +74,11 @@ func (s *snapshotter) due() bool {
 func (s *snapshotter) setTrailingLogs() error {
 	conf := s.cfg.raftConfig()
 	return s.raft.ReloadConfig(raft.ReloadableConfig{
-		TrailingLogs:     s.trailingEntries(),
-		SnapshotInterval: conf.SnapshotInterval, SnapshotThreshold: conf.SnapshotThreshold,
-		HeartbeatTimeout: conf.HeartbeatTimeout, ElectionTimeout: conf.ElectionTimeout,
+		TrailingLogs:      s.trailingEntries(),
+		SnapshotInterval:  conf.SnapshotInterval,
+		SnapshotThreshold: conf.SnapshotThreshold,
+		HeartbeatTimeout:  conf.HeartbeatTimeout,
+		ElectionTimeout:   conf.ElectionTimeout,
 	})
 }
 

@@ -28,10 +28,12 @@ func (n *Node) leadershipLoop() {
 			n.stepDown()
 		} else if n.current() == nil {
 			if err := n.openTerm(); err != nil && n.ctx.Err() == nil {
-				n.cfg.Logger.Warn("failed to commit the term's opening entry", "term", n.raft.CurrentTerm(), "error", err)
+				n.cfg.Logger.Warn("failed to commit the term's opening entry",
+					"term", n.raft.CurrentTerm(), "error", err)
 				again = time.After(openRetry)
 			}
 		}
+
 		select {
 		case <-n.ctx.Done():
 			return
@@ -55,25 +57,34 @@ func (n *Node) stepDown() {
 // The monotonic anchor is read afterwards; otherwise the cluster clock would run ahead by the
 // commit latency.
 func (n *Node) openTerm() error {
-	entry := fsm.EncodeOpening(fsm.Opening{Wall: n.cfg.Clock.Wall(), Settings: n.cfg.Settings, EpochFloor: n.cfg.EpochFloor, AwaitRestore: n.cfg.AwaitRestore})
+	entry := fsm.EncodeOpening(fsm.Opening{
+		Wall:         n.cfg.Clock.Wall(),
+		Settings:     n.cfg.Settings,
+		EpochFloor:   n.cfg.EpochFloor,
+		AwaitRestore: n.cfg.AwaitRestore,
+	})
 	future, err := n.applyEntry(entry)
 	if err != nil {
 		return err
 	}
+
 	ctx, cancel := context.WithCancel(n.ctx)
 	defer cancel()
 	if err := n.await(ctx, future); err != nil {
 		return err
 	}
+
 	opened, ok := future.Response().(fsm.Opened)
 	if !ok {
 		return fmt.Errorf("the state machine returned %v", future.Response())
 	}
-	n.waits.close(n.notLeader()) // those of an earlier term
+
+	n.waits.close(n.notLeader()) // drop the waiters of an earlier term
 	l := &leadership{term: opened.Term, base: opened.Now, anchor: n.cfg.Clock.Monotonic()}
 	if n.cfg.TestClock {
 		l = l.stopped()
 	}
+
 	n.leadership.Store(l)
 	n.waits.open(opened.Term)
 	n.cfg.Logger.Info("became leader", "term", opened.Term)
@@ -93,12 +104,16 @@ func (n *Node) tickLoop() {
 			return
 		case <-timer.C:
 		}
+
 		timer.Reset(n.cfg.Tuning.Tick)
 		now, latestEnd := n.cfg.FSM.Clock()
 		reading, isLeader := n.Reading()
-		switch lag := reading.Sub(now); {
+		lag := reading.Sub(now)
+		switch {
 		case !isLeader || now >= latestEnd:
+		// Only a leader ticks, and only while something can still expire.
 		case lag < n.cfg.Tuning.Tick && !n.cfg.TestClock:
+			// Another entry has committed the clock recently.
 			timer.Reset(n.cfg.Tuning.Tick - lag)
 		default:
 			ctx, cancel := context.WithTimeout(n.ctx, n.cfg.Tuning.Tick)

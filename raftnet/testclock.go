@@ -31,17 +31,21 @@ func (n *Node) AdvanceClock(ctx context.Context, to lease.Instant) error {
 	for {
 		if l := n.current(); l != nil && n.clockBefore(to) {
 			n.moveClock(l, to)
-			// Followers learn that an entry is committed with the next one, or some 50 ms later.
+			// Tick twice, because the second entry tells the followers that the first is committed.
+			// Otherwise they would learn that some 50 ms later.
 			failed = errors.Join(n.Tick(ctx), n.Tick(ctx))
 		}
 		if !n.clockBefore(to) {
 			return nil
 		}
+
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("advance the cluster clock to %d ms: %w", to.Millis(), errors.Join(context.Cause(ctx), failed))
+			return fmt.Errorf("advance the cluster clock to %d ms: %w",
+				to.Millis(), errors.Join(context.Cause(ctx), failed))
 		case <-n.ctx.Done():
-			return fmt.Errorf("advance the cluster clock to %d ms: this node is stopping: %w", to.Millis(), lease.ErrOutcomeUnknown)
+			return fmt.Errorf("advance the cluster clock to %d ms: this node is stopping: %w",
+				to.Millis(), lease.ErrOutcomeUnknown)
 		case <-time.After(advanceRecheck):
 		}
 	}
@@ -55,7 +59,11 @@ func (n *Node) clockBefore(to lease.Instant) bool {
 
 // moveClock advances the clock of l if l is still current, and wakes the loops that depend on it.
 func (n *Node) moveClock(l *leadership, to lease.Instant) {
-	if l.base >= to || !n.leadership.CompareAndSwap(l, &leadership{term: l.term, base: to, frozen: true}) {
+	if l.base >= to {
+		return
+	}
+	advanced := &leadership{term: l.term, base: to, frozen: true}
+	if swapped := n.leadership.CompareAndSwap(l, advanced); !swapped {
 		return
 	}
 	wakeup.Signal(n.waits.wake)

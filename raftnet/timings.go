@@ -38,7 +38,9 @@ func (s *stopwatch) record(took time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.window.Add(took)
-	s.began, s.took, s.ended = time.Time{}, took, time.Now()
+	s.began = time.Time{}
+	s.took = took
+	s.ended = time.Now()
 }
 
 func (s *stopwatch) last() (took time.Duration, ended time.Time) {

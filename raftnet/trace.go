@@ -39,7 +39,13 @@ func (f tracedFSM) ApplyBatch(logs []*raft.Log) []any {
 	applied := time.Now()
 	for i, result := range results {
 		if outcomes, ok := result.([]lease.Outcome); ok {
-			times := EntryTimes{Index: logs[i].Index, Mutations: len(outcomes), Appended: logs[i].AppendedAt, Committed: committed, Applied: applied}
+			times := EntryTimes{
+				Index:     logs[i].Index,
+				Mutations: len(outcomes),
+				Appended:  logs[i].AppendedAt,
+				Committed: committed,
+				Applied:   applied,
+			}
 			results[i] = &timedOutcomes{outcomes, times}
 		}
 	}

@@ -31,11 +31,23 @@ func TestVotesForUnknownCandidates(t *testing.T) {
 			{"second", term + 1, last + 1, false},
 			{string(voter.id), term + 1, last + 1, false},
 		} {
-			header := raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(test.candidate), Addr: []byte(test.candidate)}
-			request := raft.RequestVoteRequest{RPCHeader: header, Term: term + 2, LastLogTerm: test.lastTerm, LastLogIndex: test.lastIndex, LeadershipTransfer: true}
+			header := raft.RPCHeader{
+				ProtocolVersion: raft.ProtocolVersionMax,
+				ID:              []byte(test.candidate),
+				Addr:            []byte(test.candidate),
+			}
+			request := raft.RequestVoteRequest{
+				RPCHeader:          header,
+				Term:               term + 2,
+				LastLogTerm:        test.lastTerm,
+				LastLogIndex:       test.lastIndex,
+				LeadershipTransfer: true,
+			}
 			var response raft.RequestVoteResponse
-			if err := transport.RequestVote(voter.id, "voter", &request, &response); err != nil || response.Granted != test.granted {
-				t.Errorf("RequestVote(%s) = granted %v, %v; want granted %v", test.candidate, response.Granted, err, test.granted)
+			err := transport.RequestVote(voter.id, "voter", &request, &response)
+			if err != nil || response.Granted != test.granted {
+				t.Errorf("RequestVote(%s) = granted %v, %v; want granted %v",
+					test.candidate, response.Granted, err, test.granted)
 			}
 		}
 	})

@@ -18,24 +18,38 @@ import (
 // waitQueues holds the per-key wait queues for one term. They exist only in the leader's memory.
 // When it loses leadership they are dropped, and the waiters rejoin at the next leader.
 //
-// A waiter is an attempt to acquire a key, identified by a request ID. Its client sends a series of
-// polls. Two rules make this safe:
+// A waiter is one attempt to acquire a key, identified by its owner and request ID. Its client sends a
+// series of polls, which are calls of [Node.Wait]. To "try" a waiter means to put the acquire of one of its
+// polls into a log entry. The state machine decides, as for any other acquire.
 //
-//   - A poll receives a grant only if it reached the leader before the granting entry was stamped,
-//     because the holder measures the lease from when it sent the poll. Each acquire in an entry
-//     therefore belongs to one poll, and only that poll gets its outcome.
-//   - An undelivered grant is released only once no call can observe it. A later poll, or another
-//     acquire with the same request ID, could. Both are recorded under mu before they enter an
-//     entry, and the release is queued under mu with priorityFirst, so any later acquire follows it
-//     in the log and finds the lease released. The release is not proposed in a later term, because
-//     another leader may have delivered the grant.
+// This file keeps the waiters in order. waitqueue_poll.go handles their polls, waitqueue_grant.go tries the
+// first waiter when a key is released, and waitqueue_expiry.go when a lease expires.
 //
-// The polls of an attempt overlap and may be reordered. The one with the highest Waited is tried,
-// because clients cancel older polls first. A late poll stays pending and is tried when the newer
-// one finishes. Neither rule relies on the client-supplied Waited, which only selects the poll for
-// the next acquire. No grant is released while its attempt has a pending poll or item.
+// # Safety
 //
-// Lock order: mu, then the lock of queue.
+// A holder measures its lease from when it sent the poll. So a poll may receive a grant only if it reached
+// the leader before the granting entry was stamped. Each acquire in an entry therefore belongs to one poll,
+// and only that poll gets its outcome.
+//
+// If that poll has ended, its grant is undelivered, and the leader releases it. That is safe only once no
+// call can observe the grant, as a later poll or another acquire with the same request ID could. Therefore:
+//
+//   - Such calls are recorded under mu before they enter an entry. No grant is released while its attempt
+//     has a pending poll or item.
+//   - The release is queued under mu with priorityFirst. Any later acquire follows it in the log, and finds
+//     the lease released.
+//   - The release is not proposed in a later term, because another leader may have delivered the grant.
+//
+// # Overlapping polls
+//
+// The polls of an attempt overlap and may be reordered. The one with the highest [lease.Poll].Waited is
+// tried, because clients cancel older polls first. An older poll that arrives late stays pending, and is
+// tried when the newer one finishes. Waited comes from the client, so safety does not rely on it.
+//
+// # Locking
+//
+// A method that uses the fields below mu without locking it requires that its caller holds it. mu is
+// acquired before the lock of queue.
 type waitQueues struct {
 	queue   *proposalQueue
 	nodeCtx context.Context // ends when the node stops
@@ -103,7 +117,15 @@ type waiter struct {
 const noDeadline = lease.Instant(1<<63 - 1)
 
 func newWaitQueues(nodeCtx context.Context, q *proposalQueue, m *Metrics) *waitQueues {
-	return &waitQueues{queue: q, nodeCtx: nodeCtx, metrics: m, wake: make(chan struct{}, 1), byFlow: map[string]int{}, keys: map[string]*waitQueue{}, absent: map[*waiter]time.Duration{}}
+	return &waitQueues{
+		queue:   q,
+		nodeCtx: nodeCtx,
+		metrics: m,
+		wake:    make(chan struct{}, 1),
+		byFlow:  map[string]int{},
+		keys:    map[string]*waitQueue{},
+		absent:  map[*waiter]time.Duration{},
+	}
 }
 
 // open lets waiters join. It is called when this node has opened its term as the leader.
@@ -124,7 +146,7 @@ func (qs *waitQueues) close(err error) {
 			w.queued = false
 			w.queue = nil
 			for _, p := range slices.Clone(w.polls) {
-				if qs.withdraw(p) {
+				if withdrawn := qs.withdraw(p); withdrawn {
 					qs.respond(p, lease.Outcome{Err: err})
 				} else {
 					p.ended = true
@@ -132,7 +154,10 @@ func (qs *waitQueues) close(err error) {
 			}
 		}
 	}
-	qs.keys, qs.absent, qs.deadlines = map[string]*waitQueue{}, map[*waiter]time.Duration{}, deadlineHeap{}
+
+	qs.keys = map[string]*waitQueue{}
+	qs.absent = map[*waiter]time.Duration{}
+	qs.deadlines = deadlineHeap{}
 	qs.count.Store(0)
 	clear(qs.byFlow)
 }
@@ -144,6 +169,7 @@ func (qs *waitQueues) join(ctx context.Context, lp lease.Poll) (*poll, error) {
 	if qs.term == 0 {
 		return nil, fmt.Errorf("this node is not the leader: %w", lease.ErrUnavailable)
 	}
+
 	w, err := qs.waiterFor(flow.Of(ctx), lp)
 	if err != nil {
 		return nil, err
@@ -151,9 +177,16 @@ func (qs *waitQueues) join(ctx context.Context, lp lease.Poll) (*poll, error) {
 	if w.newer(lp.Waited) >= maxPolls {
 		return nil, &lease.ExhaustedError{Resource: "polls of one attempt", Limit: maxPolls, Key: lp.Mutation.Key}
 	}
+
 	p := &poll{
-		queues: qs, waiter: w, ctx: ctx, mutation: lp.Mutation, body: fsm.EncodeMutation(lp.Mutation),
-		wait: lp.Wait, waited: lp.Waited, done: make(chan struct{}),
+		queues:   qs,
+		waiter:   w,
+		ctx:      ctx,
+		mutation: lp.Mutation,
+		body:     fsm.EncodeMutation(lp.Mutation),
+		wait:     lp.Wait,
+		waited:   lp.Waited,
+		done:     make(chan struct{}),
 	}
 	qs.addPoll(p)
 	qs.tryNext(w)
@@ -162,7 +195,8 @@ func (qs *waitQueues) join(ctx context.Context, lp lease.Poll) (*poll, error) {
 	return p, nil
 }
 
-// parkIfIdle returns the concurrency slots of the polls of w, unless an acquire is in flight.
+// parkIfIdle gives back the concurrency slots that the polls of w occupy, so that other requests can run
+// while they wait. The polls keep their slots while an acquire is in flight.
 func (w *waiter) parkIfIdle() {
 	if w.inFlight == 0 {
 		for _, p := range w.polls {
@@ -184,6 +218,7 @@ func (qs *waitQueues) waiterFor(from string, lp lease.Poll) (*waiter, error) {
 		}
 		return w, nil
 	}
+
 	if err := qs.checkLimits(from, lp); err != nil {
 		return nil, err
 	}
@@ -191,6 +226,7 @@ func (qs *waitQueues) waiterFor(from string, lp lease.Poll) (*waiter, error) {
 		q = &waitQueue{key: m.Key, waiters: map[attemptName]*waiter{}, deadline: noDeadline}
 		qs.keys[m.Key] = q
 	}
+
 	qs.number++
 	w := &waiter{queue: q, name: name, flow: from, since: qs.now() - lp.Waited, number: qs.number}
 	q.waiters[name] = w
@@ -258,9 +294,11 @@ func (qs *waitQueues) remove(w *waiter) {
 // call has observed or can observe.
 func (qs *waitQueues) forgetIfDone(w *waiter) {
 	q := w.queue
-	if q == nil || w.queued || len(w.polls) > 0 || w.inFlight > 0 || q.waiters[w.name] != w {
+	active := w.queued || len(w.polls) > 0 || w.inFlight > 0
+	if q == nil || active || q.waiters[w.name] != w {
 		return
 	}
+
 	delete(q.waiters, w.name)
 	qs.count.Add(-1)
 	qs.byFlow[w.flow]--
@@ -268,18 +306,23 @@ func (qs *waitQueues) forgetIfDone(w *waiter) {
 		delete(qs.byFlow, w.flow)
 	}
 	if w.grant != nil && !w.delivered && !w.plainAcquire {
-		m := lease.Mutation{Op: lease.OpRelease, Key: w.grant.Key, Owner: w.grant.Owner, Epoch: w.grant.Epoch}
-		c := newCall(qs.nodeCtx, [][]byte{fsm.EncodeMutation(m)})
-		c.items[0].mutation = &m
-		c.priority = priorityFirst
-		c.term = qs.term
-		_ = qs.queue.add(c) // if the queue is full, the lease expires
+		qs.releaseUndelivered(w.grant)
 	}
 	if len(q.waiters) == 0 {
 		delete(qs.keys, q.key)
 		q.deadline = noDeadline
 		qs.fixDeadline(q)
 	}
+}
+
+// releaseUndelivered queues the release of a grant that no call has received.
+func (qs *waitQueues) releaseUndelivered(grant *lease.Record) {
+	m := lease.Mutation{Op: lease.OpRelease, Key: grant.Key, Owner: grant.Owner, Epoch: grant.Epoch}
+	c := newCall(qs.nodeCtx, [][]byte{fsm.EncodeMutation(m)})
+	c.items[0].mutation = &m
+	c.priority = priorityFirst
+	c.term = qs.term
+	_ = qs.queue.add(c) // if the queue is full, the lease expires
 }
 
 // has reports whether key has waiters.
@@ -296,12 +339,16 @@ func (qs *waitQueues) waiters(req lease.WaitersRequest) lease.WaitersPage {
 	if q == nil {
 		return lease.WaitersPage{}
 	}
+
 	page := lease.WaitersPage{Total: len(q.order)}
 	now := qs.now()
 	first := min(req.Skip, len(q.order))
 	for i, w := range q.order[first:min(first+req.PageSize, len(q.order))] {
 		page.Waiters = append(page.Waiters, lease.Waiter{
-			Position: first + i + 1, Owner: w.name.owner, Waited: now - w.since, Absent: w.newest() == nil,
+			Position: first + i + 1,
+			Owner:    w.name.owner,
+			Waited:   now - w.since,
+			Absent:   w.newest() == nil,
 		})
 	}
 	return page

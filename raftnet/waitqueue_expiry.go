@@ -10,11 +10,19 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file tries the first waiter of a key when its lease expires. No log entry announces an expiry, so
+// each queue caches the record of its key, and has a deadline at the end of that lease. See [waitQueues] for
+// the terms.
+
 // handsOver reports whether the first item ends a lease and the second grants the key to a waiter.
 // The queue must not see the intermediate state, or run would spend an entry on the next
 // waiter.
 func handsOver(items []*item, outcomes []lease.Outcome) bool {
-	return len(items) > 1 && (items[1].cause == causeRelease || items[1].cause == causeNamed) && outcomes[1].Err == nil
+	if len(items) < 2 {
+		return false
+	}
+	followsRelease := items[1].cause == causeRelease || items[1].cause == causeNamed
+	return followsRelease && outcomes[1].Err == nil
 }
 
 // updateRecord caches the record from the outcome of a mutation in the numbered entry.
@@ -31,6 +39,7 @@ func (qs *waitQueues) updateRecord(number uint64, m *lease.Mutation, outcome lea
 	default:
 		return
 	}
+
 	qs.mu.Lock()
 	defer qs.mu.Unlock()
 	q := qs.keys[m.Key]
@@ -43,6 +52,7 @@ func (qs *waitQueues) updateRecord(number uint64, m *lease.Mutation, outcome lea
 		}
 		record.Attributes = q.record.Attributes
 	}
+
 	q.record = record
 	q.recordFrom = number
 	qs.schedule(q)
@@ -63,7 +73,7 @@ func (qs *waitQueues) refresh(q *waitQueue) {
 // tried already.
 func (qs *waitQueues) schedule(q *waitQueue) {
 	deadline := q.record.LeaseUntil
-	if q.waking || q.record.Epoch == 0 || qs.keys[q.key] != q || q.head("") == nil {
+	if !qs.needsDeadline(q) {
 		deadline = noDeadline
 	}
 	if deadline == q.deadline {
@@ -74,6 +84,15 @@ func (qs *waitQueues) schedule(q *waitQueue) {
 	if first, _, _ := qs.deadlines.First(); first == q {
 		wakeup.Signal(qs.wake)
 	}
+}
+
+// needsDeadline reports whether q has a waiter to try at the end of a known lease.
+func (qs *waitQueues) needsDeadline(q *waitQueue) bool {
+	if q.waking || q.record.Epoch == 0 {
+		return false
+	}
+	dropped := qs.keys[q.key] != q
+	return !dropped && q.head("") != nil
 }
 
 // waitRecheck is the longest time between two checks of the deadlines while there are waiters:
@@ -112,10 +131,12 @@ func (qs *waitQueues) wakeDue() time.Duration {
 			qs.forgetIfDone(w)
 		}
 	}
+
 	now, isLeader := qs.clusterNow()
 	if !isLeader || len(qs.keys) == 0 {
 		return 0
 	}
+
 	for range wakeBatch {
 		q, deadline, ok := qs.deadlines.First()
 		if !ok {
@@ -124,19 +145,14 @@ func (qs *waitQueues) wakeDue() time.Duration {
 		if deadline > now {
 			return deadline.Sub(now)
 		}
+
 		qs.refresh(q)
 		if q.deadline > now {
 			continue
 		}
+
 		q.waking = true
-		ctx := qs.nodeCtx
-		if p := q.head(""); p != nil { // plan replaces the item with that acquire
-			ctx = flow.With(ctx, p.waiter.flow)
-		}
-		c := newCall(ctx, [][]byte{nil})
-		c.items[0].mutation = &lease.Mutation{Key: q.key}
-		c.items[0].wake = true
-		if err := qs.queue.add(c); err != nil {
+		if err := qs.queueWake(q); err != nil {
 			q.waking = false
 			return waitRecheck
 		}
@@ -144,6 +160,19 @@ func (qs *waitQueues) wakeDue() time.Duration {
 	}
 	wakeup.Signal(qs.wake)
 	return waitRecheck
+}
+
+// queueWake queues a placeholder item, which plan replaces with the acquire of the first waiter of q. The
+// item counts toward that waiter's flow.
+func (qs *waitQueues) queueWake(q *waitQueue) error {
+	ctx := qs.nodeCtx
+	if p := q.head(""); p != nil {
+		ctx = flow.With(ctx, p.waiter.flow)
+	}
+	c := newCall(ctx, [][]byte{nil})
+	c.items[0].mutation = &lease.Mutation{Key: q.key}
+	c.items[0].wake = true
+	return qs.queue.add(c)
 }
 
 // deadlineHeap is a heap of wait queues by deadline.

@@ -8,6 +8,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file hands keys to their waiters. Before the proposer encodes an entry, plan inserts the acquires of
+// waiters among its items, so that a release and the next grant commit together. When the entry is applied,
+// setOutcome delivers the results. See [waitQueues] for the terms and the safety rules.
+
 // grantCause is the trigger of a waiter's acquire, as a metric label.
 type grantCause string
 
@@ -44,10 +48,17 @@ func (qs *waitQueues) takeBatch(maxBytes int) []*item {
 
 // markWaiter marks the waiter that has the same owner and request ID as a non-waiting acquire.
 func (qs *waitQueues) markWaiter(it *item) {
-	if m := it.mutation; it.poll == nil && m != nil && m.Op == lease.OpAcquire && m.RequestID != "" && qs.keys[m.Key] != nil {
-		if w := qs.keys[m.Key].waiters[attemptName{m.Owner, m.RequestID}]; w != nil {
-			w.plainAcquire = true
-		}
+	m := it.mutation
+	plainAcquire := it.poll == nil && m != nil && m.Op == lease.OpAcquire
+	if !plainAcquire || m.RequestID == "" {
+		return
+	}
+	q := qs.keys[m.Key]
+	if q == nil {
+		return
+	}
+	if w := q.waiters[attemptName{m.Owner, m.RequestID}]; w != nil {
+		w.plainAcquire = true
 	}
 }
 
@@ -70,71 +81,31 @@ func (qs *waitQueues) needPlan(items []*item) bool {
 func (qs *waitQueues) plan(items []*item) []*item {
 	qs.mu.Lock()
 	defer qs.mu.Unlock()
-	planned := make([]*item, 0, len(items)+8)
+	const expectedWaiters = 8
+	planned := make([]*item, 0, len(items)+expectedWaiters)
 	tried := map[string]bool{} // keys whose first waiter is tried in this plan
-	try := func(q *waitQueue, p *poll, cause grantCause) {
-		if p != nil {
-			planned = append(planned, qs.newAttempt(p, cause))
-		}
-		tried[q.key] = true
-	}
+
 	for _, it := range items {
 		m := it.mutation
 		if m == nil { // a tick
 			planned = append(planned, it)
 			continue
 		}
-		q := qs.keys[m.Key]
+
+		q := qs.keys[m.Key] // nil if the key has no waiters
 		switch {
 		case it.wake:
-			if q != nil && !tried[m.Key] {
-				if p := q.head(""); p != nil {
-					try(q, p, causeExpiry)
-					planned[len(planned)-1].wake = true
-					continue
-				}
-			}
-			if q != nil {
-				q.waking = false
-				qs.schedule(q)
-			}
+			planned = qs.planWake(planned, q, tried)
 		case m.Op == lease.OpRetire && q != nil:
 			it.finish(lease.Outcome{Err: &lease.InUseError{Key: m.Key, Problem: "it has waiters"}})
-		case it.poll != nil && it.poll.completed: // with the outcome of another item
+		case it.poll != nil && it.poll.completed: // the outcome of another item has completed the poll
 			qs.setOutcomeLocked(it, lease.Outcome{Err: lease.ErrUnavailable})
 		case m.Op == lease.OpAcquire && q != nil:
-			if it.poll != nil {
-				it.poll.waiter.proposed = true
-			}
-			if !tried[m.Key] {
-				p := q.head("")
-				if p != nil && it.poll != nil && p.waiter == it.poll.waiter {
-					p = nil // this item is the first waiter's own
-				}
-				try(q, p, causeExpiry)
-			}
-			planned = append(planned, it)
+			planned = qs.planAcquire(planned, it, q, tried)
 		case m.Op == lease.OpRelease && it.to != "":
-			if !qs.isLatestGrant(m) { // only the owner can name the next one
-				planned = append(planned, it)
-				if q != nil {
-					try(q, q.head(""), causeRelease)
-				}
-				continue
-			}
-			var p *poll
-			if q != nil {
-				p = q.head(it.to)
-			}
-			if p == nil {
-				it.finish(lease.Outcome{Err: &lease.NotWaitingError{Key: m.Key, Owner: it.to}})
-				continue
-			}
-			planned = append(planned, it)
-			try(q, p, causeNamed)
-		case q != nil && (m.Op == lease.OpRelease && m.Keep == 0 || m.Op == lease.OpEvict && m.Mode == lease.EvictNow):
-			planned = append(planned, it)
-			try(q, q.head(""), causeRelease)
+			planned = qs.planNamedRelease(planned, it, q, tried)
+		case freesKey(m):
+			planned = qs.planRelease(planned, it, q, tried)
 		default:
 			planned = append(planned, it)
 		}
@@ -142,8 +113,94 @@ func (qs *waitQueues) plan(items []*item) []*item {
 	return planned
 }
 
-// replan keeps the first waiter ahead of the planned acquires that the releases of a session have
-// overtaken. Unlike plan, it adds nothing for other releases, so that the planned items drain.
+// freesKey reports whether m ends a lease immediately, if it succeeds.
+func freesKey(m *lease.Mutation) bool {
+	switch m.Op {
+	case lease.OpRelease:
+		return m.Keep == 0
+	case lease.OpEvict:
+		return m.Mode == lease.EvictNow
+	default:
+		return false
+	}
+}
+
+// planWake appends the acquire of the first waiter of q, whose lease has expired. q may be nil.
+func (qs *waitQueues) planWake(planned []*item, q *waitQueue, tried map[string]bool) []*item {
+	if q == nil {
+		return planned
+	}
+	if !tried[q.key] {
+		if first := q.head(""); first != nil {
+			attempt := qs.newAttempt(first, causeExpiry)
+			attempt.wake = true
+			tried[q.key] = true
+			return append(planned, attempt)
+		}
+	}
+
+	q.waking = false
+	qs.schedule(q)
+	return planned
+}
+
+// planAcquire appends an acquire. The first waiter goes ahead of it, in case the lease has just expired.
+func (qs *waitQueues) planAcquire(planned []*item, acquire *item, q *waitQueue, tried map[string]bool) []*item {
+	if acquire.poll != nil {
+		acquire.poll.waiter.proposed = true
+	}
+	if !tried[q.key] {
+		if first := q.head(""); first != nil && !acquire.belongsTo(first.waiter) {
+			planned = append(planned, qs.newAttempt(first, causeExpiry))
+		}
+		tried[q.key] = true
+	}
+	return append(planned, acquire)
+}
+
+// planRelease appends a release or an eviction, followed by the acquire of the first waiter. q may be nil.
+func (qs *waitQueues) planRelease(planned []*item, release *item, q *waitQueue, tried map[string]bool) []*item {
+	planned = append(planned, release)
+	if q == nil {
+		return planned
+	}
+	if first := q.head(""); first != nil {
+		planned = append(planned, qs.newAttempt(first, causeRelease))
+	}
+	tried[q.key] = true
+	return planned
+}
+
+// planNamedRelease appends a release that names the next owner, followed by that owner's acquire. It fails
+// the release if that owner is not waiting. q may be nil.
+func (qs *waitQueues) planNamedRelease(planned []*item, release *item, q *waitQueue, tried map[string]bool) []*item {
+	m := release.mutation
+	if !qs.isLatestGrant(m) { // only the current owner can name the next one
+		return qs.planRelease(planned, release, q, tried)
+	}
+
+	var next *poll
+	if q != nil {
+		next = q.head(release.to)
+	}
+	if next == nil {
+		release.finish(lease.Outcome{Err: &lease.NotWaitingError{Key: m.Key, Owner: release.to}})
+		return planned
+	}
+
+	attempt := qs.newAttempt(next, causeNamed)
+	tried[q.key] = true
+	return append(planned, release, attempt)
+}
+
+// belongsTo reports whether the item is the acquire of a poll of w.
+func (it *item) belongsTo(w *waiter) bool { return it.poll != nil && it.poll.waiter == w }
+
+// replan repairs a plan that did not fit into one entry, after renewals were put in front of its rest. The
+// renewal of a session can bring releases with it. A planned acquire would then find its key free and
+// overtake the waiters, so replan tries the first waiter before it.
+//
+// Unlike plan, it adds nothing after a release that no acquire follows, so that the planned items drain.
 func (qs *waitQueues) replan(items []*item) []*item {
 	qs.mu.Lock()
 	defer qs.mu.Unlock()
@@ -156,7 +213,7 @@ func (qs *waitQueues) replan(items []*item) []*item {
 			released[m.Key] = true
 		case m.Op == lease.OpAcquire && released[m.Key]:
 			delete(released, m.Key)
-			if p := qs.keys[m.Key].head(""); p != nil && it.cause == "" && (it.poll == nil || it.poll.waiter != p.waiter) {
+			if p := qs.keys[m.Key].head(""); p != nil && it.cause == "" && !it.belongsTo(p.waiter) {
 				planned = append(planned, qs.newAttempt(p, causeRelease))
 			}
 		}
@@ -169,7 +226,10 @@ func (qs *waitQueues) replan(items []*item) []*item {
 // state. Otherwise m is a retry or is late, and the log decides its outcome.
 func (qs *waitQueues) isLatestGrant(m *lease.Mutation) bool {
 	view, err := qs.current(m.Key)
-	return err != nil || view.Record.Owner == m.Owner && view.Record.Epoch == m.Epoch && !view.Record.ExpiredAt(view.Now)
+	if err != nil {
+		return true
+	}
+	return view.Record.Owner == m.Owner && view.Record.Epoch == m.Epoch && !view.Record.ExpiredAt(view.Now)
 }
 
 // newAttempt returns a packed item with the acquire of p.
@@ -196,12 +256,15 @@ func (qs *waitQueues) setOutcomeLocked(it *item, outcome lease.Outcome) {
 	if it.wake && w.queue != nil {
 		w.queue.waking = false
 	}
+
 	var held *lease.HeldError
 	switch {
 	case outcome.Err == nil:
 		qs.deliverGrant(it, outcome)
 	case p.completed:
+	// The poll has its response already.
 	case errors.As(outcome.Err, &held):
+		// The poll keeps waiting, unless it has ended or its waiter has left the queue.
 		if p.inFlight == 0 && (p.ended || !w.queued) {
 			qs.respond(p, qs.heldOutcome(w))
 		}
@@ -211,6 +274,7 @@ func (qs *waitQueues) setOutcomeLocked(it *item, outcome lease.Outcome) {
 			qs.remove(w)
 		}
 	}
+
 	if w.queue != nil {
 		qs.schedule(w.queue)
 	}

@@ -12,16 +12,32 @@ const waiterRetryDelay = time.Second
 
 // checkLimits returns a [*lease.ExhaustedError] unless the flow may add a waiter. The caller holds mu.
 func (qs *waitQueues) checkLimits(from string, lp lease.Poll) error {
-	own, q := qs.byFlow[from], qs.keys[lp.Mutation.Key]
+	own := qs.byFlow[from]
+	q := qs.keys[lp.Mutation.Key]
 	// A flow gets half of the remaining capacity, so that some is always left for the next flow.
-	share := (lease.MaxWaiters - (int(qs.count.Load()) - own) + 1) / 2
+	others := int(qs.count.Load()) - own
+	share := (lease.MaxWaiters - others + 1) / 2
 	switch {
 	case lp.WaiterQuota > 0 && own >= lp.WaiterQuota:
-		return &lease.ExhaustedError{Quota: lease.QuotaWaiters, Resource: "waiters of this identity", Limit: uint64(lp.WaiterQuota), RetryAfter: waiterRetryDelay}
+		return &lease.ExhaustedError{
+			Quota:      lease.QuotaWaiters,
+			Resource:   "waiters of this identity",
+			Limit:      uint64(lp.WaiterQuota),
+			RetryAfter: waiterRetryDelay,
+		}
 	case own >= share:
-		return &lease.ExhaustedError{Resource: "waiters in this client's share", Limit: uint64(share), RetryAfter: waiterRetryDelay}
+		return &lease.ExhaustedError{
+			Resource:   "waiters in this client's share",
+			Limit:      uint64(share),
+			RetryAfter: waiterRetryDelay,
+		}
 	case q != nil && len(q.waiters) >= lease.MaxWaitersPerKey:
-		return &lease.ExhaustedError{Resource: "waiters for one key", Limit: lease.MaxWaitersPerKey, Key: q.key, RetryAfter: waiterRetryDelay}
+		return &lease.ExhaustedError{
+			Resource:   "waiters for one key",
+			Limit:      lease.MaxWaitersPerKey,
+			Key:        q.key,
+			RetryAfter: waiterRetryDelay,
+		}
 	}
 	return nil
 }

@@ -17,7 +17,8 @@ func TestWaiterLimitsPerFlow(t *testing.T) {
 		for i := range want + 1 {
 			m := lease.Mutation{Key: from + strconv.Itoa(i/100), RequestID: strconv.Itoa(i)}
 			if _, err := qs.waiterFor(from, lease.Poll{Mutation: m, WaiterQuota: quota}); (lease.RetryAfter(err) > 0) != (i == want) {
-				t.Fatalf("waiterFor(waiter %d of flow %s, limit %d) = %v, want a rejection only beyond the limit", i+1, from, want, err)
+				t.Fatalf("waiterFor(waiter %d of flow %s, limit %d) = %v, want a rejection only beyond the limit",
+					i+1, from, want, err)
 			}
 		}
 	}

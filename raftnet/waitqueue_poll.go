@@ -11,6 +11,10 @@ import (
 )
 
 // poll is one call of [Node.Wait].
+//
+// A poll completes when it receives a grant or an error, when its time is up, when a newer poll replaces it,
+// or when it is canceled. Unless it is canceled, it first waits for an acquire that is already in an entry,
+// because that may be granted. See [waitQueues] for the terms.
 type poll struct {
 	queues   *waitQueues
 	waiter   *waiter
@@ -90,7 +94,11 @@ func (qs *waitQueues) addPoll(p *poll) {
 	delete(qs.absent, w)
 	for _, old := range replaced {
 		// Until the key's record is known, only the item's outcome can complete the poll.
-		if old.inFlight == 0 || w.queue.record.Epoch > 0 && qs.withdraw(old) {
+		idle := old.inFlight == 0
+		if !idle && w.queue.record.Epoch > 0 {
+			idle = qs.withdraw(old)
+		}
+		if idle {
 			qs.respond(old, qs.heldOutcome(w))
 		} else {
 			old.ended = true
@@ -104,7 +112,8 @@ func (qs *waitQueues) addPoll(p *poll) {
 func (qs *waitQueues) tryNext(w *waiter) {
 	for w.queue != nil {
 		p := w.newest()
-		if p == nil || p.inFlight > 0 || w.proposed && w.queued {
+		triedByPlan := w.proposed && w.queued
+		if p == nil || p.inFlight > 0 || triedByPlan {
 			return
 		}
 		err := qs.propose(p)
@@ -137,9 +146,11 @@ func (qs *waitQueues) propose(p *poll) error {
 // withdraw drops the item of p unless it is already packed. It reports whether p has no item in
 // flight and can be completed.
 func (qs *waitQueues) withdraw(p *poll) bool {
-	if p.first != nil && p.first.state.CompareAndSwap(waiting, dropped) {
-		p.inFlight--
-		p.waiter.inFlight--
+	if p.first != nil {
+		if withdrawn := p.first.state.CompareAndSwap(waiting, dropped); withdrawn {
+			p.inFlight--
+			p.waiter.inFlight--
+		}
 	}
 	return p.inFlight == 0
 }
@@ -202,16 +213,19 @@ func (qs *waitQueues) pollCanceled(p *poll, cause error) lease.Outcome {
 	if p.completed {
 		return p.outcome
 	}
+
 	err := lease.ErrOutcomeUnknown
-	if qs.withdraw(p) {
+	if withdrawn := qs.withdraw(p); withdrawn {
 		err = lease.ErrUnavailable
 	}
+
 	w := p.waiter
 	last := len(w.polls) == 1 && w.polls[0] == p
 	qs.respond(p, lease.Outcome{Err: fmt.Errorf("%w: %w", err, cause)})
 	if last {
 		qs.remove(w)
 	}
+
 	qs.tryNext(w)
 	qs.forgetIfDone(w)
 	return p.outcome

@@ -36,7 +36,9 @@ func newAckTracker(t Transport) *AckTracker {
 }
 
 // AppendEntries records any response in the request's term, whether or not it reports success.
-func (t *AckTracker) AppendEntries(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+func (t *AckTracker) AppendEntries(
+	id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
+) error {
 	number := t.sent.Add(1)
 	if err := t.Transport.AppendEntries(id, target, args, resp); err != nil {
 		return err

@@ -23,13 +23,19 @@ type addressGuard struct {
 }
 
 // AppendEntries implements raft.Transport.
-func (g addressGuard) AppendEntries(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+func (g addressGuard) AppendEntries(
+	id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
+) error {
 	if err := g.Transport.AppendEntries(id, target, args, resp); err != nil || isHeartbeat(args) {
 		return err
 	}
 	// A configuration of another term may have been removed from the log.
-	if c := g.log.latest.Load(); c != nil && c.term == args.Term &&
-		slices.ContainsFunc(c.Servers, func(s raft.Server) bool { return s.ID == id && s.Address != target }) {
+	latest := g.log.latest.Load()
+	if latest == nil || latest.term != args.Term {
+		return nil
+	}
+	moved := func(s raft.Server) bool { return s.ID == id && s.Address != target }
+	if slices.ContainsFunc(latest.Servers, moved) {
 		return errAddressChanged
 	}
 	return nil

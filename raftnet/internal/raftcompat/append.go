@@ -26,8 +26,11 @@ func (n *Node) rewriteAppend(r raft.AppendEntriesRequest) *raft.AppendEntriesReq
 	// whose term raft accepts. That holds for a pending write too, which ends before the term changes.
 	applied := n.AppliedIndex()
 	first, err := n.Log.FirstIndex()
-	if compacted := err == nil && (first == 0 || r.PrevLogEntry < first); compacted && r.PrevLogEntry <= applied {
-		r.Entries = r.Entries[min(applied, last)-r.PrevLogEntry:]
+	compacted := err == nil && (first == 0 || r.PrevLogEntry < first)
+	if compacted && r.PrevLogEntry <= applied {
+		// Drop the entries that are applied already. Without a previous entry, raft skips its check.
+		alreadyApplied := min(applied, last) - r.PrevLogEntry
+		r.Entries = r.Entries[alreadyApplied:]
 		r.PrevLogEntry = 0
 		r.PrevLogTerm = 0
 	}

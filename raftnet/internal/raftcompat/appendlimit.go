@@ -19,7 +19,9 @@ type appendLimiter struct {
 
 // AppendEntries removes the excess entries from args. raft continues after the last entry in args,
 // so it sends them next.
-func (t *appendLimiter) AppendEntries(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+func (t *appendLimiter) AppendEntries(
+	id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
+) error {
 	limit := t.maxBytes
 	if _, probing := t.probing.Load(id); probing {
 		limit = min(limit, probeBytes)
@@ -30,6 +32,7 @@ func (t *appendLimiter) AppendEntries(id raft.ServerID, target raft.ServerAddres
 	if err := t.Transport.AppendEntries(id, target, args, resp); err != nil || isHeartbeat(args) {
 		return err
 	}
+
 	if resp.Success {
 		t.probing.Delete(id)
 	} else {

@@ -37,7 +37,9 @@ func newBackoffLimiter(n *Node) *backoffLimiter {
 //
 // A peer that rejects a request without a log mismatch has a full disk. raft would still backtrack
 // through the log until it sends a snapshot (RW10), so the request is retried here.
-func (l *backoffLimiter) AppendEntries(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+func (l *backoffLimiter) AppendEntries(
+	id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
+) error {
 	if isHeartbeat(args) {
 		return l.Transport.AppendEntries(id, target, args, resp)
 	}
@@ -50,9 +52,10 @@ func (l *backoffLimiter) AppendEntries(id raft.ServerID, target raft.ServerAddre
 		*resp = raft.AppendEntriesResponse{Term: args.Term + 1}
 		return nil
 	}
+
 	for {
 		if err := l.Transport.AppendEntries(id, target, args, resp); err != nil {
-			if l.countFailure(id) {
+			if failures := l.countFailure(id); failures >= maxReplicationFailures {
 				l.awaitPeer(id, args.Term)
 			}
 			return err
@@ -61,7 +64,8 @@ func (l *backoffLimiter) AppendEntries(id raft.ServerID, target raft.ServerAddre
 			l.clearFailures(id)
 			return nil
 		}
-		if l.countFailure(id) {
+
+		if failures := l.countFailure(id); failures >= maxReplicationFailures {
 			l.awaitSpace()
 		}
 		if !l.replicatesTo(id, args.Term) {
@@ -80,23 +84,32 @@ func isHeartbeat(args *raft.AppendEntriesRequest) bool {
 }
 
 // InstallSnapshot implements raft.Transport. raft keeps the snapshot's file open until it returns.
-func (l *backoffLimiter) InstallSnapshot(id raft.ServerID, target raft.ServerAddress, args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
+func (l *backoffLimiter) InstallSnapshot(
+	id raft.ServerID,
+	target raft.ServerAddress,
+	args *raft.InstallSnapshotRequest,
+	resp *raft.InstallSnapshotResponse,
+	data io.Reader,
+) error {
 	if l.isStale(args.Term) {
 		return errStaleTerm
 	}
 	err := l.Transport.InstallSnapshot(id, target, args, resp, data)
-	if err != nil && l.countFailure(id) {
+	if err == nil {
+		return nil
+	}
+	if failures := l.countFailure(id); failures >= maxReplicationFailures {
 		l.awaitPeer(id, args.Term)
 	}
 	return err
 }
 
-// countFailure counts a failure, and reports whether the limit is reached.
-func (l *backoffLimiter) countFailure(id raft.ServerID) bool {
+// countFailure counts a failure, and returns the number of consecutive failures of that peer.
+func (l *backoffLimiter) countFailure(id raft.ServerID) int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.failures[id]++
-	return l.failures[id] >= maxReplicationFailures
+	return l.failures[id]
 }
 
 func (l *backoffLimiter) clearFailures(id raft.ServerID) {
@@ -143,6 +156,6 @@ func (l *backoffLimiter) isStale(term uint64) bool {
 // replicatesTo reports whether this node is the leader of the term, and id is a member.
 func (l *backoffLimiter) replicatesTo(id raft.ServerID, term uint64) bool {
 	n := l.node
-	return n.ctx.Err() == nil && !l.isStale(term) && n.State() == raft.Leader &&
-		slices.ContainsFunc(n.servers(), func(s raft.Server) bool { return s.ID == id })
+	leads := n.ctx.Err() == nil && !l.isStale(term) && n.State() == raft.Leader
+	return leads && slices.ContainsFunc(n.servers(), func(s raft.Server) bool { return s.ID == id })
 }

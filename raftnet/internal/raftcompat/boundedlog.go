@@ -37,10 +37,12 @@ func newBoundedLog(inner raft.LogStore, limits Limits) (*BoundedLog, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	last, err := inner.LastIndex()
 	if err != nil {
 		return nil, err
 	}
+
 	for i := first; first > 0 && i <= last; i++ {
 		var entry raft.Log
 		if err := inner.GetLog(i, &entry); err != nil {
@@ -95,7 +97,8 @@ func (l *BoundedLog) cacheLocked(entry *raft.Log) {
 		l.cached = 0
 	}
 	// On the leader, entry points into raft's future, and would keep the much larger response alive.
-	l.newest, l.cached = append(l.newest, new(*entry)), l.cached+sizeOfEntry(entry)
+	l.newest = append(l.newest, new(*entry))
+	l.cached += sizeOfEntry(entry)
 	for len(l.newest) > l.limits.CacheEntries || l.cached > l.limits.CacheBytes {
 		l.cached -= sizeOfEntry(l.newest[0])
 		l.newest[0] = nil // the array is kept for some time

@@ -7,8 +7,9 @@ import "sort"
 type entrySizes struct {
 	// first is the index of the first entry, or 0 if there is none.
 	first uint64
-	// before is the size of all counted entries before the first one, and sums[i] the size up
-	// to entry first+i. Invariant: sums ascends, from before.
+	// The sizes are stored as running totals, so that the size of any range is one subtraction. before is
+	// the total of the entries that preceded the first one, and sums[i] the total up to entry first+i.
+	// Invariant: sums ascends, starting above before.
 	before uint64
 	sums   []uint64
 }
@@ -47,17 +48,21 @@ func (s *entrySizes) remove(low, high uint64) {
 	if last == 0 || high < s.first || low > last {
 		return
 	}
+
 	switch {
-	case high >= last && low <= s.first:
-		s.first, s.before, s.sums = 0, s.total(), s.sums[:0]
-	case high >= last:
+	case high >= last && low <= s.first: // the whole log
+		s.first = 0
+		s.before = s.total()
+		s.sums = s.sums[:0]
+	case high >= last: // the newest entries
 		s.sums = s.sums[:low-s.first]
-	default:
+	default: // the oldest entries
 		gone := high + 1 - s.first
 		s.first = high + 1
 		s.before = s.sums[gone-1]
 		// Copied rather than resliced, which would keep the memory of the removed ones.
-		s.sums = s.sums[:copy(s.sums, s.sums[gone:])]
+		kept := copy(s.sums, s.sums[gone:])
+		s.sums = s.sums[:kept]
 	}
 }
 

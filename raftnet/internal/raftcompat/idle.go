@@ -32,16 +32,20 @@ type commitNotice struct {
 type logPosition struct{ term, last, committed uint64 }
 
 // AppendEntries implements raft.Transport.
-func (t *idleFilter) AppendEntries(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+func (t *idleFilter) AppendEntries(
+	id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
+) error {
 	if isHeartbeat(args) || len(args.Entries) > 0 {
 		return t.Transport.AppendEntries(id, target, args, resp)
 	}
-	position, now := logPosition{args.Term, args.PrevLogEntry, args.LeaderCommitIndex}, time.Now()
+	position := logPosition{args.Term, args.PrevLogEntry, args.LeaderCommitIndex}
+	now := time.Now()
 	stored, _ := t.latest.Load(id)
 	if n, ok := stored.(commitNotice); ok && n.position == position && now.Sub(n.sentAt) < t.repeatAfter {
 		*resp = n.response
 		return nil
 	}
+
 	err := t.Transport.AppendEntries(id, target, args, resp)
 	if err == nil && resp.Success {
 		t.latest.Store(id, commitNotice{position, now, *resp})

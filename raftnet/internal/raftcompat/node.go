@@ -82,8 +82,11 @@ type Node struct {
 // transport. New also closes the transport if it fails.
 func New(ctx context.Context, cfg Config) (*Node, error) {
 	n := &Node{
-		cfg: cfg, ctx: ctx, Committed: newCommittedConfiguration(),
-		snapshotting: make(chan struct{}, 1), started: make(chan struct{}),
+		cfg:          cfg,
+		ctx:          ctx,
+		Committed:    newCommittedConfiguration(),
+		snapshotting: make(chan struct{}, 1),
+		started:      make(chan struct{}),
 	}
 	n.stores = &overlappedStores{LogStore: cfg.Logs, StableStore: cfg.Stable, isLeader: n.isLeader}
 	var err error
@@ -91,6 +94,7 @@ func New(ctx context.Context, cfg Config) (*Node, error) {
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("read the log: %w", err), cfg.Transport.Close())
 	}
+
 	log := &configurationLog{BoundedLog: n.Log}
 	n.snapshots = &snapshotStore{SnapshotStore: cfg.Snapshots, log: n.Log, committed: n.Committed}
 	machine := &durableFSM{BatchingFSM: configurationFSM{cfg.FSM, n.Committed, &n.delivered}, stores: n.stores}
@@ -111,6 +115,7 @@ func New(ctx context.Context, cfg Config) (*Node, error) {
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("start raft: %w", err), transport.Close())
 	}
+
 	close(n.started)
 	n.filter.start(n.rewriteRequest, n.receiveSnapshot)
 	return n, nil

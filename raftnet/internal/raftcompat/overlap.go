@@ -21,7 +21,8 @@ type LogStore interface {
 // overlappedStores lets a leader replicate entries while it writes them. raft would write first (RW38).
 //
 // raft counts the leader's copy as soon as StoreLogs returns, so its commit index can include a pending
-// write. These rules contain that; docs/internals/decisions/13-overlapped-write.md has the argument.
+// write. The following rules keep such an entry from taking effect before it is durable. For the
+// argument, see docs/internals/decisions/13-overlapped-write.md.
 //
 //  1. Only a leader's commands are written in the background.
 //  2. Every other write, including that of a new term, waits for the pending one.
@@ -80,12 +81,15 @@ func (s *overlappedStores) StoreLogs(entries []*raft.Log) error {
 }
 
 func onlyCommands(entries []*raft.Log) bool {
-	return len(entries) > 0 && !slices.ContainsFunc(entries, func(e *raft.Log) bool { return e.Type != raft.LogCommand })
+	return len(entries) > 0 && !slices.ContainsFunc(entries, func(e *raft.Log) bool {
+		return e.Type != raft.LogCommand
+	})
 }
 
 // startWrite returns when the store has accepted or rejected the entries.
 func (s *overlappedStores) startWrite(entries []*raft.Log) error {
-	w, accepted := &pendingWrite{entries: entries, done: make(chan struct{})}, make(chan struct{})
+	w := &pendingWrite{entries: entries, done: make(chan struct{})}
+	accepted := make(chan struct{})
 	s.writers.Go(func() {
 		defer close(w.done)
 		w.err = s.Append(entries, func() {
@@ -164,7 +168,9 @@ type commitLimiter struct {
 }
 
 // AppendEntries implements raft.Transport.
-func (t commitLimiter) AppendEntries(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+func (t commitLimiter) AppendEntries(
+	id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
+) error {
 	if w := t.stores.pending.Load(); w != nil && args.LeaderCommitIndex >= w.first() {
 		args.LeaderCommitIndex = w.first() - 1
 	}

@@ -9,6 +9,9 @@ import (
 
 // rpcFilter wraps raft's transport. All incoming requests pass through it. It can also
 // inject a TimeoutNow request from this node.
+//
+// One goroutine, pumpLoop, takes the requests from the network, rewrites them and passes them to raft.
+// Between two requests it runs tasks, which can therefore talk to raft without another request interfering.
 type rpcFilter struct {
 	Transport
 	out     chan raft.RPC
@@ -111,16 +114,23 @@ func (f *rpcFilter) forward(rpc raft.RPC) {
 func (f *rpcFilter) injectTimeoutNow(ctx context.Context, after uint64, allowed func() bool) (injected bool) {
 	_ = f.exclusively(func() error {
 		for range injectAttempts {
-			if !f.drain(ctx) || !allowed() {
-				break
+			if drained := f.drain(ctx); !drained {
+				return nil
 			}
-			if !f.forwardPending(f.Transport.Consumer()) {
-				if after > 0 {
-					f.follow(after)
-				}
-				injected = f.call(raft.RPC{Command: f.rewrite(&raft.TimeoutNowRequest{RPCHeader: localHeader()})}).Error == nil
-				break
+			if !allowed() {
+				return nil
 			}
+			if forwarded := f.forwardPending(f.Transport.Consumer()); forwarded {
+				continue // that request may change the result of allowed
+			}
+
+			if after > 0 {
+				f.follow(after)
+			}
+			request := f.rewrite(&raft.TimeoutNowRequest{RPCHeader: localHeader()})
+			response := f.call(raft.RPC{Command: request})
+			injected = response.Error == nil
+			return nil
 		}
 		return nil
 	})

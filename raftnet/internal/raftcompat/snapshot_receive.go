@@ -18,12 +18,14 @@ var errSuperseded = errors.New("a newer transfer has begun")
 // the transfer is complete. Nor does such a sender delay a retry or its successor: the newer transfer
 // interrupts the older.
 func (n *Node) receiveSnapshot(rpc raft.RPC, request *raft.InstallSnapshotRequest) {
+	// The data passes through a pipe, which a newer transfer can close to interrupt this one.
 	data, transfer := io.Pipe()
 	if request.Term >= n.CurrentTerm() {
 		if older := n.transfer.Swap(transfer); older != nil {
 			_ = older.CloseWithError(errSuperseded)
 		}
 	}
+
 	var reading sync.WaitGroup
 	reading.Go(func() {
 		_, err := io.Copy(transfer, rpc.Reader)
@@ -32,6 +34,7 @@ func (n *Node) receiveSnapshot(rpc raft.RPC, request *raft.InstallSnapshotReques
 	success, err := n.installSnapshot(request, data)
 	_ = data.Close()
 	reading.Wait()
+
 	// The transport would parse unread data as the next request. If this fails, so does that read.
 	_, _ = io.Copy(io.Discard, rpc.Reader)
 	if err != nil && n.ctx.Err() == nil {
@@ -40,13 +43,15 @@ func (n *Node) receiveSnapshot(rpc raft.RPC, request *raft.InstallSnapshotReques
 	rpc.Respond(&raft.InstallSnapshotResponse{Term: n.CurrentTerm(), Success: success}, err)
 }
 
-// installSnapshot reports whether this node has all entries of the snapshot afterwards.
+// installSnapshot stores the snapshot in data and makes raft restore it, unless this node has its entries
+// already. It reports whether this node has all entries of the snapshot afterwards.
 func (n *Node) installSnapshot(request *raft.InstallSnapshotRequest, data io.Reader) (success bool, err error) {
 	unlock, err := n.lockSnapshots()
 	if err != nil {
 		return false, err
 	}
 	defer unlock()
+
 	err = n.filter.exclusively(func() (err error) {
 		success, err = n.fastForward(request)
 		return err
@@ -54,23 +59,27 @@ func (n *Node) installSnapshot(request *raft.InstallSnapshotRequest, data io.Rea
 	if success || err != nil || request.Term < n.CurrentTerm() {
 		return success, err
 	}
+
 	sink, err := n.cfg.Snapshots.Create(request.SnapshotVersion, request.LastLogIndex, request.LastLogTerm,
 		raft.DecodeConfiguration(request.Configuration), request.ConfigurationIndex, n.cfg.Transport)
 	if err != nil {
 		return false, err
 	}
+
 	received := &receivedSnapshot{SnapshotSink: sink}
 	defer func() {
 		if !received.closed {
 			_ = sink.Cancel() // the store deletes what is left at the next start
 		}
 	}()
+
 	if _, err := io.CopyN(sink, data, request.Size); err != nil {
 		return false, fmt.Errorf("receive the snapshot: %w", err)
 	}
+	// Check again, because the log may have grown during the transfer.
 	err = n.filter.exclusively(func() (err error) {
 		success, err = n.fastForward(request)
-		if !success && err == nil { // the log may have grown
+		if !success && err == nil {
 			success, err = n.restoreSnapshot(request, received)
 		}
 		return err
@@ -82,10 +91,15 @@ func (n *Node) installSnapshot(request *raft.InstallSnapshotRequest, data io.Rea
 // it if so. Such a snapshot must not be installed: raft would move the state back, and forget the
 // configuration entries that follow the snapshot in its log (RW19).
 func (n *Node) fastForward(request *raft.InstallSnapshotRequest) (bool, error) {
-	result := n.filter.call(raft.RPC{Command: n.rewriteAppend(raft.AppendEntriesRequest{
-		RPCHeader: request.RPCHeader, Term: request.Term,
-		PrevLogEntry: request.LastLogIndex, PrevLogTerm: request.LastLogTerm, LeaderCommitIndex: request.LastLogIndex,
-	})})
+	// raft accepts an empty append after that entry only if it has the entry.
+	probe := n.rewriteAppend(raft.AppendEntriesRequest{
+		RPCHeader:         request.RPCHeader,
+		Term:              request.Term,
+		PrevLogEntry:      request.LastLogIndex,
+		PrevLogTerm:       request.LastLogTerm,
+		LeaderCommitIndex: request.LastLogIndex,
+	})
+	result := n.filter.call(raft.RPC{Command: probe})
 	response, ok := result.Response.(*raft.AppendEntriesResponse)
 	return ok && response.Success, result.Error
 }

@@ -9,7 +9,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// snapshotStore wraps the snapshot store for raft.
+// snapshotStore wraps the snapshot store for raft. It offers raft only the newest snapshot, deletes the log
+// entries that a snapshot supersedes, and lets raft install a snapshot that [Node.receiveSnapshot] has
+// already written.
 type snapshotStore struct {
 	raft.SnapshotStore
 	log       raft.LogStore
@@ -23,7 +25,13 @@ type snapshotStore struct {
 }
 
 // Create implements raft.SnapshotStore.
-func (s *snapshotStore) Create(version raft.SnapshotVersion, index, term uint64, configuration raft.Configuration, configurationIndex uint64, transport raft.Transport) (raft.SnapshotSink, error) {
+func (s *snapshotStore) Create(
+	version raft.SnapshotVersion,
+	index, term uint64,
+	configuration raft.Configuration,
+	configurationIndex uint64,
+	transport raft.Transport,
+) (raft.SnapshotSink, error) {
 	if received := s.received.Load(); received != nil {
 		return received, nil
 	}

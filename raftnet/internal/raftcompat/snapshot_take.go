@@ -21,10 +21,12 @@ func (n *Node) TakeSnapshot(prepare func() error) error {
 		return err
 	}
 	defer unlock()
+
 	// Uncommitted entries make a snapshot due as well, and raft would write the same one again (RW34).
 	if n.delivered.Load() <= n.SnapshotIndex() && !n.snapshots.lost.Load() {
 		return raft.ErrNothingNewToSnapshot
 	}
+
 	err = prepare()
 	if err == nil {
 		err = n.Snapshot().Error()

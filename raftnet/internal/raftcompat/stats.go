@@ -9,7 +9,8 @@ func (n *Node) LastEntry() (term, index uint64) {
 		v, _ := strconv.ParseUint(stats[name], 10, 64)
 		return v
 	}
-	term, index = number("last_log_term"), number("last_log_index")
+	term = number("last_log_term")
+	index = number("last_log_index")
 	if snapshot := number("last_snapshot_index"); snapshot > index {
 		term = number("last_snapshot_term")
 		index = snapshot

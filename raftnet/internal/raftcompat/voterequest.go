@@ -9,10 +9,13 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// voteRequester controls outgoing vote requests. It retries them when a pooled connection is stale
-// because the peer has restarted or the transport has found it silent, which raft does not do within an
-// election (RW07). They are idempotent.
-// It drops them while the node abstains, because raft cannot stop a voter from campaigning (RW36).
+// voteRequester wraps raft's transport, and changes how vote requests are sent.
+//
+// It retries a request whose pooled connection is stale, because the peer has restarted or the transport has
+// found it silent. raft would not retry within the same election (RW07). Vote requests are idempotent.
+//
+// It also drops the requests while the node abstains, because raft cannot stop a voter from campaigning
+// (RW36).
 type voteRequester struct {
 	Transport
 	abstain func() bool
@@ -21,7 +24,9 @@ type voteRequester struct {
 var errAbstains = errors.New("this node abstains from elections: its disk is full, or its log lacks committed entries")
 
 // RequestVote implements raft.Transport.
-func (t voteRequester) RequestVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse) error {
+func (t voteRequester) RequestVote(
+	id raft.ServerID, target raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse,
+) error {
 	if t.abstain() {
 		return errAbstains
 	}
@@ -29,7 +34,9 @@ func (t voteRequester) RequestVote(id raft.ServerID, target raft.ServerAddress, 
 }
 
 // RequestPreVote implements raft.WithPreVote.
-func (t voteRequester) RequestPreVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
+func (t voteRequester) RequestPreVote(
+	id raft.ServerID, target raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse,
+) error {
 	if t.abstain() {
 		return errAbstains
 	}
@@ -39,6 +46,8 @@ func (t voteRequester) RequestPreVote(id raft.ServerID, target raft.ServerAddres
 // staleAttempts is one more than the largest number of pooled connections to a peer.
 const staleAttempts = 4
 
+// retryStale repeats call while it fails because its connection was closed, up to staleAttempts times in
+// all.
 func retryStale(call func() error) error {
 	var err error
 	for range staleAttempts {
