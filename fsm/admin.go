@@ -18,16 +18,18 @@ const MaxBase = math.MaxInt64 / 2
 // lease has ended.
 const MinIdle = setting.MinIdle
 
+// evict takes a lease from its owner, who can no longer renew it. The lease runs until it expires, unless
+// the mode ends it immediately.
 func (s step) evict() (lease.Outcome, error) {
-	now, atOnce := s.batch.meta.now, s.mutation.Mode == lease.EvictNow
+	now, immediately := s.batch.meta.now, s.mutation.Mode == lease.EvictNow
 	switch {
 	case s.before == nil || s.record.Epoch != s.mutation.Epoch:
 		return s.lost(), nil
-	case s.record.ExpiredAt(now) || s.record.Evicted && !atOnce:
+	case s.record.ExpiredAt(now) || s.record.Evicted && !immediately:
 		return s.unchanged(s.record.RemainingAt(now)), nil
 	}
 	s.record.Evicted = true
-	if atOnce {
+	if immediately {
 		s.record.LeaseUntil = now
 	}
 	return s.changed(s.record.RemainingAt(now))
@@ -40,6 +42,7 @@ func (s step) retire() (lease.Outcome, error) {
 	if s.before == nil {
 		return s.unchanged(0), nil
 	}
+
 	reject := func(format string, args ...any) (lease.Outcome, error) {
 		return lease.Outcome{Err: &lease.InUseError{Key: s.record.Key, Problem: fmt.Sprintf(format, args...)}}, nil
 	}
@@ -52,10 +55,16 @@ func (s step) retire() (lease.Outcome, error) {
 	case s.mutation.Mode == lease.RetireIdle && now.Sub(s.record.LeaseUntil) < MinIdle:
 		return reject("it has been idle for less than %v", MinIdle)
 	case s.mutation.Mode != lease.RetireWithFloor && s.record.ForgottenAtEpoch > 0:
-		return reject("it has a forgotten floor at epoch %d; removing the floor makes forgotten state valid again, so retire it with its floor only after deleting that state", s.record.ForgottenAtEpoch)
+		return reject("it has a forgotten floor at epoch %d; removing the floor makes forgotten state valid again, so retire it with its floor only after deleting that state",
+			s.record.ForgottenAtEpoch)
 	case s.record.Epoch > MaxBase:
-		return lease.Outcome{Err: &lease.ExhaustedError{Resource: "epochs of retired keys", Limit: MaxBase, Key: s.record.Key}}, nil
+		return lease.Outcome{Err: &lease.ExhaustedError{
+			Resource: "epochs of retired keys",
+			Limit:    MaxBase,
+			Key:      s.record.Key,
+		}}, nil
 	}
+
 	m.base = max(m.base, s.record.Epoch)
 	o := s.batch.operation(lease.OpRetire, s.ordinal, s.record)
 	o.by = s.mutation.By

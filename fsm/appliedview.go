@@ -46,14 +46,18 @@ func (v *appliedView) publish(m meta, changed []*bufferedRecord, rows []row) {
 func (v *appliedView) committed() {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	v.values, v.rows = make(map[string][]byte, len(v.values)), newRows()
+	v.values = make(map[string][]byte, len(v.values))
+	v.rows = newRows()
 }
 
 // replace resets the view to m. It calls use, which swaps the state file, under the lock.
 func (v *appliedView) replace(m meta, use func()) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	v.meta, v.history, v.values, v.rows = m, digestHistory{m.digest()}, map[string][]byte{}, newRows()
+	v.meta = m
+	v.history = digestHistory{m.digest()}
+	v.values = map[string][]byte{}
+	v.rows = newRows()
 	use()
 }
 
@@ -89,7 +93,13 @@ func (f *FSM) lookUp(keys []string, view func(lookup) error) (err error) {
 		return err
 	}
 	defer f.endUse(s)
-	l := lookup{sessionReader: sessionReader{buffered: concrete(f.applied.rows).Copy()}, meta: f.applied.meta, values: map[string][]byte{}}
+
+	// Copy what the view needs from the write buffer, so that it can run without the lock.
+	l := lookup{
+		sessionReader: sessionReader{buffered: concrete(f.applied.rows).Copy()},
+		meta:          f.applied.meta,
+		values:        map[string][]byte{},
+	}
 	for _, key := range keys {
 		if value, ok := f.applied.values[key]; ok {
 			l.values[key] = value

@@ -78,40 +78,60 @@ func (c change) key() string {
 // applyEntry returns the effects of e on the state with meta m and records base. On a read error or
 // an [*InvariantError], the entry has no effects.
 func applyEntry(base records, m meta, e entry) (effects, error) {
-	if e.kind == kindOpening {
-		if !m.opened {
-			m.opened = true
-			m.settings = e.opening.Settings
-			m.base = e.opening.EpochFloor
-			if e.opening.AwaitRestore {
-				m.restore.id = awaitedRestore
-			}
-			m.now = lease.Instant(wallNanos(e.opening.Wall))
-		}
-		return effects{meta: m, response: Opened{Term: m.term, Now: m.now}}, nil
+	switch e.kind {
+	case kindOpening:
+		return applyOpening(m, e.opening), nil
+	case kindChanges:
+		return applySettings(m, e.changes)
+	default:
+		return applyStamped(base, m, e)
 	}
-	if e.kind == kindChanges {
-		if !m.opened {
-			return effects{}, &InvariantError{Problem: "settings change before the first opening entry"}
+}
+
+// applyOpening applies the first entry of a leader's term. Only the cluster's very first opening changes the
+// state: it sets the settings and starts the cluster clock.
+func applyOpening(m meta, opening Opening) effects {
+	if !m.opened {
+		m.opened = true
+		m.settings = opening.Settings
+		m.base = opening.EpochFloor
+		if opening.AwaitRestore {
+			m.restore.id = awaitedRestore
 		}
-		changed, err := m.settings.With(e.changes)
-		if err != nil {
-			return effects{meta: m, response: err}, nil
-		}
-		m.settings = changed
-		return effects{meta: m, response: changed}, nil
+		m.now = lease.Instant(wallNanos(opening.Wall))
 	}
+	return effects{meta: m, response: Opened{Term: m.term, Now: m.now}}
+}
+
+// applySettings changes the cluster settings. An invalid change is rejected in the response.
+func applySettings(m meta, changes map[string]uint64) (effects, error) {
+	if !m.opened {
+		return effects{}, &InvariantError{Problem: "settings change before the first opening entry"}
+	}
+	changed, err := m.settings.With(changes)
+	if err != nil {
+		return effects{meta: m, response: err}, nil
+	}
+	m.settings = changed
+	return effects{meta: m, response: changed}, nil
+}
+
+// applyStamped applies an entry that carries the leader's clock: a batch of mutations, or a step of a
+// restore. It first advances the cluster clock, and expires the sessions that are due.
+func applyStamped(base records, m meta, e entry) (effects, error) {
 	if e.stamp.Term != m.term {
 		return effects{meta: m, response: &TermError{Entry: e.stamp.Term, Log: m.term}}, nil
 	}
 	if !m.opened {
 		return effects{}, &InvariantError{Problem: "batch before the first opening entry"}
 	}
+
 	m.now = max(m.now, e.stamp.Reading)
 	b := newBatchState(base, m, e)
 	if err := b.trimDetachments(trimmedPerEntry + uint64(len(e.mutations))); err != nil {
 		return effects{}, err
 	}
+
 	err := b.expireSessions()
 	if err != nil {
 		return effects{}, err
@@ -120,6 +140,7 @@ func applyEntry(base records, m meta, e entry) (effects, error) {
 		b.response, err = b.restore(e.restore)
 		return b.effects, err
 	}
+
 	outcomes := make([]lease.Outcome, len(e.mutations))
 	for i, mutation := range e.mutations {
 		outcomes[i], err = b.mutate(mutation, uint32(i))
@@ -146,9 +167,12 @@ type batchState struct {
 
 func newBatchState(base records, m meta, e entry) *batchState {
 	return &batchState{
-		effects: effects{meta: m, wall: wallNanos(e.stamp.Wall), changes: make([]change, 0, len(e.mutations))},
-		base:    base, latest: make(map[string]*stored, len(e.mutations)), sessionAt: map[lease.SessionID]int{},
-		opened: map[string]int{}, backlogs: map[string]int64{},
+		effects:   effects{meta: m, wall: wallNanos(e.stamp.Wall), changes: make([]change, 0, len(e.mutations))},
+		base:      base,
+		latest:    make(map[string]*stored, len(e.mutations)),
+		sessionAt: map[lease.SessionID]int{},
+		opened:    map[string]int{},
+		backlogs:  map[string]int64{},
 	}
 }
 
@@ -163,14 +187,17 @@ func (b *batchState) mutate(m lease.Mutation, ordinal uint32) (lease.Outcome, er
 	case lease.OpRenewSession:
 		return b.renewSession(m)
 	}
+
 	current, err := b.record(m.Key)
 	if err != nil {
 		return lease.Outcome{}, err
 	}
+
 	s := step{batch: b, mutation: m, ordinal: ordinal, before: current, record: lease.Record{Key: m.Key}}
 	if current != nil {
 		s.record = current.record
 	}
+
 	switch m.Op {
 	case lease.OpEvict:
 		return s.evict()
@@ -202,6 +229,7 @@ func (b *batchState) record(key string) (*stored, error) {
 	if s == nil || s.record.Session == 0 {
 		return s, nil
 	}
+
 	until, err := b.sessionEnd(s.record.Session)
 	extended := *s
 	extended.record.LeaseUntil = max(s.record.LeaseUntil, until)
@@ -217,19 +245,23 @@ type step struct {
 	record   lease.Record // copy of before.record, or only the key
 }
 
+// acquire grants the key with the next epoch, if it is free and no limit forbids that.
 func (s step) acquire() (lease.Outcome, error) {
 	m, now := s.mutation, s.batch.meta.now
-	over := s.record.ExpiredAt(now)
+	expired := s.record.ExpiredAt(now)
 	if m.RequestID != "" && s.before != nil {
 		// A retry returns the grant of the first attempt, or LEASE_LOST if that lease has ended. It
 		// never creates a second grant.
-		if s.before.requestID == m.RequestID && s.record.Owner == m.Owner && !over && !s.record.Evicted && !s.before.underwent(lease.OpRelease) {
+		sameRequest := s.before.requestID == m.RequestID && s.record.Owner == m.Owner
+		running := !expired && !s.record.Evicted
+		if sameRequest && running && !s.before.underwent(lease.OpRelease) {
 			return s.unchanged(min(s.record.RemainingAt(now), m.TTL)), nil
 		}
 		if s.before.isKnownRequest(m.Owner, m.RequestID) {
 			return s.lost(), nil
 		}
 	}
+
 	if err := s.overQuota(); err != nil {
 		return lease.Outcome{Err: err}, nil
 	}
@@ -237,15 +269,20 @@ func (s step) acquire() (lease.Outcome, error) {
 	switch {
 	case m.TTL > s.batch.meta.settings.TTLLimit():
 		return s.batch.ttlTooLong(m.TTL), nil
-	case !over:
+	case !expired:
 		return lease.Outcome{Err: &lease.HeldError{Record: s.record, Remaining: s.record.RemainingAt(now)}}, nil
 	case restoring:
 		return lease.Outcome{Err: &lease.RestoringError{Key: m.Key, Remaining: remaining}}, nil
 	case s.before == nil && s.batch.meta.keys >= s.batch.meta.settings.MaxKeys:
-		return lease.Outcome{Err: &lease.ExhaustedError{Resource: "keys", Limit: s.batch.meta.settings.MaxKeys, Key: m.Key}}, nil
+		return lease.Outcome{Err: &lease.ExhaustedError{
+			Resource: "keys",
+			Limit:    s.batch.meta.settings.MaxKeys,
+			Key:      m.Key,
+		}}, nil
 	case s.record.Epoch == lease.MaxEpoch:
 		return lease.Outcome{Err: &lease.ExhaustedError{Resource: "epochs", Limit: lease.MaxEpoch, Key: m.Key}}, nil
 	}
+
 	if s.before == nil {
 		s.record.Epoch = s.batch.meta.base // a retired key must not reuse an epoch
 	}
@@ -257,6 +294,8 @@ func (s step) acquire() (lease.Outcome, error) {
 	return s.changed(m.TTL)
 }
 
+// renew extends the caller's lease, and attaches it to a session if the mutation names one. It never
+// shortens a lease.
 func (s step) renew() (lease.Outcome, error) {
 	if !s.unreleased() || s.record.ExpiredAt(s.batch.meta.now) || s.record.Evicted {
 		return s.lost(), nil
@@ -265,12 +304,14 @@ func (s step) renew() (lease.Outcome, error) {
 	if !s.allowsTTL(ttl) {
 		return s.batch.ttlTooLong(ttl), nil
 	}
+
 	end := s.batch.meta.now.Add(ttl)
 	longer := end > s.record.LeaseUntil
 	s.record.LeaseUntil = max(s.record.LeaseUntil, end)
 	if err := s.attach(); err != nil {
 		return lease.Outcome{}, err
 	}
+
 	outcome, err := s.changed(ttl)
 	outcome.Result.Changed = longer || s.record.Session != s.before.session()
 	outcome.Result.Record.Attributes = nil
@@ -283,6 +324,7 @@ func (s step) allowsTTL(ttl time.Duration) bool {
 	return ttl <= s.batch.meta.settings.TTLLimit() || ttl <= s.before.ttl
 }
 
+// release ends the caller's lease, immediately or after the delay in Keep.
 func (s step) release() (lease.Outcome, error) {
 	if !s.current() {
 		return s.lost(), nil
@@ -296,6 +338,8 @@ func (s step) release() (lease.Outcome, error) {
 	return s.changed(s.record.RemainingAt(now))
 }
 
+// forget raises the key's forgotten floor to the caller's epoch, which marks the state of that epoch and all
+// earlier ones as erased.
 func (s step) forget() (lease.Outcome, error) {
 	now := s.batch.meta.now
 	if !s.unreleased() || s.record.ExpiredAt(now) {
@@ -348,9 +392,15 @@ func (s step) changed(remaining time.Duration) (lease.Outcome, error) {
 		}
 		after = s.before.extended(s.record, o, s.batch.meta.settings)
 	}
+
 	if err := s.batch.write(s.before, change{op: o.op, position: o.position, after: after}); err != nil {
 		return lease.Outcome{}, err
 	}
 	s.batch.meta.longestTTL = max(s.batch.meta.longestTTL, s.mutation.TTL)
-	return lease.Outcome{Result: lease.Result{Record: after.record, Now: s.batch.meta.now, Remaining: remaining, Changed: true}}, nil
+	return lease.Outcome{Result: lease.Result{
+		Record:    after.record,
+		Now:       s.batch.meta.now,
+		Remaining: remaining,
+		Changed:   true,
+	}}, nil
 }

@@ -157,6 +157,7 @@ func (l *backupLoader) read(r *frameReader) error {
 	if kind != frameInfo {
 		return r.corrupt("expected the backup header, got a frame of kind %d", kind)
 	}
+
 	if err := json.Unmarshal(payload, &l.backup.BackupInfo); err != nil {
 		return r.corrupt("backup header: %v", err)
 	}
@@ -164,6 +165,7 @@ func (l *backupLoader) read(r *frameReader) error {
 	if err != nil {
 		return err
 	}
+
 	b := &l.backup
 	b.Digest = m.digest()
 	b.Now = m.now
@@ -192,7 +194,7 @@ func (l *backupLoader) put(kind byte, key, value []byte) error {
 	switch {
 	case kind == frameRecord:
 		return l.record(string(key), string(value))
-	case kind != frameSession || key[0] > rowTombstone:
+	case kind != frameSession || key[0] > rowTombstone: // neither a session nor a tombstone
 		return nil
 	}
 	s, err := decodeSession(row{string(key), value})
@@ -211,11 +213,15 @@ func (l *backupLoader) record(key, value string) error {
 		return err
 	}
 	record, b := s.record, &l.backup
+
+	// An attached lease lasts at least as long as its session.
+	compareID := func(e sessionExpiry, id lease.SessionID) int { return cmp.Compare(e.id, id) }
 	for _, sessions := range [][]sessionExpiry{l.live, l.tombstones} {
-		if i, ok := slices.BinarySearchFunc(sessions, record.Session, func(e sessionExpiry, id lease.SessionID) int { return cmp.Compare(e.id, id) }); ok {
+		if i, ok := slices.BinarySearchFunc(sessions, record.Session, compareID); ok {
 			record.LeaseUntil = max(record.LeaseUntil, sessions[i].until)
 		}
 	}
+
 	b.HighestEpoch = max(b.HighestEpoch, record.Epoch)
 	if !record.ExpiredAt(l.now) {
 		b.Held++

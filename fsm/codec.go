@@ -60,6 +60,8 @@ func (r *reader) bool() bool {
 	return b == 1
 }
 
+// uvarint reads an unsigned varint. Each byte holds seven bits, lowest first, and has its top bit set if
+// another byte follows.
 func (r *reader) uvarint() uint64 {
 	var v uint64
 	for shift := 0; r.err == nil; shift += 7 {
@@ -75,12 +77,14 @@ func (r *reader) uvarint() uint64 {
 			break
 		}
 	}
+
 	if r.err != nil {
 		return 0
 	}
 	return v
 }
 
+// varint reads a zigzag varint, whose lowest bit is the sign.
 func (r *reader) varint() int64 {
 	u := r.uvarint()
 	return int64(u>>1) ^ -int64(u&1)

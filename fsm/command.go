@@ -31,10 +31,15 @@ import (
 //	keep      = 0x81 ttl                                    before a release only; not 0
 //	attributes = count ( name value )...                    ascending by name
 //
-// version, kind, op and mode are a byte each; ttl is a zigzag varint of nanoseconds; key, owner,
-// identity, request-id, name, value, prefix and by are bytes with their length before them; the rest are
-// uvarints; reading and wall are nanoseconds. An opening has all settings of its entry version,
-// in the order of [Settings]; changes have their numbers, from 0.
+// The fields are encoded as follows:
+//
+//   - version, kind, op and mode are one byte each.
+//   - ttl is a zigzag varint of nanoseconds.
+//   - key, owner, identity, request-id, name, value, prefix and by are bytes, preceded by their length.
+//   - All others are uvarints. reading and wall are in nanoseconds.
+//
+// An opening has all settings of its entry version, in the order of [Settings]. A change identifies each
+// setting by its position in that order, from 0.
 
 // EntryVersion is the highest log entry version that this binary supports. Every binary must apply
 // entries of a given version identically, so even changing a limit requires a new version.
@@ -168,10 +173,15 @@ func EncodeBatch(s Stamp, bodies [][]byte) []byte {
 	for _, body := range bodies {
 		size += len(body)
 	}
+
 	if size > MaxEntryBytes || uint64(s.Reading) > maxInstant {
-		panic(fmt.Sprintf("fsm: invalid batch: %d bytes (limit %d), clock reading %d (limit %d)", size, MaxEntryBytes, s.Reading, maxInstant))
+		panic(fmt.Sprintf("fsm: invalid batch: %d bytes (limit %d), clock reading %d (limit %d)",
+			size, MaxEntryBytes, s.Reading, maxInstant))
 	}
-	b := appendStamp(append(make([]byte, 0, maxHeaderBytes+size), MinEntryVersion, kindBatch), s)
+
+	b := make([]byte, 0, maxHeaderBytes+size)
+	b = append(b, MinEntryVersion, kindBatch)
+	b = appendStamp(b, s)
 	b = binary.AppendUvarint(b, uint64(len(bodies)))
 	for _, body := range bodies {
 		b = append(b, body...)
@@ -191,40 +201,56 @@ func appendStamp(b []byte, s Stamp) []byte {
 func EncodeMutation(m lease.Mutation) []byte {
 	b := make([]byte, 0, 32+len(m.Key)+len(m.Owner)+len(m.RequestID)+len(m.Identity))
 	if q := m.Quota; q != nil && m.Op == lease.OpAcquire {
-		b = appendText(append(b, quotaMarker), q.Prefix)
+		b = append(b, quotaMarker)
+		b = appendText(b, q.Prefix)
 		b = binary.AppendUvarint(b, q.Keys)
 		b = binary.AppendUvarint(b, q.AttributeBytes)
 	}
 	if m.Session != 0 && m.Op == lease.OpRenew {
-		b = appendText(binary.AppendUvarint(append(b, sessionMarker), uint64(m.Session)), m.Identity)
+		b = append(b, sessionMarker)
+		b = binary.AppendUvarint(b, uint64(m.Session))
+		b = appendText(b, m.Identity)
 	}
+
 	if m.Keep != 0 && m.Op == lease.OpRelease {
-		b = binary.AppendVarint(append(b, keepMarker), int64(m.Keep))
+		b = append(b, keepMarker)
+		b = binary.AppendVarint(b, int64(m.Keep))
 	}
-	return appendOperation(append(b, byte(m.Op)), m)
+	b = append(b, byte(m.Op))
+	return appendOperation(b, m)
 }
 
 // appendOperation appends the fields that follow the op.
 func appendOperation(b []byte, m lease.Mutation) []byte {
 	switch m.Op {
 	case lease.OpOpenSession:
-		b = appendText(appendText(b, m.Owner), m.Identity)
-		return binary.AppendUvarint(binary.AppendVarint(b, int64(m.TTL)), m.SessionQuota)
+		b = appendText(b, m.Owner)
+		b = appendText(b, m.Identity)
+		b = binary.AppendVarint(b, int64(m.TTL))
+		return binary.AppendUvarint(b, m.SessionQuota)
 	case lease.OpRenewSession:
-		b = appendText(appendText(b, m.Owner), m.Identity)
-		return binary.AppendUvarint(binary.AppendUvarint(b, uint64(m.Session)), m.Acknowledged)
+		b = appendText(b, m.Owner)
+		b = appendText(b, m.Identity)
+		b = binary.AppendUvarint(b, uint64(m.Session))
+		return binary.AppendUvarint(b, m.Acknowledged)
 	case lease.OpDetach:
-		b = appendText(appendText(b, m.Owner), m.Identity)
-		return appendText(binary.AppendUvarint(b, uint64(m.Session)), m.Key)
+		b = appendText(b, m.Owner)
+		b = appendText(b, m.Identity)
+		b = binary.AppendUvarint(b, uint64(m.Session))
+		return appendText(b, m.Key)
 	}
+
 	b = appendText(b, m.Key)
 	switch m.Op {
 	case lease.OpEvict:
 		b = binary.AppendUvarint(b, m.Epoch)
-		return appendText(append(b, byte(m.Mode)), m.By)
+		b = append(b, byte(m.Mode))
+		return appendText(b, m.By)
 	case lease.OpRetire:
-		return appendText(append(b, byte(m.Mode)), m.By)
+		b = append(b, byte(m.Mode))
+		return appendText(b, m.By)
 	}
+
 	b = appendText(b, m.Owner)
 	switch m.Op {
 	case lease.OpAcquire:

@@ -10,6 +10,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file decodes log entries. command.go describes their format. A [reader] remembers its first error, so
+// the functions here read on, and the error is checked at the end. They return an error themselves only for
+// something that a newer binary may have written.
+
 // entry is a decoded log entry. Invariant: kind is one of the kinds.
 type entry struct {
 	kind      byte
@@ -52,6 +56,7 @@ func decodeAny(data []byte, latest uint64, scratch []lease.Mutation) (entry, err
 	if r.err == nil && (version < MinEntryVersion || version > latest) {
 		return entry{}, &UnknownEntryError{Field: "version", Number: version}
 	}
+
 	e := entry{kind: r.byte(), mutations: scratch[:0]}
 	switch {
 	case r.err != nil:
@@ -71,6 +76,7 @@ func decodeAny(data []byte, latest uint64, scratch []lease.Mutation) (entry, err
 	default:
 		return entry{}, &UnknownEntryError{Field: "kind", Number: uint64(e.kind)}
 	}
+
 	if f := r.end(); f != nil {
 		return entry{}, &CorruptEntryError{Offset: f.offset, Problem: f.problem}
 	}
@@ -136,9 +142,11 @@ func (r *reader) batch(e *entry, version uint64) error {
 
 // op reads the optional parts of a mutation, and its operation.
 func (r *reader) op(m *lease.Mutation) {
-	switch m.Op = lease.Op(r.byte()); m.Op {
+	m.Op = lease.Op(r.byte())
+	switch m.Op {
 	case sessionMarker:
-		m.Session, m.Identity = lease.SessionID(r.uvarint()), r.text()
+		m.Session = lease.SessionID(r.uvarint())
+		m.Identity = r.text()
 		m.Op = lease.Op(r.byte())
 		if m.Session == 0 || m.Op != lease.OpRenew {
 			r.fail("session of 0, or on an operation other than renew")
@@ -163,25 +171,38 @@ func (r *reader) mutation(m *lease.Mutation, version uint64) error {
 	if r.err == nil && OperationVersion(m.Op) > version {
 		return &UnknownEntryError{Field: "operation", Number: uint64(m.Op)}
 	}
+
 	switch m.Op {
 	case lease.OpOpenSession:
-		m.Owner, m.Identity, m.TTL, m.SessionQuota = r.text(), r.text(), time.Duration(r.varint()), r.uvarint()
+		m.Owner = r.text()
+		m.Identity = r.text()
+		m.TTL = time.Duration(r.varint())
+		m.SessionQuota = r.uvarint()
 		return nil
 	case lease.OpRenewSession:
-		m.Owner, m.Identity, m.Session, m.Acknowledged = r.text(), r.text(), lease.SessionID(r.uvarint()), r.uvarint()
+		m.Owner = r.text()
+		m.Identity = r.text()
+		m.Session = lease.SessionID(r.uvarint())
+		m.Acknowledged = r.uvarint()
 		return nil
 	case lease.OpDetach:
-		m.Owner, m.Identity, m.Session, m.Key = r.text(), r.text(), lease.SessionID(r.uvarint()), r.text()
+		m.Owner = r.text()
+		m.Identity = r.text()
+		m.Session = lease.SessionID(r.uvarint())
+		m.Key = r.text()
 		return nil
 	}
+
 	m.Key = r.text()
-	if m.Op >= lease.OpEvict {
+	if m.Op >= lease.OpEvict { // an evict or a retire, which has no owner
 		if m.Op == lease.OpEvict {
 			m.Epoch = r.uvarint()
 		}
-		m.Mode, m.By = lease.Mode(r.byte()), r.text()
+		m.Mode = lease.Mode(r.byte())
+		m.By = r.text()
 		return nil
 	}
+
 	m.Owner = r.text()
 	if m.Op == lease.OpAcquire {
 		m.TTL = time.Duration(r.varint())
@@ -189,6 +210,7 @@ func (r *reader) mutation(m *lease.Mutation, version uint64) error {
 		m.Attributes = r.attributes()
 		return nil
 	}
+
 	m.Epoch = r.uvarint()
 	if m.Op == lease.OpRenew {
 		m.TTL = time.Duration(r.varint())
@@ -201,6 +223,7 @@ func (r *reader) attributes() map[string]string {
 	if n == 0 {
 		return nil
 	}
+
 	attributes := make(map[string]string, n)
 	before := ""
 	for i := range n {
@@ -236,8 +259,10 @@ func (r *reader) opening() Opening {
 	o := Opening{Wall: r.wall(), Settings: r.settings()}
 	if r.left() > 0 {
 		o.EpochFloor = r.atMost(lease.MaxEpochFloor, "epoch floor")
-		if o.EpochFloor == 0 {
-			o.AwaitRestore = r.left() > 0 && r.bool()
+		if o.EpochFloor == 0 { // the bytes 0 and 1 stand for AwaitRestore
+			if r.left() > 0 {
+				o.AwaitRestore = r.bool()
+			}
 			if !o.AwaitRestore {
 				r.fail("an epoch floor of 0 must be omitted")
 			}

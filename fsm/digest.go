@@ -52,7 +52,10 @@ func valueHash(key string, value []byte) (s hashSum) {
 	if value == nil {
 		return s
 	}
-	sum := sha256.Sum256(append(appendText(make([]byte, 0, 512), key), value...))
+	b := make([]byte, 0, 512)
+	b = appendText(b, key)
+	b = append(b, value...)
+	sum := sha256.Sum256(b)
 	for i := range s {
 		s[i] = binary.BigEndian.Uint64(sum[8*i:])
 	}
@@ -81,6 +84,7 @@ type digestHistory []query.Digest
 
 // add appends d and prunes old digests in place.
 func (k *digestHistory) add(d query.Digest) {
+	// The digest at n is no longer among the recent ones. It stays only if it is at a multiple of the interval.
 	if n := len(*k) - recentDigests; n >= 0 && (*k)[n].Index%digestInterval != 0 {
 		*k = slices.Delete(*k, n, n+1)
 	}

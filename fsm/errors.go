@@ -32,7 +32,8 @@ func (e *UnknownEntryError) Error() string {
 	if e.PreRelease() {
 		return preRelease(e.Number)
 	}
-	return fmt.Sprintf("unsupported entry %s %d (this binary supports entry versions up to %d): upgrade to a newer leasenode", e.Field, e.Number, e.Latest)
+	return fmt.Sprintf("unsupported entry %s %d (this binary supports entry versions up to %d): upgrade to a newer leasenode",
+		e.Field, e.Number, e.Latest)
 }
 
 // PreRelease reports whether the entry is too old, so that a newer binary would not help.
@@ -42,7 +43,8 @@ func (e *UnknownEntryError) PreRelease() bool {
 
 // preRelease explains why data of an entry version below [MinEntryVersion] is rejected.
 func preRelease(version uint64) string {
-	return fmt.Sprintf("entry version %d is an unsupported pre-release format (the minimum is %d): create a new cluster with empty data directories", version, MinEntryVersion)
+	return fmt.Sprintf("entry version %d is an unsupported pre-release format (the minimum is %d): create a new cluster with empty data directories",
+		version, MinEntryVersion)
 }
 
 // CorruptEntryError means that a log entry is malformed.
@@ -92,7 +94,8 @@ func (e *UnknownSnapshotError) Error() string {
 	if e.Version < snapshotVersion {
 		return fmt.Sprintf("unsupported pre-release format version %d", e.Version)
 	}
-	return fmt.Sprintf("unsupported format version %d (this binary supports up to %d): upgrade to a newer leasenode", e.Version, snapshotVersion)
+	return fmt.Sprintf("unsupported format version %d (this binary supports up to %d): upgrade to a newer leasenode",
+		e.Version, snapshotVersion)
 }
 
 // CorruptSnapshotError means that the data is corrupt, truncated or not a snapshot.

@@ -76,30 +76,40 @@ var _ raft.BatchingFSM = (*FSM)(nil)
 
 // Open deletes leftover state files and returns an empty FSM at index 0. The caller must close it.
 func Open(config Config) (*FSM, error) {
-	f := &FSM{dir: config.Dir, logger: config.Logger, onFailure: config.OnFailure, latest: cmp.Or(config.EntryVersion, EntryVersion)}
+	f := &FSM{
+		dir:       config.Dir,
+		logger:    config.Logger,
+		onFailure: config.OnFailure,
+		latest:    cmp.Or(config.EntryVersion, EntryVersion),
+	}
 	f.limits = cmp.Or(config.Limits, DefaultLimits())
 	if f.logger == nil {
 		f.logger = hclog.NewNullLogger()
 	}
+
 	if f.onFailure == nil {
 		f.onFailure = func(error) {}
 	}
 	if err := os.MkdirAll(f.dir, 0o700); err != nil {
 		return nil, fmt.Errorf("creating the directory of the state file: %w", err)
 	}
+
 	old, err := filepath.Glob(filepath.Join(f.dir, filePattern))
 	if err != nil {
 		return nil, fmt.Errorf("looking for old state files: %w", err)
 	}
+
 	for _, path := range old {
 		if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return nil, fmt.Errorf("deleting an old state file: %w", err)
 		}
 	}
+
 	f.file, err = f.createFile()
 	if err != nil {
 		return nil, err
 	}
+
 	f.applied = newAppliedView()
 	f.eventLog = eventlog.Open(eventLogState{f}, config.EventLog)
 	return f, nil
@@ -119,7 +129,8 @@ func (f *FSM) Close() error {
 	f.eventLog.Close()
 	f.writeMu.Lock()
 	defer f.writeMu.Unlock()
-	return f.release(f.swap(nil))
+	old := f.swap(nil)
+	return f.release(old)
 }
 
 // swap makes next the current state file and returns the previous one.
@@ -195,10 +206,14 @@ func (f *FSM) change(do func() error) error {
 			f.reportFailure(first)
 		}
 	}()
+
 	f.writeMu.Lock()
 	defer f.writeMu.Unlock()
 	err := do()
-	if err != nil && !errors.Is(err, ErrClosed) && f.failed.CompareAndSwap(nil, new(err)) {
+	if err == nil || errors.Is(err, ErrClosed) {
+		return err
+	}
+	if isFirst := f.failed.CompareAndSwap(nil, new(err)); isFirst {
 		first = err
 	}
 	return err
@@ -206,7 +221,10 @@ func (f *FSM) change(do func() error) error {
 
 // stopIfCorrupt stops the FSM permanently if err, the result of a read, is a [*CorruptStateError].
 func (f *FSM) stopIfCorrupt(err error) {
-	if _, corrupt := errors.AsType[*CorruptStateError](err); corrupt && f.failed.CompareAndSwap(nil, new(err)) {
+	if _, corrupt := errors.AsType[*CorruptStateError](err); !corrupt {
+		return
+	}
+	if isFirst := f.failed.CompareAndSwap(nil, new(err)); isFirst {
 		f.reportFailure(err)
 	}
 }
@@ -231,6 +249,8 @@ func (f *FSM) applyBatch(logs []*raft.Log) ([]any, error) {
 	if err != nil {
 		return nil, err
 	}
+
+	// The entries that the restored snapshot contains are skipped, with a nil response.
 	fresh := entriesAfter(logs, f.restoredIndex)
 	responses := make([]any, len(logs)-len(fresh), len(logs))
 	events := make([]eventlog.AppliedEntry, 0, len(fresh))
@@ -241,8 +261,10 @@ func (f *FSM) applyBatch(logs []*raft.Log) ([]any, error) {
 			stop = fmt.Errorf("applying log entry %d of term %d: %w", log.Index, log.Term, err)
 			break
 		}
-		responses, events = append(responses, response), append(events, applied)
+		responses = append(responses, response)
+		events = append(events, applied)
 	}
+
 	f.eventLog.Add(events)
 	if b.failed {
 		return nil, stop

@@ -7,35 +7,49 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// extended returns record with the history of s, which may be nil, and o, which is not a renewal.
-// Beyond HistoryGrants it drops the oldest grant with all operations of its epoch.
+// This file maintains the history that each [stored] record carries. Renewals are kept in a list of their
+// own, with its own limit, so that frequent renewals do not displace the other operations.
+
+// extended returns the version of s that follows o, an operation other than a renewal. record is the lease
+// after o, and s is nil for a new key. If the history then has more than HistoryGrants grants, the oldest
+// are dropped with all operations of their epochs.
 func (s *stored) extended(record lease.Record, o operation, settings Settings) *stored {
 	next := &stored{}
 	if s != nil {
 		*next = *s
 	}
-	next.record, next.history = record, slices.Concat(next.history, []operation{o})
+
+	next.record = record
+	next.history = slices.Concat(next.history, []operation{o})
 	if o.op != lease.OpAcquire {
 		return next
 	}
-	next.requestID, next.ttl = o.requestID, record.LeaseUntil.Sub(o.at)
+
+	next.requestID = o.requestID
+	next.ttl = record.LeaseUntil.Sub(o.at)
 	for countGrants(next.history) > settings.HistoryGrants {
-		next.history = next.history[slices.IndexFunc(next.history[1:], operation.grants)+1:]
+		secondGrant := 1 + slices.IndexFunc(next.history[1:], operation.grants)
+		next.history = next.history[secondGrant:]
 	}
+
 	for len(next.renewals) > 0 && next.renewals[0].position.Before(next.history[0].position) {
 		next.renewals = next.renewals[1:]
 	}
 	return next
 }
 
-// renewed returns record with the history of s and a renewal at m. Beyond HistoryRenewals it drops the
-// oldest renewals. The result can share the array of s, which is safe because no version of a record
-// has two successors.
+// renewed returns the version of s that follows a renewal at m. record is the lease after it. Only the
+// newest HistoryRenewals renewals are kept.
+//
+// The result can share its array of renewals with s. That is safe because no version of a record has two
+// successors.
 func (s *stored) renewed(record lease.Record, m moment, settings Settings) *stored {
 	next := *s
-	next.record, next.ttl = record, record.LeaseUntil.Sub(m.at)
+	next.record = record
+	next.ttl = record.LeaseUntil.Sub(m.at)
 	next.renewals = append(next.renewals, renewal{m, record.Session})
-	next.renewals = next.renewals[max(0, len(next.renewals)-int(settings.HistoryRenewals)):]
+	excess := max(0, len(next.renewals)-int(settings.HistoryRenewals))
+	next.renewals = next.renewals[excess:]
 	return &next
 }
 
@@ -46,8 +60,12 @@ func (s *stored) operations(yield func(operation) bool) {
 		if !yield(o) {
 			return
 		}
-		for len(renewals) > 0 && (i == len(s.history)-1 || renewals[0].position.Before(s.history[i+1].position)) {
-			if !yield(operation{op: lease.OpRenew, moment: renewals[0].moment, session: renewals[0].session, epoch: o.epoch, owner: o.owner}) {
+
+		// The renewals up to the next operation have the epoch and the owner of o.
+		isLast := i == len(s.history)-1
+		for len(renewals) > 0 && (isLast || renewals[0].position.Before(s.history[i+1].position)) {
+			r := renewals[0]
+			if !yield(operation{op: lease.OpRenew, moment: r.moment, session: r.session, epoch: o.epoch, owner: o.owner}) {
 				return
 			}
 			renewals = renewals[1:]
@@ -69,7 +87,8 @@ func (s *stored) inOrder() bool {
 
 // latest returns the last operation.
 func (s *stored) latest() (last operation) {
-	for last = range s.operations {
+	for o := range s.operations {
+		last = o
 	}
 	return last
 }
@@ -101,7 +120,17 @@ func (s *stored) at(position query.OpPosition) (operation, bool) {
 
 // entryOf returns o as a history entry of key.
 func (o operation) entryOf(key string) lease.HistoryEntry {
-	return lease.HistoryEntry{Index: o.position.Index, Op: o.op, Key: key, Owner: o.owner, Epoch: o.epoch, Session: o.session, By: o.by, At: o.at, Wall: wallTime(o.wall)}
+	return lease.HistoryEntry{
+		Index:   o.position.Index,
+		Op:      o.op,
+		Key:     key,
+		Owner:   o.owner,
+		Epoch:   o.epoch,
+		Session: o.session,
+		By:      o.by,
+		At:      o.at,
+		Wall:    wallTime(o.wall),
+	}
 }
 
 // countGrants returns the number of epochs that history has.

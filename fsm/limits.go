@@ -36,8 +36,14 @@ type Limits struct {
 // DefaultLimits returns the limits of a production node.
 func DefaultLimits() Limits {
 	return Limits{
-		BufferRecords: 1024, BufferBytes: 8 << 20, MmapBytes: defaultMmapBytes(), ResidentBytes: 16 << 20, LoadBytes: 1 << 20,
-		HistoryExamined: 4096, DetachedKeys: lease.MaxDetachedKeys, TrimEntries: 1000,
+		BufferRecords:   1024,
+		BufferBytes:     8 << 20,
+		MmapBytes:       defaultMmapBytes(),
+		ResidentBytes:   16 << 20,
+		LoadBytes:       1 << 20,
+		HistoryExamined: 4096,
+		DetachedKeys:    lease.MaxDetachedKeys,
+		TrimEntries:     1000,
 	}
 }
 

@@ -23,7 +23,9 @@ func TestLimitsOfEntryVersionsArePermanent(t *testing.T) {
 		{"owner", 256, 257, func(r *lease.AcquireRequest, n int) { r.Owner = text(n) }},
 		{"request id", 64, 65, func(r *lease.AcquireRequest, n int) { r.RequestID = text(n) }},
 		{"shortest ttl", 100, 99, func(r *lease.AcquireRequest, n int) { r.TTL = time.Duration(n) * time.Millisecond }},
-		{"longest ttl", 86_400_000, 86_400_001, func(r *lease.AcquireRequest, n int) { r.TTL = time.Duration(n) * time.Millisecond }},
+		{"longest ttl", 86_400_000, 86_400_001, func(r *lease.AcquireRequest, n int) {
+			r.TTL = time.Duration(n) * time.Millisecond
+		}},
 		{"attribute bytes", 4096, 4097, func(r *lease.AcquireRequest, n int) { r.Attributes["a"] = text(n - 1) }},
 		{"attributes", 32, 33, func(r *lease.AcquireRequest, n int) {
 			for i := range n {
@@ -35,12 +37,20 @@ func TestLimitsOfEntryVersionsArePermanent(t *testing.T) {
 		m := openMachine(t, fsm.Settings{EntryVersion: version})
 		for _, limit := range limits {
 			apply := func(n int) error {
-				r := lease.AcquireRequest{Key: limit.name, Owner: "o", TTL: time.Second, Attributes: map[string]string{}}
+				r := lease.AcquireRequest{
+					Key:        limit.name,
+					Owner:      "o",
+					TTL:        time.Second,
+					Attributes: map[string]string{},
+				}
 				limit.set(&r, n)
 				return m.do(r.Mutation())[0].Err
 			}
-			if beyond, inside := apply(limit.beyond), apply(limit.inside); lease.CodeOf(beyond) != lease.CodeInvalid || inside != nil {
-				t.Errorf("version %d, %s: apply(%d) = %v, apply(%d) = %v; want nil and INVALID", version, limit.name, limit.inside, inside, limit.beyond, beyond)
+			beyond := apply(limit.beyond)
+			inside := apply(limit.inside)
+			if lease.CodeOf(beyond) != lease.CodeInvalid || inside != nil {
+				t.Errorf("version %d, %s: apply(%d) = %v, apply(%d) = %v; want nil and INVALID",
+					version, limit.name, limit.inside, inside, limit.beyond, beyond)
 			}
 		}
 	}

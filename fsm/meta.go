@@ -61,6 +61,7 @@ func appendMeta(b []byte, m meta) []byte {
 	if m.opened {
 		b = appendSettings(b, m.settings)
 	}
+
 	for _, n := range m.references {
 		b = binary.AppendUvarint(b, n)
 	}
@@ -91,23 +92,33 @@ func decodeMeta(value string) (meta, *decodeError) {
 	if version := r.byte(); version != metaVersion {
 		r.fail(fmt.Sprintf("unsupported meta version %d, expected %d", version, metaVersion))
 	}
+
 	m := meta{index: r.uvarint(), term: r.uvarint(), opened: r.bool()}
 	m.now = lease.Instant(r.atMost(maxInstant, "cluster clock"))
 	m.latestEnd = lease.Instant(r.atMost(math.MaxInt64, "latest expiry"))
-	m.keys, m.sessions, m.lastSession = r.uvarint(), r.uvarint(), r.sessionID()
+	m.keys = r.uvarint()
+	m.sessions = r.uvarint()
+	m.lastSession = r.sessionID()
 	if m.opened {
 		m.settings = r.settings()
 	}
+
 	for i := range m.references {
 		m.references[i] = r.uvarint()
 	}
 	for i := range m.sum {
 		m.sum[i] = r.fixed64()
 	}
+
 	m.base = r.atMost(MaxBase, "base epoch")
 	m.longestTTL = time.Duration(r.atMost(uint64(lease.MaxTTL), "longest TTL"))
 	m.restore = restoreState{
-		id: r.text(), last: r.text(), keys: r.uvarint(), holdOff: time.Duration(r.atMost(uint64(MaxHoldOff), "hold-off")), finished: r.bool(), heldUntil: lease.Instant(r.atMost(math.MaxInt64, "hold-off deadline")),
+		id:        r.text(),
+		last:      r.text(),
+		keys:      r.uvarint(),
+		holdOff:   time.Duration(r.atMost(uint64(MaxHoldOff), "hold-off")),
+		finished:  r.bool(),
+		heldUntil: lease.Instant(r.atMost(math.MaxInt64, "hold-off deadline")),
 	}
 	m.restore.predecessors = r.predecessors()
 	return m, r.end()

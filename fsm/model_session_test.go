@@ -49,19 +49,31 @@ func (w *model) attached(id lease.SessionID) (keys []string) {
 func (w *model) decideSession(m lease.Mutation) *lease.SessionResult {
 	s := w.usable(m)
 	own := slices.DeleteFunc(w.live(), func(s lease.Session) bool { return s.Identity != m.Identity })
-	if m.Op == lease.OpOpenSession && m.Validate() == nil && len(w.live()) < int(modelSettings.MaxSessions) && (m.SessionQuota == 0 || len(own) < int(m.SessionQuota)) {
+	if m.Op == lease.OpOpenSession &&
+		m.Validate() == nil &&
+		len(w.live()) < int(modelSettings.MaxSessions) &&
+		(m.SessionQuota == 0 || len(own) < int(m.SessionQuota)) {
 		w.lastSession = max(w.lastSession, lease.SessionID(w.base)) + 1
 		s = &modelSession{Session: lease.Session{ID: w.lastSession, Owner: m.Owner, Identity: m.Identity, TTL: m.TTL}}
 		w.sessions = append(w.sessions, s)
 	}
+
 	if s == nil {
 		return nil
 	}
-	s.Until, s.acknowledged = w.now.Add(s.TTL), max(s.acknowledged, min(int(m.Acknowledged), len(s.detached)))
+	s.Until = w.now.Add(s.TTL)
+	s.acknowledged = max(s.acknowledged, min(int(m.Acknowledged), len(s.detached)))
 	for _, key := range w.attached(s.ID) {
 		w.keys[key].LeaseUntil = max(w.keys[key].LeaseUntil, s.Until)
 	}
-	return &lease.SessionResult{Session: s.Session, Now: w.now, Remaining: s.TTL, Detachments: uint64(len(s.detached)), Acknowledged: uint64(s.acknowledged)}
+
+	return &lease.SessionResult{
+		Session:      s.Session,
+		Now:          w.now,
+		Remaining:    s.TTL,
+		Detachments:  uint64(len(s.detached)),
+		Acknowledged: uint64(s.acknowledged),
+	}
 }
 
 // hasCapacity reports whether s has few enough unacknowledged detachments to take a lease.
@@ -92,11 +104,15 @@ func (w *model) aim(t *rapid.T, m *lease.Mutation) {
 		if live := w.live(); len(live) > 0 && m.Session != 0 {
 			m.Session = live[int(m.Session)%len(live)].ID
 		}
-		if keys := slices.Sorted(maps.Keys(w.keys)); len(keys) > 0 && m.Op > lease.OpAcquire && (m.Op <= lease.OpEvict || m.Op == lease.OpDetach) {
+		keys := slices.Sorted(maps.Keys(w.keys))
+		if len(keys) > 0 &&
+			m.Op > lease.OpAcquire &&
+			(m.Op <= lease.OpEvict || m.Op == lease.OpDetach) {
 			m.Key = rapid.SampledFrom(keys).Draw(t, "granted key")
 			m.Epoch = w.keys[m.Key].Epoch
 		}
 	}
+
 	if m.Op == lease.OpOpenSession || m.Op == lease.OpRenewSession {
 		w.decideSession(*m)
 	} else {
@@ -115,6 +131,7 @@ func checkSessions(t *rapid.T, m *machine, w *model) {
 			break
 		}
 	}
+
 	require.Equal(t, w.live(), listed)
 	require.Len(t, listed, m.LiveSessions())
 	for _, s := range w.sessions {
@@ -122,7 +139,11 @@ func checkSessions(t *rapid.T, m *machine, w *model) {
 		got, ok := m.Session(s.ID)
 		require.Equal(t, s.Until > w.now, ok && got == s.Session)
 		if ok {
-			page := m.page(&lease.SessionResult{Session: got, Acknowledged: uint64(s.acknowledged), Detachments: uint64(len(s.detached))})
+			page := m.page(&lease.SessionResult{
+				Session:      got,
+				Acknowledged: uint64(s.acknowledged),
+				Detachments:  uint64(len(s.detached)),
+			})
 			require.Equal(t, append([]string(nil), s.detached[s.acknowledged:]...), page)
 			require.EqualValues(t, len(page), m.Unacknowledged(s.ID, 0))
 		}

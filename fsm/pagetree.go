@@ -11,6 +11,14 @@ import (
 	"github.com/cespare/xxhash/v2"
 )
 
+// This file lets a [store] detect corrupt pages, for which bbolt has no checksums. A bbolt file is a B+ tree
+// of pages: branches point to other pages, and leaves hold keys and values. A commit never changes a page of
+// the tree. It writes a modified copy, and new copies of the branches above it.
+//
+// The store mirrors that tree in memory, with a [pageRef] that holds the checksum of each page. After a
+// commit, [pageTracker] adds the new pages to the mirror. [pageReader] checks every page that it reads
+// against it.
+
 // rawPage is a page in version 2 of bbolt's file format, with its overflow pages. A header is followed
 // by elements, whose offsets are relative to themselves. Sizes in bytes:
 //
@@ -21,23 +29,35 @@ import (
 type rawPage []byte
 
 const (
-	pageHeaderBytes, elementBytes, bucketHeaderBytes = 16, 16, 16
+	pageHeaderBytes   = 16
+	elementBytes      = 16
+	bucketHeaderBytes = 16
 
 	branchFlag = 1
 )
 
-func (p rawPage) isBranch() bool  { return binary.NativeEndian.Uint16(p[8:]) == branchFlag }
-func (p rawPage) count() int      { return int(binary.NativeEndian.Uint16(p[10:])) }
+func (p rawPage) id() uint64     { return binary.NativeEndian.Uint64(p) }
+func (p rawPage) isBranch() bool { return binary.NativeEndian.Uint16(p[8:]) == branchFlag }
+func (p rawPage) count() int     { return int(binary.NativeEndian.Uint16(p[10:])) }
+func (p rawPage) overflow() int  { return p.word(12) }
+
+// word returns the 4-byte number at an offset.
 func (p rawPage) word(at int) int { return int(binary.NativeEndian.Uint32(p[at:])) }
 
 // element returns the key and value of element i. In a branch, the value is the ID of a child.
 func (p rawPage) element(i int) (key, value []byte) {
 	e := p[pageHeaderBytes+i*elementBytes:]
 	if p.isBranch() {
-		return e[e.word(0):][:e.word(4)], e[8:elementBytes]
+		offset := e.word(0)
+		keySize := e.word(4)
+		return e[offset:][:keySize], e[8:elementBytes]
 	}
-	data := e[e.word(4):]
-	return data[:e.word(8)], slices.Clip(data[e.word(8):][:e.word(12)])
+
+	offset := e.word(4)
+	keySize := e.word(8)
+	valueSize := e.word(12)
+	data := e[offset:]
+	return data[:keySize], slices.Clip(data[keySize:][:valueSize])
 }
 
 // search returns the first element of a leaf that is not below key, or the child of a branch that
@@ -144,7 +164,10 @@ func (t *pageTracker) verifyPath(r *pageRef, w keyValue) error {
 		}
 		i, _ := r.resident.search(w.key)
 		if w.value == nil {
-			left, right = left.child(-1), right.child(0)
+			// The neighbors of child i are its siblings. At either end of r, the neighbor is the nearest
+			// child of r's own neighbor.
+			left = left.child(-1)
+			right = right.child(0)
 			if i > 0 {
 				left = r.children[i-1]
 			}
@@ -163,7 +186,7 @@ func (t *pageTracker) addRoot(id uint64) (*pageRef, error) {
 	if err != nil || root.kept == t.txID {
 		return root, err
 	}
-	buckets := slices.Clone(t.buffer)
+	buckets := slices.Clone(t.buffer) // add has left the root page there
 	return root, t.addChildren(root, buckets)
 }
 
@@ -176,14 +199,17 @@ func (t *pageTracker) add(id uint64) (*pageRef, error) {
 	if err := t.fill(id, t.pageSize); err != nil {
 		return nil, err
 	}
-	switch overflow := t.buffer.word(12); {
-	case binary.NativeEndian.Uint64(t.buffer) != id || overflow >= len(t.live):
+
+	overflow := t.buffer.overflow()
+	switch {
+	case t.buffer.id() != id || overflow >= len(t.live):
 		return nil, corruptPage(id, "invalid header after a write")
 	case overflow > 0:
 		if err := t.fill(id, (1+overflow)*t.pageSize); err != nil {
 			return nil, err
 		}
 	}
+
 	r := &pageRef{id: id, sum: xxhash.Sum64(t.buffer), size: len(t.buffer)}
 	t.live[id] = r
 	if !t.buffer.isBranch() {
@@ -193,13 +219,18 @@ func (t *pageTracker) add(id uint64) (*pageRef, error) {
 	return r, t.addChildren(r, r.resident)
 }
 
+// addChildren adds the pages to which the elements of r point. r is a branch, or the root with its buckets.
 func (t *pageTracker) addChildren(r *pageRef, content rawPage) (err error) {
 	r.children = make([]*pageRef, content.count())
 	for i := range r.children {
 		_, value := content.element(i)
-		if id := binary.NativeEndian.Uint64(value); id == 0 {
+		id := binary.NativeEndian.Uint64(value)
+		if id == 0 { // a small bucket, whose page is stored inline in the value
 			r.children[i] = &pageRef{inlineIn: r, resident: value[bucketHeaderBytes:]}
-		} else if r.children[i], err = t.add(id); err != nil {
+			continue
+		}
+		r.children[i], err = t.add(id)
+		if err != nil {
 			return err
 		}
 	}

@@ -19,15 +19,27 @@ func (s step) overQuota() error {
 	if q == nil {
 		return nil
 	}
+
 	size := 0
 	for name, value := range m.Attributes {
 		size += len(name) + len(value)
 	}
+
 	switch {
 	case q.AttributeBytes > 0 && uint64(size) > q.AttributeBytes:
-		return &lease.ExhaustedError{Quota: lease.QuotaAttributeBytes, Resource: "bytes of attributes", Limit: q.AttributeBytes, Key: m.Key}
+		return &lease.ExhaustedError{
+			Quota:    lease.QuotaAttributeBytes,
+			Resource: "bytes of attributes",
+			Limit:    q.AttributeBytes,
+			Key:      m.Key,
+		}
 	case q.Keys > 0 && s.before == nil && uint64(s.batch.countKeys(q.Prefix)) >= q.Keys:
-		return &lease.ExhaustedError{Quota: lease.QuotaKeys, Resource: fmt.Sprintf("keys under %q", q.Prefix), Limit: q.Keys, Key: m.Key}
+		return &lease.ExhaustedError{
+			Quota:    lease.QuotaKeys,
+			Resource: fmt.Sprintf("keys under %q", q.Prefix),
+			Limit:    q.Keys,
+			Key:      m.Key,
+		}
 	}
 	return nil
 }
@@ -54,6 +66,8 @@ func (b *writeBuffer) countKeys(prefix string) int {
 			}
 			n++
 		}
+
+		// Correct the count for the keys that the buffer has added or removed.
 		for key, r := range b.loaded {
 			if !strings.HasPrefix(key, prefix) {
 				continue
@@ -111,6 +125,7 @@ func (p *prefixCounts) get(prefix string, count func() int) int {
 	return n
 }
 
+// update adjusts the count of every cached prefix of the key that c adds or removes.
 func (p *prefixCounts) update(c change) {
 	key := c.key()
 	delta := c.keyDelta()

@@ -31,31 +31,37 @@ func keyAfter(key string) string { return key + "\x00" }
 // and overrides the result of view.
 func (f *FSM) read(view func(tx *readTx) error) (err error) {
 	defer func() { f.stopIfCorrupt(err) }()
+
+	// Flush and begin under one lock, so that no entry is applied in between. Any error that is returned to
+	// change stops the FSM. A failure to begin should do so only if it is corruption, so it is kept apart.
 	var (
-		s      *stateFile
-		tx     readTx
-		failed error // stops the FSM only if it is corruption
+		s        *stateFile
+		tx       readTx
+		beginErr error
 	)
 	err = f.change(func() error {
 		if err := f.flushLocked(); err != nil {
 			return err
 		}
-		s, failed = f.use()
-		if failed == nil {
-			tx.file, failed = s.store.begin()
-			tx.buffered, tx.meta = newRows(), f.applied.latest()
+		s, beginErr = f.use()
+		if beginErr == nil {
+			tx.file, beginErr = s.store.begin()
+			tx.buffered = newRows()
+			tx.meta = f.applied.latest()
 		}
 		return nil
 	})
 	if err != nil {
 		return err
 	}
+
 	if s == nil {
-		return failed
+		return beginErr
 	}
 	defer f.endUse(s)
-	if failed != nil {
-		return failed
+
+	if beginErr != nil {
+		return beginErr
 	}
 	defer tx.file.close()
 	err = view(&tx)

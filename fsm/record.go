@@ -111,6 +111,7 @@ func appendRecord(b []byte, s *stored) []byte {
 	if s.record.Evicted {
 		state = recordEvicted
 	}
+
 	b = binary.AppendUvarint(b, uint64(s.record.LeaseUntil))
 	b = binary.AppendUvarint(b, uint64(s.record.Session))
 	b = append(b, state)
@@ -124,7 +125,8 @@ func appendRecord(b []byte, s *stored) []byte {
 	b = binary.AppendUvarint(b, uint64(len(s.renewals)))
 	before := s.history[0].moment
 	for _, r := range s.renewals {
-		b = binary.AppendUvarint(appendMoment(b, before, r.moment), uint64(r.session))
+		b = appendMoment(b, before, r.moment)
+		b = binary.AppendUvarint(b, uint64(r.session))
 		before = r.moment
 	}
 	return b
@@ -136,7 +138,8 @@ func appendHistory(b []byte, history []operation) []byte {
 	b = binary.AppendUvarint(b, uint64(len(history)))
 	var before moment
 	for _, o := range history {
-		b = appendMoment(append(b, byte(o.op)), before, o.moment)
+		b = append(b, byte(o.op))
+		b = appendMoment(b, before, o.moment)
 		before = o.moment
 		if o.op == lease.OpEvict {
 			b = appendText(b, o.by)
@@ -145,7 +148,7 @@ func appendHistory(b []byte, history []operation) []byte {
 			continue
 		}
 		grants--
-		if grants > 0 {
+		if grants > 0 { // the last grant has the owner and the request ID of the record
 			b = appendText(b, o.owner)
 			b = appendText(b, o.requestID)
 		}
@@ -168,6 +171,7 @@ func decodeRecord(key, value string) (*stored, error) {
 	if r.err == nil && !s.inOrder() {
 		r.fail("renewal out of order")
 	}
+
 	if f := r.end(); f != nil {
 		return nil, corruptRecord(key, f)
 	}
@@ -194,7 +198,8 @@ func corruptRecord(key string, f *decodeError) error {
 // record has no owner or attributes.
 func decodeNumbers(key string, value []byte) (lease.Record, error) {
 	record := lease.Record{Key: key}
-	r := &reader{in: string(value[:min(len(value), 1+4*binary.MaxVarintLen64)])}
+	const maxNumbersBytes = 1 + 4*binary.MaxVarintLen64 // the state and four uvarints
+	r := &reader{in: string(value[:min(len(value), maxNumbersBytes)])}
 	r.numbers(&record)
 	if r.err != nil {
 		return lease.Record{}, corruptRecord(key, r.err)
@@ -226,6 +231,8 @@ func (r *reader) ownerAndAttributes(record *lease.Record) string {
 	return requestID
 }
 
+// history reads the operations of s, whose other fields are decoded already. It derives their epochs by
+// counting the grants up to the record's epoch.
 func (r *reader) history(s *stored) []operation {
 	grants := r.atMost(min(s.record.Epoch, MaxHistoryPerKey), "grant count")
 	n := r.count(minOperationBytes, "operation count")
@@ -240,16 +247,19 @@ func (r *reader) history(s *stored) []operation {
 			o.owner = s.record.Owner
 			o.requestID = s.requestID
 		case o.grants():
-			o.owner, o.requestID = r.text(), r.text()
+			o.owner = r.text()
+			o.requestID = r.text()
 		case len(history) == 0:
 			r.fail("history does not start with a grant")
 		}
+
 		if r.err != nil {
 			return nil
 		}
 		history = append(history, o)
 		before = o
 	}
+
 	if before.epoch != s.record.Epoch || n == 0 {
 		r.fail("history lacks the current grant")
 	}
@@ -259,7 +269,8 @@ func (r *reader) history(s *stored) []operation {
 // operation reads one operation, with the owner of the previous one.
 func (r *reader) operation(before operation) operation {
 	o := operation{op: lease.Op(r.byte()), epoch: before.epoch, owner: before.owner}
-	if o.op < lease.OpAcquire || o.op > lease.OpRestore || o.op == lease.OpRetire || o.op == lease.OpRenew {
+	inRange := o.op >= lease.OpAcquire && o.op <= lease.OpRestore
+	if !inRange || o.op == lease.OpRetire || o.op == lease.OpRenew {
 		r.fail(fmt.Sprintf("invalid operation %d", o.op))
 	}
 	if o.grants() {
@@ -285,6 +296,7 @@ func (r *reader) renewals(before moment) []renewal {
 	return renewals
 }
 
+// moment reads a moment, which is encoded as its difference from the one before.
 func (r *reader) moment(before moment) (o moment) {
 	o.position.Index = before.position.Index + r.atMost(math.MaxUint64-before.position.Index, "log index")
 	o.position.Ordinal = uint32(r.atMost(math.MaxUint32, "ordinal"))

@@ -67,6 +67,7 @@ func TestCorruptRecordsAreRejected(t *testing.T) {
 	for n := range value {
 		broken = append(broken, value[:n])
 	}
+
 	for _, b := range broken {
 		_, err := fsm.ReencodeRecord("k", string(b))
 		var corrupt *fsm.CorruptStateError
@@ -106,6 +107,7 @@ func FuzzRecord(f *testing.F) {
 			f.Add(value)
 		}
 	}
+
 	f.Fuzz(func(t *testing.T, value []byte) {
 		reencoded, err := fsm.ReencodeRecord("k", string(value))
 		var corrupt *fsm.CorruptStateError
@@ -130,22 +132,84 @@ func TestWriteEnforcesInvariants(t *testing.T) {
 		op            lease.Op
 		rejected      bool
 	}{
-		"nothing":            {before: before, after: before, op: lease.OpRenew},
-		"epoch + 1":          {before: before, after: with(func(r *lease.Record) { r.Epoch++; r.Owner = "y" }), op: lease.OpAcquire},
-		"epoch + 2":          {before: before, after: with(func(r *lease.Record) { r.Epoch += 2 }), op: lease.OpAcquire, rejected: true},
-		"epoch - 1":          {before: before, after: with(func(r *lease.Record) { r.Epoch-- }), op: lease.OpAcquire, rejected: true},
-		"first epoch":        {after: lease.Record{Key: "k", Owner: "x", Epoch: 1}, op: lease.OpAcquire},
-		"first epoch 0":      {after: lease.Record{Key: "k", Owner: "x"}, op: lease.OpAcquire, rejected: true},
-		"first epoch 2":      {after: lease.Record{Key: "k", Owner: "x", Epoch: 2}, op: lease.OpAcquire, rejected: true},
-		"floor increases":    {before: before, after: with(func(r *lease.Record) { r.ForgottenAtEpoch = 5 }), op: lease.OpForget},
-		"floor decreases":    {before: before, after: with(func(r *lease.Record) { r.ForgottenAtEpoch-- }), op: lease.OpForget, rejected: true},
-		"floor above epoch":  {before: before, after: with(func(r *lease.Record) { r.ForgottenAtEpoch = 6 }), op: lease.OpForget, rejected: true},
-		"removal":            {before: before, op: lease.OpRelease, rejected: true},
-		"another key":        {before: before, after: with(func(r *lease.Record) { r.Key = "j" }), op: lease.OpRenew, rejected: true},
-		"owner within epoch": {before: before, after: with(func(r *lease.Record) { r.Owner = "y" }), op: lease.OpRenew, rejected: true},
-		"release shortens":   {before: before, after: with(func(r *lease.Record) { r.LeaseUntil-- }), op: lease.OpRelease},
-		"renew shortens":     {before: before, after: with(func(r *lease.Record) { r.LeaseUntil-- }), op: lease.OpRenew, rejected: true},
-		"acquire shortens":   {before: before, after: with(func(r *lease.Record) { r.Epoch++; r.LeaseUntil-- }), op: lease.OpAcquire, rejected: true},
+		"nothing": {before: before, after: before, op: lease.OpRenew},
+		"epoch + 1": {
+			before: before,
+			after: with(func(r *lease.Record) {
+				r.Epoch++
+				r.Owner = "y"
+			}),
+			op: lease.OpAcquire,
+		},
+		"epoch + 2": {
+			before:   before,
+			after:    with(func(r *lease.Record) { r.Epoch += 2 }),
+			op:       lease.OpAcquire,
+			rejected: true,
+		},
+		"epoch - 1": {
+			before:   before,
+			after:    with(func(r *lease.Record) { r.Epoch-- }),
+			op:       lease.OpAcquire,
+			rejected: true,
+		},
+		"first epoch":   {after: lease.Record{Key: "k", Owner: "x", Epoch: 1}, op: lease.OpAcquire},
+		"first epoch 0": {after: lease.Record{Key: "k", Owner: "x"}, op: lease.OpAcquire, rejected: true},
+		"first epoch 2": {
+			after:    lease.Record{Key: "k", Owner: "x", Epoch: 2},
+			op:       lease.OpAcquire,
+			rejected: true,
+		},
+		"floor increases": {
+			before: before,
+			after:  with(func(r *lease.Record) { r.ForgottenAtEpoch = 5 }),
+			op:     lease.OpForget,
+		},
+		"floor decreases": {
+			before:   before,
+			after:    with(func(r *lease.Record) { r.ForgottenAtEpoch-- }),
+			op:       lease.OpForget,
+			rejected: true,
+		},
+		"floor above epoch": {
+			before:   before,
+			after:    with(func(r *lease.Record) { r.ForgottenAtEpoch = 6 }),
+			op:       lease.OpForget,
+			rejected: true,
+		},
+		"removal": {before: before, op: lease.OpRelease, rejected: true},
+		"another key": {
+			before:   before,
+			after:    with(func(r *lease.Record) { r.Key = "j" }),
+			op:       lease.OpRenew,
+			rejected: true,
+		},
+		"owner within epoch": {
+			before:   before,
+			after:    with(func(r *lease.Record) { r.Owner = "y" }),
+			op:       lease.OpRenew,
+			rejected: true,
+		},
+		"release shortens": {
+			before: before,
+			after:  with(func(r *lease.Record) { r.LeaseUntil-- }),
+			op:     lease.OpRelease,
+		},
+		"renew shortens": {
+			before:   before,
+			after:    with(func(r *lease.Record) { r.LeaseUntil-- }),
+			op:       lease.OpRenew,
+			rejected: true,
+		},
+		"acquire shortens": {
+			before: before,
+			after: with(func(r *lease.Record) {
+				r.Epoch++
+				r.LeaseUntil--
+			}),
+			op:       lease.OpAcquire,
+			rejected: true,
+		},
 	} {
 		err := fsm.WriteOver(c.before, c.after, c.op)
 		var broken *fsm.InvariantError

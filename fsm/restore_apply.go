@@ -7,6 +7,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file applies the steps of a restore from a backup; restore_step.go defines them. The cluster grants
+// no lease during the restore, nor during the "hold-off" after it, which gives the holders of the old
+// cluster time to stop.
+
 // awaitedRestore is the ID of the unfinished restore that [Opening.AwaitRestore] creates, and that
 // any restore may replace. No step can have this ID.
 const awaitedRestore = "awaited"
@@ -54,28 +58,25 @@ func (b *batchState) restore(s RestoreStep) (any, error) {
 	if s.EndHoldOff {
 		return m.endHoldOff(), nil
 	}
+
 	reject := func(format string, args ...any) (any, error) {
 		return &lease.RestoreError{Problem: fmt.Sprintf(format, args...)}, nil
 	}
-	own := m.restore.id == s.ID
-	switch {
-	case own: // in progress or finished: retried steps are no-ops
-	case s.Begin == nil:
-		return reject("this restore has not started in this cluster; rerun the command")
-	case m.restore.id == awaitedRestore: // nothing was granted
-	case m.restore.unfinished():
-		return reject("another restore is in progress: resume it with the same file and flags, or initialize a new cluster")
-	case m.restore.id != "":
-		return reject("the cluster was already restored from a different file or with different flags: restore into a new cluster")
-	case m.keys > 0 || m.base > 0:
-		return reject("the cluster has granted leases or has an epoch floor, so a restore could reuse epochs: restore into a new cluster (leasenode init --restore)")
-	case m.sessions > 0:
-		return reject("the cluster has open sessions, whose IDs the backup's cluster may have used: retry when they have expired (leasenode sessions), or restore into a new cluster (leasenode init --restore)")
-	}
-	switch {
-	case s.Begin != nil && !own:
+
+	if m.restore.id != s.ID {
+		if s.Begin == nil {
+			return reject("this restore has not started in this cluster; rerun the command")
+		}
+		if obstacle := m.restoreObstacle(); obstacle != "" {
+			return reject("%s", obstacle)
+		}
 		b.beginRestore(s)
+		return m.restoreProgress(), nil
+	}
+
+	switch {
 	case s.Begin != nil || m.restore.finished:
+		// A retried step changes nothing.
 	case len(s.Records) > 0:
 		if s.After != m.restore.last {
 			break // duplicate or out-of-order step: the response says where to resume
@@ -88,12 +89,30 @@ func (b *batchState) restore(s RestoreStep) (any, error) {
 		}
 	case m.keys != m.restore.keys:
 		return reject("only %d of %d keys were restored; rerun the command", m.keys, m.restore.keys)
-	default:
+	default: // the step that finishes the restore
 		m.restore.finished = true
 		m.restore.heldUntil = m.now.Add(m.restore.holdOff)
 		m.latestEnd = max(m.latestEnd, m.restore.heldUntil) // keeps the cluster clock ticking
 	}
 	return m.restoreProgress(), nil
+}
+
+// restoreObstacle returns why a new restore cannot begin, or "" if it can.
+func (m *meta) restoreObstacle() string {
+	switch {
+	case m.restore.id == awaitedRestore: // the cluster was created for a restore, and has granted nothing
+		return ""
+	case m.restore.unfinished():
+		return "another restore is in progress: resume it with the same file and flags, or initialize a new cluster"
+	case m.restore.id != "":
+		return "the cluster was already restored from a different file or with different flags: restore into a new cluster"
+	case m.keys > 0 || m.base > 0:
+		return "the cluster has granted leases or has an epoch floor, so a restore could reuse epochs: restore into a new cluster (leasenode init --restore)"
+	case m.sessions > 0:
+		return "the cluster has open sessions, whose IDs the backup's cluster may have used: retry when they have expired (leasenode sessions), or restore into a new cluster (leasenode init --restore)"
+	default:
+		return ""
+	}
 }
 
 // endHoldOff returns a [lease.RestoreProgress] or an [*lease.RestoreError]. It is idempotent.
@@ -110,17 +129,23 @@ func (m *meta) endHoldOff() any {
 
 func (m meta) restoreProgress() lease.RestoreProgress {
 	remaining, _ := m.restoring()
-	return lease.RestoreProgress{LastKey: m.restore.last, Keys: m.keys, BaseEpoch: m.base, Finished: m.restore.finished, HoldOff: remaining}
+	return lease.RestoreProgress{
+		LastKey:   m.restore.last,
+		Keys:      m.keys,
+		BaseEpoch: m.base,
+		Finished:  m.restore.finished,
+		HoldOff:   remaining,
+	}
 }
 
 func (b *batchState) beginRestore(s RestoreStep) {
-	m, g := &b.meta, s.Begin
-	settings := g.Settings
+	m, begin := &b.meta, s.Begin
+	settings := begin.Settings
 	settings.EntryVersion = m.settings.EntryVersion
 	m.settings = settings
-	m.base = g.BaseEpoch
-	m.longestTTL = max(m.longestTTL, g.LongestTTL)
-	m.restore = restoreState{id: s.ID, keys: g.Keys, holdOff: g.HoldOff, predecessors: g.Predecessors}
+	m.base = begin.BaseEpoch
+	m.longestTTL = max(m.longestTTL, begin.LongestTTL)
+	m.restore = restoreState{id: s.ID, keys: begin.Keys, holdOff: begin.HoldOff, predecessors: begin.Predecessors}
 }
 
 // unexpected returns the first record whose epoch is not below the base epoch.

@@ -72,14 +72,16 @@ func EncodeRestoreStep(s RestoreStep) []byte {
 	case s.EndHoldOff:
 		return append(b, stepEndHoldOff)
 	case s.Begin != nil:
-		g := s.Begin
+		begin := s.Begin
 		b = append(b, stepBegin)
-		for _, n := range []uint64{g.BaseEpoch, uint64(g.LongestTTL), g.Keys, uint64(g.HoldOff)} {
+		for _, n := range []uint64{begin.BaseEpoch, uint64(begin.LongestTTL), begin.Keys, uint64(begin.HoldOff)} {
 			b = binary.AppendUvarint(b, n)
 		}
-		return appendPredecessors(appendSettings(b, g.Settings), g.Predecessors)
+		b = appendSettings(b, begin.Settings)
+		return appendPredecessors(b, begin.Predecessors)
 	case len(s.Records) > 0:
-		b = appendText(append(b, stepRecords), s.After)
+		b = append(b, stepRecords)
+		b = appendText(b, s.After)
 		b = binary.AppendUvarint(b, uint64(len(s.Records)))
 		for _, r := range s.Records {
 			b = appendText(b, r.Key)
@@ -103,7 +105,11 @@ func DecodeRestoreStep(data []byte) (RestoreStep, error) {
 		r.fail(fmt.Sprintf("%d bytes exceed the limit of %d", len(data), MaxStepBytes))
 	}
 	if f := r.end(); f != nil {
-		return RestoreStep{}, &lease.InvalidError{Field: "step", Problem: "is malformed at " + f.Error(), Limit: "an encoded restore step"}
+		return RestoreStep{}, &lease.InvalidError{
+			Field:   "step",
+			Problem: "is malformed at " + f.Error(),
+			Limit:   "an encoded restore step",
+		}
 	}
 	return s, nil
 }
@@ -125,12 +131,14 @@ func (r *reader) restoreStep() RestoreStep {
 	if s.ID == awaitedRestore {
 		r.fail("reserved restore ID")
 	}
+
 	switch kind {
 	case stepBegin:
 		s.Begin = r.restoreBegin()
 	case stepRecords:
 		s.After = r.text()
-		n := r.count(5, "record count")
+		const minRecordBytes = 5 // one for each field
+		n := r.count(minRecordBytes, "record count")
 		if n == 0 {
 			r.fail("no records")
 		}
@@ -151,26 +159,35 @@ func (r *reader) restoreStep() RestoreStep {
 }
 
 func (r *reader) restoreBegin() *RestoreBegin {
-	g := &RestoreBegin{
-		BaseEpoch: r.atMost(MaxBase, "base epoch"), LongestTTL: time.Duration(r.atMost(uint64(lease.MaxTTL), "longest TTL")),
-		Keys: r.atMost(setting.MaxCount, "key count"), HoldOff: time.Duration(r.atMost(uint64(MaxHoldOff), "hold-off")),
+	begin := &RestoreBegin{
+		BaseEpoch:  r.atMost(MaxBase, "base epoch"),
+		LongestTTL: time.Duration(r.atMost(uint64(lease.MaxTTL), "longest TTL")),
+		Keys:       r.atMost(setting.MaxCount, "key count"),
+		HoldOff:    time.Duration(r.atMost(uint64(MaxHoldOff), "hold-off")),
 	}
-	if g.BaseEpoch == 0 {
+	if begin.BaseEpoch == 0 {
 		r.fail("base epoch is 0")
 	}
-	g.Settings = r.settings()
-	g.Predecessors = r.predecessors()
-	return g
+	begin.Settings = r.settings()
+	begin.Predecessors = r.predecessors()
+	return begin
 }
 
 func (r *reader) restoredRecord() lease.Record {
 	record := lease.Record{Key: r.text(), Owner: r.text(), Epoch: r.atMost(MaxBase, "epoch")}
 	record.ForgottenAtEpoch = r.atMost(record.Epoch, "forgotten floor")
 	record.Attributes = r.attributes()
-	grant := lease.Mutation{Op: lease.OpAcquire, Key: record.Key, Owner: record.Owner, TTL: lease.MinTTL, Attributes: record.Attributes}
+	grant := lease.Mutation{
+		Op:         lease.OpAcquire,
+		Key:        record.Key,
+		Owner:      record.Owner,
+		TTL:        lease.MinTTL,
+		Attributes: record.Attributes,
+	}
 	if err := grant.Validate(); r.err == nil && err != nil {
 		r.fail(err.Error())
 	}
+
 	if record.Epoch == 0 {
 		r.fail("record has epoch 0")
 	}

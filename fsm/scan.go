@@ -31,9 +31,12 @@ func (f *FSM) scan(view func(tx *readTx) error) error {
 // scanState turns the state of tx into the frames of a snapshot. Each frame passes the checks of a
 // snapshot's reader before emit receives it, so whatever is written can be read back.
 func scanState(tx *readTx, emit func(kind byte, payload []byte) error) error {
-	c := &checker{into: discard{}, corrupt: func(format string, args ...any) error {
-		return &CorruptStateError{Where: "state file", Problem: fmt.Sprintf(format, args...)}
-	}}
+	c := &checker{
+		into: discard{},
+		corrupt: func(format string, args ...any) error {
+			return &CorruptStateError{Where: "state file", Problem: fmt.Sprintf(format, args...)}
+		},
+	}
 	frame := func(kind byte, payload []byte) error {
 		if len(payload) > maxFrameBytes {
 			return c.corrupt("value too large: %d bytes", len(payload))
@@ -46,6 +49,7 @@ func scanState(tx *readTx, emit func(kind byte, payload []byte) error) error {
 	if err := frame(frameMeta, appendMeta(nil, tx.meta)); err != nil {
 		return err
 	}
+
 	var counts, payload []byte
 	for kind := byte(frameSession); kind < frameEnd; kind++ {
 		for key, value := range tx.file.from(bucketOf(kind), "") {
@@ -53,11 +57,13 @@ func scanState(tx *readTx, emit func(kind byte, payload []byte) error) error {
 			if kind <= frameRecord { // the other keys have a fixed length
 				payload = binary.AppendUvarint(payload, uint64(len(key)))
 			}
-			payload = append(append(payload, key...), value...)
+			payload = append(payload, key...)
+			payload = append(payload, value...)
 			if err := frame(kind, payload); err != nil {
 				return err
 			}
 		}
+
 		if err := tx.file.err; err != nil {
 			return err
 		}

@@ -9,6 +9,11 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// A session keeps many leases alive with one renewal. A lease that it extends is "attached" to it. When a
+// lease leaves the session, for example by an eviction, that is a "detachment". The session numbers its
+// detachments, and reports them to its holder until the holder acknowledges them. Their rows are then
+// "trimmed", which means deleted.
+
 // The permanent format of the rows in the sessions bucket:
 //
 //	key       value
@@ -75,7 +80,8 @@ func appendSession(b []byte, s session) []byte {
 	for _, n := range []uint64{uint64(s.Until), uint64(s.TTL), s.Leases} {
 		b = binary.AppendUvarint(b, n)
 	}
-	b = appendText(appendText(b, s.Owner), s.Identity)
+	b = appendText(b, s.Owner)
+	b = appendText(b, s.Identity)
 	for _, n := range []uint64{s.detachments, s.acknowledged, s.trimmed} {
 		b = binary.AppendUvarint(b, n)
 	}
@@ -86,15 +92,22 @@ func appendSession(b []byte, s session) []byte {
 func decodeSession(r row) (session, error) {
 	in := &reader{in: string(r.value)}
 	s := session{Session: lease.Session{
-		ID: rowSession(r.key), Until: lease.Instant(in.atMost(math.MaxInt64, "session expiry")),
-		TTL: time.Duration(in.atMost(uint64(lease.MaxTTL), "TTL")), Leases: in.uvarint(),
-		Owner: in.text(), Identity: in.text(),
+		ID:       rowSession(r.key),
+		Until:    lease.Instant(in.atMost(math.MaxInt64, "session expiry")),
+		TTL:      time.Duration(in.atMost(uint64(lease.MaxTTL), "TTL")),
+		Leases:   in.uvarint(),
+		Owner:    in.text(),
+		Identity: in.text(),
 	}}
 	s.detachments = in.uvarint()
 	s.acknowledged = in.atMost(s.detachments, "acknowledged detachments")
 	s.trimmed = in.atMost(s.acknowledged, "trimmed detachments")
 	if f := in.end(); f != nil {
-		return session{}, &CorruptStateError{Where: fmt.Sprintf("session %d", s.ID), Offset: f.offset, Problem: f.problem}
+		return session{}, &CorruptStateError{
+			Where:   fmt.Sprintf("session %d", s.ID),
+			Offset:  f.offset,
+			Problem: f.problem,
+		}
 	}
 	return s, nil
 }

@@ -2,7 +2,8 @@ package fsm
 
 import "github.com/leasenode/leasenode/lease"
 
-// This file implements the session rules. Like those in apply.go, they are pure.
+// This file implements the session rules. Like those in apply.go, they are pure. session.go defines the
+// terms: attachment, detachment, tombstone and trimming.
 
 // session returns the session with that ID, or the zero session.
 func (b *batchState) session(id lease.SessionID) (session, error) {
@@ -71,16 +72,29 @@ func (b *batchState) openSession(m lease.Mutation) (lease.Outcome, error) {
 	case b.meta.restore.unfinished(): // the base epoch may not cover the IDs of the previous cluster yet
 		return lease.Outcome{Err: &lease.RestoringError{}}, nil
 	case m.SessionQuota > 0 && uint64(b.base.countSessions(m.Identity)+b.opened[m.Identity]) >= m.SessionQuota:
-		return lease.Outcome{Err: &lease.ExhaustedError{Quota: lease.QuotaSessions, Resource: "sessions", Limit: m.SessionQuota}}, nil
+		return lease.Outcome{Err: &lease.ExhaustedError{
+			Quota:    lease.QuotaSessions,
+			Resource: "sessions",
+			Limit:    m.SessionQuota,
+		}}, nil
 	case b.meta.sessions >= b.meta.settings.MaxSessions:
 		return lease.Outcome{Err: &lease.ExhaustedError{Resource: "sessions", Limit: b.meta.settings.MaxSessions}}, nil
 	}
+
+	// IDs start above the base epoch, so that a restored cluster reuses none of its predecessor's.
 	id := max(b.meta.lastSession, lease.SessionID(b.meta.base)) + 1
-	s := session{Session: lease.Session{ID: id, Owner: m.Owner, Identity: m.Identity, TTL: m.TTL, Until: b.meta.now.Add(m.TTL)}}
+	s := session{Session: lease.Session{
+		ID:       id,
+		Owner:    m.Owner,
+		Identity: m.Identity,
+		TTL:      m.TTL,
+		Until:    b.meta.now.Add(m.TTL),
+	}}
 	b.meta.sessions++
 	b.opened[m.Identity]++
 	b.meta.longestTTL = max(b.meta.longestTTL, m.TTL)
-	return s.outcome(b.meta.now), b.writeSession(session{}, s)
+	err := b.writeSession(session{}, s)
+	return s.outcome(b.meta.now), err
 }
 
 func (b *batchState) renewSession(m lease.Mutation) (lease.Outcome, error) {
@@ -94,13 +108,18 @@ func (b *batchState) renewSession(m lease.Mutation) (lease.Outcome, error) {
 	after := before
 	after.Until = b.meta.now.Add(after.TTL)
 	after.acknowledge(m.Acknowledged)
-	return after.outcome(b.meta.now), b.writeSession(before, after)
+	err = b.writeSession(before, after)
+	return after.outcome(b.meta.now), err
 }
 
 // outcome omits the page of detached keys, which only the leader reads; see [FSM.Detached].
 func (s session) outcome(now lease.Instant) lease.Outcome {
 	return lease.Outcome{Session: &lease.SessionResult{
-		Session: s.Session, Now: now, Remaining: s.Until.Sub(now), Detachments: s.detachments, Acknowledged: s.acknowledged,
+		Session:      s.Session,
+		Now:          now,
+		Remaining:    s.Until.Sub(now),
+		Detachments:  s.detachments,
+		Acknowledged: s.acknowledged,
 	}}
 }
 
@@ -118,13 +137,18 @@ func (s *step) attach() error {
 		return nil
 	}
 	to, err := s.batch.session(s.mutation.Session)
-	if err != nil || !to.usableBy(s.mutation, s.batch.meta.now) || !s.allowsTTL(to.TTL) || s.batch.backlogged(to) {
+	if err != nil {
 		return err
 	}
+	if !to.usableBy(s.mutation, s.batch.meta.now) || !s.allowsTTL(to.TTL) || s.batch.backlogged(to) {
+		return nil // the renewal still succeeds
+	}
+
 	if err := s.detach(); err != nil {
 		return err
 	}
-	s.record.Session, s.record.LeaseUntil = to.ID, max(s.record.LeaseUntil, to.Until)
+	s.record.Session = to.ID
+	s.record.LeaseUntil = max(s.record.LeaseUntil, to.Until)
 	return nil
 }
 
@@ -159,11 +183,13 @@ func (s step) detachOnly() (lease.Outcome, error) {
 	if s.record.Session != from.ID {
 		return s.unchanged(s.record.RemainingAt(now)), nil
 	}
+
 	if err := s.detach(); err != nil {
 		return lease.Outcome{}, err
 	}
 	after := *s.before
 	after.record = s.record
 	result := lease.Result{Record: s.record, Now: now, Remaining: s.record.RemainingAt(now), Changed: true}
-	return lease.Outcome{Result: result}, s.batch.write(s.before, change{op: m.Op, after: &after})
+	err = s.batch.write(s.before, change{op: m.Op, after: &after})
+	return lease.Outcome{Result: result}, err
 }

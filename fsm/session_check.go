@@ -8,12 +8,21 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// sessionChecker checks the sessions bucket against the meta and the records, in constant memory.
+// sessionChecker checks that the sessions bucket agrees with the meta and with the records. Call row for
+// each row and record for each record, and then end.
+//
+// It needs only constant memory, because it keeps balances instead of sets. Whatever is stored in two places
+// adds a hash to a balance in one place, and subtracts the same hash in the other. In a consistent state,
+// every balance ends at zero.
 type sessionChecker struct {
+	// live counts the unexpired sessions.
 	live uint64
-	// The rows add hashes to attachments and leases, and the records subtract the same ones.
-	attachments, leases uint64
-	// Each session adds a hash for the range of its detachments, and their rows subtract it step by step.
+	// attachments balances the attachment rows against the records that name a session.
+	attachments uint64
+	// leases balances each session's count of leases against the records that name it.
+	leases uint64
+	// detachments balances each session's range of detachments against their rows. The session adds
+	// hash(last) - hash(trimmed), and row n subtracts hash(n) - hash(n-1), so a complete range cancels out.
 	detachments uint64
 }
 
@@ -26,33 +35,57 @@ func detachmentHash(id lease.SessionID, n uint64) uint64 {
 // row checks r, and adds it to sum unless it is derived from a record.
 func (c *sessionChecker) row(m *meta, r row, sum *hashSum) error {
 	switch {
-	case len(r.key) > rowPrefixBytes && r.key[0] == rowAttachment && len(r.value) == 0:
+	case r.isAttachment():
 		c.attachments += xxhash.Sum64String(r.key)
 		return nil
-	case len(r.key) == rowPrefixBytes+8 && r.key[0] == rowDetachment && lease.ValidateKey(string(r.value)) == nil:
+	case r.isDetachment():
 		id := rowSession(r.key)
 		n := (&reader{in: r.key, off: rowPrefixBytes}).fixed64()
 		c.detachments -= detachmentHash(id, n) - detachmentHash(id, n-1)
 		sum.add(valueHash(r.key, r.value))
 		return nil
-	case len(r.key) != rowPrefixBytes || r.key[0] != rowLive && r.key[0] != rowTombstone:
+	case r.isSession():
+		return c.session(m, r, sum)
+	default:
 		return &InvariantError{Problem: fmt.Sprintf("invalid session row %q", r.key)}
 	}
+}
+
+func (r row) isAttachment() bool {
+	return len(r.key) > rowPrefixBytes && r.key[0] == rowAttachment && len(r.value) == 0
+}
+
+func (r row) isDetachment() bool {
+	const keyBytes = rowPrefixBytes + 8 // the key ends with the number of the detachment
+	return len(r.key) == keyBytes && r.key[0] == rowDetachment && lease.ValidateKey(string(r.value)) == nil
+}
+
+func (r row) isSession() bool {
+	return len(r.key) == rowPrefixBytes && (r.key[0] == rowLive || r.key[0] == rowTombstone)
+}
+
+// session checks the row of a session or of a tombstone, and adds it to sum.
+func (c *sessionChecker) session(m *meta, r row, sum *hashSum) error {
 	s, err := decodeSession(r)
 	if err != nil {
 		return err
 	}
+
 	expired := s.expiredAt(m.now)
+	isTombstone := r.key[0] == rowTombstone
+	// An expired session is kept only while something names it, and has acknowledged all its detachments.
+	invalidTombstone := expired && (!s.referenced() || s.backlog() > 0)
 	switch {
 	case s.ID == 0 || s.ID > m.lastSession:
 		return s.broken("was never opened")
 	case s.Until > min(m.latestEnd, m.now.Add(s.TTL)):
 		return s.broken("expires too late")
-	case expired != (r.key[0] == rowTombstone) || expired && (!s.referenced() || s.backlog() > 0):
+	case expired != isTombstone || invalidTombstone:
 		return s.broken("has a row that contradicts its expiry")
 	case !expired:
 		c.live++
 	}
+
 	c.detachments += detachmentHash(s.ID, s.detachments) - detachmentHash(s.ID, s.trimmed)
 	c.leases += s.Leases * sessionHash(s.ID)
 	sum.add(valueHash(r.key, r.value))
@@ -66,7 +99,7 @@ func (c *sessionChecker) record(r lease.Record) {
 	}
 }
 
-// end must follow all rows and records.
+// end checks that all balances are zero, and that m has the right number of sessions.
 func (c *sessionChecker) end(m *meta) error {
 	if *c != (sessionChecker{live: m.sessions}) {
 		return &InvariantError{Problem: "the sessions do not match their count, their detachments or the attached records"}

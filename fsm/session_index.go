@@ -49,7 +49,8 @@ func (x *sessionIndex) add(kind byte, s session) {
 	}
 	x.byExpiry.Set(sessionExpiry{s.ID, s.Until})
 	used := x.byIdentity[s.Identity]
-	x.byIdentity[strings.Clone(s.Identity)] = sessionUsage{used.sessions + 1, used.backlog + s.backlog()} // it may share the memory of a log entry
+	identity := strings.Clone(s.Identity) // the original may share the memory of a log entry
+	x.byIdentity[identity] = sessionUsage{used.sessions + 1, used.backlog + s.backlog()}
 }
 
 // remove does nothing if s is not in the index.

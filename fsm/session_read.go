@@ -31,12 +31,15 @@ type sessionReader struct {
 
 // find returns the row of a session or its tombstone. The value is valid until the next call.
 func (r sessionReader) find(id lease.SessionID) (found row, err error) {
-	for kind := byte(rowLive); kind <= rowTombstone && found.value == nil && err == nil; kind++ {
+	for _, kind := range [...]byte{rowLive, rowTombstone} {
 		found.key = rowKey(kind, id, "")
 		if buffered, ok := r.buffered.Get(found); ok {
 			found = buffered
 		} else {
 			found.value, err = r.file.get(sessionsBucket, found.key)
+		}
+		if found.value != nil || err != nil {
+			break
 		}
 	}
 	return found, err
@@ -57,7 +60,7 @@ func (r sessionReader) sessionEnd(id lease.SessionID) (lease.Instant, error) {
 		return 0, nil
 	}
 	found, err := r.find(id)
-	until, n := binary.Uvarint(found.value)
+	until, n := binary.Uvarint(found.value) // the expiry is the first field
 	if err == nil && n <= 0 {
 		err = &CorruptStateError{Where: fmt.Sprintf("session %d", id), Problem: "it has a lease, but is missing"}
 	}
@@ -95,13 +98,23 @@ func (r sessionReader) numbers(key string, value []byte) (lease.Record, error) {
 
 // rows yields the rows in key order, from start on, while they share its first prefixBytes. A value is
 // valid for one iteration.
+//
+// It merges two sorted sources, the state file and the write buffer. If both have a key, the buffer wins.
 func (r sessionReader) rows(start string, prefixBytes int) iter.Seq[row] {
 	return func(yield func(row) bool) {
+		// emit yields a row unless it is deleted, and reports whether to continue.
 		emit := func(next row) bool {
-			return strings.HasPrefix(next.key, start[:prefixBytes]) && (next.value == nil || yield(next))
+			if !strings.HasPrefix(next.key, start[:prefixBytes]) {
+				return false
+			}
+			if next.value == nil {
+				return true
+			}
+			return yield(next)
 		}
 		buffered := concrete(r.buffered).Iter()
 		defer buffered.Release()
+
 		more := buffered.Seek(row{key: start})
 		for key, value := range r.file.from(sessionsBucket, start) {
 			next := row{string(key), value}
@@ -116,7 +129,12 @@ func (r sessionReader) rows(start string, prefixBytes int) iter.Seq[row] {
 				return
 			}
 		}
-		for more && emit(buffered.Item()) {
+
+		// The remaining buffered rows follow the last row of the file.
+		for more {
+			if !emit(buffered.Item()) {
+				return
+			}
 			more = buffered.Next()
 		}
 	}
@@ -133,7 +151,10 @@ func (r sessionReader) detachments(id lease.SessionID, span detachmentRange) ite
 			return
 		}
 		for next := range r.rows(detachmentKey(id, n), rowPrefixBytes) {
-			if next.key != detachmentKey(id, n) || !yield(next) || n == span.last {
+			if next.key != detachmentKey(id, n) {
+				return
+			}
+			if !yield(next) || n == span.last {
 				return
 			}
 			n++
@@ -147,7 +168,8 @@ func (r sessionReader) detachments(id lease.SessionID, span detachmentRange) ite
 func (f *FSM) Detached(renewal lease.SessionResult) (keys []string, err error) {
 	err = f.lookUp(nil, func(l lookup) error {
 		bytes := 0
-		for r := range l.detachments(renewal.Session.ID, detachmentRange{after: renewal.Acknowledged, last: renewal.Detachments}) {
+		unacknowledged := detachmentRange{after: renewal.Acknowledged, last: renewal.Detachments}
+		for r := range l.detachments(renewal.Session.ID, unacknowledged) {
 			bytes += len(r.value)
 			if bytes > lease.MaxDetachedBytes || len(keys) == f.limits.DetachedKeys {
 				break
@@ -201,7 +223,9 @@ func (f *FSM) Sessions(req lease.SessionsRequest) (page lease.SessionsPage, err 
 	size := cmp.Or(req.PageSize, lease.DefaultPageSize)
 	err = f.lookUp(nil, func(l lookup) error {
 		page.Now = l.meta.now
-		for r := range l.rows(keyAfter(rowKey(rowLive, req.After, "")), 1) {
+		const kindBytes = 1 // stop at the first row of another kind
+		start := keyAfter(rowKey(rowLive, req.After, ""))
+		for r := range l.rows(start, kindBytes) {
 			if len(page.Sessions) == size {
 				page.Next = page.Sessions[size-1].ID
 				break
@@ -225,7 +249,8 @@ func (f *FSM) LiveSessions() int { return int(f.applied.latest().sessions) }
 func (f *FSM) Session(id lease.SessionID) (s lease.Session, ok bool) {
 	err := f.lookUp(nil, func(l lookup) error {
 		found, err := l.session(id)
-		s, ok = found.Session, !found.expiredAt(l.meta.now)
+		s = found.Session
+		ok = !found.expiredAt(l.meta.now)
 		return err
 	})
 	return s, ok && err == nil

@@ -14,7 +14,15 @@ const MaxHistoryPerKey = setting.MaxHistoryPerKey
 // DefaultSettings returns the default settings. Their entry version is the lowest one: every
 // opening entry carries them, and a new leader proposes it before it knows the cluster's version.
 func DefaultSettings() Settings {
-	return Settings{MaxKeys: 2_000_000, MaxSessions: 100_000, HistoryGrants: 16, HistoryRenewals: 8, HistoryOperations: 1_000_000, MaxTTL: uint64(lease.MaxTTL.Milliseconds()), EntryVersion: MinEntryVersion}
+	return Settings{
+		MaxKeys:           2_000_000,
+		MaxSessions:       100_000,
+		HistoryGrants:     16,
+		HistoryRenewals:   8,
+		HistoryOperations: 1_000_000,
+		MaxTTL:            uint64(lease.MaxTTL.Milliseconds()),
+		EntryVersion:      MinEntryVersion,
+	}
 }
 
 // withDefaults returns s with the default for each field that is 0.

@@ -58,7 +58,7 @@ func (f *FSM) Snapshot() (raft.FSMSnapshot, error) {
 	if err := f.failure(); err != nil {
 		return nil, err
 	}
-	s, err := f.use()
+	s, err := f.use() // only to fail if the FSM is closed
 	if err != nil {
 		return nil, err
 	}
@@ -151,7 +151,9 @@ func (w *frameWriter) write(b []byte) {
 }
 
 func (w *frameWriter) frame(kind byte, payload []byte) {
-	w.write(binary.AppendUvarint(append(w.out.AvailableBuffer(), kind), uint64(len(payload))))
+	header := append(w.out.AvailableBuffer(), kind)
+	header = binary.AppendUvarint(header, uint64(len(payload)))
+	w.write(header)
 	w.write(payload)
 }
 

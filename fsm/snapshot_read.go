@@ -14,6 +14,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file reads the snapshot format that snapshot.go describes. A [frameReader] splits the bytes into
+// frames, a [checker] verifies their content, and a [loader] receives it.
+
 // loader receives the contents of a snapshot, in the order of its frames. Key and value are
 // valid during the call only.
 type loader interface {
@@ -101,6 +104,7 @@ func (r *frameReader) header(magic string, version uint64) error {
 	if string(begins) != magic {
 		return &CorruptSnapshotError{Problem: fmt.Sprintf("missing magic number %s", magic)}
 	}
+
 	written, err := r.uvarint()
 	if err != nil {
 		return err
@@ -138,7 +142,9 @@ func (r *frameReader) trailer() error {
 	if !bytes.Equal(got, want) {
 		return r.corrupt("checksum mismatch: computed %x, stored %x", want, got)
 	}
-	switch _, err := r.in.ReadByte(); {
+
+	_, err = r.in.ReadByte()
+	switch {
 	case err == nil:
 		return r.corrupt("trailing data after the checksum")
 	case !errors.Is(err, io.EOF):
@@ -199,13 +205,19 @@ type checker struct {
 	sessions sessionChecker
 }
 
+// take checks the next frame, and passes its content to the loader.
 func (c *checker) take(kind byte, payload []byte) error {
-	if kind < max(c.kind, frameMeta) || kind > frameEnd || (kind == frameMeta) != (c.kind == 0) {
+	// The kinds ascend, and the first frame is the only meta frame.
+	inOrder := kind >= max(c.kind, frameMeta) && kind <= frameEnd
+	isFirst := c.kind == 0
+	isMeta := kind == frameMeta
+	if !inOrder || isFirst != isMeta {
 		return c.corrupt("unexpected frame of kind %d after kind %d", kind, c.kind)
 	}
 	if kind != c.kind {
 		c.key = nil
 	}
+
 	c.kind = kind
 	switch kind {
 	case frameMeta:
@@ -266,6 +278,7 @@ func (c *checker) record(payload []byte) error {
 	if r.err != nil {
 		return c.inFrame(r.err)
 	}
+
 	s, err := decodeRecord(key, r.in[r.off:])
 	if err == nil {
 		err = c.meta.checkRecord(s)
@@ -273,6 +286,7 @@ func (c *checker) record(payload []byte) error {
 	if err != nil {
 		return c.corrupt("preceding record: %v", err)
 	}
+
 	value := payload[r.off:]
 	c.sum.add(valueHash(key, value))
 	c.sessions.record(s.record)
@@ -283,12 +297,17 @@ func (c *checker) record(payload []byte) error {
 // decodeRecord.
 func (m meta) checkRecord(s *stored) error {
 	grant := lease.Mutation{
-		Op: lease.OpAcquire, Key: s.record.Key, Owner: s.record.Owner, TTL: lease.MinTTL,
-		RequestID: s.requestID, Attributes: s.record.Attributes,
+		Op:         lease.OpAcquire,
+		Key:        s.record.Key,
+		Owner:      s.record.Owner,
+		TTL:        lease.MinTTL,
+		RequestID:  s.requestID,
+		Attributes: s.record.Attributes,
 	}
 	if err := grant.Validate(); err != nil {
 		return err
 	}
+
 	latest := s.latest()
 	switch {
 	case s.record.LeaseUntil > m.latestEnd:
@@ -303,11 +322,13 @@ func (m meta) checkRecord(s *stored) error {
 	return nil
 }
 
+// references checks a frame of one of the two indexes of operations.
 func (c *checker) references(payload []byte) error {
 	if len(payload) < 8 {
 		return c.corrupt("frame of kind %d has no log index", c.kind)
 	}
-	key, value := payload[:8], payload[8:]
+	key := payload[:8]
+	value := payload[8:]
 	references, f := decodeReferences(string(value))
 	if f != nil {
 		return c.inFrame(f)
@@ -319,6 +340,7 @@ func (c *checker) references(payload []byte) error {
 	return c.accept(key, value)
 }
 
+// end checks the last frame, and compares the totals of all frames with the meta.
 func (c *checker) end(payload []byte) error {
 	r := &reader{in: string(payload)}
 	for kind := frameSession; kind < frameEnd; kind++ {
@@ -326,6 +348,7 @@ func (c *checker) end(payload []byte) error {
 			r.fail(fmt.Sprintf("expected %d frames of kind %d, found %d", n, kind, c.counts[kind]))
 		}
 	}
+
 	if f := r.end(); f != nil {
 		return c.inFrame(f)
 	}

@@ -24,15 +24,17 @@ func (f *FSM) restore(source io.Reader) error {
 	if err := f.failure(); err != nil {
 		return err
 	}
-	s, err := f.use()
+	s, err := f.use() // only to fail if the FSM is closed
 	if err != nil {
 		return err
 	}
+
 	f.endUse(s)
 	next, err := f.createFile()
 	if err != nil {
 		return fmt.Errorf("restoring a snapshot: %w", err)
 	}
+
 	m, err := f.load(next, source)
 	if err == nil && m.settings.EntryVersion > f.latest {
 		err = &UnknownEntryError{Field: "version", Number: m.settings.EntryVersion, Latest: f.latest}
@@ -47,12 +49,14 @@ func (f *FSM) restore(source io.Reader) error {
 		f.endUse(next)
 		return nil
 	}
+
 	var old *stateFile
 	f.applied.replace(m, func() { old = f.swap(next) })
 	f.restoredIndex = m.index
 	if err := f.release(old); err != nil {
 		f.logger.Warn("cannot delete an old state file", "error", err)
 	}
+
 	f.eventLog.Reset()
 	f.logger.Info("restored a snapshot", "index", m.index, "term", m.term, "keys", m.keys)
 	return nil

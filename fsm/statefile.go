@@ -12,14 +12,15 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// The buckets of the state file. Two are indexes of operations, by big-endian log index: renewals, and
-// all others. They are separate, so that renewals do not evict grants. The third has the records, by key.
-// For the fourth, see session.go. There cannot be more: see [pageTracker.addRoot].
+// The buckets of the state file. There cannot be more than four: see [pageTracker.addRoot].
+//
+// The first two are indexes of operations by big-endian log index, which together make up the history of all
+// keys. They are separate so that renewals do not evict grants.
 const (
-	lifecycle = iota
-	renewals
-	recordsBucket
-	sessionsBucket
+	lifecycle      = iota // the index of all operations other than renewals
+	renewals              // the index of renewals
+	recordsBucket         // the records, by key; see record.go
+	sessionsBucket        // see session.go
 	bucketCount
 )
 
@@ -51,7 +52,7 @@ func createStateFile(dir string, n int, limits Limits) (*stateFile, error) {
 
 // release drops a reference. Dropping the last one closes and deletes the file.
 func (s *stateFile) release() error {
-	if s.users.Add(-1) > 0 {
+	if users := s.users.Add(-1); users > 0 {
 		return nil
 	}
 	if err := s.store.remove(); err != nil {
@@ -60,7 +61,8 @@ func (s *stateFile) release() error {
 	return nil
 }
 
-// reference is one operation in an index.
+// reference is one operation in an index. It only names the key and the operation's number in its log entry.
+// The details are in the history of that key.
 type reference struct {
 	ordinal uint32
 	key     string
@@ -105,14 +107,22 @@ func decodeReferences(value string) ([]reference, *decodeError) {
 		references[i] = reference{ordinal: uint32(ordinal), key: r.text()}
 		if ordinal >= retiredFlag {
 			references[i].retired = &operation{
-				op: lease.OpRetire, epoch: r.uvarint(), owner: r.text(), by: r.text(),
-				moment: moment{at: lease.Instant(r.atMost(math.MaxInt64, "cluster time")), wall: r.atMost(maxWall, "wall time")},
+				op:    lease.OpRetire,
+				epoch: r.uvarint(),
+				owner: r.text(),
+				by:    r.text(),
+				moment: moment{
+					at:   lease.Instant(r.atMost(math.MaxInt64, "cluster time")),
+					wall: r.atMost(maxWall, "wall time"),
+				},
 			}
 		}
+
 		if i > 0 && references[i].ordinal <= references[i-1].ordinal {
 			r.fail("references out of order")
 		}
 	}
+
 	if len(references) == 0 {
 		r.fail("no references")
 	}

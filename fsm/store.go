@@ -58,12 +58,14 @@ func createStore(path string, limits Limits) (*store, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	s := &store{db: db, pageSize: db.Info().PageSize}
 	s.residentPages = limits.ResidentBytes / s.pageSize
 	s.file, err = os.Open(path)
 	if err != nil {
 		return nil, errors.Join(err, db.Close(), os.Remove(path))
 	}
+
 	s.tracker.pageReader = s.newReader()
 	err = db.Update(func(tx *bbolt.Tx) error {
 		s.tracker.txID = tx.ID()
@@ -77,6 +79,7 @@ func createStore(path string, limits Limits) (*store, error) {
 	if err == nil {
 		err = s.publish(nil)
 	}
+
 	if err != nil {
 		return nil, errors.Join(err, s.remove())
 	}
@@ -93,7 +96,10 @@ func (s *store) newReader() pageReader { return pageReader{file: s.file, pageSiz
 // checkTxID detects a corrupt meta page, which makes bbolt fall back to the previous commit.
 func checkTxID(tx *bbolt.Tx, want int) error {
 	if tx.ID() != want {
-		return &CorruptStateError{Where: "meta page", Problem: fmt.Sprintf("has transaction %d instead of %d", tx.ID(), want)}
+		return &CorruptStateError{
+			Where:   "meta page",
+			Problem: fmt.Sprintf("has transaction %d instead of %d", tx.ID(), want),
+		}
 	}
 	return nil
 }
@@ -108,11 +114,14 @@ func (s *store) write(batch storeBatch, recordFill float64) error {
 		return fmt.Errorf("beginning a transaction: %w", err)
 	}
 	defer func() { _ = tx.Rollback() }() // fails only if already closed
+
+	// Verify every page that bbolt is about to read.
 	old := s.latest.Load()
 	s.tracker.txID = old.txID + 1
 	if err := cmp.Or(checkTxID(tx, s.tracker.txID), s.tracker.verify(old.root)); err != nil {
 		return err
 	}
+
 	for bucket, writes := range batch {
 		for _, w := range writes {
 			if err := s.tracker.verifyPath(old.root.children[bucket], w); err != nil {
@@ -120,6 +129,7 @@ func (s *store) write(batch storeBatch, recordFill float64) error {
 			}
 		}
 	}
+
 	if err := batch.commit(tx, recordFill); err != nil {
 		return err
 	}
@@ -129,18 +139,21 @@ func (s *store) write(batch storeBatch, recordFill float64) error {
 // commit applies b to tx. A page can become corrupt after it was verified, so bbolt can still panic.
 // Rolling back tx then releases its lock.
 func (b storeBatch) commit(tx *bbolt.Tx, recordFill float64) (err error) {
-	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
+	previous := debug.SetPanicOnFault(true)
+	defer debug.SetPanicOnFault(previous)
 	defer func() {
 		if fault := recover(); fault != nil {
 			err = &CorruptStateError{Where: "bbolt page", Problem: fmt.Sprint(fault)}
 		}
 	}()
+
 	for bucket, writes := range b {
 		to := tx.Bucket([]byte{byte(bucket)})
 		to.FillPercent = appendFill
 		if bucket >= recordsBucket {
 			to.FillPercent = recordFill
 		}
+
 		for _, w := range writes {
 			if w.value == nil {
 				err = to.Delete(w.key)
@@ -155,9 +168,12 @@ func (b storeBatch) commit(tx *bbolt.Tx, recordFill float64) (err error) {
 	return tx.Commit()
 }
 
-// How full a split leaves a page: in the indexes, which only append, and for records that are loaded in
-// order or written at random.
-const appendFill, loadFill, randomFill = 0.95, 0.9, 0.5
+// How full a page is left when it is split.
+const (
+	appendFill = 0.95 // for the indexes, which only append
+	loadFill   = 0.9  // for records that are loaded in key order
+	randomFill = 0.5  // for records that are written in any order
+)
 
 // publish records the pages of the last commit, which replaced the tree old, and lets readers see it.
 func (s *store) publish(old *pageRef) error {
@@ -166,7 +182,9 @@ func (s *store) publish(old *pageRef) error {
 		if err := checkTxID(tx, t.txID); err != nil {
 			return err
 		}
-		t.live = append(t.live, make([]*pageRef, int(tx.Size()/int64(s.pageSize))-len(t.live))...)
+
+		filePages := int(tx.Size() / int64(s.pageSize))
+		t.live = append(t.live, make([]*pageRef, filePages-len(t.live))...)
 		root, err := t.addRoot(uint64(tx.Cursor().Bucket().Root()))
 		if err != nil {
 			return err
@@ -174,6 +192,8 @@ func (s *store) publish(old *pageRef) error {
 		if err := t.removeReplaced(old); err != nil {
 			return err
 		}
+
+		// Limit the memory that bbolt's mapping of the file occupies; see [Limits].ResidentBytes.
 		if excess := len(t.live) - s.residentPages; excess > 0 {
 			dropPages(s.db.Info().Data+uintptr(s.residentPages*s.pageSize), uintptr(excess*s.pageSize))
 		}
@@ -232,7 +252,7 @@ func (tx *storeTx) close() {
 func (tx *storeTx) get(bucket int, key string) ([]byte, error) {
 	c := &tx.lookups[bucket]
 	c.path = c.path[:0]
-	if !c.descend(tx.root.children[bucket], []byte(key)) {
+	if found := c.descend(tx.root.children[bucket], []byte(key)); !found {
 		return nil, tx.err
 	}
 	_, value := c.next()
@@ -250,8 +270,11 @@ func (tx *storeTx) seek(bucket int, start []byte) *cursor {
 func (tx *storeTx) from(bucket int, start string) iter.Seq2[[]byte, []byte] {
 	return func(yield func(key, value []byte) bool) {
 		c := tx.seek(bucket, []byte(start))
-		for key, value := c.next(); key != nil && yield(key, value); {
-			key, value = c.next()
+		for {
+			key, value := c.next()
+			if key == nil || !yield(key, value) {
+				return
+			}
 		}
 	}
 }
@@ -289,14 +312,14 @@ func (c *cursor) descend(r *pageRef, key []byte) (exact bool) {
 func (c *cursor) next() (key, value []byte) {
 	for c.tx.err == nil {
 		switch top := len(c.path) - 1; {
-		case c.at < c.content.count():
+		case c.at < c.content.count(): // the leaf has another element
 			c.at++
 			return c.content.element(c.at - 1)
-		case top < 0:
+		case top < 0: // the whole bucket was visited
 			return nil, nil
-		case len(c.path[top]) == 0:
+		case len(c.path[top]) == 0: // this branch is finished: go up
 			c.path = c.path[:top]
-		default:
+		default: // go down to the first leaf of the branch's next child
 			sibling := c.path[top][0]
 			c.path[top] = c.path[top][1:]
 			c.descend(sibling, nil)

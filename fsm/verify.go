@@ -1,7 +1,6 @@
 package fsm
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 
@@ -60,19 +59,23 @@ func (v *verifier) verify() error {
 			return err
 		}
 	}
+
 	for key, value := range v.tx.records("") {
 		if err := v.record(key, value); err != nil {
 			return err
 		}
 	}
+
 	for which := range v.meta.references {
 		if err := v.index(which); err != nil {
 			return err
 		}
 	}
+
 	switch {
 	case v.stats.Keys != v.meta.keys:
-		return &InvariantError{Problem: fmt.Sprintf("there are %d records, but the count is %d", v.stats.Keys, v.meta.keys)}
+		return &InvariantError{Problem: fmt.Sprintf("there are %d records, but the count is %d",
+			v.stats.Keys, v.meta.keys)}
 	case v.sum != v.meta.sum:
 		return &InvariantError{Problem: "the records and sessions do not match the digest"}
 	}
@@ -90,17 +93,20 @@ func (v *verifier) record(key string, value []byte) error {
 		}
 		return err
 	}
+
 	if problem := s.contradiction(v.meta.now); problem != "" {
 		return &InvariantError{Key: s.record.Key, Problem: problem}
 	}
 	if err := v.tx.extend(&s.record); err != nil {
 		return err
 	}
+
 	v.stats.Keys++
 	v.stats.HighestEpoch = max(v.stats.HighestEpoch, s.record.Epoch)
 	if !s.record.ExpiredAt(v.meta.now) {
 		v.stats.Held++
 	}
+
 	v.sum.add(valueHash(key, value))
 	v.sessions.record(s.record)
 	return nil
@@ -109,17 +115,25 @@ func (v *verifier) record(key string, value []byte) error {
 // contradiction returns the first contradiction between the history and the record, or "". It
 // does not repeat the checks of decodeRecord.
 func (s *stored) contradiction(now lease.Instant) string {
-	r, latest := s.record, s.latest()
+	r := s.record
+	latest := s.latest()
 	for _, o := range s.history {
 		if o.op == lease.OpForget && r.ForgottenAtEpoch < o.epoch {
 			return fmt.Sprintf("forgotten floor is %d, but epoch %d was forgotten", r.ForgottenAtEpoch, o.epoch)
 		}
 	}
-	ended := latest.op == lease.OpRelease && r.LeaseUntil <= latest.at || latest.op == lease.OpRestore
+
+	// A release without a delay ends the lease at its own time, and so does a restore.
+	releasedImmediately := latest.op == lease.OpRelease && r.LeaseUntil <= latest.at
+	ended := releasedImmediately || latest.op == lease.OpRestore
+
+	// extended is the latest time at which the expiry can have been raised. lease.OpDetach raises it to the
+	// session's without appearing in the history, so that can have happened at any time until now.
 	extended := latest.at
-	if latest.session != 0 && r.Session == 0 { // lease.OpDetach stores the session's time, and is not in the history
+	if latest.session != 0 && r.Session == 0 {
 		extended = now
 	}
+
 	switch {
 	case r.Evicted != s.underwent(lease.OpEvict):
 		return fmt.Sprintf("evicted is %v, which contradicts the history", r.Evicted)
@@ -142,6 +156,7 @@ func (v *verifier) index(which int) error {
 		if f != nil {
 			return corruptIndex(key, f)
 		}
+
 		counted += uint64(len(references))
 		for _, ref := range references {
 			// Operations of a retired key stay in the index until they are trimmed.
@@ -149,12 +164,20 @@ func (v *verifier) index(which int) error {
 				break
 			}
 			if record, err := v.tx.file.get(recordsBucket, ref.key); record == nil {
-				return cmp.Or[error](err, &InvariantError{Key: ref.key, Problem: fmt.Sprintf("history entry at log index %x has no record", key)})
+				if err != nil {
+					return err
+				}
+				return &InvariantError{
+					Key:     ref.key,
+					Problem: fmt.Sprintf("history entry at log index %x has no record", key),
+				}
 			}
 		}
 	}
+
 	if counted != v.meta.references[which] {
-		return &InvariantError{Problem: fmt.Sprintf("there are %d entries in history index %d, but the count is %d", counted, which, v.meta.references[which])}
+		return &InvariantError{Problem: fmt.Sprintf("there are %d entries in history index %d, but the count is %d",
+			counted, which, v.meta.references[which])}
 	}
 	return nil
 }

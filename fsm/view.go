@@ -42,10 +42,12 @@ func fillList(v *query.ListView, tx *readTx, q query.List) error {
 		if err != nil {
 			return err
 		}
-		if !page.admits(size) {
+		if !page.fits(size) {
 			v.More = true
 			break
 		}
+
+		page.count(size)
 		v.Next = key
 		if size > 0 {
 			v.Records = append(v.Records, record)
@@ -62,10 +64,12 @@ func (tx *readTx) selected(key string, value []byte, selection lease.Selection) 
 			return lease.Record{}, 0, err
 		}
 	}
+
 	record, err := tx.readable(key, value)
 	if err != nil {
 		return lease.Record{}, 0, err
 	}
+
 	size := len(record.Key) + len(record.Owner)
 	for name, value := range record.Attributes {
 		size += len(name) + len(value)
@@ -75,25 +79,27 @@ func (tx *readTx) selected(key string, value []byte, selection lease.Selection) 
 
 // page tracks a page's usage against its limits. A limit of 0 means unlimited.
 type page struct {
+	// The limits on the number of items, on their total size, and on the number of examined items.
 	limit, bytes, examined int
-	items, size, seen      int
+	// The usage so far, in the same order.
+	items, size, seen int
 }
 
-// admits reports whether an item of size bytes fits on the page, and counts it if so. An item of
-// size 0 was only examined.
-func (p *page) admits(size int) bool {
-	switch {
-	case p.limit > 0 && p.items >= p.limit,
-		p.examined > 0 && p.seen >= p.examined,
-		p.bytes > 0 && p.items > 0 && p.size+size > p.bytes:
-		return false
-	}
+// fits reports whether an item of size bytes fits on the page. The first item may have any size.
+func (p *page) fits(size int) bool {
+	full := p.limit > 0 && p.items >= p.limit
+	examinedEnough := p.examined > 0 && p.seen >= p.examined
+	tooLarge := p.bytes > 0 && p.items > 0 && p.size+size > p.bytes
+	return !full && !examinedEnough && !tooLarge
+}
+
+// count adds an item of size bytes to the usage. An item of size 0 was only examined.
+func (p *page) count(size int) {
 	p.seen++
 	if size > 0 {
 		p.items++
 		p.size += size
 	}
-	return true
 }
 
 // Idle returns a page of keys that have been idle for at least q.For and have no forgotten floor.
@@ -109,11 +115,13 @@ func (f *FSM) Idle(q query.Idle) (query.IdleView, error) {
 				view.More = true
 				return nil
 			}
+
 			view.Examined++
 			record, err := tx.numbers(key, value)
 			if err != nil {
 				return err
 			}
+
 			view.Next = record.Key
 			if record.ExpiredAt(q.Now) && record.ForgottenAtEpoch == 0 && q.Now.Sub(record.LeaseUntil) >= q.For {
 				view.Keys = append(view.Keys, query.IdleKey{Key: key, Since: record.LeaseUntil})

@@ -8,8 +8,15 @@ import (
 )
 
 // History returns a page of history. Errors: [ErrClosed], [*CorruptStateError].
+//
+// The history of one key comes from its record. The history of all keys comes from the two indexes of
+// operations, whose references point into the records.
 func (f *FSM) History(q query.History) (query.HistoryView, error) {
-	h := historyPage{prefix: q.Prefix, page: page{limit: q.Limit, bytes: q.MaxBytes}, view: query.HistoryView{Next: q.After}}
+	h := historyPage{
+		prefix: q.Prefix,
+		page:   page{limit: q.Limit, bytes: q.MaxBytes},
+		view:   query.HistoryView{Next: q.After},
+	}
 	err := f.read(func(tx *readTx) error {
 		if q.Key == "" {
 			h.examined = f.limits.HistoryExamined
@@ -47,7 +54,7 @@ func (h *historyPage) fillFromKey(s *stored) {
 		if !after.Before(o.position) {
 			continue
 		}
-		if !h.add(s.record.Key, o) {
+		if added := h.add(s.record.Key, o); !added {
 			return
 		}
 	}
@@ -55,54 +62,86 @@ func (h *historyPage) fillFromKey(s *stored) {
 
 // add adds o to the page. If it does not fit, it sets More and reports false.
 func (h *historyPage) add(key string, o operation) bool {
-	if !h.admits(len(key) + len(o.owner) + len(o.by)) {
+	size := len(key) + len(o.owner) + len(o.by)
+	if !h.fits(size) {
 		h.view.More = true
 		return false
 	}
+	h.count(size)
 	h.view.Entries = append(h.view.Entries, o.entryOf(key))
 	h.view.Next = o.position
 	return true
 }
 
+// skip moves past an operation that is not shown. If the page is full, it sets More and reports false.
+func (h *historyPage) skip(position query.OpPosition) bool {
+	if !h.fits(0) {
+		h.view.More = true
+		return false
+	}
+	h.count(0)
+	h.view.Next = position
+	return true
+}
+
 // fillFromAll merges the two indexes and looks up the operations in the histories of their keys.
 func (h *historyPage) fillFromAll(tx *readTx) error {
-	found := map[string]*stored{}
 	merged, err := newMergedHistory(tx.file, h.view.Next)
-	for err == nil {
-		position, ref, ok, failed := merged.next()
-		if failed != nil || !ok {
-			return failed
-		}
-		o, kept := operation{}, false
-		switch {
-		case !strings.HasPrefix(ref.key, h.prefix):
-		case ref.retired != nil:
-			o = *ref.retired
-			kept = true
-			o.position = position
-		default:
-			s, known := found[ref.key]
-			if !known {
-				s, err = find(tx, ref.key)
-				if err != nil {
-					return err
-				}
-				found[ref.key] = s
-			}
-			if s != nil { // otherwise the key was retired
-				o, kept = s.at(position)
-			}
-		}
-		switch {
-		case kept && !h.add(ref.key, o):
-			return nil
-		case !kept && !h.admits(0):
-			h.view.More = true
-			return nil
-		}
-		h.view.Next = position
+	if err != nil {
+		return err
 	}
-	return err
+
+	cache := recordCache{}
+	for {
+		position, ref, ok, err := merged.next()
+		if err != nil || !ok {
+			return err
+		}
+
+		var o operation
+		shown := false
+		if strings.HasPrefix(ref.key, h.prefix) {
+			o, shown, err = cache.resolve(tx, ref, position)
+			if err != nil {
+				return err
+			}
+		}
+
+		if shown {
+			ok = h.add(ref.key, o)
+		} else {
+			ok = h.skip(position)
+		}
+		if !ok {
+			return nil
+		}
+	}
+}
+
+// recordCache holds the records that were decoded for one page, by key. That of a retired key is nil.
+type recordCache map[string]*stored
+
+// resolve returns the operation to which ref refers, or false if its key no longer has it in its history.
+func (c recordCache) resolve(tx *readTx, ref reference, position query.OpPosition) (o operation, ok bool, err error) {
+	if ref.retired != nil {
+		o = *ref.retired
+		o.position = position
+		return o, true, nil
+	}
+
+	s, cached := c[ref.key]
+	if !cached {
+		s, err = find(tx, ref.key)
+		if err != nil {
+			return operation{}, false, err
+		}
+		c[ref.key] = s
+	}
+	if s == nil {
+		return operation{}, false, nil
+	}
+	o, ok = s.at(position)
+	return o, ok, nil
 }
 
 // mergedHistory reads the operations of both indexes in log order.
@@ -144,7 +183,8 @@ func (m *mergedHistory) next() (position query.OpPosition, ref reference, ok boo
 	}
 	position = s.position()
 	ref = s.references[0]
-	return position, ref, true, s.advance()
+	err = s.advance()
+	return position, ref, true, err
 }
 
 // position returns the position of the next operation. s must not be at the end.

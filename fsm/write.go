@@ -7,7 +7,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file enforces the invariants of records and sessions, independently of the rules.
+// This file enforces the invariants of records and sessions, independently of the rules in apply.go and
+// session_apply.go. No request can violate them unless those rules have a bug. If one does, the state machine
+// stops instead of storing the change.
 
 // operation returns an operation of this entry for a history.
 func (b *batchState) operation(op lease.Op, ordinal uint32, r lease.Record) operation {
@@ -28,11 +30,13 @@ func (b *batchState) write(before *stored, c change) error {
 	if before == nil {
 		b.meta.keys++
 	}
+
 	if c.after == nil {
 		b.meta.keys--
 	} else {
 		b.meta.latestEnd = max(b.meta.latestEnd, c.after.record.LeaseUntil)
 	}
+
 	b.latest[c.key()] = c.after
 	b.counts.update(c)
 	b.changes = append(b.changes, c)
@@ -44,27 +48,38 @@ func (m meta) checkChange(c change) error {
 	if c.after == nil {
 		return m.checkRemoval(c)
 	}
-	record, old := c.after.record, lease.Record{Key: c.after.record.Key, Epoch: m.base}
+
+	// A new key continues from the base epoch. A restored one has no earlier epoch to compare with.
+	record := c.after.record
+	old := lease.Record{Key: c.after.record.Key, Epoch: m.base}
 	if c.before != nil {
 		old = c.before.record
 	} else if c.op == lease.OpRestore {
 		old.Epoch = record.Epoch
 	}
+
 	broken := func(format string, args ...any) error {
 		return &InvariantError{Key: record.Key, Problem: fmt.Sprintf(format, args...)}
 	}
+
+	// The epoch rises by one or stays. It cannot stay when a grant creates the key.
+	createdByGrant := c.before == nil && c.op != lease.OpRestore
+	validEpochStep := record.Epoch == old.Epoch+1 || (record.Epoch == old.Epoch && !createdByGrant)
+	undoesEviction := old.Evicted && (!record.Evicted || record.LeaseUntil > old.LeaseUntil)
+
 	switch {
 	case old.Key != record.Key:
 		return broken("record would overwrite key %q", old.Key)
 	case c.op == lease.OpRestore && (c.before != nil || record.Epoch != m.base):
 		return broken("restore would set epoch %d, but the base epoch is %d", record.Epoch, m.base)
-	case record.Epoch != old.Epoch && record.Epoch != old.Epoch+1 || record.Epoch == 0 || c.before == nil && c.op != lease.OpRestore && record.Epoch == old.Epoch:
+	case !validEpochStep || record.Epoch == 0:
 		return broken("epoch would change from %d to %d", old.Epoch, record.Epoch)
 	case record.ForgottenAtEpoch < old.ForgottenAtEpoch || record.ForgottenAtEpoch > record.Epoch:
-		return broken("forgotten floor would change from %d to %d at epoch %d", old.ForgottenAtEpoch, record.ForgottenAtEpoch, record.Epoch)
+		return broken("forgotten floor would change from %d to %d at epoch %d",
+			old.ForgottenAtEpoch, record.ForgottenAtEpoch, record.Epoch)
 	case c.before != nil && record.Epoch == old.Epoch && record.Owner != old.Owner:
 		return broken("owner would change from %q to %q within epoch %d", old.Owner, record.Owner, record.Epoch)
-	case record.Epoch == old.Epoch && old.Evicted && (!record.Evicted || record.LeaseUntil > old.LeaseUntil):
+	case record.Epoch == old.Epoch && undoesEviction:
 		return broken("evicted lease of epoch %d would be extended or reinstated", record.Epoch)
 	case record.LeaseUntil < old.LeaseUntil && c.op != lease.OpRelease && c.op != lease.OpEvict:
 		return broken("expiry would decrease from %d to %d on %v", old.LeaseUntil, record.LeaseUntil, c.op)
@@ -93,12 +108,15 @@ func (b *batchState) writeAttachment(c *change) error {
 		if err != nil {
 			return err
 		}
-		if s.Leases == 0 || !s.expiredAt(b.meta.now) && (c.after == nil || c.after.record.Epoch != c.before.record.Epoch) {
+		// While the session lasts, so does its lease: the key can be neither retired nor granted again.
+		epochEnds := c.after == nil || c.after.record.Epoch != c.before.record.Epoch
+		if s.Leases == 0 || (epochEnds && !s.expiredAt(b.meta.now)) {
 			return s.broken("would lose key %q on %v", c.key(), c.op)
 		}
 		s.Leases--
 		b.putSession(s)
 	}
+
 	if to == 0 {
 		return nil
 	}
@@ -106,8 +124,11 @@ func (b *batchState) writeAttachment(c *change) error {
 	if err != nil {
 		return err
 	}
+
 	c.inSession = !s.expiredAt(b.meta.now)
-	if c.op != lease.OpRenew || c.after.record.Evicted || c.after.record.Owner != s.Owner || from != to && !c.inSession {
+	renewedByOwner := c.op == lease.OpRenew && !c.after.record.Evicted && c.after.record.Owner == s.Owner
+	joinsExpiredSession := from != to && !c.inSession
+	if !renewedByOwner || joinsExpiredSession {
 		return s.broken("would have key %q after %v", c.key(), c.op)
 	}
 	if from != to {
@@ -122,18 +143,22 @@ func (b *batchState) writeAttachment(c *change) error {
 func (b *batchState) writeSession(before, after session) error {
 	extended := before.Session
 	extended.Until = after.Until
+	losesDetachments := after.detachments < before.detachments ||
+		after.acknowledged < before.acknowledged ||
+		after.trimmed > after.acknowledged
 	switch {
 	case before.ID == 0 && (after.ID <= b.meta.lastSession || uint64(after.ID) <= b.meta.base):
 		return after.broken("would reuse an ID")
 	case before.ID == 0:
 		b.meta.lastSession = after.ID
-	case after.Session != extended || after.detachments < before.detachments || after.acknowledged < before.acknowledged || after.trimmed > after.acknowledged:
+	case after.Session != extended || losesDetachments:
 		return after.broken("would change more than its expiry, or lose detachments")
 	case after.Until < before.Until:
 		return after.broken("would expire earlier")
 	case after.Until > before.Until && before.Until <= b.meta.now:
 		return after.broken("would resume")
 	}
+
 	b.meta.latestEnd = max(b.meta.latestEnd, after.Until)
 	b.backlogs[after.Identity] += after.backlog() - before.backlog()
 	b.putSession(after)

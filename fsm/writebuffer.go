@@ -3,6 +3,7 @@ package fsm
 import (
 	"bytes"
 	"cmp"
+	"encoding/binary"
 	"fmt"
 	"slices"
 	"unsafe"
@@ -16,6 +17,11 @@ import (
 // writeBuffer collects the changes of several [FSM.ApplyBatch] calls and commits them in one
 // transaction, because a transaction costs far more than a record. Each record is written once, in
 // key order. Invariant: it contains only whole log entries.
+//
+// Each entry passes through three steps. effectsOf runs the rules, which read the state through the buffer
+// and change nothing. applyEffects stores their result in the buffer, and publish makes it visible to
+// readers. Whenever a record, a session or a detachment changes, its old hash is subtracted from the sum in
+// the meta and its new one is added: see digest.go.
 type writeBuffer struct {
 	// sessionReader has the state file, which lacks the changes of this buffer, and the rows of view.
 	sessionReader
@@ -69,10 +75,17 @@ func (f *FSM) newWriteBuffer(s *stateFile) (*writeBuffer, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	return &writeBuffer{
-		latest: f.latest, limits: f.limits, store: s.store, counts: &s.counts, view: f.applied,
-		sessionReader: sessionReader{file: tx, buffered: f.applied.rows}, sessionIndex: s.sessions,
-		loaded: map[string]*bufferedRecord{}, meta: f.applied.latest(),
+		latest:        f.latest,
+		limits:        f.limits,
+		store:         s.store,
+		counts:        &s.counts,
+		view:          f.applied,
+		sessionReader: sessionReader{file: tx, buffered: f.applied.rows},
+		sessionIndex:  s.sessions,
+		loaded:        map[string]*bufferedRecord{},
+		meta:          f.applied.latest(),
 	}, nil
 }
 
@@ -84,7 +97,9 @@ const rowsPerRecord = 8
 func (b *writeBuffer) full() bool {
 	trimmed := len(b.indexes[lifecycle].removed) + len(b.indexes[renewals].removed)
 	added := len(b.indexes[lifecycle].added) + len(b.indexes[renewals].added)
-	return max(len(b.loaded), b.buffered.Len()/rowsPerRecord, added, trimmed) >= b.limits.BufferRecords || b.bytes >= b.limits.BufferBytes
+	rows := b.buffered.Len() / rowsPerRecord
+	largest := max(len(b.loaded), rows, added, trimmed)
+	return largest >= b.limits.BufferRecords || b.bytes >= b.limits.BufferBytes
 }
 
 // record implements [records].
@@ -106,6 +121,7 @@ func (b *writeBuffer) set(r *bufferedRecord, s *stored) {
 	}
 }
 
+// load returns the buffered record of key. The first call for a key reads it from the state file.
 func (b *writeBuffer) load(key string) (*bufferedRecord, error) {
 	if r, ok := b.loaded[key]; ok {
 		return r, nil
@@ -114,6 +130,7 @@ func (b *writeBuffer) load(key string) (*bufferedRecord, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	r := &bufferedRecord{key: key, value: slices.Clone(value), inFile: value != nil}
 	if r.value != nil {
 		r.current, err = decodeRecord(key, string(r.value))
@@ -121,7 +138,8 @@ func (b *writeBuffer) load(key string) (*bufferedRecord, error) {
 			return nil, err
 		}
 	}
-	b.bytes += len(key) + 2*len(r.value)
+
+	b.bytes += len(key) + 2*len(r.value) // the value is held both encoded and decoded
 	b.loaded[key] = r
 	return r, nil
 }
@@ -130,7 +148,8 @@ func (b *writeBuffer) load(key string) (*bufferedRecord, error) {
 func (b *writeBuffer) nextMeta(index, term uint64) (meta, error) {
 	m := b.meta
 	if index <= m.index || term < m.term {
-		return meta{}, &InvariantError{Problem: fmt.Sprintf("entry %d of term %d would follow entry %d of term %d", index, term, m.index, m.term)}
+		return meta{}, &InvariantError{Problem: fmt.Sprintf("entry %d of term %d would follow entry %d of term %d",
+			index, term, m.index, m.term)}
 	}
 	m.index = index
 	m.term = term
@@ -183,15 +202,19 @@ func (b *writeBuffer) applyEffects(e effects, size int) (eventlog.AppliedEntry, 
 		b.set(r, c.after)
 		b.indexAttachment(c)
 	}
+
 	for _, r := range e.detached {
 		b.meta.sum.add(valueHash(r.key, r.value))
-		b.changedRows, b.bytes = append(b.changedRows, r), b.bytes+len(r.value)
+		b.changedRows = append(b.changedRows, r)
+		b.bytes += len(r.value)
 	}
+
 	for _, s := range e.sessions {
 		if err := b.setSession(s); err != nil {
 			return entry, err
 		}
 	}
+
 	for which := range b.indexes {
 		if err := b.indexOperations(which, e.changes); err != nil {
 			return entry, err
@@ -220,6 +243,7 @@ func (b *writeBuffer) setSession(s session) error {
 	if err != nil {
 		return err
 	}
+
 	next := row{key: rowKey(rowLive, s.ID, "")}
 	live := !s.expiredAt(b.meta.now)
 	if !live {
@@ -239,13 +263,16 @@ func (b *writeBuffer) setSession(s session) error {
 			b.changedRows = append(b.changedRows, row{key: old.key})
 		}
 	}
+
 	if live || s.referenced() {
 		b.sessionIndex.add(next.key[0], s)
 		b.scratch = appendSession(b.scratch[:0], s)
 		next.value = slices.Clone(b.scratch)
 	}
+
 	b.meta.sum.add(valueHash(next.key, next.value))
-	b.changedRows, b.bytes = append(b.changedRows, next), b.bytes+len(next.value)
+	b.changedRows = append(b.changedRows, next)
+	b.bytes += len(next.value)
 	return nil
 }
 
@@ -258,7 +285,10 @@ func (b *writeBuffer) deleteDetachments(s session, last uint64) error {
 		deleted++
 	}
 	if b.file.err == nil && deleted != last {
-		return &CorruptStateError{Where: fmt.Sprintf("session %d", s.ID), Problem: fmt.Sprintf("detachment %d is missing", deleted+1)}
+		return &CorruptStateError{
+			Where:   fmt.Sprintf("session %d", s.ID),
+			Problem: fmt.Sprintf("detachment %d is missing", deleted+1),
+		}
 	}
 	return b.file.err
 }
@@ -267,8 +297,11 @@ func (b *writeBuffer) deleteDetachments(s session, last uint64) error {
 func eventEntry(e effects, size int) eventlog.AppliedEntry {
 	const changeBytes = int(unsafe.Sizeof(eventlog.RecordChange{}) + 2*unsafe.Sizeof(lease.Record{}))
 	entry := eventlog.AppliedEntry{
-		Index: e.meta.index, Now: e.meta.now, Wall: e.wall, ExpiredSessions: e.expired,
-		Bytes: size + len(e.changes)*changeBytes + 8*len(e.expired),
+		Index:           e.meta.index,
+		Now:             e.meta.now,
+		Wall:            e.wall,
+		ExpiredSessions: e.expired,
+		Bytes:           size + len(e.changes)*changeBytes + 8*len(e.expired),
 	}
 	if len(e.changes) > 0 {
 		entry.Changes = make([]eventlog.RecordChange, len(e.changes))
@@ -288,6 +321,7 @@ func (c change) event() eventlog.RecordChange {
 		e.By = c.retired.by
 		return e
 	}
+
 	e.After = new(c.after.record)
 	if c.op == lease.OpRenew {
 		e.After.Attributes = nil
@@ -302,28 +336,49 @@ func (c change) event() eventlog.RecordChange {
 func (b *writeBuffer) indexOperations(which int, changes []change) error {
 	references := b.references[:0]
 	for _, c := range changes {
-		if c.op != lease.OpDetach && (c.op == lease.OpRenew) == (which == renewals) {
+		if c.op != lease.OpDetach && indexFor(c.op) == which {
 			references = append(references, reference{ordinal: c.position.Ordinal, key: c.key(), retired: c.retired})
 		}
 	}
+
 	b.references = references
 	if len(references) == 0 {
 		return nil
 	}
-	index, n := &b.indexes[which], &b.meta.references[which]
+
+	index := &b.indexes[which]
 	b.scratch = appendReferences(b.scratch[:0], references)
 	index.added = append(index.added, keyValue{indexKey(b.meta.index), slices.Clone(b.scratch)})
-	*n += uint64(len(references))
+	added := uint64(len(references))
+	b.meta.references[which] += added
+	return b.trimIndex(which, max(b.meta.settings.HistoryOperations, added))
+}
+
+// indexFor returns the index that holds operations of that kind.
+func indexFor(op lease.Op) int {
+	if op == lease.OpRenew {
+		return renewals
+	}
+	return lifecycle
+}
+
+// trimIndex removes the oldest entries of an index while it has more than limit operations. One call removes
+// at most [Limits].TrimEntries.
+func (b *writeBuffer) trimIndex(which int, limit uint64) error {
+	total := &b.meta.references[which]
 	for range b.limits.TrimEntries {
-		if *n <= b.meta.settings.HistoryOperations || *n <= uint64(len(references)) {
+		if *total <= limit {
 			break
 		}
 		key, value, err := b.removeOldest(which)
 		if err != nil {
 			return err
 		}
-		r := &reader{in: string(value[:min(len(value), 10)])}
-		*n -= min(*n, r.uvarint())
+
+		// The value begins with the number of its operations.
+		r := &reader{in: string(value[:min(len(value), binary.MaxVarintLen64)])}
+		removed := r.uvarint()
+		*total -= min(*total, removed)
 		if r.err != nil {
 			return corruptIndex(key, r.err)
 		}
@@ -364,6 +419,7 @@ func (b *writeBuffer) publish() {
 		b.bytes += len(r.value)
 		b.meta.sum.add(valueHash(r.key, r.value))
 	}
+
 	b.view.publish(b.meta, b.changed, b.changedRows)
 	b.changed = b.changed[:0]
 	b.changedRows = b.changedRows[:0]
@@ -378,11 +434,13 @@ func (b *writeBuffer) commit() error {
 			records = append(records, keyValue{[]byte(r.key), r.value})
 		}
 	}
+
 	slices.SortFunc(records, func(a, b keyValue) int { return bytes.Compare(a.key, b.key) })
 	batch := storeBatch{recordsBucket: records}
 	for r := range b.buffered.Scan {
 		batch[sessionsBucket] = append(batch[sessionsBucket], keyValue{[]byte(r.key), r.value})
 	}
+
 	for which, index := range b.indexes {
 		batch[which] = slices.Concat(index.removed, index.added)
 	}

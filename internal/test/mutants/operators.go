@@ -17,7 +17,7 @@ func operators() []Mutant {
 			Name: "evicted-lease-is-renewed", Rule: "a lease that was evicted is not renewed",
 			Edits: []Edit{
 				{rules, "s.record.ExpiredAt(s.batch.meta.now) || s.record.Evicted {", "s.record.ExpiredAt(s.batch.meta.now) {"},
-				{write, "case record.Epoch == old.Epoch && old.Evicted && (", "case false && ("},
+				{write, "case record.Epoch == old.Epoch && undoesEviction:", "case false && undoesEviction:"},
 			},
 			Package: state, Test: texts,
 		},

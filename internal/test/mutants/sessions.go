@@ -33,7 +33,7 @@ func sessionStates() []Mutant {
 		},
 		{
 			Name: "session-page-skips-keys", Rule: "a page of detached keys begins directly after the acknowledged ones",
-			Edits:   []Edit{{"fsm/session_read.go", "next.key != detachmentKey(id, n) || ", ""}},
+			Edits:   []Edit{{"fsm/session_read.go", "if next.key != detachmentKey(id, n) {", "if false {"}},
 			Package: "./fsm", Test: "TestSessionPagesDetachedKeys",
 		},
 		{
@@ -56,7 +56,7 @@ func sessionStates() []Mutant {
 			Edits: []Edit{
 				{"fsm/apply.go", "after = s.before.extended(", "if o.op == lease.OpAcquire {\n" +
 					"s.mutation.Session, s.mutation.Identity = s.batch.meta.lastSession, s.mutation.Owner\n_ = s.attach()\n}\nafter = s.before.extended("},
-				{write, "c.op != lease.OpRenew || c.after.record.Evicted", "c.after.record.Evicted"},
+				{write, "c.op == lease.OpRenew && !c.after.record.Evicted", "!c.after.record.Evicted"},
 			},
 			Test: Seeds, Check: "sessions",
 		},

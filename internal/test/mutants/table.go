@@ -27,7 +27,7 @@ func rules() []Mutant {
 		},
 		{
 			Name: "wall-clock-of-proposer", Rule: "an opening entry's wall time only initializes the cluster clock",
-			Edits:   []Edit{{file, "\t\treturn effects{meta: m, response: Opened{", "\t\tm.now = max(m.now, lease.Instant(wallNanos(e.opening.Wall)))\n\t\treturn effects{meta: m, response: Opened{"}},
+			Edits:   []Edit{{file, "\treturn effects{meta: m, response: Opened{", "\tm.now = max(m.now, lease.Instant(wallNanos(opening.Wall)))\n\treturn effects{meta: m, response: Opened{"}},
 			Package: spec, Test: replay,
 		},
 		{
