@@ -32,10 +32,11 @@ func (p *Port) acceptLoop() {
 // serveConn performs the handshake of an incoming connection and passes it to the listener for its
 // purpose. It runs on its own goroutine with a deadline, so that a silent peer cannot block others.
 func (p *Port) serveConn(conn net.Conn) {
-	if !p.track(conn) {
+	if tracked := p.track(conn); !tracked {
 		_ = conn.Close()
 		return
 	}
+
 	_ = conn.SetDeadline(time.Now().Add(p.handshakeTimeout()))
 	plain := conn
 	var handshake Handshake
@@ -43,23 +44,37 @@ func (p *Port) serveConn(conn net.Conn) {
 	if err == nil {
 		handshake, err = p.respond(conn)
 	}
-	for err == nil && handshake.Purpose == PurposeProbe {
-		_ = conn.SetDeadline(time.Now().Add(contactInterval + p.handshakeTimeout()))
-		if _, err := p.respond(conn); err != nil { // the caller dials again when it has news
-			break
-		}
+	if err == nil && handshake.Purpose == PurposeProbe {
+		p.serveProbes(conn)
 	}
+
 	p.untrack(plain)
 	id := p.membership().ServerID(handshake.ID, handshake.Incarnation)
-	if listener := p.listeners[handshake.Purpose]; err == nil && listener != nil && listener.deliver(id, conn) {
-		return
+	if listener := p.listeners[handshake.Purpose]; err == nil && listener != nil {
+		if delivered := listener.deliver(id, conn); delivered {
+			return
+		}
 	}
 	if err != nil && p.ctx.Err() == nil {
-		p.cfg.Logger.Debug("rejected a peer connection", "from", conn.RemoteAddr().String(), "node", handshake.ID, "error", err)
+		p.cfg.Logger.Debug("rejected a peer connection",
+			"from", conn.RemoteAddr().String(), "node", handshake.ID, "error", err)
 	}
 	_ = conn.Close()
 }
 
+// serveProbes responds to further handshakes on conn, until one fails or none arrives in time. The peer
+// dials again when it has something new to report.
+func (p *Port) serveProbes(conn net.Conn) {
+	for {
+		_ = conn.SetDeadline(time.Now().Add(contactInterval + p.handshakeTimeout()))
+		if _, err := p.respond(conn); err != nil {
+			return
+		}
+	}
+}
+
+// respond reads the caller's handshake, verifies it, and sends this node's. If the caller is rejected, the
+// response tells it why.
 func (p *Port) respond(conn net.Conn) (Handshake, error) {
 	handshake, err := readHandshake(conn)
 	if err != nil {
@@ -67,8 +82,10 @@ func (p *Port) respond(conn net.Conn) (Handshake, error) {
 	}
 	if rejected, ok := errors.AsType[*RejectedError](checkName(conn, handshake.ID)); ok {
 		// It may be a client of the same CA, which must not learn the membership.
-		return handshake, errors.Join(rejected, writeHandshake(conn, Handshake{ID: p.cfg.Identity.ID, Rejection: rejected.Reason}))
+		err := writeHandshake(conn, Handshake{ID: p.cfg.Identity.ID, Rejection: rejected.Reason})
+		return handshake, errors.Join(rejected, err)
 	}
+
 	connlimit.Of(conn).Trust()
 	err = p.verifyCaller(handshake)
 	response := p.responseTo(handshake)
@@ -80,6 +97,7 @@ func (p *Port) respond(conn net.Conn) (Handshake, error) {
 	if werr := writeHandshake(conn, response); werr != nil {
 		return handshake, errors.Join(err, werr)
 	}
+
 	if err != nil {
 		return handshake, err
 	}
@@ -92,7 +110,8 @@ func (p *Port) responseTo(h Handshake) Handshake {
 	switch {
 	case response.Membership == nil:
 	case h.Purpose == PurposeJoin:
-		response.LastStarts, response.Issued = nil, p.cfg.Identity.vouchFor(h, *response.Membership)
+		response.LastStarts = nil
+		response.Issued = p.cfg.Identity.vouchFor(h, *response.Membership)
 	case h.Purpose == PurposeBootstrap:
 		response.LastStarts = nil
 	case h.Membership == nil || h.Membership.ClusterID() != response.Cluster: // it has never been a member
@@ -102,6 +121,8 @@ func (p *Port) responseTo(h Handshake) Handshake {
 	return response
 }
 
+// track registers conn, so that [Port.Close] interrupts its handshake. It returns false if the port is
+// closed already.
 func (p *Port) track(conn net.Conn) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -7,9 +7,10 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// A member runs at the address of its latest start. Nodes store the starts that they have seen, and
-// send them in each handshake, so one common peer lets members find each other without a leader. The
-// leader records the address whenever the configuration has another.
+// A member can restart at another address. Each node stores the latest start that it has seen of every
+// member, including the address, and passes that on in its handshakes. Two members that have both moved can
+// therefore find each other through a third, even without a leader. Once there is a leader, it writes the new
+// addresses to raft's configuration.
 
 // addressMark separates the peer address from the node's name in a raft address.
 const addressMark = "/"

@@ -1,7 +1,6 @@
 package peer
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -84,7 +83,9 @@ func Bootstrap(ctx context.Context, port *Port, cfg BootstrapConfig) (Membership
 	port.mu.Lock()
 	port.bootstrapping = b
 	port.mu.Unlock()
-	for logged := ""; ; {
+
+	logged := ""
+	for {
 		members, settings, err := b.outcome()
 		if err != nil {
 			port.mu.Lock()
@@ -95,14 +96,17 @@ func Bootstrap(ctx context.Context, port *Port, cfg BootstrapConfig) (Membership
 		if members.Exists() {
 			return members, b.identity.Join(members, settings)
 		}
+
 		b.dialAll(ctx, port)
 		if waiting := b.waitingFor(); waiting != logged {
 			b.logger.Info("the cluster is not initialized", "waiting_for", waiting)
 			logged = waiting
 		}
+
 		select {
 		case <-ctx.Done():
-			return Membership{}, fmt.Errorf("initialize the cluster: waiting for %s: %w", b.withMismatches(b.waitingFor()), context.Cause(ctx))
+			return Membership{}, fmt.Errorf("initialize the cluster: waiting for %s: %w",
+				b.withMismatches(b.waitingFor()), context.Cause(ctx))
 		case <-b.changed:
 		case <-time.After(bootstrapRetry):
 		}
@@ -111,9 +115,16 @@ func Bootstrap(ctx context.Context, port *Port, cfg BootstrapConfig) (Membership
 
 func newBootstrapper(identity *Identity, cfg BootstrapConfig, logger hclog.Logger) *bootstrapper {
 	return &bootstrapper{
-		identity: identity, list: cfg.List, settings: cfg.Settings, logger: logger, changed: make(chan struct{}, 1), finished: make(chan struct{}),
-		handshaken: map[string]string{identity.ID: identity.Incarnation}, views: map[string]BootstrapView{},
-		warnings: map[string]string{}, mismatches: map[string]string{},
+		identity:   identity,
+		list:       cfg.List,
+		settings:   cfg.Settings,
+		logger:     logger,
+		changed:    make(chan struct{}, 1),
+		finished:   make(chan struct{}),
+		handshaken: map[string]string{identity.ID: identity.Incarnation},
+		views:      map[string]BootstrapView{},
+		warnings:   map[string]string{},
+		mismatches: map[string]string{},
 	}
 }
 
@@ -139,6 +150,7 @@ func (b *bootstrapper) dialAll(ctx context.Context, port *Port) {
 				_ = conn.Close() // the handshake is all that was needed
 				return
 			}
+
 			b.mu.Lock()
 			delete(b.views, id)
 			b.mu.Unlock()
@@ -157,6 +169,7 @@ func (b *bootstrapper) receive(h Handshake) {
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	if b.members.Exists() || b.fault != nil {
 		return
 	}
@@ -177,6 +190,7 @@ func (b *bootstrapper) receive(h Handshake) {
 			b.decideLocked(*h.Bootstrap.Approval)
 		}
 	}
+
 	if b.members.Exists() || b.fault != nil {
 		b.signal()
 	}
@@ -217,10 +231,14 @@ func (b *bootstrapper) warnLocked(id, text string, details ...any) {
 // adopts the membership, and only from a listed initial member. Any other node must join, if the
 // cluster knows its name or its list names the sender.
 func (b *bootstrapper) adoptLocked(h Handshake) {
-	members, initial := *h.Membership, InitialMembership(h.Membership.InitialMembers)
+	members := *h.Membership
+	initial := InitialMembership(h.Membership.InitialMembers)
 	own, listed := members.Members.Member(b.identity.ID)
 	first, wasInitial := members.InitialMembers.Member(b.identity.ID)
 	fromInitialMember := b.list[h.ID] != "" && initial.Has(h.ID, h.Incarnation)
+	knowsThisName := listed || wasInitial
+	fromListedNode := b.list[h.ID] != "" && h.Bootstrap != nil
+
 	switch {
 	case h.Cluster != members.ClusterID():
 		b.warnLocked(h.ID, "peer sent the membership of another cluster")
@@ -229,7 +247,7 @@ func (b *bootstrapper) adoptLocked(h Handshake) {
 			b.members = members
 			b.agreedSettings = h.Bootstrap.Settings
 		}
-	case listed || wasInitial || b.list[h.ID] != "" && h.Bootstrap != nil:
+	case knowsThisName || fromListedNode:
 		b.fault = &ClusterExistsError{ID: b.identity.ID, Members: members}
 	default:
 		b.warnLocked(h.ID, "ignoring connection from a member of another cluster", "cluster", h.Cluster)
@@ -245,9 +263,11 @@ type ClusterExistsError struct {
 
 func (e *ClusterExistsError) Error() string {
 	if _, known := e.Members.Members.Member(e.ID); !known {
-		return fmt.Sprintf("a node in --cluster already belongs to cluster %s, of which %q is not a member: correct --cluster, or add this node (leasenode member add %s)", e.Members.ClusterID(), e.ID, e.ID)
+		return fmt.Sprintf("a node in --cluster already belongs to cluster %s, of which %q is not a member: correct --cluster, or add this node (leasenode member add %s)",
+			e.Members.ClusterID(), e.ID, e.ID)
 	}
-	return fmt.Sprintf("cluster %s knows %q with another data directory: use that directory (never an older copy) or, if it is lost or corrupt, replace the member (leasenode member replace %s)", e.Members.ClusterID(), e.ID, e.ID)
+	return fmt.Sprintf("cluster %s knows %q with another data directory: use that directory (never an older copy) or, if it is lost or corrupt, replace the member (leasenode member replace %s)",
+		e.Members.ClusterID(), e.ID, e.ID)
 }
 
 func (b *bootstrapper) newTable() Table {
@@ -300,7 +320,10 @@ func (b *bootstrapper) missingLocked() []string {
 
 // waitingFor describes what the bootstrap needs next.
 func (b *bootstrapper) waitingFor() string {
-	return cmp.Or(strings.Join(b.missing(), ", "), "leasenode init")
+	if missing := strings.Join(b.missing(), ", "); missing != "" {
+		return missing
+	}
+	return "leasenode init"
 }
 
 func (b *bootstrapper) withMismatches(text string) string {

@@ -10,6 +10,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file implements "leasenode init", which completes a bootstrap. The operator can send it to any node.
+// That node turns it into an [Approval], and forwards it to the decider: the listed node with the lowest
+// name. The decider creates the membership, and the others adopt it from its handshakes.
+
 // Approval is an operator's request to create one particular cluster. It is never stored, and the
 // cluster ID binds it to the data directories of the initial members.
 type Approval struct {
@@ -29,15 +33,18 @@ func (p *Port) Init(ctx context.Context, req lease.InitRequest) (lease.InitResul
 	if m := p.cfg.Identity.Current(); m.Exists() {
 		return lease.InitResult{ClusterID: m.ClusterID(), Existed: true}, checkInit(req, m)
 	}
+
 	b := p.bootstrapInProgress()
 	if b == nil {
 		return lease.InitResult{}, fmt.Errorf("node %q is starting: %w", p.cfg.Identity.ID, lease.ErrUnavailable)
 	}
+
 	b.dialAll(ctx, p)
 	proposed, err := b.propose(req)
 	if err != nil {
 		return lease.InitResult{}, err
 	}
+
 	result := lease.InitResult{ClusterID: proposed.ClusterID()}
 	if err := checkInit(req, proposed); err != nil || req.DryRun {
 		return result, err
@@ -50,21 +57,26 @@ func (p *Port) Init(ctx context.Context, req lease.InitRequest) (lease.InitResul
 	case <-b.finished:
 	case <-ctx.Done():
 	}
+
 	if m := p.cfg.Identity.Current(); m.Exists() { // a concurrent request may have won
 		return lease.InitResult{ClusterID: m.ClusterID()}, checkInit(req, m)
 	}
-	return lease.InitResult{}, fmt.Errorf("node %q has not confirmed the new cluster: %w", b.decider(), lease.ErrOutcomeUnknown)
+	return lease.InitResult{}, fmt.Errorf("node %q has not confirmed the new cluster: %w",
+		b.decider(), lease.ErrOutcomeUnknown)
 }
 
 // checkInit returns an error unless m matches req.
 func checkInit(req lease.InitRequest, m Membership) error {
 	switch {
 	case req.ExpectedID != "" && req.ExpectedID != m.ClusterID():
-		return &lease.InitError{Problem: fmt.Sprintf("the data directories belong to cluster %s, not %.64s", m.ClusterID(), req.ExpectedID)}
+		return &lease.InitError{Problem: fmt.Sprintf("the data directories belong to cluster %s, not %.64s",
+			m.ClusterID(), req.ExpectedID)}
 	case req.AwaitRestore && !m.AwaitRestore:
-		return &lease.InitError{Problem: fmt.Sprintf("cluster %s is already initialized, and not for a restore: restore into nodes with empty data directories", m.ClusterID())}
+		return &lease.InitError{Problem: fmt.Sprintf("cluster %s is already initialized, and not for a restore: restore into nodes with empty data directories",
+			m.ClusterID())}
 	case req.EpochFloor != m.EpochFloor:
-		return &lease.InitError{Problem: fmt.Sprintf("cluster %s is already initialized with epoch floor %d, not %d", m.ClusterID(), m.EpochFloor, req.EpochFloor)}
+		return &lease.InitError{Problem: fmt.Sprintf("cluster %s is already initialized with epoch floor %d, not %d",
+			m.ClusterID(), m.EpochFloor, req.EpochFloor)}
 	}
 	return nil
 }
@@ -88,16 +100,22 @@ func (p *Port) noteCaller(h Handshake) {
 // propose returns the membership that was decided, or else the one that an approval would create.
 func (b *bootstrapper) propose(req lease.InitRequest) (Membership, error) {
 	b.mu.Lock()
-	decided, fault, missing, proposed := b.members, b.fault, b.missingLocked(), InitialMembership(b.newTable())
+	decided := b.members
+	fault := b.fault
+	missing := b.missingLocked()
+	proposed := InitialMembership(b.newTable())
 	b.mu.Unlock()
+
 	switch {
 	case decided.Exists():
 		return decided, nil
 	case fault != nil:
 		return Membership{}, &lease.InitError{Problem: fault.Error()}
 	case len(missing) > 0:
-		return Membership{}, fmt.Errorf("node %q is waiting for %s: %w", b.identity.ID, b.withMismatches(strings.Join(missing, ", ")), lease.ErrUnavailable)
+		return Membership{}, fmt.Errorf("node %q is waiting for %s: %w",
+			b.identity.ID, b.withMismatches(strings.Join(missing, ", ")), lease.ErrUnavailable)
 	}
+
 	proposed.EpochFloor = req.EpochFloor
 	proposed.AwaitRestore = req.AwaitRestore
 	return proposed, nil
@@ -116,11 +134,13 @@ func (b *bootstrapper) approve(ctx context.Context, port *Port, a Approval) {
 		b.decideLocked(a)
 		return
 	}
+
 	h := port.newHandshake(PurposeBootstrap)
 	h.Bootstrap = b.view()
 	if h.Membership != nil { // decided meanwhile
 		return
 	}
+
 	h.Bootstrap.Approval = &a
 	if conn, _, err := port.dialWith(ctx, b.decider(), h); err == nil {
 		_ = conn.Close()
@@ -131,7 +151,8 @@ func (b *bootstrapper) approve(ctx context.Context, port *Port, a Approval) {
 // exchanged handshakes. Other nodes see the decision only after it is stored and [Port.Serve] is
 // called.
 func (b *bootstrapper) decideLocked(a Approval) {
-	if b.members.Exists() || b.fault != nil || b.decider() != b.identity.ID || len(b.missingLocked()) > 0 {
+	ended := b.members.Exists() || b.fault != nil
+	if ended || b.decider() != b.identity.ID || len(b.missingLocked()) > 0 {
 		return
 	}
 	if m := InitialMembership(b.newTable()); m.ClusterID() == a.ClusterID && a.EpochFloor <= lease.MaxEpochFloor {

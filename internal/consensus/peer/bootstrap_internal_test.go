@@ -14,9 +14,16 @@ func TestBootstrapDiscardsHandshakeAfterSettingsChange(t *testing.T) {
 	list := map[string]string{"n1": "a:1", "n2": "a:2", "n3": "a:3"}
 	incarnations := map[string]string{"n1": "i1", "n2": "i2", "n3": "i3"}
 	decided := func(modify func(h *Handshake)) bool {
-		f := newBootstrapper(&Identity{ID: "n1", Incarnation: "i1"}, BootstrapConfig{List: list, Settings: settings}, hclog.NewNullLogger())
+		f := newBootstrapper(&Identity{ID: "n1", Incarnation: "i1"}, BootstrapConfig{
+			List:     list,
+			Settings: settings,
+		}, hclog.NewNullLogger())
 		handshake := func(id string) Handshake {
-			return Handshake{ID: id, Incarnation: incarnations[id], Bootstrap: &BootstrapView{List: f.listed(), Handshaken: incarnations, Settings: settings}}
+			return Handshake{
+				ID:          id,
+				Incarnation: incarnations[id],
+				Bootstrap:   &BootstrapView{List: f.listed(), Handshaken: incarnations, Settings: settings},
+			}
 		}
 		f.receive(handshake("n2"))
 		restarted := handshake("n2")
@@ -33,6 +40,7 @@ func TestBootstrapDiscardsHandshakeAfterSettingsChange(t *testing.T) {
 	if !decided(func(*Handshake) {}) {
 		t.Error("nodes that agree do not bootstrap a cluster")
 	}
+
 	if decided(func(h *Handshake) { h.Bootstrap.Settings.MaxKeys = 5 }) {
 		t.Error("a cluster is bootstrapped with a node that has other settings")
 	}
@@ -43,7 +51,11 @@ func TestBootstrapDiscardsHandshakeAfterSettingsChange(t *testing.T) {
 
 func TestBootstrapRequiresApprovalOfSameIncarnations(t *testing.T) {
 	open := func(incarnation string) *bootstrapper {
-		return newBootstrapper(&Identity{ID: "n1", Incarnation: incarnation}, BootstrapConfig{List: map[string]string{"n1": "a:1"}}, hclog.NewNullLogger())
+		return newBootstrapper(
+			&Identity{ID: "n1", Incarnation: incarnation},
+			BootstrapConfig{List: map[string]string{"n1": "a:1"}},
+			hclog.NewNullLogger(),
+		)
 	}
 	approval := Approval{ClusterID: open("original").newTable().ClusterID()}
 	for incarnation, want := range map[string]bool{"original": true, "wiped": false} {

@@ -12,12 +12,14 @@ func (b *bootstrapper) mismatchLocked(id, difference string) {
 	delete(b.handshaken, id)
 	delete(b.views, id)
 	b.mismatches[id] = difference
-	b.warnLocked(id, "cannot bootstrap: configuration mismatch; start all nodes with the same settings", "mismatch", difference)
+	b.warnLocked(id, "cannot bootstrap: configuration mismatch; start all nodes with the same settings",
+		"mismatch", difference)
 }
 
 // describeList returns the difference between this node's list and that of the node that sent h.
 func (b *bootstrapper) describeList(h Handshake) string {
-	return fmt.Sprintf("--cluster is %s at %s and %s at %s", strings.Join(b.listed(), ","), b.identity.ID, strings.Join(h.Bootstrap.List, ","), h.ID)
+	return fmt.Sprintf("--cluster is %s at %s and %s at %s",
+		strings.Join(b.listed(), ","), b.identity.ID, strings.Join(h.Bootstrap.List, ","), h.ID)
 }
 
 // describeSettings returns the differences between this node's settings and those of the node
@@ -25,7 +27,8 @@ func (b *bootstrapper) describeList(h Handshake) string {
 func (b *bootstrapper) describeSettings(h Handshake) string {
 	var differ []string
 	for _, d := range b.settings.Differences(h.Bootstrap.Settings) {
-		differ = append(differ, fmt.Sprintf("--%s is %d at %s and %d at %s", d.Name, d.Own, b.identity.ID, d.Others, h.ID))
+		differ = append(differ, fmt.Sprintf("--%s is %d at %s and %d at %s",
+			d.Name, d.Own, b.identity.ID, d.Others, h.ID))
 	}
 	return strings.Join(differ, ", ")
 }

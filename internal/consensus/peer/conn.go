@@ -11,6 +11,9 @@ import (
 	"time"
 )
 
+// This file adds acknowledgments to peer connections, so that the dialing side can tell a slow peer from a
+// connection that the network has dropped. silence.go acts on that.
+//
 // After the handshake, the accepting side prefixes each write with its length. If it has read
 // something and writes nothing within ackDelay, it sends an empty frame. The dialing side can
 // therefore expect a response to every write, whatever protocol the connection carries.
@@ -53,6 +56,7 @@ func (p *Port) dialWatched(ctx context.Context, id string, purpose Purpose) (*di
 	}
 }
 
+// Read returns the payload of the frames. Empty frames only show that the peer is alive.
 func (c *dialedConn) Read(b []byte) (int, error) {
 	for c.unread == 0 {
 		if c.purpose == PurposeRaft { // raft reads only during a request, which has keepalives
@@ -66,6 +70,7 @@ func (c *dialedConn) Read(b []byte) (int, error) {
 		c.unread = binary.BigEndian.Uint32(header)
 		_, _ = c.reader.Discard(frameHeaderBytes)
 	}
+
 	c.expect()
 	n, err := c.reader.Read(b[:min(uint32(len(b)), c.unread)])
 	c.received()
@@ -78,9 +83,12 @@ func (c *dialedConn) Write(b []byte) (written int, err error) {
 	if _, secured := c.Conn.(*tls.Conn); secured && size >= fullRecordBytes {
 		size = smallRecordBytes
 	}
-	for n := 0; written < len(b) && err == nil; written += n {
+	for written < len(b) && err == nil {
+		end := min(written+size, len(b))
 		c.expect()
-		n, err = c.Conn.Write(b[written:min(written+size, len(b))])
+		var n int
+		n, err = c.Conn.Write(b[written:end])
+		written += n
 	}
 	return written, c.explain(err)
 }
@@ -105,6 +113,7 @@ func (c *dialedConn) interrupt() {
 	_ = conn.Close()
 }
 
+// explain returns errReplaced instead of err if the port has closed the connection for its silence.
 func (c *dialedConn) explain(err error) error {
 	if err != nil && c.replaced.Load() {
 		return errReplaced
@@ -123,6 +132,7 @@ type acceptedConn struct {
 
 func newAcceptedConn(conn net.Conn) *acceptedConn {
 	c := &acceptedConn{Conn: conn, writing: make(chan struct{}, 1)}
+	// The timer starts out stopped. Read sets it.
 	c.ack = time.AfterFunc(time.Hour, func() { _, _ = c.Write(nil) })
 	c.ack.Stop()
 	return c
@@ -130,8 +140,10 @@ func newAcceptedConn(conn net.Conn) *acceptedConn {
 
 func (c *acceptedConn) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
-	if n > 0 && !c.ackDue.Swap(true) {
-		c.ack.Reset(ackDelay)
+	if n > 0 {
+		if alreadyDue := c.ackDue.Swap(true); !alreadyDue {
+			c.ack.Reset(ackDelay)
+		}
 	}
 	return n, err
 }
@@ -141,7 +153,8 @@ func (c *acceptedConn) Write(b []byte) (int, error) {
 	defer func() { <-c.writing }()
 	c.ack.Stop()
 	c.ackDue.Store(false)
-	c.frame = append(binary.BigEndian.AppendUint32(c.frame[:0], uint32(len(b))), b...)
+	c.frame = binary.BigEndian.AppendUint32(c.frame[:0], uint32(len(b)))
+	c.frame = append(c.frame, b...)
 	n, err := c.Conn.Write(c.frame)
 	return max(0, n-frameHeaderBytes), err
 }

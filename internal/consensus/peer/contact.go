@@ -60,7 +60,9 @@ func (p *Port) Committed() (committed uint64) {
 	return committed
 }
 
-// contacts keeps the members informed. An unreachable one does not delay the others.
+// contacts reports this node's start, address and progress to the other members, by exchanging handshakes
+// with them. Its progress is the applied index that it has stored, which lets the members detect a rollback:
+// see rollback.go. Each exchange has its own goroutine, so an unreachable member does not delay the others.
 type contacts struct {
 	port *Port
 	wg   sync.WaitGroup
@@ -97,6 +99,7 @@ func (c *contacts) idle() bool {
 	return len(c.busy) == 0
 }
 
+// loop stores this node's progress and reports it, every contactInterval until the port is closed.
 func (c *contacts) loop() {
 	p := c.port
 	defer func() {
@@ -105,6 +108,7 @@ func (c *contacts) loop() {
 		defer c.mu.Unlock()
 		c.closeIdleLocked()
 	}()
+
 	for p.ctx.Err() == nil {
 		select {
 		case <-p.ctx.Done(): // persist the members' latest reports
@@ -126,15 +130,18 @@ func (c *contacts) contactAll(ctx context.Context) {
 	progress := p.cfg.Identity.progress()
 	own, _ := members.Members.Member(p.cfg.Identity.ID)
 	moved := p.cfg.PeerAddr != "" && own.Addr != p.cfg.PeerAddr
+
 	// A node that is removed before it receives the entry that added it has no other way to find
 	// out.
 	behind := progress < members.Index
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	for _, m := range members.Members {
 		id := members.ServerID(m.ID, m.Incarnation)
 		reported, reached := c.reported[id]
-		if m.ID == own.ID || reached && reported == progress && !moved && !behind {
+		informed := reached && reported == progress && !moved
+		if m.ID == own.ID || (informed && !behind) {
 			continue
 		}
 		c.startLocked(id, func() { c.contact(ctx, id, progress) })
@@ -157,6 +164,7 @@ func (c *contacts) closeIdleLocked() {
 	}
 }
 
+// startLocked runs exchange in the background, unless one with that target is in progress.
 func (c *contacts) startLocked(target string, exchange func()) {
 	if c.busy[target] {
 		return
@@ -177,7 +185,8 @@ func (c *contacts) contact(ctx context.Context, id string, progress uint64) {
 	conn, err := c.probe(ctx, id)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.reported[id], c.conns[id] = progress, conn
+	c.reported[id] = progress
+	c.conns[id] = conn
 	if err != nil {
 		delete(c.reported, id)
 		delete(c.conns, id)
@@ -187,11 +196,15 @@ func (c *contacts) contact(ctx context.Context, id string, progress uint64) {
 // probe exchanges handshakes with a member, on the previous connection if that still works.
 func (c *contacts) probe(ctx context.Context, id string) (net.Conn, error) {
 	c.mu.Lock()
-	p, conn := c.port, c.conns[id]
+	p := c.port
+	conn := c.conns[id]
 	c.mu.Unlock()
 	if conn != nil {
 		response, err := p.exchange(ctx, conn, p.newHandshake(PurposeProbe))
-		if err == nil && p.authenticateAs(id, response) == nil && response.Rejection == "" {
+		if err == nil {
+			err = p.authenticateAs(id, response)
+		}
+		if err == nil && response.Rejection == "" {
 			return conn, nil
 		}
 		_ = conn.Close()

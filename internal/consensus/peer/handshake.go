@@ -75,7 +75,8 @@ func (e *RejectedError) Error() string {
 }
 
 const (
-	handshakeMagic    = 0x4c4e5032 // "LNP2"; change it when a JSON key is renamed, because unknown keys are ignored
+	// handshakeMagic is "LNP2". Change it when a JSON key is renamed, because unknown keys are ignored.
+	handshakeMagic    = 0x4c4e5032
 	maxHandshakeBytes = 64 << 10
 )
 
@@ -101,14 +102,17 @@ func readHandshake(r io.Reader) (Handshake, error) {
 	if _, err := io.ReadFull(r, head[:]); err != nil {
 		return Handshake{}, fmt.Errorf("read the handshake: %w", err)
 	}
+
 	size := binary.BigEndian.Uint32(head[4:])
 	if binary.BigEndian.Uint32(head[:4]) != handshakeMagic || size > maxHandshakeBytes {
 		return Handshake{}, errNotAPeer
 	}
+
 	body := make([]byte, size)
 	if _, err := io.ReadFull(r, body); err != nil {
 		return Handshake{}, fmt.Errorf("read the handshake: %w", err)
 	}
+
 	var h Handshake
 	if err := json.Unmarshal(body, &h); err != nil {
 		return Handshake{}, errNotAPeer

@@ -115,7 +115,8 @@ type RemovedError struct {
 }
 
 func (e *RemovedError) Error() string {
-	return fmt.Sprintf("node %q was removed from the cluster %s (as of log entry %d) and its data directory cannot be reused: to rejoin, start it with an empty directory and add it again", e.ID, e.ClusterID, e.Index)
+	return fmt.Sprintf("node %q was removed from the cluster %s (as of log entry %d) and its data directory cannot be reused: to rejoin, start it with an empty directory and add it again",
+		e.ID, e.ClusterID, e.Index)
 }
 
 // LastStart identifies the latest known process start of a node.
@@ -149,23 +150,35 @@ func OpenIdentity(dir, id string) (*Identity, error) {
 		if err != nil {
 			return nil, fmt.Errorf("generate node key: %w", err)
 		}
-		identity = &Identity{Format: identityFormat, ID: id, Incarnation: incarnationOf(public), Key: key, path: filepath.Join(dir, IdentityFile), write: atomicfile.Write}
+		identity = &Identity{
+			Format:      identityFormat,
+			ID:          id,
+			Incarnation: incarnationOf(public),
+			Key:         key,
+			path:        filepath.Join(dir, IdentityFile),
+			write:       atomicfile.Write,
+		}
 	case err != nil:
 		return nil, err
 	}
+
 	if identity.ID != id {
-		return nil, fmt.Errorf("%s belongs to node %q, not %q: use a separate directory for each node", dir, identity.ID, id)
+		return nil, fmt.Errorf("%s belongs to node %q, not %q: use a separate directory for each node",
+			dir, identity.ID, id)
 	}
 	if err := identity.Usable(); err != nil {
 		return nil, err
 	}
+
 	identity.recordStart()
-	return identity, identity.change(func() {})
+	err = identity.change(func() {}) // stores the new start
+	return identity, err
 }
 
 // recordStart adds a start to the history, before the identity is shared.
 func (i *Identity) recordStart() {
-	i.Resumed = append(i.Resumed[max(0, len(i.Resumed)+1-maxResumed):], i.Progress)
+	excess := max(0, len(i.Resumed)+1-maxResumed)
+	i.Resumed = append(i.Resumed[excess:], i.Progress)
 	i.StartCount++
 	i.ProcessNonce = rand.Text()
 	i.Lineage = i.Lineage.with(i.ProcessNonce)
@@ -179,19 +192,23 @@ func ReadIdentity(dir string) (*Identity, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read node identity: %w", err)
 	}
+
 	corrupt := func(problem string) error {
 		return &storage.CorruptError{File: path, Location: "file contents", Problem: problem}
 	}
 	if !checksumMatches(raw) {
 		return nil, corrupt("checksum mismatch")
 	}
+
 	identity := &Identity{path: path, write: atomicfile.Write}
 	if err := json.Unmarshal(raw, identity); err != nil {
 		return nil, corrupt(err.Error())
 	}
 	if identity.Format != identityFormat {
-		return nil, fmt.Errorf("%w: %s has format %d, this binary supports %d: use the leasenode version that wrote it", errors.ErrUnsupported, path, identity.Format, identityFormat)
+		return nil, fmt.Errorf("%w: %s has format %d, this binary supports %d: use the leasenode version that wrote it",
+			errors.ErrUnsupported, path, identity.Format, identityFormat)
 	}
+
 	// The file must have exactly the bytes that encode returns.
 	if written, err := identity.encode(); err != nil || !bytes.Equal(written, raw) {
 		return nil, corrupt("non-canonical encoding")
@@ -209,7 +226,9 @@ func checksumMatches(raw []byte) bool {
 	if !found || !ended {
 		return false
 	}
-	body := append(append(bytes.Clone(before), checksumField+`"`...), bytes.TrimSuffix(after, []byte("\n"))...)
+
+	// The checksum covers the file with an empty checksum field, and without the final newline.
+	body := slices.Concat(before, []byte(checksumField+`"`), bytes.TrimSuffix(after, []byte("\n")))
 	want := sha256.Sum256(body)
 	return string(sum) == hex.EncodeToString(want[:])
 }
@@ -231,12 +250,18 @@ func (i *Identity) encode() ([]byte, error) {
 // state, even if it is another cluster's, and replicate it to the others.
 func rejectLeftovers(dir string) error {
 	reject := func(left string) error {
-		return &storage.CorruptError{File: filepath.Join(dir, IdentityFile), Location: "directory entry", Problem: "file is missing, but the directory contains " + left}
+		return &storage.CorruptError{
+			File:     filepath.Join(dir, IdentityFile),
+			Location: "directory entry",
+			Problem:  "file is missing, but the directory contains " + left,
+		}
 	}
 	if _, _, err := storage.FindLog(dir); !errors.Is(err, fs.ErrNotExist) {
 		return reject("a log")
 	}
-	switch found, err := storage.HasSnapshots(dir); {
+
+	found, err := storage.HasSnapshots(dir)
+	switch {
 	case err != nil:
 		return fmt.Errorf("look for snapshots: %w", err)
 	case found:
@@ -274,7 +299,10 @@ func (i *Identity) Usable() error {
 // Join durably stores the membership of the cluster that the node belongs to, and the settings of
 // its bootstrap.
 func (i *Identity) Join(m Membership, settings setting.Values) error {
-	return i.change(func() { i.Membership, i.Settings = m, settings })
+	return i.change(func() {
+		i.Membership = m
+		i.Settings = settings
+	})
 }
 
 // update durably stores m, if it is newer than the current membership.
@@ -287,7 +315,10 @@ func (i *Identity) update(m Membership) error {
 			return
 		}
 		i.Membership = m
-		maps.DeleteFunc(i.LastStarts, func(id string, _ LastStart) bool { _, member := m.byServerID(id); return !member })
+		maps.DeleteFunc(i.LastStarts, func(id string, _ LastStart) bool {
+			_, member := m.byServerID(id)
+			return !member
+		})
 	})
 }
 
@@ -305,7 +336,7 @@ func (i *Identity) lastStart(id string) LastStart {
 
 // setLastStart durably stores the latest start of node id, if it is new.
 func (i *Identity) setLastStart(id string, s LastStart) error {
-	if i.noteProgress(id, s) {
+	if known := i.noteProgress(id, s); known {
 		return nil
 	}
 	return i.change(func() {
@@ -319,7 +350,8 @@ func (i *Identity) setLastStart(id string, s LastStart) error {
 }
 
 // change stores a change and then applies it, so that readers neither wait for the disk nor see a
-// membership, start or progress that is not durable. It calls apply once for each step.
+// membership, start or progress that is not durable. It calls apply twice: first to encode the new file, and
+// again when that file is durable.
 func (i *Identity) change(apply func()) error {
 	i.writing.Lock()
 	defer i.writing.Unlock()
@@ -331,6 +363,7 @@ func (i *Identity) change(apply func()) error {
 	if err != nil {
 		return fmt.Errorf("write node identity: %w", err)
 	}
+
 	i.written = raw
 	i.mu.Lock()
 	defer i.mu.Unlock()
@@ -338,12 +371,19 @@ func (i *Identity) change(apply func()) error {
 	return nil
 }
 
-// encodeWith returns the contents of the file after a change.
+// encodeWith returns the contents of the file after a change. It applies the change, encodes the identity,
+// and then restores the fields that readers must not see before they are durable.
 func (i *Identity) encodeWith(apply func()) ([]byte, error) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	membership, starts, progress := i.Membership, maps.Clone(i.LastStarts), i.Progress
-	defer func() { i.Membership, i.LastStarts, i.Progress = membership, starts, progress }()
+	membership := i.Membership
+	starts := maps.Clone(i.LastStarts)
+	progress := i.Progress
+	defer func() {
+		i.Membership = membership
+		i.LastStarts = starts
+		i.Progress = progress
+	}()
 	apply()
 	return i.encode()
 }

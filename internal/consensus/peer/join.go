@@ -48,18 +48,32 @@ func (p *Port) addPending(h Handshake) error {
 	if !p.members.Exists() || p.members.Has(h.ID, h.Incarnation) {
 		return nil // the response has the membership
 	}
-	if _, _, err := net.SplitHostPort(h.PeerAddr); err != nil || h.ID == "" || h.Incarnation == "" || strings.Contains(h.ID, incarnationMark) {
+
+	validID := h.ID != "" && !strings.Contains(h.ID, incarnationMark)
+	if _, _, err := net.SplitHostPort(h.PeerAddr); err != nil || !validID || h.Incarnation == "" {
 		return &RejectedError{ID: h.ID, Reason: "join request lacks a valid ID, incarnation or peer address"}
 	}
+
 	p.dropStalePendingLocked()
 	id := p.members.ServerID(h.ID, h.Incarnation)
 	if _, known := p.pending[id]; !known && len(p.pending) == maxPending {
-		return &RejectedError{ID: h.ID, Reason: fmt.Sprintf("too many nodes are waiting to join (limit %d)", maxPending)}
+		return &RejectedError{
+			ID:     h.ID,
+			Reason: fmt.Sprintf("too many nodes are waiting to join (limit %d)", maxPending),
+		}
 	}
 	if _, known := p.pending[id]; !known {
 		p.cfg.Logger.Info("received join request", "node", h.ID, "peer_addr", h.PeerAddr)
 	}
-	p.pending[id] = pendingNode{PendingNode{ID: h.ID, Incarnation: h.Incarnation, PeerAddr: h.PeerAddr, APIAddr: h.APIAddr, EntryVersion: h.EntryVersion}, time.Now()}
+
+	node := PendingNode{
+		ID:           h.ID,
+		Incarnation:  h.Incarnation,
+		PeerAddr:     h.PeerAddr,
+		APIAddr:      h.APIAddr,
+		EntryVersion: h.EntryVersion,
+	}
+	p.pending[id] = pendingNode{node, time.Now()}
 	return nil
 }
 
@@ -151,8 +165,12 @@ func Join(ctx context.Context, port *Port, addrs []string) (Membership, error) {
 	requesting, stop := context.WithCancel(ctx)
 	defer stop()
 	j := &joiner{
-		port: port, logger: port.cfg.Logger, stop: stop,
-		addrs: slices.Clone(addrs), busy: map[string]bool{}, logged: map[string]string{},
+		port:   port,
+		logger: port.cfg.Logger,
+		stop:   stop,
+		addrs:  slices.Clone(addrs),
+		busy:   map[string]bool{},
+		logged: map[string]string{},
 	}
 	for requesting.Err() == nil {
 		j.requestAll(requesting)
@@ -161,10 +179,13 @@ func Join(ctx context.Context, port *Port, addrs []string) (Membership, error) {
 		case <-time.After(joinInterval):
 		}
 	}
+
 	j.requests.Wait()
 	if j.accepted == nil {
-		return Membership{}, fmt.Errorf("join the cluster of %s: no member has added this node: %w", strings.Join(addrs, ", "), context.Cause(ctx))
+		return Membership{}, fmt.Errorf("join the cluster of %s: no member has added this node: %w",
+			strings.Join(addrs, ", "), context.Cause(ctx))
 	}
+
 	identity := port.cfg.Identity
 	if err := identity.change(func() { identity.Vouchers = j.vouchers }); err != nil {
 		return Membership{}, err
@@ -207,36 +228,55 @@ func (j *joiner) receive(addr string, h Handshake) {
 		j.log(addr, hclog.Warn, "join target does not belong to a cluster yet", "node", h.ID)
 		return
 	}
+
 	j.mu.Lock()
 	if j.cluster == "" {
 		j.cluster = h.Cluster
 	}
-	other := j.cluster != h.Cluster || h.Membership.ClusterID() != h.Cluster
-	if !other && len(h.Issued) > 0 && h.Membership.Has(own.ID, own.Incarnation) && (j.accepted == nil || j.accepted.Index < h.Membership.Index) {
-		j.accepted = h.Membership
-		j.vouchers = h.Issued
-		if h.Bootstrap != nil {
-			j.settings = h.Bootstrap.Settings
-		}
+
+	otherCluster := j.cluster != h.Cluster || h.Membership.ClusterID() != h.Cluster
+	if !otherCluster {
+		j.acceptIfAddedLocked(h)
 	}
+
 	for _, m := range h.Membership.Members {
-		if where := j.port.overridden(m.ID, m.Addr); !other && m.ID != own.ID && !slices.Contains(j.addrs, where) {
-			j.addrs = append(j.addrs, where)
+		memberAddr := j.port.overridden(m.ID, m.Addr)
+		if !otherCluster && m.ID != own.ID && !slices.Contains(j.addrs, memberAddr) {
+			j.addrs = append(j.addrs, memberAddr)
 		}
 	}
 	accepted, cluster := j.accepted != nil, j.cluster
 	j.mu.Unlock()
+
 	member, known := h.Membership.Members.Member(own.ID)
 	switch {
 	case accepted:
 		j.stop()
-	case other:
-		j.log(addr, hclog.Error, "join target belongs to another cluster; check --cluster or --join", "node", h.ID, "cluster", h.Cluster, "expected_cluster", cluster)
+	case otherCluster:
+		j.log(addr, hclog.Error, "join target belongs to another cluster; check --cluster or --join",
+			"node", h.ID, "cluster", h.Cluster, "expected_cluster", cluster)
 	case known:
 		j.log("", hclog.Warn, "a member with this name has another data directory; use that directory (never an older copy) or, if it is lost or corrupt, replace the member",
 			"cluster", h.Cluster, "peer_addr", member.Addr, "command", "leasenode member replace "+own.ID)
 	default:
-		j.log("", hclog.Info, "waiting to be added to the cluster", "cluster", h.Cluster, "command", "leasenode member add "+own.ID)
+		j.log("", hclog.Info, "waiting to be added to the cluster",
+			"cluster", h.Cluster, "command", "leasenode member add "+own.ID)
+	}
+}
+
+// acceptIfAddedLocked keeps the membership in h if it includes this node, and is the newest one that does.
+func (j *joiner) acceptIfAddedLocked(h Handshake) {
+	own := j.port.cfg.Identity
+	added := len(h.Issued) > 0 && h.Membership.Has(own.ID, own.Incarnation)
+	newest := j.accepted == nil || j.accepted.Index < h.Membership.Index
+	if !added || !newest {
+		return
+	}
+
+	j.accepted = h.Membership
+	j.vouchers = h.Issued
+	if h.Bootstrap != nil {
+		j.settings = h.Bootstrap.Settings
 	}
 }
 

@@ -13,7 +13,7 @@ const (
 	maxMarks = 1000
 )
 
-// mark returns the mark of the start with the given nonce.
+// mark returns the mark of the start with the given nonce: its first markBytes, padded if it is shorter.
 func mark(nonce string) string { return (nonce + "--------")[:markBytes] }
 
 // with returns l after one more start.
@@ -32,6 +32,7 @@ func (l Lineage) contradicts(count uint64, seen LastStart) bool {
 	if seen.StartCount == 0 || seen.StartCount > count || count-seen.StartCount >= marks {
 		return false
 	}
-	at := (marks - 1 - (count - seen.StartCount)) * markBytes
+	startsSince := count - seen.StartCount
+	at := (marks - 1 - startsSince) * markBytes
 	return string(l[at:at+markBytes]) != mark(seen.ProcessNonce)
 }

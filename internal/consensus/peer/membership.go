@@ -77,14 +77,24 @@ func (m Membership) byServerID(id string) (Member, bool) {
 
 // Next returns the membership with the configuration of the log entry at index.
 func (m Membership) Next(index uint64, configuration raft.Configuration) Membership {
-	next := Membership{InitialMembers: m.InitialMembers, EpochFloor: m.EpochFloor, AwaitRestore: m.AwaitRestore, Index: index}
+	next := Membership{
+		InitialMembers: m.InitialMembers,
+		EpochFloor:     m.EpochFloor,
+		AwaitRestore:   m.AwaitRestore,
+		Index:          index,
+	}
 	for _, server := range configuration.Servers {
 		name, incarnation, joined := strings.Cut(string(server.ID), incarnationMark)
 		if !joined {
 			initial, _ := m.InitialMembers.Member(name)
 			incarnation = initial.Incarnation
 		}
-		next.Members = append(next.Members, Member{ID: name, Addr: RecordedAddr(server), Incarnation: incarnation, Learner: server.Suffrage != raft.Voter})
+		next.Members = append(next.Members, Member{
+			ID:          name,
+			Addr:        RecordedAddr(server),
+			Incarnation: incarnation,
+			Learner:     server.Suffrage != raft.Voter,
+		})
 	}
 	sortTable(next.Members)
 	return next

@@ -20,7 +20,12 @@ type muxListener struct {
 }
 
 func newMuxListener(addr net.Addr) *muxListener {
-	return &muxListener{addr: addr, conns: make(chan net.Conn), closed: make(chan struct{}), open: map[*muxConn]struct{}{}}
+	return &muxListener{
+		addr:   addr,
+		conns:  make(chan net.Conn),
+		closed: make(chan struct{}),
+		open:   map[*muxConn]struct{}{},
+	}
 }
 
 // deliver waits until Accept returns conn, which is from node id. It returns false if the
@@ -32,6 +37,7 @@ func (l *muxListener) deliver(id string, conn net.Conn) bool {
 		l.open[tracked] = struct{}{}
 	}
 	l.mu.Unlock()
+
 	for {
 		select {
 		case l.conns <- tracked:

@@ -56,7 +56,8 @@ type PortConfig struct {
 // identity file, and adopts a newer membership sent by a member. Nodes are addressed by raft ID;
 // see [Membership.ServerID]. It is safe for concurrent use.
 type Port struct {
-	bulkAt atomic.Pointer[time.Time] // see [receiverConn]
+	// bulkAt is when data of a long raft request last arrived; see [receiverConn].
+	bulkAt atomic.Pointer[time.Time]
 
 	cfg       PortConfig
 	ctx       context.Context
@@ -89,12 +90,22 @@ func (p *Port) handshakeTimeout() time.Duration { return p.cfg.Timeout * 3 / 5 }
 // handshakes.
 func OpenPort(cfg PortConfig) *Port {
 	cfg.Timeout = cmp.Or(cfg.Timeout, DefaultTimeout)
-	p := &Port{cfg: cfg, peers: map[string]Handshake{}, pending: map[string]pendingNode{}, warned: map[string]string{}, listeners: map[Purpose]*muxListener{}, handshaking: map[net.Conn]struct{}{}, outgoing: map[*activity]struct{}{}, rejections: map[string]string{}}
+	p := &Port{
+		cfg:         cfg,
+		peers:       map[string]Handshake{},
+		pending:     map[string]pendingNode{},
+		warned:      map[string]string{},
+		listeners:   map[Purpose]*muxListener{},
+		handshaking: map[net.Conn]struct{}{},
+		outgoing:    map[*activity]struct{}{},
+		rejections:  map[string]string{},
+	}
 	p.contacted = make(chan struct{}, 1)
 	p.ctx, p.stop = context.WithCancel(context.Background())
 	for _, purpose := range []Purpose{PurposeRaft, PurposeCall, PurposePing} {
 		p.listeners[purpose] = newMuxListener(cfg.Listener.Addr())
 	}
+
 	p.wg.Go(p.acceptLoop)
 	p.wg.Go(p.silenceLoop)
 	return p
@@ -153,6 +164,7 @@ func (p *Port) Close() error {
 	if errors.Is(err, net.ErrClosed) {
 		err = nil
 	}
+
 	for _, l := range p.listeners {
 		_ = l.Close()
 	}
@@ -222,26 +234,24 @@ func (p *Port) dialWith(ctx context.Context, id string, handshake Handshake) (ne
 	if !ok {
 		return nil, Handshake{}, fmt.Errorf("dial node %q: not a known member of the cluster", id)
 	}
+
 	conn, err := p.connect(ctx, addr)
 	if err != nil {
 		return nil, Handshake{}, fmt.Errorf("dial node %q: %w", id, err)
 	}
+
 	response, err := p.exchange(ctx, conn, handshake)
 	if err == nil && response.ID != NodeName(id) {
-		err = &RejectedError{ID: id, Reason: fmt.Sprintf("node %q responded at %s: check the addresses in --cluster and --dial", response.ID, addr)}
+		reason := fmt.Sprintf("node %q responded at %s: check the addresses in --cluster and --dial", response.ID, addr)
+		err = &RejectedError{ID: id, Reason: reason}
 	}
 	if err == nil && response.Rejection != "" {
-		if p.membership().Exists() {
-			_ = p.authenticate(response) // the reason may be that this node was removed or rolled back
-		}
-		err = &RejectedError{ID: id, Reason: "peer rejected this node: " + response.Rejection}
-		if response.Rejection != noClusterYet { // normal during init and member add
-			p.logRejection(id, response.Rejection)
-		}
+		err = p.handleRejection(id, response)
 	}
 	if err == nil && handshake.Purpose != PurposeIdentify {
 		err = p.authenticateAs(id, response)
 	}
+
 	if err != nil {
 		_ = conn.Close()
 		return nil, response, err
@@ -250,6 +260,18 @@ func (p *Port) dialWith(ctx context.Context, id string, handshake Handshake) (ne
 		p.cfg.OnDialed(conn.RemoteAddr())
 	}
 	return conn, response, nil
+}
+
+// handleRejection processes a response in which node id rejects this node, and returns it as an error.
+func (p *Port) handleRejection(id string, response Handshake) error {
+	if p.membership().Exists() {
+		// This stops the node if the response shows that it was removed or rolled back.
+		_ = p.authenticate(response)
+	}
+	if response.Rejection != noClusterYet { // that one is normal during init and member add
+		p.logRejection(id, response.Rejection)
+	}
+	return &RejectedError{ID: id, Reason: "peer rejected this node: " + response.Rejection}
 }
 
 // logRejection logs why a peer rejected this node, suppressing consecutive duplicates.
@@ -266,17 +288,19 @@ func (p *Port) logRejection(id, reason string) {
 
 // exchange sends this node's handshake on an outgoing connection and returns the response.
 func (p *Port) exchange(ctx context.Context, conn net.Conn, handshake Handshake) (Handshake, error) {
+	// When ctx is done, a deadline in the past interrupts the exchange.
 	stop := context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Unix(1, 0)) })
 	defer stop()
 	_ = conn.SetDeadline(time.Now().Add(p.handshakeTimeout()))
 	if err := writeHandshake(conn, handshake); err != nil {
 		return Handshake{}, fmt.Errorf("send the handshake: %w", err)
 	}
+
 	response, err := readHandshake(conn)
 	if err != nil {
 		return Handshake{}, err
 	}
-	if !stop() {
+	if stopped := stop(); !stopped {
 		return Handshake{}, context.Cause(ctx)
 	}
 	return response, errors.Join(checkName(conn, response.ID), conn.SetDeadline(time.Time{}))
@@ -293,6 +317,7 @@ func (p *Port) newHandshake(purpose Purpose) Handshake {
 	h.Committed = max(h.Progress, p.applied())
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	if p.members.Exists() {
 		members := p.members
 		h.Cluster = members.ClusterID()

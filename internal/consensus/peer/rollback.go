@@ -31,19 +31,23 @@ func (e *RolledBackError) Error() string {
 
 // rollbackEvidence explains why the history in h contradicts seen, or returns "" if it does not.
 func (h Handshake) rollbackEvidence(seen LastStart) string {
-	later := h.StartCount - seen.StartCount // starts since the one that was seen
+	startsSince := h.StartCount - seen.StartCount // starts since the one that was seen
 	switch {
 	case h.StartCount < seen.StartCount:
-		return fmt.Sprintf("a later start was seen (start %d, this is start %d), so the node runs on an older copy", seen.StartCount, h.StartCount)
-	case later == 0 && h.ProcessNonce != seen.ProcessNonce, h.Lineage.contradicts(h.StartCount, seen):
+		return fmt.Sprintf("a later start was seen (start %d, this is start %d), so the node runs on an older copy",
+			seen.StartCount, h.StartCount)
+	case startsSince == 0 && h.ProcessNonce != seen.ProcessNonce, h.Lineage.contradicts(h.StartCount, seen):
 		return fmt.Sprintf("its start %d was seen on another copy of its data directory", seen.StartCount)
-	case later == 0 || len(h.Resumed) == 0:
+	case startsSince == 0 || len(h.Resumed) == 0:
 		return ""
 	}
-	// Progress never decreases, so the oldest value that is kept is an upper bound for earlier ones.
+
+	// The start after the one that was seen must have resumed with at least the progress that was seen. If
+	// that start is no longer in Resumed, the oldest one stands in for it, because progress never decreases.
 	kept := uint64(len(h.Resumed))
-	if resumed := h.Resumed[kept-min(later, kept)]; resumed < seen.Progress {
-		return fmt.Sprintf("it had reached log index %d, and was then started on a copy from index %d", seen.Progress, resumed)
+	if resumed := h.Resumed[kept-min(startsSince, kept)]; resumed < seen.Progress {
+		return fmt.Sprintf("it had reached log index %d, and was then started on a copy from index %d",
+			seen.Progress, resumed)
 	}
 	if seen.Fork != "" && h.Lineage.contains(seen.Fork) {
 		return "it was found to be an outdated copy at an earlier start"
@@ -94,8 +98,15 @@ func (i *Identity) handshake() Handshake {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	return Handshake{
-		ID: i.ID, Incarnation: i.Incarnation, StartCount: i.StartCount, ProcessNonce: i.ProcessNonce, Lineage: i.Lineage,
-		Progress: i.Progress, Resumed: i.Resumed, LastStarts: maps.Clone(i.LastStarts), Vouchers: i.Vouchers,
+		ID:           i.ID,
+		Incarnation:  i.Incarnation,
+		StartCount:   i.StartCount,
+		ProcessNonce: i.ProcessNonce,
+		Lineage:      i.Lineage,
+		Progress:     i.Progress,
+		Resumed:      i.Resumed,
+		LastStarts:   maps.Clone(i.LastStarts),
+		Vouchers:     i.Vouchers,
 	}
 }
 

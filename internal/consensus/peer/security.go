@@ -35,11 +35,13 @@ func (p *Port) connect(ctx context.Context, addr string) (net.Conn, error) {
 	if err != nil || p.cfg.Security == nil {
 		return conn, err
 	}
+
 	secured := tls.Client(conn, p.cfg.Security.Source.Peer(conn))
 	failed := secured.HandshakeContext(ctx)
 	if failed == nil {
 		return secured, nil
 	}
+
 	_ = conn.Close()
 	if _, plain := errors.AsType[tls.RecordHeaderError](failed); plain && p.cfg.Security.Required {
 		return nil, fmt.Errorf("node at %s does not use TLS: configure --peer-tls-cert on it: %w", addr, failed)
@@ -106,6 +108,7 @@ func (p *Port) secure(conn net.Conn) (net.Conn, error) {
 	if _, err := io.ReadFull(conn, first[:]); err != nil {
 		return conn, fmt.Errorf("read the handshake: %w", err)
 	}
+
 	conn = &peekedConn{Conn: conn, peeked: first[:]}
 	security := p.cfg.Security
 	switch encrypted := first[0] == tlsRecord; {
@@ -137,17 +140,30 @@ func checkName(conn net.Conn, id string) error {
 }
 
 func checkCertificate(certificate *x509.Certificate, id string) error {
-	if usages := certificate.ExtKeyUsage; len(usages) > 0 && !slices.Contains(usages, x509.ExtKeyUsageServerAuth) && !slices.Contains(usages, x509.ExtKeyUsageAny) {
-		return &RejectedError{ID: id, Reason: "peer presented a client certificate: nodes need the extended key usages serverAuth and clientAuth"}
+	usages := certificate.ExtKeyUsage
+	allowsServer := len(usages) == 0 ||
+		slices.Contains(usages, x509.ExtKeyUsageServerAuth) ||
+		slices.Contains(usages, x509.ExtKeyUsageAny)
+	if !allowsServer {
+		return &RejectedError{
+			ID:     id,
+			Reason: "peer presented a client certificate: nodes need the extended key usages serverAuth and clientAuth",
+		}
 	}
+
 	names := slices.Clone(certificate.DNSNames)
 	for _, uri := range certificate.URIs {
 		names = append(names, path.Base(uri.Path))
 	}
+
 	if slices.Contains(names, id) {
 		return nil
 	}
-	return &RejectedError{ID: id, Reason: fmt.Sprintf("certificate is for %q, not for %q: the node name must be a DNS name or the last segment of a URI in it", strings.Join(names, ", "), id)}
+	return &RejectedError{
+		ID: id,
+		Reason: fmt.Sprintf("certificate is for %q, not for %q: the node name must be a DNS name or the last segment of a URI in it",
+			strings.Join(names, ", "), id),
+	}
 }
 
 // peekedConn is a connection whose first bytes were read already. Read returns them again.

@@ -44,6 +44,7 @@ type activity struct {
 	allowance    time.Duration // silence that does not count
 }
 
+// expect notes that the peer owes a response. Its silence counts from the first such call.
 func (a *activity) expect() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -52,10 +53,12 @@ func (a *activity) expect() {
 	}
 }
 
+// received notes that the peer has sent something, which ends its silence.
 func (a *activity) received() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.receivedAt, a.waitingSince = time.Now(), time.Time{}
+	a.receivedAt = time.Now()
+	a.waitingSince = time.Time{}
 }
 
 func (a *activity) allowSilence(d time.Duration) {
@@ -104,6 +107,8 @@ func (p *Port) outgoingWhere(matches func(*activity) bool) (found []*activity) {
 	return found
 }
 
+// silenceLoop probes the peers that have a silent connection. It checks twice per probeInterval, and skips
+// the peers that it has probed in the previous round.
 func (p *Port) silenceLoop() {
 	var previous map[string]bool // the peers that the previous round has probed
 	for {
@@ -113,7 +118,8 @@ func (p *Port) silenceLoop() {
 		case <-wakeup.Next(probeInterval / 2):
 		}
 		probed := map[string]bool{}
-		for _, a := range p.outgoingWhere(func(a *activity) bool { return a.silentSince(time.Now()) }) {
+		silent := p.outgoingWhere(func(a *activity) bool { return a.silentSince(time.Now()) })
+		for _, a := range silent {
 			if !previous[a.peer] && !probed[a.peer] && !p.transferring(a.peer) {
 				probed[a.peer] = true
 				p.wg.Go(func() { p.probeSilent(a.peer) })
@@ -125,11 +131,16 @@ func (p *Port) silenceLoop() {
 
 // transferring reports whether a long request to node id, or from any node, is making progress.
 func (p *Port) transferring(id string) bool {
-	return p.Pings().Receiving(transferPause) || p.outgoingWhere(func(a *activity) bool {
+	if p.Pings().Receiving(transferPause) {
+		return true
+	}
+	sending := p.outgoingWhere(func(a *activity) bool {
 		a.mu.Lock()
 		defer a.mu.Unlock()
-		return a.peer == id && a.allowance > silenceTimeout && time.Since(a.receivedAt) < transferPause
-	}) != nil
+		isLong := a.allowance > silenceTimeout // the allowance grows with the age of the request
+		return a.peer == id && isLong && time.Since(a.receivedAt) < transferPause
+	})
+	return len(sending) > 0
 }
 
 // probeSilent aborts the connections to node id if only a new one responds.
@@ -141,17 +152,22 @@ func (p *Port) probeSilent(id string) {
 	if err != nil {
 		return
 	}
+
 	_ = conn.Close()
 	select {
 	case <-p.ctx.Done():
 		return
 	case <-time.After(probeGrace + 2*time.Since(began)):
 	}
-	if p.outgoingWhere(func(a *activity) bool { return a.peer == id && a.silentSince(began) }) == nil {
+
+	stillSilent := p.outgoingWhere(func(a *activity) bool { return a.peer == id && a.silentSince(began) })
+	if len(stillSilent) == 0 {
 		return
 	}
+
 	p.cfg.Logger.Warn("replacing silent connections: the peer responds on a new one", "node", NodeName(id))
-	for _, a := range p.outgoingWhere(func(a *activity) bool { return a.peer == id && a.idleSince(began) }) {
+	idle := p.outgoingWhere(func(a *activity) bool { return a.peer == id && a.idleSince(began) })
+	for _, a := range idle {
 		p.unwatch(a)
 		a.abort()
 	}

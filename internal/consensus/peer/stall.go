@@ -38,6 +38,8 @@ type senderConn struct {
 	await func() error
 }
 
+// Write sends a part of a request. The first part also arranges for the receiver's keepalives to be read, so
+// that a write that blocks is interrupted when they stop.
 func (c *senderConn) Write(b []byte) (int, error) {
 	if c.await == nil {
 		term := c.term()
@@ -67,6 +69,7 @@ func (c *senderConn) Close() error {
 	return err
 }
 
+// endRequest waits until the response to the current request begins, or the request has failed.
 func (c *senderConn) endRequest() error {
 	await := c.await
 	c.await = nil
@@ -80,7 +83,8 @@ func (c *senderConn) endRequest() error {
 // connection, which interrupts Write.
 func (c *senderConn) skipKeepalives(term uint64) error {
 	defer c.allowSilence(0)
-	for began := time.Now(); ; {
+	began := time.Now()
+	for {
 		// A snapshot on a lossy link must not start over at every retransmission timeout.
 		c.allowSilence(time.Since(began) / 2)
 		b, err := c.reader.ReadByte()
@@ -112,25 +116,27 @@ type receiverConn struct {
 	began  time.Time
 }
 
+// Read receives a part of a request. The first part starts the keepalives, and each further one must arrive
+// within the timeout.
 func (c *receiverConn) Read(b []byte) (int, error) {
 	var deadline time.Time
 	idle := c.stopKeepalives.Load() == nil
 	if !idle {
 		deadline = time.Now().Add(c.timeout)
 	}
+
 	_ = c.SetReadDeadline(deadline)
 	c.reading.Store(true)
 	n, err := c.Conn.Read(b)
 	c.progressed.Store(true)
 	c.reading.Store(false)
-	if err != nil {
+
+	switch {
+	case err != nil:
 		_ = c.Conn.Close() // the rest of the request must not be parsed as the next one
-	} else if idle {
-		c.began = time.Now()
-		stop := make(chan struct{})
-		await := runWithin(keepaliveInterval(c.timeout), func() error { return c.sendKeepalives(stop) })
-		c.stopKeepalives.Store(new(func() { close(stop); _ = await() }))
-	} else if time.Since(c.began) > silenceTimeout {
+	case idle:
+		c.beginRequest()
+	case time.Since(c.began) > silenceTimeout:
 		c.bulkAt.Store(new(time.Now()))
 	}
 	return n, err
@@ -146,6 +152,18 @@ func (c *receiverConn) Close() error {
 	return c.Conn.Close()
 }
 
+// beginRequest sends keepalives until endRequest is called.
+func (c *receiverConn) beginRequest() {
+	c.began = time.Now()
+	stop := make(chan struct{})
+	await := runWithin(keepaliveInterval(c.timeout), func() error { return c.sendKeepalives(stop) })
+	stopAndWait := func() {
+		close(stop)
+		_ = await()
+	}
+	c.stopKeepalives.Store(&stopAndWait)
+}
+
 func (c *receiverConn) endRequest() {
 	if stop := c.stopKeepalives.Swap(nil); stop != nil {
 		(*stop)()
@@ -159,11 +177,15 @@ func (c *receiverConn) sendKeepalives(stop <-chan struct{}) error {
 			return nil
 		default:
 		}
-		if c.progressed.Swap(false) || !c.reading.Load() {
+
+		// The request is alive if more of it has arrived, or if raft is working on it instead of reading.
+		progressed := c.progressed.Swap(false)
+		if progressed || !c.reading.Load() {
 			if _, err := c.Conn.Write([]byte{keepalive}); err != nil {
 				return err
 			}
 		}
+
 		select {
 		case <-stop:
 		case <-time.After(keepaliveInterval(c.timeout)):
@@ -177,7 +199,7 @@ func runWithin(delay time.Duration, f func() error) (await func() error) {
 	result := make(chan error, 1)
 	timer := time.AfterFunc(delay, func() { result <- f() })
 	return func() error {
-		if timer.Stop() {
+		if stopped := timer.Stop(); stopped {
 			return f()
 		}
 		return <-result

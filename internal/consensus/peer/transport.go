@@ -15,7 +15,7 @@ import (
 func NewTransport(port *Port, logger hclog.Logger) *Transport {
 	stream := &streamLayer{Listener: port.Listener(PurposeRaft), port: port}
 	stream.ctx, stream.cancel = context.WithCancel(port.ctx)
-	return &Transport{stream: stream, NetworkTransport: raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
+	network := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
 		ServerAddressProvider: idAddresses{},
 		Stream:                stream,
 		MaxPool:               3,
@@ -23,7 +23,8 @@ func NewTransport(port *Port, logger hclog.Logger) *Transport {
 		// Pipelining can permanently stop replication to a lagging follower (RW02).
 		MaxRPCsInFlight: 1,
 		Logger:          logger,
-	})}
+	})
+	return &Transport{NetworkTransport: network, stream: stream}
 }
 
 // Transport is raft's network transport, except that requests time out only for lack of progress,
@@ -55,6 +56,7 @@ func (idAddresses) ServerAddr(id raft.ServerID) (raft.ServerAddress, error) {
 	return raft.ServerAddress(id), nil
 }
 
+// streamLayer gives raft's transport its connections, which it wraps as described in stall.go.
 type streamLayer struct {
 	net.Listener
 	port *Port
@@ -72,7 +74,13 @@ func (s *streamLayer) Dial(id raft.ServerAddress, _ time.Duration) (net.Conn, er
 		return nil, err
 	}
 	bound := boundConn{Conn: conn, unbind: context.AfterFunc(s.ctx, conn.interrupt)}
-	return &senderConn{Conn: bound, reader: bufio.NewReader(conn), timeout: s.port.cfg.Timeout, term: s.term, allowSilence: conn.allowSilence}, nil
+	return &senderConn{
+		Conn:         bound,
+		reader:       bufio.NewReader(conn),
+		timeout:      s.port.cfg.Timeout,
+		term:         s.term,
+		allowSilence: conn.allowSilence,
+	}, nil
 }
 
 func (s *streamLayer) Accept() (net.Conn, error) {

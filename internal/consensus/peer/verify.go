@@ -20,7 +20,10 @@ func (p *Port) verifyCaller(h Handshake) error {
 	case h.Purpose == PurposeIdentify:
 		return nil
 	case h.TestClock != p.cfg.TestClock:
-		return &RejectedError{ID: h.ID, Reason: "only one of the two nodes has a test clock, which would expire leases early: run them in separate clusters"}
+		return &RejectedError{
+			ID:     h.ID,
+			Reason: "only one of the two nodes has a test clock, which would expire leases early: run them in separate clusters",
+		}
 	case h.Purpose == PurposeJoin:
 		return p.addPending(h)
 	case h.Purpose == PurposeBootstrap:
@@ -37,7 +40,8 @@ func (p *Port) verifyCaller(h Handshake) error {
 // authenticateFromAnywhere is authenticate for a node that was not dialed at its known address, and
 // may therefore be a duplicate of the process there.
 func (p *Port) authenticateFromAnywhere(h Handshake) error {
-	if h.StartCount > p.cfg.Identity.lastStart(p.membership().ServerID(h.ID, h.Incarnation)).StartCount {
+	id := p.membership().ServerID(h.ID, h.Incarnation)
+	if h.StartCount > p.cfg.Identity.lastStart(id).StartCount {
 		if err := p.checkSingleProcess(h); err != nil {
 			return err
 		}
@@ -76,10 +80,13 @@ func (p *Port) authenticate(h Handshake) error {
 	if h.Purpose == PurposeBootstrap && h.Cluster == "" {
 		return nil // the peer decides from the membership in the response
 	}
+
+	// A sender that was added while this node was down is checked against its own, newer membership.
 	members := p.membership()
 	if !members.Has(h.ID, h.Incarnation) && members.precedes(h.Membership) && members.vouches(h) {
 		members = *h.Membership
 	}
+
 	id := members.ServerID(h.ID, h.Incarnation)
 	if reason := rejectReason(h, members, p.cfg.Identity.lastStart(id)); reason != "" {
 		p.cfg.Identity.noteFork(id, h)
@@ -88,6 +95,12 @@ func (p *Port) authenticate(h Handshake) error {
 	if h.ID == p.cfg.Identity.ID && h.Incarnation == p.cfg.Identity.Incarnation {
 		return &RejectedError{ID: h.ID, Reason: "peer is this node itself, or runs on a copy of its data directory"}
 	}
+	return p.learnFrom(id, h)
+}
+
+// learnFrom acts on the handshake of the verified member id. It stops this node if h shows that it was rolled
+// back or removed. Otherwise it stores the sender's membership, if that is newer, and the sender's start.
+func (p *Port) learnFrom(id string, h Handshake) error {
 	// A node that must stop adopts nothing: the membership may come from a cluster of copies.
 	if err := p.cfg.Identity.Usable(); err != nil {
 		return err
@@ -98,16 +111,25 @@ func (p *Port) authenticate(h Handshake) error {
 	if err := p.adopt(h.Membership); err != nil {
 		return err
 	}
+
 	if !p.membership().Has(h.ID, h.Incarnation) {
 		return &RejectedError{ID: h.ID, Reason: "node was removed from the cluster"}
 	}
-	start := LastStart{StartCount: h.StartCount, ProcessNonce: h.ProcessNonce, PeerAddr: h.PeerAddr, Progress: h.Progress}
+	start := LastStart{
+		StartCount:   h.StartCount,
+		ProcessNonce: h.ProcessNonce,
+		PeerAddr:     h.PeerAddr,
+		Progress:     h.Progress,
+	}
 	if err := p.cfg.Identity.setLastStart(id, start); err != nil {
 		return err
 	}
-	if reason := h.rollbackEvidence(p.cfg.Identity.lastStart(id)); reason != "" { // a concurrent start was stored first
+
+	// Check again, because a concurrent handshake may have stored another start first.
+	if reason := h.rollbackEvidence(p.cfg.Identity.lastStart(id)); reason != "" {
 		return &RejectedError{ID: h.ID, Reason: reason}
 	}
+
 	p.mu.Lock()
 	p.peers[id] = h
 	p.mu.Unlock()
@@ -136,9 +158,11 @@ func rejectReason(h Handshake, members Membership, seen LastStart) string {
 	case h.Cluster != members.ClusterID():
 		return fmt.Sprintf("node belongs to cluster %q, expected %q", h.Cluster, members.ClusterID())
 	case !known:
-		return fmt.Sprintf("node is not a member of the cluster; the members are %s", strings.Join(members.Members.Names(), ", "))
+		return fmt.Sprintf("node is not a member of the cluster; the members are %s",
+			strings.Join(members.Members.Names(), ", "))
 	case h.Incarnation != member.Incarnation:
-		return fmt.Sprintf("data directory of member %q was wiped or replaced: reattach the original, or replace the member (leasenode member replace %s)", h.ID, h.ID)
+		return fmt.Sprintf("data directory of member %q was wiped or replaced: reattach the original, or replace the member (leasenode member replace %s)",
+			h.ID, h.ID)
 	default:
 		return h.rollbackEvidence(seen)
 	}
@@ -177,6 +201,7 @@ func (p *Port) SetMembership(m Membership) error {
 		p.mu.Unlock()
 		return nil
 	}
+
 	p.members = m
 	for id := range p.peers {
 		if _, ok := m.byServerID(id); !ok {
@@ -184,7 +209,11 @@ func (p *Port) SetMembership(m Membership) error {
 		}
 	}
 	p.mu.Unlock()
-	p.closeConnections(func(id string) bool { _, ok := m.byServerID(id); return !ok })
+
+	p.closeConnections(func(id string) bool {
+		_, ok := m.byServerID(id)
+		return !ok
+	})
 	if err := p.cfg.Identity.Usable(); err != nil {
 		p.expel(err)
 	}

@@ -39,12 +39,25 @@ func (v Voucher) statement(clusterID string) []byte {
 	return fmt.Appendf(nil, "leasenode voucher %q %q %q %d", clusterID, v.ID, v.Incarnation, v.Index)
 }
 
+func (v Voucher) hasValidSignature(clusterID string) bool {
+	if len(v.SponsorKey) != ed25519.PublicKeySize { // Verify would panic
+		return false
+	}
+	return ed25519.Verify(v.SponsorKey, v.statement(clusterID), v.Signature)
+}
+
 // vouchFor returns the chain for the node that sent h; nil unless both nodes are members in m.
 func (i *Identity) vouchFor(h Handshake, m Membership) []Voucher {
 	if !m.Has(h.ID, h.Incarnation) || !m.Has(i.ID, i.Incarnation) {
 		return nil
 	}
-	v := Voucher{Sponsor: i.ID, SponsorKey: i.Key.Public().(ed25519.PublicKey), ID: h.ID, Incarnation: h.Incarnation, Index: m.Index}
+	v := Voucher{
+		Sponsor:     i.ID,
+		SponsorKey:  i.Key.Public().(ed25519.PublicKey),
+		ID:          h.ID,
+		Incarnation: h.Incarnation,
+		Index:       m.Index,
+	}
 	v.Signature = ed25519.Sign(i.Key, v.statement(m.ClusterID()))
 	chain := append(slices.Clone(i.handshake().Vouchers), v)
 	return chain[max(0, len(chain)-maxVouchers):]
@@ -57,7 +70,7 @@ func (m Membership) vouches(h Handshake) bool {
 	for _, v := range h.Vouchers[:min(len(h.Vouchers), maxVouchers)] {
 		sponsor := Member{ID: v.Sponsor, Incarnation: incarnationOf(v.SponsorKey)}
 		trusted := m.Has(sponsor.ID, sponsor.Incarnation) || sponsor == proved
-		if trusted && v.Index > m.Index && len(v.SponsorKey) == ed25519.PublicKeySize && ed25519.Verify(v.SponsorKey, v.statement(m.ClusterID()), v.Signature) {
+		if trusted && v.Index > m.Index && v.hasValidSignature(m.ClusterID()) {
 			proved = Member{ID: v.ID, Incarnation: v.Incarnation}
 		}
 	}

@@ -42,6 +42,7 @@ func (s *ballast) create() error {
 		s.exists = true
 		return nil
 	}
+
 	f, err := os.OpenFile(s.path(), os.O_CREATE|os.O_WRONLY|os.O_TRUNC, 0o600)
 	if err != nil {
 		return err
@@ -94,6 +95,7 @@ func WaitForSpace(ctx context.Context, cfg Config) error {
 		if free >= minStartBytes {
 			return nil
 		}
+
 		released, err := (&ballast{dir: cfg.Dir}).release()
 		if released {
 			cfg.Logger.Warn("disk full: deleting the ballast file", "dir", cfg.Dir)
@@ -106,6 +108,7 @@ func WaitForSpace(ctx context.Context, cfg Config) error {
 			}
 			cfg.Logger.Warn("disk full: waiting for free space before starting", details...)
 		}
+
 		select {
 		case <-ctx.Done():
 			return fmt.Errorf("wait for space in %s: %w", cfg.Dir, context.Cause(ctx))

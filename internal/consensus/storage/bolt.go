@@ -43,7 +43,12 @@ type boltStore interface {
 // with the file: bbolt rebuilds it at each start. The file starts at 1 MiB, because each doubling costs
 // an fsync, and a new log would double every few seconds.
 func boltOptions() *bbolt.Options {
-	return &bbolt.Options{Timeout: time.Second, NoFreelistSync: true, FreelistType: bbolt.FreelistMapType, InitialMmapSize: 1 << 20}
+	return &bbolt.Options{
+		Timeout:         time.Second,
+		NoFreelistSync:  true,
+		FreelistType:    bbolt.FreelistMapType,
+		InitialMmapSize: 1 << 20,
+	}
 }
 
 // openBolt verifies and opens the file. It writes the metadata record again, since raft-boltdb
@@ -53,11 +58,13 @@ func openBolt(path string) (*opened, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	// After a process crash, the newest meta page may be only in the page cache. The next transaction
 	// would overwrite pages that the meta page on disk still uses.
 	if err := syncFile(path); err != nil {
 		return nil, openFailed(path, err)
 	}
+
 	newest := scan.pages.meta.transaction
 	if !scan.complete() {
 		if err := finishBoltDeletion(scan); err != nil {
@@ -65,25 +72,33 @@ func openBolt(path string) (*opened, error) {
 		}
 		newest++
 	}
+
 	info, err := os.Stat(path)
 	if err != nil {
 		return nil, openFailed(path, err)
 	}
-	m, err := newBoltBackend(path)
+
+	b, err := newBoltBackend(path)
 	if err != nil {
 		return nil, openFailed(path, err)
 	}
-	newest++
-	if m.transaction != newest {
-		err = fmt.Errorf("the newest transaction is %d, expected %d: another process wrote to the file", m.transaction, newest)
+
+	newest++ // raft-boltdb makes one transaction when it opens the file
+	if b.transaction != newest {
+		err = fmt.Errorf("the newest transaction is %d, expected %d: another process wrote to the file",
+			b.transaction, newest)
 	} else {
-		_, err = protect(path, func() error { return m.Write(LogChange{Metadata: scan.metadata.encode()}) })
+		_, err = protect(path, func() error { return b.Write(LogChange{Metadata: scan.metadata.encode()}) })
 	}
 	if err != nil {
-		return nil, errors.Join(openFailed(path, err), m.Close())
+		return nil, errors.Join(openFailed(path, err), b.Close())
 	}
+
 	return &opened{
-		backend: m, path: path, scan: scan.scanResult, bytes: func() int64 { return sizeOf(path) },
+		backend:    b,
+		path:       path,
+		scan:       scan.scanResult,
+		bytes:      func() int64 { return sizeOf(path) },
 		checkFiles: func() error { return checkLinked(path, info) },
 	}, nil
 }
@@ -103,22 +118,27 @@ func openFailed(path string, err error) error {
 // newBoltBackend opens the file, which has been verified, or creates it without a metadata
 // record.
 func newBoltBackend(path string) (*boltBackend, error) {
-	m := &boltBackend{path: path}
+	b := &boltBackend{path: path}
 	_, err := protect(path, func() error {
-		store, err := raftboltdb.New(raftboltdb.Options{Path: path, BoltOptions: boltOptions(), MsgpackUseNewTimeFormat: true})
+		store, err := raftboltdb.New(raftboltdb.Options{
+			Path:                    path,
+			BoltOptions:             boltOptions(),
+			MsgpackUseNewTimeFormat: true,
+		})
 		if err == nil {
-			m.store = store
+			b.store = store
 		}
 		return err
 	})
 	if err != nil {
 		return nil, err
 	}
-	m.transaction, err = newestTransaction(path)
+
+	b.transaction, err = newestTransaction(path)
 	if err != nil {
-		return nil, errors.Join(err, m.store.Close())
+		return nil, errors.Join(err, b.store.Close())
 	}
-	return m, nil
+	return b, nil
 }
 
 func syncFile(path string) error {
@@ -138,6 +158,7 @@ func finishBoltDeletion(scan *boltScan) error {
 		if err != nil {
 			return err
 		}
+
 		err = db.Update(func(tx *bbolt.Tx) error {
 			logs := tx.Bucket([]byte(boltLogs))
 			pending := scan.seal.pending
@@ -146,7 +167,8 @@ func finishBoltDeletion(scan *boltScan) error {
 					return fmt.Errorf("delete entry %d: %w", i, err)
 				}
 			}
-			value, err := scan.coder.encode(metadataIndex, seal{transaction: uint64(tx.ID()), metadata: scan.metadata.encode()}.encode())
+			sealed := seal{transaction: uint64(tx.ID()), metadata: scan.metadata.encode()}
+			value, err := scan.coder.encode(metadataIndex, sealed.encode())
 			if err != nil {
 				return err
 			}
@@ -168,20 +190,22 @@ func (e *inUseError) Error() string {
 
 // buildBolt creates the file with an empty log.
 func buildBolt(path string) error {
-	m, err := newBoltBackend(path)
+	b, err := newBoltBackend(path)
 	if err != nil {
 		return err
 	}
-	return errors.Join(m.Write(LogChange{Metadata: (&metadata{}).encode()}), m.Close())
+	err = b.Write(LogChange{Metadata: (&metadata{}).encode()})
+	return errors.Join(err, b.Close())
 }
 
 // Write applies c in one transaction, with two fsyncs, and in a second one if entries are
 // deleted.
-func (m *boltBackend) Write(c LogChange) error {
+func (b *boltBackend) Write(c LogChange) error {
 	pending, err := c.leftover()
 	if err != nil {
 		return err
 	}
+
 	logs := make([]*raft.Log, 0, 1+len(c.Put))
 	for _, e := range c.Put {
 		if e.Index == metadataIndex {
@@ -189,36 +213,39 @@ func (m *boltBackend) Write(c LogChange) error {
 		}
 		logs = append(logs, boltLog(e.Index, e.Value))
 	}
-	logs = append(logs, boltLog(metadataIndex, seal{m.transaction + 1, pending, c.Metadata}.encode()))
-	if err := m.store.StoreLogs(logs); err != nil {
+
+	sealed := seal{transaction: b.transaction + 1, pending: pending, metadata: c.Metadata}
+	logs = append(logs, boltLog(metadataIndex, sealed.encode()))
+	if err := b.store.StoreLogs(logs); err != nil {
 		return fmt.Errorf("write the metadata record and %d entries: %w", len(c.Put), err)
 	}
-	m.transaction++
+
+	b.transaction++
 	if pending == (Range{}) {
 		return nil
 	}
-	if err := m.store.DeleteRange(pending.First, pending.Last); err != nil {
+	if err := b.store.DeleteRange(pending.First, pending.Last); err != nil {
 		return fmt.Errorf("delete the entries %d to %d: %w", pending.First, pending.Last, err)
 	}
-	m.transaction++
+	b.transaction++
 	return nil
 }
 
-func (m *boltBackend) Read(index uint64) ([]byte, error) {
+func (b *boltBackend) Read(index uint64) ([]byte, error) {
 	if index == metadataIndex {
 		return nil, nil
 	}
 	var log raft.Log
-	err := m.store.GetLog(index, &log)
+	err := b.store.GetLog(index, &log)
 	switch {
 	case errors.Is(err, raft.ErrLogNotFound):
 		return nil, nil
 	case errors.Is(err, berrors.ErrDatabaseNotOpen):
 		return nil, err
 	case err != nil: // it could not be decoded
-		return nil, corruptEntry(m.path, index, err.Error())
+		return nil, corruptEntry(b.path, index, err.Error())
 	}
 	return log.Data, nil
 }
 
-func (m *boltBackend) Close() error { return m.store.Close() }
+func (b *boltBackend) Close() error { return b.store.Close() }

@@ -74,11 +74,16 @@ type seal struct {
 	metadata []byte
 }
 
-// The format of a seal, numbers big-endian: transaction 8, first and last of pending 8 and
-// 8, the metadata record, and the CRC-32C of all that 4.
+// The format of a seal, with sizes in bytes and big-endian numbers:
+//
+//	transaction    8
+//	pending.First  8
+//	pending.Last   8
+//	metadata       the rest, up to the checksum
+//	checksum       4  CRC-32C of everything before it
 const (
 	sealFixed = 24
-	sealBytes = sealFixed + 4
+	sealBytes = sealFixed + crc32.Size
 )
 
 func (s seal) encode() []byte {
@@ -91,14 +96,20 @@ func (s seal) encode() []byte {
 }
 
 func decodeSeal(b []byte) (seal, error) {
-	if len(b) < sealBytes || crc32.Checksum(b[:len(b)-4], castagnoli()) != binary.BigEndian.Uint32(b[len(b)-4:]) {
+	if len(b) < sealBytes || !endsWithChecksum(b) {
 		return seal{}, errors.New("checksum mismatch in the metadata record")
 	}
 	return seal{
 		transaction: binary.BigEndian.Uint64(b),
 		pending:     Range{binary.BigEndian.Uint64(b[8:]), binary.BigEndian.Uint64(b[16:])},
-		metadata:    b[sealFixed : len(b)-4],
+		metadata:    b[sealFixed : len(b)-crc32.Size],
 	}, nil
+}
+
+// endsWithChecksum reports whether the last bytes of b are the CRC-32C of the others.
+func endsWithChecksum(b []byte) bool {
+	end := len(b) - crc32.Size
+	return crc32.Checksum(b[:end], castagnoli()) == binary.BigEndian.Uint32(b[end:])
 }
 
 // leftover returns the entries that c deletes and does not replace. They are one range.
@@ -106,7 +117,8 @@ func (c LogChange) leftover() (Range, error) {
 	if c.Delete.First == 0 || len(c.Put) == 0 {
 		return c.Delete, nil
 	}
-	first, last := c.Put[0].Index, c.Put[len(c.Put)-1].Index
+	first := c.Put[0].Index
+	last := c.Put[len(c.Put)-1].Index
 	switch {
 	case last < c.Delete.First || first > c.Delete.Last:
 		return c.Delete, nil
@@ -117,6 +129,7 @@ func (c LogChange) leftover() (Range, error) {
 	case last >= c.Delete.Last:
 		return Range{c.Delete.First, first - 1}, nil
 	default:
-		return Range{}, fmt.Errorf("cannot write entries %d to %d into %d to %d, which are pending truncation", first, last, c.Delete.First, c.Delete.Last)
+		return Range{}, fmt.Errorf("cannot write entries %d to %d into %d to %d, which are pending truncation",
+			first, last, c.Delete.First, c.Delete.Last)
 	}
 }

@@ -39,7 +39,8 @@ func scanBolt(path string) (*boltScan, error) {
 	if err != nil {
 		return s, fmt.Errorf("open the log: %w", err)
 	}
-	return s, errors.Join(s.scan(f), f.Close())
+	err = s.scan(f)
+	return s, errors.Join(err, f.Close())
 }
 
 func (s *boltScan) scan(f *os.File) error {
@@ -50,6 +51,7 @@ func (s *boltScan) scan(f *os.File) error {
 	if err != nil {
 		return err
 	}
+
 	s.pages = p
 	// The entries are verified against the metadata record, so it is read first.
 	if err := p.walk(lastKey, s.visit); err != nil {
@@ -85,6 +87,8 @@ func newestTransaction(path string) (uint64, error) {
 	return p.meta.transaction, nil
 }
 
+// visit verifies one key of the file: the metadata record, an entry that is pending deletion, or an entry of
+// the log.
 func (s *boltScan) visit(bucket string, key, value []byte) error {
 	if bucket != boltLogs || len(key) != 8 {
 		return s.corrupt("bucket list", fmt.Sprintf("unexpected key in bucket %q", bucket))
@@ -114,11 +118,16 @@ func (s *boltScan) begin(data []byte) error {
 	if err != nil {
 		return s.corrupt("metadata record", err.Error())
 	}
+
 	newest := s.pages.meta.transaction
-	follows := s.seal.pending != Range{} || s.pages.unchanged
-	if wrote := s.seal.transaction; wrote != newest && (wrote+1 != newest || !follows) {
+	wrote := s.seal.transaction
+	// One transaction may follow the record: the pending deletion, or an empty one.
+	mayBeFollowed := s.seal.pending != Range{} || s.pages.unchanged
+	isCurrent := wrote == newest || (mayBeFollowed && wrote+1 == newest)
+	if !isCurrent {
 		return s.corrupt("metadata record", fmt.Sprintf("written by transaction %d, expected %d", wrote, newest))
 	}
+
 	h, err := decodeMetadata(s.seal.metadata)
 	if err != nil {
 		return s.corrupt("metadata record", err.Error())
@@ -143,13 +152,17 @@ func (s *boltScan) finish() error {
 	if want := []string{boltConf, boltLogs}; !slices.Equal(s.pages.buckets, want) {
 		return s.corrupt("bucket list", fmt.Sprintf("found %q, expected %q", s.pages.buckets, want))
 	}
+
 	want := s.seal.pending.size()
 	if s.seal.transaction != s.pages.meta.transaction {
-		want = 0
+		want = 0 // the transaction after the record has deleted them
 	}
 	if s.left != want {
 		pending := s.seal.pending
-		return s.corrupt(fmt.Sprintf("entries %d to %d", pending.First, pending.Last), fmt.Sprintf("found %d entries pending truncation, expected %d", s.left, want))
+		return s.corrupt(
+			fmt.Sprintf("entries %d to %d", pending.First, pending.Last),
+			fmt.Sprintf("found %d entries pending truncation, expected %d", s.left, want),
+		)
 	}
 	return nil
 }

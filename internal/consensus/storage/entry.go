@@ -22,7 +22,13 @@ import (
 //	data, and then extensions to the end
 
 const (
-	entrySummed = 8 // offset of the first byte after the checksum
+	// The offsets of the fields.
+	entrySumAt      = 4
+	entryTermAt     = 8
+	entryTypeAt     = 16
+	entryAppendedAt = 17
+	entryLengthAt   = 25
+
 	entryHeader = 29
 	noTime      = math.MinInt64
 )
@@ -37,28 +43,31 @@ func encodeEntry(log *raft.Log, previous uint32) ([]byte, error) {
 	}
 	v := make([]byte, entryHeader, entryHeader+len(log.Data)+len(log.Extensions))
 	binary.BigEndian.PutUint32(v, previous)
-	binary.BigEndian.PutUint64(v[8:], log.Term)
-	v[16] = byte(log.Type)
+	binary.BigEndian.PutUint64(v[entryTermAt:], log.Term)
+	v[entryTypeAt] = byte(log.Type)
 	appended := int64(noTime)
 	if !log.AppendedAt.IsZero() {
 		appended = log.AppendedAt.UnixNano()
 	}
-	binary.BigEndian.PutUint64(v[17:], uint64(appended))
-	binary.BigEndian.PutUint32(v[25:], uint32(len(log.Data)))
-	v = append(append(v, log.Data...), log.Extensions...)
-	binary.BigEndian.PutUint32(v[4:], sumEntry(log.Index, v))
+
+	binary.BigEndian.PutUint64(v[entryAppendedAt:], uint64(appended))
+	binary.BigEndian.PutUint32(v[entryLengthAt:], uint32(len(log.Data)))
+	v = append(v, log.Data...)
+	v = append(v, log.Extensions...)
+	binary.BigEndian.PutUint32(v[entrySumAt:], sumEntry(log.Index, v))
 	return v, nil
 }
 
+// sumEntry computes the checksum that the entry v must have at index.
 func sumEntry(index uint64, v []byte) uint32 {
 	var head [12]byte
 	binary.BigEndian.PutUint64(head[:], index)
-	copy(head[8:], v[:4])
-	return crc32.Update(crc32.Checksum(head[:], castagnoli()), castagnoli(), v[entrySummed:])
+	copy(head[8:], v[:entrySumAt])
+	return crc32.Update(crc32.Checksum(head[:], castagnoli()), castagnoli(), v[entryTermAt:])
 }
 
 func entryPrevious(v []byte) uint32 { return binary.BigEndian.Uint32(v) }
-func entrySum(v []byte) uint32      { return binary.BigEndian.Uint32(v[4:]) }
+func entrySum(v []byte) uint32      { return binary.BigEndian.Uint32(v[entrySumAt:]) }
 
 // verifyEntry returns an error if v is not the entry that was stored at index.
 func verifyEntry(index uint64, v []byte) error {
@@ -68,7 +77,7 @@ func verifyEntry(index uint64, v []byte) error {
 	if sumEntry(index, v) != entrySum(v) {
 		return errors.New("checksum mismatch")
 	}
-	if uint64(binary.BigEndian.Uint32(v[25:])) > uint64(len(v)-entryHeader) {
+	if uint64(binary.BigEndian.Uint32(v[entryLengthAt:])) > uint64(len(v)-entryHeader) {
 		return errors.New("length mismatch")
 	}
 	return nil
@@ -76,11 +85,11 @@ func verifyEntry(index uint64, v []byte) error {
 
 // decodeEntry decodes the verified entry v into log, which aliases v.
 func decodeEntry(index uint64, v []byte, log *raft.Log) {
-	*log = raft.Log{Index: index, Term: binary.BigEndian.Uint64(v[8:]), Type: raft.LogType(v[16])}
-	if appended := int64(binary.BigEndian.Uint64(v[17:])); appended != noTime {
+	*log = raft.Log{Index: index, Term: binary.BigEndian.Uint64(v[entryTermAt:]), Type: raft.LogType(v[entryTypeAt])}
+	if appended := int64(binary.BigEndian.Uint64(v[entryAppendedAt:])); appended != noTime {
 		log.AppendedAt = time.Unix(0, appended)
 	}
-	end := entryHeader + int(binary.BigEndian.Uint32(v[25:]))
+	end := entryHeader + int(binary.BigEndian.Uint32(v[entryLengthAt:]))
 	if end > entryHeader {
 		log.Data = v[entryHeader:end:end]
 	}

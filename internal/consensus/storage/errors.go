@@ -33,7 +33,8 @@ type KindError struct {
 }
 
 func (e *KindError) Error() string {
-	return fmt.Sprintf("existing log %s cannot be read with --log-store %s: use --log-store %s or omit the flag", e.Path, e.Wanted, e.Kind)
+	return fmt.Sprintf("existing log %s cannot be read with --log-store %s: use --log-store %s or omit the flag",
+		e.Path, e.Wanted, e.Kind)
 }
 
 // Error is the first failure of a store. All later writes to any store of the node fail with it.
@@ -62,7 +63,8 @@ type FullError struct {
 }
 
 func (e *FullError) Error() string {
-	return fmt.Sprintf("the disk of %s is full: %d bytes free, %d needed to resume writes: free some space", e.Dir, e.Free, e.Reserve)
+	return fmt.Sprintf("the disk of %s is full: %d bytes free, %d needed to resume writes: free some space",
+		e.Dir, e.Free, e.Reserve)
 }
 
 // SmallDiskError means that there is too little disk space for a new node. Nothing was initialized.
@@ -73,7 +75,8 @@ type SmallDiskError struct {
 }
 
 func (e *SmallDiskError) Error() string {
-	return fmt.Sprintf("a new node needs %d MiB of free disk space, but %s has %d MiB: free some space or choose another data directory", e.Needed>>20, e.Dir, e.Free>>20)
+	return fmt.Sprintf("a new node needs %d MiB of free disk space, but %s has %d MiB: free some space or choose another data directory",
+		e.Needed>>20, e.Dir, e.Free>>20)
 }
 
 // GapError means that there is a gap between the snapshots and the log, so that entries that this
@@ -87,7 +90,8 @@ type GapError struct {
 }
 
 func (e *GapError) Error() string {
-	return fmt.Sprintf("%s: log entries %d to %d are missing from the log and from all usable snapshots (the newest ends at %d): %s", e.Dir, e.From, e.To, e.Snapshot, recoveryAdvice)
+	return fmt.Sprintf("%s: log entries %d to %d are missing from the log and from all usable snapshots (the newest ends at %d): %s",
+		e.Dir, e.From, e.To, e.Snapshot, recoveryAdvice)
 }
 
 // HangError means that a disk operation hung and the node must exit.

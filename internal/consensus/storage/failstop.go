@@ -2,7 +2,9 @@ package storage
 
 import "sync"
 
-// failStop holds the first failure of any store. It is safe for concurrent use.
+// failStop stops all writes after the first failure of any store, because the contents of the disk are then
+// unknown. A store trips it when an operation fails, and checks it before each write. It is safe for
+// concurrent use.
 type failStop struct {
 	dir       string
 	onFailure func(error)
@@ -19,30 +21,30 @@ func newFailStop(cfg Config, m *metrics) *failStop {
 }
 
 // failure returns the first failure, or nil if there was none.
-func (l *failStop) failure() error {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.err == nil {
+func (f *failStop) failure() error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.err == nil {
 		return nil
 	}
-	return l.err
+	return f.err
 }
 
 // trip records and reports cause if it is the first failure, and returns the first failure. All
 // callers block until onFailure has returned.
-func (l *failStop) trip(op string, cause error) error {
-	l.mu.Lock()
-	first := l.err == nil
+func (f *failStop) trip(op string, cause error) error {
+	f.mu.Lock()
+	first := f.err == nil
 	if first {
-		l.err = &Error{Op: op, Dir: l.dir, Err: cause}
+		f.err = &Error{Op: op, Dir: f.dir, Err: cause}
 	}
-	err := l.err
-	l.mu.Unlock()
+	err := f.err
+	f.mu.Unlock()
 	if first {
-		l.metrics.failures.Inc()
-		l.onFailure(err)
-		close(l.reported)
+		f.metrics.failures.Inc()
+		f.onFailure(err)
+		close(f.reported)
 	}
-	<-l.reported
+	<-f.reported
 	return err
 }

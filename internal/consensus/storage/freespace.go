@@ -55,7 +55,15 @@ const (
 )
 
 func newFreeSpace(cfg Config, m *metrics, w *watchdog) *freeSpace {
-	s := &freeSpace{dir: cfg.Dir, free: cfg.Free, reserve: cfg.Reserve, logger: cfg.Logger, metrics: m, watchdog: w, ballast: &ballast{dir: cfg.Dir}}
+	s := &freeSpace{
+		dir:      cfg.Dir,
+		free:     cfg.Free,
+		reserve:  cfg.Reserve,
+		logger:   cfg.Logger,
+		metrics:  m,
+		watchdog: w,
+		ballast:  &ballast{dir: cfg.Dir},
+	}
 	s.lastFree.Store(math.MaxUint64)
 	return s
 }
@@ -110,6 +118,7 @@ func (s *freeSpace) checkLocked() {
 		s.full.Store(false)
 		return
 	}
+
 	s.left = free
 	s.lastFree.Store(free)
 	needed := s.neededLocked()
@@ -146,8 +155,12 @@ func (s *freeSpace) monitorLoop(stop <-chan struct{}) {
 func (s *freeSpace) monitor(logged string) string {
 	s.mu.Lock()
 	s.checkLocked()
-	left, needed, full, fault := s.left, s.neededLocked(), s.full.Load(), s.fault
+	left := s.left
+	needed := s.neededLocked()
+	full := s.full.Load()
+	fault := s.fault
 	s.mu.Unlock()
+
 	state := ""
 	switch {
 	case fault != nil:
@@ -155,6 +168,7 @@ func (s *freeSpace) monitor(logged string) string {
 	case full:
 		state = "disk full: rejecting writes until space is freed"
 	}
+
 	if state != logged && state != "" {
 		s.logger.Warn(state, "dir", s.dir, "free", left, "reserve", needed)
 	}

@@ -75,6 +75,7 @@ func (g *guardedBackend) reserveSpace(c LogChange, next *metadata) (bool, error)
 	return enough, err
 }
 
+// call runs do under the watchdog, and trips the fail-stop if it fails or panics.
 func (g *guardedBackend) call(op string, do func() error) error {
 	if g.closed.Load() {
 		return ErrClosed
@@ -82,6 +83,7 @@ func (g *guardedBackend) call(op string, do func() error) error {
 	if g.broken.Load() {
 		return g.failStop.failure()
 	}
+
 	end := g.watchdog.begin(op)
 	panicked, err := protect(g.path, do)
 	end()
@@ -100,10 +102,12 @@ func (g *guardedBackend) call(op string, do func() error) error {
 // protect calls do, which uses the file at path. It turns a panic, or a fault in memory that is
 // mapped from the file, into a [*CorruptError].
 func protect(path string, do func() error) (panicked bool, err error) {
-	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
+	previous := debug.SetPanicOnFault(true)
+	defer debug.SetPanicOnFault(previous)
 	defer func() {
 		if fault := recover(); fault != nil {
-			panicked, err = true, &CorruptError{File: path, Location: "mapped page", Problem: fmt.Sprint(fault)}
+			panicked = true
+			err = &CorruptError{File: path, Location: "mapped page", Problem: fmt.Sprint(fault)}
 		}
 	}()
 	return false, do()
@@ -111,7 +115,7 @@ func protect(path string, do func() error) (panicked bool, err error) {
 
 // Close waits for the calls in progress.
 func (g *guardedBackend) Close() error {
-	if g.closed.Swap(true) {
+	if alreadyClosed := g.closed.Swap(true); alreadyClosed {
 		return nil
 	}
 	if g.broken.Load() {

@@ -41,47 +41,53 @@ func Inspect(dir string) (*Report, error) {
 	if err != nil && !corrupt {
 		return nil, err
 	}
+
 	report.Log = err
 	if scanned.metadata != nil {
 		report.read(scanned)
 	}
+
 	snapshotDir := filepath.Join(dir, snapshotsDir)
 	found, others, err := listSnapshots(snapshotDir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
-	e := Contents{First: report.First, Last: report.Last, SnapshotIndex: report.Covered}
+
+	contents := Contents{First: report.First, Last: report.Last, SnapshotIndex: report.Covered}
 	for i := range found {
 		verifySnapshot(snapshotDir, &found[i])
 		if _, corrupt := errors.AsType[*CorruptError](found[i].Corruption); found[i].Corruption != nil && !corrupt {
 			return nil, found[i].Corruption
 		}
-		if found[i].Corruption == nil && e.Snapshot == 0 {
-			e.Snapshot = found[i].Index
+		if found[i].Corruption == nil && contents.Snapshot == 0 {
+			contents.Snapshot = found[i].Index
 		}
 	}
+
 	report.Snapshots = found
 	for _, name := range others {
 		if isUnfinished(name) {
 			report.Unfinished = append(report.Unfinished, name)
 		}
 	}
-	report.Gap = CheckGap(dir, e)
+	report.Gap = CheckGap(dir, contents)
 	return report, nil
 }
 
 func (r *Report) read(scanned *scanResult) {
-	h := scanned.metadata
-	r.First = h.first
-	r.Last = h.last
+	meta := scanned.metadata
+	r.First = meta.first
+	r.Last = meta.last
 	r.Verified = scanned.verified
 	r.VerifiedTerm = scanned.lastTerm
-	r.Covered = h.snapshotIndex
+	r.Covered = meta.snapshotIndex
 	number := func(key string) uint64 {
-		if v := h.stable[key]; len(v) == 8 {
+		if v := meta.stable[key]; len(v) == 8 {
 			return binary.BigEndian.Uint64(v)
 		}
 		return 0
 	}
-	r.Term, r.VoteTerm, r.VoteCandidate = number(keyCurrentTerm), number(keyVoteTerm), string(h.stable[keyVoteCandidate])
+	r.Term = number(keyCurrentTerm)
+	r.VoteTerm = number(keyVoteTerm)
+	r.VoteCandidate = string(meta.stable[keyVoteCandidate])
 }

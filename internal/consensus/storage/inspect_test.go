@@ -52,14 +52,26 @@ func testInspect(t *testing.T) {
 	o := newOriginal(t)
 	require.NoError(t, os.Mkdir(filepath.Join(o.dir, "snapshots", "9-99-1.tmp"), 0o700))
 	r := inspect(t, o.dir)
-	if r.Term != 9 || r.VoteTerm != 9 || r.VoteCandidate != "n2" || r.First != 21 || r.Last != 89 || r.Verified != 89 || r.VerifiedTerm != 9 || r.Covered != 50 {
+	if r.Term != 9 ||
+		r.VoteTerm != 9 ||
+		r.VoteCandidate != "n2" ||
+		r.First != 21 ||
+		r.Last != 89 ||
+		r.Verified != 89 ||
+		r.VerifiedTerm != 9 ||
+		r.Covered != 50 {
 		t.Errorf("Inspect() = %+v, want the original vote and entries 21 to 89", r)
 	}
+
 	if r.Log != nil || r.Gap != nil || len(r.Unfinished) != 1 || len(r.Snapshots) != 2 {
 		t.Errorf("Inspect() = %+v, want 2 snapshots, 1 unfinished and no errors", r)
 	}
 	newest := r.Snapshots[0]
-	if newest.Index != 50 || newest.Term != 1 || newest.Size != 3000 || newest.Corruption != nil || time.Since(newest.Created) > time.Hour {
+	if newest.Index != 50 ||
+		newest.Term != 1 ||
+		newest.Size != 3000 ||
+		newest.Corruption != nil ||
+		time.Since(newest.Created) > time.Hour {
 		t.Errorf("newest snapshot = %+v, want index 50 with 3000 bytes", newest)
 	}
 }
@@ -76,12 +88,14 @@ func TestInspectNamesTheFirstCorruptEntry(t *testing.T) {
 			modified = true
 		}
 	}
+
 	require.NoError(t, os.WriteFile(path, intact, 0o600))
 	r := inspect(t, o.dir)
 	corrupt, ok := errors.AsType[*storage.CorruptError](r.Log)
 	if !modified || !ok || corrupt.Index != 45 || r.Verified != 44 || r.Last != 89 || r.Term != 9 {
 		t.Errorf("Inspect() = %+v, want corruption at entry 45", r)
 	}
+
 	for _, name := range []string{r.Snapshots[0].ID, r.Snapshots[1].ID} {
 		require.NoError(t, os.WriteFile(filepath.Join(o.dir, "snapshots", name, "meta.json"), []byte("{}"), 0o600))
 	}
@@ -103,6 +117,7 @@ func testInspectRequiresStoppedNode(t *testing.T) {
 	if _, err := storage.Open(config(t, dir)); err == nil {
 		t.Error("second Open() succeeded, want an error")
 	}
+
 	closeStores(t, s)
 	if r := inspect(t, dir); r.Log != nil || r.Last != 0 || r.Gap != nil {
 		t.Errorf("Inspect() = %+v, want an empty log", r)

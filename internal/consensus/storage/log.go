@@ -64,25 +64,28 @@ func (l *logStore) Append(logs []*raft.Log, accepted func()) error {
 	if len(logs) == 0 {
 		return nil
 	}
-	j := l.store
-	j.writing.Lock()
-	defer j.writing.Unlock()
-	if err := j.failStop.failure(); err != nil {
+	l.store.writing.Lock()
+	defer l.store.writing.Unlock()
+
+	if err := l.store.failStop.failure(); err != nil {
 		return err
 	}
 	c, next, err := l.appendLocked(logs)
 	if err != nil {
-		return j.failStop.trip(opAppend, err)
+		return l.store.failStop.trip(opAppend, err)
 	}
+
 	// A leader stores a configuration in its own write, and adopts it even if that fails (RW33). So it is written
 	// to the reserve, or the node stops.
-	if configuration := len(logs) == 1 && logs[0].Type == raft.LogConfiguration && l.isLeader(); !configuration {
+	isLeaderConfiguration := len(logs) == 1 && logs[0].Type == raft.LogConfiguration && l.isLeader()
+	if !isLeaderConfiguration {
 		if err := l.admit(c, next); err != nil {
 			return err
 		}
 	}
+
 	accepted()
-	if err := j.write(c, next); err != nil {
+	if err := l.store.write(c, next); err != nil {
 		return err
 	}
 	l.replacing = false
@@ -95,12 +98,14 @@ func (l *logStore) admit(c LogChange, next *metadata) error {
 	for _, e := range c.Put {
 		size += uint64(len(e.Value))
 	}
+
 	if l.replacing {
 		return nil
 	}
 	if err := l.space.admit(size); err != nil {
 		return err
 	}
+
 	enough, err := l.guard.reserveSpace(c, next)
 	if err == nil && !enough {
 		err = l.space.exhausted()
@@ -110,17 +115,21 @@ func (l *logStore) admit(c LogChange, next *metadata) error {
 
 // appendLocked returns the change that appends logs, and the new metadata record.
 func (l *logStore) appendLocked(logs []*raft.Log) (LogChange, *metadata, error) {
-	c, next := LogChange{}, *l.store.metadata()
+	c := LogChange{}
+	next := *l.store.metadata()
 	if begin := logs[0].Index; next.last == 0 || begin != next.last+1 {
 		if begin == 0 || begin <= next.last || begin > next.snapshotIndex+1 {
-			return c, nil, fmt.Errorf("entry %d does not follow entry %d, and snapshots end at %d", begin, next.last, next.snapshotIndex)
+			return c, nil, fmt.Errorf("entry %d does not follow entry %d, and snapshots end at %d",
+				begin, next.last, next.snapshotIndex)
 		}
+		// The log is empty, or a snapshot covers the gap. Start over at begin.
 		c.Delete = Range{next.first, next.last}
 		next.first = begin
 		next.before = 0
 		next.sum = 0
 		next.last = begin - 1
 	}
+
 	for _, log := range logs {
 		if log.Index != next.last+1 {
 			return c, nil, fmt.Errorf("entry %d does not follow entry %d", log.Index, next.last)
@@ -130,7 +139,8 @@ func (l *logStore) appendLocked(logs []*raft.Log) (LogChange, *metadata, error) 
 			return c, nil, err
 		}
 		c.Put = append(c.Put, Entry{log.Index, v})
-		next.last, next.sum = log.Index, entrySum(v)
+		next.last = log.Index
+		next.sum = entrySum(v)
 	}
 	return c, &next, nil
 }
@@ -139,31 +149,35 @@ func (l *logStore) appendLocked(logs []*raft.Log) (LogChange, *metadata, error) 
 // snapshot, or a suffix that conflicts with the leader's log. Only the latter is rejected while the
 // disk is full.
 func (l *logStore) DeleteRange(low, high uint64) error {
-	j := l.store
-	j.writing.Lock()
-	defer j.writing.Unlock()
-	if err := j.failStop.failure(); err != nil {
+	l.store.writing.Lock()
+	defer l.store.writing.Unlock()
+	if err := l.store.failStop.failure(); err != nil {
 		return err
 	}
-	h := j.metadata()
-	low, high = max(low, h.first), min(high, h.last)
-	if h.first == 0 || low > high {
+
+	meta := l.store.metadata()
+	low = max(low, meta.first)
+	high = min(high, meta.last)
+	if meta.first == 0 || low > high {
 		return nil
 	}
+
 	switch {
-	case low == h.first && high <= h.snapshotIndex:
+	case low == meta.first && high <= meta.snapshotIndex:
 		return l.deleteFrontLocked(high)
-	case high == h.last:
+	case high == meta.last:
 		if err := l.space.admit(0); err != nil {
 			return err
 		}
 		return l.deleteEndLocked(low)
 	default:
-		err := fmt.Errorf("cannot delete entries %d to %d of %d to %d: snapshots end at %d", low, high, h.first, h.last, h.snapshotIndex)
-		return j.failStop.trip(opDelete, err)
+		err := fmt.Errorf("cannot delete entries %d to %d of %d to %d: snapshots end at %d",
+			low, high, meta.first, meta.last, meta.snapshotIndex)
+		return l.store.failStop.trip(opDelete, err)
 	}
 }
 
+// deleteFrontLocked deletes the entries up to high, which a snapshot covers.
 func (l *logStore) deleteFrontLocked(high uint64) error {
 	next := *l.store.metadata()
 	c := LogChange{Delete: Range{next.first, high}}
@@ -174,14 +188,18 @@ func (l *logStore) deleteFrontLocked(high uint64) error {
 		next.sum = 0
 		return l.store.write(c, &next)
 	}
+
 	v, err := l.store.entryLocked(high)
 	if err != nil {
 		return err
 	}
-	next.first, next.before = high+1, entrySum(v)
+
+	next.first = high + 1
+	next.before = entrySum(v)
 	return l.store.write(c, &next)
 }
 
+// deleteEndLocked deletes the entries from low on, which conflict with the leader's log.
 func (l *logStore) deleteEndLocked(low uint64) error {
 	next := *l.store.metadata()
 	c := LogChange{Delete: Range{low, next.last}}
@@ -195,8 +213,10 @@ func (l *logStore) deleteEndLocked(low uint64) error {
 		if err != nil {
 			return err
 		}
-		next.last, next.sum = low-1, entrySum(v)
+		next.last = low - 1
+		next.sum = entrySum(v)
 	}
+
 	if err := l.store.write(c, &next); err != nil {
 		return err
 	}

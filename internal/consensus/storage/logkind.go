@@ -52,13 +52,18 @@ func FindLog(dir string) (string, LogKind, error) {
 			found = append(found, kind)
 		}
 	}
+
 	switch len(found) {
 	case 0:
 		return "", "", fmt.Errorf("the log in %s: %w", dir, fs.ErrNotExist)
 	case 1:
 		return filepath.Join(dir, found[0].name()), found[0], nil
 	default:
-		return "", "", &CorruptError{File: filepath.Join(dir, LogFile), Location: "directory entry", Problem: fmt.Sprintf("%s also exists, but a node has only one log", WALDir)}
+		return "", "", &CorruptError{
+			File:     filepath.Join(dir, LogFile),
+			Location: "directory entry",
+			Problem:  fmt.Sprintf("%s also exists, but a node has only one log", WALDir),
+		}
 	}
 }
 
@@ -70,6 +75,7 @@ func findOrCreateLog(cfg Config) (string, LogKind, error) {
 			return "", "", fmt.Errorf("remove an unfinished log: %w", err)
 		}
 	}
+
 	path, kind, err := FindLog(cfg.Dir)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
@@ -90,14 +96,17 @@ func createLog(cfg Config) (string, LogKind, error) {
 	if kind == "" {
 		kind = LogBolt
 	}
+
 	path := filepath.Join(cfg.Dir, kind.name())
 	if cfg.Initialized {
 		return "", "", &CorruptError{File: path, Location: "directory entry", Problem: "file is missing"}
 	}
+
 	build := buildBolt
 	if kind == LogWAL {
 		build = buildWAL
 	}
+
 	unfinished := path + unfinishedLog
 	err := build(unfinished)
 	if err == nil {
@@ -120,14 +129,17 @@ func LogFiles(dir string) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	name := filepath.Base(path)
 	if kind == LogBolt {
 		return []string{name}, nil
 	}
+
 	entries, err := os.ReadDir(path)
 	if err != nil {
 		return nil, fmt.Errorf("list the files of the log: %w", err)
 	}
+
 	var files []string
 	for _, e := range entries {
 		file := filepath.Join(name, e.Name())
@@ -165,7 +177,11 @@ func openKind(path string, kind LogKind) (*opened, error) {
 // still succeed, but a restart would not find them.
 func checkLinked(path string, opened os.FileInfo) error {
 	if now, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) || err == nil && !os.SameFile(now, opened) {
-		return &CorruptError{File: path, Location: "directory entry", Problem: "file was deleted, moved or replaced while in use"}
+		return &CorruptError{
+			File:     path,
+			Location: "directory entry",
+			Problem:  "file was deleted, moved or replaced while in use",
+		}
 	}
 	return nil
 }

@@ -8,7 +8,9 @@ import (
 	"slices"
 )
 
-// metadata is the metadata record. It is immutable: each write replaces it with a modified copy.
+// metadata is the metadata record, which is stored with every write. It holds raft's term and vote, and says
+// which entries the log must have, so that lost ones are detected. It is immutable: each write replaces it
+// with a modified copy.
 type metadata struct {
 	// first and last are the range of the log, both 0 if it is empty.
 	first, last uint64
@@ -21,9 +23,18 @@ type metadata struct {
 	stable map[string][]byte
 }
 
-// The format of a metadata record, numbers big-endian: format 1, first 8, last 8, before 4,
-// sum 4, snapshotIndex 8, then for each key, ascending, the length of the key 2, the key,
-// the length of the value 2, the value.
+// hasEntry reports whether index is within the log.
+func (m *metadata) hasEntry(index uint64) bool { return Range{m.first, m.last}.has(index) }
+
+// The format of a metadata record, with sizes in bytes and big-endian numbers:
+//
+//	format         1
+//	first          8
+//	last           8
+//	before         4
+//	sum            4
+//	snapshotIndex  8
+//	stable         each key and its value, ascending by key; both are preceded by a length of 2 bytes
 //
 // The backend makes sure that the record is the newest one: for raft.db, see seal.
 
@@ -34,18 +45,18 @@ const (
 	maxStableBytes = 4096
 )
 
-func (h *metadata) encode() []byte {
+func (m *metadata) encode() []byte {
 	b := append(make([]byte, 0, 256), metadataFormat) // enough for a term and a vote
-	b = binary.BigEndian.AppendUint64(b, h.first)
-	b = binary.BigEndian.AppendUint64(b, h.last)
-	b = binary.BigEndian.AppendUint32(b, h.before)
-	b = binary.BigEndian.AppendUint32(b, h.sum)
-	b = binary.BigEndian.AppendUint64(b, h.snapshotIndex)
-	for _, key := range slices.Sorted(maps.Keys(h.stable)) {
+	b = binary.BigEndian.AppendUint64(b, m.first)
+	b = binary.BigEndian.AppendUint64(b, m.last)
+	b = binary.BigEndian.AppendUint32(b, m.before)
+	b = binary.BigEndian.AppendUint32(b, m.sum)
+	b = binary.BigEndian.AppendUint64(b, m.snapshotIndex)
+	for _, key := range slices.Sorted(maps.Keys(m.stable)) {
 		b = binary.BigEndian.AppendUint16(b, uint16(len(key)))
 		b = append(b, key...)
-		b = binary.BigEndian.AppendUint16(b, uint16(len(h.stable[key])))
-		b = append(b, h.stable[key]...)
+		b = binary.BigEndian.AppendUint16(b, uint16(len(m.stable[key])))
+		b = append(b, m.stable[key]...)
 	}
 	return b
 }
@@ -57,24 +68,29 @@ func decodeMetadata(b []byte) (*metadata, error) {
 	if b[0] != metadataFormat {
 		return nil, fmt.Errorf("record has format %d, this binary supports %d: upgrade leasenode", b[0], metadataFormat)
 	}
-	h := &metadata{
-		first: binary.BigEndian.Uint64(b[1:]), last: binary.BigEndian.Uint64(b[9:]),
-		before: binary.BigEndian.Uint32(b[17:]), sum: binary.BigEndian.Uint32(b[21:]),
-		snapshotIndex: binary.BigEndian.Uint64(b[25:]), stable: map[string][]byte{},
+
+	m := &metadata{
+		first:         binary.BigEndian.Uint64(b[1:]),
+		last:          binary.BigEndian.Uint64(b[9:]),
+		before:        binary.BigEndian.Uint32(b[17:]),
+		sum:           binary.BigEndian.Uint32(b[21:]),
+		snapshotIndex: binary.BigEndian.Uint64(b[25:]),
+		stable:        map[string][]byte{},
 	}
 	for b = b[metadataFixedBytes:]; len(b) > 0; {
 		var key, value []byte
-		var ok1, ok2 bool
-		key, b, ok1 = cutText(b)
-		value, b, ok2 = cutText(b)
-		if !ok1 || !ok2 {
+		var hasKey, hasValue bool
+		key, b, hasKey = cutText(b)
+		value, b, hasValue = cutText(b)
+		if !hasKey || !hasValue {
 			return nil, errors.New("truncated value")
 		}
-		h.stable[string(key)] = value
+		m.stable[string(key)] = value
 	}
-	return h, nil
+	return m, nil
 }
 
+// cutText returns a copy of the length-prefixed text at the start of b, and the bytes after it.
 func cutText(b []byte) (text, rest []byte, ok bool) {
 	if len(b) < 2 || len(b)-2 < int(binary.BigEndian.Uint16(b)) {
 		return nil, nil, false
@@ -83,10 +99,10 @@ func cutText(b []byte) (text, rest []byte, ok bool) {
 	return slices.Clone(b[2:end]), b[end:], true
 }
 
-// with returns a copy of h in which key has that value.
-func (h *metadata) with(key string, value []byte) *metadata {
-	next := *h
-	next.stable = maps.Clone(h.stable)
+// with returns a copy of m in which key has that value.
+func (m *metadata) with(key string, value []byte) *metadata {
+	next := *m
+	next.stable = maps.Clone(m.stable)
 	next.stable[key] = slices.Clone(value)
 	return &next
 }

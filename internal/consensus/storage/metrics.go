@@ -26,13 +26,17 @@ func newMetrics(registry prometheus.Registerer) *metrics {
 	m := &metrics{
 		registry: registry,
 		calls: prometheus.NewHistogramVec(prometheus.HistogramOpts{
-			Name: "leasenode_storage_op_seconds", Help: "Duration of raft log and vote storage operations, by op.", Buckets: prometheus.ExponentialBuckets(0.00005, 2, 18), // to 6.6 s
+			Name:    "leasenode_storage_op_seconds",
+			Help:    "Duration of raft log and vote storage operations, by op.",
+			Buckets: prometheus.ExponentialBuckets(0.00005, 2, 18), // to 6.6 s
 		}, []string{"op"}),
-		hangs:    counter("leasenode_storage_hangs_total", "1 after a disk operation has hung, which stops the node."),
-		failures: counter("leasenode_storage_failures_total", "1 once a write, fsync or read has failed; the node then stops."),
+		hangs: counter("leasenode_storage_hangs_total", "1 after a disk operation has hung, which stops the node."),
+		failures: counter("leasenode_storage_failures_total",
+			"1 once a write, fsync or read has failed; the node then stops."),
 		rejected: counter("leasenode_storage_rejected_total", "Writes rejected because the disk is full."),
 		unsaved: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "leasenode_snapshot_failures_total", Help: "Failed snapshots, by source: taken locally or received from the leader.",
+			Name: "leasenode_snapshot_failures_total",
+			Help: "Failed snapshots, by source: taken locally or received from the leader.",
 		}, []string{"source"}),
 	}
 	for _, source := range []snapshotSource{taken, received} {
@@ -66,8 +70,12 @@ func (m *metrics) register(s *Stores) error {
 			}
 			return 0
 		}),
-		gauge("leasenode_disk_free_bytes", "Free bytes on the disk of the data directory; NaN if unknown.", s.space.freeBytes),
-		gauge("leasenode_log_bytes", "Size on disk of the raft log's files.", func() float64 { return float64(s.store.bytes()) }),
+		gauge("leasenode_disk_free_bytes",
+			"Free bytes on the disk of the data directory; NaN if unknown.",
+			s.space.freeBytes),
+		gauge("leasenode_log_bytes", "Size on disk of the raft log's files.", func() float64 {
+			return float64(s.store.bytes())
+		}),
 		gauge("leasenode_log_entries", "Entries in the raft log.", func() float64 {
 			if h := s.store.metadata(); h.first > 0 {
 				return float64(h.last - h.first + 1)
@@ -80,7 +88,9 @@ func (m *metrics) register(s *Stores) error {
 			}
 			return 0
 		}),
-		gauge("leasenode_snapshot_bytes", "Size of the newest snapshot; 0 if there is none.", func() float64 { return float64(s.SnapshotBytes()) }),
+		gauge("leasenode_snapshot_bytes", "Size of the newest snapshot; 0 if there is none.", func() float64 {
+			return float64(s.SnapshotBytes())
+		}),
 	} {
 		if err := m.registry.Register(c); err != nil {
 			m.unregister()

@@ -67,7 +67,9 @@ func (c Config) withDefaults() Config {
 }
 
 func (c Config) validate() error {
-	if c.Dir == "" || c.Logger == nil || c.Registry == nil || c.OnFailure == nil || c.OnHang == nil || c.IsLeader == nil {
+	hasReporting := c.Logger != nil && c.Registry != nil
+	hasCallbacks := c.OnFailure != nil && c.OnHang != nil && c.IsLeader != nil
+	if c.Dir == "" || !hasReporting || !hasCallbacks {
 		return errors.New("storage: Dir, Logger, Registry, OnFailure, OnHang and IsLeader must be set")
 	}
 	return c.Log.valid()
@@ -108,15 +110,24 @@ func Open(cfg Config) (*Stores, error) {
 	s.failStop = newFailStop(cfg, s.metrics)
 	s.watchdog = newWatchdog(cfg, s.metrics)
 	s.space = newFreeSpace(cfg, s.metrics, s.watchdog)
-	for _, step := range []func(Config) error{s.openLog, s.openSnapshots, func(Config) error { return s.metrics.register(s) }} {
-		if err := step(cfg); err != nil {
-			return nil, errors.Join(err, s.Close())
-		}
+	if err := s.open(cfg); err != nil {
+		return nil, errors.Join(err, s.Close())
 	}
+
 	s.wg.Go(func() { s.watchdog.watchLoop(cfg.Wake, s.stop) })
 	s.wg.Go(func() { s.space.monitorLoop(s.stop) })
 	s.wg.Go(s.checkFilesLoop)
 	return s, nil
+}
+
+func (s *Stores) open(cfg Config) error {
+	if err := s.openLog(cfg); err != nil {
+		return err
+	}
+	if err := s.openSnapshots(cfg); err != nil {
+		return err
+	}
+	return s.metrics.register(s)
 }
 
 // checkFilesLoop notices every second if another process has deleted what a restart needs. The log
@@ -141,6 +152,7 @@ func (s *Stores) openLog(cfg Config) error {
 	if err != nil {
 		return err
 	}
+
 	o, err := openKind(path, kind)
 	if err != nil {
 		return err
@@ -148,7 +160,14 @@ func (s *Stores) openLog(cfg Config) error {
 	if cfg.Wrap != nil {
 		o.backend = cfg.Wrap(o.backend)
 	}
-	s.guard = &guardedBackend{inner: o.backend, preallocate: o.preallocate, path: path, failStop: s.failStop, watchdog: s.watchdog}
+
+	s.guard = &guardedBackend{
+		inner:       o.backend,
+		preallocate: o.preallocate,
+		path:        path,
+		failStop:    s.failStop,
+		watchdog:    s.watchdog,
+	}
 	s.store = &store{backend: s.guard, path: path, bytes: o.bytes, failStop: s.failStop}
 	s.checkLog = o.checkFiles
 	s.store.newest.Store(o.scan.metadata)
@@ -163,27 +182,30 @@ func (s *Stores) openSnapshots(cfg Config) error {
 	if err != nil {
 		return err
 	}
+
 	s.Snapshots = s.snapshots
 	usable, err := s.snapshots.List()
 	if err != nil {
 		return err
 	}
-	h := s.store.metadata()
-	e := Contents{First: h.first, Last: h.last, SnapshotIndex: h.snapshotIndex}
+
+	meta := s.store.metadata()
+	contents := Contents{First: meta.first, Last: meta.last, SnapshotIndex: meta.snapshotIndex}
 	if len(usable) > 0 {
-		e.Snapshot = usable[0].Index
+		contents.Snapshot = usable[0].Index
 	}
-	if err := CheckGap(cfg.Dir, e); err != nil {
+	if err := CheckGap(cfg.Dir, contents); err != nil {
 		return err
 	}
-	if e.Snapshot <= e.SnapshotIndex {
+	if contents.Snapshot <= contents.SnapshotIndex {
 		return nil
 	}
+
 	// The process crashed before it stored the snapshot's index, and perhaps before it synced the checksum.
 	if err := writeSum(filepath.Join(s.snapshots.dir, usable[0].ID)); err != nil {
 		return s.snapshots.check(err)
 	}
-	return s.store.setSnapshotIndex(e.Snapshot)
+	return s.store.setSnapshotIndex(contents.Snapshot)
 }
 
 // Full reports whether the disk is full, so that writes to the log are rejected. A node should

@@ -12,13 +12,20 @@ import (
 // pages reads a bbolt file without bbolt. A walk reads no page twice, and checks each number
 // before it uses it. bbolt can safely open a file that passes.
 //
-// A bbolt file consists of pages of one size; numbers have the machine's byte order. A page
-// begins with its id 8, flags 2, count 2, and the number of pages that follow and belong to it
-// 4. Pages 0 and 1 are meta pages, which transactions write alternately; the newer one has the
-// root. A branch page has elements of position 4 (relative to the element), key length 4 and
-// child page 8; a leaf page has elements of flags 4, position 4, key length 4 and value length
-// 4. The leaf elements of the root have a flag, and their values are buckets: root page 8,
-// sequence 8 and, if the root page is 0, an inline leaf page.
+// A bbolt file is a B+ tree of pages of one size. Pages 0 and 1 are meta pages, which transactions write
+// alternately. The newer one points to the root tree, whose values are buckets. Each bucket is another tree.
+//
+// Every page begins with a header. In a branch or a leaf, count elements follow. Sizes are in bytes, and
+// numbers have the machine's byte order:
+//
+//	header         = id:8 flags:2 count:2 overflow:4
+//	meta           = magic:4 version:4 pageSize:4 flags:4 bucket:16 freelist:8 end:8 transaction:8 checksum:8
+//	branch element = offset:4 keySize:4 child:8
+//	leaf element   = flags:4 offset:4 keySize:4 valueSize:4
+//	bucket         = root:8 sequence:8, and an inline leaf page if root is 0
+//
+// overflow is the number of following pages that belong to this one. offset is the distance from the element
+// to its key, and the value follows the key.
 type pages struct {
 	r    io.ReaderAt
 	path string
@@ -53,6 +60,9 @@ const (
 	minPageSize   = 1 << 10
 	maxPageSize   = 1 << 24
 	maxDepth      = 64
+	metaPages     = 2
+	minPages      = 4  // the size of a new file
+	metaSumAt     = 56 // the offset of the checksum in a meta
 )
 
 // visit is called for each key and value of a bucket, ascending by key.
@@ -64,23 +74,31 @@ func openPages(r io.ReaderAt, path string, size int64) (*pages, error) {
 	if size == 0 {
 		return nil, p.corrupt("offset 0", "file is empty")
 	}
+
 	first, err := p.readMeta(0)
 	if err != nil {
 		return nil, err
 	}
+
 	second, err := p.readMeta(first.pageSize)
 	if err != nil {
 		return nil, err
 	}
+
 	p.meta = first
 	if second.transaction > first.transaction {
 		p.meta = second
 	}
-	if first.pageSize != second.pageSize || first.transaction+second.transaction != 2*p.meta.transaction-1 {
+
+	older := min(first.transaction, second.transaction)
+	if first.pageSize != second.pageSize || older != p.meta.transaction-1 {
 		return nil, p.corrupt("offset 0", "meta pages do not match")
 	}
-	if have := uint64(size) / p.meta.pageSize; p.meta.end < 4 || have < p.meta.end {
-		return nil, p.corrupt(fmt.Sprintf("offset %d", size), fmt.Sprintf("unexpected end of file, expected %d pages of %d bytes", p.meta.end, p.meta.pageSize))
+	if have := uint64(size) / p.meta.pageSize; p.meta.end < minPages || have < p.meta.end {
+		return nil, p.corrupt(
+			fmt.Sprintf("offset %d", size),
+			fmt.Sprintf("unexpected end of file, expected %d pages of %d bytes", p.meta.end, p.meta.pageSize),
+		)
 	}
 	p.unchanged = first.root == second.root && first.end == second.end
 	return p, nil
@@ -100,17 +118,24 @@ func (p *pages) readMeta(offset uint64) (boltMeta, error) {
 	if err := p.read(b[:], offset); err != nil {
 		return boltMeta{}, err
 	}
+
 	m := b[pageHeader:]
 	sum := fnv.New64a()
-	_, _ = sum.Write(m[:56])
+	_, _ = sum.Write(m[:metaSumAt])
 	order := binary.NativeEndian
 	switch {
 	case order.Uint32(m) != boltMagic || order.Uint32(m[4:]) != boltVersion:
 		return boltMeta{}, p.corrupt(location, "not a leasenode log file")
-	case sum.Sum64() != order.Uint64(m[56:]):
+	case sum.Sum64() != order.Uint64(m[metaSumAt:]):
 		return boltMeta{}, p.corrupt(location, "checksum mismatch in the meta page")
 	}
-	found := boltMeta{pageSize: uint64(order.Uint32(m[8:])), root: order.Uint64(m[16:]), end: order.Uint64(m[40:]), transaction: order.Uint64(m[48:])}
+
+	found := boltMeta{
+		pageSize:    uint64(order.Uint32(m[8:])),
+		root:        order.Uint64(m[16:]),
+		end:         order.Uint64(m[40:]),
+		transaction: order.Uint64(m[48:]),
+	}
 	if found.pageSize < minPageSize || found.pageSize > maxPageSize {
 		return boltMeta{}, p.corrupt(location, "invalid page size")
 	}
@@ -147,27 +172,32 @@ func (s selection) start(count int) int {
 
 // walk calls do for the selected keys of each bucket.
 func (p *pages) walk(keys selection, do visit) error {
-	p.buckets, p.seen = nil, make([]bool, p.meta.end)
-	return p.tree(span{page: p.meta.root}, func(e leafElement) error {
-		if e.flags != elementBucket || len(e.value) < bucketHeader {
-			return p.corruptPage(e.page, "not a valid bucket")
+	p.buckets = nil
+	p.seen = make([]bool, p.meta.end)
+	return p.tree(span{page: p.meta.root}, func(e leafElement) error { return p.bucket(e, keys, do) })
+}
+
+// bucket calls do for the selected keys of the bucket that e, an element of the root tree, describes.
+func (p *pages) bucket(e leafElement, keys selection, do visit) error {
+	if e.flags != elementBucket || len(e.value) < bucketHeader {
+		return p.corruptPage(e.page, "not a valid bucket")
+	}
+	p.buckets = append(p.buckets, string(e.key))
+	each := func(inner leafElement) error {
+		if inner.flags != 0 {
+			return p.corruptPage(inner.page, "unknown element flags %x", inner.flags)
 		}
-		p.buckets = append(p.buckets, string(e.key))
-		each := func(inner leafElement) error {
-			if inner.flags != 0 {
-				return p.corruptPage(inner.page, "unknown element flags %x", inner.flags)
-			}
-			return do(string(e.key), inner.key, inner.value)
-		}
-		if root := binary.NativeEndian.Uint64(e.value); root != 0 {
-			return p.tree(span{page: root, keys: keys}, each)
-		}
-		inline := boltPage{id: e.page, b: e.value[bucketHeader:]}
-		if len(inline.b) < pageHeader || inline.number() != 0 || inline.flags() != flagLeaf {
-			return p.corruptPage(e.page, "invalid bucket %q", e.key)
-		}
-		return p.leaf(span{page: e.page, keys: keys}, inline, each)
-	})
+		return do(string(e.key), inner.key, inner.value)
+	}
+	if root := binary.NativeEndian.Uint64(e.value); root != 0 {
+		return p.tree(span{page: root, keys: keys}, each)
+	}
+
+	inline := boltPage{id: e.page, b: e.value[bucketHeader:]}
+	if len(inline.b) < pageHeader || inline.number() != 0 || inline.flags() != flagLeaf {
+		return p.corruptPage(e.page, "invalid bucket %q", e.key)
+	}
+	return p.leaf(span{page: e.page, keys: keys}, inline, each)
 }
 
 // span is a page and the range of keys below it: from low, inclusive, to high, exclusive. nil
@@ -183,19 +213,24 @@ func (s span) has(key []byte) bool {
 	return bytes.Compare(key, s.low) >= 0 && (s.high == nil || bytes.Compare(key, s.high) < 0)
 }
 
+// allows reports whether key can be the next key of the page. previous is nil for the first one that is read.
+func (s span) allows(key, previous []byte) bool {
+	return len(key) > 0 && s.has(key) && bytes.Compare(previous, key) < 0
+}
+
 type boltPage struct {
 	id uint64
 	b  []byte
 }
 
-func (g boltPage) number() uint64 { return binary.NativeEndian.Uint64(g.b) }
-func (g boltPage) flags() uint16  { return binary.NativeEndian.Uint16(g.b[8:]) }
-func (g boltPage) count() int     { return int(binary.NativeEndian.Uint16(g.b[10:])) }
+func (page boltPage) number() uint64 { return binary.NativeEndian.Uint64(page.b) }
+func (page boltPage) flags() uint16  { return binary.NativeEndian.Uint16(page.b[8:]) }
+func (page boltPage) count() int     { return int(binary.NativeEndian.Uint16(page.b[10:])) }
 
 // cut returns size bytes of the page at position.
-func (g boltPage) cut(position, size uint64) ([]byte, bool) {
-	if end := position + size; end <= uint64(len(g.b)) {
-		return g.b[position:end:end], true
+func (page boltPage) cut(position, size uint64) ([]byte, bool) {
+	if end := position + size; end <= uint64(len(page.b)) {
+		return page.b[position:end:end], true
 	}
 	return nil, false
 }
@@ -206,67 +241,102 @@ type leafElement struct {
 	key, value []byte
 }
 
+// branchElement returns the key and the child of element i, or false if it does not lie within the page.
+func (page boltPage) branchElement(i int) (key []byte, child uint64, ok bool) {
+	position := uint64(pageHeader + i*elementBytes)
+	element, ok := page.cut(position, elementBytes)
+	if !ok {
+		return nil, 0, false
+	}
+
+	offset := uint64(binary.NativeEndian.Uint32(element))
+	keySize := uint64(binary.NativeEndian.Uint32(element[4:]))
+	child = binary.NativeEndian.Uint64(element[8:])
+	key, ok = page.cut(position+offset, keySize)
+	return key, child, ok
+}
+
+// leafElement returns element i, or false if it does not lie within the page.
+func (page boltPage) leafElement(i int) (leafElement, bool) {
+	position := uint64(pageHeader + i*elementBytes)
+	element, ok := page.cut(position, elementBytes)
+	if !ok {
+		return leafElement{}, false
+	}
+
+	flags := binary.NativeEndian.Uint32(element)
+	offset := uint64(binary.NativeEndian.Uint32(element[4:]))
+	keySize := uint64(binary.NativeEndian.Uint32(element[8:]))
+	valueSize := uint64(binary.NativeEndian.Uint32(element[12:]))
+	key, hasKey := page.cut(position+offset, keySize)
+	value, hasValue := page.cut(position+offset+keySize, valueSize)
+	return leafElement{page: page.id, flags: flags, key: key, value: value}, hasKey && hasValue
+}
+
+// load reads a page with its overflow pages. It fails if this walk has read one of them before.
 func (p *pages) load(id uint64) (boltPage, error) {
-	if id < 2 || id >= p.meta.end {
+	if id < metaPages || id >= p.meta.end {
 		return boltPage{}, p.corruptPage(id, "page reference is out of range")
 	}
-	g := boltPage{id: id, b: make([]byte, p.meta.pageSize)}
-	if err := p.read(g.b, id*p.meta.pageSize); err != nil {
+	page := boltPage{id: id, b: make([]byte, p.meta.pageSize)}
+	if err := p.read(page.b, id*p.meta.pageSize); err != nil {
 		return boltPage{}, err
 	}
-	more := uint64(binary.NativeEndian.Uint32(g.b[12:]))
-	if g.number() != id || more >= p.meta.end-id {
+
+	overflow := uint64(binary.NativeEndian.Uint32(page.b[12:]))
+	if page.number() != id || overflow >= p.meta.end-id {
 		return boltPage{}, p.corruptPage(id, "invalid page header")
 	}
-	for i := id; i <= id+more; i++ {
+
+	for i := id; i <= id+overflow; i++ {
 		if p.seen[i] {
 			return boltPage{}, p.corruptPage(i, "page is referenced twice")
 		}
 		p.seen[i] = true
 	}
-	if more > 0 {
-		g.b = append(g.b, make([]byte, more*p.meta.pageSize)...)
-		if err := p.read(g.b[p.meta.pageSize:], (id+1)*p.meta.pageSize); err != nil {
+
+	if overflow > 0 {
+		page.b = append(page.b, make([]byte, overflow*p.meta.pageSize)...)
+		if err := p.read(page.b[p.meta.pageSize:], (id+1)*p.meta.pageSize); err != nil {
 			return boltPage{}, err
 		}
 	}
-	return g, nil
+	return page, nil
 }
 
+// tree calls do for the selected leaf elements below a page, in key order.
 func (p *pages) tree(at span, do func(leafElement) error) error {
-	g, err := p.load(at.page)
+	page, err := p.load(at.page)
 	if err != nil {
 		return err
 	}
 	switch {
-	case g.flags() == flagLeaf:
-		return p.leaf(at, g, do)
-	case g.flags() == flagBranch && g.count() > 0 && at.depth < maxDepth:
-		return p.branch(at, g, do)
+	case page.flags() == flagLeaf:
+		return p.leaf(at, page, do)
+	case page.flags() == flagBranch && page.count() > 0 && at.depth < maxDepth:
+		return p.branch(at, page, do)
 	default:
-		return p.corruptPage(g.id, "page is neither a branch nor a leaf")
+		return p.corruptPage(page.id, "page is neither a branch nor a leaf")
 	}
 }
 
-func (p *pages) branch(at span, g boltPage, do func(leafElement) error) error {
+// branch verifies a branch page, and descends into its selected children. Each child covers the keys from
+// its own up to that of the next child.
+func (p *pages) branch(at span, page boltPage, do func(leafElement) error) error {
 	var children []span
-	last := at.low
-	for i := range g.count() {
-		position := uint64(pageHeader + i*elementBytes)
-		element, ok := g.cut(position, elementBytes)
-		var key []byte
-		if ok {
-			key, ok = g.cut(position+uint64(binary.NativeEndian.Uint32(element)), uint64(binary.NativeEndian.Uint32(element[4:])))
-		}
-		if !ok || len(key) == 0 || !at.has(key) || i > 0 && bytes.Compare(last, key) >= 0 {
-			return p.corruptPage(g.id, "invalid element %d", i)
+	var last []byte
+	for i := range page.count() {
+		key, child, ok := page.branchElement(i)
+		if !ok || !at.allows(key, last) {
+			return p.corruptPage(page.id, "invalid element %d", i)
 		}
 		if i > 0 {
 			children[i-1].high = key
 		}
-		children = append(children, span{page: binary.NativeEndian.Uint64(element[8:]), low: key, high: at.high, depth: at.depth + 1, keys: at.keys})
+		children = append(children, span{page: child, low: key, high: at.high, depth: at.depth + 1, keys: at.keys})
 		last = key
 	}
+
 	for _, child := range children[at.keys.start(len(children)):] {
 		if err := p.tree(child, do); err != nil {
 			return err
@@ -275,22 +345,12 @@ func (p *pages) branch(at span, g boltPage, do func(leafElement) error) error {
 	return nil
 }
 
-func (p *pages) leaf(at span, g boltPage, do func(leafElement) error) error {
+func (p *pages) leaf(at span, page boltPage, do func(leafElement) error) error {
 	var last []byte
-	for i := at.keys.start(g.count()); i < g.count(); i++ {
-		position := uint64(pageHeader + i*elementBytes)
-		element, ok := g.cut(position, elementBytes)
-		e := leafElement{page: g.id}
-		if ok {
-			e.flags = binary.NativeEndian.Uint32(element)
-			start, key := position+uint64(binary.NativeEndian.Uint32(element[4:])), uint64(binary.NativeEndian.Uint32(element[8:]))
-			var ok1, ok2 bool
-			e.key, ok1 = g.cut(start, key)
-			e.value, ok2 = g.cut(start+key, uint64(binary.NativeEndian.Uint32(element[12:])))
-			ok = ok1 && ok2
-		}
-		if !ok || len(e.key) == 0 || !at.has(e.key) || i > 0 && bytes.Compare(last, e.key) >= 0 {
-			return p.corruptPage(g.id, "invalid element %d", i)
+	for i := at.keys.start(page.count()); i < page.count(); i++ {
+		e, ok := page.leafElement(i)
+		if !ok || !at.allows(e.key, last) {
+			return p.corruptPage(page.id, "invalid element %d", i)
 		}
 		if err := do(e); err != nil {
 			return err

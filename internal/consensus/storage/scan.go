@@ -5,7 +5,8 @@ import (
 	"fmt"
 )
 
-// scanResult is the result of verifying a log.
+// scanResult verifies the entries of a log against its metadata record, and holds the result. Both kinds of
+// log use it: they call begin with the record, addEntry for each entry in order, and then finish.
 type scanResult struct {
 	// metadata is the metadata record, nil until it was read.
 	metadata *metadata
@@ -19,63 +20,74 @@ type scanResult struct {
 }
 
 // begin checks the metadata record, which must come before the entries.
-func (m *scanResult) begin(h *metadata) error {
+func (s *scanResult) begin(h *metadata) error {
 	if h.last < h.first || (h.first == 0) != (h.last == 0) {
-		return m.corrupt("metadata record", "invalid index range")
+		return s.corrupt("metadata record", "invalid index range")
 	}
-	m.metadata = h
-	m.sum = h.before
+	s.metadata = h
+	s.sum = h.before
 	return nil
 }
 
-func (m *scanResult) addEntry(index uint64, value []byte) error {
-	if m.metadata == nil {
-		return m.corrupt("metadata record", "record is missing")
+func (s *scanResult) addEntry(index uint64, value []byte) error {
+	if s.metadata == nil {
+		return s.corrupt("metadata record", "record is missing")
 	}
-	expected := m.next()
+	expected := s.next()
 	if index != expected {
-		return m.corruptEntry(min(index, expected), fmt.Sprintf("found entry %d, expected entry %d; the log spans %d to %d", index, expected, m.metadata.first, m.metadata.last))
+		return s.corruptEntry(
+			min(index, expected),
+			fmt.Sprintf("found entry %d, expected entry %d; the log spans %d to %d",
+				index, expected, s.metadata.first, s.metadata.last),
+		)
 	}
-	if index > m.metadata.last {
-		return m.corruptEntry(index, fmt.Sprintf("the log ends at %d", m.metadata.last))
+
+	if index > s.metadata.last {
+		return s.corruptEntry(index, fmt.Sprintf("the log ends at %d", s.metadata.last))
 	}
 	if err := verifyEntry(index, value); err != nil {
-		return m.corruptEntry(index, err.Error())
+		return s.corruptEntry(index, err.Error())
 	}
-	if entryPrevious(value) != m.sum {
-		return m.corruptEntry(index, "broken checksum chain")
+	if entryPrevious(value) != s.sum {
+		return s.corruptEntry(index, "broken checksum chain")
 	}
-	m.verified, m.sum, m.lastTerm = index, entrySum(value), binary.BigEndian.Uint64(value[8:])
+
+	s.verified = index
+	s.sum = entrySum(value)
+	s.lastTerm = binary.BigEndian.Uint64(value[entryTermAt:])
 	return nil
 }
 
 // next returns the index that the next entry must have.
-func (m *scanResult) next() uint64 {
-	if m.verified == 0 {
-		return m.metadata.first
+func (s *scanResult) next() uint64 {
+	if s.verified == 0 {
+		return s.metadata.first
 	}
-	return m.verified + 1
+	return s.verified + 1
 }
 
 // finish returns an error if entries are missing at the end.
-func (m *scanResult) finish() error {
+func (s *scanResult) finish() error {
 	switch {
-	case m.metadata == nil:
-		return m.corrupt("metadata record", "record is missing")
-	case m.verified != m.metadata.last:
-		return m.corruptEntry(m.next(), fmt.Sprintf("entry is missing; the log spans %d to %d", m.metadata.first, m.metadata.last))
-	case m.sum != m.metadata.sum:
-		return m.corruptEntry(m.metadata.last, "last entry does not match the metadata record")
+	case s.metadata == nil:
+		return s.corrupt("metadata record", "record is missing")
+	case s.verified != s.metadata.last:
+		return s.corruptEntry(
+			s.next(),
+			fmt.Sprintf("entry is missing; the log spans %d to %d", s.metadata.first, s.metadata.last),
+		)
+	case s.sum != s.metadata.sum:
+		return s.corruptEntry(s.metadata.last, "last entry does not match the metadata record")
 	}
 	return nil
 }
 
-func (m *scanResult) corrupt(location, problem string) error {
-	return &CorruptError{File: m.path, Location: location, Problem: problem}
+func (s *scanResult) corrupt(location, problem string) error {
+	return &CorruptError{File: s.path, Location: location, Problem: problem}
 }
 
-func (m *scanResult) corruptEntry(index uint64, problem string) error {
-	return corruptEntry(m.path, index, problem)
+func (s *scanResult) corruptEntry(index uint64, problem string) error {
+	return corruptEntry(s.path, index, problem)
 }
 
 func corruptEntry(path string, index uint64, problem string) *CorruptError {

@@ -78,6 +78,7 @@ func listSnapshots(dir string) (found []Snapshot, others []string, err error) {
 	if err != nil {
 		return nil, nil, fmt.Errorf("list the snapshots: %w", err)
 	}
+
 	for _, e := range entries {
 		s, ok := parseSnapshot(e.Name())
 		if !ok || !e.IsDir() {
@@ -86,6 +87,7 @@ func listSnapshots(dir string) (found []Snapshot, others []string, err error) {
 		}
 		found = append(found, s)
 	}
+
 	slices.SortFunc(found, func(a, b Snapshot) int {
 		return cmp.Or(cmp.Compare(b.Term, a.Term), cmp.Compare(b.Index, a.Index), b.Created.Compare(a.Created))
 	})
@@ -100,20 +102,27 @@ func readSnapshotMeta(dir string) (*raft.SnapshotMeta, []byte, error) {
 	if err != nil {
 		return nil, nil, err
 	}
+
 	sum, err := readBounded(filepath.Join(dir, metaSumFile))
 	if err != nil {
 		return nil, nil, err
 	}
+
 	name := filepath.Base(dir)
 	if string(sum) != sumMeta(name, raw) {
 		return nil, nil, &CorruptError{File: path, Location: "file contents", Problem: "checksum mismatch"}
 	}
+
 	var meta struct {
 		raft.SnapshotMeta
 		CRC []byte
 	}
 	if err := json.Unmarshal(raw, &meta); err != nil || meta.ID != name {
-		return nil, nil, &CorruptError{File: path, Location: "file contents", Problem: "metadata does not belong to this snapshot"}
+		return nil, nil, &CorruptError{
+			File:     path,
+			Location: "file contents",
+			Problem:  "metadata does not belong to this snapshot",
+		}
 	}
 	return &meta.SnapshotMeta, meta.CRC, nil
 }
@@ -122,7 +131,11 @@ func readSnapshotMeta(dir string) (*raft.SnapshotMeta, []byte, error) {
 func readBounded(path string) ([]byte, error) {
 	f, err := os.Open(path)
 	if errors.Is(err, os.ErrNotExist) {
-		return nil, &CorruptError{File: path, Location: "directory entry", Problem: "file is missing: the snapshot is incomplete"}
+		return nil, &CorruptError{
+			File:     path,
+			Location: "directory entry",
+			Problem:  "file is missing: the snapshot is incomplete",
+		}
 	}
 	if err != nil {
 		return nil, err
@@ -144,14 +157,17 @@ func writeSum(dir string) error {
 	if err != nil {
 		return err
 	}
+
 	f, err := os.OpenFile(filepath.Join(dir, metaSumFile), os.O_CREATE|os.O_WRONLY, 0o600)
 	if err != nil {
 		return err
 	}
+
 	_, err = f.WriteString(sumMeta(filepath.Base(dir), raw))
 	if err == nil {
 		err = f.Sync()
 	}
+
 	err = errors.Join(err, f.Close())
 	if err != nil {
 		return err
@@ -168,8 +184,13 @@ func verifySnapshot(dir string, s *Snapshot) {
 		err = verifyState(filepath.Join(snapshotDir, stateFile), meta.Size, crc)
 	}
 	if err == nil && (meta.Index != s.Index || meta.Term != s.Term) {
-		err = &CorruptError{File: filepath.Join(snapshotDir, metaFile), Location: "file contents", Problem: "index or term mismatch"}
+		err = &CorruptError{
+			File:     filepath.Join(snapshotDir, metaFile),
+			Location: "file contents",
+			Problem:  "index or term mismatch",
+		}
 	}
+
 	s.Corruption = err
 	if err == nil {
 		s.meta = meta
@@ -184,14 +205,20 @@ func verifyState(path string, size int64, crc []byte) error {
 	if err != nil {
 		return err
 	}
+
 	sum := crc64.New(crc64.MakeTable(crc64.ECMA))
 	n, err := io.Copy(sum, f)
 	if err := errors.Join(err, f.Close()); err != nil {
 		return fmt.Errorf("read the snapshot %s: %w", path, err)
 	}
 	if n != size {
-		return &CorruptError{File: path, Location: fmt.Sprintf("offset %d", min(n, size)), Problem: fmt.Sprintf("file has %d bytes, expected %d", n, size)}
+		return &CorruptError{
+			File:     path,
+			Location: fmt.Sprintf("offset %d", min(n, size)),
+			Problem:  fmt.Sprintf("file has %d bytes, expected %d", n, size),
+		}
 	}
+
 	if !bytes.Equal(sum.Sum(nil), crc) {
 		return &CorruptError{File: path, Location: "file contents", Problem: "checksum mismatch"}
 	}

@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -51,9 +52,18 @@ func openSnapshots(cfg Config, s *Stores) (*snapshotStore, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open the snapshots in %s: %w", cfg.Dir, err)
 	}
+
 	store := &snapshotStore{
-		inner: inner, dir: filepath.Join(cfg.Dir, snapshotsDir), log: s.store, failStop: s.failStop, space: s.space, logger: cfg.Logger,
-		metrics: s.metrics, verify: cfg.VerifySnapshot, writing: map[string]bool{}, corrupt: map[string]bool{},
+		inner:    inner,
+		dir:      filepath.Join(cfg.Dir, snapshotsDir),
+		log:      s.store,
+		failStop: s.failStop,
+		space:    s.space,
+		logger:   cfg.Logger,
+		metrics:  s.metrics,
+		verify:   cfg.VerifySnapshot,
+		writing:  map[string]bool{},
+		corrupt:  map[string]bool{},
 	}
 	store.removeUnfinishedLocked()
 	return store, nil
@@ -61,13 +71,20 @@ func openSnapshots(cfg Config, s *Stores) (*snapshotStore, error) {
 
 // Create starts to write a snapshot. It returns an error if the snapshot is older than the
 // newest one: the log may be truncated up to that, so entries would be missing.
-func (s *snapshotStore) Create(version raft.SnapshotVersion, index, term uint64, configuration raft.Configuration, configurationIndex uint64, trans raft.Transport) (raft.SnapshotSink, error) {
+func (s *snapshotStore) Create(
+	version raft.SnapshotVersion,
+	index, term uint64,
+	configuration raft.Configuration,
+	configurationIndex uint64,
+	trans raft.Transport,
+) (raft.SnapshotSink, error) {
 	if err := s.failStop.failure(); err != nil {
 		return nil, err
 	}
 	if newest := s.log.metadata().snapshotIndex; index < newest {
 		return nil, fmt.Errorf("the snapshot at index %d is older than the newest, at %d", index, newest)
 	}
+
 	// A snapshot that is ahead of the log comes from the leader.
 	source := taken
 	if index > s.log.metadata().last {
@@ -77,6 +94,7 @@ func (s *snapshotStore) Create(version raft.SnapshotVersion, index, term uint64,
 		s.metrics.unfinished(source)
 		return nil, err
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	inner, err := s.inner.Create(version, index, term, configuration, configurationIndex, trans)
@@ -96,6 +114,7 @@ func (s *snapshotStore) List() ([]*raft.SnapshotMeta, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	s.mu.Lock()
 	found = slices.DeleteFunc(found, func(f Snapshot) bool { return s.writing[f.ID] }) // not complete yet
 	s.mu.Unlock()
@@ -124,8 +143,13 @@ func (s *snapshotStore) forgetIfDeleted() {
 		return
 	}
 	for _, name := range []string{stateFile, metaFile, metaSumFile} {
-		if _, err := os.Stat(filepath.Join(s.dir, newest.ID, name)); errors.Is(err, os.ErrNotExist) && s.newest.CompareAndSwap(newest, nil) {
-			s.logger.Warn("the newest snapshot was deleted; do not restart this node before it has taken another", "snapshot", newest.ID)
+		_, err := os.Stat(filepath.Join(s.dir, newest.ID, name))
+		if !errors.Is(err, os.ErrNotExist) {
+			continue
+		}
+		if forgotten := s.newest.CompareAndSwap(newest, nil); forgotten {
+			s.logger.Warn("the newest snapshot was deleted; do not restart this node before it has taken another",
+				"snapshot", newest.ID)
 		}
 	}
 }
@@ -182,8 +206,9 @@ func (s *snapshotStore) removeUnfinishedLocked() {
 		s.logger.Warn("cannot remove unfinished snapshots", "error", err)
 		return
 	}
+
 	for _, name := range others {
-		if !isUnfinished(name) || s.writing[name[:len(name)-len(unfinished)]] {
+		if !isUnfinished(name) || s.writing[strings.TrimSuffix(name, unfinished)] {
 			continue
 		}
 		// A failed sink of FileSnapshotStore leaves its file open (RW35). Its disk space is freed only
@@ -205,6 +230,7 @@ func (s *snapshotStore) prune() {
 		s.logger.Warn("cannot remove old snapshots", "error", err)
 		return
 	}
+
 	kept := 0
 	for _, old := range found {
 		dir := filepath.Join(s.dir, old.ID)
@@ -262,6 +288,7 @@ func (k *sink) Close() error {
 		if err := k.store.log.setSnapshotIndex(k.index); err != nil {
 			return err
 		}
+
 		if found, ok := parseSnapshot(k.ID()); ok {
 			if info, err := os.Stat(filepath.Join(dir, stateFile)); err == nil {
 				found.Size = info.Size()
@@ -297,6 +324,8 @@ func (k *sink) Cancel() error {
 
 var errCanceled = errors.New("snapshot canceled")
 
+// end closes or cancels the snapshot with do, only once. It then deletes the snapshot's remains after a
+// failure, or old snapshots after a success.
 func (k *sink) end(do func() error) error {
 	if k.ended {
 		return k.err
@@ -306,6 +335,7 @@ func (k *sink) end(do func() error) error {
 	if k.err == nil {
 		k.err = do()
 	}
+
 	s := k.store
 	s.mu.Lock()
 	delete(s.writing, k.ID())

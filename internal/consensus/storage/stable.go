@@ -32,41 +32,43 @@ type stableStore struct {
 }
 
 // Set writes a value. Writing the candidate of a vote without its term first is an error.
-func (b *stableStore) Set(key, value []byte) error {
+func (s *stableStore) Set(key, value []byte) error {
 	if len(key) == 0 || len(key) > maxStableBytes || len(value) > maxStableBytes {
-		return fmt.Errorf("stable store: the key (%d bytes) or the value (%d bytes) exceeds %d bytes", len(key), len(value), maxStableBytes)
+		return fmt.Errorf("stable store: the key (%d bytes) or the value (%d bytes) exceeds %d bytes",
+			len(key), len(value), maxStableBytes)
 	}
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if err := b.store.failStop.failure(); err != nil {
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if err := s.store.failStop.failure(); err != nil {
 		return err
 	}
+
 	switch string(key) {
 	case keyVoteTerm:
-		b.pending = append([]byte{}, value...)
+		s.pending = append([]byte{}, value...)
 		return nil
 	case keyVoteCandidate:
-		if b.pending == nil {
+		if s.pending == nil {
 			return errors.New("stable store: the candidate of a vote was written without its term")
 		}
-		term := b.pending
-		b.pending = nil
-		return b.write(func(h *metadata) *metadata { return h.with(keyVoteTerm, term).with(keyVoteCandidate, value) })
+		term := s.pending
+		s.pending = nil
+		return s.write(func(h *metadata) *metadata { return h.with(keyVoteTerm, term).with(keyVoteCandidate, value) })
 	default:
-		return b.write(func(h *metadata) *metadata { return h.with(string(key), value) })
+		return s.write(func(h *metadata) *metadata { return h.with(string(key), value) })
 	}
 }
 
-func (b *stableStore) write(change func(*metadata) *metadata) error {
-	j := b.store
-	j.writing.Lock()
-	defer j.writing.Unlock()
-	return j.write(LogChange{}, change(j.metadata()))
+func (s *stableStore) write(change func(*metadata) *metadata) error {
+	s.store.writing.Lock()
+	defer s.store.writing.Unlock()
+	return s.store.write(LogChange{}, change(s.store.metadata()))
 }
 
 // Get returns a copy of the value of key.
-func (b *stableStore) Get(key []byte) ([]byte, error) {
-	value, ok := b.store.metadata().stable[string(key)]
+func (s *stableStore) Get(key []byte) ([]byte, error) {
+	value, ok := s.store.metadata().stable[string(key)]
 	if !ok {
 		return nil, errNotFound
 	}
@@ -74,13 +76,13 @@ func (b *stableStore) Get(key []byte) ([]byte, error) {
 }
 
 // SetUint64 is Set for a number.
-func (b *stableStore) SetUint64(key []byte, value uint64) error {
-	return b.Set(key, binary.BigEndian.AppendUint64(nil, value))
+func (s *stableStore) SetUint64(key []byte, value uint64) error {
+	return s.Set(key, binary.BigEndian.AppendUint64(nil, value))
 }
 
 // GetUint64 is Get for a number.
-func (b *stableStore) GetUint64(key []byte) (uint64, error) {
-	value, err := b.Get(key)
+func (s *stableStore) GetUint64(key []byte) (uint64, error) {
+	value, err := s.Get(key)
 	if err != nil {
 		return 0, err
 	}

@@ -37,24 +37,32 @@ func openWAL(path string) (*opened, error) {
 	if err != nil {
 		return nil, walInUse(path, err)
 	}
+
 	index := &walIndex{}
 	view, err := wal.Scan(dir, index.visit)
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("read %s: %w", path, err), dir.Close())
 	}
+
 	scanned, err := scanResultOf(path, view, index)
 	if err != nil {
 		return nil, errors.Join(err, view.Close(), dir.Close())
 	}
+
 	log, err := wal.Open(view)
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("open %s: %w", path, err), dir.Close())
 	}
-	m := &walBackend{dir: dir, log: log, index: index}
+
+	b := &walBackend{dir: dir, log: log, index: index}
 	log.TruncateBefore(index.needed())
 	return &opened{
-		backend: m, path: path, scan: scanned, preallocate: m.preallocate, bytes: log.Bytes,
-		checkFiles: func() error { return dir.CheckFiles(checkLinked) },
+		backend:     b,
+		path:        path,
+		scan:        scanned,
+		preallocate: b.preallocate,
+		bytes:       log.Bytes,
+		checkFiles:  func() error { return dir.CheckFiles(checkLinked) },
 	}, nil
 }
 
@@ -106,6 +114,7 @@ func scanResultOf(path string, view *wal.ScannedLog, index *walIndex) (*scanResu
 			return scanned, corruption
 		}
 	}
+
 	if err := scanned.begin(index.metadata); err != nil {
 		return scanned, err
 	}
@@ -122,6 +131,7 @@ func scanResultOf(path string, view *wal.ScannedLog, index *walIndex) (*scanResu
 			return scanned, err
 		}
 	}
+
 	if corruption != nil {
 		return scanned, corruption
 	}
@@ -130,72 +140,82 @@ func scanResultOf(path string, view *wal.ScannedLog, index *walIndex) (*scanResu
 
 // missing returns the error for a missing entry, with the location of the corruption if there is any.
 func missing(scanned *scanResult, index uint64, corruption *CorruptError) error {
-	c := corruptEntry(scanned.path, index, fmt.Sprintf("entry is missing; the log spans %d to %d", scanned.metadata.first, scanned.metadata.last))
+	c := corruptEntry(
+		scanned.path,
+		index,
+		fmt.Sprintf("entry is missing; the log spans %d to %d", scanned.metadata.first, scanned.metadata.last),
+	)
 	if corruption != nil {
-		c.File, c.Problem = corruption.File, fmt.Sprintf("%s (%s)", corruption.Problem, corruption.Location)
+		c.File = corruption.File
+		c.Problem = fmt.Sprintf("%s (%s)", corruption.Problem, corruption.Location)
 	}
 	return c
 }
 
 // Write writes c as one record, with one pwrite and one fdatasync.
-func (m *walBackend) Write(c LogChange) error {
-	m.calls.RLock()
-	defer m.calls.RUnlock()
-	if m.closed {
+func (b *walBackend) Write(c LogChange) error {
+	b.calls.RLock()
+	defer b.calls.RUnlock()
+	if b.closed {
 		return ErrClosed
 	}
-	record, starts := encodeChange(m.record[:0], c)
-	m.record = record
+
+	record, starts := encodeChange(b.record[:0], c)
+	b.record = record
 	if cap(record) > maxReusedBuffer {
-		m.record = nil
+		b.record = nil
 	}
-	at, err := m.log.Append(record)
+
+	at, err := b.log.Append(record)
 	if err != nil {
 		return err
 	}
-	m.mu.Lock()
-	m.index.apply(c, at, starts)
-	needed := m.index.needed()
-	m.mu.Unlock()
-	m.log.TruncateBefore(needed)
+
+	b.mu.Lock()
+	b.index.apply(c, at, starts)
+	needed := b.index.needed()
+	b.mu.Unlock()
+	b.log.TruncateBefore(needed)
 	return nil
 }
 
 // preallocate allocates the disk space for c.
-func (m *walBackend) preallocate(c LogChange) error {
-	m.calls.RLock()
-	defer m.calls.RUnlock()
-	if m.closed {
+func (b *walBackend) preallocate(c LogChange) error {
+	b.calls.RLock()
+	defer b.calls.RUnlock()
+	if b.closed {
 		return ErrClosed
 	}
-	return m.log.Preallocate(sizeOfChange(c))
+	return b.log.Preallocate(sizeOfChange(c))
 }
 
-func (m *walBackend) Read(index uint64) ([]byte, error) {
-	m.calls.RLock()
-	defer m.calls.RUnlock()
-	if m.closed {
+func (b *walBackend) Read(index uint64) ([]byte, error) {
+	b.calls.RLock()
+	defer b.calls.RUnlock()
+	if b.closed {
 		return nil, ErrClosed
 	}
-	m.mu.RLock()
-	p, ok := m.index.find(index)
-	m.mu.RUnlock()
+
+	b.mu.RLock()
+	p, ok := b.index.find(index)
+	b.mu.RUnlock()
 	if !ok {
 		return nil, nil
 	}
-	value, err := m.log.Read(p.at, int(p.length))
+
+	value, err := b.log.Read(p.at, int(p.length))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil // it was deleted meanwhile
 	}
 	return value, err
 }
 
-func (m *walBackend) Close() error {
-	m.calls.Lock()
-	defer m.calls.Unlock()
-	if m.closed {
+func (b *walBackend) Close() error {
+	b.calls.Lock()
+	defer b.calls.Unlock()
+	if b.closed {
 		return nil
 	}
-	m.closed = true
-	return errors.Join(m.log.Close(), m.dir.Close())
+	b.closed = true
+	return errors.Join(b.log.Close(), b.dir.Close())
 }

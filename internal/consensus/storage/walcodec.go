@@ -8,9 +8,10 @@ import (
 	"github.com/leasenode/leasenode/internal/consensus/storage/wal"
 )
 
-// A record of the WAL is one change, numbers big-endian: the length of the metadata record 4,
-// the metadata record, the first and the last deleted index 8 and 8, and then for each entry
-// its index 8, its length 4 and its value.
+// A record of the WAL is one [LogChange]. Sizes are in bytes, and numbers are big-endian:
+//
+//	change = length:4 metadata firstDeleted:8 lastDeleted:8 entry...
+//	entry  = index:8 length:4 value
 
 const (
 	changeFixed = 20
@@ -44,23 +45,36 @@ func sizeOfChange(c LogChange) int {
 // decodeChange decodes the change in b, and aliases b.
 func decodeChange(b []byte) (c LogChange, starts []uint32, err error) {
 	errShort := errors.New("the record is truncated")
-	if len(b) < changeFixed || uint64(len(b)-changeFixed) < uint64(binary.BigEndian.Uint32(b)) {
+	size := len(b)
+	if size < changeFixed {
 		return LogChange{}, nil, errShort
 	}
-	size := len(b)
-	end := 4 + int(binary.BigEndian.Uint32(b))
-	c.Metadata = b[4:end]
-	b = b[end:]
-	c.Delete = Range{binary.BigEndian.Uint64(b), binary.BigEndian.Uint64(b[8:])}
-	for b = b[16:]; len(b) > 0; {
-		if len(b) < entryFixed || uint64(len(b)-entryFixed) < uint64(binary.BigEndian.Uint32(b[8:])) {
+
+	metadataBytes := uint64(binary.BigEndian.Uint32(b))
+	if uint64(size-changeFixed) < metadataBytes {
+		return LogChange{}, nil, errShort
+	}
+
+	b = b[4:]
+	c.Metadata = b[:metadataBytes]
+	b = b[metadataBytes:]
+	c.Delete = Range{First: binary.BigEndian.Uint64(b), Last: binary.BigEndian.Uint64(b[8:])}
+	b = b[16:]
+
+	for len(b) > 0 {
+		if len(b) < entryFixed {
 			return LogChange{}, nil, errShort
 		}
 		index := binary.BigEndian.Uint64(b)
-		end := entryFixed + int(binary.BigEndian.Uint32(b[8:]))
-		starts = append(starts, uint32(size-len(b)+entryFixed))
-		c.Put = append(c.Put, Entry{index, b[entryFixed:end]})
-		b = b[end:]
+		valueBytes := uint64(binary.BigEndian.Uint32(b[8:]))
+		b = b[entryFixed:]
+
+		if uint64(len(b)) < valueBytes {
+			return LogChange{}, nil, errShort
+		}
+		starts = append(starts, uint32(size-len(b)))
+		c.Put = append(c.Put, Entry{index, b[:valueBytes]})
+		b = b[valueBytes:]
 	}
 	return c, starts, nil
 }
@@ -101,7 +115,8 @@ func (x *walIndex) apply(c LogChange, at wal.PayloadPosition, starts []uint32) {
 	x.segment = at.Segment
 	x.remove(c.Delete)
 	for i, e := range c.Put {
-		x.put(e.Index, location{wal.PayloadPosition{Segment: at.Segment, Offset: at.Offset + starts[i]}, uint32(len(e.Value))})
+		valueAt := wal.PayloadPosition{Segment: at.Segment, Offset: at.Offset + starts[i]}
+		x.put(e.Index, location{valueAt, uint32(len(e.Value))})
 	}
 }
 
@@ -109,9 +124,12 @@ func (x *walIndex) apply(c LogChange, at wal.PayloadPosition, starts []uint32) {
 func (x *walIndex) end() uint64 { return x.base + uint64(len(x.locations)) }
 
 func (x *walIndex) remove(r Range) {
-	if r.First == 0 || len(x.locations) == 0 || r.Last < x.base || r.First >= x.end() {
+	empty := r.First == 0 || len(x.locations) == 0
+	disjoint := r.Last < x.base || r.First >= x.end()
+	if empty || disjoint {
 		return
 	}
+
 	switch {
 	case r.First <= x.base && r.Last+1 >= x.end():
 		x.locations = nil
@@ -131,11 +149,13 @@ func (x *walIndex) put(index uint64, p location) {
 	const farthest = 1 << 24
 	switch {
 	case len(x.locations) == 0 || index < x.base || index > x.end()+farthest:
-		x.base, x.locations = index, append(x.locations[:0:0], p)
+		x.base = index
+		x.locations = append(x.locations[:0:0], p)
 	case index < x.end():
 		x.locations[index-x.base] = p
 	default:
-		x.locations = append(append(x.locations, make([]location, index-x.end())...), p)
+		x.locations = append(x.locations, make([]location, index-x.end())...)
+		x.locations = append(x.locations, p)
 	}
 }
 

@@ -22,8 +22,12 @@ import (
 //	length   4  of the payload
 //	payload
 //
-// The content of the first block of a segment is magic, the log's ID 8, the number of the
-// segment 4 and its number of blocks 4.
+// The content of the first block of a segment:
+//
+//	magic   16
+//	id       8  of the log
+//	segment  4  its number
+//	blocks   4  its size, including this block
 
 const (
 	blockBytes   = 512
@@ -49,6 +53,8 @@ func seedOf(id uint64, segment uint32) uint32 {
 	return crc32.Checksum(b[:], castagnoli())
 }
 
+// sumBlock returns the checksum of block b. It covers the block's number, so the block is valid only at that
+// location.
 func sumBlock(seed, number uint32, b []byte) uint32 {
 	var at [4]byte
 	binary.BigEndian.PutUint32(at[:], number)
@@ -65,7 +71,11 @@ func sealBlock(seed, number uint32, b []byte, p blockInfo) {
 
 // openBlock returns the header of block b, and false if the checksum does not match.
 func openBlock(seed, number uint32, b []byte) (blockInfo, bool) {
-	p := blockInfo{record: binary.BigEndian.Uint64(b[4:]), part: binary.BigEndian.Uint32(b[12:]), parts: binary.BigEndian.Uint32(b[16:])}
+	p := blockInfo{
+		record: binary.BigEndian.Uint64(b[4:]),
+		part:   binary.BigEndian.Uint32(b[12:]),
+		parts:  binary.BigEndian.Uint32(b[16:]),
+	}
 	return p, binary.BigEndian.Uint32(b) == sumBlock(seed, number, b)
 }
 
@@ -103,7 +113,8 @@ func encodeRecord(b []byte, seed, number uint32, link link, payload []byte) ([]b
 			binary.BigEndian.PutUint32(content[8:], uint32(len(payload)))
 			content = content[recordHeader:]
 		}
-		payload = payload[copy(content, payload):]
+		copied := copy(content, payload)
+		payload = payload[copied:]
 		sealBlock(seed, number+part, block[:], blockInfo{record, part, parts})
 		b = append(b, block[:]...)
 	}
@@ -119,7 +130,8 @@ type link struct {
 // decodeRecord returns the payload and the two checksums of a record. content is the content of
 // all its blocks. ok is false if the record is corrupt.
 func decodeRecord(number uint64, content []byte) (payload []byte, previous, sum uint32, ok bool) {
-	previous, sum = binary.BigEndian.Uint32(content), binary.BigEndian.Uint32(content[4:])
+	previous = binary.BigEndian.Uint32(content)
+	sum = binary.BigEndian.Uint32(content[4:])
 	length := uint64(binary.BigEndian.Uint32(content[8:]))
 	content = content[recordHeader:]
 	if length > uint64(len(content)) || uint64(len(content))-length >= contentBytes {

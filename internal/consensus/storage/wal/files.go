@@ -54,19 +54,22 @@ type Dir struct {
 // it is locked already, the error is [ErrInUse].
 func OpenDir(path string) (*Dir, error) {
 	d := &Dir{path: path, flag: os.O_RDWR}
-	return d, d.acquire(lockExclusive)
+	err := d.acquire(lockExclusive)
+	return d, err
 }
 
 // OpenDirReadOnly opens the directory at path for reading, with a shared lock. If it is open for writing,
 // the error is [ErrInUse].
 func OpenDirReadOnly(path string) (*Dir, error) {
 	d := &Dir{path: path, flag: os.O_RDONLY}
-	return d, d.acquire(lockShared)
+	err := d.acquire(lockShared)
+	return d, err
 }
 
 // CreateDir creates the directory at path. It is not locked, since it has a temporary name.
 func CreateDir(path string) (*Dir, error) {
-	return &Dir{path: path, flag: os.O_RDWR}, os.Mkdir(path, 0o700)
+	err := os.Mkdir(path, 0o700)
+	return &Dir{path: path, flag: os.O_RDWR}, err
 }
 
 // acquire locks the marker file. A log without one is corrupt, so it needs no lock.
@@ -120,10 +123,12 @@ func (d *Dir) open(name string, flag int) (File, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	info, err := f.Stat()
 	if err != nil {
 		return nil, errors.Join(err, f.Close())
 	}
+
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.used == nil {

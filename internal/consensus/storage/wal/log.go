@@ -64,27 +64,32 @@ const (
 func Create(files FS, payload []byte) error {
 	id := rand.Uint64() // only distinguishes logs, so it need not be secret
 	parts := partsFor(len(payload))
-	g, err := createSegment(files, id, 1, max(minBlocks, parts+1))
+	seg, err := createSegment(files, id, 1, max(minBlocks, parts+1))
 	if err != nil {
 		return err
 	}
-	raw, sum := encodeRecord(nil, g.seed, 1, link{}, payload)
-	_, err = g.file.WriteAt(raw, blockBytes)
+
+	raw, sum := encodeRecord(nil, seg.seed, 1, link{}, payload)
+	_, err = seg.file.WriteAt(raw, blockBytes)
 	if err == nil {
-		err = g.file.Sync()
+		err = seg.file.Sync()
 	}
-	err = errors.Join(err, g.file.Close())
+
+	err = errors.Join(err, seg.file.Close())
 	if err != nil {
 		return fmt.Errorf("write the first record: %w", err)
 	}
+
 	f, err := files.Create(MarkerName)
 	if err != nil {
 		return fmt.Errorf("write the durable marker: %w", err)
 	}
+
 	_, err = f.WriteAt(durableMarker{id, link{1, sum}}.encode(), 0)
 	if err == nil {
 		err = f.Sync()
 	}
+
 	err = errors.Join(err, f.Close(), files.Sync())
 	if err != nil {
 		return fmt.Errorf("write the durable marker: %w", err)
@@ -105,10 +110,18 @@ func Open(v *ScannedLog) (*Log, error) {
 	if err := v.persist(); err != nil {
 		return nil, errors.Join(fmt.Errorf("sync the recovered log: %w", err), v.Close())
 	}
+
 	l := &Log{
-		files: v.files, markFile: v.markFile, id: v.mark.id, block: v.end.block, lastRecord: v.lastRecord,
-		live: slices.Clone(v.segments[:v.end.segment+1]), preallocated: slices.Clone(v.segments[v.end.segment+1:]),
-		prepare: make(chan struct{}, 1), appended: make(chan struct{}, 1), stop: make(chan struct{}),
+		files:        v.files,
+		markFile:     v.markFile,
+		id:           v.mark.id,
+		block:        v.end.block,
+		lastRecord:   v.lastRecord,
+		live:         slices.Clone(v.segments[:v.end.segment+1]),
+		preallocated: slices.Clone(v.segments[v.end.segment+1:]),
+		prepare:      make(chan struct{}, 1),
+		appended:     make(chan struct{}, 1),
+		stop:         make(chan struct{}),
 	}
 	l.newest.Store(&v.lastRecord)
 	wakeup.Signal(l.prepare)
@@ -120,15 +133,18 @@ func Open(v *ScannedLog) (*Log, error) {
 // repair zeroes an incomplete record, and deletes segments that were not renamed yet.
 func (v *ScannedLog) repair() error {
 	if v.torn != nil {
-		g := v.segments[v.torn.at.segment]
-		if _, err := g.file.WriteAt(make([]byte, int64(v.torn.parts)*blockBytes), int64(v.torn.at.block)*blockBytes); err != nil {
+		seg := v.segments[v.torn.at.segment]
+		zeros := make([]byte, int64(v.torn.parts)*blockBytes)
+		if _, err := seg.file.WriteAt(zeros, int64(v.torn.at.block)*blockBytes); err != nil {
 			return fmt.Errorf("remove an unfinished record: %w", err)
 		}
 	}
+
 	names, err := v.files.List()
 	if err != nil {
 		return fmt.Errorf("list the segments: %w", err)
 	}
+
 	for _, name := range names {
 		if strings.HasSuffix(name, unfinishedSuffix) {
 			if err := v.files.Remove(name); err != nil {
@@ -144,7 +160,8 @@ func (v *ScannedLog) repair() error {
 func (v *ScannedLog) persist() error {
 	if v.lastRecord.number > v.mark.newest.number {
 		// If the record's sync failed, Linux considers its pages clean until they are written again.
-		file, raw := v.segments[v.end.segment].file, make([]byte, int64(v.lastParts)*blockBytes)
+		file := v.segments[v.end.segment].file
+		raw := make([]byte, int64(v.lastParts)*blockBytes)
 		at := int64(v.end.block-v.lastParts) * blockBytes
 		if _, err := file.ReadAt(raw, at); err != nil {
 			return err
@@ -153,8 +170,9 @@ func (v *ScannedLog) persist() error {
 			return err
 		}
 	}
-	for _, g := range v.segments[v.end.segment:] {
-		if err := g.file.Sync(); err != nil {
+
+	for _, seg := range v.segments[v.end.segment:] {
+		if err := seg.file.Sync(); err != nil {
 			return err
 		}
 	}
@@ -174,25 +192,29 @@ func (l *Log) Append(payload []byte) (PayloadPosition, error) {
 		return PayloadPosition{}, *err
 	}
 	if len(payload) > maxRecordBytes {
-		return PayloadPosition{}, l.fail(fmt.Errorf("record of %d bytes exceeds the limit of %d", len(payload), maxRecordBytes))
+		return PayloadPosition{}, l.fail(fmt.Errorf("record of %d bytes exceeds the limit of %d",
+			len(payload), maxRecordBytes))
 	}
 	if err := l.rotate(partsFor(len(payload))); err != nil {
 		return PayloadPosition{}, l.fail(err)
 	}
-	g := l.current()
-	raw, sum := encodeRecord(l.batch[:0], g.seed, l.block, l.lastRecord, payload)
+
+	seg := l.current()
+	raw, sum := encodeRecord(l.batch[:0], seg.seed, l.block, l.lastRecord, payload)
 	l.batch = raw
 	if cap(raw) > maxReusedBuffer {
 		l.batch = nil
 	}
-	_, err := g.file.WriteAt(raw, int64(l.block)*blockBytes)
+
+	_, err := seg.file.WriteAt(raw, int64(l.block)*blockBytes)
 	if err == nil {
-		err = g.file.Sync()
+		err = seg.file.Sync()
 	}
 	if err != nil {
-		return PayloadPosition{}, l.fail(fmt.Errorf("write %s: %w", segmentName(g.number), err))
+		return PayloadPosition{}, l.fail(fmt.Errorf("write %s: %w", segmentName(seg.number), err))
 	}
-	at := PayloadPosition{g.number, l.block*contentBytes + recordHeader}
+
+	at := PayloadPosition{seg.number, l.block*contentBytes + recordHeader}
 	l.block += uint32(len(raw) / blockBytes)
 	l.lastRecord = link{l.lastRecord.number + 1, sum}
 	newest := l.lastRecord
@@ -217,9 +239,9 @@ func (l *Log) Read(at PayloadPosition, size int) ([]byte, error) {
 		l.mu.RUnlock()
 		return nil, fs.ErrNotExist
 	}
-	g := l.live[i]
+	seg := l.live[i]
 	l.mu.RUnlock()
-	b, err := g.read(at.Offset, size)
+	b, err := seg.read(at.Offset, size)
 	if errors.Is(err, fs.ErrClosed) {
 		return nil, fs.ErrNotExist
 	}
@@ -232,8 +254,8 @@ func (l *Log) Bytes() int64 {
 	defer l.mu.RUnlock()
 	size := int64(0)
 	for _, list := range [][]*segment{l.live, l.preallocated} {
-		for _, g := range list {
-			size += int64(g.blocks) * blockBytes
+		for _, seg := range list {
+			size += int64(seg.blocks) * blockBytes
 		}
 	}
 	return size
@@ -244,8 +266,8 @@ func (l *Log) Close() error {
 	close(l.stop)
 	l.wg.Wait()
 	errs := []error{l.writeMarker(), l.markFile.Close()}
-	for _, g := range append(l.live, l.preallocated...) {
-		errs = append(errs, g.file.Close())
+	for _, seg := range append(l.live, l.preallocated...) {
+		errs = append(errs, seg.file.Close())
 	}
 	return errors.Join(errs...)
 }

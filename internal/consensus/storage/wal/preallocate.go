@@ -9,6 +9,9 @@ import (
 	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
+// This file keeps slow work out of [Log.Append]. In the background, it creates the next segment before the
+// current one is full, deletes the segments that are no longer needed, and writes the marker.
+
 // rotate switches to the next segment if the current one has no space for that many blocks.
 func (l *Log) rotate(parts uint32) error {
 	if parts <= l.current().blocks-l.block {
@@ -16,6 +19,7 @@ func (l *Log) rotate(parts uint32) error {
 	}
 	l.creating.Lock()
 	defer l.creating.Unlock()
+
 	if err := l.createNextLocked(parts); err != nil {
 		return err
 	}
@@ -23,6 +27,7 @@ func (l *Log) rotate(parts uint32) error {
 	l.live = append(l.live, l.preallocated[0])
 	l.preallocated = l.preallocated[1:]
 	l.mu.Unlock()
+
 	l.block = 1
 	wakeup.Signal(l.prepare)
 	return nil
@@ -44,7 +49,7 @@ func (l *Log) Preallocate(size int) error {
 // reserve for short records. If the disk cannot fit the usual size, it creates the smallest
 // sufficient segment.
 func (l *Log) createNextLocked(parts uint32) error {
-	need := 1 + parts + reserveBlocks
+	need := 1 + parts + reserveBlocks // the first block identifies the segment
 	l.mu.RLock()
 	last := l.live[len(l.live)-1]
 	var next *segment
@@ -55,7 +60,9 @@ func (l *Log) createNextLocked(parts uint32) error {
 	if next != nil && next.blocks >= need {
 		return nil
 	}
-	usual := max(need, min(maxBlocks, max(minBlocks, 2*last.blocks)))
+
+	doubled := min(maxBlocks, max(minBlocks, 2*last.blocks))
+	usual := max(need, doubled)
 	created, err := createSegment(l.files, l.id, last.number+1, usual)
 	if least := max(need, minBlocks); errors.Is(err, syscall.ENOSPC) && least < usual {
 		created, err = createSegment(l.files, l.id, last.number+1, least)
@@ -63,13 +70,14 @@ func (l *Log) createNextLocked(parts uint32) error {
 	if err != nil {
 		return err
 	}
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if next == nil {
 		l.preallocated = append(l.preallocated, created)
 		return nil
 	}
-	l.preallocated[0] = created
+	l.preallocated[0] = created // it replaces next, which was too small
 	return next.file.Close()
 }
 
@@ -94,7 +102,8 @@ func (l *Log) prepareLoop() {
 		l.creating.Lock()
 		_ = l.createNextLocked(0)
 		l.creating.Unlock()
-		for l.removeOldest() {
+		for more := true; more; {
+			more = l.removeOldest()
 		}
 	}
 }
@@ -103,16 +112,16 @@ func (l *Log) prepareLoop() {
 // more. Each deletion is durable before the next one, so that there is never a gap.
 func (l *Log) removeOldest() bool {
 	l.mu.Lock()
-	g := l.live[0]
-	if len(l.live) == 1 || g.number >= l.firstNeeded.Load() {
+	oldest := l.live[0]
+	if len(l.live) == 1 || oldest.number >= l.firstNeeded.Load() {
 		l.mu.Unlock()
 		return false
 	}
 	l.live = l.live[1:]
 	l.mu.Unlock()
-	err := errors.Join(l.files.Remove(segmentName(g.number)), l.files.Sync(), g.file.Close())
+	err := errors.Join(l.files.Remove(segmentName(oldest.number)), l.files.Sync(), oldest.file.Close())
 	if err != nil {
-		_ = l.fail(fmt.Errorf("remove %s: %w", segmentName(g.number), err))
+		_ = l.fail(fmt.Errorf("remove %s: %w", segmentName(oldest.number), err))
 	}
 	return err == nil
 }
@@ -125,6 +134,7 @@ func (l *Log) markerLoop() {
 			return
 		case <-l.appended:
 		}
+
 		timer := time.NewTimer(maxMarkerDelay)
 		select {
 		case <-l.stop:
@@ -132,6 +142,7 @@ func (l *Log) markerLoop() {
 			return
 		case <-timer.C:
 		}
+
 		if err := l.writeMarker(); err != nil {
 			return
 		}

@@ -5,6 +5,11 @@ import (
 )
 
 // scan creates a [ScannedLog].
+//
+// It reads the blocks in order, and finds one of four things at each position: a complete record, the unused
+// rest of a segment, a torn record, or corruption. A record is "torn" if a crash interrupted its write, so
+// that some of its blocks are still zero. That is harmless only at the very end of the log, beyond the
+// marker.
 type scan struct {
 	*ScannedLog
 	visit Visit
@@ -28,12 +33,12 @@ func (s *scan) corruptBlock(at blockPosition, problem string) {
 }
 
 func (s *scan) readSegments() error {
-	for i, g := range s.segments {
-		raw := make([]byte, int64(g.blocks)*blockBytes)
-		if _, err := g.file.ReadAt(raw, 0); err != nil {
-			return fmt.Errorf("read %s: %w", segmentName(g.number), err)
+	for i, seg := range s.segments {
+		raw := make([]byte, int64(seg.blocks)*blockBytes)
+		if _, err := seg.file.ReadAt(raw, 0); err != nil {
+			return fmt.Errorf("read %s: %w", segmentName(seg.number), err)
 		}
-		if err := s.readSegment(i, newContent(g, raw)); err != nil {
+		if err := s.readSegment(i, newContent(seg, raw)); err != nil {
 			return err
 		}
 	}
@@ -43,21 +48,23 @@ func (s *scan) readSegments() error {
 // readSegment visits the records of one segment.
 func (s *scan) readSegment(index int, c *content) error {
 	for at := uint32(1); at < c.blocks; {
-		p, payload, follows, ok := c.record(at)
+		header, payload, follows, ok := c.record(at)
 		switch {
 		case ok:
-			if err := s.addRecord(blockPosition{index, at}, p, payload, follows); err != nil {
+			if err := s.addRecord(blockPosition{index, at}, header, payload, follows); err != nil {
 				return err
 			}
-			at += p.parts
+			at += header.parts
 			continue
 		case at >= c.used:
 			return nil
 		}
+
 		if parts, ok := c.tear(at, s.lastRecord.number+1); ok && s.torn == nil && !s.lost {
 			s.torn = &tornRecord{blockPosition{index, at}, parts}
 			return nil
 		}
+
 		bad := c.firstBad(at)
 		s.corruptBlock(blockPosition{index, bad}, "invalid block")
 		at = max(bad, at+1)
@@ -67,32 +74,52 @@ func (s *scan) readSegment(index int, c *content) error {
 
 // addRecord checks that a complete record is the next one, and visits it. follows is the record
 // to which it is chained.
-func (s *scan) addRecord(at blockPosition, p blockInfo, payload []byte, follows link) error {
+func (s *scan) addRecord(at blockPosition, header blockInfo, payload []byte, follows link) error {
 	if s.torn != nil {
 		// The torn record was complete once, since another one follows it.
-		s.corruptBlock(s.torn.at, fmt.Sprintf("record %d is incomplete, but record %d follows it", s.lastRecord.number+1, p.record))
+		s.corruptBlock(
+			s.torn.at,
+			fmt.Sprintf("record %d is incomplete, but record %d follows it", s.lastRecord.number+1, header.record),
+		)
 		s.torn = nil
 	}
+
 	first := s.lastRecord.number == 0
-	// A segment without records is never the first one.
-	if first && (at.segment > 0 || s.segments[0].number == 1 && p.record != 1) || !first && follows.number != s.lastRecord.number {
-		s.corruptBlock(at, fmt.Sprintf("found record %d, expected %d", p.record, s.lastRecord.number+1))
+	if !s.isNext(at, header.record) {
+		s.corruptBlock(at, fmt.Sprintf("found record %d, expected %d", header.record, s.lastRecord.number+1))
 	}
-	if !first && p.record <= s.lastRecord.number {
+	if !first && header.record <= s.lastRecord.number {
 		return nil
 	}
 	if !first && !s.lost && follows.sum != s.lastRecord.sum {
-		s.corruptBlock(at, fmt.Sprintf("broken checksum chain at record %d", p.record))
+		s.corruptBlock(at, fmt.Sprintf("broken checksum chain at record %d", header.record))
 	}
-	s.lastRecord = link{p.record, sumRecord(follows.sum, p.record, payload)}
+
+	s.lastRecord = link{header.record, sumRecord(follows.sum, header.record, payload)}
 	if s.lastRecord.number == s.mark.newest.number && s.lastRecord.sum != s.mark.newest.sum {
-		s.corruptBlock(at, fmt.Sprintf("record %d does not match %s", p.record, MarkerName))
+		s.corruptBlock(at, fmt.Sprintf("record %d does not match %s", header.record, MarkerName))
 	}
+
 	s.lost = false
-	s.end = blockPosition{at.segment, at.block + p.parts}
-	s.lastParts = p.parts
+	s.end = blockPosition{at.segment, at.block + header.parts}
+	s.lastParts = header.parts
 	offset := at.block*contentBytes + recordHeader
-	return s.visit(ScannedRecord{Number: p.record, At: PayloadPosition{s.segments[at.segment].number, offset}, Payload: payload})
+	return s.visit(ScannedRecord{
+		Number:  header.record,
+		At:      PayloadPosition{s.segments[at.segment].number, offset},
+		Payload: payload,
+	})
+}
+
+// isNext reports whether the record with that number may come next, at that position.
+func (s *scan) isNext(at blockPosition, record uint64) bool {
+	if s.lastRecord.number != 0 {
+		return record == s.lastRecord.number+1
+	}
+
+	// The oldest segment always has a record. That is record 1, unless older segments were deleted.
+	truncated := s.segments[0].number != 1
+	return at.segment == 0 && (truncated || record == 1)
 }
 
 // finish checks whether records are missing at the end.
@@ -101,13 +128,16 @@ func (s *scan) finish() {
 	case s.Corruption != nil && s.markFile == nil:
 		return
 	case s.lastRecord.number == 0:
-		s.corrupt(segmentName(1), -1, "log has no records")
+		s.corrupt(segmentName(1), wholeFile, "log has no records")
 	case s.lastRecord.number < s.mark.newest.number:
 		at := s.end
 		if s.torn != nil {
 			at = s.torn.at
 		}
-		s.corruptBlock(at, fmt.Sprintf("the log ends at record %d, expected %d", s.lastRecord.number, s.mark.newest.number))
+		s.corruptBlock(
+			at,
+			fmt.Sprintf("the log ends at record %d, expected %d", s.lastRecord.number, s.mark.newest.number),
+		)
 	}
 	s.Newest = !s.lost && !s.partial
 }
@@ -120,8 +150,8 @@ type content struct {
 	used uint32
 }
 
-func newContent(g *segment, raw []byte) *content {
-	c := &content{segment: g, raw: raw, used: g.blocks}
+func newContent(seg *segment, raw []byte) *content {
+	c := &content{segment: seg, raw: raw, used: seg.blocks}
 	for c.used > 0 && isZero(c.block(c.used-1)) {
 		c.used--
 	}
@@ -135,27 +165,30 @@ func (c *content) block(number uint32) []byte {
 
 // part returns the header of a block. ok is false if the block is corrupt or cannot be at this
 // location.
-func (c *content) part(number uint32) (p blockInfo, ok bool) {
-	p, ok = openBlock(c.seed, number, c.block(number))
-	return p, ok && p.record > 0 && p.part < p.parts && p.part < number && p.parts <= c.blocks-(number-p.part)
+func (c *content) part(number uint32) (header blockInfo, ok bool) {
+	header, ok = openBlock(c.seed, number, c.block(number))
+	valid := ok && header.record > 0 && header.part < header.parts
+	// The record must begin after the segment's first block, and end within the segment.
+	withinSegment := header.part < number && header.parts <= c.blocks-(number-header.part)
+	return header, valid && withinSegment
 }
 
 // record returns the complete record that begins at a block, and the record to which it is
 // chained. It returns false if there is none.
 func (c *content) record(at uint32) (blockInfo, []byte, link, bool) {
-	p, ok := c.part(at)
-	if !ok || p.part != 0 {
-		return p, nil, link{}, false
+	header, ok := c.part(at)
+	if !ok || header.part != 0 {
+		return header, nil, link{}, false
 	}
-	joined := make([]byte, 0, int(p.parts)*contentBytes)
-	for i := range p.parts {
-		if q, ok := c.part(at + i); !ok || q != (blockInfo{p.record, i, p.parts}) {
-			return p, nil, link{}, false
+	joined := make([]byte, 0, int(header.parts)*contentBytes)
+	for i := range header.parts {
+		if other, ok := c.part(at + i); !ok || other != (blockInfo{header.record, i, header.parts}) {
+			return header, nil, link{}, false
 		}
 		joined = append(joined, c.block(at + i)[blockHeader:]...)
 	}
-	payload, previous, _, ok := decodeRecord(p.record, joined)
-	return p, payload, link{p.record - 1, previous}, ok
+	payload, previous, _, ok := decodeRecord(header.record, joined)
+	return header, payload, link{header.record - 1, previous}, ok
 }
 
 // tear returns the number of blocks of an incomplete record that begins at a block: some of its
@@ -167,11 +200,13 @@ func (c *content) tear(at uint32, record uint64) (parts uint32, ok bool) {
 			missing = true
 			continue
 		}
-		p, ok := c.part(i)
-		if !ok || p.record != record || p.part != i-at || parts != 0 && p.parts != parts {
+		header, ok := c.part(i)
+		belongs := ok && header.record == record && header.part == i-at
+		sameLength := parts == 0 || header.parts == parts
+		if !belongs || !sameLength {
 			return 0, false
 		}
-		parts = p.parts
+		parts = header.parts
 	}
 	return parts, missing || c.used < at+parts
 }
@@ -183,7 +218,7 @@ func (c *content) firstBad(at uint32) uint32 {
 		return at
 	}
 	for i := range begin.parts {
-		if p, ok := c.part(at + i); !ok || p != (blockInfo{begin.record, i, begin.parts}) {
+		if header, ok := c.part(at + i); !ok || header != (blockInfo{begin.record, i, begin.parts}) {
 			return at + i
 		}
 	}

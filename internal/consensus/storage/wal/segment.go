@@ -33,7 +33,8 @@ func segmentName(number uint32) string { return fmt.Sprintf("%08d%s", number, se
 func parseSegment(name string) (uint32, bool) {
 	var number uint32
 	n, err := fmt.Sscanf(name, "%08d", &number)
-	return number, err == nil && n == 1 && number > 0 && name == segmentName(number)
+	parsed := err == nil && n == 1
+	return number, parsed && number > 0 && name == segmentName(number)
 }
 
 // createSegment creates an empty segment, and returns when the file and its name are durable. It
@@ -44,8 +45,9 @@ func createSegment(files FS, id uint64, number, blocks uint32) (*segment, error)
 	if err != nil {
 		return nil, fmt.Errorf("create segment %d: %w", number, err)
 	}
-	g := &segment{number: number, blocks: blocks, seed: seedOf(id, number), file: f}
-	err = g.fill(id)
+
+	seg := &segment{number: number, blocks: blocks, seed: seedOf(id, number), file: f}
+	err = seg.fill(id)
 	if err == nil {
 		err = files.Rename(unfinished, segmentName(number))
 	}
@@ -56,24 +58,25 @@ func createSegment(files FS, id uint64, number, blocks uint32) (*segment, error)
 		_ = files.Remove(unfinished) // it may not exist
 		return nil, errors.Join(fmt.Errorf("create segment %d: %w", number, err), f.Close())
 	}
-	return g, nil
+	return seg, nil
 }
 
 // fill writes all blocks and makes them durable.
-func (g *segment) fill(id uint64) error {
-	size := int64(g.blocks) * blockBytes
+func (seg *segment) fill(id uint64) error {
+	size := int64(seg.blocks) * blockBytes
 	zeros := make([]byte, min(size, zeroBytes))
 	for at := int64(0); at < size; at += int64(len(zeros)) {
-		if _, err := g.file.WriteAt(zeros[:min(size-at, int64(len(zeros)))], at); err != nil {
+		if _, err := seg.file.WriteAt(zeros[:min(size-at, int64(len(zeros)))], at); err != nil {
 			return err
 		}
 	}
-	if _, err := g.file.WriteAt(encodeSegment(id, g.number, g.blocks), 0); err != nil {
+	if _, err := seg.file.WriteAt(encodeSegment(id, seg.number, seg.blocks), 0); err != nil {
 		return err
 	}
-	return g.file.Sync()
+	return seg.file.Sync()
 }
 
+// encodeSegment returns the first block of a segment. block.go describes its format.
 func encodeSegment(id uint64, number, blocks uint32) []byte {
 	b := make([]byte, blockBytes)
 	content := b[blockHeader:]
@@ -90,21 +93,25 @@ func encodeSegment(id uint64, number, blocks uint32) []byte {
 func decodeSegment(id uint64, number uint32, b []byte) (blocks uint32, ok bool) {
 	p, ok := openBlock(seedOf(id, number), 0, b)
 	content := b[blockHeader:]
-	if !ok || p != (blockInfo{}) || string(content[:len(magic)]) != magic ||
-		binary.BigEndian.Uint64(content[len(magic):]) != id || binary.BigEndian.Uint32(content[len(magic)+8:]) != number {
+	if !ok || p != (blockInfo{}) || string(content[:len(magic)]) != magic {
+		return 0, false
+	}
+	storedID := binary.BigEndian.Uint64(content[len(magic):])
+	storedNumber := binary.BigEndian.Uint32(content[len(magic)+8:])
+	if storedID != id || storedNumber != number {
 		return 0, false
 	}
 	return binary.BigEndian.Uint32(content[len(magic)+12:]), true
 }
 
 // read returns size bytes of the contents of the blocks, starting at offset.
-func (g *segment) read(offset uint32, size int) ([]byte, error) {
+func (seg *segment) read(offset uint32, size int) ([]byte, error) {
 	first := offset / contentBytes
 	skip := int(offset % contentBytes)
 	blocks := (skip + size + contentBytes - 1) / contentBytes
 	raw := make([]byte, blocks*blockBytes)
-	if _, err := g.file.ReadAt(raw, int64(first)*blockBytes); err != nil {
-		return nil, fmt.Errorf("read %s: %w", segmentName(g.number), err)
+	if _, err := seg.file.ReadAt(raw, int64(first)*blockBytes); err != nil {
+		return nil, fmt.Errorf("read %s: %w", segmentName(seg.number), err)
 	}
 	return payloadOf(raw)[skip : skip+size], nil
 }

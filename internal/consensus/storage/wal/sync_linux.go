@@ -13,6 +13,7 @@ func syncData(f *os.File) error {
 	if err != nil {
 		return err
 	}
+
 	var failed error
 	err = conn.Control(func(fd uintptr) {
 		for {

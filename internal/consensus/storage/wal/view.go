@@ -19,6 +19,9 @@ type CorruptError struct {
 	Problem string
 }
 
+// wholeFile is the offset of corruption that has no location within its file.
+const wholeFile = -1
+
 func (e *CorruptError) Error() string {
 	if e.Offset < 0 {
 		return fmt.Sprintf("%s: %s", e.Name, e.Problem)
@@ -92,7 +95,9 @@ func Scan(files FS, visit Visit) (*ScannedLog, error) {
 
 // Read returns size bytes of a payload, starting at a position.
 func (v *ScannedLog) Read(at PayloadPosition, size int) ([]byte, error) {
-	i, ok := slices.BinarySearchFunc(v.segments, at.Segment, func(g *segment, number uint32) int { return int(g.number) - int(number) })
+	i, ok := slices.BinarySearchFunc(v.segments, at.Segment, func(seg *segment, number uint32) int {
+		return int(seg.number) - int(number)
+	})
 	if !ok {
 		return nil, fs.ErrNotExist
 	}
@@ -105,8 +110,8 @@ func (v *ScannedLog) Close() error {
 	if v.markFile != nil {
 		errs = append(errs, v.markFile.Close())
 	}
-	for _, g := range v.segments {
-		errs = append(errs, g.file.Close())
+	for _, seg := range v.segments {
+		errs = append(errs, seg.file.Close())
 	}
 	return errors.Join(errs...)
 }
@@ -115,12 +120,13 @@ func (v *ScannedLog) Close() error {
 func (s *scan) readMarker() error {
 	f, err := s.files.Open(MarkerName)
 	if errors.Is(err, fs.ErrNotExist) {
-		s.corrupt(MarkerName, -1, "file is missing")
+		s.corrupt(MarkerName, wholeFile, "file is missing")
 		return nil
 	}
 	if err != nil {
 		return fmt.Errorf("open the log: %w", err)
 	}
+
 	s.markFile = f
 	b := make([]byte, blockBytes)
 	size, err := f.Size()
@@ -130,6 +136,7 @@ func (s *scan) readMarker() error {
 	if err != nil {
 		return fmt.Errorf("read %s: %w", MarkerName, err)
 	}
+
 	var ok bool
 	s.mark, ok = decodeMarker(b)
 	if !ok || size != blockBytes {
@@ -148,16 +155,18 @@ func (s *scan) openSegments() error {
 	if err != nil {
 		return fmt.Errorf("list the segments: %w", err)
 	}
+
 	var numbers []uint32
 	for _, name := range names {
 		if number, ok := parseSegment(name); ok {
 			numbers = append(numbers, number)
 		}
 	}
+
 	slices.Sort(numbers)
 	for i, number := range numbers {
 		if i > 0 && number != numbers[i-1]+1 {
-			s.corrupt(segmentName(numbers[i-1]+1), -1, "file is missing")
+			s.corrupt(segmentName(numbers[i-1]+1), wholeFile, "file is missing")
 			s.partial = true
 		}
 		if err := s.openSegment(number); err != nil {
@@ -173,21 +182,24 @@ func (s *scan) openSegment(number uint32) error {
 	if err != nil {
 		return fmt.Errorf("open the log: %w", err)
 	}
+
 	b := make([]byte, blockBytes)
 	_, err = f.ReadAt(b, 0)
-	size, err2 := f.Size()
-	err = errors.Join(err, err2)
+	size, sizeErr := f.Size()
+	err = errors.Join(err, sizeErr)
 	if err != nil && !errors.Is(err, io.EOF) {
 		return errors.Join(fmt.Errorf("read %s: %w", name, err), f.Close())
 	}
+
 	blocks, ok := decodeSegment(s.mark.id, number, b)
+	expected := int64(blocks) * blockBytes
 	switch {
 	case !ok:
 		s.corrupt(name, 0, "segment does not belong to this log")
 		s.partial = true
 		return f.Close()
-	case size != int64(blocks)*blockBytes:
-		s.corrupt(name, min(size, int64(blocks)*blockBytes), fmt.Sprintf("file has %d bytes, expected %d", size, int64(blocks)*blockBytes))
+	case size != expected:
+		s.corrupt(name, min(size, expected), fmt.Sprintf("file has %d bytes, expected %d", size, expected))
 		s.partial = true
 		blocks = uint32(min(size/blockBytes, int64(blocks), math.MaxUint32))
 		if blocks == 0 {
