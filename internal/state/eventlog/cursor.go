@@ -1,23 +1,19 @@
 package eventlog
 
-import "slices"
+import "sort"
 
 // cursor reads the events of both rings in log order. It is valid until a ring changes.
 type cursor [2]ringCursor
 
 // next returns the next event and its group. It reports false at the end.
 func (c *cursor) next() (*group, *event, bool) {
-	g, e, ok := c[lifecycle].event()
-	renewedGroup, renewed, also := c[renewals].event()
-	class := lifecycle
-	if also && (!ok || position{renewedGroup.index, renewed.order}.before(position{g.index, e.order})) {
-		class = renewals
-		g = renewedGroup
-		e = renewed
-		ok = true
+	earliest := &c[lifecycle]
+	if c[renewals].precedes(earliest) {
+		earliest = &c[renewals]
 	}
+	g, e, ok := earliest.event()
 	if ok {
-		c[class].advance()
+		earliest.advance()
 	}
 	return g, e, ok
 }
@@ -31,21 +27,13 @@ type ringCursor struct {
 // after returns a cursor at the first event after p.
 func (r *ring) after(p position) ringCursor {
 	kept := r.groups[r.first:]
-	i, _ := slices.BinarySearchFunc(kept, p, func(g *group, p position) int {
-		if p.before(g.last()) {
-			return 1
-		}
-		return -1
-	})
-	c := ringCursor{groups: kept[i:]}
+	first := sort.Search(len(kept), func(i int) bool { return p.before(kept[i].last()) })
+	c := ringCursor{groups: kept[first:]}
+
+	// p may lie within the first group.
 	if len(c.groups) > 0 && c.groups[0].index == p.index {
 		events := c.groups[0].events
-		c.next, _ = slices.BinarySearchFunc(events, p.order, func(e event, order uint32) int {
-			if e.order > order {
-				return 1
-			}
-			return -1
-		})
+		c.next = sort.Search(len(events), func(i int) bool { return events[i].order > p.order })
 	}
 	return c
 }
@@ -57,6 +45,19 @@ func (c *ringCursor) event() (g *group, e *event, ok bool) {
 	}
 	g = c.groups[0]
 	return g, &g.events[c.next], true
+}
+
+// precedes reports whether c has an event that comes before all remaining events of other.
+func (c *ringCursor) precedes(other *ringCursor) bool {
+	g, e, ok := c.event()
+	if !ok {
+		return false
+	}
+	otherGroup, otherEvent, ok := other.event()
+	if !ok {
+		return true
+	}
+	return position{g.index, e.order}.before(position{otherGroup.index, otherEvent.order})
 }
 
 func (c *ringCursor) advance() {

@@ -34,18 +34,34 @@ type groupBuilder struct {
 	text   []byte
 }
 
-// add adds the event number order of a log entry, which reports c.After, and returns its size.
+// add adds an event that reports the record c.After, and returns the event's size. order is its number
+// within its log entry.
 func (b *groupBuilder) add(kind lease.EventKind, order uint32, c RecordChange) int {
-	r, offset := c.After, len(b.text)
-	b.text = append(append(append(b.text, r.Key...), r.Owner...), c.By...)
+	r := c.After
+	offset := len(b.text)
+	b.text = append(b.text, r.Key...)
+	b.text = append(b.text, r.Owner...)
+	b.text = append(b.text, c.By...)
 	if len(r.Attributes) > 0 {
 		for _, name := range slices.Sorted(maps.Keys(r.Attributes)) {
-			b.text = appendText(appendText(b.text, name), r.Attributes[name])
+			b.text = appendText(b.text, name)
+			b.text = appendText(b.text, r.Attributes[name])
 		}
 	}
+
 	e := event{
-		kind: kind, evicted: r.Evicted, order: order, until: r.LeaseUntil, epoch: r.Epoch, floor: r.ForgottenAtEpoch, session: r.Session,
-		offset: uint32(offset), length: uint32(len(b.text) - offset), key: uint16(len(r.Key)), owner: uint16(len(r.Owner)), by: uint16(len(c.By)),
+		kind:    kind,
+		evicted: r.Evicted,
+		order:   order,
+		until:   r.LeaseUntil,
+		epoch:   r.Epoch,
+		floor:   r.ForgottenAtEpoch,
+		session: r.Session,
+		offset:  uint32(offset),
+		length:  uint32(len(b.text) - offset),
+		key:     uint16(len(r.Key)),
+		owner:   uint16(len(r.Owner)),
+		by:      uint16(len(c.By)),
 	}
 	b.events = append(b.events, e)
 	return e.bytes()
@@ -56,19 +72,31 @@ func (b *groupBuilder) take(entry AppliedEntry) *group {
 	if len(b.events) == 0 {
 		return nil
 	}
-	g := &group{index: entry.Index, now: entry.Now, wall: entry.Wall, events: slices.Clone(b.events), text: string(b.text)}
+	g := &group{
+		index:  entry.Index,
+		now:    entry.Now,
+		wall:   entry.Wall,
+		events: slices.Clone(b.events),
+		text:   string(b.text),
+	}
 	b.events = b.events[:0]
 	b.text = b.text[:0]
 	return g
 }
 
 func appendText(b []byte, s string) []byte {
-	return append(binary.AppendUvarint(b, uint64(len(s))), s...)
+	b = binary.AppendUvarint(b, uint64(len(s)))
+	return append(b, s...)
 }
 
 func (e *event) keyText(g *group) string { return g.text[e.offset:][:e.key] }
 
-func (e *event) byText(g *group) string { return g.text[e.offset:][int(e.key)+int(e.owner):][:e.by] }
+// byText returns the actor: who evicted the owner or retired the key.
+func (e *event) byText(g *group) string {
+	text := g.text[e.offset:]
+	start := int(e.key) + int(e.owner)
+	return text[start:][:e.by]
+}
 
 func (e *event) bytes() int { return eventBytes + int(e.length) }
 
@@ -76,8 +104,13 @@ func (e *event) bytes() int { return eventBytes + int(e.length) }
 func (e *event) record(g *group) lease.Record {
 	text := strings.Clone(g.text[e.offset:][:e.length])
 	r := lease.Record{
-		Key: text[:e.key], Owner: text[e.key:][:e.owner],
-		Epoch: e.epoch, LeaseUntil: e.until, Session: e.session, ForgottenAtEpoch: e.floor, Evicted: e.evicted,
+		Key:              text[:e.key],
+		Owner:            text[e.key:][:e.owner],
+		Epoch:            e.epoch,
+		LeaseUntil:       e.until,
+		Session:          e.session,
+		ForgottenAtEpoch: e.floor,
+		Evicted:          e.evicted,
 	}
 	rest := text[int(e.key)+int(e.owner)+int(e.by):]
 	for rest != "" {

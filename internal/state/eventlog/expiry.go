@@ -10,6 +10,8 @@ import (
 
 // expiryIndex orders the unexpired leases by end and key. The leases of an unexpired session are only
 // counted. It is not safe for concurrent use.
+//
+// An expiry changes no record, so the log needs this index to know when to generate its event.
 type expiryIndex struct {
 	// ends is a [*btree.BTreeG]. With that type, every importer would compile its methods again.
 	ends interface {
@@ -59,7 +61,11 @@ func (x *expiryIndex) update(c RecordChange, now lease.Instant) {
 
 // popExpired removes up to limit leases that have expired at now, and returns their keys in order.
 func (x *expiryIndex) popExpired(now lease.Instant, limit int) (keys []string) {
-	for e, ok := x.ends.Min(); ok && e.at <= now && len(keys) < limit; e, ok = x.ends.Min() {
+	for len(keys) < limit {
+		e, ok := x.ends.Min()
+		if !ok || e.at > now {
+			break
+		}
 		x.ends.PopMin()
 		keys = append(keys, e.key)
 	}

@@ -45,12 +45,16 @@ type Limits struct {
 
 func (b Limits) withDefaults() Limits {
 	return Limits{
-		Events: cmp.Or(b.Events, 250_000), Bytes: cmp.Or(b.Bytes, 32<<20),
-		QueueBytes:  cmp.Or(b.QueueBytes, 64<<20),
-		GroupEvents: cmp.Or(b.GroupEvents, 1000), GroupBytes: cmp.Or(b.GroupBytes, 1<<20),
-		TargetEvents: cmp.Or(b.TargetEvents, 1000), TargetBytes: cmp.Or(b.TargetBytes, 256<<10),
-		BatchEvents: cmp.Or(b.BatchEvents, 10_000), BatchBytes: cmp.Or(b.BatchBytes, 1<<20),
-		Examined: cmp.Or(b.Examined, 4096),
+		Events:       cmp.Or(b.Events, 250_000),
+		Bytes:        cmp.Or(b.Bytes, 32<<20),
+		QueueBytes:   cmp.Or(b.QueueBytes, 64<<20),
+		GroupEvents:  cmp.Or(b.GroupEvents, 1000),
+		GroupBytes:   cmp.Or(b.GroupBytes, 1<<20),
+		TargetEvents: cmp.Or(b.TargetEvents, 1000),
+		TargetBytes:  cmp.Or(b.TargetBytes, 256<<10),
+		BatchEvents:  cmp.Or(b.BatchEvents, 10_000),
+		BatchBytes:   cmp.Or(b.BatchBytes, 1<<20),
+		Examined:     cmp.Or(b.Examined, 4096),
 	}
 }
 
@@ -100,7 +104,13 @@ type Log struct {
 // Open returns the event log of an empty state. The caller must close it.
 func Open(state State, limits Limits) *Log {
 	limits = limits.withDefaults()
-	l := &Log{state: state, limits: limits, queue: newQueue(limits.QueueBytes), expiries: newExpiryIndex(), subscriptions: newSubscriptionIndex()}
+	l := &Log{
+		state:         state,
+		limits:        limits,
+		queue:         newQueue(limits.QueueBytes),
+		expiries:      newExpiryIndex(),
+		subscriptions: newSubscriptionIndex(),
+	}
 	l.rings[lifecycle] = ring{maxEvents: limits.Events, maxBytes: limits.Bytes}
 	l.rings[renewals] = ring{maxEvents: limits.Events, maxBytes: min(limits.Bytes, maxRenewalBytes)}
 	l.ctx, l.cancel = context.WithCancel(context.Background())
@@ -168,6 +178,7 @@ func (l *Log) Await(ctx context.Context, index uint64) error {
 		}
 		moved := l.headMoved
 		l.mu.Unlock()
+
 		select {
 		case <-moved:
 		case <-ctx.Done():
@@ -191,6 +202,7 @@ func (l *Log) processLoop() {
 		case <-l.ctx.Done():
 			return
 		}
+
 		for l.ctx.Err() == nil {
 			processed, err := l.processNext()
 			if err != nil {
@@ -215,15 +227,19 @@ func (l *Log) processNext() (processed bool, err error) {
 		if l.ctx.Err() != nil {
 			return false, nil
 		}
-		return true, l.resync()
+		err = l.resync()
+		return true, err
 	}
+
 	e, ok := l.queue.pop()
 	if !ok {
+		// If the queue was invalidated just now, the next call has to resynchronize.
 		return l.queue.isInvalidated() && l.ctx.Err() == nil, nil
 	}
 	if e.Index <= l.syncedIndex {
 		return true, nil
 	}
+
 	err = l.process(e)
 	if errors.Is(err, errInvalidated) {
 		l.queue.invalidate()
@@ -235,11 +251,13 @@ func (l *Log) processNext() (processed bool, err error) {
 // resync drops all events and reads the expiry index from the state again.
 func (l *Log) resync() error {
 	l.queue.revalidate()
-	l.expiries, l.builders = newExpiryIndex(), [2]groupBuilder{}
+	l.expiries = newExpiryIndex()
+	l.builders = [2]groupBuilder{}
 	index, now, err := l.state.Leases(l.expiries.add)
 	if err != nil {
 		return err
 	}
+
 	l.syncedIndex = index
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -247,8 +265,11 @@ func (l *Log) resync() error {
 	for class := range l.rings {
 		l.rings[class].clear(index)
 	}
+
 	l.held = l.expiries.held
-	l.head, l.tail, l.resynced = query.Head{Index: index, Now: now}, endOf(index), endOf(index)
+	l.head = query.Head{Index: index, Now: now}
+	l.tail = endOf(index)
+	l.resynced = endOf(index)
 	l.notifyHeadLocked()
 	return nil
 }

@@ -11,6 +11,7 @@ func (l *Log) process(e AppliedEntry) error {
 	if err := p.scheduleExpiredSessions(); err != nil {
 		return err
 	}
+
 	for {
 		expired := l.expiries.popExpired(e.Now, l.limits.GroupEvents)
 		if len(expired) == 0 {
@@ -24,6 +25,7 @@ func (l *Log) process(e AppliedEntry) error {
 			p.add(lease.Expired, RecordChange{After: &records[i]})
 		}
 	}
+
 	for i := range e.Changes {
 		c := &e.Changes[i]
 		l.expiries.update(*c, e.Now)
@@ -36,6 +38,10 @@ func (l *Log) process(e AppliedEntry) error {
 }
 
 // entryProcessor generates the events of one log entry.
+//
+// The event of an expiry contains the lease's record, which must be read from the state. But the state
+// machine does not wait for the event log, so it may have changed that record since. The processor undoes
+// such changes with the help of the queued entries, which contain each record as it was before.
 type entryProcessor struct {
 	log    *Log
 	entry  AppliedEntry
@@ -51,34 +57,47 @@ type entryProcessor struct {
 // scheduleExpiredSessions adds the leases of the sessions that expire with the entry to the expiry
 // index. Most are due at once, but a lease's own renewal can outlast its session.
 func (p *entryProcessor) scheduleExpiredSessions() error {
-	l, expired := p.log, map[lease.SessionID]bool{}
+	expired := map[lease.SessionID]bool{}
 	for _, id := range p.entry.ExpiredSessions {
 		expired[id] = true
-		for after := ""; ; {
-			keys, err := l.state.Attached(id, after, l.limits.GroupEvents)
-			if err != nil {
-				return err
-			}
-			records, err := p.recordsBefore(keys) // even without keys, to update p.before
-			if err != nil {
-				return err
-			}
-			for i := range records {
-				l.expiries.schedule(&records[i])
-			}
-			if len(keys) < l.limits.GroupEvents {
-				break
-			}
-			after = keys[len(keys)-1]
+		if err := p.scheduleAttached(id); err != nil {
+			return err
 		}
 	}
+
 	// An expired session gains no keys, but the state lacks those that have left it since.
 	for _, r := range p.before {
 		if expired[r.Session] {
-			l.expiries.schedule(&r)
+			p.log.expiries.schedule(&r)
 		}
 	}
 	return nil
+}
+
+// scheduleAttached adds the leases that are still attached to a session to the expiry index, page by page.
+func (p *entryProcessor) scheduleAttached(id lease.SessionID) error {
+	pageSize := p.log.limits.GroupEvents
+	after := ""
+	for {
+		keys, err := p.log.state.Attached(id, after, pageSize)
+		if err != nil {
+			return err
+		}
+
+		records, err := p.recordsBefore(keys) // even without keys, to update p.before
+		if err != nil {
+			return err
+		}
+
+		for i := range records {
+			p.log.expiries.schedule(&records[i])
+		}
+
+		if len(keys) < pageSize {
+			return nil
+		}
+		after = keys[len(keys)-1]
+	}
 }
 
 // add adds an event for c.After.
@@ -111,7 +130,8 @@ func (p *entryProcessor) finish() {
 	defer l.mu.Unlock()
 	p.publishLocked()
 	l.held = l.expiries.held
-	l.head, l.tail = query.Head{Index: p.entry.Index, Now: p.entry.Now}, endOf(p.entry.Index)
+	l.head = query.Head{Index: p.entry.Index, Now: p.entry.Now}
+	l.tail = endOf(p.entry.Index)
 	l.subscriptions.wakePartial()
 	l.notifyHeadLocked()
 }
@@ -121,7 +141,7 @@ func (p *entryProcessor) publishLocked() {
 		return
 	}
 	l := p.log
-	read := position{p.entry.Index, p.order - uint32(p.events)}
+	read := position{p.entry.Index, p.order - uint32(p.events)} // just before the events in the builders
 	for class := range l.builders {
 		g := l.builders[class].take(p.entry)
 		if g == nil {
@@ -132,6 +152,7 @@ func (p *entryProcessor) publishLocked() {
 			l.subscriptions.wake(class, g.events[i].keyText(g), read)
 		}
 	}
+
 	l.tail = position{p.entry.Index, p.order}
 	l.subscriptions.wakePartial()
 	p.events = 0
@@ -146,19 +167,23 @@ func (p *entryProcessor) recordsBefore(keys []string) ([]lease.Record, error) {
 		p.beforeIndex = p.entry.Index
 		p.noteBefore(p.entry)
 	}
+
 	records, index, err := p.log.state.Records(keys)
 	if err != nil {
 		return nil, err
 	}
+
 	waiting, ok := p.log.queue.entriesUpTo(index)
 	if !ok || index < p.entry.Index {
 		return nil, errInvalidated
 	}
+
 	for _, e := range waiting {
 		if e.Index > p.beforeIndex && e.Index <= index {
 			p.noteBefore(e)
 		}
 	}
+
 	p.beforeIndex = max(p.beforeIndex, index)
 	for i, key := range keys {
 		if r, changed := p.before[key]; changed {

@@ -86,7 +86,12 @@ func (q *queue) invalidate() {
 	wakeup.Signal(q.ready)
 }
 
-func (q *queue) invalidateLocked() { q.invalidated, q.entries, q.first, q.bytes = true, nil, 0, 0 }
+func (q *queue) invalidateLocked() {
+	q.invalidated = true
+	q.entries = nil
+	q.first = 0
+	q.bytes = 0
+}
 
 // pop removes and returns the oldest entry. An invalidated queue has none.
 func (q *queue) pop() (e AppliedEntry, ok bool) {

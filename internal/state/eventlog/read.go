@@ -6,6 +6,10 @@ import (
 )
 
 // batchReader reads one batch for a watcher.
+//
+// It picks the matching events from the rings, a limited number each time that it holds the log's lock. A
+// batch normally ends between two log entries, once it has reached its target size. It ends within an entry,
+// with More set, only if it is full or if the rest of that entry is not processed yet.
 type batchReader struct {
 	watcher  *watcher
 	maxBytes int
@@ -30,10 +34,11 @@ func (r *batchReader) readSome() (done bool, err error) {
 	if err := w.checkLocked(); err != nil {
 		return false, err
 	}
-	if w.waitsIn != nil {
+	if w.waitsIn != nil { // nothing has woken the watcher since it caught up
 		r.endAtHeadLocked()
 		return true, nil
 	}
+
 	if len(r.picked) == 0 {
 		r.start = w.position
 	}
@@ -41,6 +46,7 @@ func (r *batchReader) readSome() (done bool, err error) {
 	if w.filter.Renewals {
 		c[renewals] = l.rings[renewals].after(w.position)
 	}
+
 	for range l.limits.Examined {
 		g, e, ok := c.next()
 		if !ok {
@@ -53,11 +59,13 @@ func (r *batchReader) readSome() (done bool, err error) {
 			r.batch.Now = r.now
 			return true, nil
 		}
+
 		w.position = position{g.index, e.order}
 		r.now = g.now
 		if !w.filter.Has(e.keyText(g)) {
 			continue
 		}
+
 		r.picked = append(r.picked, pickedEvent{g, e})
 		r.bytes += e.bytes()
 		if r.full() {
@@ -68,14 +76,17 @@ func (r *batchReader) readSome() (done bool, err error) {
 	return false, nil
 }
 
+// reachedTarget reports whether the batch should end before the next log entry.
 func (r *batchReader) reachedTarget() bool {
-	b := &r.watcher.log.limits
-	return len(r.picked) > 0 && r.bytes >= r.maxBytes || len(r.picked) >= b.TargetEvents || r.bytes >= b.TargetBytes
+	limits := &r.watcher.log.limits
+	budgetUsed := len(r.picked) > 0 && r.bytes >= r.maxBytes
+	return budgetUsed || len(r.picked) >= limits.TargetEvents || r.bytes >= limits.TargetBytes
 }
 
+// full reports whether the batch must end, even within a log entry.
 func (r *batchReader) full() bool {
-	b := &r.watcher.log.limits
-	return len(r.picked) >= b.BatchEvents || r.bytes >= b.BatchBytes
+	limits := &r.watcher.log.limits
+	return len(r.picked) >= limits.BatchEvents || r.bytes >= limits.BatchBytes
 }
 
 // endAtHeadLocked ends the batch of a watcher that has read everything.
@@ -95,25 +106,30 @@ func (r *batchReader) endAtHeadLocked() {
 // truncate cuts the batch after the last log entry that fits in maxBytes, and rewinds the watcher
 // to that point.
 func (r *batchReader) truncate() error {
-	n, bytes, first := 0, 0, 0 // n events are kept; first is the size of the first log entry
+	kept := 0 // the number of events before the log entry that is being measured
+	bytes := 0
+	firstEntryBytes := 0
 	for i, p := range r.picked {
-		if i > 0 && p.group.index != r.picked[i-1].group.index {
-			n = i
+		startsEntry := i > 0 && p.group.index != r.picked[i-1].group.index
+		if startsEntry {
+			kept = i
 		}
 		bytes += p.event.bytes()
-		if bytes > r.maxBytes && n > 0 {
+		if kept == 0 {
+			firstEntryBytes = bytes
+		} else if bytes > r.maxBytes {
 			break
 		}
-		if n == 0 {
-			first = bytes
-		}
 	}
-	if first > r.maxBytes {
+
+	if firstEntryBytes > r.maxBytes {
 		r.watcher.rewind(r.start)
-		return &query.BudgetError{Bytes: first}
+		return &query.BudgetError{Bytes: firstEntryBytes}
 	}
-	last := r.picked[n-1].group
+
+	last := r.picked[kept-1].group
 	r.watcher.rewind(endOf(last.index))
-	r.picked, r.batch = r.picked[:n], query.Batch{Index: last.index, Now: last.now}
+	r.picked = r.picked[:kept]
+	r.batch = query.Batch{Index: last.index, Now: last.now}
 	return nil
 }

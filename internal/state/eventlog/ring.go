@@ -7,8 +7,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// position is a position among all events: directly after the event number order of the log
-// entry at index.
+// position is a point in the sequence of all events. It lies directly after one event, which is identified
+// by the index of its log entry and by its order within that entry.
 type position struct {
 	index uint64
 	order uint32
@@ -23,7 +23,8 @@ func (p position) compare(q position) int {
 
 func (p position) before(q position) bool { return p.compare(q) < 0 }
 
-// group has events of one log entry and one class. It is immutable once it is in a ring.
+// group holds events of one log entry and one class: renewals, or all others. It is immutable once it is in
+// a ring.
 type group struct {
 	index  uint64
 	now    lease.Instant
@@ -42,6 +43,7 @@ func (g *group) bytes() int {
 	return n
 }
 
+// groupBytes is the fixed size that is charged for a group, in addition to its events.
 const groupBytes = 64
 
 // ring keeps the most recent events of one class. It is not safe for concurrent use.
@@ -69,7 +71,10 @@ func (r *ring) add(g *group) {
 		r.bytes -= oldest.bytes()
 		r.evicted = oldest.last()
 	}
-	if r.first > 64 && r.first > len(r.groups)/2 {
+
+	// Reuse the slots of the evicted groups once they make up most of the slice.
+	const minUnusedSlots = 64
+	if r.first > minUnusedSlots && r.first > len(r.groups)/2 {
 		n := copy(r.groups, r.groups[r.first:])
 		clear(r.groups[n:])
 		r.groups = r.groups[:n]
@@ -79,5 +84,9 @@ func (r *ring) add(g *group) {
 
 // clear evicts all events and counts those up to the end of index as missing.
 func (r *ring) clear(index uint64) {
-	r.groups, r.first, r.events, r.bytes, r.evicted = nil, 0, 0, 0, endOf(index)
+	r.groups = nil
+	r.first = 0
+	r.events = 0
+	r.bytes = 0
+	r.evicted = endOf(index)
 }

@@ -84,7 +84,9 @@ func (x *subscriptionIndex) unsubscribe(s query.KeyFilter) {
 }
 
 func (s *subscriptions) countPrefix(length, change int) {
-	at, found := slices.BinarySearchFunc(s.lengths, length, func(p prefixLength, length int) int { return p.length - length })
+	at, found := slices.BinarySearchFunc(s.lengths, length, func(p prefixLength, length int) int {
+		return p.length - length
+	})
 	if !found {
 		s.lengths = slices.Insert(s.lengths, at, prefixLength{length: length})
 	}
@@ -145,7 +147,8 @@ func (s *subscribers) wake(read position) {
 
 // add makes w wait for the next wake.
 func (s *subscribers) add(w *watcher) {
-	w.waitsIn, w.waitsAt = s, len(s.waiting)
+	w.waitsIn = s
+	w.waitsAt = len(s.waiting)
 	s.waiting = append(s.waiting, w)
 }
 

@@ -9,11 +9,14 @@ import (
 )
 
 // watcher implements [query.Watcher]. It is a position in the rings.
+//
+// A watcher that has read everything waits in a list of [subscribers]. The next matching event takes it off
+// that list, and signals ready.
 type watcher struct {
 	log    *Log
 	filter query.KeyFilter
 	ready  chan struct{}
-	subs   *subscribers // of selection
+	subs   *subscribers // the watchers with the same filter
 
 	// position is how far the watcher has read. It may lag while the watcher is caught up and
 	// waiting in subs. log.mu guards it and the following fields.
@@ -91,14 +94,21 @@ func (w *watcher) NextWithin(maxBytes int) (query.Batch, error) {
 			return query.Batch{}, err
 		}
 	}
+
 	if r.bytes > maxBytes {
 		if err := r.truncate(); err != nil {
 			return query.Batch{}, err
 		}
 	}
+
 	for _, p := range r.picked {
 		r.batch.Events = append(r.batch.Events, lease.Event{
-			Kind: p.event.kind, Record: p.event.record(p.group), By: strings.Clone(p.event.byText(p.group)), Index: p.group.index, At: p.group.now, Wall: time.Unix(0, int64(p.group.wall)).UTC(),
+			Kind:   p.event.kind,
+			Record: p.event.record(p.group),
+			By:     strings.Clone(p.event.byText(p.group)),
+			Index:  p.group.index,
+			At:     p.group.now,
+			Wall:   time.Unix(0, int64(p.group.wall)).UTC(),
 		})
 	}
 	return r.batch, nil

@@ -94,9 +94,14 @@ func (s Values) With(changes map[string]uint64) (Values, error) {
 	names := s.ByName()
 	for _, name := range slices.Sorted(maps.Keys(changes)) {
 		if _, ok := names[name]; !ok {
-			return Values{}, &lease.InvalidError{Field: "settings", Problem: fmt.Sprintf("has unknown setting %q", name), Limit: "one of " + strings.Join(slices.Sorted(maps.Keys(names)), ", ")}
+			return Values{}, &lease.InvalidError{
+				Field:   "settings",
+				Problem: fmt.Sprintf("has unknown setting %q", name),
+				Limit:   "one of " + strings.Join(slices.Sorted(maps.Keys(names)), ", "),
+			}
 		}
 	}
+
 	for _, f := range s.Fields() {
 		value, changed := changes[f.Name]
 		if !changed {
@@ -106,12 +111,21 @@ func (s Values) With(changes map[string]uint64) (Values, error) {
 			f.Min = s.EntryVersion
 		}
 		if value < f.Min || value > f.Max {
-			return Values{}, &lease.InvalidError{Field: f.Name, Problem: fmt.Sprintf("is %d", value), Limit: fmt.Sprintf("%d to %d", f.Min, f.Max)}
+			return Values{}, &lease.InvalidError{
+				Field:   f.Name,
+				Problem: fmt.Sprintf("is %d", value),
+				Limit:   fmt.Sprintf("%d to %d", f.Min, f.Max),
+			}
 		}
 		*f.Value = value
 	}
+
 	if !s.retiresLateEnough() {
-		return Values{}, &lease.InvalidError{Field: retireAfterName, Problem: fmt.Sprintf("is %d", s.RetireAfter), Limit: fmt.Sprintf("0, or at least %d", MinIdle.Milliseconds())}
+		return Values{}, &lease.InvalidError{
+			Field:   retireAfterName,
+			Problem: fmt.Sprintf("is %d", s.RetireAfter),
+			Limit:   fmt.Sprintf("0, or at least %d", MinIdle.Milliseconds()),
+		}
 	}
 	return s, nil
 }
@@ -157,7 +171,8 @@ func (s Values) Validate() error {
 		}
 	}
 	if !s.retiresLateEnough() {
-		return fmt.Errorf("%s is %d: it must be 0, or at least %d", retireAfterName, s.RetireAfter, MinIdle.Milliseconds())
+		return fmt.Errorf("%s is %d: it must be 0, or at least %d",
+			retireAfterName, s.RetireAfter, MinIdle.Milliseconds())
 	}
 	return nil
 }
