@@ -20,9 +20,6 @@ const transferPoll = 2 * time.Millisecond
 // be revoked.
 var errMayBeElected = errors.New("was sent a request to campaign and may still be elected")
 
-// errTransfersClosed means that TimeoutNow was not sent, because the node was closed first.
-var errTransfersClosed = errors.New("this node is stopping")
-
 // leaderTransfer moves the leadership to another voter: on request, at shutdown, or because this
 // node's disk is slow.
 type leaderTransfer struct {
@@ -30,38 +27,10 @@ type leaderTransfer struct {
 	monitor  *monitor
 	proposer *proposer
 	changing chan struct{} // shared with [membership]
-	requests campaignRequests
+	// requests are the TimeoutNow calls in progress. One to a silent voter lasts until it times out,
+	// or raft is closed.
+	requests backgroundCalls
 	failures failedTransfers
-}
-
-// campaignRequests runs the TimeoutNow calls of transfers. A call to a silent voter outlasts its transfer:
-// it ends only when it times out, or when raft is closed.
-//
-// [Node.ChangeMember] transfers the leadership on its caller's goroutine, for which [Node.Close] does not
-// wait. A transfer can therefore try to start a call during Close, or after it.
-type campaignRequests struct {
-	mu      sync.Mutex
-	closed  bool
-	running sync.WaitGroup
-}
-
-// start runs call in the background. It fails if close was called.
-func (r *campaignRequests) start(call func()) error {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if r.closed {
-		return errTransfersClosed
-	}
-	r.running.Go(call)
-	return nil
-}
-
-// close rejects further calls, and waits for those in progress.
-func (r *campaignRequests) close() {
-	r.mu.Lock()
-	r.closed = true
-	r.mu.Unlock()
-	r.running.Wait()
 }
 
 // failedTransfers remembers the voters that have failed to take over, whoever asked for the transfer.
@@ -122,7 +91,7 @@ func (t *leaderTransfer) transferTo(ctx context.Context, id raft.ServerID) (err 
 	}
 
 	err = t.requestCampaign(ctx, id)
-	if errors.Is(err, errTransfersClosed) {
+	if errors.Is(err, errCallsClosed) {
 		return fmt.Errorf("cannot transfer leadership to %q: %w", name, err)
 	}
 	if err != nil {

@@ -35,7 +35,7 @@ type replica struct {
 
 	ctx     context.Context // done when the node stops
 	wg      sync.WaitGroup
-	futures sync.WaitGroup // goroutines that wait for raft's futures; see await
+	futures backgroundCalls // goroutines that wait for raft's futures; see await
 }
 
 // Elected reports whether this node is raft's leader, even if it has not opened its term yet.
@@ -190,7 +190,9 @@ var errNoResponse = errors.New("no response from raft")
 // canceled and may never resolve (RW12).
 func (r *replica) await(ctx context.Context, future raft.Future) error {
 	result := make(chan error, 1)
-	r.futures.Go(func() { result <- future.Error() })
+	if err := r.futures.start(func() { result <- future.Error() }); err != nil {
+		return fmt.Errorf("%w: %w", errNoResponse, err)
+	}
 	select {
 	case err := <-result:
 		return err
@@ -204,7 +206,7 @@ func (r *replica) await(ctx context.Context, future raft.Future) error {
 func (r *replica) waitFutures() {
 	done := make(chan struct{})
 	go func() {
-		r.futures.Wait()
+		r.futures.close()
 		close(done)
 	}()
 	select {
