@@ -21,17 +21,23 @@ type outcome struct {
 // for the price of one lookup per replica instead of one per key.
 type cache struct {
 	outcomes  map[string]outcome       // by key
-	confirmed map[string]time.Duration // by address
+	confirmed map[string]time.Duration // when a lookup last found each address
 }
 
 func newCache() cache {
 	return cache{outcomes: map[string]outcome{}, confirmed: map[string]time.Duration{}}
 }
 
+// get returns the outcome of the latest lookup of key, and whether it can still be used.
 func (c cache) get(key string, now time.Duration) (outcome, bool) {
 	o := c.outcomes[key]
-	return o, now < o.expires && (o.err != nil || now < c.confirmed[o.address]+MaxAddressAge)
+	if now >= o.expires {
+		return o, false
+	}
+	return o, o.err != nil || now < c.confirmed[o.address]+MaxAddressAge
 }
+
+func (c cache) forget(key string) { delete(c.outcomes, key) }
 
 // put records the outcome of a lookup that started at began.
 func (c cache) put(key string, o outcome, began time.Duration) {

@@ -25,7 +25,9 @@ const (
 	// SupervisorVariable is the environment variable with the address of "leasenode supervise". A replica gets a
 	// token from there, and puts it in the reserved SupervisorAttribute of its keys and its membership lease. Those are
 	// released when the kernel shows that the process has exited. Other leases of [Replica.Holder] expire as usual.
-	SupervisorVariable, SupervisorAttribute = "LEASENODE_SUPERVISOR", "supervisor"
+	SupervisorVariable = "LEASENODE_SUPERVISOR"
+	// SupervisorAttribute is the reserved lease attribute that holds the token; see [SupervisorVariable].
+	SupervisorAttribute = "supervisor"
 	// MemberPrefix begins the keys of membership leases. See [Config.Service].
 	MemberPrefix = "replicas/"
 	// MaxAddressAge is how long other replicas keep returning an address from their caches after its
@@ -95,33 +97,53 @@ type Config[T any] struct {
 	NoBalance bool
 }
 
+// validate returns all problems of c. The token counts toward the size limit of the attributes.
 func (c Config[T]) validate(token supervisorToken) error {
-	keys := c.withDefaults().Holder
-	keys.Attributes = token.mark(keys.Attributes)
-	faults := []error{keys.Validate(), lease.ValidatePrefix(c.Service)}
-	_, reserved := c.Holder.Attributes[AddressAttribute]
-	_, supervised := c.Holder.Attributes[SupervisorAttribute]
-	for _, f := range []struct {
-		wrong                 bool
-		field, problem, limit string
-	}{
-		{len(c.Address)+len(c.Keys) == 0 || len(c.Address) > maxAddressBytes, "address", fmt.Sprintf("has %d bytes", len(c.Address)), fmt.Sprintf("1 to %d bytes", maxAddressBytes)},
-		{len(c.Service) > maxServiceBytes, "service", fmt.Sprintf("has %d bytes", len(c.Service)), fmt.Sprintf("at most %d bytes", maxServiceBytes)},
-		{len(c.Keys) > maxListedKeys, "keys", fmt.Sprintf("has %d keys", len(c.Keys)), fmt.Sprintf("at most %d keys", maxListedKeys)},
-		{reserved, "attributes", fmt.Sprintf("has %q", AddressAttribute), "free of that reserved name"},
-		{supervised, "attributes", fmt.Sprintf("has %q", SupervisorAttribute), "free of that reserved name"},
-		{c.Holder.Renewal == holder.Manual, "renewal", "is manual", "automatic, because the replica manages its leases"},
-	} {
-		if f.wrong {
-			faults = append(faults, &lease.InvalidError{Field: f.field, Problem: f.problem, Limit: f.limit})
+	holderConfig := c.withDefaults().Holder
+	holderConfig.Attributes = token.mark(holderConfig.Attributes)
+	faults := []error{holderConfig.Validate(), lease.ValidatePrefix(c.Service)}
+	invalid := func(field, problem, limit string) {
+		faults = append(faults, &lease.InvalidError{Field: field, Problem: problem, Limit: limit})
+	}
+
+	addressMissing := c.Address == "" && len(c.Keys) == 0
+	if addressMissing || len(c.Address) > maxAddressBytes {
+		invalid("address", fmt.Sprintf("has %d bytes", len(c.Address)), fmt.Sprintf("1 to %d bytes", maxAddressBytes))
+	}
+	if len(c.Service) > maxServiceBytes {
+		invalid("service", fmt.Sprintf("has %d bytes", len(c.Service)), fmt.Sprintf("at most %d bytes", maxServiceBytes))
+	}
+	if len(c.Keys) > maxListedKeys {
+		invalid("keys", fmt.Sprintf("has %d keys", len(c.Keys)), fmt.Sprintf("at most %d keys", maxListedKeys))
+	}
+
+	for _, reserved := range []string{AddressAttribute, SupervisorAttribute} {
+		if _, ok := c.Holder.Attributes[reserved]; ok {
+			invalid("attributes", fmt.Sprintf("has %q", reserved), "free of that reserved name")
 		}
 	}
-	if i := slices.IndexFunc(c.Keys, func(key string) bool { return lease.ValidateKey(key) != nil }); i >= 0 {
-		faults = append(faults, fmt.Errorf("keys[%d]: %w", i, lease.ValidateKey(c.Keys[i])))
+	if c.Holder.Renewal == holder.Manual {
+		invalid("renewal", "is manual", "automatic, because the replica manages its leases")
 	}
-	return errors.Join(append(faults,
-		notNegative("hook_timeout", c.HookTimeout), notNegative("idle_timeout", c.IdleTimeout),
-		notNegative("drain_timeout", c.DrainTimeout), notNegative("max_keys", c.MaxKeys))...)
+
+	faults = append(faults,
+		validateKeys(c.Keys),
+		notNegative("hook_timeout", c.HookTimeout),
+		notNegative("idle_timeout", c.IdleTimeout),
+		notNegative("drain_timeout", c.DrainTimeout),
+		notNegative("max_keys", c.MaxKeys),
+	)
+	return errors.Join(faults...)
+}
+
+// validateKeys reports only the first invalid key, because the list can be long.
+func validateKeys(keys []string) error {
+	for i, key := range keys {
+		if err := lease.ValidateKey(key); err != nil {
+			return fmt.Errorf("keys[%d]: %w", i, err)
+		}
+	}
+	return nil
 }
 
 func notNegative[N int | time.Duration](field string, n N) error {
@@ -139,7 +161,8 @@ func (c Config[T]) withDefaults() Config[T] {
 	c.IdleTimeout = cmp.Or(c.IdleTimeout, 5*time.Minute)
 	c.DrainTimeout = cmp.Or(c.DrainTimeout, DefaultDrainTimeout)
 	c.MaxKeys = cmp.Or(c.MaxKeys, 10_000+len(c.Keys))
-	c.Service, c.Keys = cmp.Or(c.Service, programName()), slices.Clone(c.Keys)
+	c.Service = cmp.Or(c.Service, programName())
+	c.Keys = slices.Clone(c.Keys)
 	c.Holder.TTL = cmp.Or(c.Holder.TTL, holder.DefaultTTL)
 	if c.Address != "" {
 		attributes := map[string]string{AddressAttribute: c.Address}

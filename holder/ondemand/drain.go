@@ -29,15 +29,19 @@ func (r *Replica[T]) SetMode(mode Mode) {
 	r.mode = mode
 }
 
-// drainPlan says how a draining replica gives up its keys.
+// drainPlan says how a draining replica gives up its keys. The replica's mutex guards it.
 type drainPlan[T any] struct {
 	begun bool
-	// Keys wait for a successor until searchBy, and for their long requests until deadline.
-	searchBy, deadline time.Duration
-	// timeout is how long the callers have for which a key is started during the drain.
+	// searchBy is when keys stop waiting for a peer to take them.
+	searchBy time.Duration
+	// deadline is when keys stop waiting for their long requests.
+	deadline time.Duration
+	// timeout replaces the deadline for a key that starts during the drain, and counts from that start.
 	timeout time.Duration
-	keep    func(*T) bool // nil except between HandOver and Cut
-	holding bool          // no key admits callers
+	// keep is the argument of [Replica.HandOver]. It is nil except between HandOver and Cut.
+	keep func(*T) bool
+	// holding makes all keys hold back new callers, while Cut looks for a moment without requests.
+	holding bool
 }
 
 // move returns the order for a key that the replica had when the drain began.
@@ -58,7 +62,8 @@ func (d drainPlan[T]) lateMove(a *activation[T], now time.Duration) handover.Mov
 
 func (r *Replica[T]) draining() bool { return r.keeping.Err() != nil }
 
-// planDrainLocked leaves at least half of the time of ctx for stopping the keys.
+// planDrainLocked marks the replica as draining, and sets the deadlines. The search for peers gets at
+// most half of the time of ctx, which leaves the rest for stopping the keys.
 func (r *Replica[T]) planDrainLocked(ctx context.Context) {
 	now := r.clock.Monotonic()
 	timeout := r.config.DrainTimeout
@@ -100,6 +105,7 @@ func (r *Replica[T]) Drain(ctx context.Context) error {
 			return fmt.Errorf("drain: %q is still starting: %w", key, err)
 		}
 	}
+
 	r.mu.Lock()
 	reserved := maps.Clone(r.reserved)
 	r.mu.Unlock()
@@ -127,6 +133,7 @@ func (r *Replica[T]) HandOver(ctx context.Context, keep func(state *T) bool) err
 	return r.awaitSettled(ctx)
 }
 
+// awaitSettled waits until no key has a request to wait for, or the deadline of the drain has passed.
 func (r *Replica[T]) awaitSettled(ctx context.Context) error {
 	return r.awaitAll(ctx, func(a *activation[T]) bool {
 		now := r.clock.Monotonic()
@@ -138,14 +145,8 @@ func (r *Replica[T]) awaitSettled(ctx context.Context) error {
 // when none has a request, or else at [Config.DrainTimeout]. It returns when no key has a caller, or with
 // the cause of ctx. It does not wait for [Config.Stop].
 func (r *Replica[T]) Cut(ctx context.Context) error {
-	for r.awaitSettled(ctx) == nil && r.DrainTimeLeft() > 0 {
-		quiet := r.holdAll(ctx)
-		if quiet {
-			break
-		}
-		r.setHolding(false)
-		retry.Sleep(ctx, handover.ShortRequest)
-	}
+	r.awaitQuiet(ctx)
+
 	r.mu.Lock()
 	r.planDrainLocked(ctx)
 	r.drain.timeout = 0
@@ -155,6 +156,25 @@ func (r *Replica[T]) Cut(ctx context.Context) error {
 	r.beginDrainLocked(ctx, nil)
 	r.mu.Unlock()
 	return r.awaitAll(ctx, func(a *activation[T]) bool { return !a.usage.InUse() })
+}
+
+// awaitQuiet returns when no key has a request, and leaves new callers held back. It gives up at the
+// deadline of the drain, or when ctx ends.
+func (r *Replica[T]) awaitQuiet(ctx context.Context) {
+	for {
+		err := r.awaitSettled(ctx)
+		if err != nil || r.DrainTimeLeft() == 0 {
+			return
+		}
+		quiet := r.holdAll(ctx)
+		if quiet {
+			return
+		}
+
+		// A request has turned out to be long. Serve the waiting callers before the next attempt.
+		r.setHolding(false)
+		retry.Sleep(ctx, handover.ShortRequest)
+	}
 }
 
 // holdAll holds back the callers of all keys, and reports whether their requests have turned out to be short.
@@ -215,6 +235,7 @@ func (r *Replica[T]) Shutdown(ctx context.Context) error {
 		ctx, cancel = context.WithTimeout(context.WithoutCancel(ctx), releaseTimeout)
 		defer cancel()
 	}
+
 	r.mu.Lock()
 	r.planDrainLocked(ctx)
 	r.cancelOpen()

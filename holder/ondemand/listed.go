@@ -19,19 +19,28 @@ const (
 	maxExamined = 1000
 )
 
-// listedKeys keeps the keys of [Config.Keys] active. The replica's mutex guards all but keys.
+// listedKeys keeps the keys of [Config.Keys] active. It watches the store for those that are free, and
+// takes this replica's share of them. The replica's mutex guards all fields but keys, which is constant.
 type listedKeys[T any] struct {
 	replica  *Replica[T]
 	keys     map[string]bool
-	free     map[string]freeKey   // those that may have no owner
-	failed   map[string]failedKey // on this replica
-	reserved int                  // by this replica
-	lookups  int                  // in progress
+	free     map[string]freeKey
+	failed   map[string]failedKey
+	reserved int // how many listed keys this replica has reserved
+	lookups  int // how many it is looking up
 }
 
-type freeKey struct{ since, retryAt time.Duration }
+// freeKey is a listed key that may have no owner.
+type freeKey struct {
+	since   time.Duration
+	retryAt time.Duration // the earliest time for the next lookup
+}
 
-type failedKey struct{ backoff, retryAt time.Duration }
+// failedKey is a listed key whose hook has failed on this replica.
+type failedKey struct {
+	backoff time.Duration // the latest delay
+	retryAt time.Duration // the end of that delay
+}
 
 func newListedKeys[T any](r *Replica[T]) *listedKeys[T] {
 	l := &listedKeys[T]{replica: r, keys: map[string]bool{}, free: map[string]freeKey{}, failed: map[string]failedKey{}}
@@ -45,9 +54,18 @@ func (l *listedKeys[T]) has(key string) bool { return l.keys[key] }
 
 // watch tracks the free keys until ctx ends. Without permission to watch, all count as free, and are polled.
 func (l *listedKeys[T]) watch(ctx context.Context) {
-	if keys := l.replica.config.Keys; len(keys) > 0 {
-		group.Follower{Prefix: commonPrefix(keys), Keep: l.has, Reset: l.reset, Event: l.apply, Log: l.replica.log}.Run(ctx, l.replica.store)
+	keys := l.replica.config.Keys
+	if len(keys) == 0 {
+		return
 	}
+	follower := group.Follower{
+		Prefix: commonPrefix(keys),
+		Keep:   l.has,
+		Reset:  l.reset,
+		Event:  l.apply,
+		Log:    l.replica.log,
+	}
+	follower.Run(ctx, l.replica.store)
 }
 
 func commonPrefix(keys []string) string {
@@ -60,6 +78,7 @@ func commonPrefix(keys []string) string {
 	return strings.ToValidUTF8(prefix, "")
 }
 
+// reset marks all listed keys as free, except those in held. The watch calls it whenever it starts.
 func (l *listedKeys[T]) reset(held map[string]lease.Record) {
 	l.replica.mu.Lock()
 	defer l.replica.mu.Unlock()
@@ -73,6 +92,7 @@ func (l *listedKeys[T]) reset(held map[string]lease.Record) {
 	}
 }
 
+// apply records that a listed key was taken or has become free.
 func (l *listedKeys[T]) apply(e lease.Event) {
 	l.replica.mu.Lock()
 	defer l.replica.mu.Unlock()
@@ -88,38 +108,59 @@ func (l *listedKeys[T]) apply(e lease.Event) {
 func (l *listedKeys[T]) failLocked(key string) {
 	if l.has(key) {
 		backoff := max(failureInterval, min(2*l.failed[key].backoff, l.replica.config.Holder.TTL))
-		l.failed[key] = failedKey{backoff, l.replica.clock.Monotonic() + backoff}
+		l.failed[key] = failedKey{backoff: backoff, retryAt: l.replica.clock.Monotonic() + backoff}
 	}
 }
 
 // takeLocked starts lookups of free keys: immediately up to this replica's share, and later beyond it.
 func (l *listedKeys[T]) takeLocked() {
-	r, p := l.replica, l.replica.placer
 	if len(l.free) == 0 {
 		return
 	}
-	now := p.now()
-	replicas := len(p.loadsLocked().peers) + 1
+	now := l.replica.clock.Monotonic()
+	share, delay := l.shareLocked()
+
 	examined := 0
-	share := (len(l.keys) + replicas - 1) / replicas
-	delay := orphanDelay
-	if !p.wantsFreeKeysLocked() {
-		share = 0
-		if replicas > 1 {
-			delay = r.config.Holder.TTL
-		}
-	}
-	for key, f := range l.free {
+	for key, free := range l.free {
 		examined++
 		if examined > maxExamined || l.lookups >= maxRequests {
 			return
 		}
-		o, cached := r.cache.get(key, now)
-		switch {
-		case now < max(f.retryAt, l.failed[key].retryAt), cached && o.err != nil, r.reserved[key] != nil, r.lookups[key] != nil:
-		case l.reserved+l.lookups < share, now >= f.since+delay:
-			l.free[key] = freeKey{since: f.since, retryAt: now + failureInterval}
-			r.startLookupLocked(key)
+		if !l.mayLookUpLocked(key, now) {
+			continue
+		}
+		belowShare := l.reserved+l.lookups < share
+		orphaned := now >= free.since+delay
+		if belowShare || orphaned {
+			l.free[key] = freeKey{since: free.since, retryAt: now + failureInterval}
+			l.replica.startLookupLocked(key)
 		}
 	}
+}
+
+// shareLocked returns how many listed keys this replica should have, and how long it leaves any further
+// key to its peers.
+func (l *listedKeys[T]) shareLocked() (share int, delay time.Duration) {
+	p := l.replica.placer
+	replicas := len(p.loadsLocked().peers) + 1
+	switch {
+	case p.wantsFreeKeysLocked():
+		return (len(l.keys) + replicas - 1) / replicas, orphanDelay // rounded up
+	case replicas > 1:
+		return 0, l.replica.config.Holder.TTL
+	default:
+		return 0, orphanDelay
+	}
+}
+
+// mayLookUpLocked reports whether this replica is neither backing off from key nor already busy with it.
+func (l *listedKeys[T]) mayLookUpLocked(key string, now time.Duration) bool {
+	r := l.replica
+	if now < l.free[key].retryAt || now < l.failed[key].retryAt {
+		return false
+	}
+	if o, cached := r.cache.get(key, now); cached && o.err != nil {
+		return false
+	}
+	return r.reserved[key] == nil && r.lookups[key] == nil
 }

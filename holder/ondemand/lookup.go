@@ -30,8 +30,8 @@ var errPending = errors.New("no replica is serving the key")
 type placement uint8
 
 const (
-	anywhere placement = iota
-	here
+	anywhere placement = iota // on this replica or a peer
+	here                      // on this replica; see [Replica.Claim]
 )
 
 // lookup finds the owner of a key or acquires it, for all callers that are waiting. A key has at
@@ -46,11 +46,13 @@ type lookup[T any] struct {
 	// the key is not drained or displaced before they have used it.
 	waiters int
 	where   placement
-	local   *activation[T]
-	uses    []*handover.Use // of local, one for each waiter
-	outcome outcome
+	local   *activation[T]  // the result, if the key has started on this replica
+	uses    []*handover.Use // one use of local for each waiter
+	outcome outcome         // the result otherwise
 }
 
+// joinLookupLocked adds a waiter to the lookup of key, which it starts if necessary. The waiter must
+// call [lookup.await].
 func (r *Replica[T]) joinLookupLocked(key string, where placement) (*lookup[T], error) {
 	if r.open.Err() != nil {
 		return nil, ErrClosed
@@ -63,8 +65,11 @@ func (r *Replica[T]) joinLookupLocked(key string, where placement) (*lookup[T], 
 		// The key may be a substring of a large request, which the cache must not retain.
 		q = r.startLookupLocked(strings.Clone(key))
 	}
+
 	q.waiters++
-	q.where = max(q.where, where)
+	if where == here {
+		q.where = here
+	}
 	return q, nil
 }
 
@@ -74,17 +79,21 @@ func (r *Replica[T]) startLookupLocked(key string) *lookup[T] {
 	if r.listed.has(key) {
 		r.listed.lookups++
 	}
-	r.wg.Go(func() { q.finish(q.run()) })
+	r.wg.Go(func() {
+		a, o := q.run()
+		q.finish(a, o)
+	})
 	return q
 }
 
+// await returns the result of the lookup for one waiter.
 func (q *lookup[T]) await(ctx context.Context) (*Route[T], error) {
 	err := await(ctx, q.done)
 	q.replica.mu.Lock()
 	q.waiters--
 	local := q.local
 	uses := q.uses
-	index := q.waiters
+	index := q.waiters // differs for each waiter, so each takes its own use
 	q.replica.mu.Unlock()
 	switch {
 	case local != nil:
@@ -95,17 +104,23 @@ func (q *lookup[T]) await(ctx context.Context) (*Route[T], error) {
 	return remoteRoute[T](q.key, q.outcome)
 }
 
-// run reads before it acquires, so that a key with a remote owner displaces no local key. If a peer
+// run finds the owner of the key, has a peer start it, or starts it here, in that order.
+//
+// It reads before it acquires, so that a key with a remote owner displaces no local key. If a peer
 // does not start the key, this replica does, and so learns the error of a key that cannot start.
 func (q *lookup[T]) run() (*activation[T], outcome) {
 	r := q.replica
 	err := q.checkFree()
-	if err == nil && q.assign() {
-		err = q.checkFree()
+	if err == nil {
+		assigned := q.assign()
+		if assigned {
+			err = q.checkFree()
+		}
 	}
 	if err != nil {
 		return nil, q.outcomeOf(err)
 	}
+
 	if err := q.reserve(); err != nil {
 		return nil, r.failure(err, pollInterval)
 	}
@@ -118,6 +133,7 @@ func (q *lookup[T]) run() (*activation[T], outcome) {
 	return a, o
 }
 
+// checkFree returns nil if the key is free, and a [*lease.HeldError] if it has an owner.
 func (q *lookup[T]) checkFree() error {
 	ctx, cancel := context.WithTimeout(q.replica.open, lookupTimeout)
 	defer cancel()
@@ -128,7 +144,8 @@ func (q *lookup[T]) checkFree() error {
 	return err
 }
 
-// assign reports whether it has asked a peer to start the key. Peers take listed keys without being asked.
+// assign asks a peer to start the key if that is better for balance, waits for the peer, and reports
+// whether it has done so. A listed key without waiters is never assigned: peers take those on their own.
 func (q *lookup[T]) assign() bool {
 	r := q.replica
 	var ended <-chan struct{}
@@ -137,7 +154,12 @@ func (q *lookup[T]) assign() bool {
 		ended = r.placer.assignLocked(q.key)
 	}
 	r.mu.Unlock()
-	return ended != nil && await(r.open, ended) == nil
+
+	if ended == nil {
+		return false
+	}
+	err := await(r.open, ended)
+	return err == nil
 }
 
 // reserve counts the key toward MaxKeys, after displacing an idle key if necessary. It allows for a
@@ -150,12 +172,14 @@ func (q *lookup[T]) reserve() error {
 		if displaced == nil {
 			return err
 		}
-		if await(ctx, displaced) != nil {
+		if err := await(ctx, displaced); err != nil {
 			return fmt.Errorf("%w: the key that it displaces is still stopping", errPending)
 		}
 	}
 }
 
+// tryReserve reserves the key if there is capacity. Otherwise it stops the key that has been idle
+// longest, and returns a channel that is closed when that key is released.
 func (q *lookup[T]) tryReserve() (displaced <-chan struct{}, err error) {
 	r := q.replica
 	r.mu.Lock()
@@ -174,10 +198,11 @@ func (q *lookup[T]) tryReserve() (displaced <-chan struct{}, err error) {
 	return r.reserved[a.lease.Key()], nil
 }
 
+// activate acquires and starts the reserved key. If it returns nil, the outcome says why.
 func (q *lookup[T]) activate() (*activation[T], outcome) {
 	ctx, cancel := context.WithTimeout(q.replica.open, lookupTimeout)
 	defer cancel()
-	l, err := q.replica.holder.Acquire(ctx, q.key, q.replica.asKey)
+	l, err := q.replica.holder.Acquire(ctx, q.key, q.replica.keyAttributes)
 	if err != nil {
 		return nil, q.outcomeOf(err)
 	}
@@ -193,11 +218,18 @@ func (q *lookup[T]) outcomeOf(err error) outcome {
 	if held, ok := errors.AsType[*lease.HeldError](err); ok {
 		address := held.Record.Attributes[AddressAttribute]
 		if address != "" && address != q.replica.config.Address && len(address) <= maxAddressBytes {
-			return outcome{address: address, owner: held.Record.Owner, epoch: held.Record.Epoch, expires: q.began + held.Remaining}
+			return outcome{
+				address: address,
+				owner:   held.Record.Owner,
+				epoch:   held.Record.Epoch,
+				expires: q.began + held.Remaining,
+			}
 		}
 	}
+
 	code := lease.CodeOf(err)
-	if retry.Unserved(err) || code == lease.CodeHeld || code == lease.CodeLost || code == lease.CodeRestoring {
+	temporary := code == lease.CodeHeld || code == lease.CodeLost || code == lease.CodeRestoring
+	if retry.Unserved(err) || temporary {
 		return q.replica.failure(fmt.Errorf("%w: %v", errPending, err), pollInterval)
 	}
 	return q.replica.failure(err, failureInterval)
@@ -207,6 +239,7 @@ func (r *Replica[T]) failure(err error, cacheFor time.Duration) outcome {
 	return outcome{err: err, expires: r.clock.Monotonic() + cacheFor}
 }
 
+// finish caches the result, and passes it to the waiters.
 func (q *lookup[T]) finish(a *activation[T], o outcome) {
 	r := q.replica
 	r.mu.Lock()

@@ -18,7 +18,16 @@ const (
 )
 
 func newMoves() map[Reason]uint64 {
-	return map[Reason]uint64{ReasonBalance: 0, ReasonDrain: 0, ReasonUnreachable: 0, ReasonEvacuation: 0, ReasonIdle: 0, ReasonDisplaced: 0, ReasonLost: 0, ReasonFailed: 0}
+	return map[Reason]uint64{
+		ReasonBalance:     0,
+		ReasonDrain:       0,
+		ReasonUnreachable: 0,
+		ReasonEvacuation:  0,
+		ReasonIdle:        0,
+		ReasonDisplaced:   0,
+		ReasonLost:        0,
+		ReasonFailed:      0,
+	}
 }
 
 // Metrics is a snapshot of a replica for monitoring. Package holdermetrics exports it to Prometheus.
@@ -37,5 +46,10 @@ type Metrics struct {
 func (r *Replica[T]) Metrics() Metrics {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return Metrics{Keys: len(r.active) - r.stopping, Peers: len(r.placer.loadsLocked().peers), Accepting: r.placer.wantsFreeKeysLocked(), Moves: maps.Clone(r.moves)}
+	return Metrics{
+		Keys:      len(r.active) - r.stopping,
+		Peers:     len(r.placer.loadsLocked().peers),
+		Accepting: r.placer.wantsFreeKeysLocked(),
+		Moves:     maps.Clone(r.moves),
+	}
 }

@@ -6,14 +6,9 @@ import (
 	"github.com/leasenode/leasenode/holder/internal/group"
 )
 
-const (
-	// probeTimeout allows for a slow connection and TLS handshake. With probeInterval, it is below verdictAge.
-	probeInterval, probeTimeout = time.Second, 7 * time.Second
-	// After complaintProbes failed probes in a row, a peer is notified of each, which counts for verdictAge.
-	// One that ignores an offer is also avoided for that long, unless it publishes.
-	complaintProbes = 3
-	verdictAge      = 10 * time.Second
-)
+// verdictAge is how long a replica acts on bad news from or about a peer: a complaint, an ignored
+// offer, or an offer of a key that the peer does not list.
+const verdictAge = 10 * time.Second
 
 // peer is what this replica knows about another.
 type peer struct {
@@ -21,19 +16,23 @@ type peer struct {
 	// offered counts the keys that it has neither claimed nor declined.
 	offered int
 
-	reachable    bool
-	failedProbes int // consecutive
-	probeAt      time.Duration
-	probing      bool
+	reachable    bool          // the latest probe has succeeded, or the peer cannot be probed
+	failedProbes int           // consecutive
+	probeAt      time.Duration // when the next probe is due
+	probing      bool          // a probe is in flight
 
-	ignoredUntil   time.Duration
-	unlistedUntil  time.Duration // it does not list a key that it was offered
-	complainsUntil time.Duration // that it cannot reach this replica
+	// The peer gets no keys before ignoredUntil, because it has ignored an offer. A new report resets that.
+	ignoredUntil time.Duration
+	// The peer gets no keys before unlistedUntil, because it does not list a key that it was offered.
+	unlistedUntil time.Duration
+	// complainsUntil is the end of the peer's latest complaint that it cannot reach this replica.
+	complainsUntil time.Duration
 }
 
 // needsProbe reports whether a probe is due. A peer that keys are waiting for is probed at every tick.
 func (p *peer) needsProbe(now time.Duration) bool {
-	return p.Address != "" && !p.probing && (now >= p.probeAt || p.offered > 0)
+	due := now >= p.probeAt || p.offered > 0
+	return due && p.Address != "" && !p.probing
 }
 
 // peers holds the other replicas by name. It is not safe for concurrent use.
@@ -62,11 +61,14 @@ func (ps peers) updated(members []group.Member, ownAddress string) peers {
 // available returns the loads of the peers that can take keys, and of those that take them only on trial.
 func (ps peers) available(now time.Duration) (trusted, suspect []load) {
 	for _, p := range ps {
-		switch l := (load{p.Name, p.Keys + p.offered}); {
-		case !p.Accepting, !p.reachable, now < max(p.ignoredUntil, p.unlistedUntil):
-		case p.Suspect:
+		avoided := now < p.ignoredUntil || now < p.unlistedUntil
+		if !p.Accepting || !p.reachable || avoided {
+			continue
+		}
+		l := load{name: p.Name, keys: p.Keys + p.offered}
+		if p.Suspect {
 			suspect = append(suspect, l)
-		default:
+		} else {
 			trusted = append(trusted, l)
 		}
 	}

@@ -39,38 +39,54 @@ func (l loads) share() int { return int(math.Ceil(l.mean())) }
 // exceeds reports whether this replica is above the mean, and ahead of some peer by more than both a
 // number of keys and a fraction of the mean. Keys only move toward the mean, so none moves twice.
 func (l loads) exceeds(keys int, fraction float64) bool {
-	return float64(l.own) > l.mean() && float64(l.own-l.least().keys) > max(float64(keys), fraction*l.mean())
+	if float64(l.own) <= l.mean() {
+		return false
+	}
+	lead := l.own - l.least().keys
+	return lead > keys && float64(lead) > fraction*l.mean()
 }
 
-// Balancing starts at a larger difference than it leaves, and new keys are assigned to a peer before
-// it would start. A few new keys stay, because that is faster.
-func (l loads) startsBalancing() bool    { return l.exceeds(1, 0.15) }
-func (l loads) continuesBalancing() bool { return l.exceeds(1, 0.05) }
-func (l loads) assignsNewKeys() bool     { return l.exceeds(8, 0.08) }
+// startsBalancing reports whether this replica is far enough ahead to start moving keys.
+func (l loads) startsBalancing() bool { return l.exceeds(1, 0.15) }
 
-// pace is how many keys balancing moves per placeInterval. Of those, cuttingPace may have callers to cut,
-// whose clients all reconnect.
-func (l loads) pace() int        { return 10 + l.own/100 }
+// continuesBalancing reports whether balancing, once started, has more to do. The lower threshold keeps
+// a few new keys from starting it again.
+func (l loads) continuesBalancing() bool { return l.exceeds(1, 0.05) }
+
+// assignsNewKeys reports whether a free key should start on a peer, so that it need not move later.
+// A lead of a few keys does not count, because a local start is faster.
+func (l loads) assignsNewKeys() bool { return l.exceeds(8, 0.08) }
+
+// pace is how many keys balancing moves per placeInterval: 10, plus 1 % of this replica's.
+func (l loads) pace() int { return 10 + l.own/100 }
+
+// cuttingPace is how many of those may have callers to cut. It is lower, because their clients all reconnect.
 func (l loads) cuttingPace() int { return 1 + l.own/200 }
 
 // isStale reports whether peers that act on the published count could misjudge the balance.
 func isStale(published, current int) bool {
-	return 50*max(published-current, current-published) > current
+	const tolerancePercent = 2
+	difference := max(published-current, current-published)
+	return 100*difference > tolerancePercent*current
 }
 
 const (
-	suspectKeys                      = 3
-	minStartBackoff, maxStartBackoff = 5 * time.Second, time.Minute
+	// suspectKeys is how many different keys must fail in a row to make a replica suspect.
+	suspectKeys = 3
+	// The limits of the delay between the attempts of a suspect replica.
+	minStartBackoff = 5 * time.Second
+	maxStartBackoff = time.Minute
 	// workTrial is how long [Config.Work] must run for the start to count as a success.
 	workTrial = 5 * time.Second
 )
 
-// startRecord tells a replica that cannot start any key from a key that no replica can start. After
-// failures of suspectKeys keys in a row, the replica tries only keys that run elsewhere, one at a time.
-// The zero value means that the latest start has succeeded.
+// startRecord distinguishes a replica that cannot start any key from a key that no replica can start.
+// After failures of suspectKeys keys in a row, the replica is suspect: peers give it only keys that
+// already run, one at a time. The zero value means that the latest start has succeeded.
 type startRecord struct {
-	failed           []string
-	backoff, retryAt time.Duration
+	failed  []string      // the different keys that have failed since the last success
+	backoff time.Duration // the latest delay
+	retryAt time.Duration // when the replica accepts a key again
 }
 
 func (s *startRecord) suspect() bool { return len(s.failed) == suspectKeys }

@@ -39,19 +39,19 @@ const (
 
 // Replica owns keys on demand, and keeps a T and a goroutine for each. It is safe for concurrent use.
 type Replica[T any] struct {
-	config Config[T]
-	store  Store
-	holder *holder.Holder
-	token  supervisorToken
-	asKey  holder.AcquireOption // sets the attributes of the replica's keys
-	log    logqueue.Logger
-	clock  lease.Clock // for idle keys, placement and the cache; exclusion does not depend on it
+	config        Config[T]
+	store         Store
+	holder        *holder.Holder
+	token         supervisorToken
+	keyAttributes holder.AcquireOption // sets the attributes of the replica's keys
+	log           logqueue.Logger
+	clock         lease.Clock // for idle keys, placement and the cache; exclusion does not depend on it
 
 	open          context.Context // until Shutdown; canceled under mu
 	cancelOpen    context.CancelFunc
 	keeping       context.Context // until Drain; canceled under mu
 	cancelKeeping context.CancelFunc
-	releasing     chan struct{}  // semaphore
+	releasing     chan struct{}  // a semaphore that limits concurrent releases
 	wg            sync.WaitGroup // lookups, adoptions and activations
 	placing       sync.WaitGroup // the group, the placer and the watch of listed keys
 	stopPlacing   context.CancelFunc
@@ -76,7 +76,7 @@ type Replica[T any] struct {
 // needs permission to read and hold the keys, and the prefix of [Config.Service]. If config is invalid,
 // the error joins a [*lease.InvalidError] for each problem. Call [Replica.Shutdown] when you are done.
 func New[T any](store Store, config Config[T]) (*Replica[T], error) {
-	token, unsupervised := connectSupervisor()
+	token, supervisorErr := connectSupervisor()
 	if err := config.validate(token); err != nil {
 		return nil, fmt.Errorf("new replica: %w", err)
 	}
@@ -87,18 +87,29 @@ func New[T any](store Store, config Config[T]) (*Replica[T], error) {
 	if err != nil {
 		return nil, fmt.Errorf("new replica: %w", err)
 	}
-	if unsupervised != nil {
-		log.Warn("cannot reach the supervisor; after a crash, the keys must expire", "error", unsupervised)
+
+	if supervisorErr != nil {
+		log.Warn("cannot reach the supervisor; after a crash, the keys must expire", "error", supervisorErr)
 	}
 	r := &Replica[T]{
-		config: config, store: store, holder: h, token: token, log: log, clock: lease.NewSystemClock(),
-		asKey:     holder.WithAttributes(token.mark(config.Holder.Attributes)),
-		releasing: make(chan struct{}, maxRequests), reserved: map[string]chan struct{}{}, moves: newMoves(),
-		lookups: map[string]*lookup[T]{}, active: map[string]*activation[T]{}, cache: newCache(),
+		config:        config,
+		store:         store,
+		holder:        h,
+		token:         token,
+		log:           log,
+		clock:         lease.NewSystemClock(),
+		keyAttributes: holder.WithAttributes(token.mark(config.Holder.Attributes)),
+		releasing:     make(chan struct{}, maxRequests),
+		reserved:      map[string]chan struct{}{},
+		moves:         newMoves(),
+		lookups:       map[string]*lookup[T]{},
+		active:        map[string]*activation[T]{},
+		cache:         newCache(),
 	}
 	r.open, r.cancelOpen = context.WithCancel(context.Background())
 	r.keeping, r.cancelKeeping = context.WithCancel(r.open)
-	r.placer, r.listed = newPlacer(r), newListedKeys(r)
+	r.placer = newPlacer(r)
+	r.listed = newListedKeys(r)
 	ctx, cancel := context.WithCancel(context.Background())
 	r.stopPlacing = cancel
 	r.placing.Go(func() { r.placer.group.Run(ctx) })
@@ -211,9 +222,14 @@ func (r *Replica[T]) resolve(ctx context.Context, key string, where placement) (
 			return route, nil
 		case !errors.Is(err, errPending):
 			return nil, fmt.Errorf("resolve %q: %w", key, err)
-		case ctx.Err() != nil || !retry.WaitForOwner(ctx, n):
-			return nil, retry.GiveUp(ctx, fmt.Errorf("resolve %q: %w: %v", key, lease.ErrUnavailable, err), nil)
 		}
+		if ctx.Err() == nil {
+			waited := retry.WaitForOwner(ctx, n)
+			if waited {
+				continue
+			}
+		}
+		return nil, retry.GiveUp(ctx, fmt.Errorf("resolve %q: %w: %v", key, lease.ErrUnavailable, err), nil)
 	}
 }
 
@@ -230,6 +246,7 @@ func (r *Replica[T]) attempt(ctx context.Context, key string, where placement) (
 		r.mu.Unlock()
 		return remoteRoute[T](key, o)
 	}
+
 	q, err := r.joinLookupLocked(key, where)
 	r.mu.Unlock()
 	if err != nil {

@@ -23,8 +23,9 @@ import (
 const maxBufferedBytes = 64 << 10
 
 var (
-	errNotOwner      = errors.New("the replica is not serving the key")
-	errKeyMismatch   = errors.New("the replica computes another key for the request; give each deployment its own ondemand.Config.Service, and its replicas the same key function")
+	errNotOwner    = errors.New("the replica is not serving the key")
+	errKeyMismatch = errors.New("the replica computes another key for the request; " +
+		"give each deployment its own ondemand.Config.Service, and its replicas the same key function")
 	errOwnerReplaced = errors.New("the owner lost the key without responding")
 )
 
@@ -32,14 +33,17 @@ func isBuffered(r *http.Request) bool {
 	return r.ContentLength > 0 && r.ContentLength <= maxBufferedBytes && r.Header.Get("Expect") == ""
 }
 
-// forwarder keeps a request between the attempts to forward it.
+// forwarder keeps an incoming request between the attempts to forward it to the owner of its key, and
+// builds the outgoing request for each attempt.
 type forwarder struct {
-	in       *http.Request
-	key      string
-	owner    string        // the name of the one that gets the current attempt
-	caller   *http.Request // whose handler makes this request in process, or nil
-	buffered []byte
-	consumed bool // a failed attempt has read from a body that is not buffered
+	in    *http.Request
+	key   string
+	owner string // the name of the owner that gets the current attempt
+	// caller is nil unless this is a nested call: a request that a handler passes to the router in
+	// process. It is then the outermost request that is being served.
+	caller   *http.Request
+	buffered []byte // the body, if it is small enough to keep
+	consumed bool   // a failed attempt has read from a body that is not buffered
 }
 
 func newForwarder(r *http.Request, key string) (*forwarder, error) {
@@ -75,9 +79,14 @@ func (f *forwarder) request() *http.Request {
 func (f *forwarder) outgoing(owner *url.URL, stream *httponce.Body) *http.Request {
 	in := f.in
 	out := &http.Request{
-		Method: in.Method, URL: f.target(), Host: cmp.Or(in.Host, owner.Host), Header: f.header(),
-		ProtoMajor: max(1, in.ProtoMajor), ProtoMinor: 1, // the transport ignores Expect in HTTP/1.0
-		ContentLength: in.ContentLength, Trailer: in.Trailer, // filled in at the end of the body
+		Method:        in.Method,
+		URL:           f.target(),
+		Host:          cmp.Or(in.Host, owner.Host),
+		Header:        f.header(),
+		ProtoMajor:    max(1, in.ProtoMajor),
+		ProtoMinor:    1, // the transport ignores Expect in HTTP/1.0
+		ContentLength: in.ContentLength,
+		Trailer:       in.Trailer, // filled in at the end of the body
 	}
 	out.URL.Scheme = owner.Scheme
 	out.URL.Host = owner.Host
@@ -87,17 +96,21 @@ func (f *forwarder) outgoing(owner *url.URL, stream *httponce.Body) *http.Reques
 		out.ProtoMajor = 1
 		out.Close = true
 	}
-	if in.RequestURI == "" && in.ContentLength == 0 && in.Body != nil && in.Body != http.NoBody {
-		out.ContentLength = -1 // from http.NewRequest
+
+	hasBody := in.Body != nil && in.Body != http.NoBody
+	if in.RequestURI == "" && in.ContentLength == 0 && hasBody {
+		out.ContentLength = -1 // the request is from http.NewRequest, for which 0 can mean unknown
 	}
 	if out.ContentLength < 0 || len(in.Trailer) > 0 {
 		out.TransferEncoding = []string{"chunked"}
 	}
+
 	switch {
 	case f.buffered != nil:
 		out.Body = f.request().Body
 	case out.ContentLength != 0:
-		stream.Source, out.Body = in.Body, io.NopCloser(stream)
+		stream.Source = in.Body
+		out.Body = io.NopCloser(stream)
 		if in.Header.Get("Expect") == "" {
 			out.Header.Set(continueHeader, "1")
 		}
@@ -106,14 +119,18 @@ func (f *forwarder) outgoing(owner *url.URL, stream *httponce.Body) *http.Reques
 	return out
 }
 
-// target returns what the client sent, since the owner applies all middleware again, such as
-// http.StripPrefix. A handler's copy of its own request has a stale RequestURI.
+// target returns the URL as the client sent it, since the owner applies all middleware again, such as
+// http.StripPrefix. That is usually RequestURI. In a nested call, RequestURI is missing or stale, so
+// target rebuilds the URL.
 func (f *forwarder) target() *url.URL {
 	u, err := url.ParseRequestURI(f.in.RequestURI)
-	if err != nil || f.caller != nil && f.caller.RequestURI == f.in.RequestURI {
+	copiedFromCaller := f.caller != nil && f.caller.RequestURI == f.in.RequestURI
+	if err != nil || copiedFromCaller {
 		u = new(*f.in.URL)
 		if prefix := f.strippedPrefix(); prefix != "" {
-			u.Path, u.RawPath = prefix+u.Path, prefix+u.EscapedPath()
+			escaped := u.EscapedPath()
+			u.Path = prefix + u.Path
+			u.RawPath = prefix + escaped
 		}
 		return u
 	}
@@ -133,7 +150,8 @@ func (f *forwarder) strippedPrefix() string {
 	return strings.TrimSuffix(sent.Path, f.caller.URL.Path)
 }
 
-// header keeps most hop-by-hop headers, because both replicas are the same hop to the client.
+// header returns the outgoing header. It keeps most hop-by-hop headers, because both replicas are the
+// same hop to the client.
 func (f *forwarder) header() http.Header {
 	h := http.Header{"User-Agent": {""}} // suppresses the default
 	maps.Copy(h, f.in.Header)
@@ -141,7 +159,8 @@ func (f *forwarder) header() http.Header {
 		h.Del("Connection")
 	}
 	if client, _, err := net.SplitHostPort(f.in.RemoteAddr); err == nil {
-		h.Set("X-Forwarded-For", strings.Join(append(slices.Clip(h["X-Forwarded-For"]), client), ", "))
+		clients := append(slices.Clip(h["X-Forwarded-For"]), client)
+		h.Set("X-Forwarded-For", strings.Join(clients, ", "))
 	}
 	h.Del(continueHeader)
 	return h

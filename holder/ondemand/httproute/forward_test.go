@@ -31,13 +31,23 @@ func TestForwardingGivesUpOnlyOnASilentFormerOwner(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			bubble.Test(t, func(t *testing.T) {
 				store := newStore()
-				must(store.Acquire(t.Context(), lease.AcquireRequest{Key: "k", Owner: "owner", TTL: test.ttl, Attributes: map[string]string{ondemand.AddressAttribute: "http://owner:80"}}))
+				must(store.Acquire(t.Context(), lease.AcquireRequest{
+					Key:        "k",
+					Owner:      "owner",
+					TTL:        test.ttl,
+					Attributes: map[string]string{ondemand.AddressAttribute: "http://owner:80"},
+				}))
+
 				r := must(ondemand.New(store, ondemand.Config[int]{Address: "http://other:80"}))
 				peer := must(ondemand.New(store, ondemand.Config[int]{Address: "http://owner:80"}))
 				defer func() { require.NoError(t, peer.Shutdown(t.Context())) }()
 				conn, owner := net.Pipe()
-				transport := &http.Transport{DialContext: func(context.Context, string, string) (net.Conn, error) { return conn, nil }}
-				handler := must(httproute.New(r, httproute.Config{Transport: transport})).Handler(func(*http.Request) string { return "k" }, http.NotFoundHandler())
+				transport := &http.Transport{DialContext: func(context.Context, string, string) (net.Conn, error) {
+					return conn, nil
+				}}
+				handler := must(httproute.New(r, httproute.Config{Transport: transport})).Handler(func(*http.Request) string {
+					return "k"
+				}, http.NotFoundHandler())
 				r.SetProbe(nil) // it would use the connection
 				result := make(chan string, 1)
 				go func() {
@@ -45,6 +55,7 @@ func TestForwardingGivesUpOnlyOnASilentFormerOwner(t *testing.T) {
 					handler.ServeHTTP(response, httptest.NewRequestWithContext(t.Context(), "GET", "/", nil))
 					result <- fmt.Sprint(response.Code, " ", response.Body)
 				}()
+
 				must(http.ReadRequest(bufio.NewReader(owner)))
 				time.Sleep(test.headerAfter)
 				fmt.Fprint(owner, "HTTP/1.0 200 OK\r\n\r\n")

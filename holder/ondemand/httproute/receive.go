@@ -11,6 +11,9 @@ import (
 	"github.com/leasenode/leasenode/internal/base/httponce"
 )
 
+// This file is the owner's side of forwarding. A forwarded request has a marker: a header that names the
+// key and the intended owner, with a random nonce. See package hop.
+
 const (
 	// mismatchHeader marks a rejection by a replica that computes another key than the sender.
 	mismatchHeader = "Leasenode-Key-Mismatch"
@@ -27,8 +30,10 @@ func (rt *Router[T]) readMarker(r *http.Request, key string) (hop.Marker, bool) 
 	if !ok || marker.Key == key {
 		return marker, ok
 	}
-	// A nested call can differ from its forwarded request in nothing but the header with the key. That
-	// request is then being served here, or was sent to a peer.
+
+	// The marker names another key. Either the sender computes keys differently, or a handler has copied
+	// a forwarded request for a nested call, and changed only the header with the key. In that case, the
+	// original is being served here or was sent to a peer, and the marker does not count.
 	_, servedHere := rt.receiving.Load(marker.Nonce)
 	sentToPeer := marker.Address != rt.replica.Address() && rt.replica.IsPeer(marker.Address)
 	return marker, !servedHere && !sentToPeer
@@ -59,6 +64,7 @@ func (rt *Router[T]) receive(w http.ResponseWriter, r *http.Request, marker hop.
 		return
 	}
 	defer route.Done()
+
 	rt.receiving.Store(marker.Nonce, nil)
 	defer rt.receiving.Delete(marker.Nonce)
 	if r.Header.Get(continueHeader) != "" {
@@ -70,7 +76,7 @@ func (rt *Router[T]) receive(w http.ResponseWriter, r *http.Request, marker hop.
 // reject tells the forwarding replica that r was not executed, by repeating its marker.
 func reject(w http.ResponseWriter, r *http.Request) {
 	switch {
-	case r.ProtoMajor > 1:
+	case r.ProtoMajor > 1: // an unread body does not affect an HTTP/2 connection
 	case isBuffered(r): // closing a connection with unread data resets it, which can lose the response
 		_, _ = io.Copy(io.Discard, r.Body)
 	case r.ContentLength != 0: // the sender must keep the body
@@ -88,10 +94,17 @@ func requestBodyFirst(next http.Handler) http.Handler {
 		body := &requestedBody{Closer: r.Body, reader: bufio.NewReaderSize(source, 1), ready: make(chan struct{})}
 		r.Body = body
 		inner := innermost(w)
-		switch _, native := inner.(interface{ EnableFullDuplex() error }); {
-		case r.ProtoMajor > 1: // the first read sends 100 Continue, even if that corrupts the response
+		_, native := inner.(interface{ EnableFullDuplex() error }) // the ResponseWriter of net/http has this method
+
+		switch {
+		case r.ProtoMajor > 1:
+			// In HTTP/2, the first read sends 100 Continue, even if that corrupts a response that has
+			// begun. So read before the handler can write.
 			go body.peek()
-			defer func() { _ = body.Close(); <-body.ready }()
+			defer func() {
+				_ = body.Close()
+				<-body.ready
+			}()
 			select {
 			case <-body.ready:
 			case <-time.After(firstByteTimeout):
@@ -99,9 +112,11 @@ func requestBodyFirst(next http.Handler) http.Handler {
 		case native:
 			inner.WriteHeader(http.StatusContinue)
 			close(body.ready)
-		default: // wrappers often take an informational status for the final one
+		default:
+			// Wrappers often take an informational status for the final one. A read makes the server send it.
 			body.peek()
 		}
+
 		next.ServeHTTP(w, r)
 		if !source.Complete() {
 			lingerOnClose(inner)
@@ -110,7 +125,7 @@ func requestBodyFirst(next http.Handler) http.Handler {
 }
 
 // lingerOnClose gives a sender time to read the response before its upload is reset. After 100 Continue,
-// net/http does that only if a limit was exceeded.
+// net/http does that only if a body has exceeded its limit, so this function exceeds a limit on purpose.
 func lingerOnClose(w http.ResponseWriter) {
 	_, _ = io.ReadAll(http.MaxBytesReader(w, io.NopCloser(strings.NewReader("x")), 0))
 }
@@ -126,8 +141,8 @@ func innermost(w http.ResponseWriter) http.ResponseWriter {
 type requestedBody struct {
 	io.Closer
 	reader *bufio.Reader
-	ready  chan struct{}
-	err    error // of peek
+	ready  chan struct{} // closed when the handler may read
+	err    error         // the error of peek
 }
 
 func (b *requestedBody) peek() {

@@ -2,9 +2,7 @@ package httproute
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"io"
 	"maps"
 	"net/http"
 	"net/http/httptrace"
@@ -16,12 +14,8 @@ import (
 
 	"github.com/leasenode/leasenode/holder/internal/retry"
 	"github.com/leasenode/leasenode/holder/ondemand"
-	"github.com/leasenode/leasenode/internal/base/hop"
 	"github.com/leasenode/leasenode/internal/base/httponce"
 )
-
-// headerDelay is how long a header waits to share a packet with a body of known length.
-const headerDelay = 10 * time.Millisecond
 
 // How long a relay waits for a replica that no longer owns the key. One that is still a peer has handed
 // the key over, and may be slow to deliver its response. Any other has probably lost its host.
@@ -58,20 +52,26 @@ func (rt *Router[T]) forward(w http.ResponseWriter, f *forwarder, owner *url.URL
 	if server, ok := ctx.Value(http.ServerContextKey).(*http.Server); ok {
 		r.writeTimeout = server.WriteTimeout
 	}
+
+	// End the relay early if this replica shuts down, or the owner loses the key and falls silent.
 	var watcher sync.WaitGroup
 	defer watcher.Wait()
-	defer r.w.finish()
-	defer context.AfterFunc(rt.forwarding, func() { r.w.cut(ondemand.ErrStopping) })()
+	defer r.w.finish() // cancels ctx, which stops the watcher
+	unbind := context.AfterFunc(rt.forwarding, func() { r.w.cut(ondemand.ErrStopping) })
+	defer unbind()
+
 	watcher.Go(func() {
 		address := owner.Scheme + "://" + owner.Host
-		if rt.awaitReplacement(ctx, f.key, address) {
+		replaced := rt.awaitReplacement(ctx, f.key, address)
+		if replaced {
 			endStreams()
 			r.cancelWhenSilent(ctx, func() bool { return rt.replica.IsPeer(address) })
 		}
 	})
+
 	defer func() { f.consumed = r.body.Detach() }()
-	r.waitForOwner()
-	defer r.waitForClient()
+	r.beginOwnerRead()
+	defer r.beginClientWrite()
 	response, err := r.send(ctx, rt.transport, f.outgoing(owner, &r.body))
 	if err != nil {
 		return err
@@ -98,7 +98,8 @@ func (rt *Router[T]) awaitReplacement(ctx context.Context, key, address string) 
 	return false
 }
 
-// cancelWhenSilent lets a former owner deliver the response that it has produced, however slow the client is.
+// cancelWhenSilent cancels the relay once a former owner has sent nothing for too long. Time spent
+// writing to the client does not count, so that a slow client still gets a finished response.
 func (r *relay) cancelWhenSilent(ctx context.Context, isPeer func() bool) {
 	replaced := time.Now()
 	for retry.Sleep(ctx, minOwnerCheck) {
@@ -107,22 +108,24 @@ func (r *relay) cancelWhenSilent(ctx context.Context, isPeer func() bool) {
 			continue
 		}
 		silence := time.Since(*since)
-		if min(silence, time.Since(replaced)) >= peerSilence || silence >= strangerSilence && !isPeer() {
+		silenceSinceReplaced := min(silence, time.Since(replaced))
+		if silenceSinceReplaced >= peerSilence || (silence >= strangerSilence && !isPeer()) {
 			r.w.cancel(errOwnerReplaced)
 		}
 	}
 }
 
-// waitForOwner and waitForClient apply the server's WriteTimeout to each write. The owner applies it to
-// the whole response, unless its handler extends it.
-func (r *relay) waitForOwner() {
+// beginOwnerRead records that the relay is about to read from the owner, and lifts the write deadline.
+func (r *relay) beginOwnerRead() {
 	r.waitingSince.Store(new(time.Now()))
 	if r.writeTimeout > 0 {
 		_ = r.w.SetWriteDeadline(time.Time{})
 	}
 }
 
-func (r *relay) waitForClient() {
+// beginClientWrite records that the relay is about to write to the client. Each write gets the server's
+// full WriteTimeout, because the owner already applies it to the whole response, or has extended it.
+func (r *relay) beginClientWrite() {
 	r.waitingSince.Store(nil)
 	if r.writeTimeout > 0 {
 		_ = r.w.SetWriteDeadline(time.Now().Add(r.writeTimeout))
@@ -142,18 +145,23 @@ func (r *relay) send(ctx context.Context, t httponce.Transport, out *http.Reques
 	if r.encoded {
 		out.Header.Del("Accept-Encoding")
 	}
+
+	// After a cancellation, the transport can still call back when send has returned. send therefore
+	// leaves this mutex locked, which waits for a callback in progress and disables later ones.
 	var informing sync.Mutex
-	defer informing.Lock() // the transport can still call back after a cancellation
+	defer informing.Lock()
 	trace := &httptrace.ClientTrace{Got1xxResponse: func(status int, header textproto.MIMEHeader) error {
-		if status != http.StatusContinue && informing.TryLock() { // reading the body sends the client a 100
+		if status == http.StatusContinue { // reading the body sends the client a 100
+			return nil
+		}
+		sending := informing.TryLock()
+		if sending {
 			defer informing.Unlock()
-			own := r.w.Header().Clone()
-			replaceHeader(r.w.Header(), http.Header(header))
-			r.w.WriteHeader(status)
-			replaceHeader(r.w.Header(), own)
+			r.writeInformational(status, http.Header(header))
 		}
 		return nil
 	}}
+
 	response, err := t.Send(httptrace.WithClientTrace(ctx, trace), out)
 	if limit := r.body.TooLarge(); err != nil && limit != nil {
 		return nil, fmt.Errorf("%w: %w", httponce.ErrMaybeExecuted, limit)
@@ -161,121 +169,15 @@ func (r *relay) send(ctx context.Context, t httponce.Transport, out *http.Reques
 	return response, err
 }
 
+// writeInformational sends a 1xx response, and preserves the header of the final one.
+func (r *relay) writeInformational(status int, header http.Header) {
+	final := r.w.Header().Clone()
+	replaceHeader(r.w.Header(), header)
+	r.w.WriteHeader(status)
+	replaceHeader(r.w.Header(), final)
+}
+
 func replaceHeader(h, with http.Header) {
 	clear(h)
 	maps.Copy(h, with)
-}
-
-func (r *relay) respond(response *http.Response) error {
-	if response.StatusCode == http.StatusMisdirectedRequest && response.Header.Get(hop.Header) == response.Request.Header.Get(hop.Header) {
-		if response.Header.Get(mismatchHeader) != "" {
-			return errKeyMismatch
-		}
-		return errNotOwner
-	}
-	if owner, ok := response.Body.(io.ReadWriteCloser); ok && response.StatusCode == http.StatusSwitchingProtocols {
-		return r.tunnel(response, owner)
-	}
-	r.waitForOwner() // the header counts as progress
-	r.writeHeader(response)
-	if err := r.copyBody(response); err != nil {
-		r.w.abort(r.in)
-	}
-	for name, values := range response.Trailer {
-		r.w.Header().Del(name) // a header of that name would be repeated
-		r.w.Header()[http.TrailerPrefix+name] = values
-	}
-	return nil
-}
-
-func (r *relay) writeHeader(response *http.Response) {
-	h := r.w.Header()
-	if r.caller == nil { // outer middleware has also run on the owner, whose handler may have removed its headers
-		maps.DeleteFunc(h, func(name string, _ []string) bool { return name != "Connection" && name != "Content-Encoding" })
-		h["Content-Type"], h["Date"] = nil, nil // suppresses the defaults
-	}
-	response.Header.Del("Connection")
-	maps.Copy(h, response.Header)
-	if r.encoded {
-		h.Del("Content-Length")
-	}
-	for name := range response.Trailer {
-		h.Add("Trailer", name)
-	}
-	if r.in.ProtoMajor == 1 && r.body.Source != nil && !r.body.Complete() {
-		_ = r.w.controller().EnableFullDuplex() // or the server would discard part of the upload
-		h.Set("Connection", "close")            // the owner may never read the rest
-	}
-	r.w.WriteHeader(response.StatusCode)
-}
-
-// copyBody flushes whatever arrives, because the owner may have flushed it.
-func (r *relay) copyBody(response *http.Response) error {
-	size := int64(32 << 10)
-	if response.ContentLength >= 0 {
-		size = min(size, response.ContentLength+1)
-	}
-	buffer := make([]byte, size)
-	for n, err := r.readFirst(response, buffer); ; n, err = response.Body.Read(buffer) {
-		r.waitForClient()
-		if n > 0 {
-			if _, err := r.w.Write(buffer[:n]); err != nil {
-				return err
-			}
-		}
-		if errors.Is(err, io.EOF) {
-			return nil
-		} else if err != nil {
-			return err
-		}
-		r.w.Flush()
-		r.waitForOwner()
-	}
-}
-
-// readFirst flushes the header, unless a body of known length follows immediately.
-func (r *relay) readFirst(response *http.Response, p []byte) (int, error) {
-	if response.ContentLength < 0 {
-		r.w.Flush()
-	}
-	if response.ContentLength <= 0 {
-		return response.Body.Read(p)
-	}
-	flushed := make(chan struct{})
-	timer := time.AfterFunc(headerDelay, func() {
-		defer close(flushed)
-		r.w.Flush()
-	})
-	n, err := response.Body.Read(p)
-	if !timer.Stop() {
-		<-flushed
-	}
-	return n, err
-}
-
-// tunnel copies an upgraded connection in both directions, until the owner closes it.
-func (r *relay) tunnel(response *http.Response, owner io.ReadWriteCloser) error {
-	client, buffer, err := r.w.Hijack()
-	if err != nil {
-		return fmt.Errorf("%w: upgrade the connection: %w", httponce.ErrMaybeExecuted, err)
-	}
-	var copying sync.WaitGroup
-	defer copying.Wait()
-	defer owner.Close()
-	copying.Go(func() {
-		if _, err := io.Copy(owner, buffer.Reader); err != nil || httponce.CloseWrite(owner) != nil {
-			_ = client.Close()
-		}
-	})
-	copying.Go(func() {
-		defer client.Close()
-		fmt.Fprintf(buffer, "HTTP/1.1 %s\r\n", response.Status)
-		_ = response.Header.Write(buffer) // Flush reports errors
-		fmt.Fprint(buffer, "\r\n")
-		if buffer.Flush() == nil {
-			_, _ = io.Copy(client, owner)
-		}
-	})
-	<-r.w.hijacked.closed
-	return nil
 }

@@ -108,65 +108,159 @@ func scenarios(client *http.Client) map[string]scenario {
 		"small body":   {handler: describe, size: 10, want: "read 10 <nil>"},
 		"large body":   {handler: describe, size: 2e6, want: "read 2000000 <nil>"},
 		"chunked body": {handler: describe, size: -2e6, want: "read 2000000 <nil>"},
-		"HEAD":         {handler: http.NotFound, prepare: func(r request) { r.Method = "HEAD" }, want: "Content-Length:[19]"},
-		"raw target":   {handler: describe, prepare: func(r request) { r.URL.Opaque, r.URL.RawQuery = "/api/k/%2f|//../%61", "a;b=%zz" }, want: "%2f|//../%61?a;b=%zz"},
-		"request headers": {handler: describe, want: "Proxy-Authorization", prepare: func(r request) {
-			r.Header = http.Header{"User-Agent": {""}, "Te": {"trailers"}, "Proxy-Authorization": {"a"}, "Forwarded": {"b", "c"}, "X-Forwarded-Proto": {"d"}}
-		}},
-		"response headers": {outer: cors, want: "Origin:[*]", handler: func(w writer, _ request) {
-			maps.Copy(w.Header(), http.Header{"Content-Type": nil, "Vary": nil, "Proxy-Authenticate": {"a"}})
-			fmt.Fprint(w, "<html>")
-		}},
-		"request trailers": {handler: describe, size: -10, prepare: func(r request) { r.Trailer = http.Header{"Sum": {"1"}} }, want: "Sum:[1]"},
+		"HEAD": {
+			handler: http.NotFound,
+			prepare: func(r request) { r.Method = "HEAD" },
+			want:    "Content-Length:[19]",
+		},
+		"raw target": {
+			handler: describe,
+			prepare: func(r request) {
+				r.URL.Opaque = "/api/k/%2f|//../%61"
+				r.URL.RawQuery = "a;b=%zz"
+			},
+			want: "%2f|//../%61?a;b=%zz",
+		},
+		"request headers": {
+			handler: describe,
+			want:    "Proxy-Authorization",
+			prepare: func(r request) {
+				r.Header = http.Header{
+					"User-Agent":          {""},
+					"Te":                  {"trailers"},
+					"Proxy-Authorization": {"a"},
+					"Forwarded":           {"b", "c"},
+					"X-Forwarded-Proto":   {"d"},
+				}
+			},
+		},
+		"response headers": {
+			outer: cors,
+			want:  "Origin:[*]",
+			handler: func(w writer, _ request) {
+				maps.Copy(w.Header(), http.Header{"Content-Type": nil, "Vary": nil, "Proxy-Authenticate": {"a"}})
+				fmt.Fprint(w, "<html>")
+			},
+		},
+		"request trailers": {
+			handler: describe,
+			size:    -10,
+			prepare: func(r request) { r.Trailer = http.Header{"Sum": {"1"}} },
+			want:    "Sum:[1]",
+		},
 		"response trailers": {want: "Late:[2] Sum:[1]", handler: func(w writer, _ request) {
 			w.Header().Set("Trailer", "Sum")
 			flush(w)
 			maps.Copy(w.Header(), http.Header{"Sum": {"1"}, http.TrailerPrefix + "Late": {"2"}})
 		}},
-		"early hints":      {outer: cors, handler: func(w writer, _ request) { w.WriteHeader(http.StatusEarlyHints) }, want: "103"},
-		"expect":           {handler: describe, size: 1e5, prepare: expect, want: "100 map[]"},
-		"early response":   {handler: limited, size: 4e6, want: "413"},
-		"outer limit":      {handler: limited, size: -4e6, outer: func(h http.Handler) http.Handler { return http.MaxBytesHandler(h, 1e5) }, want: "413"},
-		"outer timeout":    {handler: http.NotFound, size: 1e5, outer: func(h http.Handler) http.Handler { return http.TimeoutHandler(h, time.Hour, "") }, want: "404"},
-		"outer gzip":       {handler: func(w writer, _ request) { w.Header().Set("Content-Type", "a/b"); fmt.Fprint(w, "text") }, outer: compress, want: `"text"`},
-		"inner middleware": {handler: cors(compress(http.HandlerFunc(describe))).ServeHTTP, want: "read 0"},
-		"full duplex": {handler: duplex, want: "read 2000000 <nil>", converse: func(w io.WriteCloser, _ io.ReadCloser) {
-			must(w.Write(make([]byte, 2e6)))
-		}},
-		"flushes": {want: `"b"`, handler: func(w writer, r request) {
-			_ = http.NewResponseController(w).EnableFullDuplex()
-			w.Header().Set("Content-Length", "2")
-			for _, part := range []string{"a", "b"} {
-				flush(w)
-				<-step
-				fmt.Fprint(w, part)
-			}
-			must(io.ReadAll(r.Body))
-		}, converse: func(_ io.WriteCloser, r io.ReadCloser) {
-			step <- struct{}{}
-			must(r.Read(make([]byte, 1)))
-			step <- struct{}{}
-		}},
-		"cancellation": {
-			handler:  func(w writer, r request) { duplex(w, r); <-r.Context().Done(); <-step },
-			converse: func(w io.WriteCloser, r io.ReadCloser) { _, _ = w.Close(), r.Close(); step <- struct{}{} },
+		"early hints": {
+			outer:   cors,
+			handler: func(w writer, _ request) { w.WriteHeader(http.StatusEarlyHints) },
+			want:    "103",
 		},
-		"aborted":         {handler: func(w writer, _ request) { fmt.Fprint(w, "a"); flush(w); panic(http.ErrAbortHandler) }, want: `"a" failed=true`},
-		"truncated":       {handler: func(w writer, _ request) { w.Header().Set("Content-Length", "2"); fmt.Fprint(w, "a") }, want: `"a" failed=true`},
-		"call in process": {size: 1e5, want: "far read 100000", handler: callTenant(func(w writer, r request, s *http.Server) { s.Handler.ServeHTTP(w, r) })},
-		"call over HTTP": {size: 1e5, want: "far read 100000", handler: callTenant(func(w writer, r request, s *http.Server) {
-			r.URL = must(url.Parse(s.Addr + r.URL.Path))
-			r.RequestURI = ""
-			response := must(client.Do(r))
-			defer response.Body.Close()
-			must(w.Write(must(io.ReadAll(response.Body))))
-		})},
+		"expect":         {handler: describe, size: 1e5, prepare: expect, want: "100 map[]"},
+		"early response": {handler: limited, size: 4e6, want: "413"},
+		"outer limit": {
+			handler: limited,
+			size:    -4e6,
+			outer:   func(h http.Handler) http.Handler { return http.MaxBytesHandler(h, 1e5) },
+			want:    "413",
+		},
+		"outer timeout": {
+			handler: http.NotFound,
+			size:    1e5,
+			outer:   func(h http.Handler) http.Handler { return http.TimeoutHandler(h, time.Hour, "") },
+			want:    "404",
+		},
+		"outer gzip": {
+			handler: func(w writer, _ request) {
+				w.Header().Set("Content-Type", "a/b")
+				fmt.Fprint(w, "text")
+			},
+			outer: compress,
+			want:  `"text"`,
+		},
+		"inner middleware": {handler: cors(compress(http.HandlerFunc(describe))).ServeHTTP, want: "read 0"},
+		"full duplex": {
+			handler: duplex,
+			want:    "read 2000000 <nil>",
+			converse: func(w io.WriteCloser, _ io.ReadCloser) {
+				must(w.Write(make([]byte, 2e6)))
+			},
+		},
+		"flushes": {
+			want: `"b"`,
+			handler: func(w writer, r request) {
+				_ = http.NewResponseController(w).EnableFullDuplex()
+				w.Header().Set("Content-Length", "2")
+				for _, part := range []string{"a", "b"} {
+					flush(w)
+					<-step
+					fmt.Fprint(w, part)
+				}
+				must(io.ReadAll(r.Body))
+			},
+			converse: func(_ io.WriteCloser, r io.ReadCloser) {
+				step <- struct{}{}
+				must(r.Read(make([]byte, 1)))
+				step <- struct{}{}
+			},
+		},
+		"cancellation": {
+			handler: func(w writer, r request) {
+				duplex(w, r)
+				<-r.Context().Done()
+				<-step
+			},
+			converse: func(w io.WriteCloser, r io.ReadCloser) {
+				_, _ = w.Close(), r.Close()
+				step <- struct{}{}
+			},
+		},
+		"aborted": {
+			handler: func(w writer, _ request) {
+				fmt.Fprint(w, "a")
+				flush(w)
+				panic(http.ErrAbortHandler)
+			},
+			want: `"a" failed=true`,
+		},
+		"truncated": {
+			handler: func(w writer, _ request) {
+				w.Header().Set("Content-Length", "2")
+				fmt.Fprint(w, "a")
+			},
+			want: `"a" failed=true`,
+		},
+		"call in process": {
+			size:    1e5,
+			want:    "far read 100000",
+			handler: callTenant(func(w writer, r request, s *http.Server) { s.Handler.ServeHTTP(w, r) }),
+		},
+		"call over HTTP": {
+			size: 1e5,
+			want: "far read 100000",
+			handler: callTenant(func(w writer, r request, s *http.Server) {
+				r.URL = must(url.Parse(s.Addr + r.URL.Path))
+				r.RequestURI = ""
+				response := must(client.Do(r))
+				defer response.Body.Close()
+				must(w.Write(must(io.ReadAll(response.Body))))
+			}),
+		},
 		"HTTP/1 expect rejected": {handler: http.NotFound, size: 10, prepare: expect, want: "404"},
-		"HTTP/1 upgrade": {want: "hello", prepare: func(r request) { r.Header = http.Header{"Connection": {"keep-alive, Upgrade"}, "Upgrade": {"x"}} }, handler: func(w writer, r request) {
-			conn, _, _ := http.NewResponseController(w).Hijack()
-			defer conn.Close()
-			fmt.Fprint(conn, "HTTP/1.1 101 OK\r\nConnection: Upgrade\r\nUpgrade: x\r\n\r\nhello", r.Header["Connection"])
-		}},
+		"HTTP/1 upgrade": {
+			want: "hello",
+			prepare: func(r request) {
+				r.Header = http.Header{"Connection": {"keep-alive, Upgrade"}, "Upgrade": {"x"}}
+			},
+			handler: func(w writer, r request) {
+				conn, _, _ := http.NewResponseController(w).Hijack()
+				defer conn.Close()
+				fmt.Fprint(conn, "HTTP/1.1 101 OK\r\nConnection: Upgrade\r\nUpgrade: x\r\n\r\nhello",
+					r.Header["Connection"])
+			},
+		},
 	}
 }
 
@@ -174,13 +268,15 @@ func scenarios(client *http.Client) map[string]scenario {
 func (s scenario) result(client *http.Client, via *replica) string {
 	var result strings.Builder
 	request := via.request("POST", "k", bytes.NewReader(make([]byte, max(s.size, -s.size))))
-	request.Host, request.ContentLength = "example.com", int64(max(s.size, -1))
+	request.Host = "example.com"
+	request.ContentLength = int64(max(s.size, -1))
 	reader, writer := io.Pipe()
 	if s.converse != nil {
 		request.Body = reader
 		request.GetBody = nil
 		request.ContentLength = -1
 	}
+
 	if s.prepare != nil {
 		s.prepare(request)
 	}
@@ -190,13 +286,15 @@ func (s scenario) result(client *http.Client, via *replica) string {
 	}}
 	response := must(client.Do(request.WithContext(httptrace.WithClientTrace(request.Context(), trace))))
 	defer response.Body.Close()
+
 	if s.converse != nil {
 		s.converse(writer, response.Body)
 	}
 	_ = writer.Close()
 	body, err := io.ReadAll(response.Body)
 	response.Header.Del("Date")
-	return fmt.Sprintf("%s%s %v %q failed=%t %v", &result, response.Status, response.Header, body, err != nil, response.Trailer)
+	return fmt.Sprintf("%s%s %v %q failed=%t %v",
+		&result, response.Status, response.Header, body, err != nil, response.Trailer)
 }
 
 // start returns a replica that owns key.
@@ -204,15 +302,20 @@ func (s scenario) start(t *testing.T, store ondemand.Store, scheme, key string) 
 	r := newReplica(t, store, scheme)
 	var handler atomic.Pointer[http.Handler]
 	r.server.Config.Addr = r.Address()
-	r.server.Config.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { (*handler.Load()).ServeHTTP(w, r) })
+	r.server.Config.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		(*handler.Load()).ServeHTTP(w, r)
+	})
 	r.server.EnableHTTP2 = scheme == "https"
 	if scheme == "https" {
 		r.server.StartTLS()
 	} else {
 		r.server.Start()
 	}
+
 	router := must(httproute.New(r.Replica, httproute.Config{Transport: r.server.Client().Transport.(*http.Transport)}))
-	routed := http.StripPrefix("/api/", router.Handler(func(r *http.Request) string { return strings.Split(r.URL.Path, "/")[0] }, s.handler))
+	routed := http.StripPrefix("/api/", router.Handler(func(r *http.Request) string {
+		return strings.Split(r.URL.Path, "/")[0]
+	}, s.handler))
 	if s.outer != nil {
 		routed = s.outer(routed)
 	}
@@ -232,7 +335,9 @@ func (c patientConn) Write(p []byte) (int, error) {
 func TestForwardingIsInvisible(t *testing.T) {
 	for protocol, scheme := range map[string]string{"HTTP1": "http", "TLS": "https", "HTTP2": "https"} {
 		transport := &http.Transport{
-			ForceAttemptHTTP2: protocol == "HTTP2", ExpectContinueTimeout: time.Hour, TLSClientConfig: &tls.Config{InsecureSkipVerify: true},
+			ForceAttemptHTTP2:     protocol == "HTTP2",
+			ExpectContinueTimeout: time.Hour,
+			TLSClientConfig:       &tls.Config{InsecureSkipVerify: true},
 			DialContext: func(ctx context.Context, network, address string) (net.Conn, error) {
 				conn, err := new(net.Dialer).DialContext(ctx, network, address)
 				return patientConn{conn}, err

@@ -19,19 +19,26 @@ import (
 // frame. It is short, because the key's other requests are waiting.
 const closeGrace = 200 * time.Millisecond
 
-// responseWriter follows a local or relayed response, so that the router can cut it.
+// responseWriter wraps the ResponseWriter of a local or relayed request, so that the router can cut it:
+// cancel the request, and make its reads and writes fail after closeGrace. It also tracks enough of the
+// response to keep one that was cut from looking complete.
 type responseWriter struct {
 	http.ResponseWriter
 	source source
-	cancel context.CancelCauseFunc // of the request
+	cancel context.CancelCauseFunc // cancels the request
 
-	mu        sync.Mutex
-	started   bool      // only the handler changes it, and so can read it without the mutex
-	finished  bool      // ResponseWriter is invalid
-	openEnded bool      // started without a Content-Length, and before any interruption
-	deadline  time.Time // zero unless interrupted
-	hijacked  *hijackedConn
-	severing  *time.Timer // of hijacked, or nil
+	mu sync.Mutex
+	// started means that the final header is written. Only the handler changes it, and so can read it
+	// without the mutex.
+	started bool
+	// finished means that the handler has returned, so ResponseWriter must not be used.
+	finished bool
+	// openEnded means that the response started before any interruption, and without a Content-Length.
+	// Its client cannot tell if it ends early.
+	openEnded bool
+	deadline  time.Time     // when reads and writes fail; zero unless the request was cut
+	hijacked  *hijackedConn // nil unless the handler has taken over the connection
+	severing  *time.Timer   // closes hijacked after a cut, or is nil
 }
 
 // source is the local request or the relay that writes a response.
@@ -42,6 +49,7 @@ type source interface {
 	ended() bool
 }
 
+// start records that the final header is about to be written. Further calls have no effect.
 func (w *responseWriter) start() {
 	if w.started {
 		return
@@ -50,16 +58,19 @@ func (w *responseWriter) start() {
 	defer w.mu.Unlock()
 	w.started = true
 	w.openEnded = w.Header()["Content-Length"] == nil && !w.interruptedLocked()
-	if !w.deadline.IsZero() {
+	if w.wasCutLocked() {
 		w.Header().Set("Connection", "close") // after a read timeout, the server cancels all later requests
 		w.deadline = time.Now().Add(closeGrace)
 		_ = w.controller().SetWriteDeadline(w.deadline)
 	}
 }
 
-// interruptedLocked also asks the source, because a handler can notice its end before the router does.
+func (w *responseWriter) wasCutLocked() bool { return !w.deadline.IsZero() }
+
+// interruptedLocked reports whether the request was cut, or is about to be. A handler can notice the end
+// of its source before the router does.
 func (w *responseWriter) interruptedLocked() bool {
-	return !w.deadline.IsZero() || w.source.ended()
+	return w.wasCutLocked() || w.source.ended()
 }
 
 func (w *responseWriter) WriteHeader(status int) {
@@ -76,7 +87,8 @@ func (w *responseWriter) Write(p []byte) (int, error) {
 
 // ReadFrom lets the server use sendfile.
 func (w *responseWriter) ReadFrom(r io.Reader) (int64, error) {
-	if !w.started { // and it does not start if r is empty
+	if !w.started {
+		// Copy through Write, which starts the response only if r has data. The struct hides this method.
 		return io.Copy(struct{ io.Writer }{w}, r)
 	}
 	return io.Copy(w.ResponseWriter, r)
@@ -89,7 +101,7 @@ func (w *responseWriter) FlushError() error {
 	w.start()
 	err := w.controller().Flush()
 	if err != nil && !started {
-		w.locked(func() { w.started = false })
+		w.locked(func() { w.started = false }) // the failed flush has not started the response after all
 	}
 	return err
 }
@@ -102,8 +114,10 @@ func (w *responseWriter) Hijack() (net.Conn, *bufio.ReadWriter, error) {
 	w.source.beginStream()
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.started, w.openEnded, w.hijacked = true, false, &hijackedConn{Conn: conn, closed: make(chan struct{})}
-	if !w.deadline.IsZero() {
+	w.started = true
+	w.openEnded = false
+	w.hijacked = &hijackedConn{Conn: conn, closed: make(chan struct{})}
+	if w.wasCutLocked() {
 		w.hijacked.sever()
 	}
 	return w.hijacked, buffer, nil
@@ -120,7 +134,7 @@ func (w *responseWriter) SetWriteDeadline(t time.Time) error {
 // setDeadline does not let an interrupted handler extend its time.
 func (w *responseWriter) setDeadline(set func(time.Time) error, t time.Time) (err error) {
 	w.locked(func() {
-		if w.deadline.IsZero() || !t.IsZero() && t.Before(w.deadline) {
+		if !w.wasCutLocked() || (!t.IsZero() && t.Before(w.deadline)) {
 			err = set(t)
 		}
 	})
@@ -147,10 +161,11 @@ func (w *responseWriter) locked(f func()) {
 func (w *responseWriter) cut(cause error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.finished || !w.deadline.IsZero() {
+	if w.finished || w.wasCutLocked() {
 		return
 	}
 	defer w.cancel(cause)
+
 	w.deadline = time.Now().Add(closeGrace)
 	switch {
 	case w.hijacked == nil:
@@ -175,7 +190,7 @@ func (w *responseWriter) truncated() bool {
 // abort makes the client's read of the body fail. Under a server, it does not return.
 func (w *responseWriter) abort(r *http.Request) {
 	w.Flush()
-	_ = w.SetWriteDeadline(time.Unix(1, 0)) // in case middleware recovers
+	_ = w.SetWriteDeadline(time.Unix(1, 0)) // fails later writes, in case middleware recovers from the panic
 	w.finish()
 	resetIfUnframed(w.ResponseWriter, r)
 	if r.Context().Value(http.ServerContextKey) != nil {

@@ -75,9 +75,11 @@ type Router[T any] struct {
 	scheme    string
 	transport httponce.Transport
 
-	// Shutdown ends these in order. After serving, clients are asked to disconnect. After routing, no request
-	// waits for an owner, and relayed streams are cut. After forwarding, so are relayed requests.
-	serving, routing, forwarding             context.Context
+	// Shutdown ends these three contexts in order.
+	serving    context.Context // after it, clients are asked to disconnect
+	routing    context.Context // after it, no request waits for an owner, and relayed streams are cut
+	forwarding context.Context // after it, relayed requests are cut too
+
 	stopServing, stopRouting, stopForwarding context.CancelFunc
 
 	receiving sync.Map // the set of the nonces of forwarded requests in progress
@@ -90,18 +92,30 @@ type Router[T any] struct {
 // https://HOST:PORT. The error is a [*lease.InvalidError].
 func New[T any](replica *ondemand.Replica[T], config Config) (*Router[T], error) {
 	self, err := parseAddress(replica.Address())
-	if err == nil && min(config.RouteTimeout, config.ShutdownTimeout) < 0 {
-		err = &lease.InvalidError{Field: "route_timeout or shutdown_timeout", Problem: "is negative", Limit: "0 or more"}
+	if err == nil && (config.RouteTimeout < 0 || config.ShutdownTimeout < 0) {
+		err = &lease.InvalidError{
+			Field:   "route_timeout or shutdown_timeout",
+			Problem: "is negative",
+			Limit:   "0 or more",
+		}
 	}
 	if err != nil {
 		return nil, fmt.Errorf("new router: %w", err)
 	}
+
 	config.RouteTimeout = cmp.Or(config.RouteTimeout, 30*time.Second)
 	config.ShutdownTimeout = cmp.Or(config.ShutdownTimeout, replica.DrainTimeLeft()+10*time.Second)
 	if config.OnError == nil {
 		config.OnError = respondWithStatus
 	}
-	rt := &Router[T]{replica: replica, config: config, scheme: self.Scheme, transport: httponce.NewTransport(config.Transport), waits: newWaits()}
+
+	rt := &Router[T]{
+		replica:   replica,
+		config:    config,
+		scheme:    self.Scheme,
+		transport: httponce.NewTransport(config.Transport),
+		waits:     newWaits(),
+	}
 	rt.serving, rt.stopServing = context.WithCancel(context.Background())
 	rt.routing, rt.stopRouting = context.WithCancel(context.Background())
 	rt.forwarding, rt.stopForwarding = context.WithCancel(context.Background())
@@ -116,7 +130,8 @@ func (rt *Router[T]) probe(ctx context.Context, address string) error {
 		return err
 	}
 	peer.Opaque = "*"
-	response, err := rt.transport.Send(ctx, &http.Request{Method: http.MethodOptions, URL: peer, ProtoMajor: 1, Header: http.Header{}})
+	request := &http.Request{Method: http.MethodOptions, URL: peer, ProtoMajor: 1, Header: http.Header{}}
+	response, err := rt.transport.Send(ctx, request)
 	if err != nil {
 		return err
 	}
@@ -133,8 +148,13 @@ func (rt *Router[T]) parsePeer(address string) (*url.URL, error) {
 
 func parseAddress(address string) (*url.URL, error) {
 	u, err := url.Parse(address)
-	if err != nil || (address != "http://"+u.Host && address != "https://"+u.Host) || u.Hostname() == "" || net.ParseIP(u.Hostname()).IsUnspecified() {
-		return nil, &lease.InvalidError{Field: "address", Problem: fmt.Sprintf("is %q", address), Limit: "http://HOST:PORT or https://HOST:PORT, with a host that other replicas can reach"}
+	onlySchemeAndHost := err == nil && (address == "http://"+u.Host || address == "https://"+u.Host)
+	if !onlySchemeAndHost || u.Hostname() == "" || net.ParseIP(u.Hostname()).IsUnspecified() {
+		return nil, &lease.InvalidError{
+			Field:   "address",
+			Problem: fmt.Sprintf("is %q", address),
+			Limit:   "http://HOST:PORT or https://HOST:PORT, with a host that other replicas can reach",
+		}
 	}
 	return u, nil
 }
@@ -165,7 +185,8 @@ func respondWithStatus(w http.ResponseWriter, r *http.Request, status int, err e
 func (rt *Router[T]) Handler(key func(*http.Request) string, next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		k := key(r)
-		switch marker, forwarded := rt.readMarker(r, k); {
+		marker, forwarded := rt.readMarker(r, k)
+		switch {
 		case forwarded && marker.Key != k:
 			w.Header().Set(mismatchHeader, "1")
 			reject(w, r)
@@ -176,6 +197,7 @@ func (rt *Router[T]) Handler(key func(*http.Request) string, next http.Handler) 
 		case r.Header[hop.Header] != nil:
 			r = withoutMarker(r)
 		}
+
 		if rt.serving.Err() != nil && r.Header.Get("Upgrade") == "" {
 			w.Header().Set("Connection", "close")
 		}
@@ -189,118 +211,6 @@ func (rt *Router[T]) Handler(key func(*http.Request) string, next http.Handler) 
 		defer route.Done()
 		rt.serveLocal(w, r, route, next)
 	})
-}
-
-// serveLocal calls next, and responds for it if it just returns when its route ends. Unlike with other
-// cancellations, the client is still waiting, and net/http would send it a 200.
-func (rt *Router[T]) serveLocal(w http.ResponseWriter, r *http.Request, route *ondemand.Route[T], next http.Handler) {
-	local := &localRequest[T]{router: rt, route: route, request: r, response: responseWriter{ResponseWriter: w}}
-	response := &local.response
-	response.source = local
-	local.Context, response.cancel = context.WithCancelCause(r.Context())
-	defer response.finish()
-	defer context.AfterFunc(route.Context, func() { response.cut(context.Cause(route.Context)) })()
-	next.ServeHTTP(response, r.WithContext(local))
-	switch {
-	case response.hijacked != nil:
-		response.cancel(nil) // as net/http does when a handler returns
-		<-response.hijacked.closed
-	case response.truncated():
-		response.abort(r)
-	case !response.started:
-		if err := cmp.Or(route.Lease.Check(), context.Cause(route.Context)); err != nil {
-			rt.config.OnError(response, r, http.StatusBadGateway, fmt.Errorf("serve %q: %w: %w", route.Lease.Key(), httponce.ErrMaybeExecuted, err))
-		}
-	}
-}
-
-// localRequest is the context and the state of a request that is served locally, in one allocation.
-type localRequest[T any] struct {
-	context.Context
-	router   *Router[T]
-	route    *ondemand.Route[T]
-	request  *http.Request
-	response responseWriter
-}
-
-func (l *localRequest[T]) beginStream() { l.route.Stream() }
-
-func (l *localRequest[T]) ended() bool { return !l.route.Lease.Held() || l.route.Context.Err() != nil }
-
-// callerKey is the context key of the outermost request that is being served.
-type callerKey struct{}
-
-func (l *localRequest[T]) Value(key any) any {
-	switch key {
-	case l.router:
-		return l.route
-	case callerKey{}:
-		return cmp.Or[any](l.Context.Value(key), l.request)
-	}
-	return l.Context.Value(key)
-}
-
-// Route returns the local route of the request with the context ctx, or nil outside of
-// [Router.Handler]. The router calls its Done method.
-func (rt *Router[T]) Route(ctx context.Context) *ondemand.Route[T] {
-	route, _ := ctx.Value(rt).(*ondemand.Route[T])
-	return route
-}
-
-// dispatch returns a local route and the request to serve, or nil if it has responded.
-func (rt *Router[T]) dispatch(w http.ResponseWriter, r *http.Request, key string) (*ondemand.Route[T], *http.Request) {
-	var route *ondemand.Route[T]
-	f, err := newForwarder(r, key)
-	if err == nil {
-		route, err = rt.reachOwner(w, f, key)
-	}
-	switch _, tooLarge := errors.AsType[*http.MaxBytesError](err); {
-	case tooLarge:
-		rt.config.OnError(w, r, http.StatusRequestEntityTooLarge, err)
-	case f == nil:
-		rt.config.OnError(w, r, http.StatusBadRequest, err)
-	case errors.Is(err, httponce.ErrMaybeExecuted):
-		rt.config.OnError(w, r, http.StatusBadGateway, err)
-	case err != nil:
-		w.Header().Set("Retry-After", "1")
-		rt.config.OnError(w, f.request(), http.StatusServiceUnavailable, err)
-	case route != nil:
-		return route, f.request()
-	}
-	return nil, nil
-}
-
-// reachOwner returns a local route, or nil once it has relayed the response of a remote owner.
-func (rt *Router[T]) reachOwner(w http.ResponseWriter, f *forwarder, key string) (*ondemand.Route[T], error) {
-	ctx, cancel := context.WithTimeout(f.in.Context(), rt.config.RouteTimeout)
-	defer cancel()
-	ctx, giveUp := context.WithCancelCause(ctx)
-	unbind := context.AfterFunc(rt.routing, func() { giveUp(ondemand.ErrClosed) })
-	defer unbind()
-	began := time.Now()
-	waited := time.Duration(0)
-	defer func() { rt.observeWait(waited) }()
-	for n := 0; ; n++ {
-		route, err := rt.replica.Resolve(ctx, key)
-		waited = time.Since(began)
-		if err != nil || route.Lease != nil {
-			return route, err
-		}
-		owner, err := rt.parsePeer(route.Address)
-		if err != nil {
-			return nil, fmt.Errorf("forward %q: %w", key, err)
-		}
-		f.owner = route.Owner
-		err = rt.forward(w, f, owner)
-		if err == nil {
-			return nil, nil
-		}
-		rt.replica.Invalidate(route)
-		final := errors.Is(err, httponce.ErrMaybeExecuted) || errors.Is(err, errKeyMismatch) || f.consumed
-		if final || !retry.WaitForOwner(ctx, n) {
-			return nil, fmt.Errorf("forward %q to %s: %w", key, route.Address, err)
-		}
-	}
 }
 
 // Serve runs server on listener until ctx ends or the server fails, and then calls
@@ -334,11 +244,14 @@ func (rt *Router[T]) Shutdown(ctx context.Context, server *http.Server) error {
 	rt.stopServing()
 	_ = rt.replica.Drain(ctx) // the replica's Shutdown reports what is left
 	retry.Sleep(ctx, 2*ondemand.MaxAddressAge)
+
+	// While the server waits for its requests, end first those without an owner, and then the relayed ones.
 	defer rt.stopRouting()
 	lastCall := time.AfterFunc(handover.ShortRequest, rt.stopRouting)
 	defer lastCall.Stop()
 	cut := time.AfterFunc(max(rt.replica.DrainTimeLeft(), handover.ShortRequest), rt.stopForwarding)
 	defer cut.Stop()
+
 	err := server.Shutdown(ctx)
 	if err != nil {
 		err = fmt.Errorf("shut down the server: %w", errors.Join(err, server.Close()))

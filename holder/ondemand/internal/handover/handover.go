@@ -22,10 +22,10 @@ import (
 )
 
 const (
-	// ShortRequest is also the usual limit on the time for which new requests are held back. It leaves the other
-	// half of a second for moving the lease.
+	// ShortRequest is the age at which a request becomes long. It is also the usual limit on a hold, the time
+	// for which new requests are held back. It leaves the other half of a second for moving the lease.
 	ShortRequest = 500 * time.Millisecond
-	// maxHold still fits a shutdown in 30 s.
+	// maxHold limits the last hold of a move, so that a shutdown still fits in 30 s.
 	maxHold = 3 * time.Second
 	// overlapMemory is how long a key whose long requests have overlapped is expected to repeat that.
 	// It spans two ordinary long polls.
@@ -47,7 +47,8 @@ const (
 	Stopped       // it admits nothing, and its remaining uses must be cut
 )
 
-// Key is the use of one key. The zero value is serving and unused. It must not be copied.
+// Key tracks the requests and streams of one key, and any move of it. The zero value is serving and
+// unused. It must not be copied.
 type Key struct {
 	phase    Phase
 	requests list.List // of *Use, oldest first
@@ -113,6 +114,8 @@ func (k *Key) End(u *Use, now time.Duration) {
 	if now < u.longAt() {
 		return
 	}
+
+	// A long request has ended. Either it overlapped with another, or this is a gap between them.
 	k.slowest = max(k.slowest, now-u.began)
 	if k.hasLongRequest(now) {
 		k.overlapsUntil = now + overlapMemory
@@ -130,6 +133,7 @@ func (k *Key) holdEnds(now time.Duration) time.Duration {
 	case youngest == nil:
 		return now
 	case now >= k.move.Deadline && k.slowest > 0 && k.slowest <= maxHold:
+		// This is the last hold, and the key's requests are only a little long, so wait for them.
 		return useOf(youngest).began + min(2*k.slowest, maxHold)
 	default:
 		return useOf(youngest).longAt()
@@ -177,6 +181,7 @@ func (k *Key) Advance(now time.Duration) (next time.Duration) {
 	if k.phase == Holding && now >= k.holdEnds(now) {
 		k.endHold(now)
 	}
+
 	switch {
 	case k.phase == Holding:
 		return k.holdEnds(now)
@@ -189,8 +194,10 @@ func (k *Key) Advance(now time.Duration) (next time.Duration) {
 	}
 }
 
+// mayHold reports whether a hold can begin: the previous one was long enough ago, or this one takes no time.
 func (k *Key) mayHold(now time.Duration) bool { return now >= k.nextHold || now >= k.holdEnds(now) }
 
+// endHold stops the key, or lets it serve again if the move has to wait after all.
 func (k *Key) endHold(now time.Duration) {
 	if k.mustWait(now) {
 		k.phase = Waiting
@@ -234,10 +241,12 @@ const (
 // Cost returns the cost of a move that would wait for up to timeout.
 func (k *Key) Cost(now, timeout time.Duration) Cost {
 	oldest := k.requests.Front()
+	overlapping := oldest != nil && (now < k.overlapsUntil || isLong(oldest.Next(), now))
+	endless := oldest != nil && now-useOf(oldest).began >= timeout
 	switch {
-	case oldest != nil && (now < k.overlapsUntil || isLong(oldest.Next(), now)):
+	case overlapping:
 		return CutsRequests
-	case k.streams > 0, oldest != nil && now-useOf(oldest).began >= timeout:
+	case k.streams > 0 || endless:
 		return CutsStreams
 	case k.hasLongRequest(now):
 		return Waits

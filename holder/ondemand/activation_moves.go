@@ -1,0 +1,109 @@
+package ondemand
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/leasenode/leasenode/holder/ondemand/internal/handover"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
+)
+
+// This file tracks the callers of an active key, and stops the key when a move allows it. Package
+// handover makes the decisions, and these methods carry them out.
+
+// enterLocked adds a caller, or returns nil if the key admits none. a may be nil.
+func (a *activation[T]) enterLocked() *handover.Use {
+	if a == nil {
+		return nil
+	}
+	if a.replica.drain.holding || !a.usage.Admits() || a.fenced() {
+		return nil
+	}
+	use := a.usage.Begin(a.replica.clock.Monotonic())
+	a.usageChangedLocked()
+	return use
+}
+
+// route returns the route of a caller that has entered. If the lease is not held, the caller leaves.
+func (a *activation[T]) route(use *handover.Use) (*Route[T], error) {
+	route := &Route[T]{Lease: a.lease, State: &a.state, Context: a.period.Load().ctx, local: a, use: use}
+	if !a.lease.Held() || route.Context.Err() != nil {
+		route.Done()
+		return nil, fmt.Errorf("%w: %v", errPending, context.Cause(route.Context))
+	}
+	return route, nil
+}
+
+// usageChangedLocked continues a move, and updates the idle list.
+func (a *activation[T]) usageChangedLocked() {
+	r := a.replica
+	if a.idle != nil {
+		r.idle.Remove(a.idle)
+		a.idle = nil
+	}
+
+	a.advanceLocked()
+	if a.usage.InUse() {
+		return
+	}
+	if !r.listed.has(a.lease.Key()) {
+		a.idle = r.idle.PushBack(a)
+		a.idleSince = r.clock.Monotonic()
+	}
+	if a.admitting.Err() != nil {
+		wakeup.Signal(a.left)
+	}
+}
+
+// movableLocked reports whether the key is neither moving, stopping nor fenced.
+func (a *activation[T]) movableLocked() bool {
+	return a.usage.Phase() == handover.Serving && !a.fenced()
+}
+
+// moveLocked stops the key as soon as its callers allow.
+func (a *activation[T]) moveLocked(reason Reason, m handover.Move) {
+	a.reason = reason
+	a.usage.Move(m)
+	a.advanceLocked()
+}
+
+// advanceLocked takes the step of a move that is due, and schedules the next.
+func (a *activation[T]) advanceLocked() {
+	if a.timer != nil {
+		a.timer.Stop()
+	}
+	if a.usage.Phase() == handover.Serving {
+		return
+	}
+	now := a.replica.clock.Monotonic()
+	next := a.usage.Advance(now)
+	if a.usage.Phase() == handover.Stopped {
+		a.stopLocked(a.reason)
+	} else if next != handover.Never {
+		a.timer = time.AfterFunc(next-now, a.advance)
+	}
+}
+
+func (a *activation[T]) advance() {
+	a.replica.mu.Lock()
+	defer a.replica.mu.Unlock()
+	a.advanceLocked()
+}
+
+// stopLocked makes [activation.run] cut the callers and stop the key. Further calls have no effect.
+func (a *activation[T]) stopLocked(reason Reason) {
+	r := a.replica
+	if a.admitting.Err() != nil {
+		return
+	}
+	if n := a.usage.Requests(); n > 0 && !a.fenced() {
+		r.log.Warn("cutting requests that did not finish before their key had to move",
+			"key", a.lease.Key(), "requests", n, "reason", reason)
+	}
+	a.usage.Stop()
+	a.stopAdmitting(ErrStopping)
+	r.stopping++
+	r.moves[reason]++
+	r.placer.offers.withdraw(a)
+}

@@ -1,0 +1,67 @@
+package ondemand
+
+import (
+	"slices"
+	"time"
+)
+
+// settleTime is how long an imbalance must last, so that replicas that start together cause one rebalance.
+const settleTime = 3 * time.Second
+
+// balancer offers keys to peers while this replica has more than its share. It also evacuates a replica
+// that is unreachable or in [ModeEvacuating]: it then offers all keys, at the same pace. policy.go has
+// the thresholds. The replica's mutex guards the balancer.
+type balancer[T any] struct {
+	replica *Replica[T]
+	placer  *placer[T]
+	// dueAt is when the present imbalance will have lasted for settleTime, or 0 if there is none.
+	dueAt time.Duration
+}
+
+// tickLocked offers the keys that should move in one placeInterval.
+func (b *balancer[T]) tickLocked() {
+	p := b.placer
+	loads := p.trialLoadsLocked()
+	b.trackImbalanceLocked(loads)
+
+	evacuating := p.reasonLocked() != ReasonBalance
+	hasWork := b.isDueLocked() || evacuating
+	if len(loads.peers) == 0 || !hasWork {
+		return
+	}
+
+	// Keys that are slow to stop are unavailable, so they delay further moves.
+	pace := min(loads.pace(), maxRequests-b.replica.stopping) - p.offers.unclaimed
+	cheap, costly := p.cheapestKeysLocked(pace)
+	costly = firstN(costly, loads.cuttingPace())
+
+	for i, a := range slices.Concat(cheap, costly) {
+		loads = p.trialLoadsLocked() // each offer changes them
+		isCheap := i < len(cheap)
+		switch {
+		case evacuating:
+			p.offerLocked(a, loads.least().name, noLimit)
+		case loads.startsBalancing() || (isCheap && loads.continuesBalancing()):
+			// Only a large imbalance justifies cutting the callers of a costly key.
+			p.offerLocked(a, loads.least().name, loads.share())
+		}
+	}
+}
+
+// trackImbalanceLocked updates dueAt for the current loads.
+func (b *balancer[T]) trackImbalanceLocked(l loads) {
+	switch {
+	case !l.continuesBalancing(): // the replicas are balanced
+		b.dueAt = 0
+	case b.placer.now() < b.dueAt && !l.startsBalancing(): // the imbalance has not lasted
+		b.dueAt = 0
+	case b.dueAt == 0 && l.startsBalancing():
+		b.dueAt = b.placer.now() + settleTime
+	}
+}
+
+// isDueLocked reports whether an imbalance has lasted, and this replica may correct it.
+func (b *balancer[T]) isDueLocked() bool {
+	lasted := b.dueAt != 0 && b.placer.now() >= b.dueAt
+	return lasted && b.replica.mode == ModeNormal && !b.replica.config.NoBalance
+}

@@ -1,0 +1,45 @@
+package ondemand
+
+import "slices"
+
+// This file has the steps by which the placer empties a draining replica. drain.go starts the drain.
+
+// drainWindow limits the keys that a draining replica has in transit: those that it has offered without
+// a response yet, and those that are stopping.
+const drainWindow = 256
+
+// drainLocked offers the next keys to the peers with the fewest. If there is no peer, or no time to
+// look for one, it stops all keys without a successor.
+func (p *placer[T]) drainLocked() {
+	r := p.replica
+	if r.stopping == len(r.active) {
+		return
+	}
+	if p.now() >= r.drain.searchBy || len(p.loadsLocked().peers) == 0 {
+		for _, a := range r.active {
+			p.beginMoveLocked(a)
+		}
+		return
+	}
+
+	// Offer keys in batches, when half of the window is free.
+	inTransit := p.offers.unclaimed + r.stopping
+	if inTransit > drainWindow/2 {
+		return
+	}
+
+	cheap, costly := p.cheapestKeysLocked(drainWindow - inTransit)
+	for _, a := range slices.Concat(cheap, costly) {
+		p.offerLocked(a, p.loadsLocked().least().name, noLimit)
+	}
+}
+
+// drainBusyKeysLocked begins the moves that will have to wait, so that none misses the gap between two
+// requests. They need no successor, because their clients start them elsewhere.
+func (p *placer[T]) drainBusyKeysLocked() {
+	for _, a := range p.replica.active {
+		if a.movableLocked() && a.usage.WouldWait(p.replica.drain.move(a), p.now()) {
+			p.beginMoveLocked(a)
+		}
+	}
+}

@@ -1,0 +1,103 @@
+package ondemand
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"runtime/debug"
+
+	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/holder/ondemand/internal/handover"
+)
+
+// This file calls the user's hooks: [Config.Start], [Config.Work] and [Config.Stop].
+
+// activate runs the start hook of a reserved key, and releases the lease if it fails.
+func (r *Replica[T]) activate(l *holder.Lease) (*activation[T], error) {
+	a := &activation[T]{replica: r, lease: l, left: make(chan struct{}, 1)}
+	ctx, cancel := context.WithCancelCause(l.Context())
+	defer cancel(nil)
+	unbind := context.AfterFunc(r.open, func() { cancel(ErrClosed) })
+	defer unbind()
+
+	if err := a.callWithTimeout(ctx, "start", r.config.Start); err != nil {
+		a.release()
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		if errors.Is(err, ErrRefused) {
+			r.listed.failLocked(l.Key())
+		} else {
+			r.moves[ReasonFailed]++
+			a.recordFailureLocked()
+		}
+		return nil, err
+	}
+	a.admitting, a.stopAdmitting = context.WithCancelCause(context.Background())
+	a.beginPeriod()
+	return a, nil
+}
+
+func (a *activation[T]) callWithTimeout(ctx context.Context, name string, hook Hook[T]) error {
+	ctx, cancel := context.WithTimeout(ctx, a.replica.config.HookTimeout)
+	defer cancel()
+	return a.call(ctx, name, hook)
+}
+
+// call runs a hook. Like net/http, it confines a panic, so that one key cannot take down the others.
+func (a *activation[T]) call(ctx context.Context, name string, hook Hook[T]) (err error) {
+	if hook == nil {
+		return nil
+	}
+	defer func() {
+		attrs := []any{"hook", name, "key", a.lease.Key(), "epoch", a.lease.Epoch()}
+		if p := recover(); p != nil {
+			err = fmt.Errorf("panic: %v", p)
+			attrs = append(attrs, "stack", string(debug.Stack()))
+		}
+		if err != nil && !errors.Is(err, ErrRefused) {
+			a.replica.log.Warn("hook failed", append(attrs, "error", err)...)
+			err = fmt.Errorf("%s hook: %w", name, err)
+		}
+	}()
+	return hook(ctx, a.lease, &a.state)
+}
+
+var errWorkReturned = errors.New("returned while the key was held")
+
+// work runs the work hook for one period. If the hook returns early, the key has failed, and stops.
+func (a *activation[T]) work(ctx context.Context) {
+	r := a.replica
+	err := a.call(ctx, "work", func(ctx context.Context, l *holder.Lease, state *T) error {
+		err := r.config.Work(ctx, l, state)
+		if l.Held() && ctx.Err() == nil {
+			return cmp.Or(err, errWorkReturned)
+		}
+		return nil
+	})
+	if err == nil {
+		return
+	}
+
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	a.workErr = fmt.Errorf("%w: %v", errPending, err)
+	r.placer.offers.withdraw(a)                 // otherwise, the end of the offer would cancel the move below
+	a.moveLocked(ReasonFailed, handover.Move{}) // the zero deadline has passed, so long requests are cut
+	a.recordFailureLocked()
+	if a.moved {
+		r.placer.starts.backOff(r.placer.now())
+	}
+}
+
+// recordSuccessLocked forgets earlier failures, because the key has proved to run on this replica.
+func (a *activation[T]) recordSuccessLocked() {
+	a.replica.placer.starts = startRecord{}
+	delete(a.replica.listed.failed, a.lease.Key())
+}
+
+// recordFailureLocked counts a failed hook against both this replica and the key.
+func (a *activation[T]) recordFailureLocked() {
+	a.replica.placer.starts.fail(a.lease.Key(), a.replica.clock.Monotonic())
+	a.replica.listed.failLocked(a.lease.Key())
+}

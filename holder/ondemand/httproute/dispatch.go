@@ -1,0 +1,81 @@
+package httproute
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"time"
+
+	"github.com/leasenode/leasenode/holder/internal/retry"
+	"github.com/leasenode/leasenode/holder/ondemand"
+	"github.com/leasenode/leasenode/internal/base/httponce"
+)
+
+// This file handles a request whose key this replica is not serving when it arrives.
+
+// dispatch finds the owner of key. If that turns out to be this replica, it returns the route and the
+// request to serve. Otherwise it responds, with the owner's response or an error, and returns nil.
+func (rt *Router[T]) dispatch(w http.ResponseWriter, r *http.Request, key string) (*ondemand.Route[T], *http.Request) {
+	var route *ondemand.Route[T]
+	f, err := newForwarder(r, key)
+	if err == nil {
+		route, err = rt.reachOwner(w, f, key)
+	}
+
+	_, tooLarge := errors.AsType[*http.MaxBytesError](err)
+	switch {
+	case tooLarge:
+		rt.config.OnError(w, r, http.StatusRequestEntityTooLarge, err)
+	case f == nil: // the key is invalid, or the body is unreadable
+		rt.config.OnError(w, r, http.StatusBadRequest, err)
+	case errors.Is(err, httponce.ErrMaybeExecuted):
+		rt.config.OnError(w, r, http.StatusBadGateway, err)
+	case err != nil:
+		w.Header().Set("Retry-After", "1")
+		rt.config.OnError(w, f.request(), http.StatusServiceUnavailable, err)
+	case route != nil:
+		return route, f.request()
+	}
+	return nil, nil
+}
+
+// reachOwner returns a local route, or nil once it has relayed the response of a remote owner.
+func (rt *Router[T]) reachOwner(w http.ResponseWriter, f *forwarder, key string) (*ondemand.Route[T], error) {
+	ctx, cancel := context.WithTimeout(f.in.Context(), rt.config.RouteTimeout)
+	defer cancel()
+	ctx, giveUp := context.WithCancelCause(ctx)
+	unbind := context.AfterFunc(rt.routing, func() { giveUp(ondemand.ErrClosed) })
+	defer unbind()
+
+	began := time.Now()
+	waited := time.Duration(0)
+	defer func() { rt.observeWait(waited) }()
+	for n := 0; ; n++ {
+		route, err := rt.replica.Resolve(ctx, key)
+		waited = time.Since(began)
+		if err != nil || route.Lease != nil {
+			return route, err
+		}
+
+		owner, err := rt.parsePeer(route.Address)
+		if err != nil {
+			return nil, fmt.Errorf("forward %q: %w", key, err)
+		}
+		f.owner = route.Owner
+		err = rt.forward(w, f, owner)
+		if err == nil {
+			return nil, nil
+		}
+
+		rt.replica.Invalidate(route)
+		final := errors.Is(err, httponce.ErrMaybeExecuted) || errors.Is(err, errKeyMismatch) || f.consumed
+		if !final {
+			waitedForRetry := retry.WaitForOwner(ctx, n)
+			if waitedForRetry {
+				continue
+			}
+		}
+		return nil, fmt.Errorf("forward %q to %s: %w", key, route.Address, err)
+	}
+}

@@ -1,0 +1,73 @@
+package ondemand
+
+import "github.com/leasenode/leasenode/holder/internal/group"
+
+// The kinds of messages that replicas exchange. Any message can be late or lost.
+//
+// A key moves in three steps:
+//
+//  1. Its owner sends an offer to a peer.
+//  2. The peer joins the key's wait queue at the store, and sends a claim.
+//  3. The owner stops the key when its callers allow (see package handover), and releases the lease.
+//     The store grants the key to the waiting peer in the same step.
+const (
+	// kindOffer asks the peer to take over a key of the sender. If the message has a Limit, a peer that
+	// already has that many keys declines.
+	kindOffer = "offer"
+	// kindClaim accepts an offer: the sender is now waiting for the key at the store.
+	kindClaim = "claim"
+	// kindAssign asks the peer to start a free key.
+	kindAssign = "assign"
+	// kindEnd ends an offer, claim or assignment, whatever the result.
+	kindEnd = "end"
+	// kindUnlisted says that the sender takes only the keys of its [Config.Keys], and was offered another.
+	kindUnlisted = "unlisted"
+	// kindUnreachable is a complaint: the sender's probes of the peer fail.
+	kindUnreachable = "unreachable"
+)
+
+// noLimit is the Limit of an offer that the peer should accept however many keys it has.
+const noLimit = 0
+
+// receive handles a message from a peer. It responds with kindEnd to a request that it declines.
+func (p *placer[T]) receive(m group.Message) {
+	p.replica.mu.Lock()
+	defer p.replica.mu.Unlock()
+
+	p.updatePeersLocked()
+	from := p.peers[m.Peer]
+	if from == nil {
+		return
+	}
+
+	accepted := true
+	switch m.Kind {
+	case kindOffer, kindAssign:
+		accepted = p.adopter.receiveLocked(m)
+	case kindClaim:
+		accepted = p.receiveClaimLocked(m.Key, from)
+	case kindEnd:
+		p.receiveEndLocked(m)
+	case kindUnlisted:
+		from.unlistedUntil = p.now() + verdictAge
+	case kindUnreachable:
+		from.complainsUntil = p.now() + verdictAge
+	}
+	if !accepted {
+		p.reply(m, kindEnd)
+	}
+}
+
+// receiveEndLocked ends this replica's side of an exchange with the sender: an offer or an adoption.
+func (p *placer[T]) receiveEndLocked(m group.Message) {
+	if o := p.offers.byKey[m.Key]; o != nil && o.to.Name == m.Peer {
+		p.abandonOfferLocked(o)
+		return
+	}
+	p.adopter.cancelLocked(m)
+}
+
+// reply sends the sender of m a message about the same key.
+func (p *placer[T]) reply(m group.Message, kind string) {
+	p.group.Send(group.Message{Peer: m.Peer, Kind: kind, Key: m.Key})
+}

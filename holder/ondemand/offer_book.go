@@ -1,0 +1,87 @@
+package ondemand
+
+import "time"
+
+// offerState is the state of an open offer. The only transition is from offerUnclaimed to offerClaimed.
+type offerState uint8
+
+const (
+	offerAssigned  offerState = iota // the key is free, and the peer was asked to start it
+	offerUnclaimed                   // the key is this replica's, and the peer has not responded
+	offerClaimed                     // the key is this replica's, and the peer is waiting for it at the store
+)
+
+// offer is a key that this replica has asked a peer to take.
+type offer[T any] struct {
+	key   string
+	state offerState
+	local *activation[T] // nil in the state offerAssigned
+	to    *peer
+	// peerEpoch is the peer's [group.Member.Epoch] when the offer was made. If that has changed, the peer is alive.
+	peerEpoch uint64
+	deadline  time.Duration // when the offer expires, unless it is claimed
+	ended     chan struct{} // closed when the offer is
+}
+
+// offerBook holds the open offers of a replica, and counts them, so that placement can allow for
+// the keys that are about to move. The replica's mutex guards it.
+type offerBook[T any] struct {
+	byKey     map[string]*offer[T]
+	unclaimed int // offers in the state offerUnclaimed
+	claimed   int // offers in the state offerClaimed
+}
+
+func (b *offerBook[T]) has(key string) bool { return b.byKey[key] != nil }
+
+// open adds an offer for a key that has none. local is nil if the key is free.
+func (b *offerBook[T]) open(key string, local *activation[T], to *peer, now time.Duration) *offer[T] {
+	o := &offer[T]{
+		key:       key,
+		state:     offerUnclaimed,
+		local:     local,
+		to:        to,
+		peerEpoch: to.Epoch,
+		deadline:  now + offerTimeout,
+		ended:     make(chan struct{}),
+	}
+	if local == nil {
+		o.state = offerAssigned
+	}
+	b.byKey[key] = o
+	b.addToCounts(o, 1)
+	return o
+}
+
+// claim records that the peer has claimed o.
+func (b *offerBook[T]) claim(o *offer[T]) {
+	b.addToCounts(o, -1)
+	o.state = offerClaimed
+	b.addToCounts(o, 1)
+}
+
+// close removes o, and wakes whoever waits for its end.
+func (b *offerBook[T]) close(o *offer[T]) {
+	b.addToCounts(o, -1)
+	delete(b.byKey, o.key)
+	close(o.ended)
+}
+
+// withdraw closes the offer of a, if there is one.
+func (b *offerBook[T]) withdraw(a *activation[T]) {
+	if o := b.byKey[a.lease.Key()]; o != nil && o.local == a {
+		b.close(o)
+	}
+}
+
+// addToCounts adds n to the counters that include o in its present state.
+func (b *offerBook[T]) addToCounts(o *offer[T], n int) {
+	switch o.state {
+	case offerAssigned:
+		o.to.offered += n
+	case offerUnclaimed:
+		o.to.offered += n
+		b.unclaimed += n
+	case offerClaimed: // the peer's own report now includes the key
+		b.claimed += n
+	}
+}
