@@ -13,6 +13,21 @@
 // At [Core.Next], it also sends [Core.TakeRequests]. Responses may arrive in any order, but each
 // request must get exactly one, if only an error.
 //
+// A request is a value that one method returns and another takes back with the outcome:
+//
+//	request            started by     finished by
+//	Opening            TakeRequests   Opened
+//	SessionRenewal     TakeRequests   SessionRenewed
+//	[]Renewal          TakeRequests   BatchRenewed
+//	Renewal            Renew          Renewed
+//
+// A renewal or forget by the user is also enclosed in BeginCall and EndCall, with CheckCall just before it
+// is sent. A release is GiveUp, followed by Release and Released for each attempt.
+//
+// The end of a lease is the earliest time at which the store can let it expire. Its deadline is a margin
+// before that. A lease is either standalone, with renewals of its own, or attached to the holder's
+// session, whose renewals extend all attached leases together.
+//
 // lease.go corresponds to docs/spec/holder.pml, and session.go to the holder in session.pml. Comments
 // name the rules of those models in parentheses. schedule.go affects only availability. The design
 // follows etcd-io/raft.
@@ -76,11 +91,15 @@ func (c *Core) touch(l *Lease) { c.enter(l, l.phase) }
 func (c *Core) Advance(now time.Duration) {
 	c.now = now
 	c.checkSession()
-	for l, at, ok := c.checks.First(); ok && at <= now; l, at, ok = c.checks.First() {
+	for {
+		l, at, ok := c.checks.First()
+		if !ok || at > now {
+			return
+		}
 		if l.phase.Active() {
 			c.check(l)
 		} else {
-			c.remove(l) // the shell remembers a release that has failed
+			c.remove(l) // it ended a TTL ago; if its release has failed, the shell remembers that
 		}
 	}
 }

@@ -60,19 +60,22 @@ type Lease struct {
 	calls int32
 	// fence says why the lease is not held. Invariant: it is final once the lease is not active.
 	fence *lease.FencedError
-	floor uint64
+	floor uint64 // the forgotten floor: the key's state up to this epoch counts as erased
 	// ownEnd is the earliest time at which the lease can expire without its session. It never decreases.
 	ownEnd time.Duration
 	// keepUntil is the earliest time at which a release may free the key, or 0.
 	keepUntil time.Duration
 	renewals  progress
-	// session is the latest session that a renewal has named, or nil. Only renewals with a number above
-	// detachedAt can prove that the lease is attached to it.
-	session    *session
+	// session is the latest session that a renewal has named, so the store may have attached the lease to it.
+	// It is nil if there is none, or after [Lease.confirmRelease].
+	session *session
+	// detachedAt is the number of the latest renewal that had started when the lease was last detached.
+	// Only a later renewal can prove that it is attached again.
 	detachedAt uint64
 
-	sameKey              *Lease
-	checkTimer, dueTimer timerheap.Timer[time.Duration, *Lease]
+	sameKey    *Lease                                 // the next lease of this key in the [leaseSet]
+	checkTimer timerheap.Timer[time.Duration, *Lease] // the entry in Core.checks
+	dueTimer   timerheap.Timer[time.Duration, *Lease] // the entry in schedule.due
 }
 
 // Rejection returns the error with which the store rejects the renewals that l depends on, or nil.
@@ -107,7 +110,13 @@ type View struct {
 
 // View returns the current view of l.
 func (c *Core) View(l *Lease) View {
-	return View{Phase: l.phase, Fence: l.fence, Deadline: c.config.deadline(l.ownEnd), Attached: l.upkeep == attached, Floor: l.floor}
+	return View{
+		Phase:    l.phase,
+		Fence:    l.fence,
+		Deadline: c.config.deadline(l.ownEnd),
+		Attached: l.upkeep == attached,
+		Floor:    l.floor,
+	}
 }
 
 // Remaining returns the time until the deadline of l, or 0 and why it is not held.
@@ -131,12 +140,14 @@ type Acquire struct {
 // [Core.Drain], and the caller must release it.
 func (c *Core) Grant(l *Lease, call Acquire, result lease.Result) bool {
 	sent := c.sentAt(call.Began, result.SentAt)
-	// A longer grant must not delay fencing. The length of a poll follows the requested TTL, so the
-	// limit counts from now.
-	l.ownEnd = min(sent+c.config.countable(min(result.Remaining, call.TTL)), c.now+c.config.TTL)
+	granted := c.config.countable(min(result.Remaining, call.TTL))
+	// A grant can be longer than the holder's TTL, but that must not delay fencing. The limit counts from
+	// now, because a request with a long TTL may also have waited long for its grant.
+	l.ownEnd = min(sent+granted, c.now+c.config.TTL)
 	if c.pastDeadline(l) || c.draining {
 		return false
 	}
+
 	c.active++
 	if c.active == 1 {
 		c.startRounds(sent)
@@ -165,15 +176,25 @@ func (c *Core) sentAt(began, reported time.Duration) time.Duration {
 
 // check makes l held or fenced, as its deadline requires, and schedules the next check. l is new or active.
 func (c *Core) check(l *Lease) {
-	switch past := c.pastDeadline(l); {
+	past := c.pastDeadline(l)
+	switch {
 	case past && l.phase == Held:
-		l.fence = &lease.FencedError{Reason: lease.ReasonExpiredLocally, Cause: l.fenceCause(), Key: l.Key, Epoch: l.Epoch, Rejection: l.Rejection()}
+		l.fence = &lease.FencedError{
+			Reason:    lease.ReasonExpiredLocally,
+			Cause:     l.fenceCause(),
+			Key:       l.Key,
+			Epoch:     l.Epoch,
+			Rejection: l.Rejection(),
+		}
 		c.enter(l, Fenced)
 	case !past && l.phase != Held:
 		l.fence = nil
 		c.enter(l, Held)
 	}
-	if l.phase == Held && (l.upkeep != attached || l.ownEnd > l.session.end) {
+
+	// checkSession watches the deadline of a lease that ends with its session.
+	endsWithSession := l.upkeep == attached && l.ownEnd <= l.session.end
+	if l.phase == Held && !endsWithSession {
 		c.checks.Set(&l.checkTimer, l, c.config.deadline(l.ownEnd))
 	} else {
 		c.checks.Remove(&l.checkTimer)
@@ -215,17 +236,24 @@ func (c *Core) finish(l *Lease, phase Phase, cause lease.FenceCause) {
 		l.fence.Reason = lease.ReasonClosed
 	}
 	c.active--
+	l.freezeEnd()
 	c.setUpkeep(l, unmanaged)
 	c.checks.Set(&l.checkTimer, l, c.now+c.config.TTL)
 	c.enter(l, phase)
 }
 
-// setUpkeep changes what keeps l alive. A lease that leaves its session keeps the time that the session
-// has proved so far (FreezeEnd).
+// setUpkeep changes what keeps l alive, and cancels its scheduled renewal. If l may be attached, call
+// [Lease.freezeEnd] first.
 func (c *Core) setUpkeep(l *Lease, u upkeep) {
-	l.ownEnd, l.renewals.rejection = l.end(), l.Rejection()
 	l.upkeep = u
 	c.schedule.due.Remove(&l.dueTimer)
+}
+
+// freezeEnd copies what an attached lease reads from its session. When it leaves the session, it thus
+// keeps the time that the session has proved so far (FreezeEnd). It has no effect on other leases.
+func (l *Lease) freezeEnd() {
+	l.ownEnd = l.end()
+	l.renewals.rejection = l.Rejection()
 }
 
 // progress tracks the renewals of a lease or a session. They overlap, and end in any order.
@@ -247,7 +275,7 @@ func (p *progress) finish(number uint64, err error) bool {
 	case err == nil:
 		p.succeeded = max(p.succeeded, number)
 		p.rejection = nil
-	case number < p.succeeded:
+	case number < p.succeeded: // a later renewal has succeeded, so this failure is out of date
 	case retry.Possible(err):
 		p.rejection = nil
 	default:
@@ -269,7 +297,13 @@ type Renewal struct {
 
 // Request returns the request of r. It reads only immutable state, so it is safe for concurrent use.
 func (c *Core) Request(r Renewal) lease.RenewRequest {
-	return lease.RenewRequest{Key: r.lease.Key, Owner: c.config.Owner, Epoch: r.lease.Epoch, TTL: c.config.TTL, Session: r.session}
+	return lease.RenewRequest{
+		Key:     r.lease.Key,
+		Owner:   c.config.Owner,
+		Epoch:   r.lease.Epoch,
+		TTL:     c.config.TTL,
+		Session: r.session,
+	}
 }
 
 // Renew starts a renewal that the user has requested. Pass its outcome to [Core.Renewed].
@@ -278,7 +312,9 @@ func (c *Core) Renew(l *Lease) Renewal { return c.startRenewal(l, 1) }
 // startRenewal numbers a renewal, and schedules the next in case this one is slow.
 func (c *Core) startRenewal(l *Lease, size int) Renewal {
 	c.renewBy(l, c.now+c.config.overlap(size))
-	return Renewal{lease: l, session: c.nameSession(l), number: l.renewals.start(), began: c.now, size: size}
+	session := c.nameSession(l)
+	number := l.renewals.start()
+	return Renewal{lease: l, session: session, number: number, began: c.now, size: size}
 }
 
 // Renewed handles the outcome of r, and returns its error.
@@ -289,20 +325,26 @@ func (c *Core) Renewed(r Renewal, outcome lease.Outcome) error {
 	if err == nil && (result.Record.Epoch != l.Epoch || result.Record.Owner != c.config.Owner) {
 		err = fmt.Errorf("response is for another grant: %w", lease.ErrOutcomeUnknown)
 	}
+
 	latest := l.renewals.finish(r.number, err)
 	if lost, ok := errors.AsType[*lease.LostError](err); ok {
 		c.lose(l, lost)
 		return err
 	}
+
 	next := c.config.retryAt(l.ownEnd, c.now, r.size)
 	if err == nil {
 		sent := c.sentAt(r.began, result.SentAt)
 		l.ownEnd = max(l.ownEnd, c.config.end(sent, result.Remaining))
-		l.floor = max(l.floor, result.Record.ForgottenAtEpoch) // raised by an operator, or by a forget whose response was lost
+		// An operator may have raised the floor, or a forget whose response was lost.
+		l.floor = max(l.floor, result.Record.ForgottenAtEpoch)
 		c.attach(r, result.Record.Session)
 		next = sent + c.config.maxInterval()
 	}
-	if latest && r.number > l.detachedAt {
+
+	// A later renewal, or a detachment, has already scheduled the next one.
+	superseded := !latest || r.number <= l.detachedAt
+	if !superseded {
 		c.renewBy(l, next)
 	}
 	if l.phase.Active() {
@@ -340,7 +382,7 @@ func (c *Core) ended(l *Lease) {
 
 // BeginCall registers a renewal or forget that the user queues, or returns the fence that forbids it.
 func (c *Core) BeginCall(l *Lease, op lease.Op) error {
-	if !l.phase.Active() || op == lease.OpForget && l.phase != Held {
+	if !l.phase.Active() || (op == lease.OpForget && l.phase != Held) {
 		return l.fence
 	}
 	l.calls++
@@ -349,7 +391,7 @@ func (c *Core) BeginCall(l *Lease, op lease.Op) error {
 
 // CheckCall returns the fence that forbids sending a queued call, or nil. A later release does not.
 func (c *Core) CheckCall(l *Lease, op lease.Op) error {
-	if l.phase.Ended() || op == lease.OpForget && c.pastDeadline(l) {
+	if l.phase.Ended() || (op == lease.OpForget && c.pastDeadline(l)) {
 		return l.fence
 	}
 	return nil
@@ -365,7 +407,10 @@ func (c *Core) Forgotten(l *Lease, outcome lease.Outcome) {
 	case outcome.Err == nil:
 		l.floor = max(l.floor, outcome.Result.Record.ForgottenAtEpoch)
 		c.touch(l)
-		c.detach(l, l.end()-c.config.TTL+c.config.maxInterval()) // as the store has; it may have missed the latest round
+		// The store detaches a lease at a forget, so the lease may have missed the latest round. Its next
+		// renewal counts from the last one that extended it.
+		lastRenewed := l.end() - c.config.TTL
+		c.detach(l, lastRenewed+c.config.maxInterval())
 	case isLost:
 		c.lose(l, lost)
 	case errors.Is(outcome.Err, lease.ErrOutcomeUnknown):
@@ -407,9 +452,13 @@ func (c *Core) Released(l *Lease, err error) error {
 // ExpiresWithin returns how long the store may keep l if it is not released. An unconfirmed renewal
 // may have extended it by a full TTL.
 func (c *Core) ExpiresWithin(l *Lease) time.Duration {
-	end, unconfirmed := l.ownEnd, l.renewals.unconfirmed() || l.calls > 0
+	end := l.ownEnd
+	unconfirmed := l.renewals.unconfirmed() || l.calls > 0
 	if s := l.session; s != nil {
-		end, unconfirmed = max(end, s.end), unconfirmed || s.renewals.unconfirmed() || s.deferred != nil
+		end = max(end, s.end)
+		if s.renewals.unconfirmed() || s.deferred != nil {
+			unconfirmed = true
+		}
 	}
 	if unconfirmed {
 		return c.config.TTL

@@ -4,14 +4,19 @@ package core
 // is granted again before the holder learns that the earlier lease has ended.
 type leaseSet map[string]*Lease
 
-func (s leaseSet) add(l *Lease) { l.sameKey, s[l.Key] = s[l.Key], l }
+func (s leaseSet) add(l *Lease) {
+	l.sameKey = s[l.Key]
+	s[l.Key] = l
+}
 
-// remove takes constant time if leases are removed in the order of all.
+// remove unlinks l, if it is in the set. It takes constant time if leases are removed in the order in
+// which [leaseSet.all] returns them.
 func (s leaseSet) remove(l *Lease) {
 	first := s[l.Key]
 	for link := &first; *link != nil; link = &(*link).sameKey {
 		if *link == l {
-			*link, l.sameKey = l.sameKey, nil
+			*link = l.sameKey
+			l.sameKey = nil
 			break
 		}
 	}

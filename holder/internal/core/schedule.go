@@ -1,6 +1,7 @@
 package core
 
 import (
+	"math"
 	"slices"
 	"strings"
 	"time"
@@ -10,7 +11,7 @@ import (
 )
 
 // Never is a time in the infinite future.
-const Never = time.Duration(1<<63 - 1)
+const Never = time.Duration(math.MaxInt64)
 
 // maxBatches limits the open requests that renew standalone leases, and so a holder's share of a
 // node's memory for calls: about 8 MiB with short keys.
@@ -22,11 +23,14 @@ type schedule struct {
 	// round is when the session and the standalone leases are renewed next. It does not depend on
 	// responses, so an outage neither synchronizes holders nor separates the leases of one.
 	round time.Duration
-	// Before that round, a missing session is opened at open, the session is renewed at sessionDue, and
-	// each standalone lease at its time in due, which is empty at rest.
-	open, sessionDue time.Duration
-	due              timerheap.Heap[time.Duration, *Lease]
-	// queue has the leases that are due and wait for a batch, and stale others that are no longer queued.
+	// open is when to open a session if there is none, or Never.
+	open time.Duration
+	// sessionDue is when to renew the session if no round comes first, or Never.
+	sessionDue time.Duration
+	// due says the same for each standalone lease. It is empty once all leases are attached.
+	due timerheap.Heap[time.Duration, *Lease]
+	// queue has the leases that are due and wait for a batch. An entry is stale, and is skipped, if
+	// the upkeep of its lease is no longer queued.
 	queue   []*Lease
 	batches int  // in flight
 	opening bool // an [Opening] is in flight
@@ -41,7 +45,8 @@ type Requests struct {
 
 // Next returns when [Core.Advance] or [Core.TakeRequests] has work, unless an input comes first.
 func (c *Core) Next() time.Duration {
-	s, next := &c.schedule, first(&c.checks)
+	s := &c.schedule
+	next := earliest(&c.checks)
 	if len(s.queue) > 0 && s.batches < maxBatches {
 		return c.now
 	}
@@ -49,12 +54,12 @@ func (c *Core) Next() time.Duration {
 		next = min(next, c.SessionDeadline())
 	}
 	if c.active > 0 {
-		next = min(next, s.round, s.open, s.sessionDue, first(&s.due))
+		next = min(next, s.round, s.open, s.sessionDue, earliest(&s.due))
 	}
 	return next
 }
 
-func first(timers *timerheap.Heap[time.Duration, *Lease]) time.Duration {
+func earliest(timers *timerheap.Heap[time.Duration, *Lease]) time.Duration {
 	if _, at, ok := timers.First(); ok {
 		return at
 	}
@@ -68,33 +73,59 @@ func (c *Core) TakeRequests() (r Requests) {
 		s.queue = nil
 		return r
 	}
-	if c.now >= s.open {
-		s.open = Never
-		if c.session == nil && !s.opening {
-			s.opening = true
-			r.Open = &Opening{Request: lease.OpenSessionRequest{Owner: c.config.Owner, TTL: c.config.TTL}, began: c.now}
-		}
+	r.Open = c.takeOpening()
+	r.Session = c.takeSessionRenewal()
+	r.Batches = c.takeBatches()
+	return r
+}
+
+// takeOpening starts to open a session if that is due, and otherwise returns nil.
+func (c *Core) takeOpening() *Opening {
+	s := &c.schedule
+	if c.now < s.open {
+		return nil
 	}
-	if c.now >= min(s.round, s.sessionDue) {
-		s.sessionDue = Never
-		if c.session != nil {
-			r.Session = c.startSessionRenewal()
-		}
+	s.open = Never
+	if c.session != nil || s.opening {
+		return nil
 	}
+	s.opening = true
+	return &Opening{Request: lease.OpenSessionRequest{Owner: c.config.Owner, TTL: c.config.TTL}, began: c.now}
+}
+
+// takeSessionRenewal starts to renew the session if that is due, and otherwise returns nil.
+func (c *Core) takeSessionRenewal() *SessionRenewal {
+	s := &c.schedule
+	if c.now < min(s.round, s.sessionDue) {
+		return nil
+	}
+	s.sessionDue = Never
+	if c.session == nil {
+		return nil
+	}
+	return c.startSessionRenewal()
+}
+
+// takeBatches starts to renew the standalone leases that are due. In a round, all of them are, and it
+// plans the next round.
+func (c *Core) takeBatches() (batches [][]Renewal) {
+	s := &c.schedule
 	switch {
 	case c.now >= s.round:
 		c.planRound(c.now)
 		c.enqueue(Never)
-	case c.now >= first(&s.due):
+	case c.now >= earliest(&s.due):
 		c.enqueue(min(s.round, c.now+c.config.interval()/8)) // those due soon share the request
 	}
+
 	for len(s.queue) > 0 && s.batches < maxBatches {
-		if batch := c.startBatch(); len(batch) > 0 {
+		batch := c.startBatch()
+		if len(batch) > 0 {
 			s.batches++
-			r.Batches = append(r.Batches, batch)
+			batches = append(batches, batch)
 		}
 	}
-	return r
+	return batches
 }
 
 // startRounds plans the first round after a time without leases, for a grant that was requested at
@@ -111,7 +142,8 @@ func (c *Core) startRounds(sent time.Duration) {
 // of the way there: a short lock needs none, and the leader learns of a surge of new holders in time to
 // stop it.
 func (c *Core) planRound(from time.Duration) {
-	s, interval := &c.schedule, c.config.interval()
+	s := &c.schedule
+	interval := c.config.interval()
 	s.round = from + Spread(interval, c.random.Int64N)
 	s.open = Never
 	if !c.config.Manual && c.session == nil {
@@ -123,9 +155,9 @@ func (c *Core) planRound(from time.Duration) {
 // that each batch rewrites few pages of the store.
 func (c *Core) enqueue(until time.Duration) {
 	s := &c.schedule
-	for at := first(&s.due); at <= until && at != Never; at = first(&s.due) {
+	for at := earliest(&s.due); at <= until && at != Never; at = earliest(&s.due) {
 		ties := len(s.queue)
-		for first(&s.due) == at {
+		for earliest(&s.due) == at {
 			l, _, _ := s.due.First()
 			c.setUpkeep(l, queued)
 			s.queue = append(s.queue, l)
@@ -175,7 +207,8 @@ func (c *Core) renewBy(l *Lease, at time.Duration) {
 	}
 }
 
-// BeginRescue renews l automatically, starting now, even if renewals are manual.
+// BeginRescue renews l automatically, starting now, even if renewals are manual. The shell uses it for a
+// fenced lease whose work has stopped, and so cannot renew it.
 func (c *Core) BeginRescue(l *Lease) {
 	if c.config.Manual && l.phase.Active() {
 		c.manage(l, c.now)

@@ -7,8 +7,14 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// session is the holder's side of a [lease.Session]. Attached leases read its end, so a renewal
-// visits them only after a missed deadline.
+// session is the holder's side of a [lease.Session]: one renewal of it extends all attached leases. They
+// read its end, so a renewal visits them only after a missed deadline.
+//
+// The store can detach a lease, for example to evict it, and the session then no longer extends it. The
+// responses to renewals list these detachments in order, a page at a time. The holder must process them
+// before it counts the new end, or a detached lease would get time that the store has not given it.
+//
+// Names such as DropOnGap are rules of the model in docs/spec/session.pml.
 type session struct {
 	id lease.SessionID
 	// end is the earliest time at which the session can expire. It never decreases. Invariant: it
@@ -29,7 +35,7 @@ type session struct {
 // extension is what a renewal of the session proves for the leases that it had not detached.
 type extension struct {
 	end         time.Duration
-	detachments uint64
+	detachments uint64 // how many the session had by then; all must be processed before end counts
 }
 
 // SessionDeadline returns the deadline of attached leases, or 0 if there is no session.
@@ -42,12 +48,18 @@ func (c *Core) SessionDeadline() time.Duration {
 
 // checkSession fences or resumes the attached leases if the session has crossed its deadline.
 func (c *Core) checkSession() {
-	if s := c.session; s != nil && s.lapsed != (c.now >= c.SessionDeadline()) {
-		s.lapsed = !s.lapsed
-		c.eachAttached(c.check)
-		if c.active == 0 {
-			c.dropSession()
-		}
+	if c.session == nil {
+		return
+	}
+	lapsed := c.now >= c.SessionDeadline()
+	if lapsed == c.session.lapsed {
+		return
+	}
+
+	c.session.lapsed = lapsed
+	c.eachAttached(c.check)
+	if c.active == 0 {
+		c.dropSession()
 	}
 }
 
@@ -69,12 +81,14 @@ type Opening struct {
 func (c *Core) Opened(o *Opening, result lease.SessionResult, err error) {
 	c.schedule.opening = false
 	if err == nil {
-		c.session = &session{id: result.Session.ID, end: c.config.end(c.sentAt(o.began, result.SentAt), result.Remaining)}
+		end := c.config.end(c.sentAt(o.began, result.SentAt), result.Remaining)
+		c.session = &session{id: result.Session.ID, end: end}
 		c.checkSession()
 	}
 }
 
-// nameSession returns the session that a renewal of l names, or 0 if it has probably expired.
+// nameSession chooses the session to which a renewal asks to attach l, and records it in l. It returns 0 if
+// there is none, if it has probably expired, or if l is not renewed automatically.
 func (c *Core) nameSession(l *Lease) lease.SessionID {
 	if c.session == nil || c.now >= c.session.end || l.upkeep == unmanaged {
 		return 0
@@ -87,7 +101,10 @@ func (c *Core) nameSession(l *Lease) lease.SessionID {
 // session that r named (CheckRecordSession), and no detachment may have overtaken the response
 // (InvalidateAttach). Dropping a session counts as one, so it is also the current session.
 func (c *Core) attach(r Renewal, id lease.SessionID) {
-	if l := r.lease; r.session != 0 && id == r.session && r.number > l.detachedAt && l.upkeep != unmanaged {
+	l := r.lease
+	inNamedSession := r.session != 0 && id == r.session
+	if inNamedSession && r.number > l.detachedAt && l.upkeep != unmanaged {
+		l.freezeEnd() // an overlapping renewal may have attached it already
 		c.setUpkeep(l, attached)
 	}
 }
@@ -97,6 +114,7 @@ func (c *Core) attach(r Renewal, id lease.SessionID) {
 func (c *Core) detach(l *Lease, due time.Duration) {
 	l.detachedAt = l.renewals.started
 	if l.upkeep == attached {
+		l.freezeEnd()
 		c.setUpkeep(l, scheduled)
 		c.check(l)
 		c.touch(l)
@@ -114,12 +132,22 @@ func (c *Core) dropSession() {
 	c.schedule.sessionDue = Never
 }
 
-// carryRelease makes the session's renewals release l until that is confirmed (CarryReleases). Any
-// renewal that named the session may have attached l (PendingOnceSent).
+// carryRelease adds the release of l to the session's renewals until one succeeds. Otherwise, they would
+// keep a lease alive whose own release has failed (CarryReleases). It does so even if l is not known to be
+// attached, because any renewal that named the session may have attached it (PendingOnceSent).
 func (c *Core) carryRelease(l *Lease) {
 	if s := c.session; s != nil && l.session == s {
 		s.givenUp = append(s.givenUp, l)
 	}
+}
+
+// awaitsRelease reports whether l, which was given up, may still be attached to s at the store.
+func (l *Lease) awaitsRelease(s *session) bool { return !l.phase.Ended() && l.session == s }
+
+// confirmRelease records that a renewal of s has released l, so that s no longer extends it.
+func (l *Lease) confirmRelease(s *session) {
+	l.ownEnd = max(l.ownEnd, s.end)
+	l.session = nil
 }
 
 // SessionRenewal is a renewal of the session that is in flight.
@@ -134,7 +162,8 @@ type SessionRenewal struct {
 // startSessionRenewal numbers a renewal, and schedules the next in case this one is slow.
 func (c *Core) startSessionRenewal() *SessionRenewal {
 	s := c.session
-	r := &SessionRenewal{session: s, number: s.renewals.start(), began: c.now}
+	number := s.renewals.start()
+	r := &SessionRenewal{session: s, number: number, began: c.now}
 	r.Request = lease.RenewSessionRequest{Session: s.id, Owner: c.config.Owner, Acknowledged: s.processed}
 	r.carried = c.nextReleases(s)
 	for _, l := range r.carried {
@@ -149,8 +178,10 @@ func (c *Core) startSessionRenewal() *SessionRenewal {
 func (c *Core) nextReleases(s *session) (batch []*Lease) {
 	for n := len(s.givenUp); n > 0 && len(batch) < lease.MaxBatchRelease; n-- {
 		l := s.givenUp[0]
-		s.givenUp[0], s.givenUp = nil, s.givenUp[1:]
-		unconfirmed := !l.phase.Ended() && l.session == s
+		s.givenUp[0] = nil // for the garbage collector
+		s.givenUp = s.givenUp[1:]
+
+		unconfirmed := l.awaitsRelease(s)
 		if unconfirmed {
 			s.givenUp = append(s.givenUp, l)
 		}
@@ -166,7 +197,7 @@ func (c *Core) nextReleases(s *session) (batch []*Lease) {
 // the session is replaced.
 func (c *Core) SessionRenewed(r *SessionRenewal, result lease.SessionResult, err error) error {
 	s := c.session
-	if s != r.session { // IgnoreOldSession
+	if s != r.session { // the session has been dropped since (IgnoreOldSession)
 		return err
 	}
 	keys, contiguous := result.DetachedSince(s.processed)
@@ -181,18 +212,21 @@ func (c *Core) SessionRenewed(r *SessionRenewal, result lease.SessionResult, err
 		c.sessionFailed(r, err)
 		return err
 	}
+
 	for _, l := range r.carried { // ConfirmOnlyCarried
-		l.ownEnd = max(l.ownEnd, s.end)
-		l.session = nil
+		l.confirmRelease(s)
 	}
 	sent := c.sentAt(r.began, result.SentAt)
-	c.process(keys) // DetachBeforeTime
-	s.extend(extension{c.config.end(sent, result.Remaining), result.Detachments})
+	c.process(keys) // before the extension, which the detached leases must not get (DetachBeforeTime)
+	s.extend(extension{end: c.config.end(sent, result.Remaining), detachments: result.Detachments})
 	c.checkSession()
 
-	switch latest := s.renewals.finish(r.number, nil); {
-	case s.deferred != nil && len(keys) > 0, len(r.carried) == lease.MaxBatchRelease && latest:
-		c.schedule.sessionDue = c.now // for the next page, or more releases
+	latest := s.renewals.finish(r.number, nil)
+	morePages := s.deferred != nil && len(keys) > 0
+	moreReleases := len(r.carried) == lease.MaxBatchRelease && latest
+	switch {
+	case morePages || moreReleases:
+		c.schedule.sessionDue = c.now
 	case s.deferred != nil:
 		c.schedule.sessionDue = min(c.schedule.sessionDue, c.config.retryAt(s.end, c.now, 1))
 	case latest:
@@ -226,17 +260,21 @@ func (s *session) extend(e extension) {
 	}
 }
 
+// sessionFailed replaces a session that is lost, and otherwise schedules a retry.
 func (c *Core) sessionFailed(r *SessionRenewal, err error) {
 	if lease.CodeOf(err) == lease.CodeSessionLost {
 		c.dropSession()
 		c.schedule.open = c.now // the new session is first renewed in the next round, which paces repeated losses
 		return
 	}
-	s, before := c.session, c.session.renewals.rejection
-	if s.renewals.finish(r.number, err) {
+
+	s := c.session
+	wasRejected := s.renewals.rejection != nil
+	latest := s.renewals.finish(r.number, err)
+	if latest {
 		c.schedule.sessionDue = c.config.retryAt(s.end, c.now, 1)
 	}
-	if s.lapsed && before == nil && s.renewals.rejection != nil {
+	if s.lapsed && !wasRejected && s.renewals.rejection != nil {
 		c.eachAttached(c.touch) // the user may be waiting for them to resume
 	}
 }

@@ -1,7 +1,6 @@
 package core
 
 import (
-	"cmp"
 	"math"
 	"time"
 
@@ -24,7 +23,9 @@ func (t Timing) end(sent, remaining time.Duration) time.Duration { return sent +
 // the clock drift of one TTL, so any time beyond that is reduced in the same proportion.
 func (t Timing) countable(remaining time.Duration) time.Duration {
 	excess := max(0, remaining-t.TTL)
-	return remaining - time.Duration(math.Ceil(float64(excess)*(float64(t.Margin)/float64(t.TTL))))
+	driftRate := float64(t.Margin) / float64(t.TTL)
+	drift := time.Duration(math.Ceil(float64(excess) * driftRate))
+	return remaining - drift
 }
 
 // deadline is when the holder of a lease with that end must stop (Margin).
@@ -50,20 +51,24 @@ func (t Timing) Window() time.Duration { return t.TTL - t.Margin }
 // interval is the time between rounds of renewals: at most a third of the TTL, or half of the window if
 // the margin leaves less.
 func (t Timing) interval() time.Duration {
-	return min(cmp.Or(t.RenewInterval, Never), t.TTL/3, t.Window()/2)
+	longest := min(t.TTL/3, t.Window()/2)
+	if t.RenewInterval == 0 {
+		return longest
+	}
+	return min(t.RenewInterval, longest)
 }
 
 // maxInterval is the interval with the most jitter.
 func (t Timing) maxInterval() time.Duration { return t.interval() + t.interval()/10 }
 
-// pace grows with the size of a request, to a whole interval for a full batch. It spaces repetitions,
-// which would otherwise amplify an overload.
+// pace returns a time that grows with the number of renewals in a request, to a whole interval for a full
+// batch. It spaces the retries of large requests, which would otherwise amplify an overload.
 func (t Timing) pace(size int) time.Duration {
 	return t.maxInterval() * time.Duration(size) / lease.MaxBatchRenew
 }
 
-// overlap is the time from size renewals that have no response yet to the next. Waiting for it
-// would limit the tolerable latency to half of the window.
+// overlap returns how long a request of size renewals can go without a response before another is sent
+// alongside it. Waiting for the response would limit the tolerable latency to half of the window.
 func (t Timing) overlap(size int) time.Duration { return max((t.maxInterval()+1)/2, t.pace(size)) }
 
 // left returns the time available at now to save a lease. That is the time to its deadline, or
@@ -82,7 +87,8 @@ func (t Timing) left(end, now time.Duration) time.Duration {
 // release returns the timeout for releasing a lease at now: the time until it expires, but at least
 // enough for one attempt, because the cluster clock is paused while there is no leader.
 func (t Timing) release(end, now time.Duration) time.Duration {
-	return max(end-now, min(t.Window()/3, maxRetryDelay))
+	oneAttempt := min(t.Window()/3, maxRetryDelay)
+	return max(end-now, oneAttempt)
 }
 
 // The limits of the delay before a retry.
@@ -94,7 +100,9 @@ const (
 // retryDelay is the time between a failed renewal and the next. Unlike a backoff, it shrinks as the
 // deadline approaches.
 func (t Timing) retryDelay(left time.Duration) time.Duration {
-	return max(min(left/8, maxRetryDelay), min(MinRetryDelay, t.Window()/32))
+	delay := min(left/8, maxRetryDelay)
+	shortest := min(MinRetryDelay, t.Window()/32) // a very short TTL needs faster retries
+	return max(delay, shortest)
 }
 
 // retryAt returns when to retry a request of size renewals that has failed at now.
@@ -105,5 +113,6 @@ func (t Timing) retryAt(end, now time.Duration, size int) time.Duration {
 // Spread adds up to 10% of jitter to d in either direction, so that holders that started together
 // drift apart. random returns a number from 0 to n-1.
 func Spread(d time.Duration, random func(n int64) int64) time.Duration {
-	return d - d/10 + time.Duration(random(int64(d/10*2+1)))
+	jitter := d / 10
+	return d - jitter + time.Duration(random(int64(2*jitter+1)))
 }

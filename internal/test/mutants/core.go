@@ -49,7 +49,7 @@ func holderCore() []Mutant {
 		{Name: "core-no-session-timer", Rule: "an attached lease is fenced at its deadline", Edits: []Edit{{core, "c.checkSession()", ""}}},
 		{Name: "core-detached-lease-has-no-timer", Rule: "a detached lease is fenced at its deadline", Edits: []Edit{{session, "c.check(l)\n", ""}}},
 		{Name: "core-detachment-is-not-published", Rule: "the shell learns of a detachment", Edits: []Edit{{session, "c.touch(l)\n", ""}}},
-		{Name: "core-detachment-shortens", Rule: "FreezeEnd", Edits: []Edit{{leases, "= l.end(), l.Rejection()", "= l.ownEnd, l.Rejection()"}}},
+		{Name: "core-detachment-shortens", Rule: "FreezeEnd", Edits: []Edit{{leases, "l.ownEnd = l.end()", ""}}},
 		{Name: "core-ignores-detachment", Rule: "a detached lease is not extended", Edits: []Edit{{session, "if l.session == c.session {", "if false {"}}},
 		{
 			Name: "core-time-before-detachment", Rule: "DetachBeforeTime",
@@ -83,7 +83,7 @@ func holderCore() []Mutant {
 		},
 		{
 			Name: "core-pages-slowly", Rule: "the next page is requested immediately",
-			Edits: []Edit{{session, "s.deferred != nil && len(keys) > 0, ", ""}},
+			Edits: []Edit{{session, "s.deferred != nil && len(keys) > 0", "false"}},
 			Test:  "TestSessionIsExtendedDuringAStreamOfDetachments",
 		},
 		{
