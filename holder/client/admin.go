@@ -51,7 +51,12 @@ func (c *Client) Backup(ctx context.Context, w io.Writer) error {
 		for _, addr := range c.conns.addresses() {
 			started, err := c.backupFrom(ctx, addr, w, &last)
 			busy := lease.CodeOf(err) == lease.CodeExhausted // with another backup
-			if err == nil || started || !busy && !errors.Is(err, lease.ErrUnavailable) || last.allFutile(c.conns, addr, err) {
+			tryAnother := busy || errors.Is(err, lease.ErrUnavailable)
+			if err == nil || started || !tryAnother {
+				return err
+			}
+			last.noteFutility(c.conns, addr, err)
+			if last.allFutile(c.conns) {
 				return err
 			}
 		}
@@ -70,13 +75,16 @@ func (c *Client) backupFrom(ctx context.Context, addr string, w io.Writer, last 
 		return false, err
 	}
 	defer c.conns.releaseLongConn(conn)
+
 	ctx, cancel := context.WithCancel(c.conns.traced(ctx))
 	defer cancel()
-	if !c.conns.connectsSoon(ctx, conn) { // it continues to connect, for the next round
+	connected := c.conns.connectsSoon(ctx, conn)
+	if !connected { // it continues to connect, for the next round
 		err := fmt.Errorf("backup from %s: %w", addr, wire.FromCall(errOverdue, wire.Reads))
 		last.add(ctx, errOverdue, err)
 		return false, err
 	}
+
 	stream, err := leasepb.NewClusterServiceClient(c.conns.pinned(conn)).Backup(ctx, &leasepb.BackupRequest{})
 	for err == nil {
 		var part *leasepb.BackupResponse
@@ -88,6 +96,7 @@ func (c *Client) backupFrom(ctx context.Context, addr string, w io.Writer, last 
 			}
 		}
 	}
+
 	if errors.Is(err, io.EOF) {
 		return true, nil
 	}
@@ -103,9 +112,10 @@ func (c *Client) backupFrom(ctx context.Context, addr string, w io.Writer, last 
 // It returns a [*lease.RestoreError] if the cluster cannot be restored, and [lease.ErrUnavailable]
 // or [lease.ErrOutcomeUnknown] if ctx ends first. It is safe to retry.
 func (c *Client) Restore(ctx context.Context, step []byte) (lease.RestoreProgress, error) {
-	p, err := administer(ctx, c.conns, func(ctx context.Context, conn grpc.ClientConnInterface) (*leasepb.RestoreResponse, error) {
+	do := func(ctx context.Context, conn grpc.ClientConnInterface) (*leasepb.RestoreResponse, error) {
 		return leasepb.NewClusterServiceClient(conn).Restore(ctx, &leasepb.RestoreRequest{Step: step})
-	})
+	}
+	p, err := administer(ctx, c.conns, do)
 	if err != nil {
 		return lease.RestoreProgress{}, err
 	}

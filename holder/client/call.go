@@ -32,7 +32,7 @@ type attempt struct {
 	link     *link
 	began    time.Time
 	reported time.Duration // its age when its silence was last reported
-	overdue  bool
+	overdue  bool          // it has had no response for a hedge delay
 }
 
 // attemptResult is how an attempt ended.
@@ -42,7 +42,11 @@ type attemptResult[R any] struct {
 	failed error
 }
 
-// exchange is the state of one call. One goroutine at a time owns it, so callbacks are sequential.
+// exchange is the state of one call, which consists of attempts. A retry is an attempt that replaces a
+// failed one. A hedge is an attempt that is sent while a slow one is still open. A node serves an attempt
+// if it responds with a result or a definite error.
+//
+// One goroutine at a time owns the exchange, so callbacks are sequential.
 type exchange[R any] struct {
 	rpc[R]
 	route
@@ -52,7 +56,7 @@ type exchange[R any] struct {
 	// takeover joins the goroutine that continues a call whose first attempt is slow.
 	takeover sync.WaitGroup
 
-	failures int
+	failures int // determines the backoff
 	last     lastError
 
 	served bool // resp is valid
@@ -61,31 +65,50 @@ type exchange[R any] struct {
 	rejection error
 }
 
+func newExchange[R any](c *conns, r *rpc[R], cancel context.CancelFunc) *exchange[R] {
+	return &exchange[R]{
+		rpc: *r,
+		route: route{
+			targets: r.targets,
+			policy:  cmp.Or(r.hedges, &c.hedges),
+			began:   time.Now(),
+			tokens:  float64(1 + r.weight),
+		},
+		conns:    c,
+		cancel:   cancel,
+		results:  make(chan attemptResult[R], 1),
+		failures: 2 * r.weight,
+	}
+}
+
 // call sends r until a node serves it or ctx ends. It retries attempts that fail, and hedges those
 // that are slow: see docs/reference/write-a-client.md. It returns after all attempts have, and updates r.unknown.
 func call[R any](ctx context.Context, c *conns, r *rpc[R]) (resp R, err error) {
 	attempts, cancel := context.WithCancel(ctx)
 	defer cancel()
-	x := &exchange[R]{rpc: *r, route: route{targets: r.targets, policy: cmp.Or(r.hedges, &c.hedges), began: time.Now()}, conns: c, cancel: cancel, results: make(chan attemptResult[R], 1)}
-	x.tokens = float64(1 + r.weight)
-	x.failures = 2 * r.weight
+	x := newExchange(c, r, cancel)
 	first, err := c.begin(&x.route)
 	if err != nil {
 		return resp, retry.GiveUp(ctx, err, r.unknown)
 	}
+
 	// The first attempt runs on the caller's goroutine. Only if it is slow does another take over.
 	x.takeover.Add(1)
 	slow := time.AfterFunc(x.hedgeDelay(ctx), func() {
 		defer x.takeover.Done()
-		x.run(attempts, x.advance(attempts))
+		wait := x.advance(attempts)
+		x.run(attempts, wait)
 	})
 	result := x.send(attempts, first)
-	if slow.Stop() {
-		x.run(attempts, x.receive(attempts, result))
+	wasQuick := slow.Stop()
+	if wasQuick {
+		wait := x.receive(attempts, result)
+		x.run(attempts, wait)
 	} else {
 		x.results <- result
 		x.takeover.Wait()
 	}
+
 	r.unknown = x.unknown
 	switch {
 	case x.served:
@@ -97,10 +120,11 @@ func call[R any](ctx context.Context, c *conns, r *rpc[R]) (resp R, err error) {
 	}
 }
 
-// The steps of a call return the time until the next step, or one of these.
+// A call proceeds in two kinds of steps: advance when its timer fires, and receive when an attempt ends.
+// Each returns the time until the next advance, or one of these.
 const (
-	finished  time.Duration = -1
-	unchanged time.Duration = -2
+	finished  time.Duration = -1 // the call has its outcome
+	unchanged time.Duration = -2 // the timer keeps running
 )
 
 // run continues the call until it has an outcome, and then joins the open attempts.
@@ -119,6 +143,7 @@ func (x *exchange[R]) run(ctx context.Context, wait time.Duration) {
 			wait = finished
 		}
 	}
+
 	x.cancel()
 	for len(x.open) > 0 {
 		x.receive(ctx, <-x.results)
@@ -130,11 +155,12 @@ func (x *exchange[R]) send(ctx context.Context, a *attempt) attemptResult[R] {
 	return attemptResult[R]{a, resp, failed}
 }
 
+// hedgeDelay returns how long an attempt of this call may take before it is overdue.
 func (x *exchange[R]) hedgeDelay(ctx context.Context) time.Duration {
 	floor := minHedgeDelay
 	if !x.toLeader() {
 		floor = slowHedgeDelay
-	} else if x.hedges != nil {
+	} else if x.hedges != nil { // a batch or a session
 		floor = batchHedgeDelay
 	}
 	return x.policy.delay(ctx, max(floor, x.conns.hedgeDelay))
@@ -148,12 +174,14 @@ func (x *exchange[R]) advance(ctx context.Context) time.Duration {
 		}
 		return finished
 	}
+
 	x.delay = x.hedgeDelay(ctx)
 	x.noteOverdue(ctx)
 	// An attempt without time for a response would only make the outcome unknown.
 	if ctx.Err() != nil || retry.TimeLeft(ctx) < retry.MinAttempt/2 || len(x.open) == maxOpenAttempts {
 		return x.delay
 	}
+
 	a, err := x.conns.begin(&x.route)
 	if err != nil {
 		x.last.err = err
@@ -182,7 +210,11 @@ func (x *exchange[R]) noteOverdue(ctx context.Context) {
 
 // report passes the result of an attempt to the outage log, and to onAttempt if it was not served.
 func (x *exchange[R]) report(ctx context.Context, addr string, failed error) {
-	if !x.quiet && x.conns.noteAttempt(ctx, addr, failed) && x.onAttempt != nil {
+	if x.quiet {
+		return
+	}
+	unserved := x.conns.noteAttempt(ctx, addr, failed)
+	if unserved && x.onAttempt != nil {
 		x.onAttempt(&retry.AttemptError{Addr: addr, Err: x.explain(x.conns, addr, failed)})
 	}
 }
@@ -197,11 +229,13 @@ func (x *exchange[R]) receive(ctx context.Context, r attemptResult[R]) time.Dura
 			x.served = true
 			x.resp = r.resp
 			x.conns.noteServed(&x.route, r.attempt, leaderIn(r.resp))
-		} else if x.effect == wire.Mutates && x.unknown == nil { // the response is discarded
+		} else if x.effect == wire.Mutates && x.unknown == nil {
+			// A second attempt was applied too, and its response is discarded.
 			x.unknown = x.explain(x.conns, r.link.addr, errOverdue)
 		}
 		return finished
 	}
+
 	err := x.explain(x.conns, r.link.addr, r.failed)
 	switch {
 	case errors.Is(err, lease.ErrOutcomeUnknown):
@@ -209,6 +243,7 @@ func (x *exchange[R]) receive(ctx context.Context, r attemptResult[R]) time.Dura
 	case !errors.Is(err, lease.ErrUnavailable):
 		return x.rejected(ctx, r, err)
 	}
+
 	switch {
 	case x.served, x.rejection != nil && len(x.open) == 0:
 		return finished
@@ -230,7 +265,7 @@ func (x *exchange[R]) rejected(ctx context.Context, r attemptResult[R], err erro
 	if x.rejection == nil || !inconclusive(err) {
 		x.rejection = err
 	}
-	if len(x.open) == 0 || x.effect == wire.Reads && !overloaded {
+	if len(x.open) == 0 || (x.effect == wire.Reads && !overloaded) {
 		return finished
 	}
 	return time.Since(r.began) + x.hedgeDelay(ctx)
@@ -249,10 +284,13 @@ func (x *exchange[R]) unserved(ctx context.Context, r attemptResult[R], err erro
 			x.conns.noteFailure(r.link.addr, r.failed)
 		}
 	}
+
 	x.last.add(ctx, r.failed, err)
-	if x.last.allFutile(x.conns, r.link.addr, r.failed) {
+	x.last.noteFutility(x.conns, r.link.addr, r.failed)
+	if x.last.allFutile(x.conns) {
 		return finished
 	}
+
 	x.retrying = true
 	x.failures++
 	delay, ok := retry.CallDelay(ctx, x.failures-1)

@@ -135,16 +135,22 @@ func (c *Client) acquire(ctx context.Context, a acquireCall) (lease.Result, erro
 	if err != nil {
 		return lease.Result{}, err
 	}
+
 	r := &rpc[*leasepb.Result]{
-		operation: operationOf(lease.OpAcquire, req.Key), onAttempt: req.OnAttempt, unknown: a.unknown,
-		do: method(service.Acquire, p),
+		operation: operationOf(lease.OpAcquire, req.Key),
+		onAttempt: req.OnAttempt,
+		unknown:   a.unknown,
+		do:        method(service.Acquire, p),
 	}
 	for {
 		before := r.unknown
 		result, err := mutate(ctx, c, r, req.Clock)
-		if lease.CodeOf(err) != lease.CodeLost || !a.ownRequestID || a.unknown == nil && errors.Is(before, r.unknown) {
+		hadUnknownOutcome := a.unknown != nil || !errors.Is(before, r.unknown)
+		if lease.CodeOf(err) != lease.CodeLost || !a.ownRequestID || !hadUnknownOutcome {
 			return result, err
 		}
+
+		// An attempt without a response was granted, and that lease has ended. Start over as a new request.
 		p.RequestId = rand.Text()
 		a.unknown = nil
 	}
@@ -157,8 +163,9 @@ func (c *Client) Renew(ctx context.Context, req lease.RenewRequest) (lease.Resul
 		return lease.Result{}, err
 	}
 	return mutate(ctx, c, &rpc[*leasepb.Result]{
-		operation: operationOf(lease.OpRenew, req.Key), onAttempt: req.OnAttempt,
-		do: method(service.Renew, p),
+		operation: operationOf(lease.OpRenew, req.Key),
+		onAttempt: req.OnAttempt,
+		do:        method(service.Renew, p),
 	}, req.Clock)
 }
 
@@ -197,6 +204,7 @@ func (c *Client) BatchRenew(ctx context.Context, reqs []lease.RenewRequest) ([]l
 			p.Renewals[i] = &leasepb.RenewRequest{}
 		}
 	}
+
 	return mutateBatch(ctx, c, &rpc[*leasepb.BatchResponse]{
 		operation: wire.BatchOperation{Name: "renew", Leases: len(reqs)},
 		do:        method(service.BatchRenew, p),

@@ -25,12 +25,16 @@ func WithTokenFile(path string) Option {
 	if path == "" {
 		return func(c *conns) { c.token = nil }
 	}
-	return func(c *conns) { c.token = func() ([]byte, error) { return os.ReadFile(path) } }
+	return func(c *conns) {
+		c.token = func() ([]byte, error) { return os.ReadFile(path) }
+	}
 }
 
 // WithToken is like [WithTokenFile], but uses a fixed token.
 func WithToken(token string) Option {
-	return func(c *conns) { c.token = func() ([]byte, error) { return []byte(token), nil } }
+	return func(c *conns) {
+		c.token = func() ([]byte, error) { return []byte(token), nil }
+	}
 }
 
 // tokenSource returns the current token. It is a [credentials.PerRPCCredentials].
@@ -59,10 +63,15 @@ func (c *conns) loadCredentials() error {
 	c.credentials = insecure.NewCredentials()
 	if !c.tls.Set() {
 		if c.token != nil {
-			return &lease.InvalidError{Field: "token-file", Problem: "is set without TLS", Limit: "used together with tls-ca"}
+			return &lease.InvalidError{
+				Field:   "token-file",
+				Problem: "is set without TLS",
+				Limit:   "used together with tls-ca",
+			}
 		}
 		return nil
 	}
+
 	if err := c.tls.ValidateClient("tls-", c.token != nil); err != nil {
 		return err
 	}
@@ -81,7 +90,9 @@ type reloadingCredentials struct {
 }
 
 // ClientHandshake implements [credentials.TransportCredentials].
-func (r reloadingCredentials) ClientHandshake(ctx context.Context, authority string, conn net.Conn) (net.Conn, credentials.AuthInfo, error) {
+func (r reloadingCredentials) ClientHandshake(
+	ctx context.Context, authority string, conn net.Conn,
+) (net.Conn, credentials.AuthInfo, error) {
 	return credentials.NewTLS(r.source.Client()).ClientHandshake(ctx, authority, conn)
 }
 

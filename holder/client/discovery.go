@@ -22,12 +22,19 @@ const (
 // discoverLoop refreshes the member list while no responses trigger learnMembers. It retries sooner
 // until it has found every member, since the cluster may still be starting.
 func (c *conns) discoverLoop() {
-	for delay := idleAfter; retry.Sleep(c.lifetime, delay); delay = min(2*delay, membersInterval) {
+	delay := idleAfter
+	for retry.Sleep(c.lifetime, delay) {
 		c.mu.Lock()
-		active := time.Since(c.learnedAt) < membersInterval
+		upToDate := time.Since(c.learnedAt) < membersInterval
 		c.mu.Unlock()
-		if active || c.lookUpMembers(c.addresses, idleLookupTimeout) {
+		if !upToDate {
+			upToDate = c.lookUpMembers(c.addresses, idleLookupTimeout)
+		}
+
+		if upToDate {
 			delay = membersInterval
+		} else {
+			delay = min(2*delay, membersInterval)
 		}
 	}
 }
@@ -36,7 +43,12 @@ func (c *conns) discoverLoop() {
 func (c *conns) lookUpMembers(targets func() []string, timeout time.Duration) bool {
 	ctx, cancel := context.WithTimeout(c.lifetime, timeout)
 	defer cancel()
-	status, err := call(ctx, c, &rpc[*leasepb.StatusResponse]{effect: wire.Reads, targets: targets, do: fetchStatus, quiet: true})
+	status, err := call(ctx, c, &rpc[*leasepb.StatusResponse]{
+		effect:  wire.Reads,
+		targets: targets,
+		do:      fetchStatus,
+		quiet:   true,
+	})
 	members := status.GetMembers()
 	if err != nil || len(members) == 0 {
 		return false
@@ -75,7 +87,8 @@ func (c *conns) learnMembersNow(ctx context.Context) error {
 func (c *conns) setMembers(members []*leasepb.Member) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	addrs, known := map[string]string{}, slices.Clone(c.endpoints)
+	addrs := map[string]string{}
+	known := slices.Clone(c.endpoints)
 	for _, m := range members {
 		addr := m.GetApiAddr()
 		if addr == "" { // it is down; keep its last address
@@ -86,6 +99,7 @@ func (c *conns) setMembers(members []*leasepb.Member) {
 			known = append(known, addr)
 		}
 	}
+
 	c.members = addrs
 	c.known = known
 	if !c.closed {
@@ -98,7 +112,8 @@ func (c *conns) setMembers(members []*leasepb.Member) {
 func (c *conns) forgetMember(id string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if left := slices.DeleteFunc(slices.Clone(c.known), func(addr string) bool { return addr == c.members[id] }); len(left) > 0 {
+	left := slices.DeleteFunc(slices.Clone(c.known), func(addr string) bool { return addr == c.members[id] })
+	if len(left) > 0 {
 		c.known = left
 	}
 }

@@ -43,5 +43,9 @@ func fetchHealth(ctx context.Context, conn grpc.ClientConnInterface) (Health, er
 		return all.GetStatuses()[service].GetStatus() == healthpb.HealthCheckResponse_SERVING
 	}
 	problem := strings.Join(trailer[wire.NotReadyTrailer], "; ")
-	return Health{Serving: serving(leasepb.LeaseService_ServiceDesc.ServiceName), Ready: serving("") && problem == "", Problem: problem}, nil
+	return Health{
+		Serving: serving(leasepb.LeaseService_ServiceDesc.ServiceName),
+		Ready:   serving("") && problem == "",
+		Problem: problem,
+	}, nil
 }

@@ -68,7 +68,8 @@ func (p *hedgePolicy) delay(ctx context.Context, floor time.Duration) time.Durat
 	if p.measured {
 		delay = min(p.latency+4*p.deviation, maxHedgeDelay)
 	}
-	return min(max(delay, floor), max(retry.MinAttempt, retry.TimeLeft(ctx)/3))
+	ceiling := max(retry.MinAttempt, retry.TimeLeft(ctx)/3)
+	return min(max(delay, floor), ceiling)
 }
 
 // spend takes tokens for a hedge, and reports whether there were enough.

@@ -22,23 +22,40 @@ import (
 func (c *Client) Init(ctx context.Context, req lease.InitRequest) (lease.InitResult, error) {
 	var result lease.InitResult
 	endpoints := c.conns.endpoints
+
+	// Check every node with a dry run before changing any.
 	for i, addr := range endpoints {
-		p, err := c.initAt(ctx, addr, wire.Reads, &leasepb.InitRequest{EpochFloor: req.EpochFloor, AwaitRestore: req.AwaitRestore, DryRun: true, ExpectedId: cmp.Or(req.ExpectedID, c.conns.pin.current().id)})
+		p, err := c.initAt(ctx, addr, wire.Reads, &leasepb.InitRequest{
+			EpochFloor:   req.EpochFloor,
+			AwaitRestore: req.AwaitRestore,
+			DryRun:       true,
+			ExpectedId:   cmp.Or(req.ExpectedID, c.conns.pin.current().id),
+		})
 		if err != nil {
 			return lease.InitResult{}, err
 		}
 		if i > 0 && p.GetId() != result.ClusterID {
-			return lease.InitResult{}, &lease.InitError{Problem: fmt.Sprintf("the nodes at %s and %s belong to different clusters, %s and %s: check the endpoints, and replace a member that has lost its data", endpoints[0], addr, result.ClusterID, p.GetId())}
+			problem := fmt.Sprintf("the nodes at %s and %s belong to different clusters, %s and %s: "+
+				"check the endpoints, and replace a member that has lost its data",
+				endpoints[0], addr, result.ClusterID, p.GetId())
+			return lease.InitResult{}, &lease.InitError{Problem: problem}
 		}
 		result = lease.InitResult{ClusterID: p.GetId(), Existed: result.Existed || p.GetExisted()}
 	}
+
 	if req.DryRun {
 		return result, nil
 	}
 	for i, addr := range endpoints {
-		_, err := c.initAt(ctx, addr, wire.Mutates, &leasepb.InitRequest{EpochFloor: req.EpochFloor, AwaitRestore: req.AwaitRestore, ExpectedId: result.ClusterID})
+		_, err := c.initAt(ctx, addr, wire.Mutates, &leasepb.InitRequest{
+			EpochFloor:   req.EpochFloor,
+			AwaitRestore: req.AwaitRestore,
+			ExpectedId:   result.ClusterID,
+		})
 		if err != nil && i > 0 {
-			err = lease.KeepUnknown(fmt.Errorf("cluster %s is initialized, but %s has not confirmed it: %w", result.ClusterID, addr, lease.ErrOutcomeUnknown), err)
+			unknown := fmt.Errorf("cluster %s is initialized, but %s has not confirmed it: %w",
+				result.ClusterID, addr, lease.ErrOutcomeUnknown)
+			err = lease.KeepUnknown(unknown, err)
 		}
 		if err != nil {
 			return lease.InitResult{}, err
@@ -47,7 +64,9 @@ func (c *Client) Init(ctx context.Context, req lease.InitRequest) (lease.InitRes
 	return result, nil
 }
 
-func (c *Client) initAt(ctx context.Context, addr string, effect wire.Effect, req *leasepb.InitRequest) (*leasepb.InitResponse, error) {
+func (c *Client) initAt(
+	ctx context.Context, addr string, effect wire.Effect, req *leasepb.InitRequest,
+) (*leasepb.InitResponse, error) {
 	do := func(ctx context.Context, conn grpc.ClientConnInterface) (*leasepb.InitResponse, error) {
 		// An empty node rejects pinned requests. The expected ID takes the place of the pin.
 		if pinned, ok := conn.(pinnedConn); ok {
@@ -55,5 +74,9 @@ func (c *Client) initAt(ctx context.Context, addr string, effect wire.Effect, re
 		}
 		return leasepb.NewClusterServiceClient(conn).Init(ctx, req)
 	}
-	return call(ctx, c.conns, &rpc[*leasepb.InitResponse]{effect: effect, targets: func() []string { return []string{addr} }, do: do})
+	return call(ctx, c.conns, &rpc[*leasepb.InitResponse]{
+		effect:  effect,
+		targets: func() []string { return []string{addr} },
+		do:      do,
+	})
 }

@@ -91,11 +91,15 @@ func (c *conns) connectsSoon(ctx context.Context, l *longConn) bool {
 
 // awaitConnected waits until l is connected or has failed. It returns false if ctx ends first.
 func (l *longConn) awaitConnected(ctx context.Context) bool {
-	for state := l.GetState(); state == connectivity.Idle || state == connectivity.Connecting; state = l.GetState() {
+	for {
+		state := l.GetState()
+		if state != connectivity.Idle && state != connectivity.Connecting {
+			return true
+		}
 		l.Connect()
-		if !l.WaitForStateChange(ctx, state) {
+		changed := l.WaitForStateChange(ctx, state)
+		if !changed {
 			return false
 		}
 	}
-	return true
 }

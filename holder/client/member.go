@@ -23,9 +23,11 @@ func (c *Client) ChangeMember(ctx context.Context, change lease.MemberChange) er
 			return fmt.Errorf("%s: %w", change, err)
 		}
 	}
-	_, err := administer(ctx, c.conns, func(ctx context.Context, conn grpc.ClientConnInterface) (*leasepb.ChangeMemberResponse, error) {
+
+	do := func(ctx context.Context, conn grpc.ClientConnInterface) (*leasepb.ChangeMemberResponse, error) {
 		return leasepb.NewClusterServiceClient(conn).ChangeMember(ctx, wire.MemberChangeToProto(change))
-	})
+	}
+	_, err := administer(ctx, c.conns, do)
 	switch {
 	case retry.Unserved(err):
 		return fmt.Errorf("%s: %w", change, err)
@@ -37,9 +39,10 @@ func (c *Client) ChangeMember(ctx context.Context, change lease.MemberChange) er
 
 // Settings returns the cluster settings by name.
 func (c *Client) Settings(ctx context.Context) (map[string]uint64, error) {
-	p, err := readAny(ctx, c.conns, func(ctx context.Context, conn grpc.ClientConnInterface) (*leasepb.SettingsResponse, error) {
+	do := func(ctx context.Context, conn grpc.ClientConnInterface) (*leasepb.SettingsResponse, error) {
 		return leasepb.NewClusterServiceClient(conn).GetSettings(ctx, &leasepb.GetSettingsRequest{})
-	})
+	}
+	p, err := readAny(ctx, c.conns, do)
 	return p.GetSettings(), err
 }
 
@@ -47,8 +50,10 @@ func (c *Client) Settings(ctx context.Context) (map[string]uint64, error) {
 // settings. An unknown name or invalid value is an [*lease.InvalidError]. If ctx ends, the errors
 // are those of [Client.ChangeMember].
 func (c *Client) ChangeSettings(ctx context.Context, changes map[string]uint64) (map[string]uint64, error) {
-	p, err := administer(ctx, c.conns, func(ctx context.Context, conn grpc.ClientConnInterface) (*leasepb.SettingsResponse, error) {
-		return leasepb.NewClusterServiceClient(conn).ChangeSettings(ctx, &leasepb.ChangeSettingsRequest{Settings: changes})
-	})
+	do := func(ctx context.Context, conn grpc.ClientConnInterface) (*leasepb.SettingsResponse, error) {
+		req := &leasepb.ChangeSettingsRequest{Settings: changes}
+		return leasepb.NewClusterServiceClient(conn).ChangeSettings(ctx, req)
+	}
+	p, err := administer(ctx, c.conns, do)
 	return p.GetSettings(), err
 }

@@ -37,7 +37,9 @@ func (n *nameCache) refresh(ctx context.Context, addr string) {
 }
 
 // Build implements [resolver.Builder].
-func (n *nameCache) Build(target resolver.Target, conn resolver.ClientConn, options resolver.BuildOptions) (resolver.Resolver, error) {
+func (n *nameCache) Build(
+	target resolver.Target, conn resolver.ClientConn, options resolver.BuildOptions,
+) (resolver.Resolver, error) {
 	r := &cachedResolver{ClientConn: conn, cache: n, addr: target.Endpoint()}
 	var err error
 	r.Resolver, err = n.Builder.Build(target, r, options)

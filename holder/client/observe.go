@@ -35,7 +35,9 @@ func (c *Client) Observe(ctx context.Context, key string, options ...ObserveOpti
 			yield(lease.Result{}, err)
 			return
 		}
-		for u, err := range c.follow(ctx, lease.WatchRequest{Key: key, Renewals: o.renewals, Sync: true}, fmt.Sprintf("observe %q", key)) {
+
+		req := lease.WatchRequest{Key: key, Renewals: o.renewals, Sync: true}
+		for u, err := range c.follow(ctx, req, fmt.Sprintf("observe %q", key)) {
 			if err != nil {
 				yield(lease.Result{}, err)
 				return
@@ -54,16 +56,15 @@ type observation struct {
 	key      string
 	renewals bool
 
-	listed lease.Record // from the listing in progress
-	last   *lease.Result
+	listed lease.Record  // from the listing in progress
+	last   *lease.Result // the latest value that was yielded, or nil
 }
 
 // apply returns the values to yield for an update.
 func (o *observation) apply(u lease.WatchUpdate) (results []lease.Result) {
 	notify := func(r lease.Record, now lease.Instant) {
 		result := lease.Result{Record: r, Now: now, Remaining: r.RemainingAt(now)}
-		if o.last == nil || o.renewals && result.Record.LeaseUntil != o.last.Record.LeaseUntil || o.renewals && result.Record.ForgottenAtEpoch != o.last.Record.ForgottenAtEpoch ||
-			result.Record.Epoch != o.last.Record.Epoch || (result.Remaining > 0) != (o.last.Remaining > 0) {
+		if o.isNews(result) {
 			o.last = &result
 			results = append(results, result)
 		}
@@ -71,12 +72,14 @@ func (o *observation) apply(u lease.WatchUpdate) (results []lease.Result) {
 	if u.Reset {
 		o.listed = lease.Record{Key: o.key}
 	}
+
 	for _, r := range u.Records {
 		o.listed = r
 	}
 	if u.Synced {
 		notify(o.listed, u.Now)
 	}
+
 	for _, e := range u.Events {
 		if e.Kind == lease.Renewed && o.last != nil && o.last.Record.Epoch == e.Record.Epoch {
 			e.Record.Attributes = o.last.Record.Attributes
@@ -84,4 +87,19 @@ func (o *observation) apply(u lease.WatchUpdate) (results []lease.Result) {
 		notify(e.Record, e.At)
 	}
 	return results
+}
+
+// isNews reports whether r differs from the latest value in a way that the caller has asked to see.
+func (o *observation) isNews(r lease.Result) bool {
+	if o.last == nil {
+		return true
+	}
+	wasHeld := o.last.Remaining > 0
+	isHeld := r.Remaining > 0
+	if r.Record.Epoch != o.last.Record.Epoch || isHeld != wasHeld {
+		return true
+	}
+	renewed := r.Record.LeaseUntil != o.last.Record.LeaseUntil
+	forgotten := r.Record.ForgottenAtEpoch != o.last.Record.ForgottenAtEpoch
+	return o.renewals && (renewed || forgotten)
 }

@@ -39,6 +39,7 @@ func TestRejectedAcquiresBackOffTogether(t *testing.T) {
 					assert.NoError(t, err)
 				})
 			}
+
 			time.Sleep(10 * time.Second)
 			if retries := totalCalls(nodes) - keys; retries > 15 {
 				t.Errorf("%s: %d retries in 10 s, want at most 15", name, retries)
@@ -60,6 +61,7 @@ func TestRenewSessionHasItsOwnHedgeDelayAndBudget(t *testing.T) {
 		delayResponses(3*time.Second, nodes...)
 		var calls sync.WaitGroup
 		defer calls.Wait()
+
 		for range 20 { // these spend their budgets
 			calls.Go(func() { _, _ = c.Get(t.Context(), lease.GetRequest{Key: "k"}) })
 			calls.Go(func() { _, _ = c.BatchRenew(t.Context(), nil) })
@@ -68,7 +70,11 @@ func TestRenewSessionHasItsOwnHedgeDelayAndBudget(t *testing.T) {
 		delayResponses(0, nodes[1:]...)
 		clock := lease.NewSystemClock()
 		began := clock.Monotonic()
-		renewed, err := c.RenewSession(t.Context(), lease.RenewSessionRequest{Session: opened.Session.ID, Owner: "o", Clock: clock})
+		renewed, err := c.RenewSession(t.Context(), lease.RenewSessionRequest{
+			Session: opened.Session.ID,
+			Owner:   "o",
+			Clock:   clock,
+		})
 		require.NoError(t, err)
 		require.Equal(t, 500*time.Millisecond, renewed.SentAt-began, "send time of the hedge")
 	})
@@ -97,11 +103,20 @@ func TestFullBatchIsRarelyRepeated(t *testing.T) {
 	} {
 		withWarmClient(t, func(t *testing.T, nodes []*backend, c *client.Client) {
 			tc.fault(nodes)
-			clock, began := &countingClock{Clock: lease.NewSystemClock()}, time.Now()
-			batch := slices.Repeat([]lease.RenewRequest{{Key: "k", Owner: "o", Epoch: 1, TTL: time.Minute, Clock: clock}}, lease.MaxBatchRenew)
+			clock := &countingClock{Clock: lease.NewSystemClock()}
+			began := time.Now()
+			batch := slices.Repeat([]lease.RenewRequest{{
+				Key:   "k",
+				Owner: "o",
+				Epoch: 1,
+				TTL:   time.Minute,
+				Clock: clock,
+			}}, lease.MaxBatchRenew)
 			_, err := c.BatchRenew(timeoutContext(t, 4*time.Second), batch)
 			if n := clock.readings.Load(); n > tc.attempts || time.Since(began) > tc.took || (err != nil) != (name == "unavailable") {
-				t.Errorf("%s: BatchRenew made %d attempts in %v and returned %v, want at most %d in %v and an error only if unavailable", name, n, time.Since(began), err, tc.attempts, tc.took)
+				t.Errorf("%s: BatchRenew made %d attempts in %v and returned %v, "+
+					"want at most %d in %v and an error only if unavailable",
+					name, n, time.Since(began), err, tc.attempts, tc.took)
 			}
 		})
 	}

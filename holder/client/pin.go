@@ -23,7 +23,9 @@ import (
 // a restore of that cluster.
 func WithClusterID(id string) Option { return func(c *conns) { c.pin.state.id = id } }
 
-// pin binds a client to one cluster. It is safe for concurrent use.
+// pin binds a client to one cluster, because the epochs of another would be unrelated. It moves only to a
+// successor: a cluster that was restored from a backup of this one. It also detects a rollback, in which
+// the cluster has lost state, by an applied index that decreases. It is safe for concurrent use.
 type pin struct {
 	mu       sync.Mutex
 	state    pinState
@@ -68,18 +70,24 @@ func (p *pin) receive(sent pinState, id string, index uint64, failed error) erro
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	s := &p.state
-	s.id = cmp.Or(s.id, id)
-	if wrong != nil && wrong.Successor && wrong.Expected == s.id && !slices.Contains(p.replaced, wrong.Actual) {
+	if s.id == "" {
+		s.id = id
+	}
+
+	fromSuccessor := wrong != nil && wrong.Successor && wrong.Expected == s.id
+	if fromSuccessor && !slices.Contains(p.replaced, wrong.Actual) {
 		p.replaced = append(p.replaced, s.id)
 		*s = pinState{id: wrong.Actual}
 	}
+
 	switch {
 	case wrong != nil && wrong.Actual == s.id && sent.id != s.id:
 		return errRestored
-	case wrong != nil, id == "":
+	case wrong != nil, id == "": // the response says nothing about the pinned cluster
 	case id != s.id:
 		// The other cluster may have applied the request, so this counts as a lost response.
-		return status.Errorf(codes.Unavailable, "response discarded: %v", &lease.WrongClusterError{Expected: s.id, Actual: id})
+		reason := &lease.WrongClusterError{Expected: s.id, Actual: id}
+		return status.Errorf(codes.Unavailable, "response discarded: %v", reason)
 	case index > 0 && index < sent.index && s.rolledBack == nil:
 		// Concurrent responses arrive in any order, so only an index from before the request counts.
 		s.rolledBack = &lease.RolledBackError{ClusterID: id, Seen: sent.index, Index: index}
@@ -105,7 +113,8 @@ type pinnedConn struct {
 // rolledBack returns the [*lease.RolledBackError] that prohibits method, or nil. Cluster
 // administration stays available for the recovery.
 func (c pinnedConn) rolledBack(method string) error {
-	if err := c.conns.pin.current().rolledBack; err != nil && strings.HasPrefix(method, "/"+leasepb.LeaseService_ServiceDesc.ServiceName+"/") {
+	err := c.conns.pin.current().rolledBack
+	if err != nil && strings.HasPrefix(method, "/"+leasepb.LeaseService_ServiceDesc.ServiceName+"/") {
 		return err
 	}
 	return nil
@@ -139,7 +148,9 @@ func (c *conns) findSuccessor(ctx context.Context) {
 }
 
 // Invoke implements [grpc.ClientConnInterface].
-func (c pinnedConn) Invoke(ctx context.Context, method string, request, response any, options ...grpc.CallOption) error {
+func (c pinnedConn) Invoke(
+	ctx context.Context, method string, request, response any, options ...grpc.CallOption,
+) error {
 	if err := c.admit(ctx, method); err != nil {
 		return err
 	}
@@ -151,7 +162,9 @@ func (c pinnedConn) Invoke(ctx context.Context, method string, request, response
 }
 
 // NewStream implements [grpc.ClientConnInterface].
-func (c pinnedConn) NewStream(ctx context.Context, desc *grpc.StreamDesc, method string, options ...grpc.CallOption) (grpc.ClientStream, error) {
+func (c pinnedConn) NewStream(
+	ctx context.Context, desc *grpc.StreamDesc, method string, options ...grpc.CallOption,
+) (grpc.ClientStream, error) {
 	if err := c.admit(ctx, method); err != nil {
 		return nil, err
 	}

@@ -18,15 +18,16 @@ const (
 	maxPollTimeout = 30 * time.Second
 )
 
-// pollResult is the result of a poll.
+// pollResult describes one poll of a [wait], and how it has ended. A slow poll has two results: one when
+// it becomes overdue, and one when it ends.
 type pollResult struct {
-	number int
+	number int // counts the polls of a wait, from 1
 	conn   *longConn
-	length time.Duration
+	length time.Duration // how long the poll may stay in the queue
 	began  time.Time
-	sentAt time.Duration
+	sentAt time.Duration // on the wait's clock; a grant counts from here
 	resp   *leasepb.Result
-	failed error
+	failed error // as gRPC reported it
 	// unserved is the error of a poll that no node served, unless it was canceled.
 	unserved error
 	// overdue marks the report of a poll that is still open, and late the result that follows it.
@@ -42,12 +43,14 @@ func (r pollResult) repeatsFailure() bool {
 // the poll fails as not sent, but connecting continues for the sake of later polls.
 func (w *wait) connect(ctx context.Context, r pollResult) bool {
 	c := w.client.conns
-	if c.connectsSoon(ctx, r.conn) {
+	connected := c.connectsSoon(ctx, r.conn)
+	if connected {
 		return true
 	}
 	r.failed = wire.Unsent(errOverdue)
 	w.deliver(ctx, r)
-	if r.conn.awaitConnected(ctx) && r.conn.GetState() == connectivity.Ready {
+	settled := r.conn.awaitConnected(ctx)
+	if settled && r.conn.GetState() == connectivity.Ready {
 		c.reinstate(r.conn)
 	}
 	return false
@@ -56,7 +59,9 @@ func (w *wait) connect(ctx context.Context, r pollResult) bool {
 // runPoll sends a poll and delivers its result. An overdue poll is reported as failed, so that the
 // next goes elsewhere, but it stays open: it may carry the grant.
 func (w *wait) runPoll(ctx context.Context, r pollResult, p *leasepb.AcquireRequest, timeout time.Duration) {
-	c, overdue, reported := w.client.conns, r, make(chan struct{})
+	c := w.client.conns
+	overdue := r
+	reported := make(chan struct{})
 	overdue.failed = errOverdue
 	overdue.overdue = true
 	slow := time.AfterFunc(r.length+c.hedges.delay(ctx, slowHedgeDelay), func() {
@@ -65,6 +70,7 @@ func (w *wait) runPoll(ctx context.Context, r pollResult, p *leasepb.AcquireRequ
 	})
 	open, cancel := context.WithTimeout(c.traced(ctx), timeout)
 	defer cancel()
+
 	r.sentAt = w.clock.Monotonic()
 	r.resp, r.failed = leasepb.NewLeaseServiceClient(c.pinned(r.conn)).Acquire(open, p)
 	r.late = !slow.Stop()
@@ -80,7 +86,12 @@ func (w *wait) runPoll(ctx context.Context, r pollResult, p *leasepb.AcquireRequ
 
 // deliver passes r to the wait, unless that has ended.
 func (w *wait) deliver(ctx context.Context, r pollResult) {
-	if c := w.client.conns; !r.repeatsFailure() && c.noteAttempt(ctx, r.conn.addr, r.failed) {
+	c := w.client.conns
+	unserved := false
+	if !r.repeatsFailure() {
+		unserved = c.noteAttempt(ctx, r.conn.addr, r.failed)
+	}
+	if unserved {
 		err := w.rpc().explain(c, r.conn.addr, r.failed)
 		r.unserved = err
 		w.unserved.Store(&err)

@@ -5,8 +5,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// pollBudget charges the extra polls of one wait to the client's hedge budget: see
-// docs/reference/write-a-client.md. It is not safe for concurrent use.
+// pollBudget keeps a [wait] from piling polls onto a slow cluster. Once the leader has confirmed that the
+// caller is queued, the next poll is free. A poll that is sent while another may still get its response is
+// otherwise a hedge, and costs a token of the client's hedge budget: see docs/reference/write-a-client.md.
+// It is not safe for concurrent use.
 type pollBudget struct {
 	conns  *conns
 	open   map[int]pollResult // by number, including overdue polls
@@ -16,13 +18,17 @@ type pollBudget struct {
 	denied bool               // a poll is due, but had no token
 }
 
-// allow reports whether the wait may send a poll now, and takes a token if that is a hedge.
-func (b *pollBudget) allow() bool {
+// charge takes a token if the next poll is a hedge, and reports whether the wait may send that poll now.
+func (b *pollBudget) charge() (allowed bool) {
 	hedge := !b.queued && b.expectsResponse()
-	b.denied = hedge && !b.conns.hedges.spend(1)
-	if b.denied {
-		return false
+	if hedge {
+		paid := b.conns.hedges.spend(1)
+		if !paid {
+			b.denied = true
+			return false
+		}
 	}
+	b.denied = false
 	b.paid = hedge
 	return true
 }

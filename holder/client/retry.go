@@ -71,10 +71,11 @@ func (r *rpc[R]) malformed(err error) error {
 func (r *rpc[R]) explain(c *conns, addr string, failed error) error {
 	err := wire.FromCall(failed, r.effect)
 	addr = c.describe(addr)
+	unserved := errors.Is(err, lease.ErrUnavailable) || errors.Is(err, lease.ErrOutcomeUnknown)
 	switch {
 	case wire.IsServerStatus(failed):
 		return err
-	case r.targets != nil && errors.Is(err, lease.ErrUnavailable), r.targets != nil && errors.Is(err, lease.ErrOutcomeUnknown):
+	case r.targets != nil && unserved:
 		if len(r.targets()) < len(c.endpoints) {
 			return fmt.Errorf("no response from %s: %w", addr, err)
 		}
@@ -101,7 +102,12 @@ func (t timed[R, T]) GetLeader() *leasepb.Leader { return t.resp.GetLeader() }
 func callTimed[R leaderHinter, T any](ctx context.Context, c *Client, r *rpc[R], now func() T) (R, T, error) {
 	r.effect = wire.Mutates
 	outer := rpc[timed[R, T]]{
-		operation: r.operation, effect: r.effect, onAttempt: r.onAttempt, hedges: r.hedges, weight: r.weight, unknown: r.unknown,
+		operation: r.operation,
+		effect:    r.effect,
+		onAttempt: r.onAttempt,
+		hedges:    r.hedges,
+		weight:    r.weight,
+		unknown:   r.unknown,
 		do: func(ctx context.Context, conn grpc.ClientConnInterface) (timed[R, T], error) {
 			sent := now()
 			resp, err := r.do(ctx, conn)
@@ -130,18 +136,26 @@ func mutate(ctx context.Context, c *Client, r *rpc[*leasepb.Result], clock lease
 // mutateBatch sends a batch and returns its outcomes. invalid has the validation error of each
 // mutation, or nil. Protobuf may be unable to encode an invalid one, so the batch has an invalid
 // placeholder for it. For renewals, mutateBatch sets [lease.Result.SentAt] from each request's clock.
-func mutateBatch(ctx context.Context, c *Client, r *rpc[*leasepb.BatchResponse], invalid []error, renewals ...lease.RenewRequest) ([]lease.Outcome, error) {
+func mutateBatch(
+	ctx context.Context,
+	c *Client,
+	r *rpc[*leasepb.BatchResponse],
+	invalid []error,
+	renewals ...lease.RenewRequest,
+) ([]lease.Outcome, error) {
 	resp, sent, err := callTimed(ctx, c, r, func() []time.Duration { return readings(renewals) })
 	if err != nil {
 		return nil, err
 	}
 	outcomes, err := wire.OutcomesFromProto(resp, len(invalid))
 	for i := range outcomes {
-		if o := &outcomes[i]; invalid[i] != nil {
+		o := &outcomes[i]
+		switch {
+		case invalid[i] != nil:
 			*o = lease.Outcome{Err: invalid[i]}
-		} else if o.Err != nil {
+		case o.Err != nil:
 			o.Err = lease.KeepUnknown(r.unknown, o.Err)
-		} else if len(sent) > 0 {
+		case len(sent) > 0:
 			o.Result.SentAt = sent[i]
 		}
 	}
@@ -170,20 +184,30 @@ type lastError struct {
 	futile     []string // addresses that are not worth a retry
 }
 
-// allFutile records a failure at addr, and reports whether every address of c leads to another
+// noteFutility records whether a retry at addr is futile after failed. It is if addr leads to another
 // cluster or, with [WithFailFast], to none.
-func (t *lastError) allFutile(c *conns, addr string, failed error) bool {
+func (t *lastError) noteFutility(c *conns, addr string, failed error) {
 	t.futile = slices.DeleteFunc(t.futile, func(a string) bool { return a == addr })
-	if wrongCluster(failed) != nil || c.failFast.Load() && wire.IsNoCluster(failed) {
+	if wrongCluster(failed) != nil || (c.failFast.Load() && wire.IsNoCluster(failed)) {
 		t.futile = append(t.futile, addr)
 	}
-	return !slices.ContainsFunc(c.addresses(), func(a string) bool { return !slices.Contains(t.futile, a) })
+}
+
+// allFutile reports whether no address of c is worth a retry.
+func (t *lastError) allFutile(c *conns) bool {
+	for _, addr := range c.addresses() {
+		if !slices.Contains(t.futile, addr) {
+			return false
+		}
+	}
+	return true
 }
 
 // add considers err, which explains the failure of an attempt.
 func (t *lastError) add(ctx context.Context, failed, err error) {
 	fromServer := wire.IsServerStatus(failed)
-	if t.err == nil || ctx.Err() == nil && (fromServer || !t.fromServer) {
+	asUseful := fromServer || !t.fromServer
+	if t.err == nil || (ctx.Err() == nil && asUseful) {
 		t.err = err
 		t.fromServer = fromServer
 	}
@@ -202,7 +226,9 @@ func readAny[R any](ctx context.Context, c *conns, do attemptFunc[R]) (R, error)
 // administer makes a change that must not be in flight twice, because no epoch keeps a late
 // duplicate from undoing the next change. Only the search for a responsive node is hedged.
 func administer[R any](ctx context.Context, c *conns, do attemptFunc[R]) (R, error) {
-	turn := make(chan error, 1) // carries the rejection, once there is one
+	// An attempt must take the one value in turn before it sends the change. It puts back nil if it was not
+	// served, its error if it was rejected, and nothing after a success.
+	turn := make(chan error, 1)
 	turn <- nil
 	exclusive := func(ctx context.Context, conn grpc.ClientConnInterface) (resp R, failed error) {
 		probe(ctx, conn)

@@ -52,15 +52,17 @@ func (c *conns) begin(r *route) (*attempt, error) {
 		if err != nil {
 			return nil, err
 		}
-		redial := slices.Contains(r.tried, addr) && !l.suspected.IsZero() && time.Since(l.suspected) >= max(c.redialAfterLocked(), r.delay)
-		if !redial && slices.ContainsFunc(r.open, func(a *attempt) bool { return a.link == l }) {
+		redial := c.needsRedialLocked(r, l)
+		if !redial && r.hasOpenAttempt(l) {
 			continue
 		}
-		// Leaving a silent node adds no load to those that work.
-		hedge := !r.retrying && slices.ContainsFunc(r.open, func(a *attempt) bool { return !a.link.silent })
-		if hedge && !r.policy.spend(r.tokens) {
-			break
+		if r.nextIsHedge() {
+			paid := r.policy.spend(r.tokens)
+			if !paid {
+				break
+			}
 		}
+
 		if redial {
 			l.suspected = time.Now()
 			l, err = c.newLinkLocked(addr)
@@ -68,14 +70,38 @@ func (c *conns) begin(r *route) (*attempt, error) {
 				return nil, err
 			}
 		}
-		l.attempts++
-		a := &attempt{link: l, began: time.Now()}
-		r.open = append(r.open, a)
-		r.retrying = false
-		r.tried = append(slices.DeleteFunc(r.tried, func(tried string) bool { return tried == addr }), addr)
-		return a, nil
+		return r.addAttempt(l), nil
 	}
 	return nil, nil
+}
+
+// needsRedialLocked reports whether r should try a new connection instead of l, which has long been failing.
+func (c *conns) needsRedialLocked(r *route, l *link) bool {
+	if !slices.Contains(r.tried, l.addr) || l.suspected.IsZero() {
+		return false
+	}
+	return time.Since(l.suspected) >= max(c.redialAfterLocked(), r.delay)
+}
+
+func (r *route) hasOpenAttempt(l *link) bool {
+	return slices.ContainsFunc(r.open, func(a *attempt) bool { return a.link == l })
+}
+
+// nextIsHedge reports whether the next attempt duplicates an open one. Those on silent links do not count,
+// because leaving a silent node adds no load to the nodes that work. The caller holds the mutex of conns.
+func (r *route) nextIsHedge() bool {
+	return !r.retrying && slices.ContainsFunc(r.open, func(a *attempt) bool { return !a.link.silent })
+}
+
+// addAttempt records a new attempt on l. The caller holds the mutex of conns.
+func (r *route) addAttempt(l *link) *attempt {
+	l.attempts++
+	a := &attempt{link: l, began: time.Now()}
+	r.open = append(r.open, a)
+	r.retrying = false
+	r.tried = slices.DeleteFunc(r.tried, func(addr string) bool { return addr == l.addr })
+	r.tried = append(r.tried, l.addr)
+	return a
 }
 
 // candidates returns the addresses for the next attempt of r, the best first: the leader, and then
@@ -89,15 +115,19 @@ func (c *conns) candidates(r *route) []string {
 	if !r.toLeader() {
 		return byLastAttempt(r.targets())
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if len(r.tried) == 0 {
 		return []string{c.pickLocked()}
 	}
+
 	addrs := byLastAttempt(c.addressesLocked())
 	if r.retrying && time.Since(r.began) < c.redialAfterLocked() {
-		// A retry at a dead node would cost a hedge delay. Later, it may be the only one that is back.
-		addrs = append(slices.DeleteFunc(slices.Clone(addrs), c.avoidedLocked), addrs...)
+		// Early retries try the avoided addresses last, because a dead node would cost a hedge delay.
+		// Later ones do not, because that node may be the only one that is back.
+		preferred := slices.DeleteFunc(slices.Clone(addrs), c.avoidedLocked)
+		addrs = append(preferred, addrs...)
 	}
 	if c.leader != "" && !slices.ContainsFunc(r.open, func(a *attempt) bool { return a.link.addr == c.leader }) {
 		return slices.Insert(addrs, 0, c.leader)
@@ -166,13 +196,14 @@ func (c *conns) noteServed(r *route, a *attempt, leader wire.Leader) {
 	c.mu.Lock()
 	l := a.link
 	if old := c.open[l.addr]; old != nil && old != l && !old.suspected.IsZero() {
-		c.open[l.addr] = l
+		c.open[l.addr] = l // the new connection works, so it replaces the suspected one
 		c.closeUnusedLocked(old)
 	}
-	if !r.toLeader() { // a node partitioned from the leader also serves these
+	if !r.toLeader() { // it proves no more, because a node that is partitioned from the leader serves it too
 		c.mu.Unlock()
 		return
 	}
+
 	l.suspected = time.Time{}
 	l.silent = false
 	for _, other := range r.open {

@@ -25,7 +25,8 @@ func readings(reqs []lease.RenewRequest) []time.Duration {
 			all[i] = all[i-1]
 			continue
 		}
-		all[i], shared = reading(req.Clock), nil
+		all[i] = reading(req.Clock)
+		shared = nil
 		if reflect.ValueOf(req.Clock).Comparable() {
 			shared = req.Clock
 		}

@@ -17,8 +17,9 @@ func (c *Client) OpenSession(ctx context.Context, req lease.OpenSessionRequest) 
 		return lease.SessionResult{}, err
 	}
 	return c.mutateSession(ctx, &rpc[*leasepb.SessionResponse]{
-		operation: wire.OpenSession, onAttempt: req.OnAttempt,
-		do: method(service.OpenSession, p),
+		operation: wire.OpenSession,
+		onAttempt: req.OnAttempt,
+		do:        method(service.OpenSession, p),
 	}, req.Clock)
 }
 
@@ -28,13 +29,16 @@ func (c *Client) RenewSession(ctx context.Context, req lease.RenewSessionRequest
 		return lease.SessionResult{}, err
 	}
 	return c.mutateSession(ctx, &rpc[*leasepb.SessionResponse]{
-		operation: wire.RenewSession, onAttempt: req.OnAttempt,
-		do: method(service.RenewSession, wire.RenewSessionToProto(req)),
+		operation: wire.RenewSession,
+		onAttempt: req.OnAttempt,
+		do:        method(service.RenewSession, wire.RenewSessionToProto(req)),
 	}, req.Clock)
 }
 
 // mutateSession is [mutate] for a session.
-func (c *Client) mutateSession(ctx context.Context, r *rpc[*leasepb.SessionResponse], clock lease.Clock) (lease.SessionResult, error) {
+func (c *Client) mutateSession(
+	ctx context.Context, r *rpc[*leasepb.SessionResponse], clock lease.Clock,
+) (lease.SessionResult, error) {
 	r.hedges = &c.conns.sessionHedges
 	resp, sent, err := callTimed(ctx, c, r, func() time.Duration { return reading(clock) })
 	if err != nil {

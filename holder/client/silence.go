@@ -15,6 +15,10 @@ import (
 	"github.com/leasenode/leasenode/holder/internal/retry"
 )
 
+// A firewall or load balancer can drop a connection without notifying either end. gRPC's keepalive takes
+// up to 20 s to notice, which is longer than many TTLs. This file finds such connections sooner: they
+// receive nothing, while a new connection to the same address works.
+
 const (
 	// silenceThreshold is how long the connections to a node may ignore a health check before a new
 	// one is tried. They get half as long again after that one responds, in case the node was paused.
@@ -29,7 +33,9 @@ type channel struct {
 	socket atomic.Pointer[socket]
 }
 
-// socket counts the bytes that arrive. Responses would not do: a large one can take long.
+func (ch *channel) bytesReceived() int64 { return ch.socket.Load().received.Load() }
+
+// socket counts the bytes that arrive. Counting responses would mistake a large, slow one for silence.
 type socket struct {
 	net.Conn
 	received atomic.Int64
@@ -47,7 +53,9 @@ type socketRecorder struct {
 	channel *channel
 }
 
-func (r socketRecorder) ClientHandshake(ctx context.Context, authority string, raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
+func (r socketRecorder) ClientHandshake(
+	ctx context.Context, authority string, raw net.Conn,
+) (net.Conn, credentials.AuthInfo, error) {
 	s := &socket{Conn: raw}
 	r.channel.socket.Store(s)
 	return r.TransportCredentials.ClientHandshake(ctx, authority, s)
@@ -65,11 +73,13 @@ func (c *conns) checkNodesLocked() {
 	for addr, l := range c.open {
 		add(addr, l.channel)
 	}
+
 	for addr, long := range c.long {
 		for _, l := range long {
 			add(addr, l.channel)
 		}
 	}
+
 	for addr, old := range established {
 		c.checking[addr] = true
 		c.background.Go(func() {
@@ -92,6 +102,7 @@ func (c *conns) checkLongConn(l *longConn) {
 	if c.closed || l.checking || l.GetState() != connectivity.Ready {
 		return
 	}
+
 	l.checking = true
 	c.background.Go(func() {
 		old := []*channel{l.channel}
@@ -111,24 +122,32 @@ func (c *conns) areDead(addr string, old []*channel) bool {
 	defer probes.Wait()
 	ctx, cancel := context.WithTimeout(c.lifetime, checkTimeout)
 	defer cancel()
+
 	before := map[*channel]int64{}
 	for _, ch := range old {
-		before[ch] = ch.socket.Load().received.Load()
+		before[ch] = ch.bytesReceived()
 		probes.Go(func() { probe(ctx, ch) })
 	}
-	silentAfter := func(d time.Duration) bool {
-		return retry.Sleep(ctx, d) && !slices.ContainsFunc(old, func(ch *channel) bool { return ch.socket.Load().received.Load() != before[ch] })
-	}
-	if !silentAfter(c.hedges.delay(ctx, silenceThreshold)) {
+
+	hasResponded := func(ch *channel) bool { return ch.bytesReceived() != before[ch] }
+	waited := retry.Sleep(ctx, c.hedges.delay(ctx, silenceThreshold))
+	if !waited || slices.ContainsFunc(old, hasResponded) {
 		return false
 	}
+
 	trial, err := c.connect(addr)
 	if err != nil {
 		return false
 	}
 	defer func() { _ = trial.Close() }()
+
 	probe(ctx, trial)
-	return trial.GetState() == connectivity.Ready && silentAfter(silenceThreshold/2)
+	if trial.GetState() != connectivity.Ready {
+		return false
+	}
+
+	waited = retry.Sleep(ctx, silenceThreshold/2)
+	return waited && !slices.ContainsFunc(old, hasResponded)
 }
 
 // replaceLocked makes all calls leave the dead connections to addr. Polls and watches fail and

@@ -96,22 +96,46 @@ func (c *Client) Status(ctx context.Context) (Status, error) {
 		return Status{}, fmt.Errorf("status: %w", err)
 	}
 	status := Status{
-		ClusterID: p.GetClusterId(), Leader: p.GetLeader(), Term: p.GetTerm(),
-		DigestIndex: p.GetDigestIndex(), Digests: p.GetDigests(), Now: lease.InstantFromMillis(int64(p.GetNowMs())), MissingPeers: p.GetMissingPeers(),
-		Mismatches: p.GetMismatches(), Keys: uint64(p.GetKeys()), MaxKeys: uint64(p.GetMaxKeys()), Sessions: uint64(p.GetSessions()), EntryVersion: p.GetEntryVersion(),
-		TestClock: p.GetTestClock(), Slow: p.GetSlow(),
-		CommitLatency: time.Duration(p.GetCommitLatencyMs()) * time.Millisecond, SafeTTL: time.Duration(p.GetSafeTtlMs()) * time.Millisecond,
-		Restoring: p.GetRestoring(), HoldOff: time.Duration(p.GetHoldOffMs()) * time.Millisecond,
+		ClusterID:     p.GetClusterId(),
+		Leader:        p.GetLeader(),
+		Term:          p.GetTerm(),
+		DigestIndex:   p.GetDigestIndex(),
+		Digests:       p.GetDigests(),
+		Now:           lease.InstantFromMillis(int64(p.GetNowMs())),
+		MissingPeers:  p.GetMissingPeers(),
+		Mismatches:    p.GetMismatches(),
+		Keys:          uint64(p.GetKeys()),
+		MaxKeys:       uint64(p.GetMaxKeys()),
+		Sessions:      uint64(p.GetSessions()),
+		EntryVersion:  p.GetEntryVersion(),
+		TestClock:     p.GetTestClock(),
+		Slow:          p.GetSlow(),
+		CommitLatency: time.Duration(p.GetCommitLatencyMs()) * time.Millisecond,
+		SafeTTL:       time.Duration(p.GetSafeTtlMs()) * time.Millisecond,
+		Restoring:     p.GetRestoring(),
+		HoldOff:       time.Duration(p.GetHoldOffMs()) * time.Millisecond,
 	}
 	for _, m := range p.GetMembers() {
 		status.Members = append(status.Members, Member{
-			ID: m.GetId(), PeerAddr: m.GetPeerAddr(), APIAddr: m.GetApiAddr(), Role: m.GetRole(), Problem: m.GetProblem(),
-			Healthy: m.GetHealthy(), AppliedIndex: m.GetAppliedIndex(), Policy: m.GetPolicy(), Version: m.GetVersion(),
+			ID:              m.GetId(),
+			PeerAddr:        m.GetPeerAddr(),
+			APIAddr:         m.GetApiAddr(),
+			Role:            m.GetRole(),
+			Problem:         m.GetProblem(),
+			Healthy:         m.GetHealthy(),
+			AppliedIndex:    m.GetAppliedIndex(),
+			Policy:          m.GetPolicy(),
+			Version:         m.GetVersion(),
 			Unauthenticated: m.GetUnauthenticated(),
 		})
 	}
+
 	for _, m := range p.GetPending() {
-		status.Pending = append(status.Pending, Member{ID: m.GetId(), PeerAddr: m.GetPeerAddr(), APIAddr: m.GetApiAddr()})
+		status.Pending = append(status.Pending, Member{
+			ID:       m.GetId(),
+			PeerAddr: m.GetPeerAddr(),
+			APIAddr:  m.GetApiAddr(),
+		})
 	}
 	return status, nil
 }

@@ -8,9 +8,6 @@ import (
 	"math/rand/v2"
 	"time"
 
-	"google.golang.org/grpc"
-
-	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/holder/internal/retry"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/lease"
@@ -47,14 +44,23 @@ func (c *Client) Watch(ctx context.Context, req lease.WatchRequest) iter.Seq2[le
 }
 
 // follow is Watch with the name of the operation for errors.
-func (c *Client) follow(ctx context.Context, req lease.WatchRequest, subject string) iter.Seq2[lease.WatchUpdate, error] {
+func (c *Client) follow(
+	ctx context.Context, req lease.WatchRequest, subject string,
+) iter.Seq2[lease.WatchUpdate, error] {
 	return func(yield func(lease.WatchUpdate, error) bool) {
 		if err := req.Validate(); err != nil {
 			yield(lease.WatchUpdate{}, err)
 			return
 		}
-		w := &watch{conns: c.conns, request: req, operation: subject, last: req.After, nextEndpoint: rand.IntN(len(c.conns.endpoints))}
-		if err := w.run(ctx, yield); !errors.Is(err, errStopped) {
+		w := &watch{
+			conns:        c.conns,
+			request:      req,
+			operation:    subject,
+			last:         req.After,
+			nextEndpoint: rand.IntN(len(c.conns.endpoints)),
+		}
+		err := w.run(ctx, yield)
+		if !errors.Is(err, errStopped) {
 			yield(lease.WatchUpdate{}, err)
 		}
 	}
@@ -84,6 +90,12 @@ type watch struct {
 	// order, so duplicates from another node can be skipped.
 	delivered    delivered
 	nextEndpoint int // the endpoint that is next
+
+	// served is when the latest stream with a message ended. The other fields describe the streams since.
+	served   time.Time
+	failures int
+	lastErr  lastError
+	rejected error // a node's rejection of the watch, which another node may still accept
 }
 
 // delivered covers all events before index, and the given number of events at index.
@@ -109,68 +121,106 @@ const servedRecently = time.Second
 
 // run reads from each node in turn. It returns [errStopped], or why it cannot continue.
 func (w *watch) run(ctx context.Context, yield func(lease.WatchUpdate, error) bool) error {
-	var last lastError
-	var rejected error   // by a node; another one may accept
-	var served time.Time // when the latest stream with a message ended
-	for failures := 0; ; failures++ {
+	backoff := retry.Doubling(retry.InitialDelay, maxWatchBackoff)
+	for {
 		addrs := w.conns.addresses()
 		addr := addrs[w.nextEndpoint%len(addrs)]
-		rounds := failures / len(addrs)
-		begun, failed := w.read(ctx, addr, min(startTimeout<<min(rounds, 10), idleTimeout), yield)
+		begun, failed := w.read(ctx, addr, startTimeoutAfter(w.failures/len(addrs)), yield)
 		if errors.Is(failed, errStopped) {
 			return failed
 		}
 		if begun {
-			failures, rejected, last, served = 0, nil, lastError{}, time.Now()
+			w.noteServed()
 		}
+
 		// At a deadline the node may end the stream before the context ends here. So the context is
 		// read once: it may end between any two of these lines.
 		ended := retry.ContextError(ctx)
-		if ended != nil && time.Since(served) < servedRecently {
+		if ended != nil && time.Since(w.served) < servedRecently {
 			return fmt.Errorf("%s: context done: %w", w.operation, ended)
 		}
+
 		err := w.explain(addr, failed)
-		if ended != nil && last.err == nil { // the node had too little time
+		if ended != nil && w.lastErr.err == nil { // the node had too little time
 			err = &noResponseError{w.operation}
 		}
-		last.add(ctx, failed, err)
+		w.lastErr.add(ctx, failed, err)
 		if ended == nil {
 			w.conns.noteAttempt(ctx, addr, failed)
 		}
 		if ended != nil || errors.Is(failed, errClientClosed) {
-			return retry.GiveUp(ctx, last.err, nil)
+			return retry.GiveUp(ctx, w.lastErr.err, nil)
 		}
-		switch lease.CodeOf(err) {
-		case lease.CodeUnavailable, lease.CodeWatchTooSlow:
-			if served.IsZero() && w.conns.failFast.Load() && last.allFutile(w.conns, addr, failed) {
-				return last.err
-			}
-		case lease.CodeWrongCluster:
-			// Only a running watch with Sync can continue after a restore, so only that one waits for it.
-			if last.allFutile(w.conns, addr, failed) && (served.IsZero() || !w.request.Sync) {
-				return err
-			}
-		case lease.CodeInvalid:
-			if !w.request.Sync || !w.conns.pin.hasReplaced(w.last.ClusterID) {
-				return err
-			}
-			w.last, w.delivered = lease.Position{}, delivered{}
-		case lease.CodeCompacted, lease.CodeExhausted:
-			if lease.RetryAfter(err) == 0 {
-				rejected = err
-			}
-		default:
-			return err
+
+		if final := w.handleFailure(addr, failed, err); final != nil {
+			return final
 		}
 		w.nextEndpoint++
-		if rejected != nil && failures+1 >= len(addrs) {
-			if lease.CodeOf(rejected) != lease.CodeCompacted || !w.request.Sync {
-				return rejected
+		allTried := w.failures+1 >= len(addrs)
+		if w.rejected != nil && allTried {
+			if lease.CodeOf(w.rejected) != lease.CodeCompacted || !w.request.Sync {
+				return w.rejected
 			}
-			w.last, w.delivered, rejected = lease.Position{}, delivered{}, nil
+			w.restartListing()
+			w.rejected = nil
 		}
-		retry.Sleep(ctx, max(retry.Doubling(retry.InitialDelay, maxWatchBackoff).Delay(failures), retry.Requested(err)))
+
+		retry.Sleep(ctx, max(backoff.Delay(w.failures), retry.Requested(err)))
+		w.failures++
 	}
+}
+
+// startTimeoutAfter returns the timeout for a first message, after some failed rounds through all nodes.
+func startTimeoutAfter(rounds int) time.Duration {
+	const maxDoublings = 10 // avoids an overflow
+	return min(startTimeout<<min(rounds, maxDoublings), idleTimeout)
+}
+
+// noteServed forgets the earlier failures, because the stream that has just ended delivered a message.
+func (w *watch) noteServed() {
+	w.served = time.Now()
+	w.failures = 0
+	w.lastErr = lastError{}
+	w.rejected = nil
+}
+
+// handleFailure handles the end of a stream from addr. failed is gRPC's error, and err explains it. It
+// returns nil if the watch can continue at the next node.
+func (w *watch) handleFailure(addr string, failed, err error) error {
+	switch lease.CodeOf(err) {
+	case lease.CodeUnavailable, lease.CodeWatchTooSlow:
+		if w.served.IsZero() && w.conns.failFast.Load() {
+			w.lastErr.noteFutility(w.conns, addr, failed)
+			if w.lastErr.allFutile(w.conns) {
+				return w.lastErr.err
+			}
+		}
+	case lease.CodeWrongCluster:
+		// Only a running watch with Sync can continue after a restore, so only that one waits for it.
+		awaitsRestore := !w.served.IsZero() && w.request.Sync
+		w.lastErr.noteFutility(w.conns, addr, failed)
+		if w.lastErr.allFutile(w.conns) && !awaitsRestore {
+			return err
+		}
+	case lease.CodeInvalid: // a restored cluster rejects the positions of its predecessor
+		if !w.request.Sync || !w.conns.pin.hasReplaced(w.last.ClusterID) {
+			return err
+		}
+		w.restartListing()
+	case lease.CodeCompacted, lease.CodeExhausted:
+		if lease.RetryAfter(err) == 0 {
+			w.rejected = err
+		}
+	default:
+		return err
+	}
+	return nil
+}
+
+// restartListing makes the next stream begin with a listing, instead of resuming at the last position.
+func (w *watch) restartListing() {
+	w.last = lease.Position{}
+	w.delivered = delivered{}
 }
 
 // explain returns the error for a stream from addr that has failed.
@@ -180,89 +230,4 @@ func (w *watch) explain(addr string, failed error) error {
 		return err
 	}
 	return fmt.Errorf("%s at %s: %w", w.operation, w.conns.describe(addr), err)
-}
-
-// read streams from the node at addr until an error occurs. It reports whether any message arrived;
-// wait is the timeout for the first.
-func (w *watch) read(ctx context.Context, addr string, wait time.Duration, yield func(lease.WatchUpdate, error) bool) (begun bool, failed error) {
-	conn, err := w.conns.longConn(addr)
-	if err != nil {
-		return false, err
-	}
-	defer w.conns.releaseLongConn(conn)
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-	idle := time.AfterFunc(wait, func() { cancel(errIdle) })
-	defer idle.Stop()
-	defer func() { // the stream itself reports a canceled context
-		if failed != nil && errors.Is(context.Cause(ctx), errIdle) {
-			failed = errIdle
-		}
-		if errors.Is(failed, errIdle) || ctx.Err() == nil && !errors.Is(failed, errStopped) && retry.Unserved(wire.FromCall(failed, wire.Reads)) {
-			w.conns.retire(conn)
-		}
-	}()
-	req := w.request
-	req.After = w.last
-	req.Sync = w.request.Sync && w.last == (lease.Position{})
-	stream, err := leasepb.NewLeaseServiceClient(w.conns.pinned(conn)).Watch(ctx, wire.WatchToProto(req))
-	if err != nil {
-		return false, err
-	}
-	again := w.delivered // the duplicates that this stream will send
-	for {
-		overdue := time.AfterFunc(overdueAfter, func() { w.conns.checkLongConn(conn) })
-		u, err := receive(stream)
-		overdue.Stop()
-		idle.Stop()
-		if err != nil {
-			return begun, err
-		}
-		w.conns.noteAttempt(ctx, addr, nil)
-		w.conns.learnMembers(addr)
-		u.Reset = req.Sync && !begun
-		begun = true
-		u.Events = w.undelivered(u.Events, &again)
-		if u.Position.Index < w.delivered.index { // of a node that lags
-			u.Position = lease.Position{}
-		}
-		if u.Position != (lease.Position{}) {
-			w.last = u.Position
-		}
-		if !yield(u, nil) {
-			return true, errStopped
-		}
-		idle.Reset(idleTimeout)
-	}
-}
-
-func receive(stream grpc.ServerStreamingClient[leasepb.WatchResponse]) (lease.WatchUpdate, error) {
-	m, err := stream.Recv()
-	if err != nil {
-		return lease.WatchUpdate{}, err
-	}
-	u, err := wire.UpdateFromProto(m)
-	if err != nil {
-		return lease.WatchUpdate{}, fmt.Errorf("%w: %w", lease.ErrUnavailable, err)
-	}
-	return u, nil
-}
-
-// undelivered filters out duplicates and marks the remaining events as delivered. again tracks the
-// duplicates still expected.
-func (w *watch) undelivered(events []lease.Event, again *delivered) (fresh []lease.Event) {
-	for _, e := range events {
-		switch {
-		case e.Index < again.index:
-			continue
-		case e.Index == again.index && again.events > 0:
-			again.events--
-			continue
-		case e.Index != w.delivered.index:
-			w.delivered = delivered{index: e.Index}
-		}
-		w.delivered.events++
-		fresh = append(fresh, e)
-	}
-	return fresh
 }

@@ -1,0 +1,105 @@
+package client
+
+import (
+	"slices"
+	"time"
+
+	"github.com/leasenode/leasenode/holder/internal/retry"
+	"github.com/leasenode/leasenode/internal/rpc/wire"
+)
+
+// This file chooses the address at which a call starts. Responses carry a leader hint: the address of the
+// node that the sender takes for the leader. The client follows the hints, and avoids addresses that have
+// recently failed.
+
+// addressBackoff is the state of an address that recently failed to respond.
+type addressBackoff struct {
+	failures int
+	until    time.Time // until then, others are tried first
+}
+
+// pickLocked returns the address at which a call starts: the leader if it is known.
+func (c *conns) pickLocked() string {
+	if c.leader != "" {
+		return c.leader
+	}
+	return c.endpointLocked()
+}
+
+// endpointLocked returns the next endpoint that has not just failed.
+func (c *conns) endpointLocked() string {
+	addrs := c.addressesLocked()
+	for i := range addrs {
+		if addr := addrs[(c.nextEndpoint+i)%len(addrs)]; !c.avoidedLocked(addr) {
+			return addr
+		}
+	}
+	return addrs[c.nextEndpoint%len(addrs)]
+}
+
+// noteResponse records a response from a node, and its leader hint.
+func (c *conns) noteResponse(from string, leader wire.Leader) {
+	defer c.learnMembers(from)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	delete(c.backoffs, from)
+	c.responded[from] = time.Now()
+	c.leader = from // it serves, so stay with it unless its hint can be used
+	if !c.fixed {
+		c.followHintLocked(leader.APIAddr)
+	}
+}
+
+// silentSince reports whether addr has not responded since t, while the address for new calls has.
+func (c *conns) silentSince(addr string, t time.Time) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.responded[addr].Before(t) && c.responded[c.pickLocked()].After(t)
+}
+
+// noteFailure records that a node did not serve a call, and follows its leader hint, if any. A node
+// that did not respond is avoided for a while even if others report it as the leader, since it may
+// be unreachable only from here. Nodes of other clusters are avoided too.
+func (c *conns) noteFailure(from string, failed error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if wire.IsServerStatus(failed) && wrongCluster(failed) == nil {
+		delete(c.backoffs, from)
+	} else {
+		c.avoidLocked(from)
+	}
+	if i := slices.Index(c.addressesLocked(), from); i >= 0 {
+		c.nextEndpoint = i + 1
+	}
+
+	if c.leader == from {
+		c.leader = ""
+	}
+	if named := wire.LeaderOf(failed).APIAddr; !c.fixed && named != from {
+		c.followHintLocked(named)
+	}
+}
+
+// followHintLocked makes addr the leader's address, unless it cannot be used.
+func (c *conns) followHintLocked(addr string) {
+	if addr == "" || c.avoidedLocked(addr) {
+		return
+	}
+	if _, open := c.open[addr]; !open && len(c.open) >= len(c.endpoints)+maxLearned {
+		return
+	}
+	if _, err := c.linkLocked(addr); err != nil {
+		return
+	}
+	c.leader = addr
+}
+
+func (c *conns) avoidedLocked(addr string) bool { return time.Now().Before(c.backoffs[addr].until) }
+
+// avoidLocked makes new calls start elsewhere for a while. Calls that fail together count once.
+func (c *conns) avoidLocked(addr string) {
+	avoid := retry.Backoff{Initial: firstAvoid, Max: maxAvoid, Multiplier: 2, Jitter: 0.1}
+	if s := c.backoffs[addr]; !c.avoidedLocked(addr) {
+		c.backoffs[addr] = addressBackoff{failures: s.failures + 1, until: time.Now().Add(avoid.Delay(s.failures))}
+	}
+}
