@@ -11,7 +11,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// The holder completes the acquires and releases that their callers have given up on.
+// A caller can give up on an acquire or a release before its outcome is known. The key could then stay
+// taken, with nobody using it, until the lease expires. To avoid that, the holder completes the call in a
+// background task, called a cleanup.
 
 const (
 	// cleanupGrace is how long a caller that does not want to wait still waits for keys to be freed.
@@ -34,14 +36,16 @@ func graceIfEnded(ctx context.Context) (context.Context, context.CancelFunc) {
 
 // cleanup stands for the background tasks that free a key.
 type cleanup struct {
-	cause error // what the first caller got
-	tasks int
-	done  chan struct{}
+	cause error         // the error that the first caller got
+	tasks int           // how many are running
+	done  chan struct{} // closed when the last has returned
 }
 
 // startCleanup runs free in the background, for at most limit, and at most a TTL into Shutdown. It
 // returns a channel that is closed when free has returned. After Close, free is not called.
-func (h *Holder) startCleanup(key string, cause error, limit time.Duration, free func(context.Context)) <-chan struct{} {
+func (h *Holder) startCleanup(
+	key string, cause error, limit time.Duration, free func(context.Context),
+) <-chan struct{} {
 	done := make(chan struct{})
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -49,11 +53,13 @@ func (h *Holder) startCleanup(key string, cause error, limit time.Duration, free
 		close(done)
 		return done
 	}
+
 	c := h.cleanups[key]
 	if c == nil {
 		c = &cleanup{cause: cause, done: make(chan struct{})}
 		h.cleanups[key] = c
 	}
+
 	c.tasks++
 	h.wg.Go(func() {
 		ctx, cancel := context.WithTimeout(h.cleaning, limit)
@@ -63,7 +69,9 @@ func (h *Holder) startCleanup(key string, cause error, limit time.Duration, free
 			cancel()
 		})
 		defer unbind()
+
 		free(ctx)
+
 		h.mu.Lock()
 		defer h.mu.Unlock()
 		c.tasks--
@@ -90,7 +98,8 @@ func (h *Holder) awaitCleanup(ctx context.Context, key string) error {
 	case <-c.done:
 		return nil
 	case <-ctx.Done():
-		return retry.GiveUp(ctx, fmt.Errorf("acquire %q: %w; an earlier call is still unresolved: %v", key, lease.ErrUnavailable, c.cause), nil)
+		return retry.GiveUp(ctx, fmt.Errorf("acquire %q: %w; an earlier call is still unresolved: %v",
+			key, lease.ErrUnavailable, c.cause), nil)
 	}
 }
 
@@ -114,21 +123,35 @@ func (h *Holder) finishCleanups(ctx context.Context) {
 func (q *acquisition) abandon(unknown error) {
 	h := q.holder
 	q.resolved = unknown
-	q.undone = h.startCleanup(q.req.Key, unknown, q.cleanupLimit(), func(ctx context.Context) {
-		result, err := q.repeat(ctx)
-		switch code := lease.CodeOf(err); {
-		case code == lease.CodeHeld:
-			q.resolved = err
-		case code == lease.CodeLost, err == nil && h.releaseLate(ctx, h.newLease(result.Record)):
-			q.resolved = fmt.Errorf("acquire %q: %w", q.req.Key, lease.ErrUnavailable)
-		case err != nil:
-			h.noteUnresolved()
-			h.log.Warn("cannot determine whether an abandoned acquire was granted; if so, it will expire", "key", q.req.Key, "within", q.req.TTL, "error", err)
-		}
-	})
+	q.undone = h.startCleanup(q.req.Key, unknown, q.cleanupLimit(), q.undo)
 }
 
-// cleanupLimit returns how long to look for a grant of q. It does not expire while the cluster clock is paused.
+// undo finds out whether q was granted, and releases the grant. If q then definitely holds no key, undo
+// replaces q.resolved with an error that says so.
+func (q *acquisition) undo(ctx context.Context) {
+	h := q.holder
+	notHeld := fmt.Errorf("acquire %q: %w", q.req.Key, lease.ErrUnavailable)
+
+	result, err := q.repeat(ctx)
+	switch {
+	case err == nil:
+		released := h.releaseLate(ctx, h.newLease(result.Record))
+		if released {
+			q.resolved = notHeld
+		}
+	case lease.CodeOf(err) == lease.CodeHeld:
+		q.resolved = err
+	case lease.CodeOf(err) == lease.CodeLost:
+		q.resolved = notHeld
+	default:
+		h.noteUnresolved()
+		h.log.Warn("cannot determine whether an abandoned acquire was granted; if so, it will expire",
+			"key", q.req.Key, "within", q.req.TTL, "error", err)
+	}
+}
+
+// cleanupLimit returns how long to look for a grant of q. There is usually no limit, because the cluster
+// clock pauses in an outage, so the grant does not expire.
 func (q *acquisition) cleanupLimit() time.Duration {
 	h := q.holder
 	h.mu.Lock()
@@ -143,9 +166,11 @@ func (q *acquisition) cleanupLimit() time.Duration {
 // canceled wait only if it has not sent the response yet. The request ID reveals the other grants.
 func (q *acquisition) repeat(ctx context.Context) (lease.Result, error) {
 	h, req := q.holder, q.req
-	req.TTL, req.OnAttempt = h.config.TTL, nil // a free key is granted anew, and needs no minimum
+	req.TTL = h.config.TTL // if the key is free, this request is granted, and must not have the TTL of WithAtLeast
+	req.OnAttempt = nil
 	if req.Wait > 0 {
-		req.Wait, req.Waited = finalWait, min(time.Since(q.since), lease.MaxWait)
+		req.Wait = finalWait
+		req.Waited = min(time.Since(q.since), lease.MaxWait)
 	}
 	var result lease.Result
 	err := h.retryTransient(ctx, func(ctx context.Context) (err error) {
@@ -164,8 +189,16 @@ func (h *Holder) retryTransient(ctx context.Context, call func(context.Context) 
 		err := call(bounded)
 		cancel()
 		delay := lease.RetryAfter(err)
-		transient := delay > 0 || lease.CodeOf(err) == lease.CodeUnavailable || lease.CodeOf(err) == lease.CodeOutcomeUnknown
-		if !transient || !retry.Sleep(ctx, delay) || !retry.Wait(ctx, n) {
+		code := lease.CodeOf(err)
+		transient := delay > 0 || code == lease.CodeUnavailable || code == lease.CodeOutcomeUnknown
+		if !transient {
+			return err
+		}
+
+		if !retry.Sleep(ctx, delay) {
+			return err
+		}
+		if !retry.Wait(ctx, n) {
 			return err
 		}
 	}

@@ -45,7 +45,9 @@ func (h *Holder) Await(ctx context.Context, key string, options ...AcquireOption
 	return h.acquireForCaller(ctx, key, waitIfHeld, options)
 }
 
-func (h *Holder) acquireForCaller(ctx context.Context, key string, mode acquireMode, options []AcquireOption) (*Lease, error) {
+func (h *Holder) acquireForCaller(
+	ctx context.Context, key string, mode acquireMode, options []AcquireOption,
+) (*Lease, error) {
 	var o acquireOptions
 	for _, option := range options {
 		option(&o)
@@ -73,7 +75,9 @@ func (h *Holder) acquire(ctx context.Context, key string, mode acquireMode, o ac
 	if err := o.validate(key, mode); err != nil {
 		return nil, err
 	}
-	defer h.startAcquiring()()
+	endAcquiring := h.startAcquiring()
+	defer endAcquiring()
+
 	ctx, cancel := h.whileOpen(ctx)
 	defer cancel()
 	if ctx.Err() != nil {
@@ -84,6 +88,7 @@ func (h *Holder) acquire(ctx context.Context, key string, mode acquireMode, o ac
 			return nil, err
 		}
 	}
+
 	if o.slots != nil {
 		return h.acquireSlot(ctx, key, mode, o)
 	}
@@ -95,10 +100,21 @@ func (h *Holder) newAcquisition(key string, mode acquireMode, o acquireOptions) 
 	if o.notify != nil {
 		notify = lease.WaitObserver(o.notify)
 	}
-	return &acquisition{holder: h, accept: h.addHeld, mode: mode, notify: notify, since: time.Now(), req: lease.AcquireRequest{
-		Key: key, Owner: h.config.Owner, TTL: max(h.config.TTL, o.atLeast), Attributes: o.attributesOr(h.config.Attributes),
-		RequestID: rand.Text(), Clock: h.clock,
-	}}
+	return &acquisition{
+		holder: h,
+		accept: h.addHeld,
+		mode:   mode,
+		notify: notify,
+		since:  time.Now(),
+		req: lease.AcquireRequest{
+			Key:        key,
+			Owner:      h.config.Owner,
+			TTL:        max(h.config.TTL, o.atLeast),
+			Attributes: o.attributesOr(h.config.Attributes),
+			RequestID:  rand.Text(),
+			Clock:      h.clock,
+		},
+	}
 }
 
 // run acquires the key. If it fails with an unknown outcome, it has abandoned q.
@@ -142,11 +158,11 @@ type acquisition struct {
 	firstSince time.Time
 	// req is the request of the next call. The key is granted once for each request ID.
 	req      lease.AcquireRequest
-	since    time.Time
+	since    time.Time // when the acquisition began
 	calledAt time.Time // when the latest call began
-	paced    bool      // throttled, and not admitted since
+	paced    bool      // the store has asked for a delay, and has admitted no call since
 	failed   int       // failures in a row
-	unknown  error     // of the latest call with an unknown outcome
+	unknown  error     // the error of the latest call with an unknown outcome, until that is resolved
 	// undone is closed when the cleanup after abandon has ended. resolved is then the outcome.
 	undone   <-chan struct{}
 	resolved error
@@ -168,8 +184,10 @@ func (q *acquisition) attempt(ctx context.Context) (*Lease, error) {
 	h := q.holder
 	q.calledAt = time.Now()
 	if q.mode == waitIfHeld {
-		q.req.Wait, q.req.Waited = h.maxWait(), min(time.Since(q.since), lease.MaxWait)
+		q.req.Wait = h.maxWait()
+		q.req.Waited = min(time.Since(q.since), lease.MaxWait)
 	}
+
 	t := h.newAttemptObserver(&h.calls.failed)
 	q.req.OnAttempt = func(err error) {
 		t.onAttempt(err)
@@ -187,11 +205,12 @@ func (q *acquisition) attempt(ctx context.Context) (*Lease, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	q.unknown = nil
 	if q.req.Wait > 0 && result.SentAt == 0 {
 		h.untimed.Store(true)
 	}
-	return q.granted(ctx, grant{core.Acquire{Began: began, TTL: q.req.TTL}, result})
+	return q.granted(ctx, grant{call: core.Acquire{Began: began, TTL: q.req.TTL}, result: result})
 }
 
 // grant is a successful acquire.
@@ -227,12 +246,18 @@ var errTooLate = errors.New("the grant arrived too late to be used and was relea
 // addHeld adds l, which the store has granted, to the leases that are held.
 func (h *Holder) addHeld(l *Lease, g grant) (err error) {
 	h.step(func(c *core.Core) {
+		held := c.Grant(&l.state, g.call, g.result)
 		switch {
-		case c.Grant(&l.state, g.call, g.result):
+		case held:
 		case c.Draining():
 			err = fmt.Errorf("%w: %w", errClosed, lease.ErrUnavailable)
 		default:
-			record := lease.Record{Key: l.Key(), Owner: l.Owner(), Epoch: l.Epoch(), ForgottenAtEpoch: g.result.Record.ForgottenAtEpoch}
+			record := lease.Record{
+				Key:              l.Key(),
+				Owner:            l.Owner(),
+				Epoch:            l.Epoch(),
+				ForgottenAtEpoch: g.result.Record.ForgottenAtEpoch,
+			}
 			err = fmt.Errorf("%w: %w", errTooLate, &lease.LostError{Record: record})
 		}
 	})
@@ -242,45 +267,74 @@ func (h *Holder) addHeld(l *Lease, g grant) (err error) {
 // retryAfter handles the error of a call. It returns nil when it is time for the next call, and
 // otherwise the error that ends the acquisition.
 func (q *acquisition) retryAfter(ctx context.Context, err error) error {
-	_, lost := errors.AsType[*lease.LostError](err)
-	held, rejected := errors.AsType[*lease.HeldError](err)
+	waits := q.mode == waitIfHeld
+	held, isHeld := errors.AsType[*lease.HeldError](err)
 	restoring, isRestoring := errors.AsType[*lease.RestoringError](err)
+
 	switch {
 	case errors.Is(err, errTooLate):
-		if q.mode != waitIfHeld || !retry.Sleep(ctx, q.holder.pollDelay(0)) {
-			return err
-		}
-		q.req.RequestID = rand.Text()
-		q.failed = 0
-		return nil
-	case rejected && q.mode == waitIfHeld:
-		q.onWaiting(held)
-		if q.waitAgain(ctx, held.Remaining) {
-			q.failed = 0
-			q.unknown = nil
-			return nil
-		}
-		return fmt.Errorf("%w: %w", held, context.Cause(ctx))
-	case isRestoring && q.mode == waitIfHeld:
+		return q.retryLateGrant(ctx, err)
+	case waits && isHeld:
+		return q.retryHeld(ctx, held)
+	case waits && isRestoring:
 		q.onWaiting(err)
 		if !retry.Sleep(ctx, q.holder.pollDelay(restoring.Remaining)) {
 			return err
 		}
 		return nil
-	case lease.CodeOf(err) == lease.CodeRolledBack && q.mode == waitIfHeld: // until it is restored
+	case waits && lease.CodeOf(err) == lease.CodeRolledBack: // poll until the cluster is restored
 		if !retry.Sleep(ctx, q.holder.pollDelay(time.Second)) {
 			return retry.GiveUp(ctx, err, q.unknown)
 		}
 		return nil
 	case lease.RetryAfter(err) > 0:
-		if errors.Is(err, lease.ErrOutcomeUnknown) {
-			q.unknown = err
-		}
-		q.paced = true
-		if !q.holder.pacer.Wait(ctx, err) {
-			return retry.GiveUp(ctx, err, q.unknown)
-		}
-		return nil
+		return q.retryThrottled(ctx, err)
+	default:
+		return q.retryFailure(ctx, err)
+	}
+}
+
+// retryLateGrant is retryAfter for a grant that arrived too late. A wait starts over as a new request.
+func (q *acquisition) retryLateGrant(ctx context.Context, err error) error {
+	if q.mode != waitIfHeld {
+		return err
+	}
+	if !retry.Sleep(ctx, q.holder.pollDelay(0)) {
+		return err
+	}
+	q.req.RequestID = rand.Text()
+	q.failed = 0
+	return nil
+}
+
+// retryHeld is retryAfter for a wait that has returned while the key is still held.
+func (q *acquisition) retryHeld(ctx context.Context, held *lease.HeldError) error {
+	q.onWaiting(held)
+	again := q.waitAgain(ctx, held.Remaining)
+	if !again {
+		return fmt.Errorf("%w: %w", held, context.Cause(ctx))
+	}
+	q.failed = 0
+	q.unknown = nil
+	return nil
+}
+
+// retryThrottled is retryAfter for an error with which the store asks for a delay.
+func (q *acquisition) retryThrottled(ctx context.Context, err error) error {
+	if errors.Is(err, lease.ErrOutcomeUnknown) {
+		q.unknown = err
+	}
+	q.paced = true
+	if !q.holder.pacer.Wait(ctx, err) {
+		return retry.GiveUp(ctx, err, q.unknown)
+	}
+	return nil
+}
+
+// retryFailure is retryAfter for all other errors. It backs off after those that are transient.
+func (q *acquisition) retryFailure(ctx context.Context, err error) error {
+	_, lost := errors.AsType[*lease.LostError](err)
+	switch {
 	case lost: // the response was lost and the lease has ended, so this holder never held it
 		q.req.RequestID = rand.Text()
 		q.unknown = nil
@@ -291,7 +345,11 @@ func (q *acquisition) retryAfter(ctx context.Context, err error) error {
 	case errors.Is(err, errClosed) && q.unknown == nil:
 		return err
 	}
-	if ctx.Err() != nil || !retry.Wait(ctx, q.failed) {
+
+	if ctx.Err() != nil {
+		return retry.GiveUp(ctx, err, q.unknown)
+	}
+	if !retry.Wait(ctx, q.failed) {
 		return retry.GiveUp(ctx, err, q.unknown)
 	}
 	q.failed++

@@ -22,8 +22,8 @@ type changeLog struct {
 	closing bool
 	budget  int // what is left of maxBurstRecords
 
-	fenced int // leases that are fenced now and can resume
-	began  time.Time
+	fenced int       // leases that are fenced now and can resume
+	began  time.Time // when fenced last rose from 0
 	// total counts the leases fenced since began. The others count how they left that state.
 	total, resumed, lost, abandoned int
 }
@@ -37,15 +37,21 @@ func (f *changeLog) logChange(from State, c Change) {
 	case from == StateFenced:
 		level = slog.LevelDebug
 		defer f.leave(c.Lease, c.State)
-	case c.State == StateLost && f.losses.allow(lossWarnInterval):
-		level = slog.LevelWarn
-	case c.State == StateReleasing || f.closing && c.State != StateLost:
+	case c.State == StateLost:
+		warn := f.losses.allow(lossWarnInterval)
+		if warn {
+			level = slog.LevelWarn
+		}
+	case c.State == StateReleasing || f.closing:
 		level = slog.LevelDebug
 	}
+
 	f.budget--
-	if f.budget < 0 && level < slog.LevelWarn || !f.log.Enabled(context.Background(), level) {
+	overBudget := f.budget < 0 && level < slog.LevelWarn
+	if overBudget || !f.log.Enabled(context.Background(), level) {
 		return
 	}
+
 	about := []any{"key", c.Lease.Key(), "epoch", c.Lease.Epoch()}
 	if c.Fence != nil {
 		about = append(about, "cause", c.Fence.Cause)
@@ -81,6 +87,7 @@ func (f *changeLog) leave(l *Lease, state State) {
 	default:
 		f.abandoned++
 	}
+
 	f.fenced--
 	if f.fenced > 0 {
 		return
@@ -89,7 +96,14 @@ func (f *changeLog) leave(l *Lease, state State) {
 	if f.lost > 0 {
 		level = slog.LevelWarn
 	}
-	about := []any{"after", time.Since(f.began).Round(time.Millisecond), "fenced", f.total, "resumed", f.resumed, "lost", f.lost, "abandoned", f.abandoned}
+
+	about := []any{
+		"after", time.Since(f.began).Round(time.Millisecond),
+		"fenced", f.total,
+		"resumed", f.resumed,
+		"lost", f.lost,
+		"abandoned", f.abandoned,
+	}
 	if f.total == 1 {
 		about = append(about, "key", l.Key(), "epoch", l.Epoch())
 	}

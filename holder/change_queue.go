@@ -18,7 +18,7 @@ type changeQueue struct {
 
 	mu     sync.Mutex
 	queue  []Change
-	limit  int // of queue
+	limit  int // the length above which the queue is compacted
 	closed bool
 	more   chan struct{} // signaled when the queue may have changed
 }
@@ -37,7 +37,7 @@ func (c *changeQueue) add(change Change) {
 		return
 	}
 	c.mu.Lock()
-	if !c.closed && !change.Lease.unreported { // a closed queue is never drained
+	if !c.closed && !change.Lease.suppressed { // a closed queue is never drained
 		c.queue = append(c.queue, change)
 		if len(c.queue) > c.limit {
 			c.compactLocked()
@@ -59,14 +59,15 @@ func (c *changeQueue) compactLocked() {
 		case seen[l]:
 			continue
 		case !l.reported && change.State != StateHeld && change.State != StateFenced:
-			l.unreported = true
+			l.suppressed = true
 		default:
 			latest = append(latest, change)
 		}
 		seen[l] = true
 	}
 	slices.Reverse(latest)
-	c.queue, c.limit = latest, max(maxChanges, 2*len(latest))
+	c.queue = latest
+	c.limit = max(maxChanges, 2*len(latest))
 }
 
 func (c *changeQueue) deliverLoop() {

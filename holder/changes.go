@@ -32,10 +32,22 @@ type Change struct {
 
 // stateOf returns the state of a lease in phase p, or "" before its grant.
 func stateOf(p core.Phase) State {
-	return [...]State{
-		core.Held: StateHeld, core.Fenced: StateFenced, core.Evicted: StateLost, core.Lost: StateLost,
-		core.Releasing: StateReleasing, core.Released: StateReleased, core.Closed: StateClosed,
-	}[p]
+	switch p {
+	case core.Held:
+		return StateHeld
+	case core.Fenced:
+		return StateFenced
+	case core.Evicted, core.Lost:
+		return StateLost
+	case core.Releasing:
+		return StateReleasing
+	case core.Released:
+		return StateReleased
+	case core.Closed:
+		return StateClosed
+	default:
+		return ""
+	}
 }
 
 // Stats holds a holder's counters since [New].
@@ -61,6 +73,8 @@ func (h *Holder) Stats() (s Stats) {
 		s = h.recorder.changes
 		s.Leases = c.Active()
 	})
-	s.Renewed, s.Failed, s.Requests = h.calls.renewed.Load(), h.calls.failed.Load(), h.calls.requests.Load()
+	s.Renewed = h.calls.renewed.Load()
+	s.Failed = h.calls.failed.Load()
+	s.Requests = h.calls.requests.Load()
 	return s
 }

@@ -95,18 +95,25 @@ func (c Config) Validate() error {
 	faults := []error{request.Mutation().Validate()}
 	if c.Margin < 0 || c.Margin >= c.TTL {
 		faults = append(faults, &lease.InvalidError{
-			Field: "margin", Problem: fmt.Sprintf("%v leaves no usable time", c.Margin),
-			Limit: fmt.Sprintf("0 or more and less than the ttl of %v", c.TTL),
+			Field:   "margin",
+			Problem: fmt.Sprintf("%v leaves no usable time", c.Margin),
+			Limit:   fmt.Sprintf("0 or more and less than the ttl of %v", c.TTL),
 		})
 	}
+
 	if c.RenewInterval != 0 && (c.RenewInterval < minRenewInterval || c.RenewInterval > c.TTL/3) {
 		faults = append(faults, &lease.InvalidError{
-			Field: "renew_interval", Problem: fmt.Sprintf("is %v", c.RenewInterval),
-			Limit: fmt.Sprintf("0, or %v to a third of the ttl of %v", minRenewInterval, c.TTL),
+			Field:   "renew_interval",
+			Problem: fmt.Sprintf("is %v", c.RenewInterval),
+			Limit:   fmt.Sprintf("0, or %v to a third of the ttl of %v", minRenewInterval, c.TTL),
 		})
 	}
 	if c.Renewal > Manual {
-		faults = append(faults, &lease.InvalidError{Field: "renewal", Problem: fmt.Sprintf("is %d", c.Renewal), Limit: "Automatic or Manual"})
+		faults = append(faults, &lease.InvalidError{
+			Field:   "renewal",
+			Problem: fmt.Sprintf("is %d", c.Renewal),
+			Limit:   "Automatic or Manual",
+		})
 	}
 	return errors.Join(faults...)
 }

@@ -33,9 +33,9 @@ type Holder struct {
 	// availability logs whether the store serves the calls of this holder.
 	availability   retry.Availability
 	pacer          *retry.Pacer
-	rejections     warnLimiter
-	openRejections warnLimiter
-	selfWaits      warnLimiter
+	rejections     warnLimiter // for rejected renewals
+	openRejections warnLimiter // for rejected attempts to open a session
+	selfWaits      warnLimiter // for waits for a key of the same owner
 	waiting        waitQueues
 
 	// sessionDeadline is the published [core.Core.SessionDeadline]; see [Lease.deadline].
@@ -85,13 +85,26 @@ func New(store lease.Store, config Config) (*Holder, error) {
 	}
 	config = config.withDefaults()
 	h := &Holder{
-		store: store, config: config, clock: config.Clock, log: logqueue.New(config.Logger),
-		changes: startChangeQueue(config.OnChange), wake: make(chan struct{}, 1), pacer: retry.NewPacer(),
-		working: map[*Lease]struct{}{}, returned: make(chan struct{}), late: map[*Lease]error{}, cleanups: map[string]*cleanup{},
+		store:    store,
+		config:   config,
+		clock:    config.Clock,
+		log:      logqueue.New(config.Logger),
+		changes:  startChangeQueue(config.OnChange),
+		wake:     make(chan struct{}, 1),
+		pacer:    retry.NewPacer(),
+		working:  map[*Lease]struct{}{},
+		returned: make(chan struct{}),
+		late:     map[*Lease]error{},
+		cleanups: map[string]*cleanup{},
 	}
 	h.core = core.New(core.Config{
-		Owner: config.Owner, Timing: config.timing(), Manual: config.Renewal == Manual, Seed: mathrand.Uint64(), Emit: h.publishLocked,
+		Owner:  config.Owner,
+		Timing: config.timing(),
+		Manual: config.Renewal == Manual,
+		Seed:   mathrand.Uint64(),
+		Emit:   h.publishLocked,
 	})
+
 	h.availability.Log = h.log
 	h.changeLog.log = h.log
 	h.open, h.cancelOpen = context.WithCancel(context.Background())
@@ -128,11 +141,14 @@ func (h *Holder) close(ctx context.Context) {
 		c.Close()
 		clear(h.unreleased)
 	})
+
 	h.cancelOpen()
 	h.cancelLifetime()
 	h.finishCleanups(ctx)
 	h.wg.Wait()
-	defer h.warnIfBlocked("still waiting for OnChange to return; it must not close the holder")()
+
+	cancelWarning := h.warnIfBlocked("still waiting for OnChange to return; it must not close the holder")
+	defer cancelWarning()
 	h.changes.close()
 }
 
@@ -167,7 +183,10 @@ func (h *Holder) step(input func(*core.Core)) {
 func (h *Holder) publishLocked(u core.Update) {
 	l := leaseOf(u.Lease)
 	l.publishLocked(u.View)
-	if from, change := stateOf(u.From), (Change{Lease: l, State: stateOf(u.View.Phase), Fence: u.View.Fence}); from != change.State {
+
+	from := stateOf(u.From)
+	change := Change{Lease: l, State: stateOf(u.View.Phase), Fence: u.View.Fence}
+	if from != change.State {
 		h.recorder.observeChange(from, change)
 		h.changeLog.closing = h.core.Draining()
 		h.changeLog.logChange(from, change)

@@ -36,9 +36,9 @@ type Lease struct {
 	ctx      context.Context // created lazily by Context
 	cancel   context.CancelCauseFunc
 
-	// reported is set once a change of the lease is passed to OnChange, and unreported if none ever
-	// will be. The change queue's mutex guards both.
-	reported, unreported bool
+	// The change queue's mutex guards these.
+	reported   bool // a change of the lease has been passed to OnChange
+	suppressed bool // none ever will be; see [changeQueue.compactLocked]
 }
 
 func (h *Holder) newLease(r lease.Record) *Lease {
@@ -102,7 +102,8 @@ func (l *Lease) deadline() (*core.View, time.Duration) {
 	return l.deadlineWith(l.holder.sessionDeadline.Load)
 }
 
-// deadlineWith reads the view before and after the session's deadline, as the reader of a seqlock does.
+// deadlineWith returns a view, and the deadline that goes with it. The view and the session's deadline are
+// published separately, so it reads the view again afterward, and starts over if that has changed.
 func (l *Lease) deadlineWith(sessionDeadline func() int64) (*core.View, time.Duration) {
 	for {
 		view := l.view.Load()
@@ -136,7 +137,8 @@ func (l *Lease) Remaining() time.Duration {
 func (l *Lease) Context() (ctx context.Context) {
 	l.holder.step(func(c *core.Core) {
 		fence := c.View(&l.state).Fence
-		if l.ctx == nil || (fence == nil && l.ctx.Err() != nil) {
+		resumed := l.ctx != nil && fence == nil && l.ctx.Err() != nil
+		if l.ctx == nil || resumed {
 			l.ctx, l.cancel = context.WithCancelCause(l.holder.enclose(context.Background(), l))
 			if fence != nil {
 				l.cancel(fence)
@@ -153,7 +155,8 @@ func (l *Lease) publishLocked(view core.View) {
 	if view.Fence != nil && l.cancel != nil {
 		l.cancel(view.Fence)
 	}
-	if updated := l.updated.Swap(nil); updated != nil {
+	updated := l.updated.Swap(nil)
+	if updated != nil {
 		close(*updated)
 	}
 }
@@ -187,6 +190,7 @@ func (l *Lease) awaitHeld(ctx context.Context) (fence *lease.FencedError) {
 				updated = l.nextUpdate()
 			}
 		})
+
 		if updated == nil {
 			return fence
 		}
@@ -248,6 +252,7 @@ func (l *Lease) call(ctx context.Context, op lease.Op, send func() error) (err e
 		return err
 	}
 	defer l.holder.step(func(c *core.Core) { c.EndCall(&l.state) })
+
 	if err := l.awaitTurn(ctx, op, turn); err != nil {
 		return err
 	}
@@ -277,9 +282,11 @@ func (l *Lease) Release(ctx context.Context) error {
 	ctx, cancel := l.holder.releaseContext(ctx)
 	defer cancel()
 	err := l.release(ctx)
-	if err != nil && (ctx.Err() != nil || retry.TimeLeft(ctx) < retry.MinAttempt) {
+	ranOutOfTime := err != nil && (ctx.Err() != nil || retry.TimeLeft(ctx) < retry.MinAttempt)
+	if ranOutOfTime {
 		l.holder.startCleanup(l.Key(), err, l.holder.config.TTL, func(ctx context.Context) {
-			l.holder.releaseEventually(l, l.release(ctx))
+			err := l.release(ctx)
+			l.holder.releaseEventually(l, err)
 		})
 	} else {
 		l.holder.releaseEventually(l, err)
@@ -291,13 +298,18 @@ func (l *Lease) Release(ctx context.Context) error {
 func (l *Lease) release(ctx context.Context) error {
 	var timeout time.Duration
 	var turn chan struct{}
-	l.holder.step(func(c *core.Core) { timeout, turn = c.GiveUp(&l.state), l.requests.enqueueLocked() })
+	l.holder.step(func(c *core.Core) {
+		timeout = c.GiveUp(&l.state)
+		turn = l.requests.enqueueLocked()
+	})
+
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	if err := l.awaitTurn(ctx, lease.OpRelease, turn); err != nil {
 		return err
 	}
 	defer l.endTurn()
+
 	if l.Ended() {
 		return nil
 	}

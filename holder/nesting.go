@@ -10,8 +10,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// A caller can wait for itself: for a key that it holds, or for its own return. If its context
-// shows that, the call fails or ends. Otherwise it looks like any other caller, and the holder warns.
+// Work can deadlock by waiting for itself: it awaits a key that it already holds, or calls Shutdown, which
+// waits for the work. To detect that, the context of the work records the leases that enclose it, and a
+// call with such a context fails or times out. A call with an unrelated context cannot be recognized, so
+// the holder only warns when it has waited for long.
 
 const (
 	// selfWaitWarnDelay is long enough that goroutines which take turns at a key cause no warning.
@@ -45,8 +47,9 @@ func (h *Holder) checkNesting(ctx context.Context, key string, o acquireOptions)
 		}
 	}
 	return &lease.InvalidError{
-		Field: "key", Problem: fmt.Sprintf("%q is held by the enclosing work, and locks are not reentrant", key),
-		Limit: "another key, unless the work does not wait for this call and the context has a deadline",
+		Field:   "key",
+		Problem: fmt.Sprintf("%q is held by the enclosing work, and locks are not reentrant", key),
+		Limit:   "another key, unless the work does not wait for this call and the context has a deadline",
 	}
 }
 
@@ -74,8 +77,10 @@ func (q *acquisition) warnOfSelfWait(err error) {
 	if !ok || held.Record.Owner != q.req.Owner || time.Since(q.firstSince) < selfWaitWarnDelay {
 		return
 	}
-	if q.holder.selfWaits.allow(selfWaitWarnInterval) {
-		q.holder.log.Warn("still waiting for a key that the same owner holds; locks are not reentrant", "key", q.req.Key)
+	warn := q.holder.selfWaits.allow(selfWaitWarnInterval)
+	if warn {
+		q.holder.log.Warn("still waiting for a key that the same owner holds; locks are not reentrant",
+			"key", q.req.Key)
 	}
 }
 

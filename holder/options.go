@@ -68,21 +68,28 @@ func (o acquireOptions) validate(key string, mode acquireMode) error {
 	faults := []error{lease.ValidateKey(key)}
 	if mode == waitIfHeld && o.skipsRound() {
 		faults = append(faults, &lease.InvalidError{
-			Field: "at_least", Problem: "is set for Await, which would run the job on every host",
-			Limit: "used with Acquire, Run or WithWaitForNextRound",
+			Field:   "at_least",
+			Problem: "is set for Await, which would run the job on every host",
+			Limit:   "used with Acquire, Run or WithWaitForNextRound",
 		})
 	}
 	if o.atLeast < 0 || o.atLeast > lease.MaxTTL || o.atLeast%time.Millisecond != 0 {
 		faults = append(faults, &lease.InvalidError{
-			Field: "at_least", Problem: fmt.Sprintf("is %v", o.atLeast),
-			Limit: fmt.Sprintf("whole milliseconds from 0 to %v", lease.MaxTTL),
+			Field:   "at_least",
+			Problem: fmt.Sprintf("is %v", o.atLeast),
+			Limit:   fmt.Sprintf("whole milliseconds from 0 to %v", lease.MaxTTL),
 		})
 	}
+
 	switch {
 	case o.slots == nil:
 	case *o.slots < 1 || *o.slots > MaxSlots:
-		faults = append(faults, &lease.InvalidError{Field: "slots", Problem: fmt.Sprintf("is %d", *o.slots), Limit: fmt.Sprintf("1 to %d", MaxSlots)})
-	case faults[0] == nil:
+		faults = append(faults, &lease.InvalidError{
+			Field:   "slots",
+			Problem: fmt.Sprintf("is %d", *o.slots),
+			Limit:   fmt.Sprintf("1 to %d", MaxSlots),
+		})
+	case faults[0] == nil: // the key is valid, but may be too long with the highest slot number
 		faults[0] = lease.ValidateKey(slotKey(key, *o.slots-1))
 	}
 	return errors.Join(faults...)

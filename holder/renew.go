@@ -27,12 +27,14 @@ func (h *Holder) renewLoop() {
 		case <-h.wake:
 		case <-timer.C:
 		}
+
 		var due core.Requests
 		h.step(func(c *core.Core) {
 			due = c.TakeRequests()
 			h.armed = c.Next()
 			timer.Reset(min(maxSleep, h.armed-h.clock.Monotonic()))
 		})
+
 		if due.Open != nil {
 			h.wg.Go(func() { h.openSession(due.Open) })
 		}
@@ -48,7 +50,8 @@ func (h *Holder) renewLoop() {
 func (h *Holder) openSession(o *core.Opening) {
 	ctx, cancel := h.withRequestTimeout(h.lifetime)
 	defer cancel()
-	req, t := o.Request, h.newAttemptObserver(nil)
+	req := o.Request
+	t := h.newAttemptObserver(nil)
 	req.Clock = h.clock
 	req.OnAttempt = t.onAttempt
 	result, err := h.store.OpenSession(ctx, req)
@@ -62,16 +65,24 @@ func (h *Holder) openSession(o *core.Opening) {
 func (h *Holder) renewSession(r *core.SessionRenewal) {
 	ctx, cancel := h.withRequestTimeout(h.lifetime)
 	defer cancel()
-	req, t, began := r.Request, h.newAttemptObserver(nil), h.clock.Monotonic()
+
+	req := r.Request
+	t := h.newAttemptObserver(nil)
+	began := h.clock.Monotonic()
 	req.Clock = h.clock
 	req.OnAttempt = t.onAttempt
 	result, err := h.store.RenewSession(ctx, req)
 	t.finished(err)
 	h.observeRenewal(began)
+
 	h.step(func(c *core.Core) { err = c.SessionRenewed(r, result, err) })
 	if lease.CodeOf(err) == lease.CodeSessionLost {
 		h.log.Info("session lost; renewing its leases individually", "session", req.Session, "error", err)
-	} else if h.countRenewal(err) {
+		return
+	}
+
+	failed := h.countRenewal(err)
+	if failed {
 		h.logFailure(&h.rejections, "renewals failed; retrying", err, "session", req.Session)
 	}
 }
@@ -81,12 +92,14 @@ func (h *Holder) renewBatch(batch []core.Renewal) {
 	var errs, failures []error
 	h.step(func(c *core.Core) { errs = c.BatchRenewed(batch, outcomes) })
 	for _, err := range errs {
-		if h.countRenewal(err) {
+		failed := h.countRenewal(err)
+		if failed {
 			failures = append(failures, err)
 		}
 	}
 	if len(failures) > 0 {
-		h.logFailure(&h.rejections, "renewals failed; retrying", failures[0], "failed", len(failures), "total", len(batch))
+		h.logFailure(&h.rejections, "renewals failed; retrying",
+			failures[0], "failed", len(failures), "total", len(batch))
 	}
 }
 
@@ -116,8 +129,11 @@ func (h *Holder) logFailure(warnings *warnLimiter, message string, err error, ab
 		return
 	}
 	level := slog.LevelDebug // outages are logged separately
-	if !retry.Unserved(err) && warnings.allow(rejectionWarnInterval) {
-		level = slog.LevelWarn
+	if !retry.Unserved(err) {
+		warn := warnings.allow(rejectionWarnInterval)
+		if warn {
+			level = slog.LevelWarn
+		}
 	}
 	h.log.Log(context.Background(), level, message, append(about, "error", err)...)
 }

@@ -43,6 +43,7 @@ func WithHardDeadline(overdue func(*Lease)) RunOption {
 	return runOption(func(r *runner) { r.onHardDeadline = overdue })
 }
 
+// runner holds the options of one call to [Holder.Run].
 type runner struct {
 	holder         *Holder
 	reacquire      bool
@@ -71,10 +72,15 @@ func (h *Holder) Run(ctx context.Context, key string, work Work, options ...RunO
 	mode := waitIfHeld
 	switch {
 	case r.acquire.atLeast > 0 && r.reacquire:
-		return fmt.Errorf("run: %w", &lease.InvalidError{Field: "at_least", Problem: "is set with WithReacquire, which would run the job again", Limit: "0 with that option"})
+		return fmt.Errorf("run: %w", &lease.InvalidError{
+			Field:   "at_least",
+			Problem: "is set with WithReacquire, which would run the job again",
+			Limit:   "0 with that option",
+		})
 	case r.acquire.skipsRound():
 		mode = failIfHeld
 	}
+
 	ctx, cancel := h.whileOpen(ctx)
 	defer cancel()
 	for {
@@ -82,16 +88,23 @@ func (h *Holder) Run(ctx context.Context, key string, work Work, options ...RunO
 		if err != nil {
 			return fmt.Errorf("run: %w", r.stoppedWaiting(ctx, key, err))
 		}
-		if ctx.Err() != nil || !h.startWork(l) {
+		started := false
+		if ctx.Err() == nil {
+			started = h.startWork(l)
+		}
+		if !started {
 			r.release(ctx, l)
 			return fmt.Errorf("run: acquire %q: %w: %w", key, lease.ErrUnavailable, endCause(ctx))
 		}
+
 		l.keepFor(r.acquire.atLeast)
 		fence, err := r.runUntilLost(ctx, l, work)
-		switch {
-		case fence == nil:
+		if fence == nil {
 			return err
-		case !r.reacquire || fence.Reason == lease.ReasonReleased || fence.Reason == lease.ReasonClosed || ctx.Err() != nil:
+		}
+
+		givenUp := fence.Reason == lease.ReasonReleased || fence.Reason == lease.ReasonClosed
+		if !r.reacquire || givenUp || ctx.Err() != nil {
 			if errors.Is(err, fence) { // the work has returned its context's cause
 				return fmt.Errorf("run: %w", err)
 			}
@@ -107,7 +120,12 @@ func (r runner) stoppedWaiting(ctx context.Context, key string, err error) error
 	if ctx.Err() == nil || !errors.Is(err, lease.ErrOutcomeUnknown) {
 		return err
 	}
-	stopped := &stoppedError{key: key, cause: context.Cause(ctx), ttl: max(r.holder.config.TTL, r.acquire.atLeast), err: err}
+	stopped := &stoppedError{
+		key:   key,
+		cause: context.Cause(ctx),
+		ttl:   max(r.holder.config.TTL, r.acquire.atLeast),
+		err:   err,
+	}
 	if late, ok := errors.AsType[*retry.LastAttemptError](err); ok {
 		stopped.latest = late.Latest
 	}
@@ -124,7 +142,9 @@ type stoppedError struct {
 }
 
 func (e *stoppedError) Error() string {
-	text := fmt.Sprintf("stopped waiting for %q: %v; if it was granted at that moment, it is released, or expires within %v", e.key, e.cause, e.ttl)
+	text := fmt.Sprintf("stopped waiting for %q: %v; "+
+		"if it was granted at that moment, it is released, or expires within %v",
+		e.key, e.cause, e.ttl)
 	if e.latest != nil {
 		text += "; last failed attempt: " + e.latest.Error()
 	}
@@ -163,11 +183,13 @@ func (r runner) runWork(ctx context.Context, l *Lease, work Work) (*lease.Fenced
 	defer cancel(nil)
 	unbind := context.AfterFunc(held, func() { cancel(context.Cause(held)) })
 	defer unbind()
-	defer r.watchHardDeadline(l)()
+	stopWatching := r.watchHardDeadline(l)
+	defer stopWatching()
+
 	err := work(r.holder.enclose(ctx, l), l)
 	_ = l.Check() // cancels held if its timer is late
-	var fence *lease.FencedError
-	if errors.As(context.Cause(held), &fence) && fence.Cause == lease.CauseReleased && l.Ended() {
+	fence, fenced := errors.AsType[*lease.FencedError](context.Cause(held))
+	if fenced && fence.Cause == lease.CauseReleased && l.Ended() {
 		return nil, err // the work released the lease itself
 	}
 	return fence, err
@@ -179,14 +201,16 @@ const releaseGrace = 3 * time.Second
 // release releases l after its work has returned. A failure is only logged, since the lease
 // expires.
 func (r runner) release(ctx context.Context, l *Lease) {
-	if !r.holder.endWork(l) {
+	mustRelease := r.holder.endWork(l)
+	if !mustRelease {
 		return // Shutdown does it
 	}
 	ctx, cancel := withGrace(ctx, releaseGrace)
 	defer cancel()
 	if err := l.Release(ctx); err != nil {
 		left := l.notReleased(err)
-		r.holder.log.Warn("cannot release the lease; the key stays taken until a retry succeeds or it expires", "key", l.Key(), "epoch", l.Epoch(), "within", left.Remaining, "error", err)
+		r.holder.log.Warn("cannot release the lease; the key stays taken until a retry succeeds or it expires",
+			"key", l.Key(), "epoch", l.Epoch(), "within", left.Remaining, "error", err)
 	}
 }
 
@@ -228,6 +252,7 @@ func (r runner) hardDeadlineLoop(l *Lease, done chan struct{}) {
 			r.onHardDeadline(l)
 			return
 		}
+
 		timer := time.NewTimer(min(left, maxSleep))
 		select {
 		case <-done:

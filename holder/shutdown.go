@@ -33,22 +33,26 @@ var errWorking = fmt.Errorf("its work is still running: %w", lease.ErrUnavailabl
 // [Holder.Close], Shutdown releases nothing and returns nil.
 func (h *Holder) Shutdown(ctx context.Context) error {
 	h.mu.Lock()
-	s, first := h.shutdown, h.shutdown == nil
+	s := h.shutdown
+	first := s == nil
 	if first {
 		s = &shutdown{done: make(chan struct{})}
 		h.shutdown = s
 	}
 	h.mu.Unlock()
+
 	if first {
 		defer close(s.done)
 		s.err = h.shutdownOnce(ctx)
 		return s.err
 	}
+
 	select {
 	case <-s.done:
 		return s.err
 	case <-ctx.Done():
-		return fmt.Errorf("shut down: another call is still releasing leases: %w: %w", lease.ErrUnavailable, context.Cause(ctx))
+		return fmt.Errorf("shut down: another call is still releasing leases: %w: %w",
+			lease.ErrUnavailable, context.Cause(ctx))
 	}
 }
 
@@ -63,24 +67,12 @@ func (h *Holder) shutdownOnce(ctx context.Context) error {
 	ctx, cancel := h.releaseContext(ctx)
 	defer cancel()
 	h.stopAccepting()
-	left := map[*Lease]error{} // the leases that were not released, and why
-	released := 0
-	for {
-		idle, timeout, returned := h.endIdle(left)
-		if len(idle) > 0 {
-			failed := h.releaseAll(ctx, idle, timeout)
-			released += len(idle) - len(failed)
-			maps.Copy(left, failed)
-			continue
-		}
-		if returned == nil || !h.awaitReturn(ctx, returned) {
-			break
-		}
-	}
+	released, left := h.releaseAsWorkReturns(ctx)
 	h.addStillHeld(ctx, left)
 	pending := h.pendingAcquiresError(ctx)
 	h.close(ctx)
 	defer h.log.Flush()
+
 	if len(left) == 0 && pending != nil {
 		h.log.Warn("shut down with acquires in flight", "released", released, "error", pending)
 		return fmt.Errorf("shut down: %w", pending)
@@ -89,12 +81,37 @@ func (h *Holder) shutdownOnce(ctx context.Context) error {
 		h.log.Info("shut down", "released", released)
 		return nil
 	}
+
 	err := &NotReleasedError{}
 	for l, cause := range left {
 		err.Leases = append(err.Leases, l.notReleased(cause))
 	}
-	h.log.Warn("shut down without releasing all leases; the rest will expire", "released", released, "not_released", len(left), "error", err)
+	h.log.Warn("shut down without releasing all leases; the rest will expire",
+		"released", released, "not_released", len(left), "error", err)
 	return fmt.Errorf("shut down: %w", errors.Join(err, pending))
+}
+
+// releaseAsWorkReturns releases each lease once no work runs under it, until nothing is in progress or ctx
+// ends. It returns the number of released leases, and the error of each release that has failed.
+func (h *Holder) releaseAsWorkReturns(ctx context.Context) (released int, left map[*Lease]error) {
+	left = map[*Lease]error{}
+	for {
+		idle, timeout, returned := h.endIdle(left)
+		if len(idle) > 0 {
+			failed := h.releaseAll(ctx, idle, timeout)
+			released += len(idle) - len(failed)
+			maps.Copy(left, failed)
+			continue
+		}
+
+		if returned == nil {
+			return released, left
+		}
+		inTime := h.awaitReturn(ctx, returned)
+		if !inTime {
+			return released, left
+		}
+	}
 }
 
 // endCause returns why a call stops: the cause of ctx, or that the holder was closed
@@ -123,9 +140,12 @@ func (h *Holder) endIdle(failed map[*Lease]error) (idle []*Lease, timeout time.D
 		for _, state := range c.Leases() {
 			all[leaseOf(state)] = struct{}{}
 		}
+
 		for l := range all {
 			if _, working := h.working[l]; !working && failed[l] == nil && !l.Ended() {
-				idle, timeout = append(idle, l), max(timeout, c.GiveUp(&l.state))
+				releaseTimeout := c.GiveUp(&l.state)
+				timeout = max(timeout, releaseTimeout)
+				idle = append(idle, l)
 			}
 		}
 		if len(h.working)+h.acquiring+len(h.cleanups) > 0 {
@@ -145,7 +165,9 @@ func (h *Holder) noteReturnLocked() {
 
 // awaitReturn waits for returned. It returns false if ctx ends or the holder is closed first.
 func (h *Holder) awaitReturn(ctx context.Context, returned <-chan struct{}) bool {
-	defer h.warnIfBlocked("Shutdown is still waiting for work or requests; work that calls it must pass its own context")()
+	const warning = "Shutdown is still waiting for work or requests; work that calls it must pass its own context"
+	cancelWarning := h.warnIfBlocked(warning)
+	defer cancelWarning()
 	select {
 	case <-returned:
 		return true
@@ -223,7 +245,11 @@ func (h *Holder) releaseBatch(ctx context.Context, batch []*Lease) map[*Lease]er
 				again = append(again, l)
 			}
 		}
-		if len(again) == 0 || ctx.Err() != nil || !retry.Wait(ctx, n) {
+
+		if len(again) == 0 || ctx.Err() != nil {
+			return left
+		}
+		if !retry.Wait(ctx, n) {
 			return left
 		}
 		batch = again
@@ -238,6 +264,7 @@ func (h *Holder) sendReleases(ctx context.Context, batch []*Lease) []lease.Outco
 			reqs[i] = c.Release(&l.state)
 		}
 	})
+
 	t := h.newAttemptObserver(nil)
 	outcomes, err := h.store.BatchRelease(ctx, reqs)
 	t.finished(err)

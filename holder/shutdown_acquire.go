@@ -28,22 +28,26 @@ var errReleasing = fmt.Errorf("it was granted during shutdown, and its release i
 // releaseLate releases l, which was granted too late for its caller, and reports success. It
 // retries until ctx ends.
 func (h *Holder) releaseLate(ctx context.Context, l *Lease) bool {
-	note := func(failed error) {
-		h.mu.Lock()
-		defer h.mu.Unlock()
-		delete(h.late, l)
-		if failed != nil && h.core.Draining() && !h.closed {
-			h.late[l] = failed
-		}
-	}
-	note(errReleasing)
+	h.noteLate(l, errReleasing)
 	failed := h.retryTransient(ctx, l.sendRelease)
-	note(failed)
+	h.noteLate(l, failed)
 	h.releaseEventually(l, failed)
 	if failed != nil {
-		h.log.Warn("cannot release a lease that was granted too late; the key stays taken until a retry succeeds or it expires", "key", l.Key(), "epoch", l.Epoch(), "error", failed)
+		h.log.Warn("cannot release a lease that was granted too late; "+
+			"the key stays taken until a retry succeeds or it expires",
+			"key", l.Key(), "epoch", l.Epoch(), "error", failed)
 	}
 	return failed == nil
+}
+
+// noteLate records, for Shutdown, why the late grant l is not released. why is nil once it is.
+func (h *Holder) noteLate(l *Lease, why error) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	delete(h.late, l)
+	if why != nil && h.core.Draining() && !h.closed {
+		h.late[l] = why
+	}
 }
 
 // noteUnresolved records, for Shutdown, an abandoned acquire whose outcome stays unknown.
@@ -68,5 +72,6 @@ func (h *Holder) pendingAcquiresError(ctx context.Context) error {
 	if n <= 0 {
 		return nil
 	}
-	return fmt.Errorf("%d requests are unresolved; any lease that they leave is released or expires: %w: %w", n, lease.ErrOutcomeUnknown, endCause(ctx))
+	return fmt.Errorf("%d requests are unresolved; any lease that they leave is released or expires: %w: %w",
+		n, lease.ErrOutcomeUnknown, endCause(ctx))
 }

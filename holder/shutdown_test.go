@@ -23,7 +23,8 @@ import (
 // heldInStore returns the number of live leases in the store.
 func (w *harness) heldInStore() int {
 	w.t.Helper()
-	n, req := 0, lease.ListRequest{Selection: lease.HeldOnly, PageSize: lease.MaxPageSize}
+	n := 0
+	req := lease.ListRequest{Selection: lease.HeldOnly, PageSize: lease.MaxPageSize}
 	for {
 		page, err := w.memory.List(context.WithoutCancel(w.t.Context()), req)
 		assert.NoError(w.t, err) // also called from timers
@@ -48,6 +49,7 @@ func TestShutdownReleasesInBatches(t *testing.T) {
 		for _, l := range leases {
 			assert.Equal(t, "lease_released, released", fence(l.Check()), "check")
 		}
+
 		stats := h.Stats()
 		assert.EqualValues(t, 2500, stats.Released, "released")
 		assert.EqualValues(t, 2500, stats.Releasing, "releasing")
@@ -59,17 +61,23 @@ func TestShutdownReleasesInBatches(t *testing.T) {
 }
 
 func TestShutdownReportsUnreleasedLeases(t *testing.T) {
-	for name, startOutage := range map[string]func(*leasetest.Faulty){"partitioned": (*leasetest.Faulty).Partition, "hanging": (*leasetest.Faulty).Hang} {
+	for name, startOutage := range map[string]func(*leasetest.Faulty){
+		"partitioned": (*leasetest.Faulty).Partition,
+		"hanging":     (*leasetest.Faulty).Hang,
+	} {
 		t.Run(name, func(t *testing.T) {
 			withLiveHarness(t, func(t *testing.T, w *harness) {
 				var log bytes.Buffer
 				var changes recorder
-				h := w.holder("r1", lease.NewSystemClock(), changes.states, func(c *holder.Config) { c.Logger = slog.New(slog.NewTextHandler(&log, nil)) })
+				h := w.holder("r1", lease.NewSystemClock(), changes.states, func(c *holder.Config) {
+					c.Logger = slog.New(slog.NewTextHandler(&log, nil))
+				})
 				acquireMany(t, h, 5)
 				time.Sleep(time.Second)
 				startOutage(w.faulty)
 				ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 				defer cancel()
+
 				start := time.Now()
 				err := h.Shutdown(ctx)
 				assert.Equal(t, 2*time.Second, time.Since(start), "took")
@@ -77,17 +85,24 @@ func TestShutdownReportsUnreleasedLeases(t *testing.T) {
 				if !ok || len(unreleased.Leases) != 5 {
 					t.Fatalf("Shutdown = %v, want 5 unreleased leases", err)
 				}
+
 				for _, l := range unreleased.Leases {
 					if l.Epoch != 1 || !strings.HasPrefix(l.Key, "shard/") || lease.CodeOf(l.Err) == "" {
 						t.Errorf("unreleased lease = %+v, want a shard at epoch 1 with an error code", l)
 					}
 					assert.Equal(t, ttl-3*time.Second, l.Remaining, "remaining")
 				}
-				for _, part := range []string{"5 leases were not released and will expire", "at epoch 1 within 7s", "and 2 others"} {
+
+				for _, part := range []string{
+					"5 leases were not released and will expire",
+					"at epoch 1 within 7s",
+					"and 2 others",
+				} {
 					if !strings.Contains(err.Error(), part) {
 						t.Errorf("%q is not in: %v", part, err)
 					}
 				}
+
 				assert.Equal(t, 5, w.heldInStore(), "held at the store")
 				assert.Equal(t, strings.Repeat("held; ", 5)+strings.Repeat("releasing; ", 4)+"releasing", changes.String(), "changes")
 				assert.Zero(t, strings.Count(log.String(), "msg=released"), "logged releases")
@@ -144,9 +159,13 @@ func TestShutdownWaitsForWork(t *testing.T) {
 				})
 			}()
 		}
+
 		synctest.Wait()
 		acquireMany(t, h, 10)
-		time.AfterFunc(time.Second, func() { assert.Equal(t, workers, w.heldInStore(), "held after idle leases are released") })
+		time.AfterFunc(time.Second, func() {
+			assert.Equal(t, workers, w.heldInStore(), "held after idle leases are released")
+		})
+
 		require.NoError(t, h.Shutdown(t.Context()))
 		for range workers {
 			assert.Same(t, errWork, <-results, "run")
@@ -164,17 +183,23 @@ func TestShutdownDoesNotReleaseWhileWorkRuns(t *testing.T) {
 		finish := make(chan struct{})
 		done := make(chan error, 1)
 		go func() {
-			done <- h.Run(t.Context(), testKey, func(context.Context, *holder.Lease) error { <-finish; return nil })
+			done <- h.Run(t.Context(), testKey, func(context.Context, *holder.Lease) error {
+				<-finish
+				return nil
+			})
 		}()
+
 		synctest.Wait()
 		other := acquire(t, h, "other")
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		err := h.Shutdown(ctx)
 		unreleased, ok := errors.AsType[*holder.NotReleasedError](err)
-		if !ok || len(unreleased.Leases) != 1 || unreleased.Leases[0].Key != testKey || !strings.Contains(err.Error(), "its work is still running") {
+		if !ok || len(unreleased.Leases) != 1 || unreleased.Leases[0].Key != testKey || !strings.Contains(err.Error(),
+			"its work is still running") {
 			t.Errorf("Shutdown = %v, want one lease unreleased because its work is running", err)
 		}
+
 		assert.Equal(t, "lease_released, released", fence(other.Check()), "the other")
 		assert.Equal(t, 1, w.heldInStore(), "held at the store")
 		close(finish)
@@ -189,7 +214,10 @@ func TestShutdownCancelsWaitingRun(t *testing.T) {
 		h := w.holder("r1", lease.NewSystemClock())
 		done := make(chan error, 1)
 		go func() {
-			done <- h.Run(t.Context(), testKey, func(context.Context, *holder.Lease) error { t.Error("the work ran during shutdown"); return nil })
+			done <- h.Run(t.Context(), testKey, func(context.Context, *holder.Lease) error {
+				t.Error("the work ran during shutdown")
+				return nil
+			})
 		}()
 		synctest.Wait()
 		require.NoError(t, h.Shutdown(t.Context()))
@@ -210,7 +238,13 @@ func TestShutdownWaitsForInFlightGrant(t *testing.T) {
 	}{
 		{"released", ttl, nil, responseDelay + releaseDelay, ""},
 		{"release fails", ttl, lease.ErrUnavailable, responseDelay + 3*time.Second, lease.ErrUnavailable.Error()},
-		{"timeout during release", responseDelay + releaseDelay/2, nil, responseDelay + releaseDelay/2, "granted during shutdown"},
+		{
+			"timeout during release",
+			responseDelay + releaseDelay/2,
+			nil,
+			responseDelay + releaseDelay/2,
+			"granted during shutdown",
+		},
 		{"timeout before response", responseDelay / 2, nil, responseDelay / 2, lease.ErrOutcomeUnknown.Error()},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -219,7 +253,11 @@ func TestShutdownWaitsForInFlightGrant(t *testing.T) {
 				w.faulty.FailAll(leasetest.Release, leasetest.Fault{DelayBefore: releaseDelay, Err: c.releaseErr})
 				w.faulty.AfterAcquire(func(lease.Result) { time.Sleep(responseDelay) })
 				acquired := make(chan error, 1)
-				go func() { _, err := h.Acquire(t.Context(), testKey); acquired <- err }()
+				go func() {
+					_, err := h.Acquire(t.Context(), testKey)
+					acquired <- err
+				}()
+
 				synctest.Wait()
 				ctx, cancel := context.WithTimeout(t.Context(), c.time)
 				defer cancel()
@@ -227,9 +265,10 @@ func TestShutdownWaitsForInFlightGrant(t *testing.T) {
 				err := h.Shutdown(ctx)
 				assert.Equal(t, c.wantDuration, time.Since(start), "took")
 				unreleased, notReleased := errors.AsType[*holder.NotReleasedError](err)
-				if (c.wantErr == "") != (err == nil) || err != nil && !strings.Contains(err.Error(), c.wantErr) {
+				if (c.wantErr == "") != (err == nil) || (err != nil && !strings.Contains(err.Error(), c.wantErr)) {
 					t.Errorf("Shutdown = %v, want error text %q", err, c.wantErr)
 				}
+
 				assert.Equal(t, c.wantErr != "" && c.time > responseDelay, notReleased, "a lease is left")
 				if notReleased && (len(unreleased.Leases) != 1 || unreleased.Leases[0].Epoch != 1 || unreleased.Leases[0].Remaining != ttl-c.wantDuration) {
 					t.Errorf("wrong unreleased lease: %v", err)
@@ -246,8 +285,13 @@ func TestShutdownIsSafeForConcurrentUse(t *testing.T) {
 		h := w.holder("r1", lease.NewSystemClock())
 		acquireMany(t, h, 10)
 		go func() {
-			_ = h.Run(t.Context(), testKey, func(ctx context.Context, _ *holder.Lease) error { <-ctx.Done(); time.Sleep(ttl); return nil })
+			_ = h.Run(t.Context(), testKey, func(ctx context.Context, _ *holder.Lease) error {
+				<-ctx.Done()
+				time.Sleep(ttl)
+				return nil
+			})
 		}()
+
 		synctest.Wait()
 		errs := overlapping(t,
 			func() error { return h.Shutdown(t.Context()) },
@@ -269,6 +313,7 @@ func TestSecondShutdownWaitsForTheFirst(t *testing.T) {
 		w.faulty.FailAll(leasetest.BatchRelease, leasetest.Fault{DelayBefore: ttl / 10})
 		short, cancel := context.WithTimeout(t.Context(), ttl/100)
 		defer cancel()
+
 		errs := overlapping(t,
 			func() error { return h.Shutdown(t.Context()) },
 			func() error {
@@ -287,8 +332,11 @@ func TestSecondShutdownWaitsForTheFirst(t *testing.T) {
 		h := w.holder("r1", lease.NewSystemClock())
 		acquireMany(t, h, 10)
 		w.faulty.Partition()
-		for _, err := range overlapping(t, func() error { return h.Shutdown(t.Context()) }, func() error { return h.Shutdown(t.Context()) }) {
-			if unreleased, ok := errors.AsType[*holder.NotReleasedError](err); !ok || len(unreleased.Leases) != 10 {
+		for _, err := range overlapping(t, func() error {
+			return h.Shutdown(t.Context())
+		}, func() error { return h.Shutdown(t.Context()) }) {
+			unreleased, ok := errors.AsType[*holder.NotReleasedError](err)
+			if !ok || len(unreleased.Leases) != 10 {
 				t.Errorf("Shutdown in an outage = %v, want 10 unreleased leases", err)
 			}
 		}
@@ -299,7 +347,9 @@ func TestCloseReportsUnreleasedLeases(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		var log bytes.Buffer
 		var changes recorder
-		h := w.holder("r1", lease.NewSystemClock(), changes.states, func(c *holder.Config) { c.Logger = slog.New(slog.NewTextHandler(&log, nil)) })
+		h := w.holder("r1", lease.NewSystemClock(), changes.states, func(c *holder.Config) {
+			c.Logger = slog.New(slog.NewTextHandler(&log, nil))
+		})
 		l := acquireMany(t, h, 3)[0]
 		h.Close()
 		assert.Equal(t, "holder_closed, closed", fence(l.Check()), "check")
@@ -327,7 +377,9 @@ func TestOutageLogsAreAggregated(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			withLiveHarness(t, func(t *testing.T, w *harness) {
 				var log bytes.Buffer
-				h := w.holder("r1", lease.NewSystemClock(), func(c *holder.Config) { c.Logger = slog.New(slog.NewTextHandler(&log, nil)) })
+				h := w.holder("r1", lease.NewSystemClock(), func(c *holder.Config) {
+					c.Logger = slog.New(slog.NewTextHandler(&log, nil))
+				})
 				leases := testsize.Pick(200, 30)
 				acquireMany(t, h, leases)
 				synctest.Wait() // for the log

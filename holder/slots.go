@@ -48,7 +48,7 @@ func (o acquireOptions) candidates(key string) (keys []string) {
 // errSurplus means that a slot was granted after another one.
 var errSurplus = errors.New("another slot was granted first")
 
-// slotRace is one call with [WithSlots].
+// slotRace is one call with [WithSlots]. It has an acquisition for each slot, and the first grant wins.
 type slotRace struct {
 	holder *Holder
 	slots  []*acquisition
@@ -57,15 +57,12 @@ type slotRace struct {
 	won *Lease
 }
 
+// acquireSlot acquires one slot of key. A wait starts over if its slot is fenced before it can be returned.
 func (h *Holder) acquireSlot(ctx context.Context, key string, mode acquireMode, o acquireOptions) (*Lease, error) {
-	if notify := o.notify; notify != nil {
-		turn := make(chan struct{}, 1)
-		o.notify = func(held lease.HeldError) {
-			turn <- struct{}{}
-			defer func() { <-turn }()
-			notify(held)
-		}
+	if o.notify != nil {
+		o.notify = oneAtATime(o.notify)
 	}
+
 	for {
 		l, err := h.raceForSlot(ctx, key, mode, o)
 		if err != nil || mode != waitIfHeld || l.Held() {
@@ -75,7 +72,9 @@ func (h *Holder) acquireSlot(ctx context.Context, key string, mode acquireMode, 
 		outcome := lease.ErrUnavailable
 		grace, cancel := withGrace(ctx, releaseGrace)
 		if err := l.Release(grace); err != nil {
-			h.log.Warn("cannot release a slot that was fenced before use; the key stays taken until a retry succeeds or it expires", "key", l.Key(), "epoch", l.Epoch(), "error", err)
+			h.log.Warn("cannot release a slot that was fenced before use; "+
+				"the key stays taken until a retry succeeds or it expires",
+				"key", l.Key(), "epoch", l.Epoch(), "error", err)
 			outcome = lease.ErrOutcomeUnknown
 		}
 		cancel()
@@ -85,6 +84,17 @@ func (h *Holder) acquireSlot(ctx context.Context, key string, mode acquireMode, 
 	}
 }
 
+// oneAtATime serializes the calls of a wait observer, which the waits for all slots share.
+func oneAtATime(notify func(lease.HeldError)) func(lease.HeldError) {
+	turn := make(chan struct{}, 1)
+	return func(held lease.HeldError) {
+		turn <- struct{}{}
+		defer func() { <-turn }()
+		notify(held)
+	}
+}
+
+// raceForSlot tries each slot, and then waits for all of them if mode allows.
 func (h *Holder) raceForSlot(ctx context.Context, key string, mode acquireMode, o acquireOptions) (*Lease, error) {
 	r := &slotRace{holder: h}
 	for slot := range *o.slots {
@@ -92,6 +102,7 @@ func (h *Holder) raceForSlot(ctx context.Context, key string, mode acquireMode, 
 		q.accept = func(l *Lease, g grant) error { return r.accept(l, slot, g) }
 		r.slots = append(r.slots, q)
 	}
+
 	err := r.tryEach(ctx)
 	switch lease.CodeOf(err) {
 	case lease.CodeHeld, lease.CodeLost, lease.CodeRestoring, lease.CodeRolledBack:
@@ -99,6 +110,7 @@ func (h *Holder) raceForSlot(ctx context.Context, key string, mode acquireMode, 
 			err = r.awaitAny(ctx)
 		}
 	}
+
 	if r.won == nil {
 		return nil, err
 	}
@@ -150,6 +162,8 @@ func (r *slotRace) awaitAny(ctx context.Context) error {
 	first := <-ended
 	cancel()
 	wg.Wait()
+
+	// An unknown outcome matters most to the caller, and a held slot least.
 	worst := errs[first]
 	for _, err := range errs {
 		if lease.CodeOf(worst) == lease.CodeHeld || lease.CodeOf(err) == lease.CodeOutcomeUnknown {

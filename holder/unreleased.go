@@ -64,6 +64,7 @@ func (h *Holder) nextUnreleased() (batch []*Lease) {
 			break
 		}
 	}
+
 	if batch == nil {
 		h.unreleased = nil
 	}

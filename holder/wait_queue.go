@@ -36,25 +36,33 @@ type waiter struct {
 
 // awaitTurn waits until q is the first local waiter for its key. Call leave even after an error.
 func (q *acquisition) awaitTurn(ctx context.Context) (leave func(), err error) {
-	queues, key := &q.holder.waiting, q.req.Key
+	queues := &q.holder.waiting
+	key := q.req.Key
 	deadline, limited := ctx.Deadline()
-	outOfTime := func() bool { return ctx.Err() != nil || limited && time.Until(deadline) <= minWait }
-	if outOfTime() { // it makes a single attempt
+	outOfTime := func() bool { return ctx.Err() != nil || (limited && time.Until(deadline) <= minWait) }
+	if outOfTime() { // q skips the queue, and makes a single attempt
 		return func() {}, nil
 	}
+
 	w := &waiter{observes: q.notify != nil, wake: make(chan struct{}, 1)}
 	queue := queues.join(key, w)
 	remove := sync.OnceFunc(func() { queues.remove(key, w) })
 	leave = remove
 	if limited {
-		// Otherwise, with a steady stream of timeouts, no first waiter would have time for a grant.
+		// Leave the queue as soon as too little time remains for a grant. Otherwise, with a steady stream of
+		// timeouts, each waiter would become the first only just before its deadline.
 		early := time.AfterFunc(time.Until(deadline)-minWait, remove)
-		leave = func() { early.Stop(); remove() }
+		leave = func() {
+			early.Stop()
+			remove()
+		}
 	}
-	for queued := false; ; queued = true {
+
+	hasWaited := false
+	for {
 		first, why := queues.status(key, queue, w)
 		switch {
-		case first && (!queued || !outOfTime()):
+		case first && (!hasWaited || !outOfTime()):
 			return leave, nil
 		case ctx.Err() != nil:
 			return leave, retry.GiveUp(ctx, why, nil)
@@ -65,6 +73,7 @@ func (q *acquisition) awaitTurn(ctx context.Context) (leave func(), err error) {
 		case <-w.wake:
 		case <-ctx.Done():
 		}
+		hasWaited = true
 	}
 }
 

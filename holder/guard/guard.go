@@ -34,7 +34,11 @@ func (t Token) ValidateFor(key string) error {
 		return err
 	}
 	if t.Key != key {
-		return &lease.InvalidError{Field: "key", Problem: fmt.Sprintf("is %q", t.Key), Limit: fmt.Sprintf("%q, the key that protects this resource", key)}
+		return &lease.InvalidError{
+			Field:   "key",
+			Problem: fmt.Sprintf("is %q", t.Key),
+			Limit:   fmt.Sprintf("%q, the key that protects this resource", key),
+		}
 	}
 	return nil
 }
@@ -65,7 +69,8 @@ type StaleError struct {
 }
 
 func (e *StaleError) Error() string {
-	return fmt.Sprintf("stale fencing token for %q: epoch %d is older than %d; the key has a new owner, stop writing", e.Key, e.Epoch, e.Newest)
+	return fmt.Sprintf("stale fencing token for %q: epoch %d is older than %d; the key has a new owner, stop writing",
+		e.Key, e.Epoch, e.Newest)
 }
 
 // Code returns [CodeStale].

@@ -58,6 +58,7 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 	if m.Held > 0 { // a 0 would trigger alerts on every standby replica
 		ch <- prometheus.MustNewConstMetric(c.deadline, prometheus.GaugeValue, m.MinRemaining.Seconds())
 	}
+
 	ch <- histogram(c.latency, m.RenewalLatency)
 	// Every series starts at 0, or increase() would miss the first fence.
 	for _, cause := range []lease.FenceCause{

@@ -37,6 +37,7 @@ func scrape(t *testing.T, c prometheus.Collector, samples ...string) string {
 			t.Errorf("no %s in:\n%s", sample, text)
 		}
 	}
+
 	readme, err := os.ReadFile("README.md")
 	require.NoError(t, err)
 	for _, name := range regexp.MustCompile(`# TYPE (\w+)`).FindAllStringSubmatch(text, -1) {
@@ -51,15 +52,26 @@ func TestCollectorFollowsLeases(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		clock := lease.NewSystemClock()
 		store := leasetest.NewFaulty(leasetest.NewMemory(clock))
-		slow := leasetest.Override{Store: store, OnRenew: func(ctx context.Context, req lease.RenewRequest) (lease.Result, error) {
-			time.Sleep(time.Second)
-			return store.Renew(ctx, req)
-		}}
-		h, err := holder.New(slow, holder.Config{Owner: "o", TTL: 10 * time.Second, Clock: clock, Renewal: holder.Manual, Logger: slog.New(slog.DiscardHandler)})
+		slow := leasetest.Override{
+			Store: store,
+			OnRenew: func(ctx context.Context, req lease.RenewRequest) (lease.Result, error) {
+				time.Sleep(time.Second)
+				return store.Renew(ctx, req)
+			},
+		}
+		h, err := holder.New(slow, holder.Config{
+			Owner:   "o",
+			TTL:     10 * time.Second,
+			Clock:   clock,
+			Renewal: holder.Manual,
+			Logger:  slog.New(slog.DiscardHandler),
+		})
 		require.NoError(t, err)
 		defer h.Close()
+
 		c := holdermetrics.NewCollector(h)
-		if text := scrape(t, c, "leases_held 0", `fences_total{cause="evicted"} 0`); strings.Contains(text, "time_to_deadline") {
+		text := scrape(t, c, "leases_held 0", `fences_total{cause="evicted"} 0`)
+		if strings.Contains(text, "time_to_deadline") {
 			t.Error("a holder without leases reports a deadline")
 		}
 
@@ -75,7 +87,8 @@ func TestCollectorFollowsLeases(t *testing.T) {
 		store.Partition()
 		_ = l.Renew(t.Context())
 		time.Sleep(time.Minute)
-		scrape(t, c, "leases_held 0", "failures_total 1", `fences_total{cause="unreachable"} 1`, `fences_total{cause="expired"} 1`)
+		scrape(t, c, "leases_held 0", "failures_total 1", `fences_total{cause="unreachable"} 1`,
+			`fences_total{cause="expired"} 1`)
 
 		store.Heal()
 		_ = l.Renew(t.Context())
@@ -85,13 +98,23 @@ func TestCollectorFollowsLeases(t *testing.T) {
 
 func TestCollectorsFollowAReplicaAndItsRouter(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		start := func(context.Context, *holder.Lease, *int) error { time.Sleep(time.Second); return nil }
-		replica, err := ondemand.New(leasetest.NewMemory(lease.NewSystemClock()), ondemand.Config[int]{Address: "http://host:80", Start: start})
+		start := func(context.Context, *holder.Lease, *int) error {
+			time.Sleep(time.Second)
+			return nil
+		}
+		replica, err := ondemand.New(leasetest.NewMemory(lease.NewSystemClock()), ondemand.Config[int]{
+			Address: "http://host:80",
+			Start:   start,
+		})
 		require.NoError(t, err)
 		router, err := httproute.New(replica, httproute.Config{})
 		require.NoError(t, err)
-		router.Handler(func(*http.Request) string { return "k" }, http.NotFoundHandler()).ServeHTTP(httptest.NewRecorder(), httptest.NewRequest("GET", "/", nil))
-		scrape(t, holdermetrics.NewRouterCollector(router), `owner_wait_seconds_bucket{le="0.512"} 0`, `owner_wait_seconds_bucket{le="1.024"} 1`)
+		router.Handler(func(*http.Request) string {
+			return "k"
+		}, http.NotFoundHandler()).ServeHTTP(httptest.NewRecorder(), httptest.NewRequest("GET", "/", nil))
+
+		scrape(t, holdermetrics.NewRouterCollector(router), `owner_wait_seconds_bucket{le="0.512"} 0`,
+			`owner_wait_seconds_bucket{le="1.024"} 1`)
 		c := holdermetrics.NewReplicaCollector(replica)
 		scrape(t, c, "keys 1", "peers 0", "accepting 1", `moves_total{reason="drain"} 0`)
 		require.NoError(t, replica.Shutdown(t.Context()))

@@ -12,7 +12,8 @@ func NewReplicaCollector[T any](r *ondemand.Replica[T]) prometheus.Collector {
 	keys := prometheus.NewDesc("leasenode_replica_keys", "Keys that have started and are not stopping.", nil, nil)
 	peers := prometheus.NewDesc("leasenode_replica_peers", "Other replicas to which this one can move keys.", nil, nil)
 	accepting := prometheus.NewDesc("leasenode_replica_accepting", "Whether the replica takes new keys.", nil, nil)
-	moves := prometheus.NewDesc("leasenode_replica_moves_total", "Keys that the replica has given up.", []string{"reason"}, nil)
+	moves := prometheus.NewDesc("leasenode_replica_moves_total",
+		"Keys that the replica has given up.", []string{"reason"}, nil)
 	return prometheus.CollectorFunc(func(ch chan<- prometheus.Metric) {
 		m := r.Metrics()
 		accepts := 0.0
@@ -30,6 +31,7 @@ func NewReplicaCollector[T any](r *ondemand.Replica[T]) prometheus.Collector {
 
 // NewRouterCollector is like [NewCollector] for the requests of rt. It does not include the replica.
 func NewRouterCollector[T any](rt *httproute.Router[T]) prometheus.Collector {
-	wait := prometheus.NewDesc("leasenode_router_owner_wait_seconds", "Time that requests waited for an owner, unless their key was being served locally.", nil, nil)
+	wait := prometheus.NewDesc("leasenode_router_owner_wait_seconds",
+		"Time that requests waited for an owner, unless their key was being served locally.", nil, nil)
 	return prometheus.CollectorFunc(func(ch chan<- prometheus.Metric) { ch <- histogram(wait, rt.Metrics().OwnerWait) })
 }

@@ -44,6 +44,7 @@ func OpenDirectory(dir string) (*Directory, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open the object store: %w", err)
 	}
+
 	for _, entry := range entries {
 		if !strings.HasPrefix(entry.Name(), tempPrefix) {
 			continue
@@ -67,6 +68,7 @@ func (d *Directory) PutIfAbsent(ctx context.Context, name string, object []byte)
 		return fmt.Errorf("put %s: %w: %w", name, ErrUnavailable, err)
 	}
 	defer func() { _ = os.Remove(temp) }()
+
 	if ctx.Err() != nil {
 		return fmt.Errorf("put %s: %w: %w", name, ErrUnavailable, context.Cause(ctx))
 	}
@@ -74,6 +76,7 @@ func (d *Directory) PutIfAbsent(ctx context.Context, name string, object []byte)
 	if err != nil && !errors.Is(err, ErrExists) {
 		return fmt.Errorf("put %s: %w", name, err)
 	}
+
 	// Sync an existing object too: its writer may have crashed before syncing.
 	if err := d.syncParents(path); err != nil {
 		return fmt.Errorf("put %s: %w: %w", name, ErrOutcomeUnknown, err)
@@ -93,6 +96,7 @@ func (d *Directory) write(content []byte) (path string, err error) {
 	if err != nil {
 		return "", err
 	}
+
 	_, err = file.Write(content)
 	if err == nil {
 		err = d.begin("sync the file")
@@ -100,6 +104,7 @@ func (d *Directory) write(content []byte) (path string, err error) {
 	if err == nil {
 		err = file.Sync()
 	}
+
 	err = errors.Join(err, file.Close())
 	if err != nil {
 		return "", errors.Join(err, os.Remove(file.Name()))
@@ -120,6 +125,7 @@ func (d *Directory) link(temp, path string) error {
 		if err == nil {
 			err = os.Link(temp, path)
 		}
+
 		switch {
 		case err == nil:
 			return nil
@@ -130,6 +136,7 @@ func (d *Directory) link(temp, path string) error {
 		case !errors.Is(err, fs.ErrNotExist): // an unresponsive file server may have applied it
 			return fmt.Errorf("%w: %w", ErrOutcomeUnknown, err)
 		}
+
 		// Either a concurrent deletion removed an empty parent directory, or the whole store is
 		// gone.
 		if _, gone := os.Stat(temp); gone != nil {
@@ -165,6 +172,7 @@ func (d *Directory) Get(ctx context.Context, name string) ([]byte, error) {
 	if ctx.Err() != nil {
 		return nil, fmt.Errorf("get %s: %w: %w", name, ErrUnavailable, context.Cause(ctx))
 	}
+
 	object, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		_, err = os.Stat(d.dir)
@@ -186,7 +194,9 @@ func (d *Directory) Get(ctx context.Context, name string) ([]byte, error) {
 func (d *Directory) path(name string) (string, error) {
 	for part := range strings.SplitSeq(name, "/") {
 		if part == "" || part[0] == '.' || strings.Trim(part, "abcdefghijklmnopqrstuvwxyz0123456789-_.") != "" {
-			return "", fmt.Errorf("invalid object name %.80q: it must be slash-separated segments of a-z, 0-9, '-', '_' and '.' that do not begin with '.'", name)
+			return "", fmt.Errorf("invalid object name %.80q: "+
+				"it must be slash-separated segments of a-z, 0-9, '-', '_' and '.' that do not begin with '.'",
+				name)
 		}
 	}
 	return filepath.Join(d.dir, filepath.FromSlash(name)), nil

@@ -22,6 +22,7 @@ func (d *Directory) List(ctx context.Context, prefix string) ([]string, error) {
 		}
 		top = path
 	}
+
 	var names []string
 	err := filepath.WalkDir(top, func(path string, entry fs.DirEntry, err error) error {
 		if errors.Is(err, fs.ErrNotExist) {
@@ -33,12 +34,17 @@ func (d *Directory) List(ctx context.Context, prefix string) ([]string, error) {
 		if ctx.Err() != nil {
 			return context.Cause(ctx)
 		}
+
 		relative, err := filepath.Rel(d.dir, path)
+		if err != nil {
+			return err
+		}
 		name := filepath.ToSlash(relative)
-		if err == nil && entry.Type().IsRegular() && entry.Name()[0] != '.' && strings.HasPrefix(name, prefix) {
+		isObject := entry.Type().IsRegular() && entry.Name()[0] != '.'
+		if isObject && strings.HasPrefix(name, prefix) {
 			names = append(names, name)
 		}
-		return err
+		return nil
 	})
 	if err == nil && names == nil {
 		_, err = os.Stat(d.dir) // a missing store is not an empty one
@@ -76,13 +82,14 @@ func (d *Directory) finishDelete(names []string) error {
 	done := map[string]bool{}
 	for _, name := range names {
 		path := filepath.Join(d.dir, filepath.FromSlash(name))
-		if dir := filepath.Dir(path); done[dir] {
+		parent := filepath.Dir(path)
+		if done[parent] {
 			continue
-		} else {
-			done[dir] = true
 		}
-		for dir := filepath.Dir(path); dir != d.dir; dir = filepath.Dir(dir) {
-			if os.Remove(dir) != nil {
+		done[parent] = true
+
+		for dir := parent; dir != d.dir; dir = filepath.Dir(dir) {
+			if err := os.Remove(dir); err != nil {
 				break // not empty
 			}
 		}

@@ -19,7 +19,9 @@ type SupersededError struct {
 }
 
 func (e *SupersededError) Error() string {
-	return fmt.Sprintf("the state of %q was already opened at epoch %d, and this lease has epoch %d: stop; if the key has no other owner, the state belongs to another cluster", e.Key, e.Newer, e.Epoch)
+	return fmt.Sprintf("the state of %q was already opened at epoch %d, and this lease has epoch %d: stop; "+
+		"if the key has no other owner, the state belongs to another cluster",
+		e.Key, e.Newer, e.Epoch)
 }
 
 // CorruptError reports a corrupt or missing object. Nothing was restored. Recover the object from a
@@ -30,7 +32,8 @@ type CorruptError struct {
 }
 
 func (e *CorruptError) Error() string {
-	return fmt.Sprintf("object %s is corrupt: %s: restore it from a backup, or forget the key's state", e.Object, e.Problem)
+	return fmt.Sprintf("object %s is corrupt: %s: restore it from a backup, or forget the key's state",
+		e.Object, e.Problem)
 }
 
 // ConflictError reports that a [State] is no longer valid, because [Open] was called again with the
@@ -41,7 +44,9 @@ type ConflictError struct {
 }
 
 func (e *ConflictError) Error() string {
-	return fmt.Sprintf("the state was opened again under the same lease (generation %d replaces %d): stop, or open it again", e.Newer, e.Generation)
+	return fmt.Sprintf("the state was opened again under the same lease (generation %d replaces %d): "+
+		"stop, or open it again",
+		e.Newer, e.Generation)
 }
 
 // Outcome describes what is known about a checkpoint after [State.Publish] fails.

@@ -24,6 +24,7 @@ func (s *State) GarbageCollect(ctx context.Context) error {
 	if err := s.confirm(ctx); err != nil {
 		return fmt.Errorf("garbage collection skipped: %w", err)
 	}
+
 	refs, err := s.list(ctx)
 	if err != nil {
 		return err
@@ -42,13 +43,15 @@ func (s *State) garbagePrefixes(refs []ref, newest ref) []string {
 	epoch := s.lease.Epoch()
 	kept := []ref{newest, s.marker}
 	needed := func(r ref) bool {
-		return slices.Contains(kept, r) || s.marker.before(r) && newest.before(r)
+		return slices.Contains(kept, r) || (s.marker.before(r) && newest.before(r))
 	}
 	if s.lease.ForgottenAtEpoch() >= epoch {
+		// This epoch is forgotten too, so only the objects of later owners are needed.
 		next := ref{epoch: epoch + 1}
 		kept = []ref{next}
 		needed = func(r ref) bool { return !r.before(next) }
 	}
+
 	var prefixes []string
 	for _, r := range refs {
 		if !needed(r) {

@@ -1,7 +1,6 @@
 package statestore
 
 import (
-	"cmp"
 	"crypto/sha256"
 	"encoding/hex"
 	"fmt"
@@ -12,22 +11,29 @@ import (
 // than a-z, 0-9, '-' and '.' are escaped as '_' and two hex digits. Long results are truncated and
 // end with "__" and a hash of the key.
 func keyDir(key string) string {
-	const most, kept = 160, 90
+	const (
+		maxBytes  = 160
+		keptBytes = 90 // of a name that is truncated
+	)
 	var b strings.Builder
 	for i := range len(key) {
-		switch c := key[i]; {
-		case 'a' <= c && c <= 'z', '0' <= c && c <= '9', c == '-', c == '.' && i > 0:
+		c := key[i]
+		isLetter := 'a' <= c && c <= 'z'
+		isDigit := '0' <= c && c <= '9'
+		isPunctuation := c == '-' || (c == '.' && i > 0)
+		if isLetter || isDigit || isPunctuation {
 			b.WriteByte(c)
-		default:
+		} else {
 			fmt.Fprintf(&b, "_%02x", c)
 		}
 	}
+
 	dir := b.String()
-	if len(dir) <= most {
+	if len(dir) <= maxBytes {
 		return dir
 	}
 	hash := sha256.Sum256([]byte(key))
-	return dir[:kept] + "__" + hex.EncodeToString(hash[:])
+	return dir[:keptBytes] + "__" + hex.EncodeToString(hash[:])
 }
 
 // ref identifies an object of a key. Each Open has its own generation within the epoch. Number 0 is
@@ -38,7 +44,13 @@ type ref struct{ epoch, generation, number uint64 }
 var none = ref{}
 
 func (r ref) before(other ref) bool {
-	return cmp.Or(cmp.Compare(r.epoch, other.epoch), cmp.Compare(r.generation, other.generation), cmp.Compare(r.number, other.number)) < 0
+	if r.epoch != other.epoch {
+		return r.epoch < other.epoch
+	}
+	if r.generation != other.generation {
+		return r.generation < other.generation
+	}
+	return r.number < other.number
 }
 
 // String pads the numbers, so that names sort like refs.

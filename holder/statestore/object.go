@@ -31,13 +31,17 @@ const format = 1
 
 func encode(h header, checkpoint []byte) ([]byte, error) {
 	sum := sha256.Sum256(checkpoint)
-	h.Format, h.Bytes, h.SHA256 = format, len(checkpoint), hex.EncodeToString(sum[:])
+	h.Format = format
+	h.Bytes = len(checkpoint)
+	h.SHA256 = hex.EncodeToString(sum[:])
 	line, err := json.Marshal(h)
 	if err != nil {
 		return nil, err
 	}
 	object := make([]byte, 0, len(line)+1+len(checkpoint))
-	return append(append(append(object, line...), '\n'), checkpoint...), nil
+	object = append(object, line...)
+	object = append(object, '\n')
+	return append(object, checkpoint...), nil
 }
 
 // decode is the inverse of encode. The checkpoint aliases object.
@@ -48,8 +52,11 @@ func decode(object []byte) (header, []byte, error) {
 		return header{}, nil, errors.New("its header is missing or invalid")
 	}
 	if h.Format != format {
-		return header{}, nil, fmt.Errorf("%w: it has format %d, but this version reads %d: upgrade the statestore package", errors.ErrUnsupported, h.Format, format)
+		return header{}, nil, fmt.Errorf("%w: it has format %d, but this version reads %d: "+
+			"upgrade the statestore package",
+			errors.ErrUnsupported, h.Format, format)
 	}
+
 	if len(checkpoint) != h.Bytes {
 		return header{}, nil, fmt.Errorf("it has %d bytes instead of %d", len(checkpoint), h.Bytes)
 	}

@@ -1,7 +1,6 @@
 package statestore
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -38,24 +37,32 @@ func Open(ctx context.Context, objects ObjectStore, l *holder.Lease) (*State, []
 	return s, checkpoint, nil
 }
 
+// open finds the checkpoint to restore, and stores an open marker: an object that names that checkpoint.
+// The marker sorts after all that former owners can still upload, so their late uploads are never restored.
 func (s *State) open(ctx context.Context) ([]byte, error) {
 	if err := s.usable(); err != nil {
 		return nil, err
 	}
 	// From here on, older States acknowledge nothing and start no garbage collection. The newest
 	// object that they confirmed therefore exists throughout the listing, which need not be atomic.
-	s.marker = ref{epoch: s.lease.Epoch(), generation: s.lease.NextGeneration()}
+	generation := s.lease.NextGeneration()
+	s.marker = ref{epoch: s.lease.Epoch(), generation: generation}
 	latest, err := s.latest(ctx)
 	if err != nil {
 		return nil, err
 	}
+
 	from, checkpoint, err := s.resolve(ctx, latest)
 	if _, corrupt := errors.AsType[*CorruptError](err); corrupt {
-		err = cmp.Or(s.confirm(ctx), err) // a successor may have garbage-collected the object
+		// The object may only look corrupt, because a successor has garbage-collected it.
+		if err := s.confirm(ctx); err != nil {
+			return nil, err
+		}
 	}
 	if err != nil {
 		return nil, err
 	}
+
 	h := s.header()
 	if from != none {
 		h.From = from.String()
@@ -81,15 +88,20 @@ func (s *State) confirm(ctx context.Context) error {
 // marker.
 func (s *State) latest(ctx context.Context) (ref, error) {
 	refs, err := s.list(ctx)
-	if err := cmp.Or(err, s.current()); err != nil {
+	if err != nil {
 		return none, err
 	}
+	if err := s.current(); err != nil {
+		return none, err
+	}
+
 	latest := none
 	for _, r := range refs {
 		if r.epoch > s.lease.ForgottenAtEpoch() && latest.before(r) {
 			latest = r
 		}
 	}
+
 	if !latest.before(s.marker) {
 		return none, &SupersededError{Key: s.lease.Key(), Epoch: s.lease.Epoch(), Newer: latest.epoch}
 	}
@@ -109,9 +121,13 @@ func (s *State) resolve(ctx context.Context, latest ref) (ref, []byte, error) {
 	if h.From == "" {
 		return none, nil, nil
 	}
+
 	from, ok := parseRef(h.From)
 	if !ok {
-		return none, nil, &CorruptError{Object: s.name(latest), Problem: fmt.Sprintf("it refers to the invalid checkpoint %.80q", h.From)}
+		return none, nil, &CorruptError{
+			Object:  s.name(latest),
+			Problem: fmt.Sprintf("it refers to the invalid checkpoint %.80q", h.From),
+		}
 	}
 	_, checkpoint, err = s.get(ctx, from)
 	return from, checkpoint, err
@@ -144,6 +160,7 @@ func (s *State) get(ctx context.Context, r ref) (header, []byte, error) {
 	if err != nil {
 		return header{}, nil, err
 	}
+
 	h, checkpoint, err := decode(object)
 	if errors.Is(err, errors.ErrUnsupported) {
 		return header{}, nil, fmt.Errorf("read object %s: %w", name, err)

@@ -42,6 +42,7 @@ func (s *State) Publish(ctx context.Context, checkpoint []byte) error {
 		return reject(NotPublished, err)
 	}
 	defer s.unlock()
+
 	if err := cmp.Or(s.usable(), s.current()); err != nil {
 		return reject(NotPublished, err)
 	}
@@ -49,9 +50,12 @@ func (s *State) Publish(ctx context.Context, checkpoint []byte) error {
 	if outcome, err := s.put(ctx, s.header(), checkpoint); err != nil {
 		return reject(outcome, err)
 	}
+
 	s.newest = s.last
 	// The generation is read last: an Open before the state was forgotten may have restored the checkpoint.
-	switch err, conflict := s.usable(), s.current(); {
+	err := s.usable()
+	conflict := s.current()
+	switch {
 	case conflict != nil:
 		return reject(Unknown, conflict)
 	case errors.Is(err, ErrForgotten):
@@ -81,11 +85,13 @@ func (s *State) put(ctx context.Context, h header, checkpoint []byte) (Outcome, 
 		case errors.Is(err, ErrUnavailable):
 			return outcome, err
 		}
+
 		outcome = Unknown // also after ErrExists: the store may have retried
 		if !errors.Is(err, ErrExists) {
 			continue
 		}
-		switch found, getErr := s.objects.Get(ctx, name); {
+		found, getErr := s.objects.Get(ctx, name)
+		switch {
 		case errors.Is(getErr, ErrNotFound):
 			err = fmt.Errorf("%s existed and is now missing: %w", name, ErrOutcomeUnknown)
 		case getErr != nil:

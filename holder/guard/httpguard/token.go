@@ -35,8 +35,13 @@ func TokenOf(h http.Header) (guard.Token, error) {
 	}
 	key, err := url.PathUnescape(text)
 	if err != nil {
-		return guard.Token{}, &lease.InvalidError{Field: KeyHeader, Problem: fmt.Sprintf("is %q", text), Limit: "the percent-encoded key of a lease"}
+		return guard.Token{}, &lease.InvalidError{
+			Field:   KeyHeader,
+			Problem: fmt.Sprintf("is %q", text),
+			Limit:   "the percent-encoded key of a lease",
+		}
 	}
+
 	epoch, err := epochIn(h, EpochHeader)
 	if err != nil {
 		return guard.Token{}, err
@@ -52,7 +57,11 @@ func epochIn(h http.Header, name string) (uint64, error) {
 	}
 	epoch, err := strconv.ParseUint(text, 10, 64)
 	if err != nil {
-		return 0, &lease.InvalidError{Field: name, Problem: fmt.Sprintf("is %q", text), Limit: "the epoch of a lease, in decimal digits"}
+		return 0, &lease.InvalidError{
+			Field:   name,
+			Problem: fmt.Sprintf("is %q", text),
+			Limit:   "the epoch of a lease, in decimal digits",
+		}
 	}
 	return epoch, nil
 }
@@ -61,7 +70,11 @@ func epochIn(h http.Header, name string) (uint64, error) {
 func singleValue(h http.Header, name string) (string, error) {
 	values := h.Values(name)
 	if len(values) != 1 {
-		return "", &lease.InvalidError{Field: name, Problem: fmt.Sprintf("appears %d times", len(values)), Limit: "set exactly once"}
+		return "", &lease.InvalidError{
+			Field:   name,
+			Problem: fmt.Sprintf("appears %d times", len(values)),
+			Limit:   "set exactly once",
+		}
 	}
 	return values[0], nil
 }

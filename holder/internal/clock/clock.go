@@ -2,6 +2,7 @@
 package clock
 
 import (
+	"math"
 	"time"
 
 	"github.com/leasenode/leasenode/lease"
@@ -21,7 +22,7 @@ type bootClock struct{}
 func (bootClock) Monotonic() time.Duration {
 	now, ok := sinceBoot()
 	if !ok { // fail safe: without a clock, every lease counts as expired
-		return 1<<63 - 1
+		return math.MaxInt64
 	}
 	return now
 }

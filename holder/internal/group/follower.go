@@ -24,7 +24,8 @@ type Follower struct {
 func (f Follower) Run(ctx context.Context, store lease.Watcher) {
 	for failures := 0; ctx.Err() == nil; failures++ {
 		listed := map[string]lease.Record{}
-		for u, err := range store.Watch(ctx, lease.WatchRequest{Prefix: f.Prefix, Sync: true, Selection: lease.HeldOnly}) {
+		req := lease.WatchRequest{Prefix: f.Prefix, Sync: true, Selection: lease.HeldOnly}
+		for u, err := range store.Watch(ctx, req) {
 			if err == nil {
 				failures = 0
 				f.apply(u, listed)
@@ -37,6 +38,7 @@ func (f Follower) Run(ctx context.Context, store lease.Watcher) {
 	}
 }
 
+// apply handles one update. A watch begins with a listing, whose pages accumulate in listed.
 func (f Follower) apply(u lease.WatchUpdate, listed map[string]lease.Record) {
 	if u.Reset {
 		clear(listed)
@@ -46,12 +48,14 @@ func (f Follower) apply(u lease.WatchUpdate, listed map[string]lease.Record) {
 			listed[r.Key] = r
 		}
 	}
+
 	if u.Synced {
 		// No event follows for a lease that ended during the listing.
 		maps.DeleteFunc(listed, func(_ string, r lease.Record) bool { return r.Session == 0 && r.ExpiredAt(u.Now) })
 		f.Reset(listed)
 		clear(listed)
 	}
+
 	for _, e := range u.Events {
 		if f.Keep(e.Record.Key) {
 			f.Event(e)

@@ -27,7 +27,8 @@ import (
 )
 
 const (
-	reportAttribute, messagesAttribute = "report", "messages"
+	reportAttribute   = "report"
+	messagesAttribute = "messages"
 
 	nameBytes = 10
 	// maxOutbox limits the messages that wait to be published. Further ones are lost.
@@ -99,7 +100,12 @@ type Group struct {
 
 // New returns a group that has not been joined yet.
 func New(cfg Config) *Group {
-	return &Group{cfg: cfg, name: rand.Text()[:nameBytes], changed: make(chan struct{}, 1), members: map[string]Member{}}
+	return &Group{
+		cfg:     cfg,
+		name:    rand.Text()[:nameBytes],
+		changed: make(chan struct{}, 1),
+		members: map[string]Member{},
+	}
 }
 
 // Members returns the other members, in any order.
@@ -136,31 +142,37 @@ func (g *Group) Published() Report {
 func (g *Group) Run(ctx context.Context) {
 	var watching sync.WaitGroup
 	defer watching.Wait()
-	watching.Go(func() {
-		Follower{Prefix: g.cfg.Prefix, Keep: g.isOther, Reset: g.reset, Event: g.apply, Log: g.cfg.Log}.Run(ctx, g.cfg.Store)
-	})
+	follower := Follower{Prefix: g.cfg.Prefix, Keep: g.isOther, Reset: g.reset, Event: g.apply, Log: g.cfg.Log}
+	watching.Go(func() { follower.Run(ctx, g.cfg.Store) })
 	g.publishLoop(ctx)
+
+	// Publish once more before leaving, because the others act on the last report for republishGrace.
 	leaving, cancel := context.WithTimeout(context.WithoutCancel(ctx), leaveTimeout)
 	defer cancel()
-	if g.publish(leaving) == nil { // the others act on the last report for republishGrace
+	if err := g.publish(leaving); err == nil {
 		_ = g.release(leaving) // it expires otherwise
 	}
 }
 
+// publishLoop publishes after each change or failure, and renews the lease while nothing changes.
 func (g *Group) publishLoop(ctx context.Context) {
-	for next, failures := g.publish, 0; ctx.Err() == nil; {
+	next := g.publish
+	failures := 0
+	for ctx.Err() == nil {
 		attempt, cancel := context.WithTimeout(ctx, g.cfg.TTL)
 		err := next(attempt)
 		cancel()
 		next = g.publish
 		if err != nil {
 			if ctx.Err() == nil && !retry.Unserved(err) && lease.CodeOf(err) != lease.CodeLost {
-				g.cfg.Log.Warn("cannot hold the membership lease, so keys are not balanced; retrying", "prefix", g.cfg.Prefix, "error", err)
+				g.cfg.Log.Warn("cannot hold the membership lease, so keys are not balanced; retrying",
+					"prefix", g.cfg.Prefix, "error", err)
 			}
 			backoff().Sleep(ctx, failures)
 			failures++
 			continue
 		}
+
 		failures = 0
 		select {
 		case <-ctx.Done():
@@ -175,13 +187,23 @@ func backoff() retry.Backoff { return retry.Doubling(100*time.Millisecond, 10*ti
 
 func (g *Group) key() string { return g.cfg.Prefix + g.name }
 
+// publish replaces the membership lease by one with the current report and the next messages.
 func (g *Group) publish(ctx context.Context) error {
 	if err := g.release(ctx); err != nil {
 		return err
 	}
-	req := lease.AcquireRequest{Key: g.key(), Owner: g.cfg.Owner, TTL: g.cfg.TTL, RequestID: rand.Text(), Attributes: g.takeAttributes()}
+
+	attributes := g.takeAttributes()
+	req := lease.AcquireRequest{
+		Key:        g.key(),
+		Owner:      g.cfg.Owner,
+		TTL:        g.cfg.TTL,
+		RequestID:  rand.Text(),
+		Attributes: attributes,
+	}
 	result, err := g.cfg.Store.Acquire(ctx, req)
-	if held, ok := errors.AsType[*lease.HeldError](err); ok && held.Record.Owner == g.cfg.Owner { // after an unknown outcome
+	if held, ok := errors.AsType[*lease.HeldError](err); ok && held.Record.Owner == g.cfg.Owner {
+		// An earlier acquire with an unknown outcome was granted, with older attributes.
 		g.epoch = held.Record.Epoch
 		if err := g.release(ctx); err != nil {
 			return err
@@ -193,7 +215,12 @@ func (g *Group) publish(ctx context.Context) error {
 }
 
 func (g *Group) renew(ctx context.Context) error {
-	_, err := g.cfg.Store.Renew(ctx, lease.RenewRequest{Key: g.key(), Owner: g.cfg.Owner, Epoch: g.epoch, TTL: g.cfg.TTL})
+	_, err := g.cfg.Store.Renew(ctx, lease.RenewRequest{
+		Key:   g.key(),
+		Owner: g.cfg.Owner,
+		Epoch: g.epoch,
+		TTL:   g.cfg.TTL,
+	})
 	return err
 }
 
@@ -216,26 +243,38 @@ func (g *Group) takeAttributes() map[string]string {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.published = current
-	var messages []byte
+
 	capacity := lease.MaxAttributeBytes - len(reportAttribute+messagesAttribute) - len(report)
 	for name, value := range g.cfg.Attributes {
 		capacity -= len(name) + len(value)
 	}
-	for ; len(g.outbox) > 0; g.outbox = g.outbox[1:] {
-		m, _ := json.Marshal(g.outbox[0])
-		if len(messages)+len(m) <= capacity {
-			messages = append(messages, m...)
-		} else if len(m) <= capacity {
-			g.Publish()
-			break
-		}
-	}
+	messages := g.takeMessagesLocked(capacity)
+
 	attributes := map[string]string{reportAttribute: string(report), messagesAttribute: string(messages)}
 	maps.Copy(attributes, g.cfg.Attributes)
 	return attributes
 }
 
-// isOther also excludes the members of a group whose prefix extends this one's.
+// takeMessagesLocked removes up to capacity bytes of messages from the outbox, and returns them as a
+// sequence of JSON objects.
+func (g *Group) takeMessagesLocked(capacity int) (messages []byte) {
+	for len(g.outbox) > 0 {
+		m, _ := json.Marshal(g.outbox[0])
+		switch {
+		case len(m) > capacity: // it will never fit, so it is dropped
+		case len(messages)+len(m) > capacity:
+			g.Publish() // again, for the rest
+			return messages
+		default:
+			messages = append(messages, m...)
+		}
+		g.outbox = g.outbox[1:]
+	}
+	return messages
+}
+
+// isOther reports whether key is another member's. All names have the same length, which excludes the
+// members of a group whose prefix extends this one's.
 func (g *Group) isOther(key string) bool { return len(key) == len(g.key()) && key != g.key() }
 
 func (g *Group) reset(held map[string]lease.Record) {
@@ -249,16 +288,18 @@ func (g *Group) reset(held map[string]lease.Record) {
 
 func (g *Group) addLocked(r lease.Record) {
 	m := Member{Name: r.Key[len(g.cfg.Prefix):], Epoch: r.Epoch}
-	if json.Unmarshal([]byte(r.Attributes[reportAttribute]), &m.Report) == nil {
+	if err := json.Unmarshal([]byte(r.Attributes[reportAttribute]), &m.Report); err == nil {
 		g.members[r.Key] = m
 	} else {
 		delete(g.members, r.Key)
 	}
 }
 
+// apply updates the member list for a change of another member's lease.
 func (g *Group) apply(e lease.Event) {
 	g.mu.Lock()
-	switch m, known := g.members[e.Record.Key]; {
+	m, known := g.members[e.Record.Key]
+	switch {
 	case e.Kind == lease.Acquired:
 		g.addLocked(e.Record)
 	case e.Kind == lease.Released && known:
@@ -273,10 +314,12 @@ func (g *Group) apply(e lease.Event) {
 	}
 }
 
+// deliver passes on the messages in r that are addressed to this member.
 func (g *Group) deliver(r lease.Record) {
-	for messages := json.NewDecoder(strings.NewReader(r.Attributes[messagesAttribute])); ; {
+	messages := json.NewDecoder(strings.NewReader(r.Attributes[messagesAttribute]))
+	for {
 		var m Message
-		if messages.Decode(&m) != nil {
+		if err := messages.Decode(&m); err != nil {
 			return
 		}
 		if m.Peer == g.name {

@@ -58,7 +58,8 @@ func (a *Availability) clearLocked() {
 // operator, even if other endpoints work.
 func (a *Availability) logRejectedLocked(now time.Time, addr string, err error) {
 	code := lease.CodeOf(err)
-	if code != lease.CodeWrongCluster && code != lease.CodeRolledBack || now.Sub(a.rejected[code]) < maxOutageLog {
+	needsOperator := code == lease.CodeWrongCluster || code == lease.CodeRolledBack
+	if !needsOperator || now.Sub(a.rejected[code]) < maxOutageLog {
 		return
 	}
 	if a.rejected == nil {
@@ -79,6 +80,7 @@ func (a *Availability) Failed(addr string, err error) {
 		a.began = now
 		a.failing.Store(true)
 	}
+
 	a.latest = now
 	if addr != "" && !slices.Contains(a.endpoints, addr) {
 		a.endpoints = append(a.endpoints, addr)
@@ -87,6 +89,7 @@ func (a *Availability) Failed(addr string, err error) {
 	if lasted < a.next {
 		return
 	}
+
 	a.next = lasted + min(lasted, maxOutageLog)
 	about := []any{"for", lasted.Round(time.Second), "error", err}
 	if len(a.endpoints) > 0 {

@@ -75,8 +75,9 @@ func Wait(ctx context.Context, n int) bool {
 	wait, ok := CallDelay(ctx, n)
 	if !ok {
 		<-ctx.Done()
+		return false
 	}
-	return ok && Sleep(ctx, wait)
+	return Sleep(ctx, wait)
 }
 
 // WaitForOwner waits before attempt n+1 to reach a key that is changing owners. It returns false if

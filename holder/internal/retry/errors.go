@@ -11,8 +11,12 @@ import (
 // Unserved reports whether err means that no node responded, or that the node could not serve the
 // request.
 func Unserved(err error) bool {
-	code := lease.CodeOf(err)
-	return code == lease.CodeUnavailable || code == lease.CodeOutcomeUnknown || code == lease.CodeWrongCluster || code == lease.CodeRolledBack
+	switch lease.CodeOf(err) {
+	case lease.CodeUnavailable, lease.CodeOutcomeUnknown, lease.CodeWrongCluster, lease.CodeRolledBack:
+		return true
+	default:
+		return false
+	}
 }
 
 // Possible reports whether a retry after err can succeed.
@@ -46,7 +50,9 @@ func GiveUp(ctx context.Context, last, unknown error) error {
 	if ended == nil {
 		return last
 	}
-	if before, ok := errors.AsType[*gaveUpError](last); ok && errors.Is(before.ended, ctx.Err()) && errors.Is(before.ended, context.Cause(ctx)) {
+	before, ok := errors.AsType[*gaveUpError](last)
+	alreadyWrapped := ok && errors.Is(before.ended, ctx.Err()) && errors.Is(before.ended, context.Cause(ctx))
+	if alreadyWrapped {
 		return last
 	}
 	return &gaveUpError{last: last, ended: ended}
@@ -61,12 +67,11 @@ func (e *gaveUpError) Unwrap() []error { return []error{e.last, e.ended} }
 // ContextError returns an error that matches both the cause and the error of ctx, or nil if ctx has
 // not ended.
 func ContextError(ctx context.Context) error {
-	switch cause := context.Cause(ctx); {
-	case cause == nil || errors.Is(cause, ctx.Err()):
+	cause := context.Cause(ctx)
+	if cause == nil || errors.Is(cause, ctx.Err()) {
 		return cause
-	default:
-		return &causeError{cause: cause, is: ctx.Err()}
 	}
+	return &causeError{cause: cause, is: ctx.Err()}
 }
 
 // causeError prints as a context's cause, and also matches the context's error.

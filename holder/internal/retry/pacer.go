@@ -15,7 +15,8 @@ const minSpacing, maxSpacing = time.Millisecond, time.Second
 // does not grow with the number of keys. Each rejection doubles the spacing, and each admitted retry
 // halves it. It is safe for concurrent use.
 type Pacer struct {
-	turn chan time.Time // has the time of the latest retry, unless a caller waits for the next
+	// turn holds one token: the time of the latest retry. The caller that retries next takes it while it waits.
+	turn chan time.Time
 
 	mu      sync.Mutex
 	spacing time.Duration
@@ -32,13 +33,18 @@ func NewPacer() *Pacer {
 // and per-key limits do not indicate overload, so those rejections wait only for the [Requested]
 // delay.
 func (p *Pacer) Wait(ctx context.Context, rejection error) bool {
-	if limit, ok := errors.AsType[*lease.ExhaustedError](rejection); ok && (limit.Quota != "" || limit.Key != "") {
+	limit, ok := errors.AsType[*lease.ExhaustedError](rejection)
+	if ok && (limit.Quota != "" || limit.Key != "") {
 		return Sleep(ctx, Requested(rejection))
 	}
 	p.mu.Lock()
 	p.spacing = min(max(2*p.spacing, minSpacing), maxSpacing)
 	p.mu.Unlock()
-	return Sleep(ctx, Requested(rejection)) && p.awaitTurn(ctx)
+
+	if !Sleep(ctx, Requested(rejection)) {
+		return false
+	}
+	return p.awaitTurn(ctx)
 }
 
 func (p *Pacer) awaitTurn(ctx context.Context) bool {

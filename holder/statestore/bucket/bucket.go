@@ -35,7 +35,10 @@ func (s *Store) PutIfAbsent(ctx context.Context, name string, object []byte) err
 	if ctx.Err() != nil {
 		return fmt.Errorf("put %s: %w: %w", name, statestore.ErrUnavailable, context.Cause(ctx))
 	}
-	err := s.bucket.WriteAll(ctx, name, object, &blob.WriterOptions{IfNotExist: true, ContentType: "application/octet-stream"})
+	err := s.bucket.WriteAll(ctx, name, object, &blob.WriterOptions{
+		IfNotExist:  true,
+		ContentType: "application/octet-stream",
+	})
 	if err == nil {
 		return nil
 	}
@@ -71,7 +74,8 @@ func (s *Store) Get(ctx context.Context, name string) ([]byte, error) {
 // List implements [statestore.ObjectStore].
 func (s *Store) List(ctx context.Context, prefix string) ([]string, error) {
 	var names []string
-	for all := s.bucket.List(&blob.ListOptions{Prefix: prefix}); ; {
+	all := s.bucket.List(&blob.ListOptions{Prefix: prefix})
+	for {
 		object, err := all.Next(ctx)
 		if errors.Is(err, io.EOF) {
 			return names, nil

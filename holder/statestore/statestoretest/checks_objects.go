@@ -87,11 +87,13 @@ func oneSucceeds(ctx context.Context, t checkRun) error {
 				results[i] <- t.Store.PutIfAbsent(ctx, t.name(name), sized(1000, byte(i)))
 			}()
 		}
+
 		close(start)
 		winner := -1
 		var fault error
 		for i, result := range results {
-			switch err := <-result; {
+			err := <-result
+			switch {
 			case err == nil && winner >= 0:
 				fault = fmt.Errorf("two puts of %s succeeded", name)
 			case err == nil:
@@ -100,6 +102,7 @@ func oneSucceeds(ctx context.Context, t checkRun) error {
 				fault = fmt.Errorf("one of %d puts of %s: got %w, want ErrExists", putters, name, err)
 			}
 		}
+
 		if fault == nil && winner < 0 {
 			fault = fmt.Errorf("none of %d puts of %s succeeded", putters, name)
 		}
@@ -129,6 +132,7 @@ func putIsAtomic(ctx context.Context, t checkRun) error {
 			if err != nil {
 				return err
 			}
+
 			got, err := t.Store.Get(ctx, t.name(name))
 			if errors.Is(err, statestore.ErrNotFound) && !done {
 				continue
@@ -137,7 +141,8 @@ func putIsAtomic(ctx context.Context, t checkRun) error {
 				if !done {
 					<-put
 				}
-				return fmt.Errorf("get %s during or after the put of %d bytes: got %d, %w", name, len(object), len(got), err)
+				return fmt.Errorf("get %s during or after the put of %d bytes: got %d, %w",
+					name, len(object), len(got), err)
 			}
 		}
 	}
@@ -152,6 +157,7 @@ func survivesReopen(ctx context.Context, t checkRun) error {
 	if err := t.put(ctx, object, "a/1"); err != nil {
 		return err
 	}
+
 	again, err := t.Reopen()
 	if err != nil {
 		return err
@@ -185,6 +191,7 @@ func slicesAreTheCallers(ctx context.Context, t checkRun) error {
 	if string(object) != "object" {
 		return errors.New("put modified the caller's slice")
 	}
+
 	object[0] = 'x'
 	got, err := t.Store.Get(ctx, t.name("a/1"))
 	if err != nil {

@@ -79,6 +79,7 @@ func listsAll(ctx context.Context, t checkRun) error {
 	for i := range names {
 		names[i] = fmt.Sprintf("a/%06d", i)
 	}
+
 	errs := make([]error, putters)
 	var all sync.WaitGroup
 	for i := range putters {
@@ -88,6 +89,7 @@ func listsAll(ctx context.Context, t checkRun) error {
 			}
 		})
 	}
+
 	all.Wait()
 	if err := errors.Join(errs...); err != nil {
 		return err
@@ -96,6 +98,7 @@ func listsAll(ctx context.Context, t checkRun) error {
 	if err != nil {
 		return err
 	}
+
 	slices.Sort(got)
 	if len(slices.Compact(got)) != len(names) {
 		return fmt.Errorf("put %d objects, but listed %d", len(names), len(got))
@@ -125,6 +128,7 @@ func deletesPrefix(ctx context.Context, t checkRun) error {
 			return fmt.Errorf("after %q was deleted: %w", step.prefix, err)
 		}
 	}
+
 	if _, err := t.Store.Get(ctx, t.name("a/02/01")); !errors.Is(err, statestore.ErrNotFound) {
 		return fmt.Errorf("get deleted object: got %v, want ErrNotFound", err)
 	}

@@ -47,7 +47,10 @@ func (f *Faulty) Heal() { f.set(func() { f.partitioned = false }) }
 // releases it, or come from [Delay]. If the context is done by then, the put stores nothing and
 // returns [statestore.ErrOutcomeUnknown]. SlowPuts(nil, nil) removes the fault.
 func (f *Faulty) SlowPuts(match *regexp.Regexp, wait func(context.Context)) {
-	f.set(func() { f.slow, f.wait = match, wait })
+	f.set(func() {
+		f.slow = match
+		f.wait = wait
+	})
 }
 
 // Delay returns a function for [Faulty.SlowPuts] that sleeps for d or until the context is done.
@@ -80,7 +83,10 @@ func (f *Faulty) FailNextDelete() { f.set(func() { f.failDelete = true }) }
 // [statestore.ErrOutcomeUnknown], or [statestore.ErrUnavailable] to simulate a store that
 // misreports the outcome.
 func (f *Faulty) LoseNextResponse(match *regexp.Regexp, err error) {
-	f.set(func() { f.loseResponse, f.lossErr = match, err })
+	f.set(func() {
+		f.loseResponse = match
+		f.lossErr = err
+	})
 }
 
 func (f *Faulty) set(change func()) {
@@ -116,7 +122,8 @@ func (f *Faulty) result(name string, err error) error {
 	f.mu.Lock()
 	lossErr := f.lossErr
 	f.mu.Unlock()
-	if f.takeMatch(&f.loseResponse, name) {
+	lose := f.takeMatch(&f.loseResponse, name)
+	if lose {
 		return fmt.Errorf("%w: %w: lost the response for %s", lossErr, errInjected, name)
 	}
 	return err
@@ -130,16 +137,20 @@ func (f *Faulty) PutIfAbsent(ctx context.Context, name string, object []byte) er
 	f.mu.Lock()
 	slow, wait := f.slow, f.wait
 	f.mu.Unlock()
+
 	if slow != nil && slow.MatchString(name) {
 		wait(ctx)
 		if ctx.Err() != nil {
 			return fmt.Errorf("put %s: %w: %w", name, statestore.ErrOutcomeUnknown, context.Cause(ctx))
 		}
 	}
-	if f.takeMatch(&f.failPut, name) {
+
+	fail := f.takeMatch(&f.failPut, name)
+	if fail {
 		return fmt.Errorf("put %s: %w: %w", name, statestore.ErrUnavailable, errInjected)
 	}
-	if f.takeMatch(&f.conflictPut, name) {
+	conflict := f.takeMatch(&f.conflictPut, name)
+	if conflict {
 		return fmt.Errorf("put %s: %w: %w", name, statestore.ErrExists, errInjected)
 	}
 	return f.result(name, f.inner.PutIfAbsent(ctx, name, object))
@@ -159,7 +170,10 @@ func (f *Faulty) List(ctx context.Context, prefix string) ([]string, error) {
 		return nil, err
 	}
 	var hook func(context.Context)
-	f.set(func() { hook, f.beforeList = f.beforeList, nil })
+	f.set(func() {
+		hook = f.beforeList
+		f.beforeList = nil
+	})
 	if hook != nil {
 		hook(ctx)
 	}
@@ -172,7 +186,10 @@ func (f *Faulty) DeletePrefix(ctx context.Context, prefix string) error {
 		return err
 	}
 	var fail bool
-	f.set(func() { fail, f.failDelete = f.failDelete, false })
+	f.set(func() {
+		fail = f.failDelete
+		f.failDelete = false
+	})
 	if fail {
 		return fmt.Errorf("delete %s: %w: %w", prefix, statestore.ErrUnavailable, errInjected)
 	}

@@ -58,7 +58,8 @@ func (m *Memory) List(ctx context.Context, prefix string) ([]string, error) {
 	if err := unavailable(ctx); err != nil {
 		return nil, err
 	}
-	return slices.DeleteFunc(slices.Sorted(maps.Keys(m.objects)), func(name string) bool { return !strings.HasPrefix(name, prefix) }), nil
+	names := slices.Sorted(maps.Keys(m.objects))
+	return slices.DeleteFunc(names, func(name string) bool { return !strings.HasPrefix(name, prefix) }), nil
 }
 
 // DeletePrefix implements [statestore.ObjectStore].
