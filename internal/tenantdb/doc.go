@@ -17,9 +17,12 @@
 //
 // Start with [Manager.Open], and then look for the subject:
 //
-//	database.go       the uploads of an open database, and waiting for them
+//	database.go       an open database, and closing it
+//	upload.go         its uploads
+//	barrier.go        waiting for them
 //	maintenance.go    its compaction and garbage collection
-//	cleanup.go        tenants that are forgotten or not open
+//	cleanup.go        the garbage of tenants that are idle or not open
+//	erase.go          tenants that are forgotten
 //	tenant.go         the names of objects, and restoring
 //	registration.go   how a missing or copied store is recognized
 //	transfer.go       export and import

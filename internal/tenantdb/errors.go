@@ -11,9 +11,11 @@ import (
 // The messages of these errors name the remedy, and contain no path or address.
 var (
 	// ErrCorrupt means that the current version of a database cannot be restored.
-	ErrCorrupt = errors.New(`an object of the database is missing or corrupt; put it back, or recover an earlier version with "leasenode database export --at" and "import"`)
+	ErrCorrupt = errors.New(`an object of the database is missing or corrupt; ` +
+		`put it back, or recover an earlier version with "leasenode database export --at" and "import"`)
 	// ErrForeign means that the cluster has not granted the epochs in the store.
-	ErrForeign = errors.New(`the database has epochs of another cluster; stop that one, and raise the epochs of this one as in "Replace a cluster" in docs/guides/sqlite.md`)
+	ErrForeign = errors.New(`the database has epochs of another cluster; ` +
+		`stop that one, and raise the epochs of this one as in "Replace a cluster" in docs/guides/sqlite.md`)
 	// ErrMissingStore means that the store has no manifest.
 	ErrMissingStore = objects.ErrMissingStore
 	// ErrWrongStore means that the cluster has recorded another store, or a later state of this one.

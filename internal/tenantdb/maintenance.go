@@ -17,7 +17,9 @@ const maintenanceRetryDelay = 10 * time.Second
 // maintenanceLoop keeps the objects of an open database few and small, without delaying its uploads.
 func (d *Database) maintenanceLoop() {
 	for await(d.usable, d.maintenanceDue) {
-		err := errors.Join(d.compact(), d.collectGarbage())
+		compactErr := d.compact()
+		collectErr := d.collectGarbage()
+		err := errors.Join(compactErr, collectErr)
 		if err == nil {
 			continue
 		}
@@ -33,6 +35,7 @@ func (d *Database) compactionLocked() []catalog.File {
 	return catalog.Compaction(d.chain, d.stored.DatabaseBytes())
 }
 
+// compact merges small files of this epoch into one, if that is due, and uploads it.
 func (d *Database) compact() error {
 	d.mu.Lock()
 	inputs := slices.Clone(d.compactionLocked())
@@ -40,6 +43,7 @@ func (d *Database) compact() error {
 	if inputs == nil {
 		return nil
 	}
+
 	merged, err := d.copy.Merge(d.usable, inputs)
 	if err == nil {
 		err = d.store(merged)
@@ -47,6 +51,7 @@ func (d *Database) compact() error {
 	if err != nil {
 		return fmt.Errorf("compact: %w", err)
 	}
+
 	for _, f := range inputs {
 		_ = os.Remove(d.copy.FilePath(f)) // at the latest, it is deleted with the copy
 	}
@@ -54,11 +59,12 @@ func (d *Database) compact() error {
 	return nil
 }
 
-// collectGarbage makes no request unless there is garbage.
+// collectGarbage deletes the objects that neither the current version nor the retained history needs.
+// It sends no request if there are none.
 func (d *Database) collectGarbage() error {
 	config := &d.manager.config
 	d.mu.Lock()
-	objects := d.objects // others only append
+	objects := d.objects // a shallow copy is enough, because other goroutines only append
 	d.mu.Unlock()
 	garbage, due := objects.garbage(config.Clock.Wall(), config.Retention)
 	if !due {

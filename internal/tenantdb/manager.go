@@ -1,7 +1,6 @@
 package tenantdb
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -50,10 +49,10 @@ type Config struct {
 type Manager struct {
 	config           Config
 	workspace        *local.Workspace
-	opening, closing *semaphore.Weighted
+	opening, closing *semaphore.Weighted // see maxTransitions
 	forgotten        forgotten
-	recordChanged    chan struct{}
-	running          context.Context
+	recordChanged    chan struct{}   // wakes checkStoreLoop
+	running          context.Context // see [Manager.Context]
 	stop             context.CancelCauseFunc
 	tasks            sync.WaitGroup
 
@@ -63,7 +62,10 @@ type Manager struct {
 
 // MaxOpen returns how many open databases leave a quarter of the process's file descriptors for other uses.
 func MaxOpen() int {
-	descriptors := cmp.Or(connlimit.Descriptors(), math.MaxInt32)
+	descriptors := connlimit.Descriptors()
+	if descriptors == 0 { // no known limit
+		descriptors = math.MaxInt32
+	}
 	return max(1, descriptors/4*3/local.Descriptors)
 }
 
@@ -78,9 +80,15 @@ func NewManager(c Config) (*Manager, error) {
 	}
 	ctx, stop := context.WithCancelCause(context.Background())
 	m := &Manager{
-		config: c, workspace: workspace, running: ctx, recordChanged: make(chan struct{}, 1), stop: stop, open: map[string]*Database{},
-		opening: semaphore.NewWeighted(maxTransitions), closing: semaphore.NewWeighted(maxTransitions),
-		forgotten: forgotten{floors: map[string]uint64{}, wake: make(chan struct{}, 1)},
+		config:        c,
+		workspace:     workspace,
+		running:       ctx,
+		recordChanged: make(chan struct{}, 1),
+		stop:          stop,
+		open:          map[string]*Database{},
+		opening:       semaphore.NewWeighted(maxTransitions),
+		closing:       semaphore.NewWeighted(maxTransitions),
+		forgotten:     forgotten{floors: map[string]uint64{}, wake: make(chan struct{}, 1)},
 	}
 	m.tasks.Go(func() { m.pollLoop(ctx) })
 	m.tasks.Go(func() { m.watchLoop(ctx) })
@@ -102,6 +110,7 @@ func (m *Manager) Open(ctx context.Context, held *holder.Lease) (*Database, erro
 		former.fail(errClosed)
 		_ = former.Close(ctx)
 	}
+
 	d, err := m.restore(ctx, held)
 	if err != nil {
 		if ctx.Err() == nil {
@@ -109,12 +118,14 @@ func (m *Manager) Open(ctx context.Context, held *holder.Lease) (*Database, erro
 		}
 		return nil, fmt.Errorf("restore %s: %w", held.Key(), err)
 	}
+
 	duration := m.config.Clock.Monotonic() - began
 	m.config.Metrics.restores.Observe(duration.Seconds())
 	level := slog.LevelDebug
 	if duration >= time.Second {
 		level = slog.LevelInfo
 	}
+
 	d.log.Log(ctx, level, "restored the database", "bytes", d.stored.DatabaseBytes(), "duration", duration)
 	d.start()
 	added := m.add(d)
@@ -125,6 +136,7 @@ func (m *Manager) Open(ctx context.Context, held *holder.Lease) (*Database, erro
 	return d, nil
 }
 
+// restore downloads the current version of a database, marks it in the store, and opens the local copy.
 func (m *Manager) restore(ctx context.Context, held *holder.Lease) (*Database, error) {
 	if err := context.Cause(m.running); err != nil {
 		return nil, err
@@ -133,6 +145,7 @@ func (m *Manager) restore(ctx context.Context, held *holder.Lease) (*Database, e
 		return nil, err
 	}
 	defer m.opening.Release(1)
+
 	dir, err := m.workspace.NewDir()
 	if err != nil {
 		return nil, err
@@ -148,16 +161,18 @@ func (m *Manager) restore(ctx context.Context, held *holder.Lease) (*Database, e
 	if err == nil {
 		err = d.markHead(ctx)
 	}
+
 	if lost := held.Check(); lost != nil { // the successor may have deleted what seemed to be missing
 		err = lost
 	}
 	if err != nil {
 		return nil, errors.Join(err, dir.Remove())
 	}
-	return d, d.openCopy(dir)
+	err = d.openCopy(dir)
+	return d, err
 }
 
-// add reports whether the key had no open database.
+// add records d as the open database of its key. It returns false if the key already has one.
 func (m *Manager) add(d *Database) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -193,7 +208,7 @@ func (m *Manager) databases() []*Database {
 func (m *Manager) pollLoop(ctx context.Context) {
 	for sleep(ctx, pollInterval) {
 		for _, d := range m.databases() {
-			d.pendingUpload()
+			d.requestUpload()
 		}
 	}
 }
@@ -216,11 +231,11 @@ func (m *Manager) Flush(ctx context.Context) error {
 
 // Close closes the databases that are still open, without waiting for transactions, and deletes all local files.
 func (m *Manager) Close() error {
-	now, cancel := context.WithCancel(context.Background())
+	canceled, cancel := context.WithCancel(context.Background())
 	cancel()
 	var closing sync.WaitGroup
 	for _, d := range m.databases() {
-		closing.Go(func() { _ = d.Close(now) }) // logged
+		closing.Go(func() { _ = d.Close(canceled) }) // logs its error
 	}
 	closing.Wait()
 	m.stop(errClosed)

@@ -13,6 +13,7 @@ import (
 	"strings"
 
 	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/internal/tenantdb/internal/catalog"
 	"github.com/leasenode/leasenode/internal/tenantdb/internal/objects"
 	"github.com/leasenode/leasenode/lease"
@@ -27,7 +28,8 @@ import (
 
 const (
 	stampsDir = "stamps"
-	// keptStamps is more than can be replaced during one listing.
+	// keptStamps is how many old stamps remain. It is more than can be replaced during one listing, so a
+	// listing never misses them all.
 	keptStamps = 16
 )
 
@@ -39,6 +41,7 @@ func (s *Store) Register(ctx context.Context, cluster Cluster) error {
 		return err
 	}
 	defer h.Close()
+
 	err = h.Run(ctx, s.keyPrefix()+"lock", func(ctx context.Context, _ *holder.Lease) error {
 		if err := s.identify(ctx, cluster); err != nil {
 			return err
@@ -46,7 +49,9 @@ func (s *Store) Register(ctx context.Context, cluster Cluster) error {
 		return h.Run(ctx, s.recordKey(), s.stamp)
 	})
 	if errors.Is(err, ErrMissingStore) || errors.Is(err, ErrWrongStore) {
-		return fmt.Errorf(`%w. All replicas must share one store; to change it, see "Move or replace a store" in docs/guides/sqlite.md`, err)
+		return fmt.Errorf(`%w. All replicas must share one store; `+
+			`to change it, see "Move or replace a store" in docs/guides/sqlite.md`,
+			err)
 	}
 	return err
 }
@@ -66,7 +71,7 @@ func (s *Store) Stamp(ctx context.Context, cluster Cluster) error {
 	})
 }
 
-// keyPrefix begins no tenant's key, because those have only one slash.
+// keyPrefix returns the prefix of the store's own keys. No tenant's key has it, because those have only one slash.
 func (s *Store) keyPrefix() string { return s.service + "/sqlite/" }
 
 func (s *Store) recordKey() string { return s.keyPrefix() + s.id + "/" + s.cluster }
@@ -85,10 +90,13 @@ func (s *Store) identify(ctx context.Context, cluster Cluster) error {
 			return s.checkManifest(ctx)
 		}
 	}
+
 	s.id, err = s.create(ctx)
 	if err != nil {
 		return err
 	}
+
+	// The first update of any watch has the cluster's ID.
 	for update, err := range cluster.Watch(ctx, lease.WatchRequest{Prefix: s.keyPrefix()}) {
 		s.cluster = update.Position.ClusterID
 		return err
@@ -107,6 +115,7 @@ func (s *Store) create(ctx context.Context) (id string, err error) {
 	return m.ID, err
 }
 
+// stamp stores a stamp for the epoch of record, raises the record's floor to it, and deletes old stamps.
 func (s *Store) stamp(ctx context.Context, record *holder.Lease) error {
 	stamps, err := s.checkStamps(ctx, lease.Record{Epoch: record.Epoch(), ForgottenAtEpoch: record.ForgottenAtEpoch()})
 	if err != nil {
@@ -116,7 +125,8 @@ func (s *Store) stamp(ctx context.Context, record *holder.Lease) error {
 		return err
 	}
 	if err := record.Forget(ctx); err != nil {
-		return fmt.Errorf("record the store in the cluster, which needs the forget permission on %s: %w", s.keyPrefix(), err)
+		return fmt.Errorf("record the store in the cluster, which needs the forget permission on %s: %w",
+			s.keyPrefix(), err)
 	}
 	return s.objects.Delete(ctx, stamps[:max(0, len(stamps)-keptStamps)])
 }
@@ -159,4 +169,23 @@ func (s *Store) retiredError() error {
 
 func newHolder(cluster Cluster) (*holder.Holder, error) {
 	return holder.New(cluster, holder.Config{Logger: slog.New(slog.DiscardHandler)})
+}
+
+// changesRecord reports whether e affects the cluster's record of the store; see registration.go.
+func (m *Manager) changesRecord(e lease.Event) bool {
+	return (e.Kind == lease.Forgotten || e.Kind == lease.Retired) && e.Record.Key == m.config.Store.recordKey()
+}
+
+// checkStoreLoop checks the store whenever its record changes. If the service has moved to another store,
+// it stops the manager, because no successor would see its uploads.
+func (m *Manager) checkStoreLoop(ctx context.Context) {
+	for await(ctx, m.recordChanged) {
+		err := m.config.Store.checkRecord(ctx, m.config.Cluster)
+		if errors.Is(err, ErrWrongStore) {
+			m.stop(err)
+		} else if err != nil { // an outage proves nothing, and is a likely reason to change the store
+			sleep(ctx, maxRetryDelay)
+			wakeup.Signal(m.recordChanged)
+		}
+	}
 }

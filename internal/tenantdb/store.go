@@ -45,7 +45,8 @@ type Store struct {
 	id, cluster string
 }
 
-// OpenStore sends no request. An unsupported URL is a [*lease.InvalidError]. See [DefaultTimeout] for timeout.
+// OpenStore returns the store at a location, without sending a request. An unsupported URL is a
+// [*lease.InvalidError]. See [DefaultTimeout] for timeout.
 func OpenStore(ctx context.Context, at Location, timeout time.Duration) (*Store, error) {
 	o, err := objects.Open(ctx, at.URL, max(timeout, DefaultTimeout))
 	if err != nil {
@@ -74,6 +75,7 @@ func (s *Store) readManifest(ctx context.Context) (m manifest, err error) {
 		return m, err
 	}
 	defer content.Close()
+
 	text, err := io.ReadAll(io.LimitReader(content, maxManifestBytes))
 	if err != nil {
 		return m, fmt.Errorf("%w: %w", ErrUnavailable, err)
@@ -83,9 +85,11 @@ func (s *Store) readManifest(ctx context.Context) (m manifest, err error) {
 	case err != nil:
 		return m, fmt.Errorf("read %s/%s: %w", s.url, objects.Manifest, err)
 	case m.Format != format:
-		return m, fmt.Errorf("%s has format %d, and this version reads only %d; upgrade leasenode", s.url, m.Format, format)
+		return m, fmt.Errorf("%s has format %d, and this version reads only %d; upgrade leasenode",
+			s.url, m.Format, format)
 	case m.Service != s.service:
-		return m, fmt.Errorf("%s belongs to the service %q, not %q; give each service its own directory or prefix", s.url, m.Service, s.service)
+		return m, fmt.Errorf("%s belongs to the service %q, not %q; give each service its own directory or prefix",
+			s.url, m.Service, s.service)
 	}
 	return m, nil
 }

@@ -1,7 +1,6 @@
 package tenantdb
 
 import (
-	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -20,19 +19,25 @@ import (
 )
 
 const (
-	dataDir, markersDir = "data", "markers"
+	dataDir    = "data"
+	markersDir = "markers"
 	// hashSeparator never occurs in a percent-encoded key.
 	hashSeparator = "!"
-	epochDigits   = 20
+	// epochDigits is the width of an epoch in a name, so that names sort by epoch.
+	epochDigits = 20
+	// maxListings limits the attempts of withRelisting.
+	maxListings = 3
 )
 
-// tenant is the part of a store that belongs to one key.
+// tenant is the part of a store that belongs to one key. It maps the files and markers of package catalog
+// to the names of objects; the package comment shows the layout.
 type tenant struct {
 	store *Store
 	dir   string
 }
 
-// tenant takes the key of a lease. A key with capital letters gets a hash, because file systems may ignore case.
+// tenant returns the tenant with a lease's key. If the key has capital letters, its directory also has a
+// hash, because file systems may ignore case.
 func (s *Store) tenant(key string) tenant {
 	dir := strings.TrimPrefix(key, s.service+"/")
 	if dir != strings.ToLower(dir) {
@@ -56,7 +61,8 @@ func (t tenant) fileName(f catalog.File) string {
 }
 
 func (t tenant) markerName(m catalog.Marker) string {
-	return fmt.Sprintf("%s/%s/%0*d-%d-%d-%s", markersDir, t.dir, epochDigits, m.Epoch, m.Version.Epoch, m.Version.TXID, m.Cluster)
+	return fmt.Sprintf("%s/%s/%0*d-%d-%d-%s",
+		markersDir, t.dir, epochDigits, m.Epoch, m.Version.Epoch, m.Version.TXID, m.Cluster)
 }
 
 // parseName returns the directory of the tenant that has stored an object, and its epoch, or 0.
@@ -76,13 +82,15 @@ type listing struct {
 	debris []string
 }
 
-// add ignores an object that no proxy has stored.
+// add records o as a file, a marker or debris. It ignores an object that no proxy has stored.
 func (l *listing) add(t tenant, o objects.Object) {
 	_, epoch := parseName(o.Name)
 	f, isFile := local.ParseFileName(path.Base(o.Name))
 	f.Epoch = epoch
 	f.Size = o.Size
 	f.Time = o.Time
+
+	// The object is a file or a marker only if formatting the parsed value gives its name back.
 	var m catalog.Marker
 	_, _ = fmt.Sscanf(path.Base(o.Name), "%d-%d-%d-%s", &m.Epoch, &m.Version.Epoch, &m.Version.TXID, &m.Cluster)
 	switch {
@@ -118,16 +126,21 @@ func (t tenant) list(ctx context.Context, floor uint64) (listing, error) {
 // listFor returns the objects that the holder of a new lease may continue.
 func (t tenant) listFor(ctx context.Context, held *holder.Lease) (listing, error) {
 	l, err := t.list(ctx, held.ForgottenAtEpoch())
-	if err == nil && !l.Admits(t.store.cluster, held.Epoch()) {
-		err = cmp.Or(held.Check(), foreignError(l.Catalog))
+	if err != nil || l.Admits(t.store.cluster, held.Epoch()) {
+		return l, err
 	}
-	return l, err
+
+	// The objects are either from a successor, or from another cluster.
+	if err := held.Check(); err != nil {
+		return l, err
+	}
+	return l, foreignError(l.Catalog)
 }
 
 // withRelisting repeats a restore that has found an object missing. A listing is not atomic, so it can have a
 // gap while another process uploads or compacts.
 func withRelisting(listAndRestore func() error) (err error) {
-	for range 3 {
+	for range maxListings {
 		err = listAndRestore()
 		if _, gap := errors.AsType[gapError](err); !gap {
 			return err
@@ -147,6 +160,7 @@ func (t tenant) fetch(ctx context.Context, f catalog.File) (io.ReadCloser, error
 	return content, err
 }
 
+// restore writes version v of the database to dir.
 func (t tenant) restore(ctx context.Context, c catalog.Catalog, v catalog.Version, dir local.Dir) error {
 	chain, err := c.Chain(v)
 	if err != nil {
@@ -186,7 +200,7 @@ const minMarkers = 16
 
 // garbage returns the objects to delete, and whether that is worth a request.
 func (l listing) garbage(now time.Time, retention time.Duration) (garbage listing, due bool) {
-	garbage = listing{l.Garbage(now, retention), l.debris}
+	garbage = listing{Catalog: l.Garbage(now, retention), debris: l.debris}
 	return garbage, len(garbage.Files) > 0 || len(garbage.debris) > 0 || len(garbage.Markers) >= minMarkers
 }
 
@@ -215,6 +229,7 @@ func (t tenant) erase(ctx context.Context, floor uint64) (erased int, err error)
 	if l.IsForeign(t.store.cluster) { // the floor says nothing about those epochs
 		return 0, foreignError(l.Catalog)
 	}
+
 	for _, dir := range []string{dataDir, markersDir} {
 		var names []string
 		err := t.store.objects.List(ctx, dir+"/"+t.dir, func(o objects.Object) {

@@ -24,7 +24,11 @@ func ServiceOf(key string) (string, error) {
 	decoded, _ := url.PathUnescape(name)
 	isSegment := name != "" && name != "." && name != ".."
 	if service == "" || !isSegment || name != url.PathEscape(decoded) {
-		return "", &lease.InvalidError{Field: "key", Problem: fmt.Sprintf("is %.300q", key), Limit: "SERVICE/KEY, with KEY percent-encoded as in the Leasenode-Key header"}
+		return "", &lease.InvalidError{
+			Field:   "key",
+			Problem: fmt.Sprintf("is %.300q", key),
+			Limit:   "SERVICE/KEY, with KEY percent-encoded as in the Leasenode-Key header",
+		}
 	}
 	return service, nil
 }
@@ -56,6 +60,7 @@ func (s *Store) Export(ctx context.Context, req ExportRequest) (result Exported,
 			return result, fmt.Errorf("%s: %w", req.Path+suffix, fs.ErrExist)
 		}
 	}
+
 	if err := s.checkManifest(ctx); err != nil {
 		return result, err
 	}
@@ -64,6 +69,7 @@ func (s *Store) Export(ctx context.Context, req ExportRequest) (result Exported,
 		return result, err
 	}
 	defer os.RemoveAll(temp)
+
 	err = withRelisting(func() (err error) {
 		result, err = s.tenant(req.Key).restoreAt(ctx, req.At, local.Dir(temp))
 		return err
@@ -74,6 +80,7 @@ func (s *Store) Export(ctx context.Context, req ExportRequest) (result Exported,
 	return result, local.Dir(temp).Save(ctx, req.Path)
 }
 
+// restoreAt restores the newest intact version that is not later than at, or the current one if at is zero.
 func (t tenant) restoreAt(ctx context.Context, at time.Time, dir local.Dir) (Exported, error) {
 	l, err := t.list(ctx, 0)
 	if err != nil {
@@ -82,6 +89,7 @@ func (t tenant) restoreAt(ctx context.Context, at time.Time, dir local.Dir) (Exp
 	if l.Head() == (catalog.Version{}) {
 		return Exported{}, fmt.Errorf("%s has no data of %s", t.store.url, t.key())
 	}
+
 	history := l.History()
 	if _, err := l.Chain(l.Head()); err != nil && (at.IsZero() || len(history) == 0) {
 		return Exported{}, gapError{err}
@@ -89,8 +97,12 @@ func (t tenant) restoreAt(ctx context.Context, at time.Time, dir local.Dir) (Exp
 	if at.IsZero() {
 		return t.restoreThrough(ctx, l.Catalog, history[len(history)-1], dir)
 	}
-	var result Exported
+
 	candidates, err := t.until(ctx, history, at)
+	if err != nil {
+		return Exported{}, err
+	}
+	var result Exported
 	for _, last := range slices.Backward(candidates) {
 		result, err = t.restoreThrough(ctx, l.Catalog, last, dir)
 		if !errors.Is(err, ErrCorrupt) {
@@ -101,7 +113,9 @@ func (t tenant) restoreAt(ctx context.Context, at time.Time, dir local.Dir) (Exp
 }
 
 // restoreThrough restores the version that a file results in. After an error, dir has no database.
-func (t tenant) restoreThrough(ctx context.Context, c catalog.Catalog, last catalog.File, dir local.Dir) (Exported, error) {
+func (t tenant) restoreThrough(
+	ctx context.Context, c catalog.Catalog, last catalog.File, dir local.Dir,
+) (Exported, error) {
 	captured, err := t.captureTime(ctx, last)
 	if err != nil {
 		return Exported{}, err
@@ -114,7 +128,9 @@ func (t tenant) restoreThrough(ctx context.Context, c catalog.Catalog, last cata
 // of a listing are rounded, and change when a store is copied.
 func (t tenant) until(ctx context.Context, history []catalog.File, at time.Time) ([]catalog.File, error) {
 	notFound := ErrCorrupt
-	for earlier := 0; earlier < len(history); { // a binary search that drops unreadable files
+	// This is a binary search that drops unreadable files. history[:earlier] is known not to be later than at.
+	earlier := 0
+	for earlier < len(history) {
 		middle := (earlier + len(history)) / 2
 		captured, err := t.captureTime(ctx, history[middle])
 		switch {
@@ -124,11 +140,13 @@ func (t tenant) until(ctx context.Context, history []catalog.File, at time.Time)
 			return nil, err
 		case captured.After(at):
 			history = history[:middle]
-			notFound = fmt.Errorf("the oldest retained version of %s is from %s", t.key(), captured.UTC().Format(time.RFC3339Nano))
+			notFound = fmt.Errorf("the oldest retained version of %s is from %s",
+				t.key(), captured.UTC().Format(time.RFC3339Nano))
 		default:
 			earlier = middle + 1
 		}
 	}
+
 	if len(history) == 0 {
 		return nil, notFound
 	}
@@ -174,6 +192,7 @@ func (s *Snapshot) load(ctx context.Context, path string) error {
 	if err := dir.Load(ctx, path); err != nil {
 		return err
 	}
+
 	s.copy, err = local.Open(dir, 0)
 	if err != nil {
 		return err
@@ -209,6 +228,7 @@ func (s *Store) Import(ctx context.Context, held *holder.Lease, snapshot *Snapsh
 	if err == nil {
 		err = t.mark(ctx, t.marker(held, f.Version()))
 	}
+
 	if err == nil {
 		err = held.Renew(ctx)
 	}

@@ -89,9 +89,11 @@ func (c Catalog) Head() (head Version) {
 	return head
 }
 
-// ClusterGap is how far above another cluster's epochs a cluster must be to continue its databases. That
-// shows an operator's decision, as in a restore. Merely higher epochs do not: every failed start uses one.
-// A restore continues at the time in microseconds, so the gap is reached 10 s after the previous one.
+// ClusterGap is how far a cluster's epochs must be above those of another cluster, before it may continue that
+// cluster's databases. Such a jump shows that an operator has decided so, as in a restore. Merely higher
+// epochs would not, because every failed start uses one.
+//
+// A restore sets the epochs to the current time in microseconds, so two restores that are 10 s apart have this gap.
 const ClusterGap = 10_000_000
 
 // Admits reports whether the owner of an epoch may continue the database.

@@ -10,7 +10,7 @@ const (
 	minUploads = 32
 	// maxUploads limits the files that one compaction opens, after uploads have piled up.
 	maxUploads = 256
-	// negligibleBytes is not worth saving.
+	// negligibleBytes is an amount of storage that is not worth saving.
 	negligibleBytes = 1 << 20
 )
 
@@ -23,10 +23,13 @@ func Compaction(chain []File, databaseBytes int64) []File {
 	if len(chain) < 2 {
 		return nil
 	}
-	first := len(chain) // of the uploads that no compaction has included
+
+	// Find the recent uploads: the files at the end that have one upload each. chain[0] is the snapshot.
+	first := len(chain)
 	for first > 1 && chain[first-1].Min == chain[first-1].Max {
 		first--
 	}
+
 	end := min(len(chain), first+maxUploads)
 	if totalSize(chain) > 2*databaseBytes+negligibleBytes { // large writes, or the database has shrunk
 		return chain[:end]
@@ -34,6 +37,7 @@ func Compaction(chain []File, databaseBytes int64) []File {
 	if end-first < minUploads {
 		return nil
 	}
+
 	for first > 0 && chain[first-1].Size <= 2*totalSize(chain[first:end]) {
 		first--
 	}

@@ -30,6 +30,9 @@ func (c Catalog) History() []File {
 			origins[m.Epoch] = m.Version
 		}
 	}
+
+	// Walk back from the head. Before the beginning of an epoch comes the version that it has restored.
+	// Any version between those two is a former owner's late upload.
 	var history []File
 	limit := c.Head()
 	for _, f := range slices.Backward(c.restorable()) {
@@ -54,7 +57,7 @@ func (c Catalog) isOldestOfEpoch(f File) bool {
 // restorable returns the last file of each complete chain, oldest first.
 func (c Catalog) restorable() []File {
 	widest := c.widest()
-	complete := map[Version]bool{{}: true}
+	complete := map[Version]bool{{}: true} // the empty database needs no file
 	var files []File
 	for _, v := range slices.SortedFunc(maps.Keys(widest), Version.Compare) {
 		if f := widest[v]; complete[f.base()] {
@@ -75,28 +78,40 @@ func (c Catalog) Garbage(now time.Time, retention time.Duration) Catalog {
 	if err != nil {
 		return Catalog{}
 	}
-	history := c.History()
-	databaseBytes := totalSize(chain)
-	for _, f := range history {
-		databaseBytes = max(databaseBytes, f.Size)
-	}
-	var needed Catalog
-	for density := everyVersion; density >= minDensity; density /= 4 {
-		needed.Files = thinning{now, retention, density}.files(history)
-		if len(needed.Files) <= maxFiles && totalSize(needed.Files) <= maxCopies*databaseBytes+negligibleBytes {
-			break
-		}
-	}
+	needed := Catalog{Files: c.retainedFiles(chain, now, retention)}
+
+	// Markers are needed for the highest epoch, and for each epoch that still has files.
 	epochs := map[uint64]bool{c.Epoch(): true}
 	for _, f := range needed.Files {
 		epochs[f.Epoch] = true
 	}
+
 	for _, m := range c.Markers {
 		if epochs[m.Epoch] {
 			needed.Markers = append(needed.Markers, m)
 		}
 	}
 	return c.Without(needed)
+}
+
+// retainedFiles returns the files of the head, and of the densest history that fits maxFiles and maxCopies.
+// If none fits, it uses minDensity.
+func (c Catalog) retainedFiles(headChain []File, now time.Time, retention time.Duration) (files []File) {
+	history := c.History()
+	databaseBytes := totalSize(headChain)
+	for _, f := range history {
+		databaseBytes = max(databaseBytes, f.Size)
+	}
+	maxBytes := maxCopies*databaseBytes + negligibleBytes
+
+	for density := everyVersion; density >= minDensity; density /= 4 {
+		t := thinning{now: now, retention: retention, density: density}
+		files = t.files(history)
+		if len(files) <= maxFiles && totalSize(files) <= maxBytes {
+			break
+		}
+	}
+	return files
 }
 
 // thinning selects the versions to retain.
@@ -109,8 +124,8 @@ type thinning struct {
 // files returns the chains of the head, and of the retained versions.
 func (t thinning) files(history []File) []File {
 	var files []File
-	isBase := map[Version]bool{}
-	replaced := t.now
+	isBase := map[Version]bool{} // the versions that a retained file applies to
+	replaced := t.now            // when the next version was stored
 	for i, f := range slices.Backward(history) {
 		stored := f.Time
 		if stored.After(replaced) { // a compacted file is stored after later uploads
@@ -126,8 +141,11 @@ func (t thinning) files(history []File) []File {
 	return files
 }
 
-// retains reports whether a version was current at a multiple of the interval for its age. Intervals are
-// powers of two, so what a longer one needs later has been retained for the shorter ones.
+// retains reports whether to keep a version that was current from stored until replaced.
+//
+// History is sampled at regular times, with an interval that grows with age. A version is kept if it was
+// current at one of those times. Intervals are powers of two, so the times of a longer interval are also
+// times of the shorter ones, and no version is deleted that will be needed when it is older.
 func (t thinning) retains(stored, replaced time.Time) bool {
 	age := t.now.Sub(replaced)
 	if age >= t.retention {
@@ -137,6 +155,6 @@ func (t thinning) retains(stored, replaced time.Time) bool {
 		return true
 	}
 	maxInterval := (age + time.Minute) / time.Duration(t.density)
-	interval := time.Duration(1) << (bits.Len64(uint64(maxInterval)) - 1)
+	interval := time.Duration(1) << (bits.Len64(uint64(maxInterval)) - 1) // rounded down to a power of two
 	return replaced.Truncate(interval).After(stored)
 }

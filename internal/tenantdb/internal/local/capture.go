@@ -18,6 +18,10 @@ import (
 	"github.com/leasenode/leasenode/internal/tenantdb/internal/catalog"
 )
 
+// SQLite commits by appending frames to its write-ahead log (WAL). A frame is a header and one changed page.
+// When the WAL restarts from its beginning, it gets new salts, which every frame repeats. To capture
+// commits is to copy their pages to an LTX file, Litestream's format for a set of pages.
+
 // Capture writes every commit that preceded the call to LTX files at [Dir.FilePath], and returns the new ones
 // in order. The first of all is a snapshot. After an error, the copy can only be closed.
 //
@@ -32,6 +36,7 @@ func (c *Copy) Capture(ctx context.Context) ([]catalog.File, error) {
 	return files, nil
 }
 
+// capture writes the commits since c.captured to one file, if there are any, and adds it to c.pending.
 func (c *Copy) capture(ctx context.Context) error {
 	now, err := c.settledState(ctx)
 	if err != nil {
@@ -41,6 +46,7 @@ func (c *Copy) capture(ctx context.Context) error {
 	if now.salts() == c.captured.salts() {
 		skipped = c.captured.WALFrames()
 	}
+
 	isEmpty := now.WALFrames() == 0 && skipped == 0
 	if isEmpty || now.endsLike(c.captured) {
 		return nil
@@ -50,6 +56,7 @@ func (c *Copy) capture(ctx context.Context) error {
 		return err
 	}
 	defer wal.Close()
+
 	source := pageSource{state: now, database: c.database, wal: wal}
 	if err := source.readFrames(skipped, c.lastFrame); err != nil {
 		return fmt.Errorf("read %s: %w", wal.Name(), err)
@@ -58,6 +65,7 @@ func (c *Copy) capture(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	c.captured = now
 	c.lastFrame = source.last
 	c.lastID = f.Max
@@ -70,7 +78,7 @@ type pageSource struct {
 	state         State
 	database, wal *os.File
 	frames        map[uint32]int64 // the offset of each changed page in the WAL
-	last          frameHeader
+	last          frameHeader      // the header that was read last
 }
 
 // frameHeader precedes each page in the WAL: https://sqlite.org/fileformat2.html#wal_file_format.
@@ -89,6 +97,7 @@ func (s *pageSource) readFrames(skipped int, lastSkipped frameHeader) error {
 			return errors.New("commits have disappeared")
 		}
 	}
+
 	s.frames = map[uint32]int64{}
 	for frame := skipped; frame < s.state.WALFrames(); frame++ {
 		offset, err := s.readHeader(frame)
@@ -108,7 +117,7 @@ func (s *pageSource) readHeader(frame int) (int64, error) {
 		return 0, err
 	}
 	unsalted := s.last.Salts == [2]uint32{} // as after a large ROLLBACK TO in SQLite 3.40
-	if s.last.Page == 0 || s.last.Salts != s.state.salts() && !unsalted {
+	if s.last.Page == 0 || (s.last.Salts != s.state.salts() && !unsalted) {
 		return 0, fmt.Errorf("frame %d does not belong to this WAL", frame+1)
 	}
 	return offset + size, nil
@@ -139,6 +148,7 @@ func (s *pageSource) readPage(number uint32, page []byte) error {
 	return err
 }
 
+// writeFile writes the next LTX file, with the pages of source that have changed since c.captured.
 func (c *Copy) writeFile(ctx context.Context, source pageSource) (catalog.File, error) {
 	f := catalog.File{Epoch: c.epoch, Min: c.lastID + 1, Max: c.lastID + 1}
 	output, err := os.Create(c.FilePath(f))
@@ -146,18 +156,26 @@ func (c *Copy) writeFile(ctx context.Context, source pageSource) (catalog.File, 
 		return f, err
 	}
 	defer output.Close()
+
 	buffer := bufio.NewWriterSize(output, 32<<10)
 	encoder, err := ltx.NewEncoder(buffer)
 	if err != nil {
 		return f, err
 	}
+
 	err = encoder.EncodeHeader(ltx.Header{
-		Version: ltx.Version, Flags: headerFlags, MinTXID: ltx.TXID(f.Min), MaxTXID: ltx.TXID(f.Max),
-		PageSize: uint32(source.state.pageSize()), Commit: source.state.pages(), Timestamp: time.Now().UnixMilli(),
+		Version:   ltx.Version,
+		Flags:     headerFlags,
+		MinTXID:   ltx.TXID(f.Min),
+		MaxTXID:   ltx.TXID(f.Max),
+		PageSize:  uint32(source.state.pageSize()),
+		Commit:    source.state.pages(),
+		Timestamp: time.Now().UnixMilli(),
 	})
 	if err != nil {
 		return f, err
 	}
+
 	if err := source.encode(ctx, encoder, c.captured); err != nil {
 		return f, err
 	}

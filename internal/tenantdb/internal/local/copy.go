@@ -20,6 +20,7 @@ import (
 // Descriptors is how many file descriptors an open copy keeps at most.
 const Descriptors = 6
 
+// beginRead starts a read transaction. BEGIN alone takes no lock until something is read.
 const beginRead = "BEGIN; PRAGMA schema_version"
 
 // Copy is the database of one epoch. One goroutine may call Capture and Checkpoint, and another BlockWriters.
@@ -35,10 +36,10 @@ type Copy struct {
 	reader *sql.DB
 	writer *sql.DB // has the write lock after BlockWriters
 
-	captured  State          // of the last LTX file
-	lastFrame frameHeader    // of that state
-	lastID    uint64         // its transaction ID
-	pending   []catalog.File // Capture has not returned them yet
+	captured  State          // the state up to which LTX files have been written
+	lastFrame frameHeader    // the last frame of the WAL in that state
+	lastID    uint64         // the transaction ID of the last LTX file
+	pending   []catalog.File // the files that Capture has not returned yet
 
 	mu    sync.RWMutex           // is held during a checkpoint
 	files map[string]os.FileInfo // by path, as of the last checkpoint
@@ -63,12 +64,14 @@ func (c *Copy) open() (err error) {
 	if _, err := c.reader.Exec(beginRead); err != nil {
 		return err
 	}
+
 	for _, path := range []string{c.Path(), c.walPath(), c.indexPath()} {
 		c.files[path], err = os.Stat(path)
 		if err != nil {
 			return err
 		}
 	}
+
 	c.database, err = os.Open(c.Path())
 	if err != nil {
 		return err
@@ -105,7 +108,9 @@ func (c *Copy) verify(paths ...string) error {
 		replaced := !os.SameFile(now, c.files[path])
 		overwritten := path == c.Path() && c.isOverwrittenLocked(now)
 		if replaced || overwritten {
-			return fmt.Errorf("%s was replaced, overwritten or touched; the application must change it only through SQLite, in WAL mode", path)
+			return fmt.Errorf("%s was replaced, overwritten or touched; "+
+				"the application must change it only through SQLite, in WAL mode",
+				path)
 		}
 	}
 	return nil

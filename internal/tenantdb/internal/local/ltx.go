@@ -75,6 +75,7 @@ func (d Dir) Restore(ctx context.Context, chain []catalog.File, fetch Fetcher) e
 	}
 	downloads := file.NewReplicaClient(string(d))
 	defer os.RemoveAll(litestream.LTXDir(string(d)))
+
 	if err := os.MkdirAll(downloads.LTXLevelDir(0), 0o700); err != nil {
 		return err
 	}
@@ -83,6 +84,7 @@ func (d Dir) Restore(ctx context.Context, chain []catalog.File, fetch Fetcher) e
 	for _, f := range chain {
 		group.Go(func() error { return fetch.download(downloading, f, downloads.LTXLevelDir(0)) })
 	}
+
 	if err := group.Wait(); err != nil {
 		return err
 	}
@@ -103,11 +105,13 @@ func (fetch Fetcher) download(ctx context.Context, f catalog.File, dir string) e
 		return err
 	}
 	defer content.Close()
+
 	file, err := os.Create(filepath.Join(dir, FileName(f)))
 	if err != nil {
 		return err
 	}
 	defer file.Close()
+
 	size, err := io.Copy(file, content)
 	if err != nil {
 		return err
@@ -131,13 +135,16 @@ func hasTrailer(file io.ReaderAt, size int64) bool {
 	if err := binary.Read(io.NewSectionReader(file, size-length, length), binary.BigEndian, &end); err != nil {
 		return false
 	}
-	return end.IndexBytes < uint64(size) && end.DatabaseChecksum == 0 && end.FileChecksum&uint64(ltx.ChecksumFlag) != 0
+	hasFileChecksum := end.FileChecksum&uint64(ltx.ChecksumFlag) != 0
+	return end.IndexBytes < uint64(size) && end.DatabaseChecksum == 0 && hasFileChecksum
 }
 
 // bufferedClient saves the three system calls that Litestream makes for each page.
 type bufferedClient struct{ litestream.ReplicaClient }
 
-func (c bufferedClient) OpenLTXFile(ctx context.Context, level int, first, last ltx.TXID, offset, size int64) (io.ReadCloser, error) {
+func (c bufferedClient) OpenLTXFile(
+	ctx context.Context, level int, first, last ltx.TXID, offset, size int64,
+) (io.ReadCloser, error) {
 	file, err := c.ReplicaClient.OpenLTXFile(ctx, level, first, last, offset, size)
 	if err != nil {
 		return nil, err
@@ -160,11 +167,13 @@ func (d Dir) Merge(ctx context.Context, files []catalog.File) (catalog.File, err
 		defer input.Close()
 		inputs = append(inputs, bufio.NewReader(input))
 	}
+
 	output, err := os.Create(d.FilePath(merged))
 	if err != nil {
 		return merged, err
 	}
 	defer output.Close()
+
 	unbind := context.AfterFunc(ctx, func() { _ = output.Close() }) // the compactor ignores its context
 	defer unbind()
 	if err := compact(ctx, output, inputs); err != nil {

@@ -26,12 +26,14 @@ func connect(path string) *sql.DB {
 }
 
 func connectWith(path, options string) *sql.DB {
-	name := fmt.Sprintf("file:%s?_pragma=busy_timeout(%d)&%s", url.PathEscape(path), busyTimeout.Milliseconds(), options)
+	name := fmt.Sprintf("file:%s?_pragma=busy_timeout(%d)&%s",
+		url.PathEscape(path), busyTimeout.Milliseconds(), options)
 	db, _ := sql.Open("sqlite", name) // the first statement reports errors
 	db.SetMaxOpenConns(1)
 	return db
 }
 
+// hasCode reports whether err has a primary result code of SQLite, which is the low byte of the extended one.
 func hasCode(err error, primary int) bool {
 	failure, ok := errors.AsType[*sqlite.Error](err)
 	return ok && failure.Code()&0xff == primary
@@ -53,11 +55,14 @@ func lockEagerly(db *sql.DB) error {
 		return err
 	}
 	defer db.Exec(fmt.Sprint("PRAGMA busy_timeout = ", busyTimeout.Milliseconds()))
-	for began := time.Now(); ; runtime.Gosched() {
+
+	began := time.Now()
+	for {
 		_, err := db.Exec("BEGIN IMMEDIATE")
 		if !isBusy(err) || time.Since(began) >= busyTimeout {
 			return err
 		}
+		runtime.Gosched()
 	}
 }
 
@@ -87,11 +92,13 @@ func (d Dir) backUp(ctx context.Context, path string) error {
 	if _, err := source.ExecContext(ctx, "PRAGMA schema_version"); err != nil { // its errors are clearer
 		return err
 	}
+
 	conn, err := source.Conn(ctx)
 	if err != nil {
 		return err
 	}
 	defer conn.Close()
+
 	type backupSource interface {
 		NewBackup(path string) (*sqlite.Backup, error)
 	}
@@ -127,7 +134,9 @@ func (d Dir) check(ctx context.Context) error {
 func (d Dir) Save(ctx context.Context, path string) error {
 	db := connect(d.Path())
 	_, err := db.ExecContext(ctx, "PRAGMA journal_mode = DELETE")
-	if err := errors.Join(err, db.Close(), os.Chmod(d.Path(), 0o600)); err != nil {
+	closeErr := db.Close()
+	chmodErr := os.Chmod(d.Path(), 0o600)
+	if err := errors.Join(err, closeErr, chmodErr); err != nil {
 		return err
 	}
 	file, err := os.OpenFile(d.Path(), os.O_WRONLY, 0)

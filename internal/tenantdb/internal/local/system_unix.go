@@ -8,8 +8,13 @@ import (
 	"syscall"
 )
 
-// isOwnDirectory excludes what another user could have filled with links to this user's files.
+// isOwnDirectory reports whether entry is a directory of this process's user. Another user could have
+// filled one with links to this user's files.
 func isOwnDirectory(entry fs.DirEntry) bool {
 	info, err := entry.Info()
-	return err == nil && info.IsDir() && int(info.Sys().(*syscall.Stat_t).Uid) == os.Geteuid()
+	if err != nil || !info.IsDir() {
+		return false
+	}
+	owner := info.Sys().(*syscall.Stat_t).Uid
+	return int(owner) == os.Geteuid()
 }

@@ -13,7 +13,7 @@ import (
 // The WAL index is the "-shm" file that all connections share. Different versions of SQLite can use it at the
 // same time, so its format is stable: https://sqlite.org/walformat.html#the_wal_index_file_format.
 const (
-	headerBytes             = 96 // two copies
+	headerBytes             = 96 // two copies, which differ only while a commit is writing them
 	pageSizeOffset          = 14
 	framesOffset            = 16
 	pagesOffset             = 20
@@ -45,7 +45,7 @@ func (s State) pages() uint32 { return binary.NativeEndian.Uint32(s[pagesOffset:
 
 func (s State) pageSize() int64 {
 	size := int64(binary.NativeEndian.Uint16(s[pageSizeOffset:]))
-	if size == 1 {
+	if size == 1 { // stands for 65,536, which does not fit in 16 bits
 		return 1 << 16
 	}
 	return size

@@ -45,24 +45,39 @@ type bucket struct {
 
 func openBucket(ctx context.Context, location string, stallTimeout time.Duration) (Store, error) {
 	u, err := url.Parse(location)
-	plain := err == nil && u.User == nil && u.Port() == "" && !strings.ContainsAny(location, "?#")
-	if !plain || u.Scheme != "s3" || u.Host == "" {
+	isBucket := err == nil && u.Scheme == "s3" && u.Host != ""
+	if !isBucket || hasExtras(u, location) {
 		// The location is not quoted, because it may have credentials.
 		return nil, &lease.InvalidError{
-			Field: "sqlite", Problem: "is an unsupported URL",
-			Limit: "a directory or s3://BUCKET/PREFIX; put the server in AWS_ENDPOINT_URL, and the region in AWS_REGION",
+			Field:   "sqlite",
+			Problem: "is an unsupported URL",
+			Limit: "a directory or s3://BUCKET/PREFIX; " +
+				"put the server in AWS_ENDPOINT_URL, and the region in AWS_REGION",
 		}
 	}
+
 	settings, err := config.LoadDefaultConfig(ctx,
-		config.WithDefaultRegion("us-east-1"), config.WithLogger(logging.Nop{}), config.WithHTTPClient(awshttp.NewBuildableClient()))
+		config.WithDefaultRegion("us-east-1"),
+		config.WithLogger(logging.Nop{}),
+		config.WithHTTPClient(awshttp.NewBuildableClient()),
+	)
 	if err != nil {
 		return nil, fmt.Errorf("load the AWS configuration: %w", err)
 	}
-	b := &bucket{name: u.Host, prefix: strings.TrimLeft(strings.TrimRight(u.Path, "/")+"/", "/")}
+
+	b := &bucket{name: u.Host, prefix: strings.Trim(u.Path, "/")}
+	if b.prefix != "" {
+		b.prefix += "/"
+	}
 	b.transport = settings.HTTPClient.(*awshttp.BuildableClient).GetTransport() // it trusts AWS_CA_BUNDLE
 	limitTransport(b.transport, stallTimeout)
 	b.client = s3.NewFromConfig(settings, b.configure)
 	return b, nil
+}
+
+// hasExtras reports whether u, parsed from location, has credentials, a port, a query or a fragment.
+func hasExtras(u *url.URL, location string) bool {
+	return u.User != nil || u.Port() != "" || strings.ContainsAny(location, "?#")
 }
 
 func (b *bucket) configure(o *s3.Options) {
@@ -135,7 +150,12 @@ func (b *bucket) Put(ctx context.Context, name string, content *io.SectionReader
 		return err
 	}
 	sum := base64.StdEncoding.EncodeToString(hash.Sum(nil))
-	_, err := b.client.PutObject(ctx, &s3.PutObjectInput{Bucket: &b.name, Key: b.key(name), Body: content, ContentMD5: &sum})
+	_, err := b.client.PutObject(ctx, &s3.PutObjectInput{
+		Bucket:     &b.name,
+		Key:        b.key(name),
+		Body:       content,
+		ContentMD5: &sum,
+	})
 	return classify(err)
 }
 
@@ -144,7 +164,11 @@ func (b *bucket) putInParts(ctx context.Context, name string, content *io.Sectio
 		o.RequestChecksumCalculation = aws.RequestChecksumCalculationWhenRequired
 		o.FailTimeout = 5 * time.Second // to delete the parts, even if ctx has ended
 	})
-	_, err := uploader.UploadObject(ctx, &transfermanager.UploadObjectInput{Bucket: &b.name, Key: b.key(name), Body: content})
+	_, err := uploader.UploadObject(ctx, &transfermanager.UploadObjectInput{
+		Bucket: &b.name,
+		Key:    b.key(name),
+		Body:   content,
+	})
 	return classify(err)
 }
 
@@ -157,7 +181,9 @@ func (b *bucket) Get(ctx context.Context, name string) (io.ReadCloser, error) {
 		return nil, fmt.Errorf("%s: %w", name, ErrNotFound)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("read s3://%s/%s (check the bucket, the credentials, AWS_REGION and AWS_ENDPOINT_URL): %w", b.name, *b.key(name), classify(err))
+		return nil, fmt.Errorf("read s3://%s/%s (check the bucket, the credentials, "+
+			"AWS_REGION and AWS_ENDPOINT_URL): %w",
+			b.name, *b.key(name), classify(err))
 	}
 	return object.Body, nil
 }
@@ -173,7 +199,11 @@ func (b *bucket) List(ctx context.Context, dir string, visit func(Object)) error
 			return fmt.Errorf("%w: the listing of %s is incomplete", ErrUnavailable, dir)
 		}
 		for _, o := range page.Contents {
-			visit(Object{Name: strings.TrimPrefix(aws.ToString(o.Key), b.prefix), Size: aws.ToInt64(o.Size), Time: aws.ToTime(o.LastModified)})
+			visit(Object{
+				Name: strings.TrimPrefix(aws.ToString(o.Key), b.prefix),
+				Size: aws.ToInt64(o.Size),
+				Time: aws.ToTime(o.LastModified),
+			})
 		}
 	}
 	return nil

@@ -39,6 +39,14 @@ func (d directory) checkMounted() error {
 	return err
 }
 
+// explain returns err, unless the real problem is that the store is not mounted.
+func (d directory) explain(err error) error {
+	if mountErr := d.checkMounted(); mountErr != nil {
+		return mountErr
+	}
+	return err
+}
+
 func (d directory) Put(ctx context.Context, name string, content *io.SectionReader) error {
 	temp, err := d.createTemp(ctx, name)
 	if err != nil {
@@ -56,7 +64,8 @@ func (d directory) Put(ctx context.Context, name string, content *io.SectionRead
 // createTemp tries several times, because a concurrent Delete removes directories that are still empty.
 func (d directory) createTemp(ctx context.Context, name string) (temp *os.File, err error) {
 	file := d.path(name) + "." + rand.Text() + TempSuffix
-	for range 10 {
+	const attempts = 10
+	for range attempts {
 		if name != Manifest {
 			if err := cmp.Or(context.Cause(ctx), d.checkMounted()); err != nil {
 				return nil, err
@@ -89,7 +98,7 @@ func mkdirDurably(dir string) error {
 func (d directory) Get(_ context.Context, name string) (io.ReadCloser, error) {
 	file, err := os.Open(d.path(name))
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, cmp.Or(d.checkMounted(), fmt.Errorf("%s: %w", name, ErrNotFound))
+		return nil, d.explain(fmt.Errorf("%s: %w", name, ErrNotFound))
 	}
 	if err != nil {
 		return nil, err
@@ -105,11 +114,12 @@ func (d directory) Get(_ context.Context, name string) (io.ReadCloser, error) {
 func (d directory) List(ctx context.Context, dir string, visit func(Object)) error {
 	root, err := os.OpenRoot(d.root)
 	if err != nil {
-		return cmp.Or(d.checkMounted(), err)
+		return d.explain(err)
 	}
 	defer root.Close()
+
 	if _, err := root.Stat(Manifest); err != nil {
-		return cmp.Or(d.checkMounted(), err)
+		return d.explain(err)
 	}
 	return fs.WalkDir(root.FS(), dir, func(name string, entry fs.DirEntry, err error) error {
 		var info fs.FileInfo

@@ -1,0 +1,86 @@
+package tenantdb
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/leasenode/leasenode/internal/base/wakeup"
+)
+
+// Barrier stands for the commits before a point in time, and passes when they are in the store. A response
+// must wait for one, so that no client sees a commit that a crash could lose. The zero value has no commits.
+type Barrier struct {
+	database *Database
+	upload   *upload // nil if they were already stored
+}
+
+// Barrier returns the barrier for all commits so far, and has them uploaded. It does not wait.
+func (d *Database) Barrier() Barrier {
+	if err := d.copy.Verify(); err != nil {
+		d.fail(err)
+	}
+	pending := d.requestUpload()
+	return Barrier{database: d, upload: pending}
+}
+
+// requestUpload requests an upload of the commits so far, unless one is in progress, and returns it. It
+// returns nil if they are already stored.
+func (d *Database) requestUpload() *upload {
+	if d.lease.ForgottenAtEpoch() >= d.lease.Epoch() {
+		d.fail(errForgotten)
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+
+	state, err := d.copy.State()
+	if err != nil {
+		d.fail(err)
+	}
+	switch {
+	case d.usable.Err() != nil:
+		return newUpload() // this upload never runs, so its barrier never passes
+	case state == d.stored:
+		return nil
+	case d.current != nil && state == d.current.state:
+		return d.current
+	default:
+		wakeup.Signal(d.uploadDue)
+		return d.next
+	}
+}
+
+// Passed reports whether the commits are in the store.
+func (b Barrier) Passed() bool {
+	if b.upload == nil {
+		return true
+	}
+	select {
+	case <-b.upload.done:
+		return true
+	default:
+		return false
+	}
+}
+
+// Wait returns nil when the commits are in the store. They will be restored only if the lease is held after
+// that. The error is the cause of ctx, or [ErrNotStored].
+func (b Barrier) Wait(ctx context.Context) error {
+	if b.Passed() {
+		return nil
+	}
+	config := &b.database.manager.config
+	began := config.Clock.Monotonic()
+	defer func() { config.Metrics.waits.Observe((config.Clock.Monotonic() - began).Seconds()) }()
+
+	select {
+	case <-b.upload.done:
+		return nil
+	case <-b.database.usable.Done():
+		return fmt.Errorf("%w: %v", ErrNotStored, context.Cause(b.database.usable))
+	case <-time.After(config.Timeout):
+		return fmt.Errorf("%w within %v", ErrNotStored, config.Timeout)
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+}
