@@ -80,9 +80,11 @@ type NotSupportedError struct {
 
 func (e *NotSupportedError) Error() string {
 	if len(e.Members) == 0 {
-		return e.Feature + " is not supported yet: all members support it, and the cluster enables it within two minutes; retry then, and check that no node runs with --hold-version"
+		return e.Feature + " is not supported yet: all members support it, " +
+			"and the cluster enables it within two minutes; retry then, and check that no node runs with --hold-version"
 	}
-	return fmt.Sprintf("%s is not supported yet: upgrade %s, or start it without --hold-version", e.Feature, strings.Join(e.Members, ", "))
+	return fmt.Sprintf("%s is not supported yet: upgrade %s, or start it without --hold-version",
+		e.Feature, strings.Join(e.Members, ", "))
 }
 
 // Code returns [CodeNotSupported].
@@ -100,12 +102,16 @@ type RestoringError struct {
 
 func (e *RestoringError) Error() string {
 	if e.Key == "" {
-		return "the cluster has an unfinished restore, so it cannot save a backup or open a session; rerun the restore to complete it"
+		return "the cluster has an unfinished restore, so it cannot save a backup or open a session; " +
+			"rerun the restore to complete it"
 	}
 	if e.Remaining == 0 {
-		return fmt.Sprintf("%q was not granted: the cluster is being restored from a backup; retry when that is done", e.Key)
+		return fmt.Sprintf("%q was not granted: the cluster is being restored from a backup; retry when that is done",
+			e.Key)
 	}
-	return fmt.Sprintf("%q was not granted: the cluster was restored from a backup, and grants nothing for another %v while the old cluster's leases expire", e.Key, e.Remaining.Round(time.Millisecond))
+	return fmt.Sprintf("%q was not granted: the cluster was restored from a backup, "+
+		"and grants nothing for another %v while the old cluster's leases expire",
+		e.Key, e.Remaining.Round(time.Millisecond))
 }
 
 // Code returns [CodeRestoring].

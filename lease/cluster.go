@@ -12,7 +12,11 @@ const MaxClusterIDBytes = 64
 func ValidateClusterID(id string) error {
 	const alphabet = "0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ_-"
 	if id == "" || len(id) > MaxClusterIDBytes || strings.Trim(id, alphabet) != "" {
-		return &InvalidError{Field: "cluster_id", Problem: fmt.Sprintf("is %.80q", id), Limit: fmt.Sprintf("1 to %d letters, digits, hyphens or underscores", MaxClusterIDBytes)}
+		return &InvalidError{
+			Field:   "cluster_id",
+			Problem: fmt.Sprintf("is %.80q", id),
+			Limit:   fmt.Sprintf("1 to %d letters, digits, hyphens or underscores", MaxClusterIDBytes),
+		}
 	}
 	return nil
 }
@@ -31,7 +35,8 @@ func (e *WrongClusterError) Error() string {
 	if e.Successor {
 		advice = "it was restored from that cluster, so retry with the new ID"
 	}
-	return fmt.Sprintf("the node belongs to cluster %s, but the client expects cluster %s: %s", e.Actual, e.Expected, advice)
+	return fmt.Sprintf("the node belongs to cluster %s, but the client expects cluster %s: %s",
+		e.Actual, e.Expected, advice)
 }
 
 func (e *WrongClusterError) Unwrap() error { return ErrUnavailable }
@@ -48,7 +53,9 @@ type RolledBackError struct {
 }
 
 func (e *RolledBackError) Error() string {
-	return fmt.Sprintf("cluster %s was rolled back from log index %d to %d, and may grant epochs twice: save a backup, and restore it into a new cluster", e.ClusterID, e.Seen, e.Index)
+	return fmt.Sprintf("cluster %s was rolled back from log index %d to %d, and may grant epochs twice: "+
+		"save a backup, and restore it into a new cluster",
+		e.ClusterID, e.Seen, e.Index)
 }
 
 // Code returns [CodeRolledBack].

@@ -44,10 +44,17 @@ var ErrUnavailable error = &sentinelError{CodeUnavailable, "unavailable: not app
 // ErrOutcomeUnknown means that the operation was sent but no response arrived, so it may or may not
 // have been applied. Retry a renew, release or forget unchanged, retry an acquire with the same
 // request ID, or read the key.
-var ErrOutcomeUnknown error = &sentinelError{CodeOutcomeUnknown, "outcome unknown: the request may have been applied; retry it unchanged (an acquire with the same request ID), or read the key"}
+var ErrOutcomeUnknown error = &sentinelError{
+	CodeOutcomeUnknown,
+	"outcome unknown: the request may have been applied; " +
+		"retry it unchanged (an acquire with the same request ID), or read the key",
+}
 
 // ErrUnauthenticated means that the node could not authenticate the client. Nothing was changed.
-var ErrUnauthenticated error = &sentinelError{CodeUnauthenticated, "unauthenticated: the client presented no certificate or token that the node's policy accepts"}
+var ErrUnauthenticated error = &sentinelError{
+	CodeUnauthenticated,
+	"unauthenticated: the client presented no certificate or token that the node's policy accepts",
+}
 
 type sentinelError struct {
 	code Code
@@ -69,7 +76,8 @@ type HeldError struct {
 }
 
 func (e *HeldError) Error() string {
-	return fmt.Sprintf("%q is held by %q at epoch %d for another %v: wait, or retry after that", e.Record.Key, e.Record.Owner, e.Record.Epoch, e.Remaining.Round(time.Millisecond))
+	return fmt.Sprintf("%q is held by %q at epoch %d for another %v: wait, or retry after that",
+		e.Record.Key, e.Record.Owner, e.Record.Epoch, e.Remaining.Round(time.Millisecond))
 }
 
 // Code returns [CodeHeld].
@@ -91,11 +99,16 @@ func (e *LostError) Error() string {
 	case r.Epoch == 0:
 		return fmt.Sprintf("%q was never granted, or was retired: acquire it first, or check its spelling", r.Key)
 	case r.Evicted && e.Remaining > 0:
-		return fmt.Sprintf("the lease of %q, epoch %d of %q, was evicted and expires within %v: stop, then release it or let it expire", r.Key, r.Epoch, r.Owner, e.Remaining.Round(time.Millisecond))
+		return fmt.Sprintf("the lease of %q, epoch %d of %q, was evicted and expires within %v: "+
+			"stop, then release it or let it expire",
+			r.Key, r.Epoch, r.Owner, e.Remaining.Round(time.Millisecond))
 	case e.Remaining == 0:
-		return fmt.Sprintf("%q is not held; its latest lease, epoch %d of %q, has ended: stop, and acquire again", r.Key, r.Epoch, r.Owner)
+		return fmt.Sprintf("%q is not held; its latest lease, epoch %d of %q, has ended: stop, and acquire again",
+			r.Key, r.Epoch, r.Owner)
 	default:
-		return fmt.Sprintf("%q is held by %q at epoch %d, not by the given owner at the given epoch: stop, and acquire again if that was you", r.Key, r.Owner, r.Epoch)
+		return fmt.Sprintf("%q is held by %q at epoch %d, not by the given owner at the given epoch: "+
+			"stop, and acquire again if that was you",
+			r.Key, r.Owner, r.Epoch)
 	}
 }
 
@@ -170,9 +183,12 @@ func (e *FencedError) Error() string {
 	next := "acquire it again"
 	switch e.Reason {
 	case ReasonReleased:
-		return fmt.Sprintf("the lease of %q at epoch %d is no longer held: it is being released (%s, %s)", e.Key, e.Epoch, e.Reason, e.Cause)
+		return fmt.Sprintf("the lease of %q at epoch %d is no longer held: it is being released (%s, %s)",
+			e.Key, e.Epoch, e.Reason, e.Cause)
 	case ReasonClosed:
-		return fmt.Sprintf("the lease of %q at epoch %d is no longer held: its holder was closed (%s, %s) without releasing it", e.Key, e.Epoch, e.Reason, e.Cause)
+		return fmt.Sprintf("the lease of %q at epoch %d is no longer held: "+
+			"its holder was closed (%s, %s) without releasing it",
+			e.Key, e.Epoch, e.Reason, e.Cause)
 	case ReasonExpiredLocally:
 		next = "wait for a renewal, or acquire it again"
 	}
@@ -238,7 +254,9 @@ type NotWaitingError struct {
 }
 
 func (e *NotWaitingError) Error() string {
-	return fmt.Sprintf("%q was not released: %q is not waiting for it; retry when it is, or release without naming an owner", e.Key, e.Owner)
+	return fmt.Sprintf("%q was not released: %q is not waiting for it; "+
+		"retry when it is, or release without naming an owner",
+		e.Key, e.Owner)
 }
 
 // Code returns [CodeNotWaiting].
@@ -271,10 +289,12 @@ func (e *ForbiddenError) Error() string {
 	case e.Key == "":
 		what = "in this cluster"
 	}
+
 	if e.Owner != "" {
 		what += fmt.Sprintf(" as owner %q", e.Owner)
 	}
-	return fmt.Sprintf("%q does not have permission %q %s: add a rule to the access policy", e.Identity, e.Permission, what)
+	return fmt.Sprintf("%q does not have permission %q %s: add a rule to the access policy",
+		e.Identity, e.Permission, what)
 }
 
 // Code returns [CodeForbidden].

@@ -58,7 +58,9 @@ func TestFencedErrorIsNotRetryable(t *testing.T) {
 func TestReasonAndCauseNamesAreStable(t *testing.T) {
 	got := fmt.Sprint(lease.ReasonExpiredLocally, " ", lease.ReasonLost, " ", lease.ReasonReleased, " ", lease.ReasonClosed, "; ",
 		lease.CauseUnreachable, " ", lease.CauseSuperseded, " ", lease.CauseExpired, " ", lease.CauseReleased, " ", lease.CauseClosed)
-	if want := "lease_expired_locally lease_lost lease_released holder_closed; unreachable superseded expired released closed"; got != want {
+	want := "lease_expired_locally lease_lost lease_released holder_closed; " +
+		"unreachable superseded expired released closed"
+	if got != want {
 		t.Errorf("reason and cause names = %s, want %s", got, want)
 	}
 }
@@ -69,27 +71,83 @@ func TestErrorMessagesGiveCauseAndRemedy(t *testing.T) {
 		err  error
 		want []string
 	}{
-		"held":          {&lease.HeldError{Record: record, Remaining: 1500 * time.Millisecond}, []string{`"the/key"`, `"r1"`, "epoch 7", "1.5s", "wait"}},
-		"never granted": {&lease.LostError{Record: lease.Record{Key: "the/key"}}, []string{`"the/key"`, "never granted", "acquire"}},
-		"over":          {&lease.LostError{Record: record}, []string{`"the/key"`, `"r1"`, "epoch 7", "has ended", "stop"}},
-		"superseded":    {&lease.LostError{Record: record, Remaining: time.Second}, []string{`"the/key"`, `held by "r1" at epoch 7`, "not by the given owner at the given epoch", "stop"}},
-		"fenced":        {&lease.FencedError{Reason: lease.ReasonExpiredLocally, Cause: lease.CauseUnreachable, Key: "the/key", Epoch: 7}, []string{`"the/key"`, "epoch 7", "lease_expired_locally", "unreachable", "stop", "renewal"}},
-		"fenced, lost":  {&lease.FencedError{Reason: lease.ReasonLost, Cause: lease.CauseSuperseded, Key: "the/key", Epoch: 7}, []string{`"the/key"`, "epoch 7", "lease_lost", "superseded", "stop", "acquire it again"}},
-		"closed":        {&lease.FencedError{Reason: lease.ReasonClosed, Cause: lease.CauseClosed, Key: "the/key", Epoch: 7}, []string{`"the/key" at epoch 7 is no longer held`, "holder_closed", "without releasing it"}},
-		"released":      {&lease.FencedError{Reason: lease.ReasonReleased, Cause: lease.CauseReleased, Key: "the/key", Epoch: 7}, []string{`"the/key" at epoch 7 is no longer held`, "lease_released", "being released"}},
-		"invalid":       {&lease.InvalidError{Field: "ttl", Problem: "0s is outside", Limit: "100ms to 24h"}, []string{"ttl", "0s is outside", "100ms to 24h"}},
-		"exhausted":     {&lease.ExhaustedError{Resource: "keys", Limit: 10}, []string{"keys", "10"}},
-		"exhausted key": {&lease.ExhaustedError{Resource: "epochs", Limit: 10, Key: "the/key"}, []string{"epochs", "10", `"the/key"`}},
-		"not waiting":   {&lease.NotWaitingError{Key: "the/key", Owner: "r2"}, []string{`"the/key" was not released`, `"r2" is not waiting`, "without naming an owner"}},
-		"evicted":       {&lease.LostError{Record: lease.Record{Key: "the/key", Owner: "r1", Epoch: 7, Evicted: true}, Remaining: time.Second}, []string{`"the/key"`, `"r1"`, "epoch 7", "was evicted", "1s", "stop"}},
-		"in use":        {&lease.InUseError{Key: "the/key", Problem: "somebody waits"}, []string{`"the/key" was not retired`, "somebody waits"}},
-		"loading":       {&lease.RestoringError{Key: "the/key"}, []string{`"the/key"`, "being restored", "retry"}},
-		"hold-off":      {&lease.RestoringError{Key: "the/key", Remaining: time.Second}, []string{`"the/key"`, "another 1s"}},
-		"no restore":    {&lease.RestoreError{Problem: "it is used"}, []string{"was not restored", "it is used"}},
-		"outdated":      {&lease.NotSupportedError{Feature: "evict", Members: []string{"n1", "n2"}}, []string{"evict is not supported yet", "upgrade n1, n2"}},
-		"soon":          {&lease.NotSupportedError{Feature: "evict"}, []string{"evict is not supported yet", "retry", "--hold-version"}},
-		"unavailable":   {lease.ErrUnavailable, []string{"not applied", "retry"}},
-		"unknown":       {lease.ErrOutcomeUnknown, []string{"may have been applied", "same request ID"}},
+		"held": {
+			&lease.HeldError{Record: record, Remaining: 1500 * time.Millisecond},
+			[]string{`"the/key"`, `"r1"`, "epoch 7", "1.5s", "wait"},
+		},
+		"never granted": {
+			&lease.LostError{Record: lease.Record{Key: "the/key"}},
+			[]string{`"the/key"`, "never granted", "acquire"},
+		},
+		"over": {
+			&lease.LostError{Record: record},
+			[]string{`"the/key"`, `"r1"`, "epoch 7", "has ended", "stop"},
+		},
+		"superseded": {
+			&lease.LostError{Record: record, Remaining: time.Second},
+			[]string{`"the/key"`, `held by "r1" at epoch 7`, "not by the given owner at the given epoch", "stop"},
+		},
+		"fenced": {
+			&lease.FencedError{
+				Reason: lease.ReasonExpiredLocally,
+				Cause:  lease.CauseUnreachable,
+				Key:    "the/key",
+				Epoch:  7,
+			},
+			[]string{`"the/key"`, "epoch 7", "lease_expired_locally", "unreachable", "stop", "renewal"},
+		},
+		"fenced, lost": {
+			&lease.FencedError{Reason: lease.ReasonLost, Cause: lease.CauseSuperseded, Key: "the/key", Epoch: 7},
+			[]string{`"the/key"`, "epoch 7", "lease_lost", "superseded", "stop", "acquire it again"},
+		},
+		"closed": {
+			&lease.FencedError{Reason: lease.ReasonClosed, Cause: lease.CauseClosed, Key: "the/key", Epoch: 7},
+			[]string{`"the/key" at epoch 7 is no longer held`, "holder_closed", "without releasing it"},
+		},
+		"released": {
+			&lease.FencedError{Reason: lease.ReasonReleased, Cause: lease.CauseReleased, Key: "the/key", Epoch: 7},
+			[]string{`"the/key" at epoch 7 is no longer held`, "lease_released", "being released"},
+		},
+		"invalid": {
+			&lease.InvalidError{Field: "ttl", Problem: "0s is outside", Limit: "100ms to 24h"},
+			[]string{"ttl", "0s is outside", "100ms to 24h"},
+		},
+		"exhausted": {&lease.ExhaustedError{Resource: "keys", Limit: 10}, []string{"keys", "10"}},
+		"exhausted key": {
+			&lease.ExhaustedError{Resource: "epochs", Limit: 10, Key: "the/key"},
+			[]string{"epochs", "10", `"the/key"`},
+		},
+		"not waiting": {
+			&lease.NotWaitingError{Key: "the/key", Owner: "r2"},
+			[]string{`"the/key" was not released`, `"r2" is not waiting`, "without naming an owner"},
+		},
+		"evicted": {
+			&lease.LostError{
+				Record:    lease.Record{Key: "the/key", Owner: "r1", Epoch: 7, Evicted: true},
+				Remaining: time.Second,
+			},
+			[]string{`"the/key"`, `"r1"`, "epoch 7", "was evicted", "1s", "stop"},
+		},
+		"in use": {
+			&lease.InUseError{Key: "the/key", Problem: "somebody waits"},
+			[]string{`"the/key" was not retired`, "somebody waits"},
+		},
+		"loading": {&lease.RestoringError{Key: "the/key"}, []string{`"the/key"`, "being restored", "retry"}},
+		"hold-off": {
+			&lease.RestoringError{Key: "the/key", Remaining: time.Second},
+			[]string{`"the/key"`, "another 1s"},
+		},
+		"no restore": {&lease.RestoreError{Problem: "it is used"}, []string{"was not restored", "it is used"}},
+		"outdated": {
+			&lease.NotSupportedError{Feature: "evict", Members: []string{"n1", "n2"}},
+			[]string{"evict is not supported yet", "upgrade n1, n2"},
+		},
+		"soon": {
+			&lease.NotSupportedError{Feature: "evict"},
+			[]string{"evict is not supported yet", "retry", "--hold-version"},
+		},
+		"unavailable": {lease.ErrUnavailable, []string{"not applied", "retry"}},
+		"unknown":     {lease.ErrOutcomeUnknown, []string{"may have been applied", "same request ID"}},
 	} {
 		for _, part := range c.want {
 			if !strings.Contains(c.err.Error(), part) {
@@ -146,6 +204,7 @@ func TestKeepUnknown(t *testing.T) {
 			t.Errorf("KeepUnknown(%v, %v) = %v, want code %q", c.earlier, c.latest, got, c.want)
 		}
 	}
+
 	twice := lease.KeepUnknown(lease.KeepUnknown(unknown, lease.ErrUnauthenticated), lease.ErrUnauthenticated)
 	if strings.Count(twice.Error(), lease.ErrUnauthenticated.Error()) != 1 || errors.Is(twice, lease.ErrUnauthenticated) {
 		t.Errorf("KeepUnknown() after two rejections = %v, want the rejection mentioned once and not wrapped", twice)

@@ -23,10 +23,18 @@ type InitRequest struct {
 // Validate returns an [*InvalidError] if r is out of bounds.
 func (r InitRequest) Validate() error {
 	if r.EpochFloor > MaxEpochFloor {
-		return &InvalidError{Field: "epoch_floor", Problem: fmt.Sprintf("is %d", r.EpochFloor), Limit: fmt.Sprintf("at most %d", uint64(MaxEpochFloor))}
+		return &InvalidError{
+			Field:   "epoch_floor",
+			Problem: fmt.Sprintf("is %d", r.EpochFloor),
+			Limit:   fmt.Sprintf("at most %d", uint64(MaxEpochFloor)),
+		}
 	}
 	if r.AwaitRestore && r.EpochFloor > 0 {
-		return &InvalidError{Field: "epoch_floor", Problem: fmt.Sprintf("is %d", r.EpochFloor), Limit: "0 with await_restore"}
+		return &InvalidError{
+			Field:   "epoch_floor",
+			Problem: fmt.Sprintf("is %d", r.EpochFloor),
+			Limit:   "0 with await_restore",
+		}
 	}
 	return nil
 }

@@ -45,14 +45,20 @@ const MaxEpoch = 1<<63 - 1
 
 // Validate returns an [*InvalidError] for the first invalid field, or nil.
 func (m Mutation) Validate() error {
+	needsSession := m.Op == OpRenewSession || m.Op == OpDetach
 	switch {
-	case m.Session > MaxEpoch || m.Session == 0 && (m.Op == OpRenewSession || m.Op == OpDetach):
-		return &InvalidError{Field: "session", Problem: fmt.Sprintf("%d is out of range", m.Session), Limit: fmt.Sprintf("1 to %d", int64(MaxEpoch))}
+	case m.Session > MaxEpoch || (needsSession && m.Session == 0):
+		return &InvalidError{
+			Field:   "session",
+			Problem: fmt.Sprintf("%d is out of range", m.Session),
+			Limit:   fmt.Sprintf("1 to %d", int64(MaxEpoch)),
+		}
 	case m.Op == OpOpenSession:
 		return cmp.Or(validateOwner("owner", m.Owner), validateTTL(m.TTL))
 	case m.Op == OpRenewSession:
 		return validateOwner("owner", m.Owner)
 	}
+
 	if err := ValidateKey(m.Key); err != nil {
 		return err
 	}
@@ -62,6 +68,7 @@ func (m Mutation) Validate() error {
 	case OpRetire:
 		return m.validateRetire()
 	}
+
 	if err := validateOwner("owner", m.Owner); err != nil {
 		return err
 	}
@@ -83,13 +90,21 @@ func (m Mutation) Validate() error {
 	case OpForget:
 		return ValidateEpoch(m.Epoch)
 	default:
-		return &InvalidError{Field: "op", Problem: fmt.Sprintf("%d is unknown", m.Op), Limit: "acquire, renew, release, forget, evict, retire, open_session, renew_session or detach"}
+		return &InvalidError{
+			Field:   "op",
+			Problem: fmt.Sprintf("%d is unknown", m.Op),
+			Limit:   "acquire, renew, release, forget, evict, retire, open_session, renew_session or detach",
+		}
 	}
 }
 
 func (m Mutation) validateEvict() error {
 	if m.Mode != EvictAtEnd && m.Mode != EvictNow {
-		return &InvalidError{Field: "mode", Problem: fmt.Sprintf("%d is unknown", m.Mode), Limit: "at the end of the lease, or now"}
+		return &InvalidError{
+			Field:   "mode",
+			Problem: fmt.Sprintf("%d is unknown", m.Mode),
+			Limit:   "at the end of the lease, or now",
+		}
 	}
 	if err := ValidateEpoch(m.Epoch); err != nil {
 		return err
@@ -99,7 +114,11 @@ func (m Mutation) validateEvict() error {
 
 func (m Mutation) validateRetire() error {
 	if m.Mode < RetireIdle || m.Mode > RetireWithFloor {
-		return &InvalidError{Field: "mode", Problem: fmt.Sprintf("%d is unknown", m.Mode), Limit: "idle, free or with the floor"}
+		return &InvalidError{
+			Field:   "mode",
+			Problem: fmt.Sprintf("%d is unknown", m.Mode),
+			Limit:   "idle, free or with the floor",
+		}
 	}
 	return validateBy(m.By)
 }
@@ -145,7 +164,11 @@ func PageSize(n int) (int, error) {
 	case n == 0:
 		return DefaultPageSize, nil
 	case n < 0 || n > MaxPageSize:
-		return 0, &InvalidError{Field: "page_size", Problem: fmt.Sprintf("%d is out of range", n), Limit: fmt.Sprintf("1 to %d", MaxPageSize)}
+		return 0, &InvalidError{
+			Field:   "page_size",
+			Problem: fmt.Sprintf("%d is out of range", n),
+			Limit:   fmt.Sprintf("1 to %d", MaxPageSize),
+		}
 	default:
 		return n, nil
 	}
@@ -156,7 +179,11 @@ func validateOwner(field, owner string) error {
 		return err
 	}
 	if strings.TrimSpace(owner) == "" {
-		return &InvalidError{Field: field, Problem: "is blank", Limit: fmt.Sprintf("1 to %d bytes, not only white space", MaxOwnerBytes)}
+		return &InvalidError{
+			Field:   field,
+			Problem: "is blank",
+			Limit:   fmt.Sprintf("1 to %d bytes, not only white space", MaxOwnerBytes),
+		}
 	}
 	return nil
 }
@@ -164,7 +191,11 @@ func validateOwner(field, owner string) error {
 // ValidateEpoch checks that epoch is between 1 and [MaxEpoch].
 func ValidateEpoch(epoch uint64) error {
 	if epoch < 1 || epoch > MaxEpoch {
-		return &InvalidError{Field: "epoch", Problem: fmt.Sprintf("%d is out of range", epoch), Limit: fmt.Sprintf("1 to %d", int64(MaxEpoch))}
+		return &InvalidError{
+			Field:   "epoch",
+			Problem: fmt.Sprintf("%d is out of range", epoch),
+			Limit:   fmt.Sprintf("1 to %d", int64(MaxEpoch)),
+		}
 	}
 	return nil
 }
@@ -192,8 +223,13 @@ func validateAttributes(attributes map[string]string) error {
 		return nil
 	}
 	if len(attributes) > MaxAttributes {
-		return &InvalidError{Field: "attributes", Problem: fmt.Sprintf("has %d pairs", len(attributes)), Limit: fmt.Sprintf("at most %d pairs", MaxAttributes)}
+		return &InvalidError{
+			Field:   "attributes",
+			Problem: fmt.Sprintf("has %d pairs", len(attributes)),
+			Limit:   fmt.Sprintf("at most %d pairs", MaxAttributes),
+		}
 	}
+
 	total := 0
 	for name, value := range attributes {
 		total += len(name) + len(value)
@@ -202,14 +238,27 @@ func validateAttributes(attributes map[string]string) error {
 	for _, name := range slices.Sorted(maps.Keys(attributes)) {
 		value := attributes[name]
 		if name == "" {
-			return &InvalidError{Field: "attributes", Problem: "has a pair without a name", Limit: "names of at least 1 byte"}
+			return &InvalidError{
+				Field:   "attributes",
+				Problem: "has a pair without a name",
+				Limit:   "names of at least 1 byte",
+			}
 		}
 		if !isPlainText(name) || !isPlainText(value) {
-			return &InvalidError{Field: "attributes", Problem: fmt.Sprintf("has the pair %.80q", name+"="+value), Limit: plainLimit}
+			return &InvalidError{
+				Field:   "attributes",
+				Problem: fmt.Sprintf("has the pair %.80q", name+"="+value),
+				Limit:   plainLimit,
+			}
 		}
 	}
+
 	if total > MaxAttributeBytes {
-		return &InvalidError{Field: "attributes", Problem: fmt.Sprintf("has %d bytes in total", total), Limit: fmt.Sprintf("at most %d bytes of names and values", MaxAttributeBytes)}
+		return &InvalidError{
+			Field:   "attributes",
+			Problem: fmt.Sprintf("has %d bytes in total", total),
+			Limit:   fmt.Sprintf("at most %d bytes of names and values", MaxAttributeBytes),
+		}
 	}
 	return nil
 }
@@ -230,7 +279,11 @@ func validateText(field, s string, limit int) error {
 }
 
 func tooLong(field string, n, limit int) error {
-	return &InvalidError{Field: field, Problem: fmt.Sprintf("has %d bytes", n), Limit: fmt.Sprintf("at most %d bytes", limit)}
+	return &InvalidError{
+		Field:   field,
+		Problem: fmt.Sprintf("has %d bytes", n),
+		Limit:   fmt.Sprintf("at most %d bytes", limit),
+	}
 }
 
 // isPlainText reports whether s is valid UTF-8 without control characters (Unicode Cc).

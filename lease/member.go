@@ -51,7 +51,11 @@ func (c MemberChange) Validate() error {
 	case MemberAdd, MemberPromote, MemberDemote, MemberRemove, MemberReplace, MemberTransfer:
 		return ValidateMemberID(c.ID)
 	}
-	return &InvalidError{Field: "action", Problem: fmt.Sprintf("is %.80q", string(c.Action)), Limit: "one of add, promote, demote, remove, replace and transfer"}
+	return &InvalidError{
+		Field:   "action",
+		Problem: fmt.Sprintf("is %.80q", string(c.Action)),
+		Limit:   "one of add, promote, demote, remove, replace and transfer",
+	}
 }
 
 func (c MemberChange) String() string { return fmt.Sprintf("%s member %q", c.Action, c.ID) }

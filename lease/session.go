@@ -78,7 +78,11 @@ func (r RenewSessionRequest) Mutation() Mutation {
 // Validate returns an [*InvalidError] for the first invalid field, or nil.
 func (r RenewSessionRequest) Validate() error {
 	if len(r.Releases) > MaxBatchRelease {
-		return &InvalidError{Field: "releases", Problem: fmt.Sprintf("has %d elements", len(r.Releases)), Limit: fmt.Sprintf("at most %d", MaxBatchRelease)}
+		return &InvalidError{
+			Field:   "releases",
+			Problem: fmt.Sprintf("has %d elements", len(r.Releases)),
+			Limit:   fmt.Sprintf("at most %d", MaxBatchRelease),
+		}
 	}
 	for _, release := range r.Releases {
 		if err := release.ValidateInBatch(); err != nil {
@@ -116,7 +120,8 @@ func (r SessionResult) DetachedSince(processed uint64) (keys []string, ok bool) 
 	if r.Acknowledged > processed {
 		return nil, false
 	}
-	return r.Detached[min(processed-r.Acknowledged, uint64(len(r.Detached))):], true
+	seen := min(processed-r.Acknowledged, uint64(len(r.Detached)))
+	return r.Detached[seen:], true
 }
 
 // SessionsRequest requests a page of the unexpired sessions, in ID order.

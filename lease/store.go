@@ -117,7 +117,14 @@ type AcquireRequest struct {
 
 // Mutation returns r as a mutation.
 func (r AcquireRequest) Mutation() Mutation {
-	return Mutation{Op: OpAcquire, Key: r.Key, Owner: r.Owner, TTL: r.TTL, RequestID: r.RequestID, Attributes: r.Attributes}
+	return Mutation{
+		Op:         OpAcquire,
+		Key:        r.Key,
+		Owner:      r.Owner,
+		TTL:        r.TTL,
+		RequestID:  r.RequestID,
+		Attributes: r.Attributes,
+	}
 }
 
 // RenewRequest is the argument of [Store.Renew].
@@ -261,7 +268,10 @@ func (r HistoryRequest) Validate() error { return validateScope(r.Key, r.Prefix)
 
 // Matches reports whether e passes the filters of r.
 func (r HistoryRequest) Matches(e HistoryEntry) bool {
-	return e.Index >= r.FromIndex && (r.Key == "" || e.Key == r.Key) && strings.HasPrefix(e.Key, r.Prefix)
+	if r.Key != "" && e.Key != r.Key {
+		return false
+	}
+	return e.Index >= r.FromIndex && strings.HasPrefix(e.Key, r.Prefix)
 }
 
 // HistoryPage is a page of history.

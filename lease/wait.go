@@ -53,13 +53,29 @@ func (p Poll) Validate() error {
 	longest := MaxPollFor(m.TTL)
 	switch {
 	case m.RequestID == "":
-		return &InvalidError{Field: "request_id", Problem: "is empty in an acquire that waits", Limit: fmt.Sprintf("1 to %d bytes", MaxRequestIDBytes)}
+		return &InvalidError{
+			Field:   "request_id",
+			Problem: "is empty in an acquire that waits",
+			Limit:   fmt.Sprintf("1 to %d bytes", MaxRequestIDBytes),
+		}
 	case p.Wait == 0 && p.Waited != 0:
-		return &InvalidError{Field: "waited", Problem: fmt.Sprintf("is %v without a wait", p.Waited), Limit: "0 for an acquire that does not wait"}
+		return &InvalidError{
+			Field:   "waited",
+			Problem: fmt.Sprintf("is %v without a wait", p.Waited),
+			Limit:   "0 for an acquire that does not wait",
+		}
 	case p.Wait <= 0 || p.Wait > longest:
-		return &InvalidError{Field: "wait", Problem: fmt.Sprintf("%v is out of range", p.Wait), Limit: fmt.Sprintf("up to a quarter of the ttl and %v, here %v", MaxPoll, longest)}
+		return &InvalidError{
+			Field:   "wait",
+			Problem: fmt.Sprintf("%v is out of range", p.Wait),
+			Limit:   fmt.Sprintf("up to a quarter of the ttl and %v, here %v", MaxPoll, longest),
+		}
 	case p.Waited < 0 || p.Waited > MaxWait:
-		return &InvalidError{Field: "waited", Problem: fmt.Sprintf("%v is out of range", p.Waited), Limit: fmt.Sprintf("0 to %v", MaxWait)}
+		return &InvalidError{
+			Field:   "waited",
+			Problem: fmt.Sprintf("%v is out of range", p.Waited),
+			Limit:   fmt.Sprintf("0 to %v", MaxWait),
+		}
 	}
 	return nil
 }
@@ -70,10 +86,20 @@ func (r AcquireRequest) Validate() error {
 		return err
 	}
 	if r.Wait < 0 || r.Wait > MaxWait {
-		return &InvalidError{Field: "wait", Problem: fmt.Sprintf("%v is out of range", r.Wait), Limit: fmt.Sprintf("0 to %v", MaxWait)}
+		return &InvalidError{
+			Field:   "wait",
+			Problem: fmt.Sprintf("%v is out of range", r.Wait),
+			Limit:   fmt.Sprintf("0 to %v", MaxWait),
+		}
 	}
-	if r.Waited < 0 || r.Waited > MaxWait || r.Waited > 0 && r.Wait == 0 {
-		return &InvalidError{Field: "waited", Problem: fmt.Sprintf("%v is out of range", r.Waited), Limit: fmt.Sprintf("0 to %v, and 0 without a wait", MaxWait)}
+
+	waitedWithoutWait := r.Waited > 0 && r.Wait == 0
+	if r.Waited < 0 || r.Waited > MaxWait || waitedWithoutWait {
+		return &InvalidError{
+			Field:   "waited",
+			Problem: fmt.Sprintf("%v is out of range", r.Waited),
+			Limit:   fmt.Sprintf("0 to %v, and 0 without a wait", MaxWait),
+		}
 	}
 	return nil
 }
@@ -85,7 +111,11 @@ func WaitObserver(notify func(HeldError)) func(error) {
 	var last HeldError
 	return func(err error) {
 		held, ok := errors.AsType[*HeldError](err)
-		if ok && (held.QueuePosition != last.QueuePosition || held.Record.Epoch != last.Record.Epoch || held.Record.Owner != last.Record.Owner) {
+		if !ok {
+			return
+		}
+		sameLease := held.Record.Epoch == last.Record.Epoch && held.Record.Owner == last.Record.Owner
+		if !sameLease || held.QueuePosition != last.QueuePosition {
 			last = *held
 			notify(*held)
 		}
@@ -129,7 +159,11 @@ func (r WaitersRequest) Validate() error {
 		return err
 	}
 	if r.Skip < 0 || r.Skip > MaxWaitersPerKey {
-		return &InvalidError{Field: "skip", Problem: fmt.Sprintf("%d is out of range", r.Skip), Limit: fmt.Sprintf("0 to %d", MaxWaitersPerKey)}
+		return &InvalidError{
+			Field:   "skip",
+			Problem: fmt.Sprintf("%d is out of range", r.Skip),
+			Limit:   fmt.Sprintf("0 to %d", MaxWaitersPerKey),
+		}
 	}
 	_, err := PageSize(r.PageSize)
 	return err

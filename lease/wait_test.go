@@ -12,7 +12,10 @@ import (
 
 func TestPollLimits(t *testing.T) {
 	valid := func(change func(*lease.Poll)) lease.Poll {
-		p := lease.Poll{Mutation: lease.AcquireRequest{Key: "k", Owner: "o", TTL: 8 * time.Second, RequestID: "r"}.Mutation(), Wait: time.Second}
+		p := lease.Poll{
+			Mutation: lease.AcquireRequest{Key: "k", Owner: "o", TTL: 8 * time.Second, RequestID: "r"}.Mutation(),
+			Wait:     time.Second,
+		}
 		change(&p)
 		return p
 	}
@@ -23,10 +26,19 @@ func TestPollLimits(t *testing.T) {
 		{"valid", "", valid(func(*lease.Poll) {})},
 		{"a quarter of the ttl", "", valid(func(p *lease.Poll) { p.Wait = 2 * time.Second })},
 		{"more than a quarter", "wait", valid(func(p *lease.Poll) { p.Wait = 2*time.Second + time.Millisecond })},
-		{"10 s", "", valid(func(p *lease.Poll) { p.Mutation.TTL, p.Wait = time.Hour, 10*time.Second })},
-		{"more than 10 s", "wait", valid(func(p *lease.Poll) { p.Mutation.TTL, p.Wait = time.Hour, 10*time.Second+1 })},
+		{"10 s", "", valid(func(p *lease.Poll) {
+			p.Mutation.TTL = time.Hour
+			p.Wait = 10 * time.Second
+		})},
+		{"more than 10 s", "wait", valid(func(p *lease.Poll) {
+			p.Mutation.TTL = time.Hour
+			p.Wait = 10*time.Second + 1
+		})},
 		{"no wait", "wait", valid(func(p *lease.Poll) { p.Wait = 0 })},
-		{"waited without a wait", "waited", valid(func(p *lease.Poll) { p.Wait, p.Waited = 0, 1 })},
+		{"waited without a wait", "waited", valid(func(p *lease.Poll) {
+			p.Wait = 0
+			p.Waited = 1
+		})},
 		{"no request id", "request_id", valid(func(p *lease.Poll) { p.Mutation.RequestID = "" })},
 		{"waited", "", valid(func(p *lease.Poll) { p.Waited = lease.MaxWait })},
 		{"waited too long", "waited", valid(func(p *lease.Poll) { p.Waited = lease.MaxWait + 1 })},
@@ -35,7 +47,7 @@ func TestPollLimits(t *testing.T) {
 	} {
 		err := c.poll.Validate()
 		invalid, ok := errors.AsType[*lease.InvalidError](err)
-		if ok != (c.field != "") || ok && invalid.Field != c.field {
+		if ok != (c.field != "") || (ok && invalid.Field != c.field) {
 			t.Errorf("Validate(%s) = %v, want invalid field %q", c.name, err, c.field)
 		}
 	}
@@ -45,7 +57,11 @@ func TestWaitObserverReportsOnlyChanges(t *testing.T) {
 	var positions []int
 	observe := lease.WaitObserver(func(held lease.HeldError) { positions = append(positions, held.QueuePosition) })
 	attempt := func(owner string, epoch uint64, position int, remaining time.Duration) {
-		observe(fmt.Errorf("attempt: %w", &lease.HeldError{Record: lease.Record{Owner: owner, Epoch: epoch}, QueuePosition: position, Remaining: remaining}))
+		observe(fmt.Errorf("attempt: %w", &lease.HeldError{
+			Record:        lease.Record{Owner: owner, Epoch: epoch},
+			QueuePosition: position,
+			Remaining:     remaining,
+		}))
 	}
 	observe(lease.ErrUnavailable)
 	attempt("o", 1, 2, 0)

@@ -81,7 +81,11 @@ func ParsePosition(s string) (Position, error) {
 			return Position{ClusterID: s[:at], Index: index}, nil
 		}
 	}
-	return Position{}, &InvalidError{Field: "after", Problem: fmt.Sprintf("is %.80q", s), Limit: "a watch position, CLUSTER_ID:INDEX"}
+	return Position{}, &InvalidError{
+		Field:   "after",
+		Problem: fmt.Sprintf("is %.80q", s),
+		Limit:   "a watch position, CLUSTER_ID:INDEX",
+	}
 }
 
 // WatchUpdate is one message of a watch.
@@ -136,8 +140,14 @@ const (
 )
 
 var eventKinds = [...]string{
-	Acquired: "acquired", Renewed: "renewed", Released: "released", Forgotten: "forgotten", Expired: "expired",
-	Evicted: "evicted", Retired: "retired", Restored: "restored",
+	Acquired:  "acquired",
+	Renewed:   "renewed",
+	Released:  "released",
+	Forgotten: "forgotten",
+	Expired:   "expired",
+	Evicted:   "evicted",
+	Retired:   "retired",
+	Restored:  "restored",
 }
 
 // String returns the name used on the wire and in the CLI.
@@ -207,7 +217,9 @@ type CompactedError struct {
 }
 
 func (e *CompactedError) Error() string {
-	return fmt.Sprintf("events after position %s have been compacted (oldest position: %s): list the keys and watch from there", e.After, e.Oldest)
+	return fmt.Sprintf("events after position %s have been compacted (oldest position: %s): "+
+		"list the keys and watch from there",
+		e.After, e.Oldest)
 }
 
 // Code returns [CodeCompacted].

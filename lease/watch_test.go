@@ -8,7 +8,11 @@ import (
 )
 
 func TestPositionRoundTrip(t *testing.T) {
-	for _, p := range []lease.Position{{ClusterID: "c"}, {ClusterID: "c:1", Index: 42}, {ClusterID: strings.Repeat("f", 64), Index: 1<<64 - 1}} {
+	for _, p := range []lease.Position{
+		{ClusterID: "c"},
+		{ClusterID: "c:1", Index: 42},
+		{ClusterID: strings.Repeat("f", 64), Index: 1<<64 - 1},
+	} {
 		if got, err := lease.ParsePosition(p.String()); err != nil || got != p {
 			t.Errorf("ParsePosition(%v) = %v, %v; want the same position", p, got, err)
 		}
@@ -26,12 +30,19 @@ func TestEventKindRoundTrip(t *testing.T) {
 			t.Errorf("ParseEventKind(%v) = %v, want the same kind", k, got)
 		}
 	}
+
 	for _, name := range []string{"", "acquire", "event(0)", "event(6)"} {
 		if _, ok := lease.ParseEventKind(name); ok {
 			t.Errorf("ParseEventKind(%q) succeeded, want a failure", name)
 		}
 	}
-	for op, want := range map[lease.Op]lease.EventKind{lease.OpAcquire: lease.Acquired, lease.OpRenew: lease.Renewed, lease.OpRelease: lease.Released, lease.OpForget: lease.Forgotten} {
+
+	for op, want := range map[lease.Op]lease.EventKind{
+		lease.OpAcquire: lease.Acquired,
+		lease.OpRenew:   lease.Renewed,
+		lease.OpRelease: lease.Released,
+		lease.OpForget:  lease.Forgotten,
+	} {
 		if got := lease.EventKindOf(op); got != want {
 			t.Errorf("EventKindOf(%v) = %v, want %v", op, got, want)
 		}
@@ -44,7 +55,11 @@ func TestWatchRequestValidate(t *testing.T) {
 			t.Errorf("Validate(%+v) = %v, want nil", r, err)
 		}
 	}
-	for _, r := range []lease.WatchRequest{{Key: "\x00"}, {Key: "k", Prefix: "k"}, {Prefix: strings.Repeat("p", lease.MaxKeyBytes+1)}} {
+	for _, r := range []lease.WatchRequest{
+		{Key: "\x00"},
+		{Key: "k", Prefix: "k"},
+		{Prefix: strings.Repeat("p", lease.MaxKeyBytes+1)},
+	} {
 		if lease.CodeOf(r.Validate()) != lease.CodeInvalid {
 			t.Errorf("Validate(%+v) did not return INVALID", r)
 		}

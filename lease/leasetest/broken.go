@@ -60,7 +60,12 @@ func BrokenStores() map[string]func(lease.Store) lease.Store {
 	}
 }
 
-func acquires(acquire func(context.Context, lease.Store, lease.AcquireRequest) (lease.Result, error)) func(lease.Store) lease.Store {
+// wrapper turns a correct store into a broken one.
+type wrapper = func(lease.Store) lease.Store
+
+// acquires returns a wrapper that replaces Acquire. The replacement receives the correct store. renews,
+// releases and renewsSession do the same for their methods.
+func acquires(acquire func(context.Context, lease.Store, lease.AcquireRequest) (lease.Result, error)) wrapper {
 	return func(s lease.Store) lease.Store {
 		return Override{Store: s, OnAcquire: func(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
 			return acquire(ctx, s, req)
@@ -68,7 +73,7 @@ func acquires(acquire func(context.Context, lease.Store, lease.AcquireRequest) (
 	}
 }
 
-func renews(renew func(context.Context, lease.Store, lease.RenewRequest) (lease.Result, error)) func(lease.Store) lease.Store {
+func renews(renew func(context.Context, lease.Store, lease.RenewRequest) (lease.Result, error)) wrapper {
 	return func(s lease.Store) lease.Store {
 		return Override{Store: s, OnRenew: func(ctx context.Context, req lease.RenewRequest) (lease.Result, error) {
 			return renew(ctx, s, req)
@@ -76,7 +81,7 @@ func renews(renew func(context.Context, lease.Store, lease.RenewRequest) (lease.
 	}
 }
 
-func releases(release func(context.Context, lease.Store, lease.ReleaseRequest) (lease.Result, error)) func(lease.Store) lease.Store {
+func releases(release func(context.Context, lease.Store, lease.ReleaseRequest) (lease.Result, error)) wrapper {
 	return func(s lease.Store) lease.Store {
 		return Override{Store: s, OnRelease: func(ctx context.Context, req lease.ReleaseRequest) (lease.Result, error) {
 			return release(ctx, s, req)
@@ -254,11 +259,14 @@ func reversesBatch(s lease.Store) lease.Store {
 }
 
 func reversesHistory(s lease.Store) lease.Store {
-	return Override{Store: s, OnHistory: func(ctx context.Context, req lease.HistoryRequest) (lease.HistoryPage, error) {
-		page, err := s.History(ctx, req)
-		slices.Reverse(page.Entries)
-		return page, err
-	}}
+	return Override{
+		Store: s,
+		OnHistory: func(ctx context.Context, req lease.HistoryRequest) (lease.HistoryPage, error) {
+			page, err := s.History(ctx, req)
+			slices.Reverse(page.Entries)
+			return page, err
+		},
+	}
 }
 
 func listsExpired(s lease.Store) lease.Store {

@@ -6,11 +6,16 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-func renewsSession(renew func(context.Context, lease.Store, lease.RenewSessionRequest) (lease.SessionResult, error)) func(lease.Store) lease.Store {
+// This file has the stores that break the rules of sessions. [BrokenStores] says what each does wrong.
+
+func renewsSession(
+	renew func(context.Context, lease.Store, lease.RenewSessionRequest) (lease.SessionResult, error),
+) wrapper {
 	return func(s lease.Store) lease.Store {
-		return Override{Store: s, OnRenewSession: func(ctx context.Context, req lease.RenewSessionRequest) (lease.SessionResult, error) {
+		onRenew := func(ctx context.Context, req lease.RenewSessionRequest) (lease.SessionResult, error) {
 			return renew(ctx, s, req)
-		}}
+		}
+		return Override{Store: s, OnRenewSession: onRenew}
 	}
 }
 
@@ -44,13 +49,17 @@ func endsAtFirstPage(ctx context.Context, s lease.Store, req lease.RenewSessionR
 	return result, err
 }
 
-func echoesAcknowledged(ctx context.Context, s lease.Store, req lease.RenewSessionRequest) (lease.SessionResult, error) {
+func echoesAcknowledged(
+	ctx context.Context, s lease.Store, req lease.RenewSessionRequest,
+) (lease.SessionResult, error) {
 	result, err := s.RenewSession(ctx, req)
 	result.Acknowledged = min(result.Acknowledged, req.Acknowledged)
 	return result, err
 }
 
-func skipsSessionReleases(ctx context.Context, s lease.Store, req lease.RenewSessionRequest) (lease.SessionResult, error) {
+func skipsSessionReleases(
+	ctx context.Context, s lease.Store, req lease.RenewSessionRequest,
+) (lease.SessionResult, error) {
 	req.Releases = nil
 	return s.RenewSession(ctx, req)
 }

@@ -9,22 +9,29 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file has the stores that break the rules of waiting. [BrokenStores] says what each does wrong.
+
 // pollsWithoutQueue implements waiting by polling. Later waiters poll faster, so they and
 // non-waiting acquires overtake earlier ones.
 func pollsWithoutQueue(s lease.Store) lease.Store {
 	var waits atomic.Int64
-	return acquires(func(ctx context.Context, s lease.Store, req lease.AcquireRequest) (lease.Result, error) {
-		delay := max(10*time.Millisecond, time.Second>>waits.Add(1))
-		wait, end := req.Wait, time.Now().Add(req.Wait)
+	acquire := func(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
+		number := waits.Add(1)
+		delay := max(10*time.Millisecond, time.Second>>number) // halves with each call
+		wait := req.Wait
+		end := time.Now().Add(req.Wait)
 		if wait < 0 || wait > lease.MaxWait {
 			return s.Acquire(ctx, req)
 		}
-		for req.Wait = 0; ; {
+
+		req.Wait = 0
+		for {
 			result, err := s.Acquire(ctx, req)
 			held, rejected := errors.AsType[*lease.HeldError](err)
 			if !rejected || wait == 0 {
 				return result, err
 			}
+
 			held.QueuePosition = 1
 			if req.OnAttempt != nil {
 				req.OnAttempt(held)
@@ -32,12 +39,14 @@ func pollsWithoutQueue(s lease.Store) lease.Store {
 			if ctx.Err() != nil || !time.Now().Before(end) {
 				return result, held
 			}
+
 			select {
 			case <-ctx.Done():
 			case <-time.After(min(delay, time.Until(end))):
 			}
 		}
-	})(s)
+	}
+	return Override{Store: s, OnAcquire: acquire}
 }
 
 // grantsCanceledWaiter returns when the caller cancels, but stays in the queue.

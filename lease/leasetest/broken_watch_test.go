@@ -124,42 +124,166 @@ func brokenWatchers() map[string]brokenWatcher {
 			mustFail: []string{skipsListing, foreign},
 			mustPass: []string{listsState, heldOnly, resumes},
 		},
-		"drops attributes":             {wrap: alterEvents(func(e *lease.Event) { e.Record.Attributes = nil }), mustFail: []string{reportsChanges}, mustPass: []string{resumes}},
-		"uses expiry as event time":    {wrap: alterEvents(func(e *lease.Event) { e.At = e.Record.LeaseUntil }), mustFail: []string{reportsChanges, matchesHistory}, mustPass: []string{resumes}},
-		"omits the floor":              {wrap: alterEvents(func(e *lease.Event) { e.Record.ForgottenAtEpoch = 0 }), mustFail: []string{reportsChanges, listThenWatch}, mustPass: []string{resumes}},
-		"renumbers entries":            {wrap: alterEvents(func(e *lease.Event) { e.Index += 1000 }), mustFail: []string{reportsChanges, matchesHistory}},
-		"expires released leases":      {wrap: addEvents(expired(lease.Released)), mustFail: []string{expiresOnce, reportsChanges}},
-		"expires immediately":          {wrap: addEvents(expired(lease.Acquired)), mustFail: []string{expiresOnce, reportsChanges}},
-		"never expires":                {wrap: alterUpdates(dropKind(lease.Expired)), mustFail: []string{expiresOnce, expiriesFirst}, mustPass: []string{matchesHistory}},
-		"reports no-ops":               {wrap: addEvents(func(e lease.Event) (lease.Event, bool) { return e, e.Kind == lease.Forgotten }), mustFail: []string{onlyChanges}},
-		"reports only extensions":      {wrap: reportsOnlyExtensions, mustFail: []string{everyRenewal}, mustPass: []string{reportsChanges, onlyChanges}},
-		"replays past events":          {wrap: reportsAllEarlierEvents, mustFail: []string{fromNow, expiriesFirst}, mustPass: []string{onlyChanges}},
-		"omits its position":           {wrap: alterUpdates(func(req lease.WatchRequest, u *lease.WatchUpdate) { u.Position.Index = 0 }), mustFail: []string{fromNow, reportsChanges}},
-		"stalls when idle":             {wrap: stallsWhenIdle, mustFail: []string{idleProgress}, mustPass: []string{reportsChanges, resumes, listsState}},
-		"reverses an entry's events":   {wrap: alterUpdates(reversed), mustFail: []string{expiriesFirst, matchesHistory}},
-		"reports the wrong cluster":    {wrap: alterUpdates(otherCluster), mustFail: []string{resumes, compacted}, mustPass: []string{reportsChanges}},
-		"accepts any cluster":          {wrap: acceptsAnyCluster, mustFail: []string{foreign}},
-		"accepts future positions":     {wrap: acceptsFuturePositions, mustFail: []string{foreign}, mustPass: []string{resumes}},
-		"reports compacted as invalid": {wrap: alterError(reportsCompactedAsInvalid), mustFail: []string{compacted}, mustPass: []string{foreign}},
-		"misstates the oldest":         {wrap: alterError(misstatesTheOldest), mustFail: []string{compacted}, mustPass: []string{foreign}},
-		"understates the oldest":       {wrap: alterError(understatesTheOldest), mustFail: []string{compacted}, mustPass: []string{foreign}},
-		"truncates long keys":          {wrap: alterRequest(truncatesKeys), mustFail: []string{requestLimits}, mustPass: []string{filtersKeys}},
-		"prefers the key":              {wrap: alterRequest(prefersTheKey), mustFail: []string{requestLimits}, mustPass: []string{filtersKeys}},
-		"names no field":               {wrap: alterError(namesNoField), mustFail: []string{requestLimits, foreign}},
-		"ends without an error":        {wrap: alterError(func(error) error { return nil }), mustFail: []string{withContext, requestLimits}},
-		"hides the cause":              {wrap: alterError(hidesTheCause), mustFail: []string{withContext}, mustPass: []string{requestLimits}},
-		"outlives its context":         {wrap: outlivesContexts, mustFail: []string{withContext}, mustPass: []string{foreign}},
-		"hides the context's error":    {wrap: hides(context.Canceled), mustFail: []string{withContext}, mustPass: []string{requestLimits}},
-		"blames the store":             {wrap: alterError(addsErrUnavailable), mustFail: []string{withContext}, mustPass: []string{requestLimits}},
-		"hides ErrUnavailable":         {wrap: hides(lease.ErrUnavailable), mustFail: []string{withContext}, mustPass: []string{requestLimits}},
-		"lists without Reset":          {wrap: alterUpdates(func(_ lease.WatchRequest, u *lease.WatchUpdate) { u.Reset = false }), mustFail: []string{listsState, compacted}, mustPass: []string{resumes}},
-		"loses the last listed":        {wrap: alterUpdates(losesTheLastListed), mustFail: []string{listsState, listThenWatch}, mustPass: []string{resumes}},
-		"lists stale records":          {wrap: alterUpdates(listsStaleRecords), mustFail: []string{listsState}, mustPass: []string{resumes}},
-		"lists with an old clock":      {wrap: alterUpdates(func(_ lease.WatchRequest, u *lease.WatchUpdate) { u.Now = u.Now.Add(-1e9) }), mustFail: []string{listsState}, mustPass: []string{resumes}},
-		"lists neighboring keys":       {wrap: listsNeighbors, mustFail: []string{oneKey}, mustPass: []string{listsState}},
-		"lists once more":              {wrap: alterUpdates(listsOnceMore), mustFail: []string{listThenWatch, listsState}},
-		"has positions in a listing":   {wrap: hasPositionsInAListing, mustFail: []string{listThenWatch, listsState}},
-		"stops after the listing":      {wrap: alterUpdates(isSilentAfterAListing), mustFail: []string{listThenWatch}, mustPass: []string{resumes}},
+		"drops attributes": {
+			wrap:     alterEvents(func(e *lease.Event) { e.Record.Attributes = nil }),
+			mustFail: []string{reportsChanges},
+			mustPass: []string{resumes},
+		},
+		"uses expiry as event time": {
+			wrap:     alterEvents(func(e *lease.Event) { e.At = e.Record.LeaseUntil }),
+			mustFail: []string{reportsChanges, matchesHistory},
+			mustPass: []string{resumes},
+		},
+		"omits the floor": {
+			wrap:     alterEvents(func(e *lease.Event) { e.Record.ForgottenAtEpoch = 0 }),
+			mustFail: []string{reportsChanges, listThenWatch},
+			mustPass: []string{resumes},
+		},
+		"renumbers entries": {
+			wrap:     alterEvents(func(e *lease.Event) { e.Index += 1000 }),
+			mustFail: []string{reportsChanges, matchesHistory},
+		},
+		"expires released leases": {
+			wrap:     addEvents(expired(lease.Released)),
+			mustFail: []string{expiresOnce, reportsChanges},
+		},
+		"expires immediately": {
+			wrap:     addEvents(expired(lease.Acquired)),
+			mustFail: []string{expiresOnce, reportsChanges},
+		},
+		"never expires": {
+			wrap:     alterUpdates(dropKind(lease.Expired)),
+			mustFail: []string{expiresOnce, expiriesFirst},
+			mustPass: []string{matchesHistory},
+		},
+		"reports no-ops": {
+			wrap:     addEvents(func(e lease.Event) (lease.Event, bool) { return e, e.Kind == lease.Forgotten }),
+			mustFail: []string{onlyChanges},
+		},
+		"reports only extensions": {
+			wrap:     reportsOnlyExtensions,
+			mustFail: []string{everyRenewal},
+			mustPass: []string{reportsChanges, onlyChanges},
+		},
+		"replays past events": {
+			wrap:     reportsAllEarlierEvents,
+			mustFail: []string{fromNow, expiriesFirst},
+			mustPass: []string{onlyChanges},
+		},
+		"omits its position": {
+			wrap:     alterUpdates(func(req lease.WatchRequest, u *lease.WatchUpdate) { u.Position.Index = 0 }),
+			mustFail: []string{fromNow, reportsChanges},
+		},
+		"stalls when idle": {
+			wrap:     stallsWhenIdle,
+			mustFail: []string{idleProgress},
+			mustPass: []string{reportsChanges, resumes, listsState},
+		},
+		"reverses an entry's events": {
+			wrap:     alterUpdates(reversed),
+			mustFail: []string{expiriesFirst, matchesHistory},
+		},
+		"reports the wrong cluster": {
+			wrap:     alterUpdates(otherCluster),
+			mustFail: []string{resumes, compacted},
+			mustPass: []string{reportsChanges},
+		},
+		"accepts any cluster": {wrap: acceptsAnyCluster, mustFail: []string{foreign}},
+		"accepts future positions": {
+			wrap:     acceptsFuturePositions,
+			mustFail: []string{foreign},
+			mustPass: []string{resumes},
+		},
+		"reports compacted as invalid": {
+			wrap:     alterError(reportsCompactedAsInvalid),
+			mustFail: []string{compacted},
+			mustPass: []string{foreign},
+		},
+		"misstates the oldest": {
+			wrap:     alterError(misstatesTheOldest),
+			mustFail: []string{compacted},
+			mustPass: []string{foreign},
+		},
+		"understates the oldest": {
+			wrap:     alterError(understatesTheOldest),
+			mustFail: []string{compacted},
+			mustPass: []string{foreign},
+		},
+		"truncates long keys": {
+			wrap:     alterRequest(truncatesKeys),
+			mustFail: []string{requestLimits},
+			mustPass: []string{filtersKeys},
+		},
+		"prefers the key": {
+			wrap:     alterRequest(prefersTheKey),
+			mustFail: []string{requestLimits},
+			mustPass: []string{filtersKeys},
+		},
+		"names no field": {wrap: alterError(namesNoField), mustFail: []string{requestLimits, foreign}},
+		"ends without an error": {
+			wrap:     alterError(func(error) error { return nil }),
+			mustFail: []string{withContext, requestLimits},
+		},
+		"hides the cause": {
+			wrap:     alterError(hidesTheCause),
+			mustFail: []string{withContext},
+			mustPass: []string{requestLimits},
+		},
+		"outlives its context": {
+			wrap:     outlivesContexts,
+			mustFail: []string{withContext},
+			mustPass: []string{foreign},
+		},
+		"hides the context's error": {
+			wrap:     hides(context.Canceled),
+			mustFail: []string{withContext},
+			mustPass: []string{requestLimits},
+		},
+		"blames the store": {
+			wrap:     alterError(addsErrUnavailable),
+			mustFail: []string{withContext},
+			mustPass: []string{requestLimits},
+		},
+		"hides ErrUnavailable": {
+			wrap:     hides(lease.ErrUnavailable),
+			mustFail: []string{withContext},
+			mustPass: []string{requestLimits},
+		},
+		"lists without Reset": {
+			wrap:     alterUpdates(func(_ lease.WatchRequest, u *lease.WatchUpdate) { u.Reset = false }),
+			mustFail: []string{listsState, compacted},
+			mustPass: []string{resumes},
+		},
+		"loses the last listed": {
+			wrap:     alterUpdates(losesTheLastListed),
+			mustFail: []string{listsState, listThenWatch},
+			mustPass: []string{resumes},
+		},
+		"lists stale records": {
+			wrap:     alterUpdates(listsStaleRecords),
+			mustFail: []string{listsState},
+			mustPass: []string{resumes},
+		},
+		"lists with an old clock": {
+			wrap:     alterUpdates(func(_ lease.WatchRequest, u *lease.WatchUpdate) { u.Now = u.Now.Add(-1e9) }),
+			mustFail: []string{listsState},
+			mustPass: []string{resumes},
+		},
+		"lists neighboring keys": {
+			wrap:     listsNeighbors,
+			mustFail: []string{oneKey},
+			mustPass: []string{listsState},
+		},
+		"lists once more": {
+			wrap:     alterUpdates(listsOnceMore),
+			mustFail: []string{listThenWatch, listsState},
+		},
+		"has positions in a listing": {wrap: hasPositionsInAListing, mustFail: []string{listThenWatch, listsState}},
+		"stops after the listing": {
+			wrap:     alterUpdates(isSilentAfterAListing),
+			mustFail: []string{listThenWatch},
+			mustPass: []string{resumes},
+		},
 	}
 }
 
@@ -292,7 +416,11 @@ func splitsEntries(w lease.Watcher) lease.Watcher {
 					continue
 				}
 				for _, e := range u.Events {
-					if !yield(lease.WatchUpdate{Events: []lease.Event{e}, Position: lease.Position{ClusterID: u.Position.ClusterID, Index: e.Index}, Now: e.At}, nil) {
+					if !yield(lease.WatchUpdate{
+						Events:   []lease.Event{e},
+						Position: lease.Position{ClusterID: u.Position.ClusterID, Index: e.Index},
+						Now:      e.At,
+					}, nil) {
 						return
 					}
 				}
@@ -351,7 +479,8 @@ func addEvents(more func(lease.Event) (lease.Event, bool)) func(lease.Watcher) l
 func expired(after lease.EventKind) func(lease.Event) (lease.Event, bool) {
 	return func(e lease.Event) (lease.Event, bool) {
 		extra := e
-		extra.Kind, extra.At = lease.Expired, max(e.At, e.Record.LeaseUntil)
+		extra.Kind = lease.Expired
+		extra.At = max(e.At, e.Record.LeaseUntil)
 		return extra, e.Kind == after
 	}
 }
@@ -419,7 +548,9 @@ func acceptsAnyCluster(w lease.Watcher) lease.Watcher {
 }
 
 func acceptsFuturePositions(w lease.Watcher) lease.Watcher {
-	return alterRequest(func(req *lease.WatchRequest) { req.After.Index = min(req.After.Index, currentPosition(w).Index) })(w)
+	return alterRequest(func(req *lease.WatchRequest) {
+		req.After.Index = min(req.After.Index, currentPosition(w).Index)
+	})(w)
 }
 
 func reportsCompactedAsInvalid(err error) error {

@@ -39,9 +39,13 @@ func (t *checkRun) watch(req lease.WatchRequest) *checkedWatch {
 		t.failf("this check requires Subject.Watcher")
 		return w
 	}
+
 	ctx, cancel := context.WithCancelCause(t.ctx)
 	next, stop := iter.Pull2(t.subject.Watcher.Watch(ctx, req))
-	t.cleanups = append(t.cleanups, func() { cancel(context.Canceled); stop() })
+	t.cleanups = append(t.cleanups, func() {
+		cancel(context.Canceled)
+		stop()
+	})
 	w.pull = next
 	w.end = cancel
 	w.position = req.After
@@ -78,16 +82,20 @@ func (w *checkedWatch) checkUpdate(u lease.WatchUpdate) {
 		w.position = lease.Position{}
 		w.entry = 0
 	}
-	switch none := u.Position == (lease.Position{}); {
-	case w.inListing && (!none || len(u.Events) > 0):
+
+	hasPosition := u.Position != (lease.Position{})
+	otherCluster := w.position.ClusterID != "" && u.Position.ClusterID != w.position.ClusterID
+	switch {
+	case w.inListing && (hasPosition || len(u.Events) > 0):
 		t.failf("want neither events nor a position within a listing, got %+v", u)
-	case !w.inListing && none && len(u.Events) > 0:
+	case !w.inListing && !hasPosition && len(u.Events) > 0:
 		t.failf("want a position, got %+v", u)
-	case !none && (u.Position.Index < w.position.Index || w.position.ClusterID != "" && u.Position.ClusterID != w.position.ClusterID):
+	case hasPosition && (u.Position.Index < w.position.Index || otherCluster):
 		t.failf("position decreased or changed cluster: %v, then %v", w.position, u.Position)
 	case !u.Synced && !w.inListing && len(u.Records) > 0:
 		t.failf("want records in a listing only, got %+v", u)
 	}
+
 	for i, e := range u.Events {
 		w.checkEvent(e, u.Events[:i])
 	}
@@ -95,7 +103,7 @@ func (w *checkedWatch) checkUpdate(u lease.WatchUpdate) {
 		if n := len(u.Events); n > 0 {
 			w.entry = u.Events[n-1].Index
 		}
-		if u.Position != (lease.Position{}) {
+		if hasPosition {
 			w.position = u.Position
 		}
 		if w.position.Index < w.entry {
@@ -113,6 +121,7 @@ func (w *checkedWatch) checkEvent(e lease.Event, before []lease.Event) {
 	case e.Kind == lease.Expired && e.At.Millis() < e.Record.LeaseUntil.Millis():
 		t.failf("expiry event precedes the lease's expiry: %+v", e)
 	}
+
 	if len(before) == 0 {
 		return
 	}
@@ -120,7 +129,7 @@ func (w *checkedWatch) checkEvent(e lease.Event, before []lease.Event) {
 	switch {
 	case e.Index < last.Index:
 		t.failf("want events in log order, got %+v after %+v", e, last)
-	case e.Index > last.Index || e.Kind != lease.Expired:
+	case e.Index > last.Index || e.Kind != lease.Expired: // the other rules are for expiries within an entry
 	case last.Kind != lease.Expired:
 		t.failf("want expiry events first in an entry, got %+v after %+v", e, last)
 	case e.Record.LeaseUntil.Millis() < last.Record.LeaseUntil.Millis():
@@ -130,7 +139,8 @@ func (w *checkedWatch) checkEvent(e lease.Event, before []lease.Event) {
 
 // initialPosition returns the position in the first update of an idle watch.
 func (w *checkedWatch) initialPosition() lease.Position {
-	defer w.startTimeout()()
+	stopTimeout := w.startTimeout()
+	defer stopTimeout()
 	u, ok := w.nextUpdate()
 	if ok && (len(u.Events)+len(u.Records) > 0 || u.Position == (lease.Position{})) {
 		w.t.failf("want only a position in the first update, got %+v", u)
@@ -142,11 +152,14 @@ func (w *checkedWatch) initialPosition() lease.Position {
 const sentinelOwner = "the last"
 
 // markEnd grants key to sentinelOwner.
-func (t *checkRun) markEnd(key string) { t.done(t.claimant(sentinelOwner).of(key).acquire()) }
+func (t *checkRun) markEnd(key string) {
+	t.wantSuccess(t.claimant(sentinelOwner).forKey(key).acquire())
+}
 
 // updates returns the updates up to the sentinel event, which it omits.
 func (w *checkedWatch) updates() (updates []lease.WatchUpdate) {
-	defer w.startTimeout()()
+	stopTimeout := w.startTimeout()
+	defer stopTimeout()
 	var reported []renewal
 	defer func() { w.t.noteRenewals(reported) }()
 	for {
@@ -159,6 +172,7 @@ func (w *checkedWatch) updates() (updates []lease.WatchUpdate) {
 				reported = append(reported, renewal{e.Record.Key, e.Record.Epoch, e.At.Millis()})
 			}
 		}
+
 		for i, e := range u.Events {
 			if e.Record.Owner == sentinelOwner && strings.HasPrefix(e.Record.Key, w.t.keys) {
 				u.Events = u.Events[:i]
@@ -186,7 +200,8 @@ type listing struct {
 
 // listing reads a complete listing.
 func (w *checkedWatch) listing() listing {
-	defer w.startTimeout()()
+	stopTimeout := w.startTimeout()
+	defer stopTimeout()
 	l := listing{records: map[string]lease.Record{}}
 	for first := true; ; first = false {
 		u, ok := w.nextUpdate()
@@ -209,7 +224,8 @@ func (w *checkedWatch) listing() listing {
 
 // wantError drains the watch and returns its error.
 func (w *checkedWatch) wantError() error {
-	defer w.startTimeout()()
+	stopTimeout := w.startTimeout()
+	defer stopTimeout()
 	for w.t.err == nil {
 		u, err, more := w.pull()
 		switch {
@@ -226,18 +242,21 @@ func (w *checkedWatch) wantError() error {
 	return errStopped
 }
 
-// describeEvents formats events, with times in milliseconds since the first.
+// describeEvents formats each event as "KIND KEY OWNER EPOCH @TIME", in milliseconds since the first.
 func (t *checkRun) describeEvents(events []lease.Event) (words []string) {
 	for _, e := range events {
-		words = append(words, fmt.Sprintf("%s %s %s %d @%d", e.Kind, claimant{t: t, key: e.Record.Key}.shortKey(), e.Record.Owner, e.Record.Epoch, e.At.Millis()-events[0].At.Millis()))
+		r := e.Record
+		elapsed := e.At.Millis() - events[0].At.Millis()
+		words = append(words, fmt.Sprintf("%s %s %s %d @%d", e.Kind, t.shortKey(r.Key), r.Owner, r.Epoch, elapsed))
 	}
 	return words
 }
 
 // sameRecord expects got to be want, at the resolution of the wire.
 func (t *checkRun) sameRecord(what string, got, want lease.Record) {
-	if got.Key != want.Key || got.Owner != want.Owner || got.Epoch != want.Epoch || got.LeaseUntil.Millis() != want.LeaseUntil.Millis() ||
-		got.ForgottenAtEpoch != want.ForgottenAtEpoch || !maps.Equal(got.Attributes, want.Attributes) {
+	sameGrant := got.Key == want.Key && got.Owner == want.Owner && got.Epoch == want.Epoch
+	sameState := got.LeaseUntil.Millis() == want.LeaseUntil.Millis() && got.ForgottenAtEpoch == want.ForgottenAtEpoch
+	if !sameGrant || !sameState || !maps.Equal(got.Attributes, want.Attributes) {
 		t.failf("want %s %+v, got %+v", what, want, got)
 	}
 }

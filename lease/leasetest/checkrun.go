@@ -13,8 +13,15 @@ import (
 // ttl is the default TTL in checks.
 const ttl = 10 * time.Second
 
-// checkRun is one run of a check. After the first failure all steps are no-ops, so checks need no
-// error handling.
+// checkRun is one run of a check. A check sends requests through a [claimant], and passes each result to a
+// method that states what it expects:
+//
+//	a := t.claimant("a")
+//	a.granted(1)               // a acquires the key, and must get epoch 1
+//	t.wantSuccess(a.renew(1))
+//	t.wantLost(a.renew(2))
+//
+// After the first failure all steps are no-ops, so checks need no error handling.
 type checkRun struct {
 	ctx      context.Context // the run's lifetime
 	subject  Subject
@@ -62,7 +69,9 @@ type renewal struct {
 func (t *checkRun) noteRenewals(reported []renewal) {
 	seen := map[renewal]bool{}
 	for _, r := range reported {
-		t.renewedTwice = t.renewedTwice || t.subject.Retries && seen[r]
+		if t.subject.Retries && seen[r] {
+			t.renewedTwice = true
+		}
 		seen[r] = true
 	}
 }
@@ -97,9 +106,16 @@ func (t *checkRun) end() {
 // key returns a key of this run.
 func (t *checkRun) key(name string) string { return t.keys + name }
 
+// shortKey returns key without the run's prefix.
+func (t *checkRun) shortKey(key string) string {
+	return fmt.Sprintf("%.40s", strings.TrimPrefix(key, t.keys))
+}
+
 // advance moves the store's clock.
 func (t *checkRun) advance(d time.Duration) {
-	_, err := do(t, fmt.Sprintf("advance %v", d), func() (struct{}, error) { return struct{}{}, t.subject.Advance(t.ctx, d) })
+	_, err := do(t, fmt.Sprintf("advance %v", d), func() (struct{}, error) {
+		return struct{}{}, t.subject.Advance(t.ctx, d)
+	})
 	if err != nil {
 		t.failf("advance: %w", err)
 	}
@@ -118,32 +134,32 @@ func do[T any](t *checkRun, step string, send func() (T, error)) (T, error) {
 	return send()
 }
 
-// done expects success.
-func (t *checkRun) done(result lease.Result, err error) lease.Result {
+// wantSuccess expects success.
+func (t *checkRun) wantSuccess(result lease.Result, err error) lease.Result {
 	if err != nil {
 		t.failf("want success, got %w", err)
 	}
 	return result
 }
 
-// changed expects Result.Changed to be set.
-func (t *checkRun) changed(result lease.Result) {
+// wantChanged expects Result.Changed to be set.
+func (t *checkRun) wantChanged(result lease.Result) {
 	if !result.Changed {
 		t.retryableFailf("want changed true, got false")
 	}
 }
 
-// handedOver expects a release with waiters to succeed. A retry of it would be lost, because the
+// wantHandover expects a release with waiters to succeed. A retry of it would be lost, because the
 // next epoch already exists.
-func (t *checkRun) handedOver(result lease.Result, err error) {
+func (t *checkRun) wantHandover(result lease.Result, err error) {
 	if _, lost := errors.AsType[*lease.LostError](err); lost {
 		t.retryableFailf("want a successful release, got %w", err)
 	}
-	t.done(result, err)
+	t.wantSuccess(result, err)
 }
 
-// held expects a [*lease.HeldError] and returns it.
-func (t *checkRun) held(result lease.Result, err error) lease.HeldError {
+// wantHeld expects a [*lease.HeldError] and returns it.
+func (t *checkRun) wantHeld(result lease.Result, err error) lease.HeldError {
 	var held *lease.HeldError
 	if !errors.As(err, &held) {
 		t.failf("want HeldError, got %w", outcome(result, err))
@@ -152,8 +168,8 @@ func (t *checkRun) held(result lease.Result, err error) lease.HeldError {
 	return *held
 }
 
-// lost expects a [*lease.LostError] and returns it.
-func (t *checkRun) lost(result lease.Result, err error) lease.LostError {
+// wantLost expects a [*lease.LostError] and returns it.
+func (t *checkRun) wantLost(result lease.Result, err error) lease.LostError {
 	var lost *lease.LostError
 	if !errors.As(err, &lost) {
 		t.failf("want LostError, got %w", outcome(result, err))
@@ -162,8 +178,8 @@ func (t *checkRun) lost(result lease.Result, err error) lease.LostError {
 	return *lost
 }
 
-// invalid expects a [*lease.InvalidError] that names field and its limit.
-func (t *checkRun) invalid(field string, err error) {
+// wantInvalid expects a [*lease.InvalidError] that names field and its limit.
+func (t *checkRun) wantInvalid(field string, err error) {
 	var invalid *lease.InvalidError
 	switch {
 	case !errors.As(err, &invalid):
@@ -175,8 +191,8 @@ func (t *checkRun) invalid(field string, err error) {
 	}
 }
 
-// notWaiting expects a [*lease.NotWaitingError] that names owner.
-func (t *checkRun) notWaiting(owner string, err error) {
+// wantNotWaiting expects a [*lease.NotWaitingError] that names owner.
+func (t *checkRun) wantNotWaiting(owner string, err error) {
 	var rejected *lease.NotWaitingError
 	if !errors.As(err, &rejected) || rejected.Owner != owner {
 		t.failf("want NotWaitingError for %q, got %w", owner, orSuccess(err))
@@ -219,8 +235,9 @@ type expectedRecord struct {
 func (t *checkRun) wantState(result lease.Result, want expectedRecord) {
 	r := result.Record
 	left := max(0, time.Duration(r.LeaseUntil.Millis()-result.Now.Millis())*time.Millisecond)
-	got := expectedRecord{r.Owner, r.Epoch, left, r.ForgottenAtEpoch}
-	if got.left > want.left && got == (expectedRecord{want.owner, want.epoch, got.left, want.floor}) {
+	got := expectedRecord{owner: r.Owner, epoch: r.Epoch, left: left, floor: r.ForgottenAtEpoch}
+	sameLease := got.owner == want.owner && got.epoch == want.epoch && got.floor == want.floor
+	if sameLease && got.left > want.left {
 		t.retryableFailf("want state %v, got %v", want, got) // a duplicate of a renewal may have arrived late
 	}
 	equal(t, "state", got, want)

@@ -7,6 +7,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// Each check below is listed with the rule that it verifies. [checkRun] explains how to read one.
+
 func batchChecks() []Check {
 	return []Check{
 		{"batch renewals have independent outcomes, in request order", batchInOrder},
@@ -38,34 +40,35 @@ func batchInOrder(t *checkRun) {
 	b := t.claimant("b")
 	keys := []string{t.key("1"), t.key("2"), t.key("3"), t.key("never"), t.key("over")}
 	for _, key := range keys[:3] {
-		a.of(key).granted(1)
+		a.forKey(key).granted(1)
 	}
-	a.of(keys[4]).forTTL(lease.MinTTL).granted(1)
+
+	a.forKey(keys[4]).forTTL(lease.MinTTL).granted(1)
 	t.advance(ttl / 2)
 	out := t.batch(
-		a.of(keys[2]).renewal(1),
-		b.of(keys[1]).renewal(1),
-		a.of(keys[3]).renewal(1),
-		a.of(keys[0]).forTTL(time.Minute).renewal(1),
-		a.of(keys[1]).forTTL(0).renewal(1),
-		a.of(keys[4]).renewal(1),
-		a.of(keys[1]).renewal(1),
+		a.forKey(keys[2]).renewal(1),
+		b.forKey(keys[1]).renewal(1),
+		a.forKey(keys[3]).renewal(1),
+		a.forKey(keys[0]).forTTL(time.Minute).renewal(1),
+		a.forKey(keys[1]).forTTL(0).renewal(1),
+		a.forKey(keys[4]).renewal(1),
+		a.forKey(keys[1]).renewal(1),
 	)
-	t.renewed(out[0], keys[2], ttl)
-	equal(t, "rejected key", t.lost(out[1].Result, out[1].Err).Record.Key, keys[1])
-	equal(t, "unknown key", t.lost(out[2].Result, out[2].Err).Record.Key, keys[3])
-	t.renewed(out[3], keys[0], time.Minute)
-	t.invalid("ttl", out[4].Err)
-	equal(t, "expired key", t.lost(out[5].Result, out[5].Err).Record.Key, keys[4])
-	t.renewed(out[6], keys[1], ttl)
-	t.wantState(a.of(keys[0]).read(), expectedRecord{owner: "a", epoch: 1, left: time.Minute})
-	t.wantState(a.of(keys[1]).read(), expectedRecord{owner: "a", epoch: 1, left: ttl})
+	t.wantRenewed(out[0], keys[2], ttl)
+	equal(t, "rejected key", t.wantLost(out[1].Result, out[1].Err).Record.Key, keys[1])
+	equal(t, "unknown key", t.wantLost(out[2].Result, out[2].Err).Record.Key, keys[3])
+	t.wantRenewed(out[3], keys[0], time.Minute)
+	t.wantInvalid("ttl", out[4].Err)
+	equal(t, "expired key", t.wantLost(out[5].Result, out[5].Err).Record.Key, keys[4])
+	t.wantRenewed(out[6], keys[1], ttl)
+	t.wantState(a.forKey(keys[0]).read(), expectedRecord{owner: "a", epoch: 1, left: time.Minute})
+	t.wantState(a.forKey(keys[1]).read(), expectedRecord{owner: "a", epoch: 1, left: ttl})
 }
 
-func (t *checkRun) renewed(out lease.Outcome, key string, left time.Duration) {
-	result := t.done(out.Result, out.Err)
+func (t *checkRun) wantRenewed(out lease.Outcome, key string, left time.Duration) {
+	result := t.wantSuccess(out.Result, out.Err)
 	equal(t, "renewed key", result.Record.Key, key)
-	t.changed(result)
+	t.wantChanged(result)
 	t.wantState(result, expectedRecord{owner: "a", epoch: 1, left: left})
 }
 
@@ -74,10 +77,10 @@ func batchOfOneKey(t *checkRun) {
 	a.granted(1)
 	t.advance(time.Second)
 	out := t.batch(a.renewal(1), a.forTTL(time.Minute).renewal(1), a.renewal(2), a.forTTL(time.Minute).renewal(1))
-	t.renewed(out[0], a.key, ttl)
-	t.renewed(out[1], a.key, time.Minute)
-	t.lost(out[2].Result, out[2].Err)
-	equal(t, "changed", t.done(out[3].Result, out[3].Err).Changed, false)
+	t.wantRenewed(out[0], a.key, ttl)
+	t.wantRenewed(out[1], a.key, time.Minute)
+	t.wantLost(out[2].Result, out[2].Err)
+	equal(t, "changed", t.wantSuccess(out[3].Result, out[3].Err).Changed, false)
 	t.wantState(a.read(), expectedRecord{owner: "a", epoch: 1, left: time.Minute})
 }
 
@@ -96,10 +99,10 @@ func (t *checkRun) releases(reqs ...lease.ReleaseRequest) []lease.Outcome {
 	return outcomes
 }
 
-func (t *checkRun) released(out lease.Outcome, key string) {
-	result := t.done(out.Result, out.Err)
+func (t *checkRun) wantReleased(out lease.Outcome, key string) {
+	result := t.wantSuccess(out.Result, out.Err)
 	equal(t, "released key", result.Record.Key, key)
-	t.changed(result)
+	t.wantChanged(result)
 	t.wantState(result, expectedRecord{owner: "a", epoch: 1})
 }
 
@@ -108,48 +111,49 @@ func releasesInOrder(t *checkRun) {
 	b := t.claimant("b")
 	keys := []string{t.key("1"), t.key("2"), t.key("3"), t.key("never"), t.key("4")}
 	for _, i := range []int{0, 1, 2, 4} {
-		a.of(keys[i]).granted(1)
+		a.forKey(keys[i]).granted(1)
 	}
-	named := a.of(keys[4]).releaseRequest(1)
+
+	named := a.forKey(keys[4]).releaseRequest(1)
 	named.To = "b"
 	out := t.releases(
-		a.of(keys[2]).releaseRequest(1),
-		b.of(keys[1]).releaseRequest(1),
-		a.of(keys[3]).releaseRequest(1),
-		a.of(keys[0]).releaseRequest(1),
-		a.of(keys[1]).releaseRequest(0),
+		a.forKey(keys[2]).releaseRequest(1),
+		b.forKey(keys[1]).releaseRequest(1),
+		a.forKey(keys[3]).releaseRequest(1),
+		a.forKey(keys[0]).releaseRequest(1),
+		a.forKey(keys[1]).releaseRequest(0),
 		named,
-		a.of(keys[1]).releaseRequest(2),
+		a.forKey(keys[1]).releaseRequest(2),
 	)
-	t.released(out[0], keys[2])
-	equal(t, "rejected key", t.lost(out[1].Result, out[1].Err).Record.Key, keys[1])
-	equal(t, "unknown key", t.lost(out[2].Result, out[2].Err).Record.Key, keys[3])
-	t.released(out[3], keys[0])
-	t.invalid("epoch", out[4].Err)
-	t.invalid("to", out[5].Err)
-	t.lost(out[6].Result, out[6].Err)
+	t.wantReleased(out[0], keys[2])
+	equal(t, "rejected key", t.wantLost(out[1].Result, out[1].Err).Record.Key, keys[1])
+	equal(t, "unknown key", t.wantLost(out[2].Result, out[2].Err).Record.Key, keys[3])
+	t.wantReleased(out[3], keys[0])
+	t.wantInvalid("epoch", out[4].Err)
+	t.wantInvalid("to", out[5].Err)
+	t.wantLost(out[6].Result, out[6].Err)
 	for _, held := range []string{keys[1], keys[4]} {
-		t.wantState(a.of(held).read(), expectedRecord{owner: "a", epoch: 1, left: ttl})
+		t.wantState(a.forKey(held).read(), expectedRecord{owner: "a", epoch: 1, left: ttl})
 	}
-	b.of(keys[0]).granted(2)
+	b.forKey(keys[0]).granted(2)
 }
 
 func releasesRepeated(t *checkRun) {
 	a := t.claimant("a")
 	b := t.claimant("b")
-	again := a.of(t.key("again"))
-	taken := a.of(t.key("taken"))
+	again := a.forKey(t.key("again"))
+	taken := a.forKey(t.key("taken"))
 	again.granted(1)
 	taken.granted(1)
 	out := t.releases(again.releaseRequest(1), again.releaseRequest(1), taken.releaseRequest(1))
-	t.released(out[0], again.key)
-	equal(t, "changed", t.done(out[1].Result, out[1].Err).Changed, false)
-	t.released(out[2], taken.key)
-	b.of(taken.key).granted(2)
+	t.wantReleased(out[0], again.key)
+	equal(t, "changed", t.wantSuccess(out[1].Result, out[1].Err).Changed, false)
+	t.wantReleased(out[2], taken.key)
+	b.forKey(taken.key).granted(2)
 	out = t.releases(again.releaseRequest(1), taken.releaseRequest(1))
-	equal(t, "changed", t.done(out[0].Result, out[0].Err).Changed, false)
-	equal(t, "owner", t.lost(out[1].Result, out[1].Err).Record.Owner, "b")
-	t.wantState(b.of(taken.key).read(), expectedRecord{owner: "b", epoch: 2, left: ttl})
+	equal(t, "changed", t.wantSuccess(out[0].Result, out[0].Err).Changed, false)
+	equal(t, "owner", t.wantLost(out[1].Result, out[1].Err).Record.Owner, "b")
+	t.wantState(b.forKey(taken.key).read(), expectedRecord{owner: "b", epoch: 2, left: ttl})
 }
 
 func releasesSize(t *checkRun) {
@@ -163,10 +167,10 @@ func releasesSize(t *checkRun) {
 	_, err := do(t, "oversized batch", func() ([]lease.Outcome, error) {
 		return t.subject.Store.BatchRelease(t.ctx, reqs)
 	})
-	t.invalid("releases", err)
+	t.wantInvalid("releases", err)
 	t.wantState(a.read(), expectedRecord{owner: "a", epoch: 1, left: ttl})
 	for _, out := range t.releases(reqs[1:]...) {
-		t.wantState(t.done(out.Result, out.Err), expectedRecord{owner: "a", epoch: 1})
+		t.wantState(t.wantSuccess(out.Result, out.Err), expectedRecord{owner: "a", epoch: 1})
 	}
 }
 
@@ -179,13 +183,14 @@ func batchSize(t *checkRun) {
 	for i := range reqs {
 		reqs[i] = a.renewal(1)
 	}
+
 	for _, out := range t.batch(reqs...) {
-		t.wantState(t.done(out.Result, out.Err), expectedRecord{owner: "a", epoch: 1, left: ttl})
+		t.wantState(t.wantSuccess(out.Result, out.Err), expectedRecord{owner: "a", epoch: 1, left: ttl})
 	}
 	t.advance(time.Second)
 	_, err := do(t, "oversized batch", func() ([]lease.Outcome, error) {
 		return t.subject.Store.BatchRenew(t.ctx, append(reqs, a.renewal(1)))
 	})
-	t.invalid("renewals", err)
+	t.wantInvalid("renewals", err)
 	t.wantState(a.read(), expectedRecord{owner: "a", epoch: 1, left: ttl - time.Second})
 }

@@ -6,6 +6,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// Each check below is listed with the rule that it verifies. [checkRun] explains how to read one.
+
 func epochChecks() []Check {
 	return []Check{
 		{"the grant after an expiry has the next epoch", nextEpochAfterExpiry},
@@ -30,9 +32,9 @@ func nextEpochAfterRelease(t *checkRun) {
 	a := t.claimant("a")
 	b := t.claimant("b")
 	a.granted(1)
-	t.done(a.release(1))
+	t.wantSuccess(a.release(1))
 	b.granted(2)
-	t.done(b.release(2))
+	t.wantSuccess(b.release(2))
 	b.granted(3)
 	t.wantState(b.read(), expectedRecord{owner: "b", epoch: 3, left: ttl})
 }
@@ -40,19 +42,20 @@ func nextEpochAfterRelease(t *checkRun) {
 func epochsNeverRepeat(t *checkRun) {
 	owners := []claimant{t.claimant("a"), t.claimant("b"), t.claimant("b"), t.claimant("c")}
 	for i := range uint64(10) {
-		owner, epoch := owners[i%4], i+1
+		owner := owners[i%4]
+		epoch := i + 1
 		owner.granted(epoch)
-		t.held(t.claimant("z").acquire())
+		t.wantHeld(t.claimant("z").acquire())
 		switch i % 3 {
 		case 0:
 			t.advance(ttl)
 		case 1:
-			t.done(owner.release(epoch))
+			t.wantSuccess(owner.release(epoch))
 		default:
-			t.done(owner.renew(epoch))
-			t.done(owner.forget(epoch))
+			t.wantSuccess(owner.renew(epoch))
+			t.wantSuccess(owner.forget(epoch))
 			t.advance(2 * ttl)
-			t.done(owner.release(epoch))
+			t.wantSuccess(owner.release(epoch))
 		}
 	}
 	equal(t, "final epoch", owners[0].read().Record.Epoch, 10)
@@ -64,17 +67,20 @@ func supersededIsRejected(t *checkRun) {
 	a.granted(1)
 	t.advance(ttl)
 	b.granted(2)
+
 	t.advance(ttl / 2)
 	for _, epoch := range []uint64{1, 2} {
 		for _, send := range []func(uint64) (lease.Result, error){a.renew, a.release, a.forget} {
-			lost := t.lost(send(epoch))
-			t.wantState(lease.Result{Record: lost.Record, Now: a.read().Now, Remaining: lost.Remaining}, expectedRecord{owner: "b", epoch: 2, left: ttl / 2})
+			lost := t.wantLost(send(epoch))
+			reported := lease.Result{Record: lost.Record, Now: a.read().Now, Remaining: lost.Remaining}
+			t.wantState(reported, expectedRecord{owner: "b", epoch: 2, left: ttl / 2})
 		}
 	}
-	t.held(a.acquire())
+
+	t.wantHeld(a.acquire())
 	t.wantState(b.read(), expectedRecord{owner: "b", epoch: 2, left: ttl / 2})
-	t.done(b.renew(2))
-	t.done(b.release(2))
-	t.lost(a.release(1))
-	t.lost(a.renew(1))
+	t.wantSuccess(b.renew(2))
+	t.wantSuccess(b.release(2))
+	t.wantLost(a.release(1))
+	t.wantLost(a.renew(1))
 }

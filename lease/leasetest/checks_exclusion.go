@@ -9,6 +9,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// Each check below is listed with the rule that it verifies. [checkRun] explains how to read one.
+
 func exclusionChecks() []Check {
 	return []Check{
 		{"an unexpired lease excludes everyone else", excludesOthers},
@@ -27,12 +29,13 @@ func excludesOthers(t *checkRun) {
 	for _, d := range []time.Duration{time.Millisecond, ttl / 2, ttl/2 - 2*time.Millisecond} {
 		t.advance(d)
 		left -= d
-		held := t.held(b.acquire())
-		t.wantState(lease.Result{Record: held.Record, Now: a.read().Now, Remaining: held.Remaining}, expectedRecord{owner: "a", epoch: 1, left: left})
+		held := t.wantHeld(b.acquire())
+		reported := lease.Result{Record: held.Record, Now: a.read().Now, Remaining: held.Remaining}
+		t.wantState(reported, expectedRecord{owner: "a", epoch: 1, left: left})
 		t.wantState(a.read(), expectedRecord{owner: "a", epoch: 1, left: left})
 	}
-	t.done(a.renew(1))
-	t.held(b.acquire())
+	t.wantSuccess(a.renew(1))
+	t.wantHeld(b.acquire())
 }
 
 func excludesItsHolder(t *checkRun) {
@@ -40,7 +43,7 @@ func excludesItsHolder(t *checkRun) {
 	a.granted(1)
 	// Each is a distinct request, even if a client library generates the missing request IDs.
 	for _, again := range []claimant{a, a.withRequestID("one"), a.withRequestID("two")} {
-		held := t.held(again.acquire())
+		held := t.wantHeld(again.acquire())
 		equal(t, "holder", held.Record.Owner, "a")
 		equal(t, "epoch", held.Record.Epoch, 1)
 	}
@@ -57,17 +60,18 @@ func expiresOnTime(t *checkRun) {
 			a.granted(1)
 			t.advance(length - time.Millisecond)
 			t.wantState(a.read(), expectedRecord{owner: "a", epoch: 1, left: time.Millisecond})
-			t.held(b.acquire())
+			t.wantHeld(b.acquire())
 			t.advance(time.Millisecond)
 			t.wantState(a.read(), expectedRecord{owner: "a", epoch: 1})
 			b.granted(2)
 		})
 	}
+
 	a.granted(1)
 	t.advance(ttl / 2)
-	t.done(a.renew(1))
+	t.wantSuccess(a.renew(1))
 	t.advance(ttl - time.Millisecond)
-	t.held(b.acquire())
+	t.wantHeld(b.acquire())
 	t.advance(time.Millisecond)
 	b.granted(2)
 }
@@ -83,6 +87,7 @@ func oneOfMany(t *checkRun) {
 			results[i], errs[i] = t.subject.Store.Acquire(t.ctx, req)
 		})
 	}
+
 	group.Wait()
 	t.steps = append(t.steps, fmt.Sprintf("%d concurrent acquires", contenders))
 	holder := t.claimant("any").read().Record.Owner
@@ -105,17 +110,17 @@ func oneOfMany(t *checkRun) {
 func keysAreIndependent(t *checkRun) {
 	names := []string{"a", "a/", "a/b", "A", "ab", "a ", "é", "e\u0301"}
 	for _, name := range names {
-		t.claimant("o").of(t.key(name)).granted(1)
+		t.claimant("o").forKey(t.key(name)).granted(1)
 	}
-	t.claimant("c").of(t.key("x/ab")).granted(1)
-	t.claimant("bc").of(t.key("x/a")).granted(1)
-	t.done(t.claimant("o").of(t.key("a/")).release(1))
-	t.claimant("other").of(t.key("a/")).granted(2)
+	t.claimant("c").forKey(t.key("x/ab")).granted(1)
+	t.claimant("bc").forKey(t.key("x/a")).granted(1)
+	t.wantSuccess(t.claimant("o").forKey(t.key("a/")).release(1))
+	t.claimant("other").forKey(t.key("a/")).granted(2)
 	for _, name := range names {
 		want := expectedRecord{owner: "o", epoch: 1, left: ttl}
 		if name == "a/" {
 			want = expectedRecord{owner: "other", epoch: 2, left: ttl}
 		}
-		t.wantState(t.claimant("").of(t.key(name)).read(), want)
+		t.wantState(t.claimant("").forKey(t.key(name)).read(), want)
 	}
 }

@@ -1,5 +1,7 @@
 package leasetest
 
+// Each check below is listed with the rule that it verifies. [checkRun] explains how to read one.
+
 func forgetChecks() []Check {
 	return []Check{
 		{"only the holder of an unexpired lease can forget", onlyTheHolderForgets},
@@ -11,18 +13,18 @@ func forgetChecks() []Check {
 func onlyTheHolderForgets(t *checkRun) {
 	a := t.claimant("a")
 	b := t.claimant("b")
-	t.lost(a.forget(1))
+	t.wantLost(a.forget(1))
 	a.granted(1)
-	t.lost(b.forget(1))
-	t.lost(a.forget(2))
+	t.wantLost(b.forget(1))
+	t.wantLost(a.forget(2))
 	t.advance(ttl)
-	t.lost(a.forget(1))
+	t.wantLost(a.forget(1))
 	t.wantState(a.read(), expectedRecord{owner: "a", epoch: 1})
 	b.granted(2)
-	t.lost(a.forget(1))
-	t.lost(a.forget(2))
-	t.done(b.release(2))
-	t.lost(b.forget(2))
+	t.wantLost(a.forget(1))
+	t.wantLost(a.forget(2))
+	t.wantSuccess(b.release(2))
+	t.wantLost(b.forget(2))
 	t.wantState(b.read(), expectedRecord{owner: "b", epoch: 2})
 }
 
@@ -30,16 +32,16 @@ func floorStays(t *checkRun) {
 	a := t.claimant("a")
 	b := t.claimant("b")
 	a.granted(1)
-	forgot := t.done(a.forget(1))
+	forgot := t.wantSuccess(a.forget(1))
 	t.wantState(forgot, expectedRecord{owner: "a", epoch: 1, left: ttl, floor: 1})
-	t.changed(forgot)
-	t.wantState(t.done(a.renew(1)), expectedRecord{owner: "a", epoch: 1, left: ttl, floor: 1})
-	t.wantState(t.done(a.release(1)), expectedRecord{owner: "a", epoch: 1, floor: 1})
+	t.wantChanged(forgot)
+	t.wantState(t.wantSuccess(a.renew(1)), expectedRecord{owner: "a", epoch: 1, left: ttl, floor: 1})
+	t.wantState(t.wantSuccess(a.release(1)), expectedRecord{owner: "a", epoch: 1, floor: 1})
 	equal(t, "forgotten epoch at the next grant", b.granted(2).Record.ForgottenAtEpoch, 1)
 	t.wantState(b.read(), expectedRecord{owner: "b", epoch: 2, left: ttl, floor: 1})
-	t.lost(a.forget(1))
-	t.wantState(t.done(b.forget(2)), expectedRecord{owner: "b", epoch: 2, left: ttl, floor: 2})
-	t.lost(a.forget(1))
+	t.wantLost(a.forget(1))
+	t.wantState(t.wantSuccess(b.forget(2)), expectedRecord{owner: "b", epoch: 2, left: ttl, floor: 2})
+	t.wantLost(a.forget(1))
 	t.advance(ttl)
 	equal(t, "forgotten epoch after an expiry", a.granted(3).Record.ForgottenAtEpoch, 2)
 	t.wantState(a.read(), expectedRecord{owner: "a", epoch: 3, left: ttl, floor: 2})
@@ -48,8 +50,8 @@ func floorStays(t *checkRun) {
 func forgetIsIdempotent(t *checkRun) {
 	a := t.claimant("a")
 	a.granted(1)
-	t.done(a.forget(1))
-	again := t.done(a.forget(1))
+	t.wantSuccess(a.forget(1))
+	again := t.wantSuccess(a.forget(1))
 	t.wantState(again, expectedRecord{owner: "a", epoch: 1, left: ttl, floor: 1})
 	equal(t, "changed", again.Changed, false)
 	equal(t, "number of entries", len(a.history()), 2)

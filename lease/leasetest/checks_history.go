@@ -9,6 +9,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// Each check below is listed with the rule that it verifies. [checkRun] explains how to read one.
+// An expected entry or event has the form "KIND KEY OWNER EPOCH @MILLISECONDS".
+
 func historyChecks() []Check {
 	return []Check{
 		{"history lists every applied operation in order", historyInOrder},
@@ -35,6 +38,7 @@ func (t *checkRun) history(req lease.HistoryRequest) []lease.HistoryEntry {
 		}
 		t.noteRenewals(reported)
 	}()
+
 	for {
 		page, err := do(t, fmt.Sprintf("history %.20q", req.PageToken), func() (lease.HistoryPage, error) {
 			return t.subject.Store.History(t.ctx, req)
@@ -46,11 +50,13 @@ func (t *checkRun) history(req lease.HistoryRequest) []lease.HistoryEntry {
 		if req.PageSize > 0 && len(page.Entries) > req.PageSize {
 			t.failf("want at most %d in a page, got %d", req.PageSize, len(page.Entries))
 		}
+
 		for _, e := range page.Entries {
 			if strings.HasPrefix(e.Key, t.keys) {
 				entries = append(entries, e)
 			}
 		}
+
 		if page.NextPageToken == "" {
 			return entries
 		}
@@ -61,11 +67,12 @@ func (t *checkRun) history(req lease.HistoryRequest) []lease.HistoryEntry {
 	}
 }
 
-// describeEntries formats entries, with times in milliseconds since the first.
+// describeEntries formats each entry as "OP KEY OWNER EPOCH @TIME", in milliseconds since the first.
 func (t *checkRun) describeEntries(entries []lease.HistoryEntry) []string {
 	var words []string
 	for _, e := range entries {
-		words = append(words, fmt.Sprintf("%s %s %s %d @%d", e.Op, claimant{t: t, key: e.Key}.shortKey(), e.Owner, e.Epoch, e.At.Millis()-entries[0].At.Millis()))
+		elapsed := e.At.Millis() - entries[0].At.Millis()
+		words = append(words, fmt.Sprintf("%s %s %s %d @%d", e.Op, t.shortKey(e.Key), e.Owner, e.Epoch, elapsed))
 	}
 	return words
 }
@@ -75,17 +82,24 @@ func historyInOrder(t *checkRun) {
 	b := t.claimant("b")
 	a.granted(1)
 	t.advance(time.Second)
-	t.done(a.renew(1))
-	t.done(a.forget(1))
+	t.wantSuccess(a.renew(1))
+	t.wantSuccess(a.forget(1))
+
 	t.advance(time.Second)
-	t.done(a.release(1))
+	t.wantSuccess(a.release(1))
 	b.granted(2)
 	t.advance(ttl)
 	a.granted(3)
 	entries := a.history()
-	t.sequence("history", t.describeEntries(entries), []string{
-		"acquire k a 1 @0", "renew k a 1 @1000", "forget k a 1 @1000", "release k a 1 @2000", "acquire k b 2 @2000", "acquire k a 3 @12000",
+	t.wantSequence("history", t.describeEntries(entries), []string{
+		"acquire k a 1 @0",
+		"renew k a 1 @1000",
+		"forget k a 1 @1000",
+		"release k a 1 @2000",
+		"acquire k b 2 @2000",
+		"acquire k a 3 @12000",
 	})
+
 	for i := 1; i < len(entries); i++ {
 		if entries[i].Index < entries[i-1].Index {
 			t.failf("want non-decreasing indexes, got %d after %d", entries[i].Index, entries[i-1].Index)
@@ -95,22 +109,31 @@ func historyInOrder(t *checkRun) {
 
 func historyOmitsNoOps(t *checkRun) {
 	a := t.mutateWithNoOps()
-	t.sequence("history", t.describeEntries(a.history()), []string{"acquire k a 1 @0", "forget k a 1 @0", "release k a 1 @0"})
+	t.wantSequence("history", t.describeEntries(a.history()), []string{
+		"acquire k a 1 @0",
+		"forget k a 1 @0",
+		"release k a 1 @0",
+	})
 }
 
 // historyOfRenewals does not advance the clock, so no renewal extends the lease.
 func historyOfRenewals(t *checkRun) {
 	a := t.renewWithoutExtending()
-	t.sequence("history", t.describeEntries(a.history()), []string{"acquire k a 1 @0", "renew k a 1 @0", "renew k a 1 @0", "release k a 1 @0"})
+	t.wantSequence("history", t.describeEntries(a.history()), []string{
+		"acquire k a 1 @0",
+		"renew k a 1 @0",
+		"renew k a 1 @0",
+		"release k a 1 @0",
+	})
 }
 
 // renewWithoutExtending acquires a key, renews it twice and releases it, all at one instant.
 func (t *checkRun) renewWithoutExtending() claimant {
 	a := t.claimant("a")
 	a.granted(1)
-	t.done(a.renew(1))
-	t.done(a.forTTL(time.Second).renew(1))
-	t.done(a.release(1))
+	t.wantSuccess(a.renew(1))
+	t.wantSuccess(a.forTTL(time.Second).renew(1))
+	t.wantSuccess(a.release(1))
 	return a
 }
 
@@ -120,35 +143,40 @@ func (t *checkRun) mutateWithNoOps() claimant {
 	a := t.claimant("a").withRequestID("one")
 	b := t.claimant("b")
 	a.granted(1)
-	t.done(a.acquire())
-	t.held(b.acquire())
-	t.lost(b.renew(1))
-	t.lost(b.release(1))
-	t.lost(b.forget(1))
-	t.done(a.forget(1))
-	t.done(a.forget(1))
-	t.done(a.release(1))
-	t.done(a.release(1))
-	t.lost(a.acquire())
+	t.wantSuccess(a.acquire())
+	t.wantHeld(b.acquire())
+	t.wantLost(b.renew(1))
+	t.wantLost(b.release(1))
+	t.wantLost(b.forget(1))
+	t.wantSuccess(a.forget(1))
+	t.wantSuccess(a.forget(1))
+	t.wantSuccess(a.release(1))
+	t.wantSuccess(a.release(1))
+	t.wantLost(a.acquire())
 	return a
 }
 
 func historyOfAllKeys(t *checkRun) {
-	one := t.claimant("a").of(t.key("one"))
-	two := t.claimant("b").of(t.key("two"))
+	one := t.claimant("a").forKey(t.key("one"))
+	two := t.claimant("b").forKey(t.key("two"))
 	one.granted(1)
 	two.granted(1)
 	t.advance(time.Second)
 	t.batch(two.renewal(1), one.renewal(1))
-	t.done(two.forget(1))
-	t.done(one.release(1))
+	t.wantSuccess(two.forget(1))
+	t.wantSuccess(one.release(1))
 	one.granted(2)
 	want := []string{
-		"acquire one a 1 @0", "acquire two b 1 @0", "renew two b 1 @1000", "renew one a 1 @1000",
-		"forget two b 1 @1000", "release one a 1 @1000", "acquire one a 2 @1000",
+		"acquire one a 1 @0",
+		"acquire two b 1 @0",
+		"renew two b 1 @1000",
+		"renew one a 1 @1000",
+		"forget two b 1 @1000",
+		"release one a 1 @1000",
+		"acquire one a 2 @1000",
 	}
 	all := t.history(lease.HistoryRequest{PageSize: lease.MaxPageSize})
-	t.sequence("history of all keys", t.describeEntries(all), want)
+	t.wantSequence("history of all keys", t.describeEntries(all), want)
 	for _, c := range []claimant{one, two} {
 		var part []lease.HistoryEntry
 		for _, e := range all {
@@ -156,14 +184,14 @@ func historyOfAllKeys(t *checkRun) {
 				part = append(part, e)
 			}
 		}
-		t.sequence("history of one key", t.describeEntries(c.history()), t.describeEntries(part))
+		t.wantSequence("history of one key", t.describeEntries(c.history()), t.describeEntries(part))
 	}
 }
 
 func historyByBytes(t *checkRun) {
 	names := []string{"b", "ab", "a/b", "a/", "a", "A"}
 	for _, name := range names {
-		t.claimant("o").of(t.key(name)).granted(1)
+		t.claimant("o").forKey(t.key(name)).granted(1)
 	}
 	for _, c := range []struct {
 		req  lease.HistoryRequest
@@ -177,31 +205,38 @@ func historyByBytes(t *checkRun) {
 	} {
 		var got []string
 		for _, e := range t.history(c.req) {
-			got = append(got, claimant{t: t, key: e.Key}.shortKey())
+			got = append(got, t.shortKey(e.Key))
 		}
-		t.sequence(fmt.Sprintf("keys of %+v", c.req), got, c.want)
+		t.wantSequence(fmt.Sprintf("keys of %+v", c.req), got, c.want)
 	}
+
 	_, err := do(t, "history of a key and a prefix", func() (lease.HistoryPage, error) {
 		return t.subject.Store.History(t.ctx, lease.HistoryRequest{Key: t.key("a"), Prefix: t.key("a")})
 	})
-	t.invalid("prefix", err)
+	t.wantInvalid("prefix", err)
 }
 
 func historyFromIndex(t *checkRun) {
 	a := t.claimant("a")
 	for epoch := uint64(1); epoch <= 2; epoch++ {
 		a.granted(epoch)
-		t.done(a.release(epoch))
+		t.wantSuccess(a.release(epoch))
 	}
+
 	whole := a.history()
 	for i, e := range whole {
 		want := t.describeEntries(whole)[i:]
-		for what, req := range map[string]lease.HistoryRequest{"key": {Key: a.key}, "prefix": {Prefix: t.keys, PageSize: 3}} {
+		for what, req := range map[string]lease.HistoryRequest{
+			"key":    {Key: a.key},
+			"prefix": {Prefix: t.keys, PageSize: 3},
+		} {
 			req.FromIndex = e.Index
-			t.sequence(fmt.Sprintf("history of a %s from %d", what, e.Index), t.describeEntries(t.history(req)), want)
+			t.wantSequence(fmt.Sprintf("history of a %s from %d",
+				what, e.Index), t.describeEntries(t.history(req)), want)
 		}
 	}
-	t.sequence("history from the future", t.describeEntries(t.history(lease.HistoryRequest{Key: a.key, FromIndex: math.MaxUint64})), nil)
+	future := t.history(lease.HistoryRequest{Key: a.key, FromIndex: math.MaxUint64})
+	t.wantSequence("history from the future", t.describeEntries(future), nil)
 }
 
 func historyPages(t *checkRun) {
@@ -209,35 +244,37 @@ func historyPages(t *checkRun) {
 	var want []string
 	for epoch := uint64(1); epoch <= 6; epoch++ {
 		a.granted(epoch)
-		t.done(a.release(epoch))
+		t.wantSuccess(a.release(epoch))
 		want = append(want, fmt.Sprintf("acquire k a %d @0", epoch), fmt.Sprintf("release k a %d @0", epoch))
 	}
 	for _, size := range []int{1, 5, len(want) - 1, len(want), len(want) + 1, 0, lease.MaxPageSize} {
 		got := t.history(lease.HistoryRequest{Key: a.key, PageSize: size})
-		t.sequence(fmt.Sprintf("history with page size %d", size), t.describeEntries(got), want)
+		t.wantSequence(fmt.Sprintf("history with page size %d", size), t.describeEntries(got), want)
 	}
 }
 
 func keptGrants(t *checkRun) {
 	a := t.claimant("a")
-	kept, dropped := RetainedGrants, 3
+	kept := RetainedGrants
+	dropped := 3
 	var want []string
 	for epoch := 1; epoch <= kept+dropped; epoch++ {
 		a.granted(uint64(epoch))
-		t.done(a.forget(uint64(epoch)))
-		t.done(a.release(uint64(epoch)))
+		t.wantSuccess(a.forget(uint64(epoch)))
+		t.wantSuccess(a.release(uint64(epoch)))
 		if epoch > dropped {
 			for _, op := range []lease.Op{lease.OpAcquire, lease.OpForget, lease.OpRelease} {
 				want = append(want, fmt.Sprintf("%s k a %d @0", op, epoch))
 			}
 		}
 	}
-	t.sequence("history", t.describeEntries(a.history()), want)
+	t.wantSequence("history", t.describeEntries(a.history()), want)
 }
 
 func keptRenewals(t *checkRun) {
 	a := t.claimant("a")
-	kept, grants := RetainedRenewals, RetainedGrants
+	kept := RetainedRenewals
+	grants := RetainedGrants
 	var want []string
 	now := 0
 	for epoch := 1; epoch <= grants; epoch++ {
@@ -247,15 +284,15 @@ func keptRenewals(t *checkRun) {
 		for range kept {
 			t.advance(time.Millisecond)
 			now++
-			t.done(a.renew(uint64(epoch)))
+			t.wantSuccess(a.renew(uint64(epoch)))
 			if epoch == grants {
 				want = append(want, fmt.Sprintf("renew k a %d @%d", epoch, now))
 			}
 		}
 		if epoch < grants {
-			t.done(a.release(uint64(epoch)))
+			t.wantSuccess(a.release(uint64(epoch)))
 			want = append(want, fmt.Sprintf("release k a %d @%d", epoch, now))
 		}
 	}
-	t.sequence("history", t.describeEntries(a.history()), want)
+	t.wantSequence("history", t.describeEntries(a.history()), want)
 }

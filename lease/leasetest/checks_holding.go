@@ -6,6 +6,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// Each check below is listed with the rule that it verifies. [checkRun] explains how to read one.
+
 func renewChecks() []Check {
 	return []Check{
 		{"a renewal extends the lease by its TTL from now and keeps the epoch", renewalExtends},
@@ -22,20 +24,20 @@ func renewalExtends(t *checkRun) {
 	a.granted(1)
 	for _, length := range []time.Duration{ttl, time.Minute} {
 		t.advance(ttl - time.Millisecond)
-		renewed := t.done(a.forTTL(length).renew(1))
+		renewed := t.wantSuccess(a.forTTL(length).renew(1))
 		t.wantState(renewed, expectedRecord{owner: "a", epoch: 1, left: length})
-		t.changed(renewed)
+		t.wantChanged(renewed)
 		t.wantState(a.read(), expectedRecord{owner: "a", epoch: 1, left: length})
 	}
 	t.advance(time.Minute - time.Millisecond)
-	t.held(b.acquire())
+	t.wantHeld(b.acquire())
 }
 
 func renewalNeverShortens(t *checkRun) {
 	a := t.claimant("a").forTTL(time.Minute)
 	end := a.granted(1).Record.LeaseUntil.Millis()
 	for _, length := range []time.Duration{lease.MinTTL, ttl, time.Minute} {
-		renewed := t.done(a.forTTL(length).renew(1))
+		renewed := t.wantSuccess(a.forTTL(length).renew(1))
 		equal(t, "expiry (ms)", renewed.Record.LeaseUntil.Millis(), end)
 		equal(t, "changed", renewed.Changed, false)
 		equal(t, "remaining", renewed.Remaining, length)
@@ -45,15 +47,15 @@ func renewalNeverShortens(t *checkRun) {
 
 func renewalOfAnother(t *checkRun) {
 	a := t.claimant("a")
-	t.lost(a.renew(1))
+	t.wantLost(a.renew(1))
 	a.granted(1)
 	t.advance(ttl / 2)
 	for _, other := range []string{"b", "A", "a ", " a", "aa", "\u0430"} {
-		lost := t.lost(t.claimant(other).renew(1))
+		lost := t.wantLost(t.claimant(other).renew(1))
 		equal(t, "owner in LostError", lost.Record.Owner, "a")
 	}
-	t.lost(a.renew(2))
-	t.lost(a.renew(lease.MaxEpoch))
+	t.wantLost(a.renew(2))
+	t.wantLost(a.renew(lease.MaxEpoch))
 	t.wantState(a.read(), expectedRecord{owner: "a", epoch: 1, left: ttl / 2})
 }
 
@@ -64,16 +66,17 @@ func renewalAfterEnd(t *checkRun) {
 			a := t.claimant("a")
 			a.granted(1)
 			t.advance(ttl + late)
-			lost := t.lost(a.renew(1))
+			lost := t.wantLost(a.renew(1))
 			equal(t, "epoch in LostError", lost.Record.Epoch, 1)
 			equal(t, "remaining", lost.Remaining, 0)
 			t.wantState(a.read(), expectedRecord{owner: "a", epoch: 1})
 			a.granted(2)
 		})
 	}
+
 	a.granted(1)
-	t.done(a.release(1))
-	t.lost(a.renew(1))
+	t.wantSuccess(a.release(1))
+	t.wantLost(a.renew(1))
 	a.granted(2)
 }
 
@@ -84,18 +87,19 @@ func remainingIsBounded(t *checkRun) {
 			t.failf("want remaining from 0 to %v, got %v", most, result.Remaining)
 		}
 	}
-	bounded(t.done(a.acquire()), ttl)
-	bounded(t.done(a.forTTL(time.Hour).renew(1)), time.Hour)
-	bounded(t.done(a.acquire()), ttl)
-	bounded(t.done(a.forTTL(time.Second).renew(1)), time.Second)
+	bounded(t.wantSuccess(a.acquire()), ttl)
+	bounded(t.wantSuccess(a.forTTL(time.Hour).renew(1)), time.Hour)
+	bounded(t.wantSuccess(a.acquire()), ttl)
+	bounded(t.wantSuccess(a.forTTL(time.Second).renew(1)), time.Second)
 	bounded(a.read(), time.Hour)
-	bounded(t.done(a.forget(1)), time.Hour)
+	bounded(t.wantSuccess(a.forget(1)), time.Hour)
+
 	t.advance(time.Hour - time.Millisecond)
 	bounded(a.read(), time.Millisecond)
-	bounded(t.done(a.acquire()), time.Millisecond)
+	bounded(t.wantSuccess(a.acquire()), time.Millisecond)
 	t.advance(time.Hour)
 	bounded(a.read(), 0)
-	bounded(t.done(a.release(1)), 0)
+	bounded(t.wantSuccess(a.release(1)), 0)
 }
 
 func releaseChecks() []Check {
@@ -113,10 +117,10 @@ func releaseEnds(t *checkRun) {
 	b := t.claimant("b")
 	a.granted(1)
 	t.advance(ttl / 4)
-	released := t.done(a.release(1))
+	released := t.wantSuccess(a.release(1))
 	t.wantState(released, expectedRecord{owner: "a", epoch: 1})
 	equal(t, "expiry (ms)", released.Record.LeaseUntil.Millis(), released.Now.Millis())
-	t.changed(released)
+	t.wantChanged(released)
 	t.wantState(a.read(), expectedRecord{owner: "a", epoch: 1})
 	b.granted(2)
 }
@@ -125,19 +129,19 @@ func releaseDelayed(t *checkRun) {
 	a := t.claimant("a").withRequestID("r").forTTL(2 * ttl)
 	b := t.claimant("b")
 	a.granted(1)
-	t.done(a.renew(1))
-	released := t.done(a.releaseAfter(1, ttl))
-	t.changed(released)
+	t.wantSuccess(a.renew(1))
+	released := t.wantSuccess(a.releaseAfter(1, ttl))
+	t.wantChanged(released)
 	end := released.Now.Add(ttl).Millis()
 	equal(t, "expiry (ms)", released.Record.LeaseUntil.Millis(), end)
-	t.lost(a.renew(1))
-	t.lost(a.acquire())
-	t.lost(a.forget(1))
-	equal(t, "changed by a retry", t.done(a.releaseAfter(1, ttl/2)).Changed, false)
-	equal(t, "expiry afterwards (ms)", t.held(b.acquire()).Record.LeaseUntil.Millis(), end)
-	t.done(a.release(1))
+	t.wantLost(a.renew(1))
+	t.wantLost(a.acquire())
+	t.wantLost(a.forget(1))
+	equal(t, "changed by a retry", t.wantSuccess(a.releaseAfter(1, ttl/2)).Changed, false)
+	equal(t, "expiry afterwards (ms)", t.wantHeld(b.acquire()).Record.LeaseUntil.Millis(), end)
+	t.wantSuccess(a.release(1))
 	b.granted(2)
-	t.done(b.renew(2))
+	t.wantSuccess(b.renew(2))
 }
 
 func releaseDelayLimits(t *checkRun) {
@@ -147,28 +151,31 @@ func releaseDelayLimits(t *checkRun) {
 		req.Key = a.key
 		req.Owner = a.owner
 		req.Epoch = 1
-		_, err := do(t, a.step("invalid release", 1), func() (lease.Result, error) { return t.subject.Store.Release(t.ctx, req) })
-		t.invalid("keep", err)
+		_, err := do(t, a.step("invalid release", 1), func() (lease.Result, error) {
+			return t.subject.Store.Release(t.ctx, req)
+		})
+		t.wantInvalid("keep", err)
 	}
 	out := t.releases(lease.ReleaseRequest{Key: a.key, Owner: a.owner, Epoch: 1, Keep: lease.MaxTTL})[0]
-	equal(t, "expiry (ms)", t.done(out.Result, out.Err).Record.LeaseUntil.Millis(), end.Millis())
-	t.lost(a.renew(1))
+	equal(t, "expiry (ms)", t.wantSuccess(out.Result, out.Err).Record.LeaseUntil.Millis(), end.Millis())
+	t.wantLost(a.renew(1))
 }
 
 func releaseIsIdempotent(t *checkRun) {
-	released := t.claimant("a").of(t.key("released"))
-	expired := t.claimant("a").of(t.key("expired"))
+	released := t.claimant("a").forKey(t.key("released"))
+	expired := t.claimant("a").forKey(t.key("expired"))
 	released.granted(1)
 	expired.granted(1)
-	end := t.done(released.release(1)).Record.LeaseUntil
-	equal(t, "changed", t.done(released.release(1)).Changed, false)
+	end := t.wantSuccess(released.release(1)).Record.LeaseUntil
+	equal(t, "changed", t.wantSuccess(released.release(1)).Changed, false)
+
 	t.advance(ttl)
 	for range 2 {
-		again := t.done(released.release(1))
+		again := t.wantSuccess(released.release(1))
 		t.wantState(again, expectedRecord{owner: "a", epoch: 1})
 		equal(t, "changed", again.Changed, false)
 		equal(t, "expiry (ms)", again.Record.LeaseUntil.Millis(), end.Millis())
-		equal(t, "changed", t.done(expired.release(1)).Changed, false)
+		equal(t, "changed", t.wantSuccess(expired.release(1)).Changed, false)
 	}
 	equal(t, "history length of the released key", len(released.history()), 2)
 	equal(t, "history length of the expired key", len(expired.history()), 1)
@@ -176,16 +183,16 @@ func releaseIsIdempotent(t *checkRun) {
 
 func releaseOfAnother(t *checkRun) {
 	a := t.claimant("a")
-	never := t.lost(a.release(1))
+	never := t.wantLost(a.release(1))
 	equal(t, "epoch of a key never granted", never.Record.Epoch, 0)
 	a.granted(1)
-	t.lost(t.claimant("b").release(1))
-	t.lost(t.claimant("A").release(1))
-	t.lost(a.release(2))
+	t.wantLost(t.claimant("b").release(1))
+	t.wantLost(t.claimant("A").release(1))
+	t.wantLost(a.release(2))
 	t.wantState(a.read(), expectedRecord{owner: "a", epoch: 1, left: ttl})
-	t.done(a.release(1))
-	t.lost(t.claimant("b").release(1))
+	t.wantSuccess(a.release(1))
+	t.wantLost(t.claimant("b").release(1))
 	a.granted(2)
-	t.lost(a.release(1))
+	t.wantLost(a.release(1))
 	t.wantState(a.read(), expectedRecord{owner: "a", epoch: 2, left: ttl})
 }

@@ -7,6 +7,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// Each check below is listed with the rule that it verifies. [checkRun] explains how to read one.
+
 func readChecks() []Check {
 	return []Check{
 		{"reading an unknown key returns epoch 0", neverGranted},
@@ -29,7 +31,7 @@ func neverGranted(t *checkRun) {
 	}
 	untouched()
 	for _, send := range []func(uint64) (lease.Result, error){a.renew, a.release, a.forget} {
-		lost := t.lost(send(1))
+		lost := t.wantLost(send(1))
 		equal(t, "key in LostError", lost.Record.Key, a.key)
 		equal(t, "epoch in LostError", lost.Record.Epoch, 0)
 		untouched()
@@ -39,7 +41,7 @@ func neverGranted(t *checkRun) {
 func staleReads(t *checkRun) {
 	a := t.claimant("a")
 	a.granted(1)
-	result := t.done(do(t, "stale get", func() (lease.Result, error) {
+	result := t.wantSuccess(do(t, "stale get", func() (lease.Result, error) {
 		return t.subject.Store.Get(t.ctx, lease.GetRequest{Key: a.key, Consistency: lease.Stale})
 	}))
 	equal(t, "key", result.Record.Key, a.key)
@@ -64,9 +66,10 @@ func (t *checkRun) list(req lease.ListRequest) []string {
 		if req.PageSize > 0 && len(page.Results) > req.PageSize {
 			t.failf("want at most %d in a page, got %d", req.PageSize, len(page.Results))
 		}
+
 		for _, result := range page.Results {
 			equal(t, "cluster time of a listed record (ms)", result.Now.Millis(), page.Now.Millis())
-			keys = append(keys, claimant{t: t, key: result.Record.Key}.shortKey())
+			keys = append(keys, t.shortKey(result.Record.Key))
 		}
 		if page.NextPageToken == "" {
 			return keys
@@ -78,8 +81,8 @@ func (t *checkRun) list(req lease.ListRequest) []string {
 	}
 }
 
-// sequence expects got to equal want.
-func (t *checkRun) sequence(what string, got, want []string) {
+// wantSequence expects got to equal want.
+func (t *checkRun) wantSequence(what string, got, want []string) {
 	if !slices.Equal(got, want) {
 		t.failf("want %s %q, got %q", what, want, got)
 	}
@@ -91,8 +94,9 @@ func listByBytes(t *checkRun) {
 	shuffled := slices.Clone(inOrder)
 	slices.Reverse(shuffled)
 	for _, name := range shuffled {
-		t.claimant("o").of(t.key(name)).granted(1)
+		t.claimant("o").forKey(t.key(name)).granted(1)
 	}
+
 	for prefix, want := range map[string][]string{
 		"":    inOrder,
 		"a":   {"a", "a b", "a/", "a/b", "ab"},
@@ -102,28 +106,36 @@ func listByBytes(t *checkRun) {
 		"b":   nil,
 		"é":   {"é"},
 	} {
-		t.sequence(fmt.Sprintf("listing of %q", prefix), t.list(lease.ListRequest{Prefix: t.key(prefix)}), want)
+		t.wantSequence(fmt.Sprintf("listing of %q", prefix), t.list(lease.ListRequest{Prefix: t.key(prefix)}), want)
 	}
 }
 
 func listHeldOnly(t *checkRun) {
 	a := t.claimant("a")
 	for _, name := range []string{"held", "released", "renewed", "retaken"} {
-		a.of(t.key(name)).granted(1)
+		a.forKey(t.key(name)).granted(1)
 	}
-	a.of(t.key("expired")).forTTL(lease.MinTTL).granted(1)
-	t.done(a.of(t.key("released")).release(1))
-	t.done(a.of(t.key("retaken")).release(1))
-	a.of(t.key("retaken")).granted(2)
-	t.done(a.of(t.key("renewed")).forTTL(2 * ttl).renew(1))
+	a.forKey(t.key("expired")).forTTL(lease.MinTTL).granted(1)
+	t.wantSuccess(a.forKey(t.key("released")).release(1))
+	t.wantSuccess(a.forKey(t.key("retaken")).release(1))
+	a.forKey(t.key("retaken")).granted(2)
+	t.wantSuccess(a.forKey(t.key("renewed")).forTTL(2 * ttl).renew(1))
+
 	t.advance(lease.MinTTL)
 	held := lease.ListRequest{Prefix: t.keys, Selection: lease.HeldOnly}
-	t.sequence("held", t.list(held), []string{"held", "renewed", "retaken"})
-	t.sequence("all", t.list(lease.ListRequest{Prefix: t.keys}), []string{"expired", "held", "released", "renewed", "retaken"})
+	t.wantSequence("held", t.list(held), []string{"held", "renewed", "retaken"})
+	t.wantSequence("all", t.list(lease.ListRequest{Prefix: t.keys}), []string{
+		"expired",
+		"held",
+		"released",
+		"renewed",
+		"retaken",
+	})
+
 	t.advance(ttl - lease.MinTTL)
-	t.sequence("held keys after one TTL", t.list(held), []string{"renewed"})
+	t.wantSequence("held keys after one TTL", t.list(held), []string{"renewed"})
 	t.advance(ttl)
-	t.sequence("held keys after two TTLs", t.list(held), nil)
+	t.wantSequence("held keys after two TTLs", t.list(held), nil)
 }
 
 func listPages(t *checkRun) {
@@ -131,17 +143,18 @@ func listPages(t *checkRun) {
 	for i := range 12 {
 		name := fmt.Sprintf("%02d", i)
 		want = append(want, name)
-		t.claimant("a").of(t.key(name)).granted(1)
+		t.claimant("a").forKey(t.key(name)).granted(1)
 		if i%3 == 0 {
 			held = append(held, name)
 		} else {
-			t.done(t.claimant("a").of(t.key(name)).release(1))
+			t.wantSuccess(t.claimant("a").forKey(t.key(name)).release(1))
 		}
 	}
+
 	for _, size := range []int{1, 5, 6, 11, 12, 13, 0, lease.MaxPageSize} {
 		all := lease.ListRequest{Prefix: t.keys, PageSize: size}
-		t.sequence(fmt.Sprintf("keys with page size %d", size), t.list(all), want)
+		t.wantSequence(fmt.Sprintf("keys with page size %d", size), t.list(all), want)
 		all.Selection = lease.HeldOnly
-		t.sequence(fmt.Sprintf("held keys with page size %d", size), t.list(all), held)
+		t.wantSequence(fmt.Sprintf("held keys with page size %d", size), t.list(all), held)
 	}
 }

@@ -11,6 +11,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// Each check below is listed with the rule that it verifies. [checkRun] explains how to read one.
+
 func retryChecks() []Check {
 	return []Check{
 		{"a retried acquire returns its original grant while that is held", retryWhileHeld},
@@ -26,7 +28,7 @@ func retryWhileHeld(t *checkRun) {
 	a := t.claimant("a").withRequestID("one")
 	a.granted(1)
 	again := func(left time.Duration) {
-		repeated := t.done(a.acquire())
+		repeated := t.wantSuccess(a.acquire())
 		equal(t, "changed", repeated.Changed, false)
 		equal(t, "remaining", repeated.Remaining, min(left, ttl))
 		repeated.Remaining = left
@@ -34,36 +36,38 @@ func retryWhileHeld(t *checkRun) {
 		t.wantState(a.read(), expectedRecord{owner: "a", epoch: 1, left: left})
 	}
 	again(ttl)
+
 	t.advance(ttl - time.Millisecond)
 	again(time.Millisecond)
-	t.done(a.forTTL(time.Minute).renew(1))
+	t.wantSuccess(a.forTTL(time.Minute).renew(1))
 	again(time.Minute)
-	t.wantState(t.done(a.forTTL(time.Hour).acquire()), expectedRecord{owner: "a", epoch: 1, left: time.Minute})
+	t.wantState(t.wantSuccess(a.forTTL(time.Hour).acquire()), expectedRecord{owner: "a", epoch: 1, left: time.Minute})
 	equal(t, "number of entries", len(a.history()), 2)
 }
 
 func retryAfterEnd(t *checkRun) {
 	for how, end := range map[string]func(*checkRun, claimant){
 		"expired":  func(t *checkRun, _ claimant) { t.advance(ttl) },
-		"released": func(t *checkRun, a claimant) { t.done(a.release(1)) },
+		"released": func(t *checkRun, a claimant) { t.wantSuccess(a.release(1)) },
 	} {
 		t.subtest(how, func(t *checkRun) {
 			a := t.claimant("a").withRequestID("one")
 			a.granted(1)
 			end(t, a)
 			for range 2 {
-				lost := t.lost(a.acquire())
+				lost := t.wantLost(a.acquire())
 				equal(t, "epoch in LostError", lost.Record.Epoch, 1)
 				equal(t, "remaining", lost.Remaining, 0)
 			}
+
 			t.wantState(a.read(), expectedRecord{owner: "a", epoch: 1})
 			a.withRequestID("two").granted(2)
-			t.lost(a.acquire())
+			t.wantLost(a.acquire())
 			// A later grant to the same owner without a request ID matches neither request.
 			t.advance(ttl)
 			t.claimant("a").granted(3)
-			t.lost(a.acquire())
-			t.lost(a.withRequestID("two").acquire())
+			t.wantLost(a.acquire())
+			t.wantLost(a.withRequestID("two").acquire())
 		})
 	}
 }
@@ -72,17 +76,17 @@ func retryAfterOthers(t *checkRun) {
 	a := t.claimant("a").withRequestID("one")
 	b := t.claimant("b").withRequestID("two")
 	a.granted(1)
-	t.done(a.release(1))
+	t.wantSuccess(a.release(1))
 	b.granted(2)
-	t.lost(a.acquire())
+	t.wantLost(a.acquire())
 	t.wantState(b.read(), expectedRecord{owner: "b", epoch: 2, left: ttl})
 	t.advance(ttl)
-	t.lost(a.acquire())
-	t.lost(b.acquire())
+	t.wantLost(a.acquire())
+	t.wantLost(b.acquire())
 	t.wantState(b.read(), expectedRecord{owner: "b", epoch: 2})
 	a.withRequestID("three").granted(3)
-	t.lost(a.acquire())
-	t.lost(b.acquire())
+	t.wantLost(a.acquire())
+	t.wantLost(b.acquire())
 	equal(t, "final epoch", a.read().Record.Epoch, 3)
 }
 
@@ -92,30 +96,31 @@ func retryIsRemembered(t *checkRun) {
 	a.granted(1)
 	for epoch := uint64(2); epoch <= RetainedGrants; epoch++ {
 		t.advance(ttl)
-		t.lost(a.acquire())
+		t.wantLost(a.acquire())
 		b.withRequestID(fmt.Sprint("b", epoch)).granted(epoch)
 	}
 	t.advance(ttl)
-	t.lost(a.acquire())
+	t.wantLost(a.acquire())
 }
 
 func requestIDIsTheOwners(t *checkRun) {
 	a := t.claimant("a").withRequestID("secret-one")
 	b := t.claimant("b").withRequestID("secret-one")
 	a.granted(1)
-	held := t.held(b.acquire())
+	held := t.wantHeld(b.acquire())
 	if strings.Contains(held.Error(), "secret-one") {
 		t.failf("want no request id in a rejection, got %w", &held)
 	}
-	t.held(t.claimant("A").withRequestID("secret-one").acquire())
-	a.of(t.key("other")).granted(1)
+
+	t.wantHeld(t.claimant("A").withRequestID("secret-one").acquire())
+	a.forKey(t.key("other")).granted(1)
 	t.advance(ttl)
 	b.granted(2)
-	lost := t.lost(a.acquire())
+	lost := t.wantLost(a.acquire())
 	if strings.Contains(lost.Error(), "secret-one") {
 		t.failf("want no request id in a rejection, got %w", &lost)
 	}
-	equal(t, "changed", t.done(b.acquire()).Changed, false)
+	equal(t, "changed", t.wantSuccess(b.acquire()).Changed, false)
 }
 
 func endedContextDoesNothing(t *checkRun) {
@@ -142,24 +147,24 @@ func attributesOfTheGrant(t *checkRun) {
 	first := map[string]string{"addr": "10.0.0.1:80", "version": "1", "empty": "", "nämé": "😀 value"}
 	a := t.claimant("a").with(first)
 	b := t.claimant("b").with(map[string]string{"version": "2"})
-	t.attributes(a.granted(1), first)
-	t.attributes(a.read(), first)
-	t.attributes(t.done(a.with(nil).renew(1)), nil)
-	t.attributes(a.read(), first)
-	t.attributes(lease.Result{Record: t.lost(b.renew(1)).Record}, first)
-	t.attributes(t.done(a.forget(1)), first)
-	t.attributes(lease.Result{Record: t.held(b.acquire()).Record}, first)
-	t.attributes(t.done(a.release(1)), first)
-	t.attributes(b.granted(2), b.attributes)
-	t.attributes(b.read(), b.attributes)
-	t.attributes(lease.Result{Record: t.lost(a.renew(1)).Record}, b.attributes)
-	t.done(b.release(2))
-	t.attributes(a.with(nil).granted(3), nil)
-	t.attributes(a.read(), nil)
+	t.wantAttributes(a.granted(1), first)
+	t.wantAttributes(a.read(), first)
+	t.wantAttributes(t.wantSuccess(a.with(nil).renew(1)), nil)
+	t.wantAttributes(a.read(), first)
+	t.wantAttributes(lease.Result{Record: t.wantLost(b.renew(1)).Record}, first)
+	t.wantAttributes(t.wantSuccess(a.forget(1)), first)
+	t.wantAttributes(lease.Result{Record: t.wantHeld(b.acquire()).Record}, first)
+	t.wantAttributes(t.wantSuccess(a.release(1)), first)
+	t.wantAttributes(b.granted(2), b.attributes)
+	t.wantAttributes(b.read(), b.attributes)
+	t.wantAttributes(lease.Result{Record: t.wantLost(a.renew(1)).Record}, b.attributes)
+	t.wantSuccess(b.release(2))
+	t.wantAttributes(a.with(nil).granted(3), nil)
+	t.wantAttributes(a.read(), nil)
 }
 
-// attributes expects result to have these attributes.
-func (t *checkRun) attributes(result lease.Result, want map[string]string) {
+// wantAttributes expects result to have these attributes.
+func (t *checkRun) wantAttributes(result lease.Result, want map[string]string) {
 	if !maps.Equal(result.Record.Attributes, want) {
 		t.failf("want attributes %q, got %q", want, result.Record.Attributes)
 	}
@@ -169,12 +174,17 @@ func resultsAreCopies(t *checkRun) {
 	want := map[string]string{"n": "v"}
 	given := maps.Clone(want)
 	a := t.claimant("a").with(given)
-	results := []lease.Result{a.granted(1), a.read(), t.done(a.renew(1)), {Record: t.held(a.acquire()).Record}}
+	results := []lease.Result{
+		a.granted(1),
+		a.read(),
+		t.wantSuccess(a.renew(1)),
+		{Record: t.wantHeld(a.acquire()).Record},
+	}
 	given["n"] = "changed by the caller"
 	for _, result := range results {
 		for name := range result.Record.Attributes {
 			result.Record.Attributes[name] = "changed by a reader"
 		}
 	}
-	t.attributes(a.read(), want)
+	t.wantAttributes(a.read(), want)
 }

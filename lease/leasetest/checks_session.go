@@ -9,6 +9,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// Each check below is listed with the rule that it verifies. [checkRun] explains how to read one.
+// An expected entry or event has the form "KIND KEY OWNER EPOCH @MILLISECONDS".
+
 func sessionChecks() []Check {
 	return []Check{
 		{"a session extends its attached leases and no others", sessionExtendsAttached},
@@ -34,7 +37,7 @@ func (c claimant) openSession() checkedSession {
 	result, err := do(t, fmt.Sprintf("open a session for %q", c.owner), func() (lease.SessionResult, error) {
 		return t.subject.Store.OpenSession(t.ctx, lease.OpenSessionRequest{Owner: c.owner, TTL: c.ttl})
 	})
-	t.done(lease.Result{}, err)
+	t.wantSuccess(lease.Result{}, err)
 	equal(t, "remaining", result.Remaining, c.ttl)
 	equal(t, "a session ID", result.Session.ID != 0, true)
 	return checkedSession{t, lease.RenewSessionRequest{Session: result.Session.ID, Owner: c.owner}}
@@ -50,7 +53,7 @@ func (s checkedSession) renew() (lease.SessionResult, error) {
 // renewed renews the session and expects this number of attached leases.
 func (s checkedSession) renewed(leases uint64) lease.SessionResult {
 	result, err := s.renew()
-	s.t.done(lease.Result{}, err)
+	s.t.wantSuccess(lease.Result{}, err)
 	equal(s.t, "remaining", result.Remaining, ttl)
 	equal(s.t, "attached leases", result.Session.Leases, leases)
 	return result
@@ -67,13 +70,16 @@ func (s checkedSession) lost() {
 func (s checkedSession) attach(c claimant) lease.SessionID {
 	req := c.renewal(1)
 	req.Session = s.Session
-	return s.t.done(do(s.t, c.step("attach", 1), func() (lease.Result, error) { return s.t.subject.Store.Renew(s.t.ctx, req) })).Record.Session
+	result, err := do(s.t, c.step("attach", 1), func() (lease.Result, error) {
+		return s.t.subject.Store.Renew(s.t.ctx, req)
+	})
+	return s.t.wantSuccess(result, err).Record.Session
 }
 
 // hold acquires a new key and attaches it.
 func (s checkedSession) hold(name string) claimant {
-	c := s.t.claimant(s.Owner).of(s.t.key(name))
-	equal(s.t, "session of a new lease", s.t.done(c.acquire()).Record.Session, 0)
+	c := s.t.claimant(s.Owner).forKey(s.t.key(name))
+	equal(s.t, "session of a new lease", s.t.wantSuccess(c.acquire()).Record.Session, 0)
 	equal(s.t, "session", s.attach(c), s.Session)
 	return c
 }
@@ -89,16 +95,18 @@ func sessionExtendsAttached(t *checkRun) {
 	if t.err == nil {
 		equal(t, "session in the history", history[1].Session, s.Session)
 	}
-	equal(t, "session after a plain renewal", t.done(attached.renew(1)).Record.Session, s.Session)
+
+	equal(t, "session after a plain renewal", t.wantSuccess(attached.renew(1)).Record.Session, s.Session)
 	for range 2 {
 		t.advance(ttl - time.Millisecond)
 		s.renewed(1)
 	}
+
 	t.wantState(attached.read(), expectedRecord{owner: "a", epoch: 1, left: ttl})
 	t.wantState(standalone.read(), expectedRecord{owner: "a", epoch: 1})
 	t.advance(ttl - time.Millisecond)
-	b := t.claimant("b").of(attached.key)
-	equal(t, "remaining", t.held(b.acquire()).Remaining, time.Millisecond)
+	b := t.claimant("b").forKey(attached.key)
+	equal(t, "remaining", t.wantHeld(b.acquire()).Remaining, time.Millisecond)
 	t.advance(time.Millisecond)
 	equal(t, "session of the next lease", b.granted(2).Record.Session, 0)
 }
@@ -119,7 +127,7 @@ func sessionNeverResumes(t *checkRun) {
 	attached := s.hold("attached")
 	t.advance(ttl)
 	s.lost()
-	t.lost(attached.renew(1))
+	t.wantLost(attached.renew(1))
 	equal(t, "a new session ID", a.openSession().Session > s.Session, true)
 	a.granted(1)
 	equal(t, "session", s.attach(a), 0)
@@ -144,41 +152,48 @@ func sessionReportsDetached(t *checkRun) {
 	delayed := s.hold("delayed")
 	forgotten := s.hold("forgotten")
 	moved := s.hold("moved")
-	t.done(released.release(1))
-	t.done(delayed.releaseAfter(1, lease.MaxTTL))
-	t.done(forgotten.forget(1))
+	t.wantSuccess(released.release(1))
+	t.wantSuccess(delayed.releaseAfter(1, lease.MaxTTL))
+	t.wantSuccess(forgotten.forget(1))
 	equal(t, "session", other.attach(moved), other.Session)
 	keys := []string{released.key, delayed.key, forgotten.key, moved.key}
-	for _, s.Acknowledged = range []uint64{0, 0, 1, 4} {
+	for _, acknowledged := range []uint64{0, 0, 1, 4} {
+		s.Acknowledged = acknowledged
 		result := s.renewed(1)
 		equal(t, "detachments", result.Detachments, 4)
 		equal(t, "acknowledged", result.Acknowledged, s.Acknowledged)
 		want := keys[s.Acknowledged:]
-		t.sequence("detached keys", result.Detached, want[:min(len(want), max(1, len(result.Detached)))]) // a page may be short
+		pageSize := max(1, len(result.Detached)) // a page may be short, but not empty
+		t.wantSequence("detached keys", result.Detached, want[:min(len(want), pageSize)])
 	}
+
 	t.advance(time.Second)
 	s.renewed(1)
 	for _, c := range []claimant{delayed, forgotten, moved} {
 		equal(t, "remaining after a detachment", c.read().Remaining, ttl-time.Second)
 	}
-	t.wantState(t.done(kept.forget(1)), expectedRecord{owner: "a", epoch: 1, left: ttl, floor: 1}) // what the session promised
+	// A detached lease keeps the time that the session has promised.
+	t.wantState(t.wantSuccess(kept.forget(1)), expectedRecord{owner: "a", epoch: 1, left: ttl, floor: 1})
 }
 
 func sessionPagesDetached(t *checkRun) {
-	const fullPage, movesPerBatch = lease.MaxDetachedBytes / lease.MaxKeyBytes, 100
+	const fullPage = lease.MaxDetachedBytes / lease.MaxKeyBytes
+	const movesPerBatch = 100
 	s := t.claimant("a").openSession()
 	other := t.claimant("a").openSession()
 	c := s.hold(strings.Repeat("x", lease.MaxKeyBytes-len(t.keys)))
 	away := c.renewal(1)
 	back := c.renewal(1)
-	away.Session, back.Session = other.Session, s.Session
+	away.Session = other.Session
+	back.Session = s.Session
 	for range fullPage/movesPerBatch + 1 {
 		_, err := do(t, "move a lease between two sessions", func() ([]lease.Outcome, error) {
 			return t.subject.Store.BatchRenew(t.ctx, slices.Repeat([]lease.RenewRequest{away, back}, movesPerBatch))
 		})
-		t.done(lease.Result{}, err)
+		t.wantSuccess(lease.Result{}, err)
 	}
-	t.done(c.release(1))
+
+	t.wantSuccess(c.release(1))
 	total := s.renewed(0).Detachments // a retried batch adds to it
 	equal(t, "more detachments than fit in a page", total > fullPage, true)
 	for t.err == nil && s.Acknowledged < total {
@@ -186,7 +201,7 @@ func sessionPagesDetached(t *checkRun) {
 		equal(t, "detachments", result.Detachments, total)
 		equal(t, "acknowledged", result.Acknowledged, s.Acknowledged)
 		equal(t, "a page within the limit", len(result.Detached) <= fullPage, true)
-		t.sequence("distinct detached keys", slices.Compact(slices.Clone(result.Detached)), []string{c.key})
+		t.wantSequence("distinct detached keys", slices.Compact(slices.Clone(result.Detached)), []string{c.key})
 		s.Acknowledged += uint64(len(result.Detached))
 	}
 	equal(t, "reported detachments", s.Acknowledged, total)
@@ -194,7 +209,7 @@ func sessionPagesDetached(t *checkRun) {
 
 func sessionShowsAcknowledged(t *checkRun) {
 	s := t.claimant("a").openSession()
-	t.done(s.hold("released").release(1))
+	t.wantSuccess(s.hold("released").release(1))
 	other := s
 	other.Acknowledged = 100
 	equal(t, "acknowledged beyond the detachments", other.renewed(0).Acknowledged, 1)
@@ -223,15 +238,24 @@ func sessionExpiresEachKey(t *checkRun) {
 	s.hold("k1")
 	s.hold("k2")
 	released := s.hold("k3")
+
 	t.advance(ttl / 2)
 	s.renewed(3)
 	t.advance(ttl / 2)
-	t.done(released.release(1))
+	t.wantSuccess(released.release(1))
 	t.advance(ttl / 2)
 	t.markEnd(released.key)
-	t.sequence("events", t.describeEvents(w.events()), []string{
-		"acquired k1 a 1 @0", "renewed k1 a 1 @0", "acquired k2 a 1 @0", "renewed k2 a 1 @0", "acquired k3 a 1 @0", "renewed k3 a 1 @0",
-		"released k3 a 1 @10000", "expired k1 a 1 @15000", "expired k2 a 1 @15000",
+
+	t.wantSequence("events", t.describeEvents(w.events()), []string{
+		"acquired k1 a 1 @0",
+		"renewed k1 a 1 @0",
+		"acquired k2 a 1 @0",
+		"renewed k2 a 1 @0",
+		"acquired k3 a 1 @0",
+		"renewed k3 a 1 @0",
+		"released k3 a 1 @10000",
+		"expired k1 a 1 @15000",
+		"expired k2 a 1 @15000",
 	})
 	listed := t.watch(lease.WatchRequest{Prefix: t.keys, Sync: true}).listing()
 	equal(t, "session of an expired lease in a listing", listed.records[t.key("k1")].Session, 0)

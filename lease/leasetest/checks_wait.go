@@ -9,6 +9,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// Each check below is listed with the rule that it verifies. [checkRun] explains how to read one.
+
 func waitChecks() []Check {
 	return []Check{
 		{"a release grants the key to waiters in FIFO order", waitsInOrder},
@@ -45,10 +47,14 @@ func (c claimant) startWait(wait time.Duration) *pendingAcquire {
 		close(w.ended)
 		return w
 	}
+
 	c.t.steps = append(c.t.steps, c.step("wait for", 0))
 	ctx, cancel := context.WithCancel(c.t.ctx)
 	w.leave = cancel
-	c.t.cleanups = append(c.t.cleanups, func() { cancel(); <-w.ended })
+	c.t.cleanups = append(c.t.cleanups, func() {
+		cancel()
+		<-w.ended
+	})
 	onAttempt := lease.WaitObserver(func(held lease.HeldError) {
 		select {
 		case w.joined <- held:
@@ -58,9 +64,17 @@ func (c claimant) startWait(wait time.Duration) *pendingAcquire {
 	go func() {
 		defer close(w.ended)
 		w.result, w.err = c.t.subject.Store.Acquire(ctx, lease.AcquireRequest{
-			Key: c.key, Owner: c.owner, TTL: c.ttl, RequestID: c.requestID, Attributes: c.attributes, Wait: wait, Clock: c.clock, OnAttempt: onAttempt,
+			Key:        c.key,
+			Owner:      c.owner,
+			TTL:        c.ttl,
+			RequestID:  c.requestID,
+			Attributes: c.attributes,
+			Wait:       wait,
+			Clock:      c.clock,
+			OnAttempt:  onAttempt,
 		})
 	}()
+
 	select {
 	case held := <-w.joined:
 		if held.QueuePosition < 1 {
@@ -79,6 +93,7 @@ func (w *pendingAcquire) awaitPosition(position int) {
 	}
 	timer := time.NewTimer(asyncTimeout)
 	defer timer.Stop()
+
 	for {
 		select {
 		case held := <-w.joined:
@@ -102,10 +117,10 @@ const asyncTimeout = 30 * time.Second
 func (w *pendingAcquire) granted(epoch uint64) lease.Result {
 	t := w.who.t
 	w.await()
-	result := t.done(w.result, w.err)
+	result := t.wantSuccess(w.result, w.err)
 	equal(t, "owner", result.Record.Owner, w.who.owner)
 	equal(t, "epoch", result.Record.Epoch, epoch)
-	t.changed(result)
+	t.wantChanged(result)
 	if result.Remaining <= 0 || result.Remaining > w.who.ttl {
 		t.failf("want a positive remaining time of at most %v, got %v", w.who.ttl, result.Remaining)
 	}
@@ -115,7 +130,7 @@ func (w *pendingAcquire) granted(epoch uint64) lease.Result {
 // rejected waits for the rejection.
 func (w *pendingAcquire) rejected() lease.HeldError {
 	w.await()
-	return w.who.t.held(w.result, w.err)
+	return w.who.t.wantHeld(w.result, w.err)
 }
 
 // await waits for the result, or cancels the call if the run has failed.
@@ -152,13 +167,13 @@ func waitsInOrder(t *checkRun) {
 	b := t.claimant("b").startWait(longWait)
 	c := t.claimant("c").startWait(longWait)
 	d := t.claimant("d").startWait(longWait)
-	t.handedOver(a.release(1))
+	t.wantHandover(a.release(1))
 	b.granted(2)
 	c.stillWaiting()
-	t.handedOver(t.claimant("b").release(2))
+	t.wantHandover(t.claimant("b").release(2))
 	c.granted(3)
 	d.stillWaiting()
-	t.handedOver(t.claimant("c").release(3))
+	t.wantHandover(t.claimant("c").release(3))
 	d.granted(4)
 	entries := a.history()
 	for i := 1; i+1 < len(entries); i += 2 {
@@ -174,12 +189,12 @@ func plainDoesNotOvertake(t *checkRun) {
 	a.granted(1)
 	b := t.claimant("b").startWait(longWait)
 	c := t.claimant("c").startWait(longWait)
-	t.held(x.acquire())
-	t.handedOver(a.release(1))
-	equal(t, "holder", t.held(x.acquire()).Record.Owner, "b")
+	t.wantHeld(x.acquire())
+	t.wantHandover(a.release(1))
+	equal(t, "holder", t.wantHeld(x.acquire()).Record.Owner, "b")
 	b.granted(2)
 	t.advance(ttl)
-	equal(t, "holder", t.held(x.acquire()).Record.Owner, "c")
+	equal(t, "holder", t.wantHeld(x.acquire()).Record.Owner, "c")
 	c.granted(3)
 }
 
@@ -200,7 +215,7 @@ func handedOverAfterTheDelay(t *checkRun) {
 	a := t.claimant("a")
 	a.granted(1)
 	b := t.claimant("b").startWait(longWait)
-	t.done(a.releaseAfter(1, ttl/4))
+	t.wantSuccess(a.releaseAfter(1, ttl/4))
 	t.advance(ttl/4 - time.Millisecond)
 	b.stillWaiting()
 	t.advance(time.Millisecond)
@@ -219,7 +234,7 @@ func leavesTheQueue(t *checkRun) {
 		t.failf("want an error for the canceled waiter, got epoch %d", b.result.Record.Epoch)
 	}
 	c.awaitPosition(1) // the cancellation takes time to reach a remote store
-	t.handedOver(a.release(1))
+	t.wantHandover(a.release(1))
 	c.granted(2)
 }
 
@@ -242,7 +257,7 @@ func keepsQueuePosition(t *checkRun) {
 	c := t.claimant("c").startWait(longWait)
 	equal(t, "queue position", first.rejected().QueuePosition, 1)
 	again := b.startWait(longWait)
-	t.handedOver(a.release(1))
+	t.wantHandover(a.release(1))
 	again.granted(2)
 	c.stillWaiting()
 }
@@ -259,7 +274,7 @@ func countsOnTheCallersClock(t *checkRun) {
 	time.Sleep(time.Millisecond) // avoid a reading of 0
 	began := clock.Monotonic()
 	waiting := b.startWait(longWait)
-	t.handedOver(a.release(1))
+	t.wantHandover(a.release(1))
 	result := waiting.granted(2)
 	if ended := clock.Monotonic(); result.SentAt < began || result.SentAt > ended {
 		t.failf("want SentAt between %v and %v, got %v", began, ended, result.SentAt)
@@ -275,14 +290,17 @@ func handsOverTo(t *checkRun) {
 			return t.subject.Store.Release(t.ctx, lease.ReleaseRequest{Key: a.key, Owner: "a", Epoch: 1, To: owner})
 		})
 	}
-	to := func(owner string) error { _, err := release(owner); return err }
+	to := func(owner string) error {
+		_, err := release(owner)
+		return err
+	}
 	b := t.claimant("b").startWait(longWait)
 	c := t.claimant("c").startWait(longWait)
-	t.invalid("to", to(" "))
-	t.invalid("to", to(strings.Repeat("o", lease.MaxOwnerBytes+1)))
-	t.notWaiting("nobody", to("nobody"))
+	t.wantInvalid("to", to(" "))
+	t.wantInvalid("to", to(strings.Repeat("o", lease.MaxOwnerBytes+1)))
+	t.wantNotWaiting("nobody", to("nobody"))
 	t.wantState(a.read(), expectedRecord{owner: "a", epoch: 1, left: ttl})
-	t.handedOver(release("c"))
+	t.wantHandover(release("c"))
 	c.granted(2)
 	b.stillWaiting()
 }
@@ -290,14 +308,22 @@ func handsOverTo(t *checkRun) {
 func waitLimits(t *checkRun) {
 	for _, wait := range []time.Duration{-time.Millisecond, lease.MaxWait + time.Millisecond} {
 		req := lease.AcquireRequest{Key: t.key("k"), Owner: "a", TTL: ttl, Wait: wait}
-		_, err := do(t, "wait "+wait.String(), func() (lease.Result, error) { return t.subject.Store.Acquire(t.ctx, req) })
-		t.invalid("wait", err)
+		_, err := do(t, "wait "+wait.String(), func() (lease.Result, error) {
+			return t.subject.Store.Acquire(t.ctx, req)
+		})
+		t.wantInvalid("wait", err)
 	}
+
 	result, err := do(t, "acquire with the maximum wait", func() (lease.Result, error) {
-		return t.subject.Store.Acquire(t.ctx, lease.AcquireRequest{Key: t.key("k"), Owner: "a", TTL: ttl, Wait: lease.MaxWait})
+		return t.subject.Store.Acquire(t.ctx, lease.AcquireRequest{
+			Key:   t.key("k"),
+			Owner: "a",
+			TTL:   ttl,
+			Wait:  lease.MaxWait,
+		})
 	})
 	if errors.Is(err, errStopped) {
 		return
 	}
-	equal(t, "epoch", t.done(result, err).Record.Epoch, 1)
+	equal(t, "epoch", t.wantSuccess(result, err).Record.Epoch, 1)
 }

@@ -7,6 +7,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// Each check below is listed with the rule that it verifies. [checkRun] explains how to read one.
+// An expected entry or event has the form "KIND KEY OWNER EPOCH @MILLISECONDS".
+
 func eventChecks() []Check {
 	return []Check{
 		{"a watch reports each change with its record, index and time", reportsChanges},
@@ -33,21 +36,29 @@ func reportsChanges(t *checkRun) {
 	var results []lease.Result
 	did := func(result lease.Result) { results = append(results, result) }
 	did(a.granted(1))
+
 	t.advance(time.Second)
-	did(t.done(a.renew(1)))
-	did(t.done(a.forget(1)))
+	did(t.wantSuccess(a.renew(1)))
+	did(t.wantSuccess(a.forget(1)))
 	t.advance(time.Second)
-	did(t.done(a.release(1)))
+	did(t.wantSuccess(a.release(1)))
 	granted := b.granted(2)
 	did(granted)
+
 	t.advance(ttl)
 	granted.Now = granted.Record.LeaseUntil
 	did(granted) // the expiry event has the same record
 	t.markEnd(a.key)
 	got := w.events()
-	t.sequence("events", t.describeEvents(got), []string{
-		"acquired k a 1 @0", "renewed k a 1 @1000", "forgotten k a 1 @1000", "released k a 1 @2000", "acquired k b 2 @2000", "expired k b 2 @12000",
+	t.wantSequence("events", t.describeEvents(got), []string{
+		"acquired k a 1 @0",
+		"renewed k a 1 @1000",
+		"forgotten k a 1 @1000",
+		"released k a 1 @2000",
+		"acquired k b 2 @2000",
+		"expired k b 2 @12000",
 	})
+
 	if t.err != nil {
 		return
 	}
@@ -62,7 +73,11 @@ func watchOmitsNoOps(t *checkRun) {
 	w.initialPosition()
 	a := t.mutateWithNoOps()
 	t.markEnd(a.key)
-	t.sequence("events", t.describeEvents(w.events()), []string{"acquired k a 1 @0", "forgotten k a 1 @0", "released k a 1 @0"})
+	t.wantSequence("events", t.describeEvents(w.events()), []string{
+		"acquired k a 1 @0",
+		"forgotten k a 1 @0",
+		"released k a 1 @0",
+	})
 }
 
 func reportsRenewals(t *checkRun) {
@@ -70,7 +85,12 @@ func reportsRenewals(t *checkRun) {
 	w.initialPosition()
 	a := t.renewWithoutExtending()
 	t.markEnd(a.key)
-	t.sequence("events", t.describeEvents(w.events()), []string{"acquired k a 1 @0", "renewed k a 1 @0", "renewed k a 1 @0", "released k a 1 @0"})
+	t.wantSequence("events", t.describeEvents(w.events()), []string{
+		"acquired k a 1 @0",
+		"renewed k a 1 @0",
+		"renewed k a 1 @0",
+		"released k a 1 @0",
+	})
 }
 
 func reportsRenewalsOnRequest(t *checkRun) {
@@ -80,13 +100,24 @@ func reportsRenewalsOnRequest(t *checkRun) {
 	few.initialPosition()
 	a := t.claimant("a")
 	a.granted(1)
+
 	t.advance(time.Second)
-	t.done(a.renew(1))
+	t.wantSuccess(a.renew(1))
 	t.batch(a.forTTL(ttl + time.Second).renewal(1))
-	t.done(a.release(1))
+	t.wantSuccess(a.release(1))
 	t.markEnd(a.key)
-	t.sequence("events", t.describeEvents(every.events()), []string{"acquired k a 1 @0", "renewed k a 1 @1000", "renewed k a 1 @1000", "released k a 1 @1000"})
-	t.sequence("events without renewals", t.describeEvents(few.events()), []string{"acquired k a 1 @0", "released k a 1 @1000"})
+
+	t.wantSequence("events", t.describeEvents(every.events()), []string{
+		"acquired k a 1 @0",
+		"renewed k a 1 @1000",
+		"renewed k a 1 @1000",
+		"released k a 1 @1000",
+	})
+
+	t.wantSequence("events without renewals", t.describeEvents(few.events()), []string{
+		"acquired k a 1 @0",
+		"released k a 1 @1000",
+	})
 }
 
 func watchesByBytes(t *checkRun) {
@@ -94,15 +125,17 @@ func watchesByBytes(t *checkRun) {
 	at := t.watch(lease.WatchRequest{Prefix: t.keys}).initialPosition()
 	names := []string{"b", "ab", "a/b", "a/", "a", "A", "è", "é"}
 	for _, name := range names {
-		t.claimant("o").of(t.key(name)).granted(1)
+		t.claimant("o").forKey(t.key(name)).granted(1)
 	}
+
 	for _, name := range []string{"a", "a/", e, "c"} {
-		c := t.claimant("o").of(t.key(name))
+		c := t.claimant("o").forKey(t.key(name))
 		if name != "c" {
-			t.done(c.release(1))
+			t.wantSuccess(c.release(1))
 		}
 		t.markEnd(c.key)
 	}
+
 	for _, c := range []struct {
 		req  lease.WatchRequest
 		want []string
@@ -119,10 +152,10 @@ func watchesByBytes(t *checkRun) {
 		var got []string
 		for _, e := range t.watch(c.req).events() {
 			if e.Kind == lease.Acquired {
-				got = append(got, claimant{t: t, key: e.Record.Key}.shortKey())
+				got = append(got, t.shortKey(e.Record.Key))
 			}
 		}
-		t.sequence(fmt.Sprintf("keys of %+v", c.req), got, c.want)
+		t.wantSequence(fmt.Sprintf("keys of %+v", c.req), got, c.want)
 	}
 }
 
@@ -131,35 +164,49 @@ func expiresAfterTheDelay(t *checkRun) {
 	w.initialPosition()
 	a := t.claimant("a")
 	a.granted(1)
-	t.done(a.releaseAfter(1, time.Second))
+	t.wantSuccess(a.releaseAfter(1, time.Second))
 	t.advance(time.Second)
 	t.markEnd(a.key)
-	t.sequence("events", t.describeEvents(w.events()), []string{"acquired k a 1 @0", "released k a 1 @0", "expired k a 1 @1000"})
+	t.wantSequence("events", t.describeEvents(w.events()), []string{
+		"acquired k a 1 @0",
+		"released k a 1 @0",
+		"expired k a 1 @1000",
+	})
 }
 
 func expiresOnce(t *checkRun) {
 	w := t.watch(lease.WatchRequest{Prefix: t.keys})
 	w.initialPosition()
-	kept := t.claimant("a").of(t.key("kept"))
-	renewed := t.claimant("b").of(t.key("renewed"))
-	released := t.claimant("c").of(t.key("released"))
+	kept := t.claimant("a").forKey(t.key("kept"))
+	renewed := t.claimant("b").forKey(t.key("renewed"))
+	released := t.claimant("c").forKey(t.key("released"))
 	kept.granted(1)
 	renewed.granted(1)
 	released.granted(1)
+
 	t.advance(time.Second)
-	t.done(renewed.renew(1))
-	t.done(released.release(1))
+	t.wantSuccess(renewed.renew(1))
+	t.wantSuccess(released.release(1))
 	t.advance(ttl - time.Second - time.Millisecond)
-	t.done(renewed.forget(1))
+	t.wantSuccess(renewed.forget(1))
+
 	t.advance(time.Millisecond)
-	t.done(kept.release(1)) // a no-op, because the lease has expired
+	t.wantSuccess(kept.release(1)) // a no-op, because the lease has expired
 	t.advance(time.Second)
 	kept.granted(2)
-	t.done(kept.release(2))
+	t.wantSuccess(kept.release(2))
+
 	t.advance(ttl)
 	t.markEnd(kept.key)
-	t.sequence("events", t.describeEvents(w.events()), []string{
-		"acquired kept a 1 @0", "acquired renewed b 1 @0", "acquired released c 1 @0", "released released c 1 @1000", "forgotten renewed b 1 @9999",
-		"expired kept a 1 @10000", "expired renewed b 1 @11000", "acquired kept a 2 @11000", "released kept a 2 @11000",
+	t.wantSequence("events", t.describeEvents(w.events()), []string{
+		"acquired kept a 1 @0",
+		"acquired renewed b 1 @0",
+		"acquired released c 1 @0",
+		"released released c 1 @1000",
+		"forgotten renewed b 1 @9999",
+		"expired kept a 1 @10000",
+		"expired renewed b 1 @11000",
+		"acquired kept a 2 @11000",
+		"released kept a 2 @11000",
 	})
 }

@@ -7,6 +7,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// Each check below is listed with the rule that it verifies. [checkRun] explains how to read one.
+// An expected entry or event has the form "KIND KEY OWNER EPOCH @MILLISECONDS".
+
 func listingChecks() []Check {
 	return []Check{
 		{"a watch can begin with a listing of the state at a position", listsTheState},
@@ -22,7 +25,9 @@ func (t *checkRun) listed(selection lease.Selection) listing {
 	l := listing{records: map[string]lease.Record{}}
 	req := lease.ListRequest{Prefix: t.keys, Selection: selection, PageSize: lease.MaxPageSize}
 	for {
-		page, err := do(t, fmt.Sprintf("list %.20q", req.PageToken), func() (lease.ListPage, error) { return t.subject.Store.List(t.ctx, req) })
+		page, err := do(t, fmt.Sprintf("list %.20q", req.PageToken), func() (lease.ListPage, error) {
+			return t.subject.Store.List(t.ctx, req)
+		})
 		if err != nil {
 			t.failf("want a page, got %w", err)
 			return l
@@ -49,20 +54,20 @@ func (t *checkRun) sameRecords(got, want listing) {
 // populate creates held, released, expired, renewed and forgotten keys.
 func (t *checkRun) populate() {
 	for i, name := range []string{"a", "a/b", "ab", "b", "é"} {
-		c := t.claimant("o").of(t.key(name)).with(map[string]string{"n": fmt.Sprint(i)})
+		c := t.claimant("o").forKey(t.key(name)).with(map[string]string{"n": fmt.Sprint(i)})
 		c.granted(1)
 		switch name {
 		case "a/b":
-			t.done(c.release(1))
-			t.claimant("p").of(c.key).granted(2)
+			t.wantSuccess(c.release(1))
+			t.claimant("p").forKey(c.key).granted(2)
 		case "ab":
-			t.done(c.forget(1))
-			t.done(c.release(1))
+			t.wantSuccess(c.forget(1))
+			t.wantSuccess(c.release(1))
 		case "b":
-			t.done(c.forTTL(ttl + time.Second).renew(1))
+			t.wantSuccess(c.forTTL(ttl + time.Second).renew(1))
 		}
 	}
-	t.claimant("o").of(t.key("ended")).forTTL(time.Second).granted(1)
+	t.claimant("o").forKey(t.key("ended")).forTTL(time.Second).granted(1)
 	t.advance(2 * time.Second)
 }
 
@@ -75,31 +80,33 @@ func listsTheState(t *checkRun) {
 	t.sameRecords(got, want)
 	equal(t, "time of the listing (ms)", got.now.Millis(), want.now.Millis())
 	t.markEnd(t.key("k"))
-	t.sequence("events", t.describeEvents(w.events()), nil)
-	t.sequence("events after the position of the listing", t.describeEvents(t.watch(lease.WatchRequest{Prefix: t.keys, After: got.at}).events()), nil)
+	t.wantSequence("events", t.describeEvents(w.events()), nil)
+	resumed := t.watch(lease.WatchRequest{Prefix: t.keys, After: got.at})
+	t.wantSequence("events after the position of the listing", t.describeEvents(resumed.events()), nil)
 }
 
 func followsTheListing(t *checkRun) {
 	const many = 120
 	for i := range many {
-		t.claimant("o").of(t.key(fmt.Sprint(i))).granted(1)
+		t.claimant("o").forKey(t.key(fmt.Sprint(i))).granted(1)
 	}
 	w := t.watch(lease.WatchRequest{Prefix: t.keys, Sync: true, Renewals: true})
 	l := w.listing()
 	equal(t, "number of listed records", len(l.records), many)
 	t.populate()
 	for _, i := range []int{0, 7, many - 2} {
-		renews := t.claimant("o").of(t.key(fmt.Sprint(i)))
-		again := t.claimant("o").of(t.key(fmt.Sprint(i + 1)))
-		t.done(renews.renew(1))
-		t.done(again.release(1))
+		renews := t.claimant("o").forKey(t.key(fmt.Sprint(i)))
+		again := t.claimant("o").forKey(t.key(fmt.Sprint(i + 1)))
+		t.wantSuccess(renews.renew(1))
+		t.wantSuccess(again.release(1))
 		again.granted(2)
 	}
+
 	want := t.listed(lease.AllRecords)
 	t.markEnd(t.key("k"))
 	for _, e := range w.events() {
 		if e.Kind == lease.Renewed {
-			t.attributes(lease.Result{Record: e.Record}, nil)
+			t.wantAttributes(lease.Result{Record: e.Record}, nil)
 			e.Record.Attributes = l.records[e.Record.Key].Attributes
 		}
 		l.records[e.Record.Key] = e.Record
@@ -113,11 +120,11 @@ func listsWhatIsHeld(t *checkRun) {
 	want := t.listed(lease.HeldOnly)
 	equal(t, "number of records", len(want.records), 4)
 	t.sameRecords(w.listing(), want)
-	ab := t.claimant("p").of(t.key("ab"))
-	t.done(ab.acquire())
-	t.done(ab.release(2))
+	ab := t.claimant("p").forKey(t.key("ab"))
+	t.wantSuccess(ab.acquire())
+	t.wantSuccess(ab.release(2))
 	t.markEnd(t.key("k"))
-	t.sequence("events", t.describeEvents(w.events()), []string{"acquired ab p 2 @0", "released ab p 2 @0"})
+	t.wantSequence("events", t.describeEvents(w.events()), []string{"acquired ab p 2 @0", "released ab p 2 @0"})
 }
 
 func listsOneKey(t *checkRun) {
@@ -127,7 +134,7 @@ func listsOneKey(t *checkRun) {
 		got := t.watch(lease.WatchRequest{Key: key, Sync: true}).listing()
 		equal(t, fmt.Sprintf("number of records of %q", name), len(got.records), n)
 		if n > 0 {
-			t.sameRecord("the listed record", got.records[key], t.claimant("o").of(key).read().Record)
+			t.sameRecord("the listed record", got.records[key], t.claimant("o").forKey(key).read().Record)
 		}
 	}
 }
@@ -136,7 +143,7 @@ func listsNothingIfItIsKept(t *checkRun) {
 	a := t.claimant("a")
 	a.granted(1)
 	at := t.watch(lease.WatchRequest{Key: a.key, Sync: true}).listing().at
-	t.done(a.release(1))
+	t.wantSuccess(a.release(1))
 	t.markEnd(a.key)
 	w := t.watch(lease.WatchRequest{Key: a.key, Sync: true, After: at})
 	var got []lease.Event
@@ -146,5 +153,5 @@ func listsNothingIfItIsKept(t *checkRun) {
 		}
 		got = append(got, u.Events...)
 	}
-	t.sequence("events", t.describeEvents(got), []string{"released k a 1 @0"})
+	t.wantSequence("events", t.describeEvents(got), []string{"released k a 1 @0"})
 }

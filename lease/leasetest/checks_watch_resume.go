@@ -10,6 +10,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// Each check below is listed with the rule that it verifies. [checkRun] explains how to read one.
+// An expected entry or event has the form "KIND KEY OWNER EPOCH @MILLISECONDS".
+
 func resumeChecks() []Check {
 	return []Check{
 		{"a new watch starts with its position and no past events", beginsNow},
@@ -27,9 +30,9 @@ func beginsNow(t *checkRun) {
 	a.granted(1)
 	w := t.watch(lease.WatchRequest{Key: a.key})
 	at := w.initialPosition()
-	t.done(a.release(1))
+	t.wantSuccess(a.release(1))
 	t.markEnd(a.key)
-	t.sequence("events", t.describeEvents(w.events()), []string{"released k a 1 @0"})
+	t.wantSequence("events", t.describeEvents(w.events()), []string{"released k a 1 @0"})
 	if t.err == nil && (at.ClusterID == "" || at.Index == 0) {
 		t.failf("want a position with a cluster ID and an index, got %v", at)
 	}
@@ -40,24 +43,27 @@ func resumesFromEachPosition(t *checkRun) {
 	w := t.watch(req)
 	positions := []lease.Position{w.initialPosition()}
 	a := t.claimant("a")
-	b := t.claimant("b").of(t.key("b"))
+	b := t.claimant("b").forKey(t.key("b"))
 	for epoch := uint64(1); epoch <= 2; epoch++ {
 		a.granted(epoch)
 		b.granted(epoch)
 		t.advance(time.Second)
 		t.batch(a.renewal(epoch), b.renewal(epoch))
-		t.done(a.forget(epoch))
+		t.wantSuccess(a.forget(epoch))
 		t.advance(ttl)
 	}
+
 	t.markEnd(t.key("k"))
 	var whole []lease.Event
 	for _, u := range w.updates() {
 		whole = append(whole, u.Events...)
 		positions = append(positions, u.Position)
 	}
+
 	equal(t, "number of events", len(whole), 14)
 	t.markEnd(t.key("l")) // for the position after the last
-	for _, req.After = range positions {
+	for _, position := range positions {
+		req.After = position
 		if req.After == (lease.Position{}) {
 			continue // not resumable
 		}
@@ -67,7 +73,7 @@ func resumesFromEachPosition(t *checkRun) {
 				want = append(want, e)
 			}
 		}
-		t.sequence(fmt.Sprintf("events after %v", req.After), eventIDs(t.watch(req).events()), eventIDs(want))
+		t.wantSequence(fmt.Sprintf("events after %v", req.After), eventIDs(t.watch(req).events()), eventIDs(want))
 	}
 }
 
@@ -75,7 +81,9 @@ func reportsProgress(t *checkRun) {
 	w := t.watch(lease.WatchRequest{Key: t.key("silent")})
 	at := w.initialPosition()
 	t.claimant("a").granted(1)
-	defer w.startTimeout()()
+	stopTimeout := w.startTimeout()
+	defer stopTimeout()
+
 	for {
 		u, ok := w.nextUpdate()
 		if !ok {
@@ -107,7 +115,7 @@ func rejectsForeignPositions(t *checkRun) {
 		"maximum index":   {ClusterID: here.ClusterID, Index: 1<<64 - 1},
 	} {
 		for _, req := range []lease.WatchRequest{{After: after}, {After: after, Sync: true}} {
-			t.subtest(name, func(t *checkRun) { t.invalid("after", t.watch(req).wantError()) })
+			t.subtest(name, func(t *checkRun) { t.wantInvalid("after", t.watch(req).wantError()) })
 		}
 	}
 }
@@ -118,18 +126,21 @@ func rejectsCompacted(t *checkRun) {
 	if t.subject.Compact == nil {
 		return
 	}
+
 	a.granted(1)
-	t.done(a.release(1))
+	t.wantSuccess(a.release(1))
 	_, err := do(t, "compact", func() (struct{}, error) { return struct{}{}, t.subject.Compact(t.ctx) })
 	if err != nil {
 		t.failf("compact: %w", err)
 	}
+
 	var gone *lease.CompactedError
 	err = t.watch(lease.WatchRequest{Prefix: t.keys, After: from}).wantError()
 	if !errors.As(err, &gone) {
 		t.failf("want CompactedError, got %w", err)
 		return
 	}
+
 	equal(t, "requested position", gone.After, from)
 	if gone.Oldest.ClusterID != from.ClusterID || gone.Oldest.Index <= from.Index {
 		t.failf("want the oldest position after %v, got %v", from, gone.Oldest)
@@ -141,7 +152,7 @@ func rejectsCompacted(t *checkRun) {
 	oldest.initialPosition() // start now, before new events can compact the position
 	t.markEnd(a.key)
 	for name, w := range map[string]*checkedWatch{"the listing": w, "the oldest position": oldest} {
-		t.sequence("events after "+name, t.describeEvents(w.events()), nil)
+		t.wantSequence("events after "+name, t.describeEvents(w.events()), nil)
 	}
 }
 
@@ -157,9 +168,14 @@ func watchLimits(t *checkRun) {
 		{"prefix", lease.WatchRequest{Prefix: strings.Repeat("p", lease.MaxKeyBytes+1)}},
 		{"prefix", lease.WatchRequest{Key: t.key("k"), Prefix: t.keys}},
 	} {
-		t.subtest(fmt.Sprintf("%.60q", c.req.Key+c.req.Prefix), func(t *checkRun) { t.invalid(c.field, t.watch(c.req).wantError()) })
+		t.subtest(fmt.Sprintf("%.60q", c.req.Key+c.req.Prefix), func(t *checkRun) {
+			t.wantInvalid(c.field, t.watch(c.req).wantError())
+		})
 	}
-	for _, req := range []lease.WatchRequest{{Key: strings.Repeat("k", lease.MaxKeyBytes)}, {Prefix: strings.Repeat("p", lease.MaxKeyBytes)}} {
+	for _, req := range []lease.WatchRequest{
+		{Key: strings.Repeat("k", lease.MaxKeyBytes)},
+		{Prefix: strings.Repeat("p", lease.MaxKeyBytes)},
+	} {
 		t.watch(req).initialPosition()
 	}
 }

@@ -2,7 +2,6 @@ package leasetest
 
 import (
 	"fmt"
-	"strings"
 	"time"
 
 	"github.com/leasenode/leasenode/lease"
@@ -24,8 +23,8 @@ func (t *checkRun) claimant(owner string) claimant {
 	return claimant{t: t, key: t.key("k"), owner: owner, ttl: ttl}
 }
 
-// of returns c with another key.
-func (c claimant) of(key string) claimant {
+// forKey returns c with another key.
+func (c claimant) forKey(key string) claimant {
 	c.key = key
 	return c
 }
@@ -50,7 +49,13 @@ func (c claimant) with(attributes map[string]string) claimant {
 
 func (c claimant) acquire() (lease.Result, error) {
 	return do(c.t, c.step("acquire", 0), func() (lease.Result, error) {
-		return c.t.subject.Store.Acquire(c.t.ctx, lease.AcquireRequest{Key: c.key, Owner: c.owner, TTL: c.ttl, RequestID: c.requestID, Attributes: c.attributes})
+		return c.t.subject.Store.Acquire(c.t.ctx, lease.AcquireRequest{
+			Key:        c.key,
+			Owner:      c.owner,
+			TTL:        c.ttl,
+			RequestID:  c.requestID,
+			Attributes: c.attributes,
+		})
 	})
 }
 
@@ -73,7 +78,9 @@ func (c claimant) release(epoch uint64) (lease.Result, error) {
 func (c claimant) releaseAfter(epoch uint64, keep time.Duration) (lease.Result, error) {
 	req := c.releaseRequest(epoch)
 	req.Keep = keep
-	return do(c.t, c.step("delayed release", epoch), func() (lease.Result, error) { return c.t.subject.Store.Release(c.t.ctx, req) })
+	return do(c.t, c.step("delayed release", epoch), func() (lease.Result, error) {
+		return c.t.subject.Store.Release(c.t.ctx, req)
+	})
 }
 
 func (c claimant) releaseRequest(epoch uint64) lease.ReleaseRequest {
@@ -88,17 +95,18 @@ func (c claimant) forget(epoch uint64) (lease.Result, error) {
 
 // read gets the key.
 func (c claimant) read() lease.Result {
-	return c.t.done(do(c.t, fmt.Sprintf("get %q", c.shortKey()), func() (lease.Result, error) {
+	return c.t.wantSuccess(do(c.t, fmt.Sprintf("get %q", c.t.shortKey(c.key)), func() (lease.Result, error) {
 		return c.t.subject.Store.Get(c.t.ctx, lease.GetRequest{Key: c.key})
 	}))
 }
 
 // granted acquires the key and expects this epoch and the full TTL.
 func (c claimant) granted(epoch uint64) lease.Result {
-	result := c.t.done(c.acquire())
+	result := c.t.wantSuccess(c.acquire())
 	equal(c.t, "key", result.Record.Key, c.key)
-	c.t.wantState(result, expectedRecord{owner: c.owner, epoch: epoch, left: c.ttl, floor: result.Record.ForgottenAtEpoch})
-	c.t.changed(result)
+	want := expectedRecord{owner: c.owner, epoch: epoch, left: c.ttl, floor: result.Record.ForgottenAtEpoch}
+	c.t.wantState(result, want)
+	c.t.wantChanged(result)
 	return result
 }
 
@@ -107,8 +115,9 @@ func (c claimant) history() []lease.HistoryEntry {
 	return c.t.history(lease.HistoryRequest{Key: c.key, PageSize: lease.MaxPageSize})
 }
 
+// step describes a request for failure messages.
 func (c claimant) step(op string, epoch uint64) string {
-	step := fmt.Sprintf("%s %q by %.20q", op, c.shortKey(), c.owner)
+	step := fmt.Sprintf("%s %q by %.20q", op, c.t.shortKey(c.key), c.owner)
 	if epoch > 0 {
 		step += fmt.Sprintf(" at epoch %d", epoch)
 	} else if c.requestID != "" {
@@ -118,9 +127,4 @@ func (c claimant) step(op string, epoch uint64) string {
 		step += fmt.Sprintf(" for %v", c.ttl)
 	}
 	return step
-}
-
-// shortKey returns the key without the run's prefix.
-func (c claimant) shortKey() string {
-	return fmt.Sprintf("%.40s", strings.TrimPrefix(c.key, c.t.keys))
 }

@@ -59,7 +59,8 @@ func (c Check) Run(ctx context.Context, s Subject) error {
 		t = &checkRun{ctx: ctx, subject: s, keys: "conformance/" + unique() + "/"}
 		c.run(t)
 		t.end()
-		if t.err == nil || !t.retried && !t.polled && !t.renewedTwice {
+		mayBeTiming := t.retried || t.polled || t.renewedTwice
+		if t.err == nil || !mayBeTiming {
 			break
 		}
 	}
@@ -72,8 +73,11 @@ const maxAttempts = 3
 // Checks returns the checks of [lease.Store]. They can run in any order, but not concurrently,
 // because they share the subject's clock.
 func Checks() []Check {
-	return slices.Concat(exclusionChecks(), epochChecks(), renewChecks(), releaseChecks(), forgetChecks(),
-		retryChecks(), attributeChecks(), batchChecks(), readChecks(), historyChecks(), limitChecks(), waitChecks(), sessionChecks())
+	return slices.Concat(
+		exclusionChecks(), epochChecks(), renewChecks(), releaseChecks(), forgetChecks(),
+		retryChecks(), attributeChecks(), batchChecks(), readChecks(), historyChecks(),
+		limitChecks(), waitChecks(), sessionChecks(),
+	)
 }
 
 // Run runs all [Checks] against s and returns the failures in order.

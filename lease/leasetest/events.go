@@ -16,7 +16,7 @@ type events struct {
 	entries   []entryEvents // the latest, in log order
 	kept      int           // the number of events in entries
 	compacted uint64        // the highest compacted index
-	news      chan struct{}
+	news      chan struct{} // closed at the next event; nil if nobody waits for it
 }
 
 // expiry is the time at which a key's lease expires.
@@ -68,7 +68,8 @@ func (e *events) add(s step, event lease.Event) {
 		last++
 	}
 	e.entries[last].events = append(e.entries[last].events, event)
-	for e.kept++; e.kept > maxEvents && len(e.entries) > 1; {
+	e.kept++
+	for e.kept > maxEvents && len(e.entries) > 1 {
 		e.drop()
 	}
 	if e.news != nil {
@@ -87,7 +88,9 @@ func (e *events) drop() {
 
 // after returns the kept entries after index.
 func (e *events) after(index uint64) []entryEvents {
-	at, _ := slices.BinarySearchFunc(e.entries, index+1, func(h entryEvents, index uint64) int { return cmp.Compare(h.index, index) })
+	at, _ := slices.BinarySearchFunc(e.entries, index+1, func(h entryEvents, index uint64) int {
+		return cmp.Compare(h.index, index)
+	})
 	return e.entries[at:]
 }
 
@@ -103,7 +106,13 @@ func (e *events) awaited() <-chan struct{} {
 // an entry.
 func (m *Memory) expireLocked(s step) {
 	for _, over := range m.events.takeExpired(s.now) {
-		m.events.add(s, lease.Event{Kind: lease.Expired, Record: m.keys[over.key].record, Index: m.index, At: s.now, Wall: s.wall})
+		m.events.add(s, lease.Event{
+			Kind:   lease.Expired,
+			Record: m.keys[over.key].record,
+			Index:  m.index,
+			At:     s.now,
+			Wall:   s.wall,
+		})
 	}
 }
 

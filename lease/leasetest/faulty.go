@@ -98,7 +98,8 @@ func (f *Faulty) setOutage(o outage) {
 	if f.healed != nil {
 		close(f.healed)
 	}
-	f.outage, f.healed = o, make(chan struct{})
+	f.outage = o
+	f.healed = make(chan struct{})
 }
 
 // FailNext queues a fault for one call of method. Queued faults apply in order, and take precedence
@@ -149,6 +150,7 @@ func (f *Faulty) begin(method Method) Fault {
 	if method == RenewSession {
 		sources = append(sources, BatchRenew, Renew)
 	}
+
 	for _, source := range sources {
 		if queue := f.next[source]; len(queue) > 0 {
 			f.next[source] = queue[1:]
@@ -186,6 +188,7 @@ func inject[T any](ctx context.Context, f *Faulty, method Method, call func(cont
 	if fault.Err != nil {
 		return none, fault.Err
 	}
+
 	result, err := call(ctx)
 	if err := f.wait(ctx, fault.DelayAfter); err != nil {
 		return none, fmt.Errorf("%s got no response: %w: %w", method, lossOf(method), err)
@@ -266,17 +269,23 @@ func (f *Faulty) Renew(ctx context.Context, req lease.RenewRequest) (lease.Resul
 
 // BatchRenew implements [lease.Store].
 func (f *Faulty) BatchRenew(ctx context.Context, reqs []lease.RenewRequest) ([]lease.Outcome, error) {
-	return inject(ctx, f, BatchRenew, func(ctx context.Context) ([]lease.Outcome, error) { return f.inner.BatchRenew(ctx, reqs) })
+	return inject(ctx, f, BatchRenew, func(ctx context.Context) ([]lease.Outcome, error) {
+		return f.inner.BatchRenew(ctx, reqs)
+	})
 }
 
 // OpenSession implements [lease.Store].
 func (f *Faulty) OpenSession(ctx context.Context, req lease.OpenSessionRequest) (lease.SessionResult, error) {
-	return inject(ctx, f, OpenSession, func(ctx context.Context) (lease.SessionResult, error) { return f.inner.OpenSession(ctx, req) })
+	return inject(ctx, f, OpenSession, func(ctx context.Context) (lease.SessionResult, error) {
+		return f.inner.OpenSession(ctx, req)
+	})
 }
 
 // RenewSession implements [lease.Store].
 func (f *Faulty) RenewSession(ctx context.Context, req lease.RenewSessionRequest) (lease.SessionResult, error) {
-	return inject(ctx, f, RenewSession, func(ctx context.Context) (lease.SessionResult, error) { return f.inner.RenewSession(ctx, req) })
+	return inject(ctx, f, RenewSession, func(ctx context.Context) (lease.SessionResult, error) {
+		return f.inner.RenewSession(ctx, req)
+	})
 }
 
 // Release implements [lease.Store].
@@ -286,7 +295,9 @@ func (f *Faulty) Release(ctx context.Context, req lease.ReleaseRequest) (lease.R
 
 // BatchRelease implements [lease.Store].
 func (f *Faulty) BatchRelease(ctx context.Context, reqs []lease.ReleaseRequest) ([]lease.Outcome, error) {
-	return inject(ctx, f, BatchRelease, func(ctx context.Context) ([]lease.Outcome, error) { return f.inner.BatchRelease(ctx, reqs) })
+	return inject(ctx, f, BatchRelease, func(ctx context.Context) ([]lease.Outcome, error) {
+		return f.inner.BatchRelease(ctx, reqs)
+	})
 }
 
 // Forget implements [lease.Store].
@@ -306,7 +317,9 @@ func (f *Faulty) List(ctx context.Context, req lease.ListRequest) (lease.ListPag
 
 // History implements [lease.Store].
 func (f *Faulty) History(ctx context.Context, req lease.HistoryRequest) (lease.HistoryPage, error) {
-	return inject(ctx, f, History, func(ctx context.Context) (lease.HistoryPage, error) { return f.inner.History(ctx, req) })
+	return inject(ctx, f, History, func(ctx context.Context) (lease.HistoryPage, error) {
+		return f.inner.History(ctx, req)
+	})
 }
 
 // Watch implements [lease.Watcher] if the inner store does. An outage delays or ends the watch at its
@@ -320,7 +333,8 @@ func (f *Faulty) Watch(ctx context.Context, req lease.WatchRequest) iter.Seq2[le
 		}
 		for update, err := range inner.Watch(ctx, req) {
 			if outage := f.wait(ctx, 0); outage != nil && err == nil {
-				update, err = lease.WatchUpdate{}, fmt.Errorf("watch: %w: %w", lease.ErrUnavailable, outage)
+				update = lease.WatchUpdate{}
+				err = fmt.Errorf("watch: %w: %w", lease.ErrUnavailable, outage)
 			}
 			if !yield(update, err) || err != nil {
 				return

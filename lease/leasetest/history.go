@@ -59,16 +59,20 @@ func (t keyHistory) isKnownRequest(owner, requestID string) bool {
 // logLocked adds a granted operation to the history of all keys.
 func (m *Memory) logLocked(s step, after lease.Record, mutation lease.Mutation) logged {
 	m.entries++
-	e := logged{number: m.entries, requestID: mutation.RequestID, HistoryEntry: lease.HistoryEntry{
-		Index:   m.index,
-		Op:      mutation.Op,
-		Key:     mutation.Key,
-		Owner:   mutation.Owner,
-		Epoch:   after.Epoch,
-		Session: after.Session,
-		At:      s.now,
-		Wall:    s.wall,
-	}}
+	e := logged{
+		number:    m.entries,
+		requestID: mutation.RequestID,
+		HistoryEntry: lease.HistoryEntry{
+			Index:   m.index,
+			Op:      mutation.Op,
+			Key:     mutation.Key,
+			Owner:   mutation.Owner,
+			Epoch:   after.Epoch,
+			Session: after.Session,
+			At:      s.now,
+			Wall:    s.wall,
+		},
+	}
 	m.log = append(m.log, e)
 	if len(m.log) > maxLogged {
 		m.log = m.log[len(m.log)-maxLogged:]

@@ -50,8 +50,12 @@ type keyState struct {
 func NewMemory(clock lease.Clock) *Memory {
 	start := lease.Instant(clock.Wall().UnixNano())
 	return &Memory{
-		clock: clock, origin: start.Add(-clock.Monotonic()), cluster: "memory-" + unique(),
-		keys: map[string]*keyState{}, waitQueues: map[string][]*waiter{}, sessions: sessions{byID: map[lease.SessionID]*session{}},
+		clock:      clock,
+		origin:     start.Add(-clock.Monotonic()),
+		cluster:    "memory-" + unique(),
+		keys:       map[string]*keyState{},
+		waitQueues: map[string][]*waiter{},
+		sessions:   sessions{byID: map[lease.SessionID]*session{}},
 	}
 }
 
@@ -85,7 +89,11 @@ func (m *Memory) Forget(ctx context.Context, req lease.ForgetRequest) (lease.Res
 // renewal does not affect the others.
 func (m *Memory) BatchRenew(ctx context.Context, reqs []lease.RenewRequest) ([]lease.Outcome, error) {
 	if len(reqs) > lease.MaxBatchRenew {
-		return nil, &lease.InvalidError{Field: "renewals", Problem: fmt.Sprintf("has %d", len(reqs)), Limit: fmt.Sprintf("at most %d", lease.MaxBatchRenew)}
+		return nil, &lease.InvalidError{
+			Field:   "renewals",
+			Problem: fmt.Sprintf("has %d", len(reqs)),
+			Limit:   fmt.Sprintf("at most %d", lease.MaxBatchRenew),
+		}
 	}
 	batch := make([]lease.Mutation, len(reqs))
 	for i, req := range reqs {
@@ -98,8 +106,13 @@ func (m *Memory) BatchRenew(ctx context.Context, reqs []lease.RenewRequest) ([]l
 // not affect the others.
 func (m *Memory) BatchRelease(ctx context.Context, reqs []lease.ReleaseRequest) ([]lease.Outcome, error) {
 	if len(reqs) > lease.MaxBatchRelease {
-		return nil, &lease.InvalidError{Field: "releases", Problem: fmt.Sprintf("has %d", len(reqs)), Limit: fmt.Sprintf("at most %d", lease.MaxBatchRelease)}
+		return nil, &lease.InvalidError{
+			Field:   "releases",
+			Problem: fmt.Sprintf("has %d", len(reqs)),
+			Limit:   fmt.Sprintf("at most %d", lease.MaxBatchRelease),
+		}
 	}
+
 	all := make([]lease.Outcome, len(reqs))
 	var valid []lease.Mutation
 	var indexes []int
@@ -108,8 +121,10 @@ func (m *Memory) BatchRelease(ctx context.Context, reqs []lease.ReleaseRequest) 
 			all[i].Err = err
 			continue
 		}
-		valid, indexes = append(valid, req.Mutation()), append(indexes, i)
+		valid = append(valid, req.Mutation())
+		indexes = append(indexes, i)
 	}
+
 	outcomes, err := m.apply(ctx, valid)
 	if err != nil {
 		return nil, err
@@ -131,12 +146,14 @@ func (m *Memory) one(ctx context.Context, mutation lease.Mutation) (lease.Result
 	return outcomes[0].Result, outcomes[0].Err
 }
 
+// apply applies a batch as one log entry. Waiters go first, and get a released key in the same entry.
 func (m *Memory) apply(ctx context.Context, batch []lease.Mutation) ([]lease.Outcome, error) {
 	if err := contextError(ctx); err != nil {
 		return nil, err
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	for _, mutation := range batch {
 		m.serveLocked(mutation.Key)
 	}
@@ -160,6 +177,7 @@ type step struct {
 	wall time.Time
 }
 
+// decideLocked applies one mutation by the rules of [decide], and updates the sessions, history and events.
 func (m *Memory) decideLocked(s step, mutation lease.Mutation) lease.Outcome {
 	if err := mutation.Validate(); err != nil {
 		return lease.Outcome{Err: err}
@@ -169,20 +187,25 @@ func (m *Memory) decideLocked(s step, mutation lease.Mutation) lease.Outcome {
 	if state, known := m.keys[mutation.Key]; known {
 		before = *state
 	}
+
 	after, changed, err := decide(before, mutation, s.now)
 	if err != nil {
 		return lease.Outcome{Err: err}
 	}
 	if mutation.Op == lease.OpRenew {
-		changed = m.sessions.attach(&after.record, mutation, s.now) || changed
+		attached := m.sessions.attach(&after.record, mutation, s.now)
+		changed = changed || attached
 	} else if changed {
 		m.sessions.detach(&after.record)
 	}
+
 	if changed || mutation.Op == lease.OpRenew { // the history includes no-op renewals
-		after.history = before.history.with(m.logLocked(s, after.record, mutation))
+		entry := m.logLocked(s, after.record, mutation)
+		after.history = before.history.with(entry)
 		m.keys[mutation.Key] = &after
 		m.events.changed(s, m.index, mutation.Op, before.record, after.record)
 	}
+
 	result := resultAt(after.record, s.now)
 	if mutation.Op == lease.OpRenew {
 		result.Record.Attributes = nil

@@ -73,7 +73,9 @@ func (w *memoryWatch) begin() error {
 	if err := w.request.Validate(); err != nil {
 		return err
 	}
-	m, after := w.store, w.request.After
+	m := w.store
+	after := w.request.After
+
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.tickLocked()
@@ -82,9 +84,17 @@ func (w *memoryWatch) begin() error {
 		w.at = m.index
 		w.lists = w.request.Sync
 	case after.ClusterID != m.cluster:
-		return &lease.InvalidError{Field: "after", Problem: fmt.Sprintf("belongs to cluster %.80q", after.ClusterID), Limit: fmt.Sprintf("a position in cluster %q", m.cluster)}
+		return &lease.InvalidError{
+			Field:   "after",
+			Problem: fmt.Sprintf("belongs to cluster %.80q", after.ClusterID),
+			Limit:   fmt.Sprintf("a position in cluster %q", m.cluster),
+		}
 	case after.Index > m.index:
-		return &lease.InvalidError{Field: "after", Problem: fmt.Sprintf("is index %d, which does not exist yet", after.Index), Limit: fmt.Sprintf("a position from a watch, at most %d now", m.index)}
+		return &lease.InvalidError{
+			Field:   "after",
+			Problem: fmt.Sprintf("is index %d, which does not exist yet", after.Index),
+			Limit:   fmt.Sprintf("a position from a watch, at most %d now", m.index),
+		}
 	default:
 		w.at = after.Index
 	}
@@ -116,16 +126,23 @@ func (w *memoryWatch) next() ([]lease.WatchUpdate, wakeup, error) {
 		}
 		w.lists = true
 	}
+
 	var updates []lease.WatchUpdate
 	if w.lists {
 		updates = m.listingLocked(w.request, now)
 		w.lists = false
 		w.at = m.index
-	} else if u := w.eventsLocked(now); len(u.Events) > 0 || time.Since(w.lastUpdate) >= progressInterval {
-		updates = []lease.WatchUpdate{u}
+	} else {
+		u := w.eventsLocked(now)
+		if len(u.Events) > 0 || time.Since(w.lastUpdate) >= progressInterval {
+			updates = []lease.WatchUpdate{u}
+		}
 	}
+
 	if len(updates) == 0 {
-		return nil, wakeup{news: m.events.awaited(), moved: moved, most: min(progressInterval-time.Since(w.lastUpdate), m.pollDelayLocked(moved, now))}, nil
+		untilProgress := progressInterval - time.Since(w.lastUpdate)
+		timeout := min(untilProgress, m.pollDelayLocked(moved, now))
+		return nil, wakeup{news: m.events.awaited(), moved: moved, timeout: timeout}, nil
 	}
 	w.lastUpdate = time.Now()
 	return updates, wakeup{}, nil
@@ -147,7 +164,7 @@ func (w *memoryWatch) eventsLocked(now lease.Instant) lease.WatchUpdate {
 // wanted returns copies of the events that match req.
 func wanted(req lease.WatchRequest, events []lease.Event) (wanted []lease.Event) {
 	for _, e := range events {
-		if e.Kind == lease.Renewed && !req.Renewals || !watches(req, e.Record.Key) {
+		if (e.Kind == lease.Renewed && !req.Renewals) || !watches(req, e.Record.Key) {
 			continue
 		}
 		e.Record.Attributes = maps.Clone(e.Record.Attributes)
@@ -178,6 +195,7 @@ func (m *Memory) listingLocked(req lease.WatchRequest, now lease.Instant) []leas
 			records = append(records, r)
 		}
 	}
+
 	var updates []lease.WatchUpdate
 	for part := range slices.Chunk(records, recordsPerUpdate) {
 		updates = append(updates, lease.WatchUpdate{Records: part, Now: now})
@@ -201,12 +219,13 @@ func (m *Memory) pollDelayLocked(moved <-chan struct{}, now lease.Instant) time.
 
 // wakeup is the condition that an idle watch waits for.
 type wakeup struct {
-	news, moved <-chan struct{}
-	most        time.Duration
+	news    <-chan struct{} // closed at the next event
+	moved   <-chan struct{} // closed when a manual clock advances, or nil
+	timeout time.Duration
 }
 
 func (p wakeup) wait(ctx context.Context) {
-	timer := time.NewTimer(p.most)
+	timer := time.NewTimer(p.timeout)
 	defer timer.Stop()
 	select {
 	case <-ctx.Done():

@@ -27,7 +27,9 @@ type Override struct {
 var _ lease.Store = Override{}
 
 // call calls on, or fallback if on is nil.
-func call[Request, Response any](ctx context.Context, req Request, on, fallback func(context.Context, Request) (Response, error)) (Response, error) {
+func call[Request, Response any](
+	ctx context.Context, req Request, on, fallback func(context.Context, Request) (Response, error),
+) (Response, error) {
 	if on != nil {
 		return on(ctx, req)
 	}

@@ -39,6 +39,7 @@ func (m *Memory) List(ctx context.Context, req lease.ListRequest) (lease.ListPag
 	if err != nil {
 		return lease.ListPage{}, err
 	}
+
 	seen, err := openToken(listToken, req.PageToken)
 	if err != nil {
 		return lease.ListPage{}, err
@@ -46,12 +47,14 @@ func (m *Memory) List(ctx context.Context, req lease.ListRequest) (lease.ListPag
 	if err := contextError(ctx); err != nil {
 		return lease.ListPage{}, err
 	}
+
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	page := lease.ListPage{Now: m.nowLocked()}
 	for _, key := range slices.Sorted(maps.Keys(m.keys)) {
 		result := resultAt(m.keys[key].record, page.Now)
-		if key <= seen || !strings.HasPrefix(key, req.Prefix) || (req.Selection == lease.HeldOnly && result.Remaining == 0) {
+		selected := req.Selection != lease.HeldOnly || result.Remaining != 0
+		if key <= seen || !strings.HasPrefix(key, req.Prefix) || !selected {
 			continue
 		}
 		if len(page.Results) == size {
@@ -72,6 +75,7 @@ func (m *Memory) History(ctx context.Context, req lease.HistoryRequest) (lease.H
 	if err != nil {
 		return lease.HistoryPage{}, err
 	}
+
 	seen, err := openHistoryToken(req.PageToken)
 	if err != nil {
 		return lease.HistoryPage{}, err
@@ -79,6 +83,7 @@ func (m *Memory) History(ctx context.Context, req lease.HistoryRequest) (lease.H
 	if err := contextError(ctx); err != nil {
 		return lease.HistoryPage{}, err
 	}
+
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	entries := m.log
@@ -88,6 +93,7 @@ func (m *Memory) History(ctx context.Context, req lease.HistoryRequest) (lease.H
 			entries = state.history
 		}
 	}
+
 	first := sort.Search(len(entries), func(i int) bool { return entries[i].number > seen })
 	var page lease.HistoryPage
 	for _, e := range entries[first:] {
@@ -142,5 +148,9 @@ func openHistoryToken(token string) (uint64, error) {
 }
 
 func invalidToken(token string) error {
-	return &lease.InvalidError{Field: "page_token", Problem: fmt.Sprintf("is %.80q", token), Limit: "empty or the token from the previous page"}
+	return &lease.InvalidError{
+		Field:   "page_token",
+		Problem: fmt.Sprintf("is %.80q", token),
+		Limit:   "empty or the token from the previous page",
+	}
 }

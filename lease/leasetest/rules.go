@@ -14,9 +14,11 @@ func decide(before keyState, m lease.Mutation, now lease.Instant) (after keyStat
 	r := before.record
 	over := r.ExpiredAt(now)
 	mine := r.Owner == m.Owner && r.Epoch == m.Epoch
-	if !mine || ((over || before.released) && m.Op != lease.OpRelease) {
+	ended := over || before.released
+	if !mine || (ended && m.Op != lease.OpRelease) {
 		return before, false, lost(r, now)
 	}
+
 	after = before
 	switch m.Op {
 	case lease.OpRenew:
@@ -44,6 +46,7 @@ func acquire(before keyState, m lease.Mutation, now lease.Instant) (after keySta
 	case !r.ExpiredAt(now):
 		return before, false, &lease.HeldError{Record: resultAt(r, now).Record, Remaining: r.RemainingAt(now)}
 	}
+
 	after = before
 	after.requestID = m.RequestID
 	after.released = false

@@ -17,7 +17,7 @@ type session struct {
 
 func (s *session) acknowledge(detachments uint64) {
 	for len(s.detached) > 0 && s.acknowledged < detachments {
-		s.acknowledged = s.acknowledged + 1
+		s.acknowledged++
 		s.detached = s.detached[1:]
 	}
 }
@@ -38,8 +38,12 @@ func (s *session) page() (keys []string) {
 func (s *session) renew(now lease.Instant) lease.SessionResult {
 	s.Until = now.Add(s.TTL)
 	return lease.SessionResult{
-		Session: s.Session, Now: now, Remaining: s.TTL,
-		Detachments: s.acknowledged + uint64(len(s.detached)), Acknowledged: s.acknowledged, Detached: s.page(),
+		Session:      s.Session,
+		Now:          now,
+		Remaining:    s.TTL,
+		Detachments:  s.acknowledged + uint64(len(s.detached)),
+		Acknowledged: s.acknowledged,
+		Detached:     s.page(),
 	}
 }
 
@@ -73,7 +77,8 @@ func (t *sessions) attach(r *lease.Record, renewal lease.Mutation, now lease.Ins
 	}
 	t.detach(r)
 	s.Leases++
-	r.Session, r.LeaseUntil = s.ID, max(r.LeaseUntil, s.Until)
+	r.Session = s.ID
+	r.LeaseUntil = max(r.LeaseUntil, s.Until)
 	return true
 }
 
@@ -108,6 +113,7 @@ func (m *Memory) RenewSession(ctx context.Context, req lease.RenewSessionRequest
 	if _, err := m.BatchRelease(ctx, req.Releases); err != nil {
 		return lease.SessionResult{}, err
 	}
+
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	now := m.tickLocked()
@@ -115,6 +121,7 @@ func (m *Memory) RenewSession(ctx context.Context, req lease.RenewSessionRequest
 	if s == nil {
 		return lease.SessionResult{}, &lease.SessionLostError{Session: req.Session}
 	}
+
 	s.acknowledge(req.Acknowledged)
 	result := s.renew(now)
 	for i, e := range m.events.expiries {

@@ -19,6 +19,7 @@ type waiter struct {
 // waitingCall is a call that waits. Its outcome is set before done is closed.
 type waitingCall struct {
 	ctx     context.Context
+	end     time.Time // when the call times out
 	done    chan struct{}
 	outcome lease.Outcome
 	// sentAt is a reading of the request's clock from before the grant, or 0 without a clock.
@@ -36,14 +37,16 @@ func (m *Memory) wait(ctx context.Context, req lease.AcquireRequest) (lease.Resu
 	if err := contextError(ctx); err != nil {
 		return lease.Result{}, err
 	}
-	end := time.Now().Add(req.Wait)
-	call := &waitingCall{ctx: ctx, done: make(chan struct{})}
+
+	call := &waitingCall{ctx: ctx, end: time.Now().Add(req.Wait), done: make(chan struct{})}
 	if req.Clock != nil {
 		call.sentAt = req.Clock.Monotonic()
 	}
+
 	m.mu.Lock()
 	m.serveLocked(req.Key)
-	outcome := m.decideLocked(m.stepLocked(), req.Mutation())
+	s := m.stepLocked()
+	outcome := m.decideLocked(s, req.Mutation())
 	held, rejected := outcome.Err.(*lease.HeldError)
 	if !rejected {
 		m.mu.Unlock()
@@ -52,44 +55,63 @@ func (m *Memory) wait(ctx context.Context, req lease.AcquireRequest) (lease.Resu
 	}
 	w := m.joinLocked(req.Mutation(), call)
 	m.mu.Unlock()
+	return m.awaitGrant(req, w, call, held)
+}
+
+// awaitGrant keeps call, of the waiter w, in the queue until it is granted, canceled or timed out. held is
+// the latest rejection. Each round grants the key if it has expired, and otherwise refreshes held.
+func (m *Memory) awaitGrant(
+	req lease.AcquireRequest, w *waiter, call *waitingCall, held *lease.HeldError,
+) (lease.Result, error) {
+	ctx := call.ctx
 	for {
 		m.mu.Lock()
 		if req.Clock != nil {
 			call.sentAt = req.Clock.Monotonic()
 		}
 		m.serveLocked(req.Key)
-		over := !time.Now().Before(end)
-		if w.call == call {
+		over := !time.Now().Before(call.end)
+		if w.call == call { // otherwise a retry has taken over the waiter
 			held = m.heldLocked(w)
 			if over || ctx.Err() != nil {
 				m.detachLocked(w)
 			}
 		}
 		m.mu.Unlock()
+
 		select {
 		case <-call.done:
 			return call.outcome.Result, call.outcome.Err
 		default:
 		}
+
 		switch {
 		case ctx.Err() != nil:
 			return lease.Result{}, fmt.Errorf("%w: %w", held, context.Cause(ctx))
 		case over:
 			return lease.Result{}, held
 		}
+
 		if req.OnAttempt != nil {
 			req.OnAttempt(held)
 		}
-		timer := time.NewTimer(min(time.Until(end), max(held.Remaining, time.Millisecond), recheck))
-		select {
-		case <-call.done:
-		case <-ctx.Done():
-		case <-timer.C:
-		}
-		timer.Stop()
+		untilExpiry := max(held.Remaining, time.Millisecond)
+		call.sleep(min(time.Until(call.end), untilExpiry, recheck))
 	}
 }
 
+// sleep waits for d, or until the call is complete or canceled.
+func (c *waitingCall) sleep(d time.Duration) {
+	timer := time.NewTimer(d)
+	defer timer.Stop()
+	select {
+	case <-c.done:
+	case <-c.ctx.Done():
+	case <-timer.C:
+	}
+}
+
+// stepLocked begins a new log entry, and returns its time.
 func (m *Memory) stepLocked() step {
 	m.index++
 	return step{now: m.nowLocked(), wall: m.clock.Wall()}
@@ -98,7 +120,8 @@ func (m *Memory) stepLocked() step {
 // joinLocked enqueues the request. A retry keeps its position and ends the previous call.
 func (m *Memory) joinLocked(mutation lease.Mutation, call *waitingCall) *waiter {
 	for _, w := range m.waitQueues[mutation.Key] {
-		if mutation.RequestID == "" || w.mutation.Owner != mutation.Owner || w.mutation.RequestID != mutation.RequestID {
+		sameRequest := w.mutation.Owner == mutation.Owner && w.mutation.RequestID == mutation.RequestID
+		if mutation.RequestID == "" || !sameRequest {
 			continue
 		}
 		if w.call != nil {
@@ -136,16 +159,22 @@ func (m *Memory) leaveLocked(w *waiter) {
 // heldLocked is the rejection of w, which is in the queue.
 func (m *Memory) heldLocked(w *waiter) *lease.HeldError {
 	result := resultAt(m.keys[w.mutation.Key].record, m.nowLocked())
-	return &lease.HeldError{Record: result.Record, Remaining: result.Remaining, QueuePosition: slices.Index(m.waitQueues[w.mutation.Key], w) + 1}
+	return &lease.HeldError{
+		Record:        result.Record,
+		Remaining:     result.Remaining,
+		QueuePosition: slices.Index(m.waitQueues[w.mutation.Key], w) + 1,
+	}
 }
 
-// headLocked returns the first waiter with an active call, or nil. A non-empty owner must match.
+// headLocked returns the first waiter with an active call, or nil. A non-empty owner must match. On the
+// way, it removes the waiters that have been without a call for too long.
 func (m *Memory) headLocked(key, owner string) *waiter {
 	for _, w := range slices.Clone(m.waitQueues[key]) {
+		ownerMatches := owner == "" || w.mutation.Owner == owner
 		switch {
 		case w.call == nil && !time.Now().Before(w.until):
 			m.leaveLocked(w)
-		case w.call != nil && w.call.ctx.Err() == nil && (owner == "" || w.mutation.Owner == owner):
+		case w.call != nil && w.call.ctx.Err() == nil && ownerMatches:
 			return w
 		}
 	}
@@ -159,7 +188,8 @@ func (m *Memory) serveLocked(key string) {
 		return
 	}
 	if w := m.headLocked(key, ""); w != nil {
-		m.grantLocked(m.stepLocked(), w)
+		s := m.stepLocked()
+		m.grantLocked(s, w)
 	}
 }
 
@@ -179,14 +209,17 @@ func (m *Memory) releaseTo(ctx context.Context, req lease.ReleaseRequest) (lease
 	if err := contextError(ctx); err != nil {
 		return lease.Result{}, err
 	}
+
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.serveLocked(req.Key)
 	w := m.headLocked(req.Key, req.To)
 	state := m.keys[req.Key]
-	if w == nil && state != nil && state.record.Owner == req.Owner && state.record.Epoch == req.Epoch && !state.record.ExpiredAt(m.nowLocked()) {
+	isOwner := state != nil && state.record.Owner == req.Owner && state.record.Epoch == req.Epoch
+	if w == nil && isOwner && !state.record.ExpiredAt(m.nowLocked()) {
 		return lease.Result{}, &lease.NotWaitingError{Key: req.Key, Owner: req.To}
 	}
+
 	s := m.stepLocked()
 	outcome := m.decideLocked(s, req.Mutation())
 	if outcome.Err == nil && w != nil {

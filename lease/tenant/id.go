@@ -73,11 +73,16 @@ type Identity struct {
 // error is an [*InvalidIDError].
 func DeriveID(key []byte, who Identity) (string, error) {
 	if len(key) < MinKeyBytes {
-		return "", &InvalidIDError{Field: "key", Problem: fmt.Sprintf("has %d bytes", len(key)), Limit: fmt.Sprintf("at least %d bytes", MinKeyBytes)}
+		return "", &InvalidIDError{
+			Field:   "key",
+			Problem: fmt.Sprintf("has %d bytes", len(key)),
+			Limit:   fmt.Sprintf("at least %d bytes", MinKeyBytes),
+		}
 	}
 	if err := validatePart("issuer", who.Issuer, MaxIssuerBytes); err != nil {
 		return "", err
 	}
+
 	if err := validatePart("subject", who.Subject, MaxSubjectBytes); err != nil {
 		return "", err
 	}
@@ -88,7 +93,11 @@ func DeriveID(key []byte, who Identity) (string, error) {
 
 func validatePart(field, s string, limit int) error {
 	reject := func(problem string) error {
-		return &InvalidIDError{Field: field, Problem: problem, Limit: fmt.Sprintf("1 to %d bytes of valid UTF-8 without NUL", limit)}
+		return &InvalidIDError{
+			Field:   field,
+			Problem: problem,
+			Limit:   fmt.Sprintf("1 to %d bytes of valid UTF-8 without NUL", limit),
+		}
 	}
 	switch {
 	case s == "":
@@ -108,7 +117,11 @@ func validatePart(field, s string, limit int) error {
 func ValidateID(id string) error {
 	digits, found := strings.CutPrefix(id, idPrefix)
 	if !found || len(digits) != hex.EncodedLen(idHashBytes) || strings.Trim(digits, hexDigits) != "" {
-		return &InvalidIDError{Field: "tenant_id", Problem: fmt.Sprintf("is %.80q", id), Limit: `"t-" and 32 lower-case hex digits`}
+		return &InvalidIDError{
+			Field:   "tenant_id",
+			Problem: fmt.Sprintf("is %.80q", id),
+			Limit:   `"t-" and 32 lower-case hex digits`,
+		}
 	}
 	return nil
 }
@@ -116,9 +129,14 @@ func ValidateID(id string) error {
 // ValidateOrganizationID checks that id is 1 to 63 of a-z, 0-9 and -, and does not
 // begin with -. The error is an [*InvalidIDError].
 func ValidateOrganizationID(id string) error {
-	inside := strings.Trim(id, "abcdefghijklmnopqrstuvwxyz0123456789-") == ""
-	if id == "" || len(id) > MaxOrganizationIDBytes || !inside || id[0] == '-' {
-		return &InvalidIDError{Field: "organization_id", Problem: fmt.Sprintf("is %.80q", id), Limit: fmt.Sprintf("1 to %d of a-z, 0-9 and -, not beginning with -", MaxOrganizationIDBytes)}
+	validLength := id != "" && len(id) <= MaxOrganizationIDBytes
+	validCharacters := strings.Trim(id, "abcdefghijklmnopqrstuvwxyz0123456789-") == ""
+	if !validLength || !validCharacters || id[0] == '-' {
+		return &InvalidIDError{
+			Field:   "organization_id",
+			Problem: fmt.Sprintf("is %.80q", id),
+			Limit:   fmt.Sprintf("1 to %d of a-z, 0-9 and -, not beginning with -", MaxOrganizationIDBytes),
+		}
 	}
 	return nil
 }
