@@ -56,7 +56,8 @@ func New(t testing.TB, nodes int) *Cluster {
 
 // connectNode attaches node i to its network before each start.
 func (c *Cluster) connectNode(i int, _ *node.Config, deps *node.Deps) {
-	n, listen := &c.nodeNetworks[i], deps.Listen
+	n := &c.nodeNetworks[i]
+	listen := deps.Listen
 	n.reconnect()
 	deps.Dial = n.dial
 	deps.Listen = func(addr string) (net.Listener, error) {

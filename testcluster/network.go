@@ -48,10 +48,14 @@ func (n *network) admit(conn net.Conn) bool {
 
 func (n *network) dial(ctx context.Context, addr string) (net.Conn, error) {
 	conn, err := new(net.Dialer).DialContext(ctx, "tcp", addr)
-	if err == nil && !n.admit(conn) {
+	if err != nil {
+		return conn, err
+	}
+	admitted := n.admit(conn)
+	if !admitted {
 		return nil, errDisconnected
 	}
-	return conn, err
+	return conn, nil
 }
 
 // listener accepts the connections that its network admits.
@@ -62,8 +66,13 @@ type listener struct {
 
 func (l listener) Accept() (net.Conn, error) {
 	for {
-		if conn, err := l.Listener.Accept(); err != nil || l.network.admit(conn) {
+		conn, err := l.Listener.Accept()
+		if err != nil {
 			return conn, err
+		}
+		admitted := l.network.admit(conn)
+		if admitted {
+			return conn, nil
 		}
 	}
 }
