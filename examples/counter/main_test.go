@@ -44,7 +44,9 @@ func TestCounterForwardsAndTakesOver(t *testing.T) {
 	}
 	want := func(addr, want string) {
 		c.Eventually("the replica responds", func(context.Context) bool {
-			response, err := http.DefaultClient.Do(must(http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+addr+"/acme", nil)))
+			request, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+addr+"/acme", nil)
+			require.NoError(t, err)
+			response, err := http.DefaultClient.Do(request)
 			if err != nil {
 				return false
 			}
@@ -57,7 +59,8 @@ func TestCounterForwardsAndTakesOver(t *testing.T) {
 	}
 	a := c.FreeAddr()
 	b := c.FreeAddr()
-	first, _ := start(a), start(b)
+	first := start(a)
+	start(b)
 	want(a, a+" epoch 1 request 1\n")
 	want(b, a+" epoch 1 request 2\n")
 	_ = first.Process.Signal(syscall.SIGTERM)

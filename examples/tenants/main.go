@@ -25,10 +25,13 @@ import (
 
 // settings are the flags.
 type settings struct {
-	endpoints, dir          string
-	name, listen, advertise string
-	port                    int
-	ttl                     time.Duration
+	endpoints string
+	dir       string
+	port      int
+	name      string
+	listen    string
+	advertise string
+	ttl       time.Duration
 }
 
 func main() {
@@ -38,15 +41,20 @@ func main() {
 	flag.IntVar(&s.port, "port", 8081, "port of the first replica; the others use the following ports")
 	flag.StringVar(&s.name, "name", "", "run one replica with this name (default: run three, as child processes)")
 	flag.StringVar(&s.listen, "listen", "127.0.0.1:8081", "with --name, the address to listen on")
-	flag.StringVar(&s.advertise, "advertise", "", "with --name, the address that other replicas connect to (default: --listen)")
-	flag.DurationVar(&s.ttl, "ttl", 10*time.Second, "lease TTL: how long the tenants of a crashed replica are unavailable")
+	flag.StringVar(&s.advertise, "advertise", "",
+		"with --name, the address that other replicas connect to (default: --listen)")
+	flag.DurationVar(&s.ttl, "ttl", 10*time.Second,
+		"lease TTL: how long the tenants of a crashed replica are unavailable")
 	flag.Parse()
+
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	run := s.serve
+	var err error
 	if s.name == "" {
-		run = s.startReplicas
+		err = s.startReplicas(ctx)
+	} else {
+		err = s.serve(ctx)
 	}
-	err := run(ctx)
+
 	stop()
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "tenants:", err)
@@ -61,6 +69,7 @@ func (s settings) serve(ctx context.Context) error {
 		return err
 	}
 	defer cluster.Close()
+
 	dir := filepath.Join(s.dir, "bucket")
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
@@ -69,13 +78,18 @@ func (s settings) serve(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	listener, err := net.Listen("tcp", s.listen)
 	if err != nil {
 		return err
 	}
 	return service.Run(ctx, listener, service.Config{
-		Cluster: cluster, Bucket: bucket, Holder: holder.Config{Owner: s.name, TTL: s.ttl},
-		Dir: filepath.Join(s.dir, s.name), Key: leaseKey, Advertise: s.advertise,
+		Cluster:   cluster,
+		Bucket:    bucket,
+		Holder:    holder.Config{Owner: s.name, TTL: s.ttl},
+		Dir:       filepath.Join(s.dir, s.name),
+		Key:       leaseKey,
+		Advertise: s.advertise,
 	})
 }
 
@@ -89,6 +103,7 @@ func leaseKey(user string) string {
 	if err != nil {
 		return ""
 	}
-	key, _ := tenant.Ref{Organization: "notes", Tenant: id}.LeaseKey() // both parts are valid
+	ref := tenant.Ref{Organization: "notes", Tenant: id}
+	key, _ := ref.LeaseKey() // both parts are valid
 	return key
 }

@@ -17,18 +17,23 @@ func (s settings) startReplicas(ctx context.Context) error {
 	}
 	var all sync.WaitGroup
 	defer all.Wait()
+
 	for i := range 3 {
 		name := fmt.Sprintf("r%d", i+1)
 		listen := fmt.Sprintf("127.0.0.1:%d", s.port+i)
-		cmd := exec.CommandContext(ctx, self, append(os.Args[1:], "--name", name, "--listen", listen)...)
+		args := append(os.Args[1:], "--name", name, "--listen", listen)
+
+		cmd := exec.CommandContext(ctx, self, args...)
 		cmd.Stderr = os.Stderr
 		cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) }
 		if err := cmd.Start(); err != nil {
 			return err
 		}
+
 		fmt.Printf("%s  http://%s  process %d\n", name, listen, cmd.Process.Pid)
 		all.Go(func() {
-			if err := cmd.Wait(); ctx.Err() == nil {
+			err := cmd.Wait()
+			if ctx.Err() == nil {
 				fmt.Printf("%s exited: %v\n", name, err)
 			}
 		})

@@ -31,7 +31,9 @@ import (
 func main() {
 	endpoints := flag.String("endpoints", "127.0.0.1:7201,127.0.0.1:7202,127.0.0.1:7203", "leasenode endpoints")
 	flag.Parse()
-	if err := run(strings.Split(*endpoints, ",")); err != nil && !errors.Is(err, context.Canceled) {
+
+	err := run(strings.Split(*endpoints, ","))
+	if err != nil && !errors.Is(err, context.Canceled) {
 		log.Fatal(err)
 	}
 }
@@ -43,11 +45,13 @@ func run(endpoints []string) error {
 	if err != nil {
 		return err
 	}
+
 	c, err := client.Dial(endpoints)
 	if err != nil {
 		return err
 	}
 	defer c.Close()
+
 	h, err := holder.New(c, holder.Config{Owner: host, TTL: 15 * time.Second})
 	if err != nil {
 		return err
@@ -59,12 +63,17 @@ func run(endpoints []string) error {
 	if err != nil {
 		return err
 	}
+
 	work := runManager(kube, func(_ context.Context, req reconcile.Request, epoch uint64) error {
 		log.Printf("reconciling %s at epoch %d", req, epoch)
 		return nil
 	})
-	return h.Run(ctx, "controllers/configmaps", work, holder.WithReacquire(),
-		holder.WithHardDeadline(func(*holder.Lease) { log.Fatal("the manager is still running without the lease") }))
+
+	// Run the manager whenever this replica holds the lease. If it does not stop in time, exit the process.
+	exit := func(*holder.Lease) {
+		log.Fatal("the manager is still running without the lease")
+	}
+	return h.Run(ctx, "controllers/configmaps", work, holder.WithReacquire(), holder.WithHardDeadline(exit))
 }
 
 // reconciler reconciles one object. epoch is the fencing token for external systems.
@@ -82,15 +91,18 @@ func runManager(kube *rest.Config, r reconciler) holder.Work {
 		if err != nil {
 			return err
 		}
+
+		reconcileIfHeld := func(ctx context.Context, req reconcile.Request) (reconcile.Result, error) {
+			if err := l.Check(); err != nil {
+				return reconcile.Result{}, err
+			}
+			err := r(ctx, req, l.Epoch())
+			return reconcile.Result{}, err
+		}
 		err = builder.ControllerManagedBy(mgr).
 			For(&corev1.ConfigMap{}).
 			WithOptions(controller.Options{SkipNameValidation: new(true)}). // each run reuses the name
-			Complete(reconcile.Func(func(ctx context.Context, req reconcile.Request) (reconcile.Result, error) {
-				if err := l.Check(); err != nil {
-					return reconcile.Result{}, err
-				}
-				return reconcile.Result{}, r(ctx, req, l.Epoch())
-			}))
+			Complete(reconcile.Func(reconcileIfHeld))
 		if err != nil {
 			return err
 		}

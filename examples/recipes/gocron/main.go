@@ -21,7 +21,9 @@ import (
 func main() {
 	endpoints := flag.String("endpoints", "127.0.0.1:7201,127.0.0.1:7202,127.0.0.1:7203", "leasenode endpoints")
 	flag.Parse()
-	if err := run(strings.Split(*endpoints, ",")); err != nil && !errors.Is(err, context.Canceled) {
+
+	err := run(strings.Split(*endpoints, ","))
+	if err != nil && !errors.Is(err, context.Canceled) {
 		log.Fatal(err)
 	}
 }
@@ -33,23 +35,30 @@ func run(endpoints []string) error {
 	if err != nil {
 		return err
 	}
+
 	c, err := client.Dial(endpoints)
 	if err != nil {
 		return err
 	}
 	defer c.Close()
+
 	h, err := holder.New(c, holder.Config{Owner: host, TTL: 15 * time.Second})
 	if err != nil {
 		return err
 	}
 	defer h.Close()
 
-	scheduler, err := gocron.NewScheduler(gocron.WithDistributedLocker(locker{holder: h, atLeast: 30 * time.Second}))
+	// Every replica schedules the job. The locker lets only one of them run it in each round.
+	jobLocker := locker{holder: h, atLeast: 30 * time.Second}
+	scheduler, err := gocron.NewScheduler(gocron.WithDistributedLocker(jobLocker))
 	if err != nil {
 		return err
 	}
+
 	task := gocron.NewTask(func() { log.Print("sending the report") })
-	if _, err := scheduler.NewJob(gocron.CronJob("* * * * *", false), task, gocron.WithName("report")); err != nil {
+	everyMinute := gocron.CronJob("* * * * *", false)
+	_, err = scheduler.NewJob(everyMinute, task, gocron.WithName("report"))
+	if err != nil {
 		return errors.Join(err, scheduler.Shutdown())
 	}
 	scheduler.Start()

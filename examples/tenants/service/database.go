@@ -31,9 +31,16 @@ type database struct {
 // nil. It deletes anything that a previous lease left in dir.
 func openDatabase(ctx context.Context, dir string, checkpoint []byte) (*database, error) {
 	path := filepath.Join(dir, "notes.sqlite")
-	if err := errors.Join(os.RemoveAll(dir), os.MkdirAll(dir, 0o700), os.WriteFile(path, checkpoint, 0o600)); err != nil {
+	if err := os.RemoveAll(dir); err != nil {
 		return nil, err
 	}
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return nil, err
+	}
+	if err := os.WriteFile(path, checkpoint, 0o600); err != nil {
+		return nil, err
+	}
+
 	db, err := sql.Open("sqlite", "file:"+path+"?_pragma=synchronous(off)")
 	if err != nil {
 		return nil, err
@@ -43,7 +50,7 @@ func openDatabase(ctx context.Context, dir string, checkpoint []byte) (*database
 	if err != nil {
 		return nil, errors.Join(err, db.Close())
 	}
-	return &database{db, path}, nil
+	return &database{DB: db, path: path}, nil
 }
 
 // checkpoint returns the database file. Call it only between transactions.
@@ -51,7 +58,8 @@ func (d *database) checkpoint() ([]byte, error) { return os.ReadFile(d.path) }
 
 // add writes a note, unless there is one of that name, and reports whether it did.
 func (d *database) add(ctx context.Context, n Note) (bool, error) {
-	result, err := d.ExecContext(ctx, `INSERT INTO notes (epoch, name, text) VALUES (?, ?, ?) ON CONFLICT DO NOTHING`, n.Epoch, n.Name, n.Text)
+	const insert = `INSERT INTO notes (epoch, name, text) VALUES (?, ?, ?) ON CONFLICT DO NOTHING`
+	result, err := d.ExecContext(ctx, insert, n.Epoch, n.Name, n.Text)
 	if err != nil {
 		return true, err // the write may have succeeded
 	}
@@ -61,7 +69,8 @@ func (d *database) add(ctx context.Context, n Note) (bool, error) {
 
 // notes returns the note of that name, or all if it is empty.
 func (d *database) notes(ctx context.Context, name string) ([]Note, error) {
-	rows, err := d.QueryContext(ctx, `SELECT number, epoch, name, text FROM notes WHERE ? IN ('', name) ORDER BY number`, name)
+	const query = `SELECT number, epoch, name, text FROM notes WHERE ? IN ('', name) ORDER BY number`
+	rows, err := d.QueryContext(ctx, query, name)
 	if err != nil {
 		return nil, err
 	}

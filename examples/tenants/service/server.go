@@ -11,7 +11,6 @@
 package service
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -49,18 +48,26 @@ type Config struct {
 
 // Run serves on listener until ctx is done. It then drains requests and releases its tenants.
 func Run(ctx context.Context, listener net.Listener, c Config) error {
+	address := c.Advertise
+	if address == "" {
+		address = listener.Addr().String()
+	}
 	replica, err := ondemand.New(c.Cluster, ondemand.Config[tenant]{
-		Service: "notes", Address: "http://" + cmp.Or(c.Advertise, listener.Addr().String()), Holder: c.Holder,
-		Start: c.startTenant, Stop: stopTenant,
+		Service: "notes",
+		Address: "http://" + address,
+		Holder:  c.Holder,
+		Start:   c.startTenant,
+		Stop:    stopTenant,
 	})
 	if err != nil {
 		return err
 	}
+
 	router, err := httproute.New(replica, httproute.Config{})
 	if err != nil {
 		return errors.Join(err, replica.Shutdown(ctx))
 	}
-	s := &server{router}
+	s := &server{router: router}
 	key := func(r *http.Request) string { return c.Key(r.PathValue("user")) }
 	mux := http.NewServeMux()
 	mux.Handle("GET /{user}", router.Handler(key, http.HandlerFunc(s.list)))
@@ -101,14 +108,17 @@ type Response struct {
 	Notes []Note `json:"notes"`
 }
 
+// operation uses a tenant's database. It returns the notes for the response, and whether it may have written.
+type operation func(ctx context.Context, db *database, epoch uint64) (notes []Note, wrote bool, err error)
+
 // respond runs use under the tenant's lease, and responds with the notes that it returns.
-func (s *server) respond(w http.ResponseWriter, r *http.Request, use func(context.Context, *database, uint64) ([]Note, bool, error)) {
+func (s *server) respond(w http.ResponseWriter, r *http.Request, use operation) {
 	ctx, cancel := context.WithTimeout(r.Context(), requestTimeout)
 	defer cancel()
 	route := s.router.Route(ctx)
-	a := Response{Owner: route.Lease.Owner()}
+	response := Response{Owner: route.Lease.Owner()}
 	err := route.State.do(ctx, func(db *database, epoch uint64) (wrote bool, err error) {
-		a.Notes, wrote, err = use(ctx, db, epoch)
+		response.Notes, wrote, err = use(ctx, db, epoch)
 		return wrote, err
 	})
 	if err != nil {
@@ -116,5 +126,5 @@ func (s *server) respond(w http.ResponseWriter, r *http.Request, use func(contex
 		return
 	}
 	w.Header().Set("Content-Type", "application/json")
-	_ = json.NewEncoder(w).Encode(a) // a disconnected client retries
+	_ = json.NewEncoder(w).Encode(response) // a disconnected client retries
 }

@@ -14,7 +14,8 @@ import (
 type tenant struct {
 	lease *holder.Lease
 
-	sem   chan struct{} // guards the fields below
+	// sem guards the fields below. Unlike with a mutex, a request can stop waiting for it.
+	sem   chan struct{}
 	state *statestore.State
 	db    *database
 	// dirty means that the database has writes that may not be in the bucket.
@@ -35,14 +36,18 @@ func (t *tenant) do(ctx context.Context, use func(db *database, epoch uint64) (w
 	case <-ctx.Done():
 		return ctx.Err()
 	}
+
 	if err := t.lease.Check(); err != nil {
 		return err
 	}
 	wrote, err := use(t.db, t.lease.Epoch())
-	t.dirty = t.dirty || wrote
+	if wrote {
+		t.dirty = true
+	}
 	if err != nil {
 		return err
 	}
+
 	if err := t.publish(ctx); err != nil {
 		return err
 	}
@@ -61,6 +66,7 @@ func (t *tenant) publish(ctx context.Context) error {
 	if err := t.state.Publish(ctx, checkpoint); err != nil {
 		return err
 	}
+
 	t.dirty = false
 	t.checkpoints++
 	if t.checkpoints%gcEvery == 0 {
@@ -76,7 +82,11 @@ func (c Config) startTenant(ctx context.Context, l *holder.Lease, t *tenant) err
 		return err
 	}
 	*t = tenant{lease: l, state: state, sem: make(chan struct{}, 1)}
-	t.db, err = openDatabase(ctx, filepath.Join(c.Dir, fmt.Sprintf("%x", sha256.Sum256([]byte(l.Key())))), checkpoint)
+
+	// A key can contain characters that a file name cannot, so name the directory after its hash.
+	hash := sha256.Sum256([]byte(l.Key()))
+	dir := filepath.Join(c.Dir, fmt.Sprintf("%x", hash))
+	t.db, err = openDatabase(ctx, dir, checkpoint)
 	return err
 }
 
