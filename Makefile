@@ -197,9 +197,24 @@ image-files:
 	CGO_ENABLED=0 GOOS=linux GOARCH=$(ARCH) $(GO) build -ldflags "-s -w $(STAMP)" -o $(IMAGE_FILES)/root/ ./cmd/leasenode
 	cd tools && $(GO) run ./cacerts > ../$(IMAGE_FILES)/root/etc/ssl/certs/ca-certificates.crt
 
+# Prettier and Ruff come from .ci/install, or else from PATH. Their prefix is not added to PATH, because
+# it also has a Node.js and a Python, which would replace the system's.
+PRETTIER = $(or $(wildcard $(TOOLS_PREFIX)-format/bin/prettier),prettier)
+RUFF = $(or $(wildcard $(TOOLS_PREFIX)-format/bin/ruff),ruff)
+
+# $(call sources,PATTERNS) lists the matching files that exist and that git does not ignore.
+sources = $(wildcard $(shell git ls-files --cached --others --exclude-standard $(1)))
+JAVASCRIPT_FILES = $(call sources,'*.js' '*.cjs' '*.mjs' '*.ts')
+PYTHON_FILES = $(call sources,'*.py')
+
+# $(call if-installed,PROGRAM,ARGUMENTS) runs the program, or says that it is missing.
+if-installed = if command -v $(1) >/dev/null; then $(1) $(2); else echo "skipping $(1), which is not installed; see .ci/install"; fi
+
 .PHONY: format
-format: ## format the code
+format: ## format Go, and the other languages if Prettier and Ruff are installed
 	$(TOOL) gofumpt -w ..
+	@$(call if-installed,$(PRETTIER),--write --log-level warn $(JAVASCRIPT_FILES))
+	@$(call if-installed,$(RUFF),format --no-cache --quiet $(PYTHON_FILES))
 
 .PHONY: generate
 generate: ## regenerate Go code and the OpenAPI document from the .proto files; needs buf
@@ -225,9 +240,11 @@ manifests: ## regenerate the Kubernetes manifests from the Helm chart
 verify: verify-style verify-modules lint verify-generated verify-systems ## check style, modules, lint, generated code and cross-compilation; needs .ci/install
 
 .PHONY: verify-style
-verify-style: ## check commit subjects, formatting and the GitHub workflows; needs actionlint
+verify-style: ## check commit subjects, formatting and the GitHub workflows; needs Prettier, Ruff and actionlint
 	.ci/subjects
 	@out=$$($(TOOL) gofumpt -l ..) && [ -z "$$out" ] || { echo 'run "make format" to fix:'; echo "$$out"; exit 1; }
+	@$(PRETTIER) --check $(JAVASCRIPT_FILES)
+	@$(RUFF) format --no-cache --check $(PYTHON_FILES)
 	actionlint .github/workflows/*.yml
 
 .PHONY: verify-modules

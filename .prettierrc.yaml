@@ -1,0 +1,3 @@
+# "make format" runs Prettier on the JavaScript and TypeScript files.
+printWidth: 100
+singleQuote: true
