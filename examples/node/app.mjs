@@ -23,7 +23,9 @@ async function handle(request, response) {
     withDatabase(request, (db) => db.prepare('INSERT INTO notes VALUES (?)').run(body));
     response.writeHead(204).end();
   } else if (isNotes && request.method === 'GET') {
-    const rows = withDatabase(request, (db) => db.prepare('SELECT body FROM notes ORDER BY rowid').all());
+    const rows = withDatabase(request, (db) =>
+      db.prepare('SELECT body FROM notes ORDER BY rowid').all(),
+    );
     response.writeHead(200, { 'Content-Type': 'application/json' });
     response.end(JSON.stringify(rows.map((row) => row.body)));
   } else {

@@ -1,16 +1,16 @@
 // The application behind the proxies. With the argument "callbacks", it serves
 // only tenants that have started, and cancels a tenant's work when it stops.
-const { createHash } = require("node:crypto");
-const { createServer } = require("node:http");
+const { createHash } = require('node:crypto');
+const { createServer } = require('node:http');
 
-const usesCallbacks = process.argv.includes("callbacks");
+const usesCallbacks = process.argv.includes('callbacks');
 
 // The open responses and WebSockets of each started tenant.
 const tenants = new Map();
 
 function tenantOf(request) {
   const headers = request.headers;
-  return `${headers["leasenode-key"]}@${headers["leasenode-epoch"]}`;
+  return `${headers['leasenode-key']}@${headers['leasenode-epoch']}`;
 }
 
 function isMisdirected(request) {
@@ -21,13 +21,13 @@ function cancelOnStop(request, work) {
   const open = tenants.get(tenantOf(request));
   if (open) {
     open.add(work);
-    work.on("close", () => open.delete(work));
+    work.on('close', () => open.delete(work));
   }
 }
 
 function handleCallback(request, response) {
   const tenant = tenantOf(request);
-  if (request.headers["leasenode-event"] === "start") {
+  if (request.headers['leasenode-event'] === 'start') {
     tenants.set(tenant, new Set());
   } else {
     for (const work of tenants.get(tenant) ?? []) {
@@ -39,12 +39,12 @@ function handleCallback(request, response) {
 }
 
 function wait(response, milliseconds) {
-  const timer = setTimeout(() => response.end("done"), milliseconds);
-  response.on("close", () => clearTimeout(timer));
+  const timer = setTimeout(() => response.end('done'), milliseconds);
+  response.on('close', () => clearTimeout(timer));
 }
 
 function stream(response, events) {
-  response.writeHead(200, { "Content-Type": "text/event-stream" });
+  response.writeHead(200, { 'Content-Type': 'text/event-stream' });
   let sent = 0;
   const timer = setInterval(() => {
     response.write(`data: ${sent}\n\n`);
@@ -54,26 +54,26 @@ function stream(response, events) {
       response.end();
     }
   }, 100);
-  response.on("close", () => clearInterval(timer));
+  response.on('close', () => clearInterval(timer));
 }
 
 function handleTenant(request, response) {
   cancelOnStop(request, response);
-  const [path, query] = request.url.split("?");
+  const [path, query] = request.url.split('?');
   const parameters = new URLSearchParams(query);
-  if (path.endsWith("/wait")) {
-    wait(response, Number(parameters.get("ms")));
-  } else if (path.endsWith("/stream")) {
-    stream(response, Number(parameters.get("events")));
+  if (path.endsWith('/wait')) {
+    wait(response, Number(parameters.get('ms')));
+  } else if (path.endsWith('/stream')) {
+    stream(response, Number(parameters.get('events')));
   } else {
-    response.end(`${process.pid} ${request.headers["leasenode-epoch"]}`);
+    response.end(`${process.pid} ${request.headers['leasenode-epoch']}`);
   }
 }
 
 function handleRequest(request, response) {
-  if (request.url === "/leasenode") {
+  if (request.url === '/leasenode') {
     handleCallback(request, response);
-  } else if (!request.headers["leasenode-key"]) {
+  } else if (!request.headers['leasenode-key']) {
     response.writeHead(204).end(); // the proxy's health check
   } else if (isMisdirected(request)) {
     response.writeHead(421).end();
@@ -86,7 +86,7 @@ function handleRequest(request, response) {
 function echoFrames(socket) {
   const headerLength = 6;
   let pending = Buffer.alloc(0);
-  socket.on("data", (data) => {
+  socket.on('data', (data) => {
     pending = Buffer.concat([pending, data]);
     while (pending.length >= headerLength) {
       const end = headerLength + (pending[1] & 0x7f);
@@ -103,29 +103,29 @@ function echoFrames(socket) {
 }
 
 function handleUpgrade(request, socket) {
-  socket.on("error", () => socket.destroy());
-  socket.on("end", () => socket.end());
+  socket.on('error', () => socket.destroy());
+  socket.on('end', () => socket.end());
   if (isMisdirected(request)) {
-    socket.end("HTTP/1.1 421 Misdirected Request\r\nConnection: close\r\n\r\n");
+    socket.end('HTTP/1.1 421 Misdirected Request\r\nConnection: close\r\n\r\n');
     return;
   }
   cancelOnStop(request, socket);
-  const accept = createHash("sha1")
-    .update(request.headers["sec-websocket-key"])
-    .update("258EAFA5-E914-47DA-95CA-C5AB0DC85B11")
-    .digest("base64");
+  const accept = createHash('sha1')
+    .update(request.headers['sec-websocket-key'])
+    .update('258EAFA5-E914-47DA-95CA-C5AB0DC85B11')
+    .digest('base64');
   socket.write(
-    "HTTP/1.1 101 Switching Protocols\r\n" +
-      "Connection: Upgrade\r\n" +
-      "Upgrade: websocket\r\n" +
+    'HTTP/1.1 101 Switching Protocols\r\n' +
+      'Connection: Upgrade\r\n' +
+      'Upgrade: websocket\r\n' +
       `Sec-WebSocket-Accept: ${accept}\r\n\r\n`,
   );
   echoFrames(socket);
 }
 
 const server = createServer(handleRequest);
-server.on("upgrade", handleUpgrade);
-server.listen(process.env.PORT, "127.0.0.1");
+server.on('upgrade', handleUpgrade);
+server.listen(process.env.PORT, '127.0.0.1');
 
 // Like an ordinary application, exit when the last connection has closed.
-process.on("SIGTERM", () => server.close());
+process.on('SIGTERM', () => server.close());

@@ -18,7 +18,9 @@ EXCESS_NS = int(float(sys.argv[1]) * 1e9) if len(sys.argv) > 1 else 0
 
 def write(lease: leasenode.Lease) -> None:
     """Writes to a fenced resource: a file with the token of every attempt."""
-    with open(os.path.join(os.environ["LEASENODE_RESOURCE"], lease.key.encode().hex()), "a+") as file:
+    with open(
+        os.path.join(os.environ["LEASENODE_RESOURCE"], lease.key.encode().hex()), "a+"
+    ) as file:
         try:
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:  # a paused instance may have the lock
@@ -27,7 +29,15 @@ def write(lease: leasenode.Lease) -> None:
         tokens = [int(line) for line in file]
         print(lease.epoch, file=file, flush=True)
         decision = "accepted" if lease.epoch >= max(tokens, default=0) else "rejected"
-        print("wrote", lease.epoch, len(tokens) + 1, time.monotonic_ns(), decision, lease.key, flush=True)
+        print(
+            "wrote",
+            lease.epoch,
+            len(tokens) + 1,
+            time.monotonic_ns(),
+            decision,
+            lease.key,
+            flush=True,
+        )
 
 
 def work(lease: leasenode.Lease) -> None:

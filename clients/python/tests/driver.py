@@ -34,13 +34,23 @@ async def job(holder: leasenode.Holder, lease: leasenode.Lease, action: str) -> 
                 pass
 
 
-async def handle(client: leasenode.Client, holder: leasenode.Holder, leases: dict[str, leasenode.Lease], command: dict[str, Any]) -> None:
+async def handle(
+    client: leasenode.Client,
+    holder: leasenode.Holder,
+    leases: dict[str, leasenode.Lease],
+    command: dict[str, Any],
+) -> None:
     key, at_least = command.get("key", ""), command.get("at_least_ms", 0) / 1000
     try:
         match command["op"]:
             case "acquire":
                 lease = leases[key] = await holder.acquire_async(key, at_least=at_least)
-                emit("acquired", key=key, epoch=str(lease.epoch), remaining_ms=int(lease.remaining * 1000))
+                emit(
+                    "acquired",
+                    key=key,
+                    epoch=str(lease.epoch),
+                    remaining_ms=int(lease.remaining * 1000),
+                )
             case "release":
                 await leases[key].release_async()
                 emit("released", key=key)

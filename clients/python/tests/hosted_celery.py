@@ -7,8 +7,13 @@ import hosted
 from tasks import app, send_report
 
 app.conf.update(
-    broker_url="filesystem://", worker_enable_remote_control=False,
-    broker_transport_options={"data_folder_in": "queue", "data_folder_out": "outbox", "polling_interval": 0.1},
+    broker_url="filesystem://",
+    worker_enable_remote_control=False,
+    broker_transport_options={
+        "data_folder_in": "queue",
+        "data_folder_out": "outbox",
+        "polling_interval": 0.1,
+    },
 )
 hold = app.task(hosted.hold)
 

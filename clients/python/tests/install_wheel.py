@@ -30,7 +30,19 @@ def main(target):
     os.environ.pop("PYTHONPATH", None)
     with tempfile.TemporaryDirectory() as scratch:
         source = shutil.copytree(Path(__file__).parents[1], Path(scratch, "source"))
-        subprocess.run([sys.executable, "-m", "build", "--wheel", "--no-isolation", "--outdir", scratch, source], check=True)
+        subprocess.run(
+            [
+                sys.executable,
+                "-m",
+                "build",
+                "--wheel",
+                "--no-isolation",
+                "--outdir",
+                scratch,
+                source,
+            ],
+            check=True,
+        )
         [wheel] = Path(scratch).glob("*.whl")
         venv.create(target, symlinks=True)
         pip = [sys.executable, "-m", "pip", "--python", target / "bin/python"]

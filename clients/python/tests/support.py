@@ -36,15 +36,21 @@ class Reply:
 
 
 def rejection(reason, **metadata):
-    return Reply(409, {}, {"error": {"reason": reason, "message": "injected", "metadata": metadata}})
+    return Reply(
+        409, {}, {"error": {"reason": reason, "message": "injected", "metadata": metadata}}
+    )
 
 
 class Exchange(http.server.BaseHTTPRequestHandler):
     """A request to a proxy. The proxy's intercept function returns a Reply, or None to disconnect."""
 
     def upstream(self):
-        connection = http.client.HTTPConnection(self.server.target.removeprefix("http://"), timeout=WAIT_TIMEOUT)
-        connection.request(self.command, self.path, self.raw, dict(self.headers) | {"Connection": "close"})
+        connection = http.client.HTTPConnection(
+            self.server.target.removeprefix("http://"), timeout=WAIT_TIMEOUT
+        )
+        connection.request(
+            self.command, self.path, self.raw, dict(self.headers) | {"Connection": "close"}
+        )
         return connection.getresponse()
 
     def forward(self):
@@ -80,10 +86,14 @@ class Case(unittest.TestCase):
         faulthandler.dump_traceback_later(3 * WAIT_TIMEOUT, exit=True)
         self.key, self.suspended, self.warnings = f"{self.id()}/{time.time_ns()}", 0, []
         real, counting = time.clock_gettime, getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
-        self.enterContext(mock.patch("time.clock_gettime", lambda c: real(c) + self.suspended * (c == counting)))
+        self.enterContext(
+            mock.patch("time.clock_gettime", lambda c: real(c) + self.suspended * (c == counting))
+        )
         self.handler = logging.Handler()
         self.handler.emit = lambda record: self.warnings.append(record.getMessage())
-        self.enterContext(mock.patch.object(logging.getLogger("leasenode"), "handlers", [self.handler]))
+        self.enterContext(
+            mock.patch.object(logging.getLogger("leasenode"), "handlers", [self.handler])
+        )
         self.threads = self.enterContext(ThreadPoolExecutor())
         self.proxy = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Exchange)
         self.proxy.intercept, self.proxy.seen, self.proxy.target = Exchange.forward, [], URL
@@ -92,13 +102,17 @@ class Case(unittest.TestCase):
         self.addCleanup(self.proxy.shutdown)
         self.proxy_url = f"http://127.0.0.1:{self.proxy.server_port}"
         self.client, self.direct = self.connect(self.proxy_url), self.connect(URL)
-        self.holder = leasenode.Holder(self.client, owner="me", ttl=TTL, attributes={"addr": "here"})
+        self.holder = leasenode.Holder(
+            self.client, owner="me", ttl=TTL, attributes={"addr": "here"}
+        )
         self.rival = leasenode.Holder(self.direct, owner="rival", ttl=TTL)
         self.gate = threading.Event()
         self.addCleanup(self.gate.set)
 
     def connect(self, *urls, timeout=10 * TTL, **options):
-        return self.enterContext(leasenode.Client(urls, timeout=timeout, fixed_endpoints=True, **options))
+        return self.enterContext(
+            leasenode.Client(urls, timeout=timeout, fixed_endpoints=True, **options)
+        )
 
     def suspend(self, seconds):
         """Advances the lease clock, but neither timers nor the node's clock."""

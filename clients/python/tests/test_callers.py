@@ -12,7 +12,9 @@ from support import TTL, URL, WAIT_TIMEOUT, Case, Exchange, eventually, rejectio
 
 class CallerTest(Case):
     def test_defaults_come_from_the_environment(self):
-        with mock.patch.dict(os.environ, LEASENODE_ENDPOINTS=URL.removeprefix("http://"), LEASENODE_TIMEOUT="1m30s"):
+        with mock.patch.dict(
+            os.environ, LEASENODE_ENDPOINTS=URL.removeprefix("http://"), LEASENODE_TIMEOUT="1m30s"
+        ):
             holder = leasenode.Holder()
         with holder:
             self.assertEqual(holder._client._timeout, 90)
@@ -43,7 +45,9 @@ class CallerTest(Case):
         self.proxy.intercept = lambda x: self.gate.wait() and x.forward()
 
         async def main():
-            acquires = asyncio.gather(*(self.holder.acquire_async(self.key) for _ in range(100)), return_exceptions=True)
+            acquires = asyncio.gather(
+                *(self.holder.acquire_async(self.key) for _ in range(100)), return_exceptions=True
+            )
             await asyncio.to_thread(eventually, lambda: len(self.holder._core._claims) == 100)
             self.gate.set()
             return {error.record.owner for error in await acquires}
@@ -149,7 +153,9 @@ class CallerTest(Case):
         eventually(lambda: len(self.proxy.seen) > 1)
         self.holder.shutdown(WAIT_TIMEOUT)
         waited = {x.body["wait_ms"]: x.body.get("waited_ms", 0) for x in self.proxy.seen}
-        self.assertEqual(waited[1], max(waited.values()))  # the cluster keeps the poll that has waited longest
+        self.assertEqual(
+            waited[1], max(waited.values())
+        )  # the cluster keeps the poll that has waited longest
 
     def test_shutdown_does_not_wait_for_its_own_block(self):
         with self.assertRaises(leasenode.FencedError), self.holder.lock(self.key):
@@ -163,7 +169,9 @@ class CallerTest(Case):
                 pass
 
         async def main():
-            asyncio.get_running_loop().set_task_factory(getattr(asyncio, "eager_task_factory", None))  # Python 3.12
+            asyncio.get_running_loop().set_task_factory(
+                getattr(asyncio, "eager_task_factory", None)
+            )  # Python 3.12
             async with self.holder.lock(self.key):
                 task = asyncio.create_task(follow_up())
             await task
@@ -177,7 +185,9 @@ class CallerTest(Case):
             await asyncio.to_thread(eventually, lambda: self.proxy.seen and self.taken())
             first.cancel()
             await asyncio.wait([first])
-            self.proxy.intercept = lambda x: None if self.gate.wait(1.5 * ("releases" in x.body)) else x.forward()
+            self.proxy.intercept = lambda x: (
+                None if self.gate.wait(1.5 * ("releases" in x.body)) else x.forward()
+            )
             await self.holder.acquire_async(self.key)
 
         self.rival.acquire(self.key).release()
@@ -193,7 +203,10 @@ class CallerTest(Case):
 
     def test_release_outlasts_an_overload(self):
         lease = self.holder.acquire(self.key)
-        replies = [None, rejection("EXHAUSTED", retry_after_ms="1")]  # the first makes the outcome unknown
+        replies = [
+            None,
+            rejection("EXHAUSTED", retry_after_ms="1"),
+        ]  # the first makes the outcome unknown
         self.proxy.intercept = lambda x: replies.pop(0) if replies else x.forward()
         lease.release()
         self.assertFalse(self.taken())
@@ -205,9 +218,13 @@ class CallerTest(Case):
         async def job_async(key):
             return job(key)
 
-        hosts = [holder.scheduled(lambda key: key, at_least=TTL) for holder in (self.holder, self.rival)]
+        hosts = [
+            holder.scheduled(lambda key: key, at_least=TTL) for holder in (self.holder, self.rival)
+        ]
         self.assertEqual([host(job)(self.key) for host in hosts], [self.key, None])
-        self.assertEqual([asyncio.run(host(job_async)(self.key + "2")) for host in hosts], [self.key + "2", None])
+        self.assertEqual(
+            [asyncio.run(host(job_async)(self.key + "2")) for host in hosts], [self.key + "2", None]
+        )
         self.assertRaises(LookupError, leasenode.current_lease)
         with self.fails("LEASE_HELD"):  # the job's own error is not a skipped round
             hosts[0](lambda _: self.holder.run(self.key, print, at_least=1))(self.key + "3")

@@ -18,7 +18,9 @@ class ConnectionsTest(unittest.IsolatedAsyncioTestCase):
         connections.served(math.inf, fresh=True, grace=1)
         async with connections.long_read(60) as timeout:
             connections.served(math.inf, fresh=True, grace=1)
-            self.assertLessEqual(timeout.when(), asyncio.get_running_loop().time() + REPLACE_INTERVAL)
+            self.assertLessEqual(
+                timeout.when(), asyncio.get_running_loop().time() + REPLACE_INTERVAL
+            )
 
 
 class CallTest(Case):
@@ -49,16 +51,30 @@ class CallTest(Case):
             self.holder.acquire(self.key)
 
     def test_proxy_error_is_unknown_unless_it_is_a_rejection(self):
-        for status, reason in {404: "FORBIDDEN", 429: "FORBIDDEN", **dict.fromkeys((405, 408, 499), "OUTCOME_UNKNOWN")}.items():
+        for status, reason in {
+            404: "FORBIDDEN",
+            429: "FORBIDDEN",
+            **dict.fromkeys((405, 408, 499), "OUTCOME_UNKNOWN"),
+        }.items():
             key = f"{self.key}/{status}"
             first = {key: Reply(status, {}, {"error": "from a proxy"})}
             self.proxy.intercept = lambda x: first.pop(x.body.get("key"), rejection("FORBIDDEN"))
-            with self.subTest(status), self.fails(reason), mock.patch("leasenode._retry.Hedges.delay", TTL):
+            with (
+                self.subTest(status),
+                self.fails(reason),
+                mock.patch("leasenode._retry.Hedges.delay", TTL),
+            ):
                 self.holder.acquire(key)
 
     def test_rejected_certificate_is_not_an_unknown_outcome(self):
-        errors = [OSError(1, "[SSL: TLSV1_ALERT_UNKNOWN_CA]"), leasenode.LeaseError("FORBIDDEN", "ends the retries")]
-        with mock.patch("aiohttp.ClientSession.request", side_effect=errors), self.fails("FORBIDDEN"):
+        errors = [
+            OSError(1, "[SSL: TLSV1_ALERT_UNKNOWN_CA]"),
+            leasenode.LeaseError("FORBIDDEN", "ends the retries"),
+        ]
+        with (
+            mock.patch("aiohttp.ClientSession.request", side_effect=errors),
+            self.fails("FORBIDDEN"),
+        ):
             self.holder.acquire(self.key)
 
     def test_retries_after_the_requested_delay(self):
@@ -132,7 +148,9 @@ class WatchTest(Case):
 
         async def main():
             messages = aiter(self.client.watch(key=self.key))
-            self.assertEqual([record.owner for record in (await anext(messages)).records], ["rival"])
+            self.assertEqual(
+                [record.owner for record in (await anext(messages)).records], ["rival"]
+            )
             await lease.release_async()
             async for message in messages:
                 self.assertFalse(message.reset)
@@ -143,7 +161,15 @@ class WatchTest(Case):
 
     def test_lists_again_after_a_restore(self):
         def backup(action, node, *flags):
-            command = [os.environ["LEASENODE_PROGRAM"], "backup", action, path, "--endpoints", os.environ[node], *flags]
+            command = [
+                os.environ["LEASENODE_PROGRAM"],
+                "backup",
+                action,
+                path,
+                "--endpoints",
+                os.environ[node],
+                *flags,
+            ]
             subprocess.run(command, check=True)
 
         def forward_once(exchange):
@@ -169,7 +195,9 @@ class IdentityTest(unittest.TestCase):
     def send(self, cluster_id, index):
         """Returns a function that delivers the response."""
         pin, floor = self.identity.pin, self.identity.pin.index
-        return lambda: self.identity.verify({CLUSTER_ID: cluster_id, "Leasenode-Index": str(index)}, pin, floor)
+        return lambda: self.identity.verify(
+            {CLUSTER_ID: cluster_id, "Leasenode-Index": str(index)}, pin, floor
+        )
 
     def test_first_response_wins(self):
         first, second = self.send("A", 1), self.send("B", 9)
@@ -186,7 +214,11 @@ class IdentityTest(unittest.TestCase):
     def test_never_returns_to_a_replaced_cluster(self):
         self.send("A", 1)()
         late = self.send("A", 2)
-        self.assertFalse(self.identity.follow({"expected": "A", "actual": "B", "successor": "false"}))
+        self.assertFalse(
+            self.identity.follow({"expected": "A", "actual": "B", "successor": "false"})
+        )
         self.assertTrue(self.identity.follow({"expected": "A", "actual": "B", "successor": "true"}))
-        self.assertFalse(self.identity.follow({"expected": "B", "actual": "A", "successor": "true"}))
+        self.assertFalse(
+            self.identity.follow({"expected": "B", "actual": "A", "successor": "true"})
+        )
         self.assertRaises(ValueError, late)

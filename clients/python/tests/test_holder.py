@@ -41,7 +41,9 @@ class HolderTest(Case):
                 with self.fails("LEASE_HELD") as caught:
                     self.rival.acquire(self.key, wait=wait)
         copy = pickle.loads(pickle.dumps(caught.exception))
-        self.assertEqual((str(copy), copy.record.attributes), (str(caught.exception), {"addr": "here"}))
+        self.assertEqual(
+            (str(copy), copy.record.attributes), (str(caught.exception), {"addr": "here"})
+        )
         self.await_free()
 
     def test_invalid_arguments(self):
@@ -88,7 +90,9 @@ class HolderTest(Case):
         async def main():
             with self.fails("FENCED") as caught:
                 async with self.holder.lock(self.key):
-                    self.proxy.intercept = lambda _: Reply(200, {}, {"results": [rejection("LEASE_LOST").body]})
+                    self.proxy.intercept = lambda _: Reply(
+                        200, {}, {"results": [rejection("LEASE_LOST").body]}
+                    )
                     self.suspend(TTL / 2)
                     await asyncio.Event().wait()
             self.assertEqual(caught.exception.fence_reason, "lease_lost")
@@ -122,7 +126,10 @@ class HolderTest(Case):
     def test_shutdown_does_not_release_under_running_work(self):
         with self.fails("FENCED"), self.holder.lock(self.key) as lease:
             waiter = self.threads.submit(self.holder.acquire, self.key, wait=math.inf)
-            self.assertEqual([record.key for record in self.threads.submit(self.holder.shutdown, 0.1).result()], [self.key])
+            self.assertEqual(
+                [record.key for record in self.threads.submit(self.holder.shutdown, 0.1).result()],
+                [self.key],
+            )
             self.assertIsInstance(waiter.exception(), leasenode.ClosedError)
             self.assertFalse(lease.held)
             self.assertTrue(self.taken())
@@ -148,7 +155,9 @@ class HolderTest(Case):
         self.await_free()
 
     def test_forked_child_holds_and_releases_nothing(self):
-        done = subprocess.run([sys.executable, "-c", FORK, URL, self.key], capture_output=True, text=True)
+        done = subprocess.run(
+            [sys.executable, "-c", FORK, URL, self.key], capture_output=True, text=True
+        )
         self.assertEqual(done.returncode, 0, done.stderr)
         self.assertNotIn("Unclosed", done.stderr)
 

@@ -13,7 +13,9 @@ class HungWorkTest(Case):
     def setUp(self):
         super().setUp()
         self.overdue = queue.Queue()
-        self.holder = leasenode.Holder(self.client, ttl=TTL, renewal="manual", on_hard_deadline=self.overdue.put)
+        self.holder = leasenode.Holder(
+            self.client, ttl=TTL, renewal="manual", on_hard_deadline=self.overdue.put
+        )
 
     def assert_fenced(self, call, reason):
         with self.fails("FENCED") as caught:
@@ -26,7 +28,15 @@ class HungWorkTest(Case):
             self.assertIs(self.overdue.get(timeout=WAIT_TIMEOUT), probe)
 
     def evict(self, *flags):
-        command = [os.environ["LEASENODE_PROGRAM"], "evict", self.key, "--epoch=1", "--endpoints", os.environ["NODE_API"], *flags]
+        command = [
+            os.environ["LEASENODE_PROGRAM"],
+            "evict",
+            self.key,
+            "--epoch=1",
+            "--endpoints",
+            os.environ["NODE_API"],
+            *flags,
+        ]
         subprocess.run(command, check=True, capture_output=True)
 
     def test_manual_renewal_resumes_a_lease_that_the_cluster_still_has(self):

@@ -98,7 +98,9 @@ class InterpreterTest(Case):
         self.await_free()
 
     def test_exit_does_not_release_under_a_daemon_thread(self):
-        self.execute("import threading as t; holder.acquire(key); t.Thread(target=t.Event().wait, daemon=True).start()")
+        self.execute(
+            "import threading as t; holder.acquire(key); t.Thread(target=t.Event().wait, daemon=True).start()"
+        )
         self.assertTrue(self.taken())
 
     def test_exit_does_not_release_under_a_foreign_thread(self):

@@ -35,13 +35,21 @@ class RenewerTest(unittest.TestCase):
             await asyncio.sleep(50 * timing.interval)
             await renewer.close()
 
-        with mock.patch("leasenode._renewer.Call") as call, mock.patch.object(Renewer, "_open_session"):
+        with (
+            mock.patch("leasenode._renewer.Call") as call,
+            mock.patch.object(Renewer, "_open_session"),
+        ):
             call.return_value.run = lambda: asyncio.sleep(1.5 * timing.interval, response())
             asyncio.run(main())
         self.assertLess(call.call_count, 3 * (now() - began) / timing.interval)
 
     def test_lingering_request_is_not_hedged_or_measured(self):
-        transport, clock = mock.Mock(endpoints=Endpoints(["a", "b"], print), hedges=Hedges(), connections=Connections()), [0]
+        transport, clock = (
+            mock.Mock(
+                endpoints=Endpoints(["a", "b"], print), hedges=Hedges(), connections=Connections()
+            ),
+            [0],
+        )
 
         async def send(*_, fresh):
             clock[0] = 0.3
@@ -55,7 +63,11 @@ class RenewerTest(unittest.TestCase):
     def test_full_batch_is_hedged_once_and_leaves_a_token(self):
         clock = [0]
         self.enterContext(mock.patch("time.clock_gettime", lambda _: clock[0]))
-        transport = mock.Mock(endpoints=Endpoints(["a", "b", "c"], mock.Mock()), hedges=Hedges(), connections=Connections())
+        transport = mock.Mock(
+            endpoints=Endpoints(["a", "b", "c"], mock.Mock()),
+            hedges=Hedges(),
+            connections=Connections(),
+        )
         transport.send = mock.Mock(side_effect=lambda *_, fresh: asyncio.Event().wait())
 
         async def completed(_, until):

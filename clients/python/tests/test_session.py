@@ -31,7 +31,12 @@ class Pending:
     """Replaces a Call."""
 
     def __init__(self, test, request):
-        self.path, self.body, self.sent, self._pin = request.path, request.body, test.now, test.identity.pin
+        self.path, self.body, self.sent, self._pin = (
+            request.path,
+            request.body,
+            test.now,
+            test.identity.pin,
+        )
         self._outcome = asyncio.Future()
         test.pending.append(self)
 
@@ -50,10 +55,20 @@ class Pending:
 
     async def succeed(self, *detached, detachments=0, acknowledged=0, session=7):
         if self.path == BATCH:
-            await self.respond([record(item["key"], int(item["session"])) for item in self.body["renewals"]])
+            await self.respond(
+                [record(item["key"], int(item["session"])) for item in self.body["renewals"]]
+            )
         else:
             acknowledged = acknowledged or int(self.body.get("acknowledged", 0))
-            await self.respond(SessionResult(session, TTL, detachments or acknowledged + len(detached), acknowledged, list(detached)))
+            await self.respond(
+                SessionResult(
+                    session,
+                    TTL,
+                    detachments or acknowledged + len(detached),
+                    acknowledged,
+                    list(detached),
+                )
+            )
 
     async def fail(self, reason):
         self._outcome.set_exception(LeaseError(reason, "injected"))
@@ -67,9 +82,13 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
         self.now, self.pending, self.identity = 1000, [], Identity("A")
         self.enterContext(mock.patch("time.clock_gettime", lambda _: self.now))
         self.enterContext(mock.patch("random.uniform", lambda *_: 1))
-        self.enterContext(mock.patch("leasenode._renewer.Call", lambda _, request, __: Pending(self, request)))
+        self.enterContext(
+            mock.patch("leasenode._renewer.Call", lambda _, request, __: Pending(self, request))
+        )
         self.runtime = mock.Mock(forked=False, closed=False)
-        self.renewer = Renewer(mock.Mock(runtime=self.runtime, identity=self.identity), "me", TIMING, mock.Mock())
+        self.renewer = Renewer(
+            mock.Mock(runtime=self.runtime, identity=self.identity), "me", TIMING, mock.Mock()
+        )
         self.addAsyncCleanup(self.renewer.close)
         self.a, self.b = self.add("a"), self.add("b")
         await self.serve(after=INTERVAL / 8 - 1)
@@ -79,7 +98,9 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
         self.deadline = self.now + WINDOW
 
     def add(self, key, at_least=0):
-        grant = Grant(self.runtime, Response([record(key)], self.now, self.identity.pin), TIMING, at_least)
+        grant = Grant(
+            self.runtime, Response([record(key)], self.now, self.identity.pin), TIMING, at_least
+        )
         self.renewer.add(grant)
         return grant
 
@@ -119,7 +140,9 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
         await (await self.expect(BATCH, after=0)).respond([LeaseError("LEASE_LOST", "evicted")])
         self.assertEqual((self.a.stop.fence.fence_reason, self.b.stop.done), (LOST, False))
         renewal = await self.expect(SESSION)
-        self.assertEqual((renewal.body["acknowledged"], renewal.released()), ("1", []))  # its work may still run
+        self.assertEqual(
+            (renewal.body["acknowledged"], renewal.released()), ("1", [])
+        )  # its work may still run
 
     async def test_lost_lease_gets_no_more_time_from_the_session(self):
         renewal = asyncio.create_task(self.renewer.renew(self.a))
@@ -299,7 +322,9 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
         c.end(RELEASED, "")
         self.renewer.drop(c)
         await attachment.succeed()
-        self.assertEqual((await self.expect(SESSION)).body["releases"], [c.name | {"keep_ms": 610_000}])
+        self.assertEqual(
+            (await self.expect(SESSION)).body["releases"], [c.name | {"keep_ms": 610_000}]
+        )
 
     async def test_releases_that_do_not_fit_take_turns_and_follow_a_success_at_once(self):
         grants = [self.add(str(i)) for i in range(1001)]
@@ -320,7 +345,9 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
         await self.expect(SESSION, BATCH, after=1)
 
     async def test_open_batches_are_bounded_and_do_not_delay_the_session(self):
-        self.enterContext(mock.patch.multiple("leasenode._renewer", MAX_BATCH=1, MAX_OPEN_BATCHES=1))
+        self.enterContext(
+            mock.patch.multiple("leasenode._renewer", MAX_BATCH=1, MAX_OPEN_BATCHES=1)
+        )
         self.add("c")
         self.add("d")
         _, first = await self.expect(SESSION, BATCH)
@@ -342,7 +369,9 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
         await self.expect(OPEN, BATCH)
 
     async def test_rollback_ends_attached_leases(self):
-        self.assertRaises(LeaseError, self.identity.verify, {"Leasenode-Index": "1"}, self.identity.pin, 2)
+        self.assertRaises(
+            LeaseError, self.identity.verify, {"Leasenode-Index": "1"}, self.identity.pin, 2
+        )
         await self.expect(after=0)
         self.assertEqual(self.a.stop.fence.fence_reason, LOST)
 

@@ -32,10 +32,20 @@ class WaitTest(unittest.TestCase):
             return error or Response([], sent, Pin("A"))
 
         async def main():
-            await asyncio.gather(*(Wait(transport, Request("acquire", {"key": i}), 2.5).run(began=0, end=end) for i in range(waits)))
+            await asyncio.gather(
+                *(
+                    Wait(transport, Request("acquire", {"key": i}), 2.5).run(began=0, end=end)
+                    for i in range(waits)
+                )
+            )
 
         self.enterContext(mock.patch("time.clock_gettime", lambda _: self.now))
-        transport = mock.Mock(endpoints=Endpoints(["a", "b", "c"], mock.Mock()), hedges=Hedges(), connections=Connections(), send=send)
+        transport = mock.Mock(
+            endpoints=Endpoints(["a", "b", "c"], mock.Mock()),
+            hedges=Hedges(),
+            connections=Connections(),
+            send=send,
+        )
         selector = selectors.SelectSelector()
         loop = asyncio.SelectorEventLoop(selector)
         selector.select, loop.time = skip, lambda: self.now
@@ -48,7 +58,9 @@ class WaitTest(unittest.TestCase):
 
     def test_queued_wait_overlaps_its_polls_with_an_empty_budget(self):
         self.enterContext(mock.patch.object(Hedges, "spend", return_value=False))
-        first, *polls = self.simulate(lambda _, length: asyncio.sleep(length, LeaseError("LEASE_HELD", "")), waits=1, end=10)
+        first, *polls = self.simulate(
+            lambda _, length: asyncio.sleep(length, LeaseError("LEASE_HELD", "")), waits=1, end=10
+        )
         self.assertAlmostEqual(polls[0][0], first[1], places=3)
         for (_, end), (start, _) in itertools.pairwise(polls):
             self.assertLess(start, end)

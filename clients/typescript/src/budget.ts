@@ -20,16 +20,24 @@ export class PollBudget {
   #paid = false;
   #denied = false;
 
-  constructor(transport: Transport) { this.#transport = transport; }
+  constructor(transport: Transport) {
+    this.#transport = transport;
+  }
 
   /** Whether a poll is due, but had no token. */
-  get denied(): boolean { return this.#denied; }
+  get denied(): boolean {
+    return this.#denied;
+  }
 
   /** Reports whether the wait may send a poll now, and takes a token if that is a hedge. */
   allow(): boolean {
     const { endpoints, hedges } = this.#transport;
     const open = [...this.#open.values()];
-    const silent = new Set(open.filter(({ node, endsAt, overdue }) => overdue && endpoints.isSilentSince(node, endsAt)).map(({ node }) => node));
+    const silent = new Set(
+      open
+        .filter(({ node, endsAt, overdue }) => overdue && endpoints.isSilentSince(node, endsAt))
+        .map(({ node }) => node),
+    );
     const hedge = !this.#queued && open.some(({ node }) => !silent.has(node));
     this.#denied = hedge && !hedges.spend();
     if (!this.#denied) {
@@ -39,9 +47,13 @@ export class PollBudget {
   }
 
   /** Reports whether an open poll is overdue that should have ended after `time`. */
-  isOverdueSince(time: number): boolean { return [...this.#open.values()].some(({ overdue, endsAt }) => overdue && endsAt >= time); }
+  isOverdueSince(time: number): boolean {
+    return [...this.#open.values()].some(({ overdue, endsAt }) => overdue && endsAt >= time);
+  }
 
-  sent(number: number, poll: OpenPoll): void { this.#open.set(number, poll); }
+  sent(number: number, poll: OpenPoll): void {
+    this.#open.set(number, poll);
+  }
 
   overdue(number: number): void {
     this.#open.get(number)!.overdue = true;
@@ -59,7 +71,8 @@ export class PollBudget {
     }
     this.#newest = number;
     this.#queued = queued;
-    if (queued && this.#paid) { // the wait needs that poll to stay in the queue
+    if (queued && this.#paid) {
+      // the wait needs that poll to stay in the queue
       this.#paid = false;
       this.#transport.hedges.refund();
     }

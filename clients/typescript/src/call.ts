@@ -1,4 +1,13 @@
-import { HeldError, InvalidError, LeaseError, LostError, OutcomeUnknownError, UnavailableError, WrongClusterError, isUnserved } from './errors.js';
+import {
+  HeldError,
+  InvalidError,
+  LeaseError,
+  LostError,
+  OutcomeUnknownError,
+  UnavailableError,
+  WrongClusterError,
+  isUnserved,
+} from './errors.js';
 import { Limit, settled } from './limit.js';
 import { backoff, lingerHedgeMs, minAttemptMs } from './retry.js';
 import { noResponseError, type Request, type Transport } from './transport.js';
@@ -12,7 +21,12 @@ const maxReportMs = 2000;
  * those that are slow. `renew` is called when a lease is lost that an earlier attempt may have been
  * granted: if it returns true, the request has a new ID and is sent again.
  */
-export async function call<T>(transport: Transport, request: Request<T>, limit: Limit, renew?: () => boolean): Promise<T> {
+export async function call<T>(
+  transport: Transport,
+  request: Request<T>,
+  limit: Limit,
+  renew?: () => boolean,
+): Promise<T> {
   for (;;) {
     try {
       return await new Call(transport, request, limit).run();
@@ -26,7 +40,12 @@ export async function call<T>(transport: Transport, request: Request<T>, limit: 
 }
 
 /** Like `call`, for an acquire. It also retries rejections that have a retry delay. */
-export async function pacedCall<T>(transport: Transport, request: Request<T>, limit: Limit, renew?: () => boolean): Promise<T> {
+export async function pacedCall<T>(
+  transport: Transport,
+  request: Request<T>,
+  limit: Limit,
+  renew?: () => boolean,
+): Promise<T> {
   for (let retried = false; ; retried = true) {
     const [outcome] = await Promise.allSettled([call(transport, request, limit, renew)]);
     if (retried && (outcome.status === 'fulfilled' || outcome.reason instanceof HeldError)) {
@@ -35,8 +54,15 @@ export async function pacedCall<T>(transport: Transport, request: Request<T>, li
     if (outcome.status === 'fulfilled') {
       return outcome.value;
     }
-    const rejection: unknown = outcome.reason instanceof OutcomeUnknownError ? outcome.reason.cause : outcome.reason;
-    if (!(rejection instanceof LeaseError && rejection.retryAfterMs > 0 && await transport.pacer.wait(rejection, limit.signal))) {
+    const rejection: unknown =
+      outcome.reason instanceof OutcomeUnknownError ? outcome.reason.cause : outcome.reason;
+    if (
+      !(
+        rejection instanceof LeaseError &&
+        rejection.retryAfterMs > 0 &&
+        (await transport.pacer.wait(rejection, limit.signal))
+      )
+    ) {
       throw outcome.reason;
     }
   }
@@ -90,7 +116,9 @@ class Call<T> {
     if (this.#success) {
       return this.#success.value;
     }
-    throw this.#rejection ? keepUnknown(this.#request, this.#rejection) : finalError(this.#request, this.#limit, this.#error!);
+    throw this.#rejection
+      ? keepUnknown(this.#request, this.#rejection)
+      : finalError(this.#request, this.#limit, this.#error!);
   }
 
   /** Makes a large batch repeat less: each unit adds a token to a hedge, and skips two steps of the backoff. */
@@ -99,15 +127,26 @@ class Call<T> {
     return Array.isArray(renewals) ? Math.floor(renewals.length / 125) : 0;
   }
 
-  get #hedgeDelay(): number { return this.#transport.hedges.delay(this.#limit.leftMs, this.#request.lingers ? lingerHedgeMs : undefined); }
+  get #hedgeDelay(): number {
+    return this.#transport.hedges.delay(
+      this.#limit.leftMs,
+      this.#request.lingers ? lingerHedgeMs : undefined,
+    );
+  }
 
   /** The most informative error of the attempts that were not served. */
   get #error(): LeaseError | undefined {
-    const mismatch = [...this.#foreign.values()].find(({ expected }) => expected === this.#transport.identity.id);
-    return mismatch ? keepUnknown(this.#request, mismatch) : this.#request.unknown ?? this.#latest;
+    const mismatch = [...this.#foreign.values()].find(
+      ({ expected }) => expected === this.#transport.identity.id,
+    );
+    return mismatch
+      ? keepUnknown(this.#request, mismatch)
+      : (this.#request.unknown ?? this.#latest);
   }
 
-  #finish(): void { this.#finished.abort('the attempt was canceled'); }
+  #finish(): void {
+    this.#finished.abort('the attempt was canceled');
+  }
 
   #schedule(ms: number, step = () => this.#advance()): void {
     clearTimeout(this.#timer);
@@ -123,7 +162,10 @@ class Call<T> {
       }
     }
     // Half of the minimum, because timers are late.
-    const node = this.#limit.leftMs >= minAttemptMs / 2 && this.#open.size < maxOpenAttempts ? this.#route(delay) : undefined;
+    const node =
+      this.#limit.leftMs >= minAttemptMs / 2 && this.#open.size < maxOpenAttempts
+        ? this.#route(delay)
+        : undefined;
     if (node) {
       this.#start(node);
     }
@@ -132,21 +174,27 @@ class Call<T> {
 
   /** The endpoints with an open attempt on a connection that has not been replaced. */
   get #busy(): string[] {
-    return [...this.#open.keys()].filter(({ began }) => began >= this.#transport.connections.replacedAt).map(({ node }) => node);
+    return [...this.#open.keys()]
+      .filter(({ began }) => began >= this.#transport.connections.replacedAt)
+      .map(({ node }) => node);
   }
 
   /** Returns the endpoint for another attempt, and charges the budget if that is a hedge. */
   #route(hedgeDelayMs: number): string | undefined {
     const { endpoints, hedges } = this.#transport;
     const open = this.#busy;
-    const nodes = endpoints.byPreference.sort((a, b) => (this.#tried.get(a) ?? -1) - (this.#tried.get(b) ?? -1));
+    const nodes = endpoints.byPreference.sort(
+      (a, b) => (this.#tried.get(a) ?? -1) - (this.#tried.get(b) ?? -1),
+    );
     if (this.#retrying && performance.now() - this.#began < endpoints.redialMs) {
       // A retry at a dead node would cost a hedge delay. Later, it may be the only one that is back.
       nodes.unshift(...nodes.filter((node) => !endpoints.isSilent(node)));
     }
     // With HTTP/1.1, a second attempt at an endpoint takes another connection, which may reach another node.
     const redialMs = Math.max(endpoints.redialMs, hedgeDelayMs);
-    const next = nodes.find((node) => !open.includes(node) || performance.now() - this.#tried.get(node)! >= redialMs);
+    const next = nodes.find(
+      (node) => !open.includes(node) || performance.now() - this.#tried.get(node)! >= redialMs,
+    );
     // Leaving a silent node adds no load to those that work.
     const free = this.#retrying || open.every((node) => node !== next && endpoints.isSilent(node));
     return next && (free || hedges.spend(1 + this.#weight)) ? next : undefined;
@@ -155,14 +203,20 @@ class Call<T> {
   #start(node: string): void {
     const attempt = { node, began: performance.now() };
     // Other calls may succeed on other connections to the endpoint, so this one keeps its own time.
-    const fresh = this.#retrying ? attempt.began - this.#began >= this.#transport.endpoints.redialMs : this.#busy.length > 0;
+    const fresh = this.#retrying
+      ? attempt.began - this.#began >= this.#transport.endpoints.redialMs
+      : this.#busy.length > 0;
     this.#retrying = false;
     this.#tried.set(node, attempt.began);
     const response = this.#transport.send(node, { ...this.#request, fresh }, this.#attempts.signal);
-    this.#open.set(attempt, response.then(
-      (value) => this.#succeeded(attempt, value),
-      (error: LeaseError) => (isUnserved(error) ? this.#failed(attempt, error) : this.#rejected(attempt, error)),
-    ));
+    this.#open.set(
+      attempt,
+      response.then(
+        (value) => this.#succeeded(attempt, value),
+        (error: LeaseError) =>
+          isUnserved(error) ? this.#failed(attempt, error) : this.#rejected(attempt, error),
+      ),
+    );
   }
 
   #responded(attempt: Attempt): void {
@@ -184,8 +238,13 @@ class Call<T> {
   #succeeded(attempt: Attempt, value: T): void {
     this.#responded(attempt);
     this.#measure(attempt);
-    if (this.#success && this.#request.mutates) { // it may have applied items of a batch that the winner did not
-      this.#request.unknown ??= noResponseError(this.#request, attempt.node, 'the response was discarded');
+    if (this.#success && this.#request.mutates) {
+      // it may have applied items of a batch that the winner did not
+      this.#request.unknown ??= noResponseError(
+        this.#request,
+        attempt.node,
+        'the response was discarded',
+      );
     }
     this.#success ??= { value };
     this.#finish();
@@ -195,7 +254,8 @@ class Call<T> {
   #rejected(attempt: Attempt, error: LeaseError): void {
     const overloaded = error.reason === 'EXHAUSTED';
     this.#responded(attempt);
-    if (!overloaded) { // shedding load is quick, and must not lead to more hedges
+    if (!overloaded) {
+      // shedding load is quick, and must not lead to more hedges
       this.#measure(attempt);
     }
     if (!this.#rejection || !isInconclusive(error)) {
@@ -251,7 +311,13 @@ class Call<T> {
 }
 
 /** A retry that is rejected for one of these reasons says nothing about earlier attempts. */
-const inconclusive = new Set(['UNAVAILABLE', 'EXHAUSTED', 'FORBIDDEN', 'UNAUTHENTICATED', 'WRONG_CLUSTER']);
+const inconclusive = new Set([
+  'UNAVAILABLE',
+  'EXHAUSTED',
+  'FORBIDDEN',
+  'UNAUTHENTICATED',
+  'WRONG_CLUSTER',
+]);
 
 function isInconclusive(rejection: LeaseError): boolean {
   const bySetting = rejection instanceof InvalidError && rejection.field === 'ttl_ms'; // the limit may have changed
@@ -261,7 +327,11 @@ function isInconclusive(rejection: LeaseError): boolean {
 /** Returns `rejection`, or an unknown outcome if an earlier attempt may still have been applied. */
 export function keepUnknown(request: Request<unknown>, rejection: LeaseError): LeaseError {
   return request.unknown && isInconclusive(rejection)
-    ? new OutcomeUnknownError(`${request.unknown.message}; retry rejected: ${rejection.message}`, rejection, requestIdOf(request))
+    ? new OutcomeUnknownError(
+        `${request.unknown.message}; retry rejected: ${rejection.message}`,
+        rejection,
+        requestIdOf(request),
+      )
     : rejection;
 }
 

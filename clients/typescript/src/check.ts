@@ -6,7 +6,10 @@ import { InvalidError } from './errors.js';
 const utf8 = new TextEncoder();
 
 /** Rejects unknown options. */
-export function checkNames<T extends object>(options: T, known: readonly (keyof T & string)[]): void {
+export function checkNames<T extends object>(
+  options: T,
+  known: readonly (keyof T & string)[],
+): void {
   if (typeof options !== 'object' || options === null) {
     throw new InvalidError('options', `are ${show(options)}`, `an object with ${known.join(', ')}`);
   }
@@ -47,7 +50,11 @@ export function checkOwner(owner: unknown): string {
 
 export function checkClusterId(id: unknown): string {
   if (typeof id !== 'string' || !/^[\w-]{1,64}$/.test(id)) {
-    throw new InvalidError('clusterId', `is ${show(id)}`, '1 to 64 letters, digits, "_" or "-", as shown by "leasenode status"');
+    throw new InvalidError(
+      'clusterId',
+      `is ${show(id)}`,
+      '1 to 64 letters, digits, "_" or "-", as shown by "leasenode status"',
+    );
   }
   return id;
 }
@@ -65,7 +72,11 @@ export function checkBigint(field: string, value: unknown, min: bigint): string 
 /** Returns a whole number of milliseconds. */
 export function checkMs(field: string, value: unknown, min: number, max: number): number {
   if (typeof value !== 'number' || !Number.isInteger(value) || value < min || value > max) {
-    throw new InvalidError(field, `is ${show(value)}`, `a whole number of milliseconds from ${min} to ${max}`);
+    throw new InvalidError(
+      field,
+      `is ${show(value)}`,
+      `a whole number of milliseconds from ${min} to ${max}`,
+    );
   }
   return value;
 }
@@ -79,7 +90,11 @@ export function checkTTL(ttlMs: unknown): number {
 /** Validates a timeout, which must fit a timer or be Infinity. */
 export function checkTimeout(field: string, value: unknown): number {
   if (typeof value !== 'number' || !(value >= 0) || (value >= 2 ** 31 && value !== Infinity)) {
-    throw new InvalidError(field, `is ${show(value)}`, 'a number of milliseconds below 2^31, or Infinity');
+    throw new InvalidError(
+      field,
+      `is ${show(value)}`,
+      'a number of milliseconds below 2^31, or Infinity',
+    );
   }
   return value;
 }

@@ -1,5 +1,16 @@
 import { call, keepUnknown, pacedCall } from './call.js';
-import { checkAttributes, checkBigint, checkKey, checkMs, checkNames, checkOwner, checkTTL, checkText, checkTimeout, maxTTLMs } from './check.js';
+import {
+  checkAttributes,
+  checkBigint,
+  checkKey,
+  checkMs,
+  checkNames,
+  checkOwner,
+  checkTTL,
+  checkText,
+  checkTimeout,
+  maxTTLMs,
+} from './check.js';
 import type { Clock } from './clock.js';
 import * as convert from './convert.js';
 import { HeldError, InvalidError, LeaseError, UnavailableError } from './errors.js';
@@ -9,7 +20,19 @@ import { newTransport, withEnvironment, type ClientOptions } from './options.js'
 import { LocalQueue, Semaphore } from './queue.js';
 import type { Request, Transport } from './transport.js';
 import type {
-  CallOptions, HistoryEntry, LeaseName, LeaseRecord, Page, ReleaseRequest, RenewRequest, Result, SessionRecord, SessionResult, Waiter, WatchMessage, WatchOptions,
+  CallOptions,
+  HistoryEntry,
+  LeaseName,
+  LeaseRecord,
+  Page,
+  ReleaseRequest,
+  RenewRequest,
+  Result,
+  SessionRecord,
+  SessionResult,
+  Waiter,
+  WatchMessage,
+  WatchOptions,
 } from './types.js';
 import { Wait, pollFields } from './wait.js';
 import type { Warnings } from './warnings.js';
@@ -87,40 +110,77 @@ export class Client {
   /** By key and owner. */
   readonly #queues = new Map<string, LocalQueue>();
   /** By path. Renewals never wait for other calls. */
-  readonly #open = new Map(['/v1/acquire', '/v1/release'].map((path) => [path, new Semaphore(maxOpenCalls)]));
+  readonly #open = new Map(
+    ['/v1/acquire', '/v1/release'].map((path) => [path, new Semaphore(maxOpenCalls)]),
+  );
 
   /** Does not wait for a connection. Without endpoints, it is configured by the environment: see {@link ClientOptions.endpoints}. */
   constructor(options?: ClientOptions);
   constructor(endpoints: readonly string[] | undefined, options?: Omit<ClientOptions, 'endpoints'>);
   constructor(first?: readonly string[] | ClientOptions, rest: ClientOptions = {}) {
-    const options = withEnvironment(typeof first === 'object' && !Array.isArray(first) ? first as ClientOptions : { ...rest, endpoints: first });
+    const options = withEnvironment(
+      typeof first === 'object' && !Array.isArray(first)
+        ? (first as ClientOptions)
+        : { ...rest, endpoints: first },
+    );
     this.#timeoutMs = checkTimeout('timeoutMs', options.timeoutMs ?? 10_000);
     this.#transport = newTransport(options);
     this.clock = this.#transport.clock;
   }
 
   /** The ID of the pinned cluster; empty until it is known. It changes only when the client follows a restore. */
-  get clusterId(): string { return this.#transport.identity.id; }
+  get clusterId(): string {
+    return this.#transport.identity.id;
+  }
 
   /**
    * Aborted with a {@link RolledBackError} when the client detects a rollback. Once the client has
    * followed a restore, this is a new signal.
    */
-  get rolledBack(): AbortSignal { return this.#transport.identity.rolledBack; }
+  get rolledBack(): AbortSignal {
+    return this.#transport.identity.rolledBack;
+  }
 
   /** @internal */
-  get timeoutMs(): number { return this.#timeoutMs; }
+  get timeoutMs(): number {
+    return this.#timeoutMs;
+  }
 
   /** @internal */
-  get warnings(): Warnings { return this.#transport.warnings; }
+  get warnings(): Warnings {
+    return this.#transport.warnings;
+  }
 
   /** Acquires a key. If it is held, waits up to `waitMs` and then throws a {@link HeldError}. */
   async acquire(options: AcquireOptions): Promise<Result> {
-    checkNames(options, ['key', 'owner', 'ttlMs', 'atLeastMs', 'retryExhausted', 'requestId', 'attributes', 'waitMs', 'onWaiting', 'onAbandoned', ...callOptions]);
-    const { requestId, ttlMs, atLeastMs = 0, attributes = {}, waitMs = 0, onWaiting, signal } = options;
+    checkNames(options, [
+      'key',
+      'owner',
+      'ttlMs',
+      'atLeastMs',
+      'retryExhausted',
+      'requestId',
+      'attributes',
+      'waitMs',
+      'onWaiting',
+      'onAbandoned',
+      ...callOptions,
+    ]);
+    const {
+      requestId,
+      ttlMs,
+      atLeastMs = 0,
+      attributes = {},
+      waitMs = 0,
+      onWaiting,
+      signal,
+    } = options;
     const body = {
-      key: checkKey(options.key), owner: checkOwner(options.owner), ttl_ms: Math.max(checkTTL(ttlMs), checkMs('atLeastMs', atLeastMs, 0, maxTTLMs)),
-      request_id: requestId === undefined ? newRequestId() : checkText('requestId', requestId, 64), attributes: checkAttributes(attributes),
+      key: checkKey(options.key),
+      owner: checkOwner(options.owner),
+      ttl_ms: Math.max(checkTTL(ttlMs), checkMs('atLeastMs', atLeastMs, 0, maxTTLMs)),
+      request_id: requestId === undefined ? newRequestId() : checkText('requestId', requestId, 64),
+      attributes: checkAttributes(attributes),
     };
     const request = { ...this.#mutation('acquire', body), read: convert.result };
     // If a grant expired before its response arrived, acquire again with a new request ID.
@@ -140,24 +200,46 @@ export class Client {
       throw error;
     };
     if (checkTimeout('waitMs', waitMs) === 0) {
-      return this.#call(request, options, renew, options.retryExhausted ? pacedCall : call).catch(abandon);
+      return this.#call(request, options, renew, options.retryExhausted ? pacedCall : call).catch(
+        abandon,
+      );
     }
-    return this.#withQueue(`${request.operation} for ${JSON.stringify(body.owner)}`, (queue) => queue.wait({ waitMs, signal, onWaiting }, (canceled) => {
-      const wait = new Wait(this.#transport, request, { ttlMs, began, waitMs, onPoll: (error) => queue.observe(error), signal: canceled, renew });
-      return wait.run().then((granted) => granted ?? this.#call(request, { ...options, signal: canceled }, renew)).catch(abandon);
-    }));
+    return this.#withQueue(`${request.operation} for ${JSON.stringify(body.owner)}`, (queue) =>
+      queue.wait({ waitMs, signal, onWaiting }, (canceled) => {
+        const wait = new Wait(this.#transport, request, {
+          ttlMs,
+          began,
+          waitMs,
+          onPoll: (error) => queue.observe(error),
+          signal: canceled,
+          renew,
+        });
+        return wait
+          .run()
+          .then(
+            (granted) => granted ?? this.#call(request, { ...options, signal: canceled }, renew),
+          )
+          .catch(abandon);
+      }),
+    );
   }
 
   /** Extends a lease to at least `ttlMs` from now. */
   renew(options: RenewRequest & CallOptions): Promise<Result> {
     return this.#checked(() => {
       checkNames(options, [...leaseName, 'ttlMs', 'session', ...callOptions]);
-      return this.#call({ ...this.#mutation('renew', renewal(options)), read: convert.result }, options);
+      return this.#call(
+        { ...this.#mutation('renew', renewal(options)), read: convert.result },
+        options,
+      );
     });
   }
 
   /** Renews up to 1000 leases in one request. Returns a result or an error for each, in order. */
-  renewBatch(renewals: readonly RenewRequest[], options: RenewBatchOptions = {}): Promise<(Result | LeaseError)[]> {
+  renewBatch(
+    renewals: readonly RenewRequest[],
+    options: RenewBatchOptions = {},
+  ): Promise<(Result | LeaseError)[]> {
     return this.#checked(() => {
       checkNames(options, [...callOptions, 'onDelay']);
       const all = checkBatch('renewals', renewals).map((one) => {
@@ -176,7 +258,16 @@ export class Client {
     return this.#checked(() => {
       checkNames(options, ['owner', 'ttlMs', ...callOptions]);
       const body = { owner: checkOwner(options.owner), ttl_ms: checkTTL(options.ttlMs) };
-      return this.#call({ operation: 'open session', path: '/v1/open-session', body, mutates: true, read: convert.sessionResult }, options);
+      return this.#call(
+        {
+          operation: 'open session',
+          path: '/v1/open-session',
+          body,
+          mutates: true,
+          read: convert.sessionResult,
+        },
+        options,
+      );
     });
   }
 
@@ -186,15 +277,33 @@ export class Client {
    */
   renewSession(options: RenewSessionOptions): Promise<SessionResult> {
     return this.#checked(() => {
-      checkNames(options, ['session', 'owner', 'acknowledged', 'releases', 'onDelay', ...callOptions]);
+      checkNames(options, [
+        'session',
+        'owner',
+        'acknowledged',
+        'releases',
+        'onDelay',
+        ...callOptions,
+      ]);
       const { session, acknowledged = 0n, releases = [], onDelay } = options;
       const body = {
-        session: checkBigint('session', session, 1n), owner: checkOwner(options.owner), acknowledged: checkBigint('acknowledged', acknowledged, 0n),
+        session: checkBigint('session', session, 1n),
+        owner: checkOwner(options.owner),
+        acknowledged: checkBigint('acknowledged', acknowledged, 0n),
         releases: releases?.length === 0 ? [] : releaseList(releases),
       };
-      return this.#call({
-        operation: `renew session ${session}`, path: '/v1/renew-session', body, mutates: true, lingers: true, onDelay, read: convert.sessionResult,
-      }, options);
+      return this.#call(
+        {
+          operation: `renew session ${session}`,
+          path: '/v1/renew-session',
+          body,
+          mutates: true,
+          lingers: true,
+          onDelay,
+          read: convert.sessionResult,
+        },
+        options,
+      );
     });
   }
 
@@ -206,12 +315,18 @@ export class Client {
     return this.#checked(() => {
       checkNames(options, [...leaseName, 'to', 'keepMs', ...callOptions]);
       const to = options.to === undefined ? {} : { to: checkOwner(options.to) };
-      return this.#call({ ...this.#mutation('release', { ...release(options), ...to }), read: convert.result }, options);
+      return this.#call(
+        { ...this.#mutation('release', { ...release(options), ...to }), read: convert.result },
+        options,
+      );
     });
   }
 
   /** Releases up to 1000 leases in one request. */
-  releaseBatch(releases: readonly ReleaseRequest[], options: CallOptions = {}): Promise<(Result | LeaseError)[]> {
+  releaseBatch(
+    releases: readonly ReleaseRequest[],
+    options: CallOptions = {},
+  ): Promise<(Result | LeaseError)[]> {
     return this.#checked(() => {
       checkNames(options, callOptions);
       const all = releaseList(releases);
@@ -223,7 +338,10 @@ export class Client {
   forget(options: LeaseName & CallOptions): Promise<Result> {
     return this.#checked(() => {
       checkNames(options, [...leaseName, ...callOptions]);
-      return this.#call({ ...this.#mutation('forget', name(options)), read: convert.result }, options);
+      return this.#call(
+        { ...this.#mutation('forget', name(options)), read: convert.result },
+        options,
+      );
     });
   }
 
@@ -239,7 +357,12 @@ export class Client {
   list(options: ListOptions = {}): Promise<Page<LeaseRecord>> {
     return this.#checked(() => {
       checkNames(options, ['prefix', 'heldOnly', 'pageSize', 'pageToken', ...callOptions]);
-      const query = { prefix: options.prefix, held_only: options.heldOnly, page_size: options.pageSize, page_token: options.pageToken };
+      const query = {
+        prefix: options.prefix,
+        held_only: options.heldOnly,
+        page_size: options.pageSize,
+        page_token: options.pageToken,
+      };
       return this.#read('list', '/v1/leases', query, options, convert.leases);
     });
   }
@@ -248,15 +371,35 @@ export class Client {
   sessions(options: Omit<ListOptions, 'prefix' | 'heldOnly'> = {}): Promise<Page<SessionRecord>> {
     return this.#checked(() => {
       checkNames(options, ['pageSize', 'pageToken', ...callOptions]);
-      return this.#read('sessions', '/v1/sessions', { page_size: options.pageSize, after: options.pageToken || undefined }, options, convert.sessions);
+      return this.#read(
+        'sessions',
+        '/v1/sessions',
+        { page_size: options.pageSize, after: options.pageToken || undefined },
+        options,
+        convert.sessions,
+      );
     });
   }
 
   /** Returns one page of the history of a key, a prefix or all keys, in log order. */
-  history(options: { key?: string; prefix?: string; fromIndex?: bigint; pageSize?: number; pageToken?: string } & CallOptions = {}): Promise<Page<HistoryEntry>> {
+  history(
+    options: {
+      key?: string;
+      prefix?: string;
+      fromIndex?: bigint;
+      pageSize?: number;
+      pageToken?: string;
+    } & CallOptions = {},
+  ): Promise<Page<HistoryEntry>> {
     return this.#checked(() => {
       checkNames(options, ['key', 'prefix', 'fromIndex', 'pageSize', 'pageToken', ...callOptions]);
-      const query = { key: options.key, prefix: options.prefix, from_index: options.fromIndex, page_size: options.pageSize, page_token: options.pageToken };
+      const query = {
+        key: options.key,
+        prefix: options.prefix,
+        from_index: options.fromIndex,
+        page_size: options.pageSize,
+        page_token: options.pageToken,
+      };
       return this.#read('history', '/v1/history', query, options, convert.history);
     });
   }
@@ -279,7 +422,10 @@ export class Client {
     return watch(this.#transport, options);
   }
 
-  async #withQueue(operation: string, use: (queue: LocalQueue) => Promise<Result>): Promise<Result> {
+  async #withQueue(
+    operation: string,
+    use: (queue: LocalQueue) => Promise<Result>,
+  ): Promise<Result> {
     const queue = this.#queues.get(operation) ?? new LocalQueue(operation);
     this.#queues.set(operation, queue);
     try {
@@ -292,32 +438,72 @@ export class Client {
   }
 
   /** Turns a validation error into a rejected promise. */
-  async #checked<T>(run: () => Promise<T>): Promise<T> { return run(); }
-
-  #mutation(operation: string, body: Record<string, unknown>): Omit<Request<never>, 'read'> {
-    return { operation: `${operation} ${JSON.stringify(body['key'])}`, path: `/v1/${operation}`, body, mutates: true };
+  async #checked<T>(run: () => Promise<T>): Promise<T> {
+    return run();
   }
 
-  async #batch(operation: string, body: Record<string, unknown>, size: number, options: RenewBatchOptions): Promise<(Result | LeaseError)[]> {
+  #mutation(operation: string, body: Record<string, unknown>): Omit<Request<never>, 'read'> {
+    return {
+      operation: `${operation} ${JSON.stringify(body['key'])}`,
+      path: `/v1/${operation}`,
+      body,
+      mutates: true,
+    };
+  }
+
+  async #batch(
+    operation: string,
+    body: Record<string, unknown>,
+    size: number,
+    options: RenewBatchOptions,
+  ): Promise<(Result | LeaseError)[]> {
     const request: Request<(Result | LeaseError)[]> = {
-      operation: `${operation} ${size} leases`, path: `/v1/${operation}-batch`, body, mutates: true,
+      operation: `${operation} ${size} leases`,
+      path: `/v1/${operation}-batch`,
+      body,
+      mutates: true,
       onDelay: options.onDelay,
       read: (fields, sentAt) => convert.outcomes(fields, sentAt, size),
     };
     const outcomes = await this.#call(request, options);
-    return outcomes.map((outcome) => (outcome instanceof LeaseError ? keepUnknown(request, outcome) : outcome));
+    return outcomes.map((outcome) =>
+      outcome instanceof LeaseError ? keepUnknown(request, outcome) : outcome,
+    );
   }
 
-  #read<T>(operation: string, path: string, query: Record<string, unknown>, options: CallOptions, read: Request<T>['read']): Promise<T> {
-    return this.#call({ operation, path: `${path}${convert.queryOf(query)}`, mutates: false, read }, options);
+  #read<T>(
+    operation: string,
+    path: string,
+    query: Record<string, unknown>,
+    options: CallOptions,
+    read: Request<T>['read'],
+  ): Promise<T> {
+    return this.#call(
+      { operation, path: `${path}${convert.queryOf(query)}`, mutates: false, read },
+      options,
+    );
   }
 
-  async #call<T>(request: Request<T>, options: CallOptions, renew?: () => boolean, send = call): Promise<T> {
-    const limit = new Limit(checkTimeout('timeoutMs', options.timeoutMs ?? this.#timeoutMs), options.signal);
+  async #call<T>(
+    request: Request<T>,
+    options: CallOptions,
+    renew?: () => boolean,
+    send = call,
+  ): Promise<T> {
+    const limit = new Limit(
+      checkTimeout('timeoutMs', options.timeoutMs ?? this.#timeoutMs),
+      options.signal,
+    );
     const open = this.#open.get(request.path);
     try {
       if (open && !(await open.enter(limit.signal))) {
-        throw keepUnknown(request, new UnavailableError(`${request.operation}: request not sent: ${maxOpenCalls} others are still pending`, limit.signal.reason));
+        throw keepUnknown(
+          request,
+          new UnavailableError(
+            `${request.operation}: request not sent: ${maxOpenCalls} others are still pending`,
+            limit.signal.reason,
+          ),
+        );
       }
       return await send(this.#transport, request, limit, renew).finally(() => open?.leave());
     } finally {
@@ -327,7 +513,11 @@ export class Client {
 }
 
 function name(lease: LeaseName): { key: string; owner: string; epoch: string } {
-  return { key: checkKey(lease.key), owner: checkOwner(lease.owner), epoch: checkBigint('epoch', lease.epoch, 1n) };
+  return {
+    key: checkKey(lease.key),
+    owner: checkOwner(lease.owner),
+    epoch: checkBigint('epoch', lease.epoch, 1n),
+  };
 }
 
 function renewal(lease: RenewRequest): Record<string, unknown> {
@@ -351,9 +541,15 @@ function sessionOf({ session }: { session?: bigint }): string | undefined {
 
 function checkBatch<T>(field: string, items: readonly T[]): readonly T[] {
   if (!Array.isArray(items) || items.length < 1 || items.length > 1000) {
-    throw new InvalidError(field, `has ${items?.length ?? 'no'} items`, 'an array of 1 to 1000 items');
+    throw new InvalidError(
+      field,
+      `has ${items?.length ?? 'no'} items`,
+      'an array of 1 to 1000 items',
+    );
   }
   return items;
 }
 
-function newRequestId(): string { return randomHex(16); }
+function newRequestId(): string {
+  return randomHex(16);
+}

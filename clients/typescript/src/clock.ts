@@ -16,10 +16,18 @@ const sleepMs = 250;
 export function systemClock(): Clock {
   const os = builtin('node:os');
   if (!os) {
-    return withWallClock(() => performance.now(), () => Date.now());
+    return withWallClock(
+      () => performance.now(),
+      () => Date.now(),
+    );
   }
   // On macOS performance.now() includes sleep, and the time since boot follows the wall clock.
-  return nodeProcess().platform === 'darwin' ? () => performance.now() : withUptime(() => performance.now(), () => os.uptime() * 1000);
+  return nodeProcess().platform === 'darwin'
+    ? () => performance.now()
+    : withUptime(
+        () => performance.now(),
+        () => os.uptime() * 1000,
+      );
 }
 
 /**

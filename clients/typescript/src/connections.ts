@@ -33,25 +33,44 @@ export class Connections {
   async fetch(url: string, init: RequestInit, { fresh }: { fresh: boolean }): Promise<Response> {
     if (this.#fetch) {
       // fetch cannot ask for a new connection, only close the one it uses. Browsers ignore the header.
-      return this.#fetch(url, fresh ? { ...init, headers: { ...init.headers, connection: 'close' } } : init);
+      return this.#fetch(
+        url,
+        fresh ? { ...init, headers: { ...init.headers, connection: 'close' } } : init,
+      );
     }
     const http = builtin(/^https:/i.test(url) || this.#secureContext ? 'node:https' : 'node:http')!;
     const secureContext = await this.#secureContext?.();
     let pool = this.#pools.get(http);
     if (!pool || pool.secureContext !== secureContext) {
-      pool = { agent: new http.Agent({ secureContext, keepAlive: true, timeout: idleMs }), secureContext };
+      pool = {
+        agent: new http.Agent({ secureContext, keepAlive: true, timeout: idleMs }),
+        secureContext,
+      };
       this.#pools.set(http, pool);
     }
     const agent = fresh ? new http.Agent({ secureContext }) : pool.agent;
     const { method, headers, body, signal } = init;
     const [stream, head] = await new Promise<[ReadableStream, ResponseInit]>((resolve, reject) => {
-      http.request(url, { method, headers, signal, agent }, (message) => {
-        const chunks = message[Symbol.asyncIterator]();
-        resolve([new ReadableStream({
-          pull: (controller) => chunks.next().then(({ done, value }) => (done ? controller.close() : controller.enqueue(value))),
-          cancel: () => { message.destroy(); },
-        }), { status: message.statusCode, headers: message.headers }]);
-      }).on('error', (cause) => reject(new TypeError('fetch failed', { cause }))).end(body);
+      http
+        .request(url, { method, headers, signal, agent }, (message) => {
+          const chunks = message[Symbol.asyncIterator]();
+          resolve([
+            new ReadableStream({
+              pull: (controller) =>
+                chunks
+                  .next()
+                  .then(({ done, value }) =>
+                    done ? controller.close() : controller.enqueue(value),
+                  ),
+              cancel: () => {
+                message.destroy();
+              },
+            }),
+            { status: message.statusCode, headers: message.headers },
+          ]);
+        })
+        .on('error', (cause) => reject(new TypeError('fetch failed', { cause })))
+        .end(body);
     });
     return new Response(stream, head);
   }
@@ -80,7 +99,9 @@ export class Connections {
         this.#pools.clear();
       }
       // Even if a replacement is not due: there may be no later hedge.
-      this.#longReads.forEach((started, limit) => started < began && limit.shorten(Math.max(graceMs, dueMs)));
+      this.#longReads.forEach(
+        (started, limit) => started < began && limit.shorten(Math.max(graceMs, dueMs)),
+      );
     }
   }
 }

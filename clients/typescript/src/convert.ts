@@ -1,9 +1,28 @@
 // Conversion to and from the HTTP API. Malformed responses throw, and the caller decides whether that makes
 // the outcome unknown.
 
-import { HeldError, InvalidError, LeaseError, LostError, OutcomeUnknownError, UnavailableError, WrongClusterError } from './errors.js';
+import {
+  HeldError,
+  InvalidError,
+  LeaseError,
+  LostError,
+  OutcomeUnknownError,
+  UnavailableError,
+  WrongClusterError,
+} from './errors.js';
 import { serializable } from './json.js';
-import type { Result, HistoryEntry, LeaseRecord, Page, SessionRecord, SessionResult, Waiter, WatchEvent, WatchMessage, WatchRecord } from './types.js';
+import type {
+  Result,
+  HistoryEntry,
+  LeaseRecord,
+  Page,
+  SessionRecord,
+  SessionResult,
+  Waiter,
+  WatchEvent,
+  WatchMessage,
+  WatchRecord,
+} from './types.js';
 
 /** A JSON object with type-checked accessors. */
 export class Fields {
@@ -24,9 +43,15 @@ export class Fields {
     return value as T;
   }
 
-  text(name: string): string { return this.#field(name, 'string'); }
-  number(name: string): number { return this.#field(name, 'number'); }
-  flag(name: string): boolean { return this.#field(name, 'boolean'); }
+  text(name: string): string {
+    return this.#field(name, 'string');
+  }
+  number(name: string): number {
+    return this.#field(name, 'number');
+  }
+  flag(name: string): boolean {
+    return this.#field(name, 'boolean');
+  }
 
   /** Reads a 64-bit integer, which is encoded as a string. */
   bigint(name: string): bigint {
@@ -37,8 +62,12 @@ export class Fields {
     return BigInt(digits);
   }
 
-  list<T>(name: string, convert: (item: Fields) => T): T[] { return this.#items(name).map((item) => convert(new Fields(item))); }
-  textList(name: string): string[] { return this.#items(name).map((item) => new Fields({ [name]: item }).text(name)); }
+  list<T>(name: string, convert: (item: Fields) => T): T[] {
+    return this.#items(name).map((item) => convert(new Fields(item)));
+  }
+  textList(name: string): string[] {
+    return this.#items(name).map((item) => new Fields({ [name]: item }).text(name));
+  }
 
   #items(name: string): unknown[] {
     const items = this.#object[name];
@@ -52,14 +81,24 @@ export class Fields {
     return { ...this.#field<Record<string, string>>(name, 'object') };
   }
 
-  has(name: string): boolean { return this.#object[name] !== undefined && this.#object[name] !== null; }
-  object(name: string): Fields { return new Fields(this.#object[name]); }
+  has(name: string): boolean {
+    return this.#object[name] !== undefined && this.#object[name] !== null;
+  }
+  object(name: string): Fields {
+    return new Fields(this.#object[name]);
+  }
 }
 
 function watchRecord(f: Fields): WatchRecord {
   return serializable({
-    key: f.text('key'), owner: f.text('owner'), epoch: f.bigint('epoch'), leaseUntilMs: f.number('lease_until_ms'),
-    session: f.bigint('session'), forgottenAtEpoch: f.bigint('forgotten_at_epoch'), evicted: f.flag('evicted'), attributes: f.texts('attributes'),
+    key: f.text('key'),
+    owner: f.text('owner'),
+    epoch: f.bigint('epoch'),
+    leaseUntilMs: f.number('lease_until_ms'),
+    session: f.bigint('session'),
+    forgottenAtEpoch: f.bigint('forgotten_at_epoch'),
+    evicted: f.flag('evicted'),
+    attributes: f.texts('attributes'),
   });
 }
 
@@ -73,9 +112,15 @@ export function result(f: Fields, sentAt: number): Result {
 
 /** Returns one result or error for each request of a batch of `size`. */
 export function outcomes(f: Fields, sentAt: number, size: number): (Result | LeaseError)[] {
-  const results = f.list('results', (item) => item.has('error')
-    ? failure(item.object('error'))
-    : serializable({ ...leaseRecord(item.object('lease')), changed: item.flag('changed'), sentAt }));
+  const results = f.list('results', (item) =>
+    item.has('error')
+      ? failure(item.object('error'))
+      : serializable({
+          ...leaseRecord(item.object('lease')),
+          changed: item.flag('changed'),
+          sentAt,
+        }),
+  );
   if (results.length !== size) {
     throw new TypeError(`invalid response: a batch of ${size} has ${results.length} results`);
   }
@@ -88,33 +133,55 @@ export function leases(f: Fields): Page<LeaseRecord> {
 
 function sessionRecord(f: Fields): SessionRecord {
   return serializable({
-    session: f.bigint('session'), owner: f.text('owner'), identity: f.text('identity'), ttlMs: f.number('ttl_ms'),
-    untilMs: f.number('until_ms'), leases: f.bigint('leases'),
+    session: f.bigint('session'),
+    owner: f.text('owner'),
+    identity: f.text('identity'),
+    ttlMs: f.number('ttl_ms'),
+    untilMs: f.number('until_ms'),
+    leases: f.bigint('leases'),
   });
 }
 
 export function sessionResult(f: Fields, sentAt: number): SessionResult {
   return serializable({
-    ...sessionRecord(f), remainingMs: f.number('remaining_ms'), sentAt,
-    detachments: f.bigint('detachments'), acknowledged: f.bigint('acknowledged'), detached: f.textList('detached'),
+    ...sessionRecord(f),
+    remainingMs: f.number('remaining_ms'),
+    sentAt,
+    detachments: f.bigint('detachments'),
+    acknowledged: f.bigint('acknowledged'),
+    detached: f.textList('detached'),
   });
 }
 
 export function sessions(f: Fields): Page<SessionRecord> {
-  return { items: f.list('sessions', sessionRecord), nextPageToken: String(f.bigint('next') || '') };
+  return {
+    items: f.list('sessions', sessionRecord),
+    nextPageToken: String(f.bigint('next') || ''),
+  };
 }
 
 export function history(f: Fields): Page<HistoryEntry> {
-  const entry = (e: Fields): HistoryEntry => serializable({
-    index: e.bigint('index'), op: e.text('op'), key: e.text('key'), owner: e.text('owner'), epoch: e.bigint('epoch'),
-    session: e.bigint('session'), atMs: e.number('at_ms'), wallTime: e.text('wall_time'), by: e.text('by'),
-  });
+  const entry = (e: Fields): HistoryEntry =>
+    serializable({
+      index: e.bigint('index'),
+      op: e.text('op'),
+      key: e.text('key'),
+      owner: e.text('owner'),
+      epoch: e.bigint('epoch'),
+      session: e.bigint('session'),
+      atMs: e.number('at_ms'),
+      wallTime: e.text('wall_time'),
+      by: e.text('by'),
+    });
   return { items: f.list('entries', entry), nextPageToken: f.text('next_page_token') };
 }
 
 export function waiters(f: Fields): { waiters: Waiter[]; total: number } {
   const waiter = (w: Fields): Waiter => ({
-    position: w.number('position'), owner: w.text('owner'), waitedMs: w.number('waited_ms'), absent: w.flag('absent'),
+    position: w.number('position'),
+    owner: w.text('owner'),
+    waitedMs: w.number('waited_ms'),
+    absent: w.flag('absent'),
   });
   return { waiters: f.list('waiters', waiter), total: f.number('total') };
 }
@@ -125,12 +192,21 @@ export function members(f: Fields): Map<string, string> {
 }
 
 export function watchMessage(f: Fields): WatchMessage {
-  const event = (e: Fields): WatchEvent => serializable({
-    event: e.text('event'), record: watchRecord(e.object('record')), index: e.bigint('index'), atMs: e.number('at_ms'), wallTime: e.text('wall_time'),
-  });
+  const event = (e: Fields): WatchEvent =>
+    serializable({
+      event: e.text('event'),
+      record: watchRecord(e.object('record')),
+      index: e.bigint('index'),
+      atMs: e.number('at_ms'),
+      wallTime: e.text('wall_time'),
+    });
   return {
-    reset: f.flag('reset'), records: f.list('records', watchRecord), synced: f.flag('synced'),
-    events: f.list('events', event), position: f.text('position'), nowMs: f.number('now_ms'),
+    reset: f.flag('reset'),
+    records: f.list('records', watchRecord),
+    synced: f.flag('synced'),
+    events: f.list('events', event),
+    position: f.text('position'),
+    nowMs: f.number('now_ms'),
   };
 }
 
@@ -148,12 +224,20 @@ export function failure(f: Fields): LeaseError {
     case 'OUTCOME_UNKNOWN':
       return new OutcomeUnknownError(message);
     case 'INVALID': {
-      const { field = 'request', problem = message, limit = 'valid for the HTTP API' } = f.texts('metadata');
+      const {
+        field = 'request',
+        problem = message,
+        limit = 'valid for the HTTP API',
+      } = f.texts('metadata');
       return new InvalidError(field, problem, limit);
     }
     case 'WRONG_CLUSTER': {
       const metadata = f.object('metadata');
-      return new WrongClusterError(metadata.text('expected'), metadata.text('actual'), metadata.text('successor') === 'true');
+      return new WrongClusterError(
+        metadata.text('expected'),
+        metadata.text('actual'),
+        metadata.text('successor') === 'true',
+      );
     }
     default:
       return new LeaseError(reason, message, { metadata: f.texts('metadata') });

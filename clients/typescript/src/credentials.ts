@@ -33,16 +33,19 @@ export function tlsContext(tls: TLSOptions, warn: Warn): () => Promise<object> {
   if (!tls.certFile !== !tls.keyFile) {
     throw new InvalidError('tls', 'has only one of certFile and keyFile', 'given both or neither');
   }
-  return reloading({ field: 'tls', paths: [tls.caFile, tls.certFile, tls.keyFile], warn }, ([ca, cert, key]) => {
-    // createSecureContext accepts empty files, and any text as a CA.
-    if (cert === '' || key === '') {
-      throw new Error('a file is empty');
-    }
-    if (ca !== undefined) {
-      new (builtin('node:crypto')!.X509Certificate)(ca);
-    }
-    return builtin('node:tls')!.createSecureContext({ ca, cert, key });
-  });
+  return reloading(
+    { field: 'tls', paths: [tls.caFile, tls.certFile, tls.keyFile], warn },
+    ([ca, cert, key]) => {
+      // createSecureContext accepts empty files, and any text as a CA.
+      if (cert === '' || key === '') {
+        throw new Error('a file is empty');
+      }
+      if (ca !== undefined) {
+        new (builtin('node:crypto')!.X509Certificate)(ca);
+      }
+      return builtin('node:tls')!.createSecureContext({ ca, cert, key });
+    },
+  );
 }
 
 /**
@@ -50,14 +53,19 @@ export function tlsContext(tls: TLSOptions, warn: Warn): () => Promise<object> {
  * invalid for a moment while they are replaced.
  */
 function reloading<T>(
-  { field, paths, warn }: { field: string; paths: (string | undefined)[]; warn: Warn }, parse: (texts: (string | undefined)[]) => T,
+  { field, paths, warn }: { field: string; paths: (string | undefined)[]; warn: Warn },
+  parse: (texts: (string | undefined)[]) => T,
 ): () => Promise<T> {
   const fs = builtin('node:fs');
   if (!fs) {
     throw new InvalidError(field, 'needs Node.js', 'omitted in a browser');
   }
   const invalid = (error: unknown): InvalidError =>
-    new InvalidError(field, `cannot be loaded from ${paths.filter(Boolean).join(', ')} (${(error as Error).message})`, 'readable and valid');
+    new InvalidError(
+      field,
+      `cannot be loaded from ${paths.filter(Boolean).join(', ')} (${(error as Error).message})`,
+      'readable and valid',
+    );
   let loaded: { content: string; value: T } | undefined;
   const load = (texts: (string | undefined)[]): void => {
     if (loaded?.content !== texts.join()) {
@@ -70,8 +78,13 @@ function reloading<T>(
     throw invalid(error);
   }
   let reading: Promise<unknown> | undefined;
-  const read = (): Promise<void> => Promise.all(paths.map((path) => (path ? fs.promises.readFile(path, 'utf8') : undefined)))
-    .then(load).catch((error) => warn(invalid(error))).finally(() => { reading = undefined; });
+  const read = (): Promise<void> =>
+    Promise.all(paths.map((path) => (path ? fs.promises.readFile(path, 'utf8') : undefined)))
+      .then(load)
+      .catch((error) => warn(invalid(error)))
+      .finally(() => {
+        reading = undefined;
+      });
   return async () => {
     await (reading ??= settled(read(), AbortSignal.timeout(maxReadMs)));
     return loaded!.value;

@@ -12,9 +12,14 @@ export class Discovery {
   #outdated = true;
   #timer = Discovery.#later(new WeakRef(this), minIntervalMs);
 
-  constructor(readonly endpoints: Endpoints, readonly read: (node: string, signal: AbortSignal) => Promise<Map<string, string>>) {}
+  constructor(
+    readonly endpoints: Endpoints,
+    readonly read: (node: string, signal: AbortSignal) => Promise<Map<string, string>>,
+  ) {}
 
-  failed(): void { this.#outdated = true; }
+  failed(): void {
+    this.#outdated = true;
+  }
 
   served(node: string): void {
     if (this.#outdated && performance.now() - this.#refreshedAt >= minIntervalMs) {

@@ -38,14 +38,19 @@ export class Endpoints {
   }
 
   /** The endpoint for a first attempt. Any will do: nodes forward to the leader. */
-  get current(): string { return this.#order[0]!; }
-  get byPreference(): string[] { return [...this.#order]; }
+  get current(): string {
+    return this.#order[0]!;
+  }
+  get byPreference(): string[] {
+    return [...this.#order];
+  }
 
   /** Replaces the discovered members with those that `source` reports. One that is down keeps its address. */
   setMembers(addresses: Map<string, string>, source: string): void {
     const members = new Map<string, string>();
     for (const [id, address] of [...addresses].slice(0, maxMembers)) {
-      const url = address === '' ? this.#members.get(id) : `${new URL(source).protocol}//${address}`;
+      const url =
+        address === '' ? this.#members.get(id) : `${new URL(source).protocol}//${address}`;
       if (url) {
         members.set(id, url);
       }
@@ -91,15 +96,24 @@ export class Endpoints {
     const suspicion = this.#suspects.get(node);
     if (suspicion) {
       suspicion.silent = true;
-      this.#order = [winner, ...this.#order.filter((other) => other !== node && other !== winner), node];
+      this.#order = [
+        winner,
+        ...this.#order.filter((other) => other !== node && other !== winner),
+        node,
+      ];
     }
   }
 
-  isSilent(node: string): boolean { return this.#suspects.get(node)?.silent ?? false; }
+  isSilent(node: string): boolean {
+    return this.#suspects.get(node)?.silent ?? false;
+  }
 
   /** Reports whether `node` has served nothing since `time`, while the current endpoint has. */
   isSilentSince(node: string, time: number): boolean {
-    return (this.#servedAt.get(node) ?? -Infinity) < time && (this.#servedAt.get(this.current) ?? -Infinity) > time;
+    return (
+      (this.#servedAt.get(node) ?? -Infinity) < time &&
+      (this.#servedAt.get(this.current) ?? -Infinity) > time
+    );
   }
 
   /** Reports whether `node` has failed for so long that its pooled connections should be bypassed. */

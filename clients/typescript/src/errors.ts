@@ -3,9 +3,24 @@ import type { LeaseRecord } from './types.js';
 
 /** A stable error code. */
 export type Reason =
-  | 'LEASE_HELD' | 'LEASE_LOST' | 'SESSION_LOST' | 'FENCED' | 'UNAVAILABLE' | 'OUTCOME_UNKNOWN' | 'INVALID'
-  | 'EXHAUSTED' | 'NOT_WAITING' | 'RESTORING' | 'NOT_SUPPORTED' | 'UNAUTHENTICATED' | 'FORBIDDEN'
-  | 'COMPACTED' | 'WATCH_TOO_SLOW' | 'WRONG_CLUSTER' | 'ROLLED_BACK' | 'TENANT_ID_INVALID';
+  | 'LEASE_HELD'
+  | 'LEASE_LOST'
+  | 'SESSION_LOST'
+  | 'FENCED'
+  | 'UNAVAILABLE'
+  | 'OUTCOME_UNKNOWN'
+  | 'INVALID'
+  | 'EXHAUSTED'
+  | 'NOT_WAITING'
+  | 'RESTORING'
+  | 'NOT_SUPPORTED'
+  | 'UNAUTHENTICATED'
+  | 'FORBIDDEN'
+  | 'COMPACTED'
+  | 'WATCH_TOO_SLOW'
+  | 'WRONG_CLUSTER'
+  | 'ROLLED_BACK'
+  | 'TENANT_ID_INVALID';
 
 /** The base class of this package's errors. */
 export class LeaseError extends Error {
@@ -15,7 +30,11 @@ export class LeaseError extends Error {
   /** Details that depend on the reason. */
   readonly metadata: Record<string, string>;
 
-  constructor(reason: string, message: string, options?: { cause?: unknown; metadata?: Record<string, string> }) {
+  constructor(
+    reason: string,
+    message: string,
+    options?: { cause?: unknown; metadata?: Record<string, string> },
+  ) {
     super(message, options?.cause === undefined ? undefined : { cause: options.cause });
     this.reason = reason;
     this.metadata = options?.metadata ?? {};
@@ -28,7 +47,10 @@ export class LeaseError extends Error {
 
   /** Returns the message and the fields for a log, except for the request ID, which is secret. */
   toJSON(): Record<string, unknown> {
-    const cause = this.cause === undefined || this.cause instanceof LeaseError ? this.cause : String(this.cause);
+    const cause =
+      this.cause === undefined || this.cause instanceof LeaseError
+        ? this.cause
+        : String(this.cause);
     return { ...jsonFields(this), message: this.message, cause, requestId: undefined };
   }
 }
@@ -101,7 +123,9 @@ export class InvalidError extends LeaseError {
     problem: string,
     limit: string,
   ) {
-    super('INVALID', `${field} ${problem}: it must be ${limit}`, { metadata: { field, problem, limit } });
+    super('INVALID', `${field} ${problem}: it must be ${limit}`, {
+      metadata: { field, problem, limit },
+    });
   }
 }
 
@@ -133,9 +157,14 @@ export class WrongClusterError extends LeaseError {
     readonly successor = false,
     cause?: unknown,
   ) {
-    super('WRONG_CLUSTER', `expected cluster ${expected}, but the node belongs to cluster ${actual}: check the endpoints`, {
-      cause, metadata: { expected, actual, successor: String(successor) },
-    });
+    super(
+      'WRONG_CLUSTER',
+      `expected cluster ${expected}, but the node belongs to cluster ${actual}: check the endpoints`,
+      {
+        cause,
+        metadata: { expected, actual, successor: String(successor) },
+      },
+    );
   }
 }
 
@@ -154,7 +183,10 @@ export class RolledBackError extends LeaseError {
     /** The lower index that it reported afterwards. */
     readonly index: bigint,
   ) {
-    super('ROLLED_BACK', `cluster ${clusterId} was rolled back from log index ${seen} to ${index} and may repeat epochs: replace it with "leasenode init --restore"`);
+    super(
+      'ROLLED_BACK',
+      `cluster ${clusterId} was rolled back from log index ${seen} to ${index} and may repeat epochs: replace it with "leasenode init --restore"`,
+    );
   }
 }
 
@@ -162,10 +194,22 @@ export class RolledBackError extends LeaseError {
  * Why a lease is not held. A renewal can resume it after "lease_expired_locally"; the other reasons are
  * final.
  */
-export type FenceReason = 'lease_expired_locally' | 'lease_lost' | 'lease_released' | 'holder_closed';
+export type FenceReason =
+  | 'lease_expired_locally'
+  | 'lease_lost'
+  | 'lease_released'
+  | 'holder_closed';
 
 /** The event that fenced a lease. */
-export type FenceCause = 'unreachable' | 'rejected' | 'superseded' | 'expired' | 'evicted' | 'rolled_back' | 'released' | 'closed';
+export type FenceCause =
+  | 'unreachable'
+  | 'rejected'
+  | 'superseded'
+  | 'expired'
+  | 'evicted'
+  | 'rolled_back'
+  | 'released'
+  | 'closed';
 
 /** This process can no longer be sure that it owns the key, and must stop working on it. */
 export class FencedError extends LeaseError {
@@ -179,11 +223,21 @@ export class FencedError extends LeaseError {
     readonly fenceCause: FenceCause,
     cause?: unknown,
   ) {
-    super('FENCED', `${JSON.stringify(key)} is no longer held at epoch ${epoch} (${fenceReason}, ${fenceCause})`, { cause });
+    super(
+      'FENCED',
+      `${JSON.stringify(key)} is no longer held at epoch ${epoch} (${fenceReason}, ${fenceCause})`,
+      { cause },
+    );
   }
 }
 
 /** Reports whether no node served the attempt, so that it should be retried. */
-export function isUnserved(error: unknown): error is UnavailableError | OutcomeUnknownError | WrongClusterError {
-  return error instanceof UnavailableError || error instanceof OutcomeUnknownError || error instanceof WrongClusterError;
+export function isUnserved(
+  error: unknown,
+): error is UnavailableError | OutcomeUnknownError | WrongClusterError {
+  return (
+    error instanceof UnavailableError ||
+    error instanceof OutcomeUnknownError ||
+    error instanceof WrongClusterError
+  );
 }

@@ -1,6 +1,14 @@
 import type { Client } from './client.js';
 import { checkNames, checkTimeout, maxTTLMs } from './check.js';
-import { FencedError, LeaseError, LostError, OutcomeUnknownError, UnavailableError, type FenceCause, type FenceReason } from './errors.js';
+import {
+  FencedError,
+  LeaseError,
+  LostError,
+  OutcomeUnknownError,
+  UnavailableError,
+  type FenceCause,
+  type FenceReason,
+} from './errors.js';
 import { jsonFields } from './json.js';
 import type { Lease } from './lease.js';
 import { Limit, onAbort, settled } from './limit.js';
@@ -94,9 +102,15 @@ export class Grant implements Lease {
     this.#unsubscribe = onAbort(this.#rolledBack, () => this.fence());
   }
 
-  get forgottenAtEpoch(): bigint { return this.#floor; }
-  get held(): boolean { return this.fence() === undefined; }
-  get remainingMs(): number { return this.held ? Math.max(0, Math.floor(this.#deadline - this.#now())) : 0; }
+  get forgottenAtEpoch(): bigint {
+    return this.#floor;
+  }
+  get held(): boolean {
+    return this.fence() === undefined;
+  }
+  get remainingMs(): number {
+    return this.held ? Math.max(0, Math.floor(this.#deadline - this.#now())) : 0;
+  }
 
   check(): void {
     const fence = this.fence();
@@ -125,7 +139,8 @@ export class Grant implements Lease {
       if (error) {
         throw error;
       }
-      if (this.#fence?.fenceReason === 'lease_lost') { // another request has found that out meanwhile
+      if (this.#fence?.fenceReason === 'lease_lost') {
+        // another request has found that out meanwhile
         throw this.#fence;
       }
     }, options.signal);
@@ -139,68 +154,120 @@ export class Grant implements Lease {
         this.check();
       }
       this.#checkEnded();
-      const result = await this.#host.client.forget({ ...this.name, timeoutMs: Math.ceil(this.#host.timing.window), ...options });
+      const result = await this.#host.client.forget({
+        ...this.name,
+        timeoutMs: Math.ceil(this.#host.timing.window),
+        ...options,
+      });
       this.#raiseFloor(result);
     }, options.signal);
   }
 
   async release(options: CallOptions = {}): Promise<void> {
     checkNames(options, ['signal', 'timeoutMs']);
-    const limit = new Limit(checkTimeout('timeoutMs', options.timeoutMs ?? Infinity), options.signal);
+    const limit = new Limit(
+      checkTimeout('timeoutMs', options.timeoutMs ?? Infinity),
+      options.signal,
+    );
     this.stop('lease_released', 'released');
     const released = this.#host.release(this);
     const done = await settled(released, limit.signal);
     limit.end();
     if (!done && !this.#ended) {
-      throw new OutcomeUnknownError(`release ${JSON.stringify(this.key)}: not confirmed yet; it continues in the background`, limit.signal.reason);
+      throw new OutcomeUnknownError(
+        `release ${JSON.stringify(this.key)}: not confirmed yet; it continues in the background`,
+        limit.signal.reason,
+      );
     }
     await released;
   }
 
-  [Symbol.asyncDispose](): Promise<void> { return this.dispose(); }
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.dispose();
+  }
 
   toJSON(): Record<string, unknown> {
     const { forgottenAtEpoch, held, remainingMs } = this;
-    return jsonFields({ ...this.name, forgottenAtEpoch, held, remainingMs, fenceReason: this.#fence?.fenceReason, fenceCause: this.#fence?.fenceCause });
+    return jsonFields({
+      ...this.name,
+      forgottenAtEpoch,
+      held,
+      remainingMs,
+      fenceReason: this.#fence?.fenceReason,
+      fenceCause: this.#fence?.fenceCause,
+    });
   }
 
   // For the holder.
 
   /** Releases the lease after its work. The holder warns of a failure. */
-  dispose(): Promise<void> { return this.release({ timeoutMs: releaseGraceMs }).catch(() => {}); }
+  dispose(): Promise<void> {
+    return this.release({ timeoutMs: releaseGraceMs }).catch(() => {});
+  }
 
-  get name(): LeaseName { return { key: this.key, owner: this.owner, epoch: this.epoch }; }
-  get attached(): boolean { return this.#session !== undefined; }
+  get name(): LeaseName {
+    return { key: this.key, owner: this.owner, epoch: this.epoch };
+  }
+  get attached(): boolean {
+    return this.#session !== undefined;
+  }
 
   /** It keeps the key for the rest of the minimum duration of the grant. */
   get releaseRequest(): ReleaseRequest {
-    return { ...this.name, keepMs: Math.min(maxTTLMs, Math.max(0, Math.ceil(this.#keepUntil - this.#now()))) };
+    return {
+      ...this.name,
+      keepMs: Math.min(maxTTLMs, Math.max(0, Math.ceil(this.#keepUntil - this.#now()))),
+    };
   }
 
   /** Whether there is nothing left to release. */
-  get ended(): boolean { return this.#ended; }
+  get ended(): boolean {
+    return this.#ended;
+  }
 
   /** Whether the cluster may still extend the lease. */
-  get renewable(): boolean { return !this.#ended && !this.#revoked; }
+  get renewable(): boolean {
+    return !this.#ended && !this.#revoked;
+  }
 
   /** A release waits for earlier calls, such as a forget, but not beyond the end of the lease. */
-  get releasable(): boolean { return this.#openCalls === 0 || this.#now() >= this.#end; }
+  get releasable(): boolean {
+    return this.#openCalls === 0 || this.#now() >= this.#end;
+  }
 
   /** When `fence` must be called next. */
-  get fenceAt(): number { return this.#fence ? Infinity : this.#deadline; }
+  get fenceAt(): number {
+    return this.#fence ? Infinity : this.#deadline;
+  }
 
   /** The latest time for the next automatic renewal of the lease itself. */
-  get dueAt(): number { return this.#host.manual || this.attached ? Infinity : this.renewals.dueAt; }
+  get dueAt(): number {
+    return this.#host.manual || this.attached ? Infinity : this.renewals.dueAt;
+  }
 
   /** The time until the cluster may expire the lease; negative afterward. */
-  get expiresInMs(): number { return Math.max(this.#end, this.#grantEnd) - this.#now(); }
+  get expiresInMs(): number {
+    return Math.max(this.#end, this.#grantEnd) - this.#now();
+  }
 
-  keepFor(ms: number): void { this.#keepUntil = this.#now() + ms * (1 + maxDrift); }
+  keepFor(ms: number): void {
+    this.#keepUntil = this.#now() + ms * (1 + maxDrift);
+  }
 
   /** Resolves to true once the lease is held, and to false if it ends, its renewal is rejected, or `signal` is aborted. */
   async resumed(signal: AbortSignal): Promise<boolean> {
-    while (!this.#host.manual && this.fence()?.fenceReason === 'lease_expired_locally' && this.#keptBy.fenceCause !== 'rejected' && !signal.aborted) {
-      await settled(new Promise<void>((resolve) => { this.#changed = resolve; }), signal);
+    while (
+      !this.#host.manual &&
+      this.fence()?.fenceReason === 'lease_expired_locally' &&
+      this.#keptBy.fenceCause !== 'rejected' &&
+      !signal.aborted
+    ) {
+      await settled(
+        new Promise<void>((resolve) => {
+          this.#changed = resolve;
+        }),
+        signal,
+      );
     }
     return this.held && !signal.aborted;
   }
@@ -218,7 +285,10 @@ export class Grant implements Lease {
     };
     const schedule = (): void => {
       clearTimeout(timer);
-      timer = setTimeout(check, Math.max(0, Math.min(maxSleepMs, this.#hardDeadline - this.#now())));
+      timer = setTimeout(
+        check,
+        Math.max(0, Math.min(maxSleepMs, this.#hardDeadline - this.#now())),
+      );
     };
     const check = (): void => {
       if (this.#now() < this.#hardDeadline) {
@@ -251,10 +321,14 @@ export class Grant implements Lease {
   }
 
   /** Resolves when all earlier calls have completed. */
-  idle(): Promise<void> { return this.#last; }
+  idle(): Promise<void> {
+    return this.#last;
+  }
 
   /** Handles the outcome of a release. */
-  released(outcome: Result | LeaseError): void { this.#ended ||= !(outcome instanceof LeaseError) || outcome instanceof LostError; }
+  released(outcome: Result | LeaseError): void {
+    this.#ended ||= !(outcome instanceof LeaseError) || outcome instanceof LostError;
+  }
 
   /** Keeps the time that the session has provided so far, and takes no more until a new renewal attaches the lease. */
   detach(): void {
@@ -281,16 +355,28 @@ export class Grant implements Lease {
   }
 
   /** Handles the outcome of a renewal, in any order. Returns its error. */
-  renewed(number: number, session: GrantSession | undefined, outcome: Result | LeaseError): LeaseError | undefined {
+  renewed(
+    number: number,
+    session: GrantSession | undefined,
+    outcome: Result | LeaseError,
+  ): LeaseError | undefined {
     // Check the deadline first, so that listeners see any gap in ownership.
     this.fence();
     if (outcome instanceof LostError) {
       this.#lost(outcome);
       return outcome;
     }
-    if (outcome instanceof LeaseError || outcome.epoch !== this.epoch || outcome.owner !== this.owner) {
+    if (
+      outcome instanceof LeaseError ||
+      outcome.epoch !== this.epoch ||
+      outcome.owner !== this.owner
+    ) {
       this.renewals.failed(number, { end: this.#end, now: this.#now() });
-      return outcome instanceof LeaseError ? outcome : new OutcomeUnknownError(`renew ${JSON.stringify(this.key)}: the response is for a different grant`);
+      return outcome instanceof LeaseError
+        ? outcome
+        : new OutcomeUnknownError(
+            `renew ${JSON.stringify(this.key)}: the response is for a different grant`,
+          );
     }
     this.#raiseFloor(outcome);
     this.#ownEnd = Math.max(this.#ownEnd, this.#host.timing.end(outcome));
@@ -303,10 +389,18 @@ export class Grant implements Lease {
   }
 
   /** The earliest time at which the cluster may expire the lease. It never decreases. */
-  get #end(): number { return Math.max(this.#ownEnd, this.#session?.end ?? -Infinity); }
-  get #keptBy(): Renewals { return (this.#session ?? this).renewals; }
-  get #deadline(): number { return this.#host.timing.deadline(this.#end); }
-  #now(): number { return this.#host.client.clock(); }
+  get #end(): number {
+    return Math.max(this.#ownEnd, this.#session?.end ?? -Infinity);
+  }
+  get #keptBy(): Renewals {
+    return (this.#session ?? this).renewals;
+  }
+  get #deadline(): number {
+    return this.#host.timing.deadline(this.#end);
+  }
+  #now(): number {
+    return this.#host.client.clock();
+  }
 
   /** It has passed if the key may have another owner, and never comes if the work has released the lease. */
   get #hardDeadline(): number {
@@ -317,7 +411,8 @@ export class Grant implements Lease {
   }
 
   #raiseFloor({ forgottenAtEpoch }: Result): void {
-    if (forgottenAtEpoch > this.#floor) { // responses arrive in any order
+    if (forgottenAtEpoch > this.#floor) {
+      // responses arrive in any order
       this.#floor = forgottenAtEpoch;
     }
   }
@@ -346,7 +441,10 @@ export class Grant implements Lease {
     this.#revoked = true;
     // An evicted lease blocks the key until it expires or is released.
     this.#ended ||= !(record.evicted && record.epoch === this.epoch && record.remainingMs > 0);
-    this.stop('lease_lost', record.epoch !== this.epoch ? 'superseded' : record.evicted ? 'evicted' : 'expired');
+    this.stop(
+      'lease_lost',
+      record.epoch !== this.epoch ? 'superseded' : record.evicted ? 'evicted' : 'expired',
+    );
   }
 
   #checkFinal(): void {
@@ -366,11 +464,16 @@ export class Grant implements Lease {
   async #serialize(send: () => Promise<void>, signal: AbortSignal | undefined): Promise<void> {
     const turn = this.#last;
     let end!: () => void;
-    this.#last = new Promise((resolve) => { end = resolve; });
+    this.#last = new Promise((resolve) => {
+      end = resolve;
+    });
     this.#openCalls++;
     try {
       if (!(await settled(turn, signal))) {
-        throw new UnavailableError(`${JSON.stringify(this.key)}: request not sent: an earlier request is still pending`, signal?.reason);
+        throw new UnavailableError(
+          `${JSON.stringify(this.key)}: request not sent: an earlier request is still pending`,
+          signal?.reason,
+        );
       }
       await send();
     } catch (error) {
@@ -387,7 +490,9 @@ export class Grant implements Lease {
 
 /** Renews leases in one request, and returns the error of each, if any. */
 export async function renewAll(
-  host: GrantHost, grants: Grant[], { session, report, ...options }: CallOptions & { session?: GrantSession; report?: Report },
+  host: GrantHost,
+  grants: Grant[],
+  { session, report, ...options }: CallOptions & { session?: GrantSession; report?: Report },
 ): Promise<(LeaseError | undefined)[]> {
   const now = host.client.clock();
   const numbers = grants.map((grant) => grant.renewals.start(now, grants.length));
@@ -396,14 +501,24 @@ export async function renewAll(
     errors.forEach((error, i) => {
       if (error && !(error instanceof LostError) && grants[i]!.renewals.note(numbers[i]!, error)) {
         grants[i]!.review();
-        failed.set(error, failed.get(error) ?? []).get(error)!.push(grants[i]!);
+        failed
+          .set(error, failed.get(error) ?? [])
+          .get(error)!
+          .push(grants[i]!);
       }
     });
     failed.forEach((some, error) => report?.(error, some));
   };
-  const outcomes = await host.client.renewBatch(grants.map((grant) => grant.prepareRenewal(session)), {
-    timeoutMs: Math.ceil(host.timing.window), ...options, onDelay: (error) => note(grants.map(() => error)),
-  }).catch((error: LeaseError) => grants.map(() => error));
+  const outcomes = await host.client
+    .renewBatch(
+      grants.map((grant) => grant.prepareRenewal(session)),
+      {
+        timeoutMs: Math.ceil(host.timing.window),
+        ...options,
+        onDelay: (error) => note(grants.map(() => error)),
+      },
+    )
+    .catch((error: LeaseError) => grants.map(() => error));
   const errors = grants.map((grant, i) => grant.renewed(numbers[i]!, session, outcomes[i]!));
   grants.forEach((grant) => host.update(grant));
   note(errors);

@@ -1,6 +1,24 @@
-import { checkAttributes, checkKey, checkMs, checkNames, checkOwner, checkTTL, checkTimeout, maxTTLMs } from './check.js';
+import {
+  checkAttributes,
+  checkKey,
+  checkMs,
+  checkNames,
+  checkOwner,
+  checkTTL,
+  checkTimeout,
+  maxTTLMs,
+} from './check.js';
 import { Client } from './client.js';
-import { FencedError, HeldError, InvalidError, LostError, RolledBackError, UnavailableError, isUnserved, type LeaseError } from './errors.js';
+import {
+  FencedError,
+  HeldError,
+  InvalidError,
+  LostError,
+  RolledBackError,
+  UnavailableError,
+  isUnserved,
+  type LeaseError,
+} from './errors.js';
 import { Grant, type GrantHost } from './grant.js';
 import { randomHex } from './hex.js';
 import type { Lease } from './lease.js';
@@ -112,9 +130,21 @@ export class Holder {
   /** The default client is configured by the environment. */
   constructor(client: Client = new Client(), options: HolderOptions = {}) {
     if (typeof client?.acquire !== 'function') {
-      throw new InvalidError('client', 'is not a Client', 'the first argument, as in new Holder(new Client(), options)');
+      throw new InvalidError(
+        'client',
+        'is not a Client',
+        'the first argument, as in new Holder(new Client(), options)',
+      );
     }
-    checkNames(options, ['owner', 'ttlMs', 'marginMs', 'renewal', 'attributes', 'onRenewalError', 'onHardDeadline']);
+    checkNames(options, [
+      'owner',
+      'ttlMs',
+      'marginMs',
+      'renewal',
+      'attributes',
+      'onRenewalError',
+      'onHardDeadline',
+    ]);
     this.owner = checkOwner(options.owner ?? defaultOwner());
     const ttlMs = checkTTL(options.ttlMs ?? 10_000);
     const { marginMs = ttlMs / 5, renewal = 'automatic' } = options;
@@ -122,14 +152,22 @@ export class Holder {
       throw new InvalidError('renewal', `is ${String(renewal)}`, '"automatic" or "manual"');
     }
     if (typeof marginMs !== 'number' || !(marginMs > 0 && marginMs < ttlMs)) {
-      throw new InvalidError('marginMs', `is ${String(marginMs)}`, `more than 0 and less than the TTL of ${ttlMs}`);
+      throw new InvalidError(
+        'marginMs',
+        `is ${String(marginMs)}`,
+        `more than 0 and less than the TTL of ${ttlMs}`,
+      );
     }
     this.#client = client;
     this.#options = { ...options, attributes: checkAttributes(options.attributes ?? {}) };
     const timing = new Timing(ttlMs, marginMs);
     this.#releaser = new Releaser(client, timing, this.#closing.signal);
     this.#host = {
-      client, owner: this.owner, timing, manual: renewal === 'manual', onHardDeadline: options.onHardDeadline,
+      client,
+      owner: this.owner,
+      timing,
+      manual: renewal === 'manual',
+      onHardDeadline: options.onHardDeadline,
       update: (grant) => this.#renewer.update(grant),
       release: (grant) => this.#releaser.release(grant),
       stopped: (grant) => {
@@ -168,14 +206,22 @@ export class Holder {
     checkNames(options, [...waitOptions, 'reacquire']);
     const { reacquire = false, ...wait } = options;
     if (reacquire && wait.atLeastMs) {
-      throw new InvalidError('atLeastMs', 'is set together with reacquire, which would repeat the job', 'omitted');
+      throw new InvalidError(
+        'atLeastMs',
+        'is set together with reacquire, which would repeat the job',
+        'omitted',
+      );
     }
     const limit = new Limit(Infinity, options.signal, this.#stopping.signal);
     try {
       for (;;) {
         const lease = await this.#waitFor(key, wait, [LostError, RolledBackError]);
         // Register the work before it starts: it may call shutdown.
-        const run = Promise.resolve().then(() => this.#nesting.run(lease, () => hold(lease, work, { stop: limit.signal, resume: reacquire })));
+        const run = Promise.resolve().then(() =>
+          this.#nesting.run(lease, () =>
+            hold(lease, work, { stop: limit.signal, resume: reacquire }),
+          ),
+        );
         const outcome = await this.#track(lease, run);
         if (!(outcome instanceof FencedError)) {
           return outcome.value;
@@ -196,7 +242,9 @@ export class Holder {
    *     cron.schedule('0 * * * *', holder.scheduled('jobs/report', sendReport, { atLeastMs: 60_000 }));
    */
   scheduled<T, A extends unknown[] = []>(
-    key: string, work: (signal: AbortSignal, lease: Lease, ...args: A) => T | Promise<T>, options: ScheduledOptions,
+    key: string,
+    work: (signal: AbortSignal, lease: Lease, ...args: A) => T | Promise<T>,
+    options: ScheduledOptions,
   ): (...args: A) => Promise<T | undefined> {
     checkKey(key);
     checkWork(work);
@@ -205,10 +253,14 @@ export class Holder {
     return async (...args) => {
       let started = false;
       try {
-        return await this.run(key, (signal, lease) => {
-          started = true;
-          return work(signal, lease, ...args);
-        }, options);
+        return await this.run(
+          key,
+          (signal, lease) => {
+            started = true;
+            return work(signal, lease, ...args);
+          },
+          options,
+        );
       } catch (error) {
         if (started || !(error instanceof HeldError)) {
           throw error;
@@ -230,7 +282,9 @@ export class Holder {
   }
 
   /** Shuts the holder down at the end of an `await using` block. */
-  async [Symbol.asyncDispose](): Promise<void> { await this.shutdown(); }
+  async [Symbol.asyncDispose](): Promise<void> {
+    await this.shutdown();
+  }
 
   /** Closes the holder without releasing its leases, which are left to expire. */
   close(): void {
@@ -261,7 +315,12 @@ export class Holder {
       this.#releaser.releaseAll(idle);
     }
     try {
-      await settled(Promise.allSettled([...this.#runs.values(), ...this.#acquires]).then(() => this.#releaser.idle()), limit.signal);
+      await settled(
+        Promise.allSettled([...this.#runs.values(), ...this.#acquires]).then(() =>
+          this.#releaser.idle(),
+        ),
+        limit.signal,
+      );
       const working = [...this.#runs.keys()].find((lease) => lease.held);
       if (working) {
         this.#client.warnings.stillWorking(working.key);
@@ -274,7 +333,11 @@ export class Holder {
   }
 
   /** Waits for a key. After an error of a `retried` class, it waits again for the rest of the time. */
-  async #waitFor(key: string, options: WaitForOptions, retried: (typeof LostError | typeof RolledBackError)[]): Promise<Grant> {
+  async #waitFor(
+    key: string,
+    options: WaitForOptions,
+    retried: (typeof LostError | typeof RolledBackError)[],
+  ): Promise<Grant> {
     let waitMs = checkTimeout('waitMs', options.waitMs ?? (options.atLeastMs ? 0 : Infinity));
     if (waitMs === Infinity && options.waitMs === undefined) {
       this.#nesting.check(key);
@@ -285,7 +348,11 @@ export class Holder {
         try {
           return await this.#acquire(key, { ...options, waitMs });
         } catch (error) {
-          if (!retried.some((type) => error instanceof type) || limit.leftMs === 0 || !(await sleep(backoff(failures++), limit.signal))) {
+          if (
+            !retried.some((type) => error instanceof type) ||
+            limit.leftMs === 0 ||
+            !(await sleep(backoff(failures++), limit.signal))
+          ) {
             throw error;
           }
         }
@@ -306,16 +373,27 @@ export class Holder {
     const limit = new Limit(Infinity, options.signal, this.#stopping.signal);
     try {
       const cleanup = this.#releaser.abandoned(key);
-      if (cleanup && !options.waitMs) { // it would find the key held by the abandoned grant
+      if (cleanup && !options.waitMs) {
+        // it would find the key held by the abandoned grant
         const half = checkTimeout('timeoutMs', options.timeoutMs ?? this.#client.timeoutMs) / 2;
         const patience = new Limit(half, limit.signal);
         await settled(cleanup, patience.signal);
         options = { ...options, timeoutMs: Math.ceil(half + patience.leftMs) };
         patience.end();
       }
-      const request = { key, owner: this.owner, ttlMs: this.#host.timing.ttlMs, atLeastMs: options.atLeastMs, attributes: this.#options.attributes };
+      const request = {
+        key,
+        owner: this.owner,
+        ttlMs: this.#host.timing.ttlMs,
+        atLeastMs: options.atLeastMs,
+        attributes: this.#options.attributes,
+      };
       const granted = await this.#client.acquire({
-        ...options, ...request, retryExhausted: true, signal: limit.signal, onAbandoned: (repeat) => this.#releaser.abandon(request, repeat),
+        ...options,
+        ...request,
+        retryExhausted: true,
+        signal: limit.signal,
+        onAbandoned: (repeat) => this.#releaser.abandon(request, repeat),
       });
       const grant = new Grant(this.#host, granted);
       if (grant.held && !limit.signal.aborted) {
@@ -324,7 +402,12 @@ export class Holder {
         return grant;
       }
       await grant.dispose();
-      throw limit.signal.aborted ? canceled(key, limit.signal) : new LostError(`${JSON.stringify(key)} was granted too late to be used, and was released`, granted);
+      throw limit.signal.aborted
+        ? canceled(key, limit.signal)
+        : new LostError(
+            `${JSON.stringify(key)} was granted too late to be used, and was released`,
+            granted,
+          );
     } finally {
       limit.end();
     }
@@ -333,7 +416,8 @@ export class Holder {
   #report(error: LeaseError, failed: Grant[]): void {
     const leases = failed.filter((grant) => this.#renewer.grants.has(grant));
     if (leases.length > 0) {
-      if (!isUnserved(error)) { // outages have their own warning
+      if (!isUnserved(error)) {
+        // outages have their own warning
         this.#client.warnings.renewalRejected(leases[0]!.key, error);
       }
       this.#options.onRenewalError?.(error, leases);
@@ -352,11 +436,18 @@ function checkWork(work: unknown): void {
 }
 
 function canceled(key: string, signal: AbortSignal): UnavailableError {
-  return new UnavailableError(`acquire ${JSON.stringify(key)}: canceled before the grant was used`, signal.reason);
+  return new UnavailableError(
+    `acquire ${JSON.stringify(key)}: canceled before the grant was used`,
+    signal.reason,
+  );
 }
 
 /** Runs `work`, with `resume` again whenever the lease is resumed, and releases the lease. */
-async function hold<T>(lease: Grant, work: Work<T>, { stop, resume }: { stop: AbortSignal; resume: boolean }): Promise<{ value: T } | FencedError> {
+async function hold<T>(
+  lease: Grant,
+  work: Work<T>,
+  { stop, resume }: { stop: AbortSignal; resume: boolean },
+): Promise<{ value: T } | FencedError> {
   try {
     if (stop.aborted) {
       lease.keepFor(0);
@@ -364,7 +455,7 @@ async function hold<T>(lease: Grant, work: Work<T>, { stop, resume }: { stop: Ab
     }
     for (;;) {
       const outcome = await workOnce(lease, work, stop);
-      if (!(outcome instanceof FencedError && resume && await lease.resumed(stop))) {
+      if (!(outcome instanceof FencedError && resume && (await lease.resumed(stop)))) {
         return outcome;
       }
     }
@@ -374,7 +465,11 @@ async function hold<T>(lease: Grant, work: Work<T>, { stop, resume }: { stop: Ab
 }
 
 /** Returns the fence instead of throwing it, because `work` may throw that of another lease. */
-async function workOnce<T>(lease: Grant, work: Work<T>, stop: AbortSignal): Promise<{ value: T } | FencedError> {
+async function workOnce<T>(
+  lease: Grant,
+  work: Work<T>,
+  stop: AbortSignal,
+): Promise<{ value: T } | FencedError> {
   const held = lease.signal;
   const limit = new Limit(Infinity, held, stop);
   const unwatch = lease.watchHardDeadline();
@@ -385,13 +480,23 @@ async function workOnce<T>(lease: Grant, work: Work<T>, stop: AbortSignal): Prom
   const fence = held.reason as FencedError | undefined;
   const thrown: unknown = outcome.status === 'rejected' ? outcome.reason : undefined;
   if (fence && fence.fenceCause !== 'released') {
-    return new FencedError(lease.key, lease.epoch, fence.fenceReason, fence.fenceCause, thrown === fence ? fence.cause : thrown ?? fence.cause);
+    return new FencedError(
+      lease.key,
+      lease.epoch,
+      fence.fenceReason,
+      fence.fenceCause,
+      thrown === fence ? fence.cause : (thrown ?? fence.cause),
+    );
   }
   if (outcome.status === 'rejected') {
     throw thrown;
   }
   if (Object.prototype.toString.call(outcome.value).endsWith('Generator]')) {
-    throw new InvalidError('work', 'returned a generator, which would run after the release', 'complete when it returns');
+    throw new InvalidError(
+      'work',
+      'returned a generator, which would run after the release',
+      'complete when it returns',
+    );
   }
   return outcome;
 }

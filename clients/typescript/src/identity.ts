@@ -19,17 +19,29 @@ export class Identity {
   readonly #replaced = new Set<string>();
 
   /** With an empty ID, the first response decides. */
-  constructor(id: string) { this.#id = id; }
+  constructor(id: string) {
+    this.#id = id;
+  }
 
-  get id(): string { return this.#id; }
-  get rolledBack(): AbortSignal { return this.#rolledBack.signal; }
+  get id(): string {
+    return this.#id;
+  }
+  get rolledBack(): AbortSignal {
+    return this.#rolledBack.signal;
+  }
 
   /** Read it before sending: responses to concurrent requests can arrive in any order. */
-  get expectation(): Expectation { return { id: this.#id, index: this.#index }; }
+  get expectation(): Expectation {
+    return { id: this.#id, index: this.#index };
+  }
 
   /** Follows a restore if `rejection` announces one. Reports whether its sender is in the pinned cluster now. */
   follow(rejection: WrongClusterError): boolean {
-    if (rejection.successor && rejection.expected === this.#id && !this.#replaced.has(rejection.actual)) {
+    if (
+      rejection.successor &&
+      rejection.expected === this.#id &&
+      !this.#replaced.has(rejection.actual)
+    ) {
       this.#replaced.add(this.#id);
       this.#id = rejection.actual;
       this.#index = 0n;

@@ -3,21 +3,65 @@
  *
  * @module
  */
-export { Client, type AcquireOptions, type ListOptions, type RenewBatchOptions, type RenewSessionOptions } from './client.js';
-export { Holder, type HolderOptions, type HoldOptions, type RunOptions, type ScheduledOptions, type WaitForOptions, type Work } from './holder.js';
+export {
+  Client,
+  type AcquireOptions,
+  type ListOptions,
+  type RenewBatchOptions,
+  type RenewSessionOptions,
+} from './client.js';
+export {
+  Holder,
+  type HolderOptions,
+  type HoldOptions,
+  type RunOptions,
+  type ScheduledOptions,
+  type WaitForOptions,
+  type Work,
+} from './holder.js';
 export type { ClientOptions } from './options.js';
 export type { TLSOptions } from './credentials.js';
 export {
-  deriveTenantId, tenantLeaseKey, tenantStateRoot, validateOrganizationId, validateTenantId, type TenantIdentity, type TenantRef,
+  deriveTenantId,
+  tenantLeaseKey,
+  tenantStateRoot,
+  validateOrganizationId,
+  validateTenantId,
+  type TenantIdentity,
+  type TenantRef,
 } from './tenant.js';
 export type { Lease } from './lease.js';
 export type { Clock } from './clock.js';
 export type { Fetch } from './connections.js';
 export {
-  FencedError, HeldError, InvalidError, InvalidTenantError, LeaseError, LostError, OutcomeUnknownError, RolledBackError, UnavailableError, WrongClusterError,
-  type FenceCause, type FenceReason, type Reason,
+  FencedError,
+  HeldError,
+  InvalidError,
+  InvalidTenantError,
+  LeaseError,
+  LostError,
+  OutcomeUnknownError,
+  RolledBackError,
+  UnavailableError,
+  WrongClusterError,
+  type FenceCause,
+  type FenceReason,
+  type Reason,
 } from './errors.js';
 export type {
-  CallOptions, HistoryEntry, LeaseName, LeaseRecord, Page, ReleaseRequest, RenewRequest, Result, SessionRecord, SessionResult,
-  Waiter, WatchEvent, WatchMessage, WatchOptions, WatchRecord,
+  CallOptions,
+  HistoryEntry,
+  LeaseName,
+  LeaseRecord,
+  Page,
+  ReleaseRequest,
+  RenewRequest,
+  Result,
+  SessionRecord,
+  SessionResult,
+  Waiter,
+  WatchEvent,
+  WatchMessage,
+  WatchOptions,
+  WatchRecord,
 } from './types.js';

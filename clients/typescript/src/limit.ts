@@ -23,7 +23,10 @@ export class Limit {
       // After an event loop stall, timers run before pending I/O. The second timer lets responses that have
       // already arrived be read.
       this.#timer = setTimeout(() => {
-        this.#timer = setTimeout(() => this.#controller.abort(new Error(`no response within ${Math.ceil(ms)} ms`)), lateResponseMs);
+        this.#timer = setTimeout(
+          () => this.#controller.abort(new Error(`no response within ${Math.ceil(ms)} ms`)),
+          lateResponseMs,
+        );
       }, ms);
     }
   }
@@ -66,7 +69,9 @@ export function onAbort(signal: AbortSignal | undefined, aborted: () => void): (
   }
   const entry = (): void => aborted();
   all.add(entry);
-  return () => { all.delete(entry); };
+  return () => {
+    all.delete(entry);
+  };
 }
 
 /**
@@ -89,7 +94,10 @@ export async function unlessAborted<T>(promise: Promise<T>, signal: AbortSignal)
 }
 
 /** Sets whether `timer` keeps a Node.js process alive. */
-export function configureTimer(timer: ReturnType<typeof setTimeout> | undefined, { keepAlive }: { keepAlive: boolean }): void {
+export function configureTimer(
+  timer: ReturnType<typeof setTimeout> | undefined,
+  { keepAlive }: { keepAlive: boolean },
+): void {
   (timer as { ref?(): void; unref?(): void } | undefined)?.[keepAlive ? 'ref' : 'unref']?.();
 }
 
@@ -97,7 +105,12 @@ export function configureTimer(timer: ReturnType<typeof setTimeout> | undefined,
 export async function sleep(ms: number, signal?: AbortSignal): Promise<boolean> {
   let timer: ReturnType<typeof setTimeout> | undefined;
   try {
-    return await settled(new Promise((resolve) => { timer = setTimeout(resolve, ms); }), signal);
+    return await settled(
+      new Promise((resolve) => {
+        timer = setTimeout(resolve, ms);
+      }),
+      signal,
+    );
   } finally {
     clearTimeout(timer);
   }
@@ -109,7 +122,9 @@ export async function settled(promise: Promise<unknown>, signal?: AbortSignal): 
     return false;
   }
   let forget!: () => void;
-  const aborted = new Promise<void>((resolve) => { forget = onAbort(signal, resolve); });
+  const aborted = new Promise<void>((resolve) => {
+    forget = onAbort(signal, resolve);
+  });
   try {
     await Promise.race([aborted, promise.catch(() => {})]);
     return !signal?.aborted;

@@ -27,10 +27,15 @@ export class Nesting {
   /** Throws if a lease of `key` encloses the caller. */
   check(key: string): void {
     if (this.#held().some((lease) => lease.key === key)) {
-      throw new InvalidError('key', `${JSON.stringify(key)} is held by the enclosing work, and locks are not reentrant`,
-        'another key, unless the work does not await this call and waitMs is set');
+      throw new InvalidError(
+        'key',
+        `${JSON.stringify(key)} is held by the enclosing work, and locks are not reentrant`,
+        'another key, unless the work does not await this call and waitMs is set',
+      );
     }
   }
 
-  #held(): Lease[] { return this.#enclosing?.getStore()?.filter((lease) => lease.held) ?? []; }
+  #held(): Lease[] {
+    return this.#enclosing?.getStore()?.filter((lease) => lease.held) ?? [];
+  }
 }

@@ -19,7 +19,11 @@ interface HTTP {
 
 interface Modules {
   'node:async_hooks': {
-    AsyncLocalStorage: new <S>() => { run<T>(store: S, work: () => T): T; getStore(): S | undefined; disable(): void };
+    AsyncLocalStorage: new <S>() => {
+      run<T>(store: S, work: () => T): T;
+      getStore(): S | undefined;
+      disable(): void;
+    };
   };
   'node:crypto': { X509Certificate: new (pem: string) => object };
   'node:fs': {

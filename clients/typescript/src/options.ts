@@ -50,18 +50,38 @@ export interface ClientOptions {
 
 /** Returns the options, completed from the environment if they have no endpoints. */
 export function withEnvironment(options: ClientOptions): ClientOptions {
-  checkNames(options, ['endpoints', 'fixedEndpoints', 'clusterId', 'onClusterError', 'onWarning', 'timeoutMs', 'token', 'tokenFile', 'tls', 'fetch', 'clock']);
+  checkNames(options, [
+    'endpoints',
+    'fixedEndpoints',
+    'clusterId',
+    'onClusterError',
+    'onWarning',
+    'timeoutMs',
+    'token',
+    'tokenFile',
+    'tls',
+    'fetch',
+    'clock',
+  ]);
   if (options.endpoints !== undefined) {
     return options;
   }
   const env = (name: string): string | undefined => nodeProcess().env?.[name] || undefined;
-  const tls = { caFile: env('LEASENODE_TLS_CA'), certFile: env('LEASENODE_TLS_CERT'), keyFile: env('LEASENODE_TLS_KEY') };
+  const tls = {
+    caFile: env('LEASENODE_TLS_CA'),
+    certFile: env('LEASENODE_TLS_CERT'),
+    keyFile: env('LEASENODE_TLS_KEY'),
+  };
   return {
     ...options,
-    endpoints: env('LEASENODE_ENDPOINTS')?.split(',').map((endpoint) => endpoint.trim()).filter(Boolean),
+    endpoints: env('LEASENODE_ENDPOINTS')
+      ?.split(',')
+      .map((endpoint) => endpoint.trim())
+      .filter(Boolean),
     clusterId: options.clusterId ?? env('LEASENODE_CLUSTER_ID'),
     timeoutMs: options.timeoutMs ?? parseTimeout(env('LEASENODE_TIMEOUT')),
-    tokenFile: options.tokenFile ?? (options.token === undefined ? env('LEASENODE_TOKEN_FILE') : undefined),
+    tokenFile:
+      options.tokenFile ?? (options.token === undefined ? env('LEASENODE_TOKEN_FILE') : undefined),
     tls: options.tls ?? (Object.values(tls).some(Boolean) ? tls : undefined),
   };
 }
@@ -70,10 +90,15 @@ function parseTimeout(text: string | undefined): number | undefined {
   if (text === undefined) {
     return undefined;
   }
-  const [, h = 0, m = 0, s = 0, ms = 0] = /^(?:([\d.]+)h)?(?:([\d.]+)m)?(?:([\d.]+)s)?(?:([\d.]+)ms)?$/.exec(text) ?? [];
+  const [, h = 0, m = 0, s = 0, ms = 0] =
+    /^(?:([\d.]+)h)?(?:([\d.]+)m)?(?:([\d.]+)s)?(?:([\d.]+)ms)?$/.exec(text) ?? [];
   const total = ((Number(h) * 60 + Number(m)) * 60 + Number(s)) * 1000 + Number(ms);
   if (!(total > 0)) {
-    throw new InvalidError('LEASENODE_TIMEOUT', `is ${JSON.stringify(text)}`, 'a positive duration such as 500ms or 1m30s');
+    throw new InvalidError(
+      'LEASENODE_TIMEOUT',
+      `is ${JSON.stringify(text)}`,
+      'a positive duration such as 500ms or 1m30s',
+    );
   }
   return total;
 }
@@ -82,7 +107,11 @@ function parseTimeout(text: string | undefined): number | undefined {
 export function newTransport(options: ClientOptions): Transport {
   const { token = '', tokenFile, tls, clusterId, onClusterError = () => {} } = options;
   if (tls && options.fetch) {
-    throw new InvalidError('fetch', 'is set together with TLS files', 'omitted, or handle TLS itself');
+    throw new InvalidError(
+      'fetch',
+      'is set together with TLS files',
+      'omitted, or handle TLS itself',
+    );
   }
   if (tokenFile && token) {
     throw new InvalidError('token', 'is set together with tokenFile', 'omitted');
@@ -104,11 +133,21 @@ function endpointURLs({ endpoints, tls }: ClientOptions): string[] {
   const scheme = tls ? 'https://' : 'http://';
   const limit = `one or more node addresses, such as ["${scheme}10.0.0.1:7201"]`;
   if (!Array.isArray(endpoints) || endpoints.length === 0) {
-    throw new InvalidError('endpoints', endpoints === undefined ? 'is not set, and neither is LEASENODE_ENDPOINTS' : 'is empty or not an array', limit);
+    throw new InvalidError(
+      'endpoints',
+      endpoints === undefined
+        ? 'is not set, and neither is LEASENODE_ENDPOINTS'
+        : 'is empty or not an array',
+      limit,
+    );
   }
   return endpoints.map((endpoint) => {
     const url = /^[^/]+:\d+$/.test(endpoint) ? scheme + endpoint : String(endpoint);
-    if (!/^https?:\/\/[^/?#]+[^?#]*$/.test(url) || !URL.canParse(url) || (tls && !url.startsWith(scheme))) {
+    if (
+      !/^https?:\/\/[^/?#]+[^?#]*$/.test(url) ||
+      !URL.canParse(url) ||
+      (tls && !url.startsWith(scheme))
+    ) {
       throw new InvalidError('endpoints', `has ${JSON.stringify(endpoint)}`, limit);
     }
     return url.replace(/\/+$/, '');

@@ -13,7 +13,8 @@ export class Pacer {
 
   /** Resolves to true when it is time to retry, or to false when `signal` is aborted. */
   async wait(rejection: LeaseError, signal: AbortSignal): Promise<boolean> {
-    if (rejection.metadata['quota'] || rejection.metadata['key']) { // not a sign of overload
+    if (rejection.metadata['quota'] || rejection.metadata['key']) {
+      // not a sign of overload
       return sleep(requestedDelay(rejection), signal);
     }
     this.#spacingMs = Math.min(Math.max(2 * this.#spacingMs, minSpacingMs), maxSpacingMs);
@@ -27,5 +28,7 @@ export class Pacer {
   }
 
   /** Records that a retry was granted, or found its key held. */
-  admitted(): void { this.#spacingMs /= 2; }
+  admitted(): void {
+    this.#spacingMs /= 2;
+  }
 }

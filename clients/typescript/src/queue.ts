@@ -10,7 +10,9 @@ export class Semaphore {
   readonly #waiting = new Set<() => void>();
   #free: number;
 
-  constructor(size: number) { this.#free = size; }
+  constructor(size: number) {
+    this.#free = size;
+  }
 
   /** Resolves to true when the caller is admitted and must call `leave`, or to false if `signal` ends its wait. */
   async enter(signal: AbortSignal): Promise<boolean> {
@@ -19,7 +21,12 @@ export class Semaphore {
       return true;
     }
     let admit!: () => void;
-    await settled(new Promise<void>((resolve) => { this.#waiting.add(admit = resolve); }), signal);
+    await settled(
+      new Promise<void>((resolve) => {
+        this.#waiting.add((admit = resolve));
+      }),
+      signal,
+    );
     return !this.#waiting.delete(admit);
   }
 
@@ -52,10 +59,15 @@ export class LocalQueue {
 
   constructor(readonly operation: string) {}
 
-  get empty(): boolean { return this.#waiters.size === 0; }
+  get empty(): boolean {
+    return this.#waiters.size === 0;
+  }
 
   /** Calls `acquire` when all earlier waits have ended. */
-  async wait(options: QueueOptions, acquire: (signal: AbortSignal) => Promise<Result>): Promise<Result> {
+  async wait(
+    options: QueueOptions,
+    acquire: (signal: AbortSignal) => Promise<Result>,
+  ): Promise<Result> {
     const waiter = new LocalWaiter(options);
     this.#waiters.add(waiter);
     try {
@@ -74,7 +86,13 @@ export class LocalQueue {
         }
       });
       this.#waiters.delete(waiter);
-      this.observe(new HeldError(`${JSON.stringify(granted.key)} is held by ${JSON.stringify(granted.owner)} at epoch ${granted.epoch}`, granted, 1));
+      this.observe(
+        new HeldError(
+          `${JSON.stringify(granted.key)} is held by ${JSON.stringify(granted.owner)} at epoch ${granted.epoch}`,
+          granted,
+          1,
+        ),
+      );
       return granted;
     } catch (error) {
       waiter.threw.signal.throwIfAborted();
@@ -98,7 +116,9 @@ export class LocalQueue {
     }
     return this.#latest instanceof HeldError
       ? behind(this.#latest, ahead)
-      : new UnavailableError(`${this.operation}: request not sent: an earlier wait is failing: ${this.#latest?.message}`);
+      : new UnavailableError(
+          `${this.operation}: request not sent: an earlier wait is failing: ${this.#latest?.message}`,
+        );
   }
 }
 
@@ -125,7 +145,10 @@ class LocalWaiter {
   notify(error: LeaseError, ahead: number): void {
     this.ahead = ahead;
     if (this.#until !== Infinity) {
-      this.#timer ??= setTimeout(() => this.#expired.abort(), Math.max(0, this.#until - performance.now()));
+      this.#timer ??= setTimeout(
+        () => this.#expired.abort(),
+        Math.max(0, this.#until - performance.now()),
+      );
     }
     if (!this.#onWaiting || !(error instanceof HeldError) || this.canceled.signal.aborted) {
       return;

@@ -26,9 +26,17 @@ export class Releaser {
   #retrying = false;
 
   /** `closed` cancels the requests in progress. */
-  constructor(readonly client: Client, readonly timing: Timing, readonly closed: AbortSignal) {}
+  constructor(
+    readonly client: Client,
+    readonly timing: Timing,
+    readonly closed: AbortSignal,
+  ) {}
 
-  get stopped(): Grant[] { return [...new Set([...this.#stopped, ...this.#overdue])].filter((grant) => this.#mayBlock(grant)); }
+  get stopped(): Grant[] {
+    return [...new Set([...this.#stopped, ...this.#overdue])].filter((grant) =>
+      this.#mayBlock(grant),
+    );
+  }
 
   /** Remembers a lease for the shutdown. Its work may still be running. */
   add(grant: Grant): void {
@@ -62,15 +70,21 @@ export class Releaser {
       const { key, owner, epoch } = await repeat(options);
       await this.client.release({ key, owner, epoch, ...options });
     };
-    const done = this.#retry(Math.max(request.ttlMs, request.atLeastMs ?? 0), resolve).catch((error: LeaseError) => {
-      if (isTransient(error) && !this.#unresolved.has(request.key) && this.#unresolved.size < maxUnresolved) {
-        this.#unresolved.set(request.key, resolve);
-        void this.#retryOverdue();
-      }
-      if (!(error instanceof HeldError || error instanceof LostError || this.closed.aborted)) {
-        this.client.warnings.notReleased(request.key, error);
-      }
-    });
+    const done = this.#retry(Math.max(request.ttlMs, request.atLeastMs ?? 0), resolve).catch(
+      (error: LeaseError) => {
+        if (
+          isTransient(error) &&
+          !this.#unresolved.has(request.key) &&
+          this.#unresolved.size < maxUnresolved
+        ) {
+          this.#unresolved.set(request.key, resolve);
+          void this.#retryOverdue();
+        }
+        if (!(error instanceof HeldError || error instanceof LostError || this.closed.aborted)) {
+          this.client.warnings.notReleased(request.key, error);
+        }
+      },
+    );
     const all = Promise.allSettled([this.#abandoned.get(request.key), done]).then(() => {
       if (this.#abandoned.get(request.key) === all) {
         this.#abandoned.delete(request.key);
@@ -80,16 +94,24 @@ export class Releaser {
   }
 
   /** Returns a promise for the end of the abandoned acquires of `key`, if there are any. */
-  abandoned(key: string): Promise<unknown> | undefined { return this.#abandoned.get(key); }
+  abandoned(key: string): Promise<unknown> | undefined {
+    return this.#abandoned.get(key);
+  }
 
   /** Resolves when everything that has been started is complete. */
-  idle(): Promise<unknown> { return Promise.allSettled([...this.#releases.values(), ...this.#abandoned.values()]); }
+  idle(): Promise<unknown> {
+    return Promise.allSettled([...this.#releases.values(), ...this.#abandoned.values()]);
+  }
 
   /** A renewal without a response may have extended the lease. */
-  #mayBlock(grant: Grant): boolean { return !grant.ended && (this.#overdue.has(grant) || grant.expiresInMs > -this.timing.ttlMs); }
+  #mayBlock(grant: Grant): boolean {
+    return !grant.ended && (this.#overdue.has(grant) || grant.expiresInMs > -this.timing.ttlMs);
+  }
 
   #start(batch: Grant[]): Promise<void> {
-    const done = this.#retry(Math.max(...batch.map((grant) => grant.expiresInMs)), (options) => this.#send(batch, options)).finally(() => {
+    const done = this.#retry(Math.max(...batch.map((grant) => grant.expiresInMs)), (options) =>
+      this.#send(batch, options),
+    ).finally(() => {
       batch.forEach((grant) => this.#releases.delete(grant));
       batch.filter((grant) => grant.ended).forEach((grant) => this.#stopped.delete(grant));
     });
@@ -111,9 +133,14 @@ export class Releaser {
     }
     this.#retrying = true;
     while (this.#overdue.size + this.#unresolved.size > 0 && !this.closed.aborted) {
-      await new Promise((resolve) => { configureTimer(setTimeout(resolve, pauseMs), { keepAlive: false }); });
+      await new Promise((resolve) => {
+        configureTimer(setTimeout(resolve, pauseMs), { keepAlive: false });
+      });
       // The rounds of all holders end together. Otherwise one of them would always have a request open.
-      const options = { timeoutMs: Math.ceil(roundMs - (performance.now() % roundMs)), signal: this.closed };
+      const options = {
+        timeoutMs: Math.ceil(roundMs - (performance.now() % roundMs)),
+        signal: this.closed,
+      };
       const releases = [...batches(this.#overdue)].map((batch) => this.#resend(batch, options));
       await Promise.all([...releases, this.#resolveAll(options)]);
     }
@@ -148,9 +175,14 @@ export class Releaser {
     await settled(Promise.all(batch.map((grant) => grant.idle())), options.signal);
     const open = batch.filter((grant) => !grant.ended);
     const requests = open.map((grant) => grant.releaseRequest);
-    const outcomes = requests.length > 1
-      ? await this.client.releaseBatch(requests, options)
-      : await Promise.all(requests.map((request) => this.client.release({ ...request, ...options }).catch((error: LeaseError) => error)));
+    const outcomes =
+      requests.length > 1
+        ? await this.client.releaseBatch(requests, options)
+        : await Promise.all(
+            requests.map((request) =>
+              this.client.release({ ...request, ...options }).catch((error: LeaseError) => error),
+            ),
+          );
     outcomes.forEach((outcome, i) => open[i]!.released(outcome));
     const failure = outcomes.find((_, i) => !open[i]!.ended);
     if (failure) {
@@ -161,7 +193,9 @@ export class Releaser {
   /** Calls `send` again after overload rejections. The client retries the other transient errors. */
   async #retry(expiresInMs: number, send: (options: CallOptions) => Promise<void>): Promise<void> {
     // Work can outlast a shutdown.
-    const limit = this.closed.aborted ? new Limit(releaseGraceMs) : new Limit(this.timing.release(expiresInMs), this.closed);
+    const limit = this.closed.aborted
+      ? new Limit(releaseGraceMs)
+      : new Limit(this.timing.release(expiresInMs), this.closed);
     try {
       for (let failures = 0; ; failures++) {
         try {
@@ -169,7 +203,10 @@ export class Releaser {
         } catch (error) {
           const rejection = error instanceof OutcomeUnknownError ? error.cause : error;
           const transient = rejection instanceof LeaseError && rejection.retryAfterMs > 0;
-          if (!transient || !(await sleep(Math.max(backoff(failures), requestedDelay(rejection)), limit.signal))) {
+          if (
+            !transient ||
+            !(await sleep(Math.max(backoff(failures), requestedDelay(rejection)), limit.signal))
+          ) {
             throw error;
           }
         }
@@ -181,4 +218,6 @@ export class Releaser {
 }
 
 /** Reports whether `error` is due to an outage or an overload. */
-function isTransient(error: LeaseError): boolean { return error.retryAfterMs > 0 || isUnserved(error); }
+function isTransient(error: LeaseError): boolean {
+  return error.retryAfterMs > 0 || isUnserved(error);
+}

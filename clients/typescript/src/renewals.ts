@@ -12,15 +12,26 @@ export class Renewals {
   #failure: LeaseError | undefined;
 
   /** `sentAt` is the send time of the request that created the session or lease. */
-  constructor(readonly timing: Timing, sentAt: number) { this.#dueAt = sentAt + timing.maxInterval; }
+  constructor(
+    readonly timing: Timing,
+    sentAt: number,
+  ) {
+    this.#dueAt = sentAt + timing.maxInterval;
+  }
 
-  get started(): number { return this.#started; }
+  get started(): number {
+    return this.#started;
+  }
 
   /** The latest time for the next renewal. A round usually comes first. */
-  get dueAt(): number { return this.#dueAt; }
+  get dueAt(): number {
+    return this.#dueAt;
+  }
 
   /** The error of the latest renewal, if it failed. */
-  get failure(): LeaseError | undefined { return this.#failure; }
+  get failure(): LeaseError | undefined {
+    return this.#failure;
+  }
 
   /** Why a deadline that passes now was not extended. */
   get fenceCause(): FenceCause {
@@ -32,7 +43,7 @@ export class Renewals {
 
   /** Returns the number of a new renewal in a batch of `size`, and plans the next in case this one is slow. */
   start(now: number, size = 1): number {
-    this.#pace = this.timing.maxInterval * size / maxBatch;
+    this.#pace = (this.timing.maxInterval * size) / maxBatch;
     this.#dueAt = now + Math.max(this.timing.overlap, this.#pace);
     return ++this.#started;
   }

@@ -29,9 +29,14 @@ export class Renewer {
   #wakesAt = Infinity;
   #keepAlive = false;
 
-  constructor(readonly host: GrantHost, readonly report: Report) {}
+  constructor(
+    readonly host: GrantHost,
+    readonly report: Report,
+  ) {}
 
-  get grants(): ReadonlySet<Grant> { return this.#grants; }
+  get grants(): ReadonlySet<Grant> {
+    return this.#grants;
+  }
 
   /** Whether the leases keep a Node.js process alive between their renewals. */
   set keepAlive(keepAlive: boolean) {
@@ -52,7 +57,8 @@ export class Renewer {
   remove(grant: Grant): void {
     this.#standalone.delete(grant);
     this.#due.delete(grant);
-    if (this.#grants.delete(grant) && this.#grants.size === 0) { // let the process exit
+    if (this.#grants.delete(grant) && this.#grants.size === 0) {
+      // let the process exit
       clearTimeout(this.#timer);
       this.#wakesAt = Infinity;
       this.#requests.abort('the holder has no leases');
@@ -71,14 +77,22 @@ export class Renewer {
     }
   }
 
-  #now(): number { return this.host.client.clock(); }
-  #planRound(from: number): void { this.#round = from + this.host.timing.interval * (0.9 + Math.random() / 5); }
-  #nextFor(grant: Grant): number { return Math.min(grant.fenceAt, this.#due.has(grant) ? Infinity : grant.dueAt); }
+  #now(): number {
+    return this.host.client.clock();
+  }
+  #planRound(from: number): void {
+    this.#round = from + this.host.timing.interval * (0.9 + Math.random() / 5);
+  }
+  #nextFor(grant: Grant): number {
+    return Math.min(grant.fenceAt, this.#due.has(grant) ? Infinity : grant.dueAt);
+  }
 
   /** A session is ready for the first round, but a short lock needs none. */
   get #opensAt(): number {
     const [oldest] = this.#session || this.host.manual ? [] : this.#grants;
-    return oldest ? Math.max(this.#mayOpenAt, oldest.sentAt + this.host.timing.interval / 8) : Infinity;
+    return oldest
+      ? Math.max(this.#mayOpenAt, oldest.sentAt + this.host.timing.interval / 8)
+      : Infinity;
   }
 
   /** Sets the timer to `at`, unless it fires earlier. */
@@ -86,7 +100,10 @@ export class Renewer {
     if (this.#grants.size > 0 && at < this.#wakesAt) {
       clearTimeout(this.#timer);
       this.#wakesAt = at;
-      this.#timer = setTimeout(() => this.#tick(), Math.ceil(Math.min(maxSleepMs, Math.max(0, at - this.#now()))));
+      this.#timer = setTimeout(
+        () => this.#tick(),
+        Math.ceil(Math.min(maxSleepMs, Math.max(0, at - this.#now()))),
+      );
       configureTimer(this.#timer, { keepAlive: this.#keepAlive });
     }
   }
@@ -110,14 +127,23 @@ export class Renewer {
       }
     }
     this.#renew(this.#now());
-    let next = Math.min(this.#round, this.#opensAt, this.#activeSession?.renewals.dueAt ?? Infinity, overdue ? Infinity : deadline);
-    watched.forEach((grant) => { next = Math.min(next, this.#nextFor(grant)); });
+    let next = Math.min(
+      this.#round,
+      this.#opensAt,
+      this.#activeSession?.renewals.dueAt ?? Infinity,
+      overdue ? Infinity : deadline,
+    );
+    watched.forEach((grant) => {
+      next = Math.min(next, this.#nextFor(grant));
+    });
     this.#wakesAt = Infinity;
     this.#wake(next);
   }
 
   /** A session without leases is left to expire. */
-  get #activeSession(): Session | undefined { return this.#session?.empty ? undefined : this.#session; }
+  get #activeSession(): Session | undefined {
+    return this.#session?.empty ? undefined : this.#session;
+  }
 
   #renew(now: number): void {
     if (now >= this.#opensAt) {
@@ -161,7 +187,11 @@ export class Renewer {
       this.#openBatches++;
       batch.forEach((grant) => this.#due.delete(grant));
       const session = this.#session?.usable ? this.#session : undefined;
-      void renewAll(this.host, batch, { signal: this.#requests.signal, session, report: this.report }).finally(() => {
+      void renewAll(this.host, batch, {
+        signal: this.#requests.signal,
+        session,
+        report: this.report,
+      }).finally(() => {
         this.#openBatches--;
         this.#sendBatches();
       });
@@ -177,7 +207,12 @@ export class Renewer {
     };
     this.#mayOpenAt = Infinity;
     try {
-      const opened = await client.openSession({ owner, ttlMs: timing.ttlMs, timeoutMs: Math.ceil(timing.window), signal: this.#requests.signal });
+      const opened = await client.openSession({
+        owner,
+        ttlMs: timing.ttlMs,
+        timeoutMs: Math.ceil(timing.window),
+        signal: this.#requests.signal,
+      });
       this.#session = new Session({ client, timing, report: this.report, changed }, opened);
     } catch (error) {
       if (!isUnserved(error)) {

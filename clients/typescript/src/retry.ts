@@ -66,5 +66,7 @@ export class HedgePolicy {
   }
 
   /** Returns the token of an attempt that turned out not to be a duplicate. */
-  refund(): void { this.#spent = Math.max(0, this.#spent - 1); }
+  refund(): void {
+    this.#spent = Math.max(0, this.#spent - 1);
+  }
 }

@@ -42,18 +42,32 @@ export class Session implements GrantSession {
     this.#end = host.timing.end(opened);
   }
 
-  get end(): number { return this.#end; }
-  get deadline(): number { return this.#host.timing.deadline(this.#end); }
-  get empty(): boolean { return this.#members.size === 0; }
-  get members(): Grant[] { return [...this.#members.values()].flat(); }
+  get end(): number {
+    return this.#end;
+  }
+  get deadline(): number {
+    return this.#host.timing.deadline(this.#end);
+  }
+  get empty(): boolean {
+    return this.#members.size === 0;
+  }
+  get members(): Grant[] {
+    return [...this.#members.values()].flat();
+  }
 
   /** Whether more leases can be attached. */
-  get usable(): boolean { return !this.#gone && this.#host.client.clock() < this.#end; }
+  get usable(): boolean {
+    return !this.#gone && this.#host.client.clock() < this.#end;
+  }
 
   /** Whether to replace the session. One that seems expired may still resume its leases. */
-  get over(): boolean { return this.empty ? !this.usable : this.#gone; }
+  get over(): boolean {
+    return this.empty ? !this.usable : this.#gone;
+  }
 
-  add(grant: Grant): void { this.#members.set(grant.key, [...this.#others(grant), grant]); }
+  add(grant: Grant): void {
+    this.#members.set(grant.key, [...this.#others(grant), grant]);
+  }
 
   giveUp(grant: Grant): void {
     const others = this.#others(grant);
@@ -70,16 +84,27 @@ export class Session implements GrantSession {
     const { client, timing } = this.#host;
     const number = this.renewals.start(client.clock());
     const [carried = [], more] = batches(this.#unreleased());
-    for (const grant of carried) { // the others go next, even if this response is lost
+    for (const grant of carried) {
+      // the others go next, even if this response is lost
       this.#givenUp.delete(grant);
       this.#givenUp.add(grant);
     }
-    const outcome = await client.renewSession({
-      session: this.id, owner: this.#owner, acknowledged: this.#processed, releases: carried.map((grant) => grant.releaseRequest),
-      timeoutMs: Math.ceil(timing.window), signal, onDelay: (error) => this.#note(number, error),
-    }).catch((error: LeaseError) => error);
+    const outcome = await client
+      .renewSession({
+        session: this.id,
+        owner: this.#owner,
+        acknowledged: this.#processed,
+        releases: carried.map((grant) => grant.releaseRequest),
+        timeoutMs: Math.ceil(timing.window),
+        signal,
+        onDelay: (error) => this.#note(number, error),
+      })
+      .catch((error: LeaseError) => error);
     // If another process has acknowledged detachments, any lease may be detached.
-    this.#lost ||= outcome instanceof LeaseError ? outcome.reason === 'SESSION_LOST' : outcome.acknowledged > this.#processed;
+    this.#lost ||=
+      outcome instanceof LeaseError
+        ? outcome.reason === 'SESSION_LOST'
+        : outcome.acknowledged > this.#processed;
     if (this.#gone) {
       this.#host.changed([]);
     } else if (outcome instanceof LeaseError) {
@@ -104,7 +129,9 @@ export class Session implements GrantSession {
     return this.#lost || rolledBack.aborted || clusterId !== this.#clusterId;
   }
 
-  #others(grant: Grant): Grant[] { return this.#members.get(grant.key)?.filter((other) => other !== grant) ?? []; }
+  #others(grant: Grant): Grant[] {
+    return this.#members.get(grant.key)?.filter((other) => other !== grant) ?? [];
+  }
 
   *#unreleased(): Generator<Grant> {
     for (const grant of this.#givenUp) {

@@ -22,7 +22,10 @@ const utf8 = new TextEncoder();
  * Returns "t-" and the first 128 bits of HMAC-SHA256(key, issuer + NUL + subject) in hex. The key must be
  * secret and have at least 32 bytes. In a browser, this needs a secure context.
  */
-export async function deriveTenantId(key: Uint8Array, { issuer, subject }: TenantIdentity): Promise<string> {
+export async function deriveTenantId(
+  key: Uint8Array,
+  { issuer, subject }: TenantIdentity,
+): Promise<string> {
   if (!ArrayBuffer.isView(key) || key.BYTES_PER_ELEMENT !== 1 || key.length < 32) {
     throw new InvalidTenantError('key', 'a Uint8Array of at least 32 bytes');
   }
@@ -31,7 +34,13 @@ export async function deriveTenantId(key: Uint8Array, { issuer, subject }: Tenan
       throw new InvalidTenantError(field, '1 to 512 bytes of valid Unicode without NUL');
     }
   }
-  const secret = await crypto.subtle.importKey('raw', new Uint8Array(key), { name: 'HMAC', hash: 'SHA-256' }, false, ['sign']);
+  const secret = await crypto.subtle.importKey(
+    'raw',
+    new Uint8Array(key),
+    { name: 'HMAC', hash: 'SHA-256' },
+    false,
+    ['sign'],
+  );
   return `t-${hex(new Uint8Array(await crypto.subtle.sign('HMAC', secret, utf8.encode(`${issuer}\0${subject}`)), 0, 16))}`;
 }
 
@@ -45,7 +54,10 @@ export function validateTenantId(id: unknown): asserts id is string {
 /** Throws unless `id` is 1 to 63 of a-z, 0-9 and -, and does not begin with -. */
 export function validateOrganizationId(id: unknown): asserts id is string {
   if (!matches(id, /^[a-z0-9][a-z0-9-]{0,62}$/)) {
-    throw new InvalidTenantError('organization_id', '1 to 63 of a-z, 0-9 and -, not beginning with -');
+    throw new InvalidTenantError(
+      'organization_id',
+      '1 to 63 of a-z, 0-9 and -, not beginning with -',
+    );
   }
 }
 
@@ -67,4 +79,6 @@ export function tenantStateRoot(root: string, { organization, tenant }: TenantRe
   return builtin('node:path')?.join(root, path) ?? `${root.replace(/\/$/, '')}/${path}`;
 }
 
-function matches(value: unknown, pattern: RegExp): boolean { return typeof value === 'string' && pattern.test(value); }
+function matches(value: unknown, pattern: RegExp): boolean {
+  return typeof value === 'string' && pattern.test(value);
+}

@@ -7,22 +7,35 @@ export const maxSleepMs = 1000;
 
 /** Timing has the durations of a holder's leases. Invariant: 0 < marginMs < ttlMs. */
 export class Timing {
-  constructor(readonly ttlMs: number, readonly marginMs: number) {}
+  constructor(
+    readonly ttlMs: number,
+    readonly marginMs: number,
+  ) {}
 
   /** When a lease or session may end. It counts from when the successful attempt was sent, for at most the TTL. */
-  end(result: { sentAt: number; remainingMs: number }): number { return result.sentAt + Math.min(result.remainingMs, this.ttlMs); }
+  end(result: { sentAt: number; remainingMs: number }): number {
+    return result.sentAt + Math.min(result.remainingMs, this.ttlMs);
+  }
 
   /** When the holder of a lease that may end at `end` has to stop. */
-  deadline(end: number): number { return end - this.marginMs; }
+  deadline(end: number): number {
+    return end - this.marginMs;
+  }
 
   /** When work that has not stopped at the deadline must be ended by force. */
-  hardDeadline(end: number): number { return end - this.marginMs / 2; }
+  hardDeadline(end: number): number {
+    return end - this.marginMs / 2;
+  }
 
   /** How long a renewal lets the holder work, and so the timeout of its request. */
-  get window(): number { return this.ttlMs - this.marginMs; }
+  get window(): number {
+    return this.ttlMs - this.marginMs;
+  }
 
   /** The time between rounds of renewals. */
-  get interval(): number { return Math.min(this.ttlMs / 3, this.window / 2); }
+  get interval(): number {
+    return Math.min(this.ttlMs / 3, this.window / 2);
+  }
 
   /**
    * The time left to renew: until the deadline, or else until the expiry, because a renewal can still resume
@@ -36,14 +49,22 @@ export class Timing {
   }
 
   /** The time from a renewal without a response to the next. Waiting would limit the tolerable latency to half of the window. */
-  get overlap(): number { return this.maxInterval / 2; }
+  get overlap(): number {
+    return this.maxInterval / 2;
+  }
 
   /** The interval with the most jitter. */
-  get maxInterval(): number { return this.interval + this.interval / 10; }
+  get maxInterval(): number {
+    return this.interval + this.interval / 10;
+  }
 
   /** The delay after a failed renewal. Unlike a backoff, it shrinks as the deadline approaches. */
-  retryDelay(left: number): number { return Math.max(Math.min(left / 8, 1000), Math.min(20, this.window / 32)); }
+  retryDelay(left: number): number {
+    return Math.max(Math.min(left / 8, 1000), Math.min(20, this.window / 32));
+  }
 
   /** How long an attempt to free a key that expires in `leftMs` keeps the process alive. */
-  release(leftMs: number): number { return Math.ceil(Math.min(Math.max(leftMs, releaseGraceMs), 60_000)); }
+  release(leftMs: number): number {
+    return Math.ceil(Math.min(Math.max(leftMs, releaseGraceMs), 60_000));
+  }
 }

@@ -3,7 +3,13 @@ import type { Connections } from './connections.js';
 import { Fields, failure, members } from './convert.js';
 import { Discovery } from './discovery.js';
 import { Endpoints } from './endpoints.js';
-import { LeaseError, OutcomeUnknownError, UnavailableError, WrongClusterError, type RolledBackError } from './errors.js';
+import {
+  LeaseError,
+  OutcomeUnknownError,
+  UnavailableError,
+  WrongClusterError,
+  type RolledBackError,
+} from './errors.js';
 import { clusterIdHeader, type Identity } from './identity.js';
 import { unlessAborted } from './limit.js';
 import { Pacer } from './pacer.js';
@@ -73,7 +79,9 @@ export class Transport {
     this.endpoints = new Endpoints(endpoints);
     this.warnings = options.warnings;
     const status = { operation: 'status', path: '/v1/status', mutates: false, read: members };
-    this.#discovery = options.fixedEndpoints ? undefined : new Discovery(this.endpoints, (node, signal) => this.send(node, status, signal));
+    this.#discovery = options.fixedEndpoints
+      ? undefined
+      : new Discovery(this.endpoints, (node, signal) => this.send(node, status, signal));
   }
 
   /** Records that `node` has served an attempt. */
@@ -96,14 +104,21 @@ export class Transport {
       if (this.identity.rolledBack.aborted) {
         await this.#findSuccessor(node, signal);
       }
-      const { response, sentAt, verify } = await this.#exchange(node, request, request.body ? { 'content-type': 'application/json' } : {}, signal);
+      const { response, sentAt, verify } = await this.#exchange(
+        node,
+        request,
+        request.body ? { 'content-type': 'application/json' } : {},
+        signal,
+      );
       const body = await unlessAborted(bodyOf(response), signal);
       verify();
       return request.read(body, sentAt);
     } catch (error) {
       // The reason of a cancellation can be a LeaseError too, but says nothing about the outcome.
       const canceled = error === signal.reason && error !== this.identity.rolledBack.reason;
-      throw error instanceof LeaseError && !canceled ? error : noResponseError(request, node, error);
+      throw error instanceof LeaseError && !canceled
+        ? error
+        : noResponseError(request, node, error);
     }
   }
 
@@ -111,17 +126,29 @@ export class Transport {
   async probe(node: string, signal: AbortSignal): Promise<void> {
     if (!this.#probed.has(node)) {
       this.#probed.add(node);
-      await this.send(node, { operation: 'status', path: '/v1/status', mutates: false, fresh: true, read: () => {} }, signal).catch(() => {});
+      await this.send(
+        node,
+        { operation: 'status', path: '/v1/status', mutates: false, fresh: true, read: () => {} },
+        signal,
+      ).catch(() => {});
       this.#probed.delete(node);
     }
   }
 
   /** Opens a stream of events. The caller reads it, and ends it with `signal`. */
-  async open(node: string, path: string, headers: Record<string, string>, signal: AbortSignal): Promise<{ body: ReadableStream<Uint8Array>; verify: Accepted['verify'] }> {
+  async open(
+    node: string,
+    path: string,
+    headers: Record<string, string>,
+    signal: AbortSignal,
+  ): Promise<{ body: ReadableStream<Uint8Array>; verify: Accepted['verify'] }> {
     if (this.identity.rolledBack.aborted) {
       await this.#findSuccessor(node, signal);
     }
-    const { response: { body }, verify } = await this.#exchange(node, { operation: 'watch', path, mutates: false }, headers, signal);
+    const {
+      response: { body },
+      verify,
+    } = await this.#exchange(node, { operation: 'watch', path, mutates: false }, headers, signal);
     if (!body) {
       throw new UnavailableError(`${node} did not return an event stream`);
     }
@@ -130,8 +157,14 @@ export class Transport {
 
   /** After a rollback, throws unless `node` belongs to a restored cluster. It finds out with a read, which cannot repeat an epoch. */
   async #findSuccessor(node: string, signal: AbortSignal): Promise<void> {
-    await this.#exchange(node, { operation: 'status', path: '/v1/status', mutates: false }, {}, signal)
-      .then(({ response }) => unlessAborted(response.text(), signal)).catch(() => {}); // only the effect on the pin matters
+    await this.#exchange(
+      node,
+      { operation: 'status', path: '/v1/status', mutates: false },
+      {},
+      signal,
+    )
+      .then(({ response }) => unlessAborted(response.text(), signal))
+      .catch(() => {}); // only the effect on the pin matters
     const error = this.identity.rolledBack.reason as RolledBackError | undefined;
     if (error) {
       this.endpoints.failed(node);
@@ -140,13 +173,21 @@ export class Transport {
   }
 
   /** Sends a request with the pinned cluster ID, and throws if the node rejects it. */
-  async #exchange(node: string, request: Omit<Request<never>, 'read'>, extra: Record<string, string>, signal: AbortSignal): Promise<Accepted> {
+  async #exchange(
+    node: string,
+    request: Omit<Request<never>, 'read'>,
+    extra: Record<string, string>,
+    signal: AbortSignal,
+  ): Promise<Accepted> {
     const body = request.body ? JSON.stringify(request.body) : null;
     const fresh = request.fresh || this.endpoints.isStale(node);
     // With the Sec- header, which browsers drop, the node accepts any host name.
     const headers = await this.#headers({ ...extra, 'sec-leasenode-client': 'typescript' }, signal);
     if (signal.aborted) {
-      throw new UnavailableError(`${request.operation}: request not sent: ${describe(signal.reason)}`, signal.reason);
+      throw new UnavailableError(
+        `${request.operation}: request not sent: ${describe(signal.reason)}`,
+        signal.reason,
+      );
     }
     if (request.mutates) {
       this.identity.rolledBack.throwIfAborted(); // detected while waiting for the token
@@ -154,20 +195,39 @@ export class Transport {
     const sent = this.identity.expectation;
     const sentAt = this.clock(); // read before sending: the lease counts from here
     const began = performance.now();
-    const response = await unlessAborted(this.connections.fetch(node + request.path, {
-      method: body === null ? 'GET' : 'POST', headers: sent.id === '' ? headers : { ...headers, [clusterIdHeader]: sent.id },
-      body, signal, cache: 'no-store', redirect: 'error',
-    }, { fresh }), signal);
-    if (response.status < 500 && response.status !== 429) { // shedding load is quick, and proves nothing
+    const response = await unlessAborted(
+      this.connections.fetch(
+        node + request.path,
+        {
+          method: body === null ? 'GET' : 'POST',
+          headers: sent.id === '' ? headers : { ...headers, [clusterIdHeader]: sent.id },
+          body,
+          signal,
+          cache: 'no-store',
+          redirect: 'error',
+        },
+        { fresh },
+      ),
+      signal,
+    );
+    if (response.status < 500 && response.status !== 429) {
+      // shedding load is quick, and proves nothing
       // Ending a watch makes its endpoint stale, which must not end the next watch.
-      this.connections.served({ began, fresh, graceMs: request.fresh ? Math.max(pollHedgeMs, this.hedges.delay()) : Infinity });
+      this.connections.served({
+        began,
+        fresh,
+        graceMs: request.fresh ? Math.max(pollHedgeMs, this.hedges.delay()) : Infinity,
+      });
     }
     const verify = (): void => {
       const error = this.identity.observe(response.headers, sent);
       if (error) {
         this.#report(error, node);
         throw error instanceof WrongClusterError && request.mutates
-          ? new OutcomeUnknownError(`${request.operation} at ${node}: discarded the response: ${error.message}`, error)
+          ? new OutcomeUnknownError(
+              `${request.operation} at ${node}: discarded the response: ${error.message}`,
+              error,
+            )
           : error;
       }
     };
@@ -177,7 +237,9 @@ export class Transport {
     const rejection = failure((await unlessAborted(bodyOf(response), signal)).object('error'));
     if (rejection instanceof WrongClusterError) {
       throw this.identity.follow(rejection)
-        ? new UnavailableError(`${request.operation}: a restore has replaced cluster ${rejection.expected} with ${rejection.actual}`)
+        ? new UnavailableError(
+            `${request.operation}: a restore has replaced cluster ${rejection.expected} with ${rejection.actual}`,
+          )
         : this.#report(rejection, node);
     }
     verify();
@@ -190,12 +252,18 @@ export class Transport {
     return error;
   }
 
-  async #headers(headers: Record<string, string>, signal: AbortSignal): Promise<Record<string, string>> {
+  async #headers(
+    headers: Record<string, string>,
+    signal: AbortSignal,
+  ): Promise<Record<string, string>> {
     try {
       const token = (await unlessAborted(Promise.resolve(this.#token()), signal)).trim();
       return token === '' ? headers : { ...headers, authorization: `Bearer ${token}` };
     } catch (error) {
-      throw new UnavailableError(`request not sent: cannot get the token: ${describe(error)}`, error);
+      throw new UnavailableError(
+        `request not sent: cannot get the token: ${describe(error)}`,
+        error,
+      );
     }
   }
 }
@@ -217,17 +285,31 @@ async function bodyOf(response: Response): Promise<Fields> {
 /** A response that did not come from a node, for example a proxy's error page. */
 class UnexpectedResponseError extends Error {
   constructor(readonly status: number) {
-    super(`unexpected response with status ${status}: it is from a proxy, or the endpoint is not a node's --api-addr`);
+    super(
+      `unexpected response with status ${status}: it is from a proxy, or the endpoint is not a node's --api-addr`,
+    );
   }
 }
 
 /** Returns the error for an attempt without a response from a node. */
-export function noResponseError({ operation, mutates }: Pick<Request<never>, 'operation' | 'mutates'>, node: string, error: unknown): LeaseError {
+export function noResponseError(
+  { operation, mutates }: Pick<Request<never>, 'operation' | 'mutates'>,
+  node: string,
+  error: unknown,
+): LeaseError {
   const text = `${operation} at ${node}: ${describe(error)}${hint(error)}`;
-  return mutates && !wasNotDelivered(error) ? new OutcomeUnknownError(text, error) : new UnavailableError(text, error);
+  return mutates && !wasNotDelivered(error)
+    ? new OutcomeUnknownError(text, error)
+    : new UnavailableError(text, error);
 }
 
-interface SystemError { code?: string; syscall?: string; message?: string; errors?: unknown[]; cause?: unknown }
+interface SystemError {
+  code?: string;
+  syscall?: string;
+  message?: string;
+  errors?: unknown[];
+  cause?: unknown;
+}
 
 /** Names the likely mistake if a connection was made, but not to an HTTP server of the expected kind. */
 function hint(error: unknown): string {
@@ -251,8 +333,12 @@ function wasNotDelivered(error: unknown): boolean {
   }
   const cause = (error as SystemError)?.cause as SystemError | undefined; // set by Node.js
   const causes = (cause?.errors ?? [cause]) as (SystemError | undefined)[];
-  return causes.every((c) => c?.syscall === 'connect' || c?.syscall === 'getaddrinfo' || notConnected.test(c?.code ?? ''));
+  return causes.every(
+    (c) =>
+      c?.syscall === 'connect' || c?.syscall === 'getaddrinfo' || notConnected.test(c?.code ?? ''),
+  );
 }
 
 /** Error codes of failed connection attempts, including certificate errors. */
-const notConnected = /^(UND_ERR_CONNECT_TIMEOUT|ERR_TLS_CERT_|CERT_|UNABLE_TO_|SELF_SIGNED_|DEPTH_ZERO_|HOSTNAME_MISMATCH|ERR_SSL_.*_ALERT_.*(CERTIFICATE|UNKNOWN_CA))/;
+const notConnected =
+  /^(UND_ERR_CONNECT_TIMEOUT|ERR_TLS_CERT_|CERT_|UNABLE_TO_|SELF_SIGNED_|DEPTH_ZERO_|HOSTNAME_MISMATCH|ERR_SSL_.*_ALERT_.*(CERTIFICATE|UNKNOWN_CA))/;

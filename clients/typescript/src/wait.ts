@@ -1,6 +1,13 @@
 import { PollBudget } from './budget.js';
 import { keepUnknown } from './call.js';
-import { HeldError, LeaseError, LostError, OutcomeUnknownError, UnavailableError, isUnserved } from './errors.js';
+import {
+  HeldError,
+  LeaseError,
+  LostError,
+  OutcomeUnknownError,
+  UnavailableError,
+  isUnserved,
+} from './errors.js';
 import { Limit, onAbort } from './limit.js';
 import { backoff, pollHedgeMs } from './retry.js';
 import { noResponseError, type Request, type Transport } from './transport.js';
@@ -24,7 +31,10 @@ const selfWaitWarningMs = 10_000;
 
 /** Returns the fields that make an acquire a poll. It displaces the polls that have waited less. */
 export function pollFields(ms: number, waitBegan: number): Record<string, number> {
-  return { wait_ms: ms, waited_ms: Math.min(maxWaitedMs, Math.floor(performance.now() - waitBegan)) };
+  return {
+    wait_ms: ms,
+    waited_ms: Math.min(maxWaitedMs, Math.floor(performance.now() - waitBegan)),
+  };
 }
 
 interface Poll {
@@ -59,7 +69,9 @@ export class Wait {
   readonly #createdAt = performance.now();
   readonly #polls = new AbortController();
   #timer: ReturnType<typeof setTimeout> | undefined;
-  #settle: { resolve: (granted: Result | undefined) => void; reject: (error: unknown) => void } | undefined;
+  #settle:
+    | { resolve: (granted: Result | undefined) => void; reject: (error: unknown) => void }
+    | undefined;
   #sent = 0;
   /** The next poll is the first, or follows a failure. */
   #starting = true;
@@ -110,7 +122,9 @@ export class Wait {
     }
   }
 
-  get #leftMs(): number { return this.#overQuota ? 0 : this.#options.began + this.#options.waitMs - performance.now(); }
+  get #leftMs(): number {
+    return this.#overQuota ? 0 : this.#options.began + this.#options.waitMs - performance.now();
+  }
 
   #schedule(ms: number): void {
     clearTimeout(this.#timer);
@@ -119,7 +133,9 @@ export class Wait {
 
   /** Sends the next poll, if there is time and budget for one. */
   #next(): void {
-    const ms = Math.floor(Math.min(this.#starting ? firstPollMs : maxPollMs, this.#options.ttlMs / 4, this.#leftMs));
+    const ms = Math.floor(
+      Math.min(this.#starting ? firstPollMs : maxPollMs, this.#options.ttlMs / 4, this.#leftMs),
+    );
     if (ms <= 0 || (this.#sent > 0 && ms < minPollMs)) {
       this.#endIfOver();
       return;
@@ -136,20 +152,32 @@ export class Wait {
   async #poll(number: number, ms: number): Promise<void> {
     const node = this.#transport.endpoints.current;
     const began = performance.now();
-    const request = { ...this.#request, body: { ...this.#request.body, ...pollFields(ms, this.#options.began) } };
-    const limit = new Limit(ms + Math.min(maxPollTimeoutMs, Math.max(minPollTimeoutMs, this.#options.ttlMs)), this.#polls.signal);
+    const request = {
+      ...this.#request,
+      body: { ...this.#request.body, ...pollFields(ms, this.#options.began) },
+    };
+    const limit = new Limit(
+      ms + Math.min(maxPollTimeoutMs, Math.max(minPollTimeoutMs, this.#options.ttlMs)),
+      this.#polls.signal,
+    );
     const { connections, hedges } = this.#transport;
     const fresh = this.#budget.isOverdueSince(connections.replacedAt);
-    const deliver = (outcome: Result | LeaseError): void => this.#receive(outcome, { number, node, early: performance.now() - began < ms / 2 });
+    const deliver = (outcome: Result | LeaseError): void =>
+      this.#receive(outcome, { number, node, early: performance.now() - began < ms / 2 });
     // An overdue poll counts as failed, so that the next goes elsewhere. It stays open: it may carry the grant.
-    const overdue = setTimeout(() => {
-      this.#budget.overdue(number);
-      deliver(noResponseError(request, node, 'no response yet'));
-    }, ms + Math.max(pollHedgeMs, hedges.delay()));
+    const overdue = setTimeout(
+      () => {
+        this.#budget.overdue(number);
+        deliver(noResponseError(request, node, 'no response yet'));
+      },
+      ms + Math.max(pollHedgeMs, hedges.delay()),
+    );
     this.#budget.sent(number, { node, endsAt: began + ms });
     this.#inFlight.add(number);
     this.#sentTo = node;
-    const outcome = await connections.longRead(limit, this.#transport.send(node, { ...request, fresh }, limit.signal)).catch((error: LeaseError) => error);
+    const outcome = await connections
+      .longRead(limit, this.#transport.send(node, { ...request, fresh }, limit.signal))
+      .catch((error: LeaseError) => error);
     clearTimeout(overdue);
     this.#budget.ended(number, { held: outcome instanceof HeldError });
     if (this.#inFlight.has(number)) {
@@ -162,7 +190,8 @@ export class Wait {
 
   #receive(outcome: Result | LeaseError, poll: Poll): void {
     this.#inFlight.delete(poll.number);
-    if (this.#settle && !this.#options.signal?.aborted && poll.number >= this.#attempt) { // a grant for an abandoned request ID has already ended
+    if (this.#settle && !this.#options.signal?.aborted && poll.number >= this.#attempt) {
+      // a grant for an abandoned request ID has already ended
       if (isUnserved(outcome)) {
         this.#transport.failed(poll.node, outcome);
       } else {
@@ -188,7 +217,10 @@ export class Wait {
         this.#request.unknown = undefined;
       }
       this.#held = error;
-      if (error.record.owner === this.#request.body?.['owner'] && performance.now() - this.#createdAt >= selfWaitWarningMs) {
+      if (
+        error.record.owner === this.#request.body?.['owner'] &&
+        performance.now() - this.#createdAt >= selfWaitWarningMs
+      ) {
         this.#transport.warnings.selfWait(error.record.key);
       }
       this.#options.onPoll(error);
@@ -200,7 +232,12 @@ export class Wait {
     } else if (error.metadata['quota'] && error.retryAfterMs === 0) {
       this.#overQuota = true; // an open poll may be granted: the last request determines the outcome
       this.#failures++;
-    } else if (isUnserved(error) || error.retryAfterMs > 0 || error.reason === 'RESTORING' || (error.reason === 'EXHAUSTED' && poll.number > this.#attempt)) {
+    } else if (
+      isUnserved(error) ||
+      error.retryAfterMs > 0 ||
+      error.reason === 'RESTORING' ||
+      (error.reason === 'EXHAUSTED' && poll.number > this.#attempt)
+    ) {
       this.#failures++;
       this.#latest = error;
       if (error instanceof OutcomeUnknownError) {
@@ -210,7 +247,9 @@ export class Wait {
       this.#options.onPoll(error);
     } else {
       if (this.#held && this.#inFlight.size > 0) {
-        this.#request.unknown ??= new OutcomeUnknownError(`${this.#request.operation}: another poll was still in the queue, and may have been granted`);
+        this.#request.unknown ??= new OutcomeUnknownError(
+          `${this.#request.operation}: another poll was still in the queue, and may have been granted`,
+        );
       }
       this.#settle?.reject(keepUnknown(this.#request, error));
       return;
@@ -268,7 +307,11 @@ export class Wait {
       return new UnavailableError(text + latest, cause);
     }
     const requestId = this.#request.body!['request_id'] as string;
-    this.#request.unknown = new OutcomeUnknownError(`${text}; if the key was granted at that moment, it will be released or expire${latest}`, cause, requestId);
+    this.#request.unknown = new OutcomeUnknownError(
+      `${text}; if the key was granted at that moment, it will be released or expire${latest}`,
+      cause,
+      requestId,
+    );
     return this.#request.unknown;
   }
 }

@@ -20,7 +20,9 @@ export class Warnings {
     this.#warn = (message) => queueMicrotask(() => warn(message)); // an exception there must not change an outcome
   }
 
-  served(): void { this.#outage = undefined; }
+  served(): void {
+    this.#outage = undefined;
+  }
 
   failed(node: string, error: LeaseError): void {
     const now = performance.now();
@@ -31,7 +33,9 @@ export class Warnings {
     const lasted = now - this.#outage.began;
     if (lasted >= this.#outage.nextMs) {
       this.#outage.nextMs = lasted + Math.min(lasted, maxRepeatMs);
-      this.#warn(`the cluster has been unavailable for ${Math.round(lasted / 1000)} s; retrying. Latest error, from ${node}: ${error.message}`);
+      this.#warn(
+        `the cluster has been unavailable for ${Math.round(lasted / 1000)} s; retrying. Latest error, from ${node}: ${error.message}`,
+      );
     }
   }
 
@@ -41,27 +45,50 @@ export class Warnings {
   }
 
   fenced(fence: FencedError): void {
-    this.#limited(fence.fenceReason, leaseRepeatMs, fence.message + (fence.cause instanceof Error ? `. Latest error: ${fence.cause.message}` : ''));
+    this.#limited(
+      fence.fenceReason,
+      leaseRepeatMs,
+      fence.message +
+        (fence.cause instanceof Error ? `. Latest error: ${fence.cause.message}` : ''),
+    );
   }
 
   renewalRejected(key: string, error: LeaseError): void {
-    this.#limited('renewal', leaseRepeatMs, `cannot renew ${JSON.stringify(key)}; retrying: ${error.message}`);
+    this.#limited(
+      'renewal',
+      leaseRepeatMs,
+      `cannot renew ${JSON.stringify(key)}; retrying: ${error.message}`,
+    );
   }
 
   noSession(error: LeaseError): void {
-    this.#limited('session', maxRepeatMs, `cannot open a session; renewing each lease separately: ${error.message}`);
+    this.#limited(
+      'session',
+      maxRepeatMs,
+      `cannot open a session; renewing each lease separately: ${error.message}`,
+    );
   }
 
   notReleased(key: string, error: LeaseError): void {
-    this.#limited('release', leaseRepeatMs, `${JSON.stringify(key)} may stay taken until it expires: ${error.message}`);
+    this.#limited(
+      'release',
+      leaseRepeatMs,
+      `${JSON.stringify(key)} may stay taken until it expires: ${error.message}`,
+    );
   }
 
   selfWait(key: string): void {
-    this.#limited('wait', maxRepeatMs, `still waiting for ${JSON.stringify(key)}, which the same owner holds; locks are not reentrant`);
+    this.#limited(
+      'wait',
+      maxRepeatMs,
+      `still waiting for ${JSON.stringify(key)}, which the same owner holds; locks are not reentrant`,
+    );
   }
 
   stillWorking(key: string): void {
-    this.#warn(`shut down while the work of ${JSON.stringify(key)} was still running; work must obey its signal, and not await the shutdown`);
+    this.#warn(
+      `shut down while the work of ${JSON.stringify(key)} was still running; work must obey its signal, and not await the shutdown`,
+    );
   }
 
   notReloaded(error: LeaseError): void {
@@ -92,7 +119,9 @@ function defaultOutput(): (message: string) => void {
     } else if (queuedChars < maxQueuedChars) {
       queuedChars += message.length;
       written = written.then(async () => {
-        await new Promise<void>((done) => { fs.write(fd, `leasenode: ${message}\n`, done); });
+        await new Promise<void>((done) => {
+          fs.write(fd, `leasenode: ${message}\n`, done);
+        });
         queuedChars -= message.length;
       });
     }

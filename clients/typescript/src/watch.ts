@@ -11,10 +11,19 @@ const overdueMs = 5000;
 const maxSilenceMs = 12_000;
 
 /** Errors after which a watch reconnects. */
-const transient = new Set(['UNAVAILABLE', 'OUTCOME_UNKNOWN', 'EXHAUSTED', 'WATCH_TOO_SLOW', 'WRONG_CLUSTER']);
+const transient = new Set([
+  'UNAVAILABLE',
+  'OUTCOME_UNKNOWN',
+  'EXHAUSTED',
+  'WATCH_TOO_SLOW',
+  'WRONG_CLUSTER',
+]);
 
 /** Watches keys, failing over between nodes. */
-export async function* watch(transport: Transport, options: WatchOptions): AsyncGenerator<WatchMessage, void> {
+export async function* watch(
+  transport: Transport,
+  options: WatchOptions,
+): AsyncGenerator<WatchMessage, void> {
   const { signal } = options;
   const path = `/v1/watch${queryOf({ key: options.key, prefix: options.prefix, renewals: options.renewals, sync: options.sync })}`;
   let position = options.after ?? '';
@@ -23,7 +32,13 @@ export async function* watch(transport: Transport, options: WatchOptions): Async
     const connection = new AbortController();
     let requested = 0;
     try {
-      for await (const message of messages(transport, { node, path, position, connection, signal })) {
+      for await (const message of messages(transport, {
+        node,
+        path,
+        position,
+        connection,
+        signal,
+      })) {
         failures = 0;
         transport.warnings.served(); // a stream says nothing about the pooled connections
         position = message.reset ? message.position : message.position || position;
@@ -37,7 +52,12 @@ export async function* watch(transport: Transport, options: WatchOptions): Async
         throw error;
       }
       requested = error instanceof LeaseError ? requestedDelay(error) : 0;
-      transport.failed(node, error instanceof LeaseError ? error : noResponseError({ operation: 'watch', mutates: false }, node, error));
+      transport.failed(
+        node,
+        error instanceof LeaseError
+          ? error
+          : noResponseError({ operation: 'watch', mutates: false }, node, error),
+      );
     } finally {
       connection.abort();
     }
@@ -58,12 +78,21 @@ async function* messages(transport: Transport, c: Connection): AsyncGenerator<Wa
   const forget = onAbort(c.signal, () => c.connection.abort(c.signal?.reason));
   let reader: ReadableStreamDefaultReader<Uint8Array> | undefined;
   try {
-    const headers: Record<string, string> = c.position === '' ? {} : { 'last-event-id': c.position };
-    const { body, verify } = await withIdleTimeout(transport, c, transport.open(c.node, c.path, headers, c.connection.signal));
+    const headers: Record<string, string> =
+      c.position === '' ? {} : { 'last-event-id': c.position };
+    const { body, verify } = await withIdleTimeout(
+      transport,
+      c,
+      transport.open(c.node, c.path, headers, c.connection.signal),
+    );
     reader = body.getReader();
     const events = new EventParser();
     for (;;) {
-      const { done, value } = await withProbe(transport, c.node, withIdleTimeout(transport, c, reader.read()));
+      const { done, value } = await withProbe(
+        transport,
+        c.node,
+        withIdleTimeout(transport, c, reader.read()),
+      );
       if (done) {
         throw new UnavailableError(`${c.node} closed the watch`);
       }
@@ -83,7 +112,11 @@ async function* messages(transport: Transport, c: Connection): AsyncGenerator<Wa
 }
 
 /** Aborts the connection if a read takes too long. */
-function withIdleTimeout<T>({ connections }: Transport, c: Connection, reading: Promise<T>): Promise<T> {
+function withIdleTimeout<T>(
+  { connections }: Transport,
+  c: Connection,
+  reading: Promise<T>,
+): Promise<T> {
   const silence = new Limit(maxSilenceMs);
   silence.signal.addEventListener('abort', () => c.connection.abort(silence.signal.reason));
   return connections.longRead(silence, unlessAborted(reading, c.connection.signal));

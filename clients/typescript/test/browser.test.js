@@ -34,40 +34,58 @@ const page = (endpoints) => `<!doctype html><title>test</title><script type=modu
   await fetch('/', { method: 'POST', body: out });
 </script>`;
 
-test('browser page holds and watches a key', { skip: browser ? false : 'Chromium is not installed' }, async () => {
-  let endpoints;
-  const server = createServer();
-  const posted = new Promise((resolve) => {
-    server.on('request', async (request, response) => {
-      const script = /^\/dist\/\w+\.js$/.test(request.url);
-      response.setHeader('content-type', script ? 'text/javascript' : 'text/html');
-      response.end(script ? readFileSync(new URL(`..${request.url}`, import.meta.url)) : page(endpoints));
-      if (request.method === 'POST') {
-        resolve(await text(request));
-      }
+test(
+  'browser page holds and watches a key',
+  { skip: browser ? false : 'Chromium is not installed' },
+  async () => {
+    let endpoints;
+    const server = createServer();
+    const posted = new Promise((resolve) => {
+      server.on('request', async (request, response) => {
+        const script = /^\/dist\/\w+\.js$/.test(request.url);
+        response.setHeader('content-type', script ? 'text/javascript' : 'text/html');
+        response.end(
+          script ? readFileSync(new URL(`..${request.url}`, import.meta.url)) : page(endpoints),
+        );
+        if (request.method === 'POST') {
+          resolve(await text(request));
+        }
+      });
     });
-  });
-  await once(server.listen(0, '127.0.0.1'), 'listening');
-  const origin = `http://127.0.0.1:${server.address().port}`;
-  const profile = mkdtempSync(join(tmpdir(), 'leasenode-page-'));
-  const cluster = await Cluster.start('--web-origin', origin);
-  ({ endpoints } = cluster);
-  const flags = ['--headless', '--remote-debugging-port=0', '--disable-gpu', '--disable-quic', '--no-first-run', '--disable-background-networking', '--disable-component-update', '--disable-sync', `--user-data-dir=${profile}`];
-  if (process.getuid?.() === 0) {
-    flags.push('--no-sandbox'); // required to run as root
-  }
-  const running = spawn(browser, [...flags, origin], { stdio: 'ignore' });
-  try {
-    const ended = once(running, 'exit').then(([code]) => `the browser has ended with code ${code}`);
-    assert.match(await Promise.race([posted, ended]), /^browser:0:\w+ has epoch 1$/);
-  } finally {
-    if (running.kill()) {
-      await once(running, 'exit');
+    await once(server.listen(0, '127.0.0.1'), 'listening');
+    const origin = `http://127.0.0.1:${server.address().port}`;
+    const profile = mkdtempSync(join(tmpdir(), 'leasenode-page-'));
+    const cluster = await Cluster.start('--web-origin', origin);
+    ({ endpoints } = cluster);
+    const flags = [
+      '--headless',
+      '--remote-debugging-port=0',
+      '--disable-gpu',
+      '--disable-quic',
+      '--no-first-run',
+      '--disable-background-networking',
+      '--disable-component-update',
+      '--disable-sync',
+      `--user-data-dir=${profile}`,
+    ];
+    if (process.getuid?.() === 0) {
+      flags.push('--no-sandbox'); // required to run as root
     }
-    await cluster.stop();
-    server.closeAllConnections();
-    server.close();
-    // The browser's children may still write. Unlike rmSync, rm lists the directory again when it retries.
-    await rm(profile, { recursive: true, force: true, maxRetries: 10 });
-  }
-});
+    const running = spawn(browser, [...flags, origin], { stdio: 'ignore' });
+    try {
+      const ended = once(running, 'exit').then(
+        ([code]) => `the browser has ended with code ${code}`,
+      );
+      assert.match(await Promise.race([posted, ended]), /^browser:0:\w+ has epoch 1$/);
+    } finally {
+      if (running.kill()) {
+        await once(running, 'exit');
+      }
+      await cluster.stop();
+      server.closeAllConnections();
+      server.close();
+      // The browser's children may still write. Unlike rmSync, rm lists the directory again when it retries.
+      await rm(profile, { recursive: true, force: true, maxRetries: 10 });
+    }
+  },
+);

@@ -10,5 +10,8 @@ test('acquire that is canceled in flight has an unknown outcome, whatever the re
     throw call.signal.reason;
   };
   const client = new Client(['http://127.0.0.1:1'], { fetch, fixedEndpoints: true });
-  await assert.rejects(client.acquire({ key: 'k', owner: 'o', ttlMs: 1000, signal: call.signal }), OutcomeUnknownError);
+  await assert.rejects(
+    client.acquire({ key: 'k', owner: 'o', ttlMs: 1000, signal: call.signal }),
+    OutcomeUnknownError,
+  );
 });

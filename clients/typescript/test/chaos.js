@@ -32,7 +32,7 @@ function write(epoch) {
 
 /** Works for two seconds, or until the lease is no longer held. */
 async function work(lease) {
-  for (const end = performance.now() + 2000; performance.now() < end && !stop.signal.aborted;) {
+  for (const end = performance.now() + 2000; performance.now() < end && !stop.signal.aborted; ) {
     const before = now();
     const left = BigInt(lease.remainingMs) * 1_000_000n;
     if (left === 0n) {
@@ -41,7 +41,9 @@ async function work(lease) {
     }
     print('held', lease.epoch, now(), before + left + tooLong, key);
     write(lease.epoch);
-    await new Promise((resolve) => { setTimeout(resolve, 50); });
+    await new Promise((resolve) => {
+      setTimeout(resolve, 50);
+    });
   }
   print('released', lease.epoch, now() + tooLong, key);
 }

@@ -12,8 +12,12 @@ import { fileURLToPath } from 'node:url';
 import { promisify } from 'node:util';
 import { Client } from 'leasenode';
 
-const program = process.env.LEASENODE_PROGRAM ?? fileURLToPath(new URL('../../../bin/leasenode', import.meta.url));
-const env = Object.fromEntries(Object.entries(process.env).filter(([name]) => !name.startsWith('LEASENODE_')));
+const program =
+  process.env.LEASENODE_PROGRAM ??
+  fileURLToPath(new URL('../../../bin/leasenode', import.meta.url));
+const env = Object.fromEntries(
+  Object.entries(process.env).filter(([name]) => !name.startsWith('LEASENODE_')),
+);
 
 /** The limit for every wait. It allows for a busy machine. */
 export const testTimeoutMs = 60_000;
@@ -39,16 +43,29 @@ export class Cluster {
   /** Starts three nodes with more flags, and waits until they serve. */
   static async start(...flags) {
     if (!existsSync(program)) {
-      throw new Error(`there is no ${program}: run "make build" in the root of the repository, or set LEASENODE_PROGRAM`);
+      throw new Error(
+        `there is no ${program}: run "make build" in the root of the repository, or set LEASENODE_PROGRAM`,
+      );
     }
     const cluster = new Cluster();
     cluster.#flags = flags;
     const ports = await cluster.#claimPorts();
-    cluster.nodes = [1, 2, 3].map((k) => ({ id: `n${k}`, peer: `127.0.0.1:${ports + 2 * k}`, api: `127.0.0.1:${ports + 2 * k + 1}` }));
+    cluster.nodes = [1, 2, 3].map((k) => ({
+      id: `n${k}`,
+      peer: `127.0.0.1:${ports + 2 * k}`,
+      api: `127.0.0.1:${ports + 2 * k + 1}`,
+    }));
     cluster.links = new Links(cluster.nodes, ports + 20);
     cluster.nodes.forEach((node) => cluster.run(node));
     for (const endpoint of cluster.endpoints) {
-      await eventually('the cluster is initialized', () => fetch(`${endpoint}/v1/init`, { method: 'POST', body: '{}' }).then((r) => r.json()).then(({ id }) => id, () => undefined));
+      await eventually('the cluster is initialized', () =>
+        fetch(`${endpoint}/v1/init`, { method: 'POST', body: '{}' })
+          .then((r) => r.json())
+          .then(
+            ({ id }) => id,
+            () => undefined,
+          ),
+      );
     }
     await cluster.client({ timeoutMs: testTimeoutMs }).get('any');
     return cluster;
@@ -59,7 +76,10 @@ export class Cluster {
     for (;;) {
       const port = 10_000 + 150 * Math.floor(Math.random() * 150);
       const guard = createServer().listen(port, '127.0.0.1');
-      const taken = await once(guard, 'listening').then(() => false, () => true);
+      const taken = await once(guard, 'listening').then(
+        () => false,
+        () => true,
+      );
       if (!taken && !(await anyPortInUse(port + 3, port + 12))) {
         this.#guard = guard;
         return port;
@@ -68,19 +88,47 @@ export class Cluster {
     }
   }
 
-  get endpoints() { return this.nodes.map((node) => `http://${node.api}`); }
-  client(options) { return new Client(this.endpoints, { fixedEndpoints: true, ...options }); }
-  dataDir(node) { return join(this.#dir, node.id); }
+  get endpoints() {
+    return this.nodes.map((node) => `http://${node.api}`);
+  }
+  client(options) {
+    return new Client(this.endpoints, { fixedEndpoints: true, ...options });
+  }
+  dataDir(node) {
+    return join(this.#dir, node.id);
+  }
 
   /** Runs a leasenode command against the cluster. */
-  command(...args) { return promisify(execFile)(program, [...args, '--endpoints', this.nodes.map(({ api }) => api).join(',')], { env }); }
+  command(...args) {
+    return promisify(execFile)(
+      program,
+      [...args, '--endpoints', this.nodes.map(({ api }) => api).join(',')],
+      { env },
+    );
+  }
 
   run(node) {
     const log = openSync(join(this.#dir, `${node.id}.log`), 'a');
-    node.process = spawn(program, [
-      'serve', '--id', node.id, '--data-dir', this.dataDir(node), '--peer-addr', node.peer, '--api-addr', node.api,
-      '--cluster', this.nodes.map(({ id, peer }) => `${id}=${peer}`).join(','), '--dial', this.links.from(node), ...this.#flags,
-    ], { env: { ...env, LEASENODE_PARENT_PIPE_FD: '3' }, stdio: ['ignore', log, log, 'pipe'] }); // the node exits with this process
+    node.process = spawn(
+      program,
+      [
+        'serve',
+        '--id',
+        node.id,
+        '--data-dir',
+        this.dataDir(node),
+        '--peer-addr',
+        node.peer,
+        '--api-addr',
+        node.api,
+        '--cluster',
+        this.nodes.map(({ id, peer }) => `${id}=${peer}`).join(','),
+        '--dial',
+        this.links.from(node),
+        ...this.#flags,
+      ],
+      { env: { ...env, LEASENODE_PARENT_PIPE_FD: '3' }, stdio: ['ignore', log, log, 'pipe'] },
+    ); // the node exits with this process
     closeSync(log);
   }
 
@@ -88,7 +136,11 @@ export class Cluster {
   async leader() {
     return eventually('somebody leads', async () => {
       for (const node of this.nodes) {
-        const status = await fetch(`http://${node.api}/v1/status`, { signal: AbortSignal.timeout(1000) }).then((r) => r.json()).catch(() => ({}));
+        const status = await fetch(`http://${node.api}/v1/status`, {
+          signal: AbortSignal.timeout(1000),
+        })
+          .then((r) => r.json())
+          .catch(() => ({}));
         const leader = this.nodes.find(({ id }) => id === status.leader);
         if (leader) {
           return leader;
@@ -122,23 +174,37 @@ class Links {
     for (const from of nodes) {
       for (const to of nodes.filter((node) => node !== from)) {
         const link = { from, to, port: port++, cut: false };
-        link.server = createServer((socket) => this.#join(link, socket)).listen(link.port, '127.0.0.1');
+        link.server = createServer((socket) => this.#join(link, socket)).listen(
+          link.port,
+          '127.0.0.1',
+        );
         this.#links.push(link);
       }
     }
   }
 
   /** The value of --dial for a node. */
-  from(node) { return this.#links.filter(({ from }) => from === node).map(({ to, port }) => `${to.id}=127.0.0.1:${port}`).join(','); }
+  from(node) {
+    return this.#links
+      .filter(({ from }) => from === node)
+      .map(({ to, port }) => `${to.id}=127.0.0.1:${port}`)
+      .join(',');
+  }
 
   /** Partitions a node from the others by silently dropping its traffic. */
   cut(node) {
-    this.#links.filter(({ from, to }) => from === node || to === node).forEach((link) => { link.cut = true; });
+    this.#links
+      .filter(({ from, to }) => from === node || to === node)
+      .forEach((link) => {
+        link.cut = true;
+      });
     this.#sockets.forEach((socket) => socket.link.cut && socket.unpipe().pause());
   }
 
   heal() {
-    this.#links.forEach((link) => { link.cut = false; });
+    this.#links.forEach((link) => {
+      link.cut = false;
+    });
     this.#sockets.forEach((socket) => socket.isPaused() && socket.destroy());
   }
 
@@ -150,11 +216,19 @@ class Links {
   #join(link, socket) {
     const [host, port] = link.to.peer.split(':');
     const other = link.cut ? undefined : connect(port, host);
-    for (const [one, to] of [[socket, other], [other, socket]]) {
+    for (const [one, to] of [
+      [socket, other],
+      [other, socket],
+    ]) {
       if (one) {
         one.link = link;
         this.#sockets.add(one);
-        one.on('error', () => {}).on('close', () => { this.#sockets.delete(one); to?.destroy(); });
+        one
+          .on('error', () => {})
+          .on('close', () => {
+            this.#sockets.delete(one);
+            to?.destroy();
+          });
       }
     }
     if (other) {
@@ -168,7 +242,9 @@ class Links {
 async function anyPortInUse(first, last) {
   for (let port = first; port <= last; port++) {
     const socket = connect(port, '127.0.0.1');
-    const open = await new Promise((resolve) => { socket.once('connect', () => resolve(true)).once('error', () => resolve(false)); });
+    const open = await new Promise((resolve) => {
+      socket.once('connect', () => resolve(true)).once('error', () => resolve(false));
+    });
     socket.destroy();
     if (open) {
       return true;
@@ -191,11 +267,15 @@ export class Network {
   pending = new Set();
 
   /** With a clock, `onResponse` receives the send time of the request. */
-  constructor(clock) { this.clock = clock; }
+  constructor(clock) {
+    this.clock = clock;
+  }
 
   fetch = async (url, init) => {
     if (this.down) {
-      throw new TypeError('fetch failed', { cause: Object.assign(new Error('connection refused by the test'), { syscall: 'connect' }) });
+      throw new TypeError('fetch failed', {
+        cause: Object.assign(new Error('connection refused by the test'), { syscall: 'connect' }),
+      });
     }
     this.requests.push(new URL(url).pathname);
     const sentAt = this.clock?.now();

@@ -16,7 +16,9 @@ let stopping = false;
 const jobs = {
   release: (lease) => lease.release(),
   shutdown: () => holder.shutdown(),
-  throw: () => { throw new Error('the work failed'); },
+  throw: () => {
+    throw new Error('the work failed');
+  },
   wait: (lease) => holder.waitFor(lease.key),
 };
 
@@ -24,19 +26,31 @@ const operations = {
   async acquire({ key, at_least_ms: atLeastMs }) {
     const lease = await holder.acquire(key, { atLeastMs, signal: calls.signal });
     leases.set(key, lease);
-    emit({ event: 'acquired', key, epoch: String(lease.epoch), remaining_ms: Math.floor(lease.remainingMs) });
+    emit({
+      event: 'acquired',
+      key,
+      epoch: String(lease.epoch),
+      remaining_ms: Math.floor(lease.remainingMs),
+    });
   },
   async release({ key }) {
     await leases.get(key).release({ signal: calls.signal });
     emit({ event: 'released', key });
   },
-  run: ({ key }) => holder.run(key, async (signal, lease) => {
-    emit({ event: 'started', key, epoch: String(lease.epoch) });
-    if (!signal.aborted) await once(signal, 'abort');
-    emit({ event: 'stopped', key });
-  }, { reacquire: true, signal: calls.signal }).catch((error) => {
-    if (!stopping) throw error;
-  }),
+  run: ({ key }) =>
+    holder
+      .run(
+        key,
+        async (signal, lease) => {
+          emit({ event: 'started', key, epoch: String(lease.epoch) });
+          if (!signal.aborted) await once(signal, 'abort');
+          emit({ event: 'stopped', key });
+        },
+        { reacquire: true, signal: calls.signal },
+      )
+      .catch((error) => {
+        if (!stopping) throw error;
+      }),
   async job({ key, work, at_least_ms: atLeastMs }) {
     await holder.run(key, (_, lease) => jobs[work]?.(lease), { atLeastMs, signal: calls.signal });
     emit({ event: 'finished', key });
@@ -59,5 +73,7 @@ const operations = {
 process.stdin.on('end', () => process.exit());
 createInterface({ input: process.stdin }).on('line', (line) => {
   const request = JSON.parse(line);
-  operations[request.op](request).catch((error) => emit({ event: 'error', key: request.key, reason: error.reason ?? error.message }));
+  operations[request.op](request).catch((error) =>
+    emit({ event: 'error', key: request.key, reason: error.reason ?? error.message }),
+  );
 });

@@ -12,7 +12,9 @@ import { Cluster, Network, eventually, testTimeoutMs } from './cluster.js';
 let cluster;
 const workers = [];
 const holders = [];
-before(async () => { cluster = await Cluster.start(); });
+before(async () => {
+  cluster = await Cluster.start();
+});
 after(async () => {
   workers.forEach((worker) => worker.process.kill('SIGKILL'));
   holders.forEach((holder) => holder.close()); // open holders keep this process running
@@ -27,25 +29,38 @@ function holderOf(client, options) {
 
 /** Renews a lease, and retries if the leader changes. */
 function renewed(lease) {
-  return eventually(`${lease.key} is renewed`, () => lease.renew({ timeoutMs: testTimeoutMs }).then(() => true, (error) => {
-    if (error instanceof OutcomeUnknownError || error instanceof UnavailableError) {
-      return false;
-    }
-    throw error;
-  }));
+  return eventually(`${lease.key} is renewed`, () =>
+    lease.renew({ timeoutMs: testTimeoutMs }).then(
+      () => true,
+      (error) => {
+        if (error instanceof OutcomeUnknownError || error instanceof UnavailableError) {
+          return false;
+        }
+        throw error;
+      },
+    ),
+  );
 }
 
 /** A process that runs worker.js. */
 class Worker {
   constructor(key, owner, ttlMs) {
-    const args = [fileURLToPath(new URL('worker.js', import.meta.url)), cluster.endpoints.join(','), key, owner, String(ttlMs)];
+    const args = [
+      fileURLToPath(new URL('worker.js', import.meta.url)),
+      cluster.endpoints.join(','),
+      key,
+      owner,
+      String(ttlMs),
+    ];
     this.process = spawn(process.execPath, args, { stdio: ['pipe', 'pipe', 'inherit'] });
     this.lines = createInterface({ input: this.process.stdout })[Symbol.asyncIterator]();
     workers.push(this);
   }
 
   /** Returns the next line that it prints. */
-  async line() { return (await this.lines.next()).value; }
+  async line() {
+    return (await this.lines.next()).value;
+  }
 
   async query() {
     this.process.stdin.write('\n');
@@ -55,7 +70,10 @@ class Worker {
 
 async function race(key, owners, ttlMs) {
   const racers = owners.map((owner) => new Worker(key, owner, ttlMs));
-  assert.deepEqual(await Promise.all(racers.map((racer) => racer.line())), owners.map(() => 'ready'));
+  assert.deepEqual(
+    await Promise.all(racers.map((racer) => racer.line())),
+    owners.map(() => 'ready'),
+  );
   const results = await Promise.all(racers.map((racer) => racer.query()));
   racers.forEach((racer) => racer.process.kill('SIGKILL')); // as if they had crashed
   return results;
@@ -67,12 +85,27 @@ test('acquire race: one of six processes wins, and the others see the owner', as
   assert.equal(granted.length, 1, results.join(', '));
   const [, owner, epoch] = granted[0].split(' ');
   assert.equal(epoch, '1');
-  assert.deepEqual(results.filter((result) => result !== granted[0]), Array(5).fill(`LEASE_HELD ${owner} 1`));
+  assert.deepEqual(
+    results.filter((result) => result !== granted[0]),
+    Array(5).fill(`LEASE_HELD ${owner} 1`),
+  );
 
-  await eventually('the lease of the crashed owner has ended', async () => (await cluster.client().get('race')).remainingMs === 0);
+  await eventually(
+    'the lease of the crashed owner has ended',
+    async () => (await cluster.client().get('race')).remainingMs === 0,
+  );
   const again = await race('race', ['q1', 'q2', 'q3', 'q4', 'q5', 'q6'], 60_000);
-  assert.deepEqual(again.filter((result) => result.startsWith('granted')).map((result) => result.split(' ')[2]), ['2'], again.join(', '));
-  assert.deepEqual((await cluster.client().history({ key: 'race' })).items.filter(({ op }) => op === 'acquire').map(({ epoch }) => epoch), [1n, 2n]);
+  assert.deepEqual(
+    again.filter((result) => result.startsWith('granted')).map((result) => result.split(' ')[2]),
+    ['2'],
+    again.join(', '),
+  );
+  assert.deepEqual(
+    (await cluster.client().history({ key: 'race' })).items
+      .filter(({ op }) => op === 'acquire')
+      .map(({ epoch }) => epoch),
+    [1n, 2n],
+  );
 });
 
 test('paused process is fenced at its first check after the deadline', async () => {
@@ -105,40 +138,62 @@ test('lost response has an unknown outcome, and a retry with its request ID is i
   network.deaf = false;
   const reply = await client.acquire({ ...request, requestId, timeoutMs: testTimeoutMs });
   assert.equal(reply.epoch, 1n);
-  await assert.rejects(client.acquire({ ...request, timeoutMs: testTimeoutMs }), { reason: 'LEASE_HELD' });
+  await assert.rejects(client.acquire({ ...request, timeoutMs: testTimeoutMs }), {
+    reason: 'LEASE_HELD',
+  });
 });
 
 test('wait keeps an unknown outcome when all nodes become unreachable', async () => {
   const network = new Network();
   const client = cluster.client({ fetch: network.fetch, timeoutMs: 100 });
   network.deaf = true;
-  network.onResponse = () => { network.down = true; };
-  await assert.rejects(client.acquire({ key: 'unheard', owner: 'o', ttlMs: 60_000, waitMs: 100 }), (error) => {
-    assert.ok(error instanceof OutcomeUnknownError, error.message);
-    return error.requestId !== undefined;
-  });
+  network.onResponse = () => {
+    network.down = true;
+  };
+  await assert.rejects(
+    client.acquire({ key: 'unheard', owner: 'o', ttlMs: 60_000, waitMs: 100 }),
+    (error) => {
+      assert.ok(error instanceof OutcomeUnknownError, error.message);
+      return error.requestId !== undefined;
+    },
+  );
 });
 
 test('rejected retry leaves the outcome unknown', async () => {
   /** Returns a client whose first response is lost, and whose retries get `later`. */
   const afterLoss = (status, later) => {
     let attempts = 0;
-    return cluster.client({ timeoutMs: testTimeoutMs, fetch: async () => {
-      if (attempts++ === 0) {
-        throw new TypeError('the response was lost by the test');
-      }
-      return Response.json(later, { status });
-    } });
+    return cluster.client({
+      timeoutMs: testTimeoutMs,
+      fetch: async () => {
+        if (attempts++ === 0) {
+          throw new TypeError('the response was lost by the test');
+        }
+        return Response.json(later, { status });
+      },
+    });
   };
   const rejection = (reason) => ({ error: { reason, message: 'turned away', metadata: {} } });
-  const unknown = (error) => error instanceof OutcomeUnknownError && error.requestId !== undefined && error.message.includes('turned away');
+  const unknown = (error) =>
+    error instanceof OutcomeUnknownError &&
+    error.requestId !== undefined &&
+    error.message.includes('turned away');
   const request = { key: 'turned-away', owner: 'o', ttlMs: 60_000 };
   await assert.rejects(afterLoss(429, rejection('EXHAUSTED')).acquire(request), unknown);
-  await assert.rejects(afterLoss(403, rejection('FORBIDDEN')).acquire({ ...request, waitMs: testTimeoutMs }), unknown);
-  const tooLong = { error: { reason: 'INVALID', message: 'turned away', metadata: { field: 'ttl_ms' } } };
+  await assert.rejects(
+    afterLoss(403, rejection('FORBIDDEN')).acquire({ ...request, waitMs: testTimeoutMs }),
+    unknown,
+  );
+  const tooLong = {
+    error: { reason: 'INVALID', message: 'turned away', metadata: { field: 'ttl_ms' } },
+  };
   await assert.rejects(afterLoss(400, tooLong).acquire(request), unknown);
-  await assert.rejects(afterLoss(400, rejection('INVALID')).acquire(request), { reason: 'INVALID' });
-  const [outcome] = await afterLoss(200, { results: [rejection('UNAVAILABLE')] }).renewBatch([{ ...request, epoch: 1n }]);
+  await assert.rejects(afterLoss(400, rejection('INVALID')).acquire(request), {
+    reason: 'INVALID',
+  });
+  const [outcome] = await afterLoss(200, { results: [rejection('UNAVAILABLE')] }).renewBatch([
+    { ...request, epoch: 1n },
+  ]);
   assert.equal(outcome.reason, 'OUTCOME_UNKNOWN');
 });
 
@@ -147,15 +202,25 @@ test('wait that is rejected while queued has an unknown outcome', async () => {
   await cluster.client().acquire({ ...request, owner: 'first' });
   let queued = false;
   let hangs = false;
-  const client = cluster.client({ fetch: async (url, init) => {
-    if (hangs) {
-      return Response.json({ error: { reason: 'FORBIDDEN', message: 'turned away', metadata: {} } }, { status: 403 });
-    }
-    hangs = queued;
-    return hangs ? sleep(testTimeoutMs, undefined, { signal: init.signal }) : fetch(url, init);
-  } });
-  const onWaiting = () => { queued = true; };
-  await assert.rejects(client.acquire({ ...request, owner: 'o', ttlMs: 2000, waitMs: testTimeoutMs, onWaiting }), { reason: 'OUTCOME_UNKNOWN', message: /turned away/ });
+  const client = cluster.client({
+    fetch: async (url, init) => {
+      if (hangs) {
+        return Response.json(
+          { error: { reason: 'FORBIDDEN', message: 'turned away', metadata: {} } },
+          { status: 403 },
+        );
+      }
+      hangs = queued;
+      return hangs ? sleep(testTimeoutMs, undefined, { signal: init.signal }) : fetch(url, init);
+    },
+  });
+  const onWaiting = () => {
+    queued = true;
+  };
+  await assert.rejects(
+    client.acquire({ ...request, owner: 'o', ttlMs: 2000, waitMs: testTimeoutMs, onWaiting }),
+    { reason: 'OUTCOME_UNKNOWN', message: /turned away/ },
+  );
 });
 
 test('abort signal cancels each call, and is the cause of its error', async () => {
@@ -165,12 +230,28 @@ test('abort signal cancels each call, and is the cause of its error', async () =
   network.down = true;
   const calls = [
     client.get('signal', { signal: cancel.signal, timeoutMs: Infinity }),
-    client.renew({ key: 'signal', owner: 'o', epoch: 1n, ttlMs: 1000, signal: cancel.signal, timeoutMs: Infinity }),
-    client.acquire({ key: 'signal', owner: 'o', ttlMs: 1000, waitMs: Infinity, signal: cancel.signal }),
+    client.renew({
+      key: 'signal',
+      owner: 'o',
+      epoch: 1n,
+      ttlMs: 1000,
+      signal: cancel.signal,
+      timeoutMs: Infinity,
+    }),
+    client.acquire({
+      key: 'signal',
+      owner: 'o',
+      ttlMs: 1000,
+      waitMs: Infinity,
+      signal: cancel.signal,
+    }),
   ];
   const ended = Promise.allSettled(calls);
   cancel.abort(new Error('enough'));
-  assert.deepEqual((await ended).map(({ reason }) => reason.cause.message), ['enough', 'enough', 'enough']);
+  assert.deepEqual(
+    (await ended).map(({ reason }) => reason.cause.message),
+    ['enough', 'enough', 'enough'],
+  );
 });
 
 test('leases, waits and watches survive a leader crash and a hung node', async (t) => {
@@ -179,9 +260,13 @@ test('leases, waits and watches survive a leader crash and a hung node', async (
   t.after(() => end.abort()); // after a failure the watch would keep this process running
   let complete = false;
   const watching = (async () => {
-    for await (const message of cluster.client().watch({ prefix: 'failover', sync: true, signal: end.signal })) {
+    for await (const message of cluster
+      .client()
+      .watch({ prefix: 'failover', sync: true, signal: end.signal })) {
       complete ||= message.synced;
-      events.push(...message.events.map(({ event, record }) => `${event} ${record.owner} ${record.epoch}`));
+      events.push(
+        ...message.events.map(({ event, record }) => `${event} ${record.owner} ${record.epoch}`),
+      );
     }
   })();
   await eventually('the watch has begun', () => complete);
@@ -190,7 +275,11 @@ test('leases, waits and watches survive a leader crash and a hung node', async (
   const first = await a.acquire('failover');
   const { signal } = first;
   let waiting;
-  const second = b.waitFor('failover', { onWaiting: () => { waiting = true; } });
+  const second = b.waitFor('failover', {
+    onWaiting: () => {
+      waiting = true;
+    },
+  });
   await eventually('b waits', () => waiting);
 
   const leader = await cluster.leader();
@@ -198,7 +287,10 @@ test('leases, waits and watches survive a leader crash and a hung node', async (
   await renewed(first);
   assert.equal(first.epoch, 1n);
   cluster.run(leader);
-  const restarted = new Client([`http://${leader.api}`], { timeoutMs: testTimeoutMs, fixedEndpoints: true });
+  const restarted = new Client([`http://${leader.api}`], {
+    timeoutMs: testTimeoutMs,
+    fixedEndpoints: true,
+  });
   await restarted.get('failover'); // needed for a quorum when the next node hangs
   const hanging = await cluster.leader();
   hanging.process.kill('SIGSTOP');
@@ -213,12 +305,18 @@ test('leases, waits and watches survive a leader crash and a hung node', async (
   await eventually('the watch reports the grant', () => events.includes('acquired b 2'));
   end.abort();
   await watching;
-  assert.deepEqual(events.filter((event) => event.startsWith('acquired')), ['acquired a 1', 'acquired b 2']);
+  assert.deepEqual(
+    events.filter((event) => event.startsWith('acquired')),
+    ['acquired a 1', 'acquired b 2'],
+  );
 });
 
 test('owner behind a partitioned leader stops before the next owner starts', async () => {
   const leader = await cluster.leader();
-  const alone = holderOf(new Client([`http://${leader.api}`], { fixedEndpoints: true }), { owner: 'alone', ttlMs: 5000 });
+  const alone = holderOf(new Client([`http://${leader.api}`], { fixedEndpoints: true }), {
+    owner: 'alone',
+    ttlMs: 5000,
+  });
   const everywhere = holderOf(cluster.client(), { owner: 'everywhere', ttlMs: 30_000 });
   const first = await alone.waitFor('partition');
   const other = await everywhere.acquire('partition/other');
@@ -235,11 +333,17 @@ test('owner behind a partitioned leader stops before the next owner starts', asy
     await watching;
     assert.ok(until < granted, `two owners for ${until - granted} ms`);
     assert.equal(second.epoch, first.epoch + 1n);
-    assert.throws(() => first.check(), { fenceReason: 'lease_expired_locally', fenceCause: 'unreachable' });
+    assert.throws(() => first.check(), {
+      fenceReason: 'lease_expired_locally',
+      fenceCause: 'unreachable',
+    });
     await renewed(other);
     assert.equal(other.epoch, 1n);
   } finally {
     cluster.links.heal();
   }
-  await assert.rejects(renewed(first), (error) => error.reason === 'LEASE_LOST' || error.fenceCause === 'superseded');
+  await assert.rejects(
+    renewed(first),
+    (error) => error.reason === 'LEASE_LOST' || error.fenceCause === 'superseded',
+  );
 });

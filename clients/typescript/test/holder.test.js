@@ -14,7 +14,9 @@ const windowMs = ttlMs - marginMs;
 
 let cluster;
 const holders = [];
-before(async () => { cluster = await Cluster.start(); });
+before(async () => {
+  cluster = await Cluster.start();
+});
 after(async () => {
   holders.forEach((holder) => holder.close());
   await cluster?.stop();
@@ -23,7 +25,11 @@ after(async () => {
 /** Returns a replica with its own network, and optionally a manual clock. */
 function replica(owner, { ttl = ttlMs, clock, ...options } = {}) {
   const network = new Network(clock);
-  const client = cluster.client({ fetch: network.fetch, timeoutMs: testTimeoutMs, ...(clock && { clock: clock.now }) });
+  const client = cluster.client({
+    fetch: network.fetch,
+    timeoutMs: testTimeoutMs,
+    ...(clock && { clock: clock.now }),
+  });
   const holder = new Holder(client, { owner, ttlMs: ttl, marginMs: ttl / 5, ...options });
   holders.push(holder);
   return { network, client, holder };
@@ -41,7 +47,10 @@ function fenceOf(lease) {
 
 /** Waits until the cluster has ended the lease of a key. */
 function awaitFree(key) {
-  return eventually(`the lease of ${key} has ended`, async () => (await cluster.client().get(key)).remainingMs === 0);
+  return eventually(
+    `the lease of ${key} has ended`,
+    async () => (await cluster.client().get(key)).remainingMs === 0,
+  );
 }
 
 async function ops(key) {
@@ -50,7 +59,10 @@ async function ops(key) {
 
 /** Reports whether a lease is lost: either the call or an earlier automatic renewal detects it. */
 function isLost(error) {
-  return error instanceof LostError || (error instanceof FencedError && error.fenceReason === 'lease_lost');
+  return (
+    error instanceof LostError ||
+    (error instanceof FencedError && error.fenceReason === 'lease_lost')
+  );
 }
 
 test('lease is fenced exactly one margin before it expires', async (t) => {
@@ -102,7 +114,10 @@ test('renewal keeps the epoch and moves the deadline', async () => {
   assert.ok(lease.remainingMs <= windowMs - 3000);
   await lease.renew();
   assert.equal(lease.epoch, 1n);
-  assert.ok(lease.remainingMs > windowMs - 100 && lease.remainingMs <= windowMs, `${lease.remainingMs}`);
+  assert.ok(
+    lease.remainingMs > windowMs - 100 && lease.remainingMs <= windowMs,
+    `${lease.remainingMs}`,
+  );
 });
 
 test('outage fences the lease at its deadline, and a successful renewal resumes it', async () => {
@@ -113,7 +128,11 @@ test('outage fences the lease at its deadline, and a successful renewal resumes 
   clock.ms += 5000;
   network.down = true;
   await assert.rejects(lease.renew({ timeoutMs: 100 }), UnavailableError);
-  assert.equal(lease.held, true, 'a cluster that cannot be reached ends nothing before the deadline');
+  assert.equal(
+    lease.held,
+    true,
+    'a cluster that cannot be reached ends nothing before the deadline',
+  );
   clock.ms += 3500;
   assert.equal(fenceOf(lease), 'lease_expired_locally, unreachable');
   assert.equal(first.aborted, true);
@@ -144,7 +163,10 @@ test('renewal after expiry loses the lease permanently', async () => {
   network.down = false;
   await assert.rejects(lease.renew({ timeoutMs: testTimeoutMs }), isLost);
   assert.equal(fenceOf(lease), 'lease_lost, expired');
-  await assert.rejects(lease.renew(), (error) => error instanceof FencedError && error.fenceReason === 'lease_lost');
+  await assert.rejects(
+    lease.renew(),
+    (error) => error instanceof FencedError && error.fenceReason === 'lease_lost',
+  );
 });
 
 test('takeover increments the epoch, and the former owner is rejected', async () => {
@@ -159,7 +181,13 @@ test('takeover increments the epoch, and the former owner is rejected', async ()
   await assert.rejects(first.renew({ timeoutMs: testTimeoutMs }), isLost);
   assert.equal(fenceOf(first), 'lease_lost, superseded');
   second.check();
-  await assert.rejects(replica('r3').holder.acquire('takeover'), (error) => error instanceof HeldError && error.record.owner === 'r2' && error.record.epoch === second.epoch);
+  await assert.rejects(
+    replica('r3').holder.acquire('takeover'),
+    (error) =>
+      error instanceof HeldError &&
+      error.record.owner === 'r2' &&
+      error.record.epoch === second.epoch,
+  );
 });
 
 test('paused clock hides a takeover, but the cluster rejects the former owner', async () => {
@@ -184,7 +212,10 @@ test('release fences the owner first, and frees the key immediately', async () =
   const second = await replica('r2').holder.acquire('release');
   assert.equal(second.epoch, 2n);
   await first.release();
-  await assert.rejects(first.renew(), (error) => error instanceof FencedError && error.fenceReason === 'lease_released');
+  await assert.rejects(
+    first.renew(),
+    (error) => error instanceof FencedError && error.fenceReason === 'lease_released',
+  );
   second.check();
 });
 
@@ -201,7 +232,9 @@ test('release fences the owner even if the request fails', async () => {
 test('grant that arrives after its deadline is released', async () => {
   const clock = new ManualClock();
   const { holder, network } = replica('r1', { clock });
-  network.onResponse = () => { clock.ms += ttlMs; };
+  network.onResponse = () => {
+    clock.ms += ttlMs;
+  };
   await assert.rejects(holder.acquire('late'), LostError);
   const { epoch, remainingMs } = await cluster.client().get('late');
   assert.deepEqual([epoch, remainingMs], [1n, 0]);
@@ -219,8 +252,16 @@ test('requests for one lease are serialized in call order', async () => {
       return send(...args).finally(() => steps.push('done'));
     };
   }
-  const results = await Promise.allSettled([lease.renew(), lease.renew(), lease.release(), lease.renew()]);
-  assert.deepEqual(results.map(({ status }) => status), ['fulfilled', 'fulfilled', 'fulfilled', 'rejected']);
+  const results = await Promise.allSettled([
+    lease.renew(),
+    lease.renew(),
+    lease.release(),
+    lease.renew(),
+  ]);
+  assert.deepEqual(
+    results.map(({ status }) => status),
+    ['fulfilled', 'fulfilled', 'fulfilled', 'rejected'],
+  );
   assert.deepEqual(steps, ['renewBatch', 'done', 'renewBatch', 'done', 'release', 'done']);
 });
 
@@ -228,7 +269,10 @@ test('history filters by prefix and start index', async () => {
   const { holder } = replica('r1');
   for (const key of ['history/a', 'history/b']) await (await holder.acquire(key)).release();
   const { items } = await cluster.client().history({ prefix: 'history/' });
-  assert.deepEqual(items.map(({ op, key }) => `${op} ${key}`), ['acquire history/a', 'release history/a', 'acquire history/b', 'release history/b']);
+  assert.deepEqual(
+    items.map(({ op, key }) => `${op} ${key}`),
+    ['acquire history/a', 'release history/a', 'acquire history/b', 'release history/b'],
+  );
   const rest = await cluster.client().history({ prefix: 'history/', fromIndex: items[2].index });
   assert.deepEqual(rest.items, items.slice(2));
 });
@@ -264,7 +308,12 @@ test('run holds the key during the work, and then releases it', async () => {
     return lease.epoch;
   });
   assert.equal(result, 1n);
-  await assert.rejects(holder.run('run', () => { throw new Error('from the work'); }), /from the work/);
+  await assert.rejects(
+    holder.run('run', () => {
+      throw new Error('from the work');
+    }),
+    /from the work/,
+  );
   assert.deepEqual(await ops('run'), ['acquire 1', 'release 1', 'acquire 2', 'release 2']);
 });
 
@@ -277,18 +326,27 @@ test('run aborts the work when fenced, waits for it, and reports the fence', asy
   };
   const { holder, client, network } = replica('r1', { clock, onRenewalError });
   const { renewBatch, release } = client; // they fail without retries
-  client.renewBatch = (batch, options) => renewBatch.call(client, batch, { ...options, timeoutMs: 1 });
+  client.renewBatch = (batch, options) =>
+    renewBatch.call(client, batch, { ...options, timeoutMs: 1 });
   client.release = (options) => release.call(client, { ...options, timeoutMs: 1 });
   let ended = false;
   const run = holder.run('fence', async (signal, lease) => {
     network.down = true;
     clock.ms += windowMs / 2; // a renewal is due
-    await new Promise((resolve) => { signal.addEventListener('abort', resolve); });
+    await new Promise((resolve) => {
+      signal.addEventListener('abort', resolve);
+    });
     assert.equal(lease.held, false);
     ended = true;
     throw new Error('stopped');
   });
-  await assert.rejects(run, (error) => error instanceof FencedError && error.fenceCause === 'unreachable' && error.cause.message === 'stopped');
+  await assert.rejects(
+    run,
+    (error) =>
+      error instanceof FencedError &&
+      error.fenceCause === 'unreachable' &&
+      error.cause.message === 'stopped',
+  );
   assert.equal(ended, true);
   assert.ok(failures.includes('fence UNAVAILABLE'), failures.join(', '));
 });
@@ -296,7 +354,9 @@ test('run aborts the work when fenced, waits for it, and reports the fence', asy
 test('waiters are served in order, and see the current owner', async () => {
   const first = await replica('r1').holder.acquire('line');
   const positions = [];
-  const second = replica('r2').holder.waitFor('line', { onWaiting: ({ record, queuePosition }) => positions.push([record.owner, queuePosition]) });
+  const second = replica('r2').holder.waitFor('line', {
+    onWaiting: ({ record, queuePosition }) => positions.push([record.owner, queuePosition]),
+  });
   await eventually('r2 waits', () => positions.length > 0);
   const third = replica('r3').holder.waitFor('line');
   await eventually('r3 waits', async () => (await cluster.client().waiters('line')).total === 2);
@@ -320,8 +380,14 @@ test('canceled wait leaves the queue', async () => {
   };
   const wait = holder.waitFor('cancel', { signal: cancel.signal, onWaiting });
   await assert.rejects(wait, (error) => error.cause?.message === 'enough');
-  assert.ok(polls.every((signal) => signal.aborted), 'the polls are aborted immediately');
-  await eventually('the line is empty', async () => (await cluster.client().waiters('cancel')).total === 0);
+  assert.ok(
+    polls.every((signal) => signal.aborted),
+    'the polls are aborted immediately',
+  );
+  await eventually(
+    'the line is empty',
+    async () => (await cluster.client().waiters('cancel')).total === 0,
+  );
   lease.check();
   await assert.rejects(holder.waitFor('cancel', { waitMs: 300 }), HeldError);
 });
@@ -330,14 +396,27 @@ test('shutdown stops work and waits, and releases all leases', async () => {
   const { holder } = replica('r1');
   const lease = await holder.acquire('shutdown/lease');
   const began = new Promise((resolve) => {
-    holder.run('shutdown/run', (signal) => new Promise((end) => { signal.addEventListener('abort', end); resolve(); }));
+    holder.run(
+      'shutdown/run',
+      (signal) =>
+        new Promise((end) => {
+          signal.addEventListener('abort', end);
+          resolve();
+        }),
+    );
   });
   await began;
-  const wait = assert.rejects(holder.waitFor('shutdown/lease'), (error) => error.reason === 'UNAVAILABLE' || error.reason === 'OUTCOME_UNKNOWN');
+  const wait = assert.rejects(
+    holder.waitFor('shutdown/lease'),
+    (error) => error.reason === 'UNAVAILABLE' || error.reason === 'OUTCOME_UNKNOWN',
+  );
   assert.deepEqual(await holder.shutdown(), []);
   await wait;
   assert.equal(lease.held, false);
-  assert.equal((await cluster.client().list({ prefix: 'shutdown/', heldOnly: true })).items.length, 0);
+  assert.equal(
+    (await cluster.client().list({ prefix: 'shutdown/', heldOnly: true })).items.length,
+    0,
+  );
   await assert.rejects(holder.acquire('shutdown/lease'), UnavailableError);
 });
 
@@ -349,7 +428,13 @@ for (const method of ['acquire', 'waitFor']) {
     const { holder, network } = replica('r1', { ttl });
     const cancel = new AbortController();
     network.onResponse = () => cancel.abort();
-    await assert.rejects(holder[method](`abandoned/${method}`, { signal: cancel.signal, atLeastMs: ttl, ...(method === 'waitFor' && { waitMs: ttl }) }));
+    await assert.rejects(
+      holder[method](`abandoned/${method}`, {
+        signal: cancel.signal,
+        atLeastMs: ttl,
+        ...(method === 'waitFor' && { waitMs: ttl }),
+      }),
+    );
     await holder.shutdown({ timeoutMs: testTimeoutMs });
     assert.deepEqual(await ops(`abandoned/${method}`), ['acquire 1', 'release 1']);
   });
@@ -357,7 +442,9 @@ for (const method of ['acquire', 'waitFor']) {
 
 test('release completes although its signal is aborted', async () => {
   const lease = await replica('r1', { ttl }).holder.acquire('aborted');
-  await assert.rejects(lease.release({ signal: AbortSignal.abort() }), { reason: 'OUTCOME_UNKNOWN' });
+  await assert.rejects(lease.release({ signal: AbortSignal.abort() }), {
+    reason: 'OUTCOME_UNKNOWN',
+  });
   await awaitFree('aborted');
 });
 
@@ -386,23 +473,35 @@ test('local waiters run in order', async () => {
 
 test('run rejects options and work that would defeat the lock', async () => {
   const { holder } = replica('r1', { ttl });
-  await assert.rejects(holder.run('misuse', async function* () {}), { field: 'work' });
-  await assert.rejects(holder.run('misuse', () => {}, { atLeastMs: 1, reacquire: true }), { field: 'atLeastMs' });
+  await assert.rejects(
+    holder.run('misuse', async function* () {}),
+    { field: 'work' },
+  );
+  await assert.rejects(
+    holder.run('misuse', () => {}, { atLeastMs: 1, reacquire: true }),
+    { field: 'atLeastMs' },
+  );
 });
 
 test('leases, results, events and errors can be logged as JSON', async () => {
   const { holder, client } = replica('r1', { ttl });
   const lease = await holder.acquire('json');
   const values = [
-    lease, await client.get('json'), await client.list({ prefix: 'json' }), await client.history({ key: 'json' }),
-    await client.renewBatch([{ key: 'json', owner: 'r1', epoch: 1n, ttlMs }]), await holder.acquire('json').catch((error) => error),
+    lease,
+    await client.get('json'),
+    await client.list({ prefix: 'json' }),
+    await client.history({ key: 'json' }),
+    await client.renewBatch([{ key: 'json', owner: 'r1', epoch: 1n, ttlMs }]),
+    await holder.acquire('json').catch((error) => error),
   ];
   for await (const message of cluster.client().watch({ key: 'json', sync: true })) {
     if (message.records.length + message.events.length > 0) values.push(message);
     if (message.synced) await lease.release();
     if (message.events.length > 0) break;
   }
-  [...values, lease.signal.reason].forEach((value) => assert.match(JSON.stringify(value), /"epoch":"1"/));
+  [...values, lease.signal.reason].forEach((value) =>
+    assert.match(JSON.stringify(value), /"epoch":"1"/),
+  );
 });
 
 test('nested wait fails at once, but concurrent and later waits succeed', async () => {
@@ -411,11 +510,18 @@ test('nested wait fails at once, but concurrent and later waits succeed', async 
   const run = (options) => holder.run('nested', (_, lease) => lease.epoch, { signal, ...options });
   const error = { reason: 'INVALID', message: /not reentrant/ };
   let entered;
-  const waits = [new Promise((resolve) => { entered = resolve; }).then(run)];
+  const waits = [
+    new Promise((resolve) => {
+      entered = resolve;
+    }).then(run),
+  ];
   const outer = holder.run('nested', async () => {
     entered();
     await assert.rejects(run(), error);
-    await assert.rejects(holder.run('nested/other', () => holder.waitFor('nested', { signal })), error);
+    await assert.rejects(
+      holder.run('nested/other', () => holder.waitFor('nested', { signal })),
+      error,
+    );
     waits.push(run({ waitMs: Infinity }), outer.then(run));
   });
   await outer;
@@ -423,20 +529,34 @@ test('nested wait fails at once, but concurrent and later waits succeed', async 
 });
 
 test('scheduled job runs on one host, and its own errors are not mistaken for a skip', async () => {
-  const job = (key, work) => replica(undefined, { ttl }).holder.scheduled(key, work, { atLeastMs: ttl });
-  const results = await Promise.all([1, 2, 3].map(() => job('round', (_, __, argument) => argument)('ran')));
+  const job = (key, work) =>
+    replica(undefined, { ttl }).holder.scheduled(key, work, { atLeastMs: ttl });
+  const results = await Promise.all(
+    [1, 2, 3].map(() => job('round', (_, __, argument) => argument)('ran')),
+  );
   assert.deepEqual(results.sort(), ['ran', undefined, undefined]);
-  await assert.rejects(job('round/nested', () => replica('r1').holder.acquire('round'))(), HeldError);
+  await assert.rejects(
+    job('round/nested', () => replica('r1').holder.acquire('round'))(),
+    HeldError,
+  );
 });
 
 test('node-cron recipe of the README runs a job on one host', async () => {
-  const [, recipe] = /```js\n(\/\/ On every host.*?)```/s.exec(readFileSync(new URL('../README.md', import.meta.url), 'utf8'));
+  const [, recipe] = /```js\n(\/\/ On every host.*?)```/s.exec(
+    readFileSync(new URL('../README.md', import.meta.url), 'utf8'),
+  );
   const program = `${recipe.replace("'0 * * * *'", "'* * * * * *'")}
     function sendReport() { console.log('sent'); }
     cron.getTasks().forEach((task) => task.on('execution:finished', () => task.destroy()));`;
-  const hosts = await Promise.all([1, 2].map(() => promisify(execFile)(process.execPath, ['--input-type=module', '-e', program], {
-    cwd: new URL('..', import.meta.url), env: { LEASENODE_ENDPOINTS: cluster.nodes.map(({ api }) => api).join() }, timeout: testTimeoutMs,
-  })));
+  const hosts = await Promise.all(
+    [1, 2].map(() =>
+      promisify(execFile)(process.execPath, ['--input-type=module', '-e', program], {
+        cwd: new URL('..', import.meta.url),
+        env: { LEASENODE_ENDPOINTS: cluster.nodes.map(({ api }) => api).join() },
+        timeout: testTimeoutMs,
+      }),
+    ),
+  );
   assert.equal(hosts.filter(({ stdout }) => /^sent$/m.test(stdout)).length, 1);
 });
 
@@ -446,9 +566,15 @@ test('work keeps the process alive, and a forgotten lease does not', async () =>
     await holder.acquire('exit/forgotten');
     await holder.run('exit/work', () => new Promise((resolve) => { setTimeout(resolve, 1500).unref(); }));
     console.log('done');`;
-  const { stdout } = await promisify(execFile)(process.execPath, ['--input-type=module', '-e', program], {
-    cwd: new URL('..', import.meta.url), env: { LEASENODE_ENDPOINTS: cluster.nodes.map(({ api }) => api).join() }, timeout: testTimeoutMs,
-  });
+  const { stdout } = await promisify(execFile)(
+    process.execPath,
+    ['--input-type=module', '-e', program],
+    {
+      cwd: new URL('..', import.meta.url),
+      env: { LEASENODE_ENDPOINTS: cluster.nodes.map(({ api }) => api).join() },
+      timeout: testTimeoutMs,
+    },
+  );
   assert.equal(stdout, 'done\n');
 });
 
@@ -472,40 +598,67 @@ test('client opens, renews and lists sessions', async () => {
   assert.deepEqual([listed.get(session), listed.get(second.session)], [2n, 0n]);
   await cluster.command('evict', a.key, '--epoch', '1');
   const renewed = await client.renewSession({ session, owner: 'raw', releases: [b] });
-  assert.deepEqual([renewed.detachments, renewed.detached, renewed.leases], [2n, [a.key, b.key], 0n]);
+  assert.deepEqual(
+    [renewed.detachments, renewed.detached, renewed.leases],
+    [2n, [a.key, b.key], 0n],
+  );
   const rest = await client.renewSession({ session, owner: 'raw', acknowledged: 1n });
   assert.deepEqual([rest.acknowledged, rest.detached], [1n, [b.key]]);
-  await assert.rejects(client.renewSession({ session, owner: 'other' }), { reason: 'SESSION_LOST' });
+  await assert.rejects(client.renewSession({ session, owner: 'other' }), {
+    reason: 'SESSION_LOST',
+  });
 });
 
 test('session keeps its leases, except one that is evicted and those whose release fails', async () => {
   const clock = new ManualClock();
   const { holder, client } = replica('r1', { ttl, clock });
-  const leases = await Promise.all([0, 0, 0, 10 * ttl].map((atLeastMs, i) => holder.acquire(`session/${i}`, { atLeastMs })));
+  const leases = await Promise.all(
+    [0, 0, 0, 10 * ttl].map((atLeastMs, i) => holder.acquire(`session/${i}`, { atLeastMs })),
+  );
   const [kept, evicted, released, job] = leases;
   const records = async () => (await client.list({ prefix: 'session/' })).items;
   const nextRound = async () => {
     clock.ms += 0.37 * ttl;
     await eventually('the lease is extended', () => kept.remainingMs > 0.7 * ttl);
   };
-  await eventually('the leases are attached', () => nextRound().then(() => leases.every((lease) => lease.attached)));
+  await eventually('the leases are attached', () =>
+    nextRound().then(() => leases.every((lease) => lease.attached)),
+  );
   const [before] = await records();
   client.release = () => Promise.reject(new UnavailableError('dropped by the test'));
-  await Promise.all([released, job].map((lease) => assert.rejects(lease.release(), UnavailableError)));
+  await Promise.all(
+    [released, job].map((lease) => assert.rejects(lease.release(), UnavailableError)),
+  );
   await cluster.command('evict', evicted.key, '--epoch', '1');
   await nextRound();
   await eventually('the eviction is reported', () => fenceOf(evicted) === 'lease_lost, evicted');
   const now = await records();
-  assert.deepEqual(now.map(({ session, remainingMs }) => [session, remainingMs > 0]), [[before.session, true], [0n, true], [0n, false], [0n, true]]);
+  assert.deepEqual(
+    now.map(({ session, remainingMs }) => [session, remainingMs > 0]),
+    [
+      [before.session, true],
+      [0n, true],
+      [0n, false],
+      [0n, true],
+    ],
+  );
   assert.ok(now[0].leaseUntilMs > before.leaseUntilMs && now[3].remainingMs > ttl);
 });
 
 test('lease that outlasts its session resumes in a new one', async () => {
   const { holder, client, network } = replica('outlasts', { ttl: 1500 });
   const lease = await holder.waitFor('outlasts', { atLeastMs: ttl, waitMs: Infinity });
-  const first = await eventually('the lease is attached', async () => (await client.get(lease.key)).session);
+  const first = await eventually(
+    'the lease is attached',
+    async () => (await client.get(lease.key)).session,
+  );
   network.down = true;
-  await eventually('the session has expired', async () => (await cluster.client().sessions()).items.every(({ owner }) => owner !== 'outlasts'));
+  await eventually('the session has expired', async () =>
+    (await cluster.client().sessions()).items.every(({ owner }) => owner !== 'outlasts'),
+  );
   network.down = false;
-  await eventually('the lease has moved', async () => (await client.get(lease.key)).session > first && lease.held);
+  await eventually(
+    'the lease has moved',
+    async () => (await client.get(lease.key)).session > first && lease.held,
+  );
 });

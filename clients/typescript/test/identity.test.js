@@ -25,34 +25,53 @@ test('real clusters', async (t) => {
     end.abort();
     return Promise.all([old.stop(), other.stop()]);
   });
-  const [oldId, otherId] = await Promise.all([old, other].map(async (cluster) => {
-    const client = cluster.client({ timeoutMs: testTimeoutMs });
-    await client.get('k');
-    return client.clusterId;
-  }));
+  const [oldId, otherId] = await Promise.all(
+    [old, other].map(async (cluster) => {
+      const client = cluster.client({ timeoutMs: testTimeoutMs });
+      await client.get('k');
+      return client.clusterId;
+    }),
+  );
   const both = [...old.endpoints, ...other.endpoints];
   const reports = [];
-  const client = new Client(both, { clusterId: oldId, timeoutMs: testTimeoutMs, onClusterError: (error) => reports.push(error) });
+  const client = new Client(both, {
+    clusterId: oldId,
+    timeoutMs: testTimeoutMs,
+    onClusterError: (error) => reports.push(error),
+  });
   const holder = new Holder(client, { owner: 'o', ttlMs: request.ttlMs });
   t.after(() => holder.close());
 
-  await t.test('client stays with the first cluster when its addresses lead to another', async () => {
-    let target = old;
-    let reported;
-    // One endpoint, because a hedge that is still in flight would make the outcome unknown.
-    const moved = new Client(old.endpoints.slice(0, 1), {
-      timeoutMs: testTimeoutMs, onClusterError: (error) => { reported = error; },
-      fetch: (url, init) => fetch(url.replace(new URL(url).origin, target.endpoints[0]), init),
-    });
-    await moved.get('moved');
-    target = other;
-    await assert.rejects(moved.acquire(request), { name: 'WrongClusterError', expected: oldId, actual: otherId });
-    reported = undefined;
-    const waiting = moved.acquire({ ...request, key: 'moved', waitMs: testTimeoutMs });
-    await eventually('the wait reports the mismatch', () => reported instanceof WrongClusterError);
-    target = old;
-    assert.equal((await waiting).epoch, 1n);
-  });
+  await t.test(
+    'client stays with the first cluster when its addresses lead to another',
+    async () => {
+      let target = old;
+      let reported;
+      // One endpoint, because a hedge that is still in flight would make the outcome unknown.
+      const moved = new Client(old.endpoints.slice(0, 1), {
+        timeoutMs: testTimeoutMs,
+        onClusterError: (error) => {
+          reported = error;
+        },
+        fetch: (url, init) => fetch(url.replace(new URL(url).origin, target.endpoints[0]), init),
+      });
+      await moved.get('moved');
+      target = other;
+      await assert.rejects(moved.acquire(request), {
+        name: 'WrongClusterError',
+        expected: oldId,
+        actual: otherId,
+      });
+      reported = undefined;
+      const waiting = moved.acquire({ ...request, key: 'moved', waitMs: testTimeoutMs });
+      await eventually(
+        'the wait reports the mismatch',
+        () => reported instanceof WrongClusterError,
+      );
+      target = old;
+      assert.equal((await waiting).epoch, 1n);
+    },
+  );
 
   await t.test('rollback fences all leases', async () => {
     const restart = async (change) => {
@@ -71,7 +90,10 @@ test('real clusters', async (t) => {
       renameSync(`${dir}.copy`, dir);
     });
     await assert.rejects(holder.acquire('lost/0'), RolledBackError);
-    assert.deepEqual(signals.map(({ reason }) => reason?.fenceCause), ['rolled_back', 'rolled_back']);
+    assert.deepEqual(
+      signals.map(({ reason }) => reason?.fenceCause),
+      ['rolled_back', 'rolled_back'],
+    );
     assert.ok(reports.includes(signals[0].reason.cause));
     await assert.rejects(holder.waitFor('k'), RolledBackError);
     await assert.rejects(client.watch({ key: 'k' }).next(), RolledBackError);
@@ -86,43 +108,91 @@ test('real clusters', async (t) => {
     const backup = `${old.dataDir(old.nodes[0])}.backup`;
     await old.command('backup', 'save', backup);
     await other.command('backup', 'restore', backup, '--no-holders-left');
-    assert.ok(await running > 10n ** 15n);
+    assert.ok((await running) > 10n ** 15n);
     await Promise.all(old.nodes.map((node) => old.kill(node)));
     await next(watch, 'reset');
     assert.deepEqual([client.clusterId, watcher.clusterId], [otherId, otherId]);
-    await assert.rejects(watcher.watch({ key: 'a', after: position }).next(), { reason: 'INVALID', field: 'after' });
+    await assert.rejects(watcher.watch({ key: 'a', after: position }).next(), {
+      reason: 'INVALID',
+      field: 'after',
+    });
   });
 });
 
 /** Returns a client that receives `responses` in order. */
 function scripted(...responses) {
-  return new Client(['http://127.0.0.1:7201'], { timeoutMs: testTimeoutMs, fetch: async () => responses.shift() });
+  return new Client(['http://127.0.0.1:7201'], {
+    timeoutMs: testTimeoutMs,
+    fetch: async () => responses.shift(),
+  });
 }
 
-const granted = (id, index) => Response.json(
-  { key: 'k', owner: 'o', epoch: '1', lease_until_ms: 0, session: '0', forgotten_at_epoch: '0', evicted: false, attributes: {}, remaining_ms: 60_000, changed: true },
-  { headers: { 'leasenode-cluster-id': id, 'leasenode-index': index } },
-);
-const rejected = (expected, actual, successor) => Response.json(
-  { error: { reason: 'WRONG_CLUSTER', message: '', metadata: { expected, actual, successor: String(successor) } } }, { status: 412 },
-);
+const granted = (id, index) =>
+  Response.json(
+    {
+      key: 'k',
+      owner: 'o',
+      epoch: '1',
+      lease_until_ms: 0,
+      session: '0',
+      forgotten_at_epoch: '0',
+      evicted: false,
+      attributes: {},
+      remaining_ms: 60_000,
+      changed: true,
+    },
+    { headers: { 'leasenode-cluster-id': id, 'leasenode-index': index } },
+  );
+const rejected = (expected, actual, successor) =>
+  Response.json(
+    {
+      error: {
+        reason: 'WRONG_CLUSTER',
+        message: '',
+        metadata: { expected, actual, successor: String(successor) },
+      },
+    },
+    { status: 412 },
+  );
 
 test('grant from a second cluster is discarded, and its outcome is unknown', async () => {
   const client = scripted(granted('A', 1), granted('B', 1), rejected('A', 'B', false));
-  await Promise.all([client.acquire(request), assert.rejects(client.acquire(request), { reason: 'OUTCOME_UNKNOWN', message: /cluster A.*cluster B/ })]);
+  await Promise.all([
+    client.acquire(request),
+    assert.rejects(client.acquire(request), {
+      reason: 'OUTCOME_UNKNOWN',
+      message: /cluster A.*cluster B/,
+    }),
+  ]);
 });
 
 test('client never returns to a replaced cluster', async () => {
-  const client = scripted(granted('A', 9), rejected('A', 'B', true), granted('B', 1), rejected('B', 'A', true));
+  const client = scripted(
+    granted('A', 9),
+    rejected('A', 'B', true),
+    granted('B', 1),
+    rejected('B', 'A', true),
+  );
   await client.get('k');
   await client.get('k');
   await assert.rejects(client.get('k'), { reason: 'WRONG_CLUSTER', expected: 'B', actual: 'A' });
 });
 
 test('reordered responses are not a rollback, and catching up does not end one', async () => {
-  const client = scripted(granted('A', 1), granted('A', 9), granted('A', 8), granted('A', 8), granted('A', 10));
+  const client = scripted(
+    granted('A', 1),
+    granted('A', 9),
+    granted('A', 8),
+    granted('A', 8),
+    granted('A', 10),
+  );
   await client.get('k');
   await Promise.all([client.get('k'), client.get('k')]);
-  await assert.rejects(client.get('k'), { reason: 'ROLLED_BACK', clusterId: 'A', seen: 9n, index: 8n });
+  await assert.rejects(client.get('k'), {
+    reason: 'ROLLED_BACK',
+    clusterId: 'A',
+    seen: 9n,
+    index: 8n,
+  });
   await assert.rejects(client.get('k'), RolledBackError);
 });

@@ -6,7 +6,9 @@ import { test } from 'node:test';
 const src = new URL('../src/', import.meta.url);
 
 function importsOf(file) {
-  const matches = readFileSync(new URL(file, src), 'utf8').matchAll(/\b(?:from|import)[\s(]*['"]\.\/(.+?)\.js['"]/g);
+  const matches = readFileSync(new URL(file, src), 'utf8').matchAll(
+    /\b(?:from|import)[\s(]*['"]\.\/(.+?)\.js['"]/g,
+  );
   return [...matches].map(([, name]) => `${name}.ts`);
 }
 
@@ -20,5 +22,10 @@ test('sources have no import cycle, including type imports', () => {
     }
   };
   visit('index.ts', []);
-  assert.deepEqual([...visited].sort(), readdirSync(src).filter((file) => file.endsWith('.ts')).sort());
+  assert.deepEqual(
+    [...visited].sort(),
+    readdirSync(src)
+      .filter((file) => file.endsWith('.ts'))
+      .sort(),
+  );
 });

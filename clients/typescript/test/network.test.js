@@ -9,7 +9,9 @@ import { Client, Holder } from 'leasenode';
 import { Cluster, eventually, testTimeoutMs } from './cluster.js';
 
 let cluster;
-before(async () => { cluster = await Cluster.start(); });
+before(async () => {
+  cluster = await Cluster.start();
+});
 after(() => cluster?.stop());
 
 /** Starts a TCP proxy. Changing its `node` affects only new connections, as with a load balancer or DNS. */
@@ -20,8 +22,14 @@ async function startProxy(t, node, roundTripMs = 0) {
   const server = createServer((front) => {
     const back = connect(...proxy.node.api.split(':').reverse());
     sockets.push(front, back);
-    for (const [from, to] of [[front, back], [back, front]]) {
-      from.on('data', (data) => later(() => to.write(data))).on('close', () => later(() => to.end())).on('error', () => {});
+    for (const [from, to] of [
+      [front, back],
+      [back, front],
+    ]) {
+      from
+        .on('data', (data) => later(() => to.write(data)))
+        .on('close', () => later(() => to.end()))
+        .on('error', () => {});
     }
   }).listen(0, '127.0.0.1');
   t.after(() => {
@@ -34,12 +42,20 @@ async function startProxy(t, node, roundTripMs = 0) {
 
 test('holder acquires and renews at a round trip of 2.2 s', async (t) => {
   const proxies = await Promise.all(cluster.nodes.map((node) => startProxy(t, node, 2200)));
-  const holder = new Holder(new Client(proxies.map(({ url }) => url), { fixedEndpoints: true }), { owner: 'o', ttlMs: 20_000 });
+  const holder = new Holder(
+    new Client(
+      proxies.map(({ url }) => url),
+      { fixedEndpoints: true },
+    ),
+    { owner: 'o', ttlMs: 20_000 },
+  );
   t.after(() => holder.close());
-  for (const lease of await Promise.all([holder.acquire('slow/a'), holder.waitFor('slow/b')].map(async (granted) => {
-    await (await granted).renew();
-    return granted;
-  }))) {
+  for (const lease of await Promise.all(
+    [holder.acquire('slow/a'), holder.waitFor('slow/b')].map(async (granted) => {
+      await (await granted).renew();
+      return granted;
+    }),
+  )) {
     assert.equal(lease.epoch, 1n);
     assert.ok(lease.held && lease.remainingMs < 14_000, `${lease.remainingMs} ms remain`);
   }
@@ -53,7 +69,10 @@ for (const [fault, inject] of Object.entries({
   partitioned: async (t, node) => {
     cluster.links.cut(node);
     t.after(() => cluster.links.heal());
-    await eventually('it has no leader', async () => !(await (await fetch(`http://${node.api}/v1/status`)).json()).leader);
+    await eventually(
+      'it has no leader',
+      async () => !(await (await fetch(`http://${node.api}/v1/status`)).json()).leader,
+    );
   },
 })) {
   test(`behind a load balancer, a client leaves a ${fault} follower`, async (t) => {
@@ -61,14 +80,22 @@ for (const [fault, inject] of Object.entries({
     const follower = cluster.nodes.find((node) => node !== leader);
     const balancer = await startProxy(t, follower);
     const client = new Client([balancer.url], { timeoutMs: testTimeoutMs, fixedEndpoints: true });
-    const fillPool = () => Promise.all([1, 2, 3].map(() => fetch(`${balancer.url}/openapi.json`).then((response) => response.text())));
+    const fillPool = () =>
+      Promise.all(
+        [1, 2, 3].map(() =>
+          fetch(`${balancer.url}/openapi.json`).then((response) => response.text()),
+        ),
+      );
     await fillPool();
     await inject(t, follower);
     if (fault === 'partitioned') {
       await fillPool(); // idle connections may have expired meanwhile
     }
     balancer.node = leader;
-    assert.equal((await client.acquire({ key: fault, owner: 'o', ttlMs: testTimeoutMs })).epoch, 1n);
+    assert.equal(
+      (await client.acquire({ key: fault, owner: 'o', ttlMs: testTimeoutMs })).epoch,
+      1n,
+    );
   });
 }
 
@@ -82,11 +109,23 @@ test('client moves to a discovered member when its only endpoint dies', async ()
     fixedEndpoints: false,
     fetch: async (url, init) => {
       if (dead && url.startsWith('http://seed')) throw new TypeError('the endpoint is gone');
-      return url.endsWith('/v1/status') ? Response.json(status) : fetch(url.replace('http://seed', cluster.endpoints[0]), init);
+      return url.endsWith('/v1/status')
+        ? Response.json(status)
+        : fetch(url.replace('http://seed', cluster.endpoints[0]), init);
     },
   });
   await client.get('moved', { timeoutMs: testTimeoutMs });
   await setImmediate();
   dead = true;
-  assert.equal((await client.acquire({ key: 'moved', owner: 'o', ttlMs: testTimeoutMs, timeoutMs: testTimeoutMs })).epoch, 1n);
+  assert.equal(
+    (
+      await client.acquire({
+        key: 'moved',
+        owner: 'o',
+        ttlMs: testTimeoutMs,
+        timeoutMs: testTimeoutMs,
+      })
+    ).epoch,
+    1n,
+  );
 });

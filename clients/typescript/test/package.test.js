@@ -18,7 +18,11 @@ test('require and import return the same classes', () => {
 
 test('require needs no support for ES modules, which Jest lacks', () => {
   const flags = process.features.require_module ? ['--no-experimental-require-module'] : [];
-  execFileSync(process.execPath, [...flags, '--input-type=commonjs', '--eval', 'require("leasenode")'], { cwd: import.meta.dirname });
+  execFileSync(
+    process.execPath,
+    [...flags, '--input-type=commonjs', '--eval', 'require("leasenode")'],
+    { cwd: import.meta.dirname },
+  );
 });
 
 test('resolvers that ignore "exports" find the same files', () => {

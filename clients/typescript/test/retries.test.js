@@ -9,10 +9,26 @@ import { HedgePolicy } from '../dist/cjs/retry.js';
 import { simulate } from './simulate.js';
 
 const request = { key: 'k', owner: 'o', ttlMs: 10_000 };
-const record = { key: 'k', owner: 'o', epoch: '1', lease_until_ms: 0, session: '0', forgotten_at_epoch: '0', evicted: false, attributes: {}, remaining_ms: 10_000, changed: true };
-const failure = (reason) => ({ error: { reason, message: reason, metadata: {}, record, queue_position: 0 } });
+const record = {
+  key: 'k',
+  owner: 'o',
+  epoch: '1',
+  lease_until_ms: 0,
+  session: '0',
+  forgotten_at_epoch: '0',
+  evicted: false,
+  attributes: {},
+  remaining_ms: 10_000,
+  changed: true,
+};
+const failure = (reason) => ({
+  error: { reason, message: reason, metadata: {}, record, queue_position: 0 },
+});
 const never = () => new Promise(() => {});
-const after = (ms, body = { ...record, results: [{ lease: record, changed: true }] }) => new Promise((resolve) => { setTimeout(() => resolve(body), ms); });
+const after = (ms, body = { ...record, results: [{ lease: record, changed: true }] }) =>
+  new Promise((resolve) => {
+    setTimeout(() => resolve(body), ms);
+  });
 
 test('slow attempt stays open, and the lease counts from its own send time', async (t) => {
   const { client, attempts, run } = simulate(t, (n) => (n === 0 ? after(9000) : never()));
@@ -26,7 +42,10 @@ test('hedge overtakes a silent node, which the next call avoids', async (t) => {
   const { client, attempts, run } = simulate(t, (n) => (n === 0 ? never() : after(10)));
   assert.equal((await run(client.acquire(request))).sentAt, 250);
   await run(client.get('k'));
-  assert.deepEqual(attempts.map(({ node }) => node === attempts[1].node), [false, true, true]);
+  assert.deepEqual(
+    attempts.map(({ node }) => node === attempts[1].node),
+    [false, true, true],
+  );
 });
 
 test('hedges have a budget, and stop once the latency is known', async (t) => {
@@ -38,30 +57,52 @@ test('hedges have a budget, and stop once the latency is known', async (t) => {
 });
 
 test('quick EXHAUSTED responses do not shorten the hedge delay', async (t) => {
-  const { client, attempts, run } = simulate(t, (n) => (n === 0 ? failure('EXHAUSTED') : after(200)));
+  const { client, attempts, run } = simulate(t, (n) =>
+    n === 0 ? failure('EXHAUSTED') : after(200),
+  );
   await assert.rejects(run(client.get('k')), { reason: 'EXHAUSTED' });
   await run(client.get('k'));
   assert.equal(attempts.length, 2);
 });
 
 test('leaving a silent node needs no budget', async (t) => {
-  const { client, attempts, run } = simulate(t, (_, { node }) => (node === attempts[0].node ? never() : after(10)));
+  const { client, attempts, run } = simulate(t, (_, { node }) =>
+    node === attempts[0].node ? never() : after(10),
+  );
   await run(Promise.all(Array.from({ length: 100 }, () => client.get('k', { timeoutMs: 1000 }))));
 });
 
 for (const [rejection, firstMs, outcome] of [
-  ['LEASE_HELD', 300, 'granted'], ['LEASE_HELD', 5000, 'LEASE_HELD'], ['EXHAUSTED', 5000, 'granted'], ['EXHAUSTED', 20_000, 'OUTCOME_UNKNOWN'],
+  ['LEASE_HELD', 300, 'granted'],
+  ['LEASE_HELD', 5000, 'LEASE_HELD'],
+  ['EXHAUSTED', 5000, 'granted'],
+  ['EXHAUSTED', 20_000, 'OUTCOME_UNKNOWN'],
 ]) {
   test(`hedge gets ${rejection} and the first attempt takes ${firstMs} ms: ${outcome}`, async (t) => {
-    const { client, attempts, run } = simulate(t, (n) => (n === 0 ? after(firstMs) : failure(rejection)));
-    assert.equal(await run(client.acquire(request).then(() => 'granted', ({ reason }) => reason)), outcome);
+    const { client, attempts, run } = simulate(t, (n) =>
+      n === 0 ? after(firstMs) : failure(rejection),
+    );
+    assert.equal(
+      await run(
+        client.acquire(request).then(
+          () => 'granted',
+          ({ reason }) => reason,
+        ),
+      ),
+      outcome,
+    );
     assert.equal(attempts.length, 2);
   });
 }
 
 test('canceled attempt leaves the outcome of a batch item unknown', async (t) => {
-  const { client, run } = simulate(t, (n) => (n === 0 ? never() : { results: [failure('EXHAUSTED')] }));
-  assert.equal((await run(client.renewBatch([{ ...request, epoch: 1n }])))[0].reason, 'OUTCOME_UNKNOWN');
+  const { client, run } = simulate(t, (n) =>
+    n === 0 ? never() : { results: [failure('EXHAUSTED')] },
+  );
+  assert.equal(
+    (await run(client.renewBatch([{ ...request, epoch: 1n }])))[0].reason,
+    'OUTCOME_UNKNOWN',
+  );
 });
 
 test('wait moves on from an overdue poll, but uses its grant', async (t) => {
@@ -71,12 +112,15 @@ test('wait moves on from an overdue poll, but uses its grant', async (t) => {
 });
 
 test('wait leaves a silent node although its newest poll is not overdue', async (t) => {
-  const { client, attempts, run } = simulate(t, (_, { node }) => (node === attempts[0].node ? never() : record));
+  const { client, attempts, run } = simulate(t, (_, { node }) =>
+    node === attempts[0].node ? never() : record,
+  );
   const { sentAt } = await run(client.acquire({ ...request, ttlMs: 60_000, waitMs: Infinity }));
   assert.ok(sentAt < 1500, `${sentAt} ms`);
 });
 
-const waitForMany = (client, waitMs) => Array.from({ length: 100 }, (_, i) => client.acquire({ ...request, key: `k${i}`, waitMs }));
+const waitForMany = (client, waitMs) =>
+  Array.from({ length: 100 }, (_, i) => client.acquire({ ...request, key: `k${i}`, waitMs }));
 
 test('burst of waits on a slow cluster stays within the hedge budget', async (t) => {
   const { client, attempts, run } = simulate(t, () => after(7000));
@@ -85,7 +129,9 @@ test('burst of waits on a slow cluster stays within the hedge budget', async (t)
 });
 
 test('queued waits overlap their polls with an empty budget', async (t) => {
-  const { client, attempts, run } = simulate(t, (_, { wait_ms: ms }) => after(ms, failure('LEASE_HELD')));
+  const { client, attempts, run } = simulate(t, (_, { wait_ms: ms }) =>
+    after(ms, failure('LEASE_HELD')),
+  );
   t.mock.method(HedgePolicy.prototype, 'spend', () => false);
   await run(Promise.allSettled(waitForMany(client, 10_000)));
   const [, ...polls] = attempts.filter(({ key }) => key === 'k99');
@@ -96,18 +142,28 @@ test('queued waits overlap their polls with an empty budget', async (t) => {
 });
 
 test('one token moves all waits off a silent node', async (t) => {
-  const { client, attempts, run } = simulate(t, (_, { node }) => (node === attempts[0].node ? never() : after(10)));
+  const { client, attempts, run } = simulate(t, (_, { node }) =>
+    node === attempts[0].node ? never() : after(10),
+  );
   const granted = await run(Promise.all(waitForMany(client, Infinity)));
   assert.ok(granted.every(({ sentAt }) => sentAt < 5000));
 });
 
 test('late rejection does not hide the grant of a newer poll', async (t) => {
-  const { client, run } = simulate(t, (n) => (n === 0 ? after(2000, failure('LEASE_HELD')) : failure(n === 1 ? 'OUTCOME_UNKNOWN' : 'UNAVAILABLE')));
-  await assert.rejects(run(client.acquire({ ...request, waitMs: 5000 })), { reason: 'OUTCOME_UNKNOWN' });
+  const { client, run } = simulate(t, (n) =>
+    n === 0
+      ? after(2000, failure('LEASE_HELD'))
+      : failure(n === 1 ? 'OUTCOME_UNKNOWN' : 'UNAVAILABLE'),
+  );
+  await assert.rejects(run(client.acquire({ ...request, waitMs: 5000 })), {
+    reason: 'OUTCOME_UNKNOWN',
+  });
 });
 
 test('overlapping renewals keep a lease at a latency of half the TTL', async (t) => {
-  const { client, run } = simulate(t, (n, { at }) => after(n === 0 ? 10 : Math.min(5000, 3000 + at / 10)));
+  const { client, run } = simulate(t, (n, { at }) =>
+    after(n === 0 ? 10 : Math.min(5000, 3000 + at / 10)),
+  );
   client.openSession = never;
   const holder = new Holder(client, { owner: 'o', ttlMs: 10_000 });
   const { signal } = await run(holder.acquire('k'));
@@ -120,7 +176,11 @@ test('stuck renewal is reported before the fence, and does not delay the release
   const { client, run } = simulate(t, (_, { renewals }) => (renewals ? never() : record));
   client.openSession = never;
   const errors = [];
-  const holder = new Holder(client, { owner: 'o', ttlMs: 10_000, onRenewalError: (error) => errors.push(error) });
+  const holder = new Holder(client, {
+    owner: 'o',
+    ttlMs: 10_000,
+    onRenewalError: (error) => errors.push(error),
+  });
   const lease = await run(holder.acquire('k'));
   await run(after(6000));
   assert.match(errors[0].message, /no response yet/);
@@ -134,7 +194,9 @@ for (const [name, start] of Object.entries({
   watch: (client, signal) => client.watch({ key: 'k', signal }).next(),
 })) {
   test(`${name} at the wrong port warns, with growing intervals`, async (t) => {
-    const { client, warnings, run } = simulate(t, () => { throw new TypeError('fetch failed', { cause: { code: 'HPE_INVALID_CONSTANT' } }); });
+    const { client, warnings, run } = simulate(t, () => {
+      throw new TypeError('fetch failed', { cause: { code: 'HPE_INVALID_CONSTANT' } });
+    });
     const end = new AbortController();
     setTimeout(() => end.abort(), 19_000);
     await run(start(client, end.signal).catch(() => {}));
@@ -146,20 +208,29 @@ for (const [name, start] of Object.entries({
 const overQuota = (metadata) => ({ error: { ...failure('EXHAUSTED').error, metadata } });
 
 test('wait pauses for the retry delay', async (t) => {
-  const { client, attempts, run } = simulate(t, (n) => (n === 0 ? overQuota({ quota: 'waiters', retry_after_ms: '2000' }) : record));
+  const { client, attempts, run } = simulate(t, (n) =>
+    n === 0 ? overQuota({ quota: 'waiters', retry_after_ms: '2000' }) : record,
+  );
   await run(client.acquire({ ...request, waitMs: 60_000 }));
   assert.ok(attempts[1].at >= 2000 && attempts[1].at <= 3010, `retried at ${attempts[1].at}`);
 });
 
 test('key quota ends a wait, unless an open poll is granted', async (t) => {
-  const { client, run } = simulate(t, (n) => (n === 1 ? after(100) : after(20, overQuota({ quota: 'keys' }))));
+  const { client, run } = simulate(t, (n) =>
+    n === 1 ? after(100) : after(20, overQuota({ quota: 'keys' })),
+  );
   await run(client.acquire({ ...request, waitMs: 600_000 }));
-  await assert.rejects(run(client.acquire({ ...request, waitMs: 600_000 })), { reason: 'EXHAUSTED', retryAfterMs: 0 });
+  await assert.rejects(run(client.acquire({ ...request, waitMs: 600_000 })), {
+    reason: 'EXHAUSTED',
+    retryAfterMs: 0,
+  });
 });
 
 for (const method of ['acquire', 'waitFor']) {
   test(`${method} paces its retries during an overload, and keeps its request ID`, async (t) => {
-    const { client, attempts, run } = simulate(t, (_, { at }) => (at < 5000 ? overQuota({ retry_after_ms: '100' }) : record));
+    const { client, attempts, run } = simulate(t, (_, { at }) =>
+      at < 5000 ? overQuota({ retry_after_ms: '100' }) : record,
+    );
     const holder = new Holder(client, { owner: 'o', ttlMs: 600_000, marginMs: 1000 });
     await run(Promise.all(Array.from({ length: 50 }, (_, i) => holder[method](`k${i}`))));
     assert.ok(attempts.length <= 106, `${attempts.length} attempts`);
@@ -168,23 +239,35 @@ for (const method of ['acquire', 'waitFor']) {
   });
 }
 
-for (const [state, respond, limit] of [['silent', never, 2], ['unavailable', () => failure('UNAVAILABLE'), 23]]) {
+for (const [state, respond, limit] of [
+  ['silent', never, 2],
+  ['unavailable', () => failure('UNAVAILABLE'), 23],
+]) {
   test(`full batch is rarely repeated while the cluster is ${state}`, async (t) => {
     const { client, attempts, run } = simulate(t, respond);
-    await assert.rejects(run(client.renewBatch(Array(1000).fill({ ...request, epoch: 1n }), { timeoutMs: 4000 })));
+    await assert.rejects(
+      run(client.renewBatch(Array(1000).fill({ ...request, epoch: 1n }), { timeoutMs: 4000 })),
+    );
     assert.ok(attempts.length >= 2 && attempts.length <= limit, `${attempts.length} attempts`);
   });
 }
 
 test('session renewal that lingers is not hedged, and does not delay other hedges', async (t) => {
-  const { client, attempts, run } = simulate(t, (n) => (n === 0 ? after(450, failure('SESSION_LOST')) : n === 1 ? never() : record));
-  await assert.rejects(run(client.renewSession({ session: 1n, owner: 'o' })), { reason: 'SESSION_LOST' });
+  const { client, attempts, run } = simulate(t, (n) =>
+    n === 0 ? after(450, failure('SESSION_LOST')) : n === 1 ? never() : record,
+  );
+  await assert.rejects(run(client.renewSession({ session: 1n, owner: 'o' })), {
+    reason: 'SESSION_LOST',
+  });
   assert.equal(attempts.length, 1);
   assert.equal((await run(client.get('k'))).sentAt, 450 + 250);
 });
 
 test('rejected renewal warns, and successful ones only raise the forgotten floor', async (t) => {
-  const result = (n) => (n === 1 ? failure('FORBIDDEN') : { lease: { ...record, forgotten_at_epoch: n === 2 ? '1' : '0' }, changed: true });
+  const result = (n) =>
+    n === 1
+      ? failure('FORBIDDEN')
+      : { lease: { ...record, forgotten_at_epoch: n === 2 ? '1' : '0' }, changed: true };
   const { client, warnings, run } = simulate(t, (n) => ({ ...record, results: [result(n)] }));
   client.openSession = never;
   const holder = new Holder(client, { owner: 'o', ttlMs: 10_000 });
@@ -196,17 +279,33 @@ test('rejected renewal warns, and successful ones only raise the forgotten floor
 });
 
 test('atLeastMs lengthens the grant, but neither polls nor the local deadline', async (t) => {
-  const { client, attempts, run } = simulate(t, (n) => (n === 0 ? never() : { ...record, remaining_ms: 60_000 }));
-  const lease = await run(new Holder(client, { owner: 'o', ttlMs: 1000 }).waitFor('k', { atLeastMs: 60_000, waitMs: Infinity }));
-  assert.deepEqual([attempts[1].ttl_ms, attempts[1].wait_ms, lease.remainingMs], [60_000, 250, 800]);
+  const { client, attempts, run } = simulate(t, (n) =>
+    n === 0 ? never() : { ...record, remaining_ms: 60_000 },
+  );
+  const lease = await run(
+    new Holder(client, { owner: 'o', ttlMs: 1000 }).waitFor('k', {
+      atLeastMs: 60_000,
+      waitMs: Infinity,
+    }),
+  );
+  assert.deepEqual(
+    [attempts[1].ttl_ms, attempts[1].wait_ms, lease.remainingMs],
+    [60_000, 250, 800],
+  );
   await run(lease.release());
   assert.deepEqual([attempts[2].keep_ms, lease.held], [60_600, false]);
 });
 
 test('run with reacquire fails when the permission for the key is revoked', async (t) => {
   const { client, run } = simulate(t, (n) => (n === 0 ? record : failure('FORBIDDEN')));
-  const work = (signal) => new Promise((resolve) => { signal.addEventListener('abort', resolve); });
-  await assert.rejects(run(new Holder(client, { owner: 'o', ttlMs: 1000 }).run('k', work, { reacquire: true })), { reason: 'FORBIDDEN' });
+  const work = (signal) =>
+    new Promise((resolve) => {
+      signal.addEventListener('abort', resolve);
+    });
+  await assert.rejects(
+    run(new Holder(client, { owner: 'o', ttlMs: 1000 }).run('k', work, { reacquire: true })),
+    { reason: 'FORBIDDEN' },
+  );
 });
 
 test('undefined waitMs waits without a limit', async (t) => {
@@ -219,33 +318,67 @@ test('undefined waitMs waits without a limit', async (t) => {
 test('waitMs also limits a wait whose grants arrive too late', async (t) => {
   const { client, run } = simulate(t, () => after(900));
   for (const waitMs of [0, 5000]) {
-    await assert.rejects(run(new Holder(client, { ttlMs: 1000 }).run('k', assert.fail, { waitMs })), { reason: 'LEASE_LOST' });
+    await assert.rejects(
+      run(new Holder(client, { ttlMs: 1000 }).run('k', assert.fail, { waitMs })),
+      { reason: 'LEASE_LOST' },
+    );
   }
 });
 
 test('local waiters share polls, and each keeps its own time limit', async (t) => {
-  const { client, attempts, run } = simulate(t, (_, { wait_ms: ms }) => after(ms, failure('LEASE_HELD')));
-  const waits = Array.from({ length: 300 }, (_, i) => client.acquire({ ...request, waitMs: i === 0 ? 9000 : 1000 }).catch(({ reason }) => reason));
+  const { client, attempts, run } = simulate(t, (_, { wait_ms: ms }) =>
+    after(ms, failure('LEASE_HELD')),
+  );
+  const waits = Array.from({ length: 300 }, (_, i) =>
+    client.acquire({ ...request, waitMs: i === 0 ? 9000 : 1000 }).catch(({ reason }) => reason),
+  );
   assert.deepEqual(new Set(await run(Promise.all(waits.slice(1)))), new Set(['LEASE_HELD']));
-  assert.ok(performance.now() < 1100 && attempts.length === 2, `${attempts.length} attempts in ${performance.now()} ms`);
+  assert.ok(
+    performance.now() < 1100 && attempts.length === 2,
+    `${attempts.length} attempts in ${performance.now()} ms`,
+  );
   await run(waits[0]);
 });
 
 test('next local waiter takes over with the time that it has waited', async (t) => {
-  const { client, attempts, run } = simulate(t, (n) => (n === 0 ? after(200, failure('LEASE_HELD')) : n === 1 ? never() : record));
-  const first = client.acquire({ ...request, waitMs: Infinity, onWaiting: () => { throw new Error('enough'); } });
-  await run(Promise.all([assert.rejects(first, /enough/), client.acquire({ ...request, waitMs: Infinity })]));
+  const { client, attempts, run } = simulate(t, (n) =>
+    n === 0 ? after(200, failure('LEASE_HELD')) : n === 1 ? never() : record,
+  );
+  const first = client.acquire({
+    ...request,
+    waitMs: Infinity,
+    onWaiting: () => {
+      throw new Error('enough');
+    },
+  });
+  await run(
+    Promise.all([
+      assert.rejects(first, /enough/),
+      client.acquire({ ...request, waitMs: Infinity }),
+    ]),
+  );
   assert.ok(attempts[2].waited_ms >= 200);
 });
 
 test('burst of acquires opens a limited number of requests, and does not delay renewals', async (t) => {
   const { client, attempts, run } = simulate(t, () => after(50));
-  await run(Promise.all([...Array.from({ length: 300 }, () => client.acquire(request)), client.renew({ ...request, epoch: 1n })]));
+  await run(
+    Promise.all([
+      ...Array.from({ length: 300 }, () => client.acquire(request)),
+      client.renew({ ...request, epoch: 1n }),
+    ]),
+  );
   assert.equal(attempts.filter(({ at }) => at === 0).length, 64 + 1);
 });
 
 test('release outlasts its caller, an outage and an overload, and shutdown waits for it', async (t) => {
-  const { client, run } = simulate(t, (n, { at }) => (n === 0 || at > 7000 ? record : at < 5000 ? failure('UNAVAILABLE') : overQuota({ retry_after_ms: '100' })));
+  const { client, run } = simulate(t, (n, { at }) =>
+    n === 0 || at > 7000
+      ? record
+      : at < 5000
+        ? failure('UNAVAILABLE')
+        : overQuota({ retry_after_ms: '100' }),
+  );
   const holder = new Holder(client);
   await run(holder.run('k', () => {}));
   assert.ok(performance.now() < 3100);
@@ -254,26 +387,41 @@ test('release outlasts its caller, an outage and an overload, and shutdown waits
 });
 
 test('manual lease lasts only while it is renewed', async (t) => {
-  const { client, attempts, run } = simulate(t, (n) => (n < 3 ? after(10) : { results: [failure('LEASE_LOST')] }));
+  const { client, attempts, run } = simulate(t, (n) =>
+    n < 3 ? after(10) : { results: [failure('LEASE_LOST')] },
+  );
   const lease = await run(new Holder(client, { renewal: 'manual' }).acquire('k'));
   const { signal } = lease;
-  await run(after(7000).then(() => lease.renew()).then(() => after(7000)));
+  await run(
+    after(7000)
+      .then(() => lease.renew())
+      .then(() => after(7000)),
+  );
   assert.equal(signal.aborted, false);
   await run(after(1500));
   assert.equal(signal.reason.fenceReason, 'lease_expired_locally');
   await run(lease.renew());
   lease.check();
   await run(after(11_000));
-  assert.throws(() => lease.check(), { fenceReason: 'lease_expired_locally' }, 'only the cluster can report a loss');
+  assert.throws(
+    () => lease.check(),
+    { fenceReason: 'lease_expired_locally' },
+    'only the cluster can report a loss',
+  );
   await assert.rejects(run(lease.renew()), { reason: 'LEASE_LOST' });
   await assert.rejects(lease.renew(), { fenceReason: 'lease_lost' });
   assert.equal(attempts.length, 4);
 });
 
 test('idle client discovers members, and uses them only when all endpoints fail', async (t) => {
-  const { client, attempts, run } = simulate(t, (_, { node, at }) => (node === 'd:1' || at < 2000
-    ? { ...record, members: [{ id: 'n4', api_addr: 'd:1' }] }
-    : failure('UNAVAILABLE')), { fixedEndpoints: false });
+  const { client, attempts, run } = simulate(
+    t,
+    (_, { node, at }) =>
+      node === 'd:1' || at < 2000
+        ? { ...record, members: [{ id: 'n4', api_addr: 'd:1' }] }
+        : failure('UNAVAILABLE'),
+    { fixedEndpoints: false },
+  );
   await run(after(2000).then(() => client.get('k')));
   assert.ok(attempts.find(({ node }) => node === 'd:1').at >= 3500);
   const before = attempts.length;
@@ -282,9 +430,20 @@ test('idle client discovers members, and uses them only when all endpoints fail'
 });
 
 test('wait that onWaiting ends with the HeldError releases the grant of its open poll', async (t) => {
-  const { client, attempts, run } = simulate(t, (n) => (n === 0 ? after(20, failure('LEASE_HELD')) : after(50)));
+  const { client, attempts, run } = simulate(t, (n) =>
+    n === 0 ? after(20, failure('LEASE_HELD')) : after(50),
+  );
   const holder = new Holder(client, { owner: 'o' });
-  await assert.rejects(run(holder.waitFor('k', { onWaiting: (held) => { throw held; } })), { reason: 'LEASE_HELD' });
+  await assert.rejects(
+    run(
+      holder.waitFor('k', {
+        onWaiting: (held) => {
+          throw held;
+        },
+      }),
+    ),
+    { reason: 'LEASE_HELD' },
+  );
   await run(holder.shutdown());
   assert.equal(attempts.at(-1).epoch, '1');
 });
@@ -315,21 +474,32 @@ for (const method of ['acquire', 'waitFor']) {
     let granted;
     const { client, run } = simulate(t, (_, { request_id: id }) => {
       if (!id) {
-        return after(100).finally(() => { granted = undefined; });
+        return after(100).finally(() => {
+          granted = undefined;
+        });
       }
       return (granted ??= id) === id ? after(100) : failure('LEASE_HELD');
     });
     const holder = new Holder(client, { owner: 'o' });
     const controller = new AbortController();
     setTimeout(() => controller.abort(), 50);
-    const lease = await run(holder[method]('k', { signal: controller.signal }).then(assert.fail, () => holder.acquire('k')));
+    const lease = await run(
+      holder[method]('k', { signal: controller.signal }).then(assert.fail, () =>
+        holder.acquire('k'),
+      ),
+    );
     assert.ok(lease.held);
     holder.close();
   });
 }
 
-const renewAndHang = (_, lease) => after(1000).then(() => lease.renew()).then(never, never);
-const lost = (fields) => ({ error: { ...failure('LEASE_LOST').error, record: { ...record, ...fields } } });
+const renewAndHang = (_, lease) =>
+  after(1000)
+    .then(() => lease.renew())
+    .then(never, never);
+const lost = (fields) => ({
+  error: { ...failure('LEASE_LOST').error, record: { ...record, ...fields } },
+});
 
 for (const [name, work, renewal, seconds] of [
   ['hangs', never, undefined, [9]],
@@ -342,7 +512,10 @@ for (const [name, work, renewal, seconds] of [
   test(`hard deadline of work that ${name}`, async (t) => {
     const { client, run } = simulate(t, () => ({ ...record, results: [renewal] }));
     const calls = [];
-    const holder = new Holder(client, { renewal: 'manual', onHardDeadline: () => calls.push(Math.floor(performance.now() / 100) / 10) });
+    const holder = new Holder(client, {
+      renewal: 'manual',
+      onHardDeadline: () => calls.push(Math.floor(performance.now() / 100) / 10),
+    });
     holder.run('k', work).catch(() => {});
     await run(after(15_000));
     assert.deepEqual(calls, seconds);

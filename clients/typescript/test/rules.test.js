@@ -8,22 +8,45 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import test from 'node:test';
 import { Worker } from 'node:worker_threads';
-import { Client, FencedError, HeldError, Holder, InvalidError, LeaseError, LostError, OutcomeUnknownError, UnavailableError } from 'leasenode';
+import {
+  Client,
+  FencedError,
+  HeldError,
+  Holder,
+  InvalidError,
+  LeaseError,
+  LostError,
+  OutcomeUnknownError,
+  UnavailableError,
+} from 'leasenode';
 import { systemClock, withUptime, withWallClock } from '../dist/cjs/clock.js';
 import { Limit } from '../dist/cjs/limit.js';
 import { Timing } from '../dist/cjs/timing.js';
 import { eventually } from './cluster.js';
 
 const sent = [];
-const client = new Client(['http://127.0.0.1:7201'], { fetch: async (url) => { sent.push(url); throw new Error('sent'); }, timeoutMs: 1 });
+const client = new Client(['http://127.0.0.1:7201'], {
+  fetch: async (url) => {
+    sent.push(url);
+    throw new Error('sent');
+  },
+  timeoutMs: 1,
+});
 const lease = { key: 'k', owner: 'o', epoch: 1n };
 
 async function invalid(call, field) {
-  await assert.rejects(async () => call(), (error) => error instanceof InvalidError && error.reason === 'INVALID' && error.field === field, field);
+  await assert.rejects(
+    async () => call(),
+    (error) => error instanceof InvalidError && error.reason === 'INVALID' && error.field === field,
+    field,
+  );
 }
 
 test('misspelled option is an error, and nothing is sent', async () => {
-  await invalid(() => client.acquire({ key: 'k', owner: 'o', ttlMs: 1000, request_id: 'a' }), 'request_id');
+  await invalid(
+    () => client.acquire({ key: 'k', owner: 'o', ttlMs: 1000, request_id: 'a' }),
+    'request_id',
+  );
   await invalid(() => client.acquire({ key: 'k', owner: 'o', ttl: 1000 }), 'ttl');
   await invalid(() => client.renew({ ...lease, ttlMs: 1000, Epoch: 1n }), 'Epoch');
   await invalid(() => client.renewBatch([{ ...lease, ttlMs: 1000, wait: 1 }]), 'wait');
@@ -48,8 +71,14 @@ test('epochs must be bigints within range', async () => {
 test('session IDs and counters must be bigints within range', async () => {
   await invalid(() => client.renew({ ...lease, ttlMs: 1000, session: 1 }), 'session');
   await invalid(() => client.renewSession({ session: 0n, owner: 'o' }), 'session');
-  await invalid(() => client.renewSession({ session: 1n, owner: 'o', acknowledged: -1n }), 'acknowledged');
-  await invalid(() => client.renewSession({ session: 1n, owner: 'o', releases: [{ ...lease, to: 'p' }] }), 'to');
+  await invalid(
+    () => client.renewSession({ session: 1n, owner: 'o', acknowledged: -1n }),
+    'acknowledged',
+  );
+  await invalid(
+    () => client.renewSession({ session: 1n, owner: 'o', releases: [{ ...lease, to: 'p' }] }),
+    'to',
+  );
   assert.deepEqual(sent, []);
 });
 
@@ -61,7 +90,10 @@ test('keys, owners and durations outside their limits are rejected', async () =>
   for (const ttlMs of [99, 86_400_001, 1000.5, '10s', Infinity]) {
     await invalid(() => client.acquire({ key: 'k', owner: 'o', ttlMs }), 'ttlMs');
   }
-  await invalid(() => client.acquire({ key: 'k', owner: 'o', ttlMs: 1000, attributes: { port: 80 } }), 'attributes.port');
+  await invalid(
+    () => client.acquire({ key: 'k', owner: 'o', ttlMs: 1000, attributes: { port: 80 } }),
+    'attributes.port',
+  );
   for (const timeoutMs of ['5s', -1, NaN, 2 ** 31]) {
     await invalid(() => client.get('k', { timeoutMs }), 'timeoutMs');
   }
@@ -77,7 +109,15 @@ test('holder requires valid durations and an owner', async () => {
 });
 
 test('endpoints are URLs', async () => {
-  for (const endpoints of [[], 'http://a:1', ['10.0.0.1'], ['ftp://a'], ['http://'], ['http://a:1?x=1'], [undefined]]) {
+  for (const endpoints of [
+    [],
+    'http://a:1',
+    ['10.0.0.1'],
+    ['ftp://a'],
+    ['http://'],
+    ['http://a:1?x=1'],
+    [undefined],
+  ]) {
     await invalid(() => new Client(endpoints), 'endpoints');
   }
 });
@@ -91,21 +131,39 @@ test('token is read again for each attempt', async () => {
     }
     throw new TypeError('fetch failed');
   };
-  const client = new Client(['http://127.0.0.1:7201'], { fetch, token: async () => `token ${seen.length}` });
+  const client = new Client(['http://127.0.0.1:7201'], {
+    fetch,
+    token: async () => `token ${seen.length}`,
+  });
   await assert.rejects(client.get('k', { signal: enough.signal }), UnavailableError);
   assert.deepEqual(seen, ['Bearer token 0', 'Bearer token 1']);
 });
 
 test('errors are UNAVAILABLE only if the request cannot have reached a node', async () => {
   const outcome = async (cause) => {
-    const fetch = async () => { throw new TypeError('fetch failed', { cause }); };
-    return new Client(['http://127.0.0.1:7201'], { fetch, timeoutMs: 1 }).release(lease).catch(({ reason }) => reason);
+    const fetch = async () => {
+      throw new TypeError('fetch failed', { cause });
+    };
+    return new Client(['http://127.0.0.1:7201'], { fetch, timeoutMs: 1 })
+      .release(lease)
+      .catch(({ reason }) => reason);
   };
   const refused = { syscall: 'connect', code: 'ECONNREFUSED' };
-  for (const cause of [refused, { errors: [refused, refused] }, { syscall: 'getaddrinfo' }, { code: 'UND_ERR_CONNECT_TIMEOUT' }, { code: 'UNABLE_TO_VERIFY_LEAF_SIGNATURE' }]) {
+  for (const cause of [
+    refused,
+    { errors: [refused, refused] },
+    { syscall: 'getaddrinfo' },
+    { code: 'UND_ERR_CONNECT_TIMEOUT' },
+    { code: 'UNABLE_TO_VERIFY_LEAF_SIGNATURE' },
+  ]) {
     assert.equal(await outcome(cause), 'UNAVAILABLE', JSON.stringify(cause));
   }
-  for (const cause of [undefined, { syscall: 'read', code: 'ECONNRESET' }, { code: 'UND_ERR_SOCKET' }, { errors: [refused, { syscall: 'read' }] }]) {
+  for (const cause of [
+    undefined,
+    { syscall: 'read', code: 'ECONNRESET' },
+    { code: 'UND_ERR_SOCKET' },
+    { errors: [refused, { syscall: 'read' }] },
+  ]) {
     assert.equal(await outcome(cause), 'OUTCOME_UNKNOWN', JSON.stringify(cause));
   }
 });
@@ -113,12 +171,28 @@ test('errors are UNAVAILABLE only if the request cannot have reached a node', as
 test('proxy responses are not mistaken for node responses', async () => {
   const outcome = async (status, text) => {
     const fetch = async () => new Response(text, { status });
-    return new Client(['http://127.0.0.1:7201'], { fetch, timeoutMs: 1 }).release(lease).catch(({ reason }) => reason);
+    return new Client(['http://127.0.0.1:7201'], { fetch, timeoutMs: 1 })
+      .release(lease)
+      .catch(({ reason }) => reason);
   };
-  for (const [status, text] of [[404, '<html>'], [403, '{"error":"denied"}'], [429, '{"error":{"code":429}}']]) {
+  for (const [status, text] of [
+    [404, '<html>'],
+    [403, '{"error":"denied"}'],
+    [429, '{"error":{"code":429}}'],
+  ]) {
     assert.equal(await outcome(status, text), 'UNAVAILABLE', `${status} ${text}`);
   }
-  for (const [status, text] of [[200, '<html>'], [200, '{}'], [405, ''], [408, ''], [499, ''], [500, '{"error":{}}'], [502, '<html>'], [503, 'upstream reset'], [504, '']]) {
+  for (const [status, text] of [
+    [200, '<html>'],
+    [200, '{}'],
+    [405, ''],
+    [408, ''],
+    [499, ''],
+    [500, '{"error":{}}'],
+    [502, '<html>'],
+    [503, 'upstream reset'],
+    [504, ''],
+  ]) {
     assert.equal(await outcome(status, text), 'OUTCOME_UNKNOWN', `${status} ${text}`);
   }
 });
@@ -128,24 +202,40 @@ test('renewal interval is a third of the TTL, and shrinks near the deadline', ()
   assert.equal(timing.interval, 10_000 / 3);
   assert.equal(new Timing(10_000, 8000).interval, 1000, 'a small window has two');
   assert.equal(timing.deadline(20_000), 18_000);
-  assert.deepEqual([10_000, 18_000, 20_000].map((now) => timing.left(20_000, now)), [8000, 2000, 8000]);
-  assert.deepEqual([8000, 800, 8].map((left) => timing.retryDelay(left)), [1000, 100, 20]);
+  assert.deepEqual(
+    [10_000, 18_000, 20_000].map((now) => timing.left(20_000, now)),
+    [8000, 2000, 8000],
+  );
+  assert.deepEqual(
+    [8000, 800, 8].map((left) => timing.retryDelay(left)),
+    [1000, 100, 20],
+  );
 });
 
 test('each failure has its own type and a stable reason', () => {
   const record = { key: 'k', owner: 'o', epoch: 1n };
   const errors = [
-    new HeldError('held', record, 0), new LostError('lost', record), new FencedError('k', 1n, 'lease_lost', 'expired'),
-    new UnavailableError('not done'), new OutcomeUnknownError('unknown'), new InvalidError('key', 'is odd', 'even'),
+    new HeldError('held', record, 0),
+    new LostError('lost', record),
+    new FencedError('k', 1n, 'lease_lost', 'expired'),
+    new UnavailableError('not done'),
+    new OutcomeUnknownError('unknown'),
+    new InvalidError('key', 'is odd', 'even'),
   ];
   assert.ok(errors.every((error) => error instanceof LeaseError && error instanceof Error));
-  assert.deepEqual(errors.map((error) => error.reason), ['LEASE_HELD', 'LEASE_LOST', 'FENCED', 'UNAVAILABLE', 'OUTCOME_UNKNOWN', 'INVALID']);
+  assert.deepEqual(
+    errors.map((error) => error.reason),
+    ['LEASE_HELD', 'LEASE_LOST', 'FENCED', 'UNAVAILABLE', 'OUTCOME_UNKNOWN', 'INVALID'],
+  );
 });
 
 test('clock counts suspended time that performance.now() omits', () => {
   let fine = 100;
   let uptime = 50_000;
-  const clock = withUptime(() => fine, () => Math.floor(uptime / 10) * 10);
+  const clock = withUptime(
+    () => fine,
+    () => Math.floor(uptime / 10) * 10,
+  );
   const began = clock();
   fine += 1000;
   uptime += 1000;
@@ -160,7 +250,10 @@ test('clock counts suspended time that performance.now() omits', () => {
 test('browser clock counts only forward jumps of the wall clock as suspended time', () => {
   let fine = 100;
   let wall = 1e12;
-  const clock = withWallClock(() => fine, () => wall);
+  const clock = withWallClock(
+    () => fine,
+    () => wall,
+  );
   const began = clock();
   fine += 1000;
   wall += 1100; // slewing
@@ -173,18 +266,24 @@ test('browser clock counts only forward jumps of the wall clock as suspended tim
 
 test('response that arrives during an event loop stall is read before the timeout fires', async () => {
   const replied = new Int32Array(new SharedArrayBuffer(4));
-  const server = new Worker(`
+  const server = new Worker(
+    `
     const { parentPort, workerData } = require('node:worker_threads');
     const reply = (socket) => socket.once('data', () => socket.write('reply', () => Atomics.store(workerData, 0, 1)));
     const server = require('node:net').createServer(reply).listen(0, '127.0.0.1', () => parentPort.postMessage(server.address().port));
-  `, { eval: true, workerData: replied });
+  `,
+    { eval: true, workerData: replied },
+  );
   try {
     const [port] = await once(server, 'message');
     const socket = connect(port, '127.0.0.1');
     await once(socket, 'connect');
     socket.write('question');
     const limit = new Limit(50);
-    for (const end = performance.now() + 100; performance.now() < end || Atomics.load(replied, 0) === 0;); // a long computation
+    for (
+      const end = performance.now() + 100;
+      performance.now() < end || Atomics.load(replied, 0) === 0;
+    ); // a long computation
     await once(socket, 'data');
     assert.equal(limit.signal.aborted, false);
     limit.end();
@@ -204,9 +303,16 @@ test('system clock advances', () => {
 test('JSON of an error has its message and cause, but not the request ID', () => {
   const cause = new Error('reset');
   cause.cause = cause;
-  assert.deepEqual(JSON.parse(JSON.stringify(new OutcomeUnknownError('unknown', cause, 'secret'))), {
-    name: 'OutcomeUnknownError', reason: 'OUTCOME_UNKNOWN', message: 'unknown', cause: 'Error: reset', metadata: {},
-  });
+  assert.deepEqual(
+    JSON.parse(JSON.stringify(new OutcomeUnknownError('unknown', cause, 'secret'))),
+    {
+      name: 'OutcomeUnknownError',
+      reason: 'OUTCOME_UNKNOWN',
+      message: 'unknown',
+      cause: 'Error: reset',
+      metadata: {},
+    },
+  );
 });
 
 test('default owner is unique', () => {
@@ -222,21 +328,36 @@ test('client without endpoints reads the environment, and keeps the last valid t
     process.env = env;
     rmSync(dir, { recursive: true });
   });
-  process.env = { LEASENODE_ENDPOINTS: 'a:1, ', LEASENODE_CLUSTER_ID: 'c', LEASENODE_TOKEN_FILE: file, LEASENODE_TIMEOUT: '1m30s' };
+  process.env = {
+    LEASENODE_ENDPOINTS: 'a:1, ',
+    LEASENODE_CLUSTER_ID: 'c',
+    LEASENODE_TOKEN_FILE: file,
+    LEASENODE_TIMEOUT: '1m30s',
+  };
   await invalid(() => new Client(), 'tokenFile');
   writeFileSync(file, 'old\n');
-  const fetch = async (url, { headers }) => Response.json({ error: { reason: 'FORBIDDEN', message: `${url} ${headers.authorization}`, metadata: {} } }, { status: 403 });
+  const fetch = async (url, { headers }) =>
+    Response.json(
+      { error: { reason: 'FORBIDDEN', message: `${url} ${headers.authorization}`, metadata: {} } },
+      { status: 403 },
+    );
   const client = new Client({ fetch, onWarning() {} });
   assert.equal(client.clusterId, 'c');
   for (const token of ['new\n', '']) {
     writeFileSync(file, token);
-    await eventually('the token is reloaded', () => client.list().catch(({ message }) => message === 'http://a:1/v1/leases Bearer new'));
+    await eventually('the token is reloaded', () =>
+      client.list().catch(({ message }) => message === 'http://a:1/v1/leases Bearer new'),
+    );
   }
 });
 
 test('unusable TLS options fail at once', async () => {
   await invalid(() => new Client(['http://a:1'], { tls: {} }), 'endpoints');
-  for (const tls of [{ certFile: 'only' }, { caFile: 'missing' }, { caFile: import.meta.filename }]) {
+  for (const tls of [
+    { certFile: 'only' },
+    { caFile: 'missing' },
+    { caFile: import.meta.filename },
+  ]) {
     await invalid(() => new Client(['a:1'], { tls }), 'tls');
   }
 });

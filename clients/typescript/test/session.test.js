@@ -28,32 +28,64 @@ class Script {
       acquire: (request, fields) => ({ ...request, epoch: 1n, ...fields }),
       release: (_, fields) => fields,
       forget: (_, fields) => fields,
-      renewBatch: (batch, fields) => batch.map((one) => ({ ...one, session: one.session ?? 0n, ...fields })),
+      renewBatch: (batch, fields) =>
+        batch.map((one) => ({ ...one, session: one.session ?? 0n, ...fields })),
       openSession: ({ owner }, fields) => ({ session: ++sessions, owner, ...fields }),
-      renewSession: ({ acknowledged }, fields) => ({ detachments: acknowledged, acknowledged, detached: [], ...fields }),
+      renewSession: ({ acknowledged }, fields) => ({
+        detachments: acknowledged,
+        acknowledged,
+        detached: [],
+        ...fields,
+      }),
     };
     for (const [method, result] of Object.entries(results)) {
-      this.client[method] = (request) => new Promise((resolve, reject) => {
-        const sentAt = performance.now();
-        const succeed = (fields) => flush(resolve(result(request, { sentAt, remainingMs: ttlMs, forgottenAtEpoch: 0n, ...fields })));
-        const call = { method, request, sentAt, succeed, fail: (error) => flush(reject(error)) };
-        this.#calls.push(call);
-        (this.on[method] ?? (() => succeed()))(call);
-      });
+      this.client[method] = (request) =>
+        new Promise((resolve, reject) => {
+          const sentAt = performance.now();
+          const succeed = (fields) =>
+            flush(
+              resolve(
+                result(request, { sentAt, remainingMs: ttlMs, forgottenAtEpoch: 0n, ...fields }),
+              ),
+            );
+          const call = { method, request, sentAt, succeed, fail: (error) => flush(reject(error)) };
+          this.#calls.push(call);
+          (this.on[method] ?? (() => succeed()))(call);
+        });
     }
     this.holder = new Holder(this.client, { owner: 'o', ttlMs, ...options });
     t.after(() => this.holder.close());
   }
 
-  calls(method) { return this.#calls.filter((call) => call.method === method); }
-  sleep(ms) { return this.run(new Promise((resolve) => { setTimeout(resolve, ms); })); }
-  hang(method) { this.on[method] = () => {}; }
-  fail(method, error) { this.on[method] = (call) => call.fail(error); }
+  calls(method) {
+    return this.#calls.filter((call) => call.method === method);
+  }
+  sleep(ms) {
+    return this.run(
+      new Promise((resolve) => {
+        setTimeout(resolve, ms);
+      }),
+    );
+  }
+  hang(method) {
+    this.on[method] = () => {};
+  }
+  fail(method, error) {
+    this.on[method] = (call) => call.fail(error);
+  }
 
   /** Returns the next call of a method. It and later ones get no response. */
-  next(method) { return this.run(new Promise((resolve) => { this.on[method] = resolve; })); }
+  next(method) {
+    return this.run(
+      new Promise((resolve) => {
+        this.on[method] = resolve;
+      }),
+    );
+  }
 
-  acquire(...keys) { return this.run(Promise.all(keys.map((key) => this.holder.acquire(key)))); }
+  acquire(...keys) {
+    return this.run(Promise.all(keys.map((key) => this.holder.acquire(key))));
+  }
 
   /** Returns leases that only the session has extended in the latest round. */
   async attach(...keys) {
@@ -79,7 +111,10 @@ test('holder at rest sends one request per interval, and visits no lease', async
   const signals = (await s.attach('a', 'b')).map(({ signal }) => signal);
   const fence = t.mock.method(Grant.prototype, 'fence');
   await s.sleep(27_500);
-  assert.deepEqual(['openSession', 'renewBatch', 'renewSession'].map((method) => s.calls(method).length), [1, 1, 10]);
+  assert.deepEqual(
+    ['openSession', 'renewBatch', 'renewSession'].map((method) => s.calls(method).length),
+    [1, 1, 10],
+  );
   assert.equal(fence.mock.callCount(), 0);
   assert.ok(signals.every(({ aborted }) => !aborted));
 });
@@ -100,7 +135,10 @@ test('quota on sessions ends no lease, and opening is retried once per round', a
   s.fail('openSession', new LeaseError('EXHAUSTED', 'quota'));
   const [{ signal }] = await s.acquire('a');
   await s.sleep(20_000);
-  assert.deepEqual([signal.aborted, s.calls('openSession').length, s.warnings.length], [false, 6, 1]);
+  assert.deepEqual(
+    [signal.aborted, s.calls('openSession').length, s.warnings.length],
+    [false, 6, 1],
+  );
   s.on = {};
   await s.renewal();
 });
@@ -165,7 +203,13 @@ test('reordered results neither shorten a lease nor repeat a detachment', async 
   await older.succeed();
   assertCountsFrom(b, newer);
   await s.renewal({ detachments: 2n, acknowledged: 0n, detached: ['a', 'c'] });
-  assert.deepEqual(s.calls('renewBatch').slice(1).map(({ request }) => keysOf(request)), [['a'], ['c']]);
+  assert.deepEqual(
+    s
+      .calls('renewBatch')
+      .slice(1)
+      .map(({ request }) => keysOf(request)),
+    [['a'], ['c']],
+  );
 });
 
 test('pages extend no lease until the last', async (t) => {
@@ -174,7 +218,10 @@ test('pages extend no lease until the last', async (t) => {
   const before = await s.renewal();
   s.hang('renewBatch');
   const first = await s.renewal({ detachments: 3n, detached: ['x'] });
-  await s.calls('renewSession').at(-1).succeed({ detachments: 3n, detached: ['y'] });
+  await s
+    .calls('renewSession')
+    .at(-1)
+    .succeed({ detachments: 3n, detached: ['y'] });
   assertCountsFrom(b, before);
   const last = s.calls('renewSession').at(-1);
   assert.deepEqual([last.request.acknowledged, last.sentAt], [2n, first.sentAt]);
@@ -189,7 +236,8 @@ test('steady stream of detachments does not starve the session', async (t) => {
   const s = new Script(t);
   const [a] = await s.attach('a');
   const { signal } = a;
-  s.on.renewSession = (call) => setTimeout(call.succeed, 100, { detachments: call.request.acknowledged + 3n, detached: ['x'] });
+  s.on.renewSession = (call) =>
+    setTimeout(call.succeed, 100, { detachments: call.request.acknowledged + 3n, detached: ['x'] });
   await s.sleep(3 * ttlMs);
   assert.equal(signal.reason, undefined);
   assert.ok(a.remainingMs <= windowMs - 300, 'an extension waits for three pages');
@@ -226,7 +274,8 @@ test('detachment reaches every grant of its key', async (t) => {
 
 for (const [name, end] of Object.entries({
   'lost session': (_, call) => call.fail(sessionLost),
-  'session with a foreign acknowledgement': (_, call) => call.succeed({ detachments: 2n, acknowledged: 2n }),
+  'session with a foreign acknowledgement': (_, call) =>
+    call.succeed({ detachments: 2n, acknowledged: 2n }),
   'session of a replaced cluster': (s, call) => {
     Object.defineProperty(s.client, 'clusterId', { value: 'restored' });
     return call.succeed();
@@ -260,17 +309,26 @@ test('sessions that are lost repeatedly cause neither a fence nor a hot loop', a
   s.fail('renewSession', sessionLost);
   const [{ signal }] = await s.acquire('a');
   await s.sleep(30_000);
-  assert.ok(!signal.aborted && s.calls('openSession').length <= 10 && s.calls('renewBatch').length <= 20);
+  assert.ok(
+    !signal.aborted && s.calls('openSession').length <= 10 && s.calls('renewBatch').length <= 20,
+  );
 });
 
-for (const [error, fenceCause] of [[unavailable, 'unreachable'], [new LeaseError('FORBIDDEN', 'no'), 'rejected']]) {
+for (const [error, fenceCause] of [
+  [unavailable, 'unreachable'],
+  [new LeaseError('FORBIDDEN', 'no'), 'rejected'],
+]) {
   test(`session that gets ${error.reason} fences each lease at its deadline, and can resume it`, async (t) => {
     const reports = [];
-    const s = new Script(t, { onRenewalError: (reported, leases) => reports.push([reported, keysOf(leases)]) });
+    const s = new Script(t, {
+      onRenewalError: (reported, leases) => reports.push([reported, keysOf(leases)]),
+    });
     const [a, b] = await s.attach('a', 'b');
     const { sentAt } = await s.renewal();
     const fencedAfter = [];
-    [a, b].forEach(({ signal }) => signal.addEventListener('abort', () => fencedAfter.push(performance.now() - sentAt)));
+    [a, b].forEach(({ signal }) =>
+      signal.addEventListener('abort', () => fencedAfter.push(performance.now() - sentAt)),
+    );
     s.fail('renewSession', error);
     await s.sleep(500);
     await b.renew();
@@ -297,7 +355,11 @@ test('run with reacquire restarts its work when the session resumes', async (t) 
   const s = new Script(t);
   let runs = 0;
   s.hang('renewSession');
-  const work = (signal) => runs++ || new Promise((resolve) => { signal.addEventListener('abort', resolve); });
+  const work = (signal) =>
+    runs++ ||
+    new Promise((resolve) => {
+      signal.addEventListener('abort', resolve);
+    });
   const done = s.holder.run('a', work, { reacquire: true });
   await s.sleep(12_000);
   await s.renewal();
@@ -324,7 +386,9 @@ test('failed release is carried until a renewal with it succeeds', async (t) => 
   await assert.rejects(a.release());
   await earlier.succeed();
   await (await s.next('renewSession')).fail(unavailable);
-  assert.deepEqual((await s.renewal()).request.releases, [{ key: 'a', owner: 'o', epoch: 1n, keepMs: 0 }]);
+  assert.deepEqual((await s.renewal()).request.releases, [
+    { key: 'a', owner: 'o', epoch: 1n, keepMs: 0 },
+  ]);
   assert.deepEqual((await s.renewal()).request.releases, []);
 });
 
@@ -336,7 +400,10 @@ test('release is carried with the rest of atLeastMs, even if the attachment is u
   s.fail('release', unavailable);
   await assert.rejects(a.release());
   const { request, sentAt } = await s.renewal();
-  assert.deepEqual(request.releases.map(({ keepMs }) => keepMs), [101_000 - sentAt]);
+  assert.deepEqual(
+    request.releases.map(({ keepMs }) => keepMs),
+    [101_000 - sentAt],
+  );
 });
 
 test('carried release waits for a forget, until the lease ends', async (t) => {

@@ -5,13 +5,20 @@ import { Client, HeldError, Holder, LeaseError, type Lease } from 'leasenode';
 const client = new Client(['http://127.0.0.1:7201'], { token: async () => 'secret' });
 
 export async function correct(signal: AbortSignal): Promise<bigint> {
-  const { epoch, remainingMs } = await client.acquire({ key: 'k', owner: 'o', ttlMs: 1000, signal });
+  const { epoch, remainingMs } = await client.acquire({
+    key: 'k',
+    owner: 'o',
+    ttlMs: 1000,
+    signal,
+  });
   await client.renew({ key: 'k', owner: 'o', epoch, ttlMs: remainingMs });
   for await (const { events } of client.watch({ prefix: 'k', sync: true })) {
     events.map(({ record }) => record.epoch + 1n);
   }
   const holder = new Holder(client, { owner: 'o', ttlMs: 10_000 });
-  const result: bigint = await holder.run('k', (held: AbortSignal, lease: Lease) => held.aborted ? 0n : lease.epoch);
+  const result: bigint = await holder.run('k', (held: AbortSignal, lease: Lease) =>
+    held.aborted ? 0n : lease.epoch,
+  );
   return result;
 }
 
@@ -37,5 +44,7 @@ export function reasons(error: unknown): string {
 export async function scoped(): Promise<string | undefined> {
   await using holder = new Holder(new Client({ tls: { caFile: 'ca.pem' } }), { renewal: 'manual' });
   await using lease = await holder.waitFor('k');
-  return await holder.scheduled('job', (_signal, _lease, name: string) => name, { atLeastMs: 1000 })(lease.key);
+  return await holder.scheduled('job', (_signal, _lease, name: string) => name, {
+    atLeastMs: 1000,
+  })(lease.key);
 }

@@ -5,15 +5,23 @@ import { createInterface } from 'node:readline';
 import { Client, Holder } from 'leasenode';
 
 const [endpoints, key, owner, ttlMs] = process.argv.slice(2);
-const holder = new Holder(new Client(endpoints.split(','), { timeoutMs: 60_000 }), { owner, ttlMs: Number(ttlMs) });
+const holder = new Holder(new Client(endpoints.split(','), { timeoutMs: 60_000 }), {
+  owner,
+  ttlMs: Number(ttlMs),
+});
 const print = (line) => process.stdout.write(`${line}\n`);
 const lines = createInterface({ input: process.stdin })[Symbol.asyncIterator]();
 
 print('ready');
 await lines.next();
 // On an overloaded machine, a grant can arrive too late to be used.
-const acquire = () => holder.acquire(key).catch((error) => (error.reason === 'LEASE_LOST' ? acquire() : Promise.reject(error)));
-const lease = await acquire().catch((error) => print(`${error.reason} ${error.record?.owner} ${error.record?.epoch}`) && undefined);
+const acquire = () =>
+  holder
+    .acquire(key)
+    .catch((error) => (error.reason === 'LEASE_LOST' ? acquire() : Promise.reject(error)));
+const lease = await acquire().catch(
+  (error) => print(`${error.reason} ${error.record?.owner} ${error.record?.epoch}`) && undefined,
+);
 if (lease) {
   print(`granted ${owner} ${lease.epoch}`);
 }

@@ -210,7 +210,7 @@ func TestTimelineShowsOnlyWorkloadKeys(t *testing.T) {
 	if !strings.Contains(page, `of-a-client`) || strings.Contains(page, `"name":"of-a-probe"`) {
 		t.Error("want a timeline row for the client's key and none for the probe's")
 	}
-	for _, want := range []string{"'snapshot taken': ['◆'", "'snapshot received': ['◇'", "'killed': ['✕'", "`process ${node.name}`"} {
+	for _, want := range []string{"'snapshot taken': ['◆'", "'snapshot received': ['◇'", "killed: ['✕'", "`process ${node.name}`"} {
 		if !strings.Contains(page, want) {
 			t.Errorf("the page lacks %q", want)
 		}

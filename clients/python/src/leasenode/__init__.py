@@ -14,6 +14,17 @@ from ._scheduled import current_lease
 from ._watch import Watch
 
 __all__ = [
-    "Client", "ClosedError", "Event", "FencedError", "HeldError", "Holder",
-    "Lease", "LeaseError", "Lock", "Record", "Watch", "WatchMessage", "current_lease",
+    "Client",
+    "ClosedError",
+    "Event",
+    "FencedError",
+    "HeldError",
+    "Holder",
+    "Lease",
+    "LeaseError",
+    "Lock",
+    "Record",
+    "Watch",
+    "WatchMessage",
+    "current_lease",
 ]

@@ -86,34 +86,48 @@ class Call:
         self._next = now() + delay
         for attempt in self._open.values():
             if now() - attempt.began >= delay:
-                error = self._request.unanswered(attempt.url, "no response yet") if self._request.sent else no_token()
+                error = (
+                    self._request.unanswered(attempt.url, "no response yet")
+                    if self._request.sent
+                    else no_token()
+                )
                 self._endpoints.failed(attempt.url, error)
         if len(self._open) >= MAX_OPEN_ATTEMPTS or (self._tried and left < MIN_ATTEMPT):
             return
         if url := self._route():
-            sending = self._transport.send(url, self._request, fresh=not self._retrying and bool(self._busy()))
+            sending = self._transport.send(
+                url, self._request, fresh=not self._retrying and bool(self._busy())
+            )
             self._retrying, self._tried[url] = False, now()
             self._open[asyncio.create_task(sending)] = Attempt(url, now())
 
     def _busy(self) -> set[str]:
         """Returns the endpoints with an open attempt on a connection that has not been replaced."""
-        return {a.url for a in self._open.values() if a.began >= self._transport.connections.replaced}
+        return {
+            a.url for a in self._open.values() if a.began >= self._transport.connections.replaced
+        }
 
     def _route(self) -> str | None:
         """Returns the endpoint for another attempt, and charges the budget if that is a hedge."""
         silent, redial, busy = self._endpoints.silent, self._endpoints.redial, self._busy()
         avoided = silent if now() - self._began < redial else set()
-        for url in sorted(self._endpoints.order, key=lambda u: (u in avoided, self._tried.get(u, -math.inf))):
+        for url in sorted(
+            self._endpoints.order, key=lambda u: (u in avoided, self._tried.get(u, -math.inf))
+        ):
             # A second attempt at an endpoint takes another connection, which may reach another node.
             if url not in busy or now() - self._tried[url] >= redial:
                 free = self._retrying or busy <= silent - {url}
-                return url if free or self._transport.hedges.spend(1 + self._request.weight) else None
+                return (
+                    url if free or self._transport.hedges.spend(1 + self._request.weight) else None
+                )
         return None
 
     def _measure(self, winner: Attempt) -> None:
         if not self._request.lingers:
             self._transport.hedges.observe(now() - winner.began)
-        self._endpoints.silent |= {a.url for a in self._open.values() if a.began < winner.began} - {winner.url}
+        self._endpoints.silent |= {a.url for a in self._open.values() if a.began < winner.began} - {
+            winner.url
+        }
 
     def _failed(self, attempt: Attempt, error: LeaseError) -> None:
         self._request.unknown |= error.reason == "OUTCOME_UNKNOWN"
@@ -125,7 +139,9 @@ class Call:
         if is_conclusive(error):  # an open attempt may have caused it, and may still succeed
             self._measure(attempt)
             self._rejection = error
-            self._end = min(self._end, now() + (now() - attempt.began) + self._transport.hedges.delay)
+            self._end = min(
+                self._end, now() + (now() - attempt.began) + self._transport.hedges.delay
+            )
         elif error.reason not in UNSERVED or self._foreign >= set(self._endpoints.order):
             self._rejection = self._rejection or error
         self._next = math.inf if self._rejection else now() + backoff(self._failures, error)

@@ -24,16 +24,26 @@ def setting(name: str) -> str:
 
 def parse_timeout(text: str) -> float:
     part, units = r"(\d+(?:\.\d+)?)(ms|s|m|h)", {"ms": 0.001, "s": 1, "m": 60, "h": 3600}
-    require(re.fullmatch(f"({part})+", text), "LEASENODE_TIMEOUT", "a duration such as 500ms or 1m30s")
+    require(
+        re.fullmatch(f"({part})+", text), "LEASENODE_TIMEOUT", "a duration such as 500ms or 1m30s"
+    )
     return sum(float(number) * units[unit] for number, unit in re.findall(part, text))
 
 
 def parse_endpoints(endpoints: str | Sequence[str], scheme: str) -> list[str]:
-    parts = [part.strip() for part in (endpoints.split(",") if isinstance(endpoints, str) else endpoints)]
+    parts = [
+        part.strip() for part in (endpoints.split(",") if isinstance(endpoints, str) else endpoints)
+    ]
     urls = [part if "://" in part else f"{scheme}://{part}" for part in parts if part]
     valid = urls and all(re.fullmatch(r"https?://[^/?#\s][^?#\s]*", url) for url in urls)
-    require(valid, "endpoints", 'addresses such as ["http://10.0.0.1:7201"], given here or in LEASENODE_ENDPOINTS')
-    require(all(url.startswith(scheme) for url in urls), "endpoints", "https URLs with TLS or a token")
+    require(
+        valid,
+        "endpoints",
+        'addresses such as ["http://10.0.0.1:7201"], given here or in LEASENODE_ENDPOINTS',
+    )
+    require(
+        all(url.startswith(scheme) for url in urls), "endpoints", "https URLs with TLS or a token"
+    )
     return urls
 
 
@@ -51,9 +61,17 @@ class Client:
     """
 
     def __init__(
-        self, endpoints: str | Sequence[str] | None = None, *, cluster_id: str = "", timeout: float | None = None,
-        ca_file: Path = "", cert_file: Path = "", key_file: Path = "", ssl: SSLContext | None = None,
-        token: str | Callable[[], str] = "", fixed_endpoints: bool = False,
+        self,
+        endpoints: str | Sequence[str] | None = None,
+        *,
+        cluster_id: str = "",
+        timeout: float | None = None,
+        ca_file: Path = "",
+        cert_file: Path = "",
+        key_file: Path = "",
+        ssl: SSLContext | None = None,
+        token: str | Callable[[], str] = "",
+        fixed_endpoints: bool = False,
     ) -> None:
         if endpoints is None:
             endpoints, cluster_id = setting("ENDPOINTS"), cluster_id or setting("CLUSTER_ID")
@@ -61,15 +79,28 @@ class Client:
                 timeout = parse_timeout(setting("TIMEOUT"))
             if not ssl:
                 ca_file = ca_file or setting("TLS_CA")
-                cert_file, key_file = cert_file or setting("TLS_CERT"), key_file or setting("TLS_KEY")
+                cert_file, key_file = (
+                    cert_file or setting("TLS_CERT"),
+                    key_file or setting("TLS_KEY"),
+                )
             if not token and setting("TOKEN_FILE"):
                 token = pathlib.Path(setting("TOKEN_FILE")).absolute().read_text
-        require(re.fullmatch(r"[\w-]{0,64}", cluster_id, re.ASCII), "cluster_id", 'the ID in "leasenode status"')
+        require(
+            re.fullmatch(r"[\w-]{0,64}", cluster_id, re.ASCII),
+            "cluster_id",
+            'the ID in "leasenode status"',
+        )
         timeout = 10.0 if timeout is None else timeout
         require(timeout > 0, "timeout", "positive")
         self._tls, self._token = TLS(ssl, ca=ca_file, cert=cert_file, key=key_file), token
-        self._urls = parse_endpoints(endpoints, "https" if self._tls.configured or token else "http")
-        self._cluster_id, self._timeout, self._fixed_endpoints = cluster_id, timeout, fixed_endpoints
+        self._urls = parse_endpoints(
+            endpoints, "https" if self._tls.configured or token else "http"
+        )
+        self._cluster_id, self._timeout, self._fixed_endpoints = (
+            cluster_id,
+            timeout,
+            fixed_endpoints,
+        )
         self._transports: PerProcess[Transport] = PerProcess()
 
     @property
@@ -93,7 +124,9 @@ class Client:
         """
         require(not (key and prefix), "prefix", "empty if key is set")
         query = {"key": key} if key else {"prefix": prefix}
-        return Watch(lambda: self._transport, query | {"sync": "true", "renewals": str(renewals).lower()})
+        return Watch(
+            lambda: self._transport, query | {"sync": "true", "renewals": str(renewals).lower()}
+        )
 
     def close(self) -> None:
         """Ends all calls and stops the threads. Leases are fenced, but not released.
@@ -130,7 +163,11 @@ class Client:
             endpoints.learn(parent.endpoints.members)
             identity.inherit(parent.identity)
         weakref.finalize(self, runtime.close_when_idle).atexit = False
-        return Transport(runtime, endpoints, identity, self._tls, Token(self._token), self._fixed_endpoints)
+        return Transport(
+            runtime, endpoints, identity, self._tls, Token(self._token), self._fixed_endpoints
+        )
 
     async def _get(self, key: str) -> Record:
-        return (await Call(self._transport, Request("lease", query={"key": key}), self._timeout).run()).record
+        return (
+            await Call(self._transport, Request("lease", query={"key": key}), self._timeout).run()
+        ).record

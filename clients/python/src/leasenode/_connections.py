@@ -38,7 +38,9 @@ class Connections:
             yield session
         finally:
             self._requests[session] -= 1
-            while unused := next((s for s, n in self._requests.items() if not n and s is not self._pool), None):
+            while unused := next(
+                (s for s, n in self._requests.items() if not n and s is not self._pool), None
+            ):
                 del self._requests[unused]
                 await unused.close()
 
@@ -72,7 +74,9 @@ class Connections:
 def new_session() -> aiohttp.ClientSession:
     # With a connection limit, renewals would queue behind polls and watches.
     return aiohttp.ClientSession(
-        connector=aiohttp.TCPConnector(limit=0, use_dns_cache=False, resolver=aiohttp.ThreadedResolver()),
+        connector=aiohttp.TCPConnector(
+            limit=0, use_dns_cache=False, resolver=aiohttp.ThreadedResolver()
+        ),
         timeout=aiohttp.ClientTimeout(connect=CONNECT_TIMEOUT),
         cookie_jar=aiohttp.DummyCookieJar(),
         json_serialize=lambda body: json.dumps(body, ensure_ascii=False),

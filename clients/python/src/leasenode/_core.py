@@ -35,8 +35,16 @@ class Options:
     on_hard_deadline: Callable[[Any], object] | None  # takes the Lease
 
     def __post_init__(self) -> None:
-        require(isinstance(self.key, str) and 0 < len(self.key.encode()) <= 512, "key", "a string of 1 to 512 bytes")
-        require(not isinstance(self.wait, bool) and self.wait >= 0, "wait", "0 or more seconds, or math.inf")
+        require(
+            isinstance(self.key, str) and 0 < len(self.key.encode()) <= 512,
+            "key",
+            "a string of 1 to 512 bytes",
+        )
+        require(
+            not isinstance(self.wait, bool) and self.wait >= 0,
+            "wait",
+            "0 or more seconds, or math.inf",
+        )
         require(0 <= self.at_least <= MAX_TTL, "at_least", f"from 0 to {MAX_TTL:.0f} seconds")
 
     @property
@@ -64,10 +72,18 @@ class Core:
         self._transport, self._timeout = transport, timeout
         self._renewers: weakref.WeakValueDictionary[Timing, Renewer] = weakref.WeakValueDictionary()
         self._claims: set[Claim] = set()  # not finished
-        self._grants: dict[Grant, Claim] = {}  # not released; includes lost leases, which can still block their keys
-        self._cleanups: dict[asyncio.Task[None], list[Grant]] = {}  # releases and abandoned acquires
-        self._overdue: set[Grant] = set()  # an outage has outlasted their release; an exit does not wait for them
-        self._unresolved: dict[str, asyncio.Task[None]] = {}  # the same for the first abandoned acquire of each key
+        self._grants: dict[
+            Grant, Claim
+        ] = {}  # not released; includes lost leases, which can still block their keys
+        self._cleanups: dict[
+            asyncio.Task[None], list[Grant]
+        ] = {}  # releases and abandoned acquires
+        self._overdue: set[Grant] = (
+            set()
+        )  # an outage has outlasted their release; an exit does not wait for them
+        self._unresolved: dict[
+            str, asyncio.Task[None]
+        ] = {}  # the same for the first abandoned acquire of each key
         self._retrying: asyncio.Task[None] | None = None
         self._changed = asyncio.Event()
 
@@ -107,7 +123,9 @@ class Core:
         releasing = self._release([grant])
         await asyncio.wait([releasing], timeout=self._timeout)
         if not releasing.done():
-            raise LeaseError("OUTCOME_UNKNOWN", f"the release of {grant.record.key!r} is not confirmed yet")
+            raise LeaseError(
+                "OUTCOME_UNKNOWN", f"the release of {grant.record.key!r} is not confirmed yet"
+            )
         releasing.result()
 
     async def shutdown(self, timeout: float, enclosing: set[Grant]) -> list[Record]:
@@ -116,18 +134,26 @@ class Core:
         self._stop(lambda claim: not claim.scoped)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(timeout):
-                await self._wait_while(lambda: bool(self._cleanups) or any(c.grant not in enclosing for c in self._claims))
+                await self._wait_while(
+                    lambda: (
+                        bool(self._cleanups) or any(c.grant not in enclosing for c in self._claims)
+                    )
+                )
         for renewer in list(self._renewers.values()):
             await renewer.close()
         left = [grant.record for grant in grants if not grant.settled]
         if left:
-            self.runtime.warn(f"{len(left)} lease(s) were not released and will expire, such as {left[0].key!r}")
+            self.runtime.warn(
+                f"{len(left)} lease(s) were not released and will expire, such as {left[0].key!r}"
+            )
         return left
 
     async def drain(self, *, release: bool) -> None:
         """Ends all waits and completes the cleanups. Set release only if no work can run any more."""
         self._stop(lambda claim: release or (self.runtime.closed and not claim.delivered))
-        await self._wait_while(lambda: bool(self._cleanups) or any(claim.task for claim in self._claims))
+        await self._wait_while(
+            lambda: bool(self._cleanups) or any(claim.task for claim in self._claims)
+        )
 
     def _stop(self, releasable: Callable[[Claim], bool]) -> None:
         self.stopping = True
@@ -150,7 +176,9 @@ class Core:
 
     def _renewer(self, timing: Timing) -> Renewer:
         if not (renewer := self._renewers.get(timing)):
-            renewer = self._renewers[timing] = Renewer(self._transport, self.fields["owner"], timing, self._lost)
+            renewer = self._renewers[timing] = Renewer(
+                self._transport, self.fields["owner"], timing, self._lost
+            )
         return renewer
 
     def _queue(self, key: str) -> KeyQueue:
@@ -179,9 +207,13 @@ class Core:
 
     def _release_failed(self, grants: list[Grant], error: BaseException) -> None:
         if self.stopping or not is_transient(error):
-            self.runtime.warn(f"cannot release {grants[0].record.key!r}, which will expire: {error}")
+            self.runtime.warn(
+                f"cannot release {grants[0].record.key!r}, which will expire: {error}"
+            )
             return
-        self.runtime.warn(f"cannot release {grants[0].record.key!r}; retrying in the background: {error}")
+        self.runtime.warn(
+            f"cannot release {grants[0].record.key!r}; retrying in the background: {error}"
+        )
         self._overdue.update(grants)
         self._retrying = self._retrying or asyncio.create_task(self._release_loop())
 
@@ -215,7 +247,12 @@ class Core:
     def _give_back(self, claim: Claim) -> asyncio.Task[None] | None:
         if not (grant := claim.grant):
             return None
-        if claim.delivered and (fence := grant.fence()) and fence.fence_reason == EXPIRED and not grant.stop.done:
+        if (
+            claim.delivered
+            and (fence := grant.fence())
+            and fence.fence_reason == EXPIRED
+            and not grant.stop.done
+        ):
             self.runtime.warn(str(fence))  # the application noticed before the renewer
         releasing = self._release([grant])
         if not claim.delivered:
@@ -226,34 +263,59 @@ class Core:
         options, renewer = claim.options, self._renewer(claim.options.timing)
         if claim.grant and await renewer.resumed(claim.grant):
             return claim.grant
-        if releasing := self._give_back(claim):  # an evicted lease blocks the key until it is released or expires
+        if releasing := self._give_back(
+            claim
+        ):  # an evicted lease blocks the key until it is released or expires
             await asyncio.wait([releasing], timeout=RELEASE_TIMEOUT)
         claim.grant, claim.delivered = None, False
         began = now()
         while True:
             try:
-                claim.grant = Grant(self.runtime, await self._request(options, began), options.timing, options.at_least)
+                claim.grant = Grant(
+                    self.runtime,
+                    await self._request(options, began),
+                    options.timing,
+                    options.at_least,
+                )
                 self._grants[claim.grant] = claim
                 if not claim.grant.fence():
                     renewer.add(claim.grant)
                     return claim.grant
-                self.runtime.warn(f"{options.key!r} was granted too late to be used: is the ttl too short?")
+                self.runtime.warn(
+                    f"{options.key!r} was granted too late to be used: is the ttl too short?"
+                )
                 await asyncio.wait([self._release([claim.grant])], timeout=RELEASE_TIMEOUT)
                 raise LeaseError("LEASE_LOST", f"{options.key!r} was granted too late to be used")
             except LeaseError as error:
-                if error.reason != "LEASE_LOST" or now() >= began + max(options.wait, self._timeout):
+                if error.reason != "LEASE_LOST" or now() >= began + max(
+                    options.wait, self._timeout
+                ):
                     raise
 
     async def _request(self, options: Options, began: float) -> Response:
         """Acquires under one request ID."""
-        body = {"key": options.key, "ttl_ms": math.ceil(options.duration * 1000), "request_id": secrets.token_hex(16)}
-        request, queue, end = Request("acquire", self.fields | body), self._queue(options.key), began + options.wait
+        body = {
+            "key": options.key,
+            "ttl_ms": math.ceil(options.duration * 1000),
+            "request_id": secrets.token_hex(16),
+        }
+        request, queue, end = (
+            Request("acquire", self.fields | body),
+            self._queue(options.key),
+            began + options.wait,
+        )
         if now() < end:
             async with queue.polling(end) as first:
                 if first:
                     with self._resolving(request, options, began):
-                        wait = Wait(self._transport, request, min(options.timing.ttl / 4, options.timing.interval))
-                        return await wait.run(began=began, end=end) or await self._try(request, now() + self._timeout)
+                        wait = Wait(
+                            self._transport,
+                            request,
+                            min(options.timing.ttl / 4, options.timing.interval),
+                        )
+                        return await wait.run(began=began, end=end) or await self._try(
+                            request, now() + self._timeout
+                        )
         end = now() + self._timeout
         async with queue.trying(end):
             with self._resolving(request, options, began):
@@ -276,22 +338,32 @@ class Core:
             yield
         except (LeaseError, asyncio.CancelledError) as error:
             if request.unknown and not (isinstance(error, LeaseError) and is_conclusive(error)):
-                self._queue(options.key).defer_to(self._clean_up(self._resolve(request, options, began), []))
+                self._queue(options.key).defer_to(
+                    self._clean_up(self._resolve(request, options, began), [])
+                )
             raise
 
     async def _resolve(self, request: Request, options: Options, began: float) -> None:
         timeout = max(self._timeout, options.duration)
         # A new poll displaces one whose connection a proxy or a forked child keeps open.
-        retry = poll_request(request, 0.001, began) if options.wait else Request("acquire", request.body)
+        retry = (
+            poll_request(request, 0.001, began)
+            if options.wait
+            else Request("acquire", request.body)
+        )
         async with self._queue(options.key).resolving(now() + timeout) as first:
             if not first:
                 return
             try:
                 response = await self._try(retry, now() + timeout)
             except LeaseError as error:
-                has_capacity = options.key not in self._unresolved and len(self._unresolved) < MAX_UNRESOLVED
+                has_capacity = (
+                    options.key not in self._unresolved and len(self._unresolved) < MAX_UNRESOLVED
+                )
                 if is_transient(error) and has_capacity and not self.stopping:
-                    self._unresolved[options.key] = asyncio.create_task(self._resolve_loop(retry, options))
+                    self._unresolved[options.key] = asyncio.create_task(
+                        self._resolve_loop(retry, options)
+                    )
                 raise
             await self._release([Grant(self.runtime, response, options.timing, 0)])
 

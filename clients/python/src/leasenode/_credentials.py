@@ -38,13 +38,17 @@ class TLS:
         context: Any = self._context or ssl.create_default_context()
         if not isinstance(context, ssl.SSLContext):
             # Monkey patching has replaced the class. aiohttp would take this context to mean "do not verify".
-            context = type("Context", (ssl.SSLContext,), {"wrap_bio": context.wrap_bio})(ssl.PROTOCOL_TLS_CLIENT)
+            context = type("Context", (ssl.SSLContext,), {"wrap_bio": context.wrap_bio})(
+                ssl.PROTOCOL_TLS_CLIENT
+            )
         current: ssl.SSLContext = context
         self._context = current
         return current
 
     def _reload(self) -> None:
-        versions: list[tuple[int, ...]] = [(s.st_ino, s.st_size, s.st_ctime_ns) for s in map(os.stat, filter(None, self._paths))]
+        versions: list[tuple[int, ...]] = [
+            (s.st_ino, s.st_size, s.st_ctime_ns) for s in map(os.stat, filter(None, self._paths))
+        ]
         if versions != self._versions:
             ca, cert, key = self._paths
             context = ssl.create_default_context(cafile=ca or None)
@@ -63,7 +67,9 @@ class Token:
 
     async def header(self) -> dict[str, str]:
         try:
-            token = (self._source if isinstance(self._source, str) else await self._call(self._source)).strip()
+            token = (
+                self._source if isinstance(self._source, str) else await self._call(self._source)
+            ).strip()
         except Exception as error:
             raise LeaseError("UNAVAILABLE", f"cannot get a token: {error}") from error
         return {"Authorization": f"Bearer {token}"} if token else {}
@@ -77,6 +83,8 @@ class Token:
             if answered or now() - self._began >= TOKEN_SHARING * 2 ** (len(self._calls) / 4 - 1):
                 self._began = now()
                 self._calls.append(asyncio.get_running_loop().run_in_executor(None, function))
-            done, _ = await asyncio.wait(self._calls, timeout=TOKEN_SHARING, return_when=asyncio.FIRST_COMPLETED)
+            done, _ = await asyncio.wait(
+                self._calls, timeout=TOKEN_SHARING, return_when=asyncio.FIRST_COMPLETED
+            )
             if done:
                 return done.pop().result()

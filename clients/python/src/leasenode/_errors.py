@@ -12,7 +12,9 @@ class LeaseError(Exception):
     UNAVAILABLE means that the request was not applied, and OUTCOME_UNKNOWN that it may have been.
     """
 
-    def __init__(self, reason: str, message: str, metadata: Mapping[str, str] | None = None) -> None:
+    def __init__(
+        self, reason: str, message: str, metadata: Mapping[str, str] | None = None
+    ) -> None:
         super().__init__(f"{reason}: {message}")
         self.reason = reason
         self.metadata = metadata or {}

@@ -73,16 +73,24 @@ class Renewable:
 class Grant(Renewable):
     """The state of a lease. Any thread may use deadline, fence and end; only the client's loop changes the rest."""
 
-    def __init__(self, runtime: Runtime, response: Response, timing: Timing, at_least: float) -> None:
+    def __init__(
+        self, runtime: Runtime, response: Response, timing: Timing, at_least: float
+    ) -> None:
         super().__init__(response.sent, timing.deadline(response.sent, response.record.remaining))
         self.record = response.record
         self.forgotten_at_epoch = self.record.forgotten_at_epoch
         self.session: Renewable | None = None  # set while the lease is known to be attached
         self.renewals = 0  # the number of the latest automatic renewal
-        self.detached_after = 0  # renewals up to this number may predate a detachment, so they prove no attachment
-        self.endings: list[Grant] = []  # shared with the renewer, which does not poll attached leases
+        self.detached_after = (
+            0  # renewals up to this number may predate a detachment, so they prove no attachment
+        )
+        self.endings: list[
+            Grant
+        ] = []  # shared with the renewer, which does not poll attached leases
         self.keep_until = now() + at_least * CLOCK_DRIFT  # a release takes effect no earlier
-        self.expiry: FencedError | None = None  # the latest missed deadline that any thread has seen
+        self.expiry: FencedError | None = (
+            None  # the latest missed deadline that any thread has seen
+        )
         self.settled = False  # there is nothing left to release
         self.vacated = False  # the cluster has ended the lease, so the key may have another owner
         self.stop = Stop()  # replaced when the lease resumes
@@ -125,7 +133,9 @@ class Grant(Renewable):
             self.endings += [self]  # not a call, around which a signal handler could run
 
     def lose(self, rejection: LeaseError) -> None:
-        self.vacated |= not (isinstance(rejection, EvictedError) and rejection.epoch == self.record.epoch)
+        self.vacated |= not (
+            isinstance(rejection, EvictedError) and rejection.epoch == self.record.epoch
+        )
         self.end(LOST, str(rejection))
 
     def signal(self) -> None:
@@ -145,7 +155,9 @@ class Grant(Renewable):
             reason, detail = EXPIRED, "it was not renewed in time"
         else:
             return None
-        fence = FencedError(reason, f"{self.record.key!r} is not held at epoch {self.record.epoch}: {detail}")
+        fence = FencedError(
+            reason, f"{self.record.key!r} is not held at epoch {self.record.epoch}: {detail}"
+        )
         if reason == EXPIRED:
             self.expiry = fence
         return fence

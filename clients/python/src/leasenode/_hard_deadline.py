@@ -36,7 +36,9 @@ class HardDeadline:
                 return spawn(self._notify)
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(min(left, MAX_SLEEP)):
-                    await (asyncio.sleep(FENCED_SLEEP) if grant.stop.done else grant.stop.wait_async())
+                    await (
+                        asyncio.sleep(FENCED_SLEEP) if grant.stop.done else grant.stop.wait_async()
+                    )
 
     def _notify(self) -> None:
         if self._running:

@@ -40,18 +40,34 @@ class Holder:
     """
 
     def __init__(
-        self, client: Client | None = None, *, owner: str | None = None, ttl: float = 10.0,
-        margin: float | None = None, attributes: Mapping[str, str] | None = None,
-        renewal: Literal["automatic", "manual"] = "automatic", on_hard_deadline: Callable[[Lease], object] | None = None,
+        self,
+        client: Client | None = None,
+        *,
+        owner: str | None = None,
+        ttl: float = 10.0,
+        margin: float | None = None,
+        attributes: Mapping[str, str] | None = None,
+        renewal: Literal["automatic", "manual"] = "automatic",
+        on_hard_deadline: Callable[[Lease], object] | None = None,
     ) -> None:
         require(client is None or isinstance(client, Client), "client", "a Client")
-        require(owner is None or (owner.strip() and len(owner.encode()) <= 256), "owner", "1 to 256 bytes and not blank")
+        require(
+            owner is None or (owner.strip() and len(owner.encode()) <= 256),
+            "owner",
+            "1 to 256 bytes and not blank",
+        )
         require(renewal in ("automatic", "manual"), "renewal", '"automatic" or "manual"')
         blocking = callable(on_hard_deadline) and not inspect.iscoroutinefunction(on_hard_deadline)
-        require(on_hard_deadline is None or blocking, "on_hard_deadline", "a function that is not async")
+        require(
+            on_hard_deadline is None or blocking, "on_hard_deadline", "a function that is not async"
+        )
         self._manual, self._on_hard_deadline = renewal == "manual", on_hard_deadline
         self._attributes = dict(attributes or {})
-        require(all(isinstance(s, str) for pair in self._attributes.items() for s in pair), "attributes", "strings")
+        require(
+            all(isinstance(s, str) for pair in self._attributes.items() for s in pair),
+            "attributes",
+            "strings",
+        )
         self._client, self._owner, self._margin = client or Client(), owner, margin
         self._default_timing = self._timing(ttl)
         self._cores: PerProcess[Core] = PerProcess()
@@ -61,7 +77,9 @@ class Holder:
         """The owner name. The default differs in a forked child."""
         return str(self._core.fields["owner"])
 
-    def lock(self, key: str, *, wait: float | None = None, at_least: float = 0, ttl: float | None = None) -> Lock:
+    def lock(
+        self, key: str, *, wait: float | None = None, at_least: float = 0, ttl: float | None = None
+    ) -> Lock:
         """Holds key during a `with` or `async with` block. See acquire for the arguments.
 
         By default it waits without limit, or not at all if at_least is set. If the lease was fenced
@@ -70,7 +88,9 @@ class Holder:
         """
         return Lock(self._options(key, wait=wait, at_least=at_least, ttl=ttl), lambda: self._core)
 
-    def scheduled(self, key: str | Callable[..., str], *, at_least: float, ttl: float | None = None) -> Scheduled:
+    def scheduled(
+        self, key: str | Callable[..., str], *, at_least: float, ttl: float | None = None
+    ) -> Scheduled:
         """Returns a decorator that runs a blocking or async function on one host per round.
 
         A call runs as in a lock block, or returns None if the key is held. Set at_least above the
@@ -79,9 +99,13 @@ class Holder:
         """
         lock = functools.partial(self.lock, wait=0, at_least=at_least, ttl=ttl)
         lock("key" if callable(key) else key)  # rejects invalid arguments at import
-        return Scheduled(lambda *args, **kwargs: lock(key(*args, **kwargs) if callable(key) else key))
+        return Scheduled(
+            lambda *args, **kwargs: lock(key(*args, **kwargs) if callable(key) else key)
+        )
 
-    def acquire(self, key: str, *, wait: float = 0, at_least: float = 0, ttl: float | None = None) -> Lease:
+    def acquire(
+        self, key: str, *, wait: float = 0, at_least: float = 0, ttl: float | None = None
+    ) -> Lease:
         """Acquires key, waiting in its queue for up to wait seconds, which may be math.inf.
 
         The key stays taken for at_least seconds after the grant, even after a release or a crash.
@@ -89,16 +113,24 @@ class Holder:
         up to the client's timeout later. After OUTCOME_UNKNOWN or an interruption, the holder
         releases any grant in the background.
         """
-        caller = Caller(self._core, Claim(self._options(key, wait=wait, at_least=at_least, ttl=ttl), scoped=False))
+        caller = Caller(
+            self._core,
+            Claim(self._options(key, wait=wait, at_least=at_least, ttl=ttl), scoped=False),
+        )
         try:
             return caller.acquire()
         except BaseException:
             caller.finish()
             raise
 
-    async def acquire_async(self, key: str, *, wait: float = 0, at_least: float = 0, ttl: float | None = None) -> Lease:
+    async def acquire_async(
+        self, key: str, *, wait: float = 0, at_least: float = 0, ttl: float | None = None
+    ) -> Lease:
         """See acquire."""
-        caller = Caller(self._core, Claim(self._options(key, wait=wait, at_least=at_least, ttl=ttl), scoped=False))
+        caller = Caller(
+            self._core,
+            Claim(self._options(key, wait=wait, at_least=at_least, ttl=ttl), scoped=False),
+        )
         try:
             return await caller.acquire_async()
         except BaseException:
@@ -106,8 +138,14 @@ class Holder:
             raise
 
     def run(
-        self, key: str, work: Callable[[Lease], T], *, reacquire: bool = False,
-        wait: float | None = None, at_least: float = 0, ttl: float | None = None,
+        self,
+        key: str,
+        work: Callable[[Lease], T],
+        *,
+        reacquire: bool = False,
+        wait: float | None = None,
+        at_least: float = 0,
+        ttl: float | None = None,
     ) -> T:
         """Calls work as in a lock block, and returns its result.
 
@@ -115,8 +153,15 @@ class Holder:
         same epoch if the lease survived, otherwise after waiting for the key. Raises ClosedError if
         the holder shuts down while it waits.
         """
-        require(not (reacquire and at_least), "at_least", "0 with reacquire, which would repeat the job on every host")
-        caller = Caller(self._core, Claim(self._options(key, wait=wait, at_least=at_least, ttl=ttl), scoped=True))
+        require(
+            not (reacquire and at_least),
+            "at_least",
+            "0 with reacquire, which would repeat the job on every host",
+        )
+        caller = Caller(
+            self._core,
+            Claim(self._options(key, wait=wait, at_least=at_least, ttl=ttl), scoped=True),
+        )
         try:
             while True:
                 lease = caller.acquire()
@@ -131,12 +176,25 @@ class Holder:
             caller.finish()
 
     async def run_async(
-        self, key: str, work: Callable[[Lease], Awaitable[T]], *, reacquire: bool = False,
-        wait: float | None = None, at_least: float = 0, ttl: float | None = None,
+        self,
+        key: str,
+        work: Callable[[Lease], Awaitable[T]],
+        *,
+        reacquire: bool = False,
+        wait: float | None = None,
+        at_least: float = 0,
+        ttl: float | None = None,
     ) -> T:
         """See run. work is cancelled like an async lock block."""
-        require(not (reacquire and at_least), "at_least", "0 with reacquire, which would repeat the job on every host")
-        caller = Caller(self._core, Claim(self._options(key, wait=wait, at_least=at_least, ttl=ttl), scoped=True))
+        require(
+            not (reacquire and at_least),
+            "at_least",
+            "0 with reacquire, which would repeat the job on every host",
+        )
+        caller = Caller(
+            self._core,
+            Claim(self._options(key, wait=wait, at_least=at_least, ttl=ttl), scoped=True),
+        )
         try:
             while True:
                 lease = await caller.acquire_async()
@@ -158,7 +216,9 @@ class Holder:
         from. It does nothing once the client is closed.
         """
         with contextlib.suppress(ClosedError):
-            return self._core.runtime.call(functools.partial(self._core.shutdown, timeout, self._core.nesting.enclosing()))
+            return self._core.runtime.call(
+                functools.partial(self._core.shutdown, timeout, self._core.nesting.enclosing())
+            )
         return []
 
     async def shutdown_async(self, timeout: float = 10.0) -> list[Record]:
@@ -185,13 +245,27 @@ class Holder:
 
     def _new_core(self) -> Core:
         owner = self._owner or f"{socket.gethostname()[:200]}:{os.getpid()}:{secrets.token_hex(4)}"
-        return Core(self._client._transport, {"owner": owner, "attributes": self._attributes}, self._client._timeout)
+        return Core(
+            self._client._transport,
+            {"owner": owner, "attributes": self._attributes},
+            self._client._timeout,
+        )
 
     def _timing(self, ttl: float) -> Timing:
-        return Timing(ttl=ttl, margin=ttl / 5 if self._margin is None else self._margin, manual=self._manual)
+        return Timing(
+            ttl=ttl, margin=ttl / 5 if self._margin is None else self._margin, manual=self._manual
+        )
 
-    def _options(self, key: str, *, wait: float | None, at_least: float, ttl: float | None) -> Options:
+    def _options(
+        self, key: str, *, wait: float | None, at_least: float, ttl: float | None
+    ) -> Options:
         if wait is None:
             wait = 0 if at_least else math.inf
         timing = self._default_timing if ttl is None else self._timing(ttl)
-        return Options(key=key, wait=wait, at_least=at_least, timing=timing, on_hard_deadline=self._on_hard_deadline)
+        return Options(
+            key=key,
+            wait=wait,
+            at_least=at_least,
+            timing=timing,
+            on_hard_deadline=self._on_hard_deadline,
+        )

@@ -46,7 +46,10 @@ class PerProcess(Generic[T]):
 
 def green() -> str:
     """Returns the name of the library that has patched the standard library, if any."""
-    for library, module, test in ("gevent", "monkey", "is_module_patched"), ("eventlet", "patcher", "is_monkey_patched"):
+    for library, module, test in (
+        ("gevent", "monkey", "is_module_patched"),
+        ("eventlet", "patcher", "is_monkey_patched"),
+    ):
         patched = getattr(sys.modules.get(f"{library}.{module}"), test, None)
         if patched and any(map(patched, ("socket", "select", "thread", "threading"))):
             return library
@@ -80,13 +83,20 @@ class PollSelector(selectors.SelectSelector):
     """Replaces the patched selectors, which run a hub and may be limited to 1,024 descriptors."""
 
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
-        poll, readable, writable = (native("select", name) for name in ("poll", "POLLIN", "POLLOUT"))
+        poll, readable, writable = (
+            native("select", name) for name in ("poll", "POLLIN", "POLLOUT")
+        )
         poller, keys = poll(), self.get_map()
         read, write = selectors.EVENT_READ, selectors.EVENT_WRITE
         for key in keys.values():
-            poller.register(key.fd, (key.events & read and readable) | (key.events & write and writable))
+            poller.register(
+                key.fd, (key.events & read and readable) | (key.events & write and writable)
+            )
         ready = poller.poll(None if timeout is None else max(0, timeout) * 1000)
-        return [(keys[fd], keys[fd].events & ((got & ~writable and read) | (got & ~readable and write))) for fd, got in ready]
+        return [
+            (keys[fd], keys[fd].events & ((got & ~writable and read) | (got & ~readable and write)))
+            for fd, got in ready
+        ]
 
 
 class Loop(asyncio.SelectorEventLoop):
@@ -99,7 +109,9 @@ class Loop(asyncio.SelectorEventLoop):
         super().__init__(PollSelector() if green() and os.name == "posix" else None)
         self.set_debug(False)  # debug mode logs from the loop
 
-    def run_in_executor(self, executor: Any, func: Callable[..., T], *args: Any) -> asyncio.Future[T]:
+    def run_in_executor(
+        self, executor: Any, func: Callable[..., T], *args: Any
+    ) -> asyncio.Future[T]:
         future: asyncio.Future[T] = self.create_future()
 
         def settle(setter: Callable[[Any], None], value: object) -> None:
@@ -144,20 +156,28 @@ class EventletRelay:
                 self._callbacks.popleft()()
             # A forked child shares the hub's epoll instance, and can unregister the socket.
             with contextlib.suppress(TimeoutError):
-                sys.modules["eventlet.hubs"].trampoline(self._reader, read=True, timeout=MAX_SLEEP, timeout_exc=TimeoutError)
+                sys.modules["eventlet.hubs"].trampoline(
+                    self._reader, read=True, timeout=MAX_SLEEP, timeout_exc=TimeoutError
+                )
 
 
 def sleeper() -> tuple[Callable[[float], object], Callable[[], object]]:
     """Returns a sleep function for this thread or greenlet, and a thread-safe function that ends the sleep."""
     # A hub, which runs signal handlers and finalizers, cannot yield.
     match green():
-        case "gevent" if (hub := sys.modules["gevent"].get_hub()) is not sys.modules["gevent"].getcurrent():
+        case "gevent" if (hub := sys.modules["gevent"].get_hub()) is not sys.modules[
+            "gevent"
+        ].getcurrent():
             event = import_module("gevent.event").Event()
             return event.wait, lambda: hub.loop.run_callback_threadsafe(event.set)
-        case "eventlet" if (hub := sys.modules["eventlet.hubs"].get_hub()).greenlet is not sys.modules["eventlet"].getcurrent():
+        case "eventlet" if (
+            hub := sys.modules["eventlet.hubs"].get_hub()
+        ).greenlet is not sys.modules["eventlet"].getcurrent():
             relay = vars(hub).setdefault("leasenode_relay", PerProcess()).get(EventletRelay)
             semaphore = sys.modules["eventlet"].Semaphore(0)
-            return lambda timeout: semaphore.acquire(timeout=timeout), lambda: relay.call(semaphore.release)
+            return lambda timeout: semaphore.acquire(timeout=timeout), lambda: relay.call(
+                semaphore.release
+            )
     # Not SimpleQueue: its get blocks forever if the timeout passes during a signal handler or a preemption.
     asleep = native("_thread", "allocate_lock")()
     asleep.acquire()

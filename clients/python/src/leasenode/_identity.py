@@ -33,7 +33,11 @@ class Identity:
     def follow(self, mismatch: Mapping[str, str]) -> bool:
         """Follows a restore forward, never back. Reports whether the node's cluster is now pinned."""
         actual = mismatch["actual"]
-        if mismatch["successor"] == "true" and mismatch["expected"] == self.pin.id and actual not in self._replaced:
+        if (
+            mismatch["successor"] == "true"
+            and mismatch["expected"] == self.pin.id
+            and actual not in self._replaced
+        ):
             self._replaced.add(self.pin.id)
             self.pin = Pin(actual)
         return actual == self.pin.id
@@ -46,7 +50,9 @@ class Identity:
             raise ValueError(f"discarded a response from cluster {actual}: expected {self.pin.id}")
         index = int(headers.get("Leasenode-Index", 0))
         if 0 < index < floor and not pin.rollback:
-            pin.rollback = f"cluster {pin.id} was rolled back from log index {floor} to {index}: restore it"
+            pin.rollback = (
+                f"cluster {pin.id} was rolled back from log index {floor} to {index}: restore it"
+            )
             for notify in self.on_rollback:
                 notify()
         pin.index = max(pin.index, index)

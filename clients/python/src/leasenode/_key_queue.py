@@ -29,8 +29,14 @@ class KeyQueue:
 
     def __init__(self) -> None:
         self._abandoned: set[asyncio.Task[None]] = set()
-        self._polling, self._trying, self._resolving = asyncio.Lock(), asyncio.Lock(), asyncio.Lock()
-        self._held: tuple[float, HeldError] | None = None  # the latest rejection, and when its call began
+        self._polling, self._trying, self._resolving = (
+            asyncio.Lock(),
+            asyncio.Lock(),
+            asyncio.Lock(),
+        )
+        self._held: tuple[float, HeldError] | None = (
+            None  # the latest rejection, and when its call began
+        )
 
     @contextlib.asynccontextmanager
     async def polling(self, end: float) -> AsyncIterator[bool]:
@@ -66,7 +72,9 @@ class KeyQueue:
     def defer_to(self, cleanup: asyncio.Task[None]) -> None:
         """Delays callers, so that they do not find the key held by an abandoned acquire."""
         self._abandoned.add(cleanup)
-        cleanup.add_done_callback(lambda task: self._abandoned.discard(task))  # keeps the queue alive
+        cleanup.add_done_callback(
+            lambda task: self._abandoned.discard(task)
+        )  # keeps the queue alive
 
     async def _settle(self, timeout: float) -> None:
         if self._abandoned:

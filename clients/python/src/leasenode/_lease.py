@@ -78,7 +78,9 @@ class Lease:
     async def renew_async(self) -> None:
         """See renew."""
         self._check_renewable()
-        await self._core.runtime.call_async(partial(self._core.renew, self._grant, self._claim.options.timing))
+        await self._core.runtime.call_async(
+            partial(self._core.renew, self._grant, self._claim.options.timing)
+        )
 
     def release(self) -> None:
         """Fences the lease immediately and releases the key. Call it after the work has stopped.
@@ -131,7 +133,9 @@ class Caller:
     def __init__(self, core: Core, claim: Claim) -> None:
         self._core, self.claim = core, claim
         # An exception from a signal handler can skip even a finally clause.
-        claim.finalizer = weakref.ref(self, lambda _: core.runtime.submit(lambda: core.finish(claim)))
+        claim.finalizer = weakref.ref(
+            self, lambda _: core.runtime.submit(lambda: core.finish(claim))
+        )
 
     def acquire(self) -> Lease:
         self._check_nesting(asyncio._get_running_loop())
@@ -139,7 +143,9 @@ class Caller:
 
     async def acquire_async(self) -> Lease:
         self._check_nesting(None)
-        return self._deliver(await self._core.runtime.call_async(partial(self._core.acquire, self.claim)))
+        return self._deliver(
+            await self._core.runtime.call_async(partial(self._core.acquire, self.claim))
+        )
 
     def finish(self) -> None:
         with contextlib.suppress(ClosedError):
@@ -159,7 +165,9 @@ class Caller:
             self.finish()
 
     @contextlib.asynccontextmanager
-    async def block_async(self, frame: FrameType, lease: Lease | None = None) -> AsyncIterator[Lease]:
+    async def block_async(
+        self, frame: FrameType, lease: Lease | None = None
+    ) -> AsyncIterator[Lease]:
         try:
             lease = lease or await self.acquire_async()
             async with Term(lease).cancelling(frame):
@@ -210,7 +218,9 @@ class Term:
         options = self._lease._claim.options
         if not options.on_hard_deadline:
             return contextlib.nullcontext()
-        return HardDeadline(self._grant, options.timing, partial(options.on_hard_deadline, self._lease)).watching(self._runtime)
+        return HardDeadline(
+            self._grant, options.timing, partial(options.on_hard_deadline, self._lease)
+        ).watching(self._runtime)
 
     def _check(self) -> None:
         if fence := self.fence():
@@ -227,7 +237,10 @@ class Term:
 
         try:
             async with scope:
-                with self._stop.notifying(lambda: loop.call_soon_threadsafe(cancel)), self.checked(frame):
+                with (
+                    self._stop.notifying(lambda: loop.call_soon_threadsafe(cancel)),
+                    self.checked(frame),
+                ):
                     yield
         except TimeoutError:
             if not scope.expired():

@@ -28,7 +28,9 @@ class Lock:
 
     def __init__(self, options: Options, core: Callable[[], Core]) -> None:
         self._options, self._core = options, core
-        self._blocks: PerProcess[list[Block]] = PerProcess()  # a fenced block can overlap the next one
+        self._blocks: PerProcess[list[Block]] = (
+            PerProcess()
+        )  # a fenced block can overlap the next one
 
     def __enter__(self) -> Lease:
         manager = self._caller().block(sys._getframe(1))
@@ -40,7 +42,9 @@ class Lock:
 
     async def __aenter__(self) -> Lease:
         manager = self._caller().block_async(sys._getframe(1))
-        return self._opened(Block(manager, await manager.__aenter__(), sys._getframe(1), asyncio.current_task()))
+        return self._opened(
+            Block(manager, await manager.__aenter__(), sys._getframe(1), asyncio.current_task())
+        )
 
     async def __aexit__(self, *error: Any) -> None:
         if block := self._closing(sys._getframe(1), asyncio.current_task()):
@@ -61,7 +65,9 @@ class Lock:
         if not candidates:  # the parent process entered it
             return None
         # The frame comes first: generators share threads and tasks, and move between them.
-        own = [b for b in reversed(candidates) if b.frame is frame] or [b for b in candidates if b.task is task]
+        own = [b for b in reversed(candidates) if b.frame is frame] or [
+            b for b in candidates if b.task is task
+        ]
         block = (own or candidates)[0]
         blocks.remove(block)
         return block

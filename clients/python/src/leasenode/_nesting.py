@@ -37,7 +37,9 @@ class Nesting:
     @contextlib.contextmanager
     def scope(self, grant: Grant, frame: FrameType) -> Iterator[None]:
         """Records that frame runs under grant."""
-        scope = self._newest[grant.record.key] = Scope(grant, frame, asyncio._get_running_loop(), current_task())
+        scope = self._newest[grant.record.key] = Scope(
+            grant, frame, asyncio._get_running_loop(), current_task()
+        )
         try:
             yield
         finally:
@@ -45,10 +47,22 @@ class Nesting:
 
     def enclosing(self) -> set[Grant]:
         """Returns the grants of the blocks that cannot end before the caller returns."""
-        return {scope.grant for ref in self._newest.valuerefs() if (scope := ref()) and scope.encloses_caller()}
+        return {
+            scope.grant
+            for ref in self._newest.valuerefs()
+            if (scope := ref()) and scope.encloses_caller()
+        }
 
     def check(self, key: str, blocked_loop: object) -> None:
         outer = self._newest.get(key)
         if outer and not outer.grant.fence():
-            require(not outer.encloses_caller(), "key", "different from that of the enclosing block: locks are not reentrant")
-            require(not blocked_loop or blocked_loop is not outer.loop, "lock", "entered with `async with` in a coroutine")
+            require(
+                not outer.encloses_caller(),
+                "key",
+                "different from that of the enclosing block: locks are not reentrant",
+            )
+            require(
+                not blocked_loop or blocked_loop is not outer.loop,
+                "lock",
+                "entered with `async with` in a coroutine",
+            )

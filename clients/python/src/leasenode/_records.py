@@ -58,12 +58,22 @@ def parse_record(data: JSON, now_ms: int | None = None) -> Record:
     """Watches send now_ms instead of each record's remaining_ms."""
     remaining_ms = data["remaining_ms"] if now_ms is None else data["lease_until_ms"] - now_ms
     return Record(
-        data["key"], data["owner"], int(data["epoch"]), max(0, remaining_ms) / 1000,
-        int(data["forgotten_at_epoch"]), data["evicted"], data["attributes"], int(data["session"]),
+        data["key"],
+        data["owner"],
+        int(data["epoch"]),
+        max(0, remaining_ms) / 1000,
+        int(data["forgotten_at_epoch"]),
+        data["evicted"],
+        data["attributes"],
+        int(data["session"]),
     )
 
 
 def parse_session(data: JSON) -> SessionResult:
     return SessionResult(
-        int(data["session"]), data["remaining_ms"] / 1000, int(data["detachments"]), int(data["acknowledged"]), list(data["detached"]),
+        int(data["session"]),
+        data["remaining_ms"] / 1000,
+        int(data["detachments"]),
+        int(data["acknowledged"]),
+        list(data["detached"]),
     )

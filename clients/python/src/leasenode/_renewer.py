@@ -45,7 +45,10 @@ def batch_parser(size: int) -> Callable[[JSON], Results]:
     def parse(data: JSON) -> Results:
         if len(data["results"]) != size:
             raise ValueError(f"a batch of {size} has {len(data['results'])} results")
-        return [parse_error(r["error"]) if r.get("error") else parse_record(r["lease"]) for r in data["results"]]
+        return [
+            parse_error(r["error"]) if r.get("error") else parse_record(r["lease"])
+            for r in data["results"]
+        ]
 
     return parse
 
@@ -60,9 +63,15 @@ async def release(transport: Transport, grants: list[Grant], timeout: float) -> 
     end = now() + timeout
 
     async def send(batch: list[Grant]) -> LeaseError | None:
-        request = Request("release-batch", {"releases": [*map(release_item, batch)]}, parse=batch_parser(len(batch)))
+        request = Request(
+            "release-batch",
+            {"releases": [*map(release_item, batch)]},
+            parse=batch_parser(len(batch)),
+        )
         error = None
-        for grant, result in zip(batch, (await Call(transport, request, end - now()).run()).results):
+        for grant, result in zip(
+            batch, (await Call(transport, request, end - now()).run()).results
+        ):
             if isinstance(result, Record) or result.reason == "LEASE_LOST":
                 grant.settled = True
             else:
@@ -72,10 +81,16 @@ async def release(transport: Transport, grants: list[Grant], timeout: float) -> 
     while True:
         for grant in grants:
             grant.settled |= bool(grant.pin.rollback)
-        errors = await asyncio.gather(*map(send, batches([g for g in grants if not g.settled])), return_exceptions=True)
+        errors = await asyncio.gather(
+            *map(send, batches([g for g in grants if not g.settled])), return_exceptions=True
+        )
         if not (error := next(filter(None, errors), None)):
             return
-        if not isinstance(error, LeaseError) or not error.retry_after or now() + (delay := backoff(0, error)) >= end:
+        if (
+            not isinstance(error, LeaseError)
+            or not error.retry_after
+            or now() + (delay := backoff(0, error)) >= end
+        ):
             raise error
         await asyncio.sleep(delay)
 
@@ -86,11 +101,20 @@ class Renewer:
     Once the leases are attached to the session, its work does not depend on their number.
     """
 
-    def __init__(self, transport: Transport, owner: str, timing: Timing, on_lost: Callable[[Grant], None]) -> None:
-        self._transport, self._owner, self._timing, self._on_lost = transport, owner, timing, on_lost
+    def __init__(
+        self, transport: Transport, owner: str, timing: Timing, on_lost: Callable[[Grant], None]
+    ) -> None:
+        self._transport, self._owner, self._timing, self._on_lost = (
+            transport,
+            owner,
+            timing,
+            on_lost,
+        )
         self._grants: dict[Grant, float] = {}  # when each was added, oldest first
         self._standalone: set[Grant] = set()  # not known to be attached
-        self._queued: dict[Grant, None] = {}  # standalone leases whose renewal is due and yet to be sent, in order
+        self._queued: dict[
+            Grant, None
+        ] = {}  # standalone leases whose renewal is due and yet to be sent, in order
         self._endings: list[Grant] = []
         self._session: Session | None = None
         self._open_after = -math.inf
@@ -110,7 +134,9 @@ class Renewer:
         self._grants[grant], grant.endings = now(), self._endings
         self._standalone.add(grant)
         self._task = self._task or asyncio.create_task(self._renew_loop())
-        if (grant.deadline if self._timing.manual else min(self._due(grant), self._open_due())) < self._wake_at:
+        if (
+            grant.deadline if self._timing.manual else min(self._due(grant), self._open_due())
+        ) < self._wake_at:
             self._wake.set()
 
     async def resumed(self, grant: Grant) -> bool:
@@ -163,7 +189,10 @@ class Renewer:
         self._round = now() + self._timing.interval * random.uniform(0.9, 1.1)
 
     def _due(self, item: Renewable) -> float:
-        return min(self._round, item.retry_at or item.own_deadline - self._timing.window + 1.1 * self._timing.interval)
+        return min(
+            self._round,
+            item.retry_at or item.own_deadline - self._timing.window + 1.1 * self._timing.interval,
+        )
 
     def _open_due(self) -> float:
         """Returns when to open a session: ahead of the first round, but not for short locks."""
@@ -181,7 +210,9 @@ class Renewer:
                     self._drop_session()
                 next_fence = self._signal_fences()
                 self._wake_at = min(now() + MAX_SLEEP, next_fence, self._send_due())
-                if (took := now() - began) > SLOW_SCAN:  # one scan per response would starve the session's renewals
+                if (
+                    took := now() - began
+                ) > SLOW_SCAN:  # one scan per response would starve the session's renewals
                     await asyncio.sleep(min(began + took / MAX_SCAN_SHARE, self._wake_at) - now())
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(self._wake_at - now()):
@@ -201,8 +232,17 @@ class Renewer:
         """Returns the next deadline."""
         at = now()
         if self._session and at < self._session.own_deadline:
-            grants = {grant for grant in self._standalone if at >= grant.own_deadline or grant.pin.rollback}
-            deadline = min([self._session.own_deadline, *(g.own_deadline for g in self._standalone if at < g.own_deadline)])
+            grants = {
+                grant
+                for grant in self._standalone
+                if at >= grant.own_deadline or grant.pin.rollback
+            }
+            deadline = min(
+                [
+                    self._session.own_deadline,
+                    *(g.own_deadline for g in self._standalone if at < g.own_deadline),
+                ]
+            )
         else:
             grants, deadline = set(self._grants), math.inf
         while self._endings:
@@ -236,7 +276,9 @@ class Renewer:
             self._open_after = math.inf
             self._start(self._open_session(at), [], at)
         self._batches = {task for task in self._batches if not task.done()}
-        waiting = [grant for grant in self._standalone.difference(self._queued) if at >= self._due(grant)]
+        waiting = [
+            grant for grant in self._standalone.difference(self._queued) if at >= self._due(grant)
+        ]
         # Leases that became due together go in key order, so that each batch rewrites few pages of the store.
         waiting.sort(key=lambda grant: (grant.renewal_began, grant.record.key))
         self._queued.update(dict.fromkeys(waiting))
@@ -256,8 +298,12 @@ class Renewer:
         sendable = self._standalone if len(self._batches) < MAX_OPEN_BATCHES else ()
         return min(self._open_due(), session_due, *map(self._due, sendable))
 
-    def _start(self, request: Coroutine[Any, Any, None], items: Collection[Renewable], at: float) -> asyncio.Task[None]:
-        overlap = 1.1 * self._timing.interval * max(0.5, len(items) / MAX_BATCH)  # a full batch waits for the round
+    def _start(
+        self, request: Coroutine[Any, Any, None], items: Collection[Renewable], at: float
+    ) -> asyncio.Task[None]:
+        overlap = (
+            1.1 * self._timing.interval * max(0.5, len(items) / MAX_BATCH)
+        )  # a full batch waits for the round
         for item in items:
             item.renewal_began, item.retry_at = at, at + overlap
         task = asyncio.create_task(request)
@@ -274,21 +320,33 @@ class Renewer:
     async def _open_session(self, began: float) -> None:
         body = {"owner": self._owner, "ttl_ms": round(self._timing.ttl * 1000)}
         try:
-            self._session = Session(await self._call(Request("open-session", body, parse=parse_session)), self._timing)
+            self._session = Session(
+                await self._call(Request("open-session", body, parse=parse_session)), self._timing
+            )
         except LeaseError as error:
             if error.reason not in UNSERVED:
-                self._warn_standalone(f"cannot open a session, so each lease is renewed separately: {error}")
+                self._warn_standalone(
+                    f"cannot open a session, so each lease is renewed separately: {error}"
+                )
         self._open_after = began + self._timing.interval
 
     async def _renew_session(self, session: Session, began: float) -> None:
         pending = [grant for grant in session.given_up if not grant.settled]
         releases: list[Grant] = next(batches(pending), [])
         rest = pending[len(releases) :]
-        session.given_up = dict.fromkeys(rest + releases)  # the rest go next, even if this response is lost
-        body: JSON = {"session": str(session.id), "owner": self._owner, "acknowledged": str(session.processed)}
+        session.given_up = dict.fromkeys(
+            rest + releases
+        )  # the rest go next, even if this response is lost
+        body: JSON = {
+            "session": str(session.id),
+            "owner": self._owner,
+            "acknowledged": str(session.processed),
+        }
         body["releases"] = [*map(release_item, releases)]
         try:
-            response = await self._call(Request("renew-session", body, parse=parse_session, lingers=True))
+            response = await self._call(
+                Request("renew-session", body, parse=parse_session, lingers=True)
+            )
         except LeaseError as error:
             if session is self._session and error.reason == "SESSION_LOST":
                 self._drop_session()
@@ -304,12 +362,16 @@ class Renewer:
 
     def _session_renewed(self, session: Session, response: Response, began: float) -> None:
         processed = session.processed
-        if response.session.acknowledged > processed:  # by another process, so any lease may be detached
+        if (
+            response.session.acknowledged > processed
+        ):  # by another process, so any lease may be detached
             return self._drop_session()
         self._standalone.update(session.apply(response))
         if session.deferred and session.processed > processed:
             at = now()
-            self._start(self._renew_session(session, at), [session], at)  # without waiting for a scan
+            self._start(
+                self._renew_session(session, at), [session], at
+            )  # without waiting for a scan
         elif session.deferred and began == session.renewal_began:
             session.retry_at = now() + self._timing.retry_delay
 
@@ -327,14 +389,23 @@ class Renewer:
             if failure := self._apply(grant, result, response.sent):
                 if failure.reason != "LEASE_LOST":
                     self._failed(grant, grant, failure, began)
-            elif session and session is self._session and isinstance(result, Record) and result.session == session.id:
+            elif (
+                session
+                and session is self._session
+                and isinstance(result, Record)
+                and result.session == session.id
+            ):
                 if session.attach(grant, number):
                     self._standalone.discard(grant)
                     self._queued.pop(grant, None)
 
     def _batch_request(self, batch: list[Grant], session_id: int) -> Request:
         fields = {"ttl_ms": round(self._timing.ttl * 1000), "session": str(session_id)}
-        return Request("renew-batch", {"renewals": [grant.name | fields for grant in batch]}, parse=batch_parser(len(batch)))
+        return Request(
+            "renew-batch",
+            {"renewals": [grant.name | fields for grant in batch]},
+            parse=batch_parser(len(batch)),
+        )
 
     def _apply(self, grant: Grant, result: Record | LeaseError, sent: float) -> LeaseError | None:
         """Handles the result of a lease's own renewal, and returns its error."""

@@ -24,7 +24,9 @@ class Hedges:
 
     @property
     def delay(self) -> float:
-        return 0.25 if self._latency is None else min(5, max(0.1, self._latency + 4 * self._deviation))
+        return (
+            0.25 if self._latency is None else min(5, max(0.1, self._latency + 4 * self._deviation))
+        )
 
     def observe(self, latency: float) -> None:
         if self._latency is None:
@@ -87,7 +89,9 @@ class Endpoints:
 
     def is_silent_since(self, url: str, at: float) -> bool:
         """Reports whether url has served nothing since that time, while the preferred endpoint has."""
-        return self._served_at.get(url, -math.inf) < at < self._served_at.get(self.order[0], -math.inf)
+        return (
+            self._served_at.get(url, -math.inf) < at < self._served_at.get(self.order[0], -math.inf)
+        )
 
     def served(self, url: str) -> None:
         self._served_at[url] = now()
@@ -108,4 +112,6 @@ class Endpoints:
         if at >= self._next_warning:
             lasted = at - self._outage_began
             self._next_warning = at + min(lasted, 600)
-            self._warn(f"the cluster has been unavailable for {lasted:.0f} s at {', '.join(self.order)}: {error}")
+            self._warn(
+                f"the cluster has been unavailable for {lasted:.0f} s at {', '.join(self.order)}: {error}"
+            )

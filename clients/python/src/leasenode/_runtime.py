@@ -165,7 +165,9 @@ class Runtime:
     async def drain(self, *, release: bool) -> None:
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(RELEASE_TIMEOUT):
-                await asyncio.gather(*(dependent.drain(release=release) for dependent in self.dependents))
+                await asyncio.gather(
+                    *(dependent.drain(release=release) for dependent in self.dependents)
+                )
 
     def _unusable(self) -> bool:
         return self.closed or self.forked or sys.is_finalizing()  # threads no longer run then
@@ -214,7 +216,9 @@ class Runtime:
         _running.add(self)
         try:
             with contextlib.closing(self._open_loop()) as self._loop:
-                self._loop.set_exception_handler(lambda _, c: self.warn(f"{c['message']}: {c.get('exception')!r}"))
+                self._loop.set_exception_handler(
+                    lambda _, c: self.warn(f"{c['message']}: {c.get('exception')!r}")
+                )
                 self._loop.run_until_complete(self._serve())
         except BaseException as error:
             self.warn(f"the client is closed because its thread failed: {error!r}")
@@ -259,8 +263,12 @@ def _drain_at_exit() -> None:
     frames = sys._current_frames()
     del frames[native("_thread", "get_ident")()]
     roots = ([*traceback.walk_stack(frame)][-1][0] for frame in frames.values())
-    others = any(root.f_globals.get("__name__") not in (__name__, spawn.__module__) for root in roots)
-    if multiprocessing := sys.modules.get("multiprocessing"):  # its exit handler, which joins them, may run later
+    others = any(
+        root.f_globals.get("__name__") not in (__name__, spawn.__module__) for root in roots
+    )
+    if multiprocessing := sys.modules.get(
+        "multiprocessing"
+    ):  # its exit handler, which joins them, may run later
         others |= bool(multiprocessing.active_children())
     for runtime in _running.copy():
         with contextlib.suppress(LeaseError):

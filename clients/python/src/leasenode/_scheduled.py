@@ -14,7 +14,9 @@ from ._lock import Lock
 P = ParamSpec("P")
 T = TypeVar("T")
 
-_lease: contextvars.ContextVar[Lease] = contextvars.ContextVar("the lease of a job decorated with Holder.scheduled")
+_lease: contextvars.ContextVar[Lease] = contextvars.ContextVar(
+    "the lease of a job decorated with Holder.scheduled"
+)
 
 
 def current_lease() -> Lease:
@@ -27,8 +29,14 @@ def finished(result: T, lease: Lease) -> T:
     if inspect.iscoroutine(result):
         result.close()
         lease._grant.keep_until = -math.inf  # the job never started
-    deferred = inspect.isawaitable(result) or inspect.isgenerator(result) or inspect.isasyncgen(result)
-    require(not deferred, "work", "finished when it returns, not an awaitable or a generator: see run_async")
+    deferred = (
+        inspect.isawaitable(result) or inspect.isgenerator(result) or inspect.isasyncgen(result)
+    )
+    require(
+        not deferred,
+        "work",
+        "finished when it returns, not an awaitable or a generator: see run_async",
+    )
     return result
 
 
@@ -39,7 +47,9 @@ class Scheduled:
         self._lock = lock
 
     @overload
-    def __call__(self, job: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Coroutine[Any, Any, T | None]]: ...  # type: ignore
+    def __call__(  # type: ignore
+        self, job: Callable[P, Coroutine[Any, Any, T]]
+    ) -> Callable[P, Coroutine[Any, Any, T | None]]: ...
     @overload
     def __call__(self, job: Callable[P, T]) -> Callable[P, T | None]: ...
 

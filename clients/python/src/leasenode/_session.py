@@ -23,10 +23,14 @@ class Session(Renewable):
         super().__init__(opened.sent, timing.deadline(opened.sent, opened.session.remaining))
         self.id, self.pin = opened.session.id, opened.pin
         self.processed = 0  # detachments. Invariant: it includes those of every renewal that has raised the deadline
-        self.deferred: Extension | None = None  # the oldest is retained, so that new detachments cannot postpone it
+        self.deferred: Extension | None = (
+            None  # the oldest is retained, so that new detachments cannot postpone it
+        )
         # The leases that are or may be attached, by key. A fenced lease can share its key with a later grant.
         self.members: dict[str, list[Grant]] = {}
-        self.given_up: dict[Grant, None] = {}  # former members; renewals carry their releases, in this order
+        self.given_up: dict[
+            Grant, None
+        ] = {}  # former members; renewals carry their releases, in this order
         self._timing = timing
 
     @property

@@ -51,12 +51,23 @@ class Request:
         return len((self.body or {}).get("renewals", ())) // 125
 
     def unanswered(self, url: str, problem: str) -> LeaseError:
-        return LeaseError("OUTCOME_UNKNOWN" if self.body else "UNAVAILABLE", f"{self.path} at {url}: {problem}")
+        return LeaseError(
+            "OUTCOME_UNKNOWN" if self.body else "UNAVAILABLE", f"{self.path} at {url}: {problem}"
+        )
 
     def outcome(self, error: LeaseError) -> LeaseError:
         """Returns the error for the caller, given that of the last attempt."""
-        if self.body and self.unknown and error.reason != "OUTCOME_UNKNOWN" and not is_conclusive(error):
-            return LeaseError("OUTCOME_UNKNOWN", f"an earlier attempt may have been applied; then {error}", error.metadata)
+        if (
+            self.body
+            and self.unknown
+            and error.reason != "OUTCOME_UNKNOWN"
+            and not is_conclusive(error)
+        ):
+            return LeaseError(
+                "OUTCOME_UNKNOWN",
+                f"an earlier attempt may have been applied; then {error}",
+                error.metadata,
+            )
         return error
 
 
@@ -146,11 +157,16 @@ class Transport:
 
     async def _learn_members(self, url: str) -> None:
         async with asyncio.timeout(DISCOVERY_TIMEOUT), self.open(url, Request("status")) as stream:
-            members, scheme = (await read_json(stream.content))["members"][:MAX_MEMBERS], url.partition(":")[0]
+            members, scheme = (
+                (await read_json(stream.content))["members"][:MAX_MEMBERS],
+                url.partition(":")[0],
+            )
             stream.verify()
             if not members:
                 raise ValueError("the node is not a member")
-            self.endpoints.learn({m["id"]: m["api_addr"] and f"{scheme}://{m['api_addr']}" for m in members})
+            self.endpoints.learn(
+                {m["id"]: m["api_addr"] and f"{scheme}://{m['api_addr']}" for m in members}
+            )
 
     async def probe(self, url: str) -> None:
         """Sends a request on a new connection. If that responds, long reads that stay silent end early."""
@@ -164,7 +180,9 @@ class Transport:
         finally:
             self._probed.remove(url)
 
-    async def send(self, url: str, request: Request, *, fresh: bool = False) -> Response | LeaseError:
+    async def send(
+        self, url: str, request: Request, *, fresh: bool = False
+    ) -> Response | LeaseError:
         try:
             async with self.open(url, request, fresh=fresh) as stream:
                 data = await read_json(stream.content)
@@ -183,10 +201,14 @@ class Transport:
         return response
 
     @contextlib.asynccontextmanager
-    async def open(self, url: str, request: Request, *, fresh: bool = False) -> AsyncIterator[Stream]:
+    async def open(
+        self, url: str, request: Request, *, fresh: bool = False
+    ) -> AsyncIterator[Stream]:
         """Sends a request, on a new connection if fresh. Every failure, even in the block, becomes a LeaseError."""
         headers = request.headers | await self.token.header()
-        headers["sec-leasenode-client"] = "python"  # not a web page, so the node accepts any host name
+        headers["sec-leasenode-client"] = (
+            "python"  # not a web page, so the node accepts any host name
+        )
         request.sent = True
         pin, floor = self.identity.pin, self.identity.pin.index
         if pin.rollback:  # change nothing there; only look for a restored cluster
@@ -196,14 +218,30 @@ class Transport:
         fresh = fresh or self.endpoints.is_stale(url)
         sent = now()
         try:
-            options: JSON = {"ssl": self.tls.context(self._warn_tls)} if url.startswith("https:") else {}
-            async with self.connections.session(fresh=fresh) as session, session.request(
-                "POST" if request.body else "GET", f"{url}/v1/{request.path}",
-                params=request.query, json=request.body, headers=headers, allow_redirects=False, **options,
-            ) as response:
-                if response.status < 500 and response.status != 429:  # shedding load is quick, and proves nothing
+            options: JSON = (
+                {"ssl": self.tls.context(self._warn_tls)} if url.startswith("https:") else {}
+            )
+            async with (
+                self.connections.session(fresh=fresh) as session,
+                session.request(
+                    "POST" if request.body else "GET",
+                    f"{url}/v1/{request.path}",
+                    params=request.query,
+                    json=request.body,
+                    headers=headers,
+                    allow_redirects=False,
+                    **options,
+                ) as response,
+            ):
+                if (
+                    response.status < 500 and response.status != 429
+                ):  # shedding load is quick, and proves nothing
                     self.connections.served(sent, fresh=fresh, grace=max(1, self.hedges.delay))
-                stream = Stream(response.content, sent, lambda: self.identity.verify(response.headers, pin, floor))
+                stream = Stream(
+                    response.content,
+                    sent,
+                    lambda: self.identity.verify(response.headers, pin, floor),
+                )
                 if response.status != 200:
                     raise await self._rejection(url, stream, response.status)
                 stream.verify()

@@ -48,7 +48,11 @@ class PollBudget:
 
     def allow(self, open_polls: Collection[Poll]) -> bool:
         """Reports whether the wait may send a poll now, and takes a token if that is a hedge."""
-        silent = {p.url for p in open_polls if p.late and self._endpoints.is_silent_since(p.url, p.began + p.length)}
+        silent = {
+            p.url
+            for p in open_polls
+            if p.late and self._endpoints.is_silent_since(p.url, p.began + p.length)
+        }
         hedge = not self._queued and any(poll.url not in silent for poll in open_polls)
         self.denied = hedge and not self._hedges.spend(1)
         if not self.denied:
@@ -85,11 +89,15 @@ class Wait:
                 if left < MIN_POLL and overdue == math.inf:
                     return None
                 if left >= MIN_POLL and now() >= self._next:
-                    self._start(min(left, self._longest, FIRST_POLL if self._starting else MAX_POLL), began)
+                    self._start(
+                        min(left, self._longest, FIRST_POLL if self._starting else MAX_POLL), began
+                    )
                 wake = overdue if left < MIN_POLL else min(overdue, self._next, end)
                 for task in await completed(self._polls, wake):
                     poll, outcome = self._polls.pop(task), task.result()
-                    if poll.late and (isinstance(outcome, Response) or outcome.reason not in UNSERVED):
+                    if poll.late and (
+                        isinstance(outcome, Response) or outcome.reason not in UNSERVED
+                    ):
                         self._transport.hedges.observe(now() - poll.began - poll.length)
                     if isinstance(outcome, Response):
                         return outcome
@@ -105,14 +113,20 @@ class Wait:
             return
         request = poll_request(self._request, length, began)
         self._url = self._transport.endpoints.order[0]
-        task = asyncio.create_task(self._send(self._url, request, length + min(30, max(2, 4 * self._longest))))
-        self._polls[task] = Poll(self._url, now(), length, now() + length + max(1, self._transport.hedges.delay))
+        task = asyncio.create_task(
+            self._send(self._url, request, length + min(30, max(2, 4 * self._longest)))
+        )
+        self._polls[task] = Poll(
+            self._url, now(), length, now() + length + max(1, self._transport.hedges.delay)
+        )
         self._next = now() + length * 0.75
         self._starting, self._request.sent = False, True
 
     async def _send(self, url: str, request: Request, timeout: float) -> Response | LeaseError:
         connections = self._transport.connections
-        fresh = any(poll.late and poll.began >= connections.replaced for poll in self._polls.values())
+        fresh = any(
+            poll.late and poll.began >= connections.replaced for poll in self._polls.values()
+        )
         try:
             async with connections.long_read(timeout):
                 return await self._transport.send(url, request, fresh=fresh)
@@ -150,4 +164,6 @@ class Wait:
         if not isinstance(error, HeldError) or now() - self._created < SELF_WAIT_WARNING:
             return
         if error.record.owner == (self._request.body or {}).get("owner"):
-            self._transport.warn_of_self_wait(f"still waiting for {error.record.key!r}, which the same owner holds; locks are not reentrant")
+            self._transport.warn_of_self_wait(
+                f"still waiting for {error.record.key!r}, which the same owner holds; locks are not reentrant"
+            )

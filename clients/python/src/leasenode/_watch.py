@@ -77,7 +77,10 @@ class Reader:
 
     async def _read(self, url: str) -> None:
         transport = self._transport
-        async with transport.connections.long_read(MAX_SILENCE) as silence, transport.open(url, self._request) as stream:
+        async with (
+            transport.connections.long_read(MAX_SILENCE) as silence,
+            transport.open(url, self._request) as stream,
+        ):
             rest = b""
             while chunk := await self._next_chunk(url, stream):
                 silence.reschedule(None)  # a slow consumer is not a silent node
@@ -111,7 +114,10 @@ class Reader:
         if data["reset"]:
             self._request.headers.clear()
         records = [parse_record(record, data["now_ms"]) for record in data["records"]]
-        events = [Event(e["event"], parse_record(e["record"], data["now_ms"]), int(e["index"])) for e in data["events"]]
+        events = [
+            Event(e["event"], parse_record(e["record"], data["now_ms"]), int(e["index"]))
+            for e in data["events"]
+        ]
         if data["position"]:
             self._request.headers["Last-Event-ID"] = data["position"]
         return WatchMessage(data["reset"], records, data["synced"], events)

@@ -1,21 +1,19 @@
-import assert from "node:assert/strict";
-import { setTimeout } from "node:timers/promises";
-import { promisify } from "node:util";
-import grpc from "@grpc/grpc-js";
-import { loadSync } from "@grpc/proto-loader";
+import assert from 'node:assert/strict';
+import { setTimeout } from 'node:timers/promises';
+import { promisify } from 'node:util';
+import grpc from '@grpc/grpc-js';
+import { loadSync } from '@grpc/proto-loader';
 
 // A stream takes more than a second, so the proxy treats it as a long request.
 const STREAM_MESSAGES = 4;
 const MESSAGE_INTERVAL_MS = 300;
 
-const { Journal } = grpc.loadPackageDefinition(
-  loadSync("../servers/journal.proto"),
-);
+const { Journal } = grpc.loadPackageDefinition(loadSync('../servers/journal.proto'));
 
 function dial(url, key) {
   const client = new Journal(url.host, grpc.credentials.createInsecure());
   const metadata = new grpc.Metadata();
-  metadata.set("x-tenant", key);
+  metadata.set('x-tenant', key);
   return { client, metadata };
 }
 
@@ -34,7 +32,7 @@ export function streaming(url, key) {
   return {
     async send(edit) {
       const call = client.appendStream(metadata);
-      const status = new Promise((resolve) => call.on("status", resolve));
+      const status = new Promise((resolve) => call.on('status', resolve));
       const receipts = [];
       call.write({ edit });
       for await (const receipt of call) {

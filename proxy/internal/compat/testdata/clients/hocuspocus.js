@@ -1,6 +1,6 @@
-import assert from "node:assert/strict";
-import { setTimeout } from "node:timers/promises";
-import { HocuspocusProvider } from "@hocuspocus/provider";
+import assert from 'node:assert/strict';
+import { setTimeout } from 'node:timers/promises';
+import { HocuspocusProvider } from '@hocuspocus/provider';
 
 const POLL_INTERVAL_MS = 20;
 
@@ -17,7 +17,7 @@ function open(url, name) {
   });
 }
 
-const editsOf = (provider) => provider.document.getMap("edits");
+const editsOf = (provider) => provider.document.getMap('edits');
 
 // Two editors who reconnect as usual. An edit is acknowledged when the other editor sees it.
 export function pair(url, key) {
@@ -48,12 +48,12 @@ export function reloading(url, key) {
     provider = opened;
     await until(() => opened.isSynced);
     disconnected = false;
-    opened.on("disconnect", () => {
+    opened.on('disconnect', () => {
       disconnected = true;
       opened.destroy();
     });
     const lost = acknowledged.filter((edit) => !editsOf(opened).has(edit));
-    assert.deepEqual(lost, [], "acknowledged edits were lost");
+    assert.deepEqual(lost, [], 'acknowledged edits were lost');
   }
 
   return {

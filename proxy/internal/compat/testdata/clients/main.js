@@ -3,10 +3,10 @@
 // Runs users who send edits until the process is killed, and prints one line of JSON for each outcome.
 // FUNCTION takes a URL and a key, and returns a connection. Its send(edit) resolves to the server's
 // receipt, { key, edit }. Its close() is optional.
-import assert from "node:assert/strict";
-import { setTimeout } from "node:timers/promises";
-import { inspect } from "node:util";
-import { SessionLost } from "./errors.js";
+import assert from 'node:assert/strict';
+import { setTimeout } from 'node:timers/promises';
+import { inspect } from 'node:util';
+import { SessionLost } from './errors.js';
 
 // Light enough to run several applications at once on two CPUs.
 const THINK_TIME_MAX_MS = 1000;
@@ -16,14 +16,12 @@ const EDIT_TIMEOUT_MS = 35_000;
 const EDITS_PER_VISIT = 5;
 
 const [client, url, keys, users] = process.argv.slice(2);
-const [moduleName, functionName] = client.split("/");
+const [moduleName, functionName] = client.split('/');
 const { [functionName]: connect } = await import(`./${moduleName}.js`);
 let editCount = 0;
 
 function withTimeout(promise) {
-  const timeout = setTimeout(EDIT_TIMEOUT_MS).then(() =>
-    assert.fail("timed out"),
-  );
+  const timeout = setTimeout(EDIT_TIMEOUT_MS).then(() => assert.fail('timed out'));
   return Promise.race([promise, timeout]);
 }
 

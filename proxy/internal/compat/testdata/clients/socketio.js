@@ -1,4 +1,4 @@
-import { io } from "socket.io-client";
+import { io } from 'socket.io-client';
 
 function connect(url, room, transports) {
   // A move disconnects the room. With retries, the client resends what was not acknowledged.
@@ -10,12 +10,11 @@ function connect(url, room, transports) {
     transports,
   });
   return {
-    send: (edit) => socket.emitWithAck("edit", edit),
+    send: (edit) => socket.emitWithAck('edit', edit),
     close: () => socket.close(),
   };
 }
 
-export const polling = (url, room) => connect(url, room, ["polling"]);
-export const websocket = (url, room) => connect(url, room, ["websocket"]);
-export const upgrade = (url, room) =>
-  connect(url, room, ["polling", "websocket"]);
+export const polling = (url, room) => connect(url, room, ['polling']);
+export const websocket = (url, room) => connect(url, room, ['websocket']);
+export const upgrade = (url, room) => connect(url, room, ['polling', 'websocket']);

@@ -1,9 +1,9 @@
-import grpc from "@grpc/grpc-js";
-import { loadSync } from "@grpc/proto-loader";
-import { append } from "./journal.js";
+import grpc from '@grpc/grpc-js';
+import { loadSync } from '@grpc/proto-loader';
+import { append } from './journal.js';
 
-const { Journal } = grpc.loadPackageDefinition(loadSync("journal.proto"));
-const tenantOf = (call) => call.metadata.get("x-tenant")[0];
+const { Journal } = grpc.loadPackageDefinition(loadSync('journal.proto'));
+const tenantOf = (call) => call.metadata.get('x-tenant')[0];
 
 const server = new grpc.Server();
 server.addService(Journal.service, {
@@ -12,11 +12,11 @@ server.addService(Journal.service, {
     respond(null, receipt);
   },
   appendStream(call) {
-    call.on("data", ({ edit }) => {
+    call.on('data', ({ edit }) => {
       const receipt = append(tenantOf(call), edit);
       call.write(receipt);
     });
-    call.on("end", () => call.end());
+    call.on('end', () => call.end());
   },
 });
 server.bindAsync(

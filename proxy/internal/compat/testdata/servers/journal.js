@@ -1,6 +1,6 @@
 // The storage that the replicas share: one file per key, with one line per edit.
-import { appendFileSync } from "node:fs";
-import { join } from "node:path";
+import { appendFileSync } from 'node:fs';
+import { join } from 'node:path';
 
 export const { DATA_DIR, REPLICA } = process.env;
 

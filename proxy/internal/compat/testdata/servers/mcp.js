@@ -1,9 +1,9 @@
-import { randomUUID } from "node:crypto";
-import { NodeStreamableHTTPServerTransport } from "@modelcontextprotocol/node";
-import { isInitializeRequest, McpServer } from "@modelcontextprotocol/server";
-import express from "express";
-import { z } from "zod";
-import { append } from "./journal.js";
+import { randomUUID } from 'node:crypto';
+import { NodeStreamableHTTPServerTransport } from '@modelcontextprotocol/node';
+import { isInitializeRequest, McpServer } from '@modelcontextprotocol/server';
+import express from 'express';
+import { z } from 'zod';
+import { append } from './journal.js';
 
 const sessions = new Map();
 
@@ -12,11 +12,11 @@ async function createSession() {
     sessionIdGenerator: randomUUID,
     onsessioninitialized: (id) => sessions.set(id, transport),
   });
-  const server = new McpServer({ name: "journal", version: "1.0.0" });
+  const server = new McpServer({ name: 'journal', version: '1.0.0' });
   const inputSchema = z.object({ edit: z.string() });
-  server.registerTool("append", { inputSchema }, ({ edit }) => {
+  server.registerTool('append', { inputSchema }, ({ edit }) => {
     const receipt = append(transport.sessionId, edit);
-    return { content: [{ type: "text", text: JSON.stringify(receipt) }] };
+    return { content: [{ type: 'text', text: JSON.stringify(receipt) }] };
   });
   await server.connect(transport);
   return transport;
@@ -24,14 +24,14 @@ async function createSession() {
 
 const app = express();
 app.use(express.json());
-app.all("/mcp", async (req, res) => {
+app.all('/mcp', async (req, res) => {
   const transport = isInitializeRequest(req.body)
     ? await createSession()
-    : sessions.get(req.get("Mcp-Session-Id"));
+    : sessions.get(req.get('Mcp-Session-Id'));
   if (!transport) {
-    res.status(404).send("Session not found");
+    res.status(404).send('Session not found');
     return;
   }
   await transport.handleRequest(req, res, req.body);
 });
-app.listen(process.env.PORT, "127.0.0.1");
+app.listen(process.env.PORT, '127.0.0.1');

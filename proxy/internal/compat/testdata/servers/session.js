@@ -1,15 +1,15 @@
-import express from "express";
-import session from "express-session";
-import { append } from "./journal.js";
+import express from 'express';
+import session from 'express-session';
+import { append } from './journal.js';
 
 const app = express();
 app.use(express.json());
-app.use(session({ secret: "test", resave: false, saveUninitialized: false }));
-app.post("/login", (req, res) => {
+app.use(session({ secret: 'test', resave: false, saveUninitialized: false }));
+app.post('/login', (req, res) => {
   req.session.loggedIn = true;
   res.sendStatus(204);
 });
-app.post("/edits", (req, res) => {
+app.post('/edits', (req, res) => {
   if (!req.session.loggedIn) {
     res.sendStatus(401);
     return;
@@ -17,4 +17,4 @@ app.post("/edits", (req, res) => {
   const receipt = append(req.sessionID, req.body.edit);
   res.json(receipt);
 });
-app.listen(process.env.PORT, "127.0.0.1");
+app.listen(process.env.PORT, '127.0.0.1');
