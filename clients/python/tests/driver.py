@@ -40,7 +40,8 @@ async def handle(
     leases: dict[str, leasenode.Lease],
     command: dict[str, Any],
 ) -> None:
-    key, at_least = command.get("key", ""), command.get("at_least_ms", 0) / 1000
+    key = command.get("key", "")
+    at_least = command.get("at_least_ms", 0) / 1000
     try:
         match command["op"]:
             case "acquire":

@@ -25,7 +25,8 @@ import leasenode
 
 holder = leasenode.Holder(leasenode.Client(timeout=60, token=str), ttl=600)
 distrustful = leasenode.Client(ca_file=other_ca_file, timeout=0.5)
-lock, epochs = holder.lock(f"{name}/{before}"), []
+lock = holder.lock(f"{name}/{before}")
+epochs = []
 reach("use")
 lease = holder.acquire(f"{name}/{before}/kept")
 reach("rest")

@@ -84,8 +84,11 @@ class Case(unittest.TestCase):
 
     def setUp(self):
         faulthandler.dump_traceback_later(3 * WAIT_TIMEOUT, exit=True)
-        self.key, self.suspended, self.warnings = f"{self.id()}/{time.time_ns()}", 0, []
-        real, counting = time.clock_gettime, getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
+        self.key = f"{self.id()}/{time.time_ns()}"
+        self.suspended = 0
+        self.warnings = []
+        real = time.clock_gettime
+        counting = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
         self.enterContext(
             mock.patch("time.clock_gettime", lambda c: real(c) + self.suspended * (c == counting))
         )
@@ -96,12 +99,15 @@ class Case(unittest.TestCase):
         )
         self.threads = self.enterContext(ThreadPoolExecutor())
         self.proxy = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Exchange)
-        self.proxy.intercept, self.proxy.seen, self.proxy.target = Exchange.forward, [], URL
+        self.proxy.intercept = Exchange.forward
+        self.proxy.seen = []
+        self.proxy.target = URL
         self.threads.submit(self.proxy.serve_forever, 0.02)
         self.addCleanup(self.proxy.server_close)
         self.addCleanup(self.proxy.shutdown)
         self.proxy_url = f"http://127.0.0.1:{self.proxy.server_port}"
-        self.client, self.direct = self.connect(self.proxy_url), self.connect(URL)
+        self.client = self.connect(self.proxy_url)
+        self.direct = self.connect(URL)
         self.holder = leasenode.Holder(
             self.client, owner="me", ttl=TTL, attributes={"addr": "here"}
         )

@@ -24,7 +24,9 @@ class CallerTest(Case):
             self.assertGreater(record.remaining, 10)
 
     def test_waiters_share_a_lock_and_a_request_in_order(self):
-        lock, order, lease = self.holder.lock(self.key), [], self.rival.acquire(self.key)
+        lock = self.holder.lock(self.key)
+        order = []
+        lease = self.rival.acquire(self.key)
 
         async def wait(number):
             async with lock:
@@ -62,7 +64,8 @@ class CallerTest(Case):
             with lock as lease:
                 yield lease
 
-        old, new = block(), block()
+        old = block()
+        new = block()
         next(old).release()
         lease = next(new)
         self.threads.submit(old.close).result()
@@ -153,9 +156,8 @@ class CallerTest(Case):
         eventually(lambda: len(self.proxy.seen) > 1)
         self.holder.shutdown(WAIT_TIMEOUT)
         waited = {x.body["wait_ms"]: x.body.get("waited_ms", 0) for x in self.proxy.seen}
-        self.assertEqual(
-            waited[1], max(waited.values())
-        )  # the cluster keeps the poll that has waited longest
+        # The cluster keeps the poll that has waited longest.
+        self.assertEqual(waited[1], max(waited.values()))
 
     def test_shutdown_does_not_wait_for_its_own_block(self):
         with self.assertRaises(leasenode.FencedError), self.holder.lock(self.key):
@@ -246,7 +248,8 @@ class CallerTest(Case):
 
     def test_dropped_client_closes(self):
         client = leasenode.Client(URL, timeout=WAIT_TIMEOUT)
-        lease, runtime = leasenode.Holder(client, ttl=TTL).acquire(self.key), client._runtime
+        lease = leasenode.Holder(client, ttl=TTL).acquire(self.key)
+        runtime = client._runtime
         del client
         gc.collect()
         runtime.call(lambda: asyncio.sleep(0))

@@ -183,7 +183,8 @@ class WatchTest(Case):
         old = self.client.cluster_id
         backup("save", "NODE_API")
         backup("restore", "EMPTY_NODE_API", "--no-holders-left")
-        self.proxy.target, self.proxy.intercept = os.environ["EMPTY_NODE_URL"], one_message
+        self.proxy.target = os.environ["EMPTY_NODE_URL"]
+        self.proxy.intercept = one_message
         self.assertTrue(next(messages).reset)
         self.assertNotEqual(self.client.cluster_id, old)
 
@@ -194,19 +195,22 @@ class IdentityTest(unittest.TestCase):
 
     def send(self, cluster_id, index):
         """Returns a function that delivers the response."""
-        pin, floor = self.identity.pin, self.identity.pin.index
+        pin = self.identity.pin
+        floor = self.identity.pin.index
         return lambda: self.identity.verify(
             {CLUSTER_ID: cluster_id, "Leasenode-Index": str(index)}, pin, floor
         )
 
     def test_first_response_wins(self):
-        first, second = self.send("A", 1), self.send("B", 9)
+        first = self.send("A", 1)
+        second = self.send("B", 9)
         first()
         self.assertRaises(ValueError, second)
         self.send("A", 2)()
 
     def test_reordered_responses_are_not_a_rollback(self):
-        early, late = self.send("A", 1), self.send("A", 2)
+        early = self.send("A", 1)
+        late = self.send("A", 2)
         late()
         early()
         self.assertRaises(leasenode.LeaseError, self.send("A", 1))

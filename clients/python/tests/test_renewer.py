@@ -4,13 +4,14 @@ import unittest
 from unittest import mock
 
 from leasenode import LeaseError, Record
+from leasenode._batches import batches
 from leasenode._call import Call
 from leasenode._clock import now
 from leasenode._connections import Connections
 from leasenode._grant import Grant, Timing
 from leasenode._identity import Pin
 from leasenode._lease import Lease, Term
-from leasenode._renewer import Renewer, batches
+from leasenode._renewer import Renewer
 from leasenode._retry import Endpoints, Hedges
 from leasenode._transport import Request, Response
 
@@ -27,7 +28,8 @@ def grant(key="key", timing=Timing(ttl=600, margin=120)):
 
 class RenewerTest(unittest.TestCase):
     def test_slow_responses_do_not_multiply_renewals(self):
-        timing, began = Timing(ttl=0.15, margin=0.03), now()
+        timing = Timing(ttl=0.15, margin=0.03)
+        began = now()
 
         async def main():
             renewer = Renewer(mock.Mock(), "owner", timing, mock.Mock())
@@ -44,12 +46,10 @@ class RenewerTest(unittest.TestCase):
         self.assertLess(call.call_count, 3 * (now() - began) / timing.interval)
 
     def test_lingering_request_is_not_hedged_or_measured(self):
-        transport, clock = (
-            mock.Mock(
-                endpoints=Endpoints(["a", "b"], print), hedges=Hedges(), connections=Connections()
-            ),
-            [0],
+        transport = mock.Mock(
+            endpoints=Endpoints(["a", "b"], print), hedges=Hedges(), connections=Connections()
         )
+        clock = [0]
 
         async def send(*_, fresh):
             clock[0] = 0.3

@@ -13,9 +13,13 @@ from leasenode._records import SessionResult
 from leasenode._renewer import Renewer
 from leasenode._transport import Response
 
-TTL, WINDOW, INTERVAL = 600, 480, 200
+TTL = 600
+WINDOW = 480
+INTERVAL = 200
 TIMING = Timing(ttl=TTL, margin=TTL - WINDOW)
-OPEN, SESSION, BATCH = "open-session", "renew-session", "renew-batch"
+OPEN = "open-session"
+SESSION = "renew-session"
+BATCH = "renew-batch"
 
 
 def record(key, session=0):
@@ -31,12 +35,10 @@ class Pending:
     """Replaces a Call."""
 
     def __init__(self, test, request):
-        self.path, self.body, self.sent, self._pin = (
-            request.path,
-            request.body,
-            test.now,
-            test.identity.pin,
-        )
+        self.path = request.path
+        self.body = request.body
+        self.sent = test.now
+        self._pin = test.identity.pin
         self._outcome = asyncio.Future()
         test.pending.append(self)
 
@@ -79,7 +81,9 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
     """Begins with a and b attached to session 7, which has extended them once."""
 
     async def asyncSetUp(self):
-        self.now, self.pending, self.identity = 1000, [], Identity("A")
+        self.now = 1000
+        self.pending = []
+        self.identity = Identity("A")
         self.enterContext(mock.patch("time.clock_gettime", lambda _: self.now))
         self.enterContext(mock.patch("random.uniform", lambda *_: 1))
         self.enterContext(
@@ -90,7 +94,8 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
             mock.Mock(runtime=self.runtime, identity=self.identity), "me", TIMING, mock.Mock()
         )
         self.addAsyncCleanup(self.renewer.close)
-        self.a, self.b = self.add("a"), self.add("b")
+        self.a = self.add("a")
+        self.b = self.add("b")
         await self.serve(after=INTERVAL / 8 - 1)
         await self.serve(OPEN, after=1)
         await self.serve(SESSION, BATCH, after=INTERVAL * 7 / 8)
@@ -110,7 +115,8 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
             self.now += after
             self.renewer._wake.set()
         await settle()
-        requests, self.pending = self.pending, []
+        requests = self.pending
+        self.pending = []
         self.assertEqual(tuple(request.path for request in requests), paths)
         return requests[0] if len(requests) == 1 else requests
 
@@ -128,7 +134,8 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
         self.assertEqual(self.a.deadline, self.now + WINDOW)
 
     async def test_overlapping_renewals_count_from_the_latest_send(self):
-        first, second = await self.expect(SESSION), await self.expect(SESSION, after=0.6 * INTERVAL)
+        first = await self.expect(SESSION)
+        second = await self.expect(SESSION, after=0.6 * INTERVAL)
         self.now += 10
         await second.succeed()
         await first.succeed()
@@ -140,9 +147,8 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
         await (await self.expect(BATCH, after=0)).respond([LeaseError("LEASE_LOST", "evicted")])
         self.assertEqual((self.a.stop.fence.fence_reason, self.b.stop.done), (LOST, False))
         renewal = await self.expect(SESSION)
-        self.assertEqual(
-            (renewal.body["acknowledged"], renewal.released()), ("1", [])
-        )  # its work may still run
+        # The lost lease is not released, because its work may still run.
+        self.assertEqual((renewal.body["acknowledged"], renewal.released()), ("1", []))
 
     async def test_lost_lease_gets_no_more_time_from_the_session(self):
         renewal = asyncio.create_task(self.renewer.renew(self.a))
@@ -152,7 +158,8 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
         self.assertEqual(self.a.deadline, self.deadline)  # which determines the hard deadline
 
     async def test_detachment_is_processed_once(self):
-        first, second = await self.expect(SESSION), await self.expect(SESSION)
+        first = await self.expect(SESSION)
+        second = await self.expect(SESSION)
         await first.succeed("a")
         await self.serve(BATCH, after=0)
         await second.succeed("a", "b")
@@ -160,7 +167,8 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
         await self.serve(SESSION)
 
     async def test_older_response_does_not_undo_a_detachment(self):
-        first, second = await self.expect(SESSION), await self.expect(SESSION)
+        first = await self.expect(SESSION)
+        second = await self.expect(SESSION)
         await second.succeed("a")
         await self.expect(BATCH, after=0)
         await first.succeed()
@@ -192,7 +200,8 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
             await renewal.succeed("x", detachments=processed + 3)
             self.assertFalse(self.a.stop.done)
             self.assertLessEqual(self.a.deadline, renewal.sent - 20 + WINDOW)
-            renewal, self.pending = self.pending[0], []
+            renewal = self.pending[0]
+            self.pending = []
 
     async def test_page_does_not_check_the_leases_that_await_their_renewal(self):
         renewal = await self.expect(SESSION)
@@ -264,7 +273,8 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
         for key in "edc":
             self.add(key)
             await self.serve(SESSION, BATCH)
-        renewal, ticks = await self.expect(SESSION), itertools.count()
+        renewal = await self.expect(SESSION)
+        ticks = itertools.count()
         self.enterContext(mock.patch("time.clock_gettime", lambda _: self.now + next(ticks) / 1e6))
         await renewal.fail("SESSION_LOST")
         _, batch = await self.expect(OPEN, BATCH, after=0)
@@ -331,7 +341,8 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
         await self.serve(SESSION, BATCH, BATCH)
         for grant in grants:
             grant.end(RELEASED, "")
-        unanswered, served = await self.expect(SESSION), await self.serve(SESSION)
+        unanswered = await self.expect(SESSION)
+        served = await self.serve(SESSION)
         self.assertEqual(len({*unanswered.released(), *served.released()}), 1001)
         self.assertEqual(len((await self.serve(SESSION, after=0)).released()), 1)
         await self.expect(after=0)
@@ -348,6 +359,7 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
         self.enterContext(
             mock.patch.multiple("leasenode._renewer", MAX_BATCH=1, MAX_OPEN_BATCHES=1)
         )
+        self.enterContext(mock.patch("leasenode._batches.MAX_BATCH", 1))
         self.add("c")
         self.add("d")
         _, first = await self.expect(SESSION, BATCH)

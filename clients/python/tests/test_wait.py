@@ -18,14 +18,16 @@ from leasenode._wait import Wait
 class WaitTest(unittest.TestCase):
     def simulate(self, respond, *, waits=100, end=math.inf):
         """Runs waits against respond(url, length), which returns an error or None. Returns each poll's start and end."""
-        self.now, polls = 0, []
+        self.now = 0
+        polls = []
 
         def skip(timeout):
             self.now += timeout + 1e-6
             return []
 
         async def send(url, request, fresh):
-            sent, length = self.now, request.body["wait_ms"] / 1000
+            sent = self.now
+            length = request.body["wait_ms"] / 1000
             polls.append((sent, sent + length))
             error = await respond(url, length)
             transport.endpoints.served(url)
@@ -48,7 +50,8 @@ class WaitTest(unittest.TestCase):
         )
         selector = selectors.SelectSelector()
         loop = asyncio.SelectorEventLoop(selector)
-        selector.select, loop.time = skip, lambda: self.now
+        selector.select = skip
+        loop.time = lambda: self.now
         with asyncio.Runner(loop_factory=lambda: loop) as runner:
             runner.run(main())
         return polls

@@ -1,4 +1,8 @@
-"""Retries and hedging; see docs/reference/write-a-client.md."""
+"""Sends a request until a node serves it.
+
+A call consists of attempts. A retry is an attempt that replaces a failed one. A hedge is an extra
+attempt that is sent while a slow one is still open. See docs/reference/write-a-client.md.
+"""
 
 import asyncio
 import math
@@ -11,14 +15,16 @@ from ._retry import backoff
 from ._transport import Request, Response, Transport
 
 MAX_OPEN_ATTEMPTS = 8
+# An attempt with less time than this would only make the outcome unknown.
 MIN_ATTEMPT = 0.05
+# The leader delays some requests on purpose (see Request.lingers), so they are hedged later.
 MIN_LINGERING_HEDGE_DELAY = 0.5
 
 Task = asyncio.Task[Response | LeaseError]
 
 
 async def completed(tasks: Collection[Task], until: float) -> list[Task]:
-    """Waits for a task to finish, at most until the given time. Returns the finished ones in order."""
+    """Waits until a task finishes or the time is up. Returns the finished tasks in order."""
     timeout = min(MAX_SLEEP, max(0, until - now()))
     if tasks:
         await asyncio.wait(tasks, timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
@@ -28,7 +34,10 @@ async def completed(tasks: Collection[Task], until: float) -> list[Task]:
 
 
 def abandon(tasks: Collection[Task]) -> None:
-    """Cancels attempts without waiting: a caller that was cancelled meanwhile would drop a grant."""
+    """Cancels attempts without waiting for them.
+
+    The caller may have a grant to return, and would lose it if it were cancelled while it waited.
+    """
     for task in tasks:
         task.cancel()
 
@@ -44,106 +53,158 @@ class Attempt:
 
 
 class Call:
-    """The attempts of one request. They stay open until the call ends, and the first success wins."""
+    """The attempts of one request. They stay open until the call ends; the first success wins."""
 
     def __init__(self, transport: Transport, request: Request, timeout: float) -> None:
-        self._transport, self._endpoints, self._request = transport, transport.endpoints, request
-        self._began = self._next = now()
+        self._transport = transport
+        self._endpoints = transport.endpoints
+        self._request = request
+        self._began = now()
         self._end = self._began + timeout
+        self._next_attempt_at = self._began
         self._open: dict[Task, Attempt] = {}
-        self._tried: dict[str, float] = {}
-        self._foreign: set[str] = set()
-        self._failures = 2 * request.weight
+        self._tried_at: dict[str, float] = {}  # by endpoint
+        self._foreign: set[str] = set()  # the endpoints that belong to another cluster
+        self._backoff_step = 2 * request.weight
         self._retrying = True  # the next attempt is not a hedge
-        self._latest = request.unanswered(self._endpoints.order[0], "no response")
+        self._latest_error = request.unanswered(self._endpoints.order[0], "no response")
         self._rejection: LeaseError | None = None  # once set, no attempt starts
 
     async def run(self) -> Response:
+        """Returns the first successful response, or raises LeaseError."""
         try:
             while now() < self._end and (self._open or not self._rejection):
-                if now() >= self._next:
+                if now() >= self._next_attempt_at:
                     self._advance()
-                for task in await completed(self._open, min(self._next, self._end)):
-                    attempt, outcome = self._open.pop(task), task.result()
+                finished = await completed(self._open, min(self._next_attempt_at, self._end))
+                for task in finished:
+                    attempt = self._open.pop(task)
+                    outcome = task.result()
                     if isinstance(outcome, Response):
                         self._measure(attempt)
                         return outcome
                     self._failed(attempt, outcome)
+
             if self._open and not self._request.sent:
                 raise no_token()
-            self._request.unknown |= bool(self._open)
-            raise self._request.outcome(self._rejection or self._latest)
+            if self._open:
+                self._request.unknown = True
+            raise self._request.outcome(self._rejection or self._latest_error)
         except asyncio.CancelledError:
-            self._request.unknown |= self._request.sent and bool(self._open)
+            if self._request.sent and self._open:
+                self._request.unknown = True
             raise
         finally:
             abandon(self._open)
 
     def _advance(self) -> None:
+        """Starts another attempt if one is allowed, and plans the one after it."""
         left = self._end - now()
-        floor = MIN_LINGERING_HEDGE_DELAY if self._request.lingers else 0
-        delay = max(MIN_ATTEMPT, min(max(floor, self._transport.hedges.delay), left / 3))
-        self._next = now() + delay
-        for attempt in self._open.values():
-            if now() - attempt.began >= delay:
-                error = (
-                    self._request.unanswered(attempt.url, "no response yet")
-                    if self._request.sent
-                    else no_token()
-                )
-                self._endpoints.failed(attempt.url, error)
-        if len(self._open) >= MAX_OPEN_ATTEMPTS or (self._tried and left < MIN_ATTEMPT):
+        delay = self._hedge_delay(left)
+        self._next_attempt_at = now() + delay
+        self._report_overdue(delay)
+
+        if len(self._open) >= MAX_OPEN_ATTEMPTS:
             return
-        if url := self._route():
-            sending = self._transport.send(
-                url, self._request, fresh=not self._retrying and bool(self._busy())
-            )
-            self._retrying, self._tried[url] = False, now()
-            self._open[asyncio.create_task(sending)] = Attempt(url, now())
+        if self._tried_at and left < MIN_ATTEMPT:
+            return
+        url = self._choose_endpoint()
+        if not url:
+            return
+        if self._needs_tokens(url):
+            paid = self._transport.hedges.spend(1 + self._request.weight)
+            if not paid:
+                return
+        self._start(url)
+
+    def _hedge_delay(self, left: float) -> float:
+        delay = self._transport.hedges.delay
+        if self._request.lingers:
+            delay = max(MIN_LINGERING_HEDGE_DELAY, delay)
+        delay = min(delay, left / 3)  # leave most of the time for further attempts
+        return max(MIN_ATTEMPT, delay)
+
+    def _report_overdue(self, delay: float) -> None:
+        """Marks the endpoints of slow attempts as failed, so that other calls avoid them too."""
+        for attempt in self._open.values():
+            if now() - attempt.began < delay:
+                continue
+            if self._request.sent:
+                error = self._request.unanswered(attempt.url, "no response yet")
+            else:
+                error = no_token()
+            self._endpoints.failed(attempt.url, error)
 
     def _busy(self) -> set[str]:
         """Returns the endpoints with an open attempt on a connection that has not been replaced."""
-        return {
-            a.url for a in self._open.values() if a.began >= self._transport.connections.replaced
-        }
+        replaced = self._transport.connections.replaced
+        return {attempt.url for attempt in self._open.values() if attempt.began >= replaced}
 
-    def _route(self) -> str | None:
-        """Returns the endpoint for another attempt, and charges the budget if that is a hedge."""
-        silent, redial, busy = self._endpoints.silent, self._endpoints.redial, self._busy()
-        avoided = silent if now() - self._began < redial else set()
-        for url in sorted(
-            self._endpoints.order, key=lambda u: (u in avoided, self._tried.get(u, -math.inf))
-        ):
-            # A second attempt at an endpoint takes another connection, which may reach another node.
-            if url not in busy or now() - self._tried[url] >= redial:
-                free = self._retrying or busy <= silent - {url}
-                return (
-                    url if free or self._transport.hedges.spend(1 + self._request.weight) else None
-                )
+    def _choose_endpoint(self) -> str | None:
+        """Returns the endpoint that was tried least recently, or None if all are busy."""
+        redial = self._endpoints.redial
+        busy = self._busy()
+        # At first, silent endpoints come last. Later, one of them may be the only one that works.
+        avoided = self._endpoints.silent if now() - self._began < redial else set()
+
+        def rank(url: str) -> tuple[bool, float]:
+            return url in avoided, self._tried_at.get(url, -math.inf)
+
+        for url in sorted(self._endpoints.order, key=rank):
+            # A busy endpoint gets another attempt after a while. That takes another connection,
+            # which may reach another node.
+            if url not in busy or now() - self._tried_at[url] >= redial:
+                return url
         return None
 
+    def _needs_tokens(self, url: str) -> bool:
+        """Reports whether an attempt at url is charged to the hedge budget."""
+        if self._retrying:
+            return False
+        # Leaving silent endpoints is free, because it duplicates no work on the nodes that respond.
+        other_silent = self._endpoints.silent - {url}
+        return not self._busy().issubset(other_silent)
+
+    def _start(self, url: str) -> None:
+        # A hedge uses a new connection, in case the pooled ones are dead.
+        fresh = not self._retrying and bool(self._busy())
+        sending = self._transport.send(url, self._request, fresh=fresh)
+        self._retrying = False
+        self._tried_at[url] = now()
+        attempt = Attempt(url, now())
+        task = asyncio.create_task(sending)
+        self._open[task] = attempt
+
     def _measure(self, winner: Attempt) -> None:
+        """Records the latency of a served attempt. The endpoints that it overtook are silent."""
         if not self._request.lingers:
             self._transport.hedges.observe(now() - winner.began)
-        self._endpoints.silent |= {a.url for a in self._open.values() if a.began < winner.began} - {
-            winner.url
-        }
+        for attempt in self._open.values():
+            if attempt.began < winner.began and attempt.url != winner.url:
+                self._endpoints.silent.add(attempt.url)
 
     def _failed(self, attempt: Attempt, error: LeaseError) -> None:
-        self._request.unknown |= error.reason == "OUTCOME_UNKNOWN"
-        self._latest = error
+        """Handles an attempt's error: plans a retry, or records it as the call's rejection."""
+        self._latest_error = error
+        if error.reason == "OUTCOME_UNKNOWN":
+            self._request.unknown = True
         if error.reason == "WRONG_CLUSTER":
             self._foreign.add(attempt.url)
         else:
             self._foreign.discard(attempt.url)
-        if is_conclusive(error):  # an open attempt may have caused it, and may still succeed
+
+        if is_conclusive(error):
             self._measure(attempt)
             self._rejection = error
-            self._end = min(
-                self._end, now() + (now() - attempt.began) + self._transport.hedges.delay
-            )
-        elif error.reason not in UNSERVED or self._foreign >= set(self._endpoints.order):
+            # An open attempt may have succeeded and caused the rejection. Give it time to respond.
+            latency = now() - attempt.began
+            self._end = min(self._end, now() + latency + self._transport.hedges.delay)
+        elif error.reason not in UNSERVED or self._foreign.issuperset(self._endpoints.order):
             self._rejection = self._rejection or error
-        self._next = math.inf if self._rejection else now() + backoff(self._failures, error)
-        self._failures += 1
+
+        if self._rejection:
+            self._next_attempt_at = math.inf
+        else:
+            self._next_attempt_at = now() + backoff(self._backoff_step, error)
+        self._backoff_step += 1
         self._retrying = True

@@ -1,3 +1,5 @@
+"""The public Client: its configuration, reads and watches."""
+
 import os
 import pathlib
 import re
@@ -17,33 +19,42 @@ from ._runtime import Runtime
 from ._transport import Request, Transport
 from ._watch import Watch
 
+DEFAULT_TIMEOUT = 10.0
+DURATION_PART = r"(\d+(?:\.\d+)?)(ms|s|m|h)"  # a number and its unit
+SECONDS_PER_UNIT = {"ms": 0.001, "s": 1, "m": 60, "h": 3600}
+
 
 def setting(name: str) -> str:
     return os.environ.get(f"LEASENODE_{name}", "")
 
 
 def parse_timeout(text: str) -> float:
-    part, units = r"(\d+(?:\.\d+)?)(ms|s|m|h)", {"ms": 0.001, "s": 1, "m": 60, "h": 3600}
-    require(
-        re.fullmatch(f"({part})+", text), "LEASENODE_TIMEOUT", "a duration such as 500ms or 1m30s"
-    )
-    return sum(float(number) * units[unit] for number, unit in re.findall(part, text))
+    valid = re.fullmatch(f"({DURATION_PART})+", text)
+    require(valid, "LEASENODE_TIMEOUT", "a duration such as 500ms or 1m30s")
+    parts = re.findall(DURATION_PART, text)
+    return sum(float(number) * SECONDS_PER_UNIT[unit] for number, unit in parts)
 
 
 def parse_endpoints(endpoints: str | Sequence[str], scheme: str) -> list[str]:
-    parts = [
-        part.strip() for part in (endpoints.split(",") if isinstance(endpoints, str) else endpoints)
-    ]
-    urls = [part if "://" in part else f"{scheme}://{part}" for part in parts if part]
+    """Returns the URLs of a list, or a comma-separated string, of URLs and host:port addresses."""
+    if isinstance(endpoints, str):
+        endpoints = endpoints.split(",")
+    urls = []
+    for endpoint in endpoints:
+        address = endpoint.strip()
+        if "://" in address:
+            urls.append(address)
+        elif address:
+            urls.append(f"{scheme}://{address}")
+
     valid = urls and all(re.fullmatch(r"https?://[^/?#\s][^?#\s]*", url) for url in urls)
     require(
         valid,
         "endpoints",
         'addresses such as ["http://10.0.0.1:7201"], given here or in LEASENODE_ENDPOINTS',
     )
-    require(
-        all(url.startswith(scheme) for url in urls), "endpoints", "https URLs with TLS or a token"
-    )
+    schemes_match = all(url.startswith(scheme) for url in urls)
+    require(schemes_match, "endpoints", "https URLs with TLS or a token")
     return urls
 
 
@@ -74,33 +85,30 @@ class Client:
         fixed_endpoints: bool = False,
     ) -> None:
         if endpoints is None:
-            endpoints, cluster_id = setting("ENDPOINTS"), cluster_id or setting("CLUSTER_ID")
+            endpoints = setting("ENDPOINTS")
+            cluster_id = cluster_id or setting("CLUSTER_ID")
             if timeout is None and setting("TIMEOUT"):
                 timeout = parse_timeout(setting("TIMEOUT"))
             if not ssl:
                 ca_file = ca_file or setting("TLS_CA")
-                cert_file, key_file = (
-                    cert_file or setting("TLS_CERT"),
-                    key_file or setting("TLS_KEY"),
-                )
+                cert_file = cert_file or setting("TLS_CERT")
+                key_file = key_file or setting("TLS_KEY")
             if not token and setting("TOKEN_FILE"):
                 token = pathlib.Path(setting("TOKEN_FILE")).absolute().read_text
-        require(
-            re.fullmatch(r"[\w-]{0,64}", cluster_id, re.ASCII),
-            "cluster_id",
-            'the ID in "leasenode status"',
-        )
-        timeout = 10.0 if timeout is None else timeout
+
+        valid_id = re.fullmatch(r"[\w-]{0,64}", cluster_id, re.ASCII)
+        require(valid_id, "cluster_id", 'the ID in "leasenode status"')
+        if timeout is None:
+            timeout = DEFAULT_TIMEOUT
         require(timeout > 0, "timeout", "positive")
-        self._tls, self._token = TLS(ssl, ca=ca_file, cert=cert_file, key=key_file), token
-        self._urls = parse_endpoints(
-            endpoints, "https" if self._tls.configured or token else "http"
-        )
-        self._cluster_id, self._timeout, self._fixed_endpoints = (
-            cluster_id,
-            timeout,
-            fixed_endpoints,
-        )
+
+        self._tls = TLS(ssl, ca=ca_file, cert=cert_file, key=key_file)
+        self._token = token
+        scheme = "https" if self._tls.configured or token else "http"
+        self._urls = parse_endpoints(endpoints, scheme)
+        self._cluster_id = cluster_id
+        self._timeout = timeout
+        self._fixed_endpoints = fixed_endpoints
         self._transports: PerProcess[Transport] = PerProcess()
 
     @property
@@ -124,9 +132,9 @@ class Client:
         """
         require(not (key and prefix), "prefix", "empty if key is set")
         query = {"key": key} if key else {"prefix": prefix}
-        return Watch(
-            lambda: self._transport, query | {"sync": "true", "renewals": str(renewals).lower()}
-        )
+        query["sync"] = "true"
+        query["renewals"] = str(renewals).lower()
+        return Watch(lambda: self._transport, query)
 
     def close(self) -> None:
         """Ends all calls and stops the threads. Leases are fenced, but not released.
@@ -156,18 +164,23 @@ class Client:
         return self._transport.runtime
 
     def _new_transport(self) -> Transport:
+        """Creates this process's transport. A forked child starts with what its parent knew."""
         runtime = Runtime()
-        endpoints, identity = Endpoints(self._urls, runtime.warn), Identity(self._cluster_id)
+        endpoints = Endpoints(self._urls, runtime.warn)
+        identity = Identity(self._cluster_id)
         if parent := self._transports.latest():
             runtime.closed = parent.runtime.closed
             endpoints.learn(parent.endpoints.members)
             identity.inherit(parent.identity)
-        weakref.finalize(self, runtime.close_when_idle).atexit = False
+
+        # Stop the threads if the application drops the client without closing it.
+        finalizer = weakref.finalize(self, runtime.close_when_idle)
+        finalizer.atexit = False
         return Transport(
             runtime, endpoints, identity, self._tls, Token(self._token), self._fixed_endpoints
         )
 
     async def _get(self, key: str) -> Record:
-        return (
-            await Call(self._transport, Request("lease", query={"key": key}), self._timeout).run()
-        ).record
+        request = Request("lease", query={"key": key})
+        response = await Call(self._transport, request, self._timeout).run()
+        return response.record

@@ -17,13 +17,18 @@ SLOW_RESPONSE = 0.1
 
 
 class Connections:
-    """Replaces all connections when a new one responds while the pooled ones are silent."""
+    """The client's HTTP connections. Here, a session is aiohttp's pool of connections.
+
+    A firewall can drop established connections silently. So if a new connection responds while the
+    pooled ones do not, the pool is replaced. Polls and watches, the "long reads", are then ended
+    early, because they would take long to notice a dead connection.
+    """
 
     def __init__(self) -> None:
-        self.replaced = -math.inf
+        self.replaced = -math.inf  # when the pool was last replaced
         self._slow_response = -math.inf  # when the pool last proved to be slow rather than dead
         self._pool: aiohttp.ClientSession | None = None
-        self._requests: Counter[aiohttp.ClientSession] = Counter()  # of each open session
+        self._requests: Counter[aiohttp.ClientSession] = Counter()  # open requests, by session
         self._long_reads: dict[asyncio.Timeout, float] = {}  # with their start times
 
     @contextlib.asynccontextmanager
@@ -32,17 +37,25 @@ class Connections:
         if fresh:
             session = new_session()
         else:
-            session = self._pool = self._pool or new_session()
+            if not self._pool:
+                self._pool = new_session()
+            session = self._pool
+
         self._requests[session] += 1
         try:
             yield session
         finally:
             self._requests[session] -= 1
-            while unused := next(
-                (s for s, n in self._requests.items() if not n and s is not self._pool), None
-            ):
+            while unused := self._find_unused():
                 del self._requests[unused]
                 await unused.close()
+
+    def _find_unused(self) -> aiohttp.ClientSession | None:
+        """Returns a session that has no open request and will get none."""
+        for session, requests in self._requests.items():
+            if requests == 0 and session is not self._pool:
+                return session
+        return None
 
     @contextlib.asynccontextmanager
     async def long_read(self, seconds: float) -> AsyncIterator[asyncio.Timeout]:
@@ -55,16 +68,29 @@ class Connections:
                 del self._long_reads[timeout]
 
     def served(self, began: float, *, fresh: bool, grace: float) -> None:
-        """Notes a response. If it shows that older connections are dead, their long reads end after grace."""
-        if not fresh and now() - began >= SLOW_RESPONSE:
-            self._slow_response = now()
-        if fresh and self._slow_response < began:
-            if (due := self.replaced + REPLACE_INTERVAL - now()) <= 0:
-                self._pool, self.replaced = None, now()
-            end = asyncio.get_running_loop().time() + max(grace, due)  # there may be no later hedge
-            for timeout, started in self._long_reads.items():
-                if started < began and (timeout.when() or 0) > end:
-                    timeout.reschedule(end)
+        """Notes the response to a request that was sent at began, on a new connection if fresh.
+
+        If that shows that older connections are dead, their long reads end after grace seconds.
+        """
+        if not fresh:
+            if now() - began >= SLOW_RESPONSE:
+                self._slow_response = now()
+            return
+        if self._slow_response >= began:
+            return  # the pool has responded meanwhile, so it is only slow
+
+        until_replacement = self.replaced + REPLACE_INTERVAL - now()
+        if until_replacement <= 0:
+            self._pool = None
+            self.replaced = now()
+
+        # End the long reads even if it was too early to replace the pool, because there may be no
+        # later request on a new connection.
+        end = asyncio.get_running_loop().time() + max(grace, until_replacement)
+        for timeout, started in self._long_reads.items():
+            expires = timeout.when()
+            if started < began and expires is not None and expires > end:
+                timeout.reschedule(end)
 
     async def close(self) -> None:
         for session in list(self._requests):

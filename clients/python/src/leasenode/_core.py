@@ -1,22 +1,23 @@
-"""The holder's logic, shared by the blocking and asyncio methods. It runs on the client's loop."""
+"""Acquires and releases leases, for both the blocking and the asyncio methods of Holder."""
 
 import asyncio
 import contextlib
-import dataclasses
 import math
 import secrets
 import weakref
 from collections.abc import Callable, Coroutine, Iterator
 from typing import Any
 
+from ._batches import release
 from ._call import Call
+from ._claim import Claim, Options
 from ._clock import now
-from ._errors import ClosedError, LeaseError, is_conclusive, is_transient, require
-from ._grant import EXPIRED, MAX_TTL, RELEASED, Grant, Timing
+from ._errors import ClosedError, LeaseError, is_conclusive, is_transient
+from ._grant import EXPIRED, RELEASED, Grant, Timing
 from ._key_queue import KeyQueue
 from ._nesting import Nesting
 from ._records import JSON, Record
-from ._renewer import Renewer, release
+from ._renewer import Renewer
 from ._retry import backoff
 from ._runtime import RELEASE_TIMEOUT
 from ._transport import Request, Response, Transport
@@ -24,91 +25,80 @@ from ._wait import Wait, poll_request
 
 RELEASE_RETRY_DELAY = 0.25  # between calls, each of which retries until its timeout
 MAX_UNRESOLVED = 1000  # only the acquires from the beginning of an outage can have been granted
-
-
-@dataclasses.dataclass(frozen=True, kw_only=True)
-class Options:
-    key: str
-    wait: float
-    at_least: float
-    timing: Timing
-    on_hard_deadline: Callable[[Any], object] | None  # takes the Lease
-
-    def __post_init__(self) -> None:
-        require(
-            isinstance(self.key, str) and 0 < len(self.key.encode()) <= 512,
-            "key",
-            "a string of 1 to 512 bytes",
-        )
-        require(
-            not isinstance(self.wait, bool) and self.wait >= 0,
-            "wait",
-            "0 or more seconds, or math.inf",
-        )
-        require(0 <= self.at_least <= MAX_TTL, "at_least", f"from 0 to {MAX_TTL:.0f} seconds")
-
-    @property
-    def duration(self) -> float:
-        return max(self.timing.ttl, self.at_least)
-
-
-@dataclasses.dataclass(eq=False)
-class Claim:
-    """A caller's interest in a key. It records the grant, so that an interrupted caller can release it."""
-
-    options: Options
-    scoped: bool  # the lease belongs to a block or function, which shutdown waits for
-    grant: Grant | None = None
-    delivered: bool = False  # the application has seen the grant
-    task: asyncio.Task[Grant] | None = None
-    finalizer: object = None  # a weak reference that finishes the claim if its caller vanishes
+SHORTEST_POLL = 0.001
 
 
 class Core:
+    """The state of a Holder in one process. Its methods run on the client's loop.
+
+    A caller creates a Claim, passes it to acquire, and at the end to finish. In between, a Renewer
+    renews the lease.
+
+    A caller that gives up must not leave its key taken. So the core runs two kinds of background
+    task, called cleanups:
+
+    - A release, which continues when its caller stops waiting.
+    - The resolution of an abandoned acquire, one that may have been granted although its caller
+      has left. The core repeats it with the same request ID, and releases the grant, if any.
+
+    A shutdown or an exit waits for cleanups. If an outage outlasts a cleanup, a retry loop takes
+    over, for which an exit does not wait.
+    """
+
     def __init__(self, transport: Transport, fields: JSON, timeout: float) -> None:
-        self.runtime, self.fields = transport.runtime, fields
+        self.runtime = transport.runtime
+        self.fields = fields  # the owner and attributes, which every acquire sends
         self.stopping = False
         self.nesting = Nesting()  # used on the application's threads
-        self._transport, self._timeout = transport, timeout
+        self._transport = transport
+        self._timeout = timeout
         self._renewers: weakref.WeakValueDictionary[Timing, Renewer] = weakref.WeakValueDictionary()
-        self._claims: set[Claim] = set()  # not finished
-        self._grants: dict[
-            Grant, Claim
-        ] = {}  # not released; includes lost leases, which can still block their keys
-        self._cleanups: dict[
-            asyncio.Task[None], list[Grant]
-        ] = {}  # releases and abandoned acquires
-        self._overdue: set[Grant] = (
-            set()
-        )  # an outage has outlasted their release; an exit does not wait for them
-        self._unresolved: dict[
-            str, asyncio.Task[None]
-        ] = {}  # the same for the first abandoned acquire of each key
-        self._retrying: asyncio.Task[None] | None = None
+
+        # The claims that are not finished.
+        self._claims: set[Claim] = set()
+        # The leases that are not released. That includes lost ones, which can still block a key.
+        self._grants: dict[Grant, Claim] = {}
+        # The running cleanups, each with the leases that it releases.
+        self._cleanups: dict[asyncio.Task[None], list[Grant]] = {}
+        # Set whenever an acquire, a claim or a cleanup ends.
         self._changed = asyncio.Event()
+
+        # The leases whose release has timed out, and the _release_loop that retries them.
+        self._overdue: set[Grant] = set()
+        self._retrying: asyncio.Task[None] | None = None
+        # By key, the _resolve_loop of the first abandoned acquire whose resolution has timed out.
+        self._unresolved: dict[str, asyncio.Task[None]] = {}
 
     def busy(self) -> bool:
         return bool(self._claims or self._cleanups)
 
     async def acquire(self, claim: Claim) -> Grant:
         """Acquires the key, or resumes the claim's fenced lease. After a failure, call finish."""
-        if not self.stopping:
-            self.runtime.dependents.add(self)
-            self._claims.add(claim)
-            claim.task = task = asyncio.create_task(self._acquire(claim))
-            await asyncio.wait([task])
-            claim.task = None
-            self._changed.set()
-            if not task.cancelled() and (task.exception() or not self.stopping):
-                return task.result()
-        raise ClosedError("the holder is shut down")
+        if self.stopping:
+            raise ClosedError("the holder is shut down")
+        self.runtime.dependents.add(self)
+        self._claims.add(claim)
+
+        task = asyncio.create_task(self._acquire(claim))
+        claim.task = task
+        await asyncio.wait([task])
+        claim.task = None
+        self._changed.set()
+
+        if task.cancelled():
+            raise ClosedError("the holder is shut down")
+        grant = task.result()
+        if self.stopping:
+            raise ClosedError("the holder is shut down")
+        return grant
 
     async def finish(self, claim: Claim) -> None:
-        """Stops acquiring and releases the claim's lease. What takes long continues in the background."""
+        """Stops acquiring, and releases the lease. A slow release continues in the background."""
         claim.finalizer = None
         if claim.task:
             claim.task.cancel()
             await asyncio.wait([claim.task])
+
         releasing = self._give_back(claim)
         self._claims.discard(claim)
         self._changed.set()
@@ -128,19 +118,29 @@ class Core:
             )
         releasing.result()
 
+    # Shutting down.
+
     async def shutdown(self, timeout: float, enclosing: set[Grant]) -> list[Record]:
+        """Implements Holder.shutdown. enclosing has the leases of the blocks that called it."""
+
+        def unfinished() -> bool:
+            if self._cleanups:
+                return True
+            return any(claim.grant not in enclosing for claim in self._claims)
+
         self._release(list(self._overdue))
-        grants = set(self._grants).union(*self._cleanups.values())
+        grants = set(self._grants)
+        for releasing in self._cleanups.values():
+            grants.update(releasing)
+
+        # A block releases its own lease when it ends.
         self._stop(lambda claim: not claim.scoped)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(timeout):
-                await self._wait_while(
-                    lambda: (
-                        bool(self._cleanups) or any(c.grant not in enclosing for c in self._claims)
-                    )
-                )
+                await self._wait_while(unfinished)
         for renewer in list(self._renewers.values()):
             await renewer.close()
+
         left = [grant.record for grant in grants if not grant.settled]
         if left:
             self.runtime.warn(
@@ -149,13 +149,20 @@ class Core:
         return left
 
     async def drain(self, *, release: bool) -> None:
-        """Ends all waits and completes the cleanups. Set release only if no work can run any more."""
-        self._stop(lambda claim: release or (self.runtime.closed and not claim.delivered))
-        await self._wait_while(
-            lambda: bool(self._cleanups) or any(claim.task for claim in self._claims)
-        )
+        """Ends all waits and completes the cleanups. Set release only if no work can still run."""
+
+        def releasable(claim: Claim) -> bool:
+            # Once the client is closed, the application cannot receive a grant any more.
+            return release or (self.runtime.closed and not claim.delivered)
+
+        def unfinished() -> bool:
+            return bool(self._cleanups) or any(claim.task for claim in self._claims)
+
+        self._stop(releasable)
+        await self._wait_while(unfinished)
 
     def _stop(self, releasable: Callable[[Claim], bool]) -> None:
+        """Cancels acquires and retry loops, releases what it may, and tells other work to stop."""
         self.stopping = True
         self._overdue.clear()
         for task in self._unresolved.values():
@@ -165,6 +172,7 @@ class Core:
         for claim in self._claims:
             if claim.task:
                 claim.task.cancel()
+
         self._release([grant for grant, claim in self._grants.items() if releasable(claim)])
         for grant in self._grants:
             grant.signal()
@@ -174,30 +182,145 @@ class Core:
             self._changed.clear()
             await self._changed.wait()
 
+    # Acquiring.
+
+    async def _acquire(self, claim: Claim) -> Grant:
+        options = claim.options
+        renewer = self._renewer(options.timing)
+
+        # With reacquire, the claim still has the lease under which its work was fenced.
+        if claim.grant:
+            resumed = await renewer.resumed(claim.grant)
+            if resumed:
+                return claim.grant
+        # If that lease was evicted, it blocks the key until it is released or expires.
+        releasing = self._give_back(claim)
+        if releasing:
+            await asyncio.wait([releasing], timeout=RELEASE_TIMEOUT)
+        claim.grant = None
+        claim.delivered = False
+
+        began = now()
+        retry_until = began + max(options.wait, self._timeout)
+        while True:
+            try:
+                response = await self._request(options, began)
+                return await self._accept(claim, response, renewer)
+            except LeaseError as error:
+                # LEASE_LOST means that a grant has ended unused, so a new request may succeed.
+                if error.reason != "LEASE_LOST" or now() >= retry_until:
+                    raise
+
+    async def _accept(self, claim: Claim, response: Response, renewer: Renewer) -> Grant:
+        """Starts to renew a new grant. If it is already fenced, releases it and raises."""
+        options = claim.options
+        grant = Grant(self.runtime, response, options.timing, options.at_least)
+        claim.grant = grant
+        self._grants[grant] = claim
+        if not grant.fence():
+            renewer.add(grant)
+            return grant
+
+        problem = f"{options.key!r} was granted too late to be used"
+        self.runtime.warn(f"{problem}: is the ttl too short?")
+        releasing = self._release([grant])
+        await asyncio.wait([releasing], timeout=RELEASE_TIMEOUT)
+        raise LeaseError("LEASE_LOST", problem)
+
+    async def _request(self, options: Options, began: float) -> Response:
+        """Acquires under one request ID."""
+        body = {
+            "key": options.key,
+            "ttl_ms": math.ceil(options.duration * 1000),
+            "request_id": secrets.token_hex(16),
+        }
+        request = Request("acquire", self.fields | body)
+        queue = self._queue(options.key)
+
+        end = began + options.wait
+        if now() < end:
+            async with queue.polling(end) as admitted:
+                if admitted:
+                    with self._resolve_if_abandoned(request, options, began):
+                        return await self._poll(request, options, began)
+
+        # The caller does not wait, or its time ran out behind other callers of this client.
+        end = now() + self._timeout
+        async with queue.trying(end):
+            with self._resolve_if_abandoned(request, options, began):
+                return await self._try(request, end)
+
+    async def _poll(self, request: Request, options: Options, began: float) -> Response:
+        """Waits in the cluster's queue. When the time is up, a plain acquire gives the outcome."""
+        longest_poll = min(options.timing.ttl / 4, options.timing.interval)
+        wait = Wait(self._transport, request, longest_poll)
+        response = await wait.run(began=began, end=began + options.wait)
+        if response:
+            return response
+        return await self._try(request, now() + self._timeout)
+
+    async def _try(self, request: Request, end: float) -> Response:
+        """Makes a call, and repeats it until end while the cluster says to retry later."""
+        while True:
+            try:
+                return await Call(self._transport, request, end - now()).run()
+            except LeaseError as error:
+                delay = backoff(0, error)
+                if not error.retry_after or now() + delay >= end:
+                    raise
+            await asyncio.sleep(delay)
+
     def _renewer(self, timing: Timing) -> Renewer:
-        if not (renewer := self._renewers.get(timing)):
-            renewer = self._renewers[timing] = Renewer(
-                self._transport, self.fields["owner"], timing, self._lost
-            )
+        renewer = self._renewers.get(timing)
+        if not renewer:
+            renewer = Renewer(self._transport, self.fields["owner"], timing, self._lost)
+            self._renewers[timing] = renewer
         return renewer
 
     def _queue(self, key: str) -> KeyQueue:
         return self._transport.queues.setdefault(key, KeyQueue())
 
-    def _lost(self, grant: Grant) -> None:
-        if claim := self._grants.get(grant):
-            asyncio.get_running_loop().call_later(claim.options.duration, self._forget, grant)
+    # Releasing.
 
-    def _forget(self, grant: Grant) -> None:
-        claim = self._grants.pop(grant, None)
-        if claim and not claim.scoped and not claim.task:
-            self._claims.discard(claim)
+    def _give_back(self, claim: Claim) -> asyncio.Task[None] | None:
+        """Starts to release the claim's lease, if it has one."""
+        grant = claim.grant
+        if not grant:
+            return None
+        if claim.delivered:
+            fence = grant.fence()
+            if fence and fence.fence_reason == EXPIRED and not grant.stop.done:
+                # The renewer usually gives this warning, but has not noticed the expiry yet.
+                self.runtime.warn(str(fence))
+
+        releasing = self._release([grant])
+        if not claim.delivered:
+            self._queue(claim.options.key).defer_to(releasing)
+        return releasing
+
+    def _release(self, grants: list[Grant]) -> asyncio.Task[None]:
+        """Fences the leases, and starts a cleanup that tries to release them until they expire."""
+        timeout = self._timeout
+        for grant in grants:
+            grant.end(RELEASED, "it was released")
+            if claim := self._grants.get(grant):
+                timeout = max(timeout, claim.options.duration)
+                if not claim.delivered:
+                    grant.keep_until = -math.inf  # no work has run, so at_least does not apply
+                self._renewer(claim.options.timing).drop(grant)
+                self._forget(grant)
+        return self._clean_up(release(self._transport, grants, timeout), grants)
 
     def _clean_up(self, work: Coroutine[Any, Any, None], grants: list[Grant]) -> asyncio.Task[None]:
+        """Runs work as a cleanup. grants are the leases that it releases."""
+
         def ended(task: asyncio.Task[None]) -> None:
             del self._cleanups[task]
             self._changed.set()
-            if not task.cancelled() and (error := task.exception()) and grants:
+            if task.cancelled():
+                return
+            error = task.exception()
+            if error and grants:
                 self._release_failed(grants, error)
 
         task = asyncio.create_task(work)
@@ -206,19 +329,20 @@ class Core:
         return task
 
     def _release_failed(self, grants: list[Grant], error: BaseException) -> None:
+        key = grants[0].record.key
         if self.stopping or not is_transient(error):
-            self.runtime.warn(
-                f"cannot release {grants[0].record.key!r}, which will expire: {error}"
-            )
+            self.runtime.warn(f"cannot release {key!r}, which will expire: {error}")
             return
-        self.runtime.warn(
-            f"cannot release {grants[0].record.key!r}; retrying in the background: {error}"
-        )
+        self.runtime.warn(f"cannot release {key!r}; retrying in the background: {error}")
         self._overdue.update(grants)
-        self._retrying = self._retrying or asyncio.create_task(self._release_loop())
+        if not self._retrying:
+            self._retrying = asyncio.create_task(self._release_loop())
 
     async def _release_loop(self) -> None:
-        """Retries until the cluster responds. Its clock pauses in an outage, so the leases may not have expired."""
+        """Retries the overdue releases until the cluster responds.
+
+        The cluster's clock pauses in an outage, so the leases may not have expired there.
+        """
         while self._overdue:
             await asyncio.sleep(RELEASE_RETRY_DELAY)
             grants = list(self._overdue)
@@ -231,141 +355,56 @@ class Core:
             self._overdue.difference_update(grants)
         self._retrying = None
 
-    def _release(self, grants: list[Grant]) -> asyncio.Task[None]:
-        """Fences the leases, and tries to release them for their duration. After that, _release_loop takes over."""
-        timeout = self._timeout
-        for grant in grants:
-            grant.end(RELEASED, "it was released")
-            if claim := self._grants.get(grant):
-                timeout = max(timeout, claim.options.duration)
-                if not claim.delivered:
-                    grant.keep_until = -math.inf
-                self._renewer(claim.options.timing).drop(grant)
-                self._forget(grant)
-        return self._clean_up(release(self._transport, grants, timeout), grants)
+    def _lost(self, grant: Grant) -> None:
+        """Forgets a lost lease later, when it can no longer block its key."""
+        if claim := self._grants.get(grant):
+            asyncio.get_running_loop().call_later(claim.options.duration, self._forget, grant)
 
-    def _give_back(self, claim: Claim) -> asyncio.Task[None] | None:
-        if not (grant := claim.grant):
-            return None
-        if (
-            claim.delivered
-            and (fence := grant.fence())
-            and fence.fence_reason == EXPIRED
-            and not grant.stop.done
-        ):
-            self.runtime.warn(str(fence))  # the application noticed before the renewer
-        releasing = self._release([grant])
-        if not claim.delivered:
-            self._queue(claim.options.key).defer_to(releasing)
-        return releasing
+    def _forget(self, grant: Grant) -> None:
+        claim = self._grants.pop(grant, None)
+        if claim and not claim.scoped and not claim.task:
+            self._claims.discard(claim)
 
-    async def _acquire(self, claim: Claim) -> Grant:
-        options, renewer = claim.options, self._renewer(claim.options.timing)
-        if claim.grant and await renewer.resumed(claim.grant):
-            return claim.grant
-        if releasing := self._give_back(
-            claim
-        ):  # an evicted lease blocks the key until it is released or expires
-            await asyncio.wait([releasing], timeout=RELEASE_TIMEOUT)
-        claim.grant, claim.delivered = None, False
-        began = now()
-        while True:
-            try:
-                claim.grant = Grant(
-                    self.runtime,
-                    await self._request(options, began),
-                    options.timing,
-                    options.at_least,
-                )
-                self._grants[claim.grant] = claim
-                if not claim.grant.fence():
-                    renewer.add(claim.grant)
-                    return claim.grant
-                self.runtime.warn(
-                    f"{options.key!r} was granted too late to be used: is the ttl too short?"
-                )
-                await asyncio.wait([self._release([claim.grant])], timeout=RELEASE_TIMEOUT)
-                raise LeaseError("LEASE_LOST", f"{options.key!r} was granted too late to be used")
-            except LeaseError as error:
-                if error.reason != "LEASE_LOST" or now() >= began + max(
-                    options.wait, self._timeout
-                ):
-                    raise
-
-    async def _request(self, options: Options, began: float) -> Response:
-        """Acquires under one request ID."""
-        body = {
-            "key": options.key,
-            "ttl_ms": math.ceil(options.duration * 1000),
-            "request_id": secrets.token_hex(16),
-        }
-        request, queue, end = (
-            Request("acquire", self.fields | body),
-            self._queue(options.key),
-            began + options.wait,
-        )
-        if now() < end:
-            async with queue.polling(end) as first:
-                if first:
-                    with self._resolving(request, options, began):
-                        wait = Wait(
-                            self._transport,
-                            request,
-                            min(options.timing.ttl / 4, options.timing.interval),
-                        )
-                        return await wait.run(began=began, end=end) or await self._try(
-                            request, now() + self._timeout
-                        )
-        end = now() + self._timeout
-        async with queue.trying(end):
-            with self._resolving(request, options, began):
-                return await self._try(request, end)
-
-    async def _try(self, request: Request, end: float) -> Response:
-        while True:
-            try:
-                return await Call(self._transport, request, end - now()).run()
-            except LeaseError as error:
-                delay = backoff(0, error)
-                if not error.retry_after or now() + delay >= end:
-                    raise
-            await asyncio.sleep(delay)
+    # Resolving abandoned acquires.
 
     @contextlib.contextmanager
-    def _resolving(self, request: Request, options: Options, began: float) -> Iterator[None]:
-        """Takes over the acquire if the block ends without learning its outcome."""
+    def _resolve_if_abandoned(
+        self, request: Request, options: Options, began: float
+    ) -> Iterator[None]:
+        """Starts a cleanup if the block ends without learning whether request was granted."""
         try:
             yield
         except (LeaseError, asyncio.CancelledError) as error:
-            if request.unknown and not (isinstance(error, LeaseError) and is_conclusive(error)):
-                self._queue(options.key).defer_to(
-                    self._clean_up(self._resolve(request, options, began), [])
-                )
+            rejected = isinstance(error, LeaseError) and is_conclusive(error)
+            if request.unknown and not rejected:
+                queue = self._queue(options.key)
+                cleanup = self._clean_up(self._resolve(request, options, began), [])
+                queue.defer_to(cleanup)
             raise
 
     async def _resolve(self, request: Request, options: Options, began: float) -> None:
+        """Repeats an abandoned acquire, and releases its grant."""
+        key = options.key
         timeout = max(self._timeout, options.duration)
-        # A new poll displaces one whose connection a proxy or a forked child keeps open.
-        retry = (
-            poll_request(request, 0.001, began)
-            if options.wait
-            else Request("acquire", request.body)
-        )
-        async with self._queue(options.key).resolving(now() + timeout) as first:
-            if not first:
+        if options.wait:
+            # A new poll displaces one whose connection a proxy or a forked child keeps open.
+            retry = poll_request(request, SHORTEST_POLL, began)
+        else:
+            retry = Request("acquire", request.body)
+
+        async with self._queue(key).resolving(now() + timeout) as admitted:
+            if not admitted:
                 return
             try:
                 response = await self._try(retry, now() + timeout)
             except LeaseError as error:
                 has_capacity = (
-                    options.key not in self._unresolved and len(self._unresolved) < MAX_UNRESOLVED
+                    key not in self._unresolved and len(self._unresolved) < MAX_UNRESOLVED
                 )
                 if is_transient(error) and has_capacity and not self.stopping:
-                    self._unresolved[options.key] = asyncio.create_task(
-                        self._resolve_loop(retry, options)
-                    )
+                    self._unresolved[key] = asyncio.create_task(self._resolve_loop(retry, options))
                 raise
-            await self._release([Grant(self.runtime, response, options.timing, 0)])
+            await self._release([Grant(self.runtime, response, options.timing, at_least=0)])
 
     async def _resolve_loop(self, retry: Request, options: Options) -> None:
         """Repeats an abandoned acquire until the cluster responds, and releases its grant."""
@@ -373,7 +412,7 @@ class Core:
             await asyncio.sleep(RELEASE_RETRY_DELAY)
             try:
                 response = await self._try(Request("acquire", retry.body), now() + self._timeout)
-                self._release([Grant(self.runtime, response, options.timing, 0)])
+                self._release([Grant(self.runtime, response, options.timing, at_least=0)])
             except LeaseError as error:
                 if is_transient(error):
                     continue

@@ -5,7 +5,6 @@ import math
 import os
 import ssl
 from collections.abc import Callable
-from typing import Any
 
 from ._clock import now
 from ._errors import LeaseError, require
@@ -16,10 +15,11 @@ TOKEN_SHARING = 1.0  # about how long attempts share a call of the token functio
 
 
 class TLS:
-    """Provides the given context, or one that follows the files."""
+    """Provides the application's SSLContext, or one that is rebuilt when the PEM files change."""
 
     def __init__(self, context: ssl.SSLContext | None, *, ca: Path, cert: Path, key: Path) -> None:
-        require(not (context and (ca or cert or key)), "ssl", "unset if TLS files are given")
+        has_files = ca or cert or key
+        require(not (context and has_files), "ssl", "unset if TLS files are given")
         require(bool(cert) == bool(key), "key_file", "given together with cert_file")
         self._context = context
         self._paths = [os.path.abspath(path) if path else "" for path in (ca, cert, key)]
@@ -35,41 +35,62 @@ class TLS:
             self._reload()
         except OSError as error:
             warn(f"cannot reload the TLS files; the previous ones stay in use: {error}")
-        context: Any = self._context or ssl.create_default_context()
+
+        context = self._context or ssl.create_default_context()
         if not isinstance(context, ssl.SSLContext):
-            # Monkey patching has replaced the class. aiohttp would take this context to mean "do not verify".
-            context = type("Context", (ssl.SSLContext,), {"wrap_bio": context.wrap_bio})(
-                ssl.PROTOCOL_TLS_CLIENT
-            )
-        current: ssl.SSLContext = context
-        self._context = current
-        return current
+            context = adapt_unpatched(context)
+        self._context = context
+        return context
 
     def _reload(self) -> None:
-        versions: list[tuple[int, ...]] = [
-            (s.st_ino, s.st_size, s.st_ctime_ns) for s in map(os.stat, filter(None, self._paths))
-        ]
-        if versions != self._versions:
-            ca, cert, key = self._paths
-            context = ssl.create_default_context(cafile=ca or None)
-            if cert:
-                context.load_cert_chain(cert, key, password="")  # never prompt
-            self._context, self._versions = context, versions
+        versions = [file_version(path) for path in self._paths if path]
+        if versions == self._versions:
+            return
+
+        ca, cert, key = self._paths
+        context = ssl.create_default_context(cafile=ca or None)
+        if cert:
+            context.load_cert_chain(cert, key, password="")  # never prompt
+        self._context = context
+        self._versions = versions
+
+
+def file_version(path: str) -> tuple[int, ...]:
+    """Returns a value that changes when the file is written or replaced."""
+    stat = os.stat(path)
+    return stat.st_ino, stat.st_size, stat.st_ctime_ns
+
+
+def adapt_unpatched(context: ssl.SSLContext) -> ssl.SSLContext:
+    """Wraps a context that is no ssl.SSLContext, because gevent or eventlet replaced that class.
+
+    aiohttp would not recognize such a context, and would take it to mean "do not verify". The
+    wrapper has the current class, and leaves each connection to the original context.
+    """
+    wrapper_class = type("Context", (ssl.SSLContext,), {"wrap_bio": context.wrap_bio})
+    wrapper: ssl.SSLContext = wrapper_class(ssl.PROTOCOL_TLS_CLIENT)
+    return wrapper
 
 
 class Token:
-    """Calls a token function on other threads, so that a hung call delays only the attempts that share it."""
+    """Provides the bearer token, from a string or from the application's function.
+
+    The function may hang, so it runs on other threads. Concurrent attempts share a call of it, and
+    another call starts if that one takes long.
+    """
 
     def __init__(self, source: str | Callable[[], str]) -> None:
         self._source = source
         self._calls: list[asyncio.Future[str]] = []
-        self._began = -math.inf
+        self._began = -math.inf  # when the latest call began
 
     async def header(self) -> dict[str, str]:
         try:
-            token = (
-                self._source if isinstance(self._source, str) else await self._call(self._source)
-            ).strip()
+            if isinstance(self._source, str):
+                token = self._source
+            else:
+                token = await self._call(self._source)
+            token = token.strip()
         except Exception as error:
             raise LeaseError("UNAVAILABLE", f"cannot get a token: {error}") from error
         return {"Authorization": f"Bearer {token}"} if token else {}
@@ -79,10 +100,13 @@ class Token:
         while True:
             answered = not self._calls or self._calls[-1].done()
             self._calls = [call for call in self._calls if not call.done()]
-            # The interval grows with the number of hung calls, each of which keeps a thread.
-            if answered or now() - self._began >= TOKEN_SHARING * 2 ** (len(self._calls) / 4 - 1):
+            # Each hung call keeps a thread, so the interval doubles with every four of them.
+            interval = TOKEN_SHARING * 2 ** (len(self._calls) / 4 - 1)
+            if answered or now() - self._began >= interval:
                 self._began = now()
-                self._calls.append(asyncio.get_running_loop().run_in_executor(None, function))
+                started = asyncio.get_running_loop().run_in_executor(None, function)
+                self._calls.append(started)
+
             done, _ = await asyncio.wait(
                 self._calls, timeout=TOKEN_SHARING, return_when=asyncio.FIRST_COMPLETED
             )

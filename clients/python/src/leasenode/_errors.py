@@ -1,8 +1,10 @@
+"""The package's errors, and the rules for which of them are worth a retry."""
+
 from collections.abc import Mapping
 
 from ._records import JSON, Record, parse_record
 
-# Another node, or a later attempt, may serve the request.
+# These reasons mean that no node has served the request. Another node, or a later attempt, may.
 UNSERVED = frozenset({"UNAVAILABLE", "OUTCOME_UNKNOWN", "WRONG_CLUSTER"})
 
 
@@ -64,6 +66,7 @@ class ClosedError(LeaseError):
 
 
 def require(valid: object, field: str, limit: str) -> None:
+    """Raises INVALID, saying that field must be limit, unless valid is true."""
     if not valid:
         raise LeaseError("INVALID", f"{field} must be {limit}", {"field": field, "limit": limit})
 
@@ -72,7 +75,8 @@ def parse_error(data: JSON) -> LeaseError:
     if data["reason"] == "LEASE_HELD":
         return HeldError(data["message"], parse_record(data["record"]))
     if data["reason"] == "LEASE_LOST" and data.get("record"):
-        if (record := parse_record(data["record"])).evicted and record.remaining:
+        record = parse_record(data["record"])
+        if record.evicted and record.remaining:
             return EvictedError(data["message"], data["metadata"], record.epoch)
     return LeaseError(data["reason"], data["message"], data["metadata"])
 
@@ -80,7 +84,8 @@ def parse_error(data: JSON) -> LeaseError:
 def is_conclusive(error: LeaseError) -> bool:
     """Reports whether error also settles the outcome of earlier attempts."""
     if error.reason == "INVALID":
-        return error.metadata.get("field") != "ttl_ms"  # that limit is a setting
+        # The limit on the TTL is a setting, which may have changed since an earlier attempt.
+        return error.metadata.get("field") != "ttl_ms"
     return error.reason in ("LEASE_HELD", "LEASE_LOST", "SESSION_LOST", "RESTORING", "ROLLED_BACK")
 
 

@@ -1,3 +1,9 @@
+"""The state of one lease, and the rule that decides whether it is held.
+
+A lease that is not held is "fenced", and its "fence" is the FencedError that says why. All times
+are readings of _clock.now.
+"""
+
 import math
 from dataclasses import dataclass
 
@@ -8,18 +14,21 @@ from ._records import JSON
 from ._runtime import Runtime
 from ._transport import Response
 
+# The reasons for a fence. A renewal can resume an EXPIRED lease. The others are permanent.
 EXPIRED = "lease_expired_locally"
 LOST = "lease_lost"
 RELEASED = "lease_released"
 CLOSED = "holder_closed"
 
-CLOCK_DRIFT = 1.01
+CLOCK_DRIFT = 1.01  # this machine's clock may run 1% faster than the cluster's
 MAX_TTL = 86400.0
+MIN_RETRY_DELAY = 0.02
+MAX_RETRY_DELAY = 1.0
 
 
 @dataclass(frozen=True, kw_only=True)
 class Timing:
-    """See "Renewals" in docs/reference/write-a-client.md."""
+    """The durations of a lease. See "Renewals" in docs/reference/write-a-client.md."""
 
     ttl: float
     margin: float
@@ -31,17 +40,21 @@ class Timing:
 
     @property
     def window(self) -> float:
+        """How long the work may continue after a successful renewal was sent."""
         return self.ttl - self.margin
 
     @property
     def interval(self) -> float:
+        """The time between renewals."""
         return min(self.ttl / 3, self.window / 2)
 
     @property
     def retry_delay(self) -> float:
-        return max(0.02, min(1, self.interval / 8))
+        """The time from a failed renewal to the next."""
+        return max(MIN_RETRY_DELAY, min(MAX_RETRY_DELAY, self.interval / 8))
 
     def deadline(self, sent: float, remaining: float) -> float:
+        """Returns when the work must stop, given a request's send time and the time it gained."""
         return sent + min(remaining, self.ttl) - self.margin
 
 
@@ -56,22 +69,30 @@ class Stop(Flag):
 
 
 class Renewable:
-    """A lease or a session."""
+    """What a lease and a session have in common: a deadline, and renewals that extend it."""
 
     def __init__(self, sent: float, deadline: float) -> None:
+        # The deadline, without any time that a lease's current session adds.
         self.own_deadline = deadline
-        self.renewal_began = sent  # of the newest renewal; only its outcome schedules another
-        self.retry_at: float | None = None  # set while that renewal is open or has failed
-        self.rejected = False  # the cluster rejected it, but did not report a loss
+        # When the newest renewal began. Renewals overlap, and only the newest schedules another.
+        self.renewal_began = sent
+        # When to send another renewal, if the newest is still open or has failed.
+        self.retry_at: float | None = None
+        # Whether the cluster rejected the newest renewal without reporting a loss.
+        self.rejected = False
 
     def renewed(self, sent: float) -> None:
+        """Records the success of the renewal that was sent at that time."""
         self.rejected = False
         if sent >= self.renewal_began:
             self.retry_at = None
 
 
 class Grant(Renewable):
-    """The state of a lease. Any thread may use deadline, fence and end; only the client's loop changes the rest."""
+    """The state behind a Lease.
+
+    Any thread may use deadline, fence and end. Only the client's loop changes the rest.
+    """
 
     def __init__(
         self, runtime: Runtime, response: Response, timing: Timing, at_least: float
@@ -79,27 +100,36 @@ class Grant(Renewable):
         super().__init__(response.sent, timing.deadline(response.sent, response.record.remaining))
         self.record = response.record
         self.forgotten_at_epoch = self.record.forgotten_at_epoch
-        self.session: Renewable | None = None  # set while the lease is known to be attached
-        self.renewals = 0  # the number of the latest automatic renewal
-        self.detached_after = (
-            0  # renewals up to this number may predate a detachment, so they prove no attachment
-        )
-        self.endings: list[
-            Grant
-        ] = []  # shared with the renewer, which does not poll attached leases
-        self.keep_until = now() + at_least * CLOCK_DRIFT  # a release takes effect no earlier
-        self.expiry: FencedError | None = (
-            None  # the latest missed deadline that any thread has seen
-        )
-        self.settled = False  # there is nothing left to release
-        self.vacated = False  # the cluster has ended the lease, so the key may have another owner
-        self.stop = Stop()  # replaced when the lease resumes
-        self.pin = response.pin
+        self.pin = response.pin  # the cluster that granted the lease
         self._runtime = runtime
+
+        # The session that extends the lease, while the lease is known to be attached to it.
+        self.session: Renewable | None = None
+        # Automatic renewals are numbered from 1. This is the latest number.
+        self.renewals = 0
+        # Renewals up to this number may predate a detachment, so they prove no attachment.
+        self.detached_after = 0
+
+        # Tells the work to stop. It is replaced when the lease resumes.
+        self.stop = Stop()
+        # The latest missed deadline that any thread has seen.
+        self.expiry: FencedError | None = None
+        # The reason and the explanation of a permanent fence.
         self._ended: tuple[str, str] | None = None
+        # The lease adds itself to this list when it ends. The renewer puts its own list here, so
+        # that it need not check each of its leases.
+        self.endings: list[Grant] = []
+
+        # A release leaves the key taken until this time.
+        self.keep_until = now() + at_least * CLOCK_DRIFT
+        # Whether there is nothing left to release.
+        self.settled = False
+        # Whether the cluster has ended the lease, so that the key may have another owner.
+        self.vacated = False
 
     @property
     def name(self) -> JSON:
+        """The fields that identify the lease in a request."""
         return {"key": self.record.key, "owner": self.record.owner, "epoch": str(self.record.epoch)}
 
     @property
@@ -108,41 +138,55 @@ class Grant(Renewable):
 
     @property
     def deadline(self) -> float:
+        """The lease's own deadline or that of its session, whichever is later."""
         session = self.session
-        shared = session.own_deadline if session else -math.inf
-        # Meanwhile, the loop may have detached the lease and extended the session.
-        return max(shared, self.own_deadline) if self.session is session else self.own_deadline
+        session_deadline = session.own_deadline if session else -math.inf
+        if self.session is not session:
+            # The client's loop has just detached the lease. It may also have extended the session,
+            # with time that does not apply to this lease.
+            return self.own_deadline
+        return max(session_deadline, self.own_deadline)
 
     def extend(self, deadline: float) -> None:
+        """Raises the deadline, which can resume an expired lease."""
         if fence := self.fence():
-            self.signal()  # the timer may be late
+            # The work must learn of the gap in ownership, even if the renewer's timer is late.
+            self.signal()
             if fence.fence_reason == EXPIRED and now() < deadline:
                 self.stop = Stop()
         self.own_deadline = max(self.own_deadline, deadline)
 
     def detach(self, at: float) -> None:
-        """Keeps the time that the session has granted so far, and makes a renewal due at that time."""
+        """Stops following the session, but keeps its time so far. A renewal becomes due at `at`."""
         self.own_deadline = self.deadline
-        self.session, self.detached_after = None, self.renewals
+        self.session = None
+        self.detached_after = self.renewals
         self.retry_at = self.renewal_began = at
 
     def end(self, reason: str, detail: str) -> None:
         """Fences the lease permanently."""
         if not self._ended:
             self._ended = reason, detail
-            self.endings += [self]  # not a call, around which a signal handler could run
+            # Python can run a signal handler around a call such as append, but not around +=.
+            self.endings += [self]
 
     def lose(self, rejection: LeaseError) -> None:
-        self.vacated |= not (
-            isinstance(rejection, EvictedError) and rejection.epoch == self.record.epoch
-        )
+        """Fences the lease permanently after LEASE_LOST."""
+        # An evicted lease blocks its key until it is released or expires.
+        blocks_key = isinstance(rejection, EvictedError) and rejection.epoch == self.record.epoch
+        if not blocks_key:
+            self.vacated = True
         self.end(LOST, str(rejection))
 
     def signal(self) -> None:
+        """Tells the work to stop."""
         self.stop.signal(self.fence())
 
     def fence(self) -> FencedError | None:
-        """Returns why the lease is not held now. It reads the clock and takes no lock."""
+        """Returns why the lease is not held now, or None. It reads the clock and takes no lock.
+
+        A missed deadline is also recorded in expiry, so that a later renewal does not hide it.
+        """
         if self._runtime.forked:
             reason, detail = CLOSED, "it belongs to the parent process"
         elif self._ended:
@@ -155,6 +199,7 @@ class Grant(Renewable):
             reason, detail = EXPIRED, "it was not renewed in time"
         else:
             return None
+
         fence = FencedError(
             reason, f"{self.record.key!r} is not held at epoch {self.record.epoch}: {detail}"
         )

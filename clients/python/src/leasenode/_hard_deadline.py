@@ -1,4 +1,4 @@
-"""The last chance to stop work by force; see Holder."""
+"""Implements Holder's on_hard_deadline, the last chance to stop work by force."""
 
 import asyncio
 import contextlib
@@ -9,14 +9,17 @@ from ._grant import Grant, Timing
 from ._host import spawn
 from ._runtime import Runtime
 
-FENCED_SLEEP = 0.05  # nothing signals the loss of a lease whose work was already told to stop
+# A lease signals its work only once. To notice a loss after that, check it this often.
+FENCED_SLEEP = 0.05
 
 
 class HardDeadline:
     """Calls overdue on a new OS thread, at most once, if a block outlasts its lease."""
 
     def __init__(self, grant: Grant, timing: Timing, overdue: Callable[[], object]) -> None:
-        self._grant, self._timing, self._overdue = grant, timing, overdue
+        self._grant = grant
+        self._timing = timing
+        self._overdue = overdue
         self._running = True
 
     @contextlib.contextmanager
@@ -30,15 +33,22 @@ class HardDeadline:
 
     async def _watch(self) -> None:
         grant = self._grant
-        while not (grant.released and (grant.settled or grant.vacated)):
+        while not self._release_completed():
             left = grant.deadline + self._timing.margin / 2 - now()
             if left <= 0 or grant.vacated or grant.pin.rollback:
-                return spawn(self._notify)
+                spawn(self._notify)
+                return
+
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(min(left, MAX_SLEEP)):
-                    await (
-                        asyncio.sleep(FENCED_SLEEP) if grant.stop.done else grant.stop.wait_async()
-                    )
+                    if grant.stop.done:
+                        await asyncio.sleep(FENCED_SLEEP)
+                    else:
+                        await grant.stop.wait_async()
+
+    def _release_completed(self) -> bool:
+        """Reports whether the work has released its own lease, after which it may keep running."""
+        return self._grant.released and (self._grant.settled or self._grant.vacated)
 
     def _notify(self) -> None:
         if self._running:

@@ -1,3 +1,5 @@
+"""The public Holder. It validates arguments, and leaves acquiring and releasing to _core."""
+
 import contextlib
 import functools
 import inspect
@@ -9,8 +11,9 @@ import sys
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Literal, Self, TypeVar
 
+from ._claim import Claim, Options
 from ._client import Client
-from ._core import Claim, Core, Options
+from ._core import Core
 from ._errors import ClosedError, require
 from ._grant import Timing
 from ._host import PerProcess
@@ -23,20 +26,22 @@ T = TypeVar("T")
 
 
 class Holder:
-    """Owns keys and renews them together. Use it from any thread, greenlet, event loop or forked child.
+    """Owns keys and renews them. Use it from any thread, greenlet, event loop or forked child.
 
-    client defaults to Client(). owner names the process, by default as HOST:PID:RANDOM. ttl, from
-    0.1 s to 24 h, is how long its keys stay taken if it dies. A lease is fenced margin seconds before
-    it ends, by default a fifth of the ttl. Others can read attributes. Leaving `with` or `async with`
-    calls shutdown.
+    Leaving `with` or `async with` calls shutdown.
 
-    With renewal="manual", work must call Lease.renew at least every third of the ttl, so work that
-    hangs loses its key.
-
-    on_hard_deadline is called if a block or work is still running half a margin after its lease's
-    deadline, or when the cluster has ended the lease. It is the last chance to stop the work by force,
-    for example with os._exit. It runs on a new OS thread, at most once per block or run of the work,
-    and not after the client is closed.
+    Args:
+        client: The connection to the cluster. The default is Client().
+        owner: The name of this process. The default is HOST:PID:RANDOM.
+        ttl: How long the keys stay taken if the process dies, from 0.1 s to 24 h.
+        margin: How long before its end a lease is fenced. The default is a fifth of the ttl.
+        attributes: Metadata about the owner, which other clients can read.
+        renewal: With "manual", work must call Lease.renew at least every third of the ttl, so work
+            that hangs loses its key.
+        on_hard_deadline: Called if a block or work is still running half a margin after its lease's
+            deadline, or when the cluster has ended the lease. It is the last chance to stop the
+            work by force, for example with os._exit. It runs on a new OS thread, at most once per
+            block or run of the work, and not after the client is closed.
     """
 
     def __init__(
@@ -61,14 +66,19 @@ class Holder:
         require(
             on_hard_deadline is None or blocking, "on_hard_deadline", "a function that is not async"
         )
-        self._manual, self._on_hard_deadline = renewal == "manual", on_hard_deadline
+
+        self._manual = renewal == "manual"
+        self._on_hard_deadline = on_hard_deadline
         self._attributes = dict(attributes or {})
         require(
             all(isinstance(s, str) for pair in self._attributes.items() for s in pair),
             "attributes",
             "strings",
         )
-        self._client, self._owner, self._margin = client or Client(), owner, margin
+
+        self._client = client or Client()
+        self._owner = owner
+        self._margin = margin
         self._default_timing = self._timing(ttl)
         self._cores: PerProcess[Core] = PerProcess()
 
@@ -98,10 +108,15 @@ class Holder:
         function of the call's arguments. The job gets its lease from current_lease().
         """
         lock = functools.partial(self.lock, wait=0, at_least=at_least, ttl=ttl)
-        lock("key" if callable(key) else key)  # rejects invalid arguments at import
-        return Scheduled(
-            lambda *args, **kwargs: lock(key(*args, **kwargs) if callable(key) else key)
-        )
+        # Reject invalid arguments now, at import, instead of when the job first runs.
+        lock("key" if callable(key) else key)
+
+        def lock_for_call(*args: object, **kwargs: object) -> Lock:
+            if callable(key):
+                return lock(key(*args, **kwargs))
+            return lock(key)
+
+        return Scheduled(lock_for_call)
 
     def acquire(
         self, key: str, *, wait: float = 0, at_least: float = 0, ttl: float | None = None
@@ -113,10 +128,8 @@ class Holder:
         up to the client's timeout later. After OUTCOME_UNKNOWN or an interruption, the holder
         releases any grant in the background.
         """
-        caller = Caller(
-            self._core,
-            Claim(self._options(key, wait=wait, at_least=at_least, ttl=ttl), scoped=False),
-        )
+        options = self._options(key, wait=wait, at_least=at_least, ttl=ttl)
+        caller = Caller(self._core, Claim(options, scoped=False))
         try:
             return caller.acquire()
         except BaseException:
@@ -127,10 +140,8 @@ class Holder:
         self, key: str, *, wait: float = 0, at_least: float = 0, ttl: float | None = None
     ) -> Lease:
         """See acquire."""
-        caller = Caller(
-            self._core,
-            Claim(self._options(key, wait=wait, at_least=at_least, ttl=ttl), scoped=False),
-        )
+        options = self._options(key, wait=wait, at_least=at_least, ttl=ttl)
+        caller = Caller(self._core, Claim(options, scoped=False))
         try:
             return await caller.acquire_async()
         except BaseException:
@@ -158,10 +169,8 @@ class Holder:
             "at_least",
             "0 with reacquire, which would repeat the job on every host",
         )
-        caller = Caller(
-            self._core,
-            Claim(self._options(key, wait=wait, at_least=at_least, ttl=ttl), scoped=True),
-        )
+        options = self._options(key, wait=wait, at_least=at_least, ttl=ttl)
+        caller = Caller(self._core, Claim(options, scoped=True))
         try:
             while True:
                 lease = caller.acquire()
@@ -191,10 +200,8 @@ class Holder:
             "at_least",
             "0 with reacquire, which would repeat the job on every host",
         )
-        caller = Caller(
-            self._core,
-            Claim(self._options(key, wait=wait, at_least=at_least, ttl=ttl), scoped=True),
-        )
+        options = self._options(key, wait=wait, at_least=at_least, ttl=ttl)
+        caller = Caller(self._core, Claim(options, scoped=True))
         try:
             while True:
                 lease = await caller.acquire_async()
@@ -216,9 +223,9 @@ class Holder:
         from. It does nothing once the client is closed.
         """
         with contextlib.suppress(ClosedError):
-            return self._core.runtime.call(
-                functools.partial(self._core.shutdown, timeout, self._core.nesting.enclosing())
-            )
+            core = self._core
+            enclosing = core.nesting.enclosing()
+            return core.runtime.call(lambda: core.shutdown(timeout, enclosing))
         return []
 
     async def shutdown_async(self, timeout: float = 10.0) -> list[Record]:
@@ -253,7 +260,9 @@ class Holder:
 
     def _timing(self, ttl: float) -> Timing:
         return Timing(
-            ttl=ttl, margin=ttl / 5 if self._margin is None else self._margin, manual=self._manual
+            ttl=ttl,
+            margin=ttl / 5 if self._margin is None else self._margin,
+            manual=self._manual,
         )
 
     def _options(

@@ -1,14 +1,17 @@
 """Adapts to the host program: fork, signal handlers, and monkey patching by gevent or eventlet.
 
-Patching can happen at any time, so it is detected on each use. Callers share no lock: an
-exception from a signal handler can leave one held, and so can fork.
+gevent and eventlet run many greenlets on one OS thread, scheduled by a "hub". They replace, or
+"patch", the standard library's blocking functions. That can happen at any time, so this module
+checks for it on each use.
+
+Callers share no lock, because an exception from a signal handler can leave one held, and so can
+fork.
 """
 
 import asyncio
 import collections
 import contextlib
 import os
-import selectors
 import sys
 from collections.abc import Callable, Iterator
 from importlib import import_module
@@ -18,18 +21,21 @@ from ._clock import MAX_SLEEP
 
 T = TypeVar("T")
 
-_forks: list[None] = []
+_forks: list[None] = []  # one element for each fork that led to this process
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=lambda: _forks.append(None))
 
 
 def process() -> tuple[int, int]:
-    """Identifies this process. A descendant can reuse the PID, and a fork in C runs no hooks."""
+    """Identifies this process by its PID and its number of forks.
+
+    Neither is enough alone: a descendant can reuse the PID, and a fork in C code is not counted.
+    """
     return os.getpid(), len(_forks)
 
 
 class PerProcess(Generic[T]):
-    """A value that each process creates on first use. Of concurrently created values, one is kept."""
+    """A value that each process creates on first use."""
 
     def __init__(self) -> None:
         # Inherited values stay reachable: finalizing them would close the parent's connections.
@@ -37,23 +43,32 @@ class PerProcess(Generic[T]):
 
     def get(self, create: Callable[[], T]) -> T:
         key = process()
-        return self._values[key] if key in self._values else self._values.setdefault(key, create())
+        if key in self._values:
+            return self._values[key]
+        # If two threads get here at once, setdefault gives both the same value.
+        return self._values.setdefault(key, create())
 
     def latest(self) -> T | None:
         """Returns the value of this process or of its nearest ancestor."""
-        return [None, *self._values.values()][-1]
+        values = list(self._values.values())
+        return values[-1] if values else None
 
 
 def green() -> str:
     """Returns the name of the library that has patched the standard library, if any."""
-    for library, module, test in (
-        ("gevent", "monkey", "is_module_patched"),
-        ("eventlet", "patcher", "is_monkey_patched"),
-    ):
-        patched = getattr(sys.modules.get(f"{library}.{module}"), test, None)
-        if patched and any(map(patched, ("socket", "select", "thread", "threading"))):
-            return library
+    if _reports_patch("gevent.monkey", "is_module_patched"):
+        return "gevent"
+    if _reports_patch("eventlet.patcher", "is_monkey_patched"):
+        return "eventlet"
     return ""
+
+
+def _reports_patch(module: str, function: str) -> bool:
+    """Asks a library whether it has patched sockets or threads, without importing it."""
+    is_patched = getattr(sys.modules.get(module), function, None)
+    if not is_patched:
+        return False
+    return any(map(is_patched, ("socket", "select", "thread", "threading")))
 
 
 def native(module: str, name: str) -> Any:
@@ -73,67 +88,20 @@ def spawn(function: Callable[[], None]) -> None:
         try:
             function()
         finally:
-            if green() == "gevent":  # patched sockets give the thread a hub, which has descriptors
+            # Using a patched socket creates a hub for the thread. Close its file descriptors.
+            if green() == "gevent":
                 sys.modules["gevent"].get_hub().destroy()
 
-    native("_thread", "start_new_thread")(run, ())
-
-
-class PollSelector(selectors.SelectSelector):
-    """Replaces the patched selectors, which run a hub and may be limited to 1,024 descriptors."""
-
-    def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
-        poll, readable, writable = (
-            native("select", name) for name in ("poll", "POLLIN", "POLLOUT")
-        )
-        poller, keys = poll(), self.get_map()
-        read, write = selectors.EVENT_READ, selectors.EVENT_WRITE
-        for key in keys.values():
-            poller.register(
-                key.fd, (key.events & read and readable) | (key.events & write and writable)
-            )
-        ready = poller.poll(None if timeout is None else max(0, timeout) * 1000)
-        return [
-            (keys[fd], keys[fd].events & ((got & ~writable and read) | (got & ~readable and write)))
-            for fd, got in ready
-        ]
-
-
-class Loop(asyncio.SelectorEventLoop):
-    """An event loop that uses neither greenlets nor the standard executor.
-
-    That executor rejects work once the main thread returns, and a hung call blocks exit.
-    """
-
-    def __init__(self) -> None:
-        super().__init__(PollSelector() if green() and os.name == "posix" else None)
-        self.set_debug(False)  # debug mode logs from the loop
-
-    def run_in_executor(
-        self, executor: Any, func: Callable[..., T], *args: Any
-    ) -> asyncio.Future[T]:
-        future: asyncio.Future[T] = self.create_future()
-
-        def settle(setter: Callable[[Any], None], value: object) -> None:
-            with contextlib.suppress(RuntimeError):  # the loop is closed
-                self.call_soon_threadsafe(lambda: None if future.done() else setter(value))
-
-        def run() -> None:
-            try:
-                settle(future.set_result, func(*args))
-            except Exception as error:
-                settle(future.set_exception, error)
-
-        spawn(run)
-        return future
-
-    async def getaddrinfo(self, host: Any, port: Any, **options: Any) -> Any:
-        lookup = native("socket", "getaddrinfo")
-        return await self.run_in_executor(None, lambda: lookup(host, port, **options))
+    start_new_thread = native("_thread", "start_new_thread")
+    start_new_thread(run, ())
 
 
 class EventletRelay:
-    """Runs callbacks from other threads in an eventlet hub, which has no thread-safe entry point."""
+    """Runs callbacks from other threads in an eventlet hub.
+
+    The hub has no thread-safe entry point, so a thread queues its callback and writes a byte to a
+    socket. A greenlet waits for that socket, and runs the queued callbacks.
+    """
 
     def __init__(self) -> None:
         self._callbacks: collections.deque[Callable[[], None]] = collections.deque()
@@ -153,44 +121,79 @@ class EventletRelay:
             with contextlib.suppress(BlockingIOError):
                 self._reader.recv(4096)
             while self._callbacks:
-                self._callbacks.popleft()()
-            # A forked child shares the hub's epoll instance, and can unregister the socket.
+                callback = self._callbacks.popleft()
+                callback()
+
+            # Wait until the socket is readable. That needs a timeout, because a forked child shares
+            # the hub's epoll instance and can unregister the socket.
             with contextlib.suppress(TimeoutError):
                 sys.modules["eventlet.hubs"].trampoline(
                     self._reader, read=True, timeout=MAX_SLEEP, timeout_exc=TimeoutError
                 )
 
 
-def sleeper() -> tuple[Callable[[float], object], Callable[[], object]]:
-    """Returns a sleep function for this thread or greenlet, and a thread-safe function that ends the sleep."""
-    # A hub, which runs signal handlers and finalizers, cannot yield.
+# A function that sleeps for some seconds, and one with which any thread can end that sleep.
+Sleeper = tuple[Callable[[float], object], Callable[[], object]]
+
+
+def sleeper() -> Sleeper:
+    """Returns a Sleeper that blocks only the calling thread or greenlet."""
+    # Signal handlers and finalizers can run in the hub itself, which cannot yield to another
+    # greenlet. There, the whole thread has to sleep.
     match green():
-        case "gevent" if (hub := sys.modules["gevent"].get_hub()) is not sys.modules[
-            "gevent"
-        ].getcurrent():
-            event = import_module("gevent.event").Event()
-            return event.wait, lambda: hub.loop.run_callback_threadsafe(event.set)
-        case "eventlet" if (
-            hub := sys.modules["eventlet.hubs"].get_hub()
-        ).greenlet is not sys.modules["eventlet"].getcurrent():
-            relay = vars(hub).setdefault("leasenode_relay", PerProcess()).get(EventletRelay)
-            semaphore = sys.modules["eventlet"].Semaphore(0)
-            return lambda timeout: semaphore.acquire(timeout=timeout), lambda: relay.call(
-                semaphore.release
-            )
-    # Not SimpleQueue: its get blocks forever if the timeout passes during a signal handler or a preemption.
+        case "gevent":
+            hub = sys.modules["gevent"].get_hub()
+            if hub is not sys.modules["gevent"].getcurrent():
+                return _gevent_sleeper(hub)
+        case "eventlet":
+            hub = sys.modules["eventlet.hubs"].get_hub()
+            if hub.greenlet is not sys.modules["eventlet"].getcurrent():
+                return _eventlet_sleeper(hub)
+    return _thread_sleeper()
+
+
+def _gevent_sleeper(hub: Any) -> Sleeper:
+    event = import_module("gevent.event").Event()
+
+    def wake() -> None:
+        hub.loop.run_callback_threadsafe(event.set)
+
+    return event.wait, wake
+
+
+def _eventlet_sleeper(hub: Any) -> Sleeper:
+    # Each hub needs one relay in each process, so the relays are stored on the hub.
+    relays = vars(hub).setdefault("leasenode_relay", PerProcess())
+    relay = relays.get(EventletRelay)
+    semaphore = sys.modules["eventlet"].Semaphore(0)
+
+    def sleep(timeout: float) -> None:
+        semaphore.acquire(timeout=timeout)
+
+    def wake() -> None:
+        relay.call(semaphore.release)
+
+    return sleep, wake
+
+
+def _thread_sleeper() -> Sleeper:
+    # Sleep by waiting for a lock that is already taken. A SimpleQueue would not do: its get blocks
+    # forever if the timeout passes during a signal handler or a preemption.
     asleep = native("_thread", "allocate_lock")()
     asleep.acquire()
+
+    def sleep(timeout: float) -> None:
+        asleep.acquire(timeout=timeout)
 
     def wake() -> None:
         with contextlib.suppress(RuntimeError):  # already woken
             asleep.release()
 
-    return lambda timeout: asleep.acquire(timeout=timeout), wake
+    return sleep, wake
 
 
 class Flag:
-    """A one-time event that any thread may set, and that threads, greenlets and tasks may wait for."""
+    """A one-time event. Any thread may set it, and threads, greenlets and tasks may wait for it."""
 
     def __init__(self) -> None:
         self.done = False
@@ -220,6 +223,7 @@ class Flag:
         return self.done
 
     async def wait_async(self) -> None:
-        loop, event = asyncio.get_running_loop(), asyncio.Event()
+        loop = asyncio.get_running_loop()
+        event = asyncio.Event()
         with self.notifying(lambda: loop.call_soon_threadsafe(event.set)):
             await event.wait()

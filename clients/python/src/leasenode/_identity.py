@@ -1,4 +1,7 @@
-"""Cluster pinning and rollback detection; see "Cluster identity" in docs/reference/write-a-client.md."""
+"""Keeps a client on one cluster, and detects a rollback of that cluster to older data.
+
+See "Cluster identity" in docs/reference/write-a-client.md.
+"""
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
@@ -10,11 +13,11 @@ CLUSTER_ID = "Leasenode-Cluster-Id"
 
 @dataclass
 class Pin:
-    """One cluster. Leases keep the Pin that granted them."""
+    """What the client knows about one cluster. A lease keeps the Pin of the one that granted it."""
 
-    id: str
-    index: int = 0
-    rollback: str = ""  # never cleared, even if the index catches up
+    id: str  # unless it is configured, empty until the first response
+    index: int = 0  # the highest log index that the cluster has reported
+    rollback: str = ""  # describes a detected rollback; stays set even if the index catches up
 
     def check(self) -> None:
         if self.rollback:
@@ -22,32 +25,42 @@ class Pin:
 
 
 class Identity:
+    """The cluster that the client uses. It changes only when a restore replaces that cluster."""
+
     def __init__(self, cluster_id: str) -> None:
         self.pin = Pin(cluster_id)
         self.on_rollback: set[Callable[[], None]] = set()
-        self._replaced: set[str] = set()
+        self._replaced: set[str] = set()  # the IDs of earlier pins, to which it never returns
 
     def inherit(self, parent: "Identity") -> None:
-        self.pin, self._replaced = replace(parent.pin), parent._replaced.copy()
+        """Copies what the parent process knew at the fork."""
+        self.pin = replace(parent.pin)
+        self._replaced = parent._replaced.copy()
 
     def follow(self, mismatch: Mapping[str, str]) -> bool:
-        """Follows a restore forward, never back. Reports whether the node's cluster is now pinned."""
+        """Moves to a restored cluster, if the metadata of a WRONG_CLUSTER error announces one.
+
+        Reports whether the node that sent the error is now in the pinned cluster.
+        """
         actual = mismatch["actual"]
-        if (
-            mismatch["successor"] == "true"
-            and mismatch["expected"] == self.pin.id
-            and actual not in self._replaced
-        ):
+        restored_from_pin = mismatch["successor"] == "true" and mismatch["expected"] == self.pin.id
+        if restored_from_pin and actual not in self._replaced:
             self._replaced.add(self.pin.id)
             self.pin = Pin(actual)
         return actual == self.pin.id
 
     def verify(self, headers: Mapping[str, str], pin: Pin, floor: int) -> None:
-        """Raises if a response must be discarded. pin and floor, its index, were read before sending."""
+        """Records the headers of a response, and raises if it must be discarded.
+
+        pin and floor are the pin and its index from before the request was sent. A later index
+        would prove nothing, because responses can arrive in any order.
+        """
         actual = headers.get(CLUSTER_ID, "")
-        pin.id = pin.id or actual
+        if not pin.id:
+            pin.id = actual
         if pin is not self.pin or actual not in ("", pin.id):
             raise ValueError(f"discarded a response from cluster {actual}: expected {self.pin.id}")
+
         index = int(headers.get("Leasenode-Index", 0))
         if 0 < index < floor and not pin.rollback:
             pin.rollback = (

@@ -25,37 +25,46 @@ async def locked(lock: asyncio.Lock, end: float) -> AsyncIterator[bool]:
 
 
 class KeyQueue:
-    """Admits one wait, one plain acquire and one abandoned acquire at a time, each in order of arrival."""
+    """Makes the callers of one client take turns at a key, in order of arrival.
+
+    There are three independent lines: polling for acquires that wait, trying for those that do not,
+    and resolving for the cleanup of acquires whose caller has left.
+    """
 
     def __init__(self) -> None:
+        self._polling = asyncio.Lock()
+        self._trying = asyncio.Lock()
+        self._resolving = asyncio.Lock()
+        # The cleanups that may still have to release the key.
         self._abandoned: set[asyncio.Task[None]] = set()
-        self._polling, self._trying, self._resolving = (
-            asyncio.Lock(),
-            asyncio.Lock(),
-            asyncio.Lock(),
-        )
-        self._held: tuple[float, HeldError] | None = (
-            None  # the latest rejection, and when its call began
-        )
+        # The latest plain acquire that found the key held: when it began, and its error.
+        self._held: tuple[float, HeldError] | None = None
 
     @contextlib.asynccontextmanager
     async def polling(self, end: float) -> AsyncIterator[bool]:
         """Yields whether the caller's turn came before end."""
-        async with locked(self._polling, end) as first:
-            if first:
-                await self._settle(min(MAX_SLEEP, (end - now()) / 2))
-            yield first
+        async with locked(self._polling, end) as admitted:
+            if admitted:
+                await self._wait_for_cleanups(min(MAX_SLEEP, (end - now()) / 2))
+            yield admitted
 
     @contextlib.asynccontextmanager
     async def trying(self, end: float) -> AsyncIterator[None]:
-        """Admits a plain acquire, unless one that began after the caller arrived found the key held."""
+        """Admits a plain acquire, or raises.
+
+        If an acquire that began after the caller arrived has found the key held, the caller gets
+        the same error, and needs no request of its own.
+        """
         arrived = now()
-        async with locked(self._trying, end) as first:
-            if self._held and self._held[0] > arrived:
-                raise copy.copy(self._held[1])
-            if not first:
+        async with locked(self._trying, end) as admitted:
+            if self._held:
+                held_at, rejection = self._held
+                if held_at > arrived:
+                    raise copy.copy(rejection)
+            if not admitted:
                 raise LeaseError("UNAVAILABLE", "earlier acquires of the key got no response")
-            await self._settle((end - now()) / 2)
+
+            await self._wait_for_cleanups((end - now()) / 2)
             began = now()
             try:
                 yield
@@ -66,16 +75,16 @@ class KeyQueue:
     @contextlib.asynccontextmanager
     async def resolving(self, end: float) -> AsyncIterator[bool]:
         """Like polling, for an abandoned acquire."""
-        async with locked(self._resolving, end) as first:
-            yield first
+        async with locked(self._resolving, end) as admitted:
+            yield admitted
 
     def defer_to(self, cleanup: asyncio.Task[None]) -> None:
         """Delays callers, so that they do not find the key held by an abandoned acquire."""
         self._abandoned.add(cleanup)
-        cleanup.add_done_callback(
-            lambda task: self._abandoned.discard(task)
-        )  # keeps the queue alive
+        # The transport refers to its queues weakly. The lambda refers to self, which keeps this
+        # queue alive until the cleanup ends.
+        cleanup.add_done_callback(lambda task: self._abandoned.discard(task))
 
-    async def _settle(self, timeout: float) -> None:
+    async def _wait_for_cleanups(self, timeout: float) -> None:
         if self._abandoned:
             await asyncio.wait(self._abandoned, timeout=timeout)

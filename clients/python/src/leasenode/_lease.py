@@ -1,3 +1,9 @@
+"""The public Lease, and the helpers that run application code under it.
+
+This code runs on the application's threads. A "block" is the body of a `with` or `async with`
+statement. Each block passes along its stack frame, with which _nesting detects deadlocks.
+"""
+
 import asyncio
 import contextlib
 import math
@@ -8,22 +14,26 @@ from functools import partial
 from types import FrameType
 from typing import Any, Self
 
+from ._claim import Claim
 from ._clock import MAX_SLEEP, now
-from ._core import Claim, Core
+from ._core import Core
 from ._errors import ClosedError, FencedError, require
 from ._grant import EXPIRED, RELEASED, Grant
 from ._hard_deadline import HardDeadline
 
 
 class Lease:
-    """A granted key, by default renewed in the background until it is released or lost. Safe for concurrent use.
+    """A granted key. By default, it is renewed in the background until it is released or lost.
 
     A lease that misses its deadline is held again, at the same epoch, if a later renewal succeeds.
-    In `with` or `async with`, it behaves like a block of Holder.lock.
+    In `with` or `async with`, it behaves like a block of Holder.lock. It is safe for concurrent
+    use.
     """
 
     def __init__(self, core: Core, claim: Claim, grant: Grant) -> None:
-        self._core, self._claim, self._grant = core, claim, grant
+        self._core = core
+        self._claim = claim
+        self._grant = grant
 
     def __repr__(self) -> str:
         return f"Lease(key={self.key!r}, epoch={self.epoch}, held={self.held})"
@@ -44,7 +54,7 @@ class Lease:
 
     @property
     def held(self) -> bool:
-        """Whether this process is the owner now. It reads the clock, so it is correct after a pause."""
+        """Whether this process is the owner now. It reads the clock, so a pause cannot fool it."""
         return self._grant.fence() is None
 
     @property
@@ -58,8 +68,9 @@ class Lease:
             raise fence
 
     def wait(self, timeout: float = math.inf) -> bool:
-        """Blocks until the work must stop, because of a fence or a shutdown. Returns False on timeout."""
-        end, stop = now() + timeout, self._grant.stop
+        """Blocks until a fence or a shutdown tells the work to stop. Returns False on timeout."""
+        end = now() + timeout
+        stop = self._grant.stop
         while self.held and not stop.done and not self._core.stopping:
             if now() >= end:
                 return False
@@ -67,10 +78,11 @@ class Lease:
         return True
 
     def renew(self) -> None:
-        """Renews the lease now, as manual renewal requires. It tries for up to the ttl minus the margin.
+        """Renews the lease now, as manual renewal requires.
 
-        Raises a LeaseError with the reason LEASE_LOST if the cluster has ended the lease, and FencedError
-        if it is already known to have ended. After any other error, the lease keeps its deadline.
+        It tries for up to the ttl minus the margin. Raises a LeaseError with the reason LEASE_LOST
+        if the cluster has ended the lease, and FencedError if it is already known to have ended.
+        After any other error, the lease keeps its deadline.
         """
         self._check_renewable()
         self._core.runtime.call(partial(self._core.renew, self._grant, self._claim.options.timing))
@@ -85,8 +97,9 @@ class Lease:
     def release(self) -> None:
         """Fences the lease immediately and releases the key. Call it after the work has stopped.
 
-        The key stays taken until at_least has passed. After a timeout or an interruption, the release
-        continues in the background. It sends nothing in a forked child, or after the client is closed.
+        The key stays taken until at_least has passed. After a timeout or an interruption, the
+        release continues in the background. It sends nothing in a forked child, or after the client
+        is closed.
         """
         self._grant.end(RELEASED, "it was released")
         with contextlib.suppress(ClosedError):
@@ -115,37 +128,46 @@ class Lease:
         await self._block_async.__aexit__(*error)
 
     def _check_renewable(self) -> None:
-        if (fence := self._grant.fence()) and fence.fence_reason != EXPIRED:
+        fence = self._grant.fence()
+        if fence and fence.fence_reason != EXPIRED:
             raise fence
 
     def _caller(self) -> "Caller":
-        """Admits one block: the end of a second would release the key under the first."""
-        scoped, self._claim.scoped = self._claim.scoped, True
-        if scoped:
+        """Gives the lease to a block.
+
+        A second block is rejected, because its end would release the key while the first runs.
+        """
+        # One statement without a call, so that no other thread runs between the read and the write.
+        already_used, self._claim.scoped = self._claim.scoped, True
+        if already_used:
             self.check()
-        require(not scoped, "lease", "used in only one block")
+        require(not already_used, "lease", "used in only one block")
         return Caller(self._core, self._claim)
 
 
 class Caller:
-    """The application's side of a Claim."""
+    """Runs Core.acquire and Core.finish for one Claim on the client's loop, and waits for them."""
 
     def __init__(self, core: Core, claim: Claim) -> None:
-        self._core, self.claim = core, claim
-        # An exception from a signal handler can skip even a finally clause.
-        claim.finalizer = weakref.ref(
-            self, lambda _: core.runtime.submit(lambda: core.finish(claim))
-        )
+        self._core = core
+        self.claim = claim
+
+        def finish_claim(_: object) -> None:
+            core.runtime.submit(lambda: core.finish(claim))
+
+        # An exception from a signal handler can skip even the finally clause that calls finish.
+        # The claim is then finished when this object is garbage-collected.
+        claim.finalizer = weakref.ref(self, finish_claim)
 
     def acquire(self) -> Lease:
-        self._check_nesting(asyncio._get_running_loop())
-        return self._deliver(self._core.runtime.call(partial(self._core.acquire, self.claim)))
+        self._check_nesting(blocked_loop=asyncio._get_running_loop())
+        grant = self._core.runtime.call(partial(self._core.acquire, self.claim))
+        return self._deliver(grant)
 
     async def acquire_async(self) -> Lease:
-        self._check_nesting(None)
-        return self._deliver(
-            await self._core.runtime.call_async(partial(self._core.acquire, self.claim))
-        )
+        self._check_nesting(blocked_loop=None)
+        grant = await self._core.runtime.call_async(partial(self._core.acquire, self.claim))
+        return self._deliver(grant)
 
     def finish(self) -> None:
         with contextlib.suppress(ClosedError):
@@ -157,8 +179,10 @@ class Caller:
 
     @contextlib.contextmanager
     def block(self, frame: FrameType, lease: Lease | None = None) -> Iterator[Lease]:
+        """Runs a block under the given lease or a newly acquired one, and then releases it."""
         try:
-            lease = lease or self.acquire()
+            if not lease:
+                lease = self.acquire()
             with Term(lease).checked(frame):
                 yield lease
         finally:
@@ -169,7 +193,8 @@ class Caller:
         self, frame: FrameType, lease: Lease | None = None
     ) -> AsyncIterator[Lease]:
         try:
-            lease = lease or await self.acquire_async()
+            if not lease:
+                lease = await self.acquire_async()
             async with Term(lease).cancelling(frame):
                 yield lease
         finally:
@@ -183,30 +208,35 @@ class Caller:
         lease = Lease(self._core, self.claim, grant)
         self.claim.delivered = True
         if not self.claim.scoped:
-            self.claim.finalizer = None
+            self.claim.finalizer = None  # the lease outlives this Caller
         return lease
 
 
 class Term:
-    """One run of application code under a lease."""
+    """One run of a block or a work function. It fails if the lease is fenced at any time in it."""
 
     def __init__(self, lease: Lease) -> None:
-        self._lease, self._grant = lease, lease._grant
-        self._runtime, self._nesting = lease._core.runtime, lease._core.nesting
-        self._expiry, self._stop = self._grant.expiry, self._grant.stop
+        self._lease = lease
+        self._grant = lease._grant
+        self._runtime = lease._core.runtime
+        self._nesting = lease._core.nesting
+        self._earlier_expiry = self._grant.expiry  # from before this run, so it does not count
+        self._stop = self._grant.stop
 
     def fence(self) -> FencedError | None:
         """Returns the fence that interrupted the run, even if the lease has since resumed."""
         if self._runtime.forked:
             return None
         fence = self._stop.fence or self._grant.fence()
-        if fence and fence.fence_reason != RELEASED:
+        if fence and fence.fence_reason != RELEASED:  # work may release its own lease
             return fence
-        return None if self._grant.expiry is self._expiry else self._grant.expiry
+        if self._grant.expiry is self._earlier_expiry:
+            return None
+        return self._grant.expiry
 
     @contextlib.contextmanager
     def checked(self, frame: FrameType) -> Iterator[None]:
-        """Raises FencedError before or after the block, which frame runs, if the lease was fenced."""
+        """Raises FencedError before or after the block if the lease was fenced."""
         self._check()
         if fence := self._grant.fence():  # released before the block began
             raise fence
@@ -218,9 +248,8 @@ class Term:
         options = self._lease._claim.options
         if not options.on_hard_deadline:
             return contextlib.nullcontext()
-        return HardDeadline(
-            self._grant, options.timing, partial(options.on_hard_deadline, self._lease)
-        ).watching(self._runtime)
+        overdue = partial(options.on_hard_deadline, self._lease)
+        return HardDeadline(self._grant, options.timing, overdue).watching(self._runtime)
 
     def _check(self) -> None:
         if fence := self.fence():
@@ -229,10 +258,16 @@ class Term:
     @contextlib.asynccontextmanager
     async def cancelling(self, frame: FrameType) -> AsyncIterator[None]:
         """Like checked, and cancels the block when it must stop."""
-        loop, scope, active = asyncio.get_running_loop(), asyncio.timeout(None), True
+        loop = asyncio.get_running_loop()
+        # This timeout has no deadline. Moving its deadline to the present cancels the block.
+        scope = asyncio.timeout(None)
+        active = True
 
         def cancel() -> None:
-            if active and not scope.expired() and (self.fence() or self._stop.fence is None):
+            if not active or scope.expired():
+                return
+            # A stop without a fence is a shutdown. A release by the work itself cancels nothing.
+            if self.fence() or self._stop.fence is None:
                 scope.reschedule(loop.time())
 
         try:
@@ -244,7 +279,7 @@ class Term:
                     yield
         except TimeoutError:
             if not scope.expired():
-                raise
+                raise  # the block raised its own TimeoutError
             raise self.fence() or ClosedError("the holder is shutting down") from None
         finally:
             active = False

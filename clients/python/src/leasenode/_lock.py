@@ -1,3 +1,5 @@
+"""The context manager that Holder.lock returns."""
+
 import asyncio
 import sys
 from collections.abc import Callable
@@ -5,7 +7,8 @@ from dataclasses import dataclass
 from types import FrameType
 from typing import Any
 
-from ._core import Claim, Core, Options
+from ._claim import Claim, Options
+from ._core import Core
 from ._host import PerProcess
 from ._lease import Caller, Lease
 
@@ -14,10 +17,10 @@ from ._lease import Caller, Lease
 class Block:
     """An open `with` or `async with` block."""
 
-    manager: Any
+    manager: Any  # the context manager from Caller.block or block_async, which releases the lease
     lease: Lease
-    frame: FrameType
-    task: object = None
+    frame: FrameType  # of the function that has the `with` statement
+    task: object = None  # set only for `async with`
 
 
 class Lock:
@@ -27,27 +30,29 @@ class Lock:
     """
 
     def __init__(self, options: Options, core: Callable[[], Core]) -> None:
-        self._options, self._core = options, core
-        self._blocks: PerProcess[list[Block]] = (
-            PerProcess()
-        )  # a fenced block can overlap the next one
+        self._options = options
+        self._core = core
+        # There can be several open blocks, because one that was fenced can overlap the next.
+        self._blocks: PerProcess[list[Block]] = PerProcess()
 
     def __enter__(self) -> Lease:
         manager = self._caller().block(sys._getframe(1))
-        return self._opened(Block(manager, manager.__enter__(), sys._getframe(1)))
+        lease = manager.__enter__()
+        return self._opened(Block(manager, lease, sys._getframe(1)))
 
     def __exit__(self, *error: Any) -> None:
-        if block := self._closing(sys._getframe(1), None):
+        block = self._pop_block(sys._getframe(1), None)
+        if block:
             block.manager.__exit__(*error)
 
     async def __aenter__(self) -> Lease:
         manager = self._caller().block_async(sys._getframe(1))
-        return self._opened(
-            Block(manager, await manager.__aenter__(), sys._getframe(1), asyncio.current_task())
-        )
+        lease = await manager.__aenter__()
+        return self._opened(Block(manager, lease, sys._getframe(1), asyncio.current_task()))
 
     async def __aexit__(self, *error: Any) -> None:
-        if block := self._closing(sys._getframe(1), asyncio.current_task()):
+        block = self._pop_block(sys._getframe(1), asyncio.current_task())
+        if block:
             await block.manager.__aexit__(*error)
 
     def _caller(self) -> Caller:
@@ -55,19 +60,31 @@ class Lock:
 
     def _opened(self, block: Block) -> Lease:
         blocks = self._blocks.get(list)
-        blocks += [block]  # not a call, after which a signal handler could run
+        # Python can run a signal handler after a call such as append, but not after +=. Its
+        # exception would leave a block in the list that is never exited.
+        blocks += [block]
         return block.lease
 
-    def _closing(self, frame: FrameType, task: object) -> Block | None:
-        """Removes the caller's block. If in doubt, it picks the oldest, so that the live lease is released last."""
+    def _pop_block(self, frame: FrameType, task: object) -> Block | None:
+        """Removes and returns the block that the caller is leaving."""
         blocks = self._blocks.get(list)
-        candidates = [block for block in blocks.copy() if bool(block.task) == bool(task)]
-        if not candidates:  # the parent process entered it
-            return None
-        # The frame comes first: generators share threads and tasks, and move between them.
-        own = [b for b in reversed(candidates) if b.frame is frame] or [
-            b for b in candidates if b.task is task
-        ]
-        block = (own or candidates)[0]
+        is_async = bool(task)
+        candidates = [block for block in blocks.copy() if bool(block.task) == is_async]
+        if not candidates:
+            return None  # the block was entered before a fork, and belongs to the parent
+        block = find_block(candidates, frame, task)
         blocks.remove(block)
         return block
+
+
+def find_block(blocks: list[Block], frame: FrameType, task: object) -> Block:
+    """Returns the block that the frame or task has entered. blocks has the oldest first."""
+    # The frame is the best evidence: generators share threads and tasks, and move between them.
+    for block in reversed(blocks):
+        if block.frame is frame:
+            return block
+    for block in blocks:
+        if block.task is task:
+            return block
+    # If in doubt, pick the oldest, so that the lease that is still held is released last.
+    return blocks[0]

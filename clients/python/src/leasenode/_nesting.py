@@ -1,3 +1,9 @@
+"""Detects deadlocks such as this one, by looking for the outer block on the call stack:
+
+with holder.lock("a"):
+    with holder.lock("a"):  # would wait forever
+"""
+
 import asyncio
 import contextlib
 import sys
@@ -13,47 +19,61 @@ from ._grant import Grant
 
 @dataclass(eq=False)
 class Scope:
+    """Where a block or a work function runs: its stack frame, and its asyncio loop and task."""
+
     grant: Grant
     frame: FrameType | None
     loop: object
     task: object
 
     def encloses_caller(self) -> bool:
+        """Reports whether the code that calls this method runs inside the block."""
         if self.loop is asyncio._get_running_loop() and self.task is not current_task():
-            return False  # an eager task starts on the stack of its creator
+            # The caller is another task. If it was started eagerly, it is still on its creator's
+            # stack, but it does not block its creator.
+            return False
         return any(frame is self.frame for frame, _ in traceback.walk_stack(sys._getframe()))
 
 
 def current_task() -> object:
-    return asyncio._get_running_loop() and asyncio.current_task()
+    """Like asyncio.current_task, but returns None outside an event loop."""
+    if not asyncio._get_running_loop():
+        return None
+    return asyncio.current_task()
 
 
 class Nesting:
     """Detects a wait that would keep the key's current block or work from ever ending."""
 
     def __init__(self) -> None:
+        # The newest scope of each key. An entry disappears when nothing refers to its scope.
         self._newest: weakref.WeakValueDictionary[str, Scope] = weakref.WeakValueDictionary()
 
     @contextlib.contextmanager
     def scope(self, grant: Grant, frame: FrameType) -> Iterator[None]:
         """Records that frame runs under grant."""
-        scope = self._newest[grant.record.key] = Scope(
-            grant, frame, asyncio._get_running_loop(), current_task()
-        )
+        scope = Scope(grant, frame, asyncio._get_running_loop(), current_task())
+        self._newest[grant.record.key] = scope
         try:
             yield
         finally:
-            scope.frame = scope.loop = scope.task = None  # a traceback can keep the entry alive
+            # A traceback can keep the scope alive, so make sure that it matches no caller.
+            scope.frame = scope.loop = scope.task = None
 
     def enclosing(self) -> set[Grant]:
         """Returns the grants of the blocks that cannot end before the caller returns."""
-        return {
-            scope.grant
-            for ref in self._newest.valuerefs()
-            if (scope := ref()) and scope.encloses_caller()
-        }
+        grants = set()
+        for reference in self._newest.valuerefs():  # a copy, because other threads add scopes
+            scope = reference()
+            if scope and scope.encloses_caller():
+                grants.add(scope.grant)
+        return grants
 
     def check(self, key: str, blocked_loop: object) -> None:
+        """Raises INVALID if a wait for key could never end.
+
+        blocked_loop is the event loop that the wait would block, if any.
+        """
         outer = self._newest.get(key)
         if outer and not outer.grant.fence():
             require(

@@ -1,3 +1,5 @@
+"""The values that the cluster returns, and how they are read from the HTTP API's JSON."""
+
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
@@ -20,12 +22,17 @@ class Record:
     attributes: Mapping[str, str]
     """Empty in renewal events."""
     session: int
-    """The session to which the lease is attached, or 0. Its renewals extend the lease without an event,
-    so a lease that a watch lists with a session is held until an event ends it, regardless of remaining."""
+    """The session to which the lease is attached, or 0.
+
+    A session's renewals extend the lease without an event. So a lease that a watch lists with a
+    session is held until an event ends it, regardless of remaining.
+    """
 
 
 @dataclass(frozen=True)
 class SessionResult:
+    """The result of opening or renewing a session. _session explains detachments."""
+
     id: int
     remaining: float
     detachments: int  # since the session was opened
@@ -58,22 +65,22 @@ def parse_record(data: JSON, now_ms: int | None = None) -> Record:
     """Watches send now_ms instead of each record's remaining_ms."""
     remaining_ms = data["remaining_ms"] if now_ms is None else data["lease_until_ms"] - now_ms
     return Record(
-        data["key"],
-        data["owner"],
-        int(data["epoch"]),
-        max(0, remaining_ms) / 1000,
-        int(data["forgotten_at_epoch"]),
-        data["evicted"],
-        data["attributes"],
-        int(data["session"]),
+        key=data["key"],
+        owner=data["owner"],
+        epoch=int(data["epoch"]),
+        remaining=max(0, remaining_ms) / 1000,
+        forgotten_at_epoch=int(data["forgotten_at_epoch"]),
+        evicted=data["evicted"],
+        attributes=data["attributes"],
+        session=int(data["session"]),
     )
 
 
 def parse_session(data: JSON) -> SessionResult:
     return SessionResult(
-        int(data["session"]),
-        data["remaining_ms"] / 1000,
-        int(data["detachments"]),
-        int(data["acknowledged"]),
-        list(data["detached"]),
+        id=int(data["session"]),
+        remaining=data["remaining_ms"] / 1000,
+        detachments=int(data["detachments"]),
+        acknowledged=int(data["acknowledged"]),
+        detached=list(data["detached"]),
     )

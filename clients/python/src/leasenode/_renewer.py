@@ -1,146 +1,99 @@
-"""Renewal and release; see "Renewals" in docs/reference/write-a-client.md."""
+"""Renews leases in the background. See "Renewals" in docs/reference/write-a-client.md."""
 
 import asyncio
 import contextlib
 import itertools
-import json
 import math
 import random
-from collections.abc import Callable, Collection, Coroutine, Iterable, Iterator
+from collections.abc import Callable, Collection, Coroutine
 from typing import Any
 
+from ._batches import MAX_BATCH, batch_parser, batches, release_item
 from ._call import Call
 from ._clock import MAX_SLEEP, now
-from ._errors import UNSERVED, LeaseError, parse_error
-from ._grant import CLOSED, EXPIRED, LOST, MAX_TTL, Grant, Renewable, Timing
-from ._records import JSON, Record, parse_record, parse_session
-from ._retry import Throttle, backoff
+from ._errors import UNSERVED, LeaseError
+from ._grant import CLOSED, EXPIRED, LOST, Grant, Renewable, Timing
+from ._records import JSON, Record, parse_session
+from ._retry import Throttle
 from ._runtime import cancel_all
 from ._session import Session
-from ._transport import Request, Response, Results, Transport
+from ._transport import Request, Response, Transport
 
-MAX_BATCH = 1000
-MAX_BATCH_BYTES = 900_000  # leaves room for the other fields within a request of 1 MiB
 MAX_OPEN_BATCHES = 32
 WARNING_INTERVAL = 10.0
+NO_SESSION_WARNING_INTERVAL = 600.0
+
+# The interval is multiplied by a random factor in this range, so that holders do not synchronize.
+MIN_JITTER = 0.9
+MAX_JITTER = 1.1
+
+# Scans that take longer than SLOW_SCAN seconds may use only this share of the loop's time.
 SLOW_SCAN = 0.01
-MAX_SCAN_SHARE = 0.2  # of the loop's time
-
-
-def batches(grants: Iterable[Grant]) -> Iterator[list[Grant]]:
-    batch: list[Grant] = []
-    total = 0
-    for grant in grants:
-        size = len(json.dumps(grant.name))
-        if len(batch) == MAX_BATCH or total + size > MAX_BATCH_BYTES:
-            yield batch
-            batch, total = [], 0
-        batch.append(grant)
-        total += size
-    if batch:
-        yield batch
-
-
-def batch_parser(size: int) -> Callable[[JSON], Results]:
-    def parse(data: JSON) -> Results:
-        if len(data["results"]) != size:
-            raise ValueError(f"a batch of {size} has {len(data['results'])} results")
-        return [
-            parse_error(r["error"]) if r.get("error") else parse_record(r["lease"])
-            for r in data["results"]
-        ]
-
-    return parse
-
-
-def release_item(grant: Grant) -> JSON:
-    keep = max(0, min(MAX_TTL, grant.keep_until - now()))
-    return grant.name | {"keep_ms": math.ceil(keep * 1000)}
-
-
-async def release(transport: Transport, grants: list[Grant], timeout: float) -> None:
-    """Releases fenced leases. Retries overload rejections, and raises the first other failure."""
-    end = now() + timeout
-
-    async def send(batch: list[Grant]) -> LeaseError | None:
-        request = Request(
-            "release-batch",
-            {"releases": [*map(release_item, batch)]},
-            parse=batch_parser(len(batch)),
-        )
-        error = None
-        for grant, result in zip(
-            batch, (await Call(transport, request, end - now()).run()).results
-        ):
-            if isinstance(result, Record) or result.reason == "LEASE_LOST":
-                grant.settled = True
-            else:
-                error = request.outcome(result)
-        return error
-
-    while True:
-        for grant in grants:
-            grant.settled |= bool(grant.pin.rollback)
-        errors = await asyncio.gather(
-            *map(send, batches([g for g in grants if not g.settled])), return_exceptions=True
-        )
-        if not (error := next(filter(None, errors), None)):
-            return
-        if (
-            not isinstance(error, LeaseError)
-            or not error.retry_after
-            or now() + (delay := backoff(0, error)) >= end
-        ):
-            raise error
-        await asyncio.sleep(delay)
+MAX_SCAN_SHARE = 0.2
 
 
 class Renewer:
-    """Keeps a holder's leases of one TTL, and signals their fences. It runs on the client's loop.
+    """Renews a holder's leases of one TTL, and tells their work to stop when they are fenced.
 
-    Once the leases are attached to the session, its work does not depend on their number.
+    A new lease is "standalone": it needs its own renewal. That renewal also attaches it to the
+    Session, after which renewing the session extends it. Once all leases are attached, the
+    renewer's work does not depend on their number.
+
+    Once per interval there is a "round", which renews the session and all standalone leases. A
+    renewal that is slow or has failed is repeated before the next round.
+
+    Start reading at _renew_loop. Each of its passes is a "scan". All of this runs on the client's
+    loop.
     """
 
     def __init__(
         self, transport: Transport, owner: str, timing: Timing, on_lost: Callable[[Grant], None]
     ) -> None:
-        self._transport, self._owner, self._timing, self._on_lost = (
-            transport,
-            owner,
-            timing,
-            on_lost,
-        )
+        self._transport = transport
+        self._owner = owner
+        self._timing = timing
+        self._on_lost = on_lost
+
         self._grants: dict[Grant, float] = {}  # when each was added, oldest first
         self._standalone: set[Grant] = set()  # not known to be attached
-        self._queued: dict[
-            Grant, None
-        ] = {}  # standalone leases whose renewal is due and yet to be sent, in order
-        self._endings: list[Grant] = []
+        # The standalone leases whose renewal is due but not sent yet. The dict is an ordered set.
+        self._queued: dict[Grant, None] = {}
+        self._endings: list[Grant] = []  # leases add themselves when they end; see Grant.end
+
         self._session: Session | None = None
-        self._open_after = -math.inf
-        self._task: asyncio.Task[None] | None = None
-        self._requests: set[asyncio.Task[None]] = set()
-        self._batches: set[asyncio.Task[None]] = set()
-        self._round = self._wake_at = math.inf
-        self._wake = asyncio.Event()
-        self._scanned = asyncio.Event()
+        self._open_after = -math.inf  # the earliest time to open a session; infinite while opening
+
+        self._task: asyncio.Task[None] | None = None  # runs _renew_loop
+        self._requests: set[asyncio.Task[None]] = set()  # all open requests
+        self._batches: set[asyncio.Task[None]] = set()  # those that renew standalone leases
+        self._round_at = math.inf
+        self._wake_at = math.inf  # the time of the next scan
+        self._wake = asyncio.Event()  # starts the next scan early
+        self._scanned = asyncio.Event()  # wakes the callers of resumed
+
         self._warn_failed = Throttle(transport.runtime.warn, WARNING_INTERVAL)
         self._warn_fenced = Throttle(transport.runtime.warn, WARNING_INTERVAL)
-        self._warn_standalone = Throttle(transport.runtime.warn, 600)
+        self._warn_standalone = Throttle(transport.runtime.warn, NO_SESSION_WARNING_INTERVAL)
 
     def add(self, grant: Grant) -> None:
+        """Starts to renew a lease and to watch its deadline."""
         if not self._grants:
             self._schedule_round()
-        self._grants[grant], grant.endings = now(), self._endings
+        self._grants[grant] = now()
+        grant.endings = self._endings
         self._standalone.add(grant)
-        self._task = self._task or asyncio.create_task(self._renew_loop())
-        if (
-            grant.deadline if self._timing.manual else min(self._due(grant), self._open_due())
-        ) < self._wake_at:
+        if not self._task:
+            self._task = asyncio.create_task(self._renew_loop())
+
+        if self._timing.manual:
+            needs_scan_at = grant.deadline
+        else:
+            needs_scan_at = min(self._due(grant), self._open_due())
+        if needs_scan_at < self._wake_at:
             self._wake.set()
 
     async def resumed(self, grant: Grant) -> bool:
-        """Waits until a fenced lease is held again, has ended, or no renewal will resume it."""
+        """Returns True once a fenced lease is held again, or False if no renewal will resume it."""
         while grant in self._grants and grant.fence():
             if self._timing.manual or (grant.session or grant).rejected:
                 return False
@@ -149,7 +102,7 @@ class Renewer:
 
     async def renew(self, grant: Grant) -> None:
         """Renews a lease for the application, or raises."""
-        request = self._batch_request([grant], 0)
+        request = self._batch_request([grant], session_id=0)
         response = await Call(self._transport, request, self._timing.window).run()
         error = self._apply(grant, response.results[0], response.sent)
         if error or grant.deadline < self._wake_at:
@@ -158,16 +111,21 @@ class Renewer:
             raise request.outcome(error)
 
     async def close(self) -> None:
+        """Fences all leases permanently, and stops renewing."""
         self._drop_all()
         await cancel_all([self._task] if self._task else [])
 
     def drop(self, grant: Grant) -> None:
+        """Stops renewing a lease, and tells its work to stop."""
         self._grants.pop(grant, None)
         self._standalone.discard(grant)
         self._queued.pop(grant, None)
         if self._session:
             self._session.remove(grant)
         grant.signal()
+        self._notify_waiters()
+
+    def _notify_waiters(self) -> None:
         self._scanned.set()
         self._scanned.clear()
 
@@ -179,26 +137,42 @@ class Renewer:
         self._endings.clear()
 
     def _drop_session(self) -> None:
+        """Gives up the session, which makes all its leases standalone and due for a renewal."""
         at = now()
-        for grant in self._session.grants() if self._session else ():
-            grant.detach(at)
-            self._standalone.add(grant)
+        if self._session:
+            for grant in self._session.grants():
+                grant.detach(at)
+                self._standalone.add(grant)
         self._session = None
 
+    # The schedule.
+
     def _schedule_round(self) -> None:
-        self._round = now() + self._timing.interval * random.uniform(0.9, 1.1)
+        self._round_at = now() + self._timing.interval * random.uniform(MIN_JITTER, MAX_JITTER)
 
     def _due(self, item: Renewable) -> float:
-        return min(
-            self._round,
-            item.retry_at or item.own_deadline - self._timing.window + 1.1 * self._timing.interval,
-        )
+        """Returns when to renew a lease or the session: in the next round, or sooner if needed."""
+        if item.retry_at:
+            return min(self._round_at, item.retry_at)
+        last_renewed = item.own_deadline - self._timing.window
+        return min(self._round_at, last_renewed + MAX_JITTER * self._timing.interval)
 
     def _open_due(self) -> float:
         """Returns when to open a session: ahead of the first round, but not for short locks."""
         if self._session or not self._grants:
             return math.inf
-        return max(self._open_after, next(iter(self._grants.values())) + self._timing.interval / 8)
+        oldest_added_at = next(iter(self._grants.values()))
+        return max(self._open_after, oldest_added_at + self._timing.interval / 8)
+
+    def _next_request_due(self) -> float:
+        times = [self._open_due(), self._round_at]
+        if self._session and self._session.members:
+            times.append(self._due(self._session))
+        if len(self._batches) < MAX_OPEN_BATCHES:
+            times.extend(map(self._due, self._standalone))
+        return min(times)
+
+    # The scan.
 
     async def _renew_loop(self) -> None:
         self._transport.identity.on_rollback.add(self._wake.set)
@@ -209,17 +183,24 @@ class Renewer:
                 if self._session and self._is_obsolete(self._session):
                     self._drop_session()
                 next_fence = self._signal_fences()
-                self._wake_at = min(now() + MAX_SLEEP, next_fence, self._send_due())
-                if (
-                    took := now() - began
-                ) > SLOW_SCAN:  # one scan per response would starve the session's renewals
-                    await asyncio.sleep(min(began + took / MAX_SCAN_SHARE, self._wake_at) - now())
+                latest_wake = now() + MAX_SLEEP
+                next_request = self._send_due()
+                self._wake_at = min(latest_wake, next_fence, next_request)
+
+                # Every response causes a scan. With many leases, the scans could use all of the
+                # loop's time and delay the session's renewals, so rest after a slow one.
+                took = now() - began
+                if took > SLOW_SCAN:
+                    rest_until = min(began + took / MAX_SCAN_SHARE, self._wake_at)
+                    await asyncio.sleep(rest_until - now())
+
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(self._wake_at - now()):
                         await self._wake.wait()
         finally:
             self._transport.identity.on_rollback.discard(self._wake.set)
-            self._task, self._open_after = None, -math.inf
+            self._task = None
+            self._open_after = -math.inf
             self._drop_all()
             await cancel_all(self._requests)
 
@@ -229,28 +210,17 @@ class Renewer:
         return self._transport.runtime.closed or (session.lapsed and not session.members)
 
     def _signal_fences(self) -> float:
-        """Returns the next deadline."""
-        at = now()
-        if self._session and at < self._session.own_deadline:
-            grants = {
-                grant
-                for grant in self._standalone
-                if at >= grant.own_deadline or grant.pin.rollback
-            }
-            deadline = min(
-                [
-                    self._session.own_deadline,
-                    *(g.own_deadline for g in self._standalone if at < g.own_deadline),
-                ]
-            )
-        else:
-            grants, deadline = set(self._grants), math.inf
+        """Tells the work of fenced leases to stop. Returns the next deadline of any other lease."""
+        grants, deadline = self._possibly_fenced()
         while self._endings:
-            if (ended := self._endings.pop()) in self._grants:
+            ended = self._endings.pop()
+            if ended in self._grants:
                 grants.add(ended)
+
         lost = []
         for grant in grants:
-            if not (fence := grant.fence()):
+            fence = grant.fence()
+            if not fence:
                 deadline = min(deadline, grant.deadline)
                 continue
             if fence.fence_reason == LOST:
@@ -261,51 +231,85 @@ class Renewer:
             elif not grant.stop.done:
                 grant.signal()
                 self._warn_fenced(str(fence))
+
         if lost:
             self._transport.runtime.warn(f"lost {len(lost)} lease(s): {lost[0]}")
-        self._scanned.set()
-        self._scanned.clear()
+        self._notify_waiters()
         return deadline
 
+    def _possibly_fenced(self) -> tuple[set[Grant], float]:
+        """Returns the leases that need a check, and the next deadline of the others."""
+        at = now()
+        if not self._session or at >= self._session.own_deadline:
+            return set(self._grants), math.inf
+
+        # No attached lease expires before the session does.
+        grants = set()
+        deadline = self._session.own_deadline
+        for grant in self._standalone:
+            if at >= grant.own_deadline or grant.pin.rollback:
+                grants.add(grant)
+            if at < grant.own_deadline < deadline:
+                deadline = grant.own_deadline
+        return grants, deadline
+
     def _send_due(self) -> float:
-        """Returns when the next request is due."""
+        """Starts the requests that are due. Returns when the next one is."""
         if self._timing.manual:
             return math.inf
-        at, session = now(), self._session
+        at = now()
+        session = self._session
         if at >= self._open_due():
             self._open_after = math.inf
             self._start(self._open_session(at), [], at)
-        self._batches = {task for task in self._batches if not task.done()}
-        waiting = [
-            grant for grant in self._standalone.difference(self._queued) if at >= self._due(grant)
-        ]
-        # Leases that became due together go in key order, so that each batch rewrites few pages of the store.
-        waiting.sort(key=lambda grant: (grant.renewal_began, grant.record.key))
-        self._queued.update(dict.fromkeys(waiting))
-        due = list(itertools.islice(batches(self._queued), MAX_OPEN_BATCHES - len(self._batches)))
-        for grant in itertools.chain(*due):
-            del self._queued[grant]
-        if target := session if session and not session.lapsed else None:
+
+        due = self._take_due_batches(at)
+        attach_to = None
+        if session and not session.lapsed:
+            attach_to = session
             for grant in itertools.chain(*due):
-                target.enroll(grant)
+                session.enroll(grant)
+
         if session and session.members and at >= self._due(session):
             self._start(self._renew_session(session, at), [session], at)
         for batch in due:
-            self._batches.add(self._start(self._renew(batch, target, at), batch, at))
-        if at >= self._round:
+            task = self._start(self._renew(batch, attach_to, at), batch, at)
+            self._batches.add(task)
+
+        if at >= self._round_at:
             self._schedule_round()
-        session_due = self._due(session) if session and session.members else self._round
-        sendable = self._standalone if len(self._batches) < MAX_OPEN_BATCHES else ()
-        return min(self._open_due(), session_due, *map(self._due, sendable))
+        return self._next_request_due()
+
+    def _take_due_batches(self, at: float) -> list[list[Grant]]:
+        """Queues the standalone leases that are due, and takes as many batches as may be sent."""
+        not_queued = self._standalone.difference(self._queued)
+        waiting = [grant for grant in not_queued if at >= self._due(grant)]
+        # Leases that became due together go in key order, so that each batch rewrites few pages of
+        # the cluster's store.
+        waiting.sort(key=lambda grant: (grant.renewal_began, grant.record.key))
+        self._queued.update(dict.fromkeys(waiting))
+
+        self._batches = {task for task in self._batches if not task.done()}
+        capacity = MAX_OPEN_BATCHES - len(self._batches)
+        due = list(itertools.islice(batches(self._queued), capacity))
+        for grant in itertools.chain(*due):
+            del self._queued[grant]
+        return due
+
+    # Requests and their results.
 
     def _start(
         self, request: Coroutine[Any, Any, None], items: Collection[Renewable], at: float
     ) -> asyncio.Task[None]:
-        overlap = (
-            1.1 * self._timing.interval * max(0.5, len(items) / MAX_BATCH)
-        )  # a full batch waits for the round
+        """Starts a request that renews items, and plans another in case this one is slow."""
+        # A small request is repeated after about half an interval. A full batch is expensive, so
+        # it waits for the next round.
+        share = max(0.5, len(items) / MAX_BATCH)
+        overlap = MAX_JITTER * self._timing.interval * share
         for item in items:
-            item.renewal_began, item.retry_at = at, at + overlap
+            item.renewal_began = at
+            item.retry_at = at + overlap
+
         task = asyncio.create_task(request)
         self._requests.add(task)
         task.add_done_callback(self._requests.discard)
@@ -315,14 +319,13 @@ class Renewer:
         try:
             return await Call(self._transport, request, self._timing.window).run()
         finally:
-            self._wake.set()  # the loop runs after the caller has handled the outcome
+            self._wake.set()  # the scan runs only after the caller has handled the outcome
 
     async def _open_session(self, began: float) -> None:
         body = {"owner": self._owner, "ttl_ms": round(self._timing.ttl * 1000)}
         try:
-            self._session = Session(
-                await self._call(Request("open-session", body, parse=parse_session)), self._timing
-            )
+            response = await self._call(Request("open-session", body, parse=parse_session))
+            self._session = Session(response, self._timing)
         except LeaseError as error:
             if error.reason not in UNSERVED:
                 self._warn_standalone(
@@ -331,51 +334,59 @@ class Renewer:
         self._open_after = began + self._timing.interval
 
     async def _renew_session(self, session: Session, began: float) -> None:
+        # The renewal carries one batch of the releases that are not confirmed yet. Those move to
+        # the end of the line, so that the rest go next even if this response is lost.
         pending = [grant for grant in session.given_up if not grant.settled]
         releases: list[Grant] = next(batches(pending), [])
         rest = pending[len(releases) :]
-        session.given_up = dict.fromkeys(
-            rest + releases
-        )  # the rest go next, even if this response is lost
+        session.given_up = dict.fromkeys(rest + releases)
+
         body: JSON = {
             "session": str(session.id),
             "owner": self._owner,
             "acknowledged": str(session.processed),
+            "releases": [release_item(grant) for grant in releases],
         }
-        body["releases"] = [*map(release_item, releases)]
+        request = Request("renew-session", body, parse=parse_session, lingers=True)
         try:
-            response = await self._call(
-                Request("renew-session", body, parse=parse_session, lingers=True)
-            )
+            response = await self._call(request)
         except LeaseError as error:
             if session is self._session and error.reason == "SESSION_LOST":
                 self._drop_session()
             elif session is self._session and session.members:
                 self._failed(session, next(session.grants()), error, began)
-        else:
-            if session is self._session:
-                for grant in releases:
-                    session.given_up.pop(grant, None)
-                self._session_renewed(session, response, began)
-                if rest:
-                    session.retry_at = now()
+            return
+        if session is not self._session:
+            return  # it was dropped meanwhile
+
+        for grant in releases:
+            session.given_up.pop(grant, None)
+        self._session_renewed(session, response, began)
+        if rest:
+            session.retry_at = now()
 
     def _session_renewed(self, session: Session, response: Response, began: float) -> None:
-        processed = session.processed
-        if (
-            response.session.acknowledged > processed
-        ):  # by another process, so any lease may be detached
-            return self._drop_session()
-        self._standalone.update(session.apply(response))
-        if session.deferred and session.processed > processed:
+        processed_before = session.processed
+        if response.session.acknowledged > processed_before:
+            # Another process has acknowledged detachments that this one never saw, so any lease
+            # may be detached.
+            self._drop_session()
+            return
+
+        detached = session.apply(response)
+        self._standalone.update(detached)
+        if not session.deferred:
+            return
+
+        # There are more detachments to fetch. Do that immediately if this page had new ones.
+        if session.processed > processed_before:
             at = now()
-            self._start(
-                self._renew_session(session, at), [session], at
-            )  # without waiting for a scan
-        elif session.deferred and began == session.renewal_began:
+            self._start(self._renew_session(session, at), [session], at)
+        elif began == session.renewal_began:
             session.retry_at = now() + self._timing.retry_delay
 
     async def _renew(self, batch: list[Grant], session: Session | None, began: float) -> None:
+        """Renews standalone leases, and attaches them to the session if there is one."""
         for grant in batch:
             grant.renewals += 1
         numbers = [grant.renewals for grant in batch]
@@ -385,19 +396,22 @@ class Renewer:
             for grant in batch:
                 self._failed(grant, grant, error, began)
             return
+
         for grant, number, result in zip(batch, numbers, response.results):
-            if failure := self._apply(grant, result, response.sent):
+            failure = self._apply(grant, result, response.sent)
+            if failure:
                 if failure.reason != "LEASE_LOST":
                     self._failed(grant, grant, failure, began)
-            elif (
-                session
-                and session is self._session
-                and isinstance(result, Record)
-                and result.session == session.id
-            ):
-                if session.attach(grant, number):
+            elif session and self._names_current_session(result, session):
+                attached = session.attach(grant, number)
+                if attached:
                     self._standalone.discard(grant)
                     self._queued.pop(grant, None)
+
+    def _names_current_session(self, result: Record | LeaseError, session: Session) -> bool:
+        if session is not self._session:
+            return False
+        return isinstance(result, Record) and result.session == session.id
 
     def _batch_request(self, batch: list[Grant], session_id: int) -> Request:
         fields = {"ttl_ms": round(self._timing.ttl * 1000), "session": str(session_id)}
@@ -416,17 +430,20 @@ class Renewer:
             return result
         if (result.key, result.owner, result.epoch) != (own.key, own.owner, own.epoch):
             return LeaseError("OUTCOME_UNKNOWN", "the response is for a different grant")
+
         grant.extend(self._timing.deadline(sent, result.remaining))
         grant.renewed(sent)
         grant.forgotten_at_epoch = max(grant.forgotten_at_epoch, result.forgotten_at_epoch)
         return None
 
     def _failed(self, item: Renewable, affected: Grant, error: LeaseError, began: float) -> None:
+        """Plans the retry of a failed renewal of item. affected is a lease that depends on it."""
         if affected not in self._grants or not item.retry_at:
-            return
+            return  # the lease has ended, or a later renewal has succeeded
         if began == item.renewal_began:
             delay = self._timing.retry_delay
-            # Aligned to a grid, so that leases that fail together are retried together.
-            item.retry_at = math.ceil((now() + max(delay, error.retry_after)) / delay) * delay
+            earliest = now() + max(delay, error.retry_after)
+            # Round up to a multiple of the delay, so that leases that fail together retry together.
+            item.retry_at = math.ceil(earliest / delay) * delay
             item.rejected = error.reason not in UNSERVED
         self._warn_failed(f"cannot renew {affected.record.key!r}: {error}")

@@ -1,4 +1,11 @@
-"""The threads of a client in one process. Log handlers and token functions never run on its event loop."""
+"""The background threads of a client in one process.
+
+One thread runs the client's loop, an asyncio event loop that sends all requests. Application code
+could block that loop and delay renewals, so log handlers and token functions run on other threads.
+
+The application's threads hand over work without a lock, for the reason given in _host. They rely on
+operations that are atomic in Python, such as deque.append and dict.pop.
+"""
 
 import _thread
 import asyncio
@@ -14,7 +21,8 @@ from typing import Any, Generic, Protocol, TypeVar
 
 from ._clock import MAX_SLEEP
 from ._errors import ClosedError, LeaseError
-from ._host import Flag, Loop, green, native, process, spawn
+from ._host import Flag, green, native, process, spawn
+from ._loop import Loop
 
 T = TypeVar("T")
 
@@ -54,16 +62,22 @@ class Log:
 
     def put(self, message: str | None) -> None:
         """Queues a warning, or drops it if the handlers are too far behind. None ends the log."""
-        if message is None or len(self._messages) < MAX_WARNINGS:
-            self._messages.append(message and message[:MAX_WARNING_LENGTH])
-            self._more.set()
+        if message is not None:
+            if len(self._messages) >= MAX_WARNINGS:
+                return
+            message = message[:MAX_WARNING_LENGTH]
+        self._messages.append(message)
+        self._more.set()
 
     def _deliver(self, owner: tuple[int, int]) -> None:
-        while process() == owner and not self.flushed.done:  # greenlets survive fork
+        # A greenlet survives fork, but must not repeat the parent's warnings in the child.
+        while process() == owner and not self.flushed.done:
             self._more = Flag()
             if not self._messages:
                 self._more.wait(60)
-            elif message := self._messages.popleft():
+                continue
+            message = self._messages.popleft()
+            if message:
                 logging.getLogger("leasenode").warning("%s", message)
             else:
                 self.flushed.set()
@@ -77,11 +91,12 @@ class Job(Flag, Generic[T]):
         self.task: asyncio.Task[None] | None = None
         self.error: Exception | None = None
         self._work = work
-        self._values: list[T] = []
+        self._values: list[T] = []  # empty until there is a result, which may be None
 
     async def run(self) -> None:
         try:
-            self._values.append(await self._work())
+            value = await self._work()
+            self._values.append(value)
         except Exception as error:
             self.error = error
 
@@ -96,28 +111,36 @@ class Runtime:
 
     def __init__(self) -> None:
         self.closed = False
-        self.resources = contextlib.AsyncExitStack()
+        self.resources = contextlib.AsyncExitStack()  # closed when the loop ends
         self.dependents: weakref.WeakSet[Dependent] = weakref.WeakSet()  # used only on the loop
         self._process = process()
         self._log = Log()
-        self._inbox: collections.deque[Job[Any]] = collections.deque()
-        self._jobs: set[Job[Any]] = set()
-        self._vacancy = {"loop": True}  # the thread that pops this runs the loop
-        self._thread = 0
+        self._inbox: collections.deque[Job[Any]] = collections.deque()  # jobs yet to be started
+        self._jobs: set[Job[Any]] = set()  # running jobs
+
+        # Concurrent first calls each start a thread. Only the one that pops this ticket runs the
+        # loop, so the loop has started if the dict is empty.
+        self._start_ticket = {"loop": True}
+        self._thread = 0  # the ID of the loop's thread
         self._loop: Loop | None = None
-        self._stop = asyncio.Event()
-        self._ended = Flag()
+        self._stop = asyncio.Event()  # tells the loop to end
+        self._ended = Flag()  # set when it has ended
 
     @property
     def forked(self) -> bool:
+        """Whether the caller is in a forked child, where this runtime's threads do not exist."""
         return process() != self._process
 
     def submit(self, work: Callable[[], Awaitable[T]]) -> Job[T]:
-        """Starts work, in the order of submission. The job fails with ClosedError if the client is closed first."""
+        """Starts work on the loop, in the order of submission.
+
+        The job fails with ClosedError if the client is closed first.
+        """
         job = Job(work)
         if not self._unusable():
             self._inbox.append(job)
             self._wake()
+        # Check again: if the loop has ended meanwhile, nobody else will end the job.
         if self._unusable():
             job.set()
         return job
@@ -142,11 +165,16 @@ class Runtime:
         self._log.put(message)
 
     def close(self) -> None:
-        if self._begin_close() and self._wait(self._ended):
+        has_loop = self._begin_close()
+        if not has_loop:
+            return
+        ended = self._wait(self._ended)
+        if ended:
             self._log.flushed.wait(LOG_FLUSH_TIMEOUT)
 
     async def close_async(self) -> None:
-        if self._begin_close():
+        has_loop = self._begin_close()
+        if has_loop:
             await self._ended.wait_async()
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(self._log.flushed.wait_async(), LOG_FLUSH_TIMEOUT)
@@ -159,10 +187,11 @@ class Runtime:
                 await asyncio.sleep(MAX_SLEEP)
             self._begin_close()
 
-        if not self._vacancy:
+        if not self._start_ticket:
             self.submit(close)
 
     async def drain(self, *, release: bool) -> None:
+        """Gives all holders a short time to complete their releases. See Core.drain."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(RELEASE_TIMEOUT):
                 await asyncio.gather(
@@ -170,24 +199,28 @@ class Runtime:
                 )
 
     def _unusable(self) -> bool:
-        return self.closed or self.forked or sys.is_finalizing()  # threads no longer run then
+        # No other thread runs once the interpreter is finalizing.
+        return self.closed or self.forked or sys.is_finalizing()
 
     def _begin_close(self) -> bool:
-        """Reports whether there is a loop to wait for."""
+        """Tells the loop to end. Reports whether there is a loop to wait for."""
         self.closed = True
-        if self._vacancy or self.forked or sys.is_finalizing():
+        if self._start_ticket or self.forked or sys.is_finalizing():
             return False
         self._wake()
         return True
 
     def _wait(self, flag: Flag) -> bool:
-        # The garbage collector leaves the `with` blocks of abandoned generators, on any thread.
-        while not (flag.done or self.forked or native("_thread", "get_ident")() == self._thread):
+        """Waits until the loop sets flag. Returns False if that could never happen."""
+        # The loop's own thread gets here if its garbage collector finds a generator that is
+        # suspended in a lock's block. It must not wait for itself.
+        while not (flag.done or self.forked or thread_id() == self._thread):
             flag.wait()
         return flag.done
 
     def _wake(self) -> None:
-        if self._vacancy:
+        """Makes the loop look at its inbox, and starts the threads if necessary."""
+        if self._start_ticket:
             self._log.start()
             spawn(self._run)
         elif self._loop:
@@ -196,7 +229,8 @@ class Runtime:
 
     def _start_jobs(self) -> None:
         if self.closed:
-            return self._stop.set()
+            self._stop.set()
+            return
         while self._inbox:
             self._start(self._inbox.popleft())
 
@@ -210,26 +244,33 @@ class Runtime:
         job.task.add_done_callback(ended)
 
     def _run(self) -> None:
-        if not self._vacancy.pop("loop", False):
+        """The main function of the loop's thread."""
+        has_ticket = self._start_ticket.pop("loop", False)
+        if not has_ticket:
             return
-        self._thread = native("_thread", "get_ident")()
+        self._thread = thread_id()
         _running.add(self)
+
         try:
-            with contextlib.closing(self._open_loop()) as self._loop:
-                self._loop.set_exception_handler(
-                    lambda _, c: self.warn(f"{c['message']}: {c.get('exception')!r}")
-                )
+            self._loop = self._open_loop()
+            with contextlib.closing(self._loop):
+                self._loop.set_exception_handler(self._warn_of_exception)
                 self._loop.run_until_complete(self._serve())
         except BaseException as error:
             self.warn(f"the client is closed because its thread failed: {error!r}")
-        self.closed, self._thread = True, 0
+
+        self.closed = True
+        self._thread = 0
         _running.discard(self)
         for flag in *self._jobs, *self._inbox, self._ended:
             flag.set()
         self._log.put(None)
 
+    def _warn_of_exception(self, _loop: object, context: dict[str, Any]) -> None:
+        self.warn(f"{context['message']}: {context.get('exception')!r}")
+
     def _open_loop(self) -> Loop:
-        """Fails calls, but not the client, while the process is out of file descriptors."""
+        """Creates the loop. While file descriptors are lacking, it fails calls and keeps trying."""
         while True:
             try:
                 return Loop()
@@ -246,7 +287,9 @@ class Runtime:
         async with self.resources:
             self._start_jobs()
             await self._stop.wait()
-            while self._inbox:  # they include releases
+
+            # The last jobs may be releases, so let them begin before draining.
+            while self._inbox:
                 self._start(self._inbox.popleft())
             await asyncio.sleep(0)
             await self.drain(release=False)
@@ -257,19 +300,37 @@ class Runtime:
 _running: set[Runtime] = set()
 
 
+def thread_id() -> int:
+    """Identifies the calling OS thread, even under gevent or eventlet."""
+    ident: int = native("_thread", "get_ident")()
+    return ident
+
+
+def _has_other_threads() -> bool:
+    """Reports whether any thread exists apart from the caller's and this package's."""
+    # The threading module does not know all threads, so look at their stacks.
+    frames = sys._current_frames()
+    del frames[thread_id()]
+    own_modules = (__name__, spawn.__module__)
+    for frame in frames.values():
+        outermost, _ = list(traceback.walk_stack(frame))[-1]
+        if outermost.f_globals.get("__name__") not in own_modules:
+            return True
+    return False
+
+
+def _has_children() -> bool:
+    # The exit handler of multiprocessing joins its children, but it may run after ours.
+    multiprocessing = sys.modules.get("multiprocessing")
+    return bool(multiprocessing and multiprocessing.active_children())
+
+
 @atexit.register  # at import, so that it runs after the application's handlers
 def _drain_at_exit() -> None:
-    # Another thread or a greenlet may still be working under a lease. The threading module does not know all threads.
-    frames = sys._current_frames()
-    del frames[native("_thread", "get_ident")()]
-    roots = ([*traceback.walk_stack(frame)][-1][0] for frame in frames.values())
-    others = any(
-        root.f_globals.get("__name__") not in (__name__, spawn.__module__) for root in roots
-    )
-    if multiprocessing := sys.modules.get(
-        "multiprocessing"
-    ):  # its exit handler, which joins them, may run later
-        others |= bool(multiprocessing.active_children())
+    """Releases the remaining leases, unless a thread, child or greenlet may still be using them."""
+    has_threads = _has_other_threads()
+    has_children = _has_children()
+    release = not (has_threads or has_children or green())
     for runtime in _running.copy():
         with contextlib.suppress(LeaseError):
-            runtime.call(lambda: runtime.drain(release=not others and not green()))
+            runtime.call(lambda: runtime.drain(release=release))

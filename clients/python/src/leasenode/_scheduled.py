@@ -25,10 +25,13 @@ def current_lease() -> Lease:
 
 
 def finished(result: T, lease: Lease) -> T:
-    """Rejects a result that would do its work after the release."""
+    """Returns the result of a blocking work function, if the work is really done.
+
+    A coroutine or a generator is rejected, because it would run after the release.
+    """
     if inspect.iscoroutine(result):
         result.close()
-        lease._grant.keep_until = -math.inf  # the job never started
+        lease._grant.keep_until = -math.inf  # the job never started, so at_least does not apply
     deferred = (
         inspect.isawaitable(result) or inspect.isgenerator(result) or inspect.isasyncgen(result)
     )
@@ -41,7 +44,7 @@ def finished(result: T, lease: Lease) -> T:
 
 
 class Scheduled:
-    """See Holder.scheduled."""
+    """The decorator that Holder.scheduled returns. It skips the job if its key is held."""
 
     def __init__(self, lock: Callable[..., Lock]) -> None:
         self._lock = lock
@@ -55,7 +58,7 @@ class Scheduled:
 
     def __call__(self, job: Callable[..., Any]) -> Callable[..., Any]:
         def run(*args: Any, **kwargs: Any) -> Any:
-            token = None
+            token = None  # set once the job has the lease
             try:
                 with self._lock(*args, **kwargs) as lease:
                     token = _lease.set(lease)
@@ -80,4 +83,5 @@ class Scheduled:
                 if token:
                     _lease.reset(token)
 
-        return functools.wraps(job)(run_async if inspect.iscoroutinefunction(job) else run)
+        wrapper = run_async if inspect.iscoroutinefunction(job) else run
+        return functools.wraps(job)(wrapper)

@@ -17,71 +17,98 @@ class Extension(NamedTuple):
 
 
 class Session(Renewable):
-    """Follows the holder of docs/spec/session.pml."""
+    """A session, whose renewal extends all the leases that are attached to it.
+
+    A lease can leave the session at any time, for example when it is evicted. The cluster numbers
+    these "detachments", and each renewal returns a page of their keys. A renewal does not extend a
+    detached lease, so its time may be used only after all its detachments have been processed.
+
+    docs/reference/write-a-client.md has examples, and docs/spec/session.pml a model.
+    """
 
     def __init__(self, opened: Response, timing: Timing) -> None:
         super().__init__(opened.sent, timing.deadline(opened.sent, opened.session.remaining))
-        self.id, self.pin = opened.session.id, opened.pin
-        self.processed = 0  # detachments. Invariant: it includes those of every renewal that has raised the deadline
-        self.deferred: Extension | None = (
-            None  # the oldest is retained, so that new detachments cannot postpone it
-        )
-        # The leases that are or may be attached, by key. A fenced lease can share its key with a later grant.
-        self.members: dict[str, list[Grant]] = {}
-        self.given_up: dict[
-            Grant, None
-        ] = {}  # former members; renewals carry their releases, in this order
+        self.id = opened.session.id
+        self.pin = opened.pin
         self._timing = timing
+
+        # The number of detachments that have been processed.
+        # Invariant: it includes those of every renewal that has raised the deadline.
+        self.processed = 0
+        # The time from a renewal whose detachments are not all processed yet. The oldest such
+        # renewal is retained, so that a stream of new detachments cannot postpone it forever.
+        self.deferred: Extension | None = None
+        # The leases that are or may be attached, by key. A key can have several, because a fenced
+        # lease can share it with a later grant.
+        self.members: dict[str, list[Grant]] = {}
+        # Released members, as an ordered set. Renewals repeat their releases, because the session
+        # would otherwise keep a key whose release was lost.
+        self.given_up: dict[Grant, None] = {}
 
     @property
     def lapsed(self) -> bool:
-        """Whether it has probably expired. It has not if an outage has stopped the cluster clock."""
+        """Whether the session has expired by the local clock. An outage can make it last longer."""
         return now() >= self.own_deadline + self._timing.margin
 
     def grants(self) -> Iterator[Grant]:
         return itertools.chain.from_iterable(self.members.values())
 
     def enroll(self, grant: Grant) -> None:
-        """Call it before sending a renewal that names the session."""
-        if grant not in (grants := self.members.setdefault(grant.record.key, [])):
+        """Makes a lease a member. Call it before sending a renewal that may attach the lease."""
+        grants = self.members.setdefault(grant.record.key, [])
+        if grant not in grants:
             grants.append(grant)
 
     def attach(self, grant: Grant, renewal: int) -> bool:
-        """Accepts the attachment by a renewal, unless a detachment of the key was processed after it was sent."""
-        if grant not in self.members.get(grant.record.key, ()) or renewal <= grant.detached_after:
+        """Records that the renewal with this number has attached a lease, unless that is outdated.
+
+        Reports whether the session now extends the lease.
+        """
+        if grant not in self.members.get(grant.record.key, ()):
             return False
+        if renewal <= grant.detached_after:
+            return False  # the lease may have been detached after that renewal
         grant.extend(self.own_deadline)
         grant.session = self
         return True
 
     def remove(self, grant: Grant) -> None:
-        if grant in (grants := self.members.get(grant.record.key, [])):
-            grants.remove(grant)
-            grant.detach(now())  # no later detachment would reach it
-            if not grants:
-                del self.members[grant.record.key]
-            if grant.released:
-                self.given_up[grant] = None
+        grants = self.members.get(grant.record.key, [])
+        if grant not in grants:
+            return
+        grants.remove(grant)
+        # Only members learn of detachments, so the lease must take no more time from the session.
+        grant.detach(now())
+        if not grants:
+            del self.members[grant.record.key]
+        if grant.released:
+            self.given_up[grant] = None
 
     def apply(self, renewal: Response) -> list[Grant]:
-        """Detaches and returns the leases that are new in the page, and only then extends the others.
+        """Processes a renewal's detachments, and only then extends the other leases.
 
-        The page must not begin after the processed detachments.
+        Returns the detached leases. The caller must have checked that the renewal's acknowledged
+        count does not exceed self.processed.
         """
-        result, at = renewal.session, now()
-        keys = result.detached[self.processed - result.acknowledged :]
+        result = renewal.session
+        at = now()
+        already_processed = self.processed - result.acknowledged
+        keys = result.detached[already_processed:]
         detached = [grant for key in keys for grant in self.members.get(key, ())]
         for grant in detached:
             grant.detach(at)
         self.processed += len(keys)
+
         if self.deferred and self.deferred.detachments <= self.processed:
             self._extend(self.deferred.deadline)
             self.deferred = None
+
         deadline = self._timing.deadline(renewal.sent, result.remaining)
         if result.detachments <= self.processed:
             self._extend(deadline)
         elif not self.deferred:
             self.deferred = Extension(result.detachments, deadline)
+
         self.rejected = False
         if not self.deferred:
             self.renewed(renewal.sent)
@@ -90,7 +117,9 @@ class Session(Renewable):
     def _extend(self, deadline: float) -> None:
         if deadline <= self.own_deadline:
             return
-        if now() >= self.own_deadline:  # some may be fenced
+        # Attached leases read the session's deadline, so they need a visit only if it has passed.
+        # They may then be fenced, and have to resume.
+        if now() >= self.own_deadline:
             for grant in self.grants():
                 if grant.session:
                     grant.extend(deadline)

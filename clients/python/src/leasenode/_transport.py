@@ -1,4 +1,7 @@
-"""Single HTTP attempts."""
+"""Sends one HTTP request to one endpoint, and discovers the cluster's members.
+
+Such a request is an "attempt". _call, _wait and _watch decide when and where to send attempts.
+"""
 
 import asyncio
 import contextlib
@@ -24,6 +27,7 @@ MAX_RESPONSE_BYTES = 16 << 20
 DISCOVERY_INTERVAL = 30.0
 DISCOVERY_TIMEOUT = 5.0
 MAX_MEMBERS = 64
+RENEWALS_PER_WEIGHT = 125
 # With TLS 1.3, a client learns that the handshake failed only after it has sent its request.
 CERTIFICATE_ALERT = re.compile("_ALERT_.*(CERTIFICATE|UNKNOWN_CA)")
 
@@ -36,6 +40,8 @@ def parse_single(data: JSON) -> Results:
 
 @dataclass
 class Request:
+    """An API request, and what its attempts have done so far."""
+
     path: str
     body: JSON | None = None  # only mutations have one
     query: dict[str, str] = field(default_factory=dict)
@@ -47,35 +53,35 @@ class Request:
 
     @property
     def weight(self) -> int:
-        """Makes a large batch repeat less: each unit adds a token to a hedge, and skips two steps of the backoff."""
-        return len((self.body or {}).get("renewals", ())) // 125
+        """The size of a batch of renewals, by which Call repeats a large one less often.
+
+        Each unit adds a token to the cost of a hedge, and skips two steps of the backoff.
+        """
+        if not self.body:
+            return 0
+        return len(self.body.get("renewals", ())) // RENEWALS_PER_WEIGHT
 
     def unanswered(self, url: str, problem: str) -> LeaseError:
-        return LeaseError(
-            "OUTCOME_UNKNOWN" if self.body else "UNAVAILABLE", f"{self.path} at {url}: {problem}"
-        )
+        """Returns the error for an attempt without a response. A mutation may have been applied."""
+        reason = "OUTCOME_UNKNOWN" if self.body else "UNAVAILABLE"
+        return LeaseError(reason, f"{self.path} at {url}: {problem}")
 
     def outcome(self, error: LeaseError) -> LeaseError:
         """Returns the error for the caller, given that of the last attempt."""
-        if (
-            self.body
-            and self.unknown
-            and error.reason != "OUTCOME_UNKNOWN"
-            and not is_conclusive(error)
-        ):
-            return LeaseError(
-                "OUTCOME_UNKNOWN",
-                f"an earlier attempt may have been applied; then {error}",
-                error.metadata,
-            )
-        return error
+        may_be_applied = self.body and self.unknown
+        if not may_be_applied or error.reason == "OUTCOME_UNKNOWN" or is_conclusive(error):
+            return error
+        message = f"an earlier attempt may have been applied; then {error}"
+        return LeaseError("OUTCOME_UNKNOWN", message, error.metadata)
 
 
 @dataclass
 class Response:
+    """The result of a successful attempt."""
+
     parsed: Results | SessionResult
-    sent: float
-    pin: Pin
+    sent: float  # when the attempt was sent; a lease counts from then
+    pin: Pin  # the cluster that responded
 
     @property
     def session(self) -> SessionResult:
@@ -96,9 +102,13 @@ class Response:
 
 @dataclass
 class Stream:
+    """A response whose body has not been read yet."""
+
     content: aiohttp.StreamReader
     sent: float
-    verify: Callable[[], None]  # call after each read: the cluster may have been replaced
+    # Raises if the response must be discarded. Call it after each read, because a restore may have
+    # replaced the cluster meanwhile.
+    verify: Callable[[], None]
 
 
 async def read_json(content: aiohttp.StreamReader) -> JSON:
@@ -126,19 +136,25 @@ class Transport:
         self.queues: weakref.WeakValueDictionary[str, KeyQueue] = weakref.WeakValueDictionary()
         self.connections = Connections()
         self.runtime.resources.push_async_callback(self.connections.close)
-        self.warn_of_self_wait = Throttle(self.runtime.warn, 600)
-        self._warn_tls = Throttle(self.runtime.warn, 60)
-        self._discovery: asyncio.Task[None] | None = None
-        self._serving = ""
+        self.warn_of_self_wait = Throttle(self.runtime.warn, interval=600)
+        self._warn_tls = Throttle(self.runtime.warn, interval=60)
         self._probed: set[str] = set()  # the URLs with an open probe
-        self._failed_over = asyncio.Event()
+
+        self._discovery: asyncio.Task[None] | None = None
+        self._serving = ""  # the URL that served most recently
+        self._failed_over = asyncio.Event()  # set when that URL changes
 
     def discover(self, url: str) -> None:
-        """Notes that url has served. From then on, members are refreshed periodically and after each failover."""
-        if url != self._serving and not self.fixed_endpoints:
-            self._serving = url
-            self._failed_over.set()
-            self._discovery = self._discovery or asyncio.create_task(self._discover_loop())
+        """Notes that url has served. If another served before it, the member list is refreshed.
+
+        The first call also starts the periodic refresh.
+        """
+        if url == self._serving or self.fixed_endpoints:
+            return
+        self._serving = url
+        self._failed_over.set()
+        if not self._discovery:
+            self._discovery = asyncio.create_task(self._discover_loop())
 
     async def _discover_loop(self) -> None:
         delay = MAX_SLEEP / 2  # doubles until all members are found: the cluster may be starting
@@ -148,6 +164,7 @@ class Transport:
                 with contextlib.suppress(LeaseError, TimeoutError):
                     await self._learn_members(url)
                     break
+
             found = self.endpoints.members and all(self.endpoints.members.values())
             delay = DISCOVERY_INTERVAL if found else min(2 * delay, DISCOVERY_INTERVAL)
             await asyncio.sleep(MAX_SLEEP)  # limits the rate
@@ -157,19 +174,21 @@ class Transport:
 
     async def _learn_members(self, url: str) -> None:
         async with asyncio.timeout(DISCOVERY_TIMEOUT), self.open(url, Request("status")) as stream:
-            members, scheme = (
-                (await read_json(stream.content))["members"][:MAX_MEMBERS],
-                url.partition(":")[0],
-            )
+            status = await read_json(stream.content)
+            members = status["members"][:MAX_MEMBERS]
             stream.verify()
             if not members:
                 raise ValueError("the node is not a member")
-            self.endpoints.learn(
-                {m["id"]: m["api_addr"] and f"{scheme}://{m['api_addr']}" for m in members}
-            )
+
+            scheme = url.partition(":")[0]
+            urls = {}
+            for member in members:
+                address = member["api_addr"]  # empty if the member is down
+                urls[member["id"]] = f"{scheme}://{address}" if address else ""
+            self.endpoints.learn(urls)
 
     async def probe(self, url: str) -> None:
-        """Sends a request on a new connection. If that responds, long reads that stay silent end early."""
+        """Tests a new connection. If it responds, polls and watches that stay silent end early."""
         if url in self._probed:
             return
         self._probed.add(url)
@@ -183,6 +202,7 @@ class Transport:
     async def send(
         self, url: str, request: Request, *, fresh: bool = False
     ) -> Response | LeaseError:
+        """Makes one attempt, and records whether url served it. Errors are returned, not raised."""
         try:
             async with self.open(url, request, fresh=fresh) as stream:
                 data = await read_json(stream.content)
@@ -204,23 +224,29 @@ class Transport:
     async def open(
         self, url: str, request: Request, *, fresh: bool = False
     ) -> AsyncIterator[Stream]:
-        """Sends a request, on a new connection if fresh. Every failure, even in the block, becomes a LeaseError."""
+        """Sends a request, on a new connection if fresh, and yields the successful response.
+
+        Every failure becomes a LeaseError, including one in the caller's block.
+        """
         headers = request.headers | await self.token.header()
-        headers["sec-leasenode-client"] = (
-            "python"  # not a web page, so the node accepts any host name
-        )
+        # A web page cannot send this header, so with it the node accepts any host name.
+        headers["sec-leasenode-client"] = "python"
         request.sent = True
-        pin, floor = self.identity.pin, self.identity.pin.index
-        if pin.rollback:  # change nothing there; only look for a restored cluster
+
+        pin = self.identity.pin
+        floor = pin.index
+        if pin.rollback:
+            # Change nothing in a rolled-back cluster. A read is enough to learn of a restore.
             request = Request("status")
         if pin.id:
             headers[CLUSTER_ID] = pin.id
         fresh = fresh or self.endpoints.is_stale(url)
         sent = now()
+
         try:
-            options: JSON = (
-                {"ssl": self.tls.context(self._warn_tls)} if url.startswith("https:") else {}
-            )
+            options: JSON = {}
+            if url.startswith("https:"):
+                options["ssl"] = self.tls.context(self._warn_tls)
             async with (
                 self.connections.session(fresh=fresh) as session,
                 session.request(
@@ -233,9 +259,9 @@ class Transport:
                     **options,
                 ) as response,
             ):
-                if (
-                    response.status < 500 and response.status != 429
-                ):  # shedding load is quick, and proves nothing
+                # An overloaded node rejects quickly, which does not show that slower connections
+                # are dead.
+                if response.status < 500 and response.status != 429:
                     self.connections.served(sent, fresh=fresh, grace=max(1, self.hedges.delay))
                 stream = Stream(
                     response.content,
@@ -250,22 +276,29 @@ class Transport:
             raise LeaseError("UNAVAILABLE", f"{request.path} at {url}: {error}") from error
         except LeaseError:
             raise
-        except Exception as error:  # not repr(error), which can include the token
+        except Exception as error:
+            # These messages avoid repr(error), which can include the token.
             if isinstance(error, OSError) and CERTIFICATE_ALERT.search(str(error)):
                 raise LeaseError("UNAVAILABLE", f"{request.path} at {url}: {error}") from error
             raise request.unanswered(url, f"{type(error).__name__}: {error}") from error
 
     async def _rejection(self, url: str, stream: Stream, status: int) -> LeaseError:
+        """Returns the error in a response whose status is not 200."""
         try:
-            error = parse_error((await read_json(stream.content))["error"])
+            body = await read_json(stream.content)
+            error = parse_error(body["error"])
         except (ValueError, KeyError, TypeError):
             problem = f"HTTP status {status} is from a proxy, or this is not a node's --api-addr"
-            # Proxies also use 405 (for a static error page), 408 and 499 after they have forwarded a request.
+            # A proxy's 4xx status means that it did not forward the request. The exceptions are 405
+            # (from a static error page), 408 and 499, which leave the outcome unknown.
             if 400 <= status <= 431 and status not in (405, 408):
                 return LeaseError("UNAVAILABLE", f"{url}: {problem}")
             raise ValueError(problem) from None
+
         if error.reason != "WRONG_CLUSTER":
             stream.verify()
-        elif self.identity.follow(error.metadata):
+            return error
+        followed = self.identity.follow(error.metadata)
+        if followed:
             return LeaseError("UNAVAILABLE", "a restore has replaced the cluster")
         return error

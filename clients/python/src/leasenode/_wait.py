@@ -1,4 +1,9 @@
-"""Overlapping polls; see "Waiting for a key" in docs/reference/write-a-client.md."""
+"""Waits for a held key.
+
+A "poll" is an acquire that the leader keeps in the key's queue for a short time. The leader skips a
+waiter that has no open poll, so each poll is sent before the previous one ends. See "Waiting for a
+key" in docs/reference/write-a-client.md.
+"""
 
 import asyncio
 import math
@@ -15,12 +20,22 @@ MIN_POLL = 0.01
 FIRST_POLL = 0.25
 MAX_POLL = 10.0
 MAX_WAITED = 600.0
+NEXT_POLL_SHARE = 0.75  # the next poll is sent after this share of a poll's length
+MIN_OVERDUE_DELAY = 1.0  # a response is overdue no sooner than this after the poll's length
+# An overdue poll stays open for about a TTL, within these limits. A later grant would have expired.
+MIN_POLL_TIMEOUT = 2.0
+MAX_POLL_TIMEOUT = 30.0
 SELF_WAIT_WARNING = 10.0  # long enough that callers which take turns at a key cause no warning
 BUDGET_INTERVAL = 0.25  # how often a wait that lacks a hedge token checks again
 
+# A wait continues after these errors.
+RETRIED = UNSERVED | {"RESTORING", "ROLLED_BACK", "EXHAUSTED"}
+
 
 def poll_request(request: Request, length: float, began: float) -> Request:
-    times = {"wait_ms": int(length * 1000), "waited_ms": int(min(MAX_WAITED, now() - began) * 1000)}
+    """Turns an acquire into a poll of the given length, for a wait that started at began."""
+    waited = min(MAX_WAITED, now() - began)
+    times = {"wait_ms": int(length * 1000), "waited_ms": int(waited * 1000)}
     return Request("acquire", (request.body or {}) | times)
 
 
@@ -28,102 +43,126 @@ def poll_request(request: Request, length: float, began: float) -> Request:
 class Poll:
     url: str
     began: float
-    length: float
-    overdue: float  # infinite once it has been reported
-
-    @property
-    def late(self) -> bool:
-        return self.overdue == math.inf
+    length: float  # how long the leader keeps it in the queue
+    overdue_at: float
+    late: bool = False  # it is overdue, and has been counted as a failure
 
 
 class PollBudget:
-    """Charges the extra polls of one wait to the client's hedge budget; see docs/reference/write-a-client.md."""
+    """Keeps a wait from piling up polls at a slow leader.
+
+    Until the leader confirms that the wait is queued, a poll that overlaps another is a hedge, and
+    costs a token of the client's hedge budget. See "Waits" in docs/reference/write-a-client.md.
+    """
 
     def __init__(self, transport: Transport) -> None:
-        self._endpoints, self._hedges = transport.endpoints, transport.hedges
-        self._newest = -math.inf  # when the newest poll began that has ended or is overdue
+        self._endpoints = transport.endpoints
+        self._hedges = transport.hedges
+        self._newest = -math.inf  # the start of the newest poll that has ended or is overdue
         self._queued = False  # that poll reported on time that the key is held
         self._paid = False  # the latest poll took a token
         self.denied = False  # a poll is due, but had no token
 
-    def allow(self, open_polls: Collection[Poll]) -> bool:
-        """Reports whether the wait may send a poll now, and takes a token if that is a hedge."""
-        silent = {
-            p.url
-            for p in open_polls
-            if p.late and self._endpoints.is_silent_since(p.url, p.began + p.length)
-        }
-        hedge = not self._queued and any(poll.url not in silent for poll in open_polls)
-        self.denied = hedge and not self._hedges.spend(1)
-        if not self.denied:
-            self._paid = hedge
-        return not self.denied
+    def charge(self, open_polls: Collection[Poll]) -> None:
+        """Pays for another poll if it is a hedge. Sets denied if it must not be sent."""
+        hedge = self._is_hedge(open_polls)
+        if hedge:
+            paid = self._hedges.spend(1)
+            if not paid:
+                self.denied = True
+                return
+        self.denied = False
+        self._paid = hedge
+
+    def _is_hedge(self, open_polls: Collection[Poll]) -> bool:
+        if self._queued:
+            return False
+        # Leaving silent endpoints is free, because it duplicates no work on the nodes that respond.
+        silent = set()
+        for poll in open_polls:
+            if poll.late and self._endpoints.is_silent_since(poll.url, poll.began + poll.length):
+                silent.add(poll.url)
+        return any(poll.url not in silent for poll in open_polls)
 
     def note(self, poll: Poll, error: LeaseError) -> None:
-        if poll.began >= self._newest:
-            self._newest, self._queued = poll.began, error.reason == "LEASE_HELD" and not poll.late
-            if self._queued and self._paid:  # the wait needs that poll to stay in the queue
-                self._paid = False
-                self._hedges.refund()
+        """Records that a poll has ended without a grant, or is overdue."""
+        if poll.began < self._newest:
+            return
+        self._newest = poll.began
+        self._queued = error.reason == "LEASE_HELD" and not poll.late
+        if self._queued and self._paid:
+            # The latest poll was no duplicate after all: the wait needs it to stay in the queue.
+            self._paid = False
+            self._hedges.refund()
 
 
 class Wait:
-    """The polls of one request ID. None outlives run, so a grant for an abandoned ID is never seen."""
+    """The polls of one request ID. They end with run, so no grant is used after the wait."""
 
     def __init__(self, transport: Transport, request: Request, longest_poll: float) -> None:
-        self._transport, self._request = transport, request
+        self._transport = transport
+        self._request = request
         self._longest = max(MIN_POLL, min(MAX_POLL, longest_poll))
         self._polls: dict[Task, Poll] = {}
-        self._next = self._created = now()
+        self._created = now()
+        self._next_poll_at = self._created
         self._url = ""  # of the newest poll
         self._failures = 0
         self._starting = True  # the next poll is the first, or follows a failure
         self._budget = PollBudget(transport)
 
     async def run(self, *, began: float, end: float) -> Response | None:
-        """Returns the grant, or None at the end: a plain acquire must then settle the outcome."""
+        """Returns the grant, or None at the end. A plain acquire must then settle the outcome."""
         try:
             while True:
-                overdue = min((poll.overdue for poll in self._polls.values()), default=math.inf)
+                on_time = [poll for poll in self._polls.values() if not poll.late]
+                wake_at = min((poll.overdue_at for poll in on_time), default=math.inf)
                 left = end - now()
-                if left < MIN_POLL and overdue == math.inf:
+                if left >= MIN_POLL:
+                    if now() >= self._next_poll_at:
+                        self._start(left, began)
+                    wake_at = min(wake_at, self._next_poll_at, end)
+                elif not on_time:
                     return None
-                if left >= MIN_POLL and now() >= self._next:
-                    self._start(
-                        min(left, self._longest, FIRST_POLL if self._starting else MAX_POLL), began
-                    )
-                wake = overdue if left < MIN_POLL else min(overdue, self._next, end)
-                for task in await completed(self._polls, wake):
-                    poll, outcome = self._polls.pop(task), task.result()
-                    if poll.late and (
-                        isinstance(outcome, Response) or outcome.reason not in UNSERVED
-                    ):
+
+                finished = await completed(self._polls, wake_at)
+                for task in finished:
+                    poll = self._polls.pop(task)
+                    outcome = task.result()
+                    served = isinstance(outcome, Response) or outcome.reason not in UNSERVED
+                    if poll.late and served:
                         self._transport.hedges.observe(now() - poll.began - poll.length)
                     if isinstance(outcome, Response):
                         return outcome
                     self._failed(poll, outcome)
                 self._leave_overdue()
         finally:
-            self._request.unknown |= bool(self._polls)
+            if self._polls:
+                self._request.unknown = True
             abandon(self._polls)
 
-    def _start(self, length: float, began: float) -> None:
-        if not self._budget.allow(self._polls.values()):
-            self._next = now() + BUDGET_INTERVAL
+    def _start(self, left: float, began: float) -> None:
+        """Sends a poll of at most left seconds if the budget allows it, and plans the next."""
+        self._budget.charge(self._polls.values())
+        if self._budget.denied:
+            self._next_poll_at = now() + BUDGET_INTERVAL
             return
+
+        length = min(left, self._longest, FIRST_POLL if self._starting else MAX_POLL)
+        timeout = length + min(MAX_POLL_TIMEOUT, max(MIN_POLL_TIMEOUT, 4 * self._longest))
+        tolerance = max(MIN_OVERDUE_DELAY, self._transport.hedges.delay)
         request = poll_request(self._request, length, began)
         self._url = self._transport.endpoints.order[0]
-        task = asyncio.create_task(
-            self._send(self._url, request, length + min(30, max(2, 4 * self._longest)))
-        )
-        self._polls[task] = Poll(
-            self._url, now(), length, now() + length + max(1, self._transport.hedges.delay)
-        )
-        self._next = now() + length * 0.75
-        self._starting, self._request.sent = False, True
+        task = asyncio.create_task(self._send(self._url, request, timeout))
+        self._polls[task] = Poll(self._url, now(), length, overdue_at=now() + length + tolerance)
+
+        self._next_poll_at = now() + length * NEXT_POLL_SHARE
+        self._starting = False
+        self._request.sent = True
 
     async def _send(self, url: str, request: Request, timeout: float) -> Response | LeaseError:
         connections = self._transport.connections
+        # If a poll is overdue on the current pool, its connections may be dead.
         fresh = any(
             poll.late and poll.began >= connections.replaced for poll in self._polls.values()
         )
@@ -134,29 +173,35 @@ class Wait:
             return request.unanswered(url, "no response")
 
     def _leave_overdue(self) -> None:
+        """Counts overdue polls as failures, so that the next poll goes to another endpoint."""
         for poll in self._polls.values():
-            if now() >= poll.overdue:
+            if not poll.late and now() >= poll.overdue_at:
                 error = self._request.unanswered(poll.url, "no response yet")
                 self._transport.endpoints.failed(poll.url, error)
                 self._failed(poll, error)
-                poll.overdue = math.inf  # it stays open, because it may carry the grant
+                poll.late = True  # it stays open, because it may carry the grant
 
     def _failed(self, poll: Poll, error: LeaseError) -> None:
-        self._request.unknown |= error.reason == "OUTCOME_UNKNOWN"
+        """Plans the next poll after one without a grant, or raises if waiting cannot help."""
+        if error.reason == "OUTCOME_UNKNOWN":
+            self._request.unknown = True
         self._budget.note(poll, error)
+
         over_quota = "quota" in error.metadata and not error.retry_after
         if error.reason == "LEASE_HELD":
             self._failures = 0
             self._warn_of_self_wait(error)
             if self._budget.denied:
-                self._next = now()
+                self._next_poll_at = now()
             elif not self._polls:
-                self._next = min(self._next, now() + MIN_POLL)
-        elif over_quota or error.reason not in UNSERVED | {"RESTORING", "ROLLED_BACK", "EXHAUSTED"}:
-            self._request.unknown |= bool(self._polls)
+                self._next_poll_at = min(self._next_poll_at, now() + MIN_POLL)
+        elif over_quota or error.reason not in RETRIED:
+            if self._polls:
+                self._request.unknown = True
             raise self._request.outcome(error)
         elif poll.url == self._url and not poll.late:
-            self._next = now() + backoff(self._failures, error)
+            # The newest poll went to the same endpoint, so it is probably not queued either.
+            self._next_poll_at = now() + backoff(self._failures, error)
             self._failures += 1
             self._starting = True
 
@@ -165,5 +210,6 @@ class Wait:
             return
         if error.record.owner == (self._request.body or {}).get("owner"):
             self._transport.warn_of_self_wait(
-                f"still waiting for {error.record.key!r}, which the same owner holds; locks are not reentrant"
+                f"still waiting for {error.record.key!r}, which the same owner holds; "
+                "locks are not reentrant"
             )

@@ -1,3 +1,8 @@
+"""Implements Client.watch.
+
+A Reader on the client's loop receives the messages, and Watch passes them to the application.
+"""
+
 import asyncio
 import contextlib
 import json
@@ -9,17 +14,19 @@ from ._retry import backoff
 from ._transport import MAX_RESPONSE_BYTES, Request, Stream, Transport
 
 OVERDUE_AFTER = 5.0  # nodes send a message at least this often
-MAX_SILENCE = 12.0
+MAX_SILENCE = 12.0  # after this time without a message, the watch leaves the node
 
 
 class Watch:
     """Yields WatchMessage with `for` or `async for`. Leaving the loop ends the watch."""
 
     def __init__(self, connect: Callable[[], Transport], query: dict[str, str]) -> None:
-        self._connect, self._query = connect, query
+        self._connect = connect
+        self._query = query
 
     def __iter__(self) -> Generator[WatchMessage, None, None]:
-        reader, runtime = Reader(self._connect(), self._query), self._connect().runtime
+        reader = Reader(self._connect(), self._query)
+        runtime = self._connect().runtime
         running = runtime.submit(reader.run)
         try:
             while True:
@@ -28,7 +35,8 @@ class Watch:
             runtime.cancel(running)
 
     async def __aiter__(self) -> AsyncGenerator[WatchMessage, None]:
-        reader, runtime = Reader(self._connect(), self._query), self._connect().runtime
+        reader = Reader(self._connect(), self._query)
+        runtime = self._connect().runtime
         running = runtime.submit(reader.run)
         try:
             while True:
@@ -60,6 +68,7 @@ class Reader:
                 self._messages.put_nowait(ClosedError("the watch has ended"))
 
     async def _follow(self) -> None:
+        """Reads from one endpoint after another, until an error that a retry cannot fix."""
         while True:
             url = self._transport.endpoints.order[0]
             try:
@@ -69,13 +78,16 @@ class Reader:
                 error = self._request.unanswered(url, "the stream is silent")
             except LeaseError as failure:
                 error = failure
+
             self._transport.endpoints.failed(url, error)
             if error.reason not in UNSERVED | {"EXHAUSTED", "WATCH_TOO_SLOW"}:
-                return await self._messages.put(error)
+                await self._messages.put(error)
+                return
             await asyncio.sleep(backoff(self._failures, error))
             self._failures += 1
 
     async def _read(self, url: str) -> None:
+        """Delivers the messages of one connection."""
         transport = self._transport
         async with (
             transport.connections.long_read(MAX_SILENCE) as silence,
@@ -90,15 +102,19 @@ class Reader:
                 for line in lines:
                     if line.startswith(b"data:"):
                         stream.verify()
-                        message = self._accept(json.loads(line.removeprefix(b"data:")))
-                        if self._failures:
-                            self._failures = 0
-                            self._transport.endpoints.served(url)
-                        self._transport.discover(url)
-                        await self._messages.put(message)
+                        await self._deliver(url, json.loads(line.removeprefix(b"data:")))
                 silence.reschedule(asyncio.get_running_loop().time() + MAX_SILENCE)
 
+    async def _deliver(self, url: str, data: JSON) -> None:
+        message = self._accept(data)
+        if self._failures:
+            self._failures = 0
+            self._transport.endpoints.served(url)
+        self._transport.discover(url)
+        await self._messages.put(message)
+
     async def _next_chunk(self, url: str, stream: Stream) -> bytes:
+        """Reads more bytes. If they are overdue, it also tests whether the connection is dead."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(OVERDUE_AFTER):
                 return await stream.content.readany()
@@ -109,6 +125,7 @@ class Reader:
             probe.cancel()
 
     def _accept(self, data: JSON) -> WatchMessage:
+        """Parses a message, and saves its position, from which the next connection resumes."""
         if "error" in data:
             raise parse_error(data["error"])
         if data["reset"]:

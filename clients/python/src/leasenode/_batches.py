@@ -1,0 +1,95 @@
+"""Requests that carry many leases: how to split them, parse their results, and release leases."""
+
+import asyncio
+import json
+import math
+from collections.abc import Callable, Iterable, Iterator
+
+from ._call import Call
+from ._clock import now
+from ._errors import LeaseError, parse_error
+from ._grant import MAX_TTL, Grant
+from ._records import JSON, Record, parse_record
+from ._retry import backoff
+from ._transport import Request, Results, Transport
+
+MAX_BATCH = 1000
+MAX_BATCH_BYTES = 900_000  # leaves room for the other fields within a request of 1 MiB
+
+
+def batches(grants: Iterable[Grant]) -> Iterator[list[Grant]]:
+    """Splits leases into batches that each fit into a request."""
+    batch: list[Grant] = []
+    total = 0
+    for grant in grants:
+        size = len(json.dumps(grant.name))
+        if len(batch) == MAX_BATCH or total + size > MAX_BATCH_BYTES:
+            yield batch
+            batch = []
+            total = 0
+        batch.append(grant)
+        total += size
+    if batch:
+        yield batch
+
+
+def batch_parser(size: int) -> Callable[[JSON], Results]:
+    """Returns a parser for the response to a batch, which has a record or an error per lease."""
+
+    def parse(data: JSON) -> Results:
+        if len(data["results"]) != size:
+            raise ValueError(f"a batch of {size} has {len(data['results'])} results")
+        results: Results = []
+        for item in data["results"]:
+            if item.get("error"):
+                results.append(parse_error(item["error"]))
+            else:
+                results.append(parse_record(item["lease"]))
+        return results
+
+    return parse
+
+
+def release_item(grant: Grant) -> JSON:
+    """Returns the release of one lease, which keeps the key taken for the rest of at_least."""
+    keep = max(0, min(MAX_TTL, grant.keep_until - now()))
+    return grant.name | {"keep_ms": math.ceil(keep * 1000)}
+
+
+async def release(transport: Transport, grants: list[Grant], timeout: float) -> None:
+    """Releases fenced leases. Retries overload rejections, and raises the first other failure."""
+    end = now() + timeout
+    while True:
+        for grant in grants:
+            if grant.pin.rollback:
+                grant.settled = True  # a release could end another grant with the same epoch
+
+        pending = [grant for grant in grants if not grant.settled]
+        calls = [release_batch(transport, batch, end) for batch in batches(pending)]
+        outcomes = await asyncio.gather(*calls, return_exceptions=True)
+        errors = [outcome for outcome in outcomes if outcome]
+        if not errors:
+            return
+
+        error = errors[0]
+        if not isinstance(error, LeaseError) or not error.retry_after:
+            raise error
+        delay = backoff(0, error)
+        if now() + delay >= end:
+            raise error
+        await asyncio.sleep(delay)
+
+
+async def release_batch(transport: Transport, batch: list[Grant], end: float) -> LeaseError | None:
+    """Makes one call. Marks the leases that have ended as settled, and returns another's error."""
+    body = {"releases": [release_item(grant) for grant in batch]}
+    request = Request("release-batch", body, parse=batch_parser(len(batch)))
+    response = await Call(transport, request, end - now()).run()
+
+    error = None
+    for grant, result in zip(batch, response.results):
+        if isinstance(result, Record) or result.reason == "LEASE_LOST":
+            grant.settled = True
+        else:
+            error = request.outcome(result)
+    return error
