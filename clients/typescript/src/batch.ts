@@ -13,7 +13,8 @@ export function* batches<T extends LeaseName>(leases: Iterable<T>): Generator<T[
     const bytes = utf8.encode(JSON.stringify(lease.key + lease.owner)).length;
     if (batch.length === maxBatch || total + bytes > maxNameBytes) {
       yield batch;
-      [batch, total] = [[], 0];
+      batch = [];
+      total = 0;
     }
     batch.push(lease);
     total += bytes;

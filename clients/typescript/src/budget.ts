@@ -7,10 +7,16 @@ interface OpenPoll {
   overdue?: boolean;
 }
 
-/** PollBudget charges the extra polls of one wait to the client's hedge budget: see docs/reference/write-a-client.md. */
+/**
+ * PollBudget keeps a wait from piling up polls at a slow leader.
+ *
+ * A poll is an acquire that the leader keeps in the key's queue for a short time. Until the leader
+ * confirms that the wait is queued, a poll that overlaps another is a duplicate, or hedge, and
+ * costs a token of the client's hedge budget. See "Waits" in docs/reference/write-a-client.md.
+ */
 export class PollBudget {
   readonly #transport: Transport;
-  /** By number, including overdue polls. */
+  /** The open polls by their number, including overdue ones. */
   readonly #open = new Map<number, OpenPoll>();
   /** The highest number of a poll that has ended or is overdue. */
   #newest = 0;
@@ -29,21 +35,33 @@ export class PollBudget {
     return this.#denied;
   }
 
-  /** Reports whether the wait may send a poll now, and takes a token if that is a hedge. */
-  allow(): boolean {
-    const { endpoints, hedges } = this.#transport;
-    const open = [...this.#open.values()];
-    const silent = new Set(
-      open
-        .filter(({ node, endsAt, overdue }) => overdue && endpoints.isSilentSince(node, endsAt))
-        .map(({ node }) => node),
-    );
-    const hedge = !this.#queued && open.some(({ node }) => !silent.has(node));
-    this.#denied = hedge && !hedges.spend();
-    if (!this.#denied) {
-      this.#paid = hedge;
+  /** Pays for another poll if it is a hedge. Sets `denied` if it must not be sent. */
+  charge(): void {
+    const hedge = this.#isHedge();
+    if (hedge) {
+      const paid = this.#transport.hedges.spend();
+      if (!paid) {
+        this.#denied = true;
+        return;
+      }
     }
-    return !this.#denied;
+    this.#denied = false;
+    this.#paid = hedge;
+  }
+
+  #isHedge(): boolean {
+    if (this.#queued) {
+      return false;
+    }
+    // Leaving silent nodes is free, because it duplicates no work on the nodes that respond.
+    const open = [...this.#open.values()];
+    const silent = new Set<string>();
+    for (const { node, endsAt, overdue } of open) {
+      if (overdue && this.#transport.endpoints.isSilentSince(node, endsAt)) {
+        silent.add(node);
+      }
+    }
+    return open.some(({ node }) => !silent.has(node));
   }
 
   /** Reports whether an open poll is overdue that should have ended after `time`. */
@@ -72,7 +90,7 @@ export class PollBudget {
     this.#newest = number;
     this.#queued = queued;
     if (queued && this.#paid) {
-      // the wait needs that poll to stay in the queue
+      // The latest poll was no duplicate after all: the wait needs it to stay in the queue.
       this.#paid = false;
       this.#transport.hedges.refund();
     }

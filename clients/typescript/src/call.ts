@@ -1,3 +1,7 @@
+// A call sends one request until a node serves it, and consists of attempts. A retry is an attempt
+// that replaces a failed one. A hedge is an extra attempt that is sent while a slow one is still
+// open. See "Retries and hedging" in docs/reference/write-a-client.md.
+
 import {
   HeldError,
   InvalidError,
@@ -7,31 +11,40 @@ import {
   UnavailableError,
   WrongClusterError,
   isUnserved,
+  rejectionWithDelay,
 } from './errors.js';
 import { Limit, settled } from './limit.js';
 import { backoff, lingerHedgeMs, minAttemptMs } from './retry.js';
-import { noResponseError, type Request, type Transport } from './transport.js';
+import type { Request, Transport } from './transport.js';
+import { noResponseError } from './unanswered.js';
 
 const maxOpenAttempts = 8;
 /** The maximum interval between reports of a delayed call. */
 const maxReportMs = 2000;
+const renewalsPerWeight = 125;
 
 /**
- * Sends a request until a node serves it or `limit` ends. It retries attempts that fail, and hedges
- * those that are slow. `renew` is called when a lease is lost that an earlier attempt may have been
- * granted: if it returns true, the request has a new ID and is sent again.
+ * Sends a request until a node serves it or `limit` ends.
+ *
+ * An earlier attempt of an acquire may have been granted a lease that has since ended. `replaceId`
+ * is then called. If it returns true, the request has a new ID and is sent again.
  */
 export async function call<T>(
   transport: Transport,
   request: Request<T>,
   limit: Limit,
-  renew?: () => boolean,
+  replaceId?: () => boolean,
 ): Promise<T> {
   for (;;) {
     try {
       return await new Call(transport, request, limit).run();
     } catch (error) {
-      if (!(request.unknown && error instanceof LostError && renew?.())) {
+      const grantEndedUnused = request.unknown && error instanceof LostError;
+      if (!grantEndedUnused) {
+        throw error;
+      }
+      const replaced = replaceId?.();
+      if (!replaced) {
         throw error;
       }
       request.unknown = undefined;
@@ -44,25 +57,23 @@ export async function pacedCall<T>(
   transport: Transport,
   request: Request<T>,
   limit: Limit,
-  renew?: () => boolean,
+  replaceId?: () => boolean,
 ): Promise<T> {
   for (let retried = false; ; retried = true) {
-    const [outcome] = await Promise.allSettled([call(transport, request, limit, renew)]);
+    const [outcome] = await Promise.allSettled([call(transport, request, limit, replaceId)]);
     if (retried && (outcome.status === 'fulfilled' || outcome.reason instanceof HeldError)) {
       transport.pacer.admitted();
     }
     if (outcome.status === 'fulfilled') {
       return outcome.value;
     }
-    const rejection: unknown =
-      outcome.reason instanceof OutcomeUnknownError ? outcome.reason.cause : outcome.reason;
-    if (
-      !(
-        rejection instanceof LeaseError &&
-        rejection.retryAfterMs > 0 &&
-        (await transport.pacer.wait(rejection, limit.signal))
-      )
-    ) {
+
+    const rejection = rejectionWithDelay(outcome.reason);
+    if (!rejection) {
+      throw outcome.reason;
+    }
+    const mayRetry = await transport.pacer.wait(rejection, limit.signal);
+    if (!mayRetry) {
       throw outcome.reason;
     }
   }
@@ -73,7 +84,10 @@ interface Attempt {
   began: number;
 }
 
-/** Call runs the attempts of one request. They have no individual timeout, and the first success wins. */
+/**
+ * Call runs the attempts of one request. They have no individual timeout, and the first success
+ * wins.
+ */
 class Call<T> {
   readonly #transport: Transport;
   readonly #request: Request<T>;
@@ -86,6 +100,7 @@ class Call<T> {
   readonly #open = new Map<Attempt, Promise<void>>();
   /** When each endpoint was last tried. */
   readonly #tried = new Map<string, number>();
+  /** The endpoints that belong to another cluster. */
   readonly #foreign = new Map<string, WrongClusterError>();
   #timer: ReturnType<typeof setTimeout> | undefined;
   #failures = 0;
@@ -100,7 +115,8 @@ class Call<T> {
     this.#transport = transport;
     this.#request = request;
     this.#limit = limit;
-    this.#reportMs = Math.min(maxReportMs, Math.max(minAttemptMs, limit.leftMs / 3)); // before a short lease is fenced
+    // With a short limit, report early enough that a warning precedes the fence of a short lease.
+    this.#reportMs = Math.min(maxReportMs, Math.max(minAttemptMs, limit.leftMs / 3));
     this.#attempts = new Limit(Infinity, limit.signal, this.#finished.signal);
   }
 
@@ -108,23 +124,31 @@ class Call<T> {
     const reports = setInterval(() => this.#report(), this.#reportMs);
     this.#start(this.#transport.endpoints.current);
     this.#schedule(this.#hedgeDelay);
-    await settled(new Promise(() => {}), this.#attempts.signal);
+
+    // Timers and responses drive the call from here. Wait until they, or the limit, end it.
+    const never = new Promise(() => {});
+    await settled(never, this.#attempts.signal);
     await Promise.all(this.#open.values()); // canceled attempts can make the outcome unknown
     clearInterval(reports);
     clearTimeout(this.#timer);
     this.#attempts.end();
+
     if (this.#success) {
       return this.#success.value;
     }
-    throw this.#rejection
-      ? keepUnknown(this.#request, this.#rejection)
-      : finalError(this.#request, this.#limit, this.#error!);
+    if (this.#rejection) {
+      throw keepUnknown(this.#request, this.#rejection);
+    }
+    throw finalError(this.#request, this.#limit, this.#error!);
   }
 
-  /** Makes a large batch repeat less: each unit adds a token to a hedge, and skips two steps of the backoff. */
+  /**
+   * The size of a batch of renewals, by which a large one is repeated less often. Each unit adds a
+   * token to the cost of a hedge, and skips two steps of the backoff.
+   */
   get #weight(): number {
     const renewals = this.#request.body?.['renewals'];
-    return Array.isArray(renewals) ? Math.floor(renewals.length / 125) : 0;
+    return Array.isArray(renewals) ? Math.floor(renewals.length / renewalsPerWeight) : 0;
   }
 
   get #hedgeDelay(): number {
@@ -139,9 +163,10 @@ class Call<T> {
     const mismatch = [...this.#foreign.values()].find(
       ({ expected }) => expected === this.#transport.identity.id,
     );
-    return mismatch
-      ? keepUnknown(this.#request, mismatch)
-      : (this.#request.unknown ?? this.#latest);
+    if (mismatch) {
+      return keepUnknown(this.#request, mismatch);
+    }
+    return this.#request.unknown ?? this.#latest;
   }
 
   #finish(): void {
@@ -161,13 +186,14 @@ class Call<T> {
         this.#transport.endpoints.overdue(node);
       }
     }
-    // Half of the minimum, because timers are late.
-    const node =
-      this.#limit.leftMs >= minAttemptMs / 2 && this.#open.size < maxOpenAttempts
-        ? this.#route(delay)
-        : undefined;
-    if (node) {
-      this.#start(node);
+
+    // A retry can be planned for when exactly minAttemptMs is left, and its timer can be late.
+    const hasTime = this.#limit.leftMs >= minAttemptMs / 2;
+    if (hasTime && this.#open.size < maxOpenAttempts) {
+      const node = this.#chooseEndpoint(delay);
+      if (node) {
+        this.#startWithinBudget(node);
+      }
     }
     this.#schedule(delay);
   }
@@ -179,44 +205,61 @@ class Call<T> {
       .map(({ node }) => node);
   }
 
-  /** Returns the endpoint for another attempt, and charges the budget if that is a hedge. */
-  #route(hedgeDelayMs: number): string | undefined {
-    const { endpoints, hedges } = this.#transport;
+  /** Returns the endpoint that was tried least recently, or undefined if all are busy. */
+  #chooseEndpoint(hedgeDelayMs: number): string | undefined {
+    const { endpoints } = this.#transport;
     const open = this.#busy;
     const nodes = endpoints.byPreference.sort(
       (a, b) => (this.#tried.get(a) ?? -1) - (this.#tried.get(b) ?? -1),
     );
     if (this.#retrying && performance.now() - this.#began < endpoints.redialMs) {
-      // A retry at a dead node would cost a hedge delay. Later, it may be the only one that is back.
+      // At first, silent endpoints come last, because a retry there would waste a hedge delay.
+      // Later, one of them may be the only one that works.
       nodes.unshift(...nodes.filter((node) => !endpoints.isSilent(node)));
     }
-    // With HTTP/1.1, a second attempt at an endpoint takes another connection, which may reach another node.
+
+    // A busy endpoint gets another attempt after a while. With HTTP/1.1 that takes another
+    // connection, which may reach another node.
     const redialMs = Math.max(endpoints.redialMs, hedgeDelayMs);
-    const next = nodes.find(
+    return nodes.find(
       (node) => !open.includes(node) || performance.now() - this.#tried.get(node)! >= redialMs,
     );
-    // Leaving a silent node adds no load to those that work.
-    const free = this.#retrying || open.every((node) => node !== next && endpoints.isSilent(node));
-    return next && (free || hedges.spend(1 + this.#weight)) ? next : undefined;
+  }
+
+  #startWithinBudget(node: string): void {
+    const { endpoints, hedges } = this.#transport;
+    // Retries are free. So is leaving silent nodes, which duplicates no work on those that respond.
+    const leavesSilent = this.#busy.every((other) => other !== node && endpoints.isSilent(other));
+    if (!this.#retrying && !leavesSilent) {
+      const paid = hedges.spend(1 + this.#weight);
+      if (!paid) {
+        return;
+      }
+    }
+    this.#start(node);
   }
 
   #start(node: string): void {
     const attempt = { node, began: performance.now() };
-    // Other calls may succeed on other connections to the endpoint, so this one keeps its own time.
+    // A hedge uses a new connection, in case the pooled ones are dead. So does a retry once this
+    // call has failed for a while, even if other calls succeed at the same endpoint.
     const fresh = this.#retrying
       ? attempt.began - this.#began >= this.#transport.endpoints.redialMs
       : this.#busy.length > 0;
     this.#retrying = false;
     this.#tried.set(node, attempt.began);
     const response = this.#transport.send(node, { ...this.#request, fresh }, this.#attempts.signal);
-    this.#open.set(
-      attempt,
-      response.then(
-        (value) => this.#succeeded(attempt, value),
-        (error: LeaseError) =>
-          isUnserved(error) ? this.#failed(attempt, error) : this.#rejected(attempt, error),
-      ),
+    const handled = response.then(
+      (value) => this.#succeeded(attempt, value),
+      (error: LeaseError) => {
+        if (isUnserved(error)) {
+          this.#failed(attempt, error);
+        } else {
+          this.#rejected(attempt, error);
+        }
+      },
     );
+    this.#open.set(attempt, handled);
   }
 
   #responded(attempt: Attempt): void {
@@ -224,6 +267,7 @@ class Call<T> {
     this.#transport.served(attempt.node);
   }
 
+  /** Records the latency of a served attempt, and which earlier attempts it has overtaken. */
   #measure(attempt: Attempt): void {
     if (!this.#request.lingers) {
       this.#transport.hedges.observe(performance.now() - attempt.began);
@@ -239,7 +283,8 @@ class Call<T> {
     this.#responded(attempt);
     this.#measure(attempt);
     if (this.#success && this.#request.mutates) {
-      // it may have applied items of a batch that the winner did not
+      // This second success is discarded, but may have applied items of a batch that the first did
+      // not.
       this.#request.unknown ??= noResponseError(
         this.#request,
         attempt.node,
@@ -250,26 +295,32 @@ class Call<T> {
     this.#finish();
   }
 
-  /** Another attempt of a mutation may have caused the rejection, or may still succeed. */
+  /**
+   * Handles a node's definite error. For a mutation, the call still waits for its open attempts,
+   * because one of them may have succeeded.
+   */
   #rejected(attempt: Attempt, error: LeaseError): void {
     const overloaded = error.reason === 'EXHAUSTED';
     this.#responded(attempt);
     if (!overloaded) {
-      // shedding load is quick, and must not lead to more hedges
+      // An overloaded node rejects quickly. Measuring that would lead to more hedges.
       this.#measure(attempt);
     }
     if (!this.#rejection || !isInconclusive(error)) {
       this.#rejection = error;
     }
+
     if (this.#open.size === 0 || (!this.#request.mutates && !overloaded)) {
       this.#finish();
     } else if (isInconclusive(this.#rejection)) {
       clearTimeout(this.#timer); // only the open attempts can determine the outcome
     } else {
-      this.#schedule(performance.now() - attempt.began + this.#hedgeDelay, () => this.#finish());
+      const latency = performance.now() - attempt.began;
+      this.#schedule(latency + this.#hedgeDelay, () => this.#finish());
     }
   }
 
+  /** Handles an attempt that no node has served, and plans a retry if there is time for one. */
   #failed(attempt: Attempt, error: LeaseError): void {
     const { endpoints, identity } = this.#transport;
     this.#open.delete(attempt);
@@ -279,6 +330,7 @@ class Call<T> {
     if (this.#finished.signal.aborted) {
       return;
     }
+
     this.#latest = error;
     this.#transport.failed(attempt.node, error);
     if (error instanceof WrongClusterError) {
@@ -286,18 +338,25 @@ class Call<T> {
     } else {
       this.#foreign.delete(attempt.node);
     }
+
     const spareMs = this.#limit.leftMs - minAttemptMs;
-    if (endpoints.all.every((node) => this.#foreign.get(node)?.expected === identity.id)) {
+    const allForeign = endpoints.all.every(
+      (node) => this.#foreign.get(node)?.expected === identity.id,
+    );
+    if (allForeign) {
       this.#rejection ??= error;
       this.#finish();
     } else if (!this.#rejection && spareMs > 0) {
       this.#retrying = true;
-      this.#schedule(Math.min(spareMs, backoff(this.#failures++ + 2 * this.#weight)));
+      const delay = backoff(this.#failures + 2 * this.#weight);
+      this.#failures++;
+      this.#schedule(Math.min(spareMs, delay));
     } else if (this.#open.size === 0) {
       this.#finish();
     }
   }
 
+  /** Tells the caller why the call is taking long. */
   #report(): void {
     let error = this.#error;
     for (const { node, began } of this.#open.keys()) {
@@ -320,27 +379,28 @@ const inconclusive = new Set([
 ]);
 
 function isInconclusive(rejection: LeaseError): boolean {
-  const bySetting = rejection instanceof InvalidError && rejection.field === 'ttl_ms'; // the limit may have changed
+  // The limit on the TTL is a setting, which may have changed since an earlier attempt.
+  const bySetting = rejection instanceof InvalidError && rejection.field === 'ttl_ms';
   return inconclusive.has(rejection.reason) || bySetting;
 }
 
 /** Returns `rejection`, or an unknown outcome if an earlier attempt may still have been applied. */
 export function keepUnknown(request: Request<unknown>, rejection: LeaseError): LeaseError {
-  return request.unknown && isInconclusive(rejection)
-    ? new OutcomeUnknownError(
-        `${request.unknown.message}; retry rejected: ${rejection.message}`,
-        rejection,
-        requestIdOf(request),
-      )
-    : rejection;
+  if (!request.unknown || !isInconclusive(rejection)) {
+    return rejection;
+  }
+  const message = `${request.unknown.message}; retry rejected: ${rejection.message}`;
+  return new OutcomeUnknownError(message, rejection, requestIdOf(request));
 }
 
 function requestIdOf(request: Request<unknown>): string | undefined {
   return request.body?.['request_id'] as string | undefined;
 }
 
+/** Returns the error of a call that was canceled or has run out of time. */
 function finalError(request: Request<unknown>, limit: Limit, error: LeaseError): LeaseError {
-  const text = `${error.message}; giving up${limit.signal.aborted ? '' : ': no time left to retry'}`;
+  const ending = limit.signal.aborted ? 'giving up' : 'giving up: no time left to retry';
+  const text = `${error.message}; ${ending}`;
   const cause = limit.signal.aborted ? limit.signal.reason : error.cause;
   if (error instanceof WrongClusterError) {
     return new WrongClusterError(error.expected, error.actual, error.successor, cause);

@@ -1,5 +1,5 @@
-// Arguments are validated before sending. Ignoring a misspelled `requestId`, for example, would make a retry
-// unsafe.
+// Arguments are validated before sending. Ignoring a misspelled `requestId`, for example, would
+// make a retry unsafe.
 
 import { InvalidError } from './errors.js';
 
@@ -61,7 +61,10 @@ export function checkClusterId(id: unknown): string {
 
 const maxBigint = 2n ** 63n - 1n;
 
-/** Returns an epoch, an ID or a counter in wire format. Numbers are rejected because they lose precision above 2^53. */
+/**
+ * Returns an epoch, an ID or a counter in wire format. Numbers are rejected because they lose
+ * precision above 2^53.
+ */
 export function checkBigint(field: string, value: unknown, min: bigint): string {
   if (typeof value !== 'bigint' || value < min || value > maxBigint) {
     throw new InvalidError(field, `is ${show(value)}`, `a bigint from ${min}n to ${maxBigint}n`);
@@ -71,7 +74,8 @@ export function checkBigint(field: string, value: unknown, min: bigint): string 
 
 /** Returns a whole number of milliseconds. */
 export function checkMs(field: string, value: unknown, min: number, max: number): number {
-  if (typeof value !== 'number' || !Number.isInteger(value) || value < min || value > max) {
+  const inRange = typeof value === 'number' && value >= min && value <= max;
+  if (!inRange || !Number.isInteger(value)) {
     throw new InvalidError(
       field,
       `is ${show(value)}`,
@@ -89,14 +93,15 @@ export function checkTTL(ttlMs: unknown): number {
 
 /** Validates a timeout, which must fit a timer or be Infinity. */
 export function checkTimeout(field: string, value: unknown): number {
-  if (typeof value !== 'number' || !(value >= 0) || (value >= 2 ** 31 && value !== Infinity)) {
+  const fitsTimer = typeof value === 'number' && value >= 0 && value < 2 ** 31;
+  if (!fitsTimer && value !== Infinity) {
     throw new InvalidError(
       field,
       `is ${show(value)}`,
       'a number of milliseconds below 2^31, or Infinity',
     );
   }
-  return value;
+  return value as number;
 }
 
 /** Validates that all attributes are strings. The cluster checks their sizes. */

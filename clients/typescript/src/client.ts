@@ -46,11 +46,14 @@ export interface AcquireOptions extends CallOptions {
   ttlMs: number;
   /** Lengthens the grant to this time, if that is more than `ttlMs`: at most 86,400,000. */
   atLeastMs?: number;
-  /** Retry `EXHAUSTED` errors that have a retry delay, until the timeout. A wait always retries them. */
+  /**
+   * Retry `EXHAUSTED` errors that have a retry delay, until the timeout. A wait always retries
+   * them.
+   */
   retryExhausted?: boolean;
   /**
-   * The idempotency key, 1 to 64 bytes. Keep it secret: anyone who knows it can claim the lease. Default: a
-   * random ID that the call's retries share.
+   * The idempotency key, 1 to 64 bytes. Keep it secret: anyone who knows it can claim the lease.
+   * Default: a random ID that the call's retries share.
    */
   requestId?: string;
   /** Metadata about the owner: at most 32 pairs and 4096 bytes. */
@@ -59,7 +62,10 @@ export interface AcquireOptions extends CallOptions {
   waitMs?: number;
   /** Called with the current owner and the queue position, and again when either changes. */
   onWaiting?: (held: HeldError) => void;
-  /** @internal Called before the acquire fails, if it may have been granted. `repeat` determines the outcome. */
+  /**
+   * @internal Called before the acquire fails, if it may have been granted. `repeat` determines the
+   * outcome.
+   */
   onAbandoned?: (repeat: (options: CallOptions) => Promise<Result>) => void;
 }
 
@@ -87,7 +93,10 @@ export interface RenewSessionOptions extends RenewBatchOptions {
   owner: string;
   /** The number of detachments that you have processed. Default: 0n. */
   acknowledged?: bigint;
-  /** Up to 1000 releases to apply first, so that the session does not keep leases whose own release has failed. */
+  /**
+   * Up to 1000 releases to apply first, so that the session does not keep leases whose own release
+   * has failed.
+   */
   releases?: readonly ReleaseRequest[];
 }
 
@@ -97,8 +106,9 @@ const callOptions = ['signal', 'timeoutMs'] as const;
 const leaseName = ['key', 'owner', 'epoch'] as const;
 
 /**
- * A client of a leasenode cluster. Calls are retried and hedged across nodes until they time out. They then
- * throw "UNAVAILABLE" if the request was not applied, or "OUTCOME_UNKNOWN" if it may have been.
+ * A client of a leasenode cluster. Calls are retried and hedged across nodes until they time out.
+ * They then throw "UNAVAILABLE" if the request was not applied, or "OUTCOME_UNKNOWN" if it may have
+ * been.
  *
  * A Client does not renew leases automatically or track their expiry. Use a Holder for that.
  */
@@ -107,28 +117,33 @@ export class Client {
   readonly clock: Clock;
   readonly #transport: Transport;
   readonly #timeoutMs: number;
-  /** By key and owner. */
+  /** The waits of this client, by key and owner. */
   readonly #queues = new Map<string, LocalQueue>();
-  /** By path. Renewals never wait for other calls. */
-  readonly #open = new Map(
-    ['/v1/acquire', '/v1/release'].map((path) => [path, new Semaphore(maxOpenCalls)]),
-  );
+  /** Limits the open calls for each of these paths. Renewals never wait for other calls. */
+  readonly #openCalls = new Map([
+    ['/v1/acquire', new Semaphore(maxOpenCalls)],
+    ['/v1/release', new Semaphore(maxOpenCalls)],
+  ]);
 
-  /** Does not wait for a connection. Without endpoints, it is configured by the environment: see {@link ClientOptions.endpoints}. */
+  /**
+   * Does not wait for a connection. Without endpoints, it is configured by the environment: see
+   * {@link ClientOptions.endpoints}.
+   */
   constructor(options?: ClientOptions);
   constructor(endpoints: readonly string[] | undefined, options?: Omit<ClientOptions, 'endpoints'>);
   constructor(first?: readonly string[] | ClientOptions, rest: ClientOptions = {}) {
-    const options = withEnvironment(
-      typeof first === 'object' && !Array.isArray(first)
-        ? (first as ClientOptions)
-        : { ...rest, endpoints: first },
-    );
+    const firstIsOptions = typeof first === 'object' && !Array.isArray(first);
+    const given = firstIsOptions ? first : { ...rest, endpoints: first };
+    const options = withEnvironment(given as ClientOptions);
     this.#timeoutMs = checkTimeout('timeoutMs', options.timeoutMs ?? 10_000);
     this.#transport = newTransport(options);
     this.clock = this.#transport.clock;
   }
 
-  /** The ID of the pinned cluster; empty until it is known. It changes only when the client follows a restore. */
+  /**
+   * The ID of the pinned cluster; empty until it is known. It changes only when the client follows
+   * a restore.
+   */
   get clusterId(): string {
     return this.#transport.identity.id;
   }
@@ -183,44 +198,52 @@ export class Client {
       attributes: checkAttributes(attributes),
     };
     const request = { ...this.#mutation('acquire', body), read: convert.result };
-    // If a grant expired before its response arrived, acquire again with a new request ID.
-    const renew = (): boolean => {
-      if (requestId === undefined) {
-        body.request_id = newRequestId();
-      }
-      return requestId === undefined;
-    };
     const began = performance.now();
+
+    // If a grant expired before its response arrived, acquire again with a new request ID. An ID
+    // that the caller has chosen is never replaced.
+    const replaceId = (): boolean => {
+      if (requestId !== undefined) {
+        return false;
+      }
+      body.request_id = newRequestId();
+      return true;
+    };
+
+    // If the acquire fails but may have been granted, let the holder repeat it and release the key.
     const abandon = (error: unknown): never => {
       if (request.unknown && !(error instanceof HeldError)) {
-        // Only another poll displaces one that a proxy keeps open.
+        // A proxy may keep a canceled poll open. Only another poll displaces that one.
         const repeated = waitMs ? { ...body, ...pollFields(1, began) } : body;
         options.onAbandoned?.((limits) => this.#call({ ...request, body: repeated }, limits));
       }
       throw error;
     };
-    if (checkTimeout('waitMs', waitMs) === 0) {
-      return this.#call(request, options, renew, options.retryExhausted ? pacedCall : call).catch(
-        abandon,
-      );
+
+    checkTimeout('waitMs', waitMs);
+    if (waitMs === 0) {
+      const send = options.retryExhausted ? pacedCall : call;
+      return this.#call(request, options, replaceId, send).catch(abandon);
     }
+
+    const poll = (queue: LocalQueue, canceled: AbortSignal): Promise<Result> => {
+      const wait = new Wait(this.#transport, request, {
+        ttlMs,
+        began,
+        waitMs,
+        onPoll: (error) => queue.observe(error),
+        signal: canceled,
+        replaceId,
+      });
+      // If the polls end without a definite outcome, a plain acquire provides one.
+      const settle = () => this.#call(request, { ...options, signal: canceled }, replaceId);
+      return wait
+        .run()
+        .then((granted) => granted ?? settle())
+        .catch(abandon);
+    };
     return this.#withQueue(`${request.operation} for ${JSON.stringify(body.owner)}`, (queue) =>
-      queue.wait({ waitMs, signal, onWaiting }, (canceled) => {
-        const wait = new Wait(this.#transport, request, {
-          ttlMs,
-          began,
-          waitMs,
-          onPoll: (error) => queue.observe(error),
-          signal: canceled,
-          renew,
-        });
-        return wait
-          .run()
-          .then(
-            (granted) => granted ?? this.#call(request, { ...options, signal: canceled }, renew),
-          )
-          .catch(abandon);
-      }),
+      queue.wait({ waitMs, signal, onWaiting }, (canceled) => poll(queue, canceled)),
     );
   }
 
@@ -251,8 +274,8 @@ export class Client {
   }
 
   /**
-   * Opens a session without leases; a Holder does that automatically. After an unknown outcome, open another:
-   * an unused session expires after its TTL.
+   * Opens a session without leases; a Holder does that automatically. After an unknown outcome,
+   * open another: an unused session expires after its TTL.
    */
   openSession(options: { owner: string; ttlMs: number } & CallOptions): Promise<SessionResult> {
     return this.#checked(() => {
@@ -272,8 +295,9 @@ export class Client {
   }
 
   /**
-   * Extends a session and its attached leases to the session's TTL from now. Throws "SESSION_LOST" if the session
-   * has expired, is not the caller's, or has a key that the caller may no longer hold.
+   * Extends a session and its attached leases to the session's TTL from now. Throws "SESSION_LOST"
+   * if the session has expired, is not the caller's, or has a key that the caller may no longer
+   * hold.
    */
   renewSession(options: RenewSessionOptions): Promise<SessionResult> {
     return this.#checked(() => {
@@ -308,8 +332,9 @@ export class Client {
   }
 
   /**
-   * Releases a lease. Only the owner should call this, after it has stopped working. With `to`, the key is
-   * handed off to that waiter; if it is not waiting, the call fails and the lease is unchanged.
+   * Releases a lease. Only the owner should call this, after it has stopped working. With `to`, the
+   * key is handed off to that waiter; if it is not waiting, the call fails and the lease is
+   * unchanged.
    */
   release(options: ReleaseRequest & { to?: string } & CallOptions): Promise<Result> {
     return this.#checked(() => {
@@ -367,7 +392,9 @@ export class Client {
     });
   }
 
-  /** Returns one page of the unexpired sessions, in ID order. It needs permission to read all keys. */
+  /**
+   * Returns one page of the unexpired sessions, in ID order. It needs permission to read all keys.
+   */
   sessions(options: Omit<ListOptions, 'prefix' | 'heldOnly'> = {}): Promise<Page<SessionRecord>> {
     return this.#checked(() => {
       checkNames(options, ['pageSize', 'pageToken', ...callOptions]);
@@ -413,7 +440,8 @@ export class Client {
   }
 
   /**
-   * Watches keys until `signal` is aborted or you exit the loop. Resumes on another node after a failure.
+   * Watches keys until `signal` is aborted or you exit the loop. Resumes on another node after a
+   * failure.
    *
    *     for await (const { records, events } of client.watch({ prefix: 'orders/', sync: true })) {}
    */
@@ -422,6 +450,7 @@ export class Client {
     return watch(this.#transport, options);
   }
 
+  /** Calls `use` with the operation's queue, which exists only while it has waiters. */
   async #withQueue(
     operation: string,
     use: (queue: LocalQueue) => Promise<Result>,
@@ -484,33 +513,37 @@ export class Client {
     );
   }
 
+  /** Makes a call within its timeout and the limit on open calls. */
   async #call<T>(
     request: Request<T>,
     options: CallOptions,
-    renew?: () => boolean,
+    replaceId?: () => boolean,
     send = call,
   ): Promise<T> {
-    const limit = new Limit(
-      checkTimeout('timeoutMs', options.timeoutMs ?? this.#timeoutMs),
-      options.signal,
-    );
-    const open = this.#open.get(request.path);
+    const timeoutMs = checkTimeout('timeoutMs', options.timeoutMs ?? this.#timeoutMs);
+    const limit = new Limit(timeoutMs, options.signal);
+    const semaphore = this.#openCalls.get(request.path);
     try {
-      if (open && !(await open.enter(limit.signal))) {
-        throw keepUnknown(
-          request,
-          new UnavailableError(
-            `${request.operation}: request not sent: ${maxOpenCalls} others are still pending`,
+      if (semaphore) {
+        const admitted = await semaphore.enter(limit.signal);
+        if (!admitted) {
+          const problem = `request not sent: ${maxOpenCalls} others are still pending`;
+          const error = new UnavailableError(
+            `${request.operation}: ${problem}`,
             limit.signal.reason,
-          ),
-        );
+          );
+          throw keepUnknown(request, error);
+        }
       }
-      return await send(this.#transport, request, limit, renew).finally(() => open?.leave());
+      const response = send(this.#transport, request, limit, replaceId);
+      return await response.finally(() => semaphore?.leave());
     } finally {
       limit.end();
     }
   }
 }
+
+// These functions validate parts of a request, and convert them to the fields of the HTTP API.
 
 function name(lease: LeaseName): { key: string; owner: string; epoch: string } {
   return {

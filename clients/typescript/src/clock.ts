@@ -9,36 +9,34 @@ const sleepMs = 250;
 /**
  * Returns a clock that includes time spent suspended, where that is detectable.
  *
- * `performance.now()` stops during a suspend in Node.js on Linux and in some browsers, so expired leases
- * would appear valid afterward. In Node.js the system uptime corrects for this. In browsers, a forward jump
- * of the wall clock counts as a suspend, so setting the clock forward fences leases early.
+ * `performance.now()` stops during a suspend in Node.js on Linux and in some browsers, so expired
+ * leases would appear valid afterward. In Node.js the system uptime corrects for this. In browsers,
+ * a forward jump of the wall clock counts as a suspend, so setting the clock forward fences leases
+ * early.
  */
 export function systemClock(): Clock {
+  const fine = () => performance.now();
   const os = builtin('node:os');
   if (!os) {
-    return withWallClock(
-      () => performance.now(),
-      () => Date.now(),
-    );
+    return withWallClock(fine, () => Date.now());
   }
-  // On macOS performance.now() includes sleep, and the time since boot follows the wall clock.
-  return nodeProcess().platform === 'darwin'
-    ? () => performance.now()
-    : withUptime(
-        () => performance.now(),
-        () => os.uptime() * 1000,
-      );
+  if (nodeProcess().platform === 'darwin') {
+    // On macOS performance.now() includes sleep, and the time since boot follows the wall clock.
+    return fine;
+  }
+  return withUptime(fine, () => os.uptime() * 1000);
 }
 
 /**
- * Returns `fine`, advanced whenever `uptime` gains on it. The error after a suspend is at most the resolution
- * of `uptime`, 10 ms on Linux.
+ * Combines `fine`, which is precise but stops in a suspend, with `uptime`, which is coarse but does
+ * not. The result follows `fine`, and jumps ahead whenever `uptime` gains on it. The error after a
+ * suspend is at most the resolution of `uptime`, 10 ms on Linux.
  */
 export function withUptime(fine: Clock, uptime: Clock): Clock {
   let ahead = -Infinity;
   return () => {
-    // Order matters: a pause between the reads underestimates the offset, which the next reading corrects. An
-    // overestimate would hide a later suspend.
+    // Order matters: a pause between the reads underestimates the offset, which the next reading
+    // corrects. An overestimate would hide a later suspend.
     const up = uptime();
     const now = fine();
     ahead = Math.max(ahead, up - now);

@@ -1,5 +1,5 @@
-// Conversion to and from the HTTP API. Malformed responses throw, and the caller decides whether that makes
-// the outcome unknown.
+// Conversion to and from the HTTP API. Malformed responses throw, and the caller decides whether
+// that makes the outcome unknown.
 
 import {
   HeldError,
@@ -46,9 +46,11 @@ export class Fields {
   text(name: string): string {
     return this.#field(name, 'string');
   }
+
   number(name: string): number {
     return this.#field(name, 'number');
   }
+
   flag(name: string): boolean {
     return this.#field(name, 'boolean');
   }
@@ -65,6 +67,7 @@ export class Fields {
   list<T>(name: string, convert: (item: Fields) => T): T[] {
     return this.#items(name).map((item) => convert(new Fields(item)));
   }
+
   textList(name: string): string[] {
     return this.#items(name).map((item) => new Fields({ [name]: item }).text(name));
   }
@@ -84,6 +87,7 @@ export class Fields {
   has(name: string): boolean {
     return this.#object[name] !== undefined && this.#object[name] !== null;
   }
+
   object(name: string): Fields {
     return new Fields(this.#object[name]);
   }
@@ -112,15 +116,13 @@ export function result(f: Fields, sentAt: number): Result {
 
 /** Returns one result or error for each request of a batch of `size`. */
 export function outcomes(f: Fields, sentAt: number, size: number): (Result | LeaseError)[] {
-  const results = f.list('results', (item) =>
-    item.has('error')
-      ? failure(item.object('error'))
-      : serializable({
-          ...leaseRecord(item.object('lease')),
-          changed: item.flag('changed'),
-          sentAt,
-        }),
-  );
+  const results = f.list('results', (item) => {
+    if (item.has('error')) {
+      return failure(item.object('error'));
+    }
+    const record = leaseRecord(item.object('lease'));
+    return serializable({ ...record, changed: item.flag('changed'), sentAt });
+  });
   if (results.length !== size) {
     throw new TypeError(`invalid response: a batch of ${size} has ${results.length} results`);
   }

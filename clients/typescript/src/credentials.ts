@@ -30,27 +30,26 @@ export function fileToken(path: string, warn: Warn): () => Promise<string> {
 /** Returns a function that provides a secure context with the current certificates. */
 export function tlsContext(tls: TLSOptions, warn: Warn): () => Promise<object> {
   checkNames(tls, ['caFile', 'certFile', 'keyFile']);
-  if (!tls.certFile !== !tls.keyFile) {
+  if (Boolean(tls.certFile) !== Boolean(tls.keyFile)) {
     throw new InvalidError('tls', 'has only one of certFile and keyFile', 'given both or neither');
   }
-  return reloading(
-    { field: 'tls', paths: [tls.caFile, tls.certFile, tls.keyFile], warn },
-    ([ca, cert, key]) => {
-      // createSecureContext accepts empty files, and any text as a CA.
-      if (cert === '' || key === '') {
-        throw new Error('a file is empty');
-      }
-      if (ca !== undefined) {
-        new (builtin('node:crypto')!.X509Certificate)(ca);
-      }
-      return builtin('node:tls')!.createSecureContext({ ca, cert, key });
-    },
-  );
+  const paths = [tls.caFile, tls.certFile, tls.keyFile];
+  return reloading({ field: 'tls', paths, warn }, ([ca, cert, key]) => {
+    // Check the files here, because createSecureContext accepts empty ones, and any text as a CA.
+    if (cert === '' || key === '') {
+      throw new Error('a file is empty');
+    }
+    if (ca !== undefined) {
+      const { X509Certificate } = builtin('node:crypto')!;
+      new X509Certificate(ca); // throws unless it is a certificate
+    }
+    return builtin('node:tls')!.createSecureContext({ ca, cert, key });
+  });
 }
 
 /**
- * Loads files or throws, and returns a function that provides their latest valid content. Files are often
- * invalid for a moment while they are replaced.
+ * Loads files or throws, and returns a function that provides their latest valid content. Files are
+ * often invalid for a moment while they are replaced.
  */
 function reloading<T>(
   { field, paths, warn }: { field: string; paths: (string | undefined)[]; warn: Warn },
@@ -66,6 +65,8 @@ function reloading<T>(
       `cannot be loaded from ${paths.filter(Boolean).join(', ')} (${(error as Error).message})`,
       'readable and valid',
     );
+
+  // The files are parsed again only when their content has changed.
   let loaded: { content: string; value: T } | undefined;
   const load = (texts: (string | undefined)[]): void => {
     if (loaded?.content !== texts.join()) {
@@ -77,6 +78,8 @@ function reloading<T>(
   } catch (error) {
     throw invalid(error);
   }
+
+  // Each use reads the files again. Concurrent uses share one read.
   let reading: Promise<unknown> | undefined;
   const read = (): Promise<void> =>
     Promise.all(paths.map((path) => (path ? fs.promises.readFile(path, 'utf8') : undefined)))
@@ -86,7 +89,8 @@ function reloading<T>(
         reading = undefined;
       });
   return async () => {
-    await (reading ??= settled(read(), AbortSignal.timeout(maxReadMs)));
+    reading ??= settled(read(), AbortSignal.timeout(maxReadMs));
+    await reading;
     return loaded!.value;
   };
 }

@@ -6,7 +6,10 @@ const intervalMs = 30_000;
 const minIntervalMs = 1000;
 const timeoutMs = 3000;
 
-/** Discovery refreshes the member list: periodically, even in an idle client, and when a node serves after a failure. */
+/**
+ * Discovery refreshes the member list: periodically, even in an idle client, and when a node serves
+ * after a failure.
+ */
 export class Discovery {
   #refreshedAt = -Infinity;
   #outdated = true;
@@ -27,7 +30,10 @@ export class Discovery {
     }
   }
 
-  /** A client is never closed, so the timer keeps neither it nor the process alive. */
+  /**
+   * Schedules a refresh. A client has no close method, so the timer must keep neither the client
+   * nor the process alive. That is why this method is static and takes a weak reference.
+   */
   static #later(ref: WeakRef<Discovery>, ms: number): ReturnType<typeof setTimeout> {
     const timer = setTimeout(() => {
       const discovery = ref.deref();
@@ -46,7 +52,8 @@ export class Discovery {
     this.#outdated = false;
     const limit = new Limit(timeoutMs);
     try {
-      this.endpoints.setMembers(await this.read(node, limit.signal), node);
+      const members = await this.read(node, limit.signal);
+      this.endpoints.setMembers(members, node);
     } catch (error) {
       if (isUnserved(error)) {
         this.#outdated = true;

@@ -11,8 +11,8 @@ interface Suspicion {
 }
 
 /**
- * Endpoints chooses where attempts go. It stays with an endpoint as long as that serves. An endpoint
- * is not a node: behind a load balancer or a DNS name, a new connection may reach another.
+ * Endpoints chooses where attempts go. It stays with an endpoint as long as that serves. An
+ * endpoint is not a node: behind a load balancer or a DNS name, a new connection may reach another.
  *
  * Discovered members are a last resort, because their addresses may be unreachable from here.
  */
@@ -41,11 +41,15 @@ export class Endpoints {
   get current(): string {
     return this.#order[0]!;
   }
+
   get byPreference(): string[] {
     return [...this.#order];
   }
 
-  /** Replaces the discovered members with those that `source` reports. One that is down keeps its address. */
+  /**
+   * Replaces the discovered members with those that `source` reports. One that is down keeps its
+   * address.
+   */
   setMembers(addresses: Map<string, string>, source: string): void {
     const members = new Map<string, string>();
     for (const [id, address] of [...addresses].slice(0, maxMembers)) {
@@ -56,9 +60,12 @@ export class Endpoints {
       }
     }
     this.#members = members;
-    this.#drop(this.#order.filter((node) => ![...this.all, ...members.values()].includes(node)));
+
+    const known = [...this.all, ...members.values()];
+    this.#drop(this.#order.filter((node) => !known.includes(node)));
   }
 
+  /** Records that `node` has served an attempt. Other members on trial are no longer needed. */
   served(node: string): void {
     this.#servedAt.set(node, performance.now());
     this.#suspects.delete(node);
@@ -66,11 +73,13 @@ export class Endpoints {
     this.#drop([...this.#onTrial]);
   }
 
+  /** Like `overdue`, and moves `node` to the end of the order. */
   failed(node: string): void {
     this.overdue(node);
     this.#order.sort((a, b) => Number(a === node) - Number(b === node));
   }
 
+  /** Starts to suspect `node`. If all endpoints are stale, the discovered members get a trial. */
   overdue(node: string): void {
     if (!this.#suspects.has(node) && this.#order.includes(node)) {
       this.#suspects.set(node, { since: performance.now(), silent: false });
@@ -110,14 +119,16 @@ export class Endpoints {
 
   /** Reports whether `node` has served nothing since `time`, while the current endpoint has. */
   isSilentSince(node: string, time: number): boolean {
-    return (
-      (this.#servedAt.get(node) ?? -Infinity) < time &&
-      (this.#servedAt.get(this.current) ?? -Infinity) > time
-    );
+    const servedAt = this.#servedAt.get(node) ?? -Infinity;
+    const currentServedAt = this.#servedAt.get(this.current) ?? -Infinity;
+    return servedAt < time && currentServedAt > time;
   }
 
-  /** Reports whether `node` has failed for so long that its pooled connections should be bypassed. */
+  /**
+   * Reports whether `node` has failed for so long that its pooled connections should be bypassed.
+   */
   isStale(node: string): boolean {
-    return performance.now() - (this.#suspects.get(node)?.since ?? Infinity) >= this.redialMs;
+    const suspectSince = this.#suspects.get(node)?.since ?? Infinity;
+    return performance.now() - suspectSince >= this.redialMs;
   }
 }

@@ -40,7 +40,9 @@ export class LeaseError extends Error {
     this.metadata = options?.metadata ?? {};
   }
 
-  /** The minimum time to wait before retrying after `EXHAUSTED`; 0 if waiting is not known to help. */
+  /**
+   * The minimum time to wait before retrying after `EXHAUSTED`; 0 if waiting is not known to help.
+   */
   get retryAfterMs(): number {
     return Math.max(0, Number(this.metadata['retry_after_ms']) || 0);
   }
@@ -96,7 +98,8 @@ export class UnavailableError extends LeaseError {
 }
 
 /**
- * The request may have been applied. Read the key, or retry unchanged (an acquire with the same request ID).
+ * The request may have been applied. Read the key, or retry unchanged (an acquire with the same
+ * request ID).
  */
 export class OutcomeUnknownError extends LeaseError {
   override readonly name = 'OutcomeUnknownError';
@@ -169,8 +172,9 @@ export class WrongClusterError extends LeaseError {
 }
 
 /**
- * The cluster has lost changes that it acknowledged, so it may grant an epoch twice. The client stops
- * using it until a restore replaces it. A change that fails with this error may have been applied.
+ * The cluster has lost changes that it acknowledged, so it may grant an epoch twice. The client
+ * stops using it until a restore replaces it. A change that fails with this error may have been
+ * applied.
  */
 export class RolledBackError extends LeaseError {
   override readonly name = 'RolledBackError';
@@ -191,8 +195,8 @@ export class RolledBackError extends LeaseError {
 }
 
 /**
- * Why a lease is not held. A renewal can resume it after "lease_expired_locally"; the other reasons are
- * final.
+ * Why a lease is not held. A renewal can resume it after "lease_expired_locally"; the other reasons
+ * are final.
  */
 export type FenceReason =
   | 'lease_expired_locally'
@@ -229,6 +233,18 @@ export class FencedError extends LeaseError {
       { cause },
     );
   }
+}
+
+/**
+ * Returns the rejection in `error` if it says to retry after a delay. It is the error's cause if an
+ * earlier attempt has left the outcome unknown.
+ */
+export function rejectionWithDelay(error: unknown): LeaseError | undefined {
+  const rejection = error instanceof OutcomeUnknownError ? error.cause : error;
+  if (rejection instanceof LeaseError && rejection.retryAfterMs > 0) {
+    return rejection;
+  }
+  return undefined;
 }
 
 /** Reports whether no node served the attempt, so that it should be retried. */

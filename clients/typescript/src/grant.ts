@@ -47,10 +47,24 @@ export interface GrantSession {
   giveUp(grant: Grant): void;
 }
 
-/** Receives an error or a delay of renewals, unless the leases are lost or a later renewal has succeeded. */
+/**
+ * Receives an error or a delay of renewals, unless the leases are lost or a later renewal has
+ * succeeded.
+ */
 export type Report = (error: LeaseError, grants: Grant[]) => void;
 
-/** Grant implements {@link Lease}. */
+/**
+ * Grant is the state of one lease. It implements {@link Lease} for the application, and has further
+ * methods with which the holder renews and releases it.
+ *
+ * Its "end" is the earliest time at which the cluster may expire it. Its "deadline" is a margin
+ * before that. A lease that is not held is "fenced":
+ *
+ * - If the deadline passes, the fence is temporary, and a later renewal can resume the lease.
+ * - If the lease is lost or released, or the holder is closed, the fence is final.
+ *
+ * The end is raised by the lease's own renewals, or by those of the session that it is attached to.
+ */
 export class Grant implements Lease {
   readonly key: string;
   readonly owner: string;
@@ -60,16 +74,18 @@ export class Grant implements Lease {
   /** The lease's own renewals. */
   readonly renewals: Renewals;
   readonly #host: GrantHost;
+
   /** The end of the lease without its session. */
   #ownEnd: number;
-  /** The latest session that a renewal has named. */
-  #named: GrantSession | undefined;
+  /** The session to which a renewal has most recently tried to attach the lease. */
+  #requestedSession: GrantSession | undefined;
   /** The session that is known to extend the lease. */
   #session: GrantSession | undefined;
   /** Renewals up to this number may predate a detachment, so they do not prove an attachment. */
   #detachedAfter = 0;
   /** The end of the grant, which `atLeastMs` can put after `#end`. */
   readonly #grantEnd: number;
+
   /** Why the lease is not held. Once it is final, it does not change. */
   #fence: FencedError | undefined;
   /** The cluster does not have the lease any more, so there is nothing to release. */
@@ -78,14 +94,19 @@ export class Grant implements Lease {
   #revoked = false;
   readonly #rolledBack: AbortSignal;
   readonly #unsubscribe: () => void;
-  #floor: bigint;
+  #forgottenAtEpoch: bigint;
   /** A release leaves the key taken until this time. */
   #keepUntil = -Infinity;
+
   /** Wakes `watchHardDeadline` while work runs, and `resumed` between its runs. */
   #changed: (() => void) | undefined;
   #controller: AbortController | undefined;
-  /** Serializes explicit calls. Automatic renewals neither wait for them nor delay them. */
-  #last: Promise<void> = Promise.resolve();
+
+  /**
+   * Resolves when all calls of `renew` and `forget` have ended. They run one at a time. Automatic
+   * renewals neither wait for them nor delay them.
+   */
+  #callsEnded: Promise<void> = Promise.resolve();
   #openCalls = 0;
 
   constructor(host: GrantHost, granted: Result) {
@@ -93,7 +114,7 @@ export class Grant implements Lease {
     this.key = granted.key;
     this.owner = granted.owner;
     this.epoch = granted.epoch;
-    this.#floor = granted.forgottenAtEpoch;
+    this.#forgottenAtEpoch = granted.forgottenAtEpoch;
     this.sentAt = granted.sentAt;
     this.#ownEnd = host.timing.end(granted);
     this.#grantEnd = granted.sentAt + granted.remainingMs;
@@ -103,11 +124,13 @@ export class Grant implements Lease {
   }
 
   get forgottenAtEpoch(): bigint {
-    return this.#floor;
+    return this.#forgottenAtEpoch;
   }
+
   get held(): boolean {
     return this.fence() === undefined;
   }
+
   get remainingMs(): number {
     return this.held ? Math.max(0, Math.floor(this.#deadline - this.#now())) : 0;
   }
@@ -121,7 +144,8 @@ export class Grant implements Lease {
 
   get signal(): AbortSignal {
     const fence = this.fence();
-    if (!this.#controller || (!fence && this.#controller.signal.aborted)) {
+    const resumed = !fence && this.#controller?.signal.aborted;
+    if (!this.#controller || resumed) {
       this.#controller = new AbortController();
       if (fence) {
         this.#controller.abort(fence);
@@ -140,7 +164,7 @@ export class Grant implements Lease {
         throw error;
       }
       if (this.#fence?.fenceReason === 'lease_lost') {
-        // another request has found that out meanwhile
+        // Another request has found out meanwhile that the lease is lost.
         throw this.#fence;
       }
     }, options.signal);
@@ -159,16 +183,14 @@ export class Grant implements Lease {
         timeoutMs: Math.ceil(this.#host.timing.window),
         ...options,
       });
-      this.#raiseFloor(result);
+      this.#raiseForgottenEpoch(result);
     }, options.signal);
   }
 
   async release(options: CallOptions = {}): Promise<void> {
     checkNames(options, ['signal', 'timeoutMs']);
-    const limit = new Limit(
-      checkTimeout('timeoutMs', options.timeoutMs ?? Infinity),
-      options.signal,
-    );
+    const timeoutMs = checkTimeout('timeoutMs', options.timeoutMs ?? Infinity);
+    const limit = new Limit(timeoutMs, options.signal);
     this.stop('lease_released', 'released');
     const released = this.#host.release(this);
     const done = await settled(released, limit.signal);
@@ -198,7 +220,7 @@ export class Grant implements Lease {
     });
   }
 
-  // For the holder.
+  // The remaining methods are for the holder, and not part of Lease.
 
   /** Releases the lease after its work. The holder warns of a failure. */
   dispose(): Promise<void> {
@@ -208,16 +230,15 @@ export class Grant implements Lease {
   get name(): LeaseName {
     return { key: this.key, owner: this.owner, epoch: this.epoch };
   }
+
   get attached(): boolean {
     return this.#session !== undefined;
   }
 
-  /** It keeps the key for the rest of the minimum duration of the grant. */
+  /** The request that releases the lease. It keeps the key taken for the rest of `atLeastMs`. */
   get releaseRequest(): ReleaseRequest {
-    return {
-      ...this.name,
-      keepMs: Math.min(maxTTLMs, Math.max(0, Math.ceil(this.#keepUntil - this.#now()))),
-    };
+    const restMs = Math.max(0, Math.ceil(this.#keepUntil - this.#now()));
+    return { ...this.name, keepMs: Math.min(maxTTLMs, restMs) };
   }
 
   /** Whether there is nothing left to release. */
@@ -250,29 +271,36 @@ export class Grant implements Lease {
     return Math.max(this.#end, this.#grantEnd) - this.#now();
   }
 
+  /** Makes a release leave the key taken until `ms` from now. */
   keepFor(ms: number): void {
     this.#keepUntil = this.#now() + ms * (1 + maxDrift);
   }
 
-  /** Resolves to true once the lease is held, and to false if it ends, its renewal is rejected, or `signal` is aborted. */
+  /**
+   * Resolves to true once the lease is held, and to false if it ends, its renewal is rejected, or
+   * `signal` is aborted.
+   */
   async resumed(signal: AbortSignal): Promise<boolean> {
-    while (
-      !this.#host.manual &&
-      this.fence()?.fenceReason === 'lease_expired_locally' &&
-      this.#keptBy.fenceCause !== 'rejected' &&
-      !signal.aborted
-    ) {
-      await settled(
-        new Promise<void>((resolve) => {
-          this.#changed = resolve;
-        }),
-        signal,
-      );
+    // With manual renewal, nothing would renew the lease while its work is not running.
+    while (!this.#host.manual) {
+      const fence = this.fence();
+      const mayResume =
+        fence?.fenceReason === 'lease_expired_locally' && this.#keptBy.fenceCause !== 'rejected';
+      if (!mayResume || signal.aborted) {
+        break;
+      }
+      const changed = new Promise<void>((resolve) => {
+        this.#changed = resolve;
+      });
+      await settled(changed, signal);
     }
     return this.held && !signal.aborted;
   }
 
-  /** Calls the holder's `onHardDeadline` once it is due, unless the returned function was called before. */
+  /**
+   * Calls the holder's `onHardDeadline` once it is due, unless the returned function was called
+   * before.
+   */
   watchHardDeadline(): () => void {
     const { onHardDeadline } = this.#host;
     if (!onHardDeadline) {
@@ -285,10 +313,8 @@ export class Grant implements Lease {
     };
     const schedule = (): void => {
       clearTimeout(timer);
-      timer = setTimeout(
-        check,
-        Math.max(0, Math.min(maxSleepMs, this.#hardDeadline - this.#now())),
-      );
+      const leftMs = this.#hardDeadline - this.#now();
+      timer = setTimeout(check, Math.max(0, Math.min(maxSleepMs, leftMs)));
     };
     const check = (): void => {
       if (this.#now() < this.#hardDeadline) {
@@ -303,7 +329,10 @@ export class Grant implements Lease {
     return stop;
   }
 
-  /** Reads the clock, fences the lease after a rollback or its deadline, and returns why it is not held. */
+  /**
+   * Reads the clock, fences the lease after a rollback or its deadline, and returns why it is not
+   * held.
+   */
   fence(): FencedError | undefined {
     if (this.#rolledBack.aborted) {
       this.#ended = true; // a release could end another grant of the same epoch
@@ -322,22 +351,31 @@ export class Grant implements Lease {
 
   /** Resolves when all earlier calls have completed. */
   idle(): Promise<void> {
-    return this.#last;
+    return this.#callsEnded;
   }
 
   /** Handles the outcome of a release. */
   released(outcome: Result | LeaseError): void {
-    this.#ended ||= !(outcome instanceof LeaseError) || outcome instanceof LostError;
+    const succeeded = !(outcome instanceof LeaseError);
+    if (succeeded || outcome instanceof LostError) {
+      this.#ended = true;
+    }
   }
 
-  /** Keeps the time that the session has provided so far, and takes no more until a new renewal attaches the lease. */
+  /**
+   * Keeps the time that the session has provided so far, and takes no more until a new renewal
+   * attaches the lease.
+   */
   detach(): void {
     this.#ownEnd = this.#end;
     this.#session = undefined;
     this.#detachedAfter = this.renewals.started;
   }
 
-  /** Follows any outcome of a renewal: resumes the lease if it has time again, and wakes the caller of `resumed`. */
+  /**
+   * Resumes the lease if it has time again, and wakes the caller of `resumed`. Call it after any
+   * outcome of a renewal.
+   */
   review(): void {
     if (this.#fence?.fenceReason === 'lease_expired_locally' && this.#now() < this.#deadline) {
       this.#fence = undefined; // the epoch has not changed, so nobody else was the owner
@@ -345,10 +383,13 @@ export class Grant implements Lease {
     this.#changed?.();
   }
 
-  /** Returns the request of a renewal that is about to be sent, and that attaches the lease to `session`. */
+  /**
+   * Returns the request of a renewal that is about to be sent, and that attaches the lease to
+   * `session`.
+   */
   prepareRenewal(session: GrantSession | undefined): RenewRequest {
-    if (session && session !== this.#named) {
-      this.#named = session;
+    if (session && session !== this.#requestedSession) {
+      this.#requestedSession = session;
       session.add(this);
     }
     return { ...this.name, ttlMs: this.#host.timing.ttlMs, session: session?.id };
@@ -366,19 +407,18 @@ export class Grant implements Lease {
       this.#lost(outcome);
       return outcome;
     }
-    if (
-      outcome instanceof LeaseError ||
-      outcome.epoch !== this.epoch ||
-      outcome.owner !== this.owner
-    ) {
+    if (outcome instanceof LeaseError) {
       this.renewals.failed(number, { end: this.#end, now: this.#now() });
-      return outcome instanceof LeaseError
-        ? outcome
-        : new OutcomeUnknownError(
-            `renew ${JSON.stringify(this.key)}: the response is for a different grant`,
-          );
+      return outcome;
     }
-    this.#raiseFloor(outcome);
+    if (outcome.epoch !== this.epoch || outcome.owner !== this.owner) {
+      this.renewals.failed(number, { end: this.#end, now: this.#now() });
+      return new OutcomeUnknownError(
+        `renew ${JSON.stringify(this.key)}: the response is for a different grant`,
+      );
+    }
+
+    this.#raiseForgottenEpoch(outcome);
     this.#ownEnd = Math.max(this.#ownEnd, this.#host.timing.end(outcome));
     this.renewals.succeeded(number, outcome.sentAt);
     if (outcome.session === session?.id && number > this.#detachedAfter) {
@@ -392,17 +432,24 @@ export class Grant implements Lease {
   get #end(): number {
     return Math.max(this.#ownEnd, this.#session?.end ?? -Infinity);
   }
+
+  /** The renewals on which the lease depends: its session's, or else its own. */
   get #keptBy(): Renewals {
     return (this.#session ?? this).renewals;
   }
+
   get #deadline(): number {
     return this.#host.timing.deadline(this.#end);
   }
+
   #now(): number {
     return this.#host.client.clock();
   }
 
-  /** It has passed if the key may have another owner, and never comes if the work has released the lease. */
+  /**
+   * When to call `onHardDeadline`. That is immediately if the key may have another owner, and never
+   * if the work has released the lease.
+   */
   get #hardDeadline(): number {
     if (this.#ended) {
       return this.#fence?.fenceReason === 'lease_lost' ? -Infinity : Infinity;
@@ -410,10 +457,10 @@ export class Grant implements Lease {
     return this.#host.timing.hardDeadline(this.#end);
   }
 
-  #raiseFloor({ forgottenAtEpoch }: Result): void {
-    if (forgottenAtEpoch > this.#floor) {
-      // responses arrive in any order
-      this.#floor = forgottenAtEpoch;
+  #raiseForgottenEpoch({ forgottenAtEpoch }: Result): void {
+    if (forgottenAtEpoch > this.#forgottenAtEpoch) {
+      // Responses arrive in any order, so never lower it.
+      this.#forgottenAtEpoch = forgottenAtEpoch;
     }
   }
 
@@ -422,7 +469,7 @@ export class Grant implements Lease {
     if (!this.#fence || this.#fence.fenceReason === 'lease_expired_locally') {
       this.#unsubscribe();
       this.detach();
-      this.#named?.giveUp(this);
+      this.#requestedSession?.giveUp(this);
       this.#setFence(reason, why, cause);
       this.#host.stopped(this);
     }
@@ -440,11 +487,18 @@ export class Grant implements Lease {
   #lost({ record }: LostError): void {
     this.#revoked = true;
     // An evicted lease blocks the key until it expires or is released.
-    this.#ended ||= !(record.evicted && record.epoch === this.epoch && record.remainingMs > 0);
-    this.stop(
-      'lease_lost',
-      record.epoch !== this.epoch ? 'superseded' : record.evicted ? 'evicted' : 'expired',
-    );
+    const blocksKey = record.evicted && record.epoch === this.epoch && record.remainingMs > 0;
+    if (!blocksKey) {
+      this.#ended = true;
+    }
+
+    if (record.epoch !== this.epoch) {
+      this.stop('lease_lost', 'superseded');
+    } else if (record.evicted) {
+      this.stop('lease_lost', 'evicted');
+    } else {
+      this.stop('lease_lost', 'expired');
+    }
   }
 
   #checkFinal(): void {
@@ -462,14 +516,15 @@ export class Grant implements Lease {
 
   /** Sends a request after all earlier calls have completed. */
   async #serialize(send: () => Promise<void>, signal: AbortSignal | undefined): Promise<void> {
-    const turn = this.#last;
+    const turn = this.#callsEnded;
     let end!: () => void;
-    this.#last = new Promise((resolve) => {
+    this.#callsEnded = new Promise((resolve) => {
       end = resolve;
     });
     this.#openCalls++;
     try {
-      if (!(await settled(turn, signal))) {
+      const hasTurn = await settled(turn, signal);
+      if (!hasTurn) {
         throw new UnavailableError(
           `${JSON.stringify(this.key)}: request not sent: an earlier request is still pending`,
           signal?.reason,
@@ -483,6 +538,7 @@ export class Grant implements Lease {
       throw error;
     } finally {
       this.#openCalls--;
+      // Even if this call gave up early, the next must wait for the earlier ones.
       void turn.then(end);
     }
   }
@@ -496,29 +552,35 @@ export async function renewAll(
 ): Promise<(LeaseError | undefined)[]> {
   const now = host.client.clock();
   const numbers = grants.map((grant) => grant.renewals.start(now, grants.length));
+
+  // Records each lease's error, and reports each distinct error once, with all its leases.
   const note = (errors: (LeaseError | undefined)[]): void => {
     const failed = new Map<LeaseError, Grant[]>();
-    errors.forEach((error, i) => {
-      if (error && !(error instanceof LostError) && grants[i]!.renewals.note(numbers[i]!, error)) {
-        grants[i]!.review();
-        failed
-          .set(error, failed.get(error) ?? [])
-          .get(error)!
-          .push(grants[i]!);
+    for (const [i, grant] of grants.entries()) {
+      const error = errors[i];
+      if (!error || error instanceof LostError) {
+        continue;
       }
-    });
-    failed.forEach((some, error) => report?.(error, some));
+      const recorded = grant.renewals.note(numbers[i]!, error);
+      if (recorded) {
+        grant.review();
+        const affected = failed.get(error) ?? [];
+        affected.push(grant);
+        failed.set(error, affected);
+      }
+    }
+    failed.forEach((affected, error) => report?.(error, affected));
   };
+
+  const requests = grants.map((grant) => grant.prepareRenewal(session));
   const outcomes = await host.client
-    .renewBatch(
-      grants.map((grant) => grant.prepareRenewal(session)),
-      {
-        timeoutMs: Math.ceil(host.timing.window),
-        ...options,
-        onDelay: (error) => note(grants.map(() => error)),
-      },
-    )
+    .renewBatch(requests, {
+      timeoutMs: Math.ceil(host.timing.window),
+      ...options,
+      onDelay: (error) => note(grants.map(() => error)),
+    })
     .catch((error: LeaseError) => grants.map(() => error));
+
   const errors = grants.map((grant, i) => grant.renewed(numbers[i]!, session, outcomes[i]!));
   grants.forEach((grant) => host.update(grant));
   note(errors);

@@ -36,26 +36,31 @@ export interface HolderOptions {
   /** The name of this process. Default: HOST:PID:RANDOM, which is unique. */
   owner?: string | undefined;
   /**
-   * How long a lease lasts without a renewal, and so how long a crashed process blocks its keys. An outage of
-   * this length minus the margin fences the lease. The default of 10,000 is a good value; below 5000, a
-   * failover can fence leases.
+   * How long a lease lasts without a renewal, and so how long a crashed process blocks its keys. An
+   * outage of this length minus the margin fences the lease. The default of 10,000 is a good value;
+   * below 5000, a failover can fence leases.
    */
   ttlMs?: number | undefined;
   /**
-   * With "manual", a lease is tied to the progress of its work, which must call `lease.renew()` at least every
-   * third of the TTL. Otherwise it is fenced at its deadline, and the key is free after the TTL. Default: "automatic".
+   * With "manual", a lease is tied to the progress of its work, which must call `lease.renew()` at
+   * least every third of the TTL. Otherwise it is fenced at its deadline, and the key is free after
+   * the TTL. Default: "automatic".
    */
   renewal?: 'automatic' | 'manual';
   /** How long before its expiry a lease is fenced. Default: a fifth of the TTL. */
   marginMs?: number;
   /** Metadata that other clients can read, such as this process's address. */
   attributes?: Record<string, string>;
-  /** Called when a renewal has failed, and at least every 2 s while no node serves it. Renewals continue until the leases end. */
+  /**
+   * Called when a renewal has failed, and at least every 2 s while no node serves it. Renewals
+   * continue until the leases end.
+   */
   onRenewalError?: (error: LeaseError, leases: Lease[]) => void;
   /**
-   * Called if work of `run` or `scheduled` is still running half a margin after its lease's deadline, or when the
-   * cluster has ended the lease. It is the last chance to stop the work by force, for example with `process.exit`.
-   * It is called at most once per run of the work, and is late if the event loop is blocked.
+   * Called if work of `run` or `scheduled` is still running half a margin after its lease's
+   * deadline, or when the cluster has ended the lease. It is the last chance to stop the work by
+   * force, for example with `process.exit`. It is called at most once per run of the work, and is
+   * late if the event loop is blocked.
    */
   onHardDeadline?: (lease: Lease) => void;
 }
@@ -63,8 +68,9 @@ export interface HolderOptions {
 /** Options of every call that acquires a key. */
 export interface HoldOptions {
   /**
-   * Keeps the key taken for at least this long after the grant, even if this process releases it or crashes:
-   * at most the cluster's maximum TTL. An earlier release or shutdown takes effect at that time.
+   * Keeps the key taken for at least this long after the grant, even if this process releases it or
+   * crashes: at most the cluster's maximum TTL. An earlier release or shutdown takes effect at that
+   * time.
    */
   atLeastMs?: number;
 }
@@ -74,8 +80,8 @@ export interface WaitForOptions extends HoldOptions {
   /** Cancels the wait or the work. */
   signal?: AbortSignal;
   /**
-   * How long to wait. Default: Infinity, or 0 with `atLeastMs`, because a waiter would repeat the job.
-   * Unless it is set, work that waits for its own key gets an InvalidError in Node.js.
+   * How long to wait. Default: Infinity, or 0 with `atLeastMs`, because a waiter would repeat the
+   * job. Unless it is set, work that waits for its own key gets an InvalidError in Node.js.
    */
   waitMs?: number;
   /** Called with the current owner and the queue position, and again when either changes. */
@@ -85,16 +91,19 @@ export interface WaitForOptions extends HoldOptions {
 /** Options of {@link Holder.run}. */
 export interface RunOptions extends WaitForOptions {
   /**
-   * Run the work again after a fence, once it has returned: at the same epoch if a renewal resumes the
-   * lease, and otherwise after another wait for the key. The result or error of the fenced work is discarded.
-   * It cannot be combined with `atLeastMs`.
+   * Run the work again after a fence, once it has returned: at the same epoch if a renewal resumes
+   * the lease, and otherwise after another wait for the key. The result or error of the fenced work
+   * is discarded. It cannot be combined with `atLeastMs`.
    */
   reacquire?: boolean;
 }
 
 /** Options of {@link Holder.scheduled}. */
 export interface ScheduledOptions {
-  /** How long a run blocks the others: more than the hosts' start times differ, and less than the period. */
+  /**
+   * How long a run blocks the others: more than the hosts' start times differ, and less than the
+   * period.
+   */
   atLeastMs: number;
   /** Cancels the work. */
   signal?: AbortSignal;
@@ -106,8 +115,9 @@ export type Work<T> = (signal: AbortSignal, lease: Lease) => T | Promise<T>;
 const waitOptions = ['signal', 'waitMs', 'onWaiting', 'atLeastMs'] as const;
 
 /**
- * A Holder renews leases in the background and fences them by its local clock. Use one per process. It keeps
- * the process alive while work of `run` holds a lease. A program that ends with other leases leaves them to expire.
+ * A Holder renews leases in the background and fences them by its local clock. Use one per process.
+ * It keeps the process alive while work of `run` holds a lease. A program that ends with other
+ * leases leaves them to expire.
  */
 export class Holder {
   /** The owner name of the leases. */
@@ -158,6 +168,7 @@ export class Holder {
         `more than 0 and less than the TTL of ${ttlMs}`,
       );
     }
+
     this.#client = client;
     this.#options = { ...options, attributes: checkAttributes(options.attributes ?? {}) };
     const timing = new Timing(ttlMs, marginMs);
@@ -179,8 +190,8 @@ export class Holder {
   }
 
   /**
-   * Acquires a key, or throws a HeldError if it is held, even by this holder. Retries overload rejections
-   * until the timeout.
+   * Acquires a key, or throws a HeldError if it is held, even by this holder. Retries overload
+   * rejections until the timeout.
    */
   async acquire(key: string, options: CallOptions & HoldOptions = {}): Promise<Lease> {
     checkNames(options, ['signal', 'timeoutMs', 'atLeastMs']);
@@ -194,12 +205,13 @@ export class Holder {
   }
 
   /**
-   * Waits for a key, runs `work` as its owner, and then releases the key. The signal passed to `work` is
-   * aborted when the lease is fenced or `options.signal` is aborted. `work` must then stop within the margin.
+   * Waits for a key, runs `work` as its owner, and then releases the key. The signal passed to
+   * `work` is aborted when the lease is fenced or `options.signal` is aborted. `work` must then
+   * stop within the margin.
    *
-   * Returns the result of `work` if the lease was held throughout. Otherwise, unless `reacquire` is set,
-   * throws a FencedError whose cause is any error from `work`. After a rollback, waits until a restore has
-   * replaced the cluster.
+   * Returns the result of `work` if the lease was held throughout. Otherwise, unless `reacquire` is
+   * set, throws a FencedError whose cause is any error from `work`. After a rollback, waits until a
+   * restore has replaced the cluster.
    */
   async run<T>(key: string, work: Work<T>, options: RunOptions = {}): Promise<T> {
     checkWork(work);
@@ -216,12 +228,9 @@ export class Holder {
     try {
       for (;;) {
         const lease = await this.#waitFor(key, wait, [LostError, RolledBackError]);
-        // Register the work before it starts: it may call shutdown.
-        const run = Promise.resolve().then(() =>
-          this.#nesting.run(lease, () =>
-            hold(lease, work, { stop: limit.signal, resume: reacquire }),
-          ),
-        );
+        const start = () => hold(lease, work, { stop: limit.signal, resume: reacquire });
+        // The work may call shutdown, so it starts in a microtask, after #track has registered it.
+        const run = Promise.resolve().then(() => this.#nesting.run(lease, start));
         const outcome = await this.#track(lease, run);
         if (!(outcome instanceof FencedError)) {
           return outcome.value;
@@ -236,10 +245,12 @@ export class Holder {
   }
 
   /**
-   * Wraps a job that every host schedules, so that one host runs it per round. The returned function passes
-   * its arguments on, and resolves to undefined if the key is held. Otherwise it behaves like {@link run}.
+   * Wraps a job that every host schedules, so that one host runs it per round. The returned
+   * function passes its arguments on, and resolves to undefined if the key is held. Otherwise it
+   * behaves like {@link run}.
    *
-   *     cron.schedule('0 * * * *', holder.scheduled('jobs/report', sendReport, { atLeastMs: 60_000 }));
+   *     const job = holder.scheduled('jobs/report', sendReport, { atLeastMs: 60_000 });
+   *     cron.schedule('0 * * * *', job);
    */
   scheduled<T, A extends unknown[] = []>(
     key: string,
@@ -252,27 +263,25 @@ export class Holder {
     checkMs('atLeastMs', options.atLeastMs, 1, maxTTLMs);
     return async (...args) => {
       let started = false;
+      const job: Work<T> = (signal, lease) => {
+        started = true;
+        return work(signal, lease, ...args);
+      };
       try {
-        return await this.run(
-          key,
-          (signal, lease) => {
-            started = true;
-            return work(signal, lease, ...args);
-          },
-          options,
-        );
+        return await this.run(key, job, options);
       } catch (error) {
-        if (started || !(error instanceof HeldError)) {
-          throw error;
+        if (error instanceof HeldError && !started) {
+          return undefined; // another host has this round
         }
-        return undefined;
+        throw error;
       }
     };
   }
 
   /**
-   * Cancels the work of `run`, waits for it, releases all leases and closes the holder. Returns the leases
-   * that could not be released in time and are left to expire. Later calls return the same result.
+   * Cancels the work of `run`, waits for it, releases all leases and closes the holder. Returns the
+   * leases that could not be released in time and are left to expire. Later calls return the same
+   * result.
    */
   async shutdown(options: CallOptions = {}): Promise<Lease[]> {
     checkNames(options, ['signal', 'timeoutMs']);
@@ -295,7 +304,10 @@ export class Holder {
     }
   }
 
-  /** Registers work until it ends. It may wait for nothing but its signal, so the process must stay alive. */
+  /**
+   * Registers work until it ends, and keeps the process alive meanwhile. Node.js would otherwise
+   * exit if the work waits only for its signal.
+   */
   #track<T>(lease: Lease, run: Promise<T>): Promise<T> {
     this.#runs.set(lease, run);
     this.#renewer.keepAlive = true;
@@ -315,12 +327,10 @@ export class Holder {
       this.#releaser.releaseAll(idle);
     }
     try {
-      await settled(
-        Promise.allSettled([...this.#runs.values(), ...this.#acquires]).then(() =>
-          this.#releaser.idle(),
-        ),
-        limit.signal,
-      );
+      const workEnded = Promise.allSettled([...this.#runs.values(), ...this.#acquires]);
+      const released = workEnded.then(() => this.#releaser.idle());
+      await settled(released, limit.signal);
+
       const working = [...this.#runs.keys()].find((lease) => lease.held);
       if (working) {
         this.#client.warnings.stillWorking(working.key);
@@ -332,7 +342,9 @@ export class Holder {
     }
   }
 
-  /** Waits for a key. After an error of a `retried` class, it waits again for the rest of the time. */
+  /**
+   * Waits for a key. After an error of a `retried` class, it waits again for the rest of the time.
+   */
   async #waitFor(
     key: string,
     options: WaitForOptions,
@@ -344,43 +356,48 @@ export class Holder {
     }
     const limit = new Limit(waitMs, options.signal, this.#stopping.signal);
     try {
-      for (let failures = 0; ; waitMs = limit.leftMs) {
+      for (let failures = 0; ; failures++) {
         try {
           return await this.#acquire(key, { ...options, waitMs });
         } catch (error) {
-          if (
-            !retried.some((type) => error instanceof type) ||
-            limit.leftMs === 0 ||
-            !(await sleep(backoff(failures++), limit.signal))
-          ) {
+          const retryable = retried.some((type) => error instanceof type);
+          if (!retryable || limit.leftMs === 0) {
+            throw error;
+          }
+          const slept = await sleep(backoff(failures), limit.signal);
+          if (!slept) {
             throw error;
           }
         }
+        waitMs = limit.leftMs;
       }
     } finally {
       limit.end();
     }
   }
 
+  /** Acquires a key, and registers the acquire so that a shutdown waits for it. */
   #acquire(key: string, options: CallOptions & WaitForOptions): Promise<Grant> {
-    const acquire = this.#open(key, options).finally(() => this.#acquires.delete(acquire));
+    const acquire = this.#requestGrant(key, options).finally(() => this.#acquires.delete(acquire));
     this.#acquires.add(acquire);
     return acquire;
   }
 
-  async #open(key: string, options: CallOptions & WaitForOptions): Promise<Grant> {
+  async #requestGrant(key: string, options: CallOptions & WaitForOptions): Promise<Grant> {
     this.#stopping.signal.throwIfAborted();
     const limit = new Limit(Infinity, options.signal, this.#stopping.signal);
     try {
       const cleanup = this.#releaser.abandoned(key);
       if (cleanup && !options.waitMs) {
-        // it would find the key held by the abandoned grant
+        // An earlier acquire was abandoned, and its grant may still block the key. Spend up to half
+        // of the timeout waiting for its release.
         const half = checkTimeout('timeoutMs', options.timeoutMs ?? this.#client.timeoutMs) / 2;
         const patience = new Limit(half, limit.signal);
         await settled(cleanup, patience.signal);
         options = { ...options, timeoutMs: Math.ceil(half + patience.leftMs) };
         patience.end();
       }
+
       const request = {
         key,
         owner: this.owner,
@@ -395,19 +412,22 @@ export class Holder {
         signal: limit.signal,
         onAbandoned: (repeat) => this.#releaser.abandon(request, repeat),
       });
+
       const grant = new Grant(this.#host, granted);
       if (grant.held && !limit.signal.aborted) {
         grant.keepFor(options.atLeastMs ?? 0);
         this.#renewer.add(grant);
         return grant;
       }
+
       await grant.dispose();
-      throw limit.signal.aborted
-        ? canceled(key, limit.signal)
-        : new LostError(
-            `${JSON.stringify(key)} was granted too late to be used, and was released`,
-            granted,
-          );
+      if (limit.signal.aborted) {
+        throw canceled(key, limit.signal);
+      }
+      throw new LostError(
+        `${JSON.stringify(key)} was granted too late to be used, and was released`,
+        granted,
+      );
     } finally {
       limit.end();
     }
@@ -417,7 +437,7 @@ export class Holder {
     const leases = failed.filter((grant) => this.#renewer.grants.has(grant));
     if (leases.length > 0) {
       if (!isUnserved(error)) {
-        // outages have their own warning
+        // Outages have their own warning.
         this.#client.warnings.renewalRejected(leases[0]!.key, error);
       }
       this.#options.onRenewalError?.(error, leases);
@@ -426,7 +446,9 @@ export class Holder {
 }
 
 function defaultOwner(): string {
-  return `${builtin('node:os')?.hostname().slice(0, 200) ?? 'browser'}:${nodeProcess().pid ?? 0}:${randomHex(4)}`;
+  const host = builtin('node:os')?.hostname().slice(0, 200) ?? 'browser';
+  const pid = nodeProcess().pid ?? 0;
+  return `${host}:${pid}:${randomHex(4)}`;
 }
 
 function checkWork(work: unknown): void {
@@ -442,7 +464,10 @@ function canceled(key: string, signal: AbortSignal): UnavailableError {
   );
 }
 
-/** Runs `work`, with `resume` again whenever the lease is resumed, and releases the lease. */
+/**
+ * Runs `work`, and then releases the lease. With `resume`, work that was fenced runs again if the
+ * lease resumes.
+ */
 async function hold<T>(
   lease: Grant,
   work: Work<T>,
@@ -450,12 +475,17 @@ async function hold<T>(
 ): Promise<{ value: T } | FencedError> {
   try {
     if (stop.aborted) {
-      lease.keepFor(0);
+      lease.keepFor(0); // no work has run, so atLeastMs does not apply
       throw canceled(lease.key, stop);
     }
     for (;;) {
       const outcome = await workOnce(lease, work, stop);
-      if (!(outcome instanceof FencedError && resume && (await lease.resumed(stop)))) {
+      const fenced = outcome instanceof FencedError;
+      if (!fenced || !resume) {
+        return outcome;
+      }
+      const resumed = await lease.resumed(stop);
+      if (!resumed) {
         return outcome;
       }
     }
@@ -464,7 +494,10 @@ async function hold<T>(
   }
 }
 
-/** Returns the fence instead of throwing it, because `work` may throw that of another lease. */
+/**
+ * Runs `work` once. If the lease was fenced meanwhile, the FencedError is returned instead of
+ * thrown, to distinguish it from one that `work` throws for another lease.
+ */
 async function workOnce<T>(
   lease: Grant,
   work: Work<T>,
@@ -473,25 +506,24 @@ async function workOnce<T>(
   const held = lease.signal;
   const limit = new Limit(Infinity, held, stop);
   const unwatch = lease.watchHardDeadline();
-  const [outcome] = await Promise.allSettled([(async () => work(limit.signal, lease))()]);
+  const start = async () => work(limit.signal, lease); // async turns an exception into a rejection
+  const [outcome] = await Promise.allSettled([start()]);
   unwatch();
   limit.end();
-  void lease.held; // aborts the signal if its timer is late
+
+  lease.fence(); // aborts the signal if the deadline has passed and its timer is late
   const fence = held.reason as FencedError | undefined;
   const thrown: unknown = outcome.status === 'rejected' ? outcome.reason : undefined;
   if (fence && fence.fenceCause !== 'released') {
-    return new FencedError(
-      lease.key,
-      lease.epoch,
-      fence.fenceReason,
-      fence.fenceCause,
-      thrown === fence ? fence.cause : (thrown ?? fence.cause),
-    );
+    const ownError = thrown === fence ? undefined : thrown;
+    const cause = ownError ?? fence.cause;
+    return new FencedError(lease.key, lease.epoch, fence.fenceReason, fence.fenceCause, cause);
   }
   if (outcome.status === 'rejected') {
     throw thrown;
   }
-  if (Object.prototype.toString.call(outcome.value).endsWith('Generator]')) {
+  const isGenerator = Object.prototype.toString.call(outcome.value).endsWith('Generator]');
+  if (isGenerator) {
     throw new InvalidError(
       'work',
       'returned a generator, which would run after the release',

@@ -9,7 +9,11 @@ export interface Expectation {
   readonly index: bigint;
 }
 
-/** Identity pins a client to one cluster and detects rollbacks. */
+/**
+ * Identity keeps a client on one cluster, the "pinned" one, and detects a rollback of that cluster
+ * to older data. Another cluster or a rolled-back one could grant an epoch a second time. See
+ * "Cluster identity" in docs/reference/write-a-client.md.
+ */
 export class Identity {
   #id: string;
   /** The highest log index that the pinned cluster has reported. */
@@ -26,6 +30,7 @@ export class Identity {
   get id(): string {
     return this.#id;
   }
+
   get rolledBack(): AbortSignal {
     return this.#rolledBack.signal;
   }
@@ -35,13 +40,13 @@ export class Identity {
     return { id: this.#id, index: this.#index };
   }
 
-  /** Follows a restore if `rejection` announces one. Reports whether its sender is in the pinned cluster now. */
+  /**
+   * Follows a restore if `rejection` announces one. Reports whether its sender is in the pinned
+   * cluster now.
+   */
   follow(rejection: WrongClusterError): boolean {
-    if (
-      rejection.successor &&
-      rejection.expected === this.#id &&
-      !this.#replaced.has(rejection.actual)
-    ) {
+    const restoredFromPin = rejection.successor && rejection.expected === this.#id;
+    if (restoredFromPin && !this.#replaced.has(rejection.actual)) {
       this.#replaced.add(this.#id);
       this.#id = rejection.actual;
       this.#index = 0n;
@@ -59,6 +64,7 @@ export class Identity {
     if (id !== '' && id !== this.#id) {
       return new WrongClusterError(this.#id, id);
     }
+
     const digits = headers.get(indexHeader) ?? '';
     if (/^\d+$/.test(digits)) {
       const index = BigInt(digits);

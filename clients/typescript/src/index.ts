@@ -1,6 +1,10 @@
 /**
  * A client and lease holder for the leasenode HTTP API. See README.md.
  *
+ * To read the source, start at holder.ts. It keeps each lease in a Grant (grant.ts), renews them
+ * with renewer.ts and session.ts, and releases them with releaser.ts. Their requests go through
+ * client.ts, are retried by call.ts or wait.ts, and are sent by transport.ts.
+ *
  * @module
  */
 export {

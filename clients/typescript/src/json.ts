@@ -8,7 +8,10 @@ export function jsonFields(object: object): Record<string, unknown> {
   );
 }
 
-/** Makes `JSON.stringify` accept an object with bigint fields. It stays a plain object that can be cloned and compared. */
+/**
+ * Makes `JSON.stringify` accept an object with bigint fields. It stays a plain object that can be
+ * cloned and compared.
+ */
 export function serializable<T extends object>(object: T): T {
   return Object.defineProperty(object, 'toJSON', { value: toJSON });
 }

@@ -1,4 +1,11 @@
-/** Limit combines a timeout and parent signals into one signal. Call `end` to free its resources. */
+// Helpers for timeouts and cancellation.
+
+/** How long after a timeout a response that has already arrived can still be read. */
+const lateResponseMs = 5;
+
+/**
+ * Limit combines a timeout and parent signals into one signal. Call `end` to free its resources.
+ */
 export class Limit {
   readonly signal: AbortSignal;
   readonly #controller = new AbortController();
@@ -11,7 +18,7 @@ export class Limit {
     this.signal = this.#controller.signal;
     this.#parents = parents.filter((parent) => parent !== undefined);
     this.#forget = this.#parents.map((parent) => onAbort(parent, this.#abort));
-    this.#abort();
+    this.#abort(); // a parent may already be aborted
     this.shorten(ms);
   }
 
@@ -20,13 +27,12 @@ export class Limit {
     if (!this.signal.aborted && ms < this.leftMs) {
       this.#until = performance.now() + ms;
       clearTimeout(this.#timer);
-      // After an event loop stall, timers run before pending I/O. The second timer lets responses that have
-      // already arrived be read.
+      // After an event loop stall, timers run before pending I/O. The second timer lets responses
+      // that have already arrived be read.
+      const expire = () =>
+        this.#controller.abort(new Error(`no response within ${Math.ceil(ms)} ms`));
       this.#timer = setTimeout(() => {
-        this.#timer = setTimeout(
-          () => this.#controller.abort(new Error(`no response within ${Math.ceil(ms)} ms`)),
-          lateResponseMs,
-        );
+        this.#timer = setTimeout(expire, lateResponseMs);
       }, ms);
     }
   }
@@ -50,8 +56,6 @@ export class Limit {
   }
 }
 
-const lateResponseMs = 5;
-
 /** Callbacks share one listener per signal, because Node.js warns of a leak above ten. */
 const listeners = new WeakMap<AbortSignal, Set<() => void>>();
 
@@ -67,6 +71,7 @@ export function onAbort(signal: AbortSignal | undefined, aborted: () => void): (
     listeners.set(signal, added);
     all = added;
   }
+  // The wrapper lets the same function be registered twice.
   const entry = (): void => aborted();
   all.add(entry);
   return () => {
@@ -75,8 +80,8 @@ export function onAbort(signal: AbortSignal | undefined, aborted: () => void): (
 }
 
 /**
- * Settles like `promise`, but rejects as soon as `signal` is aborted. The fetch of Node.js sometimes misses
- * an abort once it has a response.
+ * Settles like `promise`, but rejects as soon as `signal` is aborted. The fetch of Node.js
+ * sometimes misses an abort once it has a response.
  */
 export async function unlessAborted<T>(promise: Promise<T>, signal: AbortSignal): Promise<T> {
   let forget!: () => void;
@@ -98,19 +103,23 @@ export function configureTimer(
   timer: ReturnType<typeof setTimeout> | undefined,
   { keepAlive }: { keepAlive: boolean },
 ): void {
-  (timer as { ref?(): void; unref?(): void } | undefined)?.[keepAlive ? 'ref' : 'unref']?.();
+  // In a browser, a timer is a number and has neither method.
+  const nodeTimer = timer as { ref?(): void; unref?(): void } | undefined;
+  if (keepAlive) {
+    nodeTimer?.ref?.();
+  } else {
+    nodeTimer?.unref?.();
+  }
 }
 
 /** Resolves to true after `ms`, and to false as soon as `signal` is aborted. */
 export async function sleep(ms: number, signal?: AbortSignal): Promise<boolean> {
   let timer: ReturnType<typeof setTimeout> | undefined;
+  const elapsed = new Promise((resolve) => {
+    timer = setTimeout(resolve, ms);
+  });
   try {
-    return await settled(
-      new Promise((resolve) => {
-        timer = setTimeout(resolve, ms);
-      }),
-      signal,
-    );
+    return await settled(elapsed, signal);
   } finally {
     clearTimeout(timer);
   }

@@ -2,8 +2,12 @@ import { InvalidError } from './errors.js';
 import type { Lease } from './lease.js';
 import { builtin } from './node.js';
 
-/** Detects work that waits for its own key. It does nothing in browsers, which have no async context. */
+/**
+ * Detects work that waits for its own key. It does nothing in browsers, which have no async
+ * context.
+ */
 export class Nesting {
+  /** Stores, for any running code, the leases of the work that has started it. */
   readonly #enclosing;
   #active = 0;
 
@@ -16,10 +20,15 @@ export class Nesting {
   async run<T>(lease: Lease, work: () => Promise<T>): Promise<T> {
     this.#active++;
     try {
-      return await (this.#enclosing?.run([...this.#held(), lease], work) ?? work());
+      if (!this.#enclosing) {
+        return await work();
+      }
+      return await this.#enclosing.run([...this.#held(), lease], work);
     } finally {
-      if (--this.#active === 0) {
-        this.#enclosing?.disable(); // an enabled storage slows every promise, and is never collected
+      this.#active--;
+      if (this.#active === 0) {
+        // While it is enabled, the storage slows every promise and cannot be garbage-collected.
+        this.#enclosing?.disable();
       }
     }
   }

@@ -1,7 +1,7 @@
 // The parts of Node.js that the package uses. They are looked up at run time, so that browsers and
 // bundlers see no import.
 
-interface IncomingMessage extends AsyncIterable<Uint8Array> {
+export interface IncomingMessage extends AsyncIterable<Uint8Array> {
   statusCode: number;
   headers: Record<string, string>;
   destroy(): void;

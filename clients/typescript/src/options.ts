@@ -11,17 +11,20 @@ import { Warnings } from './warnings.js';
 /** Options of a {@link Client}. */
 export interface ClientOptions {
   /**
-   * The nodes' client addresses in any order, as URLs or `host:port`. Without them, the client reads
-   * LEASENODE_ENDPOINTS, and takes its other defaults from LEASENODE_CLUSTER_ID, LEASENODE_TIMEOUT,
-   * LEASENODE_TOKEN_FILE, LEASENODE_TLS_CA, LEASENODE_TLS_CERT and LEASENODE_TLS_KEY.
+   * The nodes' client addresses in any order, as URLs or `host:port`. Without them, the client
+   * reads LEASENODE_ENDPOINTS, and takes its other defaults from LEASENODE_CLUSTER_ID,
+   * LEASENODE_TIMEOUT, LEASENODE_TOKEN_FILE, LEASENODE_TLS_CA, LEASENODE_TLS_CERT and
+   * LEASENODE_TLS_KEY.
    */
   endpoints?: readonly string[] | undefined;
   /**
-   * Uses only `endpoints`. Otherwise the client discovers the members, and uses them when all endpoints fail.
-   * Default: true in a browser or with a custom `fetch`.
+   * Uses only `endpoints`. Otherwise the client discovers the members, and uses them when all
+   * endpoints fail. Default: true in a browser or with a custom `fetch`.
    */
   fixedEndpoints?: boolean | undefined;
-  /** The cluster to use, as shown by `leasenode status`. By default, the first one that responds. */
+  /**
+   * The cluster to use, as shown by `leasenode status`. By default, the first one that responds.
+   */
   clusterId?: string | undefined;
   /**
    * Called for each attempt that fails because a node belongs to another cluster or the cluster was
@@ -29,9 +32,9 @@ export interface ClientOptions {
    */
   onClusterError?: (error: WrongClusterError | RolledBackError, endpoint: string) => void;
   /**
-   * Receives a warning when no node has served a request for about 5 s, a node belongs to another or a
-   * rolled-back cluster, a renewal is rejected, or a lease is fenced or lost.
-   * Warnings are repeated rarely. By default they go to stderr, or the browser's console.
+   * Receives a warning when no node has served a request for about 5 s, a node belongs to another
+   * or a rolled-back cluster, a renewal is rejected, or a lease is fenced or lost. Warnings are
+   * repeated rarely. By default they go to stderr, or the browser's console.
    */
   onWarning?: (message: string) => void;
   /** The timeout of a call, including retries. Default: 10 s. */
@@ -42,7 +45,10 @@ export interface ClientOptions {
   tokenFile?: string | undefined;
   /** Certificate files. With this option, all endpoints use HTTPS. */
   tls?: TLSOptions | undefined;
-  /** Sends the requests, for proxies or tests. Default: `node:http` in Node.js, and otherwise the global `fetch`. */
+  /**
+   * Sends the requests, for proxies or tests. Default: `node:http` in Node.js, and otherwise the
+   * global `fetch`.
+   */
   fetch?: Fetch;
   /** Replaces the system clock in tests. */
   clock?: Clock;
@@ -66,6 +72,7 @@ export function withEnvironment(options: ClientOptions): ClientOptions {
   if (options.endpoints !== undefined) {
     return options;
   }
+
   const env = (name: string): string | undefined => nodeProcess().env?.[name] || undefined;
   const tls = {
     caFile: env('LEASENODE_TLS_CA'),
@@ -86,6 +93,7 @@ export function withEnvironment(options: ClientOptions): ClientOptions {
   };
 }
 
+/** Converts a duration such as "1m30s" to milliseconds. */
 function parseTimeout(text: string | undefined): number | undefined {
   if (text === undefined) {
     return undefined;
@@ -116,8 +124,10 @@ export function newTransport(options: ClientOptions): Transport {
   if (tokenFile && token) {
     throw new InvalidError('token', 'is set together with tokenFile', 'omitted');
   }
+
   const warnings = new Warnings(options.onWarning);
   const warn = (error: InvalidError): void => warnings.notReloaded(error);
+  const givenToken = typeof token === 'string' ? () => token : token;
   return new Transport(endpointURLs(options), {
     identity: new Identity(clusterId === undefined ? '' : checkClusterId(clusterId)),
     fixedEndpoints: options.fixedEndpoints ?? (options.fetch !== undefined || !builtin('node:os')),
@@ -125,7 +135,7 @@ export function newTransport(options: ClientOptions): Transport {
     warnings,
     clock: options.clock ?? systemClock(),
     connections: new Connections(options.fetch, tls ? tlsContext(tls, warn) : undefined),
-    token: tokenFile ? fileToken(tokenFile, warn) : typeof token === 'string' ? () => token : token,
+    token: tokenFile ? fileToken(tokenFile, warn) : givenToken,
   });
 }
 
@@ -142,12 +152,11 @@ function endpointURLs({ endpoints, tls }: ClientOptions): string[] {
     );
   }
   return endpoints.map((endpoint) => {
-    const url = /^[^/]+:\d+$/.test(endpoint) ? scheme + endpoint : String(endpoint);
-    if (
-      !/^https?:\/\/[^/?#]+[^?#]*$/.test(url) ||
-      !URL.canParse(url) ||
-      (tls && !url.startsWith(scheme))
-    ) {
+    const isHostPort = /^[^/]+:\d+$/.test(endpoint);
+    const url = isHostPort ? scheme + endpoint : String(endpoint);
+    const isBaseURL = /^https?:\/\/[^/?#]+[^?#]*$/.test(url) && URL.canParse(url);
+    const lacksTLS = tls && !url.startsWith(scheme);
+    if (!isBaseURL || lacksTLS) {
       throw new InvalidError('endpoints', `has ${JSON.stringify(endpoint)}`, limit);
     }
     return url.replace(/\/+$/, '');

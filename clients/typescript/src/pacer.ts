@@ -5,7 +5,10 @@ import { requestedDelay } from './retry.js';
 const minSpacingMs = 1;
 const maxSpacingMs = 1000;
 
-/** Pacer spaces the retries of acquires that an overloaded cluster has rejected, so that their rate does not grow with the number of keys. */
+/**
+ * Pacer spaces the retries of acquires that an overloaded cluster has rejected, so that their rate
+ * does not grow with the number of keys.
+ */
 export class Pacer {
   #spacingMs = 0;
   #retriedAt = -Infinity;
@@ -14,13 +17,17 @@ export class Pacer {
   /** Resolves to true when it is time to retry, or to false when `signal` is aborted. */
   async wait(rejection: LeaseError, signal: AbortSignal): Promise<boolean> {
     if (rejection.metadata['quota'] || rejection.metadata['key']) {
-      // not a sign of overload
+      // A quota or a limit of one key is no sign of overload, so it needs no spacing.
       return sleep(requestedDelay(rejection), signal);
     }
     this.#spacingMs = Math.min(Math.max(2 * this.#spacingMs, minSpacingMs), maxSpacingMs);
     await sleep(requestedDelay(rejection), signal);
+
+    // The retries take turns. Each waits until the spacing has passed since the previous one.
     this.#queue = this.#queue.then(async () => {
-      if (await sleep(Math.max(0, this.#retriedAt + this.#spacingMs - performance.now()), signal)) {
+      const delayMs = Math.max(0, this.#retriedAt + this.#spacingMs - performance.now());
+      const slept = await sleep(delayMs, signal);
+      if (slept) {
         this.#retriedAt = performance.now();
       }
     });

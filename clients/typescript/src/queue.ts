@@ -2,7 +2,10 @@ import { HeldError, UnavailableError, type LeaseError } from './errors.js';
 import { Limit, settled } from './limit.js';
 import type { Result } from './types.js';
 
-/** Waits that began together tend to be canceled together. Without a pause, each would open a connection first. */
+/**
+ * The pause between a canceled wait and the next one's turn. Waits that began together tend to be
+ * canceled together, and each would otherwise open a connection just before that.
+ */
 const afterCancelMs = 20;
 
 /** Semaphore admits a limited number of callers at a time, in order. */
@@ -14,20 +17,26 @@ export class Semaphore {
     this.#free = size;
   }
 
-  /** Resolves to true when the caller is admitted and must call `leave`, or to false if `signal` ends its wait. */
+  /**
+   * Resolves to true when the caller is admitted and must call `leave`, or to false if `signal`
+   * ends its wait.
+   */
   async enter(signal: AbortSignal): Promise<boolean> {
     if (this.#free > 0) {
       this.#free--;
       return true;
     }
+
     let admit!: () => void;
-    await settled(
-      new Promise<void>((resolve) => {
-        this.#waiting.add((admit = resolve));
-      }),
-      signal,
-    );
-    return !this.#waiting.delete(admit);
+    const admitted = new Promise<void>((resolve) => {
+      admit = resolve;
+    });
+    this.#waiting.add(admit);
+    await settled(admitted, signal);
+
+    // `leave` removes the caller that it admits, so one that is still listed was not admitted.
+    const stillWaiting = this.#waiting.delete(admit);
+    return !stillWaiting;
   }
 
   leave(): void {
@@ -48,8 +57,8 @@ interface QueueOptions {
 }
 
 /**
- * LocalQueue has the waits of one owner for one key. Only the first polls the cluster, and the others share
- * what it learns, so they need no connections.
+ * LocalQueue has the waits of one owner for one key. Only the first polls the cluster, and the
+ * others share what it learns, so they need no connections.
  */
 export class LocalQueue {
   readonly #turn = new Semaphore(1);
@@ -75,23 +84,18 @@ export class LocalQueue {
       if (this.#latest) {
         waiter.notify(this.#latest, this.#waiters.size - 1);
       }
-      if (!(await turn)) {
+      const hasTurn = await turn;
+      if (!hasTurn) {
         throw this.#failure(waiter);
       }
-      const granted = await acquire(waiter.canceled.signal).finally(() => {
-        if (waiter.canceled.signal.aborted) {
-          setTimeout(() => this.#turn.leave(), afterCancelMs);
-        } else {
-          this.#turn.leave();
-        }
-      });
+      const granted = await acquire(waiter.canceled.signal).finally(() => this.#passTurn(waiter));
+
+      // Tell the remaining waiters who holds the key now.
       this.#waiters.delete(waiter);
+      const key = JSON.stringify(granted.key);
+      const owner = JSON.stringify(granted.owner);
       this.observe(
-        new HeldError(
-          `${JSON.stringify(granted.key)} is held by ${JSON.stringify(granted.owner)} at epoch ${granted.epoch}`,
-          granted,
-          1,
-        ),
+        new HeldError(`${key} is held by ${owner} at epoch ${granted.epoch}`, granted, 1),
       );
       return granted;
     } catch (error) {
@@ -109,25 +113,41 @@ export class LocalQueue {
     [...this.#waiters].forEach((waiter, ahead) => waiter.notify(error, ahead));
   }
 
+  #passTurn(waiter: LocalWaiter): void {
+    if (waiter.canceled.signal.aborted) {
+      setTimeout(() => this.#turn.leave(), afterCancelMs);
+    } else {
+      this.#turn.leave();
+    }
+  }
+
   /** Returns the error of a wait that ended before its turn. */
-  #failure({ canceled: { signal }, ahead }: LocalWaiter): LeaseError {
+  #failure(waiter: LocalWaiter): LeaseError {
+    const { signal } = waiter.canceled;
     if (signal.aborted) {
       return new UnavailableError(`${this.operation}: the wait was canceled`, signal.reason);
     }
-    return this.#latest instanceof HeldError
-      ? behind(this.#latest, ahead)
-      : new UnavailableError(
-          `${this.operation}: request not sent: an earlier wait is failing: ${this.#latest?.message}`,
-        );
+    if (this.#latest instanceof HeldError) {
+      return behind(this.#latest, waiter.ahead);
+    }
+    return new UnavailableError(
+      `${this.operation}: request not sent: an earlier wait is failing: ${this.#latest?.message}`,
+    );
   }
 }
 
+/** One wait in a LocalQueue. */
 class LocalWaiter {
   /** Aborted with the exception of `onWaiting`. */
   readonly threw = new AbortController();
+  /** Ends when the caller cancels the wait, or its `onWaiting` throws. */
   readonly canceled: Limit;
-  /** Also ends after the waiting time, but not before there is a reason to report. */
+  /**
+   * Limits the wait for a turn. It ends with `canceled`, or after `waitMs`. That timer starts only
+   * with the first `notify`, so that there is an error to give the caller.
+   */
   readonly queued: Limit;
+  /** The number of local waits before this one. */
   ahead = 0;
   readonly #expired = new AbortController();
   readonly #until: number;
@@ -142,6 +162,7 @@ class LocalWaiter {
     this.#onWaiting = onWaiting;
   }
 
+  /** Receives the outcome of a poll, and calls `onWaiting` if the owner or position has changed. */
   notify(error: LeaseError, ahead: number): void {
     this.ahead = ahead;
     if (this.#until !== Infinity) {
@@ -171,6 +192,7 @@ class LocalWaiter {
   }
 }
 
+/** Returns `held` as a waiter sees it that has `ahead` local waits before it. */
 function behind(held: HeldError, ahead: number): HeldError {
   return new HeldError(held.message, held.record, held.queuePosition + ahead);
 }

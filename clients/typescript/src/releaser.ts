@@ -1,11 +1,11 @@
 import { batches } from './batch.js';
 import type { AcquireOptions, Client } from './client.js';
-import { HeldError, LeaseError, LostError, OutcomeUnknownError, isUnserved } from './errors.js';
+import { HeldError, LostError, isUnserved, rejectionWithDelay, type LeaseError } from './errors.js';
 import type { Grant } from './grant.js';
 import { Limit, configureTimer, settled, sleep } from './limit.js';
 import { backoff, requestedDelay } from './retry.js';
 import { releaseGraceMs, type Timing } from './timing.js';
-import type { CallOptions, Result } from './types.js';
+import type { CallOptions, ReleaseRequest, Result } from './types.js';
 
 /** Overdue releases are retried in rounds. The process can exit in the pause before each. */
 const roundMs = 5000;
@@ -13,13 +13,27 @@ const pauseMs = 250;
 /** Only the acquires from the beginning of an outage can have been granted. */
 const maxUnresolved = 1000;
 
-/** Releaser frees the keys that a holder has given up, whether or not a caller still waits for that. */
+/**
+ * Releaser frees the keys that a holder has given up, whether or not a caller still waits for that.
+ * It has two jobs:
+ *
+ * - It releases leases.
+ * - It resolves abandoned acquires, which may have been granted although their caller has left.
+ *
+ * Both keep the process alive for a limited time. If an outage lasts longer, they become overdue,
+ * and `#retryOverdue` continues without preventing an exit.
+ */
 export class Releaser {
   /** Leases that are fenced permanently but may still block their keys, oldest first. */
   readonly #stopped = new Set<Grant>();
+  /** The releases in progress. */
   readonly #releases = new Map<Grant, Promise<void>>();
-  readonly #abandoned = new Map<string, Promise<unknown>>(); // by key
-  /** Leases whose release an outage has outlasted. It pauses the cluster clock, so they may not have expired. */
+  /** The abandoned acquires that are being resolved, by key. */
+  readonly #abandoned = new Map<string, Promise<unknown>>();
+  /**
+   * Leases whose release has timed out. The cluster's clock pauses in an outage, so they may not
+   * have expired there.
+   */
   readonly #overdue = new Set<Grant>();
   /** For each key, the first abandoned acquire that an outage has outlasted. */
   readonly #unresolved = new Map<string, (options: CallOptions) => Promise<void>>();
@@ -32,15 +46,16 @@ export class Releaser {
     readonly closed: AbortSignal,
   ) {}
 
+  /** The leases that the holder has given up, but that may still block their keys. */
   get stopped(): Grant[] {
-    return [...new Set([...this.#stopped, ...this.#overdue])].filter((grant) =>
-      this.#mayBlock(grant),
-    );
+    const all = new Set([...this.#stopped, ...this.#overdue]);
+    return [...all].filter((grant) => this.#mayBlock(grant));
   }
 
   /** Remembers a lease for the shutdown. Its work may still be running. */
   add(grant: Grant): void {
     this.#stopped.add(grant);
+    // Drop old entries, so that the set does not grow forever.
     for (const oldest of this.#stopped) {
       if (this.#mayBlock(oldest)) {
         break;
@@ -61,7 +76,10 @@ export class Releaser {
     }
   }
 
-  /** Repeats an acquire whose outcome is unknown, and releases its grant. A delayed attempt then finds its request ID used. */
+  /**
+   * Repeats an acquire whose outcome is unknown, and releases its grant. If an earlier attempt
+   * arrives after that, its request ID has been used, so it cannot take the key.
+   */
   abandon(request: AcquireOptions, repeat: (options: CallOptions) => Promise<Result>): void {
     if (this.closed.aborted) {
       return;
@@ -70,21 +88,21 @@ export class Releaser {
       const { key, owner, epoch } = await repeat(options);
       await this.client.release({ key, owner, epoch, ...options });
     };
-    const done = this.#retry(Math.max(request.ttlMs, request.atLeastMs ?? 0), resolve).catch(
-      (error: LeaseError) => {
-        if (
-          isTransient(error) &&
-          !this.#unresolved.has(request.key) &&
-          this.#unresolved.size < maxUnresolved
-        ) {
-          this.#unresolved.set(request.key, resolve);
-          void this.#retryOverdue();
-        }
-        if (!(error instanceof HeldError || error instanceof LostError || this.closed.aborted)) {
-          this.client.warnings.notReleased(request.key, error);
-        }
-      },
-    );
+    const durationMs = Math.max(request.ttlMs, request.atLeastMs ?? 0);
+    const done = this.#retry(durationMs, resolve).catch((error: LeaseError) => {
+      const hasCapacity =
+        !this.#unresolved.has(request.key) && this.#unresolved.size < maxUnresolved;
+      if (isTransient(error) && hasCapacity) {
+        this.#unresolved.set(request.key, resolve);
+        void this.#retryOverdue();
+      }
+      const nothingToRelease = error instanceof HeldError || error instanceof LostError;
+      if (!nothingToRelease && !this.closed.aborted) {
+        this.client.warnings.notReleased(request.key, error);
+      }
+    });
+
+    // A key's entry covers all its abandoned acquires, and is removed when the last has ended.
     const all = Promise.allSettled([this.#abandoned.get(request.key), done]).then(() => {
       if (this.#abandoned.get(request.key) === all) {
         this.#abandoned.delete(request.key);
@@ -103,15 +121,18 @@ export class Releaser {
     return Promise.allSettled([...this.#releases.values(), ...this.#abandoned.values()]);
   }
 
-  /** A renewal without a response may have extended the lease. */
+  /**
+   * Reports whether a lease may still block its key. That can last a TTL beyond its known expiry,
+   * because a renewal without a response may have extended it.
+   */
   #mayBlock(grant: Grant): boolean {
     return !grant.ended && (this.#overdue.has(grant) || grant.expiresInMs > -this.timing.ttlMs);
   }
 
   #start(batch: Grant[]): Promise<void> {
-    const done = this.#retry(Math.max(...batch.map((grant) => grant.expiresInMs)), (options) =>
-      this.#send(batch, options),
-    ).finally(() => {
+    const expiresInMs = Math.max(...batch.map((grant) => grant.expiresInMs));
+    const sending = this.#retry(expiresInMs, (options) => this.#send(batch, options));
+    const done = sending.finally(() => {
       batch.forEach((grant) => this.#releases.delete(grant));
       batch.filter((grant) => grant.ended).forEach((grant) => this.#stopped.delete(grant));
     });
@@ -136,7 +157,8 @@ export class Releaser {
       await new Promise((resolve) => {
         configureTimer(setTimeout(resolve, pauseMs), { keepAlive: false });
       });
-      // The rounds of all holders end together. Otherwise one of them would always have a request open.
+      // The rounds of all holders in the process end together. Otherwise one of them would always
+      // have a request open, and the process could never exit.
       const options = {
         timeoutMs: Math.ceil(roundMs - (performance.now() % roundMs)),
         signal: this.closed,
@@ -171,18 +193,21 @@ export class Releaser {
     batch.forEach((grant) => this.#overdue.delete(grant));
   }
 
+  /** Releases the leases after their earlier calls have ended. Throws if any is not released. */
   async #send(batch: Grant[], options: CallOptions): Promise<void> {
     await settled(Promise.all(batch.map((grant) => grant.idle())), options.signal);
     const open = batch.filter((grant) => !grant.ended);
     const requests = open.map((grant) => grant.releaseRequest);
-    const outcomes =
-      requests.length > 1
-        ? await this.client.releaseBatch(requests, options)
-        : await Promise.all(
-            requests.map((request) =>
-              this.client.release({ ...request, ...options }).catch((error: LeaseError) => error),
-            ),
-          );
+
+    let outcomes: (Result | LeaseError)[];
+    if (requests.length > 1) {
+      outcomes = await this.client.releaseBatch(requests, options);
+    } else {
+      const releaseOne = (request: ReleaseRequest) =>
+        this.client.release({ ...request, ...options }).catch((error: LeaseError) => error);
+      outcomes = await Promise.all(requests.map(releaseOne));
+    }
+
     outcomes.forEach((outcome, i) => open[i]!.released(outcome));
     const failure = outcomes.find((_, i) => !open[i]!.ended);
     if (failure) {
@@ -190,9 +215,11 @@ export class Releaser {
     }
   }
 
-  /** Calls `send` again after overload rejections. The client retries the other transient errors. */
+  /**
+   * Calls `send` again after overload rejections. The client retries the other transient errors.
+   */
   async #retry(expiresInMs: number, send: (options: CallOptions) => Promise<void>): Promise<void> {
-    // Work can outlast a shutdown.
+    // Work can end after the holder was closed. Its release still gets a short time.
     const limit = this.closed.aborted
       ? new Limit(releaseGraceMs)
       : new Limit(this.timing.release(expiresInMs), this.closed);
@@ -201,12 +228,13 @@ export class Releaser {
         try {
           return await send({ timeoutMs: Math.ceil(limit.leftMs), signal: limit.signal });
         } catch (error) {
-          const rejection = error instanceof OutcomeUnknownError ? error.cause : error;
-          const transient = rejection instanceof LeaseError && rejection.retryAfterMs > 0;
-          if (
-            !transient ||
-            !(await sleep(Math.max(backoff(failures), requestedDelay(rejection)), limit.signal))
-          ) {
+          const rejection = rejectionWithDelay(error);
+          if (!rejection) {
+            throw error;
+          }
+          const delayMs = Math.max(backoff(failures), requestedDelay(rejection));
+          const slept = await sleep(delayMs, limit.signal);
+          if (!slept) {
             throw error;
           }
         }

@@ -2,12 +2,20 @@ import { maxBatch } from './batch.js';
 import { isUnserved, type FenceCause, type LeaseError } from './errors.js';
 import type { Timing } from './timing.js';
 
-/** Renewals tracks the overlapping renewals of a session or a lease, which are numbered from 1 and end in any order. */
+/**
+ * Renewals tracks the overlapping renewals of a session or a lease, which are numbered from 1 and
+ * end in any order.
+ */
 export class Renewals {
+  /** The number of the latest renewal. */
   #started = 0;
+  /** The highest number of a renewal that has succeeded. */
   #succeeded = 0;
   #dueAt: number;
-  /** Spaces repetitions by the size of the latest request: a whole interval for a full batch. */
+  /**
+   * A time in proportion to the size of the latest request, up to a whole interval for a full
+   * batch. It keeps large requests from being repeated quickly.
+   */
   #pace = 0;
   #failure: LeaseError | undefined;
 
@@ -23,7 +31,7 @@ export class Renewals {
     return this.#started;
   }
 
-  /** The latest time for the next renewal. A round usually comes first. */
+  /** The latest time for the next renewal. The holder's periodic round usually comes first. */
   get dueAt(): number {
     return this.#dueAt;
   }
@@ -41,11 +49,15 @@ export class Renewals {
     return this.#started > this.#succeeded ? 'unreachable' : 'expired';
   }
 
-  /** Returns the number of a new renewal in a batch of `size`, and plans the next in case this one is slow. */
+  /**
+   * Returns the number of a new renewal in a batch of `size`, and plans the next in case this one
+   * is slow.
+   */
   start(now: number, size = 1): number {
     this.#pace = (this.timing.maxInterval * size) / maxBatch;
     this.#dueAt = now + Math.max(this.timing.overlap, this.#pace);
-    return ++this.#started;
+    this.#started++;
+    return this.#started;
   }
 
   succeeded(number: number, sentAt: number): void {
@@ -59,15 +71,17 @@ export class Renewals {
   /** Plans the retry of a renewal that failed to extend `end`. */
   failed(number: number, { end, now }: { end: number; now: number }): void {
     if (number === this.#started) {
-      this.#dueAt = now + this.timing.retryDelay(Math.max(this.timing.left(end, now), this.#pace));
+      const leftMs = Math.max(this.timing.left(end, now), this.#pace);
+      this.#dueAt = now + this.timing.retryDelay(leftMs);
     }
   }
 
-  /** Records why a renewal has not succeeded, unless a later one has. Reports whether it did. */
+  /** Records why a renewal has not succeeded. Returns false instead if a later one has. */
   note(number: number, error: LeaseError): boolean {
-    if (number > this.#succeeded) {
-      this.#failure = error;
+    if (number <= this.#succeeded) {
+      return false;
     }
-    return number > this.#succeeded;
+    this.#failure = error;
+    return true;
   }
 }

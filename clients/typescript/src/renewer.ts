@@ -9,8 +9,14 @@ import { maxSleepMs } from './timing.js';
 const maxOpenBatches = 32;
 
 /**
- * Renewer fences a holder's leases at their deadlines and renews them in rounds: see docs/reference/write-a-client.md.
- * A round renews the session, and attaches the standalone leases to it.
+ * Renewer renews a holder's leases, and fences them at their deadlines.
+ *
+ * A new lease is "standalone": it needs its own renewal. That renewal also attaches it to the
+ * holder's session, after which renewing the session extends it. Once per interval there is a
+ * "round", which renews the session and all standalone leases.
+ *
+ * One timer drives all of this, so start reading at `#tick`. For the schedule, see "Renewals" in
+ * docs/reference/write-a-client.md.
  */
 export class Renewer {
   readonly #grants = new Set<Grant>();
@@ -22,7 +28,10 @@ export class Renewer {
   #session: Session | undefined;
   /** The earliest time to open a session; Infinity while that is in progress. */
   #mayOpenAt = -Infinity;
-  /** The time of the next round. It does not depend on responses, so an outage does not synchronize holders. */
+  /**
+   * The time of the next round. It does not depend on responses, so an outage does not synchronize
+   * holders.
+   */
   #round = Infinity;
   #requests = new AbortController();
   #timer: ReturnType<typeof setTimeout> | undefined;
@@ -57,8 +66,9 @@ export class Renewer {
   remove(grant: Grant): void {
     this.#standalone.delete(grant);
     this.#due.delete(grant);
-    if (this.#grants.delete(grant) && this.#grants.size === 0) {
-      // let the process exit
+    const removed = this.#grants.delete(grant);
+    if (removed && this.#grants.size === 0) {
+      // Leave nothing running, so that the process can exit.
       clearTimeout(this.#timer);
       this.#wakesAt = Infinity;
       this.#requests.abort('the holder has no leases');
@@ -66,7 +76,7 @@ export class Renewer {
     }
   }
 
-  /** Follows the end of a lease's own renewal. */
+  /** Updates the schedule after a lease's own renewal has ended. */
   update(grant: Grant): void {
     if (grant.attached) {
       this.#standalone.delete(grant);
@@ -80,19 +90,27 @@ export class Renewer {
   #now(): number {
     return this.host.client.clock();
   }
+
   #planRound(from: number): void {
-    this.#round = from + this.host.timing.interval * (0.9 + Math.random() / 5);
+    const jitter = 0.9 + Math.random() / 5; // 10% either way
+    this.#round = from + this.host.timing.interval * jitter;
   }
+
+  /** Returns when a lease next needs the timer, to be fenced or renewed. */
   #nextFor(grant: Grant): number {
     return Math.min(grant.fenceAt, this.#due.has(grant) ? Infinity : grant.dueAt);
   }
 
-  /** A session is ready for the first round, but a short lock needs none. */
+  /** When to open a session: in time for the first round, but not for a short lock. */
   get #opensAt(): number {
-    const [oldest] = this.#session || this.host.manual ? [] : this.#grants;
-    return oldest
-      ? Math.max(this.#mayOpenAt, oldest.sentAt + this.host.timing.interval / 8)
-      : Infinity;
+    if (this.#session || this.host.manual) {
+      return Infinity;
+    }
+    const [oldest] = this.#grants;
+    if (!oldest) {
+      return Infinity;
+    }
+    return Math.max(this.#mayOpenAt, oldest.sentAt + this.host.timing.interval / 8);
   }
 
   /** Sets the timer to `at`, unless it fires earlier. */
@@ -100,10 +118,8 @@ export class Renewer {
     if (this.#grants.size > 0 && at < this.#wakesAt) {
       clearTimeout(this.#timer);
       this.#wakesAt = at;
-      this.#timer = setTimeout(
-        () => this.#tick(),
-        Math.ceil(Math.min(maxSleepMs, Math.max(0, at - this.#now()))),
-      );
+      const delayMs = Math.min(maxSleepMs, Math.max(0, at - this.#now()));
+      this.#timer = setTimeout(() => this.#tick(), Math.ceil(delayMs));
       configureTimer(this.#timer, { keepAlive: this.#keepAlive });
     }
   }
@@ -116,7 +132,8 @@ export class Renewer {
       members.forEach((grant) => grant.detach());
       this.#renewDetached(members);
     }
-    // No attached lease has an earlier deadline than the session.
+
+    // No attached lease expires before the session, so until then only the others need a check.
     const deadline = this.#session?.deadline ?? Infinity;
     const now = this.#now(); // shared by all leases, because each reading is a system call
     const overdue = now >= deadline;
@@ -126,29 +143,33 @@ export class Renewer {
         grant.fence();
       }
     }
+
     this.#renew(this.#now());
+
     let next = Math.min(
       this.#round,
       this.#opensAt,
       this.#activeSession?.renewals.dueAt ?? Infinity,
       overdue ? Infinity : deadline,
     );
-    watched.forEach((grant) => {
+    for (const grant of watched) {
       next = Math.min(next, this.#nextFor(grant));
-    });
+    }
     this.#wakesAt = Infinity;
     this.#wake(next);
   }
 
-  /** A session without leases is left to expire. */
+  /** The session, if it needs renewals. One without leases is left to expire. */
   get #activeSession(): Session | undefined {
     return this.#session?.empty ? undefined : this.#session;
   }
 
+  /** Starts the requests that are due. */
   #renew(now: number): void {
     if (now >= this.#opensAt) {
       void this.#open(now);
     }
+
     const round = now >= this.#round;
     const waiting = [...this.#standalone].filter((grant) => !this.#due.has(grant));
     if (round) {
@@ -160,6 +181,7 @@ export class Renewer {
       this.#renewSoon(waiting.filter(({ dueAt }) => dueAt < soon));
     }
     this.#sendBatches();
+
     const session = this.#activeSession;
     if (session && (round || now >= session.renewals.dueAt)) {
       void session.renew(this.#requests.signal);
@@ -168,8 +190,10 @@ export class Renewer {
 
   /** Queues the leases in key order, so that each batch rewrites few pages of the store. */
   #renewDetached(grants: Grant[]): void {
-    const live = grants.filter((grant) => this.#grants.has(grant)); // an abort listener may have released some
-    this.#renewSoon(live.sort((a, b) => Number(a.key > b.key) - Number(a.key < b.key)));
+    // An abort listener may have released some of them.
+    const live = grants.filter((grant) => this.#grants.has(grant));
+    live.sort(byKey);
+    this.#renewSoon(live);
   }
 
   #renewSoon(grants: Grant[]): void {
@@ -198,7 +222,7 @@ export class Renewer {
     }
   }
 
-  /** Until this succeeds, leases are renewed standalone. */
+  /** Opens a session. Until that succeeds, each lease is renewed on its own. */
   async #open(now: number): Promise<void> {
     const { client, timing, owner } = this.host;
     const changed = (detached: Grant[]): void => {
@@ -222,4 +246,11 @@ export class Renewer {
     this.#mayOpenAt = now + timing.interval;
     this.#wake(this.#opensAt);
   }
+}
+
+function byKey(a: Grant, b: Grant): number {
+  if (a.key === b.key) {
+    return 0;
+  }
+  return a.key < b.key ? -1 : 1;
 }

@@ -11,25 +11,45 @@ export interface SessionHost {
   readonly client: Client;
   readonly timing: Timing;
   readonly report: Report;
-  /** A renewal has ended. The `detached` leases need their own now. */
+  /** Called when a renewal has ended. The `detached` leases now need renewals of their own. */
   changed(detached: Grant[]): void;
 }
 
-/** Session extends all attached leases with one renewal. While renewals succeed in time, it visits no lease. */
+/**
+ * Session extends all attached leases with one renewal. They read their end from it, so a timely
+ * renewal takes the same work for any number of leases.
+ *
+ * A lease can leave the session at any time, for example when it is evicted. The cluster numbers
+ * these "detachments", and each renewal returns a page of their keys. A renewal does not extend a
+ * detached lease, so its time may be used only after all its detachments have been processed.
+ * docs/reference/write-a-client.md has examples.
+ */
 export class Session implements GrantSession {
   readonly id: bigint;
   readonly renewals: Renewals;
   readonly #host: SessionHost;
   readonly #owner: string;
   readonly #clusterId: string;
-  /** The leases that are or may be attached, by key. A fenced lease can share its key with a later grant. */
+  /**
+   * The leases that are or may be attached, by key. A fenced lease can share its key with a later
+   * grant.
+   */
   readonly #members = new Map<string, Grant[]>();
-  /** Former members, which each renewal would extend unless it released them. */
+  /**
+   * Former members. Renewals repeat their releases, because the session would otherwise keep a key
+   * whose release was lost.
+   */
   readonly #givenUp = new Set<Grant>();
   #end: number;
-  /** The number of detachments processed. Invariant: it includes those of every result that has raised `#end`. */
+  /**
+   * The number of detachments processed. Invariant: it includes those of every result that has
+   * raised `#end`.
+   */
   #processed = 0n;
-  /** An end that applies once that many detachments are processed. The oldest is retained, so that new ones cannot postpone it. */
+  /**
+   * The end from a renewal whose detachments are not all processed yet. The oldest such renewal is
+   * retained, so that a stream of new detachments cannot postpone it forever.
+   */
   #deferred: { detachments: bigint; end: number } | undefined;
   #lost = false;
 
@@ -45,12 +65,15 @@ export class Session implements GrantSession {
   get end(): number {
     return this.#end;
   }
+
   get deadline(): number {
     return this.#host.timing.deadline(this.#end);
   }
+
   get empty(): boolean {
     return this.#members.size === 0;
   }
+
   get members(): Grant[] {
     return [...this.#members.values()].flat();
   }
@@ -83,12 +106,15 @@ export class Session implements GrantSession {
   async renew(signal: AbortSignal): Promise<void> {
     const { client, timing } = this.#host;
     const number = this.renewals.start(client.clock());
-    const [carried = [], more] = batches(this.#unreleased());
+
+    // The renewal carries one batch of releases. Those move to the end of the line, so that the
+    // others go next even if this response is lost.
+    const [carried = [], moreReleases] = batches(this.#unreleased());
     for (const grant of carried) {
-      // the others go next, even if this response is lost
       this.#givenUp.delete(grant);
       this.#givenUp.add(grant);
     }
+
     const outcome = await client
       .renewSession({
         session: this.id,
@@ -100,39 +126,54 @@ export class Session implements GrantSession {
         onDelay: (error) => this.#note(number, error),
       })
       .catch((error: LeaseError) => error);
-    // If another process has acknowledged detachments, any lease may be detached.
-    this.#lost ||=
-      outcome instanceof LeaseError
-        ? outcome.reason === 'SESSION_LOST'
-        : outcome.acknowledged > this.#processed;
+
+    if (this.#showsLoss(outcome)) {
+      this.#lost = true;
+    }
     if (this.#gone) {
       this.#host.changed([]);
-    } else if (outcome instanceof LeaseError) {
+      return;
+    }
+    if (outcome instanceof LeaseError) {
       this.renewals.failed(number, { end: this.#end, now: client.clock() });
       this.#host.changed([]);
       this.#note(number, outcome);
-    } else {
-      carried.forEach((grant) => this.#givenUp.delete(grant));
-      const processed = this.#processed;
-      const detached = this.#renewed(number, outcome);
-      if (!signal.aborted && (more || (this.#deferred && this.#processed > processed))) {
-        void this.renew(signal);
-      } else if (this.#deferred) {
-        this.renewals.failed(number, { end: this.#end, now: client.clock() });
-      }
-      this.#host.changed(detached);
+      return;
     }
+
+    carried.forEach((grant) => this.#givenUp.delete(grant));
+    const processedBefore = this.#processed;
+    const detached = this.#renewed(number, outcome);
+    const fetchNextPage = this.#deferred && this.#processed > processedBefore;
+    if (!signal.aborted && (moreReleases || fetchNextPage)) {
+      void this.renew(signal);
+    } else if (this.#deferred) {
+      // Detachments are still missing. Try again after a delay, as after a failure.
+      this.renewals.failed(number, { end: this.#end, now: client.clock() });
+    }
+    this.#host.changed(detached);
   }
 
+  #showsLoss(outcome: SessionResult | LeaseError): boolean {
+    if (outcome instanceof LeaseError) {
+      return outcome.reason === 'SESSION_LOST';
+    }
+    // If another process has acknowledged detachments, any lease may be detached.
+    return outcome.acknowledged > this.#processed;
+  }
+
+  /** Whether the session is lost, or its cluster was rolled back or replaced. */
   get #gone(): boolean {
     const { clusterId, rolledBack } = this.#host.client;
     return this.#lost || rolledBack.aborted || clusterId !== this.#clusterId;
   }
 
+  /** Returns the other members with the same key. */
   #others(grant: Grant): Grant[] {
     return this.#members.get(grant.key)?.filter((other) => other !== grant) ?? [];
   }
 
+  /** Yields the former members that can be released now, and drops those that need no release. */
   *#unreleased(): Generator<Grant> {
     for (const grant of this.#givenUp) {
       if (!grant.renewable) {
@@ -143,16 +184,22 @@ export class Session implements GrantSession {
     }
   }
 
-  /** Detaches and returns the leases that are new in the page, and only then extends the others: see docs/spec/session.pml. */
+  /**
+   * Processes a renewal's detachments, and only then extends the other leases. Returns the detached
+   * ones. docs/spec/session.pml has a model of this.
+   */
   #renewed(number: number, result: SessionResult): Grant[] {
-    const keys = result.detached.slice(Number(this.#processed - result.acknowledged));
+    const alreadyProcessed = Number(this.#processed - result.acknowledged);
+    const keys = result.detached.slice(alreadyProcessed);
     const detached = keys.flatMap((key) => this.#members.get(key) ?? []);
     detached.forEach((grant) => grant.detach());
     this.#processed += BigInt(keys.length);
+
     if (this.#deferred && this.#deferred.detachments <= this.#processed) {
       this.#extend(this.#deferred.end);
       this.#deferred = undefined;
     }
+
     const end = this.#host.timing.end(result);
     if (result.detachments <= this.#processed) {
       this.#extend(end);
@@ -164,15 +211,21 @@ export class Session implements GrantSession {
   }
 
   #extend(end: number): void {
-    // A blocked event loop delays the timer. Listeners must still see the gap in ownership.
+    // If the event loop was blocked, the deadline may have passed without the timer firing. Fence
+    // the leases before resuming them, so that their work sees the gap in ownership.
     const overdue = this.#host.client.clock() >= this.deadline ? this.members : [];
     overdue.forEach((grant) => grant.fence());
     this.#end = Math.max(this.#end, end);
     overdue.forEach((grant) => grant.review());
   }
 
+  /** Reports the error or delay of a renewal for all attached leases. */
   #note(number: number, error: LeaseError): void {
-    if (!this.#gone && this.renewals.note(number, error)) {
+    if (this.#gone) {
+      return;
+    }
+    const recorded = this.renewals.note(number, error);
+    if (recorded) {
       const attached = this.members.filter((grant) => grant.attached);
       attached.forEach((grant) => grant.review());
       this.#host.report(error, attached);

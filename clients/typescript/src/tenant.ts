@@ -1,4 +1,5 @@
-// Tenant IDs, identical to those of the Go package lease/tenant. Invalid input throws an InvalidTenantError.
+// Tenant IDs, identical to those of the Go package lease/tenant. Invalid input throws an
+// InvalidTenantError.
 
 import { InvalidTenantError } from './errors.js';
 import { hex } from './hex.js';
@@ -19,8 +20,8 @@ export interface TenantRef {
 const utf8 = new TextEncoder();
 
 /**
- * Returns "t-" and the first 128 bits of HMAC-SHA256(key, issuer + NUL + subject) in hex. The key must be
- * secret and have at least 32 bytes. In a browser, this needs a secure context.
+ * Returns "t-" and the first 128 bits of HMAC-SHA256(key, issuer + NUL + subject) in hex. The key
+ * must be secret and have at least 32 bytes. In a browser, this needs a secure context.
  */
 export async function deriveTenantId(
   key: Uint8Array,
@@ -41,7 +42,9 @@ export async function deriveTenantId(
     false,
     ['sign'],
   );
-  return `t-${hex(new Uint8Array(await crypto.subtle.sign('HMAC', secret, utf8.encode(`${issuer}\0${subject}`)), 0, 16))}`;
+  const mac = await crypto.subtle.sign('HMAC', secret, utf8.encode(`${issuer}\0${subject}`));
+  const first128Bits = new Uint8Array(mac, 0, 16);
+  return `t-${hex(first128Bits)}`;
 }
 
 /** Throws unless `id` is "t-" and 32 lowercase hex digits. */
@@ -68,7 +71,10 @@ export function tenantLeaseKey({ organization, tenant }: TenantRef): string {
   return `${organization}/${tenant}`;
 }
 
-/** Returns the tenant's state directory, ROOT/orgs/ORGANIZATION/tenants/TENANT. It does not access the file system. */
+/**
+ * Returns the tenant's state directory, ROOT/orgs/ORGANIZATION/tenants/TENANT. It does not access
+ * the file system.
+ */
 export function tenantStateRoot(root: string, { organization, tenant }: TenantRef): string {
   validateOrganizationId(organization);
   validateTenantId(tenant);

@@ -4,6 +4,9 @@
 export const releaseGraceMs = 3000;
 /** Timers stop while a machine sleeps, so the clock is read at least this often. */
 export const maxSleepMs = 1000;
+const minRetryMs = 20;
+const maxRetryMs = 1000;
+const maxReleaseMs = 60_000;
 
 /** Timing has the durations of a holder's leases. Invariant: 0 < marginMs < ttlMs. */
 export class Timing {
@@ -12,7 +15,10 @@ export class Timing {
     readonly marginMs: number,
   ) {}
 
-  /** When a lease or session may end. It counts from when the successful attempt was sent, for at most the TTL. */
+  /**
+   * When a lease or session may end. It counts from when the successful attempt was sent, for at
+   * most the TTL.
+   */
   end(result: { sentAt: number; remainingMs: number }): number {
     return result.sentAt + Math.min(result.remainingMs, this.ttlMs);
   }
@@ -38,8 +44,8 @@ export class Timing {
   }
 
   /**
-   * The time left to renew: until the deadline, or else until the expiry, because a renewal can still resume
-   * the lease. After the expiry, a full window.
+   * The time left to renew: until the deadline, or else until the expiry, because a renewal can
+   * still resume the lease. After the expiry, a full window.
    */
   left(end: number, now: number): number {
     if (this.deadline(end) > now) {
@@ -48,7 +54,10 @@ export class Timing {
     return end > now ? end - now : this.window;
   }
 
-  /** The time from a renewal without a response to the next. Waiting would limit the tolerable latency to half of the window. */
+  /**
+   * How long a renewal may go without a response before another is sent. Waiting for each response
+   * would limit the tolerable latency to half of the window.
+   */
   get overlap(): number {
     return this.maxInterval / 2;
   }
@@ -60,11 +69,12 @@ export class Timing {
 
   /** The delay after a failed renewal. Unlike a backoff, it shrinks as the deadline approaches. */
   retryDelay(left: number): number {
-    return Math.max(Math.min(left / 8, 1000), Math.min(20, this.window / 32));
+    const shortest = Math.min(minRetryMs, this.window / 32); // less for a very short TTL
+    return Math.max(Math.min(left / 8, maxRetryMs), shortest);
   }
 
   /** How long an attempt to free a key that expires in `leftMs` keeps the process alive. */
   release(leftMs: number): number {
-    return Math.ceil(Math.min(Math.max(leftMs, releaseGraceMs), 60_000));
+    return Math.ceil(Math.min(Math.max(leftMs, releaseGraceMs), maxReleaseMs));
   }
 }

@@ -14,6 +14,7 @@ import { clusterIdHeader, type Identity } from './identity.js';
 import { unlessAborted } from './limit.js';
 import { Pacer } from './pacer.js';
 import { HedgePolicy, pollHedgeMs } from './retry.js';
+import { UnexpectedResponseError, describe, noResponseError } from './unanswered.js';
 import type { Warnings } from './warnings.js';
 
 /** An HTTP API request and the decoder of its response. */
@@ -51,9 +52,14 @@ interface TransportOptions {
 interface Accepted {
   response: Response;
   sentAt: number;
-  /** Throws if the response must be discarded. Call it after each read: the cluster may have been replaced meanwhile. */
+  /**
+   * Throws if the response must be discarded. Call it after each read: the cluster may have been
+   * replaced meanwhile.
+   */
   verify: () => void;
 }
+
+const statusRequest = { operation: 'status', path: '/v1/status', mutates: false };
 
 /** Transport sends single attempts, and holds the state that calls, waits and watches share. */
 export class Transport {
@@ -78,10 +84,12 @@ export class Transport {
     this.#token = options.token;
     this.endpoints = new Endpoints(endpoints);
     this.warnings = options.warnings;
-    const status = { operation: 'status', path: '/v1/status', mutates: false, read: members };
-    this.#discovery = options.fixedEndpoints
-      ? undefined
-      : new Discovery(this.endpoints, (node, signal) => this.send(node, status, signal));
+    if (!options.fixedEndpoints) {
+      const request = { ...statusRequest, read: members };
+      this.#discovery = new Discovery(this.endpoints, (node, signal) =>
+        this.send(node, request, signal),
+      );
+    }
   }
 
   /** Records that `node` has served an attempt. */
@@ -116,21 +124,19 @@ export class Transport {
     } catch (error) {
       // The reason of a cancellation can be a LeaseError too, but says nothing about the outcome.
       const canceled = error === signal.reason && error !== this.identity.rolledBack.reason;
-      throw error instanceof LeaseError && !canceled
-        ? error
-        : noResponseError(request, node, error);
+      if (error instanceof LeaseError && !canceled) {
+        throw error;
+      }
+      throw noResponseError(request, node, error);
     }
   }
 
-  /** Sends a request on a new connection. If that responds, long reads that stay silent end early. */
+  /** Tests a new connection. If it responds, polls and watches that stay silent end early. */
   async probe(node: string, signal: AbortSignal): Promise<void> {
     if (!this.#probed.has(node)) {
       this.#probed.add(node);
-      await this.send(
-        node,
-        { operation: 'status', path: '/v1/status', mutates: false, fresh: true, read: () => {} },
-        signal,
-      ).catch(() => {});
+      const request = { ...statusRequest, fresh: true, read: () => {} };
+      await this.send(node, request, signal).catch(() => {});
       this.#probed.delete(node);
     }
   }
@@ -145,24 +151,21 @@ export class Transport {
     if (this.identity.rolledBack.aborted) {
       await this.#findSuccessor(node, signal);
     }
-    const {
-      response: { body },
-      verify,
-    } = await this.#exchange(node, { operation: 'watch', path, mutates: false }, headers, signal);
+    const request = { operation: 'watch', path, mutates: false };
+    const { response, verify } = await this.#exchange(node, request, headers, signal);
+    const { body } = response;
     if (!body) {
       throw new UnavailableError(`${node} did not return an event stream`);
     }
     return { body, verify };
   }
 
-  /** After a rollback, throws unless `node` belongs to a restored cluster. It finds out with a read, which cannot repeat an epoch. */
+  /**
+   * After a rollback, throws unless `node` belongs to a restored cluster. It finds out with a read,
+   * which cannot repeat an epoch.
+   */
   async #findSuccessor(node: string, signal: AbortSignal): Promise<void> {
-    await this.#exchange(
-      node,
-      { operation: 'status', path: '/v1/status', mutates: false },
-      {},
-      signal,
-    )
+    await this.#exchange(node, statusRequest, {}, signal)
       .then(({ response }) => unlessAborted(response.text(), signal))
       .catch(() => {}); // only the effect on the pin matters
     const error = this.identity.rolledBack.reason as RolledBackError | undefined;
@@ -181,7 +184,7 @@ export class Transport {
   ): Promise<Accepted> {
     const body = request.body ? JSON.stringify(request.body) : null;
     const fresh = request.fresh || this.endpoints.isStale(node);
-    // With the Sec- header, which browsers drop, the node accepts any host name.
+    // A web page cannot send a Sec- header, so with it the node accepts any host name.
     const headers = await this.#headers({ ...extra, 'sec-leasenode-client': 'typescript' }, signal);
     if (signal.aborted) {
       throw new UnavailableError(
@@ -192,63 +195,70 @@ export class Transport {
     if (request.mutates) {
       this.identity.rolledBack.throwIfAborted(); // detected while waiting for the token
     }
+
     const sent = this.identity.expectation;
     const sentAt = this.clock(); // read before sending: the lease counts from here
     const began = performance.now();
-    const response = await unlessAborted(
-      this.connections.fetch(
-        node + request.path,
-        {
-          method: body === null ? 'GET' : 'POST',
-          headers: sent.id === '' ? headers : { ...headers, [clusterIdHeader]: sent.id },
-          body,
-          signal,
-          cache: 'no-store',
-          redirect: 'error',
-        },
-        { fresh },
-      ),
+    const init: RequestInit = {
+      method: body === null ? 'GET' : 'POST',
+      headers: sent.id === '' ? headers : { ...headers, [clusterIdHeader]: sent.id },
+      body,
       signal,
-    );
+      cache: 'no-store',
+      redirect: 'error',
+    };
+    const fetching = this.connections.fetch(node + request.path, init, { fresh });
+    const response = await unlessAborted(fetching, signal);
+
+    // An overloaded node rejects quickly, which does not show that slower connections are dead.
     if (response.status < 500 && response.status !== 429) {
-      // shedding load is quick, and proves nothing
-      // Ending a watch makes its endpoint stale, which must not end the next watch.
-      this.connections.served({
-        began,
-        fresh,
-        graceMs: request.fresh ? Math.max(pollHedgeMs, this.hedges.delay()) : Infinity,
-      });
+      // Only a request that asked for a new connection ends silent polls and watches. A stale
+      // endpoint is not enough: ending a watch makes its endpoint stale, which would end the next.
+      const graceMs = request.fresh ? Math.max(pollHedgeMs, this.hedges.delay()) : Infinity;
+      this.connections.served({ began, fresh, graceMs });
     }
+
     const verify = (): void => {
       const error = this.identity.observe(response.headers, sent);
-      if (error) {
-        this.#report(error, node);
-        throw error instanceof WrongClusterError && request.mutates
-          ? new OutcomeUnknownError(
-              `${request.operation} at ${node}: discarded the response: ${error.message}`,
-              error,
-            )
-          : error;
+      if (!error) {
+        return;
       }
+      this.#report(error, node);
+      if (error instanceof WrongClusterError && request.mutates) {
+        const message = `${request.operation} at ${node}: discarded the response: ${error.message}`;
+        throw new OutcomeUnknownError(message, error);
+      }
+      throw error;
     };
     if (response.ok) {
       return { response, sentAt, verify };
     }
-    const rejection = failure((await unlessAborted(bodyOf(response), signal)).object('error'));
+
+    const fields = await unlessAborted(bodyOf(response), signal);
+    const rejection = failure(fields.object('error'));
     if (rejection instanceof WrongClusterError) {
-      throw this.identity.follow(rejection)
-        ? new UnavailableError(
-            `${request.operation}: a restore has replaced cluster ${rejection.expected} with ${rejection.actual}`,
-          )
-        : this.#report(rejection, node);
+      throw this.#handleWrongCluster(rejection, request.operation, node);
     }
     verify();
     throw rejection;
   }
 
+  /** Follows a restore if the rejection announces one. Returns the error of the attempt. */
+  #handleWrongCluster(rejection: WrongClusterError, operation: string, node: string): LeaseError {
+    const followed = this.identity.follow(rejection);
+    if (!followed) {
+      return this.#report(rejection, node);
+    }
+    const { expected, actual } = rejection;
+    return new UnavailableError(
+      `${operation}: a restore has replaced cluster ${expected} with ${actual}`,
+    );
+  }
+
   #report(error: WrongClusterError | RolledBackError, node: string): LeaseError {
     this.warnings.rejected(node, error);
-    queueMicrotask(() => this.#onClusterError(error, node)); // an exception there must not change the outcome
+    // In a microtask, an exception from the callback cannot change the attempt's outcome.
+    queueMicrotask(() => this.#onClusterError(error, node));
     return error;
   }
 
@@ -257,7 +267,8 @@ export class Transport {
     signal: AbortSignal,
   ): Promise<Record<string, string>> {
     try {
-      const token = (await unlessAborted(Promise.resolve(this.#token()), signal)).trim();
+      const text = await unlessAborted(Promise.resolve(this.#token()), signal);
+      const token = text.trim();
       return token === '' ? headers : { ...headers, authorization: `Bearer ${token}` };
     } catch (error) {
       throw new UnavailableError(
@@ -274,71 +285,11 @@ async function bodyOf(response: Response): Promise<Fields> {
   try {
     const body = new Fields(JSON.parse(text));
     if (!response.ok) {
-      body.object('error').text('reason'); // a proxy's JSON can have an error field too
+      // This throws for a proxy's JSON, which can have an error field too, but not with a reason.
+      body.object('error').text('reason');
     }
     return body;
   } catch {
     throw new UnexpectedResponseError(response.status);
   }
 }
-
-/** A response that did not come from a node, for example a proxy's error page. */
-class UnexpectedResponseError extends Error {
-  constructor(readonly status: number) {
-    super(
-      `unexpected response with status ${status}: it is from a proxy, or the endpoint is not a node's --api-addr`,
-    );
-  }
-}
-
-/** Returns the error for an attempt without a response from a node. */
-export function noResponseError(
-  { operation, mutates }: Pick<Request<never>, 'operation' | 'mutates'>,
-  node: string,
-  error: unknown,
-): LeaseError {
-  const text = `${operation} at ${node}: ${describe(error)}${hint(error)}`;
-  return mutates && !wasNotDelivered(error)
-    ? new OutcomeUnknownError(text, error)
-    : new UnavailableError(text, error);
-}
-
-interface SystemError {
-  code?: string;
-  syscall?: string;
-  message?: string;
-  errors?: unknown[];
-  cause?: unknown;
-}
-
-/** Names the likely mistake if a connection was made, but not to an HTTP server of the expected kind. */
-function hint(error: unknown): string {
-  const code = ((error as SystemError)?.cause as SystemError | undefined)?.code ?? '';
-  return /^(HPE_|ERR_SSL_WRONG_VERSION|ECONNRESET|UND_ERR_SOCKET)/.test(code)
-    ? " (if this persists, check the scheme, and that the port is the node's --api-addr)"
-    : '';
-}
-
-function describe(error: unknown): string {
-  const { message, code, cause } = error as SystemError;
-  const why = cause as SystemError | undefined;
-  return [message || code || String(error), why?.message || why?.code].filter(Boolean).join(': ');
-}
-
-/** Reports whether a request that failed with `error` has certainly not reached a node. */
-function wasNotDelivered(error: unknown): boolean {
-  if (error instanceof UnexpectedResponseError) {
-    // Proxies also use 405 (for a static error page), 408 and 499 after they have forwarded a request.
-    return error.status >= 400 && error.status <= 431 && ![405, 408].includes(error.status);
-  }
-  const cause = (error as SystemError)?.cause as SystemError | undefined; // set by Node.js
-  const causes = (cause?.errors ?? [cause]) as (SystemError | undefined)[];
-  return causes.every(
-    (c) =>
-      c?.syscall === 'connect' || c?.syscall === 'getaddrinfo' || notConnected.test(c?.code ?? ''),
-  );
-}
-
-/** Error codes of failed connection attempts, including certificate errors. */
-const notConnected =
-  /^(UND_ERR_CONNECT_TIMEOUT|ERR_TLS_CERT_|CERT_|UNABLE_TO_|SELF_SIGNED_|DEPTH_ZERO_|HOSTNAME_MISMATCH|ERR_SSL_.*_ALERT_.*(CERTIFICATE|UNKNOWN_CA))/;

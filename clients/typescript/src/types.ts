@@ -10,7 +10,10 @@ export interface LeaseRecord {
   remainingMs: number;
   /** The expiry on the cluster clock. Do not compare it with a local clock. */
   leaseUntilMs: number;
-  /** The session to which the lease is attached; 0n for none. It extends the lease without events or history entries. */
+  /**
+   * The session to which the lease is attached; 0n for none. It extends the lease without events or
+   * history entries.
+   */
   session: bigint;
   /** State written at or below this epoch counts as erased; 0n for none. */
   forgottenAtEpoch: bigint;
@@ -25,8 +28,8 @@ export interface Result extends LeaseRecord {
   /** False if the operation was a no-op. */
   changed: boolean;
   /**
-   * When the successful attempt was sent, on the client's clock. Count `remainingMs` from this time, not from
-   * the arrival of the response.
+   * When the successful attempt was sent, on the client's clock. Count `remainingMs` from this
+   * time, not from the arrival of the response.
    */
   sentAt: number;
 }
@@ -50,8 +53,8 @@ export interface LeaseName {
 export interface RenewRequest extends LeaseName {
   ttlMs: number;
   /**
-   * Also attaches the lease to this session, if it is unexpired and the caller's own. The renewal succeeds
-   * either way: check `session` in the result.
+   * Also attaches the lease to this session, if it is unexpired and the caller's own. The renewal
+   * succeeds either way: check `session` in the result.
    */
   session?: bigint;
 }
@@ -80,13 +83,19 @@ export interface SessionRecord {
 export interface SessionResult extends SessionRecord, Pick<Result, 'sentAt'> {
   /** The time left on the session and the leases that are still attached. */
   remainingMs: number;
-  /** The number of detachments since the session was opened. Apply `remainingMs` only once you have processed as many. */
+  /**
+   * The number of detachments since the session was opened. Apply `remainingMs` only once you have
+   * processed as many.
+   */
   detachments: bigint;
-  /** The number of detachments that precede `detached`. If you have processed fewer, treat the session as lost. */
+  /**
+   * The number of detachments that precede `detached`. If you have processed fewer, treat the
+   * session as lost.
+   */
   acknowledged: bigint;
   /**
-   * The keys of the next detachments, oldest first. If they end before `detachments`, acknowledge them to get more.
-   * The session does not extend such a lease until you attach it again.
+   * The keys of the next detachments, oldest first. If they end before `detachments`, acknowledge
+   * them to get more. The session does not extend such a lease until you attach it again.
    */
   detached: string[];
 }
@@ -127,12 +136,17 @@ export interface Waiter {
   absent: boolean;
 }
 
-/** A record in a watch. A lease with a session is held until an event ends it. Any other has `leaseUntilMs - nowMs` left. */
+/**
+ * A record in a watch. A lease with a session is held until an event ends it. Any other has
+ * `leaseUntilMs - nowMs` left.
+ */
 export type WatchRecord = Omit<LeaseRecord, 'remainingMs'>;
 
 /** A change to a key. */
 export interface WatchEvent {
-  /** "acquired", "renewed", "released", "forgotten", "expired", "evicted", "retired", "restored". */
+  /**
+   * "acquired", "renewed", "released", "forgotten", "expired", "evicted", "retired", "restored".
+   */
   event: string;
   /** The record after the event, or before it for a retired key. */
   record: WatchRecord;

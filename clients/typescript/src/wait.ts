@@ -10,8 +10,9 @@ import {
 } from './errors.js';
 import { Limit, onAbort } from './limit.js';
 import { backoff, pollHedgeMs } from './retry.js';
-import { noResponseError, type Request, type Transport } from './transport.js';
+import type { Request, Transport } from './transport.js';
 import type { Result } from './types.js';
+import { noResponseError } from './unanswered.js';
 
 /** The second poll makes the cluster respond to the first, which reveals the current owner. */
 const secondPollMs = 10;
@@ -20,7 +21,10 @@ const firstPollMs = 250;
 const maxPollMs = 10_000;
 /** With less time left, the wait is over. */
 const minPollMs = 5;
-/** After its time in the queue, a poll stays open for a TTL within these bounds. A later grant would have expired. */
+/**
+ * After its time in the queue, a poll stays open for a TTL within these bounds. A later grant would
+ * have expired.
+ */
 const minPollTimeoutMs = 2000;
 const maxPollTimeoutMs = 30_000;
 const maxWaitedMs = 600_000;
@@ -53,13 +57,19 @@ interface WaitOptions {
   /** Receives the errors after which the wait continues. */
   onPoll: (error: LeaseError) => void;
   signal?: AbortSignal | undefined;
-  /** As in `call`. */
-  renew: () => boolean;
+  /** Gives the request a new ID after a grant has ended unused. Returns false if it must not. */
+  replaceId: () => boolean;
 }
 
 /**
- * Wait is an acquire in a key's wait queue. It sends overlapping polls with one request ID, because the
- * cluster skips waiters without an open poll. The lease counts from when the granted poll was sent.
+ * Wait is an acquire in a key's wait queue.
+ *
+ * It sends "polls": acquires with one request ID, each of which the leader keeps in the queue for a
+ * short time. The leader skips a waiter without an open poll, so each poll is sent before the
+ * previous one ends. The lease counts from when the granted poll was sent.
+ *
+ * Polls are numbered from 1. `#next` sends one, and `#receive` handles its outcome. See "Waiting
+ * for a key" in docs/reference/write-a-client.md.
  */
 export class Wait {
   readonly #transport: Transport;
@@ -69,9 +79,12 @@ export class Wait {
   readonly #createdAt = performance.now();
   readonly #polls = new AbortController();
   #timer: ReturnType<typeof setTimeout> | undefined;
+  /** Ends `run`. It is undefined once the wait is over. */
   #settle:
     | { resolve: (granted: Result | undefined) => void; reject: (error: unknown) => void }
     | undefined;
+
+  /** The number of the newest poll. */
   #sent = 0;
   /** The next poll is the first, or follows a failure. */
   #starting = true;
@@ -80,15 +93,19 @@ export class Wait {
   /** The newest poll with an unknown outcome. Older ones say nothing about it. */
   #unknownPoll = 0;
   /** The first poll with the current request ID. */
-  #attempt = 1;
+  #firstWithId = 1;
   /** The numbers of the open polls that are not overdue. */
   readonly #inFlight = new Set<number>();
+
+  /** The number of failures since the key was last reported as held. */
   #failures = 0;
   /** A quota was exceeded for which waiting does not help. */
   #overQuota = false;
   /** No poll has been admitted since the latest rejection with a retry delay. */
   #paced = false;
+  /** The latest response that the key is held. */
   #held: HeldError | undefined;
+  /** The latest error that was retried. */
   #latest: LeaseError | undefined;
 
   constructor(transport: Transport, request: Request<Result>, options: WaitOptions) {
@@ -99,8 +116,8 @@ export class Wait {
   }
 
   /**
-   * Waits for the key. Returns undefined if the wait ended inconclusively; the caller must then send a
-   * non-waiting acquire. Sets the request's `unknown` if a poll may have been granted.
+   * Waits for the key. Returns undefined if the wait ended inconclusively; the caller must then
+   * send a non-waiting acquire. Sets the request's `unknown` if a poll may have been granted.
    */
   async run(): Promise<Result | undefined> {
     const { signal } = this.#options;
@@ -133,22 +150,27 @@ export class Wait {
 
   /** Sends the next poll, if there is time and budget for one. */
   #next(): void {
-    const ms = Math.floor(
-      Math.min(this.#starting ? firstPollMs : maxPollMs, this.#options.ttlMs / 4, this.#leftMs),
-    );
+    const longestMs = this.#starting ? firstPollMs : maxPollMs;
+    const ms = Math.floor(Math.min(longestMs, this.#options.ttlMs / 4, this.#leftMs));
     if (ms <= 0 || (this.#sent > 0 && ms < minPollMs)) {
       this.#endIfOver();
       return;
     }
-    if (!this.#budget.allow()) {
+    this.#budget.charge();
+    if (this.#budget.denied) {
       this.#schedule(Math.min(budgetIntervalMs, this.#leftMs));
       return;
     }
-    void this.#poll(++this.#sent, ms);
-    this.#schedule(this.#starting ? Math.min(secondPollMs, (ms * 3) / 4) : (ms * 3) / 4);
+
+    this.#sent++;
+    void this.#poll(this.#sent, ms);
+
+    const nextMs = (ms * 3) / 4;
+    this.#schedule(this.#starting ? Math.min(secondPollMs, nextMs) : nextMs);
     this.#starting = false;
   }
 
+  /** Sends a poll that stays queued for `ms`, and passes its outcome to `#receive`. */
   async #poll(number: number, ms: number): Promise<void> {
     const node = this.#transport.endpoints.current;
     const began = performance.now();
@@ -156,33 +178,34 @@ export class Wait {
       ...this.#request,
       body: { ...this.#request.body, ...pollFields(ms, this.#options.began) },
     };
-    const limit = new Limit(
-      ms + Math.min(maxPollTimeoutMs, Math.max(minPollTimeoutMs, this.#options.ttlMs)),
-      this.#polls.signal,
-    );
+    const timeoutMs = Math.min(maxPollTimeoutMs, Math.max(minPollTimeoutMs, this.#options.ttlMs));
+    const limit = new Limit(ms + timeoutMs, this.#polls.signal);
     const { connections, hedges } = this.#transport;
+    // If a poll is overdue on the current pool, its connections may be dead.
     const fresh = this.#budget.isOverdueSince(connections.replacedAt);
     const deliver = (outcome: Result | LeaseError): void =>
       this.#receive(outcome, { number, node, early: performance.now() - began < ms / 2 });
-    // An overdue poll counts as failed, so that the next goes elsewhere. It stays open: it may carry the grant.
-    const overdue = setTimeout(
-      () => {
-        this.#budget.overdue(number);
-        deliver(noResponseError(request, node, 'no response yet'));
-      },
-      ms + Math.max(pollHedgeMs, hedges.delay()),
-    );
+
+    // An overdue poll counts as failed, so that the next goes elsewhere. It stays open: it may
+    // carry the grant.
+    const overdueMs = ms + Math.max(pollHedgeMs, hedges.delay());
+    const overdue = setTimeout(() => {
+      this.#budget.overdue(number);
+      deliver(noResponseError(request, node, 'no response yet'));
+    }, overdueMs);
+
     this.#budget.sent(number, { node, endsAt: began + ms });
     this.#inFlight.add(number);
     this.#sentTo = node;
-    const outcome = await connections
-      .longRead(limit, this.#transport.send(node, { ...request, fresh }, limit.signal))
-      .catch((error: LeaseError) => error);
+    const sending = this.#transport.send(node, { ...request, fresh }, limit.signal);
+    const outcome = await connections.longRead(limit, sending).catch((error: LeaseError) => error);
+
     clearTimeout(overdue);
     this.#budget.ended(number, { held: outcome instanceof HeldError });
     if (this.#inFlight.has(number)) {
       deliver(outcome);
     } else if (!isUnserved(outcome)) {
+      // The poll was counted as failed, but its node was only slow.
       hedges.observe(performance.now() - began - ms);
       deliver(outcome);
     }
@@ -190,79 +213,109 @@ export class Wait {
 
   #receive(outcome: Result | LeaseError, poll: Poll): void {
     this.#inFlight.delete(poll.number);
-    if (this.#settle && !this.#options.signal?.aborted && poll.number >= this.#attempt) {
-      // a grant for an abandoned request ID has already ended
+    const waiting = this.#settle && !this.#options.signal?.aborted;
+    // Polls with an earlier request ID are ignored. Any grant that they carry has already ended.
+    if (waiting && poll.number >= this.#firstWithId) {
       if (isUnserved(outcome)) {
         this.#transport.failed(poll.node, outcome);
       } else {
         this.#transport.served(poll.node);
       }
-      if (this.#paced && (outcome instanceof HeldError || !(outcome instanceof LeaseError))) {
+
+      const admitted = outcome instanceof HeldError || !(outcome instanceof LeaseError);
+      if (this.#paced && admitted) {
         this.#paced = false;
         this.#transport.pacer.admitted();
       }
+
       if (outcome instanceof LeaseError) {
         this.#failed(outcome, poll);
       } else {
-        this.#settle.resolve(outcome);
+        this.#settle?.resolve(outcome);
       }
     }
     this.#endIfOver();
   }
 
+  /** Handles a poll without a grant: plans the next one, or ends the wait if that cannot help. */
   #failed(error: LeaseError, poll: Poll): void {
-    if (error instanceof HeldError) {
-      this.#failures = 0;
-      if (poll.number >= this.#unknownPoll) {
-        this.#request.unknown = undefined;
-      }
-      this.#held = error;
-      if (
-        error.record.owner === this.#request.body?.['owner'] &&
-        performance.now() - this.#createdAt >= selfWaitWarningMs
-      ) {
-        this.#transport.warnings.selfWait(error.record.key);
-      }
-      this.#options.onPoll(error);
-    } else if (error instanceof LostError && this.#options.renew()) {
+    if (error instanceof LostError) {
       // A poll was granted, but its response was lost and the lease expired unused.
-      this.#attempt = this.#sent + 1;
+      const replaced = this.#options.replaceId();
+      if (!replaced) {
+        this.#giveUp(error);
+        return;
+      }
+      this.#firstWithId = this.#sent + 1;
       this.#request.unknown = undefined;
       this.#failures++;
+    } else if (error instanceof HeldError) {
+      this.#noteHeld(error, poll);
     } else if (error.metadata['quota'] && error.retryAfterMs === 0) {
-      this.#overQuota = true; // an open poll may be granted: the last request determines the outcome
+      // Stop polling, but do not fail yet, because an open poll may still be granted.
+      this.#overQuota = true;
       this.#failures++;
-    } else if (
-      isUnserved(error) ||
-      error.retryAfterMs > 0 ||
-      error.reason === 'RESTORING' ||
-      (error.reason === 'EXHAUSTED' && poll.number > this.#attempt)
-    ) {
-      this.#failures++;
-      this.#latest = error;
-      if (error instanceof OutcomeUnknownError) {
-        this.#request.unknown = error;
-        this.#unknownPoll = Math.max(this.#unknownPoll, poll.number);
-      }
-      this.#options.onPoll(error);
+    } else if (this.#isRetryable(error, poll)) {
+      this.#noteRetryable(error, poll);
     } else {
-      if (this.#held && this.#inFlight.size > 0) {
-        this.#request.unknown ??= new OutcomeUnknownError(
-          `${this.#request.operation}: another poll was still in the queue, and may have been granted`,
-        );
-      }
-      this.#settle?.reject(keepUnknown(this.#request, error));
+      this.#giveUp(error);
       return;
     }
     this.#reschedule(poll, error);
   }
 
-  /** Sends the next poll early if none may be queued. */
-  #reschedule(poll: Poll, error: LeaseError): void {
-    const stranded = isUnserved(error) && poll.node === this.#sentTo; // the newest poll is at a node that does not serve
-    if (poll.number < this.#sent && this.#sent >= this.#attempt && !stranded) {
-      return; // a newer poll is queued
+  #noteHeld(error: HeldError, poll: Poll): void {
+    this.#failures = 0;
+    if (poll.number >= this.#unknownPoll) {
+      this.#request.unknown = undefined;
     }
+    this.#held = error;
+
+    const sameOwner = error.record.owner === this.#request.body?.['owner'];
+    if (sameOwner && performance.now() - this.#createdAt >= selfWaitWarningMs) {
+      this.#transport.warnings.selfWait(error.record.key);
+    }
+    this.#options.onPoll(error);
+  }
+
+  #isRetryable(error: LeaseError, poll: Poll): boolean {
+    if (error.retryAfterMs > 0 || error.reason === 'RESTORING') {
+      return true;
+    }
+    if (error.reason === 'EXHAUSTED') {
+      // Without a retry delay, this ends the wait only if it rejects the first poll.
+      return poll.number > this.#firstWithId;
+    }
+    return isUnserved(error);
+  }
+
+  #noteRetryable(error: LeaseError, poll: Poll): void {
+    this.#failures++;
+    this.#latest = error;
+    if (error instanceof OutcomeUnknownError) {
+      this.#request.unknown = error;
+      this.#unknownPoll = Math.max(this.#unknownPoll, poll.number);
+    }
+    this.#options.onPoll(error);
+  }
+
+  #giveUp(error: LeaseError): void {
+    if (this.#held && this.#inFlight.size > 0) {
+      this.#request.unknown ??= new OutcomeUnknownError(
+        `${this.#request.operation}: another poll was still in the queue, and may have been granted`,
+      );
+    }
+    this.#settle?.reject(keepUnknown(this.#request, error));
+  }
+
+  /** Moves the next poll forward if the wait may have none in the queue. */
+  #reschedule(poll: Poll, error: LeaseError): void {
+    const hasNewerPoll = poll.number < this.#sent && this.#sent >= this.#firstWithId;
+    const newestIsAtFailedNode = isUnserved(error) && poll.node === this.#sentTo;
+    if (hasNewerPoll && !newestIsAtFailedNode) {
+      return;
+    }
+
     if (error.retryAfterMs > 0) {
       void this.#pace(error);
     } else if (this.#failures > 0) {
@@ -275,6 +328,7 @@ export class Wait {
     }
   }
 
+  /** Delays the next poll for as long as an overloaded cluster needs. */
   async #pace(rejection: LeaseError): Promise<void> {
     clearTimeout(this.#timer);
     this.#paced = true;
@@ -287,6 +341,7 @@ export class Wait {
     }
   }
 
+  /** Ends the wait if its time is up and no response is expected. */
   #endIfOver(): void {
     if (this.#inFlight.size > 0 || this.#leftMs >= minPollMs) {
       return;

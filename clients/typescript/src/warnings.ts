@@ -1,7 +1,10 @@
 import type { FencedError, LeaseError } from './errors.js';
 import { builtin, nodeProcess } from './node.js';
 
-/** An outage is reported after this time, then whenever its length has doubled, and at least every `maxRepeatMs`. */
+/**
+ * An outage is reported after this time, then whenever its length has doubled, and at least every
+ * `maxRepeatMs`.
+ */
 const firstWarningMs = 5000;
 const maxRepeatMs = 600_000;
 /** Failures that are further apart belong to different outages. */
@@ -17,7 +20,8 @@ export class Warnings {
   #outage: { began: number; latest: number; nextMs: number } | undefined;
 
   constructor(warn = defaultOutput()) {
-    this.#warn = (message) => queueMicrotask(() => warn(message)); // an exception there must not change an outcome
+    // In a microtask, an exception from the callback cannot change the outcome of a call.
+    this.#warn = (message) => queueMicrotask(() => warn(message));
   }
 
   served(): void {
@@ -39,7 +43,9 @@ export class Warnings {
     }
   }
 
-  /** Reports another cluster or a rollback. Both need an operator, even if other endpoints serve. */
+  /**
+   * Reports another cluster or a rollback. Both need an operator, even if other endpoints serve.
+   */
   rejected(node: string, error: LeaseError): void {
     this.#limited(error.reason, maxRepeatMs, `cannot use the cluster at ${node}: ${error.message}`);
   }
@@ -95,6 +101,7 @@ export class Warnings {
     this.#limited('reload', leaseRepeatMs, `using the previous credentials: ${error.message}`);
   }
 
+  /** Warns at most once in `repeatMs` for each kind of problem. */
   #limited(kind: string, repeatMs: number, message: string): void {
     const now = performance.now();
     if (now - (this.#warnedAt.get(kind) ?? -Infinity) >= repeatMs) {

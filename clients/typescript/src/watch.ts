@@ -2,8 +2,9 @@ import { Fields, failure, queryOf, watchMessage } from './convert.js';
 import { LeaseError, UnavailableError } from './errors.js';
 import { Limit, onAbort, sleep, unlessAborted } from './limit.js';
 import { backoff, requestedDelay } from './retry.js';
-import { noResponseError, type Transport } from './transport.js';
+import type { Transport } from './transport.js';
 import type { WatchMessage, WatchOptions } from './types.js';
+import { noResponseError } from './unanswered.js';
 
 /** Nodes send a message at least this often. */
 const overdueMs = 5000;
@@ -24,24 +25,23 @@ export async function* watch(
   transport: Transport,
   options: WatchOptions,
 ): AsyncGenerator<WatchMessage, void> {
-  const { signal } = options;
-  const path = `/v1/watch${queryOf({ key: options.key, prefix: options.prefix, renewals: options.renewals, sync: options.sync })}`;
+  const { key, prefix, renewals, sync, signal } = options;
+  const path = `/v1/watch${queryOf({ key, prefix, renewals, sync })}`;
   let position = options.after ?? '';
   for (let failures = 0; !signal?.aborted; failures++) {
     const node = transport.endpoints.current;
     const connection = new AbortController();
     let requested = 0;
     try {
-      for await (const message of messages(transport, {
-        node,
-        path,
-        position,
-        connection,
-        signal,
-      })) {
+      const stream = messages(transport, { node, path, position, connection, signal });
+      for await (const message of stream) {
         failures = 0;
-        transport.warnings.served(); // a stream says nothing about the pooled connections
-        position = message.reset ? message.position : message.position || position;
+        // This is not transport.served, because a stream says nothing about the pooled connections.
+        transport.warnings.served();
+        // A new listing invalidates the old position, even if it has none of its own yet.
+        if (message.reset || message.position) {
+          position = message.position;
+        }
         yield message;
       }
     } catch (error) {
@@ -51,13 +51,13 @@ export async function* watch(
       if (error instanceof LeaseError && !transient.has(error.reason)) {
         throw error;
       }
-      requested = error instanceof LeaseError ? requestedDelay(error) : 0;
-      transport.failed(
-        node,
-        error instanceof LeaseError
-          ? error
-          : noResponseError({ operation: 'watch', mutates: false }, node, error),
-      );
+      if (error instanceof LeaseError) {
+        requested = requestedDelay(error);
+        transport.failed(node, error);
+      } else {
+        const request = { operation: 'watch', mutates: false };
+        transport.failed(node, noResponseError(request, node, error));
+      }
     } finally {
       connection.abort();
     }
@@ -80,19 +80,14 @@ async function* messages(transport: Transport, c: Connection): AsyncGenerator<Wa
   try {
     const headers: Record<string, string> =
       c.position === '' ? {} : { 'last-event-id': c.position };
-    const { body, verify } = await withIdleTimeout(
-      transport,
-      c,
-      transport.open(c.node, c.path, headers, c.connection.signal),
-    );
+    const opening = transport.open(c.node, c.path, headers, c.connection.signal);
+    const { body, verify } = await withIdleTimeout(transport, c, opening);
+
     reader = body.getReader();
     const events = new EventParser();
     for (;;) {
-      const { done, value } = await withProbe(
-        transport,
-        c.node,
-        withIdleTimeout(transport, c, reader.read()),
-      );
+      const reading = withIdleTimeout(transport, c, reader.read());
+      const { done, value } = await withProbe(transport, c.node, reading);
       if (done) {
         throw new UnavailableError(`${c.node} closed the watch`);
       }
@@ -154,6 +149,7 @@ class EventParser {
 function parseEvent(block: string): { type: string; data: string } {
   const event = { type: 'message', data: '' };
   for (const line of block.split('\n')) {
+    // A line is "field: value". The space and the value are optional.
     const [, field, value = ''] = /^([^:]*)(?:: ?(.*))?$/s.exec(line)!;
     if (field === 'data') {
       event.data += value;
