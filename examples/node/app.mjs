@@ -3,39 +3,70 @@ import { createServer } from 'node:http';
 import { text } from 'node:stream/consumers';
 import Database from 'libsql';
 
-// The file changes when the tenant moves, so each request opens the one that it is given.
-function withDatabase(request, use) {
-  const db = new Database(request.headers['leasenode-database']);
+// Matches /tenants/NAME/notes, with or without a query string.
+const NOTES_URL = /^\/tenants\/[^/]+\/notes(\?|$)/;
+
+// The proxy names the tenant's database in a header. The file changes when the tenant moves, so
+// each request opens the one that it is given.
+function openDatabase(request) {
+  return new Database(request.headers['leasenode-database']);
+}
+
+function setUp(db) {
+  // Wait for the write lock, which the proxy also takes.
+  db.exec('PRAGMA busy_timeout = 30000');
+  // The proxy makes commits durable, so SQLite need not sync each one.
+  db.exec('PRAGMA synchronous = NORMAL');
+  db.exec('CREATE TABLE IF NOT EXISTS notes (body TEXT NOT NULL)');
+}
+
+async function addNote(request, response) {
+  const body = await text(request);
+
+  const db = openDatabase(request);
   try {
-    db.exec('PRAGMA busy_timeout = 30000'); // the proxy also takes the write lock
-    db.exec('PRAGMA synchronous = NORMAL'); // the proxy makes commits durable
-    db.exec('CREATE TABLE IF NOT EXISTS notes (body TEXT NOT NULL)');
-    return use(db);
+    setUp(db);
+    db.prepare('INSERT INTO notes VALUES (?)').run(body);
   } finally {
     db.close();
   }
+
+  response.writeHead(204);
+  response.end();
 }
 
-async function handle(request, response) {
-  const isNotes = /^\/tenants\/[^/]+\/notes(\?|$)/.test(request.url);
-  if (isNotes && request.method === 'POST') {
-    const body = await text(request);
-    withDatabase(request, (db) => db.prepare('INSERT INTO notes VALUES (?)').run(body));
-    response.writeHead(204).end();
-  } else if (isNotes && request.method === 'GET') {
-    const rows = withDatabase(request, (db) =>
-      db.prepare('SELECT body FROM notes ORDER BY rowid').all(),
-    );
-    response.writeHead(200, { 'Content-Type': 'application/json' });
-    response.end(JSON.stringify(rows.map((row) => row.body)));
-  } else {
-    response.writeHead(404).end();
+function listNotes(request, response) {
+  let rows;
+  const db = openDatabase(request);
+  try {
+    setUp(db);
+    rows = db.prepare('SELECT body FROM notes ORDER BY rowid').all();
+  } finally {
+    db.close();
   }
+
+  const notes = rows.map((row) => row.body);
+  response.writeHead(200, { 'Content-Type': 'application/json' });
+  response.end(JSON.stringify(notes));
 }
 
-createServer((request, response) => {
-  handle(request, response).catch((error) => {
+const server = createServer(async (request, response) => {
+  const isNotes = NOTES_URL.test(request.url);
+  try {
+    if (isNotes && request.method === 'POST') {
+      await addNote(request, response);
+    } else if (isNotes && request.method === 'GET') {
+      listNotes(request, response);
+    } else {
+      response.writeHead(404);
+      response.end();
+    }
+  } catch (error) {
     console.error(error);
-    response.writeHead(500).end();
-  });
-}).listen(process.env.PORT, '127.0.0.1');
+    response.writeHead(500);
+    response.end();
+  }
+});
+
+// The proxy chooses the port.
+server.listen(process.env.PORT, '127.0.0.1');

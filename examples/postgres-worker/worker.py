@@ -18,21 +18,36 @@ class StaleEpochError(Exception):
     """A newer owner has written to the database."""
 
 
+def write_result(db: psycopg.Connection, lease: leasenode.Lease) -> None:
+    """Writes one row, unless a newer owner has written."""
+    with db.transaction():
+        fence = db.execute(FENCE, (lease.key, lease.epoch))
+        if fence.rowcount == 0:
+            raise StaleEpochError(f"the database rejected epoch {lease.epoch}")
+        db.execute("INSERT INTO results (epoch) VALUES (%s)", (lease.epoch,))
+
+
 def work(dsn: str, lease: leasenode.Lease) -> None:
+    """Writes rows for as long as this replica holds the lease."""
     with psycopg.connect(dsn, autocommit=True) as db:
-        # Otherwise a replica that freezes in a transaction would block its successor.
+        # Without this timeout, a replica that freezes in a transaction would block its successor.
         db.execute("SET idle_in_transaction_session_timeout = '10s'")
+
+        # lease.wait sleeps, and returns True as soon as the work must stop.
         while not lease.wait(0.2):
-            with db.transaction():
-                if db.execute(FENCE, (lease.key, lease.epoch)).rowcount == 0:
-                    raise StaleEpochError(f"the database rejected epoch {lease.epoch}")
-                db.execute("INSERT INTO results (epoch) VALUES (%s)", (lease.epoch,))
+            write_result(db, lease)
             print(f"wrote at epoch {lease.epoch}", flush=True)
 
 
+def exit_on_signal(signum, frame) -> None:
+    # sys.exit raises an exception, so holder.run releases the lease on the way out.
+    sys.exit()
+
+
 def main(owner: str, dsn: str, *endpoints: str) -> None:
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit())  # unwinds, which releases the lease
+    signal.signal(signal.SIGTERM, exit_on_signal)
     with leasenode.Client(endpoints) as client, leasenode.Holder(client, owner=owner) as holder:
+        # Wait for the key, and call work. If the lease is lost, wait for the key again.
         holder.run("results/writer", lambda lease: work(dsn, lease), reacquire=True)
 
 
