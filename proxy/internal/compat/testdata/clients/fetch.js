@@ -1,3 +1,5 @@
+// Plain HTTP clients: one names its tenant in the path, and one has a session cookie.
+// main.js describes what a client must provide.
 import { SessionLost } from './errors.js';
 
 // Neither fetch nor a proxy may retry a POST that was sent, so every failure shows.
@@ -11,9 +13,9 @@ async function post(url, body, headers) {
     throw new SessionLost(await response.text());
   }
   if (!response.ok) {
-    throw new Error(
-      `${response.status} (Proxy-Status: ${response.headers.get('Proxy-Status')}) ${await response.text()}`,
-    );
+    const proxyStatus = response.headers.get('Proxy-Status');
+    const text = await response.text();
+    throw new Error(`${response.status} (Proxy-Status: ${proxyStatus}) ${text}`);
   }
   return response;
 }
@@ -21,9 +23,7 @@ async function post(url, body, headers) {
 export function tenant(url, key) {
   return {
     async send(edit) {
-      const response = await post(new URL(`/tenants/${key}/edits`, url), {
-        edit,
-      });
+      const response = await post(new URL(`/tenants/${key}/edits`, url), { edit });
       return response.json();
     },
   };

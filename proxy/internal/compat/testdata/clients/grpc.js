@@ -1,3 +1,4 @@
+// Clients of servers/grpc.js. main.js describes what a client must provide.
 import assert from 'node:assert/strict';
 import { setTimeout } from 'node:timers/promises';
 import { promisify } from 'node:util';
@@ -26,7 +27,8 @@ export function unary(url, key) {
   };
 }
 
-// Each message waits for the previous one's receipt, so buffering in either direction stalls the call.
+// Each message waits for the previous one's receipt, so buffering in either direction stalls the
+// call.
 export function streaming(url, key) {
   const { client, metadata } = dial(url, key);
   return {
@@ -34,6 +36,7 @@ export function streaming(url, key) {
       const call = client.appendStream(metadata);
       const status = new Promise((resolve) => call.on('status', resolve));
       const receipts = [];
+
       call.write({ edit });
       for await (const receipt of call) {
         receipts.push(receipt);
@@ -44,6 +47,7 @@ export function streaming(url, key) {
           call.end();
         }
       }
+
       const { code, details } = await status;
       assert.equal(code, grpc.status.OK, details);
       assert.equal(receipts.length, STREAM_MESSAGES);

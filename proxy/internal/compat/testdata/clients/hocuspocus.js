@@ -1,3 +1,4 @@
+// Clients of servers/hocuspocus.js. main.js describes what a client must provide.
 import assert from 'node:assert/strict';
 import { setTimeout } from 'node:timers/promises';
 import { HocuspocusProvider } from '@hocuspocus/provider';
@@ -48,10 +49,12 @@ export function reloading(url, key) {
     provider = opened;
     await until(() => opened.isSynced);
     disconnected = false;
+
     opened.on('disconnect', () => {
       disconnected = true;
       opened.destroy();
     });
+
     const lost = acknowledged.filter((edit) => !editsOf(opened).has(edit));
     assert.deepEqual(lost, [], 'acknowledged edits were lost');
   }

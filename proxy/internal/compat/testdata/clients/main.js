@@ -1,8 +1,13 @@
 // Usage: node main.js MODULE/FUNCTION URL KEYS USERS
 //
-// Runs users who send edits until the process is killed, and prints one line of JSON for each outcome.
-// FUNCTION takes a URL and a key, and returns a connection. Its send(edit) resolves to the server's
-// receipt, { key, edit }. Its close() is optional.
+// Runs USERS users, spread over KEYS keys, who send edits until the process is killed. An edit is a
+// unique string for the server to store. Each outcome is printed as one line of JSON.
+//
+// MODULE is a client in this directory. Its FUNCTION takes a URL and a key, and returns a
+// connection with these methods:
+//
+// - send(edit) resolves to the server's receipt, { key, edit }.
+// - close() is optional.
 import assert from 'node:assert/strict';
 import { setTimeout } from 'node:timers/promises';
 import { inspect } from 'node:util';
@@ -12,12 +17,18 @@ import { SessionLost } from './errors.js';
 const THINK_TIME_MAX_MS = 1000;
 // Longer than the 30 s that the proxy waits for an owner, so that its error comes first.
 const EDIT_TIMEOUT_MS = 35_000;
-// A key's first user stays connected. The others come and go, so connections also open during changes.
+// A key's first user stays connected. The others come and go, so connections also open during
+// changes.
 const EDITS_PER_VISIT = 5;
 
-const [client, url, keys, users] = process.argv.slice(2);
+const [client, url, keysArgument, usersArgument] = process.argv.slice(2);
+const keys = Number(keysArgument);
+const users = Number(usersArgument);
+
 const [moduleName, functionName] = client.split('/');
-const { [functionName]: connect } = await import(`./${moduleName}.js`);
+const clientModule = await import(`./${moduleName}.js`);
+const connect = clientModule[functionName];
+
 let editCount = 0;
 
 function withTimeout(promise) {
@@ -33,6 +44,7 @@ function think() {
   return setTimeout(Math.random() * THINK_TIME_MAX_MS);
 }
 
+// Connects, sends that many edits, and disconnects. An error ends the visit early.
 async function visit(user, edits) {
   let connection;
   let receipt;
@@ -60,9 +72,15 @@ async function visit(user, edits) {
 }
 
 async function runUser(user) {
+  const isFirstOfKey = user < keys;
+  const edits = isFirstOfKey ? Infinity : EDITS_PER_VISIT;
   for (;;) {
-    await visit(user, user < keys ? Infinity : EDITS_PER_VISIT);
+    await visit(user, edits);
   }
 }
 
-await Promise.all(Array.from({ length: users }, (_, user) => runUser(user)));
+const running = [];
+for (let user = 0; user < users; user++) {
+  running.push(runUser(user));
+}
+await Promise.all(running);

@@ -1,8 +1,12 @@
+// A client of servers/mcp.js. main.js describes what a client must provide.
 import { Client, StreamableHTTPClientTransport } from '@modelcontextprotocol/client';
 import { SessionLost } from './errors.js';
 
 function rethrow(error) {
-  throw error.status === 404 ? new SessionLost(error.message) : error;
+  if (error.status === 404) {
+    throw new SessionLost(error.message);
+  }
+  throw error;
 }
 
 export async function session(url) {

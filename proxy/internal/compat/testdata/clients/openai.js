@@ -1,3 +1,4 @@
+// A client of servers/chat.js. main.js describes what a client must provide.
 import assert from 'node:assert/strict';
 import OpenAI from 'openai';
 

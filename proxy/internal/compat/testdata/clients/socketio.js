@@ -1,3 +1,4 @@
+// Clients of servers/socketio.js. main.js describes what a client must provide.
 import { io } from 'socket.io-client';
 
 function connect(url, room, transports) {

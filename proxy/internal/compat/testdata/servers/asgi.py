@@ -1,3 +1,5 @@
+"""A Starlette application that takes the tenant from the path, and stores each edit."""
+
 import journal
 from starlette.applications import Starlette
 from starlette.responses import JSONResponse

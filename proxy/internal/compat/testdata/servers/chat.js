@@ -15,8 +15,10 @@ const app = express();
 app.use(express.json());
 app.post('/v1/chat/completions', async (req, res) => {
   const receipt = append(req.get('X-Conversation'), req.body.messages[0].content);
+  const tokens = JSON.stringify(receipt).match(/.{1,5}/g); // five characters each
+
   res.type('text/event-stream');
-  for (const content of JSON.stringify(receipt).match(/.{1,5}/g)) {
+  for (const content of tokens) {
     res.write(event({ content }, null));
     await setTimeout(TOKEN_INTERVAL_MS);
   }

@@ -1,3 +1,4 @@
+// An Express application that takes the tenant from the path, and stores each edit.
 import express from 'express';
 import { append } from './journal.js';
 

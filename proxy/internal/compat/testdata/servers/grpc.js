@@ -1,3 +1,4 @@
+// A gRPC server that takes the tenant from the metadata, and stores each edit.
 import grpc from '@grpc/grpc-js';
 import { loadSync } from '@grpc/proto-loader';
 import { append } from './journal.js';
@@ -19,12 +20,10 @@ server.addService(Journal.service, {
     call.on('end', () => call.end());
   },
 });
-server.bindAsync(
-  `127.0.0.1:${process.env.PORT}`,
-  grpc.ServerCredentials.createInsecure(),
-  (error) => {
-    if (error) {
-      throw error;
-    }
-  },
-);
+
+const address = `127.0.0.1:${process.env.PORT}`;
+server.bindAsync(address, grpc.ServerCredentials.createInsecure(), (error) => {
+  if (error) {
+    throw error;
+  }
+});

@@ -1,3 +1,4 @@
+// A collaborative editing server. It stores each document in a file that all replicas share.
 import { existsSync, readFileSync, renameSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { Server } from '@hocuspocus/server';

@@ -1,3 +1,4 @@
+// An MCP server with one tool, which stores an edit. Its sessions exist only in memory.
 import { randomUUID } from 'node:crypto';
 import { NodeStreamableHTTPServerTransport } from '@modelcontextprotocol/node';
 import { isInitializeRequest, McpServer } from '@modelcontextprotocol/server';
@@ -25,9 +26,12 @@ async function createSession() {
 const app = express();
 app.use(express.json());
 app.all('/mcp', async (req, res) => {
-  const transport = isInitializeRequest(req.body)
-    ? await createSession()
-    : sessions.get(req.get('Mcp-Session-Id'));
+  let transport;
+  if (isInitializeRequest(req.body)) {
+    transport = await createSession();
+  } else {
+    transport = sessions.get(req.get('Mcp-Session-Id'));
+  }
   if (!transport) {
     res.status(404).send('Session not found');
     return;

@@ -1,3 +1,4 @@
+// An Express application with sessions in memory, so only the replica of the login knows the user.
 import express from 'express';
 import session from 'express-session';
 import { append } from './journal.js';

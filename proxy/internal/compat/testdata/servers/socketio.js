@@ -1,3 +1,4 @@
+// A Socket.IO server that stores each edit, and broadcasts it to the sender's room.
 import { createServer } from 'node:http';
 import express from 'express';
 import { Server } from 'socket.io';

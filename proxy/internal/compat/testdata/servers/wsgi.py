@@ -1,3 +1,5 @@
+"""A Flask application that takes the tenant from the path, and stores each edit."""
+
 import journal
 from flask import Flask, request
 
