@@ -165,6 +165,23 @@ class CallerTest(Case):
             self.assertTrue(self.taken())
         self.await_free()
 
+    def test_shutdown_in_work_does_not_warn_of_its_own_lease(self):
+        with self.fails("FENCED"):
+            self.holder.run(self.key, lambda _: self.holder.shutdown(TTL))
+        self.await_free()
+
+        # Warnings are delivered in order, so any earlier one arrives before this one.
+        self.client._runtime.warn("end of the test")
+        self.await_warning("end of the test")
+        self.assertNotIn("not released", " ".join(self.warnings))
+
+    def test_shutdown_in_work_warns_of_other_leases(self):
+        other = self.holder.acquire(self.key + "/other")
+        with self.fails("FENCED"), self.holder.lock(self.key):
+            self.proxy.intercept = lambda _: rejection("FORBIDDEN")
+            self.holder.shutdown(TTL)
+        self.await_warning(f"1 lease(s) were not released and will expire, such as {other.key!r}")
+
     def test_detached_task_is_not_nested(self):
         async def follow_up():
             async with self.holder.lock(self.key):

@@ -141,12 +141,14 @@ class Core:
         for renewer in list(self._renewers.values()):
             await renewer.close()
 
-        left = [grant.record for grant in grants if not grant.settled]
-        if left:
+        unreleased = [grant for grant in grants if not grant.settled]
+        # The calling blocks release their leases after this returns, so they need no warning.
+        keys = [grant.record.key for grant in unreleased if grant not in enclosing]
+        if keys:
             self.runtime.warn(
-                f"{len(left)} lease(s) were not released and will expire, such as {left[0].key!r}"
+                f"{len(keys)} lease(s) were not released and will expire, such as {keys[0]!r}"
             )
-        return left
+        return [grant.record for grant in unreleased]
 
     async def drain(self, *, release: bool) -> None:
         """Ends all waits and completes the cleanups. Set release only if no work can still run."""

@@ -219,8 +219,10 @@ class Holder:
         """Ends all waits, signals blocks and work to stop, waits for them, and releases all leases.
 
         Returns the grants that it could not release within timeout, including those whose work is
-        still running. They are fenced, and expire. It does not wait for a block that it is called
-        from. It does nothing once the client is closed.
+        still running. They are fenced, and expire. It does nothing once the client is closed.
+
+        It does not wait for a block that it is called from. That block's lease is also fenced and
+        returned, but is released when the block ends.
         """
         with contextlib.suppress(ClosedError):
             core = self._core
