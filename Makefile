@@ -236,39 +236,29 @@ manifests: ## regenerate the Kubernetes manifests from the Helm chart
 
 ##@ Check
 
+# No tests run on macOS and Windows, so this at least compiles for them.
 .PHONY: verify
-verify: verify-style verify-modules lint verify-generated verify-systems ## check style, modules, lint, generated code and cross-compilation; needs .ci/install
-
-.PHONY: verify-style
-verify-style: ## check commit subjects, formatting and the GitHub workflows; needs Prettier, Ruff and actionlint
+verify: generate ## check formatting, generated code, lint and cross-compilation; needs .ci/install
 	.ci/subjects
 	@out=$$($(TOOL) gofumpt -l ..) && [ -z "$$out" ] || { echo 'run "make format" to fix:'; echo "$$out"; exit 1; }
 	@$(PRETTIER) --check $(JAVASCRIPT_FILES)
 	@$(RUFF) format --no-cache --check $(PYTHON_FILES)
 	actionlint .github/workflows/*.yml
-
-.PHONY: verify-modules
-verify-modules: ## check that every go.mod is tidy, and vet the modules
-	@$(call in-each,$(ALL_MODULES),$(GO) mod tidy -diff)
-	@$(call in-each,$(MODULES),$(GO) vet ./...)
+	git diff --exit-code -- '*.pb.go' '*.pb.gw.go' '*.openapi.json'
+	@$(MAKE) --no-print-directory lint
+	CGO_ENABLED=0 GOOS=windows GOARCH=amd64 $(GO) build ./...
+	CGO_ENABLED=0 GOOS=darwin GOARCH=arm64 $(GO) build ./...
+	CGO_ENABLED=0 GOOS=darwin GOARCH=arm64 $(GO) vet ./cmd/leasenode ./holder/...
 
 # staticcheck analyzes every dependency, which takes minutes for Helm or Prometheus. "make nightly"
 # lints all modules.
 LINT_MODULES = $(PUBLISHED_MODULES)
 .PHONY: lint
-lint: ## run staticcheck on the public modules
+lint: ## check that every go.mod is tidy, and run vet and staticcheck
+	@$(call in-each,$(ALL_MODULES),$(GO) mod tidy -diff)
+	@$(call in-each,$(MODULES),$(GO) vet ./...)
 	@$(GO) build -C tools -o ../bin/ honnef.co/go/tools/cmd/staticcheck
 	@$(call in-each,$(LINT_MODULES),$(CURDIR)/bin/staticcheck ./...)
-
-.PHONY: verify-generated
-verify-generated: generate ## check that generated code is up to date
-	git diff --exit-code -- '*.pb.go' '*.pb.gw.go' '*.openapi.json'
-
-.PHONY: verify-systems
-verify-systems: ## cross-compile for macOS and Windows, where no tests run
-	CGO_ENABLED=0 GOOS=windows GOARCH=amd64 $(GO) build ./...
-	CGO_ENABLED=0 GOOS=darwin GOARCH=arm64 $(GO) build ./...
-	CGO_ENABLED=0 GOOS=darwin GOARCH=arm64 $(GO) vet ./cmd/leasenode ./holder/...
 
 BASELINE = tools/apicheck/baseline
 APICHECK = $(GO) run -C tools ./apicheck -baseline ../$(BASELINE)/go.zip
@@ -290,25 +280,22 @@ api-baseline: ## record the current APIs as the baseline for verify-api
 vulncheck: ## check the public modules for known vulnerabilities; needs internet access
 	@$(call in-each,$(PUBLISHED_MODULES),$(GO) run golang.org/x/vuln/cmd/govulncheck@latest ./...)
 
-.PHONY: spec
-spec: spec-timing ## check the specification in docs/spec; needs z3, spin and gcc
-	@docs/spec/check
-
 # Z3 prints two lines for each check: the expected result with a name, then the actual result.
-.PHONY: spec-timing
-spec-timing: ## prove with Z3 that a holder stops before the next grant
+.PHONY: spec
+spec: ## check the specification in docs/spec; needs z3, spin and gcc
 	@out=$$(z3 -T:120 docs/spec/timing.smt2 && z3 -T:120 docs/spec/session.smt2) || { echo "$$out"; exit 1; }; echo "$$out" | awk -F : ' \
 		NR % 2 { want = $$1; check = $$0; next } \
 		$$0 == want { print "ok   " check; next } \
 		{ print "FAIL " check ": got " $$0; failed = 1 } \
 		END { exit failed || NR % 2 }'
+	@docs/spec/check
 
 ##@ Search for rare failures
 
 .PHONY: nightly
 nightly: ## run everything that takes too long for CI; takes hours
 	$(MAKE) --keep-going STRICT= GOFLAGS="$(GOFLAGS) -count=1" MODULES="$(ALL_MODULES)" LINT_MODULES="$(ALL_MODULES)" \
-		verify-modules lint typescript test-long test-modules test-compat test-kubernetes test-systemd simulate simulate-coverage fuzz chaos-all test-reproducible
+		lint typescript test-long test-modules test-compat test-kubernetes test-systemd simulate simulate-coverage fuzz chaos-all test-reproducible
 
 # Without the race detector, these tests explore more cases in the same time.
 .PHONY: test-long
@@ -385,13 +372,9 @@ bench: ## run the Go benchmarks
 	$(GO) test -run '^$$' -bench . -benchmem ./...
 
 .PHONY: bench-flood
-bench-flood: test-binaries ## measure renewal latency with and without each request flood (Linux)
-	@$(FLOOD_TEST) -flood 10s -flood-baseline 3s
-
-.PHONY: bench-anonymous
-bench-anonymous: FLOOD = anonymous
-bench-anonymous: test-binaries ## measure renewal latency during a minute of each flood without credentials (Linux)
-	@$(FLOOD_TEST) -flood 1m -flood-baseline 3s
+bench-flood: TIME = 10s
+bench-flood: test-binaries ## measure renewal latency with and without each request flood (Linux); FLOOD=anonymous TIME=1m
+	@$(FLOOD_TEST) -flood $(TIME) -flood-baseline 3s
 
 # $(call run-bench,SUITE) builds and runs the bench command. ARGS=--help lists its options.
 run-bench = cd bench && $(GO) build -o ../bin/bench . && ../bin/bench $(1) --leasenode ../bin/leasenode

@@ -1,4 +1,4 @@
-; A holder stops before its key can be granted again. See README.md; run "make spec-timing".
+; A holder stops before its key can be granted again. See README.md; run "make spec".
 ;
 ; The model follows one arbitrary grant and one arbitrary attempt to acquire or renew it. That is
 ; enough, because a holder's deadline is the latest of those of its successful attempts.
