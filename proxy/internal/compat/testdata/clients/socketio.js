@@ -10,6 +10,13 @@ function connect(url, room, transports) {
     ackTimeout: 10_000,
     transports,
   });
+  // A client that loses its WebSocket during the upgrade stays silent until its heartbeat times out.
+  socket.io.on('open', () => {
+    const { engine } = socket.io;
+    engine.once('upgradeError', () => {
+      if (engine.upgrading && socket.active) socket.disconnect().connect();
+    });
+  });
   return {
     send: (edit) => socket.emitWithAck('edit', edit),
     close: () => socket.close(),
