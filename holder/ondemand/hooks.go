@@ -50,14 +50,14 @@ func (a *activation[T]) call(ctx context.Context, name string, hook Hook[T]) (er
 		return nil
 	}
 	defer func() {
-		attrs := []any{"hook", name, "key", a.lease.Key(), "epoch", a.lease.Epoch()}
+		attrs := []any{"key", a.lease.Key(), "epoch", a.lease.Epoch(), "during", name}
 		if p := recover(); p != nil {
 			err = fmt.Errorf("panic: %v", p)
 			attrs = append(attrs, "stack", string(debug.Stack()))
 		}
 		if err != nil && !errors.Is(err, ErrRefused) {
-			a.replica.log.Warn("hook failed", append(attrs, "error", err)...)
-			err = fmt.Errorf("%s hook: %w", name, err)
+			a.replica.log.Warn("key has failed", append(attrs, "error", err)...)
+			err = fmt.Errorf("%s: %w", name, err)
 		}
 	}()
 	return hook(ctx, a.lease, &a.state)

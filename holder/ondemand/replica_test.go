@@ -235,7 +235,7 @@ func TestFailedStartReleasesTheKey(t *testing.T) {
 			a := s.start(config{Address: "a", Start: hook, MaxKeys: 1})
 			for _, key := range []string{"x", "x", "y"} {
 				_, err := a.resolveWithin(key, time.Minute)
-				require.Equal(s, fmt.Sprintf("resolve %q: start hook: %s", key, want), fmt.Sprint(err))
+				require.Equal(s, fmt.Sprintf("resolve %q: start: %s", key, want), fmt.Sprint(err))
 			}
 			a.wantHooks("+x1 +y1")
 			s.start(config{Address: "b"}).wantRoute("x", "epoch 2")
