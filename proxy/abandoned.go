@@ -9,24 +9,27 @@ import (
 )
 
 const (
-	// maxAbandoned is the longest accept queue that Linux allows by default.
+	// maxAbandoned limits the connections that are kept open for abandoned requests. It is the longest
+	// accept queue that Linux allows by default.
 	maxAbandoned = 4096
-	// abandonedTimeouts is for how many hang timeouts a response is awaited.
+	// abandonedTimeouts is how long such a connection is kept, as a multiple of --hang-timeout.
 	abandonedTimeouts = 10
 )
 
-// upstreamConn is a connection to the application that can still show a sign of life after Close.
+// upstreamConn is a connection to the application that notices the response to an abandoned request,
+// which is one whose client has given up.
 //
-// An overloaded application works through requests whose clients have given up, and the health check
-// is queued behind them. Its responses to those requests are all that tells it from a hung one. So
-// Close only half-closes a connection that awaits a response, which looks the same to the application.
+// An overloaded application works through abandoned requests, and the health check is queued behind
+// them. Only its responses to those requests distinguish it from a hung application. So if a response
+// is outstanding, Close shuts down only the sending side. The application sees an ordinary close,
+// while the proxy keeps listening.
 type upstreamConn struct {
 	net.Conn
 	app *application
 
-	awaitsResponse atomic.Bool
-	closed         atomic.Bool
-	reading        sync.Mutex
+	awaitsResponse atomic.Bool // something was written after the latest read
+	closed         atomic.Bool // Close has been called
+	reading        sync.Mutex  // held during Read
 }
 
 func (c *upstreamConn) Write(p []byte) (int, error) {
@@ -42,12 +45,14 @@ func (c *upstreamConn) Read(p []byte) (int, error) {
 	}
 	n, err := c.Conn.Read(p)
 	c.awaitsResponse.Store(false)
-	if n > 0 && c.closed.Load() { // this read has overtaken Close
+	if n > 0 && c.closed.Load() {
+		// The response arrived during Close, so awaitResponse will not see it.
 		c.app.noteResponse()
 	}
 	return n, err
 }
 
+// Close closes the connection, or leaves that to awaitResponse if a response is outstanding.
 func (c *upstreamConn) Close() error {
 	alreadyClosed := c.closed.Swap(true)
 	if alreadyClosed {
@@ -56,9 +61,10 @@ func (c *upstreamConn) Close() error {
 	if !c.awaitsResponse.Load() {
 		return c.Conn.Close()
 	}
+
 	select {
 	case c.app.abandoned <- struct{}{}:
-	default:
+	default: // too many are open already
 		return c.Conn.Close()
 	}
 	_ = c.SetDeadline(time.Now()) // ends the reads and writes in progress
@@ -66,15 +72,19 @@ func (c *upstreamConn) Close() error {
 	return c.Conn.(*net.TCPConn).CloseWrite()
 }
 
-// awaitResponse ends with the application, which waits for it.
+// awaitResponse waits for the first byte of the response, records it as a sign of life, and closes the
+// connection. It gives up when the application is gone, so that [application.stop] can wait for it.
 func (c *upstreamConn) awaitResponse() {
 	defer func() { <-c.app.abandoned }()
 	defer c.Conn.Close()
 	unbind := context.AfterFunc(c.app.present, func() { _ = c.Conn.Close() })
 	defer unbind()
+
+	// The Read that Close has interrupted must return before the deadline is extended.
 	c.reading.Lock()
 	_ = c.SetReadDeadline(time.Now().Add(abandonedTimeouts * c.app.HangTimeout))
 	c.reading.Unlock()
+
 	n, _ := c.Conn.Read(make([]byte, 1))
 	if n > 0 {
 		c.app.noteResponse()

@@ -21,26 +21,39 @@ const (
 	speaksGRPC
 )
 
-// application is the server behind the proxy, across its restarts. It is safe for concurrent use.
+// application is the user's server behind the proxy. It runs the command, if there is one, and sends
+// the proxy's own requests: health checks and callbacks.
+//
+// A proxy has one application, however often the server restarts. Each life of the server is an
+// [instance]. An application is safe for concurrent use.
 type application struct {
 	*Config
-	// present ends when the application has exited or the proxy leaves it. Nothing is sent after that.
+
+	// present is canceled when the command has exited or, without a command, when the proxy has finished
+	// with the application. Nothing is sent to the application after that.
 	present  context.Context
-	leave    context.CancelFunc
+	markGone context.CancelFunc // cancels present
+
+	// upstream reaches whichever process is listening, unlike that of an instance.
 	upstream *upstream
-	protocol atomic.Int32 // of health checks and callbacks; 0 until the first response
+	// protocol is what health checks and callbacks use. It is 0 until the first response.
+	protocol atomic.Int32
 
-	responded atomic.Bool   // since the previous tick
-	abandoned chan struct{} // a semaphore; see [upstreamConn]
-	checkNow  chan struct{}
-	passed    atomic.Pointer[chan struct{}] // is closed when the next health check passes
+	responded atomic.Bool                   // the application has sent something since the previous tick
+	abandoned chan struct{}                 // a semaphore for the half-closed connections; see [upstreamConn]
+	checkNow  chan struct{}                 // requests a health check ahead of its time
+	passed    atomic.Pointer[chan struct{}] // is closed and replaced whenever a health check passes
 
-	// exited is closed when all processes have exited, which is never known without a command.
-	exited       chan struct{}
-	serverExited atomic.Pointer[func() bool] // see [findServer]; nil if the server is not among them
-	err          error                       // of the command; set before present ends
-	terminate    context.CancelFunc
-	kill         context.CancelCauseFunc
+	// exited is closed when both the command and the server are known to have exited, which makes it safe
+	// to release the keys. Without a command, that is never known.
+	exited chan struct{}
+	// serverExited reports whether the processes that listened on the port have exited. It is nil unless
+	// [findServer] has found them among those of the command.
+	serverExited atomic.Pointer[func() bool]
+
+	err       error                   // the command's result; set before present is canceled
+	terminate context.CancelFunc      // sends SIGTERM to the command
+	kill      context.CancelCauseFunc // kills the command
 }
 
 // startApplication runs the command, if there is one. The caller must call stop.
@@ -48,13 +61,14 @@ func startApplication(c *Config) *application {
 	a := &application{Config: c, checkNow: make(chan struct{}, 1), exited: make(chan struct{})}
 	a.upstream = newUpstream(a.dial)
 	a.abandoned = make(chan struct{}, maxAbandoned)
-	a.present, a.leave = context.WithCancel(context.Background())
+	a.present, a.markGone = context.WithCancel(context.Background())
 	a.passed.Store(new(make(chan struct{})))
 	if c.Command == nil {
-		a.terminate = a.leave
+		a.terminate = a.markGone
 		a.kill = func(error) {}
 		return a
 	}
+
 	var run Process
 	_, run.Port, _ = net.SplitHostPort(c.Upstream)
 	run.Terminate, a.terminate = context.WithCancel(context.Background())
@@ -63,20 +77,27 @@ func startApplication(c *Config) *application {
 	return a
 }
 
+// supervise runs the command. Afterwards, it closes a.exited if the server has provably exited too.
 func (a *application) supervise(run Process) {
-	defer a.leave()
+	defer a.markGone()
 	a.err = a.Command(run)
-	switch serverExited := a.serverExited.Load(); {
-	case serverExited == nil:
-	case (*serverExited)() && a.refusesConnections():
+
+	serverExited := a.serverExited.Load()
+	if serverExited == nil {
+		return
+	}
+	if (*serverExited)() && a.refusesConnections() {
 		close(a.exited)
-	default:
+	} else {
 		a.Log.Warn("the command has exited, but its server has not; its keys must expire")
 	}
 }
 
-// identifyServer must precede the first key of an instance. The exit of the command says nothing about a server
-// that runs elsewhere, as with "docker run". Nor does a closed port: the server may still be saving.
+// identifyServer finds the command's processes that listen on the upstream's port, so that supervise
+// can tell later whether they have exited. Call it before an instance gets its first key.
+//
+// The exit of the command alone proves nothing, because the server may run elsewhere, as with "docker
+// run". Nor does a closed port, because the server may still be saving.
 func (a *application) identifyServer() error {
 	if a.Command == nil {
 		return nil
@@ -91,6 +112,7 @@ func (a *application) identifyServer() error {
 	return nil
 }
 
+// refusesConnections reports whether nothing listens on the upstream's port.
 func (a *application) refusesConnections() bool {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
@@ -106,6 +128,8 @@ func (a *application) stop() error {
 	defer a.upstream.closeIdleConnections()
 	a.terminate()
 	<-a.present.Done()
+
+	// Taking every slot of the semaphore waits for all calls of [upstreamConn.awaitResponse].
 	for range maxAbandoned {
 		a.abandoned <- struct{}{}
 	}
@@ -118,24 +142,26 @@ func (a *application) isExposed() bool {
 	if err != nil || !upstream.Addr().IsLoopback() {
 		return false
 	}
-	return listenerID(netip.AddrPortFrom(upstream.Addr().Next(), upstream.Port())) != 0
+	// A server that also listens on the next address, such as 127.0.0.2, has bound all of them.
+	neighbor := netip.AddrPortFrom(upstream.Addr().Next(), upstream.Port())
+	return listenerID(neighbor) != 0
 }
 
-// noteResponse records a sign of life.
+// noteResponse records that the application has sent something, and so has not hung.
 func (a *application) noteResponse() {
 	if !a.responded.Load() { // a store would contend with every other request
 		a.responded.Store(true)
 	}
 }
 
-// request returns a request of the proxy's own.
+// request builds a health check or a callback.
 func (a *application) request(method, path string) *http.Request {
 	r, _ := http.NewRequest(method, "http://"+a.Upstream+path, nil) // both were validated
 	r.Header.Set("User-Agent", "leasenode-proxy")
 	return r
 }
 
-// send returns the status of a response that has been received completely.
+// send sends a health check or a callback, reads the whole response, and returns its HTTP status.
 func (a *application) send(ctx context.Context, via *upstream, r *http.Request) (int, error) {
 	response, err := via.send(ctx, r)
 	if err != nil {
@@ -143,6 +169,8 @@ func (a *application) send(ctx context.Context, via *upstream, r *http.Request) 
 	}
 	defer response.Body.Close()
 	a.noteResponse()
+
+	// Only a gRPC health check has its result in the body, and that is in the first few bytes.
 	start, err := io.ReadAll(io.LimitReader(response.Body, int64(len(servingMessage))))
 	if err == nil {
 		_, err = io.Copy(io.Discard, response.Body)
@@ -156,7 +184,8 @@ func (a *application) send(ctx context.Context, via *upstream, r *http.Request) 
 	return response.StatusCode, nil
 }
 
-// dial allows for a busy server, whose accept queue is full.
+// dial connects to the application. It waits for up to the hang timeout, because a server that is
+// merely busy can have a full accept queue.
 func (a *application) dial(ctx context.Context, network, address string) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, a.HangTimeout)
 	defer cancel()

@@ -15,8 +15,9 @@ import (
 	"github.com/leasenode/leasenode/proxy/internal/core"
 )
 
-// clients holds the requests in progress, in order to cut those whose client is too slow. Such a
-// request can occupy a thread of the application. The zero value is ready, and safe for concurrent use.
+// clients tracks the requests in progress, in order to disconnect those whose client sends or receives
+// too slowly (--client-timeout). Such a request can occupy a thread of the application. The zero value
+// is ready, and safe for concurrent use.
 type clients struct {
 	mu   sync.Mutex
 	open map[*client]struct{}
@@ -27,29 +28,32 @@ type client struct {
 	http.ResponseWriter
 	body clientBody
 	key  string // of the request, for the log; empty if it has none
-	// forwarded means that the client claims to be another proxy, and isPeer that it has proved it.
-	forwarded, isPeer bool
-	completed         bool // the whole response has been written
-	ahead             int  // the requests that were in progress when it arrived
 
-	timedOut atomic.Bool
-	blocked  atomic.Int32 // reads and writes in progress
-	bytes    atomic.Int64 // since the previous tick
+	forwarded bool // the client claims to be another proxy
+	isPeer    bool // it has proved that claim
+	completed bool // the whole response has been written
+	ahead     int  // how many requests were in progress when this one arrived
+
+	timedOut atomic.Bool  // it has exceeded --client-timeout
+	blocked  atomic.Int32 // the number of reads and writes in progress
+	bytes    atomic.Int64 // read and written since the previous tick
 	// sentAt is when the request was sent to this proxy's application, or [core.Never].
 	sentAt    atomic.Int64
-	allowance core.Allowance // the mutex of clients guards it
+	allowance core.Allowance // guarded by clients.mu
 }
 
-// add returns the replacements for w and r. The caller must call remove before w becomes invalid.
+// add begins to track a request. The caller must use the results instead of w and r, and call remove
+// before its handler returns.
 func (cs *clients) add(w http.ResponseWriter, r *http.Request) (*client, *http.Request) {
 	c := &client{ResponseWriter: w}
 	c.sentAt.Store(int64(core.Never))
 	if r.ContentLength != 0 {
 		c.body.source = r.Body
 		c.body.client = c
-		r = new(*r) // the server inspects the body of the original
+		r = new(*r) // a copy, because net/http inspects the body of the original
 		r.Body = &c.body
 	}
+
 	cs.mu.Lock()
 	defer cs.mu.Unlock()
 	if cs.open == nil {
@@ -66,7 +70,8 @@ func (cs *clients) remove(c *client) {
 	delete(cs.open, c)
 }
 
-// tick cuts the clients that have exceeded timeout, and returns [core.Activity.OldestBlocked].
+// tick runs once per second, and disconnects the clients that have exceeded timeout. Of the other
+// requests that are waiting for their client, it returns when the oldest was sent to the application.
 func (cs *clients) tick(timeout time.Duration) (oldestBlocked time.Duration) {
 	cs.mu.Lock()
 	defer cs.mu.Unlock()
@@ -77,7 +82,8 @@ func (cs *clients) tick(timeout time.Duration) (oldestBlocked time.Duration) {
 		switch {
 		case c.allowance.Exceeds(timeout):
 			c.timedOut.Store(true)
-			c.setDeadline(time.Now().Add(time.Millisecond)) // with a past one, HTTP/2 would block this goroutine
+			// With a deadline in the past, HTTP/2 would block this goroutine.
+			c.setDeadline(time.Now().Add(time.Millisecond))
 		case transfer.Blocked:
 			oldestBlocked = min(oldestBlocked, time.Duration(c.sentAt.Load()))
 		}
@@ -93,7 +99,8 @@ func clientOf(w http.ResponseWriter) *client {
 	return clientOf(w.(interface{ Unwrap() http.ResponseWriter }).Unwrap())
 }
 
-// identify records what kind of client has sent r to the replica with the name owner.
+// identify records whether r comes from another proxy, and whether it is a gRPC stream. owner is the
+// name under which this replica holds its leases.
 func (c *client) identify(r *http.Request, owner string) {
 	marker, forwarded := hop.Read(r)
 	c.forwarded = forwarded
@@ -102,14 +109,17 @@ func (c *client) identify(r *http.Request, owner string) {
 	c.body.mayIdle = canStream && r.ContentLength < 0 && isGRPC(r.Header)
 }
 
-// limitRemainder sets a deadline for what the server still has to send and discard after the handler.
+// limitRemainder runs when the handler returns. net/http then still sends the buffered end of the
+// response, and discards the unread part of the request. Ticks no longer cover that, so it gets a
+// deadline.
 func (p *proxy) limitRemainder(c *client, r *http.Request) {
 	endsWithBody := r.ProtoMajor == 1 && r.Header["Upgrade"] == nil && c.Header()["Content-Length"] != nil
 	if c.completed && endsWithBody && !c.hasUnreadBody() {
 		_ = c.FlushError() // then nothing remains, which saves most requests a timer
 		return
 	}
-	deadline := time.Now()
+
+	deadline := time.Now() // an incomplete response gets no more time
 	switch {
 	case c.timedOut.Load():
 		p.Log.Warn("disconnected a client that has exceeded --client-timeout", "client", r.RemoteAddr)
@@ -146,11 +156,12 @@ func (c *client) FlushError() error {
 
 func (c *client) Unwrap() http.ResponseWriter { return c.ResponseWriter }
 
+// clientBody wraps the body of a request, and records the progress of the upload in its client.
 type clientBody struct {
 	source   io.Reader
 	client   *client
-	mayIdle  bool // it is a gRPC stream, which the application can time out
-	complete atomic.Bool
+	mayIdle  bool        // it is a gRPC stream, whose pauses are for the application to limit
+	complete atomic.Bool // it has been read to its end
 }
 
 func (b *clientBody) Read(p []byte) (int, error) {
@@ -172,7 +183,8 @@ func (b *clientBody) Close() error { return nil }
 // connKey is the context key of a client's *net.TCPConn.
 type connKey struct{}
 
-// acceptClient implements [http.Server.ConnContext].
+// acceptClient configures a new connection, and stores it in the context for [setLinger]. It
+// implements [http.Server.ConnContext].
 func acceptClient(ctx context.Context, conn net.Conn) context.Context {
 	if limited := connlimit.Of(conn); limited != nil {
 		conn = limited.Conn
@@ -186,10 +198,17 @@ func acceptClient(ctx context.Context, conn net.Conn) context.Context {
 }
 
 // The arguments of [net.TCPConn.SetLinger].
-const resetOnClose, deliverOnClose = 0, -1
+const (
+	resetOnClose   = 0
+	deliverOnClose = -1
+)
 
-// setLinger affects only HTTP/1.0, which nginx sends by default. Such a response can end with its
-// connection, so only a reset shows that it is incomplete, even if this process is killed.
+// setLinger chooses whether closing an HTTP/1.0 connection resets it. It does nothing for later
+// versions.
+//
+// nginx sends HTTP/1.0 by default. There, an ordinary close can mark the end of a response, so only a
+// reset shows the client that a response is incomplete. The kernel sends it even if this process is
+// killed.
 func setLinger(r *http.Request, linger int) {
 	if tcp, ok := r.Context().Value(connKey{}).(*net.TCPConn); ok && !r.ProtoAtLeast(1, 1) {
 		_ = tcp.SetLinger(linger) // it fails only if the connection is closed

@@ -21,25 +21,74 @@ import (
 	"github.com/leasenode/leasenode/proxy/internal/core"
 )
 
-// Config holds the flags of "leasenode proxy", whose help describes them, and its dependencies.
+// Config holds the flags of "leasenode proxy", and its dependencies. Start from [DefaultConfig].
 type Config struct {
-	Listen, Advertise, Upstream, MetricsAddr string
-	Keys, Keyless                            []string
-	NoBalance                                bool
-	Service, Callback, Health                string
-	TTL, IdleTimeout, DrainTimeout           time.Duration
-	ShutdownDelay, GracePeriod               time.Duration
-	HangTimeout, ClientTimeout               time.Duration
-	MaxKeys                                  int
-	SQLite                                   string
-	SQLiteRetention, SQLiteTimeout           time.Duration
-	TLS                                      tlsfiles.Files
-	Endpoints                                []string
+	// Service names the replicas that share a set of keys. Its leases are SERVICE/KEY. It must be one path
+	// segment other than "replicas".
+	Service string
+
+	// Listen is the address for clients and other proxies.
+	Listen string
+	// Advertise is the host:port at which other proxies reach this one. The default is Listen.
+	Advertise string
+	// Endpoints are the addresses of the cluster. If the advertised address names no specific host, the
+	// proxy uses the local address that faces them.
+	Endpoints []string
+	// TLS has the certificate for Listen, and the CA that verifies other proxies. It is optional.
+	TLS tlsfiles.Files
+	// Upstream is the host:port of the application. With a Command, the default is a free local port.
+	Upstream string
+	// MetricsAddr is the address for /metrics, /livez and /readyz. Empty disables them.
+	MetricsAddr string
+
+	// Keys are the patterns that say where a request has its key, such as "/tenants/{key}/".
+	Keys []string
+	// Keyless are the patterns of the requests that need no key, such as "/login".
+	Keyless []string
+	// MaxKeys limits the keys of this replica (--capacity). It must be positive.
+	MaxKeys int
+	// NoBalance keeps keys from moving for balance, which suits state that is only in memory.
+	NoBalance bool
+
+	// Callback is the application's path that gets a POST when a key starts or stops. It is optional.
+	Callback string
+	// Health is the application's path that must respond to GET with a status below 400. If it is empty,
+	// any response to "OPTIONS /" counts as healthy.
+	Health string
+
+	// TTL is the duration of a lease, from 1 s to 24 h. The keys of a lost host are unavailable for that
+	// long.
+	TTL time.Duration
+	// IdleTimeout is how long a key is kept without a request. Zero means 5 minutes, or no limit with
+	// NoBalance.
+	IdleTimeout time.Duration
+	// DrainTimeout is how long a key that has to move waits for its requests before it cuts them. It must
+	// be positive.
+	DrainTimeout time.Duration
+	// GracePeriod is how long an application without callbacks has to save a key after one of the key's
+	// connections was cut.
+	GracePeriod time.Duration
+	// ShutdownDelay is how long a shutdown keeps serving, so that load balancers can notice it.
+	ShutdownDelay time.Duration
+	// HangTimeout is how long the application may respond to nothing before it loses its keys and the
+	// command is killed. It must be at least 3 s.
+	HangTimeout time.Duration
+	// ClientTimeout is how long a client may stall its upload or download. It must be at least 1 s.
+	ClientTimeout time.Duration
+
+	// SQLite is the directory or S3 URL that stores a database for each key. Empty means no databases.
+	SQLite string
+	// SQLiteRetention is how long older versions of a database can be exported.
+	SQLiteRetention time.Duration
+	// SQLiteTimeout is how long a response or a move waits for commits to be stored. It must be positive.
+	SQLiteTimeout time.Duration
+
 	// Command runs the application, and returns when all its processes have exited. It is nil if
 	// something else runs the application.
 	Command func(Process) error
-	Reload  <-chan os.Signal
-	// Log must not block.
+	// Reload receives a signal whenever the certificates must be read again.
+	Reload <-chan os.Signal
+	// Log receives the proxy's log. It must not block.
 	Log *slog.Logger
 
 	system *system // nil for the real one
@@ -50,8 +99,8 @@ func DefaultConfig() Config {
 	return Config{
 		// A lost host's keys are served again within 5 s, even if a thousand have to start. See also renewalsPerTTL.
 		TTL: 3500 * time.Millisecond,
-		// HAProxy notices a failing check within 6 s. With the drain, the application has up to 5 of
-		// Kubernetes' 30 s to exit even if a request has to be cut.
+		// HAProxy notices a failing check within 6 s. Kubernetes allows a shutdown 30 s, of which this delay
+		// and a full drain leave the application up to 5 s to exit.
 		ShutdownDelay: 7 * time.Second,
 		DrainTimeout:  ondemand.DefaultDrainTimeout,
 		GracePeriod:   2 * time.Second,
@@ -68,17 +117,21 @@ func DefaultConfig() Config {
 type Process struct {
 	// Port is where the application must listen.
 	Port string
-	// Terminate ends when the application must get SIGTERM, and Kill when it must be killed.
-	Terminate, Kill context.Context
+	// Terminate is canceled when the application must get SIGTERM.
+	Terminate context.Context
+	// Kill is canceled when the application must be killed.
+	Kill context.Context
 }
 
-// system is the network, the processes and the clock of a proxy.
+// system is a proxy's access to the network, to processes and to clocks. Simulations replace it.
 type system struct {
 	listen     func(network, address string) (net.Listener, error)
 	dial       dialFunc
 	findServer func(port string) (exited func() bool, err error)
-	// leaseClock includes suspend, which makes each reading a system call. clock is for everything else.
-	leaseClock, clock lease.Clock
+	// leaseClock keeps counting while the host is suspended, which makes each reading a system call.
+	leaseClock lease.Clock
+	// clock is cheaper, and is used for everything but leases.
+	clock lease.Clock
 	// descriptors is the limit of open files, or 0.
 	descriptors int
 }
@@ -87,58 +140,68 @@ type dialFunc = func(ctx context.Context, network, address string) (net.Conn, er
 
 func newSystem() *system {
 	return &system{
-		listen: net.Listen, dial: new(net.Dialer).DialContext, descriptors: connlimit.Descriptors(), findServer: findServer,
-		leaseClock: holder.NewClock(), clock: lease.NewSystemClock(),
+		listen:      net.Listen,
+		dial:        new(net.Dialer).DialContext,
+		descriptors: connlimit.Descriptors(),
+		findServer:  findServer,
+		leaseClock:  holder.NewClock(),
+		clock:       lease.NewSystemClock(),
 	}
 }
 
 func (c *Config) now() time.Duration { return c.system.clock.Monotonic() }
 
+// validate returns a [*lease.InvalidError] for each invalid setting.
 func (c *Config) validate() error {
-	isAddress := func(s string) bool {
-		_, port, _ := net.SplitHostPort(s)
-		n, err := strconv.ParseUint(port, 10, 16)
-		_, malformed := url.Parse("http://" + s)
-		return err == nil && malformed == nil && n > 0
-	}
-	isPath := func(s string) bool {
-		_, err := url.Parse(s)
-		return err == nil && s[0] == '/'
-	}
 	faults := []error{c.TLS.Validate("listen-tls-")}
-	for _, f := range []struct {
-		valid bool
-		flag  string
-		value any
-		limit string
-	}{
-		{isAddress(c.Listen), "listen", c.Listen, "host:port or :port"},
-		{isAddress(c.Advertise) || c.Advertise == "", "advertise", c.Advertise, "host:port"},
-		{isAddress(c.Upstream) || c.Upstream == "" && c.Command != nil, "upstream", c.Upstream, "host:port, or omitted with -- COMMAND"},
-		{c.Upstream != c.Listen, "upstream", c.Upstream, "different from --listen"},
-		{c.Service != "" && c.Service == url.PathEscape(c.Service) && c.Service != "replicas", "service", c.Service, `one path segment other than "replicas"`},
-		{c.Callback == "" || isPath(c.Callback) && c.Callback != "/", "callback", c.Callback, "a path such as /leasenode"},
-		{c.Health == "" || isPath(c.Health), "health", c.Health, "a path such as /healthz"},
-		{c.TTL >= time.Second && c.TTL <= lease.MaxTTL, "ttl", c.TTL, "1s to 24h"},
-		{c.IdleTimeout >= 0, "idle-timeout", c.IdleTimeout, "0 or more"},
-		{c.DrainTimeout > 0, "drain-timeout", c.DrainTimeout, "positive"},
-		{c.ShutdownDelay >= 0, "shutdown-delay", c.ShutdownDelay, "0 or more"},
-		{c.GracePeriod >= 0, "grace-period", c.GracePeriod, "0 or more"},
-		{c.HangTimeout >= 3*core.TickInterval, "hang-timeout", c.HangTimeout, "at least 3s"},
-		{c.ClientTimeout >= core.TickInterval, "client-timeout", c.ClientTimeout, "at least 1s"},
-		{c.MaxKeys > 0, "capacity", c.MaxKeys, "positive"},
-		{c.SQLiteRetention >= 0, "sqlite-retention", c.SQLiteRetention, "0 or more"},
-		{c.SQLiteTimeout > 0, "sqlite-timeout", c.SQLiteTimeout, "positive"},
-	} {
-		if !f.valid {
-			faults = append(faults, &lease.InvalidError{Field: f.flag, Problem: fmt.Sprintf("is %q", fmt.Sprint(f.value)), Limit: f.limit})
+	require := func(valid bool, flag string, value any, limit string) {
+		if !valid {
+			problem := fmt.Sprintf("is %q", fmt.Sprint(value))
+			faults = append(faults, &lease.InvalidError{Field: flag, Problem: problem, Limit: limit})
 		}
 	}
+
+	choosesUpstream := c.Upstream == "" && c.Command != nil
+	require(isAddress(c.Listen), "listen", c.Listen, "host:port or :port")
+	require(isAddress(c.Advertise) || c.Advertise == "", "advertise", c.Advertise, "host:port")
+	require(isAddress(c.Upstream) || choosesUpstream, "upstream", c.Upstream, "host:port, or omitted with -- COMMAND")
+	require(c.Upstream != c.Listen, "upstream", c.Upstream, "different from --listen")
+
+	serviceIsSegment := c.Service != "" && c.Service == url.PathEscape(c.Service)
+	validCallback := c.Callback == "" || (isPath(c.Callback) && c.Callback != "/")
+	require(serviceIsSegment && c.Service != "replicas", "service", c.Service, `one path segment other than "replicas"`)
+	require(validCallback, "callback", c.Callback, "a path such as /leasenode")
+	require(c.Health == "" || isPath(c.Health), "health", c.Health, "a path such as /healthz")
+
+	require(c.TTL >= time.Second && c.TTL <= lease.MaxTTL, "ttl", c.TTL, "1s to 24h")
+	require(c.IdleTimeout >= 0, "idle-timeout", c.IdleTimeout, "0 or more")
+	require(c.DrainTimeout > 0, "drain-timeout", c.DrainTimeout, "positive")
+	require(c.ShutdownDelay >= 0, "shutdown-delay", c.ShutdownDelay, "0 or more")
+	require(c.GracePeriod >= 0, "grace-period", c.GracePeriod, "0 or more")
+	require(c.HangTimeout >= 3*core.TickInterval, "hang-timeout", c.HangTimeout, "at least 3s")
+	require(c.ClientTimeout >= core.TickInterval, "client-timeout", c.ClientTimeout, "at least 1s")
+	require(c.MaxKeys > 0, "capacity", c.MaxKeys, "positive")
+	require(c.SQLiteRetention >= 0, "sqlite-retention", c.SQLiteRetention, "0 or more")
+	require(c.SQLiteTimeout > 0, "sqlite-timeout", c.SQLiteTimeout, "positive")
 	return errors.Join(faults...)
 }
 
-// checkPorts fails if a port is taken, and chooses the upstream's if there is none. Otherwise, the proxy
-// could supervise one process and send requests to another.
+// isAddress reports whether s is host:port or :port, with a port other than 0.
+func isAddress(s string) bool {
+	_, port, _ := net.SplitHostPort(s)
+	number, portErr := strconv.ParseUint(port, 10, 16)
+	_, urlErr := url.Parse("http://" + s)
+	return portErr == nil && urlErr == nil && number > 0
+}
+
+// isPath reports whether s, which must not be empty, is an absolute URL path.
+func isPath(s string) bool {
+	_, err := url.Parse(s)
+	return err == nil && s[0] == '/'
+}
+
+// checkPorts fails if the port of the proxy or of its command is taken. Without this check, the proxy
+// could supervise one process and send requests to another. It also sets c.Upstream if that is empty.
 func (c *Config) checkPorts() error {
 	own, err := c.system.listen("tcp", c.Listen)
 	if err != nil {
@@ -156,15 +219,23 @@ func (c *Config) checkPorts() error {
 	return upstream.Close()
 }
 
-// listenUpstream listens where the command will. The port is unprotected until the command has started, so it is
-// chosen above those that Linux hands out, and by the process ID, which no proxy that starts at the same time has.
+// listenUpstream listens where the command will, and chooses a port if none is configured.
+//
+// Another process could take that port before the command has started. To make this unlikely, the port
+// is above those that Linux assigns automatically, and derives from the process ID, so that proxies
+// that start together choose different ones.
 func (c *Config) listenUpstream() (net.Listener, error) {
 	if c.Upstream != "" {
 		return c.system.listen("tcp", c.Upstream)
 	}
-	const first, ports, stride = 61000, 4536, 1009
-	for attempt := range 100 {
-		port := first + (os.Getpid()+attempt*stride)%ports
+	const (
+		firstPort   = 61000
+		portCount   = 65536 - firstPort
+		stride      = 1009 // a prime, so that no port is tried twice
+		maxAttempts = 100
+	)
+	for attempt := range maxAttempts {
+		port := firstPort + (os.Getpid()+attempt*stride)%portCount
 		if listener, err := c.system.listen("tcp", fmt.Sprint("127.0.0.1:", port)); err == nil {
 			return listener, nil
 		}
@@ -179,7 +250,8 @@ func (c *Config) address(ctx context.Context) string {
 		if host != "" && !net.ParseIP(host).IsUnspecified() {
 			break
 		}
-		if conn, err := new(net.Dialer).DialContext(ctx, "udp", endpoint); err == nil { // sends nothing
+		// Dialing UDP sends nothing, but reveals the local address that faces the cluster.
+		if conn, err := new(net.Dialer).DialContext(ctx, "udp", endpoint); err == nil {
 			host, _, _ = net.SplitHostPort(conn.LocalAddr().String())
 			_ = conn.Close()
 		}

@@ -17,12 +17,14 @@ import (
 // maxCrashFlushTime is how long the keys of a crashed application wait for its unacknowledged commits to be stored.
 const maxCrashFlushTime = time.Second
 
-// maxStampTime is how long an exit waits to stamp the store.
+// maxStampTime limits the wait for [tenantdb.Store.Stamp] at the end of a shutdown. The stamp lets a
+// later start distinguish the store from an outdated copy of it.
 const maxStampTime = 2 * time.Second
 
 var errNoDatabase = errors.New("the database is unavailable")
 
-// runWithDatabases is [proxy.run] with --sqlite.
+// runWithDatabases wraps [proxy.run] for --sqlite. It opens the store, which is the directory or
+// bucket that holds every key's database, and closes it when the application has stopped.
 func (p *proxy) runWithDatabases() error {
 	store, err := tenantdb.OpenStore(p.serving, tenantdb.Location{URL: p.SQLite, Service: p.Service}, p.SQLiteTimeout)
 	if err != nil {
@@ -32,27 +34,38 @@ func (p *proxy) runWithDatabases() error {
 	if !p.awaitStore(store) {
 		return nil
 	}
+
 	p.databases, err = tenantdb.NewManager(tenantdb.Config{
-		Store: store, Cluster: p.store, TempDir: os.TempDir(), Retention: p.SQLiteRetention, Timeout: p.SQLiteTimeout,
-		Metrics: tenantdb.NewMetrics(p.metrics), Clock: p.system.clock, Log: p.Log,
+		Store:     store,
+		Cluster:   p.store,
+		TempDir:   os.TempDir(),
+		Retention: p.SQLiteRetention,
+		Timeout:   p.SQLiteTimeout,
+		Metrics:   tenantdb.NewMetrics(p.metrics),
+		Clock:     p.system.clock,
+		Log:       p.Log,
 	})
 	if err != nil {
 		return err
 	}
 	if limit := tenantdb.MaxOpen(); limit < p.MaxKeys {
-		p.Log.Warn("lowering --capacity, because each database needs open files; raise their hard limit (ulimit -Hn) for more", "capacity", limit)
+		p.Log.Warn("lowering --capacity, because each database needs open files; "+
+			"raise their hard limit (ulimit -Hn) for more",
+			"capacity", limit)
 		p.MaxKeys = limit
 	}
 	if p.Command != nil {
 		p.Command = p.flushingAtExit(p.Command)
 	}
+
 	p.Log.Info("storing the databases", "store", p.SQLite)
-	unbind := context.AfterFunc(p.databases.Context(), func() { p.fail(context.Cause(p.databases.Context())) })
+	unbind := context.AfterFunc(p.databases.Context(), func() { p.stopServing(context.Cause(p.databases.Context())) })
 	err = p.run()
 	unbind()
 	if err := errors.Join(err, p.databases.Close()); err != nil {
 		return err
 	}
+
 	ctx, cancel := context.WithTimeout(context.Background(), maxStampTime)
 	defer cancel()
 	if err := store.Stamp(ctx, p.store); err != nil {
@@ -61,7 +74,8 @@ func (p *proxy) runWithDatabases() error {
 	return nil
 }
 
-// awaitStore reports whether the store is that of the service. It waits out an outage, but not a mistake.
+// awaitStore verifies with the cluster that store is the one that this service uses, and reports
+// whether it is. It retries while either is unavailable. Any other error ends the proxy.
 func (p *proxy) awaitStore(store *tenantdb.Store) bool {
 	for p.serving.Err() == nil {
 		err := store.Register(p.serving, p.store)
@@ -74,13 +88,14 @@ func (p *proxy) awaitStore(store *tenantdb.Store) bool {
 			p.Log.Warn("waiting for the store", "error", err)
 			await(p.serving, time.After(time.Second))
 		default:
-			p.fail(fmt.Errorf("--sqlite: %w", err))
+			p.stopServing(fmt.Errorf("--sqlite: %w", err))
 		}
 	}
 	return false
 }
 
-// flushingAtExit makes a planned exit, which releases all keys, wait until what the application has saved is stored.
+// flushingAtExit wraps command so that, after SIGTERM, it returns only when the application's last
+// commits have been stored. Its return is what releases the remaining keys.
 func (p *proxy) flushingAtExit(command func(Process) error) func(Process) error {
 	return func(process Process) error {
 		err := command(process)
@@ -101,6 +116,8 @@ func (in *instance) flushAfterCrash(ctx context.Context) {
 	_ = in.databases.Flush(ctx) // each database logs what it discards
 }
 
+// openDatabase opens the tenant's database, if there are databases, and adds its path to the tenant's
+// headers.
 func (in *instance) openDatabase(ctx context.Context, l *holder.Lease, t *tenant) (err error) {
 	if in.databases == nil {
 		return nil
@@ -116,19 +133,22 @@ func (in *instance) openDatabase(ctx context.Context, l *holder.Lease, t *tenant
 	return nil
 }
 
-// tenantError is a failure to start that does not count against the replica, because any other would fail too.
+// tenantError is a failure to start a key that any other replica would have too. It wraps
+// [ondemand.ErrRefused], so that it does not count against this replica.
 type tenantError struct{ error }
 
 func (e tenantError) Unwrap() []error { return []error{e.error, ondemand.ErrRefused} }
 
-// closeDatabase waits for a transaction as a move waits for a request, unless ctx ends at a fence.
+// closeDatabase closes the tenant's database, if it has one. An open transaction gets the drain
+// timeout to finish, as a request does. ctx ends that wait early if the key is fenced.
 func (in *instance) closeDatabase(ctx context.Context, t *tenant) {
 	if t.database == nil {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, in.DrainTimeout)
 	defer cancel()
-	if err := t.database.Close(ctx); err != nil && in.state.load().Phase() >= core.Draining {
+	err := t.database.Close(ctx)
+	if err != nil && in.state.load().Phase() >= core.Draining {
 		in.discardedCommits.Store(true)
 	}
 }

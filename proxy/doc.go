@@ -2,13 +2,32 @@
 // process. Its Go API exists for that command, and may change in any release.
 //
 // Packages ondemand and httproute place, move and route the keys. This package connects them to the
-// application, by four rules:
+// application.
 //
-//  1. A key is in use while the application has an open request or connection for it, and no
-//     response leaves without the lease.
-//  2. A key keeps serving until it moves.
-//  3. Any response is a sign of life.
-//  4. A shutdown sets no deadline for the application.
+// # Terms
+//
+//   - The application is the user's server. The command is what the proxy runs to start it. There is
+//     no command if something else runs the application.
+//   - An instance is one life of the application: from a passed health check until it exits, restarts
+//     or hangs. Keys belong to an instance, because the application loses their state with it.
+//   - The application is present until the command exits or the proxy has finished with it. An
+//     instance is alive until it ends. Each is a context with that name.
+//   - A replica holds a key, or owns it, while it has a valid lease on it.
+//   - A tenant is one key, for as long as this replica holds its lease at one epoch.
+//   - An exchange is one request to the application, with its response.
+//   - To cut a request is to close its connection before the response is complete.
+//   - A key is fenced when its lease can no longer be relied on, as when a renewal is late.
+//   - A tick happens once per second. The hang and client timeouts count ticks.
+//
+// # Rules
+//
+//  1. A key is in use while the application has an open request or connection for it. No part of a
+//     response goes to the client unless the lease is still held.
+//  2. A key that has to move to another replica is served here until the moment it moves.
+//  3. Any response shows that the application has not hung, whatever its status.
+//  4. A shutdown waits for the application to exit, however long that takes.
+//
+// # Files
 //
 // The decisions are in internal/core, which has no locks, clocks or I/O. Start with [Run], and then
 // look for the subject:
@@ -29,6 +48,7 @@
 //	abandoned.go    signs of life from requests whose clients have left
 //	application.go  running the command
 //	instance.go     what happens to the keys when the application exits or restarts
+//	store.go        why keys are not released while the application may be running
 //	shutdown.go     the shutdown sequence
 //
 // docs/reference/proxy.md specifies what applications and clients see.

@@ -17,7 +17,10 @@ import (
 )
 
 // The proxy's own responses, and no others, name it in a Proxy-Status header (RFC 9209).
-const proxyStatusHeader, proxyName = "Proxy-Status", "leasenode"
+const (
+	proxyStatusHeader = "Proxy-Status"
+	proxyName         = "leasenode"
+)
 
 var (
 	errBadBody     = errors.New("the request body cannot be read")
@@ -26,32 +29,38 @@ var (
 	errUnreachable = errors.New("the exchange with the application has failed")
 )
 
-// notPlacedError says why the replica cannot own a key that a response names.
+// notPlacedError means that a response has created a key, such as a session ID, which this replica
+// cannot acquire. See [exchange.claimNamedKey].
 type notPlacedError struct{ cause error }
 
 const notPlacedMessage = "the replica cannot own the key that the response names: "
 
 func (e notPlacedError) Error() string { return notPlacedMessage + e.cause.Error() }
 
-// refusedError is a 4xx status of the start callback.
+// refusedError means that the application has responded to a start callback with a 4xx status.
 type refusedError struct{ status int }
 
 func (e refusedError) Error() string {
-	return fmt.Sprintf("the application has refused the key, by responding %d to the start event on its --callback path", e.status)
+	return fmt.Sprintf("the application has refused the key, by responding %d to the start event on its --callback path",
+		e.status)
 }
 
 func (refusedError) Unwrap() error { return ondemand.ErrRefused }
 
-// failure is a response of the proxy's own. Only with 502 can the request have been executed.
+// failure is an error response that comes from the proxy, not from the application. The status 502
+// means that the request may have been executed. Any other means that it was not.
 type failure struct {
 	status int
-	// errorType is from RFC 9209. reason is more specific, and labels the metric.
-	errorType, reason string
+	// errorType is one of the proxy error types of RFC 9209.
+	errorType string
+	// reason is more specific than errorType, and labels the metric.
+	reason string
 	// message is for the client, so it has no addresses. The log has the whole error.
 	message string
 }
 
-// classify is the only place where errors become responses.
+// classify chooses the response for an error. An error can match several cases, so those in which the
+// request may have been executed come first.
 func classify(err error) failure {
 	const seeLog = "; the proxy's log says why"
 	unavailable := func(reason, message string) failure {
@@ -61,11 +70,15 @@ func classify(err error) failure {
 	notPlaced, isNotPlaced := errors.AsType[notPlacedError](err)
 	switch {
 	case isNotPlaced:
-		return failure{http.StatusBadGateway, "proxy_internal_error", "key_not_placed", notPlacedMessage + classify(notPlaced.cause).message}
+		message := notPlacedMessage + classify(notPlaced.cause).message
+		return failure{http.StatusBadGateway, "proxy_internal_error", "key_not_placed", message}
 	case errors.Is(err, tenantdb.ErrNotStored):
-		return failure{http.StatusBadGateway, "proxy_internal_error", "not_stored", tenantdb.ErrNotStored.Error() + seeLog}
+		message := tenantdb.ErrNotStored.Error() + seeLog
+		return failure{http.StatusBadGateway, "proxy_internal_error", "not_stored", message}
 	case errors.Is(err, httponce.ErrMaybeExecuted):
-		return failure{http.StatusBadGateway, "connection_terminated", "outcome_unknown", "the replica failed or gave up the key before the response was complete"}
+		message := "the replica failed or gave up the key before the response was complete"
+		return failure{http.StatusBadGateway, "connection_terminated", "outcome_unknown", message}
+
 	case errors.Is(err, keys.ErrMissing):
 		return failure{http.StatusBadRequest, "http_request_error", "missing_key", err.Error()}
 	case errors.Is(err, keys.ErrInvalid):
@@ -76,6 +89,7 @@ func classify(err error) failure {
 		return failure{http.StatusNotFound, "http_request_denied", "reserved_path", err.Error()}
 	case isRefused:
 		return failure{refused.status, "http_request_denied", "key_refused", refused.Error()}
+
 	case errors.Is(err, tenantdb.ErrCorrupt):
 		return unavailable("database_corrupt", tenantdb.ErrCorrupt.Error())
 	case errors.Is(err, tenantdb.ErrForeign):
@@ -113,7 +127,7 @@ func (f failure) text() string {
 	return fmt.Sprintf("leasenode proxy: %s. The request %s.", f.message, outcome)
 }
 
-// respond sends a response of the proxy's own.
+// respond records err, and sends the client the [failure] for it.
 func (p *proxy) respond(w http.ResponseWriter, r *http.Request, err error) {
 	f := classify(err)
 	p.record(clientOf(w).key, r, f, err)
@@ -132,7 +146,8 @@ func (p *proxy) respond(w http.ResponseWriter, r *http.Request, err error) {
 	http.Error(w, f.text(), f.status)
 }
 
-// record omits the text of a client's mistake, which can quote a session ID.
+// record counts and logs a failure, unless the client has left. For a client's mistake it does not log
+// the error, which can quote a session ID.
 func (p *proxy) record(key string, r *http.Request, f failure, err error) {
 	if clientLeft := errors.Is(context.Cause(r.Context()), context.Canceled); clientLeft {
 		return
@@ -152,7 +167,8 @@ func (p *proxy) record(key string, r *http.Request, f failure, err error) {
 // respondForRouter responds to a request that has not reached the application of this proxy.
 func (p *proxy) respondForRouter(w http.ResponseWriter, r *http.Request, status int, err error) {
 	switch {
-	case errors.Is(err, ondemand.ErrClosed) && p.serving.Err() == nil: // it was waiting in an instance that has been replaced
+	case errors.Is(err, ondemand.ErrClosed) && p.serving.Err() == nil:
+		// The application restarted while the request waited for its key. Retry with the new instance.
 		w.Header().Del("Retry-After")
 		p.route(w, r)
 	case status == http.StatusBadRequest:
@@ -166,6 +182,8 @@ func (p *proxy) respondForRouter(w http.ResponseWriter, r *http.Request, status 
 // from a nested call. The client would conclude that its own request was not executed.
 func removeProxyStatus(h http.Header) {
 	if values := h[proxyStatusHeader]; values != nil {
-		h[proxyStatusHeader] = slices.DeleteFunc(values, func(value string) bool { return strings.Contains(value, proxyName) })
+		h[proxyStatusHeader] = slices.DeleteFunc(values, func(value string) bool {
+			return strings.Contains(value, proxyName)
+		})
 	}
 }

@@ -24,22 +24,31 @@ const maxBufferedBytes = 64 << 10
 
 var errUnknownKey = errors.New("the application has not started the key")
 
-// exchange is a request to the application, and the body of its response. It ends with the request's
-// context: when the client leaves, or the key is fenced or cut.
+// exchange is one request to the application, with its response.
+//
+// [httputil.ReverseProxy] does the copying. The exchange serves as its transport (RoundTrip) and as
+// the body of the response (Read, Write, Close), so that it can check the lease before any part of the
+// response goes to the client. output.go has that check.
 type exchange struct {
-	in       *instance
-	route    *ondemand.Route[tenant] // nil without a key
-	created  *ondemand.Route[tenant] // of a new key that the response names, or nil
-	unbind   func() bool             // from the context of created
-	w        http.ResponseWriter
-	upload   httponce.Body
-	ctx      context.Context // of the request
-	buffers  httputil.BufferPool
-	received *http.Response            // from the application; reading its body to the end sets its trailers
-	response *http.Response            // a copy for the client, whose body is the exchange
-	body     io.ReadCloser             // of received
-	ahead    atomic.Pointer[readAhead] // nil until output has had to wait
-	pending  bool                      // the application may have the request, and has not completed the response
+	in      *instance
+	w       http.ResponseWriter
+	buffers httputil.BufferPool
+	// ctx is the request's context. It ends when the client leaves, when the key is fenced, or when a move
+	// stops waiting for the request.
+	ctx context.Context
+
+	// A route keeps its key on this replica, and has the key's lease and tenant.
+	route         *ondemand.Route[tenant] // for the request's key; nil if it has none
+	created       *ondemand.Route[tenant] // for a key that the response creates; usually nil
+	unbindCreated func() bool             // stops watching the context of created
+
+	upload   httponce.Body  // the request's body, if it is streamed
+	received *http.Response // from the application; reading its body to the end sets its trailers
+	body     io.ReadCloser  // the body of received
+	response *http.Response // a copy of received for the client, whose body is the exchange
+
+	ahead   atomic.Pointer[readAhead] // nil until output has had to wait for commits to be stored
+	pending bool                      // the application may have the request, and has not completed the response
 }
 
 // passKeyless passes a request without a key to the application.
@@ -65,7 +74,8 @@ func (p *proxy) pass(w http.ResponseWriter, r *http.Request, e *exchange) {
 	e.ctx = r.Context()
 	e.buffers = p.reverse.BufferPool
 	defer e.finish()
-	w.Header()["Content-Type"] = nil // not to be guessed
+
+	w.Header()["Content-Type"] = nil // keeps net/http from guessing one
 	reverse := p.reverse
 	reverse.Rewrite = e.rewrite
 	reverse.Transport = e
@@ -78,16 +88,20 @@ func (p *proxy) pass(w http.ResponseWriter, r *http.Request, e *exchange) {
 	reverse.ServeHTTP(w, r)
 }
 
-// RoundTrip implements [http.RoundTripper] for the proxy's own copy of the request.
+// RoundTrip implements [http.RoundTripper]. It may change r, which is the proxy's own copy of the
+// request.
 func (e *exchange) RoundTrip(r *http.Request) (*http.Response, error) {
 	if err := e.prepareBody(r); err != nil {
 		return nil, err
 	}
-	httptrace.ContextClientTrace(r.Context()).Got1xxResponse = nil // they would leave without a check of the lease
-	fromHTTP1 := r.ProtoMajor == 1
+	// Drop informational (1xx) responses, which would reach the client without a check of the lease.
+	httptrace.ContextClientTrace(r.Context()).Got1xxResponse = nil
+
+	fromHTTP1 := r.ProtoMajor == 1 // send changes the field
 	response, err := e.send(r)
 	if fromHTTP1 && e.upload.Source != nil && !e.upload.Complete() {
-		_ = http.NewResponseController(e.w).EnableFullDuplex() // or the server would discard part of the upload
+		// The response begins during the upload, part of which net/http would discard by default.
+		_ = http.NewResponseController(e.w).EnableFullDuplex()
 		e.w.Header().Set("Connection", "close")
 	}
 	return response, err
@@ -95,9 +109,10 @@ func (e *exchange) RoundTrip(r *http.Request) (*http.Response, error) {
 
 // prepareBody buffers a small body, and streams any other.
 //
-// Some servers parse a body that the handler has not read as the next request, whose key the proxy has
-// never seen. [upstream.keepsAlive] tests for that, but only with one handler. So a body that could be a whole
-// request, which needs a line break, is also the last on its connection.
+// It also prevents request smuggling. If a handler does not read its body, some servers parse that
+// body as the next request, whose key the proxy has never checked. [upstream.keepsAlive] tests for
+// this, but only with one handler. So the connection is closed after any body that could contain a
+// request: one that has a line break, or that is streamed.
 func (e *exchange) prepareBody(r *http.Request) error {
 	switch {
 	case r.Body == nil:
@@ -116,11 +131,12 @@ func (e *exchange) prepareBody(r *http.Request) error {
 	return nil
 }
 
-// send returns the response when its header may leave.
+// send sends the request, and returns the response once its header may go to the client.
 func (e *exchange) send(r *http.Request) (*http.Response, error) {
 	if err := e.receiveHeader(r); err != nil {
 		return nil, err
 	}
+
 	e.body = e.received.Body
 	response := new(*e.received)
 	response.Trailer = response.Trailer.Clone()
@@ -128,6 +144,7 @@ func (e *exchange) send(r *http.Request) (*http.Response, error) {
 	e.response = response
 	removeProxyStatus(response.Header)
 	allowGRPCTrailers(response)
+
 	if err := e.claimNamedKey(r.Context(), response); err != nil {
 		return nil, notPlacedError{err}
 	}
@@ -136,6 +153,9 @@ func (e *exchange) send(r *http.Request) (*http.Response, error) {
 	if err := e.gate(commits); err != nil {
 		return nil, fmt.Errorf("%w: %w", httponce.ErrMaybeExecuted, err)
 	}
+
+	// With callbacks, 421 means that the application has forgotten the key. [instance.watch] then gives
+	// the key up, so that it starts again.
 	if response.StatusCode == http.StatusMisdirectedRequest && e.route != nil && e.in.Callback != "" {
 		wakeup.Signal(e.route.State.unknown)
 		return nil, errUnknownKey
@@ -154,7 +174,9 @@ func (e *exchange) receiveHeader(r *http.Request) (err error) {
 	if err := e.check(); err != nil {
 		return err
 	}
-	via, now := e.in.upstream, e.in.now()
+
+	via := e.in.upstream
+	now := e.in.now()
 	if e.route != nil {
 		maps.Copy(r.Header, e.route.State.header)
 		e.in.unanswered.add(e, sentRequest{e.route.State.key, now})
@@ -162,6 +184,7 @@ func (e *exchange) receiveHeader(r *http.Request) (err error) {
 		via = e.in.app.upstream // a restarted application can serve it before it gets keys
 	}
 	clientOf(e.w).sentAt.Store(int64(now))
+
 	e.received, err = via.send(r.Context(), r)
 	e.pending = err == nil || errors.Is(err, httponce.ErrMaybeExecuted)
 	if err != nil {
@@ -172,24 +195,29 @@ func (e *exchange) receiveHeader(r *http.Request) (err error) {
 	return nil
 }
 
-// claimNamedKey makes this replica the owner of a new key that the response names, such as a session ID.
-// The rest of the response then belongs to that key. A key that has an owner elsewhere is not new.
+// claimNamedKey makes this replica the owner of a key that the response creates, such as a session ID
+// in a Set-Cookie header. The rest of the response then needs that key's lease too. If the key already
+// has an owner elsewhere, nothing changes.
 func (e *exchange) claimNamedKey(ctx context.Context, response *http.Response) error {
 	key, err := e.in.rules.Named(response)
-	if key == "" || e.route != nil && key == e.route.State.key {
+	isRequestKey := e.route != nil && key == e.route.State.key
+	if key == "" || isRequestKey {
 		return err
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, e.in.routeTimeout())
 	defer cancel()
 	route, err := e.in.replica.Claim(ctx, e.in.Service+"/"+key)
 	if err != nil || route.Lease == nil {
 		return err
 	}
+
 	e.created = route
 	if e.upgraded() {
 		route.Stream()
 	}
-	e.unbind = context.AfterFunc(route.Context, func() {
+	// End the response if the new key is fenced or has to move.
+	e.unbindCreated = context.AfterFunc(route.Context, func() {
 		_ = e.body.Close()
 		e.noteCut(route)
 		route.Done() // without waiting for a slow client
@@ -204,18 +232,19 @@ func (e *exchange) checkRoute(route *ondemand.Route[tenant]) error {
 	switch {
 	case route == nil:
 		return nil
-	case route.State.stopped.Load(): // the lease can resume after that
+	case route.State.stopped.Load(): // a fenced lease can become valid again after the stop callback
 		return ondemand.ErrStopping
 	default:
 		return cmp.Or(route.Lease.Check(), context.Cause(e.in.alive))
 	}
 }
 
+// upgraded reports whether the exchange has become a WebSocket.
 func (e *exchange) upgraded() bool {
 	return e.response != nil && e.response.StatusCode == http.StatusSwitchingProtocols
 }
 
-// Read returns only what has passed the output gate, including the end.
+// Read reads the body of the response. Each part, and also the end, must first pass [exchange.gate].
 func (e *exchange) Read(p []byte) (int, error) {
 	c := e.nextChunk(p)
 	if !e.upgraded() && errors.Is(c.err, io.EOF) {
@@ -229,19 +258,22 @@ func (e *exchange) Read(p []byte) (int, error) {
 	return len(c.data), c.err
 }
 
-// Write is called only after an upgrade.
+// Write sends a WebSocket client's data to the application, if the lease is still held.
 func (e *exchange) Write(p []byte) (int, error) {
+	if err := e.check(); err != nil {
+		return 0, err
+	}
 	conn, upgraded := e.body.(io.Writer)
-	if err := e.check(); err != nil || !upgraded {
-		return 0, cmp.Or[error](err, http.ErrNotSupported)
+	if !upgraded {
+		return 0, http.ErrNotSupported
 	}
 	return conn.Write(p)
 }
 
 func (e *exchange) Close() error { return e.body.Close() }
 
-// finish closes the connection to the application, unless the response is complete. The application
-// may react by saving, so the key's grace period begins.
+// finish cleans up after the exchange. If the response is incomplete, that closes the connection to
+// the application. The application may react by saving, so the key's grace period begins.
 func (e *exchange) finish() {
 	e.upload.Detach()
 	if e.body != nil {
@@ -255,11 +287,12 @@ func (e *exchange) finish() {
 		e.noteCut(e.created)
 	}
 	if e.created != nil {
-		e.unbind()
+		e.unbindCreated()
 		e.created.Done()
 	}
 }
 
+// noteCut records that a connection for the route's key has just ended without a complete response.
 func (e *exchange) noteCut(route *ondemand.Route[tenant]) {
 	if route != nil {
 		route.State.cutAt.Store(int64(e.in.now()))

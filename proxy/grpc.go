@@ -22,19 +22,22 @@ import (
 const (
 	grpcContentType  = "application/grpc"
 	grpcHealthMethod = "/grpc.health.v1.Health/Check"
-	// Framed messages: one without fields, and a HealthCheckResponse with the status SERVING.
-	emptyMessage, servingMessage = "\x00\x00\x00\x00\x00", "\x00\x00\x00\x00\x02\x08\x01"
-	// trailerTime is how long a call that was cut has to send its status.
+
+	// A message on the wire is a compression flag, a length of four bytes, and the protobuf encoding.
+	emptyMessage   = "\x00\x00\x00\x00\x00"
+	servingMessage = "\x00\x00\x00\x00\x02\x08\x01" // a HealthCheckResponse with the status SERVING
+
+	// trailerTime is how long the proxy tries to send the status of a call that it has interrupted.
 	trailerTime = 200 * time.Millisecond
 )
 
-// isGRPC excludes gRPC-Web, which is ordinary HTTP.
+// isGRPC reports whether h belongs to a gRPC request or response. gRPC-Web counts as ordinary HTTP.
 func isGRPC(h http.Header) bool {
 	subtype, found := strings.CutPrefix(h.Get("Content-Type"), grpcContentType)
 	return found && (subtype == "" || subtype[0] == '+' || subtype[0] == ';')
 }
 
-// grpcRequest returns a unary call of the proxy's own, with an empty message.
+// grpcRequest builds a health check or a callback as a unary call with an empty message.
 func (a *application) grpcRequest(method string) *http.Request {
 	r := a.request(http.MethodPost, method)
 	r.Body = io.NopCloser(strings.NewReader(emptyMessage))
@@ -65,7 +68,7 @@ func allowGRPCTrailers(response *http.Response) {
 	}
 }
 
-// grpcCode returns the code for a status of the proxy's own.
+// grpcCode returns the gRPC code for the HTTP status of a [failure].
 func grpcCode(status int) codes.Code {
 	switch status {
 	case http.StatusBadRequest:
@@ -98,6 +101,7 @@ func grpcStatus(f failure) http.Header {
 	return h
 }
 
+// encodeGRPCMessage percent-encodes text as the Grpc-Message header requires.
 func encodeGRPCMessage(text string) string {
 	var encoded strings.Builder
 	for _, b := range []byte(text) {
@@ -110,8 +114,11 @@ func encodeGRPCMessage(text string) string {
 	return encoded.String()
 }
 
-// routeGRPC ends a call that is cut with UNAVAILABLE, after which clients reconnect. They would report a
-// reset stream as INTERNAL.
+// routeGRPC is [proxy.route] for a gRPC call.
+//
+// A handler interrupts a response by panicking with [http.ErrAbortHandler], which resets the stream.
+// gRPC clients would report that as INTERNAL. So routeGRPC recovers, and ends the call with
+// UNAVAILABLE, after which clients reconnect.
 func (p *proxy) routeGRPC(c *client, r *http.Request) {
 	defer func() {
 		cause := recover()
@@ -121,7 +128,7 @@ func (p *proxy) routeGRPC(c *client, r *http.Request) {
 		if err, _ := cause.(error); !errors.Is(err, http.ErrAbortHandler) {
 			panic(cause)
 		}
-		if c.Header()[http.TrailerPrefix+"Grpc-Status"] != nil { // the application's status was in time
+		if c.Header()[http.TrailerPrefix+"Grpc-Status"] != nil { // the application has already ended the call
 			return
 		}
 		f := classify(httponce.ErrMaybeExecuted)
@@ -133,7 +140,9 @@ func (p *proxy) routeGRPC(c *client, r *http.Request) {
 	p.route(trailerWriter{c}, r)
 }
 
-// trailerWriter keeps the router from resetting a stream before its trailers.
+// trailerWriter postpones write deadlines to at least trailerTime from now. The router interrupts a
+// response by setting a deadline, which would otherwise reset the stream before routeGRPC can send the
+// status.
 type trailerWriter struct{ http.ResponseWriter }
 
 func (w trailerWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }

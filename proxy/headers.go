@@ -35,23 +35,27 @@ func isWebSocket(r *http.Request) bool {
 	return strings.EqualFold(r.Header.Get("Upgrade"), "websocket")
 }
 
-// rewrite changes as little as possible. The last address in X-Forwarded-For is that of whoever connected
-// to the first proxy, whether or not a second has forwarded the request.
+// rewrite turns the client's request into the one for the application. It changes as little as
+// possible, but removes the headers with which a client could mislead the application.
+//
+// The last address in X-Forwarded-For is that of whoever connected to the first proxy, whether or not
+// that proxy has forwarded the request to another.
 func (e *exchange) rewrite(r *httputil.ProxyRequest) {
 	r.Out.URL.Scheme = "http"
 	r.Out.URL.Host = e.in.Upstream
 	r.Out.URL.RawQuery = r.In.URL.RawQuery
 	httponce.KeepRawPath(r.Out.URL)
 	r.Out.Trailer = nil
+
 	h := r.Out.Header
 	h["X-Forwarded-For"] = r.In.Header["X-Forwarded-For"]
 	r.SetXForwarded()
 	for name, values := range r.In.Header {
 		switch {
 		case name == "Forwarded", name == "X-Forwarded-Host", name == "X-Forwarded-Proto":
-			h[name] = values
+			h[name] = values // keep what the load balancer has reported
 		case name == "X-Forwarded-For" && clientOf(e.w).isPeer:
-			h[name] = values
+			h[name] = values // without the address of the other proxy
 		case name == "Expect", isReserved(name):
 			delete(h, name)
 		case !isPlainName(name) && !isGRPC(h) && !e.in.rules.ReadsHeader(name):
@@ -70,5 +74,7 @@ func isReserved(name string) bool {
 // isPlainName reports whether a header has only letters, digits and hyphens. Like nginx, the proxy drops
 // the others: WSGI and CGI servers can take them for another header, or for a variable such as SCRIPT_NAME.
 func isPlainName(name string) bool {
-	return !strings.ContainsFunc(name, func(c rune) bool { return c != '-' && !unicode.IsLetter(c) && !unicode.IsDigit(c) })
+	return !strings.ContainsFunc(name, func(c rune) bool {
+		return c != '-' && !unicode.IsLetter(c) && !unicode.IsDigit(c)
+	})
 }

@@ -18,8 +18,10 @@ import (
 const (
 	// retryInterval is the time between health checks of an application that is not listening.
 	retryInterval = 50 * time.Millisecond
-	// Failed checks are logged after an ordinary startup time, and then every warnInterval.
-	startupTime, warnInterval = 3 * time.Second, 10 * time.Second
+	// startupTime is how long an application may take to start before its failed checks are logged.
+	startupTime = 3 * time.Second
+	// warnInterval is the time between two warnings about failed checks.
+	warnInterval = 10 * time.Second
 )
 
 // errUnhealthy means that the application has responded to its health check with an error status.
@@ -44,7 +46,8 @@ func (p *proxy) tickLoop(ctx context.Context) {
 	}
 }
 
-// update changes the state, and acts on the result.
+// update changes the proxy's state, and acts on the result: it tells the replica whether to take keys,
+// and kills an application that has hung.
 func (p *proxy) update(change func(*core.Core)) {
 	p.state.update(func(c *core.Core) {
 		change(c)
@@ -61,8 +64,12 @@ func (p *proxy) update(change func(*core.Core)) {
 	})
 }
 
-// modeOf moves keys away from an application that keeps failing its check. Killing it would not help
-// if all replicas fail together, as when their database is down. No replica then takes keys, so they stay.
+// modeOf returns whether the replica takes new keys (normal), only keeps those that it has (cordoned),
+// or moves them to other replicas (evacuating).
+//
+// An application that keeps failing its check is evacuated instead of killed. All replicas may fail
+// together, as when their database is down, and killing them would not help. In that case no replica
+// takes keys, so the keys stay where they are.
 func modeOf(c core.Core) ondemand.Mode {
 	switch {
 	case c.Ready():
@@ -86,12 +93,16 @@ func (p *proxy) checkLoop(ctx context.Context) {
 		select {
 		case err = <-result:
 		case <-time.After(p.HangTimeout / 4):
-			continue // that check keeps its place in the queue, and the next may find another worker
+			// Start another check, which may reach a free worker. The slow one stays open, so that it keeps its
+			// place in the application's queue.
+			continue
 		}
+
 		if err != nil && ctx.Err() == nil && p.now() >= quietUntil {
 			p.logFailedCheck(err)
 			quietUntil = p.now() + warnInterval
 		}
+
 		interval := core.TickInterval
 		if err != nil && !errors.Is(err, errUnhealthy) {
 			interval = retryInterval
@@ -109,7 +120,8 @@ func (p *proxy) logFailedCheck(err error) {
 		p.Log.Warn("not ready; check --health, or omit it if the application has no such check", "error", err)
 		return
 	}
-	p.Log.Warn("the application fails its health check; it must listen on --upstream, or else on $PORT", "upstream", p.Upstream, "error", err)
+	p.Log.Warn("the application fails its health check; it must listen on --upstream, or else on $PORT",
+		"upstream", p.Upstream, "error", err)
 }
 
 // check makes one health check, and records its result.
@@ -118,8 +130,9 @@ func (p *proxy) check(ctx context.Context) error {
 	defer cancel()
 	via := p.app.upstream
 	if in := p.current.Load(); in != nil && in.alive.Err() == nil {
-		via = in.upstream // which notices a restart
+		via = in.upstream // so that [instance.dial] notices a restart
 	}
+
 	status, err := p.app.sendCheck(ctx, via)
 	switch {
 	case errors.Is(err, syscall.EMFILE), errors.Is(err, syscall.EADDRNOTAVAIL):
@@ -131,13 +144,16 @@ func (p *proxy) check(ctx context.Context) error {
 		p.update((*core.Core).CheckFailed)
 		return fmt.Errorf("%w: %s: status %d", errUnhealthy, p.Health, status)
 	}
+
 	p.update((*core.Core).CheckPassed)
 	passed := p.app.passed.Swap(new(make(chan struct{})))
-	close(*passed)
+	close(*passed) // wakes the callers of awaitHealthy
 	return nil
 }
 
-// sendCheck tries gRPC if the application accepts connections, but has never responded in HTTP/1.
+// sendCheck sends a health check, and learns from it which protocol the application speaks. It tries
+// HTTP/1 first, and then gRPC if the application accepts connections but has never responded in
+// HTTP/1.
 func (a *application) sendCheck(ctx context.Context, via *upstream) (status int, err error) {
 	known := a.protocol.Load()
 	if known != speaksGRPC && a.Health != grpcHealthMethod {
@@ -149,6 +165,7 @@ func (a *application) sendCheck(ctx context.Context, via *upstream) (status int,
 			return status, err
 		}
 	}
+
 	status, grpcErr := a.send(ctx, via, a.grpcRequest(cmp.Or(a.Health, grpcHealthMethod)))
 	if grpcErr != nil {
 		return 0, cmp.Or(err, grpcErr)

@@ -3,10 +3,8 @@ package proxy
 import (
 	"context"
 	"errors"
-	"fmt"
 	"net"
 	"net/http"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -18,13 +16,13 @@ import (
 	"github.com/leasenode/leasenode/holder/ondemand"
 	"github.com/leasenode/leasenode/holder/ondemand/httproute"
 	"github.com/leasenode/leasenode/internal/tenantdb"
-	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/proxy/internal/keys"
 )
 
 const (
-	// renewalsPerTTL keeps leases held through an outage of 0.69 TTL. At the default TTL, that is well above
-	// the time to replace a leader whose disk hangs. One request renews all keys.
+	// renewalsPerTTL is how often leases are renewed. At this rate, they survive a cluster outage of 0.69
+	// TTL. With the default TTL, that is well above the time to replace a leader whose disk hangs. It is
+	// cheap, because one request renews all keys.
 	renewalsPerTTL = 10
 	// maxRetireTime limits the wait for the exit of an application whose port has closed, and for the
 	// release of its keys. A restarted application gets no keys before that.
@@ -33,7 +31,11 @@ const (
 	minRouteTimeout = 30 * time.Second
 )
 
-// instance is one life of the application, and the replica that owns keys for it.
+// instance is one life of the application: from a passed health check until the application exits,
+// restarts or hangs.
+//
+// A restarted application has forgotten its keys, so it must not inherit their leases. Each instance
+// therefore has its own [ondemand.Replica], which holds leases only for that life.
 type instance struct {
 	*Config
 	app        *application
@@ -42,21 +44,30 @@ type instance struct {
 	rules      *keys.Rules
 	databases  *tenantdb.Manager // nil without --sqlite
 
-	// alive ends when the application may have lost its state, or has hung. Its keys then end too.
-	alive      context.Context
-	end        context.CancelCauseFunc
-	releasable chan struct{} // is closed after that, when keys can be released without harm to their next owner
-	retired    chan struct{} // is closed after that, when another instance may begin
-	releaseErr error         // set before retired is closed
+	// An instance ends in three steps; see [instance.retire]. First, alive is canceled, because the
+	// application may have lost its state or has hung. Its keys are no longer served.
+	alive context.Context
+	end   context.CancelCauseFunc // cancels alive
+	// Second, releasable is closed, after the proxy has tried to store the last commits and to quarantine
+	// the keys that may have caused the end.
+	releasable chan struct{}
+	// Third, retired is closed. The keys are released or left to expire, and another instance may begin.
+	retired    chan struct{}
+	releaseErr error // why the release failed; set before retired is closed
 
-	listener         atomic.Uint64 // see [listenerID]
-	upstream         *upstream
-	starts, stops    chan struct{} // semaphores
-	starting         sync.Map      // the set of each *tenant whose start callback has no response
-	openKeys         atomic.Int64  // started, and not stopped while the instance was alive
-	fencedKeys       atomic.Int64  // in a shutdown, before they had stopped
-	discardedCommits atomic.Bool   // in a shutdown
-	unanswered       unanswered
+	upstream *upstream     // connects only to this life of the application
+	listener atomic.Uint64 // the [listenerID] of the application's socket; 0 until it is known
+	starts   chan struct{} // a semaphore for start callbacks
+	stops    chan struct{} // a semaphore for stop callbacks
+
+	// These show which keys may have caused a crash or a hang; see [instance.suspects].
+	starting   sync.Map // the set of *tenant whose start callback is in progress
+	unanswered unanswered
+
+	// These let a shutdown report what it has abandoned.
+	openKeys         atomic.Int64 // keys that were started, and not stopped while the instance was alive
+	fencedKeys       atomic.Int64 // keys that lost their lease while the shutdown was stopping them
+	discardedCommits atomic.Bool  // the shutdown has failed to store a database
 
 	replica *ondemand.Replica[tenant]
 	router  *httproute.Router[tenant]
@@ -64,18 +75,28 @@ type instance struct {
 	metrics *prometheus.Registry
 }
 
+// newInstance begins an instance for an application that has just passed a health check.
 func (p *proxy) newInstance() (in *instance, err error) {
 	address := p.address(p.serving)
 	if err := p.checkCertificate(address); err != nil {
 		return nil, err
 	}
+
 	in = &instance{
-		Config: p.Config, app: p.app, state: p.state, quarantine: p.quarantine, rules: p.rules, databases: p.databases,
-		releasable: make(chan struct{}), retired: make(chan struct{}),
-		starts: make(chan struct{}, maxCallbacks), stops: make(chan struct{}, maxCallbacks),
+		Config:     p.Config,
+		app:        p.app,
+		state:      p.state,
+		quarantine: p.quarantine,
+		rules:      p.rules,
+		databases:  p.databases,
+		releasable: make(chan struct{}),
+		retired:    make(chan struct{}),
+		starts:     make(chan struct{}, maxCallbacks),
+		stops:      make(chan struct{}, maxCallbacks),
 	}
 	in.alive, in.end = context.WithCancelCause(p.app.present)
 	in.upstream = newUpstream(in.dial)
+
 	in.replica, err = ondemand.New(guardedStore{p.store, in}, in.replicaConfig(address))
 	if err != nil {
 		return nil, err
@@ -92,6 +113,7 @@ func (p *proxy) newInstance() (in *instance, err error) {
 		p.pass(w, r, &exchange{in: in, route: in.router.Route(r.Context())})
 	})
 	in.metrics = newInstanceMetrics(in)
+
 	p.tasks.Go(in.retire)
 	if p.app.protocol.Load() == speaksHTTP {
 		p.tasks.Go(func() { in.upstream.reuseLoop(in.alive, p.app.httpCheck()) })
@@ -101,9 +123,14 @@ func (p *proxy) newInstance() (in *instance, err error) {
 
 func (in *instance) replicaConfig(address string) ondemand.Config[tenant] {
 	config := ondemand.Config[tenant]{
-		Service:      in.Service,
-		Address:      address,
-		Holder:       holder.Config{TTL: in.TTL, RenewInterval: in.TTL / renewalsPerTTL, Logger: in.Log, Clock: in.system.leaseClock},
+		Service: in.Service,
+		Address: address,
+		Holder: holder.Config{
+			TTL:           in.TTL,
+			RenewInterval: in.TTL / renewalsPerTTL,
+			Logger:        in.Log,
+			Clock:         in.system.leaseClock,
+		},
 		Start:        in.start,
 		Stop:         in.stop,
 		IdleTimeout:  in.IdleTimeout,
@@ -119,10 +146,12 @@ func (in *instance) replicaConfig(address string) ondemand.Config[tenant] {
 
 func (in *instance) routeTimeout() time.Duration { return max(minRouteTimeout, 2*in.TTL) }
 
-// ended also asks the application, whose end can be visible before alive ends with it.
+// ended reports whether the instance is over. It also checks the parent context of alive, because a
+// cancellation is visible there a moment earlier.
 func (in *instance) ended() bool { return in.app.present.Err() != nil || in.alive.Err() != nil }
 
-// dial connects to this instance, or ends it.
+// dial connects to the application, and verifies that it is still the same instance. It ends the
+// instance if the port is unexpectedly closed, or if another socket now listens on it.
 func (in *instance) dial(ctx context.Context, network, address string) (net.Conn, error) {
 	conn, err := in.app.dial(ctx, network, address)
 	if errors.Is(err, syscall.ECONNREFUSED) && !in.state.load().AwaitsExit() {
@@ -131,8 +160,9 @@ func (in *instance) dial(ctx context.Context, network, address string) (net.Conn
 	if err != nil {
 		return nil, err
 	}
+
 	if id := listenerOf(conn); id != 0 {
-		in.listener.CompareAndSwap(0, id)
+		in.listener.CompareAndSwap(0, id) // the first connection records the socket
 		if in.listener.Load() != id {
 			in.end(errors.New("the application has restarted"))
 		}
@@ -152,18 +182,23 @@ func listenerOf(conn net.Conn) uint64 {
 	return 0
 }
 
-// retire ends all keys when the instance ends. The replica keeps forwarding the requests of other owners.
+// retire waits for the instance to end, and then gives up all its keys. They are released if the
+// application is known to have exited, and otherwise left to expire. Requests for the keys of other
+// replicas are still forwarded.
 func (in *instance) retire() {
 	defer close(in.retired)
 	defer in.upstream.closeIdleConnections()
 	<-in.alive.Done()
 	if in.app.present.Err() == nil {
-		in.Log.Warn("giving up all keys; they expire unless the application is known to have exited", "reason", context.Cause(in.alive))
+		in.Log.Warn("giving up all keys; they expire unless the application is known to have exited",
+			"reason", context.Cause(in.alive))
 	}
+
 	ctx, cancel := context.WithTimeout(context.Background(), in.TTL)
 	defer cancel()
 	releasing, cancel := context.WithTimeout(ctx, maxRetireTime)
 	defer cancel()
+
 	var preparing sync.WaitGroup
 	defer preparing.Wait()
 	preparing.Go(func() {
@@ -171,68 +206,14 @@ func (in *instance) retire() {
 		in.quarantine.impose(releasing, in.suspects())
 		in.flushAfterCrash(releasing)
 	})
+
 	if in.Command != nil {
-		// A crash closes the port just before it is reported. Only then does [guardedStore] let releases pass.
+		// A crash closes the port just before the exit is reported. [guardedStore] makes these releases wait
+		// for that report.
 		in.releaseErr = in.replica.Holder().Shutdown(releasing)
 	}
 	in.replica.Holder().Close()
-	_ = in.replica.Drain(ctx) // a stop callback that is later still has its epoch
-}
-
-// guardedStore is the store of an instance. Whatever the holder attempts, once the instance has ended, no key
-// is released until the application has exited. Nor is one renewed, because a renewal can carry releases.
-type guardedStore struct {
-	ondemand.Store
-	in *instance
-}
-
-// wait returns nil when keys can be renewed and released.
-func (g guardedStore) wait(ctx context.Context) error {
-	if !g.in.ended() || await(ctx, g.in.app.exited) && await(ctx, g.in.releasable) {
-		return nil
-	}
-	return fmt.Errorf("the application is not known to have exited: %w", lease.ErrUnavailable)
-}
-
-// waitFor is like wait, but exempts the membership lease.
-func (g guardedStore) waitFor(ctx context.Context, key string) error {
-	if !strings.HasPrefix(key, g.in.Service+"/") {
-		return nil
-	}
-	return g.wait(ctx)
-}
-
-func (g guardedStore) Renew(ctx context.Context, req lease.RenewRequest) (lease.Result, error) {
-	if err := g.waitFor(ctx, req.Key); err != nil {
-		return lease.Result{}, err
-	}
-	return g.Store.Renew(ctx, req)
-}
-
-func (g guardedStore) BatchRenew(ctx context.Context, reqs []lease.RenewRequest) ([]lease.Outcome, error) {
-	if err := g.wait(ctx); err != nil {
-		return nil, err
-	}
-	return g.Store.BatchRenew(ctx, reqs)
-}
-
-func (g guardedStore) RenewSession(ctx context.Context, req lease.RenewSessionRequest) (lease.SessionResult, error) {
-	if err := g.wait(ctx); err != nil {
-		return lease.SessionResult{}, err
-	}
-	return g.Store.RenewSession(ctx, req)
-}
-
-func (g guardedStore) Release(ctx context.Context, req lease.ReleaseRequest) (lease.Result, error) {
-	if err := g.waitFor(ctx, req.Key); err != nil {
-		return lease.Result{}, err
-	}
-	return g.Store.Release(ctx, req)
-}
-
-func (g guardedStore) BatchRelease(ctx context.Context, reqs []lease.ReleaseRequest) ([]lease.Outcome, error) {
-	if err := g.wait(ctx); err != nil {
-		return nil, err
-	}
-	return g.Store.BatchRelease(ctx, reqs)
+	// Wait for the stop callbacks, but not forever. One that arrives later carries its old epoch, so the
+	// application can distinguish it from those of the next instance.
+	_ = in.replica.Drain(ctx)
 }

@@ -19,7 +19,7 @@ func TestGateClosesAsSoonAsTheApplicationIsGone(t *testing.T) {
 	cancel() // a call that would wait fails
 	g := guardedStore{in: &instance{app: startApplication(&Config{}), alive: t.Context()}}
 	require.NoError(t, g.wait(ended))
-	g.in.app.leave() // the cancellation has not reached alive yet
+	g.in.app.markGone() // the cancellation has not reached alive yet
 	_, err := g.BatchRelease(ended, nil)
 	require.ErrorIs(t, err, lease.ErrUnavailable)
 	_, err = g.RenewSession(ended, lease.RenewSessionRequest{})

@@ -13,7 +13,8 @@ import (
 
 var errTooManyRequests = errors.New("the replica has too many requests in progress for its file descriptor limit")
 
-// newLimits keeps clients from taking the descriptors that databases and renewals need.
+// newLimits derives the limits on connections and requests from the limit on file descriptors, so that
+// clients cannot take the descriptors that databases and renewals need.
 func newLimits(c *Config) connlimit.Proxy {
 	descriptors := c.system.descriptors
 	if c.SQLite != "" && descriptors > 0 {
@@ -22,7 +23,8 @@ func newLimits(c *Config) connlimit.Proxy {
 	return connlimit.NewProxy(connlimit.ProxyConfig{Descriptors: descriptors, TLS: c.TLS.Set(), Logger: c.Log})
 }
 
-// newMetricsServer returns the server of --metrics-addr, which charges every request to its address.
+// newMetricsServer returns the server of --metrics-addr. It charges every request to the client's
+// address, and a scrape costs extra; see [connlimit.Conn.ChargeRequest].
 func (p *proxy) newMetricsServer() *http.Server {
 	type limitedKey struct{}
 	next := p.metricsHandler()
@@ -31,7 +33,8 @@ func (p *proxy) newMetricsServer() *http.Server {
 		if r.URL.Path == "/metrics" {
 			cost = connlimit.ScrapeCost
 		}
-		paid := r.Context().Value(limitedKey{}).(*connlimit.Conn).ChargeRequest(cost)
+		conn := r.Context().Value(limitedKey{}).(*connlimit.Conn)
+		paid := conn.ChargeRequest(cost)
 		if !paid {
 			panic(http.ErrAbortHandler)
 		}

@@ -9,12 +9,22 @@ import (
 	"github.com/leasenode/leasenode/internal/tenantdb"
 )
 
-// maxChunksAhead limits the output that waits for an upload, to 512 KiB per response.
+// This file has the output gate, which every part of a response passes on its way to the client. The
+// gate ensures that a client sees only what the key's owner has produced and, with --sqlite, only data
+// that the next owner will have too.
+
+// maxChunksAhead limits the output that is buffered while commits are being stored, to 512 KiB per
+// response.
 const maxChunksAhead = 16
 
-// barriers stands for the commits that preceded some output, in the databases of an exchange's two routes.
+// barriers says which commits must be stored before a part of a response may leave. A barrier marks
+// the commits of one database up to some moment, and has passed once they are stored.
+//
+// There is one for the request's key, and one for a key that the response creates. An unused one is
+// zero, and has always passed.
 type barriers [2]tenantdb.Barrier
 
+// barriers returns the barriers for everything that the application has committed so far.
 func (e *exchange) barriers() (b barriers) {
 	for i, route := range [...]*ondemand.Route[tenant]{e.route, e.created} {
 		if route != nil && route.State.database != nil {
@@ -26,8 +36,9 @@ func (e *exchange) barriers() (b barriers) {
 
 func (b barriers) passed() bool { return b[0].Passed() && b[1].Passed() }
 
-// gate is the output gate. It returns nil when output may leave: the commits before it are in the store, and the
-// lease is held after that, so every later owner restores them.
+// gate waits until the commits are stored, and then checks the lease. If it returns nil, the output
+// may leave. Because the lease was still held after the commits were stored, every later owner
+// restores them.
 func (e *exchange) gate(b barriers) error {
 	for _, barrier := range b {
 		if err := barrier.Wait(e.ctx); err != nil {
@@ -44,7 +55,7 @@ type chunk struct {
 	barriers barriers
 }
 
-// receive reads from the application.
+// receive reads from the application, and notes which commits the data must wait for.
 func (e *exchange) receive(p []byte) chunk {
 	n, err := e.body.Read(p)
 	if n > 0 {
@@ -56,7 +67,8 @@ func (e *exchange) receive(p []byte) chunk {
 	return chunk{p[:n], err, e.barriers()}
 }
 
-// arrivedWithHeader reports whether the barriers of the header cover the whole body, as for most short responses.
+// arrivedWithHeader reports whether the whole body was received with the header, as most short ones
+// are. Such a body cannot reflect later commits than the header, so it needs no barriers of its own.
 func (e *exchange) arrivedWithHeader() bool {
 	body, isPooled := e.body.(*pooledBody)
 	return isPooled && body.arrived
@@ -85,21 +97,23 @@ func (e *exchange) readAheadUnless(b barriers) {
 	e.ahead.Store(ahead)
 }
 
-// readAhead receives output while earlier output waits at the gate. Otherwise, the header, the body and the end of
-// a response would each wait for the commits that other requests have made meanwhile.
+// readAhead keeps reading a response while an earlier part of it waits at the gate, so that each part
+// gets its barriers when it arrives. Otherwise, the header, the body and the end of a response would
+// each wait for the commits that other requests have made during the previous wait.
 type readAhead struct {
 	chunks    chan chunk
-	rest      chunk // of the one that next has begun
+	rest      chunk // what next has not yet returned of the current chunk
 	cancel    context.CancelFunc
 	receiving sync.WaitGroup
 }
 
-// stop must follow the closing of the body.
+// stop ends receiveLoop, and waits for it. Close the body first, to interrupt a read in progress.
 func (r *readAhead) stop() {
 	r.cancel()
 	r.receiving.Wait()
 }
 
+// receiveLoop queues chunks until the response or ctx ends.
 func (r *readAhead) receiveLoop(ctx context.Context, e *exchange) {
 	defer close(r.chunks)
 	buffer := e.buffers.Get()
@@ -118,6 +132,7 @@ func (r *readAhead) receiveLoop(ctx context.Context, e *exchange) {
 	}
 }
 
+// next copies queued output into p. The error of a chunk is returned with the last of its data.
 func (r *readAhead) next(p []byte) chunk {
 	if len(r.rest.data) == 0 && r.rest.err == nil {
 		received, open := <-r.chunks

@@ -26,12 +26,13 @@ const (
 	maxResponseHeaderBytes = 10 << 20
 )
 
-// pool sends HTTP/1.1 requests on reused connections. A request must be valid, have a small body in memory,
-// and not be an upgrade. It is safe for concurrent use.
+// pool sends HTTP/1.1 requests to the application on reused connections. A request must be valid, must
+// not be an upgrade, and can only have a small body that is in memory. A pool is safe for concurrent
+// use.
 //
 // net/http writes and parses the messages. Its Transport is not used, because it does not report why a
-// connection has ended, and passing each request through two more goroutines takes a sixth of the
-// proxy's CPU time.
+// connection has ended, and because it passes each request through two more goroutines, which costs
+// CPU time.
 type pool struct {
 	dial dialFunc
 	// misbehaved is called when the server has closed an idle connection, or has sent something on it.
@@ -39,40 +40,45 @@ type pool struct {
 
 	mu      sync.Mutex
 	idle    []*pooledConn // oldest first
-	expirer *time.Timer   // nil unless it is pending
+	expirer *time.Timer   // runs closeExpired; nil unless that is scheduled
 }
 
 // pooledConn is used by one request at a time.
 type pooledConn struct {
 	net.Conn
-	limit     io.LimitedReader
-	reader    *bufio.Reader
-	request   bytes.Buffer
-	idleSince time.Time // zero during its first request
+	limit     io.LimitedReader // limits the size of a response's header
+	reader    *bufio.Reader    // reads from limit
+	request   bytes.Buffer     // the encoded request, so that it is sent in one write
+	idleSince time.Time        // zero during its first request
 }
 
-// send is like [httponce.Transport.Send].
+// send returns the response to r. Unless the error is [httponce.ErrMaybeExecuted], nothing was sent.
 func (p *pool) send(ctx context.Context, r *http.Request) (*http.Response, error) {
 	c, err := p.get(ctx, r.URL.Host)
 	if err != nil {
 		return nil, err
 	}
 	c.request.Reset()
-	if err := cmp.Or(r.Write(&c.request), context.Cause(ctx)); err != nil {
+	encodeErr := r.Write(&c.request)
+	if err := cmp.Or(encodeErr, context.Cause(ctx)); err != nil {
 		p.put(c)
 		return nil, err
 	}
+
 	body := &pooledBody{pool: p, conn: c}
 	body.unbind = context.AfterFunc(ctx, func() { _ = c.Close() })
-	_, writeErr := c.request.WriteTo(c) // the server may have responded before it closed the connection
+	// Read even if the write fails: the server may have responded before it closed the connection.
+	_, writeErr := c.request.WriteTo(c)
 	response, err := c.readResponse(r)
 	if err != nil {
-		if ctx.Err() == nil && !c.idleSince.IsZero() {
+		wasReused := !c.idleSince.IsZero()
+		if ctx.Err() == nil && wasReused {
 			p.misbehaved()
 		}
 		_ = body.Close()
 		return nil, fmt.Errorf("%w: %w", httponce.ErrMaybeExecuted, cmp.Or(context.Cause(ctx), err))
 	}
+
 	body.source = response.Body
 	body.reusable = writeErr == nil && !response.Close && !mayHaveStrayBody(response)
 	body.arrived = 0 <= response.ContentLength && response.ContentLength <= int64(c.reader.Buffered())
@@ -80,15 +86,19 @@ func (p *pool) send(ctx context.Context, r *http.Request) (*http.Response, error
 	return response, nil
 }
 
-// mayHaveStrayBody reports whether a careless server could send a body that HTTP forbids. If that arrived
-// late, it would pass for the next response.
+// mayHaveStrayBody reports whether a careless server could send a body where HTTP forbids one. If that
+// arrived late, it would be mistaken for the next response.
 func mayHaveStrayBody(response *http.Response) bool {
+	if response.Request.Method == http.MethodHead {
+		return true
+	}
 	length := response.Header.Get("Content-Length")
-	declaresBody := length != "" && length != "0" || response.TransferEncoding != nil
-	return response.Request.Method == http.MethodHead || response.Body == http.NoBody && declaresBody
+	declaresLength := length != "" && length != "0"
+	declaresBody := declaresLength || response.TransferEncoding != nil
+	return response.Body == http.NoBody && declaresBody
 }
 
-// readResponse skips informational responses.
+// readResponse reads the header of the final response to r, skipping informational (1xx) ones.
 func (c *pooledConn) readResponse(r *http.Request) (*http.Response, error) {
 	c.limit.N = maxResponseHeaderBytes
 	for {
@@ -107,13 +117,15 @@ func (c *pooledConn) readResponse(r *http.Request) (*http.Response, error) {
 
 // get returns the connection that was used last, or a new one.
 func (p *pool) get(ctx context.Context, address string) (*pooledConn, error) {
-	if c := p.takeIdle(); c != nil {
-		if c.isQuiet() {
-			return c, nil
+	idle := p.takeIdle()
+	if idle != nil {
+		if idle.isQuiet() {
+			return idle, nil
 		}
 		p.misbehaved()
-		_ = c.Close()
+		_ = idle.Close()
 	}
+
 	conn, err := p.dial(ctx, "tcp", address)
 	if err != nil {
 		return nil, err
@@ -137,7 +149,7 @@ func (p *pool) takeIdle() *pooledConn {
 
 func (c *pooledConn) expired() bool { return time.Since(c.idleSince) >= maxIdleTime }
 
-// isQuiet reports whether c is open and has no input, which would pass for the next response. If it
+// isQuiet reports whether c is open and has no input, which would be mistaken for the next response. If it
 // returns false, c is unusable.
 func (c *pooledConn) isQuiet() bool {
 	if c.reader.Buffered() > 0 {
@@ -152,6 +164,7 @@ func (c *pooledConn) isQuiet() bool {
 	return errors.Is(err, os.ErrDeadlineExceeded)
 }
 
+// put makes c available to the next request.
 func (p *pool) put(c *pooledConn) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -162,7 +175,8 @@ func (p *pool) put(c *pooledConn) {
 	}
 }
 
-// closeExpired runs until no connection is idle, so a pool needs no Close.
+// closeExpired closes the connections that have been idle for too long. It reschedules itself until no
+// connection is idle, so a pool needs no Close.
 func (p *pool) closeExpired() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -183,11 +197,13 @@ type pooledBody struct {
 	pool     *pool
 	conn     *pooledConn
 	source   io.Reader
-	reusable bool
-	arrived  bool  // completely, with the header
-	err      error // of the latest Read; after a truncation, the source would go on to report a clean end
-	// unbind detaches the connection from the request's context. It returns true only to the first of Read,
-	// Close and that context, which then disposes of the connection.
+	reusable bool // the connection can serve another request afterwards
+	arrived  bool // the whole body was received with the header
+	// err is the error of the latest Read. It is kept because the source reports a truncation only once,
+	// and a clean end after that.
+	err error
+	// unbind stops the request's context from closing the connection. Read, Close and that context race to
+	// dispose of the connection, and unbind returns true only to a caller that has won.
 	unbind func() bool
 }
 

@@ -22,6 +22,7 @@ func findServer(port string) (exited func() bool, err error) {
 	if err != nil {
 		return nil, err
 	}
+
 	sockets := listeningSockets(system, port)
 	var servers []procfs.Proc
 	for _, process := range candidates {
@@ -33,11 +34,14 @@ func findServer(port string) (exited func() bool, err error) {
 	if servers == nil {
 		return nil, errors.New("no process of the command is seen to listen on the upstream's port")
 	}
+
+	// Signal 0 only tests whether a process exists.
 	mayRun := func(p procfs.Proc) bool { return !errors.Is(unix.Kill(p.PID, 0), unix.ESRCH) }
 	return func() bool { return !slices.ContainsFunc(servers, mayRun) }, nil
 }
 
-// listeningSockets returns the names that the sockets have in /proc/PID/fd.
+// listeningSockets returns the sockets that listen on port, by the names that they have in
+// /proc/PID/fd.
 func listeningSockets(system procfs.FS, port string) map[string]bool {
 	//lint:ignore SA1019 Netlink is faster, but some sandboxes lack it, and this runs once per start.
 	v4, _ := system.NetTCP()
@@ -52,6 +56,7 @@ func listeningSockets(system procfs.FS, port string) map[string]bool {
 	return names
 }
 
+// descendants returns the children of this process, their children, and so on.
 func descendants(system procfs.FS) ([]procfs.Proc, error) {
 	all, err := system.AllProcs()
 	children := map[int][]procfs.Proc{}

@@ -30,37 +30,45 @@ const (
 	keepAliveTimeout = 15 * time.Minute
 	// peerDialTimeout allows for one lost SYN.
 	peerDialTimeout = 2 * time.Second
-	// ballastBytes is added to the live heap, which is otherwise so small that it is collected every few
-	// hundred requests. Unlike a higher GOGC, it costs the same memory with any number of keys.
+	// peerTLSDialTimeout also covers the handshake.
+	peerTLSDialTimeout = 5 * time.Second
+	// ballastBytes is the size of an unused allocation that makes garbage collection less frequent. The
+	// heap is otherwise so small that it is collected every few hundred requests. Unlike a higher GOGC,
+	// ballast costs the same memory with any number of keys.
 	ballastBytes = 16 << 20
 )
 
+// proxy is the state of one call of [Run]. It serves the clients, and outlives restarts of the
+// application. What lasts for only one life of the application is in an [instance].
 type proxy struct {
 	*Config
-	store        ondemand.Store
+	store        ondemand.Store // the client of the cluster
 	rules        *keys.Rules
 	metrics      processMetrics
 	databases    *tenantdb.Manager // nil without --sqlite
 	app          *application
-	certificates *tlsfiles.Source // nil without TLS
-	reverse      httputil.ReverseProxy
+	certificates *tlsfiles.Source      // nil without TLS
+	reverse      httputil.ReverseProxy // a template, which each exchange copies
 	server       *http.Server
 	state        *state
 	quarantine   *quarantine
 	clients      clients
 	limits       connlimit.Proxy
 
-	serving    context.Context // until shutdown begins
-	fail       context.CancelCauseFunc
-	current    atomic.Pointer[instance] // not nil once the server runs
-	listening  atomic.Bool
-	stopChecks context.CancelFunc
-	tasks      sync.WaitGroup // they end with the application or the servers
+	// serving is canceled when the proxy must shut down.
+	serving context.Context
+	// stopServing cancels serving. A cause other than nil becomes the error of Run.
+	stopServing context.CancelCauseFunc
 
-	// keyless ends when a shutdown cuts the requests without a key.
+	current    atomic.Pointer[instance] // the latest instance; not nil once the server runs
+	listening  atomic.Bool              // the server runs
+	stopChecks context.CancelFunc       // ends the health checks
+	tasks      sync.WaitGroup           // the goroutines for which Run waits
+
+	// keyless is canceled when a shutdown stops waiting for the requests without a key.
 	keyless         context.Context
 	cutKeyless      context.CancelFunc
-	keylessRequests atomic.Int64
+	keylessRequests atomic.Int64 // how many are in progress, without WebSockets
 }
 
 // Run serves until ctx ends or the command exits, and then shuts down, which takes as long as the
@@ -71,11 +79,15 @@ func Run(ctx context.Context, store ondemand.Store, c Config) error {
 	if err != nil {
 		return err
 	}
-	defer runtime.KeepAlive(make([]byte, ballastBytes))
+
+	ballast := make([]byte, ballastBytes)
+	defer runtime.KeepAlive(ballast)
 	defer p.tasks.Wait()
-	p.serving, p.fail = context.WithCancelCause(context.Background())
-	defer p.fail(nil)
-	defer context.AfterFunc(ctx, func() { p.fail(nil) })()
+	p.serving, p.stopServing = context.WithCancelCause(context.Background())
+	defer p.stopServing(nil)
+	unbind := context.AfterFunc(ctx, func() { p.stopServing(nil) })
+	defer unbind()
+
 	if c.MetricsAddr != "" {
 		server := p.newMetricsServer()
 		defer server.Close()
@@ -83,6 +95,7 @@ func Run(ctx context.Context, store ondemand.Store, c Config) error {
 			return err
 		}
 	}
+
 	run := p.run
 	if c.SQLite != "" {
 		run = p.runWithDatabases
@@ -101,12 +114,14 @@ func newProxy(store ondemand.Store, c *Config) (*proxy, error) {
 	if err := errors.Join(err, c.validate()); err != nil {
 		return nil, err
 	}
+
 	c.system = cmp.Or(c.system, newSystem())
 	p := &proxy{Config: c, store: store, rules: rules, state: newState(c)}
 	p.metrics = newProcessMetrics(p.checkReadiness)
 	p.keyless, p.cutKeyless = context.WithCancel(context.Background())
 	p.quarantine = &quarantine{Config: c, store: store, until: map[string]time.Duration{}}
 	p.limits = newLimits(c)
+
 	p.server = p.newServer(c.Listen, p)
 	p.server.ConnContext = acceptClient
 	p.server.ConnState = connlimit.TrackRequests
@@ -118,8 +133,11 @@ func newProxy(store ondemand.Store, c *Config) (*proxy, error) {
 		ErrorLog:   p.server.ErrorLog,
 		BufferPool: &buffers{sync.Pool{New: func() any { return new(buffer) }}},
 	}
+
 	if c.TLS.Set() {
-		p.certificates, err = tlsfiles.Open(c.TLS, func(err error) { c.Log.Error("cannot reload the certificates", "error", err) })
+		p.certificates, err = tlsfiles.Open(c.TLS, func(err error) {
+			c.Log.Error("cannot reload the certificates", "error", err)
+		})
 		if err != nil {
 			return nil, err
 		}
@@ -130,12 +148,18 @@ func newProxy(store ondemand.Store, c *Config) (*proxy, error) {
 
 func (p *proxy) newServer(address string, h http.Handler) *http.Server {
 	return &http.Server{
-		Addr: address, Handler: h, ErrorLog: slog.NewLogLogger(p.Log.Handler(), slog.LevelDebug),
-		ReadHeaderTimeout: p.ClientTimeout, IdleTimeout: keepAliveTimeout, MaxHeaderBytes: 64 << 10,
-		HTTP2: &http.HTTP2Config{WriteByteTimeout: 10 * time.Second},
+		Addr:              address,
+		Handler:           h,
+		ErrorLog:          slog.NewLogLogger(p.Log.Handler(), slog.LevelDebug),
+		ReadHeaderTimeout: p.ClientTimeout,
+		IdleTimeout:       keepAliveTimeout,
+		MaxHeaderBytes:    64 << 10,
+		HTTP2:             &http.HTTP2Config{WriteByteTimeout: 10 * time.Second},
 	}
 }
 
+// listen opens the server's port, and serves it in the background. If that fails, the proxy shuts
+// down.
 func (p *proxy) listen(server *http.Server, connections *connlimit.Pool) error {
 	listener, err := p.system.listen("tcp", server.Addr)
 	if err != nil {
@@ -144,9 +168,9 @@ func (p *proxy) listen(server *http.Server, connections *connlimit.Pool) error {
 	listener = connections.Limit(listener)
 	p.tasks.Go(func() {
 		if server.TLSConfig != nil {
-			p.fail(server.ServeTLS(listener, "", ""))
+			p.stopServing(server.ServeTLS(listener, "", ""))
 		} else {
-			p.fail(server.Serve(listener))
+			p.stopServing(server.Serve(listener))
 		}
 	})
 	return nil
@@ -161,7 +185,7 @@ func (p *proxy) peerTransport() *http.Transport {
 			return p.system.dial(ctx, network, address)
 		},
 		DialTLSContext: func(ctx context.Context, network, address string) (net.Conn, error) {
-			dialer := tls.Dialer{NetDialer: &net.Dialer{Timeout: 5 * time.Second}, Config: p.certificates.Client()}
+			dialer := tls.Dialer{NetDialer: &net.Dialer{Timeout: peerTLSDialTimeout}, Config: p.certificates.Client()}
 			return dialer.DialContext(ctx, network, address)
 		},
 	}
@@ -179,16 +203,22 @@ func (p *proxy) checkCertificate(address string) error {
 	return nil
 }
 
+// reloadLoop reloads the certificates on request, until ctx ends.
 func (p *proxy) reloadLoop(ctx context.Context) {
-	for p.certificates != nil && await(ctx, p.Reload) {
+	if p.certificates == nil {
+		return
+	}
+	for await(ctx, p.Reload) {
 		p.certificates.Reload()
 	}
 }
 
-// awaitCluster reports whether the cluster has responded. A rejection is final.
+// awaitCluster waits until the cluster serves a read, and reports whether it has. It retries during an
+// outage. Any other error, such as a missing permission, ends the proxy.
 func (p *proxy) awaitCluster() bool {
 	for p.serving.Err() == nil {
-		ctx, cancel := context.WithTimeout(p.serving, max(5*time.Second, p.TTL/2)) // a slower cluster cannot sustain a lease
+		// A cluster that is slower than this could not sustain a lease.
+		ctx, cancel := context.WithTimeout(p.serving, max(5*time.Second, p.TTL/2))
 		_, err := p.store.Get(ctx, lease.GetRequest{Key: p.Service + "/"})
 		cancel()
 		switch code := lease.CodeOf(err); {
@@ -198,13 +228,13 @@ func (p *proxy) awaitCluster() bool {
 			p.Log.Warn("waiting for the cluster", "error", err)
 			await(p.serving, time.After(time.Second))
 		default:
-			p.fail(err)
+			p.stopServing(err)
 		}
 	}
 	return false
 }
 
-// run starts the application, and stops it after its keys.
+// run starts the application, serves until the proxy must stop, and then shuts down.
 func (p *proxy) run() error {
 	p.app = startApplication(p.Config)
 	running, stop := context.WithCancel(context.Background())
@@ -226,10 +256,13 @@ func (p *proxy) run() error {
 	return p.stopApplication()
 }
 
-// serveInstances begins an instance whenever the application is healthy and has none. The server
-// starts with the first, so that load balancers and other proxies find no port before.
+// serveInstances begins an instance when the application is healthy, and another after each restart,
+// until the proxy must shut down. The proxy's port opens with the first instance, so that load
+// balancers and other proxies cannot connect too early.
 func (p *proxy) serveInstances() {
-	defer context.AfterFunc(p.app.present, func() { p.fail(nil) })()
+	unbind := context.AfterFunc(p.app.present, func() { p.stopServing(nil) })
+	defer unbind()
+
 	for p.app.awaitHealthy(p.serving) {
 		if err := p.app.identifyServer(); err != nil {
 			p.Log.Warn("cannot tell when the application exits, so its keys will then have to expire", "reason", err)
@@ -237,27 +270,33 @@ func (p *proxy) serveInstances() {
 		}
 		in, err := p.newInstance()
 		if err != nil {
-			p.fail(err)
+			p.stopServing(err)
 			return
 		}
+
 		old := p.current.Swap(in)
 		if old != nil {
+			// The real server stays open for the new instance, so the old router gets a dummy.
 			p.tasks.Go(func() { _ = old.router.Shutdown(context.Background(), &http.Server{}) })
 		} else if err := p.listen(p.server, p.limits.Clients); err != nil {
-			p.fail(err)
+			p.stopServing(err)
 			return
 		}
 		p.listening.Store(true)
-		p.Log.Info("serving", "address", in.replica.Address(), "upstream", p.Upstream, "service", p.Service, "max_requests", p.limits.Requests)
+		p.Log.Info("serving",
+			"address", in.replica.Address(), "upstream", p.Upstream, "service", p.Service, "max_requests", p.limits.Requests)
 		if p.app.isExposed() {
-			p.Log.Warn("the application listens on all addresses, so callers can bypass the proxy and forge its headers; bind it to 127.0.0.1")
+			p.Log.Warn("the application listens on all addresses, " +
+				"so callers can bypass the proxy and forge its headers; bind it to 127.0.0.1")
 		}
+
 		if !await(p.serving, in.retired) {
 			return
 		}
 	}
 }
 
+// ServeHTTP handles every request, whether it comes from a client or from another proxy.
 func (p *proxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	client, r := p.clients.add(w, r)
 	defer p.clients.remove(client)
@@ -268,6 +307,7 @@ func (p *proxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if p.serving.Err() != nil && !isWebSocket(r) && !client.forwarded {
 		w.Header().Set("Connection", "close") // so that the client's next request goes through its load balancer
 	}
+
 	defer p.limitRemainder(client, r)
 	setLinger(r, resetOnClose)
 	if isGRPC(r.Header) && r.ProtoMajor == 2 {
@@ -275,11 +315,12 @@ func (p *proxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	} else {
 		p.route(client, r)
 	}
-	client.completed = true // a response is aborted by a panic
+	client.completed = true // not reached if the response is aborted, which is done by a panic
 	setLinger(r, deliverOnClose)
 }
 
-// route sends a request to the owner of its key.
+// route finds the key of a request, and sends the request to the key's owner, which may be this
+// replica.
 func (p *proxy) route(w http.ResponseWriter, r *http.Request) {
 	in := p.current.Load()
 	key, err := p.rules.Find(r)
@@ -295,13 +336,14 @@ func (p *proxy) route(w http.ResponseWriter, r *http.Request) {
 	case clientOf(w).ahead >= p.limits.Requests:
 		p.respond(w, r, errTooManyRequests)
 	case key != "":
-		in.router.Handler(func(*http.Request) string { return p.Service + "/" + key }, in.handler).ServeHTTP(w, r)
+		leaseKey := func(*http.Request) string { return p.Service + "/" + key }
+		in.router.Handler(leaseKey, in.handler).ServeHTTP(w, r)
 	default:
 		p.passKeyless(w, r, in)
 	}
 }
 
-// await reports whether c was ready before ctx ended.
+// await waits to receive from c. It returns false if ctx ends first.
 func await[T any](ctx context.Context, c <-chan T) bool {
 	select {
 	case <-c:

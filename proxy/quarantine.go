@@ -20,21 +20,26 @@ const quarantineNotice = 100 * time.Millisecond
 
 var errQuarantined = errors.New("the key is in quarantine, because an application has crashed or hung on it")
 
-// quarantine keeps a key that crashes or hangs the application from doing so to all replicas in turn. Its
-// owner takes a second lease, and no replica serves the key until that has expired. Exclusion does not
-// depend on this. It is safe for concurrent use.
+// quarantine keeps a key that crashes or hangs the application from doing so to all replicas in turn.
+//
+// Before the owner releases such a key, called a suspect, it acquires a separate lease as a marker.
+// All replicas watch the markers, and reject the key's requests until its marker has expired. This
+// only protects availability: a key has one owner even if a marker is missed.
+//
+// It is safe for concurrent use.
 type quarantine struct {
 	*Config
 	store ondemand.Store
 
 	mu    sync.RWMutex
-	until map[string]time.Duration // by key
+	until map[string]time.Duration // when the quarantine of each key ends
 }
 
-// prefix is under that of the membership leases, so it needs no other permission.
+// prefix returns the prefix of the markers. It is under that of the service's membership leases, so it
+// needs no additional permission.
 func (q *quarantine) prefix() string { return ondemand.MemberPrefix + q.Service + "/quarantine/" }
 
-// check returns errQuarantined or nil.
+// check returns errQuarantined if key is in quarantine.
 func (q *quarantine) check(key string) error {
 	q.mu.RLock()
 	defer q.mu.RUnlock()
@@ -44,10 +49,12 @@ func (q *quarantine) check(key string) error {
 	return nil
 }
 
-// watchLoop follows the quarantines until ctx ends. The replica logs why its watch of the same prefix fails.
+// watchLoop follows the markers until ctx ends. It does not log errors, because the replica's watch of
+// the membership leases logs the same ones.
 func (q *quarantine) watchLoop(ctx context.Context) {
 	for ctx.Err() == nil {
-		for update := range q.store.Watch(ctx, lease.WatchRequest{Prefix: q.prefix(), Sync: true, Selection: lease.HeldOnly}) {
+		request := lease.WatchRequest{Prefix: q.prefix(), Sync: true, Selection: lease.HeldOnly}
+		for update := range q.store.Watch(ctx, request) {
 			for _, r := range update.Records {
 				q.record(r, update.Now)
 			}
@@ -59,6 +66,7 @@ func (q *quarantine) watchLoop(ctx context.Context) {
 	}
 }
 
+// record notes the state of a marker at a time of the cluster clock, and forgets the expired ones.
 func (q *quarantine) record(r lease.Record, at lease.Instant) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -67,7 +75,8 @@ func (q *quarantine) record(r lease.Record, at lease.Instant) {
 	maps.DeleteFunc(q.until, func(_ string, until time.Duration) bool { return until <= now })
 }
 
-// impose returns when the suspects can be released.
+// impose quarantines the suspects. It returns when other replicas have had time to notice, so that the
+// suspects can be released.
 func (q *quarantine) impose(ctx context.Context, suspects []string) {
 	if len(suspects) == 0 || len(suspects) > maxCallbacks { // with so many, none is likely to be at fault
 		return
@@ -85,6 +94,8 @@ func (q *quarantine) impose(ctx context.Context, suspects []string) {
 	await(ctx, time.After(quarantineNotice))
 }
 
+// acquire acquires the marker for key, unless it is already held. suspects is the number of keys that
+// are being quarantined together.
 func (q *quarantine) acquire(ctx context.Context, key string, suspects int) error {
 	previous, err := q.store.Get(ctx, lease.GetRequest{Key: q.prefix() + key})
 	if err != nil || previous.Remaining > 0 {
@@ -95,8 +106,14 @@ func (q *quarantine) acquire(ctx context.Context, key string, suspects int) erro
 		sincePrevious = previous.Now.Sub(previous.Record.LeaseUntil)
 	}
 	duration := core.Quarantine(suspects, sincePrevious)
-	q.Log.Warn("the application may have crashed or hung on this key, so no replica serves it for a while", "key", q.Service+"/"+key, "quarantine", duration)
-	_, err = q.store.Acquire(ctx, lease.AcquireRequest{Key: q.prefix() + key, Owner: "quarantine", TTL: duration, RequestID: rand.Text()})
+	q.Log.Warn("the application may have crashed or hung on this key, so no replica serves it for a while",
+		"key", q.Service+"/"+key, "quarantine", duration)
+	_, err = q.store.Acquire(ctx, lease.AcquireRequest{
+		Key:       q.prefix() + key,
+		Owner:     "quarantine",
+		TTL:       duration,
+		RequestID: rand.Text(),
+	})
 	return err
 }
 
@@ -114,8 +131,9 @@ func (in *instance) suspects() []string {
 	return slices.Compact(keys)
 }
 
-// unanswered holds the keys of the requests that may have caused the application's present silence. They
-// remain when their clients give up. The zero value is ready, and safe for concurrent use.
+// unanswered tracks the requests that have no response, and were sent at about the time when the
+// application last responded. If it has hung, their keys are the suspects. A request stays here even
+// if its client gives up. The zero value is ready, and safe for concurrent use.
 type unanswered struct {
 	mu       sync.Mutex
 	requests map[*exchange]sentRequest
@@ -141,7 +159,8 @@ func (u *unanswered) remove(e *exchange) {
 	delete(u.requests, e)
 }
 
-// prune must be called at every tick.
+// prune forgets the requests that were sent too early or too late to have caused a hang. It must be
+// called at every tick.
 func (u *unanswered) prune(c core.Core) {
 	u.mu.Lock()
 	defer u.mu.Unlock()

@@ -14,38 +14,44 @@ import (
 // minCloseTime lets the router finish its short requests before stalled clients are disconnected.
 const minCloseTime = 4 * ondemand.MaxAddressAge
 
-// shutDown takes the proxy through its remaining phases. A step is skipped if the application has ended.
-// The error says what was abandoned.
+// shutDown stops the proxy in four phases. It skips the waits that are pointless because the
+// application has ended. The error includes that of the command, and says what could not be handed
+// over.
 func (p *proxy) shutDown(in *instance) error {
 	planned := !in.ended()
+
+	// Fail the readiness check, but keep serving.
 	p.enter(core.Leaving)
 	if p.app.present.Err() == nil {
 		p.Log.Info("stopping; serving until load balancers have noticed", "shutdown_delay", p.ShutdownDelay)
 		await(p.app.present, time.After(p.ShutdownDelay))
 	}
 
+	// Hand the keys to other replicas as their requests finish.
 	p.enter(core.Draining)
 	p.drain(in)
 
+	// Close the connections that are still open.
 	p.enter(core.Cutting)
-	unreleased := p.cut(in)
-	unstopped := in.unstoppedKeys()
+	releaseErr := p.cut(in)
+	unstoppedErr := in.unstoppedKeys()
 
+	// Terminate the application. Its exit releases any keys that are left.
 	p.enter(core.Exiting)
-	exit := p.stopApplication()
+	exitErr := p.stopApplication()
 	<-in.retired
 	if !planned {
 		p.closeServer(in, 0) // a quick restart matters more than the requests that are being forwarded
-		return exit
+		return exitErr
 	}
 	p.closeServer(in, in.replica.DrainTimeLeft())
 
-	abandoned := errors.Join(unstopped, in.lostKeys(), in.lostCommits(), cmp.Or(unreleased, in.releaseErr))
+	abandoned := errors.Join(unstoppedErr, in.lostKeys(), in.lostCommits(), cmp.Or(releaseErr, in.releaseErr))
 	if abandoned == nil {
-		return exit
+		return exitErr
 	}
 	p.Log.Error("the shutdown has abandoned keys", "error", abandoned)
-	return errors.Join(exit, fmt.Errorf("incomplete shutdown: %v", abandoned))
+	return errors.Join(exitErr, fmt.Errorf("incomplete shutdown: %v", abandoned))
 }
 
 func (in *instance) unstoppedKeys() error {
@@ -73,13 +79,15 @@ func (p *proxy) enter(phase core.Phase) {
 	p.update(func(c *core.Core) { c.Enter(phase, p.now()) })
 }
 
-// drain returns when no request is left to wait for. The errors of the replica only repeat that of in.alive.
+// drain hands over the keys, and returns when no request is left to wait for, or at the drain timeout.
+// It ignores the replica's errors, which only say that the instance has ended.
 func (p *proxy) drain(in *instance) {
 	if in.alive.Err() != nil {
 		return
 	}
 	p.Log.Info("handing over the keys", "keys", in.openKeys.Load(), "drain_timeout", p.DrainTimeout)
 	if state := p.state.load(); state.CutsLast() {
+		// Keep serving the keys that cannot be released before the application exits.
 		_ = in.replica.HandOver(in.alive, func(t *tenant) bool { return state.MayBeSaving(t.cuts()) })
 	} else {
 		_ = in.replica.Drain(in.alive)
@@ -87,7 +95,7 @@ func (p *proxy) drain(in *instance) {
 	p.awaitKeyless(in)
 }
 
-// awaitKeyless gives the requests without a key the same time as the others.
+// awaitKeyless waits for the requests without a key, for the rest of the drain timeout.
 func (p *proxy) awaitKeyless(in *instance) {
 	ctx, cancel := context.WithTimeout(in.alive, in.replica.DrainTimeLeft())
 	defer cancel()
@@ -96,13 +104,15 @@ func (p *proxy) awaitKeyless(in *instance) {
 	}
 }
 
-// cut closes the application's remaining connections. It also releases the keys, unless they wait for its exit.
+// cut closes the remaining connections to the application. It also releases the keys, unless they must
+// wait for the application to exit; see [core.Core.CutsLast].
 func (p *proxy) cut(in *instance) error {
 	_ = in.replica.Cut(in.alive)
 	if n := p.keylessRequests.Load(); n > 0 {
 		p.Log.Warn("cutting requests without a key that did not finish in time", "requests", n)
 	}
 	p.cutKeyless()
+
 	if p.state.load().CutsLast() {
 		return nil
 	}
@@ -121,9 +131,10 @@ func (p *proxy) stopApplication() error {
 	return p.app.stop()
 }
 
-// closeServer lets the requests that are being forwarded run for forwardingTime.
+// closeServer shuts down the proxy's server. Requests that it is forwarding to other replicas get at
+// least forwardingTime to finish.
 func (p *proxy) closeServer(in *instance, forwardingTime time.Duration) {
 	closing := time.AfterFunc(max(minCloseTime, forwardingTime+time.Second), func() { _ = p.server.Close() })
 	defer closing.Stop()
-	_ = in.router.Shutdown(context.Background(), p.server) // it would repeat in.releaseErr
+	_ = in.router.Shutdown(context.Background(), p.server) // its error would repeat in.releaseErr
 }

@@ -10,43 +10,65 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// listenerID identifies the socket that listens on a local address, or returns 0. It reveals a restart
-// that was too fast for a connection to be refused. See sock_diag(7).
+// listenerID returns the kernel's unique ID, or cookie, of the socket that listens on a local address.
+// It returns 0 if there is none, or if the query fails. A change of the ID reveals a restart of the
+// application that was too fast for any connection to be refused. See sock_diag(7).
 func listenerID(address netip.AddrPort) uint64 {
-	fd, err := unix.Socket(unix.AF_NETLINK, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, unix.NETLINK_SOCK_DIAG)
+	const socketType = unix.SOCK_DGRAM | unix.SOCK_CLOEXEC | unix.SOCK_NONBLOCK
+	fd, err := unix.Socket(unix.AF_NETLINK, socketType, unix.NETLINK_SOCK_DIAG)
 	if err != nil {
 		return 0
 	}
 	defer func() { _ = unix.Close(fd) }()
-	var request struct {
-		Header           unix.NlMsghdr
-		Family, Protocol uint8
-		_                [6]byte
-		ID               socketID
-	}
-	request.Header = unix.NlMsghdr{Len: uint32(binary.Size(request)), Type: unix.SOCK_DIAG_BY_FAMILY, Flags: unix.NLM_F_REQUEST}
-	request.Family = unix.AF_INET6
-	request.Protocol = unix.IPPROTO_TCP
-	request.ID.Cookie = math.MaxUint64
-	if copy(request.ID.Address[:], address.Addr().Unmap().AsSlice()) == net.IPv4len {
-		request.Family = unix.AF_INET
-	}
-	binary.BigEndian.PutUint16(request.ID.Port[:], address.Port())
-	var response struct {
-		Header unix.NlMsghdr
-		_      [4]byte
-		ID     socketID
-	}
+
 	// The kernel responds during the write. If that fails, so does the read.
-	buffer, _ := binary.Append(nil, binary.NativeEndian, request)
+	buffer, _ := binary.Append(nil, binary.NativeEndian, newDiagRequest(address))
 	_, _ = unix.Write(fd, buffer)
 	if _, err := unix.Read(fd, buffer); err != nil {
 		return 0
 	}
-	if _, err := binary.Decode(buffer, binary.NativeEndian, &response); err != nil || response.Header.Type != unix.SOCK_DIAG_BY_FAMILY {
+
+	var response diagResponse
+	_, err = binary.Decode(buffer, binary.NativeEndian, &response)
+	if err != nil || response.Header.Type != unix.SOCK_DIAG_BY_FAMILY {
 		return 0
 	}
 	return response.ID.Cookie
+}
+
+// diagRequest is a netlink message with a struct inet_diag_req_v2.
+type diagRequest struct {
+	Header   unix.NlMsghdr
+	Family   uint8
+	Protocol uint8
+	_        [6]byte
+	ID       socketID
+}
+
+// newDiagRequest returns the query for the TCP socket that listens on address.
+func newDiagRequest(address netip.AddrPort) diagRequest {
+	request := diagRequest{Family: unix.AF_INET6, Protocol: unix.IPPROTO_TCP}
+	request.Header = unix.NlMsghdr{
+		Len:   uint32(binary.Size(request)),
+		Type:  unix.SOCK_DIAG_BY_FAMILY,
+		Flags: unix.NLM_F_REQUEST,
+	}
+
+	ip := address.Addr().Unmap()
+	if ip.Is4() {
+		request.Family = unix.AF_INET
+	}
+	copy(request.ID.Address[:], ip.AsSlice())
+	binary.BigEndian.PutUint16(request.ID.Port[:], address.Port())
+	request.ID.Cookie = math.MaxUint64 // INET_DIAG_NOCOOKIE, which matches any
+	return request
+}
+
+// diagResponse is a netlink message with the beginning of a struct inet_diag_msg.
+type diagResponse struct {
+	Header unix.NlMsghdr
+	_      [4]byte
+	ID     socketID
 }
 
 // socketID is struct inet_diag_sockid, without a remote address or interface.
@@ -57,15 +79,22 @@ type socketID struct {
 	Cookie     uint64
 }
 
-// limitUnsentBytes makes writes follow the client's progress. By default, the kernel queues megabytes, and
-// blocks the next write until a third of them have been sent.
+// limitUnsentBytes keeps the kernel's send queue short, so that the proxy's writes show a slow
+// client's progress. By default, the kernel queues megabytes, and blocks the next write until a third
+// of them have been sent.
 func limitUnsentBytes(conn *net.TCPConn) {
-	if raw, err := conn.SyscallConn(); err == nil {
-		_ = raw.Control(func(fd uintptr) { _ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, 64<<10) })
+	const maxUnsentBytes = 64 << 10
+	raw, err := conn.SyscallConn()
+	if err != nil {
+		return
 	}
+	_ = raw.Control(func(fd uintptr) {
+		_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, maxUnsentBytes)
+	})
 }
 
-// pollQuiet reports, without waiting, whether a read of conn would block.
+// pollQuiet reports, without waiting, whether conn is open and has no input. It may consume a byte
+// otherwise. known is false if conn is not a real socket.
 func pollQuiet(conn net.Conn) (quiet, known bool) {
 	upstream, ok := conn.(*upstreamConn)
 	if !ok {

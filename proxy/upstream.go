@@ -17,25 +17,31 @@ import (
 )
 
 const (
-	// keepAliveProof is how long a server must leave an idle connection open before any is reused.
-	keepAliveProof = maxIdleTime * 3 / 2
-	// idleProof is how many idle connections must not block a server. It exceeds the usual numbers of workers.
-	idleProof = 64
-	// The delay before another such test doubles, because each period of reuse may end with a failed request.
-	minRetestDelay, maxRetestDelay = time.Minute, time.Hour
+	// keepAliveTestTime is how long a server must leave an idle connection open before any is reused.
+	keepAliveTestTime = maxIdleTime * 3 / 2
+	// idleTestConns is how many idle connections a server must tolerate before any is reused. It exceeds
+	// the usual numbers of workers.
+	idleTestConns = 64
+	// The delay before the server is tested again doubles within this range, because each period of reuse
+	// may end with a failed request.
+	minRetestDelay = time.Minute
+	maxRetestDelay = time.Hour
 )
 
-// upstream holds connections to the application. It is safe for concurrent use.
+// upstream sends requests to the application, and decides whether they reuse connections. It is safe
+// for concurrent use.
 //
-// HTTP/1 lets a server close an idle connection without notice, and uWSGI does so after every response.
-// A request that crosses the close fails, and cannot be repeated, since it may have been executed. So
-// connections are reused only while the server is known to keep them open.
+// HTTP/1 lets a server close an idle connection without notice, and uWSGI does so after every
+// response. A request that is sent at that moment fails, and cannot be retried, since it may have been
+// executed. So connections are reused only after tests have shown that the server keeps them open.
 type upstream struct {
-	dial         dialFunc
-	single, grpc httponce.Transport
-	pool         *pool
-	reuses       atomic.Bool
-	reuseStopped chan struct{}
+	dial   dialFunc
+	single httponce.Transport // HTTP/1, with a new connection for each request
+	pool   *pool              // HTTP/1, with reused connections
+	grpc   httponce.Transport // HTTP/2
+
+	reuses       atomic.Bool   // requests may use the pool
+	reuseStopped chan struct{} // tells reuseLoop that reuses has become false
 }
 
 // newUpstream returns an upstream that reuses no HTTP/1 connection until reuseLoop runs.
@@ -75,7 +81,8 @@ func (u *upstream) stopReuse() {
 	}
 }
 
-// reuseLoop turns reuse on whenever the server passes the test, until ctx ends.
+// reuseLoop tests the server with the health check request, and turns reuse on if it passes. It tests
+// again some time after a failure, or after the pool has turned reuse off. It runs until ctx ends.
 func (u *upstream) reuseLoop(ctx context.Context, check *http.Request) {
 	for delay := minRetestDelay; ctx.Err() == nil; delay = min(2*delay, maxRetestDelay) {
 		if u.keepsAlive(ctx, check) && u.toleratesIdle(ctx, check) {
@@ -99,15 +106,23 @@ func (u *upstream) keepsAlive(ctx context.Context, check *http.Request) bool {
 	if status == 0 {
 		return false
 	}
-	_ = conn.SetDeadline(time.Now().Add(keepAliveProof))
+
+	// The idle connection must stay open and silent, so this read must time out.
+	_ = conn.SetDeadline(time.Now().Add(keepAliveTestTime))
 	_, err := conn.reader.Peek(1)
 	if !errors.Is(err, os.ErrDeadlineExceeded) {
 		return false
 	}
-	withBody, _ := http.NewRequest(check.Method, check.URL.String(), strings.NewReader("{ } ")) // spoils a request line
+
+	// If the server does not discard this body, it becomes the start of the next request line. That makes
+	// the next check malformed, and changes its status.
+	withBody, _ := http.NewRequest(check.Method, check.URL.String(), strings.NewReader("{ } "))
 	withBody.Header.Set("User-Agent", check.UserAgent())
 	withBody.Header.Set("Content-Type", "application/json")
-	return conn.statusOf(withBody) != 0 && conn.statusOf(check) == status
+	if conn.statusOf(withBody) == 0 {
+		return false
+	}
+	return conn.statusOf(check) == status
 }
 
 // toleratesIdle reports whether the server responds to check while it has idle connections. If each of
@@ -115,7 +130,7 @@ func (u *upstream) keepsAlive(ctx context.Context, check *http.Request) bool {
 func (u *upstream) toleratesIdle(ctx context.Context, check *http.Request) bool {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	for range idleProof {
+	for range idleTestConns {
 		if _, status := u.openTest(ctx, check); status == 0 {
 			return false
 		}
@@ -129,7 +144,8 @@ type testConn struct {
 	reader *bufio.Reader
 }
 
-// openTest returns a connection that is closed when ctx ends, and the [testConn.statusOf] check on it.
+// openTest opens a connection, and sends check on it. It returns the status of the response, or 0
+// after a failure. The connection is closed when ctx ends.
 func (u *upstream) openTest(ctx context.Context, check *http.Request) (testConn, int) {
 	dialing, cancel := context.WithTimeout(ctx, maxIdleTime)
 	defer cancel()
@@ -142,7 +158,8 @@ func (u *upstream) openTest(ctx context.Context, check *http.Request) (testConn,
 	return c, c.statusOf(check)
 }
 
-// statusOf returns the status of the response to r, or 0 if it is late or ends the connection.
+// statusOf sends r, and returns the status of the response, or 0 if that is late or ends the
+// connection.
 func (c testConn) statusOf(r *http.Request) int {
 	_ = c.SetDeadline(time.Now().Add(maxIdleTime))
 	_ = r.Write(c) // if it fails, so does the read

@@ -1,6 +1,9 @@
 // Package core has the decisions of package proxy, without locks, clocks or I/O: when the proxy is
-// ready, when its application has hung, and when a key that was cut can be released. Start with [Core].
+// ready, when its application has hung, and when a key can be released after a cut. Start with [Core].
 // When a key can move at all is decided in holder/ondemand/internal/handover.
+//
+// A cut is the end of a connection to the application before its response is complete. An application
+// may react to a cut by saving the key's state, so the key must not be released immediately.
 //
 // All times are readings of one monotonic clock. Nothing here is safe for concurrent use.
 package core
@@ -20,9 +23,16 @@ const (
 	LongAgo = time.Duration(math.MinInt64)
 )
 
+// silenceOnset is how close to the application's latest response a request must have been sent to
+// count as a possible cause of the silence that followed.
+const silenceOnset = 2 * TickInterval
+
 // Config holds the settings on which the decisions depend.
 type Config struct {
-	HangTimeout, GracePeriod time.Duration
+	// HangTimeout is how long the application may be silent, or fail its health check.
+	HangTimeout time.Duration
+	// GracePeriod is how long an application without callbacks has to save a key after a cut.
+	GracePeriod time.Duration
 	// Supervised means that the proxy runs the application, and so learns when it exits.
 	Supervised bool
 	// Callbacks means that the application confirms when it has stopped a key.
@@ -61,8 +71,8 @@ type Core struct {
 
 	health      Health
 	respondedAt time.Duration // the latest tick that saw a response
-	// silence and failure are how long the application has been silent, and has failed its check.
-	silence, failure time.Duration
+	silence     time.Duration // how long the application has sent nothing
+	failure     time.Duration // how long it has been failing its check
 }
 
 // New returns the state of a proxy whose application is starting.
@@ -101,18 +111,21 @@ func (c *Core) CheckFailed() {
 type Activity struct {
 	// Responded means that it has sent anything, on any connection.
 	Responded bool
-	// OldestBlocked is when the oldest of its requests began that are waiting for their client, or Never.
+	// OldestBlocked considers the requests that are waiting for a slow client. It is when the oldest of
+	// them was sent to the application, or Never if there is none.
 	OldestBlocked time.Duration
 }
 
-// Tick records that [TickInterval] has passed.
+// Tick records that [TickInterval] has passed, and decides whether the application has hung or failed.
 func (c *Core) Tick(now time.Duration, a Activity) {
 	if c.health == Starting || c.phase == Exiting {
 		return
 	}
-	// Slow clients may occupy all threads. Requests that began well into the silence cannot have
-	// caused it, and must not excuse it, or steady traffic would hide a hang forever.
-	excused := a.OldestBlocked <= c.respondedAt+2*TickInterval
+
+	// Silence does not count while slow clients may be occupying all the application's threads. That
+	// excuse holds only for requests from before the silence or its onset. Later ones cannot have caused
+	// it, and steady traffic would otherwise hide a hang forever.
+	excused := a.OldestBlocked <= c.respondedAt+silenceOnset
 	switch {
 	case a.Responded:
 		c.silence = 0
@@ -120,6 +133,7 @@ func (c *Core) Tick(now time.Duration, a Activity) {
 	case !excused:
 		c.silence += TickInterval
 	}
+
 	if c.health == Failing {
 		c.failure += TickInterval
 	}
@@ -131,10 +145,11 @@ func (c *Core) Tick(now time.Duration, a Activity) {
 	}
 }
 
-// PrecedesSilence reports whether a request was sent at about the time of the latest response. Health
-// checks provoke one per tick, so if a request has hung the application, it is one of those.
+// PrecedesSilence reports whether a request was sent at about the time of the application's latest
+// response. A working application responds to a health check at every tick, so a request that has hung
+// it must have been sent then.
 func (c Core) PrecedesSilence(sentAt time.Duration) bool {
-	return (sentAt - c.respondedAt).Abs() <= 2*TickInterval
+	return (sentAt - c.respondedAt).Abs() <= silenceOnset
 }
 
 // Ready reports whether the proxy wants requests from load balancers, and keys from its peers.
@@ -147,28 +162,37 @@ func (c Core) StartsKeys() bool { return c.phase < Cutting }
 // must keep its keys until then. At other times, it means that the application has lost its state.
 func (c Core) AwaitsExit() bool { return c.config.Supervised && c.phase != Serving }
 
-// CutsLast reports whether a shutdown postpones its cuts until it terminates the application. It does if
-// the exit is the only sign that the application has finished with a connection.
+// CutsLast reports whether a shutdown postpones all cuts until just before it terminates the
+// application. Without callbacks, only the exit proves that the application has finished saving. A key
+// that was cut earlier would be unavailable until then.
 func (c Core) CutsLast() bool { return c.config.Supervised && !c.config.Callbacks }
 
 // LoseSupervision records that the exit of the command does not show that of the application.
 func (c *Core) LoseSupervision() { c.config.Supervised = false }
 
-// Cuts says when connections for a key last ended without a complete response, or has [LongAgo].
-type Cuts struct{ Any, WebSocket time.Duration }
-
-// MayBeSaving reports whether a key without connections must still wait for the exit. The grace period
-// does not suffice in a shutdown, when many WebSockets close together.
-func (c Core) MayBeSaving(cuts Cuts) bool {
-	return c.CutsLast() && c.phase != Serving && cuts.WebSocket+c.config.GracePeriod > c.leftAt
+// Cuts says when a key's connections were last cut. A time is [LongAgo] if that has never happened.
+type Cuts struct {
+	Any       time.Duration // the latest cut of any connection
+	WebSocket time.Duration // the latest end of a WebSocket
 }
 
-// ReleaseAt returns when an application without callbacks counts as done with a key that stops at now. Its
-// exit always counts.
+// MayBeSaving reports whether a shutdown must keep a key until the application exits, even though the
+// key has no connections left. That is so if one of its WebSockets closed during the shutdown or just
+// before. Many close together then, so saving can take longer than the grace period.
+func (c Core) MayBeSaving(cuts Cuts) bool {
+	shuttingDown := c.phase != Serving
+	graceOverlapsShutdown := cuts.WebSocket+c.config.GracePeriod > c.leftAt
+	return c.CutsLast() && shuttingDown && graceOverlapsShutdown
+}
+
+// ReleaseAt returns when a key that stops at now can be released, if the application has no callbacks.
+// That is normally the end of the grace period. [Never] means that the key must wait for the
+// application's exit, which ends any wait.
 func (c Core) ReleaseAt(cuts Cuts, now time.Duration) time.Duration {
 	graceEnds := cuts.Any + c.config.GracePeriod
-	wasCutLast := c.CutsLast() && c.phase >= Cutting && now < graceEnds
-	if wasCutLast || c.phase >= Draining && c.MayBeSaving(cuts) {
+	cutByShutdown := c.CutsLast() && c.phase >= Cutting && now < graceEnds
+	mayBeSaving := c.phase >= Draining && c.MayBeSaving(cuts)
+	if cutByShutdown || mayBeSaving {
 		return Never
 	}
 	return graceEnds

@@ -11,13 +11,18 @@ import (
 	"golang.org/x/net/http/httpguts"
 )
 
-// Headers, query parameters and cookies are all named fields. Parsers differ in how they normalize a
-// name, where they split fields, and which of two they take. So there must be at most one field that
-// resembles the key's, and it must have exactly that name.
+// This file finds a key in a header, a query parameter or a cookie, which are all named fields.
+//
+// The application's parser must find the same key. But parsers differ in how they normalize a name,
+// where they split fields, and which of two they take: given "room_id=a&room.id=b", PHP finds that
+// room_id is b. So a request may have only one field that resembles the key's, and that field must
+// have exactly the configured name.
 
+// fold removes differences of case. Going through upper case also maps letters such as 'ſ' to 's'.
 func fold(s string) string { return strings.ToLower(strings.ToUpper(s)) }
 
-// skeleton returns what is left of a name after any normalization: its letters and digits.
+// skeleton returns the letters and digits of a name, in lower case: "Room_ID" becomes "roomid". Some
+// parser may confuse two names that have the same skeleton.
 func skeleton(name string) string {
 	return strings.Map(func(c rune) rune {
 		if unicode.IsLetter(c) || unicode.IsDigit(c) {
@@ -33,8 +38,11 @@ func hasSkeleton(name, want string) bool {
 	mayEnd := func(c rune) bool { return c == '[' || c == ']' || c == 0 }
 	for part := range strings.FieldsFuncSeq(unescape(name), mayEnd) {
 		rest, matches := strings.CutPrefix(want, skeleton(part))
-		if !matches || rest == "" {
-			return matches
+		if !matches {
+			return false
+		}
+		if rest == "" {
+			return true
 		}
 		want = rest
 	}
@@ -51,9 +59,11 @@ func unescape(s string) string {
 	for part := range strings.SplitSeq(after, "%") {
 		b, _ := hex.DecodeString(part[:min(2, len(part))])
 		if len(b) == 1 {
-			decoded = append(append(decoded, b[0]), part[2:]...)
+			decoded = append(decoded, b[0])
+			decoded = append(decoded, part[2:]...)
 		} else {
-			decoded = append(append(decoded, '%'), part...)
+			decoded = append(decoded, '%')
+			decoded = append(decoded, part...)
 		}
 	}
 	return string(decoded)
@@ -63,10 +73,12 @@ func ambiguousField(kind, name string) error {
 	return invalidf("send the %s %q once, and no other with a similar name", kind, name)
 }
 
+// headerKey returns the key in the header with that name, or "".
 func headerKey(h http.Header, name string) (string, error) {
 	want := skeleton(name)
 	for other, values := range h {
-		if (other != name || len(values) > 1) && hasSkeleton(other, want) {
+		isExtra := other != name || len(values) > 1
+		if isExtra && hasSkeleton(other, want) {
 			return "", ambiguousField("header", name)
 		}
 	}
@@ -83,14 +95,18 @@ func checkEndToEnd(h http.Header, name string) error {
 
 // fieldList is the syntax of a list of NAME=VALUE fields.
 type fieldList struct {
+	// kind is what error messages call a field.
 	kind string
-	// separator is the standard one. Some parsers also split at the characters of others.
-	separator, others string
+	// separator is what the standard puts between fields.
+	separator string
+	// otherSeparators has the characters at which some parsers also split.
+	otherSeparators string
 	// mayRepeat allows equal fields. A browser sends those if it has a cookie for two scopes.
 	mayRepeat bool
 }
 
-// find returns the undecoded value of a field.
+// find returns the undecoded value of the field with that name, or "". It fails if a parser could find
+// a different value.
 func (l fieldList) find(list, name string) (value string, err error) {
 	want := skeleton(name)
 	found := false
@@ -99,14 +115,15 @@ func (l fieldList) find(list, name string) (value string, err error) {
 		rest, isKey := strings.CutPrefix(field, name+"=")
 		repeats := l.mayRepeat && rest == value
 		if isKey && (!found || repeats) {
-			value, found = rest, true
+			value = rest
+			found = true
 			continue
 		}
 		if l.resembles(field, want) {
 			return "", ambiguousField(l.kind, name)
 		}
 	}
-	if i := strings.IndexAny(value, l.others); i >= 0 {
+	if i := strings.IndexAny(value, l.otherSeparators); i >= 0 {
 		return "", invalidf("the %s %q contains %q; encode it as %%%02X", l.kind, name, value[i], value[i])
 	}
 	return value, nil
@@ -114,19 +131,26 @@ func (l fieldList) find(list, name string) (value string, err error) {
 
 // resembles reports whether some parser could find a name with the skeleton want in field.
 func (l fieldList) resembles(field, want string) bool {
-	assignments := strings.Split(field, "=")
-	for i, name := range assignments[:len(assignments)-1] {
+	// Whatever precedes an "=" could end in a name.
+	parts := strings.Split(field, "=")
+	for i, name := range parts[:len(parts)-1] {
 		name = strings.TrimSpace(name)
-		split := strings.LastIndexAny(name, l.others)
-		if i == 0 && hasSkeleton(name, want) || split >= 0 && hasSkeleton(name[split:], want) {
+		if i == 0 && hasSkeleton(name, want) {
+			return true
+		}
+		// A name can also follow a nonstandard separator, as "room" does in "a=1;room=2".
+		split := strings.LastIndexAny(name, l.otherSeparators)
+		if split >= 0 && hasSkeleton(name[split:], want) {
 			return true
 		}
 	}
 	return false
 }
 
+// queryKey returns the key in the query parameter with that name, or "".
 func queryKey(query, name string) (string, error) {
-	value, err := fieldList{kind: "query parameter", separator: "&", others: ";"}.find(query, name)
+	syntax := fieldList{kind: "query parameter", separator: "&", otherSeparators: ";"}
+	value, err := syntax.find(query, name)
 	if err != nil {
 		return "", err
 	}
@@ -137,11 +161,13 @@ func queryKey(query, name string) (string, error) {
 	return key, nil
 }
 
+// cookieKey returns the key in the cookie with that name, or "".
 func cookieKey(h http.Header, name string) (string, error) {
 	if err := checkEndToEnd(h, "Cookie"); err != nil {
 		return "", err
 	}
-	value, err := fieldList{kind: "cookie", separator: ";", others: ", \t", mayRepeat: true}.find(strings.Join(h["Cookie"], ";"), name)
+	syntax := fieldList{kind: "cookie", separator: ";", otherSeparators: ", \t", mayRepeat: true}
+	value, err := syntax.find(strings.Join(h["Cookie"], ";"), name)
 	if err != nil {
 		return "", err
 	}
@@ -175,12 +201,13 @@ func setCookie(response *http.Response, name string) (value string) {
 	return value
 }
 
-// deletesCookie leaves out the value, of which net/http accepts fewer than browsers do.
+// deletesCookie reports whether the attributes of a Set-Cookie header delete the cookie. It parses
+// them with an empty value, because net/http rejects some values that browsers accept.
 func deletesCookie(attributes string) bool {
 	c, err := http.ParseSetCookie("name=;" + attributes)
 	if err != nil {
 		return false
 	}
 	expired := !c.Expires.IsZero() && c.Expires.Before(time.Now())
-	return c.MaxAge < 0 || c.MaxAge == 0 && expired
+	return c.MaxAge < 0 || (c.MaxAge == 0 && expired)
 }

@@ -7,7 +7,8 @@ import (
 	"strings"
 )
 
-// domains holds what follows the key in each host pattern, such as ".example.com".
+// domains finds a key in the host name of a request. It holds what follows the key in each pattern:
+// ".example.com" for "{key}.example.com", or "" if the whole host is the key.
 type domains []string
 
 func isHostName(s string) bool { return notInHostName(s) == "" }
@@ -18,6 +19,7 @@ func notInHostName(s string) string {
 	return rest[:min(1, len(rest))]
 }
 
+// canonicalHost returns host in lower case, without quotes, a port or a trailing dot.
 func canonicalHost(host string) string {
 	host = strings.Trim(host, " \t\"")
 	if name, port, err := net.SplitHostPort(host); err == nil && strings.Trim(port, "0123456789") == "" {
@@ -38,25 +40,31 @@ func (ds domains) key(r *http.Request) (string, error) {
 	}
 	for _, host := range forwardedHosts(r.Header) {
 		if other, err := ds.keyOf(canonicalHost(host)); err != nil || other != key {
-			return "", invalidf("the host is %.100q, but was forwarded as %.100q; have the load balancer keep the Host header", r.Host, host)
+			return "", invalidf("the host is %.100q, but was forwarded as %.100q; "+
+				"have the load balancer keep the Host header",
+				r.Host, host)
 		}
 	}
 	return key, nil
 }
 
+// forwardedHosts returns every host that load balancers report in X-Forwarded-Host and Forwarded.
 func forwardedHosts(h http.Header) (hosts []string) {
 	for _, value := range h["X-Forwarded-Host"] {
 		hosts = append(hosts, strings.Split(value, ",")...)
 	}
 	for _, value := range h["Forwarded"] {
 		for _, rest := range strings.Split(strings.ToLower(value), "host=")[1:] {
-			hosts = append(hosts, rest[:strings.IndexAny(rest+";", ";,")])
+			end := strings.IndexAny(rest+";", ";,")
+			hosts = append(hosts, rest[:end])
 		}
 	}
 	return hosts
 }
 
-// keyOf rejects a host in another domain, in which a framework would still find a subdomain.
+// keyOf returns the key in a canonical host. An IP address has no key, and unless the whole host is
+// the key, nor do localhost and the bare domain. A host in any other domain is an error, because a
+// framework would still take its subdomain for a tenant.
 func (ds domains) keyOf(host string) (string, error) {
 	if ip, err := netip.ParseAddr(strings.Trim(host, "[]")); err == nil && ip.Zone() == "" {
 		return "", nil
@@ -64,13 +72,16 @@ func (ds domains) keyOf(host string) (string, error) {
 	if !isHostName(host) {
 		return "", invalidf("the host contains %q; use letters, digits and hyphens, or Punycode", notInHostName(host))
 	}
+
 	keyless := host == "localhost"
 	for _, domain := range ds {
 		key, found := strings.CutSuffix(host, domain)
 		if found && (domain == "" || !strings.Contains(key, ".")) {
 			return key, nil
 		}
-		keyless = keyless || "."+host == domain
+		if "."+host == domain {
+			keyless = true
+		}
 	}
 	if keyless {
 		return "", nil

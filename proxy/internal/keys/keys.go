@@ -3,7 +3,7 @@
 // An unmodified application finds the tenant by its own parser. If that disagreed with this package, a
 // replica would serve a tenant that it does not own. Three rules prevent that, for any framework:
 //
-//  1. A request needs a key, unless the user has listed it.
+//  1. A request needs a key, unless it is listed, which means that it matches a --keyless pattern.
 //  2. Wherever a key could be, the request must be written so plainly that it has only one reading.
 //  3. All keys in a request must be equal.
 //
@@ -50,15 +50,20 @@ type Config struct {
 
 // Rules says where requests have their keys. It is immutable.
 type Rules struct {
-	patterns                 []string
-	paths                    []prefix
-	domains                  domains
-	headers, params, cookies []string
-	keyless                  []listing
-	callback                 prefix // nil without callbacks
+	patterns []string // the values of --key, for error messages
+
+	// The same patterns, by where they have the key.
+	paths   []prefix
+	domains domains
+	headers []string
+	params  []string
+	cookies []string
+
+	keyless  []listing
+	callback prefix // nil without callbacks
 }
 
-// Parse returns a [*lease.InvalidError] for each invalid pattern.
+// Parse returns the rules for c. The error has a [*lease.InvalidError] for each invalid pattern.
 func Parse(c Config) (*Rules, error) {
 	rules := &Rules{patterns: c.Keys}
 	if u, err := url.Parse(c.Callback); err == nil && u.Path != "" {
@@ -76,15 +81,20 @@ func Parse(c Config) (*Rules, error) {
 	return rules, errors.Join(faults...)
 }
 
+// add parses one --key pattern.
 func (rules *Rules) add(pattern string) error {
 	invalid := &lease.InvalidError{
-		Field: "key", Problem: fmt.Sprintf("is %q", pattern),
-		Limit: "'/PREFIX/{key}/', 'HEADER: {key}', '?PARAMETER={key}', 'Cookie: NAME={key}' or '{key}.DOMAIN'",
+		Field:   "key",
+		Problem: fmt.Sprintf("is %q", pattern),
+		Limit:   "'/PREFIX/{key}/', 'HEADER: {key}', '?PARAMETER={key}', 'Cookie: NAME={key}' or '{key}.DOMAIN'",
 	}
 	before, after, found := strings.Cut(pattern, placeholder)
 	header, value, isHeader := strings.Cut(before, ":")
-	header, value = http.CanonicalHeaderKey(header), strings.TrimSpace(value)
-	isHost := before == "" || header == "Host" && value == ""
+	header = http.CanonicalHeaderKey(header)
+	value = strings.TrimSpace(value)
+	isHost := before == "" || (header == "Host" && value == "")
+	isWholeHeader := isHeader && value == ""
+
 	switch {
 	case !found:
 		return invalid
@@ -98,7 +108,7 @@ func (rules *Rules) add(pattern string) error {
 		rules.params = append(rules.params, strings.TrimSuffix(before[1:], "="))
 	case header == "Cookie" && isAssignment(value):
 		rules.cookies = append(rules.cookies, strings.TrimSuffix(value, "="))
-	case isHeader && value == "" && header != "Cookie" && httpguts.ValidHeaderFieldName(header):
+	case isWholeHeader && header != "Cookie" && httpguts.ValidHeaderFieldName(header):
 		rules.headers = append(rules.headers, header)
 	default:
 		return invalid
@@ -128,6 +138,7 @@ func (rules *Rules) Find(r *http.Request) (string, error) {
 	if err := rules.checkCallback(path); err != nil {
 		return "", err
 	}
+
 	var found agreement
 	for _, p := range rules.paths {
 		key, err := p.key(path)
@@ -145,8 +156,10 @@ func (rules *Rules) Find(r *http.Request) (string, error) {
 	for _, name := range rules.cookies {
 		found.add(cookieKey(r.Header, name))
 	}
+
 	if found.err == nil && found.key == "" && !rules.lists(r) {
-		return "", fmt.Errorf("%w: add it as in '%s', or have the path listed with --keyless", ErrMissing, strings.Join(rules.patterns, "' or '"))
+		return "", fmt.Errorf("%w: add it as in '%s', or have the path listed with --keyless",
+			ErrMissing, strings.Join(rules.patterns, "' or '"))
 	}
 	return found.result()
 }
@@ -163,12 +176,14 @@ func (rules *Rules) checkCallback(path []string) error {
 	return err
 }
 
+// lists reports whether r matches a --keyless pattern.
 func (rules *Rules) lists(r *http.Request) bool {
 	return slices.ContainsFunc(rules.keyless, func(l listing) bool { return l.matches(r) })
 }
 
-// listsLiteral reports whether r is listed by a pattern that spells out a segment of its path. As in
-// [http.ServeMux], /static/ then takes precedence over /{key}/.
+// listsLiteral reports whether r matches a --keyless pattern that has no wildcard at the given
+// segment. That segment is then not a key: as in [http.ServeMux], /static/ takes precedence over
+// /{key}/.
 func (rules *Rules) listsLiteral(r *http.Request, segment int) bool {
 	return slices.ContainsFunc(rules.keyless, func(l listing) bool { return l.hasLiteral(segment) && l.matches(r) })
 }
@@ -185,13 +200,14 @@ func (rules *Rules) Named(response *http.Response) (string, error) {
 	return found.result()
 }
 
-// agreement collects the keys in a message.
+// agreement collects the keys that the patterns find in one request or response, and checks that they
+// are equal. It keeps the first error.
 type agreement struct {
 	key string
 	err error
 }
 
-// add takes the result of one pattern. An empty key is none.
+// add records the result of one pattern. An empty key means that the pattern has found none.
 func (a *agreement) add(key string, err error) {
 	switch {
 	case a.err != nil:
@@ -204,14 +220,16 @@ func (a *agreement) add(key string, err error) {
 	}
 }
 
-// result rejects what parsers replace or trim, since two such keys could be one tenant.
+// result returns the percent-encoded key. It rejects a key with characters that parsers replace or
+// trim, because the application could take two such keys for one tenant.
 func (a *agreement) result() (string, error) {
 	if a.err != nil {
 		return "", a.err
 	}
 	for i, c := range a.key {
 		if c == utf8.RuneError || unicode.IsControl(c) {
-			return "", invalidf("it contains the byte 0x%02X; use printable UTF-8, or encode the ID as hexadecimal", a.key[i])
+			return "", invalidf("it contains the byte 0x%02X; use printable UTF-8, or encode the ID as hexadecimal",
+				a.key[i])
 		}
 	}
 	encoded := url.PathEscape(a.key)
@@ -221,7 +239,8 @@ func (a *agreement) result() (string, error) {
 	case a.key == "." || a.key == "..":
 		return "", invalidf("it is %q, which is not a file name; add a prefix", a.key)
 	case len(encoded) > maxBytes:
-		return "", invalidf("it has %d bytes when percent-encoded, and the limit is %d; use a shorter ID, or a hash", len(encoded), maxBytes)
+		return "", invalidf("it has %d bytes when percent-encoded, and the limit is %d; use a shorter ID, or a hash",
+			len(encoded), maxBytes)
 	}
 	return encoded, nil
 }

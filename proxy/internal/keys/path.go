@@ -25,7 +25,9 @@ func splitPath(r *http.Request) ([]string, error) {
 			return nil, invalidf(`the path contains ".."; send the resolved path`)
 		}
 	}
-	sent := cmp.Or(r.URL.RawPath, r.URL.EscapedPath()) // the latter decodes %2F if anything else needs encoding
+
+	// Prefer RawPath, because EscapedPath turns %2F into a slash if anything else needs encoding.
+	sent := cmp.Or(r.URL.RawPath, r.URL.EscapedPath())
 	segments := strings.Split(sent, "/")[1:]
 	for i := range segments {
 		segments[i], _ = url.PathUnescape(segments[i]) // the server has validated it
@@ -33,9 +35,11 @@ func splitPath(r *http.Request) ([]string, error) {
 	return segments, nil
 }
 
-// plainSegment returns segment i if every server finds the same, or "" at the end of the path.
+// plainSegment returns segment i, or "" if the path ends before it. It fails if servers could disagree
+// about what the segment is.
 func plainSegment(path []string, i int) (string, error) {
-	if i >= len(path) || i == len(path)-1 && path[i] == "" {
+	afterTrailingSlash := i == len(path)-1 && path[i] == ""
+	if i >= len(path) || afterTrailingSlash {
 		return "", nil
 	}
 	segment := path[i]
@@ -46,7 +50,8 @@ func plainSegment(path []string, i int) (string, error) {
 		}
 	}
 	if segment == "" || segment == "." || strings.TrimSpace(segment) != segment {
-		return "", invalidf("the path has the segment %.50q, which some servers drop or trim; send the resolved path", segment)
+		return "", invalidf("the path has the segment %.50q, which some servers drop or trim; send the resolved path",
+			segment)
 	}
 	return segment, nil
 }
@@ -62,6 +67,7 @@ func isWildcard(segment string) bool {
 	return strings.HasPrefix(segment, "{") && strings.HasSuffix(segment, "}")
 }
 
+// isPathPrefix reports whether s can precede the key in a path pattern, as "/api/{version}/" can.
 func isPathPrefix(s string) bool {
 	for _, segment := range newPrefix(s) {
 		if isWildcard(segment) {
@@ -74,7 +80,8 @@ func isPathPrefix(s string) bool {
 	return strings.HasPrefix(s, "/") && strings.HasSuffix(s, "/")
 }
 
-// matches ignores case, as some routers do. Sending a request to an owner needlessly does no harm.
+// matches reports whether path begins with p. It ignores case, as some routers do. If the
+// application's router does not, the request goes to an owner needlessly, which does no harm.
 func (p prefix) matches(path []string) (bool, error) {
 	for i, want := range p {
 		segment, err := plainSegment(path, i)
@@ -86,7 +93,7 @@ func (p prefix) matches(path []string) (bool, error) {
 	return true, nil
 }
 
-// key returns the segment after p.
+// key returns the segment after p, or "" if path does not begin with p.
 func (p prefix) key(path []string) (string, error) {
 	matches, err := p.matches(path)
 	if !matches {
@@ -102,7 +109,11 @@ type listing struct {
 }
 
 func newListing(pattern string) (l listing, err error) {
-	invalid := &lease.InvalidError{Field: "keyless", Problem: fmt.Sprintf("is %q", pattern), Limit: "a pattern such as /login, /static/ or 'POST /mcp'"}
+	invalid := &lease.InvalidError{
+		Field:   "keyless",
+		Problem: fmt.Sprintf("is %q", pattern),
+		Limit:   "a pattern such as /login, /static/ or 'POST /mcp'",
+	}
 	if strings.ContainsAny(pattern, "*,?") { // the mux would take them literally
 		return l, invalid
 	}
@@ -111,8 +122,10 @@ func newListing(pattern string) (l listing, err error) {
 			err = invalid
 		}
 	}()
+
 	method, path, _ := strings.Cut(pattern, "/")
-	if method != "" && !strings.HasSuffix(method, " ") { // the mux would take a path without its first slash for a host
+	// In a pattern such as "static/", the mux would take "static" for a host.
+	if method != "" && !strings.HasSuffix(method, " ") {
 		return l, invalid
 	}
 	l = listing{mux: http.NewServeMux(), path: newPrefix(path)}
@@ -125,6 +138,7 @@ func (l listing) matches(r *http.Request) bool {
 	return pattern != ""
 }
 
+// hasLiteral reports whether the pattern has a fixed name, not a wildcard, at that segment.
 func (l listing) hasLiteral(segment int) bool {
 	return segment < len(l.path) && !isWildcard(l.path[segment])
 }
