@@ -44,6 +44,7 @@ it can claim the grant.`,
   leasenode acquire orders/7 --owner worker-1 --attr addr=10.0.0.5:8080 --attr version=3`,
 		Args: oneKey,
 	}
+
 	flags := cmd.Flags()
 	flags.StringVar(&call.req.Owner, "owner", "", "owner name")
 	flags.DurationVar(&call.req.TTL, "ttl", defaultTTL, "lease duration, 100ms to 24h")
@@ -51,6 +52,7 @@ it can claim the grant.`,
 	flags.Var(attrs, "attr", "attribute to attach to the lease (repeatable)")
 	flags.StringVar(&call.req.RequestID, "request-id", "", "request ID of the attempt to retry")
 	required(cmd, "owner")
+
 	cmd.RunE = a.action(func(ctx context.Context, args []string) error {
 		call.req.Key = args[0]
 		call.req.Attributes = attrs
@@ -91,30 +93,42 @@ func (q *acquireCall) run(ctx context.Context) error {
 	}
 	return q.app.withCluster(func(c clusterClient) error {
 		if q.wait > 0 {
-			waiter := q.app.newWaitingClient(c, q.req.Key, func(format string, args ...any) { q.app.notice("leasenode: "+format, args...) })
+			report := func(format string, args ...any) { q.app.notice("leasenode: "+format, args...) }
+			waiter := q.app.newWaitingClient(c, q.req.Key, report)
 			defer waiter.outage.stop()
 			c = waiter
 		}
 		result, err := q.acquire(ctx, c)
-		if errors.Is(err, lease.ErrOutcomeUnknown) {
-			if q.wait > 0 && ctx.Err() != nil {
-				err = &interruptedError{key: q.req.Key, cause: context.Cause(ctx), err: err}
-			}
-			return &attemptError{requestID: q.req.RequestID, err: err}
-		}
-		if held, ok := errors.AsType[*lease.HeldError](err); ok && held.Record.Owner == q.req.Owner && !held.Record.Evicted {
-			r := held.Record
-			return &rejectionError{fmt.Sprintf("%q is already held by %q at epoch %d; if that lease is yours, extend it with %s",
-				r.Key, r.Owner, r.Epoch, q.app.suggest("renew", r, "--ttl", exactDuration(q.req.TTL))), err}
-		}
-		if lease.CodeOf(err) == lease.CodeHeld && q.wait == 0 {
-			return fmt.Errorf("%w (see --wait)", err)
-		}
 		if err != nil {
-			return err
+			return q.explain(ctx, err)
 		}
-		return q.app.show(recordOf(result.Record, result.Remaining), func(w io.Writer) { q.app.printGrant(w, result, q.req.TTL) })
+		return q.app.show(recordOf(result.Record, result.Remaining), func(w io.Writer) {
+			q.app.printGrant(w, result, q.req.TTL)
+		})
 	})
+}
+
+// explain adds to the error of an acquire what the user can do next.
+func (q *acquireCall) explain(ctx context.Context, err error) error {
+	if errors.Is(err, lease.ErrOutcomeUnknown) {
+		if q.wait > 0 && ctx.Err() != nil {
+			err = &interruptedError{key: q.req.Key, cause: context.Cause(ctx), err: err}
+		}
+		return &attemptError{requestID: q.req.RequestID, err: err}
+	}
+
+	held, isHeld := errors.AsType[*lease.HeldError](err)
+	if isHeld && held.Record.Owner == q.req.Owner && !held.Record.Evicted {
+		r := held.Record
+		renew := q.app.suggest("renew", r, "--ttl", exactDuration(q.req.TTL))
+		text := fmt.Sprintf("%q is already held by %q at epoch %d; if that lease is yours, extend it with %s",
+			r.Key, r.Owner, r.Epoch, renew)
+		return &rejectionError{text, err}
+	}
+	if lease.CodeOf(err) == lease.CodeHeld && q.wait == 0 {
+		return fmt.Errorf("%w (see --wait)", err)
+	}
+	return err
 }
 
 // interruptedError reports that the user interrupted the wait. The key may have been granted at the
@@ -142,9 +156,18 @@ func (q *acquireCall) acquire(ctx context.Context, c clusterClient) (lease.Resul
 	for {
 		result, latest := q.attempt(ctx, c, time.Until(end))
 		err = lease.KeepUnknown(err, latest)
-		if err == nil || ctx.Err() != nil || !time.Now().Before(end) || !q.canRetry(latest) {
+		if err == nil || ctx.Err() != nil || !time.Now().Before(end) {
 			return result, err
 		}
+		if !q.canRetry(latest) {
+			return result, err
+		}
+		if lease.CodeOf(latest) == lease.CodeLost {
+			// A previous attempt was granted, but the response was lost and the lease has ended. Its
+			// request ID cannot be reused.
+			q.req.RequestID = rand.Text()
+		}
+
 		select {
 		case <-ctx.Done():
 			return result, err
@@ -169,10 +192,7 @@ func (q *acquireCall) canRetry(err error) bool {
 	case code == lease.CodeHeld:
 		return true
 	case code == lease.CodeLost && q.ownID:
-		// A previous attempt was granted, but the response was lost and the lease has ended. Its
-		// request ID cannot be reused.
-		q.req.RequestID = rand.Text()
-		return true
+		return true // with a new request ID
 	default:
 		return isUnavailable(err)
 	}

@@ -110,7 +110,12 @@ func TestUnavailableReads(t *testing.T) {
 		assert.Equal(t, exitUnavailable, got.code, command)
 		assert.NotContains(t, got.stderr, "not applied")
 		assert.Contains(t, got.stderr, "unavailable")
-		assert.Equal(t, command != "status", strings.Contains(got.stderr, `see "leasenode status"`), command+" names status")
+		assert.Equal(
+			t,
+			command != "status",
+			strings.Contains(got.stderr, `see "leasenode status"`),
+			command+" names status",
+		)
 	}
 }
 
@@ -118,9 +123,34 @@ func TestCompletionOfNodesAndOperations(t *testing.T) {
 	dir := t.TempDir()
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "cluster.json"), []byte(`{"nodes":3,"peer_port":7101}`), 0o600))
 	const plain, noSpace = ":4\n", ":6\n"
-	assert.Equal(t, "n1\nn2\nn3\n"+plain, invocation{}.run("__complete", "dev", "restart", "--data-dir", dir, "").stdout, "nodes")
-	assert.Equal(t, "n1\nn2\nn3\n"+plain, invocation{env: []string{"LEASENODE_DATA_DIR=" + dir}}.run("__complete", "dev", "restart", "").stdout, "nodes of the environment")
-	assert.Equal(t, "n1\nn3\n"+plain, invocation{}.run("__complete", "dev", "restart", "--data-dir", dir, "n2", "").stdout, "other nodes")
-	assert.Equal(t, "acquire\nrenew\nrelease\nget\n"+noSpace, invocation{}.run("__complete", "bench", "--op", "").stdout, "operations")
-	assert.Equal(t, "get,acquire\nget,renew\nget,release\n"+noSpace, invocation{}.run("__complete", "bench", "--op", "get,re").stdout, "more operations")
+	assert.Equal(
+		t,
+		"n1\nn2\nn3\n"+plain,
+		invocation{}.run("__complete", "dev", "restart", "--data-dir", dir, "").stdout,
+		"nodes",
+	)
+	assert.Equal(
+		t,
+		"n1\nn2\nn3\n"+plain,
+		invocation{env: []string{"LEASENODE_DATA_DIR=" + dir}}.run("__complete", "dev", "restart", "").stdout,
+		"nodes of the environment",
+	)
+	assert.Equal(
+		t,
+		"n1\nn3\n"+plain,
+		invocation{}.run("__complete", "dev", "restart", "--data-dir", dir, "n2", "").stdout,
+		"other nodes",
+	)
+	assert.Equal(
+		t,
+		"acquire\nrenew\nrelease\nget\n"+noSpace,
+		invocation{}.run("__complete", "bench", "--op", "").stdout,
+		"operations",
+	)
+	assert.Equal(
+		t,
+		"get,acquire\nget,renew\nget,release\n"+noSpace,
+		invocation{}.run("__complete", "bench", "--op", "get,re").stdout,
+		"more operations",
+	)
 }

@@ -25,11 +25,17 @@ func (a *app) backupCommand() *cobra.Command {
 restored cluster never reuses an epoch of the old one.
 
 See docs/operations/backup-restore.md.`,
-		Example: "  leasenode backup save leasenode.backup\n  leasenode backup inspect leasenode.backup\n  leasenode init --restore leasenode.backup",
-		Args:    noArguments,
-		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
+		Example: "  leasenode backup save leasenode.backup\n  leasenode backup inspect leasenode.backup\n" +
+			"  leasenode init --restore leasenode.backup",
+		Args: noArguments,
+		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
-	cmd.AddCommand(a.backupSaveCommand(), a.backupInspectCommand(), a.backupRestoreCommand(), a.backupEndHoldOffCommand())
+	cmd.AddCommand(
+		a.backupSaveCommand(),
+		a.backupInspectCommand(),
+		a.backupRestoreCommand(),
+		a.backupEndHoldOffCommand(),
+	)
 	return cmd
 }
 
@@ -53,8 +59,10 @@ Protect backups like data directories: anyone who can read one can take over lea
   leasenode backup save saved.backup --from-dir /var/lib/leasenode`,
 		Args: arguments{what: "FILE", min: 1, max: 1}.check,
 	}
+
 	cmd.Flags().StringVar(&fromDir, "from-dir", "", "back up the data directory of a stopped node")
 	cmd.Flags().IntVar(&keep, "keep", 0, "number of backups to retain if FILE is a directory (default: all)")
+
 	cmd.RunE = a.action(func(ctx context.Context, args []string) error {
 		if err := checkKeep(args[0], keep); err != nil {
 			return err
@@ -63,17 +71,20 @@ Protect backups like data directories: anyone who can read one can take over lea
 			return a.saveBackup(args[0], keep, func(w io.Writer) error { return inspect.WriteBackup(ctx, fromDir, w) })
 		}
 		return a.withCluster(func(c clusterClient) error {
-			return a.saveBackup(args[0], keep, func(w io.Writer) error {
-				ctx, progressed, cancel := a.withIdleTimeout(ctx)
-				defer cancel()
-				return c.Backup(ctx, writerFunc(func(b []byte) (int, error) {
-					progressed()
-					return w.Write(b)
-				}))
-			})
+			return a.saveBackup(args[0], keep, func(w io.Writer) error { return a.downloadBackup(ctx, c, w) })
 		})
 	})
 	return cmd
+}
+
+// downloadBackup writes a backup of the cluster to w. It fails if no data arrives for too long.
+func (a *app) downloadBackup(ctx context.Context, c clusterClient, w io.Writer) error {
+	ctx, progressed, cancel := a.withIdleTimeout(ctx)
+	defer cancel()
+	return c.Backup(ctx, writerFunc(func(b []byte) (int, error) {
+		progressed()
+		return w.Write(b)
+	}))
 }
 
 type writerFunc func([]byte) (int, error)
@@ -86,7 +97,12 @@ func (a *app) withIdleTimeout(ctx context.Context) (_ context.Context, progresse
 	limit := a.timeoutOr(30 * time.Second)
 	ctx, end := context.WithCancelCause(ctx)
 	timer := time.AfterFunc(limit, func() { end(&timeoutError{limit}) })
-	return ctx, func() { timer.Reset(limit) }, func() { timer.Stop(); end(nil) }
+	progressed = func() { timer.Reset(limit) }
+	cancel = func() {
+		timer.Stop()
+		end(nil)
+	}
+	return ctx, progressed, cancel
 }
 
 func checkKeep(path string, keep int) error {
@@ -121,6 +137,7 @@ func (a *app) saveBackup(path string, keep int, write func(io.Writer) error) err
 		}
 		return err
 	}
+
 	var b backup.Summary
 	var err error
 	if isDir(path) {
@@ -171,10 +188,11 @@ func (a *app) backupInspectCommand() *cobra.Command {
 
 func (a *app) showBackup(s backup.Summary, heading string) error {
 	return a.show(s, func(w io.Writer) {
+		created := s.Created.In(a.zone).Format(time.DateTime + " MST")
 		fmt.Fprint(w, heading)
 		columns(w, [][]string{
 			{"cluster", quote.Cell(s.ClusterID)},
-			{"saved", fmt.Sprintf("%s by node %s", s.Created.In(a.zone).Format(time.DateTime+" MST"), quote.Cell(s.Node))},
+			{"saved", fmt.Sprintf("%s by node %s", created, quote.Cell(s.Node))},
 			{"state", fmt.Sprintf("log index %d, digest %s", s.Index, shortDigest(s.Digest))},
 			{"keys", fmt.Sprintf("%d, %d held", s.Keys, s.Held)},
 			{"sessions", fmt.Sprint(s.Sessions)},
@@ -207,7 +225,9 @@ backup. "leasenode status" shows the time left; "leasenode backup end-hold-off" 
   leasenode backup restore leasenode.backup --no-holders-left`,
 		Args: arguments{what: "FILE", min: 1, max: 1}.check,
 	}
+
 	flags.register(cmd)
+
 	cmd.RunE = a.action(func(ctx context.Context, args []string) error {
 		options, err := flags.options(cmd)
 		if err != nil {
@@ -237,8 +257,10 @@ type restoreFlags struct {
 
 func (f *restoreFlags) register(cmd *cobra.Command) {
 	cmd.Flags().Uint64Var(&f.jump, "jump", 0, "minimum increase over the backup's highest epoch")
-	cmd.Flags().DurationVar(&f.holdOff, "hold-off", 0, "how long to reject acquires (default: the backup's longest TTL, at least 1m)")
-	cmd.Flags().BoolVar(&f.noHoldersLeft, "no-holders-left", false, "skip the hold-off; confirms that all old holders have stopped")
+	cmd.Flags().DurationVar(&f.holdOff, "hold-off", 0,
+		"how long to reject acquires (default: the backup's longest TTL, at least 1m)")
+	cmd.Flags().BoolVar(&f.noHoldersLeft, "no-holders-left", false,
+		"skip the hold-off; confirms that all old holders have stopped")
 	cmd.MarkFlagsMutuallyExclusive("hold-off", "no-holders-left")
 }
 
@@ -262,6 +284,7 @@ type restoreJSON struct {
 // restoreReportInterval is how often a restore prints its progress.
 const restoreReportInterval = 5 * time.Second
 
+// runRestore sends a prepared restore to the cluster, and prints its progress.
 func (a *app) runRestore(ctx context.Context, c clusterClient, restore *backup.Restore) (restoreJSON, error) {
 	ctx, progressed, cancel := a.withIdleTimeout(ctx)
 	defer cancel()
@@ -279,7 +302,8 @@ func (a *app) runRestore(ctx context.Context, c clusterClient, restore *backup.R
 		err = asPartial(err)
 	}
 	if err != nil && (isUnavailable(err) || errors.Is(err, context.Canceled)) {
-		return restoreJSON{}, fmt.Errorf("%w; restored %d of %d keys; rerun the command to resume", err, progress.Keys, restore.Keys)
+		return restoreJSON{}, fmt.Errorf("%w; restored %d of %d keys; rerun the command to resume",
+			err, progress.Keys, restore.Keys)
 	}
 	if err != nil {
 		return restoreJSON{}, err
@@ -287,12 +311,18 @@ func (a *app) runRestore(ctx context.Context, c clusterClient, restore *backup.R
 	if steps == 1 {
 		a.notice("this backup was already restored; nothing changed")
 	}
-	return restoreJSON{Keys: progress.Keys, BaseEpoch: progress.BaseEpoch, HoldOffMS: progress.HoldOff.Milliseconds()}, nil
+	return restoreJSON{
+		Keys:      progress.Keys,
+		BaseEpoch: progress.BaseEpoch,
+		HoldOffMS: progress.HoldOff.Milliseconds(),
+	}, nil
 }
 
 func (r restoreJSON) print(w io.Writer) {
 	fmt.Fprintf(w, "restored %d keys; epochs continue after %d\n", r.Keys, r.BaseEpoch)
 	if holdOff := time.Duration(r.HoldOffMS) * time.Millisecond; holdOff > 0 {
-		fmt.Fprintf(w, "hold-off: no leases are granted for another %s while old leases expire; only fencing protects against holders with a longer TTL\n", roundedDuration(holdOff))
+		fmt.Fprintf(w, "hold-off: no leases are granted for another %s while old leases expire; "+
+			"only fencing protects against holders with a longer TTL\n",
+			roundedDuration(holdOff))
 	}
 }

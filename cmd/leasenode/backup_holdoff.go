@@ -23,10 +23,14 @@ The command is safe to retry and cannot be undone.`,
 		Example: "  leasenode backup end-hold-off --no-holders-left",
 		Args:    noArguments,
 	}
-	cmd.Flags().BoolVar(&noHoldersLeft, "no-holders-left", false, "confirm that all old holders have stopped (required)")
+
+	cmd.Flags().BoolVar(&noHoldersLeft, "no-holders-left", false,
+		"confirm that all old holders have stopped (required)")
+
 	cmd.RunE = a.action(func(ctx context.Context, _ []string) error {
 		if !noHoldersLeft {
-			return usagef("--no-holders-left is required: stop every holder of the old cluster first, or a key can have two owners")
+			return usagef("--no-holders-left is required: " +
+				"stop every holder of the old cluster first, or a key can have two owners")
 		}
 		return a.withCluster(func(c clusterClient) error {
 			ctx, cancel := a.withTimeout(ctx, 0)

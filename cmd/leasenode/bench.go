@@ -33,6 +33,7 @@ exits with code 5. Each run has a unique prefix; clean up with "leasenode retire
   leasenode bench --op get --stale --count 100000 -o json`,
 		Args: noArguments,
 	}
+
 	flags := cmd.Flags()
 	flags.StringSliceVar(&plan.ops, "op", benchOps, "operations to measure: acquire, renew, release, get")
 	flags.IntVar(&plan.clients, "clients", 32, "number of concurrent callers")
@@ -41,6 +42,7 @@ exits with code 5. Each run has a unique prefix; clean up with "leasenode retire
 	flags.IntVar(&plan.keys, "keys", 1000, "keys to acquire in advance; release uses at least --count")
 	flags.DurationVar(&plan.ttl, "ttl", 5*time.Minute, "lease duration; should outlast the run")
 	flags.BoolVar(&stale, "stale", false, "allow stale reads for get")
+
 	cmd.RunE = a.action(func(ctx context.Context, _ []string) error {
 		if cmd.Flags().Changed("duration") && cmd.Flags().Changed("count") {
 			return usagef("--duration and --count are mutually exclusive")
@@ -89,6 +91,7 @@ type benchPlan struct {
 
 const maxBenchClients, maxBenchKeys = 2048, 1_000_000
 
+// validate checks the flags. It also clears the default duration if --count replaces it.
 func (p *benchPlan) validate() error {
 	for _, op := range p.ops {
 		if !slices.Contains(benchOps, op) {
@@ -139,27 +142,8 @@ func (a *app) bench(ctx context.Context, plan benchPlan) error {
 				return &readError{err}
 			}
 		}
-		b := newBench(c, plan)
-		result := benchJSON{Prefix: b.prefix, Clients: plan.clients, Results: []benchResultJSON{}}
-		var failure error
-		for _, op := range plan.ops {
-			a.notice("measuring %s ...", op)
-			m, err := b.measure(ctx, op)
-			if err != nil {
-				failure = fmt.Errorf("prepare to measure %s: %w", op, err)
-				break
-			}
-			failure = m.failure(op)
-			if failure == nil || m.latencies.TotalCount() > 0 {
-				result.Results = append(result.Results, m.result(op))
-			}
-			if failure != nil {
-				break
-			}
-			if m.firstError != nil {
-				a.notice("first %s error: %v", op, m.firstError)
-			}
-		}
+
+		result, failure := a.measureAll(ctx, c, plan)
 		if failure != nil && len(result.Results) == 0 {
 			return failure
 		}
@@ -168,6 +152,31 @@ func (a *app) bench(ctx context.Context, plan benchPlan) error {
 		}
 		return failure
 	})
+}
+
+// measureAll measures one operation after another. It stops at a failure, and returns the results so far.
+func (a *app) measureAll(ctx context.Context, c clusterClient, plan benchPlan) (benchJSON, error) {
+	b := newBench(c, plan)
+	result := benchJSON{Prefix: b.prefix, Clients: plan.clients, Results: []benchResultJSON{}}
+	for _, op := range plan.ops {
+		a.notice("measuring %s ...", op)
+		m, err := b.measure(ctx, op)
+		if err != nil {
+			return result, fmt.Errorf("prepare to measure %s: %w", op, err)
+		}
+
+		failure := m.failure(op)
+		if failure == nil || m.latencies.TotalCount() > 0 {
+			result.Results = append(result.Results, m.result(op))
+		}
+		if failure != nil {
+			return result, failure
+		}
+		if m.firstError != nil {
+			a.notice("first %s error: %v", op, m.firstError)
+		}
+	}
+	return result, nil
 }
 
 // failure returns why the measurement of op is not complete, or nil.
@@ -188,8 +197,14 @@ func (m *measurement) result(op string) benchResultJSON {
 		return float64(min(m.latencies.ValueAtPercentile(percentile), m.slowest.Microseconds())) / 1000
 	}
 	r := benchResultJSON{
-		Op: op, Operations: uint64(m.latencies.TotalCount()), Seconds: seconds, Errors: m.errors,
-		P50MS: ms(50), P95MS: ms(95), P99MS: ms(99), MaxMS: ms(100),
+		Op:         op,
+		Operations: uint64(m.latencies.TotalCount()),
+		Seconds:    seconds,
+		Errors:     m.errors,
+		P50MS:      ms(50),
+		P95MS:      ms(95),
+		P99MS:      ms(99),
+		MaxMS:      ms(100),
 	}
 	if seconds > 0 {
 		r.OperationsPerSecond = float64(m.latencies.TotalCount()) / seconds

@@ -29,11 +29,15 @@ func newBench(c clusterClient, plan benchPlan) *bench {
 
 // measure acquires the keys that op needs, and then measures op.
 func (b *bench) measure(ctx context.Context, op string) (*measurement, error) {
-	limit := load{clients: b.plan.clients, duration: b.plan.duration, count: b.plan.count, silence: b.plan.timeout}
+	workload := load{clients: b.plan.clients, duration: b.plan.duration, count: b.plan.count, silence: b.plan.timeout}
 	if op == "acquire" {
-		limit.request = func(ctx context.Context, _ int) error { _, err := b.acquire(ctx); return err }
-		return limit.run(ctx), nil
+		workload.request = func(ctx context.Context, _ int) error {
+			_, err := b.acquire(ctx)
+			return err
+		}
+		return workload.run(ctx), nil
 	}
+
 	keys := b.plan.keys
 	if op == "release" {
 		keys = max(keys, b.plan.count)
@@ -42,11 +46,11 @@ func (b *bench) measure(ctx context.Context, op string) (*measurement, error) {
 	if err != nil {
 		return nil, err
 	}
-	if op == "release" && (limit.count == 0 || limit.count > keys) {
-		limit.count = keys
+	if op == "release" && (workload.count == 0 || workload.count > keys) {
+		workload.count = keys
 	}
-	limit.request = func(ctx context.Context, i int) error { return b.use(ctx, op, leases[i%keys]) }
-	return limit.run(ctx), nil
+	workload.request = func(ctx context.Context, i int) error { return b.use(ctx, op, leases[i%keys]) }
+	return workload.run(ctx), nil
 }
 
 // prepare acquires n keys. It stops at the first error.
@@ -54,13 +58,14 @@ func (b *bench) prepare(ctx context.Context, n int) ([]lease.Record, error) {
 	leases := make([]lease.Record, n)
 	preparing, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
-	preparation := load{clients: b.plan.clients, count: n, request: func(ctx context.Context, i int) (err error) {
+	preparation := load{clients: b.plan.clients, count: n}
+	preparation.request = func(ctx context.Context, i int) (err error) {
 		leases[i], err = b.acquire(ctx)
 		if err != nil {
 			fail(err)
 		}
 		return err
-	}}
+	}
 	preparation.run(preparing)
 	return leases, context.Cause(preparing)
 }
@@ -68,8 +73,12 @@ func (b *bench) prepare(ctx context.Context, n int) ([]lease.Record, error) {
 func (b *bench) acquire(ctx context.Context) (lease.Record, error) {
 	ctx, cancel := context.WithTimeout(ctx, b.plan.timeout)
 	defer cancel()
+	number := b.keys.Add(1)
 	result, err := b.cluster.Acquire(ctx, lease.AcquireRequest{
-		Key: fmt.Sprintf("%s%d", b.prefix, b.keys.Add(1)), Owner: benchOwner, TTL: b.plan.ttl, RequestID: rand.Text(),
+		Key:       fmt.Sprintf("%s%d", b.prefix, number),
+		Owner:     benchOwner,
+		TTL:       b.plan.ttl,
+		RequestID: rand.Text(),
 	})
 	return result.Record, asUnknownOutcome(err)
 }
@@ -103,41 +112,61 @@ type load struct {
 // run returns when all clients have stopped. Requests in progress at the end of the duration
 // are completed and counted; those in progress when ctx ends are not.
 func (l load) run(ctx context.Context) *measurement {
-	var next, respondedAt atomic.Int64 // request count; time of the last response, relative to start
 	var clients sync.WaitGroup
 	parts := make([]*measurement, l.clients)
-	start := time.Now()
+	progress := &loadProgress{start: time.Now()}
 	for i := range parts {
 		part := newMeasurement()
 		parts[i] = part
-		clients.Go(func() {
-			// Each client sends at least one request.
-			for first := true; ctx.Err() == nil && (first || l.duration == 0 || time.Since(start) < l.duration); first = false {
-				n := int(next.Add(1)) - 1
-				if l.count > 0 && n >= l.count {
-					return
-				}
-				sent := time.Now()
-				err := l.request(ctx, n)
-				if ctx.Err() == nil {
-					part.add(time.Since(sent), err)
-				}
-				if now := time.Since(start); !isUnavailable(err) {
-					respondedAt.Store(int64(now))
-				} else if quiet := now - time.Duration(respondedAt.Load()); l.silence > 0 && quiet >= l.silence {
-					part.unavailable = err
-					return
-				}
-			}
-		})
+		clients.Go(func() { l.runClient(ctx, progress, part) })
 	}
 	clients.Wait()
+
 	whole := newMeasurement()
-	whole.elapsed = time.Since(start)
+	whole.elapsed = time.Since(progress.start)
 	for _, part := range parts {
 		whole.merge(part)
 	}
 	return whole
+}
+
+// loadProgress is what the clients of a load share.
+type loadProgress struct {
+	start       time.Time
+	requests    atomic.Int64 // numbers the requests
+	respondedAt atomic.Int64 // the time of the latest response, relative to start
+}
+
+// runClient sends one request after another, and records them in m. It checks the duration last, so
+// that even a short run measures a request from each client.
+func (l load) runClient(ctx context.Context, progress *loadProgress, m *measurement) {
+	for ctx.Err() == nil {
+		n := int(progress.requests.Add(1)) - 1
+		if l.count > 0 && n >= l.count {
+			return
+		}
+
+		sent := time.Now()
+		err := l.request(ctx, n)
+		if ctx.Err() == nil {
+			m.add(time.Since(sent), err)
+		}
+
+		now := time.Since(progress.start)
+		if isUnavailable(err) {
+			silentFor := now - time.Duration(progress.respondedAt.Load())
+			if l.silence > 0 && silentFor >= l.silence {
+				m.unavailable = err
+				return
+			}
+		} else {
+			progress.respondedAt.Store(int64(now))
+		}
+
+		if l.duration != 0 && time.Since(progress.start) >= l.duration {
+			return
+		}
+	}
 }
 
 // measurement is the result of a load.
@@ -157,7 +186,10 @@ const (
 )
 
 func newMeasurement() *measurement {
-	return &measurement{latencies: hdrhistogram.New(1, maxLatency.Microseconds(), latencyDigits), errors: map[string]int{}}
+	return &measurement{
+		latencies: hdrhistogram.New(1, maxLatency.Microseconds(), latencyDigits),
+		errors:    map[string]int{},
+	}
 }
 
 func (m *measurement) add(took time.Duration, err error) {

@@ -35,35 +35,74 @@ rotate a key, remove NAME-key.pem first.`,
 		Args: noArguments,
 		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
+
 	cmd.PersistentFlags().StringVar(&dir, "dir", "certs", "certificate directory")
-	cmd.AddCommand(&cobra.Command{
-		Use: "init", Short: "Create a certificate authority (CA)", Example: "  leasenode cert init --dir certs", Args: noArguments,
+	cmd.AddCommand(
+		a.certInitCommand(&dir),
+		a.certNodeCommand(&dir),
+		a.certClientCommand(&dir),
+		a.certTokenCommand(&dir),
+	)
+	return cmd
+}
+
+func (a *app) certInitCommand(dir *string) *cobra.Command {
+	return &cobra.Command{
+		Use:     "init",
+		Short:   "Create a certificate authority (CA)",
+		Example: "  leasenode cert init --dir certs",
+		Args:    noArguments,
 		RunE: a.action(func(context.Context, []string) error {
-			if err := certs.CreateCA(dir, time.Now()); err != nil {
+			if err := certs.CreateCA(*dir, time.Now()); err != nil {
 				return err
 			}
-			return a.showFiles(certJSON{CA: filepath.Join(dir, certs.CAFile), Key: filepath.Join(dir, certs.CAKeyFile)})
+			return a.showFiles(certJSON{
+				CA:  filepath.Join(*dir, certs.CAFile),
+				Key: filepath.Join(*dir, certs.CAKeyFile),
+			})
 		}),
-	}, &cobra.Command{
-		Use: "node NODE HOST...", Short: "Issue a node certificate",
-		Long:    "Issue a node certificate for client and peer connections. Each HOST is a DNS name or IP\naddress that clients use to reach the node.\n\nThe printed flags secure only the client port. To secure the peer port, also pass the\nsame files as --peer-tls-cert, --peer-tls-key and --peer-tls-ca.",
-		Example: "  leasenode cert node n1 10.0.0.1 n1.example.com", Args: arguments{what: "NODE and a HOST", min: 2}.check,
+	}
+}
+
+func (a *app) certNodeCommand(dir *string) *cobra.Command {
+	return &cobra.Command{
+		Use:   "node NODE HOST...",
+		Short: "Issue a node certificate",
+		Long: "Issue a node certificate for client and peer connections. Each HOST is a DNS name or IP\n" +
+			"address that clients use to reach the node.\n\n" +
+			"The printed flags secure only the client port. To secure the peer port, also pass the\n" +
+			"same files as --peer-tls-cert, --peer-tls-key and --peer-tls-ca.",
+		Example: "  leasenode cert node n1 10.0.0.1 n1.example.com",
+		Args:    arguments{what: "NODE and a HOST", min: 2}.check,
 		RunE: a.action(func(_ context.Context, args []string) error {
 			if err := lease.ValidateMemberID(args[0]); err != nil {
 				return err
 			}
-			return a.issue(dir, certs.Request{Name: args[0], Hosts: args[1:]})
+			return a.issue(*dir, certs.Request{Name: args[0], Hosts: args[1:]})
 		}),
-	}, &cobra.Command{
-		Use: "client NAME", Short: "Issue a client certificate", Example: "  leasenode cert client worker-1",
-		Args: arguments{what: "NAME", min: 1, max: 1}.check,
-		RunE: a.action(func(_ context.Context, args []string) error { return a.issue(dir, certs.Request{Name: args[0]}) }),
-	}, &cobra.Command{
-		Use: "token NAME", Short: "Generate an authentication token", Example: "  leasenode cert token dashboard",
-		Args: arguments{what: "NAME", min: 1, max: 1}.check,
-		RunE: a.action(func(_ context.Context, args []string) error { return a.newToken(dir, args[0]) }),
-	})
-	return cmd
+	}
+}
+
+func (a *app) certClientCommand(dir *string) *cobra.Command {
+	return &cobra.Command{
+		Use:     "client NAME",
+		Short:   "Issue a client certificate",
+		Example: "  leasenode cert client worker-1",
+		Args:    arguments{what: "NAME", min: 1, max: 1}.check,
+		RunE: a.action(func(_ context.Context, args []string) error {
+			return a.issue(*dir, certs.Request{Name: args[0]})
+		}),
+	}
+}
+
+func (a *app) certTokenCommand(dir *string) *cobra.Command {
+	return &cobra.Command{
+		Use:     "token NAME",
+		Short:   "Generate an authentication token",
+		Example: "  leasenode cert token dashboard",
+		Args:    arguments{what: "NAME", min: 1, max: 1}.check,
+		RunE:    a.action(func(_ context.Context, args []string) error { return a.newToken(*dir, args[0]) }),
+	}
 }
 
 // newToken generates a token in dir and prints its policy entry.
@@ -73,7 +112,9 @@ func (a *app) newToken(dir, identity string) error {
 	}
 	token := rand.Text()
 	path := filepath.Join(dir, identity+".token")
-	if err := errors.Join(os.MkdirAll(dir, 0o700), certs.WriteSecret(path, []byte(token+"\n"))); err != nil {
+	mkdirErr := os.MkdirAll(dir, 0o700)
+	writeErr := certs.WriteSecret(path, []byte(token+"\n"))
+	if err := errors.Join(mkdirErr, writeErr); err != nil {
 		return fmt.Errorf("write token: %w", err)
 	}
 	sum := sha256.Sum256([]byte(token))
@@ -109,9 +150,12 @@ func (a *app) issue(dir string, r certs.Request) error {
 	if err := validFileName(r.Name); err != nil {
 		return err
 	}
-	if err := certs.Issue(dir, r, time.Now()); errors.Is(err, os.ErrNotExist) {
-		return fmt.Errorf(`%w; set --dir to the directory with the CA and its key, or create a CA with "%s"`, err, a.commandLine("cert", "init", "--dir", dir))
-	} else if err != nil {
+	err := certs.Issue(dir, r, time.Now())
+	if errors.Is(err, os.ErrNotExist) {
+		return fmt.Errorf(`%w; set --dir to the directory with the CA and its key, or create a CA with "%s"`,
+			err, a.commandLine("cert", "init", "--dir", dir))
+	}
+	if err != nil {
 		return err
 	}
 	cert, key := certs.Paths(dir, r.Name)

@@ -107,27 +107,37 @@ func intactText(c *inspect.Comparison) string {
 
 func nodeRows(n inspect.NodeReport) [][]string {
 	rows := [][]string{{"directory", quote.Cell(n.Dir)}}
-	switch i := n.Identity; {
-	case i == nil:
+	if n.Identity == nil {
 		rows = append(rows, []string{"node", "unknown"})
-	default:
-		rows = append(rows, []string{"node", fmt.Sprintf("%s, incarnation %s, start %d", n.ID, i.Incarnation, i.StartCount)})
-		rows = append(rows, bootstrapRows(i)...)
+	} else {
+		text := fmt.Sprintf("%s, incarnation %s, start %d", n.ID, n.Identity.Incarnation, n.Identity.StartCount)
+		rows = append(rows, []string{"node", text})
+		rows = append(rows, bootstrapRows(n.Identity)...)
 	}
-	vote, log := "unknown", "none"
-	switch v := n.Vote; {
-	case v != nil && v.VotedFor == "":
-		vote = fmt.Sprintf("term %d, no vote yet", v.Term)
-	case v != nil:
-		vote = fmt.Sprintf("term %d; last vote in term %d for %s", v.Term, v.VotedInTerm, v.VotedFor)
+	if n.Log != nil || n.Identity == nil {
+		rows = append(rows, []string{"vote", voteText(n.Vote)})
 	}
+
+	log := "none"
 	if n.Log != nil {
 		log = logText(*n.Log)
 	}
-	if n.Log != nil || n.Identity == nil {
-		rows = append(rows, []string{"vote", vote})
+	return append(rows,
+		[]string{"log", log},
+		[]string{"snapshots", snapshotsText(n)},
+		[]string{"state", stateText(n.State)},
+	)
+}
+
+func voteText(v *inspect.Vote) string {
+	switch {
+	case v == nil:
+		return "unknown"
+	case v.VotedFor == "":
+		return fmt.Sprintf("term %d, no vote yet", v.Term)
+	default:
+		return fmt.Sprintf("term %d; last vote in term %d for %s", v.Term, v.VotedInTerm, v.VotedFor)
 	}
-	return append(rows, []string{"log", log}, []string{"snapshots", snapshotsText(n)}, []string{"state", stateText(n.State)})
 }
 
 func bootstrapRows(i *inspect.IdentityReport) [][]string {
@@ -141,7 +151,11 @@ func bootstrapRows(i *inspect.IdentityReport) [][]string {
 	for _, s := range i.SeenPeers {
 		seen = append(seen, fmt.Sprintf("%s start %d", s.ID, s.StartCount))
 	}
-	return [][]string{{"cluster", i.ClusterID}, {"initial members", strings.Join(initial, ", ")}, {"peers seen", orDash(strings.Join(seen, ", "))}}
+	return [][]string{
+		{"cluster", i.ClusterID},
+		{"initial members", strings.Join(initial, ", ")},
+		{"peers seen", orDash(strings.Join(seen, ", "))},
+	}
 }
 
 func logText(l inspect.LogReport) string {
@@ -175,7 +189,11 @@ func snapshotRows(snapshots []inspect.SnapshotReport) [][]string {
 			usable = "NO"
 		}
 		rows = append(rows, []string{
-			strconv.FormatUint(s.Index, 10), strconv.FormatUint(s.Term, 10), strconv.FormatInt(s.Bytes, 10), s.Created.Format(time.RFC3339), usable,
+			strconv.FormatUint(s.Index, 10),
+			strconv.FormatUint(s.Term, 10),
+			strconv.FormatInt(s.Bytes, 10),
+			s.Created.Format(time.RFC3339),
+			usable,
 		})
 	}
 	return rows
@@ -185,11 +203,14 @@ func stateText(s *inspect.StateReport) string {
 	if s == nil {
 		return "cannot be rebuilt"
 	}
-	of := "from the log alone"
+	source := "from the log alone"
 	if s.SnapshotIndex > 0 {
-		of = fmt.Sprintf("from the snapshot up to %d and the log after it", s.SnapshotIndex)
+		source = fmt.Sprintf("from the snapshot up to %d and the log after it", s.SnapshotIndex)
 	}
-	text := fmt.Sprintf("%d keys, %d held, %d sessions, highest epoch %d, base epoch %d; digest %s at index %d; %s, up to entry %d", s.Keys, s.Held, s.Sessions, s.HighestEpoch, s.BaseEpoch, shortDigest(s.Digest), s.DigestIndex, of, s.AppliedIndex)
+	text := fmt.Sprintf("%d keys, %d held, %d sessions, ", s.Keys, s.Held, s.Sessions)
+	text += fmt.Sprintf("highest epoch %d, base epoch %d; ", s.HighestEpoch, s.BaseEpoch)
+	text += fmt.Sprintf("digest %s at index %d; ", shortDigest(s.Digest), s.DigestIndex)
+	text += fmt.Sprintf("%s, up to entry %d", source, s.AppliedIndex)
 	if !s.Complete {
 		return text + ", INCOMPLETE"
 	}
@@ -203,7 +224,8 @@ func comparisonRows(c *inspect.Comparison) [][]string {
 		if len(c.Diverged) > 0 {
 			outcome = "DIVERGED"
 		}
-		rows = [][]string{{"compared", fmt.Sprintf("%d nodes at their latest common log entry %d: %s", len(c.Digests), c.Index, outcome)}}
+		text := fmt.Sprintf("%d nodes at their latest common log entry %d: %s", len(c.Digests), c.Index, outcome)
+		rows = [][]string{{"compared", text}}
 	}
 	for _, id := range slices.Sorted(maps.Keys(c.Digests)) {
 		rows = append(rows, []string{"", id, shortDigest(c.Digests[id])})

@@ -52,11 +52,11 @@ type dialFunc func(endpoints []string, options ...client.Option) (clusterClient,
 func dialCluster(endpoints []string, options ...client.Option) (clusterClient, error) {
 	quiet := client.WithLogger(slog.New(slog.DiscardHandler)) // commands report outages themselves
 	client, err := client.Dial(endpoints, append([]client.Option{quiet}, options...)...)
-	if invalid, ok := errors.AsType[*lease.InvalidError](err); err != nil && (!ok || invalid.Field != "endpoints") {
-		return nil, &usageError{err}
+	if invalid, ok := errors.AsType[*lease.InvalidError](err); ok && invalid.Field == "endpoints" {
+		return nil, usagef("invalid --endpoints %s: %w", strings.Join(endpoints, ","), err)
 	}
 	if err != nil {
-		return nil, usagef("invalid --endpoints %s: %w", strings.Join(endpoints, ","), err)
+		return nil, &usageError{err}
 	}
 	return client, nil
 }
@@ -65,9 +65,12 @@ func dialCluster(endpoints []string, options ...client.Option) (clusterClient, e
 func (a *app) checkEndpoints() error {
 	for _, endpoint := range a.endpoints {
 		host, port, err := net.SplitHostPort(endpoint)
-		n, fault := strconv.ParseUint(port, 10, 16)
-		if err != nil || fault != nil || n == 0 || host == "" || strings.ContainsAny(host, "/ ") {
-			return usagef("invalid --endpoints %q: must be host:port with a port from 1 to 65535, such as 127.0.0.1:7201", endpoint)
+		number, portErr := strconv.ParseUint(port, 10, 16)
+		validPort := portErr == nil && number != 0
+		validHost := host != "" && !strings.ContainsAny(host, "/ ")
+		if err != nil || !validPort || !validHost {
+			return usagef("invalid --endpoints %q: must be host:port with a port from 1 to 65535, such as 127.0.0.1:7201",
+				endpoint)
 		}
 	}
 	return nil
@@ -96,7 +99,9 @@ func waitsForCluster(cmd *cobra.Command) bool {
 	flags := cmd.Flags()
 	follow, _ := flags.GetBool("follow") // zero if cmd has no such flag
 	wait, _ := flags.GetDuration("wait")
-	return follow || wait > 0 || flags.Changed("timeout") || slices.Contains([]string{"dev", "init", "proxy", "watch"}, cmd.Name())
+	askedToWait := follow || wait > 0 || flags.Changed("timeout")
+	alwaysWaits := slices.Contains([]string{"dev", "init", "proxy", "watch"}, cmd.Name())
+	return askedToWait || alwaysWaits
 }
 
 // timeoutError is the context cause when --timeout expires.

@@ -79,20 +79,22 @@ output says when that version was written.`,
 			return err
 		}
 		return a.show(result, func(w io.Writer) {
-			fmt.Fprintf(w, "exported %s to %s: written at %s, from %s\n", quote.Cell(t.key), quote.Cell(t.path), result.Time.Format(time.RFC3339Nano), quote.Cell(result.Replica))
+			fmt.Fprintf(w, "exported %s to %s: written at %s, from %s\n",
+				quote.Cell(t.key), quote.Cell(t.path), result.Time.Format(time.RFC3339Nano), quote.Cell(result.Replica))
 		})
 	})
 	return cmd
 }
 
-// parsePastTime returns the zero time for "".
+// parsePastTime parses the value of --at. It returns the zero time for "".
 func parsePastTime(text string) (time.Time, error) {
 	if ago, err := time.ParseDuration(text); err == nil && ago >= 0 {
 		return time.Now().Add(-ago), nil
 	}
 	at, err := time.Parse(time.RFC3339, text)
 	if err != nil && text != "" {
-		return at, usagef("invalid --at %q: must be a time such as 2027-01-15T09:30:00Z, or a duration such as 24h", text)
+		return at, usagef("invalid --at %q: must be a time such as 2027-01-15T09:30:00Z, or a duration such as 24h",
+			text)
 	}
 	return at, nil
 }

@@ -51,6 +51,7 @@ expire leases without waiting.`,
   leasenode dev --test-clock`,
 		Args: onlyCommands,
 	}
+
 	cmd.PersistentFlags().StringVar(&plan.Dir, "data-dir", "leasenode-data", "cluster data directory")
 	flags := cmd.Flags()
 	flags.IntVar(&plan.Nodes, "nodes", 3, "number of nodes: 1, 3, 5, 7 or 9")
@@ -63,6 +64,7 @@ expire leases without waiting.`,
 	flags.BoolVar(&plan.TestClock, "test-clock", false, `pause the cluster clock; move it with "dev advance"`)
 	flags.Var(logStore, "log-store", "Raft log store (default: the existing store, or bolt)")
 	flags.Var(logLevel, "log-level", "node log level")
+
 	cmd.RunE = a.action(func(ctx context.Context, _ []string) error {
 		plan.LogLevel = logLevel.value
 		plan.LogStore = logStore.value
@@ -84,11 +86,12 @@ const otlpEndpointUsage = "OTLP/gRPC trace collector, such as http://host:4317"
 // dev runs a cluster until ctx ends or its terminal hangs up.
 func (a *app) dev(ctx context.Context, plan devcluster.Plan) error {
 	a.queueDiagnostics(a.printDropped)
-	stdout := logqueue.NewWriter(a.stdout, a.printDropped)
-	defer func(direct io.Writer) {
+	direct := a.stdout
+	stdout := logqueue.NewWriter(direct, a.printDropped)
+	defer func() {
 		stdout.Flush()
 		a.stdout = direct
-	}(a.stdout)
+	}()
 	a.stdout = stdout
 	if !signal.Ignored(syscall.SIGHUP) { // nohup ignores it
 		var stop func()
@@ -98,12 +101,16 @@ func (a *app) dev(ctx context.Context, plan devcluster.Plan) error {
 	if plan.TLS {
 		a.tls = plan.ClientTLS()
 	}
+
 	err := devcluster.Run(ctx, devcluster.Config{
-		Plan: plan, StartTimeout: a.timeoutOr(devStartTimeout), Env: a.env,
-		Dial:        func(endpoints []string) (devcluster.Client, error) { return a.connect(endpoints) },
-		OnReady:     func(ready devcluster.Ready) error { return a.printReady(plan, ready) },
-		Print:       a.notice,
-		CommandLine: a.commandLine, RemovedCode: node.ExitRemoved,
+		Plan:         plan,
+		StartTimeout: a.timeoutOr(devStartTimeout),
+		Env:          a.env,
+		Dial:         func(endpoints []string) (devcluster.Client, error) { return a.connect(endpoints) },
+		OnReady:      func(ready devcluster.Ready) error { return a.printReady(plan, ready) },
+		Print:        a.notice,
+		CommandLine:  a.commandLine,
+		RemovedCode:  node.ExitRemoved,
 	})
 	if _, bad := errors.AsType[*devcluster.PlanError](err); bad {
 		return &usageError{err}
@@ -134,38 +141,55 @@ func (a *app) printReady(plan devcluster.Plan, ready devcluster.Ready) error {
 	if plan.MetricsPort != 0 {
 		head = append(head, "METRICS ADDRESS")
 	}
+
 	rows := [][]string{append(head, "PID", "LOG")}
 	for _, n := range ready.Nodes {
 		result.Endpoints = append(result.Endpoints, n.APIAddr)
-		result.Nodes = append(result.Nodes, devNodeJSON{ID: n.ID, APIAddr: n.APIAddr, PeerAddr: n.PeerAddr, PID: n.PID, Log: n.Log, MetricsAddr: n.MetricsAddr})
+		result.Nodes = append(result.Nodes, devNodeJSON{
+			ID:          n.ID,
+			APIAddr:     n.APIAddr,
+			PeerAddr:    n.PeerAddr,
+			PID:         n.PID,
+			Log:         n.Log,
+			MetricsAddr: n.MetricsAddr,
+		})
 		row := []string{"  " + n.ID, n.Role, n.APIAddr}
 		if n.MetricsAddr != "" {
 			row = append(row, n.MetricsAddr)
 		}
 		rows = append(rows, append(row, strconv.Itoa(n.PID), n.Log))
 	}
+
 	return a.show(result, func(w io.Writer) {
 		fmt.Fprintf(w, "The cluster is running, and %s is the leader.\n\n", ready.Leader)
 		if plan.TestClock {
-			fmt.Fprintf(w, "The test clock is paused. Leases expire only when you advance it:\n  %s\n\n", a.commandLine("dev", "advance", "10s", "--data-dir", plan.Dir))
+			fmt.Fprintf(w, "The test clock is paused. Leases expire only when you advance it:\n  %s\n\n",
+				a.commandLine("dev", "advance", "10s", "--data-dir", plan.Dir))
 		}
 		columns(w, rows)
-		if len(ready.Nodes) > 0 {
-			scheme := "http"
-			if plan.TLS {
-				scheme = "https"
-			}
-			fmt.Fprintf(w, "\nWeb UI: %s://%s\n", scheme, ready.Nodes[0].APIAddr)
-		}
-		fmt.Fprintf(w, "\nIn another terminal, try:\n")
-		if plan.TLS {
-			fmt.Fprintf(w, "  export LEASENODE_TLS_CERT=%s LEASENODE_TLS_KEY=%s LEASENODE_TLS_CA=%s\n", quote.ShellWord(a.tls.Cert), quote.ShellWord(a.tls.Key), quote.ShellWord(a.tls.CA))
-		}
-		for _, words := range firstCommands(result.Endpoints) {
-			fmt.Fprintf(w, "  %s\n", a.commandLine(words...))
-		}
-		fmt.Fprintf(w, "\nCtrl-C stops the cluster. Its data is stored in %s.\n", plan.Dir)
+		a.printNextSteps(w, plan, result.Endpoints)
 	})
+}
+
+// printNextSteps prints how to use and stop the cluster at endpoints.
+func (a *app) printNextSteps(w io.Writer, plan devcluster.Plan, endpoints []string) {
+	if len(endpoints) > 0 {
+		scheme := "http"
+		if plan.TLS {
+			scheme = "https"
+		}
+		fmt.Fprintf(w, "\nWeb UI: %s://%s\n", scheme, endpoints[0])
+	}
+
+	fmt.Fprintf(w, "\nIn another terminal, try:\n")
+	if plan.TLS {
+		fmt.Fprintf(w, "  export LEASENODE_TLS_CERT=%s LEASENODE_TLS_KEY=%s LEASENODE_TLS_CA=%s\n",
+			quote.ShellWord(a.tls.Cert), quote.ShellWord(a.tls.Key), quote.ShellWord(a.tls.CA))
+	}
+	for _, words := range firstCommands(endpoints) {
+		fmt.Fprintf(w, "  %s\n", a.commandLine(words...))
+	}
+	fmt.Fprintf(w, "\nCtrl-C stops the cluster. Its data is stored in %s.\n", plan.Dir)
 }
 
 // firstCommands returns three commands to try on a new cluster.
@@ -265,7 +289,10 @@ func (a *app) devRestart(ctx context.Context, dir string, ids []string) error {
 		if errs[i] != nil {
 			continue
 		}
-		if err := a.show(startedJSON{ID: id, PID: pids[i]}, func(w io.Writer) { fmt.Fprintf(w, "restarted %s: process %d\n", id, pids[i]) }); err != nil {
+		err := a.show(startedJSON{ID: id, PID: pids[i]}, func(w io.Writer) {
+			fmt.Fprintf(w, "restarted %s: process %d\n", id, pids[i])
+		})
+		if err != nil {
 			return err
 		}
 	}

@@ -32,16 +32,22 @@ clock does not advance twice. If commands run concurrently, the later target win
   leasenode dev advance 1ms`,
 		Args: arguments{what: "DURATION", max: 1}.check,
 	}
+
 	cmd.Flags().Int64Var(&to, "to", 0, "absolute time in ms, instead of DURATION; ignored if in the past")
+
 	cmd.RunE = a.action(func(ctx context.Context, args []string) error {
-		if (len(args) == 1) == cmd.Flags().Changed("to") {
+		hasDuration := len(args) == 1
+		hasTo := cmd.Flags().Changed("to")
+		if hasDuration == hasTo {
 			return usagef("specify either a DURATION, such as 999ms, or --to")
 		}
 		now, err := a.moveClock(ctx, plan.Dir, args, to)
 		if err != nil {
 			return err
 		}
-		return a.show(clockJSON{now.Millis()}, func(w io.Writer) { fmt.Fprintf(w, "the cluster clock is at %d ms\n", now.Millis()) })
+		return a.show(clockJSON{now.Millis()}, func(w io.Writer) {
+			fmt.Fprintf(w, "the cluster clock is at %d ms\n", now.Millis())
+		})
 	})
 	return cmd
 }
@@ -76,27 +82,32 @@ func (a *app) devNodeCommand() *cobra.Command {
 		Args:    noArguments,
 	}
 	options.define(cmd)
-	cmd.RunE = a.serveAction(cmd, options, func(ctx context.Context, config node.Config, deps node.Deps) (err error) {
-		if _, ok := lookup(a.env, parentpipe.Env); !ok {
-			return usagef(`only "leasenode dev --test-clock" runs this command`)
-		}
-		in, err := parentpipe.Open(0)
-		if err != nil {
-			return fmt.Errorf("open the pipe to dev: %w", err)
-		}
-		var serving sync.WaitGroup
-		defer serving.Wait()
-		defer func() { err = errors.Join(err, in.Close()) }()
-		ctx, cancel := context.WithCancel(ctx)
-		defer cancel()
-		deps.TestClock = true
-		return serve(ctx, config, deps, func(n *node.Node) {
-			serving.Go(func() {
-				if err := devcluster.ServeClock(ctx, in, a.stdout, n.AdvanceClock); err != nil && ctx.Err() == nil {
-					deps.Logger.Error("test clock control failed", "error", err)
-				}
-			})
+	cmd.RunE = a.serveAction(cmd, options, a.serveWithTestClock)
+	return cmd
+}
+
+// serveWithTestClock runs a node, and advances its clock as the parent requests on standard input.
+func (a *app) serveWithTestClock(ctx context.Context, config node.Config, deps node.Deps) (err error) {
+	if _, ok := lookup(a.env, parentpipe.Env); !ok {
+		return usagef(`only "leasenode dev --test-clock" runs this command`)
+	}
+	in, err := parentpipe.Open(0)
+	if err != nil {
+		return fmt.Errorf("open the pipe to dev: %w", err)
+	}
+
+	var serving sync.WaitGroup
+	defer serving.Wait()
+	defer func() { err = errors.Join(err, in.Close()) }()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	deps.TestClock = true
+	return serve(ctx, config, deps, func(n *node.Node) {
+		serving.Go(func() {
+			err := devcluster.ServeClock(ctx, in, a.stdout, n.AdvanceClock)
+			if err != nil && ctx.Err() == nil {
+				deps.Logger.Error("test clock control failed", "error", err)
+			}
 		})
 	})
-	return cmd
 }

@@ -51,8 +51,8 @@ func (e *attemptError) Unwrap() error { return e.err }
 
 // asUnknownOutcome marks a mutation that was canceled or timed out as having an unknown outcome.
 func asUnknownOutcome(err error) error {
-	cut := errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded)
-	if cut && lease.CodeOf(err) == "" {
+	interrupted := errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded)
+	if interrupted && lease.CodeOf(err) == "" {
 		return fmt.Errorf("%w: %w", lease.ErrOutcomeUnknown, err)
 	}
 	return err
@@ -153,7 +153,9 @@ func (a *app) failJSON(err error) {
 
 // message formats err as one line, with advice.
 func (a *app) message(err error) string {
-	text := strings.Join(strings.FieldsFunc(err.Error(), func(r rune) bool { return r == '\n' || r == '\r' }), "; ")
+	lines := strings.FieldsFunc(err.Error(), func(r rune) bool { return r == '\n' || r == '\r' })
+	text := strings.Join(lines, "; ")
+
 	var usage *usageError
 	var attempt *attemptError
 	var dev *devcluster.UnavailableError // unrelated to --endpoints
@@ -168,7 +170,8 @@ func (a *app) message(err error) string {
 	case errors.As(err, &attempt):
 		return text + "; retry with --request-id " + attempt.requestID
 	case lease.CodeOf(err) == lease.CodeUnavailable:
-		return fmt.Sprintf(`%s; tried %s; %s`, text, strings.Join(a.endpoints, ", "), a.remedy(client.IsServerError(err)))
+		return fmt.Sprintf(`%s; tried %s; %s`,
+			text, strings.Join(a.endpoints, ", "), a.remedy(client.IsServerError(err)))
 	case lease.CodeOf(err) == lease.CodeOutcomeUnknown:
 		return fmt.Sprintf(`%s; tried %s`, text, strings.Join(a.endpoints, ", "))
 	default:
@@ -178,17 +181,17 @@ func (a *app) message(err error) string {
 
 // remedy returns advice for an unavailable cluster. If a node responded, the endpoints are correct.
 func (a *app) remedy(responded bool) string {
-	look := `see "leasenode status"`
+	advice := `see "leasenode status"`
 	if a.command == "leasenode status" {
-		look = "check that the nodes are running"
+		advice = "check that the nodes are running"
 	}
 	if responded {
-		return look
+		return advice
 	}
 	if a.endpointsTyped || strings.Join(a.endpoints, ",") != defaultEndpoints {
-		return look + ", and check that --endpoints lists client addresses (--api-addr), not peer addresses (--peer-addr)"
+		return advice + ", and check that --endpoints lists client addresses (--api-addr), not peer addresses (--peer-addr)"
 	}
-	return look + `, or start a local cluster with "leasenode dev"`
+	return advice + `, or start a local cluster with "leasenode dev"`
 }
 
 // readError reports a failed read. It omits the assurance that nothing was applied, which matters
@@ -216,7 +219,11 @@ type failureJSON struct {
 }
 
 func failureOf(err error, message string) failureJSON {
-	f := failureJSON{Reason: string(lease.CodeOf(err)), Message: message, RetryAfterMs: lease.RetryAfter(err).Milliseconds()}
+	f := failureJSON{
+		Reason:       string(lease.CodeOf(err)),
+		Message:      message,
+		RetryAfterMs: lease.RetryAfter(err).Milliseconds(),
+	}
 	if f.Reason == "" {
 		f.Reason = reasonFailed
 	}

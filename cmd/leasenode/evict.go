@@ -40,17 +40,22 @@ the latest lease, nothing changes and the exit code is 4.`,
   leasenode evict --owner worker-1 --prefix orders/`,
 		Args: arguments{what: "KEY", max: 1}.check,
 	}
+
 	cmd.Flags().Uint64Var(&epoch, "epoch", 0, `epoch of the lease to revoke (required with KEY)`)
 	cmd.Flags().StringVar(&keys.owner, "owner", "", "revoke all leases of this owner")
 	cmd.Flags().StringVar(&keys.Prefix, "prefix", "", "with --owner, revoke only leases on keys with this prefix")
 	cmd.Flags().BoolVar(&now, "now", false, "end the lease immediately, even if its owner is still running")
 	defineBy(cmd, &by)
+
 	cmd.RunE = a.action(func(ctx context.Context, args []string) error {
 		req := lease.EvictRequest{Epoch: epoch, Mode: lease.EvictAtEnd, By: a.actor(by)}
 		if now {
 			req.Mode = lease.EvictNow
 		}
-		switch hasKey, hasEpoch := len(args) > 0, cmd.Flags().Changed("epoch"); {
+
+		hasKey := len(args) > 0
+		hasEpoch := cmd.Flags().Changed("epoch")
+		switch {
 		case keys.owner != "" && !hasKey && !hasEpoch:
 			return a.withCluster(func(c clusterClient) error { return a.evictOwner(ctx, c, keys, req) })
 		case keys.owner != "" || keys.Prefix != "" || !hasKey:
@@ -59,7 +64,8 @@ the latest lease, nothing changes and the exit code is 4.`,
 			return usagef("missing required --epoch")
 		}
 		req.Key = args[0]
-		return explainEviction(epoch, mutate(ctx, a, mutation[lease.EvictRequest]{req, clusterClient.Evict, printEviction}))
+		err := mutate(ctx, a, mutation[lease.EvictRequest]{req, clusterClient.Evict, printEviction})
+		return explainEviction(epoch, err)
 	})
 	return cmd
 }
@@ -71,7 +77,8 @@ func printEviction(w io.Writer, result lease.Result) {
 	case !r.Evicted:
 		text = fmt.Sprintf("%s was no longer held: epoch %d", quote.Cell(r.Key), r.Epoch)
 	case result.Remaining > 0:
-		text += fmt.Sprintf("; the key becomes free in %s, or when the owner releases it", roundedDuration(result.Remaining))
+		text += fmt.Sprintf("; the key becomes free in %s, or when the owner releases it",
+			roundedDuration(result.Remaining))
 	}
 	fmt.Fprintln(w, text)
 }
@@ -91,6 +98,7 @@ func (a *app) evictOwner(ctx context.Context, c clusterClient, keys keySelection
 			return err
 		}
 	}
+
 	output := listJSON{Leases: []recordJSON{}}
 	for _, result := range evicted {
 		output.Leases = append(output.Leases, recordOf(result.Record, result.Remaining))
@@ -110,7 +118,12 @@ const concurrentEvictions = 16
 
 // evictEach returns the leases that it revoked, also after an error. Each request has the listed
 // epoch, so a key that has changed owners since is left alone.
-func (a *app) evictEach(ctx context.Context, c clusterClient, leases []lease.Result, req lease.EvictRequest) ([]lease.Result, error) {
+func (a *app) evictEach(
+	ctx context.Context,
+	c clusterClient,
+	leases []lease.Result,
+	req lease.EvictRequest,
+) ([]lease.Result, error) {
 	var evicted []lease.Result
 	for batch := range slices.Chunk(leases, concurrentEvictions) {
 		outcomes := make([]lease.Outcome, len(batch))
@@ -124,11 +137,16 @@ func (a *app) evictEach(ctx context.Context, c clusterClient, leases []lease.Res
 		}
 		calls.Wait()
 		cancel()
+
 		var failure error
 		for _, o := range outcomes {
 			if o.Result.Record.Evicted {
 				evicted = append(evicted, o.Result)
-			} else if o.Err != nil && lease.CodeOf(o.Err) != lease.CodeLost && !errors.Is(failure, lease.ErrOutcomeUnknown) {
+				continue
+			}
+			// LOST only means that the lease has ended. An unknown outcome takes precedence over other errors.
+			failed := o.Err != nil && lease.CodeOf(o.Err) != lease.CodeLost
+			if failed && !errors.Is(failure, lease.ErrOutcomeUnknown) {
 				failure = asUnknownOutcome(o.Err)
 			}
 		}
@@ -146,7 +164,9 @@ func explainEviction(epoch uint64, err error) error {
 	if !ok || lost.Record.Epoch == 0 {
 		return err
 	}
-	return &rejectionError{fmt.Sprintf("epoch mismatch: the latest lease on %q has epoch %d (owner %q), not %d", lost.Record.Key, lost.Record.Epoch, lost.Record.Owner, epoch), err}
+	text := fmt.Sprintf("epoch mismatch: the latest lease on %q has epoch %d (owner %q), not %d",
+		lost.Record.Key, lost.Record.Epoch, lost.Record.Owner, epoch)
+	return &rejectionError{text, err}
 }
 
 // defineBy defines --by.

@@ -86,12 +86,14 @@ func applyEnvironment(cmd *cobra.Command, env []string) error {
 		}
 		if !ok {
 			if isSecurityFlag(f.Name) && slices.Contains(env, envName(f.Name)+"=") {
-				fault = usagef("environment variable %s is empty: provide a value, or unset it to run without --%s", envName(f.Name), f.Name)
+				fault = usagef("environment variable %s is empty: provide a value, or unset it to run without --%s",
+					envName(f.Name), f.Name)
 			}
 			return
 		}
 		if err := cmd.Flags().Set(f.Name, value); err != nil {
-			fault = usagef("invalid environment variable %s=%s for --%s: %v", envName(f.Name), value, f.Name, rootCause(err))
+			fault = usagef("invalid environment variable %s=%s for --%s: %v",
+				envName(f.Name), value, f.Name, rootCause(err))
 		}
 	})
 	return fault
@@ -100,7 +102,12 @@ func applyEnvironment(cmd *cobra.Command, env []string) error {
 // isSecurityFlag reports whether omitting a flag turns a protection off, which an empty environment
 // variable must not do silently.
 func isSecurityFlag(name string) bool {
-	return slices.Contains([]string{"policy", "token-file", "tls-cert", "tls-key", "tls-ca", "peer-tls-cert", "peer-tls-key", "peer-tls-ca"}, name)
+	switch name {
+	case "policy", "token-file", "tls-cert", "tls-key", "tls-ca", "peer-tls-cert", "peer-tls-key", "peer-tls-ca":
+		return true
+	default:
+		return false
+	}
 }
 
 // canBeEmpty lists the flags that accept an empty value.
@@ -118,14 +125,14 @@ func rejectEmpty(cmd *cobra.Command) error {
 		if value != "" || fault != nil || slices.Contains(canBeEmpty, f.Name) {
 			return
 		}
-		do := "provide a value"
+		advice := "provide a value"
 		if f.Name == "endpoints" {
-			do = "provide at least one host:port"
+			advice = "provide at least one host:port"
 		}
 		if f.Annotations[cobra.BashCompOneRequiredFlag] == nil {
-			do += " or omit it"
+			advice += " or omit it"
 		}
-		fault = usagef("--%s is empty (unset variable?): %s", f.Name, do)
+		fault = usagef("--%s is empty (unset variable?): %s", f.Name, advice)
 	})
 	return fault
 }

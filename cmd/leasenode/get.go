@@ -68,14 +68,16 @@ func printRecord(w io.Writer, result lease.Result) {
 		fmt.Fprintf(w, "%s was never granted, or was retired\n", quote.Cell(r.Key))
 		return
 	}
+
+	ownerLabel := "owner"
+	if result.Remaining == 0 {
+		ownerLabel = "last owner"
+	}
 	rows := [][]string{
 		{"key", quote.Cell(r.Key)},
 		{"state", state(result)},
-		{"owner", quote.Cell(r.Owner)},
+		{ownerLabel, quote.Cell(r.Owner)},
 		{"epoch", strconv.FormatUint(r.Epoch, 10)},
-	}
-	if result.Remaining == 0 {
-		rows[2][0] = "last owner"
 	}
 	if id := heldSession(result); id != 0 {
 		rows = append(rows, []string{"session", sessionText(id)})

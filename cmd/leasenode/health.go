@@ -38,7 +38,7 @@ Exit codes: 0 all nodes pass; 5 at least one fails (the result is still printed)
 				return err
 			}
 			for _, n := range result.Nodes {
-				if !n.Alive || ready && !n.Ready {
+				if !n.Alive || (ready && !n.Ready) {
 					return &exitError{code: exitUnavailable}
 				}
 			}

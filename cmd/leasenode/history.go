@@ -36,18 +36,26 @@ an RFC 3339 timestamp. It reads the whole history and filters by wall clock time
   leasenode history --since 1h`,
 		Args: arguments{what: "KEY", max: 1}.check,
 	}
+
 	how.define(cmd)
 	cmd.Flags().StringVar(&prefix, "prefix", "", "show all keys with this prefix")
 	cmd.Flags().Uint64Var(&fromIndex, "from-index", 0, "start at this log index")
 	cmd.Flags().StringVar(&since, "since", "", "omit entries older than this duration or time")
+
 	cmd.RunE = a.action(func(ctx context.Context, args []string) error {
-		req := lease.HistoryRequest{Prefix: prefix, FromIndex: fromIndex, PageSize: lease.MaxPageSize, Consistency: how.consistency()}
+		req := lease.HistoryRequest{
+			Prefix:      prefix,
+			FromIndex:   fromIndex,
+			PageSize:    lease.MaxPageSize,
+			Consistency: how.consistency(),
+		}
 		if len(args) > 0 {
 			req.Key = args[0]
 		}
 		if err := req.Validate(); err != nil {
 			return err
 		}
+
 		var from time.Time
 		if since != "" {
 			var err error
@@ -81,13 +89,29 @@ const wallTimeLayout = "2006-01-02T15:04:05.000Z07:00"
 
 func entryOf(e lease.HistoryEntry) entryJSON {
 	return entryJSON{
-		Index: e.Index, Op: e.Op.String(), Key: e.Key, Owner: e.Owner, Epoch: e.Epoch, Session: e.Session, By: e.By,
-		AtMS: e.At.Millis(), WallTime: e.Wall.UTC().Format(wallTimeLayout),
+		Index:    e.Index,
+		Op:       e.Op.String(),
+		Key:      e.Key,
+		Owner:    e.Owner,
+		Epoch:    e.Epoch,
+		Session:  e.Session,
+		By:       e.By,
+		AtMS:     e.At.Millis(),
+		WallTime: e.Wall.UTC().Format(wallTimeLayout),
 	}
 }
 
 // sinceLayouts are the time formats that --since accepts. The default zone is local.
-var sinceLayouts = []string{time.RFC3339Nano, "2006-01-02T15:04:05", time.DateTime, "2006-01-02 15:04", "2006-01-02T15:04", time.DateOnly, time.TimeOnly, "15:04"}
+var sinceLayouts = []string{
+	time.RFC3339Nano,
+	"2006-01-02T15:04:05",
+	time.DateTime,
+	"2006-01-02 15:04",
+	"2006-01-02T15:04",
+	time.DateOnly,
+	time.TimeOnly,
+	"15:04",
+}
 
 // parseSince returns the time of --since. A duration counts back from now.
 func parseSince(text string, now time.Time) (time.Time, error) {
@@ -107,7 +131,9 @@ func parseSince(text string, now time.Time) (time.Time, error) {
 		}
 		return at, nil
 	}
-	return time.Time{}, usagef("invalid --since %q: must be a duration (90m, 168h) or a time (2006-01-02, 15:04, %q, 2006-01-02T15:04:05Z)", text, "2006-01-02 15:04")
+	return time.Time{}, usagef("invalid --since %q: must be a duration (90m, 168h) or a time (2006-01-02, 15:04, %q, "+
+		"2006-01-02T15:04:05Z)",
+		text, "2006-01-02 15:04")
 }
 
 // history prints the entries of req that are not older than from.
@@ -121,13 +147,7 @@ func (a *app) history(ctx context.Context, req lease.HistoryRequest, from time.T
 				continue
 			}
 			result.Entries = append(result.Entries, entryOf(e))
-			rows = append(rows, []string{
-				strconv.FormatUint(e.Index, 10), e.Wall.In(a.zone).Format(time.DateTime + " MST"),
-				e.Op.String(), quote.Cell(e.Key), quote.Cell(e.Owner), strconv.FormatUint(e.Epoch, 10), sessionText(e.Session),
-			})
-			if e.By != "" {
-				rows[len(rows)-1][2] += " by " + quote.Cell(e.By)
-			}
+			rows = append(rows, historyRow(e, a.zone))
 		}
 		req.PageToken = page.NextPageToken
 		return req.PageToken != "", err
@@ -135,6 +155,7 @@ func (a *app) history(ctx context.Context, req lease.HistoryRequest, from time.T
 	if err != nil {
 		return err
 	}
+
 	return a.show(result, func(w io.Writer) {
 		if len(result.Entries) == 0 {
 			fmt.Fprintln(w, noEntriesText(from.In(a.zone)))
@@ -145,6 +166,22 @@ func (a *app) history(ctx context.Context, req lease.HistoryRequest, from time.T
 		}
 		columns(w, rows)
 	})
+}
+
+func historyRow(e lease.HistoryEntry, zone *time.Location) []string {
+	operation := e.Op.String()
+	if e.By != "" {
+		operation += " by " + quote.Cell(e.By)
+	}
+	return []string{
+		strconv.FormatUint(e.Index, 10),
+		e.Wall.In(zone).Format(time.DateTime + " MST"),
+		operation,
+		quote.Cell(e.Key),
+		quote.Cell(e.Owner),
+		strconv.FormatUint(e.Epoch, 10),
+		sessionText(e.Session),
+	}
 }
 
 func noEntriesText(from time.Time) string {

@@ -43,14 +43,17 @@ pass the lost cluster's ID in --cluster-id so that its clients continue.
 
 Use --epoch-floor if your resources have seen fencing tokens from another system or
 cluster. The new cluster grants leases immediately, so stop the old holders first.`,
-		Example: "  leasenode init --endpoints 10.0.0.1:7201,10.0.0.2:7201,10.0.0.3:7201\n  leasenode init --restore leasenode.backup",
-		Args:    noArguments,
+		Example: "  leasenode init --endpoints 10.0.0.1:7201,10.0.0.2:7201,10.0.0.3:7201\n" +
+			"  leasenode init --restore leasenode.backup",
+		Args: noArguments,
 	}
+
 	cmd.Flags().Uint64Var(&floor, "epoch-floor", 0, "start all epochs above this number")
 	cmd.Flags().StringVar(&file, "restore", "", "create the cluster from this backup file")
 	cmd.Flags().BoolVar(&empty, "restore-empty", false, "replace a lost cluster that has no backup")
 	cmd.MarkFlagsMutuallyExclusive("epoch-floor", "restore", "restore-empty")
 	flags.register(cmd)
+
 	cmd.RunE = a.action(func(ctx context.Context, _ []string) error {
 		options, err := flags.options(cmd)
 		switch {
@@ -74,7 +77,8 @@ func (a *app) initCluster(ctx context.Context, floor uint64) error {
 		if err != nil {
 			return err
 		}
-		return a.show(initJSON{ClusterID: result.ClusterID, EpochFloor: floor, Existed: result.Existed}, func(w io.Writer) {
+		output := initJSON{ClusterID: result.ClusterID, EpochFloor: floor, Existed: result.Existed}
+		return a.show(output, func(w io.Writer) {
 			fmt.Fprintf(w, "%s, with epoch floor %d\n", initText(result), floor)
 		})
 	})
@@ -87,17 +91,18 @@ func (a *app) initAndRestore(ctx context.Context, file string, options backup.Op
 		return err
 	}
 	var result lease.InitResult
-	a.clusterID = "" // that of the lost cluster
-	if err := a.withCluster(func(c clusterClient) (err error) {
+	a.clusterID = "" // --cluster-id names the lost cluster, not the one that is being created
+	err = a.withCluster(func(c clusterClient) (err error) {
 		ctx, cancel := a.withTimeout(ctx, 0)
 		defer cancel()
 		result, err = c.Init(ctx, lease.InitRequest{AwaitRestore: true})
 		return err
-	}); err != nil {
+	})
+	if err != nil {
 		return err
 	}
 	a.clusterID = result.ClusterID
-	return asPartial(a.withCluster(func(c clusterClient) error {
+	err = a.withCluster(func(c clusterClient) error {
 		if file == "" {
 			if err := a.keepSettings(ctx, c, restore); err != nil {
 				return err
@@ -107,11 +112,13 @@ func (a *app) initAndRestore(ctx context.Context, file string, options backup.Op
 		if err != nil {
 			return err
 		}
-		return a.show(initJSON{ClusterID: result.ClusterID, Existed: result.Existed, Restore: &restored}, func(w io.Writer) {
+		output := initJSON{ClusterID: result.ClusterID, Existed: result.Existed, Restore: &restored}
+		return a.show(output, func(w io.Writer) {
 			fmt.Fprintln(w, initText(result))
 			restored.print(w)
 		})
-	}))
+	})
+	return asPartial(err)
 }
 
 func (a *app) prepareRestore(file string, options backup.Options) (*backup.Restore, error) {

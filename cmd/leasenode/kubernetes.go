@@ -43,7 +43,9 @@ It needs a quorum, never creates a cluster, and runs until it is stopped.`,
 		Example: "  leasenode kubernetes join leasenode-0 --node 127.0.0.1:7201",
 		Args:    oneNode,
 	}
+
 	cmd.Flags().StringVar(&addr, "node", "127.0.0.1:7201", "client address of NODE")
+
 	cmd.RunE = a.action(func(ctx context.Context, args []string) error {
 		node := client.Member{ID: args[0], APIAddr: addr}
 		for {
@@ -68,10 +70,12 @@ It needs a quorum, never creates a cluster, and runs until it is stopped.`,
 func (a *app) joinCluster(ctx context.Context, c clusterClient, node client.Member) error {
 	query, cancel := a.withTimeout(ctx, 0)
 	defer cancel()
-	switch v, err := a.queryCluster(query, c); {
+	v, err := a.queryCluster(query, c)
+	switch {
 	case err != nil:
 		return err
-	case awaitsInit(v.Status): // the nodes' own error suggests "leasenode init", which would bypass the record
+	case awaitsInit(v.Status):
+		// The nodes' own error suggests "leasenode init", which would bypass the checks of the setup Job.
 		return errors.New("no cluster found: see the log of the setup Job")
 	case slices.ContainsFunc(v.Pending, func(m client.Member) bool { return m.ID == node.ID }):
 		// A replacement also adds a node that is not a member.
@@ -79,7 +83,9 @@ func (a *app) joinCluster(ctx context.Context, c clusterClient, node client.Memb
 			return err
 		}
 	}
-	if err := a.checkJoined(ctx, node); err != nil { // the voter of that name may be its predecessor
+
+	// Ask the node itself: the voter with its name may be the one from before it lost its data.
+	if err := a.checkJoined(ctx, node); err != nil {
 		return err
 	}
 	// An earlier attempt may have left a learner.
@@ -114,7 +120,8 @@ func (a *app) checkJoined(ctx context.Context, node client.Member) error {
 // converge repeats attempt until it succeeds or fails with [exitUsage], and logs each new error.
 // Every attempt has its own client, because a client is pinned to the first cluster that it sees.
 func (a *app) converge(ctx context.Context, attempt func(clusterClient) error) error {
-	for logged := ""; ; {
+	logged := ""
+	for {
 		err := a.withCluster(attempt)
 		if err == nil || exitCode(err) == exitUsage {
 			return err

@@ -18,14 +18,20 @@ import (
 const (
 	// maxReplicas is the chart's limit.
 	maxReplicas = 5
-	// originInit is the origin of a release's first cluster. Each restore is another origin.
+	// originInit is the origin of a release's first cluster; see [releaseSetup].
 	originInit = "init"
 )
 
-// releaseSetup brings the cluster of a release to the state that the chart's values describe.
+// releaseSetup is the Helm chart's setup Job. It brings the cluster of a release to the state that the
+// chart's values describe.
 //
-// Invariant: an origin creates at most one cluster. Its ID is recorded first, and nodes accept that
-// ID only on the volumes from which it was derived.
+// The Job runs again at upgrades, and may find empty volumes after a data loss. Creating the same
+// cluster again would then reuse its epochs. So a ConfigMap, called the record, stores the ID of each
+// cluster under its origin, which says how it was created: by the first init, or by a particular
+// restore.
+//
+// Invariant: an origin creates at most one cluster. Its ID is recorded first, and nodes accept that ID
+// only on the volumes from which it was derived.
 type releaseSetup struct {
 	*app
 	release     kube.Release
@@ -50,19 +56,24 @@ other pods are voters. It retries until it succeeds, or exits with code 2 if it 
 		Example: "  leasenode kubernetes setup leasenode --job leasenode-setup-1 --replicas 3",
 		Args:    arguments{what: "STATEFULSET", min: 1, max: 1}.check,
 	}
+
 	cmd.Flags().StringVar(&s.release.Namespace, "namespace", "default", "namespace of the StatefulSet")
-	cmd.Flags().StringVar(&s.release.Credentials, "credentials", "", "directory with a service account's token and ca.crt")
+	cmd.Flags().StringVar(&s.release.Credentials, "credentials", "",
+		"directory with a service account's token and ca.crt")
 	cmd.Flags().StringVar(&s.job, "job", "", "act only while the StatefulSet names this Job")
 	cmd.Flags().IntVar(&s.replicas, "replicas", maxReplicas, "number of pods")
 	cmd.Flags().Uint64Var(&s.epochFloor, "epoch-floor", 0, "start all epochs above this number")
 	cmd.Flags().StringVar(&s.file, "restore", "", "create the cluster from this backup file")
-	cmd.Flags().StringVar(&s.lostCluster, "restore-empty", "", "replace the lost cluster with this ID, without a backup")
+	cmd.Flags().StringVar(&s.lostCluster, "restore-empty", "",
+		"replace the lost cluster with this ID, without a backup")
 	cmd.MarkFlagsMutuallyExclusive("restore", "restore-empty")
 	flags.register(cmd)
+
 	cmd.RunE = a.action(func(ctx context.Context, args []string) error {
 		host, _ := lookup(a.env, "KUBERNETES_SERVICE_HOST")
 		port, _ := lookup(a.env, "KUBERNETES_SERVICE_PORT")
-		s.release.Name, s.release.Server = args[0], net.JoinHostPort(host, port)
+		s.release.Name = args[0]
+		s.release.Server = net.JoinHostPort(host, port)
 		return a.converge(ctx, func(c clusterClient) (err error) {
 			// Restored epochs derive from the time, which must be read after the old cluster has stopped.
 			s.options, err = flags.options(cmd)
@@ -80,20 +91,24 @@ func permanentf(format string, args ...any) error {
 	return &exitError{exitUsage, fmt.Errorf(format, args...)}
 }
 
+// attempt takes the next steps of the setup. It returns nil only when the setup is complete, and is
+// called again after any error that is not permanent.
 func (s *releaseSetup) attempt(ctx context.Context, c clusterClient) error {
-	status, err := s.leaderStatus(ctx, c)
+	status, statusErr := s.leaderStatus(ctx, c)
 	if err := s.checkCurrent(ctx); err != nil {
 		return err
 	}
-	if err != nil {
-		return err
+	if statusErr != nil {
+		return statusErr
 	}
+
 	if awaitsInit(status) {
 		if err := s.initialize(ctx, c); err != nil {
 			return err
 		}
 		return errors.New("the new cluster is starting")
 	}
+
 	if err := s.complete(ctx, c, status); err != nil {
 		return err
 	}
@@ -110,6 +125,7 @@ func (s *releaseSetup) attempt(ctx context.Context, c clusterClient) error {
 
 func (s *releaseSetup) pod(ordinal int) string { return fmt.Sprintf("%s-%d", s.release.Name, ordinal) }
 
+// origin returns the origin that the current values describe.
 func (s *releaseSetup) origin() string {
 	switch {
 	case s.file != "":
@@ -122,7 +138,8 @@ func (s *releaseSetup) origin() string {
 
 // checkCurrent keeps a Job from acting on values that are outdated or not applied yet.
 func (s *releaseSetup) checkCurrent(ctx context.Context) error {
-	switch job, err := s.release.SetupJob(ctx); {
+	job, err := s.release.SetupJob(ctx)
+	switch {
 	case err != nil:
 		return err
 	case job == s.job:
@@ -156,24 +173,36 @@ func (s *releaseSetup) leaderStatus(ctx context.Context, c clusterClient) (clien
 // initialize creates a cluster on empty volumes, if the record allows it.
 func (s *releaseSetup) initialize(ctx context.Context, c clusterClient) error {
 	origin := s.origin()
+	// A dry run returns the ID that the cluster will have.
 	req := lease.InitRequest{AwaitRestore: origin != originInit, DryRun: true}
 	if !req.AwaitRestore {
 		req.EpochFloor = s.epochFloor
 	}
+
 	proposed, err := s.requestInit(ctx, c, req)
 	if err != nil || proposed.Existed {
 		return err
 	}
 	clusters, exists, err := s.release.Clusters(ctx)
-	switch recorded := clusters[origin]; {
-	case err != nil:
+	if err != nil {
 		return err
-	case recorded == proposed.ClusterID: // an interrupted attempt
-	case origin == originInit && exists:
-		return permanentf("the volumes are empty, but ConfigMap %s records an earlier cluster, whose epochs a new one would reuse: set backup.restore or backup.restoreEmpty", s.release.RecordName())
-	case recorded != "":
-		return permanentf("the volumes are empty, but this restore has already created cluster %s: restore a newer backup, or delete the entry %s from ConfigMap %s", recorded, origin, s.release.RecordName())
 	}
+
+	recorded := clusters[origin]
+	switch {
+	case recorded == proposed.ClusterID:
+	// An interrupted attempt has recorded this very cluster.
+	case origin == originInit && exists:
+		return permanentf("the volumes are empty, but ConfigMap %s records an earlier cluster, "+
+			"whose epochs a new one would reuse: set backup.restore or backup.restoreEmpty",
+			s.release.RecordName())
+	case recorded != "":
+		return permanentf("the volumes are empty, but this restore has already created cluster %s: "+
+			"restore a newer backup, or delete the entry %s from ConfigMap %s",
+			recorded, origin, s.release.RecordName())
+	}
+
+	// Do not create a cluster for a restore that cannot succeed.
 	if req.AwaitRestore {
 		if _, err := s.planRestore(); err != nil {
 			return err
@@ -182,12 +211,14 @@ func (s *releaseSetup) initialize(ctx context.Context, c clusterClient) error {
 	if err := s.checkCurrent(ctx); err != nil { // the dry run may have waited for other pods
 		return err
 	}
+
 	if err := s.recordJump(ctx, clusters, proposed.ClusterID); err != nil {
 		return err
 	}
 	if err := s.release.Record(ctx, kube.Cluster{Origin: origin, ID: proposed.ClusterID}); err != nil {
 		return err
 	}
+
 	req.DryRun = false
 	req.ExpectedID = proposed.ClusterID
 	result, err := s.requestInit(ctx, c, req)
@@ -197,22 +228,30 @@ func (s *releaseSetup) initialize(ctx context.Context, c clusterClient) error {
 	return err
 }
 
-// recordJump requires each jump to exceed those of earlier clusters. Values outlive the restore that
-// they were chosen for.
+// recordJump records the restore's --jump, and fails unless it exceeds those of earlier clusters. A
+// jump can remain in the chart's values from an earlier restore, and would then repeat that cluster's
+// epochs.
 func (s *releaseSetup) recordJump(ctx context.Context, clusters map[string]string, id string) error {
 	if s.options.Jump == 0 {
 		return nil
 	}
 	for entry, cluster := range clusters {
 		var jump uint64
-		if _, err := fmt.Sscanf(entry, "jump.%d", &jump); err == nil && cluster != id && jump >= s.options.Jump {
-			return permanentf("cluster %s was restored with --jump %d, and this one could repeat its epochs: raise it in backup.restoreArgs above every epoch granted since", cluster, jump)
+		_, err := fmt.Sscanf(entry, "jump.%d", &jump)
+		if err == nil && cluster != id && jump >= s.options.Jump {
+			return permanentf("cluster %s was restored with --jump %d, and this one could repeat its epochs: "+
+				"raise it in backup.restoreArgs above every epoch granted since",
+				cluster, jump)
 		}
 	}
 	return s.release.Record(ctx, kube.Cluster{Origin: fmt.Sprint("jump.", s.options.Jump), ID: id})
 }
 
-func (s *releaseSetup) requestInit(ctx context.Context, c clusterClient, req lease.InitRequest) (lease.InitResult, error) {
+func (s *releaseSetup) requestInit(
+	ctx context.Context,
+	c clusterClient,
+	req lease.InitRequest,
+) (lease.InitResult, error) {
 	ctx, cancel := s.withTimeout(ctx, 0)
 	defer cancel()
 	return c.Init(ctx, req)
@@ -224,20 +263,30 @@ func (s *releaseSetup) complete(ctx context.Context, c clusterClient, status cli
 	if err == nil && !exists {
 		err = s.release.Record(ctx, kube.Cluster{Origin: originInit, ID: status.ClusterID})
 	}
+	if err != nil {
+		return err
+	}
+
 	origin := s.origin()
+	wantsRestore := origin != originInit
+	recorded := clusters[origin] != ""
 	incomplete := status.Restoring && status.HoldOff == 0
 	// A rollback can bring back the values of an earlier cluster, whose restore must not be repeated.
-	outdated := origin == originInit || clusters[origin] != "" && clusters[origin] != status.ClusterID
+	forOtherCluster := recorded && clusters[origin] != status.ClusterID
 	switch {
-	case err != nil:
-		return err
-	case outdated && incomplete:
+	case incomplete && (!wantsRestore || forOtherCluster):
 		return permanentf("the restore of cluster %s is incomplete: set its backup values again", status.ClusterID)
-	case origin == originInit, clusters[origin] != "" && !incomplete: // the file may be gone by now
+	case !wantsRestore:
 		return nil
+	case recorded && !incomplete:
+		return nil // the restore is done, and its file may be gone by now
 	}
-	if err := s.restore(ctx, c); err != nil || clusters[origin] != "" {
+
+	if err := s.restore(ctx, c); err != nil {
 		return err
+	}
+	if recorded {
+		return nil
 	}
 	return s.release.Record(ctx, kube.Cluster{Origin: origin, ID: status.ClusterID})
 }
@@ -247,7 +296,9 @@ func (s *releaseSetup) planRestore() (restore *backup.Restore, err error) {
 	case s.file != "":
 		restore, err = backup.Prepare(s.file, s.options)
 	case s.epochFloor >= max(s.options.Jump, uint64(s.options.Now.UnixMicro())):
-		err = fmt.Errorf("epochFloor %d is ahead of the clock: add a --jump above every epoch granted so far to backup.restoreArgs", s.epochFloor)
+		err = fmt.Errorf("epochFloor %d is ahead of the clock: "+
+			"add a --jump above every epoch granted so far to backup.restoreArgs",
+			s.epochFloor)
 	default:
 		restore, err = backup.PrepareEmpty(s.lostCluster, s.options)
 	}
@@ -285,9 +336,11 @@ func (s *releaseSetup) shrink(ctx context.Context, c clusterClient) error {
 	}
 	var remaining error
 	for i := s.replicas; i < maxReplicas; i++ {
-		if gone, err := s.release.DeleteVolume(ctx, s.pod(i)); err != nil {
+		gone, err := s.release.DeleteVolume(ctx, s.pod(i))
+		if err != nil {
 			return err
-		} else if !gone {
+		}
+		if !gone {
 			remaining = fmt.Errorf("the volume of %s is being deleted", s.pod(i))
 		}
 	}

@@ -33,11 +33,13 @@ FORGOTTEN is the epoch up to which the key's state is erased; see "leasenode for
   leasenode list --limit 20`,
 		Args: noArguments,
 	}
+
 	cmd.Flags().StringVar(&keys.Prefix, "prefix", "", "list only keys with this prefix")
 	cmd.Flags().StringVar(&keys.owner, "owner", "", "list only keys that this owner holds")
 	cmd.Flags().BoolVar(&held, "held", false, "list only held keys")
 	cmd.Flags().IntVar(&limit, "limit", 0, "maximum number of keys (default: all)")
 	how.define(cmd)
+
 	cmd.RunE = a.action(func(ctx context.Context, _ []string) error {
 		keys.Consistency = how.consistency()
 		if held || keys.owner != "" {
@@ -76,7 +78,9 @@ func (a *app) listPages(ctx context.Context, c clusterClient, keys keySelection)
 				yield(nil, &readError{err})
 				return
 			}
-			selected := slices.DeleteFunc(page.Results, func(r lease.Result) bool { return keys.owner != "" && r.Record.Owner != keys.owner })
+			selected := slices.DeleteFunc(page.Results, func(r lease.Result) bool {
+				return keys.owner != "" && r.Record.Owner != keys.owner
+			})
 			if !yield(selected, nil) || page.NextPageToken == "" {
 				return
 			}
@@ -98,8 +102,8 @@ func (a *app) list(ctx context.Context, keys keySelection, limit int) error {
 				return err
 			}
 			for _, item := range page {
-				result.More = limit > 0 && len(result.Leases) == limit
-				if result.More {
+				if limit > 0 && len(result.Leases) == limit {
+					result.More = true
 					return nil
 				}
 				result.Leases = append(result.Leases, recordOf(item.Record, item.Remaining))
@@ -111,6 +115,7 @@ func (a *app) list(ctx context.Context, keys keySelection, limit int) error {
 	if err != nil {
 		return err
 	}
+
 	return a.show(result, func(w io.Writer) {
 		if len(result.Leases) == 0 {
 			fmt.Fprintln(w, noKeysText(keys.ListRequest))
@@ -137,7 +142,15 @@ func listRow(result lease.Result) []string {
 	if r.ForgottenAtEpoch > 0 {
 		forgotten = strconv.FormatUint(r.ForgottenAtEpoch, 10)
 	}
-	return []string{quote.Cell(r.Key), state(result), quote.Cell(r.Owner), strconv.FormatUint(r.Epoch, 10), sessionText(heldSession(result)), forgotten, attributesText(r.Attributes)}
+	return []string{
+		quote.Cell(r.Key),
+		state(result),
+		quote.Cell(r.Owner),
+		strconv.FormatUint(r.Epoch, 10),
+		sessionText(heldSession(result)),
+		forgotten,
+		attributesText(r.Attributes),
+	}
 }
 
 // pages calls fetch until there are no more pages. --timeout applies to each call.

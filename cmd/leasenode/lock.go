@@ -58,6 +58,7 @@ Exit codes: that of COMMAND, or 128+n for signal n; 2 usage error; 3 still held 
   # Exit with code 3 if another deployment is running
   leasenode lock deploy --wait 0s -- ./deploy.sh`,
 	}
+
 	flags := cmd.Flags()
 	flags.StringVar(&r.owner, "owner", "", "owner name (default: HOST:PID:RANDOM)")
 	flags.DurationVar(&r.ttl, "ttl", holder.DefaultTTL, "lease duration, 100ms to 24h")
@@ -65,13 +66,15 @@ Exit codes: that of COMMAND, or 128+n for signal n; 2 usage error; 3 still held 
 	flags.BoolVar(&r.quiet, "quiet", false, "suppress progress messages and the error for a held key")
 	flags.DurationVar(&r.atLeast, "at-least", 0, "minimum hold time, even after exit, up to 24h; --wait defaults to 0s")
 	flags.BoolVar(&r.skipIfHeld, "skip-if-held", false, "exit with 0 if the key is held; --wait defaults to 0s")
-	flags.IntVar(&r.slots, "slots", 0, fmt.Sprintf("acquire one of N keys, KEY/0 to KEY/N-1; at most %d", holder.MaxSlots))
+	flags.IntVar(&r.slots, "slots", 0,
+		fmt.Sprintf("acquire one of N keys, KEY/0 to KEY/N-1; at most %d", holder.MaxSlots))
 	cmd.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
 		if flags.NArg() > 1 { // the flag follows COMMAND
 			return usagef(`lock requires "--" before the command: lock KEY -- COMMAND [ARG...]`)
 		}
 		return cmd.Root().FlagErrorFunc()(cmd, err)
 	})
+
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		a.running = true
 		r.noLimit = !flags.Changed("wait") && r.atLeast == 0 && !r.skipIfHeld
@@ -85,7 +88,8 @@ Exit codes: that of COMMAND, or 128+n for signal n; 2 usage error; 3 still held 
 			return err
 		}
 		a.queueDiagnostics(a.printDropped)
-		return r.result(r.run(cmd.Context()))
+		err = r.run(cmd.Context())
+		return r.result(err)
 	}
 	return cmd
 }
@@ -94,7 +98,7 @@ Exit codes: that of COMMAND, or 128+n for signal n; 2 usage error; 3 still held 
 // starts with a dash needs an additional "--" before it.
 func splitAtDash(dash int, args []string) (key string, command []string, err error) {
 	if dash == 0 && len(args) > 1 && args[1] == "--" {
-		args = append(args[:1:1], args[2:]...)
+		args = slices.Concat(args[:1], args[2:])
 		dash = 1
 	}
 	if dash != 1 || len(args) < 2 {
@@ -186,6 +190,7 @@ func (r *lockCall) result(err error) error {
 	return &exitError{code: exitCode(err)}
 }
 
+// run validates the flags, and connects to the cluster for runLocked.
 func (r *lockCall) run(ctx context.Context) error {
 	if r.owner == "" {
 		r.owner = holder.DefaultOwner()
@@ -193,7 +198,8 @@ func (r *lockCall) run(ctx context.Context) error {
 	if r.wait < 0 {
 		return usagef("--wait must not be negative, got %v", r.wait)
 	}
-	if err := (lease.AcquireRequest{Key: r.key, Owner: r.owner, TTL: r.ttl}).Mutation().Validate(); err != nil {
+	request := lease.AcquireRequest{Key: r.key, Owner: r.owner, TTL: r.ttl}
+	if err := request.Mutation().Validate(); err != nil {
 		return err
 	}
 	if err := supervisor.CheckExecutable(r.command[0]); err != nil {
@@ -202,39 +208,58 @@ func (r *lockCall) run(ctx context.Context) error {
 	// Signals are forwarded to the command instead of canceling lock.
 	ctx = context.WithoutCancel(ctx)
 	r.app.signals.Subscribe()
-	return r.app.withCluster(func(c clusterClient) error {
-		waiter := r.app.newWaitingClient(c, r.key, r.print)
-		defer waiter.outage.stop() // the holder restarts it while it resolves an abandoned acquire
-		h, err := holder.New(waiter, holder.Config{Owner: r.owner, TTL: r.ttl, Margin: r.margin(), Logger: slog.New(slog.DiscardHandler)})
-		if err != nil {
-			return err
-		}
-		defer h.Close()
-		l, err := r.await(ctx, h, waiter)
-		if err != nil {
-			return r.abandon(ctx, h, err)
-		}
-		r.printRoutine("acquired %q at epoch %d", l.Key(), l.Epoch())
-		started, err := r.commandFor(l).Run(l, &r.app.signals)
-		if started {
-			r.release(ctx, l)
-		} else {
-			r.releaseUnused(ctx, c, l)
-		}
-		return err
+	return r.app.withCluster(func(c clusterClient) error { return r.runLocked(ctx, c) })
+}
+
+// runLocked acquires the key, runs the command, and releases the key.
+func (r *lockCall) runLocked(ctx context.Context, c clusterClient) error {
+	waiter := r.app.newWaitingClient(c, r.key, r.print)
+	defer waiter.outage.stop() // the holder restarts it while it resolves an abandoned acquire
+	h, err := holder.New(waiter, holder.Config{
+		Owner:  r.owner,
+		TTL:    r.ttl,
+		Margin: r.margin(),
+		Logger: slog.New(slog.DiscardHandler),
 	})
+	if err != nil {
+		return err
+	}
+	defer h.Close()
+
+	l, err := r.await(ctx, h, waiter)
+	if err != nil {
+		return r.abandon(ctx, h, err)
+	}
+	r.printRoutine("acquired %q at epoch %d", l.Key(), l.Epoch())
+	started, err := r.commandFor(l).Run(l, &r.app.signals)
+	if started {
+		r.release(ctx, l)
+	} else {
+		r.releaseUnused(ctx, c, l)
+	}
+	return err
 }
 
 func (r *lockCall) commandFor(l *holder.Lease) supervisor.Command {
 	p := r.app.process
-	env := append(slices.Clone(p.env), envName("key")+"="+l.Key(), envName("epoch")+"="+strconv.FormatUint(l.Epoch(), 10))
-	env = append(env, envName("locks")+"="+r.enclosingLocks()+lockID(l.Key(), r.owner, l.Epoch()))
+	env := append(slices.Clone(p.env),
+		envName("key")+"="+l.Key(),
+		envName("epoch")+"="+strconv.FormatUint(l.Epoch(), 10),
+		envName("locks")+"="+r.enclosingLocks()+lockID(l.Key(), r.owner, l.Epoch()),
+	)
 	if r.slots > 0 {
 		env = append(env, envName("slot")+"="+strconv.Itoa(l.Slot()))
 	}
 	return supervisor.Command{
-		Args: r.command, Env: env, Stdin: p.stdin, Stdout: p.stdout, Stderr: p.stderr,
-		Margin: r.margin(), Grace: r.grace(), Name: p.name, Print: r.print,
+		Args:   r.command,
+		Env:    env,
+		Stdin:  p.stdin,
+		Stdout: p.stdout,
+		Stderr: p.stderr,
+		Margin: r.margin(),
+		Grace:  r.grace(),
+		Name:   p.name,
+		Print:  r.print,
 	}
 }
 

@@ -15,8 +15,13 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// untilSignal calls work, and cancels it grace after a signal to stop. It returns that signal, or 0.
-func (r *lockCall) untilSignal(ctx context.Context, grace time.Duration, work func(context.Context)) (caught syscall.Signal) {
+// untilSignal calls work. If a signal asks lock to stop, it waits for grace, and then cancels work. It
+// returns that signal, or 0.
+func (r *lockCall) untilSignal(
+	ctx context.Context,
+	grace time.Duration,
+	work func(context.Context),
+) (caught syscall.Signal) {
 	ctx, cancel := context.WithCancel(ctx)
 	var wg sync.WaitGroup
 	wg.Go(func() {
@@ -54,34 +59,59 @@ func (r *lockCall) queue(ctx context.Context, h *holder.Holder, waiter *waitingC
 	defer waiter.outage.stop()
 	responding, cancel := context.WithDeadlineCause(ctx, began.Add(r.app.timeout), &timeoutError{r.app.timeout})
 	defer cancel()
+
 	if r.noLimit {
 		// Start with a request that has a deadline, so that --timeout is divided among the nodes.
 		l, err := h.Acquire(responding, r.key, r.options...)
-		if held, ok := errors.AsType[*lease.HeldError](err); ok && r.slots <= 1 &&
-			strings.Contains(r.enclosingLocks(), lockID(held.Record.Key, held.Record.Owner, held.Record.Epoch)) {
+		if r.isHeldByEnclosingLock(err) {
 			return nil, usagef("%q is held by an enclosing lock, and locks are not reentrant", r.key)
 		}
-		if code := lease.CodeOf(err); code != lease.CodeHeld && code != lease.CodeRestoring && code != lease.CodeLost && lease.RetryAfter(err) == 0 {
+		if !isWorthWaiting(err) {
 			return l, asUnknownOutcome(err)
 		}
 		return r.waitInQueue(ctx, h)
 	}
-	var waited error
+
+	var waitErr error
 	if r.wait > 0 {
-		queued, cancel := context.WithDeadlineCause(ctx, began.Add(r.wait), fmt.Errorf("--wait %s expired", exactDuration(r.wait)))
+		expired := fmt.Errorf("--wait %s expired", exactDuration(r.wait))
+		queued, cancel := context.WithDeadlineCause(ctx, began.Add(r.wait), expired)
 		defer cancel()
 		l, err := r.waitInQueue(queued, h)
 		if !isUnavailable(err) || ctx.Err() != nil || time.Since(began) >= r.app.timeout {
 			return l, err
 		}
-		waited = err
+		waitErr = err
 	}
+
+	// --wait is zero, or has expired while the cluster was unavailable. Try once within --timeout.
 	l, err := h.Acquire(responding, r.key, r.options...)
-	if held, ok := errors.AsType[*lease.HeldError](err); ok && lease.CodeOf(waited) == lease.CodeOutcomeUnknown &&
-		(held.Record.Owner == r.owner || r.slots > 0) {
-		return nil, waited // the conflicting lease may be our own unacknowledged grant
+	held, isHeld := errors.AsType[*lease.HeldError](err)
+	mayBeOurs := isHeld && (held.Record.Owner == r.owner || r.slots > 0)
+	if mayBeOurs && lease.CodeOf(waitErr) == lease.CodeOutcomeUnknown {
+		return nil, waitErr // the conflicting lease may be our own unacknowledged grant
 	}
-	return l, lease.KeepUnknown(waited, asUnknownOutcome(err))
+	return l, lease.KeepUnknown(waitErr, asUnknownOutcome(err))
+}
+
+// isHeldByEnclosingLock reports whether err says that the key is held by a lock under which this
+// process runs. Waiting for that key would be a deadlock.
+func (r *lockCall) isHeldByEnclosingLock(err error) bool {
+	held, isHeld := errors.AsType[*lease.HeldError](err)
+	if !isHeld || r.slots > 1 {
+		return false
+	}
+	return strings.Contains(r.enclosingLocks(), lockID(held.Record.Key, held.Record.Owner, held.Record.Epoch))
+}
+
+// isWorthWaiting reports whether an acquire was rejected for a reason that passes with time.
+func isWorthWaiting(err error) bool {
+	switch lease.CodeOf(err) {
+	case lease.CodeHeld, lease.CodeRestoring, lease.CodeLost:
+		return true
+	default:
+		return lease.RetryAfter(err) != 0
+	}
 }
 
 // waitInQueue waits for the key until ctx is done, and prints the current owner.
@@ -95,17 +125,22 @@ func (r *lockCall) waitInQueue(ctx context.Context, h *holder.Holder) (*holder.L
 
 // release releases the lease. If that fails, the next owner must wait for it to expire.
 func (r *lockCall) release(ctx context.Context, l *holder.Lease) {
-	timeout, left := r.app.timeout, r.ttl
 	if l.Ended() {
 		return
 	}
+	timeout := r.app.timeout
+	left := r.ttl
 	if fence, ok := errors.AsType[*lease.FencedError](l.Check()); ok && fence.Reason != lease.ReasonLost {
-		timeout, left = min(timeout, r.grace()), r.margin()
+		// Renewals have failed, and the lease is about to expire anyway.
+		timeout = min(timeout, r.grace())
+		left = r.margin()
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	if err := l.Release(ctx); err != nil {
-		r.print("cannot release %q: %v; the lease expires within %s of cluster uptime", l.Key(), err, roundedDuration(left))
+		r.print("cannot release %q: %v; the lease expires within %s of cluster uptime",
+			l.Key(), err, roundedDuration(left))
 		return
 	}
 	if r.atLeast > 0 {
@@ -120,7 +155,8 @@ func (r *lockCall) release(ctx context.Context, l *holder.Lease) {
 func (r *lockCall) releaseUnused(ctx context.Context, store lease.Store, l *holder.Lease) {
 	ctx, cancel := context.WithTimeout(ctx, r.app.timeout)
 	defer cancel()
-	switch _, err := store.Release(ctx, lease.ReleaseRequest{Key: l.Key(), Owner: l.Owner(), Epoch: l.Epoch()}); {
+	_, err := store.Release(ctx, lease.ReleaseRequest{Key: l.Key(), Owner: l.Owner(), Epoch: l.Epoch()})
+	switch {
 	case err == nil:
 		r.printProgress("released %q", l.Key())
 	case lease.CodeOf(err) != lease.CodeLost:

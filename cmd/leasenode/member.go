@@ -32,10 +32,14 @@ All member commands are safe to retry, and resume where they stopped.`,
 		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
 	cmd.AddCommand(
-		a.memberListCommand(), a.memberAddCommand(), a.memberReplaceCommand(),
+		a.memberListCommand(),
+		a.memberAddCommand(),
+		a.memberReplaceCommand(),
 		a.memberChangeCommand(lease.MemberPromote, "Promote a learner to voter", "The learner must have caught up."),
-		a.memberChangeCommand(lease.MemberDemote, "Demote a voter to learner", "The remaining voters must have a quorum.\nA leader transfers leadership first."),
-		a.memberChangeCommand(lease.MemberRemove, "Remove a member", `The remaining voters must have a quorum. A leader transfers leadership
+		a.memberChangeCommand(lease.MemberDemote, "Demote a voter to learner",
+			"The remaining voters must have a quorum.\nA leader transfers leadership first."),
+		a.memberChangeCommand(lease.MemberRemove, "Remove a member",
+			`The remaining voters must have a quorum. A leader transfers leadership
 first. The removed node exits with code 14, and its data directory cannot be reused.`),
 		a.memberTransferCommand(),
 	)
@@ -77,6 +81,7 @@ func (a *app) showMembers(ctx context.Context, c clusterClient) error {
 	if err != nil {
 		return &readError{err}
 	}
+
 	// Prefer the leader: followers may not have seen a recent change.
 	if leader := view.leader().APIAddr; leader != "" {
 		if status, err := a.queryEndpoint(ctx, leader); err == nil {
@@ -90,7 +95,15 @@ func (a *app) showMembers(ctx context.Context, c clusterClient) error {
 		if m.AppliedIndex > 0 {
 			applied = strconv.FormatUint(m.AppliedIndex, 10)
 		}
-		rows = append(rows, []string{m.ID, orDash(m.Role), healthText(view.Status, m), applied, orDash(m.APIAddr), m.PeerAddr, orDash(m.Version)})
+		rows = append(rows, []string{
+			m.ID,
+			orDash(m.Role),
+			healthText(view.Status, m),
+			applied,
+			orDash(m.APIAddr),
+			m.PeerAddr,
+			orDash(m.Version),
+		})
 	}
 	for _, p := range view.Pending {
 		result.Pending = append(result.Pending, pendingJSON{ID: p.ID, PeerAddr: p.PeerAddr, APIAddr: p.APIAddr})
@@ -99,8 +112,13 @@ func (a *app) showMembers(ctx context.Context, c clusterClient) error {
 	if err := a.show(result, func(w io.Writer) { columns(w, rows) }); err != nil {
 		return err
 	}
+	a.warnOfEvenVoters(view.Members)
+	return nil
+}
+
+func (a *app) warnOfEvenVoters(members []client.Member) {
 	voters := 0
-	for _, m := range view.Members {
+	for _, m := range members {
 		if m.Role != "learner" {
 			voters++
 		}
@@ -108,7 +126,6 @@ func (a *app) showMembers(ctx context.Context, c clusterClient) error {
 	if voters%2 == 0 && voters > 0 {
 		a.notice("%d voters tolerate no more failures than %d: add or remove one", voters, voters-1)
 	}
-	return nil
 }
 
 // showChanged lists the members after a change. A failed listing does not fail the command.
@@ -132,10 +149,13 @@ learner; rerun the command to resume.`,
 		Example: "  leasenode member add n4",
 		Args:    oneNode,
 	}
+
 	cmd.Flags().BoolVar(&learner, "learner", false, "do not promote the node to voter")
+
 	cmd.RunE = a.action(func(ctx context.Context, args []string) error {
 		return a.withCluster(func(c clusterClient) error {
-			if err := a.addMember(ctx, c, lease.MemberChange{Action: lease.MemberAdd, ID: args[0]}, learner); err != nil {
+			change := lease.MemberChange{Action: lease.MemberAdd, ID: args[0]}
+			if err := a.addMember(ctx, c, change, learner); err != nil {
 				return err
 			}
 			return a.showChanged(ctx, c)
@@ -155,11 +175,12 @@ still responding cannot be replaced.`,
 		Args:    oneNode,
 		RunE: a.action(func(ctx context.Context, args []string) error {
 			return a.withCluster(func(c clusterClient) error {
-				idle := a.needsNoReplacement(ctx, c, args[0])
-				if err := a.addMember(ctx, c, lease.MemberChange{Action: lease.MemberReplace, ID: args[0]}, false); err != nil {
+				unneeded := a.needsNoReplacement(ctx, c, args[0])
+				change := lease.MemberChange{Action: lease.MemberReplace, ID: args[0]}
+				if err := a.addMember(ctx, c, change, false); err != nil {
 					return err
 				}
-				if idle { // including when a previous attempt replaced it
+				if unneeded { // including when a previous attempt replaced it
 					a.notice("nothing was replaced: %s is a healthy voter, and no pending node has that ID", args[0])
 				}
 				return a.showChanged(ctx, c)
@@ -205,7 +226,11 @@ func (a *app) needsNoReplacement(ctx context.Context, c clusterClient, id string
 	view, err := a.queryCluster(ctx, c)
 	named := func(m client.Member) bool { return m.ID == id }
 	at := slices.IndexFunc(view.Members, named)
-	return err == nil && at >= 0 && view.Members[at].Healthy && view.Members[at].Role != "learner" && !slices.ContainsFunc(view.Pending, named)
+	if err != nil || at < 0 {
+		return false
+	}
+	member := view.Members[at]
+	return member.Healthy && member.Role != "learner" && !slices.ContainsFunc(view.Pending, named)
 }
 
 func (a *app) memberTransferCommand() *cobra.Command {

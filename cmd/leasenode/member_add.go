@@ -22,11 +22,15 @@ const (
 
 // addMember applies a change that adds a learner, then promotes it unless learner is set.
 func (a *app) addMember(ctx context.Context, c clusterClient, change lease.MemberChange, learner bool) error {
-	if err := a.changeMember(ctx, c, change); err != nil || learner {
+	if err := a.changeMember(ctx, c, change); err != nil {
 		return err
 	}
+	if learner {
+		return nil
+	}
 	if err := a.promote(ctx, c, change.ID); err != nil {
-		return fmt.Errorf("%s was added but is not a voter yet: %w; rerun the command to resume", change.ID, asPartial(err))
+		return fmt.Errorf("%s was added but is not a voter yet: %w; rerun the command to resume",
+			change.ID, asPartial(err))
 	}
 	return nil
 }
@@ -40,10 +44,14 @@ func (a *app) promote(ctx context.Context, c clusterClient, id string) error {
 	}
 	progress := learnerProgress{app: a, id: id}
 	for {
-		look, cancel := a.withTimeout(ctx, 0)
-		status, err := c.Status(look)
+		query, cancel := a.withTimeout(ctx, 0)
+		status, err := c.Status(query)
 		cancel()
-		if err == nil && progress.done(status) {
+		done := false
+		if err == nil {
+			done = progress.observe(status)
+		}
+		if done {
 			err := a.changeMember(ctx, c, lease.MemberChange{Action: lease.MemberPromote, ID: id})
 			if rejected, ok := errors.AsType[*lease.MemberError](err); !ok || !rejected.Transient {
 				return err
@@ -66,9 +74,9 @@ type learnerProgress struct {
 	seen     bool // it has appeared as a member
 }
 
-// done reports whether the learner has been caught up for long enough, or was promoted or removed
-// by someone else. It prints progress periodically.
-func (p *learnerProgress) done(s client.Status) bool {
+// observe records a status, and prints progress periodically. It reports whether the learner has been
+// caught up for long enough, or was promoted or removed by someone else.
+func (p *learnerProgress) observe(s client.Status) (done bool) {
 	latest := uint64(0)
 	applied := uint64(0)
 	voter := false
@@ -76,13 +84,17 @@ func (p *learnerProgress) done(s client.Status) bool {
 	for _, m := range s.Members {
 		latest = max(latest, m.AppliedIndex)
 		if m.ID == p.id {
-			applied, voter = m.AppliedIndex, m.Role != "learner"
+			applied = m.AppliedIndex
+			voter = m.Role != "learner"
 			member = true
 			p.seen = true
 		}
 	}
-	switch behind := latest - applied; {
-	case voter, p.seen && !member:
+
+	removed := p.seen && !member
+	behind := latest - applied
+	switch {
+	case voter || removed:
 		return true
 	case applied == 0 || behind > caughtUpEntries:
 		p.since = time.Time{}

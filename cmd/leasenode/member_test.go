@@ -41,15 +41,15 @@ func TestLearnerMustStayCaughtUp(t *testing.T) {
 		return client.Status{Members: []client.Member{{ID: "n1", Role: "leader", AppliedIndex: 5000}, {ID: "n4", Role: role, AppliedIndex: applied}}}
 	}
 	p := learnerProgress{app: a, id: "n4"}
-	if p.done(status(0, "learner")) || p.done(status(4500, "learner")) || p.since.IsZero() {
+	if p.observe(status(0, "learner")) || p.observe(status(4500, "learner")) || p.since.IsZero() {
 		t.Error("the learner was promoted immediately")
 	}
-	if p.done(status(100, "learner")) || !p.since.IsZero() {
+	if p.observe(status(100, "learner")) || !p.since.IsZero() {
 		t.Error("falling behind did not reset the timer")
 	}
-	p.done(status(4999, "learner"))
+	p.observe(status(4999, "learner"))
 	p.since = p.since.Add(-caughtUpTime - time.Second)
-	if !p.done(status(4999, "learner")) || !p.done(status(0, "follower")) {
+	if !p.observe(status(4999, "learner")) || !p.observe(status(0, "follower")) {
 		t.Error("done = false for a caught-up learner or a voter")
 	}
 	if text := a.stderr.(*strings.Builder).String(); !strings.Contains(text, "n4 is catching up: 0 of 5000 log entries applied") {
@@ -73,10 +73,10 @@ func TestLearnerRemovalEndsWait(t *testing.T) {
 	p := learnerProgress{app: &app{process: process{stderr: new(strings.Builder)}}, id: "n4"}
 	members := []client.Member{{ID: "n1", Role: "leader", AppliedIndex: 5000}, {ID: "n4", Role: "learner"}}
 	with, without := client.Status{Members: members}, client.Status{Members: members[:1]}
-	if p.done(without) || p.done(with) {
+	if p.observe(without) || p.observe(with) {
 		t.Error("done = true before the learner caught up")
 	}
-	if !p.done(without) {
+	if !p.observe(without) {
 		t.Error("done = false after the learner was removed")
 	}
 }

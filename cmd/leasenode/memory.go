@@ -15,7 +15,9 @@ import (
 func memoryLimit(read func() (uint64, error), logger hclog.Logger) uint64 {
 	limit, err := read()
 	switch {
-	case errors.Is(err, memlimit.ErrNoLimit), errors.Is(err, memlimit.ErrNoCgroup), errors.Is(err, memlimit.ErrCgroupsNotSupported):
+	case errors.Is(err, memlimit.ErrNoLimit),
+		errors.Is(err, memlimit.ErrNoCgroup),
+		errors.Is(err, memlimit.ErrCgroupsNotSupported):
 		return 0
 	case err != nil:
 		logger.Warn("failed to read cgroup memory limit; set GOMEMLIMIT manually", "error", err)
@@ -27,14 +29,17 @@ func memoryLimit(read func() (uint64, error), logger hclog.Logger) uint64 {
 // fitMemory configures the process to stay below limit bytes. An explicit GOMEMLIMIT or nonzero
 // config.CallsMiB takes precedence.
 func fitMemory(env []string, config *node.Config, limit uint64, logger hclog.Logger) {
+	limitMiB := limit >> 20
 	if config.CallsMiB == 0 {
 		// Leave half for the state: garbage collection cannot free live requests.
-		config.CallsMiB = max(1, min(node.DefaultCallsMiB, limit>>20/2))
+		config.CallsMiB = max(1, min(node.DefaultCallsMiB, limitMiB/2))
 	}
 	if _, given := lookup(env, "GOMEMLIMIT"); !given {
 		// Leave headroom for the mapped state file and kernel memory, which the runtime does not
 		// count.
 		debug.SetMemoryLimit(int64(limit / 10 * 9))
 	}
-	logger.Info("detected cgroup memory limit", "limit_mib", limit>>20, "gomemlimit_mib", debug.SetMemoryLimit(-1)>>20, "calls_mib", config.CallsMiB)
+	goLimitMiB := debug.SetMemoryLimit(-1) >> 20 // a negative argument only reads the limit
+	logger.Info("detected cgroup memory limit",
+		"limit_mib", limitMiB, "gomemlimit_mib", goLimitMiB, "calls_mib", config.CallsMiB)
 }

@@ -26,7 +26,8 @@ import (
 func TestMessageForUnreachableCluster(t *testing.T) {
 	addr := porttest.Addrs(t, 1)[0]
 	const cause = "(connection refused); gave up: timed out after 300ms; "
-	hint := "tried " + addr + `; see "leasenode status", and check that --endpoints lists client addresses (--api-addr), not peer addresses (--peer-addr)` + "\n"
+	hint := "tried " + addr + `; see "leasenode status", ` +
+		`and check that --endpoints lists client addresses (--api-addr), not peer addresses (--peer-addr)` + "\n"
 	for args, want := range map[string]string{
 		"renew k --owner o --epoch 1": `renew "k" at ` + addr + ": unavailable: not applied, safe to retry " + cause + hint,
 		"acquire k --owner o":         `acquire "k" at ` + addr + ": unavailable: not applied, safe to retry " + cause + hint,
@@ -40,8 +41,11 @@ func TestMessageForUnreachableCluster(t *testing.T) {
 		polltest.Until(waitTimeout, func() bool { // on a busy machine the timeout can expire before the rejection
 			var stdout, stderr bytes.Buffer
 			code := run(context.Background(), process{
-				name: "leasenode", args: append(strings.Fields(args), "--endpoints", addr, "--timeout", "300ms"),
-				stdout: &stdout, stderr: &stderr, dial: dialCluster,
+				name:   "leasenode",
+				args:   append(strings.Fields(args), "--endpoints", addr, "--timeout", "300ms"),
+				stdout: &stdout,
+				stderr: &stderr,
+				dial:   dialCluster,
 			})
 			got = outcome{code, stdout.String(), stderr.String()}
 			return got.code != exitUnavailable || strings.Contains(got.stderr, "connection refused")
@@ -54,8 +58,13 @@ func TestMessageForUnreachableCluster(t *testing.T) {
 func TestMessageForUnknownKey(t *testing.T) {
 	store, _ := pausedStore()
 	for _, command := range []string{"renew", "release", "forget"} {
-		got := invocation{cluster: fakeCluster{Store: store}}.run(append(confirmed(command), "k", "--owner", "o", "--epoch", "1")...)
-		assert.Equal(t, outcome{exitLost, "", `leasenode: "k" was never granted, or was retired: acquire it first, or check its spelling` + "\n"}, got, command)
+		got := invocation{cluster: fakeCluster{Store: store}}.run(append(confirmed(command), "k",
+			"--owner", "o", "--epoch", "1")...)
+		assert.Equal(t, outcome{
+			exitLost,
+			"",
+			`leasenode: "k" was never granted, or was retired: acquire it first, or check its spelling` + "\n",
+		}, got, command)
 	}
 }
 
@@ -80,7 +89,12 @@ func TestMessageForWrongOwnerOrEpoch(t *testing.T) {
 			i.run("acquire", "k", "--owner", "b")
 			i.run("release", "k", "--owner", "b", "--epoch", "1", "--owner-has-stopped")
 			i.run("acquire", "k", "--owner", "a")
-			assert.Equal(t, outcome{exitLost, "", "leasenode: " + want + "\n"}, i.run(append(append(confirmed(command), "k"), strings.Fields(args)...)...), command+" "+args)
+			assert.Equal(
+				t,
+				outcome{exitLost, "", "leasenode: " + want + "\n"},
+				i.run(append(append(confirmed(command), "k"), strings.Fields(args)...)...),
+				command+" "+args,
+			)
 		}
 	}
 }
@@ -102,7 +116,8 @@ func TestHintSuggestsDevOnlyForDefaultEndpoints(t *testing.T) {
 		store.Partition()
 		got := invocation{env: c.env, cluster: fakeCluster{Store: store, statusErr: lease.ErrUnavailable}}.run(strings.Fields(c.args)...)
 		if got.code != exitUnavailable || strings.Contains(got.stderr, "leasenode dev") != c.dev || strings.Contains(got.stderr, "--peer-addr") == c.dev {
-			t.Errorf("%s with environment %v = %+v, want exitUnavailable and a hint for dev (not --peer-addr): %v", c.args, c.env, got, c.dev)
+			t.Errorf("%s with environment %v = %+v, want exitUnavailable and a hint for dev (not --peer-addr): %v",
+				c.args, c.env, got, c.dev)
 		}
 	}
 }
@@ -111,9 +126,15 @@ func TestHintSuggestsDevOnlyForDefaultEndpoints(t *testing.T) {
 // which a node has responded.
 func TestHintDoesNotBlameReachableEndpoints(t *testing.T) {
 	store := leasetest.NewFaulty(leasetest.NewMemory(lease.NewSystemClock()))
-	store.FailAll(leasetest.Get, leasetest.Fault{Err: wire.FromCall(wire.StatusOf(lease.ErrUnavailable, wire.Leader{}).Err(), wire.Reads)})
+	store.FailAll(leasetest.Get, leasetest.Fault{
+		Err: wire.FromCall(wire.StatusOf(lease.ErrUnavailable, wire.Leader{}).Err(), wire.Reads),
+	})
 	got := invocation{cluster: fakeCluster{Store: store}}.run("get", "k", "--endpoints", "h1:1")
-	assert.Equal(t, outcome{exitUnavailable, "", `leasenode: unavailable, retry; tried h1:1; see "leasenode status"` + "\n"}, got, "get")
+	assert.Equal(t, outcome{
+		exitUnavailable,
+		"",
+		`leasenode: unavailable, retry; tried h1:1; see "leasenode status"` + "\n",
+	}, got, "get")
 }
 
 // TestDevPortInUseCreatesNoDirectory checks that dev creates no directory if a port is in

@@ -68,7 +68,8 @@ type waitingClient struct {
 func (a *app) newWaitingClient(c clusterClient, key string, print func(format string, args ...any)) *waitingClient {
 	w := &waitingClient{clusterClient: c, timeout: a.timeoutOr(5 * time.Second), print: print}
 	w.outage.report = func() {
-		print("waiting for %q: the cluster has not responded for %s (tried %s)", key, roundedDuration(w.timeout), strings.Join(a.endpoints, ", "))
+		print("waiting for %q: the cluster has not responded for %s (tried %s)",
+			key, roundedDuration(w.timeout), strings.Join(a.endpoints, ", "))
 	}
 	return w
 }
@@ -108,7 +109,8 @@ func (w *waitingClient) observe(err error) {
 		w.outage.start(w.timeout)
 		return
 	}
-	if w.outage.stop() {
+	wasReported := w.outage.stop()
+	if wasReported {
 		w.print("the cluster is available again")
 	}
 }

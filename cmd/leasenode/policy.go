@@ -18,8 +18,11 @@ const exitDenied = 3
 
 func (a *app) policyCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "policy", Short: "Check access policies", Example: "  leasenode policy check policy.yaml", Args: noArguments,
-		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
+		Use:     "policy",
+		Short:   "Check access policies",
+		Example: "  leasenode policy check policy.yaml",
+		Args:    noArguments,
+		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
 	cmd.AddCommand(a.policyCheckCommand())
 	return cmd
@@ -44,6 +47,7 @@ Exit codes: 0 valid and allowed, 1 invalid or unreadable, 2 usage, 3 valid but d
 		Args: arguments{what: "FILE", min: 1, max: 1}.check,
 		RunE: a.action(func(_ context.Context, args []string) error { return a.checkPolicy(args[0], q) }),
 	}
+
 	flags := cmd.Flags()
 	flags.StringVar(&q.identity, "identity", "", "identity to test")
 	flags.StringVar(&q.permission, "permission", "", "permission to test: read, hold, forget, evict, admin or metrics")
@@ -80,15 +84,25 @@ func (a *app) checkPolicy(path string, q policyQuery) error {
 	if err != nil {
 		return fmt.Errorf("read policy: %w", err)
 	}
+
 	policy, err := access.Parse(text)
 	if err != nil {
 		return fmt.Errorf("%s: %w", path, err)
 	}
 	if q == (policyQuery{}) {
-		return a.show(policyJSON{Policy: policy.Hash()}, func(w io.Writer) { fmt.Fprintf(w, "policy %s is valid\n", policy.Hash()) })
+		return a.show(policyJSON{Policy: policy.Hash()}, func(w io.Writer) {
+			fmt.Fprintf(w, "policy %s is valid\n", policy.Hash())
+		})
 	}
-	match, denied := policy.Explain(q.identity, access.Requirement{Permission: access.Permission(q.permission), Key: cmp.Or(q.key, q.prefix), Prefix: q.key == "", Owner: q.owner})
-	err = a.show(policyJSON{Policy: policy.Hash(), Allowed: new(denied == nil), Line: match.Line, Owner: match.Owner}, func(w io.Writer) {
+
+	match, denied := policy.Explain(q.identity, access.Requirement{
+		Permission: access.Permission(q.permission),
+		Key:        cmp.Or(q.key, q.prefix),
+		Prefix:     q.key == "",
+		Owner:      q.owner,
+	})
+	result := policyJSON{Policy: policy.Hash(), Allowed: new(denied == nil), Line: match.Line, Owner: match.Owner}
+	err = a.show(result, func(w io.Writer) {
 		switch {
 		case denied != nil:
 			fmt.Fprintf(w, "denied: %v\n", denied)

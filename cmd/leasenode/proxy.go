@@ -12,6 +12,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
 	"github.com/leasenode/leasenode/cmd/leasenode/internal/supervisor"
 	"github.com/leasenode/leasenode/holder/ondemand"
@@ -48,34 +49,13 @@ SIGHUP reloads the certificates.`,
   leasenode proxy --service notes --listen :8080 --key '/tenants/{key}/' --sqlite s3://bucket/notes -- python app.py
   leasenode proxy --service orders --listen :8080 --key 'X-Tenant: {key}' --upstream 127.0.0.1:3000`,
 	}
+
 	flags := cmd.Flags()
-	flags.StringVar(&c.Listen, "listen", "", "listen address for clients and other proxies")
-	flags.StringVar(&c.Advertise, "advertise", "", "host:port at which other proxies reach this one (default: --listen, or the address that faces the cluster)")
-	flags.StringVar(&c.Upstream, "upstream", "", "host:port of the application (default with COMMAND: a free port on 127.0.0.1)")
-	flags.StringArrayVar(&c.Keys, "key", nil, "where a request has its key: '/tenants/{key}/', 'X-Tenant: {key}', '?room={key}', 'Cookie: sid={key}' or '{key}.example.com'; can be repeated")
-	flags.StringArrayVar(&c.Keyless, "keyless", nil, "requests that any replica may serve if they have no key: /login, /static/, 'POST /mcp', or / for all; can be repeated")
-	flags.StringVar(&c.Service, "service", "", "name of the service, unique in the cluster; its leases are SERVICE/KEY")
-	flags.StringVar(&c.SQLite, "sqlite", "", "give each key a SQLite database, stored in this directory or s3://BUCKET/PREFIX, which all replicas share")
-	flags.DurationVar(&c.SQLiteRetention, "sqlite-retention", c.SQLiteRetention, "how long earlier versions of a database can be exported")
-	flags.DurationVar(&c.SQLiteTimeout, "sqlite-timeout", c.SQLiteTimeout, "how long a response or a move waits for commits to be stored")
-	flags.BoolVar(&c.NoBalance, "no-balance", false, "keep keys where they are, for state that is only in memory")
-	flags.StringVar(&c.Callback, "callback", "", "application path that gets a POST when a key starts or stops")
-	flags.StringVar(&c.Health, "health", "", "application path that must respond to GET below 400 for the replica to be ready (default: any response to OPTIONS /)")
-	flags.DurationVar(&c.TTL, "ttl", c.TTL, "lease duration, 1s to 24h: how long the keys of a lost host are unavailable")
-	flags.DurationVar(&c.IdleTimeout, "idle-timeout", 0, "how long a key is kept without a request (0 or default: 5m, or no limit with --no-balance)")
-	flags.DurationVar(&c.DrainTimeout, "drain-timeout", c.DrainTimeout, "how long a key that has to move waits for its requests before it cuts them")
-	flags.DurationVar(&c.GracePeriod, "grace-period", c.GracePeriod, "how long an application without --callback has to save a key after a connection is cut")
-	flags.DurationVar(&c.ShutdownDelay, "shutdown-delay", c.ShutdownDelay, "how long to keep serving after SIGTERM, until load balancers have noticed")
-	flags.DurationVar(&c.HangTimeout, "hang-timeout", c.HangTimeout, "how long the application may respond to nothing before it loses its keys")
-	flags.DurationVar(&c.ClientTimeout, "client-timeout", c.ClientTimeout, "how long a client may stall its upload or download")
-	flags.IntVar(&c.MaxKeys, "capacity", c.MaxKeys, "limit on the keys of this replica")
-	flags.StringVar(&c.TLS.Cert, "listen-tls-cert", "", "path to the certificate (PEM) for --listen, which must name the advertised host")
-	flags.StringVar(&c.TLS.Key, "listen-tls-key", "", "path to its private key (PEM)")
-	flags.StringVar(&c.TLS.CA, "listen-tls-ca", "", "path to the CA bundle (PEM) that verifies other proxies")
-	flags.StringVar(&c.MetricsAddr, "metrics-addr", "", "listen address for /metrics, /livez and /readyz; empty disables")
+	defineProxyFlags(flags, &c)
 	flags.Var(level, "log-level", "log level")
 	flags.Var(format, "log-format", "log format")
 	required(cmd, "service", "listen", "key")
+
 	cmd.RunE = a.action(func(ctx context.Context, args []string) error {
 		if len(args) > 0 && cmd.ArgsLenAtDash() != 0 {
 			return usagef(`proxy requires "--" before the command`)
@@ -88,18 +68,75 @@ SIGHUP reloads the certificates.`,
 		reload := make(chan os.Signal, 1)
 		signal.Notify(reload, syscall.SIGHUP)
 		defer signal.Stop(reload)
-		logger := (&serveOptions{logLevel: level, logFormat: format}).logger(a.diagnostics).Named("proxy")
+
+		logOptions := serveOptions{logLevel: level, logFormat: format}
+		logger := logOptions.logger(a.diagnostics).Named("proxy")
 		c.Log = slog.New(logHandler{logger})
 		c.Reload = reload
 		c.Endpoints = a.endpoints
 		if len(args) > 0 {
 			c.Command = a.proxiedCommand(args, c.HangTimeout)
 		}
-		return a.commandExit(a.withCluster(func(store clusterClient) error {
+
+		err := a.withCluster(func(store clusterClient) error {
 			return untilSecondSignal(func() error { return proxy.Run(ctx, store, c) })
-		}))
+		})
+		return a.commandExit(err)
 	})
 	return cmd
+}
+
+// defineProxyFlags defines the flags that set the fields of c.
+func defineProxyFlags(flags *pflag.FlagSet, c *proxy.Config) {
+	flags.StringVar(&c.Listen, "listen", "", "listen address for clients and other proxies")
+	flags.StringVar(&c.Advertise, "advertise", "",
+		"host:port at which other proxies reach this one (default: --listen, or the address that faces the cluster)")
+	flags.StringVar(&c.Upstream, "upstream", "",
+		"host:port of the application (default with COMMAND: a free port on 127.0.0.1)")
+
+	flags.StringArrayVar(&c.Keys, "key", nil,
+		"where a request has its key: '/tenants/{key}/', 'X-Tenant: {key}', '?room={key}', 'Cookie: "+
+			"sid={key}' or '{key}.example.com'; can be repeated")
+	flags.StringArrayVar(&c.Keyless, "keyless", nil,
+		"requests that any replica may serve if they have no key: /login, /static/, 'POST /mcp', or / for all; "+
+			"can be repeated")
+	flags.StringVar(&c.Service, "service", "", "name of the service, unique in the cluster; its leases are SERVICE/KEY")
+
+	flags.StringVar(&c.SQLite, "sqlite", "",
+		"give each key a SQLite database, stored in this directory or s3://BUCKET/PREFIX, which all replicas share")
+	flags.DurationVar(&c.SQLiteRetention, "sqlite-retention", c.SQLiteRetention,
+		"how long earlier versions of a database can be exported")
+	flags.DurationVar(&c.SQLiteTimeout, "sqlite-timeout", c.SQLiteTimeout,
+		"how long a response or a move waits for commits to be stored")
+
+	flags.BoolVar(&c.NoBalance, "no-balance", false, "keep keys where they are, for state that is only in memory")
+	flags.StringVar(&c.Callback, "callback", "", "application path that gets a POST when a key starts or stops")
+	flags.StringVar(&c.Health, "health", "",
+		"application path that must respond to GET below 400 for the replica to be ready (default: "+
+			"any response to OPTIONS /)")
+
+	flags.DurationVar(&c.TTL, "ttl", c.TTL,
+		"lease duration, 1s to 24h: how long the keys of a lost host are unavailable")
+	flags.DurationVar(&c.IdleTimeout, "idle-timeout", 0,
+		"how long a key is kept without a request (0 or default: 5m, or no limit with --no-balance)")
+	flags.DurationVar(&c.DrainTimeout, "drain-timeout", c.DrainTimeout,
+		"how long a key that has to move waits for its requests before it cuts them")
+	flags.DurationVar(&c.GracePeriod, "grace-period", c.GracePeriod,
+		"how long an application without --callback has to save a key after a connection is cut")
+	flags.DurationVar(&c.ShutdownDelay, "shutdown-delay", c.ShutdownDelay,
+		"how long to keep serving after SIGTERM, until load balancers have noticed")
+	flags.DurationVar(&c.HangTimeout, "hang-timeout", c.HangTimeout,
+		"how long the application may respond to nothing before it loses its keys")
+	flags.DurationVar(&c.ClientTimeout, "client-timeout", c.ClientTimeout,
+		"how long a client may stall its upload or download")
+	flags.IntVar(&c.MaxKeys, "capacity", c.MaxKeys, "limit on the keys of this replica")
+
+	flags.StringVar(&c.TLS.Cert, "listen-tls-cert", "",
+		"path to the certificate (PEM) for --listen, which must name the advertised host")
+	flags.StringVar(&c.TLS.Key, "listen-tls-key", "", "path to its private key (PEM)")
+	flags.StringVar(&c.TLS.CA, "listen-tls-ca", "", "path to the CA bundle (PEM) that verifies other proxies")
+	flags.StringVar(&c.MetricsAddr, "metrics-addr", "",
+		"listen address for /metrics, /livez and /readyz; empty disables")
 }
 
 // proxiedCommand returns [proxy.Config.Command]. The application is killed if the proxy is paused for maxPause.
@@ -107,15 +144,21 @@ func (a *app) proxiedCommand(args []string, maxPause time.Duration) func(proxy.P
 	return func(p proxy.Process) error {
 		// Without standard input, the application does not get the terminal, and Ctrl-C reaches the proxy.
 		command := supervisor.Command{
-			Args: args, Env: append(slices.Clip(a.env), "PORT="+p.Port),
-			Stdout: a.stdout, Stderr: a.stderr, Name: a.name,
+			Args:   args,
+			Env:    append(slices.Clip(a.env), "PORT="+p.Port),
+			Stdout: a.stdout,
+			Stderr: a.stderr,
+			Name:   a.name,
+			Margin: time.Second,
 			// Workers that outlive a crash delay the takeover by Grace. It does not apply after SIGTERM.
-			Margin: time.Second, Grace: 100 * time.Millisecond,
+			Grace: 100 * time.Millisecond,
 		}
 		signals, terminate := supervisor.Terminator()
 		unbind := context.AfterFunc(p.Terminate, terminate)
 		defer unbind()
 		err := command.Supervise(p.Kill, maxPause, signals)
+
+		// Dying from the SIGTERM that the proxy has sent is a clean exit.
 		exit, exited := errors.AsType[*supervisor.ExitError](err)
 		if exited && p.Terminate.Err() != nil && exit.Code == supervisor.SignalCode(syscall.SIGTERM) {
 			return nil
@@ -145,6 +188,8 @@ func untilSecondSignal(run func() error) error {
 // logHandler gives the logs of the holder library the format and the rate limit of a node's.
 type logHandler struct{ hclog.Logger }
 
+// hclogLevel converts a level. Those of slog are four apart, with Info at 0. Those of hclog are
+// consecutive.
 func hclogLevel(level slog.Level) hclog.Level {
 	return hclog.Info + hclog.Level(level/(slog.LevelWarn-slog.LevelInfo))
 }

@@ -11,7 +11,8 @@ import (
 // nothing, and that its message says why and what to do.
 func TestReleaseRequiresConfirmation(t *testing.T) {
 	const unconfirmed = `leasenode: "k" was not released: if its owner is still running, the key could have two owners; ` +
-		`add --owner-has-stopped to confirm that it has stopped, or revoke the lease safely with leasenode evict k --epoch 1 (see "leasenode release --help")` + "\n"
+		`add --owner-has-stopped to confirm that it has stopped, ` +
+		`or revoke the lease safely with leasenode evict k --epoch 1 (see "leasenode release --help")` + "\n"
 	for args, want := range map[string]string{
 		"release k --owner o --epoch 1":                           unconfirmed,
 		"release k --owner o --epoch 1 --owner-has-stopped=false": unconfirmed,

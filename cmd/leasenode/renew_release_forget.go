@@ -46,7 +46,8 @@ func (o *ownership) explain(err error) error {
 	case o.epoch == r.Epoch && o.owner != r.Owner:
 		return &rejectionError{held + fmt.Sprintf(", not by %q: check --owner", o.owner), err}
 	default:
-		return &rejectionError{held + fmt.Sprintf("; the lease with epoch %d has ended: stop work and acquire the key again", o.epoch), err}
+		advice := fmt.Sprintf("; the lease with epoch %d has ended: stop work and acquire the key again", o.epoch)
+		return &rejectionError{held + advice, err}
 	}
 }
 
@@ -74,17 +75,23 @@ Any client that knows the owner and epoch can renew. This never creates a second
 		Example: `  leasenode renew orders/7 --owner worker-1 --epoch 1 --ttl 1m`,
 		Args:    oneKey,
 	}
+
 	mine.define(cmd)
 	cmd.Flags().DurationVar(&ttl, "ttl", defaultTTL, "lease duration from now, 100ms to 24h")
+
 	cmd.RunE = a.action(func(ctx context.Context, args []string) error {
 		req := lease.RenewRequest{Key: args[0], Owner: mine.owner, Epoch: mine.epoch, TTL: ttl}
-		return mine.explain(mutate(ctx, a, mutation[lease.RenewRequest]{req, clusterClient.Renew, func(w io.Writer, result lease.Result) {
-			left, note := result.Record.RemainingAt(result.Now), "" // result.Remaining is capped at the TTL
+		printResult := func(w io.Writer, result lease.Result) {
+			left := result.Record.RemainingAt(result.Now) // result.Remaining is capped at the TTL
+			note := ""
 			if left > ttl+time.Millisecond {
 				note = " (a renewal never shortens a lease)"
 			}
-			fmt.Fprintf(w, "renewed %s: epoch %d, %s left%s\n", quote.Cell(req.Key), result.Record.Epoch, roundedDuration(left), note)
-		}}))
+			fmt.Fprintf(w, "renewed %s: epoch %d, %s left%s\n",
+				quote.Cell(req.Key), result.Record.Epoch, roundedDuration(left), note)
+		}
+		err := mutate(ctx, a, mutation[lease.RenewRequest]{req, clusterClient.Renew, printResult})
+		return mine.explain(err)
 	})
 	return cmd
 }
@@ -120,9 +127,11 @@ and the exit code is 4.`,
   leasenode release orders/7 --owner worker-1 --epoch 1 --owner-has-stopped --to worker-2`,
 		Args: oneKey,
 	}
+
 	mine.define(cmd)
 	cmd.Flags().BoolVar(&stopped, stoppedFlag, false, "confirm that the owner has stopped using the key (required)")
 	cmd.Flags().StringVar(&to, "to", "", "waiter to hand the key to (default: the first)")
+
 	cmd.RunE = a.action(func(ctx context.Context, args []string) error {
 		req := lease.ReleaseRequest{Key: args[0], Owner: mine.owner, Epoch: mine.epoch, To: to}
 		if err := req.Validate(); err != nil {
@@ -131,15 +140,18 @@ and the exit code is 4.`,
 		if !stopped {
 			return a.unconfirmedError(req.Key, req.Epoch)
 		}
-		return mine.explain(mutate(ctx, a, mutation[lease.ReleaseRequest]{req, clusterClient.Release, func(w io.Writer, result lease.Result) {
+		printResult := func(w io.Writer, result lease.Result) {
 			if result.Changed && to != "" {
-				fmt.Fprintf(w, "handed over %s to %s: released epoch %d\n", quote.Cell(req.Key), quote.Cell(to), req.Epoch)
+				fmt.Fprintf(w, "handed over %s to %s: released epoch %d\n",
+					quote.Cell(req.Key), quote.Cell(to), req.Epoch)
 			} else if result.Changed {
 				fmt.Fprintf(w, "released %s: epoch %d\n", quote.Cell(req.Key), req.Epoch)
 			} else {
 				fmt.Fprintf(w, "%s was already free: epoch %d had ended\n", quote.Cell(req.Key), req.Epoch)
 			}
-		}}))
+		}
+		err := mutate(ctx, a, mutation[lease.ReleaseRequest]{req, clusterClient.Release, printResult})
+		return mine.explain(err)
 	})
 	return cmd
 }
@@ -163,11 +175,15 @@ forgotten key, with its history.`,
   leasenode forget notes/acme --evict`,
 		Args: oneKey,
 	}
+
 	mine.defineOptional(cmd)
 	evict := cmd.Flags().Bool("evict", false, "take the key from its owner, instead of --owner and --epoch")
+
 	cmd.RunE = a.action(func(ctx context.Context, args []string) error {
 		key := args[0]
-		switch hasOwner, hasEpoch := cmd.Flags().Changed("owner"), cmd.Flags().Changed("epoch"); {
+		hasOwner := cmd.Flags().Changed("owner")
+		hasEpoch := cmd.Flags().Changed("epoch")
+		switch {
 		case !*evict && hasOwner && hasEpoch:
 			return a.forget(ctx, key, mine)
 		case *evict && !hasOwner && !hasEpoch:
@@ -179,7 +195,8 @@ forgotten key, with its history.`,
 	return cmd
 }
 
-// evictAndForget rejects an unknown key, so that a misspelled one is not reported as erased.
+// evictAndForget takes a key from its owner, and forgets it. It rejects an unknown key, so that a
+// misspelled one is not reported as erased.
 func (a *app) evictAndForget(ctx context.Context, c clusterClient, key string) error {
 	reading, cancel := a.withTimeout(ctx, 0)
 	defer cancel()
@@ -188,17 +205,23 @@ func (a *app) evictAndForget(ctx context.Context, c clusterClient, key string) e
 		return err
 	}
 	if current.Record.Epoch == 0 {
-		return fmt.Errorf("%q is not in the cluster: check its spelling, which is percent-encoded for a tenant; if it was retired, first run %s",
+		return fmt.Errorf("%q is not in the cluster: check its spelling, which is percent-encoded for a tenant; "+
+			"if it was retired, first run %s",
 			key, a.suggestFor("acquire", key, "--owner", "operator", "--ttl", "1s"))
 	}
-	return a.takeOver(ctx, c, key, func(l *holder.Lease) error { return a.forget(ctx, key, ownership{l.Owner(), l.Epoch()}) })
+	return a.takeOver(ctx, c, key, func(l *holder.Lease) error {
+		return a.forget(ctx, key, ownership{l.Owner(), l.Epoch()})
+	})
 }
 
 func (a *app) forget(ctx context.Context, key string, mine ownership) error {
 	req := lease.ForgetRequest{Key: key, Owner: mine.owner, Epoch: mine.epoch}
-	return mine.explain(mutate(ctx, a, mutation[lease.ForgetRequest]{req, clusterClient.Forget, func(w io.Writer, result lease.Result) {
-		fmt.Fprintf(w, "forgot %s: state up to epoch %d is marked as erased\n", quote.Cell(req.Key), result.Record.ForgottenAtEpoch)
-	}}))
+	printResult := func(w io.Writer, result lease.Result) {
+		fmt.Fprintf(w, "forgot %s: state up to epoch %d is marked as erased\n",
+			quote.Cell(req.Key), result.Record.ForgottenAtEpoch)
+	}
+	err := mutate(ctx, a, mutation[lease.ForgetRequest]{req, clusterClient.Forget, printResult})
+	return mine.explain(err)
 }
 
 // mutation bundles a request with the functions that send it and print its result.

@@ -32,11 +32,15 @@ retire-after-ms: see "leasenode settings".`,
   leasenode retire --prefix jobs/2025/`,
 		Args: arguments{what: "KEY"}.check,
 	}
+
 	cmd.Flags().StringVar(&prefix, "prefix", "", "retire all keys with this prefix")
 	cmd.Flags().BoolVar(&withFloor, "with-floor", false, "also retire keys with a forgotten floor")
 	defineBy(cmd, &by)
+
 	cmd.RunE = a.action(func(ctx context.Context, args []string) error {
-		if (prefix == "") == (len(args) == 0) {
+		hasPrefix := prefix != ""
+		hasKeys := len(args) > 0
+		if hasPrefix == hasKeys {
 			return usagef("specify either KEY arguments or --prefix")
 		}
 		req := lease.RetireRequest{Keys: args, Mode: lease.RetireFree, By: a.actor(by)}
@@ -118,12 +122,17 @@ func (a *app) retireBatch(ctx context.Context, c clusterClient, req lease.Retire
 	if err != nil {
 		return asUnknownOutcome(err)
 	}
+
 	for i, o := range outcomes {
 		switch {
 		case isUnavailable(o.Err):
 			return o.Err
 		case o.Err != nil:
-			result.Rejected = append(result.Rejected, rejectedJSON{Key: req.Keys[i], Reason: string(lease.CodeOf(o.Err)), Message: o.Err.Error()})
+			result.Rejected = append(result.Rejected, rejectedJSON{
+				Key:     req.Keys[i],
+				Reason:  string(lease.CodeOf(o.Err)),
+				Message: o.Err.Error(),
+			})
 		case o.Result.Changed:
 			result.Retired++
 		default:

@@ -109,27 +109,67 @@ Exit codes: 0 success, 1 failure, 2 usage error or invalid argument, 3 key is he
 		PersistentPreRunE: a.prepare,
 	}
 	flags := root.PersistentFlags()
-	flags.StringSliceVar(&a.endpoints, "endpoints", strings.Split(defaultEndpoints, ","), "comma-separated node addresses")
+	flags.StringSliceVar(&a.endpoints, "endpoints", strings.Split(defaultEndpoints, ","),
+		"comma-separated node addresses")
 	flags.StringVar(&a.tls.Cert, "tls-cert", "", "path to the TLS certificate (PEM)")
 	flags.StringVar(&a.tls.Key, "tls-key", "", "path to the TLS private key (PEM)")
 	flags.StringVar(&a.tls.CA, "tls-ca", "", "path to the trusted CA bundle (PEM)")
 	flags.StringVar(&a.clusterID, "cluster-id", "", "require this cluster, or one restored from it")
 	flags.StringVar(&a.tokenFile, "token-file", "", "path to the authentication token")
-	flags.DurationVar(&a.timeout, "timeout", defaultTimeout, "request timeout, excluding --wait; if set, also wait for a cluster that is down")
-	flags.DurationVar(&a.hedgeDelay, "hedge-delay", 0, "minimum delay before also trying another node (default: adaptive, from 100ms)")
+	flags.DurationVar(&a.timeout, "timeout", defaultTimeout,
+		"request timeout, excluding --wait; if set, also wait for a cluster that is down")
+	flags.DurationVar(&a.hedgeDelay, "hedge-delay", 0,
+		"minimum delay before also trying another node (default: adaptive, from 100ms)")
 	flags.VarP(a.output, "output", "o", "output format")
+
 	root.SetFlagErrorFunc(flagError)
 	root.Version = buildVersion().text()
 	root.SetVersionTemplate("{{.Version}}\n")
-	addGroup(root, "Lease", a.acquireCommand(), a.renewCommand(), a.releaseCommand(), a.forgetCommand(), a.lockCommand(), a.proxyCommand(), a.databaseCommand(), a.superviseCommand(), a.evictCommand(), a.retireCommand())
-	addGroup(root, "Query", a.getCommand(), a.listCommand(), a.sessionsCommand(), a.historyCommand(), a.waitersCommand(), a.watchCommand())
-	addGroup(root, "Cluster", a.devCommand(), a.serveCommand(), a.initCommand(), a.memberCommand(), a.settingsCommand(), a.backupCommand())
-	addGroup(root, "Diagnostic", a.statusCommand(), a.healthCommand(), a.checkCommand(), a.benchCommand())
-	root.AddCommand(a.certCommand(), a.policyCommand(), a.versionCommand(), a.guardCommand(), a.kubernetesCommand(), a.devNodeCommand())
+	a.addCommands(root)
 	root.CompletionOptions.SetDefaultShellCompDirective(cobra.ShellCompDirectiveNoFileComp)
 	restrictGlobalFlags(root)
 	describeFlags(root)
 	return root
+}
+
+func (a *app) addCommands(root *cobra.Command) {
+	addGroup(root, "Lease",
+		a.acquireCommand(),
+		a.renewCommand(),
+		a.releaseCommand(),
+		a.forgetCommand(),
+		a.lockCommand(),
+		a.proxyCommand(),
+		a.databaseCommand(),
+		a.superviseCommand(),
+		a.evictCommand(),
+		a.retireCommand(),
+	)
+	addGroup(root, "Query",
+		a.getCommand(),
+		a.listCommand(),
+		a.sessionsCommand(),
+		a.historyCommand(),
+		a.waitersCommand(),
+		a.watchCommand(),
+	)
+	addGroup(root, "Cluster",
+		a.devCommand(),
+		a.serveCommand(),
+		a.initCommand(),
+		a.memberCommand(),
+		a.settingsCommand(),
+		a.backupCommand(),
+	)
+	addGroup(root, "Diagnostic", a.statusCommand(), a.healthCommand(), a.checkCommand(), a.benchCommand())
+	root.AddCommand(
+		a.certCommand(),
+		a.policyCommand(),
+		a.versionCommand(),
+		a.guardCommand(),
+		a.kubernetesCommand(),
+		a.devNodeCommand(),
+	)
 }
 
 // addGroup adds commands under a heading in the help.

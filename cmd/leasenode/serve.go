@@ -36,7 +36,12 @@ type serveOptions struct {
 }
 
 func newServeOptions() *serveOptions {
-	return &serveOptions{logLevel: newLogLevel(), logFormat: newChoice("text", "json"), logStore: newLogStore(), peerTLSMode: newChoice(string(node.PeerTLSRequire), string(node.PeerTLSAllow))}
+	return &serveOptions{
+		logLevel:    newLogLevel(),
+		logFormat:   newChoice("text", "json"),
+		logStore:    newLogStore(),
+		peerTLSMode: newChoice(string(node.PeerTLSRequire), string(node.PeerTLSAllow)),
+	}
 }
 
 // newLogStore returns the value of --log-store. Empty selects the existing store.
@@ -74,7 +79,9 @@ immediately. SIGHUP reloads the certificates and the policy.`,
     --cluster n1=10.0.0.1:7101,n2=10.0.0.2:7101,n3=10.0.0.3:7101`,
 		Args: noArguments,
 	}
+
 	options.define(cmd)
+
 	cmd.RunE = a.serveAction(cmd, options, func(ctx context.Context, config node.Config, deps node.Deps) error {
 		return serve(ctx, config, deps, func(*node.Node) {})
 	})
@@ -82,7 +89,11 @@ immediately. SIGHUP reloads the certificates and the policy.`,
 }
 
 // serveAction returns a RunE that calls run with a node's configuration and dependencies.
-func (a *app) serveAction(cmd *cobra.Command, options *serveOptions, run func(context.Context, node.Config, node.Deps) error) func(*cobra.Command, []string) error {
+func (a *app) serveAction(
+	cmd *cobra.Command,
+	options *serveOptions,
+	run func(context.Context, node.Config, node.Deps) error,
+) func(*cobra.Command, []string) error {
 	return a.action(func(ctx context.Context, _ []string) error {
 		options.config.TLS = a.tls
 		options.config.Version = release
@@ -90,6 +101,7 @@ func (a *app) serveAction(cmd *cobra.Command, options *serveOptions, run func(co
 		if err != nil {
 			return err
 		}
+
 		ctx, end, err := withParent(ctx, a.env)
 		if err != nil {
 			return err
@@ -101,7 +113,7 @@ func (a *app) serveAction(cmd *cobra.Command, options *serveOptions, run func(co
 		defer signal.Stop(reload)
 		deps.Reload = reload
 		if !cmd.Flags().Changed("calls-mib") {
-			config.CallsMiB = 0
+			config.CallsMiB = 0 // lets fitMemory choose
 		}
 		if limit := memoryLimit(memlimit.FromCgroup, deps.Logger); limit > 0 {
 			fitMemory(a.env, &config, limit, deps.Logger)
@@ -115,29 +127,48 @@ func (o *serveOptions) define(cmd *cobra.Command) {
 	flags.StringVar(&o.config.ID, "id", "", "permanent node ID: a-z, 0-9 and -")
 	flags.StringVar(&o.config.DataDir, "data-dir", "", "path to the data directory")
 	flags.StringVar(&o.config.PeerAddr, "peer-addr", "", "host:port to advertise to peers")
-	flags.StringVar(&o.config.APIAddr, "api-addr", "", "host:port to advertise to clients, for gRPC, the HTTP API and the web UI")
+	flags.StringVar(&o.config.APIAddr, "api-addr", "",
+		"host:port to advertise to clients, for gRPC, the HTTP API and the web UI")
 	flags.StringVar(&o.config.PeerListen, "peer-listen", "", "listen address for peers (default: --peer-addr)")
 	flags.StringVar(&o.config.APIListen, "api-listen", "", "listen address for clients (default: --api-addr)")
+
 	flags.StringVar(&o.cluster, "cluster", "", "initial members, including this node: n1=host:port,n2=host:port,...")
 	flags.StringSliceVar(&o.join, "join", nil, "peer addresses of an existing cluster to join")
 	flags.StringVar(&o.dial, "dial", "", "overrides for advertised peer addresses: n2=host:port,...")
-	flags.StringVar(&o.config.MetricsAddr, "metrics-addr", "", "listen address for metrics, health and profiling; empty disables")
+
+	flags.StringVar(&o.config.MetricsAddr, "metrics-addr", "",
+		"listen address for metrics, health and profiling; empty disables")
 	flags.StringSliceVar(&o.config.WebOrigins, "web-origin", nil, "CORS origins allowed to call the HTTP API")
-	flags.StringSliceVar(&o.config.AllowedHosts, "allowed-hosts", nil, "HTTP host names to accept without TLS, besides IP addresses, localhost and the node's own")
+	flags.StringSliceVar(&o.config.AllowedHosts, "allowed-hosts", nil,
+		"HTTP host names to accept without TLS, besides IP addresses, localhost and the node's own")
 	flags.StringVar(&o.config.OTLPEndpoint, "otlp-endpoint", "", otlpEndpointUsage)
-	flags.Uint64Var(&o.config.MaxKeys, "max-keys", node.DefaultMaxKeys(), "initial limit on the number of keys; must match on all nodes")
-	flags.Var(o.logStore, "log-store", "Raft log store, fixed at first start; wal is faster (default: the existing store, or bolt)")
-	flags.Uint64Var(&o.config.SnapshotMiB, "snapshot-mib", node.DefaultLogMiB, "MiB of log entries between snapshots; a restart can load as much into memory")
-	flags.Uint64Var(&o.config.LogTailMiB, "log-tail-mib", node.DefaultLogMiB, "MiB of log entries to retain after a snapshot, for lagging followers")
-	flags.Uint64Var(&o.config.CallsMiB, "calls-mib", node.DefaultCallsMiB, "MiB for in-flight requests, a quarter of it for renewals and releases; the default is capped at half the cgroup limit")
-	flags.Uint64Var(&o.config.ClientConnections, "client-connections", node.DefaultClientConnections, "connection limit per client IP address; raise it behind NAT or a load balancer")
-	flags.DurationVar(&o.config.ElectionTimeout, "election-timeout", node.DefaultElectionTimeout, "Raft election timeout, 1s to 1m; also scales peer timeouts and failure detection; raise it on all nodes for slow networks or disks")
-	flags.Uint64Var(&o.config.HoldVersion, "hold-version", 0, "cap the cluster's log entry version to allow a downgrade (default: no cap)")
-	flags.StringVar(&o.config.PeerTLS.Cert, "peer-tls-cert", "", "path to the peer certificate (PEM), which must name this node")
+
+	flags.Uint64Var(&o.config.MaxKeys, "max-keys", node.DefaultMaxKeys(),
+		"initial limit on the number of keys; must match on all nodes")
+	flags.Var(o.logStore, "log-store",
+		"Raft log store, fixed at first start; wal is faster (default: the existing store, or bolt)")
+	flags.Uint64Var(&o.config.SnapshotMiB, "snapshot-mib", node.DefaultLogMiB,
+		"MiB of log entries between snapshots; a restart can load as much into memory")
+	flags.Uint64Var(&o.config.LogTailMiB, "log-tail-mib", node.DefaultLogMiB,
+		"MiB of log entries to retain after a snapshot, for lagging followers")
+	flags.Uint64Var(&o.config.CallsMiB, "calls-mib", node.DefaultCallsMiB,
+		"MiB for in-flight requests, a quarter of it for renewals and releases; "+
+			"the default is capped at half the cgroup limit")
+	flags.Uint64Var(&o.config.ClientConnections, "client-connections", node.DefaultClientConnections,
+		"connection limit per client IP address; raise it behind NAT or a load balancer")
+	flags.DurationVar(&o.config.ElectionTimeout, "election-timeout", node.DefaultElectionTimeout,
+		"Raft election timeout, 1s to 1m; also scales peer timeouts and failure detection; "+
+			"raise it on all nodes for slow networks or disks")
+	flags.Uint64Var(&o.config.HoldVersion, "hold-version", 0,
+		"cap the cluster's log entry version to allow a downgrade (default: no cap)")
+
+	flags.StringVar(&o.config.PeerTLS.Cert, "peer-tls-cert", "",
+		"path to the peer certificate (PEM), which must name this node")
 	flags.StringVar(&o.config.PeerTLS.Key, "peer-tls-key", "", "path to the peer private key (PEM)")
 	flags.StringVar(&o.config.PeerTLS.CA, "peer-tls-ca", "", "path to the peer CA bundle (PEM)")
 	flags.StringVar(&o.config.Policy, "policy", "", "path to the access policy (default: clients have all permissions)")
 	flags.Var(o.peerTLSMode, "peer-tls-mode", `"allow" also accepts plaintext peers, for migrating to TLS`)
+
 	flags.Var(o.logLevel, "log-level", "log level")
 	flags.Var(o.logFormat, "log-format", "log format")
 	required(cmd, "id", "data-dir", "peer-addr", "api-addr")
@@ -151,7 +182,8 @@ func (o *serveOptions) parse() (node.Config, error) {
 			return node.Config{}, usagef("--cluster: %w", err)
 		}
 	}
-	o.config.Join, o.config.PeerTLSMode = o.join, node.PeerTLSMode(o.peerTLSMode.value)
+	o.config.Join = o.join
+	o.config.PeerTLSMode = node.PeerTLSMode(o.peerTLSMode.value)
 	if o.dial != "" {
 		o.config.Dial, err = node.ParsePeers(o.dial)
 		if err != nil {
@@ -203,19 +235,25 @@ func serve(ctx context.Context, config node.Config, deps node.Deps, opened func(
 	if err != nil {
 		return fmt.Errorf("start node %s: %w", config.ID, err)
 	}
+
 	pid := filepath.Join(config.DataDir, pidFile)
 	if err := os.WriteFile(pid, []byte(strconv.Itoa(os.Getpid())+"\n"), 0o644); err != nil {
 		return errors.Join(fmt.Errorf("write PID file: %w", err), n.Close())
 	}
 	opened(n)
-	logger.Info("serving", "clients", config.APIAddr, "peers", config.PeerAddr, "data", config.DataDir, "pid", os.Getpid())
+	logger.Info("serving",
+		"clients", config.APIAddr, "peers", config.PeerAddr, "data", config.DataDir, "pid", os.Getpid())
 	select {
 	case <-n.Done():
-		return fmt.Errorf("node %s failed: %w", config.ID, errors.Join(n.Err(), n.Close()))
+		failure := n.Err()
+		closeErr := n.Close()
+		return fmt.Errorf("node %s failed: %w", config.ID, errors.Join(failure, closeErr))
 	case <-ctx.Done():
 	}
 	logger.Info("stopping", "reason", context.Cause(ctx))
-	if err := errors.Join(n.Close(), os.Remove(pid)); err != nil {
+	closeErr := n.Close()
+	removeErr := os.Remove(pid)
+	if err := errors.Join(closeErr, removeErr); err != nil {
 		return fmt.Errorf("stop node %s: %w", config.ID, err)
 	}
 	logger.Info("stopped")

@@ -59,11 +59,24 @@ func (a *app) sessions(ctx context.Context, req lease.SessionsRequest) error {
 			if s.Identity != "" {
 				identity = quote.Cell(s.Identity)
 			}
+
 			result.Sessions = append(result.Sessions, sessionJSON{
-				Session: s.ID, Owner: s.Owner, Identity: s.Identity, Leases: s.Leases,
-				TTLMS: s.TTL.Milliseconds(), UntilMS: s.Until.Millis(), RemainingMS: left.Milliseconds(),
+				Session:     s.ID,
+				Owner:       s.Owner,
+				Identity:    s.Identity,
+				Leases:      s.Leases,
+				TTLMS:       s.TTL.Milliseconds(),
+				UntilMS:     s.Until.Millis(),
+				RemainingMS: left.Milliseconds(),
 			})
-			rows = append(rows, []string{sessionText(s.ID), quote.Cell(s.Owner), strconv.FormatUint(s.Leases, 10), roundedDuration(s.TTL), roundedDuration(left), identity})
+			rows = append(rows, []string{
+				sessionText(s.ID),
+				quote.Cell(s.Owner),
+				strconv.FormatUint(s.Leases, 10),
+				roundedDuration(s.TTL),
+				roundedDuration(left),
+				identity,
+			})
 		}
 		req.After = page.Next
 		return req.After != 0, err
@@ -71,6 +84,7 @@ func (a *app) sessions(ctx context.Context, req lease.SessionsRequest) error {
 	if err != nil {
 		return err
 	}
+
 	return a.show(result, func(w io.Writer) {
 		if len(result.Sessions) == 0 {
 			fmt.Fprintln(w, "no sessions")

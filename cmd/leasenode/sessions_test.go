@@ -12,15 +12,33 @@ import (
 
 func TestSessionsListsEveryPage(t *testing.T) {
 	i := invocation{cluster: fakeCluster{sessions: map[lease.SessionID]lease.SessionsPage{
-		0: {Now: lease.InstantFromMillis(1000), Next: 4, Sessions: []lease.Session{{ID: 4, Owner: "a", TTL: 10 * time.Second, Until: lease.InstantFromMillis(8500), Leases: 300}}},
-		4: {Now: lease.InstantFromMillis(2000), Sessions: []lease.Session{{ID: 9, Owner: "b\u202e", Identity: "c\u202e", TTL: 5 * time.Second, Until: lease.InstantFromMillis(3000)}}},
+		0: {
+			Now:  lease.InstantFromMillis(1000),
+			Next: 4,
+			Sessions: []lease.Session{
+				{ID: 4, Owner: "a", TTL: 10 * time.Second, Until: lease.InstantFromMillis(8500), Leases: 300},
+			},
+		},
+		4: {
+			Now: lease.InstantFromMillis(2000),
+			Sessions: []lease.Session{
+				{
+					ID:       9,
+					Owner:    "b\u202e",
+					Identity: "c\u202e",
+					TTL:      5 * time.Second,
+					Until:    lease.InstantFromMillis(3000),
+				},
+			},
+		},
 	}}}
 	assert.Equal(t, outcome{0, `SESSION  OWNER      LEASES  TTL  LEFT  IDENTITY
 4        a          300     10s  7.5s  -
 9        "b\u202e"  0       5s   1s    "c\u202e"
 `, ""}, i.run("sessions"))
 	assert.Equal(t, `{"sessions":[{"session":4,"owner":"a","leases":300,"ttl_ms":10000,"until_ms":8500,"remaining_ms":7500},`+
-		`{"session":9,"owner":"b\u202e","identity":"c\u202e","leases":0,"ttl_ms":5000,"until_ms":3000,"remaining_ms":1000}]}`+"\n", i.run("sessions", "-o", "json").stdout)
+		`{"session":9,"owner":"b\u202e","identity":"c\u202e","leases":0,"ttl_ms":5000,"until_ms":3000,"remaining_ms":1000}]}`+"\n", i.run("sessions",
+		"-o", "json").stdout)
 	none := invocation{cluster: fakeCluster{}}
 	assert.Equal(t, "no sessions\n", none.run("sessions").stdout)
 	assert.Equal(t, `{"sessions":[]}`+"\n", none.run("sessions", "-o", "json").stdout)
@@ -34,11 +52,27 @@ func TestQueriesShowTheSessionOfALease(t *testing.T) {
 		_, err = store.OpenSession(t.Context(), lease.OpenSessionRequest{Owner: "o", TTL: time.Minute})
 		require.NoError(t, err)
 	}
-	attached, err := store.Renew(t.Context(), lease.RenewRequest{Key: "k", Owner: "o", Epoch: 1, TTL: time.Minute, Session: 2})
+
+	attached, err := store.Renew(t.Context(), lease.RenewRequest{
+		Key:     "k",
+		Owner:   "o",
+		Epoch:   1,
+		TTL:     time.Minute,
+		Session: 2,
+	})
 	require.NoError(t, err)
 	// The session is renewed during the listing, which ends after the record's LeaseUntil.
-	listing := lease.WatchUpdate{Records: []lease.Record{attached.Record}, Synced: true, Now: attached.Record.LeaseUntil.Add(time.Second)}
-	i := invocation{cluster: fakeCluster{Store: store, Watcher: fakeWatch{updates: []lease.WatchUpdate{listing}, err: lease.ErrUnavailable}}}
+	listing := lease.WatchUpdate{
+		Records: []lease.Record{attached.Record},
+		Synced:  true,
+		Now:     attached.Record.LeaseUntil.Add(time.Second),
+	}
+	i := invocation{
+		cluster: fakeCluster{
+			Store:   store,
+			Watcher: fakeWatch{updates: []lease.WatchUpdate{listing}, err: lease.ErrUnavailable},
+		},
+	}
 	for want, args := range map[string][]string{
 		`session +2\n`:          {"get", "k"},
 		`o +1 +2 +-`:            {"list"},

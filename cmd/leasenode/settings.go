@@ -40,8 +40,16 @@ is lowered, but new and waiting acquires above the limit are rejected.`,
 		Args:    noArguments,
 		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
-	cmd.AddCommand(&cobra.Command{
-		Use: "get", Short: "Show the settings", Example: "  leasenode settings get -o json", Args: noArguments,
+	cmd.AddCommand(a.settingsGetCommand(), a.settingsSetCommand())
+	return cmd
+}
+
+func (a *app) settingsGetCommand() *cobra.Command {
+	return &cobra.Command{
+		Use:     "get",
+		Short:   "Show the settings",
+		Example: "  leasenode settings get -o json",
+		Args:    noArguments,
 		RunE: a.action(func(ctx context.Context, _ []string) error {
 			return a.settings(ctx, func(ctx context.Context, c clusterClient) (map[string]uint64, error) {
 				settings, err := c.Settings(ctx)
@@ -51,9 +59,15 @@ is lowered, but new and waiting acquires above the limit are rejected.`,
 				return settings, nil
 			})
 		}),
-	}, &cobra.Command{
-		Use: "set NAME=VALUE...", Short: "Change settings", Example: "  leasenode settings set max-keys=5000000 max-ttl-ms=1h",
-		Args: arguments{what: "NAME=VALUE", min: 1}.check,
+	}
+}
+
+func (a *app) settingsSetCommand() *cobra.Command {
+	return &cobra.Command{
+		Use:     "set NAME=VALUE...",
+		Short:   "Change settings",
+		Example: "  leasenode settings set max-keys=5000000 max-ttl-ms=1h",
+		Args:    arguments{what: "NAME=VALUE", min: 1}.check,
 		RunE: a.action(func(ctx context.Context, args []string) error {
 			changes, err := parseSettings(args)
 			if err != nil {
@@ -63,20 +77,16 @@ is lowered, but new and waiting acquires above the limit are rejected.`,
 				return c.ChangeSettings(ctx, changes)
 			})
 		}),
-	})
-	return cmd
+	}
 }
 
 func parseSettings(args []string) (map[string]uint64, error) {
 	changes := map[string]uint64{}
 	for _, arg := range args {
 		name, text, found := strings.Cut(arg, "=")
-		value, err := strconv.ParseUint(text, 10, 64)
-		if d, fault := time.ParseDuration(text); fault == nil && d > 0 && err != nil && strings.HasSuffix(name, "-ms") {
-			value = uint64(d.Milliseconds())
-			err = nil
-		}
-		if err != nil && fsm.SettingVersion(name) == 0 { // otherwise the cluster, which may be newer, checks the name
+		value, err := parseSettingValue(name, text)
+		// If the value is valid, leave the name for the cluster to check, because it may be newer.
+		if err != nil && fsm.SettingVersion(name) == 0 {
 			names := slices.Sorted(maps.Keys(fsm.Settings{}.ByName()))
 			similar := slices.DeleteFunc(names, func(known string) bool { return !isSimilar(name, known) })
 			return nil, &usageError{didYouMean(fmt.Errorf("unknown setting %q", name), similar)}
@@ -90,6 +100,17 @@ func parseSettings(args []string) (map[string]uint64, error) {
 		changes[name] = value
 	}
 	return changes, nil
+}
+
+// parseSettingValue parses an integer or, for a setting in milliseconds, a positive duration.
+func parseSettingValue(name, text string) (uint64, error) {
+	value, err := strconv.ParseUint(text, 10, 64)
+	if err != nil && strings.HasSuffix(name, "-ms") {
+		if d, err := time.ParseDuration(text); err == nil && d > 0 {
+			return uint64(d.Milliseconds()), nil
+		}
+	}
+	return value, err
 }
 
 // settings calls do and shows the settings that it returns.

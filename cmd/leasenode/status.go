@@ -98,19 +98,40 @@ type memberJSON struct {
 
 func statusOf(s client.Status) statusJSON {
 	result := statusJSON{
-		ClusterID: s.ClusterID, Leader: s.Leader, Term: s.Term, Members: []memberJSON{},
-		DigestIndex: s.DigestIndex, Digests: map[string]string{}, NowMS: s.Now.Millis(), MissingPeers: s.MissingPeers,
-		Mismatches: s.Mismatches, Keys: s.Keys, Sessions: s.Sessions, EntryVersion: s.EntryVersion, TestClock: s.TestClock,
-		Restoring: s.Restoring, HoldOffMS: s.HoldOff.Milliseconds(),
-		CommitLatencyMS: s.CommitLatency.Milliseconds(), SafeTTLMS: s.SafeTTL.Milliseconds(), Slow: s.Slow,
+		ClusterID:       s.ClusterID,
+		Leader:          s.Leader,
+		Term:            s.Term,
+		Members:         []memberJSON{},
+		DigestIndex:     s.DigestIndex,
+		Digests:         map[string]string{},
+		NowMS:           s.Now.Millis(),
+		MissingPeers:    s.MissingPeers,
+		Mismatches:      s.Mismatches,
+		Keys:            s.Keys,
+		Sessions:        s.Sessions,
+		EntryVersion:    s.EntryVersion,
+		TestClock:       s.TestClock,
+		Restoring:       s.Restoring,
+		HoldOffMS:       s.HoldOff.Milliseconds(),
+		CommitLatencyMS: s.CommitLatency.Milliseconds(),
+		SafeTTLMS:       s.SafeTTL.Milliseconds(),
+		Slow:            s.Slow,
 	}
 	if s.MaxKeys > 0 {
 		result.MaxKeys = &s.MaxKeys
 	}
+
 	for _, m := range s.Members {
 		result.Members = append(result.Members, memberJSON{
-			ID: m.ID, PeerAddr: m.PeerAddr, APIAddr: m.APIAddr, Problem: m.Problem,
-			Role: m.Role, Healthy: m.Healthy, AppliedIndex: m.AppliedIndex, Policy: m.Policy, Version: m.Version,
+			ID:              m.ID,
+			PeerAddr:        m.PeerAddr,
+			APIAddr:         m.APIAddr,
+			Problem:         m.Problem,
+			Role:            m.Role,
+			Healthy:         m.Healthy,
+			AppliedIndex:    m.AppliedIndex,
+			Policy:          m.Policy,
+			Version:         m.Version,
 			Unauthenticated: m.Unauthenticated,
 		})
 	}
@@ -137,11 +158,15 @@ func printStatus(w io.Writer, v view) {
 		about = append(about, []string{"restore", restoreText(s)})
 	}
 	if s.TestClock {
-		about = append(about, []string{"clock", fmt.Sprintf("test clock, paused at %d ms; not safe for production", s.Now.Millis())})
+		text := fmt.Sprintf("test clock, paused at %d ms; not safe for production", s.Now.Millis())
+		about = append(about, []string{"clock", text})
 	}
+
 	for _, m := range s.Members {
 		if len(m.Unauthenticated) > 0 {
-			about = append(about, []string{"warning", fmt.Sprintf("%s accepts unauthenticated connections from the network (%s)", m.ID, strings.Join(m.Unauthenticated, ", "))})
+			ports := strings.Join(m.Unauthenticated, ", ")
+			text := fmt.Sprintf("%s accepts unauthenticated connections from the network (%s)", m.ID, ports)
+			about = append(about, []string{"warning", text})
 		}
 	}
 	columns(w, append(about, conditionRows(s)...))
@@ -164,7 +189,8 @@ func restoreText(s client.Status) string {
 	if s.HoldOff == 0 {
 		return `incomplete: no leases are granted; if the restore was interrupted, rerun it`
 	}
-	return fmt.Sprintf(`hold-off: no leases are granted for another %s; see "leasenode backup end-hold-off --help"`, roundedDuration(s.HoldOff))
+	return fmt.Sprintf(`hold-off: no leases are granted for another %s; see "leasenode backup end-hold-off --help"`,
+		roundedDuration(s.HoldOff))
 }
 
 // versionsText returns the binary version, per member if they differ, and the log entry version.
@@ -179,7 +205,7 @@ func versionsText(s client.Status) string {
 	}
 	binaries := strings.Join(each, ", ")
 	if len(distinct) == 1 {
-		binaries = strings.Join(slices.Collect(maps.Keys(distinct)), "")
+		binaries = slices.Collect(maps.Keys(distinct))[0]
 	}
 	return fmt.Sprintf("%s; log entry version %d", orDash(binaries), s.EntryVersion)
 }
@@ -197,7 +223,8 @@ func policiesText(s client.Status) string {
 	if len(distinct) < 2 {
 		return ""
 	}
-	return "the nodes have different policies (" + strings.Join(each, ", ") + "): a request may be allowed by one node and denied by another"
+	return "the nodes have different policies (" + strings.Join(each, ", ") + "): " +
+		"a request may be allowed by one node and denied by another"
 }
 
 // leaderText names the leader, or says why there is none.
@@ -214,6 +241,7 @@ func leaderText(v view) string {
 			who = m.ID
 		}
 	}
+
 	switch {
 	case len(v.MissingPeers) > 0:
 		return "none yet: all initial members must connect before init; " + bootstrapText(v.Status)
@@ -230,7 +258,8 @@ func leaderText(v view) string {
 	case healthy > all/2:
 		return fmt.Sprintf("unknown: %s knows no leader, but %d of %d nodes do; query one of those", who, healthy, all)
 	case reachable > all/2:
-		return fmt.Sprintf("none: %d of %d nodes reachable; no leases are granted until they elect a leader", reachable, all)
+		return fmt.Sprintf("none: %d of %d nodes reachable; no leases are granted until they elect a leader",
+			reachable, all)
 	default:
 		return fmt.Sprintf("none: %d of %d nodes reachable; no leases are granted without a quorum", reachable, all)
 	}
@@ -268,9 +297,18 @@ func keysText(s client.Status) string {
 func memberRow(s client.Status, m client.Member) []string {
 	role, applied := "-", "-"
 	if isReachable(m) && !awaitsInit(s) {
-		role, applied = orDash(m.Role), strconv.FormatUint(m.AppliedIndex, 10)
+		role = orDash(m.Role)
+		applied = strconv.FormatUint(m.AppliedIndex, 10)
 	}
-	return []string{m.ID, role, healthText(s, m), applied, orDash(shortDigest(s.Digests[m.ID])), orDash(m.APIAddr), m.PeerAddr}
+	return []string{
+		m.ID,
+		role,
+		healthText(s, m),
+		applied,
+		orDash(shortDigest(s.Digests[m.ID])),
+		orDash(m.APIAddr),
+		m.PeerAddr,
+	}
 }
 
 // shortDigest abbreviates a digest for display.
@@ -294,9 +332,11 @@ func digestsText(s client.Status) string {
 		return "no digests to compare"
 	case 1:
 		if len(s.Digests) == 1 && len(s.Members) > 1 {
-			return fmt.Sprintf("1 of %d nodes has a digest at index %d: nothing to compare it with yet", len(s.Members), s.DigestIndex)
+			return fmt.Sprintf("1 of %d nodes has a digest at index %d: nothing to compare it with yet",
+				len(s.Members), s.DigestIndex)
 		}
-		return fmt.Sprintf("%d of %d nodes compared at index %d: consistent", len(s.Digests), len(s.Members), s.DigestIndex)
+		return fmt.Sprintf("%d of %d nodes compared at index %d: consistent",
+			len(s.Digests), len(s.Members), s.DigestIndex)
 	default:
 		return fmt.Sprintf("DIVERGED at index %d: compare the digests below", s.DigestIndex)
 	}

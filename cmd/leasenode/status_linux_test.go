@@ -16,10 +16,21 @@ func TestUnauthenticatedPortIsReported(t *testing.T) {
 	port := porttest.Row(t, 2)
 	api := portblock.Addr(port)
 	peer := portblock.Addr(port + 1)
-	p := launch(t, "serve", "--id", "n1", "--data-dir", t.TempDir(), "--api-addr", api, "--api-listen", ":"+strconv.Itoa(port), "--peer-addr", peer, "--cluster", "n1="+peer)
-	polltest.Eventually(t, waitTimeout, "the node warns", func() bool { return strings.Contains(p.stderr.String(), "ports=api\n") })
-	for format, want := range map[string]string{"table": "n1 accepts unauthenticated connections from the network (api)", "json": `"unauthenticated":["api"]`} {
+	p := launch(t, "serve",
+		"--id", "n1", "--data-dir", t.TempDir(),
+		"--api-addr", api, "--api-listen", ":"+strconv.Itoa(port),
+		"--peer-addr", peer, "--cluster", "n1="+peer)
+	polltest.Eventually(t, waitTimeout, "the node warns", func() bool {
+		return strings.Contains(p.stderr.String(), "ports=api\n")
+	})
+	warnings := map[string]string{
+		"table": "n1 accepts unauthenticated connections from the network (api)",
+		"json":  `"unauthenticated":["api"]`,
+	}
+	for format, want := range warnings {
 		status := launch(t, "status", "--endpoints", api, "-o", format, "--timeout", waitTimeout.String())
-		polltest.Eventually(t, waitTimeout, "status prints "+want, func() bool { return strings.Contains(status.stdout.String(), want) })
+		polltest.Eventually(t, waitTimeout, "status prints "+want, func() bool {
+			return strings.Contains(status.stdout.String(), want)
+		})
 	}
 }

@@ -70,6 +70,7 @@ func flagError(cmd *cobra.Command, err error) error {
 	if missing, ok := errors.AsType[*pflag.ValueRequiredError](err); ok {
 		return withExample(err, missing.GetFlag())
 	}
+
 	if invalid, ok := errors.AsType[*pflag.InvalidValueError](err); ok {
 		f := invalid.GetFlag()
 		if !isUnused(f) {
@@ -80,6 +81,7 @@ func flagError(cmd *cobra.Command, err error) error {
 			return fmt.Errorf("%w; %s", err, advice)
 		}
 	}
+
 	unknown, ok := errors.AsType[*pflag.NotExistError](err)
 	if !ok {
 		return err
@@ -91,6 +93,7 @@ func flagError(cmd *cobra.Command, err error) error {
 	if advice := alternative(cmd, "--"+typed); advice != "" {
 		return fmt.Errorf("%w; %s", err, advice)
 	}
+
 	var similar []string
 	cmd.Flags().VisitAll(func(f *pflag.Flag) {
 		if !f.Hidden && isSimilar(typed, f.Name) {
@@ -123,7 +126,9 @@ func didYouMean(err error, names []string) error {
 // letters and half of its length.
 func isSimilar(typed, name string) bool {
 	edits := editDistance(typed, name)
-	return len(typed) > 1 && strings.HasPrefix(name, typed) || edits <= 2 && 2*edits <= len(typed)
+	isAbbreviation := len(typed) > 1 && strings.HasPrefix(name, typed)
+	isTypo := edits <= 2 && 2*edits <= len(typed)
+	return isAbbreviation || isTypo
 }
 
 // editDistance is the Levenshtein distance of two strings, in bytes.
@@ -149,7 +154,8 @@ func editDistance(a, b string) int {
 
 // suggest returns a command line that the owner of r can type next.
 func (a *app) suggest(command string, r lease.Record, more ...string) string {
-	return a.suggestFor(command, r.Key, append([]string{"--owner", r.Owner, "--epoch", strconv.FormatUint(r.Epoch, 10)}, more...)...)
+	flags := []string{"--owner", r.Owner, "--epoch", strconv.FormatUint(r.Epoch, 10)}
+	return a.suggestFor(command, r.Key, append(flags, more...)...)
 }
 
 // suggestFor returns a command line for a key, with flags, and with the endpoints if they

@@ -48,7 +48,10 @@ is COMMAND, and its leases expire.`,
 		Example: `  leasenode supervise -- ./orders
   leasenode supervise --prefix replicas/orders/ --prefix tenants/ -- ./orders`,
 	}
-	cmd.Flags().StringArrayVar(&s.prefixes, "prefix", nil, "prefix of the replica's keys, or replicas/SERVICE/; repeatable (default: all keys)")
+
+	cmd.Flags().StringArrayVar(&s.prefixes, "prefix", nil,
+		"prefix of the replica's keys, or replicas/SERVICE/; repeatable (default: all keys)")
+
 	cmd.RunE = a.action(func(ctx context.Context, args []string) error {
 		if cmd.ArgsLenAtDash() != 0 || len(args) == 0 {
 			return usagef("supervise requires -- COMMAND [ARG...]")
@@ -58,10 +61,11 @@ is COMMAND, and its leases expire.`,
 		}
 		a.queueDiagnostics(a.printDropped)
 		a.signals.Subscribe() // they are forwarded instead of canceling ctx
-		return a.commandExit(a.withCluster(func(c clusterClient) error {
+		err := a.withCluster(func(c clusterClient) error {
 			s.cluster = c
 			return s.run(context.WithoutCancel(ctx), args)
-		}))
+		})
+		return a.commandExit(err)
 	})
 	return cmd
 }
@@ -71,9 +75,11 @@ type superviseCall struct {
 	app      *app
 	cluster  clusterClient
 	prefixes []string
-	token    string
+	token    string // the replica puts it in an attribute of its leases, by which they are found
 }
 
+// isMembership reports whether key is that of the lease by which a replica announces itself to the
+// others.
 func isMembership(key string) bool { return strings.HasPrefix(key, ondemand.MemberPrefix) }
 
 // completePrefixes adds the defaults. Memberships come first, so that no free key is assigned to the dead replica.
@@ -99,6 +105,7 @@ func (s *superviseCall) completePrefixes() error {
 	return nil
 }
 
+// run runs the command, and then releases the keys of its replica.
 func (s *superviseCall) run(ctx context.Context, args []string) error {
 	a := s.app
 	if err := supervisor.CheckExecutable(args[0]); err != nil {
@@ -109,19 +116,30 @@ func (s *superviseCall) run(ctx context.Context, args []string) error {
 		return err
 	}
 	s.token = replicas.Token
+
 	running, exited := context.WithCancel(ctx)
 	var checking sync.WaitGroup
 	defer checking.Wait()
 	checking.Go(func() {
 		if err := s.check(running); err != nil && running.Err() == nil {
-			a.notice("leasenode: keys may not be released after a crash; check --endpoints, --prefix and the credentials: %v", err)
+			a.notice("leasenode: keys may not be released after a crash; check --endpoints, --prefix and the credentials: %v",
+				err)
 		}
 	})
-	result := supervisor.Command{
-		Args: args, Env: append(slices.Clone(a.env), ondemand.SupervisorVariable+"="+replicas.Address),
-		Stdin: a.stdin, Stdout: a.stdout, Stderr: a.stderr, Margin: 2 * time.Second, Grace: time.Second, Name: a.name,
-	}.Supervise(ctx, superviseMaxPause, &a.signals)
+
+	command := supervisor.Command{
+		Args:   args,
+		Env:    append(slices.Clone(a.env), ondemand.SupervisorVariable+"="+replicas.Address),
+		Stdin:  a.stdin,
+		Stdout: a.stdout,
+		Stderr: a.stderr,
+		Margin: 2 * time.Second,
+		Grace:  time.Second,
+		Name:   a.name,
+	}
+	result := command.Supervise(ctx, superviseMaxPause, &a.signals)
 	exited()
+
 	stopped := replicas.Close(superviseExitTimeout)
 	if !stopped {
 		a.notice("leasenode: a replica has outlived the command, so its keys are not released")
@@ -137,14 +155,17 @@ func (s *superviseCall) run(ctx context.Context, args []string) error {
 	return result
 }
 
-// check waits for the replica to join its service, and then rehearses the release with an unused key.
+// check finds out early whether a release would work. It waits for the replica to join its service,
+// and then tests the permissions by listing each prefix and releasing an unused key.
 func (s *superviseCall) check(ctx context.Context) error {
 	var owner string
-	for began := time.Now(); owner == ""; {
+	began := time.Now()
+	for owner == "" {
 		if time.Since(began) > s.app.timeout {
 			return fmt.Errorf("the command holds no lease under %q after %v", s.prefixes[0], s.app.timeout)
 		}
-		if err := s.find(ctx, s.prefixes[0], func(own []lease.ReleaseRequest) { owner = own[0].Owner }); err != nil {
+		err := s.find(ctx, s.prefixes[0], func(own []lease.ReleaseRequest) { owner = own[0].Owner })
+		if err != nil {
 			return err
 		}
 		select {
@@ -153,6 +174,7 @@ func (s *superviseCall) check(ctx context.Context) error {
 		case <-time.After(time.Second / 2):
 		}
 	}
+
 	ctx, cancel := s.app.withTimeout(ctx, 0)
 	defer cancel()
 	for _, prefix := range s.prefixes {
@@ -166,9 +188,11 @@ func (s *superviseCall) check(ctx context.Context) error {
 	return nil
 }
 
-// find calls found for each page that has leases with the token.
+// find lists the held keys with prefix. For each page that has leases of the replica, it calls found
+// with the requests that would release them.
 func (s *superviseCall) find(ctx context.Context, prefix string, found func([]lease.ReleaseRequest)) error {
-	for page, err := range s.app.listPages(ctx, s.cluster, keySelection{ListRequest: lease.ListRequest{Prefix: prefix, Selection: lease.HeldOnly}}) {
+	held := keySelection{ListRequest: lease.ListRequest{Prefix: prefix, Selection: lease.HeldOnly}}
+	for page, err := range s.app.listPages(ctx, s.cluster, held) {
 		if err != nil {
 			return err
 		}
@@ -200,9 +224,15 @@ func (s *superviseCall) release(ctx context.Context, batch []lease.ReleaseReques
 	for i, o := range outcomes {
 		switch r := batch[i]; {
 		case o.Err == nil && isMembership(r.Key):
-			// A live member also releases its lease, to publish. A grant without attributes shows that this
-			// one is gone. If it fails, the other replicas find out from their probes.
-			_, _ = s.cluster.Acquire(ctx, lease.AcquireRequest{Key: r.Key, Owner: r.Owner, TTL: time.Second, RequestID: s.token})
+			// A release alone does not show that the replica is gone, because a live one also releases its
+			// membership lease, to publish new attributes. A grant without attributes does. If this fails, the
+			// other replicas find out from their probes.
+			_, _ = s.cluster.Acquire(ctx, lease.AcquireRequest{
+				Key:       r.Key,
+				Owner:     r.Owner,
+				TTL:       time.Second,
+				RequestID: s.token,
+			})
 		case o.Err != nil && lease.CodeOf(o.Err) != lease.CodeLost:
 			err = o.Err
 		}

@@ -18,17 +18,25 @@ func (a *app) takeOver(ctx context.Context, c clusterClient, key string, f func(
 		return err
 	}
 	defer h.Close()
+
 	waiting, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
 	timeout := time.AfterFunc(a.timeout, func() { fail(&timeoutError{a.timeout}) })
 	defer timeout.Stop()
-	l, err := h.Await(waiting, key, holder.WithWaitObserver(func(held lease.HeldError) {
+
+	evictOwner := func(held lease.HeldError) {
 		timeout.Reset(held.Remaining + a.timeout)
-		_, err := c.Evict(waiting, lease.EvictRequest{Key: key, Epoch: held.Record.Epoch, Mode: lease.EvictAtEnd, By: a.actor("")})
+		_, err := c.Evict(waiting, lease.EvictRequest{
+			Key:   key,
+			Epoch: held.Record.Epoch,
+			Mode:  lease.EvictAtEnd,
+			By:    a.actor(""),
+		})
 		if err != nil && lease.CodeOf(err) != lease.CodeLost {
 			fail(fmt.Errorf("evict %q: %w", held.Record.Owner, err))
 		}
-	}))
+	}
+	l, err := h.Await(waiting, key, holder.WithWaitObserver(evictOwner))
 	if err != nil {
 		return err
 	}

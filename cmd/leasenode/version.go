@@ -79,10 +79,17 @@ func buildVersion() versionJSON {
 
 // versionOf derives the version from info. Linker variables take precedence.
 func versionOf(info *debug.BuildInfo) versionJSON {
-	v := versionJSON{Version: release, Commit: commit, CommitDate: commitDate, Modified: treeState == modified, Go: info.GoVersion}
+	v := versionJSON{
+		Version:    release,
+		Commit:     commit,
+		CommitDate: commitDate,
+		Modified:   treeState == modified,
+		Go:         info.GoVersion,
+	}
 	if v.Commit != "" {
 		return v
 	}
+
 	for _, s := range info.Settings {
 		switch s.Key {
 		case "vcs.revision":

@@ -44,6 +44,7 @@ func (a *app) queryCluster(ctx context.Context, c clusterClient) (view, error) {
 	if err != nil || first.hasLeader() {
 		return first, err
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout+time.Since(began))
 	defer cancel()
 	// Results are received only after all queries finish.
@@ -68,6 +69,7 @@ func (a *app) queryCluster(ctx context.Context, c clusterClient) (view, error) {
 		if v.hasLeader() {
 			return v, nil
 		}
+		// Prefer a view whose endpoint is known, so that messages can name its node.
 		if first.from == "" && !awaitsInit(first.Status) {
 			first = v
 		}
@@ -138,7 +140,9 @@ func healthText(s client.Status, m client.Member) string {
 // conditionRows returns the lines of a status about latency and faults.
 func conditionRows(s client.Status) (rows [][]string) {
 	if s.SafeTTL > 0 {
-		rows = append(rows, []string{"latency", fmt.Sprintf("a commit takes %s; renewals need a TTL of at least %s, and more to survive a failover", roundedDuration(s.CommitLatency), roundedDuration(s.SafeTTL))})
+		text := fmt.Sprintf("a commit takes %s; renewals need a TTL of at least %s, and more to survive a failover",
+			roundedDuration(s.CommitLatency), roundedDuration(s.SafeTTL))
+		rows = append(rows, []string{"latency", text})
 	}
 	for _, part := range s.Slow {
 		rows = append(rows, []string{"slow", part})

@@ -51,7 +51,12 @@ func (a *app) waiters(ctx context.Context, key string) error {
 	err := a.pages(ctx, func(ctx context.Context, c clusterClient) (more bool, err error) {
 		page, err := c.Waiters(ctx, req)
 		for _, w := range page.Waiters {
-			result.Waiters = append(result.Waiters, waiterJSON{Position: w.Position, Owner: w.Owner, WaitedMS: w.Waited.Milliseconds(), Absent: w.Absent})
+			result.Waiters = append(result.Waiters, waiterJSON{
+				Position: w.Position,
+				Owner:    w.Owner,
+				WaitedMS: w.Waited.Milliseconds(),
+				Absent:   w.Absent,
+			})
 			rows = append(rows, waiterRow(w))
 		}
 		req.Skip += len(page.Waiters)
@@ -60,6 +65,7 @@ func (a *app) waiters(ctx context.Context, key string) error {
 	if err != nil {
 		return err
 	}
+
 	return a.show(result, func(w io.Writer) {
 		if len(result.Waiters) == 0 {
 			fmt.Fprintf(w, "no waiters for %s\n", quote.Cell(key))
@@ -74,5 +80,10 @@ func waiterRow(w lease.Waiter) []string {
 	if w.Absent {
 		absent = "yes"
 	}
-	return []string{strconv.Itoa(w.Position), quote.Cell(w.Owner), roundedDuration(w.Waited.Truncate(time.Millisecond)), absent}
+	return []string{
+		strconv.Itoa(w.Position),
+		quote.Cell(w.Owner),
+		roundedDuration(w.Waited.Truncate(time.Millisecond)),
+		absent,
+	}
 }

@@ -37,12 +37,14 @@ With -o json, each line is an object. Pass its "position" to --after to resume o
   leasenode watch --key orders/7 --renewals -o json`,
 		Args: noArguments,
 	}
+
 	flags := cmd.Flags()
 	flags.BoolVar(&req.Renewals, "renewals", false, "include renewals, except those of sessions")
 	flags.BoolVar(&req.Sync, "sync", false, "list the held keys first")
 	flags.StringVar(&req.Prefix, "prefix", "", "watch only keys with this prefix")
 	flags.StringVar(&key, "key", "", "watch a single key")
 	flags.StringVar(&after, "after", "", "resume after this position")
+
 	cmd.RunE = a.action(func(ctx context.Context, _ []string) (err error) {
 		req.Key = key
 		req.Selection = lease.HeldOnly
@@ -70,12 +72,13 @@ func (a *app) watch(ctx context.Context, req lease.WatchRequest) error {
 		return err
 	}
 	return a.withCluster(func(c clusterClient) error {
-		listed, started := watchListing{}, false
+		listed := watchListing{}
+		started := false
 		for u, err := range a.updates(ctx, c, req) {
-			switch {
-			case err != nil:
+			if err != nil {
 				return &readError{err}
-			case !started:
+			}
+			if !started {
 				started = true
 				if err := a.printWatchHeader(); err != nil {
 					return err
@@ -92,19 +95,26 @@ func (a *app) watch(ctx context.Context, req lease.WatchRequest) error {
 }
 
 // updates streams a watch and reports outages to the user. Canceling ctx stops it without an error.
-func (a *app) updates(ctx context.Context, c lease.Watcher, req lease.WatchRequest) iter.Seq2[lease.WatchUpdate, error] {
+func (a *app) updates(
+	ctx context.Context,
+	c lease.Watcher,
+	req lease.WatchRequest,
+) iter.Seq2[lease.WatchUpdate, error] {
 	return func(yield func(lease.WatchUpdate, error) bool) {
 		ctx, cancel := context.WithCancelCause(ctx)
 		defer cancel(nil)
 		startTimeout := time.AfterFunc(a.timeout, func() { cancel(errNotStarted) })
 		defer startTimeout.Stop()
 		outage := outageTimer{report: func() {
-			a.notice("leasenode: the cluster has not responded for %s (tried %s); the watch will resume automatically", roundedDuration(watchOutageDelay), strings.Join(a.endpoints, ", "))
+			a.notice("leasenode: the cluster has not responded for %s (tried %s); the watch will resume automatically",
+				roundedDuration(watchOutageDelay), strings.Join(a.endpoints, ", "))
 		}}
 		defer outage.stop()
+
 		for u, err := range c.Watch(ctx, req) {
 			startTimeout.Stop()
-			if outage.stop() && err == nil {
+			wasReported := outage.stop()
+			if wasReported && err == nil {
 				a.notice("leasenode: the cluster is available again")
 			}
 			if err != nil && ctx.Err() != nil && !errors.Is(context.Cause(ctx), errNotStarted) {
@@ -141,7 +151,7 @@ const (
 // earlier one. Which keys are held is known when the list is complete.
 type watchListing map[string]lease.Record
 
-// lines returns the lines to print for u.
+// lines adds the records of u to the listing, and yields the lines to print for u.
 func (l watchListing) lines(u lease.WatchUpdate) iter.Seq[watchLine] {
 	return func(yield func(watchLine) bool) {
 		if u.Reset {
@@ -155,7 +165,12 @@ func (l watchListing) lines(u lease.WatchUpdate) iter.Seq[watchLine] {
 		}
 		if u.Synced {
 			for _, key := range slices.Sorted(maps.Keys(l)) {
-				if r := l[key]; (r.Session != 0 || !r.ExpiredAt(u.Now)) && !yield(watchLine{kind: kindHeld, record: r, left: max(0, r.LeaseUntil.Sub(u.Now))}) {
+				r := l[key]
+				held := r.Session != 0 || !r.ExpiredAt(u.Now)
+				if !held {
+					continue
+				}
+				if !yield(watchLine{kind: kindHeld, record: r, left: max(0, r.LeaseUntil.Sub(u.Now))}) {
 					return
 				}
 			}
@@ -164,16 +179,33 @@ func (l watchListing) lines(u lease.WatchUpdate) iter.Seq[watchLine] {
 				return
 			}
 		}
-		for i, e := range u.Events {
-			line := watchLine{kind: e.Kind.String(), record: e.Record, index: e.Index, at: e.At, wall: e.Wall, by: e.By, left: max(0, e.Record.LeaseUntil.Sub(e.At))}
-			if last := i == len(u.Events)-1; u.Position.Index > 0 && (last || u.Events[i+1].Index != e.Index) {
-				line.position = lease.Position{ClusterID: u.Position.ClusterID, Index: e.Index}
-			}
-			if !yield(line) {
+		for i := range u.Events {
+			if !yield(eventLine(u, i)) {
 				return
 			}
 		}
 	}
+}
+
+// eventLine returns the line for event i of u.
+func eventLine(u lease.WatchUpdate, i int) watchLine {
+	e := u.Events[i]
+	line := watchLine{
+		kind:   e.Kind.String(),
+		record: e.Record,
+		index:  e.Index,
+		at:     e.At,
+		wall:   e.Wall,
+		by:     e.By,
+		left:   max(0, e.Record.LeaseUntil.Sub(e.At)),
+	}
+
+	// A watch can resume only after a whole log entry, which may have several events.
+	endsEntry := i == len(u.Events)-1 || u.Events[i+1].Index != e.Index
+	if u.Position.Index > 0 && endsEntry {
+		line.position = lease.Position{ClusterID: u.Position.ClusterID, Index: e.Index}
+	}
+	return line
 }
 
 type eventJSON struct {
@@ -208,14 +240,27 @@ func (l watchLine) json() any {
 	if l.record.Key == "" {
 		return listingJSON{Event: l.kind, Index: l.index, AtMS: l.at.Millis(), Position: position}
 	}
+
 	r := recordOf(l.record, l.left)
 	wall := ""
 	if !l.wall.IsZero() {
 		wall = l.wall.UTC().Format(wallTimeLayout)
 	}
 	return eventJSON{
-		Index: l.index, Event: l.kind, Key: r.Key, Owner: r.Owner, Epoch: r.Epoch, Session: r.Session, AtMS: l.at.Millis(),
-		LeaseUntilMS: r.LeaseUntilMS, ForgottenAtEpoch: r.ForgottenAtEpoch, Attributes: r.Attributes, RemainingMS: r.RemainingMS, WallTime: wall, By: l.by, Position: position,
+		Index:            l.index,
+		Event:            l.kind,
+		Key:              r.Key,
+		Owner:            r.Owner,
+		Epoch:            r.Epoch,
+		Session:          r.Session,
+		AtMS:             l.at.Millis(),
+		LeaseUntilMS:     r.LeaseUntilMS,
+		ForgottenAtEpoch: r.ForgottenAtEpoch,
+		Attributes:       r.Attributes,
+		RemainingMS:      r.RemainingMS,
+		WallTime:         wall,
+		By:               l.by,
+		Position:         position,
 	}
 }
 
@@ -236,22 +281,33 @@ func (a *app) printWatchLine(l watchLine) error {
 // row returns the table row of an event or a held key, with the time in a zone.
 func (l watchLine) row(zone *time.Location) watchRow {
 	r := l.record
-	row := watchRow{"-", "-", l.kind, quote.Cell(r.Key), quote.Cell(r.Owner), strconv.FormatUint(r.Epoch, 10), sessionText(r.Session), "-", attributesText(r.Attributes)}
+	row := watchRow{
+		time:       "-",
+		index:      "-",
+		event:      l.kind,
+		key:        quote.Cell(r.Key),
+		owner:      quote.Cell(r.Owner),
+		epoch:      strconv.FormatUint(r.Epoch, 10),
+		session:    sessionText(r.Session),
+		left:       "-",
+		attributes: attributesText(r.Attributes),
+	}
 	if !l.wall.IsZero() {
-		row[0] = l.wall.In(zone).Format(time.DateTime)
+		row.time = l.wall.In(zone).Format(time.DateTime)
 	}
 	if l.index > 0 {
-		row[1] = strconv.FormatUint(l.index, 10)
+		row.index = strconv.FormatUint(l.index, 10)
 	}
 	if l.left > 0 {
-		row[7] = roundedDuration(l.left)
+		row.left = roundedDuration(l.left)
 	}
 	return row
 }
 
-// watchRow is a row of the table: time, index, event, key, owner, epoch, session, remaining time
-// of the lease, attributes.
-type watchRow [9]string
+// watchRow has the cells of a table row.
+type watchRow struct {
+	time, index, event, key, owner, epoch, session, left, attributes string
+}
 
 // printWatchHeader prints the table header.
 func (a *app) printWatchHeader() error {
@@ -266,6 +322,7 @@ func (a *app) printWatchHeader() error {
 // writeWatchRow writes a row with fixed column widths, since later rows are unknown. A wider
 // cell shifts the rest of its row.
 func writeWatchRow(w io.Writer, r watchRow) {
-	row := fmt.Sprintf("%-19s  %-7s  %-9s  %-20s  %-16s  %-5s  %-7s  %-6s  %s", r[0], r[1], r[2], r[3], r[4], r[5], r[6], r[7], r[8])
+	row := fmt.Sprintf("%-19s  %-7s  %-9s  %-20s  %-16s  %-5s  %-7s  %-6s  %s",
+		r.time, r.index, r.event, r.key, r.owner, r.epoch, r.session, r.left, r.attributes)
 	fmt.Fprintln(w, strings.TrimRight(row, " "))
 }

@@ -43,25 +43,55 @@ func (w fakeWatch) Watch(ctx context.Context, req lease.WatchRequest) iter.Seq2[
 func fakeUpdates() []lease.WatchUpdate {
 	at := func(index uint64) lease.Position { return lease.Position{ClusterID: "c1", Index: index} }
 	event := func(kind lease.EventKind, index uint64) lease.Event {
-		return lease.Event{Kind: kind, Index: index, At: lease.InstantFromMillis(5), Wall: time.Date(2030, 1, 2, 3, 4, 5, 678_000_000, time.UTC), Record: lease.Record{Key: "k", Owner: "an owner", Epoch: 3, LeaseUntil: lease.InstantFromMillis(7), ForgottenAtEpoch: 2, Attributes: map[string]string{"a": "b"}}}
+		return lease.Event{
+			Kind:  kind,
+			Index: index,
+			At:    lease.InstantFromMillis(5),
+			Wall:  time.Date(2030, 1, 2, 3, 4, 5, 678_000_000, time.UTC),
+			Record: lease.Record{
+				Key:              "k",
+				Owner:            "an owner",
+				Epoch:            3,
+				LeaseUntil:       lease.InstantFromMillis(7),
+				ForgottenAtEpoch: 2,
+				Attributes:       map[string]string{"a": "b"},
+			},
+		}
 	}
 	return []lease.WatchUpdate{
-		{Reset: true, Records: []lease.Record{
-			{Key: "over", Owner: "o", Epoch: 1, LeaseUntil: lease.InstantFromMillis(4)},
-			{Key: "released", Owner: "o", Epoch: 1, LeaseUntil: lease.InstantFromMillis(9)},
-			{Key: "k", Owner: "before", Epoch: 1, LeaseUntil: lease.InstantFromMillis(9)},
-		}},
-		{Records: []lease.Record{{Key: "k", Owner: "o", Epoch: 2, LeaseUntil: lease.InstantFromMillis(6)}, {Key: "released", Owner: "o", Epoch: 1, LeaseUntil: lease.InstantFromMillis(3)}}},
+		{
+			Reset: true,
+			Records: []lease.Record{
+				{Key: "over", Owner: "o", Epoch: 1, LeaseUntil: lease.InstantFromMillis(4)},
+				{Key: "released", Owner: "o", Epoch: 1, LeaseUntil: lease.InstantFromMillis(9)},
+				{Key: "k", Owner: "before", Epoch: 1, LeaseUntil: lease.InstantFromMillis(9)},
+			},
+		},
+		{
+			Records: []lease.Record{
+				{Key: "k", Owner: "o", Epoch: 2, LeaseUntil: lease.InstantFromMillis(6)},
+				{Key: "released", Owner: "o", Epoch: 1, LeaseUntil: lease.InstantFromMillis(3)},
+			},
+		},
 		{Synced: true, Position: at(9), Now: lease.InstantFromMillis(4)},
 		{Position: at(10)},
-		{Events: []lease.Event{event(lease.Expired, 11), event(lease.Acquired, 11), event(lease.Renewed, 12)}, Position: at(12)},
+		{
+			Events:   []lease.Event{event(lease.Expired, 11), event(lease.Acquired, 11), event(lease.Renewed, 12)},
+			Position: at(12),
+		},
 		{Events: []lease.Event{event(lease.Forgotten, 13), event(lease.Released, 14)}},
 	}
 }
 
 func TestWatchOutput(t *testing.T) {
-	ended := &lease.CompactedError{After: lease.Position{ClusterID: "c1", Index: 14}, Oldest: lease.Position{ClusterID: "c1", Index: 20}}
-	i := invocation{cluster: fakeCluster{Watcher: fakeWatch{updates: fakeUpdates(), err: ended}}, zone: time.FixedZone("elsewhere", -5*3600)}
+	ended := &lease.CompactedError{
+		After:  lease.Position{ClusterID: "c1", Index: 14},
+		Oldest: lease.Position{ClusterID: "c1", Index: 20},
+	}
+	i := invocation{
+		cluster: fakeCluster{Watcher: fakeWatch{updates: fakeUpdates(), err: ended}},
+		zone:    time.FixedZone("elsewhere", -5*3600),
+	}
 	rest := `"key":"k","owner":"an owner","epoch":3,"at_ms":5,"lease_until_ms":7,"forgotten_at_epoch":2,"attributes":{"a":"b"},"remaining_ms":2,"wall_time":"2030-01-02T03:04:05.678Z"`
 	got := i.run("watch", "-o", "json")
 	assert.Equal(t, `{"event":"listing"}
@@ -91,10 +121,23 @@ end of the list; changes follow:
 // TestWatchEventWithoutWallTime checks that a missing time is not invented, and that an ended
 // lease has no remaining time.
 func TestWatchEventWithoutWallTime(t *testing.T) {
-	e := lease.Event{Kind: lease.Expired, Index: 1, At: lease.InstantFromMillis(9), Record: lease.Record{Key: "k", Owner: "o", Epoch: 1, LeaseUntil: lease.InstantFromMillis(7)}}
-	i := invocation{cluster: fakeCluster{Watcher: fakeWatch{updates: []lease.WatchUpdate{{Events: []lease.Event{e}}}, err: lease.ErrUnavailable}}}
+	e := lease.Event{
+		Kind:   lease.Expired,
+		Index:  1,
+		At:     lease.InstantFromMillis(9),
+		Record: lease.Record{Key: "k", Owner: "o", Epoch: 1, LeaseUntil: lease.InstantFromMillis(7)},
+	}
+	i := invocation{
+		cluster: fakeCluster{
+			Watcher: fakeWatch{updates: []lease.WatchUpdate{{Events: []lease.Event{e}}}, err: lease.ErrUnavailable},
+		},
+	}
 	got := i.run("watch").stdout
-	assert.Contains(t, got, "\n-                    1        expired    k                     o                 1      -        -\n")
+	assert.Contains(
+		t,
+		got,
+		"\n-                    1        expired    k                     o                 1      -        -\n",
+	)
 	got = i.run("watch", "-o", "json").stdout
 	assert.NotContains(t, got, "wall_time")
 	assert.Contains(t, got, `"remaining_ms":0`)
@@ -171,7 +214,8 @@ func (w pausingWatch) Watch(ctx context.Context, _ lease.WatchRequest) iter.Seq2
 }
 
 func TestWatchReportsOutage(t *testing.T) {
-	const outage = "leasenode: the cluster has not responded for 7s (tried 127.0.0.1:7201, 127.0.0.1:7202, 127.0.0.1:7203); the watch will resume automatically\n"
+	const outage = "leasenode: the cluster has not responded for 7s (tried 127.0.0.1:7201, 127.0.0.1:7202, " +
+		"127.0.0.1:7203); the watch will resume automatically\n"
 	const recovery = "leasenode: the cluster is available again\n"
 	for _, c := range []struct {
 		watch pausingWatch

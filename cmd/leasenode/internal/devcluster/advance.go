@@ -38,9 +38,13 @@ func (e *AdvanceError) Code() lease.Code { return lease.CodeOutcomeUnknown }
 // returns an [*AdvanceError] if the outcome is unknown.
 func Advance(ctx context.Context, dir string, by, timeout time.Duration) (lease.Instant, error) {
 	if by < 0 || by > MaxAdvance || by%time.Millisecond != 0 {
-		return 0, &lease.InvalidError{Field: "duration", Problem: fmt.Sprintf("%v is out of range", by), Limit: fmt.Sprintf("a whole number of milliseconds from 0 to %v", MaxAdvance)}
+		return 0, &lease.InvalidError{
+			Field:   "duration",
+			Problem: fmt.Sprintf("%v is out of range", by),
+			Limit:   fmt.Sprintf("a whole number of milliseconds from 0 to %v", MaxAdvance),
+		}
 	}
-	now, err := AdvanceTo(ctx, dir, 0, timeout)
+	now, err := AdvanceTo(ctx, dir, 0, timeout) // only reads the clock
 	if unknown, ok := errors.AsType[*AdvanceError](err); ok {
 		unknown.To = unknown.To.Add(by) // the retry must also perform this advance
 	}
@@ -70,7 +74,9 @@ func AdvanceTo(ctx context.Context, dir string, to lease.Instant, timeout time.D
 // moveClock serves a request for the test clock.
 func (c *cluster) moveClock(ctx context.Context, request controlRequest) controlReply {
 	if c.clock == nil {
-		return controlReply{Error: fmt.Sprintf("the cluster in %s has no test clock: start it with --test-clock", c.cfg.Plan.Dir)}
+		return controlReply{
+			Error: fmt.Sprintf("the cluster in %s has no test clock: start it with --test-clock", c.cfg.Plan.Dir),
+		}
 	}
 	if request.Move != nil {
 		target, err := c.clock.advance(lease.InstantFromMillis(request.Move.To))

@@ -64,7 +64,10 @@ func newCluster(cfg Config, f *clusterDir) (*cluster, error) {
 		return nil, fmt.Errorf("find this executable: %w", err)
 	}
 	c := &cluster{
-		cfg: cfg, dir: f, exe: exe, nodes: cfg.Plan.nodes(),
+		cfg:     cfg,
+		dir:     f,
+		exe:     exe,
+		nodes:   cfg.Plan.nodes(),
 		current: map[string]*run{},
 		// A node's process and its replacement can both exit between two receives.
 		ended:    make(chan *run, 2*MaxNodes),
@@ -87,8 +90,10 @@ func (c *cluster) startAll(ctx context.Context) (Ready, error) {
 			return Ready{}, err
 		}
 	}
+
 	limit := c.cfg.StartTimeout
-	ctx, cancel := context.WithTimeoutCause(ctx, limit, &UnavailableError{fmt.Errorf("the nodes are not healthy after %v; see their logs in %s", limit, dir)})
+	tooSlow := fmt.Errorf("the nodes are not healthy after %v; see their logs in %s", limit, dir)
+	ctx, cancel := context.WithTimeoutCause(ctx, limit, &UnavailableError{tooSlow})
 	defer cancel()
 	status, err := c.awaitReady(ctx)
 	if err != nil {
@@ -97,6 +102,7 @@ func (c *cluster) startAll(ctx context.Context) (Ready, error) {
 	if err := c.initClock(ctx); err != nil {
 		return Ready{}, err
 	}
+
 	ready := Ready{Leader: status.Leader}
 	for _, n := range c.nodes {
 		ready.Nodes = append(ready.Nodes, RunningNode{n.Node, c.current[n.ID].PID(), roleOf(status, n.ID)})
@@ -118,7 +124,10 @@ func (c *cluster) start(n node) error {
 	}
 	r := &run{Process: p, node: n}
 	c.current[n.ID] = r
-	go func() { <-p.Done(); c.ended <- r }() // buffered
+	go func() {
+		<-p.Done()
+		c.ended <- r // buffered
+	}()
 	return nil
 }
 
@@ -137,6 +146,7 @@ func (c *cluster) awaitReady(ctx context.Context) (client.Status, error) {
 		if _, exited := errors.AsType[*proccluster.ExitError](err); !exited {
 			return status, err
 		}
+		// A node has exited. That is expected only of one that was removed from the cluster.
 		r := <-c.ended
 		if r.ExitCode() != c.cfg.RemovedCode {
 			return status, fmt.Errorf("%s exited during startup: %s", r, r.ExitReason())
@@ -176,7 +186,9 @@ func queryStatus(ctx context.Context, c Client) (client.Status, error) {
 }
 
 func (c *cluster) allReady(status client.Status) bool {
-	return !slices.ContainsFunc(c.nodes, func(n node) bool { return !isHealthy(status, n.ID) && !isPending(status, n.ID) })
+	return !slices.ContainsFunc(c.nodes, func(n node) bool {
+		return !isHealthy(status, n.ID) && !isPending(status, n.ID)
+	})
 }
 
 // watch reports exits, serves start requests and rotates logs until ctx is done.
@@ -190,23 +202,31 @@ func (c *cluster) watch(ctx context.Context) {
 		case <-ticker.C:
 			c.rotateLogs()
 		case r := <-c.ended:
-			switch {
-			case c.current[r.node.ID] == r && r.ExitCode() == c.cfg.RemovedCode:
-				if err := c.forget(r); err != nil {
-					c.cfg.Print("%v", err)
-				}
-			case !r.stopping:
-				c.cfg.Print("%s exited: %s\n%s", r, r.ExitReason(), c.quorumText(ctx))
-			}
+			c.handleExit(ctx, r)
 		case request := <-c.requests:
-			startNode := func() (*run, error) { return c.replace(request.id) }
-			if request.id == "" {
-				startNode = func() (*run, error) { return c.startNew(ctx) }
-			}
-			r, err := startNode()
+			r, err := c.handleStart(ctx, request)
 			request.reply <- startReply{r, c.endpoints(), err}
 		}
 	}
+}
+
+// handleExit forgets a removed node, and reports any other exit that was not requested.
+func (c *cluster) handleExit(ctx context.Context, r *run) {
+	switch {
+	case c.current[r.node.ID] == r && r.ExitCode() == c.cfg.RemovedCode:
+		if err := c.forget(r); err != nil {
+			c.cfg.Print("%v", err)
+		}
+	case !r.stopping:
+		c.cfg.Print("%s exited: %s\n%s", r, r.ExitReason(), c.quorumText(ctx))
+	}
+}
+
+func (c *cluster) handleStart(ctx context.Context, request startRequest) (*run, error) {
+	if request.id == "" {
+		return c.startNew(ctx)
+	}
+	return c.replace(request.id)
 }
 
 // forget drops a node that exited because it was removed from the cluster.
@@ -229,6 +249,7 @@ func (c *cluster) startNew(ctx context.Context) (*run, error) {
 	if err := plan.validate(); err != nil {
 		return nil, err
 	}
+
 	nodes := plan.nodes()
 	added := nodes[len(nodes)-1]
 	for _, r := range plan.portRanges() {
@@ -253,7 +274,8 @@ func (c *cluster) replace(id string) (*run, error) {
 	r, ok := c.current[id]
 	switch {
 	case slices.Contains(c.cfg.Plan.removed, id):
-		return nil, fmt.Errorf("%s was removed from the cluster: start another node with %s", id, c.cfg.CommandLine("dev", "add", "--data-dir", c.cfg.Plan.Dir))
+		return nil, fmt.Errorf("%s was removed from the cluster: start another node with %s",
+			id, c.cfg.CommandLine("dev", "add", "--data-dir", c.cfg.Plan.Dir))
 	case !ok:
 		return nil, fmt.Errorf("no node %q: the nodes are %s to %s", id, c.nodes[0].ID, c.nodes[len(c.nodes)-1].ID)
 	}

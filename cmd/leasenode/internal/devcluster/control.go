@@ -103,10 +103,12 @@ func (s *controlServer) acceptLoop(ctx context.Context) {
 			return // closed; any other error only disables control requests
 		}
 		s.serving.Go(func() {
-			defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
+			unbind := context.AfterFunc(ctx, func() { _ = conn.Close() })
+			defer unbind()
 			defer func() { _ = conn.Close() }()
-			// If the reply cannot be written, the caller has gone.
-			_ = json.NewEncoder(conn).Encode(s.serve(ctx, conn))
+
+			reply := s.serve(ctx, conn)
+			_ = json.NewEncoder(conn).Encode(reply) // it fails only if the caller has gone
 		})
 	}
 }
@@ -125,11 +127,14 @@ func (s *controlServer) serve(ctx context.Context, conn net.Conn) controlReply {
 	if request.Move != nil || request.Await != 0 {
 		return s.cluster.moveClock(ctx, request)
 	}
-	startNode := func() (startReply, error) { return s.cluster.restart(ctx, request.Restart) }
+
+	var r startReply
+	var err error
 	if request.Add {
-		startNode = func() (startReply, error) { return s.cluster.add(ctx) }
+		r, err = s.cluster.add(ctx)
+	} else {
+		r, err = s.cluster.restart(ctx, request.Restart)
 	}
-	r, err := startNode()
 	if err != nil {
 		return controlReply{Error: err.Error()}
 	}
@@ -160,23 +165,32 @@ func sendControl(ctx context.Context, dir string, request controlRequest, timeou
 	if err != nil {
 		return controlReply{}, fmt.Errorf("read control file: %w", err)
 	}
+
 	var point controlPoint
 	if err := json.Unmarshal(text, &point); err != nil {
 		return controlReply{}, fmt.Errorf("%s in %s is corrupt: %w", controlFile, dir, err)
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
+
 	var dialer net.Dialer
 	conn, err := dialer.DialContext(ctx, "tcp", point.Address)
 	if err != nil {
-		return controlReply{}, &UnavailableError{fmt.Errorf("%w (process %d is not responding: %w)", notRunning, point.PID, err)}
+		return controlReply{}, &UnavailableError{
+			fmt.Errorf("%w (process %d is not responding: %w)", notRunning, point.PID, err),
+		}
 	}
-	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
+
+	unbind := context.AfterFunc(ctx, func() { _ = conn.Close() })
+	defer unbind()
 	defer func() { _ = conn.Close() }()
 	request.Token = point.Token
 	reply, err := call(conn, request)
 	if err != nil && ctx.Err() != nil {
-		return controlReply{}, &UnavailableError{fmt.Errorf("dev in %s (process %d) did not respond within %v; the request may still complete, check its output", dir, point.PID, timeout)}
+		return controlReply{}, &UnavailableError{
+			fmt.Errorf("dev in %s (process %d) did not respond within %v; the request may still complete, check its output",
+				dir, point.PID, timeout),
+		}
 	}
 	return reply, err
 }
@@ -186,7 +200,9 @@ func call(conn net.Conn, request controlRequest) (reply controlReply, err error)
 		return reply, &UnavailableError{fmt.Errorf("send request to dev: %w", err)}
 	}
 	if err := json.NewDecoder(conn).Decode(&reply); err != nil {
-		return reply, &UnavailableError{fmt.Errorf("dev did not respond; the request may still complete, check its output: %w", err)}
+		return reply, &UnavailableError{
+			fmt.Errorf("dev did not respond; the request may still complete, check its output: %w", err),
+		}
 	}
 	if reply.Error != "" {
 		return reply, errors.New(reply.Error)

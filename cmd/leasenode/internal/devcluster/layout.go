@@ -71,7 +71,8 @@ func openDir(plan Plan) (*clusterDir, error) {
 		return nil, fmt.Errorf("cannot use --data-dir %s: %w", plan.Dir, err)
 	}
 	if !locked {
-		return nil, fmt.Errorf(`another "leasenode dev" is running in %s: stop it first, or choose another --data-dir`, plan.Dir)
+		return nil, fmt.Errorf(`another "leasenode dev" is running in %s: stop it first, or choose another --data-dir`,
+			plan.Dir)
 	}
 	if err := f.checkLayout(plan); err != nil {
 		return nil, errors.Join(err, f.close())
@@ -86,9 +87,11 @@ func (f *clusterDir) checkLayout(plan Plan) error {
 	}
 	switch {
 	case saved.Nodes != plan.Nodes:
-		return invalidf("%s contains a %d-node cluster: use --nodes %d, or another --data-dir for a %d-node cluster", f.dir, saved.Nodes, saved.Nodes, plan.Nodes)
+		return invalidf("%s contains a %d-node cluster: use --nodes %d, or another --data-dir for a %d-node cluster",
+			f.dir, saved.Nodes, saved.Nodes, plan.Nodes)
 	case saved.PeerPort != plan.PeerPort:
-		return invalidf("%s contains a cluster created with --peer-port %d: use that port or another --data-dir", f.dir, saved.PeerPort)
+		return invalidf("%s contains a cluster created with --peer-port %d: use that port or another --data-dir",
+			f.dir, saved.PeerPort)
 	default:
 		return nil
 	}
@@ -105,7 +108,13 @@ func (f *clusterDir) save(plan Plan) error {
 }
 
 func (f *clusterDir) saveLayout(plan Plan) error {
-	return f.write(layoutFile, layout{Nodes: plan.Nodes, PeerPort: plan.PeerPort, Added: plan.added, Removed: plan.removed, Initialized: plan.initialized})
+	return f.write(layoutFile, layout{
+		Nodes:       plan.Nodes,
+		PeerPort:    plan.PeerPort,
+		Added:       plan.added,
+		Removed:     plan.removed,
+		Initialized: plan.initialized,
+	})
 }
 
 // write replaces a file atomically. Only its owner can read it.

@@ -71,14 +71,17 @@ func (p Plan) validate() error {
 	if p.Dir == "" {
 		return invalidf("--data-dir must not be empty")
 	}
+
 	usedBy := map[int]string{}
 	for _, r := range p.portRanges() {
 		for port := r.first; port < r.first+p.ports(); port++ {
 			if port < 1 || port > 65535 {
-				return invalidf("invalid --%s %d: %d nodes need ports up to %d, and ports must be 1 to 65535", r.flag, r.first, p.ports(), r.first+p.ports()-1)
+				return invalidf("invalid --%s %d: %d nodes need ports up to %d, and ports must be 1 to 65535",
+					r.flag, r.first, p.ports(), r.first+p.ports()-1)
 			}
 			if other := usedBy[port]; other != "" {
-				return invalidf("--%s and --%s overlap at port %d: set them at least %d apart", other, r.flag, port, p.ports())
+				return invalidf("--%s and --%s overlap at port %d: set them at least %d apart",
+					other, r.flag, port, p.ports())
 			}
 			usedBy[port] = r.flag
 		}
@@ -106,7 +109,7 @@ func (p Plan) portRanges() []portRange {
 func (p Plan) checkPorts(ctx context.Context) error {
 	var fault error
 	var flags []string
-	other := p
+	suggested := p
 	for _, r := range p.portRanges() {
 		port, err := p.busyPort(ctx, r.first)
 		if err == nil {
@@ -115,7 +118,8 @@ func (p Plan) checkPorts(ctx context.Context) error {
 		if fault == nil {
 			fault = fmt.Errorf("port %d is not available: %w", port, err)
 		}
-		flags = append(flags, "--"+r.flag, other.movePorts(ctx, r.flag))
+		freePort := suggested.movePorts(ctx, r.flag)
+		flags = append(flags, "--"+r.flag, freePort)
 		if _, err := os.Stat(filepath.Join(p.Dir, layoutFile)); err == nil && r.flag == "peer-port" {
 			// Peer ports cannot change after bootstrap.
 			flags = append(flags, "--data-dir", quote.ShellWord(p.Dir+"-2"))
@@ -125,7 +129,8 @@ func (p Plan) checkPorts(ctx context.Context) error {
 		return nil
 	}
 	text := strings.Join(flags, " ")
-	return fmt.Errorf("%w; stop the process that uses it, or choose other ports: %s (with make: make run ARGS=%s)", fault, text, quote.ShellWord(text))
+	return fmt.Errorf("%w; stop the process that uses it, or choose other ports: %s (with make: make run ARGS=%s)",
+		fault, text, quote.ShellWord(text))
 }
 
 // choosePorts replaces ports that are 0 with ports of block.
@@ -166,7 +171,16 @@ func listenable(ctx context.Context, port int) error {
 // found none.
 func (p *Plan) movePorts(ctx context.Context, flag string) string {
 	const step, maxSteps = 100, 20
-	first := map[string]*int{"api-port": &p.APIPort, "peer-port": &p.PeerPort, "metrics-port": &p.MetricsPort}[flag]
+	var first *int
+	switch flag {
+	case "api-port":
+		first = &p.APIPort
+	case "peer-port":
+		first = &p.PeerPort
+	case "metrics-port":
+		first = &p.MetricsPort
+	}
+
 	before := *first
 	for range maxSteps {
 		*first += step
@@ -187,12 +201,19 @@ func (p Plan) nodes() []node {
 	for k := range p.ports() {
 		id := proccluster.NodeID(k)
 		dir := filepath.Join(p.Dir, id)
-		n := proccluster.Node{ID: id, DataDir: dir, Log: filepath.Join(dir, "node.log"), APIAddr: portblock.Addr(p.APIPort + k), PeerAddr: portblock.Addr(p.PeerPort + k)}
+		n := proccluster.Node{
+			ID:       id,
+			DataDir:  dir,
+			Log:      filepath.Join(dir, "node.log"),
+			APIAddr:  portblock.Addr(p.APIPort + k),
+			PeerAddr: portblock.Addr(p.PeerPort + k),
+		}
 		if p.MetricsPort != 0 {
 			n.MetricsAddr = portblock.Addr(p.MetricsPort + k)
 		}
 		all = append(all, n)
 	}
+
 	flags := []string{"--max-keys", strconv.FormatUint(p.MaxKeys, 10), "--log-level", p.LogLevel}
 	if p.LogStore != "" {
 		flags = append(flags, "--log-store", p.LogStore)
@@ -200,6 +221,7 @@ func (p Plan) nodes() []node {
 	if p.OTLPEndpoint != "" {
 		flags = append(flags, "--otlp-endpoint", p.OTLPEndpoint)
 	}
+
 	var result []node
 	for k, n := range all {
 		if slices.Contains(p.removed, n.ID) {

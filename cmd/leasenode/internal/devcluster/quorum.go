@@ -10,10 +10,10 @@ import (
 func (c *cluster) quorumText(ctx context.Context) string {
 	members := c.members(ctx)
 	var down []string
-	running, all := 0, 0
+	var running, voters int // both count only voters
 	for _, n := range c.nodes {
 		votes, member := members[n.ID]
-		if members == nil {
+		if members == nil { // no node has responded, so assume that all are voters
 			votes, member = true, true
 		}
 		runs := c.current[n.ID].Running()
@@ -21,15 +21,16 @@ func (c *cluster) quorumText(ctx context.Context) string {
 			down = append(down, n.ID)
 		}
 		if votes {
-			all++
+			voters++
 		}
 		if votes && runs {
 			running++
 		}
 	}
-	text := fmt.Sprintf("%d of %d nodes are running, the cluster is still available", running, all)
-	if running <= all/2 {
-		text = fmt.Sprintf("%d of %d nodes are running, no quorum: no leases are granted", running, all)
+
+	text := fmt.Sprintf("%d of %d nodes are running, the cluster is still available", running, voters)
+	if running <= voters/2 {
+		text = fmt.Sprintf("%d of %d nodes are running, no quorum: no leases are granted", running, voters)
 	}
 	words := append([]string{"dev", "restart"}, down...)
 	return text + "; to restart the rest: " + c.cfg.CommandLine(append(words, "--data-dir", c.cfg.Plan.Dir)...)

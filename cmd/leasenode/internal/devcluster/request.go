@@ -31,6 +31,7 @@ func (c *cluster) add(ctx context.Context) (startReply, error) {
 	return reply, c.awaitReadyNode(ctx, reply)
 }
 
+// request has the goroutine of [cluster.watch] restart a node, or add one if id is empty.
 func (c *cluster) request(ctx context.Context, id string) (startReply, error) {
 	reply := make(chan startReply, 1)
 	select {
@@ -50,36 +51,41 @@ func (c *cluster) request(ctx context.Context, id string) (startReply, error) {
 // quorum.
 func (c *cluster) awaitReadyNode(ctx context.Context, started startReply) error {
 	r := started.run
-	ctx, cancel := context.WithTimeoutCause(ctx, restartTimeout, fmt.Errorf("%s is running but not healthy after %v; see %s", r, restartTimeout, r.node.Log))
+	tooSlow := fmt.Errorf("%s is running but not healthy after %v; see %s", r, restartTimeout, r.node.Log)
+	ctx, cancel := context.WithTimeoutCause(ctx, restartTimeout, tooSlow)
 	defer cancel()
 	own, err := c.cfg.Dial([]string{r.node.APIAddr})
 	if err != nil {
 		return err
 	}
 	defer func() { _ = own.Close() }()
+
 	all, err := c.cfg.Dial(started.endpoints)
 	if err != nil {
 		return err
 	}
 	defer func() { _ = all.Close() }()
-	hadQuorum := time.Now() // an unknown state counts as a quorum
+	lastQuorumAt := time.Now() // an unknown state counts as a quorum
 	for {
 		status, err := queryStatus(ctx, own)
 		if err == nil && isHealthy(status, r.node.ID) {
 			return nil
 		}
-		if err != nil { // it may not be a member
-			if seen, err := queryStatus(ctx, all); err == nil && isPending(seen, r.node.ID) && c.leaderKnows(ctx, seen, r.node.ID) {
+		if err != nil { // a node that is not a member has no status, so ask the others
+			seen, err := queryStatus(ctx, all)
+			if err == nil && isPending(seen, r.node.ID) && c.leaderKnows(ctx, seen, r.node.ID) {
 				return c.checkPending(r, seen)
 			}
 		}
+
 		voters, down := votersDown(status)
 		if err != nil || len(down) < (voters+1)/2 {
-			hadQuorum = time.Now()
+			lastQuorumAt = time.Now()
 		}
-		if time.Since(hadQuorum) > quorumTimeout {
+		if time.Since(lastQuorumAt) > quorumTimeout {
 			return c.noQuorum(r, voters, down)
 		}
+
 		select {
 		case <-r.Done():
 			return fmt.Errorf("%s exited during startup: %s", r, r.ExitReason())
@@ -93,7 +99,9 @@ func (c *cluster) awaitReadyNode(ctx context.Context, started startReply) error 
 // leaderKnows reports whether the leader lists id as pending, which "member add" requires. It
 // returns true if status has no reachable leader.
 func (c *cluster) leaderKnows(ctx context.Context, status client.Status, id string) bool {
-	i := slices.IndexFunc(status.Members, func(m client.Member) bool { return m.ID == status.Leader && m.APIAddr != "" })
+	i := slices.IndexFunc(status.Members, func(m client.Member) bool {
+		return m.ID == status.Leader && m.APIAddr != ""
+	})
 	if i < 0 {
 		return true
 	}

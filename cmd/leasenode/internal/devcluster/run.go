@@ -67,15 +67,7 @@ func (e *UnavailableError) Code() lease.Code { return lease.CodeUnavailable }
 // Run runs a cluster until ctx is done, which is not an error. It returns a [*PlanError] for an
 // invalid plan, and an [*UnavailableError] if the nodes do not become healthy.
 func Run(ctx context.Context, cfg Config) (err error) {
-	plan := cfg.Plan
-	if saved, _, err := readLayout(plan.Dir); err == nil { // openDir reports the error
-		plan.added = saved.Added
-		plan.removed = saved.Removed
-		plan.initialized = saved.Initialized
-		if plan.PeerPort == 0 {
-			plan.PeerPort = saved.PeerPort
-		}
-	}
+	plan := cfg.Plan.withSavedLayout()
 	if plan.APIPort == 0 || plan.PeerPort == 0 {
 		block, err := portblock.Claim()
 		if err != nil {
@@ -89,30 +81,53 @@ func Run(ctx context.Context, cfg Config) (err error) {
 	if err := plan.validate(); err != nil {
 		return err
 	}
+
 	// Do not create a directory only to fail. If it exists, prefer the error that it is locked.
 	busy := plan.checkPorts(ctx)
-	if _, missing := os.Stat(plan.Dir); busy != nil && errors.Is(missing, fs.ErrNotExist) {
+	_, statErr := os.Stat(plan.Dir)
+	if busy != nil && errors.Is(statErr, fs.ErrNotExist) {
 		return busy
 	}
-	f, err := openDir(plan)
+	dir, err := openDir(plan)
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, f.close()) }()
+	defer func() { err = errors.Join(err, dir.close()) }()
 	if busy != nil {
 		return busy
 	}
-	if err := f.save(plan); err != nil {
+	if err := dir.save(plan); err != nil {
 		return err
 	}
 	cfg.Plan = plan
-	c, err := newCluster(cfg, f)
+	return runNodes(ctx, cfg, dir)
+}
+
+// withSavedLayout returns p with what earlier runs have recorded in its directory.
+func (p Plan) withSavedLayout() Plan {
+	saved, _, err := readLayout(p.Dir)
+	if err != nil {
+		return p // openDir reports the error
+	}
+	p.added = saved.Added
+	p.removed = saved.Removed
+	p.initialized = saved.Initialized
+	if p.PeerPort == 0 {
+		p.PeerPort = saved.PeerPort
+	}
+	return p
+}
+
+// runNodes runs the nodes and the control server in a prepared directory, until ctx is done.
+func runNodes(ctx context.Context, cfg Config, dir *clusterDir) (err error) {
+	c, err := newCluster(cfg, dir)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, c.stopAll()) }()
+
 	// Nodes serve clients before startAll returns, and such a client may send a control request next.
-	server, err := openControl(f, c)
+	server, err := openControl(dir, c)
 	if err != nil {
 		return err
 	}

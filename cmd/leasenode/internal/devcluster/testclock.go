@@ -63,12 +63,17 @@ func (t *testClock) start(command proccluster.Command) (*proccluster.Process, er
 	command.Stdin = theirIn
 	command.Stdout = theirOut
 	p, err := proccluster.Start(command)
-	_, _ = theirIn.Close(), theirOut.Close() // the process has its own descriptors
+	_ = theirIn.Close() // the process has its own descriptors
+	_ = theirOut.Close()
 	if err != nil {
 		return nil, errors.Join(err, in.Close(), out.Close())
 	}
+
 	t.serving.Go(func() {
-		defer func() { _, _ = in.Close(), out.Close() }()
+		defer func() {
+			_ = in.Close()
+			_ = out.Close()
+		}()
 		t.followLoop(p, in, bufio.NewScanner(out))
 	})
 	return p, nil
@@ -127,8 +132,10 @@ func (t *testClock) update(change func()) {
 func (t *testClock) advance(to lease.Instant) (target lease.Instant, err error) {
 	t.update(func() {
 		target = max(t.target, to)
-		if t.target != 0 && target > t.target.Add(MaxAdvance) || target > lastInstant {
-			err = fmt.Errorf("cannot advance the clock from %d ms to %d ms: the limits are %v per step and the year 2100", t.target.Millis(), target.Millis(), MaxAdvance)
+		stepTooLarge := t.target != 0 && target > t.target.Add(MaxAdvance)
+		if stepTooLarge || target > lastInstant {
+			err = fmt.Errorf("cannot advance the clock from %d ms to %d ms: the limits are %v per step and the year 2100",
+				t.target.Millis(), target.Millis(), MaxAdvance)
 			return
 		}
 		t.target = target
@@ -139,7 +146,8 @@ func (t *testClock) advance(to lease.Instant) (target lease.Instant, err error) 
 // await waits until a node has applied the given time. The others get lagTimeout to follow, so that
 // their reads and watches observe it too.
 func (t *testClock) await(ctx context.Context, to lease.Instant) error {
-	ctx, cancel := context.WithTimeoutCause(ctx, advanceTimeout, fmt.Errorf("no node has applied it within %v", advanceTimeout))
+	tooSlow := fmt.Errorf("no node has applied it within %v", advanceTimeout)
+	ctx, cancel := context.WithTimeoutCause(ctx, advanceTimeout, tooSlow)
 	defer cancel()
 	var late <-chan time.Time
 	for {
@@ -175,7 +183,12 @@ func (t *testClock) reached(to lease.Instant) (some, all bool, changed <-chan st
 
 // ServeClock is the node's side of the test clock. It reads one instant in ms per line, calls
 // advance, and echoes the instant to out. It returns at EOF or when advance fails.
-func ServeClock(ctx context.Context, in io.Reader, out io.Writer, advance func(context.Context, lease.Instant) error) error {
+func ServeClock(
+	ctx context.Context,
+	in io.Reader,
+	out io.Writer,
+	advance func(context.Context, lease.Instant) error,
+) error {
 	if _, err := fmt.Fprintln(out, 0); err != nil {
 		return fmt.Errorf("test clock: %w", err)
 	}

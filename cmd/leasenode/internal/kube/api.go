@@ -40,14 +40,16 @@ func (r Release) SetupJob(ctx context.Context) (string, error) {
 	var set struct {
 		Metadata struct{ Annotations map[string]string }
 	}
-	err := r.do(ctx, request{method: http.MethodGet, path: "/apis/apps/v1/namespaces/" + r.Namespace + "/statefulsets/" + r.Name}, &set)
+	path := "/apis/apps/v1/namespaces/" + r.Namespace + "/statefulsets/" + r.Name
+	err := r.do(ctx, request{method: http.MethodGet, path: path}, &set)
 	return set.Metadata.Annotations["leasenode/setup-job"], err
 }
 
 // RecordName returns the name of the ConfigMap that records the release's clusters.
 func (r Release) RecordName() string { return r.Name + "-cluster" }
 
-// Clusters returns the recorded cluster IDs by origin, and whether the record exists.
+// Clusters returns the recorded cluster IDs by origin, and whether the ConfigMap exists. An origin
+// says how a cluster was created: by the first init, or by a particular restore.
 func (r Release) Clusters(ctx context.Context) (map[string]string, bool, error) {
 	var record struct{ Data map[string]string }
 	err := r.do(ctx, request{method: http.MethodGet, path: r.corePath("configmaps/" + r.RecordName())}, &record)
@@ -66,20 +68,26 @@ type Cluster struct{ Origin, ID string }
 // The ConfigMap has no labels or owner, which would let GitOps tools prune it.
 func (r Release) Record(ctx context.Context, c Cluster) error {
 	body, err := json.Marshal(map[string]any{
-		"apiVersion": "v1", "kind": "ConfigMap",
-		"metadata": map[string]string{"name": r.RecordName()},
-		"data":     map[string]string{c.Origin: c.ID},
+		"apiVersion": "v1",
+		"kind":       "ConfigMap",
+		"metadata":   map[string]string{"name": r.RecordName()},
+		"data":       map[string]string{c.Origin: c.ID},
 	})
 	if err != nil {
 		return err
 	}
 	manager := url.QueryEscape(fmt.Sprintf("%.128s", c.ID+"-"+c.Origin))
-	return r.do(ctx, request{http.MethodPatch, r.corePath("configmaps/" + r.RecordName() + "?fieldManager=" + manager), body}, new(any))
+	path := r.corePath("configmaps/" + r.RecordName() + "?fieldManager=" + manager)
+	return r.do(ctx, request{method: http.MethodPatch, path: path, apply: body}, new(any))
 }
 
 // DeleteVolume deletes the data claim of a pod, and reports whether it was already gone.
 func (r Release) DeleteVolume(ctx context.Context, pod string) (bool, error) {
-	err := r.do(ctx, request{method: http.MethodDelete, path: r.corePath("persistentvolumeclaims/data-" + pod)}, new(any))
+	err := r.do(
+		ctx,
+		request{method: http.MethodDelete, path: r.corePath("persistentvolumeclaims/data-" + pod)},
+		new(any),
+	)
 	if errors.Is(err, errNotFound) {
 		return true, nil
 	}
@@ -95,7 +103,8 @@ type request struct {
 	apply        []byte // the object of a server-side apply
 }
 
-// do reads the credentials for each request, because the kubelet rotates them.
+// do sends a request, and decodes the response into result. It reads the credentials each time,
+// because the kubelet rotates them.
 func (r Release) do(ctx context.Context, call request, result any) error {
 	token, tokenErr := os.ReadFile(filepath.Join(r.Credentials, "token"))
 	ca, caErr := os.ReadFile(filepath.Join(r.Credentials, "ca.crt"))
@@ -107,14 +116,19 @@ func (r Release) do(ctx context.Context, call request, result any) error {
 	if call.apply != nil {
 		req.Header.Set("Content-Type", "application/apply-patch+yaml")
 	}
+
 	config := &tls.Config{RootCAs: x509.NewCertPool()}
 	config.RootCAs.AppendCertsFromPEM(ca) // an invalid file fails the handshake
-	client := http.Client{Timeout: requestTimeout, Transport: &http.Transport{TLSClientConfig: config, DisableKeepAlives: true}}
+	client := http.Client{
+		Timeout:   requestTimeout,
+		Transport: &http.Transport{TLSClientConfig: config, DisableKeepAlives: true},
+	}
 	resp, err := client.Do(req)
 	if err != nil {
 		return err
 	}
 	defer func() { _ = resp.Body.Close() }()
+
 	body := json.NewDecoder(io.LimitReader(resp.Body, maxResponseBytes))
 	if resp.StatusCode < http.StatusMultipleChoices {
 		return body.Decode(result)

@@ -1,7 +1,6 @@
 package supervisor
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -35,7 +34,11 @@ func (c Command) Supervise(ctx context.Context, maxPause time.Duration, signals 
 	c.Print = func(string, ...any) {} // its messages are about a lease
 	_, err := c.Run(watchdog{ctx, c.Args[0], maxPause}, signals)
 	if _, stopped := errors.AsType[*StoppedError](err); stopped {
-		return fmt.Errorf("%s was terminated: %w", c.Args[0], cmp.Or(context.Cause(ctx), fmt.Errorf("its supervisor was paused for %v", maxPause)))
+		cause := context.Cause(ctx)
+		if cause == nil {
+			cause = fmt.Errorf("its supervisor was paused for %v", maxPause)
+		}
+		return fmt.Errorf("%s was terminated: %w", c.Args[0], cause)
 	}
 	return err
 }
@@ -112,7 +115,8 @@ type StoppedError struct {
 
 func (e *StoppedError) Error() string {
 	f := e.fence
-	return fmt.Sprintf("%s was terminated because the lease on %q at epoch %d is no longer held (%s)", e.command, f.Key, f.Epoch, f.Detail())
+	return fmt.Sprintf("%s was terminated because the lease on %q at epoch %d is no longer held (%s)",
+		e.command, f.Key, f.Epoch, f.Detail())
 }
 
 func (e *StoppedError) Unwrap() error { return e.fence }

@@ -30,10 +30,10 @@ type action int
 
 const (
 	doNothing action = iota
-	doPoll
-	doStart
-	doFence
-	doKill
+	doPoll           // ask lock for the remaining lease time
+	doStart          // start the command
+	doFence          // send it SIGTERM
+	doKill           // kill all its processes
 )
 
 const (
@@ -42,21 +42,25 @@ const (
 	killInterval = 5 * time.Millisecond   // between two kills: killed processes may leave orphans
 )
 
-// next returns what is due at now, and how long to wait until the next call.
+// next returns the action that is due at now, and records it as taken. It also returns how long to
+// wait until the next call.
 func (d *deadline) next(now time.Duration) (do action, delay time.Duration) {
 	if d.known && now >= d.heldUntil {
 		d.fenced = true
 	}
-	if d.known && now >= d.killAt() || d.fenced && !d.started {
+	graceIsOver := d.known && now >= d.killAt()
+	fencedBeforeStart := d.fenced && !d.started
+	if graceIsOver || fencedBeforeStart {
 		d.killing = true
 	}
+
 	switch {
 	case d.killing:
 		return doKill, killInterval
 	case d.fenced && !d.fenceSent:
 		d.fenceSent = true
 		do = doFence
-	case d.fenced:
+	case d.fenced: // wait for the command to exit
 	case d.known && !d.started:
 		d.started = true
 		do = doStart
@@ -79,7 +83,8 @@ func (d *deadline) killAt() time.Duration {
 
 // pollAt returns when to poll next. Polls become more frequent near the deadline.
 func (d *deadline) pollAt() time.Duration {
-	return d.polledAt + min(maxDelay, max(minDelay, (d.heldUntil-d.polledAt)/4))
+	interval := (d.heldUntil - d.polledAt) / 4
+	return d.polledAt + min(maxDelay, max(minDelay, interval))
 }
 
 // delay returns the time until the next action may be due. It is capped because timers stop while

@@ -2,6 +2,10 @@
 // lease is held, and stops it before the lease expires. The proxy and supervise commands take the role
 // of lock through [Command.Supervise].
 //
+// Three processes take part. In this package, "lock" always means the first of them, not a mutex:
+//
+//	lock (holds the lease) -> guard (enforces its deadline) -> command (the user's program)
+//
 // [Command.Run] re-executes this binary as the guard, which is a child of lock and the parent of
 // the command. The guard polls lock over a pipe for the remaining lease time. If lock is stopped or
 // slow, the guard uses the last response, counted from when that poll was sent, so it stops the

@@ -37,7 +37,9 @@ func startCommand(args, env []string) (int, error) {
 	if err != nil {
 		return 0, err
 	}
-	// systemd addresses sockets and the watchdog to a process ID, which only the child knows.
+	// systemd addresses sockets and the watchdog to a process ID. If that is lock's, it must become the
+	// command's, which is not known yet. So a shell sets the variables to its own ID, and then replaces
+	// itself with the command.
 	exports := ""
 	for _, name := range []string{"LISTEN_PID", "WATCHDOG_PID"} {
 		if slices.Contains(env, fmt.Sprintf("%s=%d", name, os.Getppid())) {
@@ -45,8 +47,11 @@ func startCommand(args, env []string) (int, error) {
 		}
 	}
 	if exports != "" {
-		path, args = shell, append([]string{"sh", "-c", exports + `unset LISTEN_PIDFDID; exec "$@"`, "sh"}, args...)
+		script := exports + `unset LISTEN_PIDFDID; exec "$@"`
+		path = shell
+		args = append([]string{"sh", "-c", script, "sh"}, args...)
 	}
+
 	attr := &syscall.ProcAttr{Env: env, Files: []uintptr{0, 1, 2}, Sys: commandAttributes()}
 	pid, err := syscall.ForkExec(path, args, attr)
 	if errors.Is(err, syscall.ENOEXEC) && isText(path) { // a script without "#!"

@@ -30,17 +30,23 @@ func proxyNotifications(env []string) (commandEnv []string, stop func()) {
 	if i < 0 {
 		return env, func() {}
 	}
+
 	manager := &net.UnixAddr{Net: "unixgram", Name: strings.TrimPrefix(env[i], notifyVariable)}
 	name := "@leasenode/" + rand.Text()
 	conn, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Net: "unixgram", Name: name})
 	if err != nil {
 		return env, func() {} // the command can still notify directly
 	}
+
 	raw, _ := conn.SyscallConn() // these calls cannot fail on an open socket
 	_ = raw.Control(func(fd uintptr) { _ = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_PASSCRED, 1) })
 	var wg sync.WaitGroup
 	wg.Go(func() {
-		for resendNotification(conn, manager) {
+		for {
+			readable := resendNotification(conn, manager)
+			if !readable {
+				return
+			}
 		}
 	})
 	commandEnv = slices.Clone(env)
@@ -61,6 +67,7 @@ func resendNotification(conn *net.UnixConn, manager *net.UnixAddr) bool {
 	if err != nil {
 		return false
 	}
+
 	var trusted bool
 	var files []int
 	var rights []byte
@@ -68,15 +75,21 @@ func resendNotification(conn *net.UnixConn, manager *net.UnixAddr) bool {
 	for _, control := range controls {
 		if sender, err := unix.ParseUnixCredentials(&control); err == nil {
 			trusted = int(sender.Uid) == os.Getuid() || isDescendant(int(sender.Pid))
-		} else if files, err = unix.ParseUnixRights(&control); err == nil {
+			continue
+		}
+		files, err = unix.ParseUnixRights(&control)
+		if err == nil {
 			rights = unix.UnixRights(files...)
 		}
 	}
+
 	if trusted {
 		// Lock remains the main process, so that it is not killed before it has released the key.
-		lines := slices.DeleteFunc(strings.Split(string(text[:n]), "\n"), func(line string) bool { return strings.HasPrefix(line, "MAINPID") })
+		lines := strings.Split(string(text[:n]), "\n")
+		lines = slices.DeleteFunc(lines, func(line string) bool { return strings.HasPrefix(line, "MAINPID") })
 		_ = conn.SetWriteDeadline(time.Now().Add(notifyTimeout))
-		_, _, _ = conn.WriteMsgUnix([]byte(strings.Join(lines, "\n")), rights, manager) // systemd reports a missing message
+		// If this fails, systemd reports the missing message.
+		_, _, _ = conn.WriteMsgUnix([]byte(strings.Join(lines, "\n")), rights, manager)
 	}
 	for _, fd := range files {
 		_ = unix.Close(fd)

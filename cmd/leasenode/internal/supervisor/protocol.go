@@ -20,17 +20,30 @@ type messageKind string
 
 // From the guard to lock.
 const (
-	msgPoll    messageKind = "poll"    // requests the remaining lease time
-	msgStarted messageKind = "started" // the command has started; number: its process group
-	msgFailed  messageKind = "failed"  // the command cannot be started; number: exit code, text: reason
-	msgStopped messageKind = "stopped" // the command was stopped, and the guard cannot continue it; number: the signal
-	msgFenced  messageKind = "fenced"  // the command was sent SIGTERM
-	msgKilled  messageKind = "killed"  // the command was killed
-	msgCtrlC   messageKind = "ctrl-c"  // Ctrl-C has killed the command without reaching the group of lock
-	msgEnded   messageKind = "ended"   // all processes have exited; number: the command's exit code, or its negated signal
-
-	msgSuspend   messageKind = "suspend"   // lock has to stop, as the command has; number: its process ID, or 0 for its group
-	msgLeftovers messageKind = "leftovers" // processes that outlived the command were killed
+	// msgPoll requests the remaining lease time.
+	msgPoll messageKind = "poll"
+	// msgStarted reports that the command has started. The number is its process group.
+	msgStarted messageKind = "started"
+	// msgFailed reports that the command cannot be started. The number is the exit code, and the text the
+	// reason.
+	msgFailed messageKind = "failed"
+	// msgStopped reports that the signal with that number has stopped the command, and that the guard
+	// cannot continue it.
+	msgStopped messageKind = "stopped"
+	// msgSuspend tells lock to suspend itself, as the command has. The number is lock's process ID, or 0
+	// for its whole group.
+	msgSuspend messageKind = "suspend"
+	// msgFenced reports that the command was sent SIGTERM.
+	msgFenced messageKind = "fenced"
+	// msgKilled reports that the command was killed.
+	msgKilled messageKind = "killed"
+	// msgLeftovers reports that processes which outlived the command were killed.
+	msgLeftovers messageKind = "leftovers"
+	// msgCtrlC reports that Ctrl-C has killed the command without reaching lock's process group.
+	msgCtrlC messageKind = "ctrl-c"
+	// msgEnded reports that all processes have exited. The number is the command's exit code, or the
+	// negated signal that killed it.
+	msgEnded messageKind = "ended"
 )
 
 // From lock to the guard.

@@ -12,18 +12,34 @@ import (
 //
 // group is 0 if the guard never reported it. The command may still be running in that case.
 func killAll(group int) (hadChildren bool) {
-	for ; ; time.Sleep(killInterval) {
+	for {
 		if group != 0 {
 			_ = syscall.Kill(-group, syscall.SIGKILL)
 		}
 		killChildren()
-		var err error
-		for pid := 1; pid > 0 && err == nil; { // reap all exited children
-			pid, err = syscall.Wait4(-1, nil, syscall.WNOHANG, nil)
-			hadChildren = hadChildren || err == nil
+
+		found, noneLeft := reapExited()
+		if found {
+			hadChildren = true
 		}
-		if err == syscall.ECHILD && (group == 0 || isGroupGone(group)) {
+		if noneLeft && (group == 0 || isGroupGone(group)) {
 			return hadChildren
+		}
+		time.Sleep(killInterval)
+	}
+}
+
+// reapExited reaps the children that have exited, without waiting for the others. It reports whether
+// it found any child, running or not, and whether none is left.
+func reapExited() (found, noneLeft bool) {
+	for {
+		pid, err := syscall.Wait4(-1, nil, syscall.WNOHANG, nil)
+		if err != nil {
+			return found, err == syscall.ECHILD
+		}
+		found = true
+		if pid <= 0 { // the others are still running
+			return found, false
 		}
 	}
 }

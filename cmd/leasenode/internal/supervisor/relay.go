@@ -11,9 +11,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// scope is the set of processes to which a signal was sent. The kernel does not tell a receiver,
-// so lock observes a probe inside its process group, and the guard observes one outside. Each signal
-// then reaches the same processes as without lock, once. Fencing does not depend on probes.
+// This file forwards signals, so that each reaches the same processes as it would without lock, once.
+//
+// That depends on whether a signal was sent to lock alone, to its process group, or to every process.
+// The kernel does not tell the receiver. So lock and the guard each keep an idle child, called a
+// probe, and look at whether it has received the signal too. Lock's probe is inside lock's process
+// group, and the guard's is outside. Fencing does not depend on probes.
+
+// scope is the set of processes to which a signal was sent.
 type scope int
 
 const (
@@ -23,8 +28,11 @@ const (
 )
 
 const (
-	relayDelay  = 50 * time.Millisecond // for a sender that signals processes one by one
-	probeMemory = 5 * time.Second       // for lock to report a signal that a probe has received
+	// relayDelay is how long a signal is held back. A sender that signals processes one by one needs time
+	// to reach the probes.
+	relayDelay = 50 * time.Millisecond
+	// probeMemory is how long a probe's signal is remembered, for lock to report the same one.
+	probeMemory = 5 * time.Second
 )
 
 // relay holds the signals of lock until their scope is known, and sends them to the guard.
@@ -52,8 +60,13 @@ func (r *relay) flush(now time.Duration, t terminal, guard io.Writer) time.Durat
 		if next.due > now {
 			return next.due - now
 		}
+
+		reachedGroup := r.probe.take(next.signal, now)
+		if !reachedGroup && r.probe.process == nil {
+			reachedGroup = t.canSend(next.signal) // the best guess without a probe
+		}
 		kind := msgSignal
-		if r.probe.take(next.signal, now) || r.probe.process == nil && t.canSend(next.signal) {
+		if reachedGroup {
 			kind = msgGroupSignal
 		}
 		message{kind: kind, number: int64(next.signal)}.send(guard)
@@ -63,8 +76,8 @@ func (r *relay) flush(now time.Duration, t terminal, guard io.Writer) time.Durat
 
 // probe is an idle child process, in its parent's process group, in which signals stay pending.
 type probe struct {
-	process   *os.Process // nil if unavailable
-	seenUntil [maxSignal + 1]time.Duration
+	process   *os.Process                  // nil if unavailable
+	seenUntil [maxSignal + 1]time.Duration // for each signal, until when it is remembered
 }
 
 func (p *probe) start() { p.process = startIdle() }
@@ -80,7 +93,8 @@ func (p *probe) stop() {
 	}
 }
 
-// poll records pending signals. Only a new process can detect them again.
+// poll records the signals that are pending in the probe ("ShdPnd" in /proc). They cannot be cleared,
+// so it then replaces the process.
 func (p *probe) poll(now time.Duration) {
 	if p.process == nil || readSignals(p.process.Pid, "ShdPnd") == 0 {
 		return
@@ -106,7 +120,7 @@ func (p *probe) take(sig syscall.Signal, now time.Duration) bool {
 type shutdown struct {
 	signal syscall.Signal
 	scope  scope
-	told   map[int]bool
+	told   map[int]bool // the processes that tell has handled
 }
 
 func newShutdown(sig syscall.Signal, to scope) *shutdown {
@@ -122,7 +136,10 @@ func (s *shutdown) tell(orphans []int, group int) {
 		s.told[pid] = true
 		if readSignals(pid, "SigIgn").has(s.signal) { // a script's background jobs ignore SIGINT
 			_ = syscall.Kill(pid, syscall.SIGTERM)
-		} else if s.scope == scopeProcess || s.scope == scopeGroup && !isInGroup(pid, group) {
+			continue
+		}
+		missedSignal := s.scope == scopeProcess || (s.scope == scopeGroup && !isInGroup(pid, group))
+		if missedSignal {
 			_ = syscall.Kill(pid, s.signal)
 		}
 	}

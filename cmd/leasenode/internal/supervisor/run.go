@@ -42,22 +42,26 @@ func (g *guardProcess) run(signals *Signals) error {
 	defer jobs.close()
 	g.relay.probe.start()
 	defer g.relay.probe.stop()
-	overdue := time.NewTimer(24 * time.Hour)
+
+	overdue := time.NewTimer(24 * time.Hour) // stopped until the lease is fenced
 	overdue.Stop()
 	fenced := g.lease.Context().Done()
 	for {
+		nextFlush := g.relay.flush(g.clock.Monotonic(), jobs.terminal, g.toGuard)
 		select {
-		case <-time.After(g.relay.flush(g.clock.Monotonic(), jobs.terminal, g.toGuard)):
+		case <-time.After(nextFlush):
 		case m, ok := <-g.messages:
 			if !g.started {
-				if sig := signals.pendingStop(); sig != 0 {
+				sig := signals.pendingStop()
+				if sig != 0 {
 					return SignalError(sig, nil)
 				}
 			}
-			if !ok {
+			if !ok { // the guard has died
 				return g.takeOver()
 			}
-			if done, err := g.handle(m); done {
+			done, err := g.handle(m)
+			if done {
 				return err
 			}
 			jobs.listen()
@@ -73,7 +77,8 @@ func (g *guardProcess) run(signals *Signals) error {
 			g.forward(sig)
 		case <-fenced:
 			fenced = nil
-			overdue.Reset(g.fence())
+			timeLeft := g.fence()
+			overdue.Reset(timeLeft)
 		case <-overdue.C:
 			// The guard is unresponsive, probably stopped. Kill it, so that takeOver kills the
 			// command.
@@ -94,18 +99,20 @@ func (g *guardProcess) forward(sig syscall.Signal) {
 type guardProcess struct {
 	command  Command
 	lease    Lease
-	cmd      *exec.Cmd
-	messages chan message // from the guard
-	toGuard  *os.File
-	from     *os.File
-	wg       sync.WaitGroup
-	started  bool               // the guard was allowed to start the command, and is not known to have failed
-	group    int                // process group of the command, once the guard has reported it
-	fenced   *lease.FencedError // set once the command is fenced
 	clock    interface{ Monotonic() time.Duration }
 	backstop backstop
 	relay    relay
-	overdue  bool // the guard was killed for not exiting after the fence
+
+	cmd       *exec.Cmd
+	toGuard   *os.File
+	fromGuard *os.File
+	messages  chan message   // read from fromGuard
+	wg        sync.WaitGroup // for the goroutine that reads them
+
+	started bool               // the guard was allowed to start the command, and is not known to have failed
+	group   int                // process group of the command, once the guard has reported it
+	fenced  *lease.FencedError // set once the command is fenced
+	overdue bool               // the guard was killed for not exiting after the fence
 }
 
 // startGuard starts the guard process. The pipes keep their descriptor numbers, so that the command
@@ -116,19 +123,29 @@ func (c Command) startGuard(l Lease) (*guardProcess, error) {
 		return nil, fmt.Errorf("start the guard of %q: %w", l.Key(), err)
 	}
 	defer func() { _ = guardIn.Close() }()
-	from, guardOut, err := os.Pipe()
+
+	fromGuard, guardOut, err := os.Pipe()
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("start the guard of %q: %w", l.Key(), err), toGuard.Close())
 	}
 	defer func() { _ = guardOut.Close() }()
 	g := &guardProcess{
-		command: c, lease: l, messages: make(chan message), toGuard: toGuard, from: from,
-		clock: holder.NewClock(), backstop: backstop{wait: c.Margin * 3 / 4},
+		command:   c,
+		lease:     l,
+		messages:  make(chan message),
+		toGuard:   toGuard,
+		fromGuard: fromGuard,
+		clock:     holder.NewClock(),
+		backstop:  backstop{wait: c.Margin * 3 / 4},
 	}
 	if err := g.start(guardIn, guardOut); err != nil {
-		return nil, errors.Join(fmt.Errorf("start the guard of %q: %w", l.Key(), err), toGuard.Close(), from.Close())
+		return nil, errors.Join(
+			fmt.Errorf("start the guard of %q: %w", l.Key(), err),
+			toGuard.Close(),
+			fromGuard.Close(),
+		)
 	}
-	g.wg.Go(func() { receive(from, g.messages) })
+	g.wg.Go(func() { receive(fromGuard, g.messages) })
 	return g, nil
 }
 
@@ -144,7 +161,8 @@ func (g *guardProcess) start(in, out *os.File) error {
 	}
 	c := g.command
 	number := func(pipe *os.File) string { return strconv.FormatUint(uint64(pipe.Fd()), 10) }
-	g.cmd = exec.Command(exe, append([]string{"guard", number(in), number(out), c.Grace.String(), "--"}, c.Args...)...)
+	args := append([]string{"guard", number(in), number(out), c.Grace.String(), "--"}, c.Args...)
+	g.cmd = exec.Command(exe, args...)
 	g.cmd.Args[0] = c.Name
 	g.cmd.Env = c.Env
 	g.cmd.Stdin = c.Stdin
@@ -160,7 +178,7 @@ func (g *guardProcess) join() {
 	for range g.messages { // unread ones would block the guard
 	}
 	g.wg.Wait()
-	_ = g.from.Close()
+	_ = g.fromGuard.Close()
 	_ = g.cmd.Wait() // the exit status is irrelevant
 }
 
@@ -173,12 +191,15 @@ func (g *guardProcess) handle(m message) (done bool, err error) {
 		now := g.clock.Monotonic()
 		remaining := g.lease.Remaining()
 		g.backstop.record(now, remaining)
-		g.started = g.started || remaining > 0
+		if remaining > 0 {
+			g.started = true // this response lets the guard start the command
+		}
 		message{kind: msgRemaining, number: int64(remaining)}.send(g.toGuard)
 	case msgStarted:
 		g.group = int(m.number)
 	case msgStopped:
-		g.command.Print("%s was stopped by %s; %q stays held until it continues and exits", name, unix.SignalName(syscall.Signal(m.number)), g.lease.Key())
+		g.command.Print("%s was stopped by %s; %q stays held until it continues and exits",
+			name, unix.SignalName(syscall.Signal(m.number)), g.lease.Key())
 	case msgSuspend:
 		suspend(int(m.number))
 		g.forward(syscall.SIGCONT)
@@ -189,7 +210,8 @@ func (g *guardProcess) handle(m message) (done bool, err error) {
 	case msgFenced:
 		g.reportFence()
 	case msgKilled:
-		if fence, fenced := errors.AsType[*lease.FencedError](g.lease.Check()); fenced && fence.Reason == lease.ReasonLost && g.lease.Ended() {
+		fence, fenced := errors.AsType[*lease.FencedError](g.lease.Check())
+		if fenced && fence.Reason == lease.ReasonLost && g.lease.Ended() {
 			g.command.Print("killed %s immediately: its lease has ended", name)
 		} else {
 			g.command.Print("killed %s: it did not exit in time", name)
@@ -239,14 +261,20 @@ func (g *guardProcess) fenceReason() *lease.FencedError {
 	if fence, ok := errors.AsType[*lease.FencedError](g.lease.Check()); ok {
 		return fence
 	}
-	return &lease.FencedError{Reason: lease.ReasonExpiredLocally, Cause: lease.CauseExpired, Key: g.lease.Key(), Epoch: g.lease.Epoch()}
+	return &lease.FencedError{
+		Reason: lease.ReasonExpiredLocally,
+		Cause:  lease.CauseExpired,
+		Key:    g.lease.Key(),
+		Epoch:  g.lease.Epoch(),
+	}
 }
 
 // takeOver kills what a killed guard has left behind, and returns the result.
 func (g *guardProcess) takeOver() error {
 	_ = g.cmd.Wait()
 	g.relay.probe.stop()
-	started := killAll(g.group) || g.group != 0
+	hadChildren := killAll(g.group)
+	started := hadChildren || g.group != 0
 	if g.overdue || g.lease.Check() != nil {
 		g.reportFence()
 	}

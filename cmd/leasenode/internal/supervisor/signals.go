@@ -29,16 +29,20 @@ func (s signalSet) all(yield func(syscall.Signal) bool) {
 
 // Signals receives the signals of lock in every phase. The zero value receives none.
 type Signals struct {
-	ignored     signalSet // at startup, as under nohup
-	early       chan os.Signal
-	received    chan os.Signal
-	hadTerminal bool
+	ignored     signalSet      // the signals that were ignored at startup, as under nohup
+	early       chan os.Signal // receives SIGINT and SIGTERM before Subscribe
+	received    chan os.Signal // receives all signals after Subscribe
+	hadTerminal bool           // there was a controlling terminal at the time of Subscribe
 }
 
 // NewSignals must be called before any other use of os/signal. It records which signals are
 // ignored, and keeps a SIGINT or SIGTERM that arrives before [Signals.Subscribe] or stop.
 func NewSignals() (s Signals, stop func()) {
-	s = Signals{ignored: readSignals(os.Getpid(), "SigIgn"), early: make(chan os.Signal, 2), received: make(chan os.Signal, maxSignal)}
+	s = Signals{
+		ignored:  readSignals(os.Getpid(), "SigIgn"),
+		early:    make(chan os.Signal, 2),
+		received: make(chan os.Signal, maxSignal),
+	}
 	for _, sig := range []syscall.Signal{syscall.SIGHUP, syscall.SIGINT} { // known without /proc
 		if signal.Ignored(sig) {
 			s.ignored |= 1 << (sig - 1)
@@ -61,7 +65,8 @@ func (s *Signals) Subscribe() {
 	}
 	signal.Stop(s.early)
 	for len(s.early) > 0 {
-		s.received <- <-s.early
+		sig := <-s.early
+		s.received <- sig
 	}
 }
 
@@ -73,7 +78,8 @@ func Terminator() (s *Signals, terminate func()) {
 
 // catchSignals subscribes c to the signals that are meant for the command.
 func catchSignals(c chan<- os.Signal) {
-	for sig := range (^signalSet(0)).all {
+	const everySignal = ^signalSet(0)
+	for sig := range everySignal.all {
 		switch sig {
 		case syscall.SIGCHLD, syscall.SIGPIPE, syscall.SIGURG: // caused by this process itself
 		case syscall.SIGTSTP, syscall.SIGTTIN, syscall.SIGTTOU: // see jobControl
@@ -100,7 +106,8 @@ func (s *Signals) AwaitStop(ctx context.Context) syscall.Signal {
 // pendingStop is like AwaitStop, but considers only the signals that have already arrived.
 func (s *Signals) pendingStop() syscall.Signal {
 	for range len(s.received) {
-		if sig := signalNumber(<-s.received); s.endsWait(sig) {
+		sig := signalNumber(<-s.received)
+		if s.endsWait(sig) {
 			return sig
 		}
 	}
@@ -115,6 +122,7 @@ func (s *Signals) endsWait(sig syscall.Signal) bool {
 	}
 	switch sig {
 	case syscall.SIGHUP:
+		// SIGHUP is a request to reload, unless the terminal has really hung up.
 		if !s.hadTerminal {
 			return false
 		}

@@ -39,8 +39,11 @@ func raiseDefault(target int, sig syscall.Signal) {
 // sigaction has room for the kernel's struct of that name. The zero value is SIG_DFL.
 type sigaction [8]uint64
 
+// install makes a the action for sig. It stores the old action in previous, unless that is nil.
 func (a *sigaction) install(sig syscall.Signal, previous *sigaction) {
-	_, _, _ = unix.RawSyscall6(unix.SYS_RT_SIGACTION, uintptr(sig), uintptr(unsafe.Pointer(a)), uintptr(unsafe.Pointer(previous)), maxSignal/8, 0, 0)
+	const signalSetBytes = maxSignal / 8
+	_, _, _ = unix.RawSyscall6(unix.SYS_RT_SIGACTION, uintptr(sig),
+		uintptr(unsafe.Pointer(a)), uintptr(unsafe.Pointer(previous)), signalSetBytes, 0, 0)
 }
 
 // withSignalsBlocked calls f on a thread that blocks all signals.
@@ -80,12 +83,21 @@ func startIdle() (p *os.Process) {
 			return nil
 		}
 	}
+
 	r, w, err := os.Pipe() // cat gets both ends, so that it reads forever
 	if err != nil {
 		return nil
 	}
-	defer func() { _, _ = r.Close(), w.Close() }()
-	attr := &os.ProcAttr{Env: []string{}, Files: []*os.File{r, w, w}, Sys: &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}}
+	defer func() {
+		_ = r.Close()
+		_ = w.Close()
+	}()
+
+	attr := &os.ProcAttr{
+		Env:   []string{},
+		Files: []*os.File{r, w, w},
+		Sys:   &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL},
+	}
 	withSignalsBlocked(func() { p, _ = os.StartProcess(path, []string{"cat"}, attr) })
 	return p
 }

@@ -23,7 +23,14 @@ func (g Guard) Run() error {
 	if err := errors.Join(err1, err2); err != nil {
 		return err
 	}
-	s := &supervisor{in: in, out: out, deadline: deadline{grace: g.Grace}, clock: holder.NewClock(), args: g.Args, env: g.Env}
+	s := &supervisor{
+		in:       in,
+		out:      out,
+		deadline: deadline{grace: g.Grace},
+		clock:    holder.NewClock(),
+		args:     g.Args,
+		env:      g.Env,
+	}
 	s.run()
 	return nil
 }
@@ -34,17 +41,20 @@ func inherit(fd uintptr) (*os.File, error) {
 	return parentpipe.Open(fd)
 }
 
-// supervisor starts the command and ensures that none of its processes outlives the lease or lock.
-// Only run's goroutine accesses its fields.
+// supervisor is the state of the guard process. It starts the command, and ensures that none of the
+// command's processes outlives the lease or the guard's parent, "leasenode lock".
+//
+// Its event loop, run, records messages from lock and changes of its children, and then does whatever
+// [deadline] says is due. Only that goroutine accesses the fields.
 type supervisor struct {
-	in, out   *os.File
+	in, out   *os.File // the pipes from and to lock
 	deadline  deadline
 	clock     interface{ Monotonic() time.Duration }
 	args, env []string
 
 	terminal      terminal
 	wantsTerminal bool           // the command gets the foreground as soon as lock has it
-	reportedStop  syscall.Signal // the last one: a CPU limiter stops a process many times a second
+	reportedStop  syscall.Signal // not reported again, since a CPU limiter stops a process constantly
 	interrupted   bool           // Ctrl-C has killed the command without reaching the group of lock
 
 	probe     probe
@@ -69,6 +79,7 @@ type childStatus struct {
 func (s *supervisor) run() {
 	// The kernel sends the parent-death signal when the thread that started the command exits.
 	runtime.LockOSThread()
+
 	// Lock forwards signals. Catch and discard them here, because the command would inherit
 	// SIG_IGN.
 	discarded := make(chan os.Signal, 1)
@@ -76,6 +87,7 @@ func (s *supervisor) run() {
 	signal.Notify(discarded, syscall.SIGTSTP, syscall.SIGTTIN, syscall.SIGTTOU)
 	s.terminal = openTerminal(os.Getppid())
 	adoptOrphans()
+
 	messages := make(chan message)
 	go receive(s.in, messages) // ends with this process
 	timer := time.NewTimer(0)
@@ -94,7 +106,9 @@ func (s *supervisor) run() {
 			s.handleChild(c)
 		case <-timer.C:
 		}
-		timer.Reset(s.act())
+
+		delay := s.act()
+		timer.Reset(delay)
 	}
 }
 
@@ -113,7 +127,8 @@ func (s *supervisor) handle(m message) {
 		}
 	case msgSignal, msgGroupSignal:
 		sig := syscall.Signal(m.number)
-		switch everywhere := s.probe.take(sig, s.clock.Monotonic()); {
+		everywhere := s.probe.take(sig, s.clock.Monotonic())
+		switch {
 		case m.kind == msgSignal:
 			s.deliver(sig, scopeProcess)
 		case everywhere:
@@ -130,21 +145,25 @@ func (s *supervisor) deliver(sig syscall.Signal, to scope) {
 	if isStopRequest(sig) {
 		s.shutdown = newShutdown(sig, to)
 	}
+	isTerminalAccess := sig == syscall.SIGTTIN || sig == syscall.SIGTTOU
 	switch {
 	case sig == syscall.SIGCONT:
 		s.wantsTerminal = isInteractive() // lock may have been moved to the foreground
-		if !s.offerTerminal() && to != scopeAll {
+		continued := s.offerTerminal()
+		if !continued && to != scopeAll {
 			s.signal(sig)
 		}
 	case to == scopeAll:
-	case to == scopeGroup && s.terminal.fd >= 0 && (sig == syscall.SIGTTIN || sig == syscall.SIGTTOU):
-		if s.terminal.foreground() == s.group { // the rest of lock's pipeline needs the terminal
+	// The command has already received it.
+	case to == scopeGroup && s.terminal.fd >= 0 && isTerminalAccess:
+		// Another process of lock's pipeline needs the terminal.
+		if s.terminal.foreground() == s.group {
 			s.terminal.give(s.terminal.lockGroup)
 		}
 	case to == scopeGroup:
 		s.signal(sig)
 	case s.group != 0 && !s.exited:
-		_ = syscall.Kill(s.group, sig)
+		_ = syscall.Kill(s.group, sig) // only the command's main process
 	}
 }
 
@@ -155,23 +174,27 @@ func (s *supervisor) signal(sig syscall.Signal) {
 	}
 }
 
+// handleChild records that the command has stopped or exited.
 func (s *supervisor) handleChild(c childStatus) {
 	switch {
 	case c.pid != s.group || s.exited || s.group == 0:
+		// This is another child, such as an adopted orphan.
 	case c.status.Stopped():
 		s.handleStop(c.status.StopSignal())
 	case c.status.Exited():
-		s.exited, s.code = true, c.status.ExitStatus()
+		s.exited = true
+		s.code = c.status.ExitStatus()
 	case c.status.Signaled():
 		sig := c.status.Signal()
-		s.exited, s.code = true, -int(sig)
+		s.exited = true
+		s.code = -int(sig)
 		s.interrupted = sig == syscall.SIGINT && !s.forwarded[sig] && s.terminal.foreground() == s.group
 		if s.interrupted {
 			s.shutdown = newShutdown(sig, scopeGroup)
 		}
 	}
-	if s.exited {
-		s.groupGone = s.groupGone || isGroupGone(s.group)
+	if s.exited && !s.groupGone {
+		s.groupGone = isGroupGone(s.group)
 	}
 }
 
@@ -192,15 +215,18 @@ func (s *supervisor) handleStop(sig syscall.Signal) {
 		return
 	}
 	s.wantsTerminal = sig == syscall.SIGTTIN || sig == syscall.SIGTTOU
-	if !s.offerTerminal() && sig != s.reportedStop {
+	continued := s.offerTerminal()
+	if !continued && sig != s.reportedStop {
 		s.reportedStop = sig
 		message{kind: msgStopped, number: int64(sig)}.send(s.out)
 	}
 }
 
-// offerTerminal gives the command the foreground, if it wants it and lock has it.
+// offerTerminal gives the command the terminal's foreground, if the command wants it and lock has it.
+// That also continues a stopped command.
 func (s *supervisor) offerTerminal() (given bool) {
-	if !s.wantsTerminal || s.group == 0 || s.groupGone || s.terminal.foreground() != s.terminal.lockGroup {
+	groupExists := s.group != 0 && !s.groupGone
+	if !s.wantsTerminal || !groupExists || s.terminal.foreground() != s.terminal.lockGroup {
 		return false
 	}
 	s.wantsTerminal = false
@@ -233,7 +259,9 @@ func (s *supervisor) act() time.Duration {
 	return now + delay - s.clock.Monotonic()
 }
 
-// handleOrphans decides what happens to the processes that outlive the command.
+// handleOrphans deals with the processes that outlive the command. If the command was told to shut
+// down, they get the same signal, and may run while the lease is held. Otherwise, they are killed
+// after the grace period.
 func (s *supervisor) handleOrphans(now time.Duration) {
 	if s.children == nil && isGroupGone(s.group) {
 		s.end()
@@ -262,11 +290,11 @@ func (s *supervisor) reportFence() {
 // by the next call.
 func (s *supervisor) kill() {
 	switch {
-	case s.killed:
+	case s.killed: // an earlier call has notified lock
 	case !s.exited:
 		s.reportFence()
 		message{kind: msgKilled}.send(s.out)
-	case !isGroupGone(s.group) || len(slices.DeleteFunc(children(), s.probe.is)) > 0:
+	case !isGroupGone(s.group) || s.hasChildren():
 		if !s.deadline.fenceSent {
 			s.reportFence()
 		}
@@ -282,6 +310,12 @@ func (s *supervisor) kill() {
 	s.probe.stop() // or poll would replace it
 }
 
+// hasChildren reports whether the guard has a child other than its probe.
+func (s *supervisor) hasChildren() bool {
+	return slices.ContainsFunc(children(), func(pid int) bool { return !s.probe.is(pid) })
+}
+
+// end reports the result to lock, and ends the event loop.
 func (s *supervisor) end() {
 	s.done = true
 	s.terminal.reclaim()

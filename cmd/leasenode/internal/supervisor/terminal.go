@@ -15,7 +15,7 @@ import (
 // includes the rest of a pipeline or the calling script.
 type terminal struct {
 	fd        int // negative without a terminal
-	lockGroup int
+	lockGroup int // the process group of "leasenode lock"
 }
 
 func openTerminal(lockPID int) terminal {
@@ -64,7 +64,7 @@ func (t terminal) canSend(sig syscall.Signal) bool {
 // stop the caller, so call it only after the child process has started.
 func (t terminal) give(group int) {
 	signal.Ignore(syscall.SIGTTOU)
-	if unix.IoctlSetPointerInt(t.fd, unix.TIOCSPGRP, group) != nil {
+	if err := unix.IoctlSetPointerInt(t.fd, unix.TIOCSPGRP, group); err != nil {
 		return // it has hung up
 	}
 	if own, _ := unix.Getpgid(0); group == own {
@@ -89,7 +89,8 @@ func isInteractive() bool {
 			return false
 		}
 	}
-	return terminal{fd: 0}.foreground() > 0
+	stdin := terminal{fd: 0}
+	return stdin.foreground() > 0
 }
 
 // jobControl catches the signals with which a terminal would stop lock, and with it the renewals,
