@@ -14,8 +14,10 @@ import (
 
 const (
 	// MinHoldOff is the minimum default hold-off.
-	MinHoldOff     = time.Minute
-	recordOverhead = 32
+	MinHoldOff = time.Minute
+	// recordOverhead is added for each record and attribute, to estimate the size of a step.
+	recordOverhead   = 32
+	defaultStepBytes = 256 << 10
 )
 
 // Options configures a restore.
@@ -34,7 +36,8 @@ type Options struct {
 	StepBytes int
 }
 
-// Restore is a planned restore of one backup.
+// Restore is a planned restore of one backup. It is sent to the cluster in steps: one that begins the
+// restore, any number with records, and an empty one that finishes it.
 type Restore struct {
 	// Keys is the number of keys in the backup.
 	Keys uint64
@@ -57,7 +60,14 @@ func Prepare(path string, o Options) (*Restore, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Restore{Keys: b.Keys, path: path, backup: b, begin: begin, id: restoreID(b, o), stepBytes: cmp.Or(o.StepBytes, 256<<10)}, nil
+	return &Restore{
+		Keys:      b.Keys,
+		path:      path,
+		backup:    b,
+		begin:     begin,
+		id:        restoreID(b, o),
+		stepBytes: cmp.Or(o.StepBytes, defaultStepBytes),
+	}, nil
 }
 
 // PrepareEmpty plans a restore without keys, which only raises the epochs and starts a hold-off.
@@ -79,29 +89,69 @@ func (r *Restore) UseSettings(settings map[string]uint64) (err error) {
 	return err
 }
 
+// plan returns the first step of a restore, which sets the hold-off and the epoch above which all keys
+// continue.
 func plan(b fsm.Backup, o Options) (*fsm.RestoreBegin, error) {
-	begin := &fsm.RestoreBegin{LongestTTL: b.LongestTTL, Keys: b.Keys, Settings: b.Settings, HoldOff: max(b.LongestTTL, b.HoldOff, MinHoldOff)}
+	begin := &fsm.RestoreBegin{
+		LongestTTL: b.LongestTTL,
+		Keys:       b.Keys,
+		Settings:   b.Settings,
+		HoldOff:    max(b.LongestTTL, b.HoldOff, MinHoldOff),
+	}
 	if o.HoldOff != nil {
 		begin.HoldOff = *o.HoldOff
 	}
-	if least := max(b.LongestTTL, b.HoldOff); begin.HoldOff != 0 && begin.HoldOff < least || begin.HoldOff > fsm.MaxHoldOff {
-		return nil, &lease.InvalidError{Field: "--hold-off", Problem: fmt.Sprintf("is %v", begin.HoldOff), Limit: fmt.Sprintf("%v (so that the backup's leases expire) to %v", least, fsm.MaxHoldOff)}
+
+	least := max(b.LongestTTL, b.HoldOff)
+	tooShort := begin.HoldOff != 0 && begin.HoldOff < least
+	if tooShort || begin.HoldOff > fsm.MaxHoldOff {
+		return nil, &lease.InvalidError{
+			Field:   "--hold-off",
+			Problem: fmt.Sprintf("is %v", begin.HoldOff),
+			Limit:   fmt.Sprintf("%v (so that the backup's leases expire) to %v", least, fsm.MaxHoldOff),
+		}
 	}
-	highest := max(b.BaseEpoch, b.HighestEpoch, uint64(b.LastSession)) // session IDs continue above the base epoch too
-	// Half of the epochs are left for later restores.
-	switch maxJump := fsm.MaxBase/2 - min(highest, fsm.MaxBase/2); {
-	case o.Jump > maxJump:
-		return nil, &lease.InvalidError{Field: "--jump", Problem: fmt.Sprintf("is %d", o.Jump), Limit: fmt.Sprintf("at most %d for this backup, to avoid exhausting epochs", maxJump)}
-	case o.Jump > 0: // the operator vouches for it
-	case o.Now.Before(b.Created):
-		return nil, &lease.InvalidError{Field: "--jump", Problem: fmt.Sprintf("is required, because the local clock (%s) is behind the backup's creation time", o.Now.UTC().Format(time.RFC3339)), Limit: "set, unless you correct the clock"}
-	case highest >= clockEpoch(b.Created):
-		// The backup cannot tell where another restore, perhaps of another backup, continued.
-		return nil, &lease.InvalidError{Field: "--jump", Problem: fmt.Sprintf("is required, because the highest epoch of the backup, %d, was ahead of the clock", highest), Limit: "large enough to exceed every epoch granted since, including by other restored clusters"}
+
+	// Session IDs continue above the base epoch too.
+	highest := max(b.BaseEpoch, b.HighestEpoch, uint64(b.LastSession))
+	if err := checkJump(b, o, highest); err != nil {
+		return nil, err
 	}
 	begin.BaseEpoch = max(highest+o.Jump, clockEpoch(o.Now))
 	begin.Predecessors = b.Predecessors.With(b.ClusterID)
 	return begin, nil
+}
+
+// checkJump fails if o.Jump is too large, or if it is missing although the clock alone cannot
+// guarantee unused epochs. highest is the highest epoch of the backup.
+func checkJump(b fsm.Backup, o Options, highest uint64) error {
+	// Half of the epochs are left for later restores.
+	maxJump := fsm.MaxBase/2 - min(highest, fsm.MaxBase/2)
+	switch {
+	case o.Jump > maxJump:
+		return &lease.InvalidError{
+			Field:   "--jump",
+			Problem: fmt.Sprintf("is %d", o.Jump),
+			Limit:   fmt.Sprintf("at most %d for this backup, to avoid exhausting epochs", maxJump),
+		}
+	case o.Jump > 0: // the operator vouches for it
+	case o.Now.Before(b.Created):
+		return &lease.InvalidError{
+			Field: "--jump",
+			Problem: fmt.Sprintf("is required, because the local clock (%s) is behind the backup's creation time",
+				o.Now.UTC().Format(time.RFC3339)),
+			Limit: "set, unless you correct the clock",
+		}
+	case highest >= clockEpoch(b.Created):
+		// The backup cannot tell where another restore, perhaps of another backup, continued.
+		return &lease.InvalidError{
+			Field: "--jump",
+			Problem: fmt.Sprintf("is required, because the highest epoch of the backup, %d, was ahead of the clock",
+				highest),
+			Limit: "large enough to exceed every epoch granted since, including by other restored clusters",
+		}
+	}
+	return nil
 }
 
 // clockEpoch returns t in microseconds since 1970.
@@ -116,14 +166,18 @@ type Cluster interface {
 // Run restores the backup and calls report after each step. After an error, calling it again
 // resumes the restore, even from another process. It returns a [*lease.RestoreError],
 // [lease.ErrUnavailable], [lease.ErrOutcomeUnknown], or an error from reading the file.
-func (r *Restore) Run(ctx context.Context, c Cluster, report func(lease.RestoreProgress)) (lease.RestoreProgress, error) {
+func (r *Restore) Run(
+	ctx context.Context,
+	c Cluster,
+	report func(lease.RestoreProgress),
+) (lease.RestoreProgress, error) {
 	s := sender{ctx: ctx, cluster: c, id: r.id, stepBytes: r.stepBytes, report: report}
 	if err := s.send(fsm.RestoreStep{Begin: r.begin}); err != nil || s.progress.Finished {
 		return s.progress, err
 	}
 	err := r.sendRecords(&s)
 	if err == nil {
-		err = s.send(fsm.RestoreStep{})
+		err = s.send(fsm.RestoreStep{}) // finishes the restore
 	}
 	return s.progress, err
 }

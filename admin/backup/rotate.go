@@ -39,7 +39,9 @@ func SaveIn(dir string, keep int, write func(io.Writer) error) (path string, b S
 // server, so it is reduced to letters and digits.
 func namePrefix(b Summary) string {
 	id := strings.Map(func(r rune) rune {
-		if r >= '0' && r <= '9' || r >= 'a' && r <= 'z' {
+		isDigit := r >= '0' && r <= '9'
+		isLetter := r >= 'a' && r <= 'z'
+		if isDigit || isLetter {
 			return r
 		}
 		return -1
@@ -55,7 +57,8 @@ func deleteOldest(path, prefix string, keep int) error {
 		return err
 	}
 	others = slices.DeleteFunc(others, func(other string) bool { return other == path })
-	for _, old := range others[:max(0, len(others)+1-keep)] {
+	excess := max(0, len(others)+1-keep)
+	for _, old := range others[:excess] {
 		err = errors.Join(err, os.Remove(old))
 	}
 	return err

@@ -32,8 +32,17 @@ type Summary struct {
 
 func summarize(b fsm.Backup) Summary {
 	return Summary{
-		ClusterID: b.ClusterID, Node: b.Node, Created: b.Created, Index: b.Digest.Index, Digest: hex.EncodeToString(b.Digest.Sum[:]),
-		Keys: b.Keys, Held: b.Held, Sessions: b.Sessions, HighestEpoch: b.HighestEpoch, BaseEpoch: b.BaseEpoch,
-		LongestTTLMS: b.LongestTTL.Milliseconds(), Settings: b.Settings.ByName(),
+		ClusterID:    b.ClusterID,
+		Node:         b.Node,
+		Created:      b.Created,
+		Index:        b.Digest.Index,
+		Digest:       hex.EncodeToString(b.Digest.Sum[:]),
+		Keys:         b.Keys,
+		Held:         b.Held,
+		Sessions:     b.Sessions,
+		HighestEpoch: b.HighestEpoch,
+		BaseEpoch:    b.BaseEpoch,
+		LongestTTLMS: b.LongestTTL.Milliseconds(),
+		Settings:     b.Settings.ByName(),
 	}
 }

@@ -22,8 +22,10 @@ func WriteBackup(ctx context.Context, dir string, w io.Writer) (err error) {
 		return err
 	}
 	if len(dirs) != 1 {
-		return fmt.Errorf("%s contains %d data directories (%s): choose the most up-to-date one (see leasenode check)", dir, len(dirs), strings.Join(dirs, ", "))
+		return fmt.Errorf("%s contains %d data directories (%s): choose the most up-to-date one (see leasenode check)",
+			dir, len(dirs), strings.Join(dirs, ", "))
 	}
+
 	unlock, err := lockAll(dirs)
 	if err != nil {
 		return err
@@ -34,6 +36,7 @@ func WriteBackup(ctx context.Context, dir string, w io.Writer) (err error) {
 		return fmt.Errorf("create a temporary directory: %w", err)
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(scratch)) }()
+
 	n, err := readDataDir(ctx, dirs[0], scratch)
 	if err != nil {
 		return fmt.Errorf("read %s: %w", dir, err)
@@ -49,6 +52,7 @@ func (n *dataDir) writeBackup(ctx context.Context, w io.Writer) error {
 		}
 		return fmt.Errorf("no node data in %s", n.Dir)
 	}
+
 	r, err := n.newReplay(math.MaxUint64)
 	if err != nil {
 		return err
@@ -60,8 +64,13 @@ func (n *dataDir) writeBackup(ctx context.Context, w io.Writer) error {
 	if err == nil && len(n.problems) > 0 {
 		err = n.unusable()
 	}
+
 	if err == nil {
-		err = r.state.WriteBackup(w, fsm.BackupInfo{ClusterID: n.identity.ClusterID(), Node: n.ID, Created: time.Now().UTC()})
+		err = r.state.WriteBackup(w, fsm.BackupInfo{
+			ClusterID: n.identity.ClusterID(),
+			Node:      n.ID,
+			Created:   time.Now().UTC(),
+		})
 	}
 	return errors.Join(err, r.close())
 }
@@ -72,5 +81,6 @@ func (n *dataDir) unusable() error {
 	if len(n.problems) > 0 {
 		problem = n.problems[0].Message
 	}
-	return fmt.Errorf("cannot back up %s: %s; use another node's directory (leasenode check compares them)", n.Dir, problem)
+	return fmt.Errorf("cannot back up %s: %s; use another node's directory (leasenode check compares them)",
+		n.Dir, problem)
 }

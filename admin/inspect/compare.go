@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"math"
 	"slices"
 )
 
@@ -23,9 +24,14 @@ type comparison struct {
 // legitimately differ, but logs that share an index and term are identical up to that entry.
 func compareLogs(ctx context.Context, nodes []*dataDir) (*comparison, error) {
 	c := &comparison{total: len(nodes), nodes: map[string]*dataDir{}}
-	if len(nodes) < 2 || reportMixedClusters(nodes) {
+	if len(nodes) < 2 {
 		return c, nil
 	}
+	mixed := reportMixedClusters(nodes)
+	if mixed {
+		return c, nil
+	}
+
 	names := namesOf(nodes)
 	for i, n := range nodes {
 		switch {
@@ -39,6 +45,8 @@ func compareLogs(ctx context.Context, nodes []*dataDir) (*comparison, error) {
 			c.nodes[names[i]] = n
 		}
 	}
+
+	// Leave out the node with the shortest log, until the others have an entry in common.
 	for len(c.nodes) > 1 {
 		if ctx.Err() != nil {
 			return nil, context.Cause(ctx)
@@ -117,9 +125,10 @@ func (n *dataDir) termAt(index uint64) (uint64, bool) {
 
 // overlap returns the range of indexes that all nodes have.
 func (c *comparison) overlap() (low, high uint64) {
-	low, high = 1, ^uint64(0)
+	low, high = 1, math.MaxUint64
 	for _, n := range c.nodes {
-		low, high = max(low, n.lowest()), min(high, n.highest())
+		low = max(low, n.lowest())
+		high = min(high, n.highest())
 	}
 	return low, high
 }
@@ -162,15 +171,22 @@ func (c *comparison) checkCommitted(low uint64) {
 		n := c.nodes[name]
 		term, _ := n.termAt(low)
 		n.addProblemOnce(Problem{
-			Kind: Diverged, Part: PartLog, File: n.logPath(), Location: fmt.Sprintf("entry %d", low), Index: low,
-			Message: fmt.Sprintf("committed entry %d of %s has term %d, but a different term on another node: %s", low, n.Dir, term, divergenceAdvice),
+			Kind:     Diverged,
+			Part:     PartLog,
+			File:     n.logPath(),
+			Location: fmt.Sprintf("entry %d", low),
+			Index:    low,
+			Message: fmt.Sprintf("committed entry %d of %s has term %d, but a different term on another node: %s",
+				low, n.Dir, term, divergenceAdvice),
 		})
 	}
 }
 
 // hasCommitted reports whether the entry at index is in a snapshot of n, or is the first.
 func (n *dataDir) hasCommitted(index uint64) bool {
-	return index == 1 || slices.ContainsFunc(n.Snapshots, func(s SnapshotReport) bool { return s.Usable && s.Index >= index })
+	return index == 1 || slices.ContainsFunc(n.Snapshots, func(s SnapshotReport) bool {
+		return s.Usable && s.Index >= index
+	})
 }
 
 const divergenceAdvice = "preserve the directories for analysis, and do not start the nodes until the cause is known"
@@ -205,6 +221,7 @@ func (c *comparison) compareStates() {
 	if len(byDigest) < 2 {
 		return
 	}
+
 	common := mostCommon(byDigest)
 	for _, name := range slices.Sorted(maps.Keys(c.nodes)) {
 		n := c.nodes[name]
@@ -213,8 +230,11 @@ func (c *comparison) compareStates() {
 		}
 		c.diverged = append(c.diverged, name)
 		n.addProblem(Problem{
-			Kind: Diverged, Part: PartState, Index: c.index,
-			Message: fmt.Sprintf("the state of %s at log entry %d has diverged from the other nodes: %s", n.Dir, c.index, divergenceAdvice),
+			Kind:  Diverged,
+			Part:  PartState,
+			Index: c.index,
+			Message: fmt.Sprintf("the state of %s at log entry %d has diverged from the other nodes: %s",
+				n.Dir, c.index, divergenceAdvice),
 		})
 	}
 }
@@ -243,7 +263,8 @@ func (c *comparison) result() *Comparison {
 	}
 	r := &Comparison{Index: c.index, Digests: map[string]string{}, Diverged: []string{}, NotCompared: []NotCompared{}}
 	for name, n := range c.nodes {
-		r.Digests[name], r.DigestIndex = n.digest, n.digestIndex
+		r.Digests[name] = n.digest
+		r.DigestIndex = n.digestIndex
 	}
 	r.Diverged = append(r.Diverged, c.diverged...)
 	r.NotCompared = append(r.NotCompared, c.omitted...)

@@ -27,12 +27,14 @@ func FindDirs(dir string) ([]string, error) {
 	if err != nil {
 		return nil, fmt.Errorf("check %s: %w", dir, err)
 	}
-	switch found, err := hasData(dir); {
-	case err != nil:
+	found, err := hasData(dir)
+	if err != nil {
 		return nil, err
-	case found:
+	}
+	if found {
 		return []string{dir}, nil
 	}
+
 	var dirs []string
 	for _, e := range entries {
 		path := filepath.Join(dir, e.Name())
@@ -45,7 +47,8 @@ func FindDirs(dir string) ([]string, error) {
 		}
 	}
 	if dirs == nil {
-		return nil, fmt.Errorf("%s is not a data directory and contains none: expected %s, %s or %s, and %s", dir, peer.IdentityFile, storage.LogFile, storage.WALDir, snapshotsDir)
+		return nil, fmt.Errorf("%s is not a data directory and contains none: expected %s, %s or %s, and %s",
+			dir, peer.IdentityFile, storage.LogFile, storage.WALDir, snapshotsDir)
 	}
 	return dirs, nil
 }
@@ -53,7 +56,8 @@ func FindDirs(dir string) ([]string, error) {
 // hasData reports whether path is a directory that contains node data.
 func hasData(path string) (bool, error) {
 	for _, name := range []string{peer.IdentityFile, storage.LogFile, storage.WALDir, snapshotsDir} {
-		switch _, err := os.Stat(filepath.Join(path, name)); {
+		_, err := os.Stat(filepath.Join(path, name))
+		switch {
 		case err == nil:
 			return true, nil
 		case !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, syscall.ENOTDIR):
@@ -85,7 +89,10 @@ func lockAll(dirs []string) (release func() error, err error) {
 		case err != nil:
 			return nil, errors.Join(fmt.Errorf("check whether a node runs in %s: %w", dir, err), release())
 		case !taken:
-			return nil, errors.Join(fmt.Errorf("a node is running in %s: stop it first, or check a copy of the directory made while it was stopped", dir), lock.Close(), release())
+			inUse := fmt.Errorf("a node is running in %s: "+
+				"stop it first, or check a copy of the directory made while it was stopped",
+				dir)
+			return nil, errors.Join(inUse, lock.Close(), release())
 		}
 		locks = append(locks, lock)
 	}

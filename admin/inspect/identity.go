@@ -23,8 +23,10 @@ func reportMixedClusters(nodes []*dataDir) bool {
 	for _, n := range nodes {
 		if n.identity != nil && n.identity.ClusterID() != "" {
 			n.addProblem(Problem{
-				Kind: Diverged, Part: PartIdentity,
-				Message: fmt.Sprintf("%s belongs to cluster %s, but the directories are from different clusters: %s", n.Dir, n.identity.ClusterID(), strings.Join(clusters, ", ")),
+				Kind: Diverged,
+				Part: PartIdentity,
+				Message: fmt.Sprintf("%s belongs to cluster %s, but the directories are from different clusters: %s",
+					n.Dir, n.identity.ClusterID(), strings.Join(clusters, ", ")),
 			})
 		}
 	}
@@ -40,8 +42,11 @@ func compareIdentities(nodes []*dataDir) {
 		}
 		for _, n := range nodes {
 			switch {
-			case n.identity != nil && n != witness && (n.identity.ClusterID() == "" || n.identity.ClusterID() == witness.identity.ClusterID()):
-				n.compareIdentity(witness)
+			case n.identity != nil && n != witness:
+				cluster := n.identity.ClusterID()
+				if cluster == "" || cluster == witness.identity.ClusterID() {
+					n.compareIdentity(witness)
+				}
 			case n.empty:
 				n.reportMissing(witness.identity)
 			}
@@ -49,18 +54,25 @@ func compareIdentities(nodes []*dataDir) {
 	}
 }
 
-// compareIdentity adds a problem if n is not the node that witness knows by its name.
+// compareIdentity adds a problem if n is not the directory that another node, the witness, has
+// recorded under n's name, or is an older copy of it.
 func (n *dataDir) compareIdentity(witness *dataDir) {
 	p := Problem{Kind: Diverged, Part: PartIdentity, File: n.path(peer.IdentityFile), Location: "file contents"}
 	member, listed := witness.identity.Current().Members.Member(n.identity.ID)
 	evidence := n.identity.RollbackEvidence(witness.identity.LastStarts[n.identity.ServerID()])
 	switch {
 	case listed && member.Incarnation != n.identity.Incarnation && n.identity.ClusterID() == "":
-		p.Message = fmt.Sprintf("%s is a new directory, but member %s joined with a different one: reattach the original or, if it is lost, start the node and replace the member (leasenode member replace %s)", n.Dir, n.ID, n.ID)
+		p.Message = fmt.Sprintf("%s is a new directory, but member %s joined with a different one: "+
+			"reattach the original or, if it is lost, start the node and replace the member (leasenode member replace %s)",
+			n.Dir, n.ID, n.ID)
 	case listed && member.Incarnation != n.identity.Incarnation:
-		p.Message = fmt.Sprintf("%s is not the current directory of member %s: reattach that directory or, if it is lost, replace the member (leasenode member replace %s)", n.Dir, n.ID, n.ID)
+		p.Message = fmt.Sprintf("%s is not the current directory of member %s: "+
+			"reattach that directory or, if it is lost, replace the member (leasenode member replace %s)",
+			n.Dir, n.ID, n.ID)
 	case evidence != "":
-		p.Message = fmt.Sprintf("%s is an older copy, according to %s: %s; reattach the newest, or see docs/operations/disaster-recovery.md", n.Dir, witness.ID, evidence)
+		p.Message = fmt.Sprintf("%s is an older copy, according to %s: %s; "+
+			"reattach the newest, or see docs/operations/disaster-recovery.md",
+			n.Dir, witness.ID, evidence)
 	default:
 		return
 	}
@@ -71,8 +83,13 @@ func (n *dataDir) compareIdentity(witness *dataDir) {
 func (n *dataDir) reportMissing(witness *peer.Identity) {
 	if _, listed := witness.Current().Members.Member(n.ID); listed {
 		n.addProblemOnce(Problem{
-			Kind: Corrupt, Part: PartIdentity, File: n.path(peer.IdentityFile), Location: "directory entry",
-			Message: fmt.Sprintf("member %s has no data in %s: reattach its directory or, if it is lost, replace the member (leasenode member replace %s)", n.ID, n.Dir, n.ID),
+			Kind:     Corrupt,
+			Part:     PartIdentity,
+			File:     n.path(peer.IdentityFile),
+			Location: "directory entry",
+			Message: fmt.Sprintf("member %s has no data in %s: "+
+				"reattach its directory or, if it is lost, replace the member (leasenode member replace %s)",
+				n.ID, n.Dir, n.ID),
 		})
 	}
 }

@@ -18,6 +18,7 @@ func Dirs(ctx context.Context, dirs []string) (result Result, err error) {
 		return Result{}, err
 	}
 	defer func() { err = errors.Join(err, unlock()) }()
+
 	scratch, err := os.MkdirTemp("", "leasenode-check-")
 	if err != nil {
 		return Result{}, fmt.Errorf("create a temporary directory: %w", err)
@@ -29,6 +30,7 @@ func Dirs(ctx context.Context, dirs []string) (result Result, err error) {
 			err = errors.Join(err, n.close())
 		}
 	}()
+
 	for i, dir := range dirs {
 		n, err := readDataDir(ctx, dir, filepath.Join(scratch, strconv.Itoa(i)))
 		if err != nil {

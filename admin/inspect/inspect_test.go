@@ -35,12 +35,14 @@ func tryInspect(t *testing.T, dirs ...string) (Result, error) {
 	for _, dir := range dirs {
 		before = append(before, contents(t, dir))
 	}
+
 	var all []string
 	for _, dir := range dirs {
 		found, err := FindDirs(dir)
 		require.NoError(t, err)
 		all = append(all, found...)
 	}
+
 	result, err := Dirs(t.Context(), all)
 	for i, dir := range dirs {
 		after := contents(t, dir)
@@ -91,7 +93,8 @@ func flipRandomBit(r *rand.Rand) func([]byte) []byte {
 func expectProblem(t *testing.T, result Result, want Problem) {
 	t.Helper()
 	for _, p := range result.Problems {
-		if p.Kind == want.Kind && p.Part == want.Part && strings.HasSuffix(p.File, want.File) && strings.Contains(p.Message, want.Message) {
+		sameKind := p.Kind == want.Kind && p.Part == want.Part
+		if sameKind && strings.HasSuffix(p.File, want.File) && strings.Contains(p.Message, want.Message) {
 			return
 		}
 	}
@@ -124,24 +127,39 @@ func (s clusterFixture) checkHealthy(t *testing.T) {
 		t.Fatalf("Dirs() = %+v, want 3 healthy nodes", result)
 	}
 	for k, n := range result.Nodes {
-		if n.ID != fmt.Sprintf("n%d", k+1) || n.Identity.ClusterID != s.status.ClusterID || n.Identity.StartCount != 1 || len(n.Identity.InitialMembers) != 3 || len(n.Identity.SeenPeers) != 2 {
-			t.Errorf("node %+v has identity %+v, want a member of the test cluster", n, n.Identity)
-		}
-		if n.Vote.Term < s.status.Term || !n.Log.OK || n.Log.FirstIndex < 2 || n.Log.VerifiedIndex != n.Log.LastIndex {
-			t.Errorf("vote = %+v, log = %+v; want the latest term and a verified, truncated log", n.Vote, n.Log)
-		}
-		if len(n.Snapshots) != 2 || !n.Snapshots[0].Usable || n.Snapshots[0].Index <= n.Snapshots[1].Index || n.Snapshots[0].Bytes == 0 {
-			t.Errorf("snapshots = %+v, want 2, newest first", n.Snapshots)
-		}
+		assert.Equal(t, fmt.Sprintf("n%d", k+1), n.ID)
+		assert.Equal(t, s.status.ClusterID, n.Identity.ClusterID, n.ID)
+		assert.Equal(t, uint64(1), n.Identity.StartCount, n.ID)
+		assert.Len(t, n.Identity.InitialMembers, 3, n.ID)
+		assert.Len(t, n.Identity.SeenPeers, 2, n.ID)
+
+		assert.GreaterOrEqual(t, n.Vote.Term, s.status.Term, n.ID)
+		assert.True(t, n.Log.OK, n.ID)
+		assert.GreaterOrEqual(t, n.Log.FirstIndex, uint64(2), n.ID)
+		assert.Equal(t, n.Log.LastIndex, n.Log.VerifiedIndex, n.ID)
+
+		require.Len(t, n.Snapshots, 2, n.ID)
+		assert.True(t, n.Snapshots[0].Usable, n.ID)
+		assert.Greater(t, n.Snapshots[0].Index, n.Snapshots[1].Index, n.ID)
+		assert.NotZero(t, n.Snapshots[0].Bytes, n.ID)
+
 		st := n.State
-		if st == nil || !st.Complete || st.Keys != uint64(len(s.keys)) || st.Held != uint64(len(s.held)) || st.HighestEpoch < 2 || st.AppliedIndex != n.Log.LastIndex || st.SnapshotIndex != n.Snapshots[0].Index {
-			t.Errorf("state = %+v, want %d keys, %d held", st, len(s.keys), len(s.held))
-		}
+		require.NotNil(t, st, n.ID)
+		assert.True(t, st.Complete, n.ID)
+		assert.Equal(t, uint64(len(s.keys)), st.Keys, n.ID)
+		assert.Equal(t, uint64(len(s.held)), st.Held, n.ID)
+		assert.GreaterOrEqual(t, st.HighestEpoch, uint64(2), n.ID)
+		assert.Equal(t, n.Log.LastIndex, st.AppliedIndex, n.ID)
+		assert.Equal(t, n.Snapshots[0].Index, st.SnapshotIndex, n.ID)
 	}
+
 	c := result.Comparison
-	if c == nil || len(c.Digests) != 3 || len(c.Diverged) > 0 || c.Index < s.status.DigestIndex || c.Digests["n1"] != c.Digests["n3"] || c.Digests["n1"] == "" {
-		t.Errorf("comparison = %+v, want 3 equal digests", c)
-	}
+	require.NotNil(t, c)
+	assert.Len(t, c.Digests, 3)
+	assert.Empty(t, c.Diverged)
+	assert.GreaterOrEqual(t, c.Index, s.status.DigestIndex)
+	assert.NotEmpty(t, c.Digests["n1"])
+	assert.Equal(t, c.Digests["n1"], c.Digests["n3"])
 }
 
 // checkDigest checks that a replay yields the digest that the cluster reported.

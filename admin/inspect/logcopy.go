@@ -37,6 +37,7 @@ func copyLog(ctx context.Context, n *dataDir) (*logCopy, error) {
 	if err := copyLogFiles(ctx, n, dir); err != nil {
 		return nil, fmt.Errorf("copy the log: %w", err)
 	}
+
 	for _, s := range n.report.Snapshots {
 		if s.Corruption != nil {
 			continue
@@ -45,15 +46,20 @@ func copyLog(ctx context.Context, n *dataDir) (*logCopy, error) {
 			return nil, fmt.Errorf("copy the log: %w", err)
 		}
 	}
+
 	stores, err := storage.Open(storage.Config{
-		Dir: dir, Logger: hclog.NewNullLogger(), Registry: prometheus.NewRegistry(),
+		Dir:       dir,
+		Logger:    hclog.NewNullLogger(),
+		Registry:  prometheus.NewRegistry(),
 		OnFailure: func(error) {}, // the caller of the store gets the error too
-		OnHang:    func(error) {}, IsLeader: func() bool { return false },
-		Wake: make(chan time.Time), // an offline check needs no disk watchdog
+		OnHang:    func(error) {},
+		IsLeader:  func() bool { return false },
+		Wake:      make(chan time.Time), // an offline check needs no disk watchdog
 	})
 	if err != nil {
 		return nil, fmt.Errorf("open the copy of the log: %w", err)
 	}
+
 	l := &logCopy{stores: stores, first: n.report.First, last: n.report.Last}
 	if err := l.readTerms(ctx); err != nil {
 		return nil, errors.Join(err, l.close())
@@ -92,6 +98,7 @@ func copyFile(ctx context.Context, from, to string) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, in.Close()) }()
+
 	out, err := os.OpenFile(to, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 	if err != nil {
 		return err
@@ -99,9 +106,11 @@ func copyFile(ctx context.Context, from, to string) (err error) {
 	defer func() { err = errors.Join(err, out.Close()) }()
 	const chunkBytes = 16 << 20
 	for ctx.Err() == nil {
-		if _, err := io.CopyN(out, in, chunkBytes); errors.Is(err, io.EOF) {
+		_, err := io.CopyN(out, in, chunkBytes)
+		if errors.Is(err, io.EOF) {
 			return nil
-		} else if err != nil {
+		}
+		if err != nil {
 			return err
 		}
 	}

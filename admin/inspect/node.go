@@ -41,7 +41,12 @@ func readDataDir(ctx context.Context, dir, scratch string) (*dataDir, error) {
 		return nil, err
 	}
 	n := &dataDir{scratch: scratch, empty: !found}
-	n.NodeReport = NodeReport{Dir: dir, ID: filepath.Base(dir), Snapshots: []SnapshotReport{}, UnfinishedSnapshots: []string{}}
+	n.NodeReport = NodeReport{
+		Dir:                 dir,
+		ID:                  filepath.Base(dir),
+		Snapshots:           []SnapshotReport{},
+		UnfinishedSnapshots: []string{},
+	}
 	if n.empty {
 		return n, nil
 	}
@@ -51,7 +56,7 @@ func readDataDir(ctx context.Context, dir, scratch string) (*dataDir, error) {
 	if err := n.readStorage(); err != nil {
 		return nil, err
 	}
-	if n.report == nil || n.report.Log != nil || n.report.Gap != nil {
+	if n.report == nil || n.report.Log != nil || n.report.Gap != nil { // the log is missing, corrupt or has a gap
 		return n, nil
 	}
 	n.log, err = copyLog(ctx, n)
@@ -99,7 +104,9 @@ func (n *dataDir) addCorruption(part string, err error) error {
 		p.Location = corrupt.Location
 		p.Index = corrupt.Index
 	} else if gap, ok := errors.AsType[*storage.GapError](err); ok {
-		p.File, p.Location, p.Index = n.logPath(), fmt.Sprintf("entry %d", gap.From), gap.From
+		p.File = n.logPath()
+		p.Location = fmt.Sprintf("entry %d", gap.From)
+		p.Index = gap.From
 	} else {
 		return err
 	}
@@ -114,28 +121,54 @@ func (n *dataDir) readIdentity() error {
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		n.addProblem(Problem{
-			Kind: Corrupt, Part: PartIdentity, File: path, Location: "directory entry",
-			Message: fmt.Sprintf("identity file %s is missing: replace the member (leasenode member replace)", path),
+			Kind:     Corrupt,
+			Part:     PartIdentity,
+			File:     path,
+			Location: "directory entry",
+			Message:  fmt.Sprintf("identity file %s is missing: replace the member (leasenode member replace)", path),
 		})
 		return nil
 	case errors.As(err, &failed):
 		return err
 	case errors.Is(err, errors.ErrUnsupported):
-		n.addProblem(Problem{Kind: Unsupported, Part: PartIdentity, File: path, Location: "file contents", Message: err.Error()})
+		n.addProblem(Problem{
+			Kind:     Unsupported,
+			Part:     PartIdentity,
+			File:     path,
+			Location: "file contents",
+			Message:  err.Error(),
+		})
 		return nil
 	case err != nil:
-		n.addProblem(Problem{Kind: Corrupt, Part: PartIdentity, File: path, Location: "file contents", Message: err.Error()})
+		n.addProblem(Problem{
+			Kind:     Corrupt,
+			Part:     PartIdentity,
+			File:     path,
+			Location: "file contents",
+			Message:  err.Error(),
+		})
 		return nil
 	}
-	n.identity, n.ID = identity, identity.ID
+	n.identity = identity
+	n.ID = identity.ID
 	n.Identity = identityOf(identity)
 	return nil
 }
 
 func identityOf(i *peer.Identity) *IdentityReport {
-	result := &IdentityReport{Incarnation: i.Incarnation, StartCount: i.StartCount, ClusterID: i.ClusterID(), InitialMembers: []InitialMember{}, SeenPeers: []SeenPeer{}}
+	result := &IdentityReport{
+		Incarnation:    i.Incarnation,
+		StartCount:     i.StartCount,
+		ClusterID:      i.ClusterID(),
+		InitialMembers: []InitialMember{},
+		SeenPeers:      []SeenPeer{},
+	}
 	for _, m := range i.Current().InitialMembers {
-		result.InitialMembers = append(result.InitialMembers, InitialMember{ID: m.ID, PeerAddr: m.Addr, Incarnation: m.Incarnation})
+		result.InitialMembers = append(result.InitialMembers, InitialMember{
+			ID:          m.ID,
+			PeerAddr:    m.Addr,
+			Incarnation: m.Incarnation,
+		})
 	}
 	for _, id := range slices.Sorted(maps.Keys(i.LastStarts)) {
 		result.SeenPeers = append(result.SeenPeers, SeenPeer{ID: id, StartCount: i.LastStarts[id].StartCount})
@@ -154,14 +187,27 @@ func (n *dataDir) readStorage() error {
 		return err
 	}
 	n.report = report
-	n.Log = &LogReport{FirstIndex: report.First, LastIndex: report.Last, VerifiedIndex: report.Verified, OK: report.Log == nil}
+	n.Log = &LogReport{
+		FirstIndex:    report.First,
+		LastIndex:     report.Last,
+		VerifiedIndex: report.Verified,
+		OK:            report.Log == nil,
+	}
 	if report.Log == nil || report.Last > 0 || report.Term > 0 {
 		n.Vote = &Vote{Term: report.Term, VotedInTerm: report.VoteTerm, VotedFor: report.VoteCandidate}
 	}
+
 	errs := []error{report.Log, report.Gap}
-	if n.identity != nil && n.identity.Joined && report.Log == nil && report.Last == 0 && report.Covered == 0 {
-		errs = append(errs, &storage.CorruptError{File: path, Location: "file contents", Problem: fmt.Sprintf("log is empty, but %s records that it had entries", peer.IdentityFile)})
+	hasJoined := n.identity != nil && n.identity.Joined
+	isEmpty := report.Log == nil && report.Last == 0 && report.Covered == 0
+	if hasJoined && isEmpty {
+		errs = append(errs, &storage.CorruptError{
+			File:     path,
+			Location: "file contents",
+			Problem:  fmt.Sprintf("log is empty, but %s records that it had entries", peer.IdentityFile),
+		})
 	}
+
 	for _, err := range errs {
 		if err == nil {
 			continue
@@ -193,18 +239,29 @@ func (n *dataDir) readSnapshots() error {
 		s := &n.report.Snapshots[i]
 		n.correctPosition(s)
 		n.Snapshots = append(n.Snapshots, SnapshotReport{
-			Name: s.ID, Index: s.Index, Term: s.Term, Bytes: s.Size, Created: s.Created.UTC(), Usable: s.Corruption == nil,
+			Name:    s.ID,
+			Index:   s.Index,
+			Term:    s.Term,
+			Bytes:   s.Size,
+			Created: s.Created.UTC(),
+			Usable:  s.Corruption == nil,
 		})
 		if s.Corruption == nil {
 			continue
 		}
+
 		corrupt, ok := errors.AsType[*storage.CorruptError](s.Corruption)
 		if !ok {
 			return s.Corruption
 		}
 		n.addProblem(Problem{
-			Kind: Corrupt, Part: PartSnapshot, File: corrupt.File, Location: corrupt.Location, Index: s.Index,
-			Message: fmt.Sprintf("%s is corrupt at %s: %s; the node skips this snapshot at startup", corrupt.File, corrupt.Location, corrupt.Problem),
+			Kind:     Corrupt,
+			Part:     PartSnapshot,
+			File:     corrupt.File,
+			Location: corrupt.Location,
+			Index:    s.Index,
+			Message: fmt.Sprintf("%s is corrupt at %s: %s; the node skips this snapshot at startup",
+				corrupt.File, corrupt.Location, corrupt.Problem),
 		})
 	}
 	return nil
@@ -216,5 +273,9 @@ func (n *dataDir) withoutLog(path string) error {
 	if n.identity != nil && !n.identity.Joined && errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
-	return n.addCorruption(PartLog, &storage.CorruptError{File: path, Location: "directory entry", Problem: "log is missing"})
+	return n.addCorruption(PartLog, &storage.CorruptError{
+		File:     path,
+		Location: "directory entry",
+		Problem:  "log is missing",
+	})
 }

@@ -27,6 +27,8 @@ func (n *dataDir) buildState(ctx context.Context, compareAt uint64) error {
 	if err != nil || r == nil {
 		return err
 	}
+
+	// The replay passes compareAt, unless it starts from a later snapshot.
 	inReach := compareAt >= r.upTo && compareAt > 0
 	if inReach {
 		err = r.computeDigest(ctx, compareAt)
@@ -38,11 +40,14 @@ func (n *dataDir) buildState(ctx context.Context, compareAt uint64) error {
 	if err != nil || inReach || compareAt == 0 {
 		return err
 	}
+
+	// Replay again, from an older snapshot.
 	r, err = n.newReplay(compareAt)
 	if err != nil || r == nil {
 		return err
 	}
-	return errors.Join(r.computeDigest(ctx, compareAt), r.close())
+	err = r.computeDigest(ctx, compareAt)
+	return errors.Join(err, r.close())
 }
 
 // replay builds a state from a snapshot and the log.
@@ -98,24 +103,28 @@ func (r *replay) restore(s storage.Snapshot) (bool, error) {
 		return false, err
 	}
 	err = r.state.Restore(file)
-	p := Problem{Kind: Corrupt, Part: PartSnapshot, File: path, Location: "file contents", Index: s.Index}
-	_, newerEntries := errors.AsType[*fsm.UnknownEntryError](err)
-	if corrupt, ok := errors.AsType[*fsm.CorruptSnapshotError](err); ok {
-		p.Location = fmt.Sprintf("offset %d", corrupt.Offset)
-	} else if _, ok := errors.AsType[*fsm.UnknownSnapshotError](err); ok || newerEntries {
-		p.Kind = Unsupported
-	} else {
-		r.snapshot = s.Index
-		r.upTo = s.Index
-		if l := r.node.log; l != nil {
-			term, ok := l.termAt(s.Index + 1)
-			r.superseded = ok && term < s.Term
+
+	corrupt, isCorrupt := errors.AsType[*fsm.CorruptSnapshotError](err)
+	_, unknownFormat := errors.AsType[*fsm.UnknownSnapshotError](err)
+	_, unknownEntries := errors.AsType[*fsm.UnknownEntryError](err)
+	if isCorrupt || unknownFormat || unknownEntries {
+		p := Problem{Kind: Unsupported, Part: PartSnapshot, File: path, Location: "file contents", Index: s.Index}
+		if isCorrupt {
+			p.Kind = Corrupt
+			p.Location = fmt.Sprintf("offset %d", corrupt.Offset)
 		}
-		return err == nil, err
+		p.Message = fmt.Sprintf("%s is intact, but cannot be used: %v", path, err)
+		r.node.addProblemOnce(p)
+		return false, nil
 	}
-	p.Message = fmt.Sprintf("%s is intact, but cannot be used: %v", path, err)
-	r.node.addProblemOnce(p)
-	return false, nil
+
+	r.snapshot = s.Index
+	r.upTo = s.Index
+	if l := r.node.log; l != nil {
+		term, ok := l.termAt(s.Index + 1)
+		r.superseded = ok && term < s.Term
+	}
+	return err == nil, err
 }
 
 func (r *replay) close() error {
@@ -168,7 +177,13 @@ func isRejection(err error) bool {
 // stopAt ends the replay before an entry that cannot be applied, and adds a problem. It
 // returns err if that is not about the entry.
 func (r *replay) stopAt(entry *raft.Log, err error) error {
-	p := Problem{Kind: Corrupt, Part: PartState, File: r.node.logPath(), Location: fmt.Sprintf("entry %d", entry.Index), Index: entry.Index}
+	p := Problem{
+		Kind:     Corrupt,
+		Part:     PartState,
+		File:     r.node.logPath(),
+		Location: fmt.Sprintf("entry %d", entry.Index),
+		Index:    entry.Index,
+	}
 	_, malformed := errors.AsType[*fsm.CorruptEntryError](err)
 	_, broken := errors.AsType[*fsm.InvariantError](err)
 	unknown, unsupported := errors.AsType[*fsm.UnknownEntryError](err)
@@ -207,10 +222,19 @@ func (r *replay) finish(ctx context.Context) error {
 	if err != nil || stats == nil {
 		return err
 	}
+
 	r.node.State = &StateReport{
-		SnapshotIndex: r.snapshot, AppliedIndex: r.upTo, Complete: r.node.log != nil && !r.stopped,
-		Keys: stats.Keys, Held: stats.Held, Sessions: stats.Sessions, HighestEpoch: stats.HighestEpoch, BaseEpoch: stats.BaseEpoch, NowMS: stats.Now.Millis(),
-		DigestIndex: stats.Digest.Index, Digest: digestText(stats.Digest),
+		SnapshotIndex: r.snapshot,
+		AppliedIndex:  r.upTo,
+		Complete:      r.node.log != nil && !r.stopped,
+		Keys:          stats.Keys,
+		Held:          stats.Held,
+		Sessions:      stats.Sessions,
+		HighestEpoch:  stats.HighestEpoch,
+		BaseEpoch:     stats.BaseEpoch,
+		NowMS:         stats.Now.Millis(),
+		DigestIndex:   stats.Digest.Index,
+		Digest:        digestText(stats.Digest),
 	}
 	return nil
 }
@@ -227,7 +251,9 @@ func (r *replay) verify() (*fsm.Stats, error) {
 		return nil, err
 	}
 	r.node.addProblemOnce(Problem{
-		Kind: Corrupt, Part: PartState, Index: r.state.AppliedIndex(),
+		Kind:    Corrupt,
+		Part:    PartState,
+		Index:   r.state.AppliedIndex(),
 		Message: fmt.Sprintf("the state of %s violates an invariant: %v", r.node.Dir, err),
 	})
 	return nil, nil
