@@ -59,11 +59,17 @@ func New() http.Handler {
 
 // load returns the files in the static directory of tree, by URL path.
 func load(tree fs.FS) (map[string]asset, error) {
-	kinds := map[string]string{".html": "text/html; charset=utf-8", ".css": "text/css; charset=utf-8", ".js": "text/javascript; charset=utf-8", ".svg": "image/svg+xml"}
+	kinds := map[string]string{
+		".html": "text/html; charset=utf-8",
+		".css":  "text/css; charset=utf-8",
+		".js":   "text/javascript; charset=utf-8",
+		".svg":  "image/svg+xml",
+	}
 	entries, err := fs.ReadDir(tree, "static")
 	if err != nil {
 		return nil, fmt.Errorf("list web UI files: %w", err)
 	}
+
 	files := map[string]asset{}
 	for _, entry := range entries {
 		data, err := fs.ReadFile(tree, "static/"+entry.Name())

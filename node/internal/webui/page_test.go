@@ -27,11 +27,17 @@ func get(t *testing.T, method, path string, header http.Header) *http.Response {
 func TestFilesHaveContentTypeAndSecurityHeaders(t *testing.T) {
 	entries, err := os.ReadDir("static")
 	require.NoError(t, err)
-	kinds := map[string]string{"html": "text/html; charset=utf-8", "css": "text/css; charset=utf-8", "js": "text/javascript; charset=utf-8", "svg": "image/svg+xml"}
+	kinds := map[string]string{
+		"html": "text/html; charset=utf-8",
+		"css":  "text/css; charset=utf-8",
+		"js":   "text/javascript; charset=utf-8",
+		"svg":  "image/svg+xml",
+	}
 	paths := []string{"/"}
 	for _, entry := range entries {
 		paths = append(paths, "/"+entry.Name())
 	}
+
 	for _, path := range paths {
 		response := get(t, http.MethodGet, path, nil)
 		if response.StatusCode != http.StatusOK {
@@ -41,12 +47,14 @@ func TestFilesHaveContentTypeAndSecurityHeaders(t *testing.T) {
 		if path == "/" {
 			extension = "html"
 		}
+
 		header := response.Header
 		for name, want := range map[string]string{"Content-Type": kinds[extension], "Cache-Control": "no-cache", "X-Content-Type-Options": "nosniff", "Referrer-Policy": "no-referrer"} {
 			if got := header.Get(name); got != want {
 				t.Errorf("%s: %s = %q, want %q", path, name, got, want)
 			}
 		}
+
 		policy := header.Get("Content-Security-Policy")
 		for _, part := range []string{"default-src 'none'", "script-src 'self'", "style-src 'self'", "connect-src 'self'", "frame-ancestors 'none'", "require-trusted-types-for 'script'"} {
 			if !strings.Contains(policy, part) {

@@ -17,15 +17,22 @@ export class Rejection extends Error {
   }
 
   /** Whether the request lacked valid credentials. */
-  get needsToken() { return this.status === 401; }
+  get needsToken() {
+    return this.status === 401;
+  }
 
   /** Whether a retry would fail in the same way. */
-  get isFinal() { return this.status < 500 && this.status !== 429; }
+  get isFinal() {
+    return this.status < 500 && this.status !== 429;
+  }
 }
 
 export function setToken(token) {
-  if (token === '') sessionStorage.removeItem(TOKEN);
-  else sessionStorage.setItem(TOKEN, token);
+  if (token === '') {
+    sessionStorage.removeItem(TOKEN);
+  } else {
+    sessionStorage.setItem(TOKEN, token);
+  }
 }
 
 export const hasToken = () => sessionStorage.getItem(TOKEN) !== null;
@@ -47,8 +54,14 @@ export async function rejectionOf(response) {
   try {
     const { error } = await response.json();
     return new Rejection(response.status, error);
-  } catch { // a proxy's own page
-    return new Rejection(response.status, { reason: 'UNAVAILABLE', message: `Unexpected response, possibly from a proxy: ${response.status} ${response.statusText}.`, record: null, metadata: {} });
+  } catch {
+    // a proxy's own page
+    return new Rejection(response.status, {
+      reason: 'UNAVAILABLE',
+      message: `Unexpected response, possibly from a proxy: ${response.status} ${response.statusText}.`,
+      record: null,
+      metadata: {},
+    });
   }
 }
 
@@ -59,11 +72,19 @@ export async function get(path, parameters = {}) {
 
 /** Sends a POST. Without a response, the outcome is unknown. */
 export async function post(path, body) {
-  return send(path, { method: 'POST', headers: { ...identity(), 'Content-Type': 'application/json' }, body: JSON.stringify(body) });
+  return send(path, {
+    method: 'POST',
+    headers: { ...identity(), 'Content-Type': 'application/json' },
+    body: JSON.stringify(body),
+  });
 }
 
 async function send(url, options) {
-  const response = await fetch(url, { ...options, cache: 'no-store', signal: AbortSignal.timeout(TIMEOUT_MS) });
+  const response = await fetch(url, {
+    ...options,
+    cache: 'no-store',
+    signal: AbortSignal.timeout(TIMEOUT_MS),
+  });
   if (!response.ok) throw await rejectionOf(response);
   return response.json();
 }

@@ -16,14 +16,39 @@ import { Silence } from './watch.js';
 /** The status polling interval, by view. */
 const STATUS_MS = { cluster: 2000, other: 5000 };
 
+/** The status polling interval after an error, or while there is no leader. */
+const STATUS_RETRY_MS = 1000;
+
+/** How often countdowns are redrawn. */
+const TICK_MS = 250;
+
 /** How long a notification is shown. */
 const NEWS_MS = 10_000;
 
 /** The maximum fraction of time spent rendering. */
-const BUSY = 1 / 5;
+const MAX_BUSY_SHARE = 1 / 5;
 
 const byId = (id) => document.getElementById(id);
 
+function ageText(ms) {
+  if (ms === Infinity) return 'no data yet';
+  if (ms > 60_000) return `${duration(ms)} old`;
+  return `${Math.floor(ms / 1000)} s old`;
+}
+
+/** Describes a member whose health has just changed. */
+function healthNews({ id, healthy, problem }) {
+  if (healthy) return `${id} is healthy again.`;
+  if (problem) return `${id} is not ready (${problem}).`;
+  return `${id} is unreachable or lagging.`;
+}
+
+/**
+ * The page: its header, its notices, the details panel, and one view at a time.
+ *
+ * A view has an element and four methods. update() renders changed data, tick() redraws
+ * countdowns, focus() moves to the search field, and close() frees what the view uses.
+ */
 class App {
   #leases = null;
   #scope = null; // what leases watches
@@ -36,16 +61,18 @@ class App {
   #viewName = '';
   #details = null;
   #detailsKey = '';
-  #news = [];
-  #drawing = 0;
-  #cost = 0;
+  #news = []; // the notifications, each {text, until}
+  #updateTimer = 0; // 0 unless an update is scheduled
+  #updateMs = 0; // how long an update takes
 
   start() {
     addEventListener('hashchange', () => this.#follow());
     addEventListener('keydown', (event) => this.#press(event));
     byId('help').addEventListener('click', () => this.#help());
-    document.addEventListener('visibilitychange', () => { if (!document.hidden) this.#readStatus(); });
-    setInterval(() => this.#tick(), 250);
+    document.addEventListener('visibilitychange', () => {
+      if (!document.hidden) this.#readStatus();
+    });
+    setInterval(() => this.#tick(), TICK_MS);
     this.#follow();
     this.#readStatus();
   }
@@ -65,19 +92,25 @@ class App {
     this.#scope = scope;
     this.#leases?.close();
     this.#events.close();
-    const events = this.#events = new Events();
+    const events = new Events();
+    this.#events = events;
+
     let hasLookedBack = false;
-    const leases = this.#leases = new Leases({ prefix, withFree }, {
-      onEvents: (news) => events.add(news),
-      onChange: () => {
-        if (leases !== this.#leases) return;
-        if (leases.isListed && !hasLookedBack) {
-          hasLookedBack = true;
-          events.lookBack(leases.position, prefix, () => this.#updateSoon());
-        }
-        this.#updateSoon();
+    const leases = new Leases(
+      { prefix, withFree },
+      {
+        onEvents: (news) => events.add(news),
+        onChange: () => {
+          if (leases !== this.#leases) return;
+          if (leases.isListed && !hasLookedBack) {
+            hasLookedBack = true;
+            events.lookBack(leases.position, prefix, () => this.#updateSoon());
+          }
+          this.#updateSoon();
+        },
       },
-    });
+    );
+    this.#leases = leases;
   }
 
   #openView(name) {
@@ -85,33 +118,56 @@ class App {
       leases: () => new LeasesView(() => this.#leases),
       activity: () => new ActivityView(() => this.#events),
       sessions: () => new SessionsView(() => this.#leases.sessions),
-      services: () => new ServicesView(() => this.#leases, () => this.#updateSoon()),
-      cluster: () => new ClusterView({ status: () => this.#status, age: () => this.#statusClock.age, refresh: () => this.#readStatus() }),
+      services: () =>
+        new ServicesView(
+          () => this.#leases,
+          () => this.#updateSoon(),
+        ),
+      cluster: () =>
+        new ClusterView({
+          status: () => this.#status,
+          age: () => this.#statusClock.age,
+          refresh: () => this.#readStatus(),
+        }),
     };
     this.#view?.close();
     this.#viewName = name;
-    this.#view = (views[name] ?? views.leases)();
+    const createView = views[name] ?? views.leases;
+    this.#view = createView();
     byId('view').replaceChildren(this.#view.element);
     this.#readStatus();
   }
 
-  /** Highlights the current view. Links preserve the prefix, because the user may have no permission outside it. */
+  /**
+   * Highlights the current view. Links preserve the prefix, because the user may have no
+   * permission outside it.
+   */
   #showLinks(view, prefix) {
     for (const link of byId('views').children) {
       const [path] = link.hash.split('?');
       link.hash = query(path, { prefix });
-      if (path === `#/${view}`) link.setAttribute('aria-current', 'page');
-      else link.removeAttribute('aria-current');
+      if (path === `#/${view}`) {
+        link.setAttribute('aria-current', 'page');
+      } else {
+        link.removeAttribute('aria-current');
+      }
     }
   }
 
   #openDetails(key) {
     this.#details?.close();
     this.#detailsKey = key;
-    this.#details = key === '' ? null : new Details(key, () => this.#closeDetails());
-    byId('details').hidden = this.#details === null;
-    byId('details').replaceChildren(...(this.#details === null ? [] : [this.#details.element]));
-    this.#details?.focus();
+    const panel = byId('details');
+    if (key === '') {
+      this.#details = null;
+      panel.hidden = true;
+      panel.replaceChildren();
+      return;
+    }
+    this.#details = new Details(key, () => this.#closeDetails());
+    panel.hidden = false;
+    panel.replaceChildren(this.#details.element);
+    this.#details.focus();
   }
 
   #closeDetails() {
@@ -121,36 +177,40 @@ class App {
 
   /** Schedules an update, throttled so that the page stays responsive with many leases. */
   #updateSoon() {
-    if (this.#drawing !== 0) return;
-    this.#drawing = setTimeout(() => this.#update(), Math.max(100, this.#cost / BUSY));
+    if (this.#updateTimer !== 0) return;
+    this.#updateTimer = setTimeout(
+      () => this.#update(),
+      Math.max(100, this.#updateMs / MAX_BUSY_SHARE),
+    );
   }
 
   #update() {
-    clearTimeout(this.#drawing);
-    this.#drawing = 0;
+    clearTimeout(this.#updateTimer);
+    this.#updateTimer = 0;
     const begin = performance.now();
     this.#view.update();
-    this.#cost = Math.min(performance.now() - begin, 2 * this.#cost + 10); // the first one is slow for other reasons
+    // The estimate rises only gradually, because the first update is slow for other reasons.
+    this.#updateMs = Math.min(performance.now() - begin, 2 * this.#updateMs + 10);
   }
 
   /** Renders countdowns and ages. */
   #tick() {
     if (document.hidden) return;
-    if (this.#cost < 20) this.#updateSoon();
+    if (this.#updateMs < 20) this.#updateSoon();
     this.#view.tick();
     this.#details?.tick();
     this.#showFreshness();
-    this.#showNotices();
+    this.#showTrouble();
+    this.#showNews();
   }
 
   #showFreshness() {
     const { clock, interruption } = this.#leases;
     const element = byId('freshness');
     const isStale = clock.isStale || interruption !== undefined;
-    element.className = `freshness${isStale ? ' stale' : ''}`;
+    element.className = isStale ? 'freshness stale' : 'freshness';
     document.body.classList.toggle('stale', clock.isStale);
-    const age = clock.age === Infinity ? 'no data yet' : `${Math.floor(clock.age / 1000)} s old`;
-    setText(element, clock.age > 60_000 && clock.age !== Infinity ? `${duration(clock.age)} old` : age);
+    setText(element, ageText(clock.age));
     element.title = 'Age of the displayed data';
   }
 
@@ -166,8 +226,13 @@ class App {
       this.#statusError = error;
     }
     clearTimeout(this.#statusTimer);
-    const delay = this.#statusError !== null || this.#status.leader === '' ? 1000 : STATUS_MS[this.#viewName] ?? STATUS_MS.other;
-    this.#statusTimer = setTimeout(() => { if (!document.hidden) this.#readStatus(); }, delay);
+    const hasLeader = this.#statusError === null && this.#status.leader !== '';
+    const interval = STATUS_MS[this.#viewName] ?? STATUS_MS.other;
+    const delay = hasLeader ? interval : STATUS_RETRY_MS;
+    this.#statusTimer = setTimeout(() => {
+      if (!document.hidden) this.#readStatus();
+    }, delay);
+
     this.#showSummary();
     this.#showRestore();
     byId('summary').classList.toggle('old', this.#statusError !== null);
@@ -177,22 +242,34 @@ class App {
   /** Adds notifications for leader and membership changes. */
   #compare(before, { leader, term, members }) {
     const notify = (text) => this.#news.push({ text, until: performance.now() + NEWS_MS });
-    if (leader !== '' && leader !== before.leader) notify(`${leader} is now the leader (term ${term}).`);
+    if (leader !== '' && leader !== before.leader) {
+      notify(`${leader} is now the leader (term ${term}).`);
+    }
     for (const { id, healthy, problem } of members) {
       const old = before.members.find((m) => m.id === id);
-      if (old === undefined) notify(`${id} joined the cluster.`);
-      else if (old.healthy !== healthy) notify(healthy ? `${id} is healthy again.` : `${id} ${problem ? `is not ready (${problem})` : 'is unreachable or lagging'}.`);
+      if (old === undefined) {
+        notify(`${id} joined the cluster.`);
+      } else if (old.healthy !== healthy) {
+        notify(healthNews({ id, healthy, problem }));
+      }
     }
-    for (const { id } of before.members) if (!members.some((m) => m.id === id)) notify(`${id} left the cluster.`);
+    for (const { id } of before.members) {
+      if (!members.some((m) => m.id === id)) notify(`${id} left the cluster.`);
+    }
   }
 
   #showSummary() {
     const status = this.#status;
     if (status === null) return;
     const { leader, members, keys } = status;
-    replaceIfChanged(byId('summary'), JSON.stringify([leader, members.map((m) => [m.id, m.healthy]), keys]), () => [
-      h('span', { class: 'dots', 'aria-hidden': 'true' }, members.map((m) => h('i', { class: m.healthy ? '' : 'down', title: m.id }))),
-      h('span', { class: members.every((m) => m.healthy) ? '' : 'degraded' }, `${members.filter((m) => m.healthy).length} of ${members.length} nodes`),
+    const healthy = members.filter((m) => m.healthy).length;
+    const healthClass = healthy === members.length ? '' : 'degraded';
+    const dot = (m) => h('i', { class: m.healthy ? '' : 'down', title: m.id });
+
+    const signature = JSON.stringify([leader, members.map((m) => [m.id, m.healthy]), keys]);
+    replaceIfChanged(byId('summary'), signature, () => [
+      h('span', { class: 'dots', 'aria-hidden': 'true' }, members.map(dot)),
+      h('span', { class: healthClass }, `${healthy} of ${members.length} nodes`),
       h('span', {}, leader === '' ? 'no leader' : `leader ${leader}`),
       h('span', { class: 'keys' }, counted(keys, 'key')),
     ]);
@@ -205,8 +282,18 @@ class App {
     const banner = byId('restore');
     replaceIfChanged(banner, JSON.stringify([restoring, left > 0]), () => {
       if (!restoring) return [];
-      if (left === 0) return ['No leases are granted: a restore is unfinished. If it was interrupted, rerun its command.'];
-      return ['No leases are granted: the hold-off after a restore ends in ', h('span', { 'aria-live': 'off' }), '. To end it early, see ', h('code', {}, 'leasenode backup end-hold-off --help'), '.'];
+      if (left === 0) {
+        return [
+          'No leases are granted: a restore is unfinished. If it was interrupted, rerun its command.',
+        ];
+      }
+      return [
+        'No leases are granted: the hold-off after a restore ends in ',
+        h('span', { 'aria-live': 'off' }),
+        '. To end it early, see ',
+        h('code', {}, 'leasenode backup end-hold-off --help'),
+        '.',
+      ];
     });
     if (left > 0) setText(banner.querySelector('span'), duration(left));
   }
@@ -215,32 +302,62 @@ class App {
   #trouble() {
     const { clock, interruption } = this.#leases;
     if (interruption === undefined && (!clock.isStale || clock.age === Infinity)) return '';
-    if (interruption instanceof Silence) return 'No events are arriving: the node is not responding, or a proxy buffers /v1/watch. Try another node:';
-    if (!(interruption instanceof Rejection)) return 'This node is not responding. Try another node:';
-    if (interruption.status === 403) return `${interruption.message}. Enter a prefix that you have permission to read.`;
+    if (interruption instanceof Silence) {
+      return 'No events are arriving: the node is not responding, or a proxy buffers /v1/watch. Try another node:';
+    }
+    if (!(interruption instanceof Rejection)) {
+      return 'This node is not responding. Try another node:';
+    }
+    if (interruption.status === 403) {
+      return `${interruption.message}. Enter a prefix that you have permission to read.`;
+    }
     if (interruption.isFinal) return interruption.message;
-    return this.#status?.leader ? 'This node is unavailable. Retrying automatically.' : 'The cluster has no leader. Retrying automatically.';
+    return this.#status?.leader
+      ? 'This node is unavailable. Retrying automatically.'
+      : 'The cluster has no leader. Retrying automatically.';
   }
 
   /** Links to this page on the other last known nodes. */
   #otherPages() {
-    const others = (this.#status?.members ?? []).filter((m) => m.api_addr !== '' && m.api_addr !== location.host && m.healthy);
-    return others.map((m) => h('a', { href: `${location.protocol}//${m.api_addr}/${location.hash}` }, m.id));
+    const others = (this.#status?.members ?? []).filter(
+      (m) => m.api_addr !== '' && m.api_addr !== location.host && m.healthy,
+    );
+    return others.map((m) =>
+      h('a', { href: `${location.protocol}//${m.api_addr}/${location.hash}` }, m.id),
+    );
   }
 
-  #showNotices() {
+  #showTrouble() {
     const trouble = this.#trouble();
     const { interruption } = this.#leases;
-    const needsToken = [interruption, this.#statusError].some((error) => error instanceof Rejection && error.needsToken);
-    replaceIfChanged(byId('trouble'), JSON.stringify([trouble, needsToken]), () => (trouble === '' ? [] : [
-      h('span', {}, trouble), interruption instanceof Rejection ? null : this.#otherPages(), h('span', { class: 'age', 'aria-live': 'off' }),
-      needsToken ? h('button', { type: 'button', click: () => this.#promptToken() }, 'Enter token…') : null,
-    ]));
+    const needsToken = [interruption, this.#statusError].some(
+      (error) => error instanceof Rejection && error.needsToken,
+    );
+    const banner = byId('trouble');
+    replaceIfChanged(banner, JSON.stringify([trouble, needsToken]), () => {
+      if (trouble === '') return [];
+      const click = () => this.#promptToken();
+      return [
+        h('span', {}, trouble),
+        interruption instanceof Rejection ? null : this.#otherPages(),
+        h('span', { class: 'age', 'aria-live': 'off' }),
+        needsToken ? h('button', { type: 'button', click }, 'Enter token…') : null,
+      ];
+    });
+
     const { age } = this.#leases.clock;
-    if (trouble !== '') setText(byId('trouble').querySelector('.age'), age === Infinity ? '' : `This data is ${duration(age)} old.`);
+    if (trouble !== '') {
+      const text = age === Infinity ? '' : `This data is ${duration(age)} old.`;
+      setText(banner.querySelector('.age'), text);
+    }
+  }
+
+  #showNews() {
     this.#news = this.#news.filter(({ until }) => until > performance.now());
     const texts = this.#news.map(({ text }) => text);
-    replaceIfChanged(byId('news'), JSON.stringify(texts), () => texts.map((text) => h('p', {}, text)));
+    replaceIfChanged(byId('news'), JSON.stringify(texts), () =>
+      texts.map((text) => h('p', {}, text)),
+    );
   }
 
   #promptToken() {
@@ -251,20 +368,28 @@ class App {
     });
   }
 
-  #help() { showHelp(() => this.#promptToken()); }
+  #help() {
+    showHelp(() => this.#promptToken());
+  }
 
   #press(event) {
-    if (event.ctrlKey || event.metaKey || event.altKey || document.querySelector('dialog[open]') !== null) return;
+    const hasModifier = event.ctrlKey || event.metaKey || event.altKey;
+    if (hasModifier || document.querySelector('dialog[open]') !== null) return;
     if (event.key === 'Escape' && this.#details !== null) return this.#closeDetails();
     if (event.target instanceof HTMLInputElement && event.target.type !== 'radio') return;
+
     const views = { 1: 'leases', 2: 'activity', 3: 'cluster', 4: 'sessions', 5: 'services' };
     if (event.key === '/') {
       if (route().view === 'cluster') go({ view: 'leases' });
       this.#follow();
       this.#view.focus();
-    } else if (event.key === '?') this.#help();
-    else if (event.key in views) go({ view: views[event.key] });
-    else return;
+    } else if (event.key === '?') {
+      this.#help();
+    } else if (event.key in views) {
+      go({ view: views[event.key] });
+    } else {
+      return;
+    }
     event.preventDefault();
   }
 }

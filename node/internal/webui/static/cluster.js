@@ -2,18 +2,165 @@
 import { get, post } from './api.js';
 import { confirmAction } from './dialog.js';
 import { h, replaceIfChanged, setText } from './dom.js';
-import { count, duration } from './format.js';
+import { count, counted, duration } from './format.js';
 
 /** The available actions for a member, each {label, detail, confirm, action, isDangerous}. */
 function changesOf(member, status) {
   const { id, role } = member;
   const voters = status.members.filter((m) => m.role !== 'learner').length;
   const changes = [];
-  if (role === 'follower') changes.push({ action: 'transfer', label: 'Transfer leadership', detail: `${status.leader || 'The leader'} steps down. Requests are delayed by tens of milliseconds, and no lease is lost.`, confirm: `Make ${id} the leader` });
-  if (role === 'learner') changes.push({ action: 'promote', label: 'Promote to voter', detail: 'The node will count toward the quorum. It must have caught up first.', confirm: `Promote ${id}` });
-  if (role !== 'learner' && voters > 1) changes.push({ action: 'demote', label: 'Demote to learner', detail: `A learner replicates data and serves clients, but does not vote. ${count(voters - 1)} of ${count(voters)} voters will remain.`, confirm: `Demote ${id}`, isDangerous: true });
-  if (status.members.length > 1) changes.push({ action: 'remove', label: 'Remove from the cluster', detail: 'The node exits, and its data directory cannot be reused. To add it again, start it with an empty directory.', confirm: `Remove ${id}`, isDangerous: true });
+  if (role === 'follower') {
+    changes.push({
+      action: 'transfer',
+      label: 'Transfer leadership',
+      detail: `${status.leader || 'The leader'} steps down. Requests are delayed by tens of milliseconds, and no lease is lost.`,
+      confirm: `Make ${id} the leader`,
+    });
+  }
+  if (role === 'learner') {
+    changes.push({
+      action: 'promote',
+      label: 'Promote to voter',
+      detail: 'The node will count toward the quorum. It must have caught up first.',
+      confirm: `Promote ${id}`,
+    });
+  }
+  if (role !== 'learner' && voters > 1) {
+    changes.push({
+      action: 'demote',
+      label: 'Demote to learner',
+      detail: `A learner replicates data and serves clients, but does not vote. ${count(voters - 1)} of ${count(voters)} voters will remain.`,
+      confirm: `Demote ${id}`,
+      isDangerous: true,
+    });
+  }
+  if (status.members.length > 1) {
+    changes.push({
+      action: 'remove',
+      label: 'Remove from the cluster',
+      detail:
+        'The node exits, and its data directory cannot be reused. To add it again, start it with an empty directory.',
+      confirm: `Remove ${id}`,
+      isDangerous: true,
+    });
+  }
   return changes;
+}
+
+/** Returns the tiles at the top of the view, each {name, value, detail, isBad}. */
+function tilesOf(status) {
+  return [
+    leaderTile(status),
+    toleranceTile(status),
+    digestTile(status),
+    keysTile(status),
+    ttlTile(status),
+    clockTile(status),
+  ];
+}
+
+function leaderTile({ leader, term }) {
+  return { name: 'Leader', value: leader || 'none', detail: `term ${term}`, isBad: leader === '' };
+}
+
+function toleranceTile({ members }) {
+  const voters = members.filter((m) => m.role !== 'learner');
+  const healthy = voters.filter((m) => m.healthy).length;
+  const quorum = Math.floor(voters.length / 2) + 1;
+  const spare = healthy - quorum;
+  return {
+    name: 'Fault tolerance',
+    value: spare < 0 ? 'no quorum' : counted(spare, 'node'),
+    detail: `${healthy} of ${voters.length} voters healthy`,
+    isBad: spare < 1 && voters.length > 1,
+  };
+}
+
+function digestTile(status) {
+  const digests = Object.values(status.digests);
+  const agree = new Set(digests).size <= 1;
+  let detail = 'not compared yet';
+  if (digests.length > 0) {
+    detail = `${digests.length} compared at index ${count(BigInt(status.digest_index))}`;
+  }
+  return { name: 'State digests', value: agree ? 'match' : 'DIVERGED', detail, isBad: !agree };
+}
+
+function keysTile({ keys, max_keys: maxKeys }) {
+  return {
+    name: 'Keys',
+    value: count(keys),
+    detail: maxKeys > 0 ? `of ${count(maxKeys)}` : '',
+    isBad: maxKeys > 0 && keys > maxKeys * 0.9,
+  };
+}
+
+function ttlTile({ safe_ttl_ms: safeTtlMs, slow }) {
+  const isSlow = slow.length > 0;
+  return {
+    name: 'Shortest renewable TTL',
+    value: safeTtlMs > 0 ? `${safeTtlMs / 1000} s` : 'unknown',
+    detail: isSlow ? `slow ${slow.join('; ')}` : 'a failover needs more; 10 s is a good value',
+    isBad: isSlow,
+  };
+}
+
+function clockTile({ now_ms: nowMs }) {
+  const time = new Date(nowMs).toISOString().slice(11, 19); // HH:MM:SS
+  return { name: 'Cluster clock', value: time, detail: 'runs only with a leader', isBad: false };
+}
+
+function renderTile({ name, value, detail, isBad }) {
+  return h(
+    'div',
+    { class: isBad ? 'bad' : '' },
+    h('dt', {}, name),
+    h('dd', {}, value),
+    h('dd', { class: 'note' }, detail),
+  );
+}
+
+/** Returns the columns of the members table, each {title, text(member)}. */
+function columnsOf({ members, digests }) {
+  let newest = 0n;
+  for (const member of members) {
+    const applied = BigInt(member.applied_index);
+    if (applied > newest) newest = applied;
+  }
+
+  const columns = [
+    { title: 'Node', text: (m) => m.id },
+    { title: 'Role', text: (m) => m.role },
+    { title: 'Health', text: healthText },
+    { title: 'Applied index', text: (m) => appliedText(m, newest) },
+    { title: 'Digest', text: (m) => (digests[m.id] ?? '').slice(0, 8) },
+    { title: 'API address', text: (m) => m.api_addr },
+    { title: 'Peer address', text: (m) => m.peer_addr },
+    { title: 'Version', text: (m) => m.version },
+  ];
+  if (members.some((m) => m.policy !== '')) {
+    columns.push({ title: 'Policy', text: (m) => m.policy });
+  }
+  return columns;
+}
+
+function healthText(member) {
+  if (member.healthy) return 'healthy';
+  return member.problem || 'unreachable or lagging';
+}
+
+function appliedText(member, newest) {
+  if (!member.healthy) return '';
+  const applied = BigInt(member.applied_index);
+  const behind = newest - applied;
+  return behind > 100n ? `${count(applied)}, ${count(behind)} behind` : count(applied);
+}
+
+/** Describes a member in a sentence. member is undefined if it has just left the cluster. */
+function describe(id, member) {
+  if (!member?.healthy) return member?.problem || `${id} is unreachable or lagging.`;
+  const article = member.role === 'leader' ? 'the' : 'a';
+  return `${id} is ${article} ${member.role} and is healthy.`;
 }
 
 export class ClusterView {
@@ -34,15 +181,31 @@ export class ClusterView {
     this.#status = status;
     this.#age = age;
     this.#refresh = refresh;
-    this.element.append(this.#facts, h('dl', { class: 'facts' }, h('dt', {}, 'Cluster ID'), this.#id), h('h2', {}, 'Nodes ', this.#read), this.#members, this.#pending, h('h2', {}, 'Settings'), this.#settingsList);
-    get('v1/settings').then(({ settings }) => { this.#settings = settings; this.update(); }, () => {}); // the settings are optional
+    this.element.append(
+      this.#facts,
+      h('dl', { class: 'facts' }, h('dt', {}, 'Cluster ID'), this.#id),
+      h('h2', {}, 'Nodes ', this.#read),
+      this.#members,
+      this.#pending,
+      h('h2', {}, 'Settings'),
+      this.#settingsList,
+    );
+    get('v1/settings').then(
+      ({ settings }) => {
+        this.#settings = settings;
+        this.update();
+      },
+      () => {}, // the settings are optional
+    );
   }
 
   focus() {}
 
   close() {}
 
-  tick() { setText(this.#read, this.#status() === null ? '' : `as of ${duration(this.#age())} ago`); }
+  tick() {
+    setText(this.#read, this.#status() === null ? '' : `as of ${duration(this.#age())} ago`);
+  }
 
   update() {
     const status = this.#status();
@@ -51,67 +214,108 @@ export class ClusterView {
     setText(this.#id, status.cluster_id || 'not initialized');
     this.#showMembers(status);
     this.#showPending(status);
-    replaceIfChanged(this.#settingsList, JSON.stringify(this.#settings), () => [h('dl', { class: 'facts' },
-      Object.entries(this.#settings ?? {}).map(([name, value]) => [h('dt', {}, name), h('dd', {}, count(BigInt(value)))]))]);
+    this.#showSettings();
+  }
+
+  #showSettings() {
+    replaceIfChanged(this.#settingsList, JSON.stringify(this.#settings), () => {
+      const items = Object.entries(this.#settings ?? {}).map(([name, value]) => [
+        h('dt', {}, name),
+        h('dd', {}, count(BigInt(value))),
+      ]);
+      return [h('dl', { class: 'facts' }, items)];
+    });
   }
 
   #showFacts(status) {
-    const digests = Object.entries(status.digests);
-    const agree = new Set(digests.map(([, digest]) => digest)).size <= 1;
-    const voters = status.members.filter((m) => m.role !== 'learner');
-    const spare = voters.filter((m) => m.healthy).length - Math.floor(voters.length / 2) - 1;
-    const facts = [
-      ['Leader', status.leader || 'none', `term ${status.term}`, status.leader === ''],
-      ['Fault tolerance', spare < 0 ? 'no quorum' : `${spare} ${spare === 1 ? 'node' : 'nodes'}`, `${voters.filter((m) => m.healthy).length} of ${voters.length} voters healthy`, spare < 1 && voters.length > 1],
-      ['State digests', agree ? 'match' : 'DIVERGED', digests.length > 0 ? `${digests.length} compared at index ${count(BigInt(status.digest_index))}` : 'not compared yet', !agree],
-      ['Keys', count(status.keys), status.max_keys > 0 ? `of ${count(status.max_keys)}` : '', status.max_keys > 0 && status.keys > status.max_keys * 0.9],
-      ['Shortest renewable TTL', status.safe_ttl_ms > 0 ? `${status.safe_ttl_ms / 1000} s` : 'unknown', status.slow.length > 0 ? `slow ${status.slow.join('; ')}` : 'a failover needs more; 10 s is a good value', status.slow.length > 0],
-      ['Cluster clock', new Date(status.now_ms).toISOString().slice(11, 19), 'runs only with a leader', false],
-    ];
-    replaceIfChanged(this.#facts, JSON.stringify(facts), () => facts.map(([name, value, detail, isBad]) => h('div', { class: isBad ? 'bad' : '' }, h('dt', {}, name), h('dd', {}, value), h('dd', { class: 'note' }, detail))));
+    const tiles = tilesOf(status);
+    replaceIfChanged(this.#facts, JSON.stringify(tiles), () => tiles.map(renderTile));
   }
 
   #showMembers(status) {
-    const newest = status.members.reduce((max, m) => (BigInt(m.applied_index) > max ? BigInt(m.applied_index) : max), 0n);
-    const hasPolicy = status.members.some((m) => m.policy !== '');
-    const rows = status.members.map((m) => {
-      const behind = newest - BigInt(m.applied_index);
-      return { m, cells: [m.id, m.role, m.healthy ? 'healthy' : m.problem || 'unreachable or lagging', m.healthy ? `${count(BigInt(m.applied_index))}${behind > 100n ? `, ${count(behind)} behind` : ''}` : '', (status.digests[m.id] ?? '').slice(0, 8), m.api_addr, m.peer_addr, m.version, ...(hasPolicy ? [m.policy] : [])] };
-    });
-    const titles = ['Node', 'Role', 'Health', 'Applied index', 'Digest', 'API address', 'Peer address', 'Version', ...(hasPolicy ? ['Policy'] : [])];
+    const columns = columnsOf(status);
+    const titles = columns.map((column) => column.title);
+    const ids = status.members.map((member) => member.id);
+    const signature = JSON.stringify([titles, ids]);
+    replaceIfChanged(this.#members, signature, () => [this.#emptyTable(titles, ids)]);
+
     // Update cells in place: replacing a button would drop its focus, or a click in progress.
-    replaceIfChanged(this.#members, JSON.stringify([titles, rows.map(({ m }) => m.id)]), () => [h('table', { class: 'members' },
-      h('thead', {}, h('tr', {}, titles.map((title) => h('th', { scope: 'col' }, title)), h('td', {}))),
-      h('tbody', {}, rows.map(({ m }) => h('tr', {},
-        titles.map((title, i) => (i === 0 ? h('th', { scope: 'row' }) : h('td', { 'data-title': title }))),
-        h('td', {}, h('button', { type: 'button', 'aria-label': `Change ${m.id}`, click: () => this.#change(m.id) }, 'Change…'))))))]);
     this.#members.querySelectorAll('tbody tr').forEach((row, at) => {
-      const { m, cells } = rows[at];
-      row.className = m.healthy ? m.role : 'down';
-      cells.forEach((text, i) => setText(row.cells[i], text));
+      const member = status.members[at];
+      row.className = member.healthy ? member.role : 'down';
+      columns.forEach((column, i) => setText(row.cells[i], column.text(member)));
     });
   }
 
-  #showPending(status) {
-    replaceIfChanged(this.#pending, JSON.stringify(status.pending), () => status.pending.map((node) => h('p', { class: 'pending' },
-      h('strong', {}, node.id), ` at ${node.peer_addr} is waiting to join. `, h('button', { type: 'button', click: () => this.#addPending(node) }, 'Add…'))));
+  /** Returns the members table with its headings and buttons, but with empty cells. */
+  #emptyTable(titles, ids) {
+    const headings = titles.map((title) => h('th', { scope: 'col' }, title));
+    const head = h('thead', {}, h('tr', {}, headings, h('td', {})));
+    const rows = ids.map((id) => {
+      const cells = titles.slice(1).map((title) => h('td', { 'data-title': title }));
+      const button = h(
+        'button',
+        { type: 'button', 'aria-label': `Change ${id}`, click: () => this.#change(id) },
+        'Change…',
+      );
+      return h('tr', {}, h('th', { scope: 'row' }), cells, h('td', {}, button));
+    });
+    return h('table', { class: 'members' }, head, h('tbody', {}, rows));
   }
 
-  #act(action, id) { return () => post('v1/members', { action, id }); }
+  #showPending({ pending }) {
+    const render = (node) =>
+      h(
+        'p',
+        { class: 'pending' },
+        h('strong', {}, node.id),
+        ` at ${node.peer_addr} is waiting to join. `,
+        h('button', { type: 'button', click: () => this.#addPending(node) }, 'Add…'),
+      );
+    replaceIfChanged(this.#pending, JSON.stringify(pending), () => pending.map(render));
+  }
+
+  /** Returns a function that sends a membership change. */
+  #act(action, id) {
+    return () => post('v1/members', { action, id });
+  }
 
   #change(id) {
     const status = this.#status();
     const member = status.members.find((m) => m.id === id);
     const changes = member === undefined ? [] : changesOf(member, status);
-    if (changes.length === 0) changes.push({ label: 'No actions available', detail: 'It is the only node.', confirm: 'OK', act: async () => {} });
-    confirmAction(`Change ${id}`, member?.healthy ? `${id} is ${member.role === 'leader' ? 'the' : 'a'} ${member.role} and is healthy.` : member?.problem || `${id} is unreachable or lagging.`, changes.map((change) => ({ act: this.#act(change.action, id), ...change })), this.#refresh);
+    if (changes.length === 0) {
+      changes.push({
+        label: 'No actions available',
+        detail: 'It is the only node.',
+        confirm: 'OK',
+        act: async () => {},
+      });
+    }
+    const choices = changes.map((change) => ({ act: this.#act(change.action, id), ...change }));
+    confirmAction(`Change ${id}`, describe(id, member), choices, this.#refresh);
   }
 
   #addPending({ id, peer_addr: address }) {
     const isMember = this.#status().members.some((m) => m.id === id);
-    confirmAction(`Add ${id} to the cluster?`, `The node at ${address} will replicate all data, but will not vote until you promote it.`, [
-      isMember ? { label: `Replace the lost ${id}`, detail: `Use this if the member with this ID has lost its data directory. The old member is removed permanently, and must be unreachable.`, confirm: `Replace ${id}`, act: this.#act('replace', id), isDangerous: true }
-        : { label: 'Add as a learner', detail: 'When it has caught up, choose "Promote to voter".', confirm: `Add ${id}`, act: this.#act('add', id) },
-    ], this.#refresh);
+    const replace = {
+      label: `Replace the lost ${id}`,
+      detail: `Use this if the member with this ID has lost its data directory. The old member is removed permanently, and must be unreachable.`,
+      confirm: `Replace ${id}`,
+      act: this.#act('replace', id),
+      isDangerous: true,
+    };
+    const add = {
+      label: 'Add as a learner',
+      detail: 'When it has caught up, choose "Promote to voter".',
+      confirm: `Add ${id}`,
+      act: this.#act('add', id),
+    };
+    confirmAction(
+      `Add ${id} to the cluster?`,
+      `The node at ${address} will replicate all data, but will not vote until you promote it.`,
+      [isMember ? replace : add],
+      this.#refresh,
+    );
   }
 }

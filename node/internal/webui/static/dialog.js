@@ -5,13 +5,19 @@ import { hasToken, Rejection, setToken } from './api.js';
 /** Opens a dialog. Closing it removes it and restores the focus. */
 function open(title, ...content) {
   const heading = h('h2', { id: 'dialog-title' }, title);
-  const dialog = h('dialog', { 'aria-labelledby': 'dialog-title', close: () => dialog.remove() }, heading, content);
+  const dialog = h(
+    'dialog',
+    { 'aria-labelledby': 'dialog-title', close: () => dialog.remove() },
+    heading,
+    content,
+  );
   document.body.append(dialog);
   dialog.showModal();
   return dialog;
 }
 
-const button = (text, click, kind = '') => h('button', { type: 'button', class: kind, click }, text);
+const button = (text, click, kind = '') =>
+  h('button', { type: 'button', class: kind, click }, text);
 
 /**
  * Confirms an action. choices are {label, detail, confirm, act, isDangerous}, where confirm is the
@@ -21,11 +27,13 @@ export function confirmAction(title, introduction, choices, onDone = () => {}) {
   let chosen = choices[0];
   const problem = h('p', { role: 'alert', class: 'problem' });
   const confirm = button('', run);
+
   const choose = (choice) => {
     chosen = choice;
     confirm.textContent = choice.confirm;
     confirm.className = choice.isDangerous ? 'danger' : 'primary';
   };
+
   async function run() {
     confirm.disabled = true;
     problem.textContent = '';
@@ -34,36 +42,105 @@ export function confirmAction(title, introduction, choices, onDone = () => {}) {
       dialog.close();
       onDone(result);
     } catch (error) {
-      problem.textContent = error instanceof Rejection ? error.message
-        : 'No response, so the outcome is unknown. Check the current state before you retry.';
+      problem.textContent =
+        error instanceof Rejection
+          ? error.message
+          : 'No response, so the outcome is unknown. Check the current state before you retry.';
     }
     confirm.disabled = false;
   }
-  const options = choices.map((choice, i) => h('label', { class: 'choice' },
-    choices.length > 1 ? h('input', { type: 'radio', name: 'choice', checked: i === 0, change: () => choose(choice) }) : null,
-    h('span', {}, h('strong', {}, choice.label), h('span', {}, choice.detail))));
+
+  const options = choices.map((choice, i) => {
+    const text = h('span', {}, h('strong', {}, choice.label), h('span', {}, choice.detail));
+    if (choices.length === 1) return h('label', { class: 'choice' }, text);
+    const radio = h('input', {
+      type: 'radio',
+      name: 'choice',
+      checked: i === 0,
+      change: () => choose(choice),
+    });
+    return h('label', { class: 'choice' }, radio, text);
+  });
+
   choose(chosen);
-  const dialog = open(title, h('p', {}, introduction), h('div', { class: 'choices' }, options), problem,
-    h('div', { class: 'buttons' }, button('Cancel', () => dialog.close()), confirm));
+  const dialog = open(
+    title,
+    h('p', {}, introduction),
+    h('div', { class: 'choices' }, options),
+    problem,
+    h(
+      'div',
+      { class: 'buttons' },
+      button('Cancel', () => dialog.close()),
+      confirm,
+    ),
+  );
 }
 
 /** Prompts for a token, and calls onChange when it is set or cleared. */
 export function promptToken(onChange) {
-  const use = (token) => { setToken(token); dialog.close(); onChange(); };
+  const use = (token) => {
+    setToken(token);
+    dialog.close();
+    onChange();
+  };
   const input = h('input', { type: 'password', id: 'token', autocomplete: 'off' });
-  const dialog = open('Authenticate',
-    h('p', {}, 'Use a client certificate installed in your browser, or enter a token. To create a token, run "leasenode cert token NAME".'),
-    h('form', { submit: (event) => { event.preventDefault(); use(input.value.trim()); } },
-      h('label', { for: 'token' }, 'Token'), input,
+  const submit = (event) => {
+    event.preventDefault();
+    use(input.value.trim());
+  };
+  const buttons = h(
+    'div',
+    { class: 'buttons' },
+    hasToken() ? button('Clear token', () => use('')) : null,
+    button('Cancel', () => dialog.close()),
+    h('button', { class: 'primary' }, 'Use token'),
+  );
+
+  const dialog = open(
+    'Authenticate',
+    h(
+      'p',
+      {},
+      'Use a client certificate installed in your browser, or enter a token. To create a token, run "leasenode cert token NAME".',
+    ),
+    h(
+      'form',
+      { submit },
+      h('label', { for: 'token' }, 'Token'),
+      input,
       h('p', { class: 'note' }, 'The token is stored only in this tab, until you close it.'),
-      h('div', { class: 'buttons' }, hasToken() ? button('Clear token', () => use('')) : null, button('Cancel', () => dialog.close()), h('button', { class: 'primary' }, 'Use token'))));
+      buttons,
+    ),
+  );
   input.focus();
 }
 
 /** Shows the keyboard shortcuts. */
 export function showHelp(onToken) {
-  const keys = [['/', 'find a key, an owner or an attribute'], ['↑ ↓ or k j', 'move between rows'], ['Enter', 'open key details'], ['Esc', 'close key details'], ['1 2 3 4 5', 'leases, activity, cluster, sessions, services'], ['?', 'show this help']];
-  const dialog = open('Keyboard shortcuts',
-    h('dl', { class: 'keys' }, keys.map(([key, what]) => [h('dt', {}, h('kbd', {}, key)), h('dd', {}, what)])),
-    h('div', { class: 'buttons' }, button('Token…', () => { dialog.close(); onToken(); }), button('Close', () => dialog.close(), 'primary')));
+  const keys = [
+    ['/', 'find a key, an owner or an attribute'],
+    ['↑ ↓ or k j', 'move between rows'],
+    ['Enter', 'open key details'],
+    ['Esc', 'close key details'],
+    ['1 2 3 4 5', 'leases, activity, cluster, sessions, services'],
+    ['?', 'show this help'],
+  ];
+  const dialog = open(
+    'Keyboard shortcuts',
+    h(
+      'dl',
+      { class: 'keys' },
+      keys.map(([key, what]) => [h('dt', {}, h('kbd', {}, key)), h('dd', {}, what)]),
+    ),
+    h(
+      'div',
+      { class: 'buttons' },
+      button('Token…', () => {
+        dialog.close();
+        onToken();
+      }),
+      button('Close', () => dialog.close(), 'primary'),
+    ),
+  );
 }

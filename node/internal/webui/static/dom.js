@@ -7,15 +7,20 @@
 export function h(tag, attributes = {}, ...children) {
   const element = document.createElement(tag);
   for (const [name, value] of Object.entries(attributes)) {
-    if (typeof value === 'function') element.addEventListener(name, value);
-    else if (value === true) element.setAttribute(name, '');
-    else if (value !== false && value !== null && value !== undefined) element.setAttribute(name, value);
+    if (typeof value === 'function') {
+      element.addEventListener(name, value);
+    } else if (value === true) {
+      element.setAttribute(name, '');
+    } else if (value !== false && value !== null && value !== undefined) {
+      element.setAttribute(name, value);
+    }
   }
   element.append(...given(children));
   return element;
 }
 
-const given = (children) => children.flat(Infinity).filter((child) => child !== null && child !== undefined);
+const given = (children) =>
+  children.flat(Infinity).filter((child) => child !== null && child !== undefined);
 
 /** Sets the text of an element if it has changed, to avoid a repaint. */
 export function setText(element, text) {

@@ -2,13 +2,21 @@
 
 /** Formats a duration: "7.2 s", "42 s", "3 m 20 s", "2 h 5 m", "3 d 4 h". */
 export function duration(ms) {
+  // From 9950 ms on, this would round to "10.0 s".
   if (ms < 9950) return `${(Math.max(ms, 0) / 1000).toFixed(1)} s`;
   const seconds = Math.round(ms / 1000);
   if (seconds < 60) return `${seconds} s`;
-  const units = [[86400, 'd', 3600, 'h'], [3600, 'h', 60, 'm'], [60, 'm', 1, 's']];
-  const [large, largeName, small, smallName] = units.find(([size]) => seconds >= size);
-  const rest = Math.floor((seconds % large) / small);
-  return `${Math.floor(seconds / large)} ${largeName}${rest > 0 ? ` ${rest} ${smallName}` : ''}`;
+
+  const minutes = Math.floor(seconds / 60);
+  const hours = Math.floor(minutes / 60);
+  const days = Math.floor(hours / 24);
+  if (days > 0) return twoUnits(days, 'd', hours % 24, 'h');
+  if (hours > 0) return twoUnits(hours, 'h', minutes % 60, 'm');
+  return twoUnits(minutes, 'm', seconds % 60, 's');
+}
+
+function twoUnits(large, largeUnit, small, smallUnit) {
+  return small > 0 ? `${large} ${largeUnit} ${small} ${smallUnit}` : `${large} ${largeUnit}`;
 }
 
 /** Like duration, but in milliseconds below one second: "12 ms". */

@@ -16,6 +16,12 @@ const RETRY_MS = 2000;
 /** The maximum number of leases in memory. */
 export const MAX_LEASES = 250_000;
 
+/** The session ID of a lease that has none. The API sends 64-bit integers as strings. */
+const NO_SESSION = '0';
+
+/** The endedAt of a lease that was already over when it was listed. */
+const LONG_AGO = -Infinity;
+
 /** How long an ended lease stays in the list, so that a handoff is visible. */
 const LINGER_MS = 5000;
 
@@ -29,23 +35,31 @@ export class ClusterClock {
 
   set(nowMs) {
     this.#base = nowMs;
-    this.#at = { steady: performance.now(), day: Date.now() };
+    this.#at = { monotonic: performance.now(), wall: Date.now() };
   }
 
   /** Milliseconds since the latest message; Infinity before the first. */
   get age() {
-    return this.#at === null ? Infinity : Math.max(performance.now() - this.#at.steady, Date.now() - this.#at.day);
+    if (this.#at === null) return Infinity;
+    return Math.max(performance.now() - this.#at.monotonic, Date.now() - this.#at.wall);
   }
 
-  get isStale() { return this.age > STALE_MS; }
+  get isStale() {
+    return this.age > STALE_MS;
+  }
 
   /** The cluster clock now. While it is stale: that of the latest message. */
-  now() { return this.#base + (this.isStale ? 0 : this.age); }
+  now() {
+    return this.#base + (this.isStale ? 0 : this.age);
+  }
 }
 
 /**
  * The leases under a prefix, or of one key. It calls onEvents(events) for new events, and
  * onChange() after any change. event.before is the previous owner.
+ *
+ * Its watch first lists the existing leases, and then sends an event for each change. Each lease is
+ * stored as a row, whose fields #put describes.
  */
 export class Leases {
   clock = new ClusterClock();
@@ -71,15 +85,22 @@ export class Leases {
     this.#key = key;
     this.sessions = new Sessions(key);
     this.withFree = withFree;
-    this.#watch = new Watch({ prefix, key, sync: true, renewals: true, held_only: !withFree }, {
-      onMessage: (message, isCurrent) => this.#take(message, isCurrent),
-      onInterrupted: (error) => this.#interrupt(error),
-    });
+    this.#watch = new Watch(
+      { prefix, key, sync: true, renewals: true, held_only: !withFree },
+      {
+        onMessage: (message, isCurrent) => this.#take(message, isCurrent),
+        onInterrupted: (error) => this.#interrupt(error),
+      },
+    );
   }
 
-  get isFull() { return this.#rows.size >= MAX_LEASES; }
+  get isFull() {
+    return this.#rows.size >= MAX_LEASES;
+  }
 
-  get(key) { return this.#rows.get(key); }
+  get(key) {
+    return this.#rows.get(key);
+  }
 
   restart() {
     this.sessions = new Sessions(this.#key);
@@ -100,34 +121,48 @@ export class Leases {
     this.hasRenewals = false;
     this.#next = new Rows();
     let hasBegun = false;
-    this.#watch = new Watch({ prefix: this.#prefix }, {
-      onMessage: (message, isCurrent) => {
-        if (!hasBegun) this.#readPages();
-        hasBegun = true;
-        this.#take(message, isCurrent);
+    this.#watch = new Watch(
+      { prefix: this.#prefix },
+      {
+        onMessage: (message, isCurrent) => {
+          if (!hasBegun) this.#readPages();
+          hasBegun = true;
+          this.#take(message, isCurrent);
+        },
+        onInterrupted: (error) => {
+          this.#interrupt(error);
+          if (error?.reason === 'COMPACTED') this.#watchMany();
+        },
       },
-      onInterrupted: (error) => {
-        this.#interrupt(error);
-        if (error?.reason === 'COMPACTED') this.#watchMany();
-      },
-    });
+    );
   }
 
   /** Lists the leases while the watch runs. An event takes precedence over a page, which may be older. */
   async #readPages() {
-    const changed = this.#changed = new Set();
-    const request = { prefix: this.#prefix, held_only: !this.withFree, page_size: 1000, page_token: '' };
+    // Closing, finishing or starting another listing replaces #changed, which ends this loop.
+    const changed = new Set();
+    this.#changed = changed;
+    const request = {
+      prefix: this.#prefix,
+      held_only: !this.withFree,
+      page_size: 1000,
+      page_token: '',
+    };
     while (changed === this.#changed) {
       const page = await get('v1/leases', request).catch((error) => {
         this.#interrupt(error);
-        return new Promise((resolve) => { setTimeout(resolve, RETRY_MS); });
+        return new Promise((resolve) => {
+          setTimeout(resolve, RETRY_MS);
+        });
       });
       if (page === undefined || changed !== this.#changed) continue;
+
       for (const lease of page.leases.filter(({ key }) => !changed.has(key))) {
         this.#put(this.#next, lease, page.now_ms);
         const row = this.#next.get(lease.key);
-        if (row !== undefined && lease.remaining_ms === 0) row.endedAt = -Infinity;
+        if (row !== undefined && lease.remaining_ms === 0) row.endedAt = LONG_AGO;
       }
+
       request.page_token = page.next_page_token;
       if (request.page_token === '' || this.#next.size >= MAX_LEASES) {
         this.#finishListing();
@@ -141,22 +176,30 @@ export class Leases {
     this.#handlers.onChange();
   }
 
+  /** Applies a message of the watch. */
   #take(message, isCurrent) {
-    if (message.reset && this.isListed) this.#next = new Rows(); // what is shown stays until then
+    // A reset begins a new listing. The old rows stay visible until that is complete.
+    if (message.reset && this.isListed) this.#next = new Rows();
     const rows = this.#next ?? this.#rows;
     for (const record of message.records) this.#put(rows, record, message.now_ms);
     for (const event of message.events) {
       this.#changed?.add(event.record.key);
       event.before = rows.get(event.record.key)?.owner;
-      if (event.event === 'retired') rows.delete(event.record.key);
-      else this.#put(rows, event.record, event.at_ms, event.event);
+      if (event.event === 'retired') {
+        rows.delete(event.record.key);
+      } else {
+        this.#put(rows, event.record, event.at_ms, event.event);
+      }
     }
+
     if (message.synced) {
-      for (const row of rows.inOrder()) { // no event follows for what ended meanwhile
-        if (row.session === '0' && row.until <= message.now_ms) row.endedAt ??= -Infinity;
+      for (const row of rows.inOrder()) {
+        // no event follows for what ended meanwhile
+        if (row.session === NO_SESSION && row.until <= message.now_ms) row.endedAt ??= LONG_AGO;
       }
       this.#finishListing();
     }
+
     if (message.position !== '') this.position = message.position;
     if (isCurrent && message.now_ms > 0) {
       this.clock.set(message.now_ms);
@@ -182,15 +225,28 @@ export class Leases {
       return;
     }
     if (old === undefined && rows.size >= MAX_LEASES) return;
+
     const isOver = event === 'expired' || (event !== undefined && record.lease_until_ms <= atMs);
+    const showsTtl = event === 'acquired' || event === 'renewed';
+    // The record of a renewal omits the attributes.
+    const omitsAttributes =
+      old?.epoch === record.epoch && Object.keys(record.attributes).length === 0;
     rows.set(record.key, {
-      owner: record.owner, epoch: record.epoch, until: record.lease_until_ms,
-      evicted: record.evicted, session: record.session, seenAt: performance.now(),
-      attributes: old?.epoch === record.epoch && Object.keys(record.attributes).length === 0 ? old.attributes : record.attributes, // a renewal has none
-      ttl: event === 'acquired' || event === 'renewed' ? record.lease_until_ms - atMs : old?.ttl ?? 0,
+      owner: record.owner,
+      epoch: record.epoch,
+      until: record.lease_until_ms, // on the cluster clock
+      evicted: record.evicted,
+      session: record.session,
+      attributes: omitsAttributes ? old.attributes : record.attributes,
+      ttl: showsTtl ? record.lease_until_ms - atMs : (old?.ttl ?? 0), // 0 if unknown
+      isRenewed: event === 'renewed',
+
+      // These times are on the browser's clock.
+      seenAt: performance.now(),
       endedAt: isOver ? performance.now() : undefined,
       grantedAt: event === 'acquired' ? performance.now() : old?.grantedAt,
-      isRenewed: event === 'renewed',
+
+      // leasesview.js caches these: the time that a full bar stands for, and the text to search.
       longest: undefined,
       text: event === 'renewed' ? old?.text : undefined,
     });
@@ -199,16 +255,21 @@ export class Leases {
   /** Returns the visible rows in key order, and deletes those that ended over LINGER_MS ago. */
   visible() {
     const since = performance.now() - LINGER_MS;
-    return this.#rows.inOrder().filter((row) => {
-      if (this.withFree || row.endedAt === undefined || row.endedAt > since) return true;
-      this.#rows.delete(row.key);
-      return false;
-    });
+    const visible = [];
+    for (const row of this.#rows.inOrder()) {
+      if (this.withFree || row.endedAt === undefined || row.endedAt > since) {
+        visible.push(row);
+      } else {
+        this.#rows.delete(row.key);
+      }
+    }
+    return visible;
   }
 
   /** The session that renews a lease, if it is known. Without renewals, row.session may be outdated. */
   sessionOf(row) {
-    return row.session === '0' || row.endedAt !== undefined || !this.hasRenewals ? undefined : this.sessions.get(row.session);
+    const isAttached = row.session !== NO_SESSION && row.endedAt === undefined;
+    return isAttached && this.hasRenewals ? this.sessions.get(row.session) : undefined;
   }
 
   /** The time left on a lease in milliseconds; null if unknown. */
@@ -216,8 +277,13 @@ export class Leases {
     if (row.endedAt !== undefined) return 0;
     if (!this.hasRenewals && !row.evicted) return null; // it may have been renewed
     if (this.clock.age === Infinity) return null; // the clock arrives with the end of the listing
+
+    // A missing session has expired, unless it is newer than the latest poll.
     const session = this.sessionOf(row);
-    if (row.session !== '0' && session === undefined && this.sessions.polledAt < row.seenAt) return null; // else it has expired
-    return Math.max(Math.max(row.until, session?.until ?? 0) - this.clock.now(), 0);
+    const isSessionMissing = row.session !== NO_SESSION && session === undefined;
+    if (isSessionMissing && this.sessions.polledAt < row.seenAt) return null;
+
+    const until = Math.max(row.until, session?.until ?? 0);
+    return Math.max(until - this.clock.now(), 0);
   }
 }

@@ -9,12 +9,17 @@ import { Table } from './table.js';
 /** With this much time left, a lease not seen to renew is expiring, regardless of its TTL. */
 const SOON_MS = 3000;
 
-function isSoon(leases, row) {
+/** Whether a lease is running out, because it was evicted or its renewal is overdue. */
+function isExpiring(leases, row) {
   const session = leases.sessionOf(row);
   // As of the poll, because the session may have been renewed since.
-  if (session !== undefined) return Math.max(row.until, session.until) - session.atMs < session.ttl * SOON;
+  if (session !== undefined) {
+    return Math.max(row.until, session.until) - session.atMs < session.ttl * SOON;
+  }
   const left = leases.left(row);
-  return row.endedAt === undefined && left !== null && (row.evicted || left < Math.max(row.ttl * SOON, row.isRenewed ? 0 : SOON_MS));
+  if (row.endedAt !== undefined || left === null) return false;
+  const threshold = Math.max(row.ttl * SOON, row.isRenewed ? 0 : SOON_MS);
+  return row.evicted || left < threshold;
 }
 
 /** The most characters at the end of a name that stay visible. */
@@ -41,7 +46,9 @@ export const keyCell = nameCell((row) => row.key);
 
 const bar = () => h('span', { class: 'bar', 'aria-hidden': 'true' }, h('i'));
 
-const setBar = (element, share) => { element.firstChild.style.transform = `scaleX(${share.toFixed(2)})`; };
+const setBar = (element, share) => {
+  element.firstChild.style.transform = `scaleX(${share.toFixed(2)})`;
+};
 
 /**
  * A cell for the time left. While renewals arrive on time, it is steady and shows the TTL, so that only
@@ -53,33 +60,50 @@ const leftCell = (leases) => ({
     const left = leases().left(row);
     const session = leases().sessionOf(row);
     const ttl = session?.ttl ?? row.ttl;
-    const renewing = (row.session === '0' ? row.isRenewed : session !== undefined) && row.endedAt === undefined && !isSoon(leases(), row);
+    const hasRenewals = row.session === '0' ? row.isRenewed : session !== undefined;
+    const renewing = hasRenewals && row.endedAt === undefined && !isExpiring(leases(), row);
+
     // A listing has no TTL, so the bar then starts from the time left when it was first drawn.
     row.longest = Math.max(row.longest ?? 1, ttl, left);
     cell.firstChild.hidden = left === null;
     setBar(cell.firstChild, renewing ? 1 : Math.max(left, 0) / row.longest);
+
     let text = left === null ? 'held' : duration(left);
     if (renewing) text = `renewing, TTL ${duration(ttl)}`;
-    if (row.endedAt !== undefined) text = 'free';
-    else if (row.evicted) text = `evicted, ${text}`;
+    if (row.endedAt !== undefined) {
+      text = 'free';
+    } else if (row.evicted) {
+      text = `evicted, ${text}`;
+    }
     setText(cell.lastChild, text);
   },
 });
 
 export const textCell = (read) => ({ fill: (cell, row) => setText(cell, read(row)) });
 
-const attributesText = (attributes) => Object.entries(attributes).map(([name, value]) => `${name}=${value}`).join('  ');
+const attributesText = (attributes) =>
+  Object.entries(attributes)
+    .map(([name, value]) => `${name}=${value}`)
+    .join('  ');
 
-/** The groupings, by the route's "by" parameter. */
+/**
+ * The groupings, by the route's "by" parameter. of(row, prefix) returns the group of a lease, and
+ * open(group) the route that lists a group. One column counts the distinct values of otherOf(row).
+ */
 const groupings = {
   prefixes: {
-    title: 'Prefix', other: ['Owners', (row) => row.owner],
+    title: 'Prefix',
+    otherTitle: 'Owners',
+    otherOf: (row) => row.owner,
     of: (row, prefix) => row.key.slice(0, row.key.indexOf('/', prefix.length) + 1) || '(no slash)',
     open: (group) => (group.id === '(no slash)' ? { by: '' } : { by: '', prefix: group.id }),
   },
   owners: {
-    title: 'Owner', other: ['Prefixes', (row) => row.key.slice(0, row.key.indexOf('/') + 1)],
-    of: (row) => row.owner, open: (group) => ({ by: '', find: `owner:${group.id}` }),
+    title: 'Owner',
+    otherTitle: 'Prefixes',
+    otherOf: (row) => row.key.slice(0, row.key.indexOf('/') + 1),
+    of: (row) => row.owner,
+    open: (group) => ({ by: '', find: `owner:${group.id}` }),
   },
 };
 
@@ -89,10 +113,13 @@ function grouped(rows, grouping, leases, prefix) {
   for (const row of rows) {
     const id = grouping.of(row, prefix);
     let group = groups.get(id);
-    if (group === undefined) groups.set(id, group = { id, leases: 0, soon: 0, others: new Set() });
+    if (group === undefined) {
+      group = { id, leases: 0, soon: 0, others: new Set() };
+      groups.set(id, group);
+    }
     group.leases++;
-    group.others.add(grouping.other[1](row));
-    if (isSoon(leases, row)) group.soon++;
+    group.others.add(grouping.otherOf(row));
+    if (isExpiring(leases, row)) group.soon++;
   }
   const sorted = [...groups.values()].sort((a, b) => b.leases - a.leases || (a.id < b.id ? -1 : 1));
   for (const group of sorted) group.share = group.leases / sorted[0].leases;
@@ -102,10 +129,13 @@ function grouped(rows, grouping, leases, prefix) {
 /** Filters rows by a search text. "owner:NAME" matches that owner exactly. */
 export function found(rows, find) {
   if (find === '') return rows;
-  if (find.startsWith('owner:')) return rows.filter((row) => row.owner === find.slice('owner:'.length));
+  if (find.startsWith('owner:')) {
+    return rows.filter((row) => row.owner === find.slice('owner:'.length));
+  }
   const wanted = find.toLowerCase();
   return rows.filter((row) => {
-    row.text ??= `${row.key}\n${row.owner}\n${row.from ?? ''}\n${attributesText(row.attributes ?? {})}`.toLowerCase();
+    row.text ??=
+      `${row.key}\n${row.owner}\n${row.from ?? ''}\n${attributesText(row.attributes ?? {})}`.toLowerCase();
     return row.text.includes(wanted);
   });
 }
@@ -113,20 +143,45 @@ export function found(rows, find) {
 /** The search field of a view, which edits the route's "find" parameter. */
 export function findField(label, attributes = {}) {
   const placeholder = matchMedia('(max-width: 900px)').matches ? 'Find' : label;
-  return h('input', { type: 'search', id: 'find', placeholder, 'aria-label': label, spellcheck: 'false', autocomplete: 'off', input: (event) => adjust({ find: event.target.value }), ...attributes });
+  return h('input', {
+    type: 'search',
+    id: 'find',
+    placeholder,
+    'aria-label': label,
+    spellcheck: 'false',
+    autocomplete: 'off',
+    input: (event) => adjust({ find: event.target.value }),
+    ...attributes,
+  });
 }
 
 /** The field that edits the route's "prefix" parameter, which limits what the page reads. */
 export function prefixField() {
-  return h('input', { type: 'search', id: 'prefix', placeholder: 'Prefix', 'aria-label': 'Key prefix', spellcheck: 'false', autocomplete: 'off', change: (event) => go({ prefix: event.target.value }) });
+  return h('input', {
+    type: 'search',
+    id: 'prefix',
+    placeholder: 'Prefix',
+    'aria-label': 'Key prefix',
+    spellcheck: 'false',
+    autocomplete: 'off',
+    change: (event) => go({ prefix: event.target.value }),
+  });
 }
 
 /** A segmented control made of radio buttons. */
 export function choice(label, name, options, onChange) {
-  const inputs = options.map(([value, text, title]) => h('label', { title },
-    h('input', { type: 'radio', name, value, change: () => onChange(value) }), h('span', {}, text)));
+  const inputs = options.map(([value, text, title]) =>
+    h(
+      'label',
+      { title },
+      h('input', { type: 'radio', name, value, change: () => onChange(value) }),
+      h('span', {}, text),
+    ),
+  );
   const element = h('fieldset', { class: 'choice-bar' }, h('legend', {}, label), inputs);
-  const set = (value) => { for (const input of element.querySelectorAll('input')) input.checked = input.value === value; };
+  const set = (value) => {
+    for (const input of element.querySelectorAll('input')) input.checked = input.value === value;
+  };
   return { element, set };
 }
 
@@ -141,21 +196,58 @@ export class LeasesView {
   #empty = h('div', { class: 'empty', hidden: true });
   #find = findField('Find a key, owner or attribute', { keydown: (event) => this.#press(event) });
   #prefix = prefixField();
-  #bySwitch = choice('Group by', 'by', [['', 'Keys'], ['prefixes', 'Prefixes'], ['owners', 'Owners']], (by) => go({ by }));
-  #showSwitch = choice('Show', 'show', [['', 'Held'], ['soon', 'Expiring', 'Leases with an overdue renewal, and evicted leases'], ['all', 'All']], (show) => go({ show }));
+  #bySwitch = choice(
+    'Group by',
+    'by',
+    [
+      ['', 'Keys'],
+      ['prefixes', 'Prefixes'],
+      ['owners', 'Owners'],
+    ],
+    (by) => go({ by }),
+  );
+  #showSwitch = choice(
+    'Show',
+    'show',
+    [
+      ['', 'Held'],
+      ['soon', 'Expiring', 'Leases with an overdue renewal, and evicted leases'],
+      ['all', 'All'],
+    ],
+    (show) => go({ show }),
+  );
 
   constructor(leases) {
     this.#leases = leases;
-    this.element = h('section', { class: 'view leases', 'aria-label': 'Leases' },
-      h('div', { class: 'tools' }, this.#find, this.#prefix, this.#bySwitch.element, this.#showSwitch.element, this.#status), this.#holder);
+    this.element = h(
+      'section',
+      { class: 'view leases', 'aria-label': 'Leases' },
+      h(
+        'div',
+        { class: 'tools' },
+        this.#find,
+        this.#prefix,
+        this.#bySwitch.element,
+        this.#showSwitch.element,
+        this.#status,
+      ),
+      this.#holder,
+    );
   }
 
-  focus() { this.#find.focus(); this.#find.select(); }
+  focus() {
+    this.#find.focus();
+    this.#find.select();
+  }
 
-  close() { this.#table?.close(); }
+  close() {
+    this.#table?.close();
+  }
 
   /** Redraws the countdowns. */
-  tick() { this.#table?.draw(); }
+  tick() {
+    this.#table?.draw();
+  }
 
   /** Renders the leases for the current route. */
   update() {
@@ -165,13 +257,17 @@ export class LeasesView {
     if (document.activeElement !== this.#prefix) this.#prefix.value = prefix;
     this.#bySwitch.set(by);
     this.#showSwitch.set(show);
+
     const leases = this.#leases();
     let rows = found(leases.visible(), find);
-    if (show === 'soon') rows = rows.filter((row) => isSoon(leases, row));
+    if (show === 'soon') rows = rows.filter((row) => isExpiring(leases, row));
     this.#showCount(rows, leases);
-    if (by in groupings) rows = grouped(rows, groupings[by], leases, prefix);
-    else if (show === 'soon') rows.sort((a, b) => leases.left(a) - leases.left(b));
-    this.#explain(rows, leases);
+    if (by in groupings) {
+      rows = grouped(rows, groupings[by], leases, prefix);
+    } else if (show === 'soon') {
+      rows.sort((a, b) => leases.left(a) - leases.left(b));
+    }
+    this.#explainIfEmpty(rows, leases);
     this.#table.show(rows, key);
   }
 
@@ -184,57 +280,111 @@ export class LeasesView {
 
   #keyTable() {
     return new Table({
-      label: 'Leases', kind: 'by-key', open: (row) => go({ key: row.key }),
+      label: 'Leases',
+      kind: 'by-key',
+      open: (row) => go({ key: row.key }),
       mark: (row) => {
         if (row.endedAt !== undefined) return 'free';
         const isNew = performance.now() - row.grantedAt < 2000;
-        return `${isSoon(this.#leases(), row) ? 'soon' : ''}${isNew ? ' new' : ''}`;
+        return `${isExpiring(this.#leases(), row) ? 'soon' : ''}${isNew ? ' new' : ''}`;
       },
       columns: [
         { name: 'key', title: 'Key', ...keyCell },
         { name: 'owner', title: 'Owner', ...nameCell((row) => row.owner) },
         { name: 'epoch', title: 'Epoch', ...textCell((row) => row.epoch) },
         { name: 'left', title: 'Time left', ...leftCell(this.#leases) },
-        { name: 'attributes', title: 'Attributes', ...textCell((row) => attributesText(row.attributes)) },
+        {
+          name: 'attributes',
+          title: 'Attributes',
+          ...textCell((row) => attributesText(row.attributes)),
+        },
       ],
     });
   }
 
   #groupTable(grouping) {
     return new Table({
-      label: `Leases by ${grouping.title.toLowerCase()}`, kind: 'by-group', open: (group) => go(grouping.open(group)),
+      label: `Leases by ${grouping.title.toLowerCase()}`,
+      kind: 'by-group',
+      open: (group) => go(grouping.open(group)),
       columns: [
         { name: 'group', title: grouping.title, ...nameCell((group) => group.id) },
         { name: 'number', title: 'Leases', ...textCell((group) => count(group.leases)) },
-        { name: 'share', title: 'Relative size', make: (cell) => cell.append(bar()), fill: (cell, group) => setBar(cell.firstChild, group.share) },
-        { name: 'number others', title: grouping.other[0], ...textCell((group) => count(group.others.size)) },
-        { name: 'number late', title: 'Expiring', ...textCell((group) => (group.soon > 0 ? count(group.soon) : '–')) },
+        {
+          name: 'share',
+          title: 'Relative size',
+          make: (cell) => cell.append(bar()),
+          fill: (cell, group) => setBar(cell.firstChild, group.share),
+        },
+        {
+          name: 'number others',
+          title: grouping.otherTitle,
+          ...textCell((group) => count(group.others.size)),
+        },
+        {
+          name: 'number late',
+          title: 'Expiring',
+          ...textCell((group) => (group.soon > 0 ? count(group.soon) : '–')),
+        },
       ],
     });
   }
 
   #showCount(rows, leases) {
-    let text = leases.isListed ? counted(rows.length, 'lease') : `loading, ${counted(rows.length, 'lease')} so far`;
-    if (leases.isFull) text += `, the first ${count(MAX_LEASES)} only: filter by prefix`;
-    else if (!leases.hasRenewals) text += '; filter by prefix to see the time left';
+    let text = leases.isListed
+      ? counted(rows.length, 'lease')
+      : `loading, ${counted(rows.length, 'lease')} so far`;
+    if (leases.isFull) {
+      text += `, the first ${count(MAX_LEASES)} only: filter by prefix`;
+    } else if (!leases.hasRenewals) {
+      text += '; filter by prefix to see the time left';
+    }
     setText(this.#status, text);
   }
 
-  #explain(rows, leases) {
+  #explainIfEmpty(rows, leases) {
     this.#empty.hidden = rows.length > 0 || !leases.isListed;
     if (this.#empty.hidden) return;
     const { find, prefix, show } = route();
     const key = find || prefix;
-    if (key === '' && show === 'soon') this.#empty.replaceChildren(h('p', {}, 'No leases are about to expire.'));
-    else if (key === '') this.#empty.replaceChildren(h('p', {}, 'No leases are held. To acquire one, run:'), h('pre', {}, 'leasenode acquire orders/7 --owner worker-1 --ttl 1m'));
-    else this.#empty.replaceChildren(h('p', {}, 'No matching leases.'), h('p', {}, h('button', { type: 'button', click: () => go({ key }) }, `Show details for key ${key}`)));
+    if (key === '' && show === 'soon') {
+      this.#empty.replaceChildren(h('p', {}, 'No leases are about to expire.'));
+    } else if (key === '') {
+      this.#empty.replaceChildren(
+        h('p', {}, 'No leases are held. To acquire one, run:'),
+        h('pre', {}, 'leasenode acquire orders/7 --owner worker-1 --ttl 1m'),
+      );
+    } else {
+      this.#empty.replaceChildren(
+        h('p', {}, 'No matching leases.'),
+        h(
+          'p',
+          {},
+          h('button', { type: 'button', click: () => go({ key }) }, `Show details for key ${key}`),
+        ),
+      );
+    }
   }
 
   #press(event) {
-    if (event.key === 'ArrowDown') this.#table.element.focus();
-    else if (event.key === 'Enter' && (this.#leases().get(this.#find.value) !== undefined || !this.#empty.hidden)) go({ key: this.#find.value });
-    else if (event.key === 'Enter') this.#table.element.focus();
-    else return;
+    if (event.key === 'ArrowDown') {
+      this.#table.element.focus();
+    } else if (event.key === 'Enter') {
+      this.#submitSearch();
+    } else {
+      return;
+    }
     event.preventDefault();
+  }
+
+  /** Opens the search text as a key if it is one, or if nothing matches. */
+  #submitSearch() {
+    const isKey = this.#leases().get(this.#find.value) !== undefined;
+    const hasNoMatches = !this.#empty.hidden;
+    if (isKey || hasNoMatches) {
+      go({ key: this.#find.value });
+    } else {
+      this.#table.element.focus();
+    }
   }
 }

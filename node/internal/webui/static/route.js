@@ -2,17 +2,27 @@
 
 /** Returns {view, prefix, find, by, show, key, events}. Missing parameters are ''. */
 export function route() {
+  // The fragment is "#/VIEW?PARAMETERS". Split it at the first "?".
   const [path, search = ''] = location.hash.replace(/^#\/?/, '').split(/\?(.*)/s);
   const parameters = new URLSearchParams(search);
   const read = (name) => parameters.get(name) ?? '';
-  return { view: path || 'leases', prefix: read('prefix'), find: read('find'), by: read('by'), show: read('show'), key: read('key'), events: read('events') };
+  return {
+    view: path || 'leases',
+    prefix: read('prefix'),
+    find: read('find'),
+    by: read('by'),
+    show: read('show'),
+    key: read('key'),
+    events: read('events'),
+  };
 }
 
 /** Returns the current fragment with changes applied. */
 export function address(changes) {
   const { view, ...parameters } = { ...route(), ...changes };
   const set = Object.entries(parameters).filter(([, value]) => value !== '');
-  return `#/${view}${set.length > 0 ? `?${new URLSearchParams(set)}` : ''}`;
+  if (set.length === 0) return `#/${view}`;
+  return `#/${view}?${new URLSearchParams(set)}`;
 }
 
 /** Navigates to address(changes), adding a history entry. */

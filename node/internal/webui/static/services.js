@@ -35,7 +35,9 @@ export function replicasOf(members, leases) {
       state: stateOf(member, report),
     });
   }
-  return replicas.sort((a, b) => a.service.localeCompare(b.service) || a.owner.localeCompare(b.owner));
+  return replicas.sort(
+    (a, b) => a.service.localeCompare(b.service) || a.owner.localeCompare(b.owner),
+  );
 }
 
 function countTenantsByOwner(leases) {

@@ -44,9 +44,15 @@ export class ServicesView {
     this.element = h('section', { class: 'view', 'aria-label': 'Services' }, tools, content);
   }
 
-  focus() { this.#find.focus(); this.#find.select(); }
+  focus() {
+    this.#find.focus();
+    this.#find.select();
+  }
 
-  close() { this.#members?.close(); this.#table.close(); }
+  close() {
+    this.#members?.close();
+    this.#table.close();
+  }
 
   /** This view has no countdowns to redraw. */
   tick() {}
@@ -64,11 +70,15 @@ export class ServicesView {
     this.#table.show(rows, null);
 
     const error = this.#members.interruption;
-    if (error) setText(this.#count, `Cannot list replicas: ${error.message}`);
-    else setText(this.#count, isLoaded ? summaryOf(rows, leases) : 'Loading…');
+    if (error) {
+      setText(this.#count, `Cannot list replicas: ${error.message}`);
+    } else {
+      setText(this.#count, isLoaded ? summaryOf(rows, leases) : 'Loading…');
+    }
 
     const isFiltered = find !== '' || prefix !== '';
-    const noServices = 'No services. Each "leasenode proxy" appears here once its application is healthy.';
+    const noServices =
+      'No services. Each "leasenode proxy" appears here once its application is healthy.';
     setText(this.#empty.firstChild, isFiltered ? 'No matching replicas.' : noServices);
     this.#empty.hidden = rows.length > 0 || !isLoaded;
   }
@@ -77,7 +87,10 @@ export class ServicesView {
     if (prefix === this.#watchedPrefix) return;
     this.#watchedPrefix = prefix;
     this.#members?.close();
-    this.#members = new Leases({ prefix, withFree: false }, { onEvents: () => {}, onChange: this.#onChange });
+    this.#members = new Leases(
+      { prefix, withFree: false },
+      { onEvents: () => {}, onChange: this.#onChange },
+    );
   }
 }
 
@@ -89,7 +102,13 @@ function matches({ service, owner, address }, find) {
 function summaryOf(replicas, leases) {
   const services = new Set(replicas.map((replica) => replica.service));
   const tenants = replicas.reduce((sum, replica) => sum + replica.tenants, 0);
-  const totals = [counted(services.size, 'service'), counted(replicas.length, 'replica'), counted(tenants, 'tenant')].join(', ');
-  if (leases.isFull) return `${totals} among the first ${count(MAX_LEASES)} leases: filter by prefix`;
+  const totals = [
+    counted(services.size, 'service'),
+    counted(replicas.length, 'replica'),
+    counted(tenants, 'tenant'),
+  ].join(', ');
+  if (leases.isFull) {
+    return `${totals} among the first ${count(MAX_LEASES)} leases: filter by prefix`;
+  }
   return totals;
 }

@@ -20,14 +20,21 @@ export class Sessions {
   polledAt = -Infinity;
   #byId = new Map();
   #key;
-  #due = 0; // Infinity during a poll
+  #due = 0; // when to poll next; Infinity during a poll
 
-  constructor(key = '') { this.#key = key; }
+  constructor(key = '') {
+    this.#key = key;
+  }
 
-  get(id) { return this.#read().get(id); }
+  get(id) {
+    return this.#read().get(id);
+  }
 
-  all() { return [...this.#read().values()]; }
+  all() {
+    return [...this.#read().values()];
+  }
 
+  /** Returns the known sessions, and starts a poll in the background if one is due. */
   #read() {
     if (performance.now() >= this.#due) this.#poll();
     return this.#byId;
@@ -39,11 +46,13 @@ export class Sessions {
     try {
       const pages = await (this.#key === '' ? readAll() : readOfKey(this.#key));
       this.#byId = new Map(pages.flat().map((session) => [session.id, session]));
-      [this.error, this.polledAt] = [null, began];
+      this.error = null;
+      this.polledAt = began;
       this.#due = performance.now() + pages.length * READ_MS;
     } catch (error) {
       this.#byId = new Map();
-      [this.error, this.polledAt] = [error, -Infinity];
+      this.error = error;
+      this.polledAt = -Infinity;
       this.#due = performance.now() + (error.isFinal ? DENIED_MS : READ_MS);
     }
   }
@@ -54,7 +63,17 @@ async function readAll() {
   let after = '0';
   do {
     const page = await get('v1/sessions', { after, page_size: 1000 });
-    pages.push(page.sessions.map((s) => ({ id: s.session, owner: s.owner, identity: s.identity, leases: Number(s.leases), ttl: s.ttl_ms, until: s.until_ms, atMs: page.now_ms })));
+    pages.push(
+      page.sessions.map((s) => ({
+        id: s.session,
+        owner: s.owner,
+        identity: s.identity,
+        leases: Number(s.leases),
+        ttl: s.ttl_ms,
+        until: s.until_ms,
+        atMs: page.now_ms,
+      })),
+    );
     after = page.next;
   } while (after !== '0');
   return pages;

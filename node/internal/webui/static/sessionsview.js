@@ -8,7 +8,15 @@ import { Table } from './table.js';
 
 const left = (session) => session.until - session.atMs;
 
-const isSoon = (session) => left(session) < session.ttl * SOON;
+const isExpiring = (session) => left(session) < session.ttl * SOON;
+
+function leftText(session) {
+  return isExpiring(session) ? duration(left(session)) : `renewing, TTL ${duration(session.ttl)}`;
+}
+
+function matches({ id, owner, identity }, find) {
+  return find === '' || `${id}\n${owner}\n${identity}`.toLowerCase().includes(find.toLowerCase());
+}
 
 /** The view. sessions() returns the current Sessions. */
 export class SessionsView {
@@ -18,38 +26,60 @@ export class SessionsView {
   #count = h('p', { class: 'count' });
   #empty = h('div', { class: 'empty', hidden: true }, h('p', {}));
   #table = new Table({
-    label: 'Sessions', kind: 'by-session', open: (row) => go({ view: 'leases', find: `owner:${row.owner}` }),
-    mark: (row) => (isSoon(row) ? 'soon' : ''),
+    label: 'Sessions',
+    kind: 'by-session',
+    open: (row) => go({ view: 'leases', find: `owner:${row.owner}` }),
+    mark: (row) => (isExpiring(row) ? 'soon' : ''),
     columns: [
       { name: 'key', title: 'Session', ...textCell((row) => row.id) },
       { name: 'owner', title: 'Owner', ...nameCell((row) => row.owner) },
       { name: 'number', title: 'Leases', ...textCell((row) => count(row.leases)) },
-      { name: 'left', title: 'Time left', ...textCell((row) => (isSoon(row) ? duration(left(row)) : `renewing, TTL ${duration(row.ttl)}`)) },
+      { name: 'left', title: 'Time left', ...textCell(leftText) },
       { name: 'identity', title: 'Identity', ...textCell((row) => row.identity || '–') },
     ],
   });
 
   constructor(sessions) {
     this.#sessions = sessions;
-    this.element = h('section', { class: 'view', 'aria-label': 'Sessions' },
-      h('div', { class: 'tools' }, this.#find, this.#count), h('div', { class: 'holder' }, this.#table.element, this.#empty));
+    this.element = h(
+      'section',
+      { class: 'view', 'aria-label': 'Sessions' },
+      h('div', { class: 'tools' }, this.#find, this.#count),
+      h('div', { class: 'holder' }, this.#table.element, this.#empty),
+    );
   }
 
-  focus() { this.#find.focus(); this.#find.select(); }
+  focus() {
+    this.#find.focus();
+    this.#find.select();
+  }
 
-  close() { this.#table.close(); }
+  close() {
+    this.#table.close();
+  }
 
-  tick() { this.update(); }
+  tick() {
+    this.update();
+  }
 
   update() {
     const { find } = route();
     if (this.#find.value !== find) this.#find.value = find;
     const sessions = this.#sessions();
-    const rows = sessions.all().filter((row) => find === '' || `${row.id}\n${row.owner}\n${row.identity}`.toLowerCase().includes(find.toLowerCase()));
+    const rows = sessions.all().filter((row) => matches(row, find));
+
     const isLoaded = sessions.polledAt > -Infinity;
-    if (sessions.error !== null) setText(this.#count, `Cannot list sessions: ${sessions.error.message}`);
-    else setText(this.#count, isLoaded ? counted(rows.length, 'session') : 'Loading…');
-    setText(this.#empty.firstChild, find === '' ? 'No sessions. A holder opens one to renew its leases automatically.' : 'No matching sessions.');
+    if (sessions.error !== null) {
+      setText(this.#count, `Cannot list sessions: ${sessions.error.message}`);
+    } else {
+      setText(this.#count, isLoaded ? counted(rows.length, 'session') : 'Loading…');
+    }
+    setText(
+      this.#empty.firstChild,
+      find === ''
+        ? 'No sessions. A holder opens one to renew its leases automatically.'
+        : 'No matching sessions.',
+    );
     this.#empty.hidden = rows.length > 0 || !isLoaded;
     this.#table.show(rows, null);
   }

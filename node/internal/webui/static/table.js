@@ -4,7 +4,13 @@ import { h } from './dom.js';
 /** Rows drawn above and below what is seen, so that scrolling does not show gaps. */
 const MARGIN = 6;
 
-let tables = 0;
+let tableCount = 0;
+
+/** Returns a unique prefix for the IDs of a table's elements. */
+function newTableName() {
+  tableCount++;
+  return `t${tableCount}`;
+}
 
 /**
  * A table of rows {id, ...}. A column is {name, title, make(cell), fill(cell, row)}: make
@@ -16,27 +22,44 @@ export class Table {
   #columns;
   #open;
   #mark;
-  #name = `t${++tables}`;
+  #name = newTableName();
   #body = h('div', { role: 'rowgroup', class: 'rows' });
-  #pool = [];
+  #pool = []; // the lines, each {element, cells, row}, which are reused for the rows in view
   #rows = [];
-  #activeId = null;
-  #selectedId = null;
+  #activeId = null; // the row with the keyboard cursor
+  #selectedId = null; // the row whose details are open
   #wantedId = null; // selected, and to be scrolled to once it is there
-  #height = 0;
+  #height = 0; // of a row, in pixels; 0 until it is measured
   #frame = 0;
-  #resizes = new ResizeObserver(() => { this.#height = 0; this.draw(); });
+  #resizes = new ResizeObserver(() => {
+    this.#height = 0;
+    this.draw();
+  });
 
   constructor({ label, kind, columns, open, mark = () => '' }) {
     this.#columns = columns;
     this.#open = open;
     this.#mark = mark;
-    const head = h('div', { role: 'row', class: 'row head', 'aria-rowindex': 1 },
-      columns.map((column) => h('div', { role: 'columnheader', class: column.name }, column.title)));
-    this.element = h('div', {
-      role: 'grid', class: `table ${kind}`, tabindex: 0, 'aria-label': label,
-      scroll: () => this.draw(), keydown: (event) => this.#press(event), focus: () => this.draw(), blur: () => this.draw(),
-    }, h('div', { role: 'rowgroup', class: 'heads' }, head), this.#body);
+    const head = h(
+      'div',
+      { role: 'row', class: 'row head', 'aria-rowindex': 1 },
+      columns.map((column) => h('div', { role: 'columnheader', class: column.name }, column.title)),
+    );
+    this.element = h(
+      'div',
+      {
+        role: 'grid',
+        class: `table ${kind}`,
+        tabindex: 0,
+        'aria-label': label,
+        scroll: () => this.draw(),
+        keydown: (event) => this.#press(event),
+        focus: () => this.draw(),
+        blur: () => this.draw(),
+      },
+      h('div', { role: 'rowgroup', class: 'heads' }, head),
+      this.#body,
+    );
     this.#resizes.observe(this.element);
   }
 
@@ -66,40 +89,61 @@ export class Table {
     this.#body.hidden = this.#rows.length === 0;
     this.#body.style.height = `${this.#rows.length * height}px`;
     if (this.#wantedId) this.#reveal();
+
     const first = Math.max(Math.floor(this.element.scrollTop / height) - MARGIN, 0);
-    const last = Math.min(Math.ceil((this.element.scrollTop + this.element.clientHeight) / height) + MARGIN, this.#rows.length);
+    const last = Math.min(
+      Math.ceil((this.element.scrollTop + this.element.clientHeight) / height) + MARGIN,
+      this.#rows.length,
+    );
     let active = null;
     for (let i = 0; i < Math.max(last - first, this.#pool.length); i++) {
-      const line = this.#pool[i] ?? this.#grow();
+      if (i === this.#pool.length) this.#addLine();
+      const line = this.#pool[i];
       line.element.hidden = first + i >= last;
       if (line.element.hidden) continue;
       this.#fill(line, first + i);
       if (line.row.id === this.#activeId) active = line.element.id;
     }
-    if (active === null) this.element.removeAttribute('aria-activedescendant');
-    else this.element.setAttribute('aria-activedescendant', active);
+
+    if (active === null) {
+      this.element.removeAttribute('aria-activedescendant');
+    } else {
+      this.element.setAttribute('aria-activedescendant', active);
+    }
   }
 
+  /** Scrolls the selected row to the middle, unless it is already in view. */
   #reveal() {
     const index = this.#rows.findIndex((row) => row.id === this.#wantedId);
     if (index < 0) return;
     this.#wantedId = null;
     const { scrollTop, clientHeight } = this.element;
     const top = index * this.#height;
-    if (top < scrollTop || top > scrollTop + clientHeight - 3 * this.#height) this.element.scrollTop = top - Math.floor(clientHeight / this.#height / 2) * this.#height;
+    const isOutOfView = top < scrollTop || top > scrollTop + clientHeight - 3 * this.#height;
+    if (isOutOfView) {
+      const rowsAbove = Math.floor(clientHeight / this.#height / 2);
+      this.element.scrollTop = top - rowsAbove * this.#height;
+    }
   }
 
-  #grow() {
+  #addLine() {
     const cells = this.#columns.map((column) => {
       const cell = h('div', { role: 'gridcell', class: column.name });
       column.make?.(cell);
       return cell;
     });
     const line = { cells, row: null };
-    line.element = h('div', { role: 'row', id: `${this.#name}-${this.#pool.length}`, click: () => this.#choose(line.row) }, cells);
+    line.element = h(
+      'div',
+      {
+        role: 'row',
+        id: `${this.#name}-${this.#pool.length}`,
+        click: () => this.#choose(line.row),
+      },
+      cells,
+    );
     this.#pool.push(line);
     this.#body.append(line.element);
-    return line;
   }
 
   #fill(line, index) {
@@ -110,7 +154,7 @@ export class Table {
     const isActive = row.id === this.#activeId && document.activeElement === this.element;
     const names = `row ${this.#mark(row)}${isActive ? ' active' : ''}`;
     if (element.className !== names) element.className = names;
-    element.setAttribute('aria-rowindex', index + 2);
+    element.setAttribute('aria-rowindex', index + 2); // it counts from 1, and includes the header
     element.setAttribute('aria-selected', row.id === this.#selectedId);
     this.#columns.forEach((column, i) => column.fill(line.cells[i], row));
   }
@@ -122,13 +166,29 @@ export class Table {
   }
 
   #press(event) {
-    if (event.ctrlKey || event.metaKey || event.altKey || this.#rows.length === 0) return;
+    const hasModifier = event.ctrlKey || event.metaKey || event.altKey;
+    if (hasModifier || this.#rows.length === 0) return;
+
     const page = Math.max(Math.floor(this.element.clientHeight / this.#height) - 2, 1);
-    const steps = { ArrowDown: 1, j: 1, ArrowUp: -1, k: -1, PageDown: page, PageUp: -page, Home: -Infinity, End: Infinity };
-    const at = this.#rows.findIndex((row) => row.id === this.#activeId);
-    if (event.key === 'Enter' && at >= 0) this.#open(this.#rows[at]);
-    else if (event.key in steps) this.#move(Math.min(Math.max(at + steps[event.key], 0), this.#rows.length - 1)); // at is -1 before the first
-    else return;
+    const steps = {
+      ArrowDown: 1,
+      j: 1,
+      ArrowUp: -1,
+      k: -1,
+      PageDown: page,
+      PageUp: -page,
+      Home: -Infinity,
+      End: Infinity,
+    };
+    const at = this.#rows.findIndex((row) => row.id === this.#activeId); // -1 if none is active
+    if (event.key === 'Enter' && at >= 0) {
+      this.#open(this.#rows[at]);
+    } else if (event.key in steps) {
+      const target = at + steps[event.key];
+      this.#move(Math.min(Math.max(target, 0), this.#rows.length - 1));
+    } else {
+      return;
+    }
     event.preventDefault();
   }
 
@@ -137,8 +197,11 @@ export class Table {
     this.#activeId = this.#rows[index].id;
     const top = index * this.#height;
     const visibleHeight = this.element.clientHeight - this.#body.offsetTop - this.#height;
-    if (top < this.element.scrollTop) this.element.scrollTop = top;
-    else if (top > this.element.scrollTop + visibleHeight) this.element.scrollTop = top - visibleHeight;
+    if (top < this.element.scrollTop) {
+      this.element.scrollTop = top;
+    } else if (top > this.element.scrollTop + visibleHeight) {
+      this.element.scrollTop = top - visibleHeight;
+    }
     this.draw();
   }
 }

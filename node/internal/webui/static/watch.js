@@ -5,7 +5,8 @@ import { get, identity, query, Rejection, rejectionOf } from './api.js';
 const SILENCE_MS = 10_000;
 
 /** The initial and maximum backoff. */
-const RETRY_MS = [250, 2000];
+const MIN_BACKOFF_MS = 250;
+const MAX_BACKOFF_MS = 2000;
 
 /** The longest interval between clock entries in the log while leases are held. */
 const TICK_MS = 2000;
@@ -26,13 +27,17 @@ async function* eventsOf(body) {
   let event = { type: 'message', id: undefined, data: '' };
   for (let chunk = await reader.read(); !chunk.done; chunk = await reader.read()) {
     const lines = (rest + chunk.value).split('\n');
-    rest = lines.pop();
+    rest = lines.pop(); // an incomplete line
     for (const line of lines) {
+      // A line is "FIELD: TEXT", and an empty one ends the event.
       const [, field, text] = /^([^:]*):? ?(.*)$/s.exec(line);
-      if (field === 'data') event.data += text;
-      else if (field === 'event') event.type = text;
-      else if (field === 'id') event.id = text;
-      else if (line === '') {
+      if (field === 'data') {
+        event.data += text;
+      } else if (field === 'event') {
+        event.type = text;
+      } else if (field === 'id') {
+        event.id = text;
+      } else if (line === '') {
         if (event.data !== '') yield event;
         event = { type: 'message', id: undefined, data: '' };
       }
@@ -56,8 +61,9 @@ export class Watch {
   #hideTimer = 0;
   #followVisibility = () => {
     clearTimeout(this.#hideTimer);
-    if (document.hidden) this.#hideTimer = setTimeout(() => this.#connection.abort('hidden'), HIDDEN_MS);
-    else this.restart(); // messages buffered while the tab slept are stale
+    if (document.hidden) {
+      this.#hideTimer = setTimeout(() => this.#connection.abort('hidden'), HIDDEN_MS);
+    } else this.restart(); // messages buffered while the tab slept are stale
   };
 
   /** position is where to resume; empty to start now. */
@@ -90,14 +96,24 @@ export class Watch {
       const { signal } = this.#connection;
       let error = null;
       try {
-        await this.#follow(signal, () => { attempts = 0; });
+        await this.#follow(signal, () => {
+          attempts = 0;
+        });
       } catch (e) {
         error = signal.reason instanceof Silence ? signal.reason : e;
       }
       if (signal.reason === 'restarted') continue;
       if (signal.reason !== 'hidden') this.#handlers.onInterrupted(error);
-      const waits = signal.reason === 'hidden' || (error instanceof Rejection && error.isFinal);
-      await this.#sleep(waits ? null : Math.min(RETRY_MS[0] * 2 ** attempts++, RETRY_MS[1]));
+
+      const needsRestart =
+        signal.reason === 'hidden' || (error instanceof Rejection && error.isFinal);
+      if (needsRestart) {
+        await this.#sleep(null);
+      } else {
+        const backoff = Math.min(MIN_BACKOFF_MS * 2 ** attempts, MAX_BACKOFF_MS);
+        attempts++;
+        await this.#sleep(backoff);
+      }
     }
   }
 
@@ -109,33 +125,41 @@ export class Watch {
     });
   }
 
-  /** Follows one connection to its end. */
-  async #follow(signal, onFirst) {
+  /** Follows one connection to its end, and calls onProgress after each message. */
+  async #follow(signal, onProgress) {
     let silence;
     let heardAt;
-    const listen = () => {
+    const resetSilence = () => {
       heardAt = Date.now();
       clearTimeout(silence);
-      silence = setTimeout(() => this.#connection.abort(new Silence('The node is not responding.')), SILENCE_MS);
+      silence = setTimeout(
+        () => this.#connection.abort(new Silence('The node is not responding.')),
+        SILENCE_MS,
+      );
     };
-    listen();
+    resetSilence();
     try {
-      const present = this.#position === '' ? 0 : await this.#clusterClock() - TICK_MS;
+      // A resumed watch replays old events first. It has caught up when it reaches this time.
+      const present = this.#position === '' ? 0 : (await this.#clusterClock()) - TICK_MS;
       let isCurrent = false;
       const url = query('v1/watch', { ...this.#parameters, after: this.#position });
       const response = await fetch(url, { headers: identity(), cache: 'no-store', signal });
       if (!response.ok) throw await rejectionOf(response);
+
       for await (const event of eventsOf(response.body)) {
         // Timers stop during system sleep, after which buffered messages are stale.
         if (Date.now() - heardAt > SILENCE_MS) this.restart();
         if (signal.aborted) return;
-        listen();
+        resetSilence();
+
         const message = JSON.parse(event.data);
         if (event.type === 'failure') throw new Rejection(503, message.error);
         if (event.id !== undefined) this.#position = event.id;
-        isCurrent ||= message.position !== '' && (message.now_ms >= present || message.events.length === 0);
+        if (!isCurrent && message.position !== '') {
+          isCurrent = message.now_ms >= present || message.events.length === 0;
+        }
         this.#handlers.onMessage(message, isCurrent);
-        onFirst();
+        onProgress();
       }
     } finally {
       clearTimeout(silence);
@@ -145,7 +169,10 @@ export class Watch {
   /** The cluster clock, read from the leader. */
   async #clusterClock() {
     const { key = '', prefix = '' } = this.#parameters;
-    const result = key === '' ? await get('v1/leases', { prefix, page_size: 1 }) : await get('v1/lease', { key });
+    const result =
+      key === ''
+        ? await get('v1/leases', { prefix, page_size: 1 })
+        : await get('v1/lease', { key });
     return result.now_ms;
   }
 }
