@@ -38,7 +38,12 @@ func (c consensus) Members() []api.Member {
 		if !m.Voter {
 			role = api.RoleLearner
 		}
-		members = append(members, api.Member{ID: peer.NodeName(m.ID), PeerAddr: m.Addr, AdvertisedAddr: c.port.AdvertisedAddr(m.ID), Role: role})
+		members = append(members, api.Member{
+			ID:             peer.NodeName(m.ID),
+			PeerAddr:       m.Addr,
+			AdvertisedAddr: c.port.AdvertisedAddr(m.ID),
+			Role:           role,
+		})
 	}
 	return members
 }

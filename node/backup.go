@@ -61,22 +61,30 @@ func (b *backups) path(name string) string { return filepath.Join(b.node.cfg.Dat
 // save spools a backup to a file while send reads it, so that a slow client does not hold a read
 // transaction and a large state is not buffered in memory.
 func (b *backups) save(ctx context.Context, send func(io.Reader) error) error {
-	if !b.busy.CompareAndSwap(false, true) {
+	claimed := b.busy.CompareAndSwap(false, true)
+	if !claimed {
 		return &lease.ExhaustedError{Resource: "concurrent backups from this node", Limit: 1}
 	}
 	defer b.busy.Store(false)
+
 	file, err := os.OpenFile(b.path(spoolName), os.O_CREATE|os.O_TRUNC|os.O_RDWR, 0o600)
 	if err != nil {
 		return fmt.Errorf("create temporary backup file: %w", err)
 	}
-	defer func() { _ = errors.Join(file.Close(), os.Remove(file.Name())) }() // also deleted at startup
+	defer func() {
+		_ = file.Close()
+		_ = os.Remove(file.Name()) // also deleted at startup
+	}()
+
 	ctx, cancel := context.WithCancel(ctx)
 	s := newSpool(ctx, file, b.node.stores.Full)
 	written := make(chan struct{})
 	go func() {
 		defer close(written)
 		now := b.node.deps.Clock.Wall().UTC()
-		s.finish(b.node.state.WriteBackup(s, fsm.BackupInfo{ClusterID: b.node.identity.ClusterID(), Node: b.node.cfg.ID, Created: now}))
+		info := fsm.BackupInfo{ClusterID: b.node.identity.ClusterID(), Node: b.node.cfg.ID, Created: now}
+		err := b.node.state.WriteBackup(s, info)
+		s.finish(err)
 	}()
 	err = send(s)
 	cancel()
@@ -152,7 +160,8 @@ func (s *spool) Read(b []byte) (int, error) {
 	for s.read == s.written && s.end == nil {
 		s.changed.Wait()
 	}
-	left, end := s.written-s.read, s.end
+	left := s.written - s.read
+	end := s.end
 	s.mu.Unlock()
 	if left == 0 {
 		return 0, end

@@ -50,7 +50,8 @@ func (n *Node) join(ctx context.Context) error {
 			return err
 		}
 	}
-	n.deps.Logger.Info(how, "cluster", members.ClusterID(), "members", strings.Join(members.Members.Names(), ","), "max_keys", n.identity.Settings.MaxKeys)
+	n.deps.Logger.Info(how, "cluster",
+		members.ClusterID(), "members", strings.Join(members.Members.Names(), ","), "max_keys", n.identity.Settings.MaxKeys)
 	if len(n.cfg.Cluster) > 0 {
 		n.warnIgnoredFlags(n.identity.Settings)
 	}
@@ -66,12 +67,16 @@ func (n *Node) bootstrapOrJoin(ctx context.Context) (peer.Membership, string, er
 		return peer.Membership{}, "", err
 	}
 	defer n.cannotInit.Store(nil)
-	waiting := fmt.Sprintf(`node %q is waiting to join an existing cluster: run "leasenode member replace %[1]s" if it lost its data, otherwise "leasenode member add %[1]s"`, n.cfg.ID)
+
+	waiting := fmt.Sprintf(`node %q is waiting to join an existing cluster: `+
+		`run "leasenode member replace %[1]s" if it lost its data, otherwise "leasenode member add %[1]s"`,
+		n.cfg.ID)
 	if len(n.cfg.Join) > 0 {
 		n.cannotInit.Store(&lease.InitError{Problem: waiting})
 		members, err := peer.Join(ctx, n.port, n.cfg.Join)
 		return members, added, err
 	}
+
 	if err := n.cfg.validateInitialMembers(); err != nil {
 		if len(n.cfg.Cluster) == 1 && n.cfg.Cluster[0].ID == n.cfg.ID { // there is nobody to join
 			return peer.Membership{}, "", err
@@ -81,12 +86,16 @@ func (n *Node) bootstrapOrJoin(ctx context.Context) (peer.Membership, string, er
 		members, err := peer.JoinMembers(ctx, n.port, n.seeds())
 		return members, added, err
 	}
+
 	members, err := n.bootstrap(ctx)
 	exists, ok := errors.AsType[*peer.ClusterExistsError](err)
 	if !ok {
 		return members, "the cluster is initialized", err
 	}
-	n.cannotInit.Store(&lease.InitError{Problem: exists.Error() + "; to create a new cluster instead, stop that one and restart this node"})
+	// The initial members already have a cluster, so wait to be added to it.
+	n.cannotInit.Store(&lease.InitError{
+		Problem: exists.Error() + "; to create a new cluster instead, stop that one and restart this node",
+	})
 	members, err = peer.JoinMembers(ctx, n.port, exists.Members.Members)
 	return members, added, err
 }

@@ -21,41 +21,52 @@ const (
 )
 
 // openCertificates loads the configured TLS certificates.
-func (n *Node) openCertificates() error {
-	failed := func(err error) { n.deps.Logger.Error("cannot reload certificates", "error", err) }
-	for _, c := range []struct {
-		use   string
-		files tlsfiles.Files
-		to    **tlsfiles.Source
-		ports []*net.Listener
-	}{
-		{"client", n.cfg.TLS, &n.certificates, []*net.Listener{&n.listeners.api, &n.listeners.metrics}},
-		{"peer", n.cfg.PeerTLS, &n.peerCertificates, []*net.Listener{&n.listeners.peer}},
-	} {
-		if !c.files.Set() {
-			continue
-		}
-		source, err := tlsfiles.Open(c.files, failed)
-		if err != nil {
-			return fmt.Errorf("%s TLS: %w", c.use, err)
-		}
-		*c.to = source
-		n.registerReloadMetric("tls_"+c.use, source.Stale)
-		n.deps.Registry.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-			Name: "leasenode_certificate_expiry_timestamp_seconds", Help: "Earliest expiry of this node's certificate, its intermediates and its CA in Unix seconds, by certificate (client or peer).",
-			ConstLabels: prometheus.Labels{"certificate": c.use},
-		}, func() float64 { return float64(source.Expires().Unix()) }))
-		n.deps.Registry.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-			Name: "leasenode_ca_expiry_timestamp_seconds", Help: "Earliest expiry of the intermediates and the CA of this node's certificate in Unix seconds, by certificate (client or peer).",
-			ConstLabels: prometheus.Labels{"certificate": c.use},
-		}, func() float64 { return float64(source.CAExpires().Unix()) }))
-		n.wg.Go(func() { n.warnOfExpiry(n.ctx, c.use, source) })
-		n.closeRevoked(c.use, source, c.ports)
+func (n *Node) openCertificates() (err error) {
+	n.certificates, err = n.openCertificate("client", n.cfg.TLS, &n.listeners.api, &n.listeners.metrics)
+	if err != nil {
+		return err
+	}
+	n.peerCertificates, err = n.openCertificate("peer", n.cfg.PeerTLS, &n.listeners.peer)
+	if err != nil {
+		return err
 	}
 	if ports := n.unauthenticatedPorts(); len(ports) > 0 {
-		n.deps.Logger.Warn("accepting unauthenticated connections on a non-loopback address: require TLS, or restrict access to the network", "ports", strings.Join(ports, ","))
+		n.deps.Logger.Warn("accepting unauthenticated connections on a non-loopback address: "+
+			"require TLS, or restrict access to the network",
+			"ports", strings.Join(ports, ","))
 	}
 	return nil
+}
+
+// openCertificate loads the certificate for some ports, and starts to monitor it. use is "client" or
+// "peer". It returns nil if no files are configured.
+func (n *Node) openCertificate(use string, files tlsfiles.Files, ports ...*net.Listener) (*tlsfiles.Source, error) {
+	if !files.Set() {
+		return nil, nil
+	}
+	failed := func(err error) { n.deps.Logger.Error("cannot reload certificates", "error", err) }
+	source, err := tlsfiles.Open(files, failed)
+	if err != nil {
+		return nil, fmt.Errorf("%s TLS: %w", use, err)
+	}
+
+	n.registerReloadMetric("tls_"+use, source.Stale)
+	n.deps.Registry.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+		Name: "leasenode_certificate_expiry_timestamp_seconds",
+		Help: "Earliest expiry of this node's certificate, its intermediates and its CA in Unix seconds, " +
+			"by certificate (client or peer).",
+		ConstLabels: prometheus.Labels{"certificate": use},
+	}, func() float64 { return float64(source.Expires().Unix()) }))
+	n.deps.Registry.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+		Name: "leasenode_ca_expiry_timestamp_seconds",
+		Help: "Earliest expiry of the intermediates and the CA of this node's certificate in Unix seconds, " +
+			"by certificate (client or peer).",
+		ConstLabels: prometheus.Labels{"certificate": use},
+	}, func() float64 { return float64(source.CAExpires().Unix()) }))
+
+	n.wg.Go(func() { n.warnOfExpiry(n.ctx, use, source) })
+	n.closeRevoked(use, source, ports)
+	return source, nil
 }
 
 // unauthenticatedPorts returns the ports that do not require TLS and listen on a non-loopback address.
@@ -90,7 +101,8 @@ func (n *Node) closeRevoked(use string, source *tlsfiles.Source, ports []*net.Li
 	}
 	n.wg.Go(func() {
 		source.CloseRevoked(n.ctx, func(connections int) {
-			n.deps.Logger.Warn("closed connections whose CA is no longer trusted", "certificate", use, "connections", connections)
+			n.deps.Logger.Warn("closed connections whose CA is no longer trusted",
+				"certificate", use, "connections", connections)
 		})
 	})
 }
@@ -125,7 +137,8 @@ func (n *Node) warnOfExpiry(ctx context.Context, use string, source *tlsfiles.So
 	defer ticker.Stop()
 	for {
 		if expires := source.Expires(); time.Until(expires) < expiryWarning {
-			n.deps.Logger.Warn("certificate or its CA expires soon: replace its files; no restart is needed", "certificate", use, "expires", expires)
+			n.deps.Logger.Warn("certificate or its CA expires soon: replace its files; no restart is needed",
+				"certificate", use, "expires", expires)
 		}
 		select {
 		case <-ctx.Done():

@@ -179,7 +179,8 @@ func (c Config) tuning(t raftnet.Tuning) raftnet.Tuning {
 func (c Config) hosts() []string {
 	machine, _ := os.Hostname() // the other names still work
 	short, _, _ := strings.Cut(machine, ".")
-	return append([]string{machine, short, c.PeerAddr, c.APIAddr, c.PeerListen, c.APIListen, c.MetricsAddr}, c.AllowedHosts...)
+	own := []string{machine, short, c.PeerAddr, c.APIAddr, c.PeerListen, c.APIListen, c.MetricsAddr}
+	return append(own, c.AllowedHosts...)
 }
 
 // callBytes returns the memory limit for in-flight requests.
@@ -196,14 +197,20 @@ func (c Config) Validate() error {
 	if c.DataDir == "" {
 		errs = append(errs, errors.New("data-dir: is required; use a separate directory for each node"))
 	}
-	for _, listen := range []struct{ flag, addr string }{{"peer-listen", c.PeerListen}, {"api-listen", c.APIListen}, {"metrics-addr", c.MetricsAddr}} {
+	listenAddrs := []struct{ flag, addr string }{
+		{"peer-listen", c.PeerListen},
+		{"api-listen", c.APIListen},
+		{"metrics-addr", c.MetricsAddr},
+	}
+	for _, listen := range listenAddrs {
 		if listen.addr != "" {
 			errs = append(errs, validateListen(listen.flag, listen.addr))
 		}
 	}
 	for _, host := range c.AllowedHosts {
 		if host == "" || strings.ContainsAny(host, "*/ ") {
-			errs = append(errs, fmt.Errorf("allowed-hosts: %q must be a host name, without a scheme or a wildcard", host))
+			errs = append(errs, fmt.Errorf("allowed-hosts: %q must be a host name, without a scheme or a wildcard",
+				host))
 		}
 	}
 	if err := c.settings().Validate(); err != nil {
@@ -213,30 +220,8 @@ func (c Config) Validate() error {
 	if c.LogStore != "" && !slices.Contains(storage.LogKinds(), c.LogStore) {
 		errs = append(errs, fmt.Errorf("log-store: unknown log store %q", c.LogStore))
 	}
-	for _, limit := range []struct {
-		flag       string
-		value, max uint64
-	}{{"snapshot-mib", c.SnapshotMiB, maxLogMiB}, {"log-tail-mib", c.LogTailMiB, maxLogMiB}, {"calls-mib", c.CallsMiB, maxCallsMiB}, {"client-connections", c.ClientConnections, maxClientConnections}} {
-		if limit.value > limit.max {
-			errs = append(errs, fmt.Errorf("%s: is %d: it must be 1 to %d", limit.flag, limit.value, limit.max))
-		}
-	}
-	if c.ElectionTimeout != 0 && (c.ElectionTimeout < time.Second || c.ElectionTimeout > time.Minute) {
-		errs = append(errs, fmt.Errorf("election-timeout: is %v: it must be between 1s and 1m", c.ElectionTimeout))
-	}
-	if c.HoldVersion > 0 && c.HoldVersion < fsm.MinEntryVersion {
-		errs = append(errs, fmt.Errorf("hold-version: is %d: it must be at least %d, or 0 for no limit", c.HoldVersion, fsm.MinEntryVersion))
-	}
-	errs = append(errs, c.TLS.Validate("tls-"), c.PeerTLS.Validate("peer-tls-"))
-	if c.PeerTLSMode != "" && c.PeerTLSMode != PeerTLSRequire && c.PeerTLSMode != PeerTLSAllow {
-		errs = append(errs, fmt.Errorf("peer-tls-mode: is %q: it must be require or allow", string(c.PeerTLSMode)))
-	}
-	if c.Policy != "" && (!c.TLS.Set() || !c.PeerTLS.Set()) {
-		errs = append(errs, errors.New("policy: requires TLS to authenticate clients and nodes: set --tls-cert and --peer-tls-cert"))
-	}
-	if c.Policy != "" && c.PeerTLSMode == PeerTLSAllow {
-		errs = append(errs, errors.New("policy: cannot be enforced with --peer-tls-mode allow, which lets anyone act as a node: finish the migration to TLS first"))
-	}
+	errs = append(errs, c.limitErrors()...)
+	errs = append(errs, c.securityErrors()...)
 	if err := ValidateCollector(c.OTLPEndpoint); err != nil {
 		errs = append(errs, fmt.Errorf("otlp-endpoint: %w", err))
 	}
@@ -252,6 +237,49 @@ func (c Config) Validate() error {
 	return errors.Join(errs...)
 }
 
+// limitErrors checks the numeric settings.
+func (c Config) limitErrors() (errs []error) {
+	limits := []struct {
+		flag       string
+		value, max uint64
+	}{
+		{"snapshot-mib", c.SnapshotMiB, maxLogMiB},
+		{"log-tail-mib", c.LogTailMiB, maxLogMiB},
+		{"calls-mib", c.CallsMiB, maxCallsMiB},
+		{"client-connections", c.ClientConnections, maxClientConnections},
+	}
+	for _, limit := range limits {
+		if limit.value > limit.max {
+			errs = append(errs, fmt.Errorf("%s: is %d: it must be 1 to %d", limit.flag, limit.value, limit.max))
+		}
+	}
+	if c.ElectionTimeout != 0 && (c.ElectionTimeout < time.Second || c.ElectionTimeout > time.Minute) {
+		errs = append(errs, fmt.Errorf("election-timeout: is %v: it must be between 1s and 1m", c.ElectionTimeout))
+	}
+	if c.HoldVersion > 0 && c.HoldVersion < fsm.MinEntryVersion {
+		errs = append(errs, fmt.Errorf("hold-version: is %d: it must be at least %d, or 0 for no limit",
+			c.HoldVersion, fsm.MinEntryVersion))
+	}
+	return errs
+}
+
+// securityErrors checks the TLS and policy settings.
+func (c Config) securityErrors() (errs []error) {
+	errs = append(errs, c.TLS.Validate("tls-"), c.PeerTLS.Validate("peer-tls-"))
+	if c.PeerTLSMode != "" && c.PeerTLSMode != PeerTLSRequire && c.PeerTLSMode != PeerTLSAllow {
+		errs = append(errs, fmt.Errorf("peer-tls-mode: is %q: it must be require or allow", string(c.PeerTLSMode)))
+	}
+	if c.Policy != "" && (!c.TLS.Set() || !c.PeerTLS.Set()) {
+		errs = append(errs, errors.New("policy: requires TLS to authenticate clients and nodes: "+
+			"set --tls-cert and --peer-tls-cert"))
+	}
+	if c.Policy != "" && c.PeerTLSMode == PeerTLSAllow {
+		errs = append(errs, errors.New("policy: cannot be enforced with --peer-tls-mode allow, "+
+			"which lets anyone act as a node: finish the migration to TLS first"))
+	}
+	return errs
+}
+
 // validateInitialMembers checks that c.Cluster can bootstrap a cluster. It does not apply after
 // bootstrap, because members and addresses can change.
 func (c Config) validateInitialMembers() error {
@@ -263,7 +291,9 @@ func (c Config) validateInitialMembers() error {
 	}
 	for _, p := range c.Cluster {
 		if p.ID == c.ID && p.Addr != c.PeerAddr {
-			return fmt.Errorf("cluster: lists this node, %q, at %s, but peer-addr is %s: they must be equal, since the other nodes dial the listed address", c.ID, p.Addr, c.PeerAddr)
+			return fmt.Errorf("cluster: lists this node, %q, at %s, but peer-addr is %s: "+
+				"they must be equal, since the other nodes dial the listed address",
+				c.ID, p.Addr, c.PeerAddr)
 		}
 	}
 	return nil
@@ -299,7 +329,9 @@ func validateAddr(flag, addr string) error {
 		return fmt.Errorf("%s: %q has no host; specify one that peers and clients can reach", flag, addr)
 	}
 	if ip, err := netip.ParseAddr(host); err == nil && ip.Unmap().IsUnspecified() {
-		return fmt.Errorf("%s: %q is a wildcard address and cannot be advertised: specify a reachable address, and use --peer-listen and --api-listen to listen on all interfaces", flag, addr)
+		return fmt.Errorf("%s: %q is a wildcard address and cannot be advertised: "+
+			"specify a reachable address, and use --peer-listen and --api-listen to listen on all interfaces",
+			flag, addr)
 	}
 	return nil
 }
@@ -322,7 +354,9 @@ func ValidateCollector(endpoint string) error {
 		return nil
 	}
 	at, err := url.Parse(endpoint)
-	if err != nil || at.Scheme != "http" && at.Scheme != "https" || at.Hostname() == "" || at.Port() == "" || at.Path != "" {
+	isHTTP := err == nil && (at.Scheme == "http" || at.Scheme == "https")
+	hasAddress := isHTTP && at.Hostname() != "" && at.Port() != ""
+	if !hasAddress || at.Path != "" {
 		return fmt.Errorf("invalid collector URL %q: use http://host:4317, or https:// for TLS", endpoint)
 	}
 	return nil

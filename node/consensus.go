@@ -1,7 +1,6 @@
 package node
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -13,10 +12,19 @@ import (
 	"github.com/leasenode/leasenode/raftnet"
 )
 
+// openState opens raft's stores and the state machine.
 func (n *Node) openState(context.Context) (err error) {
 	n.stores, err = n.deps.OpenStores(storage.Config{
-		Dir: n.cfg.DataDir, Free: n.deps.FreeSpace, Log: n.cfg.LogStore, Initialized: n.identity.Joined, Logger: n.deps.Logger.Named("disk"), Registry: n.deps.Registry,
-		OnFailure: n.deps.Exit, OnHang: n.deps.Exit, IsLeader: n.elected, VerifySnapshot: fsm.VerifySnapshot,
+		Dir:            n.cfg.DataDir,
+		Free:           n.deps.FreeSpace,
+		Log:            n.cfg.LogStore,
+		Initialized:    n.identity.Joined,
+		Logger:         n.deps.Logger.Named("disk"),
+		Registry:       n.deps.Registry,
+		OnFailure:      n.deps.Exit,
+		OnHang:         n.deps.Exit,
+		IsLeader:       n.elected,
+		VerifySnapshot: fsm.VerifySnapshot,
 	})
 	if err != nil {
 		return err
@@ -24,9 +32,14 @@ func (n *Node) openState(context.Context) (err error) {
 	if err := raftnet.InitLog(n.identity, n.raftStores()); err != nil {
 		return err
 	}
+
 	n.state, err = fsm.Open(fsm.Config{
-		Dir: filepath.Join(n.cfg.DataDir, "state"), Logger: n.deps.Logger.Named("state"), OnFailure: n.stateFailed, EntryVersion: n.deps.EntryVersion, EventLog: n.deps.EventLog,
-		Limits: n.deps.StateLimits,
+		Dir:          filepath.Join(n.cfg.DataDir, "state"),
+		Logger:       n.deps.Logger.Named("state"),
+		OnFailure:    n.stateFailed,
+		EntryVersion: n.deps.EntryVersion,
+		EventLog:     n.deps.EventLog,
+		Limits:       n.deps.StateLimits,
 	})
 	return err
 }
@@ -34,30 +47,53 @@ func (n *Node) openState(context.Context) (err error) {
 // stateFailed stops the node because its state machine has failed.
 func (n *Node) stateFailed(err error) {
 	if _, corrupt := errors.AsType[*fsm.CorruptStateError](err); corrupt {
-		err = fmt.Errorf("%w: restart the node, which rebuilds the state from its snapshot and log; if this happens again, check the memory and the disk, and replace the member (leasenode member replace)", err)
+		err = fmt.Errorf("%w: restart the node, which rebuilds the state from its snapshot and log; "+
+			"if this happens again, check the memory and the disk, and replace the member (leasenode member replace)",
+			err)
 	}
 	n.fail(err)
 }
 
 func (n *Node) raftStores() raftnet.Stores {
-	return raftnet.Stores{Logs: n.stores.Logs, Stable: n.stores.Stable, Snapshots: n.stores.Snapshots, SnapshotBytes: n.stores.SnapshotBytes}
+	return raftnet.Stores{
+		Logs:          n.stores.Logs,
+		Stable:        n.stores.Stable,
+		Snapshots:     n.stores.Snapshots,
+		SnapshotBytes: n.stores.SnapshotBytes,
+	}
 }
 
 // openConsensus starts raft and switches the API to the real backend.
 func (n *Node) openConsensus(ctx context.Context) error {
-	if err := cmp.Or(n.port.Contact(ctx), context.Cause(ctx)); err != nil {
+	if err := n.port.Contact(ctx); err != nil {
 		return err
 	}
+	if err := context.Cause(ctx); err != nil {
+		return err
+	}
+
 	r, err := raftnet.Open(raftnet.Config{
-		ID: n.identity.ServerID(), Settings: n.identity.Settings, FSM: n.state,
-		EpochFloor: n.identity.Current().EpochFloor, AwaitRestore: n.identity.Current().AwaitRestore,
-		Transport: n.deps.NewTransport(n.port, n.deps.Logger.Named("transport")),
-		Peers:     n.port.Pings(), Members: n.port, Committed: n.port.Committed,
-		Stores: n.raftStores(), Abstain: n.stores.Full, Clock: n.deps.Clock, TestClock: n.deps.TestClock, Tuning: n.cfg.tuning(n.deps.Tuning),
-		Logger: n.deps.Logger, Metrics: raftnet.NewMetrics(n.deps.Registry),
-		KeyQuotas: n.keyQuotas,
-		Trace:     n.tracer.EntryHook(),
-		OnFailure: func(err error) { n.fail(&storage.Error{Op: "install a snapshot", Dir: n.cfg.DataDir, Err: err}) },
+		ID:           n.identity.ServerID(),
+		Settings:     n.identity.Settings,
+		FSM:          n.state,
+		EpochFloor:   n.identity.Current().EpochFloor,
+		AwaitRestore: n.identity.Current().AwaitRestore,
+		Transport:    n.deps.NewTransport(n.port, n.deps.Logger.Named("transport")),
+		Peers:        n.port.Pings(),
+		Members:      n.port,
+		Committed:    n.port.Committed,
+		Stores:       n.raftStores(),
+		Abstain:      n.stores.Full,
+		Clock:        n.deps.Clock,
+		TestClock:    n.deps.TestClock,
+		Tuning:       n.cfg.tuning(n.deps.Tuning),
+		Logger:       n.deps.Logger,
+		Metrics:      raftnet.NewMetrics(n.deps.Registry),
+		KeyQuotas:    n.keyQuotas,
+		Trace:        n.tracer.EntryHook(),
+		OnFailure: func(err error) {
+			n.fail(&storage.Error{Op: "install a snapshot", Dir: n.cfg.DataDir, Err: err})
+		},
 	})
 	if err != nil {
 		return err

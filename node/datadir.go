@@ -26,7 +26,10 @@ func lockDirectory(dir string) (*flock.Flock, error) {
 		return nil, unusable(dir, err)
 	}
 	if !taken {
-		return nil, errors.Join(fmt.Errorf("data-dir: %s is in use by another process: use a separate directory for each node, or stop the other process", dir), lock.Close())
+		inUse := fmt.Errorf("data-dir: %s is in use by another process: "+
+			"use a separate directory for each node, or stop the other process",
+			dir)
+		return nil, errors.Join(inUse, lock.Close())
 	}
 	return lock, nil
 }
@@ -43,7 +46,8 @@ func withRemedy(err error) error {
 	case errors.Is(err, syscall.EROFS):
 		return fmt.Errorf("%w: mount a writable volume there", err)
 	case errors.Is(err, fs.ErrPermission):
-		return fmt.Errorf("%w: the directory and its files must be owned by user %d, which runs this node", err, os.Getuid())
+		return fmt.Errorf("%w: the directory and its files must be owned by user %d, which runs this node",
+			err, os.Getuid())
 	default:
 		return err
 	}
@@ -56,5 +60,9 @@ func (n *Node) openDirectory(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	return storage.WaitForSpace(ctx, storage.Config{Dir: n.cfg.DataDir, Free: n.deps.FreeSpace, Logger: n.deps.Logger.Named("disk")})
+	return storage.WaitForSpace(ctx, storage.Config{
+		Dir:    n.cfg.DataDir,
+		Free:   n.deps.FreeSpace,
+		Logger: n.deps.Logger.Named("disk"),
+	})
 }

@@ -77,17 +77,22 @@ type Deps struct {
 func SystemDeps(logger hclog.Logger) Deps {
 	dialer := newPeerDialer()
 	registry := prometheus.NewRegistry()
-	registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+	registry.MustRegister(
+		collectors.NewGoCollector(),
+		collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}),
+	)
 	return Deps{
-		Clock:        lease.NewSystemClock(),
-		Logger:       logger,
-		Descriptors:  connlimit.Descriptors(),
-		Listen:       func(addr string) (net.Listener, error) { return net.Listen("tcp", addr) },
-		Dial:         dialer.dial,
-		OpenStores:   storage.Open,
-		Exit:         exit,
-		NewTransport: func(port *peer.Port, logger hclog.Logger) raftnet.Transport { return peer.NewTransport(port, logger) },
-		Tuning:       raftnet.DefaultTuning(),
-		Registry:     registry,
+		Clock:       lease.NewSystemClock(),
+		Logger:      logger,
+		Descriptors: connlimit.Descriptors(),
+		Listen:      func(addr string) (net.Listener, error) { return net.Listen("tcp", addr) },
+		Dial:        dialer.dial,
+		OpenStores:  storage.Open,
+		Exit:        exit,
+		NewTransport: func(port *peer.Port, logger hclog.Logger) raftnet.Transport {
+			return peer.NewTransport(port, logger)
+		},
+		Tuning:   raftnet.DefaultTuning(),
+		Registry: registry,
 	}
 }

@@ -49,5 +49,5 @@ func (d *peerDialer) resolverResponds(ctx context.Context, addr string) bool {
 	host, _, _ := net.SplitHostPort(addr) // valid, since it was dialed before
 	_, err := d.lookup(ctx, host)
 	failure, ok := errors.AsType[*net.DNSError](err)
-	return err == nil || ok && failure.IsNotFound
+	return err == nil || (ok && failure.IsNotFound)
 }

@@ -12,8 +12,9 @@ import (
 	"github.com/leasenode/leasenode/internal/rpc/peerpb"
 )
 
-// tieRounds is the number of consecutive checks after which a tie is logged, and logged again. A
-// shorter tie only means that a voter has not applied the entry yet.
+// tieRounds is the number of consecutive checks after which a tie is logged, and logged again. A tie
+// is a mismatch of state digests in which neither side has a quorum. A shorter one only means that a
+// voter has not applied the entry yet.
 const tieRounds = 5
 
 // DivergedError reports that a quorum of the voters agrees on a state other than this node's at the
@@ -27,8 +28,11 @@ type DivergedError struct {
 }
 
 func (e *DivergedError) Error() string {
-	return fmt.Sprintf("the state of node %q has diverged from that of a quorum at index %d (%s): the node stops, because it could grant a key twice; "+
-		`restart it once, which rebuilds its state file; if it diverges again, move its data directory aside for examination, start the node with an empty one, and run "leasenode member replace %s"`,
+	return fmt.Sprintf("the state of node %q has diverged from that of a quorum at index %d (%s): "+
+		"the node stops, because it could grant a key twice; "+
+		`restart it once, which rebuilds its state file; `+
+		`if it diverges again, move its data directory aside for examination, start the node with an empty one, `+
+		`and run "leasenode member replace %s"`,
 		e.Own, e.Index, formatDigests(e.Digests), e.Own)
 }
 
@@ -63,7 +67,8 @@ func (c *digestChecker) check(voters []string, states []*peerpb.StateResponse) e
 			continue
 		}
 		with, against := countVotes(own, voters, at[index])
-		switch quorum := len(voters)/2 + 1; {
+		quorum := len(voters)/2 + 1
+		switch {
 		case against >= quorum:
 			return &DivergedError{Index: index, Digests: at[index], Own: c.own}
 		case with >= quorum && index >= c.tiedAt:
@@ -76,9 +81,14 @@ func (c *digestChecker) check(voters []string, states []*peerpb.StateResponse) e
 	}
 	if c.tiedAt == 0 {
 		c.ties = 0
-	} else if c.ties++; c.ties%tieRounds == 0 {
-		c.logger.Error("nodes have diverged and no quorum agrees on the state, so this node rejects mutations while it leads; "+
-			`start the voters that are down, or, if all are up, stop them and compare their directories with "leasenode check"`,
+		return nil
+	}
+	c.ties++
+	if c.ties%tieRounds == 0 {
+		c.logger.Error("nodes have diverged and no quorum agrees on the state, "+
+			"so this node rejects mutations while it leads; "+
+			`start the voters that are down, or, if all are up, `+
+			`stop them and compare their directories with "leasenode check"`,
 			"index", c.tiedAt, "digests", formatDigests(c.tied))
 	}
 	return nil

@@ -34,7 +34,8 @@ func (n *Node) serveMetrics(self api.Config) {
 	if n.listeners.metrics == nil {
 		return
 	}
-	listener, guard := n.listeners.metrics, api.NewHTTPGuard(self)
+	listener := n.listeners.metrics
+	guard := api.NewHTTPGuard(self)
 	n.metricsServer = n.httpServer("metrics", n.metricsHandler(guard))
 	if config := n.httpTLS("http/1.1"); config != nil {
 		listener = guard.Secure(n.metricsServer, listener, config)
@@ -54,8 +55,11 @@ func (n *Node) httpTLS(protocols ...string) *tls.Config {
 
 func (n *Node) httpServer(name string, handler http.Handler) *http.Server {
 	return &http.Server{
-		Handler: exitOnPanic(handler, n.deps.Exit), ReadHeaderTimeout: httpHeaderTimeout, IdleTimeout: httpIdleTimeout,
-		MaxHeaderBytes: httpHeaderBytes, HTTP2: &http.HTTP2Config{MaxReadFrameSize: httpHeaderBytes},
+		Handler:           exitOnPanic(handler, n.deps.Exit),
+		ReadHeaderTimeout: httpHeaderTimeout,
+		IdleTimeout:       httpIdleTimeout,
+		MaxHeaderBytes:    httpHeaderBytes,
+		HTTP2:             &http.HTTP2Config{MaxReadFrameSize: httpHeaderBytes},
 		// These are client errors, such as failed handshakes.
 		ErrorLog: n.deps.Logger.Named(name).StandardLogger(&hclog.StandardLoggerOptions{ForceLevel: hclog.Debug}),
 	}
@@ -117,7 +121,12 @@ type webServer struct {
 // need no authentication.
 func (n *Node) serveClients(public *api.PublicServer) error {
 	gateway := public.Gateway
-	handler, err := web.New(web.Config{Calls: gateway, Origins: n.cfg.WebOrigins, Hosts: n.cfg.hosts(), Page: webui.New()})
+	handler, err := web.New(web.Config{
+		Calls:   gateway,
+		Origins: n.cfg.WebOrigins,
+		Hosts:   n.cfg.hosts(),
+		Page:    webui.New(),
+	})
 	if err != nil {
 		return err
 	}
@@ -132,8 +141,8 @@ func (n *Node) serveClients(public *api.PublicServer) error {
 
 // close cancels all requests and waits for them to finish.
 func (s *webServer) close() error {
-	cut := time.AfterFunc(webStopTimeout, func() { _ = s.Close() }) // closed again below
-	defer cut.Stop()
+	forceClose := time.AfterFunc(webStopTimeout, func() { _ = s.Close() }) // closed again below
+	defer forceClose.Stop()
 	s.handler.Close()
 	ctx, cancel := context.WithTimeout(context.Background(), webStopTimeout/10)
 	defer cancel()

@@ -21,8 +21,12 @@ type listeners struct {
 // effects.
 func (n *Node) listen(context.Context) error {
 	limiter, err := connlimit.New(connlimit.Config{
-		Descriptors: n.deps.Descriptors, PerClient: int(cmp.Or(n.cfg.ClientConnections, DefaultClientConnections)),
-		ClientTLS: n.cfg.TLS.Set(), PeerTLS: n.cfg.PeerTLS.Set(), Logger: n.deps.Logger, Registry: n.deps.Registry,
+		Descriptors: n.deps.Descriptors,
+		PerClient:   int(cmp.Or(n.cfg.ClientConnections, DefaultClientConnections)),
+		ClientTLS:   n.cfg.TLS.Set(),
+		PeerTLS:     n.cfg.PeerTLS.Set(),
+		Logger:      n.deps.Logger,
+		Registry:    n.deps.Registry,
 	})
 	if err != nil {
 		return fmt.Errorf("register connection metrics: %w", err)
@@ -58,10 +62,21 @@ func (n *Node) openPort(context.Context) error {
 	n.identity = identity
 	n.peers = newPeerConns()
 	n.port = peer.OpenPort(peer.PortConfig{
-		Identity: identity, APIAddr: n.cfg.APIAddr, PeerAddr: n.cfg.PeerAddr, EntryVersion: n.advertisedVersion(), Security: n.peerSecurity(), Listener: n.listeners.peer,
-		OnDialed:  n.listeners.limiter.ExpectMember,
-		TestClock: n.deps.TestClock, Dial: n.dialPeer, AddrOf: dialAddrs(n.cfg.Dial), Expelled: n.fail,
-		Timeout: n.cfg.ElectionTimeout, Seeds: n.seeds(), Applied: n.appliedIndex, Logger: n.deps.Logger.Named("port"),
+		Identity:     identity,
+		APIAddr:      n.cfg.APIAddr,
+		PeerAddr:     n.cfg.PeerAddr,
+		EntryVersion: n.advertisedVersion(),
+		Security:     n.peerSecurity(),
+		Listener:     n.listeners.peer,
+		OnDialed:     n.listeners.limiter.ExpectMember,
+		TestClock:    n.deps.TestClock,
+		Dial:         n.dialPeer,
+		AddrOf:       dialAddrs(n.cfg.Dial),
+		Expelled:     n.fail,
+		Timeout:      n.cfg.ElectionTimeout,
+		Seeds:        n.seeds(),
+		Applied:      n.appliedIndex,
+		Logger:       n.deps.Logger.Named("port"),
 	})
 	n.peers.dial = n.port.DialMember
 	return nil

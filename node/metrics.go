@@ -17,10 +17,13 @@ type metrics struct {
 }
 
 func newMetrics(logger hclog.Logger) *metrics {
-	return &metrics{logger: logger, mismatches: prometheus.NewCounterVec(prometheus.CounterOpts{
-		Name: "leasenode_digest_mismatches_total",
-		Help: "State digest mismatches between this node and a peer at the same log index, by peer.",
-	}, []string{"peer"})}
+	return &metrics{
+		logger: logger,
+		mismatches: prometheus.NewCounterVec(prometheus.CounterOpts{
+			Name: "leasenode_digest_mismatches_total",
+			Help: "State digest mismatches between this node and a peer at the same log index, by peer.",
+		}, []string{"peer"}),
+	}
 }
 
 // register adds the metrics to the registry; the gauges read from n.
@@ -28,9 +31,11 @@ func (m *metrics) register(registry prometheus.Registerer, n api.Config, health 
 	gauge := func(name, help string, value func() float64) prometheus.Collector {
 		return prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: name, Help: help}, value)
 	}
-	for _, c := range []prometheus.Collector{
+	roundTrip := prometheus.NewDesc("leasenode_peer_round_trip_seconds",
+		"Typical duration of a recent ping to each member that responds, by peer.", []string{"peer"}, nil)
+	collectors := []prometheus.Collector{
 		m.mismatches,
-		roundTripCollector{n.Condition, prometheus.NewDesc("leasenode_peer_round_trip_seconds", "Typical duration of a recent ping to each member that responds, by peer.", []string{"peer"}, nil)},
+		roundTripCollector{n.Condition, roundTrip},
 		gauge("leasenode_ready", "Whether this node is ready (1) or not (0), as reported by /readyz.", func() float64 {
 			if health.NotReady() == nil {
 				return 1
@@ -43,8 +48,11 @@ func (m *metrics) register(registry prometheus.Registerer, n api.Config, health 
 			}
 			return 0
 		}),
-		gauge("leasenode_members", "Number of cluster members known to this node.", func() float64 { return float64(len(n.Backend().Members())) }),
-	} {
+		gauge("leasenode_members", "Number of cluster members known to this node.", func() float64 {
+			return float64(len(n.Backend().Members()))
+		}),
+	}
+	for _, c := range collectors {
 		if err := registry.Register(c); err != nil {
 			return fmt.Errorf("register node metrics: %w", err)
 		}

@@ -23,28 +23,22 @@ func (n *Node) monitorLoop(self api.Config, metrics *metrics) {
 			return
 		case <-wakeup.Next(interval):
 		}
-		var compared []api.Member
-		var voters []string
-		for _, m := range self.Backend().Members() {
-			if m.Role == api.RoleVoter {
-				voters = append(voters, m.ID)
-			}
-			if m.Role == api.RoleVoter || m.ID == self.ID {
-				compared = append(compared, m)
-			}
-		}
+
+		compared, voters := comparedMembers(self)
 		metrics.initPeers(self.ID, compared)
 		states := self.CollectStatus(n.ctx, compared)
 		if err := digests.check(voters, states); err != nil {
 			n.fail(err)
 			return
 		}
+
 		r := n.raft.Load()
 		if r == nil { // still starting, and not serving anyway
 			continue
 		}
 		r.SetDisputed(digests.tiedAt)
 		n.disputed.Store(digests.ties >= tieRounds)
+
 		h := r.Health()
 		n.stalls.blocked.Store(h.Stalled > stallRounds*interval+h.CommitLatency)
 		var furthest uint64
@@ -54,6 +48,20 @@ func (n *Node) monitorLoop(self api.Config, metrics *metrics) {
 		n.stalls.check(furthest)
 		problem = n.logProblem(problem)
 	}
+}
+
+// comparedMembers returns the members whose states are compared, which are the voters and this node.
+// It also returns the IDs of the voters.
+func comparedMembers(self api.Config) (compared []api.Member, voters []string) {
+	for _, m := range self.Backend().Members() {
+		if m.Role == api.RoleVoter {
+			voters = append(voters, m.ID)
+		}
+		if m.Role == api.RoleVoter || m.ID == self.ID {
+			compared = append(compared, m)
+		}
+	}
+	return compared, voters
 }
 
 // logProblem returns the node's problem, and logs it if it differs from the previous one.

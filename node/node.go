@@ -31,25 +31,28 @@ type Node struct {
 	// certificates secures client connections, and peerCertificates peer connections. Each is nil
 	// without TLS.
 	certificates, peerCertificates *tlsfiles.Source
-	listeners                      listeners
-	identity                       *peer.Identity
-	port                           *peer.Port
-	backend                        atomic.Pointer[api.Backend]
-	stores                         *storage.Stores
-	state                          *fsm.FSM
-	raft                           atomic.Pointer[raftnet.Node]
-	peers                          *peerConns
-	health                         *api.Health
-	tracer                         *tracing.Tracer
-	policy                         *policyFile // nil without a policy
-	issuers                        *jwtauth.Issuers
-	stalls                         stallDetector
+
+	listeners listeners
+	identity  *peer.Identity
+	port      *peer.Port
+	backend   atomic.Pointer[api.Backend]
+	stores    *storage.Stores
+	state     *fsm.FSM
+	raft      atomic.Pointer[raftnet.Node]
+	peers     *peerConns
+	health    *api.Health
+	tracer    *tracing.Tracer
+	policy    *policyFile // nil without a policy
+	issuers   *jwtauth.Issuers
+	stalls    stallDetector
+
 	// disputed is set while a tie between digests persists.
 	disputed atomic.Bool
 	// leaderChanged carries raft's signal to the API, which starts first.
 	leaderChanged chan struct{}
 	// cannotInit is set while the node waits to be added to a cluster, and says why.
-	cannotInit    atomic.Pointer[lease.InitError]
+	cannotInit atomic.Pointer[lease.InitError]
+
 	servers       []*grpc.Server
 	metricsServer *http.Server
 	web           *webServer
@@ -87,9 +90,20 @@ func Start(ctx context.Context, cfg Config, deps Deps) (*Node, error) {
 	if deps.OpenStores == nil || deps.Logger == nil {
 		return nil, errors.New("deps: is incomplete: call SystemDeps with a logger")
 	}
+
 	n := &Node{cfg: cfg, deps: deps, done: make(chan struct{}), leaderChanged: make(chan struct{}, 1)}
 	n.ctx, n.stop = context.WithCancel(context.Background())
-	if err := n.runSteps(ctx, n.registerLogMetric, n.openTestClock, n.openDirectory, n.listen, n.openPort, n.openTracing, n.openIssuers, n.serve); err != nil {
+	err := n.runSteps(ctx,
+		n.registerLogMetric,
+		n.openTestClock,
+		n.openDirectory,
+		n.listen,
+		n.openPort,
+		n.openTracing,
+		n.openIssuers,
+		n.serve,
+	)
+	if err != nil {
 		return nil, err
 	}
 	n.wg.Go(n.reloadLoop)
@@ -103,6 +117,7 @@ func (n *Node) Enter(ctx context.Context) error {
 	return n.runSteps(ctx, n.join, n.openState, n.openConsensus)
 }
 
+// runSteps runs steps of the startup in order. If one fails, it closes the node.
 func (n *Node) runSteps(ctx context.Context, steps ...func(context.Context) error) error {
 	for _, step := range steps {
 		if err := step(ctx); err != nil {
@@ -117,7 +132,11 @@ func (n *Node) runSteps(ctx context.Context, steps ...func(context.Context) erro
 
 func (n *Node) openTracing(ctx context.Context) (err error) {
 	if n.cfg.OTLPEndpoint != "" {
-		n.tracer, err = tracing.New(ctx, tracing.Config{Endpoint: n.cfg.OTLPEndpoint, NodeID: n.cfg.ID, Logger: n.deps.Logger.Named("trace")})
+		n.tracer, err = tracing.New(ctx, tracing.Config{
+			Endpoint: n.cfg.OTLPEndpoint,
+			NodeID:   n.cfg.ID,
+			Logger:   n.deps.Logger.Named("trace"),
+		})
 	}
 	return err
 }
@@ -151,6 +170,7 @@ func (n *Node) Close() error {
 	return n.closeErr
 }
 
+// shutDown closes whatever has been opened, since the startup may have failed at any step.
 func (n *Node) shutDown() error {
 	var errs []error
 	if n.health != nil {
@@ -160,6 +180,7 @@ func (n *Node) shutDown() error {
 	if r := n.raft.Load(); r != nil {
 		errs = append(errs, r.Close())
 	}
+
 	var stopping sync.WaitGroup // a gRPC call can be blocked on a connection of the web server
 	for _, s := range n.servers {
 		stopping.Go(s.Stop)
@@ -188,7 +209,8 @@ func (n *Node) shutDown() error {
 	if n.stores != nil {
 		errs = append(errs, n.stores.Close())
 	}
-	return errors.Join(append(errs, n.release())...)
+	errs = append(errs, n.release())
+	return errors.Join(errs...)
 }
 
 // release closes any listeners that are still open and unlocks the data directory.

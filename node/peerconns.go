@@ -40,7 +40,8 @@ func (p *peerConns) Conn(id string) (grpc.ClientConnInterface, error) {
 	if conn, ok := p.conns[id]; ok {
 		return conn, nil
 	}
-	grpcConn, err := grpc.NewClient("passthrough:///"+id, append(callstream.DialOptions(),
+
+	options := append(callstream.DialOptions(),
 		// The peer port handles TLS for all connections between nodes.
 		grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithContextDialer(func(ctx context.Context, id string) (net.Conn, error) {
@@ -48,14 +49,24 @@ func (p *peerConns) Conn(id string) (grpc.ClientConnInterface, error) {
 		}),
 		// Detect a dead connection within 15 s. TCP alone takes minutes, during which forwarded
 		// requests would hang.
-		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 5 * time.Second, PermitWithoutStream: true}),
+		grpc.WithKeepaliveParams(keepalive.ClientParameters{
+			Time:                10 * time.Second,
+			Timeout:             5 * time.Second,
+			PermitWithoutStream: true,
+		}),
 		// Reconnect quickly to a restarted node. ClientConn.ResetConnectBackoff would be faster,
 		// but has a data race.
 		grpc.WithConnectParams(grpc.ConnectParams{
-			Backoff:           backoff.Config{BaseDelay: 50 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: 300 * time.Millisecond},
+			Backoff: backoff.Config{
+				BaseDelay:  50 * time.Millisecond,
+				Multiplier: 1.6,
+				Jitter:     0.2,
+				MaxDelay:   300 * time.Millisecond,
+			},
 			MinConnectTimeout: 10 * time.Second, // the handshakes take four round trips
 		}),
-	)...)
+	)
+	grpcConn, err := grpc.NewClient("passthrough:///"+id, options...)
 	if err != nil {
 		return nil, fmt.Errorf("connect to node %q: %w", id, err)
 	}

@@ -20,7 +20,8 @@ import (
 const policyInterval = 500 * time.Millisecond
 
 func (n *Node) openIssuers(context.Context) (err error) {
-	n.issuers, err = jwtauth.New(filepath.Join(n.cfg.DataDir, "issuer-keys"), n.deps.Logger.Named("jwt"), n.deps.Registry)
+	dir := filepath.Join(n.cfg.DataDir, "issuer-keys")
+	n.issuers, err = jwtauth.New(dir, n.deps.Logger.Named("jwt"), n.deps.Registry)
 	return err
 }
 
@@ -34,7 +35,14 @@ func (n *Node) openPolicy() (*access.Control, error) {
 	if err != nil {
 		return nil, fmt.Errorf("invalid policy %s: %w", n.cfg.Policy, err)
 	}
-	n.policy = &policyFile{path: n.cfg.Policy, logger: n.deps.Logger, issuers: n.issuers, control: access.NewControl(n.issuers.Apply(policy)), text: text, seen: text}
+	n.policy = &policyFile{
+		path:    n.cfg.Policy,
+		logger:  n.deps.Logger,
+		issuers: n.issuers,
+		control: access.NewControl(n.issuers.Apply(policy)),
+		text:    text,
+		seen:    text,
+	}
 	n.registerReloadMetric("policy", n.policy.failed)
 	return n.policy.control, nil
 }
@@ -79,7 +87,8 @@ func (p *policyFile) reload() {
 
 func (p *policyFile) read() (text []byte, ok bool) {
 	text, err := os.ReadFile(p.path)
-	if logged := p.unreadable.Swap(err != nil); err != nil && !logged {
+	wasUnreadable := p.unreadable.Swap(err != nil)
+	if err != nil && !wasUnreadable {
 		p.logger.Error("cannot read the policy; keeping the previous one", "error", err)
 	}
 	return text, err == nil
@@ -88,7 +97,9 @@ func (p *policyFile) read() (text []byte, ok bool) {
 // apply replaces the policy if text is new and valid.
 func (p *policyFile) apply(text []byte) {
 	unchanged := bytes.Equal(text, p.text)
-	if unchanged && !p.invalid.Load() { // a missing key file may have appeared
+	// An invalid policy is tried again even if it is unchanged, because a missing key file may have
+	// appeared.
+	if unchanged && !p.invalid.Load() {
 		return
 	}
 	p.text = text

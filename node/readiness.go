@@ -18,7 +18,11 @@ func (n *Node) condition() api.Condition {
 		return api.Condition{}
 	}
 	h := r.Health()
-	c := api.Condition{WriteLatency: h.WriteLatency, CommitLatency: h.CommitLatency, RoundTrips: map[string]time.Duration{}}
+	c := api.Condition{
+		WriteLatency:  h.WriteLatency,
+		CommitLatency: h.CommitLatency,
+		RoundTrips:    map[string]time.Duration{},
+	}
 	// Detection takes 6% of the election timeout. The rest is for the election and the retry.
 	c.Failover = max(n.cfg.ElectionTimeout, DefaultElectionTimeout) / 10
 	for id, p := range h.Peers {
@@ -26,6 +30,7 @@ func (n *Node) condition() api.Condition {
 			c.RoundTrips[peer.NodeName(id)] = p.RoundTrip
 		}
 	}
+
 	switch { // causes come before their symptoms
 	case n.stores.Full():
 		c.Problem = "disk full: the node cannot append to its log"
@@ -121,5 +126,5 @@ func (d *stallDetector) check(furthest uint64) {
 // applied entry, without waiting for a check. It is safe for concurrent use.
 func (d *stallDetector) stalled() bool {
 	at := d.stalledAt.Load()
-	return d.blocked.Load() || at != nil && *at == d.applied()
+	return d.blocked.Load() || (at != nil && *at == d.applied())
 }

@@ -42,7 +42,8 @@ func (n *Node) reload() {
 
 func (n *Node) registerReloadMetric(config string, failed func() bool) {
 	n.deps.Registry.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-		Name: "leasenode_config_reload_failed", Help: "1 while the policy or TLS files are unreadable or invalid, and the previous ones stay in use.",
+		Name:        "leasenode_config_reload_failed",
+		Help:        "1 while the policy or TLS files are unreadable or invalid, and the previous ones stay in use.",
 		ConstLabels: prometheus.Labels{"config": config},
 	}, func() float64 {
 		if failed() {

@@ -14,22 +14,43 @@ import (
 
 // serve starts the servers before raft, so that a node can report what it is waiting for.
 func (n *Node) serve(context.Context) error {
-	backend := starting{n.cfg.ID, n.identity, n.port, n.cfg.Cluster, n.joining}
+	backend := starting{
+		id:             n.cfg.ID,
+		identity:       n.identity,
+		port:           n.port,
+		initialMembers: n.cfg.Cluster,
+		joining:        n.joining,
+	}
 	n.backend.Store(&api.Backend{Consensus: backend, State: backend})
 	n.stalls.applied = n.appliedIndex
 	self := api.Config{
-		ID: n.cfg.ID, APIAddr: n.cfg.APIAddr, Version: n.cfg.Version, TestClock: n.deps.TestClock, Backend: func() api.Backend { return *n.backend.Load() },
-		Peers: n.peers, Logger: n.deps.Logger.Named("api"), Calls: api.NewCallBudget(n.cfg.callBytes()),
-		Credentials: insecure.NewCredentials(), Trace: n.tracer.Interceptor(), LeaderChanged: n.leaderChanged, Condition: n.condition, Stalled: n.stalls.stalled,
-		Limits: n.deps.APILimits, Watch: n.deps.Watch, Unauthenticated: n.unauthenticatedPorts(),
+		ID:        n.cfg.ID,
+		APIAddr:   n.cfg.APIAddr,
+		Version:   n.cfg.Version,
+		TestClock: n.deps.TestClock,
+		Backend: func() api.Backend {
+			return *n.backend.Load()
+		},
+		Peers:           n.peers,
+		Logger:          n.deps.Logger.Named("api"),
+		Calls:           api.NewCallBudget(n.cfg.callBytes()),
+		Credentials:     insecure.NewCredentials(),
+		Trace:           n.tracer.Interceptor(),
+		LeaderChanged:   n.leaderChanged,
+		Condition:       n.condition,
+		Stalled:         n.stalls.stalled,
+		Limits:          n.deps.APILimits,
+		Watch:           n.deps.Watch,
+		Unauthenticated: n.unauthenticatedPorts(),
 	}
-	var anonymous func() bool
+	var anonymous func() bool // reports whether clients may connect without a certificate
 	if n.cfg.Policy != "" {
 		control, err := n.openPolicy()
 		if err != nil {
 			return err
 		}
-		self.Access, anonymous = control, func() bool { return control.Policy().HasTokens() }
+		self.Access = control
+		anonymous = func() bool { return control.Policy().HasTokens() }
 	}
 	if n.certificates != nil {
 		self.Credentials = credentials.NewTLS(n.certificates.Server(anonymous, "h2"))
@@ -39,6 +60,7 @@ func (n *Node) serve(context.Context) error {
 	if err := metrics.register(n.deps.Registry, self, n.health); err != nil {
 		return err
 	}
+
 	backups, err := openBackups(n)
 	if err != nil {
 		return err
@@ -50,6 +72,7 @@ func (n *Node) serve(context.Context) error {
 	if err != nil {
 		return fmt.Errorf("start the API: %w", err)
 	}
+
 	peerServer := api.NewPeerServer(self, public)
 	n.servers = []*grpc.Server{public.Server, peerServer}
 	if err := n.serveClients(public); err != nil {

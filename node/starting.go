@@ -33,17 +33,21 @@ func (s starting) unavailable() error {
 		return fmt.Errorf("node %q %s: %w", s.id, s.joinStatus(), lease.ErrUnavailable)
 	}
 	if missing := s.port.MissingPeers(); len(missing) > 0 {
-		return fmt.Errorf("%w: node %q is waiting for %s: %w", wire.ErrUninitialized, s.id, strings.Join(missing, ", "), lease.ErrUnavailable)
+		return fmt.Errorf("%w: node %q is waiting for %s: %w",
+			wire.ErrUninitialized, s.id, strings.Join(missing, ", "), lease.ErrUnavailable)
 	}
 	if s.identity.ClusterID() == "" {
-		return fmt.Errorf(`%w: node %q is waiting for "leasenode init", or for a restore if it replaces a lost cluster: %w`, wire.ErrUninitialized, s.id, lease.ErrUnavailable)
+		return fmt.Errorf(`%w: node %q is waiting for "leasenode init", or for a restore if it replaces a lost cluster: %w`,
+			wire.ErrUninitialized, s.id, lease.ErrUnavailable)
 	}
 	return fmt.Errorf("node %q is starting: %w", s.id, lease.ErrUnavailable)
 }
 
 // joinStatus describes what a joining node is waiting for.
 func (s starting) joinStatus() string {
-	return fmt.Sprintf("is waiting to be added to its cluster (leasenode member add %s, or member replace if that ID is already a member)", s.id)
+	return fmt.Sprintf("is waiting to be added to its cluster (leasenode member add %s, "+
+		"or member replace if that ID is already a member)",
+		s.id)
 }
 
 // Members returns the initial members, but only while the node waits for init.

@@ -42,7 +42,8 @@ func (n *Node) openTestClock(context.Context) error {
 	if err := errors.Join(errs...); err != nil {
 		return err
 	}
-	n.deps.Logger.Warn("this node has a test clock: the cluster clock advances only manually, and leases provide no mutual exclusion")
+	n.deps.Logger.Warn("this node has a test clock: " +
+		"the cluster clock advances only manually, and leases provide no mutual exclusion")
 	return nil
 }
 

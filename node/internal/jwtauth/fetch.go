@@ -22,7 +22,8 @@ const (
 	maxResponseBytes = 1 << 20
 )
 
-// fetch returns the JWKS of an issuer. It reads all files each time, since they are rotated.
+// fetch returns the public keys of an issuer as a JSON Web Key Set (JWKS), from a file or by OpenID
+// Connect discovery. It reads all files each time, since they are rotated.
 func fetch(ctx context.Context, from access.KeySource) ([]byte, error) {
 	if from.JWKSFile != "" {
 		return os.ReadFile(from.JWKSFile)
@@ -32,6 +33,7 @@ func fetch(ctx context.Context, from access.KeySource) ([]byte, error) {
 		return nil, err
 	}
 	defer transport.base.CloseIdleConnections()
+
 	ctx, cancel := context.WithTimeout(ctx, fetchTimeout)
 	defer cancel()
 	client := &http.Client{Transport: transport}
@@ -39,12 +41,14 @@ func fetch(ctx context.Context, from access.KeySource) ([]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("discovery: %w", err)
 	}
+
 	var discovered struct {
 		JWKS string `json:"jwks_uri"`
 	}
 	if err := provider.Claims(&discovered); err != nil {
 		return nil, fmt.Errorf("discovery: %w", err)
 	}
+
 	request, err := http.NewRequestWithContext(ctx, http.MethodGet, discovered.JWKS, nil)
 	if err != nil {
 		return nil, fmt.Errorf("jwks_uri: %w", err)
@@ -71,7 +75,8 @@ func newTransport(from access.KeySource) (*issuerTransport, error) {
 			return nil, fmt.Errorf("ca_file: %w", err)
 		}
 		t.base.TLSClientConfig = &tls.Config{RootCAs: x509.NewCertPool()}
-		if !t.base.TLSClientConfig.RootCAs.AppendCertsFromPEM(text) {
+		added := t.base.TLSClientConfig.RootCAs.AppendCertsFromPEM(text)
+		if !added {
 			return nil, fmt.Errorf("ca_file: %s has no certificate", from.CAFile)
 		}
 	}

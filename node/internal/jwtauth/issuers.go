@@ -31,12 +31,15 @@ type Issuers struct {
 // New returns an empty set of issuers, which saves discovered keys in dir.
 func New(dir string, log hclog.Logger, registry prometheus.Registerer) (*Issuers, error) {
 	i := &Issuers{
-		dir: dir, log: log,
+		dir: dir,
+		log: log,
 		failures: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "leasenode_issuer_key_refresh_failures_total", Help: "Failed attempts to read the keys of a JWT issuer.",
+			Name: "leasenode_issuer_key_refresh_failures_total",
+			Help: "Failed attempts to read the keys of a JWT issuer.",
 		}, []string{"issuer"}),
 		refreshed: prometheus.NewGaugeVec(prometheus.GaugeOpts{
-			Name: "leasenode_issuer_key_refresh_timestamp_seconds", Help: "When the keys of a JWT issuer were last read; 0 if not since startup.",
+			Name: "leasenode_issuer_key_refresh_timestamp_seconds",
+			Help: "When the keys of a JWT issuer were last read; 0 if not since startup.",
 		}, []string{"issuer"}),
 	}
 	if err := registry.Register(i.failures); err != nil {
@@ -51,7 +54,7 @@ func (i *Issuers) Apply(policy *access.Policy) *access.Policy {
 	issuers := policy.Issuers()
 	kept := map[access.KeySource]*source{}
 	for _, issuer := range issuers {
-		kept[issuer.KeySource] = i.sources[issuer.KeySource]
+		kept[issuer.KeySource] = i.sources[issuer.KeySource] // nil for a new one
 	}
 	for from, s := range i.sources {
 		if kept[from] == nil {
@@ -71,8 +74,12 @@ func (i *Issuers) Apply(policy *access.Policy) *access.Policy {
 
 func (i *Issuers) start(from access.KeySource) *source {
 	s := &source{
-		KeySource: from, dir: i.dir, log: i.log.With("issuer", from.URL), wanted: make(chan struct{}, 1),
-		failures: i.failures.WithLabelValues(from.URL), refreshed: i.refreshed.WithLabelValues(from.URL),
+		KeySource: from,
+		dir:       i.dir,
+		log:       i.log.With("issuer", from.URL),
+		wanted:    make(chan struct{}, 1),
+		failures:  i.failures.WithLabelValues(from.URL),
+		refreshed: i.refreshed.WithLabelValues(from.URL),
 	}
 	s.load()
 	ctx, stop := context.WithCancel(context.Background())

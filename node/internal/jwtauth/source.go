@@ -38,13 +38,16 @@ type keySet struct {
 // and withdraws all keys.
 func parseKeys(text []byte) (*keySet, error) {
 	var document struct{ Keys []json.RawMessage }
-	if json.Unmarshal(text, &document) != nil || document.Keys == nil {
+	if err := json.Unmarshal(text, &document); err != nil || document.Keys == nil {
 		return nil, errors.New(`not a JWKS: expected a JSON object with "keys"`)
 	}
 	set := &keySet{digest: sha256.Sum256(text)}
 	for _, raw := range document.Keys {
 		var key jose.JSONWebKey
-		if key.UnmarshalJSON(raw) == nil && key.IsPublic() && (key.Use == "" || key.Use == "sig") {
+		if err := key.UnmarshalJSON(raw); err != nil {
+			continue
+		}
+		if key.IsPublic() && (key.Use == "" || key.Use == "sig") {
 			set.keys = append(set.keys, key)
 		}
 	}
@@ -100,8 +103,11 @@ func (s *source) load() {
 	}
 }
 
+// refreshLoop reads the keys periodically, until ctx ends. It fetches them early if a token may need a
+// new key, and after a failure, with exponential backoff.
 func (s *source) refreshLoop(ctx context.Context) {
-	for failures := 0; ; {
+	failures := 0
+	for {
 		err := s.refresh(ctx)
 		if ctx.Err() != nil {
 			return
@@ -139,6 +145,7 @@ func (s *source) refresh(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	set, err := parseKeys(text)
 	if err != nil {
 		return err

@@ -30,7 +30,18 @@ const (
 )
 
 func algorithms() []jose.SignatureAlgorithm {
-	return []jose.SignatureAlgorithm{jose.RS256, jose.RS384, jose.RS512, jose.PS256, jose.PS384, jose.PS512, jose.ES256, jose.ES384, jose.ES512, jose.EdDSA}
+	return []jose.SignatureAlgorithm{
+		jose.RS256,
+		jose.RS384,
+		jose.RS512,
+		jose.PS256,
+		jose.PS384,
+		jose.PS512,
+		jose.ES256,
+		jose.ES384,
+		jose.ES512,
+		jose.EdDSA,
+	}
 }
 
 // rejection says why a token is invalid. It is logged, so it never quotes the token.
@@ -68,13 +79,15 @@ func newVerifier(issuers []access.Issuer, sources map[access.KeySource]*source) 
 
 // Verify implements [access.Verifier].
 func (v *verifier) Verify(token string, digest [sha256.Size]byte) (string, error) {
-	if t, ok := v.valid.Get(digest); ok && t.keys == t.source.keys.Load().digest && time.Now().Before(t.expiry) {
-		return t.identity, nil
+	cached, ok := v.valid.Get(digest)
+	if ok && cached.keys == cached.source.keys.Load().digest && time.Now().Before(cached.expiry) {
+		return cached.identity, nil
 	}
 	issuer, header, err := v.screen(token)
 	if err != nil {
 		return "", err
 	}
+
 	s := v.sources[issuer.KeySource]
 	succeeded := s.succeeded.Load() // before the keys, which are then at least as recent
 	set := s.keys.Load()
@@ -84,6 +97,7 @@ func (v *verifier) Verify(token string, digest [sha256.Size]byte) (string, error
 			candidates.PublicKeys = append(candidates.PublicKeys, key.Key)
 		}
 	}
+
 	config := &oidc.Config{ClientID: issuer.Audience, SupportedSigningAlgs: []string{header.Algorithm}}
 	t, err := oidc.NewVerifier(issuer.URL, &candidates, config).Verify(context.Background(), token)
 	if err == nil {
@@ -97,8 +111,11 @@ func (v *verifier) Verify(token string, digest [sha256.Size]byte) (string, error
 	wakeup.Signal(s.wanted)
 	if header.KeyID == "" || len(candidates.PublicKeys) == 0 {
 		// The key may be new. Only a refresh that starts after this moment can tell.
-		if seen, ok, _ := v.unknown.PeekOrAdd(digest, s.started.Load()); !ok || succeeded <= seen {
-			return "", fmt.Errorf("the node has not fetched the key of the token from %s yet: %w", issuer.URL, lease.ErrUnavailable)
+		startedBefore, seen, _ := v.unknown.PeekOrAdd(digest, s.started.Load())
+		refreshedSince := seen && succeeded > startedBefore
+		if !refreshedSince {
+			return "", fmt.Errorf("the node has not fetched the key of the token from %s yet: %w",
+				issuer.URL, lease.ErrUnavailable)
 		}
 	}
 	return "", errSignature
@@ -111,9 +128,13 @@ func (v *verifier) screen(token string) (issuer access.Issuer, header jose.Heade
 	}
 	var claims jwt.Claims
 	parsed, err := jwt.ParseSigned(token, algorithms())
-	if err != nil || parsed.UnsafeClaimsWithoutVerification(&claims) != nil {
+	if err == nil {
+		err = parsed.UnsafeClaimsWithoutVerification(&claims)
+	}
+	if err != nil {
 		return issuer, header, rejection("is not a JWT with an RSA, ECDSA or Ed25519 signature")
 	}
+
 	i := slices.IndexFunc(v.issuers, func(i access.Issuer) bool { return i.URL == claims.Issuer })
 	switch now := time.Now(); {
 	case i < 0:
@@ -137,5 +158,6 @@ func validSubject(subject string, issuer access.Issuer) bool {
 	if issuer.IdentityPrefix == "" && strings.Contains(subject, "://") {
 		return false
 	}
-	return subject != "" && len(subject) <= maxSubjectBytes && !strings.ContainsFunc(subject, unicode.IsControl) && flow.IsIdentity(issuer.IdentityPrefix+subject)
+	wellFormed := subject != "" && len(subject) <= maxSubjectBytes && !strings.ContainsFunc(subject, unicode.IsControl)
+	return wellFormed && flow.IsIdentity(issuer.IdentityPrefix+subject)
 }

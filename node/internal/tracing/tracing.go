@@ -57,11 +57,15 @@ func New(ctx context.Context, cfg Config) (*Tracer, error) {
 		return nil, fmt.Errorf("create trace exporter for %s: %w", cfg.Endpoint, err)
 	}
 	self, err := resource.New(ctx,
-		resource.WithAttributes(attribute.String("service.name", "leasenode"), attribute.String("service.instance.id", cfg.NodeID)),
+		resource.WithAttributes(
+			attribute.String("service.name", "leasenode"),
+			attribute.String("service.instance.id", cfg.NodeID),
+		),
 		resource.WithFromEnv())
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("create trace resource: %w", err), exporter.Shutdown(ctx))
 	}
+
 	logged := &loggedExporter{SpanExporter: exporter, logger: cfg.Logger, endpoint: cfg.Endpoint}
 	logged.ctx, logged.abort = context.WithCancel(context.Background())
 	options := []sdktrace.TracerProviderOption{sdktrace.WithResource(self), sdktrace.WithBatcher(logged)}
@@ -78,7 +82,8 @@ func (t *Tracer) Close() error {
 		return nil
 	}
 	defer t.exporter.abort()
-	defer time.AfterFunc(spanFlushTimeout, t.exporter.abort).Stop()
+	timeout := time.AfterFunc(spanFlushTimeout, t.exporter.abort)
+	defer timeout.Stop()
 	// With a deadline, Shutdown could return while the export continues in the background.
 	if err := t.provider.Shutdown(context.Background()); err != nil {
 		return fmt.Errorf("stop tracing: %w", err)
@@ -105,11 +110,16 @@ func (t *Tracer) EntryHook() func(context.Context, raftnet.EntryTimes) {
 // call records a request as a child of the caller's span, and propagates the span to peers.
 func (t *Tracer) call(ctx context.Context, req any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
 	from := propagation.MapCarrier{traceparent: wire.ReceivedTraceparent(ctx)}
-	ctx, span := t.tracer.Start(t.format.Extract(ctx, from), info.FullMethod[1:], trace.WithSpanKind(trace.SpanKindServer))
+	ctx, span := t.tracer.Start(
+		t.format.Extract(ctx, from),
+		info.FullMethod[1:],
+		trace.WithSpanKind(trace.SpanKindServer),
+	)
 	defer span.End()
 	if !span.IsRecording() {
 		return handle(ctx, req)
 	}
+
 	// An invalid key could make the whole batch of spans undecodable or too large.
 	if r, ok := req.(interface{ GetKey() []byte }); ok && lease.ValidateKey(string(r.GetKey())) == nil {
 		span.SetAttributes(attribute.String("leasenode.key", string(r.GetKey())))
@@ -165,7 +175,8 @@ type loggedExporter struct {
 func (e *loggedExporter) ExportSpans(ctx context.Context, spans []sdktrace.ReadOnlySpan) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	defer context.AfterFunc(e.ctx, cancel)()
+	unbind := context.AfterFunc(e.ctx, cancel)
+	defer unbind()
 	err := e.SpanExporter.ExportSpans(ctx, spans)
 	switch {
 	case err != nil && !e.failing:
