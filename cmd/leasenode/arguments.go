@@ -12,7 +12,7 @@ import (
 // arguments describes a command's positional arguments, using the names from its help.
 type arguments struct {
 	what     string // name of one argument: "KEY"
-	min, max int    // number of arguments; max is 1, or 0 for no limit
+	min, max int    // number of arguments; max is 0 for no limit
 }
 
 func oneKey(cmd *cobra.Command, args []string) error {
@@ -42,6 +42,8 @@ func (a arguments) check(cmd *cobra.Command, args []string) error {
 		return fmt.Errorf("%q got an empty %s (unset variable?): %s", cmd.CommandPath(), a.what, a.emptyAdvice())
 	case a.max == 1 && len(args) > a.max:
 		return fmt.Errorf("%q takes one %s, but got %d", cmd.CommandPath(), a.what, len(args))
+	case a.max > 1 && len(args) > a.max:
+		return fmt.Errorf("%q takes %d arguments, but got %d", cmd.CommandPath(), a.max, len(args))
 	default:
 		return nil
 	}

@@ -154,3 +154,10 @@ func TestEmptyVariablesCountAsUnset(t *testing.T) {
 	assert.Equal(t, exitOK, got, "exit code")
 	assert.Equal(t, defaultEndpoints, strings.Join(dialed, ","), "endpoints")
 }
+
+func TestEmptyVariablesDoNotWeakenAProxy(t *testing.T) {
+	for _, name := range []string{"LISTEN_TLS_CERT", "LISTEN_TLS_KEY", "LISTEN_TLS_CA", "SQLITE", "CALLBACK"} {
+		got := invocation{env: []string{"LEASENODE_" + name + "="}}.run("proxy")
+		assert.Contains(t, got.stderr, "LEASENODE_"+name+" is empty")
+	}
+}

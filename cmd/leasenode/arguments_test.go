@@ -20,6 +20,7 @@ func TestUsageErrorMessages(t *testing.T) {
 		"get":                           `"leasenode get" requires a KEY (see "leasenode get --help")`,
 		"member remov":                  `unknown command "remov" for "leasenode member"; did you mean "remove"? (see "leasenode member --help")`,
 		"renew a b --owner o --epoch 1": `"leasenode renew" takes one KEY, but got 2 (see "leasenode renew --help")`,
+		"database import s/k a.db b.db": `"leasenode database import" takes 2 arguments, but got 3 (see "leasenode database import --help")`,
 		"list a b":                      `"leasenode list" takes no arguments, but got "a"; did you mean "--prefix a"? (see "leasenode list --help")`,
 		"unlock k --owner o":            `unknown command "unlock" for "leasenode"; did you mean "release"? (see "leasenode --help")`,
 		"delete k":                      `unknown command "delete" for "leasenode"; did you mean "retire"? (see "leasenode --help")`,

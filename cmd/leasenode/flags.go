@@ -85,7 +85,7 @@ func applyEnvironment(cmd *cobra.Command, env []string) error {
 			return
 		}
 		if !ok {
-			if isSecurityFlag(f.Name) && slices.Contains(env, envName(f.Name)+"=") {
+			if isProtectionFlag(f.Name) && slices.Contains(env, envName(f.Name)+"=") {
 				fault = usagef("environment variable %s is empty: provide a value, or unset it to run without --%s",
 					envName(f.Name), f.Name)
 			}
@@ -99,14 +99,14 @@ func applyEnvironment(cmd *cobra.Command, env []string) error {
 	return fault
 }
 
-// isSecurityFlag reports whether omitting a flag turns a protection off, which an empty environment
+// isProtectionFlag reports whether omitting a flag turns a protection off, which an empty environment
 // variable must not do silently.
-func isSecurityFlag(name string) bool {
+func isProtectionFlag(name string) bool {
 	switch name {
-	case "policy", "token-file", "tls-cert", "tls-key", "tls-ca", "peer-tls-cert", "peer-tls-key", "peer-tls-ca":
+	case "policy", "token-file", "sqlite", "callback":
 		return true
 	default:
-		return false
+		return strings.Contains(name, "tls-")
 	}
 }
 
