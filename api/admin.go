@@ -15,7 +15,10 @@ func (s *leaseServer) Evict(ctx context.Context, req *leasepb.EvictRequest) (*le
 		return nil, err
 	}
 	return route(ctx, s, routedCall[*leasepb.EvictRequest, *leasepb.Result]{
-		operation: operationOf(m), effect: wire.Mutates, request: req, remote: leasepb.LeaseServiceClient.Evict,
+		operation: operationOf(m),
+		effect:    wire.Mutates,
+		request:   req,
+		remote:    leasepb.LeaseServiceClient.Evict,
 		local: func(ctx context.Context) (*leasepb.Result, error) {
 			return s.propose(ctx, m)
 		},
@@ -31,8 +34,12 @@ func (s *leaseServer) Retire(ctx context.Context, req *leasepb.RetireRequest) (*
 	if len(b.valid) == 0 {
 		return &leasepb.BatchResponse{Results: b.results, Leader: s.leader()}, nil
 	}
+
 	return route(ctx, s, routedCall[*leasepb.RetireRequest, *leasepb.BatchResponse]{
-		operation: wire.BatchOperation{Name: "retire", Leases: len(b.results)}, effect: wire.Mutates, request: req, remote: leasepb.LeaseServiceClient.Retire,
+		operation: wire.BatchOperation{Name: "retire", Leases: len(b.results)},
+		effect:    wire.Mutates,
+		request:   req,
+		remote:    leasepb.LeaseServiceClient.Retire,
 		local: func(ctx context.Context) (*leasepb.BatchResponse, error) {
 			outcomes, err := s.proposeAll(ctx, b.valid)
 			if err != nil {

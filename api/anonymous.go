@@ -16,28 +16,39 @@ import (
 )
 
 const (
-	// anonymousRate and anonymousBurst limit the reads and writes per second. A health check takes
-	// up to 10, and loading the web UI about 100. Each anonymousUnit bytes count as one more.
-	anonymousRate, anonymousBurst, anonymousUnit = 50, 200, 16 << 10
-	// maxAnonymousStreams and maxAnonymousBytes limit the requests without a complete response.
-	maxAnonymousStreams, maxAnonymousBytes = 8, 64 << 10
+	// anonymousRate and anonymousBurst limit the reads and writes per second. A health check takes up
+	// to 10, and loading the web UI about 100.
+	anonymousRate  = 50
+	anonymousBurst = 200
+	// A large read or write counts once more for every anonymousUnit bytes.
+	anonymousUnit = 16 << 10
+
+	// maxAnonymousStreams and maxAnonymousBytes limit the backlog of a connection.
+	maxAnonymousStreams = 8
+	maxAnonymousBytes   = 64 << 10
+
+	// frameHeaderBytes is the size of the header of an HTTP/2 frame.
+	frameHeaderBytes = 9
 )
 
 var errAnonymousBacklog = errors.New("too many unfinished requests on an unauthenticated connection")
 
-// anonymousConn limits the cost of a connection until one of its requests is authenticated: it is
-// served at a limited rate, and is not read while it has a backlog. It delays instead of rejecting,
-// because the credentials of the first request may still be under verification.
+// anonymousConn limits what a connection can cost the node until one of its requests is
+// authenticated. It limits the rate of reads and writes, and stops reading while the backlog is too
+// large. The backlog is the requests that have no complete response yet. It delays instead of
+// rejecting, because the credentials of the first request may still be under verification.
 //
-// It works below the servers, which also spend memory and time on input that reaches no handler.
+// It sits between TLS and the gRPC or HTTP server, because those servers also spend memory and time
+// on input that reaches no handler. To know the backlog there, it follows the HTTP/2 frames in both
+// directions.
 type anonymousConn struct {
 	net.Conn
 	shared   *connlimit.Conn // the limits of its address and port
 	admitted atomic.Bool
 	pace     *rate.Limiter
-	limited  context.Context // ends on admit or Close
-	lift     context.CancelFunc
-	written  chan struct{} // signals the end of a write
+	limited  context.Context    // ends on admit or Close
+	lift     context.CancelFunc // ends limited
+	written  chan struct{}      // signals the end of a write
 
 	mu      sync.Mutex
 	writing bool
@@ -49,8 +60,12 @@ type anonymousConn struct {
 
 func newAnonymousConn(conn net.Conn, shared *connlimit.Conn) *anonymousConn {
 	c := &anonymousConn{
-		Conn: conn, shared: shared, pace: rate.NewLimiter(anonymousRate, anonymousBurst), written: make(chan struct{}, 1),
-		preface: http2.ClientPreface, streams: map[uint32]int{},
+		Conn:    conn,
+		shared:  shared,
+		pace:    rate.NewLimiter(anonymousRate, anonymousBurst),
+		written: make(chan struct{}, 1),
+		preface: http2.ClientPreface,
+		streams: map[uint32]int{},
 	}
 	c.limited, c.lift = context.WithCancel(context.Background())
 	return c
@@ -76,8 +91,14 @@ func (c *anonymousConn) Read(b []byte) (int, error) {
 	if c.admitted.Load() {
 		return c.Conn.Read(b)
 	}
-	size, ok := c.readable(len(b))
-	for ; !ok; size, ok = c.readable(len(b)) {
+	var size int
+	for {
+		var allowed bool
+		size, allowed = c.readable(len(b))
+		if allowed {
+			break
+		}
+		// Only a response can shrink the backlog, so wait for the next write.
 		select {
 		case <-c.written:
 		case <-c.limited.Done():
@@ -86,6 +107,7 @@ func (c *anonymousConn) Read(b []byte) (int, error) {
 			return 0, errAnonymousBacklog
 		}
 	}
+
 	n, err := c.Conn.Read(b[:size])
 	if n > 0 {
 		c.noteRead(b[:n])
@@ -96,39 +118,53 @@ func (c *anonymousConn) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// readable reports whether the backlog allows a read, and shortens it to one part of a frame.
+// readable returns how many of size bytes the next read may take, and whether the backlog allows a
+// read now. A read stops at the end of a frame's header or payload, so that the backlog is checked
+// again before each frame.
 func (c *anonymousConn) readable(size int) (int, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	switch {
 	case c.serial:
 		return size, true
 	case c.preface != "":
 		return min(size, len(c.preface)), true
 	}
+
 	backlog := 0
 	for _, n := range c.streams {
 		backlog += n
 	}
-	return min(size, c.in.next()), !c.writing && len(c.streams) <= maxAnonymousStreams && backlog <= maxAnonymousBytes
+	withinLimits := len(c.streams) <= maxAnonymousStreams && backlog <= maxAnonymousBytes
+	return min(size, c.in.next()), withinLimits && !c.writing
 }
 
+// noteRead adds the bytes that were just read to the backlog. The first bytes of a connection also
+// show whether it is HTTP/2.
 func (c *anonymousConn) noteRead(b []byte) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	switch {
-	case c.serial:
-	case c.preface != "":
-		c.serial, c.preface = c.preface[:len(b)] != string(b), c.preface[len(b):]
-	default:
-		c.in.scan(b, func(f http2.FrameHeader) {
-			if _, open := c.streams[f.StreamID]; f.Type == http2.FrameRSTStream {
-				delete(c.streams, f.StreamID)
-			} else if open || f.Type == http2.FrameHeaders {
-				c.streams[f.StreamID] += int(f.Length)
-			}
-		})
+
+	if c.serial {
+		return
 	}
+	if c.preface != "" {
+		expected := c.preface[:len(b)]
+		c.serial = string(b) != expected
+		c.preface = c.preface[len(b):]
+		return
+	}
+
+	c.in.scan(b, func(f http2.FrameHeader) {
+		_, open := c.streams[f.StreamID]
+		switch {
+		case f.Type == http2.FrameRSTStream:
+			delete(c.streams, f.StreamID)
+		case open || f.Type == http2.FrameHeaders:
+			c.streams[f.StreamID] += int(f.Length)
+		}
+	})
 }
 
 // Write implements [net.Conn].
@@ -146,18 +182,22 @@ func (c *anonymousConn) Write(b []byte) (int, error) {
 	return c.Conn.Write(b)
 }
 
+// noteWritten removes the streams that b ends from the backlog, and wakes a Read that is waiting.
 func (c *anonymousConn) noteWritten(b []byte) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	c.writing = false
 	if c.serial {
 		return
 	}
+
 	c.out.scan(b, func(f http2.FrameHeader) {
 		if f.Type == http2.FrameRSTStream || f.Flags.Has(http2.FlagDataEndStream) { // HEADERS has the same flag
 			delete(c.streams, f.StreamID)
 		}
 	})
+
 	select {
 	case c.written <- struct{}{}:
 	default:
@@ -166,13 +206,14 @@ func (c *anonymousConn) noteWritten(b []byte) {
 
 // charge waits until the limits allow one read or write.
 func (c *anonymousConn) charge(size int) error {
-	_ = c.pace.WaitN(c.limited, min(1+size/anonymousUnit, anonymousBurst)) // fails once the limits are lifted
+	tokens := min(1+size/anonymousUnit, anonymousBurst)
+	_ = c.pace.WaitN(c.limited, tokens) // fails once the limits are lifted
 	return c.shared.ChargeTransfer(size)
 }
 
 // frameScanner finds the frame headers in one direction of an HTTP/2 connection.
 type frameScanner struct {
-	header  [9]byte
+	header  [frameHeaderBytes]byte
 	filled  int // bytes of header
 	payload int // bytes until the next header
 }
@@ -191,11 +232,16 @@ func (s *frameScanner) scan(b []byte, found func(http2.FrameHeader)) {
 		n := min(len(b), s.next())
 		if s.payload > 0 {
 			s.payload -= n
-		} else if s.filled += copy(s.header[s.filled:], b); s.filled == len(s.header) {
-			f, _ := http2.ReadFrameHeader(bytes.NewReader(s.header[:])) // fails only on a short read
-			s.filled, s.payload = 0, int(f.Length)
-			found(f)
+		} else {
+			s.filled += copy(s.header[s.filled:], b)
 		}
 		b = b[n:]
+
+		if s.filled == len(s.header) {
+			f, _ := http2.ReadFrameHeader(bytes.NewReader(s.header[:])) // fails only on a short read
+			s.filled = 0
+			s.payload = int(f.Length)
+			found(f)
+		}
 	}
 }

@@ -28,8 +28,15 @@ type auditedCall struct {
 	err              error
 }
 
+// logChange writes an administrative call to the audit log. more has additional log fields.
 func logChange(log hclog.Logger, c auditedCall, more ...any) {
-	log.Info("administrative request", append([]any{"identity", hclog.Quote(c.identity), "method", methodName(c.method), "request", requestText(c.request), "error", c.err}, more...)...)
+	fields := []any{
+		"identity", hclog.Quote(c.identity),
+		"method", methodName(c.method),
+		"request", requestText(c.request),
+		"error", c.err,
+	}
+	log.Info("administrative request", append(fields, more...)...)
 }
 
 // requestText abbreviates a request for the log. It may have a thousand keys or part of a backup.
@@ -43,7 +50,12 @@ func requestText(request any) string {
 // forwardedAudit logs forwarded administrative calls.
 type forwardedAudit struct{ log hclog.Logger }
 
-func (a forwardedAudit) unary(ctx context.Context, request any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
+func (a forwardedAudit) unary(
+	ctx context.Context,
+	request any,
+	info *grpc.UnaryServerInfo,
+	handle grpc.UnaryHandler,
+) (any, error) {
 	response, err := handle(ctx, request)
 	if identity := metadata.ValueFromIncomingContext(ctx, forwardedIdentity); len(identity) == 1 {
 		logChange(a.log, auditedCall{identity[0], info.FullMethod, request, err}, "forwarded", true)

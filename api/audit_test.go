@@ -18,7 +18,11 @@ import (
 
 // The client forges an identity header, directly and through a follower.
 func TestAuditLogNamesAuthenticatedIdentity(t *testing.T) {
-	policy, err := access.Parse(fmt.Appendf(nil, "rules:\n  - identities: [\"*\"]\n    permissions: [admin]\ntokens:\n  - identity: \"Zoë\"\n    sha256: %x\n", sha256.Sum256([]byte("secret"))))
+	policy, err := access.Parse(fmt.Appendf(
+		nil,
+		"rules:\n  - identities: [\"*\"]\n    permissions: [admin]\ntokens:\n  - identity: \"Zoë\"\n    sha256: %x\n",
+		sha256.Sum256([]byte("secret")),
+	))
 	require.NoError(t, err)
 	logs := map[string]*logtest.Buffer{"n1": {}, "n2": {}}
 	withPolicy := func(f *fakeNode, n *api.Config) {
@@ -26,33 +30,62 @@ func TestAuditLogNamesAuthenticatedIdentity(t *testing.T) {
 		f.leader = api.Leader{ID: "n1", APIAddr: "n1:7201"}
 		f.leads = n.ID == "n1"
 	}
+
 	leader := startWith(t, "n1", withPolicy)
 	follower := startWith(t, "n2", withPolicy)
 	follower.locked(func() { follower.peers["n1"] = leader.streamed(t, leader.peer) })
-	ctx := metadata.AppendToOutgoingContext(testContext(t), "authorization", "Bearer secret", "leasenode-identity-bin", "mallory")
+	ctx := metadata.AppendToOutgoingContext(
+		testContext(t),
+		"authorization",
+		"Bearer secret",
+		"leasenode-identity-bin",
+		"mallory",
+	)
+
 	for _, n := range []*testNode{leader, follower} {
-		require.NoError(t, errOf(leasepb.NewClusterServiceClient(n.public).ChangeSettings(ctx, &leasepb.ChangeSettingsRequest{Settings: map[string]uint64{"max-keys": 7}})))
+		require.NoError(t,
+			errOf(leasepb.NewClusterServiceClient(n.public).ChangeSettings(
+				ctx,
+				&leasepb.ChangeSettingsRequest{Settings: map[string]uint64{"max-keys": 7}},
+			)))
 	}
+
 	for id, changes := range map[string]int{"n1": 2, "n2": 1} {
 		text := logs[id].String()
-		if strings.Count(text, "administrative request") != changes || strings.Count(text, `identity="Zoë"`) != changes || strings.Contains(text, "mallory") || strings.Contains(text, "secret") {
+		if strings.Count(text, "administrative request") != changes ||
+			strings.Count(
+				text,
+				`identity="Zoë"`,
+			) != changes || strings.Contains(text, "mallory") || strings.Contains(text, "secret") {
 			t.Errorf("unexpected audit log on %s:\n%s", id, text)
 		}
 	}
+
 	if text := logs["n1"].String(); strings.Count(text, "forwarded=true") != 1 {
 		t.Errorf("audit log does not mark the forwarded change:\n%s", text)
 	}
 }
 
 func TestDenialLogNamesIdentityAndRequest(t *testing.T) {
-	policy, err := access.Parse(fmt.Appendf(nil, "rules: [{identities: [bob], permissions: [read], keys: ['*']}]\ntokens: [{identity: bob, sha256: %x}]", sha256.Sum256([]byte("secret"))))
+	policy, err := access.Parse(fmt.Appendf(
+		nil,
+		"rules: [{identities: [bob], permissions: [read], keys: ['*']}]\ntokens: [{identity: bob, sha256: %x}]",
+		sha256.Sum256([]byte("secret")),
+	))
 	require.NoError(t, err)
 	log := &logtest.Buffer{}
 	n := startWith(t, "n1", func(_ *fakeNode, n *api.Config) {
 		n.Access, n.Logger = access.NewControl(policy), hclog.New(&hclog.LoggerOptions{Output: log})
 	})
+
 	ctx := metadata.AppendToOutgoingContext(testContext(t), "authorization", "Bearer secret")
-	_, err = leasepb.NewLeaseServiceClient(n.public).Renew(ctx, &leasepb.RenewRequest{Key: "orders/1", Owner: "o", Epoch: 7, TtlMs: 1000})
+	_, err = leasepb.NewLeaseServiceClient(n.public).Renew(ctx, &leasepb.RenewRequest{
+		Key:   "orders/1",
+		Owner: "o",
+		Epoch: 7,
+		TtlMs: 1000,
+	})
+
 	for _, want := range []string{"bob", "hold", "orders/1", "epoch=7"} {
 		if !strings.Contains(log.String(), want) {
 			t.Errorf("the log of %v lacks %q:\n%s", err, want, log)
@@ -66,10 +99,12 @@ func TestFailureLogNamesKeyAndOwner(t *testing.T) {
 		n.Logger = hclog.New(&hclog.LoggerOptions{Output: log, Level: hclog.Debug})
 	})
 	client := leasepb.NewLeaseServiceClient(n.public)
-	require.Error(t, errOf(client.Acquire(testContext(t), &leasepb.AcquireRequest{Key: "orders/1", Owner: "bob", TtlMs: 1})))
+	require.Error(t,
+		errOf(client.Acquire(testContext(t), &leasepb.AcquireRequest{Key: "orders/1", Owner: "bob", TtlMs: 1})))
 	require.Contains(t, log.String(), `request failed: key="orders/1" owner="bob"`)
 
 	long := strings.Repeat("x", 1000)
-	require.Error(t, errOf(client.Acquire(testContext(t), &leasepb.AcquireRequest{Key: long, Owner: long, TtlMs: 1000})))
+	require.Error(t,
+		errOf(client.Acquire(testContext(t), &leasepb.AcquireRequest{Key: long, Owner: long, TtlMs: 1000})))
 	require.NotContains(t, log.String(), long)
 }

@@ -1,7 +1,6 @@
 package api
 
 import (
-	"cmp"
 	"context"
 	"crypto/x509"
 	"errors"
@@ -37,51 +36,62 @@ func newAuthorizer(n Config) *authorizer {
 	if n.Access == nil {
 		return nil
 	}
-	return &authorizer{control: n.Access, log: n.Logger.Named("audit"), rejections: &rate.Sometimes{First: 10, Interval: time.Second}}
+	return &authorizer{
+		control:    n.Access,
+		log:        n.Logger.Named("audit"),
+		rejections: &rate.Sometimes{First: 10, Interval: time.Second},
+	}
 }
 
-// unary is an interceptor.
-func (a *authorizer) unary(ctx context.Context, request any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
-	if a != nil && request == nil && denialOf(ctx) != nil {
-		a.logRejection(denialOf(ctx))
-	}
-	if a == nil || request == nil || !strings.HasPrefix(info.FullMethod, ourServices) {
+// unary is the interceptor that authorizes a call. A nil authorizer allows everything.
+func (a *authorizer) unary(
+	ctx context.Context,
+	request any,
+	info *grpc.UnaryServerInfo,
+	handle grpc.UnaryHandler,
+) (any, error) {
+	if a == nil {
 		return handle(ctx, request)
 	}
-	if acquire, ok := request.(*leasepb.AcquireRequest); ok && acquire.GetWaitMs() > 0 {
-		return a.whileAllowed(ctx, clientOf(ctx), holding(acquire), func(ctx context.Context) (any, error) { return handle(ctx, request) })
+	if request == nil { // the call is already rejected, and handle returns the reason: see [rejectUndecoded]
+		if denial := denialOf(ctx); denial != nil {
+			a.logRejection(denial)
+		}
+		return handle(ctx, request)
 	}
+	if !strings.HasPrefix(info.FullMethod, ourServices) {
+		return handle(ctx, request)
+	}
+
+	if acquire, ok := request.(*leasepb.AcquireRequest); ok && acquire.GetWaitMs() > 0 {
+		wait := func(ctx context.Context) (any, error) { return handle(ctx, request) }
+		return a.whileAllowed(ctx, clientOf(ctx), holding(acquire), wait)
+	}
+
 	client := a.control.Policy().Resolve(clientOf(ctx))
 	identity := a.control.Policy().Identity(client)
 	if identity != "" && identity != flow.Of(ctx) { // a reload has reassigned the token of an open call stream
 		ctx = flow.With(ctx, identity)
 	}
-	switch r := request.(type) {
+
+	switch batch := request.(type) {
 	case *leasepb.BatchRenewRequest:
-		if err := cmp.Or(checkRenewals(r), a.check(client, access.Requirement{})); err != nil {
-			return nil, err
-		}
-		allowed, rejected := filterAllowed(a, client, r.GetRenewals())
-		return handle(rejected.attachTo(ctx), &leasepb.BatchRenewRequest{Renewals: allowed})
+		return a.batchRenew(ctx, client, batch, handle)
 	case *leasepb.BatchReleaseRequest:
-		if err := cmp.Or(checkReleases(r), a.check(client, access.Requirement{})); err != nil {
-			return nil, err
-		}
-		allowed, rejected := filterAllowed(a, client, r.GetReleases())
-		return handle(rejected.attachTo(ctx), &leasepb.BatchReleaseRequest{Releases: allowed})
+		return a.batchRelease(ctx, client, batch, handle)
 	}
+
 	nameActor(identity, request)
 	need := requirementOf(request)
-	if retire, ok := request.(*leasepb.RetireRequest); ok && len(retire.GetKeys()) > 0 {
-		if err := a.checkKeys(client, need, retire.GetKeys()); err != nil {
-			return nil, err
-		}
-	} else if err := a.check(client, need); err != nil {
+	if err := a.checkRequest(client, need, request); err != nil {
 		return nil, err
 	}
-	if need.Permission != access.Admin && need.Permission != access.Evict {
+
+	audited := need.Permission == access.Admin || need.Permission == access.Evict
+	if !audited {
 		return handle(ctx, request)
 	}
+
 	response, err := handle(withForwardedIdentity(ctx, identity), request)
 	logChange(a.log, auditedCall{identity, info.FullMethod, request, err})
 	return response, err
@@ -89,16 +99,25 @@ func (a *authorizer) unary(ctx context.Context, request any, info *grpc.UnarySer
 
 // whileAllowed runs a waiting call, and cancels it when client no longer meets n. Otherwise the
 // client could be granted a key long after its permission was revoked.
-func (a *authorizer) whileAllowed(ctx context.Context, client access.Credentials, n access.Requirement, call func(context.Context) (any, error)) (any, error) {
+func (a *authorizer) whileAllowed(
+	ctx context.Context,
+	client access.Credentials,
+	n access.Requirement,
+	call func(context.Context) (any, error),
+) (any, error) {
 	ctx, release, err := a.control.While(ctx, client, n)
 	if err != nil {
 		a.logRejection(err)
 		return nil, err
 	}
 	defer release()
+
 	response, err := call(ctx)
-	// The client must learn of a grant that raced with the revocation.
-	if cause := context.Cause(ctx); lease.CodeOf(cause) != "" && err != nil && lease.CodeOf(wire.FromCall(err, wire.Mutates)) != lease.CodeOutcomeUnknown {
+	cause := context.Cause(ctx)
+	revoked := lease.CodeOf(cause) != ""
+	// A grant can race with the revocation, and the client must learn of it. So the revocation replaces
+	// only a definite failure, never a success or an unknown outcome.
+	if revoked && err != nil && lease.CodeOf(wire.FromCall(err, wire.Mutates)) != lease.CodeOutcomeUnknown {
 		a.logRejection(cause)
 		return nil, cause
 	}
@@ -115,9 +134,13 @@ func nameActor(identity string, request any) {
 	}
 }
 
-// checkKeys returns an error unless client meets n for every key.
-func (a *authorizer) checkKeys(client access.Credentials, n access.Requirement, keys []string) error {
-	for _, key := range keys {
+// checkRequest returns an error unless client meets n. A retire must meet it for each of its keys.
+func (a *authorizer) checkRequest(client access.Credentials, n access.Requirement, request any) error {
+	retire, isRetire := request.(*leasepb.RetireRequest)
+	if !isRetire || len(retire.GetKeys()) == 0 {
+		return a.check(client, n)
+	}
+	for _, key := range retire.GetKeys() {
 		n.Key = key
 		if err := a.check(client, n); err != nil {
 			return err
@@ -187,6 +210,7 @@ type holdingRequest interface {
 	GetOwner() string
 }
 
+// holding returns the requirement to hold the key of r as its owner.
 func holding(r holdingRequest) access.Requirement {
 	n := access.Requirement{Permission: access.Hold, Key: r.GetKey(), Owner: r.GetOwner()}
 	if granted, ok := r.(interface{ GetEpoch() uint64 }); ok {
@@ -196,7 +220,11 @@ func holding(r holdingRequest) access.Requirement {
 }
 
 // watch runs serve with a stream that is canceled when the client loses permission for r.
-func (a *authorizer) watch(r lease.WatchRequest, stream grpc.ServerStreamingServer[leasepb.WatchResponse], serve func(grpc.ServerStreamingServer[leasepb.WatchResponse]) error) error {
+func (a *authorizer) watch(
+	r lease.WatchRequest,
+	stream grpc.ServerStreamingServer[leasepb.WatchResponse],
+	serve func(grpc.ServerStreamingServer[leasepb.WatchResponse]) error,
+) error {
 	if a == nil {
 		return serve(stream)
 	}
@@ -205,12 +233,14 @@ func (a *authorizer) watch(r lease.WatchRequest, stream grpc.ServerStreamingServ
 		need.Key = r.Prefix
 		need.Prefix = true
 	}
+
 	ctx, release, err := a.control.While(stream.Context(), clientOf(stream.Context()), need)
 	if err != nil {
 		a.logRejection(err)
 		return err
 	}
 	defer release()
+
 	err = serve(&streamWithContext{stream, ctx})
 	if cause := context.Cause(ctx); lease.CodeOf(cause) != "" {
 		a.logRejection(cause)
@@ -234,6 +264,7 @@ func (a *authorizer) whileKnown(ctx context.Context, conn *clientConn) (release 
 		a.logRejection(err)
 		return nil, err
 	}
+
 	released := make(chan struct{})
 	stop := context.AfterFunc(ctx, func() {
 		if errors.Is(context.Cause(ctx), access.ErrStaleToken) {
@@ -247,7 +278,12 @@ func (a *authorizer) whileKnown(ctx context.Context, conn *clientConn) (release 
 			_ = conn.Close() // it may already be closed
 		}
 	})
-	return func() { stop(); close(released); done() }, nil
+
+	return func() {
+		stop()
+		close(released)
+		done()
+	}, nil
 }
 
 type streamWithContext struct {
@@ -287,7 +323,9 @@ func identityOf(certificate *x509.Certificate) string {
 		return certificate.URIs[0].String()
 	}
 	name := certificate.Subject.CommonName
-	if strings.Contains(name, "://") || !flow.IsIdentity(name) || !utf8.ValidString(name) || strings.ContainsFunc(name, unicode.IsControl) {
+	impersonates := strings.Contains(name, "://") || !flow.IsIdentity(name)
+	printable := utf8.ValidString(name) && !strings.ContainsFunc(name, unicode.IsControl)
+	if impersonates || !printable {
 		return ""
 	}
 	return name

@@ -1,18 +1,57 @@
 package api
 
 import (
+	"cmp"
 	"context"
+
+	"google.golang.org/grpc"
 
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/server/access"
 )
+
+// batchRenew authorizes each renewal of a batch separately, and passes the allowed ones to handle.
+func (a *authorizer) batchRenew(
+	ctx context.Context,
+	client access.Credentials,
+	batch *leasepb.BatchRenewRequest,
+	handle grpc.UnaryHandler,
+) (any, error) {
+	sizeErr := checkRenewals(batch)
+	authenticationErr := a.check(client, access.Requirement{})
+	if err := cmp.Or(sizeErr, authenticationErr); err != nil {
+		return nil, err
+	}
+	allowed, rejected := filterAllowed(a, client, batch.GetRenewals())
+	return handle(rejected.attachTo(ctx), &leasepb.BatchRenewRequest{Renewals: allowed})
+}
+
+// batchRelease authorizes each release of a batch separately, and passes the allowed ones to handle.
+func (a *authorizer) batchRelease(
+	ctx context.Context,
+	client access.Credentials,
+	batch *leasepb.BatchReleaseRequest,
+	handle grpc.UnaryHandler,
+) (any, error) {
+	sizeErr := checkReleases(batch)
+	authenticationErr := a.check(client, access.Requirement{})
+	if err := cmp.Or(sizeErr, authenticationErr); err != nil {
+		return nil, err
+	}
+	allowed, rejected := filterAllowed(a, client, batch.GetReleases())
+	return handle(rejected.attachTo(ctx), &leasepb.BatchReleaseRequest{Releases: allowed})
+}
 
 // rejections holds the results of the denied requests of a batch, by index.
 type rejections map[int]*leasepb.BatchResult
 
 // filterAllowed splits a batch into allowed and denied requests. A denied request must not fail the
 // others, because a holder renews unrelated leases in one batch.
-func filterAllowed[R holdingRequest](a *authorizer, client access.Credentials, requests []R) (allowed []R, rejected rejections) {
+func filterAllowed[R holdingRequest](
+	a *authorizer,
+	client access.Credentials,
+	requests []R,
+) (allowed []R, rejected rejections) {
 	rejected = rejections{}
 	for i, r := range requests {
 		if err := a.check(client, holding(r)); err != nil {

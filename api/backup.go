@@ -26,42 +26,50 @@ func (o clusterOperation) String() string { return string(o) }
 const catchUpTimeout = 10 * time.Second
 
 // Backup implements leasepb.ClusterServiceServer. Any node serves it on its API port.
-func (s *clusterServer) Backup(_ *leasepb.BackupRequest, stream grpc.ServerStreamingServer[leasepb.BackupResponse]) error {
+func (s *clusterServer) Backup(
+	_ *leasepb.BackupRequest,
+	stream grpc.ServerStreamingServer[leasepb.BackupResponse],
+) error {
 	ctx := stream.Context()
 	if s.authorizer != nil {
 		client := clientOf(ctx)
 		if err := s.authorizer.check(client, access.Requirement{Permission: access.Admin}); err != nil {
 			return err
 		}
-		s.authorizer.log.Info("backup requested", "identity", hclog.Quote(s.authorizer.control.Policy().Identity(client)))
+		identity := s.authorizer.control.Policy().Identity(client)
+		s.authorizer.log.Info("backup requested", "identity", hclog.Quote(identity))
 	}
 	if s.node.Backup == nil || s.mode == localOnly {
 		return fmt.Errorf("backup: node %q does not serve backups on this port: %w", s.node.ID, lease.ErrUnavailable)
 	}
+
 	if err := s.node.catchUp(ctx); err != nil {
 		return fmt.Errorf("backup: %w", err)
 	}
-	err := s.node.Backup(ctx, func(file io.Reader) error {
-		part := make([]byte, s.node.Limits.withDefaults().BackupPartBytes)
-		for {
-			n, err := io.ReadFull(file, part)
-			if n > 0 {
-				if err := stream.Send(&leasepb.BackupResponse{Data: part[:n]}); err != nil {
-					return err
-				}
-			}
-			switch {
-			case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):
-				return nil
-			case err != nil:
-				return err
-			}
-		}
-	})
+	err := s.node.Backup(ctx, func(file io.Reader) error { return s.sendBackup(stream, file) })
 	if err != nil && lease.CodeOf(err) == "" && ctx.Err() == nil {
 		return fmt.Errorf("backup: %w (%w)", lease.ErrUnavailable, err)
 	}
 	return err
+}
+
+// sendBackup streams file to the client in parts of [Limits.BackupPartBytes].
+func (s *clusterServer) sendBackup(stream grpc.ServerStreamingServer[leasepb.BackupResponse], file io.Reader) error {
+	part := make([]byte, s.node.Limits.withDefaults().BackupPartBytes)
+	for {
+		n, err := io.ReadFull(file, part)
+		if n > 0 {
+			if err := stream.Send(&leasepb.BackupResponse{Data: part[:n]}); err != nil {
+				return err
+			}
+		}
+		switch {
+		case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):
+			return nil
+		case err != nil:
+			return err
+		}
+	}
 }
 
 // catchUp returns when this node has applied everything that was acknowledged before the call.
@@ -74,7 +82,9 @@ func (n Config) catchUp(ctx context.Context) error {
 	if events == nil {
 		return fmt.Errorf("node %q is starting: %w", n.ID, lease.ErrUnavailable)
 	}
-	ctx, cancel := context.WithTimeoutCause(ctx, catchUpTimeout, fmt.Errorf("node %q is lagging, at index %d of %d: %w", n.ID, events.Head().Index, index, lease.ErrUnavailable))
+	lagging := fmt.Errorf("node %q is lagging, at index %d of %d: %w",
+		n.ID, events.Head().Index, index, lease.ErrUnavailable)
+	ctx, cancel := context.WithTimeoutCause(ctx, catchUpTimeout, lagging)
 	defer cancel()
 	return events.Await(ctx, index)
 }
@@ -82,7 +92,9 @@ func (n Config) catchUp(ctx context.Context) error {
 // Restore implements leasepb.ClusterServiceServer.
 func (s *clusterServer) Restore(ctx context.Context, req *leasepb.RestoreRequest) (*leasepb.RestoreResponse, error) {
 	return routeToLeader(ctx, s, clusterCall[*leasepb.RestoreRequest, *leasepb.RestoreResponse]{
-		operation: clusterOperation("restore backup"), request: req, remote: leasepb.ClusterServiceClient.Restore,
+		operation: clusterOperation("restore backup"),
+		request:   req,
+		remote:    leasepb.ClusterServiceClient.Restore,
 		local: func(ctx context.Context) (*leasepb.RestoreResponse, error) {
 			progress, err := s.node.Backend().Restore(ctx, req.GetStep())
 			response := wire.ProgressToProto(progress)

@@ -20,7 +20,10 @@ func (s *leaseServer) BatchRenew(ctx context.Context, req *leasepb.BatchRenewReq
 	return response, nil
 }
 
-func (s *leaseServer) routeBatchRenew(ctx context.Context, req *leasepb.BatchRenewRequest) (*leasepb.BatchResponse, error) {
+func (s *leaseServer) routeBatchRenew(
+	ctx context.Context,
+	req *leasepb.BatchRenewRequest,
+) (*leasepb.BatchResponse, error) {
 	if err := checkRenewals(req); err != nil {
 		return nil, err
 	}
@@ -29,8 +32,12 @@ func (s *leaseServer) routeBatchRenew(ctx context.Context, req *leasepb.BatchRen
 	if len(b.valid) == 0 {
 		return &leasepb.BatchResponse{Results: b.results, Leader: s.leader()}, nil
 	}
+
 	return route(ctx, s, routedCall[*leasepb.BatchRenewRequest, *leasepb.BatchResponse]{
-		operation: wire.BatchOperation{Name: "renew", Leases: n}, effect: wire.Mutates, request: req, remote: leasepb.LeaseServiceClient.BatchRenew,
+		operation: wire.BatchOperation{Name: "renew", Leases: n},
+		effect:    wire.Mutates,
+		request:   req,
+		remote:    leasepb.LeaseServiceClient.BatchRenew,
 		local: func(ctx context.Context) (*leasepb.BatchResponse, error) {
 			outcomes, err := s.proposeAll(ctx, b.valid)
 			if err != nil {
@@ -44,7 +51,10 @@ func (s *leaseServer) routeBatchRenew(ctx context.Context, req *leasepb.BatchRen
 
 // BatchRelease implements leasepb.LeaseServiceServer. It proposes all valid releases together;
 // only the invalid ones fail.
-func (s *leaseServer) BatchRelease(ctx context.Context, req *leasepb.BatchReleaseRequest) (*leasepb.BatchResponse, error) {
+func (s *leaseServer) BatchRelease(
+	ctx context.Context,
+	req *leasepb.BatchReleaseRequest,
+) (*leasepb.BatchResponse, error) {
 	response, err := s.routeBatchRelease(ctx, req)
 	if err != nil {
 		return nil, err
@@ -53,7 +63,10 @@ func (s *leaseServer) BatchRelease(ctx context.Context, req *leasepb.BatchReleas
 	return response, nil
 }
 
-func (s *leaseServer) routeBatchRelease(ctx context.Context, req *leasepb.BatchReleaseRequest) (*leasepb.BatchResponse, error) {
+func (s *leaseServer) routeBatchRelease(
+	ctx context.Context,
+	req *leasepb.BatchReleaseRequest,
+) (*leasepb.BatchResponse, error) {
 	if err := checkReleases(req); err != nil {
 		return nil, err
 	}
@@ -62,8 +75,12 @@ func (s *leaseServer) routeBatchRelease(ctx context.Context, req *leasepb.BatchR
 	if len(b.valid) == 0 {
 		return &leasepb.BatchResponse{Results: b.results, Leader: s.leader()}, nil
 	}
+
 	return route(ctx, s, routedCall[*leasepb.BatchReleaseRequest, *leasepb.BatchResponse]{
-		operation: wire.BatchOperation{Name: "release", Leases: n}, effect: wire.Mutates, request: req, remote: leasepb.LeaseServiceClient.BatchRelease,
+		operation: wire.BatchOperation{Name: "release", Leases: n},
+		effect:    wire.Mutates,
+		request:   req,
+		remote:    leasepb.LeaseServiceClient.BatchRelease,
 		local: func(ctx context.Context) (*leasepb.BatchResponse, error) {
 			outcomes, err := s.proposeAll(ctx, b.valid)
 			if err != nil {
@@ -87,12 +104,17 @@ func checkReleases(r *leasepb.BatchReleaseRequest) error {
 
 func checkBatch(field string, n, limit int) error {
 	if n > limit {
-		return &lease.InvalidError{Field: field, Problem: fmt.Sprintf("has %d", n), Limit: fmt.Sprintf("at most %d", limit)}
+		return &lease.InvalidError{
+			Field:   field,
+			Problem: fmt.Sprintf("has %d", n),
+			Limit:   fmt.Sprintf("at most %d", limit),
+		}
 	}
 	return nil
 }
 
-// batch has the results of a batch in the order of its requests.
+// batch collects the results of a batch in the order of its requests. An invalid request gets its
+// result immediately, and the valid ones get theirs after they have been proposed.
 type batch struct {
 	results []*leasepb.BatchResult
 	// valid has the valid requests, positions the indexes of their results.
@@ -103,7 +125,12 @@ type batch struct {
 // newBatch converts each request of a batch with read.
 func newBatch[P any](requests []P, read func(P) (lease.Mutation, error)) *batch {
 	n := len(requests)
-	b := &batch{results: make([]*leasepb.BatchResult, n), valid: make([]lease.Mutation, 0, n), positions: make([]int, 0, n)}
+	b := &batch{
+		results:   make([]*leasepb.BatchResult, n),
+		valid:     make([]lease.Mutation, 0, n),
+		positions: make([]int, 0, n),
+	}
+
 	for i, r := range requests {
 		m, err := read(r)
 		if err != nil {

@@ -17,8 +17,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// callStreamServer implements CallStreamService for the methods of a [leaseServer]. Each call
-// goes through the unary interceptors.
+// callStreamServer implements CallStreamService, which carries many small calls on one gRPC stream
+// (see package callstream). It passes each call through the same interceptors as a unary call, and
+// then to the method of the [leaseServer].
 type callStreamServer struct {
 	*callstream.Server
 	service   *leaseServer
@@ -29,10 +30,29 @@ type callStreamServer struct {
 }
 
 // newCallStreamServer returns a server for streams with at most maxCalls calls in progress.
-func newCallStreamServer(service *leaseServer, intercept grpc.UnaryServerInterceptor, maxCalls int, throttled *prometheus.GaugeVec) *callStreamServer {
-	s := &callStreamServer{service: service, methods: map[leasepb.Method]grpc.MethodHandler{}, intercept: intercept, codec: newCodec()}
+func newCallStreamServer(
+	service *leaseServer,
+	intercept grpc.UnaryServerInterceptor,
+	maxCalls int,
+	throttled *prometheus.GaugeVec,
+) *callStreamServer {
+	s := &callStreamServer{
+		service:   service,
+		methods:   map[leasepb.Method]grpc.MethodHandler{},
+		intercept: intercept,
+		codec:     newCodec(),
+	}
+
 	s.throttled = throttled.WithLabelValues("call_stream")
-	s.Server = callstream.NewServer(callstream.Config{Handle: s.handle, MaxCalls: maxCalls, UnreadOf: unreadOf, Queue: s.queue, ClusterID: clusterGuard{service.node}.id})
+	s.Server = callstream.NewServer(callstream.Config{
+		Handle:    s.handle,
+		MaxCalls:  maxCalls,
+		UnreadOf:  unreadOf,
+		Queue:     s.queue,
+		ClusterID: clusterGuard{service.node}.id,
+	})
+
+	// Find the generated handler of each method that a stream may carry.
 	names := map[string]leasepb.Method{
 		leasepb.LeaseService_Acquire_FullMethodName:      leasepb.Method_METHOD_ACQUIRE,
 		leasepb.LeaseService_Renew_FullMethodName:        leasepb.Method_METHOD_RENEW,
@@ -42,6 +62,7 @@ func newCallStreamServer(service *leaseServer, intercept grpc.UnaryServerInterce
 		leasepb.LeaseService_OpenSession_FullMethodName:  leasepb.Method_METHOD_OPEN_SESSION,
 		leasepb.LeaseService_RenewSession_FullMethodName: leasepb.Method_METHOD_RENEW_SESSION,
 	}
+
 	desc := service.node.enveloped(&leasepb.LeaseService_ServiceDesc)
 	for _, m := range desc.Methods {
 		if method, ok := names["/"+desc.ServiceName+"/"+m.MethodName]; ok {
@@ -82,8 +103,9 @@ func (s *callStreamServer) Stream(stream grpc.BidiStreamingServer[leasepb.CallBa
 	return s.Server.Stream(stream)
 }
 
-// queue is [callstream.Config].Queue. Other nodes are exempt: they read their replies, and one
-// client must not be able to end a stream that carries the calls of all.
+// queue counts a batch of calls against the [CallBudget] while the batch waits for its turn.
+// Streams from other nodes are exempt: nodes read their replies, and one client must not be able to
+// end a stream that carries the calls of all.
 func (s *callStreamServer) queue(ctx context.Context, bytes int) (done func(), err error) {
 	if connOf(ctx) == nil {
 		return func() {}, nil
@@ -104,19 +126,27 @@ func (s *callStreamServer) queue(ctx context.Context, bytes int) (done func(), e
 func (s *callStreamServer) handle(ctx context.Context, call *leasepb.Call) (proto.Message, error) {
 	handle, ok := s.methods[call.GetMethod()]
 	if !ok {
-		invalid := &lease.InvalidError{Field: "method", Problem: "is " + call.GetMethod().String(), Limit: "one that can be called on a stream"}
+		invalid := &lease.InvalidError{
+			Field:   "method",
+			Problem: "is " + call.GetMethod().String(),
+			Limit:   "one that can be called on a stream",
+		}
 		return nil, wire.StatusOf(invalid, s.service.node.Backend().Leader()).Err()
 	}
+
 	if id := call.GetClusterId(); len(id) > 0 {
 		// No budget counts the ID, so keep only enough to reject one that is too long.
-		ctx = context.WithValue(ctx, expectedClusterKey{}, string(id[:min(len(id), lease.MaxClusterIDBytes+1)]))
+		id = id[:min(len(id), lease.MaxClusterIDBytes+1)]
+		ctx = context.WithValue(ctx, expectedClusterKey{}, string(id))
 		call.ClusterId = nil
 	}
-	if s.service.mode == localOnly {
+	if s.service.mode == localOnly { // only another node may say which client a call is for
 		ctx = flow.With(ctx, string(call.GetFlow()))
 	}
-	call.Flow = nil // no budget counts it
-	response, err := handle(s.service, ctx, func(into any) error { return s.decode(call, into.(*envelope)) }, s.intercept)
+	call.Flow = nil // frees memory that no budget counts
+
+	decode := func(into any) error { return s.decode(call, into.(*envelope)) }
+	response, err := handle(s.service, ctx, decode, s.intercept)
 	if err != nil {
 		return nil, err
 	}
@@ -127,12 +157,21 @@ func (s *callStreamServer) handle(ctx context.Context, call *leasepb.Call) (prot
 // stream.
 func (s *callStreamServer) decode(call *leasepb.Call, e *envelope) error {
 	if size := len(call.GetRequest()); size > wire.MaxStreamCallBytes {
-		e.err = &lease.InvalidError{Field: "request", Problem: fmt.Sprintf("has %d bytes", size), Limit: fmt.Sprintf("%d on a stream", wire.MaxStreamCallBytes)}
+		e.err = &lease.InvalidError{
+			Field:   "request",
+			Problem: fmt.Sprintf("has %d bytes", size),
+			Limit:   fmt.Sprintf("%d on a stream", wire.MaxStreamCallBytes),
+		}
 		return nil
 	}
+
 	err := s.codec.Unmarshal(mem.BufferSlice{mem.SliceBuffer(call.GetRequest())}, e)
 	if acquire, ok := e.request.(*leasepb.AcquireRequest); ok && e.err == nil && acquire.GetWaitMs() != 0 {
-		e.err = &lease.InvalidError{Field: "wait", Problem: fmt.Sprintf("is %d ms", acquire.GetWaitMs()), Limit: "0 on a stream"}
+		e.err = &lease.InvalidError{
+			Field:   "wait",
+			Problem: fmt.Sprintf("is %d ms", acquire.GetWaitMs()),
+			Limit:   "0 on a stream",
+		}
 	}
 	return err
 }

@@ -17,7 +17,9 @@ import (
 // entryVersionSetting is the name of the setting with the version of log entries.
 const entryVersionSetting = "entry-version"
 
-// peerServer is PeerService.
+// peerServer implements PeerService, through which nodes query each other's status. They also
+// exchange digests, which are hashes of the state at a log index, to detect a state that has
+// diverged.
 type peerServer struct {
 	peerpb.UnimplementedPeerServiceServer
 	node Config
@@ -59,6 +61,7 @@ func (n Config) status() *peerpb.StateResponse {
 	if i := slices.IndexFunc(members, func(m Member) bool { return m.ID == n.ID }); i >= 0 {
 		own = members[i]
 	}
+
 	condition := n.condition()
 	state := &peerpb.StateResponse{
 		Id:           n.ID,
@@ -74,19 +77,21 @@ func (n Config) status() *peerpb.StateResponse {
 		WriteLatencyMs:  condition.WriteLatency.Milliseconds(),
 		RoundTripMs:     map[string]int64{},
 	}
+
 	for id, d := range condition.RoundTrips {
 		state.RoundTripMs[id] = d.Milliseconds()
 	}
 	if n.Access != nil {
 		state.Policy = n.Access.Policy().Hash()
 	}
+
 	for _, d := range n.Backend().Digests() {
 		state.Digests = append(state.Digests, &peerpb.Digest{Index: d.Index, Sum: d.Sum[:]})
 	}
 	return state
 }
 
-// clusterServer is ClusterService.
+// clusterServer implements ClusterService: status, membership, settings, backup and restore.
 type clusterServer struct {
 	leasepb.UnimplementedClusterServiceServer
 	node       Config
@@ -102,9 +107,12 @@ func (s *clusterServer) Status(ctx context.Context, _ *leasepb.StatusRequest) (*
 	if len(members) == 0 { // not a member yet; the client should try another node
 		return nil, fmt.Errorf("status: %w: %w", s.node.noLeaderReason(), lease.ErrUnavailable)
 	}
+
 	states := s.node.CollectStatus(ctx, members)
 	now, _ := s.node.Backend().Clock()
-	maxKeys := s.node.Backend().MaxKeys() // first: if it is set, restoring reflects the first entry
+	// Read MaxKeys before Restoring. If MaxKeys is set, the first log entry has been applied, so
+	// Restoring reflects that entry.
+	maxKeys := s.node.Backend().MaxKeys()
 	holdOff, restoring := s.node.Backend().Restoring()
 	condition := s.node.condition()
 	response := &leasepb.StatusResponse{
@@ -121,12 +129,13 @@ func (s *clusterServer) Status(ctx context.Context, _ *leasepb.StatusRequest) (*
 		EntryVersion: s.node.Backend().Settings()[entryVersionSetting],
 		TestClock:    s.node.TestClock,
 		Restoring:    restoring,
-		HoldOffMs:    float64((holdOff + time.Millisecond - 1).Milliseconds()), // rounded up: 0 means unfinished
+		HoldOffMs:    millisRoundedUp(holdOff), // rounded up: 0 means unfinished
 
-		CommitLatencyMs: float64((condition.CommitLatency + time.Millisecond - 1).Milliseconds()),
+		CommitLatencyMs: millisRoundedUp(condition.CommitLatency),
 		SafeTtlMs:       float64(condition.safeTTL().Milliseconds()),
 		Slow:            describeSlow(states),
 	}
+
 	current := upToDate(states)
 	for i, m := range members {
 		response.Members = append(response.Members, &leasepb.Member{
@@ -143,11 +152,20 @@ func (s *clusterServer) Status(ctx context.Context, _ *leasepb.StatusRequest) (*
 			Unauthenticated: states[i].GetUnauthenticated(),
 		})
 	}
+
 	response.DigestIndex, response.Digests = commonDigests(current)
 	for _, p := range s.node.Backend().Pending() {
-		response.Pending = append(response.Pending, &leasepb.PendingNode{Id: p.ID, PeerAddr: p.PeerAddr, ApiAddr: p.APIAddr})
+		response.Pending = append(response.Pending, &leasepb.PendingNode{
+			Id:       p.ID,
+			PeerAddr: p.PeerAddr,
+			ApiAddr:  p.APIAddr,
+		})
 	}
 	return response, nil
+}
+
+func millisRoundedUp(d time.Duration) float64 {
+	return float64((d + time.Millisecond - 1).Milliseconds())
 }
 
 // describeProblem returns the problem that m reports, followed by a move that is not recorded yet.
@@ -216,7 +234,7 @@ func upToDate(states []*peerpb.StateResponse) []*peerpb.StateResponse {
 // digests in hex. It returns 0 and nil if there is none.
 func commonDigests(states []*peerpb.StateResponse) (uint64, map[string]string) {
 	members := 0
-	at := map[uint64]map[string]string{}
+	at := map[uint64]map[string]string{} // digests by log index and member ID
 	for _, state := range states {
 		if state == nil {
 			continue
@@ -229,6 +247,7 @@ func commonDigests(states []*peerpb.StateResponse) (uint64, map[string]string) {
 			at[d.GetIndex()][state.GetId()] = hex.EncodeToString(d.GetSum())
 		}
 	}
+
 	var highest uint64
 	for index, sums := range at {
 		if len(sums) == members && index > highest {

@@ -23,30 +23,49 @@ type expectedClusterKey struct{}
 
 func (g clusterGuard) id() string { return g.node.Backend().ClusterID() }
 
+// check returns a status error if the client expects another cluster than this node's.
 func (g clusterGuard) check(ctx context.Context, method string) error {
 	expected, ok := ctx.Value(expectedClusterKey{}).(string)
 	if !ok {
 		expected = wire.ReceivedClusterID(ctx)
 	}
+
 	backend := g.node.Backend()
 	actual := backend.ClusterID()
 	if expected == "" || expected == actual {
 		return nil
 	}
-	err := lease.ValidateClusterID(expected)
-	switch {
-	case err != nil:
-	case actual != "":
-		err = &lease.WrongClusterError{Expected: expected, Actual: actual, Successor: backend.RestoredFrom(expected)}
-	case method == leasepb.ClusterService_Status_FullMethodName || !strings.HasPrefix(method, ourServices):
-		return nil
-	default: // the node could join any cluster before the handler runs
-		err = fmt.Errorf("%w: %w", g.node.noLeaderReason(), lease.ErrUnavailable)
+
+	if err := lease.ValidateClusterID(expected); err != nil {
+		return statusWithoutLeader(err)
 	}
-	return wire.StatusOf(err, Leader{}).Err() // the leader is of no use to this client
+	if actual != "" {
+		return statusWithoutLeader(&lease.WrongClusterError{
+			Expected:  expected,
+			Actual:    actual,
+			Successor: backend.RestoredFrom(expected),
+		})
+	}
+
+	// This node has no cluster yet, and could join any cluster before the handler runs. So it serves
+	// only status, health and reflection.
+	if method == leasepb.ClusterService_Status_FullMethodName || !strings.HasPrefix(method, ourServices) {
+		return nil
+	}
+	return statusWithoutLeader(fmt.Errorf("%w: %w", g.node.noLeaderReason(), lease.ErrUnavailable))
 }
 
-func (g clusterGuard) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
+// statusWithoutLeader converts err for a client of another cluster, which has no use for our leader.
+func statusWithoutLeader(err error) error {
+	return wire.StatusOf(err, Leader{}).Err()
+}
+
+func (g clusterGuard) unary(
+	ctx context.Context,
+	req any,
+	info *grpc.UnaryServerInfo,
+	handle grpc.UnaryHandler,
+) (any, error) {
 	if err := g.check(ctx, info.FullMethod); err != nil {
 		return nil, err
 	}
@@ -55,13 +74,23 @@ func (g clusterGuard) unary(ctx context.Context, req any, info *grpc.UnaryServer
 
 // identify sets the response header of a unary call. It reads the ID last, because the node may
 // join its cluster during the call.
-func (g clusterGuard) identify(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
+func (g clusterGuard) identify(
+	ctx context.Context,
+	req any,
+	_ *grpc.UnaryServerInfo,
+	handle grpc.UnaryHandler,
+) (any, error) {
 	response, err := handle(ctx, req)
 	_ = grpc.SetHeader(ctx, g.header()) // fails only if the client is gone
 	return response, err
 }
 
-func (g clusterGuard) stream(service any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
+func (g clusterGuard) stream(
+	service any,
+	stream grpc.ServerStream,
+	info *grpc.StreamServerInfo,
+	handle grpc.StreamHandler,
+) error {
 	_ = stream.SetHeader(g.header()) // fails only if the client is gone
 	if err := g.check(stream.Context(), info.FullMethod); err != nil {
 		return err
@@ -97,7 +126,8 @@ func (s *leaseServer) readLeader(consistency lease.Consistency) *leasepb.Leader 
 	return s.confirmedLeader()
 }
 
-// batchLeader returns the leader for the response to a batch, of which nothing may have been committed.
+// batchLeader returns the leader for the response to a batch. The response counts as confirmed by a
+// quorum only if at least one of its mutations has succeeded.
 func (s *leaseServer) batchLeader(outcomes []lease.Outcome) *leasepb.Leader {
 	if slices.ContainsFunc(outcomes, func(o lease.Outcome) bool { return o.Err == nil }) {
 		return s.confirmedLeader()

@@ -1,17 +1,11 @@
 package api
 
 import (
-	"cmp"
-	"context"
 	"fmt"
-	"slices"
-	"strings"
 	"unicode/utf8"
 
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/encoding"
 	"google.golang.org/grpc/encoding/proto"
-	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/mem"
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/reflect/protoreflect"
@@ -55,7 +49,11 @@ type envelope struct {
 func (e *envelope) admit(size int64) error {
 	switch {
 	case e.maxBytes > 0 && size > e.maxBytes:
-		return &lease.InvalidError{Field: "request", Problem: fmt.Sprintf("has %d bytes", size), Limit: fmt.Sprintf("at most %d", e.maxBytes)}
+		return &lease.InvalidError{
+			Field:   "request",
+			Problem: fmt.Sprintf("has %d bytes", size),
+			Limit:   fmt.Sprintf("at most %d", e.maxBytes),
+		}
 	case size > wire.MaxRequestBytes:
 		return wire.ErrRequestTooLarge()
 	}
@@ -94,6 +92,7 @@ func (c codec) decode(data mem.BufferSlice, e *envelope) error {
 	if err != nil {
 		return err
 	}
+
 	if err := e.memory.Add(elements * admission.ElementOverhead); err != nil {
 		return err
 	}
@@ -103,7 +102,11 @@ func (c codec) decode(data mem.BufferSlice, e *envelope) error {
 				return err
 			}
 		}
-		return &lease.InvalidError{Field: "request", Problem: fmt.Sprintf("cannot be decoded (%v)", err), Limit: "a message of leasenode.v1"}
+		return &lease.InvalidError{
+			Field:   "request",
+			Problem: fmt.Sprintf("cannot be decoded (%v)", err),
+			Limit:   "a message of leasenode.v1",
+		}
 	}
 	return nil
 }
@@ -116,13 +119,23 @@ func checkUTF8(data []byte, message protoreflect.MessageDescriptor) *lease.Inval
 		if size < 0 {
 			break
 		}
+
 		_, _, tagSize := protowire.ConsumeTag(data)
 		value, _ := protowire.ConsumeBytes(data[tagSize:size])
 		data = data[size:]
-		switch field := message.Fields().ByNumber(number); {
-		case field == nil || kind != protowire.BytesType:
+
+		field := message.Fields().ByNumber(number)
+		if field == nil || kind != protowire.BytesType {
+			continue
+		}
+
+		switch {
 		case field.Kind() == protoreflect.StringKind && !utf8.Valid(value):
-			return &lease.InvalidError{Field: string(field.Name()), Problem: fmt.Sprintf("is %.80q", value), Limit: "valid UTF-8"}
+			return &lease.InvalidError{
+				Field:   string(field.Name()),
+				Problem: fmt.Sprintf("is %.80q", value),
+				Limit:   "valid UTF-8",
+			}
 		case field.Message() != nil:
 			if err := checkUTF8(value, field.Message()); err != nil {
 				if field.IsMap() {
@@ -145,6 +158,8 @@ type repeatedField struct {
 // maxElements limits the fields that have no limit of their own. Valid requests have far fewer.
 const maxElements = 256
 
+// repeatedFieldOf returns the repeated field of a request, if it has one. The numbers are the field
+// numbers in the .proto files.
 func repeatedFieldOf(request any) (repeatedField, bool) {
 	switch request.(type) {
 	case *leasepb.AcquireRequest:
@@ -175,6 +190,7 @@ func countRepeated(data mem.BufferSlice, request any) (int, error) {
 	if !ok {
 		return 0, nil
 	}
+
 	buffer := data.MaterializeToBuffer(mem.DefaultBufferPool())
 	defer buffer.Free()
 	n := 0
@@ -189,114 +205,4 @@ func countRepeated(data mem.BufferSlice, request any) (int, error) {
 		rest = rest[size:]
 	}
 	return n, checkBatch(field.name, n, field.limit)
-}
-
-// register registers service with methods that take envelopes.
-func (n Config) register(server *grpc.Server, desc *grpc.ServiceDesc, service any) {
-	c := newCodec()
-	server.RegisterService(wrapMethods(n.enveloped(desc), func(handle grpc.MethodHandler, _ string) grpc.MethodHandler {
-		return func(service any, ctx context.Context, decode func(any) error, intercept grpc.UnaryServerInterceptor) (any, error) {
-			return handle(service, ctx, func(e any) error { return c.receive(ctx, e.(*envelope), decode) }, intercept)
-		}
-	}), service)
-}
-
-// enveloped returns desc with methods that take envelopes.
-func (n Config) enveloped(desc *grpc.ServiceDesc) *grpc.ServiceDesc {
-	return wrapMethods(desc, n.decodeEnvelope)
-}
-
-// wrapMethods returns a copy of desc with its unary methods wrapped.
-func wrapMethods(desc *grpc.ServiceDesc, wrap func(handle grpc.MethodHandler, method string) grpc.MethodHandler) *grpc.ServiceDesc {
-	ours := *desc
-	ours.Methods = slices.Clone(desc.Methods)
-	for i := range ours.Methods {
-		m := &ours.Methods[i]
-		m.Handler = wrap(m.Handler, "/"+desc.ServiceName+"/"+m.MethodName)
-	}
-	return &ours
-}
-
-// decodeEnvelope returns a handler that authenticates a call, reserves its memory, and takes its
-// request out of an envelope, in that order.
-func (n Config) decodeEnvelope(handle grpc.MethodHandler, method string) grpc.MethodHandler {
-	return func(service any, ctx context.Context, decode func(any) error, intercept grpc.UnaryServerInterceptor) (any, error) {
-		ctx, err := n.authenticate(ctx)
-		if err != nil {
-			return nil, rejectUndecoded(ctx, intercept, method, err)
-		}
-		e := envelope{memory: n.Calls.NewReservation(ctx, admission.IsRenewal(method))}
-		defer e.memory.Release()
-		response, err := handle(service, ctx, func(request any) error {
-			e.request = request
-			if err := decode(&e); err != nil {
-				return err
-			}
-			return e.err
-		}, intercept)
-		if e.err != nil {
-			return nil, rejectUndecoded(ctx, intercept, method, e.err)
-		}
-		return response, err
-	}
-}
-
-// rejectUndecoded passes a call without a request through the interceptors, so that it is counted
-// and rejected with a reason.
-func rejectUndecoded(ctx context.Context, intercept grpc.UnaryServerInterceptor, method string, reason error) error {
-	_, err := intercept(ctx, nil, &grpc.UnaryServerInfo{FullMethod: method}, func(context.Context, any) (any, error) { return nil, reason })
-	return err
-}
-
-// decodeStream is an interceptor that does for streams what [Config.decodeEnvelope] does.
-func (n Config) decodeStream(service any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
-	ctx := stream.Context()
-	conn := connOf(stream.Context())
-	decoding := decodingStream{ServerStream: stream, info: info}
-	switch {
-	case info.FullMethod == healthpb.Health_Watch_FullMethodName:
-		decoding.blank.maxBytes = maxHealthBytes
-	case denialOf(ctx) != nil:
-		return statusFor(info.FullMethod, denialOf(ctx))
-	case !info.IsClientStream:
-		decoding.blank.memory = n.Calls.NewReservation(ctx, false)
-	case conn != nil:
-		defer conn.owner.clientStreams.Add(-1)
-		if conn.owner.clientStreams.Add(1) > maxClientStreams {
-			return statusFor(info.FullMethod, &lease.ExhaustedError{Resource: callstream.StreamsResource, Limit: maxClientStreams})
-		}
-	}
-	return handle(service, decoding)
-}
-
-// statusFor converts err to a status for health and reflection, which the [errorGuard] skips.
-func statusFor(method string, err error) error {
-	if err == nil || strings.HasPrefix(method, ourServices) {
-		return err
-	}
-	return wire.StatusOf(err, Leader{}).Err()
-}
-
-type decodingStream struct {
-	grpc.ServerStream
-	info *grpc.StreamServerInfo
-	// blank has the limits of each message.
-	blank envelope
-}
-
-// RecvMsg implements grpc.ServerStream. The handler accounts for a request that it keeps.
-func (s decodingStream) RecvMsg(request any) (err error) {
-	e := s.blank
-	e.request = request
-	e.streamed = s.info.IsClientStream
-	defer e.memory.Release()
-	switch body, isHTTP := readerOf(s.Context()).(bodyReader); {
-	case !e.streamed:
-		err = newCodec().receive(s.Context(), &e, s.ServerStream.RecvMsg)
-	case isHTTP:
-		err = newCodec().readRequest(body, &e)
-	default:
-		err = s.ServerStream.RecvMsg(&e)
-	}
-	return cmp.Or(err, statusFor(s.info.FullMethod, e.err))
 }

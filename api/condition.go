@@ -29,8 +29,9 @@ func (n Config) condition() Condition {
 	return n.Condition()
 }
 
-// peerTimeout returns how long to wait for a response that a member gives from memory. It follows
-// the links, so that a dead member delays a status little and a distant one is not reported as down.
+// peerTimeout returns how long to wait for a member to respond to a query that needs no disk. It
+// grows with the measured round trips. On a fast network, a dead member then delays a status only
+// briefly, and on a slow one, a distant member is not reported as down.
 func (c Condition) peerTimeout() time.Duration {
 	var slowest time.Duration
 	for _, d := range c.RoundTrips {
@@ -52,7 +53,9 @@ func (c Condition) safeTTL() time.Duration {
 		return 0
 	}
 	call := 2*c.CommitLatency + c.Failover
-	return (2 * call * 5 / 4).Truncate(step) + step
+	acquireAndRenewal := 2 * call
+	ttl := acquireAndRenewal * 5 / 4
+	return ttl.Truncate(step) + step
 }
 
 // The latencies from which a status names a disk or a link.
@@ -71,7 +74,8 @@ func describeSlow(states []*peerpb.StateResponse) []string {
 		}
 		for _, b := range states[i+1:] {
 			if ms := max(a.GetRoundTripMs()[b.GetId()], b.GetRoundTripMs()[a.GetId()]); ms >= slowRoundTripMs {
-				slow = append(slow, fmt.Sprintf("link between %s and %s: a round trip takes %d ms", a.GetId(), b.GetId(), ms))
+				slow = append(slow, fmt.Sprintf("link between %s and %s: a round trip takes %d ms",
+					a.GetId(), b.GetId(), ms))
 			}
 		}
 	}

@@ -14,14 +14,15 @@ import (
 	"github.com/leasenode/leasenode/internal/base/connlimit"
 )
 
-// clientConn is a connection of a client to the API port.
+// clientConn is a client's connection to the API port, with the state that the limits and the
+// authorizer need. Handlers find it with [connOf].
 type clientConn struct {
 	*sendbudget.Conn
 	responses *sendbudget.ResponseConn
 	owner     *connOwner
 	// identity is from the client certificate; "" without one.
 	identity string
-	// client is the flow of calls without a token.
+	// client is the name under which calls without a token are limited: see [clientName].
 	client string
 	// uncertified is set for an HTTPS request without a client certificate.
 	uncertified bool
@@ -36,7 +37,8 @@ func (c *clientConn) Read(b []byte) (int, error) { return c.limiters.PacedRead(c
 // isEvicted reports whether a budget closed the connection. c may be nil.
 func (c *clientConn) isEvicted() bool { return c != nil && (c.Evicted() || c.responses.Evicted()) }
 
-// connCredentials wrap each connection in a [clientConn].
+// connCredentials wrap each gRPC connection in a [clientConn]. They are transport credentials
+// because gRPC passes the result of their handshake to every call on the connection.
 type connCredentials struct {
 	credentials.TransportCredentials
 	budget    *sendbudget.Budget
@@ -65,6 +67,7 @@ func (c connCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.Au
 	if err != nil {
 		return nil, nil, err
 	}
+
 	var anonymous *anonymousConn
 	if c.hasPolicy {
 		anonymous = newAnonymousConn(conn, connlimit.Of(raw))
@@ -72,10 +75,19 @@ func (c connCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.Au
 	} else {
 		connlimit.Of(raw).Trust() // the handshake has required a certificate
 	}
+
 	identity := identityIn(info)
 	responses := c.responses.Wrap(conn)
 	name := clientName(identity, raw.RemoteAddr())
-	client := &clientConn{Conn: c.budget.Wrap(responses, name), responses: responses, identity: identity, client: name, anonymous: anonymous, limiters: c.limiters}
+	client := &clientConn{
+		Conn:      c.budget.Wrap(responses, name),
+		responses: responses,
+		identity:  identity,
+		client:    name,
+		anonymous: anonymous,
+		limiters:  c.limiters,
+	}
+
 	client.owner = &connOwner{raw: raw, budget: client.Conn}
 	client.owner.identify(name)
 	return client, connInfo{info, client}, nil
@@ -94,14 +106,18 @@ func (c connCredentials) handshake(raw net.Conn, run func() error) error {
 
 // warnOfTLSMismatch logs a warning if only one side of conn uses TLS, given the client's first byte.
 func (c connCredentials) warnOfTLSMismatch(conn net.Conn, first byte) {
-	switch client, node := first == tlsRecord, c.Info().SecurityProtocol == "tls"; {
-	case client && !node:
+	clientUsesTLS := first == tlsRecord
+	nodeUsesTLS := c.Info().SecurityProtocol == "tls"
+	switch {
+	case clientUsesTLS && !nodeUsesTLS:
 		c.mismatches.Do(func() {
-			c.logger.Warn("client uses TLS, but this node has no certificate (--tls-cert)", "client", conn.RemoteAddr().String())
+			c.logger.Warn("client uses TLS, but this node has no certificate (--tls-cert)",
+				"client", conn.RemoteAddr().String())
 		})
-	case node && !client:
+	case nodeUsesTLS && !clientUsesTLS:
 		c.mismatches.Do(func() {
-			c.logger.Warn("client does not use TLS, which this node requires; give it a certificate (--tls-cert)", "client", conn.RemoteAddr().String())
+			c.logger.Warn("client does not use TLS, which this node requires; give it a certificate (--tls-cert)",
+				"client", conn.RemoteAddr().String())
 		})
 	}
 }

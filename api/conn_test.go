@@ -26,7 +26,11 @@ import (
 func nodeCertificate(t *testing.T) *tlsfiles.Source {
 	t.Helper()
 	dir := t.TempDir()
-	require.NoError(t, errors.Join(certs.CreateCA(dir, time.Now()), certs.Issue(dir, certs.Request{Name: "n1", Hosts: []string{"127.0.0.1"}}, time.Now())))
+	require.NoError(t,
+		errors.Join(
+			certs.CreateCA(dir, time.Now()),
+			certs.Issue(dir, certs.Request{Name: "n1", Hosts: []string{"127.0.0.1"}}, time.Now()),
+		))
 	cert, key := certs.Paths(dir, "n1")
 	source, err := tlsfiles.Open(tlsfiles.Files{Cert: cert, Key: key, CA: filepath.Join(dir, certs.CAFile)}, nil)
 	require.NoError(t, err)
@@ -37,8 +41,12 @@ func TestTLSHandshakeFailureIsLogged(t *testing.T) {
 	source := nodeCertificate(t)
 	log := &logtest.Buffer{}
 	n := startWith(t, "n1", func(_ *fakeNode, n *api.Config) {
-		n.Credentials, n.Logger = credentials.NewTLS(source.Server(nil, "h2")), hclog.New(&hclog.LoggerOptions{Output: log})
+		n.Credentials, n.Logger = credentials.NewTLS(source.Server(
+			nil,
+			"h2",
+		)), hclog.New(&hclog.LoggerOptions{Output: log})
 	})
+
 	foreign := nodeCertificate(t).Client()
 	foreign.RootCAs, foreign.NextProtos = source.Client().RootCAs, []string{"h2"}
 	conn, err := tls.Dial("tcp", strings.TrimPrefix(n.public.Target(), "passthrough:///"), foreign)
@@ -46,7 +54,13 @@ func TestTLSHandshakeFailureIsLogged(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	polltest.Eventually(t, 20*time.Second, "the node logs why", func() bool { return strings.Contains(log.String(), "unknown authority") })
+
+	polltest.Eventually(
+		t,
+		20*time.Second,
+		"the node logs why",
+		func() bool { return strings.Contains(log.String(), "unknown authority") },
+	)
 }
 
 func TestTLSMismatchIsLogged(t *testing.T) {
@@ -59,6 +73,7 @@ func TestTLSMismatchIsLogged(t *testing.T) {
 		n := startWith(t, "n1", func(_ *fakeNode, n *api.Config) {
 			n.Credentials, n.Logger = secured, hclog.New(&hclog.LoggerOptions{Output: log})
 		})
+
 		addr := strings.TrimPrefix(n.public.Target(), "passthrough:///")
 		if secured == nil {
 			_, err := tls.Dial("tcp", addr, &tls.Config{RootCAs: x509.NewCertPool(), NextProtos: []string{"h2"}})
@@ -72,6 +87,12 @@ func TestTLSMismatchIsLogged(t *testing.T) {
 			_, _ = io.ReadAll(conn) // the node closes it
 			_ = conn.Close()
 		}
-		polltest.Eventually(t, 20*time.Second, "the node logs: "+want, func() bool { return strings.Contains(log.String(), want) })
+
+		polltest.Eventually(
+			t,
+			20*time.Second,
+			"the node logs: "+want,
+			func() bool { return strings.Contains(log.String(), want) },
+		)
 	}
 }

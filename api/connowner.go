@@ -20,7 +20,8 @@ type connOwner struct {
 	clientStreams atomic.Int32
 }
 
-// identify records that the named flow uses the connection. It closes a connection that is not admitted.
+// identify counts the connection against the client of that name, and closes it if that client has
+// too many. It ignores a name that is only an address, and every identity after the first.
 func (o *connOwner) identify(name string) {
 	if !flow.IsIdentity(name) {
 		return

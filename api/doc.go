@@ -22,6 +22,9 @@
 // clock in the log can expire a lease. If the two disagree about a lease, the leader first commits
 // its reading.
 //
+// Most limits apply to each flow separately. A flow is all the traffic of one client, which is
+// known by its authenticated identity or else by its address. See package flow.
+//
 // Package admission limits incoming calls, package sendbudget limits the memory of unread responses,
 // and package watch serves watches.
 //

@@ -15,16 +15,20 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// authenticate decides from the headers of a call whether its request may be read. It returns ctx
-// with the flow of the call and, for [denialOf], the error. Only another node may name a flow.
+// authenticate decides from the headers of a call whether its request may be read.
+//
+// On success, the returned context names the call's flow: the client against whose limits the call
+// counts. On failure, the context carries the error, so that interceptors can get it from
+// [denialOf].
 func (n Config) authenticate(ctx context.Context) (context.Context, error) {
-	if flow.Of(ctx) != "" { // a call on a call stream
+	if flow.Of(ctx) != "" { // the call is on a call stream, which is already authenticated
 		return ctx, nil
 	}
 	conn := connOf(ctx)
-	if conn == nil { // the peer port authenticates connections
+	if conn == nil { // the caller is another node, which may say for which client it forwards the call
 		return flow.With(ctx, callstream.ReceivedFlow(ctx)), nil
 	}
+
 	began := time.Now()
 	name, err := n.flowOf(ctx, conn)
 	if err != nil {
@@ -34,6 +38,8 @@ func (n Config) authenticate(ctx context.Context) (context.Context, error) {
 	return flow.With(ctx, name), nil
 }
 
+// flowOf authenticates the caller and returns the name of its flow. A success also lifts the limits
+// for unauthenticated connections from conn.
 func (n Config) flowOf(ctx context.Context, conn *clientConn) (string, error) {
 	switch {
 	case n.Access == nil && conn.uncertified:
@@ -58,8 +64,9 @@ func denialOf(ctx context.Context) error {
 	return err
 }
 
-// authenticateStream returns an interceptor that authenticates a stream. [Config.decodeStream] rejects
-// it, so that the interceptors in between see the rejection.
+// authenticateStream returns an interceptor that authenticates a stream. It only records a denial
+// in the context. [Config.decodeStream] rejects the stream later, so that the interceptors in
+// between can count and convert the error.
 func (n Config) authenticateStream() grpc.StreamServerInterceptor {
 	a := newAuthorizer(n)
 	return func(service any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handle grpc.StreamHandler) error {

@@ -11,18 +11,30 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// forward sends c to the leader once and returns its response unchanged. It stops waiting when the
-// tenure ends, because a silent leader would block the call until its deadline.
-func forward[Request, Response any](ctx context.Context, s *leaseServer, c routedCall[Request, Response], leader leaderView) (Response, error) {
+// forward sends c to the leader once and returns its response unchanged. It stops waiting when that
+// node no longer leads (see [leaderView]), because a silent leader would block the call until its
+// deadline.
+func forward[Request, Response any](
+	ctx context.Context,
+	s *leaseServer,
+	c routedCall[Request, Response],
+	leader leaderView,
+) (Response, error) {
 	var none Response
 	conn, err := s.node.Peers.Conn(leader.id)
 	if err != nil {
-		return none, fmt.Errorf("%s: node %q cannot reach the leader %q: %w (%w)", c.operation, s.node.ID, leader.id, lease.ErrUnavailable, err)
+		return none, fmt.Errorf("%s: node %q cannot reach the leader %q: %w (%w)",
+			c.operation, s.node.ID, leader.id, lease.ErrUnavailable, err)
 	}
-	flow.Park(ctx) // a waiting acquire takes a slot at the leader, which knows when it is parked
+
+	// A waiting acquire gives up its concurrency slot here, and takes one at the leader instead. Only
+	// the leader knows when it has entered the wait queue.
+	flow.Park(ctx)
 	ctx, cancel := reserveReplyTime(ctx)
 	defer cancel()
-	defer context.AfterFunc(leader.tenure, cancel)()
+
+	stop := context.AfterFunc(leader.tenure, cancel)
+	defer stop()
 	response, err := c.remote(leasepb.NewLeaseServiceClient(conn), ctx, c.request)
 	switch {
 	case err == nil:
@@ -30,9 +42,11 @@ func forward[Request, Response any](ctx context.Context, s *leaseServer, c route
 	case wire.IsServerStatus(err):
 		return none, err
 	case leader.tenure.Err() != nil:
-		return none, fmt.Errorf("%s: node %q forwarded it to the leader %q, but %w: %w", c.operation, s.node.ID, leader.id, errLeaderChanged, wire.FromCall(err, c.effect))
+		return none, fmt.Errorf("%s: node %q forwarded it to the leader %q, but %w: %w",
+			c.operation, s.node.ID, leader.id, errLeaderChanged, wire.FromCall(err, c.effect))
 	default:
-		return none, fmt.Errorf("%s: node %q forwarded it to the leader %q: %w", c.operation, s.node.ID, leader.id, wire.FromCall(err, c.effect))
+		return none, fmt.Errorf("%s: node %q forwarded it to the leader %q: %w",
+			c.operation, s.node.ID, leader.id, wire.FromCall(err, c.effect))
 	}
 }
 

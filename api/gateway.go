@@ -1,7 +1,6 @@
 package api
 
 import (
-	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -48,13 +47,27 @@ type gatewayMethod struct {
 	handle  grpc.MethodHandler
 }
 
-func newGateway(server *grpc.Server, clients connCredentials, intercept interceptors, leases *leaseServer, cluster *clusterServer) *Gateway {
-	g := &Gateway{server: server, clients: clients, intercept: intercept, leases: leases, methods: map[string]gatewayMethod{}}
+func newGateway(
+	server *grpc.Server,
+	clients connCredentials,
+	intercept interceptors,
+	leases *leaseServer,
+	cluster *clusterServer,
+) *Gateway {
+	g := &Gateway{
+		server:    server,
+		clients:   clients,
+		intercept: intercept,
+		leases:    leases,
+		methods:   map[string]gatewayMethod{},
+	}
+
 	add := func(desc *grpc.ServiceDesc, service any) {
 		for _, m := range leases.node.enveloped(desc).Methods {
 			g.methods["/"+desc.ServiceName+"/"+m.MethodName] = gatewayMethod{service, m.Handler}
 		}
 	}
+
 	add(&leasepb.LeaseService_ServiceDesc, leases)
 	add(&leasepb.ClusterService_ServiceDesc, cluster)
 	return g
@@ -86,18 +99,32 @@ func (g *Gateway) open(raw *peekedConn, config *tls.Config) net.Conn {
 	if config == nil {
 		return conn
 	}
+
 	secured := tls.Server(budget, config)
 	if err := g.clients.handshake(raw, secured.Handshake); err != nil {
-		raw.first = nil // or the HTTP server would compute a handshake that the limits have rejected
-		if _, plaintext := errors.AsType[tls.RecordHeaderError](err); !plaintext {
-			// A reset could hide the alert, which tells a client that its request was not applied.
-			_, _ = io.CopyN(io.Discard, raw, maxAnonymousBytes) // until the deadline of the handshake
-		}
+		abandonHandshake(raw, err)
 		return secured // the HTTP server gets the same error, and tells a plaintext client to use HTTPS
 	}
-	conn.anonymous, conn.tls = newAnonymousConn(secured, connlimit.Of(raw)), new(secured.ConnectionState())
+
+	conn.anonymous = newAnonymousConn(secured, connlimit.Of(raw))
+	conn.tls = new(secured.ConnectionState())
 	conn.Conn = conn.anonymous
 	return conn
+}
+
+// abandonHandshake discards the input of a connection whose TLS handshake has failed with err.
+func abandonHandshake(raw *peekedConn, err error) {
+	// Drop the buffered ClientHello. Otherwise the HTTP server would compute a handshake that the
+	// limits have rejected.
+	raw.first = nil
+	if _, plaintext := errors.AsType[tls.RecordHeaderError](err); plaintext {
+		return
+	}
+
+	// Closing a socket with unread input resets the connection. That could hide the TLS alert, which
+	// tells the client that its request was not applied. The deadline of the handshake limits this
+	// read.
+	_, _ = io.CopyN(io.Discard, raw, maxAnonymousBytes)
 }
 
 type (
@@ -111,15 +138,21 @@ func (g *Gateway) Configure(server *http.Server) {
 	server.Protocols = &http.Protocols{}
 	server.Protocols.SetHTTP1(true)
 	server.Protocols.SetUnencryptedHTTP2(true)
-	server.HTTP2 = cmp.Or(server.HTTP2, &http.HTTP2Config{})
+	if server.HTTP2 == nil {
+		server.HTTP2 = &http.HTTP2Config{}
+	}
+
 	server.HTTP2.MaxReceiveBufferPerStream = httpStreamWindow
-	server.HTTP2.SendPingTimeout, server.HTTP2.PingTimeout = pingAfter, pingTimeout // or a dead client stays in wait queues
+	// Without pings, a dead client would stay in wait queues.
+	server.HTTP2.SendPingTimeout = pingAfter
+	server.HTTP2.PingTimeout = pingTimeout
 	server.ConnContext = func(ctx context.Context, conn net.Conn) context.Context {
 		return context.WithValue(ctx, gatewayConnKey{}, conn)
 	}
+
 	next := server.Handler
 	server.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		r = r.WithContext(r.Context())
+		r = r.WithContext(r.Context()) // a copy, because a handler must not change its request
 		r.TLS = r.Context().Value(gatewayConnKey{}).(*gatewayConn).tls
 		if isGRPC(r) {
 			g.serveGRPC(w, r)
@@ -148,13 +181,22 @@ func (g *Gateway) Begin(r *http.Request, response http.Header) (ctx context.Cont
 	if !ok {
 		panic("api: the HTTP server must use Gateway.Configure and Port.HTTP")
 	}
-	client := &clientConn{Conn: conn.owner.budget, responses: conn.responses, anonymous: conn.anonymous, owner: conn.owner, limiters: g.clients.limiters}
+
+	client := &clientConn{
+		Conn:      conn.owner.budget,
+		responses: conn.responses,
+		anonymous: conn.anonymous,
+		owner:     conn.owner,
+		limiters:  g.clients.limiters,
+	}
+
 	call := &gatewayCall{conn: client, headers: metadata.MD{}, response: response}
 	g.identify(call, nil)
 	if r.TLS != nil {
 		client.identity = identityIn(credentials.TLSInfo{State: *r.TLS})
 		client.uncertified = len(r.TLS.PeerCertificates) == 0
 	}
+
 	client.client = clientName(client.identity, conn.RemoteAddr())
 	conn.owner.identify(client.client)
 	for _, name := range []string{"authorization", "traceparent", wire.ClusterHeader} {
@@ -170,7 +212,10 @@ const unreadMethod = ourServices + "v1.HTTP/Unread"
 
 // AdmitBody authenticates r from its headers, and may add headers to response. reserve counts bytes
 // of the body against the [CallBudget], until release is called.
-func (g *Gateway) AdmitBody(r *http.Request, response http.Header) (reserve func(bytes int) error, release func(), err error) {
+func (g *Gateway) AdmitBody(
+	r *http.Request,
+	response http.Header,
+) (reserve func(bytes int) error, release func(), err error) {
 	ctx, end := g.Begin(r, response)
 	defer end()
 	n := g.leases.node
@@ -178,9 +223,13 @@ func (g *Gateway) AdmitBody(r *http.Request, response http.Header) (reserve func
 	if err != nil {
 		return nil, nil, rejectUndecoded(ctx, g.intercept.call, unreadMethod, err)
 	}
-	renewal := strings.HasPrefix(r.URL.Path, "/v1/renew") || strings.HasPrefix(r.URL.Path, "/v1/release") || r.URL.Path == "/v1/open-session"
-	memory := n.Calls.NewReservation(ctx, renewal)
+	memory := n.Calls.NewReservation(ctx, isRenewalPath(r.URL.Path))
 	return memory.Add, memory.Release, nil
+}
+
+// isRenewalPath is [admission.IsRenewal] for the path of an HTTP request.
+func isRenewalPath(path string) bool {
+	return strings.HasPrefix(path, "/v1/renew") || strings.HasPrefix(path, "/v1/release") || path == "/v1/open-session"
 }
 
 // identify sets the response headers with the cluster ID, and the applied index of message if it has one.
@@ -206,9 +255,11 @@ func (c *gatewayCall) context(ctx context.Context) context.Context {
 
 // fill copies request into e, bypassing the codec.
 func (e *envelope) fill(request any) {
-	e.err = e.memory.Add(admission.CallBytes(proto.Size(request.(proto.Message)), admission.BatchSize(request)))
+	message := request.(proto.Message)
+	bytes := admission.CallBytes(proto.Size(message), admission.BatchSize(request))
+	e.err = e.memory.Add(bytes)
 	if e.err == nil {
-		proto.Merge(e.request.(proto.Message), request.(proto.Message))
+		proto.Merge(e.request.(proto.Message), message)
 	}
 }
 
@@ -228,30 +279,47 @@ func (g *Gateway) Invoke(ctx context.Context, method string, request, response a
 		return status.Errorf(codes.Unimplemented, "unknown method %s", method)
 	}
 	defer g.identify(call, response)
-	decode := func(into any) error { into.(*envelope).fill(request); return nil }
+
+	decode := func(into any) error {
+		into.(*envelope).fill(request)
+		return nil
+	}
+
 	result, err := m.handle(m.service, call.context(ctx), decode, g.intercept.unary)
 	if err != nil {
 		return err
 	}
+
+	// The interceptors encode pages and large responses, to count them against a budget.
 	data, isEncoded := result.(*sendbudget.Message)
 	if !isEncoded {
 		proto.Merge(response.(proto.Message), result.(proto.Message))
 		return nil
 	}
+
 	buffers := data.Buffers()
 	call.unread = append(call.unread, buffers)
 	return decodeBuffers(buffers, response.(proto.Message))
 }
 
 // NewStream implements [grpc.ClientConnInterface]. It always fails; use [Gateway.Watch].
-func (g *Gateway) NewStream(_ context.Context, _ *grpc.StreamDesc, method string, _ ...grpc.CallOption) (grpc.ClientStream, error) {
+func (g *Gateway) NewStream(
+	_ context.Context,
+	_ *grpc.StreamDesc,
+	method string,
+	_ ...grpc.CallOption,
+) (grpc.ClientStream, error) {
 	return nil, status.Errorf(codes.Unimplemented, "%s is not available over HTTP", method)
 }
 
 // Watch calls send for each message until ctx is done, the node ends the watch, or send fails. ctx
 // must come from [Gateway.Begin]. A message counts as unread until send returns, so send must write
 // it to the client with a timeout.
-func (g *Gateway) Watch(ctx context.Context, request *leasepb.WatchRequest, send func(*leasepb.WatchResponse) error) error {
+func (g *Gateway) Watch(
+	ctx context.Context,
+	request *leasepb.WatchRequest,
+	send func(*leasepb.WatchResponse) error,
+) error {
 	call := callOf(ctx)
 	stream := &gatewayStream{ctx: call.context(ctx), request: request, send: send}
 	info := &grpc.StreamServerInfo{FullMethod: leasepb.LeaseService_Watch_FullMethodName, IsServerStream: true}

@@ -17,23 +17,29 @@ import (
 // window of an HTTP/2 connection.
 const httpStreamWindow = (1 << 20) / (maxClientStreams + 1)
 
-// isGRPC excludes web pages, which could otherwise use a browser's client certificate for the
-// administrative methods that the HTTP API omits. Browsers send Origin with every POST.
+// isGRPC reports whether r is a gRPC call. Requests from web pages do not count, because a page
+// could then use the browser's client certificate for the administrative methods that the HTTP API
+// omits. Browsers send Origin with every POST.
 func isGRPC(r *http.Request) bool {
-	return r.ProtoMajor == 2 && strings.HasPrefix(r.Header.Get("Content-Type"), "application/grpc") && r.Header["Origin"] == nil
+	hasGRPCType := strings.HasPrefix(r.Header.Get("Content-Type"), "application/grpc")
+	fromWebPage := r.Header["Origin"] != nil
+	return r.ProtoMajor == 2 && hasGRPCType && !fromWebPage
 }
 
 type grpcBodyKey struct{}
 
-// serveGRPC serves a gRPC call that reached the HTTP server, as it does through a proxy that sends
-// both kinds of request on one connection. gRPC would buffer the body without limit, so it gets none,
-// and the handlers use a [bodyReader].
+// serveGRPC serves a gRPC call that has reached the HTTP server. That happens behind a proxy that
+// sends both kinds of request on one connection.
 func (g *Gateway) serveGRPC(w http.ResponseWriter, r *http.Request) {
 	ctx, end := g.Begin(r, http.Header{}) // gRPC sets its own headers
 	defer end()
+
+	// gRPC would buffer the body without limit. So it gets an empty one, and the handlers read the real
+	// one from the context, with a [bodyReader].
 	r = r.WithContext(context.WithValue(ctx, grpcBodyKey{}, r.Body))
+	r.Body = http.NoBody
 	// gRPC copies each header several times, so it gets only those that have an effect.
-	r.Body, r.Header = http.NoBody, http.Header{"Content-Type": r.Header["Content-Type"], "Grpc-Timeout": r.Header["Grpc-Timeout"]}
+	r.Header = http.Header{"Content-Type": r.Header["Content-Type"], "Grpc-Timeout": r.Header["Grpc-Timeout"]}
 	maps.Copy(r.Header, callOf(ctx).headers)
 	g.server.ServeHTTP(w, r)
 }
@@ -49,11 +55,13 @@ func (r bodyReader) ReadMessageHeader(header []byte) error { return r.fill(heade
 
 func (r bodyReader) Read(n int) (mem.BufferSlice, error) {
 	data := make(mem.SliceBuffer, n)
-	return mem.BufferSlice{data}, r.fill(data)
+	err := r.fill(data)
+	return mem.BufferSlice{data}, err
 }
 
 func (r bodyReader) fill(b []byte) error {
-	defer context.AfterFunc(r.ctx, func() { _ = r.body.Close() })()
+	stop := context.AfterFunc(r.ctx, func() { _ = r.body.Close() }) // interrupts the read
+	defer stop()
 	_, err := io.ReadFull(r.body, b)
 	if err == nil || errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
 		return err

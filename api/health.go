@@ -47,9 +47,20 @@ type Health struct {
 
 // NewHealth returns the health service of n. The caller must call Start and Close.
 func NewHealth(n Config) *Health {
-	h := &Health{node: n, server: health.NewServer(), leaders: newLeaderTracker(func() string { return n.Backend().Leader().ID })}
+	h := &Health{
+		node:    n,
+		server:  health.NewServer(),
+		leaders: newLeaderTracker(func() string { return n.Backend().Leader().ID }),
+	}
+
 	h.ctx, h.cancel = context.WithCancel(context.Background())
-	for _, service := range []string{"", leasepb.LeaseService_ServiceDesc.ServiceName, leasepb.ClusterService_ServiceDesc.ServiceName} {
+	services := []string{
+		"", // the whole server
+		leasepb.LeaseService_ServiceDesc.ServiceName,
+		leasepb.ClusterService_ServiceDesc.ServiceName,
+	}
+
+	for _, service := range services {
 		h.server.SetServingStatus(service, healthpb.HealthCheckResponse_NOT_SERVING)
 	}
 	return h
@@ -71,7 +82,7 @@ func (h *Health) isClosing() bool { return h.ctx.Err() != nil }
 // servers, so that clients fail over in time. It is idempotent.
 func (h *Health) Close() {
 	h.cancel()
-	h.start.Do(func() {})
+	h.start.Do(func() {}) // waits for a Start in progress, and disables later ones
 	h.wg.Wait()
 	h.server.Shutdown()
 }
@@ -91,7 +102,8 @@ func (h *Health) checkLoop() {
 
 func (h *Health) check() {
 	stalledLeader := h.node.isStalled() && h.node.Backend().IsLeader()
-	h.server.SetServingStatus(leasepb.LeaseService_ServiceDesc.ServiceName, servingIf(h.node.Serving() && !stalledLeader))
+	servesLeases := h.node.Serving() && !stalledLeader
+	h.server.SetServingStatus(leasepb.LeaseService_ServiceDesc.ServiceName, servingIf(servesLeases))
 	h.server.SetServingStatus("", servingIf(h.NotReady() == nil))
 }
 
@@ -109,7 +121,8 @@ var (
 
 // NotReady returns why the node is not ready, or nil if it is.
 func (h *Health) NotReady() error {
-	switch problem := h.node.condition().Problem; {
+	problem := h.node.condition().Problem
+	switch {
 	case problem != "":
 		return errors.New(problem)
 	case !h.node.Serving():
@@ -124,7 +137,9 @@ func (h *Health) NotReady() error {
 // IsVoter reports whether this node votes. Until it is ready, the result may describe the member
 // that it has replaced.
 func (h *Health) IsVoter() bool {
-	return slices.ContainsFunc(h.node.Backend().Members(), func(m Member) bool { return m.ID == h.node.ID && m.Role == RoleVoter })
+	return slices.ContainsFunc(h.node.Backend().Members(), func(m Member) bool {
+		return m.ID == h.node.ID && m.Role == RoleVoter
+	})
 }
 
 // healthServer adds the reason why the node is not ready, for which grpc.health.v1 has no field.
@@ -139,7 +154,9 @@ const maxHealthBytes = 1 << 10
 // limitHealthCheck wraps a unary health method. Probes have no credentials and must not depend on
 // load, so a denial is ignored, and a fixed limit replaces the [CallBudget].
 func (n Config) limitHealthCheck(handle grpc.MethodHandler, method string) grpc.MethodHandler {
-	return func(service any, ctx context.Context, decode func(any) error, intercept grpc.UnaryServerInterceptor) (any, error) {
+	return func(
+		service any, ctx context.Context, decode func(any) error, intercept grpc.UnaryServerInterceptor,
+	) (any, error) {
 		_, _ = n.authenticate(ctx) // valid credentials lift the limits of an [anonymousConn]
 		return handle(service, ctx, func(request any) error {
 			e := envelope{request: request, maxBytes: maxHealthBytes}
@@ -173,7 +190,8 @@ func (s healthServer) List(ctx context.Context, req *healthpb.HealthListRequest)
 func (h *Health) catchUpLoop() {
 	ticker := time.NewTicker(healthInterval)
 	defer ticker.Stop()
-	for goal := uint64(0); ; {
+	var goal uint64 // 0 until a leader has reported its index
+	for {
 		if goal == 0 {
 			goal = h.leaderIndex()
 		}
@@ -196,10 +214,12 @@ func (h *Health) leaderIndex() uint64 {
 	if backend.IsLeader() {
 		return backend.AppliedIndex()
 	}
+
 	leader := backend.Leader().ID
 	if leader == "" || leader == h.node.ID {
 		return 0
 	}
+
 	ctx, cancel := context.WithTimeout(h.ctx, h.node.condition().peerTimeout())
 	defer cancel()
 	state := h.node.peerStatus(ctx, leader, &peerpb.StateRequest{})

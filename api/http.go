@@ -26,10 +26,13 @@ func (HTTPGuard) Secure(server *http.Server, ln net.Listener, config *tls.Config
 	server.ConnContext = func(ctx context.Context, conn net.Conn) context.Context {
 		return context.WithValue(ctx, guardedConnKey{}, connlimit.Of(conn))
 	}
+
+	// Charge for each request as well as each read, because one read can hold a hundred requests. The
+	// server's own handler for "OPTIONS *" would bypass that charge.
+	server.DisableGeneralOptionsHandler = true
 	next := server.Handler
-	server.DisableGeneralOptionsHandler = true // it would bypass the charge
 	server.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if err := guardedConn(r).ChargeTransfer(0); err != nil { // one read can hold a hundred requests
+		if err := guardedConn(r).ChargeTransfer(0); err != nil {
 			http.Error(w, err.Error(), http.StatusServiceUnavailable)
 			return
 		}
@@ -40,7 +43,7 @@ func (HTTPGuard) Secure(server *http.Server, ln net.Listener, config *tls.Config
 
 type guardedConnKey struct{}
 
-// guardedConn returns nil without TLS.
+// guardedConn returns the connection of r. Without TLS it returns nil, which has no limits.
 func guardedConn(r *http.Request) *connlimit.Conn {
 	conn, _ := r.Context().Value(guardedConnKey{}).(*connlimit.Conn)
 	return conn
@@ -55,6 +58,7 @@ func (g HTTPGuard) Restrict(permission access.Permission, next http.Handler) htt
 		if err != nil {
 			guardedConn(r).ChargeRequest(time.Since(began))
 		}
+
 		switch lease.CodeOf(err) {
 		case "":
 			guardedConn(r).Trust()
@@ -76,6 +80,7 @@ func (g HTTPGuard) check(r *http.Request, permission access.Permission) error {
 	if certified {
 		client.Certificate = identityOf(r.TLS.PeerCertificates[0])
 	}
+
 	if token, ok := strings.CutPrefix(r.Header.Get("Authorization"), "Bearer "); ok {
 		client.Token = token
 	}

@@ -14,7 +14,9 @@ import (
 )
 
 // chainUnary returns one interceptor that runs all of them, the first outermost. It skips nil ones.
-// They share one handler, which saves a closure per stage, so none may pass it to another goroutine.
+//
+// To save an allocation per stage, all stages of a call get the same handler, which tracks the
+// position in the chain. An interceptor must therefore not pass that handler to another goroutine.
 func chainUnary(all ...grpc.UnaryServerInterceptor) grpc.UnaryServerInterceptor {
 	all = slices.DeleteFunc(all, func(i grpc.UnaryServerInterceptor) bool { return i == nil })
 	return func(ctx context.Context, req any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
@@ -32,6 +34,7 @@ type chainedCall struct {
 	next   grpc.UnaryHandler // advance, bound once
 }
 
+// advance runs the next interceptor, or the method's handler after the last one.
 func (c *chainedCall) advance(ctx context.Context, req any) (any, error) {
 	rest := c.rest
 	if len(rest) == 0 {
@@ -61,7 +64,12 @@ type errorGuard struct{ node Config }
 const ourServices = "/leasenode."
 
 // status converts errors to statuses that name the leader.
-func (g errorGuard) status(ctx context.Context, req any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
+func (g errorGuard) status(
+	ctx context.Context,
+	req any,
+	info *grpc.UnaryServerInfo,
+	handle grpc.UnaryHandler,
+) (any, error) {
 	response, err := handle(ctx, req)
 	if err != nil && strings.HasPrefix(info.FullMethod, ourServices) {
 		return nil, wire.StatusOf(err, g.node.Backend().Leader()).Err()
@@ -69,7 +77,12 @@ func (g errorGuard) status(ctx context.Context, req any, info *grpc.UnaryServerI
 	return response, err
 }
 
-func (g errorGuard) statusStream(service any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
+func (g errorGuard) statusStream(
+	service any,
+	stream grpc.ServerStream,
+	info *grpc.StreamServerInfo,
+	handle grpc.StreamHandler,
+) error {
 	err := handle(service, stream)
 	if err != nil && strings.HasPrefix(info.FullMethod, ourServices) {
 		return wire.StatusOf(err, g.node.Backend().Leader()).Err()
@@ -95,14 +108,20 @@ type observer struct {
 	isStopping func() bool
 }
 
-func (o observer) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
+func (o observer) unary(
+	ctx context.Context,
+	req any,
+	info *grpc.UnaryServerInfo,
+	handle grpc.UnaryHandler,
+) (any, error) {
 	began := time.Now()
 	response, err := handle(ctx, req)
 	took := time.Since(began)
 	code := o.codeOf(ctx, began, err)
 	o.metrics.observe(info.FullMethod, code, req, took)
 	if err != nil && o.logger.IsDebug() {
-		o.logger.Debug("request failed", append(requestFields(req), "method", info.FullMethod, "took", took, "error", err)...)
+		fields := append(requestFields(req), "method", info.FullMethod, "took", took, "error", err)
+		o.logger.Debug("request failed", fields...)
 	}
 	return response, err
 }
@@ -121,7 +140,12 @@ func requestFields(req any) (fields []any) {
 
 // stream counts leasenode's streams when they end. Their duration is up to the client, so it is not
 // measured.
-func (o observer) stream(service any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
+func (o observer) stream(
+	service any,
+	stream grpc.ServerStream,
+	info *grpc.StreamServerInfo,
+	handle grpc.StreamHandler,
+) error {
 	began := time.Now()
 	err := handle(service, stream)
 	if !strings.HasPrefix(info.FullMethod, ourServices) {

@@ -14,14 +14,18 @@ const electionWait = time.Second
 // errLeaderChanged ends the calls that were forwarded to a previous leader.
 var errLeaderChanged = errors.New("the leader has changed")
 
-// leaderTracker wakes the calls that depend on which node leads. It is safe for concurrent use.
+// leaderTracker notices when the leader changes. A follower uses it to hold calls during an
+// election, and to cancel the calls that it has forwarded to the previous leader. It is safe for
+// concurrent use.
 type leaderTracker struct {
 	leader func() string // the ID; empty if none is known
 
 	mu sync.Mutex
 	// last is the latest leader, until electionWait after it was last seen.
-	last      string
-	seen      time.Time
+	last string
+	// seen is when a leader was last known.
+	seen time.Time
+	// tenure and election are those of the current [leaderView].
 	tenure    context.Context
 	endTenure context.CancelFunc
 	election  chan struct{}
@@ -49,10 +53,12 @@ func newLeaderTracker(leader func() string) *leaderTracker {
 func (t *leaderTracker) observe() leaderView {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	id := t.leader()
 	if id != "" {
 		t.seen = time.Now()
 	}
+
 	electing := id == "" && time.Since(t.seen) < electionWait
 	switch {
 	case electing && t.election == nil:
@@ -61,6 +67,7 @@ func (t *leaderTracker) observe() leaderView {
 		close(t.election)
 		t.election = nil
 	}
+
 	if !electing && id != t.last {
 		t.endTenure()
 		t.last = id
@@ -76,10 +83,12 @@ func (t *leaderTracker) await(ctx context.Context) leaderView {
 	if view.election == nil {
 		return view
 	}
+
 	wait := electionWait
 	if deadline, ok := ctx.Deadline(); ok {
 		wait = min(wait, time.Until(deadline)/2)
 	}
+
 	select {
 	case <-view.election:
 	case <-time.After(wait):

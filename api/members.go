@@ -22,7 +22,11 @@ type clusterCall[Request, Response any] struct {
 }
 
 // routeToLeader serves c if this node is the leader, and forwards it otherwise.
-func routeToLeader[Request, Response any](ctx context.Context, s *clusterServer, c clusterCall[Request, Response]) (Response, error) {
+func routeToLeader[Request, Response any](
+	ctx context.Context,
+	s *clusterServer,
+	c clusterCall[Request, Response],
+) (Response, error) {
 	var none Response
 	leader := s.node.Backend().Leader()
 	switch {
@@ -37,15 +41,19 @@ func routeToLeader[Request, Response any](ctx context.Context, s *clusterServer,
 	case s.mode == localOnly || leader.ID == s.node.ID:
 		return none, fmt.Errorf("%s: node %q is not the leader: %w", c.operation, s.node.ID, lease.ErrUnavailable)
 	}
+
 	conn, err := s.node.Peers.Conn(leader.ID)
 	if err != nil {
-		return none, fmt.Errorf("%s: node %q cannot reach the leader %q: %w (%w)", c.operation, s.node.ID, leader.ID, lease.ErrUnavailable, err)
+		return none, fmt.Errorf("%s: node %q cannot reach the leader %q: %w (%w)",
+			c.operation, s.node.ID, leader.ID, lease.ErrUnavailable, err)
 	}
+
 	ctx, cancel := reserveReplyTime(ctx)
 	defer cancel()
 	response, err := c.remote(leasepb.NewClusterServiceClient(conn), ctx, c.request)
 	if err != nil && !wire.IsServerStatus(err) {
-		err = fmt.Errorf("%s: node %q forwarded it to the leader %q: %w", c.operation, s.node.ID, leader.ID, wire.FromCall(err, wire.Mutates))
+		err = fmt.Errorf("%s: node %q forwarded it to the leader %q: %w",
+			c.operation, s.node.ID, leader.ID, wire.FromCall(err, wire.Mutates))
 	}
 	return response, err
 }
@@ -58,7 +66,12 @@ func (s *clusterServer) leader() *leasepb.Leader {
 func (s *clusterServer) Init(ctx context.Context, req *leasepb.InitRequest) (*leasepb.InitResponse, error) {
 	ctx, cancel := reserveReplyTime(ctx)
 	defer cancel()
-	result, err := s.node.Init(ctx, lease.InitRequest{EpochFloor: req.GetEpochFloor(), AwaitRestore: req.GetAwaitRestore(), DryRun: req.GetDryRun(), ExpectedID: req.GetExpectedId()})
+	result, err := s.node.Init(ctx, lease.InitRequest{
+		EpochFloor:   req.GetEpochFloor(),
+		AwaitRestore: req.GetAwaitRestore(),
+		DryRun:       req.GetDryRun(),
+		ExpectedID:   req.GetExpectedId(),
+	})
 	if err != nil {
 		return nil, annotate(clusterOperation("init"), wire.Mutates, err)
 	}
@@ -66,13 +79,18 @@ func (s *clusterServer) Init(ctx context.Context, req *leasepb.InitRequest) (*le
 }
 
 // ChangeMember implements leasepb.ClusterServiceServer.
-func (s *clusterServer) ChangeMember(ctx context.Context, req *leasepb.ChangeMemberRequest) (*leasepb.ChangeMemberResponse, error) {
+func (s *clusterServer) ChangeMember(
+	ctx context.Context,
+	req *leasepb.ChangeMemberRequest,
+) (*leasepb.ChangeMemberResponse, error) {
 	change, err := wire.MemberChangeFromProto(req)
 	if err != nil {
 		return nil, err
 	}
 	return routeToLeader(ctx, s, clusterCall[*leasepb.ChangeMemberRequest, *leasepb.ChangeMemberResponse]{
-		operation: change, request: req, remote: leasepb.ClusterServiceClient.ChangeMember,
+		operation: change,
+		request:   req,
+		remote:    leasepb.ClusterServiceClient.ChangeMember,
 		local: func(ctx context.Context) (*leasepb.ChangeMemberResponse, error) {
 			err := s.node.Backend().ChangeMember(ctx, change)
 			return &leasepb.ChangeMemberResponse{Leader: s.leader()}, err
@@ -81,9 +99,14 @@ func (s *clusterServer) ChangeMember(ctx context.Context, req *leasepb.ChangeMem
 }
 
 // GetSettings implements leasepb.ClusterServiceServer.
-func (s *clusterServer) GetSettings(ctx context.Context, req *leasepb.GetSettingsRequest) (*leasepb.SettingsResponse, error) {
+func (s *clusterServer) GetSettings(
+	ctx context.Context,
+	req *leasepb.GetSettingsRequest,
+) (*leasepb.SettingsResponse, error) {
 	return routeToLeader(ctx, s, clusterCall[*leasepb.GetSettingsRequest, *leasepb.SettingsResponse]{
-		operation: clusterOperation("get settings"), request: req, remote: leasepb.ClusterServiceClient.GetSettings,
+		operation: clusterOperation("get settings"),
+		request:   req,
+		remote:    leasepb.ClusterServiceClient.GetSettings,
 		local: func(ctx context.Context) (*leasepb.SettingsResponse, error) {
 			if err := s.node.Backend().ConfirmLeadership(ctx); err != nil {
 				return nil, err
@@ -94,9 +117,14 @@ func (s *clusterServer) GetSettings(ctx context.Context, req *leasepb.GetSetting
 }
 
 // ChangeSettings implements leasepb.ClusterServiceServer.
-func (s *clusterServer) ChangeSettings(ctx context.Context, req *leasepb.ChangeSettingsRequest) (*leasepb.SettingsResponse, error) {
+func (s *clusterServer) ChangeSettings(
+	ctx context.Context,
+	req *leasepb.ChangeSettingsRequest,
+) (*leasepb.SettingsResponse, error) {
 	return routeToLeader(ctx, s, clusterCall[*leasepb.ChangeSettingsRequest, *leasepb.SettingsResponse]{
-		operation: clusterOperation("change settings"), request: req, remote: leasepb.ClusterServiceClient.ChangeSettings,
+		operation: clusterOperation("change settings"),
+		request:   req,
+		remote:    leasepb.ClusterServiceClient.ChangeSettings,
 		local: func(ctx context.Context) (*leasepb.SettingsResponse, error) {
 			settings, err := s.node.Backend().ChangeSettings(ctx, req.GetSettings())
 			return &leasepb.SettingsResponse{Settings: settings, Leader: s.leader()}, err

@@ -28,7 +28,8 @@ func newMetrics(registry prometheus.Registerer) (*metrics, error) {
 	m := &metrics{
 		requests: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "leasenode_requests_total",
-			Help: "Client calls to this node, by method and code: OK, the error reason, or the gRPC code if there is no reason. Canceled means canceled by the client.",
+			Help: "Client calls to this node, by method and code: " +
+				"OK, the error reason, or the gRPC code if there is no reason. Canceled means canceled by the client.",
 		}, []string{"method", "code"}),
 		seconds: prometheus.NewHistogramVec(prometheus.HistogramOpts{
 			Name:    "leasenode_request_seconds",
@@ -53,7 +54,9 @@ var canceled = codes.Canceled.String()
 func (m *metrics) observe(method, code string, req any, took time.Duration) {
 	method = methodName(method)
 	m.requests.WithLabelValues(method, code).Inc()
-	if acquire, ok := req.(*leasepb.AcquireRequest); ok && acquire.GetWaitMs() > 0 || code == canceled {
+	acquire, isAcquire := req.(*leasepb.AcquireRequest)
+	waits := isAcquire && acquire.GetWaitMs() > 0
+	if waits || code == canceled {
 		return
 	}
 	m.seconds.WithLabelValues(method).Observe(took.Seconds())

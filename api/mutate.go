@@ -3,7 +3,6 @@ package api
 import (
 	"context"
 	"fmt"
-	"slices"
 
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
@@ -17,7 +16,10 @@ func (s *leaseServer) Acquire(ctx context.Context, req *leasepb.AcquireRequest) 
 		return nil, err
 	}
 	return route(ctx, s, routedCall[*leasepb.AcquireRequest, *leasepb.Result]{
-		operation: operationOf(poll.Mutation), effect: wire.Mutates, request: req, remote: leasepb.LeaseServiceClient.Acquire,
+		operation: operationOf(poll.Mutation),
+		effect:    wire.Mutates,
+		request:   req,
+		remote:    leasepb.LeaseServiceClient.Acquire,
 		local: func(ctx context.Context) (*leasepb.Result, error) {
 			poll := s.node.withQuotas(ctx, poll)
 			if poll.Wait > 0 {
@@ -35,7 +37,10 @@ func (s *leaseServer) Renew(ctx context.Context, req *leasepb.RenewRequest) (*le
 		return nil, err
 	}
 	return route(ctx, s, routedCall[*leasepb.RenewRequest, *leasepb.Result]{
-		operation: operationOf(m), effect: wire.Mutates, request: req, remote: leasepb.LeaseServiceClient.Renew,
+		operation: operationOf(m),
+		effect:    wire.Mutates,
+		request:   req,
+		remote:    leasepb.LeaseServiceClient.Renew,
 		local: func(ctx context.Context) (*leasepb.Result, error) {
 			return s.propose(ctx, m)
 		},
@@ -49,7 +54,10 @@ func (s *leaseServer) Release(ctx context.Context, req *leasepb.ReleaseRequest) 
 		return nil, err
 	}
 	return route(ctx, s, routedCall[*leasepb.ReleaseRequest, *leasepb.Result]{
-		operation: operationOf(m), effect: wire.Mutates, request: req, remote: leasepb.LeaseServiceClient.Release,
+		operation: operationOf(m),
+		effect:    wire.Mutates,
+		request:   req,
+		remote:    leasepb.LeaseServiceClient.Release,
 		local: func(ctx context.Context) (*leasepb.Result, error) {
 			if to := req.GetTo(); to != "" {
 				return s.releaseTo(ctx, m, to)
@@ -66,7 +74,10 @@ func (s *leaseServer) Forget(ctx context.Context, req *leasepb.ForgetRequest) (*
 		return nil, err
 	}
 	return route(ctx, s, routedCall[*leasepb.ForgetRequest, *leasepb.Result]{
-		operation: operationOf(m), effect: wire.Mutates, request: req, remote: leasepb.LeaseServiceClient.Forget,
+		operation: operationOf(m),
+		effect:    wire.Mutates,
+		request:   req,
+		remote:    leasepb.LeaseServiceClient.Forget,
 		local: func(ctx context.Context) (*leasepb.Result, error) {
 			return s.propose(ctx, m)
 		},
@@ -81,11 +92,13 @@ func (s *leaseServer) propose(ctx context.Context, m lease.Mutation) (*leasepb.R
 	return s.single(s.proposeAll(ctx, []lease.Mutation{m}))
 }
 
+// releaseTo proposes a release that hands the key to the waiting owner to.
 func (s *leaseServer) releaseTo(ctx context.Context, m lease.Mutation, to string) (*leasepb.Result, error) {
-	return s.single(s.metered(ctx, []lease.Mutation{m}, func(ctx context.Context, identified []lease.Mutation) ([]lease.Outcome, error) {
+	handOver := func(ctx context.Context, identified []lease.Mutation) ([]lease.Outcome, error) {
 		result, err := s.node.Backend().ReleaseTo(ctx, identified[0], to)
 		return []lease.Outcome{{Result: result}}, err
-	}))
+	}
+	return s.single(s.metered(ctx, []lease.Mutation{m}, handOver))
 }
 
 // single converts the outcome of a proposal of one mutation.
@@ -115,13 +128,25 @@ func (s *leaseServer) proposeAll(ctx context.Context, mutations []lease.Mutation
 // unknown, the call fails: a client would take a response for success, and cancel its other attempts.
 func (s *leaseServer) replicate(ctx context.Context, mutations []lease.Mutation) ([]lease.Outcome, error) {
 	outcomes, err := s.node.Backend().Propose(ctx, mutations)
-	if err == nil && len(outcomes) != len(mutations) {
-		err = fmt.Errorf("%d mutations have %d outcomes: %w", len(mutations), len(outcomes), lease.ErrOutcomeUnknown)
+	if err != nil {
+		return outcomes, err
 	}
-	for _, code := range []lease.Code{lease.CodeUnavailable, lease.CodeOutcomeUnknown} {
-		if err == nil && len(outcomes) > 0 && !slices.ContainsFunc(outcomes, func(o lease.Outcome) bool { return lease.CodeOf(o.Err) != code }) {
-			return nil, outcomes[0].Err
+	if len(outcomes) != len(mutations) {
+		return outcomes, fmt.Errorf("%d mutations have %d outcomes: %w",
+			len(mutations), len(outcomes), lease.ErrOutcomeUnknown)
+	}
+	if allFailedWith(outcomes, lease.CodeUnavailable) || allFailedWith(outcomes, lease.CodeOutcomeUnknown) {
+		return nil, outcomes[0].Err
+	}
+	return outcomes, nil
+}
+
+// allFailedWith reports whether there are outcomes, and each is an error with that code.
+func allFailedWith(outcomes []lease.Outcome, code lease.Code) bool {
+	for _, o := range outcomes {
+		if lease.CodeOf(o.Err) != code {
+			return false
 		}
 	}
-	return outcomes, err
+	return len(outcomes) > 0
 }

@@ -43,7 +43,8 @@ func clusterStatus(t *testing.T, n *testNode) *leasepb.StatusResponse {
 func formatMembers(s *leasepb.StatusResponse) string {
 	var parts []string
 	for _, m := range s.GetMembers() {
-		parts = append(parts, fmt.Sprintf("%s %s %q %s %v %d", m.GetId(), m.GetPeerAddr(), m.GetApiAddr(), m.GetRole(), m.GetHealthy(), m.GetAppliedIndex()))
+		parts = append(parts, fmt.Sprintf("%s %s %q %s %v %d",
+			m.GetId(), m.GetPeerAddr(), m.GetApiAddr(), m.GetRole(), m.GetHealthy(), m.GetAppliedIndex()))
 	}
 	return strings.Join(parts, "; ")
 }
@@ -55,12 +56,14 @@ func TestStatusOfHealthyCluster(t *testing.T) {
 	follower.locked(func() { follower.digests, follower.peers["n3"] = digests(16, 2, 24, 3, 32, 4), learner.peer })
 	learner.locked(func() { learner.digests, learner.leader = digests(8, 1, 16, 2), api.Leader{ID: "n1"} })
 	s := clusterStatus(t, follower)
-	if want := `n1 p1:1 "n1:7201" leader true 42; n2 p2:1 "n2:7201" follower true 42; n3 p3:1 "n3:7201" learner true 42`; formatMembers(s) != want {
+	want := `n1 p1:1 "n1:7201" leader true 42; n2 p2:1 "n2:7201" follower true 42; n3 p3:1 "n3:7201" learner true 42`
+	if formatMembers(s) != want {
 		t.Errorf("got  %s\nwant %s", formatMembers(s), want)
 	}
 	if s.GetClusterId() != "c-1" || s.GetLeader() != "n1" || s.GetTerm() != 7 || s.GetNowMs() != 1_000_000 {
 		t.Errorf("Status = %v, want cluster c-1, leader n1, term 7 and time 1000000", s)
 	}
+
 	sum := "02" + strings.Repeat("00", 31)
 	if s.GetDigestIndex() != 16 || fmt.Sprint(s.GetDigests()) != fmt.Sprintf("map[n1:%s n2:%s n3:%s]", sum, sum, sum) {
 		t.Errorf("digests at %d: %v, want three equal digests at 16", s.GetDigestIndex(), s.GetDigests())
@@ -87,10 +90,12 @@ func TestStatusReportsLaggingNodeUnhealthy(t *testing.T) {
 		s := clusterStatus(t, follower)
 		healthy := s.GetMembers()[0].GetHealthy() && s.GetMembers()[1].GetHealthy()
 		if healthy != c.healthy || s.GetMembers()[1].GetAppliedIndex() != c.follows {
-			t.Errorf("%d and %d applied: %s, want the follower's index and healthy = %v", c.leads, c.follows, formatMembers(s), c.healthy)
+			t.Errorf("%d and %d applied: %s, want the follower's index and healthy = %v",
+				c.leads, c.follows, formatMembers(s), c.healthy)
 		}
 		if compared := s.GetDigestIndex() > 0; c.leads > c.follows && compared == c.healthy {
-			t.Errorf("%d and %d applied: digests are compared at %d, want a comparison only if the follower is unhealthy", c.leads, c.follows, s.GetDigestIndex())
+			t.Errorf("%d and %d applied: digests are compared at %d, want a comparison only if the follower is unhealthy",
+				c.leads, c.follows, s.GetDigestIndex())
 		}
 	}
 }
@@ -103,7 +108,8 @@ func TestStatusWorksWithoutPeers(t *testing.T) {
 	imposter := start(t, "n7")
 	n.locked(func() { n.peers["n1"], n.peers["n3"] = connect(t, silent.Addr().String()), imposter.peer })
 	s := clusterStatus(t, n)
-	if want := `n1 p1:1 "" follower false 0; n2 p2:1 "n2:7201" follower false 42; n3 p3:1 "" learner false 0`; formatMembers(s) != want {
+	want := `n1 p1:1 "" follower false 0; n2 p2:1 "n2:7201" follower false 42; n3 p3:1 "" learner false 0`
+	if formatMembers(s) != want {
 		t.Errorf("got  %s\nwant %s", formatMembers(s), want)
 	}
 	if s.GetLeader() != "" || s.GetDigestIndex() != 0 || len(s.GetDigests()) != 0 {
@@ -130,7 +136,8 @@ func TestPeerPortReportsState(t *testing.T) {
 	leader, _ := startPair(t)
 	leader.locked(func() { leader.digests = digests(8, 1) })
 	s, err := peerpb.NewPeerServiceClient(leader.peer).State(testContext(t), &peerpb.StateRequest{})
-	if err != nil || s.GetId() != "n1" || s.GetApiAddr() != "n1:7201" || s.GetRole() != "leader" || !s.GetHealthy() || s.GetTerm() != 7 || s.GetAppliedIndex() != 42 || len(s.GetDigests()) != 1 {
+	if err != nil || s.GetId() != "n1" || s.GetApiAddr() != "n1:7201" || s.GetRole() != "leader" || !s.GetHealthy() ||
+		s.GetTerm() != 7 || s.GetAppliedIndex() != 42 || len(s.GetDigests()) != 1 {
 		t.Errorf("State = %v, %v, want healthy leader n1 in term 7 at index 42 with 1 digest", s, err)
 	}
 	_, err = peerpb.NewPeerServiceClient(leader.public).State(testContext(t), &peerpb.StateRequest{})
@@ -162,10 +169,12 @@ func TestRequestsAreCounted(t *testing.T) {
 			return []lease.Outcome{{Err: &lease.LostError{Record: lease.Record{Key: "k"}}}}, nil
 		}
 	})
+
 	_, _ = follower.leases.Renew(testContext(t), renewal("k"))
 	if got := requestCount(t, follower, "LeaseService/Renew", "LEASE_LOST"); got != 1 {
 		t.Errorf("the receiving node counted %v requests, want 1", got)
 	}
+
 	if got := requestCount(t, leader, "LeaseService/Renew", "LEASE_LOST"); got != 0 {
 		t.Errorf("the leader counted %v forwarded requests, want 0", got)
 	}
@@ -197,7 +206,14 @@ func requestCount(t *testing.T, n *testNode, method, code string) float64 {
 func TestLogsOmitUserDataAboveDebug(t *testing.T) {
 	var log bytes.Buffer
 	f := &fakeNode{id: "n1", leads: true}
-	node := api.Config{ID: "n1", Backend: f.backend, Peers: f, Logger: hclog.New(&hclog.LoggerOptions{Output: &log, Level: hclog.Info}), Calls: api.NewCallBudget(1 << 30)}
+	node := api.Config{
+		ID:      "n1",
+		Backend: f.backend,
+		Peers:   f,
+		Logger:  hclog.New(&hclog.LoggerOptions{Output: &log, Level: hclog.Info}),
+		Calls:   api.NewCallBudget(1 << 30),
+	}
+
 	server, err := api.NewPublicServer(node, api.NewHealth(node), prometheus.NewRegistry())
 	require.NoError(t, err)
 	conn := f.serve(t, server.Server)
@@ -215,13 +231,17 @@ func TestReflectionListsServices(t *testing.T) {
 	defer cancel()
 	stream, err := reflectionpb.NewServerReflectionClient(n.public).ServerReflectionInfo(ctx)
 	require.NoError(t, err)
-	require.NoError(t, stream.Send(&reflectionpb.ServerReflectionRequest{MessageRequest: &reflectionpb.ServerReflectionRequest_ListServices{}}))
+	require.NoError(t, stream.Send(&reflectionpb.ServerReflectionRequest{
+		MessageRequest: &reflectionpb.ServerReflectionRequest_ListServices{},
+	}))
+
 	result, err := stream.Recv()
 	require.NoError(t, err)
 	var names []string
 	for _, s := range result.GetListServicesResponse().GetService() {
 		names = append(names, s.GetName())
 	}
+
 	for _, want := range []string{"leasenode.v1.LeaseService", "leasenode.v1.ClusterService", "grpc.health.v1.Health"} {
 		if !strings.Contains(strings.Join(names, " "), want) {
 			t.Errorf("%s is missing in %v", want, names)
@@ -229,12 +249,18 @@ func TestReflectionListsServices(t *testing.T) {
 	}
 }
 
-const up, down = healthpb.HealthCheckResponse_SERVING, healthpb.HealthCheckResponse_NOT_SERVING
+const (
+	up   = healthpb.HealthCheckResponse_SERVING
+	down = healthpb.HealthCheckResponse_NOT_SERVING
+)
 
 // healthOf returns the health status of a service on n.
 func healthOf(t *testing.T, n *testNode, service string) healthpb.HealthCheckResponse_ServingStatus {
 	t.Helper()
-	resp, err := healthpb.NewHealthClient(n.public).Check(testContext(t), &healthpb.HealthCheckRequest{Service: service})
+	resp, err := healthpb.NewHealthClient(n.public).Check(
+		testContext(t),
+		&healthpb.HealthCheckRequest{Service: service},
+	)
 	require.NoError(t, err)
 	return resp.GetStatus()
 }
@@ -245,9 +271,11 @@ func TestHealthTracksServingState(t *testing.T) {
 	want := func(what string, overall, local healthpb.HealthCheckResponse_ServingStatus) {
 		t.Helper()
 		polltest.Eventually(t, 20*time.Second, what, func() bool {
-			return healthOf(t, n, "") == overall && healthOf(t, n, "leasenode.v1.LeaseService") == overall && healthOf(t, n, "leasenode.v1.ClusterService") == local
+			return healthOf(t, n, "") == overall && healthOf(t, n, "leasenode.v1.LeaseService") == overall &&
+				healthOf(t, n, "leasenode.v1.ClusterService") == local
 		})
 	}
+
 	want("no leader is known", down, up)
 	n.locked(func() { n.leader, n.peers["n1"] = api.Leader{ID: "n1"}, other.peer })
 	want("another leads", up, up)
@@ -267,25 +295,49 @@ func TestReadinessWaitsForCatchUp(t *testing.T) {
 	leader := startLeader(t)
 	n := startWith(t, "n2", func(f *fakeNode, _ *api.Config) { f.applied = 41 })
 	n.locked(func() { n.leader = api.Leader{ID: "n1"} })
-	polltest.Eventually(t, 20*time.Second, "the node forwards requests", func() bool { return healthOf(t, n, "leasenode.v1.LeaseService") == up })
+	polltest.Eventually(
+		t,
+		20*time.Second,
+		"the node forwards requests",
+		func() bool { return healthOf(t, n, "leasenode.v1.LeaseService") == up },
+	)
+
 	notReady := func(why string) {
 		t.Helper()
-		if err := n.health.NotReady(); healthOf(t, n, "") != down || err == nil || !strings.HasPrefix(err.Error(), "catching up") {
+		err := n.health.NotReady()
+		if healthOf(t, n, "") != down || err == nil || !strings.HasPrefix(err.Error(), "catching up") {
 			t.Errorf("%s: NotReady() = %v, want catching up and NOT_SERVING", why, err)
 		}
 	}
+
 	notReady("leader index unknown")
 	var dialed int
 	n.locked(func() { n.peers["n1"], dialed = leader.peer, len(n.dialed) })
-	polltest.Eventually(t, 20*time.Second, "the leader is queried", func() bool { n.mu.Lock(); defer n.mu.Unlock(); return len(n.dialed) > dialed })
+	polltest.Eventually(t, 20*time.Second, "the leader is queried", func() bool {
+		n.mu.Lock()
+		defer n.mu.Unlock()
+		return len(n.dialed) > dialed
+	})
+
 	notReady("applied 41 of 42 entries")
 	n.locked(func() { n.applied = 42 })
-	polltest.Eventually(t, 20*time.Second, "the node is ready", func() bool { return healthOf(t, n, "") == up && n.health.NotReady() == nil })
+	polltest.Eventually(
+		t,
+		20*time.Second,
+		"the node is ready",
+		func() bool { return healthOf(t, n, "") == up && n.health.NotReady() == nil },
+	)
+
 	leader.locked(func() { leader.applied = 100_000 })
 	n.locked(func() { n.leader = api.Leader{} })
 	polltest.Eventually(t, 20*time.Second, "no leader is known", func() bool { return healthOf(t, n, "") == down })
 	n.locked(func() { n.leader = api.Leader{ID: "n1"} })
-	polltest.Eventually(t, 20*time.Second, "the node is ready again, regardless of lag", func() bool { return healthOf(t, n, "") == up })
+	polltest.Eventually(
+		t,
+		20*time.Second,
+		"the node is ready again, regardless of lag",
+		func() bool { return healthOf(t, n, "") == up },
+	)
 }
 
 func TestHealthCloseBeforeStart(t *testing.T) {

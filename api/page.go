@@ -33,32 +33,43 @@ func budgetPages(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handle g
 	if !ok || conn == nil {
 		return handle(ctx, req)
 	}
+
 	bytes := pageBytes(paged.GetPageSize())
-	r, err := conn.Reserve(ctx, sendbudget.Request{MinBytes: bytes, MaxBytes: bytes, Priority: sendbudget.Reader, Timeout: defaultTimeout})
+	reservation, err := conn.Reserve(ctx, sendbudget.Request{
+		MinBytes: bytes,
+		MaxBytes: bytes,
+		Priority: sendbudget.Reader,
+		Timeout:  defaultTimeout,
+	})
 	if err != nil {
-		return nil, fmt.Errorf("response buffer full: clients are reading too slowly: %w (%w)", lease.ErrUnavailable, err)
+		return nil, fmt.Errorf("response buffer full: clients are reading too slowly: %w (%w)",
+			lease.ErrUnavailable, err)
 	}
+
 	sent := false
 	defer func() {
 		if !sent {
-			r.Release()
+			reservation.Release()
 		}
 	}()
+
 	done, err := conn.limiters.AcquirePage(ctx, flow.Of(ctx))
 	if err != nil {
 		return nil, err
 	}
 	defer done()
+
 	response, err := handle(ctx, req)
 	if err != nil {
 		return nil, err
 	}
+
 	data, err := sendbudget.Encode(response.(proto.Message))
 	if err != nil {
 		return nil, err
 	}
 	sent = true
-	return r.Message(data, time.Now().Add(pageReadTime)), nil
+	return reservation.Message(data, time.Now().Add(pageReadTime)), nil
 }
 
 // pageBytes returns the largest size of a page of that many records.

@@ -18,6 +18,10 @@ import (
 const (
 	tokenVersion  = 1
 	tokenSumBytes = 8
+
+	// A position in a history is a log index, followed by the ordinal of an operation in that entry.
+	indexBytes   = 8
+	ordinalBytes = 4
 )
 
 // tokenOwner identifies the request that a token is for.
@@ -39,6 +43,7 @@ func (o tokenOwner) sum(position []byte) []byte {
 	return h.Sum(nil)[:tokenSumBytes]
 }
 
+// seal returns the token for a position.
 func (o tokenOwner) seal(position []byte) string {
 	token := append([]byte{tokenVersion}, o.sum(position)...)
 	return base64.RawURLEncoding.EncodeToString(append(token, position...))
@@ -88,12 +93,17 @@ func openHistoryToken(r lease.HistoryRequest) (query.OpPosition, error) {
 		}
 		return query.OpPosition{Index: r.FromIndex - 1, Ordinal: math.MaxUint32}, nil
 	}
+
 	position, err := historyTokenOwner(r).open(r.PageToken)
 	if err != nil {
 		return query.OpPosition{}, err
 	}
-	if len(position) != 8+4 {
+	if len(position) != indexBytes+ordinalBytes {
 		return query.OpPosition{}, wire.ErrPageToken(r.PageToken)
 	}
-	return query.OpPosition{Index: binary.BigEndian.Uint64(position), Ordinal: binary.BigEndian.Uint32(position[8:])}, nil
+
+	return query.OpPosition{
+		Index:   binary.BigEndian.Uint64(position),
+		Ordinal: binary.BigEndian.Uint32(position[indexBytes:]),
+	}, nil
 }

@@ -70,15 +70,21 @@ func (p *Port) acceptLoop() {
 	}
 }
 
+// route reads the first bytes of a new connection, and hands it to the server for its protocol.
 func (p *Port) route(raw net.Conn) {
-	defer context.AfterFunc(p.ctx, func() { _ = raw.Close() })()
+	stop := context.AfterFunc(p.ctx, func() { _ = raw.Close() })
+	defer stop()
 	_ = raw.SetDeadline(time.Now().Add(connectTimeout)) // a closed connection fails again on use
+
+	// Record what is read, because the chosen server must read it again.
 	var first bytes.Buffer
-	isHTTP, err := sniffHTTP(readOnlyConn{raw, io.TeeReader(io.LimitReader(raw, maxHelloBytes), &first)})
+	recording := io.TeeReader(io.LimitReader(raw, maxHelloBytes), &first)
+	isHTTP, err := sniffHTTP(readOnlyConn{Conn: raw, reader: recording})
 	if err != nil {
 		_ = raw.Close()
 		return
 	}
+
 	p.gateway.clients.warnOfTLSMismatch(raw, first.Bytes()[0])
 	peeked := &peekedConn{raw, first.Bytes()}
 	conn := net.Conn(peeked)
@@ -87,8 +93,10 @@ func (p *Port) route(raw net.Conn) {
 		conn = p.gateway.open(peeked, p.httpTLS)
 		server = p.http
 	}
+
 	_ = raw.SetDeadline(time.Time{}) // each server sets its own
-	if !p.deliver(server, accepted{conn: conn}) {
+	delivered := p.deliver(server, accepted{conn: conn})
+	if !delivered {
 		_ = raw.Close() // first, so that TLS cannot block on its closing alert
 		_ = conn.Close()
 	}
@@ -116,18 +124,32 @@ func sniffHTTP(conn readOnlyConn) (bool, error) {
 		return false, err
 	}
 	if start[0] != tlsRecord {
-		return slices.Contains([]string{"GET", "HEA", "POS", "PUT", "PAT", "DEL", "OPT"}, string(start)), nil
+		methodPrefixes := []string{"GET", "HEA", "POS", "PUT", "PAT", "DEL", "OPT"}
+		return slices.Contains(methodPrefixes, string(start)), nil
 	}
-	var offered []string
-	parsed := errors.New("parsed the ClientHello")
-	err := tls.Server(&peekedConn{conn, start}, &tls.Config{GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
-		offered = hello.SupportedProtos
-		return nil, parsed
-	}}).HandshakeContext(context.Background())
-	if !errors.Is(err, parsed) {
+	offered, err := readOfferedProtocols(&peekedConn{conn, start})
+	if err != nil {
 		return false, err
 	}
 	return slices.Contains(offered, "http/1.1") || !slices.Contains(offered, "h2"), nil
+}
+
+// readOfferedProtocols returns the application protocols in the ClientHello of conn. Package tls
+// exports no parser for it, so this starts a handshake and aborts it after that message.
+func readOfferedProtocols(conn net.Conn) ([]string, error) {
+	var offered []string
+	parsed := errors.New("parsed the ClientHello")
+	config := &tls.Config{
+		GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+			offered = hello.SupportedProtos
+			return nil, parsed
+		},
+	}
+	err := tls.Server(conn, config).HandshakeContext(context.Background())
+	if !errors.Is(err, parsed) {
+		return nil, err
+	}
+	return offered, nil
 }
 
 // readOnlyConn reads from reader and discards writes, such as the alert of an abandoned handshake.

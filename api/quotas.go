@@ -14,8 +14,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// quotaGuard enforces the per-node quotas, at the node to which a client sends its calls. The leader
-// charges failed mutations.
+// quotaGuard enforces an identity's quotas of requests and watches, at the node to which the client
+// sends its calls. Renewals and releases are handled by the leader instead: see
+// [leaseServer.metered].
 type quotaGuard struct{ limiter *admission.Quotas }
 
 func newQuotaGuard(n Config, registry prometheus.Registerer) (quotaGuard, error) {
@@ -23,15 +24,26 @@ func newQuotaGuard(n Config, registry prometheus.Registerer) (quotaGuard, error)
 	return quotaGuard{l}, l.Register(registry)
 }
 
-// unary is an interceptor. It skips renewals, releases and administration: see [leaseServer.metered].
-func (g quotaGuard) unary(ctx context.Context, request any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (response any, err error) {
+// unary is the interceptor that charges a call to the rate quota of its identity.
+func (g quotaGuard) unary(
+	ctx context.Context,
+	request any,
+	_ *grpc.UnaryServerInfo,
+	handle grpc.UnaryHandler,
+) (response any, err error) {
 	identity := flow.Of(ctx)
 	if !flow.IsIdentity(identity) || !countsAgainstRate(request) {
 		return handle(ctx, request)
 	}
 	defer func() { g.limiter.Observe(identity, wire.FromCall(err, wire.Reads)) }()
+
 	if r, ok := request.(*leasepb.AcquireRequest); ok && r.GetWaitMs() > 0 {
-		done, err := g.limiter.Poll(admission.Waiter{Identity: identity, Key: r.GetKey(), Owner: r.GetOwner(), RequestID: r.GetRequestId()})
+		done, err := g.limiter.Poll(admission.Waiter{
+			Identity:  identity,
+			Key:       r.GetKey(),
+			Owner:     r.GetOwner(),
+			RequestID: r.GetRequestId(),
+		})
 		if err != nil {
 			return nil, err
 		}
@@ -42,6 +54,8 @@ func (g quotaGuard) unary(ctx context.Context, request any, _ *grpc.UnaryServerI
 	return handle(ctx, request)
 }
 
+// countsAgainstRate reports whether a request is charged on arrival. Renewals, releases and
+// administrative calls are not.
 func countsAgainstRate(request any) bool {
 	switch request.(type) {
 	case *leasepb.AcquireRequest, *leasepb.OpenSessionRequest:
@@ -54,29 +68,41 @@ func countsAgainstRate(request any) bool {
 // proposer proposes mutations, and returns an outcome for each.
 type proposer func(context.Context, []lease.Mutation) ([]lease.Outcome, error)
 
-// metered proposes mutations as the caller. Those that [quotaGuard.unary] skips are free while they
-// succeed. Failures put the caller in debt, during which it pays for each mutation that names no
-// lease. Callers without failures thus cost no lookups, and a valid lease is never rejected.
-func (s *leaseServer) metered(ctx context.Context, mutations []lease.Mutation, propose proposer) ([]lease.Outcome, error) {
+// metered proposes mutations on behalf of the caller, and applies the rate quota to those that were
+// not charged on arrival.
+//
+// A quota must never cost a client a valid lease, so these mutations are free while they succeed.
+// But a client must not fill the log with failing ones either. Each failure therefore puts the
+// caller in debt for a while. During that time, the leader looks up each mutation before it
+// proposes it, and charges those that cannot succeed. A caller without failures costs no lookups.
+func (s *leaseServer) metered(
+	ctx context.Context,
+	mutations []lease.Mutation,
+	propose proposer,
+) ([]lease.Outcome, error) {
 	if err := identify(ctx, mutations); err != nil {
 		return nil, err
 	}
 	identity := flow.Of(ctx)
-	if op := mutations[0].Op; s.node.Access == nil || op == lease.OpAcquire || op == lease.OpForget || op == lease.OpOpenSession {
+	op := mutations[0].Op
+	chargedOnArrival := op == lease.OpAcquire || op == lease.OpForget || op == lease.OpOpenSession
+	if s.node.Access == nil || chargedOnArrival {
 		return propose(ctx, mutations)
 	}
-	counted := func(ctx context.Context, mutations []lease.Mutation) ([]lease.Outcome, error) {
+
+	proposeAndCount := func(ctx context.Context, mutations []lease.Mutation) ([]lease.Outcome, error) {
 		outcomes, err := propose(ctx, mutations)
 		if n := countFailures(mutations, outcomes, err); n > 0 {
 			s.quotas.limiter.Owe(identity, n)
 		}
 		return outcomes, err
 	}
+
 	// Until a leader has opened its term, its state may lack valid leases.
 	if s.quotas.limiter.InDebt(identity) && s.node.Backend().IsLeader() {
-		return s.proposePaid(ctx, mutations, counted)
+		return s.proposePaid(ctx, mutations, proposeAndCount)
 	}
-	return counted(ctx, mutations)
+	return proposeAndCount(ctx, mutations)
 }
 
 // countFailures counts the mutations that may have reached the log in vain. Unknown outcomes count,
@@ -87,7 +113,8 @@ func countFailures(mutations []lease.Mutation, outcomes []lease.Outcome, err err
 		if err == nil {
 			o = outcomes[i]
 		}
-		if o.Err == nil && (o.Result.Changed || m.Op == lease.OpRenew || m.Op == lease.OpRenewSession) {
+		isRenewal := m.Op == lease.OpRenew || m.Op == lease.OpRenewSession
+		if o.Err == nil && (o.Result.Changed || isRenewal) {
 			continue
 		}
 		if code := lease.CodeOf(o.Err); code != lease.CodeUnavailable && code != lease.CodeExhausted {
@@ -98,7 +125,11 @@ func countFailures(mutations []lease.Mutation, outcomes []lease.Outcome, err err
 }
 
 // proposePaid proposes the mutations that can succeed, and as many others as the caller's rate admits.
-func (s *leaseServer) proposePaid(ctx context.Context, mutations []lease.Mutation, propose proposer) ([]lease.Outcome, error) {
+func (s *leaseServer) proposePaid(
+	ctx context.Context,
+	mutations []lease.Mutation,
+	propose proposer,
+) ([]lease.Outcome, error) {
 	backend := s.node.Backend()
 	identity := flow.Of(ctx)
 	outcomes := make([]lease.Outcome, len(mutations))
@@ -112,17 +143,23 @@ func (s *leaseServer) proposePaid(ctx context.Context, mutations []lease.Mutatio
 			admitted = append(admitted, m)
 		}
 	}
-	// A deposed leader does not know its successor's leases. A proposal would reveal that, too.
+
+	// A deposed leader does not know its successor's leases, so it could reject valid ones. A proposal
+	// would show that it is deposed. Without one, it must confirm its leadership.
 	if len(admitted) == 0 {
 		return outcomes, backend.ConfirmLeadership(ctx)
 	}
+
 	proposed, err := propose(ctx, admitted)
 	if err != nil {
 		return nil, err
 	}
+
+	// Put the outcomes of the admitted mutations between the rejections.
 	for i := range outcomes {
 		if outcomes[i].Err == nil {
-			outcomes[i], proposed = proposed[0], proposed[1:]
+			outcomes[i] = proposed[0]
+			proposed = proposed[1:]
 		}
 	}
 	return outcomes, nil
@@ -134,8 +171,10 @@ func canSucceed(m lease.Mutation, state State) bool {
 		s, ok := state.Session(m.Session)
 		return ok && s.Owner == m.Owner && s.Identity == m.Identity
 	}
+
 	view, err := state.Get(m.Key)
-	switch r := view.Record; {
+	r := view.Record
+	switch {
 	case err != nil:
 		return true
 	case m.Op == lease.OpRetire:

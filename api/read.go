@@ -23,14 +23,21 @@ type readResult struct {
 	asOf     lease.Instant
 }
 
-// read calls find with the requested consistency. find uses the log's clock.
+// read calls find, which reads the local state, with the requested consistency.
 //
-// A linearizable result uses the leader's clock reading, so that the remaining time excludes the
-// time since the last log entry. A lease that has expired only by that reading has not ended,
-// because the next leader might disagree. In that case read commits the reading and reads again.
-// After maxTicks it falls back to the log's clock, which it has advanced to an instant within the
-// call.
-func (s *leaseServer) read(ctx context.Context, consistency lease.Consistency, find func() (readResult, error)) (readResult, error) {
+// There are two clocks. The log's clock is the time in the last applied entry, and only it can end
+// a lease. The leader's reading also includes the time since that entry. find uses the log's clock,
+// but a linearizable result uses the reading, so that it does not overstate the remaining time.
+//
+// A lease may have expired by the reading, but not by the log's clock. It must not be reported as
+// ended, because the next leader might disagree. In that case read writes the reading to the log (a
+// tick), and calls find again. After maxTicks it settles for the log's clock, which by then shows
+// an instant within this call.
+func (s *leaseServer) read(
+	ctx context.Context,
+	consistency lease.Consistency,
+	find func() (readResult, error),
+) (readResult, error) {
 	if consistency == lease.Stale {
 		return find()
 	}
@@ -42,6 +49,7 @@ func (s *leaseServer) read(ctx context.Context, consistency lease.Consistency, f
 		if err != nil {
 			return readResult{}, err
 		}
+
 		reading, leads := s.node.Backend().Reading()
 		switch {
 		case !leads:
@@ -52,6 +60,7 @@ func (s *leaseServer) read(ctx context.Context, consistency lease.Consistency, f
 		case ticks == maxTicks:
 			return result, nil
 		}
+
 		if err := s.node.Backend().Tick(ctx); err != nil {
 			return readResult{}, err
 		}
@@ -82,12 +91,17 @@ func (s *leaseServer) Get(ctx context.Context, req *leasepb.GetRequest) (*leasep
 	if err != nil {
 		return nil, err
 	}
+
 	find := func() (readResult, error) {
 		view, err := s.node.Backend().Get(r.Key)
 		return readResult{records: []lease.Record{view.Record}, asOf: view.Now}, err
 	}
+
 	return route(ctx, s, routedCall[*leasepb.GetRequest, *leasepb.Result]{
-		operation: wire.OperationName{Name: "get", Key: r.Key}, consistency: r.Consistency, request: req, remote: leasepb.LeaseServiceClient.Get,
+		operation:   wire.OperationName{Name: "get", Key: r.Key},
+		consistency: r.Consistency,
+		request:     req,
+		remote:      leasepb.LeaseServiceClient.Get,
 		local: func(ctx context.Context) (*leasepb.Result, error) {
 			result, err := s.read(ctx, r.Consistency, find)
 			if err != nil {
@@ -106,21 +120,31 @@ func (s *leaseServer) List(ctx context.Context, req *leasepb.ListRequest) (*leas
 	if err != nil {
 		return nil, err
 	}
+
 	after, err := openListToken(r)
 	if err != nil {
 		return nil, err
 	}
+
 	var view query.ListView
 	limits := s.node.Limits.withDefaults()
 	find := func() (result readResult, err error) {
 		view, err = s.node.Backend().List(query.List{
-			Prefix: r.Prefix, After: after, Selection: r.Selection,
-			Limit: r.PageSize, MaxBytes: limits.PageBytes, MaxExamined: limits.PageExamined,
+			Prefix:      r.Prefix,
+			After:       after,
+			Selection:   r.Selection,
+			Limit:       r.PageSize,
+			MaxBytes:    limits.PageBytes,
+			MaxExamined: limits.PageExamined,
 		})
 		return readResult{records: view.Records, asOf: view.Now}, err
 	}
+
 	return route(ctx, s, routedCall[*leasepb.ListRequest, *leasepb.ListResponse]{
-		operation: wire.OperationName{Name: "list", Key: r.Prefix}, consistency: r.Consistency, request: req, remote: leasepb.LeaseServiceClient.List,
+		operation:   wire.OperationName{Name: "list", Key: r.Prefix},
+		consistency: r.Consistency,
+		request:     req,
+		remote:      leasepb.LeaseServiceClient.List,
 		local: func(ctx context.Context) (*leasepb.ListResponse, error) {
 			result, err := s.read(ctx, r.Consistency, find)
 			if err != nil {
@@ -143,17 +167,29 @@ func (s *leaseServer) History(ctx context.Context, req *leasepb.HistoryRequest) 
 	if err != nil {
 		return nil, err
 	}
+
 	after, err := openHistoryToken(r)
 	if err != nil {
 		return nil, err
 	}
+
 	var view query.HistoryView
 	find := func() (result readResult, err error) {
-		view, err = s.node.Backend().History(query.History{Key: r.Key, Prefix: r.Prefix, After: after, Limit: r.PageSize, MaxBytes: s.node.Limits.withDefaults().PageBytes})
+		view, err = s.node.Backend().History(query.History{
+			Key:      r.Key,
+			Prefix:   r.Prefix,
+			After:    after,
+			Limit:    r.PageSize,
+			MaxBytes: s.node.Limits.withDefaults().PageBytes,
+		})
 		return readResult{}, err
 	}
+
 	return route(ctx, s, routedCall[*leasepb.HistoryRequest, *leasepb.HistoryResponse]{
-		operation: wire.OperationName{Name: "history", Key: cmp.Or(r.Key, r.Prefix)}, consistency: r.Consistency, request: req, remote: leasepb.LeaseServiceClient.History,
+		operation:   wire.OperationName{Name: "history", Key: cmp.Or(r.Key, r.Prefix)},
+		consistency: r.Consistency,
+		request:     req,
+		remote:      leasepb.LeaseServiceClient.History,
 		local: func(ctx context.Context) (*leasepb.HistoryResponse, error) {
 			if _, err := s.read(ctx, r.Consistency, find); err != nil {
 				return nil, err

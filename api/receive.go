@@ -42,11 +42,16 @@ func (c codec) receive(ctx context.Context, e *envelope, fallback func(any) erro
 	if stream == nil {
 		return fallback(e)
 	}
-	if _, ok := ctx.Deadline(); !ok { // or an unfinished request would keep its reservation forever
-		defer time.AfterFunc(defaultTimeout, func() {
-			_ = stream.WriteStatus(status.Newf(codes.DeadlineExceeded, "request was not received within %v", defaultTimeout))
-		}).Stop()
+
+	// Without a deadline, an unfinished request would keep its memory reserved forever.
+	if _, ok := ctx.Deadline(); !ok {
+		timer := time.AfterFunc(defaultTimeout, func() {
+			timeout := status.Newf(codes.DeadlineExceeded, "request was not received within %v", defaultTimeout)
+			_ = stream.WriteStatus(timeout)
+		})
+		defer timer.Stop()
 	}
+
 	err := c.readRequest(stream, e)
 	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
 		e.err = invalidFraming("is incomplete")
@@ -55,6 +60,8 @@ func (c codec) receive(ctx context.Context, e *envelope, fallback func(any) erro
 	return err
 }
 
+// readRequest reads one gRPC message into e. It returns only the errors of the stream. If the
+// request itself is unacceptable, it stores the reason in e.err and returns nil.
 func (c codec) readRequest(stream messageReader, e *envelope) error {
 	var header [5]byte // a compression flag and the size
 	if err := stream.ReadMessageHeader(header[:]); err != nil {
@@ -64,22 +71,28 @@ func (c codec) readRequest(stream messageReader, e *envelope) error {
 		e.err = invalidFraming("is compressed")
 		return nil
 	}
+
 	size := binary.BigEndian.Uint32(header[1:])
 	e.err = e.admit(int64(size))
 	if e.err != nil {
 		return nil
 	}
+
 	data, err := stream.Read(int(size))
 	if err != nil {
 		return err
 	}
 	defer data.Free()
+
 	if e.streamed {
 		e.err = c.decode(data, e)
 		return nil
 	}
-	// gRPC would buffer anything that follows for as long as the call lasts.
-	switch err := stream.ReadMessageHeader(header[:1]); {
+
+	// Check that the stream ends here. gRPC would buffer anything that follows for as long as the call
+	// lasts.
+	err = stream.ReadMessageHeader(header[:1])
+	switch {
 	case err == nil:
 		e.err = invalidFraming(fmt.Sprintf("continues after its %d bytes", size))
 	case errors.Is(err, io.EOF):

@@ -31,9 +31,12 @@ const (
 func countResponses(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
 	response, err := handle(ctx, req)
 	conn := connOf(ctx)
-	m, ok := response.(proto.Message) // false for a page, which is already counted
-	if err != nil || conn == nil || !ok || proto.Size(m) < minCountedBytes {
+	if err != nil || conn == nil {
 		return response, err
+	}
+	m, ok := response.(proto.Message) // false for a page, which is already counted
+	if !ok || proto.Size(m) < minCountedBytes {
+		return response, nil
 	}
 	return conn.responses.Message(m)
 }
@@ -41,15 +44,27 @@ func countResponses(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handl
 // reserveResponse is an interceptor that delays a batch, or a renewal of a session with many
 // detachments, until the connection has capacity for its response. Otherwise a client that does not read
 // could pin 5 MiB for each of a thousand batches.
-func (n Config) reserveResponse(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
-	bytes, conn, queueCtx := admission.BatchSize(req)*(maxRecordBytes+recordOverhead), connOf(ctx), ctx
-	if r, ok := req.(*leasepb.RenewSessionRequest); ok { // its releases have no results
-		// With a flow of its own, a page overtakes the renewals of the keys in the previous one.
-		bytes, queueCtx = n.detachedBytes(r), flow.With(ctx, flow.Of(ctx)+"\x00sessions")
+func (n Config) reserveResponse(
+	ctx context.Context,
+	req any,
+	_ *grpc.UnaryServerInfo,
+	handle grpc.UnaryHandler,
+) (any, error) {
+	conn := connOf(ctx)
+	bytes := admission.BatchSize(req) * (maxRecordBytes + recordOverhead)
+	queueCtx := ctx
+	if r, ok := req.(*leasepb.RenewSessionRequest); ok {
+		// The response has no results for the releases in r. It has a page of the keys that were detached
+		// from the session.
+		bytes = n.detachedBytes(r)
+		// The client renews detached keys in batches. Queue under a separate name, so that this page does
+		// not wait behind the batches for the previous one.
+		queueCtx = flow.With(ctx, flow.Of(ctx)+"\x00sessions")
 	}
 	if bytes == 0 || conn == nil {
 		return handle(ctx, req)
 	}
+
 	release, err := conn.responses.Reserve(queueCtx, bytes)
 	if err != nil {
 		return nil, err
@@ -61,7 +76,8 @@ func (n Config) reserveResponse(ctx context.Context, req any, _ *grpc.UnaryServe
 // detachedBytes returns how much to reserve for the page in the response to r. This node may not know
 // the latest detachments yet, in which case the page counts only once it is unread.
 func (n Config) detachedBytes(r *leasepb.RenewSessionRequest) int {
-	keys := int(min(n.Backend().Unacknowledged(lease.SessionID(r.GetSession()), r.GetAcknowledged()), lease.MaxDetachedKeys))
+	unacknowledged := n.Backend().Unacknowledged(lease.SessionID(r.GetSession()), r.GetAcknowledged())
+	keys := int(min(unacknowledged, lease.MaxDetachedKeys))
 	if keys <= maxUnreservedDetachments {
 		return 0
 	}

@@ -59,27 +59,38 @@ func operationOf(m lease.Mutation) wire.OperationName {
 // route serves c locally if it can, and otherwise forwards it to the leader. If the leader changes
 // meanwhile, a read or an unsent mutation goes to the new one. A sent mutation is not retried: a
 // rejection of the second attempt would hide the unknown outcome of the first.
-func route[Request, Response any](ctx context.Context, s *leaseServer, c routedCall[Request, Response]) (Response, error) {
+func route[Request, Response any](
+	ctx context.Context,
+	s *leaseServer,
+	c routedCall[Request, Response],
+) (Response, error) {
 	for {
 		response, err := routeOnce(ctx, s, c)
-		if !errors.Is(err, errLeaderChanged) || lease.CodeOf(err) != lease.CodeUnavailable {
+		retry := errors.Is(err, errLeaderChanged) && lease.CodeOf(err) == lease.CodeUnavailable
+		if !retry {
 			return response, err
 		}
 	}
 }
 
-func routeOnce[Request, Response any](ctx context.Context, s *leaseServer, c routedCall[Request, Response]) (Response, error) {
+func routeOnce[Request, Response any](
+	ctx context.Context,
+	s *leaseServer,
+	c routedCall[Request, Response],
+) (Response, error) {
 	var none Response
 	if err := ctx.Err(); err != nil {
 		return none, fmt.Errorf("%s: canceled before it started: %w (%w)", c.operation, lease.ErrUnavailable, err)
 	}
+
 	local := c.consistency == lease.Stale || s.node.Backend().IsLeader()
 	leader := leaderView{id: s.node.Backend().Leader().ID}
 	if !local && s.mode == forwarding {
 		leader = s.leaders.await(ctx)
 	}
-	// A newly elected leader is about to open its term. Waiting for that is faster than a rejection
-	// and a retry.
+
+	// If this node has just been elected, IsLeader is false until it has opened its term. It serves the
+	// call anyway, because waiting for that is faster than a rejection and a retry.
 	if local || leader.id == s.node.ID {
 		response, err := c.local(ctx)
 		if err != nil {
@@ -87,6 +98,7 @@ func routeOnce[Request, Response any](ctx context.Context, s *leaseServer, c rou
 		}
 		return response, nil
 	}
+
 	switch {
 	case leader.id == "":
 		return none, fmt.Errorf("%s: %w: %w", c.operation, s.node.noLeaderReason(), lease.ErrUnavailable)
@@ -102,10 +114,11 @@ func (n Config) noLeaderReason() error {
 	if missing := n.Backend().MissingPeers(); len(missing) > 0 {
 		why = fmt.Errorf("%w: node %q is waiting for %s", wire.ErrUninitialized, n.ID, strings.Join(missing, ", "))
 	} else if n.Backend().ClusterID() == "" && len(n.Backend().Members()) > 0 {
-		why = fmt.Errorf(`%w: node %q is waiting for "leasenode init", or for a restore if it replaces a lost cluster`, wire.ErrUninitialized, n.ID)
+		why = fmt.Errorf(`%w: node %q is waiting for "leasenode init", or for a restore if it replaces a lost cluster`,
+			wire.ErrUninitialized, n.ID)
 	}
-	for _, in := range n.Backend().Mismatches() {
-		why = fmt.Errorf("%w; %s", why, in)
+	for _, mismatch := range n.Backend().Mismatches() {
+		why = fmt.Errorf("%w; %s", why, mismatch)
 	}
 	return why
 }
@@ -117,12 +130,14 @@ func annotate(operation fmt.Stringer, effect wire.Effect, err error) error {
 		return fmt.Errorf("%s: the cluster clock may not have advanced: %w", operation, lease.ErrUnavailable)
 	}
 	switch lease.CodeOf(err) {
-	case lease.CodeHeld, lease.CodeLost, lease.CodeSessionLost, lease.CodeInvalid, lease.CodeExhausted, lease.CodeNotWaiting, lease.CodeMemberRejected,
-		lease.CodeKeyInUse, lease.CodeRestoring, lease.CodeRestoreRejected, lease.CodeInitRejected, lease.CodeNotSupported:
+	case lease.CodeHeld, lease.CodeLost, lease.CodeSessionLost, lease.CodeInvalid, lease.CodeExhausted,
+		lease.CodeNotWaiting, lease.CodeMemberRejected, lease.CodeKeyInUse, lease.CodeRestoring,
+		lease.CodeRestoreRejected, lease.CodeInitRejected, lease.CodeNotSupported:
 		return err
 	case lease.CodeUnavailable, lease.CodeOutcomeUnknown:
 		return fmt.Errorf("%s: %w", operation, err)
 	}
+
 	if effect == wire.Mutates {
 		return fmt.Errorf("%s: %w (%w)", operation, lease.ErrOutcomeUnknown, err)
 	}

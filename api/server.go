@@ -28,7 +28,8 @@ const (
 	minPingInterval = 5 * time.Second
 	// The flow-control windows are static, because sizing them costs a ping for each session renewal.
 	// gRPC extends a stream's window to the message that is being read.
-	streamWindow, connWindow = 64 << 10, 4 << 20
+	streamWindow = 64 << 10
+	connWindow   = 4 << 20
 	// pingTimeout is how long a client may take to acknowledge a ping or data. It allows for a round
 	// trip of 3 s with a retransmission.
 	pingTimeout = 10 * time.Second
@@ -63,22 +64,30 @@ func NewPublicServer(n Config, h *Health, registry prometheus.Registerer) (*Publ
 	if err != nil {
 		return nil, err
 	}
+
 	budget, err := sendbudget.New(sendbudget.Config{
-		Bytes: n.Watch.WithDefaults().SendBudget, Logger: n.Logger, Throttled: m.throttled.WithLabelValues("send_budget"),
+		Bytes:     n.Watch.WithDefaults().SendBudget,
+		Logger:    n.Logger,
+		Throttled: m.throttled.WithLabelValues("send_budget"),
 	}, registry)
 	if err != nil {
 		return nil, err
 	}
+
 	responses, err := sendbudget.NewResponseBudget(sendbudget.Config{
-		Bytes: cmp.Or(n.ResponseBudget, defaultResponseBudget), Logger: n.Logger, Throttled: m.throttled.WithLabelValues("response_budget"),
+		Bytes:     cmp.Or(n.ResponseBudget, defaultResponseBudget),
+		Logger:    n.Logger,
+		Throttled: m.throttled.WithLabelValues("response_budget"),
 	}, registry)
 	if err != nil {
 		return nil, err
 	}
+
 	watches, err := watch.NewServer(n.watched(m.throttled.WithLabelValues("watch_encoding")), n.Watch, registry)
 	if err != nil {
 		return nil, err
 	}
+
 	if err := n.Calls.Register(registry); err != nil {
 		return nil, err
 	}
@@ -88,17 +97,44 @@ func NewPublicServer(n Config, h *Health, registry prometheus.Registerer) (*Publ
 	if err != nil {
 		return nil, err
 	}
-	clients := connCredentials{n.credentials(), budget, responses, limiters, n.Logger, &rate.Sometimes{First: 10, Interval: 10 * time.Second}, n.Access != nil}
-	intercept := publicInterceptors(n, observer{logger: n.Logger, metrics: m, isStopping: h.isClosing}, quotas, limiters, a)
+
+	clients := connCredentials{
+		TransportCredentials: n.credentials(),
+		budget:               budget,
+		responses:            responses,
+		limiters:             limiters,
+		logger:               n.Logger,
+		mismatches:           &rate.Sometimes{First: 10, Interval: 10 * time.Second},
+		hasPolicy:            n.Access != nil,
+	}
+
+	observe := observer{logger: n.Logger, metrics: m, isStopping: h.isClosing}
+	intercept := publicInterceptors(n, observe, quotas, limiters, a)
 	server := newServer(n, intercept, maxStreams, grpc.Creds(clients))
-	service := &leaseServer{node: n, mode: forwarding, authorizer: a, quotas: quotas, limiters: limiters, watches: watches, leaders: h.leaders}
+	service := &leaseServer{
+		node:       n,
+		mode:       forwarding,
+		authorizer: a,
+		quotas:     quotas,
+		limiters:   limiters,
+		watches:    watches,
+		leaders:    h.leaders,
+	}
+
 	n.register(server, &leasepb.LeaseService_ServiceDesc, service)
-	n.register(server, &leasepb.CallStreamService_ServiceDesc, newCallStreamServer(service, intercept.call, maxStreams, m.throttled))
+	streams := newCallStreamServer(service, intercept.call, maxStreams, m.throttled)
+	n.register(server, &leasepb.CallStreamService_ServiceDesc, streams)
 	cluster := &clusterServer{node: n, authorizer: a}
 	n.register(server, &leasepb.ClusterService_ServiceDesc, cluster)
-	server.RegisterService(wrapMethods(&healthpb.Health_ServiceDesc, n.limitHealthCheck), healthServer{h.server, h.NotReady})
+	healthDesc := wrapMethods(&healthpb.Health_ServiceDesc, n.limitHealthCheck)
+	server.RegisterService(healthDesc, healthServer{h.server, h.NotReady})
 	reflection.Register(server)
-	return &PublicServer{Server: server, Gateway: newGateway(server, clients, intercept, service, cluster), quotas: quotas, throttled: m.throttled}, nil
+	return &PublicServer{
+		Server:    server,
+		Gateway:   newGateway(server, clients, intercept, service, cluster),
+		quotas:    quotas,
+		throttled: m.throttled,
+	}, nil
 }
 
 // NewPeerServer returns the server of the peer port: PeerService, and the services for forwarded
@@ -109,7 +145,8 @@ func NewPeerServer(n Config, public *PublicServer) *grpc.Server {
 	server := newServer(n, intercept, maxPeerCalls)
 	service := &leaseServer{node: n, mode: localOnly, quotas: public.quotas}
 	n.register(server, &leasepb.LeaseService_ServiceDesc, service)
-	n.register(server, &leasepb.CallStreamService_ServiceDesc, newCallStreamServer(service, intercept.call, maxPeerCalls, public.throttled))
+	streams := newCallStreamServer(service, intercept.call, maxPeerCalls, public.throttled)
+	n.register(server, &leasepb.CallStreamService_ServiceDesc, streams)
 	n.register(server, &leasepb.ClusterService_ServiceDesc, &clusterServer{node: n, mode: localOnly})
 	n.register(server, &peerpb.PeerService_ServiceDesc, &peerServer{node: n})
 	return server
@@ -124,8 +161,15 @@ type interceptors struct {
 
 // publicInterceptors returns the stages of a call on the API port, outermost first. Before them,
 // [Config.decodeEnvelope] authenticates a unary call and reserves its memory.
-func publicInterceptors(n Config, observe observer, quotas quotaGuard, limiters *admission.FlowLimiters, authorize *authorizer) interceptors {
-	errs, cluster := errorGuard{node: n}, clusterGuard{node: n}
+func publicInterceptors(
+	n Config,
+	observe observer,
+	quotas quotaGuard,
+	limiters *admission.FlowLimiters,
+	authorize *authorizer,
+) interceptors {
+	errs := errorGuard{node: n}
+	cluster := clusterGuard{node: n}
 	call := chainUnary(
 		n.Trace,                 // first, so that the span includes queuing
 		observe.unary,           // sees the status that the client gets
@@ -138,6 +182,7 @@ func publicInterceptors(n Config, observe observer, quotas quotaGuard, limiters 
 		defaultDeadline,         // limits the next stage and the handler
 		n.reserveResponse,       // last, so that queued calls hold no response capacity
 	)
+
 	return interceptors{
 		call: call,
 		unary: chainUnary(
@@ -158,7 +203,9 @@ func publicInterceptors(n Config, observe observer, quotas quotaGuard, limiters 
 // peerInterceptors is [publicInterceptors] for the peer port. The forwarding node has already counted
 // and authorized a call, and peers are trusted to read their responses.
 func peerInterceptors(n Config, limiters *admission.FlowLimiters) interceptors {
-	errs, cluster, audit := errorGuard{node: n}, clusterGuard{node: n}, forwardedAudit{n.Logger.Named("audit")}
+	errs := errorGuard{node: n}
+	cluster := clusterGuard{node: n}
+	audit := forwardedAudit{n.Logger.Named("audit")}
 	call := chainUnary(
 		n.Trace,                 // first, so that the span includes queuing
 		errs.status,             // converts the errors of all later stages
@@ -168,12 +215,16 @@ func peerInterceptors(n Config, limiters *admission.FlowLimiters) interceptors {
 		audit.unary,             // logs only calls that reach the handler
 		defaultDeadline,         // limits the handler
 	)
-	return interceptors{call: call, unary: call, stream: chainStream(
-		n.authenticateStream(), // sets the forwarded flow
-		errs.statusStream,      // converts the errors of all later stages
-		cluster.stream,         // rejects before a message is read
-		n.decodeStream,         // limits messages
-	)}
+	return interceptors{
+		call:  call,
+		unary: call,
+		stream: chainStream(
+			n.authenticateStream(), // sets the forwarded flow
+			errs.statusStream,      // converts the errors of all later stages
+			cluster.stream,         // rejects before a message is read
+			n.decodeStream,         // limits messages
+		),
+	}
 }
 
 // newServer returns a server without services. A connection has at most streams calls in progress.
@@ -189,7 +240,10 @@ func newServer(n Config, intercept interceptors, streams uint32, options ...grpc
 		grpc.MaxHeaderListSize(maxHeaderBytes),
 		grpc.MaxSendMsgSize(wire.MaxResponseBytes),
 		grpc.ConnectionTimeout(connectTimeout),
-		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: minPingInterval, PermitWithoutStream: true}),
+		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{
+			MinTime:             minPingInterval,
+			PermitWithoutStream: true,
+		}),
 		grpc.KeepaliveParams(keepalive.ServerParameters{Time: pingAfter, Timeout: pingTimeout}),
 		grpc.WaitForHandlers(true),
 	)...)

@@ -13,6 +13,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// A session lets a client renew many leases with one call. A key is attached to a session while the
+// session's renewals extend its lease. When a key is detached, the responses to the renewals report
+// it until the client has acknowledged that.
+
 // maxIdentityBytes limits the identity of a session, which is replicated.
 const maxIdentityBytes = 1 << 10
 
@@ -29,24 +33,36 @@ func callerOf(ctx context.Context) string {
 func identify(ctx context.Context, mutations []lease.Mutation) error {
 	identity := callerOf(ctx)
 	for i := range mutations {
-		if m := &mutations[i]; m.Session != 0 || m.Op == lease.OpOpenSession {
-			if len(identity) > maxIdentityBytes {
-				return &lease.InvalidError{Field: "identity", Problem: fmt.Sprintf("has %d bytes", len(identity)), Limit: fmt.Sprintf("at most %d bytes to use a session", maxIdentityBytes)}
-			}
-			m.Identity = identity
+		m := &mutations[i]
+		if m.Session == 0 && m.Op != lease.OpOpenSession {
+			continue
 		}
+		if len(identity) > maxIdentityBytes {
+			return &lease.InvalidError{
+				Field:   "identity",
+				Problem: fmt.Sprintf("has %d bytes", len(identity)),
+				Limit:   fmt.Sprintf("at most %d bytes to use a session", maxIdentityBytes),
+			}
+		}
+		m.Identity = identity
 	}
 	return nil
 }
 
 // OpenSession implements leasepb.LeaseServiceServer.
-func (s *leaseServer) OpenSession(ctx context.Context, req *leasepb.OpenSessionRequest) (*leasepb.SessionResponse, error) {
+func (s *leaseServer) OpenSession(
+	ctx context.Context,
+	req *leasepb.OpenSessionRequest,
+) (*leasepb.SessionResponse, error) {
 	m, err := wire.OpenSessionFromProto(req)
 	if err != nil {
 		return nil, err
 	}
 	return route(ctx, s, routedCall[*leasepb.OpenSessionRequest, *leasepb.SessionResponse]{
-		operation: wire.OpenSession, effect: wire.Mutates, request: req, remote: leasepb.LeaseServiceClient.OpenSession,
+		operation: wire.OpenSession,
+		effect:    wire.Mutates,
+		request:   req,
+		remote:    leasepb.LeaseServiceClient.OpenSession,
 		local: func(ctx context.Context) (*leasepb.SessionResponse, error) {
 			m.SessionQuota = uint64(s.node.identityQuota(callerOf(ctx)).Sessions)
 			outcomes, err := s.proposeAll(ctx, []lease.Mutation{m})
@@ -59,14 +75,20 @@ func (s *leaseServer) OpenSession(ctx context.Context, req *leasepb.OpenSessionR
 }
 
 // RenewSession implements leasepb.LeaseServiceServer.
-func (s *leaseServer) RenewSession(ctx context.Context, req *leasepb.RenewSessionRequest) (*leasepb.SessionResponse, error) {
+func (s *leaseServer) RenewSession(
+	ctx context.Context,
+	req *leasepb.RenewSessionRequest,
+) (*leasepb.SessionResponse, error) {
 	r, err := wire.RenewSessionFromProto(req)
 	if err != nil {
 		return nil, err
 	}
 	return route(ctx, s, routedCall[*leasepb.RenewSessionRequest, *leasepb.SessionResponse]{
-		operation: wire.RenewSession, effect: wire.Mutates, request: req, remote: leasepb.LeaseServiceClient.RenewSession,
-		local: func(ctx context.Context) (*leasepb.SessionResponse, error) { return s.renewSession(ctx, r) },
+		operation: wire.RenewSession,
+		effect:    wire.Mutates,
+		request:   req,
+		remote:    leasepb.LeaseServiceClient.RenewSession,
+		local:     func(ctx context.Context) (*leasepb.SessionResponse, error) { return s.renewSession(ctx, r) },
 	})
 }
 
@@ -80,23 +102,30 @@ func (s *leaseServer) renewSession(ctx context.Context, r lease.RenewSessionRequ
 	for _, release := range r.Releases {
 		mutations = append(mutations, release.Mutation())
 	}
+
 	outcomes, err := s.proposeAll(ctx, append(mutations, r.Mutation()))
 	if err != nil {
 		return nil, err
 	}
-	if isLost(outcomes[n].Err) {
+
+	renewal := outcomes[n]
+	if isLost(renewal.Err) {
 		return nil, &lease.SessionLostError{Session: r.Session}
 	}
+
+	// If there are releases and one mutation has failed, the others may have been applied. The release
+	// of a lease that is already lost does not count as a failure.
 	for _, o := range outcomes {
-		if n > 0 && o.Err != nil && !isLost(o.Err) { // the others may have been applied
+		if n > 0 && o.Err != nil && !isLost(o.Err) {
 			return nil, fmt.Errorf("%w: a part failed: %v", lease.ErrOutcomeUnknown, o.Err)
 		}
 	}
-	return s.sessionResponse(outcomes[n])
+	return s.sessionResponse(renewal)
 }
 
-// isLost reports whether a mutation failed because the caller has no such lease or session. That is
-// also the only reason for which [leaseServer.metered] applies the rate quota.
+// isLost reports whether a mutation failed because the caller has no such lease or session. A
+// rejection by the rate quota means the same, because [leaseServer.metered] charges only such
+// mutations.
 func isLost(err error) bool {
 	if exhausted, ok := errors.AsType[*lease.ExhaustedError](err); ok {
 		return exhausted.Quota == lease.QuotaRate
@@ -104,9 +133,12 @@ func isLost(err error) bool {
 	return lease.CodeOf(err) == lease.CodeLost || lease.CodeOf(err) == lease.CodeSessionLost
 }
 
-// applyPolicy detaches the keys of the session that the caller may no longer hold, and removes the
-// releases of such keys from r. The leader does both, because another node may not know all keys, and
-// with another policy could drop the release of a key that stays attached.
+// applyPolicy keeps a session from renewing keys that the policy no longer lets the caller hold. It
+// detaches those keys, and removes their releases from r.
+//
+// The leader does both, instead of the node that received the call. That node may not know all keys
+// of the session. It may also have another policy, and would then drop the release of a key that
+// stays attached.
 func (s *leaseServer) applyPolicy(ctx context.Context, r *lease.RenewSessionRequest) error {
 	backend := s.node.Backend()
 	identity := callerOf(ctx)
@@ -118,19 +150,23 @@ func (s *leaseServer) applyPolicy(ctx context.Context, r *lease.RenewSessionRequ
 			return err
 		}
 	}
+
 	policy := s.node.Access.Policy()
 	r.Releases = slices.DeleteFunc(slices.Clone(r.Releases), func(release lease.ReleaseRequest) bool {
 		return !policy.Holdable(identity, release.Owner).Contains(release.Key)
 	})
+
 	renewal := r.Mutation()
 	renewal.Identity = identity
-	if !canSucceed(renewal, backend) { // the caller's permissions say nothing about another client's keys
+	// If the session is not the caller's, leave it alone: the caller's permissions say nothing about
+	// another client's keys.
+	if !canSucceed(renewal, backend) {
 		return nil
 	}
+
+	nextAttached := func(from string) (string, bool, error) { return backend.NextAttached(r.Session, from) }
 	for {
-		forbidden, err := policy.Holdable(identity, r.Owner).Outside(detachBatch, func(from string) (string, bool, error) {
-			return backend.NextAttached(r.Session, from)
-		})
+		forbidden, err := policy.Holdable(identity, r.Owner).Outside(detachBatch, nextAttached)
 		if err != nil {
 			return fmt.Errorf("%w (%w)", lease.ErrUnavailable, err)
 		}
@@ -151,8 +187,15 @@ const detachBatch = 4000
 func (s *leaseServer) detach(ctx context.Context, renewal lease.Mutation, keys []string) error {
 	mutations := make([]lease.Mutation, len(keys))
 	for i, key := range keys {
-		mutations[i] = lease.Mutation{Op: lease.OpDetach, Key: key, Owner: renewal.Owner, Session: renewal.Session, Identity: renewal.Identity}
+		mutations[i] = lease.Mutation{
+			Op:       lease.OpDetach,
+			Key:      key,
+			Owner:    renewal.Owner,
+			Session:  renewal.Session,
+			Identity: renewal.Identity,
+		}
 	}
+
 	outcomes, err := s.replicate(ctx, mutations)
 	for _, o := range outcomes {
 		err = cmp.Or(err, o.Err)
@@ -160,6 +203,8 @@ func (s *leaseServer) detach(ctx context.Context, renewal lease.Mutation, keys [
 	return err
 }
 
+// sessionResponse converts the outcome of opening or renewing a session. It adds a page of the
+// detached keys that the client has not acknowledged.
 func (s *leaseServer) sessionResponse(o lease.Outcome) (*leasepb.SessionResponse, error) {
 	if o.Err != nil {
 		return nil, o.Err
@@ -172,6 +217,7 @@ func (s *leaseServer) sessionResponse(o lease.Outcome) (*leasepb.SessionResponse
 			return nil, fmt.Errorf("%w: reading the detached keys: %v", lease.ErrOutcomeUnknown, err)
 		}
 	}
+
 	response := wire.SessionResultToProto(result)
 	response.Leader = s.confirmedLeader()
 	return response, nil
@@ -183,13 +229,18 @@ func (s *leaseServer) Sessions(ctx context.Context, req *leasepb.SessionsRequest
 	if err != nil {
 		return nil, err
 	}
+
 	var page lease.SessionsPage
 	find := func() (result readResult, err error) {
 		page, err = s.node.Backend().Sessions(r)
 		return readResult{sessions: page.Sessions, asOf: page.Now}, err
 	}
+
 	return route(ctx, s, routedCall[*leasepb.SessionsRequest, *leasepb.SessionsResponse]{
-		operation: wire.ListSessions, consistency: r.Consistency, request: req, remote: leasepb.LeaseServiceClient.Sessions,
+		operation:   wire.ListSessions,
+		consistency: r.Consistency,
+		request:     req,
+		remote:      leasepb.LeaseServiceClient.Sessions,
 		local: func(ctx context.Context) (*leasepb.SessionsResponse, error) {
 			result, err := s.read(ctx, r.Consistency, find)
 			if err != nil {

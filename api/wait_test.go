@@ -24,33 +24,53 @@ func TestWaitsAreForwarded(t *testing.T) {
 	leader.locked(func() {
 		leader.wait = func(_ context.Context, p lease.Poll) (lease.Result, error) {
 			polls = append(polls, p)
-			return lease.Result{}, &lease.HeldError{Record: lease.Record{Key: "k", Owner: "first", Epoch: 3}, Remaining: time.Second, QueuePosition: 7}
+			return lease.Result{}, &lease.HeldError{
+				Record:        lease.Record{Key: "k", Owner: "first", Epoch: 3},
+				Remaining:     time.Second,
+				QueuePosition: 7,
+			}
 		}
 		leader.releaseTo = func(_ context.Context, m lease.Mutation, owner string) (lease.Result, error) {
 			to = append(to, owner)
 			return lease.Result{Record: lease.Record{Key: m.Key, Owner: m.Owner, Epoch: m.Epoch}, Changed: true}, nil
 		}
 	})
+
 	for _, n := range []*testNode{leader, follower} {
-		_, err := n.leases.Acquire(testContext(t), &leasepb.AcquireRequest{Key: "k", Owner: "o", TtlMs: 4000, RequestId: "r", WaitMs: 900, WaitedMs: 100})
+		_, err := n.leases.Acquire(testContext(t), &leasepb.AcquireRequest{
+			Key:       "k",
+			Owner:     "o",
+			TtlMs:     4000,
+			RequestId: "r",
+			WaitMs:    900,
+			WaitedMs:  100,
+		})
+
 		held, ok := wire.FromCall(err, wire.Mutates).(*lease.HeldError)
 		if !ok || held.QueuePosition != 7 || held.Record.Owner != "first" {
 			t.Errorf("Acquire at %s = %v, want held by first with queue position 7", n.id, err)
 		}
+
 		if _, err := n.leases.Release(testContext(t), &leasepb.ReleaseRequest{Key: "k", Owner: "o", Epoch: 3, To: "next"}); err != nil {
 			t.Errorf("Release at %s: %v", n.id, err)
 		}
 	}
-	if len(polls) != 2 || polls[1].Wait != 900*time.Millisecond || polls[1].Waited != 100*time.Millisecond || polls[1].Mutation.RequestID != "r" {
+
+	if len(polls) != 2 || polls[1].Wait != 900*time.Millisecond || polls[1].Waited != 100*time.Millisecond ||
+		polls[1].Mutation.RequestID != "r" {
 		t.Errorf("polls on the leader = %+v, want 2 with the request's ID and wait times", polls)
 	}
 	if len(to) != 2 || to[1] != "next" {
 		t.Errorf("successors = %q, want next twice", to)
 	}
+
 	rejection := lease.NotWaitingError{Key: "k", Owner: "next"}
 	leader.locked(func() {
-		leader.releaseTo = func(context.Context, lease.Mutation, string) (lease.Result, error) { return lease.Result{}, &rejection }
+		leader.releaseTo = func(context.Context, lease.Mutation, string) (lease.Result, error) {
+			return lease.Result{}, &rejection
+		}
 	})
+
 	for _, n := range []*testNode{leader, follower} {
 		_, err := n.leases.Release(testContext(t), &leasepb.ReleaseRequest{Key: "k", Owner: "o", Epoch: 3, To: "next"})
 		if got, ok := wire.FromCall(err, wire.Mutates).(*lease.NotWaitingError); !ok || *got != rejection {
@@ -65,7 +85,12 @@ type revokingConn struct {
 	control *access.Control
 }
 
-func (c revokingConn) Invoke(ctx context.Context, method string, request, response any, options ...grpc.CallOption) error {
+func (c revokingConn) Invoke(
+	ctx context.Context,
+	method string,
+	request, response any,
+	options ...grpc.CallOption,
+) error {
 	if method == leasepb.LeaseService_Acquire_FullMethodName {
 		defer c.control.Replace(&access.Policy{})
 	}
@@ -79,12 +104,17 @@ func TestRevocationKeepsAForwardedOutcomeUnknown(t *testing.T) {
 			return lease.Result{}, lease.ErrOutcomeUnknown
 		}
 	})
+
 	follower := startWith(t, "n2", func(f *fakeNode, n *api.Config) {
 		n.Access = tokenPolicy(t)
 		f.leader, f.peers["n1"] = api.Leader{ID: "n1"}, revokingConn{leader.peer, n.Access}
 	})
+
 	awaitReady(t, follower)
 	ctx := metadata.AppendToOutgoingContext(testContext(t), "authorization", "Bearer bob")
-	_, err := leasepb.NewLeaseServiceClient(follower.public).Acquire(ctx, &leasepb.AcquireRequest{Key: "k", Owner: "o", TtlMs: 10000, WaitMs: 1000, RequestId: "r"})
+	_, err := leasepb.NewLeaseServiceClient(follower.public).Acquire(
+		ctx,
+		&leasepb.AcquireRequest{Key: "k", Owner: "o", TtlMs: 10000, WaitMs: 1000, RequestId: "r"},
+	)
 	require.ErrorIs(t, wire.FromCall(err, wire.Mutates), lease.ErrOutcomeUnknown)
 }

@@ -15,7 +15,9 @@ func (s *leaseServer) Waiters(ctx context.Context, req *leasepb.WaitersRequest) 
 		return nil, err
 	}
 	return route(ctx, s, routedCall[*leasepb.WaitersRequest, *leasepb.WaitersResponse]{
-		operation: wire.OperationName{Name: "waiters", Key: r.Key}, request: req, remote: leasepb.LeaseServiceClient.Waiters,
+		operation: wire.OperationName{Name: "waiters", Key: r.Key},
+		request:   req,
+		remote:    leasepb.LeaseServiceClient.Waiters,
 		local: func(ctx context.Context) (*leasepb.WaitersResponse, error) {
 			if err := s.node.Backend().ConfirmLeadership(ctx); err != nil {
 				return nil, err

@@ -23,10 +23,12 @@ func (s *leaseServer) Watch(req *leasepb.WatchRequest, stream grpc.ServerStreami
 	if err != nil {
 		return err
 	}
+
 	conn := connOf(stream.Context())
 	if s.watches == nil || conn == nil {
 		return fmt.Errorf("watch: node %q does not serve watches on this port: %w", s.node.ID, lease.ErrUnavailable)
 	}
+
 	if why := s.node.noLeaderReason(); s.node.Backend().EventLog() == nil && errors.Is(why, wire.ErrUninitialized) {
 		return fmt.Errorf("watch: %w: %w", why, lease.ErrUnavailable)
 	}
@@ -35,21 +37,31 @@ func (s *leaseServer) Watch(req *leasepb.WatchRequest, stream grpc.ServerStreami
 		return err
 	}
 	defer done()
+
 	release, err := s.node.Calls.ReserveWatch(stream.Context(), proto.Size(req))
 	if err != nil {
 		return err
 	}
 	defer release()
+
 	return s.authorizer.watch(r, stream, func(stream grpc.ServerStreamingServer[leasepb.WatchResponse]) error {
-		return s.watches.Watch(r, stream, watch.Caller{Conn: conn.Conn, AcquireSlot: func(ctx context.Context) (func(), error) {
+		acquireSlot := func(ctx context.Context) (func(), error) {
 			return s.limiters.AcquirePage(ctx, flow.Of(stream.Context()))
-		}})
+		}
+		return s.watches.Watch(r, stream, watch.Caller{Conn: conn.Conn, AcquireSlot: acquireSlot})
 	})
 }
 
 // watched adapts n for package watch.
 func (n Config) watched(throttled prometheus.Gauge) watch.Config {
-	return watch.Config{ID: n.ID, Backend: func() watch.Backend { return n.Backend() }, Serving: n.Serving, Stalled: n.isStalled, LeaderIndex: n.leaderIndex, Throttled: throttled}
+	return watch.Config{
+		ID:          n.ID,
+		Backend:     func() watch.Backend { return n.Backend() },
+		Serving:     n.Serving,
+		Stalled:     n.isStalled,
+		LeaderIndex: n.leaderIndex,
+		Throttled:   throttled,
+	}
 }
 
 // leaderIndex returns the leader's applied index, after it has confirmed its leadership.
@@ -62,13 +74,16 @@ func (n Config) leaderIndex(ctx context.Context) (uint64, error) {
 		}
 		return n.Backend().AppliedIndex(), nil
 	}
+
 	leader := n.Backend().Leader()
 	if leader.ID == "" || leader.ID == n.ID {
 		return 0, fmt.Errorf("%w: %w", n.noLeaderReason(), lease.ErrUnavailable)
 	}
+
 	state := n.peerStatus(ctx, leader.ID, &peerpb.StateRequest{Confirm: true})
 	if state.GetRole() != string(RoleLeader) {
-		return 0, fmt.Errorf("node %q cannot get the commit index from the leader %q: %w", n.ID, leader.ID, lease.ErrUnavailable)
+		return 0, fmt.Errorf("node %q cannot get the commit index from the leader %q: %w",
+			n.ID, leader.ID, lease.ErrUnavailable)
 	}
 	return state.GetAppliedIndex(), nil
 }

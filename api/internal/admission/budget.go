@@ -40,7 +40,8 @@ type CallBudget struct {
 	renewals, others budgetShare
 }
 
-// budgetShare is a part of a budget.
+// budgetShare is the part of a budget for one kind of call. It tracks the bytes of each flow, that
+// is, of each client.
 type budgetShare struct {
 	limit      int64
 	retryAfter time.Duration
@@ -55,7 +56,11 @@ type budgetShare struct {
 func NewCallBudget(bytes uint64) *CallBudget {
 	return &CallBudget{
 		renewals: budgetShare{limit: int64(bytes / renewalShare), flows: map[string]int64{}},
-		others:   budgetShare{limit: int64(bytes - bytes/renewalShare), retryAfter: busyRetryAfter, flows: map[string]int64{}},
+		others: budgetShare{
+			limit:      int64(bytes - bytes/renewalShare),
+			retryAfter: busyRetryAfter,
+			flows:      map[string]int64{},
+		},
 	}
 }
 
@@ -115,17 +120,28 @@ func (b *CallBudget) NewReservation(ctx context.Context, renewal bool) *Reservat
 	return &Reservation{share: share, flow: flow.Of(ctx)}
 }
 
-// Add grows the reservation. It fails exactly if reserving the total at once would.
+// Add grows the reservation, or fails if the flow would use too much of the share (see
+// [flowFactor]). It makes no difference whether a call reserves its bytes in one step or in
+// several.
 func (r *Reservation) Add(bytes int) error {
 	if r == nil || bytes == 0 {
 		return nil
 	}
-	s, n := r.share, int64(bytes)
+	s := r.share
+	n := int64(bytes)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.flows[r.flow]-r.bytes > flowFactor*(s.limit-s.used-n) {
-		return &lease.ExhaustedError{Resource: "bytes for calls of this kind, shared between the clients of this node", Limit: uint64(s.limit), RetryAfter: s.retryAfter}
+
+	usedByOtherCalls := s.flows[r.flow] - r.bytes // of the same flow
+	freeAfterwards := s.limit - s.used - n
+	if usedByOtherCalls > flowFactor*freeAfterwards {
+		return &lease.ExhaustedError{
+			Resource:   "bytes for calls of this kind, shared between the clients of this node",
+			Limit:      uint64(s.limit),
+			RetryAfter: s.retryAfter,
+		}
 	}
+
 	s.used += n
 	s.flows[r.flow] += n
 	r.bytes += n
@@ -160,10 +176,18 @@ func (s *budgetShare) usedBy(name string) int64 {
 	return s.flows[name]
 }
 
-// LimitNewWaiters is an interceptor that keeps half of a flow's maximum for its existing waiters,
-// whose polls overlap: a rejected poll loses its position. It only protects a flow from itself, so a
-// false waited_ms gains nothing over other flows.
-func (b *CallBudget) LimitNewWaiters(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
+// LimitNewWaiters is an interceptor that rejects a new waiting acquire once its flow uses half of
+// its maximum. The other half is for the existing waiters. Each sends its next poll before the
+// previous one ends, and loses its position in the queue if that poll is rejected.
+//
+// A client can pose as an existing waiter by setting waited_ms. That gains it nothing over other
+// flows, because this limit only protects a flow from itself.
+func (b *CallBudget) LimitNewWaiters(
+	ctx context.Context,
+	req any,
+	_ *grpc.UnaryServerInfo,
+	handle grpc.UnaryHandler,
+) (any, error) {
 	if r, ok := req.(*leasepb.AcquireRequest); ok && r.GetWaitMs() > 0 && r.GetWaitedMs() == 0 {
 		if err := b.checkHalf(ctx, "waiting acquires"); err != nil {
 			return nil, err
@@ -183,8 +207,14 @@ func (b *CallBudget) ReserveWatch(ctx context.Context, size int) (release func()
 
 // checkHalf rejects a call of the named kind if its flow uses more than half of its maximum.
 func (b *CallBudget) checkHalf(ctx context.Context, kind string) error {
-	if limit := b.others.limit * flowFactor / (flowFactor + 1) / 2; b.others.usedBy(flow.Of(ctx)) > limit {
-		return &lease.ExhaustedError{Resource: "bytes for " + kind + " of one client at this node", Limit: uint64(limit), RetryAfter: busyRetryAfter}
+	flowMaximum := b.others.limit * flowFactor / (flowFactor + 1)
+	limit := flowMaximum / 2
+	if b.others.usedBy(flow.Of(ctx)) > limit {
+		return &lease.ExhaustedError{
+			Resource:   "bytes for " + kind + " of one client at this node",
+			Limit:      uint64(limit),
+			RetryAfter: busyRetryAfter,
+		}
 	}
 	return nil
 }

@@ -31,13 +31,15 @@ const (
 	acquireBytesPerCall = 128
 )
 
-// FlowLimiters limits the concurrency of each flow on one port, so that no flow delays the others.
+// FlowLimiters limits how many calls each flow (one client) has in progress on a port, so that no
+// flow delays the others. A call takes one or more slots of the limiter for its kind, and queues if
+// they are in use.
 type FlowLimiters struct {
 	calls, renewals *limiter
 	// sessions are for renewals of sessions. All leases of a holder depend on one, so it must not
 	// wait behind batches or releases.
 	sessions *limiter
-	// polls are for waiting acquires until they are parked.
+	// polls are for waiting acquires until they are parked in the wait queue of their key.
 	polls *limiter
 	// pages are for CPU-heavy work: building pages of listings, histories and watches.
 	pages *limiter
@@ -83,15 +85,22 @@ func (c *FlowLimiters) AcquirePage(ctx context.Context, client string) (done fun
 }
 
 // Unary is an interceptor that applies the concurrency limit of the call's flow.
-func (c *FlowLimiters) Unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
+func (c *FlowLimiters) Unary(
+	ctx context.Context,
+	req any,
+	info *grpc.UnaryServerInfo,
+	handle grpc.UnaryHandler,
+) (any, error) {
 	name := flow.Of(ctx)
 	if name == "" || req == nil { // a node's own call, a health check, or rejected already
 		return handle(ctx, req)
 	}
+
 	kind := c.kindOf(info.FullMethod, req)
 	if IsRenewal(info.FullMethod) {
 		ctx = flow.WithArrival(ctx)
 	}
+
 	done, err := kind.acquire(ctx, name, weightOf(req))
 	if err != nil {
 		return nil, err
@@ -119,6 +128,7 @@ func (c *FlowLimiters) kindOf(method string, req any) *limiter {
 	if IsRenewal(method) {
 		return c.renewals
 	}
+
 	switch r := req.(type) {
 	case interface{ GetPageSize() int32 }:
 		return c.listings
@@ -147,6 +157,7 @@ func BatchSize(req any) int {
 		n = len(r.GetKeys())
 		limit = lease.MaxBatchRetire
 	}
+
 	if n > limit {
 		return 0
 	}

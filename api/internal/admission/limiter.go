@@ -29,7 +29,13 @@ type flowSlots struct {
 }
 
 func newLimiter(slots, maxWaiting int, retryAfter time.Duration, throttled prometheus.Gauge) *limiter {
-	return &limiter{slots: slots, maxWaiting: maxWaiting, retryAfter: retryAfter, throttled: throttled, flows: map[string]*flowSlots{}}
+	return &limiter{
+		slots:      slots,
+		maxWaiting: maxWaiting,
+		retryAfter: retryAfter,
+		throttled:  throttled,
+		flows:      map[string]*flowSlots{},
+	}
 }
 
 // acquire waits for weight slots of the named flow, or for all of them if there are fewer. The
@@ -50,9 +56,11 @@ func (l *limiter) acquire(ctx context.Context, name string, weight int) (done fu
 		l.mu.Unlock()
 		if err != nil {
 			l.leave(name, f)
-			return nil, fmt.Errorf("too many concurrent calls from this client: %w (%w)", lease.ErrUnavailable, context.Cause(ctx))
+			return nil, fmt.Errorf("too many concurrent calls from this client: %w (%w)",
+				lease.ErrUnavailable, context.Cause(ctx))
 		}
 	}
+
 	return func() {
 		f.slots.Release(n)
 		l.leave(name, f)
@@ -63,15 +71,21 @@ func (l *limiter) acquire(ctx context.Context, name string, weight int) (done fu
 func (l *limiter) join(name string, n int64) (f *flowSlots, queued bool, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	f = l.flows[name]
 	if f == nil {
 		f = &flowSlots{slots: semaphore.NewWeighted(int64(l.slots))}
 		l.flows[name] = f
 	}
+
 	queued = !f.slots.TryAcquire(n)
 	if queued {
 		if f.waiting >= l.maxWaiting {
-			return nil, false, &lease.ExhaustedError{Resource: "queued calls of one client on this node", Limit: uint64(l.maxWaiting), RetryAfter: l.retryAfter}
+			return nil, false, &lease.ExhaustedError{
+				Resource:   "queued calls of one client on this node",
+				Limit:      uint64(l.maxWaiting),
+				RetryAfter: l.retryAfter,
+			}
 		}
 		f.waiting++
 	}
@@ -79,6 +93,7 @@ func (l *limiter) join(name string, n int64) (f *flowSlots, queued bool, err err
 	return f, queued, nil
 }
 
+// leave undoes join, and forgets a flow that has no more requests.
 func (l *limiter) leave(name string, f *flowSlots) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -102,5 +117,9 @@ func (l *limiter) requests(name string) int {
 func (l *limiter) hasOtherFlow(name string) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return len(l.flows) > 1 || len(l.flows) == 1 && l.flows[name] == nil
+	others := len(l.flows)
+	if l.flows[name] != nil {
+		others--
+	}
+	return others > 0
 }

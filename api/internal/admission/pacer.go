@@ -11,10 +11,13 @@ const (
 	pacedBytes = 4 << 10
 	// smallReadBytes is the largest read that does not yield.
 	smallReadBytes = 1 << 10
-	// A yield that takes slowYield shows that the node is short of CPU. A flow with busyCalls in progress
-	// then pauses for pauseFactor times as long, up to maxPause.
-	slowYield, maxPause    = 5 * time.Millisecond, 100 * time.Millisecond
-	busyCalls, pauseFactor = 256, 4
+	// slowYield is the duration of a yield that shows that the node is short of CPU.
+	slowYield = 5 * time.Millisecond
+	// busyCalls is the number of calls in progress from which a flow counts as busy.
+	busyCalls = 256
+	// After a slow yield, a busy flow pauses pauseFactor times as long as the yield took, up to maxPause.
+	pauseFactor = 4
+	maxPause    = 100 * time.Millisecond
 )
 
 // Conn is a client connection.
@@ -33,13 +36,12 @@ func (c *FlowLimiters) PacedRead(conn Conn, b []byte) (int, error) {
 	return n, err
 }
 
-// yield lets runnable goroutines go before a connection of the flow starts more calls. gRPC starts a
-// goroutine for each call that it reads, and the Go scheduler knows no flows: without this, a burst on
-// many connections puts thousands of them ahead of raft and other flows. An idle node does not wait.
+// yield lets other goroutines run before a connection of the named flow (one client) starts more
+// calls. On an idle node, it returns immediately.
 //
-// A commit passes through many goroutines, and each waits in the run queue again, so on a saturated
-// node the queue must also stay empty for a while. That delays the flow's own renewals, which are behind
-// its other calls in the socket, so it pauses only while it delays those of another flow.
+// gRPC starts a goroutine for each call that it reads, and the Go scheduler treats all goroutines
+// alike. Without a yield, one client's burst on many connections would put thousands of them ahead
+// of Raft and of other clients.
 func (c *FlowLimiters) yield(name string) {
 	if done, err := c.reads.acquire(context.Background(), name, 1); err == nil {
 		defer done()
@@ -50,7 +52,14 @@ func (c *FlowLimiters) yield(name string) {
 	if waited < slowYield {
 		return
 	}
-	for end := time.Now().Add(min(pauseFactor*waited, maxPause)); c.delaysOthers(name) && time.Now().Before(end); {
+
+	// The node is saturated, and one yield is not enough. A commit passes through many goroutines, and
+	// each waits in the run queue again, so that queue must stay empty for a while. A pause also delays
+	// the flow's own renewals, which are behind its other calls in the socket. So it lasts only while
+	// another flow waits for a renewal.
+	pause := min(pauseFactor*waited, maxPause)
+	end := time.Now().Add(pause)
+	for c.delaysOthers(name) && time.Now().Before(end) {
 		time.Sleep(time.Millisecond)
 	}
 }
@@ -58,6 +67,10 @@ func (c *FlowLimiters) yield(name string) {
 // delaysOthers reports whether the flow is busy while another one waits for a renewal ([IsRenewal]) on
 // this port. It does not see forwarded ones, but holders call the leader directly.
 func (c *FlowLimiters) delaysOthers(name string) bool {
-	return (c.sessions.hasOtherFlow(name) || c.renewals.hasOtherFlow(name)) &&
-		c.calls.requests(name)+c.renewals.requests(name)+c.polls.requests(name) >= busyCalls
+	othersRenew := c.sessions.hasOtherFlow(name) || c.renewals.hasOtherFlow(name)
+	if !othersRenew {
+		return false
+	}
+	inProgress := c.calls.requests(name) + c.renewals.requests(name) + c.polls.requests(name)
+	return inProgress >= busyCalls
 }

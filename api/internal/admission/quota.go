@@ -40,9 +40,12 @@ type Quotas struct {
 	waiters   map[Waiter]*openPolls
 }
 
-// Waiter identifies the polls of one waiting acquire.
+// Waiter identifies one waiting acquire. Its client keeps its position in the queue with a series
+// of overlapping calls, which are called polls.
 type Waiter struct{ Identity, Key, Owner, RequestID string }
 
+// openPolls counts the polls of a waiter that are in progress, and limits how many are free of
+// charge.
 type openPolls struct {
 	count int
 	free  *rate.Limiter
@@ -50,7 +53,13 @@ type openPolls struct {
 
 // NewQuotas returns a limiter that calls quotaOf for each request, so changes apply immediately.
 func NewQuotas(quotaOf func(identity string) access.IdentityQuota) *Quotas {
-	l := &Quotas{quotaOf: quotaOf, buckets: map[string]*rate.Limiter{}, debts: map[string]time.Time{}, watches: map[string]int{}, waiters: map[Waiter]*openPolls{}}
+	l := &Quotas{
+		quotaOf: quotaOf,
+		buckets: map[string]*rate.Limiter{},
+		debts:   map[string]time.Time{},
+		watches: map[string]int{},
+		waiters: map[Waiter]*openPolls{},
+	}
 	l.metrics = newMetrics(func() map[string]int {
 		l.mu.Lock()
 		defer l.mu.Unlock()
@@ -77,8 +86,9 @@ func (l *Quotas) Owe(identity string, n int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.collectLocked()
-	owed := max(0, time.Until(l.debts[identity])) + time.Duration(n)*time.Second/time.Duration(q.RequestsPerSecond)
-	l.debts[identity] = time.Now().Add(min(owed, maxDebt))
+	outstanding := max(0, time.Until(l.debts[identity]))
+	added := time.Duration(n) * time.Second / time.Duration(q.RequestsPerSecond)
+	l.debts[identity] = time.Now().Add(min(outstanding+added, maxDebt))
 }
 
 // InDebt reports whether the identity has failures to pay for: see [Quotas.Owe].
@@ -95,8 +105,13 @@ func (l *Quotas) Poll(w Waiter) (done func(), err error) {
 	q := l.quotaOf(w.Identity)
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	open := l.waiters[w]
-	if open == nil || !open.free.Allow() {
+	free := false
+	if open != nil {
+		free = open.free.Allow()
+	}
+	if !free {
 		if err := l.chargeLocked(w.Identity, q); err != nil {
 			return nil, err
 		}
@@ -105,6 +120,7 @@ func (l *Quotas) Poll(w Waiter) (done func(), err error) {
 		open = &openPolls{free: rate.NewLimiter(rate.Every(pollInterval), pollBurst)}
 		l.waiters[w] = open
 	}
+
 	open.count++
 	return func() {
 		l.mu.Lock()
@@ -121,9 +137,16 @@ func (l *Quotas) Watch(identity string) (done func(), err error) {
 	q := l.quotaOf(identity)
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	if q.Watches > 0 && l.watches[identity] >= q.Watches {
-		return nil, &lease.ExhaustedError{Quota: lease.QuotaWatches, Resource: "watches of this identity on this node", Limit: uint64(q.Watches), RetryAfter: retryDelay}
+		return nil, &lease.ExhaustedError{
+			Quota:      lease.QuotaWatches,
+			Resource:   "watches of this identity on this node",
+			Limit:      uint64(q.Watches),
+			RetryAfter: retryDelay,
+		}
 	}
+
 	if err := l.chargeLocked(identity, q); err != nil {
 		return nil, err
 	}
@@ -138,19 +161,29 @@ func (l *Quotas) Watch(identity string) (done func(), err error) {
 	}, nil
 }
 
+// chargeLocked takes a token from the identity's bucket, or returns an error if it is empty.
 func (l *Quotas) chargeLocked(identity string, q access.IdentityQuota) error {
-	if q.RequestsPerSecond == 0 || l.bucketLocked(identity, q).Allow() {
+	allowed := true
+	if q.RequestsPerSecond != 0 {
+		allowed = l.bucketLocked(identity, q).Allow()
+	}
+	if allowed {
 		l.admitted(identity)
 		return nil
 	}
-	// Not the time until the next token: all rejected callers would return to compete for it.
+
+	// The retry delay is the time to refill the bucket, up to a second. If it were the time until the
+	// next token, all rejected callers would return together to compete for that token.
 	refill := retryDelay * time.Duration(min(q.Burst, q.RequestsPerSecond)) / time.Duration(q.RequestsPerSecond)
 	return &lease.ExhaustedError{
-		Quota: lease.QuotaRate, Resource: "requests per second of this identity on this node",
-		Limit: uint64(q.RequestsPerSecond), RetryAfter: max(refill, time.Millisecond),
+		Quota:      lease.QuotaRate,
+		Resource:   "requests per second of this identity on this node",
+		Limit:      uint64(q.RequestsPerSecond),
+		RetryAfter: max(refill, time.Millisecond),
 	}
 }
 
+// collectLocked drops full buckets and paid debts, at most once per gcInterval.
 func (l *Quotas) collectLocked() {
 	if time.Since(l.collected) >= gcInterval {
 		l.collected = time.Now()
@@ -159,6 +192,7 @@ func (l *Quotas) collectLocked() {
 	}
 }
 
+// bucketLocked returns the identity's token bucket. It starts a new one if the quota has changed.
 func (l *Quotas) bucketLocked(identity string, q access.IdentityQuota) *rate.Limiter {
 	l.collectLocked()
 	b := l.buckets[identity]

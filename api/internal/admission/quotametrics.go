@@ -26,12 +26,17 @@ type metrics struct {
 func newMetrics(watches func() map[string]int) *metrics {
 	return &metrics{
 		requests: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "leasenode_quota_requests_total", Help: "Admitted requests to this node that count against a rate quota, by identity.",
+			Name: "leasenode_quota_requests_total",
+			Help: "Admitted requests to this node that count against a rate quota, by identity.",
 		}, []string{"identity"}),
 		rejections: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "leasenode_quota_rejections_total", Help: "Requests to this node that exceeded a quota, by identity and quota.",
+			Name: "leasenode_quota_rejections_total",
+			Help: "Requests to this node that exceeded a quota, by identity and quota.",
 		}, []string{"identity", "quota"}),
-		openWatches: topgauge.New(prometheus.GaugeOpts{Name: "leasenode_quota_watches", Help: "Watches on this node, for the identities with the most."}, "identity", watches),
+		openWatches: topgauge.New(prometheus.GaugeOpts{
+			Name: "leasenode_quota_watches",
+			Help: "Watches on this node, for the identities with the most.",
+		}, "identity", watches),
 	}
 }
 

@@ -18,9 +18,10 @@ const (
 	// SmallBytes is the size of a small message: a few events at most. A part of the budget is
 	// for small messages only, so that they do not wait for large ones.
 	SmallBytes = 4 << 10
-	// One connection may use 1/connShare of the budget, and 1/smallShare is reserved for small
-	// messages.
-	connShare, smallShare = 8, 8
+	// One connection may use 1/connShare of the budget.
+	connShare = 8
+	// 1/smallShare of the budget is reserved for small messages.
+	smallShare = 8
 	// One client may use 1/clientShare of the budget, so it cannot block others however many
 	// connections it opens.
 	clientShare = 2
@@ -58,15 +59,26 @@ type Budget struct {
 
 // New returns an unused budget. It registers its metrics with registry.
 func New(cfg Config, registry prometheus.Registerer) (*Budget, error) {
-	b := &Budget{bytes: cfg.Bytes, logger: cfg.Logger, throttled: cfg.Throttled, clients: map[string]int{}, active: map[*Conn]struct{}{}, evictor: make(chan struct{}, 1)}
+	b := &Budget{
+		bytes:     cfg.Bytes,
+		logger:    cfg.Logger,
+		throttled: cfg.Throttled,
+		clients:   map[string]int{},
+		active:    map[*Conn]struct{}{},
+		evictor:   make(chan struct{}, 1),
+	}
+
 	b.evictions = prometheus.NewCounter(prometheus.CounterOpts{
 		Name: "leasenode_slow_watch_connections_closed_total",
-		Help: "Client connections closed because their watches or pages were not read while others waited for the send budget.",
+		Help: "Client connections closed because their watches or pages were not read " +
+			"while others waited for the send budget.",
 	})
+
 	pending := prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "leasenode_watch_send_pending_bytes",
 		Help: "Bytes of watch messages, and of pages, not yet written to their connections.",
 	}, func() float64 { return float64(b.usedBytes()) })
+
 	for _, c := range []prometheus.Collector{b.evictions, pending} {
 		if err := registry.Register(c); err != nil {
 			return nil, fmt.Errorf("register send budget metrics: %w", err)
@@ -94,7 +106,7 @@ const (
 	Reader Priority = iota
 	// Unproven is for connections that may have read nothing yet.
 	Unproven
-	priorities
+	priorities // the number of priorities
 )
 
 // Request describes a reservation.
@@ -118,20 +130,19 @@ type pendingRequest struct {
 func (c *Conn) Reserve(ctx context.Context, r Request) (*Reservation, error) {
 	b := c.budget
 	b.mu.Lock()
-	if r.MinBytes <= SmallBytes || len(b.waiting[Reader]) == 0 && (r.Priority == Reader || len(b.waiting[Unproven]) == 0) {
+	if r.MinBytes <= SmallBytes || !b.hasWaitersAheadLocked(r.Priority) {
 		if granted := c.tryReserveLocked(r); granted != nil {
 			b.mu.Unlock()
 			return granted, nil
 		}
 	}
-	w := &pendingRequest{Request: r, granted: make(chan *Reservation, 1)}
-	c.waiters[r.Priority] = append(c.waiters[r.Priority], w)
-	if len(c.waiters[r.Priority]) == 1 {
-		b.waiting[r.Priority] = append(b.waiting[r.Priority], c)
-	}
+
+	w := c.enqueueLocked(r)
 	b.serveLocked() // waiters ahead may be blocked only by their own shares
 	b.mu.Unlock()
-	ctx, cancel := context.WithTimeoutCause(ctx, r.Timeout, fmt.Errorf("the send budget of %d bytes is exhausted: %w", b.bytes, lease.ErrUnavailable))
+
+	exhausted := fmt.Errorf("the send budget of %d bytes is exhausted: %w", b.bytes, lease.ErrUnavailable)
+	ctx, cancel := context.WithTimeoutCause(ctx, r.Timeout, exhausted)
 	defer cancel()
 	if granted := b.await(ctx, w); granted != nil {
 		return granted, nil
@@ -140,8 +151,28 @@ func (c *Conn) Reserve(ctx context.Context, r Request) (*Reservation, error) {
 	return nil, context.Cause(ctx)
 }
 
-// await returns the reservation for w, or nil if ctx ends before. One of the waiters evicts
-// slow connections meanwhile.
+// hasWaitersAheadLocked reports whether any request with priority p or a higher one is waiting.
+func (b *Budget) hasWaitersAheadLocked(p Priority) bool {
+	if len(b.waiting[Reader]) > 0 {
+		return true
+	}
+	return p != Reader && len(b.waiting[Unproven]) > 0
+}
+
+// enqueueLocked adds r to the waiters of c, and c to the waiting connections of the budget.
+func (c *Conn) enqueueLocked(r Request) *pendingRequest {
+	w := &pendingRequest{Request: r, granted: make(chan *Reservation, 1)}
+	c.waiters[r.Priority] = append(c.waiters[r.Priority], w)
+	if len(c.waiters[r.Priority]) == 1 {
+		c.budget.waiting[r.Priority] = append(c.budget.waiting[r.Priority], c)
+	}
+	return w
+}
+
+// await returns the reservation for w, or nil if ctx ends before.
+//
+// The budget has no goroutine of its own. Instead, the waiter that gets the evictor token closes
+// slow connections periodically. When it returns, another waiter takes over.
 func (b *Budget) await(ctx context.Context, w *pendingRequest) *Reservation {
 	b.throttled.Inc()
 	defer b.throttled.Dec()
@@ -157,7 +188,8 @@ func (b *Budget) await(ctx context.Context, w *pendingRequest) *Reservation {
 			defer func() { <-b.evictor }()
 			ticker := time.NewTicker(evictInterval)
 			defer ticker.Stop()
-			evictor, tick = nil, ticker.C
+			tick = ticker.C
+			evictor = nil // disables this case
 		case <-tick:
 			b.evict(time.Now())
 		}
@@ -171,11 +203,14 @@ func (c *Conn) withdraw(w *pendingRequest) {
 	if at := slices.Index(c.waiters[w.Priority], w); at >= 0 {
 		c.waiters[w.Priority] = slices.Delete(c.waiters[w.Priority], at, at+1)
 		if len(c.waiters[w.Priority]) == 0 {
-			b.waiting[w.Priority] = slices.DeleteFunc(b.waiting[w.Priority], func(other *Conn) bool { return other == c })
+			b.waiting[w.Priority] = slices.DeleteFunc(b.waiting[w.Priority], func(other *Conn) bool {
+				return other == c
+			})
 		}
 		b.serveLocked()
 	}
 	b.mu.Unlock()
+
 	select {
 	case r := <-w.granted:
 		r.Release()
@@ -187,18 +222,24 @@ func (c *Conn) withdraw(w *pendingRequest) {
 // single message always fits.
 func (c *Conn) fitsLocked(n int) (share, budget bool) {
 	b := c.budget
-	ofBudget, ofConn := b.bytes, b.bytes/connShare
+	budgetLimit := b.bytes
+	connLimit := b.bytes / connShare
 	if n > SmallBytes {
-		ofBudget -= b.bytes / smallShare
+		budgetLimit -= budgetLimit / smallShare // a large message must leave capacity for small ones
 	} else {
-		ofConn += b.bytes / connShare / smallShare
+		connLimit += connLimit / smallShare // a small message may exceed the share a little
 	}
-	return (c.used == 0 || c.used+n <= ofConn) && c.clientFitsLocked(n), b.used == 0 || b.used+n <= ofBudget
+
+	fitsConn := c.used == 0 || c.used+n <= connLimit
+	share = fitsConn && c.clientFitsLocked(n)
+	budget = b.used == 0 || b.used+n <= budgetLimit
+	return share, budget
 }
 
 // clientFitsLocked reports whether n more bytes are within the share of c's client.
 func (c *Conn) clientFitsLocked(n int) bool {
-	used, share := c.budget.clients[c.client], c.budget.bytes/clientShare
+	used := c.budget.clients[c.client]
+	share := c.budget.bytes / clientShare
 	if n <= SmallBytes {
 		share += share / smallShare
 	}
@@ -234,13 +275,15 @@ func (c *Conn) tryReserveLocked(want Request) *Reservation {
 // that exceeds the budget blocks everybody, so that it is not overtaken forever.
 func (b *Budget) serveLocked() {
 	for p := range b.waiting {
-		for blocked := 0; blocked < len(b.waiting[p]); {
+		blocked := 0 // connections in a row whose share is used up
+		for blocked < len(b.waiting[p]) {
 			c := b.waiting[p][0]
 			w := c.waiters[p][0]
 			share, budget := c.fitsLocked(w.MinBytes)
 			if share && !budget {
 				return
 			}
+
 			b.waiting[p] = b.waiting[p][1:]
 			if share {
 				w.granted <- c.tryReserveLocked(w.Request)

@@ -18,50 +18,57 @@ type capacityWaiter struct {
 }
 
 // fits reports whether bytes are available. A single call always fits.
-func (r *capacity) fits(bytes int) bool { return r.used == 0 || r.used+bytes <= r.limit }
+func (c *capacity) fits(bytes int) bool { return c.used == 0 || c.used+bytes <= c.limit }
 
 // join enqueues a waiter, which may be granted immediately.
-func (r *capacity) join(flow string, bytes int) *capacityWaiter {
-	if r.reserved == nil {
-		r.reserved = map[string]int{}
+func (c *capacity) join(flow string, bytes int) *capacityWaiter {
+	if c.reserved == nil {
+		c.reserved = map[string]int{}
 	}
 	w := &capacityWaiter{flow: flow, bytes: bytes, done: make(chan struct{})}
-	r.waiters = append(r.waiters, w)
-	r.add(0)
+	c.waiters = append(c.waiters, w)
+	c.serve()
 	return w
 }
 
 // leave cancels w, and releases its bytes if they were granted meanwhile.
-func (r *capacity) leave(w *capacityWaiter) {
-	if at := slices.Index(r.waiters, w); at >= 0 {
-		r.waiters = slices.Delete(r.waiters, at, at+1)
-		r.add(0)
+func (c *capacity) leave(w *capacityWaiter) {
+	if at := slices.Index(c.waiters, w); at >= 0 {
+		c.waiters = slices.Delete(c.waiters, at, at+1)
+		c.serve()
 	} else {
-		r.release(w.flow, w.bytes)
+		c.release(w.flow, w.bytes)
 	}
 }
 
 // release returns the bytes granted to a waiter.
-func (r *capacity) release(flow string, bytes int) {
-	r.reserved[flow] -= bytes
-	if r.reserved[flow] == 0 {
-		delete(r.reserved, flow)
+func (c *capacity) release(flow string, bytes int) {
+	c.reserved[flow] -= bytes
+	if c.reserved[flow] == 0 {
+		delete(c.reserved, flow)
 	}
-	r.add(-bytes)
+	c.add(-bytes)
 }
 
 // add adjusts the usage by bytes, which may be negative, and serves the waiters.
-func (r *capacity) add(bytes int) {
-	r.used += bytes
-	for len(r.waiters) > 0 {
-		w := slices.MinFunc(r.waiters, func(a, b *capacityWaiter) int { return r.reserved[a.flow] - r.reserved[b.flow] })
-		if !r.fits(w.bytes) {
+func (c *capacity) add(bytes int) {
+	c.used += bytes
+	c.serve()
+}
+
+// serve grants bytes to the waiters in turn, until the next one does not fit.
+func (c *capacity) serve() {
+	for len(c.waiters) > 0 {
+		w := slices.MinFunc(c.waiters, func(a, b *capacityWaiter) int {
+			return c.reserved[a.flow] - c.reserved[b.flow]
+		})
+		if !c.fits(w.bytes) {
 			return
 		}
-		at := slices.Index(r.waiters, w)
-		r.waiters = slices.Delete(r.waiters, at, at+1)
-		r.reserved[w.flow] += w.bytes
-		r.used += w.bytes
+		at := slices.Index(c.waiters, w)
+		c.waiters = slices.Delete(c.waiters, at, at+1)
+		c.reserved[w.flow] += w.bytes
+		c.used += w.bytes
 		close(w.done)
 	}
 }

@@ -54,8 +54,8 @@ func (c *Conn) SetClient(client string) {
 // Evicted reports whether the budget closed the connection.
 func (c *Conn) Evicted() bool { return c.evicted.Load() }
 
-// heldLocked returns the byte-seconds of the messages that c has held for longer than
-// slowAfter; 0 for a connection that is not slow.
+// heldLocked measures how slow c is. It adds up size times age for the messages that have been
+// unread for at least slowAfter, so it returns 0 for a connection that is not slow.
 func (c *Conn) heldLocked(now time.Time) float64 {
 	held := 0.0
 	for r := range c.reservations {
@@ -132,7 +132,10 @@ func (r *Reservation) releaseLocked() {
 }
 
 // Get implements [mem.BufferPool]. gRPC does not use it.
-func (r *Reservation) Get(length int) *[]byte { b := make([]byte, length); return &b }
+func (r *Reservation) Get(length int) *[]byte {
+	b := make([]byte, length)
+	return &b
+}
 
 // Put implements [mem.BufferPool]: gRPC no longer needs the message.
 func (r *Reservation) Put(*[]byte) { r.Release() }

@@ -21,11 +21,12 @@ const (
 func (b *Budget) evict(now time.Time) {
 	b.mu.Lock()
 	slow := b.overShareLocked(now)
-	clients, everybody := b.exhaustedLocked()
+	clients, budgetExhausted := b.exhaustedLocked()
 	for client := range clients {
 		slow = b.addSlowestLocked(slow, now, func(c *Conn) bool { return c.client == client })
 	}
-	if everybody {
+
+	if budgetExhausted {
 		slow = b.addSlowestLocked(slow, now, func(*Conn) bool { return true })
 	}
 	for _, c := range slow {
@@ -34,8 +35,10 @@ func (b *Budget) evict(now time.Time) {
 		}
 	}
 	b.mu.Unlock()
+
 	for _, c := range slow {
-		b.logger.Warn("closing slow client connection: unread watches or pages are exhausting the send budget", "client", c.RemoteAddr())
+		b.logger.Warn("closing slow client connection: unread watches or pages are exhausting the send budget",
+			"client", c.RemoteAddr())
 		b.evictions.Inc()
 		c.evicted.Store(true)
 		_ = c.Close()
@@ -47,7 +50,8 @@ func (b *Budget) evict(now time.Time) {
 func (b *Budget) overShareLocked(now time.Time) (over []*Conn) {
 	for p := range b.waiting {
 		for _, c := range b.waiting[p] {
-			if share, _ := c.fitsLocked(c.waiters[p][0].MinBytes); !share && c.heldLocked(now) > 0 && !slices.Contains(over, c) {
+			fitsShare, _ := c.fitsLocked(c.waiters[p][0].MinBytes)
+			if !fitsShare && c.heldLocked(now) > 0 && !slices.Contains(over, c) {
 				over = append(over, c)
 			}
 		}
@@ -57,7 +61,7 @@ func (b *Budget) overShareLocked(now time.Time) (over []*Conn) {
 
 // exhaustedLocked returns the clients with waiters that exceed their share, and whether anybody
 // waits for the budget itself.
-func (b *Budget) exhaustedLocked() (clients map[string]bool, everybody bool) {
+func (b *Budget) exhaustedLocked() (clients map[string]bool, budgetExhausted bool) {
 	clients = map[string]bool{}
 	for p := range b.waiting {
 		for _, c := range b.waiting[p] {
@@ -66,27 +70,28 @@ func (b *Budget) exhaustedLocked() (clients map[string]bool, everybody bool) {
 				clients[c.client] = true
 			}
 			if _, budget := c.fitsLocked(n); !budget {
-				everybody = true
+				budgetExhausted = true
 			}
 		}
 	}
-	return clients, everybody
+	return clients, budgetExhausted
 }
 
-// addSlowestLocked adds some of the given connections to slow, the slowest first, until those in it
-// free a part of the budget.
-func (b *Budget) addSlowestLocked(slow []*Conn, now time.Time, given func(*Conn) bool) []*Conn {
+// addSlowestLocked appends eligible connections to slow, the slowest first. It stops when closing
+// the eligible ones in slow would free 1/evictShare of the budget.
+func (b *Budget) addSlowestLocked(slow []*Conn, now time.Time, eligible func(*Conn) bool) []*Conn {
 	freed := 0
 	for _, c := range slow {
-		if given(c) {
+		if eligible(c) {
 			freed += c.used
 		}
 	}
+
 	for _, c := range b.slowestLocked(now) {
 		if freed >= b.bytes/evictShare {
 			break
 		}
-		if given(c) && !slices.Contains(slow, c) {
+		if eligible(c) && !slices.Contains(slow, c) {
 			slow = append(slow, c)
 			freed += c.used
 		}

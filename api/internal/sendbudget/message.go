@@ -22,7 +22,8 @@ type Message struct {
 
 // Encode marshals m into a new buffer, for [Reservation.Message].
 func Encode(m proto.Message) ([]byte, error) {
-	data, err := proto.MarshalOptions{}.MarshalAppend(make([]byte, 0, max(proto.Size(m), minPooledBytes)), m)
+	buffer := make([]byte, 0, max(proto.Size(m), minPooledBytes))
+	data, err := proto.MarshalOptions{}.MarshalAppend(buffer, m)
 	if err != nil {
 		return nil, fmt.Errorf("encode response: %w", err)
 	}

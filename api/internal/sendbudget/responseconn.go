@@ -69,7 +69,9 @@ func (c *ResponseConn) Reserve(ctx context.Context, bytes int) (release func(), 
 	if err := b.await(ctx, &c.capacity, bytes, c.stuckIn); err != nil {
 		return nil, err
 	}
-	if err := b.await(ctx, &b.building, bytes, func(time.Time) time.Duration { return stuckAfter }); err != nil {
+	// The second wait does not depend on whether this client reads, so only ctx ends it.
+	neverStuck := func(time.Time) time.Duration { return stuckAfter }
+	if err := b.await(ctx, &b.building, bytes, neverStuck); err != nil {
 		b.mu.Lock()
 		defer b.mu.Unlock()
 		c.capacity.release(flow.Of(ctx), bytes)
@@ -87,7 +89,12 @@ func (c *ResponseConn) release(name string, bytes int) {
 
 // await acquires bytes from r, with the errors of [ResponseConn.Reserve]. stuckIn returns how much
 // longer to wait.
-func (b *ResponseBudget) await(ctx context.Context, r *capacity, bytes int, stuckIn func(now time.Time) time.Duration) error {
+func (b *ResponseBudget) await(
+	ctx context.Context,
+	r *capacity,
+	bytes int,
+	stuckIn func(now time.Time) time.Duration,
+) error {
 	b.mu.Lock()
 	w := r.join(flow.Of(ctx), bytes)
 	b.mu.Unlock()
@@ -100,16 +107,23 @@ func (b *ResponseBudget) await(ctx context.Context, r *capacity, bytes int, stuc
 	return err
 }
 
-func (b *ResponseBudget) awaitDone(ctx context.Context, w *capacityWaiter, stuckIn func(now time.Time) time.Duration) error {
+// awaitDone waits until w is granted, ctx is done, or the client counts as stuck.
+func (b *ResponseBudget) awaitDone(
+	ctx context.Context,
+	w *capacityWaiter,
+	stuckIn func(now time.Time) time.Duration,
+) error {
 	select {
 	case <-w.done:
 		return nil
 	default:
 	}
+
 	b.throttled.Inc()
 	defer b.throttled.Dec()
 	timer := time.NewTimer(0)
 	defer timer.Stop()
+
 	for {
 		select {
 		case <-w.done:
@@ -118,9 +132,13 @@ func (b *ResponseBudget) awaitDone(ctx context.Context, w *capacityWaiter, stuck
 			return fmt.Errorf("response buffer full: %w (%w)", lease.ErrUnavailable, context.Cause(ctx))
 		case <-timer.C:
 		}
+
 		left := stuckIn(time.Now())
 		if left <= 0 {
-			return &lease.ExhaustedError{Resource: "bytes of responses that the client has not read", Limit: uint64(b.bytes)}
+			return &lease.ExhaustedError{
+				Resource: "bytes of responses that the client has not read",
+				Limit:    uint64(b.bytes),
+			}
 		}
 		timer.Reset(left)
 	}
@@ -156,6 +174,7 @@ func (c *ResponseConn) addLocked(bytes int) {
 		c.readAt = time.Now()
 		b.unreadConns[c] = struct{}{}
 	}
+
 	b.unread += bytes
 	c.unread += bytes
 	if c.unread == 0 {
@@ -190,14 +209,18 @@ type writing struct {
 var _ mem.BufferPool = (*writing)(nil)
 
 // Get implements [mem.BufferPool]. gRPC does not use it.
-func (w *writing) Get(length int) *[]byte { b := make([]byte, length); return &b }
+func (w *writing) Get(length int) *[]byte {
+	b := make([]byte, length)
+	return &b
+}
 
 // Put implements [mem.BufferPool]. gRPC calls it when it is done with the response.
 func (w *writing) Put(*[]byte) { w.done() }
 
 // done stops counting the response. It is idempotent.
 func (w *writing) done() {
-	if w.ended.Swap(true) {
+	alreadyEnded := w.ended.Swap(true)
+	if alreadyEnded {
 		return
 	}
 	b := w.conn.budget

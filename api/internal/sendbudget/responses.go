@@ -39,11 +39,19 @@ type ResponseBudget struct {
 
 // NewResponseBudget returns an unused budget. It registers its metrics with registry.
 func NewResponseBudget(cfg Config, registry prometheus.Registerer) (*ResponseBudget, error) {
-	b := &ResponseBudget{bytes: cfg.Bytes, logger: cfg.Logger, throttled: cfg.Throttled, unreadConns: map[*ResponseConn]struct{}{}, building: capacity{limit: cfg.Bytes}}
+	b := &ResponseBudget{
+		bytes:       cfg.Bytes,
+		logger:      cfg.Logger,
+		throttled:   cfg.Throttled,
+		unreadConns: map[*ResponseConn]struct{}{},
+		building:    capacity{limit: cfg.Bytes},
+	}
+
 	b.evictions = prometheus.NewCounter(prometheus.CounterOpts{
 		Name: "leasenode_unread_connections_closed_total",
 		Help: "Client connections closed for not reading responses while the response budget was exceeded.",
 	})
+
 	unread := prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "leasenode_unread_response_bytes",
 		Help: "Bytes of responses, excluding pages, not yet written to client connections.",
@@ -52,6 +60,7 @@ func NewResponseBudget(cfg Config, registry prometheus.Registerer) (*ResponseBud
 		defer b.mu.Unlock()
 		return float64(b.unread)
 	})
+
 	for _, c := range []prometheus.Collector{b.evictions, unread} {
 		if err := registry.Register(c); err != nil {
 			return nil, fmt.Errorf("register response budget metrics: %w", err)
@@ -71,7 +80,8 @@ func (b *ResponseBudget) evict() {
 	slow := b.takeSlowLocked(time.Now())
 	b.mu.Unlock()
 	for _, c := range slow {
-		b.logger.Warn("closing slow client connection: unread responses exceed the response budget", "client", c.RemoteAddr())
+		b.logger.Warn("closing slow client connection: unread responses exceed the response budget",
+			"client", c.RemoteAddr())
 		b.evictions.Inc()
 		_ = c.Conn.Close()
 	}
@@ -80,24 +90,37 @@ func (b *ResponseBudget) evict() {
 // takeSlowLocked returns the connections to close and stops counting their responses. It returns
 // none unless the budget is exceeded.
 func (b *ResponseBudget) takeSlowLocked(now time.Time) []*ResponseConn {
-	if b.unread <= b.bytes || b.unread <= maxExcess*b.bytes && now.Sub(b.searched) < evictInterval {
+	if b.unread <= b.bytes {
+		return nil
+	}
+	hardLimit := maxExcess * b.bytes
+	searchedRecently := now.Sub(b.searched) < evictInterval
+	if searchedRecently && b.unread <= hardLimit {
 		return nil
 	}
 	b.searched = now
-	held := map[*ResponseConn]float64{}
-	for c := range b.unreadConns {
-		held[c] = now.Sub(c.readAt).Seconds() * float64(c.unread)
-	}
+
+	target := b.bytes - b.bytes/evictShare
 	var slow []*ResponseConn
-	for _, c := range slices.SortedFunc(maps.Keys(held), func(x, y *ResponseConn) int { return cmp.Compare(held[y], held[x]) }) {
-		switch {
-		case b.unread <= b.bytes-b.bytes/evictShare:
-			return slow
-		case b.unread > maxExcess*b.bytes, now.Sub(c.readAt) >= slowAfter:
+	for _, c := range b.slowestLocked(now) {
+		if b.unread <= target {
+			break
+		}
+		if b.unread > hardLimit || now.Sub(c.readAt) >= slowAfter {
 			c.evicted.Store(true)
-			c.forgetLocked()
+			c.forgetLocked() // reduces b.unread
 			slow = append(slow, c)
 		}
 	}
 	return slow
+}
+
+// slowestLocked returns the connections with unread responses, the slowest first. It ranks them by
+// their unread bytes times the seconds since their client last read.
+func (b *ResponseBudget) slowestLocked(now time.Time) []*ResponseConn {
+	held := map[*ResponseConn]float64{}
+	for c := range b.unreadConns {
+		held[c] = now.Sub(c.readAt).Seconds() * float64(c.unread)
+	}
+	return slices.SortedFunc(maps.Keys(held), func(x, y *ResponseConn) int { return cmp.Compare(held[y], held[x]) })
 }

@@ -17,7 +17,8 @@ const (
 	recordOverhead = 66
 )
 
-// listing is a listing that is being sent.
+// listing sends the current records to a client that has requested them before the events of its
+// watch. [watch.list] describes how.
 type listing struct {
 	watch *watch
 	query query.List
@@ -36,13 +37,21 @@ type listing struct {
 // log position. If the changes are no longer retained, it fails at the next page.
 func (w *watch) list(ctx context.Context) (uint64, error) {
 	o := w.server.options
-	l := &listing{watch: w, query: query.List{Prefix: w.request.Prefix, Selection: w.request.Selection, Limit: o.ListRecords, MaxBytes: o.ListBytes, MaxExamined: o.ListExamined}}
-	if w.request.Key != "" { // the first key with that prefix
+	l := &listing{watch: w}
+	l.query = query.List{
+		Prefix:      w.request.Prefix,
+		Selection:   w.request.Selection,
+		Limit:       o.ListRecords,
+		MaxBytes:    o.ListBytes,
+		MaxExamined: o.ListExamined,
+	}
+	if w.request.Key != "" { // if the key exists, it is the first one with itself as the prefix
 		l.query.Prefix = w.request.Key
 		l.query.Limit = 1
 		l.query.MaxBytes = maxRecordBytes
 	}
 	defer l.close()
+
 	for {
 		end, err := l.sendPage(ctx)
 		if err != nil || end.synced {
@@ -65,9 +74,11 @@ func (l *listing) close() {
 
 // pageEnd describes a page that was read.
 type pageEnd struct {
+	// index and now are the log index and the clock of the state from which it was read.
 	index uint64
 	now   lease.Instant
-	last  bool
+	// last is set if no page follows.
+	last bool
 	// synced is set if this was the only page, and marked the listing as complete.
 	synced bool
 }
@@ -86,8 +97,10 @@ func (l *listing) sendPage(ctx context.Context) (pageEnd, error) {
 			return pageEnd{}, err
 		}
 	}
+
 	u, end, err := l.read(ctx, r)
-	if err != nil || !end.synced && len(u.Records) == 0 {
+	nothingToSend := !end.synced && len(u.Records) == 0
+	if err != nil || nothingToSend {
 		r.cancel()
 		return end, err
 	}
@@ -102,6 +115,7 @@ func (l *listing) read(ctx context.Context, r *reservation) (lease.WatchUpdate, 
 	if err != nil {
 		return lease.WatchUpdate{}, pageEnd{}, fmt.Errorf("%w: %w", err, lease.ErrUnavailable)
 	}
+
 	end := pageEnd{index: view.Index, now: view.Now, last: w.request.Key != "" || !view.More}
 	end.synced = end.last && l.changes == nil
 	l.query.After = view.Next
@@ -111,10 +125,14 @@ func (l *listing) read(ctx context.Context, r *reservation) (lease.WatchUpdate, 
 			u.Records = append(u.Records, listed(record, view.Now))
 		}
 	}
+
 	if l.changes != nil {
 		return u, end, nil
 	}
-	r.releaseSlot() // the event log may lag behind the state
+
+	// This is the first page. The event log may lag behind the state, so wait for it, and let other
+	// watches build their messages meanwhile.
+	r.releaseSlot()
 	if err := w.await(ctx, view.Index); err != nil {
 		return u, end, err
 	}
@@ -122,13 +140,15 @@ func (l *listing) read(ctx context.Context, r *reservation) (lease.WatchUpdate, 
 		u.Position = w.position(view.Index)
 		return u, end, nil
 	}
+
 	all := w.selection
 	all.Renewals = true
 	l.changes, err = w.events.Watch(all, view.Index)
 	return u, end, err
 }
 
-// sendChanges sends the records that have changed up to the page, or later unless it is the last.
+// sendChanges sends the changes to the records listed so far, until the listing has reached the log
+// index of page. It may send later changes too, unless page is the last one.
 func (l *listing) sendChanges(ctx context.Context, page *pageEnd) error {
 	for {
 		if err := l.watch.await(ctx, page.index); err != nil {
@@ -138,7 +158,9 @@ func (l *listing) sendChanges(ctx context.Context, page *pageEnd) error {
 		if err != nil {
 			return err
 		}
-		index, more := batch.Index, batch.More
+
+		index := batch.Index
+		more := batch.More
 		if err := l.sendEvents(ctx, r, batch.Events, page); err != nil {
 			return err
 		}
@@ -150,45 +172,58 @@ func (l *listing) sendChanges(ctx context.Context, page *pageEnd) error {
 
 // sendEvents sends the records of the events. r is their reservation, which does not cover the
 // attributes of renewed leases, so it may take further messages.
-func (l *listing) sendEvents(ctx context.Context, r *reservation, events []lease.Event, page *pageEnd) (err error) {
-	for len(events) > 0 && err == nil {
+func (l *listing) sendEvents(ctx context.Context, r *reservation, events []lease.Event, page *pageEnd) error {
+	for len(events) > 0 {
 		if r == nil {
 			needed := messageBytes(maxRecordBytes + recordOverhead)
+			var err error
 			r, err = l.watch.reserve(ctx, needed, max(needed, l.watch.server.options.BatchBytes))
 			if err != nil {
 				return err
 			}
 		}
-		var u lease.WatchUpdate
-		u, events, err = l.changedRecords(events, r.eventBytes(), page)
-		if len(u.Records) > 0 {
-			err = l.watch.sendListed(ctx, r, u)
+
+		update, rest, err := l.changedRecords(events, r.eventBytes(), page)
+		events = rest
+		if len(update.Records) > 0 {
+			err = l.watch.sendListed(ctx, r, update)
 		} else {
 			r.cancel()
 		}
-		r = nil
+		if err != nil {
+			return err
+		}
+		r = nil // each message needs its own reservation
 	}
-	return err
+	return nil
 }
 
-// changedRecords converts events to complete records, up to a size, and returns the remaining events.
-// That includes every expiry: a lease that was listed with a session can be detached without an event.
-func (l *listing) changedRecords(events []lease.Event, bytes int, page *pageEnd) (u lease.WatchUpdate, rest []lease.Event, err error) {
+// changedRecords converts events to complete records until they fill that many bytes, and returns
+// the remaining events. It may move the last page to a later index.
+//
+// It converts expiries too. The client cannot infer them, because a lease that was listed with a
+// session can be detached from it without an event.
+func (l *listing) changedRecords(
+	events []lease.Event,
+	bytes int,
+	page *pageEnd,
+) (u lease.WatchUpdate, rest []lease.Event, err error) {
 	for i, e := range events {
 		switch {
-		case page.last && e.Index > page.index:
+		case page.last && e.Index > page.index: // the watch sends it after the listing
 			continue
 		case !page.last && e.Record.Key > l.query.After: // a later page has it
 			continue
 		case e.Kind == lease.Retired: // a tombstone
 			e.Record = lease.Record{Key: e.Record.Key}
-		case e.Kind == lease.Renewed:
+		case e.Kind == lease.Renewed: // the event lacks the attributes, so take them from the state
 			current, err := l.watch.node.Backend().Get(e.Record.Key)
 			if err != nil {
 				return lease.WatchUpdate{}, nil, fmt.Errorf("%w: %w", err, lease.ErrUnavailable)
 			}
 			if current.Record.Epoch != e.Record.Epoch {
-				// The attributes are gone with the lease, so the listing must reach its replacement.
+				// The lease has been replaced since, and its attributes are gone. Skip the renewal, and extend the
+				// listing so that it includes the replacement.
 				if page.last {
 					page.index = current.Index
 					page.now = current.Now
@@ -197,6 +232,7 @@ func (l *listing) changedRecords(events []lease.Event, bytes int, page *pageEnd)
 			}
 			e.Record.Attributes = current.Record.Attributes
 		}
+
 		bytes -= recordBytes(e.Record)
 		if bytes < 0 {
 			return u, events[i:], nil
@@ -230,7 +266,11 @@ func (l *listing) sendSynced(ctx context.Context, end pageEnd) error {
 	if err != nil {
 		return err
 	}
-	return l.watch.sendListed(ctx, r, lease.WatchUpdate{Synced: true, Position: l.watch.position(end.index), Now: end.now})
+	return l.watch.sendListed(ctx, r, lease.WatchUpdate{
+		Synced:   true,
+		Position: l.watch.position(end.index),
+		Now:      end.now,
+	})
 }
 
 // sendListed sends a part of a listing with the reservation r. It does not refer to u while

@@ -21,8 +21,9 @@ const (
 // the event log counts them. Encoded, they can have twice as many.
 func messageBytes(n int) int { return 2*n + envelopeBytes + sendbudget.OverheadBytes }
 
-// reservation is part of the send budget, plus a limiter slot to build the message. Do not block
-// while holding the slot.
+// reservation is the permission to build and send one message. It consists of bytes of the send
+// budget, and a slot in the concurrency limits for building messages. Do not block while holding
+// the slot.
 type reservation struct {
 	*sendbudget.Reservation
 	bytes int
@@ -50,24 +51,37 @@ func (r *reservation) cancel() {
 
 // reserve returns a reservation of maxBytes, or of minBytes if there is not enough for that.
 func (w *watch) reserve(ctx context.Context, minBytes, maxBytes int) (*reservation, error) {
-	want := sendbudget.Request{MinBytes: minBytes, MaxBytes: maxBytes, Priority: sendbudget.Unproven, Timeout: w.server.options.SendTimeout}
+	want := sendbudget.Request{
+		MinBytes: minBytes,
+		MaxBytes: maxBytes,
+		Priority: sendbudget.Unproven,
+		Timeout:  w.server.options.SendTimeout,
+	}
 	if w.written >= readerBytes {
 		want.Priority = sendbudget.Reader
 	}
+
 	granted, err := w.client.Conn.Reserve(ctx, want)
 	if err != nil {
 		return nil, err
 	}
+
+	// Wait for the client's own concurrency limit, and then for that of the whole node.
 	done, err := w.client.AcquireSlot(ctx)
 	if err != nil {
 		granted.Release()
 		return nil, err
 	}
+
 	w.node.Throttled.Inc()
 	defer w.node.Throttled.Dec()
 	select {
 	case w.server.encoding <- struct{}{}:
-		return &reservation{Reservation: granted, bytes: granted.Bytes(), done: func() { <-w.server.encoding; done() }}, nil
+		releaseSlot := func() {
+			<-w.server.encoding
+			done()
+		}
+		return &reservation{Reservation: granted, bytes: granted.Bytes(), done: releaseSlot}, nil
 	case <-ctx.Done():
 		done()
 		granted.Release()
@@ -85,6 +99,7 @@ func (w *watch) send(ctx context.Context, r *reservation, data []byte) error {
 		r.Release()
 		return err
 	}
+
 	bytes := len(data)
 	timer := time.NewTimer(w.server.options.SendTimeout)
 	defer timer.Stop()
@@ -95,6 +110,7 @@ func (w *watch) send(ctx context.Context, r *reservation, data []byte) error {
 	case <-timer.C: // the message is still in memory, so it still counts
 		return &lease.WatchTooSlowError{Last: w.last()}
 	}
+
 	if r.Evicted() {
 		return &lease.WatchTooSlowError{Last: w.last()}
 	}

@@ -112,7 +112,9 @@ type Server struct {
 // NewServer returns a server that registers its metrics with registry.
 func NewServer(n Config, o Options, registry prometheus.Registerer) (*Server, error) {
 	s := &Server{
-		node: n, options: o.WithDefaults(), encoding: make(chan struct{}, maxEncoding),
+		node:     n,
+		options:  o.WithDefaults(),
+		encoding: make(chan struct{}, maxEncoding),
 		open: prometheus.NewGauge(prometheus.GaugeOpts{
 			Name: "leasenode_watchers",
 			Help: "Open watches on this node.",
@@ -144,14 +146,25 @@ type Caller struct {
 }
 
 // Watch serves a valid request until its client or the node ends it.
-func (s *Server) Watch(r lease.WatchRequest, stream grpc.ServerStreamingServer[leasepb.WatchResponse], client Caller) error {
+func (s *Server) Watch(
+	r lease.WatchRequest,
+	stream grpc.ServerStreamingServer[leasepb.WatchResponse],
+	client Caller,
+) error {
 	w := &watch{
-		server: s, node: s.node, events: s.node.Backend().EventLog(), stream: stream, client: client,
-		request: r, selection: query.KeyFilter{Key: r.Key, Prefix: r.Prefix, Renewals: r.Renewals}, sent: r.After,
+		server:    s,
+		node:      s.node,
+		events:    s.node.Backend().EventLog(),
+		stream:    stream,
+		client:    client,
+		request:   r,
+		selection: query.KeyFilter{Key: r.Key, Prefix: r.Prefix, Renewals: r.Renewals},
+		sent:      r.After,
 	}
 	if w.events == nil {
 		return fmt.Errorf("%s: node %q does not serve watches: %w", w.operation(), s.node.ID, lease.ErrUnavailable)
 	}
+
 	s.open.Inc()
 	defer s.open.Dec()
 	err := w.clientError(w.run(stream.Context()))

@@ -26,6 +26,7 @@ func (w *watch) begin(ctx context.Context) (uint64, error) {
 	if err != nil {
 		return 0, err
 	}
+
 	if err := w.await(ctx, latest); err != nil {
 		return 0, err
 	}
@@ -38,7 +39,9 @@ func (w *watch) begin(ctx context.Context) (uint64, error) {
 
 // await waits until the event log has reached index.
 func (w *watch) await(ctx context.Context, index uint64) error {
-	ctx, cancel := context.WithTimeoutCause(ctx, catchUpTimeout, fmt.Errorf("node %q is lagging, at index %d of %d: %w", w.node.ID, w.events.Head().Index, index, lease.ErrUnavailable))
+	lagging := fmt.Errorf("node %q is lagging, at index %d of %d: %w",
+		w.node.ID, w.events.Head().Index, index, lease.ErrUnavailable)
+	ctx, cancel := context.WithTimeoutCause(ctx, catchUpTimeout, lagging)
 	defer cancel()
 	return w.events.Await(ctx, index)
 }
@@ -50,8 +53,14 @@ func (w *watch) checkPosition(ctx context.Context) error {
 		return &lease.InvalidError{Field: "after", Problem: problem, Limit: limit}
 	}
 	if id := w.node.Backend().ClusterID(); after.ClusterID != id {
-		return reject(fmt.Sprintf("belongs to cluster %.80q", after.ClusterID), fmt.Sprintf("a position of this cluster, %q", id))
+		return reject(
+			fmt.Sprintf("belongs to cluster %.80q", after.ClusterID),
+			fmt.Sprintf("a position of this cluster, %q", id),
+		)
 	}
+
+	// If the position is ahead of this node, either the node lags or the position does not exist. The
+	// leader's index shows which.
 	for attempt := 1; w.events.Head().Index < after.Index; attempt++ {
 		latest, err := w.server.leaderIndex.do(ctx, w.node.LeaderIndex)
 		switch {
@@ -60,8 +69,12 @@ func (w *watch) checkPosition(ctx context.Context) error {
 		case after.Index <= latest:
 			return w.await(ctx, after.Index)
 		case attempt == futureAttempts:
-			return reject(fmt.Sprintf("is index %d, which does not exist yet", after.Index), fmt.Sprintf("a position from a watch, at most %d now", latest))
+			return reject(
+				fmt.Sprintf("is index %d, which does not exist yet", after.Index),
+				fmt.Sprintf("a position from a watch, at most %d now", latest),
+			)
 		}
+
 		backoff, cancel := context.WithTimeout(ctx, futureBackoff)
 		_ = w.events.Await(backoff, after.Index) // the loop checks again
 		cancel()

@@ -15,7 +15,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// watch is one watch. It belongs to the handler's goroutine.
+// watch streams events to one client. It belongs to the handler's goroutine.
+//
+// A message that completes a log entry carries a position, from which the client can resume. While
+// there are no events, the watch sends progress messages, which have a position but no events.
 type watch struct {
 	server *Server
 	node   Config
@@ -48,7 +51,8 @@ func (w *watch) clientError(err error) error {
 	case errors.Is(err, query.ErrTooSlow):
 		return &lease.WatchTooSlowError{Last: w.last()}
 	case isGone, errors.Is(err, query.ErrRestored), errors.Is(err, query.ErrClosed):
-		return fmt.Errorf("%s: node %q cannot continue it (%w), resume on another node: %w", w.operation(), w.node.ID, err, lease.ErrUnavailable)
+		return fmt.Errorf("%s: node %q cannot continue it (%w), resume on another node: %w",
+			w.operation(), w.node.ID, err, lease.ErrUnavailable)
 	case errors.Is(err, lease.ErrUnavailable):
 		return fmt.Errorf("%s: %w", w.operation(), err)
 	default:
@@ -67,11 +71,13 @@ func (w *watch) last() lease.Position { return w.position(w.sent.Index) }
 // but a progress message would make the client believe that nothing has changed.
 func (w *watch) checkStalled() error {
 	if w.node.Stalled() {
-		return fmt.Errorf("node %q is stalled: it is not applying committed entries, use another node: %w", w.node.ID, lease.ErrUnavailable)
+		return fmt.Errorf("node %q is stalled: it is not applying committed entries, use another node: %w",
+			w.node.ID, lease.ErrUnavailable)
 	}
 	return nil
 }
 
+// run finds the index at which the watch starts, and then sends events until the watch ends.
 func (w *watch) run(ctx context.Context) error {
 	if err := w.checkStalled(); err != nil {
 		return err
@@ -80,11 +86,13 @@ func (w *watch) run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	watcher, err := w.events.Watch(w.selection, index)
 	if err != nil {
 		return err
 	}
 	defer watcher.Close()
+
 	switch {
 	case w.request.After != (lease.Position{}):
 		return w.follow(ctx, watcher, time.Time{})
@@ -117,6 +125,7 @@ func (w *watch) follow(ctx context.Context, watcher query.Watcher, last time.Tim
 		if err := w.checkStalled(); err != nil {
 			return err
 		}
+
 		// Without a leader a new stream does not begin with a progress message: its client
 		// would take that as a sign that the cluster serves.
 		due := time.Since(last) >= interval && (!last.IsZero() || w.node.Serving())
@@ -131,10 +140,12 @@ func (w *watch) follow(ctx context.Context, watcher query.Watcher, last time.Tim
 			leaderless = 0
 			continue
 		}
+
 		wait := interval - time.Since(last)
 		if wait <= 0 { // progress is due, but not within the events of a log entry
 			wait = interval
 		}
+
 		timer.Reset(wait)
 		select {
 		case <-watcher.Ready():
@@ -170,9 +181,15 @@ func (w *watch) sendNext(ctx context.Context, watcher query.Watcher, due bool) (
 	if len(batch.Events) > 0 {
 		return sentEvents, w.sendBatch(ctx, r, batch)
 	}
-	if completes := !batch.More && batch.Index >= w.partial; !completes || w.partial == 0 && !due {
+
+	// A position can be sent only between log entries. Send one if it is due, or if the client still
+	// waits for the end of an entry.
+	betweenEntries := !batch.More && batch.Index >= w.partial
+	needsPosition := due || w.partial != 0
+	if !betweenEntries || !needsPosition {
 		return sentNothing, nil
 	}
+
 	r, err = w.reserve(ctx, sendbudget.SmallBytes, sendbudget.SmallBytes)
 	if err != nil {
 		return sentNothing, err
@@ -180,9 +197,12 @@ func (w *watch) sendNext(ctx context.Context, watcher query.Watcher, due bool) (
 	return sentProgress, w.sendBatch(ctx, r, batch)
 }
 
-// next reads the next events of watcher, with a reservation for their message; nil without
-// events. It reads nothing before it has the reservation, so a watch that waits for the send
-// budget is only a position.
+// next reads the next events of watcher, and returns them with a reservation for their message. The
+// reservation is nil if there are no events.
+//
+// It first reads with a limit of 0 bytes. If there are events, that fails with their size, so it
+// reserves that much and reads again. A watch that waits for the send budget therefore holds no
+// events in memory.
 func (w *watch) next(ctx context.Context, watcher query.Watcher) (*reservation, query.Batch, error) {
 	var r *reservation
 	for {
@@ -190,6 +210,7 @@ func (w *watch) next(ctx context.Context, watcher query.Watcher) (*reservation, 
 		if r != nil {
 			allowed = r.eventBytes()
 		}
+
 		batch, err := watcher.NextWithin(allowed)
 		if err == nil && len(batch.Events) > 0 {
 			return r, batch, nil
@@ -200,10 +221,12 @@ func (w *watch) next(ctx context.Context, watcher query.Watcher) (*reservation, 
 		if err == nil {
 			return nil, batch, nil
 		}
+
 		over, isOver := errors.AsType[*query.BudgetError](err)
 		if !isOver {
 			return nil, query.Batch{}, err
 		}
+
 		needed := messageBytes(over.Bytes)
 		r, err = w.reserve(ctx, needed, max(w.server.options.BatchBytes, needed))
 		if err != nil {
@@ -222,14 +245,18 @@ func (w *watch) sendBatch(ctx context.Context, r *reservation, batch query.Batch
 		w.partial = batch.Events[events-1].Index
 		u.Now = batch.Events[events-1].At
 	} else {
-		w.partial, u.Position, u.Now = 0, w.position(batch.Index), batch.Now
+		w.partial = 0
+		u.Position = w.position(batch.Index)
+		u.Now = batch.Now
 		sent = u.Position
 	}
+
 	data, err := sendbudget.Encode(wire.UpdateToProto(u))
 	if err != nil {
 		r.cancel()
 		return err
 	}
+
 	if err := w.send(ctx, r, data); err != nil {
 		return err
 	}

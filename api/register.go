@@ -1,0 +1,157 @@
+package api
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strings"
+
+	"google.golang.org/grpc"
+	healthpb "google.golang.org/grpc/health/grpc_health_v1"
+
+	"github.com/leasenode/leasenode/api/internal/admission"
+	"github.com/leasenode/leasenode/internal/rpc/callstream"
+	"github.com/leasenode/leasenode/internal/rpc/wire"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// gRPC's generated handler of a method decodes the request, and only then runs the interceptors. But
+// a node must authenticate a call and reserve its memory before it reads the request. This file
+// therefore wraps the generated handlers. The wrappers decode into an [envelope], which holds either
+// the request or the reason to reject it.
+
+// register registers service with server. Its unary methods read their requests into envelopes with
+// [codec.receive], which checks the size of a request before it is buffered.
+func (n Config) register(server *grpc.Server, desc *grpc.ServiceDesc, service any) {
+	c := newCodec()
+	withReceive := func(handle grpc.MethodHandler, _ string) grpc.MethodHandler {
+		return func(
+			service any, ctx context.Context, decode func(any) error, intercept grpc.UnaryServerInterceptor,
+		) (any, error) {
+			receive := func(e any) error { return c.receive(ctx, e.(*envelope), decode) }
+			return handle(service, ctx, receive, intercept)
+		}
+	}
+	server.RegisterService(wrapMethods(n.enveloped(desc), withReceive), service)
+}
+
+// enveloped returns desc with methods that take envelopes.
+func (n Config) enveloped(desc *grpc.ServiceDesc) *grpc.ServiceDesc {
+	return wrapMethods(desc, n.decodeEnvelope)
+}
+
+// wrapMethods returns a copy of desc with its unary methods wrapped.
+func wrapMethods(
+	desc *grpc.ServiceDesc,
+	wrap func(handle grpc.MethodHandler, method string) grpc.MethodHandler,
+) *grpc.ServiceDesc {
+	ours := *desc
+	ours.Methods = slices.Clone(desc.Methods)
+	for i := range ours.Methods {
+		m := &ours.Methods[i]
+		m.Handler = wrap(m.Handler, "/"+desc.ServiceName+"/"+m.MethodName)
+	}
+	return &ours
+}
+
+// decodeEnvelope returns a handler that authenticates a call, reserves its memory, and takes its
+// request out of an envelope, in that order.
+func (n Config) decodeEnvelope(handle grpc.MethodHandler, method string) grpc.MethodHandler {
+	return func(
+		service any, ctx context.Context, decode func(any) error, intercept grpc.UnaryServerInterceptor,
+	) (any, error) {
+		ctx, err := n.authenticate(ctx)
+		if err != nil {
+			return nil, rejectUndecoded(ctx, intercept, method, err)
+		}
+		e := envelope{memory: n.Calls.NewReservation(ctx, admission.IsRenewal(method))}
+		defer e.memory.Release()
+
+		decodeRequest := func(request any) error {
+			e.request = request
+			if err := decode(&e); err != nil {
+				return err
+			}
+			return e.err
+		}
+
+		response, err := handle(service, ctx, decodeRequest, intercept)
+		if e.err != nil {
+			return nil, rejectUndecoded(ctx, intercept, method, e.err)
+		}
+		return response, err
+	}
+}
+
+// rejectUndecoded passes a call without a request through the interceptors, so that it is counted
+// and rejected with a reason.
+func rejectUndecoded(ctx context.Context, intercept grpc.UnaryServerInterceptor, method string, reason error) error {
+	reject := func(context.Context, any) (any, error) { return nil, reason }
+	_, err := intercept(ctx, nil, &grpc.UnaryServerInfo{FullMethod: method}, reject)
+	return err
+}
+
+// decodeStream is an interceptor that does for streams what [Config.decodeEnvelope] does.
+func (n Config) decodeStream(
+	service any,
+	stream grpc.ServerStream,
+	info *grpc.StreamServerInfo,
+	handle grpc.StreamHandler,
+) error {
+	ctx := stream.Context()
+	conn := connOf(stream.Context())
+	decoding := decodingStream{ServerStream: stream, info: info}
+	switch {
+	case info.FullMethod == healthpb.Health_Watch_FullMethodName:
+		decoding.template.maxBytes = maxHealthBytes
+	case denialOf(ctx) != nil:
+		return statusFor(info.FullMethod, denialOf(ctx))
+	case !info.IsClientStream:
+		decoding.template.memory = n.Calls.NewReservation(ctx, false)
+	case conn != nil:
+		open := conn.owner.clientStreams.Add(1)
+		defer conn.owner.clientStreams.Add(-1)
+		if open > maxClientStreams {
+			return statusFor(info.FullMethod, &lease.ExhaustedError{
+				Resource: callstream.StreamsResource,
+				Limit:    maxClientStreams,
+			})
+		}
+	}
+	return handle(service, decoding)
+}
+
+// statusFor converts err to a status for health and reflection, which the [errorGuard] skips.
+func statusFor(method string, err error) error {
+	if err == nil || strings.HasPrefix(method, ourServices) {
+		return err
+	}
+	return wire.StatusOf(err, Leader{}).Err()
+}
+
+// decodingStream is a stream that reads each of its requests into an [envelope].
+type decodingStream struct {
+	grpc.ServerStream
+	info *grpc.StreamServerInfo
+	// template is copied for each message, and has its limits.
+	template envelope
+}
+
+// RecvMsg implements grpc.ServerStream. The handler accounts for a request that it keeps.
+func (s decodingStream) RecvMsg(request any) (err error) {
+	e := s.template
+	e.request = request
+	e.streamed = s.info.IsClientStream
+	defer e.memory.Release()
+
+	body, isHTTP := readerOf(s.Context()).(bodyReader)
+	switch {
+	case !e.streamed:
+		err = newCodec().receive(s.Context(), &e, s.ServerStream.RecvMsg)
+	case isHTTP:
+		err = newCodec().readRequest(body, &e)
+	default:
+		err = s.ServerStream.RecvMsg(&e)
+	}
+	return cmp.Or(err, statusFor(s.info.FullMethod, e.err))
+}
