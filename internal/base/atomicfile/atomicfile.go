@@ -26,6 +26,7 @@ func Write(path string, data []byte, perm fs.FileMode) error {
 	if err != nil {
 		return err
 	}
+
 	temp := path + ".new"
 	// Do not reuse a leftover file: it may have wider permissions or be a symbolic link.
 	if info, err := os.Lstat(temp); err == nil && !info.IsDir() {
@@ -33,10 +34,12 @@ func Write(path string, data []byte, perm fs.FileMode) error {
 			return err
 		}
 	}
+
 	f, err := os.OpenFile(temp, os.O_WRONLY|os.O_CREATE|os.O_EXCL, perm)
 	if err != nil {
 		return err
 	}
+
 	if _, err := f.Write(data); err != nil {
 		return errors.Join(err, Discard(f))
 	}
@@ -49,16 +52,20 @@ func Resolve(path string) (string, error) {
 	if info, err := os.Lstat(path); err != nil || info.Mode()&fs.ModeSymlink == 0 {
 		return path, nil
 	}
+
 	// Stat has the kernel follow the link, which fails for a loop or another user's link in /tmp.
 	if _, err := os.Stat(path); err == nil {
 		return filepath.EvalSymlinks(path)
 	} else if !errors.Is(err, fs.ErrNotExist) {
 		return "", err
 	}
+
+	// The link's target does not exist, so EvalSymlinks would fail. Follow one link at a time.
 	target, err := os.Readlink(path)
 	if err != nil {
 		return "", err
 	}
+
 	if dir, _ := filepath.Split(path); !filepath.IsAbs(target) {
 		target = dir + target // Join would drop ".." without regard to links
 	}

@@ -38,18 +38,25 @@ func CreateCA(dir string, now time.Time) error {
 			return fmt.Errorf("%s already has a CA (%s): use another directory", dir, name)
 		}
 	}
+
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
 	template := &x509.Certificate{
-		Subject: pkix.Name{CommonName: "leasenode CA"}, IsCA: true, BasicConstraintsValid: true,
-		NotBefore: now.Add(-backdated), NotAfter: now.Add(CALifetime), KeyUsage: x509.KeyUsageCertSign | x509.KeyUsageCRLSign,
+		Subject:               pkix.Name{CommonName: "leasenode CA"},
+		IsCA:                  true,
+		BasicConstraintsValid: true,
+		NotBefore:             now.Add(-backdated),
+		NotAfter:              now.Add(CALifetime),
+		KeyUsage:              x509.KeyUsageCertSign | x509.KeyUsageCRLSign,
 	}
+
 	key, err := createKey(filepath.Join(dir, CAKeyFile))
 	if err != nil {
 		return err
 	}
-	return (&signer{template, key}).sign(template, &key.PublicKey, filepath.Join(dir, CAFile))
+	self := &signer{certificate: template, key: key}
+	return self.sign(template, &key.PublicKey, filepath.Join(dir, CAFile))
 }
 
 // Request describes a certificate to issue.
@@ -68,14 +75,19 @@ func Issue(dir string, r Request, now time.Time) error {
 	if err != nil {
 		return err
 	}
+
 	template := &x509.Certificate{
-		Subject: pkix.Name{CommonName: r.Name}, NotBefore: now.Add(-backdated), NotAfter: now.Add(Lifetime),
-		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
+		Subject:     pkix.Name{CommonName: r.Name},
+		NotBefore:   now.Add(-backdated),
+		NotAfter:    now.Add(Lifetime),
+		KeyUsage:    x509.KeyUsageDigitalSignature,
+		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
 	}
 	if len(r.Hosts) > 0 {
 		template.ExtKeyUsage = append(template.ExtKeyUsage, x509.ExtKeyUsageServerAuth)
 		template.DNSNames = []string{r.Name}
 	}
+
 	for _, host := range r.Hosts {
 		if ip := net.ParseIP(host); ip != nil {
 			template.IPAddresses = append(template.IPAddresses, ip)
@@ -83,6 +95,7 @@ func Issue(dir string, r Request, now time.Time) error {
 			template.DNSNames = append(template.DNSNames, host)
 		}
 	}
+
 	key, err := keyFor(dir, r)
 	if err != nil {
 		return err

@@ -26,9 +26,11 @@ func keyFor(dir string, r Request) (*ecdsa.PrivateKey, error) {
 		return createKey(keyPath)
 	case err != nil:
 		return nil, fmt.Errorf("read existing certificate %s: %w", certPath, err)
-	case old.Subject.CommonName != r.Name || slices.Contains(old.ExtKeyUsage, x509.ExtKeyUsageServerAuth) != (len(r.Hosts) > 0):
-		return nil, fmt.Errorf("%s was issued for a different name or type (node or client): choose another name", certPath)
+	case !r.renews(old):
+		return nil, fmt.Errorf("%s was issued for a different name or type (node or client): choose another name",
+			certPath)
 	}
+
 	key, err := readPEM(keyPath, x509.ParseECPrivateKey)
 	if errors.Is(err, fs.ErrNotExist) {
 		return createKey(keyPath)
@@ -36,6 +38,13 @@ func keyFor(dir string, r Request) (*ecdsa.PrivateKey, error) {
 		return nil, fmt.Errorf("read the key %s: %w", keyPath, err)
 	}
 	return key, nil
+}
+
+// renews reports whether r has the same name and type (node or client) as an existing certificate.
+func (r Request) renews(old *x509.Certificate) bool {
+	wasNode := slices.Contains(old.ExtKeyUsage, x509.ExtKeyUsageServerAuth)
+	isNode := len(r.Hosts) > 0
+	return old.Subject.CommonName == r.Name && wasNode == isNode
 }
 
 // checkName rejects a name whose files could collide with others, including on case-insensitive

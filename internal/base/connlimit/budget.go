@@ -9,17 +9,30 @@ import (
 	"github.com/hashicorp/golang-lru/v2/simplelru"
 )
 
+// A budget limits the CPU time that unauthenticated connections can make the process spend.
+//
+// Before a connection does any work, such as a read or a step of its TLS handshake, it pays the
+// estimated cost. It pays from two token buckets: the account of its address, and the total of the
+// budget. If either is empty, the work waits in a queue of that account, and the accounts are
+// served round-robin. A connection that authenticates gets its payments refunded.
+//
+// The cost of a handshake is known only afterwards. So each of its steps also takes one of a few
+// slots, and is charged the measured time when it releases that slot.
+
 const (
 	// burst is the CPU time that an idle budget saves up: enough for a few hundred handshakes.
 	burst = 500 * time.Millisecond
-	// startingCredit is how far starting connections may overdraw a budget. Otherwise, on a slow node, each
-	// would wait for the debt of its own first step, time out, and be retried without ever earning its refund.
+	// startingCredit is how far connections in the stage [starting] may overdraw a budget. On a slow
+	// node, the first step of a handshake can empty the budget. Without credit, the next step would
+	// wait until the connection times out, and so would every retry.
 	startingCredit = maxMeasuredCost
 	// refillInterval is how often an exhausted budget serves its queues.
 	refillInterval = 5 * time.Millisecond
-	// An address is quiet while it spends less than quietCores, after quietBurst. That is enough for health probes.
-	// It may overdraw the total, so that a few expensive handshakes of others do not make it wait for seconds.
-	quietCores, quietBurst = 0.002, 50 * time.Millisecond
+	// An address is quiet while it uses less than quietCores of CPU, with bursts of up to quietBurst.
+	// That is enough for health probes. A quiet address may overdraw the total, so that a few expensive
+	// handshakes of others do not make it wait for seconds.
+	quietCores = 0.002
+	quietBurst = 50 * time.Millisecond
 	// maxAddresses limits the addresses that are remembered. The total limits a caller that has more.
 	maxAddresses = 16384
 )
@@ -38,9 +51,10 @@ const (
 
 // bucket is a token bucket of CPU time. It can be overdrawn, because some costs are known only afterwards.
 type bucket struct {
-	cores             float64
-	capacity, balance time.Duration
-	updated           time.Time
+	cores    float64 // the refill rate, in seconds of CPU time per second
+	capacity time.Duration
+	balance  time.Duration // as of updated
+	updated  time.Time
 }
 
 func newBucket(cores float64, capacity time.Duration) bucket {
@@ -74,16 +88,21 @@ type waiter struct {
 // account is the part of a budget for one address.
 type account struct {
 	bucket
-	quiet          bucket // has a positive balance while the address is quiet
-	urgent, normal queue  // the first is for starting connections
+	quiet  bucket // has a positive balance while the address is quiet
+	urgent queue  // for starting connections
+	normal queue  // for all others
 }
 
 // queue holds waiters of one account.
 type queue struct {
-	account          *account
-	arrivals, others list.List     // of *waiter, oldest first
-	place            *list.Element // Invariant: it is in a ring of the budget if and only if it has waiters.
-	turn             int
+	account *account
+	// arrivals has the waiters in the stage [arriving], and others has the rest. Both are oldest first.
+	arrivals, others list.List
+	// place is the queue's element in a ring of the budget. Invariant: it is nil if and only if there
+	// are no waiters.
+	place *list.Element
+	// turn is the index of the candidate that advance chose last.
+	turn int
 }
 
 func (q *queue) listFor(s stage) *list.List {
@@ -93,8 +112,9 @@ func (q *queue) listFor(s stage) *list.List {
 	return &q.others
 }
 
-// advance returns the waiter whose turn it is. The newest arrival has turns of its own, because the
-// callers in a long queue time out before they reach its front. q must not be empty.
+// advance returns the waiter to serve next. It rotates between the oldest arrival, the newest
+// arrival and the oldest other waiter. The newest is included because the callers in a long queue
+// time out before they reach its front. q must not be empty.
 func (q *queue) advance() *list.Element {
 	candidates := [...]*list.Element{q.arrivals.Front(), q.arrivals.Back(), q.others.Front()}
 	for {
@@ -110,11 +130,15 @@ func (q *queue) advance() *list.Element {
 type budget struct {
 	cpuTime func() time.Duration // of the process
 
-	mu             sync.Mutex
-	total          bucket
-	overdraft      time.Duration                    // of the total, for quiet addresses; it is more than the others can cause
-	accounts       *simplelru.LRU[string, *account] // they outlive connections, so reconnecting gains nothing
-	urgent, normal list.List                        // rings of *queue
+	mu    sync.Mutex
+	total bucket
+	// overdraft is how far quiet addresses may overdraw the total. It exceeds the debt that others can cause.
+	overdraft time.Duration
+	// accounts are by address. They outlive connections, so that reconnecting gains nothing.
+	accounts *simplelru.LRU[string, *account]
+	// urgent and normal are the rings: lists of the queues that have waiters. A queue that is served
+	// moves to the back of its ring.
+	urgent, normal list.List
 	freeSlots      int
 	waiting        int
 	refill         *time.Timer // nil unless it is pending
@@ -138,13 +162,17 @@ func (b *budget) spend(ctx context.Context, w work) bool {
 	q, entry := b.enqueueLocked(&waiter{w, granted})
 	b.dispatchLocked()
 	b.mu.Unlock()
+
 	select {
 	case <-granted:
 		return true
 	case <-ctx.Done():
 	}
+
+	// The work may have been granted while ctx ended.
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	select {
 	case <-granted:
 		return true
@@ -163,7 +191,8 @@ func (b *budget) releaseSlot(address string, cost time.Duration) {
 	b.dispatchLocked()
 }
 
-// retakeSlot continues work that has released its slot for a moment. It does not wait, so others do.
+// retakeSlot takes a slot for work that has released its own for a moment. It never waits, so
+// freeSlots can become negative, and other work then waits longer.
 func (b *budget) retakeSlot() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -190,7 +219,10 @@ func (b *budget) queued() int {
 func (b *budget) accountLocked(address string) *account {
 	a, ok := b.accounts.Get(address)
 	if !ok {
-		a = &account{bucket: newBucket(shareOf(b.total.cores), shareOf(burst)), quiet: newBucket(quietCores, quietBurst)}
+		a = &account{
+			bucket: newBucket(shareOf(b.total.cores), shareOf(burst)),
+			quiet:  newBucket(quietCores, quietBurst),
+		}
 		a.urgent.account, a.normal.account = a, a
 		b.accounts.Add(address, a)
 	}
@@ -259,17 +291,24 @@ func (b *budget) advanceLocked(now time.Time) *queue {
 	if total <= -b.overdraft {
 		return nil
 	}
-	for _, ring := range []*list.List{&b.urgent, &b.normal} {
-		var floor time.Duration
-		if ring == &b.urgent {
-			floor = -startingCredit
+	if q := advanceRing(&b.urgent, now, total, -startingCredit); q != nil {
+		return q
+	}
+	return advanceRing(&b.normal, now, total, 0)
+}
+
+// advanceRing finds the first queue of ring that can pay, moves it to the back, and returns it. A
+// queue can pay if both its account and the total are above floor. A quiet address needs only its
+// account.
+func advanceRing(ring *list.List, now time.Time, total, floor time.Duration) *queue {
+	for place := ring.Front(); place != nil; place = place.Next() {
+		q := place.Value.(*queue)
+		if q.account.balanceAt(now) <= floor {
+			continue
 		}
-		for place := ring.Front(); place != nil; place = place.Next() {
-			q := place.Value.(*queue)
-			if q.account.balanceAt(now) > floor && (total > floor || q.account.quiet.balanceAt(now) > 0) {
-				ring.MoveToBack(place)
-				return q
-			}
+		if total > floor || q.account.quiet.balanceAt(now) > 0 {
+			ring.MoveToBack(place)
+			return q
 		}
 	}
 	return nil

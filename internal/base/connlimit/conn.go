@@ -11,16 +11,23 @@ import (
 	"time"
 )
 
-// Conn is a connection in a [Pool]. It is safe for concurrent use. A nil Conn has no limits, and
-// supports all methods but those of the socket.
+// Conn is a connection in a [Pool]. It starts out untrusted: its handshake and its traffic are
+// charged to a [budget] of CPU time, and the pool may evict it. [Conn.Trust] ends both.
+//
+// It is safe for concurrent use. A nil Conn has no limits, and supports all methods but those of
+// the socket.
 type Conn struct {
 	net.Conn
 	pool    *Pool
 	meter   meter // without a budget if the pool has none
 	trusted atomic.Bool
 
-	open, untrusted       context.Context // both end with the connection or its listener
-	endOpen, endUntrusted context.CancelFunc
+	// open ends when the connection or its listener is closed.
+	open    context.Context
+	endOpen context.CancelFunc
+	// untrusted ends with open, or when the connection becomes trusted.
+	untrusted    context.Context
+	endUntrusted context.CancelFunc
 
 	// The mutex of the pool guards these.
 	source   *source
@@ -51,6 +58,7 @@ func (c *Conn) Trust() {
 	c.protect()
 }
 
+// endCharges stops charging c, wakes its waits for the budget, and refunds what it has paid.
 func (c *Conn) endCharges() {
 	wasTrusted := c.trusted.Swap(true)
 	if wasTrusted {
@@ -61,6 +69,7 @@ func (c *Conn) endCharges() {
 	c.meter.refund()
 }
 
+// protect exempts c from eviction. It closes c if that comes too late.
 func (c *Conn) protect() {
 	if ok := c.pool.protect(c); !ok {
 		_ = c.Close()
@@ -102,11 +111,13 @@ func (c *Conn) Handshake(run func() error) error {
 // TrackHandshake is [Conn.Handshake] for an [http.Server] that terminates TLS. Use it as its ConnState.
 func TrackHandshake(conn net.Conn, state http.ConnState) {
 	_, secured := conn.(*tls.Conn)
-	switch c := Of(conn); {
-	case !secured || !c.isMetered():
-	case state == http.StateNew:
+	c := Of(conn)
+	if !secured || !c.isMetered() {
+		return
+	}
+	if state == http.StateNew {
 		c.meter.handshaking.Store(true)
-	default:
+	} else {
 		c.meter.endHandshake()
 	}
 }
@@ -120,9 +131,12 @@ func (c *Conn) ChargeTransfer(bytes int) error {
 	return c.spend(work{cost: transferCost(bytes)})
 }
 
-// ChargeRequest delays an unauthenticated request, which takes cost more than the cheapest one. It also
-// applies to a trusted connection, which a load balancer may share between callers. It has no context,
-// because the caller could then cancel a request instead of paying. It reports false if it has given up waiting.
+// ChargeRequest charges for a request that has failed to authenticate, and waits until the budget
+// allows it. cost is the CPU time that the request took beyond the minimum. It reports false if it
+// has given up waiting.
+//
+// It also applies to a trusted connection, which a load balancer may share between callers. It
+// takes no context, because the caller could then cancel a request instead of paying.
 func (c *Conn) ChargeRequest(cost time.Duration) bool {
 	if !c.hasBudget() {
 		return true
@@ -130,6 +144,7 @@ func (c *Conn) ChargeRequest(cost time.Duration) bool {
 	return c.meter.spend(c.open, work{cost: stepCost + min(cost, maxMeasuredCost)})
 }
 
+// spend waits until the budget allows w, or c becomes trusted. If it gives up, it closes c.
 func (c *Conn) spend(w work) error {
 	granted := c.meter.spend(c.untrusted, w)
 	if granted || c.trusted.Load() {
@@ -160,7 +175,9 @@ func (c *Conn) Write(b []byte) (int, error) {
 	computing := c.meter.slotTaken.Load() != nil
 	c.meter.releaseSlot()
 	n, err := c.Conn.Write(b)
-	if computing { // it can continue without a read, if the client has sent a second ClientHello in advance
+	if computing {
+		// Usually the next Read takes a slot. But if the client has sent a second ClientHello in advance,
+		// the handshake continues without one.
 		c.meter.budget.retakeSlot()
 		c.meter.holdSlot()
 	}

@@ -39,10 +39,12 @@ func (l *listener) Accept() (net.Conn, error) {
 		if err != nil {
 			return nil, err
 		}
+
 		host, _, err := net.SplitHostPort(conn.RemoteAddr().String())
 		if err != nil { // not an IP connection, as in the simulation
 			return conn, nil
 		}
+
 		c := l.newConn(conn, networkOf(host))
 		excess := l.pool.add(c, host)
 		if excess != nil {
@@ -61,6 +63,8 @@ func (l *listener) newConn(conn net.Conn, address string) *Conn {
 	return c
 }
 
+// reject closes a connection that the pool has rejected or evicted. If the pool lets it linger,
+// that happens after rejectionTime, unless the connection has become trusted by then.
 func (l *listener) reject(c *Conn) {
 	p := l.pool
 	p.reportRejection("per-address or total limit reached", "address", c.meter.address,

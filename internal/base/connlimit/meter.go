@@ -11,20 +11,27 @@ import (
 const (
 	// connectionCost estimates the CPU time to set up and close a connection, without its handshake.
 	connectionCost = 300 * time.Microsecond
-	// stepCost estimates the CPU time for a read, a write or a denial, and for each stepBytes of it.
-	stepCost, stepBytes = 50 * time.Microsecond, 2 << 10
+	// stepCost estimates the CPU time for a step: a read, a write or the denial of a request.
+	stepCost = 50 * time.Microsecond
+	// A large read or write costs one more step for every stepBytes.
+	stepBytes = 2 << 10
 	// maxMeasuredCost limits a measured time, which can include other work of the process. It is about what
 	// crypto/x509 spends on the worst certificate chain.
 	maxMeasuredCost = 250 * time.Millisecond
 	// A connection is starting for this many steps and this long. A gRPC client needs about 20 steps and two round trips.
-	startingSteps, startingTime = 40, 3 * time.Second
-	// maxWait is the timeout of a node's handshakes. A wait does not see the deadlines of its connection.
+	startingSteps = 40
+	startingTime  = 3 * time.Second
+	// maxWait limits a wait for the budget, which the deadlines of the connection do not interrupt. It
+	// equals the timeout of a node's handshakes.
 	maxWait = 10 * time.Second
 )
 
 var errOverBudget = errors.New("too much unauthenticated traffic")
 
-// meter charges the work of one connection to a budget. It is safe for concurrent use.
+// meter charges the work of one connection to a [budget]. It is safe for concurrent use.
+//
+// Most work has an estimated cost. A TLS handshake is measured instead: the meter holds one of the
+// budget's slots while the handshake computes, and charges that time when it releases the slot.
 type meter struct {
 	budget  *budget
 	address string
@@ -44,19 +51,22 @@ type reading struct {
 	cpu time.Duration // of the process
 }
 
-// spend is [budget.spend] for the connection.
+// spend waits until the budget allows w. It reports false if ctx ends or maxWait passes first.
 func (m *meter) spend(ctx context.Context, w work) bool {
 	m.releaseSlot()
-	w.address, w.stage = m.address, m.stage()
+	w.address = m.address
+	w.stage = m.stage()
 	if w.stage == arriving {
 		w.cost += connectionCost
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, maxWait)
 	defer cancel()
 	granted := m.budget.spend(ctx, w)
 	if !granted {
 		return false
 	}
+
 	m.record(w.cost)
 	if w.needsSlot {
 		m.holdSlot()
@@ -67,10 +77,10 @@ func (m *meter) spend(ctx context.Context, w work) bool {
 // holdSlot begins to measure the time in a slot that the budget has granted.
 func (m *meter) holdSlot() {
 	first := m.slotTaken.CompareAndSwap(nil, &reading{at: time.Now(), cpu: m.budget.cpuTime()})
-	if !first {
+	if !first { // the connection already has a slot
 		m.budget.releaseSlot(m.address, 0)
 	}
-	if !m.handshaking.Load() { // it has ended meanwhile
+	if !m.handshaking.Load() { // the handshake has ended meanwhile
 		m.releaseSlot()
 	}
 }
@@ -98,7 +108,9 @@ func (m *meter) record(cost time.Duration) {
 	m.spent += cost
 }
 
-// releaseSlot must precede any wait for the client, which could otherwise block all handshakes.
+// releaseSlot returns the connection's slot, if it has one, and charges the time for which it was
+// held. Call it before any wait for the client. Otherwise a silent client could block all
+// handshakes.
 func (m *meter) releaseSlot() {
 	taken := m.slotTaken.Swap(nil)
 	if taken == nil {

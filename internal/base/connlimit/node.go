@@ -19,9 +19,13 @@ const (
 	peerConnections = 500
 	// maxUntrusted limits the unauthenticated connections of a port, and so their memory.
 	maxUntrusted = 4096
-	// apiCPU and otherCPU are the shares of all processors for unauthenticated work on a port. Each port
-	// has two such budgets, which leaves a node more than half.
-	apiCPU, otherCPU = 1.0 / 8, 1.0 / 32
+	// maxSmallPool limits the connections of the peer port, and those of the metrics port.
+	maxSmallPool = 4096
+	// apiCPU is the share of all processors for unauthenticated work on the API port, and otherCPU the
+	// share on each other port. A port has one budget for known addresses and one for the rest.
+	// Together they leave the node more than half of its processors.
+	apiCPU   = 1.0 / 8
+	otherCPU = 1.0 / 32
 	// memberCPU is the share for the members' addresses on the peer port. It must cover all their retries on
 	// a slow node, or handshakes that have timed out would crowd out the new ones, and prevent an election.
 	memberCPU = 1.0 / 8
@@ -64,7 +68,7 @@ type Limiter struct {
 // New returns a limiter, or an error if its metrics cannot be registered.
 func New(cfg Config) (*Limiter, error) {
 	limit := cmp.Or(cfg.Descriptors, maxDescriptors)
-	reserved := limit / 4
+	reserved := limit / 4 // for files and outgoing connections
 	pool := func(port Port, l limits) *Pool {
 		l.perAddress = min(l.perAddress, shareOf(l.total))
 		if cfg.authenticates(port) {
@@ -74,16 +78,40 @@ func New(cfg Config) (*Limiter, error) {
 		}
 		return newPool(l, cfg.Logger)
 	}
-	peer := pool(Peer, limits{total: min(limit/4, 4096), perAddress: peerConnections, cpu: otherCPU, knownCPU: memberCPU})
-	metrics := pool(Metrics, limits{total: min(limit/16, 4096), perAddress: cfg.PerClient, cpu: otherCPU})
-	client := pool(API, limits{total: limit - reserved - peer.total - metrics.total, perAddress: cfg.PerClient, cpu: apiCPU})
-	cfg.Logger.Info("connection limits", "file_descriptors", limit, "client", client.total, "client_per_address", client.perAddress, "peer", peer.total, "metrics", metrics.total)
+
+	peer := pool(Peer, limits{
+		total:      min(limit/4, maxSmallPool),
+		perAddress: peerConnections,
+		cpu:        otherCPU,
+		knownCPU:   memberCPU,
+	})
+
+	metrics := pool(Metrics, limits{total: min(limit/16, maxSmallPool), perAddress: cfg.PerClient, cpu: otherCPU})
+	client := pool(API, limits{
+		total:      limit - reserved - peer.total - metrics.total,
+		perAddress: cfg.PerClient,
+		cpu:        apiCPU,
+	})
+
+	cfg.Logger.Info("connection limits",
+		"file_descriptors", limit,
+		"client", client.total,
+		"client_per_address", client.perAddress,
+		"peer", peer.total,
+		"metrics", metrics.total)
+
 	if limit < minDescriptors {
-		cfg.Logger.Warn("the file descriptor limit is too low: raise it (ulimit -Hn)", "limit", limit, "minimum", minDescriptors)
+		cfg.Logger.Warn("the file descriptor limit is too low: raise it (ulimit -Hn)",
+			"limit", limit, "minimum", minDescriptors)
 	}
+
 	l := &Limiter{pools: map[Port]*Pool{API: client, Peer: peer, Metrics: metrics}}
 	r := cfg.Registry
-	return l, errors.Join(client.register(r, API, "client"), peer.register(r, Peer, "peer"), metrics.register(r, Metrics, "metrics"))
+	return l, errors.Join(
+		client.register(r, API, "client"),
+		peer.register(r, Peer, "peer"),
+		metrics.register(r, Metrics, "metrics"),
+	)
 }
 
 // Limit returns a listener that accepts from ln within the limits of port.
@@ -102,16 +130,27 @@ func (p *Pool) register(registry prometheus.Registerer, port Port, pool string) 
 		opts := prometheus.GaugeOpts{Name: name, Help: help, ConstLabels: prometheus.Labels{"pool": pool}}
 		return registry.Register(prometheus.NewGaugeFunc(opts, func() float64 { return float64(value()) }))
 	}
+
 	rejected := prometheus.NewCounterFunc(prometheus.CounterOpts{
-		Name:        "leasenode_connections_rejected_total",
-		Help:        "Connections rejected or evicted by a per-address, per-identity or total limit, by port (peer, api or metrics).",
+		Name: "leasenode_connections_rejected_total",
+		Help: "Connections rejected or evicted by a per-address, per-identity or total limit, " +
+			"by port (peer, api or metrics).",
 		ConstLabels: prometheus.Labels{"port": string(port)},
 	}, func() float64 { return float64(p.rejected.Load()) })
+
 	queued := func() int { return p.knownBudget.queued() + p.unknownBudget.queued() }
 	return errors.Join(
 		gauge("leasenode_connections", "Open incoming connections, by pool (client, peer or metrics).", p.open),
-		gauge("leasenode_max_connections", "Limit of incoming connections, derived from the file descriptor limit, by pool.", func() int { return p.total }),
-		gauge("leasenode_unauthenticated_waiting", "Handshakes, reads, writes and denials that are waiting for CPU time, by pool.", queued),
+		gauge(
+			"leasenode_max_connections",
+			"Limit of incoming connections, derived from the file descriptor limit, by pool.",
+			func() int { return p.total },
+		),
+		gauge(
+			"leasenode_unauthenticated_waiting",
+			"Handshakes, reads, writes and denials that are waiting for CPU time, by pool.",
+			queued,
+		),
 		registry.Register(rejected),
 	)
 }

@@ -39,10 +39,10 @@ type Logger interface {
 type state int
 
 const (
-	closed state = iota
-	evictable
-	protected
-	lingering // rejected or evicted, and about to be closed
+	closed    state = iota // not counted
+	evictable              // may be closed to admit a new connection
+	protected              // keeps its place
+	lingering              // rejected or evicted, and about to be closed
 )
 
 // counts has the number of connections in each state.
@@ -63,7 +63,9 @@ type source struct {
 	evictable list.List // of *Conn, oldest first
 }
 
-// Pool limits the incoming connections of a port. It is safe for concurrent use.
+// Pool limits the incoming connections of a port, in total and for each address. When a new
+// connection exceeds a limit, the pool evicts an old one that is not trusted. It rejects the new
+// one only if it finds none. It is safe for concurrent use.
 type Pool struct {
 	limits
 	// known has the addresses at which a caller was trusted. They have their own budget, so that no number
@@ -91,9 +93,14 @@ func shareOf[T int | float64 | time.Duration](limit T) T { return limit - limit/
 
 func newPool(limits limits, logger Logger) *Pool {
 	p := &Pool{
-		limits: limits, logger: logger, warn: rate.Sometimes{Interval: 10 * time.Second},
-		sources: map[string]*source{}, candidates: map[*source]struct{}{}, identities: map[identityAt]int{},
+		limits:     limits,
+		logger:     logger,
+		warn:       rate.Sometimes{Interval: 10 * time.Second},
+		sources:    map[string]*source{},
+		candidates: map[*source]struct{}{},
+		identities: map[identityAt]int{},
 	}
+
 	p.known, _ = lru.New[string, struct{}](maxAddresses) // fails only for a size below 1
 	if limits.cpu > 0 {
 		processors := runtime.GOMAXPROCS(0)
@@ -115,6 +122,7 @@ func (p *Pool) budgetFor(address string) *budget {
 func (p *Pool) add(c *Conn, host string) (excess *Conn) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	if p.sources[host] == nil {
 		p.sources[host] = &source{host: host}
 	}
@@ -124,26 +132,30 @@ func (p *Pool) add(c *Conn, host string) (excess *Conn) {
 	} else {
 		p.moveLocked(c, protected)
 	}
+
 	excess = p.excessLocked(c)
-	switch {
-	case excess == nil:
-	case p.mayLingerLocked(excess.source):
+	if excess == nil {
+		return nil
+	}
+	if p.mayLingerLocked(excess.source) {
 		p.moveLocked(excess, lingering)
-	default:
+	} else {
 		p.moveLocked(excess, closed)
 	}
 	return excess
 }
 
-// excessLocked chooses the oldest evictable connection of an address that has many, or else the newcomer.
+// excessLocked returns the connection to close after newcomer was added, or nil if no limit is
+// exceeded. It prefers the oldest evictable connection of an address that has many.
 func (p *Pool) excessLocked(newcomer *Conn) *Conn {
 	from := newcomer.source
-	switch {
-	case from.counts.admitted() > p.perAddress:
-	case p.counts.open() > p.total, p.counts[evictable] > p.maxEvictable:
-		from = p.largestLocked(from)
-	default:
+	addressExceeded := from.counts.admitted() > p.perAddress
+	poolExceeded := p.counts.open() > p.total || p.counts[evictable] > p.maxEvictable
+	if !addressExceeded && !poolExceeded {
 		return nil
+	}
+	if !addressExceeded {
+		from = p.largestLocked(from)
 	}
 	if oldest := from.evictable.Front(); oldest != nil {
 		return oldest.Value.(*Conn)
@@ -151,9 +163,11 @@ func (p *Pool) excessLocked(newcomer *Conn) *Conn {
 	return newcomer
 }
 
-// largestLocked returns the source with the most evictable connections among own and a random sample. It prefers others.
+// largestLocked returns the source with the most evictable connections, among own and a random
+// sample of others. In a tie, it prefers another source to own.
 func (p *Pool) largestLocked(own *source) *source {
-	largest, sampled := own, 0
+	largest := own
+	sampled := 0
 	for s := range p.candidates {
 		if s != own && s.evictable.Len() >= largest.evictable.Len() {
 			largest = s
@@ -166,11 +180,13 @@ func (p *Pool) largestLocked(own *source) *source {
 	return largest
 }
 
-// mayLingerLocked reports whether descriptors are plentiful.
+// mayLingerLocked reports whether there are enough file descriptors to keep a rejected connection
+// of s open for [rejectionTime].
 func (p *Pool) mayLingerLocked(s *source) bool {
 	return p.counts.open() <= p.total/2 && p.counts[lingering] < maxLingering && s.counts[lingering] < p.perAddress
 }
 
+// moveLocked changes the state of c, and updates the counts and lists that depend on it.
 func (p *Pool) moveLocked(c *Conn, to state) {
 	s := c.source
 	if c.state == evictable {
@@ -180,6 +196,7 @@ func (p *Pool) moveLocked(c *Conn, to state) {
 		c.place = s.evictable.PushBack(c)
 		p.candidates[s] = struct{}{}
 	}
+
 	p.counts.move(c.state, to)
 	s.counts.move(c.state, to)
 	c.state = to
@@ -195,7 +212,8 @@ func (p *Pool) moveLocked(c *Conn, to state) {
 func (p *Pool) protect(c *Conn) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if c.state == closed || c.state == lingering && c.source.counts.admitted() >= p.perAddress {
+	placeTaken := c.state == lingering && c.source.counts.admitted() >= p.perAddress
+	if c.state == closed || placeTaken {
 		return false
 	}
 	p.moveLocked(c, protected)
@@ -206,12 +224,14 @@ func (p *Pool) protect(c *Conn) bool {
 func (p *Pool) remove(c *Conn) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	if c.state != closed {
 		p.moveLocked(c, closed)
 	}
 	if c.identity == "" {
 		return
 	}
+
 	for _, key := range []identityAt{{c.identity, c.source.host}, {identity: c.identity}} {
 		p.identities[key]--
 		if p.identities[key] == 0 {
@@ -224,7 +244,8 @@ func (p *Pool) remove(c *Conn) {
 func (p *Pool) admitIdentity(c *Conn, identity string) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	here, anywhere := identityAt{identity, c.source.host}, identityAt{identity: identity}
+	here := identityAt{identity, c.source.host}
+	anywhere := identityAt{identity: identity}
 	if c.state == closed || p.identities[here] >= shareOf(p.perAddress) || p.identities[anywhere] >= shareOf(p.total) {
 		return false
 	}

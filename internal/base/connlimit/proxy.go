@@ -32,7 +32,9 @@ type Proxy struct {
 // NewProxy divides the descriptors. It reserves about a tenth for files, the cluster, callbacks and health checks.
 func NewProxy(cfg ProxyConfig) Proxy {
 	limit := cmp.Or(cfg.Descriptors, maxDescriptors)
-	clients, metrics := limit/16*7, min(limit/32, maxUntrusted)
+	// Incoming connections get 7/16 of the descriptors, and the outgoing ones of requests as many again.
+	clients := limit / 16 * 7
+	metrics := min(limit/32, maxUntrusted)
 	forClients := limits{total: clients, perAddress: clients, maxEvictable: clients}
 	if cfg.TLS {
 		forClients.cpu = 1 // in effect, only the slots for handshakes apply
@@ -45,12 +47,15 @@ func NewProxy(cfg ProxyConfig) Proxy {
 // its first request, and protects it from eviction only while it has one.
 func TrackRequests(conn net.Conn, state http.ConnState) {
 	TrackHandshake(conn, state)
-	switch c := Of(conn); {
-	case c == nil:
-	case state == http.StateActive:
+	c := Of(conn)
+	if c == nil {
+		return
+	}
+	switch state {
+	case http.StateActive:
 		c.endCharges()
 		c.protect()
-	case state == http.StateIdle:
+	case http.StateIdle:
 		c.pool.unprotect(c)
 	}
 }

@@ -14,7 +14,8 @@ import (
 	"strings"
 )
 
-// Header holds the marker.
+// Header holds the marker as five fields, separated by spaces: the nonce, the request's digest, the
+// signature, the escaped key and the address.
 const Header = "Leasenode-Forwarded"
 
 // Destination is the lease for which a request is forwarded.
@@ -27,7 +28,10 @@ type Marker struct {
 	// Key and Address are those of the [Destination].
 	Key, Address string
 
-	request, signature string
+	// request is a digest that binds the marker to the method, host and URL of its request.
+	request string
+	// signature is a digest of request and the owner's name: see [Marker.IsFor].
+	signature string
 }
 
 // Mark adds a marker to an outgoing request, whose method, host and URL must be final.

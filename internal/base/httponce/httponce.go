@@ -27,7 +27,9 @@ var ErrMaybeExecuted = errors.New("the request may have been executed")
 // Transport sends each request at most once. It is safe for concurrent use.
 type Transport struct {
 	// http1 is for requests that arrived over HTTP/1, whose handlers may hijack the connection.
-	http1, negotiating *http.Transport
+	http1 *http.Transport
+	// negotiating is for all other requests, and may use HTTP/2.
+	negotiating *http.Transport
 }
 
 // connectedKey is the context key of an atomic.Bool that is set once a request has had a connection.
@@ -42,10 +44,12 @@ func NewTransport(base *http.Transport) Transport {
 	if t.DialContext == nil {
 		t.DialContext = (&net.Dialer{Timeout: 2 * time.Second}).DialContext
 	}
+
 	t.DialContext = dialPeer(t.DialContext)
 	if t.DialTLSContext != nil {
 		t.DialTLSContext = dialPeer(t.DialTLSContext)
 	}
+
 	t.Proxy = preventReplay
 	t.TLSHandshakeTimeout = cmp.Or(t.TLSHandshakeTimeout, 5*time.Second)
 	t.ExpectContinueTimeout = cmp.Or(t.ExpectContinueTimeout, 10*time.Second)
@@ -63,10 +67,12 @@ func NewTransport(base *http.Transport) Transport {
 	return Transport{http1: http1, negotiating: t}
 }
 
-// preventReplay runs before each of a Transport's attempts. When a reused connection fails, the
-// Transport would replay the requests that it considers idempotent.
+// preventReplay fails every attempt to send r after one that has had a connection. When a reused
+// connection fails, http.Transport would otherwise replay the requests that it considers
+// idempotent. It is installed as the Proxy function, because that runs before each attempt.
 func preventReplay(r *http.Request) (*url.URL, error) {
-	if r.Context().Value(connectedKey{}).(*atomic.Bool).Load() {
+	connected := r.Context().Value(connectedKey{}).(*atomic.Bool)
+	if connected.Load() {
 		return nil, errors.New("the connection failed before the response")
 	}
 	return nil, nil
@@ -83,15 +89,18 @@ func (t Transport) Send(ctx context.Context, r *http.Request) (*http.Response, e
 			stream.endWith(info.Conn)
 		}
 	}})
+
 	r = r.WithContext(ctx)
 	if r.ContentLength < 0 && r.Body != nil {
 		stream = newStreamedBody(ctx, r.Body)
 		r.Body = stream
 	}
+
 	via := t.negotiating
 	if r.ProtoMajor == 1 {
 		via = t.http1
 	}
+
 	response, err := via.RoundTrip(r)
 	if err != nil && connected.Load() {
 		return nil, fmt.Errorf("%w: %w", ErrMaybeExecuted, err)
@@ -115,6 +124,7 @@ func dialPeer(dial dialFunc) dialFunc {
 		if err != nil {
 			return nil, err
 		}
+
 		if secure, ok := conn.(*tls.Conn); ok {
 			if err := secure.HandshakeContext(ctx); err != nil {
 				_ = conn.Close()
@@ -128,8 +138,9 @@ func dialPeer(dial dialFunc) dialFunc {
 	}
 }
 
-// peerConn leaves it to reads to report that the peer has closed the connection. An owner that
-// rejects an upload does that, and the Transport would prefer the failed write to the response.
+// peerConn is an outgoing connection that hides failed writes after the peer has closed it. The
+// next read reports the closure instead. A server that rejects an upload responds and then closes
+// the connection, and http.Transport would return the write error instead of that response.
 type peerConn struct {
 	net.Conn
 	closed atomic.Bool
@@ -156,11 +167,13 @@ func (c *peerConn) CloseWrite() error { return CloseWrite(c.Conn) }
 
 // Body lends a request body to the transport, which may read even after RoundTrip returns.
 type Body struct {
-	Source          io.Reader
-	first           sync.Once // a Read or Detach
-	read            bool
-	ended, complete atomic.Bool
-	tooLarge        atomic.Pointer[http.MaxBytesError] // the transport does not always wrap it
+	Source io.Reader
+
+	first    sync.Once                          // run by the first Read or by Detach, whichever comes first
+	read     bool                               // a Read came first
+	ended    atomic.Bool                        // Detach was called
+	complete atomic.Bool                        // Source has returned EOF
+	tooLarge atomic.Pointer[http.MaxBytesError] // the transport does not always wrap it
 }
 
 func (b *Body) Read(p []byte) (int, error) {
@@ -188,7 +201,7 @@ func (b *Body) TooLarge() *http.MaxBytesError { return b.tooLarge.Load() }
 // Detach makes further reads fail, and reports whether there has been one.
 func (b *Body) Detach() bool {
 	b.ended.Store(true)
-	b.first.Do(func() {})
+	b.first.Do(func() {}) // after this, b.read cannot change
 	return b.read
 }
 

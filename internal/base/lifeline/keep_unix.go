@@ -9,7 +9,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// keepOpen gives a connection a second descriptor, which neither Close nor the garbage collector knows.
+// keepOpen keeps conn open until the process exits. It duplicates the file descriptor, and neither
+// Close nor the garbage collector knows the copy.
 func keepOpen(conn *net.UnixConn) error {
 	raw, err := conn.SyscallConn()
 	if err != nil {

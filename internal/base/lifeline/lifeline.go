@@ -68,6 +68,7 @@ func (s *Supervisor) acceptLoop() {
 	}
 }
 
+// watch sends the token to a process, and waits until its exit closes the connection.
 func (s *Supervisor) watch(conn net.Conn) {
 	defer conn.Close()
 	unbind := context.AfterFunc(s.watched, func() { _ = conn.Close() })
@@ -96,11 +97,13 @@ func Connect(address string) (token string, err error) {
 		return "", err
 	}
 	defer conn.Close()
+
 	_ = conn.SetReadDeadline(time.Now().Add(connectTimeout))
 	text := make([]byte, tokenBytes)
 	if _, err := io.ReadFull(conn, text); err != nil {
 		return "", fmt.Errorf("read the token: %w", err)
 	}
+
 	if err := keepOpen(conn.(*net.UnixConn)); err != nil {
 		return "", err
 	}

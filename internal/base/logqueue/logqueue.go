@@ -70,6 +70,7 @@ func (q *queue) flush() {
 	}
 }
 
+// handler is a [slog.Handler] that queues records for target.
 type handler struct {
 	target slog.Handler
 	queue  *queue
@@ -84,7 +85,9 @@ func (h handler) Handle(ctx context.Context, r slog.Record) error {
 	for a := range r.Attrs {
 		size += len(a.Key) + len(a.Value.String())
 	}
-	ctx, r = context.WithoutCancel(ctx), r.Clone()
+	// The record is delivered after this call has returned.
+	ctx = context.WithoutCancel(ctx)
+	r = r.Clone()
 	h.queue.push(&entry{level: r.Level, size: size, deliver: func(dropped int) { h.deliver(ctx, r, dropped) }})
 	return nil
 }
@@ -137,14 +140,18 @@ func newQueue() *queue {
 	return &queue{bytes: map[slog.Level]int{}, newest: map[slog.Level]*entry{}}
 }
 
+// push queues e, or drops it if its level is at the limit. It starts deliverLoop if that is not
+// running.
 func (q *queue) push(e *entry) (queued bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+
 	level := e.level
 	if q.bytes[level] >= maxLevelBytes {
 		q.newest[level].dropped++
 		return false
 	}
+
 	q.entries = append(q.entries, e)
 	q.bytes[level] += e.size
 	q.newest[level] = e
@@ -165,6 +172,7 @@ func (q *queue) deliverLoop() {
 func (q *queue) pop() *entry {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+
 	if len(q.entries) == 0 {
 		close(q.delivery.done)
 		q.entries = nil
@@ -172,8 +180,10 @@ func (q *queue) pop() *entry {
 		clear(q.newest)
 		return nil
 	}
+
 	e := q.entries[0]
-	q.entries[0], q.entries = nil, q.entries[1:]
+	q.entries[0] = nil // so that the entry can be freed
+	q.entries = q.entries[1:]
 	q.bytes[e.level] -= e.size
 	return e
 }

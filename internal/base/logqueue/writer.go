@@ -25,7 +25,11 @@ func NewWriter(target io.Writer, report func(dropped int)) *Writer {
 // Write implements [io.Writer].
 func (w *Writer) Write(p []byte) (int, error) {
 	line := bytes.Clone(p)
-	if !w.queue.push(&entry{size: recordBytes + len(line), deliver: func(dropped int) { w.deliver(line, dropped) }}) {
+	queued := w.queue.push(&entry{
+		size:    recordBytes + len(line),
+		deliver: func(dropped int) { w.deliver(line, dropped) },
+	})
+	if !queued {
 		w.dropped.Add(1)
 	}
 	return len(p), nil

@@ -16,6 +16,7 @@ func Watch(ctx context.Context, fd uintptr) (context.Context, func(), error) {
 	if err != nil {
 		return nil, nil, fmt.Errorf("open the pipe to the parent process: %w", err)
 	}
+
 	ctx, cancel := context.WithCancelCause(ctx)
 	watched := make(chan struct{})
 	go func() {
@@ -24,5 +25,9 @@ func Watch(ctx context.Context, fd uintptr) (context.Context, func(), error) {
 		_, _ = pipe.Read(make([]byte, 1))
 		cancel(ErrParentGone)
 	}()
-	return ctx, func() { _ = pipe.Close(); <-watched }, nil
+
+	return ctx, func() {
+		_ = pipe.Close()
+		<-watched
+	}, nil
 }

@@ -68,11 +68,15 @@ func (p *Block) Row(n int) (int, error) {
 // Close releases the block.
 func (p *Block) Close() error { return p.guard.Close() }
 
-// free probes by dialing. A listening socket could briefly survive in a concurrently forked child,
-// and block the port's next user.
+// free reports whether nothing listens on port. It dials instead of listening, because a listening
+// socket could briefly survive in a concurrently forked child, and block the port's next user.
 func free(port int) bool {
 	conn, err := net.DialTimeout("tcp", Addr(port), time.Second)
-	return err != nil || conn.Close() != nil
+	if err != nil {
+		return true
+	}
+	err = conn.Close()
+	return err != nil
 }
 
 // Addr returns the address of a port.

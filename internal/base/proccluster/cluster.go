@@ -45,6 +45,7 @@ func (c Cluster) Await(ctx context.Context, check func(context.Context) error) e
 	defer wg.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+
 	for _, p := range c.started() {
 		wg.Go(func() {
 			select {
@@ -54,6 +55,7 @@ func (c Cluster) Await(ctx context.Context, check func(context.Context) error) e
 			}
 		})
 	}
+
 	for {
 		err := check(ctx)
 		if err == nil {

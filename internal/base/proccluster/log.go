@@ -27,10 +27,12 @@ func (p *Process) output(limit int64) string {
 		return err.Error()
 	}
 	defer func() { _ = log.Close() }()
+
 	start := p.logStart.Load()
 	if info, err := log.Stat(); err == nil {
 		start = max(start, info.Size()-limit)
 	}
+
 	text, err := io.ReadAll(io.NewSectionReader(log, start, limit))
 	if err != nil {
 		return err.Error()
@@ -56,10 +58,12 @@ func (p *Process) RotateLog(maxBytes int64) error {
 		return fmt.Errorf("rotate the log of %s: %w", p.command.Name, err)
 	}
 	defer func() { _ = log.Close() }()
+
 	info, err := log.Stat()
 	if err != nil || info.Size() <= maxBytes {
 		return err
 	}
+
 	if err := copyEnd(log, info.Size()-maxBytes, p.command.Log+".1"); err != nil {
 		return fmt.Errorf("rotate the log of %s: %w", p.command.Name, err)
 	}
@@ -76,8 +80,11 @@ func copyEnd(log *os.File, start int64, path string) error {
 	if err != nil {
 		return err
 	}
-	from := bufio.NewReader(io.NewSectionReader(log, start-1, 1<<62))
-	if _, err := from.ReadSlice('\n'); err != nil && !errors.Is(err, bufio.ErrBufferFull) && !errors.Is(err, io.EOF) {
+	// Skip the rest of the line that contains the byte before start.
+	const unlimited = 1 << 62
+	from := bufio.NewReader(io.NewSectionReader(log, start-1, unlimited))
+	_, err = from.ReadSlice('\n')
+	if err != nil && !errors.Is(err, bufio.ErrBufferFull) && !errors.Is(err, io.EOF) {
 		return errors.Join(err, to.Close())
 	}
 	_, err = io.Copy(to, from)

@@ -51,10 +51,12 @@ func Start(c Command) (*Process, error) {
 		return nil, fmt.Errorf("open the log of %s: %w", c.Name, err)
 	}
 	defer func() { _ = log.Close() }() // the process has its own descriptor
+
 	end, err := log.Seek(0, io.SeekEnd)
 	if err != nil {
 		return nil, fmt.Errorf("open the log of %s: %w", c.Name, err)
 	}
+
 	cmd := exec.Command(c.Path, c.Args...)
 	cmd.Dir = c.Dir
 	cmd.Stdout = log
@@ -65,6 +67,7 @@ func Start(c Command) (*Process, error) {
 	if c.Stdout != nil {
 		cmd.Stdout = c.Stdout
 	}
+
 	cmd.Env = withoutFlags(c.Env)
 	cmd.SysProcAttr = attributes()
 	p := &Process{command: c, cmd: cmd, done: make(chan struct{})}
@@ -83,12 +86,14 @@ func (p *Process) start() error {
 	case err != nil:
 		return err
 	}
+
 	err = p.cmd.Start()
 	parent.Started()
 	if err != nil {
 		parent.Close()
 		return err
 	}
+
 	go func() {
 		_ = p.cmd.Wait() // its result is in the process state
 		parent.Close()
@@ -160,11 +165,15 @@ func (p *Process) Stop(timeout time.Duration) error {
 	}
 	timer := time.NewTimer(timeout)
 	defer timer.Stop()
+
 	select {
 	case <-p.done:
 		return nil
 	case <-timer.C:
-		return errors.Join(fmt.Errorf("%s did not stop within %v and was killed; see %s", p.command.Name, timeout, p.command.Log), p.Kill())
+		timedOut := fmt.Errorf("%s did not stop within %v and was killed; see %s",
+			p.command.Name, timeout, p.command.Log)
+		killErr := p.Kill()
+		return errors.Join(timedOut, killErr)
 	}
 }
 
@@ -178,12 +187,14 @@ func (p *Process) ExitReason() string {
 	if status, ok := state.Sys().(syscall.WaitStatus); ok && status.Signaled() {
 		return state.String()
 	}
+
 	last := ""
 	for line := range strings.Lines(p.output(maxErrorBytes)) {
 		if isError(line) {
 			last = line
 		}
 	}
+
 	if last != "" {
 		return state.String() + "; last logged error: " + strings.TrimSuffix(last, "\n")
 	}
@@ -205,19 +216,11 @@ func isError(line string) bool {
 func (p *Process) Tree() (all, leaves []*os.Process) {
 	all = []*os.Process{p.cmd.Process}
 	for i := 0; i < len(all); i++ {
-		var children []byte // none if the process has exited
-		lists, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/children", all[i].Pid))
-		for _, list := range lists {
-			some, _ := os.ReadFile(list)
-			children = append(children, some...)
-		}
-		if lists == nil {
-			children, _ = exec.Command("pgrep", "-P", strconv.Itoa(all[i].Pid)).Output()
-		}
+		children := childPIDs(all[i].Pid)
 		if len(children) == 0 {
 			leaves = append(leaves, all[i])
 		}
-		for field := range strings.FieldsSeq(string(children)) {
+		for field := range strings.FieldsSeq(children) {
 			pid, _ := strconv.Atoi(field)
 			if child, err := os.FindProcess(pid); err == nil {
 				all = append(all, child)
@@ -225,4 +228,21 @@ func (p *Process) Tree() (all, leaves []*os.Process) {
 		}
 	}
 	return all, leaves
+}
+
+// childPIDs returns the IDs of a process's children, separated by white space. It returns none if
+// the process has exited.
+func childPIDs(pid int) string {
+	lists, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/children", pid))
+	if lists == nil {
+		children, _ := exec.Command("pgrep", "-P", strconv.Itoa(pid)).Output()
+		return string(children)
+	}
+
+	var children []byte
+	for _, list := range lists {
+		ofThread, _ := os.ReadFile(list)
+		children = append(children, ofThread...)
+	}
+	return string(children)
 }

@@ -93,9 +93,11 @@ func ShellWord(s string) string {
 	if allVisible(s) {
 		return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'"
 	}
+
 	var b strings.Builder
 	for i, r := range s {
-		switch size := utf8.RuneLen(r); {
+		size := utf8.RuneLen(r)
+		switch {
 		case r == '\'' || r == '\\':
 			b.WriteString(`\` + string(r))
 		case r == utf8.RuneError && startsInvalid(s[i:]):

@@ -20,7 +20,12 @@ func (c chain) verify(authorities *x509.CertPool) error {
 	for _, certificate := range c.certificates[1:] {
 		intermediates.AddCert(certificate)
 	}
-	_, err := c.certificates[0].Verify(x509.VerifyOptions{Roots: authorities, Intermediates: intermediates, KeyUsages: []x509.ExtKeyUsage{c.usage}, CurrentTime: c.presented})
+	_, err := c.certificates[0].Verify(x509.VerifyOptions{
+		Roots:         authorities,
+		Intermediates: intermediates,
+		KeyUsages:     []x509.ExtKeyUsage{c.usage},
+		CurrentTime:   c.presented,
+	})
 	return err
 }
 
@@ -77,6 +82,7 @@ func (s *Source) CloseRevoked(ctx context.Context, closed func(connections int))
 			return
 		case <-ticker.C:
 		}
+
 		authorities := s.latest().authorities
 		n := 0
 		for _, tracked := range s.takeUnchecked(authorities) {
@@ -85,6 +91,7 @@ func (s *Source) CloseRevoked(ctx context.Context, closed func(connections int))
 				n++
 			}
 		}
+
 		if n > 0 {
 			closed(n)
 		}

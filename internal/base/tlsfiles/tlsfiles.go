@@ -39,7 +39,11 @@ func (f Files) Set() bool { return f != Files{} }
 func (f Files) Validate(prefix string) error {
 	for _, file := range []struct{ field, path string }{{"cert", f.Cert}, {"key", f.Key}, {"ca", f.CA}} {
 		if f.Set() && file.path == "" {
-			return &lease.InvalidError{Field: prefix + file.field, Problem: "is empty", Limit: fmt.Sprintf("set: %[1]scert, %[1]skey and %[1]sca are required together", prefix)}
+			return &lease.InvalidError{
+				Field:   prefix + file.field,
+				Problem: "is empty",
+				Limit:   fmt.Sprintf("set: %[1]scert, %[1]skey and %[1]sca are required together", prefix),
+			}
 		}
 	}
 	return nil
@@ -51,7 +55,11 @@ func (f Files) ValidateClient(prefix string, token bool) error {
 		return f.Validate(prefix)
 	}
 	if !token {
-		return &lease.InvalidError{Field: prefix + "cert", Problem: "is empty", Limit: "set, with " + prefix + "key, unless the client has a token"}
+		return &lease.InvalidError{
+			Field:   prefix + "cert",
+			Problem: "is empty",
+			Limit:   "set, with " + prefix + "key, unless the client has a token",
+		}
 	}
 	return nil
 }
@@ -66,9 +74,9 @@ type Source struct {
 	failed func(error)
 
 	mu      sync.Mutex
-	checked time.Time
-	seen    [3]stamp
-	stale   bool // the last read failed
+	checked time.Time // when the files were last checked for changes
+	seen    [3]stamp  // of the certificate, key and CA files at that time
+	stale   bool      // the last read failed
 	current material
 	conns   map[connID]*revocableConn
 }
@@ -93,7 +101,8 @@ func Open(files Files, failed func(error)) (*Source, error) {
 	if s.failed == nil {
 		s.failed = func(error) {}
 	}
-	s.seen, s.checked = s.stamps(), time.Now()
+	s.seen = s.stamps()
+	s.checked = time.Now()
 	var err error
 	s.current, err = read(files)
 	return s, err
@@ -111,12 +120,15 @@ func read(files Files) (material, error) {
 		}
 		return material{}, fmt.Errorf("load certificate %s with key %s: %w", files.Cert, files.Key, err)
 	}
+
 	text, err := os.ReadFile(files.CA)
 	if err != nil {
 		return material{}, err
 	}
+
 	authorities := x509.NewCertPool()
-	if !authorities.AppendCertsFromPEM(text) {
+	found := authorities.AppendCertsFromPEM(text)
+	if !found {
 		return material{}, fmt.Errorf("%s contains no PEM CA certificate", files.CA)
 	}
 	if !wholePEM(text) {
@@ -136,26 +148,32 @@ func expiry(own tls.Certificate, bundle []byte) (all, ca time.Time) {
 	var lastRoot time.Time
 	for block, rest := pem.Decode(bundle); block != nil; block, rest = pem.Decode(rest) {
 		if root, err := x509.ParseCertificate(block.Bytes); err == nil {
-			roots, lastRoot = append(roots, root), later(lastRoot, root.NotAfter)
+			roots = append(roots, root)
+			lastRoot = later(lastRoot, root.NotAfter)
 		}
 	}
-	chain := lastRoot
+
+	// Walk from the leaf through its intermediates. Each root that has signed one of them completes a
+	// chain, which lasts until that root or an intermediate so far expires. The longest-lasting chain
+	// counts.
+	chainExpires := lastRoot
 	for i, der := range own.Certificate {
 		certificate, err := x509.ParseCertificate(der)
 		if err != nil {
 			break
 		}
 		if i > 0 {
-			chain = earlier(chain, certificate.NotAfter)
+			chainExpires = earlier(chainExpires, certificate.NotAfter)
 		}
 		for _, root := range roots {
 			if certificate.CheckSignatureFrom(root) == nil {
-				ca = later(ca, earlier(chain, root.NotAfter))
+				ca = later(ca, earlier(chainExpires, root.NotAfter))
 			}
 		}
 	}
+
 	if ca.IsZero() { // the bundle is only for the other side's certificates
-		ca = chain
+		ca = chainExpires
 	}
 	return earlier(own.Leaf.NotAfter, ca), ca
 }
@@ -187,6 +205,7 @@ func (s *Source) stamps() [3]stamp {
 func (s *Source) latest() material {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if time.Since(s.checked) < checkInterval {
 		return s.current
 	}
@@ -248,27 +267,41 @@ func (s *Source) Server(anonymous func() bool, protocols ...string) *tls.Config 
 			if anonymous != nil && anonymous() {
 				auth = tls.VerifyClientCertIfGiven
 			}
+
 			return &tls.Config{
-				MinVersion: tls.VersionTLS13, NextProtos: protocols,
-				Certificates: []tls.Certificate{m.certificate}, ClientCAs: m.authorities, ClientAuth: auth,
+				MinVersion:   tls.VersionTLS13,
+				NextProtos:   protocols,
+				Certificates: []tls.Certificate{m.certificate},
+				ClientCAs:    m.authorities,
+				ClientAuth:   auth,
 				VerifyConnection: func(state tls.ConnectionState) error {
-					presented, latest := chain{state.PeerCertificates, x509.ExtKeyUsageClientAuth, time.Now()}, s.latest().authorities
-					s.record(hello.Conn, presented, latest)
-					if latest != m.authorities && len(presented.certificates) > 0 { // the CAs changed during the handshake
-						return presented.verify(latest)
-					}
-					return nil
+					return s.recheckClient(hello.Conn, state, m.authorities)
 				},
 			}, nil
 		},
 	}
 }
 
+// recheckClient runs at the end of a handshake that has verified the client against the CAs in
+// used. It records the client's chain for [Source.CloseRevoked], and verifies it again if the CAs
+// have changed during the handshake.
+func (s *Source) recheckClient(conn net.Conn, state tls.ConnectionState, used *x509.CertPool) error {
+	presented := chain{state.PeerCertificates, x509.ExtKeyUsageClientAuth, time.Now()}
+	latest := s.latest().authorities
+	s.record(conn, presented, latest)
+	if latest != used && len(presented.certificates) > 0 {
+		return presented.verify(latest)
+	}
+	return nil
+}
+
 // PublicServer returns a server configuration that picks up reloads, and requests no client certificate.
 func (s *Source) PublicServer() *tls.Config {
 	return &tls.Config{
-		MinVersion:     tls.VersionTLS13,
-		GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return new(s.latest().certificate), nil },
+		MinVersion: tls.VersionTLS13,
+		GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) {
+			return new(s.latest().certificate), nil
+		},
 	}
 }
 

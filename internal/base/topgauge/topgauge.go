@@ -32,7 +32,8 @@ func (c *collector) Collect(to chan<- prometheus.Metric) {
 	})
 	for _, label := range labels[:min(len(labels), MaxSeries)] {
 		// A label that is not valid UTF-8 must not fail the scrape.
-		if m, err := prometheus.NewConstMetric(c.desc, prometheus.GaugeValue, float64(values[label]), label); err == nil {
+		m, err := prometheus.NewConstMetric(c.desc, prometheus.GaugeValue, float64(values[label]), label)
+		if err == nil {
 			to <- m
 		}
 	}

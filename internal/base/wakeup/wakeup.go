@@ -21,5 +21,7 @@ func Next(interval time.Duration) <-chan time.Time { return time.After(Delay(tim
 // The wall clock sets only the phase: the delay is always 0.1 to 1.1 intervals. The minimum keeps a loop
 // that woke slightly early from running twice.
 func Delay(now time.Time, interval time.Duration) time.Duration {
-	return now.Add(interval / 10).Truncate(interval).Add(interval).Sub(now)
+	earliest := now.Add(interval / 10)
+	next := earliest.Truncate(interval).Add(interval)
+	return next.Sub(now)
 }
