@@ -28,13 +28,22 @@ func clusterOption(options []grpc.CallOption) *ClusterOption {
 }
 
 // exchangeClusterID is a client interceptor that implements [ClusterOption] for unary calls.
-func exchangeClusterID(ctx context.Context, method string, req, reply any, conn *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+func exchangeClusterID(
+	ctx context.Context,
+	method string,
+	req, reply any,
+	conn *grpc.ClientConn,
+	invoke grpc.UnaryInvoker,
+	opts ...grpc.CallOption,
+) error {
 	cluster := clusterOption(opts)
 	if cluster == nil {
 		return invoke(ctx, method, req, reply, conn, opts...)
 	}
 	var header metadata.MD
-	err := invoke(wire.WithClusterID(ctx, cluster.Expected), method, req, reply, conn, append(opts, grpc.Header(&header))...)
+	ctx = wire.WithClusterID(ctx, cluster.Expected)
+	opts = append(opts, grpc.Header(&header))
+	err := invoke(ctx, method, req, reply, conn, opts...)
 	cluster.Actual = wire.ClusterIDOf(header)
 	return err
 }

@@ -21,7 +21,8 @@ import (
 // LeaseService, rejected a call stream as unimplemented or as one too many.
 const unaryPeriod = time.Minute
 
-// Conn is a connection to one server. It is safe for concurrent use.
+// Conn is a connection to one server. It sends calls on a shared call stream where it can, and as
+// ordinary unary calls otherwise. It is safe for concurrent use.
 type Conn struct {
 	conn *grpc.ClientConn
 	// streams counts the streams that have not ended.
@@ -50,28 +51,38 @@ func (c *Conn) Close() error {
 }
 
 // NewStream implements [grpc.ClientConnInterface].
-func (c *Conn) NewStream(ctx context.Context, desc *grpc.StreamDesc, method string, options ...grpc.CallOption) (grpc.ClientStream, error) {
+func (c *Conn) NewStream(
+	ctx context.Context,
+	desc *grpc.StreamDesc,
+	method string,
+	options ...grpc.CallOption,
+) (grpc.ClientStream, error) {
 	return c.conn.NewStream(ctx, desc, method, options...)
 }
 
 // Invoke implements [grpc.ClientConnInterface].
 func (c *Conn) Invoke(ctx context.Context, name string, request, response any, options ...grpc.CallOption) error {
-	method, message, ok := methodOf(name, request)
+	unary := func() error { return c.conn.Invoke(ctx, name, request, response, options...) }
+	method, message, streamable := methodOf(name, request)
 	into, decodes := response.(proto.Message)
-	if !ok || !decodes || slices.ContainsFunc(options, needsUnary) {
-		return c.conn.Invoke(ctx, name, request, response, options...)
+	if !streamable || !decodes || slices.ContainsFunc(options, needsUnary) {
+		return unary()
 	}
+
 	s, err := c.invokeOnStream(ctx, method, message, into, clusterOption(options))
-	// A stream has the token with which it was opened. A unary call sends the current one, and
-	// gets the details that the calls of a denied stream lack.
 	code := status.Code(err)
-	if code == codes.Unauthenticated {
-		return s.retryUnauthenticated(ctx, func() error { return c.conn.Invoke(ctx, name, request, response, options...) })
+	switch {
+	case code == codes.Unauthenticated:
+		// A stream keeps the token with which it was opened. A unary call sends the current one.
+		return s.retryUnauthenticated(ctx, unary)
+	case errors.Is(err, errNoStreams):
+		return unary()
+	case code == codes.PermissionDenied && !wire.IsServerStatus(err):
+		// The whole stream was denied, so the error has no details. A unary call gets them.
+		return unary()
+	default:
+		return err
 	}
-	if errors.Is(err, errNoStreams) || code == codes.PermissionDenied && !wire.IsServerStatus(err) {
-		return c.conn.Invoke(ctx, name, request, response, options...)
-	}
-	return err
 }
 
 // needsUnary reports whether option has no effect on a stream, so that the call must be unary.
@@ -86,7 +97,12 @@ func needsUnary(option grpc.CallOption) bool {
 var errNoStreams = errors.New("the server accepts no call stream")
 
 // invokeOnStream makes a call on a stream, which it returns. cluster may be nil.
-func (c *Conn) invokeOnStream(ctx context.Context, method leasepb.Method, request, response proto.Message, cluster *ClusterOption) (*stream, error) {
+func (c *Conn) invokeOnStream(
+	ctx context.Context,
+	method leasepb.Method,
+	request, response proto.Message,
+	cluster *ClusterOption,
+) (*stream, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, wire.Unsent(status.FromContextError(err).Err())
 	}
@@ -94,23 +110,30 @@ func (c *Conn) invokeOnStream(ctx context.Context, method leasepb.Method, reques
 	if err != nil {
 		return nil, wire.Unsent(status.Errorf(codes.Internal, "encode request: %v", err))
 	}
-	call := &pending{call: leasepb.Call{Method: method, Request: encoded, Flow: []byte(flow.Of(ctx))}, done: make(chan struct{})}
+
+	call := &pending{
+		call: leasepb.Call{Method: method, Request: encoded, Flow: []byte(flow.Of(ctx))},
+		done: make(chan struct{}),
+	}
 	if parent := wire.Traceparent(ctx); parent != "" {
 		call.call.Traceparent = []byte(parent)
 	}
 	if cluster != nil {
 		call.call.ClusterId = []byte(cluster.Expected)
 	}
+
 	call.deadline, _ = ctx.Deadline()
 	s, err := c.enqueue(call)
 	if err != nil {
 		return nil, err
 	}
+
 	select {
 	case <-call.done:
 	case <-ctx.Done():
 		s.abandon(call, ctx.Err())
 	}
+
 	if cluster != nil {
 		cluster.Actual = call.reply.GetClusterId()
 	}
@@ -125,14 +148,21 @@ func (c *Conn) invokeOnStream(ctx context.Context, method leasepb.Method, reques
 func (c *Conn) enqueue(call *pending) (*stream, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	switch {
 	case c.closed:
 		return nil, wire.Unsent(status.Error(codes.Canceled, "the connection is closed"))
 	case time.Now().Before(c.unaryUntil):
 		return nil, errNoStreams
-	case c.stream != nil && c.stream.add(call):
-		return c.stream, nil
 	}
+
+	if c.stream != nil {
+		added := c.stream.add(call)
+		if added {
+			return c.stream, nil
+		}
+	}
+
 	s := newStream(c.detach)
 	s.add(call)
 	c.stream = s

@@ -3,6 +3,7 @@ package callstream
 import (
 	"context"
 	"fmt"
+	"net/http"
 	"sync/atomic"
 
 	"google.golang.org/grpc"
@@ -55,21 +56,28 @@ type deliveryKey struct{}
 
 // markUnsent is a client interceptor that rejects oversized requests and marks the errors of those
 // that reached no handler.
-func markUnsent(ctx context.Context, method string, req, reply any, conn *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+func markUnsent(
+	ctx context.Context,
+	method string,
+	req, reply any,
+	conn *grpc.ClientConn,
+	invoke grpc.UnaryInvoker,
+	opts ...grpc.CallOption,
+) error {
 	if m, ok := req.(proto.Message); ok && proto.Size(m) > wire.MaxRequestBytes {
 		return wire.ErrRequestTooLarge()
 	}
 	d := &delivery{}
 	err := invoke(context.WithValue(ctx, deliveryKey{}, d), method, req, reply, conn, opts...)
-	if err != nil && !d.started.Load() || isProxyRejection(err) {
+	neverStarted := err != nil && !d.started.Load()
+	if neverStarted || isProxyRejection(err) {
 		return wire.Unsent(err)
 	}
 	return err
 }
 
-// isProxyRejection reports whether a proxy, or a server without the method, rejected a call because of
-// its headers. An error about the body is no proof, since a stream's first calls may have been forwarded.
-// Neither is 405, which nginx sends instead of 502 if its error page is a static file.
+// isProxyRejection reports whether a proxy, or a server without the method, rejected a call because
+// of its headers. Such a call has reached no handler.
 func isProxyRejection(err error) bool {
 	if err == nil || wire.IsServerStatus(err) {
 		return false
@@ -77,9 +85,24 @@ func isProxyRejection(err error) bool {
 	st := status.Convert(err)
 	httpStatus := 0
 	if _, err := fmt.Sscanf(st.Message(), wire.HTTPStatusPrefix+"%d", &httpStatus); err == nil {
-		return httpStatus > 400 && httpStatus <= 431 && httpStatus != 405 && httpStatus != 408 && httpStatus != 413
+		return rejectsHeaders(httpStatus)
 	}
-	return st.Code() == codes.Unauthenticated || st.Code() == codes.PermissionDenied || st.Code() == codes.Unimplemented
+	code := st.Code()
+	return code == codes.Unauthenticated || code == codes.PermissionDenied || code == codes.Unimplemented
+}
+
+// rejectsHeaders reports whether an HTTP status proves that a request was rejected for its headers.
+func rejectsHeaders(httpStatus int) bool {
+	switch httpStatus {
+	case http.StatusBadRequest, http.StatusRequestTimeout, http.StatusRequestEntityTooLarge:
+		// These can be about the body, so the first calls of a stream may have been forwarded.
+		return false
+	case http.StatusMethodNotAllowed:
+		// nginx sends this instead of 502 if its error page is a static file.
+		return false
+	default:
+		return httpStatus > http.StatusBadRequest && httpStatus <= http.StatusRequestHeaderFieldsTooLarge
+	}
 }
 
 // deliveryTracker is a [stats.Handler] that updates the [delivery] of each call.

@@ -9,11 +9,18 @@ import (
 	"github.com/leasenode/leasenode/internal/base/flow"
 )
 
-// flowHeader carries the flow of a forwarded unary call.
+// flowHeader names the client (see package flow) on whose behalf a node forwards a unary call.
 const flowHeader = "leasenode-flow-bin"
 
 // sendFlow is a client interceptor. Only the contexts of forwarded calls have a flow.
-func sendFlow(ctx context.Context, method string, req, reply any, conn *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+func sendFlow(
+	ctx context.Context,
+	method string,
+	req, reply any,
+	conn *grpc.ClientConn,
+	invoke grpc.UnaryInvoker,
+	opts ...grpc.CallOption,
+) error {
 	if name := flow.Of(ctx); name != "" {
 		ctx = metadata.AppendToOutgoingContext(ctx, flowHeader, name)
 	}

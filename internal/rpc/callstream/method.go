@@ -14,6 +14,7 @@ func methodOf(name string, request any) (leasepb.Method, proto.Message, bool) {
 	if !ok || proto.Size(m) > wire.MaxStreamCallBytes {
 		return 0, nil, false
 	}
+
 	switch name {
 	case leasepb.LeaseService_Acquire_FullMethodName:
 		r, ok := request.(*leasepb.AcquireRequest)

@@ -175,7 +175,8 @@ func callUntilTimeout(t *testing.T, conn grpc.ClientConnInterface) (notApplied, 
 			_, err := leasepb.NewLeaseServiceClient(conn).Renew(ctx, &leasepb.RenewRequest{Key: key, Owner: strings.Repeat("k", 4000)})
 			mu.Lock()
 			defer mu.Unlock()
-			switch err = wire.FromCall(err, wire.Mutates); {
+			err = wire.FromCall(err, wire.Mutates)
+			switch {
 			case !errors.Is(err, context.DeadlineExceeded):
 				t.Errorf("Renew(%s) = %v, want DeadlineExceeded", key, err)
 			case errors.Is(err, lease.ErrUnavailable):

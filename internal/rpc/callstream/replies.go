@@ -32,7 +32,9 @@ type Unread interface {
 	Message(replies *leasepb.ReplyBatch) any
 }
 
-// replyQueue has the replies that wait to be sent on one stream.
+// replyQueue collects the replies of one stream on the server, and sends them in batches. It
+// reports their size to [Unread], so that the node can limit the memory of a client that does not
+// read.
 type replyQueue struct {
 	wake chan struct{} // has a token when there may be replies
 	// slots has a token for each call from its arrival until its reply is sent: a client that
@@ -58,14 +60,17 @@ func (q *replyQueue) add(reply *leasepb.Reply) {
 	wakeup.Signal(q.wake)
 }
 
-// countLocked returns the delta for unread.
+// countLocked sets counted to the size of the queue, rounded down to countStep, and returns the
+// change. The caller must pass that to count after unlocking.
 func (q *replyQueue) countLocked() int {
-	more := q.bytes/countStep*countStep - q.counted
-	q.counted += more
+	rounded := q.bytes / countStep * countStep
+	more := rounded - q.counted
+	q.counted = rounded
 	return more
 }
 
-// count is called without the lock, since unread may close slow connections.
+// count reports a change to unread. Call it without the lock, because unread may close slow
+// connections.
 func (q *replyQueue) count(more int) {
 	if more != 0 && q.unread != nil {
 		q.unread.Add(more)
@@ -73,7 +78,10 @@ func (q *replyQueue) count(more int) {
 }
 
 // sendLoop sends replies until ctx ends. It leaves the end of the stream to the receiver.
-func (q *replyQueue) sendLoop(ctx context.Context, stream grpc.BidiStreamingServer[leasepb.CallBatch, leasepb.ReplyBatch]) {
+func (q *replyQueue) sendLoop(
+	ctx context.Context,
+	stream grpc.BidiStreamingServer[leasepb.CallBatch, leasepb.ReplyBatch],
+) {
 	for {
 		select {
 		case <-ctx.Done():
@@ -81,9 +89,13 @@ func (q *replyQueue) sendLoop(ctx context.Context, stream grpc.BidiStreamingServ
 		case <-q.wake:
 		}
 		runtime.Gosched() // lets the other calls of the same log entry add their replies
-		for message, bytes := q.next(); message != nil; message, bytes = q.next() {
+		for {
+			message, bytes := q.next()
+			if message == nil {
+				break
+			}
 			replies := len(message.GetReplies())
-			if q.send(stream, message, bytes) != nil {
+			if err := q.send(stream, message, bytes); err != nil {
 				return
 			}
 			for range replies { // do not use message here, so that it can be freed once encoded
@@ -94,7 +106,11 @@ func (q *replyQueue) sendLoop(ctx context.Context, stream grpc.BidiStreamingServ
 }
 
 // send sends message, which has that many bytes.
-func (q *replyQueue) send(stream grpc.BidiStreamingServer[leasepb.CallBatch, leasepb.ReplyBatch], message *leasepb.ReplyBatch, bytes int) error {
+func (q *replyQueue) send(
+	stream grpc.BidiStreamingServer[leasepb.CallBatch, leasepb.ReplyBatch],
+	message *leasepb.ReplyBatch,
+	bytes int,
+) error {
 	if q.unread == nil || bytes < minCountedBytes {
 		return stream.Send(message)
 	}
@@ -118,16 +134,19 @@ func (q *replyQueue) next() (message *leasepb.ReplyBatch, bytes int) {
 		q.mu.Unlock()
 		return nil, 0
 	}
+
 	n := 0
 	for n < len(q.queue) && bytes <= maxReplyBytes {
 		bytes += bytesOf(q.queue[n])
 		n++
 	}
+
 	message = &leasepb.ReplyBatch{Replies: q.queue[:n:n]}
 	q.queue = q.queue[n:]
 	if len(q.queue) == 0 {
 		q.queue = nil
 	}
+
 	q.bytes -= bytes
 	more := q.countLocked()
 	q.mu.Unlock()

@@ -62,9 +62,11 @@ func (s *Server) Stream(stream grpc.BidiStreamingServer[leasepb.CallBatch, lease
 	defer calls.replies.drop()
 	var sending sync.WaitGroup
 	sending.Go(func() { calls.replies.sendLoop(ctx, stream) })
+	// On return, cancel the calls, wait for their workers, and then wait for the sender.
 	defer sending.Wait()
 	defer calls.stopWorkers()
 	defer cancel()
+
 	for {
 		message, err := stream.Recv()
 		if errors.Is(err, io.EOF) { // the client waits for no replies
@@ -79,16 +81,20 @@ func (s *Server) Stream(stream grpc.BidiStreamingServer[leasepb.CallBatch, lease
 	}
 }
 
-// receiveBatch starts the calls of batch. If there are not enough slots, batch stays in memory for as
-// long as the client reads no replies.
+// receiveBatch starts the calls of batch. Each call takes one of the stream's MaxCalls slots until
+// its reply is sent. If too few are free, batch stays in memory for as long as the client reads no
+// replies, so it is accounted for with [Config.Queue].
 func (s *Server) receiveBatch(ctx context.Context, calls *serverCalls, batch *leasepb.CallBatch) error {
-	if n := len(batch.GetCalls()); n > cap(calls.replies.slots)-len(calls.replies.slots) {
+	n := len(batch.GetCalls())
+	freeSlots := cap(calls.replies.slots) - len(calls.replies.slots)
+	if n > freeSlots {
 		done, err := s.cfg.Queue(ctx, proto.Size(batch)+n*decodedCallBytes)
 		if err != nil {
 			return err
 		}
 		defer done()
 	}
+
 	arrived := time.Now()
 	for _, call := range batch.GetCalls() {
 		calls.receive(ctx, call, arrived)
@@ -113,8 +119,15 @@ type serverCalls struct {
 
 func (s *Server) newCalls(ctx context.Context) *serverCalls {
 	return &serverCalls{
-		handle: s.cfg.Handle, replies: &replyQueue{wake: make(chan struct{}, 1), slots: make(chan struct{}, s.cfg.MaxCalls), unread: s.cfg.UnreadOf(ctx)},
-		clusterID: s.cfg.ClusterID, work: make(chan job), cancels: map[uint64]context.CancelFunc{},
+		handle: s.cfg.Handle,
+		replies: &replyQueue{
+			wake:   make(chan struct{}, 1),
+			slots:  make(chan struct{}, s.cfg.MaxCalls),
+			unread: s.cfg.UnreadOf(ctx),
+		},
+		clusterID: s.cfg.ClusterID,
+		work:      make(chan job),
+		cancels:   map[uint64]context.CancelFunc{},
 	}
 }
 
@@ -136,11 +149,13 @@ func (c *serverCalls) receive(ctx context.Context, call *leasepb.Call, arrived t
 		}
 		return
 	}
+
 	select {
 	case c.replies.slots <- struct{}{}:
 	case <-ctx.Done():
 		return
 	}
+
 	j := c.newJob(ctx, call, arrived)
 	select {
 	case c.work <- j:
@@ -152,31 +167,43 @@ func (c *serverCalls) receive(ctx context.Context, call *leasepb.Call, arrived t
 func (c *serverCalls) newJob(ctx context.Context, call *leasepb.Call, arrived time.Time) job {
 	j := job{call: call}
 	ctx = wire.WithReceivedTraceparent(ctx, call.GetTraceparent())
-	// No budget counts these two, and a client can make them large.
+	// Free the traceparent and any unknown fields. A client can make them large, and no budget counts them.
 	call.Traceparent = nil
 	call.ProtoReflect().SetUnknown(nil)
-	if ms := call.GetTimeoutMs(); ms > 0 { // limited, since it could overflow
-		j.ctx, j.cancel = context.WithDeadline(ctx, arrived.Add(time.Duration(min(ms, maxTimeout.Milliseconds()))*time.Millisecond))
+	if ms := call.GetTimeoutMs(); ms > 0 {
+		ms = min(ms, maxTimeout.Milliseconds()) // a larger one could overflow
+		deadline := arrived.Add(time.Duration(ms) * time.Millisecond)
+		j.ctx, j.cancel = context.WithDeadline(ctx, deadline)
 	} else {
 		j.ctx, j.cancel = context.WithCancel(ctx)
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.cancels[call.GetId()] = j.cancel
 	return j
 }
 
-// workLoop handles j and further calls, until the stream ends or enough workers are idle. Their number
-// follows the calls in progress, because session renewals keep a stream open long after a burst.
+// workLoop handles j and further calls, until the stream ends or enough workers are idle. The limit
+// on idle workers shrinks with the calls in progress, because session renewals keep a stream open
+// long after a burst.
 func (c *serverCalls) workLoop(j job) {
-	for open := true; open; {
+	for {
 		c.do(j)
-		if c.idle.Add(1) > int64(min(maxIdleWorkers, 1+len(c.replies.slots))) {
+
+		idle := c.idle.Add(1)
+		inProgress := len(c.replies.slots)
+		if idle > int64(min(maxIdleWorkers, 1+inProgress)) {
 			c.idle.Add(-1)
 			return
 		}
-		j, open = <-c.work
+
+		next, open := <-c.work
 		c.idle.Add(-1)
+		if !open {
+			return
+		}
+		j = next
 	}
 }
 
@@ -209,14 +236,14 @@ func (c *serverCalls) do(j job) {
 
 func (c *serverCalls) reply(ctx context.Context, call *leasepb.Call) *leasepb.Reply {
 	response, err := c.handle(ctx, call)
+	var encoded []byte
 	if err == nil {
-		var encoded []byte
 		encoded, err = proto.Marshal(response)
-		if err == nil {
-			return &leasepb.Reply{Id: call.GetId(), Response: encoded}
-		}
 	}
-	return &leasepb.Reply{Id: call.GetId(), Status: encodeStatus(status.Convert(err))}
+	if err != nil {
+		return &leasepb.Reply{Id: call.GetId(), Status: encodeStatus(status.Convert(err))}
+	}
+	return &leasepb.Reply{Id: call.GetId(), Response: encoded}
 }
 
 // encodeStatus returns st for a reply. It is never empty: a reply without a status is a

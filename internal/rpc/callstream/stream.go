@@ -43,7 +43,9 @@ const (
 // errIdle ends a stream that is not used.
 var errIdle = errors.New("the stream is idle")
 
-// stream is one call stream. It accepts calls until it ends.
+// stream is the client's side of one call stream. Callers add calls to its queue, sendLoop sends
+// them in batches, and receiveLoop matches the replies to them by ID. A call whose caller no longer
+// waits is abandoned. The stream accepts calls until it fails or has been idle for a while.
 type stream struct {
 	ctx    context.Context
 	cancel context.CancelFunc
@@ -67,24 +69,37 @@ type stream struct {
 	replied   bool                // the server has call streams, since it has sent something
 }
 
-func newStream(leave func(*stream, error)) *stream {
+func newStream(onEnd func(*stream, error)) *stream {
 	ctx, cancel := context.WithCancel(context.Background())
-	return &stream{ctx: ctx, cancel: cancel, onEnd: leave, wake: make(chan struct{}, 1), retried: make(chan struct{}), calls: map[uint64]*pending{}}
+	return &stream{
+		ctx:     ctx,
+		cancel:  cancel,
+		onEnd:   onEnd,
+		wake:    make(chan struct{}, 1),
+		retried: make(chan struct{}),
+		calls:   map[uint64]*pending{},
+	}
 }
 
-// retryUnauthenticated calls unary, unless the first call to do so finds the current token rejected
-// too. A node serves an unauthenticated connection slowly, so many retries would time out.
+// retryUnauthenticated retries a call whose stream had a rejected token, by calling unary.
+//
+// The first caller retries alone, while the others wait. If the current token is rejected too, they
+// all return that error without a retry. A node serves an unauthenticated connection slowly, so
+// many retries would time out.
 func (s *stream) retryUnauthenticated(ctx context.Context, unary func() error) error {
-	if !s.retrying.Swap(true) {
+	alreadyRetrying := s.retrying.Swap(true)
+	if !alreadyRetrying {
 		defer close(s.retried)
 		s.retryErr = unary()
 		return s.retryErr
 	}
+
 	select {
 	case <-s.retried:
 	case <-ctx.Done():
 		return wire.Unsent(status.FromContextError(ctx.Err()).Err())
 	}
+
 	if status.Code(s.retryErr) == codes.Unauthenticated {
 		return s.retryErr
 	}
@@ -111,6 +126,7 @@ func (s *stream) add(call *pending) bool {
 func (s *stream) abandon(call *pending, why error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if s.calls[call.call.Id] != call {
 		return
 	}
@@ -153,15 +169,18 @@ func (s *stream) run(service leasepb.CallStreamServiceClient) {
 		s.end(err)
 		return
 	}
-	// This turns off gRPC's transparent retry, which [grpc.WithDisableRetry] leaves on: if a server
-	// turns the stream away, it waits for a new connection, with a mutex that Send needs.
+
+	// Calling Context turns off gRPC's transparent retry, which [grpc.WithDisableRetry] leaves on. If a
+	// server refused the stream, that retry would wait for a new connection while it holds a mutex that
+	// Send needs.
 	_ = stream.Context()
 	var receiving sync.WaitGroup
 	receiving.Go(func() { s.end(s.receiveLoop(stream)) })
 	s.sendLoop(stream)
+
 	// Nothing more is sent. If the server does not end the stream in time, the client does.
-	left := time.AfterFunc(endTime, s.cancel)
-	defer left.Stop()
+	giveUp := time.AfterFunc(endTime, s.cancel)
+	defer giveUp.Stop()
 	receiving.Wait()
 }
 
@@ -171,21 +190,38 @@ func (s *stream) hasReplied() bool {
 	return s.replied
 }
 
-// end fails all pending calls. It drops the details of the stream's status, which must not be
-// mistaken for the result of a call.
-func (s *stream) end(why error) {
+// errorForCalls converts the error that has ended the stream to the error of its pending calls. It
+// drops the details of the stream's status, which must not be mistaken for the result of a call.
+func (s *stream) errorForCalls(streamErr error) error {
 	replied := s.hasReplied()
-	reason := wire.FromCall(why, wire.Mutates)
-	exhausted, _ := errors.AsType[*lease.ExhaustedError](reason)
-	st := status.Convert(why)
-	switch why = status.Error(st.Code(), st.Message()); {
-	case replied && isProxyRejection(why): // too late to mean that no call was executed
-		why = status.Error(codes.Unavailable, "the call stream ended: "+st.Message())
-	case !replied && (st.Code() == codes.Unimplemented || exhausted != nil && exhausted.Resource == StreamsResource):
-		why = errNoStreams // no call was executed
-	case isProxyRejection(why), !replied && lease.CodeOf(reason) == lease.CodeUnavailable: // a node gives this reason only before it reads a call
-		why = wire.Unsent(why)
+	st := status.Convert(streamErr)
+	err := status.Error(st.Code(), st.Message())
+	if replied {
+		// The server has executed calls, so the error must not look like a rejection of the whole stream.
+		if isProxyRejection(err) {
+			return status.Error(codes.Unavailable, "the call stream ended: "+st.Message())
+		}
+		return err
 	}
+
+	reason := wire.FromCall(streamErr, wire.Mutates)
+	exhausted, _ := errors.AsType[*lease.ExhaustedError](reason)
+	tooManyStreams := exhausted != nil && exhausted.Resource == StreamsResource
+	switch {
+	case st.Code() == codes.Unimplemented, tooManyStreams:
+		return errNoStreams // no call was executed
+	case isProxyRejection(err):
+		return wire.Unsent(err)
+	case lease.CodeOf(reason) == lease.CodeUnavailable: // a node gives this reason only before it reads a call
+		return wire.Unsent(err)
+	default:
+		return err
+	}
+}
+
+// end fails all pending calls, and makes the stream reject new ones.
+func (s *stream) end(streamErr error) {
+	why := s.errorForCalls(streamErr)
 	s.onEnd(s, why)
 	s.cancel()
 	s.mu.Lock()
@@ -236,7 +272,8 @@ func (s *stream) sendLoop(stream grpc.BidiStreamingClient[leasepb.CallBatch, lea
 		case <-s.ctx.Done():
 			return
 		case <-idle.C:
-			if s.closeIdle() {
+			closed := s.closeIdle()
+			if closed {
 				s.onEnd(s, errIdle)
 				_ = stream.CloseSend() // it never fails
 				return
@@ -266,7 +303,9 @@ func (s *stream) closeIdle() bool {
 	defer s.mu.Unlock()
 	idle := !s.used && len(s.calls) == 0 && len(s.cancels) == 0
 	s.used = false
-	s.ended = s.ended || idle
+	if idle {
+		s.ended = true
+	}
 	return idle
 }
 
@@ -275,13 +314,16 @@ func (s *stream) closeIdle() bool {
 func (s *stream) next() *leasepb.CallBatch {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	var message leasepb.CallBatch
 	n := min(len(s.cancels), MaxBatchCalls)
 	for _, id := range s.cancels[:n] {
 		message.Calls = append(message.Calls, &leasepb.Call{Id: id, Cancel: true})
 	}
 	s.cancels = slices.Delete(s.cancels, 0, n)
-	size, taken := 0, 0
+
+	size := 0
+	taken := 0
 	for _, call := range s.queue {
 		if size > maxBatchBytes || len(message.Calls) == MaxBatchCalls {
 			break
@@ -291,17 +333,24 @@ func (s *stream) next() *leasepb.CallBatch {
 			s.abandoned--
 			continue
 		}
+
 		call.sent = true
 		if !call.deadline.IsZero() {
-			// Rounded up: 0 would be no deadline.
-			call.call.TimeoutMs = max(1, int64((time.Until(call.deadline)+time.Millisecond-1)/time.Millisecond))
+			call.call.TimeoutMs = timeoutMillis(call.deadline)
 		}
 		size += proto.Size(&call.call)
 		message.Calls = append(message.Calls, &call.call)
 	}
+
 	s.queue = slices.Delete(s.queue, 0, taken)
 	if len(message.Calls) == 0 {
 		return nil
 	}
 	return &message
+}
+
+// timeoutMillis returns the time until deadline, rounded up. It is at least 1, because 0 means no deadline.
+func timeoutMillis(deadline time.Time) int64 {
+	roundedUp := time.Until(deadline) + time.Millisecond - 1
+	return max(1, roundedUp.Milliseconds())
 }

@@ -47,11 +47,23 @@ func RetireFromProto(p *leasepb.RetireRequest) func(key string) (lease.Mutation,
 
 // ProgressToProto converts p. The hold-off is rounded up.
 func ProgressToProto(p lease.RestoreProgress) *leasepb.RestoreResponse {
-	return &leasepb.RestoreResponse{LastKey: p.LastKey, Keys: p.Keys, BaseEpoch: p.BaseEpoch, Finished: p.Finished, HoldOffMs: millisUp(p.HoldOff)}
+	return &leasepb.RestoreResponse{
+		LastKey:   p.LastKey,
+		Keys:      p.Keys,
+		BaseEpoch: p.BaseEpoch,
+		Finished:  p.Finished,
+		HoldOffMs: millisUp(p.HoldOff),
+	}
 }
 
 // ProgressFromProto is the inverse of [ProgressToProto].
 func ProgressFromProto(p *leasepb.RestoreResponse) (lease.RestoreProgress, error) {
 	holdOff, err := remainingFromProto(p.GetHoldOffMs())
-	return lease.RestoreProgress{LastKey: p.GetLastKey(), Keys: p.GetKeys(), BaseEpoch: p.GetBaseEpoch(), Finished: p.GetFinished(), HoldOff: holdOff}, err
+	return lease.RestoreProgress{
+		LastKey:   p.GetLastKey(),
+		Keys:      p.GetKeys(),
+		BaseEpoch: p.GetBaseEpoch(),
+		Finished:  p.GetFinished(),
+		HoldOff:   holdOff,
+	}, err
 }

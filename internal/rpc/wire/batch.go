@@ -34,5 +34,9 @@ func OutcomesFromProto(p *leasepb.BatchResponse, n int) ([]lease.Outcome, error)
 
 // BatchResultToProto is [MutationResultToProto] for a mutation in a batch.
 func BatchResultToProto(a lease.Result) *leasepb.BatchResult {
-	return &leasepb.BatchResult{Result: &leasepb.BatchResult_Lease{Lease: leaseToProto(a.Record, millisDown(a.Remaining))}, NowMs: float64(a.Now.Millis()), Changed: a.Changed}
+	return &leasepb.BatchResult{
+		Result:  &leasepb.BatchResult_Lease{Lease: leaseToProto(a.Record, millisDown(a.Remaining))},
+		NowMs:   float64(a.Now.Millis()),
+		Changed: a.Changed,
+	}
 }

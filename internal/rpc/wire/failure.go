@@ -22,6 +22,7 @@ const (
 	Mutates
 )
 
+// unexplained returns the meaning of a failure for which the server gave no reason.
 func (e Effect) unexplained() error {
 	if e == Mutates {
 		return lease.ErrOutcomeUnknown
@@ -68,29 +69,31 @@ var ErrUninitialized = errors.New("the cluster is not initialized")
 func FailureToProto(err error) *leasepb.Failure {
 	f := &leasepb.Failure{Message: printable(err.Error())}
 	var (
-		held      *lease.HeldError
-		lost      *lease.LostError
-		session   *lease.SessionLostError
-		invalid   *lease.InvalidError
-		exhausted *lease.ExhaustedError
-		waits     *lease.NotWaitingError
-		compacted *lease.CompactedError
-		slow      *lease.WatchTooSlowError
-		member    *lease.MemberError
-		forbidden *lease.ForbiddenError
-		inUse     *lease.InUseError
-		restoring *lease.RestoringError
-		restore   *lease.RestoreError
-		initial   *lease.InitError
-		newer     *lease.NotSupportedError
-		wrong     *lease.WrongClusterError
+		held        *lease.HeldError
+		lost        *lease.LostError
+		session     *lease.SessionLostError
+		invalid     *lease.InvalidError
+		exhausted   *lease.ExhaustedError
+		waits       *lease.NotWaitingError
+		compacted   *lease.CompactedError
+		slow        *lease.WatchTooSlowError
+		member      *lease.MemberError
+		forbidden   *lease.ForbiddenError
+		inUse       *lease.InUseError
+		restoring   *lease.RestoringError
+		restore     *lease.RestoreError
+		initial     *lease.InitError
+		unsupported *lease.NotSupportedError
+		wrong       *lease.WrongClusterError
 	)
+
 	switch {
 	case errors.Is(err, lease.ErrOutcomeUnknown):
 		f.Reason = string(lease.CodeOutcomeUnknown)
 	case errors.As(err, &held):
 		f.Reason = string(lease.CodeHeld)
-		f.Record, f.QueuePosition = leaseToProto(held.Record, millisUp(held.Remaining)), int32(held.QueuePosition)
+		f.Record = leaseToProto(held.Record, millisUp(held.Remaining))
+		f.QueuePosition = int32(held.QueuePosition)
 	case errors.As(err, &lost):
 		f.Reason = string(lease.CodeLost)
 		f.Record = leaseToProto(lost.Record, millisUp(lost.Remaining))
@@ -99,19 +102,14 @@ func FailureToProto(err error) *leasepb.Failure {
 		f.Metadata = map[string]string{sessionName: strconv.FormatUint(uint64(session.Session), 10)}
 	case errors.As(err, &invalid):
 		f.Reason = string(lease.CodeInvalid)
-		f.Metadata = map[string]string{fieldName: printable(invalid.Field), problemName: printable(invalid.Problem), limitName: printable(invalid.Limit)}
+		f.Metadata = map[string]string{
+			fieldName:   printable(invalid.Field),
+			problemName: printable(invalid.Problem),
+			limitName:   printable(invalid.Limit),
+		}
 	case errors.As(err, &exhausted):
 		f.Reason = string(lease.CodeExhausted)
-		f.Metadata = map[string]string{resourceName: printable(exhausted.Resource), limitName: strconv.FormatUint(exhausted.Limit, 10)}
-		if exhausted.Key != "" {
-			f.Metadata[keyName] = printable(exhausted.Key)
-		}
-		if exhausted.Quota != "" {
-			f.Metadata[quotaName] = printable(string(exhausted.Quota))
-		}
-		if exhausted.RetryAfter > 0 {
-			f.Metadata[retryName] = strconv.FormatInt(millisUp(exhausted.RetryAfter), 10)
-		}
+		f.Metadata = exhaustedToMetadata(exhausted)
 	case errors.As(err, &waits):
 		f.Reason = string(lease.CodeNotWaiting)
 		f.Metadata = map[string]string{keyName: printable(waits.Key), ownerName: printable(waits.Owner)}
@@ -124,28 +122,49 @@ func FailureToProto(err error) *leasepb.Failure {
 		f.Metadata = positionToMetadata(slow.Last)
 	case errors.As(err, &member):
 		f.Reason = string(lease.CodeMemberRejected)
-		f.Metadata = map[string]string{actionName: string(member.Change.Action), memberName: printable(member.Change.ID), problemName: printable(member.Problem), transientName: strconv.FormatBool(member.Transient)}
+		f.Metadata = map[string]string{
+			actionName:    string(member.Change.Action),
+			memberName:    printable(member.Change.ID),
+			problemName:   printable(member.Problem),
+			transientName: strconv.FormatBool(member.Transient),
+		}
 	case errors.As(err, &forbidden):
 		f.Reason = string(lease.CodeForbidden)
-		f.Metadata = map[string]string{identityName: printable(forbidden.Identity), permissionName: printable(forbidden.Permission), keyName: printable(forbidden.Key), prefixName: strconv.FormatBool(forbidden.Prefix), ownerName: printable(forbidden.Owner)}
+		f.Metadata = map[string]string{
+			identityName:   printable(forbidden.Identity),
+			permissionName: printable(forbidden.Permission),
+			keyName:        printable(forbidden.Key),
+			prefixName:     strconv.FormatBool(forbidden.Prefix),
+			ownerName:      printable(forbidden.Owner),
+		}
 	case errors.As(err, &inUse):
 		f.Reason = string(lease.CodeKeyInUse)
 		f.Metadata = map[string]string{keyName: printable(inUse.Key), problemName: printable(inUse.Problem)}
 	case errors.As(err, &restoring):
 		f.Reason = string(lease.CodeRestoring)
-		f.Metadata = map[string]string{keyName: printable(restoring.Key), remainName: strconv.FormatInt(millisUp(restoring.Remaining), 10)}
+		f.Metadata = map[string]string{
+			keyName:    printable(restoring.Key),
+			remainName: strconv.FormatInt(millisUp(restoring.Remaining), 10),
+		}
 	case errors.As(err, &initial):
 		f.Reason = string(lease.CodeInitRejected)
 		f.Metadata = map[string]string{problemName: printable(initial.Problem)}
 	case errors.As(err, &restore):
 		f.Reason = string(lease.CodeRestoreRejected)
 		f.Metadata = map[string]string{problemName: printable(restore.Problem)}
-	case errors.As(err, &newer):
+	case errors.As(err, &unsupported):
 		f.Reason = string(lease.CodeNotSupported)
-		f.Metadata = map[string]string{featureName: printable(newer.Feature), membersName: strings.Join(newer.Members, ",")}
+		f.Metadata = map[string]string{
+			featureName: printable(unsupported.Feature),
+			membersName: strings.Join(unsupported.Members, ","),
+		}
 	case errors.As(err, &wrong):
 		f.Reason = string(lease.CodeWrongCluster)
-		f.Metadata = map[string]string{expectedName: printable(wrong.Expected), actualName: printable(wrong.Actual), successorName: strconv.FormatBool(wrong.Successor)}
+		f.Metadata = map[string]string{
+			expectedName:  printable(wrong.Expected),
+			actualName:    printable(wrong.Actual),
+			successorName: strconv.FormatBool(wrong.Successor),
+		}
 	case errors.Is(err, lease.ErrUnavailable):
 		f.Reason = string(lease.CodeUnavailable)
 		if errors.Is(err, ErrUninitialized) {
@@ -181,7 +200,13 @@ func FailureFromProto(f *leasepb.Failure, effect Effect) error {
 	case lease.CodeExhausted:
 		m := f.GetMetadata()
 		if limit, err := strconv.ParseUint(m[limitName], 10, 64); err == nil {
-			return &lease.ExhaustedError{Resource: m[resourceName], Limit: limit, Key: m[keyName], Quota: lease.Quota(m[quotaName]), RetryAfter: RetryAfter(m)}
+			return &lease.ExhaustedError{
+				Resource:   m[resourceName],
+				Limit:      limit,
+				Key:        m[keyName],
+				Quota:      lease.Quota(m[quotaName]),
+				RetryAfter: RetryAfter(m),
+			}
 		}
 	case lease.CodeNotWaiting:
 		m := f.GetMetadata()
@@ -189,7 +214,10 @@ func FailureFromProto(f *leasepb.Failure, effect Effect) error {
 	case lease.CodeCompacted:
 		after, ok := positionFromMetadata(f.GetMetadata())
 		if oldest, err := strconv.ParseUint(f.GetMetadata()[oldestName], 10, 64); ok && err == nil {
-			return &lease.CompactedError{After: after, Oldest: lease.Position{ClusterID: after.ClusterID, Index: oldest}}
+			return &lease.CompactedError{
+				After:  after,
+				Oldest: lease.Position{ClusterID: after.ClusterID, Index: oldest},
+			}
 		}
 	case lease.CodeWatchTooSlow:
 		if last, ok := positionFromMetadata(f.GetMetadata()); ok {
@@ -197,10 +225,20 @@ func FailureFromProto(f *leasepb.Failure, effect Effect) error {
 		}
 	case lease.CodeMemberRejected:
 		m := f.GetMetadata()
-		return &lease.MemberError{Change: lease.MemberChange{Action: lease.MemberAction(m[actionName]), ID: m[memberName]}, Problem: m[problemName], Transient: m[transientName] == "true"}
+		return &lease.MemberError{
+			Change:    lease.MemberChange{Action: lease.MemberAction(m[actionName]), ID: m[memberName]},
+			Problem:   m[problemName],
+			Transient: m[transientName] == "true",
+		}
 	case lease.CodeForbidden:
 		m := f.GetMetadata()
-		return &lease.ForbiddenError{Identity: m[identityName], Permission: m[permissionName], Key: m[keyName], Prefix: m[prefixName] == "true", Owner: m[ownerName]}
+		return &lease.ForbiddenError{
+			Identity:   m[identityName],
+			Permission: m[permissionName],
+			Key:        m[keyName],
+			Prefix:     m[prefixName] == "true",
+			Owner:      m[ownerName],
+		}
 	case lease.CodeKeyInUse:
 		m := f.GetMetadata()
 		return &lease.InUseError{Key: m[keyName], Problem: m[problemName]}
@@ -215,14 +253,18 @@ func FailureFromProto(f *leasepb.Failure, effect Effect) error {
 		return &lease.RestoreError{Problem: f.GetMetadata()[problemName]}
 	case lease.CodeNotSupported:
 		m := f.GetMetadata()
-		newer := &lease.NotSupportedError{Feature: m[featureName]}
+		unsupported := &lease.NotSupportedError{Feature: m[featureName]}
 		if m[membersName] != "" {
-			newer.Members = strings.Split(m[membersName], ",")
+			unsupported.Members = strings.Split(m[membersName], ",")
 		}
-		return newer
+		return unsupported
 	case lease.CodeWrongCluster:
 		m := f.GetMetadata()
-		return &lease.WrongClusterError{Expected: m[expectedName], Actual: m[actualName], Successor: m[successorName] == "true"}
+		return &lease.WrongClusterError{
+			Expected:  m[expectedName],
+			Actual:    m[actualName],
+			Successor: m[successorName] == "true",
+		}
 	case lease.CodeUnauthenticated:
 		return &remoteError{text: f.GetMessage(), is: lease.ErrUnauthenticated}
 	case lease.CodeUnavailable:
@@ -243,6 +285,20 @@ func RetryAfter(metadata map[string]string) time.Duration {
 		return 0
 	}
 	return time.Duration(ms) * time.Millisecond
+}
+
+func exhaustedToMetadata(e *lease.ExhaustedError) map[string]string {
+	m := map[string]string{resourceName: printable(e.Resource), limitName: strconv.FormatUint(e.Limit, 10)}
+	if e.Key != "" {
+		m[keyName] = printable(e.Key)
+	}
+	if e.Quota != "" {
+		m[quotaName] = printable(string(e.Quota))
+	}
+	if e.RetryAfter > 0 {
+		m[retryName] = strconv.FormatInt(millisUp(e.RetryAfter), 10)
+	}
+	return m
 }
 
 func positionToMetadata(p lease.Position) map[string]string {

@@ -11,7 +11,16 @@ import (
 
 // goldens returns all messages in testdata.
 func goldens() []golden {
-	return slices.Concat(goldenMutations(), goldenAdmin(), goldenSessions(), goldenReads(), goldenResponses(), goldenWatches(), goldenStatuses(), goldenFailures())
+	return slices.Concat(
+		goldenMutations(),
+		goldenAdmin(),
+		goldenSessions(),
+		goldenReads(),
+		goldenResponses(),
+		goldenWatches(),
+		goldenStatuses(),
+		goldenFailures(),
+	)
 }
 
 // must unwraps a conversion in a table of golden messages.
@@ -23,7 +32,15 @@ func must[M any](m M, err error) M {
 }
 
 func goldenMutations() []golden {
-	acquire := lease.Mutation{Op: lease.OpAcquire, Key: "orgs/é", Owner: "host-1", TTL: 90 * time.Second, RequestID: "request-1", Attributes: map[string]string{"addr": "10.0.0.1:80", "version": "1.2"}}
+	acquire := lease.Mutation{
+		Op:         lease.OpAcquire,
+		Key:        "orgs/é",
+		Owner:      "host-1",
+		TTL:        90 * time.Second,
+		RequestID:  "request-1",
+		Attributes: map[string]string{"addr": "10.0.0.1:80", "version": "1.2"},
+	}
+
 	poll := lease.Poll{Mutation: acquire, Wait: 9500 * time.Millisecond, Waited: 41 * time.Second}
 	renew := lease.RenewRequest{Key: "k", Owner: "o", Epoch: lease.MaxEpoch, TTL: lease.MaxTTL}
 	release := lease.ReleaseRequest{Key: "k", Owner: "o", Epoch: 300}
@@ -34,16 +51,37 @@ func goldenMutations() []golden {
 		m, err := wire.ReleaseFromProto(p)
 		return lease.ReleaseRequest{Key: m.Key, Owner: m.Owner, Epoch: m.Epoch, To: p.GetTo(), Keep: m.Keep}, err
 	}
+
 	return []golden{
-		message("acquire", must(wire.AcquireToProto(lease.AcquireRequest{Key: acquire.Key, Owner: acquire.Owner, TTL: acquire.TTL, RequestID: acquire.RequestID, Attributes: acquire.Attributes})), wire.PollFromProto, lease.Poll{Mutation: acquire}),
+		message(
+			"acquire",
+			must(wire.AcquireToProto(lease.AcquireRequest{
+				Key:        acquire.Key,
+				Owner:      acquire.Owner,
+				TTL:        acquire.TTL,
+				RequestID:  acquire.RequestID,
+				Attributes: acquire.Attributes,
+			})),
+			wire.PollFromProto,
+			lease.Poll{Mutation: acquire},
+		),
 		message("acquire, waiting", must(wire.PollToProto(poll)), wire.PollFromProto, poll),
-		message("acquire, bare", must(wire.AcquireToProto(lease.AcquireRequest{Key: "k", Owner: "o", TTL: lease.MinTTL})), wire.PollFromProto, lease.Poll{Mutation: lease.Mutation{Op: lease.OpAcquire, Key: "k", Owner: "o", TTL: lease.MinTTL}}),
+		message(
+			"acquire, bare",
+			must(wire.AcquireToProto(lease.AcquireRequest{Key: "k", Owner: "o", TTL: lease.MinTTL})),
+			wire.PollFromProto,
+			lease.Poll{Mutation: lease.Mutation{Op: lease.OpAcquire, Key: "k", Owner: "o", TTL: lease.MinTTL}},
+		),
 		message("renew", must(wire.RenewToProto(renew)), wire.RenewFromProto, renew.Mutation()),
-		fieldsOnly("renew, many", &leasepb.BatchRenewRequest{Renewals: []*leasepb.RenewRequest{must(wire.RenewToProto(renew)), must(wire.RenewToProto(renew))}}),
+		fieldsOnly("renew, many", &leasepb.BatchRenewRequest{
+			Renewals: []*leasepb.RenewRequest{must(wire.RenewToProto(renew)), must(wire.RenewToProto(renew))},
+		}),
 		message("release", wire.ReleaseToProto(release), readRelease, release),
 		message("release to a waiter", wire.ReleaseToProto(releaseTo), readRelease, releaseTo),
 		message("delayed release", wire.ReleaseToProto(delayed), readRelease, delayed),
-		fieldsOnly("release, many", &leasepb.BatchReleaseRequest{Releases: []*leasepb.ReleaseRequest{wire.ReleaseToProto(release), wire.ReleaseToProto(release)}}),
+		fieldsOnly("release, many", &leasepb.BatchReleaseRequest{
+			Releases: []*leasepb.ReleaseRequest{wire.ReleaseToProto(release), wire.ReleaseToProto(release)},
+		}),
 		message("forget", wire.ForgetToProto(forget), wire.ForgetFromProto, forget.Mutation()),
 	}
 }
@@ -51,16 +89,41 @@ func goldenMutations() []golden {
 func goldenSessions() []golden {
 	open := lease.OpenSessionRequest{Owner: "o", TTL: time.Minute}
 	attach := lease.RenewRequest{Key: "k", Owner: "o", Epoch: 1, TTL: time.Minute, Session: 300}
-	renew := lease.RenewSessionRequest{Session: 300, Owner: "o", Acknowledged: 7, Releases: []lease.ReleaseRequest{{Key: "k", Owner: "o", Epoch: 1}}}
+	renew := lease.RenewSessionRequest{
+		Session:      300,
+		Owner:        "o",
+		Acknowledged: 7,
+		Releases:     []lease.ReleaseRequest{{Key: "k", Owner: "o", Epoch: 1}},
+	}
+
 	list := lease.SessionsRequest{After: 299, Consistency: lease.Stale, PageSize: 7}
-	session := lease.Session{ID: 300, Owner: "o", Identity: "worker", TTL: time.Minute, Until: goldenRecord.LeaseUntil, Leases: 2}
-	result := lease.SessionResult{Session: session, Now: goldenResult.Now, Remaining: time.Second, Detachments: 9, Acknowledged: 6, Detached: []string{"k", "j"}}
+	session := lease.Session{
+		ID:       300,
+		Owner:    "o",
+		Identity: "worker",
+		TTL:      time.Minute,
+		Until:    goldenRecord.LeaseUntil,
+		Leases:   2,
+	}
+
+	result := lease.SessionResult{
+		Session:      session,
+		Now:          goldenResult.Now,
+		Remaining:    time.Second,
+		Detachments:  9,
+		Acknowledged: 6,
+		Detached:     []string{"k", "j"},
+	}
+
 	page := lease.SessionsPage{Sessions: []lease.Session{session}, Now: goldenResult.Now, Next: 300}
 	renewed := wire.SessionResultToProto(result)
 	listed := wire.SessionsPageToProto(page)
 	renewed.Leader, listed.Leader = wire.LeaderToProto(leader), wire.LeaderToProto(leader)
 	record := lease.Record{Key: "k", Session: 300}
-	history := lease.HistoryPage{Entries: []lease.HistoryEntry{{Op: lease.OpRenew, Session: 300, Wall: time.UnixMilli(1).UTC()}}}
+	history := lease.HistoryPage{
+		Entries: []lease.HistoryEntry{{Op: lease.OpRenew, Session: 300, Wall: time.UnixMilli(1).UTC()}},
+	}
+
 	return []golden{
 		message("open session", must(wire.OpenSessionToProto(open)), wire.OpenSessionFromProto, open.Mutation()),
 		message("attach", must(wire.RenewToProto(attach)), wire.RenewFromProto, attach.Mutation()),
@@ -68,7 +131,12 @@ func goldenSessions() []golden {
 		message("list sessions", must(wire.SessionsToProto(list)), wire.SessionsFromProto, list),
 		message("session result", renewed, wire.SessionResultFromProto, result),
 		message("page of sessions", listed, wire.SessionsPageFromProto, page),
-		message("attached record", wire.RecordToProto(record), func(p *leasepb.Record) (lease.Record, error) { return wire.RecordFromProto(p) }, record),
+		message(
+			"attached record",
+			wire.RecordToProto(record),
+			func(p *leasepb.Record) (lease.Record, error) { return wire.RecordFromProto(p) },
+			record,
+		),
 		message("history with a session", wire.HistoryPageToProto(history), wire.HistoryPageFromProto, history),
 	}
 }
@@ -77,7 +145,10 @@ func goldenAdmin() []golden {
 	evict := lease.EvictRequest{Key: "k", Epoch: 300, Mode: lease.EvictNow, By: "ops"}
 	late := lease.EvictRequest{Key: "k", Epoch: 300, Mode: lease.EvictAtEnd}
 	retire := lease.RetireRequest{Keys: []string{"k", "j"}, Mode: lease.RetireWithFloor, By: "ops"}
-	readRetire := func(p *leasepb.RetireRequest) (lease.Mutation, error) { return wire.RetireFromProto(p)(p.GetKeys()[1]) }
+	readRetire := func(p *leasepb.RetireRequest) (lease.Mutation, error) {
+		return wire.RetireFromProto(p)(p.GetKeys()[1])
+	}
+
 	progress := lease.RestoreProgress{LastKey: "k", Keys: 300, Finished: true, HoldOff: time.Minute}
 	jumped := lease.RestoreProgress{LastKey: "k", Keys: 300, BaseEpoch: 1 << 50}
 	leader := &leasepb.Leader{Id: "n2", ApiAddr: "10.0.0.2:7201"}
@@ -86,9 +157,16 @@ func goldenAdmin() []golden {
 	return []golden{
 		message("evict now", wire.EvictToProto(evict), wire.EvictFromProto, evict.Mutation()),
 		message("evict", wire.EvictToProto(late), wire.EvictFromProto, late.Mutation()),
-		fieldsOnly("evicted", wire.MutationResultToProto(lease.Result{Record: lease.Record{Key: "k", Epoch: 3, Evicted: true}})),
+		fieldsOnly("evicted", wire.MutationResultToProto(lease.Result{
+			Record: lease.Record{Key: "k", Epoch: 3, Evicted: true},
+		})),
 		message("retire", wire.RetireToProto(retire), readRetire, retire.Mutations()[1]),
-		fieldsOnly("retired", &leasepb.BatchResponse{Results: []*leasepb.BatchResult{{Result: &leasepb.BatchResult_Error{Error: wire.FailureToProto(&lease.InUseError{Key: "k"})}}}, Leader: leader}),
+		fieldsOnly("retired", &leasepb.BatchResponse{
+			Results: []*leasepb.BatchResult{
+				{Result: &leasepb.BatchResult_Error{Error: wire.FailureToProto(&lease.InUseError{Key: "k"})}},
+			},
+			Leader: leader,
+		}),
 		fieldsOnly("save a backup", &leasepb.BackupRequest{}),
 		fieldsOnly("a part of a backup", &leasepb.BackupResponse{Data: []byte("part")}),
 		fieldsOnly("a step of a restore", &leasepb.RestoreRequest{Step: []byte("step")}),
@@ -99,7 +177,14 @@ func goldenAdmin() []golden {
 
 func goldenReads() []golden {
 	get := lease.GetRequest{Key: "k", Consistency: lease.Stale}
-	list := lease.ListRequest{Prefix: "orgs/é", Selection: lease.HeldOnly, Consistency: lease.Stale, PageSize: 7, PageToken: "token"}
+	list := lease.ListRequest{
+		Prefix:      "orgs/é",
+		Selection:   lease.HeldOnly,
+		Consistency: lease.Stale,
+		PageSize:    7,
+		PageToken:   "token",
+	}
+
 	history := lease.HistoryRequest{Key: "k", Consistency: lease.Stale, PageSize: 7, PageToken: "token"}
 	prefixed := lease.HistoryRequest{Prefix: "orgs/é", FromIndex: 1 << 40, PageSize: 7}
 	change := lease.MemberChange{Action: lease.MemberReplace, ID: "n3"}
@@ -108,7 +193,12 @@ func goldenReads() []golden {
 	many := lease.WatchRequest{Prefix: "orgs/é", Renewals: true, Sync: true, Selection: lease.HeldOnly}
 	return []golden{
 		message("get", wire.GetToProto(get), wire.GetFromProto, get),
-		message("get, linearizable", wire.GetToProto(lease.GetRequest{Key: "k"}), wire.GetFromProto, lease.GetRequest{Key: "k"}),
+		message(
+			"get, linearizable",
+			wire.GetToProto(lease.GetRequest{Key: "k"}),
+			wire.GetFromProto,
+			lease.GetRequest{Key: "k"},
+		),
 		message("list", must(wire.ListToProto(list)), wire.ListFromProto, list),
 		message("history of a prefix", must(wire.HistoryToProto(prefixed)), wire.HistoryFromProto, prefixed),
 		message("history", must(wire.HistoryToProto(history)), wire.HistoryFromProto, history),
@@ -132,8 +222,15 @@ func goldenReads() []golden {
 		fieldsOnly("reply with a cluster ID", &leasepb.Reply{Id: 1, ClusterId: "c1"}),
 		fieldsOnly("leader with an applied index", &leasepb.Leader{Id: "n1", AppliedIndex: new(uint64(7))}),
 		fieldsOnly("a call that is traced", &leasepb.CallBatch{Calls: []*leasepb.Call{
-			{Id: 1, Method: leasepb.Method_METHOD_GET, Request: []byte("request"), Traceparent: []byte("00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01")},
+			{
+				Id:          1,
+				Method:      leasepb.Method_METHOD_GET,
+				Request:     []byte("request"),
+				Traceparent: []byte("00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"),
+			},
 		}}),
-		fieldsOnly("a batch of replies", &leasepb.ReplyBatch{Replies: []*leasepb.Reply{{Id: 300, Response: []byte("response")}, {Id: 301, Status: []byte("status")}}}),
+		fieldsOnly("a batch of replies", &leasepb.ReplyBatch{
+			Replies: []*leasepb.Reply{{Id: 300, Response: []byte("response")}, {Id: 301, Status: []byte("status")}},
+		}),
 	}
 }

@@ -14,10 +14,21 @@ import (
 
 var (
 	goldenRecord = lease.Record{
-		Key: "orgs/é", Owner: "host-1", Epoch: 300, LeaseUntil: lease.InstantFromMillis(1_764_000_090_123), ForgottenAtEpoch: 299, Evicted: true, Session: 5,
-		Attributes: map[string]string{"addr": "10.0.0.1:80", "version": "1.2"},
+		Key:              "orgs/é",
+		Owner:            "host-1",
+		Epoch:            300,
+		LeaseUntil:       lease.InstantFromMillis(1_764_000_090_123),
+		ForgottenAtEpoch: 299,
+		Evicted:          true,
+		Session:          5,
+		Attributes:       map[string]string{"addr": "10.0.0.1:80", "version": "1.2"},
 	}
-	goldenResult   = lease.Result{Record: goldenRecord, Now: lease.InstantFromMillis(1_764_000_000_123), Remaining: 90 * time.Second, Changed: true}
+	goldenResult = lease.Result{
+		Record:    goldenRecord,
+		Now:       lease.InstantFromMillis(1_764_000_000_123),
+		Remaining: 90 * time.Second,
+		Changed:   true,
+	}
 	goldenPosition = lease.Position{ClusterID: "0123456789abcdef", Index: 1 << 40}
 )
 
@@ -26,13 +37,19 @@ func goldenResponses() []golden {
 	by := wire.LeaderToProto(leader)
 	mutated.Leader = by
 	lost := &lease.LostError{Record: goldenRecord, Remaining: 1500 * time.Millisecond}
-	outcomes := []lease.Outcome{{Result: goldenResult}, {Err: lost}, {Err: &lease.InvalidError{Field: "ttl", Problem: "is 1", Limit: "more"}}}
+	outcomes := []lease.Outcome{
+		{Result: goldenResult},
+		{Err: lost},
+		{Err: &lease.InvalidError{Field: "ttl", Problem: "is 1", Limit: "more"}},
+	}
+
 	results := []*leasepb.BatchResult{wire.BatchResultToProto(goldenResult)}
 	for _, o := range outcomes[1:] {
 		failure := wire.FailureToProto(o.Err)
 		failure.Message = "for people"
 		results = append(results, &leasepb.BatchResult{Result: &leasepb.BatchResult_Error{Error: failure}})
 	}
+
 	readResult := goldenResult
 	readResult.Changed = false
 	list := lease.ListPage{Results: []lease.Result{readResult}, Now: readResult.Now, NextPageToken: "token"}
@@ -40,15 +57,41 @@ func goldenResponses() []golden {
 	listed.Leader = by
 	history := lease.HistoryPage{NextPageToken: "token"}
 	for op := lease.OpAcquire; op <= lease.OpForget; op++ {
-		history.Entries = append(history.Entries, lease.HistoryEntry{Index: 1 << 40, Op: op, Key: "k", Owner: "o", Epoch: 300, At: goldenResult.Now, Wall: time.UnixMilli(1_764_000_000_456).UTC()})
+		history.Entries = append(history.Entries, lease.HistoryEntry{
+			Index: 1 << 40,
+			Op:    op,
+			Key:   "k",
+			Owner: "o",
+			Epoch: 300,
+			At:    goldenResult.Now,
+			Wall:  time.UnixMilli(1_764_000_000_456).UTC(),
+		})
 	}
+
 	admins := lease.HistoryPage{}
 	for op := lease.OpEvict; op <= lease.OpRestore; op++ {
-		admins.Entries = append(admins.Entries, lease.HistoryEntry{Index: 1 << 40, Op: op, Key: "k", Owner: "o", Epoch: 300, By: "ops", At: goldenResult.Now, Wall: time.UnixMilli(1_764_000_000_456).UTC()})
+		admins.Entries = append(admins.Entries, lease.HistoryEntry{
+			Index: 1 << 40,
+			Op:    op,
+			Key:   "k",
+			Owner: "o",
+			Epoch: 300,
+			By:    "ops",
+			At:    goldenResult.Now,
+			Wall:  time.UnixMilli(1_764_000_000_456).UTC(),
+		})
 	}
+
 	historyProto := wire.HistoryPageToProto(history)
 	historyProto.Leader = by
-	waiters := lease.WaitersPage{Total: 300, Waiters: []lease.Waiter{{Position: 17, Owner: "host-1", Waited: 90 * time.Second, Absent: true}, {Position: 18, Owner: "o"}}}
+	waiters := lease.WaitersPage{
+		Total: 300,
+		Waiters: []lease.Waiter{
+			{Position: 17, Owner: "host-1", Waited: 90 * time.Second, Absent: true},
+			{Position: 18, Owner: "o"},
+		},
+	}
+
 	waitersProto := wire.WaitersPageToProto(waiters)
 	waitersProto.Leader = by
 	return []golden{
@@ -57,7 +100,10 @@ func goldenResponses() []golden {
 		message("renewed, many", &leasepb.BatchResponse{Results: results, Leader: by}, func(p *leasepb.BatchResponse) ([]lease.Outcome, error) {
 			return wire.OutcomesFromProto(p, len(outcomes))
 		}, outcomes),
-		fieldsOnly("an HTTP error", &leasepb.ErrorResponse{Error: &leasepb.Failure{Reason: "LEASE_HELD", QueuePosition: 2}, Leader: by}),
+		fieldsOnly("an HTTP error", &leasepb.ErrorResponse{
+			Error:  &leasepb.Failure{Reason: "LEASE_HELD", QueuePosition: 2},
+			Leader: by,
+		}),
 		message("listed", listed, wire.ListPageFromProto, list),
 		message("who waits", waitersProto, wire.WaitersPageFromProto, waiters),
 		message("told", historyProto, wire.HistoryPageFromProto, history),
@@ -78,8 +124,14 @@ func resultOf(m *leasepb.Result) (fromLeader, error) {
 func goldenWatches() []golden {
 	events := lease.WatchUpdate{Position: goldenPosition, Now: goldenResult.Now}
 	for kind := lease.Acquired; kind <= lease.Expired; kind++ {
-		events.Events = append(events.Events, lease.Event{Kind: kind, Record: goldenRecord, Index: goldenPosition.Index, At: goldenResult.Now})
+		events.Events = append(events.Events, lease.Event{
+			Kind:   kind,
+			Record: goldenRecord,
+			Index:  goldenPosition.Index,
+			At:     goldenResult.Now,
+		})
 	}
+
 	timed := lease.WatchUpdate{Position: goldenPosition, Now: goldenResult.Now, Events: slices.Clone(events.Events[:1])}
 	timed.Events[0].Wall = time.UnixMilli(1_764_000_000_456).UTC()
 	by := lease.WatchUpdate{Position: goldenPosition, Now: goldenResult.Now, Events: slices.Clone(events.Events[:1])}
@@ -104,29 +156,79 @@ func goldenWatches() []golden {
 
 func goldenStatuses() []golden {
 	bootstrapping := fieldsOnly("the status of a founding", &leasepb.StatusResponse{
-		MissingPeers: []string{"n3"}, Mismatches: []string{"--max-keys is 5 at n1 and 10 at n3"}, Keys: 3, MaxKeys: 1 << 40,
+		MissingPeers: []string{"n3"},
+		Mismatches:   []string{"--max-keys is 5 at n1 and 10 at n3"},
+		Keys:         3,
+		MaxKeys:      1 << 40,
 	})
-	joining := fieldsOnly("the status with a pending node", &leasepb.StatusResponse{Pending: []*leasepb.PendingNode{{Id: "n4", PeerAddr: "10.0.0.4:7101", ApiAddr: "10.0.0.4:7201"}}})
-	changed := fieldsOnly("a change of the members is done", &leasepb.ChangeMemberResponse{Leader: &leasepb.Leader{Id: "n2", ApiAddr: "10.0.0.2:7201"}})
-	settings := fieldsOnly("settings", &leasepb.SettingsResponse{Settings: map[string]uint64{"max-keys": 1 << 40}, Leader: &leasepb.Leader{Id: "n2", ApiAddr: "10.0.0.2:7201"}})
-	withPolicy := fieldsOnly("the status of a node with a policy", &leasepb.StatusResponse{Members: []*leasepb.Member{{Id: "n1", Policy: "0123456789ab"}}})
-	exposed := fieldsOnly("the status of a node without authentication", &leasepb.StatusResponse{Members: []*leasepb.Member{{Id: "n1", Unauthenticated: []string{"api"}}}})
-	versions := fieldsOnly("the status with versions", &leasepb.StatusResponse{EntryVersion: 2, Members: []*leasepb.Member{{Id: "n1", Version: "0.2.0"}}})
+
+	joining := fieldsOnly("the status with a pending node", &leasepb.StatusResponse{
+		Pending: []*leasepb.PendingNode{{Id: "n4", PeerAddr: "10.0.0.4:7101", ApiAddr: "10.0.0.4:7201"}},
+	})
+	changed := fieldsOnly("a change of the members is done", &leasepb.ChangeMemberResponse{
+		Leader: &leasepb.Leader{Id: "n2", ApiAddr: "10.0.0.2:7201"},
+	})
+
+	settings := fieldsOnly("settings", &leasepb.SettingsResponse{
+		Settings: map[string]uint64{"max-keys": 1 << 40},
+		Leader:   &leasepb.Leader{Id: "n2", ApiAddr: "10.0.0.2:7201"},
+	})
+
+	withPolicy := fieldsOnly("the status of a node with a policy", &leasepb.StatusResponse{
+		Members: []*leasepb.Member{{Id: "n1", Policy: "0123456789ab"}},
+	})
+	exposed := fieldsOnly(
+		"the status of a node without authentication",
+		&leasepb.StatusResponse{Members: []*leasepb.Member{{Id: "n1", Unauthenticated: []string{"api"}}}},
+	)
+
+	versions := fieldsOnly("the status with versions", &leasepb.StatusResponse{
+		EntryVersion: 2,
+		Members:      []*leasepb.Member{{Id: "n1", Version: "0.2.0"}},
+	})
+
 	stopped := fieldsOnly("the status of a node with a test clock", &leasepb.StatusResponse{TestClock: true})
 	restored := fieldsOnly("the status during a hold-off", &leasepb.StatusResponse{Restoring: true, HoldOffMs: 60_000})
 	slow := fieldsOnly("the status of a slow cluster", &leasepb.StatusResponse{
-		CommitLatencyMs: 1000, SafeTtlMs: 6300, Slow: []string{"disk of n2"}, Members: []*leasepb.Member{{Id: "n1", Problem: "disk full"}},
+		CommitLatencyMs: 1000,
+		SafeTtlMs:       6300,
+		Slow:            []string{"disk of n2"},
+		Members:         []*leasepb.Member{{Id: "n1", Problem: "disk full"}},
 	})
+
 	sessions := fieldsOnly("the status with sessions", &leasepb.StatusResponse{Sessions: 2})
-	return []golden{sessions, bootstrapping, joining, changed, settings, withPolicy, exposed, versions, stopped, restored, slow, fieldsOnly("the status", &leasepb.StatusResponse{
-		ClusterId: "0123456789abcdef", Leader: "n2", Term: 7, DigestIndex: 1 << 40, Digests: map[string]string{"n2": "00ff"}, NowMs: 1_764_000_000_123, MissingPeers: []string{"n3"},
-		Members: []*leasepb.Member{{Id: "n2", PeerAddr: "127.0.0.1:7302", ApiAddr: "127.0.0.1:7202", Role: "leader", Healthy: true, AppliedIndex: 1 << 40}},
-	})}
+	return []golden{
+		sessions, bootstrapping, joining, changed, settings, withPolicy, exposed, versions, stopped,
+		restored, slow, fieldsOnly("the status", &leasepb.StatusResponse{
+			ClusterId:    "0123456789abcdef",
+			Leader:       "n2",
+			Term:         7,
+			DigestIndex:  1 << 40,
+			Digests:      map[string]string{"n2": "00ff"},
+			NowMs:        1_764_000_000_123,
+			MissingPeers: []string{"n3"},
+			Members: []*leasepb.Member{
+				{
+					Id:           "n2",
+					PeerAddr:     "127.0.0.1:7302",
+					ApiAddr:      "127.0.0.1:7202",
+					Role:         "leader",
+					Healthy:      true,
+					AppliedIndex: 1 << 40,
+				},
+			},
+		}),
+	}
 }
 
 func goldenFailures() []golden {
 	failure := func(name string, err error) golden {
-		return message(name, wire.StatusOf(err, leader).Proto(), func(s *spb.Status) (error, error) { return wire.FromCall(status.ErrorProto(s), wire.Mutates), nil }, err)
+		return message(
+			name,
+			wire.StatusOf(err, leader).Proto(),
+			func(s *spb.Status) (error, error) { return wire.FromCall(status.ErrorProto(s), wire.Mutates), nil },
+			err,
+		)
 	}
 	plain := func(name string, err error) golden {
 		return message(name, wire.StatusOf(err, leader).Proto(), func(s *spb.Status) (failed, error) {
@@ -136,13 +238,22 @@ func goldenFailures() []golden {
 	}
 	return []golden{
 		failure("held", &lease.HeldError{Record: goldenRecord, Remaining: 1500 * time.Millisecond}),
-		failure("held, with a queue position", &lease.HeldError{Record: goldenRecord, Remaining: 1500 * time.Millisecond, QueuePosition: 17}),
+		failure("held, with a queue position", &lease.HeldError{
+			Record:        goldenRecord,
+			Remaining:     1500 * time.Millisecond,
+			QueuePosition: 17,
+		}),
 		failure("lost", &lease.LostError{Record: goldenRecord, Remaining: 1500 * time.Millisecond}),
 		failure("session lost", &lease.SessionLostError{Session: 300}),
 		failure("invalid", &lease.InvalidError{Field: "to", Problem: "is \"p\"", Limit: "an owner who waits"}),
 		failure("exhausted", &lease.ExhaustedError{Resource: "keys", Limit: 1 << 40, Key: "k"}),
 		plain("an unknown client", lease.ErrUnauthenticated),
-		failure("a missing permission", &lease.ForbiddenError{Identity: "worker-1", Permission: "hold", Key: "k", Owner: "o"}),
+		failure("a missing permission", &lease.ForbiddenError{
+			Identity:   "worker-1",
+			Permission: "hold",
+			Key:        "k",
+			Owner:      "o",
+		}),
 		failure("a key in use", &lease.InUseError{Key: "k", Problem: "somebody waits for it"}),
 		failure("a restore in progress", &lease.RestoringError{Key: "k"}),
 		failure("a hold-off", &lease.RestoringError{Key: "k", Remaining: time.Minute}),
@@ -150,9 +261,16 @@ func goldenFailures() []golden {
 		failure("a rejected restore", &lease.RestoreError{Problem: "it has granted leases before"}),
 		failure("not supported yet", &lease.NotSupportedError{Feature: "evict", Members: []string{"n1", "n2"}}),
 		failure("supported soon", &lease.NotSupportedError{Feature: "evict"}),
-		failure("a rejected change of the members", &lease.MemberError{Change: lease.MemberChange{Action: lease.MemberPromote, ID: "n3"}, Problem: "it is behind", Transient: true}),
+		failure("a rejected change of the members", &lease.MemberError{
+			Change:    lease.MemberChange{Action: lease.MemberPromote, ID: "n3"},
+			Problem:   "it is behind",
+			Transient: true,
+		}),
 		failure("not waiting", &lease.NotWaitingError{Key: "k", Owner: "p"}),
-		failure("compacted", &lease.CompactedError{After: goldenPosition, Oldest: lease.Position{ClusterID: goldenPosition.ClusterID, Index: 1<<40 + 1}}),
+		failure("compacted", &lease.CompactedError{
+			After:  goldenPosition,
+			Oldest: lease.Position{ClusterID: goldenPosition.ClusterID, Index: 1<<40 + 1},
+		}),
 		failure("watch too slow", &lease.WatchTooSlowError{Last: goldenPosition}),
 		plain("unavailable", lease.ErrUnavailable),
 		plain("outcome unknown", lease.ErrOutcomeUnknown),

@@ -42,8 +42,15 @@ func HistoryPageToProto(page lease.HistoryPage) *leasepb.HistoryResponse {
 	p.Entries = make([]*leasepb.HistoryEntry, 0, len(page.Entries))
 	for _, e := range page.Entries {
 		p.Entries = append(p.Entries, &leasepb.HistoryEntry{
-			Index: e.Index, Op: e.Op.String(), Key: e.Key, Owner: e.Owner, Epoch: e.Epoch,
-			AtMs: float64(e.At.Millis()), WallTime: wallToProto(e.Wall), By: e.By, Session: uint64(e.Session),
+			Index:    e.Index,
+			Op:       e.Op.String(),
+			Key:      e.Key,
+			Owner:    e.Owner,
+			Epoch:    e.Epoch,
+			AtMs:     float64(e.At.Millis()),
+			WallTime: wallToProto(e.Wall),
+			By:       e.By,
+			Session:  uint64(e.Session),
 		})
 	}
 	return p
@@ -59,8 +66,15 @@ func HistoryPageFromProto(p *leasepb.HistoryResponse) (lease.HistoryPage, error)
 			return lease.HistoryPage{}, fmt.Errorf("malformed page: %w", err)
 		}
 		page.Entries = append(page.Entries, lease.HistoryEntry{
-			Index: e.GetIndex(), Op: opFromProto(e.GetOp()), Key: e.GetKey(), Owner: e.GetOwner(), Epoch: e.GetEpoch(), By: e.GetBy(),
-			At: at, Wall: wallFromProto(e.GetWallTime()), Session: lease.SessionID(e.GetSession()),
+			Index:   e.GetIndex(),
+			Op:      opFromProto(e.GetOp()),
+			Key:     e.GetKey(),
+			Owner:   e.GetOwner(),
+			Epoch:   e.GetEpoch(),
+			By:      e.GetBy(),
+			At:      at,
+			Wall:    wallFromProto(e.GetWallTime()),
+			Session: lease.SessionID(e.GetSession()),
 		})
 	}
 	return page, nil

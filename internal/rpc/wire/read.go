@@ -69,7 +69,13 @@ func HistoryToProto(r lease.HistoryRequest) (*leasepb.HistoryRequest, error) {
 
 // HistoryFromProto is the inverse of [HistoryToProto], as [ListFromProto] is.
 func HistoryFromProto(p *leasepb.HistoryRequest) (lease.HistoryRequest, error) {
-	r := lease.HistoryRequest{Key: p.GetKey(), Prefix: p.GetPrefix(), FromIndex: p.GetFromIndex(), Consistency: consistencyOf(p), PageToken: p.GetPageToken()}
+	r := lease.HistoryRequest{
+		Key:         p.GetKey(),
+		Prefix:      p.GetPrefix(),
+		FromIndex:   p.GetFromIndex(),
+		Consistency: consistencyOf(p),
+		PageToken:   p.GetPageToken(),
+	}
 	if err := r.Validate(); err != nil {
 		return lease.HistoryRequest{}, err
 	}
@@ -89,7 +95,11 @@ func checkPaging(size int, token string) error {
 // ErrPageToken returns the error for a page token that is not from a page of the same
 // request.
 func ErrPageToken(token string) error {
-	return &lease.InvalidError{Field: "page_token", Problem: fmt.Sprintf("is %.80q", token), Limit: "empty, or the next_page_token of the previous page of the same request"}
+	return &lease.InvalidError{
+		Field:   "page_token",
+		Problem: fmt.Sprintf("is %.80q", token),
+		Limit:   "empty, or the next_page_token of the previous page of the same request",
+	}
 }
 
 func consistencyOf(p interface{ GetStale() bool }) lease.Consistency {

@@ -27,8 +27,15 @@ func RecordToProto(r lease.Record) *leasepb.Record {
 
 func leaseToProto(r lease.Record, remainingMs int64) *leasepb.Lease {
 	return &leasepb.Lease{
-		Key: r.Key, Owner: r.Owner, Epoch: r.Epoch, LeaseUntilMs: float64(r.LeaseUntil.Millis()), RemainingMs: clampMillis(remainingMs),
-		ForgottenAtEpoch: r.ForgottenAtEpoch, Attributes: r.Attributes, Evicted: r.Evicted, Session: uint64(r.Session),
+		Key:              r.Key,
+		Owner:            r.Owner,
+		Epoch:            r.Epoch,
+		LeaseUntilMs:     float64(r.LeaseUntil.Millis()),
+		RemainingMs:      clampMillis(remainingMs),
+		ForgottenAtEpoch: r.ForgottenAtEpoch,
+		Attributes:       r.Attributes,
+		Evicted:          r.Evicted,
+		Session:          uint64(r.Session),
 	}
 }
 
@@ -66,6 +73,7 @@ func RecordFromProto(p recordMessage) (lease.Record, error) {
 	if err != nil {
 		return lease.Record{}, err
 	}
+
 	return lease.Record{
 		Key:              p.GetKey(),
 		Owner:            p.GetOwner(),

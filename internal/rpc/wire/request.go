@@ -29,12 +29,24 @@ func AcquireToProto(r lease.AcquireRequest) (*leasepb.AcquireRequest, error) {
 	if err := r.Mutation().Validate(); err != nil {
 		return nil, err
 	}
-	return &leasepb.AcquireRequest{Key: r.Key, Owner: r.Owner, TtlMs: int32(r.TTL.Milliseconds()), Attributes: r.Attributes, RequestId: r.RequestID}, nil
+	return &leasepb.AcquireRequest{
+		Key:        r.Key,
+		Owner:      r.Owner,
+		TtlMs:      int32(r.TTL.Milliseconds()),
+		Attributes: r.Attributes,
+		RequestId:  r.RequestID,
+	}, nil
 }
 
 // AcquireFromProto converts p, or returns an [*lease.InvalidError].
 func AcquireFromProto(p *leasepb.AcquireRequest) (lease.Mutation, error) {
-	m := lease.Mutation{Op: lease.OpAcquire, Key: p.GetKey(), Owner: p.GetOwner(), RequestID: p.GetRequestId(), Attributes: p.GetAttributes()}
+	m := lease.Mutation{
+		Op:         lease.OpAcquire,
+		Key:        p.GetKey(),
+		Owner:      p.GetOwner(),
+		RequestID:  p.GetRequestId(),
+		Attributes: p.GetAttributes(),
+	}
 	var err error
 	m.TTL, err = lease.TTLFromMillis(int64(p.GetTtlMs()))
 	if err != nil {
@@ -47,11 +59,19 @@ func AcquireFromProto(p *leasepb.AcquireRequest) (lease.Mutation, error) {
 // milliseconds.
 func PollToProto(p lease.Poll) (*leasepb.AcquireRequest, error) {
 	m := p.Mutation
-	req, err := AcquireToProto(lease.AcquireRequest{Key: m.Key, Owner: m.Owner, TTL: m.TTL, RequestID: m.RequestID, Attributes: m.Attributes})
+	req, err := AcquireToProto(lease.AcquireRequest{
+		Key:        m.Key,
+		Owner:      m.Owner,
+		TTL:        m.TTL,
+		RequestID:  m.RequestID,
+		Attributes: m.Attributes,
+	})
 	if err != nil {
 		return nil, err
 	}
-	req.WaitMs, req.WaitedMs = clampMillis(p.Wait.Milliseconds()), clampMillis(p.Waited.Milliseconds())
+
+	req.WaitMs = clampMillis(p.Wait.Milliseconds())
+	req.WaitedMs = clampMillis(p.Waited.Milliseconds())
 	return req, nil
 }
 
@@ -64,11 +84,13 @@ func PollFromProto(p *leasepb.AcquireRequest) (lease.Poll, error) {
 	if p.GetWaitMs() == 0 && p.GetWaitedMs() == 0 {
 		return lease.Poll{Mutation: m}, nil
 	}
+
 	poll := lease.Poll{Mutation: m}
 	poll.Wait, err = waitFromMillis("wait", p.GetWaitMs())
 	if err != nil {
 		return lease.Poll{}, err
 	}
+
 	poll.Waited, err = waitFromMillis("waited", p.GetWaitedMs())
 	if err != nil {
 		return lease.Poll{}, err
@@ -80,7 +102,11 @@ func PollFromProto(p *leasepb.AcquireRequest) (lease.Poll, error) {
 // limits.
 func waitFromMillis(field string, ms int32) (time.Duration, error) {
 	if ms < 0 || int64(ms) > lease.MaxWait.Milliseconds() {
-		return 0, &lease.InvalidError{Field: field, Problem: fmt.Sprintf("%d ms is out of range", ms), Limit: fmt.Sprintf("0 to %d", lease.MaxWait.Milliseconds())}
+		return 0, &lease.InvalidError{
+			Field:   field,
+			Problem: fmt.Sprintf("%d ms is out of range", ms),
+			Limit:   fmt.Sprintf("0 to %d", lease.MaxWait.Milliseconds()),
+		}
 	}
 	return time.Duration(ms) * time.Millisecond, nil
 }
@@ -90,12 +116,24 @@ func RenewToProto(r lease.RenewRequest) (*leasepb.RenewRequest, error) {
 	if err := r.Mutation().Validate(); err != nil {
 		return nil, err
 	}
-	return &leasepb.RenewRequest{Key: r.Key, Owner: r.Owner, Epoch: r.Epoch, TtlMs: int32(r.TTL.Milliseconds()), Session: uint64(r.Session)}, nil
+	return &leasepb.RenewRequest{
+		Key:     r.Key,
+		Owner:   r.Owner,
+		Epoch:   r.Epoch,
+		TtlMs:   int32(r.TTL.Milliseconds()),
+		Session: uint64(r.Session),
+	}, nil
 }
 
 // RenewFromProto converts p, or returns an [*lease.InvalidError].
 func RenewFromProto(p *leasepb.RenewRequest) (lease.Mutation, error) {
-	m := lease.Mutation{Op: lease.OpRenew, Key: p.GetKey(), Owner: p.GetOwner(), Epoch: p.GetEpoch(), Session: lease.SessionID(p.GetSession())}
+	m := lease.Mutation{
+		Op:      lease.OpRenew,
+		Key:     p.GetKey(),
+		Owner:   p.GetOwner(),
+		Epoch:   p.GetEpoch(),
+		Session: lease.SessionID(p.GetSession()),
+	}
 	var err error
 	m.TTL, err = lease.TTLFromMillis(int64(p.GetTtlMs()))
 	if err != nil {
@@ -106,7 +144,13 @@ func RenewFromProto(p *leasepb.RenewRequest) (lease.Mutation, error) {
 
 // ReleaseToProto converts r.
 func ReleaseToProto(r lease.ReleaseRequest) *leasepb.ReleaseRequest {
-	return &leasepb.ReleaseRequest{Key: r.Key, Owner: r.Owner, Epoch: r.Epoch, To: r.To, KeepMs: clampMillis(millisUp(r.Keep))}
+	return &leasepb.ReleaseRequest{
+		Key:    r.Key,
+		Owner:  r.Owner,
+		Epoch:  r.Epoch,
+		To:     r.To,
+		KeepMs: clampMillis(millisUp(r.Keep)),
+	}
 }
 
 // ReleaseFromProto converts p, or returns an [*lease.InvalidError]. It also validates the handoff
@@ -125,7 +169,11 @@ func BatchedReleaseFromProto(p *leasepb.ReleaseRequest) (lease.Mutation, error) 
 
 func releaseFromProto(p *leasepb.ReleaseRequest) lease.ReleaseRequest {
 	return lease.ReleaseRequest{
-		Key: p.GetKey(), Owner: p.GetOwner(), Epoch: p.GetEpoch(), To: p.GetTo(), Keep: time.Duration(p.GetKeepMs()) * time.Millisecond,
+		Key:   p.GetKey(),
+		Owner: p.GetOwner(),
+		Epoch: p.GetEpoch(),
+		To:    p.GetTo(),
+		Keep:  time.Duration(p.GetKeepMs()) * time.Millisecond,
 	}
 }
 

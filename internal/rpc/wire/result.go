@@ -42,9 +42,17 @@ func ReadResultToProto(a lease.Result) *leasepb.Result {
 func resultToProto(a lease.Result, remainingMs int64) *leasepb.Result {
 	r := a.Record
 	return &leasepb.Result{
-		Key: r.Key, Owner: r.Owner, Epoch: r.Epoch, LeaseUntilMs: float64(r.LeaseUntil.Millis()), RemainingMs: clampMillis(remainingMs),
-		ForgottenAtEpoch: r.ForgottenAtEpoch, Attributes: r.Attributes, Evicted: r.Evicted, Session: uint64(r.Session),
-		NowMs: float64(a.Now.Millis()), Changed: a.Changed,
+		Key:              r.Key,
+		Owner:            r.Owner,
+		Epoch:            r.Epoch,
+		LeaseUntilMs:     float64(r.LeaseUntil.Millis()),
+		RemainingMs:      clampMillis(remainingMs),
+		ForgottenAtEpoch: r.ForgottenAtEpoch,
+		Attributes:       r.Attributes,
+		Evicted:          r.Evicted,
+		Session:          uint64(r.Session),
+		NowMs:            float64(a.Now.Millis()),
+		Changed:          a.Changed,
 	}
 }
 

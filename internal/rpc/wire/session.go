@@ -34,7 +34,11 @@ func RenewSessionToProto(r lease.RenewSessionRequest) *leasepb.RenewSessionReque
 
 // RenewSessionFromProto converts p, or returns an [*lease.InvalidError].
 func RenewSessionFromProto(p *leasepb.RenewSessionRequest) (lease.RenewSessionRequest, error) {
-	r := lease.RenewSessionRequest{Session: lease.SessionID(p.GetSession()), Owner: p.GetOwner(), Acknowledged: p.GetAcknowledged()}
+	r := lease.RenewSessionRequest{
+		Session:      lease.SessionID(p.GetSession()),
+		Owner:        p.GetOwner(),
+		Acknowledged: p.GetAcknowledged(),
+	}
 	for _, release := range p.GetReleases() {
 		r.Releases = append(r.Releases, releaseFromProto(release))
 	}
@@ -45,9 +49,17 @@ func RenewSessionFromProto(p *leasepb.RenewSessionRequest) (lease.RenewSessionRe
 func SessionResultToProto(r lease.SessionResult) *leasepb.SessionResponse {
 	s := sessionToProto(r.Session)
 	return &leasepb.SessionResponse{
-		Session: s.Session, Owner: s.Owner, Identity: s.Identity, TtlMs: s.TtlMs, UntilMs: s.UntilMs, Leases: s.Leases,
-		NowMs: float64(r.Now.Millis()), RemainingMs: clampMillis(millisDown(r.Remaining)),
-		Detachments: r.Detachments, Acknowledged: r.Acknowledged, Detached: r.Detached,
+		Session:      s.Session,
+		Owner:        s.Owner,
+		Identity:     s.Identity,
+		TtlMs:        s.TtlMs,
+		UntilMs:      s.UntilMs,
+		Leases:       s.Leases,
+		NowMs:        float64(r.Now.Millis()),
+		RemainingMs:  clampMillis(millisDown(r.Remaining)),
+		Detachments:  r.Detachments,
+		Acknowledged: r.Acknowledged,
+		Detached:     r.Detached,
 	}
 }
 
@@ -55,16 +67,27 @@ func SessionResultToProto(r lease.SessionResult) *leasepb.SessionResponse {
 // without a code.
 func SessionResultFromProto(p *leasepb.SessionResponse) (lease.SessionResult, error) {
 	session, sessionErr := sessionFromProto(&leasepb.Session{
-		Session: p.GetSession(), Owner: p.GetOwner(), Identity: p.GetIdentity(), TtlMs: p.GetTtlMs(), UntilMs: p.GetUntilMs(), Leases: p.GetLeases(),
+		Session:  p.GetSession(),
+		Owner:    p.GetOwner(),
+		Identity: p.GetIdentity(),
+		TtlMs:    p.GetTtlMs(),
+		UntilMs:  p.GetUntilMs(),
+		Leases:   p.GetLeases(),
 	})
+
 	now, nowErr := instantFromProto("now_ms", p.GetNowMs())
 	remaining, remainingErr := remainingFromProto(int64(p.GetRemainingMs()))
 	if err := cmp.Or(sessionErr, nowErr, remainingErr); err != nil {
 		return lease.SessionResult{}, fmt.Errorf("malformed result: %w", err)
 	}
+
 	return lease.SessionResult{
-		Session: session, Now: now, Remaining: remaining,
-		Detachments: p.GetDetachments(), Acknowledged: p.GetAcknowledged(), Detached: p.GetDetached(),
+		Session:      session,
+		Now:          now,
+		Remaining:    remaining,
+		Detachments:  p.GetDetachments(),
+		Acknowledged: p.GetAcknowledged(),
+		Detached:     p.GetDetached(),
 	}, nil
 }
 
@@ -73,13 +96,21 @@ func SessionsToProto(r lease.SessionsRequest) (*leasepb.SessionsRequest, error) 
 	if _, err := lease.PageSize(r.PageSize); err != nil {
 		return nil, err
 	}
-	return &leasepb.SessionsRequest{After: uint64(r.After), Stale: r.Consistency == lease.Stale, PageSize: int32(r.PageSize)}, nil
+	return &leasepb.SessionsRequest{
+		After:    uint64(r.After),
+		Stale:    r.Consistency == lease.Stale,
+		PageSize: int32(r.PageSize),
+	}, nil
 }
 
 // SessionsFromProto is the inverse of [SessionsToProto], as [ListFromProto] is.
 func SessionsFromProto(p *leasepb.SessionsRequest) (lease.SessionsRequest, error) {
 	size, err := lease.PageSize(int(p.GetPageSize()))
-	return lease.SessionsRequest{After: lease.SessionID(p.GetAfter()), Consistency: consistencyOf(p), PageSize: size}, err
+	return lease.SessionsRequest{
+		After:       lease.SessionID(p.GetAfter()),
+		Consistency: consistencyOf(p),
+		PageSize:    size,
+	}, err
 }
 
 // SessionsPageToProto converts page.
@@ -111,7 +142,12 @@ func SessionsPageFromProto(p *leasepb.SessionsResponse) (lease.SessionsPage, err
 
 func sessionToProto(s lease.Session) *leasepb.Session {
 	return &leasepb.Session{
-		Session: uint64(s.ID), Owner: s.Owner, Identity: s.Identity, TtlMs: clampMillis(s.TTL.Milliseconds()), UntilMs: float64(s.Until.Millis()), Leases: s.Leases,
+		Session:  uint64(s.ID),
+		Owner:    s.Owner,
+		Identity: s.Identity,
+		TtlMs:    clampMillis(s.TTL.Milliseconds()),
+		UntilMs:  float64(s.Until.Millis()),
+		Leases:   s.Leases,
 	}
 }
 
@@ -122,6 +158,11 @@ func sessionFromProto(p *leasepb.Session) (lease.Session, error) {
 	}
 	until, err := instantFromProto("until_ms", p.GetUntilMs())
 	return lease.Session{
-		ID: lease.SessionID(p.GetSession()), Owner: p.GetOwner(), Identity: p.GetIdentity(), TTL: ttl, Until: until, Leases: p.GetLeases(),
+		ID:       lease.SessionID(p.GetSession()),
+		Owner:    p.GetOwner(),
+		Identity: p.GetIdentity(),
+		TTL:      ttl,
+		Until:    until,
+		Leases:   p.GetLeases(),
 	}, err
 }

@@ -29,17 +29,24 @@ func StatusOf(err error, leader Leader) *status.Status {
 	if st, ok := status.FromError(err); ok && infoOf(st) != nil {
 		return st
 	}
+
 	f := FailureToProto(err)
 	var details []protoadapt.MessageV1
 	if f.GetReason() != "" {
-		details = append(details, &errdetails.ErrorInfo{Reason: f.GetReason(), Domain: Domain, Metadata: f.GetMetadata()})
+		details = append(details, &errdetails.ErrorInfo{
+			Reason:   f.GetReason(),
+			Domain:   Domain,
+			Metadata: f.GetMetadata(),
+		})
 	}
+
 	if delay := RetryAfter(f.GetMetadata()); delay > 0 {
 		details = append(details, &errdetails.RetryInfo{RetryDelay: durationpb.New(delay)})
 	}
 	if f.GetRecord() != nil {
 		details = append(details, &leasepb.Rejection{Record: f.GetRecord(), QueuePosition: f.GetQueuePosition()})
 	}
+
 	if l := LeaderToProto(leader); l != nil {
 		details = append(details, l)
 	}
@@ -53,7 +60,8 @@ func StatusOf(err error, leader Leader) *status.Status {
 
 func grpcCode(err error, reason lease.Code) codes.Code {
 	switch reason {
-	case lease.CodeHeld, lease.CodeNotWaiting, lease.CodeMemberRejected, lease.CodeKeyInUse, lease.CodeRestoring, lease.CodeRestoreRejected, lease.CodeInitRejected, lease.CodeNotSupported, lease.CodeWrongCluster:
+	case lease.CodeHeld, lease.CodeNotWaiting, lease.CodeMemberRejected, lease.CodeKeyInUse, lease.CodeRestoring,
+		lease.CodeRestoreRejected, lease.CodeInitRejected, lease.CodeNotSupported, lease.CodeWrongCluster:
 		return codes.FailedPrecondition
 	case lease.CodeLost, lease.CodeSessionLost, lease.CodeWatchTooSlow:
 		return codes.Aborted
@@ -99,18 +107,21 @@ func FromCall(err error, effect Effect) error {
 	if info := infoOf(st); info != nil {
 		f := &leasepb.Failure{Reason: info.GetReason(), Message: st.Message(), Metadata: info.GetMetadata()}
 		rejection, _ := detailOf[*leasepb.Rejection](st)
-		f.Record, f.QueuePosition = rejection.GetRecord(), rejection.GetQueuePosition()
+		f.Record = rejection.GetRecord()
+		f.QueuePosition = rejection.GetQueuePosition()
 		return FailureFromProto(f, effect)
 	}
-	is := effect.unexplained()
+
+	meaning := effect.unexplained()
 	if isUnsent(err) {
-		is = lease.ErrUnavailable
+		meaning = lease.ErrUnavailable
 	}
-	causes := []error{is, err}
+
+	causes := []error{meaning, err}
 	if cause := contextError(st); cause != nil {
 		causes = append(causes, cause)
 	}
-	return &transportError{text: transportText(is, effect, st.Message()), causes: causes}
+	return &transportError{text: transportText(meaning, effect, st.Message()), causes: causes}
 }
 
 func contextError(st *status.Status) error {

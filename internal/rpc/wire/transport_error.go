@@ -28,15 +28,17 @@ func IsNoCluster(err error) bool {
 		return errors.Is(err, ErrUninitialized)
 	}
 	text := errors.Join(transport.causes...).Error() // gRPC reports connection errors only as text
-	return strings.Contains(text, "connection refused") || strings.Contains(text, "actively refused") || strings.Contains(text, http1Sign)
+	return strings.Contains(text, "connection refused") || strings.Contains(text, "actively refused") ||
+		strings.Contains(text, http1Sign)
 }
 
 // transportText formats a transportError: its meaning, then the cause in parentheses.
-func transportText(is error, effect Effect, message string) string {
-	text := is.Error()
+func transportText(meaning error, effect Effect, message string) string {
+	text := meaning.Error()
 	if effect == Reads {
 		text = "unavailable, retry" // a read has no effect to report
 	}
+
 	why := transportReason(message)
 	if why == "" {
 		return text
@@ -44,25 +46,34 @@ func transportText(is error, effect Effect, message string) string {
 	if strings.Contains(why, http1Sign) { // the rest describes HTTP/2 frames
 		return text + " (this is an HTTP port, such as a node's metrics port)"
 	}
+
 	if _, httpStatus, ok := strings.Cut(message, HTTPStatusPrefix); ok {
 		httpStatus, _, _ = strings.Cut(httpStatus, ";") // the rest describes the error page
 		return text + " (a proxy or web server responded with status " + httpStatus + ")"
 	}
-	for _, mismatch := range []struct{ sign, hint string }{
+	return text + " (" + withHint(why) + ")"
+}
+
+// withHint appends the likely misconfiguration to the text of a connection error, if it knows one.
+func withHint(why string) string {
+	mismatches := []struct{ sign, hint string }{
 		{"unknown certificate authority", "the node does not trust the CA that signed the client's certificate"},
 		{"signed by unknown authority", "the client does not trust the CA that signed the node's certificate"},
 		{"tls: expired certificate", "the client's certificate has expired, or the node's clock is wrong"},
 		{"does not look like a TLS handshake", "the node does not use TLS"},
 		{"tls: certificate required", "the node requires a certificate"},
 		// Both a peer port and a TLS port close the connection without a response.
-		{"reading server preface", "the endpoint may be a peer port instead of the node's --api-addr, or the node may require TLS"},
-	} {
+		{
+			"reading server preface",
+			"the endpoint may be a peer port instead of the node's --api-addr, or the node may require TLS",
+		},
+	}
+	for _, mismatch := range mismatches {
 		if strings.Contains(why, mismatch.sign) {
-			why += "; " + mismatch.hint
-			break
+			return why + "; " + mismatch.hint
 		}
 	}
-	return text + " (" + why + ")"
+	return why
 }
 
 // HTTPStatusPrefix precedes the status in gRPC's error about a plain HTTP response. The code does not
@@ -75,20 +86,31 @@ const quotedPrefix = "connection error: desc = "
 
 // layerPrefix matches the prefixes that gRPC, our dialers and the OS add to an error. It includes
 // the address, which the caller reports itself.
-var layerPrefix = regexp.MustCompile(`^(transport: |[Ee]rror while dialing:? |dial node "[^"]*": |(dial|read|write) (tcp|unix)[46]?( [^ ]+)?: |connect: |read: |write: |closing transport due to: |error reading from server: )`)
+var layerPrefix = regexp.MustCompile(`^(` + strings.Join([]string{
+	`transport: `,
+	`[Ee]rror while dialing:? `,
+	`dial node "[^"]*": `,
+	`(dial|read|write) (tcp|unix)[46]?( [^ ]+)?: `,
+	`connect: `,
+	`read: `,
+	`write: `,
+	`closing transport due to: `,
+	`error reading from server: `,
+}, "|") + `)`)
 
 // transportReason extracts the root cause from a gRPC error message.
 func transportReason(message string) string {
 	for {
 		if rest, ok := strings.CutPrefix(message, quotedPrefix); ok {
 			literal, err := strconv.QuotedPrefix(rest)
-			inner, fault := strconv.Unquote(literal)
-			if err != nil || fault != nil {
+			inner, unquoteErr := strconv.Unquote(literal)
+			if err != nil || unquoteErr != nil {
 				return message
 			}
 			message = inner
 			continue
 		}
+
 		layer := layerPrefix.FindString(message)
 		if layer == "" {
 			return message

@@ -29,7 +29,11 @@ func TestTransportReasonOmitsWrappers(t *testing.T) {
 
 // TLS also reports a certificate that is not yet valid as "expired".
 func TestExpiredCertificateIsNotReportedMissing(t *testing.T) {
-	got := transportText(lease.ErrUnavailable, Reads, "error reading server preface: remote error: tls: expired certificate")
+	got := transportText(
+		lease.ErrUnavailable,
+		Reads,
+		"error reading server preface: remote error: tls: expired certificate",
+	)
 	if !strings.HasSuffix(got, "the client's certificate has expired, or the node's clock is wrong)") {
 		t.Errorf("transportText() = %q, want the expiry hint", got)
 	}
@@ -41,7 +45,8 @@ func TestPrefaceErrorsNameTheLikelyMistake(t *testing.T) {
 		"connection reset by peer":                "peer port",
 		"remote error: tls: certificate required": "requires a certificate",
 	} {
-		if got := transportText(lease.ErrUnavailable, Reads, "error reading server preface: "+reason); !strings.Contains(got, want) {
+		got := transportText(lease.ErrUnavailable, Reads, "error reading server preface: "+reason)
+		if !strings.Contains(got, want) {
 			t.Errorf("got %q, want the hint %q", got, want)
 		}
 	}

@@ -30,7 +30,10 @@ func WaitersPageToProto(page lease.WaitersPage) *leasepb.WaitersResponse {
 	p := &leasepb.WaitersResponse{Total: int32(page.Total)}
 	for _, w := range page.Waiters {
 		p.Waiters = append(p.Waiters, &leasepb.Waiter{
-			Position: int32(w.Position), Owner: w.Owner, WaitedMs: clampMillis(w.Waited.Milliseconds()), Absent: w.Absent,
+			Position: int32(w.Position),
+			Owner:    w.Owner,
+			WaitedMs: clampMillis(w.Waited.Milliseconds()),
+			Absent:   w.Absent,
 		})
 	}
 	return p
@@ -45,7 +48,12 @@ func WaitersPageFromProto(p *leasepb.WaitersResponse) (lease.WaitersPage, error)
 		if err != nil {
 			return lease.WaitersPage{}, fmt.Errorf("malformed page: %w", err)
 		}
-		page.Waiters = append(page.Waiters, lease.Waiter{Position: int(w.GetPosition()), Owner: w.GetOwner(), Waited: waited, Absent: w.GetAbsent()})
+		page.Waiters = append(page.Waiters, lease.Waiter{
+			Position: int(w.GetPosition()),
+			Owner:    w.GetOwner(),
+			Waited:   waited,
+			Absent:   w.GetAbsent(),
+		})
 	}
 	return page, nil
 }

@@ -10,8 +10,12 @@ import (
 // WatchToProto converts r, which the caller has validated.
 func WatchToProto(r lease.WatchRequest) *leasepb.WatchRequest {
 	return &leasepb.WatchRequest{
-		Key: r.Key, Prefix: r.Prefix, Renewals: r.Renewals,
-		After: positionToProto(r.After), Sync: r.Sync, HeldOnly: r.Selection == lease.HeldOnly,
+		Key:      r.Key,
+		Prefix:   r.Prefix,
+		Renewals: r.Renewals,
+		After:    positionToProto(r.After),
+		Sync:     r.Sync,
+		HeldOnly: r.Selection == lease.HeldOnly,
 	}
 }
 
@@ -22,15 +26,23 @@ func WatchFromProto(p *leasepb.WatchRequest) (lease.WatchRequest, error) {
 	if err != nil {
 		return lease.WatchRequest{}, err
 	}
+
 	r := lease.WatchRequest{
-		Key: p.GetKey(), Prefix: p.GetPrefix(), Renewals: p.GetRenewals(),
-		After: after, Sync: p.GetSync(),
+		Key:      p.GetKey(),
+		Prefix:   p.GetPrefix(),
+		Renewals: p.GetRenewals(),
+		After:    after,
+		Sync:     p.GetSync(),
 	}
 	if p.GetHeldOnly() {
 		r.Selection = lease.HeldOnly
 	}
 	if p.GetAfter() != "" && r.Sync {
-		return lease.WatchRequest{}, &lease.InvalidError{Field: "sync", Problem: "is set together with after", Limit: "unset when resuming"}
+		return lease.WatchRequest{}, &lease.InvalidError{
+			Field:   "sync",
+			Problem: "is set together with after",
+			Limit:   "unset when resuming",
+		}
 	}
 	return r, r.Validate()
 }
@@ -58,9 +70,18 @@ func UpdateToProto(u lease.WatchUpdate) *leasepb.WatchResponse {
 	if len(u.Events) > 0 {
 		p.Events = make([]*leasepb.WatchEvent, len(u.Events))
 	}
+
 	for i, e := range u.Events {
-		p.Events[i] = &leasepb.WatchEvent{Event: e.Kind.String(), Record: RecordToProto(e.Record), Index: e.Index, AtMs: float64(e.At.Millis()), WallTime: wallToProto(e.Wall), By: e.By}
+		p.Events[i] = &leasepb.WatchEvent{
+			Event:    e.Kind.String(),
+			Record:   RecordToProto(e.Record),
+			Index:    e.Index,
+			AtMs:     float64(e.At.Millis()),
+			WallTime: wallToProto(e.Wall),
+			By:       e.By,
+		}
 	}
+
 	for _, r := range u.Records {
 		p.Records = append(p.Records, RecordToProto(r))
 	}
@@ -83,10 +104,12 @@ func updateFromProto(p *leasepb.WatchResponse) (u lease.WatchUpdate, err error) 
 	if err != nil {
 		return u, fmt.Errorf("the position is %.80q", p.GetPosition())
 	}
+
 	u.Now, err = instantFromProto("now_ms", p.GetNowMs())
 	if err != nil {
 		return u, err
 	}
+
 	for _, r := range p.GetRecords() {
 		record, err := RecordFromProto(r)
 		if err != nil {
@@ -94,6 +117,7 @@ func updateFromProto(p *leasepb.WatchResponse) (u lease.WatchUpdate, err error) 
 		}
 		u.Records = append(u.Records, record)
 	}
+
 	for _, e := range p.GetEvents() {
 		event := lease.Event{Index: e.GetIndex(), Wall: wallFromProto(e.GetWallTime()), By: e.GetBy()}
 		event.Kind, _ = lease.ParseEventKind(e.GetEvent())
