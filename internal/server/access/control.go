@@ -44,16 +44,20 @@ func (c *Control) Replace(p *Policy) {
 
 // ErrStaleToken ends a use whose JWT was valid when it began. It is [lease.ErrUnavailable], because
 // the client should have a newer token by now.
-var ErrStaleToken = fmt.Errorf("the token has expired or is no longer trusted; send the current one: %w", lease.ErrUnavailable)
+var ErrStaleToken = fmt.Errorf("the token has expired or is no longer trusted; send the current one: %w",
+	lease.ErrUnavailable)
 
 // EndStale ends the uses whose JWT has expired or whose key was withdrawn. Call it periodically.
 func (c *Control) EndStale() { c.recheck(Credentials.isJWT) }
 
-// recheck checks without the mutex, which every call needs: it may verify many signatures.
+// recheck cancels the uses with selected credentials that the current policy denies. It may verify
+// many signatures, so it does that without the mutex, which every call needs.
 func (c *Control) recheck(selected func(Credentials) bool) {
 	c.mu.Lock()
-	p, uses := c.policy, slices.Collect(maps.Keys(c.uses))
+	p := c.policy
+	uses := slices.Collect(maps.Keys(c.uses))
 	c.mu.Unlock()
+
 	for _, u := range uses {
 		if !selected(u.client) {
 			continue
@@ -69,12 +73,17 @@ func (c *Control) recheck(selected func(Credentials) bool) {
 
 // While returns a context that ends when the policy no longer grants n to client, with the error
 // of [Policy.Check] or [ErrStaleToken] as its cause. The caller must call release.
-func (c *Control) While(ctx context.Context, client Credentials, n Requirement) (_ context.Context, release func(), err error) {
+func (c *Control) While(
+	ctx context.Context,
+	client Credentials,
+	n Requirement,
+) (_ context.Context, release func(), err error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	u := &use{client, n, cancel}
 	c.mu.Lock()
 	c.uses[u] = struct{}{} // before the check, so that no new policy is missed
 	c.mu.Unlock()
+
 	release = func() {
 		cancel(nil)
 		c.mu.Lock()

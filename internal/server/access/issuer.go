@@ -62,6 +62,7 @@ func (p *Policy) authenticate(c Credentials) (identity string, err error) {
 	case c.Certificate != "":
 		return c.Certificate, nil
 	}
+
 	digest := sha256.Sum256([]byte(c.Token))
 	if identity, ok := p.tokens[digest]; ok {
 		return identity, nil
@@ -93,23 +94,23 @@ func parseIssuers(entries []issuerEntry, rules []rule) ([]Issuer, error) {
 		source := KeySource{URL: e.Issuer, JWKSFile: e.JWKSFile, CAFile: e.CAFile, TokenFile: e.TokenFile}
 		issuers = append(issuers, Issuer{KeySource: source, Audience: e.Audience, IdentityPrefix: e.IdentityPrefix})
 	}
+
 	for _, r := range rules {
 		if len(issuers) > 0 && slices.Contains(r.identities, "*") {
-			return nil, r.line.errorf(`the identity "*" would include everyone who can get a token from an issuer: name a prefix, such as "system:serviceaccount:*"`)
+			return nil, r.line.errorf(`the identity "*" would include everyone who can get a token from an issuer: ` +
+				`name a prefix, such as "system:serviceaccount:*"`)
 		}
 	}
 	return issuers, nil
 }
 
 func (e issuerEntry) validate(previous []issuerEntry) error {
-	u, err := url.Parse(e.Issuer)
-	discoverable := err == nil && u.Scheme == "https" && u.Host != "" && u.User == nil && !strings.ContainsAny(e.Issuer, "?#")
 	switch {
 	case len(previous) == maxIssuers:
 		return e.Line.errorf("a policy can have at most %d issuers", maxIssuers)
 	case e.Issuer == "" || e.Audience == "":
 		return e.Line.errorf(`an issuer needs "issuer" and "audience"`)
-	case e.JWKSFile == "" && !discoverable:
+	case e.JWKSFile == "" && !isDiscoverable(e.Issuer):
 		return e.Line.errorf("without a jwks_file, the issuer must be an https URL with no user, query or fragment")
 	case e.JWKSFile != "" && (e.CAFile != "" || e.TokenFile != ""):
 		return e.Line.errorf("ca_file and token_file have no effect with a jwks_file")
@@ -118,9 +119,25 @@ func (e issuerEntry) validate(previous []issuerEntry) error {
 		if other.Issuer == e.Issuer {
 			return e.Line.errorf("the issuer is already listed on line %d", other.Line)
 		}
-		if strings.HasPrefix(e.IdentityPrefix, other.IdentityPrefix) || strings.HasPrefix(other.IdentityPrefix, e.IdentityPrefix) {
-			return e.Line.errorf("the issuer on line %d could claim the same identities: give each an identity_prefix that does not begin with the other's", other.Line)
+		if prefixesOverlap(e.IdentityPrefix, other.IdentityPrefix) {
+			return e.Line.errorf("the issuer on line %d could claim the same identities: "+
+				"give each an identity_prefix that does not begin with the other's",
+				other.Line)
 		}
 	}
 	return nil
+}
+
+// isDiscoverable reports whether issuer is a valid base URL for OpenID Connect discovery.
+func isDiscoverable(issuer string) bool {
+	u, err := url.Parse(issuer)
+	if err != nil || strings.ContainsAny(issuer, "?#") {
+		return false
+	}
+	return u.Scheme == "https" && u.Host != "" && u.User == nil
+}
+
+// prefixesOverlap reports whether some string begins with both a and b.
+func prefixesOverlap(a, b string) bool {
+	return strings.HasPrefix(a, b) || strings.HasPrefix(b, a)
 }

@@ -27,11 +27,14 @@ func (s KeySet) match(key string) int {
 	return slices.IndexFunc(s.patterns, func(p pattern) bool { return p.matches(key) })
 }
 
-// Outside returns the first keys of an ordered collection that s does not contain, up to limit. seek
-// returns the first key that is not less than from. It is called at most once for each pattern and each
-// result, plus once.
+// Outside returns up to limit keys of a sorted collection that s does not contain. It reads the
+// collection with seek, which returns the first key that is not less than from.
+//
+// When a key matches a pattern, Outside skips all keys of that pattern in one step. So it calls
+// seek at most once for each pattern, once for each result, and once to find the end.
 func (s KeySet) Outside(limit int, seek func(from string) (key string, ok bool, err error)) (keys []string, err error) {
-	for from := ""; len(keys) < limit; {
+	from := ""
+	for len(keys) < limit {
 		key, ok, err := seek(from)
 		if err != nil || !ok {
 			return keys, err
@@ -40,7 +43,7 @@ func (s KeySet) Outside(limit int, seek func(from string) (key string, ok bool, 
 			from = s.patterns[i].end()
 		} else {
 			keys = append(keys, key)
-			from = key + "\x00"
+			from = key + "\x00" // the first string after key
 		}
 	}
 	return keys, nil

@@ -46,20 +46,24 @@ func Parse(text []byte) (*Policy, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	sum := sha256.Sum256(text)
 	p := &Policy{hash: hex.EncodeToString(sum[:])[:12]}
 	p.rules, err = parseRules(parsed.Rules)
 	if err != nil {
 		return nil, err
 	}
+
 	p.issuers, err = parseIssuers(parsed.Issuers, p.rules)
 	if err != nil {
 		return nil, err
 	}
+
 	p.quotas, err = parseQuotas(parsed.Quotas)
 	if err != nil {
 		return nil, err
 	}
+
 	p.tokens, err = parseTokens(parsed.Tokens)
 	if err != nil {
 		return nil, err
@@ -67,25 +71,32 @@ func Parse(text []byte) (*Policy, error) {
 	return p, nil
 }
 
+// parseTokens returns the identity of each static token, by the token's hash.
 func parseTokens(entries []tokenEntry) (map[[sha256.Size]byte]string, error) {
-	identities, lines := map[[sha256.Size]byte]string{}, map[[sha256.Size]byte]line{}
+	identities := map[[sha256.Size]byte]string{}
+	lines := map[[sha256.Size]byte]line{}
 	for _, e := range entries {
 		decoded, err := hex.DecodeString(e.SHA256)
 		if err != nil || len(decoded) != sha256.Size || e.Identity == "" {
-			return nil, e.Line.errorf(`a token needs an identity and a sha256 of 64 hex digits: "leasenode cert token" prints both`)
+			return nil, e.Line.errorf(`a token needs an identity and a sha256 of 64 hex digits: ` +
+				`"leasenode cert token" prints both`)
 		}
 		if !flow.IsIdentity(e.Identity) {
-			return nil, e.Line.errorf("an identity must not begin with %q, which is reserved for addresses", flow.AddressPrefix)
+			return nil, e.Line.errorf("an identity must not begin with %q, which is reserved for addresses",
+				flow.AddressPrefix)
 		}
+
 		hash := [sha256.Size]byte(decoded)
 		// These are what printf and echo produce from an unset variable.
 		if hash == sha256.Sum256(nil) || hash == sha256.Sum256([]byte("\n")) {
 			return nil, e.Line.errorf("the sha256 is that of an empty token")
 		}
+
 		if first, duplicate := lines[hash]; duplicate {
 			return nil, e.Line.errorf("the token on line %d has the same sha256", first)
 		}
-		identities[hash], lines[hash] = e.Identity, e.Line
+		identities[hash] = e.Identity
+		lines[hash] = e.Line
 	}
 	return identities, nil
 }
@@ -115,20 +126,25 @@ func (r rule) validate() error {
 	case needsKeys && len(r.keys) == 0:
 		return errors.New("the rule has no keys: name keys, or \"*\" for all")
 	}
+
 	for _, permission := range r.permissions {
 		if err := permission.Validate(); err != nil {
 			return err
 		}
 		if !permission.needsKeys() && len(r.keys) > 0 && !slices.Contains(r.keys, "*") {
-			return fmt.Errorf(`the permission %q applies to the whole cluster, and keys cannot limit it: grant it in a separate rule without keys`, permission)
+			return fmt.Errorf(`the permission %q applies to the whole cluster, and keys cannot limit it: `+
+				`grant it in a separate rule without keys`,
+				permission)
 		}
 	}
+
 	if r.owner != "" && !slices.ContainsFunc(r.permissions, Permission.hasOwner) {
 		return fmt.Errorf("the owner has no effect: it limits only the permissions %q and %q", Hold, Forget)
 	}
 	if slices.ContainsFunc(r.keys, func(p pattern) bool { return strings.Contains(string(p), identityName) }) {
 		return fmt.Errorf("%s is not expanded in keys: write a rule for each identity", identityName)
 	}
+
 	for _, p := range slices.Concat(r.identities, r.keys, []pattern{pattern(r.owner)}) {
 		if err := p.validate(); err != nil {
 			return err
@@ -139,7 +155,8 @@ func (r rule) validate() error {
 
 func (p pattern) validate() error {
 	if strings.Contains(strings.TrimSuffix(string(p), "*"), "*") {
-		return fmt.Errorf(`%q has a "*" that is not at its end: a pattern is an exact name, or a prefix followed by "*"`, string(p))
+		return fmt.Errorf(`%q has a "*" that is not at its end: a pattern is an exact name, or a prefix followed by "*"`,
+			string(p))
 	}
 	return nil
 }

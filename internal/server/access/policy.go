@@ -143,7 +143,12 @@ type Match struct {
 
 // Explain returns the first rule that grants n to identity, or a [*lease.ForbiddenError].
 func (p *Policy) Explain(identity string, n Requirement) (Match, error) {
-	forbidden := &lease.ForbiddenError{Identity: identity, Permission: string(n.Permission), Key: n.Key, Prefix: n.Prefix}
+	forbidden := &lease.ForbiddenError{
+		Identity:   identity,
+		Permission: string(n.Permission),
+		Key:        n.Key,
+		Prefix:     n.Prefix,
+	}
 	for _, r := range p.rules {
 		if !r.grants(identity, n) {
 			continue
@@ -194,10 +199,14 @@ func (r rule) ownerAllowed(identity, owner string) bool {
 	if r.owner == "" || owner == "" {
 		return true
 	}
-	// A "*" is a pattern in the policy only: an identity that ends with one names itself.
-	begin, open := strings.CutSuffix(r.owner, "*")
-	begin = strings.ReplaceAll(begin, identityName, identity)
-	return owner == begin || open && strings.HasPrefix(owner, begin)
+	// Cut the wildcard before inserting the identity. Otherwise an identity that ends with "*" would
+	// act as a pattern.
+	allowed, isPrefix := strings.CutSuffix(r.owner, "*")
+	allowed = strings.ReplaceAll(allowed, identityName, identity)
+	if isPrefix {
+		return strings.HasPrefix(owner, allowed)
+	}
+	return owner == allowed
 }
 
 // identityName stands for the identity in the owner of a rule.

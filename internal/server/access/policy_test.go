@@ -48,10 +48,26 @@ func TestCheck(t *testing.T) {
 		need     access.Requirement
 		allowed  bool
 	}{
-		{"spiffe://example.org/orders/a", access.Requirement{Permission: access.Hold, Key: "orders/7", Owner: "anybody"}, true},
-		{"spiffe://example.org/orders/a", access.Requirement{Permission: access.Read, Key: "orders/", Prefix: true}, true},
-		{"spiffe://example.org/orders/a", access.Requirement{Permission: access.Read, Key: "orders/7", Prefix: true}, true},
-		{"spiffe://example.org/orders/a", access.Requirement{Permission: access.Read, Key: "order", Prefix: true}, false},
+		{
+			"spiffe://example.org/orders/a",
+			access.Requirement{Permission: access.Hold, Key: "orders/7", Owner: "anybody"},
+			true,
+		},
+		{
+			"spiffe://example.org/orders/a",
+			access.Requirement{Permission: access.Read, Key: "orders/", Prefix: true},
+			true,
+		},
+		{
+			"spiffe://example.org/orders/a",
+			access.Requirement{Permission: access.Read, Key: "orders/7", Prefix: true},
+			true,
+		},
+		{
+			"spiffe://example.org/orders/a",
+			access.Requirement{Permission: access.Read, Key: "order", Prefix: true},
+			false,
+		},
 		{"spiffe://example.org/orders/a", access.Requirement{Permission: access.Read, Prefix: true}, false},
 		{"spiffe://example.org/orders/a", access.Requirement{Permission: access.Forget, Key: "orders/7"}, false},
 		{"spiffe://example.org/orders/a", access.Requirement{Permission: access.Admin}, false},
@@ -71,17 +87,27 @@ func TestCheck(t *testing.T) {
 	} {
 		err := p.Check(access.Credentials{Certificate: c.identity}, c.need)
 		if (err == nil) != c.allowed || err != nil && lease.CodeOf(err) != lease.CodeForbidden {
-			t.Errorf("Check(%s, %+v) = %v, want allowed = %v (a denial is FORBIDDEN)", c.identity, c.need, err, c.allowed)
+			t.Errorf("Check(%s, %+v) = %v, want allowed = %v (a denial is FORBIDDEN)",
+				c.identity, c.need, err, c.allowed)
 		}
 	}
+
 	for client, want := range map[access.Credentials]lease.Code{
-		{Token: "foo"}: "", {Token: "bar"}: lease.CodeUnauthenticated, {}: lease.CodeUnauthenticated, {Certificate: "worker-3", Token: "foo"}: lease.CodeForbidden,
+		{Token: "foo"}:                          "",
+		{Token: "bar"}:                          lease.CodeUnauthenticated,
+		{}:                                      lease.CodeUnauthenticated,
+		{Certificate: "worker-3", Token: "foo"}: lease.CodeForbidden,
 	} {
 		if err := p.Check(client, access.Requirement{Permission: access.Hold, Key: "leader", Owner: "worker-2/0"}); lease.CodeOf(err) != want {
 			t.Errorf("Check(%+v) = %v, want code %q", client, err, want)
 		}
 	}
-	err := p.Check(access.Credentials{Certificate: "worker-1"}, access.Requirement{Permission: access.Hold, Key: "jobs/1", Owner: "other"})
+
+	err := p.Check(access.Credentials{Certificate: "worker-1"}, access.Requirement{
+		Permission: access.Hold,
+		Key:        "jobs/1",
+		Owner:      "other",
+	})
 	if want := `"worker-1" does not have permission "hold" for "jobs/1" as owner "other": add a rule to the access policy`; err == nil || err.Error() != want {
 		t.Errorf("got %v, want %s", err, want)
 	}
@@ -94,12 +120,18 @@ func TestPolicyReloadCancelsRevokedCalls(t *testing.T) {
 	if _, _, err := c.While(t.Context(), access.Credentials{Certificate: "worker-1"}, need); lease.CodeOf(err) != lease.CodeForbidden {
 		t.Errorf("While without the permission: %v, want FORBIDDEN", err)
 	}
+
 	lost, release, err := c.While(t.Context(), access.Credentials{Certificate: "spiffe://example.org/orders/a"}, need)
 	require.NoError(t, err)
 	defer release()
-	kept, releaseKept, err := c.While(t.Context(), access.Credentials{Certificate: "worker-1"}, access.Requirement{Permission: access.Read, Key: "public"})
+	kept, releaseKept, err := c.While(
+		t.Context(),
+		access.Credentials{Certificate: "worker-1"},
+		access.Requirement{Permission: access.Read, Key: "public"},
+	)
 	require.NoError(t, err)
 	defer releaseKept()
+
 	c.Replace(parse(t, strings.ReplaceAll(text, "orders", "invoices")))
 	if cause := context.Cause(lost); lease.CodeOf(cause) != lease.CodeForbidden {
 		t.Errorf("permission revoked: cause = %v, want FORBIDDEN", cause)
@@ -116,7 +148,8 @@ func FuzzToken(f *testing.F) {
 		f.Add(token)
 	}
 	f.Fuzz(func(t *testing.T, token string) {
-		if identity := p.Identity(access.Credentials{Token: token}); (identity == "worker-2") != (token == "foo") || identity != "" && identity != "worker-2" {
+		identity := p.Identity(access.Credentials{Token: token})
+		if (identity == "worker-2") != (token == "foo") || identity != "" && identity != "worker-2" {
 			t.Errorf("token %q authenticated as %q", token, identity)
 		}
 	})

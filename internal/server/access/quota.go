@@ -17,13 +17,16 @@ type IdentityQuota struct {
 	Waiters, Watches, Sessions int
 }
 
-// IdentityQuota takes each limit from the most specific pattern that matches identity and sets it.
+// IdentityQuota returns the limits of identity. Each comes from the most specific matching pattern
+// that has that limit.
 func (p *Policy) IdentityQuota(identity string) IdentityQuota {
 	var q IdentityQuota
 	for _, e := range p.quotas.identities {
 		if e.pattern.matches(identity) {
-			q.RequestsPerSecond, q.Burst = cmp.Or(q.RequestsPerSecond, e.RequestsPerSecond), cmp.Or(q.Burst, e.Burst)
-			q.Waiters, q.Watches = cmp.Or(q.Waiters, e.Waiters), cmp.Or(q.Watches, e.Watches)
+			q.RequestsPerSecond = cmp.Or(q.RequestsPerSecond, e.RequestsPerSecond)
+			q.Burst = cmp.Or(q.Burst, e.Burst)
+			q.Waiters = cmp.Or(q.Waiters, e.Waiters)
+			q.Watches = cmp.Or(q.Watches, e.Watches)
 			q.Sessions = cmp.Or(q.Sessions, e.Sessions)
 		}
 	}
@@ -69,6 +72,7 @@ func (p pattern) specificity() int {
 	return len(p) + 1
 }
 
+// quotaEntry is a quota in the policy file. A limit that is omitted is nil.
 type quotaEntry struct {
 	Line              line
 	Identities        []pattern `yaml:"identities"`
@@ -89,27 +93,40 @@ func parseQuotas(entries []quotaEntry) (quotas, error) {
 			return quotas{}, e.Line.errorf("%w", err)
 		}
 	}
-	slices.SortFunc(q.identities, func(a, b patternQuota) int { return b.pattern.specificity() - a.pattern.specificity() })
+	slices.SortFunc(q.identities, func(a, b patternQuota) int {
+		return b.pattern.specificity() - a.pattern.specificity()
+	})
 	return q, nil
 }
 
 func (q *quotas) add(e quotaEntry) error {
-	for _, limit := range []*int{e.RequestsPerSecond, e.Burst, e.Waiters, e.Watches, e.Sessions, e.Keys, e.AttributeBytes} {
+	identityLimits := []*int{e.RequestsPerSecond, e.Burst, e.Waiters, e.Watches, e.Sessions}
+	prefixLimits := []*int{e.Keys, e.AttributeBytes}
+	for _, limit := range slices.Concat(identityLimits, prefixLimits) {
 		if limit != nil && *limit < 1 {
 			return fmt.Errorf("the quota has a limit of %d: it must be at least 1", *limit)
 		}
 	}
-	perIdentity, perPrefix := cmp.Or(e.RequestsPerSecond, e.Waiters, e.Watches, e.Sessions) != nil, cmp.Or(e.Keys, e.AttributeBytes) != nil
-	switch {
-	case e.Burst != nil && e.RequestsPerSecond == nil:
+
+	if e.Burst != nil && e.RequestsPerSecond == nil {
 		return errors.New("the quota has a burst without requests_per_second")
-	case perIdentity == perPrefix || perIdentity != (len(e.Identities) > 0) || perPrefix != (e.Prefix != ""):
-		return errors.New("a quota has either identities with requests_per_second, waiters, watches or sessions, or a prefix with keys or attribute_bytes")
-	case perPrefix:
+	}
+
+	onlyIdentities := len(e.Identities) > 0 && e.Prefix == ""
+	onlyPrefix := e.Prefix != "" && len(e.Identities) == 0
+	switch {
+	case onlyIdentities && anySet(identityLimits) && !anySet(prefixLimits):
+		return q.addIdentities(e)
+	case onlyPrefix && anySet(prefixLimits) && !anySet(identityLimits):
 		return q.addPrefix(e)
 	default:
-		return q.addIdentities(e)
+		return errors.New("a quota has either identities with requests_per_second, waiters, watches or sessions, " +
+			"or a prefix with keys or attribute_bytes")
 	}
+}
+
+func anySet(limits []*int) bool {
+	return slices.ContainsFunc(limits, func(limit *int) bool { return limit != nil })
 }
 
 func (q *quotas) addIdentities(e quotaEntry) error {
@@ -121,8 +138,11 @@ func (q *quotas) addIdentities(e quotaEntry) error {
 			return fmt.Errorf("%q already has a quota", string(p))
 		}
 		q.identities = append(q.identities, patternQuota{p, IdentityQuota{
-			RequestsPerSecond: orZero(e.RequestsPerSecond), Burst: orZero(cmp.Or(e.Burst, e.RequestsPerSecond)),
-			Waiters: orZero(e.Waiters), Watches: orZero(e.Watches), Sessions: orZero(e.Sessions),
+			RequestsPerSecond: orZero(e.RequestsPerSecond),
+			Burst:             orZero(cmp.Or(e.Burst, e.RequestsPerSecond)),
+			Waiters:           orZero(e.Waiters),
+			Watches:           orZero(e.Watches),
+			Sessions:          orZero(e.Sessions),
 		}})
 	}
 	return nil
@@ -135,12 +155,18 @@ func (q *quotas) addPrefix(e quotaEntry) error {
 	if err := lease.ValidateKey(e.Prefix); err != nil {
 		return fmt.Errorf("no key can have the prefix: %w", err)
 	}
+
 	for _, other := range q.prefixes {
-		if strings.HasPrefix(e.Prefix, other.Prefix) || strings.HasPrefix(other.Prefix, e.Prefix) {
+		if prefixesOverlap(e.Prefix, other.Prefix) {
 			return fmt.Errorf("the prefix %q overlaps %q: a key can have only one quota", e.Prefix, other.Prefix)
 		}
 	}
-	q.prefixes = append(q.prefixes, &lease.PrefixQuota{Prefix: e.Prefix, Keys: uint64(orZero(e.Keys)), AttributeBytes: uint64(orZero(e.AttributeBytes))})
+
+	q.prefixes = append(q.prefixes, &lease.PrefixQuota{
+		Prefix:         e.Prefix,
+		Keys:           uint64(orZero(e.Keys)),
+		AttributeBytes: uint64(orZero(e.AttributeBytes)),
+	})
 	return nil
 }
 

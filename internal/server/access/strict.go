@@ -28,20 +28,25 @@ func (l line) errorf(format string, args ...any) error {
 func decodeStrict(text []byte, target any) error {
 	decoder := yaml.NewDecoder(bytes.NewReader(text))
 	var root, next yaml.Node
-	if err := decoder.Decode(&root); errors.Is(err, io.EOF) {
+	err := decoder.Decode(&root)
+	if errors.Is(err, io.EOF) {
 		return nil
-	} else if err != nil {
+	}
+	if err != nil {
 		return err
 	}
-	if err := decoder.Decode(&next); err == nil {
+
+	err = decoder.Decode(&next)
+	if err == nil {
 		return line(next.Line).errorf(`the policy must be one YAML document: remove "---"`)
-	} else if !errors.Is(err, io.EOF) {
+	}
+	if !errors.Is(err, io.EOF) {
 		return err
 	}
 	return decodeNode(root.Content[0], reflect.ValueOf(target).Elem(), "the policy")
 }
 
-// decodeNode decodes n into v. Errors call the value name.
+// decodeNode decodes n into v. name describes the value in error messages.
 func decodeNode(n *yaml.Node, v reflect.Value, name string) error {
 	if err := checkExplicit(n, name); err != nil {
 		return err
@@ -72,7 +77,8 @@ func decodeNode(n *yaml.Node, v reflect.Value, name string) error {
 
 // checkExplicit returns an error unless n has a value that is written out where n is.
 func checkExplicit(n *yaml.Node, name string) error {
-	switch at := line(n.Line); {
+	at := line(n.Line)
+	switch {
 	case n.Kind == yaml.AliasNode || n.Anchor != "" || n.ShortTag() == "!!merge":
 		return at.errorf("anchors, aliases and merge keys are not supported: write the value out")
 	case n.Style&yaml.TaggedStyle != 0:
@@ -96,6 +102,7 @@ func decodeList(n *yaml.Node, v reflect.Value, name string) error {
 	return nil
 }
 
+// decodeMapping decodes n into the struct v, whose fields it finds by their yaml tags.
 func decodeMapping(n *yaml.Node, v reflect.Value, name string) error {
 	var names []string
 	fields := map[string]reflect.Value{}
@@ -103,22 +110,27 @@ func decodeMapping(n *yaml.Node, v reflect.Value, name string) error {
 		if field := v.Type().Field(i); field.Type == reflect.TypeFor[line]() {
 			v.Field(i).SetInt(int64(n.Line))
 		} else if tag := field.Tag.Get("yaml"); tag != "" {
-			names, fields[tag] = append(names, tag), v.Field(i)
+			names = append(names, tag)
+			fields[tag] = v.Field(i)
 		}
 	}
+
 	if n.Kind != yaml.MappingNode {
 		return line(n.Line).errorf("%s must be a mapping with the fields %v", name, names)
 	}
-	seen := map[string]int{}
+	seen := map[string]int{} // the line of each field so far
 	for pair := range slices.Chunk(n.Content, 2) {
-		key, value := pair[0], pair[1]
+		key := pair[0]
+		value := pair[1]
 		if err := checkExplicit(key, "a field name"); err != nil {
 			return err
 		}
+
 		field, known := fields[key.Value]
 		if !known {
 			return line(key.Line).errorf("the field %q is unknown: it must be one of %v", key.Value, names)
 		}
+
 		if first, duplicate := seen[key.Value]; duplicate {
 			return line(key.Line).errorf("%q is already set on line %d", key.Value, first)
 		}

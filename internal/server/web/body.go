@@ -63,8 +63,9 @@ func (b *bodies) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			return
 		}
 	}
+
 	_ = control.SetReadDeadline(time.Time{})
-	r = r.WithContext(r.Context())
+	r = r.WithContext(r.Context()) // a copy, because a handler must not change its request
 	r.Body = &body{Reader: bytes.NewReader(data)}
 	b.next.ServeHTTP(writer, r)
 }
@@ -79,7 +80,8 @@ func (b *bodies) deny(w deadlineWriter, r *http.Request, err error) {
 			_, _ = io.CopyN(io.Discard, r.Body, wire.MaxRequestBytes)
 		}()
 	}
-	b.guard(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { writeFailure(w, r, err) })).ServeHTTP(w, r)
+	reject := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { writeFailure(w, r, err) })
+	b.guard(reject).ServeHTTP(w, r)
 }
 
 // readBody returns the body of r, and accounts for it with reserve.
@@ -97,15 +99,24 @@ func readBody(r *http.Request, reserve func(bytes int) error) (data []byte, err 
 			}
 		}
 	}
+
 	if errors.Is(err, io.EOF) {
 		err = nil
 	}
 	data = buffer.Bytes()
 	switch {
 	case errors.Is(err, os.ErrDeadlineExceeded):
-		err = &lease.InvalidError{Field: "request", Problem: "is incomplete", Limit: fmt.Sprintf("sent within %v", readTimeout)}
+		err = &lease.InvalidError{
+			Field:   "request",
+			Problem: "is incomplete",
+			Limit:   fmt.Sprintf("sent within %v", readTimeout),
+		}
 	case err != nil:
-		err = &lease.InvalidError{Field: "request", Problem: fmt.Sprintf("cannot be read (%v)", err), Limit: "consistent with its headers"}
+		err = &lease.InvalidError{
+			Field:   "request",
+			Problem: fmt.Sprintf("cannot be read (%v)", err),
+			Limit:   "consistent with its headers",
+		}
 	case len(data) > wire.MaxRequestBytes:
 		err = tooLargeError{wire.ErrRequestTooLarge()}
 	}

@@ -36,15 +36,18 @@ func (jsonCodec) Marshal(v any) ([]byte, error) {
 	if !ok {
 		return nil, fmt.Errorf("%T is not a protobuf message", v)
 	}
+
 	data, err := protojson.MarshalOptions{UseProtoNames: true, EmitUnpopulated: true}.Marshal(m)
 	if err != nil {
 		return nil, fmt.Errorf("encode response: %w", err)
 	}
+
 	var line bytes.Buffer
 	line.Grow(len(data) + 1)
 	if err := json.Compact(&line, data); err != nil { // protojson randomizes its white space
 		return nil, fmt.Errorf("encode response: %w", err)
 	}
+
 	line.WriteByte('\n')
 	if isASCII(line.Bytes()) {
 		return line.Bytes(), nil
@@ -92,29 +95,45 @@ func (jsonCodec) Unmarshal(data []byte, v any) error {
 	if err == nil {
 		return nil
 	}
+
+	// Decode the fields one at a time, to name the one that is at fault.
 	var fields map[string]json.RawMessage
-	if json.Unmarshal(data, &fields) == nil {
+	if objectErr := json.Unmarshal(data, &fields); objectErr == nil {
 		for _, name := range slices.Sorted(maps.Keys(fields)) {
 			if err := unmarshalField(name, fields[name], m); err != nil {
 				return err
 			}
 		}
 	}
-	return &lease.InvalidError{Field: "request", Problem: "cannot be decoded: " + reasonOf(err), Limit: "a JSON object as described in /openapi.json"}
+
+	return &lease.InvalidError{
+		Field:   "request",
+		Problem: "cannot be decoded: " + reasonOf(err),
+		Limit:   "a JSON object as described in /openapi.json",
+	}
 }
 
 // unmarshalField decodes one field of m's type, to attribute an error to it.
 func unmarshalField(name string, value json.RawMessage, m proto.Message) error {
 	fields := m.ProtoReflect().Descriptor().Fields()
 	if fields.ByName(protoreflect.Name(name)) == nil {
-		return &lease.InvalidError{Field: name, Problem: "is unknown", Limit: "a field listed in /openapi.json for this request"}
+		return &lease.InvalidError{
+			Field:   name,
+			Problem: "is unknown",
+			Limit:   "a field listed in /openapi.json for this request",
+		}
 	}
+
 	one, err := json.Marshal(map[string]json.RawMessage{name: value})
 	if err == nil {
 		err = protojson.Unmarshal(one, m.ProtoReflect().New().Interface())
 	}
 	if err != nil {
-		return &lease.InvalidError{Field: name, Problem: "cannot be decoded: " + reasonOf(err), Limit: "as described in /openapi.json"}
+		return &lease.InvalidError{
+			Field:   name,
+			Problem: "cannot be decoded: " + reasonOf(err),
+			Limit:   "as described in /openapi.json",
+		}
 	}
 	return nil
 }
@@ -136,17 +155,18 @@ const (
 func checkValues(data []byte) error {
 	values := 0
 	for at := 0; at < len(data); at++ {
-		switch c := data[at]; {
+		c := data[at]
+		switch {
 		case c == '"':
-			for at++; at < len(data) && data[at] != '"'; at++ {
-				if data[at] == '\\' {
-					at++
-				}
-			}
+			at = closingQuote(data, at)
 		case c == ',' || c == '{' || c == '[':
 			values++
 			if values > maxValues {
-				return &lease.InvalidError{Field: "request", Problem: "has too many values", Limit: fmt.Sprintf("at most %d values", maxValues)}
+				return &lease.InvalidError{
+					Field:   "request",
+					Problem: "has too many values",
+					Limit:   fmt.Sprintf("at most %d values", maxValues),
+				}
 			}
 		case c >= '0' && c <= '9':
 			end := at
@@ -155,10 +175,27 @@ func checkValues(data []byte) error {
 			}
 			digits := string(data[at:end])
 			if n, err := strconv.ParseUint(digits, 10, 64); err != nil || n > maxExact {
-				return &lease.InvalidError{Field: "request", Problem: fmt.Sprintf("has the number %.40s, which may have been rounded", digits), Limit: "at most 2^53 - 1, or a string of digits"}
+				return &lease.InvalidError{
+					Field:   "request",
+					Problem: fmt.Sprintf("has the number %.40s, which may have been rounded", digits),
+					Limit:   "at most 2^53 - 1, or a string of digits",
+				}
 			}
 			at = end - 1
 		}
 	}
 	return nil
+}
+
+// closingQuote returns the index of the quote that ends the JSON string that begins at
+// data[opening]. If there is none, it returns an index beyond data.
+func closingQuote(data []byte, opening int) int {
+	at := opening + 1
+	for at < len(data) && data[at] != '"' {
+		if data[at] == '\\' {
+			at++ // skip the escaped character
+		}
+		at++
+	}
+	return at
 }

@@ -69,7 +69,11 @@ func writeFailure(w http.ResponseWriter, r *http.Request, err error) {
 
 // writeNoRoute responds to an unknown path or an unsupported method.
 func writeNoRoute(w http.ResponseWriter, r *http.Request, code int) {
-	invalid := &lease.InvalidError{Field: "URL", Problem: fmt.Sprintf("is %.200q with %.20q", r.URL.Path, r.Method), Limit: "a path and method listed in /openapi.json"}
+	invalid := &lease.InvalidError{
+		Field:   "URL",
+		Problem: fmt.Sprintf("is %.200q with %.20q", r.URL.Path, r.Method),
+		Limit:   "a path and method listed in /openapi.json",
+	}
 	writeResponse(w, code, failureOf(r, invalid))
 }
 

@@ -65,26 +65,13 @@ func New(c Config) (*Handler, error) {
 	if err != nil {
 		return nil, err
 	}
-	gateway := runtime.NewServeMux(
-		runtime.WithMarshalerOption(runtime.MIMEWildcard, jsonCodec{}),
-		runtime.WithErrorHandler(func(_ context.Context, _ *runtime.ServeMux, _ runtime.Marshaler, w http.ResponseWriter, r *http.Request, err error) {
-			writeFailure(w, r, err)
-		}),
-		runtime.WithRoutingErrorHandler(func(_ context.Context, _ *runtime.ServeMux, _ runtime.Marshaler, w http.ResponseWriter, r *http.Request, code int) {
-			writeNoRoute(w, r, code)
-		}),
-		// These headers would change what a request does.
-		runtime.WithIncomingHeaderMatcher(func(string) (string, bool) { return "", false }),
-		runtime.WithDisableHTTPMethodOverride(), runtime.WithDisablePathLengthFallback(),
-		runtime.WithWriteContentLength(),
-	)
-	queries, err := newQueries()
-	if err := errors.Join(err,
-		RegisterLeaseServiceHandlerClient(context.Background(), gateway, leasepb.NewLeaseServiceClient(gatewayConn{c.Calls})),
-		RegisterClusterServiceHandlerClient(context.Background(), gateway, leasepb.NewClusterServiceClient(gatewayConn{c.Calls})),
-	); err != nil {
+
+	queries, queriesErr := newQueries()
+	gateway, gatewayErr := newGateway(c.Calls)
+	if err := errors.Join(queriesErr, gatewayErr); err != nil {
 		return nil, fmt.Errorf("serve HTTP: %w", err)
 	}
+
 	h := &Handler{calls: c.Calls, queries: queries, gateway: gateway, requests: newRequests()}
 	mux := http.NewServeMux()
 	mux.HandleFunc("/v1/", h.call)
@@ -93,6 +80,7 @@ func New(c Config) (*Handler, error) {
 		w.Header().Set("Content-Type", "application/json")
 		_, _ = w.Write(openAPI)
 	})
+
 	if c.Page != nil {
 		mux.Handle("/", c.Page)
 	}
@@ -100,6 +88,39 @@ func New(c Config) (*Handler, error) {
 	guard := func(next http.Handler) http.Handler { return origins.guard(RestrictHosts(hosts, next)) }
 	h.all = &bodies{next: guard(h.requests.counted(mux)), guard: guard, calls: c.Calls}
 	return h, nil
+}
+
+// newGateway returns the generated gateway, which translates each JSON request to a gRPC call on calls.
+func newGateway(calls Calls) (http.Handler, error) {
+	onError := func(
+		_ context.Context, _ *runtime.ServeMux, _ runtime.Marshaler, w http.ResponseWriter, r *http.Request, err error,
+	) {
+		writeFailure(w, r, err)
+	}
+
+	onNoRoute := func(
+		_ context.Context, _ *runtime.ServeMux, _ runtime.Marshaler, w http.ResponseWriter, r *http.Request, code int,
+	) {
+		writeNoRoute(w, r, code)
+	}
+
+	gateway := runtime.NewServeMux(
+		runtime.WithMarshalerOption(runtime.MIMEWildcard, jsonCodec{}),
+		runtime.WithErrorHandler(onError),
+		runtime.WithRoutingErrorHandler(onNoRoute),
+		// By default, the gateway lets some headers change what a request does.
+		runtime.WithIncomingHeaderMatcher(func(string) (string, bool) { return "", false }),
+		runtime.WithDisableHTTPMethodOverride(),
+		runtime.WithDisablePathLengthFallback(),
+		runtime.WithWriteContentLength(),
+	)
+
+	conn := gatewayConn{calls}
+	err := errors.Join(
+		RegisterLeaseServiceHandlerClient(context.Background(), gateway, leasepb.NewLeaseServiceClient(conn)),
+		RegisterClusterServiceHandlerClient(context.Background(), gateway, leasepb.NewClusterServiceClient(conn)),
+	)
+	return gateway, err
 }
 
 // call serves all requests but watches.

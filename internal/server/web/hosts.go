@@ -25,15 +25,23 @@ func RestrictHosts(hosts []string, next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		host := hostname(r.Host)
 		exempt := r.TLS != nil || r.Header.Get(clientHeader) != ""
-		if _, err := netip.ParseAddr(host); err == nil || exempt || slices.Contains(allowed, host) || strings.HasSuffix(host, ".localhost") {
+		knownName := slices.Contains(allowed, host) || strings.HasSuffix(host, ".localhost")
+		if isIPAddress(host) || exempt || knownName {
 			next.ServeHTTP(w, r)
 			return
 		}
-		writeForbidden(w, fmt.Sprintf("the host %.200q is not allowed: if it is a name of this node, add it to --allowed-hosts", host), map[string]string{"host": host})
+		message := fmt.Sprintf("the host %.200q is not allowed: if it is a name of this node, add it to --allowed-hosts",
+			host)
+		writeForbidden(w, message, map[string]string{"host": host})
 	})
 }
 
 // hostname returns the canonical name in a host or host:port.
 func hostname(host string) string {
 	return strings.ToLower(strings.TrimSuffix((&url.URL{Host: host}).Hostname(), "."))
+}
+
+func isIPAddress(host string) bool {
+	_, err := netip.ParseAddr(host)
+	return err == nil
 }

@@ -47,14 +47,16 @@ func (r *requests) close() {
 // counted returns a handler that serves next until r is closed.
 func (r *requests) counted(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, request *http.Request) {
-		if !r.add() {
+		admitted := r.add()
+		if !admitted {
 			writeFailure(w, request, fmt.Errorf("this node is shutting down, try another: %w", lease.ErrUnavailable))
 			return
 		}
 		defer r.active.Done()
 		ctx, cancel := context.WithCancel(request.Context())
 		defer cancel()
-		defer context.AfterFunc(r.stopping, cancel)()
+		stop := context.AfterFunc(r.stopping, cancel)
+		defer stop()
 		next.ServeHTTP(w, request.WithContext(ctx))
 	})
 }

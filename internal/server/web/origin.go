@@ -17,18 +17,19 @@ import (
 type origins struct {
 	trusted []string // as in the header Origin
 	hosts   []string // the host names of trusted
-	changes *http.CrossOriginProtection
+	csrf    *http.CrossOriginProtection
 }
 
 func newOrigins(trusted []string) (*origins, error) {
-	o := &origins{trusted: trusted, changes: http.NewCrossOriginProtection()}
+	o := &origins{trusted: trusted, csrf: http.NewCrossOriginProtection()}
 	for _, origin := range trusted {
 		at, err := url.Parse(origin)
 		if err == nil {
-			err = o.changes.AddTrustedOrigin(origin)
+			err = o.csrf.AddTrustedOrigin(origin)
 		}
 		if err != nil {
-			return nil, fmt.Errorf("web-origin: %q must be an origin such as https://leases.example.org: %w", origin, err)
+			return nil, fmt.Errorf("web-origin: %q must be an origin such as https://leases.example.org: %w",
+				origin, err)
 		}
 		o.hosts = append(o.hosts, at.Hostname())
 	}
@@ -47,15 +48,21 @@ func (o *origins) guard(next http.Handler) http.Handler {
 			header.Set("Access-Control-Expose-Headers", wire.ClusterHeader+", "+wire.IndexHeader+", Retry-After")
 			if r.Method == http.MethodOptions { // a preflight request
 				header.Set("Access-Control-Allow-Methods", "GET, POST")
-				header.Set("Access-Control-Allow-Headers", "Authorization, Content-Type, Last-Event-ID, "+wire.ClusterHeader)
+				header.Set(
+					"Access-Control-Allow-Headers",
+					"Authorization, Content-Type, Last-Event-ID, "+wire.ClusterHeader,
+				)
 				header.Set("Access-Control-Max-Age", "600")
 				w.WriteHeader(http.StatusNoContent)
 				return
 			}
 		}
-		if o.changes.Check(r) != nil {
+		if o.csrf.Check(r) != nil {
 			origin = strings.ToValidUTF8(origin, "\uFFFD") // or the response cannot be encoded
-			writeForbidden(w, fmt.Sprintf("cross-origin writes from %.200q are not allowed: to allow them, start the nodes with --web-origin %.200s", origin, origin), map[string]string{"origin": origin})
+			message := fmt.Sprintf("cross-origin writes from %.200q are not allowed: "+
+				"to allow them, start the nodes with --web-origin %.200s",
+				origin, origin)
+			writeForbidden(w, message, map[string]string{"origin": origin})
 			return
 		}
 		next.ServeHTTP(w, r)
@@ -63,5 +70,7 @@ func (o *origins) guard(next http.Handler) http.Handler {
 }
 
 func writeForbidden(w http.ResponseWriter, message string, metadata map[string]string) {
-	writeResponse(w, http.StatusForbidden, &leasepb.ErrorResponse{Error: &leasepb.Failure{Reason: string(lease.CodeForbidden), Message: message, Metadata: metadata}})
+	writeResponse(w, http.StatusForbidden, &leasepb.ErrorResponse{
+		Error: &leasepb.Failure{Reason: string(lease.CodeForbidden), Message: message, Metadata: metadata},
+	})
 }

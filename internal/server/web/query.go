@@ -43,20 +43,39 @@ func newQueries() (queries, error) {
 func (q queries) check(r *http.Request) error {
 	query, err := url.ParseQuery(r.URL.RawQuery)
 	if err != nil {
-		return &lease.InvalidError{Field: "URL", Problem: fmt.Sprintf("has a query that cannot be decoded (%v)", err), Limit: "percent-encoded"}
-	}
-	parameters, takes := q[r.Method+" "+r.URL.Path]
-	for name, values := range query {
-		if !takes {
-			return &lease.InvalidError{Field: name, Problem: "is in the URL", Limit: "in the body, which is a JSON object"}
+		return &lease.InvalidError{
+			Field:   "URL",
+			Problem: fmt.Sprintf("has a query that cannot be decoded (%v)", err),
+			Limit:   "percent-encoded",
 		}
+	}
+
+	parameters, takesQuery := q[r.Method+" "+r.URL.Path]
+	for name, values := range query {
+		if !takesQuery {
+			return &lease.InvalidError{
+				Field:   name,
+				Problem: "is in the URL",
+				Limit:   "in the body, which is a JSON object",
+			}
+		}
+
 		i := slices.IndexFunc(parameters, func(p parameter) bool { return p.Name == name })
 		if i < 0 {
-			return &lease.InvalidError{Field: name, Problem: "is unknown", Limit: "a parameter listed in /openapi.json for this request"}
+			return &lease.InvalidError{
+				Field:   name,
+				Problem: "is unknown",
+				Limit:   "a parameter listed in /openapi.json for this request",
+			}
 		}
 		if len(values) > 1 {
-			return &lease.InvalidError{Field: name, Problem: fmt.Sprintf("is given %d times", len(values)), Limit: "given once"}
+			return &lease.InvalidError{
+				Field:   name,
+				Problem: fmt.Sprintf("is given %d times", len(values)),
+				Limit:   "given once",
+			}
 		}
+
 		if limit := limitOf(parameters[i], values[0]); limit != "" {
 			return &lease.InvalidError{Field: name, Problem: fmt.Sprintf("is %.80q", values[0]), Limit: limit}
 		}

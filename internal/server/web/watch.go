@@ -28,11 +28,14 @@ func (h *Handler) watch(w http.ResponseWriter, r *http.Request) {
 		writeFailure(w, r, err)
 		return
 	}
+
 	s := &eventStream{writer: deadlineWriter{w, http.NewResponseController(w)}}
+	startOver := true
 	if req.resume != nil {
 		err = h.calls.Watch(ctx, req.resume, s.send)
+		startOver = !s.begun && req.restartsAfter(err)
 	}
-	if req.resume == nil || !s.begun && req.restartsAfter(err) {
+	if startOver {
 		s.reset = req.fresh.GetSync()
 		err = h.calls.Watch(ctx, req.fresh, s.send)
 	}
@@ -54,7 +57,8 @@ type watchRequest struct {
 // compacted, or belongs to a previous cluster at this address.
 func (w watchRequest) restartsAfter(err error) bool {
 	code := lease.CodeOf(wire.FromCall(err, wire.Reads))
-	return w.fresh.GetSync() && (code == lease.CodeCompacted || code == lease.CodeInvalid && w.automatic)
+	fromPreviousCluster := code == lease.CodeInvalid && w.automatic
+	return w.fresh.GetSync() && (code == lease.CodeCompacted || fromPreviousCluster)
 }
 
 func (h *Handler) watchRequest(r *http.Request) (watchRequest, error) {
@@ -63,14 +67,20 @@ func (h *Handler) watchRequest(r *http.Request) (watchRequest, error) {
 	}
 	q := &leasepb.WatchRequest{}
 	if err := runtime.PopulateQueryParameters(q, r.URL.Query(), utilities.NewDoubleArray(nil)); err != nil {
-		return watchRequest{}, &lease.InvalidError{Field: "URL", Problem: fmt.Sprintf("cannot be parsed (%v)", err), Limit: "as described in /openapi.json"}
+		return watchRequest{}, &lease.InvalidError{
+			Field:   "URL",
+			Problem: fmt.Sprintf("cannot be parsed (%v)", err),
+			Limit:   "as described in /openapi.json",
+		}
 	}
+
 	req := watchRequest{automatic: r.Header.Get("Last-Event-ID") != "", fresh: q}
 	last := cmp.Or(r.Header.Get("Last-Event-ID"), q.GetAfter())
 	q.After = ""
 	if last == "" {
 		return req, nil
 	}
+
 	if _, err := lease.ParsePosition(last); err != nil {
 		return watchRequest{}, err
 	}
@@ -104,10 +114,11 @@ func (s *eventStream) send(message *leasepb.WatchResponse) error {
 // errors are sent as events.
 func (s *eventStream) fail(r *http.Request, err error) {
 	response := failureOf(r, err)
-	switch code := lease.Code(response.GetError().GetReason()); {
-	case s.begun, code == lease.CodeUnavailable, code == lease.CodeExhausted, code == lease.CodeWatchTooSlow:
-		_ = s.write("event: failure\n", response) // the client is gone
-	default:
+	code := lease.Code(response.GetError().GetReason())
+	transient := code == lease.CodeUnavailable || code == lease.CodeExhausted || code == lease.CodeWatchTooSlow
+	if s.begun || transient {
+		_ = s.write("event: failure\n", response) // fails only if the client is gone
+	} else {
 		writeFailure(s.writer, r, err)
 	}
 }
@@ -125,6 +136,7 @@ func (s *eventStream) write(fields string, data proto.Message) error {
 		header.Set("X-Accel-Buffering", "no") // nginx would buffer events
 		fields = fmt.Sprintf("retry: %d\n%s", retryAfter.Milliseconds(), fields)
 	}
+
 	if _, err := fmt.Fprintf(s.writer, "%sdata: %s\n", fields, text); err != nil {
 		return err
 	}

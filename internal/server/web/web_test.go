@@ -66,7 +66,12 @@ func (f *fakeCalls) Invoke(ctx context.Context, _ string, request, response any,
 	return nil
 }
 
-func (f *fakeCalls) NewStream(context.Context, *grpc.StreamDesc, string, ...grpc.CallOption) (grpc.ClientStream, error) {
+func (f *fakeCalls) NewStream(
+	context.Context,
+	*grpc.StreamDesc,
+	string,
+	...grpc.CallOption,
+) (grpc.ClientStream, error) {
 	return nil, errors.New("there are no streams")
 }
 
@@ -98,7 +103,11 @@ type failure struct {
 }
 
 // serve handles a POST with body, or a GET if body is empty.
-func serve(handler http.Handler, url, body string, change ...func(*http.Request)) (*httptest.ResponseRecorder, failure) {
+func serve(
+	handler http.Handler,
+	url, body string,
+	change ...func(*http.Request),
+) (*httptest.ResponseRecorder, failure) {
 	method := http.MethodGet
 	if body != "" {
 		method = http.MethodPost
@@ -152,17 +161,21 @@ func TestRequestDecodingIsStrict(t *testing.T) {
 		{"/v1/acquire", "", "URL"},
 	} {
 		w, f := serve(handler, c.url, c.body)
-		if w.Code < 400 || w.Code > 405 || f.Error.Reason != "INVALID" || f.Error.Metadata["field"] != c.field || !strings.Contains(f.Error.Message, c.field) {
+		if w.Code < 400 || w.Code > 405 || f.Error.Reason != "INVALID" || f.Error.Metadata["field"] != c.field ||
+			!strings.Contains(f.Error.Message, c.field) {
 			t.Errorf("%s %.60q: %d, %+v, want the field %s", c.url, c.body, w.Code, f, c.field)
 		}
 	}
+
 	if len(calls.called) > 0 || calls.inFlight != 0 {
 		t.Errorf("invalid requests made the calls %v, want none", calls.called)
 	}
 	if _, f := serve(handler, "/v1/renew", `{"key": "a\"1234567890123456789", "epoch": "9223372036854775807", "ttl_ms": "1000"}`); f.Error.Reason != "" {
 		t.Errorf("valid request: %+v, want no error", f)
 	}
-	if r := calls.called[0].(*leasepb.RenewRequest); r.GetEpoch() != 1<<63-1 || r.GetTtlMs() != 1000 || r.GetKey() != `a"1234567890123456789` {
+
+	r := calls.called[0].(*leasepb.RenewRequest)
+	if r.GetEpoch() != 1<<63-1 || r.GetTtlMs() != 1000 || r.GetKey() != `a"1234567890123456789` {
 		t.Errorf("decoded request = %v, want the key, epoch and TTL as sent", r)
 	}
 }
@@ -175,7 +188,11 @@ func TestFailures(t *testing.T) {
 		code   int
 		reason lease.Code
 	}{
-		{&lease.HeldError{Record: held, Remaining: 1500 * time.Microsecond, QueuePosition: 4}, http.StatusConflict, lease.CodeHeld},
+		{
+			&lease.HeldError{Record: held, Remaining: 1500 * time.Microsecond, QueuePosition: 4},
+			http.StatusConflict,
+			lease.CodeHeld,
+		},
 		{&lease.LostError{Record: held}, http.StatusConflict, lease.CodeLost},
 		{&lease.ExhaustedError{Resource: "keys", Limit: 5}, http.StatusTooManyRequests, lease.CodeExhausted},
 		{&lease.ForbiddenError{Identity: "i", Permission: "hold"}, http.StatusForbidden, lease.CodeForbidden},
@@ -187,16 +204,20 @@ func TestFailures(t *testing.T) {
 		{context.DeadlineExceeded, http.StatusGatewayTimeout, lease.CodeOutcomeUnknown},
 	} {
 		w, f := serve(newHandler(t, &fakeCalls{err: c.err}), "/v1/release", `{"key": "k"}`)
-		if w.Code != c.code || f.Error.Reason != string(c.reason) || f.Leader["id"] != "n1" && c.err != context.DeadlineExceeded {
+		if w.Code != c.code || f.Error.Reason != string(c.reason) ||
+			f.Leader["id"] != "n1" && c.err != context.DeadlineExceeded {
 			t.Errorf("%v: response = %d, %+v, want %d %s with leader n1", c.err, w.Code, f, c.code, c.reason)
 		}
-		if c.reason == lease.CodeHeld && (f.Error.Record["epoch"] != "3" || f.Error.Record["remaining_ms"] != 2.0 || f.Error.Place != 4) {
+		if c.reason == lease.CodeHeld &&
+			(f.Error.Record["epoch"] != "3" || f.Error.Record["remaining_ms"] != 2.0 || f.Error.Place != 4) {
 			t.Errorf("LEASE_HELD body = %+v, want epoch 3, 2 ms remaining and queue position 4", f)
 		}
-		if authenticate := w.Header().Get("WWW-Authenticate"); (authenticate == "Bearer") != (w.Code == http.StatusUnauthorized) {
+		authenticate := w.Header().Get("WWW-Authenticate")
+		if (authenticate == "Bearer") != (w.Code == http.StatusUnauthorized) {
 			t.Errorf("%v: WWW-Authenticate is %q, want Bearer exactly with status 401", c.err, authenticate)
 		}
 	}
+
 	if w, f := serve(newHandler(t, &fakeCalls{err: errors.New("a bug")}), "/v1/lease?key=k", ""); w.Code != http.StatusServiceUnavailable || f.Error.Reason != "UNAVAILABLE" {
 		t.Errorf("failed read: %d, %+v, want 503 UNAVAILABLE", w.Code, f)
 	}
@@ -211,6 +232,7 @@ func TestOrigins(t *testing.T) {
 	header := func(name, value string) func(*http.Request) {
 		return func(r *http.Request) { r.Header.Set(name, value) }
 	}
+
 	host := func(host string) func(*http.Request) {
 		return func(r *http.Request) { r.Host = host }
 	}
@@ -219,34 +241,72 @@ func TestOrigins(t *testing.T) {
 		code        int
 		allowOrigin string // Access-Control-Allow-Origin
 	}{
-		"no browser":                      {nil, http.StatusOK, ""},
-		"same origin":                     {[]func(*http.Request){header("Sec-Fetch-Site", "same-origin"), header("Origin", "https://example.com")}, http.StatusOK, ""},
-		"cross origin":                    {[]func(*http.Request){header("Sec-Fetch-Site", "cross-site"), header("Origin", "https://evil.example")}, http.StatusForbidden, ""},
-		"cross origin, old browser":       {[]func(*http.Request){header("Origin", "https://evil.example")}, http.StatusForbidden, ""},
-		"origin is not UTF-8":             {[]func(*http.Request){header("Origin", "https://\xff")}, http.StatusForbidden, ""},
-		"null origin":                     {[]func(*http.Request){header("Sec-Fetch-Site", "cross-site"), header("Origin", "null")}, http.StatusForbidden, ""},
-		"trusted origin":                  {[]func(*http.Request){header("Sec-Fetch-Site", "cross-site"), header("Origin", trusted)}, http.StatusOK, trusted},
-		"DNS rebinding":                   {[]func(*http.Request){host("evil.example:7201"), header("Sec-Fetch-Site", "same-origin")}, http.StatusForbidden, ""},
-		"a client library under any name": {[]func(*http.Request){host("leases.example:7201"), header("Sec-Leasenode-Client", "python")}, http.StatusOK, ""},
-		"a node at localhost":             {[]func(*http.Request){host("localhost:7201")}, http.StatusOK, ""},
-		"a node at 127.0.0.1":             {[]func(*http.Request){host("127.0.0.1:7201")}, http.StatusOK, ""},
-		"a node at ::1":                   {[]func(*http.Request){host("[::1]:7201")}, http.StatusOK, ""},
-		"the host of a trusted origin":    {[]func(*http.Request){host("leases.example.org")}, http.StatusOK, ""},
+		"no browser": {nil, http.StatusOK, ""},
+		"same origin": {
+			[]func(*http.Request){header("Sec-Fetch-Site", "same-origin"), header("Origin", "https://example.com")},
+			http.StatusOK,
+			"",
+		},
+		"cross origin": {
+			[]func(*http.Request){header("Sec-Fetch-Site", "cross-site"), header("Origin", "https://evil.example")},
+			http.StatusForbidden,
+			"",
+		},
+		"cross origin, old browser": {
+			[]func(*http.Request){header("Origin", "https://evil.example")},
+			http.StatusForbidden,
+			"",
+		},
+		"origin is not UTF-8": {
+			[]func(*http.Request){header("Origin", "https://\xff")},
+			http.StatusForbidden,
+			"",
+		},
+		"null origin": {
+			[]func(*http.Request){header("Sec-Fetch-Site", "cross-site"), header("Origin", "null")},
+			http.StatusForbidden,
+			"",
+		},
+		"trusted origin": {
+			[]func(*http.Request){header("Sec-Fetch-Site", "cross-site"), header("Origin", trusted)},
+			http.StatusOK,
+			trusted,
+		},
+		"DNS rebinding": {
+			[]func(*http.Request){host("evil.example:7201"), header("Sec-Fetch-Site", "same-origin")},
+			http.StatusForbidden,
+			"",
+		},
+		"a client library under any name": {
+			[]func(*http.Request){host("leases.example:7201"), header("Sec-Leasenode-Client", "python")},
+			http.StatusOK,
+			"",
+		},
+		"a node at localhost":          {[]func(*http.Request){host("localhost:7201")}, http.StatusOK, ""},
+		"a node at 127.0.0.1":          {[]func(*http.Request){host("127.0.0.1:7201")}, http.StatusOK, ""},
+		"a node at ::1":                {[]func(*http.Request){host("[::1]:7201")}, http.StatusOK, ""},
+		"the host of a trusted origin": {[]func(*http.Request){host("leases.example.org")}, http.StatusOK, ""},
 	} {
 		w, f := serve(handler, "/v1/release", `{"key": "k"}`, c.change...)
 		if w.Code != c.code || w.Header().Get("Access-Control-Allow-Origin") != c.allowOrigin {
-			t.Errorf("%s: %d, %v, %+v, want %d with allowed origin %q", name, w.Code, w.Header(), f, c.code, c.allowOrigin)
+			t.Errorf("%s: %d, %v, %+v, want %d with allowed origin %q",
+				name, w.Code, w.Header(), f, c.code, c.allowOrigin)
 		}
 	}
+
 	preflight := func(r *http.Request) { r.Method = http.MethodOptions }
 	if w, _ := serve(handler, "/v1/release", "", preflight, header("Origin", trusted)); w.Code != http.StatusNoContent || !strings.Contains(w.Header().Get("Access-Control-Allow-Headers"), "Authorization") {
 		t.Errorf("preflight from a trusted origin: %d, %v, want 204 allowing Authorization", w.Code, w.Header())
 	}
-	if w, _ := serve(handler, "/v1/release", "", preflight, header("Origin", "https://evil.example")); w.Code < 400 || w.Header().Get("Access-Control-Allow-Origin") != "" {
+
+	if w, _ := serve(handler, "/v1/release", "", preflight, header("Origin", "https://evil.example")); w.Code < 400 ||
+		w.Header().Get("Access-Control-Allow-Origin") != "" {
 		t.Errorf("preflight from another origin: %d, %v, want a rejection with no allowed origin", w.Code, w.Header())
 	}
+
 	for _, origin := range []string{"leases.example.org", "https://leases.example.org/page", "*"} {
-		if _, err := web.New(web.Config{Calls: &fakeCalls{}, Origins: []string{origin}}); err == nil || !strings.Contains(err.Error(), origin) {
+		_, err := web.New(web.Config{Calls: &fakeCalls{}, Origins: []string{origin}})
+		if err == nil || !strings.Contains(err.Error(), origin) {
 			t.Errorf("New(origin %q) = %v, want an error that names it", origin, err)
 		}
 	}
@@ -255,7 +315,12 @@ func TestOrigins(t *testing.T) {
 func TestGatewayKeepsHTTPAndGRPCApart(t *testing.T) {
 	calls := &fakeCalls{response: &leasepb.Result{Leader: &leasepb.Leader{Id: "n1", AppliedIndex: new(uint64(7))}}}
 	handler := newHandler(t, calls)
-	w, _ := serve(handler, "/v1/lease?key=k", "", func(r *http.Request) { r.Header.Set("Authorization", "Bearer secret") })
+	w, _ := serve(
+		handler,
+		"/v1/lease?key=k",
+		"",
+		func(r *http.Request) { r.Header.Set("Authorization", "Bearer secret") },
+	)
 	require.Contains(t, w.Body.String(), `"leader":{"id":"n1","api_addr":""}`)
 	require.Empty(t, calls.outgoing, "a follower would forward these headers")
 
