@@ -3,7 +3,6 @@
 package clustertest
 
 import (
-	"cmp"
 	"context"
 	"path/filepath"
 	"slices"
@@ -52,9 +51,14 @@ func New(t *testing.T, binary string, n int) *Cluster {
 	for k := range n {
 		id := proccluster.NodeID(k)
 		c.Nodes = append(c.Nodes, proccluster.Node{
-			ID: id, DataDir: t.TempDir(), Log: filepath.Join(logs, id+".log"), PeerAddr: c.FreeAddr(), APIAddr: c.FreeAddr(),
+			ID:       id,
+			DataDir:  t.TempDir(),
+			Log:      filepath.Join(logs, id+".log"),
+			PeerAddr: c.FreeAddr(),
+			APIAddr:  c.FreeAddr(),
 		})
 	}
+
 	c.Peers = proccluster.ClusterFlag(c.Nodes)
 	t.Cleanup(func() {
 		for k, run := range c.runs {
@@ -97,10 +101,12 @@ func (c *Cluster) Start(node int) *proccluster.Process {
 	if c.Flags != nil {
 		flags = append(flags, c.Flags(node)...)
 	}
+
 	command := proccluster.Command{Path: c.Binary, Args: n.ServeArgs(c.Peers, flags...)}
 	if c.Command != nil {
 		command = c.Command(node)
 	}
+
 	command.Name = n.ID
 	command.Log = n.Log
 	run, err := proccluster.Start(command)
@@ -141,6 +147,7 @@ func (c *Cluster) Restart(node int) {
 	if err := c.runs[node].Stop(Timeout); err != nil {
 		c.T.Fatal(err)
 	}
+
 	c.Start(node)
 	client := c.Dial(node)
 	c.Eventually(c.Nodes[node].ID+" is healthy", func(ctx context.Context) bool {
@@ -266,10 +273,12 @@ func (c *Cluster) AwaitAgreement() {
 		if err != nil || len(status.Digests) != len(c.Nodes) {
 			return false
 		}
+
 		digests := map[string]bool{}
 		for _, digest := range status.Digests {
 			digests[digest] = true
 		}
+
 		if len(digests) > 1 {
 			c.T.Fatalf("nodes diverged at index %d: %v", status.DigestIndex, status.Digests)
 		}
@@ -279,7 +288,11 @@ func (c *Cluster) AwaitAgreement() {
 				applied = append(applied, m.AppliedIndex)
 			}
 		}
-		target = cmp.Or(target, slices.Max(applied))
+
+		highest := slices.Max(applied)
+		if target == 0 {
+			target = highest
+		}
 		return slices.Min(applied) >= target
 	})
 }

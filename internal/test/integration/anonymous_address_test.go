@@ -2,21 +2,16 @@ package integration_test
 
 import (
 	"bufio"
-	"crypto/sha256"
 	"crypto/tls"
 	"fmt"
 	"io"
 	"net"
 	"net/http"
-	"path/filepath"
 	"testing"
 	"time"
 
-	"github.com/hashicorp/go-hclog"
 	"github.com/stretchr/testify/require"
-	"google.golang.org/grpc/test/bufconn"
 
-	"github.com/leasenode/leasenode/internal/base/tlsfiles"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/node"
 )
@@ -45,32 +40,20 @@ func TestAnonymousCallersShareLimitsOfTheirAddress(t *testing.T) {
 	if testing.Short() {
 		t.Skip("sends thousands of requests")
 	}
-	const api, peer, metrics = "127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"
 	bubble.Test(t, func(t *testing.T) {
-		files := newAuthority(t).files("n1", "127.0.0.1")
-		ports := map[string]*bufconn.Listener{}
-		cfg := node.Config{
-			ID: "n1", DataDir: t.TempDir(), APIAddr: api, PeerAddr: peer, MetricsAddr: metrics, Cluster: []node.Peer{{ID: "n1", Addr: peer}},
-			TLS: files, PeerTLS: files, Policy: filepath.Join(t.TempDir(), "policy.yaml"), ClientConnections: 8,
-		}
-		write(t, cfg.Policy, fmt.Appendf(nil, "%stokens: [{identity: operator, sha256: %x}]", policy, sha256.Sum256([]byte("secret"))))
-		deps := node.SystemDeps(hclog.NewNullLogger())
-		deps.Listen = func(addr string) (net.Listener, error) {
-			ports[addr] = bufconn.Listen(16 << 10)
-			return &balancerListener{Listener: pipeListener{ports[addr]}}, nil
-		}
-		n, err := node.Start(t.Context(), cfg, deps)
-		require.NoError(t, err)
-		defer n.Close()
-		config := clientTLS(t, tlsfiles.Files{CA: files.CA})
-		config.ServerName = "127.0.0.1"
-
-		for addr, path := range map[string]string{api: "/v1/lease", metrics: "/debug/pprof/unknown"} {
-			connect := func() net.Conn {
-				conn, err := ports[addr].Dial()
-				require.NoError(t, err)
-				return tls.Client(conn, config)
+		n := startPipeNode(t, func(cfg *node.Config, deps *node.Deps) {
+			cfg.ClientConnections = 8
+			listen := deps.Listen
+			deps.Listen = func(addr string) (net.Listener, error) {
+				ln, err := listen(addr)
+				return &balancerListener{Listener: ln}, err
 			}
+		})
+		defer n.Close()
+		config := n.anonymousTLS()
+
+		for addr, path := range map[string]string{pipeAPI: "/v1/lease", pipeMetrics: "/debug/pprof/unknown"} {
+			connect := func() net.Conn { return tls.Client(n.dial(addr), config) }
 			// send returns the time for 50 requests, which is within the limit of one connection.
 			send := func(conn net.Conn, token string) time.Duration {
 				began := time.Now()

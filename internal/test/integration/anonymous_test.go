@@ -32,7 +32,10 @@ import (
 )
 
 // The bounds for one connection in the first second of an attack. Allocations stand in for CPU time.
-const anonymousMemory, anonymousAllocations = 1 << 20, 150_000
+const (
+	anonymousMemory      = 1 << 20
+	anonymousAllocations = 150_000
+)
 
 // An attack repeats a request until it has sent 1,000 or 2 MiB.
 type attack struct {
@@ -52,22 +55,42 @@ func attacks() map[string]attack {
 	for i := range 400 {
 		many = append(many, [2]string{fmt.Sprint("h", i), ""})
 	}
+
 	return map[string]attack{
 		"many headers":  {unfinished: true, headers: many},
 		"continuation":  {endless: true},
 		"never reading": {everyRoute: true},
 		"flood":         {reads: true},
-		"forged token":  {everyRoute: true, reads: true, body: empty, headers: [][2]string{{"authorization", "Bearer a.forged.jwt"}}},
-		"unread calls":  {body: empty},
-		"no body":       {unfinished: true},
-		"large body":    {everyRoute: true, unfinished: true, body: append([]byte{0, 0, 15, 0, 0}, make([]byte, 60<<10)...)},
-		"gzip":          {reads: true, body: []byte{1, 0, 0, 0, 2, 0x1f, 0x8b}, headers: [][2]string{{"grpc-encoding", "gzip"}, {"content-encoding", "gzip"}}},
-		"header bomb":   {unfinished: true, headers: slices.Repeat([][2]string{{"cookie", strings.Repeat("x", 1000)}}, 15)},
-		"huge headers":  {headers: [][2]string{{"a", strings.Repeat("X", 9000)}, {"b", strings.Repeat("X", 9000)}}},
-		"bad header":    {headers: [][2]string{{"connection", "keep-alive"}}},
-		"ranges":        {reads: true, headers: [][2]string{{"range", "bytes=0-0" + strings.Repeat(",0-0", 250)}}},
-		"rapid reset":   {reads: true, then: func(f *http2.Framer, id uint32) error { return f.WriteRSTStream(id, http2.ErrCodeCancel) }},
-		"pings":         {then: func(f *http2.Framer, _ uint32) error { return f.WritePing(false, [8]byte{}) }},
+		"forged token": {
+			everyRoute: true,
+			reads:      true,
+			body:       empty,
+			headers:    [][2]string{{"authorization", "Bearer a.forged.jwt"}},
+		},
+		"unread calls": {body: empty},
+		"no body":      {unfinished: true},
+		"large body": {
+			everyRoute: true,
+			unfinished: true,
+			body:       append([]byte{0, 0, 15, 0, 0}, make([]byte, 60<<10)...),
+		},
+		"gzip": {
+			reads:   true,
+			body:    []byte{1, 0, 0, 0, 2, 0x1f, 0x8b},
+			headers: [][2]string{{"grpc-encoding", "gzip"}, {"content-encoding", "gzip"}},
+		},
+		"header bomb": {
+			unfinished: true,
+			headers:    slices.Repeat([][2]string{{"cookie", strings.Repeat("x", 1000)}}, 15),
+		},
+		"huge headers": {headers: [][2]string{{"a", strings.Repeat("X", 9000)}, {"b", strings.Repeat("X", 9000)}}},
+		"bad header":   {headers: [][2]string{{"connection", "keep-alive"}}},
+		"ranges":       {reads: true, headers: [][2]string{{"range", "bytes=0-0" + strings.Repeat(",0-0", 250)}}},
+		"rapid reset": {
+			reads: true,
+			then:  func(f *http2.Framer, id uint32) error { return f.WriteRSTStream(id, http2.ErrCodeCancel) },
+		},
+		"pings": {then: func(f *http2.Framer, _ uint32) error { return f.WritePing(false, [8]byte{}) }},
 	}
 }
 
@@ -95,21 +118,36 @@ func (a attack) http2(r route) []byte {
 	if a.reads {
 		window = 1 << 30
 	}
+
 	_ = f.WriteSettings(http2.Setting{ID: http2.SettingInitialWindowSize, Val: window}) // a buffer cannot fail
 	_ = f.WriteWindowUpdate(0, 1<<30)
-	headers := append([][2]string{{":method", r.method}, {":scheme", "https"}, {":authority", "127.0.0.1"}, {":path", r.path}, {"content-type", r.contentType}}, a.headers...)
+	headers := append([][2]string{
+		{":method", r.method},
+		{":scheme", "https"},
+		{":authority", "127.0.0.1"},
+		{":path", r.path},
+		{"content-type", r.contentType},
+	}, a.headers...)
+
 	for id := uint32(1); id < 2000 && out.Len() < 2<<20; id += 2 {
 		for _, h := range headers {
 			_ = encoder.WriteField(hpack.HeaderField{Name: h[0], Value: h[1]})
 		}
 		first := block.Next(16 << 10)
-		_ = f.WriteHeaders(http2.HeadersFrameParam{StreamID: id, BlockFragment: first, EndHeaders: block.Len() == 0 && !a.endless, EndStream: a.body == nil && !a.unfinished})
+		_ = f.WriteHeaders(http2.HeadersFrameParam{
+			StreamID:      id,
+			BlockFragment: first,
+			EndHeaders:    block.Len() == 0 && !a.endless,
+			EndStream:     a.body == nil && !a.unfinished,
+		})
+
 		for a.endless && out.Len() < 1<<20 {
 			_ = f.WriteContinuation(id, false, nil)
 		}
 		if block.Len() > 0 {
 			_ = f.WriteContinuation(id, true, block.Next(block.Len()))
 		}
+
 		for part := range slices.Chunk(a.body, 16<<10) {
 			_ = f.WriteData(id, !a.unfinished, part)
 		}
@@ -124,7 +162,10 @@ func (a attack) http2(r route) []byte {
 func routesIn(t *testing.T, file, pattern string) (routes []route) {
 	re := regexp.MustCompile(pattern)
 	for _, m := range re.FindAllStringSubmatch(string(read(t, "../../../"+file)), -1) {
-		routes = append(routes, route{method: strings.ToUpper(m[re.SubexpIndex("method")]), path: m[re.SubexpIndex("path")]})
+		routes = append(routes, route{
+			method: strings.ToUpper(m[re.SubexpIndex("method")]),
+			path:   m[re.SubexpIndex("path")],
+		})
 	}
 	require.NotEmpty(t, routes, file)
 	return routes
@@ -149,7 +190,11 @@ func grpcRoutes() (routes []route) {
 		for i := range file.Services().Len() {
 			service := file.Services().Get(i)
 			for j := range service.Methods().Len() {
-				routes = append(routes, route{"POST", fmt.Sprintf("/%s/%s", service.FullName(), service.Methods().Get(j).Name()), "application/grpc"})
+				routes = append(routes, route{
+					"POST",
+					fmt.Sprintf("/%s/%s", service.FullName(), service.Methods().Get(j).Name()),
+					"application/grpc",
+				})
 			}
 		}
 		return true
@@ -170,11 +215,75 @@ func (l pipeListener) Accept() (net.Conn, error) {
 	near, far := net.Pipe()
 	relay := func(to, from net.Conn) { // the bubble waits for it
 		_, _ = io.Copy(to, from)
-		_, _ = to.Close(), from.Close()
+		_ = to.Close()
+		_ = from.Close()
 	}
 	go relay(conn, far)
 	go relay(far, conn)
 	return near, nil
+}
+
+// The addresses of a [pipeNode].
+const (
+	pipeAPI     = "127.0.0.1:1"
+	pipePeer    = "127.0.0.1:2"
+	pipeMetrics = "127.0.0.1:3"
+)
+
+// pipeNode is a node whose ports are in memory, so that it can run on the fake clock of a bubble.
+// It uses TLS, and its policy accepts the token "secret".
+type pipeNode struct {
+	*node.Node
+	t      *testing.T
+	caFile string
+	ports  map[string]*bufconn.Listener // by address
+}
+
+// startPipeNode starts a node, which the caller must close. configure may be nil.
+func startPipeNode(t *testing.T, configure func(*node.Config, *node.Deps)) *pipeNode {
+	t.Helper()
+	files := newAuthority(t).files("n1", "127.0.0.1")
+	cfg := node.Config{
+		ID:          "n1",
+		DataDir:     t.TempDir(),
+		APIAddr:     pipeAPI,
+		PeerAddr:    pipePeer,
+		MetricsAddr: pipeMetrics,
+		Cluster:     []node.Peer{{ID: "n1", Addr: pipePeer}},
+		TLS:         files,
+		PeerTLS:     files,
+		Policy:      filepath.Join(t.TempDir(), "policy.yaml"),
+	}
+	tokenHash := sha256.Sum256([]byte("secret"))
+	write(t, cfg.Policy, fmt.Appendf(nil, "%stokens: [{identity: operator, sha256: %x}]", policy, tokenHash))
+
+	ports := map[string]*bufconn.Listener{}
+	deps := node.SystemDeps(hclog.NewNullLogger())
+	deps.Listen = func(addr string) (net.Listener, error) {
+		ports[addr] = bufconn.Listen(16 << 10)
+		return pipeListener{ports[addr]}, nil
+	}
+	if configure != nil {
+		configure(&cfg, &deps)
+	}
+
+	n, err := node.Start(t.Context(), cfg, deps)
+	require.NoError(t, err)
+	return &pipeNode{Node: n, t: t, caFile: files.CA, ports: ports}
+}
+
+// dial connects to one of the node's addresses, without TLS.
+func (n *pipeNode) dial(addr string) net.Conn {
+	conn, err := n.ports[addr].Dial()
+	require.NoError(n.t, err)
+	return conn
+}
+
+// anonymousTLS returns the configuration of a client that trusts the node and has no certificate.
+func (n *pipeNode) anonymousTLS() *tls.Config {
+	config := clientTLS(n.t, tlsfiles.Files{CA: n.caFile})
+	config.ServerName = "127.0.0.1"
+	return config
 }
 
 // The measurements cover the whole process, so the test must not be parallel.
@@ -182,32 +291,15 @@ func TestAnonymousConnectionCostIsBounded(t *testing.T) {
 	if testing.Short() {
 		t.Skip("measures the heap for every attack")
 	}
-	const api, peer, metrics = "127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"
 	bubble.Test(t, func(t *testing.T) {
-		files := newAuthority(t).files("n1", "127.0.0.1")
-		ports := map[string]*bufconn.Listener{}
-		cfg := node.Config{
-			ID: "n1", DataDir: t.TempDir(), APIAddr: api, PeerAddr: peer, MetricsAddr: metrics, Cluster: []node.Peer{{ID: "n1", Addr: peer}},
-			TLS: files, PeerTLS: files, Policy: filepath.Join(t.TempDir(), "policy.yaml"),
-		}
-		write(t, cfg.Policy, fmt.Appendf(nil, "%stokens: [{identity: operator, sha256: %x}]", policy, sha256.Sum256([]byte("secret"))))
-		deps := node.SystemDeps(hclog.NewNullLogger())
-		deps.Listen = func(addr string) (net.Listener, error) {
-			ports[addr] = bufconn.Listen(16 << 10)
-			return pipeListener{ports[addr]}, nil
-		}
-		n, err := node.Start(t.Context(), cfg, deps)
-		require.NoError(t, err)
+		n := startPipeNode(t, nil)
 		defer n.Close()
-		dial := func(addr string) net.Conn {
-			conn, err := ports[addr].Dial()
-			require.NoError(t, err)
-			return conn
-		}
-		for addr := range ports { // 48 KiB of a ClientHello of 64 KiB
+
+		for addr := range n.ports { // 48 KiB of a ClientHello of 64 KiB
 			record := append([]byte{0x16, 3, 1, 0x40, 0, 1, 0, 0xff, 0xff}, make([]byte, 16<<10-4)...)
-			attack{}.check(t, "unfinished TLS at "+addr, dial(addr), bytes.Repeat(record, 3))
+			attack{}.check(t, "unfinished TLS at "+addr, n.dial(addr), bytes.Repeat(record, 3))
 		}
+
 		for _, target := range []struct {
 			addr    string
 			alpn    []string
@@ -215,33 +307,48 @@ func TestAnonymousConnectionCostIsBounded(t *testing.T) {
 			routes  []route
 			guarded route // one that authenticates
 		}{
-			{api, []string{"http/1.1"}, attack.http1, webRoutes(t), route{method: "GET", path: "/v1/leases"}},
-			{api, []string{"h2", "http/1.1"}, attack.http2, webRoutes(t), route{method: "GET", path: "/v1/leases"}},
-			{api, []string{"h2"}, attack.http2, grpcRoutes(), grpcRoutes()[0]},
-			{api, []string{"h2", "http/1.1"}, attack.http2, grpcRoutes(), grpcRoutes()[0]},
-			{metrics, []string{"h2", "http/1.1"}, attack.http1, routesIn(t, "node/http.go", muxPattern), route{method: "GET", path: "/debug/pprof/unknown"}},
-			{peer, nil, attack.http2, grpcRoutes()[:1], route{}}, // the handshake fails
+			{pipeAPI, []string{"http/1.1"}, attack.http1, webRoutes(t), route{method: "GET", path: "/v1/leases"}},
+			{pipeAPI, []string{"h2", "http/1.1"}, attack.http2, webRoutes(t), route{method: "GET", path: "/v1/leases"}},
+			{pipeAPI, []string{"h2"}, attack.http2, grpcRoutes(), grpcRoutes()[0]},
+			{pipeAPI, []string{"h2", "http/1.1"}, attack.http2, grpcRoutes(), grpcRoutes()[0]},
+			{
+				pipeMetrics,
+				[]string{"h2", "http/1.1"},
+				attack.http1,
+				routesIn(t, "node/http.go", muxPattern),
+				route{method: "GET", path: "/debug/pprof/unknown"},
+			},
+			{pipePeer, nil, attack.http2, grpcRoutes()[:1], route{}}, // the handshake fails
 		} {
-			config := clientTLS(t, tlsfiles.Files{CA: files.CA})
-			config.ServerName = "127.0.0.1"
+			config := n.anonymousTLS()
 			config.NextProtos = target.alpn
 			if target.guarded != (route{}) {
-				user := attack{headers: [][2]string{{"authorization", "Bearer secret"}, {"padding", strings.Repeat("X", 5000)}}, reads: true}
-				conn := tls.Client(dial(target.addr), config)
+				user := attack{
+					headers: [][2]string{{"authorization", "Bearer secret"}, {"padding", strings.Repeat("X", 5000)}},
+					reads:   true,
+				}
+				conn := tls.Client(n.dial(target.addr), config)
 				began := time.Now()
 				require.NoError(t, conn.Handshake())
 				go func() { _, _ = io.Copy(io.Discard, conn) }() // the bubble waits for it
 				_, err := conn.Write(target.encode(user, target.guarded))
 				require.NoError(t, err)
-				require.Less(t, time.Since(began), time.Second, "time for a burst with a token at %s %v", target.addr, target.alpn)
+				require.Less(t, time.Since(began), time.Second, "time for a burst with a token at %s %v",
+					target.addr, target.alpn)
 				_ = conn.NetConn().Close()
 			}
+
 			for name, a := range attacks() {
 				for i, r := range target.routes {
 					if i >= 3 && !a.everyRoute {
 						break
 					}
-					a.check(t, fmt.Sprint(name, " at ", target.addr, r.path, target.alpn), tls.Client(dial(target.addr), config), target.encode(a, r))
+					a.check(
+						t,
+						fmt.Sprint(name, " at ", target.addr, r.path, target.alpn),
+						tls.Client(n.dial(target.addr), config),
+						target.encode(a, r),
+					)
 				}
 			}
 		}
@@ -257,6 +364,7 @@ func (a attack) check(t *testing.T, name string, conn net.Conn, data []byte) {
 		runtime.ReadMemStats(&m)
 		return m
 	}
+
 	before := measure()
 	goroutines := runtime.NumGoroutine()
 	raw := conn
@@ -264,11 +372,13 @@ func (a attack) check(t *testing.T, name string, conn net.Conn, data []byte) {
 		require.NoError(t, secured.Handshake(), name)
 		raw = secured.NetConn()
 	}
+
 	var attacker sync.WaitGroup
 	attacker.Go(func() { _, _ = conn.Write(data) }) // the node may close the connection
 	if a.reads {
 		attacker.Go(func() { _, _ = io.Copy(io.Discard, raw) })
 	}
+
 	time.Sleep(time.Second)
 	after := measure()
 	runtime.KeepAlive(data)
@@ -276,8 +386,10 @@ func (a attack) check(t *testing.T, name string, conn net.Conn, data []byte) {
 	memory := int(after.HeapAlloc) - int(before.HeapAlloc) + (runtime.NumGoroutine()-goroutines)*stackBytes
 	allocations := after.Mallocs - before.Mallocs
 	if memory > anonymousMemory || allocations > anonymousAllocations {
-		t.Errorf("%s: %d bytes and %d allocations, want at most %d and %d", name, memory, allocations, anonymousMemory, anonymousAllocations)
+		t.Errorf("%s: %d bytes and %d allocations, want at most %d and %d",
+			name, memory, allocations, anonymousMemory, anonymousAllocations)
 	}
+
 	_ = raw.Close()
 	attacker.Wait()
 	for began := time.Now(); runtime.NumGoroutine() > goroutines && time.Since(began) < time.Minute; {

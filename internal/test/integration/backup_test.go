@@ -69,7 +69,8 @@ func TestBackupAndRestore(t *testing.T) {
 	steps := 0
 	errInterrupted := errors.New("interrupted")
 	hooked := hookedClient{c.dial(), func() error {
-		switch steps++; steps {
+		steps++
+		switch steps {
 		case 2:
 			l := c.leader()
 			c.Stop(l)

@@ -27,6 +27,7 @@ func TestPollsAreValidatedByEveryNode(t *testing.T) {
 		change(req)
 		return req
 	}
+
 	for i := range c.Peers {
 		client := leasepb.NewLeaseServiceClient(c.raw(i))
 		for _, bad := range []struct {
@@ -34,7 +35,11 @@ func TestPollsAreValidatedByEveryNode(t *testing.T) {
 			req         *leasepb.AcquireRequest
 		}{
 			{"a long poll", "wait", poll(func(r *leasepb.AcquireRequest) { r.WaitMs = 1001 })},
-			{"a poll of more than 10 s", "wait", poll(func(r *leasepb.AcquireRequest) { r.TtlMs, r.WaitMs = 60_000, 10_001 })},
+			{
+				"a poll of more than 10 s",
+				"wait",
+				poll(func(r *leasepb.AcquireRequest) { r.TtlMs, r.WaitMs = 60_000, 10_001 }),
+			},
 			{"a negative poll", "wait", poll(func(r *leasepb.AcquireRequest) { r.WaitMs = -1 })},
 			{"the longest poll", "wait", poll(func(r *leasepb.AcquireRequest) { r.WaitMs = 1<<31 - 1 })},
 			{"no request id", "request_id", poll(func(r *leasepb.AcquireRequest) { r.RequestId = "" })},
@@ -43,9 +48,11 @@ func TestPollsAreValidatedByEveryNode(t *testing.T) {
 		} {
 			_, err := client.Acquire(c.within(time.Minute), bad.req)
 			if code, field, _ := reason(err); code != string(lease.CodeInvalid) || field != bad.field {
-				t.Errorf("%s: Acquire() on %s = %v (reason %q, field %q), want CodeInvalid for %q", bad.name, c.Peers[i].ID, err, code, field, bad.field)
+				t.Errorf("%s: Acquire() on %s = %v (reason %q, field %q), want CodeInvalid for %q",
+					bad.name, c.Peers[i].ID, err, code, field, bad.field)
 			}
 		}
+
 		var began time.Time
 		var err error
 		c.eventually("a poll is tried before its wait ends", func(ctx context.Context) bool {
@@ -53,10 +60,14 @@ func TestPollsAreValidatedByEveryNode(t *testing.T) {
 			_, err = client.Acquire(ctx, poll(func(*leasepb.AcquireRequest) {}))
 			return status.Code(err) != codes.Unavailable && ctx.Err() == nil
 		})
+
 		code, _, leader := reason(err)
-		if took := time.Since(began); code != string(lease.CodeHeld) || leader.GetId() == "" || took < 50*time.Millisecond {
-			t.Errorf("poll on %s returned after %v: %v, want CodeHeld and the leader after at least 50ms", c.Peers[i].ID, took, err)
+		took := time.Since(began)
+		if code != string(lease.CodeHeld) || leader.GetId() == "" || took < 50*time.Millisecond {
+			t.Errorf("poll on %s returned after %v: %v, want CodeHeld and the leader after at least 50ms",
+				c.Peers[i].ID, took, err)
 		}
+
 		if _, err := c.dial(i).Release(c.within(time.Minute), lease.ReleaseRequest{Key: "k", Owner: "first", Epoch: 1, To: "nobody"}); lease.CodeOf(err) != lease.CodeNotWaiting {
 			t.Errorf("Release() to an absent waiter on %s = %v, want a rejection", c.Peers[i].ID, err)
 		}
@@ -76,16 +87,29 @@ func TestWaiterLeavesQueueOnDisconnect(t *testing.T) {
 	left := make(chan error, 1)
 	go func() {
 		onAttempt := lease.WaitObserver(func(lease.HeldError) { queued <- struct{}{} })
-		_, err := disconnected.Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "k", Owner: "gone", TTL: 40 * time.Second, Wait: time.Minute, OnAttempt: onAttempt})
+		_, err := disconnected.Acquire(c.within(time.Minute), lease.AcquireRequest{
+			Key:       "k",
+			Owner:     "gone",
+			TTL:       40 * time.Second,
+			Wait:      time.Minute,
+			OnAttempt: onAttempt,
+		})
 		left <- err
 	}()
+
 	<-queued
 	_ = disconnected.Close()
 	if err := <-left; err == nil {
 		t.Error("granted to a closed client")
 	}
+
 	c.eventually("the queue is empty", func(ctx context.Context) bool {
-		_, err := other.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "next", TTL: time.Minute, Wait: 20 * time.Millisecond})
+		_, err := other.Acquire(ctx, lease.AcquireRequest{
+			Key:   "k",
+			Owner: "next",
+			TTL:   time.Minute,
+			Wait:  20 * time.Millisecond,
+		})
 		held, ok := errors.AsType[*lease.HeldError](err)
 		return ok && held.QueuePosition == 1
 	})

@@ -43,13 +43,19 @@ func Start(t testing.TB) *Issuer {
 	i := &Issuer{t: t}
 	i.Rotate()
 	server := httptest.NewTLSServer(http.HandlerFunc(i.serve))
-	t.Cleanup(func() { server.CloseClientConnections(); server.Close() })
+	t.Cleanup(func() {
+		server.CloseClientConnections()
+		server.Close()
+	})
+
 	i.URL = server.URL
 	ca := filepath.Join(t.TempDir(), "ca.pem")
 	token := filepath.Join(t.TempDir(), "token")
-	i.check(os.WriteFile(ca, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw}), 0o600))
+	certificate := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw})
+	i.check(os.WriteFile(ca, certificate, 0o600))
 	i.check(os.WriteFile(token, []byte(DiscoveryToken+"\n"), 0o600))
-	i.Policy = fmt.Sprintf("issuers:\n  - {issuer: %q, audience: leasenode, ca_file: %q, token_file: %q}\n", i.URL, ca, token)
+	i.Policy = fmt.Sprintf("issuers:\n  - {issuer: %q, audience: leasenode, ca_file: %q, token_file: %q}\n",
+		i.URL, ca, token)
 	return i
 }
 
@@ -60,7 +66,8 @@ func (i *Issuer) check(err error) {
 }
 
 func (i *Issuer) serve(w http.ResponseWriter, r *http.Request) {
-	switch authorization := r.Header.Get("Authorization"); {
+	authorization := r.Header.Get("Authorization")
+	switch {
 	case i.Hangs.Load():
 		<-r.Context().Done()
 	case i.Fails.Load() || authorization != "Bearer "+DiscoveryToken:
@@ -92,7 +99,12 @@ func (i *Issuer) JWKS() []byte {
 
 // Claims returns valid claims. The expiry is rounded down to a second.
 func (i *Issuer) Claims(subject string, lifetime time.Duration) jwt.Claims {
-	return jwt.Claims{Issuer: i.URL, Subject: subject, Audience: jwt.Audience{"leasenode"}, Expiry: jwt.NewNumericDate(time.Now().Add(lifetime))}
+	return jwt.Claims{
+		Issuer:   i.URL,
+		Subject:  subject,
+		Audience: jwt.Audience{"leasenode"},
+		Expiry:   jwt.NewNumericDate(time.Now().Add(lifetime)),
+	}
 }
 
 // Token returns a valid token.
@@ -117,6 +129,7 @@ func (i *Issuer) Project(subject string, lifetime time.Duration) (path string) {
 		i.check(os.WriteFile(path+".new", []byte(i.Token(subject, lifetime)), 0o600))
 		i.check(os.Rename(path+".new", path))
 	}
+
 	replace()
 	done := make(chan struct{})
 	go func() {

@@ -16,9 +16,17 @@ import (
 // Selector is the environment variable that selects the active mutant in a combined binary.
 const Selector = "MUTANT"
 
-// Combine writes one overlay for many mutants, so that they are compiled once: each edited function
-// begins with a branch to its edited copy, which [Selector] enables. It also returns the names of the
-// mutants that it left out because they edit more than function bodies. Those need [Mutant.Overlay].
+// Combine writes one overlay for many mutants, so that they are compiled only once. At the start of
+// each edited function, it inserts a branch that runs the edited body if [Selector] names the
+// mutant:
+//
+//	func f() int {
+//		if activeMutant == "name" { return func() int { /* the edited body */ }() }
+//		/* the original body */
+//	}
+//
+// It also returns the names of the mutants that it left out because they edit more than function
+// bodies. Those need [Mutant.Overlay].
 func Combine(mutants []Mutant, root, dir string) (overlay string, separate []string, err error) {
 	branches := map[function]string{}
 	for _, m := range mutants {
@@ -33,21 +41,37 @@ func Combine(mutants []Mutant, root, dir string) (overlay string, separate []str
 			branches[f] += branch
 		}
 	}
-	files := map[string]string{}
-	// From the end of each file, so that an insertion does not move the remaining offsets.
-	for _, f := range slices.SortedFunc(maps.Keys(branches), func(a, b function) int { return b.offset - a.offset }) {
-		if files[f.file] == "" {
-			raw, err := os.ReadFile(filepath.Join(root, f.file))
-			if err != nil {
-				return "", nil, err
-			}
-			files[f.file] = string(raw)
-		}
-		files[f.file] = files[f.file][:f.offset] + branches[f] + files[f.file][f.offset:]
-		files[path.Join(path.Dir(f.file), "active_mutant.go")] = fmt.Sprintf("package %s\nimport \"os\"\nvar activeMutant = os.Getenv(%q)\n", f.pkg, Selector)
+
+	files, err := insertBranches(branches, root)
+	if err != nil {
+		return "", nil, err
 	}
 	overlay, err = writeOverlay(files, root, dir)
 	return overlay, separate, err
+}
+
+// insertBranches returns the new text of each file that has a function with branches. It adds a
+// file that declares activeMutant to each of their packages.
+func insertBranches(branches map[function]string, root string) (map[string]string, error) {
+	// Work from the end of each file, so that an insertion does not move the remaining offsets.
+	lastFirst := slices.SortedFunc(maps.Keys(branches), func(a, b function) int { return b.offset - a.offset })
+
+	files := map[string]string{}
+	for _, f := range lastFirst {
+		text := files[f.file]
+		if text == "" {
+			raw, err := os.ReadFile(filepath.Join(root, f.file))
+			if err != nil {
+				return nil, err
+			}
+			text = string(raw)
+		}
+		files[f.file] = text[:f.offset] + branches[f] + text[f.offset:]
+
+		declaration := fmt.Sprintf("package %s\nimport \"os\"\nvar activeMutant = os.Getenv(%q)\n", f.pkg, Selector)
+		files[path.Join(path.Dir(f.file), "active_mutant.go")] = declaration
+	}
+	return files, nil
 }
 
 // function locates the start of a function's statements.
@@ -63,20 +87,24 @@ func (m Mutant) branches(root string) (map[function]string, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	branches := map[function]string{}
 	for file, text := range files {
 		raw, err := os.ReadFile(filepath.Join(root, file))
 		if err != nil {
 			return nil, err
 		}
+
 		original, rest, err := splitBodies(file, string(raw))
 		if err != nil {
 			return nil, err
 		}
+
 		edited, editedRest, err := splitBodies(file, text)
 		if err != nil || rest != editedRest {
 			return nil, err
 		}
+
 		for i, b := range edited {
 			if b.call != original[i].call {
 				branches[original[i].function] = fmt.Sprintf("if activeMutant == %q { %s };", m.Name, b.call)
@@ -99,6 +127,7 @@ func splitBodies(file, text string) ([]body, string, error) {
 	if err != nil {
 		return nil, "", err
 	}
+
 	between := func(from, to token.Pos) string { return text[from-parsed.FileStart : to-parsed.FileStart] }
 	var bodies []body
 	var rest strings.Builder
@@ -112,8 +141,9 @@ func splitBodies(file, text string) ([]body, string, error) {
 		if f.Type.Results == nil {
 			format = "func()%s(); return"
 		}
-		start := function{parsed.Name.Name, file, int(f.Body.Lbrace-parsed.FileStart) + 1}
-		bodies = append(bodies, body{start, fmt.Sprintf(format, between(f.Type.Params.End(), f.End()))})
+		start := function{pkg: parsed.Name.Name, file: file, offset: int(f.Body.Lbrace-parsed.FileStart) + 1}
+		resultsAndBody := between(f.Type.Params.End(), f.End())
+		bodies = append(bodies, body{function: start, call: fmt.Sprintf(format, resultsAndBody)})
 		rest.WriteString(between(last, f.Body.Lbrace))
 		last = f.End()
 	}

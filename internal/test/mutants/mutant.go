@@ -58,7 +58,8 @@ func (m Mutant) apply(root string) (map[string]string, error) {
 			text = string(raw)
 		}
 		if n := strings.Count(text, e.Old); n != 1 {
-			return nil, fmt.Errorf("mutant %s is out of date: pattern occurs %d times in %s, want once:\n%s", m.Name, n, e.File, e.Old)
+			return nil, fmt.Errorf("mutant %s is out of date: pattern occurs %d times in %s, want once:\n%s",
+				m.Name, n, e.File, e.Old)
 		}
 		changed[e.File] = strings.Replace(text, e.Old, e.New, 1)
 	}
@@ -74,6 +75,7 @@ func writeOverlay(changed map[string]string, root, dir string) (string, error) {
 		}
 		replace[filepath.Join(root, file)] = path
 	}
+
 	text, err := json.Marshal(map[string]any{"Replace": replace})
 	if err != nil {
 		return "", err

@@ -57,9 +57,15 @@ type Cluster struct {
 func New(t testing.TB, n int, configure func(i int, cfg *node.Config, deps *node.Deps)) *Cluster {
 	t.Helper()
 	c := &Cluster{
-		Dir: t.TempDir(), InitialMembers: n, t: t, configure: configure, ports: porttest.Claim(t),
-		listeners: map[string]net.Listener{}, nodes: map[string]*node.Node{},
+		Dir:            t.TempDir(),
+		InitialMembers: n,
+		t:              t,
+		configure:      configure,
+		ports:          porttest.Claim(t),
+		listeners:      map[string]net.Listener{},
+		nodes:          map[string]*node.Node{},
 	}
+
 	t.Cleanup(c.Close)
 	for i := range n {
 		c.Peers = append(c.Peers, node.Peer{ID: fmt.Sprintf("n%d", i+1), Addr: c.Reserve()})
@@ -99,7 +105,13 @@ func (c *Cluster) listen(addr string) (net.Listener, error) {
 
 // Config returns the configuration of node i, before the test's changes.
 func (c *Cluster) Config(i int) node.Config {
-	cfg := node.Config{ID: c.Peers[i].ID, DataDir: filepath.Join(c.Dir, c.Peers[i].ID), PeerAddr: c.Peers[i].Addr, APIAddr: c.APIs[i], Cluster: c.Peers[:c.InitialMembers]}
+	cfg := node.Config{
+		ID:       c.Peers[i].ID,
+		DataDir:  filepath.Join(c.Dir, c.Peers[i].ID),
+		PeerAddr: c.Peers[i].Addr,
+		APIAddr:  c.APIs[i],
+		Cluster:  c.Peers[:c.InitialMembers],
+	}
 	if i >= c.InitialMembers {
 		cfg.Cluster = nil
 		for _, p := range c.Peers[:i] {
@@ -123,8 +135,10 @@ func (c *Cluster) Open(ctx context.Context, i int) (*node.Node, error) {
 		return nil, err
 	}
 	if i == 0 && !c.ManualInit && !c.initialized.Load() {
-		defer initInBackground(ctx, n)()
+		stopInit := initInBackground(ctx, n)
+		defer stopInit()
 	}
+
 	if err := n.Enter(ctx); err != nil {
 		return nil, err
 	}
@@ -149,7 +163,11 @@ func initInBackground(ctx context.Context, n *node.Node) (stop func()) {
 			}
 		}
 	})
-	return func() { cancel(); running.Wait() }
+
+	return func() {
+		cancel()
+		running.Wait()
+	}
 }
 
 // TryStart opens node i, which runs until [Cluster.Stop] or [Cluster.Close].
@@ -235,6 +253,7 @@ func (c *Cluster) Client(nodes []int, options ...client.Option) *client.Client {
 			endpoints = append(endpoints, c.APIs[i])
 		}
 	}
+
 	dialed, err := Dial(endpoints, options...)
 	if err != nil {
 		c.t.Fatal(err)

@@ -25,6 +25,7 @@ func (n *Network) Dial(ctx context.Context, _, address string) (net.Conn, error)
 	if !ok {
 		return nil, syscall.ECONNREFUSED
 	}
+
 	l := found.(*listener)
 	client, server := net.Pipe()
 	select {

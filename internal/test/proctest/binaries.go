@@ -46,6 +46,7 @@ func (p *Binaries) path(t testing.TB, pkg string) string {
 	t.Helper()
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	if path, ok := p.paths[pkg]; ok {
 		return path
 	}
@@ -76,10 +77,12 @@ func (p *Binaries) find(pkg string) (string, error) {
 		}
 		p.dir = dir
 	}
+
 	root, err := exec.Command("go", "list", "-m", "-f", "{{.Dir}}", module).Output()
 	if err != nil {
 		return "", fmt.Errorf("find module of %s: %w", pkg, err)
 	}
+
 	path := filepath.Join(p.dir, filepath.Base(pkg))
 	build := exec.Command("go", "build", "-o", path, "./"+pkg)
 	build.Dir = strings.TrimSpace(string(root)) // the caller may be in another module

@@ -16,14 +16,17 @@ func RequireTypeScript(t testing.TB, dir string) {
 	if err := probe.Run(); err != nil {
 		t.Skipf("needs Node.js 20.16 or later: %v", err)
 	}
+
 	sources, err := filepath.Glob(filepath.Join(dir, "src", "*.ts"))
 	if err != nil || len(sources) == 0 {
 		t.Fatalf("no TypeScript sources in %s: %v", dir, err)
 	}
+
 	built, err := os.Stat(filepath.Join(dir, "dist", "index.js"))
 	if err != nil {
 		t.Skipf(`run "make typescript" first: %v`, err)
 	}
+
 	for _, path := range sources {
 		source, err := os.Stat(path)
 		if err != nil {

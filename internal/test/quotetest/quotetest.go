@@ -10,7 +10,8 @@ import (
 func Deceptive() []string {
 	return []string{
 		"\u202e", "\u202d", "\u2066", "\u2069", "\u200e", "\u061c", // bidirectional controls
-		"\u200b", "\u200c", "\u200d", "\u2060", "\ufeff", "\u00ad", "\u034f", "\ufe0f", "\u180e", "\U000e0041", "\U000e0100", // zero width
+		"\u200b", "\u200c", "\u200d", "\u2060", "\ufeff", "\u00ad", "\u034f", "\ufe0f", "\u180e", // zero width
+		"\U000e0041", "\U000e0100", // zero width
 		"\u00a0", "\u2003", "\u3000", "\u3164", "\u115f", "\uffa0", "\u2800", "\u2028", // spaces and blanks
 		"\ue000", "\U0001ffff", // not assigned
 	}
@@ -24,8 +25,16 @@ func Raw(s string) string {
 			return d
 		}
 	}
-	if strings.ContainsFunc(s, func(r rune) bool { return r != '\n' && r < ' ' || r >= 0x7f && r < 0xa0 }) || !utf8.ValidString(s) {
+	if strings.ContainsFunc(s, isControl) || !utf8.ValidString(s) {
 		return "a control character, or invalid UTF-8"
 	}
 	return ""
+}
+
+// isControl reports whether r is a control character other than newline.
+func isControl(r rune) bool {
+	if r < ' ' {
+		return r != '\n'
+	}
+	return r >= 0x7f && r < 0xa0 // DEL and the C1 controls
 }

@@ -52,19 +52,28 @@ func Start(ctx context.Context, dir string) (*Server, error) {
 	if err != nil {
 		return nil, fmt.Errorf("SeaweedFS is not installed: %w", err)
 	}
+
 	ports, err := portblock.Claim()
 	if err != nil {
 		return nil, err
 	}
+
 	s := &Server{Bucket: "state", ports: ports}
 	args, err := s.configure(dir)
 	if err != nil {
 		return nil, errors.Join(err, ports.Close())
 	}
-	s.process, err = proccluster.Start(proccluster.Command{Name: "weed", Path: weed, Args: args, Log: filepath.Join(dir, "log")})
+
+	s.process, err = proccluster.Start(proccluster.Command{
+		Name: "weed",
+		Path: weed,
+		Args: args,
+		Log:  filepath.Join(dir, "log"),
+	})
 	if err != nil {
 		return nil, errors.Join(err, ports.Close())
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
 	if err := (proccluster.Cluster{s.process}).Await(ctx, s.prepareBucket); err != nil {
@@ -83,16 +92,28 @@ func (s *Server) configure(dir string) ([]string, error) {
 	if err := os.WriteFile(config, []byte(identities), 0o600); err != nil {
 		return nil, err
 	}
+
 	portFlags := []string{
 		"-s3.port", "-s3.port.grpc", "-s3.port.iceberg", "-master.port", "-master.port.grpc",
 		"-volume.port", "-volume.port.grpc", "-filer.port", "-filer.port.grpc",
 	}
+
 	addrs, err := s.ports.Addrs(len(portFlags))
 	if err != nil {
 		return nil, err
 	}
+
 	s.URL = "http://" + addrs[0]
-	args := []string{"server", "-dir", dir, "-s3.config", config, "-ip", "127.0.0.1", "-s3", "-volume.max", "50", "-master.volumeSizeLimitMB", "64"}
+	args := []string{
+		"server",
+		"-dir", dir,
+		"-s3.config", config,
+		"-ip", "127.0.0.1",
+		"-s3",
+		"-volume.max", "50",
+		"-master.volumeSizeLimitMB", "64",
+	}
+
 	for i, addr := range addrs {
 		_, port, err := net.SplitHostPort(addr)
 		if err != nil {
