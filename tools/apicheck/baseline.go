@@ -29,6 +29,7 @@ func writeBaseline(path string, pkgs []*types.Package) error {
 			return fmt.Errorf("export %s: %w", pkg.Path(), err)
 		}
 	}
+
 	if err := archive.Close(); err != nil {
 		return err
 	}
@@ -41,14 +42,21 @@ func readBaseline(path string) ([]*types.Package, error) {
 		return nil, err
 	}
 	defer archive.Close()
+
 	var pkgs []*types.Package
 	for _, file := range archive.File {
 		data, err := fs.ReadFile(archive, file.Name)
 		if err != nil {
 			return nil, err
 		}
+
 		importPath := strings.TrimSuffix(file.Name, suffix)
-		pkg, err := gcexportdata.Read(bytes.NewReader(data), token.NewFileSet(), map[string]*types.Package{}, importPath)
+		pkg, err := gcexportdata.Read(
+			bytes.NewReader(data),
+			token.NewFileSet(),
+			map[string]*types.Package{},
+			importPath,
+		)
 		if err != nil {
 			return nil, fmt.Errorf("read baseline of %s: %w", importPath, err)
 		}

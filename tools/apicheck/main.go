@@ -28,6 +28,7 @@ func main() {
 	if *write {
 		action = writeBaseline
 	}
+
 	current, err := load(flag.Args())
 	if err == nil {
 		err = action(*baseline, current)
@@ -43,8 +44,9 @@ func isPublic(p *packages.Package) bool {
 		module + "/api", module + "/fsm", module + "/raftnet", module + "/node", module + "/proxy",
 		module + "/admin/backup", module + "/admin/inspect",
 	}
-	return p.Name != "main" && len(p.GoFiles) > 0 &&
-		!strings.Contains(p.PkgPath+"/", "/internal/") && !slices.Contains(unstable, p.PkgPath)
+	isLibrary := p.Name != "main" && len(p.GoFiles) > 0
+	isInternal := strings.Contains(p.PkgPath+"/", "/internal/")
+	return isLibrary && !isInternal && !slices.Contains(unstable, p.PkgPath)
 }
 
 // load type-checks the modules in dirs and returns their public packages.
@@ -76,10 +78,12 @@ func check(baseline string, current []*types.Package) error {
 	if err != nil {
 		return err
 	}
+
 	report := apidiff.ModuleChanges(
 		&apidiff.Module{Path: module, Packages: released},
 		&apidiff.Module{Path: module, Packages: current},
 	)
+
 	var errs []error
 	for _, change := range report.Changes {
 		if !change.Compatible {

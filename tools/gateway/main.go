@@ -6,7 +6,6 @@ package main
 
 import (
 	"bytes"
-	"cmp"
 	"fmt"
 	"io"
 	"os"
@@ -43,30 +42,36 @@ func run() error {
 	if err != nil {
 		return err
 	}
+
 	request := &pluginpb.CodeGeneratorRequest{}
 	if err := proto.Unmarshal(in, request); err != nil {
 		return err
 	}
+
 	request.FileToGenerate = []string{source}
 	for _, file := range request.GetProtoFile() {
 		if file.GetName() == source {
 			annotate(file)
 		}
 	}
+
 	request.Parameter = new("standalone=true,omit_package_doc=true")
 	code, err := generate("protoc-gen-grpc-gateway", request)
 	if err != nil {
 		return err
 	}
+
 	request.Parameter = new("disable_default_errors=true")
 	document, err := generate("protoc-gen-openapiv3", request)
 	if err != nil {
 		return err
 	}
+
 	document, err = finishDocument(document)
 	if err != nil {
 		return fmt.Errorf("OpenAPI document: %w", err)
 	}
+
 	out, err := proto.Marshal(&pluginpb.CodeGeneratorResponse{
 		SupportedFeatures: new(uint64(pluginpb.CodeGeneratorResponse_FEATURE_PROTO3_OPTIONAL)),
 		File: []*pluginpb.CodeGeneratorResponse_File{
@@ -87,14 +92,20 @@ func generate(plugin string, request *pluginpb.CodeGeneratorRequest) (string, er
 	if err != nil {
 		return "", err
 	}
+
 	cmd := exec.Command("go", "tool", plugin)
 	cmd.Stdin = bytes.NewReader(in)
 	cmd.Stderr = os.Stderr
 	out, err := cmd.Output()
-	response := &pluginpb.CodeGeneratorResponse{}
-	if err := cmp.Or(err, proto.Unmarshal(out, response)); err != nil {
+	if err != nil {
 		return "", fmt.Errorf("%s: %w", plugin, err)
 	}
+
+	response := &pluginpb.CodeGeneratorResponse{}
+	if err := proto.Unmarshal(out, response); err != nil {
+		return "", fmt.Errorf("%s: %w", plugin, err)
+	}
+
 	if n := len(response.GetFile()); n != 1 {
 		return "", fmt.Errorf("%s generated %d files: %s", plugin, n, response.GetError())
 	}
@@ -109,30 +120,51 @@ func annotate(file *descriptorpb.FileDescriptorProto) {
 			if !ok {
 				continue
 			}
-			rule := &annotations.HttpRule{Pattern: &annotations.HttpRule_Get{Get: r.get}}
-			if r.post != "" {
-				rule = &annotations.HttpRule{Pattern: &annotations.HttpRule_Post{Post: r.post}, Body: "*"}
-			}
-			method.Options = cmp.Or(method.GetOptions(), &descriptorpb.MethodOptions{})
-			proto.SetExtension(method.GetOptions(), annotations.E_Http, rule)
-			proto.SetExtension(method.GetOptions(), options.E_Openapiv3Operation, &options.Operation{
-				OperationId: strings.ToLower(method.GetName()[:1]) + method.GetName()[1:],
-				Responses:   map[string]*options.Response{"default": {Description: "The request failed, or its outcome is unknown: see the reason.", Messages: []string{errorMessage}}},
-			})
+			annotateMethod(method, r)
 			markRequired(file, method.GetInputType(), r.required)
 		}
 	}
 	proto.SetExtension(file.GetOptions(), options.E_Openapiv3Document, document())
 }
 
+// annotateMethod adds the HTTP route, the operation ID and the error response to method.
+func annotateMethod(method *descriptorpb.MethodDescriptorProto, r route) {
+	if method.Options == nil {
+		method.Options = &descriptorpb.MethodOptions{}
+	}
+
+	rule := &annotations.HttpRule{Pattern: &annotations.HttpRule_Get{Get: r.get}}
+	if r.post != "" {
+		rule = &annotations.HttpRule{Pattern: &annotations.HttpRule_Post{Post: r.post}, Body: "*"}
+	}
+	proto.SetExtension(method.GetOptions(), annotations.E_Http, rule)
+
+	failure := &options.Response{
+		Description: "The request failed, or its outcome is unknown: see the reason.",
+		Messages:    []string{errorMessage},
+	}
+
+	proto.SetExtension(method.GetOptions(), options.E_Openapiv3Operation, &options.Operation{
+		OperationId: strings.ToLower(method.GetName()[:1]) + method.GetName()[1:],
+		Responses:   map[string]*options.Response{"default": failure},
+	})
+}
+
 // markRequired marks the named fields of a message as required.
 func markRequired(file *descriptorpb.FileDescriptorProto, typeName string, names []string) {
 	for _, message := range file.GetMessageType() {
+		if "."+schemaPrefix+message.GetName() != typeName {
+			continue
+		}
 		for _, field := range message.GetField() {
-			if "."+schemaPrefix+message.GetName() == typeName && slices.Contains(names, field.GetName()) {
-				field.Options = cmp.Or(field.GetOptions(), &descriptorpb.FieldOptions{})
-				proto.SetExtension(field.GetOptions(), annotations.E_FieldBehavior, []annotations.FieldBehavior{annotations.FieldBehavior_REQUIRED})
+			if !slices.Contains(names, field.GetName()) {
+				continue
 			}
+			if field.Options == nil {
+				field.Options = &descriptorpb.FieldOptions{}
+			}
+			required := []annotations.FieldBehavior{annotations.FieldBehavior_REQUIRED}
+			proto.SetExtension(field.GetOptions(), annotations.E_FieldBehavior, required)
 		}
 	}
 }

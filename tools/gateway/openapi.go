@@ -8,10 +8,19 @@ import (
 	"github.com/grpc-ecosystem/grpc-gateway/v2/protoc-gen-openapiv3/options"
 )
 
+// document returns the top-level options of the OpenAPI document: its title, and the ways to
+// authenticate.
 func document() *options.Document {
 	schemes := map[string]*options.SecurityScheme{
-		"certificate": {Type: options.SecurityScheme_TYPE_MUTUAL_TLS, Description: "A client certificate, if the nodes use TLS."},
-		"token":       {Type: options.SecurityScheme_TYPE_HTTP, Scheme: "bearer", Description: "A token that the access policy accepts."},
+		"certificate": {
+			Type:        options.SecurityScheme_TYPE_MUTUAL_TLS,
+			Description: "A client certificate, if the nodes use TLS.",
+		},
+		"token": {
+			Type:        options.SecurityScheme_TYPE_HTTP,
+			Scheme:      "bearer",
+			Description: "A token that the access policy accepts.",
+		},
 	}
 	requirement := func(schemes ...string) *options.SecurityRequirement {
 		r := &options.SecurityRequirement{Schemes: map[string]*options.SecurityRequirement_Scopes{}}
@@ -22,9 +31,13 @@ func document() *options.Document {
 	}
 	return &options.Document{
 		Info: &options.Info{
-			Title: "leasenode", Version: "1",
+			Title:       "leasenode",
+			Version:     "1",
 			Description: "Leases with fencing tokens: exactly one owner for each key. Any node serves any request.",
-			License:     &options.License{Name: "Apache-2.0", Source: &options.License_Identifier{Identifier: "Apache-2.0"}},
+			License: &options.License{
+				Name:   "Apache-2.0",
+				Source: &options.License_Identifier{Identifier: "Apache-2.0"},
+			},
 		},
 		Components: &options.Components{SecuritySchemes: schemes},
 		Security:   []*options.SecurityRequirement{requirement(), requirement("certificate"), requirement("token")},
@@ -41,19 +54,17 @@ func finishDocument(document string) (string, error) {
 		return "", err
 	}
 	// Package web removes this field, because HTTP has it in a header.
-	leader := d["components"].(map[string]any)["schemas"].(map[string]any)["Leader"].(map[string]any)
-	delete(leader["properties"].(map[string]any), "applied_index")
+	delete(objectAt(d, "components", "schemas", "Leader", "properties"), "applied_index")
 	text, err := json.MarshalIndent(d, "", "  ")
 	return string(text) + "\n", err
 }
 
 // useEvents replaces the JSON streams in the document d with server-sent events.
 func useEvents(d map[string]any) error {
-	for path, item := range d["paths"].(map[string]any) {
-		for _, operation := range item.(map[string]any) {
-			response := operation.(map[string]any)["responses"].(map[string]any)["200"].(map[string]any)
-			content := response["content"].(map[string]any)
-			schema := content["application/json"].(map[string]any)["schema"].(map[string]any)
+	for path, item := range objectAt(d, "paths") {
+		for _, operation := range objectAt(item) {
+			response := objectAt(operation, "responses", "200")
+			schema := objectAt(response, "content", "application/json", "schema")
 			title, _ := schema["title"].(string)
 			message, streams := strings.CutPrefix(title, "Stream result of ")
 			if !streams {
@@ -62,9 +73,24 @@ func useEvents(d map[string]any) error {
 			if path != "/v1/watch" {
 				return fmt.Errorf("unexpected streaming endpoint %s", path)
 			}
-			response["description"] = "Server-sent events, each with a " + message + " as its data. A \"failure\" event carries an ErrorResponse and ends the stream."
-			response["content"] = map[string]any{"text/event-stream": map[string]any{"schema": map[string]any{"$ref": "#/components/schemas/" + message}}}
+
+			response["description"] = "Server-sent events, each with a " + message + " as its data. " +
+				`A "failure" event carries an ErrorResponse and ends the stream.`
+			response["content"] = map[string]any{
+				"text/event-stream": map[string]any{
+					"schema": map[string]any{"$ref": "#/components/schemas/" + message},
+				},
+			}
 		}
 	}
 	return nil
+}
+
+// objectAt follows keys through nested JSON objects. It panics if one of them is missing.
+func objectAt(value any, keys ...string) map[string]any {
+	object := value.(map[string]any)
+	for _, key := range keys {
+		object = object[key].(map[string]any)
+	}
+	return object
 }

@@ -36,6 +36,7 @@ func run(commandDirs []string) error {
 		}
 		modules = append(modules, linked...)
 	}
+
 	slices.Sort(modules)
 	var out strings.Builder
 	out.WriteString("leasenode includes the following third-party software.\n\n")
@@ -46,7 +47,10 @@ func run(commandDirs []string) error {
 		if err != nil {
 			return fmt.Errorf("%s: %w", name, err)
 		}
-		fmt.Fprintf(&out, "%s\n%s\nSource: https://pkg.go.dev/%[2]s\n%[1]s\n\n%[3]s", rule, name, text)
+		fmt.Fprintln(&out, rule)
+		fmt.Fprintln(&out, name)
+		fmt.Fprintf(&out, "Source: https://pkg.go.dev/%s\n", name)
+		fmt.Fprintf(&out, "%s\n\n%s", rule, text)
 	}
 	_, err := fmt.Print(out.String())
 	return err
@@ -76,6 +80,7 @@ func licenseText(dir string) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	legal := regexp.MustCompile(`(?i)^(licen[cs]e|copying|notice|copyright)([.-].*)?$`)
 	var all []byte
 	for _, entry := range entries {
@@ -86,8 +91,10 @@ func licenseText(dir string) ([]byte, error) {
 		if err != nil {
 			return nil, err
 		}
-		all = append(append(all, text...), '\n')
+		all = append(all, text...)
+		all = append(all, '\n')
 	}
+
 	if len(licensecheck.Scan(all).Match) == 0 {
 		return nil, fmt.Errorf("no known license in %s", dir)
 	}

@@ -46,11 +46,13 @@ func run(c config, out io.Writer) error {
 	if err != nil {
 		return err
 	}
+
 	rules = slices.DeleteFunc(rules, func(r rule) bool { return r.target != c.target })
 	command, err := c.commandLine(rules)
 	if err != nil {
 		return err
 	}
+
 	r := newReport(out)
 	err = execute(command, r)
 	for _, rule := range rules {
@@ -58,6 +60,7 @@ func run(c config, out io.Writer) error {
 			fmt.Fprintf(out, "skip\t%s: %s\n", rule.test, rule.reason)
 		}
 	}
+
 	fmt.Fprintf(out, "%d passed, %d failed, %d skipped\n", r.passed, r.failed, len(r.skipped))
 	if err == nil && r.passed == 0 {
 		err = errors.New("no tests ran")
@@ -65,6 +68,7 @@ func run(c config, out io.Writer) error {
 	if c.deferFile != "" {
 		return errors.Join(err, writeDeferred(c.deferFile, r.skipped))
 	}
+
 	for _, id := range r.skipped {
 		if !slices.ContainsFunc(rules, func(r rule) bool { return r.allows(id) }) {
 			err = errors.Join(err, fmt.Errorf("%s in %s was skipped but is not listed in %s:\n%s",
@@ -86,6 +90,7 @@ func (c config) commandLine(rules []rule) ([]string, error) {
 			excluded = append(excluded, r.test)
 		}
 	}
+
 	if len(excluded) > 0 {
 		args = append(args, "-skip", pattern(excluded))
 	}
@@ -109,5 +114,7 @@ func execute(command []string, r *report) error {
 	if err := cmd.Start(); err != nil {
 		return err
 	}
-	return errors.Join(r.read(events), cmd.Wait())
+	readErr := r.read(events)
+	waitErr := cmd.Wait()
+	return errors.Join(readErr, waitErr)
 }

@@ -40,7 +40,7 @@ func (r *report) read(events io.Reader) error {
 	for {
 		line, err := lines.ReadBytes('\n')
 		var e event
-		if json.Unmarshal(line, &e) == nil {
+		if decodeErr := json.Unmarshal(line, &e); decodeErr == nil {
 			r.add(e)
 		} else {
 			fmt.Fprintf(r.out, "%s", line)

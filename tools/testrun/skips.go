@@ -24,6 +24,7 @@ func readRules(path string) ([]rule, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	var rules []rule
 	for i, line := range strings.Split(string(text), "\n") {
 		f := strings.Fields(line)
@@ -54,6 +55,7 @@ func deferredArgs(path string) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	var packages, tests []string
 	for line := range strings.Lines(string(text)) {
 		pkg, test, _ := strings.Cut(strings.TrimSpace(line), " ")
@@ -65,6 +67,7 @@ func deferredArgs(path string) ([]string, error) {
 			tests = append(tests, test)
 		}
 	}
+
 	if len(tests) == 0 {
 		return nil, fmt.Errorf("%s lists no tests", path)
 	}
@@ -75,7 +78,9 @@ func deferredArgs(path string) ([]string, error) {
 func pattern(tests []string) string {
 	var alternatives []string
 	for _, test := range tests {
-		alternatives = append(alternatives, "^"+strings.ReplaceAll(regexp.QuoteMeta(test), "/", "$/^")+"$")
+		// The go command matches each level of a subtest's name separately, so anchor each.
+		levels := strings.ReplaceAll(regexp.QuoteMeta(test), "/", "$/^")
+		alternatives = append(alternatives, "^"+levels+"$")
 	}
 	return strings.Join(alternatives, "|")
 }
