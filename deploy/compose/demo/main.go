@@ -18,6 +18,7 @@ func main() {
 	if err != nil {
 		log.Fatal(err)
 	}
+
 	http.HandleFunc("/tenants/{key}/", func(w http.ResponseWriter, r *http.Request) {
 		count, err := countRequest(r.Header.Get("Leasenode-Database"))
 		if err != nil {
@@ -26,6 +27,7 @@ func main() {
 		}
 		fmt.Fprintf(w, "%s epoch %s request %d\n", hostname, r.Header.Get("Leasenode-Epoch"), count)
 	})
+
 	http.HandleFunc("/tenants/{key}/owner", func(w http.ResponseWriter, _ *http.Request) {
 		fmt.Fprintln(w, hostname)
 	})
@@ -39,12 +41,14 @@ func countRequest(path string) (int64, error) {
 	if path == "" {
 		return 0, errors.New("the request names no database: start the proxy with --sqlite")
 	}
+
 	// The proxy also takes the write lock, and it makes commits durable.
 	db, err := sql.Open("sqlite", path+"?_pragma=busy_timeout(30000)&_pragma=synchronous(NORMAL)")
 	if err != nil {
 		return 0, err
 	}
 	defer db.Close()
+
 	if _, err := db.Exec("CREATE TABLE IF NOT EXISTS requests (number INTEGER PRIMARY KEY, time TEXT)"); err != nil {
 		return 0, err
 	}

@@ -19,8 +19,10 @@ import (
 	"time"
 )
 
+// files is the data of a Secret, by file name.
 type files map[string][]byte
 
+// certificate has the fields of cert-manager's Certificate resource that this command reads.
 type certificate struct {
 	Metadata struct{ Namespace, UID string }
 	Spec     certificateSpec
@@ -54,6 +56,7 @@ func main() {
 	}
 }
 
+// server is the address of "kubectl proxy".
 const server = "http://127.0.0.1:8001"
 
 func get(path string, into any) error {
@@ -74,6 +77,7 @@ func (c certificate) issue() error {
 	var issuer struct {
 		Spec struct{ CA *struct{ SecretName string } } // CA is nil if self-signed
 	}
+
 	if err := get("/apis/cert-manager.io"+namespace+"/issuers/"+c.Spec.IssuerRef.Name, &issuer); err != nil {
 		return err
 	}
@@ -83,19 +87,23 @@ func (c certificate) issue() error {
 			return err
 		}
 	}
+
 	data, err := c.Spec.sign(ca.Data)
 	if err != nil {
 		return err
 	}
+
 	secret, err := json.Marshal(map[string]any{"metadata": map[string]string{"name": c.Spec.SecretName}, "data": data})
 	if err != nil {
 		return err
 	}
+
 	response, err := http.Post(server+"/api"+namespace+"/secrets", "application/json", bytes.NewReader(secret))
 	if err != nil {
 		return err
 	}
 	defer response.Body.Close()
+
 	if response.StatusCode != http.StatusCreated && response.StatusCode != http.StatusConflict {
 		return fmt.Errorf("create Secret %s: %s", c.Spec.SecretName, response.Status)
 	}
@@ -108,14 +116,21 @@ func (s certificateSpec) sign(ca files) (files, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	template := &x509.Certificate{
-		Subject: pkix.Name{CommonName: s.CommonName}, DNSNames: s.DNSNames, IPAddresses: s.IPAddresses,
-		NotBefore: time.Now(), NotAfter: time.Now().AddDate(0, 0, 90),
-		IsCA: s.IsCA, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageDigitalSignature,
+		Subject:               pkix.Name{CommonName: s.CommonName},
+		DNSNames:              s.DNSNames,
+		IPAddresses:           s.IPAddresses,
+		NotBefore:             time.Now(),
+		NotAfter:              time.Now().AddDate(0, 0, 90),
+		IsCA:                  s.IsCA,
+		BasicConstraintsValid: true,
+		KeyUsage:              x509.KeyUsageDigitalSignature,
 	}
 	if s.IsCA {
 		template.KeyUsage |= x509.KeyUsageCertSign
 	}
+
 	for _, usage := range s.Usages {
 		switch usage {
 		case "server auth":
@@ -124,6 +139,7 @@ func (s certificateSpec) sign(ca files) (files, error) {
 			template.ExtKeyUsage = append(template.ExtKeyUsage, x509.ExtKeyUsageClientAuth)
 		}
 	}
+
 	parent := tls.Certificate{Leaf: template, PrivateKey: key}
 	if ca != nil {
 		parent, err = tls.X509KeyPair(ca["tls.crt"], ca["tls.key"])
@@ -131,10 +147,12 @@ func (s certificateSpec) sign(ca files) (files, error) {
 			return nil, err
 		}
 	}
+
 	der, err := x509.CreateCertificate(rand.Reader, template, parent.Leaf, key.Public(), parent.PrivateKey)
 	if err != nil {
 		return nil, err
 	}
+
 	private, err := x509.MarshalECPrivateKey(key)
 	secret := files{"tls.crt": encodePEM("CERTIFICATE", der), "tls.key": encodePEM("EC PRIVATE KEY", private)}
 	if ca == nil {
