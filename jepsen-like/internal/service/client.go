@@ -24,6 +24,8 @@ const (
 	// requestTimeout outlasts a fault, because a paused replica would drop the request of a client that has left.
 	requestTimeout   = 45 * time.Second
 	maxResponseBytes = 16 << 20
+	// maxRedirects limits the redirects that one request follows.
+	maxRedirects = 10
 )
 
 // API says how to reach the values of a key. Append and Read are "METHOD PATH [BODY]", and Headers are
@@ -43,8 +45,11 @@ func (a API) Validate() error {
 		if a.Adapter != "" && template != "" {
 			return fmt.Errorf("--adapter and %s are mutually exclusive", flag)
 		}
-		if a.Adapter == "" && !(request.MatchString(template) && strings.Contains(template+headers, "{key}")) {
-			return fmt.Errorf("%s is %q: it must be 'METHOD /PATH [BODY]', with {key} there or in --header", flag, template)
+		hasKey := strings.Contains(template+headers, "{key}")
+		valid := request.MatchString(template) && hasKey
+		if a.Adapter == "" && !valid {
+			return fmt.Errorf("%s is %q: it must be 'METHOD /PATH [BODY]', with {key} there or in --header",
+				flag, template)
 		}
 	}
 	return nil
@@ -55,34 +60,46 @@ type client struct {
 	*Config
 	adapter   string // its address, if there is one
 	transport httponce.Transport
-	values    *regexp.Regexp
-	lastValue atomic.Int64
+	values    *regexp.Regexp // finds the values in a response
+	lastValue atomic.Int64   // the value of the latest append; the first is 1
 }
 
+// append appends a new, unique value to a key. The default request is that of an adapter.
 func (c *client) append(ctx context.Context, to *replica, k *key) history.Request {
-	return c.send(ctx, to, k, cmp.Or(c.Append, "POST /{key}"), int(c.lastValue.Add(1)))
+	value := int(c.lastValue.Add(1))
+	return c.send(ctx, to, k, cmp.Or(c.Append, "POST /{key}"), value)
 }
 
+// read reads all values of a key. The default request is that of an adapter.
 func (c *client) read(ctx context.Context, to *replica, k *key) history.Request {
 	return c.send(ctx, to, k, cmp.Or(c.Read, "GET /{key}"), 0)
 }
 
+// send sends one request and records its outcome. The value is 0 for a read. The outcome of a
+// failure is unknown, unless it shows that the service has not executed the request.
 func (c *client) send(ctx context.Context, to *replica, k *key, template string, value int) history.Request {
-	r := history.Request{Replica: to.name, Key: k.name, Lease: *k.lease.Load(), Value: value, Call: c.Now(), Outcome: history.Unknown}
+	r := history.Request{
+		Replica: to.name,
+		Key:     k.name,
+		Lease:   *k.lease.Load(),
+		Value:   value,
+		Call:    c.Now(),
+		Outcome: history.Unknown,
+	}
 	status, body, err := c.exchange(ctx, path.Join(c.adapter, to.listen), template, r)
-	switch r.Return = c.Now(); {
+	r.Return = c.Now()
+
+	isRead := value == 0
+	switch {
 	case err != nil:
 		r.Error = err.Error()
 		if errors.Is(err, syscall.ECONNREFUSED) && !errors.Is(err, httponce.ErrMaybeExecuted) {
 			r.Outcome = history.Unavailable
 		}
-	case status/100 == 2, status == http.StatusNotFound && value == 0:
+	case status/100 == 2, isRead && status == http.StatusNotFound:
 		r.Outcome = history.OK
-		if value == 0 {
-			for _, match := range c.values.FindAllSubmatch(body, -1) {
-				n, _ := strconv.Atoi(string(match[1])) // six digits
-				r.Values = append(r.Values, n)
-			}
+		if isRead {
+			r.Values = c.parseValues(body)
 		}
 	default:
 		r.Error = fmt.Sprintf("status %d: %.200q", status, body)
@@ -94,39 +111,66 @@ func (c *client) send(ctx context.Context, to *replica, k *key, template string,
 	return r
 }
 
-func (c *client) exchange(ctx context.Context, base, template string, r history.Request) (status int, _ []byte, _ error) {
+// parseValues returns the values in a response of any format.
+func (c *client) parseValues(body []byte) []int {
+	var values []int
+	for _, match := range c.values.FindAllSubmatch(body, -1) {
+		n, _ := strconv.Atoi(string(match[1])) // cannot fail: the match is six digits
+		values = append(values, n)
+	}
+	return values
+}
+
+// exchange performs the HTTP request for r, and returns the response's status and body.
+func (c *client) exchange(ctx context.Context, base, template string, r history.Request) (int, []byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	if r.Value != 0 && !strings.Contains(template, "{value}") {
-		template += " {value}"
-	}
-	expand := strings.NewReplacer("{key}", r.Key, "{value}", fmt.Sprintf(history.ValueFormat, r.Value)).Replace
-	parts := append(strings.SplitN(expand(template), " ", 3), "")
-	request, err := http.NewRequestWithContext(ctx, parts[0], "http://"+base+parts[1], strings.NewReader(parts[2]))
+	request, err := c.newRequest(ctx, base, template, r)
 	if err != nil {
 		return 0, nil, err
 	}
-	request.Header.Set("Content-Type", "text/plain")
-	if json.Valid([]byte(parts[2])) {
-		request.Header.Set("Content-Type", "application/json")
-	}
-	for _, header := range c.Headers {
-		name, value, _ := strings.Cut(expand(header), ":")
-		request.Header.Set(name, strings.TrimSpace(value))
-	}
-	request.Host = request.Header.Get("Host")
-	response, err := (&http.Client{Transport: c, CheckRedirect: func(next *http.Request, via []*http.Request) error {
-		if next.Method != request.Method || len(via) > 10 { // a GET would say nothing about the append
+
+	checkRedirect := func(next *http.Request, via []*http.Request) error {
+		// If a redirect turned an append into a GET, its response would say nothing about the append.
+		if next.Method != request.Method || len(via) > maxRedirects {
 			return http.ErrUseLastResponse
 		}
 		return nil
-	}}).Do(request)
+	}
+	httpClient := &http.Client{Transport: c, CheckRedirect: checkRedirect}
+	response, err := httpClient.Do(request)
 	if err != nil {
 		return 0, nil, err
 	}
 	defer response.Body.Close()
+
 	body, err := io.ReadAll(http.MaxBytesReader(nil, response.Body, maxResponseBytes))
 	return response.StatusCode, body, err
+}
+
+// newRequest fills in a template of the form "METHOD PATH [BODY]" with the key and value of r.
+func (c *client) newRequest(ctx context.Context, base, template string, r history.Request) (*http.Request, error) {
+	if r.Value != 0 && !strings.Contains(template, "{value}") {
+		template += " {value}"
+	}
+	placeholders := strings.NewReplacer("{key}", r.Key, "{value}", fmt.Sprintf(history.ValueFormat, r.Value))
+	method, rest, _ := strings.Cut(placeholders.Replace(template), " ")
+	target, body, _ := strings.Cut(rest, " ")
+	request, err := http.NewRequestWithContext(ctx, method, "http://"+base+target, strings.NewReader(body))
+	if err != nil {
+		return nil, err
+	}
+
+	request.Header.Set("Content-Type", "text/plain")
+	if json.Valid([]byte(body)) {
+		request.Header.Set("Content-Type", "application/json")
+	}
+	for _, header := range c.Headers {
+		name, value, _ := strings.Cut(placeholders.Replace(header), ":")
+		request.Header.Set(name, strings.TrimSpace(value))
+	}
+	request.Host = request.Header.Get("Host")
+	return request, nil
 }
 
 // RoundTrip implements [http.RoundTripper].

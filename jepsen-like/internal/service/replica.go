@@ -35,18 +35,20 @@ type replica struct {
 	*Config
 	name, listen string
 	args, env    []string
-	route        *cluster.Route
+	route        *cluster.Route     // carries its connections to the cluster
 	link         *faultynet.Link    // carries the connections from other replicas
 	front        *faultynet.Proxy   // listens on the advertised address
 	s3           *faultystore.Proxy // nil unless the store is S3
 	mount        faultystore.Mount  // zero unless the store is a directory
-	inRotation   atomic.Bool
+	inRotation   atomic.Bool        // clients send requests to it, as they would behind a load balancer
 
 	process *proccluster.Process // nil while it is meant to be down
-	// tree and leaves are those of the last scan.
+	// tree is the process and its descendants at the last scan. leaves are those without children:
+	// the application itself, without a supervisor such as leasenode proxy.
 	tree, leaves []*os.Process
 }
 
+// newReplica prepares a replica's addresses, network and command, and adds it to s.all. It does not start it.
 func (s *Service) newReplica(name string, command []string) (*replica, error) {
 	addrs, err := s.ports.Addrs(2)
 	if err != nil {
@@ -57,17 +59,24 @@ func (s *Service) newReplica(name string, command []string) (*replica, error) {
 	if err != nil {
 		return nil, err
 	}
-	r.front, err = faultynet.Open(faultynet.Config{Listen: addrs[1], Target: r.listen, Upstream: r.link, Downstream: r.link})
+
+	r.front, err = faultynet.Open(faultynet.Config{
+		Listen:     addrs[1],
+		Target:     r.listen,
+		Upstream:   r.link,
+		Downstream: r.link,
+	})
 	if err != nil {
 		return nil, err
 	}
+
 	s.all = append(s.all, r)
 	dir, err := r.connectStore(s.random.Uint64())
 	if err != nil {
 		return nil, err
 	}
 	_, port, _ := net.SplitHostPort(r.listen)
-	for _, v := range [][3]string{
+	for _, v := range []struct{ placeholder, variable, value string }{
 		{"{endpoints}", "LEASENODE_ENDPOINTS", strings.Join(r.route.Endpoints(), ",")},
 		{"{listen}", "LEASENODE_LISTEN", r.listen},
 		{"{port}", "PORT", port},
@@ -75,9 +84,9 @@ func (s *Service) newReplica(name string, command []string) (*replica, error) {
 		{"{dir}", "LEASENODE_RESOURCE", dir},
 		{"{name}", "LEASENODE_HOLDER", name},
 	} {
-		r.env = append(r.env, v[1]+"="+v[2])
+		r.env = append(r.env, v.variable+"="+v.value)
 		for i := range r.args {
-			r.args[i] = strings.ReplaceAll(r.args[i], v[0], v[2])
+			r.args[i] = strings.ReplaceAll(r.args[i], v.placeholder, v.value)
 		}
 	}
 	r.env = append(r.env, "LEASENODE_SHUTDOWN_DELAY=0s") // the harness needs no time to notice a shutdown
@@ -112,6 +121,7 @@ func (r *replica) start(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
+
 	r.record("started", "")
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
@@ -137,7 +147,7 @@ func (r *replica) scan() {
 	}
 }
 
-// signal ignores the processes that have exited.
+// signal calls send for each process. It ignores errors, because a process may have exited.
 func signal(processes []*os.Process, send func(*os.Process) error) {
 	for _, p := range processes {
 		_ = send(p)
@@ -157,6 +167,7 @@ func (r *replica) stop(ctx context.Context) error {
 	return r.kill(ctx)
 }
 
+// kill kills all processes of the replica, and removes its local files.
 func (r *replica) kill(context.Context) error {
 	r.inRotation.Store(false)
 	if r.process == nil {
@@ -177,18 +188,26 @@ func (r *replica) revive(ctx context.Context) error {
 	if r.process == nil || r.process.Running() {
 		return nil
 	}
-	return errors.Join(r.kill(ctx), r.start(ctx))
+	killErr := r.kill(ctx)
+	startErr := r.start(ctx)
+	return errors.Join(killErr, startErr)
 }
 
 // owns recognizes a lease of the replica by its name, its address or a process ID.
 func (r *replica) owns(l lease.Record) bool {
 	words := regexp.MustCompile(`\w+`).FindAllString(fmt.Sprint(l.Owner, " ", l.Attributes), -1)
-	return slices.ContainsFunc(words, func(word string) bool {
-		return word == r.name || strings.HasSuffix(r.listen, ":"+word) || strings.HasSuffix(r.front.Addr(), ":"+word)
-	}) || slices.ContainsFunc(r.tree, func(p *os.Process) bool { return strings.Contains(l.Owner, fmt.Sprintf(":%d:", p.Pid)) })
+	for _, word := range words {
+		isPort := strings.HasSuffix(r.listen, ":"+word) || strings.HasSuffix(r.front.Addr(), ":"+word)
+		if word == r.name || isPort {
+			return true
+		}
+	}
+	return slices.ContainsFunc(r.tree, func(p *os.Process) bool {
+		return strings.Contains(l.Owner, fmt.Sprintf(":%d:", p.Pid))
+	})
 }
 
-// each calls f concurrently.
+// each calls f for all items concurrently, waits for the calls, and returns the first error.
 func each[T any](ctx context.Context, items []T, f func(T, context.Context) error) error {
 	var group errgroup.Group
 	for _, item := range items {

@@ -78,7 +78,8 @@ func (s *Service) slowStore(ctx context.Context, victim *replica, keys []*key, f
 	err := victim.kill(ctx)
 	sleep(ctx, s.remaining+outageTime)
 	s.healS3(fault)
-	return errors.Join(err, victim.start(ctx))
+	startErr := victim.start(ctx)
+	return errors.Join(err, startErr)
 }
 
 // failStore moves the victim's keys while the store fails: S3 for a third of the requests, and a
@@ -87,7 +88,12 @@ func (s *Service) failStore(ctx context.Context, victim *replica, fault *history
 	if s.DataStore == Directory {
 		return s.disturbMounts(ctx, victim, faultystore.Mount.Break)
 	}
-	failures := []faultystore.Fault{faultystore.Reject, faultystore.FailAfterApply, faultystore.CutAfterApply, faultystore.ApplyAfterFail}
+	failures := []faultystore.Fault{
+		faultystore.Reject,
+		faultystore.FailAfterApply,
+		faultystore.CutAfterApply,
+		faultystore.ApplyAfterFail,
+	}
 	successes := slices.Repeat([]faultystore.Fault{faultystore.None}, 2*len(failures))
 	s.injectS3(slices.Concat(failures, successes)...)
 	s.burst(ctx, victim, s.keys)
@@ -95,7 +101,8 @@ func (s *Service) failStore(ctx context.Context, victim *replica, fault *history
 	err := victim.stop(ctx)
 	sleep(ctx, outageTime)
 	s.healS3(fault)
-	return errors.Join(err, victim.start(ctx))
+	startErr := victim.start(ctx)
+	return errors.Join(err, startErr)
 }
 
 // disturbMounts moves the victim's keys while no replica reaches the directory. It kills the victim,
@@ -115,7 +122,8 @@ func (s *Service) disturbMounts(ctx context.Context, victim *replica, disturb fu
 	for _, r := range s.replicas {
 		err = errors.Join(err, r.mount.Attach())
 	}
-	return errors.Join(err, victim.start(ctx))
+	startErr := victim.start(ctx)
+	return errors.Join(err, startErr)
 }
 
 // acknowledgedSince reports whether a write that was sent after from has succeeded.
@@ -132,10 +140,11 @@ func (s *Service) lateUploads(ctx context.Context, victim *replica, keys []*key,
 	heal := s.Cluster.Partition(victim.route)
 	sleep(ctx, s.remaining)
 	err := s.readAfterTakeover(ctx, victim, keys)
-	return errors.Join(err, s.resumeAlone(ctx, victim, fault, func() {
+	resumeErr := s.resumeAlone(ctx, victim, fault, func() {
 		s.healS3(fault)
 		heal()
-	}))
+	})
+	return errors.Join(err, resumeErr)
 }
 
 // lateUploadsWhilePaused is like lateUploads, but the victim cannot cancel its uploads: it resumes to
@@ -150,12 +159,13 @@ func (s *Service) lateUploadsWhilePaused(ctx context.Context, victim *replica, k
 	signal(victim.tree, suspend)
 	sleep(ctx, s.remaining)
 	err := s.readAfterTakeover(ctx, victim, keys)
-	return errors.Join(err, s.resumeAlone(ctx, victim, fault, func() {
+	resumeErr := s.resumeAlone(ctx, victim, fault, func() {
 		if s.DataStore != Directory {
 			s.healS3(fault)
 		}
 		signal(victim.tree, resume)
-	}))
+	})
+	return errors.Join(err, resumeErr)
 }
 
 // holdUploads leaves the victim with uploads that have not reached S3.
