@@ -11,8 +11,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Admin operations justify some changes that an owner cannot make. Each needs a recorded request or
-// a stored entry. The history checker finds entries without a request.
+// Admin operations make changes that would otherwise be violations: an eviction ends a lease early,
+// and a retirement removes a key's record. The checkers use this file to find out whether a recorded
+// request or a stored entry explains such a change. The history checker finds entries without a request.
 
 // Upper limits for times and epochs.
 const (
@@ -23,16 +24,27 @@ const (
 // removal is the range of epochs [from, until) in which a record was removed.
 type removal struct{ from, until uint64 }
 
+func (r removal) contains(epoch uint64) bool { return epoch >= r.from && epoch < r.until }
+
+// removalBefore returns the epochs, starting at from, at which a key can have been retired before
+// it had the record later. If later is empty, there is no upper limit.
+func removalBefore(from uint64, later lease.Record) removal {
+	if later.Epoch == 0 {
+		return removal{from, anyEpoch}
+	}
+	return removal{from, later.Epoch}
+}
+
 // retired reports whether an operation of one of kinds, called by the given time, may have retired
-// the key within l.
-func (g *grants) retired(l removal, by time.Duration, kinds ...history.Kind) bool {
+// the key at one of the epochs.
+func (g *grants) retired(epochs removal, by time.Duration, kinds ...history.Kind) bool {
 	for _, op := range g.retires {
-		within := !changed(op) || op.Record.Epoch >= l.from && op.Record.Epoch < l.until
+		within := !changed(op) || epochs.contains(op.Record.Epoch) // without a response, any epoch is possible
 		if within && op.Call <= by && slices.Contains(kinds, op.Kind) {
 			return true
 		}
 	}
-	return slices.Contains(kinds, history.Retire) && slices.ContainsFunc(g.retiredAt, func(epoch uint64) bool { return epoch >= l.from && epoch < l.until })
+	return slices.Contains(kinds, history.Retire) && slices.ContainsFunc(g.retiredAt, epochs.contains)
 }
 
 // anyRetire lists the operations that can retire a key without a floor.
@@ -42,7 +54,9 @@ var anyRetire = []history.Kind{history.Retire, history.RetireWithFloor}
 // holder learns of it on its next call. Until then, local views can overlap, and only the fencing
 // token protects the resource.
 func (g *grants) evictedImmediately(epoch uint64, by time.Duration) bool {
-	return slices.ContainsFunc(g.evictions[epoch], func(op history.Op) bool { return op.Kind == history.EvictNow && op.Call <= by })
+	return slices.ContainsFunc(g.evictions[epoch], func(op history.Op) bool {
+		return op.Kind == history.EvictNow && op.Call <= by
+	})
 }
 
 // addRetirements collects the key's retirements from the stored history.
@@ -54,8 +68,8 @@ func (g *grants) addRetirements(s *subject, key string) {
 	}
 }
 
-// basesOf returns the possible base epochs for a key without a record, sorted: those at which any
-// key was retired.
+// basesOf returns the possible base epochs, sorted: 0, and those at which any key was retired. The
+// first grant of a key without a record has the epoch that follows a base epoch.
 func basesOf(run history.Run) []uint64 {
 	bases := map[uint64]bool{0: true}
 	for _, op := range run.Ops {
@@ -95,11 +109,12 @@ func (s *subject) beginning(next, least uint64) uint64 {
 
 // checkAdminResults finds admin responses for holders' keys that match no event of a fully observed grant. No
 // other checker covers these responses.
-func checkAdminResults(s *subject, f *checkResult) {
+func checkAdminResults(s *subject, result *checkResult) {
 	states := watchedStates(s)
 	for _, op := range s.run.Ops {
 		if !s.fullyRecorded(op.Key) && hasFreshRecord(op) && states.lacks(op.Record) {
-			f.violation(opViolation("an admin operation returned a state that no watcher received: "+model.Describe(op), op))
+			text := "an admin operation returned a state that no watcher received: " + model.Describe(op)
+			result.violation(opViolation(text, op))
 		}
 	}
 }

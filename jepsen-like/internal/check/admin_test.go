@@ -36,7 +36,12 @@ func adminRun() history.Run {
 	retire.By = "o"
 	other := entry(20, lease.OpAcquire, "b", 4, 2005*ms)
 	other.Key = "l"
-	run.Stored = []lease.HistoryEntry{retire, entry(19, lease.OpAcquire, "a", 4, 1905*ms), other, entry(21, lease.OpRelease, "a", 4, 2205*ms)}
+	run.Stored = []lease.HistoryEntry{
+		retire,
+		entry(19, lease.OpAcquire, "a", 4, 1905*ms),
+		other,
+		entry(21, lease.OpRelease, "a", 4, 2205*ms),
+	}
 	run.Records = []lease.Record{rec("a", 4, 2205*ms, 0), {Key: "l", Owner: "b", Epoch: 4, LeaseUntil: at(3005 * ms)}}
 	run.Recoveries = nil
 	run.Watched = adminWatched()
@@ -49,24 +54,107 @@ func evicted(r lease.Record) lease.Record {
 }
 
 func adminOps() []history.Op {
-	free, other := lease.Record{Key: "k"}, lease.Record{Key: "l", Owner: "b", Epoch: 4, LeaseUntil: at(3005 * ms)}
+	free := lease.Record{Key: "k"}
+	other := lease.Record{Key: "l", Owner: "b", Epoch: 4, LeaseUntil: at(3005 * ms)}
 	ops := []history.Op{
-		{Client: "a", Kind: history.Acquire, Call: 0, Record: rec("a", 1, 1005*ms, 0), Remaining: time.Second, Changed: true},
-		{Client: "o", Kind: history.Evict, Epoch: 1, Call: 100 * ms, Record: evicted(rec("a", 1, 1005*ms, 0)), Remaining: 900 * ms, Changed: true},
-		{Client: "a", Kind: history.Renew, Epoch: 1, Call: 200 * ms, Outcome: history.Lost, Record: evicted(rec("a", 1, 1005*ms, 0)), Remaining: 800 * ms},
-		{Client: "b", Kind: history.Acquire, Call: 1100 * ms, Record: rec("b", 2, 2105*ms, 0), Remaining: time.Second, Changed: true},
-		{Client: "o", Kind: history.EvictNow, Epoch: 2, Call: 1300 * ms, Record: evicted(rec("b", 2, 1305*ms, 0)), Changed: true},
-		{Client: "c", Kind: history.Acquire, Call: 1400 * ms, Record: rec("c", 3, 2405*ms, 0), Remaining: time.Second, Changed: true},
-		{Client: "c", Kind: history.Forget, Epoch: 3, Call: 1450 * ms, Record: rec("c", 3, 2405*ms, 3), Remaining: 950 * ms, Changed: true},
+		{
+			Client:    "a",
+			Kind:      history.Acquire,
+			Call:      0,
+			Record:    rec("a", 1, 1005*ms, 0),
+			Remaining: time.Second,
+			Changed:   true,
+		},
+		{
+			Client:    "o",
+			Kind:      history.Evict,
+			Epoch:     1,
+			Call:      100 * ms,
+			Record:    evicted(rec("a", 1, 1005*ms, 0)),
+			Remaining: 900 * ms,
+			Changed:   true,
+		},
+		{
+			Client:    "a",
+			Kind:      history.Renew,
+			Epoch:     1,
+			Call:      200 * ms,
+			Outcome:   history.Lost,
+			Record:    evicted(rec("a", 1, 1005*ms, 0)),
+			Remaining: 800 * ms,
+		},
+		{
+			Client:    "b",
+			Kind:      history.Acquire,
+			Call:      1100 * ms,
+			Record:    rec("b", 2, 2105*ms, 0),
+			Remaining: time.Second,
+			Changed:   true,
+		},
+		{
+			Client:  "o",
+			Kind:    history.EvictNow,
+			Epoch:   2,
+			Call:    1300 * ms,
+			Record:  evicted(rec("b", 2, 1305*ms, 0)),
+			Changed: true,
+		},
+		{
+			Client:    "c",
+			Kind:      history.Acquire,
+			Call:      1400 * ms,
+			Record:    rec("c", 3, 2405*ms, 0),
+			Remaining: time.Second,
+			Changed:   true,
+		},
+		{
+			Client:    "c",
+			Kind:      history.Forget,
+			Epoch:     3,
+			Call:      1450 * ms,
+			Record:    rec("c", 3, 2405*ms, 3),
+			Remaining: 950 * ms,
+			Changed:   true,
+		},
 		{Client: "c", Kind: history.Release, Epoch: 3, Call: 1500 * ms, Record: rec("c", 3, 1505*ms, 3), Changed: true},
 		{Client: "o", Kind: history.Retire, Call: 1600 * ms, Outcome: history.InUse, Error: "it has a floor"},
 		{Client: "o", Kind: history.RetireWithFloor, Call: 1700 * ms, Record: rec("c", 3, 1505*ms, 3), Changed: true},
 		{Client: "b", Kind: history.Get, Call: 1800 * ms, Record: free},
-		{Client: "a", Kind: history.Acquire, Call: 1900 * ms, Record: rec("a", 4, 2905*ms, 0), Remaining: time.Second, Changed: true, RequestID: "a2"},
-		{Client: "b", Kind: history.Acquire, Key: "l", Call: 2000 * ms, Record: other, Remaining: time.Second, Changed: true, RequestID: "b2"},
-		{Client: "o", Kind: history.Retire, Call: 2100 * ms, Outcome: history.Held, Record: rec("a", 4, 2905*ms, 0), Remaining: 800 * ms},
+		{
+			Client:    "a",
+			Kind:      history.Acquire,
+			Call:      1900 * ms,
+			Record:    rec("a", 4, 2905*ms, 0),
+			Remaining: time.Second,
+			Changed:   true,
+			RequestID: "a2",
+		},
+		{
+			Client:    "b",
+			Kind:      history.Acquire,
+			Key:       "l",
+			Call:      2000 * ms,
+			Record:    other,
+			Remaining: time.Second,
+			Changed:   true,
+			RequestID: "b2",
+		},
+		{
+			Client:    "o",
+			Kind:      history.Retire,
+			Call:      2100 * ms,
+			Outcome:   history.Held,
+			Record:    rec("a", 4, 2905*ms, 0),
+			Remaining: 800 * ms,
+		},
 		{Client: "a", Kind: history.Release, Epoch: 4, Call: 2200 * ms, Record: rec("a", 4, 2205*ms, 0), Changed: true},
-		{Client: "b", Kind: history.GetStale, Call: 2300 * ms, Record: evicted(rec("b", 2, 1305*ms, 0)), Now: at(1400 * ms)},
+		{
+			Client: "b",
+			Kind:   history.GetStale,
+			Call:   2300 * ms,
+			Record: evicted(rec("b", 2, 1305*ms, 0)),
+			Now:    at(1400 * ms),
+		},
 	}
 	for i := range ops {
 		o := &ops[i]
@@ -98,8 +186,16 @@ func adminOps() []history.Op {
 func adminWatched() []history.Watched {
 	event := func(index uint64, kind lease.EventKind, r lease.Record, clock time.Duration) history.Watched {
 		return history.Watched{
-			Mark: history.WatchEvent, Event: kind.String(), Key: r.Key, Owner: r.Owner, Epoch: r.Epoch, LeaseUntil: r.LeaseUntil,
-			Floor: r.ForgottenAtEpoch, Evicted: r.Evicted, Index: index, At: at(clock * ms),
+			Mark:       history.WatchEvent,
+			Event:      kind.String(),
+			Key:        r.Key,
+			Owner:      r.Owner,
+			Epoch:      r.Epoch,
+			LeaseUntil: r.LeaseUntil,
+			Floor:      r.ForgottenAtEpoch,
+			Evicted:    r.Evicted,
+			Index:      index,
+			At:         at(clock * ms),
 		}
 	}
 	all := []history.Watched{
@@ -125,7 +221,10 @@ func adminWatched() []history.Watched {
 // readOfTheNextGrant makes "b" read the key after it is granted again, without its floor.
 func readOfTheNextGrant() historyEdit {
 	return op(14, func(o *history.Op) {
-		o.Client, o.Kind, o.Outcome, o.Now = "b", history.Get, history.OK, at(2105*ms)
+		o.Client = "b"
+		o.Kind = history.Get
+		o.Outcome = history.OK
+		o.Now = at(2105 * ms)
 	})
 }
 
@@ -142,13 +241,18 @@ func TestAdminRunPasses(t *testing.T) {
 			}, all[i:]...)
 		}),
 		"evicted in the millisecond in which the lease ends": all(op(2, func(o *history.Op) {
-			o.Call, o.Return, o.Now, o.Remaining = 1000*ms, 1010*ms, at(1005*ms), 0
+			o.Call = 1000 * ms
+			o.Return = 1010 * ms
+			o.Now = at(1005 * ms)
+			o.Remaining = 0
 		}), without(3), func(r *history.Run) {
 			for i := range r.Ops {
 				r.Ops[i].ID = i + 1
 			}
 		}, watch(bothWatchers, altered(lease.Evicted, 1, func(w *history.Watched) { w.At = at(1005 * ms) }))),
-		"a retire returns after a read of the next grant": all(readOfTheNextGrant(), op(10, func(o *history.Op) { o.Return = 2150 * ms })),
+		"a retire returns after a read of the next grant": all(readOfTheNextGrant(), op(10, func(o *history.Op) {
+			o.Return = 2150 * ms
+		})),
 		"only admin operations are recorded": func(r *history.Run) {
 			r.Ops = slices.DeleteFunc(r.Ops, func(o history.Op) bool { return !o.Kind.IsAdmin() })
 			for i := range r.Ops {
@@ -191,63 +295,175 @@ func adminResponseEdits() map[string]adminEdit {
 	const notLinearizable = "not linearizable"
 	return map[string]adminEdit{
 		"an evicted lease is renewed": {op(3, func(o *history.Op) {
-			o.Outcome, o.Changed, o.Record, o.Now, o.Remaining = history.OK, true, evicted(rec("a", 1, 1205*ms, 0)), at(205*ms), time.Second
+			o.Outcome = history.OK
+			o.Changed = true
+			o.Record = evicted(rec("a", 1, 1205*ms, 0))
+			o.Now = at(205 * ms)
+			o.Remaining = time.Second
 		}), "linearizable", notLinearizable},
-		"an eviction is not shown":   {op(3, func(o *history.Op) { o.Record.Evicted = false }), "linearizable", notLinearizable},
+		"an eviction is not shown": {
+			op(3, func(o *history.Op) { o.Record.Evicted = false }),
+			"linearizable",
+			notLinearizable,
+		},
 		"evicted at the wrong epoch": {op(2, func(o *history.Op) { o.Epoch = 2 }), "linearizable", notLinearizable},
 		"an immediate eviction is deferred": {op(5, func(o *history.Op) {
 			o.Record.LeaseUntil = at(2105 * ms)
 			o.Remaining = 800 * ms
 		}), "linearizable", notLinearizable},
-		"retired while held":                {op(14, func(o *history.Op) { o.Outcome, o.Changed, o.Now = history.OK, true, at(2105*ms) }), "linearizable", notLinearizable},
-		"retired, and still there":          {op(11, func(o *history.Op) { o.Record = rec("c", 3, 1505*ms, 3) }), "epochs", "after the key was retired"},
-		"a read misses that it was retired": {op(11, func(o *history.Op) { o.Record = rec("c", 3, 1505*ms, 3) }), "fresh-reads", "misses a retirement"},
-		"a retired key restarts at epoch 1": {op(12, func(o *history.Op) { o.Record.Epoch = 1 }), "linearizable", notLinearizable},
-		"a retired key skips epochs":        {op(12, func(o *history.Op) { o.Record.Epoch = 9 }), "linearizable", notLinearizable},
-		"a floor survives":                  {op(12, func(o *history.Op) { o.Record.ForgottenAtEpoch = 3 }), "linearizable", notLinearizable},
-		"a plain retire removes a floor":    {op(10, func(o *history.Op) { o.Kind = history.Retire }), "floor", "a plain retire removed"},
+		"retired while held": {op(14, func(o *history.Op) {
+			o.Outcome = history.OK
+			o.Changed = true
+			o.Now = at(2105 * ms)
+		}), "linearizable", notLinearizable},
+		"retired, and still there": {
+			op(11, func(o *history.Op) { o.Record = rec("c", 3, 1505*ms, 3) }),
+			"epochs",
+			"after the key was retired",
+		},
+		"a read misses that it was retired": {
+			op(11, func(o *history.Op) { o.Record = rec("c", 3, 1505*ms, 3) }),
+			"fresh-reads",
+			"misses a retirement",
+		},
+		"a retired key restarts at epoch 1": {
+			op(12, func(o *history.Op) { o.Record.Epoch = 1 }),
+			"linearizable",
+			notLinearizable,
+		},
+		"a retired key skips epochs": {
+			op(12, func(o *history.Op) { o.Record.Epoch = 9 }),
+			"linearizable",
+			notLinearizable,
+		},
+		"a floor survives": {
+			op(12, func(o *history.Op) { o.Record.ForgottenAtEpoch = 3 }),
+			"linearizable",
+			notLinearizable,
+		},
+		"a plain retire removes a floor": {
+			op(10, func(o *history.Op) { o.Kind = history.Retire }),
+			"floor",
+			"a plain retire removed",
+		},
 		"a read misses a floor that was not retired": {
-			all(readOfTheNextGrant(), op(10, func(o *history.Op) { o.Kind, o.Return = history.Retire, 2150*ms })),
+			all(readOfTheNextGrant(), op(10, func(o *history.Op) {
+				o.Kind = history.Retire
+				o.Return = 2150 * ms
+			})),
 			"fresh-reads", "misses a floor",
 		},
 		"a floor without a forget": {
-			all(without(7), op(8, func(o *history.Op) { o.Record.ForgottenAtEpoch = 0 }), op(10, func(o *history.Op) { o.Record.ForgottenAtEpoch = 0 })),
+			all(without(7), op(8, func(o *history.Op) { o.Record.ForgottenAtEpoch = 0 }), op(10, func(o *history.Op) {
+				o.Record.ForgottenAtEpoch = 0
+			})),
 			"floor", "no floor prevents it",
 		},
-		"overlap after a graceful eviction":             {op(5, func(o *history.Op) { o.Kind = history.Evict }), "exclusion", "two holders overlap"},
-		"overlap after evicting an older epoch":         {op(5, func(o *history.Op) { o.Epoch = 1 }), "exclusion", "two holders overlap"},
-		"overlap after evicting the newer epoch":        {op(5, func(o *history.Op) { o.Epoch = 3 }), "exclusion", "two holders overlap"},
-		"overlap before the eviction":                   {op(5, func(o *history.Op) { o.Call = 1450 * ms }), "exclusion", "two holders overlap"},
-		"local view outlasts its lease":                 {func(r *history.Run) { r.LocalViews[1].Until = 2400 * ms }, "local-views", "longer than any response"},
-		"local view outlasts a graceful eviction":       {func(r *history.Run) { r.LocalViews[0].Until = 1200 * ms }, "local-views", "saw the lease end"},
-		"the resource takes an evicted token":           {func(r *history.Run) { r.Writes[2].Accepted = true }, "fencing", "accepted token 2"},
-		"a stale read of an eviction without a request": {op(16, func(o *history.Op) { o.Record = evicted(rec("c", 3, 2405*ms, 0)); o.Remaining = 1005 * ms }), "stale-reads", "an eviction that was never requested"},
-		"evict with an owner":                           {op(2, func(o *history.Op) { o.Owner = "a" }), "well-formed", "do not match its kind"},
-		"retire with an epoch":                          {op(10, func(o *history.Op) { o.Epoch = 3 }), "well-formed", "do not match its kind"},
-		"a floor blocks retire-with-floor":              {op(9, func(o *history.Op) { o.Kind = history.RetireWithFloor }), "floor", "no floor prevents it"},
+		"overlap after a graceful eviction": {
+			op(5, func(o *history.Op) { o.Kind = history.Evict }),
+			"exclusion",
+			"two holders overlap",
+		},
+		"overlap after evicting an older epoch": {
+			op(5, func(o *history.Op) { o.Epoch = 1 }),
+			"exclusion",
+			"two holders overlap",
+		},
+		"overlap after evicting the newer epoch": {
+			op(5, func(o *history.Op) { o.Epoch = 3 }),
+			"exclusion",
+			"two holders overlap",
+		},
+		"overlap before the eviction": {
+			op(5, func(o *history.Op) { o.Call = 1450 * ms }),
+			"exclusion",
+			"two holders overlap",
+		},
+		"local view outlasts its lease": {
+			func(r *history.Run) { r.LocalViews[1].Until = 2400 * ms },
+			"local-views",
+			"longer than any response",
+		},
+		"local view outlasts a graceful eviction": {
+			func(r *history.Run) { r.LocalViews[0].Until = 1200 * ms },
+			"local-views",
+			"saw the lease end",
+		},
+		"the resource takes an evicted token": {
+			func(r *history.Run) { r.Writes[2].Accepted = true },
+			"fencing",
+			"accepted token 2",
+		},
+		"a stale read of an eviction without a request": {op(16, func(o *history.Op) {
+			o.Record = evicted(rec("c", 3, 2405*ms, 0))
+			o.Remaining = 1005 * ms
+		}), "stale-reads", "an eviction that was never requested"},
+		"evict with an owner": {
+			op(2, func(o *history.Op) { o.Owner = "a" }),
+			"well-formed",
+			"do not match its kind",
+		},
+		"retire with an epoch": {
+			op(10, func(o *history.Op) { o.Epoch = 3 }),
+			"well-formed",
+			"do not match its kind",
+		},
+		"a floor blocks retire-with-floor": {
+			op(9, func(o *history.Op) { o.Kind = history.RetireWithFloor }),
+			"floor",
+			"no floor prevents it",
+		},
 	}
 }
 
 // adminStoreEdits returns edits of the final state.
 func adminStoreEdits() map[string]adminEdit {
 	return map[string]adminEdit{
-		"retired by another":             {func(r *history.Run) { r.Stored[0].By = "p" }, "history", "which no operation accounts for"},
-		"a retirement is missing":        {func(r *history.Run) { r.Stored = r.Stored[1:] }, "history", "not in the stored history"},
+		"retired by another": {
+			func(r *history.Run) { r.Stored[0].By = "p" },
+			"history",
+			"which no operation accounts for",
+		},
+		"a retirement is missing": {
+			func(r *history.Run) { r.Stored = r.Stored[1:] },
+			"history",
+			"not in the stored history",
+		},
 		"a retirement without a request": {without(10), "history", "which no operation accounts for"},
-		"a lower epoch after it":         {func(r *history.Run) { r.Stored[1].Epoch = 3 }, "history", "must resume with a grant at a higher epoch"},
-		"a new key skips epochs":         {func(r *history.Run) { r.Stored[2].Epoch = 6 }, "history", "where the highest retired epoch was 3"},
-		"a new key reuses an epoch":      {func(r *history.Run) { r.Stored[2].Epoch = 1 }, "history", "where the highest retired epoch was 3"},
+		"a lower epoch after it": {
+			func(r *history.Run) { r.Stored[1].Epoch = 3 },
+			"history",
+			"must resume with a grant at a higher epoch",
+		},
+		"a new key skips epochs": {
+			func(r *history.Run) { r.Stored[2].Epoch = 6 },
+			"history",
+			"where the highest retired epoch was 3",
+		},
+		"a new key reuses an epoch": {
+			func(r *history.Run) { r.Stored[2].Epoch = 1 },
+			"history",
+			"where the highest retired epoch was 3",
+		},
 		"renewed after an eviction": {func(r *history.Run) {
 			evict := entry(20, lease.OpEvict, "a", 4, 2010*ms)
 			r.Stored = slices.Insert(r.Stored, 3, evict, entry(20, lease.OpRenew, "a", 4, 2010*ms))
 		}, "history", "the history has renew"},
-		"a retired record remains": {func(r *history.Run) { r.Records[0] = rec("c", 3, 1505*ms, 3) }, "durability", "acknowledged, but lost"},
+		"a retired record remains": {
+			func(r *history.Run) { r.Records[0] = rec("c", 3, 1505*ms, 3) },
+			"durability",
+			"acknowledged, but lost",
+		},
 		"a record remains after its retired event": {all(without(10), without(12), without(15), func(r *history.Run) {
 			r.Records[0] = rec("c", 3, 1505*ms, 3)
 		}, watch(bothWatchers, func(all []history.Watched) []history.Watched {
 			return slices.DeleteFunc(all, func(w history.Watched) bool { return w.Key == "k" && w.Epoch == 4 })
 		})), "durability", "saw the key retired"},
-		"final record evicted without an event": {func(r *history.Run) { r.Records[0].Evicted = true }, "durability", "has no matching event"},
+		"final record evicted without an event": {
+			func(r *history.Run) { r.Records[0].Evicted = true },
+			"durability",
+			"has no matching event",
+		},
 	}
 }
 
@@ -265,17 +481,30 @@ func adminEventEdits() map[string]adminEdit {
 		}
 	}
 	return map[string]adminEdit{
-		"an eviction is missing":                  watchEdit(dropped(lease.Evicted, 1), "missed an acknowledged change"),
-		"a retirement is missing":                 watchEdit(dropped(lease.Retired, 3), "missed an entry of the stored history"),
-		"eviction event without the evicted flag": watchEdit(altered(lease.Evicted, 1, func(w *history.Watched) { w.Evicted = false }), "not marked as evicted"),
-		"an eviction changes the expiry":          watchEdit(altered(lease.Evicted, 1, func(w *history.Watched) { w.LeaseUntil = at(900 * ms) }), "it was held until"),
-		"evicted twice":                           watchEdit(after(lease.Evicted, 1, func(w *history.Watched) { w.LeaseUntil++ }), "evicted already"),
-		"renewed after an eviction":               watchEdit(after(lease.Evicted, 1, func(w *history.Watched) { w.Event = "renewed" }), "its owner was evicted"),
-		"expiry after an immediate eviction":      watchEdit(after(lease.Evicted, 2, func(w *history.Watched) { w.Event, w.Index, w.At = "expired", 15, at(1405*ms) }), "ended by an eviction"),
-		"retired while held":                      watchEdit(after(lease.Acquired, 4, func(w *history.Watched) { w.Event = "retired" }), "no event ended the lease"),
-		"epoch reused":                            watchEdit(altered(lease.Acquired, 4, func(w *history.Watched) { w.Epoch = 3 }), "the previous epoch was 0"),
-		"restored without a request":              watchEdit(altered(lease.Retired, 3, func(w *history.Watched) { w.Event = "restored" }), "no backup was restored"),
-		"granted as evicted":                      watchEdit(altered(lease.Acquired, 2, func(w *history.Watched) { w.Evicted = true }), "a new grant cannot be evicted"),
+		"an eviction is missing": watchEdit(dropped(lease.Evicted, 1), "missed an acknowledged change"),
+		"a retirement is missing": watchEdit(dropped(lease.Retired, 3),
+			"missed an entry of the stored history"),
+		"eviction event without the evicted flag": watchEdit(altered(lease.Evicted, 1,
+			func(w *history.Watched) { w.Evicted = false }), "not marked as evicted"),
+		"an eviction changes the expiry": watchEdit(altered(lease.Evicted, 1,
+			func(w *history.Watched) { w.LeaseUntil = at(900 * ms) }), "it was held until"),
+		"evicted twice": watchEdit(after(lease.Evicted, 1,
+			func(w *history.Watched) { w.LeaseUntil++ }), "evicted already"),
+		"renewed after an eviction": watchEdit(after(lease.Evicted, 1,
+			func(w *history.Watched) { w.Event = "renewed" }), "its owner was evicted"),
+		"expiry after an immediate eviction": watchEdit(after(lease.Evicted, 2, func(w *history.Watched) {
+			w.Event = "expired"
+			w.Index = 15
+			w.At = at(1405 * ms)
+		}), "ended by an eviction"),
+		"retired while held": watchEdit(after(lease.Acquired, 4,
+			func(w *history.Watched) { w.Event = "retired" }), "no event ended the lease"),
+		"epoch reused": watchEdit(altered(lease.Acquired, 4, func(w *history.Watched) { w.Epoch = 3 }),
+			"the previous epoch was 0"),
+		"restored without a request": watchEdit(altered(lease.Retired, 3,
+			func(w *history.Watched) { w.Event = "restored" }), "no backup was restored"),
+		"granted as evicted": watchEdit(altered(lease.Acquired, 2,
+			func(w *history.Watched) { w.Evicted = true }), "a new grant cannot be evicted"),
 		"a listing retains a retired key": {all(watch(oneWatcher, func(all []history.Watched) []history.Watched {
 			i := eventIndex(all, lease.Acquired, 4)
 			return append([]history.Watched{
@@ -303,7 +532,16 @@ func TestAdminRuleViolationsAreCaught(t *testing.T) {
 		t.Run(string(rule), func(t *testing.T) {
 			t.Parallel()
 			for seed := range uint64(seeds) {
-				run := historytest.Generate(historytest.Setup{Seed: seed, Clients: 6, Keys: []string{"a", "b"}, Length: 30 * time.Second, Loss: 5, Attempts: 1, Operators: true, Without: rule})
+				run := historytest.Generate(historytest.Setup{
+					Seed:      seed,
+					Clients:   6,
+					Keys:      []string{"a", "b"},
+					Length:    30 * time.Second,
+					Loss:      5,
+					Attempts:  1,
+					Operators: true,
+					Without:   rule,
+				})
 				var by []string
 				for _, c := range check.Run(run, check.Options{PerKey: 5 * time.Second}).Checks {
 					if c.Status == check.Fail {

@@ -9,7 +9,7 @@ import (
 
 // checkBackups finds backups that lack a change observed before they were requested. Their contents are
 // checked like a watcher's listing.
-func checkBackups(run history.Run, f *checkResult) {
+func checkBackups(run history.Run, result *checkResult) {
 	requested := map[string]time.Duration{}
 	for _, backup := range run.Watched {
 		if backup.Mark == history.WatchBegan {
@@ -21,13 +21,15 @@ func checkBackups(run history.Run, f *checkResult) {
 		before := requested[backup.Watcher]
 		for _, op := range run.Ops {
 			if changed(op) && op.Return < before && op.Now.Millis() > backup.At.Millis() {
-				f.violation(opViolation(backup.Watcher+" lacks a change acknowledged before it was requested: "+model.Describe(op), op))
+				text := backup.Watcher + " lacks a change acknowledged before it was requested: " + model.Describe(op)
+				result.violation(opViolation(text, op))
 				break // later changes are missing too
 			}
 		}
 		for _, w := range run.Watched {
 			if w.Mark == history.WatchEvent && w.When < before && w.Index > backup.Index {
-				f.violation(watchViolation(w, "%s is at index %d, but %s received %s before it was requested", backup.Watcher, backup.Index, w.Watcher, eventText(w)))
+				result.violation(watchViolation(w, "%s is at index %d, but %s received %s before it was requested",
+					backup.Watcher, backup.Index, w.Watcher, eventText(w)))
 				break
 			}
 		}

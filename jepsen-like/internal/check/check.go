@@ -1,7 +1,6 @@
 package check
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -40,17 +39,22 @@ type Options struct {
 // dataCheck is the name of the check of a service.
 const dataCheck = "data"
 
-const defaultPerKey = 10 * time.Second
+// The defaults of [Options].
+const (
+	defaultPerKey           = 10 * time.Second
+	defaultRetainedGrants   = 16
+	defaultRetainedRenewals = 8
+)
 
 func (o Options) withDefaults() Options {
 	if o.PerKey == 0 {
 		o.PerKey = defaultPerKey
 	}
 	if o.RetainedGrants == 0 {
-		o.RetainedGrants = 16
+		o.RetainedGrants = defaultRetainedGrants
 	}
 	if o.RetainedRenewals == 0 {
-		o.RetainedRenewals = 8
+		o.RetainedRenewals = defaultRetainedRenewals
 	}
 	return o
 }
@@ -67,24 +71,33 @@ type subject struct {
 }
 
 func newSubject(run history.Run, o Options) *subject {
-	s := &subject{run: run, options: o.withDefaults(), ops: model.Split(run.Ops), grants: map[string]*grants{}, bases: basesOf(run)}
+	s := &subject{
+		run:     run,
+		options: o.withDefaults(),
+		ops:     model.Split(run.Ops),
+		grants:  map[string]*grants{},
+		bases:   basesOf(run),
+	}
 	s.stored = map[string][]lease.HistoryEntry{}
 	for _, e := range run.Stored {
 		s.stored[e.Key] = append(s.stored[e.Key], e)
 	}
+
 	for key := range s.ops {
 		if s.fullyRecorded(key) {
 			s.keys = append(s.keys, key)
 		}
 		s.indexKey(key)
 	}
+
 	slices.Sort(s.keys)
-	for _, b := range run.LocalViews {
-		s.indexKey(b.Key)
+	for _, view := range run.LocalViews {
+		s.indexKey(view.Key)
 	}
 	for _, w := range run.Writes {
 		s.indexKey(w.Key)
 	}
+
 	for _, w := range run.Watched {
 		s.indexKey(w.Key)
 	}
@@ -110,49 +123,49 @@ func (s *subject) indexKey(key string) {
 // checkResult accumulates the result of one checker.
 type checkResult struct{ Check }
 
-func (f *checkResult) violation(v Violation) {
-	f.Found++
-	f.Status = Fail
-	if len(f.Violations) < MaxViolations {
-		v.Check = f.Name
-		f.Violations = append(f.Violations, v)
+func (result *checkResult) violation(v Violation) {
+	result.Found++
+	result.Status = Fail
+	if len(result.Violations) < MaxViolations {
+		v.Check = result.Name
+		result.Violations = append(result.Violations, v)
 	}
 }
 
 // unknown marks the check as inconclusive, unless it has failed, and notes the reason.
-func (f *checkResult) unknown(format string, args ...any) {
-	if f.Status != Fail {
-		f.Status = Unknown
+func (result *checkResult) unknown(format string, args ...any) {
+	if result.Status != Fail {
+		result.Status = Unknown
 	}
-	f.note(format, args...)
+	result.note(format, args...)
 }
 
-func (f *checkResult) note(format string, args ...any) {
-	f.Notes = append(f.Notes, fmt.Sprintf(format, args...))
+func (result *checkResult) note(format string, args ...any) {
+	result.Notes = append(result.Notes, fmt.Sprintf(format, args...))
 }
 
 // requireEvidence withdraws the pass of a check that examined nothing.
-func (f *checkResult) requireEvidence(required bool) {
+func (result *checkResult) requireEvidence(required bool) {
 	switch {
-	case f.Status != Pass || f.Examined > 0:
+	case result.Status != Pass || result.Examined > 0:
 	case required:
-		f.unknown("no evidence: %s", advice(f.Name))
+		result.unknown("no evidence: %s", advice(result.Name))
 	default:
-		f.Status = Skipped
-		f.note("no evidence")
+		result.Status = Skipped
+		result.note("no evidence")
 	}
 }
 
 // timing wraps a checker of the cluster's speed. An overloaded machine fails it too, which must
 // not be held against an application.
 func timing(look func(*subject, *checkResult)) func(*subject, *checkResult) {
-	return func(s *subject, f *checkResult) {
-		look(s, f)
-		if (s.options.Application || s.options.Service) && f.Status == Fail {
-			f.note("%s; the cluster was too slow, so rerun on a less busy machine", f.Violations[0])
-			f.Status = Unknown
-			f.Found = 0
-			f.Violations = nil
+	return func(s *subject, result *checkResult) {
+		look(s, result)
+		if (s.options.Application || s.options.Service) && result.Status == Fail {
+			result.note("%s; the cluster was too slow, so rerun on a less busy machine", result.Violations[0])
+			result.Status = Unknown
+			result.Found = 0
+			result.Violations = nil
 		}
 	}
 }
@@ -167,9 +180,136 @@ func advice(check string) string {
 	case "fencing":
 		return `two owners of one key must report "wrote"; include owner in --faults`
 	case "takeover":
-		return fmt.Sprintf("a running instance must lose its key to another, which must write %d times, at least %v apart, within --recovery; include pause-owner in --faults", minObservedRounds, history.RoundInterval)
+		return fmt.Sprintf(
+			"a running instance must lose its key to another, which must write %d times, at least %v apart, "+
+				"within --recovery; include pause-owner in --faults", minObservedRounds, history.RoundInterval)
 	default:
 		return "increase --time or --clients"
+	}
+}
+
+// checker tests one guarantee.
+type checker struct {
+	name      string
+	guarantee string
+	unit      string // what it counts as evidence
+	look      func(*subject, *checkResult)
+}
+
+// checkers returns the checkers of leases, in the order of the report. The linearizability checker
+// stores its results in v.Keys.
+func checkers(v *Verdict) []checker {
+	return []checker{
+		{
+			name:      "well-formed",
+			guarantee: "The recorded history is complete and well-formed.",
+			unit:      "entries",
+			look:      wellFormed,
+		},
+		{
+			name:      "linearizable",
+			guarantee: "The operations on each key are linearizable.",
+			unit:      "responses",
+			look:      func(s *subject, result *checkResult) { v.Keys = linearizable(s, result) },
+		},
+		{
+			name:      "fresh-reads",
+			guarantee: "A linearizable read reflects every change acknowledged before it started.",
+			unit:      "reads",
+			look:      freshReads,
+		},
+		{
+			name:      "stale-reads",
+			guarantee: "A stale read returns a state that once existed.",
+			unit:      "reads",
+			look:      staleReads,
+		},
+		{
+			name:      "epochs",
+			guarantee: "Each epoch is granted once, to one owner and request. Epochs increase by one.",
+			unit:      "records",
+			look:      epochs,
+		},
+		{
+			name:      "exclusion",
+			guarantee: "No two holders consider themselves the owner of a key at the same time.",
+			unit:      "changes of owner",
+			look:      exclusion,
+		},
+		{
+			name:      "local-views",
+			guarantee: "No holder considers a lease valid after it has ended, or for longer than was granted.",
+			unit:      "local views",
+			look:      localViews,
+		},
+		{
+			name:      "fencing",
+			guarantee: "The resource accepts only granted fencing tokens, in non-decreasing order.",
+			unit:      "changes of token",
+			look:      fencing,
+		},
+		{
+			name:      "takeover",
+			guarantee: "The application stops writing when it releases or loses a lease.",
+			unit:      "lost leases",
+			look:      takeover,
+		},
+		{
+			name:      "floor",
+			guarantee: "The forgotten floor never decreases, and advances only through a forget.",
+			unit:      "records",
+			look:      floor,
+		},
+		{
+			name: "history",
+			guarantee: "The stored history has all acknowledged changes and held grants, in order, " +
+				"and nothing unrequested.",
+			unit: "entries",
+			look: storedHistory,
+		},
+		{
+			name:      "durability",
+			guarantee: "The final records reflect every acknowledged change.",
+			unit:      "records",
+			look:      durability,
+		},
+		{
+			name:      "digests",
+			guarantee: "Nodes that have applied the same entries have the same state.",
+			unit:      "digests",
+			look:      digests,
+		},
+		{
+			name:      "watch",
+			guarantee: "Watchers receive every change and expiry exactly once, in order.",
+			unit:      "events",
+			look:      watched,
+		},
+		{
+			name:      "sessions",
+			guarantee: "A session has one owner, and extends no detached lease. Once it expires, so do all its leases.",
+			unit:      "events",
+			look:      sessions,
+		},
+		{
+			name:      "clock",
+			guarantee: "The cluster clock is monotonic and no faster than real time. No lease expires early.",
+			unit:      "readings",
+			look:      clock,
+		},
+		{
+			name:      "liveness",
+			guarantee: "Every node serves requests after faults heal.",
+			unit:      "recoveries",
+			look:      timing(liveness),
+		},
+		{
+			name: "slow",
+			guarantee: "While disks and links are only slow, no owner is fenced, no node exits, writes succeed, " +
+				"and elections are few.",
+			unit: "faults",
+			look: timing(slow),
+		},
 	}
 }
 
@@ -179,101 +319,42 @@ func Run(run history.Run, o Options) Verdict {
 	s := newSubject(run, o)
 	v := Verdict{Waits: longestWaits(run)}
 	if o.Service {
-		f := &checkResult{Check{
-			Name: dataCheck, Unit: "writes checked after a fault", Status: Pass, Application: true,
-			Guarantee: "No acknowledged write is lost or duplicated, no read is stale, and no rejected write is applied.",
+		result := &checkResult{Check{
+			Name:        dataCheck,
+			Unit:        "writes checked after a fault",
+			Status:      Pass,
+			Application: true,
+			Guarantee: "No acknowledged write is lost or duplicated, no read is stale, " +
+				"and no rejected write is applied.",
 		}}
-		v.Data = serviceData(s, f)
-		f.requireEvidence(true)
-		v.Checks = append(v.Checks, f.Check)
+		v.Data = serviceData(s, result)
+		result.requireEvidence(true)
+		v.Checks = append(v.Checks, result.Check)
 	}
-	for _, c := range []struct {
-		name, guarantee, of string
-		look                func(*subject, *checkResult)
-	}{
-		{"well-formed", "The recorded history is complete and well-formed.", "entries", wellFormed},
-		{"linearizable", "The operations on each key are linearizable.", "responses", func(s *subject, f *checkResult) { v.Keys = linearizable(s, f) }},
-		{"fresh-reads", "A linearizable read reflects every change acknowledged before it started.", "reads", freshReads},
-		{"stale-reads", "A stale read returns a state that once existed.", "reads", staleReads},
-		{"epochs", "Each epoch is granted once, to one owner and request. Epochs increase by one.", "records", epochs},
-		{"exclusion", "No two holders consider themselves the owner of a key at the same time.", "changes of owner", exclusion},
-		{"local-views", "No holder considers a lease valid after it has ended, or for longer than was granted.", "local views", localViews},
-		{"fencing", "The resource accepts only granted fencing tokens, in non-decreasing order.", "changes of token", fencing},
-		{"takeover", "The application stops writing when it releases or loses a lease.", "lost leases", takeover},
-		{"floor", "The forgotten floor never decreases, and advances only through a forget.", "records", floor},
-		{"history", "The stored history has all acknowledged changes and held grants, in order, and nothing unrequested.", "entries", storedHistory},
-		{"durability", "The final records reflect every acknowledged change.", "records", durability},
-		{"digests", "Nodes that have applied the same entries have the same state.", "digests", digests},
-		{"watch", "Watchers receive every change and expiry exactly once, in order.", "events", watched},
-		{"sessions", "A session has one owner, and extends no detached lease. Once it expires, so do all its leases.", "events", sessions},
-		{"clock", "The cluster clock is monotonic and no faster than real time. No lease expires early.", "readings", clock},
-		{"liveness", "Every node serves requests after faults heal.", "recoveries", timing(liveness)},
-		{"slow", "While disks and links are only slow, no owner is fenced, no node exits, writes succeed, and elections are few.", "faults", timing(slow)},
-	} {
+
+	for _, c := range checkers(&v) {
 		ofHolders := slices.Contains([]string{"exclusion", "local-views", "fencing", "takeover"}, c.name)
 		if ofHolders && o.Service {
 			continue
 		}
-		f := &checkResult{Check{Name: c.name, Guarantee: c.guarantee, Unit: c.of, Status: Pass, Application: ofHolders && o.Application}}
-		if reason, skip := s.options.Skip[c.name]; skip {
-			f.Status = Skipped
-			f.note("%s", reason)
-		} else {
-			c.look(s, f)
-			f.requireEvidence(o.RequireEvidence)
+		result := &checkResult{
+			Check{
+				Name:        c.name,
+				Guarantee:   c.guarantee,
+				Unit:        c.unit,
+				Status:      Pass,
+				Application: ofHolders && o.Application,
+			},
 		}
-		v.Checks = append(v.Checks, f.Check)
+		if reason, skip := s.options.Skip[c.name]; skip {
+			result.Status = Skipped
+			result.note("%s", reason)
+		} else {
+			c.look(s, result)
+			result.requireEvidence(o.RequireEvidence)
+		}
+		v.Checks = append(v.Checks, result.Check)
 	}
 	v.Took = time.Since(began)
 	return v
-}
-
-// inOrder calls look for each op in call order, after calling past for every op that had returned
-// by then.
-func inOrder(ops []history.Op, past, look func(history.Op)) {
-	returns := byReturn(ops)
-	for _, op := range byCall(ops) {
-		for len(returns) > 0 && returns[0].Return < op.Call {
-			past(returns[0])
-			returns = returns[1:]
-		}
-		look(op)
-	}
-}
-
-func byCall(ops []history.Op) []history.Op {
-	return slices.SortedStableFunc(slices.Values(ops), func(a, b history.Op) int { return cmp.Compare(a.Call, b.Call) })
-}
-
-func byReturn(ops []history.Op) []history.Op {
-	return slices.SortedStableFunc(slices.Values(ops), func(a, b history.Op) int { return cmp.Compare(a.Return, b.Return) })
-}
-
-// span is the time from the earliest call to the latest return of ops.
-func span(ops ...history.Op) (from, until time.Duration) {
-	from, until = ops[0].Call, ops[0].Return
-	for _, op := range ops[1:] {
-		from, until = min(from, op.Call), max(until, op.Return)
-	}
-	return from, until
-}
-
-// opViolation returns a violation that involves ops.
-func opViolation(text string, ops ...history.Op) Violation {
-	v := Violation{Key: ops[0].Key, Text: text}
-	v.From, v.Until = span(ops...)
-	for _, op := range ops {
-		if op.ID > 0 { // 0 is not a client operation
-			v.Ops = append(v.Ops, op.ID)
-		}
-	}
-	return v
-}
-
-// brief rounds d to 0.1 ms, unless the result would be zero.
-func brief(d time.Duration) time.Duration {
-	if rounded := d.Round(time.Millisecond / 10); rounded != 0 {
-		return rounded
-	}
-	return d
 }

@@ -21,11 +21,18 @@ import (
 func TestCorrectStorePasses(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		run := historytest.Generate(historytest.Setup{
-			Seed: rapid.Uint64().Draw(t, "seed"), Clients: rapid.IntRange(1, 10).Draw(t, "clients"), Keys: []string{"a", "b"},
-			Length: 15 * time.Second, Loss: rapid.IntRange(0, 40).Draw(t, "loss"), Attempts: rapid.IntRange(0, 1).Draw(t, "attempts"),
+			Seed:      rapid.Uint64().Draw(t, "seed"),
+			Clients:   rapid.IntRange(1, 10).Draw(t, "clients"),
+			Keys:      []string{"a", "b"},
+			Length:    15 * time.Second,
+			Loss:      rapid.IntRange(0, 40).Draw(t, "loss"),
+			Attempts:  rapid.IntRange(0, 1).Draw(t, "attempts"),
 			Operators: rapid.Bool().Draw(t, "operators"),
 		})
-		verdict := check.Run(run, check.Options{PerKey: 10 * time.Second, Skip: map[string]string{"watch": "no watchers"}})
+		verdict := check.Run(run, check.Options{
+			PerKey: 10 * time.Second,
+			Skip:   map[string]string{"watch": "no watchers"},
+		})
 		if verdict.Status() == check.Unknown && onlyLinearizabilityOpen(verdict) {
 			t.Skip("the linearizability search timed out, which some histories always do")
 		}
@@ -65,7 +72,15 @@ func TestBrokenStoresAreCaught(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			for _, seed := range seeds {
-				run := historytest.Generate(historytest.Setup{Seed: seed, Clients: 10 - 7*int(seed%2), Keys: []string{"k"}, Length: 60 * time.Second, Loss: 15, Attempts: 1, Wrap: wrap})
+				run := historytest.Generate(historytest.Setup{
+					Seed:     seed,
+					Clients:  10 - 7*int(seed%2),
+					Keys:     []string{"k"},
+					Length:   60 * time.Second,
+					Loss:     15,
+					Attempts: 1,
+					Wrap:     wrap,
+				})
 				verdict := check.Run(run, check.Options{PerKey: 5 * time.Second})
 				if verdict.Status() != check.Fail {
 					continue
@@ -93,11 +108,15 @@ func nearMisses() map[string]historyEdit {
 			r.LocalViews = r.LocalViews[:2]
 			r.Writes = nil
 		}, op(8, func(o *history.Op) {
-			o.Call, o.Return, o.Now, o.Record.LeaseUntil = 1300*ms, 1310*ms, at(1305*ms), at(2305*ms)
+			o.Call = 1300 * ms
+			o.Return = 1310 * ms
+			o.Now = at(1305 * ms)
+			o.Record.LeaseUntil = at(2305 * ms)
 		}), op(10, func(o *history.Op) { o.Client = "another for b" })),
 		"a renewal in the last millisecond": all(without(4), without(5), without(6), without(7), func(r *history.Run) {
 			r.Stored = slices.Delete(r.Stored, 2, 4)
-			r.Stored[1].At, r.Stored[2].At = at(1005*ms), at(2005*ms)
+			r.Stored[1].At = at(1005 * ms)
+			r.Stored[2].At = at(2005 * ms)
 			r.Records[0].ForgottenAtEpoch = 0
 			r.LocalViews = r.LocalViews[:1]
 			r.Writes = nil
@@ -105,24 +124,54 @@ func nearMisses() map[string]historyEdit {
 				r.Ops[i].Record.ForgottenAtEpoch = 0
 			}
 		}, op(3, func(o *history.Op) {
-			o.Call, o.Return, o.Now, o.Record.LeaseUntil = 1000*ms, 1010*ms, at(1005*ms), at(2005*ms)
+			o.Call = 1000 * ms
+			o.Return = 1010 * ms
+			o.Now = at(1005 * ms)
+			o.Record.LeaseUntil = at(2005 * ms)
 		}),
 			op(8, func(o *history.Op) {
-				o.Call, o.Return, o.Now, o.Record.LeaseUntil = 2000*ms, 2010*ms, at(2005*ms), at(3005*ms)
+				o.Call = 2000 * ms
+				o.Return = 2010 * ms
+				o.Now = at(2005 * ms)
+				o.Record.LeaseUntil = at(3005 * ms)
 			}), without(9), without(10)),
-		"a read that rounds up":                       op(5, func(o *history.Op) { o.Remaining += ms }),
-		"a forget that rounds down":                   op(4, func(o *history.Op) { o.Remaining -= ms }),
-		"a rejection that rounds up":                  op(2, func(o *history.Op) { o.Remaining += ms }),
-		"a rejection in the millisecond of the grant": op(2, func(o *history.Op) { o.Call, o.Remaining = ms, 1001*ms }),
-		"local views that touch":                      func(r *history.Run) { r.LocalViews[2].Until = 3010 * ms },
-		"a read ahead of the log":                     op(5, func(o *history.Op) { o.Now, o.Remaining = at(430*ms), 875*ms }),
-		"an unknown renewal took effect":              all(op(11, func(o *history.Op) { o.Call, o.Return = 2990*ms, 3010*ms }), add(history.Op{Client: "d", Kind: history.Get, Call: 2000 * ms, Return: 2010 * ms, Outcome: history.OK, Record: rec("b", 2, 2555*ms, 1), Now: at(2005 * ms), Remaining: 550 * ms}), stored(5, entry(16, lease.OpRenew, "b", 2, 1555*ms))),
+		"a read that rounds up":      op(5, func(o *history.Op) { o.Remaining += ms }),
+		"a forget that rounds down":  op(4, func(o *history.Op) { o.Remaining -= ms }),
+		"a rejection that rounds up": op(2, func(o *history.Op) { o.Remaining += ms }),
+		"a rejection in the millisecond of the grant": op(2, func(o *history.Op) {
+			o.Call = ms
+			o.Remaining = 1001 * ms
+		}),
+		"local views that touch": func(r *history.Run) { r.LocalViews[2].Until = 3010 * ms },
+		"a read ahead of the log": op(5, func(o *history.Op) {
+			o.Now = at(430 * ms)
+			o.Remaining = 875 * ms
+		}),
+		"an unknown renewal took effect": all(op(11, func(o *history.Op) {
+			o.Call = 2990 * ms
+			o.Return = 3010 * ms
+		}),
+			add(history.Op{Client: "d", Kind: history.Get, Call: 2000 * ms, Return: 2010 * ms, Outcome: history.OK, Record: rec("b", 2, 2555*ms, 1), Now: at(2005 * ms), Remaining: 550 * ms}), stored(5, entry(16, lease.OpRenew, "b", 2, 1555*ms))),
 		"an unknown release took effect, later": all(
-			op(10, func(o *history.Op) { o.Kind, o.TTL = history.Release, 0 }),
-			op(11, func(o *history.Op) {
-				o.Call, o.Return, o.Now, o.Record.LeaseUntil = 1500*ms, 1510*ms, at(1505*ms), at(2505*ms)
+			op(10, func(o *history.Op) {
+				o.Kind = history.Release
+				o.TTL = 0
 			}),
-			add(history.Op{Client: "d", Kind: history.Get, Call: 1450 * ms, Return: 1460 * ms, Outcome: history.OK, Record: rec("b", 2, 1420*ms, 1), Now: at(1455 * ms)}),
+			op(11, func(o *history.Op) {
+				o.Call = 1500 * ms
+				o.Return = 1510 * ms
+				o.Now = at(1505 * ms)
+				o.Record.LeaseUntil = at(2505 * ms)
+			}),
+			add(history.Op{
+				Client:  "d",
+				Kind:    history.Get,
+				Call:    1450 * ms,
+				Return:  1460 * ms,
+				Outcome: history.OK,
+				Record:  rec("b", 2, 1420*ms, 1),
+				Now:     at(1455 * ms),
+			}),
 			without(12), without(13), without(14), func(r *history.Run) {
 				r.LocalViews[2].Until = 1400 * ms
 				r.Stored[5].At = at(1505 * ms)
@@ -131,47 +180,143 @@ func nearMisses() map[string]historyEdit {
 				r.LocalViews[3].From = 1510 * ms
 				r.LocalViews[3].Until = 1600 * ms
 			}),
-		"an unknown acquire took effect after the client had gone": all(add(history.Op{Client: "d", Kind: history.Acquire, Owner: "d", TTL: time.Second, RequestID: "d1", Call: 900 * ms, Return: 950 * ms, Outcome: history.Unknown}),
-			op(11, func(o *history.Op) { o.Record.Epoch, o.Call, o.Return = 4, 2990*ms, 3010*ms }), op(12, func(o *history.Op) { o.Record.Epoch, o.Epoch = 4, 4 }), op(13, func(o *history.Op) { o.Record.Epoch = 4 }), op(14, func(o *history.Op) { o.Record.Epoch = 4 }),
-			stored(5, entry(16, lease.OpAcquire, "d", 3, 1700*ms)), func(r *history.Run) {
-				r.Stored[6].Epoch, r.Stored[7].Epoch, r.Records[0].Epoch, r.LocalViews[3].Epoch, r.Writes[3].Token = 4, 4, 4, 4, 4
-			}),
-		"a retried acquire gets its grant": all(add(history.Op{ID: 40, Client: "b", Kind: history.Acquire, Owner: "b", TTL: time.Second, RequestID: "b1", Call: 550 * ms, Return: 560 * ms, Outcome: history.Unknown}),
-			op(8, func(o *history.Op) { o.Changed, o.Record.LeaseUntil, o.Remaining = false, at(1570*ms), 965*ms }), op(9, func(o *history.Op) { o.Record.LeaseUntil, o.Remaining = at(1570*ms), 945*ms }),
-			func(r *history.Run) { r.Stored[4].At = at(570 * ms); r.LocalViews[2].Until = 1300 * ms }),
-		"an automatic retry gets its grant": all(op(8, func(o *history.Op) {
-			o.Attempts, o.RequestID, o.Call, o.Changed, o.Record.LeaseUntil, o.Remaining = 0, "", 550*ms, false, at(1570*ms), 965*ms
+		"an unknown acquire took effect after the client had gone": all(add(history.Op{
+			Client:    "d",
+			Kind:      history.Acquire,
+			Owner:     "d",
+			TTL:       time.Second,
+			RequestID: "d1",
+			Call:      900 * ms,
+			Return:    950 * ms,
+			Outcome:   history.Unknown,
 		}),
-			op(9, func(o *history.Op) { o.Record.LeaseUntil, o.Remaining = at(1570*ms), 945*ms }), func(r *history.Run) { r.Stored[4].At = at(570 * ms); r.LocalViews[2].Until = 1300 * ms }),
+			op(11, func(o *history.Op) {
+				o.Record.Epoch = 4
+				o.Call = 2990 * ms
+				o.Return = 3010 * ms
+			}), op(12, func(o *history.Op) {
+				o.Record.Epoch = 4
+				o.Epoch = 4
+			}), op(13, func(o *history.Op) { o.Record.Epoch = 4 }), op(14, func(o *history.Op) { o.Record.Epoch = 4 }),
+			stored(5, entry(16, lease.OpAcquire, "d", 3, 1700*ms)), func(r *history.Run) {
+				r.Stored[6].Epoch = 4
+				r.Stored[7].Epoch = 4
+				r.Records[0].Epoch = 4
+				r.LocalViews[3].Epoch = 4
+				r.Writes[3].Token = 4
+			}),
+		"a retried acquire gets its grant": all(add(history.Op{
+			ID:        40,
+			Client:    "b",
+			Kind:      history.Acquire,
+			Owner:     "b",
+			TTL:       time.Second,
+			RequestID: "b1",
+			Call:      550 * ms,
+			Return:    560 * ms,
+			Outcome:   history.Unknown,
+		}),
+			op(8, func(o *history.Op) {
+				o.Changed = false
+				o.Record.LeaseUntil = at(1570 * ms)
+				o.Remaining = 965 * ms
+			}), op(9, func(o *history.Op) {
+				o.Record.LeaseUntil = at(1570 * ms)
+				o.Remaining = 945 * ms
+			}),
+			func(r *history.Run) {
+				r.Stored[4].At = at(570 * ms)
+				r.LocalViews[2].Until = 1300 * ms
+			}),
+		"an automatic retry gets its grant": all(op(8, func(o *history.Op) {
+			o.Attempts = 0
+			o.RequestID = ""
+			o.Call = 550 * ms
+			o.Changed = false
+			o.Record.LeaseUntil = at(1570 * ms)
+			o.Remaining = 965 * ms
+		}),
+			op(9, func(o *history.Op) {
+				o.Record.LeaseUntil = at(1570 * ms)
+				o.Remaining = 945 * ms
+			}), func(r *history.Run) {
+				r.Stored[4].At = at(570 * ms)
+				r.LocalViews[2].Until = 1300 * ms
+			}),
 		"a renewal after the local deadline": all(op(3, func(o *history.Op) {
-			o.Call, o.Return, o.Now, o.Record.LeaseUntil = 900*ms, 910*ms, at(905*ms), at(1905*ms)
+			o.Call = 900 * ms
+			o.Return = 910 * ms
+			o.Now = at(905 * ms)
+			o.Record.LeaseUntil = at(1905 * ms)
 		}), without(4), without(5), without(6), without(7), without(9), without(10),
 			op(8, func(o *history.Op) {
-				o.Call, o.Return, o.Now, o.Record.LeaseUntil = 2000*ms, 2010*ms, at(2005*ms), at(3005*ms)
+				o.Call = 2000 * ms
+				o.Return = 2010 * ms
+				o.Now = at(2005 * ms)
+				o.Record.LeaseUntil = at(3005 * ms)
 			}), func(r *history.Run) {
 				for i := range r.Ops {
 					r.Ops[i].Record.ForgottenAtEpoch = 0
 				}
 				r.Records[0].ForgottenAtEpoch = 0
 				r.Stored = slices.Delete(r.Stored, 2, 4)
-				r.Stored[1].At, r.Stored[2].At = at(905*ms), at(2005*ms)
+				r.Stored[1].At = at(905 * ms)
+				r.Stored[2].At = at(2005 * ms)
 				r.Writes = nil
-				r.LocalViews = []history.LocalView{{Holder: "a", Key: "k", Epoch: 1, From: 10 * ms, Until: 800 * ms}, {Holder: "a", Key: "k", Epoch: 1, From: 910 * ms, Until: 1700 * ms}}
+				r.LocalViews = []history.LocalView{
+					{Holder: "a", Key: "k", Epoch: 1, From: 10 * ms, Until: 800 * ms},
+					{Holder: "a", Key: "k", Epoch: 1, From: 910 * ms, Until: 1700 * ms},
+				}
 			}),
 		"the cluster loses time": op(14, func(o *history.Op) { o.Now = at(3106 * ms) }),
 		"a leader's clock is lost with it": all(
-			add(history.Op{Client: "d", Kind: history.Get, Call: 2000 * ms, Return: 2010 * ms, Outcome: history.OK, Record: rec("b", 2, 1605*ms, 1), Now: at(2005 * ms)}),
-			op(11, func(o *history.Op) { o.Now, o.Record.LeaseUntil = at(2004*ms), at(3004*ms) }),
-			op(12, func(o *history.Op) { o.Now, o.Record.LeaseUntil = at(2104*ms), at(2104*ms) }),
-			op(13, func(o *history.Op) { o.Record.LeaseUntil = at(2104 * ms) }),
-			op(14, func(o *history.Op) { o.Now, o.Record.LeaseUntil = at(2304*ms), at(2104*ms) }),
-			func(r *history.Run) {
-				r.Stored[5].At, r.Stored[6].At, r.Records[0].LeaseUntil = at(2004*ms), at(2104*ms), at(2104*ms)
+			add(history.Op{
+				Client:  "d",
+				Kind:    history.Get,
+				Call:    2000 * ms,
+				Return:  2010 * ms,
+				Outcome: history.OK,
+				Record:  rec("b", 2, 1605*ms, 1),
+				Now:     at(2005 * ms),
 			}),
-		"history that was trimmed":            func(r *history.Run) { r.Stored = r.Stored[1:] },
-		"unavailable operations":              add(history.Op{Client: "d", Kind: history.Acquire, Owner: "d", TTL: time.Second, Call: 100 * ms, Return: 200 * ms, Outcome: history.Unavailable}),
-		"a very stale read":                   op(7, func(o *history.Op) { o.Record, o.Now, o.Remaining = rec("a", 1, 1005*ms, 0), at(5*ms), time.Second }),
-		"a stale read before the first grant": op(7, func(o *history.Op) { o.Record, o.Now, o.Remaining = lease.Record{Key: "k"}, at(0), 0 }),
+			op(11, func(o *history.Op) {
+				o.Now = at(2004 * ms)
+				o.Record.LeaseUntil = at(3004 * ms)
+			}),
+			op(12, func(o *history.Op) {
+				o.Now = at(2104 * ms)
+				o.Record.LeaseUntil = at(2104 * ms)
+			}),
+			op(13, func(o *history.Op) { o.Record.LeaseUntil = at(2104 * ms) }),
+			op(14, func(o *history.Op) {
+				o.Now = at(2304 * ms)
+				o.Record.LeaseUntil = at(2104 * ms)
+			}),
+			func(r *history.Run) {
+				r.Stored[5].At = at(2004 * ms)
+				r.Stored[6].At = at(2104 * ms)
+				r.Records[0].LeaseUntil = at(2104 * ms)
+			}),
+		"history that was trimmed": func(r *history.Run) { r.Stored = r.Stored[1:] },
+		"unavailable operations": add(history.Op{
+			Client:  "d",
+			Kind:    history.Acquire,
+			Owner:   "d",
+			TTL:     time.Second,
+			Call:    100 * ms,
+			Return:  200 * ms,
+			Outcome: history.Unavailable,
+		}),
+		"a very stale read": op(7, func(o *history.Op) {
+			o.Record = rec("a", 1, 1005*ms, 0)
+			o.Now = at(5 * ms)
+			o.Remaining = time.Second
+		}),
+		"a stale read before the first grant": op(7, func(o *history.Op) {
+			o.Record = lease.Record{Key: "k"}
+			o.Now = at(0)
+			o.Remaining = 0
+		}),
 		"a read of a leader whose clock was lost with it": readAndRelease(
 			read{call: 3400 * ms, now: 3420 * ms}, release{call: 3495 * ms, now: 3400 * ms}),
 		"a clock that is fast within the rate": func(r *history.Run) {
@@ -190,8 +335,26 @@ type (
 func readAndRelease(r read, again release) historyEdit {
 	free := rec("c", 3, 3105*ms, 1)
 	return all(
-		add(history.Op{Client: "d", Kind: history.Get, Call: r.call, Return: r.call + 100*ms, Outcome: history.OK, Record: free, Now: at(r.now)}),
-		add(history.Op{Client: "c", Kind: history.Release, Owner: "c", Epoch: 3, Call: again.call, Return: again.call + 100*ms, Outcome: history.OK, Record: free, Now: at(again.now)}),
+		add(history.Op{
+			Client:  "d",
+			Kind:    history.Get,
+			Call:    r.call,
+			Return:  r.call + 100*ms,
+			Outcome: history.OK,
+			Record:  free,
+			Now:     at(r.now),
+		}),
+		add(history.Op{
+			Client:  "c",
+			Kind:    history.Release,
+			Owner:   "c",
+			Epoch:   3,
+			Call:    again.call,
+			Return:  again.call + 100*ms,
+			Outcome: history.OK,
+			Record:  free,
+			Now:     at(again.now),
+		}),
 	)
 }
 
@@ -275,7 +438,14 @@ func TestMissingDataIsInconclusive(t *testing.T) {
 }
 
 func TestLinearizabilityTimeoutIsUnknown(t *testing.T) {
-	run := historytest.Generate(historytest.Setup{Seed: 1, Clients: 10, Keys: []string{"k"}, Length: 60 * time.Second, Loss: 15, Attempts: 1})
+	run := historytest.Generate(historytest.Setup{
+		Seed:     1,
+		Clients:  10,
+		Keys:     []string{"k"},
+		Length:   60 * time.Second,
+		Loss:     15,
+		Attempts: 1,
+	})
 	verdict := check.Run(run, check.Options{PerKey: time.Nanosecond})
 	if c := verdict.Check("linearizable"); c.Status != check.Unknown || len(c.Notes) != 1 || !strings.Contains(c.Notes[0], `"k"`) {
 		t.Errorf("linearizability check = %+v, want unknown and a note about the key", c)
@@ -286,8 +456,15 @@ func TestLinearizabilityTimeoutIsUnknown(t *testing.T) {
 func TestViolationsAreDeterministic(t *testing.T) {
 	run := history.Run{}
 	for i := range 8 {
-		run.LocalViews = append(run.LocalViews, history.LocalView{Holder: fmt.Sprintf("h%d", i), Key: "k", Epoch: uint64(i + 1), From: time.Duration(i), Until: time.Minute})
+		run.LocalViews = append(run.LocalViews, history.LocalView{
+			Holder: fmt.Sprintf("h%d", i),
+			Key:    "k",
+			Epoch:  uint64(i + 1),
+			From:   time.Duration(i),
+			Until:  time.Minute,
+		})
 	}
+
 	first := check.Run(run, check.Options{}).Check("exclusion").Violations
 	if len(first) < 2 {
 		t.Fatalf("got %d violations, want at least 2", len(first))

@@ -9,11 +9,11 @@ import (
 )
 
 // digests compares the state digests that nodes reported for the same index.
-func digests(s *subject, f *checkResult) {
+func digests(s *subject, result *checkResult) {
 	first := map[uint64]history.Digest{}
 	nodes := map[uint64]map[string]bool{}
 	for _, d := range s.run.Digests {
-		f.Examined++
+		result.Examined++
 		before, known := first[d.Index]
 		if !known {
 			first[d.Index] = d
@@ -21,18 +21,23 @@ func digests(s *subject, f *checkResult) {
 		}
 		nodes[d.Index][d.Node] = true
 		if known && before.Sum != d.Sum {
-			f.violation(Violation{Text: fmt.Sprintf("state diverged at index %d: node %q has digest %s, node %q has %s", d.Index, before.Node, before.Sum, d.Node, d.Sum)})
+			result.violation(Violation{
+				Text: fmt.Sprintf("state diverged at index %d: node %q has digest %s, node %q has %s",
+					d.Index, before.Node, before.Sum, d.Node, d.Sum),
+			})
 		}
 	}
+
 	compared := 0
 	for _, index := range slices.Sorted(maps.Keys(nodes)) {
 		if len(nodes[index]) > 1 {
 			compared++
 		}
 	}
+
 	if compared == 0 {
-		f.unknown("no two nodes reported a digest for the same index")
+		result.unknown("no two nodes reported a digest for the same index")
 		return
 	}
-	f.note("compared at %d indexes", compared)
+	result.note("compared at %d indexes", compared)
 }

@@ -6,4 +6,13 @@
 // data or times out reports [Unknown], which is not a pass.
 //
 // The history must be complete: a change by an unrecorded client appears as a violation.
+//
+// The checkers share these terms:
+//
+//   - An operation is indeterminate if it may have had an effect that no response acknowledged.
+//   - A key is fully recorded if the history has all its operations. For the keys of holders, it has
+//     only admin operations.
+//   - A local view is an interval during which a holder considered its lease valid.
+//   - A segment is one watcher's listing of all keys, and the events that it received after it.
+//   - A grant is fully observed if one watcher received all its events.
 package check

@@ -10,9 +10,11 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-func epochs(s *subject, f *checkResult) {
+// epochs checks that each epoch of a key is granted once, to one owner and request, and that none
+// is skipped. Fencing tokens are epochs, so they rely on this.
+func epochs(s *subject, result *checkResult) {
 	for _, key := range slices.Sorted(maps.Keys(s.grants)) {
-		e := epochChecker{checkResult: f, subject: s, key: key, grants: s.grants[key]}
+		e := epochChecker{checkResult: result, subject: s, key: key, grants: s.grants[key]}
 		e.owners(s.ops[key])
 		e.attempts(s.ops[key])
 		e.order(s.ops[key])
@@ -43,7 +45,8 @@ func (e epochChecker) owners(ops []history.Op) {
 		case !known:
 			first[epoch] = op
 		case before.Record.Owner != op.Record.Owner:
-			e.violation(opViolation(fmt.Sprintf("epoch %d has two owners: %s; %s", epoch, model.Describe(before), model.Describe(op)), before, op))
+			text := fmt.Sprintf("epoch %d has two owners: %s; %s", epoch, model.Describe(before), model.Describe(op))
+			e.violation(opViolation(text, before, op))
 		}
 		if op.Kind == history.Acquire && op.Outcome == history.OK && op.Record.Owner != op.Owner {
 			e.violation(opViolation(fmt.Sprintf("acquire returned another owner's grant: %s", model.Describe(op)), op))
@@ -63,9 +66,13 @@ func (e epochChecker) attempts(ops []history.Op) {
 		case !known:
 			got[op.Record.Epoch] = op
 		case before.Changed && op.Changed:
-			e.violation(opViolation(fmt.Sprintf("epoch %d was granted twice: %s; %s", op.Record.Epoch, model.Describe(before), model.Describe(op)), before, op))
+			text := fmt.Sprintf("epoch %d was granted twice: %s; %s",
+				op.Record.Epoch, model.Describe(before), model.Describe(op))
+			e.violation(opViolation(text, before, op))
 		case before.RequestID != op.RequestID || op.RequestID == "":
-			e.violation(opViolation(fmt.Sprintf("epoch %d was granted to two requests: %s; %s", op.Record.Epoch, model.Describe(before), model.Describe(op)), before, op))
+			text := fmt.Sprintf("epoch %d was granted to two requests: %s; %s",
+				op.Record.Epoch, model.Describe(before), model.Describe(op))
+			e.violation(opViolation(text, before, op))
 		}
 	}
 }
@@ -73,23 +80,29 @@ func (e epochChecker) attempts(ops []history.Op) {
 // order compares each response with those that returned before its call.
 func (e epochChecker) order(ops []history.Op) {
 	var latest, retired history.Op
-	inOrder(ops, func(op history.Op) {
+	remember := func(op history.Op) {
 		if hasFreshRecord(op) && op.Record.Epoch > latest.Record.Epoch {
 			latest = op
 		}
 		if op.Kind.Op() == lease.OpRetire && changed(op) && op.Record.Epoch > retired.Record.Epoch {
 			retired = op
 		}
-	}, func(op history.Op) {
+	}
+	compare := func(op history.Op) {
 		epoch := op.Record.Epoch
 		if hasFreshRecord(op) && epoch > 0 && epoch <= retired.Record.Epoch {
-			e.violation(opViolation(fmt.Sprintf("epoch %d was observed after the key was retired: %s; then %s", epoch, model.Describe(retired), model.Describe(op)), retired, op))
+			text := fmt.Sprintf("epoch %d was observed after the key was retired: %s; then %s",
+				epoch, model.Describe(retired), model.Describe(op))
+			e.violation(opViolation(text, retired, op))
 		}
 		gone := epoch == 0 && e.grants.retired(removal{latest.Record.Epoch, anyEpoch}, op.Return, anyRetire...)
 		if hasFreshRecord(op) && epoch < latest.Record.Epoch && !gone {
-			e.violation(opViolation(fmt.Sprintf("epoch decreased from %d to %d: %s; then %s", latest.Record.Epoch, op.Record.Epoch, model.Describe(latest), model.Describe(op)), latest, op))
+			text := fmt.Sprintf("epoch decreased from %d to %d: %s; then %s",
+				latest.Record.Epoch, op.Record.Epoch, model.Describe(latest), model.Describe(op))
+			e.violation(opViolation(text, latest, op))
 		}
-	})
+	}
+	inOrder(ops, remember, compare)
 }
 
 // gaps finds epochs that no acquire accounts for. A key without a record can skip epochs
@@ -103,12 +116,14 @@ func (e epochChecker) gaps(ops []history.Op) {
 		}
 		for ; epoch < shown; epoch++ {
 			if !e.grants.possible(epoch, "") {
-				e.violation(e.shownFrom(ops, epoch, fmt.Sprintf("epoch %d was skipped: no acquire accounts for it", epoch)))
+				e.violation(e.shownFrom(ops, epoch,
+					fmt.Sprintf("epoch %d was skipped: no acquire accounts for it", epoch)))
 				break // report each gap once
 			}
 		}
 		if owner := e.grants.owner[shown]; !e.grants.possible(shown, owner) {
-			e.violation(e.shownFrom(ops, shown, fmt.Sprintf("epoch %d was granted to %q without a matching acquire", shown, owner)))
+			e.violation(e.shownFrom(ops, shown,
+				fmt.Sprintf("epoch %d was granted to %q without a matching acquire", shown, owner)))
 		}
 		before = shown
 	}
@@ -127,24 +142,29 @@ func (e epochChecker) shownFrom(ops []history.Op, epoch uint64, text string) Vio
 // elsewhere compares the local views and the final record with the grants.
 func (e epochChecker) elsewhere(run history.Run) {
 	holders := map[uint64]string{}
-	for _, b := range run.LocalViews {
-		if b.Key != e.key {
+	for _, view := range run.LocalViews {
+		if view.Key != e.key {
 			continue
 		}
-		v := Violation{Key: b.Key, From: b.From, Until: b.Until}
-		if !e.grants.possible(b.Epoch, "") {
-			v.Text = fmt.Sprintf("holder %q reported epoch %d, which was not granted", b.Holder, b.Epoch)
+		v := Violation{Key: view.Key, From: view.From, Until: view.Until}
+		if !e.grants.possible(view.Epoch, "") {
+			v.Text = fmt.Sprintf("holder %q reported epoch %d, which was not granted", view.Holder, view.Epoch)
 			e.violation(v)
 		}
-		if other, known := holders[b.Epoch]; known && other != b.Holder {
-			v.Text = fmt.Sprintf("holders %q and %q both reported epoch %d", other, b.Holder, b.Epoch)
+		if other, known := holders[view.Epoch]; known && other != view.Holder {
+			v.Text = fmt.Sprintf("holders %q and %q both reported epoch %d", other, view.Holder, view.Epoch)
 			e.violation(v)
 		}
-		holders[b.Epoch] = b.Holder
+		holders[view.Epoch] = view.Holder
 	}
+
 	for _, r := range run.Records {
 		if owner := e.grants.owner[r.Epoch]; r.Key == e.key && r.Epoch > 0 && owner != r.Owner {
-			e.violation(Violation{Key: r.Key, Text: fmt.Sprintf("epoch %d belongs to %q in the final record, but was granted to %q", r.Epoch, r.Owner, owner)})
+			e.violation(Violation{
+				Key: r.Key,
+				Text: fmt.Sprintf("epoch %d belongs to %q in the final record, but was granted to %q",
+					r.Epoch, r.Owner, owner),
+			})
 		}
 	}
 }

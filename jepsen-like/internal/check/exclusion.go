@@ -11,24 +11,24 @@ import (
 
 // exclusion finds overlapping local views of different grants or holders. Adjacent views do not
 // overlap.
-func exclusion(s *subject, f *checkResult) {
+func exclusion(s *subject, result *checkResult) {
 	byKey := map[string][]history.LocalView{}
-	for _, b := range s.run.LocalViews {
-		if b.Until > b.From {
-			byKey[b.Key] = append(byKey[b.Key], b)
+	for _, view := range s.run.LocalViews {
+		if view.Until > view.From {
+			byKey[view.Key] = append(byKey[view.Key], view)
 		}
 	}
 	for _, key := range slices.Sorted(maps.Keys(byKey)) {
 		views := byKey[key]
 		slices.SortStableFunc(views, func(a, b history.LocalView) int { return cmp.Compare(a.From, b.From) })
-		s.overlaps(views, f)
+		s.overlaps(views, result)
 		for i, next := range views[1:] {
 			if next.Holder != views[i].Holder {
-				f.Examined++
+				result.Examined++
 			}
 		}
 	}
-	f.note("%d local views", len(s.run.LocalViews))
+	result.note("%d local views", len(s.run.LocalViews))
 }
 
 // heldGrant identifies the grant of a local view.
@@ -42,31 +42,40 @@ func (c heldGrant) compare(other heldGrant) int {
 }
 
 // overlaps scans a key's local views by start time, tracking the latest end per grant.
-func (s *subject) overlaps(views []history.LocalView, f *checkResult) {
+func (s *subject) overlaps(views []history.LocalView, result *checkResult) {
 	longest := map[heldGrant]history.LocalView{}
 	reported := map[[2]heldGrant]bool{}
-	for _, b := range views {
-		mine := heldGrant{b.Holder, b.Epoch}
+	for _, view := range views {
+		mine := heldGrant{view.Holder, view.Epoch}
 		for _, other := range slices.SortedFunc(maps.Keys(longest), heldGrant.compare) {
 			before := longest[other]
-			if before.Until <= b.From {
+			if before.Until <= view.From {
 				delete(longest, other) // no later local view begins earlier
 				continue
 			}
-			older := min(before.Epoch, b.Epoch)
-			if other == mine || reported[[2]heldGrant{other, mine}] || before.Epoch != b.Epoch && s.grants[b.Key].evictedImmediately(older, b.From) {
+			if other == mine || reported[[2]heldGrant{other, mine}] {
 				continue
 			}
-			reported[[2]heldGrant{other, mine}], reported[[2]heldGrant{mine, other}] = true, true
-			until := min(before.Until, b.Until)
-			f.violation(Violation{
-				Key: b.Key, From: b.From, Until: until,
-				Text: fmt.Sprintf("two holders overlap for %v: %q with epoch %d (%v to %v) and %q with epoch %d (%v to %v)",
-					brief(until-b.From), before.Holder, before.Epoch, brief(before.From), brief(before.Until), b.Holder, b.Epoch, brief(b.From), brief(b.Until)),
+			older := min(before.Epoch, view.Epoch)
+			if before.Epoch != view.Epoch && s.grants[view.Key].evictedImmediately(older, view.From) {
+				continue // the evicted holder may not know yet
+			}
+
+			reported[[2]heldGrant{other, mine}] = true
+			reported[[2]heldGrant{mine, other}] = true
+			until := min(before.Until, view.Until)
+			result.violation(Violation{
+				Key:   view.Key,
+				From:  view.From,
+				Until: until,
+				Text: fmt.Sprintf(
+					"two holders overlap for %v: %q with epoch %d (%v to %v) and %q with epoch %d (%v to %v)",
+					brief(until-view.From), before.Holder, before.Epoch, brief(before.From), brief(before.Until),
+					view.Holder, view.Epoch, brief(view.From), brief(view.Until)),
 			})
 		}
-		if before, known := longest[mine]; !known || before.Until < b.Until {
-			longest[mine] = b
+		if before, known := longest[mine]; !known || before.Until < view.Until {
+			longest[mine] = view
 		}
 	}
 }

@@ -9,8 +9,9 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
-// fencing checks the writes to the fenced resources.
-func fencing(s *subject, f *checkResult) {
+// fencing checks that each key's fenced resource received only tokens that were granted, and never
+// accepted a token below one that it had accepted before.
+func fencing(s *subject, result *checkResult) {
 	byKey := map[string][]history.Write{}
 	for _, w := range s.run.Writes {
 		byKey[w.Key] = append(byKey[w.Key], w)
@@ -19,42 +20,53 @@ func fencing(s *subject, f *checkResult) {
 	for _, key := range slices.Sorted(maps.Keys(byKey)) {
 		writes := byKey[key]
 		slices.SortStableFunc(writes, func(a, b history.Write) int { return cmp.Compare(a.Seq, b.Seq) })
-		s.numbering(key, writes, f)
+		s.numbering(key, writes, result)
 		var highest history.Write
 		for _, w := range writes {
 			if !s.grants[key].possible(w.Token, "") {
-				f.violation(Violation{Key: key, From: w.At, Until: w.At, Text: fmt.Sprintf("%q wrote with token %d, which was not granted (write %d)", w.Holder, w.Token, w.Seq)})
+				result.violation(Violation{
+					Key:   key,
+					From:  w.At,
+					Until: w.At,
+					Text: fmt.Sprintf("%q wrote with token %d, which was not granted (write %d)",
+						w.Holder, w.Token, w.Seq),
+				})
 			}
 			if !w.Accepted {
 				continue
 			}
 			accepted++
 			if w.Token < highest.Token {
-				f.violation(Violation{
-					Key: key, From: min(highest.At, w.At), Until: max(highest.At, w.At),
-					Text: fmt.Sprintf("the resource accepted token %d from %q (write %d) after token %d from %q (write %d)", w.Token, w.Holder, w.Seq, highest.Token, highest.Holder, highest.Seq),
+				result.violation(Violation{
+					Key:   key,
+					From:  min(highest.At, w.At),
+					Until: max(highest.At, w.At),
+					Text: fmt.Sprintf(
+						"the resource accepted token %d from %q (write %d) after token %d from %q (write %d)",
+						w.Token, w.Holder, w.Seq, highest.Token, highest.Holder, highest.Seq),
 				})
 				continue
 			}
 			if highest.Token > 0 && w.Token > highest.Token {
-				f.Examined++
+				result.Examined++
 			}
 			highest = w
 		}
 	}
-	f.note("%d accepted, %d rejected", accepted, len(s.run.Writes)-accepted)
+	result.note("%d accepted, %d rejected", accepted, len(s.run.Writes)-accepted)
 }
 
 // numbering checks that a key's sorted writes are numbered consecutively from 1, and that only
 // stale tokens were rejected. A gap is inconclusive, except in a user's workload, which faults may
 // kill before it reports a write.
-func (s *subject) numbering(key string, writes []history.Write, f *checkResult) {
+func (s *subject) numbering(key string, writes []history.Write, result *checkResult) {
 	last := map[string]history.Write{} // of each holder
 	var highest uint64
 	missing := 0
 	for i, w := range writes {
 		wrong := func(format string, args ...any) {
-			f.violation(Violation{Key: key, From: w.At, Until: w.At, Text: fmt.Sprintf("write %d by %q with token %d ", w.Seq, w.Holder, w.Token) + fmt.Sprintf(format, args...)})
+			write := fmt.Sprintf("write %d by %q with token %d ", w.Seq, w.Holder, w.Token)
+			result.violation(Violation{Key: key, From: w.At, Until: w.At, Text: write + fmt.Sprintf(format, args...)})
 		}
 		var before history.Write
 		if i > 0 {
@@ -70,9 +82,10 @@ func (s *subject) numbering(key string, writes []history.Write, f *checkResult) 
 		if !w.Accepted && missing == 0 && w.Token >= highest {
 			wrong("was rejected, but no higher token preceded it")
 		}
-		last[w.Holder], highest = w, max(highest, w.Token)
+		last[w.Holder] = w
+		highest = max(highest, w.Token)
 	}
 	if missing > 0 && !s.options.Application {
-		f.unknown("%d writes for key %q were not reported", missing, key)
+		result.unknown("%d writes for key %q were not reported", missing, key)
 	}
 }

@@ -12,20 +12,30 @@ func hasFreshRecord(op history.Op) bool {
 
 // hasRecord reports whether op returned a record.
 func hasRecord(op history.Op) bool {
-	return op.Outcome == history.OK || op.Outcome == history.Held || op.Outcome == history.Lost
+	return op.Outcome == history.OK || isRejection(op)
+}
+
+// isRejection reports whether op was rejected because of the key's record, which it then returned.
+func isRejection(op history.Op) bool {
+	return op.Outcome == history.Held || op.Outcome == history.Lost
+}
+
+func isRead(op history.Op) bool {
+	return op.Kind == history.Get || op.Kind == history.GetStale
 }
 
 // changed reports whether op is an acknowledged change.
 func changed(op history.Op) bool {
-	return op.Outcome == history.OK && op.Changed && op.Kind != history.Get && op.Kind != history.GetStale
+	return op.Outcome == history.OK && op.Changed && !isRead(op)
 }
 
 // indeterminate reports whether op may have had an unacknowledged effect.
 func indeterminate(op history.Op) bool {
-	switch {
-	case op.Kind == history.Get || op.Kind == history.GetStale:
+	if isRead(op) {
 		return false
-	case op.Outcome == history.Unavailable || op.Outcome == history.Invalid || op.Outcome == history.Exhausted || op.Outcome == history.InUse:
+	}
+	switch op.Outcome {
+	case history.Unavailable, history.Invalid, history.Exhausted, history.InUse:
 		return false
 	default:
 		return op.Outcome == history.Unknown || op.Attempts != 1
@@ -36,7 +46,7 @@ func indeterminate(op history.Op) bool {
 type grants struct {
 	// unrecorded is set if the owners' operations are not in the history.
 	unrecorded bool
-	latest     uint64
+	latest     uint64            // the highest observed epoch
 	owner      map[uint64]string // as first observed
 	// granted holds the first acknowledged grant of each epoch.
 	granted map[uint64]history.Op
@@ -49,15 +59,21 @@ type grants struct {
 	retiredAt []uint64
 }
 
+// gatherGrants collects what the operations, the stored history and the final records show of a key.
 func gatherGrants(s *subject, key string) *grants {
 	g := &grants{
-		owner: map[uint64]string{}, granted: map[uint64]history.Op{},
-		unrecorded: !s.fullyRecorded(key), evictions: map[uint64][]history.Op{},
-		releases: map[uint64][]history.Op{}, forgets: map[uint64][]history.Op{}, renewals: map[uint64][]history.Op{},
+		owner:      map[uint64]string{},
+		granted:    map[uint64]history.Op{},
+		unrecorded: !s.fullyRecorded(key),
+		evictions:  map[uint64][]history.Op{},
+		releases:   map[uint64][]history.Op{},
+		forgets:    map[uint64][]history.Op{},
+		renewals:   map[uint64][]history.Op{},
 	}
 	for _, op := range s.ops[key] {
 		g.addOp(op)
 	}
+
 	g.addRetirements(s, key)
 	for _, e := range s.stored[key] {
 		g.show(e.Epoch, e.Owner)
@@ -77,6 +93,7 @@ func (g *grants) addOp(op history.Op) {
 	if !changed(op) && !indeterminate(op) {
 		return
 	}
+
 	switch op.Kind {
 	case history.Acquire:
 		if _, known := g.granted[op.Record.Epoch]; changed(op) && !known {

@@ -32,8 +32,8 @@ func heldByKey(run history.Run) map[string]map[held]time.Duration {
 			byKey[key][h] = at
 		}
 	}
-	for _, b := range run.LocalViews {
-		note(b.Key, held{b.Holder, b.Epoch}, b.From)
+	for _, view := range run.LocalViews {
+		note(view.Key, held{view.Holder, view.Epoch}, view.From)
 	}
 	for _, w := range run.Writes {
 		note(w.Key, held{w.Holder, w.Token}, w.At)
@@ -59,18 +59,24 @@ func (h historyChecker) missingGrants(had map[held]time.Duration) {
 			oldest = e.Epoch
 		}
 	}
+
 	if len(owners) < h.subject.options.RetainedGrants {
 		oldest = 0
 	}
 	for _, g := range slices.SortedFunc(maps.Keys(had), held.compare) {
-		if g.epoch < oldest || g.epoch < retired && owners[g.epoch] == "" {
+		trimmed := g.epoch < oldest
+		removedByRetirement := g.epoch < retired && owners[g.epoch] == ""
+		if trimmed || removedByRetirement {
 			continue
 		}
-		switch owner, stored := owners[g.epoch]; {
+		owner, stored := owners[g.epoch]
+		switch {
 		case !stored:
-			h.heldWrongly(had[g], fmt.Sprintf("%q held epoch %d, but the stored history has no such grant", g.holder, g.epoch))
+			h.heldWrongly(had[g],
+				fmt.Sprintf("%q held epoch %d, but the stored history has no such grant", g.holder, g.epoch))
 		case owner != g.holder:
-			h.heldWrongly(had[g], fmt.Sprintf("%q held epoch %d, but the stored history has a grant to %q", g.holder, g.epoch, owner))
+			h.heldWrongly(had[g],
+				fmt.Sprintf("%q held epoch %d, but the stored history has a grant to %q", g.holder, g.epoch, owner))
 		}
 	}
 }

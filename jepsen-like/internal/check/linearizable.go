@@ -12,25 +12,31 @@ import (
 )
 
 // linearizable checks each key against the model, up to GOMAXPROCS at a time.
-func linearizable(s *subject, f *checkResult) []model.Result {
+func linearizable(s *subject, result *checkResult) []model.Result {
 	results := make([]model.Result, len(s.keys))
 	free := make(chan struct{}, runtime.GOMAXPROCS(0))
 	var searches sync.WaitGroup
 	for i, key := range s.keys {
 		free <- struct{}{}
 		searches.Go(func() {
-			results[i] = model.Check(key, s.ops[key], model.Options{Timeout: s.options.PerKey, RememberedGrants: s.options.RetainedGrants, Bases: s.bases})
+			results[i] = model.Check(key, s.ops[key], model.Options{
+				Timeout:          s.options.PerKey,
+				RememberedGrants: s.options.RetainedGrants,
+				Bases:            s.bases,
+			})
 			<-free
 		})
 	}
+
 	searches.Wait()
 	for _, r := range results {
-		f.Examined += r.Checked
+		result.Examined += r.Checked
 		switch r.Status {
 		case porcupine.Illegal:
-			f.violation(notLinearizable(r))
+			result.violation(notLinearizable(r))
 		case porcupine.Unknown:
-			f.unknown("%q: search timed out after %v with %d operations", r.Key, r.Took.Round(s.options.PerKey/100), r.Checked+r.Possible)
+			result.unknown("%q: search timed out after %v with %d operations",
+				r.Key, r.Took.Round(s.options.PerKey/100), r.Checked+r.Possible)
 		}
 	}
 	return results
@@ -48,7 +54,8 @@ func notLinearizable(r model.Result) Violation {
 		lines[i] = model.Describe(op)
 	}
 	// The first operation is the cause; the others are often consequences.
-	v := opViolation(fmt.Sprintf("not linearizable: the longest valid order has %d of %d responses and ends in state (%s); cannot linearize: %s",
+	v := opViolation(fmt.Sprintf(
+		"not linearizable: the longest valid order has %d of %d responses and ends in state (%s); cannot linearize: %s",
 		r.Checked-len(r.Stuck), r.Checked, r.After, strings.Join(lines, "; ")), stuck...)
 	v.From, v.Until = span(stuck[0])
 	return v

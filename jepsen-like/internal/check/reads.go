@@ -9,25 +9,31 @@ import (
 )
 
 // freshReads compares each linearizable read with the changes acknowledged before its call.
-func freshReads(s *subject, f *checkResult) {
+func freshReads(s *subject, result *checkResult) {
 	for _, key := range s.keys {
 		b := acknowledgedState{}
 		inOrder(s.ops[key], b.addOp, func(op history.Op) {
 			if op.Kind != history.Get || op.Outcome != history.OK {
 				return
 			}
-			f.Examined++
+			result.Examined++
 			if what, change := b.missedBy(op, s.grants[key]); what != "" {
-				f.violation(opViolation(fmt.Sprintf("a read misses %s that was acknowledged %v before it began: %s; read: %s",
-					what, brief(op.Call-change.Return), model.Describe(change), model.Describe(op)), change, op))
+				text := fmt.Sprintf("a read misses %s that was acknowledged %v before it began: %s; read: %s",
+					what, brief(op.Call-change.Return), model.Describe(change), model.Describe(op))
+				result.violation(opViolation(text, change, op))
 			}
 		})
 	}
 }
 
-// acknowledgedState holds the acknowledged changes with the highest epoch and floor, that epoch's
-// latest expiry and release, and the last retirement.
-type acknowledgedState struct{ grant, floor, end, release, retired history.Op }
+// acknowledgedState holds the acknowledged changes of a key that a later read must reflect.
+type acknowledgedState struct {
+	grant   history.Op // has the highest epoch
+	floor   history.Op // has the highest forgotten floor
+	end     history.Op // has the latest expiry of that epoch
+	release history.Op // released that epoch
+	retired history.Op // is the last retirement
+}
 
 func (b *acknowledgedState) addOp(op history.Op) {
 	r := op.Record
@@ -38,8 +44,11 @@ func (b *acknowledgedState) addOp(op history.Op) {
 		*b = acknowledgedState{retired: op}
 		return
 	}
+
 	if r.Epoch > b.grant.Record.Epoch {
-		b.grant, b.end, b.release = op, op, history.Op{}
+		b.grant = op
+		b.end = op
+		b.release = history.Op{}
 	}
 	if r.ForgottenAtEpoch > b.floor.Record.ForgottenAtEpoch {
 		b.floor = op
@@ -47,6 +56,7 @@ func (b *acknowledgedState) addOp(op history.Op) {
 	if r.Epoch < b.grant.Record.Epoch {
 		return
 	}
+
 	if op.Kind == history.Release || op.Kind == history.EvictNow {
 		b.release = op
 	} else if r.LeaseUntil > b.end.Record.LeaseUntil {
@@ -57,12 +67,10 @@ func (b *acknowledgedState) addOp(op history.Op) {
 // missedBy returns an acknowledged change that read does not reflect, or "".
 func (b *acknowledgedState) missedBy(read history.Op, g *grants) (what string, change history.Op) {
 	r := read.Record
-	gone := removal{b.grant.Record.Epoch, anyEpoch}
-	if r.Epoch > 0 {
-		gone.until = r.Epoch
-	}
+	gone := removalBefore(b.grant.Record.Epoch, r)
 	// The floor may be older than the grant, and a retirement between them not yet acknowledged.
 	floorGone := removal{b.floor.Record.ForgottenAtEpoch, gone.until}
+	floorDecreased := r.ForgottenAtEpoch < b.floor.Record.ForgottenAtEpoch
 	switch {
 	case r.Epoch > 0 && r.Epoch <= b.retired.Record.Epoch:
 		return "a retirement", b.retired
@@ -70,7 +78,7 @@ func (b *acknowledgedState) missedBy(read history.Op, g *grants) (what string, c
 		return "", change
 	case r.Epoch < b.grant.Record.Epoch:
 		return "a grant", b.grant
-	case r.ForgottenAtEpoch < b.floor.Record.ForgottenAtEpoch && !g.retired(floorGone, read.Return, history.RetireWithFloor):
+	case floorDecreased && !g.retired(floorGone, read.Return, history.RetireWithFloor):
 		return "a floor", b.floor
 	case r.Epoch != b.grant.Record.Epoch:
 		return "", change

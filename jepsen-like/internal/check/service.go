@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
-	"github.com/leasenode/leasenode/lease"
 )
 
 // anomaly is a format that says what a service did with a number of writes.
@@ -35,8 +34,9 @@ type finding struct {
 
 // serviceData checks that each key of a service behaves as a set that only grows. It returns what
 // the service did, as the predicate of a sentence, or "" if there are no requests.
-func serviceData(s *subject, f *checkResult) string {
-	appends, acknowledged := map[int]history.Request{}, 0
+func serviceData(s *subject, result *checkResult) string {
+	appends := map[int]history.Request{}
+	acknowledged := 0
 	for _, r := range s.run.Requests {
 		if r.Value != 0 {
 			appends[r.Value] = r
@@ -45,34 +45,55 @@ func serviceData(s *subject, f *checkResult) string {
 			}
 		}
 	}
-	for _, e := range s.run.Events {
-		switch {
-		case slices.Contains(f.Notes, e.Detail):
-		case e.What == history.NoTakeover, e.What == history.NoEffect:
-			f.unknown("%s", e.Detail)
-		case e.What == history.Untested:
-			f.note("%s", e.Detail)
-		}
-	}
+
+	noteOwnerFaults(s.run, result)
 	if len(s.run.Requests) == 0 {
 		return ""
 	}
-	found, byKey := map[anomaly][]finding{}, requestsByKey(s.run)
+	found := map[anomaly][]finding{}
+	byKey := requestsByKey(s.run)
 	var unread []string
 	for _, key := range slices.Sorted(maps.Keys(byKey)) {
 		requests := byKey[key]
-		reads := slices.DeleteFunc(slices.Clone(requests), func(r history.Request) bool { return r.Value != 0 || r.Outcome != history.OK })
+		reads := slices.DeleteFunc(slices.Clone(requests), func(r history.Request) bool {
+			return r.Value != 0 || r.Outcome != history.OK
+		})
 		slices.SortStableFunc(reads, func(a, b history.Request) int { return cmp.Compare(a.Call, b.Call) })
-		if len(reads) == 0 || !countEvidence(s.run, requests, reads[len(reads)-1].Call, f) {
+		readAtEnd := false
+		if len(reads) > 0 {
+			readAtEnd = countEvidence(s.run, requests, reads[len(reads)-1].Call, result)
+		}
+		if !readAtEnd {
 			unread = append(unread, key)
 		}
 		for _, x := range slices.Concat(missingValues(requests, reads, appends), extraValues(reads, appends)) {
 			found[x.anomaly] = append(found[x.anomaly], x)
 		}
 	}
+
 	if len(unread) > 0 {
-		f.unknown("keys not read at the end: %s", firstFew(unread))
+		result.unknown("keys not read at the end: %s", firstFew(unread))
 	}
+	return reportAnomalies(s.run, found, acknowledged, result)
+}
+
+// noteOwnerFaults notes each fault that did not work as intended. Most make the check inconclusive.
+func noteOwnerFaults(run history.Run, result *checkResult) {
+	for _, e := range run.Events {
+		if slices.Contains(result.Notes, e.Detail) {
+			continue
+		}
+		switch e.What {
+		case history.NoTakeover, history.NoEffect:
+			result.unknown("%s", e.Detail)
+		case history.Untested:
+			result.note("%s", e.Detail)
+		}
+	}
+}
+
+// reportAnomalies reports all findings as violations, and returns their summary for [Verdict.Data].
+func reportAnomalies(run history.Run, found map[anomaly][]finding, acknowledged int, result *checkResult) string {
 	var did []string
 	for _, a := range []anomaly{lostValue, staleValue, duplicateValue, rejectedValue, unsentValue, foreignValue} {
 		if n := len(found[a]); n > 0 {
@@ -81,16 +102,21 @@ func serviceData(s *subject, f *checkResult) string {
 				amount = fmt.Sprintf("%d of %d acknowledged writes", n, acknowledged)
 			}
 			did = append(did, fmt.Sprintf(string(a), amount))
-			reportFindings(s.run, found[a], f)
+			reportFindings(run, found[a], result)
 		}
 	}
-	return cmp.Or(strings.Join(did, ", and "), fmt.Sprintf("retained all %d acknowledged writes", acknowledged))
+	if len(did) == 0 {
+		return fmt.Sprintf("retained all %d acknowledged writes", acknowledged)
+	}
+	return strings.Join(did, ", and ")
 }
 
 // requestsByKey returns each key's requests in the order of their return.
 func requestsByKey(run history.Run) map[string][]history.Request {
 	byKey := map[string][]history.Request{}
-	for _, r := range slices.SortedStableFunc(slices.Values(run.Requests), func(a, b history.Request) int { return cmp.Compare(a.Return, b.Return) }) {
+	sorted := slices.Clone(run.Requests)
+	slices.SortStableFunc(sorted, func(a, b history.Request) int { return cmp.Compare(a.Return, b.Return) })
+	for _, r := range sorted {
 		byKey[r.Key] = append(byKey[r.Key], r)
 	}
 	return byKey
@@ -98,14 +124,14 @@ func requestsByKey(run history.Run) map[string][]history.Request {
 
 // countEvidence counts a key's acknowledged writes that were read after a fault. It reports whether
 // the last read followed all of them, and the start of all faults.
-func countEvidence(run history.Run, requests []history.Request, lastRead time.Duration, f *checkResult) bool {
+func countEvidence(run history.Run, requests []history.Request, lastRead time.Duration, result *checkResult) bool {
 	fault := faultBefore(run, lastRead)
 	final := fault.From == faultBefore(run, ever).From
 	for _, r := range requests {
 		if r.Value != 0 && r.Outcome == history.OK {
 			final = final && r.Return < lastRead
 			if r.Return < fault.From {
-				f.Examined++
+				result.Examined++
 			}
 		}
 	}
@@ -115,16 +141,22 @@ func countEvidence(run history.Run, requests []history.Request, lastRead time.Du
 // missingValues finds the values of a key that a read lacks, although they were acknowledged or
 // read before its call. Requests are in return order, and reads in call order.
 func missingValues(requests, reads []history.Request, appends map[int]history.Request) []finding {
-	known := map[int]*history.Request{}                    // the latest witness
-	first, current := map[int]finding{}, map[int]finding{} // the start of a value's absences
+	known := map[int]*history.Request{} // the latest request that proves a value to exist
+	first := map[int]finding{}          // the first read that lacked a value
+	current := map[int]finding{}        // the read since which a value has been absent
 	for _, read := range reads {
-		for ; len(requests) > 0 && requests[0].Return < read.Call; requests = requests[1:] {
-			if r := &requests[0]; r.Outcome == history.OK {
-				for _, value := range append([]int{r.Value}, r.Values...) {
-					known[value] = r
-				}
+		for len(requests) > 0 && requests[0].Return < read.Call {
+			r := &requests[0]
+			requests = requests[1:]
+			if r.Outcome != history.OK {
+				continue
+			}
+			known[r.Value] = r
+			for _, value := range r.Values {
+				known[value] = r
 			}
 		}
+
 		has := occurrences(read)
 		for value, witness := range known {
 			if has[value] > 0 {
@@ -137,6 +169,8 @@ func missingValues(requests, reads []history.Request, appends map[int]history.Re
 			}
 		}
 	}
+
+	// An acknowledged value that never came back is lost. Any other absence is a stale read.
 	for value, x := range current {
 		if appends[value].Outcome == history.OK {
 			x.anomaly = lostValue
@@ -151,7 +185,8 @@ func extraValues(reads []history.Request, appends map[int]history.Request) []fin
 	first := map[int]finding{}
 	for _, read := range slices.Backward(reads) {
 		for value, n := range occurrences(read) {
-			switch w, sent := appends[value]; {
+			w, sent := appends[value]
+			switch {
 			case !sent || w.Call > read.Return:
 				first[value] = finding{unsentValue, value, read, read}
 			case w.Key != read.Key:
@@ -172,123 +207,4 @@ func occurrences(read history.Request) map[int]int {
 		counts[value]++
 	}
 	return counts
-}
-
-// reportFindings reports the findings of one anomaly as a violation per key and fault.
-func reportFindings(run history.Run, found []finding, f *checkResult) {
-	slices.SortStableFunc(found, func(a, b finding) int {
-		return cmp.Or(cmp.Compare(a.read.Return, b.read.Return), a.value-b.value)
-	})
-	for len(found) > 0 {
-		first, fault := found[0], faultBefore(run, found[0].read.Return)
-		v := Violation{Key: first.read.Key, From: first.witness.Call}
-		var values []string
-		found = slices.DeleteFunc(found, func(x finding) bool {
-			same := x.read.Key == v.Key && faultBefore(run, x.read.Return).From == fault.From
-			if same {
-				values = append(values, fmt.Sprintf(history.ValueFormat, x.value))
-				v.Until = x.read.Return
-			}
-			return same
-		})
-		when := "before any fault"
-		if fault.Kind != "" {
-			when = strings.TrimSpace("after " + fault.Kind + " " + strings.Join(fault.Targets, ", "))
-		}
-		who := fmt.Sprintf("requests through %s, then %s", first.witness.Replica, first.read.Replica)
-		if owners := ownersOf(run, Violation{Key: v.Key, From: min(v.From, fault.From), Until: v.Until}); len(owners) > 0 {
-			who = "owned by " + strings.Join(owners, ", then ")
-		}
-		v.Text = fmt.Sprintf(string(first.anomaly)+" (%s) %s; %s", countWrites(len(values)), firstFew(values), when, who)
-		f.violation(v)
-	}
-}
-
-// ownersOf returns the owners of a violation's key during its interval, as watchers saw them.
-func ownersOf(run history.Run, v Violation) []string {
-	leaseKey, names, first := run.Leases()[v.Key], map[uint64]string{}, uint64(0)
-	for _, w := range run.Watched {
-		if w.Key == leaseKey && w.When <= v.Until && (w.Event == lease.Acquired.String() || w.Mark == history.WatchListed) {
-			names[w.Epoch] = w.Owner
-			if w.When <= v.From {
-				first = max(first, w.Epoch)
-			}
-		}
-	}
-	var owners []string
-	for _, epoch := range slices.Sorted(maps.Keys(names)) {
-		if epoch >= first {
-			owners = append(owners, fmt.Sprintf("%s (epoch %d)", run.Replica(names[epoch]), epoch))
-		}
-	}
-	return owners
-}
-
-// faultBefore returns the last fault that had started at a time, or a zero one.
-func faultBefore(run history.Run, at time.Duration) (last history.Fault) {
-	for _, fault := range run.Faults {
-		if last.From <= fault.From && fault.From <= at {
-			last = fault
-		}
-	}
-	return last
-}
-
-// nextFault returns when the first fault began after another had ended, or ever.
-func nextFault(run history.Run, after history.Fault) time.Duration {
-	next := ever
-	for _, fault := range run.Faults {
-		if fault.From > after.From && fault.From >= after.Until {
-			next = min(next, fault.From)
-		}
-	}
-	return next
-}
-
-// longestWaits returns the longest wait for each kind of fault, up to the next fault.
-// It ignores requests to a fault's
-// targets, which a load balancer would avoid.
-func longestWaits(run history.Run) []Wait {
-	longest, byKey := map[string]Wait{}, requestsByKey(run)
-	for _, key := range slices.Sorted(maps.Keys(byKey)) {
-		requests := byKey[key]
-		// The run abandons a key's other requests once its last read has succeeded.
-		for i, r := range slices.Backward(requests) {
-			if r.Outcome == history.OK && r.Value == 0 && r.Call >= faultBefore(run, ever).From {
-				requests = requests[:i+1]
-				break
-			}
-		}
-		end := requests[len(requests)-1].Return
-		served := false
-		for _, r := range slices.Backward(requests) {
-			if r.Outcome == history.OK {
-				end, served = r.Return, true
-			}
-			fault := faultBefore(run, r.Call)
-			if fault.Kind == "" || slices.Contains(fault.Targets, r.Replica) {
-				continue
-			}
-			w := Wait{Fault: fault.Kind, Key: key, Took: min(end, nextFault(run, fault)) - r.Call, Endless: !served}
-			old := longest[fault.Kind]
-			if w.Endless && !old.Endless || w.Endless == old.Endless && w.Took > old.Took {
-				longest[fault.Kind] = w
-			}
-		}
-	}
-	return slices.SortedFunc(maps.Values(longest), func(a, b Wait) int { return cmp.Compare(a.Fault, b.Fault) })
-}
-
-func countWrites(n int) string {
-	if n == 1 {
-		return "1 write"
-	}
-	return fmt.Sprintf("%d writes", n)
-}
-
-func firstFew(names []string) string {
-	if len(names) > shown {
-		return fmt.Sprintf("%s and %d more", strings.Join(names[:shown], ", "), len(names)-shown)
-	}
-	return strings.Join(names, ", ")
 }

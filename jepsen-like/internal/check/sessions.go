@@ -10,26 +10,34 @@ import (
 
 // sessions checks the events of attached leases. Sessions have no events of their own, but an
 // attached lease expires only after its session has.
-func sessions(s *subject, f *checkResult) {
+func sessions(s *subject, result *checkResult) {
 	owners := map[lease.SessionID]string{}
 	for _, segment := range gatherSegments(s, &checkResult{}) {
 		if !segment.renewals {
 			continue
 		}
-		v := sessionView{checkResult: f, owners: owners, attached: map[string]history.Watched{}, ended: map[lease.SessionID]lease.Instant{}}
+		v := sessionView{
+			checkResult: result,
+			owners:      owners,
+			attached:    map[string]history.Watched{},
+			ended:       map[lease.SessionID]lease.Instant{},
+		}
 		for _, w := range slices.Concat(segment.listed, segment.events) {
 			v.apply(w)
 		}
 		for _, key := range slices.Sorted(maps.Keys(v.attached)) {
 			w := v.attached[key]
 			if end, known := v.latestEnd(w); known && end.Millis() < segment.ended.Millis() {
-				f.violation(watchViolation(w, "%s received no expiry event for epoch %d, although session %d has expired", w.Watcher, w.Epoch, w.Session))
+				result.violation(watchViolation(w,
+					"%s received no expiry event for epoch %d, although session %d has expired",
+					w.Watcher, w.Epoch, w.Session))
 			}
 		}
 	}
-	if f.Examined == 0 { // short and manually renewed leases need no session
-		f.Status = Skipped
-		f.note("no lease was attached to a session")
+
+	if result.Examined == 0 { // short and manually renewed leases need no session
+		result.Status = Skipped
+		result.note("no lease was attached to a session")
 	}
 }
 
@@ -47,22 +55,27 @@ func (v sessionView) latestEnd(w history.Watched) (end lease.Instant, known bool
 	return max(end, w.LeaseUntil), known
 }
 
+// apply checks the watcher's next entry, and updates the view with it.
 func (v sessionView) apply(w history.Watched) {
 	before := v.attached[w.Key]
 	delete(v.attached, w.Key)
-	if w.Session == 0 && before.Session == 0 || w.Event == lease.Retired.String() {
+	standalone := w.Session == 0 && before.Session == 0
+	if standalone || w.Event == lease.Retired.String() {
 		return
 	}
+
 	v.Examined++
 	if problem := v.problem(before, w); problem != "" {
-		v.violation(watchViolation(w, "%s received %s with session %d, but %s", w.Watcher, eventText(w), w.Session, problem))
+		v.violation(watchViolation(w, "%s received %s with session %d, but %s",
+			w.Watcher, eventText(w), w.Session, problem))
 	}
 	if w.Event == lease.Expired.String() {
 		if _, known := v.ended[before.Session]; !known && before.Session != 0 {
 			v.ended[before.Session] = w.LeaseUntil
 		}
 	} else if w.Session != 0 {
-		v.attached[w.Key], v.owners[w.Session] = w, w.Owner
+		v.attached[w.Key] = w
+		v.owners[w.Session] = w.Owner
 	}
 }
 
@@ -94,6 +107,8 @@ func matchesEvent(r, seen lease.Record) bool {
 	if seen.Session != 0 {
 		seen.LeaseUntil = max(seen.LeaseUntil, r.LeaseUntil)
 	}
-	return r.Key == seen.Key && r.Owner == seen.Owner && r.Epoch == seen.Epoch && r.LeaseUntil == seen.LeaseUntil &&
-		r.ForgottenAtEpoch == seen.ForgottenAtEpoch && r.Evicted == seen.Evicted
+	sameGrant := r.Key == seen.Key && r.Owner == seen.Owner && r.Epoch == seen.Epoch
+	sameState := r.LeaseUntil == seen.LeaseUntil && r.ForgottenAtEpoch == seen.ForgottenAtEpoch &&
+		r.Evicted == seen.Evicted
+	return sameGrant && sameState
 }

@@ -11,33 +11,43 @@ import (
 const electionsPerFault = 2
 
 // slow checks the beginning of a run, during which the canary ran and the only faults were delays
-// that its TTL allows.
-func slow(s *subject, f *checkResult) {
+// that its TTL allows. The canary is a workload that reports fences, failed requests and elections.
+func slow(s *subject, result *checkResult) {
 	last := slices.IndexFunc(s.run.Events, func(e history.NodeEvent) bool {
 		return e.Node == history.Canary && e.What == history.CanaryFinished
 	})
 	if last < 0 {
-		f.Status = Skipped
-		f.note("the run did not begin with slow faults")
+		result.Status = Skipped
+		result.note("the run did not begin with slow faults")
 		return
 	}
+
 	until := s.run.Events[last].At
 	for _, fault := range s.run.Faults {
 		if fault.From < until {
-			f.Examined++
+			result.Examined++
 		}
 	}
+
 	elections := 0
 	for _, e := range s.run.Events {
 		switch {
-		case e.At >= until:
+		case e.At >= until: // other faults may have begun
 		case e.Node == history.Canary && e.What == history.CanaryElection:
 			elections++
 		case e.Node == history.Canary, e.What == "exited" && slices.Contains(s.run.Info.Nodes, e.Node):
-			f.violation(Violation{From: e.At, Until: e.At, Text: fmt.Sprintf("%s: %s, although the cluster was only slow: %s", e.Node, e.What, e.Detail)})
+			result.violation(Violation{
+				From:  e.At,
+				Until: e.At,
+				Text:  fmt.Sprintf("%s: %s, although the cluster was only slow: %s", e.Node, e.What, e.Detail),
+			})
 		}
 	}
-	if limit := electionsPerFault * f.Examined; elections > limit {
-		f.violation(Violation{Until: until, Text: fmt.Sprintf("%d elections while the cluster was only slow; the limit is %d", elections, limit)})
+
+	if limit := electionsPerFault * result.Examined; elections > limit {
+		result.violation(Violation{
+			Until: until,
+			Text:  fmt.Sprintf("%d elections while the cluster was only slow; the limit is %d", elections, limit),
+		})
 	}
 }

@@ -10,7 +10,7 @@ import (
 )
 
 // staleReads checks that every stale read returns a state that once existed.
-func staleReads(s *subject, f *checkResult) {
+func staleReads(s *subject, result *checkResult) {
 	states := watchedStates(s)
 	for _, key := range s.keys {
 		g := s.grants[key]
@@ -18,7 +18,7 @@ func staleReads(s *subject, f *checkResult) {
 			if op.Kind != history.GetStale || op.Outcome != history.OK {
 				continue
 			}
-			f.Examined++
+			result.Examined++
 			problem := impossibleState(op, g, s.ops[key])
 			if problem == "" {
 				problem = wrongClock(op)
@@ -27,7 +27,8 @@ func staleReads(s *subject, f *checkResult) {
 				problem = "a state that matches no event of a fully observed grant"
 			}
 			if problem != "" {
-				f.violation(opViolation(fmt.Sprintf("a stale read returned %s: %s", problem, model.Describe(op)), op))
+				text := fmt.Sprintf("a stale read returned %s: %s", problem, model.Describe(op))
+				result.violation(opViolation(text, op))
 			}
 		}
 	}
@@ -42,6 +43,7 @@ func impossibleState(op history.Op, g *grants, ops []history.Op) string {
 	if grant, known := g.granted[r.Epoch]; known && grant.Call > op.Return {
 		return "an epoch that was granted later"
 	}
+
 	owner, shown := g.owner[r.Epoch]
 	switch {
 	case shown && owner != r.Owner:
@@ -73,7 +75,8 @@ func expiryPossible(read history.Op, g *grants, ops []history.Op) bool {
 		}
 	}
 	for _, op := range ops {
-		if hasFreshRecord(op) && op.Record.Epoch == epoch && op.Record.LeaseUntil.Millis() == read.Record.LeaseUntil.Millis() && op.Call <= read.Return {
+		sameExpiry := op.Record.Epoch == epoch && op.Record.LeaseUntil.Millis() == read.Record.LeaseUntil.Millis()
+		if hasFreshRecord(op) && sameExpiry && op.Call <= read.Return {
 			return true
 		}
 	}
@@ -86,8 +89,11 @@ func wrongClock(read history.Op) string {
 	if read.Now == 0 {
 		return "" // the node has no clock reading
 	}
-	left, remaining := read.Record.LeaseUntil.Millis()-read.Now.Millis(), (read.Remaining + rounding - 1).Milliseconds()
-	if remaining == 0 && left > 0 || remaining > 0 && remaining != left && remaining != left+1 {
+	left := read.Record.LeaseUntil.Millis() - read.Now.Millis()
+	remaining := (read.Remaining + rounding - 1).Milliseconds() // rounded up
+	endedEarly := remaining == 0 && left > 0
+	mismatch := remaining > 0 && remaining != left && remaining != left+1
+	if endedEarly || mismatch {
 		return fmt.Sprintf("%d ms remaining, but its clock implies %d ms", remaining, left)
 	}
 	return ""
@@ -101,7 +107,7 @@ func watchedStates(s *subject) grantStates {
 	whole := watchedGrants(s, gatherPace(s.run))
 	for _, w := range s.run.Watched {
 		g := grantID{w.Key, w.Epoch}
-		if l := whole[g]; w.Mark == history.WatchEvent && l != nil && l.whole {
+		if grant := whole[g]; w.Mark == history.WatchEvent && grant != nil && grant.fullyObserved {
 			all[g] = append(all[g], recordOf(w))
 		}
 	}

@@ -11,27 +11,34 @@ import (
 )
 
 // storedHistory compares the cluster's stored history with the responses.
-func storedHistory(s *subject, f *checkResult) {
+func storedHistory(s *subject, result *checkResult) {
 	if len(s.run.Stored) == 0 {
 		if anyChanged(s.run.Ops) || len(s.run.LocalViews) > 0 {
-			f.unknown("the run has no stored history")
+			result.unknown("the run has no stored history")
 		}
 		return
 	}
+
 	for key := range s.stored {
 		s.indexKey(key)
 	}
-	s.beginnings(f)
+	s.beginnings(result)
 	held := heldByKey(s.run)
 	for _, key := range slices.Sorted(maps.Keys(s.grants)) {
-		h := historyChecker{checkResult: f, subject: s, key: key, entries: s.stored[key], acknowledged: map[act][]history.Op{}}
+		h := historyChecker{
+			checkResult:  result,
+			subject:      s,
+			key:          key,
+			entries:      s.stored[key],
+			acknowledged: map[act][]history.Op{},
+		}
 		for _, op := range s.ops[key] {
 			if leavesEntry(op) {
 				a := actOf(op)
 				h.acknowledged[a] = append(h.acknowledged[a], op)
 			}
 		}
-		f.Examined += len(h.entries)
+		result.Examined += len(h.entries)
 		h.order()
 		h.missingGrants(held[key])
 		h.invented()
@@ -95,14 +102,15 @@ func (h historyChecker) order() {
 			h.wrong("history entry %s names caller %q, but is not an admin operation", entryText(e), e.By)
 		}
 	}
-	for i, e := range h.entries[min(1, len(h.entries)):] {
-		before := h.entries[i]
+	for i := 1; i < len(h.entries); i++ {
+		before, e := h.entries[i-1], h.entries[i]
 		switch {
 		case e.Index < before.Index || e.At < before.At:
 			h.wrong("the history is out of order: %s follows %s", entryText(e), entryText(before))
 		case before.Op == lease.OpRetire: // it removed all previous entries
 			if e.Epoch <= before.Epoch || e.Op != lease.OpAcquire && e.Op != lease.OpRetire {
-				h.wrong("the history goes from %s to %s: a retired key must resume with a grant at a higher epoch", entryText(before), entryText(e))
+				h.wrong("the history goes from %s to %s: a retired key must resume with a grant at a higher epoch",
+					entryText(before), entryText(e))
 			}
 		case (before.Op == lease.OpEvict || before.Op == lease.OpRelease) && e.Op == lease.OpRenew:
 			h.wrong("the history has %s after %s", entryText(e), entryText(before))
@@ -132,13 +140,16 @@ func (h historyChecker) invented() {
 // mayHaveCreated reports whether an indeterminate operation could have created e.
 func (h historyChecker) mayHaveCreated(e lease.HistoryEntry) bool {
 	return slices.ContainsFunc(h.subject.ops[h.key], func(op history.Op) bool {
-		return indeterminate(op) && mayBe(op, actOfEntry(e)) && (!op.Kind.IsAdmin() || op.Client == e.By)
+		callerMatches := !op.Kind.IsAdmin() || op.Client == e.By
+		return indeterminate(op) && mayBe(op, actOfEntry(e)) && callerMatches
 	})
 }
 
 // mayBe reports whether op requests a.
 func mayBe(op history.Op, a act) bool {
-	return op.Kind.Op() == a.op && (op.Owner == a.owner || op.Kind.IsAdmin()) && (op.Epoch == a.epoch || op.Epoch == 0)
+	ownerMatches := op.Owner == a.owner || op.Kind.IsAdmin()
+	epochMatches := op.Epoch == a.epoch || op.Epoch == 0
+	return op.Kind.Op() == a.op && ownerMatches && epochMatches
 }
 
 // missing finds acknowledged changes that the history should contain but does not.
@@ -149,6 +160,7 @@ func (h historyChecker) missing() {
 		stored[actOfEntry(e)]++
 		latest = max(latest, e.Epoch)
 	}
+
 	for _, op := range h.subject.ops[h.key] {
 		a := actOf(op)
 		if !leavesEntry(op) {
@@ -170,7 +182,8 @@ func (h historyChecker) trimmed(op history.Op, latest uint64) bool {
 	if op.Kind.Op() == lease.OpRetire {
 		return false // retirements are stored separately
 	}
-	if slices.ContainsFunc(h.entries, func(e lease.HistoryEntry) bool { return e.Op == lease.OpRetire && e.Epoch >= op.Record.Epoch }) {
+	retiresIt := func(e lease.HistoryEntry) bool { return e.Op == lease.OpRetire && e.Epoch >= op.Record.Epoch }
+	if slices.ContainsFunc(h.entries, retiresIt) {
 		return true
 	}
 	if op.Record.Epoch+uint64(h.subject.options.RetainedGrants) <= latest {
@@ -179,6 +192,7 @@ func (h historyChecker) trimmed(op history.Op, latest uint64) bool {
 	if op.Kind != history.Renew {
 		return false
 	}
+
 	later := 0
 	for _, e := range h.entries {
 		if e.Op == lease.OpRenew && e.At.Millis() >= op.Now.Millis() {
@@ -189,23 +203,33 @@ func (h historyChecker) trimmed(op history.Op, latest uint64) bool {
 }
 
 // beginnings checks that a key without a record starts one above the highest retired epoch.
-func (s *subject) beginnings(f *checkResult) {
+func (s *subject) beginnings(result *checkResult) {
 	var base uint64
-	has, grants := map[string]bool{}, map[string]int{}
+	has := map[string]bool{} // the keys that have a record
+	grants := map[string]int{}
 	for _, e := range s.run.Stored {
 		if e.Op == lease.OpAcquire {
 			grants[e.Key]++
 		}
 	}
+
 	for _, e := range s.run.Stored {
 		if e.Op == lease.OpRetire {
-			base, has[e.Key] = max(base, e.Epoch), false
+			base = max(base, e.Epoch)
+			has[e.Key] = false
 			continue
 		}
 		whole := grants[e.Key] < s.options.RetainedGrants // otherwise its first grant may be trimmed
-		if e.Op == lease.OpAcquire && !has[e.Key] && whole && e.Epoch != base+1 {
-			f.violation(Violation{Key: e.Key, From: s.run.Info.Length, Until: s.run.Info.Length, Text: fmt.Sprintf(
-				"a key without a record was granted epoch %d where the highest retired epoch was %d: %s", e.Epoch, base, entryText(e))})
+		createsRecord := e.Op == lease.OpAcquire && !has[e.Key]
+		if createsRecord && whole && e.Epoch != base+1 {
+			result.violation(Violation{
+				Key:   e.Key,
+				From:  s.run.Info.Length,
+				Until: s.run.Info.Length,
+				Text: fmt.Sprintf(
+					"a key without a record was granted epoch %d where the highest retired epoch was %d: %s",
+					e.Epoch, base, entryText(e)),
+			})
 		}
 		has[e.Key] = true
 	}

@@ -24,16 +24,18 @@ const (
 )
 
 // takeover checks that an application stops working when it releases or loses a lease.
-func takeover(s *subject, f *checkResult) {
+func takeover(s *subject, result *checkResult) {
 	if !s.options.Application {
-		f.Status = Skipped
-		f.note("the built-in holders write late on purpose")
+		result.Status = Skipped
+		result.note("the built-in holders write late on purpose")
 		return
 	}
-	writes, views := map[string][]history.Write{}, map[string][]history.LocalView{}
+	writes := map[string][]history.Write{}
+	views := map[string][]history.LocalView{}
 	for _, w := range s.run.Writes {
 		writes[w.Key] = append(writes[w.Key], w)
 	}
+
 	for _, v := range s.run.LocalViews {
 		views[v.Key] = append(views[v.Key], v)
 	}
@@ -42,18 +44,20 @@ func takeover(s *subject, f *checkResult) {
 	for _, key := range slices.Sorted(maps.Keys(byKey)) {
 		k := keyUse{key: key, first: byKey[key], writes: writes[key], views: views[key]}
 		slices.SortStableFunc(k.writes, func(a, b history.Write) int { return cmp.Compare(a.At, b.At) })
-		k.writesAfterRelease(f)
+		k.writesAfterRelease(result)
 		for _, g := range slices.SortedFunc(maps.Keys(k.first), held.compare) {
-			k.keepsWriting(g, f)
+			k.keepsWriting(g, result)
+			// Only a lease that was lost by a holder that kept running is evidence.
 			at := k.observed(g)
 			if at != ever && !released[grantID{key, g.epoch}] && survived(s.run, g.holder, k.first[g], at) {
-				f.Examined++
+				result.Examined++
 			}
 		}
 	}
+
 	for _, e := range s.run.Events {
 		if e.What == history.NoTakeover {
-			f.unknown("%s", e.Detail)
+			result.unknown("%s", e.Detail)
 		}
 	}
 }
@@ -77,7 +81,8 @@ func releasedGrants(run history.Run) map[grantID]bool {
 // survived reports whether a holder's process existed throughout an interval.
 func survived(run history.Run, holder string, from, until time.Duration) bool {
 	return !slices.ContainsFunc(run.Events, func(e history.NodeEvent) bool {
-		return e.Node == holder && e.What == "exited" && e.At >= from && e.At < until
+		during := e.At >= from && e.At < until
+		return e.Node == holder && e.What == "exited" && during
 	})
 }
 
@@ -117,41 +122,59 @@ func (k keyUse) observed(g held) time.Duration {
 }
 
 // writesAfterRelease finds holders that released a valid lease before their work had ended.
-func (k keyUse) writesAfterRelease(f *checkResult) {
+func (k keyUse) writesAfterRelease(result *checkResult) {
 	for _, v := range k.views {
 		if !v.Released {
 			continue
 		}
 		late := func(w history.Write) bool { return w.Holder == v.Holder && w.Token == v.Epoch && w.At > v.Until }
 		if i := slices.IndexFunc(k.writes, late); i >= 0 {
-			f.violation(Violation{Key: k.key, From: v.Until, Until: k.writes[i].At, Text: fmt.Sprintf(
-				"%q wrote with epoch %d, %v after it released it: finish the work before releasing", v.Holder, v.Epoch, brief(k.writes[i].At-v.Until))})
+			result.violation(Violation{
+				Key:   k.key,
+				From:  v.Until,
+				Until: k.writes[i].At,
+				Text: fmt.Sprintf(
+					"%q wrote with epoch %d, %v after it released it: finish the work before releasing",
+					v.Holder, v.Epoch, brief(k.writes[i].At-v.Until)),
+			})
 		}
 	}
 }
 
 // keepsWriting finds a holder that continued to write with g after a later epoch was in use.
-func (k keyUse) keepsWriting(g held, f *checkResult) {
+func (k keyUse) keepsWriting(g held, result *checkResult) {
 	over := k.superseded(g, func(string) bool { return true })
 	reacquired := k.superseded(g, func(holder string) bool { return holder == g.holder })
 	var late, rounds int
 	var last, nextRound time.Duration
 	progressed := true
 	for _, w := range k.writes {
-		progressed = progressed || w.Token > g.epoch
-		if w.At <= over || (held{w.Holder, w.Token}) != g {
+		if w.Token > g.epoch {
+			progressed = true
+		}
+		withGrant := w.Holder == g.holder && w.Token == g.epoch
+		if w.At <= over || !withGrant {
 			continue
 		}
-		late, last = late+1, w.At
+
+		late++
+		last = w.At
 		if w.At >= nextRound && (progressed || w.At > reacquired) {
-			rounds = rounds + 1
+			rounds++
 			nextRound = w.At + history.RoundInterval
 			progressed = false
 		}
 	}
+
 	if rounds > maxLateRounds {
-		f.violation(Violation{Key: k.key, From: over, Until: last, Text: fmt.Sprintf(
-			"%q kept writing with epoch %d after it was superseded (%d writes in %v): stop when the lease ends, and use the current lease's epoch",
-			g.holder, g.epoch, late, brief(last-over))})
+		result.violation(Violation{
+			Key:   k.key,
+			From:  over,
+			Until: last,
+			Text: fmt.Sprintf(
+				"%q kept writing with epoch %d after it was superseded (%d writes in %v): "+
+					"stop when the lease ends, and use the current lease's epoch",
+				g.holder, g.epoch, late, brief(last-over)),
+		})
 	}
 }

@@ -12,7 +12,8 @@ func TestEmptyRunPassesNoCheck(t *testing.T) {
 	for _, required := range []bool{false, true} {
 		for _, c := range check.Run(history.Run{}, check.Options{Application: true, RequireEvidence: required}).Checks {
 			if c.Status == check.Pass || required && c.Status != check.Unknown && c.Name != "slow" && c.Name != "sessions" || len(c.Notes) == 0 {
-				t.Errorf("RequireEvidence = %v: check = %+v, want a note and no pass (unknown if evidence is required)", required, c)
+				t.Errorf("RequireEvidence = %v: check = %+v, want a note and no pass (unknown if evidence is required)",
+					required, c)
 			}
 		}
 	}
@@ -34,7 +35,12 @@ func TestTakeover(t *testing.T) {
 	writes := func(holder string, token uint64, n int, every time.Duration) historyEdit {
 		return func(r *history.Run) {
 			for i := range n {
-				r.Writes = append(r.Writes, history.Write{Holder: holder, Key: "k", Token: token, At: 3*time.Second + time.Duration(i)*every})
+				r.Writes = append(r.Writes, history.Write{
+					Holder: holder,
+					Key:    "k",
+					Token:  token,
+					At:     3*time.Second + time.Duration(i)*every,
+				})
 			}
 		}
 	}
@@ -52,7 +58,10 @@ func TestTakeover(t *testing.T) {
 		"many writes in flight":  {all(successor, writes("a", 1, 300, ms)), check.Pass},
 		"a few very late writes": {all(successor, writes("a", 1, 5, time.Second)), check.Pass},
 		"slow resource":          {writes("a", 1, 50, time.Second), check.Unknown},
-		"keeps writing slowly":   {all(writes("b", 2, 5, 10*time.Second), writes("a", 1, 5, 10*time.Second)), check.Unknown},
+		"keeps writing slowly": {
+			all(writes("b", 2, 5, 10*time.Second), writes("a", 1, 5, 10*time.Second)),
+			check.Unknown,
+		},
 		"keeps writing batches":  {all(writes("b", 2, 50, ms), writes("a", 1, 50, ms)), check.Unknown},
 		"keeps writing":          {all(successor, writes("a", 1, 6, 100*ms)), check.Fail},
 		"reuses an epoch":        {all(reacquire, writes("a", 1, 6, 100*ms)), check.Fail},

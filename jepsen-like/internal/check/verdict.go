@@ -149,7 +149,8 @@ func (v Verdict) Headline() string {
 	if v.Data != "" && application.Status() != Unknown {
 		text = "the application " + v.Data
 	}
-	switch ofCluster := "the cluster " + cluster.result(); {
+	ofCluster := "the cluster " + cluster.result()
+	switch {
 	case len(application.Checks) == 0:
 		text = ofCluster
 	case cluster.Status() == Fail:

@@ -24,10 +24,16 @@ func editedHistories() map[string]map[string]historyEdit {
 		"local-views":  overlongViews(),
 		"linearizable": editedResponses(),
 		"fresh-reads": {
-			"misses a grant":   op(14, func(o *history.Op) { o.Record = rec("b", 2, 1605*ms, 1) }),
-			"misses a floor":   op(5, func(o *history.Op) { o.Record.ForgottenAtEpoch = 0 }),
-			"misses a renewal": op(5, func(o *history.Op) { o.Record.LeaseUntil, o.Remaining = at(1005*ms), 580*ms }),
-			"misses a release": op(14, func(o *history.Op) { o.Record.LeaseUntil, o.Remaining = at(4005*ms), 700*ms }),
+			"misses a grant": op(14, func(o *history.Op) { o.Record = rec("b", 2, 1605*ms, 1) }),
+			"misses a floor": op(5, func(o *history.Op) { o.Record.ForgottenAtEpoch = 0 }),
+			"misses a renewal": op(5, func(o *history.Op) {
+				o.Record.LeaseUntil = at(1005 * ms)
+				o.Remaining = 580 * ms
+			}),
+			"misses a release": op(14, func(o *history.Op) {
+				o.Record.LeaseUntil = at(4005 * ms)
+				o.Remaining = 700 * ms
+			}),
 		},
 		"stale-reads": editedStaleReads(),
 		"epochs":      editedEpochs(),
@@ -37,26 +43,37 @@ func editedHistories() map[string]map[string]historyEdit {
 		"history":     editedStoredHistories(),
 		"durability":  editedRecords(),
 		"digests": {
-			"one node diverges":                         func(r *history.Run) { r.Digests[1].Sum = "ab" },
-			"one node reports two digests for an index": func(r *history.Run) { r.Digests = append(r.Digests, history.Digest{Node: "n3", Index: 16, Sum: "bc"}) },
+			"one node diverges": func(r *history.Run) { r.Digests[1].Sum = "ab" },
+			"one node reports two digests for an index": func(r *history.Run) {
+				r.Digests = append(r.Digests, history.Digest{Node: "n3", Index: 16, Sum: "bc"})
+			},
 		},
 		"watch": editedWatches(),
 		"clock": editedClocks(),
 		"liveness": {
 			"a node never serves":              func(r *history.Run) { r.Recoveries[1].Served = -1 },
 			"no response shows that it served": op(14, func(o *history.Op) { o.Node = "n2" }),
-			"a node serves too late":           func(r *history.Run) { r.Recoveries[0].Served = 1700*ms + 20*time.Second + 1 },
+			"a node serves too late": func(r *history.Run) {
+				r.Recoveries[0].Served = 1700*ms + 20*time.Second + 1
+			},
 		},
 	}
 }
 
 func editedStaleReads() map[string]historyEdit {
 	cases := map[string]historyEdit{
-		"epoch of the future":         op(7, func(o *history.Op) { o.Record = rec("c", 3, 4005*ms, 1) }),
-		"epoch never granted":         op(7, func(o *history.Op) { o.Record.Epoch = 9 }),
-		"other owner":                 op(7, func(o *history.Op) { o.Record.Owner = "z" }),
-		"floor without a forget":      op(7, func(o *history.Op) { o.Call, o.Return, o.Record.ForgottenAtEpoch = 310*ms, 320*ms, 1 }),
-		"expiry without an operation": op(7, func(o *history.Op) { o.Record.LeaseUntil, o.Remaining = at(1306*ms), 1001*ms }),
+		"epoch of the future": op(7, func(o *history.Op) { o.Record = rec("c", 3, 4005*ms, 1) }),
+		"epoch never granted": op(7, func(o *history.Op) { o.Record.Epoch = 9 }),
+		"other owner":         op(7, func(o *history.Op) { o.Record.Owner = "z" }),
+		"floor without a forget": op(7, func(o *history.Op) {
+			o.Call = 310 * ms
+			o.Return = 320 * ms
+			o.Record.ForgottenAtEpoch = 1
+		}),
+		"expiry without an operation": op(7, func(o *history.Op) {
+			o.Record.LeaseUntil = at(1306 * ms)
+			o.Remaining = 1001 * ms
+		}),
 		"expiry without an event": all(op(3, func(o *history.Op) { o.Attempts = 2 }), op(7, func(o *history.Op) {
 			o.Record.LeaseUntil = at(1306 * ms)
 			o.Remaining = 1001 * ms
@@ -76,28 +93,58 @@ func editedStaleReads() map[string]historyEdit {
 func editedResponses() map[string]historyEdit {
 	return map[string]historyEdit{
 		"granted while held": op(2, func(o *history.Op) {
-			o.Outcome, o.Changed, o.Record, o.Remaining, o.Now = history.OK, true, rec("b", 2, 1025*ms, 0), time.Second, at(25*ms)
+			o.Outcome = history.OK
+			o.Changed = true
+			o.Record = rec("b", 2, 1025*ms, 0)
+			o.Remaining = time.Second
+			o.Now = at(25 * ms)
 		}),
 		"granted 1 ms early": all(without(6), op(8, func(o *history.Op) {
-			o.Call, o.Return, o.Now, o.Record.LeaseUntil = 1300*ms, 1310*ms, at(1304*ms), at(2304*ms)
+			o.Call = 1300 * ms
+			o.Return = 1310 * ms
+			o.Now = at(1304 * ms)
+			o.Record.LeaseUntil = at(2304 * ms)
 		}), without(9)),
 		"renewed a millisecond late": all(only(1, 3), op(3, func(o *history.Op) {
-			o.Call, o.Return, o.Now, o.Record.LeaseUntil = 1000*ms, 1010*ms, at(1006*ms), at(2006*ms)
+			o.Call = 1000 * ms
+			o.Return = 1010 * ms
+			o.Now = at(1006 * ms)
+			o.Record.LeaseUntil = at(2006 * ms)
 		})),
-		"grant with too much left":                op(8, func(o *history.Op) { o.Remaining += ms }),
-		"renewal that changes nothing and should": all(only(1, 3), op(3, func(o *history.Op) { o.Changed, o.Record.LeaseUntil = false, at(1005*ms) })),
-		"a floor that is gone":                    op(14, func(o *history.Op) { o.Record.ForgottenAtEpoch = 0 }),
-		"held by an older clock":                  all(only(1, 2), op(2, func(o *history.Op) { o.Remaining = 1002 * ms })),
+		"grant with too much left": op(8, func(o *history.Op) { o.Remaining += ms }),
+		"renewal that changes nothing and should": all(only(1, 3), op(3, func(o *history.Op) {
+			o.Changed = false
+			o.Record.LeaseUntil = at(1005 * ms)
+		})),
+		"a floor that is gone":   op(14, func(o *history.Op) { o.Record.ForgottenAtEpoch = 0 }),
+		"held by an older clock": all(only(1, 2), op(2, func(o *history.Op) { o.Remaining = 1002 * ms })),
 		"renewed after the next": op(9, func(o *history.Op) {
-			o.Outcome, o.Record, o.Remaining, o.Now = history.OK, rec("a", 1, 1625*ms, 1), time.Second, at(625*ms)
+			o.Outcome = history.OK
+			o.Record = rec("a", 1, 1625*ms, 1)
+			o.Remaining = time.Second
+			o.Now = at(625 * ms)
 		}),
-		"too much remains":       op(3, func(o *history.Op) { o.Remaining += ms }),
-		"too little remains":     op(4, func(o *history.Op) { o.Remaining -= 2 * ms }),
-		"grant ends too late":    op(8, func(o *history.Op) { o.Record.LeaseUntil++; o.Record.LeaseUntil = o.Record.LeaseUntil.Add(ms) }),
-		"renewal shortens":       op(3, func(o *history.Op) { o.Record.LeaseUntil = at(1004 * ms) }),
-		"a read calls it free":   op(5, func(o *history.Op) { o.Remaining = 0 }),
-		"a read calls it held":   op(14, func(o *history.Op) { o.Remaining = ms }),
-		"held after its release": add(history.Op{Client: "d", Kind: history.Acquire, Owner: "d", TTL: time.Second, RequestID: "d1", Call: 550 * ms, Return: 560 * ms, Outcome: history.Held, Record: rec("a", 1, 1305*ms, 1), Remaining: 750 * ms}),
+		"too much remains":   op(3, func(o *history.Op) { o.Remaining += ms }),
+		"too little remains": op(4, func(o *history.Op) { o.Remaining -= 2 * ms }),
+		"grant ends too late": op(8, func(o *history.Op) {
+			o.Record.LeaseUntil++
+			o.Record.LeaseUntil = o.Record.LeaseUntil.Add(ms)
+		}),
+		"renewal shortens":     op(3, func(o *history.Op) { o.Record.LeaseUntil = at(1004 * ms) }),
+		"a read calls it free": op(5, func(o *history.Op) { o.Remaining = 0 }),
+		"a read calls it held": op(14, func(o *history.Op) { o.Remaining = ms }),
+		"held after its release": add(history.Op{
+			Client:    "d",
+			Kind:      history.Acquire,
+			Owner:     "d",
+			TTL:       time.Second,
+			RequestID: "d1",
+			Call:      550 * ms,
+			Return:    560 * ms,
+			Outcome:   history.Held,
+			Record:    rec("a", 1, 1305*ms, 1),
+			Remaining: 750 * ms,
+		}),
 		"lost though it is held": op(5, func(o *history.Op) {
 			o.Kind = history.Renew
 			o.Client = "a"
@@ -109,35 +156,81 @@ func editedResponses() map[string]historyEdit {
 		}),
 		"release reports no change": op(6, func(o *history.Op) { o.Changed = false }),
 		"forget reports no change":  op(4, func(o *history.Op) { o.Changed = false }),
-		"retry granted a new epoch": op(11, func(o *history.Op) { o.Owner, o.RequestID, o.Record.Owner = "a", "a1", "a" }),
-		"retry gets another grant":  op(8, func(o *history.Op) { o.Changed = false }),
-		"retry rejected as held":    op(2, func(o *history.Op) { o.Client, o.Owner, o.RequestID = "a", "a", "a1" }),
-		"clock decreases":           op(4, func(o *history.Op) { o.Now, o.Remaining = at(304*ms), time.Second }),
-		"read of an older clock":    op(5, func(o *history.Op) { o.Now, o.Remaining = at(404*ms), 901*ms }),
-		"never granted":             op(14, func(o *history.Op) { o.Record = lease.Record{Key: "k"} }),
+		"retry granted a new epoch": op(11, func(o *history.Op) {
+			o.Owner = "a"
+			o.RequestID = "a1"
+			o.Record.Owner = "a"
+		}),
+		"retry gets another grant": op(8, func(o *history.Op) { o.Changed = false }),
+		"retry rejected as held": op(2, func(o *history.Op) {
+			o.Client = "a"
+			o.Owner = "a"
+			o.RequestID = "a1"
+		}),
+		"clock decreases": op(4, func(o *history.Op) {
+			o.Now = at(304 * ms)
+			o.Remaining = time.Second
+		}),
+		"read of an older clock": op(5, func(o *history.Op) {
+			o.Now = at(404 * ms)
+			o.Remaining = 901 * ms
+		}),
+		"never granted": op(14, func(o *history.Op) { o.Record = lease.Record{Key: "k"} }),
 	}
 }
 
 func editedEpochs() map[string]historyEdit {
 	return map[string]historyEdit{
-		"two owners of one epoch":      op(14, func(o *history.Op) { o.Record.Owner = "b" }),
-		"granted twice to one attempt": op(11, func(o *history.Op) { o.Owner, o.RequestID, o.Record.Owner, o.Record.Epoch = "b", "b1", "b", 2 }),
-		"granted twice":                op(11, func(o *history.Op) { o.Record.Epoch = 2 }),
-		"shared by two requests":       op(8, func(o *history.Op) { o.Owner, o.Changed, o.Record.Owner, o.Record.Epoch = "a", false, "a", 1 }),
-		"grant of another owner":       op(8, func(o *history.Op) { o.Record.Owner = "a" }),
-		"decreases":                    op(14, func(o *history.Op) { o.Record.Epoch = 2; o.Record.Owner = "b" }),
-		"skipped":                      all(op(11, func(o *history.Op) { o.Record.Epoch = 4 }), op(12, func(o *history.Op) { o.Record.Epoch = 4 })),
-		"skipped everywhere": all(op(11, func(o *history.Op) { o.Record.Epoch = 4 }), op(12, func(o *history.Op) { o.Epoch, o.Record.Epoch = 4, 4 }),
-			op(13, func(o *history.Op) { o.Record.Epoch = 4 }), op(14, func(o *history.Op) { o.Record.Epoch = 4 }), func(r *history.Run) {
-				r.Stored[5].Epoch, r.Stored[6].Epoch, r.Records[0].Epoch, r.LocalViews[3].Epoch, r.Writes[3].Token = 4, 4, 4, 4, 4
+		"two owners of one epoch": op(14, func(o *history.Op) { o.Record.Owner = "b" }),
+		"granted twice to one attempt": op(11, func(o *history.Op) {
+			o.Owner = "b"
+			o.RequestID = "b1"
+			o.Record.Owner = "b"
+			o.Record.Epoch = 2
+		}),
+		"granted twice": op(11, func(o *history.Op) { o.Record.Epoch = 2 }),
+		"shared by two requests": op(8, func(o *history.Op) {
+			o.Owner = "a"
+			o.Changed = false
+			o.Record.Owner = "a"
+			o.Record.Epoch = 1
+		}),
+		"grant of another owner": op(8, func(o *history.Op) { o.Record.Owner = "a" }),
+		"decreases": op(14, func(o *history.Op) {
+			o.Record.Epoch = 2
+			o.Record.Owner = "b"
+		}),
+		"skipped": all(op(11, func(o *history.Op) { o.Record.Epoch = 4 }), op(12, func(o *history.Op) {
+			o.Record.Epoch = 4
+		})),
+		"skipped everywhere": all(op(11, func(o *history.Op) { o.Record.Epoch = 4 }), op(12, func(o *history.Op) {
+			o.Epoch = 4
+			o.Record.Epoch = 4
+		}),
+			op(13, func(o *history.Op) { o.Record.Epoch = 4 }), op(14, func(o *history.Op) { o.Record.Epoch = 4 }),
+			func(r *history.Run) {
+				r.Stored[5].Epoch = 4
+				r.Stored[6].Epoch = 4
+				r.Records[0].Epoch = 4
+				r.LocalViews[3].Epoch = 4
+				r.Writes[3].Token = 4
 			}),
 		"local view without a grant": func(r *history.Run) { r.LocalViews[3].Epoch = 4 },
-		"shared by two requests without ids": all(op(1, func(o *history.Op) { o.RequestID = "" }), op(8, func(o *history.Op) {
-			o.Owner, o.Attempts, o.RequestID, o.Changed, o.Record.Owner, o.Record.Epoch = "a", 0, "", false, "a", 1
-		})),
+		"shared by two requests without ids": all(op(1, func(o *history.Op) { o.RequestID = "" }),
+			op(8, func(o *history.Op) {
+				o.Owner = "a"
+				o.Attempts = 0
+				o.RequestID = ""
+				o.Changed = false
+				o.Record.Owner = "a"
+				o.Record.Epoch = 1
+			})),
 		"two holders report one epoch":    func(r *history.Run) { r.LocalViews[1].Holder = "z" },
 		"wrong owner in the final record": func(r *history.Run) { r.Records[0].Owner = "z" },
-		"owner without acquiring":         op(14, func(o *history.Op) { o.Record.Epoch, o.Record.Owner = 4, "z" }),
+		"owner without acquiring": op(14, func(o *history.Op) {
+			o.Record.Epoch = 4
+			o.Record.Owner = "z"
+		}),
 	}
 }
 
@@ -145,10 +238,17 @@ func overlappingViews() map[string]historyEdit {
 	return map[string]historyEdit{
 		"a nanosecond": func(r *history.Run) { r.LocalViews[2].Until = 3010*ms + 1 },
 		"inside a longer one": func(r *history.Run) {
-			r.LocalViews = append(r.LocalViews, history.LocalView{Holder: "c", Key: "k", Epoch: 3, From: 700 * ms, Until: 710 * ms})
+			r.LocalViews = append(r.LocalViews, history.LocalView{
+				Holder: "c",
+				Key:    "k",
+				Epoch:  3,
+				From:   700 * ms,
+				Until:  710 * ms,
+			})
 		},
 		"in the longer of two, reported last": func(r *history.Run) {
-			r.LocalViews[0].Until, r.LocalViews[1].Until = 320*ms, 620*ms
+			r.LocalViews[0].Until = 320 * ms
+			r.LocalViews[1].Until = 620 * ms
 		},
 		"in the longer of two, reported first": func(r *history.Run) { r.LocalViews[0].Until = 620 * ms },
 		"two of one epoch":                     func(r *history.Run) { r.LocalViews[1].Holder = "z" },
@@ -183,7 +283,15 @@ func editedWrites() map[string]historyEdit {
 func editedFloors() map[string]historyEdit {
 	return map[string]historyEdit{
 		"decreases": op(14, func(o *history.Op) { o.Record.ForgottenAtEpoch = 0 }),
-		"above the epoch": all(add(history.Op{Client: "b", Kind: history.Forget, Owner: "b", Epoch: 2, Call: 350 * ms, Return: 360 * ms, Outcome: history.Unknown}),
+		"above the epoch": all(add(history.Op{
+			Client:  "b",
+			Kind:    history.Forget,
+			Owner:   "b",
+			Epoch:   2,
+			Call:    350 * ms,
+			Return:  360 * ms,
+			Outcome: history.Unknown,
+		}),
 			op(5, func(o *history.Op) { o.Record.ForgottenAtEpoch = 2 })),
 		"decreases in the final record": func(r *history.Run) { r.Records[0].ForgottenAtEpoch = 0 },
 		"never requested":               op(14, func(o *history.Op) { o.Record.ForgottenAtEpoch = 2 }),
@@ -210,38 +318,65 @@ func editedStoredHistories() map[string]historyEdit {
 		"another owner":        func(r *history.Run) { r.Stored[5].Owner = "z" },
 		"the clock decreases in an unacknowledged entry": stored(5, entry(16, lease.OpRenew, "b", 2, 604*ms)),
 		"an epoch left out by an unacknowledged entry": all(
-			add(history.Op{Client: "d", Kind: history.Acquire, Owner: "d", TTL: time.Second, RequestID: "d1", Call: 3400 * ms, Return: 3500 * ms, Outcome: history.Unknown}),
+			add(history.Op{
+				Client:    "d",
+				Kind:      history.Acquire,
+				Owner:     "d",
+				TTL:       time.Second,
+				RequestID: "d1",
+				Call:      3400 * ms,
+				Return:    3500 * ms,
+				Outcome:   history.Unknown,
+			}),
 			stored(7, entry(18, lease.OpAcquire, "d", 5, 3500*ms))),
-		"an entry without a request": func(r *history.Run) { r.Stored = append(r.Stored, entry(18, lease.OpForget, "c", 3, 3105*ms)) },
-		"duplicate entry":            func(r *history.Run) { r.Stored = append(r.Stored, r.Stored[6]) },
-		"renewed by a former owner":  func(r *history.Run) { r.Stored = append(r.Stored, entry(18, lease.OpRenew, "b", 2, 3106*ms)) },
-		"an epoch is left out":       func(r *history.Run) { r.Stored[5].Epoch, r.Stored[6].Epoch = 4, 4 },
+		"an entry without a request": func(r *history.Run) {
+			r.Stored = append(r.Stored, entry(18, lease.OpForget, "c", 3, 3105*ms))
+		},
+		"duplicate entry": func(r *history.Run) { r.Stored = append(r.Stored, r.Stored[6]) },
+		"renewed by a former owner": func(r *history.Run) {
+			r.Stored = append(r.Stored, entry(18, lease.OpRenew, "b", 2, 3106*ms))
+		},
+		"an epoch is left out": func(r *history.Run) {
+			r.Stored[5].Epoch = 4
+			r.Stored[6].Epoch = 4
+		},
 
-		"holder key: an epoch is left out":                all(heldOnly, func(r *history.Run) { r.Stored[7].Epoch = 3 }),
-		"holder key: the clock decreases":                 all(heldOnly, func(r *history.Run) { r.Stored[8].At = r.Stored[7].At - 1 }),
-		"holder key: another's in the middle":             all(heldOnly, func(r *history.Run) { r.Stored[8].Owner = "h1" }),
-		"holder key: local view of another owner's grant": all(heldOnly, func(r *history.Run) { r.Stored[7].Owner, r.Stored[8].Owner = "h3", "h3" }),
-		"holder key: local view without a grant":          all(heldOnly, func(r *history.Run) { r.Stored = r.Stored[:7] }),
-		"holder key: the first grant is missing":          all(heldOnly, func(r *history.Run) { r.Stored = append(r.Stored[:6:6], r.Stored[7:]...) }),
-		"holder key: a write that was another's":          all(heldOnly, func(r *history.Run) { r.Writes[5].Holder = "h1" }),
-		"holder key: nothing is stored":                   all(heldOnly, func(r *history.Run) { r.Stored = r.Stored[:6] }),
+		"holder key: an epoch is left out": all(heldOnly, func(r *history.Run) { r.Stored[7].Epoch = 3 }),
+		"holder key: the clock decreases": all(heldOnly, func(r *history.Run) {
+			r.Stored[8].At = r.Stored[7].At - 1
+		}),
+		"holder key: another's in the middle": all(heldOnly, func(r *history.Run) { r.Stored[8].Owner = "h1" }),
+		"holder key: local view of another owner's grant": all(heldOnly, func(r *history.Run) {
+			r.Stored[7].Owner = "h3"
+			r.Stored[8].Owner = "h3"
+		}),
+		"holder key: local view without a grant": all(heldOnly, func(r *history.Run) { r.Stored = r.Stored[:7] }),
+		"holder key: the first grant is missing": all(heldOnly, func(r *history.Run) {
+			r.Stored = append(r.Stored[:6:6], r.Stored[7:]...)
+		}),
+		"holder key: a write that was another's": all(heldOnly, func(r *history.Run) { r.Writes[5].Holder = "h1" }),
+		"holder key: nothing is stored":          all(heldOnly, func(r *history.Run) { r.Stored = r.Stored[:6] }),
 	}
 }
 
 func editedRecords() map[string]historyEdit {
 	return map[string]historyEdit{
-		"a grant is lost":               all(withoutWatchers, func(r *history.Run) { r.Records[0] = rec("b", 2, 1605*ms, 1) }),
-		"a floor is lost":               all(withoutWatchers, func(r *history.Run) { r.Records[0].ForgottenAtEpoch = 0 }),
-		"a key is lost":                 all(withoutWatchers, func(r *history.Run) { r.Records[0].Key = "other" }),
-		"duplicate key":                 func(r *history.Run) { r.Records = append(r.Records, r.Records[0]) },
-		"a holder's key is lost":        all(heldOnly, withoutWatchers, func(r *history.Run) { r.Records = r.Records[:1] }),
-		"a holder's grant is lost":      all(heldOnly, withoutWatchers, func(r *history.Run) { r.Records[1].Epoch, r.Records[1].Owner = 1, "h1" }),
+		"a grant is lost":        all(withoutWatchers, func(r *history.Run) { r.Records[0] = rec("b", 2, 1605*ms, 1) }),
+		"a floor is lost":        all(withoutWatchers, func(r *history.Run) { r.Records[0].ForgottenAtEpoch = 0 }),
+		"a key is lost":          all(withoutWatchers, func(r *history.Run) { r.Records[0].Key = "other" }),
+		"duplicate key":          func(r *history.Run) { r.Records = append(r.Records, r.Records[0]) },
+		"a holder's key is lost": all(heldOnly, withoutWatchers, func(r *history.Run) { r.Records = r.Records[:1] }),
+		"a holder's grant is lost": all(heldOnly, withoutWatchers, func(r *history.Run) {
+			r.Records[1].Epoch = 1
+			r.Records[1].Owner = "h1"
+		}),
 		"final expiry without an event": func(r *history.Run) { r.Records[0].LeaseUntil = at(3106 * ms) },
 		"an owner without an event":     func(r *history.Run) { r.Records[0].Owner = "z" },
 		"a floor without an event":      func(r *history.Run) { r.Records[0].ForgottenAtEpoch = 3 },
-		"a renewal is lost": all(withoutWatchers, without(11), without(12), without(13), without(14), func(r *history.Run) {
-			r.Records[0] = rec("b", 2, 1604*ms, 1)
-		}),
+		"a renewal is lost": all(withoutWatchers, without(11), without(12), without(13), without(14),
+			func(r *history.Run) {
+				r.Records[0] = rec("b", 2, 1604*ms, 1)
+			}),
 	}
 }
 
@@ -252,15 +387,32 @@ func editedClocks() map[string]historyEdit {
 			read{call: 3501 * ms, now: 3620 * ms}, release{call: 3400 * ms, now: 3400 * ms}),
 		"a mutation too fast beside a read": readAndRelease(
 			read{call: 3495 * ms, now: 3400 * ms}, release{call: 3400 * ms, now: 3420 * ms}),
-		"held for too long":             add(history.Op{Client: "d", Kind: history.Acquire, Owner: "d", TTL: time.Second, RequestID: "d1", Call: 2900 * ms, Return: 2910 * ms, Outcome: history.Held, Record: rec("b", 2, 1605*ms, 1), Remaining: ms}),
+		"held for too long": add(history.Op{
+			Client:    "d",
+			Kind:      history.Acquire,
+			Owner:     "d",
+			TTL:       time.Second,
+			RequestID: "d1",
+			Call:      2900 * ms,
+			Return:    2910 * ms,
+			Outcome:   history.Held,
+			Record:    rec("b", 2, 1605*ms, 1),
+			Remaining: ms,
+		}),
 		"decreases":                     op(14, func(o *history.Op) { o.Now = at(3104 * ms) }),
 		"an event too early":            func(r *history.Run) { r.Watched[6].When = 516 * ms },
 		"a local view before its grant": func(r *history.Run) { r.LocalViews[3].From = 2998 * ms },
 		"a write before its grant":      func(r *history.Run) { r.Writes[3].At = 2998 * ms },
-		"decreases after an event":      all(op(14, func(o *history.Op) { o.Call, o.Now = 3120*ms, at(3104*ms) }), without(13), without(12)),
-		"expired early":                 op(9, func(o *history.Op) { o.Remaining = 0 }),
+		"decreases after an event": all(op(14, func(o *history.Op) {
+			o.Call = 3120 * ms
+			o.Now = at(3104 * ms)
+		}), without(13), without(12)),
+		"expired early": op(9, func(o *history.Op) { o.Remaining = 0 }),
 		"lease ends early": all(without(6), without(9), op(8, func(o *history.Op) {
-			o.Call, o.Return, o.Now, o.Record.LeaseUntil = 1200*ms, 1298*ms, at(1205*ms), at(2205*ms)
+			o.Call = 1200 * ms
+			o.Return = 1298 * ms
+			o.Now = at(1205 * ms)
+			o.Record.LeaseUntil = at(2205 * ms)
 		})),
 	}
 }
@@ -304,27 +456,47 @@ func TestEachRuleReportsViolations(t *testing.T) {
 			"wrong owner in the final record":    "in the final record",
 		},
 		"floor": {
-			"decreases": "decreased", "above the epoch": "is above epoch", "never requested": "without a matching forget", "decreases in the final record": "in the final record",
+			"decreases":                     "decreased",
+			"above the epoch":               "is above epoch",
+			"never requested":               "without a matching forget",
+			"decreases in the final record": "in the final record",
 		},
 		"stale-reads": {
-			"epoch of the future": "that was granted later", "epoch never granted": "was not granted", "other owner": "with an owner other than",
-			"floor without a forget": "a floor that was never set", "expiry without an operation": "that no operation produced", "expiry without an event": "that matches no event",
-			"expired early": "0 ms remaining, but", "too much remains": "ms remaining, but",
+			"epoch of the future":         "that was granted later",
+			"epoch never granted":         "was not granted",
+			"other owner":                 "with an owner other than",
+			"floor without a forget":      "a floor that was never set",
+			"expiry without an operation": "that no operation produced",
+			"expiry without an event":     "that matches no event",
+			"expired early":               "0 ms remaining, but",
+			"too much remains":            "ms remaining, but",
 		},
 		"fencing": {
-			"duplicate sequence number": "duplicate or missing sequence number", "zero sequence number": "duplicate or missing sequence number", "a newer token is rejected": "was rejected",
-			"one holder's writes out of order": "has an earlier time than", "older after newer": "the resource accepted token", "never granted": "which was not granted",
+			"duplicate sequence number":        "duplicate or missing sequence number",
+			"zero sequence number":             "duplicate or missing sequence number",
+			"a newer token is rejected":        "was rejected",
+			"one holder's writes out of order": "has an earlier time than",
+			"older after newer":                "the resource accepted token",
+			"never granted":                    "which was not granted",
 		},
 		"clock": {
-			"a local view before its grant": "held from", "a write before its grant": "wrote at", "an event too early": "received",
-			"decreases after an event": "decreased", "lease ends early": "early",
+			"a local view before its grant": "held from",
+			"a write before its grant":      "wrote at",
+			"an event too early":            "received",
+			"decreases after an event":      "decreased",
+			"lease ends early":              "early",
 		},
 		"durability": {
-			"a grant is lost": "acknowledged, but lost", "a holder's grant is lost": "held epoch 2", "duplicate key": "duplicate final records",
-			"final expiry without an event": "has no matching event", "a renewal is lost": "acknowledged, but lost",
+			"a grant is lost":               "acknowledged, but lost",
+			"a holder's grant is lost":      "held epoch 2",
+			"duplicate key":                 "duplicate final records",
+			"final expiry without an event": "has no matching event",
+			"a renewal is lost":             "acknowledged, but lost",
 		},
 		"local-views": {
-			"after a release": "saw the lease end", "past expiry on the cluster clock": "longer than any response", "beyond any possible response": "longer than any response",
+			"after a release":                  "saw the lease end",
+			"past expiry on the cluster clock": "longer than any response",
+			"beyond any possible response":     "longer than any response",
 		},
 	} {
 		for what, text := range texts {
@@ -341,9 +513,13 @@ func TestEachRuleReportsViolations(t *testing.T) {
 // heldOnly drops the good run's last release, and adds a key that holders "h1" and "h2" acquire without
 // recorded operations.
 func heldOnly(r *history.Run) {
-	on := func(e lease.HistoryEntry) lease.HistoryEntry { e.Key = "held"; return e }
+	on := func(e lease.HistoryEntry) lease.HistoryEntry {
+		e.Key = "held"
+		return e
+	}
 	r.Ops = slices.DeleteFunc(r.Ops, func(o history.Op) bool { return o.ID == 12 || o.ID == 13 || o.ID == 14 })
-	r.Stored = append(r.Stored[:6:6], on(entry(17, lease.OpAcquire, "h1", 1, 20*ms)), on(entry(18, lease.OpAcquire, "h2", 2, 1100*ms)), on(entry(19, lease.OpRenew, "h2", 2, 1200*ms)))
+	r.Stored = append(r.Stored[:6:6], on(entry(17, lease.OpAcquire, "h1", 1, 20*ms)),
+		on(entry(18, lease.OpAcquire, "h2", 2, 1100*ms)), on(entry(19, lease.OpRenew, "h2", 2, 1200*ms)))
 	r.Records = []lease.Record{rec("c", 3, 4005*ms, 1), {Key: "held", Owner: "h2", Epoch: 2, LeaseUntil: at(2200 * ms)}}
 	r.LocalViews = append(r.LocalViews,
 		history.LocalView{Holder: "h1", Key: "held", Epoch: 1, From: 30 * ms, Until: 1000 * ms},

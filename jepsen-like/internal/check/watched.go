@@ -10,28 +10,30 @@ import (
 
 // watched checks each watcher's events for internal consistency, and compares them with the stored
 // history, the responses and the other watchers.
-func watched(s *subject, f *checkResult) {
+func watched(s *subject, result *checkResult) {
 	if len(s.run.Watched) == 0 {
 		if anyChanged(s.run.Ops) {
-			f.unknown("the run has no watchers")
+			result.unknown("the run has no watchers")
 		}
 		return
 	}
-	checkAdminResults(s, f)
-	checkBackups(s.run, f)
-	segments := gatherSegments(s, f)
+
+	checkAdminResults(s, result)
+	checkBackups(s.run, result)
+	segments := gatherSegments(s, result)
 	facts := gatherFacts(s)
-	logClock(s.run, f)
+	logClock(s.run, result)
 	for _, one := range segments {
-		f.Examined += len(one.events)
-		one.walk(s, f)
-		facts.compare(one, f)
-		one.listings(segments, f)
+		result.Examined += len(one.events)
+		one.walk(s, result)
+		facts.compare(one, result)
+		one.listings(segments, result)
 	}
+
 	for i, one := range segments {
 		for _, other := range segments[i+1:] {
 			if one.watcher != other.watcher {
-				agree(one, other, f)
+				agree(one, other, result)
 			}
 		}
 	}
@@ -40,20 +42,20 @@ func watched(s *subject, f *checkResult) {
 // segment is one watcher's listing at index from, and its events in (from, until].
 type segment struct {
 	watcher  string
-	renewals bool
+	renewals bool // the watcher requested renewal events
 	from     uint64
 	began    lease.Instant // the clock at from
 	until    uint64
 	ended    lease.Instant // the clock at until
 	listed   []history.Watched
 	events   []history.Watched
-	// floors holds the watcher's position before each event.
-	floors []uint64
+	// positions holds the watcher's position before each event.
+	positions []uint64
 }
 
 // gatherSegments groups the watch entries by watcher and listing. Missing entries make the check
 // inconclusive; a rejected resume is a violation.
-func gatherSegments(s *subject, f *checkResult) []*segment {
+func gatherSegments(s *subject, result *checkResult) []*segment {
 	byWatcher := map[string][]history.Watched{}
 	var names []string
 	for _, w := range s.run.Watched {
@@ -62,48 +64,66 @@ func gatherSegments(s *subject, f *checkResult) []*segment {
 		}
 		byWatcher[w.Watcher] = append(byWatcher[w.Watcher], w)
 	}
+
 	var last uint64
 	for _, e := range s.run.Stored {
 		last = max(last, e.Index)
 	}
 	var all []*segment
 	for _, name := range names {
-		mine, whole := segmentsOf(byWatcher[name], f)
+		mine, whole := segmentsOf(byWatcher[name], result)
 		all = append(all, mine...)
+		isBackup := slices.ContainsFunc(byWatcher[name], func(w history.Watched) bool {
+			return w.Mark == history.WatchSaved
+		})
 		switch {
 		case !whole:
-			f.unknown("entries of %s are missing", name)
-		case slices.ContainsFunc(byWatcher[name], func(w history.Watched) bool { return w.Mark == history.WatchSaved }): // a backup has no events
+			result.unknown("entries of %s are missing", name)
+		case isBackup: // it has no events, so it need not reach the end
 		case len(mine) == 0:
-			f.unknown("%s received nothing", name)
+			result.unknown("%s received nothing", name)
 		case mine[len(mine)-1].until < last:
-			f.unknown("%s reached only index %d of %d", name, mine[len(mine)-1].until, last)
+			result.unknown("%s reached only index %d of %d", name, mine[len(mine)-1].until, last)
 		}
 	}
 	return all
 }
 
 // segmentsOf splits one watcher's entries into segments. whole is false if entries are missing.
-func segmentsOf(all []history.Watched, f *checkResult) (segments []*segment, whole bool) {
-	var now *segment
+func segmentsOf(all []history.Watched, result *checkResult) (segments []*segment, whole bool) {
+	var current *segment
 	var reached uint64
 	for i, w := range all {
 		switch {
 		case w.Seq != i+1:
 			return segments, false
 		case w.Mark == history.WatchRejected:
-			f.violation(Violation{From: w.When, Until: w.When, Text: fmt.Sprintf("%s could not resume after index %d, which it had received: %s", w.Watcher, w.Index, w.Error)})
+			result.violation(Violation{
+				From:  w.When,
+				Until: w.When,
+				Text: fmt.Sprintf("%s could not resume after index %d, which it had received: %s",
+					w.Watcher, w.Index, w.Error),
+			})
 		case w.Mark == history.WatchReset || w.Mark == history.WatchSaved:
-			now, reached = &segment{watcher: w.Watcher, renewals: w.Renewals, from: w.Index, began: w.At, until: w.Index, ended: w.At}, w.Index
-			segments = append(segments, now)
-		case now == nil: // before the first listing
+			current = &segment{
+				watcher:  w.Watcher,
+				renewals: w.Renewals,
+				from:     w.Index,
+				began:    w.At,
+				until:    w.Index,
+				ended:    w.At,
+			}
+			reached = w.Index
+			segments = append(segments, current)
+		case current == nil: // before the first listing
 		case w.Mark == history.WatchListed:
-			now.listed = append(now.listed, w)
+			current.listed = append(current.listed, w)
 		case w.Mark == history.WatchEvent:
-			now.events, now.floors = append(now.events, w), append(now.floors, reached)
+			current.events = append(current.events, w)
+			current.positions = append(current.positions, reached)
 		case w.Mark == history.WatchReached:
-			now.until = w.Index
-			now.ended = w.At
+			current.until = w.Index
+			current.ended = w.At
 			reached = w.Index
 		}
 	}
@@ -111,7 +131,7 @@ func segmentsOf(all []history.Watched, f *checkResult) (segments []*segment, who
 }
 
 // agree compares two watchers' events over their common index range.
-func agree(a, b *segment, f *checkResult) {
+func agree(a, b *segment, result *checkResult) {
 	from := max(a.from, b.from)
 	until := min(a.until, b.until)
 	renewals := a.renewals && b.renewals
@@ -120,11 +140,14 @@ func agree(a, b *segment, f *checkResult) {
 	for i := range max(len(first), len(second)) {
 		switch {
 		case i >= len(first):
-			f.violation(watchViolation(second[i], "%s received %s, but %s received nothing more up to index %d", b.watcher, eventText(second[i]), a.watcher, until))
+			result.violation(watchViolation(second[i], "%s received %s, but %s received nothing more up to index %d",
+				b.watcher, eventText(second[i]), a.watcher, until))
 		case i >= len(second):
-			f.violation(watchViolation(first[i], "%s received %s, but %s received nothing more up to index %d", a.watcher, eventText(first[i]), b.watcher, until))
+			result.violation(watchViolation(first[i], "%s received %s, but %s received nothing more up to index %d",
+				a.watcher, eventText(first[i]), b.watcher, until))
 		case !sameEvent(first[i], second[i]):
-			f.violation(watchViolation(first[i], "%s received %s where %s received %s", a.watcher, eventText(first[i]), b.watcher, eventText(second[i])))
+			result.violation(watchViolation(first[i], "%s received %s where %s received %s",
+				a.watcher, eventText(first[i]), b.watcher, eventText(second[i])))
 		default:
 			continue
 		}
@@ -135,7 +158,8 @@ func agree(a, b *segment, f *checkResult) {
 // within returns the events of the entries after from and up to until.
 func (s *segment) within(from, until uint64, renewals bool) (events []history.Watched) {
 	for _, w := range s.events {
-		if w.Index > from && w.Index <= until && (renewals || w.Event != lease.Renewed.String()) {
+		wanted := renewals || w.Event != lease.Renewed.String()
+		if w.Index > from && w.Index <= until && wanted {
 			events = append(events, w)
 		}
 	}
@@ -143,8 +167,11 @@ func (s *segment) within(from, until uint64, renewals bool) (events []history.Wa
 }
 
 func sameEvent(a, b history.Watched) bool {
-	return a.Event == b.Event && a.Key == b.Key && a.Owner == b.Owner && a.Epoch == b.Epoch && a.LeaseUntil == b.LeaseUntil &&
-		a.Session == b.Session && a.Floor == b.Floor && a.Evicted == b.Evicted && a.Index == b.Index && a.At == b.At
+	sameOccurrence := a.Event == b.Event && a.Index == b.Index && a.At == b.At
+	sameGrant := a.Key == b.Key && a.Owner == b.Owner && a.Epoch == b.Epoch
+	sameExpiry := a.LeaseUntil == b.LeaseUntil && a.Session == b.Session
+	sameState := sameExpiry && a.Floor == b.Floor && a.Evicted == b.Evicted
+	return sameOccurrence && sameGrant && sameState
 }
 
 // watchViolation returns a violation at the event w.
@@ -153,5 +180,6 @@ func watchViolation(w history.Watched, format string, args ...any) Violation {
 }
 
 func eventText(w history.Watched) string {
-	return fmt.Sprintf("%s %q epoch %d of %q until %d ms (index %d, clock %d ms)", w.Event, w.Key, w.Epoch, w.Owner, w.LeaseUntil.Millis(), w.Index, w.At.Millis())
+	return fmt.Sprintf("%s %q epoch %d of %q until %d ms (index %d, clock %d ms)",
+		w.Event, w.Key, w.Epoch, w.Owner, w.LeaseUntil.Millis(), w.Index, w.At.Millis())
 }

@@ -56,7 +56,9 @@ func gatherFacts(s *subject) facts {
 	for _, e := range s.run.Stored {
 		k.stored[factOfEntry(e)]++
 		h := k.ofKey[e.Key]
-		h.subject, h.key, h.entries = s, e.Key, append(h.entries, e)
+		h.subject = s
+		h.key = e.Key
+		h.entries = append(h.entries, e)
 		k.ofKey[e.Key] = h
 	}
 	for _, op := range s.run.Ops {
@@ -69,40 +71,54 @@ func gatherFacts(s *subject) facts {
 
 // compare checks a segment against the facts. Expiries are not facts; [segment.walk] derives them
 // from the changes.
-func (k facts) compare(s *segment, f *checkResult) {
-	seen, acts := map[fact]int{}, map[fact]int{}
+func (k facts) compare(s *segment, result *checkResult) {
+	// Count the events, and find those that are not stored.
+	seen := map[fact]int{} // to compare with the stored history
+	acts := map[fact]int{} // without their indexes, to compare with the acknowledged changes
 	for _, w := range s.events {
 		if w.Event == lease.Expired.String() {
-			k.early(s, w, f)
+			k.early(s, w, result)
 			continue
 		}
 		of := factOf(w)
 		seen[of]++
 		acts[of.withoutIndex()]++
 		if seen[of] > k.stored[of] && !k.excused(w, acts[of.withoutIndex()]) {
-			f.violation(unstoredEvent(s, w))
+			result.violation(unstoredEvent(s, w))
 		}
 	}
+
+	// Each stored entry in the segment's range needs an event of its own.
 	for _, e := range k.subject.run.Stored {
 		of := factOfEntry(e)
-		if e.Index <= s.from || e.Index > s.until || e.Op == lease.OpRenew && !s.renewals {
+		inside := e.Index > s.from && e.Index <= s.until
+		filtered := e.Op == lease.OpRenew && !s.renewals
+		if !inside || filtered {
 			continue
 		}
 		seen[of]--
 		if seen[of] < 0 {
 			last := k.subject.run.Info.Length
-			f.violation(Violation{Key: e.Key, From: last, Until: last, Text: s.watcher + " missed an entry of the stored history: " + entryText(e)})
+			result.violation(Violation{
+				Key:   e.Key,
+				From:  last,
+				Until: last,
+				Text:  s.watcher + " missed an entry of the stored history: " + entryText(e),
+			})
 		}
 	}
+
+	// So does each acknowledged change.
 	for _, op := range k.subject.run.Ops {
 		inside := op.Now.Millis() > s.began.Millis() && op.Now.Millis() < s.ended.Millis()
-		if !leavesEntry(op) || !inside || op.Kind == history.Renew && !s.renewals {
+		filtered := op.Kind == history.Renew && !s.renewals
+		if !leavesEntry(op) || !inside || filtered {
 			continue
 		}
 		of := factOfOp(op)
 		acts[of]--
 		if acts[of] < 0 {
-			f.violation(opViolation(s.watcher+" missed an acknowledged change: "+model.Describe(op), op))
+			result.violation(opViolation(s.watcher+" missed an acknowledged change: "+model.Describe(op), op))
 		}
 	}
 }
@@ -122,15 +138,21 @@ func (k facts) excused(w history.Watched, n int) bool {
 	h.key = w.Key
 	of := factOf(w)
 	kind := kindOf(of.act.op)
-	possible := !kind.IsAdmin() && !k.subject.fullyRecorded(w.Key) || k.acknowledged[of.withoutIndex()] >= n ||
-		slices.ContainsFunc(k.subject.ops[w.Key], func(op history.Op) bool { return indeterminate(op) && mayBe(op, of.act) })
-	var latest, last uint64
+
+	// Some operation must be able to account for the event.
+	unrecorded := !kind.IsAdmin() && !k.subject.fullyRecorded(w.Key)
+	acknowledged := k.acknowledged[of.withoutIndex()] >= n
+	mayHaveCaused := func(op history.Op) bool { return indeterminate(op) && mayBe(op, of.act) }
+	possible := unrecorded || acknowledged || slices.ContainsFunc(k.subject.ops[w.Key], mayHaveCaused)
+
+	var latestEpoch, lastIndex uint64
 	for _, e := range h.entries {
-		latest, last = max(latest, e.Epoch), max(last, e.Index)
+		latestEpoch = max(latestEpoch, e.Epoch)
+		lastIndex = max(lastIndex, e.Index)
 	}
 	op := history.Op{Kind: kind, Now: w.At}
 	op.Record.Epoch = w.Epoch
-	return possible && (w.Index > last || h.trimmed(op, latest))
+	return possible && (w.Index > lastIndex || h.trimmed(op, latestEpoch))
 }
 
 // kindOf returns a kind of operation that does op.
@@ -144,11 +166,12 @@ func kindOf(op lease.Op) history.Kind {
 }
 
 // early reports an expiry event that precedes an acknowledged expiry time.
-func (k facts) early(s *segment, w history.Watched, f *checkResult) {
+func (k facts) early(s *segment, w history.Watched, result *checkResult) {
 	for _, op := range k.subject.ops[w.Key] {
 		grants := changed(op) && (op.Kind == history.Acquire || op.Kind == history.Renew)
 		if grants && op.Record.Epoch == w.Epoch && op.Record.LeaseUntil.Millis() > w.LeaseUntil.Millis() {
-			f.violation(opViolation(s.watcher+" received "+eventText(w)+", but a later expiry was acknowledged: "+model.Describe(op), op))
+			text := s.watcher + " received " + eventText(w) + ", but a later expiry was acknowledged: " + model.Describe(op)
+			result.violation(opViolation(text, op))
 			return
 		}
 	}

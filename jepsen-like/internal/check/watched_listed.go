@@ -9,24 +9,31 @@ import (
 )
 
 // listings compares the segment's listing with the state of other segments at that index.
-func (s *segment) listings(others []*segment, f *checkResult) {
+func (s *segment) listings(others []*segment, result *checkResult) {
 	for _, o := range others {
-		if o == s || !o.renewals || s.from < o.from || s.from > o.until {
+		coversListing := o.from <= s.from && s.from <= o.until
+		if o == s || !o.renewals || !coversListing {
 			continue
 		}
 		had := o.stateAt(s.from)
 		has := s.stateAt(s.from)
 		for _, key := range slices.Sorted(maps.Keys(had)) {
 			if w, listed := has[key]; !listed {
-				f.violation(watchViolation(had[key], "the listing of %s lacks %q at index %d, but %s had received %s", s.watcher, key, s.from, o.watcher, eventText(had[key])))
+				result.violation(watchViolation(had[key],
+					"the listing of %s lacks %q at index %d, but %s had received %s",
+					s.watcher, key, s.from, o.watcher, eventText(had[key])))
 			} else if !matchesListed(w, had[key]) {
-				f.violation(watchViolation(w, "the listing of %s has %q at index %d as epoch %d of %q until %d ms, floor %d, but %s had received %s, floor %d", s.watcher, key, s.from,
+				result.violation(watchViolation(w,
+					"the listing of %s has %q at index %d as epoch %d of %q until %d ms, floor %d, "+
+						"but %s had received %s, floor %d", s.watcher, key, s.from,
 					w.Epoch, w.Owner, w.LeaseUntil.Millis(), w.Floor, o.watcher, eventText(had[key]), had[key].Floor))
 			}
 		}
 		for _, key := range slices.Sorted(maps.Keys(has)) {
 			if _, seen := had[key]; !seen {
-				f.violation(watchViolation(has[key], "the listing of %s has %q at index %d, but %s had no record of it", s.watcher, key, s.from, o.watcher))
+				result.violation(watchViolation(has[key],
+					"the listing of %s has %q at index %d, but %s had no record of it",
+					s.watcher, key, s.from, o.watcher))
 			}
 		}
 	}
@@ -79,7 +86,12 @@ func (s *segment) retiredAt(index uint64) map[string]uint64 {
 // recordOf returns the record in w, rounded to milliseconds.
 func recordOf(w history.Watched) lease.Record {
 	return lease.Record{
-		Key: w.Key, Owner: w.Owner, Epoch: w.Epoch, LeaseUntil: lease.InstantFromMillis(w.LeaseUntil.Millis()), Session: w.Session,
-		ForgottenAtEpoch: w.Floor, Evicted: w.Evicted,
+		Key:              w.Key,
+		Owner:            w.Owner,
+		Epoch:            w.Epoch,
+		LeaseUntil:       lease.InstantFromMillis(w.LeaseUntil.Millis()),
+		Session:          w.Session,
+		ForgottenAtEpoch: w.Floor,
+		Evicted:          w.Evicted,
 	}
 }

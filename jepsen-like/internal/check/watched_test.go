@@ -15,8 +15,15 @@ import (
 func goodWatched() []history.Watched {
 	event := func(index uint64, kind lease.EventKind, r lease.Record, clock time.Duration) history.Watched {
 		return history.Watched{
-			Mark: history.WatchEvent, Event: kind.String(), Key: r.Key, Owner: r.Owner, Epoch: r.Epoch, LeaseUntil: r.LeaseUntil,
-			Floor: r.ForgottenAtEpoch, Index: index, At: at(clock * ms),
+			Mark:       history.WatchEvent,
+			Event:      kind.String(),
+			Key:        r.Key,
+			Owner:      r.Owner,
+			Epoch:      r.Epoch,
+			LeaseUntil: r.LeaseUntil,
+			Floor:      r.ForgottenAtEpoch,
+			Index:      index,
+			At:         at(clock * ms),
 		}
 	}
 	all := []history.Watched{
@@ -32,7 +39,9 @@ func goodWatched() []history.Watched {
 		event(17, lease.Released, rec("c", 3, 3105*ms, 1), 3105),
 		{Mark: history.WatchReached, Index: 18, At: at(3500 * ms)},
 	}
-	quiet := slices.DeleteFunc(slices.Clone(all), func(w history.Watched) bool { return w.Event == lease.Renewed.String() })
+	quiet := slices.DeleteFunc(slices.Clone(all), func(w history.Watched) bool {
+		return w.Event == lease.Renewed.String()
+	})
 	return append(receivedBy("w1", all), receivedBy("w2", quiet)...)
 }
 
@@ -58,7 +67,9 @@ func watch(names []string, change func([]history.Watched) []history.Watched) his
 	return func(r *history.Run) {
 		var all []history.Watched
 		for _, name := range []string{"w1", "w2"} {
-			ownEntries := slices.DeleteFunc(slices.Clone(r.Watched), func(w history.Watched) bool { return w.Watcher != name })
+			ownEntries := slices.DeleteFunc(slices.Clone(r.Watched), func(w history.Watched) bool {
+				return w.Watcher != name
+			})
 			if slices.Contains(names, name) {
 				ownEntries = change(ownEntries)
 			}
@@ -85,7 +96,11 @@ func dropped(kind lease.EventKind, epoch uint64) func([]history.Watched) []histo
 	}
 }
 
-func altered(kind lease.EventKind, epoch uint64, change func(*history.Watched)) func([]history.Watched) []history.Watched {
+func altered(
+	kind lease.EventKind,
+	epoch uint64,
+	change func(*history.Watched),
+) func([]history.Watched) []history.Watched {
 	return func(all []history.Watched) []history.Watched {
 		change(&all[eventIndex(all, kind, epoch)])
 		return all
@@ -111,29 +126,55 @@ func editedWatches() map[string]historyEdit {
 		return all
 	}
 	return map[string]historyEdit{
-		"a gap":                                 watch(oneWatcher, dropped(lease.Forgotten, 1)),
-		"a gap for all watchers":                watch(bothWatchers, dropped(lease.Forgotten, 1)),
-		"a renewal is missing":                  watch(oneWatcher, dropped(lease.Renewed, 1)),
-		"the last is missing for all watchers":  watch(bothWatchers, dropped(lease.Released, 3)),
-		"a duplicate":                           watch(oneWatcher, after(lease.Renewed, 1, history.Watched{Event: "renewed"})),
+		"a gap":                                watch(oneWatcher, dropped(lease.Forgotten, 1)),
+		"a gap for all watchers":               watch(bothWatchers, dropped(lease.Forgotten, 1)),
+		"a renewal is missing":                 watch(oneWatcher, dropped(lease.Renewed, 1)),
+		"the last is missing for all watchers": watch(bothWatchers, dropped(lease.Released, 3)),
+		"a duplicate": watch(oneWatcher,
+			after(lease.Renewed, 1, history.Watched{Event: "renewed"})),
 		"out of order":                          watch(oneWatcher, swapped),
 		"an expiry is missing":                  watch(oneWatcher, dropped(lease.Expired, 2)),
 		"an expiry is missing for all watchers": watch(bothWatchers, dropped(lease.Expired, 2)),
-		"the last expiry is missing for all watchers": all(without(11), without(12), without(13), without(14), func(r *history.Run) {
-			r.Stored, r.Records[0] = r.Stored[:5], rec("b", 2, 1605*ms, 1)
-		}, watch(bothWatchers, func(all []history.Watched) []history.Watched {
-			return slices.Delete(all, eventIndex(all, lease.Expired, 2), eventIndex(all, lease.Released, 3)+1)
+		"the last expiry is missing for all watchers": all(without(11), without(12), without(13), without(14),
+			func(r *history.Run) {
+				r.Stored = r.Stored[:5]
+				r.Records[0] = rec("b", 2, 1605*ms, 1)
+			}, watch(bothWatchers, func(all []history.Watched) []history.Watched {
+				return slices.Delete(all, eventIndex(all, lease.Expired, 2), eventIndex(all, lease.Released, 3)+1)
+			})),
+		"an expiry twice": watch(bothWatchers,
+			after(lease.Expired, 2, history.Watched{Event: "expired"})),
+		"an expiry after a release": watch(bothWatchers, after(lease.Released, 1, history.Watched{
+			Event: "expired",
+			Index: 15,
+			At:    at(605 * ms),
 		})),
-		"an expiry twice":                  watch(bothWatchers, after(lease.Expired, 2, history.Watched{Event: "expired"})),
-		"an expiry after a release":        watch(bothWatchers, after(lease.Released, 1, history.Watched{Event: "expired", Index: 15, At: at(605 * ms)})),
-		"an expiry after the last release": watch(bothWatchers, after(lease.Released, 3, history.Watched{Event: "expired", Index: 18, At: at(3200 * ms)})),
-		"an expiry too early":              watch(bothWatchers, altered(lease.Expired, 2, func(w *history.Watched) { w.Index, w.At = 15, at(1604*ms) })),
-		"another expiry":                   watch(oneWatcher, altered(lease.Expired, 2, func(w *history.Watched) { w.LeaseUntil = at(1606 * ms) })),
-		"another epoch":                    watch(oneWatcher, altered(lease.Forgotten, 1, func(w *history.Watched) { w.Epoch = 2 })),
-		"another epoch for all watchers":   watch(bothWatchers, altered(lease.Acquired, 3, func(w *history.Watched) { w.Epoch = 4 })),
-		"another owner":                    watch(bothWatchers, altered(lease.Acquired, 2, func(w *history.Watched) { w.Owner = "z" })),
-		"another index":                    watch(bothWatchers, altered(lease.Released, 3, func(w *history.Watched) { w.Index = 18 })),
-		"invented":                         watch(bothWatchers, after(lease.Acquired, 2, history.Watched{Event: "released"})),
+		"an expiry after the last release": watch(bothWatchers, after(lease.Released, 3, history.Watched{
+			Event: "expired",
+			Index: 18,
+			At:    at(3200 * ms),
+		})),
+		"an expiry too early": watch(bothWatchers, altered(lease.Expired, 2, func(w *history.Watched) {
+			w.Index = 15
+			w.At = at(1604 * ms)
+		})),
+		"another expiry": watch(oneWatcher, altered(lease.Expired, 2, func(w *history.Watched) {
+			w.LeaseUntil = at(1606 * ms)
+		})),
+		"another epoch": watch(oneWatcher, altered(lease.Forgotten, 1, func(w *history.Watched) {
+			w.Epoch = 2
+		})),
+		"another epoch for all watchers": watch(bothWatchers, altered(lease.Acquired, 3, func(w *history.Watched) {
+			w.Epoch = 4
+		})),
+		"another owner": watch(bothWatchers, altered(lease.Acquired, 2, func(w *history.Watched) {
+			w.Owner = "z"
+		})),
+		"another index": watch(bothWatchers, altered(lease.Released, 3, func(w *history.Watched) {
+			w.Index = 18
+		})),
+		"invented": watch(bothWatchers,
+			after(lease.Acquired, 2, history.Watched{Event: "released"})),
 		"a position that is rejected": watch(oneWatcher, func(all []history.Watched) []history.Watched {
 			return append(all, history.Watched{Mark: history.WatchRejected, Index: 18, Error: "of the future"})
 		}),
@@ -154,24 +195,42 @@ func watchNearMisses() map[string]historyEdit {
 			}, all[i:]...)
 		}
 	}
-	held := history.Watched{Mark: history.WatchListed, Key: "k", Owner: "b", Epoch: 2, LeaseUntil: at(1605 * ms), Floor: 1}
+	held := history.Watched{
+		Mark:       history.WatchListed,
+		Key:        "k",
+		Owner:      "b",
+		Epoch:      2,
+		LeaseUntil: at(1605 * ms),
+		Floor:      1,
+	}
 	return map[string]historyEdit{
 		"a watcher lists during the run": watch(oneWatcher, func(all []history.Watched) []history.Watched {
 			held.Watcher = "w1"
 			return listing(held)(all)
 		}),
 		"a watcher disconnects and resumes": watch(bothWatchers, func(all []history.Watched) []history.Watched {
-			return slices.Insert(all, eventIndex(all, lease.Released, 1), history.Watched{Mark: history.WatchReached, Index: 13, At: at(405 * ms)})
+			return slices.Insert(all, eventIndex(all, lease.Released, 1), history.Watched{
+				Mark:  history.WatchReached,
+				Index: 13,
+				At:    at(405 * ms),
+			})
 		}),
-		"an expiry in the millisecond in which it is found": watch(bothWatchers, altered(lease.Expired, 2, func(w *history.Watched) { w.Index, w.At = 16, at(3005*ms) })),
-		"history is trimmed, and watched":                   func(r *history.Run) { r.Stored = r.Stored[4:] },
+		"an expiry in the millisecond in which it is found": watch(bothWatchers,
+			altered(lease.Expired, 2, func(w *history.Watched) {
+				w.Index = 16
+				w.At = at(3005 * ms)
+			})),
+		"history is trimmed, and watched": func(r *history.Run) { r.Stored = r.Stored[4:] },
 	}
 }
 
 var quietWatcher = []string{"w2"}
 
 // onlyWatched removes all evidence except the watch entries.
-func onlyWatched(r *history.Run) { r.Stored, r.Ops = nil, nil }
+func onlyWatched(r *history.Run) {
+	r.Stored = nil
+	r.Ops = nil
+}
 
 // listedLate makes the first watcher start with a listing after the first renewal.
 func listedLate(listed ...history.Watched) historyEdit {
@@ -222,38 +281,104 @@ func TestWatchViolations(t *testing.T) {
 		edit historyEdit
 		text string
 	}{
-		"another event":                  {differs(lease.Expired, 2, func(w *history.Watched) { w.Event = "released" }), " where w"},
-		"another key":                    {differs(lease.Expired, 2, func(w *history.Watched) { w.Key = "l" }), " where w"},
-		"another owner":                  {differs(lease.Acquired, 2, func(w *history.Watched) { w.Owner = "z" }), " where w"},
-		"another epoch":                  {differs(lease.Acquired, 3, func(w *history.Watched) { w.Epoch = 4 }), " where w"},
-		"another expiry":                 {differs(lease.Acquired, 2, func(w *history.Watched) { w.LeaseUntil++ }), " where w"},
-		"another floor":                  {differs(lease.Acquired, 2, func(w *history.Watched) { w.Floor = 0 }), " where w"},
-		"another index":                  {differs(lease.Released, 3, func(w *history.Watched) { w.Index = 18 }), " where w"},
-		"another clock":                  {differs(lease.Released, 3, func(w *history.Watched) { w.At++ }), " where w"},
-		"second watcher misses an event": {all(onlyWatched, watch(quietWatcher, dropped(lease.Released, 3))), "w2 received nothing more up to"},
-		"first watcher misses an event":  {all(onlyWatched, watch(oneWatcher, dropped(lease.Released, 3))), "w1 received nothing more up to"},
-		"a watcher misses a renewal":     {all(watch(oneWatcher, dropped(lease.Renewed, 1)), addFullWatcher, onlyWatched), " where w"},
+		"another event": {
+			differs(lease.Expired, 2, func(w *history.Watched) { w.Event = "released" }),
+			" where w",
+		},
+		"another key": {
+			differs(lease.Expired, 2, func(w *history.Watched) { w.Key = "l" }),
+			" where w",
+		},
+		"another owner": {
+			differs(lease.Acquired, 2, func(w *history.Watched) { w.Owner = "z" }),
+			" where w",
+		},
+		"another epoch": {
+			differs(lease.Acquired, 3, func(w *history.Watched) { w.Epoch = 4 }),
+			" where w",
+		},
+		"another expiry": {
+			differs(lease.Acquired, 2, func(w *history.Watched) { w.LeaseUntil++ }),
+			" where w",
+		},
+		"another floor": {
+			differs(lease.Acquired, 2, func(w *history.Watched) { w.Floor = 0 }),
+			" where w",
+		},
+		"another index": {
+			differs(lease.Released, 3, func(w *history.Watched) { w.Index = 18 }),
+			" where w",
+		},
+		"another clock": {differs(lease.Released, 3, func(w *history.Watched) { w.At++ }), " where w"},
+		"second watcher misses an event": {
+			all(onlyWatched, watch(quietWatcher, dropped(lease.Released, 3))),
+			"w2 received nothing more up to",
+		},
+		"first watcher misses an event": {
+			all(onlyWatched, watch(oneWatcher, dropped(lease.Released, 3))),
+			"w1 received nothing more up to",
+		},
+		"a watcher misses a renewal": {
+			all(watch(oneWatcher, dropped(lease.Renewed, 1)), addFullWatcher, onlyWatched),
+			" where w",
+		},
 
-		"a position's clock":           {position(func(w *history.Watched) { w.At++ }), "inconsistent cluster clock"},
-		"a position's clock decreases": {position(func(w *history.Watched) { w.Index, w.At = 19, at(3400*ms) }), "inconsistent cluster clock"},
-		"a listing's clock":            {all(onlyWatched, func(r *history.Run) { r.Watched[1].At++ }), "inconsistent cluster clock"},
-		"an event's clock":             {differs(lease.Released, 3, func(w *history.Watched) { w.At++ }), "inconsistent cluster clock"},
-		"the stored clock":             {func(r *history.Run) { r.Stored[6].At++ }, "the stored history"},
+		"a position's clock": {position(func(w *history.Watched) { w.At++ }), "inconsistent cluster clock"},
+		"a position's clock decreases": {position(func(w *history.Watched) {
+			w.Index = 19
+			w.At = at(3400 * ms)
+		}), "inconsistent cluster clock"},
+		"a listing's clock": {all(onlyWatched, func(r *history.Run) { r.Watched[1].At++ }), "inconsistent cluster clock"},
+		"an event's clock": {
+			differs(lease.Released, 3, func(w *history.Watched) { w.At++ }),
+			"inconsistent cluster clock",
+		},
+		"the stored clock": {func(r *history.Run) { r.Stored[6].At++ }, "the stored history"},
 
-		"not listed":                   {all(listedLate(), addFullWatcher), `lacks "k" at index 12`},
-		"listed with the wrong expiry": {all(listedLate(heldWith(func(w *history.Watched) { w.LeaseUntil = at(1306 * ms) })), addFullWatcher), `has "k" at index 12`},
-		"listed with a future floor":   {all(listedLate(heldWith(func(w *history.Watched) { w.Floor = 1 })), addFullWatcher), `has "k" at index 12`},
-		"listed but never granted":     {all(listedLate(held, other), addFullWatcher), `has "l" at index 12`},
+		"not listed": {all(listedLate(), addFullWatcher), `lacks "k" at index 12`},
+		"listed with the wrong expiry": {
+			all(listedLate(heldWith(func(w *history.Watched) { w.LeaseUntil = at(1306 * ms) })), addFullWatcher),
+			`has "k" at index 12`,
+		},
+		"listed with a future floor": {
+			all(listedLate(heldWith(func(w *history.Watched) { w.Floor = 1 })), addFullWatcher),
+			`has "k" at index 12`,
+		},
+		"listed but never granted": {all(listedLate(held, other), addFullWatcher), `has "l" at index 12`},
 
-		"an expiry before the last renewal":       {watch(bothWatchers, altered(lease.Expired, 2, func(w *history.Watched) { w.LeaseUntil = at(1604 * ms) })), "a later expiry was acknowledged"},
-		"twice":                                   {duplicate(lease.Forgotten, 1, func(*history.Watched) {}), " twice"},
-		"a renewal twice":                         {duplicate(lease.Renewed, 1, func(*history.Watched) {}), "which is missing from the stored history"},
-		"out of order by index":                   {duplicate(lease.Acquired, 2, func(w *history.Watched) { w.Index = 14 }), " out of order"},
-		"out of order by clock":                   {duplicate(lease.Acquired, 2, func(w *history.Watched) { w.Index, w.At = 16, at(604*ms) }), " out of order"},
-		"two clocks of an index":                  {duplicate(lease.Acquired, 2, func(w *history.Watched) { w.At = at(606 * ms) }), " out of order"},
-		"expiry after a change in the same entry": {duplicate(lease.Acquired, 3, func(w *history.Watched) { w.Event, w.Key = "expired", "l" }), "after a change in the same entry"},
-		"expiries out of order":                   {duplicate(lease.Expired, 2, func(w *history.Watched) { w.Key, w.LeaseUntil = "l", at(1604*ms) }), "out of expiry order"},
-		"expiry in the future":                    {watch(oneWatcher, altered(lease.Expired, 2, func(w *history.Watched) { w.LeaseUntil = at(3006 * ms) })), "the expiry is in the future"},
+		"an expiry before the last renewal": {
+			watch(bothWatchers, altered(lease.Expired, 2, func(w *history.Watched) { w.LeaseUntil = at(1604 * ms) })),
+			"a later expiry was acknowledged",
+		},
+		"twice": {duplicate(lease.Forgotten, 1, func(*history.Watched) {}), " twice"},
+		"a renewal twice": {
+			duplicate(lease.Renewed, 1, func(*history.Watched) {}),
+			"which is missing from the stored history",
+		},
+		"out of order by index": {
+			duplicate(lease.Acquired, 2, func(w *history.Watched) { w.Index = 14 }),
+			" out of order",
+		},
+		"out of order by clock": {duplicate(lease.Acquired, 2, func(w *history.Watched) {
+			w.Index = 16
+			w.At = at(604 * ms)
+		}), " out of order"},
+		"two clocks of an index": {
+			duplicate(lease.Acquired, 2, func(w *history.Watched) { w.At = at(606 * ms) }),
+			" out of order",
+		},
+		"expiry after a change in the same entry": {duplicate(lease.Acquired, 3, func(w *history.Watched) {
+			w.Event = "expired"
+			w.Key = "l"
+		}), "after a change in the same entry"},
+		"expiries out of order": {duplicate(lease.Expired, 2, func(w *history.Watched) {
+			w.Key = "l"
+			w.LeaseUntil = at(1604 * ms)
+		}), "out of expiry order"},
+		"expiry in the future": {
+			watch(oneWatcher, altered(lease.Expired, 2, func(w *history.Watched) { w.LeaseUntil = at(3006 * ms) })),
+			"the expiry is in the future",
+		},
 	} {
 		run := goodRun()
 		run.LocalViews = nil
@@ -269,7 +394,13 @@ func TestWatchViolations(t *testing.T) {
 // A listing during the run matches the preceding events.
 func TestListingMatchesEvents(t *testing.T) {
 	run := goodRun()
-	listedLate(history.Watched{Mark: history.WatchListed, Key: "k", Owner: "a", Epoch: 1, LeaseUntil: at(1305 * ms)})(&run)
+	listedLate(history.Watched{
+		Mark:       history.WatchListed,
+		Key:        "k",
+		Owner:      "a",
+		Epoch:      1,
+		LeaseUntil: at(1305 * ms),
+	})(&run)
 	addFullWatcher(&run)
 	if v := check.Run(run, check.Options{}); v.Status() != check.Pass {
 		t.Error(v.Summary())

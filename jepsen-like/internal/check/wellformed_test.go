@@ -19,33 +19,54 @@ func editedLines() map[string]historyEdit {
 	cases := map[string]historyEdit{
 		"duplicate operation ID":              op(7, func(o *history.Op) { o.ID = 6 }),
 		"concurrent operations of one client": op(7, func(o *history.Op) { o.Call = 429 * ms }),
-		"an id of another key":                add(history.Op{Client: "d", Kind: history.Acquire, Owner: "c", TTL: time.Second, RequestID: "c1", Call: 3400 * ms, Return: 3500 * ms, Outcome: history.Unavailable}),
-		"local view ends before it starts":    view(func(b *history.LocalView) { b.Until = b.From }),
-		"local view with negative start":      view(func(b *history.LocalView) { b.From = -1 }),
-		"local view without an epoch":         view(func(b *history.LocalView) { b.Epoch = 0 }),
-		"local view without a holder":         view(func(b *history.LocalView) { b.Holder = "" }),
-		"fault ends before it starts":         fault(func(f *history.Fault) { f.Until = f.From - 1 }),
-		"fault with negative start":           fault(func(f *history.Fault) { f.From = -1 }),
-		"operation on an unknown node":        op(7, func(o *history.Op) { o.Node = "n4" }),
-		"digest of an unknown node":           func(r *history.Run) { r.Digests[0].Node = "n4" },
-		"recovery of an unknown node":         func(r *history.Run) { r.Recoveries[0].Node = "n4" },
-		"watch on an unknown node":            func(r *history.Run) { r.Watched[2].Node = "n4" },
-		"duplicate recovery":                  func(r *history.Run) { r.Recoveries[1].Node = "n1" },
-		"recovery before healing":             func(r *history.Run) { r.Recoveries[0].Served = r.Recoveries[0].Healed - 1 },
+		"an id of another key": add(history.Op{
+			Client:    "d",
+			Kind:      history.Acquire,
+			Owner:     "c",
+			TTL:       time.Second,
+			RequestID: "c1",
+			Call:      3400 * ms,
+			Return:    3500 * ms,
+			Outcome:   history.Unavailable,
+		}),
+		"local view ends before it starts": view(func(b *history.LocalView) { b.Until = b.From }),
+		"local view with negative start":   view(func(b *history.LocalView) { b.From = -1 }),
+		"local view without an epoch":      view(func(b *history.LocalView) { b.Epoch = 0 }),
+		"local view without a holder":      view(func(b *history.LocalView) { b.Holder = "" }),
+		"fault ends before it starts":      fault(func(f *history.Fault) { f.Until = f.From - 1 }),
+		"fault with negative start":        fault(func(f *history.Fault) { f.From = -1 }),
+		"operation on an unknown node":     op(7, func(o *history.Op) { o.Node = "n4" }),
+		"digest of an unknown node":        func(r *history.Run) { r.Digests[0].Node = "n4" },
+		"recovery of an unknown node":      func(r *history.Run) { r.Recoveries[0].Node = "n4" },
+		"watch on an unknown node":         func(r *history.Run) { r.Watched[2].Node = "n4" },
+		"duplicate recovery":               func(r *history.Run) { r.Recoveries[1].Node = "n1" },
+		"recovery before healing": func(r *history.Run) {
+			r.Recoveries[0].Served = r.Recoveries[0].Healed - 1
+		},
 		"a watcher begins twice": watchLine(2, func(w *history.Watched) {
 			*w = history.Watched{Watcher: w.Watcher, Seq: w.Seq, Renewals: true, Mark: history.WatchBegan}
 		}),
-		"a watcher never begins":        func(r *history.Run) { r.Watched = r.Watched[1:] },
-		"receive time decreases":        watchLine(3, func(w *history.Watched) { w.When = 0 }),
-		"renewals flag changes":         watchLine(3, func(w *history.Watched) { w.Renewals = false }),
-		"unknown mark":                  watchLine(3, func(w *history.Watched) { w.Mark = "heard" }),
-		"a rejection with a record":     watchLine(3, func(w *history.Watched) { w.Mark, w.Error, w.Event = history.WatchRejected, "why", "" }),
-		"listed record with a position": watchLine(3, func(w *history.Watched) { w.Mark, w.Event = history.WatchListed, "" }),
+		"a watcher never begins": func(r *history.Run) { r.Watched = r.Watched[1:] },
+		"receive time decreases": watchLine(3, func(w *history.Watched) { w.When = 0 }),
+		"renewals flag changes":  watchLine(3, func(w *history.Watched) { w.Renewals = false }),
+		"unknown mark":           watchLine(3, func(w *history.Watched) { w.Mark = "heard" }),
+		"a rejection with a record": watchLine(3, func(w *history.Watched) {
+			w.Mark = history.WatchRejected
+			w.Error = "why"
+			w.Event = ""
+		}),
+		"listed record with a position": watchLine(3, func(w *history.Watched) {
+			w.Mark = history.WatchListed
+			w.Event = ""
+		}),
 	}
-	cases["an id of another key"] = all(cases["an id of another key"], func(r *history.Run) { r.Ops[len(r.Ops)-1].Key = "other" })
+	cases["an id of another key"] = all(cases["an id of another key"], func(r *history.Run) {
+		r.Ops[len(r.Ops)-1].Key = "other"
+	})
 	for what, change := range malformed() {
 		cases["an operation with "+what] = change
 	}
+
 	for what, change := range malformedMarks() {
 		cases[what] = change
 	}
@@ -76,23 +97,35 @@ func malformed() map[string]historyEdit {
 		"a ttl to read":                  op(7, func(o *history.Op) { o.TTL = 1 }),
 		"an id to read":                  op(7, func(o *history.Op) { o.RequestID = "b9" }),
 		"a read that changes":            op(7, func(o *history.Op) { o.Changed = true }),
-		"a read that is rejected":        op(7, func(o *history.Op) { o.Outcome, o.Now = history.Lost, 0 }),
-		"a read that is exhausted":       add(history.Op{Client: "d", Kind: history.Get, Call: 1, Return: 2, Outcome: history.Exhausted}),
-		"no owner to acquire":            op(2, func(o *history.Op) { o.Owner = "" }),
-		"an epoch to acquire":            op(2, func(o *history.Op) { o.Epoch = 1 }),
-		"no ttl to acquire":              op(2, func(o *history.Op) { o.TTL = 0 }),
-		"no owner to renew":              op(10, func(o *history.Op) { o.Owner = "" }),
-		"no epoch to renew":              op(10, func(o *history.Op) { o.Epoch = 0 }),
-		"no ttl to renew":                op(10, func(o *history.Op) { o.TTL = 0 }),
-		"an id to renew":                 op(10, func(o *history.Op) { o.RequestID = "b9" }),
-		"a renewal that is held":         op(9, func(o *history.Op) { o.Outcome = history.Held }),
-		"a renewal that is exhausted":    op(10, func(o *history.Op) { o.Outcome = history.Exhausted }),
-		"no owner to release":            op(13, func(o *history.Op) { o.Owner = "" }),
-		"no epoch to release":            op(13, func(o *history.Op) { o.Epoch = 0 }),
-		"a ttl to release":               op(13, func(o *history.Op) { o.TTL = 1 }),
-		"an id to release":               op(13, func(o *history.Op) { o.RequestID = "b9" }),
-		"a release that is held":         op(13, func(o *history.Op) { o.Outcome = history.Held }),
-		"a release that is exhausted":    op(13, func(o *history.Op) { o.Outcome, o.Record = history.Exhausted, lease.Record{} }),
+		"a read that is rejected": op(7, func(o *history.Op) {
+			o.Outcome = history.Lost
+			o.Now = 0
+		}),
+		"a read that is exhausted": add(history.Op{
+			Client:  "d",
+			Kind:    history.Get,
+			Call:    1,
+			Return:  2,
+			Outcome: history.Exhausted,
+		}),
+		"no owner to acquire":         op(2, func(o *history.Op) { o.Owner = "" }),
+		"an epoch to acquire":         op(2, func(o *history.Op) { o.Epoch = 1 }),
+		"no ttl to acquire":           op(2, func(o *history.Op) { o.TTL = 0 }),
+		"no owner to renew":           op(10, func(o *history.Op) { o.Owner = "" }),
+		"no epoch to renew":           op(10, func(o *history.Op) { o.Epoch = 0 }),
+		"no ttl to renew":             op(10, func(o *history.Op) { o.TTL = 0 }),
+		"an id to renew":              op(10, func(o *history.Op) { o.RequestID = "b9" }),
+		"a renewal that is held":      op(9, func(o *history.Op) { o.Outcome = history.Held }),
+		"a renewal that is exhausted": op(10, func(o *history.Op) { o.Outcome = history.Exhausted }),
+		"no owner to release":         op(13, func(o *history.Op) { o.Owner = "" }),
+		"no epoch to release":         op(13, func(o *history.Op) { o.Epoch = 0 }),
+		"a ttl to release":            op(13, func(o *history.Op) { o.TTL = 1 }),
+		"an id to release":            op(13, func(o *history.Op) { o.RequestID = "b9" }),
+		"a release that is held":      op(13, func(o *history.Op) { o.Outcome = history.Held }),
+		"a release that is exhausted": op(13, func(o *history.Op) {
+			o.Outcome = history.Exhausted
+			o.Record = lease.Record{}
+		}),
 	}
 }
 
@@ -100,9 +133,12 @@ func malformed() map[string]historyEdit {
 func malformedMarks() map[string]historyEdit {
 	lines := map[string]int{"began": 0, "reset": 1, "event": 2, "reached": 10}
 	extraFields := map[string]func(*history.Watched){
-		"a key": func(w *history.Watched) { w.Key = "k" }, "an owner": func(w *history.Watched) { w.Owner = "a" },
-		"an epoch": func(w *history.Watched) { w.Epoch = 1 }, "an end": func(w *history.Watched) { w.LeaseUntil = 1 },
-		"a floor": func(w *history.Watched) { w.Floor = 1 }, "an event": func(w *history.Watched) { w.Event = "renewed" },
+		"a key":    func(w *history.Watched) { w.Key = "k" },
+		"an owner": func(w *history.Watched) { w.Owner = "a" },
+		"an epoch": func(w *history.Watched) { w.Epoch = 1 },
+		"an end":   func(w *history.Watched) { w.LeaseUntil = 1 },
+		"a floor":  func(w *history.Watched) { w.Floor = 1 },
+		"an event": func(w *history.Watched) { w.Event = "renewed" },
 		"an error": func(w *history.Watched) { w.Error = "why" },
 	}
 	cases := map[string]historyEdit{
@@ -121,7 +157,15 @@ func malformedMarks() map[string]historyEdit {
 			*w = history.Watched{Watcher: w.Watcher, Seq: w.Seq, Renewals: true, Index: 11, Mark: history.WatchRejected}
 		}),
 		"rejection with a clock": watchLine(2, func(w *history.Watched) {
-			*w = history.Watched{Watcher: w.Watcher, Seq: w.Seq, Renewals: true, Index: 11, At: w.At, Error: "why", Mark: history.WatchRejected}
+			*w = history.Watched{
+				Watcher:  w.Watcher,
+				Seq:      w.Seq,
+				Renewals: true,
+				Index:    11,
+				At:       w.At,
+				Error:    "why",
+				Mark:     history.WatchRejected,
+			}
 		}),
 	}
 	for mark, line := range lines {
@@ -145,13 +189,23 @@ func overlongViews() map[string]historyEdit {
 		return func(r *history.Run) { r.LocalViews[i].Until = until }
 	}
 	return map[string]historyEdit{
-		"after a release":                  until(0, 516*ms+1),
-		"after the next grant":             all(until(2, 3016*ms+1), func(r *history.Run) { r.LocalViews = r.LocalViews[:3] }),
+		"after a release": until(0, 516*ms+1),
+		"after the next grant": all(until(2, 3016*ms+1), func(r *history.Run) {
+			r.LocalViews = r.LocalViews[:3]
+		}),
 		"beyond any possible response":     all(heldAtTheEnd, until(2, 4981*ms+1)),
 		"past expiry on the cluster clock": all(heldAtTheEnd, until(2, 1711*ms+2), lateClockReading),
 		"after its end, renewed": all(heldAtTheEnd, watch(bothWatchers, func(all []history.Watched) []history.Watched {
 			return slices.Insert(all, len(all)-1, history.Watched{
-				Mark: history.WatchEvent, Event: "renewed", Key: "k", Owner: "b", Epoch: 2, LeaseUntil: at(1655 * ms), Floor: 1, Index: 15, At: at(655 * ms),
+				Mark:       history.WatchEvent,
+				Event:      "renewed",
+				Key:        "k",
+				Owner:      "b",
+				Epoch:      2,
+				LeaseUntil: at(1655 * ms),
+				Floor:      1,
+				Index:      15,
+				At:         at(655 * ms),
 			})
 		}), until(2, 1711*ms+2), lateClockReading),
 	}
@@ -160,34 +214,60 @@ func overlongViews() map[string]historyEdit {
 // heldAtTheEnd ends the good run while "b" still holds. The last clock reading is 625 ms, observed
 // at 630 ms.
 func heldAtTheEnd(r *history.Run) {
-	all(without(11), without(12), without(13), without(14), watch(bothWatchers, func(all []history.Watched) []history.Watched {
-		return append(all[:eventIndex(all, lease.Acquired, 2)+1], history.Watched{Mark: history.WatchReached, Index: 15, At: at(605 * ms)})
-	}))(r)
-	r.LocalViews, r.Writes, r.Stored, r.Records[0] = r.LocalViews[:3], r.Writes[:3], r.Stored[:5], rec("b", 2, 1605*ms, 1)
+	all(without(11), without(12), without(13), without(14),
+		watch(bothWatchers, func(all []history.Watched) []history.Watched {
+			return append(all[:eventIndex(all, lease.Acquired, 2)+1], history.Watched{
+				Mark:  history.WatchReached,
+				Index: 15,
+				At:    at(605 * ms),
+			})
+		}))(r)
+	r.LocalViews = r.LocalViews[:3]
+	r.Writes = r.Writes[:3]
+	r.Stored = r.Stored[:5]
+	r.Records[0] = rec("b", 2, 1605*ms, 1)
 }
 
 // lateClockReading adds a clock reading past the expiry of "b", observed at 1710 ms.
 func lateClockReading(r *history.Run) {
 	r.Ops = append(r.Ops, history.Op{
-		ID: 11, Client: "d", Kind: history.Acquire, Key: "other", Owner: "d", TTL: time.Second, RequestID: "d1", Attempts: 1, Call: 1700 * ms, Return: 1710 * ms,
-		Outcome: history.OK, Changed: true, Record: lease.Record{Key: "other", Owner: "d", Epoch: 1, LeaseUntil: at(2705 * ms)}, Now: at(1705 * ms), Remaining: time.Second,
+		ID:        11,
+		Client:    "d",
+		Kind:      history.Acquire,
+		Key:       "other",
+		Owner:     "d",
+		TTL:       time.Second,
+		RequestID: "d1",
+		Attempts:  1,
+		Call:      1700 * ms,
+		Return:    1710 * ms,
+		Outcome:   history.OK,
+		Changed:   true,
+		Record:    lease.Record{Key: "other", Owner: "d", Epoch: 1, LeaseUntil: at(2705 * ms)},
+		Now:       at(1705 * ms),
+		Remaining: time.Second,
 	})
 }
 
 // A local view may last as long as any response allows.
 func TestLocalViewMayLastUntilExpiry(t *testing.T) {
 	for name, edit := range map[string]historyEdit{
-		"a grant that has not ended":              heldAtTheEnd,
-		"to the last moment":                      all(heldAtTheEnd, func(r *history.Run) { r.LocalViews[2].Until = 4980 * ms }),
-		"until the clock is seen past the expiry": all(heldAtTheEnd, lateClockReading, func(r *history.Run) { r.LocalViews[2].Until = 1710 * ms }),
-		"with incomplete events": all(heldAtTheEnd, func(r *history.Run) { r.LocalViews[2].Until = 9 * time.Second }, watch(bothWatchers, func(all []history.Watched) []history.Watched {
-			i := eventIndex(all, lease.Acquired, 2)
-			return []history.Watched{
-				{Mark: history.WatchBegan},
-				{Mark: history.WatchReset, Index: 15, At: at(605 * ms)},
-				{Mark: history.WatchListed, Key: "k", Owner: "b", Epoch: 2, LeaseUntil: all[i].LeaseUntil, Floor: 1},
-			}
-		})),
+		"a grant that has not ended": heldAtTheEnd,
+		"to the last moment": all(heldAtTheEnd, func(r *history.Run) {
+			r.LocalViews[2].Until = 4980 * ms
+		}),
+		"until the clock is seen past the expiry": all(heldAtTheEnd, lateClockReading, func(r *history.Run) {
+			r.LocalViews[2].Until = 1710 * ms
+		}),
+		"with incomplete events": all(heldAtTheEnd, func(r *history.Run) { r.LocalViews[2].Until = 9 * time.Second },
+			watch(bothWatchers, func(all []history.Watched) []history.Watched {
+				i := eventIndex(all, lease.Acquired, 2)
+				return []history.Watched{
+					{Mark: history.WatchBegan},
+					{Mark: history.WatchReset, Index: 15, At: at(605 * ms)},
+					{Mark: history.WatchListed, Key: "k", Owner: "b", Epoch: 2, LeaseUntil: all[i].LeaseUntil, Floor: 1},
+				}
+			})),
 		"until the release is observed":    func(r *history.Run) { r.LocalViews[0].Until = 515 * ms },
 		"until the next grant is observed": func(r *history.Run) { r.LocalViews[2].Until = 3010 * ms },
 	} {
@@ -208,16 +288,29 @@ func TestIncompleteHistoryIsUnknown(t *testing.T) {
 		edit historyEdit
 		want check.Status
 	}{
-		"an operation is missing":                 {without(7), check.Unknown},
-		"no nodes are named":                      {func(r *history.Run) { r.Info.Nodes = nil }, check.Unknown},
-		"no nodes and no node data":               {func(r *history.Run) { r.Info.Nodes, r.Digests, r.Recoveries = nil, nil, nil }, check.Pass},
+		"an operation is missing": {without(7), check.Unknown},
+		"no nodes are named":      {func(r *history.Run) { r.Info.Nodes = nil }, check.Unknown},
+		"no nodes and no node data": {func(r *history.Run) {
+			r.Info.Nodes = nil
+			r.Digests = nil
+			r.Recoveries = nil
+		}, check.Pass},
 		"a node is missing from an earlier phase": {phase, check.Unknown},
 		"a node is missing from the last phase":   {func(r *history.Run) {}, check.Pass},
 		"the earlier phase is complete": {all(phase, func(r *history.Run) {
 			r.Recoveries = append(r.Recoveries, history.Recovery{Node: "n3", Healed: 1700 * ms, Served: -1})
 		}), check.Pass},
-		"client-generated request IDs": {all(op(1, func(o *history.Op) { o.RequestID, o.Attempts = "", 0 }), op(8, func(o *history.Op) { o.RequestID, o.Attempts, o.Key = "", 0, "l"; o.Record.Key = "l" })), check.Pass},
-		"an invalid request":           {op(10, func(o *history.Op) { o.Outcome, o.Epoch = history.Invalid, 0 }), check.Pass},
+		"client-generated request IDs": {all(op(1, func(o *history.Op) {
+			o.RequestID = ""
+			o.Attempts = 0
+		}), op(8, func(o *history.Op) {
+			o.RequestID, o.Attempts, o.Key = "", 0, "l"
+			o.Record.Key = "l"
+		})), check.Pass},
+		"an invalid request": {op(10, func(o *history.Op) {
+			o.Outcome = history.Invalid
+			o.Epoch = 0
+		}), check.Pass},
 		"a position that is rejected": {watch(oneWatcher, func(all []history.Watched) []history.Watched {
 			return append(all, history.Watched{Mark: history.WatchRejected, Index: 18, Error: "of the future"})
 		}), check.Pass},

@@ -5,36 +5,43 @@ import "github.com/leasenode/leasenode/jepsen-like/internal/history"
 // evicted applies an acknowledged eviction.
 func (r *rules) evicted(s state, in *input) (state, bool) {
 	immediate := in.op.Kind == history.EvictNow
-	switch {
-	case s.epoch == 0 || s.epoch != in.op.Epoch:
-		return s, false
-	case !in.op.Changed && (immediate || !s.evicted || in.now > in.until):
-		return s.foundOver(in)
-	case !in.op.Changed && in.now == in.until && in.remaining == 0: // expired, or about to
-		return s.ends(in.until)
-	case s.over || in.now > s.until || in.op.Changed && s.evicted && !immediate:
+	if s.epoch == 0 || s.epoch != in.op.Epoch {
 		return s, false
 	}
+
+	// An eviction changes nothing if the lease has ended, or if it is graceful and not the first.
+	repeated := s.evicted && !immediate
+	switch {
+	case !in.op.Changed && (!repeated || in.now > in.until):
+		return s.foundOver(in)
+	case !in.op.Changed && in.now == in.until && in.remaining == 0: // expired, or about to
+		return s.expiresAt(in.until)
+	case s.endedBefore(in.now), in.op.Changed && repeated:
+		return s, false
+	}
+
 	s.evicted = true
 	if immediate {
-		if in.until != in.now || in.remaining != 0 || r.lookahead && s.alive < r.evidence.aliveOf(s.epoch) {
+		if in.until != in.now || in.remaining != 0 || r.mustStayAlive(s) {
 			return s, false
 		}
-		s.from = in.now
-		s.until = in.now
+		s.minExpiry = in.now
+		s.maxExpiry = in.now
 		s.over = true
 		return s, true
 	}
-	s.from = max(s.from, in.now)
-	s, ok := s.ends(in.until)
-	left := s.from - in.now
+
+	s.minExpiry = max(s.minExpiry, in.now)
+	s, ok := s.expiresAt(in.until)
+	left := s.minExpiry - in.now
 	return s, ok && (in.remaining == left || in.remaining == max(0, left-1))
 }
 
 // foundOver applies an operation that found the lease already ended.
 func (s state) foundOver(in *input) (state, bool) {
-	s, ok := s.ends(in.until)
-	if !ok || !s.over && in.now < s.from || in.remaining != 0 {
+	s, ok := s.expiresAt(in.until)
+	stillHeld := !s.over && in.now < s.minExpiry
+	if !ok || stillHeld || in.remaining != 0 {
 		return s, false
 	}
 	s.over = true
@@ -44,7 +51,8 @@ func (s state) foundOver(in *input) (state, bool) {
 // retired applies a retirement that returned the last record.
 func (r *rules) retired(s state, in *input) (state, bool) {
 	s, ok := s.decide(in.now, 0)
-	if !ok || s.epoch == 0 || !s.shows(in.op.Record) || s.floor > 0 && in.op.Kind == history.Retire {
+	matches := s.epoch > 0 && s.shows(in.op.Record)
+	if !ok || !matches || s.floorPrevents(in) {
 		return s, false
 	}
 	s, ok = s.foundOver(in)
@@ -54,8 +62,18 @@ func (r *rules) retired(s state, in *input) (state, bool) {
 	return s.retired(), true
 }
 
+// floorPrevents reports whether the key's forgotten floor makes the store reject a retirement.
+func (s state) floorPrevents(in *input) bool {
+	return s.floor > 0 && in.op.Kind == history.Retire
+}
+
+// The following methods apply indeterminate admin operations; see [rules.possible].
+
 func (r *rules) mayEvict(s state, in *input) (state, bool) {
-	if s.epoch == 0 || s.epoch != in.op.Epoch || s.evicted || s.over || s.now > s.latestEnd() {
+	if s.epoch == 0 || s.epoch != in.op.Epoch {
+		return s, false
+	}
+	if s.evicted || s.hasEnded() {
 		return s, false
 	}
 	s.evicted = true
@@ -67,16 +85,21 @@ func (r *rules) mayEvictNow(s state, in *input) (state, bool) {
 		return s, false
 	}
 	s, ok := r.mayEnd(s)
-	s.evicted = s.evicted || ok
+	if ok {
+		s.evicted = true
+	}
 	return s, ok
 }
 
 func (r *rules) mayRetire(s state, in *input) (state, bool) {
-	if s.epoch == 0 || s.floor > 0 && in.op.Kind == history.Retire || r.lookahead && r.hasPendingResponses(s, 0) {
+	if s.epoch == 0 || s.floorPrevents(in) {
+		return s, false
+	}
+	if r.lookahead && r.hasPendingResponses(s, 0) {
 		return s, false
 	}
 	if !s.over {
-		s.now = max(s.now, s.from) // the lease must have expired
+		s.now = max(s.now, s.minExpiry) // the lease must have expired
 	}
 	return s.retired(), true
 }

@@ -68,6 +68,7 @@ func Check(key string, ops []history.Op, o Options) Result {
 	r := &rules{evidence: gather(inputs), remembered: o.RememberedGrants, bases: bases, lookahead: true}
 	r.evidence.first = max(1, r.evidence.beginning(0, bases, 0))
 	r.evidence.retires = slices.ContainsFunc(ops, func(op history.Op) bool { return op.Kind.Op() == lease.OpRetire })
+
 	result := Result{Key: key, Checked: len(inputs)}
 	operations := r.schedule(inputs, extra)
 	result.Status = porcupine.CheckOperationsTimeout(r.porcupine(), operations, o.Timeout)
@@ -79,7 +80,8 @@ func Check(key string, ops []history.Op, o Options) Result {
 		operations = r.schedule(inputs, extra)
 		result.Status = porcupine.CheckOperationsTimeout(r.porcupine(), operations, o.Timeout)
 	}
-	result.Possible = len(operations) - len(inputs) - 1
+
+	result.Possible = len(operations) - len(inputs) - 1 // without the end of the history
 	if result.Status == porcupine.Illegal {
 		result.explain(r.withoutLookahead(), operations, o.Timeout)
 	}
@@ -117,7 +119,8 @@ func prepare(ops []history.Op) (inputs []*input, extra []history.Op) {
 	return inputs, extra
 }
 
-// schedule builds porcupine's input.
+// schedule builds porcupine's input: the responses, an operation that never returns for each
+// indeterminate effect of extra, and a marker for the end of the history.
 func (r *rules) schedule(inputs []*input, extra []history.Op) []porcupine.Operation {
 	clients := map[string]int{}
 	client := func(name string) int {
@@ -131,9 +134,14 @@ func (r *rules) schedule(inputs []*input, extra []history.Op) []porcupine.Operat
 	for _, in := range inputs {
 		last = max(last, int64(in.op.Return))
 		operations = append(operations, porcupine.Operation{
-			ClientId: client(in.op.Client), Input: in, Output: in.op.Outcome, Call: int64(in.op.Call), Return: int64(in.op.Return),
+			ClientId: client(in.op.Client),
+			Input:    in,
+			Output:   in.op.Outcome,
+			Call:     int64(in.op.Call),
+			Return:   int64(in.op.Return),
 		})
 	}
+
 	for _, op := range extra {
 		for range r.evidence.worthwhile(op, mayHaveActed(op)) {
 			for skip := range r.beginnings(op) {
@@ -141,13 +149,22 @@ func (r *rules) schedule(inputs []*input, extra []history.Op) []porcupine.Operat
 				in.part = possible
 				in.skip = skip
 				operations = append(operations, porcupine.Operation{
-					ClientId: client(op.Client + " (no response)"), Input: in, Output: history.Unknown, Call: int64(op.Call), Return: math.MaxInt64,
+					ClientId: client(op.Client + " (no response)"),
+					Input:    in,
+					Output:   history.Unknown,
+					Call:     int64(op.Call),
+					Return:   math.MaxInt64,
 				})
 			}
 		}
 	}
+
 	return append(operations, porcupine.Operation{
-		ClientId: client("end of history"), Input: &input{part: endOfHistory}, Output: history.OK, Call: last + 1, Return: math.MaxInt64,
+		ClientId: client("end of history"),
+		Input:    &input{part: endOfHistory},
+		Output:   history.OK,
+		Call:     last + 1,
+		Return:   math.MaxInt64,
 	})
 }
 

@@ -43,10 +43,12 @@ func responseText(op history.Op) string {
 			shown += fmt.Sprintf(", floor %d", r.ForgottenAtEpoch)
 		}
 	}
+
 	if op.Now != 0 {
 		shown += fmt.Sprintf(", clock %d ms", op.Now.Millis())
 	}
-	if op.Outcome == history.OK && op.Kind != history.Get && op.Kind != history.GetStale && !op.Changed {
+	isRead := op.Kind == history.Get || op.Kind == history.GetStale
+	if op.Outcome == history.OK && !isRead && !op.Changed {
 		shown += ", unchanged"
 	}
 	return string(op.Outcome) + ", " + shown

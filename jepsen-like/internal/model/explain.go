@@ -30,6 +30,7 @@ func (r *Result) explain(rules *rules, operations []porcupine.Operation, timeout
 			}
 		}
 	}
+
 	placed := map[*input]bool{}
 	s := initial()
 	for _, op := range longest {
@@ -37,6 +38,7 @@ func (r *Result) explain(rules *rules, operations []porcupine.Operation, timeout
 		placed[in] = true
 		s, _ = rules.step(s, in)
 	}
+
 	r.After = s.String()
 	for _, op := range operations {
 		if in := op.Input.(*input); in.part == completed && !placed[in] {

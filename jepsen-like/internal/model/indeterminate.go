@@ -3,6 +3,7 @@ package model
 import "github.com/leasenode/leasenode/jepsen-like/internal/history"
 
 // possible applies an indeterminate operation, and returns false if it would have no effect here.
+// Such an operation has no response, so its time is unknown, and the lease's expiry becomes a range.
 // An operation that never takes effect is linearized after endOfHistory.
 func (r *rules) possible(s state, in *input) (state, bool) {
 	switch in.op.Kind {
@@ -30,41 +31,42 @@ func (r *rules) mayAcquire(s state, in *input) (state, bool) {
 	} else if in.skip > 0 {
 		return s, false // the variant without a skip covers this case
 	}
-	if !r.mayGrant(s, far) || !r.evidence.allows(epoch, in) || !in.ownID && s.remembers(in.op.Owner, in.id, r.remembered) {
+	if !r.mayGrant(s, far) || !r.evidence.allows(epoch, in) || r.isRetry(s, in) {
 		return s, false
 	}
 	if !s.over {
-		s.now = max(s.now, s.from) // the previous lease must have expired
+		s.now = max(s.now, s.minExpiry) // the previous lease must have expired
 	}
 	s = s.granted(epoch, in.op.Owner, in.id)
-	s.from = s.now + in.ttl
-	s.until = s.now + in.ttl
-	s.open = in.ttl
-	s.openBy = far
+	s.minExpiry = s.now + in.ttl
+	s.maxExpiry = s.now + in.ttl
+	s.pendingTTL = in.ttl
+	s.pendingBy = far
 	return s, true
 }
 
 func (r *rules) mayRenew(s state, in *input) (state, bool) {
 	last := s.latestEnd()
-	if !mine(s, in) || s.evicted || s.over || s.now > last {
+	if !namesCurrentGrant(s, in) || s.evicted || s.hasEnded() {
 		return s, false
 	}
-	s.from = max(s.from, s.now+in.ttl)
-	if r.lookahead && !r.evidence.endOf(s.epoch, s.from, s.alive) {
+	s.minExpiry = max(s.minExpiry, s.now+in.ttl)
+	if r.lookahead && !r.evidence.mayExpireFrom(s.epoch, s.minExpiry, s.alive) {
 		return s, false
 	}
-	if s.open >= 0 {
-		s.open, s.openBy = max(s.open, in.ttl), max(s.openBy, last)
+	if s.pendingTTL != nonePending {
+		s.pendingTTL = max(s.pendingTTL, in.ttl)
+		s.pendingBy = max(s.pendingBy, last)
 	} else {
-		s.open = in.ttl
-		s.openBy = last
+		s.pendingTTL = in.ttl
+		s.pendingBy = last
 	}
-	s.until = max(s.until, s.from)
+	s.maxExpiry = max(s.maxExpiry, s.minExpiry)
 	return s, true
 }
 
 func (r *rules) mayRelease(s state, in *input) (state, bool) {
-	if !mine(s, in) {
+	if !namesCurrentGrant(s, in) {
 		return s, false
 	}
 	return r.mayEnd(s)
@@ -73,19 +75,19 @@ func (r *rules) mayRelease(s state, in *input) (state, bool) {
 // mayEnd ends the lease at an instant that has to be inferred.
 func (r *rules) mayEnd(s state) (state, bool) {
 	last := s.latestEnd()
-	if s.over || s.now > last || r.lookahead && s.alive < r.evidence.aliveOf(s.epoch) {
+	if s.hasEnded() || r.mustStayAlive(s) {
 		return s, false
 	}
-	s.from = s.now
-	s.until = s.now
+	s.minExpiry = s.now
+	s.maxExpiry = s.now
 	s.over = true
-	s.open = 0
-	s.openBy = last
+	s.pendingTTL = 0
+	s.pendingBy = last
 	return s, true
 }
 
 func (r *rules) mayForget(s state, in *input) (state, bool) {
-	if !mine(s, in) || s.over || s.now > s.latestEnd() || s.floor == s.epoch {
+	if !namesCurrentGrant(s, in) || s.hasEnded() || s.floor == s.epoch {
 		return s, false
 	}
 	s.floor = s.epoch

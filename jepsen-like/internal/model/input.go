@@ -15,10 +15,10 @@ type input struct {
 	// ownID is set if id is a placeholder.
 	ownID bool
 
-	ttl       int64
-	now       int64
-	until     int64
-	remaining int64
+	ttl       int64 // as requested
+	now       int64 // the cluster clock in the response
+	until     int64 // the expiry in the response
+	remaining int64 // the time left in the response
 
 	// rank is, for a mutation with a known time, the number of such mutations with an earlier time.
 	rank int
@@ -38,8 +38,11 @@ const (
 
 func inputOf(op history.Op) *input {
 	in := &input{
-		op: op, id: op.RequestID,
-		ttl: op.TTL.Milliseconds(), now: op.Now.Millis(), until: op.Record.LeaseUntil.Millis(),
+		op:        op,
+		id:        op.RequestID,
+		ttl:       op.TTL.Milliseconds(),
+		now:       op.Now.Millis(),
+		until:     op.Record.LeaseUntil.Millis(),
 		remaining: millisUp(op.Remaining),
 	}
 	if op.Outcome == history.OK && op.Kind != history.Get {
@@ -66,15 +69,20 @@ func checked(op history.Op) bool {
 	}
 }
 
-// mayHaveActed returns the maximum number of op's unacknowledged effects, or -1 if unlimited.
+// unlimited is the number of effects of an operation whose client retried it internally.
+const unlimited = -1
+
+// mayHaveActed returns the maximum number of op's unacknowledged effects, or [unlimited].
 func mayHaveActed(op history.Op) int {
+	switch op.Outcome {
+	case history.Unavailable, history.Invalid, history.Exhausted, history.InUse:
+		return 0
+	}
 	switch {
 	case op.Kind == history.Get || op.Kind == history.GetStale:
 		return 0
-	case op.Outcome == history.Unavailable || op.Outcome == history.Invalid || op.Outcome == history.Exhausted || op.Outcome == history.InUse:
-		return 0
 	case op.Attempts == 0:
-		return -1
+		return unlimited
 	case checked(op):
 		return op.Attempts - 1
 	default:
@@ -89,10 +97,11 @@ func instantKnown(op history.Op) bool {
 
 // alive reports whether op observed a live lease.
 func alive(op history.Op) bool {
+	needsLiveLease := op.Kind == history.Acquire || op.Kind == history.Renew || op.Kind == history.Forget
 	switch {
 	case op.Outcome == history.Held:
 		return true
-	case op.Outcome == history.OK && (op.Kind == history.Acquire || op.Kind == history.Renew || op.Kind == history.Forget):
+	case op.Outcome == history.OK && needsLiveLease:
 		return true
 	case op.Outcome == history.OK && op.Kind == history.Evict && op.Changed:
 		return true

@@ -16,11 +16,12 @@ type state struct {
 	// least is, without a record, the epoch that the key had before it was retired.
 	least uint64
 
-	// from and until bound the end of the lease.
-	from, until int64
-	// If open is not negative, an indeterminate mutation moved the expiry to at most open after its
-	// own time. That time is before the next known time, and not after openBy.
-	open, openBy int64
+	// The lease expires between minExpiry and maxExpiry. They are equal once a response shows the expiry.
+	minExpiry, maxExpiry int64
+	// An indeterminate mutation is pending until the next response with a known time limits when it
+	// happened. It happened no later than pendingBy, and moved the expiry to at most pendingTTL after
+	// its own time. pendingTTL is nonePending if there is no such mutation.
+	pendingTTL, pendingBy int64
 	// over is set if the lease is known to have ended.
 	over bool
 	// now is a lower bound of the log's clock.
@@ -32,7 +33,8 @@ type state struct {
 	// decided counts the mutations with known times so far. shown and alive count the responses
 	// with the current epoch.
 	decided, shown, alive int
-	ended                 bool
+	// ended is set after the end of the history.
+	ended bool
 }
 
 // grant is one grant and those before it.
@@ -42,9 +44,14 @@ type grant struct {
 	before    *grant
 }
 
-const far = math.MaxInt64 / 4
+const (
+	// far is later than any time in a history, and small enough that adding to it does not overflow.
+	far = math.MaxInt64 / 4
+	// nonePending is the only negative value of state.pendingTTL.
+	nonePending = -1
+)
 
-func initial() state { return state{open: -1} }
+func initial() state { return state{pendingTTL: nonePending} }
 
 var seed = maphash.MakeSeed()
 
@@ -53,8 +60,10 @@ func (s state) hash() uint64 {
 	return maphash.Comparable(seed, s)
 }
 
+// equal compares two states. Their grants are compared by grantsHash, not by address.
 func (s state) equal(other state) bool {
-	s.grants, other.grants = nil, nil
+	s.grants = nil
+	other.grants = nil
 	return s == other
 }
 
@@ -69,18 +78,21 @@ func (s state) granted(epoch uint64, owner, id string) state {
 	s.shown = 0
 	s.alive = 0
 	s.over = false
-	s.open = -1
+	s.pendingTTL = nonePending
 	return s
 }
 
 // retired returns s without its record, and without the request ids.
 func (s state) retired() state {
-	return state{least: s.epoch, open: -1, now: s.now, decided: s.decided, ended: s.ended}
+	return state{least: s.epoch, pendingTTL: nonePending, now: s.now, decided: s.decided, ended: s.ended}
 }
 
 // isCurrent reports whether owner and id match the current grant.
 func (s state) isCurrent(owner, id string) bool {
-	return id != "" && s.grants != nil && s.grants.owner == owner && s.grants.id == id
+	if id == "" || s.grants == nil {
+		return false
+	}
+	return s.grants.owner == owner && s.grants.id == id
 }
 
 // remembers reports whether owner and id match a recent grant, including the current one. most
@@ -89,7 +101,12 @@ func (s state) remembers(owner, id string, most int) bool {
 	if id == "" {
 		return false
 	}
-	for g, n := s.grants, 1; g != nil && (most == 0 || n <= most); g, n = g.before, n+1 {
+	n := 0
+	for g := s.grants; g != nil; g = g.before {
+		n++
+		if most != 0 && n > most {
+			break
+		}
 		if g.owner == owner && g.id == id {
 			return true
 		}
@@ -99,17 +116,23 @@ func (s state) remembers(owner, id string, most int) bool {
 
 // latestEnd returns the latest instant at which the lease may end.
 func (s state) latestEnd() int64 {
-	if s.open < 0 {
-		return s.until
+	if s.pendingTTL == nonePending {
+		return s.maxExpiry
 	}
-	return max(s.until, s.openBy+s.open)
+	return max(s.maxExpiry, s.pendingBy+s.pendingTTL)
 }
+
+// hasEnded reports whether the lease has certainly ended by the log's clock.
+func (s state) hasEnded() bool { return s.over || s.now > s.latestEnd() }
+
+// endedBefore reports whether the lease has certainly ended before now. No mutation may be pending.
+func (s state) endedBefore(now int64) bool { return s.over || now > s.maxExpiry }
 
 // settle takes into account that the log's clock is at most now.
 func (s state) settle(now int64) state {
-	if s.open >= 0 {
-		s.until = max(s.until, min(now, s.openBy)+s.open)
-		s.open = -1
+	if s.pendingTTL != nonePending {
+		s.maxExpiry = max(s.maxExpiry, min(now, s.pendingBy)+s.pendingTTL)
+		s.pendingTTL = nonePending
 	}
 	return s
 }
@@ -125,13 +148,13 @@ func (s state) decide(now, slack int64) (state, bool) {
 	return s, true
 }
 
-// ends narrows the expiry to at, and returns false if that is out of range.
-func (s state) ends(at int64) (state, bool) {
-	if at < s.from || at > s.until {
+// expiresAt narrows the expiry to at, and returns false if that is out of range.
+func (s state) expiresAt(at int64) (state, bool) {
+	if at < s.minExpiry || at > s.maxExpiry {
 		return s, false
 	}
-	s.from = at
-	s.until = at
+	s.minExpiry = at
+	s.maxExpiry = at
 	return s, true
 }
 
@@ -142,13 +165,15 @@ func (s state) String() string {
 	case s.epoch == 0:
 		return "never granted"
 	}
-	end := fmt.Sprint(s.from)
-	if last := s.latestEnd(); last != s.from {
-		end = fmt.Sprintf("%d..%d", s.from, last)
+
+	end := fmt.Sprint(s.minExpiry)
+	if last := s.latestEnd(); last != s.minExpiry {
+		end = fmt.Sprintf("%d..%d", s.minExpiry, last)
 		if last >= far {
-			end = fmt.Sprintf("%d or later", s.from)
+			end = fmt.Sprintf("%d or later", s.minExpiry)
 		}
 	}
+
 	text := fmt.Sprintf("epoch %d of %q, ends at %s ms", s.epoch, s.owner, end)
 	if s.over {
 		text += " (over)"

@@ -7,7 +7,11 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// rules validates state transitions for one key.
+// rules validates state transitions for one key. Porcupine proposes an order of the operations, and
+// calls step for each. The method for an operation returns the next state, and whether a correct
+// store could have given the recorded response.
+//
+// Responses are rounded to milliseconds, so a remaining time may differ by one from the model's.
 type rules struct {
 	evidence *evidence
 	// remembered is how many grants of a key are remembered, at least.
@@ -33,8 +37,10 @@ func (r *rules) step(s state, in *input) (state, bool) {
 		}
 		return r.possible(s, in)
 	}
+
 	if instantKnown(in.op) {
 		if r.lookahead && s.decided < in.rank {
+			// A mutation with an earlier time has not been placed yet, and could not follow this one.
 			return s, false
 		}
 		s.decided++
@@ -42,6 +48,7 @@ func (r *rules) step(s state, in *input) (state, bool) {
 	if in.op.Kind.Op() == lease.OpRetire && in.op.Outcome == history.OK && in.op.Changed {
 		return r.retired(s, in)
 	}
+
 	next, ok := r.completed(s, in)
 	if !ok || !next.shows(in.op.Record) {
 		return s, false
@@ -55,9 +62,12 @@ func (r *rules) step(s state, in *input) (state, bool) {
 
 // shows reports whether r is the record, except for the end of the lease.
 func (s state) shows(r lease.Record) bool {
-	return s.epoch == r.Epoch && s.floor == r.ForgottenAtEpoch && s.owner == r.Owner && s.evicted == r.Evicted && r.Session == 0
+	sameGrant := s.epoch == r.Epoch && s.owner == r.Owner
+	sameMarks := s.floor == r.ForgottenAtEpoch && s.evicted == r.Evicted
+	return sameGrant && sameMarks && r.Session == 0
 }
 
+// completed applies an operation that has a result or a rejection.
 func (r *rules) completed(s state, in *input) (state, bool) {
 	switch in.op.Outcome {
 	case history.Held:
@@ -65,6 +75,7 @@ func (r *rules) completed(s state, in *input) (state, bool) {
 	case history.Lost:
 		return r.lost(s, in)
 	}
+
 	if in.op.Kind == history.Get {
 		return r.read(s, in)
 	}
@@ -72,6 +83,7 @@ func (r *rules) completed(s state, in *input) (state, bool) {
 	if !ok {
 		return s, false
 	}
+
 	switch in.op.Kind {
 	case history.Acquire:
 		return r.acquired(s, in)
@@ -91,22 +103,33 @@ func (r *rules) completed(s state, in *input) (state, bool) {
 // acquired applies an acquire that was granted by this attempt or a previous one.
 func (r *rules) acquired(s state, in *input) (state, bool) {
 	if !in.op.Changed {
-		if !s.isCurrent(in.op.Owner, in.id) || s.evicted || s.over || in.now > s.until {
+		if !s.isCurrent(in.op.Owner, in.id) || s.evicted || s.endedBefore(in.now) {
 			return s, false
 		}
-		s.from = max(s.from, in.now)
-		s, ok := s.ends(in.until)
-		left := s.from - in.now
+		s.minExpiry = max(s.minExpiry, in.now)
+		s, ok := s.expiresAt(in.until)
+		left := s.minExpiry - in.now
 		return s, ok && (in.remaining == min(left, in.ttl) || in.remaining == max(0, min(left-1, in.ttl)))
 	}
 	epoch := in.op.Record.Epoch
-	if !r.mayGrant(s, in.now) || !r.mayFollow(s, epoch) || !in.ownID && s.remembers(in.op.Owner, in.id, r.remembered) {
+	if !r.mayGrant(s, in.now) || !r.mayFollow(s, epoch) || r.isRetry(s, in) {
 		return s, false
 	}
 	s = s.granted(epoch, in.op.Owner, in.id)
-	s.from = in.now + in.ttl
-	s.until = in.now + in.ttl
-	return s, in.until == s.until && in.remaining == in.ttl
+	s.minExpiry = in.now + in.ttl
+	s.maxExpiry = in.now + in.ttl
+	return s, in.until == s.maxExpiry && in.remaining == in.ttl
+}
+
+// isRetry reports whether the store must recognize in's request ID as that of an earlier grant.
+func (r *rules) isRetry(s state, in *input) bool {
+	return !in.ownID && s.remembers(in.op.Owner, in.id, r.remembered)
+}
+
+// mustStayAlive reports whether the lookahead forbids ending the lease, because responses that show
+// it as live remain to be linearized.
+func (r *rules) mustStayAlive(s state) bool {
+	return r.lookahead && s.alive < r.evidence.aliveOf(s.epoch)
 }
 
 // mayGrant reports whether the next epoch can be granted at now.
@@ -114,7 +137,7 @@ func (r *rules) mayGrant(s state, now int64) bool {
 	if r.lookahead && r.hasPendingResponses(s, 0) {
 		return false
 	}
-	return s.epoch == 0 || s.over || now >= s.from
+	return s.epoch == 0 || s.over || now >= s.minExpiry
 }
 
 // hasPendingResponses reports whether more than next responses with the current epoch remain to be
@@ -132,53 +155,53 @@ func (r *rules) mayFollow(s state, epoch uint64) bool {
 	return known && epoch > s.least
 }
 
+// renewed applies an acknowledged renewal. It changes nothing if the lease already lasts longer.
 func (r *rules) renewed(s state, in *input) (state, bool) {
 	end := in.now + in.ttl
-	if !mine(s, in) || s.evicted || s.over || in.now > s.until || in.until < end || in.remaining != in.ttl {
+	renewable := namesCurrentGrant(s, in) && !s.evicted && !s.endedBefore(in.now)
+	if !renewable || in.until < end || in.remaining != in.ttl {
 		return s, false
 	}
-	s.from = max(s.from, in.now)
+	s.minExpiry = max(s.minExpiry, in.now)
 	if in.op.Changed {
-		if s.from > end || in.until != end {
+		if s.minExpiry > end || in.until != end {
 			return s, false
 		}
-		s.from = end
-		s.until = end
+		s.minExpiry = end
+		s.maxExpiry = end
 		return s, true
 	}
-	return s.ends(in.until)
+	return s.expiresAt(in.until)
 }
 
+// released applies an acknowledged release. It changes nothing if the lease has already ended.
 func (r *rules) released(s state, in *input) (state, bool) {
 	switch {
-	case !mine(s, in) || in.remaining != 0:
+	case !namesCurrentGrant(s, in) || in.remaining != 0:
 		return s, false
 	case in.op.Changed:
-		if s.over || in.now > s.until || in.until != in.now || r.lookahead && s.alive < r.evidence.aliveOf(s.epoch) {
+		if s.endedBefore(in.now) || in.until != in.now || r.mustStayAlive(s) {
 			return s, false
 		}
-		s.from = in.now
-		s.until = in.now
+		s.minExpiry = in.now
+		s.maxExpiry = in.now
 		s.over = true
 		return s, true
 	default:
-		s, ok := s.ends(in.until)
-		if !ok || !s.over && in.now < s.from {
-			return s, false
-		}
-		s.over = true
-		return s, true
+		return s.foundOver(in)
 	}
 }
 
+// forgotten applies an acknowledged forget, which raises the floor to the current epoch.
 func (r *rules) forgotten(s state, in *input) (state, bool) {
-	if !mine(s, in) || s.over || in.now > s.until || in.op.Changed != (s.floor < s.epoch) {
+	raisesFloor := s.floor < s.epoch
+	if !namesCurrentGrant(s, in) || s.endedBefore(in.now) || in.op.Changed != raisesFloor {
 		return s, false
 	}
 	s.floor = s.epoch
-	s.from = max(s.from, in.now)
-	s, ok := s.ends(in.until)
-	left := s.from - in.now
+	s.minExpiry = max(s.minExpiry, in.now)
+	s, ok := s.expiresAt(in.until)
+	left := s.minExpiry - in.now
 	return s, ok && (in.remaining == left || in.remaining == max(0, left-1))
 }
 
@@ -187,14 +210,14 @@ func (r *rules) read(s state, in *input) (state, bool) {
 	if in.now < s.now {
 		return s, false
 	}
-	s, ok := s.settle(in.now).ends(in.until)
+	s, ok := s.settle(in.now).expiresAt(in.until)
 	if !ok {
 		return s, false
 	}
 	if in.remaining == 0 {
 		return s.overBy(in.now)
 	}
-	left := s.from - in.now
+	left := s.minExpiry - in.now
 	return s, !s.over && (in.remaining == left || in.remaining == left+1)
 }
 
@@ -203,16 +226,18 @@ func (s state) overBy(now int64) (state, bool) {
 	if s.epoch == 0 {
 		return s, true
 	}
-	if now < s.from && !s.over {
+	if now < s.minExpiry && !s.over {
 		return s, false
 	}
 	s.over = true
-	s.now = max(s.now, s.from)
+	s.now = max(s.now, s.minExpiry)
 	return s, true
 }
 
+// held applies an operation that was rejected because the key is held.
 func (r *rules) held(s state, in *input) (state, bool) {
-	if s.over || s.epoch == 0 || in.remaining < 1 || !in.ownID && s.remembers(in.op.Owner, in.id, r.remembered) {
+	free := s.over || s.epoch == 0
+	if free || in.remaining < 1 || r.isRetry(s, in) {
 		return s, false
 	}
 	return s.shownAlive(in)
@@ -225,9 +250,10 @@ func (s state) shownAlive(in *input) (state, bool) {
 	if !ok {
 		return s, false
 	}
-	return s.ends(in.until)
+	return s.expiresAt(in.until)
 }
 
+// lost applies an operation that was rejected because its grant is not the live one.
 func (r *rules) lost(s state, in *input) (state, bool) {
 	if in.remaining > 0 {
 		if s.over || s.epoch == 0 || !r.lostWhileAlive(s, in) {
@@ -238,32 +264,34 @@ func (r *rules) lost(s state, in *input) (state, bool) {
 	if !r.lostWhileOver(s, in) {
 		return s, false
 	}
-	s, ok := s.settle(far).ends(in.until)
+	s, ok := s.settle(far).expiresAt(in.until)
 	if !ok {
 		return s, false
 	}
 	return s.overBy(far)
 }
 
+// lostWhileAlive reports whether the store may reject in as lost while the key's lease is live.
 func (r *rules) lostWhileAlive(s state, in *input) bool {
 	switch in.op.Kind {
 	case history.Acquire:
 		return (s.evicted || !s.isCurrent(in.op.Owner, in.id)) && s.remembers(in.op.Owner, in.id, 0)
 	case history.Renew:
-		return s.evicted || !mine(s, in)
+		return s.evicted || !namesCurrentGrant(s, in)
 	case history.Evict, history.EvictNow:
 		return s.epoch != in.op.Epoch
 	default:
-		return !mine(s, in)
+		return !namesCurrentGrant(s, in)
 	}
 }
 
+// lostWhileOver reports whether the store may reject in as lost after the key's lease has ended.
 func (r *rules) lostWhileOver(s state, in *input) bool {
 	switch in.op.Kind {
 	case history.Acquire:
 		return s.remembers(in.op.Owner, in.id, 0)
 	case history.Release:
-		return !mine(s, in)
+		return !namesCurrentGrant(s, in)
 	case history.Evict, history.EvictNow:
 		return s.epoch != in.op.Epoch
 	default:
@@ -271,6 +299,7 @@ func (r *rules) lostWhileOver(s state, in *input) bool {
 	}
 }
 
-func mine(s state, in *input) bool {
+// namesCurrentGrant reports whether in names the key's current owner and epoch.
+func namesCurrentGrant(s state, in *input) bool {
 	return s.epoch > 0 && s.epoch == in.op.Epoch && s.owner == in.op.Owner
 }

@@ -1,0 +1,84 @@
+package check
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/leasenode/leasenode/jepsen-like/internal/history"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// reportFindings reports the findings of one anomaly as a violation per key and fault.
+func reportFindings(run history.Run, found []finding, result *checkResult) {
+	slices.SortStableFunc(found, func(a, b finding) int {
+		return cmp.Or(cmp.Compare(a.read.Return, b.read.Return), a.value-b.value)
+	})
+	for len(found) > 0 {
+		first := found[0]
+		fault := faultBefore(run, found[0].read.Return)
+		v := Violation{Key: first.read.Key, From: first.witness.Call}
+		var values []string
+		var others []finding
+		for _, x := range found {
+			if x.read.Key == v.Key && faultBefore(run, x.read.Return).From == fault.From {
+				values = append(values, fmt.Sprintf(history.ValueFormat, x.value))
+				v.Until = x.read.Return
+			} else {
+				others = append(others, x)
+			}
+		}
+		found = others
+
+		when := "before any fault"
+		if fault.Kind != "" {
+			when = strings.TrimSpace("after " + fault.Kind + " " + strings.Join(fault.Targets, ", "))
+		}
+		who := fmt.Sprintf("requests through %s, then %s", first.witness.Replica, first.read.Replica)
+		if owners := ownersOf(run, Violation{Key: v.Key, From: min(v.From, fault.From), Until: v.Until}); len(owners) > 0 {
+			who = "owned by " + strings.Join(owners, ", then ")
+		}
+		v.Text = fmt.Sprintf(string(first.anomaly)+" (%s) %s; %s", countWrites(len(values)), firstFew(values), when, who)
+		result.violation(v)
+	}
+}
+
+// ownersOf returns the owners of a violation's key during its interval, as watchers saw them.
+func ownersOf(run history.Run, v Violation) []string {
+	leaseKey := run.Leases()[v.Key]
+	names := map[uint64]string{} // the owner of each epoch
+	var first uint64             // the epoch at the start of the interval
+	for _, w := range run.Watched {
+		showsGrant := w.Event == lease.Acquired.String() || w.Mark == history.WatchListed
+		if w.Key == leaseKey && w.When <= v.Until && showsGrant {
+			names[w.Epoch] = w.Owner
+			if w.When <= v.From {
+				first = max(first, w.Epoch)
+			}
+		}
+	}
+
+	var owners []string
+	for _, epoch := range slices.Sorted(maps.Keys(names)) {
+		if epoch >= first {
+			owners = append(owners, fmt.Sprintf("%s (epoch %d)", run.Replica(names[epoch]), epoch))
+		}
+	}
+	return owners
+}
+
+func countWrites(n int) string {
+	if n == 1 {
+		return "1 write"
+	}
+	return fmt.Sprintf("%d writes", n)
+}
+
+func firstFew(names []string) string {
+	if len(names) > shown {
+		return fmt.Sprintf("%s and %d more", strings.Join(names[:shown], ", "), len(names)-shown)
+	}
+	return strings.Join(names, ", ")
+}
