@@ -27,7 +27,8 @@ const (
 func (r *runner) saveBackups(ctx context.Context) {
 	random := rand.New(rand.NewPCG(r.seed, 0x6261636b757073))
 	for n := 1; sleep(ctx, upTo(random, 2*backupPause)) == nil; n++ {
-		from, requested := r.clients[random.IntN(len(r.clients))], r.cluster.Now()
+		from := r.clients[random.IntN(len(r.clients))]
+		requested := r.cluster.Now()
 		var file bytes.Buffer
 		timed, cancel := context.WithTimeout(ctx, backupTimeout)
 		err := from.Backup(timed, &file)
@@ -40,7 +41,8 @@ func (r *runner) saveBackups(ctx context.Context) {
 			records = append(records, r)
 			return nil
 		})
-		if r.passes(failedBackup, err) {
+		intact := r.passes(failedBackup, err)
+		if intact {
 			r.recordBackup(fmt.Sprintf("backup-%d", n), requested, saved, records)
 			r.passes(failedBackup, rejectsCorruption(random, file.Bytes()))
 		}
@@ -58,6 +60,7 @@ func rejectsCorruption(random *rand.Rand, file []byte) error {
 	if err != nil {
 		return err
 	}
+
 	packer, err := gzip.NewWriterLevel(nil, gzip.NoCompression)
 	if err != nil {
 		return err
@@ -72,6 +75,7 @@ func rejectsCorruption(random *rand.Rand, file []byte) error {
 		_ = packer.Close()
 		copies = append(copies, packed.Bytes())
 	}
+
 	for _, corrupt := range copies {
 		if _, err := fsm.ReadBackup(bytes.NewReader(corrupt), func(lease.Record) error { return nil }); err == nil {
 			return errors.New("a corrupt backup was accepted")

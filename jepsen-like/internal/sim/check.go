@@ -19,7 +19,13 @@ const maxDrift = 0.1
 // state.
 func Check(run history.Run) check.Verdict {
 	p := drawProfile(uint64(run.Info.Seed))
-	o := check.Options{Rate: nodeDrift, Recovery: recovery, RetainedGrants: p.historyGrants, RetainedRenewals: p.historyRenewals, Skip: map[string]string{}}
+	o := check.Options{
+		Rate:             nodeDrift,
+		Recovery:         recovery,
+		RetainedGrants:   p.historyGrants,
+		RetainedRenewals: p.historyRenewals,
+		Skip:             map[string]string{},
+	}
 	for _, fault := range run.Faults {
 		switch nemesis.Kind(fault.Kind) {
 		case nemesis.ClockFast:
@@ -28,8 +34,22 @@ func Check(run history.Run) check.Verdict {
 			o.Skip["clock"] = "the run includes clock jumps"
 		}
 	}
+
 	v := check.Run(run, o)
-	for _, c := range []struct{ name, event, guarantee string }{
+	for _, c := range eventChecks() {
+		empty := check.Check{Name: c.name, Guarantee: c.guarantee, Unit: "observations", Examined: examined(run, c.event)}
+		v.Checks = append(v.Checks, checkEvents(run, c.event, empty))
+	}
+	v.Checks = append(v.Checks, reportProgress(run))
+	return v
+}
+
+// eventCheck is a check that the simulation performs while it runs. It records each violation as an
+// event in the history, so the check fails if the history has that event.
+type eventCheck struct{ name, event, guarantee string }
+
+func eventChecks() []eventCheck {
+	return []eventCheck{
 		{"exits", exited, "A node exits only because of an injected fault."},
 		{"logs", diverged, "No two nodes write different entries under one index and term."},
 		{"committed", uncommitted, "Every state of a node results from the committed entries."},
@@ -42,7 +62,11 @@ func Check(run history.Run) check.Verdict {
 		{"catch-up", stuck, "Once faults stop, every node applies all committed entries in time."},
 		{"state", wrongState, "The records and the history of every node equal those of the model."},
 		{"session-rules", wrongSession, "A session extends exactly its attached leases, and never resumes."},
-		{"detached", silentDetach, "A session reports each key that it no longer extends, unless its holder released it."},
+		{
+			"detached",
+			silentDetach,
+			"A session reports each key that it no longer extends, unless its holder released it.",
+		},
 		{"given-up", keptKey, "A holder never extends a lease that it did not receive or has given up."},
 		{"session-identity", wrongIdentity, "Only the identity that opened a session can renew it."},
 		{"session-quota", overQuota, "No identity exceeds its quota of sessions."},
@@ -50,23 +74,23 @@ func Check(run history.Run) check.Verdict {
 		{"idle", wrongIdle, "The leader retires exactly the idle keys."},
 		{"restart", failedRestart, "Every node restarts from its files."},
 		{"backup", failedBackup, "A backup is intact and restores into a new cluster."},
-	} {
-		v.Checks = append(v.Checks, checkEvents(run, c.event, check.Check{Name: c.name, Guarantee: c.guarantee, Unit: "observations", Examined: examined(run, c.event)}))
 	}
-	v.Checks = append(v.Checks, reportProgress(run))
-	return v
 }
 
 // reportProgress reports the windows of [runner.checkProgress], and how many of them were outages.
 func reportProgress(run history.Run) check.Check {
 	c := checkEvents(run, quorumStalled, check.Check{
-		Name: "progress", Guarantee: "A healthy, connected quorum commits in time.", Unit: "windows", Examined: examined(run, quorumStalled),
+		Name:      "progress",
+		Guarantee: "A healthy, connected quorum commits in time.",
+		Unit:      "windows",
+		Examined:  examined(run, quorumStalled),
 	})
 	outages := 0
 	longest := time.Duration(0)
 	for _, e := range run.Events {
 		if waited, err := time.ParseDuration(e.Detail); err == nil && e.What == quorumWaited {
-			outages, longest = outages+1, max(longest, waited)
+			outages++
+			longest = max(longest, waited)
 		}
 	}
 	c.Notes = append(c.Notes, fmt.Sprintf("%d outages, longest %v", outages, longest))
@@ -77,7 +101,8 @@ func reportProgress(run history.Run) check.Check {
 func checkEvents(run history.Run, what string, c check.Check) check.Check {
 	c.Status = check.Pass
 	if c.Examined == 0 {
-		c.Status, c.Notes = check.Skipped, []string{"no evidence"}
+		c.Status = check.Skipped
+		c.Notes = []string{"no evidence"}
 	}
 	for _, e := range run.Events {
 		if e.What != what || what == exited && expectedExit(e.Detail) {
@@ -86,7 +111,12 @@ func checkEvents(run history.Run, what string, c check.Check) check.Check {
 		c.Status = check.Fail
 		c.Found++
 		if c.Found <= check.MaxViolations {
-			c.Violations = append(c.Violations, check.Violation{Check: c.Name, From: e.At, Until: e.At, Text: cmp.Or(e.Node, "cluster") + ": " + e.Detail})
+			c.Violations = append(c.Violations, check.Violation{
+				Check: c.Name,
+				From:  e.At,
+				Until: e.At,
+				Text:  cmp.Or(e.Node, "cluster") + ": " + e.Detail,
+			})
 		}
 	}
 	return c
@@ -125,7 +155,10 @@ const (
 // that finds its state corrupt also exits with [node.ExitStorage], so that code is not enough.
 func expectedExit(detail string) bool {
 	has := func(code int) bool { return strings.HasPrefix(detail, exitText(code)) }
-	return has(0) || has(node.ExitHung) || has(node.ExitRemoved) || has(node.ExitStorage) && strings.Contains(detail, errInjected.Error())
+	if has(node.ExitStorage) {
+		return strings.Contains(detail, errInjected.Error())
+	}
+	return has(0) || has(node.ExitHung) || has(node.ExitRemoved)
 }
 
 func exitText(code int) string { return fmt.Sprintf("exit code %d: ", code) }

@@ -69,10 +69,12 @@ type Cluster struct {
 
 var _ faults.Target = (*Cluster)(nil)
 
-// logOf returns the log store of node i.
+// logOf returns the log store of node i. Unless c.Log is set, a third of the seeds use each of the two
+// stores, and the rest alternate between them.
 func (c Config) logOf(i int) storage.LogKind {
 	kinds := storage.LogKinds()
-	switch way := c.Seed % 3; {
+	way := c.Seed % 3
+	switch {
 	case c.Log != "":
 		return c.Log
 	case way < uint64(len(kinds)):
@@ -88,20 +90,41 @@ func NewCluster(cfg Config) (*Cluster, error) {
 	if err != nil {
 		return nil, fmt.Errorf("create cluster directory: %w", err)
 	}
-	c := &Cluster{options: cfg, seed: cfg.Seed, dir: dir, logger: cfg.Logger, began: time.Now(), network: newNetwork(cfg.Seed), oracle: newLogOracle(), links: map[route]faults.LinkState{}}
+	c := &Cluster{
+		options: cfg,
+		seed:    cfg.Seed,
+		dir:     dir,
+		logger:  cfg.Logger,
+		began:   time.Now(),
+		network: newNetwork(cfg.Seed),
+		oracle:  newLogOracle(),
+		links:   map[route]faults.LinkState{},
+	}
 	c.injector.random = newRandom(cfg.Seed, "failpoints")
 	if c.logger == nil {
 		c.logger = hclog.NewNullLogger()
 	}
+
 	random := rand.New(rand.NewPCG(cfg.Seed, 0x636c6f636b))
 	var peers []node.Peer
 	for i := range cfg.Nodes {
 		peers = append(peers, node.Peer{ID: nodeName(i), Addr: peerAddr(i)})
 	}
 	for i := range cfg.Nodes {
-		m := &nodeHost{cluster: c, host: host(i), limits: limits{tuning: cfg.Tuning}, drift: drift(random, nodeDrift), config: node.Config{
-			ID: nodeName(i), PeerAddr: peerAddr(i), APIAddr: apiAddr(i), Cluster: peers, DataDir: "set at each start", LogStore: cfg.logOf(i),
-		}}
+		m := &nodeHost{
+			cluster: c,
+			host:    host(i),
+			limits:  limits{tuning: cfg.Tuning},
+			drift:   drift(random, nodeDrift),
+			config: node.Config{
+				ID:       nodeName(i),
+				PeerAddr: peerAddr(i),
+				APIAddr:  apiAddr(i),
+				Cluster:  peers,
+				DataDir:  "set at each start",
+				LogStore: cfg.logOf(i),
+			},
+		}
 		m.dir, err = os.MkdirTemp(dir, nodeName(i)+"-")
 		if err != nil {
 			return nil, errors.Join(err, os.RemoveAll(dir))
@@ -110,6 +133,7 @@ func NewCluster(cfg Config) (*Cluster, error) {
 		m.clock.wall = time.Duration(random.Int64N(int64(4*time.Hour))) - 2*time.Hour
 		c.machines = append(c.machines, m)
 	}
+
 	for i := range cfg.Holders {
 		c.holders = append(c.holders, newReplica(c, i, drift(random, holderDrift)))
 	}
@@ -122,6 +146,7 @@ const (
 	holderDrift = 0.05
 )
 
+// drift draws a clock's drift between -most and most.
 func drift(random *rand.Rand, most float64) float64 { return (2*random.Float64() - 1) * most }
 
 func nodeName(i int) string { return fmt.Sprintf("n%d", i+1) }
@@ -197,6 +222,7 @@ func (c *Cluster) killAll(why string) {
 	}
 }
 
+// fail records an error of the simulator. The caller must hold c.mu.
 func (c *Cluster) fail(err error) { c.failure = errors.Join(c.failure, err) }
 
 // dialFrom returns a dialer for connections from h.

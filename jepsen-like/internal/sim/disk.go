@@ -39,6 +39,8 @@ var errInjected = errors.New("injected fault")
 
 func (m *driveBackend) Write(c storage.LogChange) error {
 	m.proc.drive.hang()
+
+	// Choose the two failpoints that apply to this kind of write.
 	powerLoss, failure := powerLossInWrite, writeENOSPC
 	switch {
 	case m.appending.delayed:
@@ -46,6 +48,7 @@ func (m *driveBackend) Write(c storage.LogChange) error {
 	case c.Delete != (storage.Range{}):
 		failure = deleteENOSPC
 	}
+
 	m.proc.mayLosePower(powerLoss)
 	if _, fires := m.proc.fires(failure); fires {
 		return fmt.Errorf("%w: %w", errInjected, syscall.ENOSPC)
@@ -58,7 +61,8 @@ func (m *driveBackend) Write(c storage.LogChange) error {
 	})
 }
 
-// drive is the disk of one process of a node.
+// drive is the disk of one process of a node. The files are real; the drive adds simulated delays and
+// faults to their writes.
 type drive struct {
 	// fail kills the process after a failed write.
 	fail func()
@@ -84,7 +88,12 @@ const (
 )
 
 func newDrive(seed uint64, state faults.DiskState) *drive {
-	return &drive{random: rand.New(rand.NewPCG(seed, 0x6469736b)), state: state, changed: make(chan struct{}), turn: make(chan struct{}, 1)}
+	return &drive{
+		random:  rand.New(rand.NewPCG(seed, 0x6469736b)),
+		state:   state,
+		changed: make(chan struct{}),
+		turn:    make(chan struct{}, 1),
+	}
 }
 
 func (d *drive) set(state faults.DiskState) {
@@ -195,9 +204,9 @@ func (d *drive) free(string) (uint64, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if (d.state == faults.DiskFull || time.Now().Before(d.fullUntil)) && !d.ended {
-		return 3 << 20, nil
+		return freeWhenFull, nil
 	}
-	return 14 << 20, nil
+	return freeWhenHealthy, nil
 }
 
 // fillFor makes the disk full for that long.
@@ -207,8 +216,12 @@ func (d *drive) fillFor(length time.Duration) {
 	d.fullUntil = time.Now().Add(length)
 }
 
-// reserve lies between the two values of [drive.free].
-const reserve = 4 << 20
+// The free space of a drive, in bytes. A node considers its disk full below reserve.
+const (
+	freeWhenFull    = 3 << 20
+	reserve         = 4 << 20
+	freeWhenHealthy = 14 << 20
+)
 
 // copyTo copies the durable files to the directory of the node's next process. It omits the state
 // file, which is a cache.
@@ -219,6 +232,7 @@ func (d *drive) copyTo(from, to string) error {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) { // not created yet
 		return err
 	}
+
 	for _, name := range append(files, peer.IdentityFile) {
 		if err := copyFile(filepath.Join(from, name), filepath.Join(to, name)); err != nil {
 			return err

@@ -25,7 +25,8 @@ func (h *syncHistory) addEntries(entries []*raft.Log) {
 		h.entries = map[logPosition]bool{}
 	}
 	for _, e := range entries {
-		h.entries[logPosition{e.Index, e.Term}], h.last = true, e.Index
+		h.entries[logPosition{e.Index, e.Term}] = true
+		h.last = e.Index
 	}
 }
 
@@ -50,8 +51,12 @@ func (h *syncHistory) lastIndex() uint64 {
 // checkLeaderWrite checks that nothing has overtaken a leader's write of the entries from first on. The
 // write has just ended, and the node does not know yet.
 func (proc *process) checkLeaderWrite(first logPosition) {
-	m, c, b := proc.machine, proc.machine.cluster, proc.backend.Load()
-	replicated := slices.ContainsFunc(c.machines, func(other *nodeHost) bool { return other != m && other.synced.has(first) })
+	m := proc.machine
+	c := proc.machine.cluster
+	b := proc.backend.Load()
+	replicated := slices.ContainsFunc(c.machines, func(other *nodeHost) bool {
+		return other != m && other.synced.has(first)
+	})
 	if b == nil || !replicated && c.Nodes() > 1 {
 		return
 	}
@@ -69,7 +74,8 @@ func (proc *process) checkLeaderWrite(first logPosition) {
 func (proc *process) checkCommitIndex(request *raft.AppendEntriesRequest) {
 	m, commit := proc.machine, request.LeaderCommitIndex
 	if last := m.synced.lastIndex(); commit > 0 && proc.ctx.Err() == nil {
-		m.cluster.expect(earlyCommit, commit <= last, "%s sent commit index %d, but has synced only %d", m.config.ID, commit, last)
+		m.cluster.expect(earlyCommit, commit <= last, "%s sent commit index %d, but has synced only %d",
+			m.config.ID, commit, last)
 	}
 }
 

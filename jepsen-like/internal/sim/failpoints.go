@@ -51,18 +51,34 @@ const (
 	failAfterSend      failpoint = "fail-after-send"
 )
 
-// drawFailpoints enables a random subset. The rarer an operation, the more likely it fails.
+// drawFailpoints returns a random subset of the failpoints, each with the probability that it hits
+// an operation. The rarer an operation, the more likely it fails.
 func drawFailpoints(random *rand.Rand) map[failpoint]float64 {
 	enabled := map[failpoint]float64{
-		fullAtAppend: 0.001, fullAtConfiguration: 0.2, fullAtTruncation: 0.7, fullAtLogCompaction: 0.05, fullAtVote: 0.05,
-		fullAtSnapshot: 0.05, fullInSnapshot: 0.05, writeENOSPC: 0.0005, deleteENOSPC: 0.03,
-		loseAppendResponse: 0.02, loseSnapshotResponse: 0.3, loseResponseAfterSnapshot: 0.7, loseVoteResponse: 0.2,
-		pauseTransfer: 0.3, stallTransfer: 0.4, pauseSnapshot: 0.2,
+		fullAtAppend:              0.001,
+		fullAtConfiguration:       0.2,
+		fullAtTruncation:          0.7,
+		fullAtLogCompaction:       0.05,
+		fullAtVote:                0.05,
+		fullAtSnapshot:            0.05,
+		fullInSnapshot:            0.05,
+		writeENOSPC:               0.0005,
+		deleteENOSPC:              0.03,
+		loseAppendResponse:        0.02,
+		loseSnapshotResponse:      0.3,
+		loseResponseAfterSnapshot: 0.7,
+		loseVoteResponse:          0.2,
+		pauseTransfer:             0.3,
+		stallTransfer:             0.4,
+		pauseSnapshot:             0.2,
 	}
 	for _, disabled := range subset(random, 0.6, slices.Sorted(maps.Keys(enabled))...) {
 		delete(enabled, disabled)
 	}
-	enabled[oneOf(random, crashAfterSnapshot, crashAfterTruncation, crashAfterVote)] = oneOf(random, 0, 0, 0.1, 0.4)
+
+	// At most one kind of crash is enabled.
+	crash := oneOf(random, crashAfterSnapshot, crashAfterTruncation, crashAfterVote)
+	enabled[crash] = oneOf(random, 0, 0, 0.1, 0.4)
 	enabled[ignoreTimeoutNow] = 0.3
 	return enabled
 }
@@ -71,9 +87,11 @@ func drawFailpoints(random *rand.Rand) map[failpoint]float64 {
 // since frequent elections hide the faults that need a long term.
 func drawSyncFailpoints(random *rand.Rand) map[failpoint]float64 {
 	return oneOf(random, nil, map[failpoint]float64{
-		powerLossInWrite: oneOf(random, 0, 0.001),
-		delayLeaderWrite: 0.03, deposeAfterSend: oneOf(random, 0.3, 0.6),
-		powerLossAfterSend: oneOf(random, 0.05, 0.2), failAfterSend: oneOf(random, 0, 0.05),
+		powerLossInWrite:   oneOf(random, 0, 0.001),
+		delayLeaderWrite:   0.03,
+		deposeAfterSend:    oneOf(random, 0.3, 0.6),
+		powerLossAfterSend: oneOf(random, 0.05, 0.2),
+		failAfterSend:      oneOf(random, 0, 0.05),
 	})
 }
 
@@ -98,7 +116,12 @@ func (i *injector) arm(failpoints map[failpoint]float64) {
 func (i *injector) draw(f failpoint) (time.Duration, bool) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	if p, ok := i.armed[f]; !ok || i.random.Float64() >= p {
+	probability, armed := i.armed[f]
+	if !armed {
+		return 0, false
+	}
+	roll := i.random.Float64()
+	if roll >= probability {
 		return 0, false
 	}
 	return upTo(i.random, oneOf(i.random, maxFailpointTime/100, maxFailpointTime)), true

@@ -19,28 +19,46 @@ const pollInterval = 200 * time.Millisecond
 
 // eventually retries until attempt succeeds, or returns its last error after the time for recovery.
 func eventually(attempt func(context.Context) error) error {
-	for deadline := time.Now().Add(recovery); ; time.Sleep(pollInterval) {
+	deadline := time.Now().Add(recovery)
+	for {
 		ctx, cancel := context.WithTimeout(context.Background(), recovery)
 		err := attempt(ctx)
 		cancel()
 		if err == nil || time.Now().After(deadline) {
 			return err
 		}
+		time.Sleep(pollInterval)
 	}
 }
 
 // finalChecks ends every run, after faults and load have stopped. It returns at the first failure,
 // since each check needs a cluster that has passed the previous ones.
 func (r *runner) finalChecks(watchers *workload.Watchers) {
-	caughtUp := r.passes(stuck, eventually(r.resetMaxKeys)) && r.passes(stuck, eventually(r.caughtUp))
-	if !r.passes(wrongState, r.recordFinalState(watchers)) || !caughtUp || !r.passes(wrongState, r.compareNodes()) {
+	ok := r.passes(stuck, eventually(r.resetMaxKeys))
+	if ok {
+		ok = r.passes(stuck, eventually(r.caughtUp))
+	}
+	// Package check needs the final state, even that of a cluster that is stuck.
+	recorded := r.passes(wrongState, r.recordFinalState(watchers))
+	if !ok || !recorded {
 		return
 	}
-	if r.profile.has(featureIdle) && (!r.passes(wrongIdle, r.retireOldest()) || !r.passes(wrongIdle, r.retireIdle())) {
-		return
+
+	type step struct {
+		event string // reports a failure
+		run   func() error
 	}
-	if r.passes(failedRestart, r.restartAll()) {
-		r.passes(failedBackup, r.restoreBackup())
+	steps := []step{{wrongState, r.compareNodes}}
+	if r.profile.has(featureIdle) {
+		steps = append(steps, step{wrongIdle, r.retireOldest}, step{wrongIdle, r.retireIdle})
+	}
+
+	steps = append(steps, step{failedRestart, r.restartAll}, step{failedBackup, r.restoreBackup})
+	for _, s := range steps {
+		passed := r.passes(s.event, s.run())
+		if !passed {
+			return
+		}
 	}
 }
 
@@ -60,7 +78,9 @@ func (r *runner) caughtUp(ctx context.Context) error {
 		if applied := b.AppliedIndex(); applied < r.model.applied.index {
 			return fmt.Errorf("%s has applied index %d of %d", m.config.ID, applied, r.model.applied.index)
 		}
-		if all := b.Members(); len(all) != r.cluster.Nodes() || slices.ContainsFunc(all, func(m api.Member) bool { return m.Role != api.RoleVoter }) {
+		all := b.Members()
+		hasNonVoter := slices.ContainsFunc(all, func(m api.Member) bool { return m.Role != api.RoleVoter })
+		if len(all) != r.cluster.Nodes() || hasNonVoter {
 			return fmt.Errorf("%s has the members %v", m.config.ID, all)
 		}
 	}
@@ -116,12 +136,14 @@ func (r *runner) compareNodes() error {
 	if err != nil {
 		return err
 	}
+
 	for i := range got {
 		if err := r.model.compare(got[i], want); err != nil {
 			return fmt.Errorf("%s diverged from the model: %w", nodeName(i), err)
 		}
 		if len(got[i].history) != len(got[0].history) {
-			return fmt.Errorf("%s has %d history entries, and n1 has %d", nodeName(i), len(got[i].history), len(got[0].history))
+			return fmt.Errorf("%s has %d history entries, and n1 has %d",
+				nodeName(i), len(got[i].history), len(got[0].history))
 		}
 	}
 	return nil
@@ -144,12 +166,15 @@ func (r *runner) readNodes(ctx context.Context) (all []contents, err error) {
 
 // restartAll stops or kills all nodes, verifies the files of one, and starts them again.
 func (r *runner) restartAll() error {
-	c, random := r.cluster, newRandom(r.seed, "restart")
+	c := r.cluster
+	random := newRandom(r.seed, "restart")
 	for i := range c.machines {
-		if err := oneOf(random, c.Kill, c.Terminate)(i); err != nil {
+		stop := oneOf(random, c.Kill, c.Terminate)
+		if err := stop(i); err != nil {
 			return err
 		}
 	}
+
 	err := eventually(func(context.Context) error {
 		if i := slices.IndexFunc(c.machines, func(m *nodeHost) bool { return m.running() != nil }); i >= 0 {
 			return fmt.Errorf("%s did not stop", nodeName(i))
@@ -159,6 +184,7 @@ func (r *runner) restartAll() error {
 	if err != nil {
 		return err
 	}
+
 	result, err := inspect.Dirs(context.Background(), []string{oneOf(random, c.machines...).dir})
 	if err != nil {
 		return err

@@ -13,8 +13,14 @@ import (
 // is always healthy, except while a node restarts beside a silent one.
 func planGray(seed uint64, nodes int, length time.Duration) nemesis.Schedule {
 	p := grayPlanner{
-		Schedule: nemesis.Plan(nemesis.Options{Seed: seed, Nodes: nodes, Holders: holders, Time: length, PhaseTime: 20 * time.Second}),
-		random:   newRandom(seed, "gray"),
+		Schedule: nemesis.Plan(nemesis.Options{
+			Seed:      seed,
+			Nodes:     nodes,
+			Holders:   holders,
+			Time:      length,
+			PhaseTime: 20 * time.Second,
+		}),
+		random: newRandom(seed, "gray"),
 	}
 	for i, phase := range p.Phases {
 		p.now = phase.From
@@ -36,28 +42,42 @@ type grayPlanner struct {
 const hangTime = commitBound + 2*time.Second
 
 func (p *grayPlanner) addPhase() {
+	// Let every node lead once, so that each has the idle connections of a former leader.
 	order := p.random.Perm(p.Nodes)
-	for _, node := range order { // former leaders have idle connections
+	for _, node := range order {
 		p.add(nemesis.Step{Kind: nemesis.TransferMember, Nodes: []int{node}, For: 300 * time.Millisecond})
 	}
 	follower, leader := order[:1], order[p.Nodes-1:]
-	stall, pause := nemesis.Step{Kind: nemesis.DiskIsHanging, Disk: faults.DiskHanging}, nemesis.Step{Kind: nemesis.PauseNode}
-	isolate, delay := nemesis.Step{Kind: nemesis.Isolate}, nemesis.Step{Kind: nemesis.Latency}
+	stall := nemesis.Step{Kind: nemesis.DiskIsHanging, Disk: faults.DiskHanging}
+	pause := nemesis.Step{Kind: nemesis.PauseNode}
+	isolate := nemesis.Step{Kind: nemesis.Isolate}
+	delay := nemesis.Step{Kind: nemesis.Latency}
 
+	// A recurring fault comes first. Stalls and pauses are listed twice to make them more likely.
 	first := oneOf(p.random, stall, stall, pause, pause, isolate, delay)
-	first.Nodes, first.Leader = oneOf(p.random, follower, leader), p.random.IntN(4) == 0
+	first.Nodes = oneOf(p.random, follower, leader)
+	first.Leader = p.random.IntN(4) == 0
 	p.addRecurring(first)
 
+	// Then the leader fails, often in the same way.
 	last := oneOf(p.random, first, oneOf(p.random, stall, pause, isolate, nemesis.Step{Kind: nemesis.KillNode}))
 	last.Nodes = leader
 	last.Leader = true
 	last.For = hangTime
 	// Connections that were half-open stay silent, while new ones work.
-	drop := nemesis.Step{Kind: nemesis.HalfOpen, Nodes: oneOf(p.random, nil, leader), Link: faults.LinkState{HalfOpen: true}, For: time.Millisecond}
+	drop := nemesis.Step{
+		Kind:  nemesis.HalfOpen,
+		Nodes: oneOf(p.random, nil, leader),
+		Link:  faults.LinkState{HalfOpen: true},
+		For:   time.Millisecond,
+	}
 	last = oneOf(p.random, last, last, last, drop)
 	failedAt := p.now
 	p.add(last)
-	if silent := last.Kind == nemesis.PauseNode || last.Kind == nemesis.Isolate; silent && p.random.IntN(2) == 0 {
+
+	// Sometimes a follower restarts while the former leader is still silent.
+	silent := last.Kind == nemesis.PauseNode || last.Kind == nemesis.Isolate
+	if silent && p.random.IntN(2) == 0 {
 		p.now = failedAt + time.Second // after the failover
 		p.add(nemesis.Step{Kind: nemesis.KillNode, Nodes: follower, For: 300 * time.Millisecond})
 	}

@@ -34,21 +34,30 @@ func (r *runner) retireOldest() error {
 		return err
 	}
 	before, err := r.model.contents()
-	total := len(before.records)
-	free := slices.DeleteFunc(slices.Clone(before.records), func(k lease.Record) bool { return k.ForgottenAtEpoch > 0 })
-	if err != nil || len(free) == 0 {
+	if err != nil {
 		return err
 	}
+
+	total := len(before.records)
+	free := slices.DeleteFunc(slices.Clone(before.records), func(k lease.Record) bool { return k.ForgottenAtEpoch > 0 })
+	if len(free) == 0 {
+		return nil
+	}
 	slices.SortFunc(free, func(a, b lease.Record) int { return cmp.Compare(a.LeaseUntil, b.LeaseUntil) })
-	cutoff := free[min(total-total*65/100, len(free))-1].LeaseUntil
+	eligible := min(total-total*65/100, len(free)) // 35% of all keys, rounded up
+	cutoff := free[eligible-1].LeaseUntil
+
 	r.skip(idleTime / 2)
 	if err := r.changeSettings(map[string]uint64{"max-keys": uint64(total)}); err != nil {
 		return err
 	}
 	err = eventually(func(ctx context.Context) error {
 		left, err := listAll(ctx, r.client, lease.ListRequest{})
-		if want := max(total*3/4, total-len(free)); err != nil || len(left) > want {
-			return cmp.Or(err, fmt.Errorf("%d of %d keys remain at max-keys, want at most %d", len(left), total, want))
+		if err != nil {
+			return err
+		}
+		if want := max(total*3/4, total-len(free)); len(left) > want {
+			return fmt.Errorf("%d of %d keys remain at max-keys, want at most %d", len(left), total, want)
 		}
 		for _, k := range before.records {
 			kept := slices.ContainsFunc(left, func(l lease.Record) bool { return l.Key == k.Key })
@@ -58,7 +67,11 @@ func (r *runner) retireOldest() error {
 		}
 		return nil
 	})
-	return cmp.Or(err, eventually(r.resetMaxKeys))
+	resetErr := eventually(r.resetMaxKeys)
+	if err != nil {
+		return err
+	}
+	return resetErr
 }
 
 // retireIdle moves all clocks past retire-after-ms, and acquires some keys while the leader retires
@@ -71,6 +84,7 @@ func (r *runner) retireIdle() error {
 	if err := r.changeSettings(map[string]uint64{"retire-after-ms": uint64(idleTime.Milliseconds())}); err != nil {
 		return err
 	}
+
 	r.skip(2 * idleTime)
 	random := newRandom(r.seed, "idle")
 	var want []string
@@ -86,13 +100,17 @@ func (r *runner) retireIdle() error {
 			want = append(want, record.Key)
 		}
 	}
+
 	return eventually(func(ctx context.Context) error {
 		records, err := listAll(ctx, r.client, lease.ListRequest{})
+		if err != nil {
+			return err
+		}
 		var got []string
 		for _, record := range records {
 			got = append(got, record.Key)
 		}
-		return cmp.Or(err, firstDifference(got, want))
+		return firstDifference(got, want)
 	})
 }
 
@@ -104,8 +122,12 @@ func (r *runner) queuesEmpty(ctx context.Context) error {
 		return err
 	}
 	for _, record := range records {
-		if page, err := r.client.Waiters(ctx, lease.WaitersRequest{Key: record.Key}); err != nil || page.Total > 0 {
-			return cmp.Or(err, fmt.Errorf("%q has %d waiters without clients", record.Key, page.Total))
+		page, err := r.client.Waiters(ctx, lease.WaitersRequest{Key: record.Key})
+		if err != nil {
+			return err
+		}
+		if page.Total > 0 {
+			return fmt.Errorf("%q has %d waiters without clients", record.Key, page.Total)
 		}
 	}
 	return nil

@@ -19,7 +19,8 @@ type limits struct {
 	watch  api.WatchOptions
 }
 
-// drawLimits returns the limits of a node under a seed.
+// drawLimits returns the limits of a node under a seed. Many are far below their defaults, so that
+// a short run reaches the code that handles them: snapshots, paging, trimming and full queues.
 func drawLimits(seed uint64, node int) limits {
 	name := nodeName(node)
 	l := limits{
@@ -30,6 +31,7 @@ func drawLimits(seed uint64, node int) limits {
 	if isSaturatedSeed(seed) {
 		l.tuning.RenewalLoad = oneOf(newRandom(seed, "load "+name), 1e-5, 3e-5)
 	}
+
 	if isSlowSeed(seed) || isLinkSeed(seed) {
 		// Tiny batches and log tails cannot keep up with the load over a slow link.
 		t := raftnet.DefaultTuning()
@@ -37,6 +39,7 @@ func drawLimits(seed uint64, node int) limits {
 		t.VersionDelay = l.tuning.VersionDelay
 		l.tuning = t
 	}
+
 	lower(newRandom(seed, "all nodes"), &l.state.TrimEntries, 2, 20)
 	random := newRandom(seed, "api "+name)
 	lower(random, &l.api.PageBytes, 200, 2<<10)

@@ -25,17 +25,29 @@ func (r *runner) startLoad() (stop func() error) {
 	if isLinkSeed(r.seed) {
 		all.Go(func() { r.writeLargeEntries(ctx) })
 	}
-	for f, run := range map[feature]func(context.Context){
-		featureAdminister: r.administer, featureBackups: r.saveBackups, featureChurn: r.churn,
-		featureReads: r.readPages, featureSettings: r.varySettings,
+
+	workloads := map[feature]func(context.Context){
+		featureAdminister: r.administer,
+		featureBackups:    r.saveBackups,
+		featureChurn:      r.churn,
+		featureReads:      r.readPages,
+		featureSettings:   r.varySettings,
 		featureQueue: func(ctx context.Context) {
-			workload.Queue(ctx, workload.QueueOptions{Seed: r.seed, Key: "q/k1", Client: r.client, Now: r.cluster.Now, Ledger: ledger})
+			workload.Queue(ctx, workload.QueueOptions{
+				Seed:   r.seed,
+				Key:    "q/k1",
+				Client: r.client,
+				Now:    r.cluster.Now,
+				Ledger: ledger,
+			})
 		},
-	} {
+	}
+	for f, run := range workloads {
 		if r.profile.has(f) {
 			all.Go(func() { run(ctx) })
 		}
 	}
+
 	resource := workload.NewMemoryResource(r.cluster.Now)
 	failures := make([]error, r.cluster.Holders())
 	for i := range failures {
@@ -45,6 +57,7 @@ func (r *runner) startLoad() (stop func() error) {
 	if r.profile.has(featureSessions) {
 		all.Go(func() { sessionsFailure = r.holdMany(ctx, ledger, resource) })
 	}
+
 	return func() error {
 		cancel()
 		all.Wait()
@@ -56,8 +69,16 @@ func (r *runner) startLoad() (stop func() error) {
 // runClients sends random operations.
 func (r *runner) runClients(ctx context.Context) {
 	workload.Clients(ctx, workload.ClientOptions{
-		Seed: r.seed, Clients: r.profile.clients, Keys: clientKeys, Prefix: "c/", Endpoints: r.endpoints,
-		Now: r.cluster.Now, Pause: restTime, Rotate: rotate, Omit: r.profile.omitted, Sink: r.recorder,
+		Seed:      r.seed,
+		Clients:   r.profile.clients,
+		Keys:      clientKeys,
+		Prefix:    "c/",
+		Endpoints: r.endpoints,
+		Now:       r.cluster.Now,
+		Pause:     restTime,
+		Rotate:    rotate,
+		Omit:      r.profile.omitted,
+		Sink:      r.recorder,
 	})
 }
 
@@ -83,9 +104,12 @@ func (r *runner) hold(ctx context.Context, i int, ledger *workload.Ledger, resou
 		}
 	}
 	return r.cluster.holders[i].hold(ctx, workload.HoldOptions{
-		Seed: r.seed + uint64(i)<<32, Name: name, Key: holderKey(i),
+		Seed:     r.seed + uint64(i)<<32,
+		Name:     name,
+		Key:      holderKey(i),
 		TTL:      800*time.Millisecond + time.Duration(random.IntN(22))*100*time.Millisecond,
-		Resource: resource, Sink: ledger.Of(name),
+		Resource: resource,
+		Sink:     ledger.Of(name),
 	}, run)
 }
 
@@ -100,8 +124,11 @@ func (r *runner) holdMany(ctx context.Context, ledger *workload.Ledger, resource
 	for i := range failures {
 		name := fmt.Sprintf("s%d", i+1)
 		o := workload.HoldOptions{
-			Seed: r.seed + uint64(i)<<32, Name: name, TTL: oneOf(newRandom(r.seed, name), time.Second, 2500*time.Millisecond),
-			Resource: resource, Sink: ledger.Of(name),
+			Seed:     r.seed + uint64(i)<<32,
+			Name:     name,
+			TTL:      oneOf(newRandom(r.seed, name), time.Second, 2500*time.Millisecond),
+			Resource: resource,
+			Sink:     ledger.Of(name),
 		}
 		all.Go(func() {
 			failures[i] = r.cluster.holders[i].hold(ctx, o, func(ctx context.Context, o workload.HoldOptions) error {
@@ -109,28 +136,48 @@ func (r *runner) holdMany(ctx context.Context, ledger *workload.Ledger, resource
 			})
 		})
 	}
-	workload.Administer(ctx, workload.AdministerOptions{Seed: ^r.seed, Name: "admin2", Keys: keys, Endpoints: r.endpoints, Now: r.cluster.Now, Sink: r.recorder})
+
+	workload.Administer(ctx, workload.AdministerOptions{
+		Seed:      ^r.seed,
+		Name:      "admin2",
+		Keys:      keys,
+		Endpoints: r.endpoints,
+		Now:       r.cluster.Now,
+		Sink:      r.recorder,
+	})
 	all.Wait()
 	return errors.Join(failures...)
 }
 
 func (r *runner) churn(ctx context.Context) {
 	workload.Churn(ctx, workload.ChurnOptions{
-		Seed: r.seed, Prefix: churnPrefix + strings.Repeat("x", r.profile.keyPadding), Endpoints: r.endpoints, Now: r.cluster.Now, Sink: r.recorder,
+		Seed:      r.seed,
+		Prefix:    churnPrefix + strings.Repeat("x", r.profile.keyPadding),
+		Endpoints: r.endpoints,
+		Now:       r.cluster.Now,
+		Sink:      r.recorder,
 	})
 }
 
 // writeLargeEntries proposes an entry that exceeds any MTU twice a second. Once a minute, it proposes a
 // burst that takes 10 s at minBandwidth.
 func (r *runner) writeLargeEntries(ctx context.Context) {
-	const interval, burstEvery, burstEntries = 500 * time.Millisecond, 120, 8
+	const (
+		interval     = 500 * time.Millisecond
+		burstEvery   = 120 // intervals
+		burstEntries = 8
+	)
 	for round := 0; sleep(ctx, interval) == nil; round++ {
 		entries, bytes := 1, 2<<10
 		if round%burstEvery == 0 {
 			entries, bytes = burstEntries, 10*minBandwidth/burstEntries
 		}
 		for _, m := range r.cluster.machines {
-			for i, b := 0, m.backend(); i < entries && b != nil && b.IsLeader(); i++ {
+			b := m.backend()
+			if b == nil {
+				continue
+			}
+			for i := 0; i < entries && b.IsLeader(); i++ {
 				_, _ = b.Propose(ctx, largeEntry(bytes)) // only the load matters
 			}
 		}

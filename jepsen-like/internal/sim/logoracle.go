@@ -65,7 +65,8 @@ func (o *logOracle) between(from, to logPosition) ([]*raft.Log, error) {
 	for at := to; at != from; {
 		e, ok := o.entries[at]
 		if !ok || at.index <= from.index {
-			return nil, fmt.Errorf("the committed entry %+v does not follow the committed entry %+v: it leads back to %+v", to, from, at)
+			return nil, fmt.Errorf(
+				"the committed entry %+v does not follow the committed entry %+v: it leads back to %+v", to, from, at)
 		}
 		entries = append(entries, &e.log)
 		at = logPosition{at.index - 1, e.previousTerm}

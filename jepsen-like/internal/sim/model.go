@@ -1,7 +1,6 @@
 package sim
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -50,27 +49,13 @@ func (m *model) advance(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	for _, e := range entries {
 		if e.Type != raft.LogCommand && e.Type != raft.LogConfiguration {
 			continue
 		}
-		if outcomes, ok := m.state.ApplyBatch([]*raft.Log{e})[0].([]lease.Outcome); ok {
-			for _, o := range outcomes {
-				if o.Session == nil {
-					continue
-				}
-				o.Session.Detached, err = m.state.Detached(*o.Session)
-				if err != nil {
-					return err
-				}
-			}
-			m.sessions.apply(outcomes)
-		}
-		if digests := m.state.Digests(); len(digests) > 0 {
-			m.digests[digests[len(digests)-1]] = true
-		}
-		if settings, ok := m.state.Settings(); ok && settings.HistoryOperations < fsm.DefaultSettings().HistoryOperations {
-			m.trimmed = true
+		if err := m.apply(e); err != nil {
+			return err
 		}
 	}
 	m.applied = committed
@@ -78,16 +63,47 @@ func (m *model) advance(ctx context.Context) error {
 	return nil
 }
 
+// apply applies one entry, checks its outcomes against the rules of sessions, and notes the digest
+// of the resulting state.
+func (m *model) apply(e *raft.Log) (err error) {
+	results := m.state.ApplyBatch([]*raft.Log{e})
+	if outcomes, ok := results[0].([]lease.Outcome); ok {
+		for _, o := range outcomes {
+			if o.Session == nil {
+				continue
+			}
+			o.Session.Detached, err = m.state.Detached(*o.Session)
+			if err != nil {
+				return err
+			}
+		}
+		m.sessions.apply(outcomes)
+	}
+
+	if digests := m.state.Digests(); len(digests) > 0 {
+		m.digests[digests[len(digests)-1]] = true
+	}
+	if settings, ok := m.state.Settings(); ok && settings.HistoryOperations < fsm.DefaultSettings().HistoryOperations {
+		m.trimmed = true
+	}
+	return nil
+}
+
+// checkDigests reports the first index at which each node had a state that the model never had.
 func (m *model) checkDigests() {
 	first := map[*nodeHost]uint64{}
 	for d, node := range m.cluster.oracle.takeDigests(m.applied.index) {
 		m.cluster.evidence.add(uncommitted)
-		if d.Index > 0 && !m.digests[d] {
-			first[node] = min(d.Index, cmp.Or(first[node], d.Index))
+		if d.Index == 0 || m.digests[d] {
+			continue
+		}
+		if index, known := first[node]; !known || d.Index < index {
+			first[node] = d.Index
 		}
 	}
 	for node, index := range first {
-		m.cluster.event(node, uncommitted, fmt.Sprintf("its state at index %d does not result from the committed entries", index))
+		m.cluster.event(node, uncommitted,
+			fmt.Sprintf("its state at index %d does not result from the committed entries", index))
 	}
 }
 
@@ -98,11 +114,17 @@ func (c *Cluster) committed(ctx context.Context) (logPosition, error) {
 		if b == nil {
 			continue
 		}
+		term := b.Term()
+		if !b.IsLeader() {
+			continue
+		}
+		if err := b.ConfirmLeadership(ctx); err != nil {
+			continue
+		}
 		// A leader that serves has applied an entry of its own term.
-		if term := b.Term(); b.IsLeader() && b.ConfirmLeadership(ctx) == nil {
-			if index := b.AppliedIndex(); b.Term() == term {
-				return logPosition{index, term}, nil
-			}
+		index := b.AppliedIndex()
+		if b.Term() == term {
+			return logPosition{index, term}, nil
 		}
 	}
 	return logPosition{}, errors.New("no leader available")
@@ -123,11 +145,14 @@ func (m *model) contents() (contents, error) {
 	for i, r := range c.records {
 		c.records[i].LeaseUntil = lease.InstantFromMillis(r.LeaseUntil.Millis())
 	}
-	for view := (query.HistoryView{More: true}); view.More; {
+
+	view := query.HistoryView{More: true}
+	for view.More {
 		view, err = m.state.History(query.History{After: view.Next})
 		if err != nil {
 			return contents{}, err
 		}
+		// The round trip drops the precision that the API does not have.
 		page, err := apiwire.HistoryPageFromProto(apiwire.HistoryPageToProto(lease.HistoryPage{Entries: view.Entries}))
 		if err != nil {
 			return contents{}, err

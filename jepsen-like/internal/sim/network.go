@@ -60,8 +60,11 @@ const (
 
 func newNetwork(seed uint64) *network {
 	return &network{
-		random: rand.New(rand.NewPCG(seed, 0x6e6574)), routes: map[route]*routeState{}, changed: make(chan struct{}),
-		listeners: map[string]*listener{}, conns: map[*wire]struct{}{},
+		random:    rand.New(rand.NewPCG(seed, 0x6e6574)),
+		routes:    map[route]*routeState{},
+		changed:   make(chan struct{}),
+		listeners: map[string]*listener{},
+		conns:     map[*wire]struct{}{},
 	}
 }
 
@@ -129,7 +132,8 @@ func (n *network) reject(a, b host) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	r := route{a, b}
-	n.routeStateLocked(r).refuses, n.routeStateLocked(r.back()).refuses = true, true
+	n.routeStateLocked(r).refuses = true
+	n.routeStateLocked(r.back()).refuses = true
 	for w := range n.conns {
 		if w.along(r) {
 			w.resetLocked(syscall.ECONNRESET)
@@ -142,7 +146,8 @@ func (n *network) letIn(a, b host) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	r := route{a, b}
-	n.routeStateLocked(r).refuses, n.routeStateLocked(r.back()).refuses = false, false
+	n.routeStateLocked(r).refuses = false
+	n.routeStateLocked(r.back()).refuses = false
 }
 
 // down closes a host's listeners and resets its connections.

@@ -51,17 +51,22 @@ func (r *runner) readPages(ctx context.Context) {
 	random := newRandom(r.seed, "pages")
 	for sleep(ctx, upTo(random, 3*time.Second)) == nil {
 		timed, cancel := context.WithTimeout(ctx, time.Second)
-		if read, err := oneOf(random, checkListing, checkHistory)(timed, oneOf(random, r.clients...), random); read > 0 {
+		check := oneOf(random, checkListing, checkHistory)
+		read, err := check(timed, oneOf(random, r.clients...), random)
+		if read > 0 {
 			r.passes(wrongPage, err)
 		}
 		cancel()
 	}
 }
 
+// checkListing reads a random listing, whose keys must match the request and be sorted.
 func checkListing(ctx context.Context, c *client.Client, random *rand.Rand) (read int, err error) {
 	req := lease.ListRequest{
-		Prefix: oneOf(random, "", "c/", "h/"), Selection: oneOf(random, lease.AllRecords, lease.HeldOnly),
-		Consistency: oneOf(random, lease.Linearizable, lease.Stale), PageSize: oneOf(random, 0, 3),
+		Prefix:      oneOf(random, "", "c/", "h/"),
+		Selection:   oneOf(random, lease.AllRecords, lease.HeldOnly),
+		Consistency: oneOf(random, lease.Linearizable, lease.Stale),
+		PageSize:    oneOf(random, 0, 3),
 	}
 	records, _ := listAll(ctx, c, req)
 	for i, record := range records {
@@ -72,9 +77,11 @@ func checkListing(ctx context.Context, c *client.Client, random *rand.Rand) (rea
 	return len(records), nil
 }
 
+// checkHistory reads a random history, whose entries must match the request and be in log order.
 func checkHistory(ctx context.Context, c *client.Client, random *rand.Rand) (read int, err error) {
 	req := oneOf(random, lease.HistoryRequest{Key: holderKey(0)}, lease.HistoryRequest{Prefix: "h/"})
-	req.Consistency, req.PageSize = oneOf(random, lease.Linearizable, lease.Stale), oneOf(random, 0, 5)
+	req.Consistency = oneOf(random, lease.Linearizable, lease.Stale)
+	req.PageSize = oneOf(random, 0, 5)
 	entries, _ := historyAll(ctx, c, req)
 	for i, e := range entries {
 		if !strings.HasPrefix(e.Key, req.Key+req.Prefix) || i > 0 && e.Index < entries[i-1].Index {

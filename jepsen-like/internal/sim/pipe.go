@@ -55,6 +55,7 @@ func (p *pipe) wake() {
 	p.cond.Broadcast()
 }
 
+// breakOff discards pending data, and makes reads and writes fail immediately.
 func (p *pipe) breakOff(err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -91,11 +92,13 @@ func (p *pipe) finish(err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.ended == nil && !p.silent {
-		p.ended, p.endedAt = err, later(time.Now().Add(trip), p.last)
+		p.ended = err
+		p.endedAt = later(time.Now().Add(trip), p.last)
 	}
 	p.cond.Broadcast()
 }
 
+// forbid makes later writes fail with err.
 func (p *pipe) forbid(err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -106,6 +109,7 @@ func (p *pipe) forbid(err error) {
 	p.cond.Broadcast()
 }
 
+// silence discards pending data and all later writes, without an error for either end.
 func (p *pipe) silence() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -115,6 +119,7 @@ func (p *pipe) silence() {
 	p.cond.Broadcast()
 }
 
+// put writes b in parts, and blocks while the pipe is full.
 func (p *pipe) put(b []byte) (int, error) {
 	written := 0
 	for len(b) > 0 {
@@ -135,6 +140,7 @@ func (p *pipe) putPart(b []byte) error {
 	for p.rejected == nil && !p.write.passed() && p.bytes+len(b) > pipeBytes {
 		p.cond.Wait()
 	}
+
 	switch {
 	case p.rejected != nil:
 		return p.rejected
@@ -143,6 +149,7 @@ func (p *pipe) putPart(b []byte) error {
 	case p.silent:
 		return nil
 	}
+
 	at := later(time.Now().Add(trip), p.last)
 	p.last = at
 	p.queue = append(p.queue, packet{append([]byte(nil), b...), at})
@@ -193,7 +200,10 @@ func (p *pipe) drainLocked(b []byte, now time.Time, link *faults.LinkState) int 
 		b = b[:min(len(b), max(1, link.BytesPerSecond/20))]
 	}
 	n := 0
-	for n < len(b) && len(p.queue) > 0 && !p.queue[0].at.After(now) && !link.Blocks(len(p.queue[0].data)) {
+	for n < len(b) && len(p.queue) > 0 {
+		if p.queue[0].at.After(now) || link.Blocks(len(p.queue[0].data)) {
+			break
+		}
 		taken := copy(b[n:], p.queue[0].data)
 		n += taken
 		p.queue[0].data = p.queue[0].data[taken:]
@@ -201,6 +211,7 @@ func (p *pipe) drainLocked(b []byte, now time.Time, link *faults.LinkState) int 
 			p.queue = p.queue[1:]
 		}
 	}
+
 	if link.BytesPerSecond > 0 {
 		p.busyUntil = now.Add(time.Duration(n) * time.Second / time.Duration(link.BytesPerSecond))
 	}

@@ -36,22 +36,30 @@ func (c *policyConsensus) Propose(ctx context.Context, mutations []lease.Mutatio
 	mutations = slices.Clone(mutations)
 	impostor := -1
 	for i, m := range mutations {
+		impersonate := false
+		if m.Op == lease.OpRenewSession && c.cluster.impostors {
+			renewals := c.renewals.Add(1)
+			impersonate = renewals%impostorEvery == 0
+		}
+
 		switch {
 		case m.Op == lease.OpAcquire && strings.HasPrefix(m.Key, churnPrefix):
 			mutations[i].Quota = &lease.PrefixQuota{Prefix: churnPrefix, Keys: c.keys}
 		case m.Op == lease.OpOpenSession:
 			mutations[i].Identity = m.Owner
 			mutations[i].SessionQuota = c.cluster.sessionQuota
-		case m.Op == lease.OpRenewSession && c.cluster.impostors && c.renewals.Add(1)%impostorEvery == 0:
+		case impersonate:
 			mutations[i].Identity = "impostor"
 			impostor = i
 		case m.Session != 0:
 			mutations[i].Identity = m.Owner
 		}
 	}
+
 	outcomes, err := c.Consensus.Propose(ctx, mutations)
 	if err == nil && impostor >= 0 {
-		c.cluster.expect(wrongIdentity, outcomes[impostor].Err != nil, "another identity renewed %+v", outcomes[impostor].Session)
+		c.cluster.expect(wrongIdentity, outcomes[impostor].Err != nil, "another identity renewed %+v",
+			outcomes[impostor].Session)
 	}
 	return outcomes, err
 }

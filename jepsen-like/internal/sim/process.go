@@ -10,16 +10,14 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/leasenode/leasenode/internal/consensus/peer"
-
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/leasenode/leasenode/api"
 	"github.com/leasenode/leasenode/fsm"
-
 	"github.com/leasenode/leasenode/internal/chaos/faults"
+	"github.com/leasenode/leasenode/internal/consensus/peer"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/node"
 	"github.com/leasenode/leasenode/raftnet"
@@ -63,10 +61,10 @@ type process struct {
 	ctx     context.Context // ends with the process
 	end     context.CancelFunc
 
-	terminate chan struct{} // simulated SIGTERM
-	wake      chan time.Time
-	stopping  atomic.Bool // its shutdown has begun
-	waking    atomic.Bool
+	terminate chan struct{}               // simulated SIGTERM
+	wake      chan time.Time              // ticks the storage's watchdog
+	stopping  atomic.Bool                 // its shutdown has begun
+	waking    atomic.Bool                 // wakeLoop is running
 	deposing  atomic.Bool                 // see deposeAfterSend
 	leads     atomic.Pointer[func() bool] // set once its storage is open
 	backend   atomic.Pointer[api.Backend] // set once raft runs
@@ -90,17 +88,23 @@ func (m *nodeHost) start() {
 	if m.upgrades && m.starts > 0 {
 		m.version = nextVersion
 	}
+
 	m.starts++
 	proc := &process{
-		machine: m, drive: newDrive(c.seed+uint64(m.host)<<32+uint64(m.starts)<<40, faults.DiskHealthy), dir: m.dir,
-		terminate: make(chan struct{}, 1), wake: make(chan time.Time, 1), registry: prometheus.NewRegistry(),
+		machine:   m,
+		drive:     newDrive(c.seed+uint64(m.host)<<32+uint64(m.starts)<<40, faults.DiskHealthy),
+		dir:       m.dir,
+		terminate: make(chan struct{}, 1),
+		wake:      make(chan time.Time, 1),
+		registry:  prometheus.NewRegistry(),
 	}
 	proc.ctx, proc.end = context.WithCancel(context.Background())
 	proc.drive.fail = func() { m.kill(proc, exited, exitText(node.ExitStorage)+errInjected.Error()) }
 	m.process = proc
 	m.applyDiskLocked()
 	c.event(m, "started", "")
-	config, deps := m.config, proc.deps()
+	config := m.config
+	deps := proc.deps()
 	c.wg.Go(func() { proc.run(config, deps) })
 }
 
@@ -122,6 +126,7 @@ func (proc *process) run(config node.Config, deps node.Deps) {
 		proc.cleanUp()
 		return
 	}
+
 	var why string
 	select {
 	case <-proc.ctx.Done():
@@ -130,6 +135,7 @@ func (proc *process) run(config node.Config, deps node.Deps) {
 	case <-proc.terminate:
 		why = exitText(0) + "terminated"
 	}
+
 	proc.stopping.Store(true)
 	if err := opened.Close(); err != nil {
 		proc.machine.cluster.logger.Debug("close", "node", config.ID, "error", err)
@@ -172,6 +178,7 @@ func (proc *process) cleanUp() {
 	}
 }
 
+// deps connects a real node to the simulated clock, network and disk.
 func (proc *process) deps() node.Deps {
 	m, c := proc.machine, proc.machine.cluster
 	p := node.Deps{
@@ -181,20 +188,30 @@ func (proc *process) deps() node.Deps {
 		Dial: func(ctx context.Context, addr string) (net.Conn, error) {
 			ctx, cancel := context.WithCancel(ctx)
 			defer cancel()
-			defer context.AfterFunc(proc.ctx, cancel)()
+			stop := context.AfterFunc(proc.ctx, cancel)
+			defer stop()
 			return c.dial(ctx, proc, addr)
 		},
 		OpenStores: proc.openStores,
 		Exit:       func(err error) { m.kill(proc, exited, exitText(node.ExitCode(err))+err.Error()) },
 		NewTransport: func(port *peer.Port, logger hclog.Logger) raftnet.Transport {
-			return &transport{Transport: peer.NewTransport(port, logger), proc: proc, filter: m.filter, installed: map[raft.ServerID]installation{}}
+			return &transport{
+				Transport: peer.NewTransport(port, logger),
+				proc:      proc,
+				filter:    m.filter,
+				installed: map[raft.ServerID]installation{},
+			}
 		},
 		Wrap: func(consensus api.Consensus, state api.State) (api.Consensus, api.State) {
 			proc.backend.Store(&api.Backend{Consensus: consensus, State: state})
 			return &policyConsensus{Consensus: consensus, cluster: c, keys: drawProfile(c.seed).keyQuota}, state
 		},
-		Tuning: m.tuning, StateLimits: m.state, EventLog: m.events, APILimits: m.api, Watch: m.watch,
-		Registry: proc.registry,
+		Tuning:      m.tuning,
+		StateLimits: m.state,
+		EventLog:    m.events,
+		APILimits:   m.api,
+		Watch:       m.watch,
+		Registry:    proc.registry,
 
 		EntryVersion: m.version,
 	}
@@ -218,6 +235,7 @@ func (m *nodeHost) kill(proc *process, what, detail string) {
 	if proc == nil || m.process != proc {
 		return
 	}
+
 	m.process = nil
 	if m.stopped {
 		c.setPausedLocked(m, false)
@@ -263,7 +281,11 @@ func (m *nodeHost) applyDiskLocked() {
 		return // the watchdog is paused too
 	}
 	proc.drive.set(state)
-	if state == faults.DiskHanging && proc.waking.CompareAndSwap(false, true) {
+	if state != faults.DiskHanging {
+		return
+	}
+	alreadyWaking := proc.waking.Swap(true)
+	if !alreadyWaking {
 		m.cluster.wg.Go(proc.wakeLoop)
 	}
 }

@@ -53,21 +53,31 @@ type profile struct {
 func drawProfile(seed uint64) profile {
 	random := newRandom(seed, "profile")
 	p := profile{
-		features:      subset(random, 0.5, featureAdminister, featureBackups, featureChurn, featureElect, featureIdle, featureQueue, featureReads, featureSettings, featureUpgrade),
-		omitted:       subset(random, 0.25, history.Renew, history.Release, history.Forget, history.Evict, history.EvictNow, history.Retire, history.RetireWithFloor, history.GetStale),
-		failpoints:    drawFailpoints(random),
-		historyGrants: oneOf(random, 1, 3, 16), historyRenewals: oneOf(random, 1, 2, 8),
-		keyPadding: oneOf(random, 0, maxKeyPadding), clients: oneOf(random, 2, 3, 5),
-		keyQuota: oneOf[uint64](random, 0, 0, 10, 25),
-		sessions: sessionPolicy{sessionQuota: oneOf[uint64](random, 0, 1, 2), impostors: oneOf(random, false, true)},
+		features: subset(random, 0.5, featureAdminister, featureBackups, featureChurn, featureElect, featureIdle,
+			featureQueue, featureReads, featureSettings, featureUpgrade),
+		omitted: subset(random, 0.25, history.Renew, history.Release, history.Forget, history.Evict,
+			history.EvictNow, history.Retire, history.RetireWithFloor, history.GetStale),
+		failpoints:      drawFailpoints(random),
+		historyGrants:   oneOf(random, 1, 3, 16),
+		historyRenewals: oneOf(random, 1, 2, 8),
+		keyPadding:      oneOf(random, 0, maxKeyPadding),
+		clients:         oneOf(random, 2, 3, 5),
+		keyQuota:        oneOf[uint64](random, 0, 0, 10, 25),
+		sessions: sessionPolicy{
+			sessionQuota: oneOf[uint64](random, 0, 1, 2),
+			impostors:    oneOf(random, false, true),
+		},
 	}
 	p.features = append(p.features, subset(random, 0.6, featureSessions)...)
 	maps.Copy(p.failpoints, drawSyncFailpoints(random))
 	if isGraySeed(seed) {
 		p.failpoints = nil
 	}
+
 	if isSlowSeed(seed) {
-		p.failpoints, p.keyQuota, p.sessions = nil, 0, sessionPolicy{}
+		p.failpoints = nil
+		p.keyQuota = 0
+		p.sessions = sessionPolicy{}
 		p.features = slices.DeleteFunc(p.features, func(f feature) bool { return f == featureSettings })
 	}
 	return p
@@ -88,7 +98,11 @@ func isGraySeed(seed uint64) bool { return seed%5 == 3 && !isSlowSeed(seed) }
 // isSaturatedSeed reports whether a few renewals saturate the leader. Such seeds are rare, because
 // rejected acquires exercise nothing else, and they have no check that needs new leases.
 func isSaturatedSeed(seed uint64) bool {
-	return newRandom(seed, "saturation").IntN(3) == 0 && !isSlowSeed(seed) && !isLinkSeed(seed) && !drawProfile(seed).has(featureIdle)
+	if isSlowSeed(seed) || isLinkSeed(seed) {
+		return false
+	}
+	drawn := newRandom(seed, "saturation").IntN(3) == 0
+	return drawn && !drawProfile(seed).has(featureIdle)
 }
 
 const maxKeyPadding = 200
@@ -114,20 +128,34 @@ func Plan(seed uint64, nodes int, length time.Duration) nemesis.Schedule {
 	if isGraySeed(seed) {
 		return planGray(seed, nodes, length)
 	}
+
 	kinds, err := nemesis.Parse([]string{"all"})
 	if err != nil {
 		panic(err) // all is always known
 	}
-	kinds = slices.DeleteFunc(kinds, func(k nemesis.Kind) bool { return (nemesis.GroupOf(k) == nemesis.Slow) != isSlowSeed(seed) })
-	kinds = slices.DeleteFunc(kinds, func(k nemesis.Kind) bool { return k == nemesis.KillSnapshot || k == nemesis.DiskIsReadOnly })
+
+	// A slow seed has only the slow faults, and any other seed has none of them.
+	kinds = slices.DeleteFunc(kinds, func(k nemesis.Kind) bool {
+		return (nemesis.GroupOf(k) == nemesis.Slow) != isSlowSeed(seed)
+	})
+	kinds = slices.DeleteFunc(kinds, func(k nemesis.Kind) bool {
+		return k == nemesis.KillSnapshot || k == nemesis.DiskIsReadOnly
+	})
 	kinds = nemesis.Possible(kinds, nemesis.Owner)
 	if seed%2 == 0 {
 		kinds = nemesis.Possible(kinds, nemesis.Clock)
 	}
+
 	random := newRandom(seed, "faults")
-	disabled := subset(random, 0.4, nemesis.Partition, nemesis.Network, nemesis.Client, nemesis.Process, nemesis.Pause, nemesis.Clock, nemesis.Disk, nemesis.Members)
+	disabled := subset(random, 0.4, nemesis.Partition, nemesis.Network, nemesis.Client, nemesis.Process, nemesis.Pause,
+		nemesis.Clock, nemesis.Disk, nemesis.Members)
 	return nemesis.Plan(nemesis.Options{
-		Seed: seed, Nodes: nodes, Holders: holders, Time: length, Kinds: nemesis.Possible(kinds, disabled...), Intensity: oneOf(random, 0.7, 1.5, 1.5, 3),
+		Seed:      seed,
+		Nodes:     nodes,
+		Holders:   holders,
+		Time:      length,
+		Kinds:     nemesis.Possible(kinds, disabled...),
+		Intensity: oneOf(random, 0.7, 1.5, 1.5, 3),
 	})
 }
 
@@ -135,15 +163,22 @@ func Plan(seed uint64, nodes int, length time.Duration) nemesis.Schedule {
 // lasts for its whole phase, so that other faults make a quorum depend on a follower that lags.
 func planLinks(seed uint64, nodes int, length time.Duration) nemesis.Schedule {
 	o := nemesis.Options{
-		Seed: seed, Nodes: nodes, Holders: holders, Time: length, Intensity: 1,
-		Kinds: []nemesis.Kind{nemesis.MTU, nemesis.Partial, nemesis.Bridge, nemesis.Ring, nemesis.KillNode},
+		Seed:      seed,
+		Nodes:     nodes,
+		Holders:   holders,
+		Time:      length,
+		Intensity: 1,
+		Kinds:     []nemesis.Kind{nemesis.MTU, nemesis.Partial, nemesis.Bridge, nemesis.Ring, nemesis.KillNode},
 	}
 	s := nemesis.Plan(o)
 	random := newRandom(seed, "bandwidth")
 	for _, phase := range subset(random, 0.5, s.Phases...) {
 		s.Steps = append(s.Steps, nemesis.Step{
-			Kind: nemesis.Bandwidth, At: phase.From, For: phase.Heal - phase.From, Nodes: random.Perm(nodes)[:(nodes+1)/3],
-			Link: faults.LinkState{BytesPerSecond: minBandwidth + random.IntN(minBandwidth/2)},
+			Kind:  nemesis.Bandwidth,
+			At:    phase.From,
+			For:   phase.Heal - phase.From,
+			Nodes: random.Perm(nodes)[:(nodes+1)/3],
+			Link:  faults.LinkState{BytesPerSecond: minBandwidth + random.IntN(minBandwidth/2)},
 		})
 	}
 	slices.SortStableFunc(s.Steps, func(a, b nemesis.Step) int { return cmp.Compare(a.At, b.At) })
@@ -159,6 +194,7 @@ func newRandom(seed uint64, purpose string) *rand.Rand {
 	return rand.New(rand.NewChaCha8(sha256.Sum256(fmt.Append(nil, seed, purpose))))
 }
 
+// oneOf returns a random one of values. Repeat a value to make it more likely.
 func oneOf[T any](random *rand.Rand, values ...T) T { return values[random.IntN(len(values))] }
 
 // subset keeps each value with that probability.

@@ -1,7 +1,6 @@
 package sim
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"math/rand/v2"
@@ -26,17 +25,20 @@ const (
 	windowPause = 200 * time.Millisecond
 )
 
-// checkProgress checks liveness until ctx ends. Each wait for a new entry is a window.
+// checkProgress checks, until ctx ends, that the cluster commits whenever faults leave a quorum of
+// nodes healthy and connected. It repeatedly waits for a new entry to commit. Each such wait is a
+// window, and fails the check if one quorum was healthy in it for longer than the bound.
 func (r *runner) checkProgress(ctx context.Context) {
 	c := r.cluster
 	for sleep(ctx, windowPause) == nil {
-		normal, slow := quorumWait{}, quorumWait{}
+		normal := quorumWait{}
+		slow := quorumWait{}
 		c.commitsWhile(func() bool {
 			normal.observe(c.healthyQuorums(isNormal), c.Now())
 			slow.observe(c.healthyQuorums(isLossless), c.Now())
 			return ctx.Err() == nil
 		})
-		if slow.quorum == "" {
+		if slow.quorum == "" { // no quorum was healthy, so the window proves nothing
 			continue
 		}
 		c.expect(quorumStalled, normal.longest < commitBound && slow.longest < slowCommitBound,
@@ -57,7 +59,10 @@ type quorumWait struct {
 func (w *quorumWait) observe(healthy []string, now time.Duration) {
 	since := map[string]time.Duration{}
 	for _, quorum := range healthy {
-		since[quorum] = cmp.Or(w.since[quorum], now)
+		since[quorum] = w.since[quorum]
+		if since[quorum] == 0 {
+			since[quorum] = now
+		}
 		if waited := now - since[quorum]; waited >= w.longest {
 			w.quorum = quorum
 			w.longest = waited
@@ -71,7 +76,10 @@ func (w quorumWait) String() string { return fmt.Sprintf("[%s] (for %v)", w.quor
 // holdFaults may suspend the schedule and the failpoints until an entry commits, because most faults
 // are shorter than the bounds.
 func (r *runner) holdFaults(random *rand.Rand) {
-	c, usable := r.cluster, isNormal // tiny batches take a round trip for each entry to catch up
+	c := r.cluster
+	// Most seeds have tiny batches, which take a round trip for each entry to catch up. So slow links
+	// count as usable only with the production limits of a link seed.
+	usable := isNormal
 	switch {
 	case isLinkSeed(r.seed):
 		usable = isLossless
@@ -97,17 +105,26 @@ func (c *Cluster) commitsWhile(waiting func() bool) bool {
 	for _, m := range c.machines {
 		stored = max(stored, m.synced.lastIndex())
 		proposers.Go(func() {
-			for ; ctx.Err() == nil; _ = sleep(ctx, commitPoll) {
-				if b := m.backend(); b != nil && b.IsLeader() && b.Tick(ctx) == nil {
-					cancel()
+			for ctx.Err() == nil {
+				if b := m.backend(); b != nil && b.IsLeader() {
+					if err := b.Tick(ctx); err == nil {
+						cancel()
+					}
 				}
+				_ = sleep(ctx, commitPoll)
 			}
 		})
 	}
+
 	// With tiny batches, the tick can wait behind many other new entries.
-	appliedNew := func(m *nodeHost) bool { b := m.backend(); return b != nil && b.IsLeader() && b.AppliedIndex() > stored }
+	appliedNew := func(m *nodeHost) bool {
+		b := m.backend()
+		return b != nil && b.IsLeader() && b.AppliedIndex() > stored
+	}
 	for waiting() {
-		if sleep(ctx, commitPoll) != nil || slices.ContainsFunc(c.machines, appliedNew) {
+		err := sleep(ctx, commitPoll)
+		tickCommitted := err != nil
+		if tickCommitted || slices.ContainsFunc(c.machines, appliedNew) {
 			return true
 		}
 	}
@@ -127,12 +144,14 @@ func (c *Cluster) healthyQuorums(usable func(faults.LinkState) bool) (quorums []
 			}
 		}
 	}
+
 	for _, group := range c.connectedGroups(voters, usable) {
 		var names []string
 		for _, m := range group {
 			names = append(names, m.config.ID)
 		}
-		if len(names) > 0 && !slices.ContainsFunc(configurations, func(voters []string) bool { return !isMajority(names, voters) }) {
+		lacksMajority := func(voters []string) bool { return !isMajority(names, voters) }
+		if len(names) > 0 && !slices.ContainsFunc(configurations, lacksMajority) {
 			quorums = append(quorums, strings.Join(names, " "))
 		}
 	}
@@ -178,12 +197,14 @@ func (c *Cluster) connectedGroups(nodes []*nodeHost, usable func(faults.LinkStat
 	defer c.mu.Unlock()
 	groups := [][]*nodeHost{nil}
 	for _, m := range nodes {
-		if m.process == nil || m.process.stopping.Load() || m.stopped || m.disk != faults.DiskHealthy || c.Now() <= m.faultyUntil {
+		running := m.process != nil && !m.process.stopping.Load() && !m.stopped
+		if !running || m.disk != faults.DiskHealthy || c.Now() <= m.faultyUntil {
 			continue
 		}
 		disconnected := func(other *nodeHost) bool {
 			return !usable(c.links[route{m.host, other.host}]) || !usable(c.links[route{other.host, m.host}])
 		}
+		// Every group so far yields one more, with m, if m is connected to all its members.
 		for _, group := range groups {
 			if !slices.ContainsFunc(group, disconnected) {
 				groups = append(groups, append(slices.Clone(group), m))

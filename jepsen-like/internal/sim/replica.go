@@ -27,13 +27,13 @@ func newReplica(c *Cluster, number int, rate float64) *replica {
 	return &replica{cluster: c, number: number, rate: rate, clock: newClock(rate)}
 }
 
-func (r *replica) setPaused(still bool) {
+func (r *replica) setPaused(paused bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	switch {
-	case still && r.resumed == nil:
+	case paused && r.resumed == nil:
 		r.resumed = make(chan struct{})
-	case !still && r.resumed != nil:
+	case !paused && r.resumed != nil:
 		close(r.resumed)
 		r.resumed = nil
 	}
@@ -48,10 +48,10 @@ func (r *replica) stopped() bool {
 // awaitResume blocks while the replica is paused.
 func (r *replica) awaitResume() {
 	r.mu.Lock()
-	still := r.resumed
+	resumed := r.resumed
 	r.mu.Unlock()
-	if still != nil {
-		<-still
+	if resumed != nil {
+		<-resumed
 	}
 }
 
@@ -65,7 +65,11 @@ func (r *replica) now() time.Duration {
 func (r *replica) real(reading time.Duration) float64 { return float64(reading) / (1 + r.rate) }
 
 // hold runs a workload on the replica until ctx ends.
-func (r *replica) hold(ctx context.Context, o workload.HoldOptions, run func(context.Context, workload.HoldOptions) error) error {
+func (r *replica) hold(
+	ctx context.Context,
+	o workload.HoldOptions,
+	run func(context.Context, workload.HoldOptions) error,
+) error {
 	client, err := client.Dial(r.cluster.Endpoints(), client.WithDialer(r.cluster.dialFrom(clientHost(1+r.number))))
 	if err != nil {
 		return err
@@ -74,7 +78,8 @@ func (r *replica) hold(ctx context.Context, o workload.HoldOptions, run func(con
 	o.Store = client
 	o.Clock = r.clock
 	o.Now = r.now
-	o.Resource, o.Sink = resource{r, o.Resource}, viewRecorder{r, o.Sink}
+	o.Resource = resource{r, o.Resource}
+	o.Sink = viewRecorder{r, o.Sink}
 	return run(ctx, o)
 }
 

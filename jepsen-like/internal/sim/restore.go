@@ -20,23 +20,32 @@ func (r *runner) restoreBackup() (err error) {
 	defer cancel()
 	random := newRandom(r.seed, "restore")
 	path := filepath.Join(r.cluster.dir, "backup")
-	if _, err := backup.Save(path, func(w io.Writer) error { return oneOf(random, r.clients...).Backup(ctx, w) }); err != nil {
+	download := func(w io.Writer) error { return oneOf(random, r.clients...).Backup(ctx, w) }
+	if _, err := backup.Save(path, download); err != nil {
 		return err
 	}
+
 	saved, err := r.model.contents()
 	if err != nil {
 		return err
 	}
 	// The wall clocks of the nodes are hours off, and a restore must come after its backup.
-	restore, err := backup.Prepare(path, backup.Options{Now: time.Now().Add(24 * time.Hour), StepBytes: oneOf(random, 1, 500, 0)})
+	restore, err := backup.Prepare(path, backup.Options{
+		Now:       time.Now().Add(24 * time.Hour),
+		StepBytes: oneOf(random, 1, 500, 0),
+	})
 	if err != nil {
 		return err
 	}
-	if _, err := restore.Run(ctx, r.client, func(lease.RestoreProgress) {}); lease.CodeOf(err) != lease.CodeRestoreRejected {
+
+	// The old cluster must reject both the backup and a corrupt step.
+	_, err = restore.Run(ctx, r.client, func(lease.RestoreProgress) {})
+	if lease.CodeOf(err) != lease.CodeRestoreRejected {
 		return errors.Join(errors.New("a cluster that has granted leases did not reject a restore"), err)
 	}
 	step := fsm.EncodeRestoreStep(fsm.RestoreStep{ID: "truncated", Records: saved.records})
-	if _, err := r.client.Restore(ctx, step[:1+random.IntN(len(step)-1)]); lease.CodeOf(err) != lease.CodeInvalid {
+	truncated := step[:1+random.IntN(len(step)-1)]
+	if _, err := r.client.Restore(ctx, truncated); lease.CodeOf(err) != lease.CodeInvalid {
 		return errors.Join(errors.New("a truncated step was not rejected as invalid"), err)
 	}
 	r.cluster.killAll("the cluster is replaced")
@@ -49,6 +58,7 @@ func (r *runner) restoreBackup() (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, next.close()) }()
+
 	next.cluster.began = r.cluster.began      // both write to one history
 	for _, m := range next.cluster.machines { // the backup may need the upgraded version
 		m.version = r.cluster.machines[0].version
@@ -94,6 +104,7 @@ func (r *runner) restore(restore *backup.Restore, saved []lease.Record) error {
 	if err != nil {
 		return err
 	}
+
 	if err := r.compareNodes(); err != nil {
 		return err
 	}
@@ -101,6 +112,7 @@ func (r *runner) restore(restore *backup.Restore, saved []lease.Record) error {
 	if err != nil {
 		return err
 	}
+
 	want := slices.Clone(saved)
 	for i := range min(len(want), len(restored.records)) {
 		want[i].Epoch = progress.BaseEpoch
@@ -108,6 +120,7 @@ func (r *runner) restore(restore *backup.Restore, saved []lease.Record) error {
 		want[i].Evicted = false
 		want[i].Session = 0
 	}
+
 	if err := firstDifference(restored.records, want); err != nil || len(saved) == 0 {
 		return err
 	}

@@ -56,17 +56,34 @@ const (
 func Run(o Options) (history.Run, error) {
 	s := o.Schedule
 	recorder := history.NewRecorder(o.Out)
-	r, err := newRunner(Config{Seed: s.Seed, Nodes: s.Nodes, Holders: s.Holders, Dir: o.Dir, Log: o.Log, Logger: o.Logger, Recorder: recorder})
+	r, err := newRunner(Config{
+		Seed:     s.Seed,
+		Nodes:    s.Nodes,
+		Holders:  s.Holders,
+		Dir:      o.Dir,
+		Log:      o.Log,
+		Logger:   o.Logger,
+		Recorder: recorder,
+	})
 	if err != nil {
 		return history.Run{}, err
 	}
-	// One at most: nodes that all move at once cannot find each other.
+
+	// In half of the seeds, one node changes its peer address at each restart. It is never more than
+	// one, because nodes that all move at once cannot find each other.
 	if mover := newRandom(s.Seed, "mover").IntN(2 * s.Nodes); mover < s.Nodes {
 		r.cluster.machines[mover].moves = true
 	}
-	info := history.Info{Name: "simulation", Seed: int64(s.Seed), Began: r.cluster.began, Length: s.Time, Nodes: r.nodes()}
+	info := history.Info{
+		Name:   "simulation",
+		Seed:   int64(s.Seed),
+		Began:  r.cluster.began,
+		Length: s.Time,
+		Nodes:  r.nodes(),
+	}
 	recorder.SetInfo(info)
-	err = errors.Join(r.run(s), r.close())
+	runErr := r.run(s)
+	err = errors.Join(runErr, r.close())
 	info.Options = r.cluster.evidence.options()
 	recorder.SetInfo(info)
 	return recorder.Run(), errors.Join(err, recorder.Err())
@@ -93,10 +110,18 @@ func newRunner(cfg Config) (*runner, error) {
 	if err != nil {
 		return nil, err
 	}
-	r := &runner{cluster: c, recorder: cfg.Recorder, seed: cfg.Seed, profile: drawProfile(cfg.Seed), closers: []io.Closer{c}}
-	for i, m := range c.machines {
-		m.limits, m.upgrades = drawLimits(cfg.Seed, i), r.profile.has(featureUpgrade)
+	r := &runner{
+		cluster:  c,
+		recorder: cfg.Recorder,
+		seed:     cfg.Seed,
+		profile:  drawProfile(cfg.Seed),
+		closers:  []io.Closer{c},
 	}
+	for i, m := range c.machines {
+		m.limits = drawLimits(cfg.Seed, i)
+		m.upgrades = r.profile.has(featureUpgrade)
+	}
+
 	if err := r.open(); err != nil {
 		return nil, errors.Join(err, r.close())
 	}
@@ -114,6 +139,7 @@ func (r *runner) open() (err error) {
 	if err != nil {
 		return err
 	}
+
 	r.closers = append(r.closers, r.client)
 	for i, addr := range c.Endpoints() {
 		direct, err := workload.NewDirect(addr, c.dialFrom(outside))
@@ -140,39 +166,60 @@ func (r *runner) close() (err error) {
 	return err
 }
 
+// run starts the cluster and the load, injects the faults, and ends with the final checks.
 func (r *runner) run(s nemesis.Schedule) error {
 	c := r.cluster
 	c.operator = workload.NewOperator(r.client, r.nodes())
 	c.sessionPolicy = r.profile.sessions
 	c.StartAll()
-	if err := r.changeSettings(map[string]uint64{"history-grants": uint64(r.profile.historyGrants), "history-renewals": uint64(r.profile.historyRenewals)}); err != nil {
+	retention := map[string]uint64{
+		"history-grants":   uint64(r.profile.historyGrants),
+		"history-renewals": uint64(r.profile.historyRenewals),
+	}
+	if err := r.changeSettings(retention); err != nil {
 		return fmt.Errorf("new cluster is unavailable: %w", err)
 	}
+
 	watchers := workload.StartWatchers(workload.WatchOptions{
-		Seed: r.seed, Any: r.client, Endpoints: r.watched, Now: c.Now, Sink: r.recorder,
+		Seed:      r.seed,
+		Any:       r.client,
+		Endpoints: r.watched,
+		Now:       c.Now,
+		Sink:      r.recorder,
 	})
 	defer watchers.Stop()
+
 	ctx, stop := context.WithCancel(context.Background())
 	var operating sync.WaitGroup
 	operating.Go(func() { c.operator.Run(ctx) })
 	if isSlowSeed(r.seed) {
 		operating.Go(func() {
 			workload.Canary(ctx, workload.CanaryOptions{
-				Dial: func() (*client.Client, error) { return c.Client() }, Clock: newClock(0),
-				Prefix: "canary/", TTL: workload.CanaryTTL, Length: s.SlowUntil(), Now: c.Now, Sink: r.recorder,
+				Dial:   func() (*client.Client, error) { return c.Client() },
+				Clock:  newClock(0),
+				Prefix: "canary/",
+				TTL:    workload.CanaryTTL,
+				Length: s.SlowUntil(),
+				Now:    c.Now,
+				Sink:   r.recorder,
 			})
 		})
 	}
 	defer operating.Wait()
 	defer stop()
+
 	stopLoad := r.startLoad()
 	holds := newRandom(r.seed, "progress")
 	err := nemesis.Run(ctx, s, c, nemesis.Hooks{
-		Now: c.Now, Fault: r.recorder.AddFault, Healed: r.healed, Hold: func() { r.holdFaults(holds) },
+		Now:    c.Now,
+		Fault:  r.recorder.AddFault,
+		Healed: r.healed,
+		Hold:   func() { r.holdFaults(holds) },
 		Active: func([]history.Fault) { c.injector.arm(r.profile.failpoints) },
 	})
 	c.injector.arm(nil)
-	if err := errors.Join(err, stopLoad()); err != nil {
+	loadErr := stopLoad()
+	if err := errors.Join(err, loadErr); err != nil {
 		return err
 	}
 	r.finalChecks(watchers)
@@ -204,7 +251,12 @@ func (r *runner) changeSettings(changes map[string]uint64) error {
 func (r *runner) healed(ctx context.Context, healed time.Duration) {
 	r.cluster.injector.arm(nil)
 	workload.Probe(ctx, workload.ProbeOptions{
-		Endpoints: r.endpoints, Prefix: "probe/", Now: r.cluster.Now, Healed: healed, Timeout: recovery, Sink: r.recorder,
+		Endpoints: r.endpoints,
+		Prefix:    "probe/",
+		Now:       r.cluster.Now,
+		Healed:    healed,
+		Timeout:   recovery,
+		Sink:      r.recorder,
 		Saturates: isSaturatedSeed(r.seed),
 	})
 	r.digests(ctx)
@@ -217,7 +269,8 @@ func (r *runner) digests(ctx context.Context) {
 	defer cancel()
 	for ctx.Err() == nil {
 		status, err := r.client.Status(ctx)
-		if err == nil && status.DigestIndex > 0 && (len(status.Digests) > 1 || r.cluster.Nodes() == 1) {
+		enough := len(status.Digests) > 1 || r.cluster.Nodes() == 1
+		if err == nil && status.DigestIndex > 0 && enough {
 			for name, sum := range status.Digests {
 				r.recorder.AddDigests(history.Digest{Node: name, Index: status.DigestIndex, Sum: sum})
 			}

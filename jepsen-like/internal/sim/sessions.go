@@ -19,7 +19,10 @@ type sessionModel struct {
 
 func newSessionModel(c *Cluster) *sessionModel {
 	return &sessionModel{
-		cluster: c, results: map[lease.SessionID]lease.SessionResult{}, attached: map[string]lease.Record{}, detached: map[lease.SessionID][]string{},
+		cluster:  c,
+		results:  map[lease.SessionID]lease.SessionResult{},
+		attached: map[string]lease.Record{},
+		detached: map[lease.SessionID][]string{},
 	}
 }
 
@@ -37,8 +40,10 @@ func (m *sessionModel) apply(outcomes []lease.Outcome) {
 	}
 }
 
+// opened applies the opening of a session, which must respect its identity's quota.
 func (m *sessionModel) opened(r lease.SessionResult) {
-	m.last, m.results[r.Session.ID] = r.Session.ID, r
+	m.last = r.Session.ID
+	m.results[r.Session.ID] = r
 	var live uint64
 	for _, other := range m.results {
 		if other.Session.Identity == r.Session.Identity && r.Now < other.Session.Until {
@@ -50,6 +55,7 @@ func (m *sessionModel) opened(r lease.SessionResult) {
 	}
 }
 
+// renewed applies the renewal of a session, which extends all its leases.
 func (m *sessionModel) renewed(r lease.SessionResult) {
 	id := r.Session.ID
 	before := m.results[id]
@@ -65,13 +71,17 @@ func (m *sessionModel) renewed(r lease.SessionResult) {
 	}
 	m.cluster.expect(wrongSession, r.Now < before.Session.Until, "%+v was resumed or reused at %d", before.Session, r.Now)
 	m.cluster.expect(wrongSession, r.Session == want && r.Remaining <= want.TTL, "got %+v, want %+v", r, want)
+
+	// The result must report the first of the detachments that the holder has not acknowledged yet.
 	all := m.detached[id]
 	total := uint64(len(all))
-	m.cluster.expect(wrongSession, before.Acknowledged <= r.Acknowledged && r.Acknowledged <= r.Detachments, "%+v follows %+v", r, before)
+	m.cluster.expect(wrongSession, before.Acknowledged <= r.Acknowledged && r.Acknowledged <= r.Detachments,
+		"%+v follows %+v", r, before)
 	if total > 0 || r.Detachments > 0 {
 		pending := all[min(r.Acknowledged, total):]
 		page := pending[:min(len(pending), max(1, len(r.Detached)))]
-		m.cluster.expect(silentDetach, r.Detachments == total && slices.Equal(r.Detached, page), "%+v does not report %q", r, pending)
+		m.cluster.expect(silentDetach, r.Detachments == total && slices.Equal(r.Detached, page),
+			"%+v does not report %q", r, pending)
 	}
 	m.results[id] = r
 }
@@ -84,15 +94,21 @@ func (m *sessionModel) changed(result lease.Result) {
 	if r.Session == 0 {
 		delete(m.attached, r.Key)
 	} else if s := m.results[r.Session].Session; r.Session != before.Session {
-		m.cluster.expect(wrongSession, s.Owner == r.Owner && now < s.Until && s.Until <= r.LeaseUntil, "%+v was attached to %+v at %d", r, s, now)
+		m.cluster.expect(wrongSession, s.Owner == r.Owner && now < s.Until && s.Until <= r.LeaseUntil,
+			"%+v was attached to %+v at %d", r, s, now)
 	}
 	if before.Session != 0 && (r.Session != before.Session || r.Evicted) {
 		m.detached[before.Session] = append(m.detached[before.Session], r.Key)
 	}
-	mayBeRelease := r.Epoch == before.Epoch && r.Session == 0 && !r.Evicted && r.ForgottenAtEpoch == before.ForgottenAtEpoch
+
+	// A lease that is attached and live must keep its epoch and expiry, unless it is released or evicted.
+	sameEpoch := r.Epoch == before.Epoch
+	onlyDetached := r.Session == 0 && !r.Evicted && r.ForgottenAtEpoch == before.ForgottenAtEpoch
+	mayBeRelease := sameEpoch && onlyDetached
 	if before.ExpiredAt(now) || mayBeRelease {
 		return
 	}
-	kept := r.Epoch == before.Epoch && (r.LeaseUntil >= before.LeaseUntil || r.Evicted && r.LeaseUntil == now)
+	evictedImmediately := r.Evicted && r.LeaseUntil == now
+	kept := sameEpoch && (r.LeaseUntil >= before.LeaseUntil || evictedImmediately)
 	m.cluster.expect(wrongSession, kept, "%+v became %+v at %d", before, r, now)
 }

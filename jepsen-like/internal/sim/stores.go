@@ -68,7 +68,8 @@ func (s *logs) Append(entries []*raft.Log, accepted func()) error {
 	}
 	s.proc.sampleDigest()
 	point := fullAtAppend
-	if slices.ContainsFunc(entries, func(e *raft.Log) bool { return e.Type == raft.LogConfiguration && e.Index > 1 }) {
+	changesMembers := func(e *raft.Log) bool { return e.Type == raft.LogConfiguration && e.Index > 1 }
+	if slices.ContainsFunc(entries, changesMembers) {
 		point = fullAtConfiguration
 	}
 	s.proc.mayFill(point)
@@ -108,6 +109,7 @@ func (s *logs) termAt(index uint64) uint64 {
 	return entry.Term
 }
 
+// DeleteRange truncates the log if the range includes the last entry, and otherwise compacts it.
 func (s *logs) DeleteRange(low, high uint64) error {
 	s.proc.sampleDigest()
 	if last, err := s.LastIndex(); err == nil && high >= last {
@@ -138,7 +140,13 @@ func (s *stable) write(set func() error) error {
 	return err
 }
 
-func (s *snapshots) Create(version raft.SnapshotVersion, index, term uint64, configuration raft.Configuration, configurationIndex uint64, trans raft.Transport) (raft.SnapshotSink, error) {
+func (s *snapshots) Create(
+	version raft.SnapshotVersion,
+	index, term uint64,
+	configuration raft.Configuration,
+	configurationIndex uint64,
+	trans raft.Transport,
+) (raft.SnapshotSink, error) {
 	s.proc.mayPause(pauseSnapshot)
 	s.proc.mayFill(fullAtSnapshot)
 	inner, err := s.SnapshotStore.Create(version, index, term, configuration, configurationIndex, trans)
@@ -171,7 +179,7 @@ const (
 func (proc *process) wakeLoop() {
 	ticker := time.NewTicker(wakeInterval)
 	defer ticker.Stop()
-	for well := 0; well < wakesAfter; well++ {
+	for healthyTicks := 0; healthyTicks < wakesAfter; healthyTicks++ {
 		select {
 		case <-proc.ctx.Done():
 			return
@@ -182,7 +190,7 @@ func (proc *process) wakeLoop() {
 			}
 		}
 		if proc.drive.is(faults.DiskHanging) {
-			well = 0
+			healthyTicks = 0
 		}
 	}
 	proc.waking.Store(false)

@@ -95,21 +95,27 @@ func (c *Cluster) Terminate(node int) error {
 
 // Stop implements [faults.Target]. Goroutines cannot be paused, so it blocks the node's disk and
 // network instead. Its timers keep running.
-func (c *Cluster) Stop(node int) error { c.setPaused(node, true); return nil }
+func (c *Cluster) Stop(node int) error {
+	c.setPaused(node, true)
+	return nil
+}
 
 // Continue implements [faults.Target].
-func (c *Cluster) Continue(node int) error { c.setPaused(node, false); return nil }
+func (c *Cluster) Continue(node int) error {
+	c.setPaused(node, false)
+	return nil
+}
 
-func (c *Cluster) setPaused(node int, still bool) {
+func (c *Cluster) setPaused(node int, paused bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if m := c.machines[node]; m.process != nil {
-		c.setPausedLocked(m, still)
+		c.setPausedLocked(m, paused)
 	}
 }
 
-func (c *Cluster) setPausedLocked(m *nodeHost, still bool) {
-	m.stopped = still
+func (c *Cluster) setPausedLocked(m *nodeHost, paused bool) {
+	m.stopped = paused
 	m.applyDiskLocked()
 	c.applyRoutesLocked(m.host)
 }
@@ -134,15 +140,21 @@ func (c *Cluster) applyRoutesLocked(h host) {
 
 // StopHolder implements [faults.Target]. It blocks the workload. The holder library's goroutines
 // keep running, but are partitioned.
-func (c *Cluster) StopHolder(holder int) error { c.setHolderPaused(holder, true); return nil }
+func (c *Cluster) StopHolder(holder int) error {
+	c.setHolderPaused(holder, true)
+	return nil
+}
 
 // ContinueHolder implements [faults.Target].
-func (c *Cluster) ContinueHolder(holder int) error { c.setHolderPaused(holder, false); return nil }
+func (c *Cluster) ContinueHolder(holder int) error {
+	c.setHolderPaused(holder, false)
+	return nil
+}
 
-func (c *Cluster) setHolderPaused(holder int, still bool) {
+func (c *Cluster) setHolderPaused(holder int, paused bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.holders[holder].setPaused(still)
+	c.holders[holder].setPaused(paused)
 	c.applyRoutesLocked(clientHost(1 + holder))
 }
 
@@ -162,7 +174,8 @@ func (c *Cluster) SetMember(node int, state faults.MemberState) error {
 	}
 	switch state {
 	case faults.MemberLost:
-		if c.operator.LoseDisk(name) {
+		allowed := c.operator.LoseDisk(name)
+		if allowed {
 			c.mu.Lock()
 			defer c.mu.Unlock()
 			c.machines[node].wipeLocked()

@@ -51,6 +51,7 @@ var errLost = errors.New("message lost")
 // lostAfter is how long it takes until a message counts as lost.
 const lostAfter = 20 * time.Millisecond
 
+// pass returns errLost, after a delay, if the filter drops m.
 func (t *transport) pass(m message) error {
 	if t.filter == nil || t.filter(m) {
 		return nil
@@ -59,7 +60,12 @@ func (t *transport) pass(m message) error {
 	return errLost
 }
 
-func (t *transport) AppendEntries(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+func (t *transport) AppendEntries(
+	id raft.ServerID,
+	target raft.ServerAddress,
+	args *raft.AppendEntriesRequest,
+	resp *raft.AppendEntriesResponse,
+) error {
 	heartbeat := len(args.Entries) == 0 && args.PrevLogEntry == 0 && args.PrevLogTerm == 0
 	if err := t.pass(message{to: id, heartbeat: heartbeat}); err != nil {
 		return err
@@ -68,12 +74,16 @@ func (t *transport) AppendEntries(id raft.ServerID, target raft.ServerAddress, a
 	if err := t.Transport.AppendEntries(id, target, args, resp); err != nil {
 		return err
 	}
+
 	if resp.Success {
 		t.proc.machine.cluster.checkAcknowledgment(id, args)
 		t.mayDepose(id, target, args)
 	}
-	if resp.Success && len(args.Entries) > 0 && t.endInstallation(id) {
-		return t.mayLose(loseResponseAfterSnapshot)
+	if resp.Success && len(args.Entries) > 0 {
+		followsSnapshot := t.endInstallation(id)
+		if followsSnapshot {
+			return t.mayLose(loseResponseAfterSnapshot)
+		}
 	}
 	return t.mayLose(loseAppendResponse)
 }
@@ -84,22 +94,40 @@ func (t *transport) mayDepose(id raft.ServerID, target raft.ServerAddress, args 
 	if !t.proc.deposing.Load() || args.PrevLogEntry+uint64(len(args.Entries)) <= m.synced.lastIndex() {
 		return
 	}
-	if slices.Contains(m.knownVoters(), peer.NodeName(string(id))) && t.proc.deposing.Swap(false) {
-		_ = t.Transport.TimeoutNow(id, target, &raft.TimeoutNowRequest{RPCHeader: args.RPCHeader}, &raft.TimeoutNowResponse{}) // it may be lost
+	if !slices.Contains(m.knownVoters(), peer.NodeName(string(id))) {
+		return
+	}
+	first := t.proc.deposing.Swap(false) // only one follower campaigns
+	if first {
+		request := &raft.TimeoutNowRequest{RPCHeader: args.RPCHeader}
+		_ = t.Transport.TimeoutNow(id, target, request, &raft.TimeoutNowResponse{}) // it may be lost
 	}
 }
 
-func (t *transport) InstallSnapshot(id raft.ServerID, target raft.ServerAddress, args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
+func (t *transport) InstallSnapshot(
+	id raft.ServerID,
+	target raft.ServerAddress,
+	args *raft.InstallSnapshotRequest,
+	resp *raft.InstallSnapshotResponse,
+	data io.Reader,
+) error {
 	if err := t.Transport.InstallSnapshot(id, target, args, resp, data); err != nil {
 		return err
 	}
 	if err := t.mayLose(loseSnapshotResponse); err != nil {
 		return err
 	}
+
 	m := t.proc.machine
 	m.cluster.evidence.add(snapshotLoop)
-	if resp.Success && t.countInstallation(id, args) == maxInstallations {
-		m.cluster.event(m, snapshotLoop, fmt.Sprintf("%s installed its snapshot at index %d %d times in a row", id, args.LastLogIndex, maxInstallations))
+	if !resp.Success {
+		return nil
+	}
+	installations := t.countInstallation(id, args)
+	if installations == maxInstallations {
+		m.cluster.event(m, snapshotLoop,
+			fmt.Sprintf("%s installed its snapshot at index %d %d times in a row",
+				id, args.LastLogIndex, maxInstallations))
 		_ = sleep(t.proc.ctx, recovery) // the run has failed, and the loop is expensive
 	}
 	return nil
@@ -117,7 +145,7 @@ func (t *transport) countInstallation(id raft.ServerID, args *raft.InstallSnapsh
 	return last.count
 }
 
-// endInstallation reports whether the peer has just installed a snapshot.
+// endInstallation resets the peer's count, and reports whether it had just installed a snapshot.
 func (t *transport) endInstallation(id raft.ServerID) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -134,7 +162,12 @@ func (t *transport) mayLose(f failpoint) error {
 	return nil
 }
 
-func (t *transport) RequestVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse) error {
+func (t *transport) RequestVote(
+	id raft.ServerID,
+	target raft.ServerAddress,
+	args *raft.RequestVoteRequest,
+	resp *raft.RequestVoteResponse,
+) error {
 	if err := t.pass(message{to: id}); err != nil {
 		return err
 	}
@@ -144,14 +177,24 @@ func (t *transport) RequestVote(id raft.ServerID, target raft.ServerAddress, arg
 	return t.mayLose(loseVoteResponse)
 }
 
-func (t *transport) RequestPreVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
+func (t *transport) RequestPreVote(
+	id raft.ServerID,
+	target raft.ServerAddress,
+	args *raft.RequestPreVoteRequest,
+	resp *raft.RequestPreVoteResponse,
+) error {
 	if err := t.pass(message{to: id}); err != nil {
 		return err
 	}
 	return t.Transport.RequestPreVote(id, target, args, resp)
 }
 
-func (t *transport) TimeoutNow(id raft.ServerID, target raft.ServerAddress, args *raft.TimeoutNowRequest, resp *raft.TimeoutNowResponse) error {
+func (t *transport) TimeoutNow(
+	id raft.ServerID,
+	target raft.ServerAddress,
+	args *raft.TimeoutNowRequest,
+	resp *raft.TimeoutNowResponse,
+) error {
 	if err := t.pass(message{to: id, timeoutNow: true}); err != nil {
 		return err
 	}

@@ -39,13 +39,14 @@ func minimum(name string) int {
 
 // exemption returns why a file has no minimum, or "". It still counts towards its package.
 func exemption(file string) string {
-	return map[string]string{
+	reasons := map[string]string{
 		"fsm/errors.go":        "messages of errors that stop a node",
 		"holder/clock.go":      "the system clock",
 		"raftnet/disputed.go":  "only after states have diverged",
 		"raftnet/testclock.go": "only for leasenode dev --test-clock",
 		"raftnet/trace.go":     "tracing",
-	}[file]
+	}
+	return reasons[file]
 }
 
 func main() {
@@ -91,9 +92,15 @@ func parse(profile io.Reader) (map[string]statements, error) {
 		}
 		file, _, _ := strings.Cut(strings.TrimPrefix(block, module), ":")
 		for _, name := range []string{file, path.Dir(file)} {
-			counts[name] = statements{counts[name].covered + size*min(hits, 1), counts[name].total + size}
+			s := counts[name]
+			s.total += size
+			if hits > 0 {
+				s.covered += size
+			}
+			counts[name] = s
 		}
 	}
+
 	if len(counts) == 0 {
 		return nil, errors.Join(errors.New("the profile is empty"), lines.Err())
 	}
