@@ -24,7 +24,11 @@ func (c *runConfig) findBinary(ctx context.Context, w io.Writer) (release func()
 			return release, usagef("--old-binary: %v", err)
 		}
 	}
-	given := map[string]string{realNode: c.leasenode, chaosNode: c.chaosnode}[c.node]
+
+	given := c.leasenode
+	if c.node == chaosNode {
+		given = c.chaosnode
+	}
 	if given != "" {
 		c.binary, err = existing(given)
 		if err != nil {
@@ -32,6 +36,7 @@ func (c *runConfig) findBinary(ctx context.Context, w io.Writer) (release func()
 		}
 		return release, nil
 	}
+
 	self, err := os.Executable()
 	if err != nil || c.node == chaosNode {
 		c.binary = self
@@ -42,16 +47,19 @@ func (c *runConfig) findBinary(ctx context.Context, w io.Writer) (release func()
 	if err == nil {
 		return release, nil
 	}
+
 	if _, err := os.Stat(nodePackage); err == nil {
 		return c.buildBinary(ctx, w)
 	}
 	c.binary, err = exec.LookPath(realNode)
 	if err != nil {
-		return release, usagef("leasenode is neither in %s nor in PATH: install it, or pass --leasenode", filepath.Dir(self))
+		return release, usagef("leasenode is neither in %s nor in PATH: install it, or pass --leasenode",
+			filepath.Dir(self))
 	}
 	return release, nil
 }
 
+// buildBinary builds leasenode in a temporary directory, which release removes.
 func (c *runConfig) buildBinary(ctx context.Context, w io.Writer) (release func(), err error) {
 	dir, err := os.MkdirTemp("", "leasenode-chaos-bin-")
 	if err != nil {
@@ -61,7 +69,8 @@ func (c *runConfig) buildBinary(ctx context.Context, w io.Writer) (release func(
 	fmt.Fprintln(w, "leasenode-chaos: building leasenode; the first time, this takes about two minutes")
 	if out, err := exec.CommandContext(ctx, "go", "build", "-o", dir, nodePackage).CombinedOutput(); err != nil {
 		release()
-		return release, fmt.Errorf("build leasenode: %w\n%sif Go is not installed, pass a binary with --leasenode", err, out)
+		return release, fmt.Errorf("build leasenode: %w\n%sif Go is not installed, pass a binary with --leasenode",
+			err, out)
 	}
 	c.binary = filepath.Join(dir, realNode)
 	return release, nil

@@ -48,6 +48,7 @@ func parseNodeOptions(args []string, out io.Writer) (nodeOptions, error) {
 	if err := flags.Parse(args); err != nil {
 		return nodeOptions{}, err
 	}
+
 	o.config.LogStore = storage.LogKind(logStore)
 	var err, dialErr error
 	o.config.Cluster, err = node.ParsePeers(cluster)
@@ -65,7 +66,12 @@ func runChaosnode(ctx context.Context, p environment) int {
 		fmt.Fprintf(p.stderr, "chaosnode: %v\n", err)
 		return exitUsage
 	}
-	deps := node.SystemDeps(hclog.New(&hclog.LoggerOptions{Name: o.config.ID, Level: hclog.LevelFromString(o.logLevel), Output: p.stderr}))
+	logger := hclog.New(&hclog.LoggerOptions{
+		Name:   o.config.ID,
+		Level:  hclog.LevelFromString(o.logLevel),
+		Output: p.stderr,
+	})
+	deps := node.SystemDeps(logger)
 	clock := driftclock.New(deps.Clock)
 	drive := faultydisk.New()
 	deps.Clock = clock
@@ -77,6 +83,7 @@ func runChaosnode(ctx context.Context, p environment) int {
 			return exitUsage
 		}
 	}
+
 	if o.controlled {
 		drive.OnEvent = func(e faults.Event) { _ = control.WriteEvent(p.stdout, e) } // fails only if the harness has exited
 		var stop context.CancelFunc
@@ -89,6 +96,7 @@ func runChaosnode(ctx context.Context, p environment) int {
 			}
 		}()
 	}
+
 	if err := serve(ctx, o.config, deps); err != nil {
 		fmt.Fprintf(p.stderr, "chaosnode: node %s: %v\n", o.config.ID, err)
 		return node.ExitCode(err)

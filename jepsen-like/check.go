@@ -39,11 +39,16 @@ func checkAndReport(run history.Run, dir string) (check.Verdict, error) {
 
 // optionsFor derives the checker options from the run's faults and flags.
 func optionsFor(run history.Run) check.Options {
-	o := check.Options{RequireEvidence: true, Application: run.Info.Options[optionWorkload] != "", Skip: map[string]string{}}
+	o := check.Options{
+		RequireEvidence: true,
+		Application:     run.Info.Options[optionWorkload] != "",
+		Skip:            map[string]string{},
+	}
 	o.Service = run.Info.Options[optionService] != ""
 	if bound, err := time.ParseDuration(run.Info.Options[optionRecovery]); err == nil {
 		o.Recovery = bound
 	}
+
 	skip := func(reason string, checks ...string) {
 		for _, name := range checks {
 			o.Skip[name] = reason
@@ -58,6 +63,7 @@ func optionsFor(run history.Run) check.Options {
 	if len(run.Info.Nodes) == 1 {
 		skip("--nodes is 1", "digests")
 	}
+
 	for _, fault := range run.Faults {
 		switch nemesis.Kind(fault.Kind) {
 		case nemesis.ClockFast:
@@ -80,7 +86,14 @@ func checkDir(w io.Writer, dir string) error {
 		return err
 	}
 	bound, _ := time.ParseDuration(run.Info.Options[optionRecovery])
-	printSummary(w, summary{dir: dir, run: run, warnings: warnings, verdict: v, recovery: bound, rerun: run.Info.Options[optionRerun]})
+	printSummary(w, summary{
+		dir:      dir,
+		run:      run,
+		warnings: warnings,
+		verdict:  v,
+		recovery: bound,
+		rerun:    run.Info.Options[optionRerun],
+	})
 	return outcome(v)
 }
 
@@ -137,19 +150,22 @@ func printSummary(w io.Writer, s summary) {
 	if s.interrupted {
 		fmt.Fprintln(w, "note: the run was interrupted; checked the partial history")
 	}
+
 	for _, warning := range s.warnings {
 		fmt.Fprintf(w, "note: %s\n", warning)
 	}
 	counts := countOps(s.run.Ops)
 	fmt.Fprintf(w, "operations: %d (%s completed)\n", counts.ops, counts.share())
 	longest, failed := slowest(s.run.Recoveries)
-	fmt.Fprintf(w, "recovery: %d node recoveries, slowest %v", len(s.run.Recoveries)-failed, longest.Round(time.Millisecond))
+	fmt.Fprintf(w, "recovery: %d node recoveries, slowest %v",
+		len(s.run.Recoveries)-failed, longest.Round(time.Millisecond))
 	if failed > 0 {
 		fmt.Fprintf(w, "; %d timed out after %v", failed, s.recovery)
 	}
 	if s.run.Info.Options[optionNode] == chaosNode {
 		fmt.Fprintf(w, "\nsnapshots: %s", countSnapshots(s.run.Events))
 	}
+
 	if left := s.run.Info.Options[optionOmitted]; left != "" {
 		fmt.Fprintf(w, "\nomitted faults: %s", left)
 	}
@@ -157,6 +173,7 @@ func printSummary(w io.Writer, s summary) {
 	if s.rerun != "" {
 		fmt.Fprintf(w, "rerun:  %s\n", s.rerun)
 	}
+
 	conclusion := s.verdict.Conclusion()
 	if s.harnessErr != nil && s.verdict.Status() == check.Pass {
 		conclusion = "INCOMPLETE: until the error above," + strings.TrimPrefix(conclusion, "PASS:")

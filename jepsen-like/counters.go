@@ -9,6 +9,7 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/report"
 )
 
+// opCounts counts the client operations of a run, for its summary.
 type opCounts struct {
 	ops  int // finished
 	done int // with a definite result, including rejections

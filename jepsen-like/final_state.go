@@ -27,7 +27,8 @@ func (t *chaosRun) pollDigests(ctx context.Context, endpoints []string, enough i
 	defer ticker.Stop()
 	seen := map[history.Digest]bool{}
 	for turn := 0; ; turn++ {
-		if t.addDigests(ctx, endpoints[turn%len(endpoints)], seen) >= enough {
+		reported := t.addDigests(ctx, endpoints[turn%len(endpoints)], seen)
+		if reported >= enough {
 			return
 		}
 		select {
@@ -54,12 +55,15 @@ func (t *chaosRun) addDigests(ctx context.Context, endpoint string, seen map[his
 	if err != nil {
 		return 0
 	}
+
 	status, err := client.Status(ctx)
-	if closed := client.Close(); err != nil || closed != nil || status.DigestIndex == 0 {
+	closeErr := client.Close()
+	if err != nil || closeErr != nil || status.DigestIndex == 0 {
 		return 0
 	}
 	for node, sum := range status.Digests {
-		if d := (history.Digest{Node: node, Index: status.DigestIndex, Sum: sum}); !seen[d] {
+		d := history.Digest{Node: node, Index: status.DigestIndex, Sum: sum}
+		if !seen[d] {
 			seen[d] = true
 			t.recorder.AddDigests(d)
 		}
@@ -71,15 +75,15 @@ func (t *chaosRun) addDigests(ctx context.Context, endpoint string, seen map[his
 func (t *chaosRun) recordFinalState(ctx context.Context, endpoints []string) {
 	ctx, cancel := context.WithTimeout(ctx, t.recovery)
 	defer cancel()
-	last, err := t.read(ctx, endpoints)
+	last, err := t.recordStored(ctx, endpoints)
 	t.watchers.Finish(ctx, last)
 	if err != nil {
 		t.warnings = append(t.warnings, fmt.Sprintf("cannot read the stored history, so it was not checked: %v", err))
 	}
 }
 
-// read returns the latest index in the stored history.
-func (t *chaosRun) read(ctx context.Context, endpoints []string) (last uint64, err error) {
+// recordStored records the cluster's records and stored history, and returns the history's latest index.
+func (t *chaosRun) recordStored(ctx context.Context, endpoints []string) (last uint64, err error) {
 	client, err := client.Dial(endpoints)
 	if err != nil {
 		return 0, err
@@ -121,7 +125,8 @@ func readSettled(ctx context.Context, r stateReader) ([]lease.Record, []lease.Hi
 }
 
 func readRecords(ctx context.Context, r stateReader) (records []lease.Record, _ error) {
-	for token := ""; ; {
+	token := ""
+	for {
 		page, err := r.List(ctx, lease.ListRequest{PageSize: lease.MaxPageSize, PageToken: token})
 		if err != nil {
 			return nil, err
@@ -136,8 +141,10 @@ func readRecords(ctx context.Context, r stateReader) (records []lease.Record, _ 
 	}
 }
 
+// readHistory reads the history of all keys together, because that of a single key omits retirements.
 func readHistory(ctx context.Context, r stateReader) (stored []lease.HistoryEntry, _ error) {
-	for token := ""; ; { // all keys: per-key history omits retirements
+	token := ""
+	for {
 		page, err := r.History(ctx, lease.HistoryRequest{PageSize: lease.MaxPageSize, PageToken: token})
 		if err != nil {
 			return nil, err

@@ -41,7 +41,9 @@ func ttlOf(key int) time.Duration {
 func holdCommand(p environment, running *bool) *cobra.Command {
 	var h holdOptions
 	cmd := &cobra.Command{
-		Use: "hold", Hidden: true, Args: cobra.NoArgs,
+		Use:    "hold",
+		Hidden: true,
+		Args:   cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			*running = true
 			ctx, cancel := context.WithCancel(cmd.Context())
@@ -74,8 +76,14 @@ func (h holdOptions) hold(ctx context.Context, out io.Writer) error {
 	for i, key := range h.keys {
 		all.Go(func() {
 			failures[i] = workload.Hold(ctx, workload.HoldOptions{
-				Seed: h.seed + uint64(i)<<32, Name: h.name, Key: key, TTL: ttlOf(i), Store: client,
-				Now: reporter.Now, Resource: reporter.NewFileResource(h.resource), Sink: writer,
+				Seed:     h.seed + uint64(i)<<32,
+				Name:     h.name,
+				Key:      key,
+				TTL:      ttlOf(i),
+				Store:    client,
+				Now:      reporter.Now,
+				Resource: reporter.NewFileResource(h.resource),
+				Sink:     writer,
 			})
 		})
 	}

@@ -36,7 +36,7 @@ type holderSpec struct {
 type holderSet struct {
 	now  func() time.Duration
 	sink interface{ AddEvent(history.NodeEvent) }
-	take func(holder string, line workload.Line)
+	take func(holder string, line workload.Line) // receives each line that a holder reports
 
 	running []*holderProcess
 }
@@ -58,15 +58,23 @@ type holderProcess struct {
 	exit        error // unexpected exit; read after done
 }
 
-func (ps *holderSet) start(p holderSpec) error {
-	hp := &holderProcess{name: p.name, spec: p, cmd: exec.Command(p.args[0], p.args[1:]...), started: make(chan struct{}), done: make(chan struct{})}
-	hp.cmd.Env = append(os.Environ(), p.env...)
+// start starts a holder process, and consumes its output in the background.
+func (set *holderSet) start(spec holderSpec) error {
+	hp := &holderProcess{
+		name:    spec.name,
+		spec:    spec,
+		cmd:     exec.Command(spec.args[0], spec.args[1:]...),
+		started: make(chan struct{}),
+		done:    make(chan struct{}),
+	}
+	hp.cmd.Env = append(os.Environ(), spec.env...)
 	ownGroup(hp.cmd)
 	var err error
-	hp.log, err = os.OpenFile(p.log, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o644)
+	hp.log, err = os.OpenFile(spec.log, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o644)
 	if err != nil {
 		return err
 	}
+
 	hp.cmd.Stderr = hp.log
 	stdout, err := hp.cmd.StdoutPipe()
 	if err != nil {
@@ -76,26 +84,28 @@ func (ps *holderSet) start(p holderSpec) error {
 	if err != nil {
 		return errors.Join(err, hp.log.Close())
 	}
+
 	if err := hp.cmd.Start(); err != nil {
-		return errors.Join(fmt.Errorf("start %s: %w", strings.Join(p.args, " "), err), hp.log.Close())
+		return errors.Join(fmt.Errorf("start %s: %w", strings.Join(spec.args, " "), err), hp.log.Close())
 	}
-	ps.running = append(ps.running, hp)
-	ps.recordEvent(hp, "started", "")
-	go ps.follow(hp, stdout) // joined by done
+	set.running = append(set.running, hp)
+	set.recordEvent(hp, "started", "")
+	go set.follow(hp, stdout) // joined by done
 	return nil
 }
 
 // follow consumes a holder's output until it exits.
-func (ps *holderSet) follow(hp *holderProcess, pipe io.Reader) {
+func (set *holderSet) follow(hp *holderProcess, pipe io.Reader) {
 	defer close(hp.done)
 	stdout := bufio.NewReader(pipe)
 	_, _ = stdout.Peek(1) // Scan reports the error
 	close(hp.started)
-	hp.protocolErr = workload.Scan(stdout, func(line workload.Line) { ps.take(hp.name, line) })
+	hp.protocolErr = workload.Scan(stdout, func(line workload.Line) { set.take(hp.name, line) })
 	if hp.protocolErr != nil {
 		hp.protocolErr = fmt.Errorf("%s: invalid workload output: %w", hp.name, hp.protocolErr)
 		_, _ = io.Copy(io.Discard, stdout) // so that its writes do not block
 	}
+
 	err := hp.cmd.Wait()
 	hp.mu.Lock()
 	defer hp.mu.Unlock()
@@ -105,28 +115,29 @@ func (ps *holderSet) follow(hp *holderProcess, pipe io.Reader) {
 			hp.exit = errors.New("exit status 0")
 		}
 	}
+
 	detail := "stopped by the harness"
 	if hp.exit != nil {
 		detail = hp.exit.Error()
 	}
-	ps.recordEvent(hp, "exited", detail)
+	set.recordEvent(hp, "exited", detail)
 }
 
-func (ps *holderSet) recordEvent(hp *holderProcess, what, detail string) {
-	ps.sink.AddEvent(history.NodeEvent{Node: hp.name, What: what, At: ps.now(), Detail: detail})
+func (set *holderSet) recordEvent(hp *holderProcess, what, detail string) {
+	set.sink.AddEvent(history.NodeEvent{Node: hp.name, What: what, At: set.now(), Detail: detail})
 }
 
 // Holders implements [faults.Target].
-func (ps *holderSet) Holders() int { return len(ps.running) }
+func (set *holderSet) Holders() int { return len(set.running) }
 
 // StopHolder implements [faults.Target].
-func (ps *holderSet) StopHolder(n int) error { return ps.running[n].setPaused(ps, true) }
+func (set *holderSet) StopHolder(n int) error { return set.running[n].setPaused(set, true) }
 
 // ContinueHolder implements [faults.Target].
-func (ps *holderSet) ContinueHolder(n int) error { return ps.running[n].setPaused(ps, false) }
+func (set *holderSet) ContinueHolder(n int) error { return set.running[n].setPaused(set, false) }
 
 // setPaused pauses or resumes the process, unless it has exited.
-func (hp *holderProcess) setPaused(ps *holderSet, paused bool) error {
+func (hp *holderProcess) setPaused(set *holderSet, paused bool) error {
 	hp.mu.Lock()
 	defer hp.mu.Unlock()
 	if hp.hasExited() || hp.stopped == paused {
@@ -140,7 +151,7 @@ func (hp *holderProcess) setPaused(ps *holderSet, paused bool) error {
 		return fmt.Errorf("%s could not be %s: %w", hp.name, what, err)
 	}
 	hp.stopped = paused
-	ps.recordEvent(hp, what, "")
+	set.recordEvent(hp, what, "")
 	return nil
 }
 
@@ -154,8 +165,8 @@ func (hp *holderProcess) hasExited() bool {
 }
 
 // started reports whether every holder has printed something or exited.
-func (ps *holderSet) started() bool {
-	for _, hp := range ps.running {
+func (set *holderSet) started() bool {
+	for _, hp := range set.running {
 		select {
 		case <-hp.started:
 		default:
@@ -167,15 +178,15 @@ func (ps *holderSet) started() bool {
 
 // stop terminates all holders and waits for them. It returns their protocol errors and unexpected
 // exits.
-func (ps *holderSet) stop() error {
+func (set *holderSet) stop() error {
 	// After an interrupt, SIGTERM could precede the first line, whose absence is a protocol error.
-	poll(context.Background(), stopTimeout, ps.started)
-	for _, hp := range ps.running {
+	poll(context.Background(), stopTimeout, set.started)
+	for _, hp := range set.running {
 		hp.end(terminateGroup)
 	}
 	deadline := time.Now().Add(stopTimeout)
 	var errs []error
-	for _, hp := range ps.running {
+	for _, hp := range set.running {
 		errs = append(errs, hp.wait(deadline))
 	}
 	return errors.Join(errs...)
@@ -205,28 +216,34 @@ func (hp *holderProcess) wait(deadline time.Time) error {
 	_ = killAll(hp.cmd) // leftover children
 	err := errors.Join(hp.protocolErr, hp.log.Close())
 	if hp.exit != nil {
-		err = errors.Join(err, fmt.Errorf("%s exited unexpectedly: %w (see %s)", hp.name, hp.exit, filepath.Base(hp.log.Name())))
+		err = errors.Join(err,
+			fmt.Errorf("%s exited unexpectedly: %w (see %s)", hp.name, hp.exit, filepath.Base(hp.log.Name())))
 	}
 	return err
 }
 
 // disable injects an owner fault into the named holder, until heal is called. A restart changes
 // the holders' indexes.
-func (ps *holderSet) disable(name string, kind nemesis.Kind) (heal func() error, err error) {
-	n := slices.IndexFunc(ps.running, func(hp *holderProcess) bool { return hp.name == name })
-	hp := ps.running[n]
+func (set *holderSet) disable(name string, kind nemesis.Kind) (heal func() error, err error) {
+	n := slices.IndexFunc(set.running, func(hp *holderProcess) bool { return hp.name == name })
+	hp := set.running[n]
 	switch kind {
 	case nemesis.PartitionOwner:
 		reconnect := hp.spec.partition()
-		return func() error { reconnect(); return nil }, nil
+		heal = func() error {
+			reconnect()
+			return nil
+		}
+		return heal, nil
 	case nemesis.PauseOwner:
-		return func() error { return ps.ContinueHolder(n) }, ps.StopHolder(n)
+		err = set.StopHolder(n)
+		return func() error { return set.ContinueHolder(n) }, err
 	case nemesis.TerminateOwner:
 		hp.end(terminateGroup)
 	default:
 		hp.end(killAll)
 	}
-	ps.running = slices.Delete(ps.running, n, n+1)
+	set.running = slices.Delete(set.running, n, n+1)
 	err = hp.wait(time.Now().Add(stopTimeout))
-	return func() error { return ps.start(hp.spec) }, err
+	return func() error { return set.start(hp.spec) }, err
 }

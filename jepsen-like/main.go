@@ -33,7 +33,13 @@ const (
 func main() {
 	slog.SetDefault(slog.New(slog.DiscardHandler)) // clients would warn of every injected fault
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM, syscall.SIGHUP)
-	p := environment{program: invocation(os.Args[0]), args: os.Args[1:], stdin: os.Stdin, stdout: os.Stdout, stderr: os.Stderr}
+	p := environment{
+		program: invocation(os.Args[0]),
+		args:    os.Args[1:],
+		stdin:   os.Stdin,
+		stdout:  os.Stdout,
+		stderr:  os.Stderr,
+	}
 	if len(p.args) > 0 && p.args[0] == "serve" {
 		p.args = p.args[1:]
 		os.Exit(runChaosnode(ctx, p))

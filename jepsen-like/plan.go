@@ -18,33 +18,48 @@ func (c *runConfig) plan() error {
 			return usagef("--faults: %s requires a --store that supports it", name)
 		}
 	}
+
 	kinds = slices.DeleteFunc(kinds, func(k nemesis.Kind) bool { return !c.store.Allows(k) })
 	if c.command == nil {
-		kinds = slices.DeleteFunc(kinds, func(k nemesis.Kind) bool { return needsService(k) && !slices.Contains(c.faults, string(k)) })
+		kinds = slices.DeleteFunc(kinds, func(k nemesis.Kind) bool {
+			return needsService(k) && !slices.Contains(c.faults, string(k))
+		})
 	}
 	if !c.hasApplication() && slices.Contains(c.faults, "all") {
 		kinds = nemesis.Possible(kinds, nemesis.Owner)
 	}
+
 	c.chooseNode(kinds)
 	kinds, err = c.possible(kinds)
 	if err != nil {
 		return err
 	}
 	c.schedule = nemesis.Plan(nemesis.Options{
-		Seed: c.seed, Nodes: c.nodes, Holders: c.holders, Time: c.time, Kinds: kinds, Intensity: c.intensity,
+		Seed:      c.seed,
+		Nodes:     c.nodes,
+		Holders:   c.holders,
+		Time:      c.time,
+		Kinds:     kinds,
+		Intensity: c.intensity,
 	})
 	return nil
 }
 
+// needsService reports whether a fault applies only to the replicas of a service.
 func needsService(k nemesis.Kind) bool {
-	return k == nemesis.RollingRestart || k == nemesis.Scale || k == nemesis.PartitionReplicas || k == nemesis.KillReplicas
+	switch k {
+	case nemesis.RollingRestart, nemesis.Scale, nemesis.PartitionReplicas, nemesis.KillReplicas:
+		return true
+	default:
+		return false
+	}
 }
 
 // chooseNode selects chaosnode if the flags explicitly request something that leasenode does not
 // support.
 func (c *runConfig) chooseNode(kinds []nemesis.Kind) {
 	switch {
-	case c.node != "":
+	case c.node != "": // the user has chosen
 	case len(c.requiredKinds(kinds)) > 0 || c.broken != "":
 		c.node = chaosNode
 	default:
@@ -72,14 +87,17 @@ func (c *runConfig) requiredKinds(kinds []nemesis.Kind) []nemesis.Kind {
 	}
 	return slices.DeleteFunc(unsupported(kinds), func(kind nemesis.Kind) bool {
 		group := string(nemesis.GroupOf(kind))
-		return group == string(nemesis.Process) && slices.Contains(c.faults, group) && !slices.Contains(c.faults, string(kind))
+		viaProcessGroup := group == string(nemesis.Process) && slices.Contains(c.faults, group)
+		named := slices.Contains(c.faults, string(kind))
+		return viaProcessGroup && !named
 	})
 }
 
 // possible drops the optional faults that the node binary does not support. It fails for a required
 // one.
 func (c *runConfig) possible(kinds []nemesis.Kind) ([]nemesis.Kind, error) {
-	if !cluster.CanPause && len(nemesis.Possible(kinds, nemesis.Pause)) < len(kinds) {
+	needsPause := len(nemesis.Possible(kinds, nemesis.Pause)) < len(kinds)
+	if needsPause && !cluster.CanPause {
 		return nil, usagef("this platform cannot pause processes: select other faults with --faults")
 	}
 	cannot := unsupported(kinds)

@@ -63,6 +63,8 @@ func run(ctx context.Context, p environment) int {
 	}
 }
 
+// rootCommand returns the harness's command. It sets *running once the command line has been
+// parsed, so that the caller can tell cobra's usage errors from the errors of a run.
 func rootCommand(p environment, running *bool) *cobra.Command {
 	s := settings{}
 	cmd := &cobra.Command{
@@ -141,6 +143,7 @@ func rerunCommand(program string, c runConfig, flags *pflag.FlagSet) string {
 	for _, header := range c.api.Headers {
 		words = append(words, "--header", quoted(header))
 	}
+
 	words = append(words, "--seed", strconv.FormatUint(c.seed, 10))
 	if c.command != nil {
 		words = append(words, "--")
@@ -181,5 +184,8 @@ const (
 	defaultServicePause = 400 * time.Millisecond
 )
 
-// With a TTL of 10 s, a service needs about 75 s for one of each owner fault.
-const defaultTime, defaultServiceTime = time.Minute, 85 * time.Second
+const (
+	defaultTime = time.Minute
+	// With a TTL of 10 s, a service needs about 75 s for one of each owner fault.
+	defaultServiceTime = 85 * time.Second
+)

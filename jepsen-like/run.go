@@ -26,11 +26,21 @@ func chaos(ctx context.Context, p environment, c runConfig) error {
 	if harnessErr != nil && !r.loaded {
 		return fmt.Errorf("%w\nsee the logs in %s", harnessErr, c.out)
 	}
+
 	v, err := checkAndReport(r.run, c.out)
 	if err != nil {
 		return errors.Join(harnessErr, err)
 	}
-	printSummary(p.stdout, summary{dir: c.out, run: r.run, verdict: v, warnings: r.warnings, interrupted: r.interrupted, harnessErr: harnessErr, recovery: c.recovery, rerun: c.rerun})
+	printSummary(p.stdout, summary{
+		dir:         c.out,
+		run:         r.run,
+		verdict:     v,
+		warnings:    r.warnings,
+		interrupted: r.interrupted,
+		harnessErr:  harnessErr,
+		recovery:    c.recovery,
+		rerun:       c.rerun,
+	})
 	if harnessErr != nil && v.Status() != check.Fail {
 		return errUnknown
 	}

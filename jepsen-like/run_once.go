@@ -34,7 +34,7 @@ type chaosRun struct {
 	now         func() time.Duration
 	recorder    *history.Recorder
 	ledger      *workload.Ledger
-	ps          *holderSet
+	processes   *holderSet
 	direct      []workload.Endpoint // one direct client per node
 	watchers    *workload.Watchers
 	warnings    []string // problems other than violations
@@ -59,11 +59,14 @@ func runOnce(ctx context.Context, out io.Writer, c runConfig) (result, error) {
 	origin := reporter.Now()
 	recorder := history.NewRecorder(file)
 	t := &chaosRun{
-		runConfig: c, out: out, dir: c.out,
-		now: func() time.Duration { return reporter.Now() - origin }, recorder: recorder,
-		ledger: workload.NewLedger(origin, recorder),
+		runConfig: c,
+		out:       out,
+		dir:       c.out,
+		now:       func() time.Duration { return reporter.Now() - origin },
+		recorder:  recorder,
+		ledger:    workload.NewLedger(origin, recorder),
 	}
-	t.ps = &holderSet{now: t.now, sink: recorder, take: t.ledger.Take}
+	t.processes = &holderSet{now: t.now, sink: recorder, take: t.ledger.Take}
 	began := time.Now()
 	err = t.run(ctx)
 	recorder.SetInfo(t.info(began))
@@ -73,10 +76,14 @@ func runOnce(ctx context.Context, out io.Writer, c runConfig) (result, error) {
 
 func (t *chaosRun) info(began time.Time) history.Info {
 	info := history.Info{
-		Name: "chaos", Seed: int64(t.seed), Began: began, Length: t.now(),
+		Name:    "chaos",
+		Seed:    int64(t.seed),
+		Began:   began,
+		Length:  t.now(),
 		Options: map[string]string{optionNode: t.node, optionRerun: t.rerun, optionRecovery: t.recovery.String()},
 	}
-	info.Options[optionClients], info.Options[optionHolders] = fmt.Sprint(t.clients), fmt.Sprint(t.holders)
+	info.Options[optionClients] = fmt.Sprint(t.clients)
+	info.Options[optionHolders] = fmt.Sprint(t.holders)
 	if t.broken != "" {
 		info.Options[optionBroken] = t.broken
 	}
@@ -89,6 +96,7 @@ func (t *chaosRun) info(began time.Time) history.Info {
 	if t.command != nil {
 		info.Options[optionService] = strings.Join(t.command, " ")
 	}
+
 	for _, node := range t.direct {
 		info.Nodes = append(info.Nodes, node.Node)
 	}
@@ -108,6 +116,7 @@ func (t *chaosRun) run(ctx context.Context) error {
 	return errors.Join(err, sys.close())
 }
 
+// runOn is the part of run during which the cluster is up.
 func (t *chaosRun) runOn(ctx context.Context, sys system) error {
 	closeNodes, err := t.dialNodes(sys)
 	if err != nil {
@@ -117,23 +126,26 @@ func (t *chaosRun) runOn(ctx context.Context, sys system) error {
 	if err := t.await(ctx); err != nil {
 		return err
 	}
+
 	closeWatched, err := t.startWatchers(sys.Endpoints())
 	if err != nil {
 		return err
 	}
 	defer closeWatched()
 	if err := t.startHolders(sys); err != nil {
-		return errors.Join(err, t.ps.stop())
+		return errors.Join(err, t.processes.stop())
 	}
-	poll(ctx, startTimeout, t.ps.started) // the faults would otherwise miss a program that starts slowly
+
+	poll(ctx, startTimeout, t.processes.started) // the faults would otherwise miss a program that starts slowly
 	var failed error
 	if t.command != nil {
 		failed = t.testService(ctx, sys)
 	} else {
 		failed = t.injectFaults(ctx, sys, t.retryTakeover)
 	}
+
 	t.interrupted = ctx.Err() != nil
-	failed = errors.Join(failed, t.ps.stop())
+	failed = errors.Join(failed, t.processes.stop())
 	t.ledger.Close()
 	if t.broken == "" { // a broken node may never report a digest
 		t.recordFinalDigests(ctx, sys.Endpoints())
@@ -179,11 +191,17 @@ func (t *chaosRun) await(ctx context.Context) error {
 	var served []history.Recovery
 	sink := &probeSink{Recorder: t.recorder, add: func(r history.Recovery) { served = append(served, r) }}
 	workload.Probe(ctx, workload.ProbeOptions{
-		Endpoints: t.direct, Prefix: keyPrefix + "start/", Now: t.now, Healed: t.now(), Timeout: timeout, Sink: sink,
+		Endpoints: t.direct,
+		Prefix:    keyPrefix + "start/",
+		Now:       t.now,
+		Healed:    t.now(),
+		Timeout:   timeout,
+		Sink:      sink,
 	})
 	if ctx.Err() != nil {
 		return fmt.Errorf("interrupted before the cluster was ready: %w", context.Cause(ctx))
 	}
+
 	for _, r := range served {
 		if r.Served < 0 && t.broken == "" {
 			return fmt.Errorf("%s was not ready within %v of starting", r.Node, timeout)
@@ -209,32 +227,52 @@ func (s *probeSink) AddRecovery(r history.Recovery) {
 // underLoad runs the clients and the faults until the schedule is complete.
 func (t *chaosRun) underLoad(ctx context.Context, sys system) error {
 	load, stop := context.WithCancel(context.WithoutCancel(ctx))
-	defer stop()
 	var all sync.WaitGroup
 	defer all.Wait()
 	defer stop()
+
 	all.Go(func() {
 		workload.Clients(load, workload.ClientOptions{
-			Seed: t.seed, Clients: t.clients, Keys: t.keys, Prefix: keyPrefix, Endpoints: t.direct, Now: t.now,
-			Pause: t.pause, Rotate: 20 * time.Second, Sink: t.recorder,
+			Seed:      t.seed,
+			Clients:   t.clients,
+			Keys:      t.keys,
+			Prefix:    keyPrefix,
+			Endpoints: t.direct,
+			Now:       t.now,
+			Pause:     t.pause,
+			Rotate:    20 * time.Second,
+			Sink:      t.recorder,
 		})
 	})
 	if len(t.runConfig.workloadArgs) == 0 && t.holders > 0 {
 		all.Go(func() {
-			workload.Administer(load, workload.AdministerOptions{Seed: t.seed, Keys: heldKeys(), Endpoints: t.direct, Now: t.now, Sink: t.recorder})
+			workload.Administer(load, workload.AdministerOptions{
+				Seed:      t.seed,
+				Keys:      heldKeys(),
+				Endpoints: t.direct,
+				Now:       t.now,
+				Sink:      t.recorder,
+			})
 		})
 	}
+
 	all.Go(func() {
 		workload.Canary(load, workload.CanaryOptions{
 			Dial:   func() (*client.Client, error) { return client.Dial(sys.Endpoints()) },
-			Prefix: keyPrefix + "canary/", TTL: workload.CanaryTTL, Length: t.schedule.SlowUntil(), Now: t.now, Sink: t.recorder,
+			Prefix: keyPrefix + "canary/",
+			TTL:    workload.CanaryTTL,
+			Length: t.schedule.SlowUntil(),
+			Now:    t.now,
+			Sink:   t.recorder,
 		})
 	})
 	all.Go(func() { t.watchDigests(load, sys.Endpoints()) })
 	all.Go(func() { sys.operator.Run(load) })
+
 	until := t.now() + t.schedule.Time
-	err := nemesis.Run(ctx, t.schedule, target{sys, t.ps}, nemesis.Hooks{
-		Now: t.now, Healed: t.measure,
+	err := nemesis.Run(ctx, t.schedule, target{sys, t.processes}, nemesis.Hooks{
+		Now:    t.now,
+		Healed: t.measure,
 		Fault: func(f history.Fault) {
 			t.recorder.AddFault(f)
 			t.printProgress(until, f.Kind+" "+strings.Join(f.Targets, ","))
@@ -254,22 +292,40 @@ func (t *chaosRun) printProgress(until time.Duration, fault string) {
 // short run on a slow machine may lack: a stale read, and writes by two owners of a key.
 func (t *chaosRun) hasEvidence() bool {
 	run := t.recorder.Run()
-	read := slices.ContainsFunc(run.Ops, func(op history.Op) bool { return op.Kind == history.GetStale && op.Outcome == history.OK })
-	writers, changed := map[string]string{}, false
-	for _, w := range run.Writes {
-		if w.Accepted {
-			changed = changed || writers[w.Key] != "" && writers[w.Key] != w.Holder
-			writers[w.Key] = w.Holder
-		}
+	hasStaleRead := slices.ContainsFunc(run.Ops, func(op history.Op) bool {
+		return op.Kind == history.GetStale && op.Outcome == history.OK
+	})
+	if t.clients > 0 && !hasStaleRead {
+		return false
 	}
-	return (read || t.clients == 0) && (changed || t.holders < 2 || len(t.workloadArgs) > 0)
+	builtInHoldersContend := t.holders >= 2 && len(t.workloadArgs) == 0
+	return !builtInHoldersContend || writerChanged(run.Writes)
+}
+
+// writerChanged reports whether the resource has accepted writes to one key from two holders.
+func writerChanged(writes []history.Write) bool {
+	lastWriter := map[string]string{}
+	for _, w := range writes {
+		if !w.Accepted {
+			continue
+		}
+		if last := lastWriter[w.Key]; last != "" && last != w.Holder {
+			return true
+		}
+		lastWriter[w.Key] = w.Holder
+	}
+	return false
 }
 
 // measure records each node's recovery time after a phase.
 func (t *chaosRun) measure(ctx context.Context, healed time.Duration) {
 	workload.Probe(ctx, workload.ProbeOptions{
-		Endpoints: t.direct, Prefix: fmt.Sprintf("%sprobe/%d/", keyPrefix, healed), Now: t.now,
-		Healed: healed, Timeout: t.recovery, Sink: t.recorder,
+		Endpoints: t.direct,
+		Prefix:    fmt.Sprintf("%sprobe/%d/", keyPrefix, healed),
+		Now:       t.now,
+		Healed:    healed,
+		Timeout:   t.recovery,
+		Sink:      t.recorder,
 	})
 }
 
@@ -285,7 +341,7 @@ func (t *chaosRun) startHolders(sys system) error {
 		if err != nil {
 			return err
 		}
-		if err := t.ps.start(p); err != nil {
+		if err := t.processes.start(p); err != nil {
 			return err
 		}
 	}

@@ -65,29 +65,48 @@ const (
 )
 
 func (s *settings) define(flags *pflag.FlagSet) {
-	flags.StringVar(&s.api.Append, "append", "", "request that appends to a key: 'METHOD /PATH [BODY]', with {key} and {value}; BODY defaults to {value}")
+	flags.StringVar(&s.api.Append, "append", "",
+		"request that appends to a key: 'METHOD /PATH [BODY]', with {key} and {value}; BODY defaults to {value}")
 	flags.StringVar(&s.api.Read, "read", "", "request whose response has each of a key's values once, in any format")
 	flags.StringArrayVar(&s.api.Headers, "header", nil, "'NAME: VALUE' to send with both requests; repeatable")
-	flags.StringVar(&s.api.Adapter, "adapter", "", "instead of --append and --read, a command that serves POST and GET /REPLICA/KEY on $PORT, split on spaces")
-	flags.StringVar((*string)(&s.store), "store", "", "where the service stores its data, to inject faults there: dir for {dir}, or the http:// URL of an S3 server")
+	flags.StringVar(&s.api.Adapter, "adapter", "",
+		"instead of --append and --read, a command that serves POST and GET /REPLICA/KEY on $PORT, split on spaces")
+	flags.StringVar((*string)(&s.store), "store", "",
+		"where the service stores its data, to inject faults there: dir for {dir}, or the http:// URL of an S3 server")
+
 	flags.IntVar(&s.nodes, "nodes", 3, "number of nodes: 1, 3, 5, 7 or 9")
-	flags.DurationVar(&s.time, "time", defaultTime, "duration of the run, or 85s for a service; slow recoveries and owner faults extend it")
-	flags.StringSliceVar(&s.faults, "faults", []string{"all"}, "faults or groups to inject, or all or none; owner for your own program")
+	flags.DurationVar(&s.time, "time", defaultTime,
+		"duration of the run, or 85s for a service; slow recoveries and owner faults extend it")
+	flags.StringSliceVar(&s.faults, "faults", []string{"all"},
+		"faults or groups to inject, or all or none; owner for your own program")
 	flags.Uint64Var(&s.seed, "seed", 0, "seed for faults and operations (default: random)")
 	flags.Float64Var(&s.intensity, "intensity", 1.5, "average number of concurrent faults")
 	flags.StringVar(&s.out, "out", "", "output directory; must be empty or not exist (default: a temporary directory)")
+
 	flags.IntVar(&s.clients, "clients", 5, "number of clients that send random operations")
-	flags.DurationVar(&s.pause, "pause", 50*time.Millisecond, "mean delay between a client's operations, or 400ms for a service's clients")
+	flags.DurationVar(&s.pause, "pause", 50*time.Millisecond,
+		"mean delay between a client's operations, or 400ms for a service's clients")
 	flags.IntVar(&s.holders, "holders", 3, "number of built-in holders, or of instances of --workload-command")
 	flags.IntVar(&s.keys, "keys", 4, "number of keys that clients contend for at a time, or 16 for a service")
-	flags.StringVar(&s.workloadCommand, "workload-command", "", "command to run instead of the built-in holders, split on spaces; see docs/guides/chaos-testing.md")
-	flags.StringVar(&s.node, "node", "", "node binary: leasenode or chaosnode (default: leasenode, unless --faults or --broken requires chaosnode)")
+	flags.StringVar(&s.workloadCommand, "workload-command", "",
+		"command to run instead of the built-in holders, split on spaces; see docs/guides/chaos-testing.md")
+
+	flags.StringVar(&s.node, "node", "",
+		"node binary: leasenode or chaosnode (default: leasenode, unless --faults or --broken requires chaosnode)")
 	flags.StringVar(&s.logStore, "log-store", mixedLogs, "log store: bolt, wal, or mixed to alternate between nodes")
-	flags.StringVar(&s.leasenode, "leasenode", "", "path to the leasenode binary (default: the one next to this program; otherwise built from source in a clone, or found in PATH)")
-	flags.StringVar(&s.chaosnode, "chaosnode", "", "path to the leasenode-chaos binary that runs chaosnodes (default: this program)")
-	flags.StringVar(&s.oldBinary, "old-binary", "", "path to an older node binary, to test upgrades: all nodes bootstrap with it, and all but n1 switch versions at each restart")
-	flags.StringVar(&s.broken, "broken", "", "inject a bug into the nodes, to test the checkers: "+strings.Join(brokenNames(), ", "))
-	flags.DurationVar(&s.recovery, "recovery", 20*time.Second, "time within which every node must serve requests after faults heal")
+	flags.StringVar(&s.leasenode, "leasenode", "",
+		"path to the leasenode binary (default: the one next to this program; "+
+			"otherwise built from source in a clone, or found in PATH)")
+	flags.StringVar(&s.chaosnode, "chaosnode", "",
+		"path to the leasenode-chaos binary that runs chaosnodes (default: this program)")
+	flags.StringVar(&s.oldBinary, "old-binary", "",
+		"path to an older node binary, to test upgrades: all nodes bootstrap with it, "+
+			"and all but n1 switch versions at each restart")
+	flags.StringVar(&s.broken, "broken", "",
+		"inject a bug into the nodes, to test the checkers: "+strings.Join(brokenNames(), ", "))
+
+	flags.DurationVar(&s.recovery, "recovery", 20*time.Second,
+		"time within which every node must serve requests after faults heal")
 	flags.StringVar(&s.checkDir, "check", "", "check the saved run in this directory")
 }
 
@@ -115,17 +134,22 @@ func (s settings) resolve(flags *pflag.FlagSet) (runConfig, error) {
 	if c.hasApplication() && !flags.Changed("faults") {
 		c.faults = []string{string(nemesis.Owner)}
 	}
+
 	if err := c.validate(flags); err != nil {
 		return c, err
 	}
 	if err := c.plan(); err != nil {
 		return c, err
 	}
-	if len(c.schedule.Takeovers) > 0 && !c.hasApplication() || c.command == nil && slices.ContainsFunc(c.schedule.Takeovers, needsService) {
+
+	lacksApplication := len(c.schedule.Takeovers) > 0 && !c.hasApplication()
+	lacksService := c.command == nil && slices.ContainsFunc(c.schedule.Takeovers, needsService)
+	if lacksApplication || lacksService {
 		return c, usagef("faults %v require a service, or for *-owner, --workload-command", c.schedule.Takeovers)
 	}
 	if c.out == "" {
-		c.out = filepath.Join(os.TempDir(), fmt.Sprintf("leasenode-chaos-%d-%s", c.seed, time.Now().Format("20060102-150405")))
+		c.out = filepath.Join(os.TempDir(),
+			fmt.Sprintf("leasenode-chaos-%d-%s", c.seed, time.Now().Format("20060102-150405")))
 	}
 	out, err := filepath.Abs(c.out)
 	c.out = out
@@ -147,6 +171,7 @@ func (c *runConfig) applyServiceDefaults(flags *pflag.FlagSet) {
 	}
 }
 
+// hasApplication reports whether the run tests a user's program: a service or a workload command.
 func (c *runConfig) hasApplication() bool { return c.command != nil || len(c.workloadArgs) > 0 }
 
 func (c *runConfig) validate(flags *pflag.FlagSet) error {

@@ -34,12 +34,20 @@ var _ faults.Target = target{}
 // open starts the cluster.
 func (t *chaosRun) open(ctx context.Context) (system, error) {
 	c, err := cluster.Open(ctx, cluster.Config{
-		Dir: filepath.Join(t.dir, "nodes"), Nodes: t.runConfig.nodes, Program: cluster.Program(t.node), Binary: t.binary, OldBinary: t.oldBinary,
-		Broken: t.broken, LogStores: t.runConfig.logStores(), OnEvent: t.recorder.AddEvent, Now: t.now,
+		Dir:       filepath.Join(t.dir, "nodes"),
+		Nodes:     t.runConfig.nodes,
+		Program:   cluster.Program(t.node),
+		Binary:    t.binary,
+		OldBinary: t.oldBinary,
+		Broken:    t.broken,
+		LogStores: t.runConfig.logStores(),
+		OnEvent:   t.recorder.AddEvent,
+		Now:       t.now,
 	})
 	if err != nil {
 		return system{}, err
 	}
+
 	admin, err := client.Dial(c.Direct())
 	if err != nil {
 		return system{}, errors.Join(err, c.Close())
@@ -73,19 +81,26 @@ func (t *chaosRun) holderSpec(n int, sys system) (holderSpec, error) {
 		if err != nil {
 			return p, err
 		}
-		p.args, p.partition = t.runConfig.workloadArgs, func() func() { return sys.Partition(r) }
+		p.args = t.runConfig.workloadArgs
+		p.partition = func() (heal func()) { return sys.Partition(r) }
 		p.env = []string{
-			"LEASENODE_ENDPOINTS=" + strings.Join(r.Endpoints(), ","), "LEASENODE_KEY=" + workloadKey, "LEASENODE_HOLDER=" + p.name,
+			"LEASENODE_ENDPOINTS=" + strings.Join(r.Endpoints(),
+				","), "LEASENODE_KEY=" + workloadKey, "LEASENODE_HOLDER=" + p.name,
 			"LEASENODE_RESOURCE=" + resource,
 		}
 		return p, nil
 	}
+
 	self, err := os.Executable()
 	if err != nil {
 		return p, fmt.Errorf("locate the harness executable: %w", err)
 	}
 	p.args = []string{
-		self, "hold", "--name", p.name, "--endpoints", addrs, "--resource", resource, "--seed", fmt.Sprint(t.seed + uint64(n)<<16),
+		self, "hold",
+		"--name", p.name,
+		"--endpoints", addrs,
+		"--resource", resource,
+		"--seed", fmt.Sprint(t.seed + uint64(n)<<16),
 	}
 	for _, key := range heldKeys() {
 		p.args = append(p.args, "--key", key)

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -37,42 +36,78 @@ func (t *chaosRun) injectFaults(ctx context.Context, sys system, inject func(con
 	t.loaded = true
 	until := t.now() + t.schedule.Time
 	kinds := t.schedule.Takeovers
-	err := t.underLoad(ctx, sys)
-	for n := 0; err == nil && len(kinds) > 0 && (n < len(kinds) || t.now() < until); n++ {
+	if err := t.underLoad(ctx, sys); err != nil {
+		return err
+	}
+	if len(kinds) == 0 {
+		return nil
+	}
+
+	// Every kind runs at least once, even if the time is over.
+	for n := 0; n < len(kinds) || t.now() < until; n++ {
 		kind := kinds[n%len(kinds)]
 		t.printProgress(until, string(kind))
 		if err := inject(ctx, kind); err != nil {
 			return t.recordIfInconclusive(ctx, fmt.Errorf("%s: %w", kind, err))
 		}
 	}
-	return err
-}
-
-// recordIfInconclusive returns err only if it is a failure of the harness.
-func (t *chaosRun) recordIfInconclusive(ctx context.Context, err error) error {
-	if _, late := errors.AsType[noTakeoverError](err); err == nil || !late && !errors.Is(err, service.ErrNotServed) && ctx.Err() == nil {
-		return err
-	}
-	t.recorder.AddEvent(history.NodeEvent{Node: "workload", What: history.NoTakeover, At: t.now(), Detail: cmp.Or(context.Cause(ctx), err).Error()})
 	return nil
 }
 
+// recordIfInconclusive returns err only if it is a failure of the harness.
+// A missing takeover or an interrupt is recorded instead, which makes the run inconclusive.
+func (t *chaosRun) recordIfInconclusive(ctx context.Context, err error) error {
+	if err == nil {
+		return nil
+	}
+	_, noTakeover := errors.AsType[noTakeoverError](err)
+	inconclusive := noTakeover || errors.Is(err, service.ErrNotServed) || ctx.Err() != nil
+	if !inconclusive {
+		return err
+	}
+
+	at := t.now()
+	if cause := context.Cause(ctx); cause != nil {
+		err = cause
+	}
+	t.recorder.AddEvent(history.NodeEvent{Node: "workload", What: history.NoTakeover, At: at, Detail: err.Error()})
+	return nil
+}
+
+// testService runs the user's service under the faults.
 func (t *chaosRun) testService(ctx context.Context, sys system) error {
 	s, err := service.Start(ctx, service.Config{
-		API: t.api, Command: t.command, DataStore: t.store, KeyCount: t.serviceKeys, Pause: t.servicePause,
-		Dir: t.dir, BinaryDir: filepath.Dir(t.binary), OwnPrefix: keyPrefix, Seed: t.seed,
-		Recovery: t.recovery, Cluster: sys.Cluster, Store: sys.client, Recorder: t.recorder, Now: t.now,
+		API:       t.api,
+		Command:   t.command,
+		DataStore: t.store,
+		KeyCount:  t.serviceKeys,
+		Pause:     t.servicePause,
+		Dir:       t.dir,
+		BinaryDir: filepath.Dir(t.binary),
+		OwnPrefix: keyPrefix,
+		Seed:      t.seed,
+		Recovery:  t.recovery,
+		Cluster:   sys.Cluster,
+		Store:     sys.client,
+		Recorder:  t.recorder,
+		Now:       t.now,
 	})
 	if err == nil {
-		err = errors.Join(t.injectFaults(ctx, sys, s.Inject), t.recordIfInconclusive(ctx, s.Finish(ctx)))
+		injectErr := t.injectFaults(ctx, sys, s.Inject)
+		finishErr := s.Finish(ctx)
+		finishErr = t.recordIfInconclusive(ctx, finishErr)
+		err = errors.Join(injectErr, finishErr)
 	}
 	return errors.Join(err, s.Close())
 }
 
-// retryTakeover repeats a pause that has missed.
+// retryTakeover injects an owner fault into the user's workload. It repeats a pause that has missed,
+// because the owner was releasing its key anyway.
 func (t *chaosRun) retryTakeover(ctx context.Context, kind nemesis.Kind) error {
 	for range pauseAttempts {
-		if released, err := t.forceTakeover(ctx, kind); err != nil || !released || kind != nemesis.PauseOwner {
+		released, err := t.forceTakeover(ctx, kind)
+		missed := released && kind == nemesis.PauseOwner
+		if err != nil || !missed {
 			return err
 		}
 	}
@@ -84,26 +119,30 @@ func (t *chaosRun) retryTakeover(ctx context.Context, kind nemesis.Kind) error {
 func (t *chaosRun) forceTakeover(ctx context.Context, kind nemesis.Kind) (released bool, err error) {
 	owner, remaining, ok := t.findVictim(ctx)
 	if !ok {
-		return false, noTakeoverError(fmt.Sprintf("no instance reported a valid lease within %v (--recovery)", t.recovery))
+		return false, noTakeoverError(fmt.Sprintf("no instance reported a valid lease within %v (--recovery)",
+			t.recovery))
 	}
 	fault := history.Fault{Kind: string(kind), Targets: []string{owner.Holder}, From: t.now()}
-	heal, err := t.ps.disable(owner.Holder, kind)
+	heal, err := t.processes.disable(owner.Holder, kind)
 	if err != nil {
 		return false, err
 	}
+
 	limit := (takeoverTTLs*remaining + t.recovery).Round(time.Second)
 	replaced := poll(ctx, limit, func() bool { return t.ledger.Owner(owner.Key).Holder != owner.Holder })
 	fault.Detail = fmt.Sprintf("%s, epoch %d", owner.Key, owner.Epoch)
 	err = heal()
-	poll(ctx, startTimeout, t.ps.started)
+	poll(ctx, startTimeout, t.processes.started)
 	fault.Until = t.now()
 	t.recorder.AddFault(fault)
 	if err != nil {
 		return false, err
 	}
+
 	if !replaced {
 		return false, noTakeoverError(fmt.Sprintf(
-			"no instance took %q from %s within %v: others must keep trying to acquire it", owner.Key, owner.Holder, limit))
+			"no instance took %q from %s within %v: others must keep trying to acquire it",
+			owner.Key, owner.Holder, limit))
 	}
 	before := t.ledger.Owner(owner.Key).Rounds
 	poll(ctx, observeTime+t.recovery, func() bool {
@@ -121,10 +160,15 @@ func (t *chaosRun) findVictim(ctx context.Context) (owner workload.Owner, remain
 		owner = t.ledger.Victim(workloadKey)
 		result, err := t.direct[0].Store.Get(ctx, lease.GetRequest{Key: owner.Key})
 		remaining = max(remaining, result.Remaining)
-		return err == nil && result.Record.Epoch == owner.Epoch && result.Remaining > 0 && !t.ledger.Released(owner.Grant)
+		confirmed := err == nil && result.Record.Epoch == owner.Epoch && result.Remaining > 0
+		return confirmed && !t.ledger.Released(owner.Grant)
 	}
-	// Earlier faults may have left a grant that no instance knows of, and that must expire first.
-	ok = poll(ctx, t.recovery, find) || remaining > 0 && poll(ctx, remaining+t.recovery, find)
+
+	ok = poll(ctx, t.recovery, find)
+	if !ok && remaining > 0 {
+		// Earlier faults may have left a grant that no instance knows of, and that must expire first.
+		ok = poll(ctx, remaining+t.recovery, find)
+	}
 	return owner, remaining, ok
 }
 

@@ -16,6 +16,8 @@ func (t *chaosRun) startWatchers(endpoints []string) (closeAll func(), err error
 			_ = client.Close()
 		}
 	}
+
+	// A failed dial sets err, which is checked after the last one.
 	dial := func(endpoints ...string) *client.Client {
 		client, failed := client.Dial(endpoints, client.WithFixedEndpoints())
 		if failed != nil {

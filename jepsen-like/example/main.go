@@ -52,6 +52,7 @@ func run(ctx context.Context, overrun time.Duration) error {
 		return err
 	}
 	defer h.Close()
+
 	w := worker{
 		report:   reporter.New(os.Stdout),
 		resource: reporter.NewFileResource(os.Getenv("LEASENODE_RESOURCE")),
@@ -83,7 +84,8 @@ type worker struct {
 // work writes for two seconds, or until the lease is lost.
 func (w worker) work(ctx context.Context, l *holder.Lease) error {
 	grant := reporter.Grant{Key: l.Key(), Epoch: l.Epoch()}
-	for end := time.Now().Add(2 * time.Second); time.Now().Before(end) && ctx.Err() == nil; {
+	end := time.Now().Add(2 * time.Second)
+	for time.Now().Before(end) && ctx.Err() == nil {
 		before := reporter.Now()
 		remaining := l.Remaining()
 		if remaining == 0 {

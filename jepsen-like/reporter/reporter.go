@@ -91,7 +91,8 @@ func (r *Reporter) Err() error {
 func (r *Reporter) line(format string, args ...any) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if _, err := fmt.Fprintf(r.out, format+"\n", args...); r.err == nil {
+	_, err := fmt.Fprintf(r.out, format+"\n", args...)
+	if r.err == nil {
 		r.err = err
 	}
 }

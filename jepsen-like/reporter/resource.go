@@ -54,6 +54,7 @@ func (r *FileResource) Write(attempt Write) (w Write, err error) {
 		return attempt, errors.Join(err, lock.Close())
 	}
 	defer func() { err = errors.Join(err, lock.Close()) }()
+
 	file, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o644)
 	if err != nil {
 		return attempt, err
@@ -63,8 +64,12 @@ func (r *FileResource) Write(attempt Write) (w Write, err error) {
 	if err != nil {
 		return attempt, err
 	}
-	attempt.Seq, attempt.At, attempt.Accepted = end.seq+1, Now(), attempt.Token >= end.highest
-	line := fmt.Sprintf("%d %d %d %s %d %s\n", attempt.Seq, max(end.highest, attempt.Token), attempt.Token, attempt.decision(), attempt.At, attempt.Holder)
+
+	attempt.Seq = end.seq + 1
+	attempt.At = Now()
+	attempt.Accepted = attempt.Token >= end.highest
+	line := fmt.Sprintf("%d %d %d %s %d %s\n",
+		attempt.Seq, max(end.highest, attempt.Token), attempt.Token, attempt.decision(), attempt.At, attempt.Holder)
 	_, err = file.WriteAt([]byte(line), size)
 	return attempt, err
 }
@@ -82,6 +87,7 @@ func readState(file *os.File) (keyState, int64, error) {
 	if _, err := file.ReadAt(tail, from); err != nil && !errors.Is(err, io.EOF) {
 		return keyState{}, 0, err
 	}
+
 	last := bytes.LastIndexByte(tail, '\n')
 	if last < 0 {
 		return keyState{}, from, nil

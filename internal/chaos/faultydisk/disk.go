@@ -46,7 +46,13 @@ func New() *Disk { return &Disk{changed: make(chan struct{})} }
 // Set changes the disk's state. Blocked writes resume, unless it still hangs.
 func (d *Disk) Set(state faults.DiskState) error {
 	known := []faults.DiskState{
-		faults.DiskHealthy, faults.DiskFull, faults.DiskFailing, faults.DiskReadOnly, faults.DiskSlow, faults.DiskHanging, faults.DiskDeadly,
+		faults.DiskHealthy,
+		faults.DiskFull,
+		faults.DiskFailing,
+		faults.DiskReadOnly,
+		faults.DiskSlow,
+		faults.DiskHanging,
+		faults.DiskDeadly,
 	}
 	if !slices.Contains(known, state) && state.Delay() <= 0 {
 		return fmt.Errorf("unknown disk state %q", state)
@@ -76,7 +82,9 @@ func (d *Disk) Failed() bool {
 func (d *Disk) beginWrite() (faults.DiskState, <-chan struct{}) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.failed = d.failed || d.state == faults.DiskFailing || d.state == faults.DiskReadOnly
+	if d.state == faults.DiskFailing || d.state == faults.DiskReadOnly {
+		d.failed = true
+	}
 	return d.state, d.changed
 }
 

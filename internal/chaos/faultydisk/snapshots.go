@@ -16,7 +16,7 @@ const (
 	halfWritten crashPoint = iota
 	written                // still under its temporary name
 	finished               // before raft compacts the log or restores it
-	crashPoints
+	crashPoints            // the number of crash points
 )
 
 func (m crashPoint) String() string {
@@ -30,7 +30,13 @@ type snapshots struct {
 	faults *Disk
 }
 
-func (s snapshots) Create(version raft.SnapshotVersion, index, term uint64, configuration raft.Configuration, configurationIndex uint64, trans raft.Transport) (raft.SnapshotSink, error) {
+func (s snapshots) Create(
+	version raft.SnapshotVersion,
+	index, term uint64,
+	configuration raft.Configuration,
+	configurationIndex uint64,
+	trans raft.Transport,
+) (raft.SnapshotSink, error) {
 	if state, _ := s.faults.current(); state == faults.DiskReadOnly {
 		return nil, errReadOnly
 	}
@@ -56,8 +62,8 @@ func (s snapshots) has(index, term uint64) bool {
 type sink struct {
 	raft.SnapshotSink
 	faults *Disk
-	what   string
-	fatal  crashPoint
+	what   string     // the event to report when the snapshot is complete
+	fatal  crashPoint // where the node is killed, if the disk is deadly then
 	closed bool
 }
 
@@ -86,6 +92,7 @@ func (k *sink) Close() error {
 	return nil
 }
 
+// die kills the node if at is this snapshot's crash point and the disk is deadly.
 func (k *sink) die(at crashPoint) {
 	if k.fatal == at {
 		k.faults.dieIfDeadly(faults.Event{What: faults.Killed, Detail: "at a " + k.what + ", " + at.String()})
@@ -110,7 +117,11 @@ func (d *Disk) dieIfDeadly(last faults.Event) {
 		d.Die()
 		return
 	}
-	if self, err := os.FindProcess(os.Getpid()); err == nil && self.Kill() == nil {
+	self, err := os.FindProcess(os.Getpid())
+	if err == nil {
+		err = self.Kill()
+	}
+	if err == nil {
 		select {} // wait for the signal
 	}
 	panic("cannot kill own process")

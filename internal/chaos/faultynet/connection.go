@@ -15,9 +15,14 @@ const (
 	// applies backpressure.
 	chunkBytes = 16 << 10
 	chunksHeld = 32
+
+	// With a limited bandwidth, data is written in piecesPerSecond pieces of at least minPieceBytes.
+	piecesPerSecond = 20
+	minPieceBytes   = 64
 )
 
-// connection is one TCP connection through a proxy.
+// connection is one TCP connection through a proxy. In each direction, a readLoop queues chunks of
+// data, and a writeLoop delivers them when the link's faults allow it.
 type connection struct {
 	proxy  *Proxy
 	client *net.TCPConn
@@ -70,10 +75,12 @@ func (cn *connection) run() {
 		defer close(cn.gone)
 		cn.readLoop(cn.client, cn.proxy.cfg.Upstream, upstream)
 	})
-	if !cn.connect() {
+	connected := cn.connect()
+	if !connected {
 		cn.reset()
 		return
 	}
+
 	downstream := make(chan chunk, chunksHeld)
 	wg.Go(func() { cn.readLoop(cn.target, cn.proxy.cfg.Downstream, downstream) })
 	var written sync.WaitGroup
@@ -106,16 +113,18 @@ func (cn *connection) connect() bool {
 			return false
 		}
 		target, err := cn.proxy.dialTarget()
-		var timeout net.Error
-		switch {
-		case err == nil:
+		if err == nil {
 			return cn.setTarget(target)
-		case !errors.As(err, &timeout) || !timeout.Timeout(): // retry timeouts: the target may be paused
+		}
+		// Retry only after a timeout, because the target may be paused.
+		var netErr net.Error
+		if !errors.As(err, &netErr) || !netErr.Timeout() {
 			return false
 		}
 	}
 }
 
+// awaitPassage waits until data can pass in both directions. It returns false if the connection ends first.
 func (cn *connection) awaitPassage() bool {
 	for {
 		upstream, upstreamChanged := cn.proxy.cfg.Upstream.current()
@@ -134,6 +143,7 @@ func (cn *connection) awaitPassage() bool {
 	}
 }
 
+// setTarget adopts the connection to the target. After a reset, it aborts target and returns false.
 func (cn *connection) setTarget(target *net.TCPConn) bool {
 	cn.mu.Lock()
 	defer cn.mu.Unlock()
@@ -154,8 +164,11 @@ func (cn *connection) readLoop(conn *net.TCPConn, link *Link, out chan<- chunk) 
 		n, err := conn.Read(buffer)
 		state, _ := link.current()
 		due := time.Now().Add(delay(state))
-		if n > 0 && !cn.put(out, chunk{slices.Clone(buffer[:n]), due}) {
-			return
+		if n > 0 {
+			queued := cn.put(out, chunk{slices.Clone(buffer[:n]), due})
+			if !queued {
+				return
+			}
 		}
 		switch {
 		case err == nil:
@@ -169,6 +182,7 @@ func (cn *connection) readLoop(conn *net.TCPConn, link *Link, out chan<- chunk) 
 	}
 }
 
+// put queues c. It returns false if the connection ends first.
 func (cn *connection) put(out chan<- chunk, c chunk) bool {
 	select {
 	case out <- c:
@@ -200,7 +214,8 @@ func (cn *connection) writeLoop(in <-chan chunk, conn *net.TCPConn, lines pair) 
 			_ = conn.CloseWrite()
 			return
 		}
-		if !cn.write(c.bytes, conn, lines.link) {
+		written := cn.write(c.bytes, conn, lines.link)
+		if !written {
 			cn.fail(lines.opposite)
 			return
 		}
@@ -213,9 +228,10 @@ func (cn *connection) write(bytes []byte, conn *net.TCPConn, link *Link) bool {
 		state, _ := link.current()
 		n := len(bytes)
 		if state.BytesPerSecond > 0 {
-			n = min(n, max(64, state.BytesPerSecond/20))
+			n = min(n, max(minPieceBytes, state.BytesPerSecond/piecesPerSecond))
 		}
-		if due := link.reserve(n); !due.IsZero() && !cn.await(link, chunk{due: due}) {
+		due := link.reserve(n)
+		if !due.IsZero() && !cn.await(link, chunk{due: due}) {
 			return false
 		}
 		if cn.silent.Load() {

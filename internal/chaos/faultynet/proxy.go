@@ -106,8 +106,8 @@ func (p *Proxy) resetLocked(which func(*connection) bool) {
 	}
 }
 
-// holds reports whether either link is partitioned, and whether either is half-open.
-func (p *Proxy) holds() (holds, silent bool) {
+// linkFaults reports whether either link is partitioned, and whether either is half-open.
+func (p *Proxy) linkFaults() (cut, silent bool) {
 	upstream, _ := p.cfg.Upstream.current()
 	downstream, _ := p.cfg.Downstream.current()
 	return upstream.Cut || downstream.Cut, upstream.HalfOpen || downstream.HalfOpen
@@ -115,7 +115,7 @@ func (p *Proxy) holds() (holds, silent bool) {
 
 // linkChanged applies a new link state. Half-open connections are reset when the link heals.
 func (p *Proxy) linkChanged() {
-	_, silent := p.holds()
+	_, silent := p.linkFaults()
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if silent {
@@ -158,10 +158,11 @@ func (p *Proxy) probe() {
 	}
 }
 
-// tendLocked opens or closes the listener.
+// tendLocked opens or closes the listener. Dials must fail while the target is down, unless a link
+// fault would hide that from the client.
 func (p *Proxy) tendLocked() {
-	holds, silent := p.holds()
-	if !p.up && !holds && !silent {
+	cut, silent := p.linkFaults()
+	if !p.up && !cut && !silent {
 		p.closeListenerLocked()
 		return
 	}
@@ -213,7 +214,7 @@ func (p *Proxy) serve(conn *net.TCPConn) {
 		abort(conn)
 		return
 	}
-	_, silent := p.holds() // under the lock, so that linkChanged cannot miss the connection
+	_, silent := p.linkFaults() // under the lock, so that linkChanged cannot miss the connection
 	cn.silent.Store(silent)
 	p.conns[cn] = struct{}{}
 	p.wg.Go(func() {
@@ -264,7 +265,8 @@ func (p *Proxy) resetLoop() {
 		upstream, upstreamChanged := p.cfg.Upstream.current()
 		downstream, downstreamChanged := p.cfg.Downstream.current()
 		every := upstream.ResetEvery
-		if every == 0 || downstream.ResetEvery > 0 && downstream.ResetEvery < every {
+		downstreamIsSooner := downstream.ResetEvery > 0 && downstream.ResetEvery < every
+		if every == 0 || downstreamIsSooner {
 			every = downstream.ResetEvery
 		}
 		var due <-chan time.Time

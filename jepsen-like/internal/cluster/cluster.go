@@ -91,7 +91,7 @@ type Cluster struct {
 var _ faults.Target = (*Cluster)(nil)
 
 // Open starts a cluster and returns when it is initialized; [Cluster.Ready] waits until
-// they serve. On an error nothing is left running.
+// the nodes serve requests. On an error nothing is left running.
 func Open(ctx context.Context, cfg Config) (*Cluster, error) {
 	if err := cfg.validate(); err != nil {
 		return nil, fmt.Errorf("start a cluster: %w", err)
@@ -100,6 +100,7 @@ func Open(ctx context.Context, cfg Config) (*Cluster, error) {
 		began := time.Now()
 		cfg.Now = func() time.Duration { return time.Since(began) }
 	}
+
 	c := &Cluster{cfg: cfg}
 	c.changing, c.endChanges = context.WithCancel(context.Background())
 	if err := errors.Join(c.prepare(), ctx.Err()); err != nil {
@@ -110,6 +111,7 @@ func Open(ctx context.Context, cfg Config) (*Cluster, error) {
 			return nil, errors.Join(err, c.Close())
 		}
 	}
+
 	if err := c.initialize(ctx); err != nil {
 		return nil, errors.Join(fmt.Errorf("initialize the cluster: %w", err), c.Close())
 	}
@@ -124,6 +126,7 @@ func (c *Cluster) prepare() error {
 	if err != nil {
 		return err
 	}
+
 	at, err := takeAddresses(c.ports, n)
 	if err != nil {
 		return err
@@ -132,14 +135,19 @@ func (c *Cluster) prepare() error {
 	if err != nil {
 		return err
 	}
+
 	var list []string
 	for i, addr := range at.peers {
 		list = append(list, nodeName(i)+"="+addr)
 	}
 	for i := range n {
 		m := &member{
-			cluster: c, index: i, id: nodeName(i), api: at.apis[i],
-			dir: filepath.Join(c.cfg.Dir, nodeName(i)), log: filepath.Join(c.cfg.Dir, nodeName(i)+".log"),
+			cluster: c,
+			index:   i,
+			id:      nodeName(i),
+			api:     at.apis[i],
+			dir:     filepath.Join(c.cfg.Dir, nodeName(i)),
+			log:     filepath.Join(c.cfg.Dir, nodeName(i)+".log"),
 		}
 		m.args = c.arguments(m, at.peers[i], strings.Join(list, ","))
 		if entries, err := os.ReadDir(m.dir); err == nil && len(entries) > 0 {
@@ -153,6 +161,7 @@ func (c *Cluster) prepare() error {
 	return nil
 }
 
+// arguments returns a node's command line. peer is its own peer address, and list those of all nodes.
 func (c *Cluster) arguments(m *member, peer, list string) []string {
 	args := []string{"serve"}
 	if c.cfg.Program == Chaosnode {

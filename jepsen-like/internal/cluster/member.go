@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"slices"
 	"sync"
 	"time"
 
@@ -68,6 +67,7 @@ func (m *member) start() error {
 	if err := m.wipeIfRemoved(); err != nil {
 		return err
 	}
+
 	if err := m.markStart(); err != nil {
 		return err
 	}
@@ -78,12 +78,16 @@ func (m *member) start() error {
 	if err != nil {
 		return err
 	}
+
 	m.mu.Lock()
 	m.last = p
 	m.mu.Unlock()
 	m.cluster.recordEvent(m, "started", version)
 	go m.watch(p)
-	if m.clock == (faults.ClockState{}) && m.disk == faults.DiskHealthy || p.commands == nil {
+
+	// Clock and disk faults outlive a restart.
+	healthy := m.clock == (faults.ClockState{}) && m.disk == faults.DiskHealthy
+	if healthy || p.commands == nil {
 		return nil
 	}
 	return p.sendCommand(control.Command{Clock: &m.clock, Disk: &m.disk})
@@ -91,7 +95,8 @@ func (m *member) start() error {
 
 // program returns the binary of the next start and, if there are two, which one it is.
 func (m *member) program() (binary, version string) {
-	switch cfg := m.cluster.cfg; {
+	cfg := m.cluster.cfg
+	switch {
 	case cfg.OldBinary == "":
 		return cfg.Binary, ""
 	case m.index == 0 || m.starts%2 == 0:
@@ -137,8 +142,9 @@ func (m *member) awaitExit(p *process) (running bool, err error) {
 func (m *member) watch(p *process) {
 	<-p.Done()
 	m.cluster.network.down(m.index)
-	switch killDetail := p.awaitOutput(); {
-	case p.wasKilled():
+	killDetail := p.awaitOutput()
+	switch {
+	case p.wasKilled(): // by the harness, which needs no report
 	case killDetail != "":
 		m.cluster.recordEvent(m, faults.Killed, killDetail)
 	default:
@@ -195,7 +201,10 @@ func (m *member) setClock(state faults.ClockState) error {
 func (m *member) setDisk(state faults.DiskState) error {
 	switch {
 	case m.cluster.cfg.Program == Chaosnode:
-		m.diskFailed = m.diskFailed || slices.Contains([]faults.DiskState{faults.DiskFailing, faults.DiskReadOnly, faults.DiskHanging}, m.disk)
+		switch m.disk {
+		case faults.DiskFailing, faults.DiskReadOnly, faults.DiskHanging:
+			m.diskFailed = true
+		}
 		m.disk = state
 		if p := m.running(); p != nil {
 			return p.sendCommand(control.Command{Disk: &state})

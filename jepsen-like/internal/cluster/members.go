@@ -29,7 +29,8 @@ func (c *Cluster) SetMember(node int, state faults.MemberState) error {
 	}
 	switch state {
 	case faults.MemberLost:
-		if !c.operator.LoseDisk(m.id) {
+		allowed := c.operator.LoseDisk(m.id)
+		if !allowed {
 			return nil
 		}
 		c.recordEvent(m, "wiped", "")

@@ -29,6 +29,7 @@ type addresses struct{ peers, apis, proxies []string }
 
 // takeAddresses allocates the addresses for n nodes.
 func takeAddresses(ports *portblock.Block, n int) (addresses, error) {
+	// Each node has a peer and an API address, a proxy for clients, and one for each other node.
 	all, err := ports.Addrs(2*n + n*n)
 	if err != nil {
 		return addresses{}, err
@@ -49,19 +50,27 @@ func openNetwork(at addresses) (*network, error) {
 			w.links[from] = append(w.links[from], faultynet.NewLink())
 		}
 	}
+
 	for from := range n {
 		for to := range n {
 			if from == to {
 				continue
 			}
-			p, err := faultynet.Open(faultynet.Config{Listen: listen[0], Target: at.peers[to], Upstream: w.links[from][to], Downstream: w.links[to][from]})
+			p, err := faultynet.Open(faultynet.Config{
+				Listen:     listen[0],
+				Target:     at.peers[to],
+				Upstream:   w.links[from][to],
+				Downstream: w.links[to][from],
+			})
 			if err != nil {
 				w.close()
 				return nil, err
 			}
-			w.peers[from][to], listen = p, listen[1:]
+			w.peers[from][to] = p
+			listen = listen[1:]
 		}
 	}
+
 	if err := w.openRoute(w.advertised, listen); err != nil {
 		w.advertised.close()
 		w.close()

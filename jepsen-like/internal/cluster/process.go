@@ -47,6 +47,7 @@ func launch(c proccluster.Command, program Program, onEvent func(faults.Event)) 
 	return p, err
 }
 
+// launchControlled starts a chaosnode with pipes for the protocol of package control.
 func (p *process) launchControlled(c proccluster.Command, onEvent func(faults.Event)) error {
 	nodeIn, commands, err := os.Pipe()
 	if err != nil {
@@ -58,13 +59,17 @@ func (p *process) launchControlled(c proccluster.Command, onEvent func(faults.Ev
 		return errors.Join(err, commands.Close())
 	}
 	defer nodeOut.Close()
+
 	c.Stdin = nodeIn
 	c.Stdout = nodeOut
 	p.Process, err = proccluster.Start(c)
 	if err != nil {
 		return errors.Join(err, commands.Close(), responses.Close())
 	}
-	p.commands, p.responses, p.outputDone = commands, make(chan control.Response, 1000), make(chan struct{})
+
+	p.commands = commands
+	p.responses = make(chan control.Response, 1000)
+	p.outputDone = make(chan struct{})
 	p.wg.Go(func() {
 		defer commands.Close()
 		defer responses.Close()
@@ -77,17 +82,19 @@ func (p *process) launchControlled(c proccluster.Command, onEvent func(faults.Ev
 // listen dispatches a chaosnode's output until EOF.
 func (p *process) listen(in io.Reader, onEvent func(faults.Event)) {
 	defer close(p.responses)
-	for lines := json.NewDecoder(in); ; {
-		var a control.Response
-		switch {
-		case lines.Decode(&a) != nil:
+	lines := json.NewDecoder(in)
+	for {
+		var response control.Response
+		if err := lines.Decode(&response); err != nil {
 			return
-		case a.Event == nil:
-			p.responses <- a
-		case a.Event.What == faults.Killed:
-			p.killDetail = a.Event.Detail
+		}
+		switch {
+		case response.Event == nil:
+			p.responses <- response
+		case response.Event.What == faults.Killed:
+			p.killDetail = response.Event.Detail
 		default:
-			onEvent(*a.Event)
+			onEvent(*response.Event)
 		}
 	}
 }
@@ -115,18 +122,19 @@ func (p *process) sendCommand(c control.Command) error {
 	if p.stopped {
 		return nil
 	}
+
 	timeout := time.NewTimer(commandTimeout)
 	defer timeout.Stop()
 	for {
 		select {
-		case a, ok := <-p.responses:
+		case response, ok := <-p.responses:
 			switch {
 			case !ok:
 				return p.goneOr(errors.New("node sent invalid control output"))
-			case a.Error != "":
-				return errors.New(a.Error)
-			case a.Number >= c.Number:
-				p.writeFailed = a.DiskFailed
+			case response.Error != "":
+				return errors.New(response.Error)
+			case response.Number >= c.Number:
+				p.writeFailed = response.DiskFailed
 				return nil
 			}
 		case <-timeout.C:

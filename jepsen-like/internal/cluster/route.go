@@ -22,8 +22,14 @@ func (w *network) openRoute(r *Route, listen []string) error {
 	for node := range w.at.apis {
 		upstream := faultynet.NewLink()
 		downstream := faultynet.NewLink()
-		r.upstream, r.downstream = append(r.upstream, upstream), append(r.downstream, downstream)
-		api, err := faultynet.Open(faultynet.Config{Listen: listen[node], Target: w.at.apis[node], Upstream: upstream, Downstream: downstream})
+		r.upstream = append(r.upstream, upstream)
+		r.downstream = append(r.downstream, downstream)
+		api, err := faultynet.Open(faultynet.Config{
+			Listen:     listen[node],
+			Target:     w.at.apis[node],
+			Upstream:   upstream,
+			Downstream: downstream,
+		})
 		if err != nil {
 			return err
 		}

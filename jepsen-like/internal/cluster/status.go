@@ -38,6 +38,7 @@ func (c *Cluster) Leader(ctx context.Context) (node int, ok bool) {
 			requests.Go(func() { named[i] = queryLeader(ctx, m.api) })
 		}
 	}
+
 	requests.Wait()
 	votes := map[string]int{}
 	leader := ""
@@ -50,13 +51,18 @@ func (c *Cluster) Leader(ctx context.Context) (node int, ok bool) {
 			leader = id
 		}
 	}
+
 	node = slices.Index(c.Names(), leader)
-	return max(node, 0), node >= 0
+	if node < 0 {
+		return 0, false
+	}
+	return node, true
 }
 
 // queryLeader returns a node's view of the leader. A stale read works without a quorum.
 func queryLeader(ctx context.Context, addr string) string {
-	conn, err := grpc.NewClient(addr, append(callstream.DialOptions(), grpc.WithTransportCredentials(insecure.NewCredentials()))...)
+	options := append(callstream.DialOptions(), grpc.WithTransportCredentials(insecure.NewCredentials()))
+	conn, err := grpc.NewClient(addr, options...)
 	if err != nil {
 		return ""
 	}
@@ -117,8 +123,9 @@ func (c *Cluster) initialize(ctx context.Context) error {
 		return err
 	}
 	defer operator.Close()
-	if err := processes.Init(ctx, operator); processes.Exited() == nil {
-		return err
+	err = processes.Init(ctx, operator)
+	if processes.Exited() != nil {
+		return nil
 	}
-	return nil
+	return err
 }

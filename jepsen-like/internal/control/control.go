@@ -69,6 +69,7 @@ func Serve(in io.Reader, out io.Writer, clock Clock, disk Disk) error {
 			return fmt.Errorf("write response: %w", err)
 		}
 	}
+
 	if err := lines.Err(); err != nil {
 		return fmt.Errorf("read command: %w", err)
 	}

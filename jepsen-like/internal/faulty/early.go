@@ -45,7 +45,8 @@ func (e *earlyAck) predict(m lease.Mutation) (lease.Result, bool) {
 	defer e.mu.Unlock()
 	now, leads := e.Reading()
 	view, err := e.state.Get(m.Key)
-	if e.pending[m.Key] != nil || !leads || err != nil || !view.Record.ExpiredAt(now) {
+	free := err == nil && view.Record.ExpiredAt(now)
+	if e.pending[m.Key] != nil || !leads || !free {
 		return lease.Result{}, false
 	}
 	decided := make(chan struct{})
@@ -53,7 +54,9 @@ func (e *earlyAck) predict(m lease.Mutation) (lease.Result, bool) {
 	go e.propose(m, decided) // returns on shutdown or timeout
 	r := view.Record
 	r.Epoch++
-	r.Owner, r.LeaseUntil, r.Attributes = m.Owner, now.Add(m.TTL), m.Attributes
+	r.Owner = m.Owner
+	r.LeaseUntil = now.Add(m.TTL)
+	r.Attributes = m.Attributes
 	return lease.Result{Record: r, Now: now, Remaining: m.TTL, Changed: true}, true
 }
 

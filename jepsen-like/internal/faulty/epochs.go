@@ -17,7 +17,8 @@ func newConstantEpoch(h honest) (api.Consensus, api.State) {
 }
 
 func atEpochOne(r lease.Record) lease.Record {
-	r.Epoch, r.ForgottenAtEpoch = min(r.Epoch, 1), min(r.ForgottenAtEpoch, 1)
+	r.Epoch = min(r.Epoch, 1)
+	r.ForgottenAtEpoch = min(r.ForgottenAtEpoch, 1)
 	return r
 }
 

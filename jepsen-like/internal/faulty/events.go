@@ -18,7 +18,8 @@ const changeEvery = 12
 // otherEvents serves watches from a copy of the event log that omits or duplicates some changes.
 type otherEvents struct {
 	api.State
-	times int
+	times   int // how often an affected change appears in the copy: 0 or 2
+	changes int // the number of changes so far; only copyFrom uses it
 
 	mu  sync.Mutex
 	log *eventlog.Log
@@ -58,43 +59,61 @@ func (o *otherEvents) copyFrom(right api.EventLog, from query.Watcher, records *
 	to := o.log
 	defer to.Close()
 	defer from.Close()
-	for changes := 0; ; {
+	for {
 		batch, err := from.NextWithin(math.MaxInt)
 		if err != nil {
 			return
 		}
-		var entries []eventlog.AppliedEntry
-		for _, e := range batch.Events {
-			if n := len(entries); n == 0 || entries[n-1].Index != e.Index {
-				entries = append(entries, eventlog.AppliedEntry{Index: e.Index, Now: e.At})
-			}
-			last := &entries[len(entries)-1]
-			if e.Kind == lease.Expired { // the copy generates its own expiry events
-				if e.Record.Session != 0 {
-					last.ExpiredSessions = append(last.ExpiredSessions, e.Record.Session)
-					records.addEvent(e)
-				}
-				continue
-			}
-			times := 1
-			changes++
-			if changes%changeEvery == 0 {
-				times = o.times
-			}
-			for range times {
-				last.Changes = append(last.Changes, eventlog.RecordChange{Op: opOf(e.Kind), Before: new(records.of(e.Record.Key)), After: &e.Record, InSession: e.Record.Session != 0})
-				records.addEvent(e)
-			}
-		}
-		if n := len(entries); !batch.More && (n == 0 || entries[n-1].Index < batch.Index) {
+
+		entries := o.entriesOf(batch.Events, records)
+		behind := len(entries) == 0 || entries[len(entries)-1].Index < batch.Index
+		if behind && !batch.More {
 			entries = append(entries, eventlog.AppliedEntry{Index: batch.Index, Now: batch.Now})
 		}
 		records.at(entries[len(entries)-1].Index)
 		to.Add(entries)
-		if len(batch.Events) == 0 && right.Await(context.Background(), batch.Index+1) != nil {
-			return
+
+		if len(batch.Events) == 0 {
+			if err := right.Await(context.Background(), batch.Index+1); err != nil {
+				return
+			}
 		}
 	}
+}
+
+// entriesOf turns events back into log entries, with some changes omitted or duplicated. It
+// applies the changes to records too.
+func (o *otherEvents) entriesOf(events []lease.Event, records *lastRecords) []eventlog.AppliedEntry {
+	var entries []eventlog.AppliedEntry
+	for _, e := range events {
+		if n := len(entries); n == 0 || entries[n-1].Index != e.Index {
+			entries = append(entries, eventlog.AppliedEntry{Index: e.Index, Now: e.At})
+		}
+		last := &entries[len(entries)-1]
+		if e.Kind == lease.Expired { // the copy generates its own expiry events
+			if e.Record.Session != 0 {
+				last.ExpiredSessions = append(last.ExpiredSessions, e.Record.Session)
+				records.addEvent(e)
+			}
+			continue
+		}
+
+		times := 1
+		o.changes++
+		if o.changes%changeEvery == 0 {
+			times = o.times
+		}
+		for range times {
+			last.Changes = append(last.Changes, eventlog.RecordChange{
+				Op:        opOf(e.Kind),
+				Before:    new(records.of(e.Record.Key)),
+				After:     &e.Record,
+				InSession: e.Record.Session != 0,
+			})
+			records.addEvent(e)
+		}
+	}
+	return entries
 }
 
 func opOf(kind lease.EventKind) lease.Op {

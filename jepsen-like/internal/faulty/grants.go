@@ -37,7 +37,11 @@ func (d *doubleGrant) Propose(ctx context.Context, mutations []lease.Mutation) (
 	outcomes, err := d.Consensus.Propose(ctx, mutations)
 	for i := range outcomes {
 		held, ok := errors.AsType[*lease.HeldError](outcomes[i].Err)
-		if ok && held.Record.Owner != mutations[i].Owner && d.rejections.Add(1)%stealEvery == 0 {
+		if !ok || held.Record.Owner == mutations[i].Owner {
+			continue
+		}
+		rejections := d.rejections.Add(1)
+		if rejections%stealEvery == 0 {
 			outcomes[i] = d.steal(ctx, held.Record, mutations[i])
 		}
 	}
@@ -48,7 +52,11 @@ func (d *doubleGrant) Propose(ctx context.Context, mutations []lease.Mutation) (
 func (d *doubleGrant) Wait(ctx context.Context, poll lease.Poll) (lease.Result, error) {
 	result, err := d.Consensus.Wait(ctx, poll)
 	held, ok := errors.AsType[*lease.HeldError](err)
-	if !ok || held.Record.Owner == poll.Mutation.Owner || d.rejections.Add(1)%stealEvery != 0 {
+	if !ok || held.Record.Owner == poll.Mutation.Owner {
+		return result, err
+	}
+	rejections := d.rejections.Add(1)
+	if rejections%stealEvery != 0 {
 		return result, err
 	}
 	o := d.steal(ctx, held.Record, poll.Mutation)
@@ -73,15 +81,16 @@ func (f *forgetsRequests) Propose(ctx context.Context, mutations []lease.Mutatio
 		if m.Op != lease.OpAcquire || m.RequestID == "" || o.Err != nil {
 			continue
 		}
-		if f.again(m.RequestID) && !o.Result.Changed {
+		retried := f.remember(m.RequestID)
+		if retried && !o.Result.Changed {
 			outcomes[i] = f.steal(ctx, o.Result.Record, m)
 		}
 	}
 	return outcomes, err
 }
 
-// again notes a request id, and reports whether it was known.
-func (f *forgetsRequests) again(id string) bool {
+// remember notes a request id, and reports whether it was known.
+func (f *forgetsRequests) remember(id string) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	known := f.seen[id]

@@ -82,6 +82,7 @@ type honest struct {
 	state api.State
 }
 
+// wrap returns a function that installs a bug between a node's API and its consensus and state.
 func wrap(broken func(honest) (api.Consensus, api.State)) func(*node.Deps) {
 	return func(p *node.Deps) {
 		p.Wrap = func(c api.Consensus, s api.State) (api.Consensus, api.State) { return broken(honest{c, s}) }

@@ -133,7 +133,7 @@ func (p *Proxy) delay() {
 	time.Sleep(d)
 }
 
-// response is complete, so that a paused client cannot block the store.
+// response is the store's response. It is buffered in full, so that a paused client cannot block the store.
 type response struct {
 	status int
 	header http.Header
@@ -162,6 +162,7 @@ func (p *Proxy) serve(w http.ResponseWriter, r *http.Request) {
 		_, _ = w.Write(result.body)
 		return
 	}
+
 	if len(result.body) > 0 { // otherwise the header would be a complete response
 		_, _ = w.Write(result.body[:len(result.body)/2])
 		_ = http.NewResponseController(w).Flush()

@@ -75,7 +75,17 @@ func (op *Op) UnmarshalJSON(data []byte) error {
 func entriesToJSON(entries []lease.HistoryEntry) []entryJSON {
 	shapes := make([]entryJSON, len(entries))
 	for i, e := range entries {
-		shapes[i] = entryJSON{Index: e.Index, Op: e.Op.String(), Key: e.Key, Owner: e.Owner, Epoch: e.Epoch, Session: e.Session, By: e.By, At: e.At, Wall: e.Wall}
+		shapes[i] = entryJSON{
+			Index:   e.Index,
+			Op:      e.Op.String(),
+			Key:     e.Key,
+			Owner:   e.Owner,
+			Epoch:   e.Epoch,
+			Session: e.Session,
+			By:      e.By,
+			At:      e.At,
+			Wall:    e.Wall,
+		}
 	}
 	return shapes
 }
@@ -87,7 +97,17 @@ func entriesFromJSON(shapes []entryJSON) ([]lease.HistoryEntry, error) {
 		if !known {
 			return nil, fmt.Errorf("stored history entry %d: unknown op %q", i, s.Op)
 		}
-		entries[i] = lease.HistoryEntry{Index: s.Index, Op: op, Key: s.Key, Owner: s.Owner, Epoch: s.Epoch, Session: s.Session, By: s.By, At: s.At, Wall: s.Wall}
+		entries[i] = lease.HistoryEntry{
+			Index:   s.Index,
+			Op:      op,
+			Key:     s.Key,
+			Owner:   s.Owner,
+			Epoch:   s.Epoch,
+			Session: s.Session,
+			By:      s.By,
+			At:      s.At,
+			Wall:    s.Wall,
+		}
 	}
 	return entries, nil
 }

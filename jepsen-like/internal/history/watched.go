@@ -59,5 +59,14 @@ type Watched struct {
 
 // WatchedRecord returns an entry with the fields of r.
 func WatchedRecord(mark Mark, r lease.Record) Watched {
-	return Watched{Mark: mark, Key: r.Key, Owner: r.Owner, Epoch: r.Epoch, LeaseUntil: r.LeaseUntil, Session: r.Session, Floor: r.ForgottenAtEpoch, Evicted: r.Evicted}
+	return Watched{
+		Mark:       mark,
+		Key:        r.Key,
+		Owner:      r.Owner,
+		Epoch:      r.Epoch,
+		LeaseUntil: r.LeaseUntil,
+		Session:    r.Session,
+		Floor:      r.ForgottenAtEpoch,
+		Evicted:    r.Evicted,
+	}
 }

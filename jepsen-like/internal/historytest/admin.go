@@ -23,12 +23,13 @@ const (
 	EvictionIsKept        Rule = "the history has evictions"
 )
 
-// adminStore is a store that supports admin operations. It is not safe for concurrent use.
+// adminStore is a small lease store that supports admin operations. One of its rules can be disabled,
+// to test that the checkers notice. It is not safe for concurrent use.
 type adminStore struct {
 	now     func() lease.Instant
-	without Rule // the disabled rule, if any
-	index   uint64
-	base    uint64
+	without Rule   // the disabled rule, if any
+	index   uint64 // of the last log entry
+	base    uint64 // the highest retired epoch
 	keys    map[string]*keyState
 	history []lease.HistoryEntry // without those of keys that were retired later
 }
@@ -64,8 +65,10 @@ func (s *adminStore) acquire(m lease.Mutation, k *keyState) (lease.Result, error
 	now := s.now()
 	left := k.RemainingAt(now)
 	attempt := [2]string{m.Owner, m.RequestID}
-	switch known := m.RequestID != "" && slices.Contains(k.attempts, attempt); {
-	case known && left > 0 && !k.Evicted && k.attempts[len(k.attempts)-1] == attempt:
+	known := m.RequestID != "" && slices.Contains(k.attempts, attempt)
+	retriesCurrentGrant := known && k.attempts[len(k.attempts)-1] == attempt
+	switch {
+	case retriesCurrentGrant && left > 0 && !k.Evicted:
 		return lease.Result{Record: k.Record, Now: now, Remaining: min(left, m.TTL)}, nil
 	case known:
 		return lease.Result{}, &lease.LostError{Record: k.Record, Remaining: left}
@@ -74,8 +77,12 @@ func (s *adminStore) acquire(m lease.Mutation, k *keyState) (lease.Result, error
 	case k.Epoch == 0 && s.follows(BaseEpoch):
 		k.Epoch = s.base
 	}
+
 	s.keys[m.Key] = k
-	k.Epoch, k.Owner, k.Evicted, k.LeaseUntil = k.Epoch+1, m.Owner, false, now.Add(m.TTL)
+	k.Epoch++
+	k.Owner = m.Owner
+	k.Evicted = false
+	k.LeaseUntil = now.Add(m.TTL)
 	k.attempts = append(k.attempts, attempt)
 	return s.changed(m, k, m.TTL)
 }
@@ -86,9 +93,11 @@ func (s *adminStore) own(m lease.Mutation, k *keyState) (lease.Result, error) {
 	left := k.RemainingAt(now)
 	mine := k.Epoch > 0 && k.Epoch == m.Epoch && k.Owner == m.Owner
 	evicted := m.Op == lease.OpRenew && k.Evicted && s.follows(NoRenewalOfTheEvicted)
-	if !mine || left == 0 && m.Op != lease.OpRelease || evicted {
+	tooLate := left == 0 && m.Op != lease.OpRelease
+	if !mine || tooLate || evicted {
 		return lease.Result{}, &lease.LostError{Record: k.Record, Remaining: left}
 	}
+
 	before := k.Record
 	switch m.Op {
 	case lease.OpRenew:
@@ -100,6 +109,7 @@ func (s *adminStore) own(m lease.Mutation, k *keyState) (lease.Result, error) {
 	default:
 		k.ForgottenAtEpoch = k.Epoch
 	}
+
 	moved := k.LeaseUntil != before.LeaseUntil || k.ForgottenAtEpoch != before.ForgottenAtEpoch
 	if !moved && m.Op != lease.OpRenew {
 		return lease.Result{Record: k.Record, Now: now, Remaining: left}, nil
@@ -137,16 +147,27 @@ func (s *adminStore) retire(m lease.Mutation, k *keyState) (lease.Result, error)
 		return lease.Result{}, &lease.InUseError{Key: m.Key, Problem: "it has a forgotten floor"}
 	}
 	s.base = max(s.base, k.Epoch)
-	s.history = slices.DeleteFunc(s.history, func(e lease.HistoryEntry) bool { return e.Key == m.Key && e.Op != lease.OpRetire })
+	s.history = slices.DeleteFunc(s.history, func(e lease.HistoryEntry) bool {
+		return e.Key == m.Key && e.Op != lease.OpRetire
+	})
 	if s.follows(RetiredIsGone) {
 		delete(s.keys, m.Key)
 	}
 	return s.changed(m, k, 0)
 }
 
+// changed adds m to the history, and returns the result of a mutation that took effect.
 func (s *adminStore) changed(m lease.Mutation, k *keyState, remaining time.Duration) (lease.Result, error) {
 	if m.Op != lease.OpEvict || s.follows(EvictionIsKept) {
-		s.history = append(s.history, lease.HistoryEntry{Index: s.index, Op: m.Op, Key: m.Key, Owner: k.Owner, Epoch: k.Epoch, By: m.By, At: s.now()})
+		s.history = append(s.history, lease.HistoryEntry{
+			Index: s.index,
+			Op:    m.Op,
+			Key:   m.Key,
+			Owner: k.Owner,
+			Epoch: k.Epoch,
+			By:    m.By,
+			At:    s.now(),
+		})
 	}
 	return lease.Result{Record: k.Record, Now: s.now(), Remaining: remaining, Changed: true}, nil
 }

@@ -11,8 +11,9 @@ import (
 )
 
 const (
-	requestTimeout = time.Second // request timeout
-	margin         = 200 * time.Millisecond
+	requestTimeout = time.Second
+	// margin is how long before its lease expires a client stops relying on it.
+	margin = 200 * time.Millisecond
 )
 
 // client sends one operation at a time, and acts as a holder of its grants.
@@ -95,7 +96,8 @@ func (c *client) latestEpoch() uint64 {
 
 // operate sends a random admin operation.
 func (c *client) operate() {
-	op := history.Op{Kind: []history.Kind{history.Evict, history.EvictNow, history.Retire, history.RetireWithFloor}[c.world.random.IntN(4)]}
+	kinds := []history.Kind{history.Evict, history.EvictNow, history.Retire, history.RetireWithFloor}
+	op := history.Op{Kind: kinds[c.world.random.IntN(len(kinds))]}
 	if op.Kind.Op() == lease.OpEvict {
 		op.Epoch = c.latestEpoch()
 	}
@@ -125,6 +127,7 @@ func (c *client) send(op history.Op) {
 		})
 		return
 	}
+
 	switch g.random.IntN(4) {
 	case 0: // request lost
 	case 1: // late
@@ -134,6 +137,7 @@ func (c *client) send(op history.Op) {
 		lost := op
 		g.after(there, func() { c.perform(&lost) })
 	}
+
 	g.after(requestTimeout, func() {
 		op.Outcome = history.Unknown
 		op.Error = "request timed out"
@@ -152,7 +156,12 @@ func (c *client) perform(op *history.Op) {
 	store := c.world.store
 	switch op.Kind {
 	case history.Acquire:
-		result, err = store.Acquire(ctx, lease.AcquireRequest{Key: op.Key, Owner: op.Owner, TTL: op.TTL, RequestID: op.RequestID})
+		result, err = store.Acquire(ctx, lease.AcquireRequest{
+			Key:       op.Key,
+			Owner:     op.Owner,
+			TTL:       op.TTL,
+			RequestID: op.RequestID,
+		})
 	case history.Renew:
 		result, err = store.Renew(ctx, lease.RenewRequest{Key: op.Key, Owner: op.Owner, Epoch: op.Epoch, TTL: op.TTL})
 	case history.Release:
@@ -160,7 +169,13 @@ func (c *client) perform(op *history.Op) {
 	case history.Forget:
 		result, err = store.Forget(ctx, lease.ForgetRequest{Key: op.Key, Owner: op.Owner, Epoch: op.Epoch})
 	case history.Evict, history.EvictNow, history.Retire, history.RetireWithFloor:
-		result, err = c.world.operated.do(lease.Mutation{Op: op.Kind.Op(), Key: op.Key, Epoch: op.Epoch, Mode: modes[op.Kind], By: op.Client})
+		result, err = c.world.operated.do(lease.Mutation{
+			Op:    op.Kind.Op(),
+			Key:   op.Key,
+			Epoch: op.Epoch,
+			Mode:  modes[op.Kind],
+			By:    op.Client,
+		})
 	case history.Get:
 		result, err = store.Get(ctx, lease.GetRequest{Key: op.Key})
 	default:
@@ -170,9 +185,13 @@ func (c *client) perform(op *history.Op) {
 }
 
 var modes = map[history.Kind]lease.Mode{
-	history.Evict: lease.EvictAtEnd, history.EvictNow: lease.EvictNow, history.Retire: lease.RetireFree, history.RetireWithFloor: lease.RetireWithFloor,
+	history.Evict:           lease.EvictAtEnd,
+	history.EvictNow:        lease.EvictNow,
+	history.Retire:          lease.RetireFree,
+	history.RetireWithFloor: lease.RetireWithFloor,
 }
 
+// note stores a result or an error in op.
 func note(op *history.Op, result lease.Result, err error) {
 	var held *lease.HeldError
 	var lost *lease.LostError
@@ -181,18 +200,25 @@ func note(op *history.Op, result lease.Result, err error) {
 		op.Outcome = history.OK
 		op.Record = result.Record
 		op.Changed = result.Changed
-		op.Now, op.Remaining = wireInstant(result.Now), result.Remaining.Truncate(time.Millisecond)
+		op.Now = wireInstant(result.Now)
+		op.Remaining = result.Remaining.Truncate(time.Millisecond)
 		if op.Kind == history.Get || op.Kind == history.GetStale {
 			op.Remaining = roundUp(result.Remaining)
 		}
 	case errors.As(err, &held):
-		op.Outcome, op.Record, op.Remaining = history.Held, held.Record, roundUp(held.Remaining)
+		op.Outcome = history.Held
+		op.Record = held.Record
+		op.Remaining = roundUp(held.Remaining)
 	case errors.As(err, &lost):
-		op.Outcome, op.Record, op.Remaining = history.Lost, lost.Record, roundUp(lost.Remaining)
+		op.Outcome = history.Lost
+		op.Record = lost.Record
+		op.Remaining = roundUp(lost.Remaining)
 	case lease.CodeOf(err) == lease.CodeKeyInUse:
-		op.Outcome, op.Error = history.InUse, err.Error()
+		op.Outcome = history.InUse
+		op.Error = err.Error()
 	default:
-		op.Outcome, op.Error = history.Unknown, err.Error()
+		op.Outcome = history.Unknown
+		op.Error = err.Error()
 	}
 	op.Record.LeaseUntil = wireInstant(op.Record.LeaseUntil)
 }
@@ -210,7 +236,9 @@ func (c *client) receive(op history.Op) {
 	switch {
 	case op.Kind.IsAdmin(), g.setup.Guessing:
 	case op.Kind == history.Acquire && op.Outcome == history.OK:
-		c.requestID, c.epoch, c.views = "", op.Record.Epoch, len(g.run.LocalViews)
+		c.requestID = ""
+		c.epoch = op.Record.Epoch
+		c.views = len(g.run.LocalViews)
 		c.recordLocalView(op)
 	case op.Kind == history.Acquire && op.Outcome != history.Unknown:
 		c.requestID = ""
@@ -231,7 +259,13 @@ func (c *client) recordLocalView(op history.Op) {
 	if deadline <= g.now {
 		return
 	}
-	g.run.LocalViews = append(g.run.LocalViews, history.LocalView{Holder: c.name, Key: c.key, Epoch: c.epoch, From: g.now, Until: deadline})
+	g.run.LocalViews = append(g.run.LocalViews, history.LocalView{
+		Holder: c.name,
+		Key:    c.key,
+		Epoch:  c.epoch,
+		From:   g.now,
+		Until:  deadline,
+	})
 	g.write(c.name, c.key, c.epoch)
 	epoch := c.epoch
 	g.after(g.upTo(5*time.Second), func() { g.write(c.name, c.key, epoch) })

@@ -62,6 +62,7 @@ type generator struct {
 	seqs     map[string]int
 }
 
+// event is an action that is scheduled in virtual time.
 type event struct {
 	at time.Duration
 	do func()
@@ -72,16 +73,27 @@ func Generate(s Setup) history.Run {
 	clock := leasetest.NewManualClock(time.Unix(1_700_000_000, 123_456_789))
 	memory := leasetest.NewMemory(clock)
 	g := &generator{
-		setup: s, random: rand.New(rand.NewPCG(s.Seed, 1)), clock: clock, memory: memory, store: memory,
-		tokens: map[string]uint64{}, seqs: map[string]int{},
+		setup:  s,
+		random: rand.New(rand.NewPCG(s.Seed, 1)),
+		clock:  clock,
+		memory: memory,
+		store:  memory,
+		tokens: map[string]uint64{},
+		seqs:   map[string]int{},
 	}
 	if s.Wrap != nil {
 		g.store = s.Wrap(memory)
 	}
+
 	if s.Operators {
-		g.operated = &adminStore{now: func() lease.Instant { return lease.Instant(clock.Wall().UnixNano()) }, without: s.Without, keys: map[string]*keyState{}}
+		g.operated = &adminStore{
+			now:     func() lease.Instant { return lease.Instant(clock.Wall().UnixNano()) },
+			without: s.Without,
+			keys:    map[string]*keyState{},
+		}
 		g.store = g.operated
 	}
+
 	for i := range s.Clients {
 		c := &client{world: g, name: fmt.Sprintf("c%d", i+1), key: s.Keys[i%len(s.Keys)]}
 		g.at(g.upTo(100*time.Millisecond), c.next)
@@ -91,6 +103,7 @@ func Generate(s Setup) history.Run {
 	return g.run
 }
 
+// at schedules do, after any other events of the same time.
 func (g *generator) at(when time.Duration, do func()) {
 	i, _ := slices.BinarySearchFunc(g.events, when, func(e event, t time.Duration) int {
 		if e.at <= t {
@@ -103,6 +116,7 @@ func (g *generator) at(when time.Duration, do func()) {
 
 func (g *generator) after(d time.Duration, do func()) { g.at(g.now+d, do) }
 
+// upTo draws a positive duration of at most d.
 func (g *generator) upTo(d time.Duration) time.Duration {
 	return time.Duration(g.random.Int64N(int64(d))) + 1
 }
@@ -122,11 +136,22 @@ func (g *generator) loop() {
 // finish records the store's final state, as the harness does.
 func (g *generator) finish() {
 	ctx := context.Background()
-	g.run.Info = history.Info{Name: "test", Seed: int64(g.setup.Seed), Nodes: []string{"n1", "n2", "n3"}, Began: g.clock.Wall().Add(-g.now).UTC(), Length: g.now}
+	g.run.Info = history.Info{
+		Name:   "test",
+		Seed:   int64(g.setup.Seed),
+		Nodes:  []string{"n1", "n2", "n3"},
+		Began:  g.clock.Wall().Add(-g.now).UTC(),
+		Length: g.now,
+	}
 	for i, node := range g.run.Info.Nodes {
 		g.run.Digests = append(g.run.Digests, history.Digest{Node: node, Index: 7, Sum: "0f"})
-		g.run.Recoveries = append(g.run.Recoveries, history.Recovery{Node: node, Healed: g.now / 2, Served: g.now/2 + time.Duration(i+1)*time.Second/4})
+		g.run.Recoveries = append(g.run.Recoveries, history.Recovery{
+			Node:   node,
+			Healed: g.now / 2,
+			Served: g.now/2 + time.Duration(i+1)*time.Second/4,
+		})
 	}
+
 	if g.operated != nil {
 		g.finishOperated()
 		return
@@ -149,6 +174,7 @@ func (g *generator) finish() {
 			g.run.Records = append(g.run.Records, result.Record)
 		}
 	}
+
 	if len(g.setup.Keys) == 1 {
 		return // in the store's order, right or wrong
 	}
@@ -179,5 +205,12 @@ func (g *generator) write(holder, key string, token uint64) {
 	if accepted {
 		g.tokens[key] = token
 	}
-	g.run.Writes = append(g.run.Writes, history.Write{Seq: g.seqs[key], Holder: holder, Key: key, Token: token, At: g.now, Accepted: accepted})
+	g.run.Writes = append(g.run.Writes, history.Write{
+		Seq:      g.seqs[key],
+		Holder:   holder,
+		Key:      key,
+		Token:    token,
+		At:       g.now,
+		Accepted: accepted,
+	})
 }

@@ -25,8 +25,10 @@ func (r *runner) applyState(ts *targetState) error {
 		if ts.clocks[node] != r.current.clocks[node] {
 			do("change the clock of", node, r.target.SetClock(node, r.clockChange(ts, node)))
 		}
+
+		// The membership changes while the node is down: before it starts, or after it is stopped.
 		ends := ts.ending[node] != runs
-		if !ends && ts.members[node] != r.current.members[node] { // before it is started
+		if !ends && ts.members[node] != r.current.members[node] {
 			do("change the membership of", node, r.target.SetMember(node, ts.members[node]))
 		}
 		r.applyProcess(ts, node, do)
@@ -34,6 +36,7 @@ func (r *runner) applyState(ts *targetState) error {
 			do("change the membership of", node, r.target.SetMember(node, ts.members[node]))
 		}
 	}
+
 	for holder := range ts.holders {
 		if err := r.applyHolder(ts, holder); err != nil {
 			errs = append(errs, err)
@@ -79,6 +82,7 @@ func (r *runner) applyProcess(ts *targetState, node int, do func(string, int, er
 	case is.disks[node] == faults.DiskHealthy && was.disks[node] != faults.DiskHealthy && is.ending[node] == runs:
 		do("start", node, r.target.Start(node)) // the disk fault may have made it exit
 	}
+
 	switch {
 	case is.ending[node] != runs && !stopped:
 		is.stopped[node] = false // an exited node cannot be paused

@@ -1,6 +1,7 @@
 package nemesis
 
 import (
+	"math"
 	"slices"
 
 	"github.com/leasenode/leasenode/internal/chaos/faults"
@@ -11,7 +12,7 @@ type targetState struct {
 	links   [][]faults.LinkState // from, to
 	clients []faults.LinkState
 	ending  []exitKind
-	stopped []bool
+	stopped []bool // paused
 	clocks  []faults.ClockState
 	disks   []faults.DiskState
 	members []faults.MemberState
@@ -29,8 +30,14 @@ const (
 
 func newTargetState(nodes, holders int) *targetState {
 	ts := &targetState{
-		links: make([][]faults.LinkState, nodes), clients: make([]faults.LinkState, nodes), ending: make([]exitKind, nodes),
-		stopped: make([]bool, nodes), clocks: make([]faults.ClockState, nodes), disks: make([]faults.DiskState, nodes), members: make([]faults.MemberState, nodes), holders: make([]bool, holders),
+		links:   make([][]faults.LinkState, nodes),
+		clients: make([]faults.LinkState, nodes),
+		ending:  make([]exitKind, nodes),
+		stopped: make([]bool, nodes),
+		clocks:  make([]faults.ClockState, nodes),
+		disks:   make([]faults.DiskState, nodes),
+		members: make([]faults.MemberState, nodes),
+		holders: make([]bool, holders),
 	}
 	for i := range ts.links {
 		ts.links[i] = make([]faults.LinkState, nodes)
@@ -46,7 +53,8 @@ func (ts *targetState) add(step Step, nodes []int) {
 	case Network:
 		for from := range ts.links {
 			for to := range ts.links {
-				if from != to && (len(nodes) == 0 || slices.Contains(nodes, from) || slices.Contains(nodes, to)) {
+				affected := len(nodes) == 0 || slices.Contains(nodes, from) || slices.Contains(nodes, to)
+				if from != to && affected {
 					ts.links[from][to] = combine(ts.links[from][to], step.Link)
 				}
 			}
@@ -97,6 +105,7 @@ func memberState(kind Kind) faults.MemberState {
 	}
 }
 
+// worsen adds a step's disk fault to those that the nodes already have.
 func (ts *targetState) worsen(step Step, nodes []int) {
 	for _, node := range ts.orAll(nodes) {
 		ts.disks[node] = worse(ts.disks[node], step.Disk)
@@ -129,7 +138,9 @@ func cuts(kind Kind, nodes []int, from, to int) bool {
 	case Isolate, IsolateLeader, Flapping:
 		return from == nodes[0] || to == nodes[0]
 	case Partial:
-		return from == nodes[0] && slices.Contains(nodes, to) || to == nodes[0] && slices.Contains(nodes, from)
+		outgoing := from == nodes[0] && slices.Contains(nodes, to)
+		incoming := to == nodes[0] && slices.Contains(nodes, from)
+		return outgoing || incoming
 	case LoseIncoming:
 		return to == nodes[0]
 	case LoseOutgoing:
@@ -144,12 +155,15 @@ func cuts(kind Kind, nodes []int, from, to int) bool {
 		return slices.Contains(half, from) != slices.Contains(half, to)
 	case Ring:
 		apart := slices.Index(nodes, from) - slices.Index(nodes, to)
-		return apart != 1 && apart != -1 && apart != len(nodes)-1 && apart != 1-len(nodes)
+		adjacent := apart == 1 || apart == -1
+		closesRing := apart == len(nodes)-1 || apart == 1-len(nodes)
+		return !adjacent && !closesRing
 	default:
 		return false
 	}
 }
 
+// orAll returns nodes, or all nodes if it is empty.
 func (ts *targetState) orAll(nodes []int) []int {
 	if len(nodes) > 0 {
 		return nodes
@@ -164,9 +178,13 @@ func (ts *targetState) orAll(nodes []int) []int {
 // combine merges two link faults.
 func combine(a, b faults.LinkState) faults.LinkState {
 	return faults.LinkState{
-		Cut: a.Cut || b.Cut, HalfOpen: a.HalfOpen || b.HalfOpen, MTU: lesser(a.MTU, b.MTU),
-		Delay: a.Delay + b.Delay, Jitter: a.Jitter + b.Jitter,
-		BytesPerSecond: lesser(a.BytesPerSecond, b.BytesPerSecond), ResetEvery: lesser(a.ResetEvery, b.ResetEvery),
+		Cut:            a.Cut || b.Cut,
+		HalfOpen:       a.HalfOpen || b.HalfOpen,
+		MTU:            lesser(a.MTU, b.MTU),
+		Delay:          a.Delay + b.Delay,
+		Jitter:         a.Jitter + b.Jitter,
+		BytesPerSecond: lesser(a.BytesPerSecond, b.BytesPerSecond),
+		ResetEvery:     lesser(a.ResetEvery, b.ResetEvery),
 	}
 }
 
@@ -180,7 +198,7 @@ func lesser[N ~int | ~int64](a, b N) N {
 
 // larger returns the drift with the greater magnitude.
 func larger(a, b float64) float64 {
-	if max(a, -a) > max(b, -b) {
+	if math.Abs(a) > math.Abs(b) {
 		return a
 	}
 	return b
@@ -188,10 +206,19 @@ func larger(a, b float64) float64 {
 
 // worse returns the state of a disk that has two faults.
 func worse(a, b faults.DiskState) faults.DiskState {
-	order := []faults.DiskState{faults.DiskHealthy, faults.DiskSlow, faults.DiskDeadly, faults.DiskFull, faults.DiskReadOnly, faults.DiskFailing, faults.DiskHanging}
+	order := []faults.DiskState{
+		faults.DiskHealthy,
+		faults.DiskSlow,
+		faults.DiskDeadly,
+		faults.DiskFull,
+		faults.DiskReadOnly,
+		faults.DiskFailing,
+		faults.DiskHanging,
+	}
 	if a.Delay() > 0 && b.Delay() > 0 {
 		return faults.DiskDelayed(a.Delay() + b.Delay())
 	}
+
 	rank := func(s faults.DiskState) int {
 		if s.Delay() > 0 {
 			s = faults.DiskSlow

@@ -152,7 +152,12 @@ func Kinds() []About {
 		{Kind: ClockFast, Group: Clock, Text: "run clocks 2% to 10% fast"},
 		{Kind: ClockSlow, Group: Clock, Text: "run clocks 2% to 15% slow"},
 		{Kind: ClockJump, Group: Clock, Text: "step clocks forward by up to 50 ms"},
-		{Kind: ClockBeyond, Group: Clock, Text: "run all clocks at triple speed, beyond the supported drift", Explicit: true},
+		{
+			Kind:     ClockBeyond,
+			Group:    Clock,
+			Text:     "run all clocks at triple speed, beyond the supported drift",
+			Explicit: true,
+		},
 
 		{Kind: DiskIsFull, Group: Disk, Text: "fill a node's disk"},
 		{Kind: DiskFails, Group: Disk, Text: "fail a node's next write"},
@@ -180,7 +185,11 @@ func Kinds() []About {
 		{Kind: KillReplicas, Group: Owner, Text: "kill every process of a service, and restart it"},
 		{Kind: StoreSlow, Group: Owner, Text: "delay requests to the store, and kill an owner (--store URL)"},
 		{Kind: StoreFailing, Group: Owner, Text: "fail requests to the store while keys move (--store)"},
-		{Kind: StoreUnmounted, Group: Owner, Text: "replace the store with an empty directory, and kill an owner (--store dir)"},
+		{
+			Kind:  StoreUnmounted,
+			Group: Owner,
+			Text:  "replace the store with an empty directory, and kill an owner (--store dir)",
+		},
 		{Kind: StoreLate, Group: Owner, Text: "deliver a partitioned owner's uploads after a takeover (--store URL)"},
 		{Kind: StoreLatePaused, Group: Owner, Text: "complete a paused owner's uploads after a takeover (--store)"},
 	}
@@ -204,15 +213,18 @@ func Parse(words []string) ([]Kind, error) {
 		known := word == "none"
 		for _, about := range Kinds() {
 			named := string(about.Kind) == word
-			if named || !about.Explicit && (word == "all" || string(about.Group) == word) {
+			included := !about.Explicit && (word == "all" || string(about.Group) == word)
+			if named || included {
 				kinds = append(kinds, about.Kind)
 				known = true
 			}
 		}
 		if !known {
-			return nil, fmt.Errorf("unknown fault %q: want a group (%s), a fault (%s), all or none", word, groupNames(), kindNames())
+			return nil, fmt.Errorf("unknown fault %q: want a group (%s), a fault (%s), all or none",
+				word, groupNames(), kindNames())
 		}
 	}
+
 	if slices.Contains(words, "none") && len(kinds) > 0 {
 		return nil, fmt.Errorf("none cannot be combined with other faults: %s", strings.Join(words, ","))
 	}
@@ -235,7 +247,11 @@ func inOrder(kinds []Kind) []Kind {
 }
 
 func groupNames() string {
-	return strings.Join([]string{string(Partition), string(Network), string(Client), string(Process), string(Pause), string(Clock), string(Disk), string(Members), string(Slow), string(Owner)}, ", ")
+	var names []string
+	for _, group := range []Group{Partition, Network, Client, Process, Pause, Clock, Disk, Members, Slow, Owner} {
+		names = append(names, string(group))
+	}
+	return strings.Join(names, ", ")
 }
 
 func kindNames() string {

@@ -38,23 +38,29 @@ func Plan(o Options) Schedule {
 	if o.Intensity <= 0 {
 		o.Intensity = defaultIntensity
 	}
+
 	s := Schedule{Seed: o.Seed, Nodes: o.Nodes, Holders: o.Holders, Time: o.Time, Steps: []Step{}}
 	for _, kind := range o.Kinds {
 		if GroupOf(kind) == Owner {
 			s.Takeovers = append(s.Takeovers, kind)
 		}
 	}
-	switch o.Kinds = Possible(o.Kinds, Owner); { // takeovers fill the time after the phases
+
+	// Owner faults are not steps. They fill the time after the phases, so leave time for them.
+	o.Kinds = Possible(o.Kinds, Owner)
+	switch {
 	case s.Takeovers != nil && len(o.Kinds) == 0:
 		o.Time = time.Second
 	case s.Takeovers != nil:
 		o.Time /= 2
 	}
+
 	p := planner{Options: o, random: rand.New(rand.NewPCG(o.Seed, 0x6e656d6573697300))}
-	phases := max(1, int((o.Time+o.PhaseTime/2)/o.PhaseTime))
+	phases := max(1, int((o.Time+o.PhaseTime/2)/o.PhaseTime)) // rounded to the nearest
 	slow, slowPhases := p.splitSlow(phases)
 	for i := range phases {
-		from, until := o.Time*time.Duration(i)/time.Duration(phases), o.Time*time.Duration(i+1)/time.Duration(phases)
+		from := o.Time * time.Duration(i) / time.Duration(phases)
+		until := o.Time * time.Duration(i+1) / time.Duration(phases)
 		phase := Phase{From: from, Heal: from + (until-from)*2/3, Until: until}
 		s.Phases = append(s.Phases, phase)
 		if i < slowPhases {
@@ -82,7 +88,10 @@ func (p *planner) phase(phase Phase) []Step {
 	if length < shortestFault {
 		return nil
 	}
-	for load := p.Intensity * float64(length); load > 0; {
+
+	// Draw faults until their total duration gives the requested intensity.
+	load := p.Intensity * float64(length)
+	for load > 0 {
 		kind, ok := p.draw(steps)
 		if !ok {
 			return steps
@@ -114,6 +123,7 @@ func (p *planner) draw(phase []Step) (Kind, bool) {
 	return "", false
 }
 
+// fits reports whether a fault is possible with the cluster's size and the phase's other steps.
 func (p *planner) fits(kind Kind, phase []Step) bool {
 	switch kind {
 	case Ring:
@@ -137,7 +147,7 @@ func (p *planner) fits(kind Kind, phase []Step) bool {
 func (p *planner) step(kind Kind, length time.Duration) Step {
 	step := Step{Kind: kind, For: p.between(500*time.Millisecond, 4*time.Second)}
 	nodes := p.random.Perm(p.Nodes)
-	half := p.random.IntN(2) == 0
+	half := p.random.IntN(2) == 0 // true for half of the steps
 	majority := p.Nodes/2 + 1
 	switch kind {
 	case Isolate, Flapping, KillNode, KillSnapshot, PauseNode, SlowRestart, Restarts, TransferMember:
@@ -159,7 +169,7 @@ func (p *planner) step(kind Kind, length time.Duration) Step {
 		step.Nodes = nodes[:majority]
 	case PauseHolder:
 		step.Holder = p.random.IntN(max(1, p.Holders))
-	case ClockBeyond, KillAll:
+	case ClockBeyond, KillAll: // no nodes means all of them
 	default: // network, client, clock and disk faults
 		step.Nodes = nodes[:1]
 		if half && GroupOf(kind) != Disk {
@@ -175,9 +185,11 @@ func (p *planner) step(kind Kind, length time.Duration) Step {
 func (p *planner) refine(step *Step, length time.Duration) {
 	switch step.Kind {
 	case Flapping:
-		step.For, step.Every = p.between(2*time.Second, 6*time.Second), p.between(100*time.Millisecond, time.Second)
+		step.For = p.between(2*time.Second, 6*time.Second)
+		step.Every = p.between(100*time.Millisecond, time.Second)
 	case Restarts:
-		step.For, step.Every = p.between(2*time.Second, 6*time.Second), p.between(200*time.Millisecond, time.Second)
+		step.For = p.between(2*time.Second, 6*time.Second)
+		step.Every = p.between(200*time.Millisecond, time.Second)
 	case SlowRestart:
 		step.For = length * 3 / 4
 	case KillNode, KillLeader, KillMajority, KillAll, Transfer:
@@ -219,7 +231,8 @@ func (p *planner) refine(step *Step, length time.Duration) {
 	case DiskIsSlow:
 		step.Disk = faults.DiskSlow
 	case DiskIsHanging:
-		step.Disk, step.For = faults.DiskHanging, p.between(500*time.Millisecond, 6*time.Second)
+		step.Disk = faults.DiskHanging
+		step.For = p.between(500*time.Millisecond, 6*time.Second)
 	}
 }
 

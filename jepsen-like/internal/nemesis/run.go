@@ -45,10 +45,18 @@ const (
 // not that the target misbehaved.
 func Run(ctx context.Context, s Schedule, target faults.Target, hooks Hooks) (err error) {
 	if s.Nodes != target.Nodes() || s.Holders > target.Holders() {
-		return fmt.Errorf("schedule requires %d nodes and %d holders, but the target has %d and %d", s.Nodes, s.Holders, target.Nodes(), target.Holders())
+		return fmt.Errorf("schedule requires %d nodes and %d holders, but the target has %d and %d",
+			s.Nodes, s.Holders, target.Nodes(), target.Holders())
 	}
-	r := &runner{schedule: s, target: target, hooks: hooks, begun: hooks.Now(), current: newTargetState(target.Nodes(), target.Holders())}
+	r := &runner{
+		schedule: s,
+		target:   target,
+		hooks:    hooks,
+		begun:    hooks.Now(),
+		current:  newTargetState(target.Nodes(), target.Holders()),
+	}
 	defer func() { err = errors.Join(err, r.heal()) }()
+
 	for _, phase := range s.Phases {
 		if err := r.faultPhase(ctx, phase); err != nil {
 			return err
@@ -96,6 +104,7 @@ func (r *runner) faultPhase(ctx context.Context, phase Phase) error {
 			waiting = append(waiting, step)
 		}
 	}
+
 	for ctx.Err() == nil {
 		now := r.elapsed()
 		next := phase.Heal
@@ -106,7 +115,8 @@ func (r *runner) faultPhase(ctx context.Context, phase Phase) error {
 		if len(waiting) > 0 {
 			next = min(next, waiting[0].At)
 		}
-		if err := r.advance(now, &next); err != nil {
+		next, err := r.advance(now, next)
+		if err != nil {
 			return err
 		}
 		if now >= phase.Heal {
@@ -119,6 +129,7 @@ func (r *runner) faultPhase(ctx context.Context, phase Phase) error {
 	return nil
 }
 
+// hold calls the Hold hook if a fault is in effect, and delays the schedule by the time that it takes.
 func (r *runner) hold() {
 	if r.hooks.Hold != nil && slices.ContainsFunc(r.active, func(f *fault) bool { return f.on }) {
 		from := r.hooks.Now()
@@ -140,33 +151,41 @@ func (r *runner) begin(ctx context.Context, step Step) {
 		}
 		cancel()
 	}
-	record := history.Fault{Kind: string(step.Kind), Targets: names(step, nodes, r.schedule.Nodes), Detail: detail(step), From: r.hooks.Now()}
+	record := history.Fault{
+		Kind:    string(step.Kind),
+		Targets: names(step, nodes, r.schedule.Nodes),
+		Detail:  detail(step),
+		From:    r.hooks.Now(),
+	}
 	r.active = append(r.active, &fault{step: step, nodes: nodes, record: record})
 }
 
-// advance applies the faults that are active at now, ends the others, and lowers next to the time
-// of the next change.
-func (r *runner) advance(now time.Duration, next *time.Duration) error {
-	var ended []*fault
-	r.active = slices.DeleteFunc(r.active, func(f *fault) bool {
-		if over := now >= f.step.End(); over {
+// advance applies the faults that are active at now, and ends the others. It returns the time of
+// their next change, or limit if that is earlier.
+func (r *runner) advance(now, limit time.Duration) (next time.Duration, err error) {
+	next = limit
+	var active, ended []*fault
+	for _, f := range r.active {
+		if now >= f.step.End() {
 			ended = append(ended, f)
-			return true
+			continue
 		}
-		*next = min(*next, f.step.End())
+		active = append(active, f)
+		next = min(next, f.step.End())
 		f.on = true
 		if every := f.step.Every; every > 0 {
-			half := (now - f.step.At) / every
-			f.on = half%2 == 0
-			*next = min(*next, f.step.At+(half+1)*every)
+			toggles := (now - f.step.At) / every
+			f.on = toggles%2 == 0
+			next = min(next, f.step.At+(toggles+1)*every)
 		}
-		return false
-	})
+	}
+	r.active = active
+
 	if err := r.applyState(r.wanted()); err != nil {
-		return err
+		return 0, err
 	}
 	r.reportFaults(ended)
-	return nil
+	return next, nil
 }
 
 // wanted returns the combined effect of the active faults.
@@ -202,9 +221,10 @@ func (r *runner) reportFaults(ended []*fault) {
 func (r *runner) heal() error {
 	ended := r.active
 	r.active = nil
-	err := errors.Join(r.applyState(r.wanted()), r.restartNodes())
+	applyErr := r.applyState(r.wanted())
+	restartErr := r.restartNodes()
 	r.reportFaults(ended)
-	return err
+	return errors.Join(applyErr, restartErr)
 }
 
 func (r *runner) restartNodes() error {

@@ -89,10 +89,13 @@ func (s Schedule) Validate() error {
 	at := time.Duration(0)
 	for i, p := range s.Phases {
 		if p.From != at || p.Heal < p.From || p.Until < p.Heal {
-			faults = append(faults, fmt.Errorf("phase %d (from %v, heal %v, until %v): times must start at %v and not decrease", i, p.From, p.Heal, p.Until, at))
+			faults = append(faults,
+				fmt.Errorf("phase %d (from %v, heal %v, until %v): times must start at %v and not decrease",
+					i, p.From, p.Heal, p.Until, at))
 		}
 		at = p.Until
 	}
+
 	for i, step := range s.Steps {
 		if err := s.validateStep(step); err != nil {
 			faults = append(faults, fmt.Errorf("step %d (%s at %v): %w", i, step.Kind, step.At, err))
@@ -123,6 +126,7 @@ func (s Schedule) validateStep(step Step) error {
 	case !s.inPhase(step):
 		return errors.New("starts outside the fault period of every phase")
 	}
+
 	for _, node := range step.Nodes {
 		if node < 0 || node >= s.Nodes {
 			return fmt.Errorf("node %d is out of range for %d nodes", node, s.Nodes)

@@ -22,6 +22,7 @@ type shrinker struct {
 	fails func(Schedule) bool
 }
 
+// still runs s, and reports whether it still fails.
 func (sh shrinker) still(s Schedule) bool { return sh.ctx.Err() == nil && sh.fails(s) }
 
 // phases finds a single failing phase, or drops trailing phases.
@@ -67,12 +68,14 @@ func (s Schedule) only(from, until int) Schedule {
 // steps is delta debugging: it drops ever smaller parts of the steps while the rest
 // still fails.
 func (sh shrinker) steps(s Schedule) Schedule {
-	for parts := 2; len(s.Steps) > 0 && sh.ctx.Err() == nil; {
+	parts := 2
+	for len(s.Steps) > 0 && sh.ctx.Err() == nil {
 		size := (len(s.Steps) + parts - 1) / parts
 		smaller, found := sh.without(s, size)
 		switch {
 		case found:
-			s, parts = smaller, max(2, parts-1)
+			s = smaller
+			parts = max(2, parts-1)
 		case size == 1:
 			return s
 		default:

@@ -33,7 +33,8 @@ func EffectOf(kind Kind) Group {
 // SlowUntil returns for how long the schedule has only faults of the group [Slow], or 0 if it does
 // not begin with one.
 func (s Schedule) SlowUntil() time.Duration {
-	switch other := slices.IndexFunc(s.Steps, func(step Step) bool { return GroupOf(step.Kind) != Slow }); {
+	other := slices.IndexFunc(s.Steps, func(step Step) bool { return GroupOf(step.Kind) != Slow })
+	switch {
 	case len(s.Steps) == 0 || other == 0:
 		return 0
 	case other < 0:
@@ -55,7 +56,7 @@ func (p *planner) splitSlow(phases int) (slow planner, slowPhases int) {
 	case len(p.Kinds) == 0:
 		return slow, phases
 	default:
-		return slow, (phases + 2) / 5
+		return slow, (phases + 2) / 5 // a fifth, rounded to the nearest
 	}
 }
 
@@ -72,9 +73,16 @@ func (p *planner) slowPhase(phase Phase) []Step {
 		step.Kind, _ = p.draw(nil) // every slow kind fits
 		step.At = phase.From + p.between(0, length/3)
 		step.For = phase.Heal - step.At
-		if scope := p.random.IntN(3); scope > 0 { // otherwise all nodes
+
+		const (
+			allNodes = 0
+			leader   = 1
+			scopes   = 3 // the third is a random node
+		)
+		scope := p.random.IntN(scopes)
+		if scope != allNodes {
 			step.Nodes = []int{p.random.IntN(p.Nodes)}
-			step.Leader = scope == 1
+			step.Leader = scope == leader
 		}
 		switch step.Kind {
 		case SlowPeers:
@@ -84,7 +92,8 @@ func (p *planner) slowPhase(phase Phase) []Step {
 		case SlowDisks:
 			step.Disk = faults.DiskDelayed(share(maxWriteDelay))
 		case StalledDisks:
-			step.Disk, step.For = faults.DiskHanging, min(step.For, share(maxStall))
+			step.Disk = faults.DiskHanging
+			step.For = min(step.For, share(maxStall))
 		}
 	}
 	return steps

@@ -1,6 +1,7 @@
 package report
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 	"sort"
@@ -26,17 +27,19 @@ func storeBars(run history.Run, owner func(string) int) map[string][]bar {
 	}
 	for _, op := range run.Ops {
 		if op.Record.Epoch > 0 && op.Kind != history.GetStale {
-			of(op.Key, op.Record.Epoch).show(op)
+			of(op.Key, op.Record.Epoch).addOp(op)
 		}
 	}
+
 	for _, e := range run.Stored {
-		of(e.Key, e.Epoch).keep(e)
+		of(e.Key, e.Epoch).addEntry(e)
 	}
 	for _, w := range run.Watched {
 		if w.Mark == history.WatchEvent {
 			of(w.Key, w.Epoch).addEvent(w)
 		}
 	}
+
 	for _, r := range run.Records {
 		if t := keys[r.Key][r.Epoch]; t != nil { // a session extends a lease without an event
 			t.until = max(t.until, r.LeaseUntil)
@@ -49,6 +52,7 @@ func storeBars(run history.Run, owner func(string) int) map[string][]bar {
 	return bars
 }
 
+// barsOf returns one bar for each epoch of a key. A bar is cut short where the next one begins.
 func barsOf(tenures map[uint64]*tenure, clock clock, owner func(string) int) []bar {
 	var bars []bar
 	for _, epoch := range slices.Sorted(maps.Keys(tenures)) {
@@ -75,7 +79,7 @@ type tenure struct {
 	until    lease.Instant // latest observed expiry
 }
 
-func (t *tenure) show(op history.Op) {
+func (t *tenure) addOp(op history.Op) {
 	if t.owner == "" || op.Return < t.seen {
 		t.seen = op.Return
 	}
@@ -90,7 +94,7 @@ func (t *tenure) show(op history.Op) {
 	}
 }
 
-func (t *tenure) keep(e lease.HistoryEntry) {
+func (t *tenure) addEntry(e lease.HistoryEntry) {
 	t.owner = e.Owner
 	t.until = max(t.until, e.At)
 	switch e.Op {
@@ -106,7 +110,8 @@ func (t *tenure) addEvent(w history.Watched) {
 	if t.owner == "" {
 		t.seen = w.When
 	}
-	t.owner, t.until = w.Owner, max(t.until, w.LeaseUntil)
+	t.owner = w.Owner
+	t.until = max(t.until, w.LeaseUntil)
 	switch {
 	case w.Event == lease.Acquired.String():
 		t.granted = w.At
@@ -125,6 +130,7 @@ func (t *tenure) end() lease.Instant {
 // clock maps cluster time to harness time by extrapolating from the preceding response.
 type clock []sample
 
+// sample is the cluster time in a response, and the harness time at which the response arrived.
 type sample struct {
 	now    lease.Instant
 	moment time.Duration
@@ -139,19 +145,21 @@ func clockOf(ops []history.Op) clock {
 	}
 	slices.SortFunc(c, func(a, b sample) int {
 		if a.now != b.now {
-			return int(min(max(a.now-b.now, -1), 1))
+			return cmp.Compare(a.now, b.now)
 		}
-		return int(a.moment - b.moment)
+		return cmp.Compare(a.moment, b.moment)
 	})
 	return c
 }
 
+// moment returns the harness time at which the cluster clock showed now.
 func (c clock) moment(now lease.Instant) time.Duration {
 	if len(c) == 0 {
 		return 0
 	}
 	i := sort.Search(len(c), func(i int) bool { return c[i].now > now })
 	if i > 0 && c[i-1].now == now {
+		// Of several samples with exactly this time, use the first.
 		i = sort.Search(len(c), func(i int) bool { return c[i].now >= now }) + 1
 	}
 	before := c[max(i-1, 0)]

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
@@ -64,8 +65,17 @@ type mark struct {
 }
 
 func timelineOf(run history.Run, violations []violation) timeline {
-	t := timeline{Length: millis(lengthOf(run)), Owners: []string{}, Keys: []keyLine{}, Faults: []faultBand{}, Nodes: nodeLines(run), Marks: []mark{}}
+	t := timeline{
+		Length: millis(lengthOf(run)),
+		Owners: []string{},
+		Keys:   []keyLine{},
+		Faults: []faultBand{},
+		Nodes:  nodeLines(run),
+		Marks:  []mark{},
+	}
 	owners := map[string]int{}
+
+	// owner returns the index of a name in t.Owners, and adds the name if it is new.
 	owner := func(name string) int {
 		name = run.Replica(name)
 		if _, known := owners[name]; !known {
@@ -76,15 +86,21 @@ func timelineOf(run history.Run, violations []violation) timeline {
 	}
 	views := localViewBars(run, owner)
 	store := storeBars(run, owner)
-	lines, workload, leases := map[string]int{}, workloadKeys(run), run.Leases()
+	lines := map[string]int{}
+	workload := workloadKeys(run)
+	leases := run.Leases()
 	for _, key := range keysOf(run, workload, violations) {
 		lines[key] = len(t.Keys)
 		leaseKey, service := leases[key]
 		t.Keys = append(t.Keys, keyLine{
-			Name: key, Workload: workload[key], Service: service,
-			LocalViews: orEmpty(views[key]), Store: orEmpty(store[cmp.Or(leaseKey, key)]),
+			Name:       key,
+			Workload:   workload[key],
+			Service:    service,
+			LocalViews: orEmpty(views[key]),
+			Store:      orEmpty(store[cmp.Or(leaseKey, key)]),
 		})
 	}
+
 	for _, f := range run.Faults {
 		t.Faults = append(t.Faults, faultBand{Text: faultText(f), From: millis(f.From), Until: millis(f.Until)})
 	}
@@ -93,7 +109,13 @@ func timelineOf(run history.Run, violations []violation) timeline {
 		if !known {
 			line = -1
 		}
-		t.Marks = append(t.Marks, mark{Number: v.Number, Key: line, From: millis(v.From), Until: millis(v.Until), Text: v.Check + ": " + v.Text})
+		t.Marks = append(t.Marks, mark{
+			Number: v.Number,
+			Key:    line,
+			From:   millis(v.From),
+			Until:  millis(v.Until),
+			Text:   v.Check + ": " + v.Text,
+		})
 	}
 	return t
 }
@@ -109,13 +131,8 @@ func millis(d time.Duration) float64 { return float64(d.Microseconds()) / 1000 }
 
 func faultText(f history.Fault) string {
 	text := f.Kind
-	for i, target := range f.Targets {
-		if i == 0 {
-			text += " "
-		} else {
-			text += ", "
-		}
-		text += target
+	if len(f.Targets) > 0 {
+		text += " " + strings.Join(f.Targets, ", ")
 	}
 	if f.Detail != "" {
 		text += " (" + f.Detail + ")"
@@ -166,7 +183,8 @@ func keysOf(run history.Run, workload map[string]bool, violations []violation) [
 	}
 	for _, v := range violations {
 		if v.Key != "" {
-			keys[v.Key], violated[v.Key] = true, true
+			keys[v.Key] = true
+			violated[v.Key] = true
 		}
 	}
 	return slices.SortedFunc(maps.Keys(keys), func(a, b string) int {
@@ -196,7 +214,9 @@ func nodeLines(run history.Run) []nodeLine {
 
 // localViewBars merges the local views of each grant where they overlap or touch.
 func localViewBars(run history.Run, owner func(string) int) map[string][]bar {
-	views := slices.SortedStableFunc(slices.Values(run.LocalViews), func(a, b history.LocalView) int { return cmp.Compare(a.From, b.From) })
+	views := slices.SortedStableFunc(slices.Values(run.LocalViews), func(a, b history.LocalView) int {
+		return cmp.Compare(a.From, b.From)
+	})
 	type grant struct {
 		key, holder string
 		epoch       uint64
@@ -213,7 +233,12 @@ func localViewBars(run history.Run, owner func(string) int) map[string][]bar {
 			continue
 		}
 		latest[g] = len(bars[b.Key])
-		bars[b.Key] = append(bars[b.Key], bar{From: millis(b.From), Until: millis(b.Until), Owner: owner(b.Holder), Epoch: b.Epoch})
+		bars[b.Key] = append(bars[b.Key], bar{
+			From:  millis(b.From),
+			Until: millis(b.Until),
+			Owner: owner(b.Holder),
+			Epoch: b.Epoch,
+		})
 	}
 	return bars
 }

@@ -65,20 +65,34 @@ type kindRow struct {
 
 func viewOf(run history.Run, verdict check.Verdict, pictures map[string]string) view {
 	v := view{
-		Title: titleOf(run.Info), Status: verdict.Status(), Headline: verdict.Headline(),
-		Facts: factsOf(run, verdict), Waits: verdict.Waits, Columns: history.Outcomes(),
-		Events: run.Events, Faults: run.Faults, Recoveries: run.Recoveries,
+		Title:      titleOf(run.Info),
+		Status:     verdict.Status(),
+		Headline:   verdict.Headline(),
+		Facts:      factsOf(run, verdict),
+		Waits:      verdict.Waits,
+		Columns:    history.Outcomes(),
+		Events:     run.Events,
+		Faults:     run.Faults,
+		Recoveries: run.Recoveries,
 	}
 	v.Application, v.Cluster = verdict.Split()
 	for _, name := range slices.Sorted(maps.Keys(run.Info.Options)) {
 		v.Options = append(v.Options, fact{name, run.Info.Options[name]})
 	}
+
 	violations := verdict.Violations()
 	workload := workloadKeys(run)
-	slices.SortStableFunc(violations, func(a, b check.Violation) int { return rank(workload, a.Key) - rank(workload, b.Key) })
+	slices.SortStableFunc(violations, func(a, b check.Violation) int {
+		return rank(workload, a.Key) - rank(workload, b.Key)
+	})
 	for _, found := range violations {
-		v.Violations = append(v.Violations, violation{Violation: found, Number: len(v.Violations) + 1, Picture: pictures[found.Key]})
+		v.Violations = append(v.Violations, violation{
+			Violation: found,
+			Number:    len(v.Violations) + 1,
+			Picture:   pictures[found.Key],
+		})
 	}
+
 	for _, c := range verdict.Checks {
 		v.Hidden += c.Found - len(c.Violations)
 		if c.Status == check.Unknown {
@@ -103,12 +117,15 @@ func factsOf(run history.Run, verdict check.Verdict) []fact {
 	if !i.Began.IsZero() {
 		facts = append(facts, fact{"started", i.Began.UTC().Format("2006-01-02 15:04:05 UTC")})
 	}
+
 	keys := workloadKeys(run)
 	clients := map[string]bool{}
 	ops := counted(run.Ops)
 	for _, op := range ops {
-		keys[op.Key], clients[op.Client] = true, true
+		keys[op.Key] = true
+		clients[op.Client] = true
 	}
+
 	facts = append(facts, fact{"duration", seconds(lengthOf(run))}, fact{"operations", grouped(len(ops))})
 	if n := len(run.Requests); n > 0 {
 		facts = append(facts, fact{"requests to the service", grouped(n)})
@@ -116,6 +133,7 @@ func factsOf(run history.Run, verdict check.Verdict) []fact {
 	if probes := len(run.Ops) - len(ops); probes > 0 {
 		facts = append(facts, fact{"recovery probes", grouped(probes)})
 	}
+
 	return append(
 		facts,
 		fact{"keys", grouped(len(keys))},
@@ -136,6 +154,7 @@ func (v *view) countOps(ops []history.Op) {
 		byKind[op.Kind][op.Outcome]++
 		all[op.Outcome]++
 	}
+
 	for _, outcome := range history.Outcomes() {
 		if n := all[outcome]; n > 0 {
 			v.Outcomes = append(v.Outcomes, share{outcome, n, 100 * float64(n) / float64(len(ops))})
@@ -147,7 +166,9 @@ func (v *view) countOps(ops []history.Op) {
 			completed += n
 		}
 	}
-	v.Done, v.Completed = Percent(all[history.OK], len(ops)), Percent(completed, len(ops))
+
+	v.Done = Percent(all[history.OK], len(ops))
+	v.Completed = Percent(completed, len(ops))
 	for _, kind := range history.Kinds() {
 		if byKind[kind] == nil {
 			continue
@@ -178,6 +199,7 @@ func seconds(d time.Duration) string {
 	return fmt.Sprintf("%d:%06.3f min", int(d.Minutes()), (d % time.Minute).Seconds())
 }
 
+// grouped formats n with commas between the thousands.
 func grouped(n int) string {
 	digits := strconv.Itoa(n)
 	for i := len(digits) - 3; i > 0; i -= 3 {

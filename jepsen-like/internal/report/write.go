@@ -63,12 +63,14 @@ func render(run history.Run, verdict check.Verdict, pictures map[string]string) 
 	if err != nil {
 		return nil, fmt.Errorf("report: %w", err)
 	}
+
 	script, err := files.ReadFile("page.js")
 	if err != nil {
 		return nil, fmt.Errorf("report: %w", err)
 	}
 	view := viewOf(run, verdict, pictures)
-	view.Style, view.Script = template.CSS(style), template.JS(script)
+	view.Style = template.CSS(style)
+	view.Script = template.JS(script)
 	var out bytes.Buffer
 	if err := page.Execute(&out, view); err != nil {
 		return nil, fmt.Errorf("render report: %w", err)

@@ -34,17 +34,23 @@ const (
 func Administer(ctx context.Context, o AdministerOptions) {
 	random := rand.New(rand.NewPCG(o.Seed, 0x61646d696e000000))
 	a := invoker{now: o.Now, timeout: administerTimeout, sink: o.Sink}
+	retirements := []history.Kind{history.Retire, history.RetireWithFloor}
+	evictions := []history.Kind{history.Evict, history.EvictNow}
 	for sleep(ctx, around(random, administerPause)) {
-		key, to, chance := o.Keys[random.IntN(len(o.Keys))], o.Endpoints[random.IntN(len(o.Endpoints))], random.IntN(2)
+		key := oneOf(random, o.Keys...)
+		to := oneOf(random, o.Endpoints...)
+		variant := random.IntN(2)
+
 		look, cancel := context.WithTimeout(ctx, administerTimeout)
 		result, err := to.Store.Get(look, lease.GetRequest{Key: key})
 		cancel()
 		if err != nil || result.Record.Epoch == 0 {
 			continue
 		}
-		op := history.Op{Client: cmp.Or(o.Name, "admin"), Key: key, Kind: []history.Kind{history.Retire, history.RetireWithFloor}[chance]}
+
+		op := history.Op{Client: cmp.Or(o.Name, "admin"), Key: key, Kind: retirements[variant]}
 		if result.Remaining > 0 {
-			op.Kind = []history.Kind{history.Evict, history.EvictNow}[chance]
+			op.Kind = evictions[variant]
 			op.Epoch = result.Record.Epoch
 		}
 		a.invoke(ctx, to, op)

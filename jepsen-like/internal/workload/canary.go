@@ -1,7 +1,6 @@
 package workload
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -68,6 +67,7 @@ func Canary(ctx context.Context, o CanaryOptions) {
 			return o.own(ctx, c, fmt.Sprint(o.Prefix, "owner", i+1))
 		})
 	}
+
 	sleep(ctx, o.Length)
 	stop()
 	o.record(history.CanaryFinished, "")
@@ -78,8 +78,14 @@ func (o CanaryOptions) record(what, detail string) {
 	o.Sink.AddEvent(history.NodeEvent{Node: history.Canary, What: what, At: o.Now(), Detail: detail})
 }
 
+// own holds key until ctx is done, and records each time that it is fenced.
 func (o CanaryOptions) own(ctx context.Context, c *client.Client, key string) error {
-	h, err := holder.New(c, holder.Config{Owner: history.Canary, TTL: o.TTL, Clock: o.Clock, Logger: slog.New(slog.DiscardHandler)})
+	h, err := holder.New(c, holder.Config{
+		Owner:  history.Canary,
+		TTL:    o.TTL,
+		Clock:  o.Clock,
+		Logger: slog.New(slog.DiscardHandler),
+	})
 	if err != nil {
 		return err
 	}
@@ -97,7 +103,11 @@ func (o CanaryOptions) own(ctx context.Context, c *client.Client, key string) er
 func (o CanaryOptions) write(ctx context.Context, c *client.Client) error {
 	for n := 1; sleep(ctx, canaryPause); n++ {
 		timed, cancel := context.WithTimeout(ctx, o.TTL/2)
-		_, err := c.Acquire(timed, lease.AcquireRequest{Key: fmt.Sprint(o.Prefix, "write", n), Owner: history.Canary, TTL: o.TTL})
+		_, err := c.Acquire(timed, lease.AcquireRequest{
+			Key:   fmt.Sprint(o.Prefix, "write", n),
+			Owner: history.Canary,
+			TTL:   o.TTL,
+		})
 		cancel()
 		if err != nil {
 			return err
@@ -106,15 +116,21 @@ func (o CanaryOptions) write(ctx context.Context, c *client.Client) error {
 	return ctx.Err()
 }
 
+// watchTerm polls the cluster's term, and records an election for each one after the first.
 func (o CanaryOptions) watchTerm(ctx context.Context, c *client.Client) error {
-	for term := uint64(0); ctx.Err() == nil; sleep(ctx, canaryPause) {
-		status, err := c.Status(ctx)
-		if err != nil {
-			continue // the next response includes all terms since the last
+	var term uint64
+	for ctx.Err() == nil {
+		// An error loses nothing, because the next response shows how many terms have passed.
+		if status, err := c.Status(ctx); err == nil {
+			if term == 0 {
+				term = status.Term
+			}
+			for term < status.Term {
+				term++
+				o.record(history.CanaryElection, fmt.Sprint("term ", term))
+			}
 		}
-		for term = cmp.Or(term, status.Term); term < status.Term; term++ {
-			o.record(history.CanaryElection, fmt.Sprint("term ", term+1))
-		}
+		sleep(ctx, canaryPause)
 	}
 	return ctx.Err()
 }

@@ -39,6 +39,8 @@ func Churn(ctx context.Context, o ChurnOptions) {
 	var keys []string
 	for round := 1; sleep(ctx, around(random, churnPause)); round++ {
 		var calls sync.WaitGroup
+
+		// Each retirer takes about two thirds of the previous round's keys.
 		for i := range churnRetirers {
 			req := lease.RetireRequest{Mode: lease.RetireFree, By: fmt.Sprintf("retirer%d", i+1)}
 			req.Keys = slices.DeleteFunc(slices.Clone(keys), func(string) bool { return random.IntN(3) == 0 })
@@ -46,11 +48,20 @@ func Churn(ctx context.Context, o ChurnOptions) {
 				calls.Go(func() { a.retireBatch(ctx, to, req) })
 			}
 		}
+
+		// Meanwhile, acquire this round's keys.
 		keys = nil
 		for i := range 1 + random.IntN(churnKeys) {
 			name := fmt.Sprintf("churn%d", i+1)
 			key := fmt.Sprintf("%s%d/%d", o.Prefix, i+1, round)
-			op := history.Op{Client: name, Kind: history.Acquire, Key: key, Owner: name, TTL: lease.MinTTL, RequestID: fmt.Sprintf("%s-%d", name, round)}
+			op := history.Op{
+				Client:    name,
+				Kind:      history.Acquire,
+				Key:       key,
+				Owner:     name,
+				TTL:       lease.MinTTL,
+				RequestID: fmt.Sprintf("%s-%d", name, round),
+			}
 			to := oneOf(random, o.Endpoints...)
 			calls.Go(func() { a.invoke(ctx, to, op) })
 			keys = append(keys, key)
@@ -67,7 +78,16 @@ func (a invoker) retireBatch(ctx context.Context, to Endpoint, req lease.RetireR
 	outcomes, err := to.Store.(Admin).Retire(ctx, req)
 	returned := a.now()
 	for i, key := range req.Keys {
-		op := history.Op{ID: a.sink.NextID(), Client: req.By, Node: to.Node, Kind: history.Retire, Key: key, Attempts: 1, Call: called, Return: returned}
+		op := history.Op{
+			ID:       a.sink.NextID(),
+			Client:   req.By,
+			Node:     to.Node,
+			Kind:     history.Retire,
+			Key:      key,
+			Attempts: 1,
+			Call:     called,
+			Return:   returned,
+		}
 		outcome := lease.Outcome{Err: err}
 		if err == nil {
 			outcome = outcomes[i]

@@ -46,12 +46,16 @@ func Clients(ctx context.Context, o ClientOptions) {
 	if o.Pause <= 0 {
 		o.Pause = defaultPause
 	}
+
 	var all sync.WaitGroup
 	for n := range o.Clients {
 		c := &caller{
-			ClientOptions: o, number: n, name: clientName(n), known: map[string]knowledge{},
-			random:  rand.New(rand.NewPCG(o.Seed, uint64(n)+0x636c69656e740000)),
-			invoker: invoker{now: o.Now, timeout: o.Timeout, sink: o.Sink},
+			ClientOptions: o,
+			number:        n,
+			name:          clientName(n),
+			known:         map[string]knowledge{},
+			random:        rand.New(rand.NewPCG(o.Seed, uint64(n)+0x636c69656e740000)),
+			invoker:       invoker{now: o.Now, timeout: o.Timeout, sink: o.Sink},
 		}
 		all.Go(func() { c.loop(ctx) })
 	}
@@ -83,7 +87,8 @@ func (c *caller) loop(ctx context.Context) {
 			return
 		}
 		op, to := c.next(d)
-		c.learn(c.invoke(ctx, to, op))
+		op = c.invoke(ctx, to, op)
+		c.learn(op)
 	}
 }
 

@@ -51,13 +51,15 @@ func (c *caller) draw() drawn {
 		twist:    c.random.Float64(),
 		retry:    c.random.Float64(),
 	}
-	if long := time.Duration(c.random.IntN(3500)) * time.Millisecond; c.random.IntN(6) == 0 {
+	long := time.Duration(c.random.IntN(3500)) * time.Millisecond
+	if c.random.IntN(6) == 0 {
 		d.ttl += long
 	}
 	d.requestID = fmt.Sprintf("%s-%016x", c.name, c.random.Uint64())
 	return d
 }
 
+// kindAt maps a number in [0, 100) to a kind, according to the weights.
 func kindAt(chance int) history.Kind {
 	for _, w := range weights {
 		chance -= w.of
@@ -93,6 +95,7 @@ func (c *caller) next(d drawn) (history.Op, Endpoint) {
 	default:
 		op.Epoch = max(1, known.epoch)
 	}
+
 	op.Owner = c.name
 	if d.kind == history.Acquire || d.kind == history.Renew {
 		op.TTL = d.ttl

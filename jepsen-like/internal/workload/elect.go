@@ -36,10 +36,14 @@ func Elect(ctx context.Context, o HoldOptions, others ...string) error {
 	return nil
 }
 
+// electOnce runs one holder, with a candidate for each key, for a random lifetime.
 func electOnce(ctx context.Context, random *rand.Rand, o HoldOptions, keys []string) error {
 	delay := oneOf(random, 0, o.TTL/4)
 	config := holder.Config{
-		Owner: o.Name, TTL: o.TTL, Clock: o.Clock, Margin: oneOf(random, 0, o.TTL/2),
+		Owner:      o.Name,
+		TTL:        o.TTL,
+		Clock:      o.Clock,
+		Margin:     oneOf(random, 0, o.TTL/2),
 		Renewal:    oneOf(random, holder.Automatic, holder.Automatic, holder.Manual),
 		Attributes: oneOf(random, nil, map[string]string{"address": o.Name, "zone": strings.Repeat("z", 300)}),
 		Logger:     slog.New(slog.NewTextHandler(io.Discard, nil)),
@@ -49,21 +53,35 @@ func electOnce(ctx context.Context, random *rand.Rand, o HoldOptions, keys []str
 	if err != nil {
 		return err
 	}
+
 	open, stop := context.WithCancel(ctx)
 	var all sync.WaitGroup
 	failures := make([]error, len(keys))
 	for i, key := range keys {
 		o.Key = key
-		c := &candidate{HoldOptions: o, holder: h, renewal: config.Renewal, log: config.Logger, random: rand.New(rand.NewPCG(random.Uint64(), 0))}
+		c := &candidate{
+			HoldOptions: o,
+			holder:      h,
+			renewal:     config.Renewal,
+			log:         config.Logger,
+			random:      rand.New(rand.NewPCG(random.Uint64(), 0)),
+		}
 		all.Go(func() { failures[i] = c.loop(open) })
 	}
+
 	sleep(ctx, around(random, electLifetime))
-	if m := h.Metrics(); m.MinRemaining > o.TTL || (m.Held > 0) != (m.MinRemaining > 0) {
+	m := h.Metrics()
+	holdsLeases := m.Held > 0
+	hasTimeLeft := m.MinRemaining > 0
+	if m.MinRemaining > o.TTL || holdsLeases != hasTimeLeft {
 		err = fmt.Errorf("%s: invalid metrics for a TTL of %v: %+v", o.Name, o.TTL, m)
 	}
+
+	// Three holders in four shut down gracefully before they are closed.
 	if random.IntN(4) > 0 {
 		timed, cancel := context.WithTimeout(context.WithoutCancel(ctx), oneOf(random, time.Millisecond, o.TTL, o.TTL))
-		config.Logger.Info("shut down", "error", h.Shutdown(timed), "stats", h.Stats())
+		shutdownErr := h.Shutdown(timed)
+		config.Logger.Info("shut down", "error", shutdownErr, "stats", h.Stats())
 		cancel()
 	}
 	h.Close()
@@ -84,12 +102,14 @@ type candidate struct {
 
 func (c *candidate) loop(ctx context.Context) error {
 	for c.failure == nil && ctx.Err() == nil {
-		c.log.Info("contended", "error", c.contend(ctx))
+		err := c.contend(ctx)
+		c.log.Info("contended", "error", err)
 		sleep(ctx, around(c.random, 300*time.Millisecond))
 	}
 	return c.failure
 }
 
+// contend tries to hold a lease in a random way: with Acquire, with Run, or as a semaphore's slot.
 func (c *candidate) contend(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, around(c.random, awaitTimeout/2))
 	defer cancel()
@@ -98,8 +118,11 @@ func (c *candidate) contend(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		return errors.Join(c.work(l.Context(), l), l.Release(ctx))
+		workErr := c.work(l.Context(), l)
+		releaseErr := l.Release(ctx)
+		return errors.Join(workErr, releaseErr)
 	}
+
 	options := []holder.RunOption{
 		holder.WithReacquire(),
 		holder.WithHardDeadline(func(l *holder.Lease) { c.log.Warn("overdue", "key", l.Key(), "ended", l.Ended()) }),
@@ -115,11 +138,16 @@ func (c *candidate) contend(ctx context.Context) error {
 // work is a [holder.Work]. Sometimes it ignores its context.
 func (c *candidate) work(ctx context.Context, l *holder.Lease) error {
 	s := &tenure{
-		HoldOptions: c.HoldOptions, lease: l, grant: reporter.Grant{Key: l.Key(), Epoch: l.Epoch()},
-		length: around(c.random, 2*time.Second), write: around(c.random, c.TTL/3),
-		forgets: c.random.IntN(5) == 0, renews: c.renewal == holder.Manual || c.random.IntN(5) == 0,
+		HoldOptions: c.HoldOptions,
+		lease:       l,
+		grant:       reporter.Grant{Key: l.Key(), Epoch: l.Epoch()},
+		length:      around(c.random, 2*time.Second),
+		write:       around(c.random, c.TTL/3),
+		forgets:     c.random.IntN(5) == 0,
+		renews:      c.renewal == holder.Manual || c.random.IntN(5) == 0,
 	}
-	c.failure = errors.Join(c.failure, s.work(oneOf(c.random, ctx, ctx, context.WithoutCancel(ctx))))
+	err := s.work(oneOf(c.random, ctx, ctx, context.WithoutCancel(ctx)))
+	c.failure = errors.Join(c.failure, err)
 	if s.held {
 		c.Sink.Released(s.grant, s.sure) // Shutdown may have released it since the last sample
 	}

@@ -46,6 +46,15 @@ const (
 	awaitTimeout = 10 * time.Second
 )
 
+// A tenure draws a number below endings, which decides how it ends: with a release, or from these
+// values on, with a shutdown or a crash. If lateWriteEvery divides the number, a late write follows.
+const (
+	firstShutdown  = 4
+	firstCrash     = 7
+	endings        = 10
+	lateWriteEvery = 3
+)
+
 // Hold repeatedly acquires one key, holds it, and releases or abandons it, until ctx is done. It
 // returns an error only if the resource or the store is unusable.
 func Hold(ctx context.Context, o HoldOptions) error {
@@ -55,8 +64,9 @@ func Hold(ctx context.Context, o HoldOptions) error {
 			HoldOptions: o,
 			length:      200*time.Millisecond + time.Duration(random.IntN(2800))*time.Millisecond,
 			write:       20*time.Millisecond + time.Duration(random.IntN(150))*time.Millisecond,
-			end:         random.IntN(10), forgets: random.IntN(3) == 0,
-			late: time.Duration(random.IntN(1500)) * time.Millisecond,
+			end:         random.IntN(endings),
+			forgets:     random.IntN(3) == 0,
+			late:        time.Duration(random.IntN(1500)) * time.Millisecond,
 		}
 		if err := s.run(ctx); err != nil {
 			return err
@@ -73,8 +83,8 @@ type tenure struct {
 	HoldOptions
 	length  time.Duration // to hold
 	write   time.Duration // between writes
-	end     int           // how it ends; see leave
-	forgets bool
+	end     int           // how it ends; see endings
+	forgets bool          // it has yet to call Forget
 	renews  bool          // with each write
 	late    time.Duration // delay before the stale write, if any
 
@@ -93,6 +103,7 @@ func (s *tenure) run(ctx context.Context) error {
 	defer h.Close()
 	await, cancel := context.WithTimeout(ctx, awaitTimeout)
 	defer cancel()
+
 	l, err := h.Await(await, s.Key)
 	if invalid, ok := errors.AsType[*lease.InvalidError](err); ok {
 		return invalid
@@ -100,7 +111,10 @@ func (s *tenure) run(ctx context.Context) error {
 	if err != nil {
 		return nil // timed out, or the cluster is unavailable
 	}
-	s.holder, s.lease, s.grant = h, l, reporter.Grant{Key: s.Key, Epoch: l.Epoch()}
+
+	s.holder = h
+	s.lease = l
+	s.grant = reporter.Grant{Key: s.Key, Epoch: l.Epoch()}
 	if err := s.work(ctx); err != nil {
 		return err
 	}
@@ -110,8 +124,14 @@ func (s *tenure) run(ctx context.Context) error {
 
 // work samples and writes for s.length, or until the lease is lost.
 func (s *tenure) work(ctx context.Context) error {
-	until, nextWrite := s.Now()+s.length, s.Now()
-	for s.sample() && s.Now() < until && ctx.Err() == nil {
+	until := s.Now() + s.length
+	nextWrite := s.Now()
+	for {
+		mayBeValid := s.sample()
+		if !mayBeValid || s.Now() >= until || ctx.Err() != nil {
+			return nil
+		}
+
 		if s.held && s.Now() >= nextWrite {
 			nextWrite = s.Now() + s.write
 			if err := s.writeNow(); err != nil {
@@ -127,7 +147,6 @@ func (s *tenure) work(ctx context.Context) error {
 		}
 		sleep(ctx, sampleEvery)
 	}
-	return nil
 }
 
 // sample reports the current local view, and returns false once the lease is permanently lost. The
@@ -144,6 +163,7 @@ func (s *tenure) sample() bool {
 		}
 		return true
 	}
+
 	fence, _ := errors.AsType[*lease.FencedError](s.lease.Check())
 	expired := fence == nil || fence.Reason == lease.ReasonExpiredLocally // nil: resumed just now
 	if s.held {
@@ -157,6 +177,7 @@ func (s *tenure) sample() bool {
 	return expired
 }
 
+// writeNow writes to the resource if the lease is valid.
 func (s *tenure) writeNow() error {
 	if s.lease.Check() != nil {
 		return nil
@@ -164,6 +185,7 @@ func (s *tenure) writeNow() error {
 	return s.writeTo()
 }
 
+// writeTo writes to the resource without checking the lease, and reports the result.
 func (s *tenure) writeTo() error {
 	w, err := s.Resource.Write(reporter.Write{Holder: s.Name, Key: s.grant.Key, Token: s.grant.Epoch})
 	if errors.Is(err, reporter.ErrBusy) {
@@ -179,14 +201,14 @@ func (s *tenure) writeTo() error {
 // leave ends the tenure with a release, a shutdown, or a simulated crash.
 func (s *tenure) leave() {
 	at := s.Now()
-	if s.end >= 7 {
+	if s.end >= firstCrash {
 		s.Sink.Fenced(s.grant, at)
 		return
 	}
 	s.Sink.Released(s.grant, at)
 	release, cancel := context.WithTimeout(context.Background(), s.TTL)
 	defer cancel()
-	if s.end >= 4 {
+	if s.end >= firstShutdown {
 		_ = s.holder.Shutdown(release)
 		return
 	}
@@ -196,7 +218,10 @@ func (s *tenure) leave() {
 // writeLate sometimes writes after the lease has ended, as a paused process would. The resource
 // must reject the write if it has seen a newer token.
 func (s *tenure) writeLate(ctx context.Context) error {
-	if s.end%3 != 0 || !sleep(ctx, s.late) {
+	if s.end%lateWriteEvery != 0 {
+		return nil
+	}
+	if !sleep(ctx, s.late) {
 		return nil
 	}
 	return s.writeTo()

@@ -38,7 +38,13 @@ type grantEntry struct {
 // NewLedger returns a Ledger that writes to sink. origin is the holders' clock reading at harness
 // time 0.
 func NewLedger(origin time.Duration, sink LocalViewSink) *Ledger {
-	return &Ledger{origin: origin, sink: sink, spans: map[grantEntry]reporter.Span{}, grants: map[reporter.Grant]bool{}, owners: map[string]Owner{}}
+	return &Ledger{
+		origin: origin,
+		sink:   sink,
+		spans:  map[grantEntry]reporter.Span{},
+		grants: map[reporter.Grant]bool{},
+		owners: map[string]Owner{},
+	}
 }
 
 // Released reports whether the holder of g gave it up while it was valid.
@@ -50,7 +56,8 @@ func (l *Ledger) Released(g reporter.Grant) bool {
 
 // Take processes one line of a holder's output.
 func (l *Ledger) Take(holder string, line Line) {
-	switch sink := l.Of(holder); line.Verb {
+	sink := l.Of(holder)
+	switch line.Verb {
 	case "held":
 		sink.Held(line.Grant, line.Span)
 	case "released":
@@ -58,7 +65,14 @@ func (l *Ledger) Take(holder string, line Line) {
 	case "fenced":
 		sink.Fenced(line.Grant, line.At)
 	case "wrote":
-		sink.Wrote(reporter.Write{Seq: line.Seq, Holder: holder, Key: line.Grant.Key, Token: line.Grant.Epoch, At: line.At, Accepted: line.Accepted})
+		sink.Wrote(reporter.Write{
+			Seq:      line.Seq,
+			Holder:   holder,
+			Key:      line.Grant.Key,
+			Token:    line.Grant.Epoch,
+			At:       line.At,
+			Accepted: line.Accepted,
+		})
 	}
 }
 
@@ -75,6 +89,7 @@ func (l *Ledger) Close() {
 	l.numberLocked()
 }
 
+// closeLocked records a holder's open view of a grant, if there is one.
 func (l *Ledger) closeLocked(of grantEntry) {
 	span, ok := l.spans[of]
 	if !ok {
@@ -83,8 +98,12 @@ func (l *Ledger) closeLocked(of grantEntry) {
 	delete(l.spans, of)
 	if span.From < span.Until {
 		l.sink.AddLocalView(history.LocalView{
-			Holder: of.holder, Key: of.grant.Key, Epoch: of.grant.Epoch,
-			From: span.From - l.origin, Until: span.Until - l.origin, Released: l.grants[of.grant],
+			Holder:   of.holder,
+			Key:      of.grant.Key,
+			Epoch:    of.grant.Epoch,
+			From:     span.From - l.origin,
+			Until:    span.Until - l.origin,
+			Released: l.grants[of.grant],
 		})
 	}
 }
@@ -129,6 +148,7 @@ func (p ledgerPage) Released(g reporter.Grant, at time.Duration) { p.cut(g, at, 
 // Fenced implements [HoldSink].
 func (p ledgerPage) Fenced(g reporter.Grant, at time.Duration) { p.cut(g, at, false) }
 
+// cut ends the holder's open view of g no later than at.
 func (p ledgerPage) cut(g reporter.Grant, at time.Duration, released bool) {
 	l := p.ledger
 	l.mu.Lock()

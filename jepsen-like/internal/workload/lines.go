@@ -68,15 +68,21 @@ func parse(text string) (Line, error) {
 	p := parser{rest: rest}
 	switch verb {
 	case "held":
-		line.Grant.Epoch, line.Span.From, line.Span.Until = p.number("EPOCH"), p.moment("FROM"), p.moment("UNTIL")
+		line.Grant.Epoch = p.number("EPOCH")
+		line.Span.From = p.moment("FROM")
+		line.Span.Until = p.moment("UNTIL")
 	case "released", "fenced":
-		line.Grant.Epoch, line.At = p.number("EPOCH"), p.moment("AT")
+		line.Grant.Epoch = p.number("EPOCH")
+		line.At = p.moment("AT")
 	case "wrote":
 		line.Grant.Epoch = p.number("TOKEN")
-		line.Seq, line.At, line.Accepted = p.sequence(), p.moment("AT"), p.decision()
+		line.Seq = p.sequence()
+		line.At = p.moment("AT")
+		line.Accepted = p.decision()
 	default:
 		return line, errors.New("must start with held, released, fenced or wrote")
 	}
+
 	line.Grant.Key = p.rest
 	if p.err == nil && p.rest == "" {
 		p.err = errors.New("KEY is missing")

@@ -24,7 +24,9 @@ func TestProtocolRoundTrip(t *testing.T) {
 	w.Wrote(reporter.Write{Key: g.Key, Token: 7, Seq: 9, At: 5 * ms, Accepted: true})
 	w.Wrote(reporter.Write{Key: g.Key, Token: 7, Seq: 10, At: 6 * ms})
 	var lines []workload.Line
-	err := workload.Scan(strings.NewReader(out.String()+"\n# a remark\nheld 1 2"), func(l workload.Line) { lines = append(lines, l) })
+	err := workload.Scan(strings.NewReader(out.String()+"\n# a remark\nheld 1 2"), func(l workload.Line) {
+		lines = append(lines, l)
+	})
 	want := []workload.Line{
 		{Verb: "held", Grant: g, Span: reporter.Span{From: 1 * ms, Until: 2 * ms}},
 		{Verb: "released", Grant: g, At: 3 * ms},
@@ -83,12 +85,34 @@ func TestLedgerMergesAndTruncatesViews(t *testing.T) {
 		lines []workload.Line
 		want  []reporter.Span
 	}{
-		"merged":                  {[]workload.Line{holderLine("held", 1*ms, 5*ms), holderLine("held", 2*ms, 6*ms), holderLine("held", 6*ms, 7*ms)}, []reporter.Span{{From: 1 * ms, Until: 7 * ms}}},
-		"within":                  {[]workload.Line{holderLine("held", 1*ms, 9*ms), holderLine("held", 2*ms, 6*ms)}, []reporter.Span{{From: 1 * ms, Until: 9 * ms}}},
-		"apart":                   {[]workload.Line{holderLine("held", 1*ms, 5*ms), holderLine("held", 6*ms, 7*ms)}, []reporter.Span{{From: 1 * ms, Until: 5 * ms}, {From: 6 * ms, Until: 7 * ms}}},
-		"released":                {[]workload.Line{holderLine("held", 1*ms, 5*ms), holderLine("released", 3*ms)}, []reporter.Span{{From: 1 * ms, Until: 3 * ms}}},
-		"fenced, late":            {[]workload.Line{holderLine("held", 1*ms, 5*ms), holderLine("fenced", 8*ms)}, []reporter.Span{{From: 1 * ms, Until: 5 * ms}}},
-		"resumed":                 {[]workload.Line{holderLine("held", 1*ms, 5*ms), holderLine("fenced", 3*ms), holderLine("held", 4*ms, 9*ms)}, []reporter.Span{{From: 1 * ms, Until: 3 * ms}, {From: 4 * ms, Until: 9 * ms}}},
+		"merged": {
+			[]workload.Line{
+				holderLine("held", 1*ms, 5*ms),
+				holderLine("held", 2*ms, 6*ms),
+				holderLine("held", 6*ms, 7*ms),
+			},
+			[]reporter.Span{{From: 1 * ms, Until: 7 * ms}},
+		},
+		"within": {
+			[]workload.Line{holderLine("held", 1*ms, 9*ms), holderLine("held", 2*ms, 6*ms)},
+			[]reporter.Span{{From: 1 * ms, Until: 9 * ms}},
+		},
+		"apart": {
+			[]workload.Line{holderLine("held", 1*ms, 5*ms), holderLine("held", 6*ms, 7*ms)},
+			[]reporter.Span{{From: 1 * ms, Until: 5 * ms}, {From: 6 * ms, Until: 7 * ms}},
+		},
+		"released": {
+			[]workload.Line{holderLine("held", 1*ms, 5*ms), holderLine("released", 3*ms)},
+			[]reporter.Span{{From: 1 * ms, Until: 3 * ms}},
+		},
+		"fenced, late": {
+			[]workload.Line{holderLine("held", 1*ms, 5*ms), holderLine("fenced", 8*ms)},
+			[]reporter.Span{{From: 1 * ms, Until: 5 * ms}},
+		},
+		"resumed": {
+			[]workload.Line{holderLine("held", 1*ms, 5*ms), holderLine("fenced", 3*ms), holderLine("held", 4*ms, 9*ms)},
+			[]reporter.Span{{From: 1 * ms, Until: 3 * ms}, {From: 4 * ms, Until: 9 * ms}},
+		},
 		"before it began":         {[]workload.Line{holderLine("held", 3*ms, 5*ms), holderLine("released", 2*ms)}, nil},
 		"released but never held": {[]workload.Line{holderLine("released", 2*ms)}, nil},
 	} {

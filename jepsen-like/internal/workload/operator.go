@@ -90,7 +90,8 @@ func (o *Operator) applyAction(ctx context.Context, action lease.MemberAction, n
 	o.mu.Unlock()
 	o.changing <- struct{}{}
 	defer o.done()
-	if o.takeVote(node) {
+	safe := o.takeVote(node)
+	if safe {
 		o.change(ctx, action, node)
 	}
 }
@@ -120,6 +121,7 @@ func (o *Operator) Run(ctx context.Context) {
 	}
 }
 
+// repair makes one attempt to add or replace each pending node, and to promote each non-voter.
 func (o *Operator) repair(ctx context.Context) {
 	o.changing <- struct{}{}
 	defer o.done()
@@ -129,6 +131,7 @@ func (o *Operator) repair(ctx context.Context) {
 	if err != nil {
 		return
 	}
+
 	members := map[string]bool{}
 	for _, m := range status.Members {
 		members[m.ID] = true
@@ -138,6 +141,7 @@ func (o *Operator) repair(ctx context.Context) {
 			o.mu.Unlock()
 		}
 	}
+
 	for _, p := range status.Pending {
 		action := lease.MemberAdd
 		if members[p.ID] {
@@ -145,13 +149,16 @@ func (o *Operator) repair(ctx context.Context) {
 		}
 		o.change(ctx, action, p.ID)
 	}
+
 	for _, node := range o.withoutVote() {
-		if o.change(ctx, lease.MemberPromote, node) {
+		succeeded := o.change(ctx, lease.MemberPromote, node)
+		if succeeded {
 			o.promoted(ctx, node)
 		}
 	}
 }
 
+// withoutVote returns the non-voters that may be promoted.
 func (o *Operator) withoutVote() []string {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -182,6 +189,7 @@ func (o *Operator) promoted(ctx context.Context, node string) {
 	}
 }
 
+// change requests a membership change, and reports whether it succeeded.
 func (o *Operator) change(ctx context.Context, action lease.MemberAction, node string) bool {
 	ctx, cancel := context.WithTimeout(ctx, operatorTimeout)
 	defer cancel()

@@ -52,7 +52,7 @@ func (l *Ledger) useLocked(holder string, g reporter.Grant) {
 
 func (l *Ledger) countRoundLocked(w reporter.Write) {
 	if o := l.owners[w.Key]; w.Token == o.Epoch && w.At >= o.nextRound {
-		o.Rounds = o.Rounds + 1
+		o.Rounds++
 		o.nextRound = w.At + history.RoundInterval
 		l.owners[w.Key] = o
 	}

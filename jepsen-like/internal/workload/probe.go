@@ -57,7 +57,12 @@ func (o ProbeOptions) probe(ctx context.Context, to Endpoint) {
 		if o.Saturates {
 			write = history.Op{Client: name, Kind: history.Release, Key: read.Key, Owner: name, Epoch: 1}
 		}
-		if served(a.invokeWithin(ctx, to, read)) && served(a.invokeWithin(ctx, to, write)) {
+
+		last := a.invokeWithin(ctx, to, read)
+		if served(last) {
+			last = a.invokeWithin(ctx, to, write)
+		}
+		if served(last) {
 			o.Sink.AddRecovery(history.Recovery{Node: to.Node, Healed: o.Healed, Served: o.Now()})
 			return
 		}

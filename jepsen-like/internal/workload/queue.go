@@ -40,23 +40,39 @@ func Queue(ctx context.Context, o QueueOptions) {
 
 func waiterName(i int) string { return fmt.Sprintf("q%d", i+1) }
 
+// waitOnce waits for the key, holds it briefly, and hands it over to a random waiter.
 func (o QueueOptions) waitOnce(ctx context.Context, random *rand.Rand, owner string) {
 	const ttl = 2 * time.Second
-	ctx, cancel := context.WithTimeout(ctx, oneOf(random, around(random, 3*time.Millisecond), around(random, ttl), 2*ttl))
+	// The timeout may end the call while it is being sent, while it waits, or not at all.
+	timeout := oneOf(random, around(random, 3*time.Millisecond), around(random, ttl), 2*ttl)
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	called := o.Now()
-	a, err := o.Client.Acquire(ctx, lease.AcquireRequest{Key: o.Key, Owner: owner, TTL: ttl, Wait: oneOf(random, ttl/10, ttl)})
+	a, err := o.Client.Acquire(ctx, lease.AcquireRequest{
+		Key:   o.Key,
+		Owner: owner,
+		TTL:   ttl,
+		Wait:  oneOf(random, ttl/10, ttl),
+	})
 	if err != nil {
 		return
 	}
+
 	granted := o.Now()
 	_, _ = o.Client.Waiters(ctx, lease.WaitersRequest{Key: o.Key, PageSize: random.IntN(queueWaiters)})
 	sleep(ctx, around(random, ttl/8))
 	// The lease started after the call, and half of it is enough margin for any clock.
 	if until := min(o.Now(), called+ttl/2); granted < until {
-		o.Ledger.Of(owner).Held(reporter.Grant{Key: o.Key, Epoch: a.Record.Epoch}, reporter.Span{From: granted, Until: until})
+		o.Ledger.Of(owner).Held(reporter.Grant{Key: o.Key, Epoch: a.Record.Epoch},
+			reporter.Span{From: granted, Until: until})
 	}
-	release := lease.ReleaseRequest{Key: o.Key, Owner: owner, Epoch: a.Record.Epoch, To: waiterName(random.IntN(queueWaiters))}
+
+	release := lease.ReleaseRequest{
+		Key:   o.Key,
+		Owner: owner,
+		Epoch: a.Record.Epoch,
+		To:    waiterName(random.IntN(queueWaiters)),
+	}
 	if _, err := o.Client.Release(ctx, release); err != nil {
 		release.To = ""
 		_, _ = o.Client.Release(ctx, release) // otherwise it expires

@@ -37,7 +37,9 @@ func (r *MemoryResource) Write(attempt reporter.Write) (reporter.Write, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	end := r.keys[attempt.Key]
-	attempt.Seq, attempt.At, attempt.Accepted = end.seq+1, r.now(), attempt.Token >= end.highest
+	attempt.Seq = end.seq + 1
+	attempt.At = r.now()
+	attempt.Accepted = attempt.Token >= end.highest
 	r.keys[attempt.Key] = keyState{seq: attempt.Seq, highest: max(end.highest, attempt.Token)}
 	return attempt, nil
 }

@@ -25,7 +25,12 @@ func HoldMany(ctx context.Context, o HoldOptions, keys []string, givenUp func(er
 	failures := make([]error, len(keys))
 	for errors.Join(failures...) == nil && ctx.Err() == nil {
 		store := &lossyStore{Store: o.Store, random: rand.New(rand.NewPCG(random.Uint64(), 0))}
-		h, err := holder.New(store, holder.Config{Owner: o.Name, TTL: o.TTL, Clock: o.Clock, Logger: slog.New(slog.DiscardHandler)})
+		h, err := holder.New(store, holder.Config{
+			Owner:  o.Name,
+			TTL:    o.TTL,
+			Clock:  o.Clock,
+			Logger: slog.New(slog.DiscardHandler),
+		})
 		if err != nil {
 			return err
 		}
@@ -33,20 +38,36 @@ func HoldMany(ctx context.Context, o HoldOptions, keys []string, givenUp func(er
 		var all sync.WaitGroup
 		for i, key := range keys {
 			o.Key = key
-			k := &sessionKey{HoldOptions: o, holder: h, store: store, givenUp: givenUp, random: rand.New(rand.NewPCG(random.Uint64(), 0))}
+			k := &sessionKey{
+				HoldOptions: o,
+				holder:      h,
+				store:       store,
+				givenUp:     givenUp,
+				random:      rand.New(rand.NewPCG(random.Uint64(), 0)),
+			}
 			all.Go(func() { failures[i] = k.loop(open) })
 		}
 		sleep(ctx, around(random, 5*o.TTL))
 		h.Close()
 		stop()
 		all.Wait()
-		late, cancel := context.WithTimeout(ctx, 2*o.TTL)
-		if session := store.renewedAfter(time.Time{}); session != 0 && sleep(late, o.TTL) {
-			_, _ = o.Store.RenewSession(late, lease.RenewSessionRequest{Session: session, Owner: o.Name}) // the log shows the result
-		}
-		cancel()
+		renewExpiredSession(ctx, o, store.renewedAfter(time.Time{}))
 	}
 	return errors.Join(failures...)
+}
+
+// renewExpiredSession waits for a session's TTL, and then tries to renew it. The result needs no
+// check here, because it is in the log.
+func renewExpiredSession(ctx context.Context, o HoldOptions, session lease.SessionID) {
+	if session == 0 {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, 2*o.TTL)
+	defer cancel()
+	if !sleep(ctx, o.TTL) {
+		return
+	}
+	_, _ = o.Store.RenewSession(ctx, lease.RenewSessionRequest{Session: session, Owner: o.Name})
 }
 
 // sessionKey contends for one key of [HoldMany].
@@ -70,6 +91,7 @@ func (k *sessionKey) loop(ctx context.Context) error {
 	return nil
 }
 
+// hold waits for the key, works with it twice, and releases it.
 func (k *sessionKey) hold(ctx context.Context) error {
 	await, cancel := context.WithTimeout(ctx, around(k.random, oneOf(k.random, 3*time.Millisecond, k.TTL, k.TTL)))
 	defer cancel()
@@ -78,8 +100,11 @@ func (k *sessionKey) hold(ctx context.Context) error {
 		return nil // canceled, or the cluster is unavailable
 	}
 	t := &tenure{
-		HoldOptions: k.HoldOptions, lease: l, grant: reporter.Grant{Key: k.Key, Epoch: l.Epoch()},
-		length: around(k.random, k.TTL), write: k.TTL / 2,
+		HoldOptions: k.HoldOptions,
+		lease:       l,
+		grant:       reporter.Grant{Key: k.Key, Epoch: l.Epoch()},
+		length:      around(k.random, k.TTL),
+		write:       k.TTL / 2,
 	}
 	err = t.work(ctx)
 	t.forgets = k.random.IntN(3) == 0 // by now, it is usually attached
@@ -92,7 +117,8 @@ func (k *sessionKey) hold(ctx context.Context) error {
 func (k *sessionKey) inspect(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, k.TTL)
 	defer cancel()
-	for since := time.Now(); sleep(ctx, k.TTL/10); {
+	since := time.Now()
+	for sleep(ctx, k.TTL/10) {
 		session := k.store.renewedAfter(since)
 		if session == 0 {
 			continue
@@ -101,7 +127,8 @@ func (k *sessionKey) inspect(ctx context.Context) {
 		switch {
 		case err != nil:
 		case result.Record.Session == session:
-			k.givenUp(fmt.Errorf("%s does not hold epoch %d of %q, but has extended it through session %d", k.Name, result.Record.Epoch, k.Key, session))
+			k.givenUp(fmt.Errorf("%s does not hold epoch %d of %q, but has extended it through session %d",
+				k.Name, result.Record.Epoch, k.Key, session))
 		case result.Record.Owner == k.Name:
 			k.givenUp(nil)
 		}

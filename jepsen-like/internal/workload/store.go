@@ -76,7 +76,12 @@ func (a invoker) invokeWithin(ctx context.Context, to Endpoint, op history.Op) h
 func send(ctx context.Context, store Store, op history.Op) (lease.Result, error) {
 	switch op.Kind {
 	case history.Acquire:
-		return store.Acquire(ctx, lease.AcquireRequest{Key: op.Key, Owner: op.Owner, TTL: op.TTL, RequestID: op.RequestID})
+		return store.Acquire(ctx, lease.AcquireRequest{
+			Key:       op.Key,
+			Owner:     op.Owner,
+			TTL:       op.TTL,
+			RequestID: op.RequestID,
+		})
 	case history.Renew:
 		return store.Renew(ctx, lease.RenewRequest{Key: op.Key, Owner: op.Owner, Epoch: op.Epoch, TTL: op.TTL})
 	case history.Release:

@@ -103,17 +103,19 @@ func (w *Watchers) reached(index uint64) bool {
 
 const (
 	// A watcher that moves stays for minStay to minStay + moreStay.
-	minStay, moreStay = 500 * time.Millisecond, 4 * time.Second
+	minStay  = 500 * time.Millisecond
+	moreStay = 4 * time.Second
 	// watchPause is the delay before a watch is restarted.
 	watchPause = 50 * time.Millisecond
 )
 
+// watcher records the events of all keys, through a series of watches that each resume the last.
 type watcher struct {
 	WatchOptions
 	name      string
 	renewals  bool
 	endpoints []WatchEndpoint
-	moves     bool
+	moves     bool // it switches to another endpoint from time to time
 	random    *rand.Rand
 	moved     chan<- struct{}
 
@@ -188,6 +190,7 @@ func (w *watcher) recordUpdate(u lease.WatchUpdate) {
 	for _, r := range u.Records {
 		w.open = append(w.open, history.WatchedRecord(history.WatchListed, r))
 	}
+
 	for _, e := range u.Events {
 		entry := history.WatchedRecord(history.WatchEvent, e.Record)
 		entry.Event = e.Kind.String()
@@ -195,6 +198,7 @@ func (w *watcher) recordUpdate(u lease.WatchUpdate) {
 		entry.At = e.At
 		w.open = append(w.open, entry)
 	}
+
 	if u.Position == (lease.Position{}) {
 		return
 	}
@@ -202,6 +206,7 @@ func (w *watcher) recordUpdate(u lease.WatchUpdate) {
 		w.add(history.Watched{Mark: history.WatchReset, Index: u.Position.Index, At: u.Now})
 		w.listing = false
 	}
+
 	for _, entry := range w.open {
 		w.add(entry)
 	}
@@ -219,6 +224,10 @@ func (w *watcher) reach(p lease.Position) {
 
 func (w *watcher) add(entry history.Watched) {
 	w.seq++
-	entry.Watcher, entry.Seq, entry.Node, entry.Renewals, entry.When = w.name, w.seq, w.node, w.renewals, w.Now()
+	entry.Watcher = w.name
+	entry.Seq = w.seq
+	entry.Node = w.node
+	entry.Renewals = w.renewals
+	entry.When = w.Now()
 	w.Sink.AddWatched(entry)
 }
