@@ -58,6 +58,7 @@ func start(args []string, stdout, stderr io.Writer) int {
 	if len(args) == 2 && args[0] == sqliteapp.Command {
 		return exit(1, sqliteapp.Serve(args[1]))
 	}
+
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	if len(args) == 2 && args[0] == gray.TrialCommand {
@@ -74,6 +75,7 @@ func start(args []string, stdout, stderr io.Writer) int {
 		fmt.Fprint(stderr, usage)
 		return 2
 	}
+
 	c, err := parse(suites[args[0]], args, stderr)
 	if err != nil {
 		return exit(2, err)
@@ -112,11 +114,16 @@ func (c *command) run(ctx context.Context, stdout io.Writer) (err error) {
 	} else {
 		defer func() { err = errors.Join(err, os.RemoveAll(c.Dir)) }()
 	}
+
 	began := time.Now()
 	r, err := c.suite.Run(ctx, c.Options)
 	if r != nil {
 		r.Facts = append([]report.Fact{
-			{Name: "when", Text: fmt.Sprintf("%s, %v long", began.UTC().Format("2006-01-02 15:04 UTC"), time.Since(began).Round(time.Second))},
+			{
+				Name: "when",
+				Text: fmt.Sprintf("%s, %v long",
+					began.UTC().Format("2006-01-02 15:04 UTC"), time.Since(began).Round(time.Second)),
+			},
 			{Name: "command", Text: "`" + c.line + "`"},
 			{Name: "machine", Text: proc.ThisMachine().String()},
 		}, r.Facts...)

@@ -109,7 +109,8 @@ func (e *Etcd) Renew(ctx context.Context, callers int) (measure.Call, error) {
 		return nil, err
 	}
 	return func(ctx context.Context, caller int) error {
-		key, own := owned[caller].Key, owner(caller)
+		key := owned[caller].Key
+		own := owner(caller)
 		return e.commit(ctx, caller, errLost,
 			clientv3.Compare(clientv3.Value(key), "=", own),
 			clientv3.OpPut(key, own, clientv3.WithLease(owned[caller].Lease)))

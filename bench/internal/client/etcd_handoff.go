@@ -48,7 +48,8 @@ func (w *EtcdWaiters) Handoff() measure.Call {
 			return err
 		}
 		var err error
-		if holders.Add(1) != 1 {
+		concurrent := holders.Add(1)
+		if concurrent != 1 {
 			err = errTwoHolders
 		}
 		holders.Add(-1)

@@ -129,7 +129,11 @@ func (l *Leasenode) prepare(ctx context.Context, callers, n int) ([]lease.Record
 }
 
 // prepared creates n items concurrently. Caller i%callers creates item i.
-func prepared[T any](ctx context.Context, callers, n int, makeOne func(ctx context.Context, caller int) (T, error)) ([]T, error) {
+func prepared[T any](
+	ctx context.Context,
+	callers, n int,
+	makeOne func(ctx context.Context, caller int) (T, error),
+) ([]T, error) {
 	items := make([]T, n)
 	errs := make([]error, callers)
 	var making sync.WaitGroup

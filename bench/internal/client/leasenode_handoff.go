@@ -18,16 +18,26 @@ func (l *Leasenode) Handoff() measure.Call {
 	var holders atomic.Int64
 	return func(ctx context.Context, caller int) error {
 		client := l.of(caller)
-		result, err := client.Acquire(ctx, lease.AcquireRequest{Key: key, Owner: owner(caller), TTL: ttl, Wait: lease.MaxWait})
+		result, err := client.Acquire(ctx, lease.AcquireRequest{
+			Key:   key,
+			Owner: owner(caller),
+			TTL:   ttl,
+			Wait:  lease.MaxWait,
+		})
 		if err != nil {
 			return err
 		}
-		if holders.Add(1) != 1 {
+		concurrent := holders.Add(1)
+		if concurrent != 1 {
 			err = errTwoHolders
 		}
 		holders.Add(-1)
 		r := result.Record
-		_, failed := client.Release(context.WithoutCancel(ctx), lease.ReleaseRequest{Key: r.Key, Owner: r.Owner, Epoch: r.Epoch})
+		_, failed := client.Release(context.WithoutCancel(ctx), lease.ReleaseRequest{
+			Key:   r.Key,
+			Owner: r.Owner,
+			Epoch: r.Epoch,
+		})
 		return errors.Join(err, failed)
 	}
 }

@@ -34,7 +34,8 @@ const sessionTimeout = 20 * time.Second
 func DialZooKeeper(ctx context.Context, addrs []string, sessions int) (*ZooKeeper, error) {
 	z := &ZooKeeper{keys: newKeys()}
 	for i := range sessions {
-		conn, events, err := zk.Connect([]string{addrs[i%len(addrs)]}, sessionTimeout, zk.WithLogger(silent{}), zk.WithLogInfo(false))
+		conn, events, err := zk.Connect([]string{addrs[i%len(addrs)]}, sessionTimeout, zk.WithLogger(silent{}),
+			zk.WithLogInfo(false))
 		if err != nil {
 			return nil, errors.Join(fmt.Errorf("connect to ZooKeeper: %w", err), z.Close())
 		}
@@ -43,6 +44,7 @@ func DialZooKeeper(ctx context.Context, addrs []string, sessions int) (*ZooKeepe
 			return nil, errors.Join(err, z.Close())
 		}
 	}
+
 	root := "/" + strings.TrimSuffix(z.keys.prefix, "/")
 	if _, err := z.conns[0].Create(root, nil, 0, zk.WorldACL(zk.PermAll)); err != nil {
 		return nil, errors.Join(fmt.Errorf("create %s in ZooKeeper: %w", root, err), z.Close())

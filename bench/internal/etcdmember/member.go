@@ -61,7 +61,8 @@ func Run(args []string) error {
 		return fmt.Errorf("start etcd member %s: %w", m.Name, err)
 	}
 	defer server.Close()
-	return fmt.Errorf("etcd member %s stopped: %w", m.Name, <-server.Err())
+	err = <-server.Err()
+	return fmt.Errorf("etcd member %s stopped: %w", m.Name, err)
 }
 
 func parse(args []string) (Member, error) {
@@ -80,7 +81,15 @@ func parse(args []string) (Member, error) {
 	if err := flags.Parse(args[1:]); err != nil {
 		return Member{}, err
 	}
-	for name, value := range map[string]string{"name": m.Name, "data-dir": m.DataDir, "client-addr": m.ClientAddr, "peer-addr": m.PeerAddr, "cluster": m.Cluster} {
+
+	required := map[string]string{
+		"name":        m.Name,
+		"data-dir":    m.DataDir,
+		"client-addr": m.ClientAddr,
+		"peer-addr":   m.PeerAddr,
+		"cluster":     m.Cluster,
+	}
+	for name, value := range required {
 		if strings.TrimSpace(value) == "" {
 			return Member{}, fmt.Errorf("--%s is empty", name)
 		}
@@ -92,17 +101,25 @@ func (m Member) config() *embed.Config {
 	config := embed.NewConfig()
 	config.Name = m.Name
 	config.Dir = m.DataDir
-	client, peer := url.URL{Scheme: "http", Host: m.ClientAddr}, url.URL{Scheme: "http", Host: m.PeerAddr}
+	client := url.URL{Scheme: "http", Host: m.ClientAddr}
+	peer := url.URL{Scheme: "http", Host: m.PeerAddr}
 	if m.TLS.Set() {
-		client.Scheme, peer.Scheme = "https", "https"
+		client.Scheme = "https"
+		peer.Scheme = "https"
 		info := &config.ClientTLSInfo
-		info.CertFile, info.KeyFile, info.TrustedCAFile, info.ClientCertAuth = m.TLS.Cert, m.TLS.Key, m.TLS.CA, true
+		info.CertFile = m.TLS.Cert
+		info.KeyFile = m.TLS.Key
+		info.TrustedCAFile = m.TLS.CA
+		info.ClientCertAuth = true
 		config.PeerTLSInfo = *info
 		// On a TLS port that it shares with HTTP, etcd serves gRPC through net/http, which is slower.
 		config.ListenClientHttpUrls = []url.URL{{Scheme: "https", Host: "127.0.0.1:0"}}
 	}
-	config.ListenClientUrls, config.AdvertiseClientUrls = []url.URL{{Scheme: client.Scheme, Host: m.ClientListen}}, []url.URL{client}
-	config.ListenPeerUrls, config.AdvertisePeerUrls = []url.URL{{Scheme: peer.Scheme, Host: m.PeerListen}}, []url.URL{peer}
+
+	config.ListenClientUrls = []url.URL{{Scheme: client.Scheme, Host: m.ClientListen}}
+	config.AdvertiseClientUrls = []url.URL{client}
+	config.ListenPeerUrls = []url.URL{{Scheme: peer.Scheme, Host: m.PeerListen}}
+	config.AdvertisePeerUrls = []url.URL{peer}
 	config.InitialCluster = m.Cluster
 	return config
 }

@@ -59,6 +59,7 @@ func (f *fleet) run(ctx context.Context, callers int) {
 			}
 		})
 	}
+
 	for ctx.Err() == nil {
 		if c, ok := f.next(); ok {
 			claims <- c
@@ -70,6 +71,7 @@ func (f *fleet) run(ctx context.Context, callers int) {
 	wg.Wait()
 }
 
+// next takes a key to acquire: one to retry, or else a new one if fewer than offered have been issued.
 func (f *fleet) next() (c claim, ok bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -31,7 +31,12 @@ type sample struct {
 }
 
 func maxMemory(a, b proc.Memory) proc.Memory {
-	return proc.Memory{Resident: max(a.Resident, b.Resident), Anonymous: max(a.Anonymous, b.Anonymous), File: max(a.File, b.File), Peak: max(a.Peak, b.Peak)}
+	return proc.Memory{
+		Resident:  max(a.Resident, b.Resident),
+		Anonymous: max(a.Anonymous, b.Anonymous),
+		File:      max(a.File, b.File),
+		Peak:      max(a.Peak, b.Peak),
+	}
 }
 
 // series is consecutive samples, at least one.
@@ -47,7 +52,8 @@ type summary struct {
 }
 
 func (s series) summary() summary {
-	first, last := s[0], s[len(s)-1]
+	first := s[0]
+	last := s[len(s)-1]
 	sum := summary{sample: last, duration: last.at - first.at}
 	seconds := sum.duration.Seconds()
 	sum.loadCores = last.load.Minus(first.load).CPU.Seconds() / seconds
@@ -57,7 +63,8 @@ func (s series) summary() summary {
 		sum.written = max(sum.written, float64(used.Written)/1e6/seconds)
 	}
 	for _, one := range s[1:] {
-		sum.memory, sum.saturation = maxMemory(sum.memory, one.memory), max(sum.saturation, one.saturation)
+		sum.memory = maxMemory(sum.memory, one.memory)
+		sum.saturation = max(sum.saturation, one.saturation)
 	}
 	return sum
 }
@@ -88,9 +95,14 @@ func (m *monitor) sample() series {
 	if len(m.samples) > 0 {
 		s = m.samples[len(m.samples)-1]
 	}
-	s.at, s.saturation, s.memory = time.Since(m.began), m.saturation, proc.Memory{}
-	s.offered, s.held = m.fleet.offered.Load(), m.fleet.held.Load()
-	s.fences, s.rejections = m.fleet.fences.Load(), m.fleet.rejections.Load()
+
+	s.at = time.Since(m.began)
+	s.saturation = m.saturation
+	s.memory = proc.Memory{}
+	s.offered = m.fleet.offered.Load()
+	s.held = m.fleet.held.Load()
+	s.fences = m.fleet.fences.Load()
+	s.rejections = m.fleet.rejections.Load()
 	s.load = s.load.Plus(m.usedLocked(os.Getpid()))
 	for i, pid := range m.cluster.Pids() {
 		s.nodes[i] = s.nodes[i].Plus(m.usedLocked(pid))
@@ -117,24 +129,40 @@ func (m *monitor) sampleLoop(ctx context.Context) {
 	}
 }
 
-func (m *monitor) progressLoop(ctx context.Context, w io.Writer, name string) {
-	for first := 0; sut.Sleep(ctx, progressInterval-time.Since(m.began)%progressInterval); {
-		saturation := -1.0
-		for _, url := range m.cluster.Metrics() {
-			bounded, cancel := context.WithTimeout(ctx, progressInterval/nodes)
-			values, _ := sut.Scrape(bounded, url) // the node may be down
-			cancel()
-			if v, ok := values["leasenode_saturation_ratio"]; ok {
-				saturation = max(saturation, v)
-			}
+// scrapeSaturation returns the highest saturation that a node reports, or -1.
+func (m *monitor) scrapeSaturation(ctx context.Context) float64 {
+	saturation := -1.0
+	for _, url := range m.cluster.Metrics() {
+		bounded, cancel := context.WithTimeout(ctx, progressInterval/nodes)
+		values, _ := sut.Scrape(bounded, url) // the node may be down
+		cancel()
+		if v, ok := values["leasenode_saturation_ratio"]; ok {
+			saturation = max(saturation, v)
 		}
+	}
+	return saturation
+}
+
+// progressLoop prints a summary of the samples of each progressInterval.
+func (m *monitor) progressLoop(ctx context.Context, w io.Writer, name string) {
+	first := 0
+	for {
+		untilNext := progressInterval - time.Since(m.began)%progressInterval
+		if !sut.Sleep(ctx, untilNext) {
+			return
+		}
+
+		saturation := m.scrapeSaturation(ctx)
 		m.mu.Lock()
 		m.saturation = saturation
 		m.mu.Unlock()
+
 		all := m.sample()
 		s := all[first:].summary()
 		first = len(all) - 1
-		fmt.Fprintf(w, "%s %3.0fs: held %d, fences %d, rejections %d, saturation %s, RSS %d MiB (anonymous %d, file %d), cores %.2f + load %.2f, %.1f MB/s\n",
+		fmt.Fprintf(w,
+			"%s %3.0fs: held %d, fences %d, rejections %d, saturation %s, RSS %d MiB (anonymous %d, file %d), "+
+				"cores %.2f + load %.2f, %.1f MB/s\n",
 			name, s.at.Seconds(), s.held, s.fences, s.rejections, formatSaturation(saturation),
 			s.memory.Resident/mib, s.memory.Anonymous/mib, s.memory.File/mib, s.cores, s.loadCores, s.written)
 	}

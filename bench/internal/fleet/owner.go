@@ -17,6 +17,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// newOwner returns an owner with its own client of the trial's system.
 func (t *trial) newOwner(f *fleet, name string) (owner, error) {
 	padding := strings.Repeat("x", t.scenario.attributeBytes)
 	if t.system != leasenode {
@@ -24,13 +25,27 @@ func (t *trial) newOwner(f *fleet, name string) (owner, error) {
 		if err != nil {
 			return nil, err
 		}
-		return &etcdOwner{client: c, fleet: f, writers: t.writers, ttl: t.ttl, value: name + padding, perHolder: t.system == etcdPerHolder}, nil
+		return &etcdOwner{
+			client:    c,
+			fleet:     f,
+			writers:   t.writers,
+			ttl:       t.ttl,
+			value:     name + padding,
+			perHolder: t.system == etcdPerHolder,
+		}, nil
 	}
+
 	c, err := t.cluster.Target().Leasenode(client.WithLogger(slog.New(slog.DiscardHandler)))
 	if err != nil {
 		return nil, err
 	}
-	o := &leasenodeOwner{Client: c, fleet: f, scenario: t.scenario, held: map[*holder.Lease]bool{}, holders: map[string]*holder.Holder{}}
+	o := &leasenodeOwner{
+		Client:   c,
+		fleet:    f,
+		scenario: t.scenario,
+		held:     map[*holder.Lease]bool{},
+		holders:  map[string]*holder.Holder{},
+	}
 	o.config = holder.Config{Owner: name, TTL: t.ttl, OnChange: o.onChange, Logger: slog.New(slog.DiscardHandler)}
 	if padding != "" {
 		o.config.Attributes = map[string]string{"padding": padding}
@@ -38,7 +53,8 @@ func (t *trial) newOwner(f *fleet, name string) (owner, error) {
 	return o, nil
 }
 
-// leasenodeOwner is also the store of its holders, to see the rejections that they retry.
+// leasenodeOwner holds keys with package holder. It is also the store of its holders, so that it can
+// count the rejections that they retry, and deny them sessions.
 type leasenodeOwner struct {
 	*client.Client
 	fleet    *fleet
@@ -92,7 +108,8 @@ func (o *leasenodeOwner) holderOf(key string) (*holder.Holder, error) {
 func (o *leasenodeOwner) onChange(c holder.Change) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	switch held := c.Fence == nil; {
+	held := c.Fence == nil
+	switch {
 	case held && !o.held[c.Lease]:
 		o.held[c.Lease] = true
 		o.fleet.held.Add(1)
@@ -118,8 +135,8 @@ type etcdOwner struct {
 	fleet     *fleet
 	ttl       time.Duration
 	value     string
-	perHolder bool
-	writers   chan struct{}
+	perHolder bool          // all its keys share one lease
+	writers   chan struct{} // limits the concurrent writes of all owners
 	watchers  sync.WaitGroup
 
 	mu     sync.Mutex
@@ -144,17 +161,22 @@ func (o *etcdOwner) acquire(ctx context.Context, key string) (err error) {
 	o.writers <- struct{}{}
 	written := sync.OnceFunc(func() { <-o.writers })
 	defer written()
+
 	ctx, cancel := context.WithTimeout(ctx, o.ttl)
 	defer cancel()
 	l, err := o.lease(ctx)
 	if err != nil {
 		return err
 	}
+
 	// The second condition takes the key over from an earlier lease of this owner.
-	for _, free := range []clientv3.Cmp{
-		clientv3.Compare(clientv3.CreateRevision(key), "=", 0), clientv3.Compare(clientv3.Value(key), "=", o.value),
-	} {
-		response, err := o.client.Txn(ctx).If(free).Then(clientv3.OpPut(key, o.value, clientv3.WithLease(l.id))).Commit()
+	conditions := []clientv3.Cmp{
+		clientv3.Compare(clientv3.CreateRevision(key), "=", 0),
+		clientv3.Compare(clientv3.Value(key), "=", o.value),
+	}
+	for _, free := range conditions {
+		put := clientv3.OpPut(key, o.value, clientv3.WithLease(l.id))
+		response, err := o.client.Txn(ctx).If(free).Then(put).Commit()
 		if err != nil {
 			return err
 		}
@@ -180,6 +202,7 @@ func (o *etcdOwner) lease(ctx context.Context) (*etcdLease, error) {
 	if l != nil {
 		return l, nil
 	}
+
 	granted, err := o.client.Grant(ctx, int64(o.ttl/time.Second))
 	if err != nil {
 		return nil, err
@@ -188,6 +211,7 @@ func (o *etcdOwner) lease(ctx context.Context) (*etcdLease, error) {
 	if !o.perHolder {
 		return l, nil
 	}
+
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.shared == nil {
@@ -226,6 +250,7 @@ func (o *etcdOwner) keepAlive(l *etcdLease) {
 			}
 		}
 	}
+
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	l.ended = true

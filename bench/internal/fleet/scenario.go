@@ -43,6 +43,7 @@ var (
 	errNoCapacity = errors.New("acquires were not persistently rejected")
 )
 
+// scenario describes a load, and what happens to the cluster while it is measured.
 type scenario struct {
 	name                   string
 	systems                []string
@@ -58,34 +59,86 @@ type scenario struct {
 }
 
 func scenarios() []scenario {
-	alone, both := []string{leasenode}, []string{leasenode, etcdPerHolder}
-	fill, exceed, hold := (*trial).fill, (*trial).exceedCapacity, (*trial).hold
+	alone := []string{leasenode}
+	both := []string{leasenode, etcdPerHolder}
+	fill := (*trial).fill
+	exceed := (*trial).exceedCapacity
+	hold := (*trial).hold
 	const short, long = 30 * time.Second, time.Minute
 	return []scenario{
 		{name: small, systems: append(both, etcdPerKey), leases: 10_000, window: short, prepare: fill, observe: hold},
 		{name: padded, systems: alone, leases: 10_000, attributeBytes: 4000, window: short, prepare: fill, observe: hold},
 		{name: large, systems: both, leases: 100_000, window: long, prepare: fill, observe: hold},
-		{name: million, systems: alone, leases: 1_000_000, window: long, prepare: fill, observe: hold, finish: (*trial).disturb},
-		{name: deadHolder, systems: alone, leases: 100_000, window: 10 * time.Second, prepare: fill, observe: (*trial).killHolder},
-		{name: manyHolders, systems: alone, leases: 5000, holderPerKey: true, window: short, prepare: fill, observe: hold},
+		{
+			name:    million,
+			systems: alone,
+			leases:  1_000_000,
+			window:  long,
+			prepare: fill,
+			observe: hold,
+			finish:  (*trial).disturb,
+		},
+		{
+			name:    deadHolder,
+			systems: alone,
+			leases:  100_000,
+			window:  10 * time.Second,
+			prepare: fill,
+			observe: (*trial).killHolder,
+		},
+		{
+			name:         manyHolders,
+			systems:      alone,
+			leases:       5000,
+			holderPerKey: true,
+			window:       short,
+			prepare:      fill,
+			observe:      hold,
+		},
 		{name: standalone, systems: alone, leases: 15_000, noSessions: true, window: short, prepare: fill, observe: hold},
-		{name: overload, systems: alone, leases: 1_000_000, noSessions: true, window: long, prepare: exceed, observe: hold},
-		{name: surge, systems: alone, leases: 100_000, holderPerKey: true, window: long, prepare: (*trial).awaitRejection, observe: hold},
-		{name: outage, systems: both, leases: 100_000, window: 10 * time.Second, prepare: fill, observe: (*trial).suspendQuorum},
+		{
+			name:       overload,
+			systems:    alone,
+			leases:     1_000_000,
+			noSessions: true,
+			window:     long,
+			prepare:    exceed,
+			observe:    hold,
+		},
+		{
+			name:         surge,
+			systems:      alone,
+			leases:       100_000,
+			holderPerKey: true,
+			window:       long,
+			prepare:      (*trial).awaitRejection,
+			observe:      hold,
+		},
+		{
+			name:    outage,
+			systems: both,
+			leases:  100_000,
+			window:  10 * time.Second,
+			prepare: fill,
+			observe: (*trial).suspendQuorum,
+		},
 	}
 }
 
 // fill waits until all leases are held, and for the warm-up.
 func (t *trial) fill(ctx context.Context) error {
 	began := time.Now()
-	timeout, done := t.fillTimeout, func() bool { return t.fleet.full() || t.fleet.collapsed() }
+	timeout := t.fillTimeout
+	done := func() bool { return t.fleet.full() || t.fleet.collapsed() }
 	if t.system != leasenode {
 		// etcd is the reference for the steady state, so it may lose leases on the way there.
-		timeout, done = timeout/4, func() bool {
+		timeout /= 4
+		done = func() bool {
 			t.fleet.excused.Store(t.fleet.fences.Load())
 			return t.fleet.full()
 		}
 	}
+
 	if !await(ctx, timeout, done) {
 		if err := t.fleet.failure.Load(); err != nil {
 			t.note("last error: %v", *err)
@@ -110,7 +163,8 @@ func (t *trial) hold(ctx context.Context, d time.Duration) error {
 // exceedCapacity waits for two TTLs in which acquires are rejected and the held leases grow by less
 // than 2 %, and then offers twice their number.
 func (t *trial) exceedCapacity(ctx context.Context) error {
-	for began := time.Now(); time.Since(began) < t.fillTimeout && !t.fleet.full(); {
+	began := time.Now()
+	for time.Since(began) < t.fillTimeout && !t.fleet.full() {
 		held := t.fleet.held.Load()
 		rejections := t.fleet.rejections.Load()
 		if err := t.hold(ctx, 2*t.ttl); err != nil {
@@ -127,7 +181,9 @@ func (t *trial) exceedCapacity(ctx context.Context) error {
 
 // awaitRejection waits until the first acquire is rejected.
 func (t *trial) awaitRejection(ctx context.Context) error {
-	await(ctx, t.fillTimeout, func() bool { return t.fleet.rejections.Load() > 0 || t.fleet.collapsed() || t.fleet.full() })
+	await(ctx, t.fillTimeout, func() bool {
+		return t.fleet.rejections.Load() > 0 || t.fleet.collapsed() || t.fleet.full()
+	})
 	if t.fleet.collapsed() {
 		return errCollapsed
 	}
@@ -146,6 +202,7 @@ func (t *trial) disturb(ctx context.Context) error {
 	if err := t.snapshot(ctx); err != nil {
 		return err
 	}
+
 	listing := time.Now()
 	if err := t.checkLive(ctx, t.fleet.prefix, t.fleet.offered.Load()); err != nil {
 		return err
@@ -155,6 +212,7 @@ func (t *trial) disturb(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	// The fences that a failover causes take up to a TTL to show.
 	if err := t.hold(ctx, t.ttl); err != nil {
 		return err
@@ -175,7 +233,12 @@ func (t *trial) snapshot(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	began := time.Now()
-	req := lease.AcquireRequest{Key: "filler", Owner: "filler", TTL: t.ttl, Attributes: map[string]string{"padding": strings.Repeat("x", 4000)}}
+	req := lease.AcquireRequest{
+		Key:        "filler",
+		Owner:      "filler",
+		TTL:        t.ttl,
+		Attributes: map[string]string{"padding": strings.Repeat("x", 4000)},
+	}
 	for range 32 {
 		wg.Go(func() {
 			for ctx.Err() == nil {
@@ -184,13 +247,15 @@ func (t *trial) snapshot(ctx context.Context) error {
 			}
 		})
 	}
+
 	var size float64
 	for i, url := range t.cluster.Metrics() {
-		if !await(ctx, disturbance, func() bool {
+		tookSnapshot := await(ctx, disturbance, func() bool {
 			values, _ := sut.Scrape(ctx, url)
 			size = values["leasenode_snapshot_bytes"]
 			return size > 0 && values["leasenode_snapshot_age_seconds"] < time.Since(began).Seconds()
-		}) {
+		})
+		if !tookSnapshot {
 			return fmt.Errorf("n%d took no snapshot", i+1)
 		}
 	}
@@ -201,7 +266,8 @@ func (t *trial) snapshot(ctx context.Context) error {
 // checkLive lists the keys under prefix, and returns an error unless want of them are held.
 func (t *trial) checkLive(ctx context.Context, prefix string, want int64) error {
 	var live int64
-	for req := (lease.ListRequest{Prefix: prefix, Selection: lease.HeldOnly, PageSize: lease.MaxPageSize}); ; {
+	req := lease.ListRequest{Prefix: prefix, Selection: lease.HeldOnly, PageSize: lease.MaxPageSize}
+	for {
 		page, err := t.admin.List(ctx, req)
 		if err != nil {
 			return err
@@ -227,23 +293,32 @@ func (t *trial) killHolder(ctx context.Context, afterward time.Duration) error {
 	if err != nil {
 		return err
 	}
+
 	sample := min(100, victim.offered.Load())
 	var waiters errgroup.Group
 	for i := range sample {
 		waiters.Go(func() error {
 			key := victim.key((i + 1) * victim.offered.Load() / sample)
-			_, err := t.admin.Acquire(ctx, lease.AcquireRequest{Key: key, Owner: "successor", TTL: time.Minute, Wait: 3 * t.ttl})
+			_, err := t.admin.Acquire(ctx, lease.AcquireRequest{
+				Key:   key,
+				Owner: "successor",
+				TTL:   time.Minute,
+				Wait:  3 * t.ttl,
+			})
 			return err
 		})
 	}
+
 	if err := waiters.Wait(); err != nil {
 		return err
 	}
 	if err := t.checkLive(ctx, victim.prefix, sample); err != nil {
 		return err
 	}
+
 	t.recovery = time.Since(killed)
-	t.note("the %s keys of another holder were available %.1f s after it stopped", count(victim.offered.Load()), t.recovery.Seconds())
+	t.note("the %s keys of another holder were available %.1f s after it stopped",
+		count(victim.offered.Load()), t.recovery.Seconds())
 	return t.hold(ctx, afterward)
 }
 
@@ -257,11 +332,19 @@ func (t *trial) fillAndStop(ctx context.Context, f *fleet) (stopped time.Time, e
 	f.owners = []owner{o}
 	var wg sync.WaitGroup
 	defer wg.Wait()
+
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	wg.Go(func() { f.run(ctx, t.callers) })
-	if !await(ctx, t.fillTimeout, f.full) || await(ctx, t.ttl, func() bool { return f.fences.Load() > 0 }) {
-		return stopped, fmt.Errorf("one holder held %d of %d leases, with %d fences", f.held.Load(), f.offered.Load(), f.fences.Load())
+	filled := await(ctx, t.fillTimeout, f.full)
+	fenced := false
+	if filled {
+		fenced = await(ctx, t.ttl, func() bool { return f.fences.Load() > 0 })
+	}
+
+	if !filled || fenced {
+		return stopped, fmt.Errorf("one holder held %d of %d leases, with %d fences",
+			f.held.Load(), f.offered.Load(), f.fences.Load())
 	}
 	return time.Now(), nil
 }
@@ -304,16 +387,23 @@ func (t *trial) suspendQuorum(ctx context.Context, stable time.Duration) error {
 	if err := signal(syscall.SIGSTOP); err != nil {
 		return err
 	}
+
 	sut.Sleep(ctx, t.ttl*3/2)
 	t.note("%s held after %v without a quorum", count(t.fleet.held.Load()), t.ttl*3/2)
 	if err := signal(syscall.SIGCONT); err != nil {
 		return err
 	}
 	const limit = time.Minute
-	for resumed := time.Now(); time.Since(resumed) < limit && await(ctx, limit-time.Since(resumed), t.fleet.full); {
+	resumed := time.Now()
+	for time.Since(resumed) < limit {
+		full := await(ctx, limit-time.Since(resumed), t.fleet.full)
+		if !full {
+			break
+		}
 		took := time.Since(resumed)
 		fences := t.fleet.fences.Load()
-		if !await(ctx, stable, func() bool { return t.fleet.fences.Load() > fences }) {
+		fencedAgain := await(ctx, stable, func() bool { return t.fleet.fences.Load() > fences })
+		if !fencedAgain {
 			t.recovery = took
 			t.note("all held again %.1f s later", took.Seconds())
 			return ctx.Err()

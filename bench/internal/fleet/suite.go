@@ -43,7 +43,7 @@ func (c *Suite) scaled(d time.Duration) time.Duration { return time.Duration(flo
 func (c *Suite) Run(ctx context.Context, o suite.Options) (*report.Report, error) {
 	c.Options = o
 	var fs unix.Statfs_t
-	if unix.Statfs(c.Dir, &fs) == nil && fs.Type == unix.TMPFS_MAGIC {
+	if err := unix.Statfs(c.Dir, &fs); err == nil && fs.Type == unix.TMPFS_MAGIC {
 		return nil, errors.New("--dir is on tmpfs, where writes are not counted: use a disk")
 	}
 	return c.report(measureAll(ctx, c))
@@ -75,17 +75,23 @@ func (c *Suite) Flags(flags *flag.FlagSet) {
 	suite.SubsetFlag(flags, "systems", &c.systems)
 	flags.IntVar(&c.holders, "holders", 100, "the number of holders, each with its own client")
 	flags.IntVar(&c.callers, "callers", 1000, "the limit on concurrent acquires, including those that wait to retry")
-	flags.IntVar(&c.etcdWriters, "etcd-writers", 32, "the limit on concurrent writes to etcd, whose keepalives wait for them")
+	flags.IntVar(&c.etcdWriters, "etcd-writers", 32,
+		"the limit on concurrent writes to etcd, whose keepalives wait for them")
 	flags.DurationVar(&c.ttl, "ttl", 10*time.Second, "the TTL, in whole seconds")
-	flags.DurationVar(&c.fillTimeout, "fill-timeout", 15*time.Minute, "the time limit for acquiring the leases or finding the capacity; a quarter of it for etcd")
+	flags.DurationVar(&c.fillTimeout, "fill-timeout", 15*time.Minute,
+		"the time limit for acquiring the leases or finding the capacity; a quarter of it for etcd")
 	flags.Float64Var(&c.leaseScale, "lease-scale", 1, "multiply the numbers of leases by this")
-	flags.Float64Var(&c.timeScale, "time-scale", 1, "multiply the warm-up and the measured windows by this; the outage always lasts 1.5 TTLs")
+	flags.Float64Var(&c.timeScale, "time-scale", 1,
+		"multiply the warm-up and the measured windows by this; the outage always lasts 1.5 TTLs")
 }
 
 // Validate implements [suite.Suite].
 func (c *Suite) Validate() error {
-	if c.holders <= 0 || c.callers <= 0 || c.etcdWriters <= 0 || c.fillTimeout <= 0 || c.leaseScale <= 0 || c.timeScale <= 0 {
-		return errors.New("--holders, --callers, --etcd-writers, --fill-timeout, --lease-scale and --time-scale must be positive")
+	badCount := c.holders <= 0 || c.callers <= 0 || c.etcdWriters <= 0
+	badScale := c.leaseScale <= 0 || c.timeScale <= 0
+	if badCount || badScale || c.fillTimeout <= 0 {
+		return errors.New(
+			"--holders, --callers, --etcd-writers, --fill-timeout, --lease-scale and --time-scale must be positive")
 	}
 	return suite.ValidateTTL(c.ttl)
 }

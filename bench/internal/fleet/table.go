@@ -24,18 +24,21 @@ In standalone and overload, the holders are denied sessions, so they renew each 
 `
 
 func header() string {
-	return report.Header("scenario", "system", "held / offered", "window", "cores, 3 nodes", "cores, load", "MB/s per node",
+	return report.Header("scenario", "system", "held / offered", "window", "cores, 3 nodes", "cores, load",
+		"MB/s per node",
 		"peak RSS, MiB (anonymous, file)", "fences", "rejections", "peak saturation", "notes")
 }
 
 // report renders the results. The error lists the trials that could not start.
 func (c *Suite) report(all results) (_ *report.Report, err error) {
 	text, evaluated := targetTable(all, c.ttl)
-	out := &report.Report{Body: text + measurements(all), Targets: evaluated, Intro: fmt.Sprintf(
+	intro := fmt.Sprintf(
 		"# Keeping many leases alive\n\nThree nodes share one machine with %d holders, which use a TTL of %v.\n"+
-			"Up to %d acquires are in progress or waiting to retry.", c.holders, c.ttl, c.callers)}
+			"Up to %d acquires are in progress or waiting to retry.", c.holders, c.ttl, c.callers)
+	out := &report.Report{Intro: intro, Body: text + measurements(all), Targets: evaluated}
 	if c.leaseScale != 1 || c.timeScale != 1 {
-		out.Intro += fmt.Sprintf("\n\n**Scaled run:** leases × %v, durations × %v. The targets are not scaled.", c.leaseScale, c.timeScale)
+		out.Intro += fmt.Sprintf("\n\n**Scaled run:** leases × %v, durations × %v. The targets are not scaled.",
+			c.leaseScale, c.timeScale)
 	}
 	for _, r := range all {
 		out.AddVersion(r.version)
@@ -53,12 +56,15 @@ func measurements(all results) string {
 		b.WriteString(r.row())
 	}
 	if r := all.find(overload, leasenode); r != nil {
-		b.WriteString("\n## Overload over time\n\nThe capacity is the number of leases held after two TTLs with rejections and less than 2 % of growth.\n\n" +
-			report.Header("time", "held", "fences", "rejections", "saturation", "RSS, MiB", "anonymous", "file"))
+		b.WriteString("\n## Overload over time\n\n" +
+			"The capacity is the number of leases held after two TTLs with rejections and less than 2 % of growth.\n\n")
+		b.WriteString(report.Header("time", "held", "fences", "rejections", "saturation", "RSS, MiB", "anonymous",
+			"file"))
 		const step = 10 * time.Second
 		for i, s := range r.samples {
 			if i == 0 || i == len(r.samples)-1 || s.at/step > r.samples[i-1].at/step {
-				b.WriteString(report.Line(fmt.Sprintf("%.0f s", s.at.Seconds()), count(s.held), count(s.fences), count(s.rejections),
+				b.WriteString(report.Line(fmt.Sprintf("%.0f s", s.at.Seconds()), count(s.held), count(s.fences),
+					count(s.rejections),
 					formatSaturation(s.saturation), s.memory.Resident/mib, s.memory.Anonymous/mib, s.memory.File/mib))
 			}
 		}
@@ -74,16 +80,28 @@ func (r result) row() string {
 	if len(r.samples) == 0 {
 		return report.Line(r.scenario.name, r.system, "", "", "", "", "", "", "", "", "", strings.Join(notes, "; "))
 	}
+
 	w := r.window.summary()
 	s := r.samples.summary()
 	notes = append(notes, fmt.Sprintf("RSS at the end of the window %d MiB", r.restingMemory()/mib))
 	if w.saturation >= 0 {
 		notes = append(notes, "peak saturation in the window "+formatSaturation(w.saturation))
 	}
-	return report.Line(r.scenario.name, r.system, count(s.held)+" / "+count(s.offered), fmt.Sprintf("%.0f s", w.duration.Seconds()),
-		fmt.Sprintf("%.3f", w.cores), fmt.Sprintf("%.3f", w.loadCores), fmt.Sprintf("%.2f", w.written),
+
+	return report.Line(
+		r.scenario.name,
+		r.system,
+		count(s.held)+" / "+count(s.offered),
+		fmt.Sprintf("%.0f s", w.duration.Seconds()),
+		fmt.Sprintf("%.3f", w.cores),
+		fmt.Sprintf("%.3f", w.loadCores),
+		fmt.Sprintf("%.2f", w.written),
 		fmt.Sprintf("%d (%d, %d)", s.memory.Peak/mib, s.memory.Anonymous/mib, s.memory.File/mib),
-		count(s.fences), count(s.rejections), formatSaturation(s.saturation), strings.Join(notes, "; "))
+		count(s.fences),
+		count(s.rejections),
+		formatSaturation(s.saturation),
+		strings.Join(notes, "; "),
+	)
 }
 
 // restingMemory returns the resident bytes at the end of the window. The peak is that of loading.

@@ -75,7 +75,9 @@ func targetTable(all results, ttl time.Duration) (text string, evaluated report.
 		if r == nil {
 			continue
 		}
-		measured, verdict, goal := "", report.Missed, fmt.Sprint("≤ ", t.max)
+		measured := ""
+		verdict := report.Missed
+		goal := fmt.Sprint("≤ ", t.max)
 		if t.min > 0 {
 			goal = fmt.Sprint("≥ ", t.min)
 		}
@@ -84,9 +86,13 @@ func targetTable(all results, ttl time.Duration) (text string, evaluated report.
 		} else if v := t.figure(r); math.IsNaN(v) {
 			verdict = report.Unmeasured
 		} else {
-			measured, verdict = strings.TrimSuffix(fmt.Sprintf("%.3f", v), ".000"), report.MetIf(t.min <= v && v <= t.max)
+			measured = strings.TrimSuffix(fmt.Sprintf("%.3f", v), ".000")
+			verdict = report.MetIf(t.min <= v && v <= t.max)
 		}
-		evaluated = append(evaluated, report.Target{Name: fmt.Sprintf("%s: %s %s", t.scenario, t.text, goal), Verdict: verdict})
+		evaluated = append(evaluated, report.Target{
+			Name:    fmt.Sprintf("%s: %s %s", t.scenario, t.text, goal),
+			Verdict: verdict,
+		})
 		text += report.Line(t.scenario, t.text, measured, goal, verdict)
 	}
 	return text, evaluated

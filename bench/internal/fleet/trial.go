@@ -48,6 +48,7 @@ func (t *trial) note(format string, args ...any) {
 	fmt.Fprintf(t.Progress, "%s: %s\n", t.name(), text)
 }
 
+// run starts the cluster and the owners, runs the scenario, and stops them.
 func (t *trial) run(ctx context.Context) error {
 	debug.FreeOSMemory() // the garbage of the previous trial is not this one's cost
 	dir, err := os.MkdirTemp(t.Dir, t.name()+"-")
@@ -57,6 +58,7 @@ func (t *trial) run(ctx context.Context) error {
 	if !t.Keep {
 		defer func() { _ = os.RemoveAll(dir) }()
 	}
+
 	if t.system == leasenode {
 		t.cluster, err = sut.StartLeasenode(ctx, sut.Home{Dir: dir}, sut.Leasenode{Binary: t.Leasenode})
 	} else {
@@ -67,6 +69,7 @@ func (t *trial) run(ctx context.Context) error {
 		return err
 	}
 	defer func() { _ = t.cluster.Close() }()
+
 	t.version = t.cluster.Name() + " " + strings.TrimPrefix(t.cluster.Version(), "leasenode ")
 	if t.system == leasenode {
 		t.admin, err = t.cluster.Target().Leasenode()
@@ -75,6 +78,7 @@ func (t *trial) run(ctx context.Context) error {
 		}
 		defer func() { _ = t.admin.Close() }()
 	}
+
 	t.fleet.prefix = "tenant/"
 	for i := range t.holders {
 		o, err := t.newOwner(&t.fleet, fmt.Sprint("o", i))

@@ -6,6 +6,7 @@ import (
 	"time"
 )
 
+// kind is a kind of fault, as named in --faults.
 type kind string
 
 const (
@@ -49,12 +50,17 @@ type spec struct {
 }
 
 func (f fault) spec() spec {
-	return map[kind]spec{
-		healthy:      {title: "healthy", target: undisturbed(0)},
-		clientRTT:    {title: "client round trip", hasDelay: true, target: undisturbed(1)},
-		peerRTT:      {title: "peer round trip", hasDelay: true, target: undisturbed(1)},
-		fsyncAll:     {title: "fsync on all nodes", hasDelay: true, disk: true, target: undisturbed(1)},
-		fsyncLeader:  {title: "fsync on the leader", hasDelay: true, disk: true, target: latencyRecovers(10 * time.Second)},
+	specs := map[kind]spec{
+		healthy:   {title: "healthy", target: undisturbed(0)},
+		clientRTT: {title: "client round trip", hasDelay: true, target: undisturbed(1)},
+		peerRTT:   {title: "peer round trip", hasDelay: true, target: undisturbed(1)},
+		fsyncAll:  {title: "fsync on all nodes", hasDelay: true, disk: true, target: undisturbed(1)},
+		fsyncLeader: {
+			title:    "fsync on the leader",
+			hasDelay: true,
+			disk:     true,
+			target:   latencyRecovers(10 * time.Second),
+		},
 		stallAll:     {title: "all disks stall for", hasDelay: true, disk: true, target: ownersReturn(2 * time.Second)},
 		leaderOff:    {title: "leader powered off", failover: true, target: gapRatio(0.5)},
 		leaderFrozen: {title: "leader frozen", failover: true, target: gapRatio(0.5)},
@@ -62,17 +68,28 @@ func (f fault) spec() spec {
 		leaderKilled: {title: "leader killed with SIGKILL", failover: true, target: gapRatio(0.05)},
 		busy:         {title: fmt.Sprint(busyPerCore, " busy processes per core"), target: undisturbed(0)},
 
-		diskDegrades:       {title: "leader's disk stalls for longer and longer, then hangs", disk: true, failover: true, target: ownersSurvive(3 * time.Second)},
-		followerPauses:     {title: "follower pauses, then leader frozen", failover: true, target: ownersSurvive(3 * time.Second)},
+		diskDegrades: {
+			title:    "leader's disk stalls for longer and longer, then hangs",
+			disk:     true,
+			failover: true,
+			target:   ownersSurvive(3 * time.Second),
+		},
+		followerPauses: {
+			title:    "follower pauses, then leader frozen",
+			failover: true,
+			target:   ownersSurvive(3 * time.Second),
+		},
 		connectionsDropped: {title: "peer connections dropped silently", target: ownersSurvive(3 * time.Second)},
-	}[f.Kind]
+	}
+	return specs[f.Kind]
 }
 
 // parseFault parses "kind" or "kind=delay".
 func parseFault(text string) (fault, error) {
 	name, delay, given := strings.Cut(text, "=")
 	f := fault{Kind: kind(name)}
-	switch s := f.spec(); {
+	s := f.spec()
+	switch {
 	case s.title == "":
 		return f, fmt.Errorf("unknown fault %q; the defaults are %s", name, defaultFaults)
 	case s.hasDelay:

@@ -42,7 +42,7 @@ func (t trial) writeUntil(ctx context.Context, s session, stop <-chan struct{}) 
 			ctx, cancel := context.WithTimeout(ctx, writeTimeout(t.TTL))
 			defer cancel()
 			w := write{sent: time.Now(), latency: never}
-			if s.write(ctx, rand.Text()) == nil {
+			if err := s.write(ctx, rand.Text()); err == nil {
 				w.latency = time.Since(w.sent)
 			}
 			mu.Lock()
@@ -56,7 +56,9 @@ func (t trial) writeUntil(ctx context.Context, s session, stop <-chan struct{}) 
 type span struct{ from, to time.Time }
 
 func (ws writes) sentIn(s span) writes {
-	return slices.DeleteFunc(slices.Clone(ws), func(w write) bool { return w.sent.Before(s.from) || !w.sent.Before(s.to) })
+	return slices.DeleteFunc(slices.Clone(ws), func(w write) bool {
+		return w.sent.Before(s.from) || !w.sent.Before(s.to)
+	})
 }
 
 func (ws writes) succeeded() writes {
@@ -106,6 +108,7 @@ type owners struct {
 	stopped   map[string]bool
 }
 
+// work counts the owner of key as working until lost is closed.
 func (o *owners) work(key string, lost <-chan struct{}) {
 	o.mu.Lock()
 	o.working++

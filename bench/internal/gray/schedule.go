@@ -23,6 +23,7 @@ import (
 // is closed, and prints the result as JSON.
 const TrialCommand = "trial"
 
+// job is a trial, and the row of the report that gets its result.
 type job struct {
 	trial trial
 	row   *row
@@ -39,11 +40,18 @@ func plan(c *Suite) (rows []*row, rounds [][]job) {
 		for range cmp.Or(c.repeat, f.repeat()) {
 			var round []job
 			for _, r := range rows[first:] {
-				round = append(round, job{row: r, trial: trial{
-					Fault: f, System: r.system, Leasenode: c.Leasenode, TTL: c.ttl,
-					Duration: cmp.Or(c.duration, f.duration(c.ttl)), Interval: cmp.Or(c.interval, f.interval()),
-					Dir: filepath.Join(c.Dir, fmt.Sprintf("%02d-%s-%s", len(rounds)+1, f.Kind, r.system)),
-				}})
+				round = append(round, job{
+					row: r,
+					trial: trial{
+						Fault:     f,
+						System:    r.system,
+						Leasenode: c.Leasenode,
+						TTL:       c.ttl,
+						Duration:  cmp.Or(c.duration, f.duration(c.ttl)),
+						Interval:  cmp.Or(c.interval, f.interval()),
+						Dir:       filepath.Join(c.Dir, fmt.Sprintf("%02d-%s-%s", len(rounds)+1, f.Kind, r.system)),
+					},
+				})
 			}
 			rounds = append(rounds, round)
 		}
@@ -51,11 +59,13 @@ func plan(c *Suite) (rows []*row, rounds [][]job) {
 	return rows, rounds
 }
 
+// scheduler runs each job in a child process, and collects the results.
 type scheduler struct {
 	suite.Options
 	mu sync.Mutex // guards the rows
 }
 
+// measureAll runs all trials. Those with busy processes come last, because they slow the whole machine.
 func measureAll(ctx context.Context, c *Suite) []*row {
 	rows, rounds := plan(c)
 	s := scheduler{Options: c.Options}
@@ -80,6 +90,7 @@ func measureAll(ctx context.Context, c *Suite) []*row {
 			})
 		}
 	}
+
 	running.Wait()
 	for _, round := range busyRounds {
 		s.runBusy(ctx, round)
@@ -94,7 +105,12 @@ func (s *scheduler) runBusy(ctx context.Context, jobs []job) {
 	spin := sync.OnceValue(func() error {
 		preparing.Wait()
 		for range busyPerCore * runtime.NumCPU() {
-			p, err := proccluster.Start(proccluster.Command{Name: "busy process", Path: "sh", Args: []string{"-c", "while :; do :; done"}, Log: os.DevNull})
+			p, err := proccluster.Start(proccluster.Command{
+				Name: "busy process",
+				Path: "sh",
+				Args: []string{"-c", "while :; do :; done"},
+				Log:  os.DevNull,
+			})
 			if err != nil {
 				return err
 			}
@@ -113,6 +129,7 @@ func (s *scheduler) runBusy(ctx context.Context, jobs []job) {
 			})
 		})
 	}
+
 	running.Wait()
 	for _, p := range spinners {
 		_ = p.Kill() // at the latest, it dies with this process
@@ -132,8 +149,10 @@ func (s *scheduler) run(ctx context.Context, j job, ready func() error) {
 		return
 	}
 	j.row.results = append(j.row.results, r)
-	fmt.Fprintf(s.Progress, "%s: %v at %s, leader %s: stopped %d, exits %d, elections %d, writes %d/%d, latency %s, gap %s\n",
-		name, j.trial.Fault, r.Injected.Format("15:04:05.000"), r.Leader, r.Stopped, r.Exits, r.Elections, r.Succeeded, r.Sent, format(r.Latency), format(r.Gap))
+	fmt.Fprintf(s.Progress,
+		"%s: %v at %s, leader %s: stopped %d, exits %d, elections %d, writes %d/%d, latency %s, gap %s\n",
+		name, j.trial.Fault, r.Injected.Format("15:04:05.000"), r.Leader, r.Stopped, r.Exits, r.Elections, r.Succeeded,
+		r.Sent, format(r.Latency), format(r.Gap))
 }
 
 // spawnTrial runs t in a new network namespace, and calls ready just before the fault.
@@ -150,6 +169,7 @@ func spawnTrial(ctx context.Context, t trial, ready func() error) (r result, err
 		cmd.SysProcAttr.UidMappings = []syscall.SysProcIDMap{{HostID: os.Geteuid(), Size: 1}}
 		cmd.SysProcAttr.GidMappings = []syscall.SysProcIDMap{{HostID: os.Getegid(), Size: 1}}
 	}
+
 	in, err := cmd.StdinPipe()
 	if err != nil {
 		return r, err
@@ -158,14 +178,22 @@ func spawnTrial(ctx context.Context, t trial, ready func() error) (r result, err
 	if err != nil {
 		return r, err
 	}
+
 	if err := cmd.Start(); err != nil {
 		return r, fmt.Errorf("start a process in a new network namespace: %w", err)
 	}
 	_, err = out.Read(make([]byte, 1))
 	if err == nil {
-		err = errors.Join(ready(), in.Close(), json.NewDecoder(out).Decode(&r))
+		readyErr := ready()
+		closeErr := in.Close() // the child injects the fault now
+		decodeErr := json.NewDecoder(out).Decode(&r)
+		err = errors.Join(readyErr, closeErr, decodeErr)
 	}
-	return r, cmp.Or(cmd.Wait(), err)
+
+	if waitErr := cmd.Wait(); waitErr != nil {
+		return r, waitErr
+	}
+	return r, err
 }
 
 // ServeTrial runs a trial in the child process; see [TrialCommand].

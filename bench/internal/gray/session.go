@@ -65,7 +65,8 @@ func (s etcdSession) write(ctx context.Context, key string) error {
 
 func (s etcdSession) own(ctx context.Context, _ string, work func(<-chan struct{})) error {
 	for {
-		held, err := concurrency.NewSession(s.Client, concurrency.WithTTL(int(s.ttl.Seconds())), concurrency.WithContext(ctx))
+		held, err := concurrency.NewSession(s.Client, concurrency.WithTTL(int(s.ttl.Seconds())),
+			concurrency.WithContext(ctx))
 		if err == nil {
 			work(held.Done())
 		}

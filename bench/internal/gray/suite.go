@@ -45,10 +45,14 @@ func (c *Suite) Flags(flags *flag.FlagSet) {
 	c.systems = []string{"bolt", "wal", etcd}
 	suite.SubsetFlag(flags, "systems", &c.systems)
 	flags.DurationVar(&c.ttl, "ttl", 10*time.Second, "the owners' TTL, in whole seconds")
-	flags.DurationVar(&c.duration, "time", 0, "how long to observe each fault (default 25s or 2.5 TTLs if longer; one TTL for a failed leader, for dropped connections and after a stall; 5m for busy)")
+	flags.DurationVar(&c.duration, "time", 0,
+		"how long to observe each fault (default 25s or 2.5 TTLs if longer; one TTL for a failed leader, "+
+			"for dropped connections and after a stall; 5m for busy)")
 	flags.DurationVar(&c.interval, "interval", 0, "the time between writes (default 20ms; 2ms for leader-killed)")
-	flags.IntVar(&c.repeat, "repeat", 0, "trials per fault and system (default 1; 5 for a failed leader or dropped connections)")
-	flags.IntVar(&c.parallel, "parallel", 1, "concurrent trials; leader-killed always runs alone, and busy last, with all systems at once")
+	flags.IntVar(&c.repeat, "repeat", 0,
+		"trials per fault and system (default 1; 5 for a failed leader or dropped connections)")
+	flags.IntVar(&c.parallel, "parallel", 1,
+		"concurrent trials; leader-killed always runs alone, and busy last, with all systems at once")
 }
 
 // Validate implements [suite.Suite].

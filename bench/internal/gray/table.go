@@ -29,11 +29,16 @@ func summarize(results []result) summary {
 	var s summary
 	var gaps []float64
 	for _, r := range results {
-		s.Sent = s.Sent + r.Sent
-		s.Succeeded = s.Succeeded + r.Succeeded
-		s.Stopped, s.Exits, s.Elections = max(s.Stopped, r.Stopped), max(s.Exits, r.Exits), max(s.Elections, r.Elections)
-		s.Baseline, s.Latency, s.Gap = max(s.Baseline, r.Baseline), max(s.Latency, r.Latency), max(s.Gap, r.Gap)
-		s.Recovered, s.OwnersBack = max(s.Recovered, r.Recovered), max(s.OwnersBack, r.OwnersBack)
+		s.Sent += r.Sent
+		s.Succeeded += r.Succeeded
+		s.Stopped = max(s.Stopped, r.Stopped)
+		s.Exits = max(s.Exits, r.Exits)
+		s.Elections = max(s.Elections, r.Elections)
+		s.Baseline = max(s.Baseline, r.Baseline)
+		s.Latency = max(s.Latency, r.Latency)
+		s.Gap = max(s.Gap, r.Gap)
+		s.Recovered = max(s.Recovered, r.Recovered)
+		s.OwnersBack = max(s.OwnersBack, r.OwnersBack)
 		gaps = append(gaps, float64(r.Gap))
 	}
 	s.medianGap = time.Duration(measure.Median(gaps))
@@ -72,7 +77,10 @@ func (c *Suite) report(rows []*row) (*report.Report, error) {
 		v, outcome := target.check(s, reference(rows, r))
 		if r.system != etcd {
 			outcome = strings.TrimSuffix(string(v)+": "+outcome, ": ")
-			out.Targets = append(out.Targets, report.Target{Name: fmt.Sprintf("%v, %s: %s", r.fault, r.system, target.text), Verdict: v})
+			out.Targets = append(out.Targets, report.Target{
+				Name:    fmt.Sprintf("%v, %s: %s", r.fault, r.system, target.text),
+				Verdict: v,
+			})
 		}
 		gap := format(s.medianGap)
 		if len(r.results) > 1 {
@@ -87,7 +95,8 @@ func (c *Suite) report(rows []*row) (*report.Report, error) {
 // reference returns the summary of etcd with which to compare a row, or nil.
 func reference(rows []*row, of *row) *summary {
 	for _, r := range rows {
-		if r != of && r.fault == of.fault && r.system == etcd && r.err == nil {
+		isCounterpart := r != of && r.fault == of.fault && r.system == etcd
+		if isCounterpart && r.err == nil {
 			return new(summarize(r.results))
 		}
 	}

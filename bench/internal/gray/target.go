@@ -19,7 +19,8 @@ func undisturbed(elections uint64) target {
 	return target{
 		text: fmt.Sprintf("no owner stops, no node exits, elections ≤ %d", elections),
 		check: func(s summary, _ *summary) (report.Verdict, string) {
-			return report.MetIf(s.Stopped == 0 && s.Exits == 0 && s.Elections <= elections && s.Succeeded > 0), ""
+			stable := s.Stopped == 0 && s.Exits == 0 && s.Elections <= elections
+			return report.MetIf(stable && s.Succeeded > 0), ""
 		},
 	}
 }
@@ -32,7 +33,8 @@ func gapRatio(limit float64) target {
 			if reference == nil {
 				return report.Unmeasured, ""
 			}
-			median, worst := float64(s.medianGap)/float64(reference.medianGap), float64(s.Gap)/float64(reference.Gap)
+			median := float64(s.medianGap) / float64(reference.medianGap)
+			worst := float64(s.Gap) / float64(reference.Gap)
 			return report.MetIf(max(median, worst) <= limit), fmt.Sprintf("%.3f (worst %.3f)", median, worst)
 		},
 	}
@@ -42,7 +44,8 @@ func latencyRecovers(limit time.Duration) target {
 	return target{
 		text: fmt.Sprintf("latency ≤ 2 × healthy within %v", limit),
 		check: func(s summary, _ *summary) (report.Verdict, string) {
-			return report.MetIf(s.Recovered <= limit), fmt.Sprintf("%s (healthy: %s)", format(s.Recovered), format(s.Baseline))
+			return report.MetIf(s.Recovered <= limit), fmt.Sprintf("%s (healthy: %s)",
+				format(s.Recovered), format(s.Baseline))
 		},
 	}
 }

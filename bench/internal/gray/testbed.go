@@ -69,10 +69,11 @@ func ip(format string, args ...any) error {
 // plugIn moves t to a new network namespace, and connects that to the bridge.
 func plugIn(t *slow.Thread, node int) error {
 	var id int
-	if err := t.Do(func() error {
+	err := t.Do(func() error {
 		id = unix.Gettid()
 		return unix.Unshare(unix.CLONE_NEWNET)
-	}); err != nil {
+	})
+	if err != nil {
 		return fmt.Errorf("create a network namespace: %w", err)
 	}
 	if err := ip("link add v%d type veth peer name eth0 netns %d; link set v%[1]d master br0 up", node, id); err != nil {
@@ -108,7 +109,12 @@ func (b *testbed) addHost(node int) (err error) {
 }
 
 func (b *testbed) addProxy(target string) (string, error) {
-	p, err := faultynet.Open(faultynet.Config{Listen: fmt.Sprint(bridgeIP, ":", 7001+len(b.proxies)), Target: target, Upstream: b.link, Downstream: b.link})
+	p, err := faultynet.Open(faultynet.Config{
+		Listen:     fmt.Sprint(bridgeIP, ":", 7001+len(b.proxies)),
+		Target:     target,
+		Upstream:   b.link,
+		Downstream: b.link,
+	})
 	if err != nil {
 		return "", err
 	}
@@ -119,7 +125,8 @@ func (b *testbed) addProxy(target string) (string, error) {
 // inject returns once the last stage of the fault has begun. Busy processes are started by the
 // parent process.
 func (b *testbed) inject(ctx context.Context, cluster *sut.Cluster, leader int) error {
-	switch delay := b.fault.Delay; b.fault.Kind {
+	delay := b.fault.Delay
+	switch b.fault.Kind {
 	case clientRTT, peerRTT:
 		b.link.Set(faults.LinkState{Delay: delay / 2})
 	case fsyncAll:
@@ -133,13 +140,16 @@ func (b *testbed) inject(ctx context.Context, cluster *sut.Cluster, leader int) 
 			d.Stall(time.Now().Add(delay))
 		}
 	case leaderOff:
-		return errors.Join(ip("link set v%d nomaster", leader), cluster.Kill(leader))
+		unplugErr := ip("link set v%d nomaster", leader) // first, so that no peer sees its connections close
+		killErr := cluster.Kill(leader)
+		return errors.Join(unplugErr, killErr)
 	case leaderFrozen:
 		return cluster.Process(leader).Signal(unix.SIGSTOP)
 	case leaderKilled:
 		return cluster.Kill(leader)
 	case leaderCut:
-		x, y := (leader+1)%nodeCount, (leader+2)%nodeCount
+		x := (leader + 1) % nodeCount
+		y := (leader + 2) % nodeCount
 		return errors.Join(b.drop(leader, x, y), b.drop(x, leader), b.drop(y, leader))
 	case diskDegrades:
 		for _, stall := range []time.Duration{1100 * ms, 1900 * ms, 3300 * ms, 5800 * ms} {
@@ -181,7 +191,8 @@ func dropPeerConnections() error {
 		peer, remote, _ := net.SplitHostPort(fields[3])
 		fmt.Fprintf(&rules, "rule add to %s ipproto tcp sport %s dport %s table 1;", peer, local, remote)
 	}
-	return ip("neigh replace %s lladdr %s dev eth0 nud permanent; route add default via %[1]s table 1; %[3]s", unusedIP, unusedMAC, rules.String())
+	return ip("neigh replace %s lladdr %s dev eth0 nud permanent; route add default via %[1]s table 1; %[3]s",
+		unusedIP, unusedMAC, rules.String())
 }
 
 // drop sends a node's packets for other nodes to an unused MAC address. Unlike a blackhole route,

@@ -33,6 +33,7 @@ type trial struct {
 	TTL, Duration, Interval time.Duration
 }
 
+// result is what a trial has measured. The child process prints it as JSON.
 type result struct {
 	Version string
 	// Leader and Injected help to read the logs.
@@ -70,6 +71,7 @@ func (t trial) run(ctx context.Context, ready func()) (_ result, err error) {
 		return result{}, err
 	}
 	defer r.testbed.close()
+
 	home := sut.Home{Dir: t.Dir, Hosts: r.testbed.hosts}
 	if t.System == etcd {
 		r.cluster, err = sut.StartEtcd(ctx, home)
@@ -80,6 +82,7 @@ func (t trial) run(ctx context.Context, ready func()) (_ result, err error) {
 		return result{}, err
 	}
 	defer func() { err = errors.Join(err, r.cluster.Close()) }()
+
 	log, err := os.Create(filepath.Join(t.Dir, "owners.log"))
 	if err != nil {
 		return result{}, err
@@ -89,6 +92,7 @@ func (t trial) run(ctx context.Context, ready func()) (_ result, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer r.owning.Wait()
 	defer cancel()
+
 	if t.Fault.Kind == connectionsDropped && t.System != etcd {
 		if err := r.rotateLeadership(ctx); err != nil {
 			return result{}, fmt.Errorf("rotate leadership: %w", err)
@@ -141,6 +145,7 @@ func (r *runner) startOwners(ctx context.Context) error {
 		})
 		sut.Sleep(ctx, r.TTL/3/ownerCount)
 	}
+
 	return retry(ctx, func(context.Context) error {
 		if r.owners.allWorkingAfter(time.Now()) == never {
 			return errors.New("not all owners acquired their leases")
@@ -149,6 +154,7 @@ func (r *runner) startOwners(ctx context.Context) error {
 	})
 }
 
+// measure writes at a fixed rate, injects the fault, and observes the cluster for the trial's duration.
 func (r *runner) measure(ctx context.Context, ready func()) (result, error) {
 	writer, err := r.dial(r.cluster.Addrs())
 	if err != nil {
@@ -158,6 +164,7 @@ func (r *runner) measure(ctx context.Context, ready func()) (result, error) {
 	if err := retry(ctx, func(ctx context.Context) error { return writer.write(ctx, "warm-up") }); err != nil {
 		return result{}, fmt.Errorf("write before the fault: %w", err)
 	}
+
 	var all writes
 	var writing sync.WaitGroup
 	stop := make(chan struct{})
@@ -167,6 +174,7 @@ func (r *runner) measure(ctx context.Context, ready func()) (result, error) {
 		writing.Wait()
 	})
 	defer stopWrites()
+
 	sut.Sleep(ctx, baselineTime)
 	leader, term, err := r.leadership(ctx)
 	if err != nil {
@@ -182,6 +190,7 @@ func (r *runner) measure(ctx context.Context, ready func()) (result, error) {
 	if r.Fault.Kind == stallAll {
 		stallEnd = injected.Add(r.Fault.Delay)
 	}
+
 	observed := span{injected, stallEnd.Add(r.Duration)}
 	if !sut.Sleep(ctx, time.Until(observed.to)) {
 		return result{}, ctx.Err()
@@ -190,10 +199,13 @@ func (r *runner) measure(ctx context.Context, ready func()) (result, error) {
 
 	res := all.result(observed)
 	res.Version = r.cluster.Name() + " " + strings.TrimPrefix(r.cluster.Version(), r.cluster.Name()+" ")
-	res.Leader, res.Stopped, res.OwnersBack = proccluster.NodeID(leader), r.owners.everStopped(), r.owners.allWorkingAfter(stallEnd)
+	res.Leader = proccluster.NodeID(leader)
+	res.Stopped = r.owners.everStopped()
+	res.OwnersBack = r.owners.allWorkingAfter(stallEnd)
 	if err := r.testbed.heal(); err != nil {
 		return result{}, err
 	}
+
 	survivors, exits := r.survivors(leader)
 	last, err := r.term(ctx, survivors)
 	if err != nil {
@@ -209,8 +221,13 @@ func (ws writes) result(observed span) result {
 	during := ws.sentIn(observed)
 	baseline := ws.sentIn(span{to: observed.from}).succeeded().median()
 	return result{
-		Injected: observed.from, Sent: len(during), Succeeded: len(during.succeeded()),
-		Baseline: baseline, Latency: during.median(), Gap: ws.longestGap(observed), Recovered: during.recovery(observed, 2*baseline),
+		Injected:  observed.from,
+		Sent:      len(during),
+		Succeeded: len(during.succeeded()),
+		Baseline:  baseline,
+		Latency:   during.median(),
+		Gap:       ws.longestGap(observed),
+		Recovered: during.recovery(observed, 2*baseline),
 	}
 }
 
@@ -218,7 +235,7 @@ func (ws writes) result(observed span) result {
 func (r *runner) survivors(leader int) (addrs []string, exits int) {
 	for node, addr := range r.cluster.Addrs() {
 		switch {
-		case node == leader && (r.Fault.Kind == leaderKilled || r.Fault.Kind == leaderOff):
+		case node == leader && (r.Fault.Kind == leaderKilled || r.Fault.Kind == leaderOff): // the fault killed it
 		case !r.cluster.Process(node).Running():
 			exits++
 		case node != leader || !r.Fault.spec().failover:
@@ -259,7 +276,11 @@ func retry(ctx context.Context, attempt func(context.Context) error) error {
 	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
 	for {
-		if err := attempt(ctx); err == nil || !sut.Sleep(ctx, retryBackoff) {
+		err := attempt(ctx)
+		if err == nil {
+			return nil
+		}
+		if !sut.Sleep(ctx, retryBackoff) {
 			return err
 		}
 	}

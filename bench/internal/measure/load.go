@@ -69,6 +69,7 @@ func (l Load) Run(ctx context.Context, call Call) (Result, error) {
 	if l.Warm <= 0 {
 		window.from = l.edge()
 	}
+
 	var clients sync.WaitGroup
 	for i := range done {
 		done[i] = &work{}
@@ -78,6 +79,7 @@ func (l Load) Run(ctx context.Context, call Call) (Result, error) {
 		wait(ctx, l.Warm)
 		window.from = l.edge()
 	}
+
 	r.open.Store(true)
 	wait(ctx, l.Window)
 	if l.End == LetFinish {
@@ -86,6 +88,7 @@ func (l Load) Run(ctx context.Context, call Call) (Result, error) {
 		case <-ctx.Done():
 		}
 	}
+
 	window.to = l.edge()
 	r.over.Store(true)
 	if l.End == Cancel {
@@ -122,7 +125,8 @@ func (l Load) result(window interval, done []*work) Result {
 		}
 	}
 	result.Units = len(took) * max(l.Units, 1)
-	result.P50, result.P99 = Quantile(took, 0.50), Quantile(took, 0.99)
+	result.P50 = Quantile(took, 0.50)
+	result.P99 = Quantile(took, 0.99)
 	return result
 }
 

@@ -41,28 +41,41 @@ func (c *Suite) Run(ctx context.Context, o suite.Options) (*report.Report, error
 	if err != nil {
 		return nil, err
 	}
-	for _, phase := range []struct {
+
+	phases := []struct {
 		name string
 		run  func(context.Context) error
-	}{{phaseLoad, b.load}, {phaseDisk, b.disk}, {phaseNetwork, b.network}, {phaseTLS, b.tls}, {phaseFailover, b.failover}} {
+	}{
+		{phaseLoad, b.load},
+		{phaseDisk, b.disk},
+		{phaseNetwork, b.network},
+		{phaseTLS, b.tls},
+		{phaseFailover, b.failover},
+	}
+	for _, phase := range phases {
 		if !slices.Contains(c.only, phase.name) {
 			continue
 		}
-		switch err := phase.run(limited); {
+		err := phase.run(limited)
+		switch {
 		case ctx.Err() != nil:
 			return nil, ctx.Err()
 		case err != nil && len(b.results.Goals) == 0:
 			return nil, err
 		case err != nil:
-			b.results.Faults = append(b.results.Faults, fmt.Sprintf("%s phase: %v", phase.name, errors.Join(context.Cause(limited), err)))
+			b.results.Faults = append(b.results.Faults,
+				fmt.Sprintf("%s phase: %v", phase.name, errors.Join(context.Cause(limited), err)))
 		}
 	}
+
 	for _, fault := range b.results.Faults {
 		err = errors.Join(err, errors.New(fault))
 	}
 	document := report.Document{
-		Facts: append(timings, b.facts()...),
-		Goals: b.results.Goals, Costs: b.results.Costs, Faults: b.results.Faults,
+		Facts:  append(timings, b.facts()...),
+		Goals:  b.results.Goals,
+		Costs:  b.results.Costs,
+		Faults: b.results.Faults,
 	}
 	return document.Report(), err
 }
@@ -88,8 +101,11 @@ func (b *benchmark) probe(ctx context.Context) ([]report.Fact, error) {
 }
 
 func timing(name string, times []time.Duration) report.Fact {
-	return report.Fact{Name: name, Text: fmt.Sprintf("p50 %v, p99 %v before the run",
-		measure.Quantile(times, 0.5).Round(time.Microsecond), measure.Quantile(times, 0.99).Round(time.Microsecond))}
+	return report.Fact{
+		Name: name,
+		Text: fmt.Sprintf("p50 %v, p99 %v before the run",
+			measure.Quantile(times, 0.5).Round(time.Microsecond), measure.Quantile(times, 0.99).Round(time.Microsecond)),
+	}
 }
 
 // progress prints a line with the elapsed time.
@@ -113,9 +129,10 @@ func (b *benchmark) network(ctx context.Context) error {
 }
 
 func (b *benchmark) putDelayedLoad(ctx context.Context, delays slow.Delays) error {
-	return b.putLoad(ctx, setup{everySystem, delays}, func(clusters workloads.Clusters, progress workloads.Progress) *workloads.Load {
-		return workloads.NewDelayedLoad(clusters, delays, progress)
-	})
+	return b.putLoad(ctx, setup{everySystem, delays},
+		func(clusters workloads.Clusters, progress workloads.Progress) *workloads.Load {
+			return workloads.NewDelayedLoad(clusters, delays, progress)
+		})
 }
 
 // tls puts load on etcd and leasenode, with TLS and without.
@@ -123,7 +140,12 @@ func (b *benchmark) tls(ctx context.Context) error {
 	return b.putLoad(ctx, setup{systems: withTLS}, workloads.NewTLSLoad)
 }
 
-func (b *benchmark) putLoad(ctx context.Context, s setup, newLoad func(workloads.Clusters, workloads.Progress) *workloads.Load) (err error) {
+// putLoad starts clusters, runs the workloads of newLoad on them, and stops them.
+func (b *benchmark) putLoad(
+	ctx context.Context,
+	s setup,
+	newLoad func(workloads.Clusters, workloads.Progress) *workloads.Load,
+) (err error) {
 	clusters, stop, err := b.start(ctx, s)
 	defer func() { err = errors.Join(err, stop()) }()
 	if err != nil {
@@ -181,24 +203,32 @@ func (b *benchmark) start(ctx context.Context, s setup) (workloads.Clusters, fun
 	if err != nil {
 		return clusters, stop, err
 	}
-	for _, system := range []struct {
+
+	etcd := func(home sut.Home) (*sut.Cluster, error) { return sut.StartEtcd(ctx, home) }
+	bolt := func(home sut.Home) (*sut.Cluster, error) { return b.startLeasenode(ctx, home, "bolt") }
+	wal := func(home sut.Home) (*sut.Cluster, error) { return b.startLeasenode(ctx, home, "wal") }
+	zooKeeper := func(home sut.Home) (*sut.Cluster, error) { return sut.StartZooKeeper(ctx, home) }
+	systems := []struct {
 		name    string
 		into    **sut.Cluster
 		enabled bool
-		start   func() (*sut.Cluster, error)
+		start   func(sut.Home) (*sut.Cluster, error)
+		home    sut.Home
 	}{
-		{"etcd", &clusters.Etcd, true, func() (*sut.Cluster, error) { return sut.StartEtcd(ctx, home) }},
-		{"leasenode", &clusters.Leasenode, true, func() (*sut.Cluster, error) { return b.startLeasenode(ctx, home, "bolt") }},
-		{"leasenode, wal", &clusters.LeasenodeWAL, s.systems == everySystem, func() (*sut.Cluster, error) { return b.startLeasenode(ctx, home, "wal") }},
-		{"etcd, TLS", &clusters.EtcdTLS, s.systems == withTLS, func() (*sut.Cluster, error) { return sut.StartEtcd(ctx, secured) }},
-		{"leasenode, TLS", &clusters.LeasenodeTLS, s.systems == withTLS, func() (*sut.Cluster, error) { return b.startLeasenode(ctx, secured, "bolt") }},
-		{"ZooKeeper", &clusters.ZooKeeper, s.systems == everySystem, func() (*sut.Cluster, error) { return sut.StartZooKeeper(ctx, home) }},
-	} {
+		{"etcd", &clusters.Etcd, true, etcd, home},
+		{"leasenode", &clusters.Leasenode, true, bolt, home},
+		{"leasenode, wal", &clusters.LeasenodeWAL, s.systems == everySystem, wal, home},
+		{"etcd, TLS", &clusters.EtcdTLS, s.systems == withTLS, etcd, secured},
+		{"leasenode, TLS", &clusters.LeasenodeTLS, s.systems == withTLS, bolt, secured},
+		{"ZooKeeper", &clusters.ZooKeeper, s.systems == everySystem, zooKeeper, home},
+	}
+
+	for _, system := range systems {
 		if !system.enabled {
 			continue
 		}
 		b.progress("start " + system.name)
-		cluster, err := system.start()
+		cluster, err := system.start(system.home)
 		if errors.Is(err, sut.ErrNotInstalled) {
 			b.versions[system.name] = workloads.NotInstalled
 			b.progress("    " + err.Error())
@@ -227,10 +257,21 @@ func (b *benchmark) facts() (facts []report.Fact) {
 	}
 	facts = append(facts,
 		report.Fact{Name: "Go", Text: runtime.Version() + " (leasenode, etcd and the load generator)"},
-		report.Fact{Name: "processes", Text: "three per system on loopback, with default settings and fsync enabled, plus the load generator"},
-		report.Fact{Name: "clients", Text: fmt.Sprintf(
-			"callers share up to %d etcd clients (connected to every member) or leasenode clients (using the leader), or up to %d ZooKeeper sessions (spread over the members, the first on the leader); waiters share up to 64 clients", client.Connections, client.MaxSessions)},
+		report.Fact{
+			Name: "processes",
+			Text: "three per system on loopback, with default settings and fsync enabled, plus the load generator",
+		},
+		report.Fact{
+			Name: "clients",
+			Text: fmt.Sprintf(
+				"callers share up to %d etcd clients (connected to every member) or leasenode clients (using "+
+					"the leader), or up to %d ZooKeeper sessions (spread over the members, "+
+					"the first on the leader); waiters share up to 64 clients", client.Connections, client.MaxSessions),
+		},
 	)
 	p := b.config.plan
-	return append(facts, report.Fact{Name: "measurements", Text: fmt.Sprintf("%d interleaved rounds of %v after %v of warm-up", p.Rounds, p.Window, p.Warm)})
+	return append(facts, report.Fact{
+		Name: "measurements",
+		Text: fmt.Sprintf("%d interleaved rounds of %v after %v of warm-up", p.Rounds, p.Window, p.Warm),
+	})
 }

@@ -53,9 +53,23 @@ func (c *Suite) Flags(flags *flag.FlagSet) {
 // Validate implements [suite.Suite].
 func (c *Suite) Validate() error {
 	const ms = time.Millisecond
-	c.plan = workloads.Plan{Rounds: 5, WarmUp: 750 * ms, JVMWarmUp: 12 * time.Second, Warm: 200 * ms, Window: 2 * time.Second, Kills: 20}
+	c.plan = workloads.Plan{
+		Rounds:    5,
+		WarmUp:    750 * ms,
+		JVMWarmUp: 12 * time.Second,
+		Warm:      200 * ms,
+		Window:    2 * time.Second,
+		Kills:     20,
+	}
 	if c.quick {
-		c.plan = workloads.Plan{Rounds: 5, WarmUp: 100 * ms, JVMWarmUp: 1500 * ms, Warm: 25 * ms, Window: 250 * ms, Kills: 3}
+		c.plan = workloads.Plan{
+			Rounds:    5,
+			WarmUp:    100 * ms,
+			JVMWarmUp: 1500 * ms,
+			Warm:      25 * ms,
+			Window:    250 * ms,
+			Kills:     3,
+		}
 	}
 	return nil
 }

@@ -37,13 +37,14 @@ func ThisMachine() Machine {
 			}
 		}
 	}
+
 	if text, err := os.ReadFile("/proc/meminfo"); err == nil {
 		if kib, err := parseField(string(text), "MemTotal:"); err == nil {
 			m.MemoryMB = kib >> 10
 		}
 	}
 	var name unix.Utsname
-	if unix.Uname(&name) == nil {
+	if err := unix.Uname(&name); err == nil {
 		// The rest of the release identifies the build, and can identify the host.
 		version := regexp.MustCompile(`^\d+\.\d+`).Find(name.Release[:])
 		m.Kernel = unix.ByteSliceToString(name.Sysname[:]) + " " + string(version)
@@ -63,6 +64,7 @@ func SyncTimes(dir string, n int) (times []time.Duration, err error) {
 		_ = file.Close()
 		_ = os.Remove(path)
 	}()
+
 	block := make([]byte, 4096)
 	for range n {
 		began := time.Now()

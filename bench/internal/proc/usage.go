@@ -76,7 +76,8 @@ func MemoryOf(pid int) (Memory, error) {
 		return Memory{}, fmt.Errorf("read the memory of process %d: %w", pid, err)
 	}
 	var m Memory
-	for name, bytes := range map[string]*int64{"VmRSS:": &m.Resident, "RssAnon:": &m.Anonymous, "RssFile:": &m.File, "VmHWM:": &m.Peak} {
+	fields := map[string]*int64{"VmRSS:": &m.Resident, "RssAnon:": &m.Anonymous, "RssFile:": &m.File, "VmHWM:": &m.Peak}
+	for name, bytes := range fields {
 		kib, err := parseField(string(status), name)
 		if err != nil {
 			return Memory{}, fmt.Errorf("read the memory of process %d: %w", pid, err)

@@ -99,7 +99,8 @@ func (r Row) Ratio(peer System) (Ratio, bool) {
 		for i, theirs := range r.Figures[peer] {
 			rounds = append(rounds, r.Figures[Leasenode][i]/theirs)
 		}
-		ratio.Low, ratio.High = slices.Min(rounds), slices.Max(rounds)
+		ratio.Low = slices.Min(rounds)
+		ratio.High = slices.Max(rounds)
 	}
 	return ratio, true
 }

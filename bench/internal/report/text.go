@@ -52,7 +52,8 @@ func (r Row) ratios() string {
 func (r Row) goals() string {
 	var parts []string
 	for _, g := range r.Goals {
-		parts = append(parts, fmt.Sprintf("%s %s x %s", g.Comparison, strconv.FormatFloat(g.Bound, 'g', -1, 64), g.Versus))
+		parts = append(parts,
+			fmt.Sprintf("%s %s x %s", g.Comparison, strconv.FormatFloat(g.Bound, 'g', -1, 64), g.Versus))
 	}
 	return orNone(parts)
 }
@@ -100,7 +101,8 @@ func (u Unit) format(v float64) string {
 
 // number formats v with a precision that suits its size, and thousands separators.
 func number(v float64) string {
-	switch size := math.Abs(v); {
+	size := math.Abs(v)
+	switch {
 	case size >= 100 || v == 0:
 		return thousands(strconv.FormatFloat(v, 'f', 0, 64))
 	case size >= 10:

@@ -59,6 +59,7 @@ func OpenDisk(t *Thread) (*Disk, error) {
 	return d, nil
 }
 
+// installFilter makes the kernel suspend each sync of the calling thread, and report it to d.listener.
 func (d *Disk) installFilter() error {
 	if err := unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0); err != nil {
 		return err
@@ -71,12 +72,14 @@ func (d *Disk) installFilter() error {
 		{Code: unix.BPF_RET, K: unix.SECCOMP_RET_USER_NOTIF},
 	}
 	program := unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]}
+
 	// Without WAIT_KILLABLE_RECV, each signal would restart the call and its delay.
 	const flags = unix.SECCOMP_FILTER_FLAG_NEW_LISTENER | unix.SECCOMP_FILTER_FLAG_WAIT_KILLABLE_RECV
 	fd, _, errno := unix.Syscall(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER, flags, uintptr(unsafe.Pointer(&program)))
 	if errno != 0 {
 		return errno
 	}
+
 	// Use Go's poller: a blocking system call would keep other goroutines from running on time.
 	if err := unix.SetNonblock(int(fd), true); err != nil {
 		return errors.Join(err, unix.Close(int(fd)))
@@ -86,6 +89,7 @@ func (d *Disk) installFilter() error {
 	return nil
 }
 
+// receiveLoop handles the suspended syncs until ctx is done.
 func (d *Disk) receiveLoop(ctx context.Context) {
 	for ctx.Err() == nil {
 		// Read returns after Close, or if a signal made the listener report an error to the poller.
@@ -108,7 +112,8 @@ func (d *Disk) receivePending(ctx context.Context, fd uintptr) {
 			return
 		}
 		var n notification
-		if _, _, errno := unix.Syscall(unix.SYS_IOCTL, fd, unix.SECCOMP_IOCTL_NOTIF_RECV, uintptr(unsafe.Pointer(&n))); errno == 0 {
+		_, _, errno := unix.Syscall(unix.SYS_IOCTL, fd, unix.SECCOMP_IOCTL_NOTIF_RECV, uintptr(unsafe.Pointer(&n)))
+		if errno == 0 {
 			received := time.Now()
 			d.running.Go(func() {
 				d.hold(ctx, received)

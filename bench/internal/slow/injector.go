@@ -58,7 +58,13 @@ type Route struct{ Listen, Target string }
 
 // Forward starts a proxy that adds the round trip. It is not safe for concurrent use.
 func (in *Injector) Forward(r Route) error {
-	p, err := faultynet.Open(faultynet.Config{Listen: r.Listen, Target: r.Target, Upstream: in.link, Downstream: in.link, Sleep: sleep})
+	p, err := faultynet.Open(faultynet.Config{
+		Listen:     r.Listen,
+		Target:     r.Target,
+		Upstream:   in.link,
+		Downstream: in.link,
+		Sleep:      sleep,
+	})
 	if err == nil {
 		in.proxies = append(in.proxies, p)
 	}

@@ -45,6 +45,7 @@ func (in *Injector) roundTrips(ctx context.Context) ([]time.Duration, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	route := Route{Listen: addrs[0], Target: addrs[1]}
 	listener, err := net.Listen("tcp", route.Target)
 	if err != nil {
@@ -53,6 +54,7 @@ func (in *Injector) roundTrips(ctx context.Context) ([]time.Duration, error) {
 	var echoing sync.WaitGroup
 	defer echoing.Wait()
 	defer func() { _ = listener.Close() }()
+
 	echoing.Go(func() { echoLoop(listener) })
 	if err := in.Forward(route); err != nil {
 		return nil, err

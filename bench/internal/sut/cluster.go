@@ -138,7 +138,8 @@ func (c *Cluster) DelayedSyncs() slow.Syncs {
 func (c *Cluster) Leader(ctx context.Context) (int, error) {
 	var failed error
 	for i, addr := range c.addrs {
-		switch role, err := c.probeOnce(ctx, addr); {
+		role, err := c.probeOnce(ctx, addr)
+		switch {
 		case err != nil:
 			failed = err
 		case role == leads:
@@ -153,7 +154,11 @@ func (c *Cluster) AwaitLeader(ctx context.Context) (int, error) {
 	ctx, cancel := context.WithTimeout(ctx, readyTimeout)
 	defer cancel()
 	for {
-		if leader, err := c.Leader(ctx); err == nil || !Sleep(ctx, probeInterval) {
+		leader, err := c.Leader(ctx)
+		if err == nil {
+			return leader, nil
+		}
+		if !Sleep(ctx, probeInterval) {
 			return leader, err
 		}
 	}

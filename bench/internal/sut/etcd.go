@@ -21,6 +21,7 @@ func StartEtcd(ctx context.Context, home Home) (*Cluster, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	var list []string
 	for _, m := range places {
 		list = append(list, m.name+"="+c.url(m.peer))
@@ -29,11 +30,17 @@ func StartEtcd(ctx context.Context, home Home) (*Cluster, error) {
 	c.probe = c.probeEtcd
 	for _, m := range places {
 		c.addrs = append(c.addrs, m.client)
-		c.commands = append(c.commands, m.command("etcd member", self, etcdmember.Member{
-			Name: m.name, DataDir: filepath.Join(m.dir, "data"),
-			ClientAddr: m.client, PeerAddr: m.peer, Cluster: strings.Join(list, ","), TLS: c.tls,
-			ClientListen: m.clientListen, PeerListen: m.peerListen,
-		}.Args()...))
+		member := etcdmember.Member{
+			Name:         m.name,
+			DataDir:      filepath.Join(m.dir, "data"),
+			ClientAddr:   m.client,
+			PeerAddr:     m.peer,
+			Cluster:      strings.Join(list, ","),
+			TLS:          c.tls,
+			ClientListen: m.clientListen,
+			PeerListen:   m.peerListen,
+		}
+		c.commands = append(c.commands, m.command("etcd member", self, member.Args()...))
 	}
 	return c.start(ctx)
 }

@@ -46,7 +46,9 @@ func (h Home) WithTLS() (Home, error) {
 	for i := range members {
 		request.Hosts = append(request.Hosts, proccluster.NodeID(i))
 	}
-	if err := errors.Join(certs.CreateCA(dir, time.Now()), certs.Issue(dir, request, time.Now())); err != nil {
+	caErr := certs.CreateCA(dir, time.Now())
+	issueErr := certs.Issue(dir, request, time.Now())
+	if err := errors.Join(caErr, issueErr); err != nil {
 		return Home{}, fmt.Errorf("create certificates: %w", err)
 	}
 	cert, key := certs.Paths(dir, request.Name)
@@ -114,8 +116,13 @@ func (h Home) members(system string, ports *portblock.Block) ([]member, error) {
 			host = h.Hosts[i]
 		}
 		places = append(places, member{
-			name: name, dir: dir, client: host.ClientAddr, peer: host.PeerAddr, election: addrs[2],
-			clientListen: host.ClientListen, peerListen: host.PeerListen,
+			name:         name,
+			dir:          dir,
+			client:       host.ClientAddr,
+			peer:         host.PeerAddr,
+			election:     addrs[2],
+			clientListen: host.ClientListen,
+			peerListen:   host.PeerListen,
 		})
 	}
 	return places, nil
@@ -123,5 +130,11 @@ func (h Home) members(system string, ports *portblock.Block) ([]member, error) {
 
 // command returns a command that runs in the member's directory.
 func (m member) command(name, path string, args ...string) proccluster.Command {
-	return proccluster.Command{Name: name + " " + m.name, Path: path, Args: args, Dir: m.dir, Log: filepath.Join(m.dir, "log")}
+	return proccluster.Command{
+		Name: name + " " + m.name,
+		Path: path,
+		Args: args,
+		Dir:  m.dir,
+		Log:  filepath.Join(m.dir, "log"),
+	}
 }

@@ -34,15 +34,19 @@ func StartLeasenode(ctx context.Context, home Home, l Leasenode) (*Cluster, erro
 	if err != nil {
 		return nil, fmt.Errorf("get version of %s: %w", binary, err)
 	}
+
 	c, places, err := home.newCluster("leasenode" + l.LogStore)
 	if err != nil {
 		return nil, err
 	}
-	c.name, c.version, c.probe = "leasenode", strings.Join(strings.Fields(string(version)), " "), c.probeLeasenode
+	c.name = "leasenode"
+	c.version = strings.Join(strings.Fields(string(version)), " ")
+	c.probe = c.probeLeasenode
 	flags := []string{"--max-keys", maxKeys}
 	if l.LogStore != "" {
 		flags = append(flags, "--log-store", l.LogStore)
 	}
+
 	if c.tls.Set() {
 		for _, prefix := range []string{"--tls-", "--peer-tls-"} {
 			flags = append(flags, prefix+"cert", c.tls.Cert, prefix+"key", c.tls.Key, prefix+"ca", c.tls.CA)
@@ -50,12 +54,20 @@ func StartLeasenode(ctx context.Context, home Home, l Leasenode) (*Cluster, erro
 	}
 	var nodes []proccluster.Node
 	for _, m := range places {
-		nodes = append(nodes, proccluster.Node{ID: m.name, DataDir: filepath.Join(m.dir, "data"), PeerAddr: m.peer, APIAddr: m.client, MetricsAddr: m.election})
+		nodes = append(nodes, proccluster.Node{
+			ID:          m.name,
+			DataDir:     filepath.Join(m.dir, "data"),
+			PeerAddr:    m.peer,
+			APIAddr:     m.client,
+			MetricsAddr: m.election,
+		})
 	}
+
 	for i, n := range nodes {
 		c.addrs = append(c.addrs, n.APIAddr)
 		c.metrics = append(c.metrics, c.url(n.MetricsAddr)+"/metrics")
-		args := append(n.ServeArgs(proccluster.ClusterFlag(nodes), flags...), "--api-listen", places[i].clientListen, "--peer-listen", places[i].peerListen)
+		args := n.ServeArgs(proccluster.ClusterFlag(nodes), flags...)
+		args = append(args, "--api-listen", places[i].clientListen, "--peer-listen", places[i].peerListen)
 		c.commands = append(c.commands, places[i].command("leasenode", binary, args...))
 	}
 	c.initialize = c.initLeasenode
@@ -69,7 +81,8 @@ func (c *Cluster) initLeasenode(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(c.current().Init(ctx, operator), operator.Close())
+	err = c.current().Init(ctx, operator)
+	return errors.Join(err, operator.Close())
 }
 
 // probeLeasenode requests the cluster status and a linearizable read.
@@ -83,6 +96,7 @@ func (c *Cluster) probeLeasenode(ctx context.Context, addr string) (role, error)
 	if err != nil {
 		return follows, err
 	}
+
 	if _, err := client.Get(ctx, lease.GetRequest{Key: "probe"}); err != nil {
 		return follows, err
 	}

@@ -29,6 +29,7 @@ func StartZooKeeper(ctx context.Context, home Home) (*Cluster, error) {
 	if _, err := os.Stat(zooKeeperJar); err != nil {
 		return nil, fmt.Errorf("start ZooKeeper: %s: %w", zooKeeperJar, ErrNotInstalled)
 	}
+
 	c, places, err := home.newCluster("ZooKeeper")
 	if err != nil {
 		return nil, err
@@ -40,8 +41,10 @@ func StartZooKeeper(ctx context.Context, home Home) (*Cluster, error) {
 		}
 		c.addrs = append(c.addrs, m.client)
 		c.commands = append(c.commands, m.command("ZooKeeper", java,
-			"-cp", m.dir+":"+zooKeeperJar, "org.apache.zookeeper.server.quorum.QuorumPeerMain", filepath.Join(m.dir, "zoo.cfg")))
+			"-cp", m.dir+":"+zooKeeperJar, "org.apache.zookeeper.server.quorum.QuorumPeerMain",
+			filepath.Join(m.dir, "zoo.cfg")))
 	}
+
 	c, err = c.start(ctx)
 	if err != nil {
 		return nil, err
@@ -66,6 +69,7 @@ func writeEnsemble(m member, id int, places []member) error {
 	if err != nil {
 		return err
 	}
+
 	fmt.Fprintf(&config, "tickTime=2000\ninitLimit=10\nsyncLimit=5\nmaxClientCnxns=0\nadmin.enableServer=false\n")
 	fmt.Fprintf(&config, "dataDir=%s\nclientPort=%s\nclientPortAddress=%s\n", data, port, host)
 	for i, other := range places {
@@ -78,9 +82,13 @@ func writeEnsemble(m member, id int, places []member) error {
 		}
 		fmt.Fprintf(&config, "server.%d=%s:%s\n", i+1, other.peer, election)
 	}
-	const logging = "log4j.rootLogger=WARN, out\nlog4j.appender.out=org.apache.log4j.ConsoleAppender\n" +
-		"log4j.appender.out.layout=org.apache.log4j.PatternLayout\nlog4j.appender.out.layout.ConversionPattern=%d %p %c %m%n\n"
-	for name, text := range map[string]string{"zoo.cfg": config.String(), "data/myid": fmt.Sprintln(id), "log4j.properties": logging} {
+
+	const logging = "log4j.rootLogger=WARN, out\n" +
+		"log4j.appender.out=org.apache.log4j.ConsoleAppender\n" +
+		"log4j.appender.out.layout=org.apache.log4j.PatternLayout\n" +
+		"log4j.appender.out.layout.ConversionPattern=%d %p %c %m%n\n"
+	files := map[string]string{"zoo.cfg": config.String(), "data/myid": fmt.Sprintln(id), "log4j.properties": logging}
+	for name, text := range files {
 		if err := os.WriteFile(filepath.Join(m.dir, name), []byte(text), 0o644); err != nil {
 			return err
 		}

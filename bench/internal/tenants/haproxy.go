@@ -42,6 +42,7 @@ func (s *service) startBalancer(ctx context.Context) error {
 		}
 		config = fmt.Appendf(config, "\tserver proxy%d %s check port %s\n", i, addr, port)
 	}
+
 	file := filepath.Join(s.trial.dir, string(s.mode)+"-haproxy.cfg")
 	if err := os.WriteFile(file, config, 0o644); err != nil {
 		return err
@@ -50,6 +51,7 @@ func (s *service) startBalancer(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	s.balancer = balancer
 	return proccluster.Cluster{balancer}.Await(ctx, func(ctx context.Context) error {
 		status, err := sut.Scrape(ctx, "http://"+s.balancerAddr+"/status")

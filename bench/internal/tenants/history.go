@@ -30,8 +30,8 @@ func (o outcome) failed() bool     { return o.err != nil }
 func (o outcome) cut() bool        { return o.failed() && o.kind != short }
 func (o outcome) truncated() bool  { return errors.Is(o.err, errTruncated) }
 
-// atCut reports whether one of the cuts can explain a delay of o. A cut excuses only its own
-// tenant, and only for delayAtCutMax.
+// atCut reports whether one of the cuts can explain a delay of o. A cut is a long request or a
+// WebSocket that failed. It excuses only its own tenant, and only for delayAtCutMax.
 func (o outcome) atCut(cuts history) bool {
 	return slices.ContainsFunc(cuts, func(cut outcome) bool {
 		recent := o.began.Sub(cut.ended()) < delayAtCutMax

@@ -43,11 +43,14 @@ func (h *diskHosts) add() error {
 	if err != nil {
 		return err
 	}
+
 	h.disks = append(h.disks, disk)
 	h.hosts = append(h.hosts, sut.Host{
-		ClientAddr: addrs[0], ClientListen: addrs[0],
-		PeerAddr: addrs[1], PeerListen: addrs[1],
-		Start: thread.Start,
+		ClientAddr:   addrs[0],
+		ClientListen: addrs[0],
+		PeerAddr:     addrs[1],
+		PeerListen:   addrs[1],
+		Start:        thread.Start,
 	})
 	return nil
 }

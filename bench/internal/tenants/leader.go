@@ -63,6 +63,7 @@ func (t leaderTrial) run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	for _, l := range loads {
 		t.check(l)
 	}
@@ -124,7 +125,8 @@ func (t leaderTrial) hangDisk(ctx context.Context, member int) error {
 func (t leaderTrial) check(l *load) {
 	prefix := fmt.Sprintf("leader faults, %s, ", l.service.mode)
 	for _, k := range l.kinds {
-		name, requests := prefix+string(k), l.history.of(k)
+		name := prefix + string(k)
+		requests := l.history.of(k)
 		t.results.check(name+" completed", requests.count(outcome.completed), atLeast(tenantsPerKind))
 		t.results.check(name+" failed", requests.count(outcome.failed), atMost(0))
 	}

@@ -141,6 +141,7 @@ func (l *load) send(ctx context.Context, tenant int, k kind) outcome {
 	case webSockets:
 		o.err = s.chat(ctx, tenant, l.stop)
 	}
+
 	o.took = time.Since(o.began)
 	delayed := k == short && o.took > delayMax
 	if o.err != nil || delayed {

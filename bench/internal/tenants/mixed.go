@@ -18,6 +18,7 @@ const (
 	settleTime    = time.Minute
 )
 
+// mixedPhase measures what requests of every kind notice of a deployment.
 func (s *Suite) mixedPhase(ctx context.Context) error {
 	return s.runTrial(ctx, nil, (*trial).mixed)
 }
@@ -31,12 +32,14 @@ func (t *trial) mixed(ctx context.Context) error {
 	for _, l := range loads {
 		deployments = append(deployments, &deployment{load: l})
 	}
+
 	err = underLoad(ctx, loads, func() error {
 		return each(len(deployments), func(i int) error { return deployments[i].run(ctx) })
 	})
 	if err != nil {
 		return err
 	}
+
 	for _, d := range deployments {
 		d.checkCuts(&t.results)
 		d.checkDelays(&t.results)

@@ -118,6 +118,7 @@ func (s *service) chat(ctx context.Context, tenant int, stop <-chan struct{}) er
 		return err
 	}
 	defer func() { _ = conn.Close() }()
+
 	for n := 0; ; n++ {
 		if err := echo(conn, fmt.Append(nil, n)); err != nil {
 			return err

@@ -87,6 +87,7 @@ func (r *results) report(intro string) *report.Report {
 		out.Body += report.Line(t.figure, measured, t.limit.text, verdict)
 		shown[t.figure] = true
 	}
+
 	out.Body += "\n## Other figures\n\n" + report.Header("figure", "measured")
 	for _, name := range r.names {
 		if !shown[name] {

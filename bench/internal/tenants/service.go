@@ -63,6 +63,7 @@ func (t *trial) newService(m mode) (*service, error) {
 	if err != nil {
 		return nil, errors.Join(err, ports.Close())
 	}
+
 	s := &service{
 		trial:        t,
 		mode:         m,

@@ -80,6 +80,7 @@ func (s *SQLiteSuite) Run(ctx context.Context, o suite.Options) (_ *report.Repor
 	if err != nil {
 		return nil, err
 	}
+
 	version, err := exec.CommandContext(ctx, s.litestream, "version").Output()
 	if err != nil {
 		return nil, fmt.Errorf("run litestream: %w", err)
@@ -89,6 +90,7 @@ func (s *SQLiteSuite) Run(ctx context.Context, o suite.Options) (_ *report.Repor
 		return nil, err
 	}
 	defer server.Stop()
+
 	link, err := startS3Link(server.URL)
 	if err != nil {
 		return nil, err

@@ -20,6 +20,7 @@ const (
 	backgroundTime = 2 * time.Second
 )
 
+// idlePhase measures the memory and the store requests of many tenants that are open but unused.
 func (t *sqliteTrial) idlePhase(ctx context.Context) error {
 	tenants := t.scale.openTenants
 	name := t.figure("%s open tenants", report.Count(tenants))
@@ -27,6 +28,7 @@ func (t *sqliteTrial) idlePhase(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	memoryBefore, err := s.residentKiB()
 	if err != nil {
 		return err
@@ -45,12 +47,14 @@ func (t *sqliteTrial) idlePhase(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	if err := s.checkOpen(ctx, tenants); err != nil {
 		return err
 	}
 	t.results.check(name+", KiB each", (memory-memoryBefore)/float64(tenants), atMost(512))
 	if t.store.isS3() {
-		t.results.check(fmt.Sprintf("%s, requests to the store while idle for %v", name, t.scale.idle), requests, exactly(0))
+		t.results.check(fmt.Sprintf("%s, requests to the store while idle for %v", name, t.scale.idle), requests,
+			exactly(0))
 	}
 
 	began = time.Now()
@@ -71,7 +75,8 @@ func (t *sqliteTrial) startServiceFor(ctx context.Context, tenants int) (*servic
 	if err != nil {
 		return nil, err
 	}
-	name := t.figure("proxies that share the open tenants, at a limit of %s file descriptors", report.Count(int(limit.Max)))
+	name := t.figure("proxies that share the open tenants, at a limit of %s file descriptors",
+		report.Count(int(limit.Max)))
 	t.results.record(name, float64(proxies))
 	s, err := t.startService(ctx, withSQLite)
 	if err != nil {

@@ -13,6 +13,7 @@ import (
 	"github.com/leasenode/leasenode/bench/internal/sut"
 )
 
+// movePhase measures the first read and write of a tenant after it has moved to a new proxy.
 func (t *sqliteTrial) movePhase(ctx context.Context) error {
 	s, err := t.startService(ctx, withSQLite)
 	if err != nil {
@@ -22,6 +23,7 @@ func (t *sqliteTrial) movePhase(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	for range t.scale.rounds {
 		// The successor starts afterwards, so that it cannot restore anything before the first read.
 		if err := s.shutDown(); err != nil {
@@ -90,6 +92,7 @@ func (t *sqliteTrial) stockRestore(ctx context.Context, tenant movedTenant) (mil
 	if err != nil {
 		return 0, fmt.Errorf("litestream restore: %w: %s", err, output)
 	}
+
 	milliseconds = millisecondsSince(began)
 	if err := sqliteapp.CheckRows(ctx, file, tenant.former.rows); err != nil {
 		return 0, err
@@ -114,6 +117,7 @@ func (t *sqliteTrial) crashReplica(ctx context.Context, m mode, name string) err
 	if err != nil {
 		return err
 	}
+
 	if err := t.growTo(ctx, s, replicas); err != nil {
 		return err
 	}
@@ -122,6 +126,7 @@ func (t *sqliteTrial) crashReplica(ctx context.Context, m mode, name string) err
 	if len(v.tenants) != len(owners) {
 		return fmt.Errorf("the victim has %d tenants, want %d", len(v.tenants), len(owners))
 	}
+
 	if err := v.takeOver(ctx, name, v.killApplication); err != nil {
 		return err
 	}

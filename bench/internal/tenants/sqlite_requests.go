@@ -12,6 +12,7 @@ import (
 // writesPerRound is enough for a round to include a compaction.
 const writesPerRound = 40
 
+// writesPhase measures whether the cost of a write depends on the size of the database.
 func (t *sqliteTrial) writesPhase(ctx context.Context) error {
 	s, err := t.startService(ctx, withSQLite)
 	if err != nil {
@@ -20,12 +21,14 @@ func (t *sqliteTrial) writesPhase(ctx context.Context) error {
 	if _, err := s.createSmallAndLarge(ctx); err != nil {
 		return err
 	}
+
 	requestsBefore := t.store.requests()
 	for range t.scale.rounds {
 		if err := t.writesRound(ctx, s); err != nil {
 			return err
 		}
 	}
+
 	if t.store.isS3() {
 		writes := float64(2 * writesPerRound * t.scale.rounds)
 		requests := t.store.requests() - requestsBefore
@@ -57,6 +60,7 @@ func (t *sqliteTrial) writesRound(ctx context.Context, s *service) error {
 	return nil
 }
 
+// writersPhase compares the rate of one tenant's concurrent writers with that of a single one.
 func (t *sqliteTrial) writersPhase(ctx context.Context) error {
 	s, err := t.startService(ctx, withSQLite)
 	if err != nil {
@@ -65,6 +69,7 @@ func (t *sqliteTrial) writersPhase(ctx context.Context) error {
 	if _, err := s.createTenants(ctx, 1); err != nil {
 		return err
 	}
+
 	names := map[int]string{1: t.figure("one writer, writes/s"), callers: t.figure("%d writers, writes/s", callers)}
 	ratio := t.figure("rate of %d writers relative to one", callers)
 	for range t.scale.rounds {
@@ -77,6 +82,7 @@ func (t *sqliteTrial) writersPhase(ctx context.Context) error {
 		}
 		t.results.record(ratio, t.results.last(names[callers])/t.results.last(names[1]))
 	}
+
 	if t.store.isS3() {
 		t.results.require(ratio, atLeast(10))
 	}
@@ -93,6 +99,7 @@ func (s *service) writeRate(ctx context.Context, writers int) (float64, error) {
 	return result.Rate(), errors.Join(err, result.FirstFailure)
 }
 
+// readsPhase compares the rate of reads with and without --sqlite.
 func (t *sqliteTrial) readsPhase(ctx context.Context) error {
 	for _, m := range []mode{withSQLite, withLocalFiles} {
 		s, err := t.startService(ctx, m)
@@ -103,6 +110,7 @@ func (t *sqliteTrial) readsPhase(ctx context.Context) error {
 			return err
 		}
 	}
+
 	names := map[mode]string{withSQLite: t.figure("reads"), withLocalFiles: t.figure("reads without --sqlite")}
 	for range t.scale.readRounds {
 		for _, s := range t.services {

@@ -22,10 +22,14 @@ const (
 	// sessionJoinTime is enough for new leases to join their sessions.
 	sessionJoinTime = 5 * time.Second
 
-	crashed, lost          = "application killed", "host lost"
-	firstServed, allServed = ", seconds to the first tenant", ", seconds to all tenants"
+	// The name of a figure is a fault followed by a suffix.
+	crashed     = "application killed"
+	lost        = "host lost"
+	firstServed = ", seconds to the first tenant"
+	allServed   = ", seconds to all tenants"
 )
 
+// takeoverPhase measures how soon the tenants of a failed replica are served again.
 func (s *Suite) takeoverPhase(ctx context.Context) error {
 	for _, run := range slices.Repeat([]scenario{(*trial).crash, (*trial).loseHost}, takeoverRounds) {
 		if err := s.runTrial(ctx, nil, run); err != nil {
@@ -130,7 +134,8 @@ func (v *victim) takeOver(ctx context.Context, name string, fault func() error) 
 	served := make([]time.Duration, len(v.tenants))
 	var failed atomic.Int64
 	err := each(len(v.tenants), func(i int) error {
-		tenant, survivor := v.tenants[i], 1+i%(replicas-1)
+		tenant := v.tenants[i]
+		survivor := 1 + i%(replicas-1)
 		for {
 			o, err := v.service.get(ctx, survivor, path(tenant))
 			if err == nil {
@@ -147,6 +152,7 @@ func (v *victim) takeOver(ctx context.Context, name string, fault func() error) 
 	if err != nil {
 		return err
 	}
+
 	t := v.service.trial
 	t.logf("%s: served after %v to %v", name, slices.Min(served), slices.Max(served))
 	t.results.record(name+", tenants", float64(len(v.tenants)))

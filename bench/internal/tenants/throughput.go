@@ -21,10 +21,14 @@ import (
 const BareCommand = "bare-proxy"
 
 const (
-	ours, bare, rate = "leasenode proxy", "bare proxy", ", requests/s"
-	rounds           = 21
-	nginx            = "/usr/sbin/nginx"
-	nginxConfig      = `daemon off; master_process off; pid %[1]s.pid; events {}
+	// These are parts of the names of figures.
+	ours = "leasenode proxy"
+	bare = "bare proxy"
+	rate = ", requests/s"
+
+	rounds      = 21
+	nginx       = "/usr/sbin/nginx"
+	nginxConfig = `daemon off; master_process off; pid %[1]s.pid; events {}
 http {
 	client_body_temp_path .; proxy_temp_path .; fastcgi_temp_path .; uwsgi_temp_path .; scgi_temp_path .;
 	access_log off; keepalive_requests 100000000; proxy_http_version 1.1; proxy_set_header Connection "";
@@ -41,15 +45,19 @@ func ServeBare(addr, upstream string) error {
 func newBareProxy(upstream string) http.Handler {
 	proxy := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: upstream})
 	proxy.Transport = &http.Transport{MaxIdleConnsPerHost: 128, DisableCompression: true}
-	proxy.BufferPool = &buffers{sync.Pool{New: func() any { return new([32 << 10]byte) }}}
+	proxy.BufferPool = &buffers{sync.Pool{New: func() any { return new(buffer) }}}
 	return proxy
 }
 
+type buffer [32 << 10]byte
+
+// buffers implements [httputil.BufferPool].
 type buffers struct{ pool sync.Pool }
 
-func (b *buffers) Get() []byte  { return b.pool.Get().(*[32 << 10]byte)[:] }
-func (b *buffers) Put(p []byte) { b.pool.Put((*[32 << 10]byte)(p)) }
+func (b *buffers) Get() []byte  { return b.pool.Get().(*buffer)[:] }
+func (b *buffers) Put(p []byte) { b.pool.Put((*buffer)(p)) }
 
+// throughputPhase compares leasenode proxy with a bare Go reverse proxy and with nginx.
 func (s *Suite) throughputPhase(ctx context.Context) error {
 	if err := s.runTrial(ctx, nil, (*trial).throughput); err != nil {
 		return err
@@ -90,6 +98,7 @@ func (s *service) startContenders(ctx context.Context) error {
 			return err
 		}
 	}
+
 	args := []string{"--upstream", upstream, "--", nginx, "-e", "stderr", "-p", dir, "-c", "app.conf"}
 	if err := s.startProxy(ctx, 0, args...); err != nil {
 		return err
@@ -125,13 +134,19 @@ func (s *service) round(ctx context.Context, proxy int, name string) error {
 		context.AfterFunc(ctx, func() { _ = conn.Close() })
 		conns = append(conns, conn)
 	}
+
 	var cpu []time.Duration
 	var usageErr error
-	load := measure.Load{Clients: callers, Warm: 100 * time.Millisecond, Window: 500 * time.Millisecond, AtEdge: func() {
-		usage, err := proc.UsageOf(s.proxies[proxy].PID())
-		cpu = append(cpu, usage.CPU)
-		usageErr = errors.Join(usageErr, err)
-	}}
+	load := measure.Load{
+		Clients: callers,
+		Warm:    100 * time.Millisecond,
+		Window:  500 * time.Millisecond,
+		AtEdge: func() {
+			usage, err := proc.UsageOf(s.proxies[proxy].PID())
+			cpu = append(cpu, usage.CPU)
+			usageErr = errors.Join(usageErr, err)
+		},
+	}
 	result, err := load.Run(ctx, func(_ context.Context, i int) error {
 		if err := conns[i].PrintfLine("GET %s HTTP/1.1\r\nHost: bench\r\n", path(i)); err != nil {
 			return err
@@ -146,6 +161,7 @@ func (s *service) round(ctx context.Context, proxy int, name string) error {
 	if err != nil {
 		return err
 	}
+
 	micros := float64((cpu[1] - cpu[0]).Microseconds())
 	s.trial.results.record(name+rate, result.Rate())
 	s.trial.results.record(name+", µs of CPU per request", micros/float64(result.Units))

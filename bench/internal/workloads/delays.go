@@ -28,7 +28,9 @@ func (l *Load) delayedWorkload(delays slow.Delays, callers int) workload {
 	label += ": "
 	s := &sessions{clusters: l.clusters, callers: callers, opened: l.opened}
 	w := workload{work: label + "acquire", clients: callers, delays: delays, systems: s.acquirers()}
-	w.costs = []rowPlan{{work: label + "measured delay per sync, mean", unit: report.Milliseconds, value: syncDelay, from: ownLease}}
+	w.costs = []rowPlan{
+		{work: label + "measured delay per sync, mean", unit: report.Milliseconds, value: syncDelay, from: ownLease},
+	}
 	if callers > 1 {
 		w.rows = []rowPlan{
 			{work: label + acquireOwn, unit: report.PerSecond, value: rate, from: ownLease},
@@ -37,6 +39,7 @@ func (l *Load) delayedWorkload(delays slow.Delays, callers int) workload {
 		}
 		return w
 	}
+
 	own := rowPlan{work: label + acquireOwn, of: "p50", unit: report.Milliseconds, value: p50, from: ownLease}
 	shared := rowPlan{work: label + acquireShared, of: "p50", unit: report.Milliseconds, value: p50, from: sharedLease}
 	if delays.RoundTrip == 0 {
@@ -55,7 +58,9 @@ func syncDelay(s sample) float64 { return milliseconds(s.syncs.Held) / float64(s
 func (s sample) checkSyncs(clients int) error {
 	const quorum = 2
 	if want := max(1, quorum*(s.Units/clients-1)); s.syncs.Count < want {
-		return fmt.Errorf("%d syncs were delayed, but %d writes need at least %d: the system does not sync them with fsync or fdatasync", s.syncs.Count, s.Units, want)
+		return fmt.Errorf(
+			"%d syncs were delayed, but %d writes need at least %d: "+
+				"the system does not sync them with fsync or fdatasync", s.syncs.Count, s.Units, want)
 	}
 	return nil
 }

@@ -75,6 +75,7 @@ func Failover(ctx context.Context, targets []Target, kills int, progress Progres
 			progress(fmt.Sprintf("    kill %d of the leader of %-10s no write for %.2f s", n+1, t.System, gap.Seconds()))
 		}
 	}
+
 	for system, all := range gaps {
 		notes[system] = joinNotes(fmt.Sprintf("%d kills", len(all)), notes[system])
 	}
@@ -92,8 +93,21 @@ func joinNotes(a, b string) string {
 func failoverRows(gaps map[report.System][]float64, notes map[report.System]string) []report.Row {
 	work := fmt.Sprintf("write outage after SIGKILL of the leader, default settings, %d writers", writers)
 	return []report.Row{
-		{Work: work + ", median", Unit: report.Seconds, Figures: gaps, Notes: notes, Goals: []report.Goal{atMost(report.Etcd, 0.05)}},
-		{Work: work + ", worst", Unit: report.Seconds, Aggregate: report.Max, Figures: gaps, Notes: notes, Goals: []report.Goal{atMost(report.Etcd, 0.1)}},
+		{
+			Work:    work + ", median",
+			Unit:    report.Seconds,
+			Figures: gaps,
+			Notes:   notes,
+			Goals:   []report.Goal{atMost(report.Etcd, 0.05)},
+		},
+		{
+			Work:      work + ", worst",
+			Unit:      report.Seconds,
+			Aggregate: report.Max,
+			Figures:   gaps,
+			Notes:     notes,
+			Goals:     []report.Goal{atMost(report.Etcd, 0.1)},
+		},
 	}
 }
 
@@ -109,11 +123,14 @@ func (t Target) kill(ctx context.Context) (gap time.Duration, err error) {
 	if err != nil {
 		return 0, err
 	}
+
 	w := startWriting(ctx, call)
 	killed, member, err := t.killUnder(ctx, w)
 	successes := w.stop()
 	if !killed.IsZero() {
-		err = errors.Join(err, t.Cluster.Restart(member), t.Cluster.AwaitReady(ctx))
+		restartErr := t.Cluster.Restart(member)
+		readyErr := t.Cluster.AwaitReady(ctx)
+		err = errors.Join(err, restartErr, readyErr)
 	}
 	if err != nil {
 		return 0, err
@@ -129,6 +146,7 @@ func (t Target) killUnder(ctx context.Context, w *writing) (killed time.Time, me
 	if err := w.awaitWriteAfter(ctx, time.Now()); err != nil {
 		return killed, 0, fmt.Errorf("before the kill: %w", err)
 	}
+
 	member, err = t.Cluster.AwaitLeader(ctx)
 	if err != nil {
 		return killed, 0, err
@@ -137,6 +155,7 @@ func (t Target) killUnder(ctx context.Context, w *writing) (killed time.Time, me
 	if err := t.Cluster.Kill(member); err != nil {
 		return killed, member, err
 	}
+
 	if err := w.awaitWriteAfter(ctx, time.Now()); err != nil {
 		return killed, member, fmt.Errorf("after the kill: %w", err)
 	}
@@ -173,8 +192,20 @@ func (w *writing) writeLoop(ctx context.Context, call measure.Call, caller int) 
 			continue
 		}
 		w.successes[caller] = append(w.successes[caller], time.Now())
-		for latest := w.latest.Load(); began.UnixNano() > latest && !w.latest.CompareAndSwap(latest, began.UnixNano()); {
-			latest = w.latest.Load()
+		w.raiseLatest(began.UnixNano())
+	}
+}
+
+// raiseLatest sets w.latest to began, unless another caller has set it to a later time.
+func (w *writing) raiseLatest(began int64) {
+	for {
+		latest := w.latest.Load()
+		if began <= latest {
+			return
+		}
+		swapped := w.latest.CompareAndSwap(latest, began)
+		if swapped {
+			return
 		}
 	}
 }

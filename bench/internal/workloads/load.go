@@ -57,7 +57,13 @@ type Load struct {
 func NewLoad(clusters Clusters, progress Progress) *Load {
 	opened := &closers{}
 	warming := acquireWorkload(&sessions{clusters: clusters, callers: manyCallers, opened: opened})
-	return &Load{clusters: clusters, warming: warming, workloads: table(clusters, opened), opened: opened, progress: progress}
+	return &Load{
+		clusters:  clusters,
+		warming:   warming,
+		workloads: table(clusters, opened),
+		opened:    opened,
+		progress:  progress,
+	}
 }
 
 // Close ends all sessions.
@@ -83,13 +89,13 @@ func (l *Load) warmUp(ctx context.Context, p Plan) {
 	w := l.warming
 	w.systems = installed(l.clusters, w.systems)
 	l.progress("warm up")
-	for _, by := range w.systems {
+	for _, sys := range w.systems {
 		once := Plan{Window: p.WarmUp}
-		if by.name == zooKeeper {
+		if sys.name == zooKeeper {
 			once.Window = p.JVMWarmUp
 		}
-		if calls, err := by.prepare(ctx); err == nil {
-			_, _ = l.measure(ctx, once, w, by, calls())
+		if calls, err := sys.prepare(ctx); err == nil {
+			_, _ = l.measure(ctx, once, w, sys, calls())
 		}
 	}
 	// This deletes ZooKeeper's nodes, so that its longer warm-up does not enlarge its snapshots.
@@ -111,34 +117,38 @@ func (o *outcome) fail(s systemName, err error) {
 	o.faults = append(o.faults, fmt.Sprintf("%s, %s: %v", o.workload.name(), s, err))
 }
 
+// runWorkload measures the systems in turn in each round, so that other load affects them alike.
 func (l *Load) runWorkload(ctx context.Context, p Plan, o *outcome) {
 	prepared := map[systemName]rounds{}
-	for _, by := range o.workload.systems {
-		calls, err := by.prepare(ctx)
+	for _, sys := range o.workload.systems {
+		calls, err := sys.prepare(ctx)
 		if err != nil {
-			o.fail(by.name, err)
+			o.fail(sys.name, err)
 			continue
 		}
-		prepared[by.name] = calls
+		prepared[sys.name] = calls
 	}
+
 	for range p.Rounds {
-		for _, by := range o.workload.systems {
-			calls := prepared[by.name]
-			if calls == nil || o.notes[by.name] != "" {
+		for _, sys := range o.workload.systems {
+			calls := prepared[sys.name]
+			if calls == nil || o.notes[sys.name] != "" {
 				continue
 			}
-			s, err := l.measure(ctx, p, o.workload, by, calls())
+			s, err := l.measure(ctx, p, o.workload, sys, calls())
 			if err != nil {
-				o.fail(by.name, err)
+				o.fail(sys.name, err)
 				continue
 			}
-			o.samples[by.name] = append(o.samples[by.name], s)
+			o.samples[sys.name] = append(o.samples[sys.name], s)
 		}
 	}
-	for _, by := range o.workload.systems {
-		o.countFailures(by.name)
-		l.progress(fmt.Sprintf("    %-30s %10.0f/s   p50 %7.2f ms   p99 %7.2f ms %s", by.name,
-			median(o.samples[by.name], rate), median(o.samples[by.name], p50), median(o.samples[by.name], p99), o.notes[by.name]))
+
+	for _, sys := range o.workload.systems {
+		o.countFailures(sys.name)
+		l.progress(fmt.Sprintf("    %-30s %10.0f/s   p50 %7.2f ms   p99 %7.2f ms %s", sys.name,
+			median(o.samples[sys.name], rate), median(o.samples[sys.name], p50), median(o.samples[sys.name], p99),
+			o.notes[sys.name]))
 	}
 }
 
@@ -155,17 +165,18 @@ func values(samples []sample, value func(sample) float64) []float64 {
 }
 
 // measure takes one sample of one system.
-func (l *Load) measure(ctx context.Context, p Plan, w workload, by system, call measure.Call) (sample, error) {
-	cluster := l.clusters.of(by.name)
+func (l *Load) measure(ctx context.Context, p Plan, w workload, sys system, call measure.Call) (sample, error) {
+	cluster := l.clusters.of(sys.name)
 	leader, err := cluster.AwaitLeader(ctx)
 	if err != nil {
 		return sample{}, err
 	}
 	m := &meter{cluster: cluster, leader: leader}
-	load := measure.Load{Clients: w.clients, Warm: p.Warm, Window: p.Window, Units: by.units, End: w.end, AtEdge: m.read}
-	if by.clients > 0 {
-		load.Clients = by.clients
+	load := measure.Load{Clients: w.clients, Warm: p.Warm, Window: p.Window, Units: sys.units, End: w.end, AtEdge: m.read}
+	if sys.clients > 0 {
+		load.Clients = sys.clients
 	}
+
 	result, err := load.Run(ctx, call)
 	if err != nil {
 		return sample{}, err
@@ -173,6 +184,7 @@ func (l *Load) measure(ctx context.Context, p Plan, w workload, by system, call 
 	if result.Units == 0 && w.end == measure.LetFinish {
 		return sample{}, errors.Join(errors.New("no call succeeded"), result.FirstFailure)
 	}
+
 	s := sample{Result: result}
 	m.addTo(&s)
 	if m.err == nil && w.delays.Sync > 0 {
@@ -191,7 +203,8 @@ func (o *outcome) countFailures(s systemName) {
 		}
 	}
 	if failures > 0 {
-		o.faults = append(o.faults, fmt.Sprintf("%s, %s: %d calls failed, the first: %v", o.workload.name(), s, failures, first))
+		o.faults = append(o.faults,
+			fmt.Sprintf("%s, %s: %d calls failed, the first: %v", o.workload.name(), s, failures, first))
 	}
 }
 
@@ -215,12 +228,16 @@ func (o *outcome) found(clusters Clusters) Results {
 
 func (o *outcome) row(plan rowPlan, clusters Clusters) report.Row {
 	row := report.Row{
-		Work: joinNotes(plan.work+", "+clientCount(o.workload.clients), plan.of), Unit: plan.unit, Goals: plan.goals,
-		Figures: map[report.System][]float64{}, Notes: map[report.System]string{},
+		Work:    joinNotes(plan.work+", "+clientCount(o.workload.clients), plan.of),
+		Unit:    plan.unit,
+		Goals:   plan.goals,
+		Figures: map[report.System][]float64{},
+		Notes:   map[report.System]string{},
 	}
 	for _, system := range slices.Sorted(maps.Keys(plan.from)) {
 		from := plan.from[system]
-		row.Figures[system], row.Notes[system] = values(o.samples[from], plan.value), o.notes[from]
+		row.Figures[system] = values(o.samples[from], plan.value)
+		row.Notes[system] = o.notes[from]
 		if clusters.of(from) == nil {
 			row.Notes[system] = NotInstalled
 		}

@@ -48,7 +48,8 @@ func sum(samples []sample) sample {
 	var total sample
 	for _, s := range samples {
 		total.Units += s.Units
-		total.leader, total.follower = total.leader.Plus(s.leader), total.follower.Plus(s.follower)
+		total.leader = total.leader.Plus(s.leader)
+		total.follower = total.follower.Plus(s.follower)
 		total.generator += s.generator
 		total.syncs.Count += s.syncs.Count
 		total.syncs.Held += s.syncs.Held

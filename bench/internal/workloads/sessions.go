@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"slices"
 
 	"github.com/leasenode/leasenode/bench/internal/client"
 )
@@ -77,7 +78,7 @@ func (s *sessions) toZooKeeper(ctx context.Context) (*client.ZooKeeper, error) {
 			return nil, err
 		}
 		addrs := s.clusters.ZooKeeper.Addrs()
-		leaderFirst := append(append([]string{}, addrs[leader:]...), addrs[:leader]...)
+		leaderFirst := slices.Concat(addrs[leader:], addrs[:leader])
 		return client.DialZooKeeper(ctx, leaderFirst, min(s.callers, client.MaxSessions))
 	})
 }

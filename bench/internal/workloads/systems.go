@@ -20,7 +20,10 @@ func (s *sessions) etcdWork(at systemName, work func(ctx context.Context, e *cli
 	}}
 }
 
-func (s *sessions) leasenodeWork(at systemName, work func(ctx context.Context, l *client.Leasenode) (rounds, error)) system {
+func (s *sessions) leasenodeWork(
+	at systemName,
+	work func(ctx context.Context, l *client.Leasenode) (rounds, error),
+) system {
 	return system{name: at, prepare: func(ctx context.Context) (rounds, error) {
 		l, err := s.toLeasenode(at)
 		if err != nil {
@@ -40,7 +43,7 @@ func (s *sessions) zooKeeperWork(work func(z *client.ZooKeeper) rounds) system {
 	}}
 }
 
-// same is every for a call whose preparation can fail.
+// same is like [every], but also passes on the error from preparing the call.
 func same(call measure.Call, err error) (rounds, error) {
 	if err != nil {
 		return nil, err
@@ -65,14 +68,22 @@ func (s *sessions) etcdAcquirer(at systemName) system {
 }
 
 func (s *sessions) leasenodeAcquirer(at systemName) system {
-	return s.leasenodeWork(at, func(_ context.Context, l *client.Leasenode) (rounds, error) { return every(l.Acquire()), nil })
+	return s.leasenodeWork(at, func(_ context.Context, l *client.Leasenode) (rounds, error) {
+		return every(l.Acquire()), nil
+	})
 }
 
 func (s *sessions) renewers() []system {
 	return []system{
-		s.etcdWork(etcd, func(ctx context.Context, e *client.Etcd) (rounds, error) { return same(e.Renew(ctx, s.callers)) }),
-		s.leasenodeWork(leasenode, func(ctx context.Context, l *client.Leasenode) (rounds, error) { return same(l.Renew(ctx, s.callers)) }),
-		s.leasenodeWork(leasenodeWAL, func(ctx context.Context, l *client.Leasenode) (rounds, error) { return same(l.Renew(ctx, s.callers)) }),
+		s.etcdWork(etcd, func(ctx context.Context, e *client.Etcd) (rounds, error) {
+			return same(e.Renew(ctx, s.callers))
+		}),
+		s.leasenodeWork(leasenode, func(ctx context.Context, l *client.Leasenode) (rounds, error) {
+			return same(l.Renew(ctx, s.callers))
+		}),
+		s.leasenodeWork(leasenodeWAL, func(ctx context.Context, l *client.Leasenode) (rounds, error) {
+			return same(l.Renew(ctx, s.callers))
+		}),
 	}
 }
 
@@ -87,7 +98,9 @@ func (s *sessions) batchRenewers() []system {
 	batch.clients = batchCallers
 	batch.units = lease.MaxBatchRenew
 	return []system{
-		s.etcdWork(etcd, func(ctx context.Context, e *client.Etcd) (rounds, error) { return same(e.KeepAlive(ctx, s.callers)) }),
+		s.etcdWork(etcd, func(ctx context.Context, e *client.Etcd) (rounds, error) {
+			return same(e.KeepAlive(ctx, s.callers))
+		}),
 		batch,
 	}
 }

@@ -57,9 +57,13 @@ func installed(clusters Clusters, systems []system) []system {
 	return slices.DeleteFunc(systems, func(by system) bool { return clusters.of(by.name) == nil })
 }
 
-// Columns.
+// These say which system fills each column of a row.
 var (
-	ownLease    = map[report.System]systemName{report.Etcd: etcd, report.ZooKeeper: zooKeeper, report.Leasenode: leasenode}
+	ownLease = map[report.System]systemName{
+		report.Etcd:      etcd,
+		report.ZooKeeper: zooKeeper,
+		report.Leasenode: leasenode,
+	}
 	sharedLease = map[report.System]systemName{report.Etcd: etcdShared, report.Leasenode: leasenode}
 	onlyEtcd    = map[report.System]systemName{report.Etcd: etcd, report.Leasenode: leasenode}
 )
@@ -79,25 +83,48 @@ const (
 )
 
 func acquireWorkload(s *sessions) workload {
-	w := workload{work: "acquire", clients: s.callers, systems: s.acquirers(), costs: costs("acquire, lease per key", ownLease)}
+	w := workload{
+		work:    "acquire",
+		clients: s.callers,
+		systems: s.acquirers(),
+		costs:   costs("acquire, lease per key", ownLease),
+	}
 	if s.callers == 1 {
 		w.rows = []rowPlan{{
-			work: acquireOwn, of: "p50", unit: report.Milliseconds, value: p50, from: ownLease,
+			work:  acquireOwn,
+			of:    "p50",
+			unit:  report.Milliseconds,
+			value: p50,
+			from:  ownLease,
 			goals: []report.Goal{atMost(report.Etcd, 0.5)},
 		}, {
-			work: acquireShared, unit: report.PerSecond, value: rate, from: sharedLease,
+			work:  acquireShared,
+			unit:  report.PerSecond,
+			value: rate,
+			from:  sharedLease,
 			goals: []report.Goal{atLeast(report.Etcd, 0.9)},
 		}}
 		return w
 	}
+
 	w.rows = []rowPlan{{
-		work: acquireOwn, unit: report.PerSecond, value: rate, from: ownLease,
+		work:  acquireOwn,
+		unit:  report.PerSecond,
+		value: rate,
+		from:  ownLease,
 		goals: []report.Goal{atLeast(report.Etcd, 6), atLeast(report.ZooKeeper, 1.2)},
 	}, {
-		work: acquireOwn, of: "p99", unit: report.Milliseconds, value: p99, from: ownLease,
+		work:  acquireOwn,
+		of:    "p99",
+		unit:  report.Milliseconds,
+		value: p99,
+		from:  ownLease,
 		goals: []report.Goal{atMost(report.Etcd, 0.4), atMost(report.ZooKeeper, 0.4)},
 	}, {
-		work: acquireShared, unit: report.PerSecond, value: rate, from: sharedLease,
+		work:  acquireShared,
+		unit:  report.PerSecond,
+		value: rate,
+		from:  sharedLease,
 		goals: []report.Goal{atLeast(report.Etcd, 2.2)},
 	}}
 	w.costs = append(w.costs, costs("acquire (etcd: shared lease)", sharedLease)...)
@@ -106,9 +133,14 @@ func acquireWorkload(s *sessions) workload {
 
 func renewWorkload(s *sessions) workload {
 	return workload{
-		work: "durable renewal", clients: s.callers, systems: s.renewers(),
+		work:    "durable renewal",
+		clients: s.callers,
+		systems: s.renewers(),
 		rows: []rowPlan{{
-			work: "durable renewal, unbatched (etcd: Txn)", unit: report.PerSecond, value: rate, from: onlyEtcd,
+			work:  "durable renewal, unbatched (etcd: Txn)",
+			unit:  report.PerSecond,
+			value: rate,
+			from:  onlyEtcd,
 			goals: []report.Goal{atLeast(report.Etcd, 3)},
 		}},
 		costs: costs("durable renewal", onlyEtcd),
@@ -117,20 +149,31 @@ func renewWorkload(s *sessions) workload {
 
 func batchRenewWorkload(s *sessions) workload {
 	return workload{
-		work: "renewals of many leases", clients: s.callers, systems: s.batchRenewers(),
+		work:    "renewals of many leases",
+		clients: s.callers,
+		systems: s.batchRenewers(),
 		rows: []rowPlan{{
-			work: fmt.Sprintf("leases renewed by BatchRenew, %d concurrent batches (etcd: KeepAliveOnce, not durable)", batchCallers), unit: report.PerSecond,
-			value: rate, from: onlyEtcd, goals: []report.Goal{atLeast(report.Etcd, 4)},
+			work: fmt.Sprintf("leases renewed by BatchRenew, %d concurrent batches (etcd: KeepAliveOnce, not durable)",
+				batchCallers),
+			unit:  report.PerSecond,
+			value: rate,
+			from:  onlyEtcd,
+			goals: []report.Goal{atLeast(report.Etcd, 4)},
 		}},
 	}
 }
 
 func handoffWorkload(clusters Clusters, opened *closers, callers int) workload {
 	return workload{
-		work: "handoff", clients: callers, end: measure.Cancel, systems: waiters(clusters, opened, callers),
+		work:    "handoff",
+		clients: callers,
+		end:     measure.Cancel,
+		systems: waiters(clusters, opened, callers),
 		rows: []rowPlan{{
-			work: "handoff of one key (etcd: concurrency.Mutex; leasenode: Acquire with a wait)", unit: report.PerSecond, value: rate,
-			from: onlyEtcd,
+			work:  "handoff of one key (etcd: concurrency.Mutex; leasenode: Acquire with a wait)",
+			unit:  report.PerSecond,
+			value: rate,
+			from:  onlyEtcd,
 		}},
 	}
 }

@@ -20,10 +20,20 @@ func (l *Load) tlsWorkload(callers int) workload {
 		w.systems = append(w.systems, s.etcdAcquirer(pair.etcd), s.leasenodeAcquirer(pair.leasenode))
 	}
 	const work = "acquire with TLS"
-	secured := map[report.System]systemName{report.Etcd: etcdTLS, report.Leasenode: leasenodeTLS, report.PlainLeasenode: leasenode}
+	secured := map[report.System]systemName{
+		report.Etcd:           etcdTLS,
+		report.Leasenode:      leasenodeTLS,
+		report.PlainLeasenode: leasenode,
+	}
 	w.rows = []rowPlan{
 		{work: "acquire without TLS", unit: report.PerSecond, value: rate, from: onlyEtcd},
-		{work: work, unit: report.PerSecond, value: rate, from: secured, goals: []report.Goal{atLeast(report.PlainLeasenode, tlsShareMin)}},
+		{
+			work:  work,
+			unit:  report.PerSecond,
+			value: rate,
+			from:  secured,
+			goals: []report.Goal{atLeast(report.PlainLeasenode, tlsShareMin)},
+		},
 		{work: work, of: "p99", unit: report.Milliseconds, value: p99, from: secured},
 	}
 	w.costs = costs(work, secured)
