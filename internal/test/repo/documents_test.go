@@ -15,7 +15,13 @@ import (
 // documents returns the Markdown files that are committed, by path from the root.
 func documents(t *testing.T) map[string]string {
 	t.Helper()
-	cmd := exec.CommandContext(t.Context(), "git", "ls-files", "*.md")
+	return committedFiles(t, "*.md")
+}
+
+// committedFiles returns the contents of the files that match a pattern, by path from the root.
+func committedFiles(t *testing.T, pattern string) map[string]string {
+	t.Helper()
+	cmd := exec.CommandContext(t.Context(), "git", "ls-files", pattern)
 	cmd.Dir = root
 	out, err := cmd.Output()
 	if err != nil {

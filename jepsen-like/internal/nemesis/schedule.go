@@ -49,7 +49,7 @@ type Schedule struct {
 	Nodes   int           `json:"nodes"`
 	Holders int           `json:"holders"`
 	Time    time.Duration `json:"time"`
-	// Phases follow each other without a gap, from 0 to Time.
+	// Phases follow each other without a gap, from 0. They end at Time, or earlier if there are Takeovers.
 	Phases []Phase `json:"phases"`
 	// Steps is sorted by start time.
 	Steps []Step `json:"steps"`
