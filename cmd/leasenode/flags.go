@@ -103,10 +103,13 @@ func applyEnvironment(cmd *cobra.Command, env []string) error {
 // variable must not do silently.
 func isProtectionFlag(name string) bool {
 	switch name {
-	case "policy", "token-file", "sqlite", "callback":
+	case "policy", "token-file", "sqlite", "callback",
+		"tls-cert", "tls-key", "tls-ca",
+		"peer-tls-cert", "peer-tls-key", "peer-tls-ca",
+		"listen-tls-cert", "listen-tls-key", "listen-tls-ca":
 		return true
 	default:
-		return strings.Contains(name, "tls-")
+		return false
 	}
 }
 
