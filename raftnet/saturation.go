@@ -1,19 +1,17 @@
 package raftnet
 
 import (
-	"math"
 	"sync"
 	"time"
 
 	"github.com/leasenode/leasenode/internal/base/flow"
-	"github.com/leasenode/leasenode/lease"
 )
 
 const (
 	// loadWindow is the time constant of the average load.
 	loadWindow = 2 * time.Second
-	// peakWindow is the time constant with which a peak of recurring load fades. A lease that is
-	// admitted in a dip stays, so without it the load would ratchet up.
+	// peakWindow is the time constant with which a peak of recurring load fades. Admission follows the peak,
+	// because leases that were admitted in each brief dip of the average would stay, and add up.
 	peakWindow = 20 * time.Second
 	// loadInterval is the shortest time between two updates of the peaks.
 	loadInterval = 100 * time.Millisecond
@@ -37,57 +35,26 @@ const (
 	openCost = 2
 )
 
-// loadKind is what an applied item says about future load.
-type loadKind uint8
-
-const (
-	// loadNone is work that ends whether or not leases are admitted: a release, an eviction, or the
-	// renewal of something lost.
-	loadNone loadKind = iota
-	// loadAcquire may add a lease.
-	loadAcquire
-	// loadAttachment is a renewal after which a session extends the lease.
-	loadAttachment
-	// loadRecurring repeats as long as its session or standalone lease is held.
-	loadRecurring
-)
-
-// loadKindOf classifies m, which may be nil. Only the outcome shows whether a renewal has attached.
-func loadKindOf(m *lease.Mutation, outcome lease.Outcome) loadKind {
-	if outcome.Err != nil {
-		if code := lease.CodeOf(outcome.Err); code == lease.CodeLost || code == lease.CodeSessionLost {
-			return loadNone
-		}
-	}
-
-	switch {
-	case m == nil:
-		return loadNone
-	case m.Op == lease.OpAcquire:
-		return loadAcquire
-	case m.Op == lease.OpRenew && m.Session != 0 && outcome.Result.Record.Session == m.Session:
-		return loadAttachment
-	case m.Op == lease.OpRenew, m.Op == lease.OpOpenSession, m.Op == lease.OpRenewSession:
-		return loadRecurring
-	default:
-		return loadNone
-	}
-}
-
 // renewalLoad measures the share of the leader's capacity that renewals use. [admission] rejects new leases
-// while that share exceeds its limit. It is safe for concurrent use.
+// while that share exceeds its limit, so that the existing ones can still be renewed. It is safe for concurrent
+// use.
 //
-// The load is a moving average, for each flow, of the time spent on log entries. Time alone would mislead,
-// because a slow disk is always busy, even with nearly empty entries. So each entry is weighted by how full
-// of renewals it was, or by how late they were if that is more. Lateness rises only when no headroom is
-// left, but it also reveals bottlenecks ahead of the proposal queue.
+// The load is a moving average of the time spent on log entries, for each flow (a client; see package flow).
+// Time alone would mislead, because a slow disk is always busy, even with nearly empty entries. So an entry's
+// time is weighted by the larger of two measures:
+//
+//   - Fill: how much of the entry's capacity the renewals used.
+//   - Lateness: how long they were delayed. It rises only when no headroom is left, but it also reveals
+//     bottlenecks ahead of the proposal queue.
+//
+// For example, if the leader commits all the time, and punctual renewals fill 30% of each entry, the load
+// approaches 0.3. With a limit of 0.6, that is a "saturation" of 0.5.
 //
 // A call for a session adds a fixed load. Its cost lies in request handling, which slows the commits too, so
 // its entries look neither full nor late.
 //
-// An attachment is the renewal that hands a new lease to its session. Late attachments count as load,
-// because each new lease needs one. They do not recur, so their load fades sooner than that of other
-// renewals.
+// An attachment is the renewal that hands a new lease to its session. Late attachments count as load, because
+// each new lease needs one. They do not recur, so their load fades sooner than that of other renewals.
 type renewalLoad struct {
 	limit      float64 // [Limits].RenewalLoad
 	perSession float64 // what one session renewal adds to the average
@@ -101,16 +68,6 @@ type renewalLoad struct {
 	recurring flowLoads
 }
 
-// flowLoads is a load by flow, with its peaks.
-type flowLoads struct {
-	window time.Duration      // the time constant with which the peaks fade
-	flows  map[string]float64 // the average load of each flow
-	// peak is that of all flows. In sharedPeak, the heaviest flow counts as at most half of the limit,
-	// so that it cannot saturate the cluster for the others.
-	peak, sharedPeak float64
-	heaviest         string
-}
-
 func newRenewalLoad(limits Limits) *renewalLoad {
 	return &renewalLoad{
 		limit:      limits.RenewalLoad,
@@ -120,37 +77,8 @@ func newRenewalLoad(limits Limits) *renewalLoad {
 	}
 }
 
-// renewalGroup identifies the renewals in an entry that have the same call and the same kind.
-type renewalGroup struct {
-	*call
-	kind loadKind
-}
-
-// countRenewals counts the renewals among items in groups. It returns the cost of all items, in renewals.
-func countRenewals(items []*item, groups map[renewalGroup]int) (cost int) {
-	for _, it := range items {
-		switch {
-		case it.call.ttl == 0: // not a renewal
-			cost += otherCost
-		case it.load == loadNone:
-			cost++
-		default:
-			groups[renewalGroup{it.call, it.load}]++
-			cost++
-		}
-	}
-	return cost
-}
-
-// lateness returns the delay of the renewals as a multiple of the delay from which they count as late. It is
-// negative if they took less than normalCommits commits.
-func (g renewalGroup) lateness(now time.Time, commit time.Duration) float64 {
-	delay := g.latency(now, commit) - normalCommits*commit
-	tolerated := max(g.ttl/lateShare, minLate)
-	return float64(delay) / float64(tolerated)
-}
-
-// record adds an entry that was just applied. fill is [entryCost.fill], and commit the commit latency.
+// record adds the load of an entry that was just applied. fill is the share of its capacity that the entry
+// used, and commit is the commit latency.
 func (l *renewalLoad) record(items []*item, fill float64, commit time.Duration) {
 	renewals := map[renewalGroup]int{}
 	cost := countRenewals(items, renewals)
@@ -163,11 +91,13 @@ func (l *renewalLoad) record(items []*item, fill float64, commit time.Duration) 
 	now := time.Now()
 	l.updateLocked(now)
 
+	// Divide the entry's time among its items.
 	share := l.entryShareLocked(renewals, now, commit)
 	weight := share / float64(cost) // the share of one renewal
 	lateLimit := l.lateLimitLocked(share)
 	l.applied = now
 
+	// Charge each group of renewals to its flow. An attachment counts only by its lateness.
 	var worstLate, worstRecurringLate float64
 	for group, count := range renewals {
 		name := flow.Of(group.ctx)
@@ -226,48 +156,6 @@ func (l *renewalLoad) updateLocked(now time.Time) {
 	l.updated = now
 	l.current.age(elapsed, l.limit)
 	l.recurring.age(elapsed, l.limit)
-}
-
-// age raises the peaks to the averages, and lets both fade. limit is [Limits].RenewalLoad.
-func (l *flowLoads) age(elapsed time.Duration, limit float64) {
-	var total, most float64
-	var heaviest string
-	kept := decay(elapsed, loadWindow)
-	for name, load := range l.flows {
-		total += load
-		if load > most {
-			most, heaviest = load, name
-		}
-		const negligible = 1e-9
-		l.flows[name] = load * kept
-		if load*kept < negligible {
-			delete(l.flows, name)
-		}
-	}
-
-	// A peak outlasts its cause. It must not pass to a light flow that is merely the heaviest one left.
-	if total >= l.peak || most >= limit {
-		l.heaviest = heaviest
-	}
-
-	kept = decay(elapsed, l.window)
-	l.peak = kept * max(l.peak, total)
-	sharedTotal := total - most + min(most, limit/2)
-	l.sharedPeak = kept * max(l.sharedPeak, sharedTotal)
-}
-
-// peakFor returns the peak that applies to a flow.
-func (l *flowLoads) peakFor(name string) float64 {
-	if name == l.heaviest {
-		return l.peak
-	}
-	return l.sharedPeak
-}
-
-// decay returns the fraction of a value that remains after elapsed, if it fades exponentially with the time
-// constant window.
-func decay(elapsed, window time.Duration) float64 {
-	return math.Exp(-float64(elapsed) / float64(window))
 }
 
 // saturation returns the load as a multiple of the limit.

@@ -1,7 +1,6 @@
 package raftnet
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -22,8 +21,17 @@ import (
 // series of polls, which are calls of [Node.Wait]. To "try" a waiter means to put the acquire of one of its
 // polls into a log entry. The state machine decides, as for any other acquire.
 //
-// This file keeps the waiters in order. waitqueue_poll.go handles their polls, waitqueue_grant.go tries the
-// first waiter when a key is released, and waitqueue_expiry.go when a lease expires.
+// An [item] is one mutation on its way to the log. It is first queued for the proposer, and then "packed"
+// into an entry, after which it cannot be withdrawn. For example, while A holds a key:
+//
+//  1. B's first poll arrives. B joins the queue, and is tried once. The key is held, so the poll stays open.
+//  2. B's second poll replaces the first, which returns "held". That needs no log entry.
+//  3. A releases the key. [waitQueues.plan] puts B's acquire behind the release, in the same entry.
+//  4. The entry is applied. B's second poll returns the grant, and B leaves the queue.
+//
+// This file adds and deletes waiters, and waitqueue_order.go keeps them in order. waitqueue_poll.go handles
+// their polls. waitqueue_grant.go tries the first waiter when a key is released, and waitqueue_expiry.go when
+// a lease expires.
 //
 // # Safety
 //
@@ -92,12 +100,21 @@ type waitQueue struct {
 type attemptName struct{ owner, requestID string }
 
 // waiter is an attempt that waits for its key, or that still has polls or items in flight.
+//
+// It is in one of these states:
+//
+//	joining  queued, not proposed        Its first acquire is on its way to an entry.
+//	waiting  queued, proposed, a poll    It is tried when its turn comes.
+//	absent   queued, no poll             It is skipped, but retains its position for a while.
+//	leaving  not queued                  It was granted, has failed or has given up. forgetIfDone deletes
+//	                                     it once its polls and items have ended.
 type waiter struct {
 	queue  *waitQueue // nil when this node is no longer the leader
 	name   attemptName
-	flow   string
+	flow   string        // the client for whose limits it counts; see package flow
 	since  time.Duration // when the attempt began to wait, on the monotonic clock
-	number uint64
+	number uint64        // in order of arrival; it breaks ties of since
+
 	queued bool // whether it has a position in queue.order
 	// proposed means that an acquire of the attempt was put into an entry in this term. Before
 	// that, plan does not move it ahead of other items: the queue may have a release of an
@@ -107,7 +124,9 @@ type waiter struct {
 	// arrival.
 	polls    []*poll
 	inFlight int // items of the attempt, queued or packed, without an outcome
-	// grant is an undelivered grant, whose call had already returned.
+
+	// grant is a grant whose poll had already ended. It is released when the waiter is deleted, unless
+	// delivered or plainAcquire shows that the client may know of it.
 	grant        *lease.Record
 	granted      bool // a grant was made or found
 	delivered    bool // a call has received a grant
@@ -236,60 +255,6 @@ func (qs *waitQueues) waiterFor(from string, lp lease.Poll) (*waiter, error) {
 	return w, nil
 }
 
-// insert places w in the queue. w.since comes from the client, so w may not overtake another
-// identity. Without authentication it is trusted, since any client could evict the lease anyway.
-func (qs *waitQueues) insert(w *waiter) {
-	for _, other := range slices.Backward(w.queue.order) {
-		if other.since < w.since {
-			break
-		}
-		if other.flow != w.flow && flow.IsIdentity(other.flow) {
-			w.since = other.since + 1
-			break
-		}
-	}
-	w.queued = true
-	at, _ := w.queue.find(w)
-	w.queue.order = slices.Insert(w.queue.order, at, w)
-}
-
-// find returns the index of w in the order, or where it would be inserted.
-func (q *waitQueue) find(w *waiter) (int, bool) {
-	return slices.BinarySearchFunc(q.order, w, (*waiter).compare)
-}
-
-func (w *waiter) compare(other *waiter) int {
-	return cmp.Or(cmp.Compare(w.since, other.since), cmp.Compare(w.number, other.number))
-}
-
-// head returns the newest poll of the first waiter, or of the first waiter of that owner if
-// owner is not empty. Waiters that have no poll at present are skipped. It returns nil if there
-// is none.
-func (q *waitQueue) head(owner string) *poll {
-	for _, w := range q.order {
-		if !w.proposed || owner != "" && w.name.owner != owner {
-			continue
-		}
-		if p := w.newest(); p != nil {
-			return p
-		}
-	}
-	return nil
-}
-
-// remove takes w out of the queue.
-func (qs *waitQueues) remove(w *waiter) {
-	if !w.queued {
-		return
-	}
-	w.queued = false
-	delete(qs.absent, w)
-	if at, in := w.queue.find(w); in {
-		w.queue.order = slices.Delete(w.queue.order, at, at+1)
-	}
-	qs.schedule(w.queue)
-}
-
 // forgetIfDone deletes w if it has no position, poll or item left, and releases a grant that no
 // call has observed or can observe.
 func (qs *waitQueues) forgetIfDone(w *waiter) {
@@ -330,26 +295,4 @@ func (qs *waitQueues) has(key string) bool {
 	qs.mu.Lock()
 	defer qs.mu.Unlock()
 	return qs.keys[key] != nil
-}
-
-func (qs *waitQueues) waiters(req lease.WaitersRequest) lease.WaitersPage {
-	qs.mu.Lock()
-	defer qs.mu.Unlock()
-	q := qs.keys[req.Key]
-	if q == nil {
-		return lease.WaitersPage{}
-	}
-
-	page := lease.WaitersPage{Total: len(q.order)}
-	now := qs.now()
-	first := min(req.Skip, len(q.order))
-	for i, w := range q.order[first:min(first+req.PageSize, len(q.order))] {
-		page.Waiters = append(page.Waiters, lease.Waiter{
-			Position: first + i + 1,
-			Owner:    w.name.owner,
-			Waited:   now - w.since,
-			Absent:   w.newest() == nil,
-		})
-	}
-	return page
 }

@@ -1,12 +1,6 @@
 package raftnet
 
-import (
-	"context"
-	"errors"
-	"fmt"
-
-	"github.com/leasenode/leasenode/lease"
-)
+import "github.com/leasenode/leasenode/lease"
 
 // This file hands keys to their waiters. Before the proposer encodes an entry, plan inserts the acquires of
 // waiters among its items, so that a release and the next grant commit together. When the entry is applied,
@@ -21,7 +15,7 @@ const (
 	causeNamed   grantCause = "named"
 )
 
-// enqueue queues c, and marks the waiters whose grants its caller could observe.
+// enqueue adds c to the proposal queue, after it has passed its items to markWaiter. Renewals skip that.
 func (qs *waitQueues) enqueue(c *call) error {
 	if c.priority == priorityRenewal {
 		return qs.queue.add(c)
@@ -46,7 +40,9 @@ func (qs *waitQueues) takeBatch(maxBytes int) []*item {
 	return items
 }
 
-// markWaiter marks the waiter that has the same owner and request ID as a non-waiting acquire.
+// markWaiter handles an acquire that does not wait, but has the owner and request ID of a waiter. To the state
+// machine it is a retry, which returns that waiter's grant. The client may thus learn of the grant, so
+// markWaiter keeps it from being released as undelivered.
 func (qs *waitQueues) markWaiter(it *item) {
 	m := it.mutation
 	plainAcquire := it.poll == nil && m != nil && m.Op == lease.OpAcquire
@@ -78,6 +74,14 @@ func (qs *waitQueues) needPlan(items []*item) bool {
 
 // plan returns packed items with the acquires of waiters added. The first waiter of a key is
 // tried directly after each release of the key, and before the first acquire by another caller.
+//
+// For example, if A holds a key, and B and C wait for it in that order:
+//
+//	item                planned
+//	release by A        release by A, acquire by B
+//	release by A to C   release by A, acquire by C
+//	acquire by D        acquire by B, acquire by D   (if the lease has expired, D must not overtake B)
+//	wake                acquire by B                 (a wake is a placeholder, queued at the expiry)
 func (qs *waitQueues) plan(items []*item) []*item {
 	qs.mu.Lock()
 	defer qs.mu.Unlock()
@@ -139,6 +143,7 @@ func (qs *waitQueues) planWake(planned []*item, q *waitQueue, tried map[string]b
 		}
 	}
 
+	// No waiter has a poll, or this plan already tries the first one. Drop the wake.
 	q.waking = false
 	qs.schedule(q)
 	return planned
@@ -196,9 +201,12 @@ func (qs *waitQueues) planNamedRelease(planned []*item, release *item, q *waitQu
 // belongsTo reports whether the item is the acquire of a poll of w.
 func (it *item) belongsTo(w *waiter) bool { return it.poll != nil && it.poll.waiter == w }
 
-// replan repairs a plan that did not fit into one entry, after renewals were put in front of its rest. The
-// renewal of a session can bring releases with it. A planned acquire would then find its key free and
-// overtake the waiters, so replan tries the first waiter before it.
+// replan repairs a plan that did not fit into one entry. Renewals go ahead of the rest of such a plan, and the
+// renewal of a session can bring releases with it. An acquire in the rest would then find its key free, and
+// overtake the waiters. So replan inserts the first waiter, B:
+//
+//	items     release by A, acquire by D
+//	planned   release by A, acquire by B, acquire by D
 //
 // Unlike plan, it adds nothing after a release that no acquire follows, so that the planned items drain.
 func (qs *waitQueues) replan(items []*item) []*item {
@@ -213,6 +221,8 @@ func (qs *waitQueues) replan(items []*item) []*item {
 			released[m.Key] = true
 		case m.Op == lease.OpAcquire && released[m.Key]:
 			delete(released, m.Key)
+			// An acquire overtakes nobody if plan has inserted it (it has a cause), or if it is the first
+			// waiter's.
 			if p := qs.keys[m.Key].head(""); p != nil && it.cause == "" && !it.belongsTo(p.waiter) {
 				planned = append(planned, qs.newAttempt(p, causeRelease))
 			}
@@ -239,68 +249,4 @@ func (qs *waitQueues) newAttempt(p *poll, cause grantCause) *item {
 	p.inFlight++
 	p.waiter.inFlight++
 	return it
-}
-
-// setOutcome handles the outcome of an item that belongs to a poll.
-func (qs *waitQueues) setOutcome(it *item, outcome lease.Outcome) {
-	qs.mu.Lock()
-	defer qs.mu.Unlock()
-	qs.setOutcomeLocked(it, outcome)
-}
-
-func (qs *waitQueues) setOutcomeLocked(it *item, outcome lease.Outcome) {
-	p := it.poll
-	w := p.waiter
-	p.inFlight--
-	w.inFlight--
-	if it.wake && w.queue != nil {
-		w.queue.waking = false
-	}
-
-	var held *lease.HeldError
-	switch {
-	case outcome.Err == nil:
-		qs.deliverGrant(it, outcome)
-	case p.completed:
-	// The poll has its response already.
-	case errors.As(outcome.Err, &held):
-		// The poll keeps waiting, unless it has ended or its waiter has left the queue.
-		if p.inFlight == 0 && (p.ended || !w.queued) {
-			qs.respond(p, qs.heldOutcome(w))
-		}
-	default:
-		qs.respond(p, outcome)
-		if code := lease.CodeOf(outcome.Err); code != lease.CodeUnavailable && code != lease.CodeOutcomeUnknown {
-			qs.remove(w)
-		}
-	}
-
-	if w.queue != nil {
-		qs.schedule(w.queue)
-	}
-	qs.tryNext(w)
-	qs.forgetIfDone(w)
-	w.parkIfIdle()
-}
-
-// deliverGrant delivers a new or existing grant to the item's poll, and to no other. If that call
-// has returned, a new grant is recorded for forgetIfDone to release.
-func (qs *waitQueues) deliverGrant(it *item, outcome lease.Outcome) {
-	p := it.poll
-	w := p.waiter
-	qs.remove(w)
-	w.granted = true
-	switch {
-	case !p.completed && p.ctx.Err() == nil:
-		if outcome.Result.Changed && it.cause != "" {
-			qs.metrics.grantedToWaiter(it.cause)
-		}
-		qs.respond(p, outcome)
-		w.delivered = true
-	case outcome.Result.Changed && !w.delivered:
-		w.grant = &outcome.Result.Record
-		if !p.completed {
-			qs.respond(p, lease.Outcome{Err: fmt.Errorf("%w: %w", lease.ErrOutcomeUnknown, context.Cause(p.ctx))})
-		}
-	}
 }

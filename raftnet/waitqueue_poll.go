@@ -10,20 +10,23 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// poll is one call of [Node.Wait].
+// poll is one call of [Node.Wait]. See [waitQueues] for the terms. It has three states:
 //
-// A poll completes when it receives a grant or an error, when its time is up, when a newer poll replaces it,
-// or when it is canceled. Unless it is canceled, it first waits for an acquire that is already in an entry,
-// because that may be granted. See [waitQueues] for the terms.
+//	open       It waits for the key.
+//	ended      Its time is up, or a newer poll has replaced it. But its acquire is in flight and may be
+//	           granted, so the response waits for that outcome.
+//	completed  It has its response: a grant, "held" or another error.
+//
+// A poll without an acquire in flight goes directly from open to completed. So does one that is canceled.
 type poll struct {
 	queues   *waitQueues
 	waiter   *waiter
 	ctx      context.Context
-	mutation lease.Mutation
-	body     []byte
-	wait     time.Duration
-	waited   time.Duration // how long the attempt had waited when the poll was sent
-	inFlight int           // items of the poll, queued or packed, without an outcome
+	mutation lease.Mutation // the acquire
+	body     []byte         // mutation, encoded for the log
+	wait     time.Duration  // how long this poll may stay open
+	waited   time.Duration  // how long the attempt had waited when the poll was sent
+	inFlight int            // items of the poll, queued or packed, without an outcome
 	// first is the item that propose queued for this poll; nil if there was none.
 	first *item
 	// ended means that the poll completes as soon as it has no item in flight.
@@ -49,9 +52,11 @@ func waitWithin(ctx context.Context, wait time.Duration) time.Duration {
 // releases a key and requeues would add a second entry to each handoff.
 const maxLinger = 10 * time.Millisecond
 
-// linger returns the time until which the next item of w may wait to share an entry, or zero if it
-// must not wait. It may wait if another waiter is ahead, because the item then only detects a
-// previous grant.
+// linger returns the time until which the next item of w may wait to share an entry, or zero if it must not
+// wait.
+//
+// Only a new waiter that is behind another may wait. It is not next in line, so its acquire is not urgent: it
+// only finds out whether this attempt has been granted before.
 func (w *waiter) linger() time.Time {
 	first := w.queue.head("")
 	if w.proposed || first == nil || w.compare(first.waiter) < 0 {
@@ -83,9 +88,12 @@ func (w *waiter) newer(waited time.Duration) int {
 	return at
 }
 
-// addPoll adds a poll to its attempt and replaces those with a smaller or equal Waited, so the
-// latest poll wins for clients that do not report Waited. p stays pending even if a newer poll
-// exists; otherwise a client that reuses a request ID would retry in a busy loop.
+// addPoll adds p to its waiter, and replaces the older polls: those with a smaller Waited. It also replaces
+// those with an equal Waited, so that the latest poll wins for clients that do not report it.
+//
+// For example, if the pending polls have waited 9 s and 3 s, one that has waited 6 s replaces only the second.
+// It stays pending behind the first. If it returned immediately, a client that reuses a request ID would retry
+// in a busy loop.
 func (qs *waitQueues) addPoll(p *poll) {
 	w := p.waiter
 	at := w.newer(p.waited)
@@ -93,7 +101,8 @@ func (qs *waitQueues) addPoll(p *poll) {
 	w.polls = append(w.polls[:at], p)
 	delete(qs.absent, w)
 	for _, old := range replaced {
-		// Until the key's record is known, only the item's outcome can complete the poll.
+		// A replaced poll returns "held", with the key's record. If no record is known yet (epoch 0), its
+		// acquire is not withdrawn, because that will reveal one.
 		idle := old.inFlight == 0
 		if !idle && w.queue.record.Epoch > 0 {
 			idle = qs.withdraw(old)
@@ -106,9 +115,13 @@ func (qs *waitQueues) addPoll(p *poll) {
 	}
 }
 
-// tryNext queues an item for the newest poll of w if plan would not try it: if the attempt was
-// not in an entry in this term yet, or has left the queue, for example because an earlier poll
-// was granted.
+// tryNext queues an acquire for the newest poll of w, in the two cases in which [waitQueues.plan] would never
+// try it:
+//
+//   - The waiter is new: it has not been in an entry in this term.
+//   - It has left the queue, for example because an earlier poll was granted.
+//
+// If the proposal queue rejects the acquire, that poll fails, and the next newest is tried.
 func (qs *waitQueues) tryNext(w *waiter) {
 	for w.queue != nil {
 		p := w.newest()
@@ -214,6 +227,7 @@ func (qs *waitQueues) pollCanceled(p *poll, cause error) lease.Outcome {
 		return p.outcome
 	}
 
+	// An acquire that cannot be withdrawn may still be granted.
 	err := lease.ErrOutcomeUnknown
 	if withdrawn := qs.withdraw(p); withdrawn {
 		err = lease.ErrUnavailable

@@ -3,17 +3,13 @@ package client
 import (
 	"cmp"
 	"context"
-	"errors"
-	"slices"
 	"sync"
 	"time"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/holder/internal/retry"
-	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -42,22 +38,33 @@ type attemptResult[R any] struct {
 	failed error
 }
 
-// exchange is the state of one call, which consists of attempts. A retry is an attempt that replaces a
-// failed one. A hedge is an attempt that is sent while a slow one is still open. A node serves an attempt
-// if it responds with a result or a definite error.
+// exchange is the state of one call, which consists of attempts. A retry is an attempt that replaces a failed
+// one. A hedge is an attempt that is sent while a slow one is still open. For example:
+//
+//	attempt 1, to n1   |------ no response ------------------| canceled
+//	attempt 2, to n2                 |-- unavailable         |           a hedge
+//	attempt 3, to n3                                   |-----| result    a retry
+//	                   | hedge delay |       | backoff |
+//
+// An attempt ends in one of three ways. In the first two, the node has "served" it.
+//
+//   - With a result, which ends the call.
+//   - With a rejection: a definite error, such as that the key is held. No further attempt starts, but an open
+//     one can still succeed.
+//   - Unserved: the node is unavailable, or the outcome is unknown. The attempt is retried.
 //
 // One goroutine at a time owns the exchange, so callbacks are sequential.
 type exchange[R any] struct {
-	rpc[R]
-	route
+	rpc[R]  // what to send
+	route   // where the attempts have gone, and which are still open
 	conns   *conns
 	cancel  context.CancelFunc // ends all attempts
 	results chan attemptResult[R]
 	// takeover joins the goroutine that continues a call whose first attempt is slow.
 	takeover sync.WaitGroup
 
-	failures int // determines the backoff
-	last     lastError
+	failures int       // determines the backoff
+	last     lastError // what to report if no node serves the call
 
 	served bool // resp is valid
 	resp   R
@@ -92,7 +99,8 @@ func call[R any](ctx context.Context, c *conns, r *rpc[R]) (resp R, err error) {
 		return resp, retry.GiveUp(ctx, err, r.unknown)
 	}
 
-	// The first attempt runs on the caller's goroutine. Only if it is slow does another take over.
+	// Most calls need only one attempt, so the first runs on the caller's goroutine. If it is slow, the timer's
+	// goroutine takes over the exchange, and the caller passes the result to it like that of any other attempt.
 	x.takeover.Add(1)
 	slow := time.AfterFunc(x.hedgeDelay(ctx), func() {
 		defer x.takeover.Done()
@@ -123,15 +131,15 @@ func call[R any](ctx context.Context, c *conns, r *rpc[R]) (resp R, err error) {
 // A call proceeds in two kinds of steps: advance when its timer fires, and receive when an attempt ends.
 // Each returns the time until the next advance, or one of these.
 const (
-	finished  time.Duration = -1 // the call has its outcome
-	unchanged time.Duration = -2 // the timer keeps running
+	callFinished time.Duration = -1 // the call has its outcome
+	keepTimer    time.Duration = -2 // the timer keeps running
 )
 
 // run continues the call until it has an outcome, and then joins the open attempts.
 func (x *exchange[R]) run(ctx context.Context, wait time.Duration) {
 	var next <-chan time.Time
-	for wait != finished {
-		if wait != unchanged {
+	for wait != callFinished {
+		if wait != keepTimer {
 			next = time.After(wait)
 		}
 		select {
@@ -140,7 +148,7 @@ func (x *exchange[R]) run(ctx context.Context, wait time.Duration) {
 		case <-next:
 			wait = x.advance(ctx)
 		case <-ctx.Done():
-			wait = finished
+			wait = callFinished
 		}
 	}
 
@@ -155,7 +163,8 @@ func (x *exchange[R]) send(ctx context.Context, a *attempt) attemptResult[R] {
 	return attemptResult[R]{a, resp, failed}
 }
 
-// hedgeDelay returns how long an attempt of this call may take before it is overdue.
+// hedgeDelay returns how long an attempt of this call may take before it is overdue. The policy derives that
+// from recent latencies, and the kind of call sets a minimum.
 func (x *exchange[R]) hedgeDelay(ctx context.Context) time.Duration {
 	floor := minHedgeDelay
 	if !x.toLeader() {
@@ -166,13 +175,14 @@ func (x *exchange[R]) hedgeDelay(ctx context.Context) time.Duration {
 	return x.policy.delay(ctx, max(floor, x.conns.hedgeDelay))
 }
 
-// advance starts a retry or a hedge, if one is possible.
+// advance runs when the timer fires. It starts a retry or a hedge, if one is possible, and returns the time
+// until the next advance.
 func (x *exchange[R]) advance(ctx context.Context) time.Duration {
 	if x.rejection != nil {
 		if inconclusive(x.rejection) {
-			return unchanged // only the open attempts can tell the outcome
+			return keepTimer // only the open attempts can tell the outcome
 		}
-		return finished
+		return callFinished // the open attempts have had the time that handleRejection gave them
 	}
 
 	x.delay = x.hedgeDelay(ctx)
@@ -185,9 +195,9 @@ func (x *exchange[R]) advance(ctx context.Context) time.Duration {
 	a, err := x.conns.begin(&x.route)
 	if err != nil {
 		x.last.err = err
-		return finished
+		return callFinished
 	}
-	if a != nil {
+	if a != nil { // nil if no other node or no hedge budget is left
 		go func() { x.results <- x.send(ctx, a) }()
 	}
 	return x.delay
@@ -217,93 +227,4 @@ func (x *exchange[R]) report(ctx context.Context, addr string, failed error) {
 	if unserved && x.onAttempt != nil {
 		x.onAttempt(&retry.AttemptError{Addr: addr, Err: x.explain(x.conns, addr, failed)})
 	}
-}
-
-// receive handles the end of an attempt.
-func (x *exchange[R]) receive(ctx context.Context, r attemptResult[R]) time.Duration {
-	defer x.conns.release(r.link)
-	x.open = slices.DeleteFunc(x.open, func(a *attempt) bool { return a == r.attempt })
-	x.report(ctx, r.link.addr, r.failed)
-	if r.failed == nil {
-		if !x.served {
-			x.served = true
-			x.resp = r.resp
-			x.conns.noteServed(&x.route, r.attempt, leaderIn(r.resp))
-		} else if x.effect == wire.Mutates && x.unknown == nil {
-			// A second attempt was applied too, and its response is discarded.
-			x.unknown = x.explain(x.conns, r.link.addr, errOverdue)
-		}
-		return finished
-	}
-
-	err := x.explain(x.conns, r.link.addr, r.failed)
-	switch {
-	case errors.Is(err, lease.ErrOutcomeUnknown):
-		x.unknown = err
-	case !errors.Is(err, lease.ErrUnavailable):
-		return x.rejected(ctx, r, err)
-	}
-
-	switch {
-	case x.served, x.rejection != nil && len(x.open) == 0:
-		return finished
-	case x.rejection != nil:
-		return unchanged
-	}
-	return x.unserved(ctx, r, err)
-}
-
-// rejected handles a definite error. Another attempt of a mutation may have caused it, or may still
-// succeed, so the open ones get the time that this one took.
-func (x *exchange[R]) rejected(ctx context.Context, r attemptResult[R], err error) time.Duration {
-	overloaded := lease.CodeOf(err) == lease.CodeExhausted
-	if !overloaded { // shedding load is quick, and must not lead to more hedges
-		x.conns.noteServed(&x.route, r.attempt, wire.LeaderOf(r.failed))
-	} else if x.toLeader() {
-		x.conns.noteResponse(r.link.addr, wire.LeaderOf(r.failed))
-	}
-	if x.rejection == nil || !inconclusive(err) {
-		x.rejection = err
-	}
-	if len(x.open) == 0 || (x.effect == wire.Reads && !overloaded) {
-		return finished
-	}
-	return time.Since(r.began) + x.hedgeDelay(ctx)
-}
-
-// inconclusive reports whether a rejection says nothing about the other attempts of its call.
-func inconclusive(rejection error) bool {
-	return errors.Is(lease.KeepUnknown(lease.ErrOutcomeUnknown, rejection), lease.ErrOutcomeUnknown)
-}
-
-// unserved handles an attempt that must be retried.
-func (x *exchange[R]) unserved(ctx context.Context, r attemptResult[R], err error) time.Duration {
-	if ctx.Err() == nil || r.overdue { // otherwise the node had too little time
-		x.conns.suspect(r.link)
-		if x.toLeader() {
-			x.conns.noteFailure(r.link.addr, r.failed)
-		}
-	}
-
-	x.last.add(ctx, r.failed, err)
-	x.last.noteFutility(x.conns, r.link.addr, r.failed)
-	if x.last.allFutile(x.conns) {
-		return finished
-	}
-
-	x.retrying = true
-	x.failures++
-	delay, ok := retry.CallDelay(ctx, x.failures-1)
-	if !ok {
-		return retry.TimeLeft(ctx)
-	}
-	return delay
-}
-
-// leaderIn returns the leader that a response names, if any.
-func leaderIn(resp any) wire.Leader {
-	if named, ok := resp.(interface{ GetLeader() *leasepb.Leader }); ok {
-		return wire.LeaderFromProto(named.GetLeader())
-	}
-	return wire.Leader{}
 }

@@ -35,6 +35,16 @@ const (
 //
 // One long request would not do, because a lease counts from the sending of the request that is granted.
 // Each poll therefore has its own reading of the clock.
+//
+// For example, with a TTL of 8 s a poll lasts up to 2 s, and the next follows after three quarters of that:
+//
+//	   0 ms  Poll 1 joins the queue.
+//	  10 ms  Poll 2 replaces it. Poll 1 returns "held", with the current owner.
+//	1510 ms  Poll 3 replaces poll 2, which returns "held".
+//	1900 ms  The owner releases the key, and poll 3 is granted. The lease counts from 1510 ms.
+//
+// This file has the event loop. wait_schedule.go decides when to poll, poll.go runs one poll, and
+// wait_errors.go interprets the polls that are not granted.
 type wait struct {
 	acquireCall
 	client *Client
@@ -52,12 +62,18 @@ type wait struct {
 	inFlight  int    // polls without a result that are not overdue
 	failures  int    // polls that have failed since the key was last reported as held
 	starting  bool   // the next poll starts or restarts the wait
+
 	// held is the latest report that the key is held, or nil.
 	held *lease.HeldError
-	// throttled is the result of the latest poll if that has a retry delay.
+
+	// throttled is the error of the latest poll if the cluster has rejected it with a retry delay. The client's
+	// pacer, which spaces such retries, then decides when the next poll is sent.
 	throttled error
-	paced     bool // a poll was throttled, and none was admitted since
-	// unknownPoll is the newest poll with an unknown outcome. Older ones say nothing about it.
+	// paced means that the pacer is still to be told when the cluster admits a poll again.
+	paced bool
+
+	// unknownPoll is the number of the newest poll that may have been granted without a response. If an older
+	// poll reports that the key is held, that does not rule out such a grant.
 	unknownPoll int
 	// unserved is the error of the latest poll that was not served. Polls set it themselves,
 	// since nobody receives their results once the wait has ended.
@@ -144,6 +160,8 @@ func (w *wait) pollLoop(ctx, pollCtx context.Context) (lease.Result, error) {
 
 		case r := <-w.results:
 			w.budget.noteResult(r)
+			// A slow poll has two results: it fails when it becomes overdue, and has a "late" result when it
+			// ends. It must count as a failure, and leave inFlight, only once.
 			if r.repeatsFailure() {
 				continue
 			}
@@ -160,7 +178,9 @@ func (w *wait) pollLoop(ctx, pollCtx context.Context) (lease.Result, error) {
 				}
 				w.scheduleNext(pollCtx, next, r)
 			}
-			if w.inFlight == 0 && time.Until(w.end) < minPoll { // the timer may have fired for the last time
+
+			// When the time is up, sendDuePoll no longer sets the timer. So the last result ends the wait.
+			if w.inFlight == 0 && time.Until(w.end) < minPoll {
 				return lease.Result{}, w.timedOut()
 			}
 
@@ -168,87 +188,6 @@ func (w *wait) pollLoop(ctx, pollCtx context.Context) (lease.Result, error) {
 			return lease.Result{}, errWaitCanceled
 		}
 	}
-}
-
-// sendDuePoll sends a poll if time and budget allow, and sets the timer for the next. An error ends the wait.
-func (w *wait) sendDuePoll(ctx, pollCtx context.Context, next *time.Timer) error {
-	length := w.nextLength(ctx)
-	tooShort := w.sent > 0 && length < min(minPoll, w.req.Wait)
-	if tooShort || length <= 0 {
-		if w.inFlight == 0 {
-			return errWaitTimedOut
-		}
-		return nil // the result of an open poll ends the wait
-	}
-
-	allowed := w.budget.charge()
-	if !allowed {
-		next.Reset(budgetInterval)
-		return nil
-	}
-	if err := w.sendPoll(pollCtx, length); err != nil {
-		w.noteOpenPolls()
-		return retry.GiveUp(ctx, err, w.unknown)
-	}
-
-	delay := length * 3 / 4 // so that the polls overlap
-	if w.starting {
-		delay = min(delay, secondPollAfter)
-		w.starting = false
-	}
-	next.Reset(delay)
-	return nil
-}
-
-// nextLength returns how long the next poll stays in the queue. Nothing shows that a node hangs
-// until a poll is overdue, so a long one takes a third of the caller's time at most.
-func (w *wait) nextLength(ctx context.Context) time.Duration {
-	length := min(lease.MaxPollFor(w.req.TTL), time.Until(w.end))
-	if w.starting {
-		length = min(length, firstPollWait)
-	} else if deadline, ok := ctx.Deadline(); ok {
-		length = min(length, max(firstPollWait, time.Until(deadline)/3))
-	}
-	return length.Truncate(time.Millisecond)
-}
-
-// scheduleNext sets the time of the next poll after r has ended without a grant. It is earlier than
-// planned if there may be no poll at the leader.
-func (w *wait) scheduleNext(ctx context.Context, next *time.Timer, r pollResult) {
-	stranded := r.unserved != nil && r.conn.addr == w.sentTo // the newest poll is at a node that does not serve
-	superseded := r.number < w.sent && w.sent >= w.firstOfID
-	switch {
-	case superseded && !stranded: // a newer poll is in flight, or has set the time
-	case w.throttled != nil:
-		w.starting = true
-		w.paced = true
-		next.Reset(time.Until(w.end))
-		rejection := w.throttled
-		w.polls.Go(func() { // meanwhile an older poll may be granted
-			due := w.client.conns.pacer.Wait(ctx, rejection)
-			if due {
-				next.Reset(0)
-			}
-		})
-	case w.failures > 0:
-		w.starting = true
-		next.Reset(w.backoff())
-	case w.budget.denied:
-		next.Reset(0)
-	case time.Since(r.began) < r.length/2:
-		// The newest poll has ended early, so it was replaced: by a store that keeps the poll that arrived
-		// last, or by another caller with the same request ID. Leaders keep the newest, so the polls of
-		// one wait cannot replace each other forever.
-		next.Reset(secondPollAfter)
-	}
-}
-
-// backoff returns the delay after a failed poll. With many waits, it grows to the length of a poll,
-// or a failing cluster would get ten times the polls of a healthy one.
-func (w *wait) backoff() time.Duration {
-	waits := time.Duration(w.client.conns.waits.Load())
-	shared := min(waits*backoffPerWait, lease.MaxPollFor(w.req.TTL), time.Until(w.end))
-	return retry.Doubling(retry.InitialDelay, max(retry.MaxDelay, shared)).Delay(w.failures)
 }
 
 // sendPoll sends the next poll.
@@ -261,8 +200,9 @@ func (w *wait) sendPoll(lifetime context.Context, length time.Duration) error {
 	w.sentTo = conn.addr
 	m := w.req.Mutation()
 	now := time.Now()
+	// A wait that has only been throttled has not joined the queue. Nodes reserve memory for waiters that have,
+	// so it must not report that it has waited.
 	if w.throttled != nil && w.held == nil {
-		// It has not joined the queue, so it must not use the memory that nodes reserve for waiters that have.
 		w.began = now
 	}
 

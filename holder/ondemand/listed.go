@@ -19,20 +19,27 @@ const (
 	maxExamined = 1000
 )
 
-// listedKeys keeps the keys of [Config.Keys] active. It watches the store for those that are free, and
-// takes this replica's share of them. The replica's mutex guards all fields but keys, which is constant.
+// listedKeys keeps the keys of [Config.Keys] active, even if they get no requests. It watches the store for
+// those that are free, and takes this replica's share of them. To take a key, it starts a [lookup], as a
+// request for that key would.
+//
+// For example, with 10 keys and 3 replicas, the share is 4. A replica that has fewer takes a free key
+// immediately. One that already has 4 leaves it to its peers, and takes it only if it is still free after
+// orphanDelay.
+//
+// The replica's mutex guards all fields but keys, which is constant.
 type listedKeys[T any] struct {
 	replica  *Replica[T]
 	keys     map[string]bool
 	free     map[string]freeKey
 	failed   map[string]failedKey
-	reserved int // how many listed keys this replica has reserved
+	reserved int // how many listed keys are starting, running or stopping on this replica
 	lookups  int // how many it is looking up
 }
 
 // freeKey is a listed key that may have no owner.
 type freeKey struct {
-	since   time.Duration
+	since   time.Duration // from when it counts as free, on the replica's monotonic clock
 	retryAt time.Duration // the earliest time for the next lookup
 }
 
@@ -68,6 +75,7 @@ func (l *listedKeys[T]) watch(ctx context.Context) {
 	follower.Run(ctx, l.replica.store)
 }
 
+// commonPrefix returns the longest prefix of all keys that does not end in the middle of a character.
 func commonPrefix(keys []string) string {
 	prefix := keys[0]
 	for _, key := range keys {
@@ -82,12 +90,12 @@ func commonPrefix(keys []string) string {
 func (l *listedKeys[T]) reset(held map[string]lease.Record) {
 	l.replica.mu.Lock()
 	defer l.replica.mu.Unlock()
-	at := l.replica.clock.Monotonic() + joinDelay
+	afterJoin := l.replica.clock.Monotonic() + joinDelay
 	for key := range l.keys {
 		if _, ok := held[key]; ok {
 			delete(l.free, key)
 		} else if _, ok := l.free[key]; !ok {
-			l.free[key] = freeKey{since: at, retryAt: at}
+			l.free[key] = freeKey{since: afterJoin, retryAt: afterJoin}
 		}
 	}
 }
@@ -147,8 +155,9 @@ func (l *listedKeys[T]) shareLocked() (share int, delay time.Duration) {
 	case p.wantsFreeKeysLocked():
 		return (len(l.keys) + replicas - 1) / replicas, orphanDelay // rounded up
 	case replicas > 1:
+		// This replica accepts no keys, or its latest starts have failed. Its peers get a long head start.
 		return 0, l.replica.config.Holder.TTL
-	default:
+	default: // likewise, but there is no peer to wait for
 		return 0, orphanDelay
 	}
 }
@@ -159,7 +168,7 @@ func (l *listedKeys[T]) mayLookUpLocked(key string, now time.Duration) bool {
 	if now < l.free[key].retryAt || now < l.failed[key].retryAt {
 		return false
 	}
-	if o, cached := r.cache.get(key, now); cached && o.err != nil {
+	if o, cached := r.cache.get(key, now); cached && o.err != nil { // a lookup has just failed
 		return false
 	}
 	return r.reserved[key] == nil && r.lookups[key] == nil

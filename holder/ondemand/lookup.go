@@ -36,14 +36,26 @@ const (
 
 // lookup finds the owner of a key or acquires it, for all callers that are waiting. A key has at
 // most one lookup at a time.
+//
+// It runs on its own goroutine, and takes these steps until one gives a result:
+//
+//	checkFree  Read the key from the store. If it has an owner, that is the result.
+//	assign     If it is better for balance, have a peer start the key, and read it again.
+//	reserve    Take one of this replica's MaxKeys places, if necessary from an idle key.
+//	activate   Acquire the lease, and run the start hook.
+//
+// The result is an [activation] if the key now runs on this replica. Otherwise it is an [outcome]: the owner's
+// address or an error, which is cached for a while.
 type lookup[T any] struct {
 	replica *Replica[T]
 	key     string
 	began   time.Duration
 	done    chan struct{}
 
-	// The replica's mutex guards the rest. The waiters become the first callers of local, so that
-	// the key is not drained or displaced before they have used it.
+	// The replica's mutex guards the rest.
+	//
+	// A "use" keeps a key on this replica while a caller works with it. Each waiter gets one as soon as the key
+	// has started, so that the key cannot be stopped again before the waiters have woken up.
 	waiters int
 	where   placement
 	local   *activation[T]  // the result, if the key has started on this replica
@@ -86,7 +98,8 @@ func (r *Replica[T]) startLookupLocked(key string) *lookup[T] {
 	return q
 }
 
-// await returns the result of the lookup for one waiter.
+// await returns the result of the lookup for one waiter. If the key has started here, it does so even if ctx
+// has ended, because a use was already created for this waiter.
 func (q *lookup[T]) await(ctx context.Context) (*Route[T], error) {
 	err := await(ctx, q.done)
 	q.replica.mu.Lock()
@@ -162,8 +175,9 @@ func (q *lookup[T]) assign() bool {
 	return err == nil
 }
 
-// reserve counts the key toward MaxKeys, after displacing an idle key if necessary. It allows for a
-// slow stop hook, because the next lookup would displace another key.
+// reserve counts the key toward MaxKeys. If the replica is full, it "displaces" an idle key: it stops that key,
+// and waits for its release. The timeout allows for a slow stop hook, because if this lookup gave up, the next
+// would displace yet another key.
 func (q *lookup[T]) reserve() error {
 	ctx, cancel := context.WithTimeout(q.replica.open, max(q.replica.config.HookTimeout, lookupTimeout))
 	defer cancel()
@@ -213,8 +227,9 @@ func (q *lookup[T]) activate() (*activation[T], outcome) {
 	return a, outcome{}
 }
 
-// outcomeOf interprets an error of the store.
+// outcomeOf turns an error of the store into the result of the lookup.
 func (q *lookup[T]) outcomeOf(err error) outcome {
+	// The key has an owner. If that has a usable address, requests go there until its lease may have expired.
 	if held, ok := errors.AsType[*lease.HeldError](err); ok {
 		address := held.Record.Attributes[AddressAttribute]
 		if address != "" && address != q.replica.config.Address && len(address) <= maxAddressBytes {
@@ -227,6 +242,7 @@ func (q *lookup[T]) outcomeOf(err error) outcome {
 		}
 	}
 
+	// Callers wait out a temporary condition. That includes an owner to which they cannot be routed.
 	code := lease.CodeOf(err)
 	temporary := code == lease.CodeHeld || code == lease.CodeLost || code == lease.CodeRestoring
 	if retry.Unserved(err) || temporary {
@@ -235,6 +251,7 @@ func (q *lookup[T]) outcomeOf(err error) outcome {
 	return q.replica.failure(err, failureInterval)
 }
 
+// failure returns an outcome that gives callers err, without another lookup, for the time cacheFor.
 func (r *Replica[T]) failure(err error, cacheFor time.Duration) outcome {
 	return outcome{err: err, expires: r.clock.Monotonic() + cacheFor}
 }

@@ -28,7 +28,7 @@
 // before that. A lease is either standalone, with renewals of its own, or attached to the holder's
 // session, whose renewals extend all attached leases together.
 //
-// lease.go corresponds to docs/spec/holder.pml, and session.go to the holder in session.pml. Comments
+// lease*.go correspond to docs/spec/holder.pml, and session*.go to the holder in session.pml. Comments
 // name the rules of those models in parentheses. schedule.go affects only availability. The design
 // follows etcd-io/raft.
 package core

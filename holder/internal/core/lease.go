@@ -1,14 +1,23 @@
 package core
 
 import (
-	"errors"
-	"fmt"
 	"time"
 
-	"github.com/leasenode/leasenode/holder/internal/retry"
 	"github.com/leasenode/leasenode/internal/base/timerheap"
 	"github.com/leasenode/leasenode/lease"
 )
+
+// This file decides until when a lease is held. With a TTL of 10 s and a margin of 2 s:
+//
+//	0 s         0.1 s                     8 s          10 s
+//	|-----------|---------- held ---------|-- fenced --|
+//	request     response                  deadline     end
+//
+// The "end" is the earliest time at which the store can let the lease expire. It counts from the request,
+// because the holder cannot know how long the response took. At the "deadline", the lease is fenced: its work
+// must stop. Each renewal moves both.
+//
+// Names in parentheses, such as CountFromSend, are rules of the models in docs/spec.
 
 // Phase is a stage in the life of a lease:
 //
@@ -35,13 +44,13 @@ func (p Phase) Active() bool { return p == Held || p == Fenced }
 // Ended reports whether there is nothing to release: the store no longer has the lease, or must keep it.
 func (p Phase) Ended() bool { return p == Lost || p == Released }
 
-// upkeep says what keeps a lease alive.
+// upkeep says what keeps a lease alive. It is separate from the phase, because fenced leases are renewed too.
 type upkeep uint8
 
 const (
-	unmanaged upkeep = iota // the user, if anything
-	scheduled               // its own renewals; it is in schedule.due
-	queued                  // its own renewals; it is in schedule.queue
+	unmanaged upkeep = iota // nothing automatic: renewals are manual, or the lease is not active
+	scheduled               // its own renewals; the next waits for its time, in schedule.due
+	queued                  // its own renewals; the next waits to be sent, in schedule.queue
 	attached                // the session
 )
 
@@ -61,11 +70,13 @@ type Lease struct {
 	// fence says why the lease is not held. Invariant: it is final once the lease is not active.
 	fence *lease.FencedError
 	floor uint64 // the forgotten floor: the key's state up to this epoch counts as erased
+
 	// ownEnd is the earliest time at which the lease can expire without its session. It never decreases.
 	ownEnd time.Duration
 	// keepUntil is the earliest time at which a release may free the key, or 0.
 	keepUntil time.Duration
-	renewals  progress
+
+	renewals progress // the lease's own
 	// session is the latest session that a renewal has named, so the store may have attached the lease to it.
 	// It is nil if there is none, or after [Lease.confirmRelease].
 	session *session
@@ -81,6 +92,7 @@ type Lease struct {
 // Rejection returns the error with which the store rejects the renewals that l depends on, or nil.
 func (l *Lease) Rejection() error { return l.progress().rejection }
 
+// progress returns the renewals on which l depends: its session's if it is attached, and otherwise its own.
 func (l *Lease) progress() progress {
 	if l.upkeep == attached {
 		return l.session.renewals
@@ -238,6 +250,8 @@ func (c *Core) finish(l *Lease, phase Phase, cause lease.FenceCause) {
 	c.active--
 	l.freezeEnd()
 	c.setUpkeep(l, unmanaged)
+
+	// The lease may still need a release, so the core tracks it for one more TTL; see [Core.Advance].
 	c.checks.Set(&l.checkTimer, l, c.now+c.config.TTL)
 	c.enter(l, phase)
 }
@@ -254,214 +268,4 @@ func (c *Core) setUpkeep(l *Lease, u upkeep) {
 func (l *Lease) freezeEnd() {
 	l.ownEnd = l.end()
 	l.renewals.rejection = l.Rejection()
-}
-
-// progress tracks the renewals of a lease or a session. They overlap, and end in any order.
-type progress struct {
-	// started and succeeded are the numbers of the latest renewal and the latest successful one.
-	started, succeeded uint64
-	// rejection is the error of the latest renewal, if the store rejected it.
-	rejection error
-}
-
-func (p *progress) start() uint64 {
-	p.started++
-	return p.started
-}
-
-// finish records the outcome of a renewal, and reports whether it is the latest.
-func (p *progress) finish(number uint64, err error) bool {
-	switch {
-	case err == nil:
-		p.succeeded = max(p.succeeded, number)
-		p.rejection = nil
-	case number < p.succeeded: // a later renewal has succeeded, so this failure is out of date
-	case retry.Possible(err):
-		p.rejection = nil
-	default:
-		p.rejection = err
-	}
-	return number == p.started
-}
-
-func (p progress) unconfirmed() bool { return p.started > p.succeeded }
-
-// Renewal is a renewal of a lease that is in flight.
-type Renewal struct {
-	lease   *Lease
-	session lease.SessionID // to attach it to, or 0
-	number  uint64
-	began   time.Duration
-	size    int // of its batch
-}
-
-// Request returns the request of r. It reads only immutable state, so it is safe for concurrent use.
-func (c *Core) Request(r Renewal) lease.RenewRequest {
-	return lease.RenewRequest{
-		Key:     r.lease.Key,
-		Owner:   c.config.Owner,
-		Epoch:   r.lease.Epoch,
-		TTL:     c.config.TTL,
-		Session: r.session,
-	}
-}
-
-// Renew starts a renewal that the user has requested. Pass its outcome to [Core.Renewed].
-func (c *Core) Renew(l *Lease) Renewal { return c.startRenewal(l, 1) }
-
-// startRenewal numbers a renewal, and schedules the next in case this one is slow.
-func (c *Core) startRenewal(l *Lease, size int) Renewal {
-	c.renewBy(l, c.now+c.config.overlap(size))
-	session := c.nameSession(l)
-	number := l.renewals.start()
-	return Renewal{lease: l, session: session, number: number, began: c.now, size: size}
-}
-
-// Renewed handles the outcome of r, and returns its error.
-func (c *Core) Renewed(r Renewal, outcome lease.Outcome) error {
-	l := r.lease
-	result := outcome.Result
-	err := outcome.Err
-	if err == nil && (result.Record.Epoch != l.Epoch || result.Record.Owner != c.config.Owner) {
-		err = fmt.Errorf("response is for another grant: %w", lease.ErrOutcomeUnknown)
-	}
-
-	latest := l.renewals.finish(r.number, err)
-	if lost, ok := errors.AsType[*lease.LostError](err); ok {
-		c.lose(l, lost)
-		return err
-	}
-
-	next := c.config.retryAt(l.ownEnd, c.now, r.size)
-	if err == nil {
-		sent := c.sentAt(r.began, result.SentAt)
-		l.ownEnd = max(l.ownEnd, c.config.end(sent, result.Remaining))
-		// An operator may have raised the floor, or a forget whose response was lost.
-		l.floor = max(l.floor, result.Record.ForgottenAtEpoch)
-		c.attach(r, result.Record.Session)
-		next = sent + c.config.maxInterval()
-	}
-
-	// A later renewal, or a detachment, has already scheduled the next one.
-	superseded := !latest || r.number <= l.detachedAt
-	if !superseded {
-		c.renewBy(l, next)
-	}
-	if l.phase.Active() {
-		c.check(l)
-	}
-	c.touch(l)
-	return err
-}
-
-// lose handles the store's statement that l cannot be used.
-func (c *Core) lose(l *Lease, lost *lease.LostError) {
-	switch {
-	case lost.Record.Epoch != l.Epoch:
-		c.finish(l, Lost, lease.CauseSuperseded)
-	case !lost.Record.Evicted:
-		c.finish(l, Lost, lease.CauseExpired)
-	case lost.Remaining == 0:
-		c.finish(l, Lost, lease.CauseEvicted)
-	default:
-		c.finish(l, Evicted, lease.CauseEvicted)
-		return
-	}
-	c.ended(l)
-}
-
-// ended records that the store no longer has l, which is not active.
-func (c *Core) ended(l *Lease) {
-	switch l.phase {
-	case Evicted:
-		c.enter(l, Lost)
-	case Releasing, Closed:
-		c.enter(l, Released)
-	}
-}
-
-// BeginCall registers a renewal or forget that the user queues, or returns the fence that forbids it.
-func (c *Core) BeginCall(l *Lease, op lease.Op) error {
-	if !l.phase.Active() || (op == lease.OpForget && l.phase != Held) {
-		return l.fence
-	}
-	l.calls++
-	return nil
-}
-
-// CheckCall returns the fence that forbids sending a queued call, or nil. A later release does not.
-func (c *Core) CheckCall(l *Lease, op lease.Op) error {
-	if l.phase.Ended() || (op == lease.OpForget && c.pastDeadline(l)) {
-		return l.fence
-	}
-	return nil
-}
-
-// EndCall ends a call that [Core.BeginCall] has registered.
-func (c *Core) EndCall(l *Lease) { l.calls-- }
-
-// Forgotten handles the outcome of a forget.
-func (c *Core) Forgotten(l *Lease, outcome lease.Outcome) {
-	lost, isLost := errors.AsType[*lease.LostError](outcome.Err)
-	switch {
-	case outcome.Err == nil:
-		l.floor = max(l.floor, outcome.Result.Record.ForgottenAtEpoch)
-		c.touch(l)
-		// The store detaches a lease at a forget, so the lease may have missed the latest round. Its next
-		// renewal counts from the last one that extended it.
-		lastRenewed := l.end() - c.config.TTL
-		c.detach(l, lastRenewed+c.config.maxInterval())
-	case isLost:
-		c.lose(l, lost)
-	case errors.Is(outcome.Err, lease.ErrOutcomeUnknown):
-		c.detach(l, c.now) // the renewal's result reveals the floor
-	}
-}
-
-// KeepFor delays any release of l until d has passed, plus 1% for clock drift.
-func (c *Core) KeepFor(l *Lease, d time.Duration) { l.keepUntil = c.now + d + d/100 }
-
-// GiveUp ends l locally, which must precede its release (StopBeforeRelease). It returns how long to
-// try to release it.
-func (c *Core) GiveUp(l *Lease) time.Duration {
-	if l.phase.Active() {
-		c.carryRelease(l)
-		c.finish(l, Releasing, lease.CauseReleased)
-	}
-	return c.config.release(l.ownEnd, c.now)
-}
-
-// Release returns the request that releases l, which is not active.
-func (c *Core) Release(l *Lease) lease.ReleaseRequest {
-	req := lease.ReleaseRequest{Key: l.Key, Owner: c.config.Owner, Epoch: l.Epoch}
-	if l.keepUntil != 0 {
-		req.Keep = min(max(l.keepUntil-c.now, 0), lease.MaxTTL)
-	}
-	return req
-}
-
-// Released handles the outcome of a release. It returns nil if there is nothing left to release.
-func (c *Core) Released(l *Lease, err error) error {
-	if _, lost := errors.AsType[*lease.LostError](err); err != nil && !lost {
-		return err
-	}
-	c.ended(l)
-	return nil
-}
-
-// ExpiresWithin returns how long the store may keep l if it is not released. An unconfirmed renewal
-// may have extended it by a full TTL.
-func (c *Core) ExpiresWithin(l *Lease) time.Duration {
-	end := l.ownEnd
-	unconfirmed := l.renewals.unconfirmed() || l.calls > 0
-	if s := l.session; s != nil {
-		end = max(end, s.end)
-		if s.renewals.unconfirmed() || s.deferred != nil {
-			unconfirmed = true
-		}
-	}
-	if unconfirmed {
-		return c.config.TTL
-	}
-	return max(0, end-c.now)
 }

@@ -1,7 +1,6 @@
 package core
 
 import (
-	"fmt"
 	"time"
 
 	"github.com/leasenode/leasenode/lease"
@@ -13,6 +12,15 @@ import (
 // The store can detach a lease, for example to evict it, and the session then no longer extends it. The
 // responses to renewals list these detachments in order, a page at a time. The holder must process them
 // before it counts the new end, or a detached lease would get time that the store has not given it.
+//
+// For example, with a TTL of 10 s:
+//
+//	0 s  A renewal is sent, and succeeds. The session, and its leases a and b, end at 10 s.
+//	2 s  An operator evicts b. The store detaches it, but the holder does not know that yet.
+//	3 s  The next renewal is sent, and its response lists b. The holder first detaches b, which keeps
+//	     its end of 10 s. Only then does it move the session's end, and with it that of a, to 13 s.
+//
+// This file attaches and detaches leases. session_renewal.go renews the session.
 //
 // Names such as DropOnGap are rules of the model in docs/spec/session.pml.
 type session struct {
@@ -97,9 +105,13 @@ func (c *Core) nameSession(l *Lease) lease.SessionID {
 	return l.session.id
 }
 
-// attach handles the success of r, after which the store had the lease in session id. That must be the
-// session that r named (CheckRecordSession), and no detachment may have overtaken the response
-// (InvalidateAttach). Dropping a session counts as one, so it is also the current session.
+// attach handles the success of r, whose response says that the lease is in session id. The holder relies on
+// the session from now on if all of these are true:
+//
+//   - It is the session that r asked for (CheckRecordSession).
+//   - r started after the latest detachment (InvalidateAttach). Otherwise the response may be out of date.
+//     Dropping a session detaches all leases, so this also proves that the session is the current one.
+//   - The lease is still renewed automatically.
 func (c *Core) attach(r Renewal, id lease.SessionID) {
 	l := r.lease
 	inNamedSession := r.session != 0 && id == r.session
@@ -109,9 +121,10 @@ func (c *Core) attach(r Renewal, id lease.SessionID) {
 	}
 }
 
-// detach takes no more time from the session for l, and renews it at due. That attaches it again or
-// reveals why it is lost. A renewal in flight may have been applied before the detachment.
+// detach stops extending l with the session, and schedules a renewal of its own by the time due. That renewal
+// attaches it again, or reveals why it is lost.
 func (c *Core) detach(l *Lease, due time.Duration) {
+	// The store may have applied the renewals in flight before it detached the lease.
 	l.detachedAt = l.renewals.started
 	if l.upkeep == attached {
 		l.freezeEnd()
@@ -132,9 +145,11 @@ func (c *Core) dropSession() {
 	c.schedule.sessionDue = Never
 }
 
-// carryRelease adds the release of l to the session's renewals until one succeeds. Otherwise, they would
-// keep a lease alive whose own release has failed (CarryReleases). It does so even if l is not known to be
-// attached, because any renewal that named the session may have attached it (PendingOnceSent).
+// carryRelease makes the session's renewals "carry" the release of l: each includes it, until one succeeds.
+// Otherwise, if the lease's own release failed, the session would keep it alive (CarryReleases).
+//
+// It does so even if l is not known to be attached. Any renewal that named the session may have attached it,
+// although no response has said so (PendingOnceSent).
 func (c *Core) carryRelease(l *Lease) {
 	if s := c.session; s != nil && l.session == s {
 		s.givenUp = append(s.givenUp, l)
@@ -148,133 +163,4 @@ func (l *Lease) awaitsRelease(s *session) bool { return !l.phase.Ended() && l.se
 func (l *Lease) confirmRelease(s *session) {
 	l.ownEnd = max(l.ownEnd, s.end)
 	l.session = nil
-}
-
-// SessionRenewal is a renewal of the session that is in flight.
-type SessionRenewal struct {
-	Request lease.RenewSessionRequest
-	session *session
-	carried []*Lease // those of Request.Releases
-	number  uint64
-	began   time.Duration
-}
-
-// startSessionRenewal numbers a renewal, and schedules the next in case this one is slow.
-func (c *Core) startSessionRenewal() *SessionRenewal {
-	s := c.session
-	number := s.renewals.start()
-	r := &SessionRenewal{session: s, number: number, began: c.now}
-	r.Request = lease.RenewSessionRequest{Session: s.id, Owner: c.config.Owner, Acknowledged: s.processed}
-	r.carried = c.nextReleases(s)
-	for _, l := range r.carried {
-		r.Request.Releases = append(r.Request.Releases, c.Release(l))
-	}
-	c.schedule.sessionDue = c.now + c.config.overlap(1)
-	return r
-}
-
-// nextReleases returns the leases that a renewal of s releases, and moves them to the back of givenUp.
-// It stops at a full batch, or releasing many leases would take quadratic time.
-func (c *Core) nextReleases(s *session) (batch []*Lease) {
-	for n := len(s.givenUp); n > 0 && len(batch) < lease.MaxBatchRelease; n-- {
-		l := s.givenUp[0]
-		s.givenUp[0] = nil // for the garbage collector
-		s.givenUp = s.givenUp[1:]
-
-		unconfirmed := l.awaitsRelease(s)
-		if unconfirmed {
-			s.givenUp = append(s.givenUp, l)
-		}
-		// Until the deadline, a release must not overtake the calls that were queued before it.
-		if unconfirmed && (l.calls == 0 || c.pastDeadline(l)) {
-			batch = append(batch, l)
-		}
-	}
-	return batch
-}
-
-// SessionRenewed handles the outcome of r, and returns its error. After a [*lease.SessionLostError],
-// the session is replaced.
-func (c *Core) SessionRenewed(r *SessionRenewal, result lease.SessionResult, err error) error {
-	s := c.session
-	if s != r.session { // the session has been dropped since (IgnoreOldSession)
-		return err
-	}
-	keys, contiguous := result.DetachedSince(s.processed)
-	switch {
-	case err != nil:
-	case result.Session.ID != s.id:
-		err = fmt.Errorf("response is for another session: %w", lease.ErrOutcomeUnknown)
-	case !contiguous: // DropOnGap
-		err = fmt.Errorf("another client has acknowledged its detachments: %w", &lease.SessionLostError{Session: s.id})
-	}
-	if err != nil {
-		c.sessionFailed(r, err)
-		return err
-	}
-
-	for _, l := range r.carried { // ConfirmOnlyCarried
-		l.confirmRelease(s)
-	}
-	sent := c.sentAt(r.began, result.SentAt)
-	c.process(keys) // before the extension, which the detached leases must not get (DetachBeforeTime)
-	s.extend(extension{end: c.config.end(sent, result.Remaining), detachments: result.Detachments})
-	c.checkSession()
-
-	latest := s.renewals.finish(r.number, nil)
-	morePages := s.deferred != nil && len(keys) > 0
-	moreReleases := len(r.carried) == lease.MaxBatchRelease && latest
-	switch {
-	case morePages || moreReleases:
-		c.schedule.sessionDue = c.now
-	case s.deferred != nil:
-		c.schedule.sessionDue = min(c.schedule.sessionDue, c.config.retryAt(s.end, c.now, 1))
-	case latest:
-		c.schedule.sessionDue = sent + c.config.maxInterval()
-	}
-	return nil
-}
-
-// process applies the next detachments. They name no epoch, so they apply to every lease of a key.
-func (c *Core) process(keys []string) {
-	for _, key := range keys {
-		for _, l := range c.leases.of(key) {
-			if l.session == c.session {
-				c.detach(l, c.now)
-			}
-		}
-	}
-	c.session.processed += uint64(len(keys))
-}
-
-// extend counts a renewal once every earlier detachment is processed (AwaitAllPages, AwaitDeferredPages).
-func (s *session) extend(e extension) {
-	if s.deferred != nil && s.deferred.detachments <= s.processed {
-		s.end = max(s.end, s.deferred.end)
-		s.deferred = nil
-	}
-	if e.detachments <= s.processed {
-		s.end = max(s.end, e.end)
-	} else if s.deferred == nil {
-		s.deferred = &e
-	}
-}
-
-// sessionFailed replaces a session that is lost, and otherwise schedules a retry.
-func (c *Core) sessionFailed(r *SessionRenewal, err error) {
-	if lease.CodeOf(err) == lease.CodeSessionLost {
-		c.dropSession()
-		c.schedule.open = c.now // the new session is first renewed in the next round, which paces repeated losses
-		return
-	}
-
-	s := c.session
-	wasRejected := s.renewals.rejection != nil
-	latest := s.renewals.finish(r.number, err)
-	if latest {
-		c.schedule.sessionDue = c.config.retryAt(s.end, c.now, 1)
-	}
-	if s.lapsed && !wasRejected && s.renewals.rejection != nil {
-		c.eachAttached(c.touch) // the user may be waiting for them to resume
-	}
 }

@@ -3,7 +3,6 @@ package httproute
 import (
 	"bufio"
 	"context"
-	"crypto/tls"
 	"errors"
 	"io"
 	"net"
@@ -12,16 +11,23 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder/ondemand"
-	"github.com/leasenode/leasenode/internal/base/httponce"
 )
 
 // closeGrace is how long a canceled handler can still use its connection, to send an error or a close
 // frame. It is short, because the key's other requests are waiting.
 const closeGrace = 200 * time.Millisecond
 
-// responseWriter wraps the ResponseWriter of a local or relayed request, so that the router can cut it:
-// cancel the request, and make its reads and writes fail after closeGrace. It also tracks enough of the
-// response to keep one that was cut from looking complete.
+// responseWriter wraps the ResponseWriter of a local or relayed request, so that the router can "cut" the
+// request when its key stops or loses its lease. A cut cancels the request's context. What else it does depends
+// on how far the response has got:
+//
+//	not started  Reads fail after closeGrace. Writes fail closeGrace after the response starts.
+//	started      Reads and writes fail after closeGrace.
+//	hijacked     The connection is closed: after closeGrace, or immediately if the lease is not held.
+//	finished     Nothing happens.
+//
+// A handler that is cut may return normally, and net/http would then end its partial response as if it were
+// complete. [responseWriter.truncated] detects that, and [responseWriter.abort] prevents it.
 type responseWriter struct {
 	http.ResponseWriter
 	source source
@@ -73,6 +79,7 @@ func (w *responseWriter) interruptedLocked() bool {
 	return w.wasCutLocked() || w.source.ended()
 }
 
+// WriteHeader starts the response, unless the status is informational, so that another header follows.
 func (w *responseWriter) WriteHeader(status int) {
 	if status >= http.StatusOK || status == http.StatusSwitchingProtocols {
 		w.start()
@@ -97,15 +104,16 @@ func (w *responseWriter) ReadFrom(r io.Reader) (int64, error) {
 func (w *responseWriter) Flush() { _ = w.FlushError() }
 
 func (w *responseWriter) FlushError() error {
-	started := w.started
+	wasStarted := w.started
 	w.start()
 	err := w.controller().Flush()
-	if err != nil && !started {
-		w.locked(func() { w.started = false }) // the failed flush has not started the response after all
+	if err != nil && !wasStarted {
+		w.unlessFinished(func() { w.started = false }) // the failed flush has not started the response after all
 	}
 	return err
 }
 
+// Hijack hands the connection to the handler, as for a WebSocket, and retains it so that a cut can close it.
 func (w *responseWriter) Hijack() (net.Conn, *bufio.ReadWriter, error) {
 	conn, buffer, err := w.controller().Hijack()
 	if err != nil {
@@ -131,9 +139,10 @@ func (w *responseWriter) SetWriteDeadline(t time.Time) error {
 	return w.setDeadline(w.controller().SetWriteDeadline, t)
 }
 
-// setDeadline does not let an interrupted handler extend its time.
+// setDeadline calls set with the handler's deadline t. After a cut, the handler can only shorten its time, so a
+// later deadline is ignored. So is the zero time, which means no deadline.
 func (w *responseWriter) setDeadline(set func(time.Time) error, t time.Time) (err error) {
-	w.locked(func() {
+	w.unlessFinished(func() {
 		if !w.wasCutLocked() || (!t.IsZero() && t.Before(w.deadline)) {
 			err = set(t)
 		}
@@ -147,8 +156,8 @@ func (w *responseWriter) controller() *http.ResponseController {
 	return http.NewResponseController(w.ResponseWriter)
 }
 
-// locked calls f with the mutex held, unless the response has finished.
-func (w *responseWriter) locked(f func()) {
+// unlessFinished calls f with the mutex held, unless the response has finished.
+func (w *responseWriter) unlessFinished(f func()) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if !w.finished {
@@ -156,8 +165,8 @@ func (w *responseWriter) locked(f func()) {
 	}
 }
 
-// cut cancels the request. That alone does not unblock reads and writes, so a stalled client could
-// keep the key from stopping. A response that has not started gets its write deadline when it does.
+// cut cancels the request, and limits the time for its reads and writes. Canceling alone does not unblock
+// those, so a stalled client could keep the key from stopping.
 func (w *responseWriter) cut(cause error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -190,31 +199,12 @@ func (w *responseWriter) truncated() bool {
 // abort makes the client's read of the body fail. Under a server, it does not return.
 func (w *responseWriter) abort(r *http.Request) {
 	w.Flush()
-	_ = w.SetWriteDeadline(time.Unix(1, 0)) // fails later writes, in case middleware recovers from the panic
+	_ = w.SetWriteDeadline(time.Unix(1, 0)) // in the past: writes fail even if middleware recovers the panic
 	w.finish()
 	resetIfUnframed(w.ResponseWriter, r)
 	if r.Context().Value(http.ServerContextKey) != nil {
 		panic(http.ErrAbortHandler)
 	}
-}
-
-// resetIfUnframed must precede the abort of a response to r. An HTTP/1.0 response can end with its
-// connection, so only a TCP reset shows that it is incomplete. nginx sends HTTP/1.0 unless told otherwise.
-func resetIfUnframed(w http.ResponseWriter, r *http.Request) {
-	if r.ProtoAtLeast(1, 1) {
-		return
-	}
-	conn, _, err := http.NewResponseController(w).Hijack()
-	if err != nil {
-		return
-	}
-	if secure, ok := conn.(*tls.Conn); ok {
-		conn = secure.NetConn()
-	}
-	if tcp, ok := conn.(interface{ SetLinger(seconds int) error }); ok {
-		_ = tcp.SetLinger(0)
-	}
-	_ = conn.Close()
 }
 
 // finish must be called before the ResponseWriter becomes invalid.
@@ -229,26 +219,4 @@ func (w *responseWriter) finish() {
 	if w.hijacked != nil {
 		w.hijacked.sever()
 	}
-}
-
-// hijackedConn reports when it is closed.
-type hijackedConn struct {
-	net.Conn
-	once   sync.Once
-	closed chan struct{}
-}
-
-func (c *hijackedConn) Close() error {
-	defer c.once.Do(func() { close(c.closed) })
-	return c.Conn.Close()
-}
-
-func (c *hijackedConn) CloseWrite() error { return httponce.CloseWrite(c.Conn) }
-
-// sever closes the connection without waiting for a stalled client to accept a TLS alert.
-func (c *hijackedConn) sever() {
-	if secure, ok := c.Conn.(*tls.Conn); ok {
-		_ = secure.NetConn().Close()
-	}
-	_ = c.Close()
 }

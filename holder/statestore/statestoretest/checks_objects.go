@@ -74,6 +74,8 @@ func neverReplaced(ctx context.Context, t checkRun) error {
 	return nil
 }
 
+// oneSucceeds puts different contents under one name concurrently. One put must win, the others must fail with
+// ErrExists, and the object must have the winner's content.
 func oneSucceeds(ctx context.Context, t checkRun) error {
 	const rounds, putters = 5, 8
 	for round := range rounds {
@@ -116,6 +118,8 @@ func oneSucceeds(ctx context.Context, t checkRun) error {
 	return nil
 }
 
+// putIsAtomic reads an object repeatedly while it is being put, and once afterwards. Each read must return the
+// whole object or, until the put has returned, ErrNotFound.
 func putIsAtomic(ctx context.Context, t checkRun) error {
 	object := sized(1<<20, 0)
 	for round := range 3 {
@@ -183,6 +187,8 @@ func notFound(ctx context.Context, t checkRun) error {
 	return nil
 }
 
+// slicesAreTheCallers changes the slices that it has passed to the store and received from it. That must not
+// change the stored object.
 func slicesAreTheCallers(ctx context.Context, t checkRun) error {
 	object := []byte("object")
 	if err := t.put(ctx, object, "a/1"); err != nil {

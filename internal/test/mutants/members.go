@@ -7,34 +7,66 @@ const OperatorFaults = "TestOperatorFaults"
 func members() []Mutant {
 	return []Mutant{
 		{
-			Name: "membership-not-adopted", Rule: "a newer membership in a handshake is adopted",
-			Edits: []Edit{{"internal/consensus/peer/verify.go", "if !p.membership().precedes(m) {", "if true {"}},
-			Test:  "TestRemovedNodeExitsAtEveryStart",
+			Name: "membership-not-adopted",
+			Rule: "a newer membership in a handshake is adopted",
+			Edits: []Edit{{
+				File: "internal/consensus/peer/verify.go",
+				Old:  "if !p.membership().precedes(m) {",
+				New:  "if true {",
+			}},
+			Test: "TestRemovedNodeExitsAtEveryStart",
 		},
 		{
-			Name: "membership-not-stored", Rule: "a membership is on the disk before it is used",
-			Edits: []Edit{{"internal/consensus/peer/verify.go", "err := p.cfg.Identity.update(m);", "err := error(nil);"}},
-			Test:  "TestRemovedNodeExitsAtEveryStart",
+			Name: "membership-not-stored",
+			Rule: "a membership is on the disk before it is used",
+			Edits: []Edit{{
+				File: "internal/consensus/peer/verify.go",
+				Old:  "err := p.cfg.Identity.update(m);",
+				New:  "err := error(nil);",
+			}},
+			Test: "TestRemovedNodeExitsAtEveryStart",
 		},
 		{
-			Name: "progress-not-compared", Rule: "a node stops if a member has seen an index that its directory lacks",
-			Edits: []Edit{{"internal/consensus/peer/rollback.go", "resumed < seen.Progress {", "false {"}},
-			Test:  OperatorFaults,
+			Name: "progress-not-compared",
+			Rule: "a node stops if a member has seen an index that its directory lacks",
+			Edits: []Edit{{
+				File: "internal/consensus/peer/rollback.go",
+				Old:  "resumed < seen.Progress {",
+				New:  "false {",
+			}},
+			Test: OperatorFaults,
 		},
 		{
-			Name: "promoted-without-its-entry", Rule: "a learner gets no vote before it has the entry that added it",
-			Edits: []Edit{{"raftnet/memberchange.go", "case matched < added:", "case false && matched < added:"}},
-			Test:  "TestLearnerIsNotPromotedUntilCaughtUp",
+			Name: "promoted-without-its-entry",
+			Rule: "a learner gets no vote before it has the entry that added it",
+			Edits: []Edit{{
+				File: "raftnet/memberchange.go",
+				Old:  "case matched < added:",
+				New:  "case false && matched < added:",
+			}},
+			Test: "TestLearnerIsNotPromotedUntilCaughtUp",
 		},
 		{
-			Name: "learners-confirm-reads", Rule: "only voters confirm a read",
-			Edits: []Edit{{"raftnet/replica.go", "if m.Voter {", "if true {"}},
-			Test:  "TestLearnersConfirmNoRead",
+			Name: "learners-confirm-reads",
+			Rule: "only voters confirm a read",
+			Edits: []Edit{{
+				File: "raftnet/replica.go",
+				Old:  "if m.Voter {",
+				New:  "if true {",
+			}},
+			Test: "TestLearnersConfirmNoRead",
 		},
 		{
-			Name: "committed-voters-confirm-reads", Rule: "the voters of the latest configuration confirm a read, committed or not",
-			Edits: []Edit{{"raftnet/replica.go", "for _, m := range r.Members() {\n\t\tif m.Voter {", "_, c := r.raft.Committed.Get()\n\tfor _, m := range c.Servers {\n\t\tif m.Suffrage == raft.Voter {"}},
-			Test:  "TestUncommittedPromotionChangesQuorum",
+			Name: "committed-voters-confirm-reads",
+			Rule: "the voters of the latest configuration confirm a read, committed or not",
+			Edits: []Edit{{
+				File: "raftnet/replica.go",
+				Old:  "for _, m := range r.Members() {\n\t\tif m.Voter {",
+				New: "_, c := r.raft.Committed.Get()\n" +
+					"\tfor _, m := range c.Servers {\n" +
+					"\t\tif m.Suffrage == raft.Voter {",
+			}},
+			Test: "TestUncommittedPromotionChangesQuorum",
 		},
 	}
 }
@@ -43,19 +75,36 @@ func members() []Mutant {
 func versions() []Mutant {
 	return []Mutant{
 		{
-			Name: "newer-entries-accepted", Rule: "operations that need a newer entry version are rejected",
-			Edits:   []Edit{{"raftnet/replica.go", "settings.EntryVersion >= version {", "settings.EntryVersion > 0 {"}},
-			Package: "./raftnet", Test: "TestUnsupportedOperationIsRejected",
+			Name: "newer-entries-accepted",
+			Rule: "operations that need a newer entry version are rejected",
+			Edits: []Edit{{
+				File: "raftnet/replica.go",
+				Old:  "settings.EntryVersion >= version {",
+				New:  "settings.EntryVersion > 0 {",
+			}},
+			Package: "./raftnet",
+			Test:    "TestUnsupportedOperationIsRejected",
 		},
 		{
-			Name: "version-raised-without-learners", Rule: "the entry version is raised only when learners support it too",
-			Edits: []Edit{{"internal/consensus/peer/verify.go", "lowest = min(lowest, p.supportedLocked(m))", "if !m.Learner {\n\t\t\tlowest = min(lowest, p.supportedLocked(m))\n\t\t}"}},
-			Test:  "TestUpgradeWaitsForLearner",
+			Name: "version-raised-without-learners",
+			Rule: "the entry version is raised only when learners support it too",
+			Edits: []Edit{{
+				File: "internal/consensus/peer/verify.go",
+				Old:  "lowest = min(lowest, p.supportedLocked(m))",
+				New:  "if !m.Learner {\n\t\t\tlowest = min(lowest, p.supportedLocked(m))\n\t\t}",
+			}},
+			Test: "TestUpgradeWaitsForLearner",
 		},
 		{
-			Name: "limit-of-the-program", Rule: "apply uses the replicated limits, not the binary's defaults",
-			Edits:   []Edit{{"fsm/apply.go", "keys >= s.batch.meta.settings.MaxKeys:", "keys >= DefaultSettings().MaxKeys:"}},
-			Package: "./fsm", Test: "TestScenarios",
+			Name: "limit-of-the-program",
+			Rule: "apply uses the replicated limits, not the binary's defaults",
+			Edits: []Edit{{
+				File: "fsm/apply.go",
+				Old:  "keys >= s.batch.meta.settings.MaxKeys:",
+				New:  "keys >= DefaultSettings().MaxKeys:",
+			}},
+			Package: "./fsm",
+			Test:    "TestScenarios",
 		},
 	}
 }

@@ -6,89 +6,181 @@ func sessionStates() []Mutant {
 	const reports = "err != nil || from.expiredAt(s.batch.meta.now)"
 	return []Mutant{
 		{
-			Name: "session-resumes", Rule: "an expired session never resumes",
+			Name: "session-resumes",
+			Rule: "an expired session never resumes",
 			Edits: []Edit{
-				{apply, "if !before.usableBy(m, b.meta.now) {", "if !before.usableBy(m, 0) {"},
-				{write, "case after.Until > before.Until && before.Until <= b.meta.now:", "case false:"},
+				{
+					File: apply,
+					Old:  "if !before.usableBy(m, b.meta.now) {",
+					New:  "if !before.usableBy(m, 0) {",
+				},
+				{
+					File: write,
+					Old:  "case after.Until > before.Until && before.Until <= b.meta.now:",
+					New:  "case false:",
+				},
 			},
-			Test: Seeds, Check: "session-rules",
+			Test:  Seeds,
+			Check: "session-rules",
 		},
 		{
-			Name: "session-id-reused-after-restore", Rule: "a restored cluster reuses no session ID",
+			Name: "session-id-reused-after-restore",
+			Rule: "a restored cluster reuses no session ID",
 			Edits: []Edit{
-				{apply, "max(b.meta.lastSession, lease.SessionID(b.meta.base)) + 1", "b.meta.lastSession + 1"},
-				{write, " || uint64(after.ID) <= b.meta.base", ""},
+				{
+					File: apply,
+					Old:  "max(b.meta.lastSession, lease.SessionID(b.meta.base)) + 1",
+					New:  "b.meta.lastSession + 1",
+				},
+				{
+					File: write,
+					Old:  " || uint64(after.ID) <= b.meta.base",
+					New:  "",
+				},
 			},
-			Package: "./fsm", Test: "TestRestoreNeverReusesSessionIDs",
+			Package: "./fsm",
+			Test:    "TestRestoreNeverReusesSessionIDs",
 		},
 		{
-			Name: "session-hides-eviction", Rule: "a session reports an evicted key",
-			Edits: []Edit{{apply, reports, reports + " || s.mutation.Op == lease.OpEvict"}},
-			Test:  Seeds, Check: "detached",
+			Name: "session-hides-eviction",
+			Rule: "a session reports an evicted key",
+			Edits: []Edit{{
+				File: apply,
+				Old:  reports,
+				New:  reports + " || s.mutation.Op == lease.OpEvict",
+			}},
+			Test:  Seeds,
+			Check: "detached",
 		},
 		{
-			Name: "session-hides-release", Rule: "a session reports a released key, whoever has released it",
-			Edits: []Edit{{apply, reports, reports + " || s.mutation.Op == lease.OpRelease"}},
-			Test:  Seeds, Check: "detached",
+			Name: "session-hides-release",
+			Rule: "a session reports a released key, whoever has released it",
+			Edits: []Edit{{
+				File: apply,
+				Old:  reports,
+				New:  reports + " || s.mutation.Op == lease.OpRelease",
+			}},
+			Test:  Seeds,
+			Check: "detached",
 		},
 		{
-			Name: "session-page-skips-keys", Rule: "a page of detached keys begins directly after the acknowledged ones",
-			Edits:   []Edit{{"fsm/session_read.go", "if next.key != detachmentKey(id, n) {", "if false {"}},
-			Package: "./fsm", Test: "TestSessionPagesDetachedKeys",
+			Name: "session-page-skips-keys",
+			Rule: "a page of detached keys begins directly after the acknowledged ones",
+			Edits: []Edit{{
+				File: "fsm/session_read.go",
+				Old:  "if next.key != detachmentKey(id, n) {",
+				New:  "if false {",
+			}},
+			Package: "./fsm",
+			Test:    "TestSessionPagesDetachedKeys",
 		},
 		{
-			Name: "session-backlog-unlimited", Rule: "a client that never acknowledges cannot grow the state without limit",
-			Edits:   []Edit{{apply, " || s.batch.backlogged(to)", ""}},
-			Package: "./fsm", Test: "TestScenarios",
+			Name: "session-backlog-unlimited",
+			Rule: "a client that never acknowledges cannot grow the state without limit",
+			Edits: []Edit{{
+				File: apply,
+				Old:  " || s.batch.backlogged(to)",
+				New:  "",
+			}},
+			Package: "./fsm",
+			Test:    "TestScenarios",
 		},
 		{
-			Name: "session-detached-by-other-identity", Rule: "only the identity of a session causes its forbidden keys to be detached",
-			Edits:   []Edit{{apply, "if !from.usableBy(m, now) {", "if from.expiredAt(now) {"}},
-			Package: "./fsm", Test: "TestScenarios",
+			Name: "session-detached-by-other-identity",
+			Rule: "only the identity of a session causes its forbidden keys to be detached",
+			Edits: []Edit{{
+				File: apply,
+				Old:  "if !from.usableBy(m, now) {",
+				New:  "if from.expiredAt(now) {",
+			}},
+			Package: "./fsm",
+			Test:    "TestScenarios",
 		},
 		{
-			Name: "session-releases-forbidden-key", Rule: "a session's renewal releases only keys that the caller may hold",
-			Edits:   []Edit{{"api/session.go", "return !policy.Holdable(", "return false && !policy.Holdable("}},
-			Package: "./internal/test/integration", Test: "TestRevocationDetachesEveryForbiddenKey",
+			Name: "session-releases-forbidden-key",
+			Rule: "a session's renewal releases only keys that the caller may hold",
+			Edits: []Edit{{
+				File: "api/session.go",
+				Old:  "return !policy.Holdable(",
+				New:  "return false && !policy.Holdable(",
+			}},
+			Package: "./internal/test/integration",
+			Test:    "TestRevocationDetachesEveryForbiddenKey",
 		},
 		{
-			Name: "session-attaches-grant", Rule: "a session never has a grant that its holder may not have received",
+			Name: "session-attaches-grant",
+			Rule: "a session never has a grant that its holder may not have received",
 			Edits: []Edit{
 				{"fsm/apply.go", "after = s.before.extended(", "if o.op == lease.OpAcquire {\n" +
-					"s.mutation.Session, s.mutation.Identity = s.batch.meta.lastSession, s.mutation.Owner\n_ = s.attach()\n}\nafter = s.before.extended("},
-				{write, "c.op == lease.OpRenew && !c.after.record.Evicted", "!c.after.record.Evicted"},
+					"s.mutation.Session, s.mutation.Identity = s.batch.meta.lastSession, s.mutation.Owner\n" +
+					"_ = s.attach()\n" +
+					"}\n" +
+					"after = s.before.extended("},
+				{
+					File: write,
+					Old:  "c.op == lease.OpRenew && !c.after.record.Evicted",
+					New:  "!c.after.record.Evicted",
+				},
 			},
-			Test: Seeds, Check: "sessions",
+			Test:  Seeds,
+			Check: "sessions",
 		},
 		{
-			Name: "session-ignores-identity", Rule: "only the identity that opened a session can use it",
-			Edits: []Edit{{stored, " && s.Identity == m.Identity", ""}},
-			Test:  Seeds, Check: "session-identity",
+			Name: "session-ignores-identity",
+			Rule: "only the identity that opened a session can use it",
+			Edits: []Edit{{
+				File: stored,
+				Old:  " && s.Identity == m.Identity",
+				New:  "",
+			}},
+			Test:  Seeds,
+			Check: "session-identity",
 		},
 		{
-			Name: "session-keeps-revoked-key", Rule: "revoking the permission for an attached key ends its lease",
-			Edits:   []Edit{{"api/session.go", "if len(forbidden) == 0 {", "if true {"}},
-			Package: "./internal/test/integration", Test: "TestRevocationEndsOneLeaseOfSession",
+			Name: "session-keeps-revoked-key",
+			Rule: "revoking the permission for an attached key ends its lease",
+			Edits: []Edit{{
+				File: "api/session.go",
+				Old:  "if len(forbidden) == 0 {",
+				New:  "if true {",
+			}},
+			Package: "./internal/test/integration",
+			Test:    "TestRevocationEndsOneLeaseOfSession",
 		},
 		{
-			Name: "session-ignores-quota", Rule: "sessions count toward the quota of their identity",
-			Edits: []Edit{{apply, "case m.SessionQuota > 0 &&", "case false &&"}},
-			Test:  Seeds, Check: "session-quota",
+			Name: "session-ignores-quota",
+			Rule: "sessions count toward the quota of their identity",
+			Edits: []Edit{{
+				File: apply,
+				Old:  "case m.SessionQuota > 0 &&",
+				New:  "case false &&",
+			}},
+			Test:  Seeds,
+			Check: "session-quota",
 		},
 		{
-			Name: "session-expiry-writes-keys", Rule: "the cost of applying a session's expiry does not depend on its keys",
+			Name: "session-expiry-writes-keys",
+			Rule: "the cost of applying a session's expiry does not depend on its keys",
 			Edits: []Edit{{
 				apply, "b.expired = append(b.expired, id)", "b.expired = append(b.expired, id)\n" +
 					"for r := range b.base.(*writeBuffer).rows(rowKey(rowAttachment, id, \"\"), rowPrefixBytes) {\n" +
-					"old, _ := b.record(r.key[rowPrefixBytes:])\ndetached := *old\ndetached.record.Session = 0\n" +
+					"old, _ := b.record(r.key[rowPrefixBytes:])\n" +
+					"detached := *old\n" +
+					"detached.record.Session = 0\n" +
 					"_ = b.write(old, change{op: lease.OpRenew, after: &detached})\n}",
 			}},
-			Package: "./fsm", Test: "TestSessionExpiryReportsEveryKey",
+			Package: "./fsm",
+			Test:    "TestSessionExpiryReportsEveryKey",
 		},
 		{
-			Name: "session-expires-silently", Rule: "each key of an expired session has an event",
-			Edits: []Edit{{apply, "b.expired = append(b.expired, id)", ""}},
-			Test:  "TestSessionExpiryReachesWatchersAfterRestart",
+			Name: "session-expires-silently",
+			Rule: "each key of an expired session has an event",
+			Edits: []Edit{{
+				File: apply,
+				Old:  "b.expired = append(b.expired, id)",
+				New:  "",
+			}},
+			Test: "TestSessionExpiryReachesWatchersAfterRestart",
 		},
 	}
 }

@@ -3,7 +3,7 @@ package mutants
 // waits are mutants of wait queues and handoffs.
 func waits() []Mutant {
 	const (
-		handoff = "raftnet/waitqueue_grant.go"
+		handoff = "raftnet/waitqueue_outcome.go"
 		queue   = "raftnet/waitqueue.go"
 		wait    = "holder/client/wait.go"
 		long    = "TestHandoffDeadlineUsesGrantedPoll"
@@ -11,33 +11,71 @@ func waits() []Mutant {
 	)
 	return []Mutant{
 		{
-			Name: "grant-goes-to-latest-poll", Rule: "a grant is delivered only to the poll in its entry",
-			Edits: []Edit{{handoff, "\t\tqs.respond(p, outcome)\n\t\tw.delivered = true\n", "\t\tif latest := w.newest(); latest != nil {\n\t\t\tp = latest\n\t\t}\n\t\tqs.respond(p, outcome)\n\t\tw.delivered = true\n"}},
-			Test:  long,
+			Name: "grant-goes-to-latest-poll",
+			Rule: "a grant is delivered only to the poll in its entry",
+			Edits: []Edit{{
+				File: handoff,
+				Old:  "\t\tqs.respond(p, outcome)\n\t\tw.delivered = true\n",
+				New: "\t\tif latest := w.newest(); latest != nil {\n" +
+					"\t\t\tp = latest\n" +
+					"\t\t}\n" +
+					"\t\tqs.respond(p, outcome)\n" +
+					"\t\tw.delivered = true\n",
+			}},
+			Test: long,
 		},
 		{
-			Name: "wait-counted-from-the-receipt", Rule: "a waiter measures its lease from the request, not the response",
-			Edits: []Edit{{wait, "result.SentAt = r.sentAt", "result.SentAt = w.clock.Monotonic()"}},
-			Test:  long,
+			Name: "wait-counted-from-the-receipt",
+			Rule: "a waiter measures its lease from the request, not the response",
+			Edits: []Edit{{
+				File: wait,
+				Old:  "result.SentAt = r.sentAt",
+				New:  "result.SentAt = w.clock.Monotonic()",
+			}},
+			Test: long,
 		},
 		{
-			Name: "wait-counted-from-the-newest-poll", Rule: "a waiter measures its lease from the poll that was granted",
+			Name: "wait-counted-from-the-newest-poll",
+			Rule: "a waiter measures its lease from the poll that was granted",
 			Edits: []Edit{
-				{wait, "// the number of the latest poll\n", "// the number of the latest poll\n\tnewest time.Duration\n"},
-				{wait, "\tw.inFlight++\n", "\tw.inFlight++\n\tw.newest = w.clock.Monotonic()\n"},
-				{wait, "result.SentAt = r.sentAt", "result.SentAt = w.newest"},
+				{
+					File: wait,
+					Old:  "// the number of the latest poll\n",
+					New:  "// the number of the latest poll\n\tnewest time.Duration\n",
+				},
+				{
+					File: wait,
+					Old:  "\tw.inFlight++\n",
+					New:  "\tw.inFlight++\n\tw.newest = w.clock.Monotonic()\n",
+				},
+				{
+					File: wait,
+					Old:  "result.SentAt = r.sentAt",
+					New:  "result.SentAt = w.newest",
+				},
 			},
 			Test: long,
 		},
 		{
-			Name: "given-back-though-told", Rule: "a grant delivered to a later poll is not released",
-			Edits: []Edit{{queue, "w.grant != nil && !w.delivered && !w.plainAcquire", "w.grant != nil && !w.plainAcquire"}},
-			Test:  later,
+			Name: "given-back-though-told",
+			Rule: "a grant delivered to a later poll is not released",
+			Edits: []Edit{{
+				File: queue,
+				Old:  "w.grant != nil && !w.delivered && !w.plainAcquire",
+				New:  "w.grant != nil && !w.plainAcquire",
+			}},
+			Test: later,
 		},
 		{
-			Name: "given-back-though-claimed", Rule: "a grant that another acquire can observe is not released",
-			Edits:   []Edit{{queue, "w.grant != nil && !w.delivered && !w.plainAcquire", "w.grant != nil && !w.delivered"}},
-			Package: "./raftnet", Test: "TestOvertakenAcquireKeepsItsWaitersGrant",
+			Name: "given-back-though-claimed",
+			Rule: "a grant that another acquire can observe is not released",
+			Edits: []Edit{{
+				File: queue,
+				Old:  "w.grant != nil && !w.delivered && !w.plainAcquire",
+				New:  "w.grant != nil && !w.delivered",
+			}},
+			Package: "./raftnet",
+			Test:    "TestOvertakenAcquireKeepsItsWaitersGrant",
 		},
 	}
 }
@@ -46,9 +84,14 @@ func waits() []Mutant {
 func failovers() []Mutant {
 	return []Mutant{
 		{
-			Name: "suspicion-is-enough", Rule: "a leader is replaced only if a quorum suspects it",
-			Edits: []Edit{{"raftnet/internal/failover/poll.go", "t = d.tallyLocked(s)", "t = d.tallyLocked(s)\nif s.Leader != \"\" {\nt.voters = 1\n}"}},
-			Test:  "TestRejectedLinkCausesNoElection",
+			Name: "suspicion-is-enough",
+			Rule: "a leader is replaced only if a quorum suspects it",
+			Edits: []Edit{{
+				File: "raftnet/internal/failover/poll.go",
+				Old:  "t = d.tallyLocked(s)",
+				New:  "t = d.tallyLocked(s)\nif s.Leader != \"\" {\nt.voters = 1\n}",
+			}},
+			Test: "TestRejectedLinkCausesNoElection",
 		},
 	}
 }

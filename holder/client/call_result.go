@@ -1,0 +1,120 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/holder/internal/retry"
+	"github.com/leasenode/leasenode/internal/rpc/wire"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// This file handles the three ways in which an attempt of a call can end: with a result, with a rejection, or
+// unserved. See [exchange] for those terms.
+
+// receive handles the end of an attempt, and returns the time until the next advance.
+func (x *exchange[R]) receive(ctx context.Context, r attemptResult[R]) time.Duration {
+	defer x.conns.release(r.link)
+	x.open = slices.DeleteFunc(x.open, func(a *attempt) bool { return a == r.attempt })
+	x.report(ctx, r.link.addr, r.failed)
+
+	// The call returns the first result that arrives.
+	if r.failed == nil {
+		if !x.served {
+			x.served = true
+			x.resp = r.resp
+			x.conns.noteServed(&x.route, r.attempt, leaderIn(r.resp))
+		} else if x.effect == wire.Mutates && x.unknown == nil {
+			// A second attempt was applied too, and its response is discarded.
+			x.unknown = x.explain(x.conns, r.link.addr, errOverdue)
+		}
+		return callFinished
+	}
+
+	// Any error other than these two is a rejection. An unknown outcome is remembered, because the call must
+	// then not report that nothing was applied.
+	err := x.explain(x.conns, r.link.addr, r.failed)
+	switch {
+	case errors.Is(err, lease.ErrOutcomeUnknown):
+		x.unknown = err
+	case !errors.Is(err, lease.ErrUnavailable):
+		return x.handleRejection(ctx, r, err)
+	}
+
+	// The attempt was not served. It needs a retry only if no other attempt was served either.
+	switch {
+	case x.served, x.rejection != nil && len(x.open) == 0:
+		return callFinished
+	case x.rejection != nil:
+		return keepTimer
+	}
+	return x.handleUnserved(ctx, r, err)
+}
+
+// handleRejection handles a definite error, and returns how long to wait for the open attempts.
+//
+// They still matter for a mutation: one of them may have been applied, and have caused this error. So they get
+// as much time as the rejected attempt took, plus a hedge delay.
+func (x *exchange[R]) handleRejection(ctx context.Context, r attemptResult[R], err error) time.Duration {
+	// An overloaded node rejects quickly. noteServed would record that latency, which would shorten the hedge
+	// delay and add to the load.
+	overloaded := lease.CodeOf(err) == lease.CodeExhausted
+	if !overloaded {
+		x.conns.noteServed(&x.route, r.attempt, wire.LeaderOf(r.failed))
+	} else if x.toLeader() {
+		x.conns.noteResponse(r.link.addr, wire.LeaderOf(r.failed))
+	}
+
+	// An inconclusive rejection does not replace an earlier one.
+	if x.rejection == nil || !inconclusive(err) {
+		x.rejection = err
+	}
+	if len(x.open) == 0 || (x.effect == wire.Reads && !overloaded) {
+		return callFinished
+	}
+	return time.Since(r.began) + x.hedgeDelay(ctx)
+}
+
+// inconclusive reports whether a rejection says nothing about the other attempts of its call.
+//
+// For example, one node can reject an attempt for overload while another applies it. These are the rejections
+// after which [lease.KeepUnknown] leaves an outcome unknown.
+func inconclusive(rejection error) bool {
+	return errors.Is(lease.KeepUnknown(lease.ErrOutcomeUnknown, rejection), lease.ErrOutcomeUnknown)
+}
+
+// handleUnserved handles an attempt that must be retried, and returns the backoff.
+func (x *exchange[R]) handleUnserved(ctx context.Context, r attemptResult[R], err error) time.Duration {
+	// Blame the node, unless the call ended before its response was due.
+	if ctx.Err() == nil || r.overdue {
+		x.conns.suspect(r.link)
+		if x.toLeader() {
+			x.conns.noteFailure(r.link.addr, r.failed)
+		}
+	}
+
+	x.last.add(ctx, r.failed, err)
+	x.last.noteFutility(x.conns, r.link.addr, r.failed)
+	if x.last.allFutile(x.conns) {
+		return callFinished
+	}
+
+	x.retrying = true
+	x.failures++
+	delay, ok := retry.CallDelay(ctx, x.failures-1)
+	if !ok { // no time for a retry, but an open attempt may still succeed
+		return retry.TimeLeft(ctx)
+	}
+	return delay
+}
+
+// leaderIn returns the leader that a response names, if any.
+func leaderIn(resp any) wire.Leader {
+	if named, ok := resp.(interface{ GetLeader() *leasepb.Leader }); ok {
+		return wire.LeaderFromProto(named.GetLeader())
+	}
+	return wire.Leader{}
+}

@@ -1,0 +1,142 @@
+package core
+
+import (
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/leasenode/leasenode/holder/internal/retry"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// This file handles a lease's own renewals, as opposed to those of its session. A slow renewal is not canceled
+// when the next one starts, so each has a number, by which an outdated response is recognized.
+
+// progress tracks the renewals of a lease or a session. They overlap, and end in any order.
+type progress struct {
+	// started and succeeded are the numbers of the latest renewal and the latest successful one.
+	started, succeeded uint64
+	// rejection is the error of the latest renewal, if the store rejected it.
+	rejection error
+}
+
+// start returns the number of a new renewal.
+func (p *progress) start() uint64 {
+	p.started++
+	return p.started
+}
+
+// finish records the outcome of a renewal, and reports whether it is the latest.
+func (p *progress) finish(number uint64, err error) bool {
+	switch {
+	case err == nil:
+		p.succeeded = max(p.succeeded, number)
+		p.rejection = nil
+	case number < p.succeeded: // a later renewal has succeeded, so this failure is out of date
+	case retry.Possible(err): // a transient failure is not a rejection
+		p.rejection = nil
+	default:
+		p.rejection = err
+	}
+	return number == p.started
+}
+
+// unconfirmed reports whether the latest renewal is still in flight, or has failed.
+func (p progress) unconfirmed() bool { return p.started > p.succeeded }
+
+// Renewal is a renewal of a lease that is in flight.
+type Renewal struct {
+	lease   *Lease
+	session lease.SessionID // to attach it to, or 0
+	number  uint64
+	began   time.Duration
+	size    int // of its batch
+}
+
+// Request returns the request of r. It reads only immutable state, so it is safe for concurrent use.
+func (c *Core) Request(r Renewal) lease.RenewRequest {
+	return lease.RenewRequest{
+		Key:     r.lease.Key,
+		Owner:   c.config.Owner,
+		Epoch:   r.lease.Epoch,
+		TTL:     c.config.TTL,
+		Session: r.session,
+	}
+}
+
+// Renew starts a renewal that the user has requested. Pass its outcome to [Core.Renewed].
+func (c *Core) Renew(l *Lease) Renewal { return c.startRenewal(l, 1) }
+
+// startRenewal numbers a renewal, and schedules the next in case this one is slow.
+func (c *Core) startRenewal(l *Lease, size int) Renewal {
+	c.renewBy(l, c.now+c.config.overlap(size))
+	session := c.nameSession(l)
+	number := l.renewals.start()
+	return Renewal{lease: l, session: session, number: number, began: c.now, size: size}
+}
+
+// Renewed handles the outcome of r, and returns its error.
+func (c *Core) Renewed(r Renewal, outcome lease.Outcome) error {
+	l := r.lease
+	result := outcome.Result
+	err := outcome.Err
+	if err == nil && (result.Record.Epoch != l.Epoch || result.Record.Owner != c.config.Owner) {
+		err = fmt.Errorf("response is for another grant: %w", lease.ErrOutcomeUnknown)
+	}
+
+	latest := l.renewals.finish(r.number, err)
+	if lost, ok := errors.AsType[*lease.LostError](err); ok {
+		c.lose(l, lost)
+		return err
+	}
+
+	// After a failure, the next renewal is a retry. A success extends the lease, but never shortens it, because
+	// responses can arrive out of order.
+	next := c.config.retryAt(l.ownEnd, c.now, r.size)
+	if err == nil {
+		sent := c.sentAt(r.began, result.SentAt)
+		l.ownEnd = max(l.ownEnd, c.config.end(sent, result.Remaining))
+		// The floor may have been raised by an operator, or by a forget whose response was lost.
+		l.floor = max(l.floor, result.Record.ForgottenAtEpoch)
+		c.attach(r, result.Record.Session)
+		next = sent + c.config.maxInterval()
+	}
+
+	// A later renewal, or a detachment, has already scheduled the next one.
+	superseded := !latest || r.number <= l.detachedAt
+	if !superseded {
+		c.renewBy(l, next)
+	}
+	if l.phase.Active() {
+		c.check(l)
+	}
+	c.touch(l)
+	return err
+}
+
+// lose handles the store's statement that l cannot be used.
+func (c *Core) lose(l *Lease, lost *lease.LostError) {
+	switch {
+	case lost.Record.Epoch != l.Epoch:
+		c.finish(l, Lost, lease.CauseSuperseded)
+	case !lost.Record.Evicted:
+		c.finish(l, Lost, lease.CauseExpired)
+	case lost.Remaining == 0:
+		c.finish(l, Lost, lease.CauseEvicted)
+	default:
+		// The evicted lease still blocks its key at the store, so it is worth releasing.
+		c.finish(l, Evicted, lease.CauseEvicted)
+		return
+	}
+	c.ended(l)
+}
+
+// ended records that the store no longer has l, which is not active.
+func (c *Core) ended(l *Lease) {
+	switch l.phase {
+	case Evicted:
+		c.enter(l, Lost)
+	case Releasing, Closed:
+		c.enter(l, Released)
+	}
+}

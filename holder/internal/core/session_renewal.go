@@ -1,0 +1,154 @@
+package core
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/leasenode/leasenode/lease"
+)
+
+// This file renews the [session]. Besides extending it, a renewal has two jobs: its request carries the
+// releases that are not confirmed yet, and its response lists the leases that the store has detached. Names
+// such as DropOnGap are rules of the model in docs/spec/session.pml.
+
+// SessionRenewal is a renewal of the session that is in flight.
+type SessionRenewal struct {
+	Request lease.RenewSessionRequest
+	session *session
+	carried []*Lease // those of Request.Releases
+	number  uint64
+	began   time.Duration
+}
+
+// startSessionRenewal numbers a renewal, and schedules the next in case this one is slow.
+func (c *Core) startSessionRenewal() *SessionRenewal {
+	s := c.session
+	number := s.renewals.start()
+	r := &SessionRenewal{session: s, number: number, began: c.now}
+	r.Request = lease.RenewSessionRequest{Session: s.id, Owner: c.config.Owner, Acknowledged: s.processed}
+	r.carried = c.nextReleases(s)
+	for _, l := range r.carried {
+		r.Request.Releases = append(r.Request.Releases, c.Release(l))
+	}
+	c.schedule.sessionDue = c.now + c.config.overlap(1)
+	return r
+}
+
+// nextReleases returns the leases whose releases the next renewal of s carries.
+//
+// It takes leases from the front of givenUp, and puts back at the end those whose release is unconfirmed, so
+// that each gets its turn. It stops at a full batch, or releasing many leases would take quadratic time.
+func (c *Core) nextReleases(s *session) (batch []*Lease) {
+	for n := len(s.givenUp); n > 0 && len(batch) < lease.MaxBatchRelease; n-- {
+		l := s.givenUp[0]
+		s.givenUp[0] = nil // for the garbage collector
+		s.givenUp = s.givenUp[1:]
+
+		unconfirmed := l.awaitsRelease(s)
+		if unconfirmed {
+			s.givenUp = append(s.givenUp, l)
+		}
+		// Until the deadline, a release must not overtake the calls that were queued before it.
+		if unconfirmed && (l.calls == 0 || c.pastDeadline(l)) {
+			batch = append(batch, l)
+		}
+	}
+	return batch
+}
+
+// SessionRenewed handles the outcome of r, and returns its error. After a [*lease.SessionLostError],
+// the session is replaced.
+func (c *Core) SessionRenewed(r *SessionRenewal, result lease.SessionResult, err error) error {
+	s := c.session
+	if s != r.session { // the session has been dropped since (IgnoreOldSession)
+		return err
+	}
+
+	// Check the response. Its page of detachments must continue from those already processed. After a gap, any
+	// lease might be detached.
+	keys, contiguous := result.DetachedSince(s.processed)
+	switch {
+	case err != nil:
+	case result.Session.ID != s.id:
+		err = fmt.Errorf("response is for another session: %w", lease.ErrOutcomeUnknown)
+	case !contiguous: // DropOnGap
+		err = fmt.Errorf("another client has acknowledged its detachments: %w", &lease.SessionLostError{Session: s.id})
+	}
+	if err != nil {
+		c.sessionFailed(r, err)
+		return err
+	}
+
+	for _, l := range r.carried { // ConfirmOnlyCarried
+		l.confirmRelease(s)
+	}
+	sent := c.sentAt(r.began, result.SentAt)
+	c.process(keys) // before the extension, which the detached leases must not get (DetachBeforeTime)
+	s.extend(extension{end: c.config.end(sent, result.Remaining), detachments: result.Detachments})
+	c.checkSession()
+
+	// Schedule the next renewal: immediately if there is more to fetch or to release, soon if detachments are
+	// missing but this response had no new ones, and otherwise after the usual interval.
+	latest := s.renewals.finish(r.number, nil)
+	morePages := s.deferred != nil && len(keys) > 0
+	moreReleases := len(r.carried) == lease.MaxBatchRelease && latest
+	switch {
+	case morePages || moreReleases:
+		c.schedule.sessionDue = c.now
+	case s.deferred != nil:
+		c.schedule.sessionDue = min(c.schedule.sessionDue, c.config.retryAt(s.end, c.now, 1))
+	case latest:
+		c.schedule.sessionDue = sent + c.config.maxInterval()
+	}
+	return nil
+}
+
+// process applies the next detachments. They name no epoch, so they apply to every lease of a key.
+func (c *Core) process(keys []string) {
+	for _, key := range keys {
+		for _, l := range c.leases.of(key) {
+			if l.session == c.session {
+				c.detach(l, c.now)
+			}
+		}
+	}
+	c.session.processed += uint64(len(keys))
+}
+
+// extend counts a renewal once every earlier detachment is processed (AwaitAllPages, AwaitDeferredPages).
+//
+// For example, a response says that there have been 300 detachments, but its page ends with number 200. Its
+// extension is deferred until a later response has brought the other 100. It then counts, even if that response
+// announces further detachments, and so has to be deferred itself.
+func (s *session) extend(e extension) {
+	if s.deferred != nil && s.deferred.detachments <= s.processed {
+		s.end = max(s.end, s.deferred.end)
+		s.deferred = nil
+	}
+	if e.detachments <= s.processed {
+		s.end = max(s.end, e.end)
+	} else if s.deferred == nil {
+		s.deferred = &e
+	}
+}
+
+// sessionFailed replaces a session that is lost, and otherwise schedules a retry.
+func (c *Core) sessionFailed(r *SessionRenewal, err error) {
+	if lease.CodeOf(err) == lease.CodeSessionLost {
+		c.dropSession()
+		c.schedule.open = c.now // the new session is first renewed in the next round, which paces repeated losses
+		return
+	}
+
+	s := c.session
+	wasRejected := s.renewals.rejection != nil
+	latest := s.renewals.finish(r.number, err)
+	if latest {
+		c.schedule.sessionDue = c.config.retryAt(s.end, c.now, 1)
+	}
+
+	// The user may be waiting for the fenced leases to resume. Publish that their renewals are now rejected.
+	if s.lapsed && !wasRejected && s.renewals.rejection != nil {
+		c.eachAttached(c.touch)
+	}
+}
