@@ -1,7 +1,6 @@
 package check
 
 import (
-	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -14,130 +13,37 @@ import (
 
 // clock compares the cluster clock, on which leases expire, with the harness clock, which stands for
 // real time. The cluster clock may fall behind, but must never decrease or run too fast.
+//
+// It works on "readings" of the cluster clock. A reading in a response was taken at some time between the call
+// and the return. For example:
+//
+//	operation  called  returned  reading
+//	A           1.0 s     1.1 s   50.0 s
+//	B           2.0 s     2.2 s   51.5 s
+//
+// At most 1.2 s have passed between the two readings, but the clock has advanced by 1.5 s, so it is too fast.
 func clock(s *subject, result *checkResult) {
 	readings := readingsOf(s.run.Ops)
 	logged := loggedReadings(s.run)
 	result.Examined = len(readings) + len(logged)
-	tooFast(readings, logged, s.options, result)
-	backwards(readings, logged, result)
+	checkRate(readings, logged, s.options, result)
+	checkNeverDecreases(readings, logged, result)
 	for _, key := range s.keys {
-		endsEarly(s, key, result)
+		checkNoEarlyExpiry(s, key, result)
 	}
 }
 
 // rounding is the error caused by millisecond precision.
 const rounding = time.Millisecond
 
-// clockReading is an observation of the cluster clock, between least and most, rounded down to
-// milliseconds. For a rejection, it is the lease's expiry minus the remaining time.
-type clockReading struct {
-	history.Op
-	least, most lease.Instant
-	source      string // description, if the source is not an operation
-}
-
-func (t clockReading) String() string {
-	if t.source != "" {
-		return t.source
-	}
-	return model.Describe(t.Op)
-}
-
-// readingsOf returns the clock readings in the responses to ops.
-func readingsOf(ops []history.Op) []clockReading {
-	var all []clockReading
-	for _, op := range ops {
-		if !hasFreshRecord(op) {
-			continue
-		}
-		switch {
-		case op.Now != 0:
-			all = append(all, clockReading{Op: op, least: op.Now, most: op.Now})
-		case op.Remaining > 0:
-			by := op.Record.LeaseUntil.Add(-op.Remaining)
-			all = append(all, clockReading{Op: op, least: by, most: by.Add(rounding)})
-		}
-	}
-	return all
-}
-
-// loggedReadings returns readings that the log is known to have reached by some time, but not since when.
-// They come from watch events, expiries in rejections, and grants that holders used.
-func loggedReadings(run history.Run) []clockReading {
-	var all []clockReading
-	logged := func(key string, now lease.Instant, at time.Duration, text string) {
-		all = append(all, clockReading{
-			Op:     history.Op{Key: key, Call: at, Return: at},
-			least:  now,
-			most:   now,
-			source: text,
-		})
-	}
-	for _, op := range run.Ops {
-		if isRejection(op) && op.Remaining == 0 && op.Record.Epoch > 0 {
-			// Remaining is rounded up, so the lease has been released or has expired.
-			all = append(all, clockReading{Op: op, least: op.Record.LeaseUntil, most: op.Record.LeaseUntil})
-		}
-	}
-
-	granted := map[grantID]lease.Instant{}
-	for _, w := range run.Watched {
-		if w.Mark == history.WatchEvent {
-			logged(w.Key, w.At, w.When, w.Watcher+" received "+eventText(w))
-		}
-		if w.Event == lease.Acquired.String() {
-			granted[grantID{w.Key, w.Epoch}] = w.At
-		}
-	}
-
-	for _, e := range run.Stored {
-		if e.Op == lease.OpAcquire {
-			granted[grantID{e.Key, e.Epoch}] = e.At
-		}
-	}
-	for _, view := range run.LocalViews {
-		if now, known := granted[grantID{view.Key, view.Epoch}]; known {
-			logged(view.Key, now, view.From,
-				fmt.Sprintf("%q held from %v with epoch %d, granted at clock %d ms",
-					view.Holder, brief(view.From), view.Epoch, now.Millis()))
-		}
-	}
-
-	for _, w := range run.Writes {
-		if now, known := granted[grantID{w.Key, w.Token}]; known {
-			logged(w.Key, now, w.At,
-				fmt.Sprintf("%q wrote at %v with epoch %d, granted at clock %d ms",
-					w.Holder, brief(w.At), w.Token, now.Millis()))
-		}
-	}
-	return all
-}
-
-func (t clockReading) called() time.Duration   { return t.Call }
-func (t clockReading) returned() time.Duration { return t.Return }
-
-// timeline is a list of readings, sorted by the time of their calls or of their returns.
-type timeline struct {
-	readings []clockReading
-	when     func(clockReading) time.Duration
-}
-
-// byTime sorts a copy of the readings by when.
-func byTime(all []clockReading, when func(clockReading) time.Duration) timeline {
-	sorted := slices.SortedStableFunc(slices.Values(all), func(a, b clockReading) int {
-		return cmp.Compare(when(a), when(b))
-	})
-	return timeline{readings: sorted, when: when}
-}
-
-// tooFast finds two readings between which the cluster clock advanced more than real time, measured
-// from the first call to the second return.
+// checkRate finds two readings between which the cluster clock advanced more than real time, measured from the
+// first call to the second return. Which pairs can be compared depends on the second reading:
 //
-// A mutation's reading is in the log, and no later leader's clock is behind it, so it is comparable
-// with every operation called before it returned. A read reports the leader's clock, whose lead
-// over the log is lost in a failover, so it is comparable only with operations that returned before
-// it was called.
-func tooFast(all, logged []clockReading, o Options, result *checkResult) {
+//   - A mutation's reading is in the log, and no later leader's clock is behind it. It is compared with every
+//     operation that was called before it returned.
+//   - A read reports the leader's clock, whose lead over the log is lost in a failover. It is compared only
+//     with the operations that returned before it was called.
+func checkRate(all, logged []clockReading, o Options, result *checkResult) {
 	var mutations, reads []clockReading
 	for _, t := range byTime(slices.Concat(all, logged), clockReading.returned).readings {
 		if t.Kind == history.Get {
@@ -158,12 +64,15 @@ func fasterThanTime(earlier, later timeline, o Options, result *checkResult) {
 		return
 	}
 	origin := pending[0].least // keeps the numbers small
+	// ahead returns the lead of a reading over the fastest clock that is allowed, at the real time at. The lead
+	// of a correct clock never grows.
 	ahead := func(now lease.Instant, at time.Duration) time.Duration {
 		return now.Sub(origin) - time.Duration(float64(at)*(1+o.Rate))
 	}
 
 	baseline := pending[0]
 	for _, t := range later.readings {
+		// Update the baseline with the readings that precede t.
 		for len(pending) > 0 && earlier.when(pending[0]) <= later.when(t) {
 			if ahead(pending[0].most, pending[0].Call) < ahead(baseline.most, baseline.Call) {
 				baseline = pending[0]
@@ -171,6 +80,7 @@ func fasterThanTime(earlier, later timeline, o Options, result *checkResult) {
 			pending = pending[1:]
 		}
 
+		// Give the cluster the benefit of the doubt: the least advance of its clock, in the most real time.
 		excess := ahead(t.least, t.Return) - ahead(baseline.most, baseline.Call)
 		if excess > rounding && earlier.when(baseline) <= later.when(t) {
 			text := fmt.Sprintf("cluster clock advanced %v in at most %v of real time, %v too far: %s; and %s",
@@ -181,9 +91,9 @@ func fasterThanTime(earlier, later timeline, o Options, result *checkResult) {
 	}
 }
 
-// backwards finds a response whose clock is behind that of a mutation or event, on any key, that
+// checkNeverDecreases finds a response whose clock is behind that of a mutation or event, on any key, that
 // was observed before the call.
-func backwards(all, logged []clockReading, result *checkResult) {
+func checkNeverDecreases(all, logged []clockReading, result *checkResult) {
 	var latest clockReading
 	returns := byTime(slices.Concat(all, logged), clockReading.returned).readings
 	for _, t := range byTime(all, clockReading.called).readings {
@@ -201,39 +111,39 @@ func backwards(all, logged []clockReading, result *checkResult) {
 	}
 }
 
-// endsEarly finds a grant that was observed before the previous lease could have expired, although
+// checkNoEarlyExpiry finds a grant that was observed before the previous lease could have expired, although
 // that lease was not released.
-func endsEarly(s *subject, key string, result *checkResult) {
-	last := map[uint64]history.Op{} // the acquire or renewal of an epoch that lasts longest
-	next := map[uint64]history.Op{} // the first response that shows an epoch
+func checkNoEarlyExpiry(s *subject, key string, result *checkResult) {
+	longestLease := map[uint64]history.Op{} // the acquire or renewal of an epoch that lasts longest
+	firstShown := map[uint64]history.Op{}   // the first response that shows an epoch
 	for _, op := range s.ops[key] {
 		if !hasFreshRecord(op) {
 			continue
 		}
 		epoch := op.Record.Epoch
-		if before, known := next[epoch]; !known || op.Return < before.Return {
-			next[epoch] = op
+		if before, known := firstShown[epoch]; !known || op.Return < before.Return {
+			firstShown[epoch] = op
 		}
-		before, known := last[epoch]
+		before, known := longestLease[epoch]
 		lastsLonger := !known || op.Call+op.Remaining > before.Call+before.Remaining
 		if extends(op) && lastsLonger {
-			last[epoch] = op
+			longestLease[epoch] = op
 		}
 	}
 
-	shown := slices.Sorted(maps.Keys(next))
+	shown := slices.Sorted(maps.Keys(firstShown))
 	for i := range len(shown) - 1 {
 		epoch := shown[i]
-		held, known := last[epoch]
-		after := next[shown[i+1]]
+		held, known := longestLease[epoch]
+		successor := firstShown[shown[i+1]]
 		if !known || len(s.grants[key].releases[epoch]) > 0 {
 			continue
 		}
-		least := time.Duration(float64(held.Remaining) / (1 + s.options.Rate))
-		if early := held.Call + least - rounding - after.Return; early > 0 {
+		shortestRealTime := time.Duration(float64(held.Remaining) / (1 + s.options.Rate))
+		if early := held.Call + shortestRealTime - rounding - successor.Return; early > 0 {
 			text := fmt.Sprintf("a lease of %v expired %v early: %s; then %s",
-				held.Remaining, brief(early), model.Describe(held), model.Describe(after))
-			result.violation(opViolation(text, held, after))
+				held.Remaining, brief(early), model.Describe(held), model.Describe(successor))
+			result.violation(opViolation(text, held, successor))
 		}
 	}
 }

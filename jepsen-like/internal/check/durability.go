@@ -4,14 +4,18 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"time"
 
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/jepsen-like/internal/model"
 	"github.com/leasenode/leasenode/lease"
 )
 
-// durability compares the final records with responses, holders' reports and watch events.
+// durability checks that the cluster has lost nothing that it had confirmed. It compares the final records,
+// which are read at the end of the run, with three witnesses: the grants that holders reported, the events that
+// watchers received, and the responses to clients.
+//
+// For example, if a client was granted epoch 7, the key's final record must have at least that epoch, unless
+// the key may have been retired since.
 func durability(s *subject, result *checkResult) {
 	if s.run.Records == nil { // empty but non-nil if all keys were retired
 		if anyChanged(s.run.Ops) || len(s.run.LocalViews) > 0 {
@@ -43,13 +47,16 @@ func durability(s *subject, result *checkResult) {
 	}
 }
 
-// missingFrom reports whether r lacks the effect of op.
+// missingFrom reports whether the final record r lacks the effect of op, an acknowledged change. The epoch of r
+// is 0 if the key has no record.
 func missingFrom(r lease.Record, op history.Op, g *grants) bool {
 	gone := removalBefore(op.Record.Epoch, r)
 	switch {
 	case op.Kind.Op() == lease.OpRetire:
+		// A retired key must have no record, or one from a later grant.
 		return r.Epoch > 0 && r.Epoch <= op.Record.Epoch
 	case g.retired(gone, ever, anyRetire...):
+		// A retirement may have deleted the record that op changed.
 		return false
 	case r.Epoch < op.Record.Epoch || r.ForgottenAtEpoch < op.Record.ForgottenAtEpoch:
 		return true
@@ -79,108 +86,4 @@ func compareFinalGrants(s *subject, records map[string]lease.Record, result *che
 			})
 		}
 	}
-}
-
-// compareFinalEvents finds final records that match no watch event, although a watcher was fully caught up.
-// It allows for later changes by indeterminate operations and unrecorded holders.
-func compareFinalEvents(s *subject, records map[string]lease.Record, result *checkResult) {
-	segments := gatherSegments(s, &checkResult{})
-	p := gatherPace(s.run)
-	states := map[string][]lease.Record{}
-	for _, segment := range segments {
-		for _, w := range slices.Concat(segment.listed, segment.events) {
-			states[w.Key] = append(states[w.Key], recordOf(w))
-		}
-	}
-
-	for _, segment := range segments {
-		if !segment.renewals || segment.until < p.lastIndex {
-			continue
-		}
-		for key, epoch := range segment.retiredAt(segment.until) {
-			if r := records[key]; r.Epoch > 0 && r.Epoch <= epoch {
-				result.violation(Violation{
-					Key:   key,
-					From:  s.run.Info.Length,
-					Until: s.run.Info.Length,
-					Text: fmt.Sprintf(
-						"the final record is epoch %d of %q, but %s saw the key retired at epoch %d",
-						r.Epoch, r.Owner, segment.watcher, epoch),
-				})
-			}
-		}
-		last := segment.stateAt(segment.until)
-		for _, key := range slices.Sorted(maps.Keys(last)) {
-			r := records[key]
-			r.LeaseUntil = lease.InstantFromMillis(r.LeaseUntil.Millis())
-			watched := slices.ContainsFunc(states[key], func(seen lease.Record) bool { return matchesEvent(r, seen) })
-			if watched || s.mayHaveChangedLater(r, last[key], segment, p) {
-				continue
-			}
-			result.violation(Violation{
-				Key:   key,
-				From:  s.run.Info.Length,
-				Until: s.run.Info.Length,
-				Text: fmt.Sprintf(
-					"the final record is epoch %d of %q until %d ms, floor %d, "+
-						"but %s was caught up and has no matching event",
-					r.Epoch, r.Owner, r.LeaseUntil.Millis(), r.ForgottenAtEpoch, segment.watcher),
-			})
-		}
-	}
-}
-
-// mayHaveChangedLater reports whether unobserved changes after a segment can have led from a key's
-// last entry in it to the final record r, which is empty if the key has no record.
-func (s *subject) mayHaveChangedLater(r lease.Record, last history.Watched, segment *segment, p pace) bool {
-	if r.Key == "" {
-		return slices.ContainsFunc(s.grants[last.Key].retires, indeterminate)
-	}
-	if !segment.mayBecome(r, last, p) || !s.mayEvict(r, last) {
-		return false
-	}
-	return !s.fullyRecorded(last.Key) || s.mayHaveProduced(r)
-}
-
-// mayBecome reports whether changes between the end of the segment and the end of the run could
-// have produced r. If so, r expires after the segment and within the key's longest TTL, a newer
-// epoch has a new expiry, and the floor is unchanged or at an epoch since then.
-func (s *segment) mayBecome(r lease.Record, last history.Watched, p pace) bool {
-	var longest, latest time.Duration
-	for _, w := range s.events {
-		latest = w.When
-		if w.Key == r.Key {
-			longest = max(longest, w.LeaseUntil.Sub(w.At))
-		}
-	}
-
-	was := recordOf(last)
-	switch {
-	case r.LeaseUntil.Millis() < s.ended.Millis() || r.LeaseUntil >= s.ended.Add(longest+p.ended-latest):
-		return false
-	case r.Epoch < was.Epoch || r.Epoch == was.Epoch && r.Owner != was.Owner:
-		return false
-	case r.Epoch > was.Epoch && r.LeaseUntil == was.LeaseUntil:
-		return false
-	default:
-		forgottenSince := r.ForgottenAtEpoch >= was.Epoch && r.ForgottenAtEpoch <= r.Epoch
-		return r.ForgottenAtEpoch == was.ForgottenAtEpoch || forgottenSince
-	}
-}
-
-// mayEvict reports whether r.Evicted is consistent with was and the requested evictions.
-func (s *subject) mayEvict(r lease.Record, was history.Watched) bool {
-	if r.Evicted {
-		return was.Evicted && r.Epoch == was.Epoch || len(s.grants[r.Key].evictions[r.Epoch]) > 0
-	}
-	return !was.Evicted || r.Epoch > was.Epoch
-}
-
-// mayHaveProduced reports whether an indeterminate operation could have produced r.
-func (s *subject) mayHaveProduced(r lease.Record) bool {
-	return slices.ContainsFunc(s.ops[r.Key], func(op history.Op) bool {
-		ownerMatches := op.Owner == r.Owner || op.Kind.IsAdmin()
-		epochMatches := op.Kind == history.Acquire || op.Epoch == r.Epoch
-		return indeterminate(op) && ownerMatches && epochMatches
-	})
 }

@@ -15,11 +15,11 @@ import (
 func epochs(s *subject, result *checkResult) {
 	for _, key := range slices.Sorted(maps.Keys(s.grants)) {
 		e := epochChecker{checkResult: result, subject: s, key: key, grants: s.grants[key]}
-		e.owners(s.ops[key])
-		e.attempts(s.ops[key])
-		e.order(s.ops[key])
-		e.gaps(s.ops[key])
-		e.elsewhere(s.run)
+		e.checkOwners(s.ops[key])
+		e.checkRequests(s.ops[key])
+		e.checkOrder(s.ops[key])
+		e.findGaps(s.ops[key])
+		e.checkHoldersAndRecord(s.run)
 	}
 }
 
@@ -31,8 +31,8 @@ type epochChecker struct {
 	grants  *grants
 }
 
-// owners checks that all responses agree on the owner of each epoch.
-func (e epochChecker) owners(ops []history.Op) {
+// checkOwners checks that all responses agree on the owner of each epoch.
+func (e epochChecker) checkOwners(ops []history.Op) {
 	first := map[uint64]history.Op{}
 	for _, op := range ops {
 		if !hasFreshRecord(op) {
@@ -54,8 +54,8 @@ func (e epochChecker) owners(ops []history.Op) {
 	}
 }
 
-// attempts checks that each epoch is granted to only one request.
-func (e epochChecker) attempts(ops []history.Op) {
+// checkRequests checks that each epoch is granted to only one request.
+func (e epochChecker) checkRequests(ops []history.Op) {
 	got := map[uint64]history.Op{}
 	for _, op := range ops {
 		if op.Kind != history.Acquire || op.Outcome != history.OK {
@@ -77,8 +77,10 @@ func (e epochChecker) attempts(ops []history.Op) {
 	}
 }
 
-// order compares each response with those that returned before its call.
-func (e epochChecker) order(ops []history.Op) {
+// checkOrder checks that epochs never decrease, and that a retired one never returns. It compares each response
+// with those that returned before its call.
+func (e epochChecker) checkOrder(ops []history.Op) {
+	// Of the operations that have returned so far, these showed and retired the highest epoch.
 	var latest, retired history.Op
 	remember := func(op history.Op) {
 		if hasFreshRecord(op) && op.Record.Epoch > latest.Record.Epoch {
@@ -95,6 +97,7 @@ func (e epochChecker) order(ops []history.Op) {
 				epoch, model.Describe(retired), model.Describe(op))
 			e.violation(opViolation(text, retired, op))
 		}
+		// Epoch 0 means that the key has no record, which is valid if it may have been retired.
 		gone := epoch == 0 && e.grants.retired(removal{latest.Record.Epoch, anyEpoch}, op.Return, anyRetire...)
 		if hasFreshRecord(op) && epoch < latest.Record.Epoch && !gone {
 			text := fmt.Sprintf("epoch decreased from %d to %d: %s; then %s",
@@ -105,9 +108,10 @@ func (e epochChecker) order(ops []history.Op) {
 	inOrder(ops, remember, compare)
 }
 
-// gaps finds epochs that no acquire accounts for. A key without a record can skip epochs
-// legitimately.
-func (e epochChecker) gaps(ops []history.Op) {
+// findGaps finds epochs that no acquire accounts for. For example, if only the epochs 3 and 5 were observed, an
+// acquire without a response must have been granted 4. Only a key without a record, which is new or was
+// retired, may skip epochs.
+func (e epochChecker) findGaps(ops []history.Op) {
 	before := uint64(0)
 	for _, shown := range slices.Sorted(maps.Keys(e.grants.owner)) {
 		epoch := before + 1
@@ -139,8 +143,8 @@ func (e epochChecker) shownFrom(ops []history.Op, epoch uint64, text string) Vio
 	return Violation{Key: e.key, Text: text}
 }
 
-// elsewhere compares the local views and the final record with the grants.
-func (e epochChecker) elsewhere(run history.Run) {
+// checkHoldersAndRecord compares the local views and the final record with the grants.
+func (e epochChecker) checkHoldersAndRecord(run history.Run) {
 	holders := map[uint64]string{}
 	for _, view := range run.LocalViews {
 		if view.Key != e.key {

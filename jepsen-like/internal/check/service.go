@@ -34,6 +34,14 @@ type finding struct {
 
 // serviceData checks that each key of a service behaves as a set that only grows. It returns what
 // the service did, as the predicate of a sentence, or "" if there are no requests.
+//
+// A request either appends a unique number, its Value, to a key, or reads all of the key's numbers, in which
+// case Value is 0. For example, after the appends of 1 and 2 were acknowledged:
+//
+//	reads              anomaly
+//	[1], then [1 2]    a stale read
+//	[1] until the end  2 is lost
+//	[1 2 2]            2 is duplicated
 func serviceData(s *subject, result *checkResult) string {
 	appends := map[int]history.Request{}
 	acknowledged := 0
@@ -142,9 +150,10 @@ func countEvidence(run history.Run, requests []history.Request, lastRead time.Du
 // read before its call. Requests are in return order, and reads in call order.
 func missingValues(requests, reads []history.Request, appends map[int]history.Request) []finding {
 	known := map[int]*history.Request{} // the latest request that proves a value to exist
-	first := map[int]finding{}          // the first read that lacked a value
-	current := map[int]finding{}        // the read since which a value has been absent
+	firstAbsence := map[int]finding{}   // the first read that lacked a value
+	absentSince := map[int]finding{}    // the read since which a value has been absent
 	for _, read := range reads {
+		// Add the values of the appends and reads that returned before this read was called.
 		for len(requests) > 0 && requests[0].Return < read.Call {
 			r := &requests[0]
 			requests = requests[1:]
@@ -157,32 +166,34 @@ func missingValues(requests, reads []history.Request, appends map[int]history.Re
 			}
 		}
 
+		// This read must have all of them. A finding whose value is 0 means that the map has none.
 		has := occurrences(read)
 		for value, witness := range known {
 			if has[value] > 0 {
-				delete(current, value)
-			} else if current[value].value == 0 && appends[value].Key == read.Key {
-				current[value] = finding{staleValue, value, read, *witness}
-				if first[value].value == 0 {
-					first[value] = current[value]
+				delete(absentSince, value)
+			} else if absentSince[value].value == 0 && appends[value].Key == read.Key {
+				absentSince[value] = finding{staleValue, value, read, *witness}
+				if firstAbsence[value].value == 0 {
+					firstAbsence[value] = absentSince[value]
 				}
 			}
 		}
 	}
 
 	// An acknowledged value that never came back is lost. Any other absence is a stale read.
-	for value, x := range current {
+	for value, x := range absentSince {
 		if appends[value].Outcome == history.OK {
 			x.anomaly = lostValue
-			first[value] = x
+			firstAbsence[value] = x
 		}
 	}
-	return slices.Collect(maps.Values(first))
+	return slices.Collect(maps.Values(firstAbsence))
 }
 
 // extraValues finds the values that the reads of a key must not contain, or only once.
 func extraValues(reads []history.Request, appends map[int]history.Request) []finding {
 	first := map[int]finding{}
+	// Go backward, so that the finding of the earliest read overwrites the others.
 	for _, read := range slices.Backward(reads) {
 		for value, n := range occurrences(read) {
 			w, sent := appends[value]

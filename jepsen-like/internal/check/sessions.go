@@ -10,6 +10,9 @@ import (
 
 // sessions checks the events of attached leases. Sessions have no events of their own, but an
 // attached lease expires only after its session has.
+//
+// So one lease's expiry proves that its session has expired. From then on, no lease may be attached to that
+// session, and its other leases must expire too, once their own time is up.
 func sessions(s *subject, result *checkResult) {
 	owners := map[lease.SessionID]string{}
 	for _, segment := range gatherSegments(s, &checkResult{}) {
@@ -25,6 +28,8 @@ func sessions(s *subject, result *checkResult) {
 		for _, w := range slices.Concat(segment.listed, segment.events) {
 			v.apply(w)
 		}
+
+		// The leases that are still attached at the end must not be overdue.
 		for _, key := range slices.Sorted(maps.Keys(v.attached)) {
 			w := v.attached[key]
 			if end, known := v.latestEnd(w); known && end.Millis() < segment.ended.Millis() {

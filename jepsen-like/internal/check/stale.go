@@ -10,6 +10,9 @@ import (
 )
 
 // staleReads checks that every stale read returns a state that once existed.
+//
+// A stale read is served from one node's own state, so it may be arbitrarily old. But each part of its record
+// must come from an operation that was called before the read returned.
 func staleReads(s *subject, result *checkResult) {
 	states := watchedStates(s)
 	for _, key := range s.keys {
@@ -61,7 +64,8 @@ func impossibleState(op history.Op, g *grants, ops []history.Op) string {
 	}
 }
 
-// expiryPossible reports whether the expiry that read returned is possible.
+// expiryPossible reports whether the expiry that read returned is possible. If the grant and all its renewals
+// and releases have responses, it must be an expiry that some response shows. Otherwise it can be any.
 func expiryPossible(read history.Op, g *grants, ops []history.Op) bool {
 	epoch := read.Record.Epoch
 	if _, known := g.granted[epoch]; !known {
@@ -102,6 +106,7 @@ func wrongClock(read history.Op) string {
 // grantStates holds all states of the fully observed grants.
 type grantStates map[grantID][]lease.Record
 
+// watchedStates collects the record of each event, for the grants whose events are all known.
 func watchedStates(s *subject) grantStates {
 	all := grantStates{}
 	whole := watchedGrants(s, gatherPace(s.run))

@@ -10,7 +10,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// storedHistory compares the cluster's stored history with the responses.
+// storedHistory compares the history that the cluster stores for each key with the responses to clients. The
+// entries must be in a possible order, each must come from some operation, and each acknowledged change must
+// have one, unless the cluster may have trimmed it.
 func storedHistory(s *subject, result *checkResult) {
 	if len(s.run.Stored) == 0 {
 		if anyChanged(s.run.Ops) || len(s.run.LocalViews) > 0 {
@@ -22,7 +24,7 @@ func storedHistory(s *subject, result *checkResult) {
 	for key := range s.stored {
 		s.indexKey(key)
 	}
-	s.beginnings(result)
+	s.checkFirstEpochs(result)
 	held := heldByKey(s.run)
 	for _, key := range slices.Sorted(maps.Keys(s.grants)) {
 		h := historyChecker{
@@ -39,10 +41,10 @@ func storedHistory(s *subject, result *checkResult) {
 			}
 		}
 		result.Examined += len(h.entries)
-		h.order()
+		h.checkOrder()
 		h.missingGrants(held[key])
-		h.invented()
-		h.missing()
+		h.findInvented()
+		h.findMissing()
 	}
 }
 
@@ -60,7 +62,8 @@ func anyChanged(ops []history.Op) bool {
 	return false
 }
 
-// act is what an entry and an acknowledged change have in common.
+// act identifies a change by the fields that both a history entry and a response have, so that the two can be
+// matched. Several changes can have the same act, such as two renewals in one millisecond, so acts are counted.
 type act struct {
 	op    lease.Op
 	owner string
@@ -95,8 +98,8 @@ func (h historyChecker) wrong(format string, args ...any) {
 	h.violation(Violation{Key: h.key, From: last, Until: last, Text: fmt.Sprintf(format, args...)})
 }
 
-// order compares each entry with its predecessor.
-func (h historyChecker) order() {
+// checkOrder compares each entry with its predecessor.
+func (h historyChecker) checkOrder() {
 	for _, e := range h.entries {
 		if e.By != "" && e.Op != lease.OpEvict && e.Op != lease.OpRetire {
 			h.wrong("history entry %s names caller %q, but is not an admin operation", entryText(e), e.By)
@@ -122,8 +125,8 @@ func (h historyChecker) order() {
 	}
 }
 
-// invented finds entries that no operation accounts for.
-func (h historyChecker) invented() {
+// findInvented finds entries that no operation accounts for.
+func (h historyChecker) findInvented() {
 	used := map[act]int{}
 	for _, e := range h.entries {
 		if h.subject.grants[h.key].unrecorded && e.Op != lease.OpEvict && e.Op != lease.OpRetire {
@@ -152,8 +155,8 @@ func mayBe(op history.Op, a act) bool {
 	return op.Kind.Op() == a.op && ownerMatches && epochMatches
 }
 
-// missing finds acknowledged changes that the history should contain but does not.
-func (h historyChecker) missing() {
+// findMissing finds acknowledged changes that the history should contain but does not.
+func (h historyChecker) findMissing() {
 	stored := map[act]int{}
 	var latest uint64
 	for _, e := range h.entries {
@@ -182,10 +185,14 @@ func (h historyChecker) trimmed(op history.Op, latest uint64) bool {
 	if op.Kind.Op() == lease.OpRetire {
 		return false // retirements are stored separately
 	}
+
+	// A retirement deletes the earlier entries of its key.
 	retiresIt := func(e lease.HistoryEntry) bool { return e.Op == lease.OpRetire && e.Epoch >= op.Record.Epoch }
 	if slices.ContainsFunc(h.entries, retiresIt) {
 		return true
 	}
+
+	// Only the latest grants are retained.
 	if op.Record.Epoch+uint64(h.subject.options.RetainedGrants) <= latest {
 		return true
 	}
@@ -193,6 +200,7 @@ func (h historyChecker) trimmed(op history.Op, latest uint64) bool {
 		return false
 	}
 
+	// Renewals have a limit of their own.
 	later := 0
 	for _, e := range h.entries {
 		if e.Op == lease.OpRenew && e.At.Millis() >= op.Now.Millis() {
@@ -202,8 +210,8 @@ func (h historyChecker) trimmed(op history.Op, latest uint64) bool {
 	return later >= h.subject.options.RetainedRenewals
 }
 
-// beginnings checks that a key without a record starts one above the highest retired epoch.
-func (s *subject) beginnings(result *checkResult) {
+// checkFirstEpochs checks that a key without a record starts one above the highest retired epoch.
+func (s *subject) checkFirstEpochs(result *checkResult) {
 	var base uint64
 	has := map[string]bool{} // the keys that have a record
 	grants := map[string]int{}

@@ -94,7 +94,8 @@ type keyUse struct {
 	views  []history.LocalView
 }
 
-// superseded returns when a holder that matches by first used a later epoch than g's, or ever.
+// superseded returns when an epoch after g's was first used, by a holder for which by returns true. If that
+// never happened, it returns the constant ever, which is later than any time.
 func (k keyUse) superseded(g held, by func(holder string) bool) time.Duration {
 	at := ever
 	for next, first := range k.first {
@@ -142,39 +143,43 @@ func (k keyUse) writesAfterRelease(result *checkResult) {
 }
 
 // keepsWriting finds a holder that continued to write with g after a later epoch was in use.
+//
+// It counts rounds instead of writes. If o is a write of the old owner and N one of the new, "N o o o o N" is a
+// single round, which requests in flight can explain. "N o N o N o" is three, if they are far enough apart.
+// Once the old owner has a later epoch itself, its rounds count without any N in between.
 func (k keyUse) keepsWriting(g held, result *checkResult) {
-	over := k.superseded(g, func(string) bool { return true })
+	supersededAt := k.superseded(g, func(string) bool { return true })
 	reacquired := k.superseded(g, func(holder string) bool { return holder == g.holder })
-	var late, rounds int
-	var last, nextRound time.Duration
-	progressed := true
+	var lateWrites, rounds int
+	var lastLateAt, nextRound time.Duration
+	successorWrote := true
 	for _, w := range k.writes {
 		if w.Token > g.epoch {
-			progressed = true
+			successorWrote = true
 		}
 		withGrant := w.Holder == g.holder && w.Token == g.epoch
-		if w.At <= over || !withGrant {
+		if w.At <= supersededAt || !withGrant {
 			continue
 		}
 
-		late++
-		last = w.At
-		if w.At >= nextRound && (progressed || w.At > reacquired) {
+		lateWrites++
+		lastLateAt = w.At
+		if w.At >= nextRound && (successorWrote || w.At > reacquired) {
 			rounds++
 			nextRound = w.At + history.RoundInterval
-			progressed = false
+			successorWrote = false
 		}
 	}
 
 	if rounds > maxLateRounds {
 		result.violation(Violation{
 			Key:   k.key,
-			From:  over,
-			Until: last,
+			From:  supersededAt,
+			Until: lastLateAt,
 			Text: fmt.Sprintf(
 				"%q kept writing with epoch %d after it was superseded (%d writes in %v): "+
 					"stop when the lease ends, and use the current lease's epoch",
-				g.holder, g.epoch, late, brief(last-over)),
+				g.holder, g.epoch, lateWrites, brief(lastLateAt-supersededAt)),
 		})
 	}
 }

@@ -39,7 +39,9 @@ func watched(s *subject, result *checkResult) {
 	}
 }
 
-// segment is one watcher's listing at index from, and its events in (from, until].
+// segment is an uninterrupted part of a watch: a listing of the records at the log index from, and the events
+// after it, up to and including the index until. A watcher begins a new segment whenever it lists again. A
+// backup is recorded as a segment without events.
 type segment struct {
 	watcher  string
 	renewals bool // the watcher requested renewal events
@@ -65,14 +67,14 @@ func gatherSegments(s *subject, result *checkResult) []*segment {
 		byWatcher[w.Watcher] = append(byWatcher[w.Watcher], w)
 	}
 
-	var last uint64
+	var lastStoredIndex uint64
 	for _, e := range s.run.Stored {
-		last = max(last, e.Index)
+		lastStoredIndex = max(lastStoredIndex, e.Index)
 	}
 	var all []*segment
 	for _, name := range names {
-		mine, whole := segmentsOf(byWatcher[name], result)
-		all = append(all, mine...)
+		segments, whole := segmentsOf(byWatcher[name], result)
+		all = append(all, segments...)
 		isBackup := slices.ContainsFunc(byWatcher[name], func(w history.Watched) bool {
 			return w.Mark == history.WatchSaved
 		})
@@ -80,10 +82,10 @@ func gatherSegments(s *subject, result *checkResult) []*segment {
 		case !whole:
 			result.unknown("entries of %s are missing", name)
 		case isBackup: // it has no events, so it need not reach the end
-		case len(mine) == 0:
+		case len(segments) == 0:
 			result.unknown("%s received nothing", name)
-		case mine[len(mine)-1].until < last:
-			result.unknown("%s reached only index %d of %d", name, mine[len(mine)-1].until, last)
+		case segments[len(segments)-1].until < lastStoredIndex:
+			result.unknown("%s reached only index %d of %d", name, segments[len(segments)-1].until, lastStoredIndex)
 		}
 	}
 	return all

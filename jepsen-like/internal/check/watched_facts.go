@@ -8,12 +8,13 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// fact is what an event, an entry of the stored history and an acknowledged change have
-// in common. The index of a change is not known to its client.
+// fact identifies one change of a key. A run can have three reports of it: a watch event, an entry of the
+// stored history, and the response that acknowledged it. This file converts all three to facts, and counts
+// them, to find events that a watcher has missed or should not have received.
 type fact struct {
 	key   string
 	act   act
-	index uint64 // 0 for a change
+	index uint64 // in the log; 0 for a response, which does not have it
 }
 
 func factOf(w history.Watched) fact {
@@ -145,6 +146,7 @@ func (k facts) excused(w history.Watched, n int) bool {
 	mayHaveCaused := func(op history.Op) bool { return indeterminate(op) && mayBe(op, of.act) }
 	possible := unrecorded || acknowledged || slices.ContainsFunc(k.subject.ops[w.Key], mayHaveCaused)
 
+	// And the history must have a reason to lack it.
 	var latestEpoch, lastIndex uint64
 	for _, e := range h.entries {
 		latestEpoch = max(latestEpoch, e.Epoch)

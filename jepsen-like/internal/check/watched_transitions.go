@@ -7,6 +7,16 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file checks that each event of a key can follow the one before it:
+//
+//	free  -- Acquired -->                       held, at the next epoch
+//	held  -- Renewed -->                        held
+//	held  -- Released, Evicted or Expired -->   free
+//	free  -- Retired -->                        no record
+//
+// A delayed release and a graceful eviction leave the lease held until it expires. The text of a problem states
+// the fact that the event contradicts.
+
 // problemWith returns why w cannot be the key's next event, or "".
 // renewals says whether the watcher receives renewal events.
 func (k *watchedKey) problemWith(w history.Watched, renewals bool) string {
@@ -129,6 +139,9 @@ func (k *watchedKey) expiryMoved(w history.Watched, exact bool) bool {
 }
 
 // become updates the key's state from w.
+//
+// If a release or an eviction shows an expiry in its own millisecond, it has either ended the lease, or left it
+// to expire a moment later. Unless the expiry is known to have moved, the status is then unclear.
 func (k *watchedKey) become(w history.Watched, renewals bool) {
 	before := k.record.LeaseUntil
 	exact := k.knowsExpiry(renewals)

@@ -40,6 +40,7 @@ type keyState struct {
 	attempts [][2]string
 }
 
+// follows reports whether the rule r is enabled.
 func (s *adminStore) follows(r Rule) bool { return s.without != r }
 
 // do decides m, as one log entry.
@@ -57,10 +58,11 @@ func (s *adminStore) do(m lease.Mutation) (lease.Result, error) {
 	case lease.OpRetire:
 		return s.retire(m, k)
 	default:
-		return s.own(m, k)
+		return s.applyAsOwner(m, k)
 	}
 }
 
+// acquire grants a free key. A retry, which has a known request ID, gets its grant again while that is live.
 func (s *adminStore) acquire(m lease.Mutation, k *keyState) (lease.Result, error) {
 	now := s.now()
 	left := k.RemainingAt(now)
@@ -84,11 +86,11 @@ func (s *adminStore) acquire(m lease.Mutation, k *keyState) (lease.Result, error
 	k.Evicted = false
 	k.LeaseUntil = now.Add(m.TTL)
 	k.attempts = append(k.attempts, attempt)
-	return s.changed(m, k, m.TTL)
+	return s.recordChange(m, k, m.TTL)
 }
 
-// own applies a renew, release or forget.
-func (s *adminStore) own(m lease.Mutation, k *keyState) (lease.Result, error) {
+// applyAsOwner applies a renew, release or forget.
+func (s *adminStore) applyAsOwner(m lease.Mutation, k *keyState) (lease.Result, error) {
 	now := s.now()
 	left := k.RemainingAt(now)
 	mine := k.Epoch > 0 && k.Epoch == m.Epoch && k.Owner == m.Owner
@@ -114,11 +116,12 @@ func (s *adminStore) own(m lease.Mutation, k *keyState) (lease.Result, error) {
 	if !moved && m.Op != lease.OpRenew {
 		return lease.Result{Record: k.Record, Now: now, Remaining: left}, nil
 	}
-	result, err := s.changed(m, k, left)
+	result, err := s.recordChange(m, k, left)
 	result.Changed = moved
 	return result, err
 }
 
+// evict forbids further renewals of a lease. An immediate eviction also ends it.
 func (s *adminStore) evict(m lease.Mutation, k *keyState) (lease.Result, error) {
 	now := s.now()
 	left := k.RemainingAt(now)
@@ -133,9 +136,10 @@ func (s *adminStore) evict(m lease.Mutation, k *keyState) (lease.Result, error) 
 	if immediate && s.follows(ImmediateEvictionEnds) || !s.follows(EvictionAtEndWaits) {
 		k.LeaseUntil = now
 	}
-	return s.changed(m, k, k.RemainingAt(now))
+	return s.recordChange(m, k, k.RemainingAt(now))
 }
 
+// retire deletes the record and the history of a free key.
 func (s *adminStore) retire(m lease.Mutation, k *keyState) (lease.Result, error) {
 	now := s.now()
 	switch {
@@ -153,11 +157,11 @@ func (s *adminStore) retire(m lease.Mutation, k *keyState) (lease.Result, error)
 	if s.follows(RetiredIsGone) {
 		delete(s.keys, m.Key)
 	}
-	return s.changed(m, k, 0)
+	return s.recordChange(m, k, 0)
 }
 
-// changed adds m to the history, and returns the result of a mutation that took effect.
-func (s *adminStore) changed(m lease.Mutation, k *keyState, remaining time.Duration) (lease.Result, error) {
+// recordChange adds m to the history, and returns the result of a mutation that took effect.
+func (s *adminStore) recordChange(m lease.Mutation, k *keyState, remaining time.Duration) (lease.Result, error) {
 	if m.Op != lease.OpEvict || s.follows(EvictionIsKept) {
 		s.history = append(s.history, lease.HistoryEntry{
 			Index: s.index,

@@ -17,6 +17,10 @@ const (
 )
 
 // client sends one operation at a time, and acts as a holder of its grants.
+//
+// It runs in simulated time, in a cycle: next chooses an operation, send delays or loses it, perform applies it
+// to the store, and receive records the response. A "local view" is an interval in which the client believes
+// that it holds the key.
 type client struct {
 	world *generator
 	name  string
@@ -50,7 +54,7 @@ func (c *client) next() {
 		}
 		c.send(history.Op{Kind: history.Acquire, Owner: c.name, TTL: c.ttl(), RequestID: c.requestID})
 	case g.chance(12):
-		c.cut(g.now)
+		c.endLocalViews(g.now)
 		c.send(history.Op{Kind: history.Release, Owner: c.name, Epoch: c.epoch})
 	case g.chance(10):
 		c.send(history.Op{Kind: history.Forget, Owner: c.name, Epoch: c.epoch})
@@ -118,16 +122,17 @@ func (c *client) send(op history.Op) {
 	op.Key = c.key
 	op.Attempts = g.setup.Attempts
 	op.Call = g.now
-	there := g.upTo(40 * time.Millisecond)
-	back := g.upTo(40 * time.Millisecond)
+	requestDelay := g.upTo(40 * time.Millisecond)
+	responseDelay := g.upTo(40 * time.Millisecond)
 	if !g.chance(g.setup.Loss) {
-		g.after(there, func() {
+		g.after(requestDelay, func() {
 			c.perform(&op)
-			g.after(back, func() { c.receive(op) })
+			g.after(responseDelay, func() { c.receive(op) })
 		})
 		return
 	}
 
+	// The client gets no response. The store may still apply a copy of the operation.
 	switch g.random.IntN(4) {
 	case 0: // request lost
 	case 1: // late
@@ -135,7 +140,7 @@ func (c *client) send(op history.Op) {
 		g.after(g.upTo(4*time.Second), func() { c.perform(&late) })
 	default: // response lost
 		lost := op
-		g.after(there, func() { c.perform(&lost) })
+		g.after(requestDelay, func() { c.perform(&lost) })
 	}
 
 	g.after(requestTimeout, func() {
@@ -245,7 +250,7 @@ func (c *client) receive(op history.Op) {
 	case op.Kind == history.Renew && op.Outcome == history.OK:
 		c.recordLocalView(op)
 	case op.Kind == history.Release, op.Outcome == history.Lost:
-		c.cut(g.now)
+		c.endLocalViews(g.now)
 		c.epoch = 0
 	}
 	g.after(g.upTo(300*time.Millisecond), c.next)
@@ -271,8 +276,8 @@ func (c *client) recordLocalView(op history.Op) {
 	g.after(g.upTo(5*time.Second), func() { g.write(c.name, c.key, epoch) })
 }
 
-// cut ends the client's local views at the given time.
-func (c *client) cut(at time.Duration) {
+// endLocalViews ends the client's local views at the given time.
+func (c *client) endLocalViews(at time.Duration) {
 	for i := c.views; i < len(c.world.run.LocalViews); i++ {
 		b := &c.world.run.LocalViews[i]
 		if b.Holder == c.name && b.Key == c.key && b.Epoch == c.epoch {

@@ -2,6 +2,9 @@ package model
 
 import "github.com/leasenode/leasenode/jepsen-like/internal/history"
 
+// This file has the [rules] for an operator's actions. A graceful eviction forbids renewals, and lets the lease
+// expire. An immediate one ends it. A retirement deletes the record of a free key.
+
 // evicted applies an acknowledged eviction.
 func (r *rules) evicted(s state, in *input) (state, bool) {
 	immediate := in.op.Kind == history.EvictNow
@@ -13,10 +16,12 @@ func (r *rules) evicted(s state, in *input) (state, bool) {
 	repeated := s.evicted && !immediate
 	switch {
 	case !in.op.Changed && (!repeated || in.now > in.until):
+		// Nothing has changed, and the reason must be that the lease had ended.
 		return s.foundOver(in)
 	case !in.op.Changed && in.now == in.until && in.remaining == 0: // expired, or about to
 		return s.expiresAt(in.until)
 	case s.endedBefore(in.now), in.op.Changed && repeated:
+		// The response needs a live lease where there is none, or reports a change where there can be none.
 		return s, false
 	}
 
@@ -31,6 +36,7 @@ func (r *rules) evicted(s state, in *input) (state, bool) {
 		return s, true
 	}
 
+	// A graceful eviction leaves the expiry as it is. The remaining time may be rounded down.
 	s.minExpiry = max(s.minExpiry, in.now)
 	s, ok := s.expiresAt(in.until)
 	left := s.minExpiry - in.now

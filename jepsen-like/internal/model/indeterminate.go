@@ -5,6 +5,10 @@ import "github.com/leasenode/leasenode/jepsen-like/internal/history"
 // possible applies an indeterminate operation, and returns false if it would have no effect here.
 // Such an operation has no response, so its time is unknown, and the lease's expiry becomes a range.
 // An operation that never takes effect is linearized after endOfHistory.
+//
+// For example, the clock is at 5400, the lease expires at 6000, and a renewal for 1000 gets no response. If it
+// took effect, it did so between 5400 and 6000, so the lease now expires between 6400 and 7000. The state
+// records that as minExpiry 6400, pendingBy 6000 and pendingTTL 1000.
 func (r *rules) possible(s state, in *input) (state, bool) {
 	switch in.op.Kind {
 	case history.Acquire:
@@ -24,6 +28,7 @@ func (r *rules) possible(s state, in *input) (state, bool) {
 	}
 }
 
+// mayAcquire grants the next epoch, at any time after the previous lease has ended.
 func (r *rules) mayAcquire(s state, in *input) (state, bool) {
 	epoch := s.epoch + 1
 	if s.epoch == 0 {
@@ -45,6 +50,7 @@ func (r *rules) mayAcquire(s state, in *input) (state, bool) {
 	return s, true
 }
 
+// mayRenew extends the lease, at any time before it would have expired.
 func (r *rules) mayRenew(s state, in *input) (state, bool) {
 	last := s.latestEnd()
 	if !namesCurrentGrant(s, in) || s.evicted || s.hasEnded() {

@@ -7,6 +7,14 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file keeps the search small. An operation without a response is "indeterminate": it may have taken
+// effect at any later time, or never, or several times if it was retried. Each possible effect multiplies the
+// orders to try. So the search leaves out those that no response could depend on.
+//
+// For example, the release of epoch 4 times out, and that lease would have expired at 6000 ms. If epoch 5 was
+// granted at 5500 ms, only the release can explain that, so it must be tried. If epoch 5 was granted at 7000
+// ms, the expiry explains it just as well.
+
 // releaseMatters reports whether any response might be invalid if epoch expired without a release.
 func (ev *evidence) releaseMatters(epoch uint64) bool {
 	if ev.retires {
@@ -16,21 +24,25 @@ func (ev *evidence) releaseMatters(epoch uint64) bool {
 	if e.needed > 0 && len(e.endedExpiries) > 0 {
 		return true // a release may explain the unaccounted expiry
 	}
-	last := slices.Max(e.expiries)
+
+	// Does a response show that the lease ended before its latest known expiry?
+	latestExpiry := slices.Max(e.expiries)
 	for _, r := range e.renewed {
-		last = max(last, r.until)
+		latestExpiry = max(latestExpiry, r.until)
 	}
-	if slices.ContainsFunc(e.endedExpiries, func(end int64) bool { return end < last }) {
+	if slices.ContainsFunc(e.endedExpiries, func(end int64) bool { return end < latestExpiry }) {
 		return true
 	}
+
+	// Was the next epoch granted before that expiry? If the time of its grant is unknown, it may have been.
 	if next == nil || !next.granted {
 		return epoch < ev.latest
 	}
-	return next.grantedAt < last
+	return next.grantedAt < latestExpiry
 }
 
-// worthwhile returns how many of op's n indeterminate effects could affect a response. The search
-// tries only those, so it never underestimates. n can be [unlimited].
+// worthwhile returns how many of op's n possible effects could affect a response. n can be [unlimited], which
+// is negative. The search tries only that many, so too low a result would reject a valid history.
 func (ev *evidence) worthwhile(op history.Op, n int) int {
 	most := ev.observableEffects(op)
 	if n < 0 {
@@ -43,11 +55,12 @@ func (ev *evidence) worthwhile(op history.Op, n int) int {
 func (ev *evidence) observableEffects(op history.Op) int {
 	e := ev.epochs[op.Epoch]
 	switch {
-	case ev.isRemembered(op):
+	case ev.isRemembered(op): // another response proves that this acquire was granted
 		return maxOpen
 	case op.Kind == history.Acquire:
 		return ev.openTo(op.Owner)
 	case op.Kind == history.Renew && e != nil && e.owner == op.Owner:
+		// A renewal matters only if the acknowledged operations leave an expiry of its epoch unexplained.
 		return min(2*e.needed, maxOpen)
 	case ev.mattersOnce(op):
 		return 1
@@ -75,6 +88,8 @@ func (ev *evidence) mattersOnce(op history.Op) bool {
 		}
 	}
 
+	// Otherwise the operation matters if its effect may have been observed, and no acknowledged one explains
+	// that.
 	unexplainedEviction := e.evicted && !e.evictAcked
 	switch op.Kind {
 	case history.Evict:
@@ -102,12 +117,15 @@ func (ev *evidence) openTo(owner string) int {
 	return open
 }
 
-// beginning returns an epoch above least at which a key without a record can start and reach the
-// next observed epoch, or 0 if there is none. A skip of 0 selects the highest such epoch, 1 the
-// second highest, and so on.
+// beginning returns the epoch that an indeterminate acquire may have given to a key without a record, or 0 if
+// there is none. Such a key starts one above a base. That epoch must be above least, and must not exceed the
+// next observed one.
 //
-// Unobserved grants can be omitted by starting at a later epoch. A grant remembered by its request
-// ID cannot, nor can the grants that lead to and from it.
+// For example, with the bases 0, 3 and 8, and 6 as the next observed epoch, the key can start at 4 or at 1. A
+// skip of 0 selects the highest, 4, and a skip of 1 the next.
+//
+// The highest usually suffices, because it only omits grants that nobody observed. The others are needed if a
+// request ID proves that one of those grants happened.
 func (ev *evidence) beginning(least uint64, bases []uint64, skip int) uint64 {
 	next, _ := slices.BinarySearch(ev.shown, least+1)
 	if next == len(ev.shown) {

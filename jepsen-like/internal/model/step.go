@@ -7,21 +7,33 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// rules validates state transitions for one key. Porcupine proposes an order of the operations, and
-// calls step for each. The method for an operation returns the next state, and whether a correct
-// store could have given the recorded response.
+// rules is the model of one key. Porcupine, the linearizability checker, searches for an order of the recorded
+// operations that explains all responses. It calls step for each operation that it tries to place next. The
+// method for that operation returns the next state, and whether a correct store could have given the recorded
+// response.
+//
+// For example, these responses are valid in this order. Times are milliseconds of the cluster clock:
+//
+//	operation             in.now  in.until  in.remaining  state afterwards
+//	A acquires for 1000     5000      6000          1000  epoch 1 of A, expires at 6000
+//	B is rejected: held               6000           700  the same, and the clock has reached 5300
+//	A renews for 1000       5400      6400          1000  expires at 6400
+//
+// An operation without a response is "indeterminate": it may have taken effect, at an unknown time. The state
+// therefore has a range for the expiry, from minExpiry to maxExpiry, which the next response narrows to one
+// value.
 //
 // Responses are rounded to milliseconds, so a remaining time may differ by one from the model's.
 type rules struct {
 	evidence *evidence
-	// remembered is how many grants of a key are remembered, at least.
+	// remembered is the number of a key's latest grants whose request IDs the store must recognize.
 	remembered int
 	// bases are the epochs after which a key without a record can begin, in order.
 	bases []uint64
 	// anyBeginning tries each indeterminate acquire after every base, not only the highest that
 	// fits.
 	anyBeginning bool
-	// lookahead rejects a step if the evidence shows that a later one must fail.
+	// lookahead shortens the search: it rejects a step if the evidence shows that a later one must fail.
 	lookahead bool
 }
 
@@ -32,6 +44,7 @@ func (r *rules) step(s state, in *input) (state, bool) {
 		s.ended = true
 		return s, true
 	case possible:
+		// An indeterminate operation. Placing it after the end of the history means that it had no effect.
 		if s.ended {
 			return s, true
 		}
@@ -49,6 +62,7 @@ func (r *rules) step(s state, in *input) (state, bool) {
 		return r.retired(s, in)
 	}
 
+	// The record in the response must be that of the new state. Count the response for the lookahead.
 	next, ok := r.completed(s, in)
 	if !ok || !next.shows(in.op.Record) {
 		return s, false
@@ -60,7 +74,7 @@ func (r *rules) step(s state, in *input) (state, bool) {
 	return next, true
 }
 
-// shows reports whether r is the record, except for the end of the lease.
+// shows reports whether a response may contain r in state s. The rule of each operation checks the expiry.
 func (s state) shows(r lease.Record) bool {
 	sameGrant := s.epoch == r.Epoch && s.owner == r.Owner
 	sameMarks := s.floor == r.ForgottenAtEpoch && s.evicted == r.Evicted
@@ -79,6 +93,8 @@ func (r *rules) completed(s state, in *input) (state, bool) {
 	if in.op.Kind == history.Get {
 		return r.read(s, in)
 	}
+
+	// A successful mutation advances the log's clock to its own time.
 	s, ok := s.decide(in.now, 0)
 	if !ok {
 		return s, false
@@ -102,6 +118,7 @@ func (r *rules) completed(s state, in *input) (state, bool) {
 
 // acquired applies an acquire that was granted by this attempt or a previous one.
 func (r *rules) acquired(s state, in *input) (state, bool) {
+	// A retry returns the grant that its request ID already has, which must still be live.
 	if !in.op.Changed {
 		if !s.isCurrent(in.op.Owner, in.id) || s.evicted || s.endedBefore(in.now) {
 			return s, false
@@ -111,6 +128,8 @@ func (r *rules) acquired(s state, in *input) (state, bool) {
 		left := s.minExpiry - in.now
 		return s, ok && (in.remaining == min(left, in.ttl) || in.remaining == max(0, min(left-1, in.ttl)))
 	}
+
+	// A new grant needs a free key, the next epoch and a new request ID. It lasts exactly its TTL.
 	epoch := in.op.Record.Epoch
 	if !r.mayGrant(s, in.now) || !r.mayFollow(s, epoch) || r.isRetry(s, in) {
 		return s, false
@@ -146,7 +165,8 @@ func (r *rules) hasPendingResponses(s state, next int) bool {
 	return (s.epoch > 0 || !r.evidence.retires) && s.shown+next < r.evidence.shownOf(s.epoch)
 }
 
-// mayFollow reports whether epoch can be granted next.
+// mayFollow reports whether epoch can be granted next. A key without a record starts one above a base, and
+// above any epoch that it had before it was retired.
 func (r *rules) mayFollow(s state, epoch uint64) bool {
 	if s.epoch > 0 {
 		return epoch == s.epoch+1
@@ -232,71 +252,6 @@ func (s state) overBy(now int64) (state, bool) {
 	s.over = true
 	s.now = max(s.now, s.minExpiry)
 	return s, true
-}
-
-// held applies an operation that was rejected because the key is held.
-func (r *rules) held(s state, in *input) (state, bool) {
-	free := s.over || s.epoch == 0
-	if free || in.remaining < 1 || r.isRetry(s, in) {
-		return s, false
-	}
-	return s.shownAlive(in)
-}
-
-// shownAlive applies a rejection with a live lease. Its remaining time, rounded up, gives the clock
-// to within a millisecond.
-func (s state) shownAlive(in *input) (state, bool) {
-	s, ok := s.decide(in.until-in.remaining, 1)
-	if !ok {
-		return s, false
-	}
-	return s.expiresAt(in.until)
-}
-
-// lost applies an operation that was rejected because its grant is not the live one.
-func (r *rules) lost(s state, in *input) (state, bool) {
-	if in.remaining > 0 {
-		if s.over || s.epoch == 0 || !r.lostWhileAlive(s, in) {
-			return s, false
-		}
-		return s.shownAlive(in)
-	}
-	if !r.lostWhileOver(s, in) {
-		return s, false
-	}
-	s, ok := s.settle(far).expiresAt(in.until)
-	if !ok {
-		return s, false
-	}
-	return s.overBy(far)
-}
-
-// lostWhileAlive reports whether the store may reject in as lost while the key's lease is live.
-func (r *rules) lostWhileAlive(s state, in *input) bool {
-	switch in.op.Kind {
-	case history.Acquire:
-		return (s.evicted || !s.isCurrent(in.op.Owner, in.id)) && s.remembers(in.op.Owner, in.id, 0)
-	case history.Renew:
-		return s.evicted || !namesCurrentGrant(s, in)
-	case history.Evict, history.EvictNow:
-		return s.epoch != in.op.Epoch
-	default:
-		return !namesCurrentGrant(s, in)
-	}
-}
-
-// lostWhileOver reports whether the store may reject in as lost after the key's lease has ended.
-func (r *rules) lostWhileOver(s state, in *input) bool {
-	switch in.op.Kind {
-	case history.Acquire:
-		return s.remembers(in.op.Owner, in.id, 0)
-	case history.Release:
-		return !namesCurrentGrant(s, in)
-	case history.Evict, history.EvictNow:
-		return s.epoch != in.op.Epoch
-	default:
-		return true
-	}
 }
 
 // namesCurrentGrant reports whether in names the key's current owner and epoch.

@@ -12,7 +12,7 @@ import (
 // applyState moves the target to state ts. It continues after errors and returns all of them.
 func (r *runner) applyState(ts *targetState) error {
 	var errs []error
-	do := func(what string, node int, err error) {
+	noteError := func(what string, node int, err error) {
 		if err != nil {
 			errs = append(errs, fmt.Errorf("%s %s: %w", what, nodeName(node), err))
 		}
@@ -20,20 +20,20 @@ func (r *runner) applyState(ts *targetState) error {
 	for node := range ts.links {
 		r.applyLinks(ts, node)
 		if ts.disks[node] != r.current.disks[node] {
-			do("change the disk of", node, r.target.SetDisk(node, ts.disks[node]))
+			noteError("change the disk of", node, r.target.SetDisk(node, ts.disks[node]))
 		}
 		if ts.clocks[node] != r.current.clocks[node] {
-			do("change the clock of", node, r.target.SetClock(node, r.clockChange(ts, node)))
+			noteError("change the clock of", node, r.target.SetClock(node, r.clockChange(ts, node)))
 		}
 
 		// The membership changes while the node is down: before it starts, or after it is stopped.
-		ends := ts.ending[node] != runs
-		if !ends && ts.members[node] != r.current.members[node] {
-			do("change the membership of", node, r.target.SetMember(node, ts.members[node]))
+		goesDown := ts.ending[node] != runs
+		if !goesDown && ts.members[node] != r.current.members[node] {
+			noteError("change the membership of", node, r.target.SetMember(node, ts.members[node]))
 		}
-		r.applyProcess(ts, node, do)
-		if ends && ts.members[node] != r.current.members[node] {
-			do("change the membership of", node, r.target.SetMember(node, ts.members[node]))
+		r.applyProcess(ts, node, noteError)
+		if goesDown && ts.members[node] != r.current.members[node] {
+			noteError("change the membership of", node, r.target.SetMember(node, ts.members[node]))
 		}
 	}
 
@@ -64,32 +64,33 @@ func (r *runner) clockChange(ts *targetState, node int) faults.ClockState {
 	return change
 }
 
-// applyProcess kills, terminates, starts, pauses or resumes a node.
-func (r *runner) applyProcess(ts *targetState, node int, do func(string, int, error)) {
-	was, is := r.current, ts
-	stopped := was.stopped[node]
+// applyProcess first kills, terminates or starts a node, and then pauses or resumes it, as far as ts differs
+// from the current state. As with signals, to "stop" a node means to pause it.
+func (r *runner) applyProcess(ts *targetState, node int, noteError func(string, int, error)) {
+	was, want := r.current, ts
+	paused := was.stopped[node]
 	switch {
-	case is.ending[node] == killed && was.ending[node] != killed:
-		do("kill", node, r.target.Kill(node))
-	case is.ending[node] == terminated && was.ending[node] == runs:
-		do("terminate", node, r.target.Terminate(node))
-	case is.ending[node] == runs && was.ending[node] != runs:
-		if stopped && !is.stopped[node] { // a paused node cannot handle SIGTERM
-			do("continue", node, r.target.Continue(node))
+	case want.ending[node] == killed && was.ending[node] != killed:
+		noteError("kill", node, r.target.Kill(node))
+	case want.ending[node] == terminated && was.ending[node] == runs:
+		noteError("terminate", node, r.target.Terminate(node))
+	case want.ending[node] == runs && was.ending[node] != runs:
+		if paused && !want.stopped[node] { // a paused node cannot handle SIGTERM
+			noteError("continue", node, r.target.Continue(node))
 		}
-		do("start", node, r.target.Start(node))
-		stopped = false
-	case is.disks[node] == faults.DiskHealthy && was.disks[node] != faults.DiskHealthy && is.ending[node] == runs:
-		do("start", node, r.target.Start(node)) // the disk fault may have made it exit
+		noteError("start", node, r.target.Start(node))
+		paused = false
+	case want.disks[node] == faults.DiskHealthy && was.disks[node] != faults.DiskHealthy && want.ending[node] == runs:
+		noteError("start", node, r.target.Start(node)) // the disk fault may have made it exit
 	}
 
 	switch {
-	case is.ending[node] != runs && !stopped:
-		is.stopped[node] = false // an exited node cannot be paused
-	case is.stopped[node] && !stopped:
-		do("stop", node, r.target.Stop(node))
-	case !is.stopped[node] && stopped:
-		do("continue", node, r.target.Continue(node))
+	case want.ending[node] != runs && !paused:
+		want.stopped[node] = false // an exited node cannot be paused
+	case want.stopped[node] && !paused:
+		noteError("stop", node, r.target.Stop(node))
+	case !want.stopped[node] && paused:
+		noteError("continue", node, r.target.Continue(node))
 	}
 }
 

@@ -7,7 +7,9 @@ import (
 	"github.com/leasenode/leasenode/internal/chaos/faults"
 )
 
-// targetState is the actual or desired state of a target. Zero values mean healthy.
+// targetState is the actual or desired state of the target, the cluster under test. Faults overlap, so the
+// desired state is computed by adding each active step to a healthy state. Zero values mean healthy. The slices
+// are indexed by node, except for holders.
 type targetState struct {
 	links   [][]faults.LinkState // from, to
 	clients []faults.LinkState
@@ -45,7 +47,7 @@ func newTargetState(nodes, holders int) *targetState {
 	return ts
 }
 
-// add applies a step's effect to its resolved nodes.
+// add adds the fault of a step to the state. nodes are those that it affects. For most kinds, none means all.
 func (ts *targetState) add(step Step, nodes []int) {
 	switch EffectOf(step.Kind) {
 	case Partition:
@@ -122,6 +124,7 @@ func (ts *targetState) pause(step Step, nodes []int) {
 	}
 }
 
+// cut blocks each directed link for which the function returns true.
 func (ts *targetState) cut(cut func(from, to int) bool) {
 	for from := range ts.links {
 		for to := range ts.links {
@@ -137,7 +140,7 @@ func cuts(kind Kind, nodes []int, from, to int) bool {
 	switch kind {
 	case Isolate, IsolateLeader, Flapping:
 		return from == nodes[0] || to == nodes[0]
-	case Partial:
+	case Partial: // the first node loses its links to the other listed ones
 		outgoing := from == nodes[0] && slices.Contains(nodes, to)
 		incoming := to == nodes[0] && slices.Contains(nodes, from)
 		return outgoing || incoming
@@ -145,15 +148,15 @@ func cuts(kind Kind, nodes []int, from, to int) bool {
 		return to == nodes[0]
 	case LoseOutgoing:
 		return from == nodes[0]
-	case Split:
+	case Split: // the listed nodes are separated from the rest
 		return slices.Contains(nodes, from) != slices.Contains(nodes, to)
-	case Bridge:
+	case Bridge: // two halves are separated, but the first node reaches both
 		if from == nodes[0] || to == nodes[0] {
 			return false
 		}
 		half := nodes[1 : 1+len(nodes)/2]
 		return slices.Contains(half, from) != slices.Contains(half, to)
-	case Ring:
+	case Ring: // each node reaches only its two neighbors in the list
 		apart := slices.Index(nodes, from) - slices.Index(nodes, to)
 		adjacent := apart == 1 || apart == -1
 		closesRing := apart == len(nodes)-1 || apart == 1-len(nodes)
@@ -204,7 +207,8 @@ func larger(a, b float64) float64 {
 	return b
 }
 
-// worse returns the state of a disk that has two faults.
+// worse returns the state of a disk that has two faults. Two delays add up. Otherwise the more severe one
+// applies.
 func worse(a, b faults.DiskState) faults.DiskState {
 	order := []faults.DiskState{
 		faults.DiskHealthy,

@@ -31,6 +31,9 @@ const (
 )
 
 // Plan returns the schedule for o. It depends on o only.
+//
+// A schedule consists of phases, and each fault in it is a step. For example, a run of 30 s has two phases by
+// default. Each has 10 s of overlapping faults, and then 5 s in which the cluster must recover.
 func Plan(o Options) Schedule {
 	if o.PhaseTime <= 0 {
 		o.PhaseTime = defaultPhase
@@ -106,6 +109,7 @@ func (p *planner) phase(phase Phase) []Step {
 
 // draw returns the next kind in the deck that fits the cluster and the phase.
 func (p *planner) draw(phase []Step) (Kind, bool) {
+	// That is enough draws for the rest of this deck and a whole new one, so every kind is considered.
 	for range 2*len(p.Kinds) + 1 {
 		if len(p.deck) == 0 {
 			p.deck = slices.Clone(p.Kinds)
@@ -159,9 +163,9 @@ func (p *planner) step(kind Kind, length time.Duration) Step {
 		step.Nodes = nodes[:1]
 		step.Leader = half
 	case Split:
-		step.Nodes = nodes[:1+p.random.IntN((p.Nodes-1)/2)]
+		step.Nodes = nodes[:1+p.random.IntN((p.Nodes-1)/2)] // a minority
 	case Partial:
-		step.Nodes = nodes[:2+p.random.IntN(p.Nodes-2)]
+		step.Nodes = nodes[:2+p.random.IntN(p.Nodes-2)] // at least two, but not all
 		step.Leader = half
 	case Bridge, Ring:
 		step.Nodes = nodes

@@ -11,12 +11,13 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// storeBars returns each key's grants according to responses, watch events and the final state.
-// A bar ends at the latest observed expiry, the release or the next grant.
+// storeBars returns the bars that the report's timeline draws for each key: one for each grant, as the store
+// saw it. No single source has all grants, so it merges the responses, the stored history, the watch events and
+// the final records. A bar ends at the latest observed expiry, the release or the next grant.
 func storeBars(run history.Run, owner func(string) int) map[string][]bar {
 	clock := clockOf(run.Ops)
 	keys := map[string]map[uint64]*tenure{}
-	of := func(key string, epoch uint64) *tenure {
+	tenureOf := func(key string, epoch uint64) *tenure {
 		if keys[key] == nil {
 			keys[key] = map[uint64]*tenure{}
 		}
@@ -27,16 +28,16 @@ func storeBars(run history.Run, owner func(string) int) map[string][]bar {
 	}
 	for _, op := range run.Ops {
 		if op.Record.Epoch > 0 && op.Kind != history.GetStale {
-			of(op.Key, op.Record.Epoch).addOp(op)
+			tenureOf(op.Key, op.Record.Epoch).addOp(op)
 		}
 	}
 
 	for _, e := range run.Stored {
-		of(e.Key, e.Epoch).addEntry(e)
+		tenureOf(e.Key, e.Epoch).addEntry(e)
 	}
 	for _, w := range run.Watched {
 		if w.Mark == history.WatchEvent {
-			of(w.Key, w.Epoch).addEvent(w)
+			tenureOf(w.Key, w.Epoch).addEvent(w)
 		}
 	}
 
@@ -153,6 +154,9 @@ func clockOf(ops []history.Op) clock {
 }
 
 // moment returns the harness time at which the cluster clock showed now.
+//
+// For example, if a response with the cluster time 50 s arrived at 2 s, then 50.3 s maps to 2.3 s, or to the
+// arrival of the next sample if that is earlier.
 func (c clock) moment(now lease.Instant) time.Duration {
 	if len(c) == 0 {
 		return 0

@@ -5,12 +5,9 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
-	"github.com/leasenode/leasenode/api"
-	"github.com/leasenode/leasenode/internal/chaos/faults"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
@@ -28,6 +25,9 @@ const (
 // checkProgress checks, until ctx ends, that the cluster commits whenever faults leave a quorum of
 // nodes healthy and connected. It repeatedly waits for a new entry to commit. Each such wait is a
 // window, and fails the check if one quorum was healthy in it for longer than the bound.
+//
+// For example, n1 is partitioned for 10 s, while n2 and n3 stay healthy and connected. Those two must commit
+// within commitBound. If n2 crashes after 1 s, no quorum is healthy, and the rest of the wait does not count.
 func (r *runner) checkProgress(ctx context.Context) {
 	c := r.cluster
 	for sleep(ctx, windowPause) == nil {
@@ -51,11 +51,12 @@ func (r *runner) checkProgress(ctx context.Context) {
 
 // quorumWait finds the quorum that has been healthy for the longest time without interruption.
 type quorumWait struct {
-	since   map[string]time.Duration
-	quorum  string
-	longest time.Duration
+	since   map[string]time.Duration // for each quorum that is healthy now, such as "n1 n3", since when
+	quorum  string                   // the one that was healthy for longest, or "" if none was
+	longest time.Duration            // for how long
 }
 
+// observe records which quorums are healthy now. Any other starts from zero when it is healthy again.
 func (w *quorumWait) observe(healthy []string, now time.Duration) {
 	since := map[string]time.Duration{}
 	for _, quorum := range healthy {
@@ -73,8 +74,9 @@ func (w *quorumWait) observe(healthy []string, now time.Duration) {
 
 func (w quorumWait) String() string { return fmt.Sprintf("[%s] (for %v)", w.quorum, w.longest) }
 
-// holdFaults may suspend the schedule and the failpoints until an entry commits, because most faults
-// are shorter than the bounds.
+// holdFaults sometimes keeps the current faults in place, and injects no new ones, until an entry commits. Most
+// faults are shorter than the bounds, so a cluster that is stuck until its fault heals would otherwise pass the
+// check.
 func (r *runner) holdFaults(random *rand.Rand) {
 	c := r.cluster
 	// Most seeds have tiny batches, which take a round trip for each entry to catch up. So slow links
@@ -94,13 +96,17 @@ func (r *runner) holdFaults(random *rand.Rand) {
 	c.commitsWhile(func() bool { return c.Now() < deadline && c.healthyQuorums(usable) != nil })
 }
 
-// commitsWhile reports whether any node commits a new entry before waiting, which it polls, returns
-// false.
+// commitsWhile waits for any node to commit a new entry, and reports whether one did. It calls waiting at every
+// poll, and gives up when that returns false.
 func (c *Cluster) commitsWhile(waiting func() bool) bool {
 	var proposers sync.WaitGroup
 	defer proposers.Wait()
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
+
+	// An idle cluster may have nothing to commit, so each node proposes a tick, an entry without mutations,
+	// whenever it is the leader. The first tick that commits cancels ctx. Any entry after the index stored is
+	// new.
 	var stored uint64
 	for _, m := range c.machines {
 		stored = max(stored, m.synced.lastIndex())
@@ -129,100 +135,4 @@ func (c *Cluster) commitsWhile(waiting func() bool) bool {
 		}
 	}
 	return false
-}
-
-// healthyQuorums returns each set of healthy nodes, such as "n1 n3", that have usable links to each
-// other, and are a majority in the configuration of every running node.
-func (c *Cluster) healthyQuorums(usable func(faults.LinkState) bool) (quorums []string) {
-	var configurations [][]string
-	var voters []*nodeHost
-	for _, m := range c.machines {
-		if names := m.expectedVoters(); len(names) > 0 {
-			configurations = append(configurations, names)
-			if slices.Contains(names, m.config.ID) {
-				voters = append(voters, m)
-			}
-		}
-	}
-
-	for _, group := range c.connectedGroups(voters, usable) {
-		var names []string
-		for _, m := range group {
-			names = append(names, m.config.ID)
-		}
-		lacksMajority := func(voters []string) bool { return !isMajority(names, voters) }
-		if len(names) > 0 && !slices.ContainsFunc(configurations, lacksMajority) {
-			quorums = append(quorums, strings.Join(names, " "))
-		}
-	}
-	return quorums
-}
-
-func isMajority(group, voters []string) bool {
-	missing := slices.DeleteFunc(slices.Clone(voters), func(name string) bool { return slices.Contains(group, name) })
-	return 2*len(missing) < len(voters)
-}
-
-// expectedVoters is knownVoters, except that a starting node has the voters of its previous process.
-// So the time that it takes to start raft counts toward the bounds.
-func (m *nodeHost) expectedVoters() []string {
-	names := m.knownVoters()
-	m.cluster.mu.Lock()
-	defer m.cluster.mu.Unlock()
-	if m.process == nil {
-		return nil
-	}
-	if names != nil {
-		m.voters = names
-	}
-	return m.voters
-}
-
-// knownVoters returns the voters in the configuration of m, or nil if raft does not run.
-func (m *nodeHost) knownVoters() (names []string) {
-	if b := m.backend(); b != nil && b.Term() > 0 { // an empty node lists the initial members
-		for _, member := range b.Members() {
-			if member.Role == api.RoleVoter {
-				names = append(names, member.ID)
-			}
-		}
-	}
-	return names
-}
-
-// connectedGroups returns all subsets of nodes that have no shutdown, pause, disk fault or failpoint in effect,
-// and whose links to each other are usable.
-func (c *Cluster) connectedGroups(nodes []*nodeHost, usable func(faults.LinkState) bool) [][]*nodeHost {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	groups := [][]*nodeHost{nil}
-	for _, m := range nodes {
-		running := m.process != nil && !m.process.stopping.Load() && !m.stopped
-		if !running || m.disk != faults.DiskHealthy || c.Now() <= m.faultyUntil {
-			continue
-		}
-		disconnected := func(other *nodeHost) bool {
-			return !usable(c.links[route{m.host, other.host}]) || !usable(c.links[route{other.host, m.host}])
-		}
-		// Every group so far yields one more, with m, if m is connected to all its members.
-		for _, group := range groups {
-			if !slices.ContainsFunc(group, disconnected) {
-				groups = append(groups, append(slices.Clone(group), m))
-			}
-		}
-	}
-	return groups
-}
-
-func isLossless(s faults.LinkState) bool {
-	return !s.Cut && !s.HalfOpen && s.MTU == 0 && s.ResetEvery == 0
-}
-
-func isNormal(s faults.LinkState) bool { return isLossless(s) && !s.Slow() }
-
-// markFaulty excludes m from healthy quorums for that long, and for at least one poll.
-func (m *nodeHost) markFaulty(length time.Duration) {
-	m.cluster.mu.Lock()
-	defer m.cluster.mu.Unlock()
-	m.faultyUntil = max(m.faultyUntil, m.cluster.Now()+max(length, commitPoll))
 }

@@ -8,11 +8,14 @@ import (
 
 // sessionModel checks the outcomes of the committed log against the rules of sessions. It shares no
 // code with the state machine, and extends each attached lease eagerly.
+//
+// The rules are that a renewal of a session extends all its attached leases, that an expired session never
+// resumes, and that each lease that leaves a session (a "detachment") is reported to the holder.
 type sessionModel struct {
 	cluster  *Cluster
-	last     lease.SessionID
+	last     lease.SessionID                         // the highest so far, so a higher one is a new session
 	results  map[lease.SessionID]lease.SessionResult // the latest of each
-	attached map[string]lease.Record
+	attached map[string]lease.Record                 // by key, the leases that have a session
 	// detached has the keys of all detachments of each session, in order.
 	detached map[lease.SessionID][]string
 }
@@ -91,12 +94,16 @@ func (m *sessionModel) changed(result lease.Result) {
 	r, now := result.Record, result.Now
 	before := m.attached[r.Key]
 	m.attached[r.Key] = r
+
+	// A lease can join only a live session of its own owner, and then lasts at least as long.
 	if r.Session == 0 {
 		delete(m.attached, r.Key)
 	} else if s := m.results[r.Session].Session; r.Session != before.Session {
 		m.cluster.expect(wrongSession, s.Owner == r.Owner && now < s.Until && s.Until <= r.LeaseUntil,
 			"%+v was attached to %+v at %d", r, s, now)
 	}
+
+	// Record a detachment, which a later renewal of the session must report.
 	if before.Session != 0 && (r.Session != before.Session || r.Evicted) {
 		m.detached[before.Session] = append(m.detached[before.Session], r.Key)
 	}

@@ -1,0 +1,128 @@
+package check
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/leasenode/leasenode/jepsen-like/internal/history"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// This file is the part of [durability] that compares the final records with what watchers saw. A [segment] is
+// one watcher's listing and the events that followed it. An indeterminate operation is one without a response,
+// which may take effect even after the watchers have stopped.
+
+// compareFinalEvents finds final records that match no watch event, although a watcher was fully caught up.
+// It allows for later changes by indeterminate operations and unrecorded holders.
+func compareFinalEvents(s *subject, records map[string]lease.Record, result *checkResult) {
+	segments := gatherSegments(s, &checkResult{})
+	p := gatherPace(s.run)
+	// Collect every state of each key that any watcher has seen.
+	states := map[string][]lease.Record{}
+	for _, segment := range segments {
+		for _, w := range slices.Concat(segment.listed, segment.events) {
+			states[w.Key] = append(states[w.Key], recordOf(w))
+		}
+	}
+
+	for _, segment := range segments {
+		// Only a segment that has all kinds of events, up to the end of the stored history, is a witness.
+		if !segment.renewals || segment.until < p.lastIndex {
+			continue
+		}
+
+		// A record that the watcher saw retired must not be back.
+		for key, epoch := range segment.retiredAt(segment.until) {
+			if r := records[key]; r.Epoch > 0 && r.Epoch <= epoch {
+				result.violation(Violation{
+					Key:   key,
+					From:  s.run.Info.Length,
+					Until: s.run.Info.Length,
+					Text: fmt.Sprintf(
+						"the final record is epoch %d of %q, but %s saw the key retired at epoch %d",
+						r.Epoch, r.Owner, segment.watcher, epoch),
+				})
+			}
+		}
+
+		// Any other key must end in a state that was seen, or that a change after the segment can explain.
+		last := segment.stateAt(segment.until)
+		for _, key := range slices.Sorted(maps.Keys(last)) {
+			r := records[key]
+			r.LeaseUntil = lease.InstantFromMillis(r.LeaseUntil.Millis())
+			watched := slices.ContainsFunc(states[key], func(seen lease.Record) bool { return matchesEvent(r, seen) })
+			if watched || s.mayHaveChangedLater(r, last[key], segment, p) {
+				continue
+			}
+			result.violation(Violation{
+				Key:   key,
+				From:  s.run.Info.Length,
+				Until: s.run.Info.Length,
+				Text: fmt.Sprintf(
+					"the final record is epoch %d of %q until %d ms, floor %d, "+
+						"but %s was caught up and has no matching event",
+					r.Epoch, r.Owner, r.LeaseUntil.Millis(), r.ForgottenAtEpoch, segment.watcher),
+			})
+		}
+	}
+}
+
+// mayHaveChangedLater reports whether unobserved changes after a segment can have led from a key's
+// last entry in it to the final record r, which is empty if the key has no record.
+func (s *subject) mayHaveChangedLater(r lease.Record, last history.Watched, segment *segment, p pace) bool {
+	if r.Key == "" {
+		return slices.ContainsFunc(s.grants[last.Key].retires, indeterminate)
+	}
+	if !segment.mayBecome(r, last, p) || !s.mayEvict(r, last) {
+		return false
+	}
+	return !s.fullyRecorded(last.Key) || s.mayHaveProduced(r)
+}
+
+// mayBecome reports whether changes between the end of the segment and the end of the run could have turned
+// last, the key's last entry in the segment, into r.
+func (s *segment) mayBecome(r lease.Record, last history.Watched, p pace) bool {
+	var longestTTL, lastEventAt time.Duration
+	for _, w := range s.events {
+		lastEventAt = w.When
+		if w.Key == r.Key {
+			longestTTL = max(longestTTL, w.LeaseUntil.Sub(w.At))
+		}
+	}
+
+	was := recordOf(last)
+	switch {
+	case r.LeaseUntil.Millis() < s.ended.Millis() || r.LeaseUntil >= s.ended.Add(longestTTL+p.ended-lastEventAt):
+		// Such a change sets an expiry after the segment, and at most one TTL after the end of the run.
+		return false
+	case r.Epoch < was.Epoch || r.Epoch == was.Epoch && r.Owner != was.Owner:
+		// Epochs never decrease, and each has one owner.
+		return false
+	case r.Epoch > was.Epoch && r.LeaseUntil == was.LeaseUntil:
+		// A new grant has a new expiry.
+		return false
+	default:
+		// The floor is unchanged, or was raised to an epoch that the key has had since.
+		forgottenSince := r.ForgottenAtEpoch >= was.Epoch && r.ForgottenAtEpoch <= r.Epoch
+		return r.ForgottenAtEpoch == was.ForgottenAtEpoch || forgottenSince
+	}
+}
+
+// mayEvict reports whether r.Evicted is consistent with was and the requested evictions.
+func (s *subject) mayEvict(r lease.Record, was history.Watched) bool {
+	if r.Evicted {
+		return was.Evicted && r.Epoch == was.Epoch || len(s.grants[r.Key].evictions[r.Epoch]) > 0
+	}
+	return !was.Evicted || r.Epoch > was.Epoch
+}
+
+// mayHaveProduced reports whether an indeterminate operation could have produced r.
+func (s *subject) mayHaveProduced(r lease.Record) bool {
+	return slices.ContainsFunc(s.ops[r.Key], func(op history.Op) bool {
+		ownerMatches := op.Owner == r.Owner || op.Kind.IsAdmin()
+		epochMatches := op.Kind == history.Acquire || op.Epoch == r.Epoch
+		return indeterminate(op) && ownerMatches && epochMatches
+	})
+}
