@@ -61,6 +61,7 @@ export async function pacedCall<T>(
 ): Promise<T> {
   for (let retried = false; ; retried = true) {
     const [outcome] = await Promise.allSettled([call(transport, request, limit, replaceId)]);
+    // The pacer spaces the retries of all calls. Tell it when the cluster has admitted one.
     if (retried && (outcome.status === 'fulfilled' || outcome.reason instanceof HeldError)) {
       transport.pacer.admitted();
     }
@@ -86,7 +87,16 @@ interface Attempt {
 
 /**
  * Call runs the attempts of one request. They have no individual timeout, and the first success
- * wins.
+ * wins. An attempt ends in one of three ways. In the first two, the node has "served" it.
+ *
+ * - `#succeeded`: the call ends, and cancels its other attempts.
+ * - `#rejected`: the node has sent a definite error, such as that the key is held. No further
+ *   attempt starts, but an open one can still succeed.
+ * - `#failed`: the node is unavailable, or the outcome is unknown. The attempt is retried.
+ *
+ * One timer calls `#advance`, which starts the next attempt: a retry after a backoff, or a hedge
+ * after the hedge delay. Hedges cost tokens from a budget that all calls share, so that they cannot
+ * multiply the load on a slow cluster.
  */
 class Call<T> {
   readonly #transport: Transport;
@@ -97,16 +107,17 @@ class Call<T> {
   readonly #finished = new AbortController();
   /** Ends with the limit, or when the call has an outcome. */
   readonly #attempts: Limit;
+  /** The open attempts, each with a promise that resolves when its outcome has been handled. */
   readonly #open = new Map<Attempt, Promise<void>>();
   /** When each endpoint was last tried. */
-  readonly #tried = new Map<string, number>();
+  readonly #triedAt = new Map<string, number>();
   /** The endpoints that belong to another cluster. */
   readonly #foreign = new Map<string, WrongClusterError>();
   #timer: ReturnType<typeof setTimeout> | undefined;
   #failures = 0;
   /** The next attempt replaces one that failed. */
   #retrying = false;
-  #latest: LeaseError | undefined;
+  #latestError: LeaseError | undefined;
   /** A node's definite error. Once it is set, no attempt starts. */
   #rejection: LeaseError | undefined;
   #success: { value: T } | undefined;
@@ -151,6 +162,9 @@ class Call<T> {
     return Array.isArray(renewals) ? Math.floor(renewals.length / renewalsPerWeight) : 0;
   }
 
+  /**
+   * How long to wait before a hedge. It is longer for a request that the leader delays on purpose.
+   */
   get #hedgeDelay(): number {
     return this.#transport.hedges.delay(
       this.#limit.leftMs,
@@ -166,13 +180,14 @@ class Call<T> {
     if (mismatch) {
       return keepUnknown(this.#request, mismatch);
     }
-    return this.#request.unknown ?? this.#latest;
+    return this.#request.unknown ?? this.#latestError;
   }
 
   #finish(): void {
     this.#finished.abort('the attempt was canceled');
   }
 
+  /** Sets the call's one timer, and so replaces whatever was planned. */
   #schedule(ms: number, step = () => this.#advance()): void {
     clearTimeout(this.#timer);
     this.#timer = setTimeout(step, Math.ceil(ms));
@@ -199,7 +214,7 @@ class Call<T> {
   }
 
   /** The endpoints with an open attempt on a connection that has not been replaced. */
-  get #busy(): string[] {
+  get #busyNodes(): string[] {
     return [...this.#open.keys()]
       .filter(({ began }) => began >= this.#transport.connections.replacedAt)
       .map(({ node }) => node);
@@ -208,9 +223,9 @@ class Call<T> {
   /** Returns the endpoint that was tried least recently, or undefined if all are busy. */
   #chooseEndpoint(hedgeDelayMs: number): string | undefined {
     const { endpoints } = this.#transport;
-    const open = this.#busy;
+    const open = this.#busyNodes;
     const nodes = endpoints.byPreference.sort(
-      (a, b) => (this.#tried.get(a) ?? -1) - (this.#tried.get(b) ?? -1),
+      (a, b) => (this.#triedAt.get(a) ?? -1) - (this.#triedAt.get(b) ?? -1),
     );
     if (this.#retrying && performance.now() - this.#began < endpoints.redialMs) {
       // At first, silent endpoints come last, because a retry there would waste a hedge delay.
@@ -222,14 +237,17 @@ class Call<T> {
     // connection, which may reach another node.
     const redialMs = Math.max(endpoints.redialMs, hedgeDelayMs);
     return nodes.find(
-      (node) => !open.includes(node) || performance.now() - this.#tried.get(node)! >= redialMs,
+      (node) => !open.includes(node) || performance.now() - this.#triedAt.get(node)! >= redialMs,
     );
   }
 
+  /** Starts an attempt, unless it is a hedge for which the budget has too few tokens. */
   #startWithinBudget(node: string): void {
     const { endpoints, hedges } = this.#transport;
     // Retries are free. So is leaving silent nodes, which duplicates no work on those that respond.
-    const leavesSilent = this.#busy.every((other) => other !== node && endpoints.isSilent(other));
+    const leavesSilent = this.#busyNodes.every(
+      (other) => other !== node && endpoints.isSilent(other),
+    );
     if (!this.#retrying && !leavesSilent) {
       const paid = hedges.spend(1 + this.#weight);
       if (!paid) {
@@ -245,9 +263,9 @@ class Call<T> {
     // call has failed for a while, even if other calls succeed at the same endpoint.
     const fresh = this.#retrying
       ? attempt.began - this.#began >= this.#transport.endpoints.redialMs
-      : this.#busy.length > 0;
+      : this.#busyNodes.length > 0;
     this.#retrying = false;
-    this.#tried.set(node, attempt.began);
+    this.#triedAt.set(node, attempt.began);
     const response = this.#transport.send(node, { ...this.#request, fresh }, this.#attempts.signal);
     const handled = response.then(
       (value) => this.#succeeded(attempt, value),
@@ -315,6 +333,7 @@ class Call<T> {
     } else if (isInconclusive(this.#rejection)) {
       clearTimeout(this.#timer); // only the open attempts can determine the outcome
     } else {
+      // Give the open attempts as much time as this one took, plus a hedge delay.
       const latency = performance.now() - attempt.began;
       this.#schedule(latency + this.#hedgeDelay, () => this.#finish());
     }
@@ -331,7 +350,7 @@ class Call<T> {
       return;
     }
 
-    this.#latest = error;
+    this.#latestError = error;
     this.#transport.failed(attempt.node, error);
     if (error instanceof WrongClusterError) {
       this.#foreign.set(attempt.node, error);
@@ -339,6 +358,8 @@ class Call<T> {
       this.#foreign.delete(attempt.node);
     }
 
+    // Give up if every endpoint belongs to another cluster. If no retry is possible for any other
+    // reason, the open attempts may still succeed.
     const spareMs = this.#limit.leftMs - minAttemptMs;
     const allForeign = endpoints.all.every(
       (node) => this.#foreign.get(node)?.expected === identity.id,

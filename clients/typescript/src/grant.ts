@@ -64,6 +64,19 @@ export type Report = (error: LeaseError, grants: Grant[]) => void;
  * - If the lease is lost or released, or the holder is closed, the fence is final.
  *
  * The end is raised by the lease's own renewals, or by those of the session that it is attached to.
+ *
+ * Three fields describe the state:
+ *
+ *     state                          #fence      #revoked   #ended
+ *     held                           undefined   false      false
+ *     past its deadline              temporary   false      false
+ *     being released, or closed      final       false      false
+ *     released, or rolled back       final       false      true
+ *     evicted, still blocks the key  final       true       false
+ *     lost                           final       true       true
+ *
+ * A temporary fence has the reason 'lease_expired_locally'. `held` and `check` call `fence`, which
+ * reads the clock, so they are right even if a blocked event loop has delayed all timers.
  */
 export class Grant implements Lease {
   readonly key: string;
@@ -92,7 +105,9 @@ export class Grant implements Lease {
   #ended = false;
   /** The cluster has rejected a request because the lease is lost. */
   #revoked = false;
+  /** Aborted if the client finds that the cluster has lost state. */
   readonly #rolledBack: AbortSignal;
+  /** Stops listening to `#rolledBack`. */
   readonly #unsubscribe: () => void;
   #forgottenAtEpoch: bigint;
   /** A release leaves the key taken until this time. */
@@ -100,6 +115,7 @@ export class Grant implements Lease {
 
   /** Wakes `watchHardDeadline` while work runs, and `resumed` between its runs. */
   #changed: (() => void) | undefined;
+  /** Aborts `signal`. An abort cannot be undone, so a lease that resumes gets a new controller. */
   #controller: AbortController | undefined;
 
   /**
@@ -156,9 +172,9 @@ export class Grant implements Lease {
 
   async renew(options: CallOptions = {}): Promise<void> {
     checkNames(options, ['signal', 'timeoutMs']);
-    this.#checkFinal();
+    this.#throwIfFinal();
     await this.#serialize(async () => {
-      this.#checkEnded();
+      this.#throwIfEnded();
       const [error] = await renewAll(this.#host, [this], options);
       if (error) {
         throw error;
@@ -174,10 +190,12 @@ export class Grant implements Lease {
     checkNames(options, ['signal', 'timeoutMs']);
     this.check();
     await this.#serialize(async () => {
+      // The deadline may have passed while this call waited for its turn. A release in that time
+      // does not prevent the call, so only the deadline is tested.
       if (this.#now() >= this.#deadline) {
         this.check();
       }
-      this.#checkEnded();
+      this.#throwIfEnded();
       const result = await this.#host.client.forget({
         ...this.name,
         timeoutMs: Math.ceil(this.#host.timing.window),
@@ -285,7 +303,8 @@ export class Grant implements Lease {
     while (!this.#host.manual) {
       const fence = this.fence();
       const mayResume =
-        fence?.fenceReason === 'lease_expired_locally' && this.#keptBy.fenceCause !== 'rejected';
+        fence?.fenceReason === 'lease_expired_locally' &&
+        this.#effectiveRenewals.fenceCause !== 'rejected';
       if (!mayResume || signal.aborted) {
         break;
       }
@@ -336,9 +355,13 @@ export class Grant implements Lease {
   fence(): FencedError | undefined {
     if (this.#rolledBack.aborted) {
       this.#ended = true; // a release could end another grant of the same epoch
-      this.#finish('lease_lost', 'rolled_back', this.#rolledBack.reason);
+      this.#setFinalFence('lease_lost', 'rolled_back', this.#rolledBack.reason);
     } else if (!this.#fence && this.#now() >= this.#deadline) {
-      this.#setFence('lease_expired_locally', this.#keptBy.fenceCause, this.#keptBy.failure);
+      this.#setFence(
+        'lease_expired_locally',
+        this.#effectiveRenewals.fenceCause,
+        this.#effectiveRenewals.failure,
+      );
     }
     return this.#fence;
   }
@@ -346,7 +369,7 @@ export class Grant implements Lease {
   /** Fences the lease permanently. */
   stop(reason: FenceReason, why: FenceCause): void {
     this.fence();
-    this.#finish(reason, why);
+    this.#setFinalFence(reason, why);
   }
 
   /** Resolves when all earlier calls have completed. */
@@ -421,6 +444,7 @@ export class Grant implements Lease {
     this.#raiseForgottenEpoch(outcome);
     this.#ownEnd = Math.max(this.#ownEnd, this.#host.timing.end(outcome));
     this.renewals.succeeded(number, outcome.sentAt);
+    // Rely on the session only if the response confirms it, and cannot predate a detachment.
     if (outcome.session === session?.id && number > this.#detachedAfter) {
       this.#session = session;
     }
@@ -434,7 +458,7 @@ export class Grant implements Lease {
   }
 
   /** The renewals on which the lease depends: its session's, or else its own. */
-  get #keptBy(): Renewals {
+  get #effectiveRenewals(): Renewals {
     return (this.#session ?? this).renewals;
   }
 
@@ -465,7 +489,7 @@ export class Grant implements Lease {
   }
 
   /** Sets a final fence, unless there is one. */
-  #finish(reason: FenceReason, why: FenceCause, cause?: unknown): void {
+  #setFinalFence(reason: FenceReason, why: FenceCause, cause?: unknown): void {
     if (!this.#fence || this.#fence.fenceReason === 'lease_expired_locally') {
       this.#unsubscribe();
       this.detach();
@@ -484,6 +508,7 @@ export class Grant implements Lease {
     this.#controller?.abort(this.#fence);
   }
 
+  /** Handles the cluster's response that the lease is lost. The key's record shows why. */
   #lost({ record }: LostError): void {
     this.#revoked = true;
     // An evicted lease blocks the key until it expires or is released.
@@ -501,14 +526,14 @@ export class Grant implements Lease {
     }
   }
 
-  #checkFinal(): void {
+  #throwIfFinal(): void {
     const fence = this.fence();
     if (fence && fence.fenceReason !== 'lease_expired_locally') {
       throw fence;
     }
   }
 
-  #checkEnded(): void {
+  #throwIfEnded(): void {
     if (this.#ended) {
       throw this.#fence!;
     }
@@ -516,6 +541,7 @@ export class Grant implements Lease {
 
   /** Sends a request after all earlier calls have completed. */
   async #serialize(send: () => Promise<void>, signal: AbortSignal | undefined): Promise<void> {
+    // The calls form a chain: each waits for the promise of the previous one, and leaves its own.
     const turn = this.#callsEnded;
     let end!: () => void;
     this.#callsEnded = new Promise((resolve) => {
@@ -572,6 +598,7 @@ export async function renewAll(
     failed.forEach((affected, error) => report?.(error, affected));
   };
 
+  // If the whole request fails or is slow, that is the error of each lease.
   const requests = grants.map((grant) => grant.prepareRenewal(session));
   const outcomes = await host.client
     .renewBatch(requests, {

@@ -68,15 +68,25 @@ interface WaitOptions {
  * short time. The leader skips a waiter without an open poll, so each poll is sent before the
  * previous one ends. The lease counts from when the granted poll was sent.
  *
- * Polls are numbered from 1. `#next` sends one, and `#receive` handles its outcome. See "Waiting
- * for a key" in docs/reference/write-a-client.md.
+ * For example, with a TTL of 8 s a poll lasts up to 2 s, and the next follows after 1.5 s:
+ *
+ *        0 ms  Poll 1 joins the queue.
+ *       10 ms  Poll 2 replaces it. Poll 1 returns "held", with the current owner.
+ *     1510 ms  Poll 3 replaces poll 2, which returns "held".
+ *     1900 ms  The owner releases the key, and poll 3 is granted. The lease counts from 1510 ms.
+ *
+ * One timer calls `#sendNextPoll`, and `#receive` handles each outcome. While a poll may have been
+ * granted without a response, the request's `unknown` is set, so that the caller is not told that
+ * nothing happened. See "Waiting for a key" in docs/reference/write-a-client.md.
  */
 export class Wait {
   readonly #transport: Transport;
   readonly #request: Request<Result>;
   readonly #options: WaitOptions;
+  /** Limits the polls that pile up at a slow cluster, by charging tokens for them. */
   readonly #budget: PollBudget;
   readonly #createdAt = performance.now();
+  /** Cancels the open polls when the wait is over. */
   readonly #polls = new AbortController();
   #timer: ReturnType<typeof setTimeout> | undefined;
   /** Ends `run`. It is undefined once the wait is over. */
@@ -121,19 +131,19 @@ export class Wait {
    */
   async run(): Promise<Result | undefined> {
     const { signal } = this.#options;
-    const forget = onAbort(signal, () => this.#settle?.reject(this.#canceled()));
+    const stopListening = onAbort(signal, () => this.#settle?.reject(this.#canceled()));
     try {
       return await new Promise((resolve, reject) => {
         this.#settle = { resolve, reject };
         if (signal?.aborted) {
           reject(this.#canceled());
         } else {
-          this.#next();
+          this.#sendNextPoll();
         }
       });
     } finally {
       this.#settle = undefined;
-      forget();
+      stopListening();
       clearTimeout(this.#timer);
       this.#polls.abort(new Error('the wait is over'));
     }
@@ -145,11 +155,11 @@ export class Wait {
 
   #schedule(ms: number): void {
     clearTimeout(this.#timer);
-    this.#timer = setTimeout(() => this.#next(), ms);
+    this.#timer = setTimeout(() => this.#sendNextPoll(), ms);
   }
 
   /** Sends the next poll, if there is time and budget for one. */
-  #next(): void {
+  #sendNextPoll(): void {
     const longestMs = this.#starting ? firstPollMs : maxPollMs;
     const ms = Math.floor(Math.min(longestMs, this.#options.ttlMs / 4, this.#leftMs));
     if (ms <= 0 || (this.#sent > 0 && ms < minPollMs)) {
@@ -211,6 +221,9 @@ export class Wait {
     }
   }
 
+  /**
+   * Handles the outcome of a poll. A slow poll can have two: that it is overdue, and its response.
+   */
   #receive(outcome: Result | LeaseError, poll: Poll): void {
     this.#inFlight.delete(poll.number);
     const waiting = this.#settle && !this.#options.signal?.aborted;
@@ -229,7 +242,7 @@ export class Wait {
       }
 
       if (outcome instanceof LeaseError) {
-        this.#failed(outcome, poll);
+        this.#handleError(outcome, poll);
       } else {
         this.#settle?.resolve(outcome);
       }
@@ -238,7 +251,7 @@ export class Wait {
   }
 
   /** Handles a poll without a grant: plans the next one, or ends the wait if that cannot help. */
-  #failed(error: LeaseError, poll: Poll): void {
+  #handleError(error: LeaseError, poll: Poll): void {
     if (error instanceof LostError) {
       // A poll was granted, but its response was lost and the lease expired unused.
       const replaced = this.#options.replaceId();
@@ -264,6 +277,7 @@ export class Wait {
     this.#reschedule(poll, error);
   }
 
+  /** Handles the normal end of a poll: the key is held, so no earlier poll has a grant either. */
   #noteHeld(error: HeldError, poll: Poll): void {
     this.#failures = 0;
     if (poll.number >= this.#unknownPoll) {
@@ -299,6 +313,7 @@ export class Wait {
     this.#options.onPoll(error);
   }
 
+  /** Ends the wait with `error`, or with an unknown outcome if a poll may have been granted. */
   #giveUp(error: LeaseError): void {
     if (this.#held && this.#inFlight.size > 0) {
       this.#request.unknown ??= new OutcomeUnknownError(
@@ -322,8 +337,10 @@ export class Wait {
       this.#starting = true;
       this.#schedule(backoff(this.#failures - 1));
     } else if (this.#budget.denied) {
+      // A poll was held back for lack of a token. Now that this one has ended, it may need none.
       this.#schedule(0);
     } else if (poll.early) {
+      // Something has displaced the newest poll from the queue.
       this.#schedule(secondPollMs);
     }
   }
@@ -337,7 +354,7 @@ export class Wait {
     await this.#transport.pacer.wait(rejection, limit.signal);
     limit.end();
     if (this.#settle && this.#sent === sent) {
-      this.#next();
+      this.#sendNextPoll();
     }
   }
 
@@ -346,6 +363,7 @@ export class Wait {
     if (this.#inFlight.size > 0 || this.#leftMs >= minPollMs) {
       return;
     }
+    // Report that the key is held only if that is certain. Otherwise the caller must ask again.
     if (this.#held && this.#failures === 0 && !this.#request.unknown) {
       this.#settle?.reject(this.#held);
     } else {

@@ -73,6 +73,7 @@ class Call:
     async def run(self) -> Response:
         """Returns the first successful response, or raises LeaseError."""
         try:
+            # After a rejection, continue only while an open attempt may still succeed.
             while now() < self._end and (self._open or not self._rejection):
                 if now() >= self._next_attempt_at:
                     self._advance()
@@ -85,6 +86,8 @@ class Call:
                         return outcome
                     self._failed(attempt, outcome)
 
+            # The call has failed. An attempt that is still open may yet be applied, unless it is
+            # still waiting for its authentication token.
             if self._open and not self._request.sent:
                 raise no_token()
             if self._open:

@@ -32,7 +32,15 @@ class Core:
     """The state of a Holder in one process. Its methods run on the client's loop.
 
     A caller creates a Claim, passes it to acquire, and at the end to finish. In between, a Renewer
-    renews the lease.
+    renews the lease. A claim is "delivered" once the application has seen its grant. It is "scoped"
+    if it belongs to a block or function, which releases the lease when it ends.
+
+    An acquire passes through these methods:
+
+        acquire     runs the rest as a task, which finish or a shutdown can cancel
+        _acquire    starts over with a new request ID if a grant has ended before it could be used
+        _request    waits behind this client's other callers for the key, and then asks the cluster
+        _accept     hands the grant to the renewer
 
     A caller that gives up must not leave its key taken. So the core runs two kinds of background
     task, called cleanups:
@@ -64,12 +72,13 @@ class Core:
         self._changed = asyncio.Event()
 
         # The leases whose release has timed out, and the _release_loop that retries them.
-        self._overdue: set[Grant] = set()
-        self._retrying: asyncio.Task[None] | None = None
+        self._overdue_releases: set[Grant] = set()
+        self._release_loop_task: asyncio.Task[None] | None = None
         # By key, the _resolve_loop of the first abandoned acquire whose resolution has timed out.
         self._unresolved: dict[str, asyncio.Task[None]] = {}
 
     def busy(self) -> bool:
+        """Reports whether any claim or cleanup is unfinished."""
         return bool(self._claims or self._cleanups)
 
     async def acquire(self, claim: Claim) -> Grant:
@@ -99,7 +108,7 @@ class Core:
             claim.task.cancel()
             await asyncio.wait([claim.task])
 
-        releasing = self._give_back(claim)
+        releasing = self._release_claim(claim)
         self._claims.discard(claim)
         self._changed.set()
         if releasing and claim.delivered:
@@ -128,7 +137,8 @@ class Core:
                 return True
             return any(claim.grant not in enclosing for claim in self._claims)
 
-        self._release(list(self._overdue))
+        # Retry the overdue releases once more, and note all leases that the result must cover.
+        self._release(list(self._overdue_releases))
         grants = set(self._grants)
         for releasing in self._cleanups.values():
             grants.update(releasing)
@@ -166,11 +176,11 @@ class Core:
     def _stop(self, releasable: Callable[[Claim], bool]) -> None:
         """Cancels acquires and retry loops, releases what it may, and tells other work to stop."""
         self.stopping = True
-        self._overdue.clear()
+        self._overdue_releases.clear()
         for task in self._unresolved.values():
             task.cancel()
-        if self._retrying:
-            self._retrying.cancel()
+        if self._release_loop_task:
+            self._release_loop_task.cancel()
         for claim in self._claims:
             if claim.task:
                 claim.task.cancel()
@@ -196,7 +206,7 @@ class Core:
             if resumed:
                 return claim.grant
         # If that lease was evicted, it blocks the key until it is released or expires.
-        releasing = self._give_back(claim)
+        releasing = self._release_claim(claim)
         if releasing:
             await asyncio.wait([releasing], timeout=RELEASE_TIMEOUT)
         claim.grant = None
@@ -250,7 +260,7 @@ class Core:
         end = now() + self._timeout
         async with queue.trying(end):
             with self._resolve_if_abandoned(request, options, began):
-                return await self._try(request, end)
+                return await self._call_until(request, end)
 
     async def _poll(self, request: Request, options: Options, began: float) -> Response:
         """Waits in the cluster's queue. When the time is up, a plain acquire gives the outcome."""
@@ -259,9 +269,9 @@ class Core:
         response = await wait.run(began=began, end=began + options.wait)
         if response:
             return response
-        return await self._try(request, now() + self._timeout)
+        return await self._call_until(request, now() + self._timeout)
 
-    async def _try(self, request: Request, end: float) -> Response:
+    async def _call_until(self, request: Request, end: float) -> Response:
         """Makes a call, and repeats it until end while the cluster says to retry later."""
         while True:
             try:
@@ -273,18 +283,20 @@ class Core:
             await asyncio.sleep(delay)
 
     def _renewer(self, timing: Timing) -> Renewer:
+        """Returns the renewer that all leases with this timing share."""
         renewer = self._renewers.get(timing)
         if not renewer:
-            renewer = Renewer(self._transport, self.fields["owner"], timing, self._lost)
+            renewer = Renewer(self._transport, self.fields["owner"], timing, self._forget_later)
             self._renewers[timing] = renewer
         return renewer
 
     def _queue(self, key: str) -> KeyQueue:
+        """Returns the queue in which this client's callers take turns to ask for the key."""
         return self._transport.queues.setdefault(key, KeyQueue())
 
     # Releasing.
 
-    def _give_back(self, claim: Claim) -> asyncio.Task[None] | None:
+    def _release_claim(self, claim: Claim) -> asyncio.Task[None] | None:
         """Starts to release the claim's lease, if it has one."""
         grant = claim.grant
         if not grant:
@@ -297,6 +309,7 @@ class Core:
 
         releasing = self._release([grant])
         if not claim.delivered:
+            # Other callers wait for the release, so that an unused grant does not reject them.
             self._queue(claim.options.key).defer_to(releasing)
         return releasing
 
@@ -311,9 +324,11 @@ class Core:
                     grant.keep_until = -math.inf  # no work has run, so at_least does not apply
                 self._renewer(claim.options.timing).drop(grant)
                 self._forget(grant)
-        return self._clean_up(release(self._transport, grants, timeout), grants)
+        return self._start_cleanup(release(self._transport, grants, timeout), grants)
 
-    def _clean_up(self, work: Coroutine[Any, Any, None], grants: list[Grant]) -> asyncio.Task[None]:
+    def _start_cleanup(
+        self, work: Coroutine[Any, Any, None], grants: list[Grant]
+    ) -> asyncio.Task[None]:
         """Runs work as a cleanup. grants are the leases that it releases."""
 
         def ended(task: asyncio.Task[None]) -> None:
@@ -331,38 +346,40 @@ class Core:
         return task
 
     def _release_failed(self, grants: list[Grant], error: BaseException) -> None:
+        """Passes the leases to _release_loop if a retry can help, or else lets them expire."""
         key = grants[0].record.key
         if self.stopping or not is_transient(error):
             self.runtime.warn(f"cannot release {key!r}, which will expire: {error}")
             return
         self.runtime.warn(f"cannot release {key!r}; retrying in the background: {error}")
-        self._overdue.update(grants)
-        if not self._retrying:
-            self._retrying = asyncio.create_task(self._release_loop())
+        self._overdue_releases.update(grants)
+        if not self._release_loop_task:
+            self._release_loop_task = asyncio.create_task(self._release_loop())
 
     async def _release_loop(self) -> None:
         """Retries the overdue releases until the cluster responds.
 
         The cluster's clock pauses in an outage, so the leases may not have expired there.
         """
-        while self._overdue:
+        while self._overdue_releases:
             await asyncio.sleep(RELEASE_RETRY_DELAY)
-            grants = list(self._overdue)
+            grants = list(self._overdue_releases)
             try:
                 await release(self._transport, grants, self._timeout)
             except LeaseError as error:
                 if is_transient(error):
                     continue
                 self._release_failed(grants, error)
-            self._overdue.difference_update(grants)
-        self._retrying = None
+            self._overdue_releases.difference_update(grants)
+        self._release_loop_task = None
 
-    def _lost(self, grant: Grant) -> None:
+    def _forget_later(self, grant: Grant) -> None:
         """Forgets a lost lease later, when it can no longer block its key."""
         if claim := self._grants.get(grant):
             asyncio.get_running_loop().call_later(claim.options.duration, self._forget, grant)
 
     def _forget(self, grant: Grant) -> None:
+        """Stops tracking a lease, and also its claim, unless a block or an acquire has that."""
         claim = self._grants.pop(grant, None)
         if claim and not claim.scoped and not claim.task:
             self._claims.discard(claim)
@@ -380,7 +397,7 @@ class Core:
             rejected = isinstance(error, LeaseError) and is_conclusive(error)
             if request.unknown and not rejected:
                 queue = self._queue(options.key)
-                cleanup = self._clean_up(self._resolve(request, options, began), [])
+                cleanup = self._start_cleanup(self._resolve(request, options, began), [])
                 queue.defer_to(cleanup)
             raise
 
@@ -398,8 +415,9 @@ class Core:
             if not admitted:
                 return
             try:
-                response = await self._try(retry, now() + timeout)
+                response = await self._call_until(retry, now() + timeout)
             except LeaseError as error:
+                # The outage has outlasted this cleanup, so a retry loop takes over.
                 has_capacity = (
                     key not in self._unresolved and len(self._unresolved) < MAX_UNRESOLVED
                 )
@@ -413,7 +431,9 @@ class Core:
         while True:
             await asyncio.sleep(RELEASE_RETRY_DELAY)
             try:
-                response = await self._try(Request("acquire", retry.body), now() + self._timeout)
+                response = await self._call_until(
+                    Request("acquire", retry.body), now() + self._timeout
+                )
                 self._release([Grant(self.runtime, response, options.timing, at_least=0)])
             except LeaseError as error:
                 if is_transient(error):

@@ -42,8 +42,17 @@ class Renewer:
     Once per interval there is a "round", which renews the session and all standalone leases. A
     renewal that is slow or has failed is repeated before the next round.
 
-    Start reading at _renew_loop. Each of its passes is a "scan". All of this runs on the client's
-    loop.
+    For example, with an interval of 4 s, and without jitter:
+
+        0.0 s   Leases a and b are added.
+        0.5 s   They are still held, so a session is opened.
+        4.0 s   One batch renews a and b, and attaches them.
+        8.0 s   Only the session is renewed. Its response says that the cluster has detached b,
+                perhaps to evict it. So b is standalone again, and gets a renewal of its own.
+
+    Start reading at _renew_loop. Each of its passes is a "scan", which tells the work of fenced
+    leases to stop, and starts the requests that are due. All of this runs on the client's loop.
+    Times are readings of now(), in seconds, and math.inf means never.
     """
 
     def __init__(
@@ -88,7 +97,7 @@ class Renewer:
         if self._timing.manual:
             needs_scan_at = grant.deadline
         else:
-            needs_scan_at = min(self._due(grant), self._open_due())
+            needs_scan_at = min(self._renewal_due(grant), self._open_due())
         if needs_scan_at < self._wake_at:
             self._wake.set()
 
@@ -104,7 +113,7 @@ class Renewer:
         """Renews a lease for the application, or raises."""
         request = self._batch_request([grant], session_id=0)
         response = await Call(self._transport, request, self._timing.window).run()
-        error = self._apply(grant, response.results[0], response.sent)
+        error = self._apply_result(grant, response.results[0], response.sent)
         if error or grant.deadline < self._wake_at:
             self._wake.set()
         if error:
@@ -126,6 +135,7 @@ class Renewer:
         self._notify_waiters()
 
     def _notify_waiters(self) -> None:
+        """Wakes the current callers of resumed. Later ones wait for the next notification."""
         self._scanned.set()
         self._scanned.clear()
 
@@ -150,7 +160,7 @@ class Renewer:
     def _schedule_round(self) -> None:
         self._round_at = now() + self._timing.interval * random.uniform(MIN_JITTER, MAX_JITTER)
 
-    def _due(self, item: Renewable) -> float:
+    def _renewal_due(self, item: Renewable) -> float:
         """Returns when to renew a lease or the session: in the next round, or sooner if needed."""
         if item.retry_at:
             return min(self._round_at, item.retry_at)
@@ -165,16 +175,18 @@ class Renewer:
         return max(self._open_after, oldest_added_at + self._timing.interval / 8)
 
     def _next_request_due(self) -> float:
+        """Returns the earliest time at which _send_due has something to do."""
         times = [self._open_due(), self._round_at]
         if self._session and self._session.members:
-            times.append(self._due(self._session))
+            times.append(self._renewal_due(self._session))
         if len(self._batches) < MAX_OPEN_BATCHES:
-            times.extend(map(self._due, self._standalone))
+            times.extend(map(self._renewal_due, self._standalone))
         return min(times)
 
     # The scan.
 
     async def _renew_loop(self) -> None:
+        """Scans, and sleeps until something is due, for as long as there is a lease or session."""
         self._transport.identity.on_rollback.add(self._wake.set)
         try:
             while self._grants or self._session:
@@ -205,6 +217,9 @@ class Renewer:
             await cancel_all(self._requests)
 
     def _is_obsolete(self, session: Session) -> bool:
+        """Reports whether the session is of no further use."""
+        # The pin identifies the cluster that opened the session. That cluster has lost state, or
+        # the client has moved to another.
         if session.pin.rollback or session.pin is not self._transport.identity.pin:
             return True
         return self._transport.runtime.closed or (session.lapsed and not session.members)
@@ -226,6 +241,7 @@ class Renewer:
             if fence.fence_reason == LOST:
                 lost.append(fence)
                 self._on_lost(grant)
+            # A lease that has only passed its deadline stays, because a renewal can resume it.
             if fence.fence_reason != EXPIRED:
                 self.drop(grant)
             elif not grant.stop.done:
@@ -261,8 +277,9 @@ class Renewer:
         session = self._session
         if at >= self._open_due():
             self._open_after = math.inf
-            self._start(self._open_session(at), [], at)
+            self._start_request(self._open_session(at), [], at)
 
+        # The renewals of standalone leases also attach them, if there is a usable session.
         due = self._take_due_batches(at)
         attach_to = None
         if session and not session.lapsed:
@@ -270,10 +287,10 @@ class Renewer:
             for grant in itertools.chain(*due):
                 session.enroll(grant)
 
-        if session and session.members and at >= self._due(session):
-            self._start(self._renew_session(session, at), [session], at)
+        if session and session.members and at >= self._renewal_due(session):
+            self._start_request(self._renew_session(session, at), [session], at)
         for batch in due:
-            task = self._start(self._renew(batch, attach_to, at), batch, at)
+            task = self._start_request(self._renew_batch(batch, attach_to, at), batch, at)
             self._batches.add(task)
 
         if at >= self._round_at:
@@ -283,7 +300,7 @@ class Renewer:
     def _take_due_batches(self, at: float) -> list[list[Grant]]:
         """Queues the standalone leases that are due, and takes as many batches as may be sent."""
         not_queued = self._standalone.difference(self._queued)
-        waiting = [grant for grant in not_queued if at >= self._due(grant)]
+        waiting = [grant for grant in not_queued if at >= self._renewal_due(grant)]
         # Leases that became due together go in key order, so that each batch rewrites few pages of
         # the cluster's store.
         waiting.sort(key=lambda grant: (grant.renewal_began, grant.record.key))
@@ -298,7 +315,7 @@ class Renewer:
 
     # Requests and their results.
 
-    def _start(
+    def _start_request(
         self, request: Coroutine[Any, Any, None], items: Collection[Renewable], at: float
     ) -> asyncio.Task[None]:
         """Starts a request that renews items, and plans another in case this one is slow."""
@@ -322,6 +339,7 @@ class Renewer:
             self._wake.set()  # the scan runs only after the caller has handled the outcome
 
     async def _open_session(self, began: float) -> None:
+        """Opens a session. There is at most one attempt per interval."""
         body = {"owner": self._owner, "ttl_ms": round(self._timing.ttl * 1000)}
         try:
             response = await self._call(Request("open-session", body, parse=parse_session))
@@ -354,7 +372,7 @@ class Renewer:
             if session is self._session and error.reason == "SESSION_LOST":
                 self._drop_session()
             elif session is self._session and session.members:
-                self._failed(session, next(session.grants()), error, began)
+                self._plan_retry(session, next(session.grants()), error, began)
             return
         if session is not self._session:
             return  # it was dropped meanwhile
@@ -366,6 +384,7 @@ class Renewer:
             session.retry_at = now()
 
     def _session_renewed(self, session: Session, response: Response, began: float) -> None:
+        """Applies a response, which lists one page of the leases that the cluster has detached."""
         processed_before = session.processed
         if response.session.acknowledged > processed_before:
             # Another process has acknowledged detachments that this one never saw, so any lease
@@ -381,12 +400,13 @@ class Renewer:
         # There are more detachments to fetch. Do that immediately if this page had new ones.
         if session.processed > processed_before:
             at = now()
-            self._start(self._renew_session(session, at), [session], at)
+            self._start_request(self._renew_session(session, at), [session], at)
         elif began == session.renewal_began:
             session.retry_at = now() + self._timing.retry_delay
 
-    async def _renew(self, batch: list[Grant], session: Session | None, began: float) -> None:
+    async def _renew_batch(self, batch: list[Grant], session: Session | None, began: float) -> None:
         """Renews standalone leases, and attaches them to the session if there is one."""
+        # Number the renewals, so that Session.attach can ignore one that predates a detachment.
         for grant in batch:
             grant.renewals += 1
         numbers = [grant.renewals for grant in batch]
@@ -394,14 +414,14 @@ class Renewer:
             response = await self._call(self._batch_request(batch, session.id if session else 0))
         except LeaseError as error:
             for grant in batch:
-                self._failed(grant, grant, error, began)
+                self._plan_retry(grant, grant, error, began)
             return
 
         for grant, number, result in zip(batch, numbers, response.results):
-            failure = self._apply(grant, result, response.sent)
+            failure = self._apply_result(grant, result, response.sent)
             if failure:
                 if failure.reason != "LEASE_LOST":
-                    self._failed(grant, grant, failure, began)
+                    self._plan_retry(grant, grant, failure, began)
             elif session and self._names_current_session(result, session):
                 attached = session.attach(grant, number)
                 if attached:
@@ -421,7 +441,9 @@ class Renewer:
             parse=batch_parser(len(batch)),
         )
 
-    def _apply(self, grant: Grant, result: Record | LeaseError, sent: float) -> LeaseError | None:
+    def _apply_result(
+        self, grant: Grant, result: Record | LeaseError, sent: float
+    ) -> LeaseError | None:
         """Handles the result of a lease's own renewal, and returns its error."""
         own = grant.record
         if isinstance(result, LeaseError):
@@ -436,10 +458,13 @@ class Renewer:
         grant.forgotten_at_epoch = max(grant.forgotten_at_epoch, result.forgotten_at_epoch)
         return None
 
-    def _failed(self, item: Renewable, affected: Grant, error: LeaseError, began: float) -> None:
+    def _plan_retry(
+        self, item: Renewable, affected: Grant, error: LeaseError, began: float
+    ) -> None:
         """Plans the retry of a failed renewal of item. affected is a lease that depends on it."""
         if affected not in self._grants or not item.retry_at:
             return  # the lease has ended, or a later renewal has succeeded
+        # Renewals overlap, and only the newest plans a retry.
         if began == item.renewal_began:
             delay = self._timing.retry_delay
             earliest = now() + max(delay, error.retry_after)

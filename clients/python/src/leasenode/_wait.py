@@ -115,6 +115,8 @@ class Wait:
         """Returns the grant, or None at the end. A plain acquire must then settle the outcome."""
         try:
             while True:
+                # Send a poll if one is due. Once there is no time for another, wait only for the
+                # open polls that are not overdue.
                 on_time = [poll for poll in self._polls.values() if not poll.late]
                 wake_at = min((poll.overdue_at for poll in on_time), default=math.inf)
                 left = end - now()
@@ -125,6 +127,7 @@ class Wait:
                 elif not on_time:
                     return None
 
+                # Sleep until a poll ends, becomes overdue, or is due to be sent.
                 finished = await completed(self._polls, wake_at)
                 for task in finished:
                     poll = self._polls.pop(task)
@@ -137,6 +140,7 @@ class Wait:
                     self._failed(poll, outcome)
                 self._leave_overdue()
         finally:
+            # A poll that is still open may be granted before the leader sees it cancelled.
             if self._polls:
                 self._request.unknown = True
             abandon(self._polls)
@@ -188,6 +192,8 @@ class Wait:
         self._budget.note(poll, error)
 
         over_quota = "quota" in error.metadata and not error.retry_after
+        # "Held" is the normal end of a poll. The next is sent early if it was held back for lack of
+        # a token, or if the wait has no poll left in the queue.
         if error.reason == "LEASE_HELD":
             self._failures = 0
             self._warn_of_self_wait(error)
