@@ -11,7 +11,6 @@ import (
 	"net/http"
 	"net/http/httptrace"
 	"net/http/httputil"
-	"sync"
 	"sync/atomic"
 
 	"github.com/leasenode/leasenode/holder/ondemand"
@@ -29,9 +28,21 @@ var errUnknownKey = errors.New("the application has not started the key")
 // [httputil.ReverseProxy] does the copying. The exchange serves as its transport (RoundTrip) and as
 // the body of the response (Read, Write, Close), so that it can check the lease before any part of the
 // response goes to the client. output.go has that check.
+//
+// The calls nest like this:
+//
+//	pass
+//	  RoundTrip
+//	    prepareBody      buffers a small request body
+//	    send
+//	      receiveHeader  checks the lease, sends the request, and waits for the response's header
+//	      claimNamedKey  acquires a key that the response creates, if any
+//	      gate           waits until the tenant's commits are stored, and checks the lease again
+//	  Read               passes each part of the response's body through the same gate
+//	  finish
 type exchange struct {
-	in      *instance
-	w       http.ResponseWriter
+	in      *instance           // of the application
+	w       http.ResponseWriter // to the client
 	buffers httputil.BufferPool
 	// ctx is the request's context. It ends when the client leaves, when the key is fenced, or when a move
 	// stops waiting for the request.
@@ -76,6 +87,7 @@ func (p *proxy) pass(w http.ResponseWriter, r *http.Request, e *exchange) {
 	defer e.finish()
 
 	w.Header()["Content-Type"] = nil // keeps net/http from guessing one
+	// Each exchange has its own copy of the ReverseProxy, whose hooks point to it.
 	reverse := p.reverse
 	reverse.Rewrite = e.rewrite
 	reverse.Transport = e
@@ -137,6 +149,7 @@ func (e *exchange) send(r *http.Request) (*http.Response, error) {
 		return nil, err
 	}
 
+	// The client gets a copy of the response, whose body is read through [exchange.Read].
 	e.body = e.received.Body
 	response := new(*e.received)
 	response.Trailer = response.Trailer.Clone()
@@ -148,6 +161,9 @@ func (e *exchange) send(r *http.Request) (*http.Response, error) {
 	if err := e.claimNamedKey(r.Context(), response); err != nil {
 		return nil, notPlacedError{err}
 	}
+
+	// Even the header can acknowledge a write, so it waits until the commits so far are stored. Meanwhile the
+	// body is read ahead.
 	commits := e.barriers()
 	e.readAheadUnless(commits)
 	if err := e.gate(commits); err != nil {
@@ -175,6 +191,7 @@ func (e *exchange) receiveHeader(r *http.Request) (err error) {
 		return err
 	}
 
+	// A request with a key gets the tenant's headers, and is tracked until the application responds.
 	via := e.in.upstream
 	now := e.in.now()
 	if e.route != nil {
@@ -272,8 +289,10 @@ func (e *exchange) Write(p []byte) (int, error) {
 
 func (e *exchange) Close() error { return e.body.Close() }
 
-// finish cleans up after the exchange. If the response is incomplete, that closes the connection to
-// the application. The application may react by saving, so the key's grace period begins.
+// finish cleans up after the exchange.
+//
+// If the response is incomplete, that "cuts" the connection to the application. The application may react by
+// saving the tenant's state, so finish records the time, from which the key gets a grace period.
 func (e *exchange) finish() {
 	e.upload.Detach()
 	if e.body != nil {
@@ -301,11 +320,3 @@ func (e *exchange) noteCut(route *ondemand.Route[tenant]) {
 		}
 	}
 }
-
-// buffers implements [httputil.BufferPool].
-type buffers struct{ pool sync.Pool }
-
-type buffer = [32 << 10]byte
-
-func (b *buffers) Get() []byte  { return b.pool.Get().(*buffer)[:] }
-func (b *buffers) Put(p []byte) { b.pool.Put((*buffer)(p)) }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"net"
-	"slices"
 	"sync"
 	"time"
 
@@ -38,6 +37,16 @@ type Config struct {
 
 // Budget limits the bytes of messages that clients have not read. It, its connections and its
 // reservations are safe for concurrent use.
+//
+// A sender reserves a message's bytes before it builds the message. The reservation must fit three limits, each
+// of which is a little higher for small messages. For example, with a budget of 64 MiB:
+//
+//	                       large message   small message
+//	the connection's share      8 MiB           9 MiB
+//	the client's share         32 MiB          36 MiB
+//	the whole budget           56 MiB          64 MiB
+//
+// A request that does not fit becomes a "waiter"; see queue.go.
 type Budget struct {
 	bytes     int
 	logger    hclog.Logger
@@ -118,18 +127,13 @@ type Request struct {
 	Timeout time.Duration
 }
 
-// pendingRequest is a request that waits.
-type pendingRequest struct {
-	Request
-	granted chan *Reservation // buffered
-}
-
 // Reserve returns a reservation for a message on c. It waits while the budget or the share of c is
 // exhausted; connections are served round-robin. The caller must send the message or release the
 // reservation. It returns [lease.ErrUnavailable] after the timeout, or the cause if ctx is done.
 func (c *Conn) Reserve(ctx context.Context, r Request) (*Reservation, error) {
 	b := c.budget
 	b.mu.Lock()
+	// Only a small message may overtake waiters.
 	if r.MinBytes <= SmallBytes || !b.hasWaitersAheadLocked(r.Priority) {
 		if granted := c.tryReserveLocked(r); granted != nil {
 			b.mu.Unlock()
@@ -151,75 +155,8 @@ func (c *Conn) Reserve(ctx context.Context, r Request) (*Reservation, error) {
 	return nil, context.Cause(ctx)
 }
 
-// hasWaitersAheadLocked reports whether any request with priority p or a higher one is waiting.
-func (b *Budget) hasWaitersAheadLocked(p Priority) bool {
-	if len(b.waiting[Reader]) > 0 {
-		return true
-	}
-	return p != Reader && len(b.waiting[Unproven]) > 0
-}
-
-// enqueueLocked adds r to the waiters of c, and c to the waiting connections of the budget.
-func (c *Conn) enqueueLocked(r Request) *pendingRequest {
-	w := &pendingRequest{Request: r, granted: make(chan *Reservation, 1)}
-	c.waiters[r.Priority] = append(c.waiters[r.Priority], w)
-	if len(c.waiters[r.Priority]) == 1 {
-		c.budget.waiting[r.Priority] = append(c.budget.waiting[r.Priority], c)
-	}
-	return w
-}
-
-// await returns the reservation for w, or nil if ctx ends before.
-//
-// The budget has no goroutine of its own. Instead, the waiter that gets the evictor token closes
-// slow connections periodically. When it returns, another waiter takes over.
-func (b *Budget) await(ctx context.Context, w *pendingRequest) *Reservation {
-	b.throttled.Inc()
-	defer b.throttled.Dec()
-	evictor := b.evictor
-	var tick <-chan time.Time
-	for {
-		select {
-		case r := <-w.granted:
-			return r
-		case <-ctx.Done():
-			return nil
-		case evictor <- struct{}{}:
-			defer func() { <-b.evictor }()
-			ticker := time.NewTicker(evictInterval)
-			defer ticker.Stop()
-			tick = ticker.C
-			evictor = nil // disables this case
-		case <-tick:
-			b.evict(time.Now())
-		}
-	}
-}
-
-// withdraw removes w, and releases what it was granted meanwhile.
-func (c *Conn) withdraw(w *pendingRequest) {
-	b := c.budget
-	b.mu.Lock()
-	if at := slices.Index(c.waiters[w.Priority], w); at >= 0 {
-		c.waiters[w.Priority] = slices.Delete(c.waiters[w.Priority], at, at+1)
-		if len(c.waiters[w.Priority]) == 0 {
-			b.waiting[w.Priority] = slices.DeleteFunc(b.waiting[w.Priority], func(other *Conn) bool {
-				return other == c
-			})
-		}
-		b.serveLocked()
-	}
-	b.mu.Unlock()
-
-	select {
-	case r := <-w.granted:
-		r.Release()
-	default:
-	}
-}
-
-// fitsLocked reports whether n more bytes fit the shares of c and its client, and the budget. A
-// single message always fits.
+// fitsLocked reports whether n more bytes fit the shares of c and its client, and whether they fit the whole
+// budget. A limit of which nothing is used admits any size, or a very large message could never be sent.
 func (c *Conn) fitsLocked(n int) (share, budget bool) {
 	b := c.budget
 	budgetLimit := b.bytes
@@ -256,7 +193,7 @@ func (c *Conn) useLocked(n int) {
 	}
 }
 
-// tryReserveLocked returns nil if not even the minimum fits.
+// tryReserveLocked reserves MaxBytes if they fit, or else MinBytes. It returns nil if neither does.
 func (c *Conn) tryReserveLocked(want Request) *Reservation {
 	for _, n := range []int{want.MaxBytes, want.MinBytes} {
 		if share, budget := c.fitsLocked(n); share && budget {
@@ -268,33 +205,4 @@ func (c *Conn) tryReserveLocked(want Request) *Reservation {
 		}
 	}
 	return nil
-}
-
-// serveLocked grants reservations to waiters: one for each waiting connection, then the next
-// round. A waiter that only exceeds the share of its connection blocks that connection. One
-// that exceeds the budget blocks everybody, so that it is not overtaken forever.
-func (b *Budget) serveLocked() {
-	for p := range b.waiting {
-		blocked := 0 // connections in a row whose share is used up
-		for blocked < len(b.waiting[p]) {
-			c := b.waiting[p][0]
-			w := c.waiters[p][0]
-			share, budget := c.fitsLocked(w.MinBytes)
-			if share && !budget {
-				return
-			}
-
-			b.waiting[p] = b.waiting[p][1:]
-			if share {
-				w.granted <- c.tryReserveLocked(w.Request)
-				c.waiters[p] = c.waiters[p][1:]
-				blocked = 0
-			} else {
-				blocked++
-			}
-			if len(c.waiters[p]) > 0 {
-				b.waiting[p] = append(b.waiting[p], c)
-			}
-		}
-	}
 }

@@ -28,13 +28,19 @@ type listing struct {
 
 // list sends the selected records and returns the log index of their state.
 //
-// Each page comes from a different state, because the client may read slowly. After each page, list
-// therefore sends the event log's changes to the keys listed so far, which brings the listing up to
-// the state of that page. The changes cannot wait until the end, because a large cluster retains
-// only a few seconds of renewals.
+// The client may read slowly, so each page comes from a later state than the one before. After each page, list
+// therefore sends the changes to the keys listed so far, which it takes from the event log:
 //
-// A listing may take any time if the client reads each page in time: it costs one page and an event
-// log position. If the changes are no longer retained, it fails at the next page.
+//	page 1   keys a to m, at index 100
+//	page 2   keys n to z, at index 107
+//	change   key c again, because it was released at index 103
+//	synced   the client now has all keys as of index 107
+//
+// The changes cannot wait until the end, because a large cluster retains only a few seconds of renewals. If
+// they are no longer retained, the listing fails at the next page. Otherwise it may take any time, as long as
+// the client reads each page in time, because it occupies only one page of memory.
+//
+// Each message needs a [reservation] of memory before it is built, which must be either sent or canceled.
 func (w *watch) list(ctx context.Context) (uint64, error) {
 	o := w.server.options
 	l := &listing{watch: w}
@@ -141,123 +147,20 @@ func (l *listing) read(ctx context.Context, r *reservation) (lease.WatchUpdate, 
 		return u, end, nil
 	}
 
+	// More pages follow. Renewals change the listed records too, even if the client does not want their events.
 	all := w.selection
 	all.Renewals = true
 	l.changes, err = w.events.Watch(all, view.Index)
 	return u, end, err
 }
 
-// sendChanges sends the changes to the records listed so far, until the listing has reached the log
-// index of page. It may send later changes too, unless page is the last one.
-func (l *listing) sendChanges(ctx context.Context, page *pageEnd) error {
-	for {
-		if err := l.watch.await(ctx, page.index); err != nil {
-			return err
-		}
-		r, batch, err := l.watch.next(ctx, l.changes)
-		if err != nil {
-			return err
-		}
-
-		index := batch.Index
-		more := batch.More
-		if err := l.sendEvents(ctx, r, batch.Events, page); err != nil {
-			return err
-		}
-		if !more && index >= page.index {
-			return nil
-		}
-	}
-}
-
-// sendEvents sends the records of the events. r is their reservation, which does not cover the
-// attributes of renewed leases, so it may take further messages.
-func (l *listing) sendEvents(ctx context.Context, r *reservation, events []lease.Event, page *pageEnd) error {
-	for len(events) > 0 {
-		if r == nil {
-			needed := messageBytes(maxRecordBytes + recordOverhead)
-			var err error
-			r, err = l.watch.reserve(ctx, needed, max(needed, l.watch.server.options.BatchBytes))
-			if err != nil {
-				return err
-			}
-		}
-
-		update, rest, err := l.changedRecords(events, r.eventBytes(), page)
-		events = rest
-		if len(update.Records) > 0 {
-			err = l.watch.sendListed(ctx, r, update)
-		} else {
-			r.cancel()
-		}
-		if err != nil {
-			return err
-		}
-		r = nil // each message needs its own reservation
-	}
-	return nil
-}
-
-// changedRecords converts events to complete records until they fill that many bytes, and returns
-// the remaining events. It may move the last page to a later index.
-//
-// It converts expiries too. The client cannot infer them, because a lease that was listed with a
-// session can be detached from it without an event.
-func (l *listing) changedRecords(
-	events []lease.Event,
-	bytes int,
-	page *pageEnd,
-) (u lease.WatchUpdate, rest []lease.Event, err error) {
-	for i, e := range events {
-		switch {
-		case page.last && e.Index > page.index: // the watch sends it after the listing
-			continue
-		case !page.last && e.Record.Key > l.query.After: // a later page has it
-			continue
-		case e.Kind == lease.Retired: // a tombstone
-			e.Record = lease.Record{Key: e.Record.Key}
-		case e.Kind == lease.Renewed: // the event lacks the attributes, so take them from the state
-			current, err := l.watch.node.Backend().Get(e.Record.Key)
-			if err != nil {
-				return lease.WatchUpdate{}, nil, fmt.Errorf("%w: %w", err, lease.ErrUnavailable)
-			}
-			if current.Record.Epoch != e.Record.Epoch {
-				// The lease has been replaced since, and its attributes are gone. Skip the renewal, and extend the
-				// listing so that it includes the replacement.
-				if page.last {
-					page.index = current.Index
-					page.now = current.Now
-				}
-				continue
-			}
-			e.Record.Attributes = current.Record.Attributes
-		}
-
-		bytes -= recordBytes(e.Record)
-		if bytes < 0 {
-			return u, events[i:], nil
-		}
-		u.Records = append(u.Records, listed(e.Record, e.At))
-		u.Now = e.At
-	}
-	return u, nil, nil
-}
-
-// listed returns r without its session if it has expired. Sessions extend leases without events, so
-// the client cannot tell that from LeaseUntil at the end of a listing.
+// listed returns r as it appears in a listing: without its session, if it has expired. A session extends its
+// leases without events, so a client cannot tell from LeaseUntil whether a lease with a session has expired.
 func listed(r lease.Record, now lease.Instant) lease.Record {
 	if r.ExpiredAt(now) {
 		r.Session = 0
 	}
 	return r
-}
-
-func recordBytes(r lease.Record) int {
-	size := recordOverhead + len(r.Key) + len(r.Owner)
-	for name, value := range r.Attributes {
-		size += len(name) + len(value)
-	}
-	return size
 }
 
 // sendSynced marks the listing as complete.

@@ -7,6 +7,19 @@ import "time"
 // sent. A late or missing response therefore stops the command early, never late.
 //
 // Times are readings of the guard's clock.
+//
+// For example, a poll is sent at 10 s, and the response says that 4 s remain. If no other response arrives, the
+// command gets SIGTERM at 14 s and, with a grace of 1 s, SIGKILL at 15 s.
+//
+// These flags are normally set in this order, and are never cleared:
+//
+//	known      The first response has arrived.
+//	started    next has returned doStart.
+//	fenced     heldUntil has passed, or lock has reported that the lease is not held.
+//	fenceSent  next has returned doFence.
+//	killing    The grace period is over. From now on, next returns only doKill.
+//
+// A call of kill, or a fence before the start, skips to killing.
 type deadline struct {
 	grace time.Duration // from heldUntil to the kill
 
@@ -133,10 +146,11 @@ func (d *deadline) exit(now time.Duration) {
 	}
 }
 
-// drain lets the remaining processes run for as long as the lease is held.
+// drain undoes exit, so that the remaining processes may run for as long as the lease is held.
 func (d *deadline) drain() { d.exited = false }
 
-// backstop decides when lock kills the command because the guard has failed to.
+// backstop is the counterpart of [deadline] in the lock process. If the guard hangs, lock has to kill the
+// command itself, and backstop decides when.
 type backstop struct {
 	wait      time.Duration // how long the guard has after the deadline
 	heldUntil time.Duration // the last deadline sent to the guard
@@ -149,8 +163,10 @@ func (b *backstop) record(now, remaining time.Duration) {
 	}
 }
 
-// left returns how long to wait for the guard when lock notices the fence at now. It counts from
-// the deadline, as the guard does: an eviction fences earlier, and a stopped lock notices later.
+// left returns how long to wait for the guard when lock notices the fence at now.
+//
+// The wait counts from the lease's deadline, as the guard's grace period does. now can be far from that:
+// earlier after an eviction, and later if lock was stopped.
 func (b *backstop) left(now time.Duration) time.Duration {
 	return max(0, b.heldUntil+b.wait-now)
 }

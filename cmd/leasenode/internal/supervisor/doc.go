@@ -11,8 +11,9 @@
 // slow, the guard uses the last response, counted from when that poll was sent, so it stops the
 // command early, never late. If lock dies, the guard kills the command.
 //
-//	run.go         lock's side: starts the guard, responds to it, reports to the user
-//	supervisor.go  the guard's side: starts, signals and kills the command
+//	run.go         lock's side: responds to the guard, reports to the user
+//	spawn.go       how lock starts the guard
+//	supervisor.go  the guard's side: starts and kills the command (job control is in supervisor_signals.go)
 //	signals.go     which signals lock catches, and which end its wait
 //	relay.go       which processes get a forwarded signal
 //	deadline.go    when to stop and kill

@@ -7,16 +7,25 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
-	"strconv"
 	"sync"
 	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
 
-	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/lease"
 )
+
+// This file runs in "lock", the process that holds the lease. Lock starts a second process, the guard, which
+// starts the command. The two exchange messages over pipes:
+//
+//	guard: msgPoll       How long is the lease still held? It repeats this throughout.
+//	lock:  msgRemaining  The first positive response lets the guard start the command.
+//	guard: msgStarted
+//	lock:  msgFence      Only if the lease is fenced. The guard then stops the command.
+//	guard: msgEnded      All of the command's processes have exited.
+//
+// Each covers for the other. If lock hangs or dies, the guard ends the command, and vice versa.
 
 // Run runs the command while l is held, forwards signals, and returns when all of its processes
 // have exited. It returns an [*ExitError] for a nonzero exit status, and a [*StoppedError] if the
@@ -47,10 +56,12 @@ func (g *guardProcess) run(signals *Signals) error {
 	overdue.Stop()
 	fenced := g.lease.Context().Done()
 	for {
+		// Signals are held back briefly before they are forwarded; see [relay]. Send those that are due.
 		nextFlush := g.relay.flush(g.clock.Monotonic(), jobs.terminal, g.toGuard)
 		select {
 		case <-time.After(nextFlush):
 		case m, ok := <-g.messages:
+			// A response could start the command, so first check whether the user has asked lock to stop.
 			if !g.started {
 				sig := signals.pendingStop()
 				if sig != 0 {
@@ -64,9 +75,9 @@ func (g *guardProcess) run(signals *Signals) error {
 			if done {
 				return err
 			}
-			jobs.listen()
+			jobs.listen() // undoes jobs.pause
 			reapStrays(g.cmd.Process.Pid)
-		case received := <-jobs.signals:
+		case received := <-jobs.signals: // from the terminal, such as Ctrl-Z
 			jobs.pause()
 			g.forward(signalNumber(received))
 		case received := <-signals.received:
@@ -76,7 +87,7 @@ func (g *guardProcess) run(signals *Signals) error {
 			}
 			g.forward(sig)
 		case <-fenced:
-			fenced = nil
+			fenced = nil // disables this case
 			timeLeft := g.fence()
 			overdue.Reset(timeLeft)
 		case <-overdue.C:
@@ -100,8 +111,8 @@ type guardProcess struct {
 	command  Command
 	lease    Lease
 	clock    interface{ Monotonic() time.Duration }
-	backstop backstop
-	relay    relay
+	backstop backstop // decides when the guard is overdue
+	relay    relay    // has the signals that are still to be forwarded
 
 	cmd       *exec.Cmd
 	toGuard   *os.File
@@ -113,73 +124,6 @@ type guardProcess struct {
 	group   int                // process group of the command, once the guard has reported it
 	fenced  *lease.FencedError // set once the command is fenced
 	overdue bool               // the guard was killed for not exiting after the fence
-}
-
-// startGuard starts the guard process. The pipes keep their descriptor numbers, so that the command
-// inherits lock's other descriptors unchanged.
-func (c Command) startGuard(l Lease) (*guardProcess, error) {
-	guardIn, toGuard, err := os.Pipe()
-	if err != nil {
-		return nil, fmt.Errorf("start the guard of %q: %w", l.Key(), err)
-	}
-	defer func() { _ = guardIn.Close() }()
-
-	fromGuard, guardOut, err := os.Pipe()
-	if err != nil {
-		return nil, errors.Join(fmt.Errorf("start the guard of %q: %w", l.Key(), err), toGuard.Close())
-	}
-	defer func() { _ = guardOut.Close() }()
-	g := &guardProcess{
-		command:   c,
-		lease:     l,
-		messages:  make(chan message),
-		toGuard:   toGuard,
-		fromGuard: fromGuard,
-		clock:     holder.NewClock(),
-		backstop:  backstop{wait: c.Margin * 3 / 4},
-	}
-	if err := g.start(guardIn, guardOut); err != nil {
-		return nil, errors.Join(
-			fmt.Errorf("start the guard of %q: %w", l.Key(), err),
-			toGuard.Close(),
-			fromGuard.Close(),
-		)
-	}
-	g.wg.Go(func() { receive(fromGuard, g.messages) })
-	return g, nil
-}
-
-func (g *guardProcess) start(in, out *os.File) error {
-	for _, pipe := range []*os.File{in, out} {
-		if _, err := unix.FcntlInt(pipe.Fd(), unix.F_SETFD, 0); err != nil {
-			return fmt.Errorf("make pipe inheritable: %w", err)
-		}
-	}
-	exe, err := executable()
-	if err != nil {
-		return err
-	}
-	c := g.command
-	number := func(pipe *os.File) string { return strconv.FormatUint(uint64(pipe.Fd()), 10) }
-	args := append([]string{"guard", number(in), number(out), c.Grace.String(), "--"}, c.Args...)
-	g.cmd = exec.Command(exe, args...)
-	g.cmd.Args[0] = c.Name
-	g.cmd.Env = c.Env
-	g.cmd.Stdin = c.Stdin
-	g.cmd.Stdout = c.Stdout
-	g.cmd.Stderr = c.Stderr
-	g.cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // signals to lock's group are not for the guard
-	return g.cmd.Start()
-}
-
-// join closes the pipe to the guard and waits for it to exit.
-func (g *guardProcess) join() {
-	_ = g.toGuard.Close()
-	for range g.messages { // unread ones would block the guard
-	}
-	g.wg.Wait()
-	_ = g.fromGuard.Close()
-	_ = g.cmd.Wait() // the exit status is irrelevant
 }
 
 // handle processes a message from the guard. Once the command has exited, it returns true and the
@@ -201,7 +145,7 @@ func (g *guardProcess) handle(m message) (done bool, err error) {
 		g.command.Print("%s was stopped by %s; %q stays held until it continues and exits",
 			name, unix.SignalName(syscall.Signal(m.number)), g.lease.Key())
 	case msgSuspend:
-		suspend(int(m.number))
+		suspend(int(m.number)) // returns when the shell continues lock
 		g.forward(syscall.SIGCONT)
 	case msgLeftovers:
 		g.command.Print("killed the processes that %s left running", name)
@@ -219,7 +163,7 @@ func (g *guardProcess) handle(m message) (done bool, err error) {
 	case msgFailed:
 		g.started = false
 		return true, &ExitError{Code: int(m.number), Err: fmt.Errorf("cannot run %q: %s", name, m.text)}
-	case msgEnded:
+	case msgEnded: // the number is the exit code, or the negated signal that killed the command
 		g.started = g.group != 0
 		switch {
 		case g.fenced != nil:

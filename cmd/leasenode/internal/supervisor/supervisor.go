@@ -46,6 +46,14 @@ func inherit(fd uintptr) (*os.File, error) {
 //
 // Its event loop, run, records messages from lock and changes of its children, and then does whatever
 // [deadline] says is due. Only that goroutine accesses the fields.
+//
+// The command can end in these ways:
+//
+//	it exits               Any processes that it leaves behind, its orphans, get a grace period.
+//	the lease is fenced    It gets SIGTERM, and SIGKILL if it does not exit in time.
+//	lock sends msgKill     It gets SIGKILL immediately. The same happens if lock dies.
+//
+// supervisor_signals.go forwards signals and shares the terminal, which has no part in fencing.
 type supervisor struct {
 	in, out   *os.File // the pipes from and to lock
 	deadline  deadline
@@ -57,7 +65,7 @@ type supervisor struct {
 	reportedStop  syscall.Signal // not reported again, since a CPU limiter stops a process constantly
 	interrupted   bool           // Ctrl-C has killed the command without reaching the group of lock
 
-	probe     probe
+	probe     probe               // an idle child that shows whether a signal was sent to every process
 	forwarded [maxSignal + 1]bool // the signals that lock has received
 	shutdown  *shutdown           // nil unless the command was told to stop
 
@@ -127,6 +135,8 @@ func (s *supervisor) handle(m message) {
 		}
 	case msgSignal, msgGroupSignal:
 		sig := syscall.Signal(m.number)
+		// Lock knows whether the signal reached its whole process group. If it has also reached the guard's
+		// probe, which is outside that group, it was sent to every process.
 		everywhere := s.probe.take(sig, s.clock.Monotonic())
 		switch {
 		case m.kind == msgSignal:
@@ -136,34 +146,6 @@ func (s *supervisor) handle(m message) {
 		default:
 			s.deliver(sig, scopeGroup)
 		}
-	}
-}
-
-// deliver sends a signal of lock to the processes that would have received it without lock.
-func (s *supervisor) deliver(sig syscall.Signal, to scope) {
-	s.forwarded[sig] = true
-	if isStopRequest(sig) {
-		s.shutdown = newShutdown(sig, to)
-	}
-	isTerminalAccess := sig == syscall.SIGTTIN || sig == syscall.SIGTTOU
-	switch {
-	case sig == syscall.SIGCONT:
-		s.wantsTerminal = isInteractive() // lock may have been moved to the foreground
-		continued := s.offerTerminal()
-		if !continued && to != scopeAll {
-			s.signal(sig)
-		}
-	case to == scopeAll:
-	// The command has already received it.
-	case to == scopeGroup && s.terminal.fd >= 0 && isTerminalAccess:
-		// Another process of lock's pipeline needs the terminal.
-		if s.terminal.foreground() == s.group {
-			s.terminal.give(s.terminal.lockGroup)
-		}
-	case to == scopeGroup:
-		s.signal(sig)
-	case s.group != 0 && !s.exited:
-		_ = syscall.Kill(s.group, sig) // only the command's main process
 	}
 }
 
@@ -188,6 +170,7 @@ func (s *supervisor) handleChild(c childStatus) {
 		sig := c.status.Signal()
 		s.exited = true
 		s.code = -int(sig)
+		// A SIGINT that lock did not forward, while the command had the terminal, is taken for Ctrl-C.
 		s.interrupted = sig == syscall.SIGINT && !s.forwarded[sig] && s.terminal.foreground() == s.group
 		if s.interrupted {
 			s.shutdown = newShutdown(sig, scopeGroup)
@@ -196,42 +179,6 @@ func (s *supervisor) handleChild(c childStatus) {
 	if s.exited && !s.groupGone {
 		s.groupGone = isGroupGone(s.group)
 	}
-}
-
-// handleStop stops lock along with the command after Ctrl-Z, because the shell knows only lock. It
-// continues a command that needs the terminal, if it can have the foreground.
-func (s *supervisor) handleStop(sig syscall.Signal) {
-	inForeground := s.terminal.foreground() == s.group
-	switch {
-	case sig == syscall.SIGTSTP && s.forwarded[sig]:
-		s.forwarded[sig] = false
-		message{kind: msgSuspend, number: int64(os.Getppid())}.send(s.out)
-		return
-	case sig == syscall.SIGTSTP && inForeground:
-		message{kind: msgSuspend}.send(s.out)
-		return
-	case sig != syscall.SIGSTOP && inForeground:
-		s.signal(syscall.SIGCONT)
-		return
-	}
-	s.wantsTerminal = sig == syscall.SIGTTIN || sig == syscall.SIGTTOU
-	continued := s.offerTerminal()
-	if !continued && sig != s.reportedStop {
-		s.reportedStop = sig
-		message{kind: msgStopped, number: int64(sig)}.send(s.out)
-	}
-}
-
-// offerTerminal gives the command the terminal's foreground, if the command wants it and lock has it.
-// That also continues a stopped command.
-func (s *supervisor) offerTerminal() (given bool) {
-	groupExists := s.group != 0 && !s.groupGone
-	if !s.wantsTerminal || !groupExists || s.terminal.foreground() != s.terminal.lockGroup {
-		return false
-	}
-	s.wantsTerminal = false
-	s.terminal.give(s.group)
-	return true
 }
 
 // act does what is due, and returns when to call it again.
@@ -268,7 +215,7 @@ func (s *supervisor) handleOrphans(now time.Duration) {
 		return
 	}
 	left := slices.DeleteFunc(orphans(s.group), s.probe.is)
-	if len(left) == 0 {
+	if len(left) == 0 { // the probe is a child too, and would keep s.children open
 		s.probe.stop()
 	}
 	if s.shutdown == nil {
@@ -294,7 +241,7 @@ func (s *supervisor) kill() {
 	case !s.exited:
 		s.reportFence()
 		message{kind: msgKilled}.send(s.out)
-	case !isGroupGone(s.group) || s.hasChildren():
+	case !isGroupGone(s.group) || s.hasChildren(): // the command has exited, but has left processes behind
 		if !s.deadline.fenceSent {
 			s.reportFence()
 		}
@@ -337,7 +284,7 @@ func (s *supervisor) start() {
 	message{kind: msgStarted, number: int64(s.group)}.send(s.out)
 	s.wantsTerminal = isInteractive()
 	s.offerTerminal()
-	s.probe.start() // after the command, which must have received whatever this probe has
+	s.probe.start() // after the command, so that a signal to all processes cannot reach the probe alone
 	s.children = make(chan childStatus)
 	go waitForChildren(s.children)
 }

@@ -1,0 +1,117 @@
+package sendbudget
+
+import (
+	"context"
+	"slices"
+	"time"
+)
+
+// This file has the requests that wait for a [Budget]. For each priority, the budget has a line of connections,
+// and each connection has a line of its own waiters. The connections take turns, so one with many waiters
+// cannot starve the others.
+
+// pendingRequest is a request that waits.
+type pendingRequest struct {
+	Request
+	granted chan *Reservation // buffered
+}
+
+// hasWaitersAheadLocked reports whether any request with priority p or a higher one is waiting.
+func (b *Budget) hasWaitersAheadLocked(p Priority) bool {
+	if len(b.waiting[Reader]) > 0 {
+		return true
+	}
+	return p != Reader && len(b.waiting[Unproven]) > 0
+}
+
+// enqueueLocked adds r to the waiters of c, and c to the waiting connections of the budget.
+func (c *Conn) enqueueLocked(r Request) *pendingRequest {
+	w := &pendingRequest{Request: r, granted: make(chan *Reservation, 1)}
+	c.waiters[r.Priority] = append(c.waiters[r.Priority], w)
+	if len(c.waiters[r.Priority]) == 1 {
+		c.budget.waiting[r.Priority] = append(c.budget.waiting[r.Priority], c)
+	}
+	return w
+}
+
+// await returns the reservation for w, or nil if ctx ends before.
+//
+// The budget has no goroutine of its own. Instead, the waiter that gets the evictor token closes
+// slow connections periodically. When it returns, another waiter takes over.
+func (b *Budget) await(ctx context.Context, w *pendingRequest) *Reservation {
+	b.throttled.Inc()
+	defer b.throttled.Dec()
+	evictor := b.evictor
+	var tick <-chan time.Time
+	for {
+		select {
+		case r := <-w.granted:
+			return r
+		case <-ctx.Done():
+			return nil
+		case evictor <- struct{}{}:
+			defer func() { <-b.evictor }()
+			ticker := time.NewTicker(evictInterval)
+			defer ticker.Stop()
+			tick = ticker.C
+			evictor = nil // disables this case
+		case <-tick:
+			b.evict(time.Now())
+		}
+	}
+}
+
+// withdraw removes w, and releases what it was granted meanwhile.
+func (c *Conn) withdraw(w *pendingRequest) {
+	b := c.budget
+	b.mu.Lock()
+	if at := slices.Index(c.waiters[w.Priority], w); at >= 0 {
+		c.waiters[w.Priority] = slices.Delete(c.waiters[w.Priority], at, at+1)
+		if len(c.waiters[w.Priority]) == 0 {
+			b.waiting[w.Priority] = slices.DeleteFunc(b.waiting[w.Priority], func(other *Conn) bool {
+				return other == c
+			})
+		}
+		b.serveLocked()
+	}
+	b.mu.Unlock()
+
+	select {
+	case r := <-w.granted:
+		r.Release()
+	default:
+	}
+}
+
+// serveLocked grants reservations to waiters, by priority. It repeatedly looks at the first waiter of the first
+// connection:
+//
+//   - If that fits, it is granted, and the connection goes to the back of the line.
+//   - If it exceeds the share of its connection or client, the connection goes to the back without a grant.
+//   - If it exceeds only the whole budget, nobody else is served. Otherwise smaller requests could overtake it
+//     forever.
+func (b *Budget) serveLocked() {
+	for priority := range b.waiting {
+		blocked := 0 // connections in a row whose share is used up
+		for blocked < len(b.waiting[priority]) {
+			c := b.waiting[priority][0]
+			w := c.waiters[priority][0]
+			fitsShares, fitsBudget := c.fitsLocked(w.MinBytes)
+			if fitsShares && !fitsBudget {
+				return
+			}
+
+			b.waiting[priority] = b.waiting[priority][1:]
+			if fitsShares {
+				w.granted <- c.tryReserveLocked(w.Request)
+				c.waiters[priority] = c.waiters[priority][1:]
+				blocked = 0
+			} else {
+				blocked++
+			}
+			if len(c.waiters[priority]) > 0 {
+				b.waiting[priority] = append(b.waiting[priority], c)
+			}
+		}
+	}
+}

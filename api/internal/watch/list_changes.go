@@ -1,0 +1,116 @@
+package watch
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/leasenode/leasenode/lease"
+)
+
+// This file keeps a listing up to date. If a record changes after its page was sent, the client gets the whole
+// record again. [watch.list] has an example.
+
+// sendChanges sends the changes to the records listed so far, until the listing has reached the log
+// index of page. It may send later changes too, unless page is the last one.
+func (l *listing) sendChanges(ctx context.Context, page *pageEnd) error {
+	for {
+		if err := l.watch.await(ctx, page.index); err != nil {
+			return err
+		}
+		r, batch, err := l.watch.next(ctx, l.changes)
+		if err != nil {
+			return err
+		}
+
+		index := batch.Index
+		more := batch.More
+		if err := l.sendEvents(ctx, r, batch.Events, page); err != nil {
+			return err
+		}
+		if !more && index >= page.index {
+			return nil
+		}
+	}
+}
+
+// sendEvents sends the records of the events, starting with the reservation r. That was made for the events,
+// but the record of a renewal is larger than its event, which lacks the attributes. So the records may need
+// several messages.
+func (l *listing) sendEvents(ctx context.Context, r *reservation, events []lease.Event, page *pageEnd) error {
+	for len(events) > 0 {
+		if r == nil {
+			needed := messageBytes(maxRecordBytes + recordOverhead)
+			var err error
+			r, err = l.watch.reserve(ctx, needed, max(needed, l.watch.server.options.BatchBytes))
+			if err != nil {
+				return err
+			}
+		}
+
+		update, rest, err := l.changedRecords(events, r.eventBytes(), page)
+		events = rest
+		if len(update.Records) > 0 {
+			err = l.watch.sendListed(ctx, r, update)
+		} else {
+			r.cancel()
+		}
+		if err != nil {
+			return err
+		}
+		r = nil // each message needs its own reservation
+	}
+	return nil
+}
+
+// changedRecords converts events to complete records until they fill that many bytes, and returns
+// the remaining events. It may move the last page to a later index.
+//
+// It converts expiries too. The client cannot infer them, because a lease that was listed with a
+// session can be detached from it without an event.
+func (l *listing) changedRecords(
+	events []lease.Event,
+	bytes int,
+	page *pageEnd,
+) (u lease.WatchUpdate, rest []lease.Event, err error) {
+	for i, e := range events {
+		switch {
+		case page.last && e.Index > page.index: // the watch sends it after the listing
+			continue
+		case !page.last && e.Record.Key > l.query.After: // a later page has it
+			continue
+		case e.Kind == lease.Retired: // a record with only a key tells the client to delete it
+			e.Record = lease.Record{Key: e.Record.Key}
+		case e.Kind == lease.Renewed: // the event lacks the attributes, so take them from the state
+			current, err := l.watch.node.Backend().Get(e.Record.Key)
+			if err != nil {
+				return lease.WatchUpdate{}, nil, fmt.Errorf("%w: %w", err, lease.ErrUnavailable)
+			}
+			if current.Record.Epoch != e.Record.Epoch {
+				// The lease has been replaced since, and its attributes are gone. Skip the renewal, and extend the
+				// listing so that it includes the replacement.
+				if page.last {
+					page.index = current.Index
+					page.now = current.Now
+				}
+				continue
+			}
+			e.Record.Attributes = current.Record.Attributes
+		}
+
+		bytes -= recordBytes(e.Record)
+		if bytes < 0 {
+			return u, events[i:], nil
+		}
+		u.Records = append(u.Records, listed(e.Record, e.At))
+		u.Now = e.At
+	}
+	return u, nil, nil
+}
+
+func recordBytes(r lease.Record) int {
+	size := recordOverhead + len(r.Key) + len(r.Owner)
+	for name, value := range r.Attributes {
+		size += len(name) + len(value)
+	}
+	return size
+}
