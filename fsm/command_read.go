@@ -50,6 +50,7 @@ func decodeEntry(data []byte, latest uint64, scratch []lease.Mutation) (entry, e
 	return e, err
 }
 
+// decodeAny does the work of [decodeEntry]. An entry is a version, a kind, and the fields of that kind.
 func decodeAny(data []byte, latest uint64, scratch []lease.Mutation) (entry, error) {
 	r := &reader{in: string(data)}
 	version := uint64(r.byte())
@@ -98,6 +99,7 @@ func (e entry) settingsVersion() uint64 {
 	return e.opening.Settings.EntryVersion
 }
 
+// changes reads changes of settings: pairs of a setting's number and its value, in ascending order.
 func (r *reader) changes(e *entry, version uint64) error {
 	names := (&Settings{}).Fields()
 	e.changes = map[string]uint64{}
@@ -123,6 +125,7 @@ func (r *reader) stamp() Stamp {
 	return Stamp{Reading: lease.Instant(r.atMost(maxInstant, "clock reading")), Term: r.uvarint(), Wall: r.wall()}
 }
 
+// batch reads a stamp and the mutations that follow it.
 func (r *reader) batch(e *entry, version uint64) error {
 	e.stamp = r.stamp()
 	n := r.count(minMutationBytes, "mutation count")
@@ -140,7 +143,8 @@ func (r *reader) batch(e *entry, version uint64) error {
 	return nil
 }
 
-// op reads the optional parts of a mutation, and its operation.
+// op reads the operation of a mutation. A marker can come in its place, and introduces optional fields. The
+// operation then follows those.
 func (r *reader) op(m *lease.Mutation) {
 	m.Op = lease.Op(r.byte())
 	switch m.Op {
@@ -166,6 +170,7 @@ func (r *reader) op(m *lease.Mutation) {
 	}
 }
 
+// mutation reads one mutation. Its operation determines which fields follow.
 func (r *reader) mutation(m *lease.Mutation, version uint64) error {
 	r.op(m)
 	if r.err == nil && OperationVersion(m.Op) > version {
@@ -255,6 +260,8 @@ func (r *reader) settings() Settings {
 
 func (r *reader) wall() time.Time { return wallTime(r.atMost(maxWall, "wall time")) }
 
+// opening reads the entry with which a leader opens its term. After the settings comes either nothing, an epoch
+// floor above 0, or the bytes 0 and 1 for AwaitRestore.
 func (r *reader) opening() Opening {
 	o := Opening{Wall: r.wall(), Settings: r.settings()}
 	if r.left() > 0 {

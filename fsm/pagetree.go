@@ -1,12 +1,10 @@
 package fsm
 
 import (
-	"bytes"
 	"encoding/binary"
 	"fmt"
 	"io"
 	"slices"
-	"sort"
 
 	"github.com/cespare/xxhash/v2"
 )
@@ -18,74 +16,38 @@ import (
 // The store mirrors that tree in memory, with a [pageRef] that holds the checksum of each page. After a
 // commit, [pageTracker] adds the new pages to the mirror. [pageReader] checks every page that it reads
 // against it.
-
-// rawPage is a page in version 2 of bbolt's file format, with its overflow pages. A header is followed
-// by elements, whose offsets are relative to themselves. Sizes in bytes:
 //
-//	header         = id:8 flags:2 count:2 overflow:4
-//	branch element = offset:4 keySize:4 child:8
-//	leaf element   = flags:4 offset:4 keySize:4 valueSize:4
-//	bucket value   = root:8 sequence:8, and an inline page if root is 0
-type rawPage []byte
-
-const (
-	pageHeaderBytes   = 16
-	elementBytes      = 16
-	bucketHeaderBytes = 16
-
-	branchFlag = 1
-)
-
-func (p rawPage) id() uint64     { return binary.NativeEndian.Uint64(p) }
-func (p rawPage) isBranch() bool { return binary.NativeEndian.Uint16(p[8:]) == branchFlag }
-func (p rawPage) count() int     { return int(binary.NativeEndian.Uint16(p[10:])) }
-func (p rawPage) overflow() int  { return p.word(12) }
-
-// word returns the 4-byte number at an offset.
-func (p rawPage) word(at int) int { return int(binary.NativeEndian.Uint32(p[at:])) }
-
-// element returns the key and value of element i. In a branch, the value is the ID of a child.
-func (p rawPage) element(i int) (key, value []byte) {
-	e := p[pageHeaderBytes+i*elementBytes:]
-	if p.isBranch() {
-		offset := e.word(0)
-		keySize := e.word(4)
-		return e[offset:][:keySize], e[8:elementBytes]
-	}
-
-	offset := e.word(4)
-	keySize := e.word(8)
-	valueSize := e.word(12)
-	data := e[offset:]
-	return data[:keySize], slices.Clip(data[keySize:][:valueSize])
-}
-
-// search returns the first element of a leaf that is not below key, or the child of a branch that
-// covers key.
-func (p rawPage) search(key []byte) (i int, exact bool) {
-	i, exact = sort.Find(p.count(), func(i int) int {
-		other, _ := p.element(i)
-		return bytes.Compare(key, other)
-	})
-	if p.isBranch() && !exact {
-		i = max(0, i-1)
-	}
-	return i, exact
-}
+// For example, a commit changes a key in page 5, and bbolt writes the pages 7, 8 and 9:
+//
+//	           before    after
+//	root         2         9
+//	             |         |
+//	branch       3         8
+//	            / \       / \
+//	leaves     4   5     4   7
+//
+// The tracker takes three steps:
+//
+//  1. Before the commit, verify and verifyPath check the pages that bbolt will read: 2, 3 and 5.
+//  2. After it, addRoot records the checksums of 9, 8 and 7. It already knows 4, and marks it as kept.
+//  3. removeReplaced drops the old pages that were not kept, 2, 3 and 5, and checks them once more.
 
 // pageRef describes a page as it was written. Like the pages, references form a copy-on-write tree.
 // The children of its root are the buckets.
 type pageRef struct {
-	id, sum uint64
-	size    int
-	// inlineIn is the page that contains an inline bucket, whose id is 0.
+	id   uint64
+	sum  uint64 // the checksum
+	size int    // in bytes, with its overflow pages
+	// inlineIn is set for an inline bucket, which is so small that bbolt stores it within another page. It
+	// points to that page, and id is 0.
 	inlineIn *pageRef
 	// resident is the content of a branch or an inline bucket. Other leaves stay on disk.
 	resident rawPage
 	children []*pageRef
-	// verified and kept are the last write transactions that verified the page and that left it
-	// in place. Only the writer uses them. The other fields are immutable.
-	verified, kept int
+
+	// These are the IDs of the last write transactions that verified the page and that left it in place. Only
+	// the writer uses them. The other fields are immutable.
+	verifiedInTx, keptInTx int
 }
 
 // child returns child i, counted from the end if i is negative. The children of nil are nil.
@@ -143,19 +105,20 @@ type pageTracker struct {
 // verify checks the pages that are not nil, once per transaction.
 func (t *pageTracker) verify(pages ...*pageRef) error {
 	for _, r := range pages {
-		if r == nil || r.verified == t.txID {
+		if r == nil || r.verifiedInTx == t.txID {
 			continue
 		}
 		if _, err := t.read(r); err != nil {
 			return err
 		}
-		r.verified = t.txID
+		r.verifiedInTx = t.txID
 	}
 	return nil
 }
 
-// verifyPath checks the pages that bbolt reads to apply w to the bucket r. After a deletion, it may
-// merge each of them with a neighbor.
+// verifyPath checks the pages that bbolt reads to apply w to the bucket r: those from r down to the leaf with
+// the key. After a deletion, bbolt may merge each of them with its left or right neighbor on the same level, so
+// those are checked too.
 func (t *pageTracker) verifyPath(r *pageRef, w keyValue) error {
 	var left, right *pageRef
 	for {
@@ -163,7 +126,7 @@ func (t *pageTracker) verifyPath(r *pageRef, w keyValue) error {
 			return err
 		}
 		i, _ := r.resident.search(w.key)
-		if w.value == nil {
+		if w.value == nil { // a deletion
 			// The neighbors of child i are its siblings. At either end of r, the neighbor is the nearest
 			// child of r's own neighbor.
 			left = left.child(-1)
@@ -179,11 +142,12 @@ func (t *pageTracker) verifyPath(r *pageRef, w keyValue) error {
 	}
 }
 
-// addRoot returns the tree of a commit. Its root is one page, because bbolt never splits a page of
-// up to four elements.
+// addRoot returns the tree of a commit, whose root page has that ID. To bbolt, the root is a leaf with one
+// element for each bucket, so add does not descend from it. It is always a single page, because bbolt never
+// splits a page of up to four elements.
 func (t *pageTracker) addRoot(id uint64) (*pageRef, error) {
 	root, err := t.add(id)
-	if err != nil || root.kept == t.txID {
+	if err != nil || root.keptInTx == t.txID {
 		return root, err
 	}
 	buckets := slices.Clone(t.buffer) // add has left the root page there
@@ -193,13 +157,14 @@ func (t *pageTracker) addRoot(id uint64) (*pageRef, error) {
 // add returns the reference to a page of the new tree, and records the checksums of new pages.
 func (t *pageTracker) add(id uint64) (*pageRef, error) {
 	if r := t.live[id]; r != nil {
-		r.kept = t.txID
+		r.keptInTx = t.txID
 		return r, nil
 	}
 	if err := t.fill(id, t.pageSize); err != nil {
 		return nil, err
 	}
 
+	// A large page continues in the "overflow" pages that follow it. Its header says how many there are.
 	overflow := t.buffer.overflow()
 	switch {
 	case t.buffer.id() != id || overflow >= len(t.live):
@@ -237,10 +202,12 @@ func (t *pageTracker) addChildren(r *pageRef, content rawPage) (err error) {
 	return nil
 }
 
-// removeReplaced drops the pages of the previous tree that the commit has copied. It verifies them
-// after the copy, or a corrupt record could get a valid checksum on its new page.
+// removeReplaced drops the pages of the previous tree that the commit has replaced, starting at r.
+//
+// It verifies each once more. If one became corrupt just before bbolt copied it, the copy would otherwise have
+// the corrupt record under a valid checksum.
 func (t *pageTracker) removeReplaced(r *pageRef) error {
-	if r == nil || r.kept == t.txID {
+	if r == nil || r.keptInTx == t.txID {
 		return nil
 	}
 	t.live[r.id] = nil

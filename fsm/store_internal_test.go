@@ -78,7 +78,7 @@ func TestStoreDetectsCorruptionDuringACommit(t *testing.T) {
 			}
 			require.NoError(t, put("a"))
 			leaf := s.latest.Load().root.children[recordsBucket]
-			leaf.verified = s.tracker.txID + 1 // the next write has already checked it
+			leaf.verifiedInTx = s.tracker.txID + 1 // the next write has already checked it
 			file, err := os.OpenFile(s.file.Name(), os.O_WRONLY, 0)
 			require.NoError(t, err)
 			_, err = file.WriteAt([]byte{1}, int64(leaf.id)*int64(s.pageSize)+offset)

@@ -87,7 +87,8 @@ func (m meta) checkChange(c change) error {
 	return nil
 }
 
-// checkRemoval returns an [*InvariantError] if the record of c must stay.
+// checkRemoval returns an [*InvariantError] if the record of c must stay. Only a retire removes a record, and
+// only one that has expired. The base epoch must have reached the record's, so that no epoch is reused.
 func (m meta) checkRemoval(c change) error {
 	switch {
 	case c.before == nil:
@@ -103,6 +104,8 @@ func (m meta) checkRemoval(c change) error {
 func (b *batchState) writeAttachment(c *change) error {
 	from := c.before.session()
 	to := c.after.session()
+
+	// The lease leaves a session.
 	if from != 0 && from != to {
 		s, err := b.session(from)
 		if err != nil {
@@ -125,6 +128,7 @@ func (b *batchState) writeAttachment(c *change) error {
 		return err
 	}
 
+	// The lease joins a session or stays in it. Only a renewal by the session's owner can have that result.
 	c.inSession = !s.expiredAt(b.meta.now)
 	renewedByOwner := c.op == lease.OpRenew && !c.after.record.Evicted && c.after.record.Owner == s.Owner
 	joinsExpiredSession := from != to && !c.inSession
@@ -141,6 +145,7 @@ func (b *batchState) writeAttachment(c *change) error {
 // writeSession is the only function with which the rules change a session. It rejects forbidden
 // changes with an [*InvariantError]. before is zero for a new session.
 func (b *batchState) writeSession(before, after session) error {
+	// extended is what after must be if only the expiry has changed.
 	extended := before.Session
 	extended.Until = after.Until
 	losesDetachments := after.detachments < before.detachments ||
@@ -165,6 +170,7 @@ func (b *batchState) writeSession(before, after session) error {
 	return nil
 }
 
+// putSession adds s to the sessions that this batch has changed, or replaces its earlier version there.
 func (b *batchState) putSession(s session) {
 	if i, ok := b.sessionAt[s.ID]; ok {
 		b.sessions[i] = s

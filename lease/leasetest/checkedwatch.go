@@ -75,6 +75,9 @@ func (w *checkedWatch) nextUpdate() (lease.WatchUpdate, bool) {
 }
 
 // checkUpdate checks the invariants of all updates.
+//
+// A listing runs from an update with Reset to one with Synced. Until it is complete, updates have only records.
+// After it, they have events and positions, from which a watch can resume. Positions never decrease.
 func (w *checkedWatch) checkUpdate(u lease.WatchUpdate) {
 	t := w.t
 	w.inListing = (w.inListing || u.Reset) && !u.Synced
@@ -99,6 +102,8 @@ func (w *checkedWatch) checkUpdate(u lease.WatchUpdate) {
 	for i, e := range u.Events {
 		w.checkEvent(e, u.Events[:i])
 	}
+
+	// The position must cover all delivered events, or a watch that resumes from it would repeat some.
 	if !w.inListing {
 		if n := len(u.Events); n > 0 {
 			w.entry = u.Events[n-1].Index
@@ -148,7 +153,8 @@ func (w *checkedWatch) initialPosition() lease.Position {
 	return u.Position
 }
 
-// sentinelOwner is the owner of the grant that marks the end of a check's events.
+// sentinelOwner is the owner of the grant that marks the end of a check's events. Events arrive in order, so a
+// check that has seen this grant has all earlier events, and need not wait for more.
 const sentinelOwner = "the last"
 
 // markEnd grants key to sentinelOwner.

@@ -15,6 +15,7 @@ func decide(before keyState, m lease.Mutation, now lease.Instant) (after keyStat
 	over := r.ExpiredAt(now)
 	mine := r.Owner == m.Owner && r.Epoch == m.Epoch
 	ended := over || before.released
+	// The other operations need the current grant, and all but a release need it to be live.
 	if !mine || (ended && m.Op != lease.OpRelease) {
 		return before, false, lost(r, now)
 	}
@@ -24,6 +25,8 @@ func decide(before keyState, m lease.Mutation, now lease.Instant) (after keyStat
 	case lease.OpRenew:
 		after.record.LeaseUntil = max(r.LeaseUntil, now.Add(m.TTL))
 	case lease.OpRelease:
+		// A release with Keep leaves the key taken for that long. Repeating it changes nothing, but a release
+		// without Keep can still free the key.
 		if !over && (m.Keep == 0 || !before.released) {
 			after.record.LeaseUntil = min(r.LeaseUntil, now.Add(m.Keep))
 			after.released = true
@@ -36,12 +39,15 @@ func decide(before keyState, m lease.Mutation, now lease.Instant) (after keyStat
 	return after, changed, nil
 }
 
+// acquire is the part of [decide] for an acquire.
 func acquire(before keyState, m lease.Mutation, now lease.Instant) (after keyState, changed bool, err error) {
 	r := before.record
 	switch {
 	case before.isCurrentAttempt(m) && !r.ExpiredAt(now) && !before.released:
+		// A retry gets its grant again.
 		return before, false, nil
 	case before.isCurrentAttempt(m) || before.history.isKnownRequest(m.Owner, m.RequestID):
+		// A retry whose grant has ended must not get a second one.
 		return before, false, lost(r, now)
 	case !r.ExpiredAt(now):
 		return before, false, &lease.HeldError{Record: resultAt(r, now).Record, Remaining: r.RemainingAt(now)}

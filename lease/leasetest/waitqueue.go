@@ -9,6 +9,11 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file implements waiting for [Memory]. An acquire that finds its key held joins the key's queue as a
+// waiter. A waiter can outlive its call for a while, so that a retry with the same request ID retains its
+// position. No goroutine watches for expiries: the waiting calls check periodically, and whichever finds the
+// key free grants it to the first waiter.
+
 // waiter is an entry in a key's wait queue.
 type waiter struct {
 	mutation lease.Mutation

@@ -13,8 +13,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Disk delays fsync and fdatasync through seccomp_unotify(2). Unlike ptrace, this does not stop
-// a process at its other system calls. Concurrent syncs wait concurrently.
+// Disk simulates a slow disk for unmodified programs, by delaying their calls of fsync and fdatasync ("syncs").
+// It uses seccomp_unotify(2), which unlike ptrace does not stop a process at its other system calls:
+//
+//	installFilter   tells the kernel to suspend each sync, and to report it on a descriptor, the listener
+//	receivePending  reads those reports, and starts a goroutine for each, so that syncs wait concurrently
+//	hold            sleeps for the delay
+//	resume          tells the kernel to execute the sync
 type Disk struct {
 	listener *os.File
 	conn     syscall.RawConn // of listener
@@ -34,13 +39,13 @@ type Syncs struct {
 	Held time.Duration
 }
 
-// notification is struct seccomp_notif.
+// notification is the kernel's report of a suspended call, struct seccomp_notif. Only its ID is needed.
 type notification struct {
 	id uint64
 	_  [72]byte
 }
 
-// response is struct seccomp_notif_resp.
+// response tells the kernel what to do with a suspended call. It is struct seccomp_notif_resp.
 type response struct {
 	id    uint64
 	_     [12]byte
@@ -61,9 +66,13 @@ func OpenDisk(t *Thread) (*Disk, error) {
 
 // installFilter makes the kernel suspend each sync of the calling thread, and report it to d.listener.
 func (d *Disk) installFilter() error {
+	// The kernel requires this of an unprivileged thread that installs a filter.
 	if err := unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0); err != nil {
 		return err
 	}
+
+	// This BPF program runs at each system call. Jt is the number of instructions to skip if the call's number
+	// equals K. So both syncs jump to the last instruction, and all other calls are allowed.
 	filter := []unix.SockFilter{
 		{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS}, // the system call number
 		{Code: unix.BPF_JMP | unix.BPF_JEQ, K: unix.SYS_FSYNC, Jt: 2},
@@ -92,16 +101,19 @@ func (d *Disk) installFilter() error {
 // receiveLoop handles the suspended syncs until ctx is done.
 func (d *Disk) receiveLoop(ctx context.Context) {
 	for ctx.Err() == nil {
-		// Read returns after Close, or if a signal made the listener report an error to the poller.
+		// Because the function returns false, Read calls it again whenever the listener becomes readable. Read
+		// returns after Close, or if a signal made the listener report an error to the poller.
 		_ = d.conn.Read(func(fd uintptr) bool {
 			d.receivePending(ctx, fd)
 			return false
 		})
+		// After such an error, receive without the poller.
 		_ = d.conn.Control(func(fd uintptr) { d.receivePending(ctx, fd) })
 	}
 }
 
-// receivePending polls before it receives, because the ioctl ignores O_NONBLOCK.
+// receivePending handles the syncs that are waiting, and returns when there are no more. It polls before each
+// receive, because the ioctl would block despite O_NONBLOCK.
 func (d *Disk) receivePending(ctx context.Context, fd uintptr) {
 	for ctx.Err() == nil {
 		fds := []unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}

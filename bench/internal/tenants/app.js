@@ -1,5 +1,12 @@
 // The application behind the proxies. With the argument "callbacks", it serves
 // only tenants that have started, and cancels a tenant's work when it stops.
+//
+// A request for a tenant can be:
+//
+//   .../wait?ms=N        responds after N milliseconds
+//   .../stream?events=N  sends N server-sent events, ten per second
+//   a WebSocket          echoes each message
+//   anything else        responds with the process ID and the epoch
 const { createHash } = require('node:crypto');
 const { createServer } = require('node:http');
 
@@ -8,6 +15,7 @@ const usesCallbacks = process.argv.includes('callbacks');
 // The open responses and WebSockets of each started tenant.
 const tenants = new Map();
 
+// The proxy sets both headers. A key at a new epoch counts as a new tenant.
 function tenantOf(request) {
   const headers = request.headers;
   return `${headers['leasenode-key']}@${headers['leasenode-epoch']}`;
@@ -17,6 +25,7 @@ function isMisdirected(request) {
   return usesCallbacks && !tenants.has(tenantOf(request));
 }
 
+// Registers a response or a socket, so that the tenant's stop callback ends it.
 function cancelOnStop(request, work) {
   const open = tenants.get(tenantOf(request));
   if (open) {
@@ -25,6 +34,7 @@ function cancelOnStop(request, work) {
   }
 }
 
+// Handles the proxy's notice that a tenant starts or stops on this replica.
 function handleCallback(request, response) {
   const tenant = tenantOf(request);
   if (request.headers['leasenode-event'] === 'start') {
@@ -82,7 +92,13 @@ function handleRequest(request, response) {
   }
 }
 
-// Echoes WebSocket frames of up to 125 bytes. See RFC 6455, section 5.2.
+// Echoes WebSocket frames of up to 125 bytes (RFC 6455, section 5.2). A
+// client's frame has this layout. The echo has no mask.
+//
+//   byte 0     the frame's type
+//   byte 1     the payload's length, in the low 7 bits
+//   bytes 2-5  the mask
+//   the rest   the payload, XORed with the mask
 function echoFrames(socket) {
   const headerLength = 6;
   let pending = Buffer.alloc(0);
@@ -102,6 +118,7 @@ function echoFrames(socket) {
   });
 }
 
+// Accepts a WebSocket by hand, so that the benchmark needs no npm packages.
 function handleUpgrade(request, socket) {
   socket.on('error', () => socket.destroy());
   socket.on('end', () => socket.end());
@@ -110,6 +127,8 @@ function handleUpgrade(request, socket) {
     return;
   }
   cancelOnStop(request, socket);
+
+  // RFC 6455 prescribes this hash, and the constant in it.
   const accept = createHash('sha1')
     .update(request.headers['sec-websocket-key'])
     .update('258EAFA5-E914-47DA-95CA-C5AB0DC85B11')

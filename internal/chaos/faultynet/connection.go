@@ -23,6 +23,9 @@ const (
 
 // connection is one TCP connection through a proxy. In each direction, a readLoop queues chunks of
 // data, and a writeLoop delivers them when the link's faults allow it.
+//
+//	client --> readLoop  --> upstream queue   --> writeLoop --> target
+//	client <-- writeLoop <-- downstream queue <-- readLoop  <-- target
 type connection struct {
 	proxy  *Proxy
 	client *net.TCPConn
@@ -216,6 +219,7 @@ func (cn *connection) writeLoop(in <-chan chunk, conn *net.TCPConn, lines pair) 
 		}
 		written := cn.write(c.bytes, conn, lines.link)
 		if !written {
+			// The receiver has failed. The sender learns of that over the link in the other direction.
 			cn.fail(lines.opposite)
 			return
 		}
@@ -247,6 +251,8 @@ func (cn *connection) write(bytes []byte, conn *net.TCPConn, link *Link) bool {
 
 // await waits until c is due and the link does not block it. A healed link delivers delayed data
 // immediately.
+//
+// It returns false if the connection ends first.
 func (cn *connection) await(link *Link, c chunk) bool {
 	for {
 		state, changed := link.current()

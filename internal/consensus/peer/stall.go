@@ -8,10 +8,22 @@ import (
 	"time"
 )
 
-// A raft request may take any time, and fails only for lack of progress (RW30). The sender cannot
-// observe progress, because its kernel buffers megabytes. So the receiver sends keepalives from the
-// first byte of a request until its response, except while it waits in vain for the rest. Either side
-// closes the connection when it has waited a whole timeout for a byte.
+// This file replaces raft's fixed deadlines, which a large request on a slow link could never meet (RW30 in
+// docs/internals/raft-workarounds.md). A request may take any time, and fails only if it stalls.
+//
+// The sender cannot observe progress, because its kernel buffers megabytes. So the receiver reports it, with
+// single bytes called keepalives (k):
+//
+//	sender    |---- request ----|
+//	receiver       k    k    k    k    k    |-- response --|
+//	            data arrives    | raft works |
+//
+// The receiver sends none while it waits in vain for the rest of a request. Either side closes the connection
+// when it has waited a whole timeout for a byte.
+//
+// Raft does not tell a connection where a request begins and ends, but the direction of the data does. For the
+// sender, the first Write begins a request, and the next Read ends it. For the receiver it is the reverse.
+
 const (
 	// keepalive cannot be the start of a response, which is a MessagePack string.
 	keepalive            = 0
@@ -32,7 +44,7 @@ type senderConn struct {
 	timeout time.Duration
 	// term returns the current term, or 0 once the node is stopping.
 	term func() uint64
-	// allowSilence is [activity.allowSilence].
+	// allowSilence sets how long the connection may receive nothing without counting as silent; see [activity].
 	allowSilence func(time.Duration)
 	// await returns when the response begins or the request has failed. It is nil between requests.
 	await func() error
@@ -49,6 +61,7 @@ func (c *senderConn) Write(b []byte) (int, error) {
 	n, err := c.Conn.Write(b)
 	if err != nil {
 		_ = c.Conn.Close()
+		// If skipKeepalives has interrupted the write, its error says why.
 		if cause := c.endRequest(); cause != nil && !errors.Is(cause, net.ErrClosed) {
 			err = cause
 		}
@@ -56,6 +69,7 @@ func (c *senderConn) Write(b []byte) (int, error) {
 	return n, err
 }
 
+// Read reads the response, without the keepalives before it.
 func (c *senderConn) Read(b []byte) (int, error) {
 	if err := c.endRequest(); err != nil {
 		return 0, err
@@ -85,10 +99,11 @@ func (c *senderConn) skipKeepalives(term uint64) error {
 	defer c.allowSilence(0)
 	began := time.Now()
 	for {
-		// A snapshot on a lossy link must not start over at every retransmission timeout.
+		// The longer a request has run, the more silence it is allowed. Otherwise, a snapshot on a lossy link
+		// would start over at every TCP retransmission timeout.
 		c.allowSilence(time.Since(began) / 2)
 		b, err := c.reader.ReadByte()
-		if err == nil && b != keepalive {
+		if err == nil && b != keepalive { // the first byte of the response
 			return c.reader.UnreadByte()
 		}
 		if err == nil && (term == 0 || term != c.term()) {
@@ -107,13 +122,15 @@ func (c *senderConn) skipKeepalives(term uint64) error {
 type receiverConn struct {
 	net.Conn
 	timeout time.Duration
-	// stopKeepalives is nil between requests. Close can run while a snapshot is being read.
+	// stopKeepalives is nil between requests. It is atomic because Close can run while a snapshot is being
+	// read.
 	stopKeepalives atomic.Pointer[func()]
 	// reading is set during a Read, and progressed if one has returned since the last keepalive.
 	reading, progressed atomic.Bool
-	// bulkAt is set to the time whenever data arrives for a request that began over silenceTimeout ago.
+	// bulkAt is when a long transfer last made progress. It is set whenever data arrives for a request that
+	// began more than silenceTimeout ago.
 	bulkAt *atomic.Pointer[time.Time]
-	began  time.Time
+	began  time.Time // of the current request
 }
 
 // Read receives a part of a request. The first part starts the keepalives, and each further one must arrive
@@ -142,6 +159,7 @@ func (c *receiverConn) Read(b []byte) (int, error) {
 	return n, err
 }
 
+// Write sends the response. It stops the keepalives first, so that none ends up inside it.
 func (c *receiverConn) Write(b []byte) (int, error) {
 	c.endRequest()
 	return c.Conn.Write(b)
@@ -170,6 +188,7 @@ func (c *receiverConn) endRequest() {
 	}
 }
 
+// sendKeepalives sends one keepalive in each interval in which the request is alive, until stop is closed.
 func (c *receiverConn) sendKeepalives(stop <-chan struct{}) error {
 	for {
 		select {

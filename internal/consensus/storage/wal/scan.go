@@ -1,15 +1,20 @@
 package wal
 
-import (
-	"fmt"
-)
+import "fmt"
 
-// scan creates a [ScannedLog].
+// scan reads and verifies the segments of a log, and creates a [ScannedLog].
 //
-// It reads the blocks in order, and finds one of four things at each position: a complete record, the unused
-// rest of a segment, a torn record, or corruption. A record is "torn" if a crash interrupted its write, so
-// that some of its blocks are still zero. That is harmless only at the very end of the log, beyond the
-// marker.
+// A record consists of one or more blocks, its "parts". Below, 7a is the first part of record 7, and 0 is a
+// block of zeros. After a complete record 7, the scan finds one of four things:
+//
+//	7a 7b | 8a 8b 8c ...   the next complete record
+//	7a 7b | 0  0  0  0     the unused rest of the segment
+//	7a 7b | 8a 0  8c 0     a "torn" record: a crash interrupted its write
+//	7a 7b | 8a 0  8c 9a    corruption: record 8 must have been complete before 9 was written
+//
+// A torn record is harmless only at the very end of the log, and only beyond the marker, which is a file that
+// names a record known to be durable. The scan continues after corruption, and visits the intact records that
+// follow.
 type scan struct {
 	*ScannedLog
 	visit Visit
@@ -47,6 +52,7 @@ func (s *scan) readSegments() error {
 
 // readSegment visits the records of one segment.
 func (s *scan) readSegment(index int, c *content) error {
+	// Block 0 identifies the segment.
 	for at := uint32(1); at < c.blocks; {
 		header, payload, follows, ok := c.record(at)
 		switch {
@@ -56,15 +62,17 @@ func (s *scan) readSegment(index int, c *content) error {
 			}
 			at += header.parts
 			continue
-		case at >= c.used:
+		case at >= c.used: // only zeros remain
 			return nil
 		}
 
-		if parts, ok := c.tear(at, s.lastRecord.number+1); ok && s.torn == nil && !s.lost {
+		// A crash can tear only one record: the one that directly follows the last complete one.
+		if parts, ok := c.tornAt(at, s.lastRecord.number+1); ok && s.torn == nil && !s.lost {
 			s.torn = &tornRecord{blockPosition{index, at}, parts}
 			return nil
 		}
 
+		// Anything else is corruption. Skip it, and look for the next complete record.
 		bad := c.firstBad(at)
 		s.corruptBlock(blockPosition{index, bad}, "invalid block")
 		at = max(bad, at+1)
@@ -72,8 +80,8 @@ func (s *scan) readSegment(index int, c *content) error {
 	return nil
 }
 
-// addRecord checks that a complete record is the next one, and visits it. follows is the record
-// to which it is chained.
+// addRecord checks that a complete record is the next one, and visits it. Each record stores the checksum of
+// its predecessor, which chains them together. follows is what this one says about its predecessor.
 func (s *scan) addRecord(at blockPosition, header blockInfo, payload []byte, follows link) error {
 	if s.torn != nil {
 		// The torn record was complete once, since another one follows it.
@@ -84,6 +92,7 @@ func (s *scan) addRecord(at blockPosition, header blockInfo, payload []byte, fol
 		s.torn = nil
 	}
 
+	// Check the record's number and the chain. A record whose number does not increase is skipped.
 	first := s.lastRecord.number == 0
 	if !s.isNext(at, header.record) {
 		s.corruptBlock(at, fmt.Sprintf("found record %d, expected %d", header.record, s.lastRecord.number+1))
@@ -95,6 +104,7 @@ func (s *scan) addRecord(at blockPosition, header blockInfo, payload []byte, fol
 		s.corruptBlock(at, fmt.Sprintf("broken checksum chain at record %d", header.record))
 	}
 
+	// If the marker names this record, it must have the same checksum.
 	s.lastRecord = link{header.record, sumRecord(follows.sum, header.record, payload)}
 	if s.lastRecord.number == s.mark.newest.number && s.lastRecord.sum != s.mark.newest.sum {
 		s.corruptBlock(at, fmt.Sprintf("record %d does not match %s", header.record, MarkerName))
@@ -125,7 +135,7 @@ func (s *scan) isNext(at blockPosition, record uint64) bool {
 // finish checks whether records are missing at the end.
 func (s *scan) finish() {
 	switch {
-	case s.Corruption != nil && s.markFile == nil:
+	case s.Corruption != nil && s.markFile == nil: // no marker says where the log should end
 		return
 	case s.lastRecord.number == 0:
 		s.corrupt(segmentName(1), wholeFile, "log has no records")
@@ -140,87 +150,4 @@ func (s *scan) finish() {
 		)
 	}
 	s.Newest = !s.lost && !s.partial
-}
-
-// content is a segment with its data.
-type content struct {
-	*segment
-	raw []byte
-	// used is the number of the block after the last one that is not zero.
-	used uint32
-}
-
-func newContent(seg *segment, raw []byte) *content {
-	c := &content{segment: seg, raw: raw, used: seg.blocks}
-	for c.used > 0 && isZero(c.block(c.used-1)) {
-		c.used--
-	}
-	return c
-}
-
-func (c *content) block(number uint32) []byte {
-	at := int64(number) * blockBytes
-	return c.raw[at : at+blockBytes]
-}
-
-// part returns the header of a block. ok is false if the block is corrupt or cannot be at this
-// location.
-func (c *content) part(number uint32) (header blockInfo, ok bool) {
-	header, ok = openBlock(c.seed, number, c.block(number))
-	valid := ok && header.record > 0 && header.part < header.parts
-	// The record must begin after the segment's first block, and end within the segment.
-	withinSegment := header.part < number && header.parts <= c.blocks-(number-header.part)
-	return header, valid && withinSegment
-}
-
-// record returns the complete record that begins at a block, and the record to which it is
-// chained. It returns false if there is none.
-func (c *content) record(at uint32) (blockInfo, []byte, link, bool) {
-	header, ok := c.part(at)
-	if !ok || header.part != 0 {
-		return header, nil, link{}, false
-	}
-	joined := make([]byte, 0, int(header.parts)*contentBytes)
-	for i := range header.parts {
-		if other, ok := c.part(at + i); !ok || other != (blockInfo{header.record, i, header.parts}) {
-			return header, nil, link{}, false
-		}
-		joined = append(joined, c.block(at + i)[blockHeader:]...)
-	}
-	payload, previous, _, ok := decodeRecord(header.record, joined)
-	return header, payload, link{header.record - 1, previous}, ok
-}
-
-// tear returns the number of blocks of an incomplete record that begins at a block: some of its
-// blocks are zero, and so is everything after it. ok is false if there is no such record.
-func (c *content) tear(at uint32, record uint64) (parts uint32, ok bool) {
-	missing := false
-	for i := at; i < c.used; i++ {
-		if isZero(c.block(i)) {
-			missing = true
-			continue
-		}
-		header, ok := c.part(i)
-		belongs := ok && header.record == record && header.part == i-at
-		sameLength := parts == 0 || header.parts == parts
-		if !belongs || !sameLength {
-			return 0, false
-		}
-		parts = header.parts
-	}
-	return parts, missing || c.used < at+parts
-}
-
-// firstBad returns the first block, starting at at, that prevents a complete record there.
-func (c *content) firstBad(at uint32) uint32 {
-	begin, ok := c.part(at)
-	if !ok || begin.part != 0 {
-		return at
-	}
-	for i := range begin.parts {
-		if header, ok := c.part(at + i); !ok || header != (blockInfo{begin.record, i, begin.parts}) {
-			return at + i
-		}
-	}
-	return at
 }

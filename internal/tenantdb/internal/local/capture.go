@@ -21,6 +21,13 @@ import (
 // SQLite commits by appending frames to its write-ahead log (WAL). A frame is a header and one changed page.
 // When the WAL restarts from its beginning, it gets new salts, which every frame repeats. To capture
 // commits is to copy their pages to an LTX file, Litestream's format for a set of pages.
+//
+// For example, the previous capture ended with frame 2, and the WAL now has five frames:
+//
+//	frame  1  2 | 3  4  5
+//	page   1  7 | 7  9  7
+//
+// The next LTX file gets page 9 from frame 4, and the latest version of page 7, from frame 5.
 
 // Capture writes every commit that preceded the call to LTX files at [Dir.FilePath], and returns the new ones
 // in order. The first of all is a snapshot. After an error, the copy can only be closed.
@@ -42,7 +49,10 @@ func (c *Copy) capture(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	skipped := 0 // if the WAL has restarted, all its former frames were captured; see Copy.reader
+
+	// Skip the frames that are already captured. If the salts have changed, the WAL has restarted, and all its
+	// frames are new. No commit is lost in a restart; see Copy.reader.
+	skipped := 0
 	if now.salts() == c.captured.salts() {
 		skipped = c.captured.WALFrames()
 	}
@@ -87,7 +97,8 @@ type frameHeader struct {
 	Salts, Checksum [2]uint32
 }
 
-// readFrames finds the pages that have changed after the skipped frames, which must still end with lastSkipped.
+// readFrames fills s.frames from the frames after the skipped ones. It first checks that the WAL has only grown
+// since the previous capture, whose last frame had the header lastSkipped.
 func (s *pageSource) readFrames(skipped int, lastSkipped frameHeader) error {
 	if skipped > 0 {
 		if _, err := s.readHeader(skipped - 1); err != nil {
@@ -125,6 +136,8 @@ func (s *pageSource) readHeader(frame int) (int64, error) {
 
 // pagesSince returns the numbers of the pages that have changed or were added, in order.
 func (s *pageSource) pagesSince(before State) []uint32 {
+	// Of the pages that exist in both states, take those that have changed. Then add all pages by which the
+	// database has grown. In the first capture, that is every page, which makes it a snapshot.
 	numbers := slices.Sorted(maps.Keys(s.frames))
 	numbers = slices.DeleteFunc(numbers, func(n uint32) bool { return n > min(before.pages(), s.state.pages()) })
 	for n := before.pages() + 1; n <= s.state.pages(); n++ {
@@ -135,6 +148,7 @@ func (s *pageSource) pagesSince(before State) []uint32 {
 	return numbers
 }
 
+// readPage reads a page from the WAL if it has changed, and otherwise from the database file.
 func (s *pageSource) readPage(number uint32, page []byte) error {
 	if offset, changed := s.frames[number]; changed {
 		_, err := s.wal.ReadAt(page, offset)
@@ -186,6 +200,7 @@ func (c *Copy) writeFile(ctx context.Context, source pageSource) (catalog.File, 
 	return f, err
 }
 
+// encode writes the pages that have changed since a state, and closes the encoder.
 func (s *pageSource) encode(ctx context.Context, encoder *ltx.Encoder, since State) error {
 	page := make([]byte, s.state.pageSize())
 	for _, number := range s.pagesSince(since) {

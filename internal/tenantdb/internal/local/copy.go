@@ -1,6 +1,15 @@
 // Package local manages the copy of a database that an application opens. It is the only package that uses
 // SQLite and Litestream, and knows nothing about leases or stores.
 //
+// A database consists of three files:
+//
+//	db.sqlite      the pages of the database
+//	db.sqlite-wal  the write-ahead log (WAL), to which each commit appends the pages that it has changed
+//	db.sqlite-shm  the WAL index, which tells all connections how much of the WAL is committed
+//
+// A "checkpoint" copies the WAL's pages into the database, after which the WAL can restart from its beginning.
+// Before that, this package must "capture" each commit: copy its pages to an LTX file, for the caller to store.
+//
 // Closing any descriptor of a file drops all POSIX locks that the process has on it. So while a [Copy] is
 // open, nothing in this process but SQLite may open and close its database or its WAL index.
 package local
@@ -80,8 +89,10 @@ func (c *Copy) open() (err error) {
 	return err
 }
 
-// beginWAL commits a page without changing it. The first commit of a WAL rewrites its header and its index, so
-// if that were left to the application, it could undo [invalidate]. It also shrinks a WAL of over 16 MiB.
+// beginWAL makes the first commit of a WAL, by setting user_version to the value that it already has.
+//
+// A first commit rewrites the headers of the WAL and its index. If that were left to the application, it could
+// repair the headers that [invalidate] has erased. The commit also shrinks a WAL of over 16 MiB.
 func beginWAL(db *sql.DB) error {
 	if _, err := db.Exec("PRAGMA journal_size_limit = 16777216; BEGIN IMMEDIATE"); err != nil {
 		return err
@@ -132,19 +143,24 @@ func (c *Copy) Checkpoint(ctx context.Context) error {
 	if err := lockEagerly(writer); err != nil {
 		return unlessBusy(err)
 	}
+
+	// With the write lock, no commit can arrive between this capture and the checkpoint.
 	if err := c.capture(ctx); err != nil {
 		return err
 	}
 	if err := c.advanceReader(); err != nil {
 		return err
 	}
+
+	// Release the lock, and restart the WAL with a commit of our own.
 	if _, err := writer.Exec("ROLLBACK"); err != nil {
 		return err
 	}
 	return unlessBusy(beginWAL(writer))
 }
 
-// advanceReader checkpoints between two read transactions. The caller has the write lock, and has captured all.
+// advanceReader ends the read transaction that protects the WAL, checkpoints, and begins a new one. The caller
+// must have the write lock, and must have captured all commits.
 func (c *Copy) advanceReader() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -20,6 +20,10 @@ import (
 	"github.com/leasenode/leasenode/internal/tenantdb/internal/catalog"
 )
 
+// This file restores and merges LTX files, Litestream's format for a set of database pages. Each file covers a
+// range of transaction IDs, from Min to Max. One that starts at 1 is a "snapshot", and has every page. A
+// "chain" is a snapshot and the files that continue it, such as 1-40, 41-50 and 51-51.
+
 // maxDownloads limits the concurrent downloads of one restore.
 const maxDownloads = 32
 
@@ -88,9 +92,13 @@ func (d Dir) Restore(ctx context.Context, chain []catalog.File, fetch Fetcher) e
 	if err := group.Wait(); err != nil {
 		return err
 	}
+
+	// Litestream restores from the downloaded files, as if they were a replica on the local disk.
 	last := chain[len(chain)-1]
 	options := litestream.RestoreOptions{OutputPath: d.Path(), TXID: ltx.TXID(last.Max)}
 	err := litestream.NewReplicaWithClient(nil, bufferedClient{downloads}).Restore(ctx, options)
+
+	// A failure that comes neither from the operating system nor from ctx must be due to the files' content.
 	_, fromSystem := errors.AsType[syscall.Errno](err)
 	corrupt := err != nil && !fromSystem && ctx.Err() == nil
 	if !corrupt {
@@ -99,6 +107,7 @@ func (d Dir) Restore(ctx context.Context, chain []catalog.File, fetch Fetcher) e
 	return fmt.Errorf("%w in epoch %d: %v", ErrCorrupt, last.Epoch, err)
 }
 
+// download copies a stored file into dir, and checks its beginning and its end.
 func (fetch Fetcher) download(ctx context.Context, f catalog.File, dir string) error {
 	content, err := fetch(ctx, f)
 	if err != nil {
@@ -130,6 +139,7 @@ func hasHeaderOf(file io.ReaderAt, f catalog.File) bool {
 
 // hasTrailer detects a truncated file, on which Litestream can panic in a goroutine of its own.
 func hasTrailer(file io.ReaderAt, size int64) bool {
+	// These are the last 24 bytes of a complete file. The database checksum is 0 because of headerFlags.
 	var end struct{ IndexBytes, DatabaseChecksum, FileChecksum uint64 }
 	length := int64(binary.Size(end))
 	if err := binary.Read(io.NewSectionReader(file, size-length, length), binary.BigEndian, &end); err != nil {
@@ -183,6 +193,7 @@ func (d Dir) Merge(ctx context.Context, files []catalog.File) (catalog.File, err
 	return merged, err
 }
 
+// compact writes one LTX file with the latest version of each page in the inputs.
 func compact(ctx context.Context, output io.Writer, inputs []io.Reader) error {
 	buffer := bufio.NewWriterSize(output, 64<<10)
 	compactor, err := ltx.NewCompactor(buffer, inputs)

@@ -19,8 +19,8 @@ import (
 // busyTimeout is how long one attempt waits for a lock of the application.
 const busyTimeout = 250 * time.Millisecond
 
-// connect returns a single connection, so a transaction lasts until it is closed. It does not sync, because no
-// copy is used after a crash.
+// connect returns a pool of one connection, so that a transaction can span several calls of Exec. It never
+// calls fsync, because no copy is used after a crash.
 func connect(path string) *sql.DB {
 	return connectWith(path, "_pragma=synchronous(OFF)")
 }
@@ -41,6 +41,7 @@ func hasCode(err error, primary int) bool {
 
 func isBusy(err error) bool { return hasCode(err, sqlite3.SQLITE_BUSY) }
 
+// unlessBusy returns err, or nil if it only says that another connection has a lock.
 func unlessBusy(err error) error {
 	if isBusy(err) {
 		return nil
@@ -85,11 +86,13 @@ func (d Dir) Load(ctx context.Context, path string) error {
 	return nil
 }
 
-// backUp uses the backup API. VACUUM INTO would change row IDs, and need the application's collations.
+// backUp copies the database at path into the directory, with SQLite's backup API. VACUUM INTO would be
+// simpler, but would change row IDs, and need the application's collations.
 func (d Dir) backUp(ctx context.Context, path string) error {
 	source := connectWith(path, "mode=ro")
 	defer source.Close()
-	if _, err := source.ExecContext(ctx, "PRAGMA schema_version"); err != nil { // its errors are clearer
+	// If the file is unusable, a query gives a clearer error than the backup does.
+	if _, err := source.ExecContext(ctx, "PRAGMA schema_version"); err != nil {
 		return err
 	}
 
@@ -107,7 +110,7 @@ func (d Dir) backUp(ctx context.Context, path string) error {
 		if err != nil {
 			return err
 		}
-		if _, err := backup.Step(-1); err != nil {
+		if _, err := backup.Step(-1); err != nil { // -1 means all pages
 			_ = backup.Finish() // it repeats the error
 			return err
 		}
@@ -115,6 +118,7 @@ func (d Dir) backUp(ctx context.Context, path string) error {
 	})
 }
 
+// check returns an error if SQLite finds the database corrupt.
 func (d Dir) check(ctx context.Context) error {
 	db := connect(d.Path())
 	defer db.Close()

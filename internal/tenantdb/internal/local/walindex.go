@@ -23,7 +23,8 @@ const (
 	blockBytes              = 32 << 10 // the second half of each block is a hash table
 )
 
-// State changes with every commit, before any connection can see that commit.
+// State identifies a version of the database. It changes with every commit, before any connection can see that
+// commit. So if two states are equal, nothing was committed in between.
 //
 // It is the header of the WAL index. PRAGMA data_version compares the same bytes, but needs a connection and
 // several locks, which is too much for every response and for thousands of idle databases.
@@ -51,12 +52,13 @@ func (s State) pageSize() int64 {
 	return size
 }
 
-// salts change when the WAL restarts.
+// salts returns the two numbers that mark the frames of the current WAL. They change when it restarts.
 func (s State) salts() [2]uint32 {
 	return [2]uint32{binary.BigEndian.Uint32(s[saltsOffset:]), binary.BigEndian.Uint32(s[saltsOffset+4:])}
 }
 
-// endsLike reports whether two states have the same last frame. A recovery changes their other fields.
+// endsLike reports whether the WAL ends with the same frame in both states. It ignores the other fields, which
+// also change when SQLite rebuilds the index after a crash.
 func (s State) endsLike(other State) bool {
 	return bytes.Equal(s[framesOffset:checksumOffset], other[framesOffset:checksumOffset])
 }
@@ -69,7 +71,9 @@ func (c *Copy) settledState(ctx context.Context) (State, error) {
 		if err != nil || settled {
 			return s, err
 		}
-		// A reader waits for the writer or, if that has crashed, repairs the index.
+
+		// The two copies of the header differ, or are empty. Begin a read, for which SQLite waits for the
+		// writer or, if that has crashed, repairs the index.
 		db := connect(c.Path())
 		_, err = db.Exec(beginRead)
 		_ = db.Close()
@@ -87,11 +91,13 @@ func (c *Copy) hasBegunCheckpoint() bool {
 	return frames != [4]byte{}
 }
 
-// invalidate makes every connection to a database fail. SQLite would accept writes to a deleted file.
+// invalidate makes every connection to a database fail, so that an application cannot continue to use a copy
+// that is no longer captured. Deleting the files is not enough, because SQLite would accept writes to a deleted
+// file. Truncating them would crash an application that has mapped them. So it does two things:
 //
-// Without the three headers, the next transaction finds that the file is not a database. A transaction in
-// progress does not read them again, but it cannot add its frames to a hash table that is full. Truncating the
-// files instead would crash an application that has mapped them.
+//   - It erases the headers of all three files. The next transaction finds that the file is not a database.
+//   - It fills the hash tables of the WAL index. A transaction in progress does not read the headers again, but
+//     it fails when it finds no free slot for its frames.
 func invalidate(dir Dir) error {
 	var failures []error
 	for _, path := range []string{dir.walPath(), dir.Path(), dir.indexPath()} {
@@ -112,6 +118,8 @@ func invalidate(dir Dir) error {
 	return errors.Join(failures...)
 }
 
+// fillHashTables marks every slot of the index's hash tables as used. A slot has 16 bits, and is free if it is
+// 0.
 func fillHashTables(index *os.File) error {
 	info, err := index.Stat()
 	if err != nil {

@@ -21,7 +21,7 @@ type Workspace struct {
 	path string
 	// lock tells other processes, and systemd-tmpfiles, that the directory is in use.
 	lock *flock.Flock
-	dirs int
+	dirs int // how many NewDir has created
 }
 
 // NewWorkspace creates a workspace in parent. It first invalidates and deletes the copies that dead processes
@@ -44,7 +44,8 @@ func NewWorkspace(parent string) (*Workspace, error) {
 	return w, w.create(parent)
 }
 
-// create names the directory only when it is locked, so that it never looks abandoned.
+// create creates and locks the directory under a temporary name, and then renames it. Otherwise, another
+// process could find it unlocked, and delete it as abandoned.
 func (w *Workspace) create(parent string) error {
 	unnamed, err := os.MkdirTemp(parent, "."+workspacePrefix)
 	if err != nil {
@@ -60,6 +61,7 @@ func (w *Workspace) create(parent string) error {
 
 func directoryLock(path string) *flock.Flock { return flock.New(path, flock.SetFlag(os.O_RDONLY)) }
 
+// removeAbandoned deletes this user's workspaces in parent that no process has locked.
 func removeAbandoned(parent string) error {
 	entries, err := os.ReadDir(parent)
 	if err != nil {
