@@ -11,28 +11,28 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestWorkaroundsAreDocumented checks that the table links exactly the files that cite each ID, and
-// that the tests it names exist.
+// TestWorkaroundsAreDocumented checks that each ID's section links exactly the files that cite it,
+// and that the tests it names exist.
 func TestWorkaroundsAreDocumented(t *testing.T) {
 	repo := os.DirFS("../../..")
 	page, err := fs.ReadFile(repo, "docs/internals/raft-workarounds.md")
 	require.NoError(t, err)
 	cited, tests := scanSources(t, repo)
 	link := regexp.MustCompile(`\(\.\./\.\./(\S+\.go)\)`)
-	testName := regexp.MustCompile(`\bTest\w+`)
-	for _, match := range regexp.MustCompile(`(?m)^\| (RW\d+) .*`).FindAllStringSubmatch(string(page), -1) {
-		row, id := match[0], match[1]
+	testName := regexp.MustCompile(`\bTest[A-Z]\w*`)
+	for _, section := range strings.Split(string(page), "\n### ")[1:] {
+		id, _, _ := strings.Cut(section, ":")
 		var linked []string
-		for _, m := range link.FindAllStringSubmatch(row, -1) {
+		for _, m := range link.FindAllStringSubmatch(section, -1) {
 			linked = append(linked, m[1])
 		}
 		slices.Sort(linked)
 		slices.Sort(cited[id])
 		if files := slices.Compact(cited[id]); len(files) == 0 || !slices.Equal(files, linked) {
-			t.Errorf("%s is cited in %v, but the table links %v", id, files, linked)
+			t.Errorf("%s is cited in %v, but the page links %v", id, files, linked)
 		}
 		delete(cited, id)
-		names := testName.FindAllString(row, -1)
+		names := testName.FindAllString(section, -1)
 		if len(names) == 0 {
 			t.Errorf("%s has no test", id)
 		}
@@ -43,7 +43,7 @@ func TestWorkaroundsAreDocumented(t *testing.T) {
 		}
 	}
 	for id, files := range cited {
-		t.Errorf("%s is cited in %v, but missing from the table", id, files)
+		t.Errorf("%s is cited in %v, but missing from the page", id, files)
 	}
 }
 
