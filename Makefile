@@ -380,7 +380,7 @@ bench-flood: test-binaries ## measure renewal latency with and without each requ
 run-bench = cd bench && $(GO) build -o ../bin/bench . && ../bin/bench $(1) --leasenode ../bin/leasenode
 
 # Takes under 13 minutes, or 3 with ARGS=--quick. The rows with added delays need Linux 5.19 and
-# seccomp; ARGS="--only load,failover" skips them.
+# seccomp; ARGS="--only load,tls,failover" skips them.
 .PHONY: bench-peers
 bench-peers: build ## compare with etcd and ZooKeeper; writes bench/RESULTS.md
 	$(call run-bench,peers) --out RESULTS.md $(ARGS)

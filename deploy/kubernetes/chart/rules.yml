@@ -202,7 +202,7 @@ groups:
           summary: 'The disk of node {{ $labels.instance }} of cluster {{ $labels.cluster }} has only {{ $value | humanize1024 }}B free'
           runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodediskspace
 
-      # Each commit waits for a write on the leader, and then for one on a follower.
+      # Each commit waits for a write on the leader, and for one on a follower.
       - alert: LeasenodeDiskSlow
         expr: histogram_quantile(0.99, sum by (cluster, instance, le) (rate(leasenode_storage_op_seconds_bucket{op="write"}[5m]))) > 0.1
         for: 10m
