@@ -17,6 +17,7 @@ import (
 // Evict revokes a lease; see [lease.EvictRequest]. It is safe to retry. Besides the errors of
 // [lease.Store], it returns a [*lease.LostError] if the key's latest lease has a different epoch.
 func (c *Client) Evict(ctx context.Context, req lease.EvictRequest) (lease.Result, error) {
+	// Validate the request by decoding it as a node would.
 	p := wire.EvictToProto(req)
 	if _, err := wire.EvictFromProto(p); err != nil {
 		return lease.Result{}, err
@@ -46,32 +47,39 @@ func (c *Client) Retire(ctx context.Context, req lease.RetireRequest) ([]lease.O
 // It uses the first available node that is not busy with another backup. If it fails, discard the
 // output.
 func (c *Client) Backup(ctx context.Context, w io.Writer) error {
-	var last lastError
-	for n := 0; ; n++ {
+	var failures lastError // keeps the most informative error, for when ctx ends
+	for round := 0; ; round++ {
 		for _, addr := range c.conns.addresses() {
-			started, err := c.backupFrom(ctx, addr, w, &last)
+			started, err := c.backupFrom(ctx, addr, w, &failures)
 			busy := lease.CodeOf(err) == lease.CodeExhausted // with another backup
 			tryAnother := busy || errors.Is(err, lease.ErrUnavailable)
-			if err == nil || started || !tryAnother {
+			if err == nil {
+				return nil
+			}
+			if started || !tryAnother { // once w has part of a backup, another node cannot continue it
 				return err
 			}
-			last.noteFutility(c.conns, addr, err)
-			if last.allFutile(c.conns) {
+
+			// Stop if no address is worth a retry, as when all belong to another cluster.
+			failures.noteFutility(c.conns, addr, err)
+			if failures.allFutile(c.conns) {
 				return err
 			}
 		}
-		if !retry.Wait(ctx, n) {
-			return retry.GiveUp(ctx, last.err, nil)
+		if !retry.Wait(ctx, round) {
+			return retry.GiveUp(ctx, failures.err, nil)
 		}
 	}
 }
 
-// backupFrom writes the backup of the node at addr. It reports whether it has begun to write, and
-// adds a failure of the node to last.
-func (c *Client) backupFrom(ctx context.Context, addr string, w io.Writer, last *lastError) (started bool, err error) {
-	conn, err := c.conns.longConn(addr)
+// backupFrom writes the backup of the node at addr, and reports whether it has begun to write. It records a
+// failure of the node in failures, which takes both the original error and the one for the caller.
+func (c *Client) backupFrom(
+	ctx context.Context, addr string, w io.Writer, failures *lastError,
+) (started bool, err error) {
+	conn, err := c.conns.longConn(addr) // a connection that renewals do not share
 	if err != nil {
-		last.add(ctx, err, err)
+		failures.add(ctx, err, err)
 		return false, err
 	}
 	defer c.conns.releaseLongConn(conn)
@@ -79,9 +87,9 @@ func (c *Client) backupFrom(ctx context.Context, addr string, w io.Writer, last 
 	ctx, cancel := context.WithCancel(c.conns.traced(ctx))
 	defer cancel()
 	connected := c.conns.connectsSoon(ctx, conn)
-	if !connected { // it continues to connect, for the next round
+	if !connected { // gRPC keeps connecting, so this node may be ready in the next round
 		err := fmt.Errorf("backup from %s: %w", addr, wire.FromCall(errOverdue, wire.Reads))
-		last.add(ctx, errOverdue, err)
+		failures.add(ctx, errOverdue, err)
 		return false, err
 	}
 
@@ -100,9 +108,9 @@ func (c *Client) backupFrom(ctx context.Context, addr string, w io.Writer, last 
 	if errors.Is(err, io.EOF) {
 		return true, nil
 	}
-	c.conns.retire(conn)
+	c.conns.retire(conn) // later calls use a new connection
 	explained := fmt.Errorf("backup from %s: %w", addr, wire.FromCall(err, wire.Reads))
-	last.add(ctx, err, explained)
+	failures.add(ctx, err, explained)
 	return started, explained
 }
 

@@ -66,6 +66,8 @@ func withGatedNode(t *testing.T, test func(t *testing.T, c *client.Client, open 
 	})
 }
 
+// The node refuses connections for a minute. The first warning is due after 5 s, so the test looks at 4 s and
+// 7 s.
 func TestHolderLogsUnreachableCluster(t *testing.T) {
 	var log logtest.Buffer
 	withGatedNode(t, func(t *testing.T, c *client.Client, open *atomic.Bool) {

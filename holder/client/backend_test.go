@@ -124,18 +124,21 @@ func startCluster(t *testing.T, n int) (nodes []*backend, clock *leasetest.Manua
 	return nodes, clock
 }
 
+// set runs change under the node's mutex.
 func (b *backend) set(change func()) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	change()
 }
 
+// count returns how many calls the node has received, other than Status.
 func (b *backend) count() int {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.calls
 }
 
+// intercept records each call, and passes it through b.fault if that is set.
 func (b *backend) intercept(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
 	if _, lookup := req.(*leasepb.StatusRequest); lookup { // clients send these in the background
 		return handle(ctx, req)
@@ -268,6 +271,7 @@ func (b *backend) History(ctx context.Context, p *leasepb.HistoryRequest) (*leas
 	return wire.HistoryPageToProto(page), err
 }
 
+// Status returns fixed, arbitrary values, and lists only this node.
 func (b *backend) Status(context.Context, *leasepb.StatusRequest) (*leasepb.StatusResponse, error) {
 	return &leasepb.StatusResponse{
 		ClusterId: "c", Leader: b.knownLeader().ID, Term: 3, NowMs: 5, DigestIndex: 8, Digests: map[string]string{b.id: "ff"},

@@ -16,7 +16,8 @@ import (
 const (
 	// maxOpenAttempts limits the concurrent attempts of one call.
 	maxOpenAttempts = 8
-	// silenceInterval is how often an attempt without a response is reported.
+	// silenceInterval is how often an attempt that is still without a response is reported as a failure, so
+	// that a node that hangs shows up in the log.
 	silenceInterval = 2 * time.Second
 )
 
@@ -25,7 +26,7 @@ var errOverdue = status.Error(codes.DeadlineExceeded, "no response yet")
 
 // attempt is one request to one node.
 type attempt struct {
-	link     *link
+	link     *link // the connection that it uses
 	began    time.Time
 	reported time.Duration // its age when its silence was last reported
 	overdue  bool          // it has had no response for a hedge delay
@@ -34,8 +35,8 @@ type attempt struct {
 // attemptResult is how an attempt ended.
 type attemptResult[R any] struct {
 	*attempt
-	resp   R
-	failed error
+	resp    R
+	grpcErr error // nil if resp is valid
 }
 
 // exchange is the state of one call, which consists of attempts. A retry is an attempt that replaces a failed
@@ -53,10 +54,11 @@ type attemptResult[R any] struct {
 //     one can still succeed.
 //   - Unserved: the node is unavailable, or the outcome is unknown. The attempt is retried.
 //
-// One goroutine at a time owns the exchange, so callbacks are sequential.
+// This file starts attempts. route.go chooses their nodes, and call_result.go handles their results. One
+// goroutine at a time owns the exchange, so it needs no mutex, and callbacks are sequential.
 type exchange[R any] struct {
-	rpc[R]  // what to send
-	route   // where the attempts have gone, and which are still open
+	rpc[R]  // what to send (do), and whether an attempt may have been applied (unknownErr)
+	route   // the attempts in flight (open), and the current hedge delay (delay)
 	conns   *conns
 	cancel  context.CancelFunc // ends all attempts
 	results chan attemptResult[R]
@@ -72,6 +74,10 @@ type exchange[R any] struct {
 	rejection error
 }
 
+// newExchange returns the initial state of the call r.
+//
+// r.weight is 0 except for large batches, which are expensive to repeat. Each unit adds one token to what a
+// hedge takes from the client's budget for hedges, and starts the backoff as if two more attempts had failed.
 func newExchange[R any](c *conns, r *rpc[R], cancel context.CancelFunc) *exchange[R] {
 	return &exchange[R]{
 		rpc: *r,
@@ -88,15 +94,16 @@ func newExchange[R any](c *conns, r *rpc[R], cancel context.CancelFunc) *exchang
 	}
 }
 
-// call sends r until a node serves it or ctx ends. It retries attempts that fail, and hedges those
-// that are slow: see docs/reference/write-a-client.md. It returns after all attempts have, and updates r.unknown.
+// call sends r until a node serves it or ctx ends. It retries attempts that fail, and hedges those that are
+// slow: see docs/reference/write-a-client.md. It returns only after all attempts have ended. If one of them has
+// an unknown outcome, call stores its error in r.unknownErr.
 func call[R any](ctx context.Context, c *conns, r *rpc[R]) (resp R, err error) {
-	attempts, cancel := context.WithCancel(ctx)
+	attemptsCtx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	x := newExchange(c, r, cancel)
 	first, err := c.begin(&x.route)
 	if err != nil {
-		return resp, retry.GiveUp(ctx, err, r.unknown)
+		return resp, retry.GiveUp(ctx, err, r.unknownErr)
 	}
 
 	// Most calls need only one attempt, so the first runs on the caller's goroutine. If it is slow, the timer's
@@ -104,27 +111,27 @@ func call[R any](ctx context.Context, c *conns, r *rpc[R]) (resp R, err error) {
 	x.takeover.Add(1)
 	slow := time.AfterFunc(x.hedgeDelay(ctx), func() {
 		defer x.takeover.Done()
-		wait := x.advance(attempts)
-		x.run(attempts, wait)
+		wait := x.advance(attemptsCtx)
+		x.run(attemptsCtx, wait)
 	})
-	result := x.send(attempts, first)
+	result := x.send(attemptsCtx, first)
 	wasQuick := slow.Stop()
 	if wasQuick {
-		wait := x.receive(attempts, result)
-		x.run(attempts, wait)
+		wait := x.receive(attemptsCtx, result)
+		x.run(attemptsCtx, wait)
 	} else {
 		x.results <- result
 		x.takeover.Wait()
 	}
 
-	r.unknown = x.unknown
+	r.unknownErr = x.unknownErr
 	switch {
 	case x.served:
 		return x.resp, nil
 	case x.rejection != nil:
-		return resp, lease.KeepUnknown(x.unknown, x.rejection)
+		return resp, lease.KeepUnknown(x.unknownErr, x.rejection)
 	default:
-		return resp, retry.GiveUp(ctx, x.last.err, x.unknown)
+		return resp, retry.GiveUp(ctx, x.last.err, x.unknownErr)
 	}
 }
 
@@ -159,8 +166,8 @@ func (x *exchange[R]) run(ctx context.Context, wait time.Duration) {
 }
 
 func (x *exchange[R]) send(ctx context.Context, a *attempt) attemptResult[R] {
-	resp, failed := x.do(x.conns.traced(ctx), x.conns.pinned(a.link.conn))
-	return attemptResult[R]{a, resp, failed}
+	resp, grpcErr := x.do(x.conns.traced(ctx), x.conns.pinned(a.link.conn))
+	return attemptResult[R]{a, resp, grpcErr}
 }
 
 // hedgeDelay returns how long an attempt of this call may take before it is overdue. The policy derives that
@@ -169,7 +176,7 @@ func (x *exchange[R]) hedgeDelay(ctx context.Context) time.Duration {
 	floor := minHedgeDelay
 	if !x.toLeader() {
 		floor = slowHedgeDelay
-	} else if x.hedges != nil { // a batch or a session
+	} else if x.hedges != nil { // only batches of renewals and sessions have a policy of their own
 		floor = batchHedgeDelay
 	}
 	return x.policy.delay(ctx, max(floor, x.conns.hedgeDelay))
@@ -179,15 +186,18 @@ func (x *exchange[R]) hedgeDelay(ctx context.Context) time.Duration {
 // until the next advance.
 func (x *exchange[R]) advance(ctx context.Context) time.Duration {
 	if x.rejection != nil {
+		// A node has rejected the call, and the attempts that are still open have had some extra time. If the
+		// rejection was inconclusive, as for an overload, only they can tell the outcome, so keep waiting.
 		if inconclusive(x.rejection) {
-			return keepTimer // only the open attempts can tell the outcome
+			return keepTimer
 		}
-		return callFinished // the open attempts have had the time that handleRejection gave them
+		return callFinished
 	}
 
 	x.delay = x.hedgeDelay(ctx)
 	x.noteOverdue(ctx)
-	// An attempt without time for a response would only make the outcome unknown.
+	// Start nothing if too many attempts are open, or if there is no time for a response. Such an attempt would
+	// only make the outcome unknown.
 	if ctx.Err() != nil || retry.TimeLeft(ctx) < retry.MinAttempt/2 || len(x.open) == maxOpenAttempts {
 		return x.delay
 	}
@@ -219,12 +229,12 @@ func (x *exchange[R]) noteOverdue(ctx context.Context) {
 }
 
 // report passes the result of an attempt to the outage log, and to onAttempt if it was not served.
-func (x *exchange[R]) report(ctx context.Context, addr string, failed error) {
+func (x *exchange[R]) report(ctx context.Context, addr string, grpcErr error) {
 	if x.quiet {
 		return
 	}
-	unserved := x.conns.noteAttempt(ctx, addr, failed)
+	unserved := x.conns.noteAttempt(ctx, addr, grpcErr)
 	if unserved && x.onAttempt != nil {
-		x.onAttempt(&retry.AttemptError{Addr: addr, Err: x.explain(x.conns, addr, failed)})
+		x.onAttempt(&retry.AttemptError{Addr: addr, Err: x.explain(x.conns, addr, grpcErr)})
 	}
 }

@@ -12,41 +12,53 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file handles the three ways in which an attempt of a call can end: with a result, with a rejection, or
-// unserved. See [exchange] for those terms.
+// This file handles the end of an attempt. An [exchange] is the state of one call, and because of hedges,
+// several of its attempts can be in flight (x.open). Each ends in one of three ways:
+//
+//   - With a result. The first is stored in x.resp, sets x.served, and ends the call.
+//   - With a rejection, which is stored in x.rejection. No new attempt starts, but an open one can still
+//     succeed.
+//   - Unserved. The attempt is retried after a backoff.
+//
+// The event loop in call.go has one timer, at which it starts the next attempt or stops waiting. The functions
+// here return the new duration of that timer, keepTimer to leave it as it is, or callFinished to end the call.
 
-// receive handles the end of an attempt, and returns the time until the next advance.
+// receive handles the end of an attempt. It is also called for the attempts that end after the call has its
+// outcome.
 func (x *exchange[R]) receive(ctx context.Context, r attemptResult[R]) time.Duration {
 	defer x.conns.release(r.link)
 	x.open = slices.DeleteFunc(x.open, func(a *attempt) bool { return a == r.attempt })
-	x.report(ctx, r.link.addr, r.failed)
+	x.report(ctx, r.link.addr, r.grpcErr)
 
 	// The call returns the first result that arrives.
-	if r.failed == nil {
+	if r.grpcErr == nil {
 		if !x.served {
 			x.served = true
 			x.resp = r.resp
 			x.conns.noteServed(&x.route, r.attempt, leaderIn(r.resp))
-		} else if x.effect == wire.Mutates && x.unknown == nil {
-			// A second attempt was applied too, and its response is discarded.
-			x.unknown = x.explain(x.conns, r.link.addr, errOverdue)
+		} else if x.effect == wire.Mutates && x.unknownErr == nil {
+			// A second attempt of this mutation was applied too. The caller never sees its response, so record
+			// it like an attempt that got none (errOverdue).
+			x.unknownErr = x.explain(x.conns, r.link.addr, errOverdue)
 		}
 		return callFinished
 	}
 
 	// Any error other than these two is a rejection. An unknown outcome is remembered, because the call must
 	// then not report that nothing was applied.
-	err := x.explain(x.conns, r.link.addr, r.failed)
+	err := x.explain(x.conns, r.link.addr, r.grpcErr)
 	switch {
 	case errors.Is(err, lease.ErrOutcomeUnknown):
-		x.unknown = err
+		x.unknownErr = err
 	case !errors.Is(err, lease.ErrUnavailable):
 		return x.handleRejection(ctx, r, err)
 	}
 
 	// The attempt was not served. It needs a retry only if no other attempt was served either.
 	switch {
-	case x.served, x.rejection != nil && len(x.open) == 0:
+	case x.served:
+		return callFinished
+	case x.rejection != nil && len(x.open) == 0:
 		return callFinished
 	case x.rejection != nil:
 		return keepTimer
@@ -59,20 +71,21 @@ func (x *exchange[R]) receive(ctx context.Context, r attemptResult[R]) time.Dura
 // They still matter for a mutation: one of them may have been applied, and have caused this error. So they get
 // as much time as the rejected attempt took, plus a hedge delay.
 func (x *exchange[R]) handleRejection(ctx context.Context, r attemptResult[R], err error) time.Duration {
-	// An overloaded node rejects quickly. noteServed would record that latency, which would shorten the hedge
-	// delay and add to the load.
+	// noteServed records both the node's leader hint and the latency. An overloaded node rejects quickly, and
+	// that latency would shorten the hedge delay and add to the load. So noteResponse records only its hint.
 	overloaded := lease.CodeOf(err) == lease.CodeExhausted
 	if !overloaded {
-		x.conns.noteServed(&x.route, r.attempt, wire.LeaderOf(r.failed))
+		x.conns.noteServed(&x.route, r.attempt, wire.LeaderOf(r.grpcErr))
 	} else if x.toLeader() {
-		x.conns.noteResponse(r.link.addr, wire.LeaderOf(r.failed))
+		x.conns.noteResponse(r.link.addr, wire.LeaderOf(r.grpcErr))
 	}
 
 	// An inconclusive rejection does not replace an earlier one.
 	if x.rejection == nil || !inconclusive(err) {
 		x.rejection = err
 	}
-	if len(x.open) == 0 || (x.effect == wire.Reads && !overloaded) {
+	readIsAnswered := x.effect == wire.Reads && !overloaded
+	if len(x.open) == 0 || readIsAnswered {
 		return callFinished
 	}
 	return time.Since(r.began) + x.hedgeDelay(ctx)
@@ -92,17 +105,19 @@ func (x *exchange[R]) handleUnserved(ctx context.Context, r attemptResult[R], er
 	if ctx.Err() == nil || r.overdue {
 		x.conns.suspect(r.link)
 		if x.toLeader() {
-			x.conns.noteFailure(r.link.addr, r.failed)
+			x.conns.noteFailure(r.link.addr, r.grpcErr)
 		}
 	}
 
-	x.last.add(ctx, r.failed, err)
-	x.last.noteFutility(x.conns, r.link.addr, r.failed)
+	// Remember the error for the caller. Stop if no address is worth a retry, as when all belong to another
+	// cluster.
+	x.last.add(ctx, r.grpcErr, err)
+	x.last.noteFutility(x.conns, r.link.addr, r.grpcErr)
 	if x.last.allFutile(x.conns) {
 		return callFinished
 	}
 
-	x.retrying = true
+	x.retrying = true // the next attempt is a retry, not a hedge
 	x.failures++
 	delay, ok := retry.CallDelay(ctx, x.failures-1)
 	if !ok { // no time for a retry, but an open attempt may still succeed

@@ -14,6 +14,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// Each method of Client encodes its request, describes the call in an [rpc], and passes that to mutate,
+// mutateBatch or read, which retry and hedge it; see retry.go. The last argument of mutate is the clock on
+// which to measure when the request was sent, or nil if the caller does not need that time.
+
 // Client is a connection to a cluster. It implements [lease.Store] and [lease.Watcher], and is safe
 // for concurrent use.
 //
@@ -23,8 +27,8 @@ import (
 // [lease.ErrUnavailable] otherwise.
 //
 // A client is pinned to one cluster; see [WithClusterID]. It skips nodes of other clusters, and
-// returns a [*lease.WrongClusterError] if it finds only those. Once it detects a rollback, all
-// lease operations fail with a [*lease.RolledBackError] until the cluster is restored.
+// returns a [*lease.WrongClusterError] if it finds only those. Once it detects that the cluster has lost
+// state, all lease operations fail with a [*lease.RolledBackError] until the cluster is restored.
 type Client struct {
 	conns *conns
 }
@@ -102,8 +106,8 @@ func Dial(endpoints []string, options ...Option) (*Client, error) {
 func (c *Client) Close() error { return c.conns.close() }
 
 // Acquire implements [lease.Store]. All attempts share the request's ID, or a random one if it has
-// none. If a grant under a random ID ends before its response arrives, the caller never held it,
-// and the call continues with a new ID.
+// none. The cluster grants a key at most once per ID. If the response to a grant is lost, and the lease ends
+// before a retry finds it, a call with a random ID continues with a new one.
 //
 // A call with a Wait sends long polls on separate connections, so that they do not delay renewals.
 // After a leader change, it rejoins the queue at a position based on the time it has waited. If ctx
@@ -111,8 +115,8 @@ func (c *Client) Close() error { return c.conns.close() }
 // moment is released by the cluster, or expires. A context deadline shortens the wait instead, so
 // the outcome is known as long as the cluster responds.
 func (c *Client) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
-	a := acquireCall{req: req, ownRequestID: req.RequestID == ""}
-	if a.ownRequestID {
+	a := acquireCall{req: req, generatedID: req.RequestID == ""}
+	if a.generatedID {
 		a.req.RequestID = rand.Text()
 	}
 	if req.Wait != 0 {
@@ -123,9 +127,9 @@ func (c *Client) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.R
 
 // acquireCall is an acquire and the state of its request ID.
 type acquireCall struct {
-	req          lease.AcquireRequest
-	ownRequestID bool  // the request ID was generated here and can be replaced
-	unknown      error // error of an attempt that may have been granted, or nil
+	req         lease.AcquireRequest
+	generatedID bool  // the request ID was generated here and can be replaced
+	unknownErr  error // error of an attempt that may have been granted, or nil
 }
 
 // acquire is Acquire without a wait.
@@ -137,22 +141,26 @@ func (c *Client) acquire(ctx context.Context, a acquireCall) (lease.Result, erro
 	}
 
 	r := &rpc[*leasepb.Result]{
-		operation: operationOf(lease.OpAcquire, req.Key),
-		onAttempt: req.OnAttempt,
-		unknown:   a.unknown,
-		do:        method(service.Acquire, p),
+		operation:  operationOf(lease.OpAcquire, req.Key),
+		onAttempt:  req.OnAttempt,
+		unknownErr: a.unknownErr,
+		do:         method(service.Acquire, p),
 	}
 	for {
-		before := r.unknown
+		earlierUnknownErr := r.unknownErr
 		result, err := mutate(ctx, c, r, req.Clock)
-		hadUnknownOutcome := a.unknown != nil || !errors.Is(before, r.unknown)
-		if lease.CodeOf(err) != lease.CodeLost || !a.ownRequestID || !hadUnknownOutcome {
+
+		// mutate replaces r.unknownErr if one of its attempts may have been granted without a response. If the
+		// cluster then says "lost", that attempt was granted, and the lease has ended before the caller saw it.
+		hadUnknownOutcome := a.unknownErr != nil || !errors.Is(earlierUnknownErr, r.unknownErr)
+		missedGrant := lease.CodeOf(err) == lease.CodeLost && hadUnknownOutcome
+		if !missedGrant || !a.generatedID {
 			return result, err
 		}
 
-		// An attempt without a response was granted, and that lease has ended. Start over as a new request.
+		// The request ID cannot be granted again, so start over with a new one.
 		p.RequestId = rand.Text()
-		a.unknown = nil
+		a.unknownErr = nil
 	}
 }
 
@@ -201,7 +209,7 @@ func (c *Client) BatchRenew(ctx context.Context, reqs []lease.RenewRequest) ([]l
 	for i, req := range reqs {
 		p.Renewals[i], invalid[i] = wire.RenewToProto(req)
 		if invalid[i] != nil {
-			p.Renewals[i] = &leasepb.RenewRequest{}
+			p.Renewals[i] = &leasepb.RenewRequest{} // a placeholder, whose outcome will be invalid[i]
 		}
 	}
 
@@ -209,7 +217,7 @@ func (c *Client) BatchRenew(ctx context.Context, reqs []lease.RenewRequest) ([]l
 		operation: wire.BatchOperation{Name: "renew", Leases: len(reqs)},
 		do:        method(service.BatchRenew, p),
 		hedges:    &c.conns.batchHedges,
-		weight:    len(reqs) / renewalsPerWeight,
+		weight:    len(reqs) / renewalsPerWeight, // a larger batch is repeated less often
 		onAttempt: func(err error) {
 			for _, req := range reqs {
 				if req.OnAttempt != nil {
@@ -228,7 +236,7 @@ func (c *Client) BatchRelease(ctx context.Context, reqs []lease.ReleaseRequest) 
 		p.Releases[i] = wire.ReleaseToProto(req)
 		invalid[i] = req.ValidateInBatch()
 		if invalid[i] != nil {
-			p.Releases[i] = &leasepb.ReleaseRequest{}
+			p.Releases[i] = &leasepb.ReleaseRequest{} // a placeholder, as in BatchRenew
 		}
 	}
 	return mutateBatch(ctx, c, &rpc[*leasepb.BatchResponse]{

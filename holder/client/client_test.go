@@ -21,6 +21,11 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
+// These tests cover how a client chooses a node. The nodes are the fakes of backend_test.go, and nodes[0] is
+// the leader. A node's fault function intercepts each call: it gets the call's number, from 1, and serve, which
+// applies the call. Each response has a "leader hint", the address of the node that its sender takes for the
+// leader. acquireK is a request for the key "k".
+
 func TestConformanceOverGRPC(t *testing.T) {
 	t.Parallel()
 	nodes, clock := startCluster(t, 1)
@@ -65,7 +70,8 @@ func TestDialValidatesEndpoints(t *testing.T) {
 			_ = client.Close()
 		}
 		invalid, ok := errors.AsType[*lease.InvalidError](err)
-		if c.wantInvalid && (!ok || invalid.Field != "endpoints" || !strings.Contains(err.Error(), "host:port")) || !c.wantInvalid && err != nil {
+		rejected := ok && invalid.Field == "endpoints" && strings.Contains(err.Error(), "host:port")
+		if (c.wantInvalid && !rejected) || (!c.wantInvalid && err != nil) {
 			t.Errorf("%s: Dial = %v, want invalid endpoints: %v", name, err, c.wantInvalid)
 		}
 	}
@@ -211,6 +217,7 @@ func TestStaleReadsUseEndpointOrder(t *testing.T) {
 	}
 }
 
+// The expected values are the fixed ones of [backend.Status].
 func TestStatusUsesFirstReachableNode(t *testing.T) {
 	nodes, _ := startCluster(t, 2)
 	nodes[0].server.Stop()

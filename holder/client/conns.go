@@ -38,37 +38,38 @@ type conns struct {
 	// proxy finds the proxy that the default dialer uses.
 	proxy func(*http.Request) (*url.URL, error)
 
-	names        *nameCache
-	availability retry.Availability
-	clock        lease.Clock // for requests without a Clock
+	names        *nameCache         // the last known DNS results
+	availability retry.Availability // logs outages, and has the client's logger
+	clock        lease.Clock        // for requests without a Clock
 	tls          tlsfiles.Files
 	credentials  credentials.TransportCredentials
 	token        tokenSource                      // nil without one
 	traceparent  func(ctx context.Context) string // nil if nothing is traced
-	pin          pin
-	// Each kind of call has its own latency, and cannot spend the hedge budget of another.
+	pin          pin                              // the cluster that this client is bound to
+	// These decide when to hedge ordinary calls, batches of renewals and calls for sessions. They are separate
+	// because their latencies differ, and so that one kind cannot use up the hedges of another.
 	hedges, batchHedges, sessionHedges hedgePolicy
 
-	pacer      *retry.Pacer  // for waits
+	pacer      *retry.Pacer  // spaces the polls that an overloaded cluster has rejected
 	waits      atomic.Int64  // waiting acquires in progress
 	hedgeDelay time.Duration // see WithHedgeDelay
 	failFast   atomic.Bool   // see WithFailFast
 
 	mu           sync.Mutex
-	open         map[string]*link       // the current link of each address
-	links        map[*link]struct{}     // also those on trial or draining
-	long         map[string][]*longConn // by address
-	leader       string                 // the leader's address as last reported, or ""
-	nextEndpoint int                    // the endpoint to try while no leader is known
-	backoffs     map[string]addressBackoff
-	responded    map[string]time.Time // when each address last served a call to the leader
-	checking     map[string]bool      // the addresses whose connections are being checked
+	currentLinks map[string]*link          // by address, the link that new attempts use
+	links        map[*link]struct{}        // all links, including others that still have attempts
+	long         map[string][]*longConn    // by address
+	leader       string                    // the leader's address as last reported, or ""
+	nextEndpoint int                       // the endpoint to try while no leader is known
+	backoffs     map[string]addressBackoff // the addresses that have recently failed
+	responded    map[string]time.Time      // when each address last served a call to the leader
+	checking     map[string]bool           // the addresses whose connections are being checked
 	closed       bool
 	// known lists the endpoints and the discovered member addresses, and is nil before discovery.
-	// It is copy-on-write. members maps IDs to addresses.
+	// It is copy-on-write.
 	known     []string
-	members   map[string]string
-	learnedAt time.Time
+	members   map[string]string // the address of each node, by ID
+	learnedAt time.Time         // when a response last triggered a refresh of the members
 
 	lifetime   context.Context // ends with close
 	end        context.CancelFunc
@@ -81,7 +82,7 @@ const (
 	maxAvoid   = time.Minute
 	// maxLearned limits the discovered addresses. It exceeds the size of any cluster.
 	maxLearned = 16
-	// maxLongCalls limits the long calls per connection. A node accepts 1,000.
+	// maxLongCalls limits the polls and watches per connection. A node accepts 1,000.
 	maxLongCalls = 400
 )
 
@@ -90,14 +91,14 @@ var errClientClosed = fmt.Errorf("the client is closed: %w", lease.ErrUnavailabl
 
 func newConns(endpoints []string, options []Option) (*conns, error) {
 	c := &conns{
-		pacer:     retry.NewPacer(),
-		endpoints: endpoints,
-		open:      map[string]*link{},
-		links:     map[*link]struct{}{},
-		long:      map[string][]*longConn{},
-		backoffs:  map[string]addressBackoff{},
-		responded: map[string]time.Time{},
-		checking:  map[string]bool{},
+		pacer:        retry.NewPacer(),
+		endpoints:    endpoints,
+		currentLinks: map[string]*link{},
+		links:        map[*link]struct{}{},
+		long:         map[string][]*longConn{},
+		backoffs:     map[string]addressBackoff{},
+		responded:    map[string]time.Time{},
+		checking:     map[string]bool{},
 	}
 	c.lifetime, c.end = context.WithCancel(context.Background())
 	c.availability.Log = logqueue.New(nil)
@@ -112,7 +113,7 @@ func newConns(endpoints []string, options []Option) (*conns, error) {
 		c.end()
 		return nil, err
 	}
-	for _, addr := range endpoints {
+	for _, addr := range endpoints { // c is not shared yet, so no lock is needed
 		if _, err := c.linkLocked(addr); err != nil {
 			return nil, errors.Join(err, c.close())
 		}
@@ -159,9 +160,10 @@ func isHostPort(addr string) bool {
 	return err == nil && number != 0
 }
 
+// pinned wraps conn so that it accepts responses only from this client's cluster.
 func (c *conns) pinned(conn grpc.ClientConnInterface) pinnedConn { return pinnedConn{conn, c} }
 
-// connect makes a connection to addr.
+// connect returns a new gRPC connection to addr, which dials on first use.
 func (c *conns) connect(addr string, options ...grpc.DialOption) (*channel, error) {
 	resolver := "dns:///"
 	options = append(options, callstream.DialOptions()...)
@@ -177,11 +179,12 @@ func (c *conns) connect(addr string, options ...grpc.DialOption) (*channel, erro
 
 	ch := &channel{}
 	options = append(options,
+		// socketRecorder lets ch count the bytes that arrive, to detect a dead connection; see silence.go.
 		grpc.WithTransportCredentials(socketRecorder{c.credentials, ch}),
-		// A new connection to a name with several addresses must be able to reach another node.
+		// If a name has several addresses, shuffle them, so that a new connection can reach another node.
 		grpc.WithDefaultServiceConfig(`{"loadBalancingConfig":[{"pick_first":{"shuffleAddressList":true}}]}`),
 		// A peer that disappears silently is noticed within 20 s, also on an idle connection.
-		// Calls do not wait for this or for the connect timeout, so both can allow for a slow network.
+		// Calls hedge to another node much sooner, so this and the connect timeout can be generous.
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{
 			Time:                10 * time.Second,
 			Timeout:             10 * time.Second,
@@ -206,8 +209,8 @@ func (c *conns) connect(addr string, options ...grpc.DialOption) (*channel, erro
 	return ch, nil
 }
 
-// resolveAhead looks up addrs in the background. Connections are opened on demand, so a standby
-// node's name would otherwise be unknown when DNS fails.
+// resolveAhead looks up addrs in the background, to fill the DNS cache. The client may first connect to a node
+// during a failover. If DNS is down by then, it needs an address from earlier.
 func (c *conns) resolveAhead(addrs []string) {
 	for _, addr := range addrs {
 		if c.dial == nil && c.proxyFor(addr) == "" {
@@ -225,7 +228,8 @@ func (c *conns) proxyFor(addr string) string {
 	return proxy.Host
 }
 
-// describe returns addr for an error message. It names the proxy, whose refusal looks like an outage.
+// describe returns addr for an error message. It also names any HTTP proxy in between, because a proxy that
+// refuses the connection would otherwise look like an outage of the cluster.
 func (c *conns) describe(addr string) string {
 	if proxy := c.proxyFor(addr); proxy != "" {
 		return addr + " through proxy " + proxy + " (set by HTTPS_PROXY; add the nodes to NO_PROXY to bypass it)"
@@ -248,7 +252,7 @@ func (c *conns) close() error {
 	c.mu.Lock()
 	links, long := c.links, c.long
 	c.closed = true
-	c.open = nil
+	c.currentLinks = nil
 	c.links = nil
 	c.long = nil
 	c.mu.Unlock()

@@ -10,16 +10,23 @@ import (
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 )
 
+// This file discovers the cluster's nodes, its "members", so that a client can use more than the endpoints that
+// it was given. The result is c.known, the addresses that calls try. With [WithFixedEndpoints], c.fixed is set
+// and nothing is discovered.
+//
+// A busy client refreshes the list after a response, in learnMembers, and notes the time in c.learnedAt. An
+// idle client gets no responses, so discoverLoop refreshes it instead.
+
 const (
 	// membersInterval is how often a client refreshes the member list.
 	membersInterval = 30 * time.Second
-	// idleAfter is how long a new client leaves discovery to its first call.
+	// idleAfter is how long discoverLoop waits at first, in case the client makes a call.
 	idleAfter = 100 * time.Millisecond
-	// idleLookupTimeout limits a lookup of an idle client.
+	// idleLookupTimeout limits each lookup of discoverLoop.
 	idleLookupTimeout = 5 * time.Second
 )
 
-// discoverLoop refreshes the member list while no responses trigger learnMembers. It retries sooner
+// discoverLoop refreshes the member list whenever learnMembers has not done so recently. It retries sooner
 // until it has found every member, since the cluster may still be starting.
 func (c *conns) discoverLoop() {
 	delay := idleAfter
@@ -84,6 +91,7 @@ func (c *conns) learnMembersNow(ctx context.Context) error {
 	return err
 }
 
+// setMembers replaces the known addresses with the endpoints and up to maxLearned addresses of members.
 func (c *conns) setMembers(members []*leasepb.Member) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -103,12 +111,13 @@ func (c *conns) setMembers(members []*leasepb.Member) {
 	c.members = addrs
 	c.known = known
 	if !c.closed {
-		c.resolveAhead(known)
+		c.resolveAhead(known) // fills the DNS cache
 	}
 }
 
-// forgetMember drops the address of a removed member until the next refresh. The node briefly keeps
-// responding, and reports the others as down because they reject it.
+// forgetMember drops the address of a member that was removed from the cluster, unless no other is known. A
+// removed node briefly keeps responding, but its status is misleading: the other nodes reject it, so it reports
+// them as down.
 func (c *conns) forgetMember(id string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

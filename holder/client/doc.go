@@ -9,4 +9,17 @@
 //
 // Calls retry until their context ends, so give them a deadline; docs/reference/write-a-client.md has the
 // rules. The package links no consensus or storage code.
+//
+// # Terms
+//
+// A call consists of attempts, each of which is one request to one node. A node serves an attempt if it returns
+// a result or a definite rejection, such as that the key is held. Otherwise the attempt is unserved: either it
+// was not applied ([lease.ErrUnavailable]), or it may have been, and its outcome is unknown
+// ([lease.ErrOutcomeUnknown]).
+//
+// A retry replaces an unserved attempt. A hedge is an extra attempt that is sent while a slow one is still
+// open. An attempt counts as slow, or overdue, after the hedge delay, which follows recent latencies.
+//
+// An acquire that waits for its key sends a series of polls: requests that the leader keeps in the key's queue
+// for a limited time.
 package client

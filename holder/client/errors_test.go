@@ -22,8 +22,9 @@ func lastErrorOf[T any](seq iter.Seq2[T, error]) (last error) {
 	return last
 }
 
-// errorAfterFirstUpdate returns the final error of a watch whose context, created by end, is done.
-// It retries with a longer timeout if no update arrived first.
+// errorAfterFirstUpdate runs a watch until its context ends, and returns its final error. end creates a context
+// that ends after a given time. On a busy machine, that can be before the first update, so it then tries a
+// longer time.
 func errorAfterFirstUpdate[T any](t *testing.T, end func(context.Context, time.Duration) (context.Context, context.CancelFunc), watch func(context.Context) iter.Seq2[T, error]) (last error) {
 	t.Helper()
 	for after := 100 * time.Millisecond; after < time.Minute; after = after * 3 / 2 {

@@ -42,10 +42,11 @@ func fetchHealth(ctx context.Context, conn grpc.ClientConnInterface) (Health, er
 	serving := func(service string) bool {
 		return all.GetStatuses()[service].GetStatus() == healthpb.HealthCheckResponse_SERVING
 	}
+	const wholeServer = "" // the service name for a server's overall health in gRPC
 	problem := strings.Join(trailer[wire.NotReadyTrailer], "; ")
 	return Health{
 		Serving: serving(leasepb.LeaseService_ServiceDesc.ServiceName),
-		Ready:   serving("") && problem == "",
+		Ready:   serving(wholeServer) && problem == "",
 		Problem: problem,
 	}, nil
 }

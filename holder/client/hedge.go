@@ -8,48 +8,59 @@ import (
 	"github.com/leasenode/leasenode/holder/internal/retry"
 )
 
+// A hedge is an extra attempt that a call sends to another node while a slow attempt is still open. Hedges get
+// around a node that hangs, but they add load if the whole cluster is slow. This file has their two limits:
+//
+//   - The hedge delay is how long an attempt may take before it is hedged. It follows recent latencies.
+//   - The hedge budget is a bucket of tokens. A hedge normally costs one, and is not sent if the bucket is
+//     empty.
+
 const (
 	// minHedgeDelay and maxHedgeDelay bound the hedge delay. firstHedgeDelay applies before the
 	// first response, and leaves time to connect.
 	minHedgeDelay   = 100 * time.Millisecond
 	firstHedgeDelay = 250 * time.Millisecond
 	maxHedgeDelay   = 5 * time.Second
-	// batchHedgeDelay is the minimum for batches of renewals, and for sessions, whose renewals the
-	// leader collects for up to 400 ms.
+	// batchHedgeDelay is the minimum for batches of renewals, and for sessions. The leader delays a session's
+	// renewal by up to 400 ms, to commit many together, so an earlier hedge would be wasted.
 	batchHedgeDelay = 500 * time.Millisecond
 	// slowHedgeDelay is the minimum for polls and for calls that any node can serve, whose latency
 	// is unrelated to that of lease operations.
 	slowHedgeDelay = time.Second
 
-	// The hedge budget is a token bucket, as in gRPC's proposal A6. It also refills with time,
-	// because a client whose node is dead has no successes.
-	hedgeBurst      = 10
-	hedgesPerCall   = 0.1
-	hedgesPerSecond = 1
+	// As in gRPC's retry throttling, served calls refill the bucket. It also refills with time, or a client
+	// whose node hangs would never earn the token that it needs to try another.
+	hedgeBurst      = 10  // tokens in a full bucket
+	hedgesPerCall   = 0.1 // tokens added for each served attempt
+	hedgesPerSecond = 1   // tokens added each second
 
-	// renewalsPerWeight gives a full batch a weight of 8: one hedge takes most of the budget, and its
-	// backoff starts at 92 ms.
+	// A large batch of renewals is expensive to repeat, so it has a "weight": its size divided by
+	// renewalsPerWeight. Its hedges cost that many extra tokens, and its retries back off longer. A full batch
+	// of 1,000 has a weight of 8, so one hedge costs 9 of the 10 tokens.
 	renewalsPerWeight = 125
 )
 
 // WithHedgeDelay sets the minimum time that a call waits for a response before it sends a hedged
 // attempt. The delay is capped at a third of the call's remaining time. A longer delay causes fewer
 // duplicate requests, but reacts more slowly to an unresponsive node. It does not delay retries of
-// failed attempts. Values below the default have no effect. It is 100 ms, or 500 ms for sessions and
-// batches of renewals.
+// failed attempts. Values below the default have no effect. The default is 100 ms, or 500 ms for
+// sessions and batches of renewals.
 func WithHedgeDelay(d time.Duration) Option { return func(c *conns) { c.hedgeDelay = d } }
 
-// hedgePolicy decides when a client sends a further attempt while one is open. It is safe for
-// concurrent use.
+// hedgePolicy has the hedge delay and the hedge budget for one kind of call. The zero value has a full bucket.
+// It is safe for concurrent use.
 type hedgePolicy struct {
 	mu                 sync.Mutex
-	measured           bool
-	latency, deviation time.Duration // smoothed as in RFC 6298
+	measured           bool          // a latency has been observed
+	latency, deviation time.Duration // moving averages of the latency and of how much it varies
 	spent              float64       // tokens missing from the bucket
-	refilled           time.Time
+	refilled           time.Time     // when tokens were last added for elapsed time
 }
 
 // observe records the latency of an attempt that was served.
+//
+// The hedge delay is computed like TCP's retransmission timeout (RFC 6298), from which the factors here and in
+// delay come. Each sample moves the deviation a quarter of the way, and the latency an eighth.
 func (p *hedgePolicy) observe(latency time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -59,8 +70,9 @@ func (p *hedgePolicy) observe(latency time.Duration) {
 	p.spent = max(0, p.spent-hedgesPerCall)
 }
 
-// delay returns after how long an attempt is overdue. It is at least floor, unless that would leave
-// too little of ctx for further attempts.
+// delay returns the hedge delay: the average latency plus four deviations, such as 200 ms for 120 ± 20 ms. It
+// is at least floor. But to leave time for other nodes, it is at most a third of the time left in ctx, even if
+// that is below floor.
 func (p *hedgePolicy) delay(ctx context.Context, floor time.Duration) time.Duration {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -86,7 +98,8 @@ func (p *hedgePolicy) spend(tokens float64) bool {
 	return true
 }
 
-// refund returns the token of an attempt that turned out not to be a duplicate.
+// refund puts one token back. A waiting acquire calls it for a poll that it paid for as a hedge, but that it
+// needed anyway to stay in the key's queue.
 func (p *hedgePolicy) refund() {
 	p.mu.Lock()
 	defer p.mu.Unlock()

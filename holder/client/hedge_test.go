@@ -22,6 +22,11 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
+// These tests cover hedging, in virtual time. The nodes are the fakes of backend_test.go, and nodes[0] is the
+// leader. A node's fault function intercepts each call: it gets the call's number, from 1, and serve, which
+// applies the call. A client that has seen fast responses hedges after 100 ms, and its budget allows a burst of
+// 10 hedges.
+
 // delayResponses makes nodes apply requests immediately, and respond after d.
 func delayResponses(d time.Duration, nodes ...*backend) {
 	for _, b := range nodes {
@@ -37,6 +42,7 @@ func delayResponses(d time.Duration, nodes ...*backend) {
 	}
 }
 
+// rejectWith makes nodes respond to every call with err, without applying it.
 func rejectWith(err error, nodes ...*backend) {
 	for _, b := range nodes {
 		b.set(func() {
@@ -47,6 +53,7 @@ func rejectWith(err error, nodes ...*backend) {
 	}
 }
 
+// timeGet returns how long a successful Get takes.
 func timeGet(t *testing.T, c *client.Client) time.Duration {
 	t.Helper()
 	start := time.Now()
@@ -71,6 +78,8 @@ func withWarmClient(t *testing.T, test func(*testing.T, []*backend, *client.Clie
 	})
 }
 
+// The first node responds after 4 s, and the other nodes after tc.others. The lease must count from tc.sent,
+// when the attempt that responds first was sent. A tc.wait makes the acquire send polls.
 func TestHedgedAcquireReportsSentAtOfWinningAttempt(t *testing.T) {
 	for name, tc := range map[string]struct{ others, wait, sent time.Duration }{
 		"slow first attempt": {others: 4 * time.Second},
@@ -108,6 +117,8 @@ func TestFailoverFromSilentNodeIgnoresHedgeBudget(t *testing.T) {
 	})
 }
 
+// All nodes hang, and 100 calls use up the budget. When two nodes recover, the calls can reach them only if the
+// budget refills without a success.
 func TestHedgeBudgetRefills(t *testing.T) {
 	withWarmClient(t, func(t *testing.T, nodes []*backend, c *client.Client) {
 		delayResponses(time.Hour, nodes...)
@@ -116,7 +127,8 @@ func TestHedgeBudgetRefills(t *testing.T) {
 			calls.Go(func() { timeGet(t, c) })
 		}
 		time.Sleep(time.Second)
-		if hedges := totalCalls(nodes) - 101; hedges != 10 {
+		const firstAttempts = 1 + 100 // including the call that warmed the client
+		if hedges := totalCalls(nodes) - firstAttempts; hedges != 10 {
 			t.Errorf("got %d hedges, want 10", hedges)
 		}
 		delayResponses(0, nodes[1:]...)
@@ -163,6 +175,9 @@ func TestHedgeDelayAdapts(t *testing.T) {
 	})
 }
 
+// The first node grants the key, but responds only after tc.first. Meanwhile the hedge is rejected. After an
+// overload, the client waits for the first attempt until its deadline, and after "held" only briefly. An empty
+// code means success.
 func TestRejectedHedgeDoesNotHideAnOpenAttempt(t *testing.T) {
 	full, held := &lease.ExhaustedError{Resource: "calls", Limit: 1}, &lease.HeldError{Record: lease.Record{Key: "k"}}
 	for _, tc := range []struct {
@@ -199,6 +214,7 @@ func TestAdminCallsAreNotHedged(t *testing.T) {
 	})
 }
 
+// The only endpoint leads to a bad node for 2 s, and new connections then lead to a good one.
 func TestReconnectReachesAnotherNodeBehindLoadBalancer(t *testing.T) {
 	for name, fail := range map[string]func(*backend){
 		"silent":    func(b *backend) { delayResponses(time.Hour, b) },
@@ -250,6 +266,8 @@ func TestSlowConnectingIsNotAbandoned(t *testing.T) {
 	}
 }
 
+// Eight keys have running work when all nodes stall, for less or more than a TTL. Half a second after the
+// stall, all work must be running again.
 func TestOwnersRecoverSoonAfterStall(t *testing.T) {
 	for _, stall := range []time.Duration{8 * time.Second, 25 * time.Second} {
 		for _, applied := range []bool{false, true} { // whether only the responses stall

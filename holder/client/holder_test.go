@@ -20,6 +20,11 @@ import (
 )
 
 // These tests run a holder on top of a client.
+//
+// The nodes are the fakes of backend_test.go, and nodes[0] is the leader. A node's fault function intercepts
+// each call: it gets the call's number, from 1, and serve, which applies the call. A lease's "window" is its
+// TTL minus the margin. It counts from Result.SentAt, when the successful attempt was sent. Several tests make
+// the first attempt hang for at least firstAttempt, and check whether that time is taken from the window.
 
 const (
 	ttl     = 10 * time.Second
@@ -152,6 +157,8 @@ func TestRenewalsFailOverFromSilentNode(t *testing.T) {
 	})
 }
 
+// A renewal is sent 4.2 s before the lease's deadline. Its timeout must be longer than that, because a later
+// response can still resume the lease.
 func TestSlowRenewalIsNotAbandoned(t *testing.T) {
 	t.Parallel()
 	for _, leases := range []int{1, 20} { // by Renew, and by BatchRenew
@@ -190,6 +197,7 @@ func TestHolderUsesSessionOverGRPC(t *testing.T) {
 		for _, l := range leases {
 			require.NoError(t, l.Check())
 		}
+		// Each of the 100 leases is acquired and renewed once. The session adds about 10 to both counts.
 		if stats := h.Stats(); stats.Renewed > 115 || stats.Requests > 115 {
 			t.Errorf("Stats() = %+v, want one batch, and then one renewal per second", stats)
 		}

@@ -52,10 +52,11 @@ func (c *Client) Init(ctx context.Context, req lease.InitRequest) (lease.InitRes
 			AwaitRestore: req.AwaitRestore,
 			ExpectedId:   result.ClusterID,
 		})
+		// Once the first node is initialized, an error must not claim that nothing was changed.
 		if err != nil && i > 0 {
-			unknown := fmt.Errorf("cluster %s is initialized, but %s has not confirmed it: %w",
+			unknownErr := fmt.Errorf("cluster %s is initialized, but %s has not confirmed it: %w",
 				result.ClusterID, addr, lease.ErrOutcomeUnknown)
-			err = lease.KeepUnknown(unknown, err)
+			err = lease.KeepUnknown(unknownErr, err)
 		}
 		if err != nil {
 			return lease.InitResult{}, err
@@ -64,11 +65,13 @@ func (c *Client) Init(ctx context.Context, req lease.InitRequest) (lease.InitRes
 	return result, nil
 }
 
+// initAt sends req to the node at addr, and retries only there.
 func (c *Client) initAt(
 	ctx context.Context, addr string, effect wire.Effect, req *leasepb.InitRequest,
 ) (*leasepb.InitResponse, error) {
 	do := func(ctx context.Context, conn grpc.ClientConnInterface) (*leasepb.InitResponse, error) {
-		// An empty node rejects pinned requests. The expected ID takes the place of the pin.
+		// Requests are normally "pinned": they name the client's cluster, and other nodes reject them. An
+		// uninitialized node has no cluster yet, so bypass that check. req.ExpectedId takes its place.
 		if pinned, ok := conn.(pinnedConn); ok {
 			conn = pinned.conn
 		}

@@ -11,6 +11,10 @@ import (
 // This file chooses the address at which a call starts. Responses carry a leader hint: the address of the
 // node that the sender takes for the leader. The client follows the hints, and avoids addresses that have
 // recently failed.
+//
+// c.leader is the address to use, or "" if there is none. It can be that of a follower, which forwards calls to
+// the leader. Without it, calls go through the known addresses in turn, from index c.nextEndpoint. With
+// [WithFixedEndpoints], c.fixed is set, and hints are ignored.
 
 // addressBackoff is the state of an address that recently failed to respond.
 type addressBackoff struct {
@@ -26,7 +30,7 @@ func (c *conns) pickLocked() string {
 	return c.endpointLocked()
 }
 
-// endpointLocked returns the next endpoint that has not just failed.
+// endpointLocked returns the next address that is not being avoided, or simply the next if all are.
 func (c *conns) endpointLocked() string {
 	addrs := c.addressesLocked()
 	for i := range addrs {
@@ -39,7 +43,7 @@ func (c *conns) endpointLocked() string {
 
 // noteResponse records a response from a node, and its leader hint.
 func (c *conns) noteResponse(from string, leader wire.Leader) {
-	defer c.learnMembers(from)
+	defer c.learnMembers(from) // refreshes the list of nodes if that is due, after the unlock
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	delete(c.backoffs, from)
@@ -50,7 +54,8 @@ func (c *conns) noteResponse(from string, leader wire.Leader) {
 	}
 }
 
-// silentSince reports whether addr has not responded since t, while the address for new calls has.
+// silentSince reports whether addr has not responded since t, while the address for new calls has. That
+// distinguishes one silent node from a cluster that is slow as a whole.
 func (c *conns) silentSince(addr string, t time.Time) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -60,10 +65,11 @@ func (c *conns) silentSince(addr string, t time.Time) bool {
 // noteFailure records that a node did not serve a call, and follows its leader hint, if any. A node
 // that did not respond is avoided for a while even if others report it as the leader, since it may
 // be unreachable only from here. Nodes of other clusters are avoided too.
-func (c *conns) noteFailure(from string, failed error) {
+func (c *conns) noteFailure(from string, grpcErr error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if wire.IsServerStatus(failed) && wrongCluster(failed) == nil {
+	ownNodeResponded := wire.IsServerStatus(grpcErr) && wrongCluster(grpcErr) == nil
+	if ownNodeResponded {
 		delete(c.backoffs, from)
 	} else {
 		c.avoidLocked(from)
@@ -75,7 +81,7 @@ func (c *conns) noteFailure(from string, failed error) {
 	if c.leader == from {
 		c.leader = ""
 	}
-	if named := wire.LeaderOf(failed).APIAddr; !c.fixed && named != from {
+	if named := wire.LeaderOf(grpcErr).APIAddr; !c.fixed && named != from {
 		c.followHintLocked(named)
 	}
 }
@@ -85,7 +91,8 @@ func (c *conns) followHintLocked(addr string) {
 	if addr == "" || c.avoidedLocked(addr) {
 		return
 	}
-	if _, open := c.open[addr]; !open && len(c.open) >= len(c.endpoints)+maxLearned {
+	// Hints must not make the client open an unlimited number of connections.
+	if _, open := c.currentLinks[addr]; !open && len(c.currentLinks) >= len(c.endpoints)+maxLearned {
 		return
 	}
 	if _, err := c.linkLocked(addr); err != nil {
@@ -96,7 +103,8 @@ func (c *conns) followHintLocked(addr string) {
 
 func (c *conns) avoidedLocked(addr string) bool { return time.Now().Before(c.backoffs[addr].until) }
 
-// avoidLocked makes new calls start elsewhere for a while. Calls that fail together count once.
+// avoidLocked makes new calls start elsewhere for a time that doubles with each failure. It ignores failures
+// while addr is already avoided, so that many calls that fail together double the time only once.
 func (c *conns) avoidLocked(addr string) {
 	avoid := retry.Backoff{Initial: firstAvoid, Max: maxAvoid, Multiplier: 2, Jitter: 0.1}
 	if s := c.backoffs[addr]; !c.avoidedLocked(addr) {

@@ -11,13 +11,16 @@ import (
 // longConn is a connection for long calls: polls and watches. A server serves a limited number
 // of calls on a connection at a time, and the others wait. So long calls do not share a
 // connection with renewals.
+//
+// conns.long has a list of them for each address, which grows when all are full. The mutex of conns guards the
+// lists and the mutable fields.
 type longConn struct {
-	*channel
+	*channel // the gRPC connection
 	addr     string
 	created  time.Time
 	calls    int  // in progress
 	retired  bool // it takes no new calls
-	checking bool // see checkLongConn
+	checking bool // checkLongConn is testing whether it is dead
 }
 
 // longConn returns a connection to addr for one long call. Call releaseLongConn after it.
@@ -27,13 +30,16 @@ func (c *conns) longConn(addr string) (*longConn, error) {
 	return c.longConnLocked(addr)
 }
 
-// pickForPoll is longConn for the leader, if it is known.
+// pickForPoll returns a connection for one poll: to the leader if it is known, and otherwise to the next
+// endpoint.
 func (c *conns) pickForPoll() (*longConn, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.longConnLocked(c.pickLocked())
 }
 
+// longConnLocked counts a call on the first connection to addr that can take it, and adds a connection if none
+// can.
 func (c *conns) longConnLocked(addr string) (*longConn, error) {
 	if c.closed {
 		return nil, errClientClosed
@@ -52,26 +58,28 @@ func (c *conns) longConnLocked(addr string) (*longConn, error) {
 	return l, nil
 }
 
-// releaseLongConn ends one call of l, and closes l if it was the last one. The first connection
-// to an address that is not retired stays open.
+// releaseLongConn ends one call on l, and closes l if it is now unused. As an exception, the first connection
+// in the list that is not retired stays open for later calls.
 func (c *conns) releaseLongConn(l *longConn) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	l.calls--
 	all := c.long[l.addr]
 	kept := slices.IndexFunc(all, func(l *longConn) bool { return !l.retired })
+	// Once the client is closed, the list is empty and both indexes are -1, so nothing happens.
 	if i := slices.Index(all, l); i != kept && l.calls == 0 {
 		c.long[l.addr] = slices.Delete(all, i, i+1)
 		c.background.Go(func() { _ = l.Close() }) // it can block on a dead peer
 	}
 }
 
-// retire makes later calls use a new connection, which may reach another node, unless l is new
-// itself. The caller has a call on l that was not served.
+// retire is called after a call on l was not served. It makes later calls use a new connection, which behind a
+// load balancer may reach another node. A recently created l stays in use, so that an outage does not cause a
+// new connection for every failure.
 func (c *conns) retire(l *longConn) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.checkNodesLocked()
+	c.checkNodesLocked() // other connections may be dead too
 	l.retired = time.Since(l.created) >= c.redialAfterLocked()
 }
 
@@ -82,7 +90,8 @@ func (c *conns) reinstate(l *longConn) {
 	l.retired = false
 }
 
-// connectsSoon is awaitConnected for at most a hedge delay.
+// connectsSoon waits for at most a hedge delay, and returns false if l is then still connecting. It also
+// returns true if connecting has failed, because a call on l then fails immediately with the reason.
 func (c *conns) connectsSoon(ctx context.Context, l *longConn) bool {
 	ctx, cancel := context.WithTimeout(ctx, c.hedges.delay(ctx, slowHedgeDelay))
 	defer cancel()

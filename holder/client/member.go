@@ -17,7 +17,8 @@ import (
 // [lease.ErrOutcomeUnknown] if the change may have been applied, and [lease.ErrUnavailable]
 // otherwise.
 func (c *Client) ChangeMember(ctx context.Context, change lease.MemberChange) error {
-	// The removed node may be the only endpoint, and may exit before it responds.
+	// The node to remove may be the only endpoint, and may exit before it responds. So first learn the
+	// addresses of the others, for the retry.
 	if change.Action == lease.MemberRemove {
 		if err := c.conns.learnMembersNow(ctx); retry.Unserved(err) {
 			return fmt.Errorf("%s: %w", change, err)

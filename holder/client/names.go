@@ -12,9 +12,9 @@ import (
 // lookupTimeout is how long a new connection waits for DNS before it uses the last known addresses.
 const lookupTimeout = 100 * time.Millisecond
 
-// nameCache is gRPC's DNS resolver with a memory that a client's connections share. gRPC keeps a
-// connection's addresses during a DNS outage, but a failover needs new connections. It is safe for
-// concurrent use.
+// nameCache wraps gRPC's DNS resolver, and remembers the last result for each name. When DNS is down, an
+// existing gRPC connection keeps its addresses, but a new one would have none, and a failover needs new
+// connections. So all connections of a client share this cache as a fallback. It is safe for concurrent use.
 type nameCache struct {
 	resolver.Builder
 	last sync.Map // from name:port to resolver.State
@@ -50,19 +50,21 @@ func (n *nameCache) Build(
 	return r, nil
 }
 
-// cachedResolver sits between the DNS resolver and one connection. The lookup continues after a
-// fallback, and its result replaces the cached addresses.
+// cachedResolver sits between the DNS resolver and one connection, and poses as each to the other. If the first
+// lookup fails or is slow, it gives the connection the cached addresses. The lookup continues, and its result
+// replaces them.
 type cachedResolver struct {
-	resolver.Resolver
-	resolver.ClientConn
-	cache *nameCache
-	addr  string
-	timer *time.Timer
+	resolver.Resolver   // the DNS resolver
+	resolver.ClientConn // the connection
+	cache               *nameCache
+	addr                string
+	timer               *time.Timer
 
 	mu       sync.Mutex
-	resolved bool
+	resolved bool // the connection has been given addresses
 }
 
+// UpdateState is called by the DNS resolver with the result of a lookup.
 func (r *cachedResolver) UpdateState(state resolver.State) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -71,11 +73,13 @@ func (r *cachedResolver) UpdateState(state resolver.State) error {
 	return r.ClientConn.UpdateState(state)
 }
 
+// ReportError is called by the DNS resolver when a lookup fails.
 func (r *cachedResolver) ReportError(err error) {
 	r.fallBack()
 	r.ClientConn.ReportError(err)
 }
 
+// fallBack gives the connection the cached addresses, if it has none yet.
 func (r *cachedResolver) fallBack() {
 	r.mu.Lock()
 	defer r.mu.Unlock()

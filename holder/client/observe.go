@@ -11,7 +11,7 @@ import (
 // ObserveOption configures [Client.Observe].
 type ObserveOption func(*observation)
 
-// WithRenewals makes [Client.Observe] also yield a value for each renewal and forget. Remaining is
+// WithRenewals makes [Client.Observe] also yield a value for each Renew and Forget. Remaining is
 // then relative to the last renewal. Renewals of a [lease.Session], which holders use for automatic
 // renewal, yield nothing.
 func WithRenewals() ObserveOption { return func(o *observation) { o.renewals = true } }
@@ -60,7 +60,10 @@ type observation struct {
 	last   *lease.Result // the latest value that was yielded, or nil
 }
 
-// apply returns the values to yield for an update.
+// apply returns the values to yield for one update of the underlying watch.
+//
+// The watch begins with a listing of the current state, which here is at most one key. u.Reset marks its start,
+// and u.Synced its end. Events for the later changes follow.
 func (o *observation) apply(u lease.WatchUpdate) (results []lease.Result) {
 	notify := func(r lease.Record, now lease.Instant) {
 		result := lease.Result{Record: r, Now: now, Remaining: r.RemainingAt(now)}
@@ -70,7 +73,7 @@ func (o *observation) apply(u lease.WatchUpdate) (results []lease.Result) {
 		}
 	}
 	if u.Reset {
-		o.listed = lease.Record{Key: o.key}
+		o.listed = lease.Record{Key: o.key} // in case the key has no record
 	}
 
 	for _, r := range u.Records {
@@ -81,6 +84,7 @@ func (o *observation) apply(u lease.WatchUpdate) (results []lease.Result) {
 	}
 
 	for _, e := range u.Events {
+		// The event of a renewal omits the attributes, which do not change within an epoch.
 		if e.Kind == lease.Renewed && o.last != nil && o.last.Record.Epoch == e.Record.Epoch {
 			e.Record.Attributes = o.last.Record.Attributes
 		}

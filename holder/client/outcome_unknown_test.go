@@ -14,6 +14,11 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// Once an attempt may have been applied, a later failure must not make the call report that nothing was. The
+// nodes are the fakes of backend_test.go, and nodes[0] is the leader. A node's fault function intercepts each
+// call: it gets the call's number, from 1, and serve, which applies the call. In a liveStore, the key "k" is
+// held until releaseFirst is called, and all others are free. errReset simulates a lost response.
+
 // grantAndLoseResponse makes node apply the first call, drop its response, and then be unavailable
 // for outage.
 func grantAndLoseResponse(node *backend, outage time.Duration) {
@@ -30,7 +35,8 @@ func grantAndLoseResponse(node *backend, outage time.Duration) {
 	}
 }
 
-// The final call of a wait retries its polls, so its failure does not rule out an earlier grant.
+// A wait that times out ends with one ordinary acquire. If that fails too, the first poll may still have been
+// granted.
 func TestWaitOutcomeStaysUnknownAfterLostGrant(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		nodes, c := startInBubble(t, 1, liveStore(t))
@@ -138,6 +144,8 @@ func TestClosingTheClientLeavesTheOutcomeUnknown(t *testing.T) {
 	}
 }
 
+// Poll 1 finds the key held, but its response takes 2 s. At 1 s, the key is granted to poll 2, whose response
+// is lost. The "held" of poll 1 arrives last, and must not count as proof that there was no grant.
 func TestLateRejectionDoesNotHideTheGrantOfANewerPoll(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		store := liveStore(t)

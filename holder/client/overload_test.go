@@ -17,6 +17,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// These tests check that a client does not add to an overload. withWarmClient runs three fake nodes in virtual
+// time. rejectWith makes nodes reject every call, and delayResponses makes them serve calls with a delay.
+
 func TestRejectedAcquiresBackOffTogether(t *testing.T) {
 	for name, acquire := range map[string]func(*holder.Holder, context.Context, string) (*holder.Lease, error){
 		"acquire": func(h *holder.Holder, ctx context.Context, key string) (*holder.Lease, error) {
@@ -54,6 +57,8 @@ func TestRejectedAcquiresBackOffTogether(t *testing.T) {
 	}
 }
 
+// Slow reads and batches use up their hedge budgets. A session's renewal must still be hedged, after its own
+// delay of 500 ms.
 func TestRenewSessionHasItsOwnHedgeDelayAndBudget(t *testing.T) {
 	withWarmClient(t, func(t *testing.T, nodes []*backend, c *client.Client) {
 		opened, err := c.OpenSession(t.Context(), lease.OpenSessionRequest{Owner: "o", TTL: time.Minute})
@@ -94,8 +99,8 @@ func (c *countingClock) Monotonic() time.Duration {
 func TestFullBatchIsRarelyRepeated(t *testing.T) {
 	for name, tc := range map[string]struct {
 		fault    func([]*backend)
-		attempts int64
-		took     time.Duration
+		attempts int64         // at most
+		took     time.Duration // at most
 	}{
 		"busy":        {func(n []*backend) { delayResponses(3*time.Second, n...) }, 2, 3 * time.Second},
 		"frozen":      {func(n []*backend) { delayResponses(time.Hour, n[0]) }, 2, 500 * time.Millisecond},

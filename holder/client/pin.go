@@ -23,9 +23,17 @@ import (
 // a restore of that cluster.
 func WithClusterID(id string) Option { return func(c *conns) { c.pin.state.id = id } }
 
-// pin binds a client to one cluster, because the epochs of another would be unrelated. It moves only to a
-// successor: a cluster that was restored from a backup of this one. It also detects a rollback, in which
-// the cluster has lost state, by an applied index that decreases. It is safe for concurrent use.
+// pin binds a client to one cluster, because the epochs of another would be unrelated. Each request names the
+// pinned cluster's ID, and a node of another cluster rejects it with a WrongClusterError. The pin also handles
+// two events:
+//
+//   - A restore. A cluster that is restored from a backup gets a new ID, and says in its rejection that it is
+//     the "successor" of the old one. The pin then moves to it.
+//   - A rollback, in which the cluster keeps its ID but loses state, and could repeat epochs. Responses carry
+//     the index of the last log entry that the leader has applied. If that decreases, all lease operations fail
+//     until a restore.
+//
+// It is safe for concurrent use.
 type pin struct {
 	mu       sync.Mutex
 	state    pinState
@@ -60,46 +68,56 @@ func (p *pin) validate() error {
 	return nil
 }
 
+// noIndex stands for the applied index of a response that has none.
+const noIndex = 0
+
 // errRestored means that a successor rejected the request, and that the client has followed it.
 var errRestored = wire.Unsent(status.Error(codes.Unavailable, "the cluster was replaced by a restore"))
 
-// receive records a response of cluster id to a request that was sent in the state sent. It returns
-// the error of the attempt: failed, unless the response must be discarded.
-func (p *pin) receive(sent pinState, id string, index uint64, failed error) error {
-	wrong := wrongCluster(failed)
+// receive checks the response to one attempt, and updates the pin. atSend is the pin's state when the request
+// was sent. id and index are the cluster ID and the applied index in the response, or "" and [noIndex] if it
+// has none.
+//
+// It returns the error for the attempt: normally grpcErr, but a retryable error if the response must not be
+// used.
+func (p *pin) receive(atSend pinState, id string, index uint64, grpcErr error) error {
+	wrong := wrongCluster(grpcErr)
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	s := &p.state
-	if s.id == "" {
-		s.id = id
+	state := &p.state
+	if state.id == "" {
+		state.id = id
 	}
 
-	fromSuccessor := wrong != nil && wrong.Successor && wrong.Expected == s.id
+	fromSuccessor := wrong != nil && wrong.Successor && wrong.Expected == state.id
 	if fromSuccessor && !slices.Contains(p.replaced, wrong.Actual) {
-		p.replaced = append(p.replaced, s.id)
-		*s = pinState{id: wrong.Actual}
+		p.replaced = append(p.replaced, state.id)
+		*state = pinState{id: wrong.Actual}
 	}
 
 	switch {
-	case wrong != nil && wrong.Actual == s.id && sent.id != s.id:
+	case wrong != nil && wrong.Actual == state.id && atSend.id != state.id:
+		// The request named the old cluster, and the pin has moved since. A retry will name the new one.
 		return errRestored
 	case wrong != nil, id == "": // the response says nothing about the pinned cluster
-	case id != s.id:
-		// The other cluster may have applied the request, so this counts as a lost response.
-		reason := &lease.WrongClusterError{Expected: s.id, Actual: id}
+	case id != state.id:
+		// Another cluster has responded, for example to a request from before the pin was set. It may have
+		// applied the request, so this counts as a lost response.
+		reason := &lease.WrongClusterError{Expected: state.id, Actual: id}
 		return status.Errorf(codes.Unavailable, "response discarded: %v", reason)
-	case index > 0 && index < sent.index && s.rolledBack == nil:
-		// Concurrent responses arrive in any order, so only an index from before the request counts.
-		s.rolledBack = &lease.RolledBackError{ClusterID: id, Seen: sent.index, Index: index}
+	case index > noIndex && index < atSend.index && state.rolledBack == nil:
+		// Concurrent responses arrive in any order, so index 8 after index 9 proves nothing. It proves a
+		// rollback only if 9 was already known when this request was sent.
+		state.rolledBack = &lease.RolledBackError{ClusterID: id, Seen: atSend.index, Index: index}
 	default:
-		s.index = max(s.index, index)
+		state.index = max(state.index, index)
 	}
-	return failed
+	return grpcErr
 }
 
-// wrongCluster returns the WrongClusterError in failed, or nil.
-func wrongCluster(failed error) *lease.WrongClusterError {
-	wrong, _ := errors.AsType[*lease.WrongClusterError](wire.FromCall(failed, wire.Reads))
+// wrongCluster returns the WrongClusterError in grpcErr, or nil.
+func wrongCluster(grpcErr error) *lease.WrongClusterError {
+	wrong, _ := errors.AsType[*lease.WrongClusterError](wire.FromCall(grpcErr, wire.Reads))
 	return wrong
 }
 
@@ -120,8 +138,9 @@ func (c pinnedConn) rolledBack(method string) error {
 	return nil
 }
 
-// admit returns an error if method must not be sent. A rollback is reported even if no node
-// responds, so that every holder that shares the client fences its leases.
+// admit returns an error if method must not be sent because of a rollback. It first checks whether the cluster
+// has been restored since, which clears the rollback. If no node responds, the rollback is still reported, so
+// that every holder that shares the client fences its leases.
 func (c pinnedConn) admit(ctx context.Context, method string) error {
 	if c.rolledBack(method) == nil {
 		return nil
@@ -130,8 +149,8 @@ func (c pinnedConn) admit(ctx context.Context, method string) error {
 	return c.rolledBack(method)
 }
 
-// findSuccessor sends a health check, which cannot repeat an epoch, to every address. The
-// rejection by a restored cluster moves the pin.
+// findSuccessor looks for a restored cluster by sending a health check, which is harmless after a rollback, to
+// every address. It has no result: a successor rejects the check, and [pin.receive] then moves the pin.
 func (c *conns) findSuccessor(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, c.hedges.delay(ctx, slowHedgeDelay)) // leaves time for the attempt itself
 	defer cancel()
@@ -154,10 +173,10 @@ func (c pinnedConn) Invoke(
 	if err := c.admit(ctx, method); err != nil {
 		return err
 	}
-	sent := c.conns.pin.current()
-	cluster := &callstream.ClusterOption{Expected: sent.id}
+	atSend := c.conns.pin.current()
+	cluster := &callstream.ClusterOption{Expected: atSend.id}
 	err := c.conn.Invoke(ctx, method, request, response, append(options, cluster)...)
-	err = c.conns.pin.receive(sent, cluster.Actual, wire.AppliedIndex(response), err)
+	err = c.conns.pin.receive(atSend, cluster.Actual, wire.AppliedIndex(response), err)
 	return cmp.Or(c.rolledBack(method), err)
 }
 
@@ -168,12 +187,12 @@ func (c pinnedConn) NewStream(
 	if err := c.admit(ctx, method); err != nil {
 		return nil, err
 	}
-	sent := c.conns.pin.current()
-	stream, err := c.conn.NewStream(wire.WithClusterID(ctx, sent.id), desc, method, options...)
+	atSend := c.conns.pin.current()
+	stream, err := c.conn.NewStream(wire.WithClusterID(ctx, atSend.id), desc, method, options...)
 	if err != nil {
 		return nil, err
 	}
-	return pinnedStream{ClientStream: stream, conn: c, method: method, sent: sent}, nil
+	return pinnedStream{ClientStream: stream, conn: c, method: method, atSend: atSend}, nil
 }
 
 // pinnedStream checks every message, because the pin can move while the stream is open.
@@ -181,13 +200,13 @@ type pinnedStream struct {
 	grpc.ClientStream
 	conn   pinnedConn
 	method string
-	sent   pinState
+	atSend pinState
 }
 
 // RecvMsg implements [grpc.ClientStream].
 func (s pinnedStream) RecvMsg(message any) error {
 	err := s.ClientStream.RecvMsg(message)
 	header, _ := s.Header() // err has any failure
-	err = s.conn.conns.pin.receive(s.sent, wire.ClusterIDOf(header), 0, err)
+	err = s.conn.conns.pin.receive(s.atSend, wire.ClusterIDOf(header), noIndex, err)
 	return cmp.Or(s.conn.rolledBack(s.method), err)
 }

@@ -9,6 +9,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// receive takes the pin's state when a request was sent, and the cluster ID, applied index and error of the
+// response.
+
 func TestPinDiscardsAConcurrentFirstResponseOfAnotherCluster(t *testing.T) {
 	var p pin
 	sent := p.current()
@@ -25,6 +28,8 @@ func TestPinDiscardsAConcurrentFirstResponseOfAnotherCluster(t *testing.T) {
 	}
 }
 
+// Three requests are sent at index 5, so responses with 9, 5 and no index are fine in any order. Index 8 for a
+// request sent after that is a rollback, which stays recorded even at index 100.
 func TestPinDistinguishesReorderingFromRollback(t *testing.T) {
 	var p pin
 	_ = p.receive(p.current(), "a", 5, nil)

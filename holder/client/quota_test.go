@@ -27,6 +27,8 @@ func TestWaitHonoursRetryAfter(t *testing.T) {
 	})
 }
 
+// The node rejects every call for a quota, except the second. The first wait has already sent that poll when
+// its first is rejected, so it gets the key. The second wait gets only rejections, and must fail promptly.
 func TestKeyQuotaEndsWaitUnlessOpenPollIsGranted(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		nodes, c := startInBubble(t, 1, liveStore(t))

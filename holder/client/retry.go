@@ -17,12 +17,23 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file connects the methods of [Client] to [call], the loop that retries and hedges. A method describes
+// its request in an [rpc], and sends it with one of these:
+//
+//	mutate, mutateBatch  a change of leases, sent to the leader
+//	read                 a read, sent to the leader unless it may be stale
+//	readAny              a read that any node can serve
+//	administer           a change of the cluster itself
+//
+// An attempt's error has two forms. grpcErr is what gRPC returned, and [rpc.explain] turns it into an error of
+// package lease for the caller.
+
 // attemptFunc makes one attempt. Several may run concurrently.
 type attemptFunc[R any] = func(context.Context, grpc.ClientConnInterface) (R, error)
 
 type service = leasepb.LeaseServiceClient
 
-// method returns the attempts that send request to a method of the lease service.
+// method returns the attemptFunc that sends request to m, as in method(service.Renew, request).
 func method[P, R any](m func(service, context.Context, P, ...grpc.CallOption) (R, error), request P) attemptFunc[R] {
 	return func(ctx context.Context, conn grpc.ClientConnInterface) (R, error) {
 		return m(leasepb.NewLeaseServiceClient(conn), ctx, request)
@@ -33,7 +44,7 @@ func method[P, R any](m func(service, context.Context, P, ...grpc.CallOption) (R
 type rpc[R any] struct {
 	// operation names the request in errors. It is unused if targets is set.
 	operation fmt.Stringer
-	effect    wire.Effect
+	effect    wire.Effect // Reads or Mutates; only a mutation can have an unknown outcome
 	do        attemptFunc[R]
 	// targets returns the addresses to try, in order. It is nil for a call to the leader.
 	targets func() []string
@@ -41,13 +52,13 @@ type rpc[R any] struct {
 	onAttempt func(error)
 	// hedges replaces the default policy, for calls that take longer than others. May be nil.
 	hedges *hedgePolicy
-	// weight makes a large call repeat less: each unit adds a token to the cost of a hedge, and skips
-	// two steps of the backoff.
+	// weight is 0 except for large batches. The higher it is, the less often the call is repeated; see
+	// newExchange.
 	weight int
 	// quiet keeps the call out of the outage log.
 	quiet bool
-	// unknown is the error of the latest attempt whose outcome is unknown. May be nil.
-	unknown error
+	// unknownErr is the error of the latest attempt whose outcome is unknown, or nil. The call updates it.
+	unknownErr error
 }
 
 func operationOf(op lease.Op, key string) wire.OperationName {
@@ -66,21 +77,22 @@ func (r *rpc[R]) malformed(err error) error {
 	}
 }
 
-// explain returns the error for a failed attempt at addr. Errors that a server has sent name the
-// operation themselves.
-func (r *rpc[R]) explain(c *conns, addr string, failed error) error {
-	err := wire.FromCall(failed, r.effect)
+// explain returns the caller's error for a failed attempt at addr, and adds the context that its message lacks.
+func (r *rpc[R]) explain(c *conns, addr string, grpcErr error) error {
+	err := wire.FromCall(grpcErr, r.effect)
 	addr = c.describe(addr)
 	unserved := errors.Is(err, lease.ErrUnavailable) || errors.Is(err, lease.ErrOutcomeUnknown)
 	switch {
-	case wire.IsServerStatus(failed):
+	case wire.IsServerStatus(grpcErr): // a node's own message already names the operation
 		return err
 	case r.targets != nil && unserved:
-		if len(r.targets()) < len(c.endpoints) {
+		if len(r.targets()) < len(c.endpoints) { // the call was for a particular node
 			return fmt.Errorf("no response from %s: %w", addr, err)
 		}
 		return fmt.Errorf("no response from any endpoint, last tried %s: %w", addr, err)
-	case r.targets != nil, lease.CodeOf(failed) != "":
+	case r.targets != nil: // there is no operation name to add
+		return err
+	case lease.CodeOf(grpcErr) != "": // the client has produced this error itself
 		return err
 	}
 	return fmt.Errorf("%s at %s: %w", r.operation, addr, err)
@@ -89,7 +101,8 @@ func (r *rpc[R]) explain(c *conns, addr string, failed error) error {
 // leaderHinter is a response that names the leader.
 type leaderHinter interface{ GetLeader() *leasepb.Leader }
 
-// timed is a response with the send time of its attempt.
+// timed is a response with the send time of its attempt. T is one clock reading, or a slice of them for a
+// batch.
 type timed[R leaderHinter, T any] struct {
 	resp R
 	sent T
@@ -97,17 +110,18 @@ type timed[R leaderHinter, T any] struct {
 
 func (t timed[R, T]) GetLeader() *leasepb.Leader { return t.resp.GetLeader() }
 
-// callTimed makes the call r, a mutation. It calls now before each attempt, and returns the result
-// for the attempt that was served.
+// callTimed makes the call r, a mutation, and also returns when the successful attempt was sent, because a
+// lease counts from then. Attempts can overlap, so each calls now, and attaches the reading to its own
+// response.
 func callTimed[R leaderHinter, T any](ctx context.Context, c *Client, r *rpc[R], now func() T) (R, T, error) {
 	r.effect = wire.Mutates
 	outer := rpc[timed[R, T]]{
-		operation: r.operation,
-		effect:    r.effect,
-		onAttempt: r.onAttempt,
-		hedges:    r.hedges,
-		weight:    r.weight,
-		unknown:   r.unknown,
+		operation:  r.operation,
+		effect:     r.effect,
+		onAttempt:  r.onAttempt,
+		hedges:     r.hedges,
+		weight:     r.weight,
+		unknownErr: r.unknownErr,
 		do: func(ctx context.Context, conn grpc.ClientConnInterface) (timed[R, T], error) {
 			sent := now()
 			resp, err := r.do(ctx, conn)
@@ -115,7 +129,7 @@ func callTimed[R leaderHinter, T any](ctx context.Context, c *Client, r *rpc[R],
 		},
 	}
 	t, err := call(ctx, c.conns, &outer)
-	r.unknown = outer.unknown
+	r.unknownErr = outer.unknownErr
 	return t.resp, t.sent, err
 }
 
@@ -133,9 +147,11 @@ func mutate(ctx context.Context, c *Client, r *rpc[*leasepb.Result], clock lease
 	return result, nil
 }
 
-// mutateBatch sends a batch and returns its outcomes. invalid has the validation error of each
-// mutation, or nil. Protobuf may be unable to encode an invalid one, so the batch has an invalid
-// placeholder for it. For renewals, mutateBatch sets [lease.Result.SentAt] from each request's clock.
+// mutateBatch sends a batch, and returns an outcome for each of its mutations.
+//
+// invalid has the validation error of each mutation, or nil. The request keeps a placeholder for an invalid
+// one, so that the indexes match, and its outcome is that validation error. For a batch of renewals, pass the
+// requests too: their clocks measure [lease.Result.SentAt].
 func mutateBatch(
 	ctx context.Context,
 	c *Client,
@@ -153,9 +169,9 @@ func mutateBatch(
 		switch {
 		case invalid[i] != nil:
 			*o = lease.Outcome{Err: invalid[i]}
-		case o.Err != nil:
-			o.Err = lease.KeepUnknown(r.unknown, o.Err)
-		case len(sent) > 0:
+		case o.Err != nil: // another attempt of the batch may still have applied this mutation
+			o.Err = lease.KeepUnknown(r.unknownErr, o.Err)
+		case len(sent) > 0: // a batch of renewals
 			o.Result.SentAt = sent[i]
 		}
 	}
@@ -184,11 +200,11 @@ type lastError struct {
 	futile     []string // addresses that are not worth a retry
 }
 
-// noteFutility records whether a retry at addr is futile after failed. It is if addr leads to another
+// noteFutility records whether a retry at addr is futile after grpcErr. It is if addr leads to another
 // cluster or, with [WithFailFast], to none.
-func (t *lastError) noteFutility(c *conns, addr string, failed error) {
+func (t *lastError) noteFutility(c *conns, addr string, grpcErr error) {
 	t.futile = slices.DeleteFunc(t.futile, func(a string) bool { return a == addr })
-	if wrongCluster(failed) != nil || (c.failFast.Load() && wire.IsNoCluster(failed)) {
+	if wrongCluster(grpcErr) != nil || (c.failFast.Load() && wire.IsNoCluster(grpcErr)) {
 		t.futile = append(t.futile, addr)
 	}
 }
@@ -203,9 +219,9 @@ func (t *lastError) allFutile(c *conns) bool {
 	return true
 }
 
-// add considers err, which explains the failure of an attempt.
-func (t *lastError) add(ctx context.Context, failed, err error) {
-	fromServer := wire.IsServerStatus(failed)
+// add stores err, the explained form of grpcErr, unless the stored error is more useful.
+func (t *lastError) add(ctx context.Context, grpcErr, err error) {
+	fromServer := wire.IsServerStatus(grpcErr)
 	asUseful := fromServer || !t.fromServer
 	if t.err == nil || (ctx.Err() == nil && asUseful) {
 		t.err = err
@@ -223,29 +239,36 @@ func readAny[R any](ctx context.Context, c *conns, do attemptFunc[R]) (R, error)
 	return call(ctx, c, &rpc[R]{effect: wire.Reads, targets: c.addresses, do: do})
 }
 
-// administer makes a change that must not be in flight twice, because no epoch keeps a late
-// duplicate from undoing the next change. Only the search for a responsive node is hedged.
+// administer sends a change of members or settings, or a step of a restore.
+//
+// Such a change must not be in flight twice. If "add n4" were hedged, the duplicate could arrive after a later
+// "remove n4", and undo it. So each attempt first sends a health check, which is safe to hedge. The attempts
+// that get past it then take turns to send the change.
 func administer[R any](ctx context.Context, c *conns, do attemptFunc[R]) (R, error) {
-	// An attempt must take the one value in turn before it sends the change. It puts back nil if it was not
-	// served, its error if it was rejected, and nothing after a success.
+	// An attempt must take the one value in turn before it sends the change. What it puts back tells the next
+	// attempt what to do:
+	//
+	//	nil       The change was not served, so send it again.
+	//	an error  The change was rejected, so return this error without sending.
+	//	nothing   The change has succeeded. The other attempts block until the call cancels them.
 	turn := make(chan error, 1)
 	turn <- nil
-	exclusive := func(ctx context.Context, conn grpc.ClientConnInterface) (resp R, failed error) {
+	exclusive := func(ctx context.Context, conn grpc.ClientConnInterface) (resp R, grpcErr error) {
 		probe(ctx, conn)
 		select {
-		case failed = <-turn:
+		case grpcErr = <-turn:
 		case <-ctx.Done():
 			return resp, wire.Unsent(status.FromContextError(ctx.Err()).Err())
 		}
-		if failed == nil {
-			resp, failed = do(ctx, conn)
+		if grpcErr == nil {
+			resp, grpcErr = do(ctx, conn)
 		}
-		if retry.Unserved(wire.FromCall(failed, wire.Mutates)) {
+		if retry.Unserved(wire.FromCall(grpcErr, wire.Mutates)) {
 			turn <- nil
-		} else if failed != nil {
-			turn <- failed
+		} else if grpcErr != nil {
+			turn <- grpcErr
 		}
-		return resp, failed
+		return resp, grpcErr
 	}
 	return call(ctx, c, &rpc[R]{effect: wire.Mutates, targets: c.addresses, do: exclusive})
 }
@@ -257,13 +280,13 @@ func probe(ctx context.Context, conn grpc.ClientConnInterface) {
 
 // noteAttempt reports an attempt to the outage log. It returns true if the attempt was neither
 // served nor canceled.
-func (c *conns) noteAttempt(ctx context.Context, addr string, failed error) bool {
-	if failed != nil && errors.Is(ctx.Err(), context.Canceled) { // canceled by the caller
+func (c *conns) noteAttempt(ctx context.Context, addr string, grpcErr error) bool {
+	if grpcErr != nil && errors.Is(ctx.Err(), context.Canceled) { // canceled by the caller
 		return false
 	}
-	err := wire.FromCall(failed, wire.Reads)
+	err := wire.FromCall(grpcErr, wire.Reads)
 	if !retry.Unserved(err) {
-		c.failFast.Store(false)
+		c.failFast.Store(false) // WithFailFast applies only until the cluster first serves a call
 		c.availability.Served()
 		return false
 	}

@@ -46,6 +46,8 @@ func TestLastErrorKeepsMostInformative(t *testing.T) {
 	}
 }
 
+// Sixteen calls fail together, three times. The time for which the address is avoided doubles only once each
+// time.
 func TestConcurrentFailuresIncreaseBackoffOnce(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		c := &conns{endpoints: []string{"a", "b"}, backoffs: map[string]addressBackoff{}}

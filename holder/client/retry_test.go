@@ -20,6 +20,11 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
+// These tests cover retries, and the errors of calls that give up. The nodes are the fakes of backend_test.go,
+// and nodes[0] is the leader. A node's fault function intercepts each call: it gets the call's number, from 1,
+// and serve, which applies the call. A node records the request ID of each acquire in ids. acquireK requests
+// the key "k" with a TTL of 1 s, so advancing the clock by 2 s ends that lease.
+
 // errReset simulates a lost response.
 var errReset = status.Error(codes.Unavailable, "connection reset")
 

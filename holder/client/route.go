@@ -8,41 +8,49 @@ import (
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 )
 
-// redialInterval limits the rate of extra connections, over all addresses of a client.
+// This file chooses the address and the connection, or "link", for each attempt of a call.
+//
+// Each address has one current link, in c.currentLinks. A link becomes "suspected" when an attempt on it fails
+// or is overdue. If it stays suspected for a while, a call "redials": it tries a new link to the same address,
+// which behind a load balancer or a DNS name may reach another node. If the new link works, it becomes the
+// current one. Otherwise it is closed when its attempt ends.
+
+// redialInterval is the average time between a client's redials; see redialAfterLocked.
 const redialInterval = 500 * time.Millisecond
 
-// link is a connection for short calls. An address is not a node: behind a load balancer or a DNS
-// name, a new connection may reach another. The mutex of conns guards the mutable fields.
+// link is a connection for short calls, as opposed to polls and watches. The mutex of conns guards the mutable
+// fields.
 type link struct {
 	addr    string
-	channel *channel
-	conn    *callstream.Conn // over channel
+	channel *channel         // the gRPC connection
+	conn    *callstream.Conn // sends calls over channel
 
 	attempts int // in progress
-	// suspected is when the current run of failed or overdue attempts began, or zero. Dialing a
-	// replacement resets it.
-	suspected time.Time
-	// silent is set when another link has served a call that went to this one first, or a check
-	// has found it dead.
+	// suspectedSince is when the link became suspected, or zero if it is not. A redial sets it to the current
+	// time, which delays the next redial.
+	suspectedSince time.Time
+	// silent means that the link seems dead, not just slow: another link has served a call that went to this
+	// one first, or a check in silence.go has failed.
 	silent bool
 }
 
 // route is where one call has sent its attempts.
 type route struct {
-	targets  func() []string // as in rpc
+	targets  func() []string // the addresses to try, or nil for a call to the leader
 	began    time.Time
-	open     []*attempt
+	open     []*attempt    // in flight
 	tried    []string      // addresses, the most recent last
 	retrying bool          // the next attempt replaces one that failed
 	delay    time.Duration // the current hedge delay
-	policy   *hedgePolicy
-	tokens   float64 // the cost of a hedge
+	policy   *hedgePolicy  // has the budget of tokens that limits hedges
+	tokens   float64       // the cost of a hedge
 }
 
 func (r *route) toLeader() bool { return r.targets == nil }
 
-// begin adds an attempt to r. It returns nil if r has open attempts and no other node or no hedge
-// budget is left. Release the link after the attempt.
+// begin adds an attempt to r, at the best address where it has none in flight. It returns nil without an error
+// if there is no such address, or if the attempt would be a hedge and the budget is used up. Release the link
+// after the attempt.
 func (c *conns) begin(r *route) (*attempt, error) {
 	addrs := c.candidates(r)
 	c.mu.Lock()
@@ -64,7 +72,7 @@ func (c *conns) begin(r *route) (*attempt, error) {
 		}
 
 		if redial {
-			l.suspected = time.Now()
+			l.suspectedSince = time.Now()
 			l, err = c.newLinkLocked(addr)
 			if err != nil {
 				return nil, err
@@ -75,12 +83,13 @@ func (c *conns) begin(r *route) (*attempt, error) {
 	return nil, nil
 }
 
-// needsRedialLocked reports whether r should try a new connection instead of l, which has long been failing.
+// needsRedialLocked reports whether r should redial instead of using l. It should if it has already tried that
+// address, and l has been suspected for long enough.
 func (c *conns) needsRedialLocked(r *route, l *link) bool {
-	if !slices.Contains(r.tried, l.addr) || l.suspected.IsZero() {
+	if !slices.Contains(r.tried, l.addr) || l.suspectedSince.IsZero() {
 		return false
 	}
-	return time.Since(l.suspected) >= max(c.redialAfterLocked(), r.delay)
+	return time.Since(l.suspectedSince) >= max(c.redialAfterLocked(), r.delay)
 }
 
 func (r *route) hasOpenAttempt(l *link) bool {
@@ -107,6 +116,7 @@ func (r *route) addAttempt(l *link) *attempt {
 // candidates returns the addresses for the next attempt of r, the best first: the leader, and then
 // the least recently tried.
 func (c *conns) candidates(r *route) []string {
+	// An address that was never tried has index -1, and so sorts first.
 	byLastAttempt := func(addrs []string) []string {
 		return slices.SortedStableFunc(slices.Values(addrs), func(a, b string) int {
 			return slices.Index(r.tried, a) - slices.Index(r.tried, b)
@@ -118,14 +128,15 @@ func (c *conns) candidates(r *route) []string {
 
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if len(r.tried) == 0 {
+	if len(r.tried) == 0 { // the first attempt goes to the presumed leader
 		return []string{c.pickLocked()}
 	}
 
 	addrs := byLastAttempt(c.addressesLocked())
 	if r.retrying && time.Since(r.began) < c.redialAfterLocked() {
-		// Early retries try the avoided addresses last, because a dead node would cost a hedge delay.
-		// Later ones do not, because that node may be the only one that is back.
+		// An address is "avoided" if it has recently failed to respond. Early in a call, retries prefer the
+		// others, because a dead node would cost a hedge delay. In a longer outage they do not, because that
+		// node may be the only one that is back. Listing an address twice is harmless.
 		preferred := slices.DeleteFunc(slices.Clone(addrs), c.avoidedLocked)
 		addrs = append(preferred, addrs...)
 	}
@@ -135,7 +146,8 @@ func (c *conns) candidates(r *route) []string {
 	return addrs
 }
 
-// redialAfterLocked returns the minimum time between extra connections to one address.
+// redialAfterLocked returns the minimum time between redials of one address. It grows with the number of
+// addresses, to 1.5 s for three, so that the total rate stays the same.
 func (c *conns) redialAfterLocked() time.Duration {
 	return redialInterval * time.Duration(len(c.addressesLocked()))
 }
@@ -145,12 +157,12 @@ func (c *conns) linkLocked(addr string) (*link, error) {
 	if c.closed {
 		return nil, errClientClosed
 	}
-	if l, ok := c.open[addr]; ok {
+	if l, ok := c.currentLinks[addr]; ok {
 		return l, nil
 	}
 	l, err := c.newLinkLocked(addr)
 	if err == nil {
-		c.open[addr] = l
+		c.currentLinks[addr] = l
 	}
 	return l, err
 }
@@ -175,7 +187,7 @@ func (c *conns) release(l *link) {
 
 // closeUnusedLocked closes l if it is neither current nor in use.
 func (c *conns) closeUnusedLocked(l *link) {
-	if l.attempts == 0 && !c.closed && c.open[l.addr] != l {
+	if l.attempts == 0 && !c.closed && c.currentLinks[l.addr] != l {
 		delete(c.links, l)
 		c.background.Go(func() { _ = l.conn.Close() }) // it can block on a dead peer
 	}
@@ -185,9 +197,9 @@ func (c *conns) closeUnusedLocked(l *link) {
 func (c *conns) suspect(l *link) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.checkNodesLocked()
-	if l.suspected.IsZero() {
-		l.suspected = time.Now()
+	c.checkNodesLocked() // looks for dead connections in the background
+	if l.suspectedSince.IsZero() {
+		l.suspectedSince = time.Now()
 	}
 }
 
@@ -195,19 +207,24 @@ func (c *conns) suspect(l *link) {
 func (c *conns) noteServed(r *route, a *attempt, leader wire.Leader) {
 	c.mu.Lock()
 	l := a.link
-	if old := c.open[l.addr]; old != nil && old != l && !old.suspected.IsZero() {
-		c.open[l.addr] = l // the new connection works, so it replaces the suspected one
+	if old := c.currentLinks[l.addr]; old != nil && old != l && !old.suspectedSince.IsZero() {
+		c.currentLinks[l.addr] = l // the new connection works, so it replaces the suspected one
 		c.closeUnusedLocked(old)
 	}
-	if !r.toLeader() { // it proves no more, because a node that is partitioned from the leader serves it too
+
+	// Even a node that is partitioned from the leader can serve a call such as Status. Only a call to the leader
+	// shows that the link is fit for lease operations.
+	if !r.toLeader() {
 		c.mu.Unlock()
 		return
 	}
 
-	l.suspected = time.Time{}
+	l.suspectedSince = time.Time{}
 	l.silent = false
+
+	// The cluster works, so a suspected link that got this call earlier, and still has no response, is at fault.
 	for _, other := range r.open {
-		if other.began.Before(a.began) && !other.link.suspected.IsZero() {
+		if other.began.Before(a.began) && !other.link.suspectedSince.IsZero() {
 			other.link.silent = true
 			c.avoidLocked(other.link.addr)
 		}

@@ -15,11 +15,12 @@ func reading(clock lease.Clock) time.Duration {
 	return clock.Monotonic()
 }
 
-// readings returns the time of each request's clock. Adjacent requests with the same clock
-// share a reading.
+// readings returns the current time on each request's clock, as the send times of a batch. The requests usually
+// all have the same clock, so adjacent ones share a reading.
 func readings(reqs []lease.RenewRequest) []time.Duration {
 	all := make([]time.Duration, len(reqs))
-	var shared lease.Clock // that of the previous request, if comparing it cannot panic
+	// shared is the previous request's clock. It is nil if that clock is not comparable, because == would panic.
+	var shared lease.Clock
 	for i, req := range reqs {
 		if shared != nil && req.Clock == shared {
 			all[i] = all[i-1]

@@ -17,6 +17,8 @@ func (c countingClock) Monotonic() time.Duration {
 }
 func (c countingClock) Wall() time.Time { return time.Time{} }
 
+// Each reading advances a clock by 1. own cannot be compared, so it is read for each request. shared is a
+// pointer, so adjacent requests share a reading. A nil clock reads as 0.
 func TestRenewalsOfOneClockShareAReading(t *testing.T) {
 	own := countingClock{[]time.Duration{10}}
 	shared := &countingClock{[]time.Duration{100}}

@@ -35,7 +35,8 @@ func (c *Client) RenewSession(ctx context.Context, req lease.RenewSessionRequest
 	}, req.Clock)
 }
 
-// mutateSession is [mutate] for a session.
+// mutateSession sends r to the leader, with retries, and decodes the result. It sets SentAt to the time on
+// clock at which the successful attempt was sent.
 func (c *Client) mutateSession(
 	ctx context.Context, r *rpc[*leasepb.SessionResponse], clock lease.Clock,
 ) (lease.SessionResult, error) {

@@ -18,10 +18,13 @@ import (
 // A firewall or load balancer can drop a connection without notifying either end. gRPC's keepalive takes
 // up to 20 s to notice, which is longer than many TTLs. This file finds such connections sooner: they
 // receive nothing, while a new connection to the same address works.
+//
+// A check starts when an attempt fails or a response is overdue. It covers both kinds of connection that a
+// client has to an address: the one for short calls, in c.currentLinks, and those for polls and watches, in
+// c.long.
 
 const (
-	// silenceThreshold is how long the connections to a node may ignore a health check before a new
-	// one is tried. They get half as long again after that one responds, in case the node was paused.
+	// silenceThreshold is the least time that connections get to respond to a health check.
 	silenceThreshold = 500 * time.Millisecond
 	// checkTimeout limits one check of a node's connections.
 	checkTimeout = 5 * time.Second
@@ -47,7 +50,8 @@ func (s *socket) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// socketRecorder sets the socket of a channel. A dialer could too, but would disable proxy support.
+// socketRecorder wraps each new network connection of a channel in a [socket], by intercepting the handshake. A
+// custom dialer could do that too, but would disable gRPC's support for HTTP proxies.
 type socketRecorder struct {
 	credentials.TransportCredentials
 	channel *channel
@@ -70,7 +74,7 @@ func (c *conns) checkNodesLocked() {
 			established[addr] = append(established[addr], ch)
 		}
 	}
-	for addr, l := range c.open {
+	for addr, l := range c.currentLinks {
 		add(addr, l.channel)
 	}
 
@@ -123,6 +127,7 @@ func (c *conns) areDead(addr string, old []*channel) bool {
 	ctx, cancel := context.WithTimeout(c.lifetime, checkTimeout)
 	defer cancel()
 
+	// Send a health check on each old connection. Any byte that arrives shows that they are alive.
 	before := map[*channel]int64{}
 	for _, ch := range old {
 		before[ch] = ch.bytesReceived()
@@ -135,6 +140,7 @@ func (c *conns) areDead(addr string, old []*channel) bool {
 		return false
 	}
 
+	// They are silent. If a new connection fails too, the node is down, and replacing them would not help.
 	trial, err := c.connect(addr)
 	if err != nil {
 		return false
@@ -146,18 +152,21 @@ func (c *conns) areDead(addr string, old []*channel) bool {
 		return false
 	}
 
+	// The node may have been paused, and have resumed just now. Give the old connections a last chance.
 	waited = retry.Sleep(ctx, silenceThreshold/2)
 	return waited && !slices.ContainsFunc(old, hasResponded)
 }
 
-// replaceLocked makes all calls leave the dead connections to addr. Polls and watches fail and
-// resume. Other attempts stay open and are hedged, because a slow upload is silent too.
+// replaceLocked stops using the dead connections to addr, so that later calls open new ones.
 func (c *conns) replaceLocked(addr string, dead []*channel) {
-	if l := c.open[addr]; l != nil && slices.Contains(dead, l.channel) {
+	// Short calls in flight are not aborted, because a connection that is slowly uploading a large request
+	// receives nothing either. Marking it silent lets those calls hedge, whatever the hedge budget.
+	if l := c.currentLinks[addr]; l != nil && slices.Contains(dead, l.channel) {
 		l.silent = true
-		delete(c.open, addr)
+		delete(c.currentLinks, addr)
 		c.closeUnusedLocked(l)
 	}
+	// Closing the socket makes polls and watches fail, and they then resume on their own.
 	for _, l := range c.long[addr] {
 		if slices.Contains(dead, l.channel) {
 			_ = l.socket.Load().Close() // it may already be closed

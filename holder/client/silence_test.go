@@ -20,6 +20,10 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
+// These tests simulate a firewall that silently drops connections. Each connection remembers the value of
+// generation when it was dialed, and receives nothing once that has changed. Incrementing it thus drops all
+// existing connections, while new ones work.
+
 // firewalledConn receives nothing while forgotten returns true.
 type firewalledConn struct {
 	net.Conn
@@ -34,6 +38,8 @@ func (c firewalledConn) Read(b []byte) (int, error) {
 	}
 }
 
+// An acquire is waiting when the connections are dropped. Other calls must notice within 3 s, and move the wait
+// to a new connection too. If the node is only slow, the wait must not be interrupted.
 func TestSilentConnectionsAreReplacedTogether(t *testing.T) {
 	for name, tc := range map[string]struct {
 		endpoints []string
@@ -86,6 +92,9 @@ func TestSilentConnectionsAreReplacedTogether(t *testing.T) {
 	}
 }
 
+// The node sends one update immediately, and the next after 10 s. With 0 drops, the watch waits for it. With 1
+// drop, the watch checks its connection after 5 s of silence, and gets an update from a new stream at about
+// 6 s.
 func TestWatchLeavesADroppedConnectionButNotASlowNode(t *testing.T) {
 	const slow = 10 * time.Second
 	for drops, want := range []time.Duration{slow, 6 * time.Second} {

@@ -14,18 +14,18 @@ import (
 )
 
 const (
-	// secondPollAfter is when the second poll of a wait is sent. It makes the leader respond to the
-	// first, so the caller promptly learns the current owner. A wait restarts this way after a
-	// failure, or recovery would go unreported for a whole poll.
+	// secondPollAfter is when the second poll of a wait is sent. The leader responds to a poll as soon as the
+	// next replaces it, so the caller promptly learns the current owner. After a failure, a wait sends such a
+	// quick pair again, so that the caller promptly learns of the recovery.
 	secondPollAfter = 10 * time.Millisecond
-	// firstPollWait is how long the first poll stays queued if the second is late. Grants skip a
-	// waiter without a poll.
+	// firstPollWait is the length of the first poll. It leaves time for the second to be late, because the
+	// leader skips a waiter that has no poll in the queue.
 	firstPollWait = 250 * time.Millisecond
 	// minPoll is the shortest poll that is worth sending. With less time left, the wait is over.
 	minPoll = 5 * time.Millisecond
-	// budgetInterval is how often a wait that lacks a hedge token checks again.
+	// budgetInterval is how soon a wait tries again after its [pollBudget] has denied a poll.
 	budgetInterval = 250 * time.Millisecond
-	// backoffPerWait is what each wait of a client contributes to the maximum backoff of all.
+	// backoffPerWait scales the longest backoff with the number of a client's waits; see [wait.backoff].
 	backoffPerWait = 5 * time.Millisecond
 )
 
@@ -46,58 +46,60 @@ const (
 // This file has the event loop. wait_schedule.go decides when to poll, poll.go runs one poll, and
 // wait_errors.go interprets the polls that are not granted.
 type wait struct {
-	acquireCall
-	client *Client
-	clock  lease.Clock // for the sending times of polls
-	began  time.Time   // backdated by the time waited in previous calls
-	end    time.Time
+	acquireCall // the request (req), and whether a poll may have been granted without a response (unknownErr)
+	client      *Client
+	clock       lease.Clock // for the sending times of polls
+	began       time.Time   // backdated by the time waited in previous calls
+	end         time.Time   // when to stop waiting
 
 	results chan pollResult
 	polls   sync.WaitGroup
-	budget  pollBudget
+	budget  pollBudget // limits the polls while the cluster is slow
 
-	sent      int    // the number of the latest poll
-	sentTo    string // its address
-	firstOfID int    // the number of the first poll under the current request ID
-	inFlight  int    // polls without a result that are not overdue
-	failures  int    // polls that have failed since the key was last reported as held
-	starting  bool   // the next poll starts or restarts the wait
+	// Polls are numbered from 1. The request ID changes only if a grant was missed; see handleFailure.
+	lastPoll      int    // the number of the latest poll
+	lastPollAddr  string // its address
+	firstPollOfID int    // the number of the first poll under the current request ID
+	inFlight      int    // polls without a result that are not overdue
+	failures      int    // polls that have failed since the key was last reported as held
+	starting      bool   // the next poll is the first of a quick pair; see secondPollAfter
 
-	// held is the latest report that the key is held, or nil.
-	held *lease.HeldError
+	// lastHeldErr is the latest response that the key is held, or nil.
+	lastHeldErr *lease.HeldError
 
-	// throttled is the error of the latest poll if the cluster has rejected it with a retry delay. The client's
+	// throttleErr is the error of the latest poll if the cluster has rejected it with a retry delay. The client's
 	// pacer, which spaces such retries, then decides when the next poll is sent.
-	throttled error
-	// paced means that the pacer is still to be told when the cluster admits a poll again.
-	paced bool
+	throttleErr error
+	// awaitsAdmission is set from such a rejection until the cluster queues or grants a poll again.
+	awaitsAdmission bool
 
-	// unknownPoll is the number of the newest poll that may have been granted without a response. If an older
+	// lastUnknownPoll is the number of the newest poll that may have been granted without a response. If an older
 	// poll reports that the key is held, that does not rule out such a grant.
-	unknownPoll int
-	// unserved is the error of the latest poll that was not served. Polls set it themselves,
+	lastUnknownPoll int
+	// lastUnservedErr is the error of the latest poll that was not served. Polls set it themselves,
 	// since nobody receives their results once the wait has ended.
-	unserved atomic.Pointer[error]
+	lastUnservedErr atomic.Pointer[error]
 }
 
-// rpc describes the polls for errors.
+// rpc returns a description of the acquire. It is used only to build error messages.
 func (w *wait) rpc() *rpc[*leasepb.Result] {
 	return &rpc[*leasepb.Result]{operation: operationOf(lease.OpAcquire, w.req.Key), effect: wire.Mutates}
 }
 
-// wait implements Acquire with a Wait. If the wait times out with the owner unknown, it makes a
-// final non-waiting call, for as long as ctx allows.
+// wait implements Acquire with a Wait. The time can run out without a definite response, for example because
+// the last poll has failed. wait then sends one ordinary acquire with the same request ID, which returns either
+// a grant or the current owner.
 func (c *Client) wait(ctx context.Context, a acquireCall) (lease.Result, error) {
 	if err := a.req.Validate(); err != nil {
 		return lease.Result{}, err
 	}
 	w := &wait{
-		acquireCall: a,
-		client:      c,
-		clock:       a.req.Clock,
-		results:     make(chan pollResult),
-		firstOfID:   1,
-		starting:    true,
+		acquireCall:   a,
+		client:        c,
+		clock:         a.req.Clock,
+		results:       make(chan pollResult),
+		firstPollOfID: 1,
+		starting:      true,
 	}
 	w.budget = pollBudget{conns: c.conns, open: map[int]pollResult{}}
 	if w.clock == nil {
@@ -118,7 +120,8 @@ func (c *Client) wait(ctx context.Context, a acquireCall) (lease.Result, error) 
 	}
 
 	if err == nil && a.req.Clock == nil {
-		// SentAt means nothing to a caller without a clock, so deduct the time since then.
+		// Remaining counts from SentAt, but a caller without a clock cannot interpret SentAt. So make Remaining
+		// count from now.
 		elapsed := w.clock.Monotonic() - result.SentAt
 		result.Remaining = max(0, result.Remaining-elapsed)
 		result.SentAt = 0
@@ -132,7 +135,7 @@ func (w *wait) poll(ctx context.Context) (lease.Result, error) {
 	w.began = now.Add(-w.req.Waited)
 	w.end = now.Add(w.req.Wait)
 	if deadline, ok := ctx.Deadline(); ok && deadline.Add(-retry.MinAttempt).Before(w.end) {
-		w.end = deadline.Add(-retry.MinAttempt) // time for the rejection to arrive
+		w.end = deadline.Add(-retry.MinAttempt) // leaves time for the last poll's response
 	}
 	pollCtx, stop := context.WithCancel(ctx)
 	defer w.polls.Wait()
@@ -141,20 +144,20 @@ func (w *wait) poll(ctx context.Context) (lease.Result, error) {
 }
 
 var (
-	// errWaitTimedOut means that the wait timed out with the owner unknown.
+	// errWaitTimedOut means that the wait timed out without a definite response.
 	errWaitTimedOut = errors.New("the wait timed out")
 	// errWaitCanceled means that the context of the call has ended.
 	errWaitCanceled = errors.New("the wait was canceled")
 )
 
-// pollLoop sends a poll whenever the timer next fires, and handles the results. The polls run under pollCtx.
+// pollLoop sends a poll whenever pollTimer fires, and handles the results. The polls run under pollCtx.
 func (w *wait) pollLoop(ctx, pollCtx context.Context) (lease.Result, error) {
-	next := time.NewTimer(0)
-	defer next.Stop()
+	pollTimer := time.NewTimer(0)
+	defer pollTimer.Stop()
 	for {
 		select {
-		case <-next.C:
-			if err := w.sendDuePoll(ctx, pollCtx, next); err != nil {
+		case <-pollTimer.C:
+			if err := w.sendDuePoll(ctx, pollCtx, pollTimer); err != nil {
 				return lease.Result{}, err
 			}
 
@@ -169,14 +172,14 @@ func (w *wait) pollLoop(ctx, pollCtx context.Context) (lease.Result, error) {
 				w.inFlight--
 			}
 
-			if r.number >= w.firstOfID { // the polls of an earlier request ID no longer matter
-				if r.failed == nil {
+			if r.number >= w.firstPollOfID { // the polls of an earlier request ID no longer matter
+				if r.grpcErr == nil {
 					return w.handleGrant(r)
 				}
 				if err := w.handleFailure(r); err != nil {
 					return lease.Result{}, err
 				}
-				w.scheduleNext(pollCtx, next, r)
+				w.scheduleNext(pollCtx, pollTimer, r)
 			}
 
 			// When the time is up, sendDuePoll no longer sets the timer. So the last result ends the wait.
@@ -191,18 +194,19 @@ func (w *wait) pollLoop(ctx, pollCtx context.Context) (lease.Result, error) {
 }
 
 // sendPoll sends the next poll.
-func (w *wait) sendPoll(lifetime context.Context, length time.Duration) error {
+func (w *wait) sendPoll(pollCtx context.Context, length time.Duration) error {
 	conn, err := w.client.conns.pickForPoll()
 	if err != nil {
 		return err
 	}
-	w.sent++
-	w.sentTo = conn.addr
+	w.lastPoll++
+	w.lastPollAddr = conn.addr
 	m := w.req.Mutation()
 	now := time.Now()
-	// A wait that has only been throttled has not joined the queue. Nodes reserve memory for waiters that have,
-	// so it must not report that it has waited.
-	if w.throttled != nil && w.held == nil {
+	// A poll reports how long its caller has waited, and an overloaded node reserves capacity for those that
+	// are already queued. A wait that has only been rejected so far is not one of them, so it reports no
+	// waiting time.
+	if w.throttleErr != nil && w.lastHeldErr == nil {
 		w.began = now
 	}
 
@@ -213,14 +217,15 @@ func (w *wait) sendPoll(lifetime context.Context, length time.Duration) error {
 	}
 
 	w.inFlight++
-	r := pollResult{number: w.sent, conn: conn, length: length, began: time.Now()}
+	r := pollResult{number: w.lastPoll, conn: conn, length: length, began: time.Now()}
 	w.budget.open[r.number] = r
+	// A response is useful for about a TTL after it was due. A later grant would have expired on arrival.
 	timeout := length + min(max(m.TTL, minPollTimeout), maxPollTimeout)
 	w.polls.Go(func() {
 		defer w.client.conns.releaseLongConn(conn)
-		connected := w.connect(lifetime, r)
+		connected := w.connect(pollCtx, r)
 		if connected {
-			w.runPoll(lifetime, r, p, timeout)
+			w.runPoll(pollCtx, r, p, timeout)
 		}
 	})
 	return nil

@@ -18,6 +18,12 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// A poll that duplicates a slow one costs a token from the client's hedge budget of 10. These tests check that
+// this limits the load, but never keeps a wait from making progress. The nodes are the fakes of
+// backend_test.go, and nodes[0] is the leader. A node's fault function intercepts each call: it gets the call's
+// number, from 1, and serve, which applies the call. In a liveStore, the key "k" is held until releaseFirst is
+// called, and all others are free.
+
 // manyWaits is far more than the hedge budget.
 const manyWaits = 100
 
@@ -35,6 +41,8 @@ func waitForFreeKeys(t *testing.T, c *client.Client) time.Duration {
 	return time.Since(began)
 }
 
+// The cluster handles one poll at a time, in 100 ms, so the last wait is served after 10 s. The waits may send
+// only a few extra polls meanwhile.
 func TestWaitsDoNotMultiplyABacklog(t *testing.T) {
 	for _, size := range []int{1, 3} {
 		bubble.Test(t, func(t *testing.T) {
@@ -93,6 +101,7 @@ func TestWaitsStayQueuedWithAnEmptyBudget(t *testing.T) {
 				_, _ = c.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: fmt.Sprint(i), TTL: 10 * time.Second, Wait: time.Minute})
 			})
 		}
+		// wantQueued checks for 6 s, which spans several polls, that the store has at least one poll per wait.
 		wantQueued := func(when string) {
 			for range 150 {
 				time.Sleep(40 * time.Millisecond)
@@ -107,6 +116,8 @@ func TestWaitsStayQueuedWithAnEmptyBudget(t *testing.T) {
 	})
 }
 
+// Each wait pays a token for the quick second poll that reveals the owner. Without a refund, only the first ten
+// would learn the owner promptly.
 func TestWaitsThatAreQueuedReturnTheirTokens(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		_, c := startInBubble(t, 1, liveStore(t))

@@ -12,18 +12,32 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file interprets the polls of a [wait] that end without a grant, and builds the error of a wait
-// that fails.
+// This file interprets the polls of a [wait] that end without a grant, and builds the error of a wait that
+// fails.
+//
+// A wait is an Acquire that waits for its key. It sends each poll before the previous one ends, so that it
+// never leaves the key's queue. Several polls can thus be in flight, and their results can arrive in any order.
+// They are numbered from 1, and share a request ID, for which the cluster grants the key at most once.
+//
+// A wait may say that the key was not granted only if that is certain. It decides from these fields:
+//
+//	inFlight         how many polls are awaiting their response; any of them may still be granted
+//	unknownErr       the error of a poll that may have been granted without a response, or nil
+//	lastUnknownPoll  the number of the newest such poll
+//	lastHeldErr      the latest response that the key is held, or nil
+//	failures         how many polls have failed since that response
+//	throttleErr      the latest result, if it was a rejection with a retry delay, or nil
 
-// handleFailure handles a poll that was not granted. It returns an error if that ends the wait.
+// handleFailure handles the result r of a poll that was not granted. It returns nil if the wait continues, and
+// otherwise the error that ends it.
 func (w *wait) handleFailure(r pollResult) error {
 	conns := w.client.conns
-	err := w.rpc().explain(conns, r.conn.addr, r.failed)
-	if r.unserved != nil {
-		w.notify(&retry.AttemptError{Addr: r.conn.addr, Err: r.unserved})
+	err := w.rpc().explain(conns, r.conn.addr, r.grpcErr) // as an error of package lease
+	if r.unservedErr != nil {
+		w.notify(&retry.AttemptError{Addr: r.conn.addr, Err: r.unservedErr})
 	}
 
-	w.throttled = nil
+	w.throttleErr = nil
 	if held, ok := errors.AsType[*lease.HeldError](err); ok {
 		w.handleHeld(r, held)
 		return nil
@@ -33,48 +47,54 @@ func (w *wait) handleFailure(r pollResult) error {
 	limit, exhausted := errors.AsType[*lease.ExhaustedError](err)
 	_, restoring := errors.AsType[*lease.RestoringError](err)
 	switch {
-	case lost && w.ownRequestID:
-		// A poll was granted, but its response was lost and the lease has ended, so the caller
-		// never held it. Continue with a new ID; the time waited preserves the queue position.
+	case lost && w.generatedID:
+		// An earlier poll was granted, but its response never arrived, and that lease has ended unused. The
+		// request ID cannot be granted again. The client chose it, not the caller, so it can choose a new one.
 		w.req.RequestID = rand.Text()
-		w.firstOfID = w.sent + 1
-		w.unknown = nil
+		w.firstPollOfID = w.lastPoll + 1 // the results of earlier polls are ignored from now on
+		w.unknownErr = nil
 	case exhausted && limit.RetryAfter > 0:
-		w.throttled = err
+		// The cluster has reached a limit for now. scheduleNext sees throttleErr, and delays the next poll.
+		w.throttleErr = err
 		w.notify(err)
 	case exhausted && limit.Quota != "":
-		// Waiting does not help, but an open poll may be granted. The final call resolves the
-		// outcome.
+		// The caller has exceeded a quota, and waiting does not help. But another poll may still be granted, so
+		// do not return this error. Let the wait time out now instead, which settles the outcome; see timedOut.
 		w.end = time.Now()
-	case exhausted && r.number > w.firstOfID:
-	// The queue was full for a moment, and has an earlier poll of this wait.
-	case restoring: // transient
+	case exhausted && r.number > w.firstPollOfID:
+		// The key's queue is full. This is not the wait's first poll, so an earlier one may have a place. Retry.
+	case restoring:
+		// The cluster grants nothing for a while after a restore from a backup. Retry.
 		w.notify(err)
 	case errors.Is(err, lease.ErrOutcomeUnknown):
-		w.unknown = err
-		w.unknownPoll = max(w.unknownPoll, r.number)
-		conns.noteFailure(r.conn.addr, r.failed)
+		w.unknownErr = err
+		w.lastUnknownPoll = max(w.lastUnknownPoll, r.number)
+		conns.noteFailure(r.conn.addr, r.grpcErr) // steers the next poll to another node
 	case errors.Is(err, lease.ErrUnavailable):
-		conns.noteFailure(r.conn.addr, r.failed)
+		conns.noteFailure(r.conn.addr, r.grpcErr)
 	default:
-		conns.noteResponse(r.conn.addr, wire.LeaderOf(r.failed))
-		if w.held != nil {
+		// Any other rejection, such as a missing permission, ends the wait. If the wait has been in the queue
+		// before, another of its polls may still be there.
+		conns.noteResponse(r.conn.addr, wire.LeaderOf(r.grpcErr))
+		if w.lastHeldErr != nil {
 			w.noteOpenPolls()
 		}
-		return lease.KeepUnknown(w.unknown, err)
+		return lease.KeepUnknown(w.unknownErr, err)
 	}
 	w.failures++
 	return nil
 }
 
-// handleHeld handles the normal end of a poll: the key is still held. No earlier poll was granted either.
+// handleHeld handles the normal end of a poll: another owner still holds the key.
 func (w *wait) handleHeld(r pollResult, held *lease.HeldError) {
-	w.client.conns.noteResponse(r.conn.addr, wire.LeaderOf(r.failed))
-	w.noteAdmitted()
+	w.client.conns.noteResponse(r.conn.addr, wire.LeaderOf(r.grpcErr))
+	w.noteAdmitted() // any overload is easing
 	w.failures = 0
-	w.held = held
-	if r.number >= w.unknownPoll {
-		w.unknown = nil
+	w.lastHeldErr = held
+	// If an earlier poll had been granted, r would have returned that grant. So "held" for poll 5 settles a
+	// lost response to poll 4, but says nothing about poll 6.
+	if r.number >= w.lastUnknownPoll {
+		w.unknownErr = nil
 	}
 	w.notify(held)
 }
@@ -88,39 +108,42 @@ func (w *wait) notify(err error) {
 
 // noteOpenPolls makes the outcome unknown if the wait ends with a poll that may be granted.
 func (w *wait) noteOpenPolls() {
-	if w.unknown == nil && w.inFlight > 0 {
-		w.unknown = fmt.Errorf("%s: another poll was still in the queue: %w",
+	if w.unknownErr == nil && w.inFlight > 0 {
+		w.unknownErr = fmt.Errorf("%s: another poll was still in the queue: %w",
 			w.rpc().operation, lease.ErrOutcomeUnknown)
 	}
 }
 
-// timedOut returns the error of a wait that is over.
+// timedOut returns the error of a wait whose time is up. That is "held" if the last response said so, and
+// nothing is in doubt. Otherwise it is errWaitTimedOut, at which [Client.wait] settles the outcome with one
+// ordinary acquire under the same request ID.
 func (w *wait) timedOut() error {
-	if w.held == nil || w.failures > 0 || w.unknown != nil {
+	if w.lastHeldErr == nil || w.failures > 0 || w.unknownErr != nil {
 		return errWaitTimedOut
 	}
-	return w.held
+	return w.lastHeldErr
 }
 
-// canceled returns the error of a wait whose context has ended. It is called after all polls have
-// returned. One that was in flight may have been granted; the cluster then releases the lease.
+// canceled returns the error of a wait whose context has ended. The polls that were interrupted still count in
+// w.inFlight, and make the outcome unknown. If there are none, the error says why the wait did not have the
+// key.
 func (w *wait) canceled(ctx context.Context) error {
 	operation := operationOf(lease.OpAcquire, w.req.Key)
 	cause := context.Cause(ctx)
-	latest := w.unserved.Load()
+	lastUnserved := w.lastUnservedErr.Load() // the error of the latest poll that no node served, or nil
 	switch {
-	case w.unknown != nil || w.inFlight > 0:
+	case w.unknownErr != nil || w.inFlight > 0:
 		err := fmt.Errorf("%s: canceled while waiting: %w: %w", operation, lease.ErrOutcomeUnknown, cause)
-		if latest != nil {
-			return &retry.LastAttemptError{Err: err, Latest: *latest}
+		if lastUnserved != nil {
+			return &retry.LastAttemptError{Err: err, Latest: *lastUnserved}
 		}
 		return err
-	case w.held != nil && w.failures == 0:
-		return fmt.Errorf("%w: %w", w.held, cause)
-	case w.throttled != nil:
-		return retry.GiveUp(ctx, w.throttled, nil)
-	case latest != nil && errors.Is(*latest, lease.ErrUnavailable):
-		return retry.GiveUp(ctx, *latest, nil)
+	case w.lastHeldErr != nil && w.failures == 0:
+		return fmt.Errorf("%w: %w", w.lastHeldErr, cause)
+	case w.throttleErr != nil:
+		return retry.GiveUp(ctx, w.throttleErr, nil)
+	case lastUnserved != nil && errors.Is(*lastUnserved, lease.ErrUnavailable):
+		return retry.GiveUp(ctx, *lastUnserved, nil)
 	default:
 		return fmt.Errorf("%s: %w: %w", operation, lease.ErrUnavailable, cause)
 	}

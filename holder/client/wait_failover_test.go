@@ -15,6 +15,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// These tests cover a waiting acquire whose node fails. They run in the virtual time of a synctest bubble. In a
+// liveStore, the key "k" is held until releaseFirst is called, and all others are free.
+
 // dialPastUnreachable returns a client, for a bubble, whose first endpoint never completes a
 // connection. The second one is a node on store.
 func dialPastUnreachable(t *testing.T, store lease.Store) *client.Client {

@@ -14,6 +14,11 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// A wait begins with a short poll of 250 ms, and sends a long one 10 ms later. These tests disturb individual
+// polls. The nodes are the fakes of backend_test.go, and nodes[0] is the leader. A node's fault function
+// intercepts each call: it gets the call's number, from 1, and serve, which applies the call. In a liveStore,
+// the key "k" is held until releaseFirst is called, and all others are free.
+
 // If the newest poll returns early, a reordered poll has superseded it. The client must poll again
 // soon to keep its queue position.
 func TestWaitReplacesSupersededPollPromptly(t *testing.T) {
@@ -42,8 +47,9 @@ type pollOrder struct {
 // rank returns 0 if call n is a first poll, and otherwise its rank among the later polls, from 1. All
 // calls to the node must be acquires.
 func (o *pollOrder) rank(n int) (later int) {
+	const maxFirstPollMillis = 1000
 	o.node.set(func() {
-		if o.node.waits[n-1] > 1000 {
+		if o.node.waits[n-1] > maxFirstPollMillis {
 			o.later++
 			later = o.later
 		}
@@ -141,6 +147,9 @@ func TestWaitReportsOwnerSoonAfterFailure(t *testing.T) {
 }
 
 // The response with a grant is delayed until another poll has reported that the lease is lost.
+//
+// Poll 1 is granted epoch 2. That lease ends just before poll 2, so the wait changes its request ID. It must
+// ignore the response to poll 1, which arrives next, and return epoch 3.
 func TestWaitIgnoresGrantForAbandonedRequestID(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		store := liveStore(t)

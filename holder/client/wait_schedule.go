@@ -8,12 +8,23 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file decides when a [wait] sends its next poll, and how long that poll lasts.
+// This file decides when a [wait], an Acquire that waits for its key, sends its next poll. It also decides the
+// poll's "length": how long the leader keeps it in the key's queue.
+//
+// The leader skips a waiter that has no poll in the queue, so polls overlap: one of 2 s is followed by the next
+// after 1.5 s. The new poll replaces the old one, which returns "held". At the start and after a failure,
+// w.starting is set, and the next poll follows after only 10 ms, so that the caller gets that response
+// promptly.
+//
+// The event loop in wait.go calls sendDuePoll when pollTimer fires, and scheduleNext when a poll ends without a
+// grant. Polls are numbered from 1, and w.lastPoll is the number of the newest. The wait's time is up at w.end.
 
-// sendDuePoll sends a poll if time and budget allow, and sets the timer for the next. An error ends the wait.
-func (w *wait) sendDuePoll(ctx, pollCtx context.Context, next *time.Timer) error {
+// sendDuePoll sends a poll under pollCtx, and sets the timer for the next. An error ends the wait. ctx is the
+// caller's context.
+func (w *wait) sendDuePoll(ctx, pollCtx context.Context, pollTimer *time.Timer) error {
 	length := w.nextLength(ctx)
-	tooShort := w.sent > 0 && length < min(minPoll, w.req.Wait)
+	// Near w.end, another poll is not worth sending. The first is sent however short it is.
+	tooShort := w.lastPoll > 0 && length < min(minPoll, w.req.Wait)
 	if tooShort || length <= 0 {
 		if w.inFlight == 0 {
 			return errWaitTimedOut
@@ -21,14 +32,15 @@ func (w *wait) sendDuePoll(ctx, pollCtx context.Context, next *time.Timer) error
 		return nil // the result of an open poll ends the wait
 	}
 
+	// While the cluster is slow, a budget limits additional polls.
 	allowed := w.budget.charge()
 	if !allowed {
-		next.Reset(budgetInterval)
+		pollTimer.Reset(budgetInterval)
 		return nil
 	}
 	if err := w.sendPoll(pollCtx, length); err != nil {
-		w.noteOpenPolls()
-		return retry.GiveUp(ctx, err, w.unknown)
+		w.noteOpenPolls() // sets w.unknownErr if a poll in flight may still be granted
+		return retry.GiveUp(ctx, err, w.unknownErr)
 	}
 
 	delay := length * 3 / 4 // so that the polls overlap
@@ -36,7 +48,7 @@ func (w *wait) sendDuePoll(ctx, pollCtx context.Context, next *time.Timer) error
 		delay = min(delay, secondPollAfter)
 		w.starting = false
 	}
-	next.Reset(delay)
+	pollTimer.Reset(delay)
 	return nil
 }
 
@@ -54,43 +66,51 @@ func (w *wait) nextLength(ctx context.Context) time.Duration {
 	return length.Truncate(time.Millisecond)
 }
 
-// scheduleNext moves the timer after r has ended without a grant. Usually a newer poll is already in the queue,
-// and nothing changes. Otherwise the leader may have no poll of this wait, and would skip it.
-func (w *wait) scheduleNext(ctx context.Context, next *time.Timer, r pollResult) {
-	stranded := r.unserved != nil && r.conn.addr == w.sentTo // the newest poll is at a node that does not serve
-	superseded := r.number < w.sent && w.sent >= w.firstOfID
+// scheduleNext moves the timer after the poll r has ended without a grant. Usually a newer poll is already in
+// the queue, and nothing changes.
+func (w *wait) scheduleNext(ctx context.Context, pollTimer *time.Timer, r pollResult) {
+	// A newer poll does not help if it went to the node that has just failed to serve r, or if the wait has since
+	// changed its request ID.
+	lastPollIsStranded := r.unservedErr != nil && r.conn.addr == w.lastPollAddr
+	lastPollHasCurrentID := w.lastPoll >= w.firstPollOfID
+	hasNewerPoll := r.number < w.lastPoll && lastPollHasCurrentID
 	switch {
-	case superseded && !stranded: // a newer poll is in flight, or has set the time
-	case w.throttled != nil:
-		// The cluster has asked for a delay. Put the timer off until the pacer allows a retry.
+	case hasNewerPoll && !lastPollIsStranded: // the timer is already set for that poll
+	case w.throttleErr != nil:
+		// The cluster has rejected r and asked for a delay. The client's pacer spaces such retries over all its
+		// waits. Put the timer off, and fire it when the pacer allows. That takes a goroutine, because the event
+		// loop must stay free to receive the grant of an older poll.
 		w.starting = true
-		w.paced = true
-		next.Reset(time.Until(w.end))
-		rejection := w.throttled
-		w.polls.Go(func() { // meanwhile an older poll may be granted
+		w.awaitsAdmission = true // tell the pacer when a poll gets through again
+		pollTimer.Reset(time.Until(w.end))
+		rejection := w.throttleErr
+		w.polls.Go(func() {
 			due := w.client.conns.pacer.Wait(ctx, rejection)
 			if due {
-				next.Reset(0)
+				pollTimer.Reset(0)
 			}
 		})
-	case w.failures > 0:
+	case w.failures > 0: // r has failed, rather than returned "held"
 		w.starting = true
-		next.Reset(w.backoff())
+		pollTimer.Reset(w.backoff())
 	case w.budget.denied:
-		// A poll was held back as a hedge of the open ones. Now that r has ended, it may be allowed.
-		next.Reset(0)
+		// The budget denied a poll while r was open. Now that r has ended, that poll may be allowed.
+		pollTimer.Reset(0)
 	case time.Since(r.began) < r.length/2:
-		// The newest poll has ended early, so it was replaced: by a store that keeps the poll that arrived
-		// last, or by another caller with the same request ID. Leaders keep the newest, so the polls of
-		// one wait cannot replace each other forever.
-		next.Reset(secondPollAfter)
+		// r is the newest poll, yet it returned "held" early. So another request has replaced it: an older poll
+		// that arrived out of order, or a caller with the same request ID. The wait may now have no poll in the
+		// queue, so send one soon.
+		pollTimer.Reset(secondPollAfter)
 	}
 }
 
-// backoff returns the delay after a failed poll. With many waits, it grows to the length of a poll,
-// or a failing cluster would get ten times the polls of a healthy one.
+// backoff returns the delay after a failed poll. It doubles with each failure, normally up to 500 ms.
+//
+// A healthy wait polls only every few seconds, so thousands of waits that retry that fast would flood a failing
+// cluster. The limit therefore grows by 5 ms for each wait of the client, to 2 s for 400, but not beyond the
+// length of a poll.
 func (w *wait) backoff() time.Duration {
 	waits := time.Duration(w.client.conns.waits.Load())
-	shared := min(waits*backoffPerWait, lease.MaxPollFor(w.req.TTL), time.Until(w.end))
-	return retry.Doubling(retry.InitialDelay, max(retry.MaxDelay, shared)).Delay(w.failures)
+	scaledLimit := min(waits*backoffPerWait, lease.MaxPollFor(w.req.TTL), time.Until(w.end))
+	return retry.Doubling(retry.InitialDelay, max(retry.MaxDelay, scaledLimit)).Delay(w.failures)
 }

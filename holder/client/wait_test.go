@@ -23,7 +23,11 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-// liveStore returns a store on the system clock, with k held.
+// These tests cover an Acquire that waits for its key. The nodes are the fakes of backend_test.go, and nodes[0]
+// is the leader. A node's fault function intercepts each call: it gets the call's number, from 1, and serve,
+// which applies the call. A node records the request ID of each poll in ids.
+
+// liveStore returns a store on the system clock, on which the owner "first" holds "k" at epoch 1.
 func liveStore(t *testing.T) lease.Store {
 	t.Helper()
 	store := leasetest.NewMemory(lease.NewSystemClock())
@@ -159,6 +163,9 @@ func TestWaitCancellationReportsPollFailure(t *testing.T) {
 
 // A wait keeps its request ID across a leader change, and replaces it only when a grant is reported
 // as lost.
+//
+// The wait is queued at node a, which then stops. Node b responds "lost" to the first request ID that it sees,
+// and serves any other.
 func TestWaitSurvivesLeaderChange(t *testing.T) {
 	store := liveStore(t)
 	a := startNode(t, "a", store)
@@ -274,6 +281,8 @@ func TestWaitMeasuresRemainingOnClientClock(t *testing.T) {
 	}
 }
 
+// With 300 waits, the backoff grows to 1.5 s, less up to half for jitter. So each sends at most three polls in
+// 2 s.
 func TestWaitBackoffGrowsWithTheNumberOfWaits(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		const waits = 300

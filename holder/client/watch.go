@@ -38,7 +38,8 @@ var _ lease.Watcher = (*Client)(nil)
 //
 // The stream is not read while the caller handles an update. If a slow caller misses events that
 // are no longer retained, the watch ends with a [*lease.CompactedError]. After a restore, it ends
-// with an [*lease.InvalidError]. With Sync, it starts a new listing in both cases instead.
+// with an [*lease.InvalidError]. With req.Sync, it instead starts over in both cases, with a new listing
+// of the current records.
 func (c *Client) Watch(ctx context.Context, req lease.WatchRequest) iter.Seq2[lease.WatchUpdate, error] {
 	return c.follow(ctx, req, watchOperation(req))
 }
@@ -56,7 +57,7 @@ func (c *Client) follow(
 			conns:        c.conns,
 			request:      req,
 			operation:    subject,
-			last:         req.After,
+			resumeAfter:  req.After,
 			nextEndpoint: rand.IntN(len(c.conns.endpoints)),
 		}
 		err := w.run(ctx, yield)
@@ -78,27 +79,33 @@ type noResponseError struct{ operation string }
 func (e *noResponseError) Error() string { return e.operation + ": no node responded" }
 func (e *noResponseError) Unwrap() error { return lease.ErrUnavailable }
 
-// watch is one Watch. It reads from each node in turn.
+// watch is the state of one Watch. It reads a stream from one node; see watch_stream.go. When the stream fails,
+// the watch resumes at the next node, from the last position that it has reached in the cluster's log.
+//
+// With request.Sync, a watch that has no position begins with a listing of the current records. Such a watch
+// can thus start over if its position becomes unusable.
 type watch struct {
 	conns     *conns
 	request   lease.WatchRequest
 	operation string // as in `watch "k"`
-	// last is the position of the last update that had one. It is zero before the first one,
+	// resumeAfter is the position of the last update that had one. It is zero before the first one,
 	// and until a listing is complete.
-	last lease.Position
+	resumeAfter lease.Position
 	// delivered tracks the events already yielded. All nodes have the same events in the same
 	// order, so duplicates from another node can be skipped.
 	delivered    delivered
 	nextEndpoint int // the endpoint that is next
 
-	// served is when the latest stream with a message ended. The other fields describe the streams since.
-	served   time.Time
-	failures int
-	lastErr  lastError
-	rejected error // a node's rejection of the watch, which another node may still accept
+	// servedAt is when the latest stream that delivered a message ended, or zero if none has. The fields below
+	// describe the streams that have failed since.
+	servedAt  time.Time
+	failures  int
+	lastErr   lastError
+	rejection error // a node's rejection of the watch, which another node may still accept
 }
 
-// delivered covers all events before index, and the given number of events at index.
+// delivered says how far the caller has read. One log entry can cause several events, which share its index.
+// The caller has all events of the entries before index, and the given number of events of that entry.
 type delivered struct {
 	index  uint64
 	events int
@@ -115,8 +122,8 @@ func watchOperation(req lease.WatchRequest) string {
 	}
 }
 
-// servedRecently is how long after a message of a node the end of the context does not count as
-// a failure of the cluster.
+// servedRecently decides what a watch reports when its context ends. If a node was serving it this recently,
+// the error is only the context's. Otherwise it also says that the cluster was unavailable.
 const servedRecently = time.Second
 
 // run reads from each node in turn. It returns [errStopped], or why it cannot continue.
@@ -125,44 +132,48 @@ func (w *watch) run(ctx context.Context, yield func(lease.WatchUpdate, error) bo
 	for {
 		addrs := w.conns.addresses()
 		addr := addrs[w.nextEndpoint%len(addrs)]
-		begun, failed := w.read(ctx, addr, startTimeoutAfter(w.failures/len(addrs)), yield)
-		if errors.Is(failed, errStopped) {
-			return failed
+		failedRounds := w.failures / len(addrs)
+		gotMessage, grpcErr := w.read(ctx, addr, startTimeoutAfter(failedRounds), yield)
+		if errors.Is(grpcErr, errStopped) {
+			return grpcErr
 		}
-		if begun {
+		if gotMessage {
 			w.noteServed()
 		}
 
-		// At a deadline the node may end the stream before the context ends here. So the context is
-		// read once: it may end between any two of these lines.
-		ended := retry.ContextError(ctx)
-		if ended != nil && time.Since(w.served) < servedRecently {
-			return fmt.Errorf("%s: context done: %w", w.operation, ended)
+		// The node knows the deadline of ctx too, and may end the stream just before ctx ends here. Read ctx
+		// only once, so that the checks below agree.
+		ctxErr := retry.ContextError(ctx)
+		if ctxErr != nil && time.Since(w.servedAt) < servedRecently {
+			return fmt.Errorf("%s: context done: %w", w.operation, ctxErr)
 		}
 
-		err := w.explain(addr, failed)
-		if ended != nil && w.lastErr.err == nil { // the node had too little time
+		err := w.explain(addr, grpcErr)
+		if ctxErr != nil && w.lastErr.err == nil { // ctx has interrupted this stream, and no other has failed
 			err = &noResponseError{w.operation}
 		}
-		w.lastErr.add(ctx, failed, err)
-		if ended == nil {
-			w.conns.noteAttempt(ctx, addr, failed)
+		w.lastErr.add(ctx, grpcErr, err)
+		if ctxErr == nil {
+			w.conns.noteAttempt(ctx, addr, grpcErr) // for the outage log
 		}
-		if ended != nil || errors.Is(failed, errClientClosed) {
+		if ctxErr != nil || errors.Is(grpcErr, errClientClosed) {
 			return retry.GiveUp(ctx, w.lastErr.err, nil)
 		}
 
-		if final := w.handleFailure(addr, failed, err); final != nil {
+		if final := w.handleFailure(addr, grpcErr, err); final != nil {
 			return final
 		}
 		w.nextEndpoint++
-		allTried := w.failures+1 >= len(addrs)
-		if w.rejected != nil && allTried {
-			if lease.CodeOf(w.rejected) != lease.CodeCompacted || !w.request.Sync {
-				return w.rejected
+
+		// A rejection is final once every node has been tried. But if the events are only no longer retained
+		// (compacted), a watch with Sync starts over.
+		allTried := w.failures+1 >= len(addrs) // w.failures does not include this stream yet
+		if w.rejection != nil && allTried {
+			if lease.CodeOf(w.rejection) != lease.CodeCompacted || !w.request.Sync {
+				return w.rejection
 			}
 			w.restartListing()
-			w.rejected = nil
+			w.rejection = nil
 		}
 
 		retry.Sleep(ctx, max(backoff.Delay(w.failures), retry.Requested(err)))
@@ -178,38 +189,45 @@ func startTimeoutAfter(rounds int) time.Duration {
 
 // noteServed forgets the earlier failures, because the stream that has just ended delivered a message.
 func (w *watch) noteServed() {
-	w.served = time.Now()
+	w.servedAt = time.Now()
 	w.failures = 0
 	w.lastErr = lastError{}
-	w.rejected = nil
+	w.rejection = nil
 }
 
-// handleFailure handles the end of a stream from addr. failed is gRPC's error, and err explains it. It
+// handleFailure handles the end of a stream from addr. err is grpcErr as the caller sees it. It
 // returns nil if the watch can continue at the next node.
-func (w *watch) handleFailure(addr string, failed, err error) error {
+func (w *watch) handleFailure(addr string, grpcErr, err error) error {
 	switch lease.CodeOf(err) {
 	case lease.CodeUnavailable, lease.CodeWatchTooSlow:
-		if w.served.IsZero() && w.conns.failFast.Load() {
-			w.lastErr.noteFutility(w.conns, addr, failed)
+		// These are transient. Only with WithFailFast does a new watch give up, if no address leads to a
+		// cluster.
+		if w.servedAt.IsZero() && w.conns.failFast.Load() {
+			w.lastErr.noteFutility(w.conns, addr, grpcErr)
 			if w.lastErr.allFutile(w.conns) {
 				return w.lastErr.err
 			}
 		}
 	case lease.CodeWrongCluster:
-		// Only a running watch with Sync can continue after a restore, so only that one waits for it.
-		awaitsRestore := !w.served.IsZero() && w.request.Sync
-		w.lastErr.noteFutility(w.conns, addr, failed)
+		// Give up if every address leads to another cluster. That cluster may be about to be restored from a
+		// backup of ours, though. A running watch with Sync could then start over, so it keeps trying.
+		awaitsRestore := !w.servedAt.IsZero() && w.request.Sync
+		w.lastErr.noteFutility(w.conns, addr, grpcErr)
 		if w.lastErr.allFutile(w.conns) && !awaitsRestore {
 			return err
 		}
-	case lease.CodeInvalid: // a restored cluster rejects the positions of its predecessor
-		if !w.request.Sync || !w.conns.pin.hasReplaced(w.last.ClusterID) {
+	case lease.CodeInvalid:
+		// This is final, unless the position is from a cluster that a restore has replaced, and the watch can
+		// start over.
+		if !w.request.Sync || !w.conns.pin.hasReplaced(w.resumeAfter.ClusterID) {
 			return err
 		}
 		w.restartListing()
 	case lease.CodeCompacted, lease.CodeExhausted:
+		// Another node may retain more events, or have capacity, so run tries them all. If the node has asked
+		// for a delay, the watch retries indefinitely.
 		if lease.RetryAfter(err) == 0 {
-			w.rejected = err
+			w.rejection = err
 		}
 	default:
 		return err
@@ -219,14 +237,14 @@ func (w *watch) handleFailure(addr string, failed, err error) error {
 
 // restartListing makes the next stream begin with a listing, instead of resuming at the last position.
 func (w *watch) restartListing() {
-	w.last = lease.Position{}
+	w.resumeAfter = lease.Position{}
 	w.delivered = delivered{}
 }
 
 // explain returns the error for a stream from addr that has failed.
-func (w *watch) explain(addr string, failed error) error {
-	err := wire.FromCall(failed, wire.Reads)
-	if wire.IsServerStatus(failed) {
+func (w *watch) explain(addr string, grpcErr error) error {
+	err := wire.FromCall(grpcErr, wire.Reads)
+	if wire.IsServerStatus(grpcErr) {
 		return err
 	}
 	return fmt.Errorf("%s at %s: %w", w.operation, w.conns.describe(addr), err)

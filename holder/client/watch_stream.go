@@ -15,12 +15,19 @@ import (
 )
 
 // This file reads one stream of a [watch] from one node. watch.go decides what follows when it ends.
+//
+// A stream starts after w.resumeAfter, the last position in the cluster's log that the watch has completed. The
+// previous stream may have failed partway through the events of the next log entry. The new stream sends those
+// again, so w.delivered records what the caller has already seen.
+//
+// For example, entry 7 has five events, and a stream fails after two of them. The position is still 6, and
+// w.delivered is {index: 7, events: 2}. The next stream sends all five, and the first two are skipped.
 
-// read streams from the node at addr until an error occurs. It reports whether any message arrived;
-// wait is the timeout for the first.
+// read yields the updates from the node at addr until an error occurs. It reports whether any message arrived.
+// firstTimeout limits the wait for the first message, and idleTimeout that for each later one.
 func (w *watch) read(
-	ctx context.Context, addr string, wait time.Duration, yield func(lease.WatchUpdate, error) bool,
-) (begun bool, failed error) {
+	ctx context.Context, addr string, firstTimeout time.Duration, yield func(lease.WatchUpdate, error) bool,
+) (gotMessage bool, grpcErr error) {
 	conn, err := w.conns.longConn(addr)
 	if err != nil {
 		return false, err
@@ -29,53 +36,60 @@ func (w *watch) read(
 
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	idle := time.AfterFunc(wait, func() { cancel(errIdle) })
-	defer idle.Stop()
-	defer func() { // the stream itself reports a canceled context
-		if failed != nil && errors.Is(context.Cause(ctx), errIdle) {
-			failed = errIdle
+	idleTimer := time.AfterFunc(firstTimeout, func() { cancel(errIdle) })
+	defer idleTimer.Stop()
+	defer func() {
+		// After an idle timeout, gRPC reports only a cancellation. Return the real reason.
+		if grpcErr != nil && errors.Is(context.Cause(ctx), errIdle) {
+			grpcErr = errIdle
 		}
-		endedByCaller := ctx.Err() != nil || errors.Is(failed, errStopped)
-		unserved := !endedByCaller && retry.Unserved(wire.FromCall(failed, wire.Reads))
-		if errors.Is(failed, errIdle) || unserved {
-			w.conns.retire(conn)
+		endedByCaller := ctx.Err() != nil || errors.Is(grpcErr, errStopped)
+		unserved := !endedByCaller && retry.Unserved(wire.FromCall(grpcErr, wire.Reads))
+		if errors.Is(grpcErr, errIdle) || unserved {
+			w.conns.retire(conn) // later streams use a new connection
 		}
 	}()
 
 	req := w.request
-	req.After = w.last
-	req.Sync = w.request.Sync && w.last == (lease.Position{})
+	req.After = w.resumeAfter
+	// Sync asks for a listing of the current records, which is needed only if there is no position to resume
+	// from.
+	req.Sync = w.request.Sync && w.resumeAfter == (lease.Position{})
 	stream, err := leasepb.NewLeaseServiceClient(w.conns.pinned(conn)).Watch(ctx, wire.WatchToProto(req))
 	if err != nil {
 		return false, err
 	}
 
-	again := w.delivered // the duplicates that this stream will send
+	toSkip := w.delivered // the duplicates that this stream will send
 	for {
+		// Even an idle node sends a message every few seconds. If one is overdue, check whether the connection
+		// is dead.
 		overdue := time.AfterFunc(overdueAfter, func() { w.conns.checkLongConn(conn) })
 		u, err := receive(stream)
 		overdue.Stop()
-		idle.Stop()
+		idleTimer.Stop() // the time that the caller spends in yield does not count
 		if err != nil {
-			return begun, err
+			return gotMessage, err
 		}
 
-		w.conns.noteAttempt(ctx, addr, nil)
+		w.conns.noteAttempt(ctx, addr, nil) // tells the outage log that the cluster is available
 		w.conns.learnMembers(addr)
-		u.Reset = req.Sync && !begun
-		begun = true
-		u.Events = w.undelivered(u.Events, &again)
-		if u.Position.Index < w.delivered.index { // of a node that lags
+		u.Reset = req.Sync && !gotMessage // the first message starts the listing
+		gotMessage = true
+		u.Events = w.undelivered(u.Events, &toSkip)
+
+		// A node that lags can report a position before events that were already delivered. Drop that position.
+		if u.Position.Index < w.delivered.index {
 			u.Position = lease.Position{}
 		}
 		if u.Position != (lease.Position{}) {
-			w.last = u.Position
+			w.resumeAfter = u.Position
 		}
 
 		if !yield(u, nil) {
 			return true, errStopped
 		}
-		idle.Reset(idleTimeout)
+		idleTimer.Reset(idleTimeout)
 	}
 }
 
@@ -91,17 +105,17 @@ func receive(stream grpc.ServerStreamingClient[leasepb.WatchResponse]) (lease.Wa
 	return u, nil
 }
 
-// undelivered filters out duplicates and marks the remaining events as delivered. again tracks the
-// duplicates still expected.
-func (w *watch) undelivered(events []lease.Event, again *delivered) (fresh []lease.Event) {
+// undelivered returns the events that the caller has not seen, and counts them in w.delivered. toSkip describes
+// the duplicates that the stream has yet to send, and is counted down.
+func (w *watch) undelivered(events []lease.Event, toSkip *delivered) (fresh []lease.Event) {
 	for _, e := range events {
 		switch {
-		case e.Index < again.index:
+		case e.Index < toSkip.index:
 			continue
-		case e.Index == again.index && again.events > 0:
-			again.events--
+		case e.Index == toSkip.index && toSkip.events > 0:
+			toSkip.events--
 			continue
-		case e.Index != w.delivered.index:
+		case e.Index != w.delivered.index: // the first event of a new log entry
 			w.delivered = delivered{index: e.Index}
 		}
 		w.delivered.events++

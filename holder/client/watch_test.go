@@ -46,6 +46,7 @@ func (n *watchNode) Watch(p *leasepb.WatchRequest, stream grpc.ServerStreamingSe
 	return wire.StatusOf(err, wire.Leader{}).Err()
 }
 
+// startWatchNodes runs one node for each serve function, and returns a client of them all.
 func startWatchNodes(t *testing.T, serve ...func(req lease.WatchRequest, send func(lease.WatchUpdate)) error) ([]*watchNode, *client.Client) {
 	t.Helper()
 	var nodes []*watchNode
@@ -75,6 +76,8 @@ func watchContext(t *testing.T) context.Context {
 
 func positionAt(index uint64) lease.Position { return lease.Position{ClusterID: "c", Index: index} }
 
+// eventAt returns an event for the key "k". index is both its log index and its time, and until is when the
+// lease expires. Both times are in milliseconds.
 func eventAt(index uint64, kind lease.EventKind, owner string, epoch uint64, until int64) lease.Event {
 	return lease.Event{Kind: kind, Index: index, At: lease.InstantFromMillis(int64(index)), Record: lease.Record{Key: "k", Owner: owner, Epoch: epoch, LeaseUntil: lease.InstantFromMillis(until)}}
 }
@@ -88,7 +91,7 @@ func TestWatchHasNoGapsOrDuplicates(t *testing.T) {
 		}
 	}
 	serve := func(req lease.WatchRequest, send func(lease.WatchUpdate)) error {
-		left := 1 + rand.N(12)
+		left := 1 + rand.N(12) // updates until this stream fails
 		send(lease.WatchUpdate{Position: req.After})
 		var u lease.WatchUpdate
 		for i, e := range log {
@@ -96,7 +99,11 @@ func TestWatchHasNoGapsOrDuplicates(t *testing.T) {
 				continue
 			}
 			u.Events = append(u.Events, e)
-			if ends := i == len(log)-1 || log[i+1].Index != e.Index; ends && rand.N(2) == 0 || i == len(log)-1 {
+
+			// Split the events into updates at random. Only one that completes a log entry can have a position.
+			isLast := i == len(log)-1
+			endsEntry := isLast || log[i+1].Index != e.Index
+			if (endsEntry && rand.N(2) == 0) || isLast {
 				u.Position = positionAt(e.Index)
 			} else if rand.N(3) > 0 {
 				continue
@@ -278,6 +285,9 @@ func TestManyWatchesAllStart(t *testing.T) {
 	watches.Wait()
 }
 
+// Each round is one stream. In the first, the key is free, and then goes to a and to b. Every attempt to resume
+// is rejected as compacted, which forces a new listing. Neither an interrupted listing nor an unchanged one may
+// yield a value. The last listing has c, who then releases the key.
 func TestObserveReportsEachOwnerOnce(t *testing.T) {
 	at := lease.InstantFromMillis
 	round := 0
@@ -312,6 +322,7 @@ func TestObserveReportsEachOwnerOnce(t *testing.T) {
 			break
 		}
 	}
+	// Each value is "owner epoch remaining".
 	want := []string{" 0 0s", "a 1 98ms", "a 1 0s", "b 2 99ms", "c 4 99ms", "c 4 0s"}
 	if !reflect.DeepEqual(got, want) {
 		t.Errorf("Observe = %q, want %q", got, want)
