@@ -17,6 +17,7 @@ func New() lease.Clock {
 	return lease.NewSystemClock()
 }
 
+// bootClock measures the time since the machine booted. Each operating system has its own sinceBoot.
 type bootClock struct{}
 
 func (bootClock) Monotonic() time.Duration {

@@ -1,17 +1,18 @@
 // Package core decides everything that a holder's safety depends on: the deadline of each lease,
 // whether the session extends it, when it is fenced, and what to send next. It has no locks,
-// goroutines or I/O, and reads no clock. Package holder is the shell that runs it.
+// goroutines or I/O, and reads no clock. Package holder is the "shell" that runs it. The "store" is the
+// cluster that grants the leases, and the "user" is the application that calls package holder.
 //
 // For each event, the shell:
 //
 //  1. passes a reading of its clock to [Core.Advance], which fences the leases that are past their
-//     deadline. No input can therefore hide a gap in ownership;
+//     deadline. A lease whose renewal arrives late is thus always fenced before it resumes;
 //  2. reports the event: a grant, a response, or a call by the user;
-//  3. publishes [Core.SessionDeadline]. It has published each [Update] by then, so no detached lease
-//     sees the new deadline.
+//  3. publishes [Core.SessionDeadline] to the user's goroutines. This comes after the [Update] of each
+//     lease, so that a lease that has just left the session never gets the session's new deadline.
 //
-// At [Core.Next], it also sends [Core.TakeRequests]. Responses may arrive in any order, but each
-// request must get exactly one, if only an error.
+// [Core.Next] says when to wake the core. The shell then also sends the requests from [Core.TakeRequests].
+// Responses may arrive in any order, but each request must get exactly one, if only an error.
 //
 // A request is a value that one method returns and another takes back with the outcome:
 //
@@ -21,8 +22,7 @@
 //	[]Renewal          TakeRequests   BatchRenewed
 //	Renewal            Renew          Renewed
 //
-// A renewal or forget by the user is also enclosed in BeginCall and EndCall, with CheckCall just before it
-// is sent. A release is GiveUp, followed by Release and Released for each attempt.
+// lease_calls.go describes the calls that the user makes on a lease, such as a release.
 //
 // The end of a lease is the earliest time at which the store can let it expire. Its deadline is a margin
 // before that. A lease is either standalone, with renewals of its own, or attached to the holder's
@@ -59,17 +59,19 @@ type Config struct {
 type Core struct {
 	config   Config
 	random   *rand.Rand
-	now      time.Duration
-	draining bool
+	now      time.Duration // as of the latest Advance
+	draining bool          // the holder is shutting down, and accepts no more grants
 
-	// leases has the active leases, and for one more TTL those that may need a release.
+	// A lease is "active" while it is held, or is fenced but can still resume. leases has the active leases. It
+	// also retains a lease for one TTL after it stops being active, if it may still need a release.
 	leases leaseSet
-	active int
-	// checks says when to look at a lease again. Invariant: each held lease is in it, at or before its
-	// deadline, unless that is the session's.
+	active int // the number of active leases
+	// checks says when Advance must look at each lease again: to fence it if it is active, and otherwise to
+	// remove it. Invariant: each held lease has an entry at or before its deadline, unless it shares the
+	// session's deadline, which checkSession watches.
 	checks   timerheap.Heap[time.Duration, *Lease]
 	session  *session // nil if there is none
-	schedule schedule
+	schedule schedule // when to send which request
 }
 
 // New returns a core without leases.
@@ -84,7 +86,7 @@ type Update struct {
 	View  View
 }
 
-// touch reports an update of l within its phase.
+// touch emits an [Update] for a change of l that leaves its phase as it is, such as a new deadline.
 func (c *Core) touch(l *Lease) { c.enter(l, l.phase) }
 
 // Advance sets the time of the inputs that follow, and fences the leases whose deadline has passed.
@@ -99,7 +101,8 @@ func (c *Core) Advance(now time.Duration) {
 		if l.phase.Active() {
 			c.check(l)
 		} else {
-			c.remove(l) // it ended a TTL ago; if its release has failed, the shell remembers that
+			// l has been inactive for a TTL. If its release has failed, the shell retries that on its own.
+			c.remove(l)
 		}
 	}
 }
@@ -125,11 +128,12 @@ func (c *Core) Close() {
 	}
 }
 
-// RolledBack ends all leases and the session, because the cluster has lost state. None is released:
-// the cluster may have granted the same epoch again.
+// RolledBack ends all leases and the session, because the cluster has lost state. No lease is released: the
+// cluster may have granted the same epoch again, and a release could end that new lease.
 func (c *Core) RolledBack() {
 	for _, l := range c.Leases() {
 		c.finish(l, Lost, lease.CauseRolledBack)
+		// finish changes only active leases. An evicted lease must become lost too, or it would be released.
 		if l.phase == Evicted {
 			c.enter(l, Lost)
 		}

@@ -21,6 +21,10 @@ import (
 )
 
 // world is a core, its shell, a network and a cluster, without a goroutine.
+//
+// A test drives it one event at a time, and step checks the safety properties after each. The cluster is the
+// model in model_test.go. A request is applied and its response delivered in separate events, so both can be
+// reordered.
 type world struct {
 	cluster
 	t      *testing.T
@@ -33,7 +37,7 @@ type world struct {
 	// faulty lets the cluster decline attachments, and misdirect responses.
 	faulty bool
 	trace  []string
-	seen   map[string]int // witnesses
+	seen   map[string]int // counts rare situations, to show that the random runs reach them
 }
 
 // held is the shell's state of a lease.
@@ -86,19 +90,24 @@ func (w *world) step(name string, event func()) {
 		if l.view.Attached {
 			deadline = max(deadline, w.core.SessionDeadline())
 		}
+		// The cluster keeps the lease for at least a margin after the holder's deadline.
 		w.require(deadline+margin <= max(l.grant.end(), l.grant.grace), "DeadlineIsCovered", l)
+		// The deadline never moves back, and the lease does not end without a reason.
 		w.require(deadline >= l.deadline && l.view.Phase.Active(), "Undisturbed", l)
+		// The lease is fenced exactly at its deadline, and the core asks to be woken by then.
 		w.require((l.view.Fence == nil) == (w.now < deadline), "HeldUntilDeadline", l)
 		w.require(w.now >= deadline || w.core.Next() <= deadline, "WakesAtDeadline", l)
 		l.deadline = deadline
 	}
 }
 
+// pause lets d pass without sending or delivering anything.
 func (w *world) pause(d time.Duration) {
 	w.now += d
 	w.step("advance", func() { w.core.Advance(w.now) })
 }
 
+// sometimes returns true one time in ten while faults are on.
 func (w *world) sometimes() bool { return w.faulty && w.random.IntN(10) == 0 }
 
 // sentAt returns the send time that a store reports: the right one, none, or nonsense.
@@ -157,7 +166,7 @@ func (w *world) sendSession(r *core.SessionRenewal) {
 	w.seen["carried release"] += len(r.Request.Releases)
 	fail := func(err error) { _ = w.core.SessionRenewed(r, lease.SessionResult{}, err) }
 	w.start(&call{name: fmt.Sprintf("#%d renew session %d", len(w.sent), r.Request.Session), fail: fail, apply: func() func() {
-		if w.sometimes() {
+		if w.sometimes() { // a response for another session
 			return func() { _ = w.core.SessionRenewed(r, lease.SessionResult{Remaining: ttl}, nil) }
 		}
 		result, err := w.renewSession(r.Request)
@@ -185,10 +194,10 @@ func (w *world) sendBatch(batch []core.Renewal) {
 		for i, r := range batch {
 			req := w.core.Request(r)
 			if w.sometimes() {
-				req.Session = 0
+				req.Session = 0 // the cluster declines to attach the lease
 			}
 			outcomes[i].Result.Remaining = ttl
-			if !w.sometimes() {
+			if !w.sometimes() { // otherwise the record stays empty, like a response for another grant
 				outcomes[i] = w.renew(req)
 			}
 			outcomes[i].Result.SentAt, lost[req.Epoch] = w.sentAt(began), outcomes[i].Err != nil
@@ -229,6 +238,8 @@ func (w *world) run(d time.Duration) {
 }
 
 // randomEvent does anything that a user, the network or another client can do.
+//
+// The numbers in the cases are cumulative percentages.
 func (w *world) randomEvent() {
 	switch n := w.random.IntN(100); {
 	case n < 45 && len(w.calls) > 0:
@@ -249,11 +260,12 @@ func (w *world) randomEvent() {
 		w.step("duplicate "+c.name, func() { c.apply() })
 	case n < 92:
 		w.acquire(strconv.Itoa(w.random.IntN(4)))
-	default:
+	default: // one of the four newest leases
 		w.disturb(w.leases[len(w.leases)-1-w.random.IntN(min(4, len(w.leases)))])
 	}
 }
 
+// disturb ends or detaches l in one of the ways in which the user or another client can.
 func (w *world) disturb(l *held) {
 	g := l.grant
 	switch n := w.random.IntN(10); {
@@ -321,6 +333,8 @@ func TestSessionIsExtendedDuringAStreamOfDetachments(t *testing.T) {
 	}
 }
 
+// Two renewals of the first session are in flight, and both fail with "session lost". The first makes the
+// holder open a second session. The other arrives a TTL later, and must not make it open a third.
 func TestSessionIgnoresTheLossOfItsPredecessor(t *testing.T) {
 	w := newWorld(t, 1)
 	w.attach(1)

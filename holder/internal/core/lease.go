@@ -31,17 +31,17 @@ const (
 	Unacquired Phase = iota
 	Held
 	Fenced    // past its deadline; a renewal can resume it
-	Evicted   // lost, but it remains at the store until it expires or is released
+	Evicted   // revoked by an operator, but it remains at the store until it expires or is released
 	Releasing // given up; the store has not confirmed that
-	Closed    // left to expire
-	Lost
-	Released
+	Closed    // left to expire, because the holder was closed
+	Lost      // ended by the store
+	Released  // given up, and the store has confirmed that
 )
 
 // Active reports whether a lease is held or can resume.
 func (p Phase) Active() bool { return p == Held || p == Fenced }
 
-// Ended reports whether there is nothing to release: the store no longer has the lease, or must keep it.
+// Ended reports whether p is a final phase, in which there is nothing left to release.
 func (p Phase) Ended() bool { return p == Lost || p == Released }
 
 // upkeep says what keeps a lease alive. It is separate from the phase, because fenced leases are renewed too.
@@ -65,7 +65,7 @@ type Lease struct {
 	phase Phase
 	// Invariant: a lease that is not active is unmanaged, and an attached one has the current session.
 	upkeep upkeep
-	// calls counts the user's renewals and forgets that are queued or in flight.
+	// calls counts the user's calls on this lease that are queued or in flight; see [Core.BeginCall].
 	calls int32
 	// fence says why the lease is not held. Invariant: it is final once the lease is not active.
 	fence *lease.FencedError
@@ -73,12 +73,13 @@ type Lease struct {
 
 	// ownEnd is the earliest time at which the lease can expire without its session. It never decreases.
 	ownEnd time.Duration
-	// keepUntil is the earliest time at which a release may free the key, or 0.
+	// keepUntil is the earliest time at which a release may free the key, or 0; see [Core.KeepFor].
 	keepUntil time.Duration
 
-	renewals progress // the lease's own
-	// session is the latest session that a renewal has named, so the store may have attached the lease to it.
-	// It is nil if there is none, or after [Lease.confirmRelease].
+	renewals progress // of the lease's own renewals, which are numbered from 1
+	// session is the session to which a renewal has most recently asked to attach the lease. The store may have
+	// done so even if no response has arrived. It is nil before such a renewal, and after
+	// [Lease.confirmRelease].
 	session *session
 	// detachedAt is the number of the latest renewal that had started when the lease was last detached.
 	// Only a later renewal can prove that it is attached again.
@@ -116,7 +117,7 @@ type View struct {
 	Fence    *lease.FencedError
 	Deadline time.Duration
 	Attached bool
-	// Floor is the forgotten floor.
+	// Floor is the forgotten floor: the key's state up to this epoch counts as erased.
 	Floor uint64
 }
 
@@ -153,22 +154,24 @@ type Acquire struct {
 func (c *Core) Grant(l *Lease, call Acquire, result lease.Result) bool {
 	sent := c.sentAt(call.Began, result.SentAt)
 	granted := c.config.countable(min(result.Remaining, call.TTL))
-	// A grant can be longer than the holder's TTL, but that must not delay fencing. The limit counts from
-	// now, because a request with a long TTL may also have waited long for its grant.
+	// An acquire can request more than the holder's TTL, but the lease must still be fenced within one TTL if
+	// renewals fail. That limit counts from now, not from sent: a request for an hour may have waited in the
+	// key's queue for longer than the holder's TTL, and its grant is still usable.
 	l.ownEnd = min(sent+granted, c.now+c.config.TTL)
 	if c.pastDeadline(l) || c.draining {
 		return false
 	}
 
 	c.active++
-	if c.active == 1 {
+	if c.active == 1 { // the periodic renewals stop while there are no leases
 		c.startRounds(sent)
 	}
 	l.floor = result.Record.ForgottenAtEpoch
 	c.leases.add(l)
-	c.check(l)
+	c.check(l) // enters Held
 	if !c.config.Manual {
-		c.manage(l, sent+c.config.maxInterval())
+		firstRenewalBy := sent + c.config.maxInterval()
+		c.manage(l, firstRenewalBy)
 	}
 	return true
 }
@@ -177,8 +180,8 @@ func (c *Core) Grant(l *Lease, call Acquire, result lease.Result) bool {
 // counts from then (CountFromSend, CountRemaining): the store read the cluster clock later, and that
 // clock never runs faster than real time.
 //
-// If the store reports no time or one in the future, the start of the call counts. The holder may then
-// stop early, but never late.
+// reported is the send time according to the store's client, or 0 if it reports none. If it is 0 or in the
+// future, sentAt returns began, the start of the whole call. The holder may then stop early, but never late.
 func (c *Core) sentAt(began, reported time.Duration) time.Duration {
 	if reported != 0 && reported <= c.now {
 		return reported
@@ -219,9 +222,9 @@ func (l *Lease) fenceCause() lease.FenceCause {
 	case l.Rejection() != nil:
 		return lease.CauseRejected
 	case l.progress().unconfirmed() || l.upkeep == queued || l.calls > 0:
-		return lease.CauseUnreachable
+		return lease.CauseUnreachable // a request has failed, is in flight, or waits to be sent
 	default:
-		return lease.CauseExpired
+		return lease.CauseExpired // nobody has tried to renew it
 	}
 }
 
@@ -263,8 +266,9 @@ func (c *Core) setUpkeep(l *Lease, u upkeep) {
 	c.schedule.due.Remove(&l.dueTimer)
 }
 
-// freezeEnd copies what an attached lease reads from its session. When it leaves the session, it thus
-// keeps the time that the session has proved so far (FreezeEnd). It has no effect on other leases.
+// freezeEnd prepares an attached lease to leave its session. It copies the session's end and rejection into the
+// lease, so that the lease keeps the time that the session's renewals have given it so far (FreezeEnd). It has
+// no effect on a lease that is not attached.
 func (l *Lease) freezeEnd() {
 	l.ownEnd = l.end()
 	l.renewals.rejection = l.Rejection()

@@ -7,15 +7,21 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file handles the user's calls on a lease. The shell uses its methods in these orders:
+// This file handles the three calls that the user can make on a lease. The shell uses its methods in these
+// orders:
 //
 //	renew    BeginCall, CheckCall, Renew, Renewed, EndCall
 //	forget   BeginCall, CheckCall, Forgotten, EndCall
 //	release  GiveUp, and then Release and Released for each attempt
 //
-// A forget declares the key's state erased, by raising the key's forgotten floor to the lease's epoch.
+// The shell sends the calls on one lease one at a time, so a call can wait in a queue between BeginCall and
+// CheckCall. If a call is not allowed, they return l.fence, the error that says why the lease is not held.
+//
+// A forget declares the key's state erased. It raises the key's "floor", the highest epoch whose state counts
+// as erased, to the lease's epoch.
 
-// BeginCall registers a renewal or forget that the user queues, or returns the fence that forbids it.
+// BeginCall registers a renewal or forget that the user queues, or returns why it is not allowed. A forget
+// requires a held lease. A renewal is also allowed for a fenced lease, which it can resume.
 func (c *Core) BeginCall(l *Lease, op lease.Op) error {
 	if !l.phase.Active() || (op == lease.OpForget && l.phase != Held) {
 		return l.fence
@@ -24,8 +30,8 @@ func (c *Core) BeginCall(l *Lease, op lease.Op) error {
 	return nil
 }
 
-// CheckCall returns the fence that forbids sending a queued call, or nil. A call that was queued before the
-// user released the lease may still be sent.
+// CheckCall returns nil if a queued call may be sent now. Unlike BeginCall, it allows a lease that the user has
+// begun to release, because the call was queued before that release.
 func (c *Core) CheckCall(l *Lease, op lease.Op) error {
 	if l.phase.Ended() || (op == lease.OpForget && c.pastDeadline(l)) {
 		return l.fence
@@ -42,15 +48,16 @@ func (c *Core) Forgotten(l *Lease, outcome lease.Outcome) {
 	switch {
 	case outcome.Err == nil:
 		l.floor = max(l.floor, outcome.Result.Record.ForgottenAtEpoch)
-		c.touch(l)
-		// The store detaches a lease at a forget, so the lease may have missed the latest round. Its next
-		// renewal counts from the last one that extended it.
+		c.touch(l) // publishes the new floor
+		// A forget makes the store detach the lease from its session, so it needs a renewal of its own again.
+		// That is due one interval after the last renewal that is known to have extended it.
 		lastRenewed := l.end() - c.config.TTL
 		c.detach(l, lastRenewed+c.config.maxInterval())
 	case isLost:
 		c.lose(l, lost)
 	case errors.Is(outcome.Err, lease.ErrOutcomeUnknown):
-		c.detach(l, c.now) // the renewal's result reveals the floor
+		// The forget may have been applied. Renew immediately, because the response has the current floor.
+		c.detach(l, c.now)
 	}
 }
 
@@ -61,16 +68,16 @@ func (c *Core) KeepFor(l *Lease, d time.Duration) { l.keepUntil = c.now + d + d/
 // try to release it.
 func (c *Core) GiveUp(l *Lease) time.Duration {
 	if l.phase.Active() {
-		c.carryRelease(l)
+		c.carryRelease(l) // the session's renewals repeat the release, in case it fails
 		c.finish(l, Releasing, lease.CauseReleased)
 	}
-	return c.config.release(l.ownEnd, c.now)
+	return c.config.releaseTimeout(l.ownEnd, c.now)
 }
 
 // Release returns the request that releases l, which is not active.
 func (c *Core) Release(l *Lease) lease.ReleaseRequest {
 	req := lease.ReleaseRequest{Key: l.Key, Owner: c.config.Owner, Epoch: l.Epoch}
-	if l.keepUntil != 0 {
+	if l.keepUntil != 0 { // KeepFor was called, so the store must keep the key taken for the rest of that time
 		req.Keep = min(max(l.keepUntil-c.now, 0), lease.MaxTTL)
 	}
 	return req
@@ -85,13 +92,17 @@ func (c *Core) Released(l *Lease, err error) error {
 	return nil
 }
 
-// ExpiresWithin returns how long the store may keep l if it is not released. An unconfirmed renewal
-// may have extended it by a full TTL.
+// ExpiresWithin returns how long the store may keep l if it is not released.
+//
+// Normally that is until the lease or its session ends. But a renewal is "unconfirmed" if the holder has not
+// counted it, for example because it has no response. The store may have applied it just now, so the lease can
+// then last a full TTL.
 func (c *Core) ExpiresWithin(l *Lease) time.Duration {
 	end := l.ownEnd
 	unconfirmed := l.renewals.unconfirmed() || l.calls > 0
 	if s := l.session; s != nil {
 		end = max(end, s.end)
+		// s.deferred is a successful renewal that s.end does not include yet.
 		if s.renewals.unconfirmed() || s.deferred != nil {
 			unconfirmed = true
 		}

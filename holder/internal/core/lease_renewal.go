@@ -16,7 +16,8 @@ import (
 type progress struct {
 	// started and succeeded are the numbers of the latest renewal and the latest successful one.
 	started, succeeded uint64
-	// rejection is the error of the latest renewal, if the store rejected it.
+	// rejection is the error of the latest renewal, if the store rejected it for a reason that a retry does not
+	// fix, such as a missing permission.
 	rejection error
 }
 
@@ -46,11 +47,11 @@ func (p progress) unconfirmed() bool { return p.started > p.succeeded }
 
 // Renewal is a renewal of a lease that is in flight.
 type Renewal struct {
-	lease   *Lease
-	session lease.SessionID // to attach it to, or 0
-	number  uint64
-	began   time.Duration
-	size    int // of its batch
+	lease     *Lease
+	session   lease.SessionID // to attach it to, or 0
+	number    uint64          // from [progress.start]
+	began     time.Duration
+	batchSize int // how many renewals share its request
 }
 
 // Request returns the request of r. It reads only immutable state, so it is safe for concurrent use.
@@ -67,12 +68,14 @@ func (c *Core) Request(r Renewal) lease.RenewRequest {
 // Renew starts a renewal that the user has requested. Pass its outcome to [Core.Renewed].
 func (c *Core) Renew(l *Lease) Renewal { return c.startRenewal(l, 1) }
 
-// startRenewal numbers a renewal, and schedules the next in case this one is slow.
-func (c *Core) startRenewal(l *Lease, size int) Renewal {
-	c.renewBy(l, c.now+c.config.overlap(size))
+// startRenewal returns a new renewal of l, which also asks the store to attach l to the session, if there is
+// one.
+func (c *Core) startRenewal(l *Lease, batchSize int) Renewal {
+	// Schedule the next renewal now, in case this one gets no response. Renewed reschedules it.
+	c.renewBy(l, c.now+c.config.overlap(batchSize))
 	session := c.nameSession(l)
 	number := l.renewals.start()
-	return Renewal{lease: l, session: session, number: number, began: c.now, size: size}
+	return Renewal{lease: l, session: session, number: number, began: c.now, batchSize: batchSize}
 }
 
 // Renewed handles the outcome of r, and returns its error.
@@ -84,7 +87,7 @@ func (c *Core) Renewed(r Renewal, outcome lease.Outcome) error {
 		err = fmt.Errorf("response is for another grant: %w", lease.ErrOutcomeUnknown)
 	}
 
-	latest := l.renewals.finish(r.number, err)
+	isLatest := l.renewals.finish(r.number, err)
 	if lost, ok := errors.AsType[*lease.LostError](err); ok {
 		c.lose(l, lost)
 		return err
@@ -92,36 +95,39 @@ func (c *Core) Renewed(r Renewal, outcome lease.Outcome) error {
 
 	// After a failure, the next renewal is a retry. A success extends the lease, but never shortens it, because
 	// responses can arrive out of order.
-	next := c.config.retryAt(l.ownEnd, c.now, r.size)
+	nextRenewalAt := c.config.retryAt(l.ownEnd, c.now, r.batchSize)
 	if err == nil {
 		sent := c.sentAt(r.began, result.SentAt)
 		l.ownEnd = max(l.ownEnd, c.config.end(sent, result.Remaining))
-		// The floor may have been raised by an operator, or by a forget whose response was lost.
+		// The floor is the highest epoch whose state counts as erased. An operator may have raised it, or a
+		// call of Forget whose response was lost.
 		l.floor = max(l.floor, result.Record.ForgottenAtEpoch)
 		c.attach(r, result.Record.Session)
-		next = sent + c.config.maxInterval()
+		nextRenewalAt = sent + c.config.maxInterval()
 	}
 
-	// A later renewal, or a detachment, has already scheduled the next one.
-	superseded := !latest || r.number <= l.detachedAt
+	// If another renewal has started since r, or l was detached from the session since r started, that event
+	// has already scheduled the next renewal.
+	superseded := !isLatest || r.number <= l.detachedAt
 	if !superseded {
-		c.renewBy(l, next)
+		c.renewBy(l, nextRenewalAt)
 	}
 	if l.phase.Active() {
-		c.check(l)
+		c.check(l) // resumes l if it was fenced and has been extended
 	}
-	c.touch(l)
+	c.touch(l) // publishes the new deadline
 	return err
 }
 
-// lose handles the store's statement that l cannot be used.
+// lose ends l after the store has responded that it is lost. The key's record in that response shows why: the
+// key has another epoch, the lease has expired, or an operator has evicted it.
 func (c *Core) lose(l *Lease, lost *lease.LostError) {
 	switch {
 	case lost.Record.Epoch != l.Epoch:
 		c.finish(l, Lost, lease.CauseSuperseded)
 	case !lost.Record.Evicted:
 		c.finish(l, Lost, lease.CauseExpired)
-	case lost.Remaining == 0:
+	case lost.Remaining == 0: // evicted, and no time is left
 		c.finish(l, Lost, lease.CauseEvicted)
 	default:
 		// The evicted lease still blocks its key at the store, so it is worth releasing.
@@ -131,7 +137,8 @@ func (c *Core) lose(l *Lease, lost *lease.LostError) {
 	c.ended(l)
 }
 
-// ended records that the store no longer has l, which is not active.
+// ended records that the store no longer has l. If l was still waiting for a release, it enters its final
+// phase.
 func (c *Core) ended(l *Lease) {
 	switch l.phase {
 	case Evicted:

@@ -13,6 +13,7 @@ func (s leaseSet) add(l *Lease) {
 // which [leaseSet.all] returns them.
 func (s leaseSet) remove(l *Lease) {
 	first := s[l.Key]
+	// link points to the pointer that leads to the current lease: first, or the previous lease's sameKey.
 	for link := &first; *link != nil; link = &(*link).sameKey {
 		if *link == l {
 			*link = l.sameKey

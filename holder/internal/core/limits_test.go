@@ -24,6 +24,7 @@ func (w *world) grantMany(n int) []*held {
 	return leases
 }
 
+// There are 34 batches to renew, but only 32 may be in flight. The next becomes due when one of them returns.
 func TestBatchesInFlightAreLimited(t *testing.T) {
 	w := newWorld(t, 1)
 	w.grantMany(34 * lease.MaxBatchRenew)
@@ -36,6 +37,8 @@ func TestBatchesInFlightAreLimited(t *testing.T) {
 	require.Equal(t, 1, len(w.core.TakeRequests().Batches))
 }
 
+// The user gives up two full batches of leases and two more, whose releases the session's renewals must carry.
+// One lease still has a call in flight, so its release is held back until its deadline.
 func TestSessionCarriesReleasesInConsecutiveBatches(t *testing.T) {
 	w := newWorld(t, 1)
 	leases := w.grantMany(2*lease.MaxBatchRelease + 2)

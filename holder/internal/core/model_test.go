@@ -12,7 +12,9 @@ const (
 	owner  = "holder"
 )
 
-// cluster is the cluster of docs/spec/session.pml, with pages of one key. It shares the holder's clock.
+// cluster is a minimal model of the store, against which the tests run the core. It follows
+// docs/spec/session.pml, and shares the holder's clock. Epochs are unique across keys. A response lists at most
+// one detached key, so that even small tests need several pages.
 type cluster struct {
 	now      time.Duration
 	grants   []*grant   // by epoch, from 1
@@ -22,8 +24,8 @@ type cluster struct {
 type grant struct {
 	key     string
 	epoch   uint64
-	own     time.Duration
-	session *session
+	own     time.Duration // when it expires without its session
+	session *session      // nil unless it is attached
 	ended   bool          // evicted or released
 	grace   time.Duration // the end that it had when somebody else released it
 }
@@ -31,8 +33,8 @@ type grant struct {
 type session struct {
 	id           lease.SessionID
 	until        time.Duration
-	detached     []string
-	acknowledged uint64
+	detached     []string // the keys that have left it, in order
+	acknowledged uint64   // how many of those a client has confirmed
 }
 
 func (g *grant) end() time.Duration {
@@ -42,6 +44,7 @@ func (g *grant) end() time.Duration {
 	return g.own
 }
 
+// detach takes g out of its session, if any. It keeps the time that the session has given it.
 func (g *grant) detach() {
 	if s := g.session; s != nil {
 		g.own, g.session, s.detached = g.end(), nil, append(s.detached, g.key)
@@ -85,7 +88,7 @@ func (c *cluster) renew(req lease.RenewRequest) lease.Outcome {
 	return lease.Outcome{Result: c.result(g)}
 }
 
-// release with a keep of a TTL is an eviction.
+// release ends g, but leaves its key taken for up to keep. With a keep of a TTL, it acts like an eviction.
 func (c *cluster) release(g *grant, keep time.Duration) {
 	g.detach()
 	g.own = min(g.own, c.now+keep)
@@ -98,6 +101,8 @@ func (c *cluster) open() lease.SessionResult {
 	return lease.SessionResult{Session: lease.Session{ID: s.id}, Remaining: ttl}
 }
 
+// renewSession applies the releases in req, extends the session, and reports the first unacknowledged
+// detachment.
 func (c *cluster) renewSession(req lease.RenewSessionRequest) (lease.SessionResult, error) {
 	for _, r := range req.Releases {
 		c.release(c.grants[r.Epoch-1], r.Keep)

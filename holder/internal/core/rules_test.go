@@ -9,6 +9,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// Each of these tests checks one rule of the core in a [world]: a core and a model of the cluster, driven step
+// by step. w.pause lets time pass without any requests, and w.renew has the cluster apply a renewal.
+
 // withAttached returns a world with one attached lease.
 func withAttached(t *testing.T) (*world, *held) {
 	w := newWorld(t, 1)
@@ -16,6 +19,7 @@ func withAttached(t *testing.T) (*world, *held) {
 	return w, w.leases[0]
 }
 
+// A session without leases is one nanosecond from its deadline. Either that nanosecond or a new grant drops it.
 func TestIdleSessionIsDropped(t *testing.T) {
 	for _, reacquire := range []bool{false, true} {
 		w, l := withAttached(t)
@@ -56,6 +60,8 @@ func TestRollbackLeavesNoEvictedLeaseToRelease(t *testing.T) {
 	require.Equal(t, core.Lost, w.core.View(&l.Lease).Phase)
 }
 
+// The cluster extends the session, but the holder cannot count that yet: it has only one of two pages of
+// detachments.
 func TestExpiresWithinCoversADeferredRenewal(t *testing.T) {
 	w, l := withAttached(t)
 	w.sessions[0].detached = []string{"two", "pages"}
@@ -65,6 +71,8 @@ func TestExpiresWithinCoversADeferredRenewal(t *testing.T) {
 	require.GreaterOrEqual(t, w.core.ExpiresWithin(&l.Lease), l.grant.end()-w.now)
 }
 
+// A forget with an unknown outcome makes a renewal due immediately. The response to an older one must not undo
+// that.
 func TestRenewalBeforeADetachmentDoesNotPostponeTheNext(t *testing.T) {
 	w, l := withAttached(t)
 	r := w.core.Renew(&l.Lease)

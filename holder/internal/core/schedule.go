@@ -10,6 +10,21 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file decides when the holder sends which request.
+//
+// Renewals are sent in "rounds", by default about every third of the TTL. A round renews the session and every
+// standalone lease. Between rounds, a renewal is sent only if it has an earlier due time of its own, as a retry
+// does.
+//
+// Standalone leases are renewed in batches, one request each. The upkeep field of such a lease says where it
+// is:
+//
+//	scheduled  in schedule.due, waiting for its due time or the next round
+//	queued     in schedule.queue, waiting for a place in a batch
+//
+// When its renewal starts, the lease is scheduled again, until a response says that it is attached to the
+// session.
+
 // Never is a time in the infinite future.
 const Never = time.Duration(math.MaxInt64)
 
@@ -20,14 +35,15 @@ const maxBatches = 32
 // schedule says when to send what. Renewals do not wait for earlier ones: the store accepts them in
 // any order.
 type schedule struct {
-	// round is when the session and the standalone leases are renewed next. It does not depend on
-	// responses, so an outage neither synchronizes holders nor separates the leases of one.
-	round time.Duration
-	// open is when to open a session if there is none, or Never.
-	open time.Duration
+	// nextRound is when the next round starts. It does not depend on responses. If it did, all holders would
+	// renew at the same moment after an outage, and the leases of one holder would drift into separate
+	// requests.
+	nextRound time.Duration
+	// openDue is when to open a session if there is none, or Never.
+	openDue time.Duration
 	// sessionDue is when to renew the session if no round comes first, or Never.
 	sessionDue time.Duration
-	// due says the same for each standalone lease. It is empty once all leases are attached.
+	// due says when to renew each standalone lease if no round comes first.
 	due timerheap.Heap[time.Duration, *Lease]
 	// queue has the leases that are due and wait for a batch. An entry is stale, and is skipped, if
 	// the upkeep of its lease is no longer queued.
@@ -46,15 +62,15 @@ type Requests struct {
 // Next returns when [Core.Advance] or [Core.TakeRequests] has work, unless an input comes first.
 func (c *Core) Next() time.Duration {
 	s := &c.schedule
-	next := earliest(&c.checks)
+	next := earliest(&c.checks) // the next lease to fence or to remove
 	if len(s.queue) > 0 && s.batches < maxBatches {
 		return c.now
 	}
-	if c.session != nil && !c.session.lapsed {
+	if c.session != nil && !c.session.lapsed { // its deadline is still ahead
 		next = min(next, c.SessionDeadline())
 	}
 	if c.active > 0 {
-		next = min(next, s.round, s.open, s.sessionDue, earliest(&s.due))
+		next = min(next, s.nextRound, s.openDue, s.sessionDue, earliest(&s.due))
 	}
 	return next
 }
@@ -82,10 +98,10 @@ func (c *Core) TakeRequests() (r Requests) {
 // takeOpening starts to open a session if that is due, and otherwise returns nil.
 func (c *Core) takeOpening() *Opening {
 	s := &c.schedule
-	if c.now < s.open {
+	if c.now < s.openDue {
 		return nil
 	}
-	s.open = Never
+	s.openDue = Never
 	if c.session != nil || s.opening {
 		return nil
 	}
@@ -96,7 +112,7 @@ func (c *Core) takeOpening() *Opening {
 // takeSessionRenewal starts to renew the session if that is due, and otherwise returns nil.
 func (c *Core) takeSessionRenewal() *SessionRenewal {
 	s := &c.schedule
-	if c.now < min(s.round, s.sessionDue) {
+	if c.now < min(s.nextRound, s.sessionDue) {
 		return nil
 	}
 	s.sessionDue = Never
@@ -106,16 +122,18 @@ func (c *Core) takeSessionRenewal() *SessionRenewal {
 	return c.startSessionRenewal()
 }
 
-// takeBatches starts to renew the standalone leases that are due. In a round, all of them are, and it
-// plans the next round.
+// takeBatches starts to renew the standalone leases that are due. If it is time for a round, it renews all
+// standalone leases, and plans the next round.
 func (c *Core) takeBatches() (batches [][]Renewal) {
 	s := &c.schedule
 	switch {
-	case c.now >= s.round:
+	case c.now >= s.nextRound:
 		c.planRound(c.now)
-		c.enqueue(Never)
+		c.enqueue(Never) // all leases, whatever their due time
 	case c.now >= earliest(&s.due):
-		c.enqueue(min(s.round, c.now+c.config.interval()/8)) // those due soon share the request
+		// Include the leases that are due soon, so that they share the request.
+		soon := c.now + c.config.interval()/8
+		c.enqueue(min(s.nextRound, soon))
 	}
 
 	for len(s.queue) > 0 && s.batches < maxBatches {
@@ -128,8 +146,9 @@ func (c *Core) takeBatches() (batches [][]Renewal) {
 	return batches
 }
 
-// startRounds plans the first round after a time without leases, for a grant that was requested at
-// sent. It keeps the previous session if that lasts until then.
+// startRounds plans the first round when a holder without leases is granted one. sent is when it requested that
+// grant. A session that is left from earlier leases is reused, unless it could reach its deadline before that
+// round.
 func (c *Core) startRounds(sent time.Duration) {
 	if c.session != nil && c.SessionDeadline() <= sent+c.config.maxInterval() {
 		c.dropSession()
@@ -138,16 +157,18 @@ func (c *Core) startRounds(sent time.Duration) {
 	c.planRound(sent)
 }
 
-// planRound schedules the round that follows a renewal or grant at from. A session is opened an eighth
-// of the way there: a short lock needs none, and the leader learns of a surge of new holders in time to
-// stop it.
+// planRound schedules the next round for about one interval after from.
+//
+// If there is no session, it also plans to open one after an eighth of the interval, which is about 0.4 s with
+// a TTL of 10 s. Waiting that long saves the request if the lease is released sooner. Waiting no longer lets
+// the leader see a surge of new holders, and throttle it, before their renewals begin.
 func (c *Core) planRound(from time.Duration) {
 	s := &c.schedule
 	interval := c.config.interval()
-	s.round = from + Spread(interval, c.random.Int64N)
-	s.open = Never
+	s.nextRound = from + Spread(interval, c.random.Int64N)
+	s.openDue = Never
 	if !c.config.Manual && c.session == nil {
-		s.open = from + interval/8
+		s.openDue = from + interval/8
 	}
 }
 
@@ -156,13 +177,14 @@ func (c *Core) planRound(from time.Duration) {
 func (c *Core) enqueue(until time.Duration) {
 	s := &c.schedule
 	for at := earliest(&s.due); at <= until && at != Never; at = earliest(&s.due) {
-		ties := len(s.queue)
+		// Move all leases with this due time to the queue, and then sort only those.
+		firstTie := len(s.queue)
 		for earliest(&s.due) == at {
 			l, _, _ := s.due.First()
 			c.setUpkeep(l, queued)
 			s.queue = append(s.queue, l)
 		}
-		slices.SortFunc(s.queue[ties:], func(a, b *Lease) int { return strings.Compare(a.Key, b.Key) })
+		slices.SortFunc(s.queue[firstTie:], func(a, b *Lease) int { return strings.Compare(a.Key, b.Key) })
 	}
 }
 
@@ -179,7 +201,7 @@ func (c *Core) startBatch() []Renewal {
 	}
 	s.queue = s.queue[size:]
 	if len(s.queue) == 0 {
-		s.queue = nil
+		s.queue = nil // frees the backing array
 	}
 	return batch
 }

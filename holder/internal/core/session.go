@@ -7,7 +7,7 @@ import (
 )
 
 // session is the holder's side of a [lease.Session]: one renewal of it extends all attached leases. They
-// read its end, so a renewal visits them only after a missed deadline.
+// share its end field, so a renewal normally does not have to update each lease.
 //
 // The store can detach a lease, for example to evict it, and the session then no longer extends it. The
 // responses to renewals list these detachments in order, a page at a time. The holder must process them
@@ -32,15 +32,15 @@ type session struct {
 	lapsed bool
 	// processed counts the detachments that have been applied to the leases.
 	processed uint64
-	// deferred is the oldest renewal that waits for further pages of detachments, or nil. Without it,
-	// a steady stream of detachments could keep every renewal from counting.
+	// deferred is a successful renewal that end does not include yet, because the holder has not received all
+	// detachments that preceded it. It is nil if there is none; see [session.extend].
 	deferred *extension
 	renewals progress
 	// givenUp is a queue of the leases that were released locally and may still be attached.
 	givenUp []*Lease
 }
 
-// extension is what a renewal of the session proves for the leases that it had not detached.
+// extension is the new end that one successful renewal gives to the session.
 type extension struct {
 	end         time.Duration
 	detachments uint64 // how many the session had by then; all must be processed before end counts
@@ -66,7 +66,7 @@ func (c *Core) checkSession() {
 
 	c.session.lapsed = lapsed
 	c.eachAttached(c.check)
-	if c.active == 0 {
+	if c.active == 0 { // without leases, nothing renews the session
 		c.dropSession()
 	}
 }
@@ -105,18 +105,18 @@ func (c *Core) nameSession(l *Lease) lease.SessionID {
 	return l.session.id
 }
 
-// attach handles the success of r, whose response says that the lease is in session id. The holder relies on
-// the session from now on if all of these are true:
+// attach handles the success of r, a lease's own renewal, whose response says that the lease is in session id.
+// It marks the lease as attached if all of these are true:
 //
-//   - It is the session that r asked for (CheckRecordSession).
+//   - id is the session that r asked for (CheckRecordSession).
 //   - r started after the latest detachment (InvalidateAttach). Otherwise the response may be out of date.
 //     Dropping a session detaches all leases, so this also proves that the session is the current one.
-//   - The lease is still renewed automatically.
+//   - The lease is still renewed automatically: its upkeep is not "unmanaged".
 func (c *Core) attach(r Renewal, id lease.SessionID) {
 	l := r.lease
 	inNamedSession := r.session != 0 && id == r.session
 	if inNamedSession && r.number > l.detachedAt && l.upkeep != unmanaged {
-		l.freezeEnd() // an overlapping renewal may have attached it already
+		l.freezeEnd() // setUpkeep requires this if an overlapping renewal has already attached l
 		c.setUpkeep(l, attached)
 	}
 }
@@ -124,9 +124,12 @@ func (c *Core) attach(r Renewal, id lease.SessionID) {
 // detach stops extending l with the session, and schedules a renewal of its own by the time due. That renewal
 // attaches it again, or reveals why it is lost.
 func (c *Core) detach(l *Lease, due time.Duration) {
-	// The store may have applied the renewals in flight before it detached the lease.
+	// The store may have applied a renewal that is still in flight before it detached the lease. Its response
+	// would wrongly say "attached". Renewals are numbered, so note the latest number, for attach to ignore
+	// them.
 	l.detachedAt = l.renewals.started
 	if l.upkeep == attached {
+		// Keep the end that the session has reached so far. Then watch and publish the lease's own deadline.
 		l.freezeEnd()
 		c.setUpkeep(l, scheduled)
 		c.check(l)
@@ -140,7 +143,7 @@ func (c *Core) dropSession() {
 	for _, l := range c.Leases() {
 		c.detach(l, c.now)
 	}
-	c.session.givenUp = nil // its former leases still refer to it
+	c.session.givenUp = nil // frees the queue, since former leases still point to the session
 	c.session = nil
 	c.schedule.sessionDue = Never
 }

@@ -7,9 +7,22 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file renews the [session]. Besides extending it, a renewal has two jobs: its request carries the
-// releases that are not confirmed yet, and its response lists the leases that the store has detached. Names
-// such as DropOnGap are rules of the model in docs/spec/session.pml.
+// This file renews the [session]. Besides extending it, a renewal has two jobs.
+//
+// Its request "carries" releases. If the user gives up a lease and its release fails, the session would keep
+// the lease alive. So such leases wait in the queue session.givenUp, and renewals repeat their releases until
+// one succeeds.
+//
+// Its response lists "detachments": the keys that the store has removed from the session, for example to evict
+// them. The store numbers them, and sends one page per response. session.processed counts those that the holder
+// has applied, and each request acknowledges that count. A renewal extends the session only once all earlier
+// detachments are applied, or a detached lease would get time that the store has not given it.
+//
+// Names such as DropOnGap are rules of the model in docs/spec/session.pml.
+
+// sessionBatchSize is the batch size with which [Timing] computes the delays of a session's renewal. It is as
+// cheap as the renewal of one lease.
+const sessionBatchSize = 1
 
 // SessionRenewal is a renewal of the session that is in flight.
 type SessionRenewal struct {
@@ -30,7 +43,7 @@ func (c *Core) startSessionRenewal() *SessionRenewal {
 	for _, l := range r.carried {
 		r.Request.Releases = append(r.Request.Releases, c.Release(l))
 	}
-	c.schedule.sessionDue = c.now + c.config.overlap(1)
+	c.schedule.sessionDue = c.now + c.config.overlap(sessionBatchSize)
 	return r
 }
 
@@ -48,7 +61,8 @@ func (c *Core) nextReleases(s *session) (batch []*Lease) {
 		if unconfirmed {
 			s.givenUp = append(s.givenUp, l)
 		}
-		// Until the deadline, a release must not overtake the calls that were queued before it.
+		// l.calls counts the calls that the user made on l before releasing it, and that have not finished. The
+		// release would make them fail, so it waits for them, but only until the lease's deadline.
 		if unconfirmed && (l.calls == 0 || c.pastDeadline(l)) {
 			batch = append(batch, l)
 		}
@@ -89,15 +103,15 @@ func (c *Core) SessionRenewed(r *SessionRenewal, result lease.SessionResult, err
 
 	// Schedule the next renewal: immediately if there is more to fetch or to release, soon if detachments are
 	// missing but this response had no new ones, and otherwise after the usual interval.
-	latest := s.renewals.finish(r.number, nil)
+	isLatest := s.renewals.finish(r.number, nil)
 	morePages := s.deferred != nil && len(keys) > 0
-	moreReleases := len(r.carried) == lease.MaxBatchRelease && latest
+	moreReleases := len(r.carried) == lease.MaxBatchRelease && isLatest
 	switch {
 	case morePages || moreReleases:
 		c.schedule.sessionDue = c.now
 	case s.deferred != nil:
-		c.schedule.sessionDue = min(c.schedule.sessionDue, c.config.retryAt(s.end, c.now, 1))
-	case latest:
+		c.schedule.sessionDue = min(c.schedule.sessionDue, c.config.retryAt(s.end, c.now, sessionBatchSize))
+	case isLatest:
 		c.schedule.sessionDue = sent + c.config.maxInterval()
 	}
 	return nil
@@ -120,6 +134,9 @@ func (c *Core) process(keys []string) {
 // For example, a response says that there have been 300 detachments, but its page ends with number 200. Its
 // extension is deferred until a later response has brought the other 100. It then counts, even if that response
 // announces further detachments, and so has to be deferred itself.
+//
+// Only the oldest waiting extension is kept. If each replaced the previous one, a steady stream of detachments
+// would keep all of them from counting.
 func (s *session) extend(e extension) {
 	if s.deferred != nil && s.deferred.detachments <= s.processed {
 		s.end = max(s.end, s.deferred.end)
@@ -136,19 +153,23 @@ func (s *session) extend(e extension) {
 func (c *Core) sessionFailed(r *SessionRenewal, err error) {
 	if lease.CodeOf(err) == lease.CodeSessionLost {
 		c.dropSession()
-		c.schedule.open = c.now // the new session is first renewed in the next round, which paces repeated losses
+		// Open a new session immediately. This cannot become a busy loop if that one is lost too, because its
+		// first renewal waits for the usual interval.
+		c.schedule.openDue = c.now
 		return
 	}
 
 	s := c.session
 	wasRejected := s.renewals.rejection != nil
-	latest := s.renewals.finish(r.number, err)
-	if latest {
-		c.schedule.sessionDue = c.config.retryAt(s.end, c.now, 1)
+	isLatest := s.renewals.finish(r.number, err)
+	if isLatest {
+		c.schedule.sessionDue = c.config.retryAt(s.end, c.now, sessionBatchSize)
 	}
 
-	// The user may be waiting for the fenced leases to resume. Publish that their renewals are now rejected.
-	if s.lapsed && !wasRejected && s.renewals.rejection != nil {
+	// If the session is past its deadline (lapsed), the user may be waiting for its fenced leases to resume. A
+	// rejection, such as a missing permission, makes that wait pointless, so publish it for each lease.
+	newlyRejected := !wasRejected && s.renewals.rejection != nil
+	if s.lapsed && newlyRejected {
 		c.eachAttached(c.touch)
 	}
 }

@@ -7,7 +7,15 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Timing has the durations of a holder's leases. Invariant: 0 < Margin < TTL.
+// Timing has the durations of a holder's leases, and derives all deadlines and delays from them. Invariant: 0 <
+// Margin < TTL.
+//
+// The examples in this file use a TTL of 10 s and a margin of 2 s. For a renewal that is sent at 0 s:
+//
+//	3.3 s  interval       The next renewal is sent.
+//	  8 s  deadline       Without a renewal, the work must stop. These 8 s are the "window".
+//	  9 s  hard deadline  Work that is still running must be ended by force.
+//	 10 s  end            The store may grant the key to another owner.
 type Timing struct {
 	TTL    time.Duration
 	Margin time.Duration
@@ -15,12 +23,13 @@ type Timing struct {
 	RenewInterval time.Duration
 }
 
-// end returns the earliest time at which the store may end what it has renewed, for an attempt that was
-// sent at sent and the remaining time in its response.
+// end returns the end of a lease or session after a renewal. sent is when the request was sent, and remaining
+// is the time left according to the response.
 func (t Timing) end(sent, remaining time.Duration) time.Duration { return sent + min(remaining, t.TTL) }
 
-// countable returns how much of a grant's remaining time the holder can count on. The margin covers
-// the clock drift of one TTL, so any time beyond that is reduced in the same proportion.
+// countable returns how much of a grant's remaining time the holder can count on. A grant can be longer than
+// the TTL, but the margin covers the clock drift of only one TTL. So the excess is reduced by margin / TTL: of
+// a grant of 30 s, the 20 s beyond the TTL lose 4 s, which leaves 26 s.
 func (t Timing) countable(remaining time.Duration) time.Duration {
 	excess := max(0, remaining-t.TTL)
 	driftRate := float64(t.Margin) / float64(t.TTL)
@@ -28,12 +37,12 @@ func (t Timing) countable(remaining time.Duration) time.Duration {
 	return remaining - drift
 }
 
-// deadline is when the holder of a lease with that end must stop (Margin).
+// deadline is when the holder of a lease with that end must stop.
 func (t Timing) deadline(end time.Duration) time.Duration { return end - t.Margin }
 
-// UntilHardDeadline returns the time until work that has not stopped must be ended by force: when its
-// lease is lost, or halfway through the margin. The other half covers the act itself and the difference
-// of the clocks' rates. untilDeadline may be negative.
+// UntilHardDeadline returns the time until the hard deadline of a lease in phase p. That is halfway through the
+// margin, or now if the lease is lost. The other half of the margin covers clock drift, and the time that
+// ending the work takes. untilDeadline is negative after the deadline.
 func (t Timing) UntilHardDeadline(p Phase, untilDeadline time.Duration) time.Duration {
 	switch p {
 	case Lost:
@@ -58,18 +67,25 @@ func (t Timing) interval() time.Duration {
 	return min(t.RenewInterval, longest)
 }
 
-// maxInterval is the interval with the most jitter.
+// maxInterval is the longest interval that [Spread] can produce: about 3.7 s.
 func (t Timing) maxInterval() time.Duration { return t.interval() + t.interval()/10 }
 
-// pace returns a time that grows with the number of renewals in a request, to a whole interval for a full
-// batch. It spaces the retries of large requests, which would otherwise amplify an overload.
-func (t Timing) pace(size int) time.Duration {
-	return t.maxInterval() * time.Duration(size) / lease.MaxBatchRenew
+// pace returns a time in proportion to the number of renewals in a request: 3.7 ms for one, and all of
+// maxInterval for a full batch of 1,000. overlap and retryAt use it to repeat large requests less often, since
+// they would amplify an overload.
+func (t Timing) pace(batchSize int) time.Duration {
+	return t.maxInterval() * time.Duration(batchSize) / lease.MaxBatchRenew
 }
 
-// overlap returns how long a request of size renewals can go without a response before another is sent
-// alongside it. Waiting for the response would limit the tolerable latency to half of the window.
-func (t Timing) overlap(size int) time.Duration { return max((t.maxInterval()+1)/2, t.pace(size)) }
+// overlap returns how long a request can go without a response before another is sent alongside it: half of
+// maxInterval, or longer for a large batch.
+//
+// If renewals did not overlap, two round trips would have to fit into the window. With a latency of 5 s, a
+// renewal sent at 0 s returns at 5 s, and the next would return at 10 s, after the deadline of 8 s.
+func (t Timing) overlap(batchSize int) time.Duration {
+	halfRoundedUp := (t.maxInterval() + 1) / 2
+	return max(halfRoundedUp, t.pace(batchSize))
+}
 
 // left returns the time available at now to save a lease. That is the time to its deadline, or
 // after that to its expiry, since a renewal can still resume it. After expiry nothing is urgent, so
@@ -84,9 +100,9 @@ func (t Timing) left(end, now time.Duration) time.Duration {
 	return t.Window()
 }
 
-// release returns the timeout for releasing a lease at now: the time until it expires, but at least
-// enough for one attempt, because the cluster clock is paused while there is no leader.
-func (t Timing) release(end, now time.Duration) time.Duration {
+// releaseTimeout returns how long to try to release a lease: until its end. One attempt is worthwhile even
+// after that, because the cluster clock pauses while there is no leader, so the store may still have the lease.
+func (t Timing) releaseTimeout(end, now time.Duration) time.Duration {
 	oneAttempt := min(t.Window()/3, maxRetryDelay)
 	return max(end-now, oneAttempt)
 }
@@ -97,17 +113,17 @@ const (
 	maxRetryDelay = time.Second
 )
 
-// retryDelay is the time between a failed renewal and the next. Unlike a backoff, it shrinks as the
-// deadline approaches.
+// retryDelay is the time between a failed renewal and the next: an eighth of the time left. Unlike a backoff,
+// it shrinks as the deadline approaches, from 500 ms with 4 s left to 50 ms with 400 ms left.
 func (t Timing) retryDelay(left time.Duration) time.Duration {
 	delay := min(left/8, maxRetryDelay)
 	shortest := min(MinRetryDelay, t.Window()/32) // a very short TTL needs faster retries
 	return max(delay, shortest)
 }
 
-// retryAt returns when to retry a request of size renewals that has failed at now.
-func (t Timing) retryAt(end, now time.Duration, size int) time.Duration {
-	return now + t.retryDelay(max(t.left(end, now), t.pace(size)))
+// retryAt returns when to retry a request of batchSize renewals that has failed at now.
+func (t Timing) retryAt(end, now time.Duration, batchSize int) time.Duration {
+	return now + t.retryDelay(max(t.left(end, now), t.pace(batchSize)))
 }
 
 // Spread adds up to 10% of jitter to d in either direction, so that holders that started together

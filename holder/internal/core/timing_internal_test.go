@@ -52,6 +52,8 @@ func TestRetryDelayShrinksNearDeadline(t *testing.T) {
 	}
 }
 
+// The lease has its deadline at 8 s and its end at 10 s. The time left counts down to each in turn, and is then
+// a full window of 8 s.
 func TestTimeLeftForRenewal(t *testing.T) {
 	terms := Timing{TTL: 10 * time.Second, Margin: 2 * time.Second}
 	for now, want := range map[time.Duration]time.Duration{

@@ -9,12 +9,13 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Follower tracks the leases of the keys under Prefix that Keep selects.
+// Follower watches the keys under Prefix, and reports their leases to two callbacks. A watch begins with a
+// listing of the held leases, which goes to Reset, and continues with their changes, which go to Event.
 type Follower struct {
 	Prefix string
-	Keep   func(key string) bool
-	// Reset receives the held leases, by key, whenever the watch starts, and none if it is rejected.
-	// Event receives the later changes.
+	Keep   func(key string) bool // selects the keys to report
+	// Reset replaces all that was reported so far. It receives nil if the store rejects the watch, for example
+	// for a missing permission. An outage does not cause that.
 	Reset func(held map[string]lease.Record)
 	Event func(lease.Event)
 	Log   logqueue.Logger
@@ -29,7 +30,7 @@ func (f Follower) Run(ctx context.Context, store lease.Watcher) {
 			if err == nil {
 				failures = 0
 				f.apply(u, listed)
-			} else if ctx.Err() == nil && !retry.Unserved(err) {
+			} else if ctx.Err() == nil && !retry.Unserved(err) { // a rejection, not an outage
 				f.Log.Warn("cannot watch; retrying", "prefix", f.Prefix, "error", err)
 				f.Reset(nil)
 			}
@@ -50,7 +51,8 @@ func (f Follower) apply(u lease.WatchUpdate, listed map[string]lease.Record) {
 	}
 
 	if u.Synced {
-		// No event follows for a lease that ended during the listing.
+		// The listing is complete. No event follows for a lease that expired during it, so drop those here. A
+		// lease that is listed with a session is held, whatever its own expiry time says.
 		maps.DeleteFunc(listed, func(_ string, r lease.Record) bool { return r.Session == 0 && r.ExpiredAt(u.Now) })
 		f.Reset(listed)
 		clear(listed)

@@ -3,8 +3,10 @@
 //
 // Each member holds a lease under a prefix that all members watch. Its attributes are the member's
 // [Report] and its latest messages. Attributes are fixed for an epoch, so a member publishes by
-// releasing the lease and acquiring it again. A quiet member only renews. A release therefore does not
-// end a membership immediately, but a grant without a report does.
+// releasing the lease and acquiring it again. A member with nothing new to say only renews its lease.
+//
+// Since releases are routine, the others drop a member only if it does not acquire its lease again soon. They
+// drop it immediately if the lease expires, or is acquired without a report.
 //
 // The member list can be stale, and messages can be late or lost. Exclusion must depend on neither.
 package group
@@ -30,6 +32,7 @@ const (
 	reportAttribute   = "report"
 	messagesAttribute = "messages"
 
+	// nameBytes is the length of a member's name. Its key is the group's prefix followed by that name.
 	nameBytes = 10
 	// maxOutbox limits the messages that wait to be published. Further ones are lost.
 	maxOutbox = 10_000
@@ -41,11 +44,11 @@ const (
 // Report is what a member says about itself.
 type Report struct {
 	Address string `json:"address,omitempty"`
-	// Keys counts the keys that it keeps or is about to get.
+	// Keys counts the tenants that the member owns or is about to get.
 	Keys int `json:"keys"`
-	// Accepting means that it takes more keys.
+	// Accepting means that the member takes more tenants.
 	Accepting bool `json:"accepting"`
-	// Suspect means that its latest keys have failed, so it takes them only on trial.
+	// Suspect means that the member's latest tenants have failed, so the others send it more only as a trial.
 	Suspect bool `json:"suspect,omitempty"`
 }
 
@@ -78,7 +81,8 @@ type Config struct {
 	TTL           time.Duration
 	// Attributes are added to those of the membership lease.
 	Attributes map[string]string
-	// Report and Receive may use the group. Receive is called after the sender's report is updated.
+	// Report returns this member's current report. Receive handles a message for this member, after the
+	// sender's report is updated. Both may call the group's methods.
 	Report  func() Report
 	Receive func(Message)
 	Log     logqueue.Logger
@@ -89,11 +93,11 @@ type Group struct {
 	cfg Config
 	// name is random, so that a restarted process need not wait for the lease of its predecessor.
 	name    string
-	changed chan struct{}
-	epoch   uint64 // of the own lease, or 0; only Run uses it
+	changed chan struct{} // signaled when there is something to publish
+	epoch   uint64        // of this member's lease, or 0 if it has none; only Run uses it
 
 	mu        sync.Mutex
-	members   map[string]Member
+	members   map[string]Member // by key
 	published Report
 	outbox    []Message
 }
@@ -156,14 +160,15 @@ func (g *Group) Run(ctx context.Context) {
 
 // publishLoop publishes after each change or failure, and renews the lease while nothing changes.
 func (g *Group) publishLoop(ctx context.Context) {
-	next := g.publish
+	publishOrRenew := g.publish
 	failures := 0
 	for ctx.Err() == nil {
 		attempt, cancel := context.WithTimeout(ctx, g.cfg.TTL)
-		err := next(attempt)
+		err := publishOrRenew(attempt)
 		cancel()
-		next = g.publish
+		publishOrRenew = g.publish
 		if err != nil {
+			// An outage, and the loss of the lease in one, need no warning: a later publish repairs them.
 			if ctx.Err() == nil && !retry.Unserved(err) && lease.CodeOf(err) != lease.CodeLost {
 				g.cfg.Log.Warn("cannot hold the membership lease, so keys are not balanced; retrying",
 					"prefix", g.cfg.Prefix, "error", err)
@@ -178,7 +183,7 @@ func (g *Group) publishLoop(ctx context.Context) {
 		case <-ctx.Done():
 		case <-g.changed:
 		case <-time.After(g.cfg.TTL / 3):
-			next = g.renew
+			publishOrRenew = g.renew
 		}
 	}
 }
@@ -210,7 +215,7 @@ func (g *Group) publish(ctx context.Context) error {
 		}
 		result, err = g.cfg.Store.Acquire(ctx, req)
 	}
-	g.epoch = result.Record.Epoch
+	g.epoch = result.Record.Epoch // 0 after an error
 	return err
 }
 
@@ -224,6 +229,7 @@ func (g *Group) renew(ctx context.Context) error {
 	return err
 }
 
+// release releases the membership lease, if there is one. A lease that is already lost counts as released.
 func (g *Group) release(ctx context.Context) error {
 	if g.epoch == 0 {
 		return nil
@@ -244,6 +250,7 @@ func (g *Group) takeAttributes() map[string]string {
 	defer g.mu.Unlock()
 	g.published = current
 
+	// The size limit covers the names and values of all attributes. The messages get what is left.
 	capacity := lease.MaxAttributeBytes - len(reportAttribute+messagesAttribute) - len(report)
 	for name, value := range g.cfg.Attributes {
 		capacity -= len(name) + len(value)
@@ -277,6 +284,7 @@ func (g *Group) takeMessagesLocked(capacity int) (messages []byte) {
 // members of a group whose prefix extends this one's.
 func (g *Group) isOther(key string) bool { return len(key) == len(g.key()) && key != g.key() }
 
+// reset replaces the member list, given the membership leases that are held.
 func (g *Group) reset(held map[string]lease.Record) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -286,6 +294,7 @@ func (g *Group) reset(held map[string]lease.Record) {
 	}
 }
 
+// addLocked adds or updates the member that holds the lease r. If r has no valid report, it removes the member.
 func (g *Group) addLocked(r lease.Record) {
 	m := Member{Name: r.Key[len(g.cfg.Prefix):], Epoch: r.Epoch}
 	if err := json.Unmarshal([]byte(r.Attributes[reportAttribute]), &m.Report); err == nil {
@@ -305,7 +314,7 @@ func (g *Group) apply(e lease.Event) {
 	case e.Kind == lease.Released && known:
 		m.releasedAt = time.Now()
 		g.members[e.Record.Key] = m
-	default:
+	default: // for example, the lease has expired or was evicted
 		delete(g.members, e.Record.Key)
 	}
 	g.mu.Unlock()

@@ -20,19 +20,20 @@ const (
 	outageMemory = time.Minute
 )
 
-// Availability logs the start and end of store outages. It is driven by attempts and has no timer.
-// It is safe for concurrent use.
+// Availability logs when the cluster becomes unavailable, and when it recovers. Its user reports every attempt
+// of a request, with Served or Failed. An outage is a series of failed attempts without a success. There is no
+// timer, so nothing is logged while no attempts are made. It is safe for concurrent use.
 type Availability struct {
 	Log     logqueue.Logger // set before the first use
 	failing atomic.Bool     // an attempt has failed since the last success
 
-	mu        sync.Mutex
-	began     time.Time     // the first such attempt
-	latest    time.Time     // and the latest
-	next      time.Duration // outage duration at which to log next
-	endpoints []string      // tried since began
-	// rejected has the time of the latest line about another cluster or a rollback.
-	rejected map[lease.Code]time.Time
+	mu           sync.Mutex
+	began        time.Time     // when the first attempt of this outage failed
+	lastFailure  time.Time     // when the latest attempt failed
+	nextLogAfter time.Duration // outage duration at which to log next
+	endpoints    []string      // tried since began
+	// rejectionLoggedAt is when logRejectedLocked last logged each error code.
+	rejectionLoggedAt map[lease.Code]time.Time
 }
 
 // Served records an attempt that a node served.
@@ -42,7 +43,8 @@ func (a *Availability) Served() {
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.failing.Load() && a.next > firstOutageLog {
+	outageWasLogged := a.nextLogAfter > firstOutageLog
+	if a.failing.Load() && outageWasLogged {
 		a.Log.Info("the cluster is available again", "after", time.Since(a.began).Round(time.Second))
 	}
 	a.clearLocked()
@@ -51,21 +53,21 @@ func (a *Availability) Served() {
 func (a *Availability) clearLocked() {
 	a.failing.Store(false)
 	a.endpoints = nil
-	a.next = firstOutageLog
+	a.nextLogAfter = firstOutageLog
 }
 
-// logRejectedLocked logs a wrong cluster or a rollback immediately, with a rate limit. Both need an
-// operator, even if other endpoints work.
+// logRejectedLocked warns if err says that addr belongs to another cluster, or that the cluster has lost state
+// (a rollback). Both need an operator even if other endpoints work, so the warning does not wait for an outage.
 func (a *Availability) logRejectedLocked(now time.Time, addr string, err error) {
 	code := lease.CodeOf(err)
 	needsOperator := code == lease.CodeWrongCluster || code == lease.CodeRolledBack
-	if !needsOperator || now.Sub(a.rejected[code]) < maxOutageLog {
+	if !needsOperator || now.Sub(a.rejectionLoggedAt[code]) < maxOutageLog {
 		return
 	}
-	if a.rejected == nil {
-		a.rejected = map[lease.Code]time.Time{}
+	if a.rejectionLoggedAt == nil {
+		a.rejectionLoggedAt = map[lease.Code]time.Time{}
 	}
-	a.rejected[code] = now
+	a.rejectionLoggedAt[code] = now
 	a.Log.Warn("cannot use the cluster at this endpoint", "reason", code, "endpoint", addr, "error", err)
 }
 
@@ -75,22 +77,22 @@ func (a *Availability) Failed(addr string, err error) {
 	defer a.mu.Unlock()
 	now := time.Now()
 	a.logRejectedLocked(now, addr, err)
-	if !a.failing.Load() || now.Sub(a.latest) > outageMemory {
+	if !a.failing.Load() || now.Sub(a.lastFailure) > outageMemory {
 		a.clearLocked()
 		a.began = now
 		a.failing.Store(true)
 	}
 
-	a.latest = now
+	a.lastFailure = now
 	if addr != "" && !slices.Contains(a.endpoints, addr) {
 		a.endpoints = append(a.endpoints, addr)
 	}
 	lasted := now.Sub(a.began)
-	if lasted < a.next {
+	if lasted < a.nextLogAfter {
 		return
 	}
 
-	a.next = lasted + min(lasted, maxOutageLog)
+	a.nextLogAfter = lasted + min(lasted, maxOutageLog)
 	about := []any{"for", lasted.Round(time.Second), "error", err}
 	if len(a.endpoints) > 0 {
 		about = append(about, "endpoints", strings.Join(a.endpoints, ", "))

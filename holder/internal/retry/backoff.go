@@ -46,8 +46,8 @@ func (b Backoff) ceiling(n int) time.Duration {
 // Sleep waits for Delay(n). It returns false if ctx ends first.
 func (b Backoff) Sleep(ctx context.Context, n int) bool { return Sleep(ctx, b.Delay(n)) }
 
-// callBackoff is the backoff for calls to the cluster. It grows slowly, so that it adds only a
-// fraction to an outage: a leader is replaced within 20 to 300 ms.
+// callBackoff is the backoff for calls to the cluster. The usual outage is a change of leader, which takes 20
+// to 300 ms. Delays that doubled could make the caller wait twice that long, so these grow by only 20%.
 func callBackoff() Backoff {
 	return Backoff{Initial: InitialDelay, Max: MaxDelay, Multiplier: 1.2, Jitter: 0.5}
 }
@@ -80,8 +80,9 @@ func Wait(ctx context.Context, n int) bool {
 	return Sleep(ctx, wait)
 }
 
-// WaitForOwner waits before attempt n+1 to reach a key that is changing owners. It returns false if
-// ctx ends first. The delays are shorter than those of a call, because each adds to a planned move.
+// WaitForOwner waits before retry n of a request for a key that is moving between replicas. It returns false if
+// ctx ends first. Its longest delay is half that of a call, because moves are routine, and each delay adds to
+// the latency of a user's request.
 func WaitForOwner(ctx context.Context, n int) bool {
 	backoff := callBackoff()
 	backoff.Max = MaxDelay / 2

@@ -8,6 +8,12 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// A call to the cluster consists of one or more attempts. This file classifies their errors, and builds the
+// error of a call that stops retrying.
+//
+// Two errors must never be confused. [lease.ErrUnavailable] guarantees that the request was not applied,
+// whereas [lease.ErrOutcomeUnknown] says that it may have been.
+
 // Unserved reports whether err means that no node responded, or that the node could not serve the
 // request.
 func Unserved(err error) bool {
@@ -19,7 +25,8 @@ func Unserved(err error) bool {
 	}
 }
 
-// Possible reports whether a retry after err can succeed.
+// Possible reports whether a retry after err can succeed. An error without a code is not a decision of the
+// cluster, so it counts as transient.
 func Possible(err error) bool { return Unserved(err) || lease.CodeOf(err) == "" }
 
 // AttemptError is the error of an attempt at a node.
@@ -39,30 +46,34 @@ func (e *LastAttemptError) Error() string {
 }
 func (e *LastAttemptError) Unwrap() error { return e.Err }
 
-// GiveUp returns the error of an abandoned call. last is the error of the last attempt. unknown is
-// the error of any attempt with an unknown outcome; if it is not nil, the result does not match
-// [lease.ErrUnavailable]. If ctx has ended, the result also wraps its error and cause.
-func GiveUp(ctx context.Context, last, unknown error) error {
-	if unknown != nil && !errors.Is(last, lease.ErrOutcomeUnknown) {
-		last = fmt.Errorf("%w; then: %v", unknown, last)
+// GiveUp returns the error of a call that stops retrying. lastErr is the error of its last attempt. If ctx has
+// ended, the result also wraps its error and cause.
+//
+// unknownErr is the error of an attempt that may have been applied, or nil if there was none. If it is set, the
+// outcome of the whole call is unknown, so the result does not match [lease.ErrUnavailable].
+func GiveUp(ctx context.Context, lastErr, unknownErr error) error {
+	if unknownErr != nil && !errors.Is(lastErr, lease.ErrOutcomeUnknown) {
+		lastErr = fmt.Errorf("%w; then: %v", unknownErr, lastErr) // %v, so that lastErr no longer matches
 	}
-	ended := ContextError(ctx)
-	if ended == nil {
-		return last
+	ctxErr := ContextError(ctx)
+	if ctxErr == nil {
+		return lastErr
 	}
-	before, ok := errors.AsType[*gaveUpError](last)
-	alreadyWrapped := ok && errors.Is(before.ended, ctx.Err()) && errors.Is(before.ended, context.Cause(ctx))
+
+	// Retry loops can be nested. If an inner one has given up for the same reason, do not say so twice.
+	earlier, ok := errors.AsType[*gaveUpError](lastErr)
+	alreadyWrapped := ok && errors.Is(earlier.ctxErr, ctx.Err()) && errors.Is(earlier.ctxErr, context.Cause(ctx))
 	if alreadyWrapped {
-		return last
+		return lastErr
 	}
-	return &gaveUpError{last: last, ended: ended}
+	return &gaveUpError{lastErr: lastErr, ctxErr: ctxErr}
 }
 
 // gaveUpError joins the error of the last attempt with the context's.
-type gaveUpError struct{ last, ended error }
+type gaveUpError struct{ lastErr, ctxErr error }
 
-func (e *gaveUpError) Error() string   { return e.last.Error() + "; gave up: " + e.ended.Error() }
-func (e *gaveUpError) Unwrap() []error { return []error{e.last, e.ended} }
+func (e *gaveUpError) Error() string   { return e.lastErr.Error() + "; gave up: " + e.ctxErr.Error() }
+func (e *gaveUpError) Unwrap() []error { return []error{e.lastErr, e.ctxErr} }
 
 // ContextError returns an error that matches both the cause and the error of ctx, or nil if ctx has
 // not ended.
@@ -71,11 +82,11 @@ func ContextError(ctx context.Context) error {
 	if cause == nil || errors.Is(cause, ctx.Err()) {
 		return cause
 	}
-	return &causeError{cause: cause, is: ctx.Err()}
+	return &causeError{cause: cause, ctxErr: ctx.Err()}
 }
 
 // causeError prints as a context's cause, and also matches the context's error.
-type causeError struct{ cause, is error }
+type causeError struct{ cause, ctxErr error }
 
 func (e *causeError) Error() string   { return e.cause.Error() }
-func (e *causeError) Unwrap() []error { return []error{e.cause, e.is} }
+func (e *causeError) Unwrap() []error { return []error{e.cause, e.ctxErr} }

@@ -14,6 +14,9 @@ const minSpacing, maxSpacing = time.Millisecond, time.Second
 // Pacer spaces the retries of acquires that an overloaded cluster has rejected, so that their rate
 // does not grow with the number of keys. Each rejection doubles the spacing, and each admitted retry
 // halves it. It is safe for concurrent use.
+//
+// The acquires of a holder or client share one pacer. With a spacing of 100 ms, they retry ten times a second
+// in total, whether there are ten of them or ten thousand.
 type Pacer struct {
 	// turn holds one token: the time of the latest retry. The caller that retries next takes it while it waits.
 	turn chan time.Time
@@ -47,24 +50,27 @@ func (p *Pacer) Wait(ctx context.Context, rejection error) bool {
 	return p.awaitTurn(ctx)
 }
 
+// awaitTurn lets the callers through one at a time, each a spacing after the previous one. It returns false if
+// ctx ends first.
 func (p *Pacer) awaitTurn(ctx context.Context) bool {
 	select {
-	case latest := <-p.turn:
+	case lastRetry := <-p.turn:
 		p.mu.Lock()
-		next := latest.Add(p.spacing)
+		next := lastRetry.Add(p.spacing)
 		p.mu.Unlock()
 		ok := Sleep(ctx, time.Until(next))
 		if ok {
-			latest = time.Now()
+			lastRetry = time.Now()
 		}
-		p.turn <- latest
+		p.turn <- lastRetry
 		return ok
 	case <-ctx.Done():
 		return false
 	}
 }
 
-// Admitted records that a retry was granted, or found its key held.
+// Admitted records that the cluster has processed a retry: it granted the key, or responded that the key is
+// held.
 func (p *Pacer) Admitted() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
