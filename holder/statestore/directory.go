@@ -29,8 +29,8 @@ type Directory struct {
 // tempPrefix starts the names of files that are being written.
 const tempPrefix = ".new-"
 
-// maxTempAge is the age at which a temporary file counts as left by a crash. A process that is
-// still writing it would have to retry.
+// maxTempAge is the age at which a temporary file counts as left by a crash. OpenDirectory deletes such
+// files.
 const maxTempAge = 24 * time.Hour
 
 // OpenDirectory returns the store in dir, which must exist. On a mounted file system, use a
@@ -72,24 +72,24 @@ func (d *Directory) PutIfAbsent(ctx context.Context, name string, object []byte)
 	if ctx.Err() != nil {
 		return fmt.Errorf("put %s: %w: %w", name, ErrUnavailable, context.Cause(ctx))
 	}
-	err = d.link(temp, path)
-	if err != nil && !errors.Is(err, ErrExists) {
-		return fmt.Errorf("put %s: %w", name, err)
+	linkErr := d.link(temp, path)
+	if linkErr != nil && !errors.Is(linkErr, ErrExists) {
+		return fmt.Errorf("put %s: %w", name, linkErr)
 	}
 
 	// Sync an existing object too: its writer may have crashed before syncing.
 	if err := d.syncParents(path); err != nil {
 		return fmt.Errorf("put %s: %w: %w", name, ErrOutcomeUnknown, err)
 	}
-	if err != nil {
-		return fmt.Errorf("put %s: %w", name, err)
+	if linkErr != nil { // ErrExists
+		return fmt.Errorf("put %s: %w", name, linkErr)
 	}
 	return nil
 }
 
 // write stores content in a synced temporary file and returns its path.
 func (d *Directory) write(content []byte) (path string, err error) {
-	if err := d.begin("write"); err != nil {
+	if err := d.faultPoint("write"); err != nil {
 		return "", err
 	}
 	file, err := os.CreateTemp(d.dir, tempPrefix)
@@ -99,7 +99,7 @@ func (d *Directory) write(content []byte) (path string, err error) {
 
 	_, err = file.Write(content)
 	if err == nil {
-		err = d.begin("sync the file")
+		err = d.faultPoint("sync the file")
 	}
 	if err == nil {
 		err = file.Sync()
@@ -113,11 +113,14 @@ func (d *Directory) write(content []byte) (path string, err error) {
 }
 
 // link links temp to path unless path exists. Its errors are those of PutIfAbsent.
+//
+// DeletePrefix removes empty directories, and can remove the parent of path just after link has created it.
+// Either step then fails with fs.ErrNotExist, and link tries again.
 func (d *Directory) link(temp, path string) error {
 	for {
 		err := d.mkdirAll(filepath.Dir(path))
 		if err == nil {
-			err = d.begin("link")
+			err = d.faultPoint("link")
 		}
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return fmt.Errorf("%w: %w", ErrUnavailable, err)
@@ -137,10 +140,10 @@ func (d *Directory) link(temp, path string) error {
 			return fmt.Errorf("%w: %w", ErrOutcomeUnknown, err)
 		}
 
-		// Either a concurrent deletion removed an empty parent directory, or the whole store is
-		// gone.
-		if _, gone := os.Stat(temp); gone != nil {
-			return fmt.Errorf("%w: %w", ErrUnavailable, gone)
+		// The error is fs.ErrNotExist. If temp is missing too, the whole store is gone, and retrying would not
+		// help.
+		if _, statErr := os.Stat(temp); statErr != nil {
+			return fmt.Errorf("%w: %w", ErrUnavailable, statErr)
 		}
 	}
 }
@@ -175,13 +178,15 @@ func (d *Directory) Get(ctx context.Context, name string) ([]byte, error) {
 
 	object, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
+		// If the store's root is missing too, it may be unmounted, and the object may well exist.
 		_, err = os.Stat(d.dir)
 		if err == nil {
 			return nil, fmt.Errorf("get %s: %w", name, ErrNotFound)
 		}
 	}
 	if err == nil {
-		err = d.syncParents(path) // its writer may have crashed before syncing
+		// Get must return only durable objects, and the writer may have crashed before syncing.
+		err = d.syncParents(path)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("get %s: %w: %w", name, ErrUnavailable, err)
@@ -193,7 +198,8 @@ func (d *Directory) Get(ctx context.Context, name string) ([]byte, error) {
 // on a case-insensitive file system.
 func (d *Directory) path(name string) (string, error) {
 	for part := range strings.SplitSeq(name, "/") {
-		if part == "" || part[0] == '.' || strings.Trim(part, "abcdefghijklmnopqrstuvwxyz0123456789-_.") != "" {
+		hasInvalidChar := strings.Trim(part, "abcdefghijklmnopqrstuvwxyz0123456789-_.") != ""
+		if part == "" || part[0] == '.' || hasInvalidChar {
 			return "", fmt.Errorf("invalid object name %.80q: "+
 				"it must be slash-separated segments of a-z, 0-9, '-', '_' and '.' that do not begin with '.'",
 				name)
@@ -202,7 +208,8 @@ func (d *Directory) path(name string) (string, error) {
 	return filepath.Join(d.dir, filepath.FromSlash(name)), nil
 }
 
-func (d *Directory) begin(step string) error {
+// faultPoint marks the start of a step at which a test can inject a failure. In production it returns nil.
+func (d *Directory) faultPoint(step string) error {
 	if d.step == nil {
 		return nil
 	}

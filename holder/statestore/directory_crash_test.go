@@ -15,6 +15,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
+// The test crashes a put before each of its steps, through the hook dir.step. A crash before the link must
+// leave no object, and one after it the whole object.
 func TestDirectoryInterruptedPutIsAtomic(t *testing.T) {
 	const name = "orders_2f7/00000000000000000001/00000000000000000001"
 	object := bytes.Repeat([]byte("checkpoint"), 1000)
@@ -44,7 +46,8 @@ func TestDirectoryInterruptedPutIsAtomic(t *testing.T) {
 			}
 			reopened := openDirectory(t, dir.dir)
 			got, err := reopened.Get(t.Context(), name)
-			if want == ErrUnavailable && !errors.Is(err, ErrNotFound) || want == ErrOutcomeUnknown && !bytes.Equal(got, object) {
+			if (want == ErrUnavailable && !errors.Is(err, ErrNotFound)) ||
+				(want == ErrOutcomeUnknown && !bytes.Equal(got, object)) {
 				t.Errorf("Get = %d bytes, %v, want the whole object if it was linked, otherwise ErrNotFound", len(got), err)
 			}
 			if err := reopened.PutIfAbsent(t.Context(), name, object); (err == nil) != (want == ErrUnavailable) {

@@ -12,7 +12,11 @@ import (
 	"github.com/leasenode/leasenode/internal/base/atomicfile"
 )
 
-// List implements [ObjectStore]. It walks only the subdirectory that prefix names.
+// This file lists and deletes the objects of a [Directory]. Each object is a file, and its name is the file's
+// path below d.dir. Files whose names begin with a dot are not objects, but uploads in progress. d.faultPoint
+// fails only in tests.
+
+// List implements [ObjectStore]. It walks only the subdirectory that prefix names: a/b for "a/b/c".
 func (d *Directory) List(ctx context.Context, prefix string) ([]string, error) {
 	top := d.dir
 	if slash := strings.LastIndexByte(prefix, '/'); slash > 0 {
@@ -63,7 +67,7 @@ func (d *Directory) DeletePrefix(ctx context.Context, prefix string) error {
 	}
 	for _, name := range names {
 		path := filepath.Join(d.dir, filepath.FromSlash(name))
-		err := d.begin("delete")
+		err := d.faultPoint("delete")
 		if err == nil && ctx.Err() != nil {
 			err = context.Cause(ctx)
 		}
@@ -103,7 +107,7 @@ func (d *Directory) finishDelete(names []string) error {
 // syncParents syncs every directory from path's parent up to the store's root, since any of them
 // may be new. It skips those that no longer exist.
 func (d *Directory) syncParents(path string) error {
-	if err := d.begin("sync the directories"); err != nil {
+	if err := d.faultPoint("sync the directories"); err != nil {
 		return err
 	}
 	for dir := filepath.Dir(path); ; dir = filepath.Dir(dir) {

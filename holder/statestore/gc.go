@@ -12,16 +12,16 @@ import (
 // [Open] if the state was forgotten. It stops at the first error. The state remains restorable, and
 // a later call by any owner finishes the job.
 //
-// It renews the lease first, which proves regardless of clocks that every later owner sees the
-// newest checkpoint. Delayed deletions are therefore harmless. If the lease is lost or the state
-// was reopened ([*ConflictError]), it deletes nothing.
+// It renews the lease first. Success proves that no later owner has started yet, so each will find the newest
+// checkpoint, and need no older one. A deletion is therefore harmless even if it is delayed until the key has a
+// new owner. If the lease is lost or the state was reopened ([*ConflictError]), it deletes nothing.
 func (s *State) GarbageCollect(ctx context.Context) error {
 	if err := s.lock(ctx); err != nil {
 		return err
 	}
 	newest := s.newest
 	s.unlock()
-	if err := s.confirm(ctx); err != nil {
+	if err := s.confirm(ctx); err != nil { // renews the lease
 		return fmt.Errorf("garbage collection skipped: %w", err)
 	}
 
@@ -37,8 +37,18 @@ func (s *State) GarbageCollect(ctx context.Context) error {
 	return nil
 }
 
-// garbagePrefixes returns prefixes that cover all unneeded objects and no needed one, present or
-// future. The needed objects are newest, this State's open marker, and everything after both.
+// garbagePrefixes returns the name prefixes to delete. refs are the key's objects, each identified and ordered
+// by epoch/generation/number. newest is the newest checkpoint, which is a previous owner's if this State has
+// published none.
+//
+// The needed objects are newest, this State's open marker, and everything after both, including objects that do
+// not exist yet. For example:
+//
+//	3/1/0  a previous owner's marker  garbage
+//	3/1/1  its checkpoint             garbage
+//	4/1/0  s.marker                   needed
+//	4/1/1  an older checkpoint        garbage
+//	4/1/2  newest                     needed
 func (s *State) garbagePrefixes(refs []ref, newest ref) []string {
 	epoch := s.lease.Epoch()
 	kept := []ref{newest, s.marker}
@@ -46,7 +56,8 @@ func (s *State) garbagePrefixes(refs []ref, newest ref) []string {
 		return slices.Contains(kept, r) || (s.marker.before(r) && newest.before(r))
 	}
 	if s.lease.ForgottenAtEpoch() >= epoch {
-		// This epoch is forgotten too, so only the objects of later owners are needed.
+		// Lease.Forget has erased the state up to this epoch, so only the objects of later owners are needed.
+		// next is not a real object, but the boundary at which their names begin.
 		next := ref{epoch: epoch + 1}
 		kept = []ref{next}
 		needed = func(r ref) bool { return !r.before(next) }
@@ -62,8 +73,11 @@ func (s *State) garbagePrefixes(refs []ref, newest ref) []string {
 	return slices.Compact(prefixes)
 }
 
-// distinctPrefix returns the shortest prefix of r's name that matches none of others. Names with a
-// common prefix sort together, so it matches nothing beyond them either.
+// distinctPrefix returns the shortest prefix of r's name that matches none of others, so that one deletion
+// covers many objects. In the example above, that is "3" for both objects of epoch 3.
+//
+// The prefix cannot match a future object. Names with a common prefix sort together, so a prefix that matched
+// both r and a future name would also match the kept name that lies between them.
 func distinctPrefix(r ref, others []ref) string {
 	name := r.String()
 	shared := func(prefix string) bool {

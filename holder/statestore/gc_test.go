@@ -13,6 +13,11 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// In these tests, w.acquire returns a lease with the next epoch. w.open(l, want) opens the state, and checks
+// that it restores the checkpoint want. Objects are written as epoch/number: "1/0 1/3" is the open marker of
+// epoch 1 and its third checkpoint. "1.2/0" is the marker of the second Open in epoch 1.
+
+// collect runs a garbage collection, and checks which objects are left.
 func (w *harness) collect(s *statestore.State, left string) {
 	w.t.Helper()
 	require.NoError(w.t, s.GarbageCollect(w.t.Context()))
@@ -24,7 +29,7 @@ func (w *harness) collect(s *statestore.State, left string) {
 func TestGarbageCollectKeepsLatestCheckpoint(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		l := w.acquire("r1")
-		s := w.open(l, "-")
+		s := w.open(l, noCheckpoint)
 		w.collect(s, "1/0")
 		for _, checkpoint := range []string{"a", "b", "c"} {
 			w.publish(s, checkpoint)
@@ -45,12 +50,14 @@ func TestGarbageCollectKeepsLatestCheckpoint(t *testing.T) {
 		require.NoError(t, l.Forget(t.Context()))
 		w.collect(s, "")
 		w.release(l)
-		w.open(w.acquire("r4"), "-")
+		w.open(w.acquire("r4"), noCheckpoint)
 	})
 }
 
 // Wherever a collection stops, Open restores the newest checkpoint and the next collection deletes
 // the rest.
+//
+// The collection needs four deletions, so a fault after the fourth has no effect.
 func TestGarbageCollectPartialFailure(t *testing.T) {
 	for deletions := range 5 {
 		for name, fail := range map[string]func(w *harness){
@@ -60,7 +67,7 @@ func TestGarbageCollectPartialFailure(t *testing.T) {
 			t.Run(name, func(t *testing.T) {
 				withHarness(t, func(t *testing.T, w *harness) {
 					l := w.acquire("r1")
-					w.publish(w.open(l, "-"), "a")
+					w.publish(w.open(l, noCheckpoint), "a")
 					w.release(l)
 					l = w.acquire("r2")
 					s := w.open(l, "a")
@@ -77,7 +84,7 @@ func TestGarbageCollectPartialFailure(t *testing.T) {
 					}}
 					s, _, err := statestore.Open(t.Context(), store, l)
 					require.NoError(t, err)
-					if err := s.GarbageCollect(t.Context()); (err == nil) != (deletions == 4) || err != nil && !errors.Is(err, statestore.ErrUnavailable) {
+					if err := s.GarbageCollect(t.Context()); (err == nil) != (deletions == 4) || (err != nil && !errors.Is(err, statestore.ErrUnavailable)) {
 						t.Errorf("GarbageCollect = %v with a fault after %d deletions, want ErrUnavailable before 4, otherwise nil", err, deletions)
 					}
 					w.release(l)
@@ -102,7 +109,7 @@ func (s *deletingStore) DeletePrefix(ctx context.Context, prefix string) error {
 func TestGarbageCollectKeepsConcurrentCheckpoints(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		l := w.acquire("r1")
-		s := w.open(l, "-")
+		s := w.open(l, noCheckpoint)
 		w.publish(s, "a")
 		w.publish(s, "b")
 		w.objects.BeforeNextList(func(context.Context) { w.publish(s, "c") })
@@ -133,7 +140,12 @@ func TestGarbageCollectDeletesByPrefix(t *testing.T) {
 			w.publish(s, "a")
 		}
 		w.collect(s, "13/0 13/1234")
-		if want := 1 + 3 + 9 + 9 + 9 + 2 + 3 + 4; calls != want { // epochs, then checkpoints, by their digits
+		const (
+			oldEpochs = 1 + 3     // 0x, and 10 to 12
+			below1000 = 9 + 9 + 9 // checkpoints 1 to 9, 1x to 9x, and 1xx to 9xx
+			from1000  = 2 + 3 + 4 // 10xx and 11xx, 120x to 122x, and 1230 to 1233
+		)
+		if want := oldEpochs + below1000 + from1000; calls != want {
 			t.Errorf("%d deletions, want %d", calls, want)
 		}
 	})
@@ -143,7 +155,7 @@ func TestGarbageCollectDeletesByPrefix(t *testing.T) {
 func TestGarbageCollectAfterManyReopens(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		l := w.acquire("r")
-		want := "-"
+		want := noCheckpoint
 		for i := range 250 {
 			s := w.open(l, want)
 			want = fmt.Sprint(i)
@@ -163,7 +175,7 @@ func TestGarbageCollectAfterManyReopens(t *testing.T) {
 func TestGarbageCollectRejectsFormerOwner(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		old, leases := w.acquirePaused()
-		s := w.open(old, "-")
+		s := w.open(old, noCheckpoint)
 		w.publish(s, "a")
 		advance(ttl)
 		next := w.acquire("next")

@@ -23,9 +23,14 @@ const (
 	ttl     = 10 * time.Second
 )
 
+// noCheckpoint is what [harness.open] expects if Open restores nothing.
+const noCheckpoint = "-"
+
 // dir is the prefix of testKey's objects.
 const dir = "orders_2f7/"
 
+// These patterns select the objects that a fault affects: checkpoints, open markers, which have number 0, or
+// all.
 var (
 	checkpoints = regexp.MustCompile(`/0*[1-9][0-9]*$`)
 	openings    = regexp.MustCompile(`/0+$`)
@@ -80,14 +85,14 @@ func (w *harness) acquireWith(leases lease.Store, config holder.Config) *holder.
 	return l
 }
 
-// open opens the state and checks the restored checkpoint. "-" means none.
+// open opens the state and checks the restored checkpoint. want is noCheckpoint if there should be none.
 func (w *harness) open(l *holder.Lease, want string) *statestore.State {
 	w.t.Helper()
 	s, checkpoint, err := statestore.Open(w.t.Context(), w.objects, l)
 	require.NoError(w.t, err)
 	got := string(checkpoint)
 	if checkpoint == nil {
-		got = "-"
+		got = noCheckpoint
 	}
 	if got != want {
 		w.t.Fatalf("%s at epoch %d restored %q, want %q", l.Owner(), l.Epoch(), got, want)

@@ -162,23 +162,24 @@ func (s *reorderingStore) delay() {
 	advance(time.Duration(s.intN(int(limit))))
 }
 
+// mutate applies a put or delete, with one of four faults in a third of the calls.
 func (s *reorderingStore) mutate(apply func() error) error {
 	s.delay()
 	defer s.delay()
 	switch s.intN(12) {
-	case 0:
+	case 0: // never applied
 		return statestore.ErrUnavailable
-	case 1:
+	case 1: // applied, but the response is lost
 		_ = apply()
 		return statestore.ErrOutcomeUnknown
-	case 2:
+	case 2: // applied after the call has failed
 		after := time.Duration(s.intN(int(300 * time.Millisecond)))
 		s.late.Go(func() {
 			advance(after)
 			_ = apply()
 		})
 		return statestore.ErrOutcomeUnknown
-	case 3:
+	case 3: // applied twice, as by an internal retry
 		_ = apply()
 		s.delay()
 	}

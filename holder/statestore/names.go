@@ -10,6 +10,8 @@ import (
 // keyDir returns the first segment of key's object names, which is unique and readable. Bytes other
 // than a-z, 0-9, '-' and '.' are escaped as '_' and two hex digits. Long results are truncated and
 // end with "__" and a hash of the key.
+//
+// For example, the key "orders/7" becomes "orders_2f7".
 func keyDir(key string) string {
 	const (
 		maxBytes  = 160
@@ -20,7 +22,7 @@ func keyDir(key string) string {
 		c := key[i]
 		isLetter := 'a' <= c && c <= 'z'
 		isDigit := '0' <= c && c <= '9'
-		isPunctuation := c == '-' || (c == '.' && i > 0)
+		isPunctuation := c == '-' || (c == '.' && i > 0) // a segment must not begin with a dot
 		if isLetter || isDigit || isPunctuation {
 			b.WriteByte(c)
 		} else {

@@ -29,6 +29,8 @@ type header struct {
 
 const format = 1
 
+// encode returns an object that consists of h and checkpoint. It fills in the header's format, size and
+// checksum.
 func encode(h header, checkpoint []byte) ([]byte, error) {
 	sum := sha256.Sum256(checkpoint)
 	h.Format = format

@@ -9,6 +9,12 @@ import (
 	"github.com/leasenode/leasenode/holder"
 )
 
+// In this file, a [ref] identifies an object of the key by epoch/generation/number, and refs sort in that
+// order. Number 0 is an open marker, and higher numbers are checkpoints. The ref "none" stands for no object.
+//
+// A "successor" of a State is a later owner, or a later Open under the same lease. State is "forgotten" if
+// [holder.Lease.Forget] has declared its epoch erased.
+
 // Open returns a [State] for publishing checkpoints of l's key, and the newest checkpoint. The
 // checkpoint is nil if none was published or the state was forgotten.
 //
@@ -39,12 +45,16 @@ func Open(ctx context.Context, objects ObjectStore, l *holder.Lease) (*State, []
 
 // open finds the checkpoint to restore, and stores an open marker: an object that names that checkpoint.
 // The marker sorts after all that former owners can still upload, so their late uploads are never restored.
+//
+// For example, the owner at epoch 4 restores checkpoint 3/1/5, and stores the marker 4/1/0. A delayed upload
+// 3/1/6 then arrives. The next owner looks only at the last object, the marker, and so also restores 3/1/5.
 func (s *State) open(ctx context.Context) ([]byte, error) {
-	if err := s.usable(); err != nil {
+	if err := s.checkLease(); err != nil {
 		return nil, err
 	}
-	// From here on, older States acknowledge nothing and start no garbage collection. The newest
-	// object that they confirmed therefore exists throughout the listing, which need not be atomic.
+	// Start the new generation before listing. From here on, an older State of this lease can neither publish
+	// successfully nor start a garbage collection. Otherwise it could replace its newest checkpoint during the
+	// listing, which is not atomic, and the listing could miss both the old and the new one.
 	generation := s.lease.NextGeneration()
 	s.marker = ref{epoch: s.lease.Epoch(), generation: generation}
 	latest, err := s.latest(ctx)
@@ -54,7 +64,8 @@ func (s *State) open(ctx context.Context) ([]byte, error) {
 
 	from, checkpoint, err := s.resolve(ctx, latest)
 	if _, corrupt := errors.AsType[*CorruptError](err); corrupt {
-		// The object may only look corrupt, because a successor has garbage-collected it.
+		// A missing object counts as corrupt, but a successor may have garbage-collected it. If there is a
+		// successor, report that instead.
 		if err := s.confirm(ctx); err != nil {
 			return nil, err
 		}
@@ -63,35 +74,36 @@ func (s *State) open(ctx context.Context) ([]byte, error) {
 		return nil, err
 	}
 
+	// Store the marker, which is a header without a checkpoint. put takes the name from s.lastUpload.
 	h := s.header()
 	if from != none {
 		h.From = from.String()
 	}
 	s.newest = from
-	s.last = s.marker
+	s.lastUpload = s.marker
 	if _, err := s.put(ctx, h, nil); err != nil {
 		return nil, err
 	}
 	return checkpoint, s.confirm(ctx)
 }
 
-// confirm proves, regardless of clocks, that no successor had started when it was called: neither a
-// later owner nor a later Open. Every successor therefore lists what this State has put so far.
+// confirm returns nil if no successor had started when it was called. Every successor will then find what this
+// State has stored so far. It renews the lease instead of checking it locally, so it does not depend on clocks.
 func (s *State) confirm(ctx context.Context) error {
 	if err := s.lease.Renew(ctx); err != nil {
 		return err
 	}
-	return s.current()
+	return s.checkGeneration()
 }
 
-// latest returns the last object that is not forgotten, or none. It must precede this State's open
-// marker.
+// latest returns the last object that is not forgotten, or none. If that does not sort before the marker that
+// this State is about to store, another owner has written it, and latest returns a [*SupersededError].
 func (s *State) latest(ctx context.Context) (ref, error) {
 	refs, err := s.list(ctx)
 	if err != nil {
 		return none, err
 	}
-	if err := s.current(); err != nil {
+	if err := s.checkGeneration(); err != nil {
 		return none, err
 	}
 
@@ -115,10 +127,14 @@ func (s *State) resolve(ctx context.Context, latest ref) (ref, []byte, error) {
 		return none, nil, nil
 	}
 	h, checkpoint, err := s.get(ctx, latest)
-	if err != nil || latest.number > 0 {
+	if err != nil {
 		return latest, checkpoint, err
 	}
-	if h.From == "" {
+	isCheckpoint := latest.number > 0
+	if isCheckpoint {
+		return latest, checkpoint, nil
+	}
+	if h.From == "" { // the marker's writer started without a checkpoint
 		return none, nil, nil
 	}
 

@@ -15,6 +15,11 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// In these tests, w.acquire returns a lease with the next epoch. w.open(l, want) opens the state, and checks
+// that it restores the checkpoint want. Objects are written as epoch/number: "1/0 1/3" is the open marker of
+// epoch 1 and its third checkpoint. "1.2/0" is the marker of the second Open in epoch 1. SlowPuts runs a
+// function in the middle of an upload, of either open markers ("openings") or checkpoints.
+
 // The former owner's upload completes during Open. The listing decides whether this owner and all
 // later ones see it.
 func TestOpenRacesWithLateUpload(t *testing.T) {
@@ -30,7 +35,7 @@ func TestOpenRacesWithLateUpload(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			withHarness(t, func(t *testing.T, w *harness) {
 				old, _ := w.acquirePaused()
-				s := w.open(old, "-")
+				s := w.open(old, noCheckpoint)
 				w.publish(s, "a")
 				advance(ttl)
 				next := w.acquire("next")
@@ -104,7 +109,7 @@ func TestOpenWithStoreFaults(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			withHarness(t, func(t *testing.T, w *harness) {
 				l := w.acquire("r")
-				w.publish(w.open(l, "-"), "a")
+				w.publish(w.open(l, noCheckpoint), "a")
 				w.release(l)
 				l = w.acquire("next")
 				test.fault(w.objects)
@@ -123,7 +128,7 @@ func TestOpenWithStoreFaults(t *testing.T) {
 func TestForgottenStateIsNotRestored(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		l := w.acquire("r1")
-		w.publish(w.open(l, "-"), "a")
+		w.publish(w.open(l, noCheckpoint), "a")
 		w.release(l)
 		l = w.acquire("r2")
 		s := w.open(l, "a")
@@ -141,7 +146,7 @@ func TestForgottenStateIsNotRestored(t *testing.T) {
 		l = w.acquire("r3")
 		w.release(l) // without opening the state
 		l = w.acquire("r4")
-		w.publish(w.open(l, "-"), "c")
+		w.publish(w.open(l, noCheckpoint), "c")
 		w.release(l)
 		w.open(w.acquire("r5"), "c")
 	})
@@ -176,7 +181,7 @@ func TestOpenDetectsCorruption(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			withHarness(t, func(t *testing.T, w *harness) {
 				l := w.acquire("r1")
-				w.publish(w.open(l, "-"), "a state of 1")
+				w.publish(w.open(l, noCheckpoint), "a state of 1")
 				w.release(l)
 				l = w.acquire("r2")
 				w.open(l, "a state of 1") // whose opening names the checkpoint
@@ -197,7 +202,7 @@ func TestOpenRejectsStateOfAnotherCluster(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		for range 3 {
 			l := w.acquire("r")
-			w.open(l, "-")
+			w.open(l, noCheckpoint)
 			w.release(l)
 		}
 		other := &harness{t: t, leases: newLeases(), objects: w.objects}

@@ -22,9 +22,9 @@ type State struct {
 	sem chan struct{} // cancelable mutex for the fields below
 	// newest is the newest checkpoint known to be stored, or none.
 	newest ref
-	// last names the latest upload. Invariant: a name is never reused, whatever the outcome, so it
-	// is harmless that garbage collection frees names.
-	last ref
+	// lastUpload names the latest upload, whether or not it succeeded. Each upload takes the next number, so a
+	// delayed upload can never collide with a later one.
+	lastUpload ref
 }
 
 // Publish stores a checkpoint of the complete state. If it returns nil, later owners restore this
@@ -43,18 +43,23 @@ func (s *State) Publish(ctx context.Context, checkpoint []byte) error {
 	}
 	defer s.unlock()
 
-	if err := cmp.Or(s.usable(), s.current()); err != nil {
+	if err := cmp.Or(s.checkLease(), s.checkGeneration()); err != nil {
 		return reject(NotPublished, err)
 	}
-	s.last.number++
+	s.lastUpload.number++
 	if outcome, err := s.put(ctx, s.header(), checkpoint); err != nil {
 		return reject(outcome, err)
 	}
 
-	s.newest = s.last
-	// The generation is read last: an Open before the state was forgotten may have restored the checkpoint.
-	err := s.usable()
-	conflict := s.current()
+	s.newest = s.lastUpload
+
+	// The checkpoint is stored, but a new owner or another Open may have started during the upload, and missed it.
+	// So check again.
+	//
+	// The order matters. Forgotten state is reported as NotPublished, which guarantees that it is never restored.
+	// But another Open may have restored it just before it was forgotten. Reading the generation last detects that.
+	err := s.checkLease()
+	conflict := s.checkGeneration()
 	switch {
 	case conflict != nil:
 		return reject(Unknown, conflict)
@@ -69,13 +74,14 @@ func (s *State) Publish(ctx context.Context, checkpoint []byte) error {
 // putAttempts limits how often one object is sent to the store.
 const putAttempts = 3
 
-// put stores an object under s.last, and retries while the outcome is unknown.
+// put stores an object under the name s.lastUpload, and retries while the outcome is unknown. The Outcome
+// describes a failure, and is empty on success.
 func (s *State) put(ctx context.Context, h header, checkpoint []byte) (Outcome, error) {
 	object, err := encode(h, checkpoint)
 	if err != nil {
 		return NotPublished, err
 	}
-	name := s.name(s.last)
+	name := s.name(s.lastUpload)
 	outcome := NotPublished
 	for range putAttempts {
 		err = s.objects.PutIfAbsent(ctx, name, object)
@@ -83,13 +89,16 @@ func (s *State) put(ctx context.Context, h header, checkpoint []byte) (Outcome, 
 		case err == nil:
 			return "", nil
 		case errors.Is(err, ErrUnavailable):
-			return outcome, err
+			return outcome, err // this attempt stored nothing, but an earlier one may have
 		}
 
-		outcome = Unknown // also after ErrExists: the store may have retried
+		// The object may be stored now. That is so even after ErrExists, which a retry of this very upload can cause.
+		outcome = Unknown
 		if !errors.Is(err, ErrExists) {
 			continue
 		}
+
+		// Find out whose object has the name. The header has a random ID, so equal bytes mean this upload.
 		found, getErr := s.objects.Get(ctx, name)
 		switch {
 		case errors.Is(getErr, ErrNotFound):
@@ -99,7 +108,7 @@ func (s *State) put(ctx context.Context, h header, checkpoint []byte) (Outcome, 
 		case bytes.Equal(found, object):
 			return "", nil
 		default:
-			return outcome, &SupersededError{Key: s.lease.Key(), Epoch: s.last.epoch, Newer: s.last.epoch}
+			return outcome, &SupersededError{Key: s.lease.Key(), Epoch: s.lastUpload.epoch, Newer: s.lastUpload.epoch}
 		}
 	}
 	return outcome, err
@@ -109,8 +118,8 @@ func (s *State) header() header {
 	return header{Key: s.lease.Key(), Owner: s.lease.Owner(), Attempt: rand.Text()}
 }
 
-// current returns a [*ConflictError] if the state has been opened again under the same lease.
-func (s *State) current() error {
+// checkGeneration returns a [*ConflictError] if the state has been opened again under the same lease.
+func (s *State) checkGeneration() error {
 	if newer := s.lease.Generation(); newer != s.marker.generation {
 		return &ConflictError{Generation: s.marker.generation, Newer: newer}
 	}
@@ -119,8 +128,9 @@ func (s *State) current() error {
 
 func (s *State) name(r ref) string { return s.dir + r.String() }
 
-// usable returns nil while the owner may act for the state.
-func (s *State) usable() error {
+// checkLease returns an error if the lease is not held, or if [holder.Lease.Forget] has erased the state of its
+// epoch.
+func (s *State) checkLease() error {
 	if s.lease.ForgottenAtEpoch() >= s.lease.Epoch() {
 		return ErrForgotten
 	}

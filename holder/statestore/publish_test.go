@@ -16,18 +16,22 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// In these tests, w.acquire returns a lease with the next epoch. w.open(l, want) opens the state, and checks
+// that it restores the checkpoint want. Objects are written as epoch/number: "1/0 1/3" is the open marker of
+// epoch 1 and its third checkpoint. "1.2/0" is the marker of the second Open in epoch 1.
+
 // wantOutcome checks a PublishError. cause may be nil.
 func wantOutcome(t *testing.T, err error, outcome statestore.Outcome, cause error) {
 	t.Helper()
 	failed, ok := errors.AsType[*statestore.PublishError](err)
-	if !ok || failed.Outcome != outcome || cause != nil && !errors.Is(err, cause) || failed.Key != testKey || failed.Epoch == 0 {
+	if !ok || failed.Outcome != outcome || (cause != nil && !errors.Is(err, cause)) || failed.Key != testKey || failed.Epoch == 0 {
 		t.Errorf("got %v, want the outcome %q because of %v", err, outcome, cause)
 	}
 }
 
 func TestOpenRestoresNewestCheckpoint(t *testing.T) {
 	withHarness(t, func(_ *testing.T, w *harness) {
-		want := "-"
+		want := noCheckpoint
 		for _, published := range [][]string{{"a", "b"}, nil, {""}, {"c"}} {
 			l := w.acquire("r")
 			s := w.open(l, want)
@@ -44,7 +48,7 @@ func TestOpenRestoresNewestCheckpoint(t *testing.T) {
 func TestPublishRequiresLease(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		l := w.acquire("r1")
-		s := w.open(l, "-")
+		s := w.open(l, noCheckpoint)
 		w.publish(s, "a")
 		w.release(l)
 		err := s.Publish(t.Context(), []byte("b"))
@@ -96,13 +100,15 @@ func uploadFaults() map[string]uploadFault {
 	}
 }
 
+// The owner publishes "a", then "b" with a fault, and in half of the cases "c". The next owner must restore the
+// last checkpoint that reached the store.
 func TestPublishWithStoreFaults(t *testing.T) {
 	for name, test := range uploadFaults() {
 		for _, again := range []string{"", "c"} {
 			t.Run(name+" "+again, func(t *testing.T) {
 				withHarness(t, func(t *testing.T, w *harness) {
 					l := w.acquire("r")
-					s := w.open(l, "-")
+					s := w.open(l, noCheckpoint)
 					w.publish(s, "a")
 					test.fault(w.objects)
 					err := s.Publish(t.Context(), []byte("b"))
@@ -135,7 +141,7 @@ func TestPublishSupersedesAbandonedUpload(t *testing.T) {
 		for _, checkpoint := range []string{"a", "b"} {
 			wantOutcome(t, s.Publish(t.Context(), []byte(checkpoint)), statestore.Unknown, statestore.ErrOutcomeUnknown)
 		}
-		late.match = regexp.MustCompile(`^$`)
+		late.match = regexp.MustCompile(`^$`) // matches no name, so later puts succeed
 		w.publish(s, "c")
 		w.objects.BeforeNextList(func(context.Context) { t.Error("Publish listed the store") })
 		w.publish(s, "d")
@@ -151,7 +157,7 @@ func TestPublishSupersedesAbandonedUpload(t *testing.T) {
 
 func TestPublishDoesNotDuplicateAfterLostResponse(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
-		s := w.open(w.acquire("r"), "-")
+		s := w.open(w.acquire("r"), noCheckpoint)
 		w.objects.LoseNextResponse(checkpoints, statestore.ErrOutcomeUnknown)
 		w.publish(s, "a")
 		if got := w.names(); got != "1/0 1/1" {
@@ -208,7 +214,7 @@ func (s *lateStore) arrive(t *testing.T, want int) {
 func TestReopenInvalidatesOlderState(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		l := w.acquire("r")
-		first := w.open(l, "-")
+		first := w.open(l, noCheckpoint)
 		w.publish(first, "a")
 		second := w.open(l, "a")
 		wantConflict := func(checkpoint string) {
@@ -242,7 +248,7 @@ func TestOlderStateConflictsAfterGarbageCollect(t *testing.T) {
 		require.NoError(t, err)
 		wantOutcome(t, first.Publish(t.Context(), []byte("a")), statestore.Unknown, nil)
 		late.arrive(t, 1)
-		late.match = regexp.MustCompile(`^$`)
+		late.match = regexp.MustCompile(`^$`) // matches no name, so later puts succeed
 		second := w.open(l, "a")
 		w.publish(second, "b")
 		w.collect(second, "1.2/0 1.2/1")
@@ -256,7 +262,7 @@ func TestOlderStateConflictsAfterGarbageCollect(t *testing.T) {
 
 func TestPublishTimesOutWhileQueued(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
-		s := w.open(w.acquire("r"), "-")
+		s := w.open(w.acquire("r"), noCheckpoint)
 		w.objects.SlowPuts(checkpoints, statestoretest.Delay(time.Minute))
 		slow := make(chan error)
 		go func() { slow <- s.Publish(t.Context(), []byte("a")) }()

@@ -164,6 +164,7 @@ func (r *randomRun) runOwner(ctx context.Context, objects statestore.ObjectStore
 	return state, r.publish(ctx, l, state, changes)
 }
 
+// publish publishes new changes and collects garbage at random, until it is fenced or randomly stops.
 func (r *randomRun) publish(ctx context.Context, l *holder.Lease, state *statestore.State, changes []string) error {
 	for !r.chance(15) && ctx.Err() == nil {
 		r.sleepUpTo(2 * time.Second)
@@ -188,6 +189,7 @@ func (r *randomRun) publish(ctx context.Context, l *holder.Lease, state *statest
 	return nil
 }
 
+// newChange returns the name of a new change, which is its index in changeEpochs.
 func (r *randomRun) newChange(epoch uint64) string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -209,6 +211,8 @@ func (r *randomRun) checkRestored(epoch uint64, changes []string) {
 	if epoch == r.at {
 		r.counts.reopened++
 	}
+	// History must not fork. The checkpoint must extend what the previous owner restored, and only by changes
+	// from that owner's epoch or later.
 	if epoch >= r.at {
 		if len(changes) < len(r.last) || !slices.Equal(changes[:len(r.last)], r.last) {
 			r.t.Errorf("epoch %d restored %v, but epoch %d restored %v", r.at, r.last, epoch, changes)
@@ -227,6 +231,7 @@ func (r *randomRun) checkRestored(epoch uint64, changes []string) {
 			r.t.Errorf("epoch %d restored %s, which was reported as not published", epoch, change)
 		}
 	}
+	// No acknowledged change may be lost. Only this guarantee depends on clocks.
 	for change, at := range r.acked {
 		if at <= epoch && !r.slowClocks && !slices.Contains(changes, change) {
 			r.t.Errorf("epoch %d did not restore %s, which was published at epoch %d", epoch, change, at)
@@ -274,12 +279,12 @@ type chaoticStore struct {
 func (s *chaoticStore) change(ctx context.Context, call func(context.Context) error) error {
 	s.r.sleepUpTo(3 * time.Second)
 	switch s.r.intN(10) {
-	case 0:
+	case 0: // never applied
 		return statestore.ErrUnavailable
-	case 1:
+	case 1: // applied, but the response is lost
 		_ = call(ctx)
 		return statestore.ErrOutcomeUnknown
-	case 2:
+	case 2: // applied after the call has failed
 		s.r.late.Go(func() {
 			s.r.sleepUpTo(time.Minute)
 			_ = call(context.WithoutCancel(ctx))

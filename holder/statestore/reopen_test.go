@@ -11,6 +11,11 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// In these tests, w.acquire returns a lease with the next epoch. w.open(l, want) opens the state, and checks
+// that it restores the checkpoint want. Objects are written as epoch/number: "1/0 1/3" is the open marker of
+// epoch 1 and its third checkpoint. "1.2/0" is the marker of the second Open in epoch 1. SlowPuts runs a
+// function in the middle of an upload, of either open markers ("openings") or checkpoints.
+
 func wantConflict(t *testing.T, err error) {
 	t.Helper()
 	if !errors.As(err, new(*statestore.ConflictError)) {
@@ -21,7 +26,7 @@ func wantConflict(t *testing.T, err error) {
 func TestOlderStateEndsWhenOpenBegins(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		l := w.acquire("r")
-		old := w.open(l, "-")
+		old := w.open(l, noCheckpoint)
 		w.publish(old, "a")
 		w.objects.SlowPuts(openings, func(ctx context.Context) {
 			w.objects.SlowPuts(nil, nil)
@@ -41,7 +46,7 @@ func TestLaterOfTwoConcurrentOpensWins(t *testing.T) {
 		l := w.acquire("r")
 		w.objects.SlowPuts(openings, func(context.Context) {
 			w.objects.SlowPuts(nil, nil)
-			w.publish(w.open(l, "-"), "a")
+			w.publish(w.open(l, noCheckpoint), "a")
 		})
 		_, _, err := statestore.Open(t.Context(), w.objects, l)
 		wantConflict(t, err)
@@ -74,7 +79,7 @@ func TestRestoredCheckpointIsNotReportedAsUnpublished(t *testing.T) {
 func TestCheckpointCollectedByNextOwnerIsNotReportedAsCorrupt(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		old, _ := w.acquirePaused()
-		w.publish(w.open(old, "-"), "a")
+		w.publish(w.open(old, noCheckpoint), "a")
 		store := &hookedStore{ObjectStore: w.objects, beforeGet: func() {
 			advance(ttl)
 			next := w.open(w.acquire("next"), "a")
@@ -93,7 +98,7 @@ func TestForeignObjectIsNotMistakenForOwnUpload(t *testing.T) {
 		other := &harness{t: t, leases: newLeases(), objects: w.objects}
 		w.objects.SlowPuts(openings, func(context.Context) {
 			w.objects.SlowPuts(nil, nil)
-			other.open(other.acquire("r"), "-")
+			other.open(other.acquire("r"), noCheckpoint)
 		})
 		if _, _, err := statestore.Open(t.Context(), w.objects, w.acquire("r")); !errors.As(err, new(*statestore.SupersededError)) {
 			t.Errorf("Open = %v, want a SupersededError", err)

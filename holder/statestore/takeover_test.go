@@ -16,6 +16,10 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
+// These tests end a lease while its owner is publishing. w.open(l, want) opens the state, and checks that it
+// restores the checkpoint want. SlowPuts runs a function in the middle of an upload, of either open markers
+// ("openings") or checkpoints.
+
 // An upload in flight when the lease ends still completes. If the next owner has already opened the
 // state, it is never restored.
 func TestTakeoverDuringUpload(t *testing.T) {
@@ -29,7 +33,7 @@ func TestTakeoverDuringUpload(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			withHarness(t, func(t *testing.T, w *harness) {
 				old := w.acquire("old")
-				s := w.open(old, "-")
+				s := w.open(old, noCheckpoint)
 				w.publish(s, "acknowledged")
 				var next *holder.Lease
 				w.objects.SlowPuts(checkpoints, func(context.Context) {
@@ -59,7 +63,7 @@ func TestUploadOutlastsTheLease(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		leases := leasetest.NewFaulty(w.leases)
 		l := w.acquireWith(leases, holder.Config{Owner: "r", TTL: ttl, Margin: ttl / 2, Clock: lease.NewSystemClock()})
-		s := w.open(l, "-")
+		s := w.open(l, noCheckpoint)
 		leases.Partition()
 		w.objects.SlowPuts(checkpoints, statestoretest.Delay(ttl/2))
 		err := s.Publish(t.Context(), []byte("a"))
@@ -91,7 +95,7 @@ func TestPublishDuringShutdown(t *testing.T) {
 				defer cancel()
 				stopped := make(chan error, 1)
 				err = h.Run(ctx, testKey, func(ctx context.Context, l *holder.Lease) error {
-					s := w.open(l, "-")
+					s := w.open(l, noCheckpoint)
 					go func() { stopped <- stop(cancel, h) }()
 					<-ctx.Done()
 					last, cancel := context.WithTimeout(context.WithoutCancel(ctx), l.Remaining())
@@ -113,7 +117,7 @@ func TestPublishDuringShutdown(t *testing.T) {
 func TestPublishRacesWithFormerOwner(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		old, _ := w.acquirePaused()
-		s := w.open(old, "-")
+		s := w.open(old, noCheckpoint)
 		w.publish(s, "a")
 		advance(ttl)
 		next := w.acquire("next")

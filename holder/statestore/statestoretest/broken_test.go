@@ -15,6 +15,9 @@ import (
 	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
+// This file tests the conformance checks themselves. Functions such as replacesObjects wrap a correct store and
+// add one bug, which the test at the end expects a particular check to find.
+
 // override replaces some methods of a store.
 type override struct {
 	statestore.ObjectStore

@@ -9,6 +9,11 @@ import (
 	"github.com/leasenode/leasenode/holder/statestore"
 )
 
+// This file has the conformance checks for putting and getting single objects. Each gets a [checkRun], t, with
+// the store under test, and returns an error if the store breaks the rule. t.name adds the run's private prefix
+// to a name, and t.put stores an object under such a name. Sizes just above t.PartSize force a multipart
+// upload.
+
 func objectChecks() []Check {
 	return []Check{
 		{"get returns the bytes that were put", roundTrips},
@@ -62,7 +67,7 @@ func neverReplaced(ctx context.Context, t checkRun) error {
 		if err := t.put(ctx, first, name); err != nil {
 			return err
 		}
-		for _, seed := range []byte{0, 1} {
+		for _, seed := range []byte{0, 1} { // the same content, and different content
 			if err := t.Store.PutIfAbsent(ctx, t.name(name), sized(size, seed)); !errors.Is(err, statestore.ErrExists) {
 				return fmt.Errorf("put %d bytes over an existing object: got %v, want ErrExists", size, err)
 			}
@@ -78,6 +83,7 @@ func neverReplaced(ctx context.Context, t checkRun) error {
 // ErrExists, and the object must have the winner's content.
 func oneSucceeds(ctx context.Context, t checkRun) error {
 	const rounds, putters = 5, 8
+	const noWinner = -1
 	for round := range rounds {
 		name := fmt.Sprintf("a/%d", round)
 		results := make([]chan error, putters)
@@ -91,12 +97,12 @@ func oneSucceeds(ctx context.Context, t checkRun) error {
 		}
 
 		close(start)
-		winner := -1
+		winner := noWinner
 		var fault error
 		for i, result := range results {
 			err := <-result
 			switch {
-			case err == nil && winner >= 0:
+			case err == nil && winner != noWinner:
 				fault = fmt.Errorf("two puts of %s succeeded", name)
 			case err == nil:
 				winner = i
@@ -105,7 +111,7 @@ func oneSucceeds(ctx context.Context, t checkRun) error {
 			}
 		}
 
-		if fault == nil && winner < 0 {
+		if fault == nil && winner == noWinner {
 			fault = fmt.Errorf("none of %d puts of %s succeeded", putters, name)
 		}
 		if fault != nil {
@@ -126,11 +132,11 @@ func putIsAtomic(ctx context.Context, t checkRun) error {
 		name := fmt.Sprintf("a/%d", round)
 		put := make(chan error, 1)
 		go func() { put <- t.put(ctx, object, name) }()
-		for done := false; !done; {
+		for putReturned := false; !putReturned; {
 			var err error
 			select {
 			case err = <-put:
-				done = true
+				putReturned = true
 			default:
 			}
 			if err != nil {
@@ -138,12 +144,12 @@ func putIsAtomic(ctx context.Context, t checkRun) error {
 			}
 
 			got, err := t.Store.Get(ctx, t.name(name))
-			if errors.Is(err, statestore.ErrNotFound) && !done {
+			if errors.Is(err, statestore.ErrNotFound) && !putReturned {
 				continue
 			}
 			if err != nil || !bytes.Equal(got, object) {
-				if !done {
-					<-put
+				if !putReturned {
+					<-put // do not leave the put running
 				}
 				return fmt.Errorf("get %s during or after the put of %d bytes: got %d, %w",
 					name, len(object), len(got), err)

@@ -10,6 +10,10 @@ import (
 	"github.com/leasenode/leasenode/holder/statestore"
 )
 
+// This file has the conformance checks for List and DeletePrefix. Each gets a [checkRun], t, with the store
+// under test, and returns an error if the store breaks the rule. t.name adds the run's private prefix to a
+// name, and t.put stores an object under each of the given names.
+
 func prefixChecks() []Check {
 	return []Check{
 		{"list returns exactly the names with the prefix", listsPrefix},
@@ -23,6 +27,7 @@ func prefixChecks() []Check {
 // tree has names whose shared prefixes end at a slash, within a segment and at the end of a name.
 var tree = []string{"a/01/01", "a/01/02", "a/01/12", "a/02/01", "ab/01", "b"}
 
+// wantNames returns an error unless listing prefix gives exactly want, which is sorted and may be empty.
 func (t checkRun) wantNames(ctx context.Context, prefix string, want ...string) error {
 	names, err := t.Store.List(ctx, t.name(prefix))
 	if err != nil {
@@ -45,10 +50,10 @@ func listsPrefix(ctx context.Context, t checkRun) error {
 	}
 	return errors.Join(
 		t.wantNames(ctx, "", tree...),
-		t.wantNames(ctx, "a/", tree[:4]...),
-		t.wantNames(ctx, "a/01/0", tree[:2]...),
-		t.wantNames(ctx, "a", tree[:5]...),
-		t.wantNames(ctx, "a/02/01", tree[3]),
+		t.wantNames(ctx, "a/", "a/01/01", "a/01/02", "a/01/12", "a/02/01"),
+		t.wantNames(ctx, "a/01/0", "a/01/01", "a/01/02"),
+		t.wantNames(ctx, "a", "a/01/01", "a/01/02", "a/01/12", "a/02/01", "ab/01"),
+		t.wantNames(ctx, "a/02/01", "a/02/01"),
 		t.wantNames(ctx, "c"),
 		t.wantNames(ctx, "c/01/"),
 	)
@@ -73,6 +78,8 @@ func listIsConsistent(ctx context.Context, t checkRun) error {
 	return nil
 }
 
+// listsAll stores more objects than fit in one page of a listing, and checks that List and DeletePrefix cover
+// all.
 func listsAll(ctx context.Context, t checkRun) error {
 	const putters = 16
 	names := make([]string, t.PageSize+20)
@@ -80,6 +87,7 @@ func listsAll(ctx context.Context, t checkRun) error {
 		names[i] = fmt.Sprintf("a/%06d", i)
 	}
 
+	// For speed, put them concurrently. Goroutine i takes the names i, i+putters, and so on.
 	errs := make([]error, putters)
 	var all sync.WaitGroup
 	for i := range putters {

@@ -62,8 +62,8 @@ func (t checkRun) put(ctx context.Context, object []byte, names ...string) error
 func (c Check) Run(ctx context.Context, s Subject) error {
 	t := checkRun{Subject: s, dir: "conformance-" + strings.ToLower(rand.Text()) + "/"}
 	err := c.run(ctx, t)
-	if deleted := s.Store.DeletePrefix(ctx, t.dir); err == nil && deleted != nil {
-		err = fmt.Errorf("clean up: %w", deleted)
+	if deleteErr := s.Store.DeletePrefix(ctx, t.dir); err == nil && deleteErr != nil {
+		err = fmt.Errorf("clean up: %w", deleteErr)
 	}
 	return err
 }

@@ -22,6 +22,8 @@ var _ statestore.ObjectStore = (*Faulty)(nil)
 type Faulty struct {
 	inner statestore.ObjectStore
 
+	// mu guards the pending faults below. A pattern selects the names that its fault affects, and is nil if the
+	// fault is off.
 	mu           sync.Mutex
 	partitioned  bool
 	slow         *regexp.Regexp
@@ -97,7 +99,8 @@ func (f *Faulty) set(change func()) {
 
 var errInjected = errors.New("injected fault")
 
-// takeMatch reports whether fault matches name, and clears it if so.
+// takeMatch consumes a one-time fault. fault points to one of the pattern fields of f. If that matches name,
+// takeMatch clears the field and returns true.
 func (f *Faulty) takeMatch(fault **regexp.Regexp, name string) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
