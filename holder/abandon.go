@@ -14,15 +14,25 @@ import (
 // A caller can give up on an acquire or a release before its outcome is known. The key could then stay
 // taken, with nobody using it, until the lease expires. To avoid that, the holder completes the call in a
 // background task, called a cleanup.
+//
+// For example, the store grants an acquire, but the caller's context ends before the response arrives. The
+// caller gets ErrOutcomeUnknown, and its [acquisition], the state of that call, is "abandoned". The cleanup
+// sends the request again with the same request ID, for which the store returns the existing grant. It then
+// releases that grant.
+//
+// Two contexts of the holder limit cleanups. openCtx ends when Shutdown or Close begins, and cleanupCtx when
+// they stop waiting for cleanups.
 
 const (
-	// cleanupGrace is how long a caller that does not want to wait still waits for keys to be freed.
+	// cleanupGrace is how long Close, or a call whose context has already ended, waits for keys to be freed.
 	cleanupGrace = time.Second
-	// finalWait is the length of the poll that follows a canceled wait. Unlike a plain acquire, it
-	// replaces the earlier poll at a leader that has not seen the cancellation yet.
+	// finalWait is the Wait with which a cleanup repeats a waiting acquire. The canceled request may still be
+	// in the leader's queue for the key, and could be granted later. Only another waiting request replaces it
+	// there.
 	finalWait = 20 * time.Millisecond
-	// maxLastingCleanups limits the abandoned acquires that are resolved however long an outage lasts. Those from
-	// its beginning matter, because the later ones cannot have been granted.
+	// maxLastingCleanups limits the cleanups that run without a timeout, which would otherwise pile up in a
+	// long outage. The earliest ones get these places, because only acquires from the start of an outage can
+	// have been granted.
 	maxLastingCleanups = 1000
 )
 
@@ -41,15 +51,15 @@ type cleanup struct {
 	done  chan struct{} // closed when the last has returned
 }
 
-// startCleanup runs free in the background, for at most limit, and at most a TTL into Shutdown. It
-// returns a channel that is closed when free has returned. After Close, free is not called.
+// startCleanup runs free in the background, and returns a channel that is closed when it has returned. The
+// context of free ends after limit, or one TTL after Shutdown begins. After Close, free is not called.
 func (h *Holder) startCleanup(
 	key string, cause error, limit time.Duration, free func(context.Context),
 ) <-chan struct{} {
 	done := make(chan struct{})
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.cleaning.Err() != nil {
+	if h.cleanupCtx.Err() != nil {
 		close(done)
 		return done
 	}
@@ -62,9 +72,9 @@ func (h *Holder) startCleanup(
 
 	c.tasks++
 	h.wg.Go(func() {
-		ctx, cancel := context.WithTimeout(h.cleaning, limit)
+		ctx, cancel := context.WithTimeout(h.cleanupCtx, limit)
 		defer cancel()
-		unbind := context.AfterFunc(h.open, func() {
+		unbind := context.AfterFunc(h.openCtx, func() {
 			retry.Sleep(ctx, h.config.TTL)
 			cancel()
 		})
@@ -80,7 +90,7 @@ func (h *Holder) startCleanup(
 			close(c.done)
 		}
 		close(done)
-		h.noteReturnLocked()
+		h.noteReturnLocked() // wakes Shutdown and finishCleanups
 	})
 	return done
 }
@@ -103,12 +113,13 @@ func (h *Holder) awaitCleanup(ctx context.Context, key string) error {
 	}
 }
 
-// finishCleanups gives canceled acquires and cleanups until ctx ends, and then stops the cleanups.
+// finishCleanups is part of Close. It waits until all acquires and cleanups have returned or ctx ends, and then
+// cancels the remaining cleanups.
 func (h *Holder) finishCleanups(ctx context.Context) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	for h.acquiring+len(h.cleanups) > 0 && ctx.Err() == nil && h.cleaning.Err() == nil {
-		returned := h.returned
+	for h.acquiring+len(h.cleanups) > 0 && ctx.Err() == nil && h.cleanupCtx.Err() == nil {
+		returned := h.returned // closed when the next of them returns
 		h.mu.Unlock()
 		select {
 		case <-returned:
@@ -116,18 +127,19 @@ func (h *Holder) finishCleanups(ctx context.Context) {
 		}
 		h.mu.Lock()
 	}
-	h.cancelCleaning()
+	h.cancelCleanups()
 }
 
-// abandon releases, in the background, any grant of q, which has failed with an unknown outcome.
-func (q *acquisition) abandon(unknown error) {
+// abandon starts the cleanup of q, which has failed with an unknown outcome. Once q.cleanupDone is closed,
+// q.resolvedErr has what the cleanup could find out.
+func (q *acquisition) abandon(unknownErr error) {
 	h := q.holder
-	q.resolved = unknown
-	q.undone = h.startCleanup(q.req.Key, unknown, q.cleanupLimit(), q.undo)
+	q.resolvedErr = unknownErr
+	q.cleanupDone = h.startCleanup(q.req.Key, unknownErr, q.cleanupLimit(), q.undo)
 }
 
 // undo finds out whether q was granted, and releases the grant. If q then definitely holds no key, undo
-// replaces q.resolved with an error that says so.
+// replaces q.resolvedErr with an error that says so.
 func (q *acquisition) undo(ctx context.Context) {
 	h := q.holder
 	notHeld := fmt.Errorf("acquire %q: %w", q.req.Key, lease.ErrUnavailable)
@@ -137,12 +149,12 @@ func (q *acquisition) undo(ctx context.Context) {
 	case err == nil:
 		released := h.releaseLate(ctx, h.newLease(result.Record))
 		if released {
-			q.resolved = notHeld
+			q.resolvedErr = notHeld
 		}
 	case lease.CodeOf(err) == lease.CodeHeld:
-		q.resolved = err
+		q.resolvedErr = err
 	case lease.CodeOf(err) == lease.CodeLost:
-		q.resolved = notHeld
+		q.resolvedErr = notHeld
 	default:
 		h.noteUnresolved()
 		h.log.Warn("cannot determine whether an abandoned acquire was granted; if so, it will expire",
@@ -150,8 +162,9 @@ func (q *acquisition) undo(ctx context.Context) {
 	}
 }
 
-// cleanupLimit returns how long to look for a grant of q. There is usually no limit, because the cluster
-// clock pauses in an outage, so the grant does not expire.
+// cleanupLimit returns the timeout for the cleanup of q. There is usually none: the cluster clock pauses in an
+// outage, so a grant still blocks its key afterward, however long the outage was. The timeout is a TTL if there
+// are too many cleanups, or the key already has one.
 func (q *acquisition) cleanupLimit() time.Duration {
 	h := q.holder
 	h.mu.Lock()
@@ -162,11 +175,13 @@ func (q *acquisition) cleanupLimit() time.Duration {
 	return q.req.TTL
 }
 
-// repeat sends the request of q again until it is served. The cluster releases the grant of a
-// canceled wait only if it has not sent the response yet. The request ID reveals the other grants.
+// repeat sends the request of q again, with the same request ID, until the store responds. If the original
+// request was granted, the result is that grant.
 func (q *acquisition) repeat(ctx context.Context) (lease.Result, error) {
 	h, req := q.holder, q.req
-	req.TTL = h.config.TTL // if the key is free, this request is granted, and must not have the TTL of WithAtLeast
+	// If the key is free, this request causes a new grant. WithAtLeast may have raised the TTL to hours, which
+	// that unwanted grant must not get.
+	req.TTL = h.config.TTL
 	req.OnAttempt = nil
 	if req.Wait > 0 {
 		req.Wait = finalWait
@@ -174,9 +189,9 @@ func (q *acquisition) repeat(ctx context.Context) (lease.Result, error) {
 	}
 	var result lease.Result
 	err := h.retryTransient(ctx, func(ctx context.Context) (err error) {
-		t := h.newAttemptObserver(nil)
+		observer := h.newAttemptObserver(nil)
 		result, err = h.store.Acquire(ctx, req)
-		t.finished(err)
+		observer.finished(err)
 		return err
 	})
 	return result, err
@@ -195,6 +210,7 @@ func (h *Holder) retryTransient(ctx context.Context, call func(context.Context) 
 			return err
 		}
 
+		// Wait for the delay that the store has asked for, if any, and then for the usual backoff.
 		if !retry.Sleep(ctx, delay) {
 			return err
 		}
@@ -204,14 +220,15 @@ func (h *Holder) retryTransient(ctx context.Context, call func(context.Context) 
 	}
 }
 
-// awaitUndone returns err, the error of q. If q was abandoned, it waits briefly for the outcome.
+// awaitUndone returns the most definite error for q, which has ended with err. If the outcome was unknown, it
+// waits briefly for the cleanup, which may establish that q holds no key.
 func (q *acquisition) awaitUndone(ctx context.Context, err error) error {
 	if !errors.Is(err, lease.ErrOutcomeUnknown) {
 		return err
 	}
 	select {
-	case <-q.undone:
-		return retry.GiveUp(ctx, q.resolved, nil)
+	case <-q.cleanupDone:
+		return retry.GiveUp(ctx, q.resolvedErr, nil)
 	case <-time.After(releaseGrace):
 		return err
 	}

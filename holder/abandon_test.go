@@ -14,12 +14,19 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
+// These tests check that a key does not stay taken after its caller has given up. withLiveHarness runs a test
+// in virtual time, with an in-memory store into which w.faulty injects faults. A DelayAfter of an hour means
+// that the store applies the request, but its response never arrives. WithAtLeast(time.Hour) makes the grant so
+// long that only a release can free the key.
+
 func timeout(t *testing.T, d time.Duration) context.Context {
 	ctx, cancel := context.WithTimeout(t.Context(), d)
 	t.Cleanup(cancel)
 	return ctx
 }
 
+// The outer table has the ways to give up on a call, and the inner one what the application does next. In every
+// combination, the key must end up free.
 func TestCanceledCallLeavesNoKeyHeld(t *testing.T) {
 	type step func(*testing.T, *harness, *holder.Holder)
 	for call, giveUp := range map[string]step{
@@ -69,6 +76,7 @@ func TestCanceledCallLeavesNoKeyHeld(t *testing.T) {
 	}
 }
 
+// The store hangs, so the holder never learns whether the acquire was granted. Shutdown tries for a TTL.
 func TestShutdownReportsUnresolvedAcquire(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		h := w.holder("a", lease.NewSystemClock())
@@ -81,6 +89,8 @@ func TestShutdownReportsUnresolvedAcquire(t *testing.T) {
 	})
 }
 
+// The holder has an evicted lease, one whose release has failed, and an evicted one whose work is still
+// running. Shutdown releases the first two immediately, and the third when its work returns.
 func TestShutdownReleasesEvictedAndUnreleasedLeases(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		h := w.holder("a", lease.NewSystemClock())

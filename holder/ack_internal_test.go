@@ -13,6 +13,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// The default margin is a fifth of the TTL, and the hard deadline is halfway through it. This test derives both
+// fractions from the code, and checks that the timing proof and the clients in other languages agree.
 func TestTimingProofUsesTheMarginsOfTheCode(t *testing.T) {
 	c := Config{TTL: 10 * time.Second}.withDefaults()
 	state := core.New(core.Config{Timing: c.timing(), Emit: func(core.Update) {}})

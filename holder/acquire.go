@@ -13,6 +13,13 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file acquires one key. Each Acquire or Await creates an [acquisition], whose run method alternates
+// between two steps: attempt calls the store, and retryAfter decides from the error whether and when to call it
+// again.
+//
+// The calls share a request ID. The store grants a key at most once per ID, and returns the same grant to a
+// retry. That matters when a call has an "unknown outcome": it got no response, but may have been granted.
+
 // Acquire acquires key, or fails immediately if it is held; use [Holder.Await] to wait. While the
 // store is unreachable, it retries until ctx ends. It also retries a [*lease.ExhaustedError] that
 // has a RetryAfter, after that delay. Retries share a request ID, so the key is granted only once.
@@ -45,6 +52,7 @@ func (h *Holder) Await(ctx context.Context, key string, options ...AcquireOption
 	return h.acquireForCaller(ctx, key, waitIfHeld, options)
 }
 
+// acquireForCaller implements Acquire and Await.
 func (h *Holder) acquireForCaller(
 	ctx context.Context, key string, mode acquireMode, options []AcquireOption,
 ) (*Lease, error) {
@@ -54,7 +62,7 @@ func (h *Holder) acquireForCaller(
 	}
 	l, err := h.acquire(ctx, key, mode, o)
 	if err == nil {
-		l.keepFor(o.atLeast)
+		l.keepFor(o.atLeast) // see WithAtLeast
 	}
 	return l, err
 }
@@ -69,13 +77,13 @@ const (
 
 // acquire calls the store until it grants or denies the key, or ctx ends.
 //
-// Unlike the gRPC client, other stores need not retry or wait within a call. acquire therefore
-// retries with the same request ID, and resumes a wait that ends early.
+// The gRPC client retries and waits within a call, but [lease.Store] does not require that. So acquire also
+// retries, and resumes a wait that ends early.
 func (h *Holder) acquire(ctx context.Context, key string, mode acquireMode, o acquireOptions) (*Lease, error) {
 	if err := o.validate(key, mode); err != nil {
 		return nil, err
 	}
-	endAcquiring := h.startAcquiring()
+	endAcquiring := h.startAcquiring() // makes Shutdown wait for this call
 	defer endAcquiring()
 
 	ctx, cancel := h.whileOpen(ctx)
@@ -89,7 +97,7 @@ func (h *Holder) acquire(ctx context.Context, key string, mode acquireMode, o ac
 		}
 	}
 
-	if o.slots != nil {
+	if o.slots != nil { // see WithSlots
 		return h.acquireSlot(ctx, key, mode, o)
 	}
 	return h.newAcquisition(key, mode, o).run(ctx)
@@ -117,18 +125,22 @@ func (h *Holder) newAcquisition(key string, mode acquireMode, o acquireOptions) 
 	}
 }
 
-// run acquires the key. If it fails with an unknown outcome, it has abandoned q.
+// run acquires the key. If it fails with an unknown outcome, it leaves a background task that releases any
+// grant; see abandon.go.
 func (q *acquisition) run(ctx context.Context) (*Lease, error) {
+	// Earlier calls of this holder for the key go first. Await queues behind the other waiters. Acquire waits
+	// until any grant that an earlier call has abandoned is released.
 	if q.mode == waitIfHeld {
 		leave, err := q.awaitTurn(ctx)
 		defer leave()
 		if err != nil {
 			return nil, err
 		}
-		q.firstSince = time.Now()
+		q.headOfQueueSince = time.Now()
 	} else if err := q.holder.awaitCleanup(ctx, q.req.Key); err != nil {
 		return nil, err
 	}
+
 	for {
 		l, err := q.attempt(ctx)
 		if err == nil {
@@ -154,21 +166,24 @@ type acquisition struct {
 	accept func(*Lease, grant) error
 	// notify is the wait observer, or nil.
 	notify func(error)
-	// firstSince is when a wait became the holder's first for its key.
-	firstSince time.Time
+	// headOfQueueSince is when this call reached the head of the holder's queue for the key.
+	headOfQueueSince time.Time
 	// req is the request of the next call. The key is granted once for each request ID.
-	req      lease.AcquireRequest
-	since    time.Time // when the acquisition began
-	calledAt time.Time // when the latest call began
-	paced    bool      // the store has asked for a delay, and has admitted no call since
-	failed   int       // failures in a row
-	unknown  error     // the error of the latest call with an unknown outcome, until that is resolved
-	// undone is closed when the cleanup after abandon has ended. resolved is then the outcome.
-	undone   <-chan struct{}
-	resolved error
+	req        lease.AcquireRequest
+	since      time.Time // when the acquisition began
+	calledAt   time.Time // when the latest call began
+	throttled  bool      // the store has asked for a delay, and has processed no call since
+	failures   int       // in a row, for the backoff
+	unknownErr error     // the error of the latest call with an unknown outcome, until that is resolved
+
+	// abandon sets these. cleanupDone is closed when its background task has ended, and resolvedErr is then the
+	// final error of the acquisition.
+	cleanupDone <-chan struct{}
+	resolvedErr error
 }
 
-// onWaiting is called with the error of each attempt that does not end the wait.
+// onWaiting passes the error of an attempt that does not end the wait to the holder's other waiters for the
+// key, and to the caller's observer.
 func (q *acquisition) onWaiting(err error) {
 	if q.mode == waitIfHeld {
 		q.holder.waiting.report(q.req.Key, err)
@@ -185,30 +200,30 @@ func (q *acquisition) attempt(ctx context.Context) (*Lease, error) {
 	q.calledAt = time.Now()
 	if q.mode == waitIfHeld {
 		q.req.Wait = h.maxWait()
-		q.req.Waited = min(time.Since(q.since), lease.MaxWait)
+		q.req.Waited = min(time.Since(q.since), lease.MaxWait) // keeps its place in the store's queue
 	}
 
-	t := h.newAttemptObserver(&h.calls.failed)
+	observer := h.newAttemptObserver(&h.calls.failed)
 	q.req.OnAttempt = func(err error) {
-		t.onAttempt(err)
+		observer.onAttempt(err)
 		q.onWaiting(err)
 	}
 	bounded, cancel := context.WithTimeout(ctx, h.config.TTL+q.req.Wait)
 	began := h.clock.Monotonic()
 	result, err := h.store.Acquire(bounded, q.req)
 	cancel()
-	t.finished(err)
-	if q.paced && (err == nil || lease.CodeOf(err) == lease.CodeHeld) {
-		q.paced = false
-		h.pacer.Admitted()
+	observer.finished(err)
+	if q.throttled && (err == nil || lease.CodeOf(err) == lease.CodeHeld) {
+		q.throttled = false
+		h.pacer.Admitted() // the overload is easing, so other acquires may retry sooner
 	}
 	if err != nil {
 		return nil, err
 	}
 
-	q.unknown = nil
+	q.unknownErr = nil
 	if q.req.Wait > 0 && result.SentAt == 0 {
-		h.untimed.Store(true)
+		h.storeOmitsSentAt.Store(true) // see maxWait
 	}
 	return q.granted(ctx, grant{call: core.Acquire{Began: began, TTL: q.req.TTL}, result: result})
 }
@@ -220,8 +235,12 @@ type grant struct {
 }
 
 // maxWait returns how long one call may wait.
+//
+// A lease counts from when the granted request was sent, which the store reports as SentAt. If it does not, the
+// lease must count from the start of the call. A grant after a long wait would then be expired on arrival, so
+// each call waits for only a fraction of the TTL.
 func (h *Holder) maxWait() time.Duration {
-	if h.untimed.Load() {
+	if h.storeOmitsSentAt.Load() {
 		return lease.MaxPollFor(h.config.TTL)
 	}
 	return lease.MaxWait
@@ -243,7 +262,8 @@ func (q *acquisition) granted(ctx context.Context, g grant) (*Lease, error) {
 // errTooLate means that a lease was granted too late to be used.
 var errTooLate = errors.New("the grant arrived too late to be used and was released")
 
-// addHeld adds l, which the store has granted, to the leases that are held.
+// addHeld starts to hold and renew l, which the store has granted. It fails if the holder is shutting down, or
+// if the lease is already past its deadline.
 func (h *Holder) addHeld(l *Lease, g grant) (err error) {
 	h.step(func(c *core.Core) {
 		held := c.Grant(&l.state, g.call, g.result)
@@ -276,15 +296,15 @@ func (q *acquisition) retryAfter(ctx context.Context, err error) error {
 		return q.retryLateGrant(ctx, err)
 	case waits && isHeld:
 		return q.retryHeld(ctx, held)
-	case waits && isRestoring:
+	case waits && isRestoring: // the cluster grants nothing for a while after a restore from a backup
 		q.onWaiting(err)
 		if !retry.Sleep(ctx, q.holder.pollDelay(restoring.Remaining)) {
 			return err
 		}
 		return nil
-	case waits && lease.CodeOf(err) == lease.CodeRolledBack: // poll until the cluster is restored
+	case waits && lease.CodeOf(err) == lease.CodeRolledBack: // the cluster has lost state; wait for its restore
 		if !retry.Sleep(ctx, q.holder.pollDelay(time.Second)) {
-			return retry.GiveUp(ctx, err, q.unknown)
+			return retry.GiveUp(ctx, err, q.unknownErr)
 		}
 		return nil
 	case lease.RetryAfter(err) > 0:
@@ -303,7 +323,7 @@ func (q *acquisition) retryLateGrant(ctx context.Context, err error) error {
 		return err
 	}
 	q.req.RequestID = rand.Text()
-	q.failed = 0
+	q.failures = 0
 	return nil
 }
 
@@ -314,19 +334,19 @@ func (q *acquisition) retryHeld(ctx context.Context, held *lease.HeldError) erro
 	if !again {
 		return fmt.Errorf("%w: %w", held, context.Cause(ctx))
 	}
-	q.failed = 0
-	q.unknown = nil
+	q.failures = 0
+	q.unknownErr = nil
 	return nil
 }
 
 // retryThrottled is retryAfter for an error with which the store asks for a delay.
 func (q *acquisition) retryThrottled(ctx context.Context, err error) error {
 	if errors.Is(err, lease.ErrOutcomeUnknown) {
-		q.unknown = err
+		q.unknownErr = err
 	}
-	q.paced = true
+	q.throttled = true
 	if !q.holder.pacer.Wait(ctx, err) {
-		return retry.GiveUp(ctx, err, q.unknown)
+		return retry.GiveUp(ctx, err, q.unknownErr)
 	}
 	return nil
 }
@@ -335,24 +355,27 @@ func (q *acquisition) retryThrottled(ctx context.Context, err error) error {
 func (q *acquisition) retryFailure(ctx context.Context, err error) error {
 	_, lost := errors.AsType[*lease.LostError](err)
 	switch {
-	case lost: // the response was lost and the lease has ended, so this holder never held it
+	case lost:
+		// An earlier call was granted without a response, and that lease has ended unused. Its request ID
+		// cannot be granted again, so continue with a new one.
 		q.req.RequestID = rand.Text()
-		q.unknown = nil
+		q.unknownErr = nil
 	case errors.Is(err, lease.ErrOutcomeUnknown):
-		q.unknown = err
+		q.unknownErr = err
 	case !errors.Is(err, lease.ErrUnavailable):
-		return lease.KeepUnknown(q.unknown, err)
-	case errors.Is(err, errClosed) && q.unknown == nil:
+		// A retry would fail in the same way. The outcome stays unknown unless err rules out an earlier grant.
+		return lease.KeepUnknown(q.unknownErr, err)
+	case errors.Is(err, errClosed) && q.unknownErr == nil:
 		return err
 	}
 
 	if ctx.Err() != nil {
-		return retry.GiveUp(ctx, err, q.unknown)
+		return retry.GiveUp(ctx, err, q.unknownErr)
 	}
-	if !retry.Wait(ctx, q.failed) {
-		return retry.GiveUp(ctx, err, q.unknown)
+	if !retry.Wait(ctx, q.failures) {
+		return retry.GiveUp(ctx, err, q.unknownErr)
 	}
-	q.failed++
+	q.failures++
 	return nil
 }
 
@@ -360,15 +383,18 @@ func (q *acquisition) retryFailure(ctx context.Context, err error) error {
 // store did not wait. It returns false if ctx has ended or leaves no time for a response.
 func (q *acquisition) waitAgain(ctx context.Context, remaining time.Duration) bool {
 	if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) < minWait {
-		<-ctx.Done()
+		<-ctx.Done() // too little time is left for another call
 	}
+	// A call that returned in less than half of its Wait did not wait. Repeating it immediately would be a busy
+	// loop.
 	if ctx.Err() == nil && time.Since(q.calledAt) < q.req.Wait/2 {
 		return retry.Sleep(ctx, q.holder.pollDelay(remaining))
 	}
 	return ctx.Err() == nil
 }
 
-// pollDelay returns the delay before retrying a key that is held for at most remaining.
+// pollDelay returns the delay before retrying a key that is held for at most remaining. It is at most about a
+// quarter of the TTL, since the key may be released early. The last term adds jitter even if remaining is 0.
 func (h *Holder) pollDelay(remaining time.Duration) time.Duration {
 	return core.Spread(min(remaining, h.config.TTL/4), mathrand.Int64N) + mathrand.N(core.MinRetryDelay)
 }

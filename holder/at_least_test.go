@@ -12,6 +12,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// These tests cover WithAtLeast, which keeps a key taken for a minimum time. withLiveHarness runs a test in
+// virtual time, with an in-memory store into which w.faulty injects faults. The TTL is 10 s and the margin 2 s,
+// which leaves a "window" of 8 s until the deadline.
+
 func TestAtLeastOutlivesTheHolder(t *testing.T) {
 	for name, end := range map[string]func(*holder.Holder, *holder.Lease) error{
 		"release":  func(_ *holder.Holder, l *holder.Lease) error { return l.Release(context.Background()) },
@@ -35,6 +39,8 @@ func TestAtLeastOutlivesTheHolder(t *testing.T) {
 	}
 }
 
+// The minimum is a minute plus 1% for clock drift, which is 60.6 s. Work that ends earlier leaves the key
+// taken.
 func TestRunReleasesOnlyAfterAtLeast(t *testing.T) {
 	for took, kept := range map[time.Duration]bool{0: true, 60500 * time.Millisecond: true, 61 * time.Second: false} {
 		withLiveHarness(t, func(t *testing.T, w *harness) {
@@ -53,6 +59,7 @@ func TestAtLeastFreesTheKeyBeforeTheTTL(t *testing.T) {
 		require.NoError(t, err, "acquire")
 		time.Sleep(time.Second)
 		require.NoError(t, l.Release(t.Context()))
+		// The minimum is 2 s plus 1%, of which 1 s has passed.
 		assert.Equal(t, 1020*time.Millisecond, w.record().Remaining, "remaining")
 	})
 }
@@ -113,6 +120,8 @@ func (s lateGrant) Acquire(ctx context.Context, req lease.AcquireRequest) (lease
 	return s.Store.Acquire(ctx, req)
 }
 
+// A grant for an hour arrives after 59 minutes on the holder's clock. On the store's clock, the hour is over
+// and b has the key. The holder must not use the minute that seems to be left.
 func TestAtLeastToleratesDriftDuringALateResponse(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		store := lateGrant{w.memory, func() {

@@ -10,12 +10,16 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// attemptObserver counts the attempts of one store call and reports them to the outage log.
+// attemptObserver follows one call to the store, for the holder's counters and its log of outages.
+//
+// A store may make several attempts within a call, and report the failed ones to the request's OnAttempt
+// callback. Use onAttempt as that callback, and call finished with the call's result. An attempt is "unserved"
+// if no node responded, or the node could not process it.
 type attemptObserver struct {
 	holder *Holder
 	// failures counts the attempts that were not served. May be nil.
 	failures *atomic.Uint64
-	reported bool // the store calls onAttempt
+	reported bool // the store has called onAttempt
 }
 
 // newAttemptObserver returns the observer of a new call. failures may be nil.
@@ -25,37 +29,42 @@ func (h *Holder) newAttemptObserver(failures *atomic.Uint64) *attemptObserver {
 }
 
 // onAttempt observes an attempt that did not end the call.
-func (t *attemptObserver) onAttempt(err error) {
-	t.reported = true
-	t.count(err)
+func (o *attemptObserver) onAttempt(err error) {
+	o.reported = true
+	o.count(err)
 }
 
 // finished observes the end of the call. The caller must hold no mutex.
-func (t *attemptObserver) finished(err error) {
+func (o *attemptObserver) finished(err error) {
+	// Any call can reveal a rollback: the cluster has lost state, and may grant the same epochs again. All
+	// leases then end, and pending releases are dropped, because they could end another grant.
 	if lease.CodeOf(err) == lease.CodeRolledBack {
-		t.holder.step(func(c *core.Core) {
+		o.holder.step(func(c *core.Core) {
 			c.RolledBack()
-			clear(t.holder.unreleased)
+			clear(o.holder.unreleased)
 		})
 	}
-	if !t.reported || !retry.Unserved(err) { // otherwise onAttempt has counted it
-		t.count(err)
+
+	alreadyCounted := o.reported && retry.Unserved(err) // by onAttempt
+	if !alreadyCounted {
+		o.count(err)
 	}
 }
 
-func (t *attemptObserver) count(err error) {
+// count records whether one attempt was served.
+func (o *attemptObserver) count(err error) {
 	switch {
 	case !retry.Unserved(err):
-		t.holder.availability.Served()
+		o.holder.availability.Served()
 	case errors.Is(err, context.Canceled): // canceled by the caller
 	default:
 		var addr string
-		if try, ok := errors.AsType[*retry.AttemptError](err); ok {
-			addr = try.Addr
+		if attempt, ok := errors.AsType[*retry.AttemptError](err); ok {
+			addr = attempt.Addr
 		}
-		t.holder.availability.Failed(addr, err)
-		if t.failures != nil {
-			t.failures.Add(1)
+		o.holder.availability.Failed(addr, err)
+		if o.failures != nil {
+			o.failures.Add(1)
 		}
 	}
 }

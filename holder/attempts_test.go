@@ -43,6 +43,8 @@ func TestFutureSentAtIsIgnored(t *testing.T) {
 
 // Without SentAt, a grant is measured from the start of the call, so a long wait consumes it. The
 // holder releases that grant and shortens later waits.
+//
+// So the first key is held at epoch 3, after epoch 2 was wasted, and the second at epoch 2.
 func TestAwaitShortensWaitsWithoutSentAt(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		h := newHolder(t, noSentAtStore{w.memory}, holder.Config{Owner: "r2", TTL: ttl, Margin: margin, Clock: lease.NewSystemClock()})

@@ -15,6 +15,10 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
+// These tests cover waiting for a key, and closing a holder. withLiveHarness runs a test in virtual time, with
+// an in-memory store into which w.faulty injects faults. fence(err) formats why a lease is not held, as
+// "reason, cause".
+
 func TestCloseFencesWithoutReleasing(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		var changes recorder
@@ -87,6 +91,7 @@ func TestAwaitAcquiresSoonAfterExpiry(t *testing.T) {
 	})
 }
 
+// The first grant arrives only at its deadline. Await releases it, and acquires the key again.
 func TestAwaitRetriesAfterLateGrant(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		late := window
@@ -122,6 +127,8 @@ func TestAwaitReportsCurrentOwner(t *testing.T) {
 	})
 }
 
+// The first attempt is granted, but its response is lost. No later failure may claim that the key was not
+// granted.
 func TestAcquireOutcomeStaysUnknownAfterLostResponse(t *testing.T) {
 	for what, later := range map[string]leasetest.Fault{
 		"overloaded":              {Err: &lease.ExhaustedError{Resource: "calls", Limit: 1}},
@@ -138,6 +145,7 @@ func TestAcquireOutcomeStaysUnknownAfterLostResponse(t *testing.T) {
 	}
 }
 
+// The store asks for a delay of a minute, to which the holder adds up to 50% of jitter.
 func TestAcquireHonoursRetryAfter(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock())

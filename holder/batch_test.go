@@ -17,7 +17,11 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-// acquireMany acquires n keys.
+// These tests cover holders with many leases. withLiveHarness runs a test in virtual time, with an in-memory
+// store into which w.faulty injects faults. The TTL is 10 s and the margin 2 s, which leaves a "window" of 8 s
+// until the deadline. fence(err) formats why a lease is not held, as "reason, cause".
+
+// acquireMany acquires the n keys shard/0, shard/1 and so on.
 func acquireMany(t *testing.T, h *holder.Holder, n int) []*holder.Lease {
 	t.Helper()
 	leases := make([]*holder.Lease, n)
@@ -45,6 +49,8 @@ func TestManyLeasesUseFewResources(t *testing.T) {
 			_, err := stored.Acquire(t.Context(), lease.AcquireRequest{Key: l.Key(), Owner: "r1", TTL: ttl, RequestID: l.Key()})
 			require.NoError(t, err, "acquire")
 		}
+		// The first growth of the heap is that of holder and store together, and the second that of a store
+		// alone.
 		bytesPerLease := (int(after-before) - int(heapInUse()-after)) / n
 		extraGoroutines := runtime.NumGoroutine() - goroutines
 		requests := h.Stats().Requests
@@ -74,6 +80,7 @@ func TestManyLeasesSurviveOutage(t *testing.T) {
 		leases := acquireMany(t, w.holder("r1", lease.NewSystemClock()), testsize.Pick(3000, lease.MaxBatchRenew+100))
 		time.Sleep(ttl)
 		w.faulty.Partition()
+		// The last renewal may be a third of the TTL old. Leave another tenth for jitter and the retry.
 		time.Sleep(window - ttl/3 - ttl/10)
 		w.faulty.Heal()
 		time.Sleep(2 * time.Second)
@@ -196,7 +203,7 @@ func TestBatchWithMissingOutcomeFails(t *testing.T) {
 		h := newHolder(t, truncatingStore{w.faulty}, holder.Config{Owner: "r1", TTL: ttl, Margin: margin, Clock: lease.NewSystemClock()})
 		start := time.Now()
 		leases := acquireMany(t, h, 10)
-		time.Sleep(ttl * 4 / 10)
+		time.Sleep(ttl * 4 / 10) // just past the first renewal
 		for _, l := range leases {
 			if l.Remaining() > window-time.Since(start) && w.faulty.Calls(leasetest.Renew) == 0 {
 				t.Errorf("Remaining() = %v: an incomplete response extended the lease", l.Remaining())

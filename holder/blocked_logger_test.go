@@ -17,6 +17,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// The logger blocks forever. An outage must still fence all work and fire its hard deadlines, and the work must
+// restart afterward. Shutdown waits only a second for the log.
 func TestBlockedLoggerDoesNotDelayFencing(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		const keys = 5

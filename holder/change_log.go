@@ -17,38 +17,41 @@ const maxBurstRecords = 2 * lease.MaxBatchRenew
 // logs the first and a final summary, and the rest at debug level. The holder's mutex guards it.
 type changeLog struct {
 	log    logqueue.Logger
-	losses warnLimiter
-	// closing demotes the leases that Shutdown and Close end to debug level. They log a summary.
+	losses warnLimiter // limits the warnings about lost leases
+	// closing is set by the holder once Shutdown or Close has begun. They log their own summary, so the changes
+	// of individual leases drop to debug level.
 	closing bool
-	budget  int // what is left of maxBurstRecords
+	// budget is what is left of maxBurstRecords. [Holder.step] refills it before each event.
+	budget int
 
 	fenced int       // leases that are fenced now and can resume
 	began  time.Time // when fenced last rose from 0
-	// total counts the leases fenced since began. The others count how they left that state.
+	// total counts the leases fenced since began. The others count those that were then held again, were lost,
+	// or were given up by a release or Close.
 	total, resumed, lost, abandoned int
 }
 
 // logChange logs the change of a lease that was in state from.
-func (f *changeLog) logChange(from State, c Change) {
+func (cl *changeLog) logChange(from State, c Change) {
 	level := slog.LevelInfo
 	switch {
 	case c.State == StateFenced:
-		level = f.enter()
+		level = cl.noteFenced()
 	case from == StateFenced:
 		level = slog.LevelDebug
-		defer f.leave(c.Lease, c.State)
+		defer cl.noteUnfenced(c.Lease, c.State) // deferred, so that the summary follows this lease's line
 	case c.State == StateLost:
-		warn := f.losses.allow(lossWarnInterval)
+		warn := cl.losses.allow(lossWarnInterval)
 		if warn {
 			level = slog.LevelWarn
 		}
-	case c.State == StateReleasing || f.closing:
+	case c.State == StateReleasing || cl.closing:
 		level = slog.LevelDebug
 	}
 
-	f.budget--
-	overBudget := f.budget < 0 && level < slog.LevelWarn
-	if overBudget || !f.log.Enabled(context.Background(), level) {
+	cl.budget--
+	overBudget := cl.budget < 0 && level < slog.LevelWarn
+	if overBudget || !cl.log.Enabled(context.Background(), level) {
 		return
 	}
 
@@ -59,53 +62,54 @@ func (f *changeLog) logChange(from State, c Change) {
 			about = append(about, "rejection", c.Fence.Rejection)
 		}
 	}
-	f.log.Log(context.Background(), level, string(c.State), about...)
+	cl.log.Log(context.Background(), level, string(c.State), about...)
 }
 
-// enter counts a lease as fenced, and returns the level for its line: the first of many is a warning.
-func (f *changeLog) enter() slog.Level {
-	f.fenced++
-	if f.fenced == 1 {
-		f.began = time.Now()
-		f.total = 1
-		f.resumed = 0
-		f.lost = 0
-		f.abandoned = 0
+// noteFenced counts a lease as fenced, and returns the level for its line: the first of many is a warning.
+func (cl *changeLog) noteFenced() slog.Level {
+	cl.fenced++
+	if cl.fenced == 1 {
+		cl.began = time.Now()
+		cl.total = 1
+		cl.resumed = 0
+		cl.lost = 0
+		cl.abandoned = 0
 		return slog.LevelWarn
 	}
-	f.total++
+	cl.total++
 	return slog.LevelDebug
 }
 
-// leave counts l, which is now in state, as no longer fenced. It logs when no lease is.
-func (f *changeLog) leave(l *Lease, state State) {
+// noteUnfenced counts l, which is now in state, as no longer fenced. After the last fenced lease, it logs the
+// summary.
+func (cl *changeLog) noteUnfenced(l *Lease, state State) {
 	switch state {
 	case StateHeld:
-		f.resumed++
+		cl.resumed++
 	case StateLost:
-		f.lost++
+		cl.lost++
 	default:
-		f.abandoned++
+		cl.abandoned++
 	}
 
-	f.fenced--
-	if f.fenced > 0 {
+	cl.fenced--
+	if cl.fenced > 0 {
 		return
 	}
 	level := slog.LevelInfo
-	if f.lost > 0 {
+	if cl.lost > 0 {
 		level = slog.LevelWarn
 	}
 
 	about := []any{
-		"after", time.Since(f.began).Round(time.Millisecond),
-		"fenced", f.total,
-		"resumed", f.resumed,
-		"lost", f.lost,
-		"abandoned", f.abandoned,
+		"after", time.Since(cl.began).Round(time.Millisecond),
+		"fenced", cl.total,
+		"resumed", cl.resumed,
+		"lost", cl.lost,
+		"abandoned", cl.abandoned,
 	}
-	if f.total == 1 {
+	if cl.total == 1 {
 		about = append(about, "key", l.Key(), "epoch", l.Epoch())
 	}
-	f.log.Log(context.Background(), level, "no leases remain fenced", about...)
+	cl.log.Log(context.Background(), level, "no leases remain fenced", about...)
 }

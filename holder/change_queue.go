@@ -11,7 +11,12 @@ import (
 // outage, all leases of a holder change together.
 const maxChanges = 10_000
 
-// changeQueue delivers changes to a callback, in order, on its own goroutine.
+// changeQueue delivers the state changes of leases to [Config.OnChange], in order, on its own goroutine. A slow
+// callback thus never blocks the holder.
+//
+// The queue keeps two flags in each [Lease], under its own mutex. reported means that the callback has been
+// given a change of that lease. suppressed means that the lease began and ended unreported, and that all its
+// changes are dropped.
 type changeQueue struct {
 	deliver func(Change)
 	wg      sync.WaitGroup
@@ -55,10 +60,11 @@ func (c *changeQueue) compactLocked() {
 	var latest []Change
 	for _, change := range slices.Backward(c.queue) {
 		l := change.Lease
+		ended := change.State != StateHeld && change.State != StateFenced
 		switch {
 		case seen[l]:
 			continue
-		case !l.reported && change.State != StateHeld && change.State != StateFenced:
+		case !l.reported && ended:
 			l.suppressed = true
 		default:
 			latest = append(latest, change)
@@ -67,6 +73,7 @@ func (c *changeQueue) compactLocked() {
 	}
 	slices.Reverse(latest)
 	c.queue = latest
+	// If many changes remain, let the queue double first. Otherwise every add would compact it again.
 	c.limit = max(maxChanges, 2*len(latest))
 }
 

@@ -30,7 +30,8 @@ type Change struct {
 	Fence *lease.FencedError
 }
 
-// stateOf returns the state of a lease in phase p, or "" before its grant.
+// stateOf translates a phase of the holder's internal state machine to the public state. It returns "" for a
+// lease that has not been granted yet.
 func stateOf(p core.Phase) State {
 	switch p {
 	case core.Held:

@@ -91,6 +91,7 @@ const (
 // Validate returns the problems in c as joined [*lease.InvalidError] values, or nil.
 func (c Config) Validate() error {
 	c = c.withDefaults()
+	// The store's limits on the owner, TTL and attributes are checked by validating a sample request.
 	request := lease.AcquireRequest{Key: "any", Owner: c.Owner, TTL: c.TTL, Attributes: c.Attributes}
 	faults := []error{request.Mutation().Validate()}
 	if c.Margin < 0 || c.Margin >= c.TTL {

@@ -4,6 +4,7 @@
 // # Owning a key
 //
 // Connect with [github.com/leasenode/leasenode/holder/client.Dial] and pass the client to [New].
+// The holder sees the cluster as a [lease.Store], so this package calls it "the store".
 // One [Holder] per process is enough. Then run your work under a lease:
 //
 //	err := h.Run(ctx, "scheduler", func(ctx context.Context, l *holder.Lease) error {

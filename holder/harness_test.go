@@ -21,12 +21,16 @@ import (
 const (
 	ttl     = 10 * time.Second
 	margin  = 2 * time.Second
-	window  = ttl - margin
+	window  = ttl - margin // how long a lease is held without a renewal
 	testKey = "acme/tenant-7"
 )
 
 // harness is an in-memory store with fault injection. It runs in a synctest bubble, which also
 // detects leaked goroutines.
+//
+// Time in the bubble is virtual, so sleeping costs nothing. Holders use faulty, which wraps memory. A fault's
+// DelayBefore delays the request on its way to the store, and DelayAfter delays the response. A delay of an
+// hour stands for one that never ends, and the zero Fault removes a fault.
 type harness struct {
 	t      *testing.T
 	clock  *leasetest.ManualClock // the store's
@@ -72,6 +76,7 @@ func (w *harness) advance(d time.Duration) {
 	w.advanceClocks(d)
 }
 
+// advanceClocks advances every clock by d without letting other goroutines run first, as in a process pause.
 func (w *harness) advanceClocks(d time.Duration) {
 	w.clock.Advance(d)
 	for _, clock := range w.clocks {

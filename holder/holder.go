@@ -15,6 +15,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// A holder has two layers. The "core", in package core, is a state machine without I/O that decides when each
+// lease is renewed and fenced. This package runs it: it sends the requests that the core asks for, and passes
+// every event to it through [Holder.step].
+
 // Holder acquires leases for this process, renews them in the background, and fences them at their
 // deadlines. One holder is enough for any number of keys: the first automatic renewal attaches a lease
 // to the holder's [lease.Session], and one request then renews them all. It is safe for concurrent use.
@@ -27,52 +31,55 @@ type Holder struct {
 	clock  lease.Clock
 	log    logqueue.Logger
 	calls  callCounts
-	// untimed is set if the store does not report SentAt. Leases then count from the start of the
-	// call, so waits must be short.
-	untimed atomic.Bool
+	// storeOmitsSentAt is set once the store has granted a waiting acquire without saying when the request was
+	// sent; see [Holder.maxWait].
+	storeOmitsSentAt atomic.Bool
 	// availability logs whether the store serves the calls of this holder.
-	availability   retry.Availability
-	pacer          *retry.Pacer
-	rejections     warnLimiter // for rejected renewals
-	openRejections warnLimiter // for rejected attempts to open a session
-	selfWaits      warnLimiter // for waits for a key of the same owner
-	waiting        waitQueues
+	availability     retry.Availability
+	pacer            *retry.Pacer // spaces the retries of acquires while the store is overloaded
+	renewalWarnings  warnLimiter  // for rejected renewals
+	sessionWarnings  warnLimiter  // for rejected attempts to open a session
+	selfWaitWarnings warnLimiter  // for waits for a key of the same owner
+	waiting          waitQueues   // the callers that wait for each key
 
-	// sessionDeadline is the published [core.Core.SessionDeadline]; see [Lease.deadline].
+	// sessionDeadline is a copy of [core.Core.SessionDeadline], which leases read without a lock.
 	sessionDeadline atomic.Int64
 
-	changes        *changeQueue
-	wake           chan struct{}   // signaled when the core has work before armed
-	open           context.Context // until Shutdown or Close: for acquires and work functions
+	changes *changeQueue  // for Config.OnChange
+	wake    chan struct{} // wakes renewLoop when the core has work before wakeAt
+
+	// A holder stops in three stages, each of which cancels one context. A "work function" is one that Run is
+	// running. A "cleanup" is a background task that frees a key after its caller has given up; see abandon.go.
+	openCtx        context.Context // until Shutdown or Close: for acquires and work functions
 	cancelOpen     context.CancelFunc
 	lifetime       context.Context // until Close: for renewals
 	cancelLifetime context.CancelFunc
-	cleaning       context.Context // until the end of Close: for cleanups; canceled under mu
-	cancelCleaning context.CancelFunc
+	cleanupCtx     context.Context // until the end of Close: for cleanups; canceled under mu
+	cancelCleanups context.CancelFunc
 	wg             sync.WaitGroup // renewLoop, its requests, and cleanups
 
 	// mu guards the fields below, and the mutable fields of all leases. Use [Holder.step] to change the core.
 	mu        sync.Mutex
 	core      *core.Core
-	armed     time.Duration // when renewLoop next wakes
+	wakeAt    time.Duration // when renewLoop next wakes
 	changeLog changeLog
-	recorder  recorder
+	recorder  recorder // for Stats and Metrics
 	closed    bool
 	shutdown  *shutdown // nil before Shutdown
-	// working holds the leases whose work function is running. returned is closed and replaced when
-	// a work function, an acquire or a cleanup returns.
-	working  map[*Lease]struct{}
+
+	// Shutdown waits for the activities in these three fields.
+	working   map[*Lease]struct{} // the leases whose work function is running
+	acquiring int                 // the number of acquires in flight
+	cleanups  map[string]*cleanup // the cleanups in progress, by key
+	// returned wakes Shutdown and Close. It is closed and replaced when one of those activities returns.
 	returned chan struct{}
-	// acquiring counts the acquires in flight. late holds the unreleased leases granted after
-	// Shutdown began, with the reason.
-	acquiring int
-	late      map[*Lease]error
-	// cleanups has the cleanups in progress, by key. unresolved counts
-	// the acquires that cleanups have failed to resolve since Shutdown began.
-	cleanups   map[string]*cleanup
+
+	// lateGrants has the leases that were granted during Shutdown, and why each is not released yet.
+	lateGrants map[*Lease]error
+	// unresolved counts the acquires for which a cleanup during Shutdown could not learn whether they were granted.
 	unresolved int
-	// unreleased has the leases whose release has failed in an outage. It is nil unless releaseLoop runs, or has run
-	// until Shutdown.
+	// unreleased has the leases whose release has failed in an outage, for releaseLoop to retry. If it is nil,
+	// that loop is not running.
 	unreleased map[*Lease]struct{}
 }
 
@@ -85,17 +92,17 @@ func New(store lease.Store, config Config) (*Holder, error) {
 	}
 	config = config.withDefaults()
 	h := &Holder{
-		store:    store,
-		config:   config,
-		clock:    config.Clock,
-		log:      logqueue.New(config.Logger),
-		changes:  startChangeQueue(config.OnChange),
-		wake:     make(chan struct{}, 1),
-		pacer:    retry.NewPacer(),
-		working:  map[*Lease]struct{}{},
-		returned: make(chan struct{}),
-		late:     map[*Lease]error{},
-		cleanups: map[string]*cleanup{},
+		store:      store,
+		config:     config,
+		clock:      config.Clock,
+		log:        logqueue.New(config.Logger),
+		changes:    startChangeQueue(config.OnChange),
+		wake:       make(chan struct{}, 1),
+		pacer:      retry.NewPacer(),
+		working:    map[*Lease]struct{}{},
+		returned:   make(chan struct{}),
+		lateGrants: map[*Lease]error{},
+		cleanups:   map[string]*cleanup{},
 	}
 	h.core = core.New(core.Config{
 		Owner:  config.Owner,
@@ -107,9 +114,9 @@ func New(store lease.Store, config Config) (*Holder, error) {
 
 	h.availability.Log = h.log
 	h.changeLog.log = h.log
-	h.open, h.cancelOpen = context.WithCancel(context.Background())
+	h.openCtx, h.cancelOpen = context.WithCancel(context.Background())
 	h.lifetime, h.cancelLifetime = context.WithCancel(context.Background())
-	h.cleaning, h.cancelCleaning = context.WithCancel(context.Background())
+	h.cleanupCtx, h.cancelCleanups = context.WithCancel(context.Background())
 	h.wg.Go(h.renewLoop)
 	return h, nil
 }
@@ -155,31 +162,33 @@ func (h *Holder) close(ctx context.Context) {
 // whileOpen returns a child of ctx that Shutdown and Close cancel.
 func (h *Holder) whileOpen(ctx context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancelCause(ctx)
-	if h.open.Err() != nil {
+	if h.openCtx.Err() != nil {
 		cancel(errClosed)
 	}
-	unbind := context.AfterFunc(h.open, func() { cancel(errClosed) })
+	unbind := context.AfterFunc(h.openCtx, func() { cancel(errClosed) })
 	return ctx, func() {
 		unbind()
 		cancel(nil)
 	}
 }
 
-// step advances the core to the present, calls input with h.mu held, and publishes the result. input
-// must not block.
+// step is the only way to change the core. With h.mu held, it tells the core the time, which fences overdue
+// leases, and calls input. It then publishes the session's deadline, and wakes renewLoop if input has made
+// something due sooner. input must not block.
 func (h *Holder) step(input func(*core.Core)) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.changeLog.budget = maxBurstRecords
+	h.changeLog.budget = maxBurstRecords // limits what this step can log
 	h.core.Advance(h.clock.Monotonic())
 	input(h.core)
 	h.sessionDeadline.Store(int64(h.core.SessionDeadline()))
-	if h.core.Next() < h.armed {
+	if h.core.Next() < h.wakeAt {
 		wakeup.Signal(h.wake)
 	}
 }
 
-// publishLocked passes an update to the lease, the log, the metrics and the callback.
+// publishLocked is called by the core, during a step, whenever a lease changes. It updates the [Lease], and
+// reports a new state to the metrics, the log and the OnChange callback.
 func (h *Holder) publishLocked(u core.Update) {
 	l := leaseOf(u.Lease)
 	l.publishLocked(u.View)

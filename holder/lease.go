@@ -10,6 +10,14 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// A Lease is the user's handle. The decisions about it are made by the "core", the holder's state machine in
+// package core. holder.step(f) locks the holder, tells the core the time, which fences overdue leases, and
+// calls f.
+//
+// Checking a lease must be cheap, so it normally takes no lock. After each change, the core publishes a "view"
+// of the lease: an immutable snapshot with its deadline and, if it is not held, a "fence", the error that says
+// why.
+
 // Lease represents ownership of a key, for as long as [Lease.Check] returns nil. Unless
 // [Config.Renewal] is [Manual], it is renewed automatically until it is released or lost. It is
 // safe for concurrent use. Methods that take no context never wait for the store.
@@ -23,16 +31,16 @@ import (
 // lease has ended, it is permanently lost, and you must acquire the key again.
 type Lease struct {
 	holder     *Holder
-	slot       int
-	generation atomic.Uint64
-	// view is the latest result of the core, for readers that take no lock.
+	slot       int           // see WithSlots
+	generation atomic.Uint64 // see NextGeneration
+	// view is the latest snapshot that the core has published.
 	view atomic.Pointer[core.View]
 	// updated is closed after the next update of view. It is nil if nobody waits for that.
 	updated atomic.Pointer[chan struct{}]
 
 	// The holder's mutex guards these, except for the key and epoch, which are immutable.
-	state    core.Lease
-	requests sequencer
+	state    core.Lease      // the core's record of this lease
+	requests sequencer       // makes Renew, Forget and Release take turns
 	ctx      context.Context // created lazily by Context
 	cancel   context.CancelCauseFunc
 
@@ -84,8 +92,9 @@ func (l *Lease) Check() error {
 	return nil
 }
 
-// check returns the time until the deadline, or why the lease is not held. It takes no lock while the
-// lease is held. Otherwise the core decides, so that the context is canceled before the caller continues.
+// check returns the time until the deadline, or why the lease is not held. It takes no lock while the view
+// shows time left. Otherwise it runs a step, which fences the lease and cancels its context. A caller that sees
+// Check fail thus also sees the context canceled.
 func (l *Lease) check() (left time.Duration, fence *lease.FencedError) {
 	if view, deadline := l.deadline(); view.Fence == nil {
 		left = deadline - l.holder.clock.Monotonic()
@@ -102,8 +111,11 @@ func (l *Lease) deadline() (*core.View, time.Duration) {
 	return l.deadlineWith(l.holder.sessionDeadline.Load)
 }
 
-// deadlineWith returns a view, and the deadline that goes with it. The view and the session's deadline are
-// published separately, so it reads the view again afterward, and starts over if that has changed.
+// deadlineWith returns a view, and the deadline that goes with it. sessionDeadline is a parameter for tests.
+//
+// A lease that is attached to the session also gets the session's deadline, which is published separately.
+// Between reading the two, the lease could be detached and the session extended, and the lease must not get
+// that extension. So deadlineWith reads the view again, and starts over if it has changed.
 func (l *Lease) deadlineWith(sessionDeadline func() int64) (*core.View, time.Duration) {
 	for {
 		view := l.view.Load()
@@ -111,7 +123,7 @@ func (l *Lease) deadlineWith(sessionDeadline func() int64) (*core.View, time.Dur
 			return view, view.Deadline
 		}
 		session := time.Duration(sessionDeadline())
-		if view == l.view.Load() { // otherwise that deadline may be from after a detachment
+		if view == l.view.Load() {
 			return view, max(view.Deadline, session)
 		}
 	}
@@ -139,6 +151,7 @@ func (l *Lease) Context() (ctx context.Context) {
 		fence := c.View(&l.state).Fence
 		resumed := l.ctx != nil && fence == nil && l.ctx.Err() != nil
 		if l.ctx == nil || resumed {
+			// enclose records l in the context, to detect code that waits for a key that it already holds.
 			l.ctx, l.cancel = context.WithCancelCause(l.holder.enclose(context.Background(), l))
 			if fence != nil {
 				l.cancel(fence)
@@ -161,7 +174,8 @@ func (l *Lease) publishLocked(view core.View) {
 	}
 }
 
-// nextUpdate returns a channel that is closed at the next update. Call it before reading the state.
+// nextUpdate returns a channel that is closed at the next update of the view. Call it before reading the view,
+// so that no update is missed. Concurrent callers share one channel, which the first creates.
 func (l *Lease) nextUpdate() <-chan struct{} {
 	for {
 		if updated := l.updated.Load(); updated != nil {
@@ -186,12 +200,13 @@ func (l *Lease) awaitHeld(ctx context.Context) (fence *lease.FencedError) {
 		l.holder.step(func(c *core.Core) {
 			view := c.View(&l.state)
 			fence = view.Fence
-			if view.Phase == core.Fenced && l.state.Rejection() == nil {
+			canResume := view.Phase == core.Fenced && l.state.Rejection() == nil
+			if canResume {
 				updated = l.nextUpdate()
 			}
 		})
 
-		if updated == nil {
+		if updated == nil { // nothing to wait for: the lease is held, or cannot resume
 			return fence
 		}
 		select {
@@ -231,15 +246,16 @@ func (l *Lease) Forget(ctx context.Context) error {
 	return l.call(ctx, lease.OpForget, func() error {
 		ctx, cancel := h.withRequestTimeout(ctx)
 		defer cancel()
-		t := h.newAttemptObserver(nil)
+		observer := h.newAttemptObserver(nil)
 		result, err := h.store.Forget(ctx, lease.ForgetRequest{Key: l.Key(), Owner: l.Owner(), Epoch: l.Epoch()})
-		t.finished(err)
+		observer.finished(err)
 		h.step(func(c *core.Core) { c.Forgotten(&l.state, lease.Outcome{Result: result, Err: err}) })
 		return err
 	})
 }
 
-// call runs send after the earlier calls on l, if the core allows op both now and then.
+// call runs send, a renewal or forget, after the earlier calls on l have finished. The lease can end while the
+// call waits for its turn, so the core checks that op is allowed both before and after the wait.
 func (l *Lease) call(ctx context.Context, op lease.Op, send func() error) (err error) {
 	var turn chan struct{}
 	l.holder.step(func(c *core.Core) {
@@ -275,7 +291,8 @@ func (l *Lease) call(ctx context.Context, op lease.Op, send func() error) (err e
 //
 // ctx limits only the wait: if it ends, the holder completes the release in the background. If it
 // has already ended, as it often has in a deferred call, Release waits for up to a second.
-// Release cancels the context of the lease and its [Work], so it outlasts that by up to 3 s.
+// You can pass the context of the lease or of its [Work]. Release itself cancels those, so it continues for up to
+// 3 s after that cancellation.
 //
 // Before the minimum of [WithAtLeast] has passed, the store keeps the key taken for the rest of it.
 func (l *Lease) Release(ctx context.Context) error {
@@ -283,6 +300,9 @@ func (l *Lease) Release(ctx context.Context) error {
 	defer cancel()
 	err := l.release(ctx)
 	ranOutOfTime := err != nil && (ctx.Err() != nil || retry.TimeLeft(ctx) < retry.MinAttempt)
+
+	// If only the caller's time ran out, the store may be healthy, so try again immediately, in the background.
+	// releaseEventually retries periodically after an outage or overload, and does nothing if err is nil.
 	if ranOutOfTime {
 		l.holder.startCleanup(l.Key(), err, l.holder.config.TTL, func(ctx context.Context) {
 			err := l.release(ctx)
@@ -321,9 +341,9 @@ func (l *Lease) sendRelease(ctx context.Context) error {
 	h := l.holder
 	var req lease.ReleaseRequest
 	h.step(func(c *core.Core) { req = c.Release(&l.state) })
-	t := h.newAttemptObserver(nil)
+	observer := h.newAttemptObserver(nil)
 	_, err := h.store.Release(ctx, req)
-	t.finished(err)
+	observer.finished(err)
 	h.step(func(c *core.Core) { err = c.Released(&l.state, err) })
 	return err
 }

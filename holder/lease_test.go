@@ -15,6 +15,11 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
+// These tests follow one lease through its life. withHarness gives them an in-memory store and manual clocks,
+// which only w.advance moves. w.hold acquires testKey with a new holder, and w.record reads it from the store.
+// The TTL is 10 s and the margin 2 s, which leaves a "window" of 8 s until the deadline. fence(err) formats why
+// a lease is not held, as "reason, cause". history lists the store's operations as "operation:epoch".
+
 func TestLeaseIsHeldUntilDeadline(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		l := w.hold("r1", w.replicaClock())
@@ -53,7 +58,7 @@ func TestOutageFencesAtDeadlineAndRenewResumes(t *testing.T) {
 		w.faulty.Partition()
 		wantCode(t, "renew in the outage", l.Renew(t.Context()), lease.CodeUnavailable)
 		assert.True(t, l.Held(), "held in the outage")
-		w.advance(3500 * time.Millisecond)
+		w.advance(3500 * time.Millisecond) // to 8.5 s: past the deadline, but before the expiry
 		assert.Equal(t, "lease_expired_locally, unreachable", fence(l.Check()), "after the deadline")
 		assert.Equal(t, "lease_expired_locally, unreachable", fence(context.Cause(first)), "cause of the context")
 		w.faulty.Heal()
@@ -101,6 +106,8 @@ func TestTakeoverAfterExpiry(t *testing.T) {
 	})
 }
 
+// This shows a documented limitation: if a holder's clock stops, only the store can tell it that the lease is
+// lost.
 func TestFrozenClockMissesTakeoverUntilRenew(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		frozen := leasetest.NewManualClock(time.Now())
@@ -185,6 +192,7 @@ func TestGrantReceivedAfterDeadlineIsReleased(t *testing.T) {
 	}
 }
 
+// The grant arrives one nanosecond before its deadline.
 func TestGrantWithTimeLeftIsKept(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		slow := w.replicaClock()

@@ -53,13 +53,16 @@ func (h *Holder) Metrics() Metrics {
 type recorder struct {
 	changes Stats // only the counters of grants and state transitions
 	fences  map[lease.FenceCause]uint64
+
+	// The histogram of renewal latencies.
 	count   uint64
 	sum     time.Duration
-	buckets [15]uint64 // 1 ms to 16 s
+	buckets [15]uint64 // their bounds double, from 1 ms to about 16 s
 }
 
 func bucketBound(i int) time.Duration { return time.Millisecond << i }
 
+// observeChange counts the transition of a lease that was in state from.
 func (r *recorder) observeChange(from State, to Change) {
 	switch to.State {
 	case StateHeld:

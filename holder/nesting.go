@@ -10,10 +10,16 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Work can deadlock by waiting for itself: it awaits a key that it already holds, or calls Shutdown, which
-// waits for the work. To detect that, the context of the work records the leases that enclose it, and a
-// call with such a context fails or times out. A call with an unrelated context cannot be recognized, so
-// the holder only warns when it has waited for long.
+// Work, the function that [Holder.Run] runs under a lease, can deadlock by waiting for itself:
+//
+//	h.Run(ctx, "a", func(ctx context.Context, _ *Lease) error {
+//		_, err := h.Await(ctx, "a") // "a" is released only when this function returns
+//		return err
+//	})
+//
+// It can also call Shutdown, which waits for all work. To detect both, the context of the work records the
+// leases that "enclose" it, here that of "a". A call with such a context fails or times out. A call with an
+// unrelated context cannot be recognized, so the holder only warns when it has waited for long.
 
 const (
 	// selfWaitWarnDelay is long enough that goroutines which take turns at a key cause no warning.
@@ -35,7 +41,9 @@ func (h *Holder) enclosing(ctx context.Context) []*Lease {
 	return slices.DeleteFunc(slices.Clone(leases), func(l *Lease) bool { return !l.Held() })
 }
 
-// checkNesting rejects a wait without a deadline if the enclosing work holds every key that could end it.
+// checkNesting rejects a wait that could never end: it has no deadline, and the enclosing work holds key. With
+// [WithSlots], any of several candidate keys would end the wait, so it is rejected only if the work holds them
+// all.
 func (h *Holder) checkNesting(ctx context.Context, key string, o acquireOptions) error {
 	if _, limited := ctx.Deadline(); limited {
 		return nil
@@ -53,8 +61,12 @@ func (h *Holder) checkNesting(ctx context.Context, key string, o acquireOptions)
 	}
 }
 
-// releaseContext returns the context that limits Release or Shutdown. These calls cancel the context
-// of the work or the lease, so they outlast its cancellation, but not its deadline.
+// releaseContext returns the context that limits a call of Release or Shutdown with ctx.
+//
+// If ctx is the context of a lease or its work, the call itself cancels ctx, and would abort before it has
+// released anything. The result therefore lasts for releaseGrace after that cancellation, though not beyond the
+// deadline of ctx. Any other ctx is used as it is, unless it has already ended; the call then gets a short
+// timeout.
 func (h *Holder) releaseContext(ctx context.Context) (context.Context, context.CancelFunc) {
 	if ctx.Err() != nil || ctx.Value(enclosingKey{h}) == nil {
 		return graceIfEnded(ctx)
@@ -71,13 +83,14 @@ func (h *Holder) releaseContext(ctx context.Context) (context.Context, context.C
 	}
 }
 
-// warnOfSelfWait warns if err shows that q has long been waiting for a lease of its own owner.
+// warnOfSelfWait is called with each error that the waiting acquire q gets. It warns if q has long been next in
+// line for a key that is held under this holder's own owner name.
 func (q *acquisition) warnOfSelfWait(err error) {
 	held, ok := errors.AsType[*lease.HeldError](err)
-	if !ok || held.Record.Owner != q.req.Owner || time.Since(q.firstSince) < selfWaitWarnDelay {
+	if !ok || held.Record.Owner != q.req.Owner || time.Since(q.headOfQueueSince) < selfWaitWarnDelay {
 		return
 	}
-	warn := q.holder.selfWaits.allow(selfWaitWarnInterval)
+	warn := q.holder.selfWaitWarnings.allow(selfWaitWarnInterval)
 	if warn {
 		q.holder.log.Warn("still waiting for a key that the same owner holds; locks are not reentrant",
 			"key", q.req.Key)

@@ -14,6 +14,7 @@ import (
 func TestNestedWaitFailsOnlyIfItCannotEnd(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock())
+		// nest calls Run for each key, inside the work of the previous key.
 		var nest func(ctx context.Context, keys []string, options ...holder.RunOption) error
 		nest = func(ctx context.Context, keys []string, options ...holder.RunOption) error {
 			if len(keys) == 0 {
@@ -56,6 +57,8 @@ func TestReleaseOutlastsTheContextThatItCancels(t *testing.T) {
 	})
 }
 
+// Shutdown cannot release the lease of the work that calls it, and says so. It releases the other lease, and
+// Run releases its own when the work returns.
 func TestShutdownInWorkReleasesAllLeases(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock())
@@ -71,6 +74,8 @@ func TestShutdownInWorkReleasesAllLeases(t *testing.T) {
 	})
 }
 
+// The work waits for itself with a context that is not derived from its own. The holder cannot detect that, so
+// it only warns.
 func TestHolderWarnsOfCallersThatMayWaitForThemselves(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		logged := captureDefaultLog(t)

@@ -26,12 +26,12 @@ type NotReleased struct {
 }
 
 func (e *NotReleasedError) Error() string {
-	const most = 3
+	const maxListed = 3
 	var text strings.Builder
 	fmt.Fprintf(&text, "%d leases were not released and will expire:", len(e.Leases))
 	for i, l := range e.Leases {
-		if i == most {
-			fmt.Fprintf(&text, "; and %d others", len(e.Leases)-most)
+		if i == maxListed {
+			fmt.Fprintf(&text, "; and %d others", len(e.Leases)-maxListed)
 			break
 		}
 		if i > 0 {

@@ -86,6 +86,8 @@ func TestOnChangeCoalescesWhileBlocked(t *testing.T) {
 	})
 }
 
+// Lease a is released. Lease b is fenced in a short outage and resumes, and is then fenced and lost in a long
+// one.
 func TestStatsCountLeaseEvents(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock())
@@ -100,6 +102,7 @@ func TestStatsCountLeaseEvents(t *testing.T) {
 		w.faulty.Heal()
 		time.Sleep(ttl)
 		got := h.Stats()
+		// The three other requests are two acquires and one release.
 		if got.Failed == 0 || got.Renewed == 0 || got.Requests < got.Failed+got.Renewed+3 {
 			t.Errorf("Stats() = %+v, want failures and renewals, all counted as requests", got)
 		}

@@ -16,11 +16,11 @@ type AcquireOption func(*acquireOptions)
 func (o AcquireOption) apply(r *runner) { o(&r.acquire) }
 
 type acquireOptions struct {
-	notify     func(lease.HeldError)
-	atLeast    time.Duration
-	slots      *int // nil for a plain key
-	nextRound  bool
-	attributes map[string]string // nil for those of the holder
+	notify     func(lease.HeldError) // from WithWaitObserver
+	atLeast    time.Duration         // from WithAtLeast
+	slots      *int                  // from WithSlots; nil for a plain key
+	nextRound  bool                  // from WithWaitForNextRound
+	attributes map[string]string     // from WithAttributes; nil for those of the holder
 }
 
 // WithAttributes replaces [Config.Attributes] for this lease, unless attributes is nil. It copies the map.
@@ -49,19 +49,23 @@ func WithWaitObserver(notify func(lease.HeldError)) AcquireOption {
 // [Holder.Acquire] and [Holder.Run] return a [*lease.HeldError] on the other hosts. [Holder.Await]
 // and [WithReacquire] would run the job again, so they reject it; see [WithWaitForNextRound].
 //
+// For example, three hosts start a job at midnight, a few seconds apart, and it takes one second. With a plain
+// lease, each would run it. With WithAtLeast(time.Minute), only the first does.
+//
 // d is whole milliseconds from 0 to 24 h, and at most the cluster's max-ttl-ms; otherwise the call
 // returns a [*lease.InvalidError]. The grant has a TTL of d if that is longer than [Config.TTL].
-// Renewals and fencing still use Config.TTL. Until d plus 1% has passed, [Lease.Release] and
-// [Holder.Shutdown] send a delayed release, so the key becomes free then, whatever the TTL.
+// Renewals and fencing still use Config.TTL. If [Lease.Release] or [Holder.Shutdown] comes early, the
+// store frees the key once d has passed, plus 1% for clock drift.
 func WithAtLeast(d time.Duration) AcquireOption {
 	return func(o *acquireOptions) { o.atLeast = d }
 }
 
-// WithWaitForNextRound lets [Holder.Await] and [Holder.Run] wait despite [WithAtLeast]. Every caller
-// then runs the job, at least the minimum after the previous one. It has no other effect.
+// WithWaitForNextRound lets [Holder.Await] and [Holder.Run] wait despite [WithAtLeast]. Every caller then runs
+// the job in a "round" of its own, which starts at least the duration of WithAtLeast after the previous one. It
+// has no other effect.
 func WithWaitForNextRound() AcquireOption { return func(o *acquireOptions) { o.nextRound = true } }
 
-// skipsRound reports whether the caller must not wait for a held key.
+// skipsRound reports whether a held key means that another host runs the job, so that the caller must not wait.
 func (o acquireOptions) skipsRound() bool { return o.atLeast > 0 && !o.nextRound }
 
 func (o acquireOptions) validate(key string, mode acquireMode) error {

@@ -17,6 +17,11 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
+// These tests make the store slow or unreachable. withLiveHarness runs a test in virtual time, with an
+// in-memory store into which w.faulty injects faults. With withHarness, the store's clock moves only in
+// w.advance. The TTL is 10 s and the margin 2 s, which leaves a "window" of 8 s until the deadline. fence(err)
+// formats why a lease is not held, as "reason, cause".
+
 func TestSlowRenewalIsMeasuredFromRequest(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock(), func(c *holder.Config) { c.TTL, c.Margin = 5*time.Second, time.Second })
@@ -48,6 +53,8 @@ func TestRenewalsSlowerThanTTLFenceAtDeadline(t *testing.T) {
 	})
 }
 
+// A whole window passes while a renewal is in flight. The renewal succeeds, but the time that it gives is used
+// up.
 func TestRenewalResponseAfterItsDeadlineDoesNotResume(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		clock := w.replicaClock()
@@ -88,6 +95,9 @@ func TestFailedRenewalIsRetriedBeforeDeadline(t *testing.T) {
 }
 
 // The first attempt is after a third of the TTL, and retries follow at shrinking intervals.
+//
+// The test counts the attempts from 3 s to 4 s (early), until 7 s (middle), and until the deadline at 8 s
+// (last).
 func TestRetriesAccelerateNearDeadline(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		l := w.hold("r1", lease.NewSystemClock())
@@ -226,6 +236,9 @@ func TestFenceCauses(t *testing.T) {
 }
 
 // The store's clock is paused in these tests, as the cluster's is without a leader.
+//
+// Each case leaves a key taken that nobody uses. It cannot expire, so the holder must still be trying to
+// release it when the store returns three TTLs later.
 func TestKeysAreFreeAsSoonAsAnOutageEnds(t *testing.T) {
 	for name, giveUp := range map[string]func(*testing.T, *harness, *holder.Holder){
 		"failed releases": func(t *testing.T, w *harness, h *holder.Holder) {

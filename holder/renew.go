@@ -12,6 +12,13 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file sends the holder's background requests: opening its session, renewing the session, and renewing
+// standalone leases in batches.
+//
+// The "core", the state machine in package core, decides what is due and when to retry. This file only takes
+// each request from the core, sends it on a goroutine of its own, and passes the outcome back. h.step gives
+// access to the core under the holder's mutex. h.lifetime ends when the holder is closed.
+
 // maxSleep bounds how long the loop relies on a timer: Go's timers stop while the machine
 // sleeps, and the holder's clock does not.
 const maxSleep = time.Second
@@ -31,8 +38,8 @@ func (h *Holder) renewLoop() {
 		var due core.Requests
 		h.step(func(c *core.Core) {
 			due = c.TakeRequests()
-			h.armed = c.Next()
-			timer.Reset(min(maxSleep, h.armed-h.clock.Monotonic()))
+			h.wakeAt = c.Next()
+			timer.Reset(min(maxSleep, h.wakeAt-h.clock.Monotonic()))
 		})
 
 		if due.Open != nil {
@@ -47,32 +54,34 @@ func (h *Holder) renewLoop() {
 	}
 }
 
+// openSession sends the request o, and reports its outcome to the core.
 func (h *Holder) openSession(o *core.Opening) {
 	ctx, cancel := h.withRequestTimeout(h.lifetime)
 	defer cancel()
 	req := o.Request
-	t := h.newAttemptObserver(nil)
+	observer := h.newAttemptObserver(nil)
 	req.Clock = h.clock
-	req.OnAttempt = t.onAttempt
+	req.OnAttempt = observer.onAttempt
 	result, err := h.store.OpenSession(ctx, req)
-	t.finished(err)
+	observer.finished(err)
 	h.step(func(c *core.Core) { c.Opened(o, result, err) })
 	if err != nil {
-		h.logFailure(&h.openRejections, "cannot open a session; renewing leases individually", err)
+		h.logFailure(&h.sessionWarnings, "cannot open a session; renewing leases individually", err)
 	}
 }
 
+// renewSession sends the request r, and reports its outcome to the core, the metrics and the log.
 func (h *Holder) renewSession(r *core.SessionRenewal) {
 	ctx, cancel := h.withRequestTimeout(h.lifetime)
 	defer cancel()
 
 	req := r.Request
-	t := h.newAttemptObserver(nil)
+	observer := h.newAttemptObserver(nil)
 	began := h.clock.Monotonic()
 	req.Clock = h.clock
-	req.OnAttempt = t.onAttempt
+	req.OnAttempt = observer.onAttempt
 	result, err := h.store.RenewSession(ctx, req)
-	t.finished(err)
+	observer.finished(err)
 	h.observeRenewal(began)
 
 	h.step(func(c *core.Core) { err = c.SessionRenewed(r, result, err) })
@@ -83,10 +92,11 @@ func (h *Holder) renewSession(r *core.SessionRenewal) {
 
 	failed := h.countRenewal(err)
 	if failed {
-		h.logFailure(&h.rejections, "renewals failed; retrying", err, "session", req.Session)
+		h.logFailure(&h.renewalWarnings, "renewals failed; retrying", err, "session", req.Session)
 	}
 }
 
+// renewBatch renews standalone leases in one request, and logs at most one line for those that fail.
 func (h *Holder) renewBatch(batch []core.Renewal) {
 	outcomes := h.renew(h.lifetime, batch)
 	var errs, failures []error
@@ -98,17 +108,18 @@ func (h *Holder) renewBatch(batch []core.Renewal) {
 		}
 	}
 	if len(failures) > 0 {
-		h.logFailure(&h.rejections, "renewals failed; retrying",
+		h.logFailure(&h.renewalWarnings, "renewals failed; retrying",
 			failures[0], "failed", len(failures), "total", len(batch))
 	}
 }
 
-// countRenewal counts the outcome of a renewal, and reports whether it is a failure that needs a retry.
+// countRenewal counts the outcome of a renewal, and reports whether it is a failure that needs a retry. The
+// loss of the lease is not such a failure, and nor is a cancellation by Close.
 func (h *Holder) countRenewal(err error) bool {
 	switch {
 	case err == nil:
 		h.calls.renewed.Add(1)
-	case lease.CodeOf(err) != lease.CodeLost && h.lifetime.Err() == nil: // Close cancels renewals
+	case lease.CodeOf(err) != lease.CodeLost && h.lifetime.Err() == nil:
 		h.calls.failed.Add(1)
 		return true
 	}
@@ -147,11 +158,13 @@ func (h *Holder) renew(ctx context.Context, batch []core.Renewal) []lease.Outcom
 		reqs[i] = h.core.Request(r)
 		reqs[i].Clock = h.clock
 	}
-	t := h.newAttemptObserver(nil)
-	reqs[0].OnAttempt = t.onAttempt
+	observer := h.newAttemptObserver(nil)
+	// The batch is one call, so the observer follows only its first renewal. If the call fails as a whole,
+	// every outcome has that error.
+	reqs[0].OnAttempt = observer.onAttempt
 	began := h.clock.Monotonic()
 	outcomes := h.sendRenewals(ctx, reqs)
-	t.finished(outcomes[0].Err)
+	observer.finished(outcomes[0].Err)
 	h.observeRenewal(began)
 	return outcomes
 }
@@ -179,8 +192,8 @@ func eachOutcome(n int, outcomes []lease.Outcome, err error) []lease.Outcome {
 	return outcomes
 }
 
-// withRequestTimeout limits ctx to the time in which a successful renewal can extend or resume a
-// lease.
+// withRequestTimeout limits ctx to TTL minus margin. A renewal counts from when it was sent, so a later
+// response would give the lease a deadline that has already passed.
 func (h *Holder) withRequestTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
 	return context.WithTimeout(ctx, h.config.timing().Window())
 }

@@ -12,6 +12,10 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
+// These tests cover slow and failing renewals. withLiveHarness runs a test in virtual time, with an in-memory
+// store into which w.faulty injects faults. The TTL is 10 s and the margin 2 s, which leaves a "window" of 8 s
+// until the deadline. The first automatic renewal is sent after about a third of the TTL.
+
 func TestSlowRequestDoesNotDelayRenewals(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		l := w.hold("r1", lease.NewSystemClock())
@@ -23,6 +27,8 @@ func TestSlowRequestDoesNotDelayRenewals(t *testing.T) {
 	})
 }
 
+// A renewal is sent at most 3.7 s after the previous one, so a sudden latency of 4.3 s still fits into the
+// window of 8 s. Once renewals overlap, they are sent twice as often, and even 6 s fits.
 func TestSlowRenewalsOverlap(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		held := w.hold("r1", lease.NewSystemClock()).Context()

@@ -14,6 +14,9 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
+// A holder renews all its leases together, in a "round" about every third of the TTL. withLiveHarness runs a
+// test in virtual time, with an in-memory store into which w.faulty injects faults.
+
 // wantRequests fails if h sends more than limit requests within d.
 func wantRequests(t *testing.T, h *holder.Holder, d time.Duration, limit uint64) {
 	t.Helper()
@@ -24,6 +27,8 @@ func wantRequests(t *testing.T, h *holder.Holder, d time.Duration, limit uint64)
 	}
 }
 
+// Twenty leases begin at different times, and each has a failed renewal. They must still end up sharing one
+// request.
 func TestLeasesShareRounds(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock())
@@ -38,6 +43,7 @@ func TestLeasesShareRounds(t *testing.T) {
 	})
 }
 
+// A grant arrives with one millisecond left, so it must be renewed immediately.
 func TestLateGrantDoesNotWaitForTheRound(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock())
@@ -49,6 +55,7 @@ func TestLateGrantDoesNotWaitForTheRound(t *testing.T) {
 	})
 }
 
+// The holders' rounds are spread evenly over one interval. After an outage, they must still be spread.
 func TestOutageDoesNotSynchroniseHolders(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		const holders = 40
@@ -73,7 +80,7 @@ func TestOutageDoesNotSynchroniseHolders(t *testing.T) {
 func TestFullBatchesDoNotAmplifyAnOverload(t *testing.T) {
 	for name, c := range map[string]struct {
 		fault           leasetest.Fault
-		batches, fenced int
+		batches, fenced int // the most requests allowed, and the leases that end up fenced
 	}{
 		"slow":     {leasetest.Fault{DelayAfter: ttl / 4}, 1, 0},
 		"silent":   {leasetest.Fault{DelayBefore: time.Hour}, 10, lease.MaxBatchRenew},
@@ -119,7 +126,8 @@ func TestLargeHolderLimitsItsRequestsAndResumes(t *testing.T) {
 		acquireMany(t, h, n)
 		w.faulty.FailAll(leasetest.BatchRenew, leasetest.Fault{DelayBefore: time.Hour})
 		time.Sleep(ttl)
-		assert.Equal(t, 32, w.faulty.Calls(leasetest.BatchRenew), "requests")
+		const maxBatchesInFlight = 32
+		assert.Equal(t, maxBatchesInFlight, w.faulty.Calls(leasetest.BatchRenew), "requests")
 		assert.EqualValues(t, n, h.Stats().Fenced, "fenced")
 		time.Sleep(ttl / 2)
 		w.faulty.FailAll(leasetest.BatchRenew, leasetest.Fault{})

@@ -12,6 +12,15 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// Run consists of three nested levels:
+//
+//	Run           acquires the key, and with WithReacquire again after each loss
+//	runUntilLost  uses one lease, and with WithReacquire restarts the work each time that lease resumes
+//	runWork       calls the work once
+//
+// The inner two return the work's own error and a "fence": the error that says why the lease stopped being
+// held, or nil if it was held throughout.
+
 // Work is the function that [Holder.Run] runs under a lease. Its context is canceled when the lease
 // is no longer held or the context of Run ends. It must then return within [Config.Margin].
 type Work func(ctx context.Context, l *Lease) error
@@ -77,7 +86,7 @@ func (h *Holder) Run(ctx context.Context, key string, work Work, options ...RunO
 			Problem: "is set with WithReacquire, which would run the job again",
 			Limit:   "0 with that option",
 		})
-	case r.acquire.skipsRound():
+	case r.acquire.skipsRound(): // with WithAtLeast, a held key means that another host runs the job
 		mode = failIfHeld
 	}
 
@@ -90,7 +99,7 @@ func (h *Holder) Run(ctx context.Context, key string, work Work, options ...RunO
 		}
 		started := false
 		if ctx.Err() == nil {
-			started = h.startWork(l)
+			started = h.startWork(l) // false if the holder is shutting down
 		}
 		if !started {
 			r.release(ctx, l)
@@ -114,8 +123,10 @@ func (h *Holder) Run(ctx context.Context, key string, work Work, options ...RunO
 	}
 }
 
-// stoppedWaiting returns Run's error for a wait that failed with err. If the caller canceled the
-// wait, the message leads with that, because the unknown outcome requires no action.
+// stoppedWaiting returns Run's error for a wait that failed with err.
+//
+// A canceled wait usually fails with "outcome unknown", because the key may have been granted at that moment.
+// The holder releases such a grant itself, so the message is reworded to say first that the wait was stopped.
 func (r runner) stoppedWaiting(ctx context.Context, key string, err error) error {
 	if ctx.Err() == nil || !errors.Is(err, lease.ErrOutcomeUnknown) {
 		return err
@@ -126,27 +137,27 @@ func (r runner) stoppedWaiting(ctx context.Context, key string, err error) error
 		ttl:   max(r.holder.config.TTL, r.acquire.atLeast),
 		err:   err,
 	}
-	if late, ok := errors.AsType[*retry.LastAttemptError](err); ok {
-		stopped.latest = late.Latest
+	if attempt, ok := errors.AsType[*retry.LastAttemptError](err); ok {
+		stopped.lastAttemptErr = attempt.Latest
 	}
 	return stopped
 }
 
 // stoppedError is the error of a wait that its caller has canceled.
 type stoppedError struct {
-	key    string
-	cause  error
-	ttl    time.Duration
-	latest error // the latest failed attempt, or nil
-	err    error
+	key            string
+	cause          error
+	ttl            time.Duration
+	lastAttemptErr error // the latest failed attempt, or nil
+	err            error
 }
 
 func (e *stoppedError) Error() string {
 	text := fmt.Sprintf("stopped waiting for %q: %v; "+
 		"if it was granted at that moment, it is released, or expires within %v",
 		e.key, e.cause, e.ttl)
-	if e.latest != nil {
-		text += "; last failed attempt: " + e.latest.Error()
+	if e.lastAttemptErr != nil {
+		text += "; last failed attempt: " + e.lastAttemptErr.Error()
 	}
 	return text
 }
@@ -162,11 +173,14 @@ func (r runner) runUntilLost(ctx context.Context, l *Lease, work Work) (*lease.F
 		if fence == nil || !r.reacquire {
 			return fence, err
 		}
-		r.holder.step(func(c *core.Core) { c.BeginRescue(&l.state) }) // no work is running to renew it
-		ended := l.awaitHeld(ctx)
+
+		// Wait for the lease to resume. With Manual renewal, the work that would renew it has stopped, so the
+		// holder renews it meanwhile, which is called a rescue.
+		r.holder.step(func(c *core.Core) { c.BeginRescue(&l.state) })
+		stillFenced := l.awaitHeld(ctx)
 		r.holder.step(func(c *core.Core) { c.EndRescue(&l.state) })
-		if ended != nil {
-			return ended, err
+		if stillFenced != nil {
+			return stillFenced, err
 		}
 		if ctx.Err() != nil {
 			return fence, err
@@ -178,17 +192,19 @@ func (r runner) runUntilLost(ctx context.Context, l *Lease, work Work) (*lease.F
 // runWork runs work under l. It returns the fence that interrupted it, even if the lease has
 // resumed since, and the result of work.
 func (r runner) runWork(ctx context.Context, l *Lease, work Work) (*lease.FencedError, error) {
-	held := l.Context()
+	leaseCtx := l.Context()
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	unbind := context.AfterFunc(held, func() { cancel(context.Cause(held)) })
+	unbind := context.AfterFunc(leaseCtx, func() { cancel(context.Cause(leaseCtx)) })
 	defer unbind()
 	stopWatching := r.watchHardDeadline(l)
 	defer stopWatching()
 
 	err := work(r.holder.enclose(ctx, l), l)
-	_ = l.Check() // cancels held if its timer is late
-	fence, fenced := errors.AsType[*lease.FencedError](context.Cause(held))
+
+	// A timer cancels leaseCtx, and may be late. Check reads the clock, and cancels it now if the deadline has passed.
+	_ = l.Check()
+	fence, fenced := errors.AsType[*lease.FencedError](context.Cause(leaseCtx))
 	if fenced && fence.Cause == lease.CauseReleased && l.Ended() {
 		return nil, err // the work released the lease itself
 	}
@@ -242,7 +258,9 @@ func (r runner) watchHardDeadline(l *Lease) (stop func()) {
 	}
 }
 
-// hardDeadlineLoop takes no lock, so fencing many other leases cannot delay it.
+// hardDeadlineLoop calls onHardDeadline when the hard deadline of l passes, unless done is closed first.
+// Renewals move that deadline, so the loop computes it again whenever it wakes. It takes no lock, so fencing
+// many other leases cannot delay it.
 func (r runner) hardDeadlineLoop(l *Lease, done chan struct{}) {
 	for {
 		changed := l.nextUpdate()
@@ -253,6 +271,7 @@ func (r runner) hardDeadlineLoop(l *Lease, done chan struct{}) {
 			return
 		}
 
+		// Timers stop while the machine is suspended, so read the clock at least every maxSleep.
 		timer := time.NewTimer(min(left, maxSleep))
 		select {
 		case <-done:

@@ -17,6 +17,11 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
+// These tests cover Holder.Run. withLiveHarness runs a test in virtual time, with an in-memory store into which
+// w.faulty injects faults. The TTL is 10 s and the margin 2 s, which leaves a "window" of 8 s until the
+// deadline. fence(err) formats why a lease is not held, as "reason, cause". history lists the store's
+// operations as "operation:epoch".
+
 var errWork = errors.New("the work failed")
 
 func TestRunReleasesWhenWorkReturns(t *testing.T) {
@@ -148,6 +153,7 @@ func TestRunKeepsLeaseUntilWorkReturns(t *testing.T) {
 	})
 }
 
+// With a TTL of 3 s and a margin of 600 ms, the deadline is at 2.4 s and the hard deadline at 2.7 s.
 func TestHardDeadlineFiresOnceHalfwayThroughMargin(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		var changes recorder
@@ -209,6 +215,9 @@ func TestHardDeadlineMovesWithTheLease(t *testing.T) {
 }
 
 // Run resumes a lease at the same epoch while the store may still have it.
+//
+// The work runs four times, and causes an outage in each of the first three. Only the second outage outlasts
+// the lease, so the epoch changes only between runs 2 and 3.
 func TestRunReacquiresOnlyLostLease(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		var changes recorder

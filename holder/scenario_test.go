@@ -19,6 +19,10 @@ import (
 )
 
 // These tests reproduce known failures of other lease implementations.
+//
+// withLiveHarness runs a test in virtual time, with an in-memory store into which w.faulty injects faults. With
+// withHarness, clocks move only in w.advance. The TTL is 10 s and the margin 2 s, which leaves a "window" of
+// 8 s until the deadline. fence(err) formats why a lease is not held, as "reason, cause".
 
 // resource rejects stale tokens.
 type resource struct{ seen uint64 }
@@ -216,7 +220,7 @@ func TestRepeatedTakeoversNeverOverlap(t *testing.T) {
 						return
 					}
 					from := clock.Monotonic()
-					time.Sleep(time.Duration(l.Epoch()%7) * 100 * time.Millisecond)
+					time.Sleep(time.Duration(l.Epoch()%7) * 100 * time.Millisecond) // varies when it crashes
 					assert.NoError(t, l.Check())
 					mu.Lock()
 					terms = append(terms, term{l.Epoch(), from, clock.Monotonic() + l.Remaining()})

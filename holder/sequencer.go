@@ -8,44 +8,47 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// sequencer makes the owner's calls on a lease sequential, in the order in which they were made.
-// Automatic renewals bypass it. The caller of its methods holds the holder's mutex.
+// sequencer makes the calls of Renew, Forget and Release on one lease take turns, in the order in which they
+// were made. Each [Lease] has one, in its requests field. Automatic renewals bypass it.
+//
+// A call uses enqueueLocked, then awaitTurn, sends its request, and ends with endTurn. The Locked methods
+// require the holder's mutex.
 type sequencer struct {
 	busy    bool
 	waiting []chan struct{} // each is closed when its request may be sent
 }
 
 // enqueueLocked returns a channel that is closed when the caller's request may be sent.
-func (t *sequencer) enqueueLocked() chan struct{} {
+func (s *sequencer) enqueueLocked() chan struct{} {
 	turn := make(chan struct{})
-	if !t.busy {
-		t.busy = true
+	if !s.busy {
+		s.busy = true
 		close(turn)
 	} else {
-		t.waiting = append(t.waiting, turn)
+		s.waiting = append(s.waiting, turn)
 	}
 	return turn
 }
 
 // finishLocked ends the request in progress and starts the next.
-func (t *sequencer) finishLocked() {
-	if len(t.waiting) == 0 {
-		t.busy = false
-		t.waiting = nil
+func (s *sequencer) finishLocked() {
+	if len(s.waiting) == 0 {
+		s.busy = false
+		s.waiting = nil
 		return
 	}
-	close(t.waiting[0])
-	t.waiting = t.waiting[1:]
+	close(s.waiting[0])
+	s.waiting = s.waiting[1:]
 }
 
 // cancelLocked removes a waiting request. It returns false if the request has been started
 // meanwhile: the caller must finish it.
-func (t *sequencer) cancelLocked(turn chan struct{}) bool {
-	i := slices.Index(t.waiting, turn)
+func (s *sequencer) cancelLocked(turn chan struct{}) bool {
+	i := slices.Index(s.waiting, turn)
 	if i < 0 {
 		return false
 	}
-	t.waiting = slices.Delete(t.waiting, i, i+1)
+	s.waiting = slices.Delete(s.waiting, i, i+1)
 	return true
 }
 
@@ -59,7 +62,8 @@ func (l *Lease) awaitTurn(ctx context.Context, op lease.Op, turn chan struct{}) 
 	}
 	l.holder.mu.Lock()
 	defer l.holder.mu.Unlock()
-	if !l.requests.cancelLocked(turn) {
+	wasWaiting := l.requests.cancelLocked(turn)
+	if !wasWaiting { // its turn came just as ctx ended, so pass the turn on
 		l.requests.finishLocked()
 	}
 	return fmt.Errorf("%v %q: %w: %w", op, l.Key(), lease.ErrUnavailable, context.Cause(ctx))

@@ -14,6 +14,9 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
+// The calls on one lease take turns. Each test delays a renewal at the store, so that the calls after it have
+// to queue. fence(err) formats why a lease is not held, as "reason, cause".
+
 // overlapping starts each call once the previous one has blocked, and returns their errors.
 func overlapping(t *testing.T, calls ...func() error) []error {
 	t.Helper()

@@ -18,6 +18,18 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
+// These tests cover the holder's session. It is renewed in a "round" about every third of the TTL, so ttl * 4 /
+// 10 is enough for one round, and an undisturbed holder sends at most 10 requests in three TTLs. The response
+// to a renewal reports the leases that the store has "detached" from the session, for example after an
+// eviction.
+//
+// Gates control the order of messages. s.gates.session.next() catches the session's next renewal, apply() lets
+// it reach the store, and deliver() lets its response reach the holder. s.gates.renew does the same for a
+// lease's own renewal.
+//
+// withLiveHarness runs a test in virtual time, with an in-memory store into which w.faulty injects faults.
+// fence(err) formats why a lease is not held, as "reason, cause".
+
 // gate stops one request on its way to the store, and again on its way back.
 type gate struct{ sent, applied, delivered chan struct{} }
 
@@ -34,6 +46,7 @@ func (g *gate) deliver() {
 	synctest.Wait()
 }
 
+// gateSlot holds the gate for the next request of one kind, or nil if requests pass freely.
 type gateSlot struct{ atomic.Pointer[gate] }
 
 // next waits for the next request and stops it.
@@ -53,6 +66,7 @@ type gatedStore struct {
 	renew, session gateSlot
 }
 
+// pass runs call, and stops before and after it if slot has a gate.
 func (s *gatedStore) pass(ctx context.Context, slot *gateSlot, call func(context.Context)) {
 	g := slot.Swap(nil)
 	if g == nil {
@@ -138,6 +152,7 @@ func (s *sessionTest) evict(l *holder.Lease, keep time.Duration) {
 	require.NoError(s.t, err)
 }
 
+// fail makes all later calls of method unavailable.
 func (s *sessionTest) fail(method leasetest.Method) {
 	s.faulty.FailAll(method, leasetest.Fault{Err: lease.ErrUnavailable})
 }
@@ -274,6 +289,7 @@ func TestSessionNeverExtendsADetachedLease(t *testing.T) {
 	}
 }
 
+// The store attaches a lease and then evicts it, but the holder gets the two responses in the opposite order.
 func TestSessionIgnoresAttachmentOvertakenByDetachment(t *testing.T) {
 	withSession(t, func(t *testing.T, s *sessionTest) {
 		l := acquire(t, s.h, testKey)
@@ -286,6 +302,8 @@ func TestSessionIgnoresAttachmentOvertakenByDetachment(t *testing.T) {
 	})
 }
 
+// More leases are evicted than one response can list. The last must still run out, and the remaining lease must
+// need no renewal of its own.
 func TestSessionDetachesOnlyTheLeasesInItsPages(t *testing.T) {
 	withSession(t, func(t *testing.T, s *sessionTest) {
 		leases := acquireMany(t, s.h, lease.MaxDetachedKeys+1)
@@ -377,6 +395,8 @@ func TestSessionLossRenewsInKeyOrder(t *testing.T) {
 	})
 }
 
+// A renewal that names the first session is delayed until the holder has a second one. It then moves the lease
+// back to the first, which nobody renews. The holder must notice, and attach the lease again.
 func TestSessionSurvivesALateAttachmentToItsPredecessor(t *testing.T) {
 	withSession(t, func(t *testing.T, s *sessionTest) {
 		l := acquire(t, s.h, testKey)
@@ -444,6 +464,8 @@ func TestSessionRejectionEndsAwaitHeld(t *testing.T) {
 	})
 }
 
+// The process is paused until the deadline while a successful renewal is in flight. The lease is held again
+// afterward, but its context must show that it was fenced in between.
 func TestSessionReportsAGapThatNobodySaw(t *testing.T) {
 	withSession(t, func(t *testing.T, s *sessionTest) {
 		held := s.other.Context()
@@ -525,6 +547,8 @@ func TestSessionDoesNotKeepACanceledAcquire(t *testing.T) {
 	})
 }
 
+// The minimum is five TTLs, of which attach takes two. The lease's own release fails, so the session repeats
+// it.
 func TestSessionReleaseKeepsTheMinimum(t *testing.T) {
 	withSession(t, func(t *testing.T, s *sessionTest) {
 		l := s.attach(testKey, holder.WithAtLeast(5*ttl))

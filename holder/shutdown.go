@@ -14,6 +14,18 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// Shutdown must not release a lease that is still in use, nor miss one that is about to be granted. So it waits
+// for three kinds of activity, which the holder tracks:
+//
+//	h.working    the leases under which Run is running a work function; all other leases are "idle"
+//	h.acquiring  the acquires in flight
+//	h.cleanups   the background tasks that free a key after its caller has given up (abandon.go)
+//
+// It releases the idle leases, waits until one activity returns, and repeats that until none is left.
+//
+// The leases themselves are in the "core", the state machine in package core, to which h.step gives access
+// under the holder's mutex. The core is "draining" once Shutdown or Close has begun.
+
 // errWorking means that a lease was not released because its work is still running.
 var errWorking = fmt.Errorf("its work is still running: %w", lease.ErrUnavailable)
 
@@ -26,8 +38,10 @@ var errWorking = fmt.Errorf("its work is still running: %w", lease.ErrUnavailabl
 // Shutdown waits for work until ctx ends, and tries to release each lease until it runs out or ctx
 // ends. Unreleased leases are listed in a [*NotReleasedError], and expire. If the outcome of an
 // acquire stays unknown, the error is [lease.ErrOutcomeUnknown]. Finally, Shutdown flushes the log
-// for up to a second, even if ctx has ended. A ctx that has ended before the call counts as a
-// timeout of a second. The context of a [Work], which Shutdown cancels, counts as one of 3 s.
+// for up to a second, even if ctx has ended.
+//
+// If ctx has already ended, Shutdown still tries for a second. If ctx is that of a [Work], Shutdown itself
+// cancels it, and continues for 3 s after that.
 //
 // Further calls wait for the first and return its result, unless their own context ends. After
 // [Holder.Close], Shutdown releases nothing and returns nil.
@@ -67,49 +81,49 @@ func (h *Holder) shutdownOnce(ctx context.Context) error {
 	ctx, cancel := h.releaseContext(ctx)
 	defer cancel()
 	h.stopAccepting()
-	released, left := h.releaseAsWorkReturns(ctx)
-	h.addStillHeld(ctx, left)
-	pending := h.pendingAcquiresError(ctx)
+	released, notReleased := h.releaseAsWorkReturns(ctx)
+	h.addStillHeld(ctx, notReleased)
+	pendingErr := h.pendingAcquiresError(ctx)
 	h.close(ctx)
 	defer h.log.Flush()
 
-	if len(left) == 0 && pending != nil {
-		h.log.Warn("shut down with acquires in flight", "released", released, "error", pending)
-		return fmt.Errorf("shut down: %w", pending)
+	if len(notReleased) == 0 && pendingErr != nil {
+		h.log.Warn("shut down with acquires in flight", "released", released, "error", pendingErr)
+		return fmt.Errorf("shut down: %w", pendingErr)
 	}
-	if len(left) == 0 {
+	if len(notReleased) == 0 {
 		h.log.Info("shut down", "released", released)
 		return nil
 	}
 
 	err := &NotReleasedError{}
-	for l, cause := range left {
+	for l, cause := range notReleased {
 		err.Leases = append(err.Leases, l.notReleased(cause))
 	}
 	h.log.Warn("shut down without releasing all leases; the rest will expire",
-		"released", released, "not_released", len(left), "error", err)
-	return fmt.Errorf("shut down: %w", errors.Join(err, pending))
+		"released", released, "not_released", len(notReleased), "error", err)
+	return fmt.Errorf("shut down: %w", errors.Join(err, pendingErr))
 }
 
 // releaseAsWorkReturns releases each lease once no work runs under it, until nothing is in progress or ctx
 // ends. It returns the number of released leases, and the error of each release that has failed.
-func (h *Holder) releaseAsWorkReturns(ctx context.Context) (released int, left map[*Lease]error) {
-	left = map[*Lease]error{}
+func (h *Holder) releaseAsWorkReturns(ctx context.Context) (released int, notReleased map[*Lease]error) {
+	notReleased = map[*Lease]error{}
 	for {
-		idle, timeout, returned := h.endIdle(left)
+		idle, timeout, returned := h.endIdle(notReleased)
 		if len(idle) > 0 {
 			failed := h.releaseAll(ctx, idle, timeout)
 			released += len(idle) - len(failed)
-			maps.Copy(left, failed)
+			maps.Copy(notReleased, failed)
 			continue
 		}
 
-		if returned == nil {
-			return released, left
+		if returned == nil { // no activity is in progress
+			return released, notReleased
 		}
 		inTime := h.awaitReturn(ctx, returned)
 		if !inTime {
-			return released, left
+			return released, notReleased
 		}
 	}
 }
@@ -129,11 +143,15 @@ func (h *Holder) stopAccepting() {
 	h.cancelOpen()
 }
 
-// endIdle ends the leases without running work. It returns those that need a release and are not in
-// failed, and how long to try. If work functions, acquires or cleanups are in progress, it also returns
-// a channel that is closed when one of them returns.
+// endIdle gives up the idle leases locally, so that they can be released. It skips those in failed, which
+// Shutdown has already tried. It returns:
+//
+//   - idle, the leases to release;
+//   - timeout, how long to try, which is until the last of them would expire anyway;
+//   - returned, a channel that is closed when the next activity returns, or nil if there is none.
 func (h *Holder) endIdle(failed map[*Lease]error) (idle []*Lease, timeout time.Duration, returned <-chan struct{}) {
 	h.step(func(c *core.Core) {
+		// Take over the releases that failed before Shutdown, and were being retried in the background.
 		all := map[*Lease]struct{}{}
 		maps.Copy(all, h.unreleased)
 		clear(h.unreleased)
@@ -155,7 +173,7 @@ func (h *Holder) endIdle(failed map[*Lease]error) (idle []*Lease, timeout time.D
 	return idle, timeout, returned
 }
 
-// noteReturnLocked wakes Shutdown and Close.
+// noteReturnLocked wakes Shutdown and Close, because an activity has returned.
 func (h *Holder) noteReturnLocked() {
 	if h.core.Draining() {
 		close(h.returned)
@@ -177,17 +195,17 @@ func (h *Holder) awaitReturn(ctx context.Context, returned <-chan struct{}) bool
 	return false
 }
 
-// addStillHeld adds the other unreleased leases to left, with the reason: running work, a late grant,
-// or the end of ctx.
-func (h *Holder) addStillHeld(ctx context.Context, left map[*Lease]error) {
+// addStillHeld completes notReleased when Shutdown stops waiting. It adds each remaining lease with its reason:
+// it was granted during Shutdown, its work is still running, or ctx has ended.
+func (h *Holder) addStillHeld(ctx context.Context, notReleased map[*Lease]error) {
 	h.step(func(c *core.Core) {
-		maps.Copy(left, h.late)
+		maps.Copy(notReleased, h.lateGrants)
 		for _, state := range c.Leases() {
 			l := leaseOf(state)
 			if _, working := h.working[l]; working {
-				left[l] = errWorking
-			} else if left[l] == nil {
-				left[l] = fmt.Errorf("%w: %w", lease.ErrUnavailable, endCause(ctx))
+				notReleased[l] = errWorking
+			} else if notReleased[l] == nil {
+				notReleased[l] = fmt.Errorf("%w: %w", lease.ErrUnavailable, endCause(ctx))
 			}
 		}
 	})
@@ -205,8 +223,9 @@ func (h *Holder) startWork(l *Lease) bool {
 	return true
 }
 
-// endWork ends the registration of the work under l. It returns false if Shutdown releases l.
-func (h *Holder) endWork(l *Lease) bool {
+// endWork records that the work under l has returned, and reports whether the caller must release l. It need
+// not while Shutdown is in progress, which releases l in a batch.
+func (h *Holder) endWork(l *Lease) (mustRelease bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	delete(h.working, l)
@@ -218,45 +237,46 @@ func (h *Holder) endWork(l *Lease) bool {
 func (h *Holder) releaseAll(ctx context.Context, leases []*Lease, timeout time.Duration) map[*Lease]error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	left := map[*Lease]error{}
+	notReleased := map[*Lease]error{}
 	// In key order, each batch rewrites few pages of the store.
 	slices.SortFunc(leases, func(a, b *Lease) int { return strings.Compare(a.Key(), b.Key()) })
 	for batch := range slices.Chunk(leases, lease.MaxBatchRelease) {
-		maps.Copy(left, h.releaseBatch(ctx, batch))
+		maps.Copy(notReleased, h.releaseBatch(ctx, batch))
 	}
-	return left
+	return notReleased
 }
 
-// releaseBatch releases the leases of batch. It retries those that were not served until ctx
-// ends.
+// releaseBatch releases the leases of batch, and retries transient failures until ctx ends. It returns the last
+// error of each lease that it could not release.
 func (h *Holder) releaseBatch(ctx context.Context, batch []*Lease) map[*Lease]error {
-	left := map[*Lease]error{}
+	notReleased := map[*Lease]error{}
 	for n := 0; ; n++ {
 		outcomes := h.sendReleases(ctx, batch)
 		var again []*Lease
 		for i, l := range batch {
 			err := outcomes[i].Err
-			delete(left, l)
+			delete(notReleased, l)
 			if err == nil {
 				continue
 			}
-			left[l] = err
+			notReleased[l] = err
 			if retry.Possible(err) {
 				again = append(again, l)
 			}
 		}
 
 		if len(again) == 0 || ctx.Err() != nil {
-			return left
+			return notReleased
 		}
 		if !retry.Wait(ctx, n) {
-			return left
+			return notReleased
 		}
 		batch = again
 	}
 }
 
-// sendReleases returns an outcome for each lease of batch, without an error if it has ended.
+// sendReleases releases batch in one request, and returns an outcome for each lease. A lease that the store had
+// already ended counts as a success.
 func (h *Holder) sendReleases(ctx context.Context, batch []*Lease) []lease.Outcome {
 	reqs := make([]lease.ReleaseRequest, len(batch))
 	h.step(func(c *core.Core) {
@@ -265,9 +285,9 @@ func (h *Holder) sendReleases(ctx context.Context, batch []*Lease) []lease.Outco
 		}
 	})
 
-	t := h.newAttemptObserver(nil)
+	observer := h.newAttemptObserver(nil)
 	outcomes, err := h.store.BatchRelease(ctx, reqs)
-	t.finished(err)
+	observer.finished(err)
 	outcomes = eachOutcome(len(reqs), outcomes, err)
 	h.step(func(c *core.Core) {
 		for i, l := range batch {

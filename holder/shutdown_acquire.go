@@ -8,6 +8,11 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// The store can grant a key when its caller can no longer use it: the caller has given up, the lease is already
+// past its deadline, or the holder is shutting down. This file releases such "late grants". It also keeps the
+// records from which Shutdown reports what it may have left at the store. h.core.Draining is true once Shutdown
+// or Close has begun.
+
 // startAcquiring registers an acquire and returns a function that unregisters it. Shutdown waits
 // for registered acquires, since they may still be granted.
 func (h *Holder) startAcquiring() (end func()) {
@@ -29,28 +34,29 @@ var errReleasing = fmt.Errorf("it was granted during shutdown, and its release i
 // retries until ctx ends.
 func (h *Holder) releaseLate(ctx context.Context, l *Lease) bool {
 	h.noteLate(l, errReleasing)
-	failed := h.retryTransient(ctx, l.sendRelease)
-	h.noteLate(l, failed)
-	h.releaseEventually(l, failed)
-	if failed != nil {
+	err := h.retryTransient(ctx, l.sendRelease)
+	h.noteLate(l, err)
+	h.releaseEventually(l, err)
+	if err != nil {
 		h.log.Warn("cannot release a lease that was granted too late; "+
 			"the key stays taken until a retry succeeds or it expires",
-			"key", l.Key(), "epoch", l.Epoch(), "error", failed)
+			"key", l.Key(), "epoch", l.Epoch(), "error", err)
 	}
-	return failed == nil
+	return err == nil
 }
 
 // noteLate records, for Shutdown, why the late grant l is not released. why is nil once it is.
 func (h *Holder) noteLate(l *Lease, why error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	delete(h.late, l)
+	delete(h.lateGrants, l)
 	if why != nil && h.core.Draining() && !h.closed {
-		h.late[l] = why
+		h.lateGrants[l] = why
 	}
 }
 
-// noteUnresolved records, for Shutdown, an abandoned acquire whose outcome stays unknown.
+// noteUnresolved records, for Shutdown, that the holder could not find out whether a canceled acquire was
+// granted.
 func (h *Holder) noteUnresolved() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -63,15 +69,19 @@ func (h *Holder) noteUnresolved() {
 func (h *Holder) pendingAcquiresError(ctx context.Context) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	n := h.acquiring + len(h.cleanups) + h.unresolved
-	for _, why := range h.late {
-		if errors.Is(why, errReleasing) { // its outcome is known
-			n--
+	// Count the acquires in flight, the background tasks that complete canceled calls, and those that have
+	// given up.
+	pending := h.acquiring + len(h.cleanups) + h.unresolved
+
+	// Some of those are only releasing a late grant. Shutdown lists that lease separately, so do not count it twice.
+	for _, why := range h.lateGrants {
+		if errors.Is(why, errReleasing) {
+			pending--
 		}
 	}
-	if n <= 0 {
+	if pending <= 0 {
 		return nil
 	}
 	return fmt.Errorf("%d requests are unresolved; any lease that they leave is released or expires: %w: %w",
-		n, lease.ErrOutcomeUnknown, endCause(ctx))
+		pending, lease.ErrOutcomeUnknown, endCause(ctx))
 }

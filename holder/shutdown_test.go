@@ -20,6 +20,10 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
+// These tests cover Shutdown and Close. withLiveHarness runs a test in virtual time, with an in-memory store
+// into which w.faulty injects faults. The TTL is 10 s and the margin 2 s, which leaves a "window" of 8 s until
+// the deadline. fence(err) formats why a lease is not held, as "reason, cause".
+
 // heldInStore returns the number of live leases in the store.
 func (w *harness) heldInStore() int {
 	w.t.Helper()
@@ -43,7 +47,8 @@ func TestShutdownReleasesInBatches(t *testing.T) {
 		w.faulty.FailNext(leasetest.BatchRelease, leasetest.Fault{LoseResponse: true})
 		w.faulty.FailNext(leasetest.BatchRelease, leasetest.Fault{Err: lease.ErrUnavailable})
 		require.NoError(t, h.Shutdown(t.Context()))
-		assert.Equal(t, 3+2, w.faulty.Calls(leasetest.BatchRelease), "requests")
+		const batches, retries = 3, 2
+		assert.Equal(t, batches+retries, w.faulty.Calls(leasetest.BatchRelease), "requests")
 		assert.Zero(t, w.faulty.Calls(leasetest.Release), "single releases")
 		assert.Zero(t, w.heldInStore(), "held at the store")
 		for _, l := range leases {
@@ -237,6 +242,7 @@ func TestShutdownWaitsForInFlightGrant(t *testing.T) {
 		wantErr      string // part of the expected error, if any
 	}{
 		{"released", ttl, nil, responseDelay + releaseDelay, ""},
+		// The holder retries a failed release for 3 s.
 		{"release fails", ttl, lease.ErrUnavailable, responseDelay + 3*time.Second, lease.ErrUnavailable.Error()},
 		{
 			"timeout during release",
@@ -269,6 +275,7 @@ func TestShutdownWaitsForInFlightGrant(t *testing.T) {
 					t.Errorf("Shutdown = %v, want error text %q", err, c.wantErr)
 				}
 
+				// Shutdown can list the lease only if the grant has arrived before its timeout.
 				assert.Equal(t, c.wantErr != "" && c.time > responseDelay, notReleased, "a lease is left")
 				if notReleased && (len(unreleased.Leases) != 1 || unreleased.Leases[0].Epoch != 1 || unreleased.Leases[0].Remaining != ttl-c.wantDuration) {
 					t.Errorf("wrong unreleased lease: %v", err)

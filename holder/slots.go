@@ -11,7 +11,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// MaxSlots is the limit of [WithSlots]. A waiting call is a waiter for every slot.
+// MaxSlots is the limit of [WithSlots]. It is low because a waiting call joins the queue of every slot.
 const MaxSlots = 64
 
 // WithSlots makes the key a semaphore: the call acquires one of the n keys KEY/0 to KEY/n-1, each
@@ -23,7 +23,7 @@ const MaxSlots = 64
 // free first. With [WithReacquire], the work may continue in another slot. [WithWaitObserver]
 // reports on every slot.
 //
-// Before it returns, the call releases any other slot that it was, or may have been, granted, even
+// A waiting call can be granted several slots at once. Before it returns, it releases all but the first, even
 // with [WithAtLeast]. In an outage that takes up to 9 s, even if ctx has ended; then it continues
 // in the background. If the chosen slot is fenced meanwhile, it is released too, and the wait
 // restarts.
@@ -48,13 +48,17 @@ func (o acquireOptions) candidates(key string) (keys []string) {
 // errSurplus means that a slot was granted after another one.
 var errSurplus = errors.New("another slot was granted first")
 
-// slotRace is one call with [WithSlots]. It has an acquisition for each slot, and the first grant wins.
+// slotRace is one call with [WithSlots]. It has an [acquisition] for each slot, whose run method acquires that
+// slot's key. Each offers its grant to accept, and releases it if it is rejected, so the first grant wins.
+//
+// An acquisition that is interrupted may not know whether it was granted. It finds out in the background, and
+// releases any grant. Its awaitUndone method waits briefly for that.
 type slotRace struct {
 	holder *Holder
 	slots  []*acquisition
 
 	mu  sync.Mutex
-	won *Lease
+	won *Lease // the first grant, or nil
 }
 
 // acquireSlot acquires one slot of key. A wait starts over if its slot is fenced before it can be returned.
@@ -65,10 +69,14 @@ func (h *Holder) acquireSlot(ctx context.Context, key string, mode acquireMode, 
 
 	for {
 		l, err := h.raceForSlot(ctx, key, mode, o)
-		if err != nil || mode != waitIfHeld || l.Held() {
+		if err != nil {
 			return l, err
 		}
-		// Releasing the other slots outlasted this one, which may have another owner by now.
+		if mode != waitIfHeld || l.Held() {
+			return l, nil
+		}
+		// Releasing the other slots took so long that l is fenced, and may have another owner by now. Release
+		// it too, and start over. outcome is what to report if ctx ends first.
 		outcome := lease.ErrUnavailable
 		grace, cancel := withGrace(ctx, releaseGrace)
 		if err := l.Release(grace); err != nil {
@@ -106,6 +114,7 @@ func (h *Holder) raceForSlot(ctx context.Context, key string, mode acquireMode, 
 	err := r.tryEach(ctx)
 	switch lease.CodeOf(err) {
 	case lease.CodeHeld, lease.CodeLost, lease.CodeRestoring, lease.CodeRolledBack:
+		// These are the errors that waiting can overcome.
 		if mode == waitIfHeld && ctx.Err() == nil {
 			err = r.awaitAny(ctx)
 		}
@@ -132,8 +141,9 @@ func (r *slotRace) accept(l *Lease, slot int, g grant) error {
 	return err
 }
 
-// tryEach requests one slot at a time. Requesting all would briefly take every free slot, and a
-// concurrent caller would find none.
+// tryEach requests one slot at a time, until one is granted or fails for another reason than being held. A
+// grant is stored in r.won. Requesting all at once would briefly take every free slot, and a concurrent caller
+// would find none.
 func (r *slotRace) tryEach(ctx context.Context) (err error) {
 	for _, q := range r.slots {
 		_, err = q.run(ctx)
@@ -144,7 +154,8 @@ func (r *slotRace) tryEach(ctx context.Context) (err error) {
 	return err
 }
 
-// awaitAny waits in all queues until one wait ends. Its error matters only if no slot was won.
+// awaitAny waits for all slots concurrently, and cancels the other waits when one ends. A grant is stored in
+// r.won, and the error matters only if there is none.
 func (r *slotRace) awaitAny(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -163,7 +174,8 @@ func (r *slotRace) awaitAny(ctx context.Context) error {
 	cancel()
 	wg.Wait()
 
-	// An unknown outcome matters most to the caller, and a held slot least.
+	// Return the error of the wait that ended first, with two exceptions. "Held" says the least, so any other
+	// error replaces it. "Outcome unknown" replaces any error, because a slot may still be taken.
 	worst := errs[first]
 	for _, err := range errs {
 		if lease.CodeOf(worst) == lease.CodeHeld || lease.CodeOf(err) == lease.CodeOutcomeUnknown {

@@ -16,6 +16,9 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
+// These tests cover WithSlots(n), which acquires one of the keys testKey/0 to testKey/n-1. withLiveHarness runs
+// a test in virtual time, with an in-memory store into which w.faulty injects faults.
+
 // takeSlots acquires the slots of testKey for another owner, with the given TTLs.
 func (w *harness) takeSlots(durations ...time.Duration) {
 	for slot, d := range durations {
@@ -89,6 +92,8 @@ func (s slowGrants) Acquire(ctx context.Context, req lease.AcquireRequest) (leas
 	return result, s.err
 }
 
+// All three slots become free together, and all are granted to the waiter. It must release two, whether or not
+// their responses arrive. WithAtLeast applies only to the slot that it keeps.
 func TestWaiterKeepsOneSlot(t *testing.T) {
 	for name, err := range map[string]error{"surplus": nil, "unknown": lease.ErrOutcomeUnknown} {
 		t.Run(name, func(t *testing.T) {
@@ -106,6 +111,9 @@ func TestWaiterKeepsOneSlot(t *testing.T) {
 	}
 }
 
+// A slot is granted, but the response never arrives. If a later request gets through, the holder releases the
+// slot and reports "unavailable". If those responses are lost too, the slot stays taken and the outcome is
+// unknown.
 func TestSlotAcquireWithLostResponse(t *testing.T) {
 	for code, taken := range map[lease.Code]int{lease.CodeUnavailable: 0, lease.CodeOutcomeUnknown: 1} {
 		withLiveHarness(t, func(t *testing.T, w *harness) {
@@ -137,6 +145,7 @@ func TestRunReacquiresAnotherSlot(t *testing.T) {
 	})
 }
 
+// The third key leaves room for the suffix "/9", but 11 slots need "/10".
 func TestSlotLimits(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		for key, n := range map[string]int{"none": 0, "many": holder.MaxSlots + 1, strings.Repeat("k", lease.MaxKeyBytes-2): 11} {

@@ -8,14 +8,19 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// The cluster clock pauses in an outage, so no amount of local time shows that a lease has expired. If the
-// holder forgot a release that has failed, the key would stay taken for up to a TTL after the outage.
+// This file retries releases that have failed, in the background. Their leases wait in the set h.unreleased,
+// and one goroutine, releaseLoop, sends them in batches. The loop sets h.unreleased to nil when it runs out of
+// leases, so nil means that a new loop must be started. Shutdown stops the loop, and releases the rest itself.
+//
+// The retries have no time limit, because the cluster clock pauses in an outage. A lease with 9 s left when an
+// outage of an hour begins would still block its key for 9 s afterward.
 
 // releaseRetryDelay is the pause between the attempts. In an outage, each lasts until it times out.
 const releaseRetryDelay = 250 * time.Millisecond
 
-// needsRetry reports whether a release has met an outage or an overload. A cluster that was rolled back may have
-// granted the same epoch again.
+// needsRetry reports whether a release has failed because of an outage or an overload. It excludes a cluster
+// that has lost state (a rollback): that may have granted the same epoch again, and a retry could end the new
+// lease.
 func needsRetry(err error) bool {
 	if err == nil || lease.CodeOf(err) == lease.CodeRolledBack {
 		return false
@@ -27,7 +32,7 @@ func needsRetry(err error) bool {
 func (h *Holder) releaseEventually(l *Lease, err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if !needsRetry(err) || h.core.Draining() {
+	if !needsRetry(err) || h.core.Draining() { // draining: Shutdown or Close has begun
 		return
 	}
 	if h.unreleased == nil {
@@ -39,13 +44,14 @@ func (h *Holder) releaseEventually(l *Lease, err error) {
 
 // releaseLoop runs until no lease is left, or Shutdown takes over.
 func (h *Holder) releaseLoop() {
-	for retry.Sleep(h.open, releaseRetryDelay) {
+	for retry.Sleep(h.openCtx, releaseRetryDelay) {
+		// Send batches without a pause for as long as the store serves them.
 		for served := true; served; {
 			batch := h.nextUnreleased()
 			if batch == nil {
 				return
 			}
-			served = h.releaseAgain(h.open, batch)
+			served = h.releaseAgain(h.openCtx, batch)
 		}
 	}
 }
@@ -71,7 +77,8 @@ func (h *Holder) nextUnreleased() (batch []*Lease) {
 	return batch
 }
 
-// releaseAgain reports whether every release has had a final result.
+// releaseAgain sends batch once, and removes the leases that need no further retry from h.unreleased. It
+// reports whether that was all of them.
 func (h *Holder) releaseAgain(ctx context.Context, batch []*Lease) (served bool) {
 	ctx, cancel := h.withRequestTimeout(ctx)
 	defer cancel()

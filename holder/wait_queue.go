@@ -16,8 +16,11 @@ import (
 // minWait is the least time before a deadline in which a wait at the store can get a response.
 const minWait = 2 * retry.MinAttempt
 
-// waitQueues orders a holder's waiters for each key. Only the first waits at the store, where the
-// time that it has spent here determines its position. The zero value is ready to use.
+// waitQueues orders the goroutines of one holder that wait for the same key. Only the first sends requests to
+// the store, and it shares the errors that it gets with the others, through report.
+//
+// Waiting here costs no place in the store's own queue: a request says how long its caller has already waited,
+// and the store orders waiters by that time. The zero value is ready to use.
 type waitQueues struct {
 	mu    sync.Mutex
 	byKey map[string]*waitQueue
@@ -25,16 +28,18 @@ type waitQueues struct {
 
 type waitQueue struct {
 	waiters []*waiter // never empty
-	latest  error     // why the store has not granted the key, or nil if that is not known yet
+	lastErr error     // why the store has not granted the key, or nil if that is not known yet
 }
 
+// waiter is one waiting call.
 type waiter struct {
-	observes bool // it is woken by every report, not only by its turn
+	observes bool // it has a wait observer, so every report wakes it, not only its turn
 	wake     chan struct{}
 	ahead    int // how many waiters precede it
 }
 
-// awaitTurn waits until q is the first local waiter for its key. Call leave even after an error.
+// awaitTurn waits until q, a call of Await or Run, is the first waiter for its key. The caller must call leave
+// when it has finished with the store, even after an error, to let the next waiter proceed.
 func (q *acquisition) awaitTurn(ctx context.Context) (leave func(), err error) {
 	queues := &q.holder.waiting
 	key := q.req.Key
@@ -49,8 +54,9 @@ func (q *acquisition) awaitTurn(ctx context.Context) (leave func(), err error) {
 	remove := sync.OnceFunc(func() { queues.remove(key, w) })
 	leave = remove
 	if limited {
-		// Leave the queue as soon as too little time remains for a grant. Otherwise, with a steady stream of
-		// timeouts, each waiter would become the first only just before its deadline.
+		// Leave the queue as soon as too little time remains for a grant. Suppose that callers arrive every
+		// 10 ms, each with a timeout of 1 s. If each stayed until its deadline, the next would become the first
+		// with only 10 ms left, and none would ever get the key.
 		early := time.AfterFunc(time.Until(deadline)-minWait, remove)
 		leave = func() {
 			early.Stop()
@@ -63,6 +69,8 @@ func (q *acquisition) awaitTurn(ctx context.Context) (leave func(), err error) {
 		first, why := queues.status(key, queue, w)
 		switch {
 		case first && (!hasWaited || !outOfTime()):
+			// The time was checked above, so only a waiter that has slept since checks again. If its turn has
+			// come too late, it sends nothing, and fails when ctx ends.
 			return leave, nil
 		case ctx.Err() != nil:
 			return leave, retry.GiveUp(ctx, why, nil)
@@ -93,6 +101,7 @@ func (s *waitQueues) join(key string, w *waiter) *waitQueue {
 	return queue
 }
 
+// remove takes w out of the queue, and wakes the waiter that is then the first.
 func (s *waitQueues) remove(key string, w *waiter) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -116,7 +125,7 @@ func (s *waitQueues) report(key string, err error) {
 	if queue == nil {
 		return
 	}
-	queue.latest = err
+	queue.lastErr = err
 	for _, w := range queue.waiters {
 		if w.observes {
 			wakeup.Signal(w.wake)
@@ -124,17 +133,20 @@ func (s *waitQueues) report(key string, err error) {
 	}
 }
 
-// status reports whether w is first, and why it does not have the key. w has sent no request, so
-// its outcome is never unknown.
+// status reports whether w is first, and why it does not have the key. The reason is the first waiter's latest
+// error, adapted to w.
 func (s *waitQueues) status(key string, queue *waitQueue, w *waiter) (first bool, why error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	why = queue.latest
+	why = queue.lastErr
 	if why == nil {
 		why = fmt.Errorf("acquire %q: %w: no response yet", key, lease.ErrUnavailable)
 	} else if errors.Is(why, lease.ErrOutcomeUnknown) {
+		// The first waiter's request may have been granted. w has sent none, so it definitely has no grant.
 		why = fmt.Errorf("acquire %q: %w; an earlier waiter got: %v", key, lease.ErrUnavailable, why)
 	} else if held, ok := errors.AsType[*lease.HeldError](why); ok {
+		// Add the local waiters to the first waiter's position at the store, which counts from 1, and is 0 if
+		// the store has reported none.
 		own := *held
 		own.QueuePosition = max(1, held.QueuePosition) + w.ahead
 		why = &own

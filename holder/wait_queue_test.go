@@ -14,6 +14,8 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
+// Another owner holds the key at epoch 1. Fifty goroutines queue for it, and must get epochs 2 to 51 in order.
+// A further waiter sees itself at position 51.
 func TestLocalWaitersQueueInOrder(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		_, err := w.memory.Acquire(t.Context(), lease.AcquireRequest{Key: testKey, Owner: "other", TTL: time.Minute})
@@ -40,6 +42,8 @@ func TestLocalWaitersQueueInOrder(t *testing.T) {
 	})
 }
 
+// A waiter arrives every 10 ms, and a request takes 30 ms. If each waiter got its turn only when the previous
+// one timed out, it would have 10 ms left, and none would get the key when it becomes free.
 func TestLocalWaitersProgressWhileMostTimeOut(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		_, err := w.memory.Acquire(t.Context(), lease.AcquireRequest{Key: testKey, Owner: "other", TTL: time.Second})

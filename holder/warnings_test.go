@@ -49,7 +49,7 @@ func TestOutageWarnsByDefault(t *testing.T) {
 		w.faulty.Heal()
 		time.Sleep(ttl)
 		wantLogged(t, logged, 1, "lost=10")
-		wantLogged(t, logged, 6, "level=")
+		wantLogged(t, logged, 6, "level=") // four about the outage, the first fence, and the summary
 	})
 }
 

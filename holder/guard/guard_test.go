@@ -61,7 +61,7 @@ func TestTokenValidate(t *testing.T) {
 	} {
 		err := token.Validate()
 		invalid, rejected := errors.AsType[*lease.InvalidError](err)
-		if rejected != (field != "") || rejected && invalid.Field != field {
+		if rejected != (field != "") || (rejected && invalid.Field != field) {
 			t.Errorf("Validate(%+v) = %v, want invalid field %q", token, err, field)
 		}
 	}

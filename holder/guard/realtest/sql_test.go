@@ -106,6 +106,8 @@ func testOlderTokenIsRejected(t *testing.T, a, b table) {
 }
 
 // Databases often conflate these keys.
+//
+// Each gets a lower epoch than the previous one, so it would be rejected if the two shared a row.
 func testSimilarKeysAreIndependent(t *testing.T, d table) {
 	prefix := rand.Text()
 	longest := strings.Repeat("o", lease.MaxKeyBytes-len(prefix))
@@ -131,6 +133,7 @@ func testInvalidTokenIsRejected(t *testing.T, d table) {
 // valid on arrival, but may be stale by the time it gets the lock. Strict isolation can abort either.
 func testSlowWriteIsNotOvertaken(t *testing.T, slow, others table) {
 	const overtakeTime = 50 * time.Millisecond // enough for a write that does not wait
+	// In rounds 2 and 3, the key already has a row. In odd rounds, the newer owner arrives first.
 	for round := range 4 {
 		key := rand.Text()
 		results := map[uint64]chan error{5: make(chan error, 1), 6: make(chan error, 1)}
@@ -168,6 +171,7 @@ func testNewestConcurrentWriterWins(t *testing.T, a, b table) {
 			}
 		}()
 	}
+	// While the writers run, and once afterward, check that the stored epoch never decreases.
 	for latest, last := uint64(0), false; !last; {
 		last = finished.Load() == owners
 		epoch := a.stamped(t, key)

@@ -87,6 +87,8 @@ func (d Dialect) Check(ctx context.Context, tx *sql.Tx, token guard.Token) error
 		return err
 	}
 	newest, err := d.raise(ctx, tx, token)
+	// The statement has just raised the stored epoch to at least the token's, so a lower result is impossible
+	// in a compatible database.
 	if err == nil && newest < int64(token.Epoch) {
 		err = fmt.Errorf("database returned %d as the newest epoch: it is incompatible with this dialect", newest)
 	}
