@@ -9,11 +9,19 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file protects existing leases from overload. Every lease has to be renewed, so a leader that granted
+// more than it can renew would let leases expire at random. [Node.Propose] and [Node.Wait] therefore pass each
+// acquire to admit first.
+//
+// The measure of overload is the "saturation": the load of renewals as a multiple of its limit. The cluster is
+// saturated from 1 on.
+
 const (
-	// An acquire within takeoverTime after the end of the key's previous lease only replaces that lease, and
-	// adds no load. It is admitted until the saturation reaches shedSaturation. At that point the cluster
-	// has more leases than it can renew, and must lose some.
-	takeoverTime   = 10 * time.Second
+	// A takeover is an acquire within takeoverTime after the end of the key's previous lease. It only replaces
+	// that lease, so a saturated cluster still admits it.
+	takeoverTime = 10 * time.Second
+	// From shedSaturation on, takeovers are rejected too. The cluster then has more leases than it can renew,
+	// and must lose some.
 	shedSaturation = 3
 	// The retries of rejected callers are scheduled retrySpacing apart, within these limits.
 	retrySpacing                 = 500 * time.Microsecond
@@ -21,9 +29,6 @@ const (
 )
 
 // admission rejects new leases while renewals saturate the cluster. It is safe for concurrent use.
-//
-// Saturation is the load of renewals as a multiple of its limit, so the cluster is saturated from 1 on.
-// [renewalLoad] measures it.
 type admission struct {
 	*replica
 	load    *renewalLoad
@@ -33,14 +38,17 @@ type admission struct {
 
 // admit returns a [*lease.ExhaustedError] if an acquire of key would add a lease to a saturated cluster.
 //
-// The acquire of a held key adds none, so the retry of a granted acquire gets its grant. A rejection
-// says nothing about an earlier attempt that is still in flight: see [lease.KeepUnknown].
+// The acquire of a held key adds no lease, and is always admitted. That matters to a client that has missed the
+// response with its grant, and retries to get it. If the first attempt is still in flight, the retry can be
+// rejected although that attempt later succeeds: see [lease.KeepUnknown].
 func (a *admission) admit(ctx context.Context, key string) error {
 	saturation := a.load.saturationFor(flow.Of(ctx))
 	if saturation < 1 {
 		return nil
 	}
 
+	// Only the leader has a cluster clock to judge by. A key with waiters goes to one of them in any case, so a
+	// further acquire adds no lease.
 	now, isLeader := a.Reading()
 	if !isLeader || a.waits.has(key) {
 		return nil
@@ -48,18 +56,19 @@ func (a *admission) admit(ctx context.Context, key string) error {
 
 	view, err := a.cfg.FSM.Get(key)
 	r := view.Record
-	takeover := r.Epoch > 0 && now.Sub(r.LeaseUntil) < takeoverTime && saturation < shedSaturation
+	everGranted := r.Epoch > 0
+	takeover := everGranted && now.Sub(r.LeaseUntil) < takeoverTime && saturation < shedSaturation
 	addsLease := err == nil && r.ExpiredAt(now) && !takeover
 	if !addsLease {
 		return nil
 	}
 
 	a.cfg.Metrics.rejected.Inc()
-	held := a.cfg.FSM.EventLog().Held()
+	leasesHeld := a.cfg.FSM.EventLog().Held()
 	retryAfter := a.retries.next()
 	return &lease.ExhaustedError{
 		Resource:   "leases while the cluster is saturated",
-		Limit:      uint64(held),
+		Limit:      uint64(leasesHeld),
 		RetryAfter: retryAfter,
 	}
 }
@@ -68,10 +77,11 @@ func (a *admission) admit(ctx context.Context, key string) error {
 // would itself overload the leader. It is safe for concurrent use.
 type retrySchedule struct {
 	mu   sync.Mutex
-	last time.Time
+	last time.Time // the time of the latest retry that was scheduled
 }
 
-// next returns the delay for one more caller.
+// next returns the delay for one more caller. For example, if 20,000 callers are rejected at once, the first
+// 2,000 get the minimum of 1 s, and the last gets 20,000 × 500 µs = 10 s.
 func (s *retrySchedule) next() time.Duration {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -12,6 +12,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// These tests feed made-up entries to a renewalLoad. From a saturation of 1 on, a leader would reject new
+// leases. callOf(lane, items, size) returns a call with that many items of size bytes.
+
 // loadOf returns the load after 10 s of full entries, each with one item of each lane.
 func loadOf(lanes ...laneName) *renewalLoad {
 	l := newRenewalLoad(DefaultLimits())
@@ -21,6 +24,7 @@ func loadOf(lanes ...laneName) *renewalLoad {
 	return l
 }
 
+// recordEntry records an entry that took 50 ms, with one item of each lane. fill is how full it counts as.
 func recordEntry(l *renewalLoad, fill float64, lanes ...laneName) {
 	var items []*item
 	for _, name := range lanes {
@@ -130,6 +134,7 @@ func TestAcquiresThatDelayRenewalsCloseAdmission(t *testing.T) {
 	})
 }
 
+// One renewal that is 3 s late may be a hiccup. A second in a row saturates the leader.
 func TestOneLateEntryDoesNotCloseAdmission(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		l := newRenewalLoad(DefaultLimits())
@@ -141,7 +146,7 @@ func TestOneLateEntryDoesNotCloseAdmission(t *testing.T) {
 			time.Sleep(3 * time.Second) // the process is paused
 			l.record([]*item{&renewal.items[0]}, 0, time.Millisecond)
 			time.Sleep(loadInterval)
-			if s := l.saturation(); s >= 1 != want {
+			if s := l.saturation(); (s >= 1) != want {
 				t.Errorf("saturation after %d late entries = %.2f, want saturated = %t", i+1, s, want)
 			}
 		}

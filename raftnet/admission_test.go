@@ -15,6 +15,9 @@ import (
 	"github.com/leasenode/leasenode/raftnet"
 )
 
+// A leader rejects new leases from a saturation of 1 on. Work takes no time in a bubble, so most of these tests
+// saturate the leader l with renewals that are late: they sleep between their arrival and their proposal.
+
 func (m *member) saturation(t *testing.T) float64 {
 	t.Helper()
 	return m.metric(t, "leasenode_saturation_ratio", "").GetGauge().GetValue()
@@ -50,6 +53,9 @@ func (m *member) wantRejected(t *testing.T, key string) {
 	}
 }
 
+// The key "k" is held, "new" was never granted, "old" has been free for more than 10 s, and "recent" for less.
+// Mild overload rejects only "new" and "old". Severe overload also rejects "recent", but still hands "k" to its
+// waiter. Admission reopens only well after the overload has ended.
 func TestSaturatedLeaderRejectsOnlyNewLeases(t *testing.T) {
 	withIdleCluster(t, 3, func(t *testing.T, _ *cluster, l *member, _ []*member) {
 		granted := acquire("k", "first", time.Hour)
@@ -113,7 +119,7 @@ func TestSlownessSaturatesOnlyUnderLoad(t *testing.T) {
 			withIdleCluster(t, 3, func(t *testing.T, c *cluster, l *member, _ []*member) {
 				tc.slow(c)
 				renewals{size: tc.size}.sendUntil(l, func() bool { return l.saturation(t) > 1.05 })
-				if s := l.saturation(t); tc.saturates && s < 1 || !tc.saturates && s > 0.7 {
+				if s := l.saturation(t); (tc.saturates && s < 1) || (!tc.saturates && s > 0.7) {
 					t.Errorf("saturation = %.2f, want saturated = %t (>= 1 if so, otherwise <= 0.7)", s, tc.saturates)
 				}
 			})
@@ -155,6 +161,8 @@ func (m *member) proposeLate(t *testing.T, mutations ...lease.Mutation) {
 	}
 }
 
+// A lease attaches only to a session of its own owner. Otherwise its renewals will recur, so their load must be
+// remembered for longer.
 func TestAdmissionStaysClosedOnlyIfRenewalsFailToAttach(t *testing.T) {
 	for sessionOwner, closed := range map[string]bool{"holder": false, "other": true} {
 		withIdleCluster(t, 1, func(t *testing.T, _ *cluster, l *member, _ []*member) {
@@ -174,7 +182,8 @@ func TestAdmissionIgnoresLostLeasesBesideALateRenewal(t *testing.T) {
 		l.mustDo(t, acquire("k", "holder", sessionTTL))
 		l.mustDo(t, acquire("lost", "successor", time.Hour))
 		lost := lease.Mutation{Op: lease.OpRenew, Key: "lost", Owner: "holder", Epoch: 1, TTL: sessionTTL}
-		l.proposeLate(t, append(slices.Repeat([]lease.Mutation{lost}, 99), attach(0))...)
+		const noSession = 0
+		l.proposeLate(t, append(slices.Repeat([]lease.Mutation{lost}, 99), attach(noSession))...)
 		l.mustDo(t, acquire("new", "o", time.Hour))
 	})
 }

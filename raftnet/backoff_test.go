@@ -42,6 +42,8 @@ func TestReplicationResumesImmediatelyAfterOutage(t *testing.T) {
 	}
 }
 
+// writeAfterOutage makes one follower suffer the fault for the time of the outage. Soon after that, it isolates
+// the other follower, so that the next write needs the one that has recovered.
 func writeAfterOutage(t *testing.T, fault string, outage time.Duration) {
 	logs := map[raft.ServerID]*fullLog{}
 	c := openClusterWith(t, 3, func(cfg *raftnet.Config) {

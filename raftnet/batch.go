@@ -15,14 +15,15 @@ import (
 // entry, and is finished when that entry is applied or fails. The items of a call can be in different
 // entries.
 type call struct {
-	ctx      context.Context // the caller's; unpacked items are dropped when it is done
+	ctx      context.Context // the caller's; when it is done, items that are still queued are dropped
 	items    []item
 	outcomes []lease.Outcome
 	priority priority
 	term     uint64 // the only term in which the items may be proposed; 0 for any
-	// sessionCost is positive if it is an operation on a session: the load that it stands for, in renewals.
+	// sessionCost is the load of an operation on a session, counted in renewals. It is 0 for other calls.
 	sessionCost int
-	// arrived is when the call reached this node. ttl is set for renewals; see [renewalLoad].
+	// arrived is when the call reached this node. ttl is the TTL of what it renews, or 0 if it renews nothing.
+	// From the two, [renewalLoad] judges whether a renewal is late.
 	arrived time.Time
 	ttl     time.Duration
 	// lingerUntil is how long the items may wait to share an entry with others before they get
@@ -35,18 +36,18 @@ type call struct {
 // item is one mutation of a call. An item without a body is a tick, which only commits the leader's clock.
 type item struct {
 	call    *call
-	body    []byte
-	state   atomic.Int32
+	body    []byte         // the mutation, encoded for the log
+	state   atomic.Int32   // waiting, packed, dropped or finished
 	outcome *lease.Outcome // in call.outcomes; set before state is finished
-	load    loadKind       // set with the outcome
+	load    loadKind       // how the item counts for admission control; set with the outcome
 
 	mutation *lease.Mutation // what body encodes
 
-	// The remaining fields are for the wait queues; see [waitQueues.plan].
-	to    string     // the owner that a release names as the next; empty for the first waiter
-	poll  *poll      // the poll that owns this acquire and receives the outcome instead of call
-	cause grantCause // why poll is tried out of the queue's order; empty if it is not
-	wake  bool       // the lease of the key has ended: its first waiter is tried
+	// The remaining fields matter only for keys with waiters; see [waitQueues.plan].
+	to    string     // in a release: the waiting owner who is to get the key, or "" for the first in line
+	poll  *poll      // in a waiter's acquire: the poll that receives the outcome, instead of call
+	cause grantCause // in a waiter's acquire that plan has inserted: why the key may be free
+	wake  bool       // the item exists because the key's lease has expired, to serve the first waiter
 }
 
 // Item states. The transition out of waiting is atomic, and determines whether the item can reach
@@ -58,6 +59,7 @@ const (
 	finished              // its outcome is set
 )
 
+// newCall returns a call with one item for each encoded mutation. A nil body makes a tick.
 func newCall(ctx context.Context, bodies [][]byte) *call {
 	c := &call{
 		ctx:      ctx,
@@ -74,13 +76,18 @@ func newCall(ctx context.Context, bodies [][]byte) *call {
 	return c
 }
 
-// latency returns how long a call has taken, apart from lingering, if its commit ends now.
+// latency returns how long the call has taken, if its entry was applied at now and needed commit for that.
+//
+// Lingering is deliberate, and must not look like overload. So the latency of a call that lingered counts only
+// from lingerUntil. Its items may have found an entry before that time, and then the latency is just the
+// commit.
 func (c *call) latency(now time.Time, commit time.Duration) time.Duration {
 	total := now.Sub(c.arrived)
 	if c.lingerUntil.IsZero() {
 		return total
 	}
-	return min(total, max(now.Sub(c.lingerUntil), commit))
+	afterLingering := max(now.Sub(c.lingerUntil), commit)
+	return min(total, afterLingering)
 }
 
 // finish sets the outcome of the item. It is called once, by the goroutine that packed or
@@ -101,19 +108,19 @@ func (it *item) finish(outcome lease.Outcome) {
 // abandon returns the outcomes for a caller that stops waiting because of cause. It returns a copy,
 // because packed items can still complete.
 func (c *call) abandon(cause error) []lease.Outcome {
-	notDone := fmt.Errorf("%w: request was not proposed: %w", lease.ErrUnavailable, cause)
-	unknown := fmt.Errorf("%w: %w", lease.ErrOutcomeUnknown, cause)
+	notProposedErr := fmt.Errorf("%w: request was not proposed: %w", lease.ErrUnavailable, cause)
+	unknownErr := fmt.Errorf("%w: %w", lease.ErrOutcomeUnknown, cause)
 	outcomes := make([]lease.Outcome, len(c.items))
 	for i := range c.items {
 		it := &c.items[i]
 		withdrawn := it.state.CompareAndSwap(waiting, dropped)
 		switch {
 		case withdrawn:
-			outcomes[i].Err = notDone
+			outcomes[i].Err = notProposedErr
 		case it.state.Load() == finished:
 			outcomes[i] = *it.outcome
 		default:
-			outcomes[i].Err = unknown
+			outcomes[i].Err = unknownErr
 		}
 	}
 	return outcomes

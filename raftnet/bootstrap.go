@@ -16,6 +16,9 @@ import (
 //
 // It returns a [*storage.CorruptError] if an initialized log is now empty, because the node may have
 // forgotten votes and acknowledged entries, or if the log belongs to another data directory.
+//
+// identity is the data directory's identity file. Its flag Joined says that InitLog has succeeded before, and
+// its Incarnation is the unique ID of the directory.
 func InitLog(identity *peer.Identity, stores Stores) error {
 	exists, err := raft.HasExistingState(stores.Logs, stores.Stable, stores.Snapshots)
 	if err != nil {
@@ -36,7 +39,8 @@ func InitLog(identity *peer.Identity, stores Stores) error {
 	if identity.InitialMember() {
 		err = bootstrap(identity, stores)
 	} else {
-		// The term distinguishes this empty log from a lost one. No leader's term is lower.
+		// A joining node has no entries yet, so its next start would take the log for lost. A stored term
+		// counts as existing state, and prevents that. It does no harm, because no leader has a lower term.
 		err = stores.Stable.SetUint64([]byte(currentTermKey), bootstrapTerm)
 	}
 	if err == nil {
@@ -89,9 +93,13 @@ func bootstrap(identity *peer.Identity, stores Stores) error {
 		return err
 	}
 
+	// raft has found the state of an earlier attempt. That attempt has stored the term, and perhaps the entry.
 	last, err := stores.Logs.LastIndex()
-	if err != nil || last > 0 {
+	if err != nil {
 		return err
+	}
+	if last > 0 {
+		return nil
 	}
 
 	return stores.Logs.StoreLog(&raft.Log{

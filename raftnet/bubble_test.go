@@ -26,9 +26,14 @@ import (
 
 // Most tests of this package run a cluster in a synctest bubble: real nodes and state machines,
 // with in-memory logs and an in-memory network whose directed links can be cut or delayed.
+//
+// Time in a bubble is virtual. It advances only when all goroutines are blocked, so sleeps cost nothing, and
+// tests can assert exact durations.
 
 type link struct{ from, to raft.ServerID }
 
+// network holds the faults of each link. A cut link loses messages, and a held one keeps them until its channel
+// is closed.
 type network struct {
 	mu    sync.Mutex
 	cut   map[link]bool
@@ -93,6 +98,8 @@ type memTransport struct {
 func (*memTransport) SetTermFunc(func() uint64) {}
 func (*memTransport) CancelRequests()           {}
 
+// over makes call if the link to the peer works, and returns its result if the link back works too. A lost
+// message fails after a short timeout.
 func (t *memTransport) over(to raft.ServerID, call func() error) error {
 	if !t.net.pass(link{t.id, to}) {
 		time.Sleep(200 * time.Millisecond)
@@ -179,13 +186,14 @@ func (s *slowLog) hang() (resume func()) {
 	}
 }
 
+// member is a node, with the handles through which a test inspects it or injects faults.
 type member struct {
 	*raftnet.Node
 	config   raftnet.Config
 	id       raft.ServerID
 	fsm      *fsm.FSM
 	log      *slowLog
-	abstains *atomic.Bool
+	abstains *atomic.Bool // keeps it from campaigning, as a full disk would
 	registry *prometheus.Registry
 	net      raftnet.Transport // for requests that a test sends in its name
 }
@@ -228,6 +236,7 @@ func openClusterWith(t *testing.T, n int, change func(*raftnet.Config)) *cluster
 	return c
 }
 
+// openMember starts the node id of the initial members in table, on an empty in-memory log.
 func (c *cluster) openMember(table peer.Table, id string, transport raftnet.Transport) *member {
 	t := c.t
 	t.Helper()

@@ -22,7 +22,8 @@ type Config struct {
 	// Settings are the initial cluster settings from the [peer.Identity]. Only the cluster's first
 	// leader uses them.
 	Settings fsm.Settings
-	// EpochFloor and AwaitRestore come from the [peer.Membership]. Only the first leader uses them.
+	// EpochFloor and AwaitRestore are the options of "leasenode init": all epochs start above EpochFloor, and
+	// AwaitRestore rejects acquires until a backup is restored. Only the first leader uses them.
 	EpochFloor   uint64
 	AwaitRestore bool
 	FSM          *fsm.FSM
@@ -37,12 +38,12 @@ type Config struct {
 	// Abstain reports whether the node must not campaign now, because it cannot
 	// write its log. It must not block.
 	Abstain func() bool
-	// KeyQuotas returns the current quotas that limit keys, so that the leader can retire keys
-	// before they are reached. May be nil.
+	// KeyQuotas returns the limits on the number of keys under each prefix. The leader retires (deletes) idle
+	// keys before a limit is reached. May be nil.
 	KeyQuotas func() []lease.PrefixQuota
-	// Committed returns an index that a member knows to be committed. The node does not stand for
-	// election before its log reaches it: it could win only if a quorum has lost entries. It must not
-	// block. May be nil.
+	// Committed returns an index that another member knows to be committed. The node does not campaign while
+	// its log ends before that index. Raft normally denies such a node the votes, but not if a quorum was
+	// restored from old copies of their disks. It must not block. May be nil.
 	Committed func() uint64
 	// OnFailure is called when a snapshot from the leader was stored but cannot be restored. The node
 	// must then be closed, and can be restarted. It must not block.
@@ -79,12 +80,12 @@ type Stores struct {
 
 // Tuning holds the timeouts of consensus, and the limits of the log. Safety depends on none of them.
 type Tuning struct {
-	// ElectionTimeout is how long raft lets a follower wait for its leader, a candidate for votes,
-	// and a leader for a quorum. It is a backstop for the failure detector. A vote takes two
-	// writes, so it must exceed twice the slowest write plus a round trip.
+	// ElectionTimeout is how long raft lets a follower wait for its leader, a candidate for votes, and a leader
+	// for a quorum. The failure detector (package failover) normally acts much sooner. A voter writes twice to
+	// its disk, so the timeout must exceed twice the slowest write plus a round trip.
 	ElectionTimeout time.Duration
-	// MinSilence is the shortest time for which a leader must miss pings to be replaced. The
-	// failure detector raises it if all links are slow, or if elections do not help.
+	// MinSilence is the shortest time for which a leader must miss pings to be replaced. The failure detector
+	// waits longer if all links are slow, or if several leaders in a row have failed.
 	MinSilence time.Duration
 	// Tick is how often the leader commits its clock while leases are held. A failover extends leases
 	// by at most Tick plus the time without a leader.
@@ -125,9 +126,9 @@ func (t Tuning) WithElectionTimeout(timeout time.Duration) Tuning {
 	return t
 }
 
-// Limits are the sizes, counts and intervals at which a node switches to another code path, besides
-// those of snapshots in [Tuning]. All but LogRatio must be positive. Nodes may use different
-// values. The simulation draws tiny ones to reach rare paths.
+// Limits are the sizes, counts and intervals that limit a node's work. All but LogRatio must be positive. Nodes
+// may use different values. The simulation chooses tiny ones, to exercise the code that runs when a limit is
+// reached.
 type Limits struct {
 	// AppendEntries is how many entries raft reads at a time for a lagging follower, and how many
 	// it applies at a time: at most 1024.
@@ -149,8 +150,8 @@ type Limits struct {
 	// RenewalLoad is the share of the leader's capacity that renewals may use before it rejects new
 	// leases. The rest is headroom for snapshots and failovers.
 	RenewalLoad float64
-	// SessionRate is the number of session renewals per second whose request handling alone amounts to
-	// RenewalLoad. It must be positive.
+	// SessionRate is the number of session renewals per second at which the leader rejects new leases, even if
+	// it has no other load.
 	SessionRate int
 	// PromotionLag is how many entries a learner may lag behind the leader when it is promoted.
 	PromotionLag uint64
@@ -158,8 +159,9 @@ type Limits struct {
 	MaintenanceInterval time.Duration
 	// RetireInterval is how often a leader checks whether it has to retire keys.
 	RetireInterval time.Duration
-	// It retires at most RetireKeys keys at a time, and examines RetireExamined between pauses.
-	// To keep up, it must retire more keys per commit than all clients together create.
+	// RetireKeys is the most keys that the leader retires with one proposal. To keep up, it must exceed the
+	// number that all clients together create per commit. RetireExamined is how many keys the search for idle
+	// ones examines between two pauses.
 	RetireKeys, RetireExamined int
 }
 

@@ -44,6 +44,8 @@ func TestConfirmNeverServesAStaleRead(t *testing.T) {
 	}
 }
 
+// staleReadRound grants k to "second" at a new leader, while the old one still sees "first", and then reads at
+// the old one. yields varies how far the old leader gets before the delayed responses arrive.
 func staleReadRound(t *testing.T, yields int) {
 	c := openCluster(t, 3)
 	defer c.close()

@@ -50,6 +50,7 @@ func (c diskCluster) fill(m *member) {
 	time.Sleep(time.Second)
 }
 
+// grant acquires that many new keys, each in an entry of its own.
 func (c diskCluster) grant(leader *member, keys int) {
 	for range keys {
 		_, err := leader.do(acquire(fmt.Sprint(leader.fsm.Keys()), "o", lease.MinTTL))
@@ -107,6 +108,7 @@ func (d resendDetector) AppendEntries(id raft.ServerID, target raft.ServerAddres
 	return d.Transport.AppendEntries(id, target, args, resp)
 }
 
+// A follower with a full disk rejects new entries. The leader must not respond by sending ever older ones.
 func TestFullDiskIsNotLogMismatch(t *testing.T) {
 	var floor atomic.Uint64
 	withDisks(t, func(cfg *raftnet.Config) { cfg.Transport = resendDetector{cfg.Transport, t, &floor} }, func(_ *testing.T, c diskCluster) {
@@ -140,12 +142,13 @@ func (s *losingSnapshots) lose(t *testing.T) {
 	}
 }
 
+// A follower falls so far behind that it needs a snapshot, and the leader's has become unusable.
 func TestLeaderReplacesCorruptSnapshot(t *testing.T) {
 	snapshots := map[string]*losingSnapshots{}
 	withDisks(t, func(cfg *raftnet.Config) {
 		snapshots[cfg.ID] = &losingSnapshots{SnapshotStore: cfg.Stores.Snapshots}
 		cfg.Stores.Snapshots = snapshots[cfg.ID]
-		cfg.Tuning.SnapshotBytes = 10 * 512
+		cfg.Tuning.SnapshotBytes = 10 * 512 // about 10 entries
 		cfg.Tuning.TrailingBytes = 1
 		cfg.Tuning.SnapshotInterval = time.Second
 	}, func(t *testing.T, c diskCluster) {
@@ -181,6 +184,7 @@ func TestMemberChangeAtDeposedLeaderCanBeRetried(t *testing.T) {
 	})
 }
 
+// Two checks are one interval apart for each 8 MiB of the state file, but at most 120 intervals.
 func TestIntegrityChecksArePacedByFileSize(t *testing.T) {
 	const interval, intervals = 10 * time.Millisecond, 120
 	bubble.Test(t, func(t *testing.T) {

@@ -7,14 +7,17 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// rejectIfDisputed fails all mutations while this node's state is disputed, which means that it may be
-// wrong: see [Node.SetDisputed]. It returns the items that may still be proposed.
+// rejectIfDisputed fails all mutations among items while this node's state is disputed. It returns the items
+// that may still be proposed.
 //
-// It runs after [waitQueues.plan], so that it also rejects the acquires of waiters that were queued before
-// the dispute.
+// The nodes regularly compare digests of their states. This node's state is disputed if a voter's digest
+// differs, and no quorum has settled which is right: see [Node.SetDisputed]. A grant that is based on a wrong
+// state could give a key two owners.
+//
+// The proposer calls it after it has added the acquires of waiters to items, so that those fail too.
 func (p *proposer) rejectIfDisputed(items []*item) []*item {
 	index := p.disputed.Load()
-	if index == 0 {
+	if index == 0 { // no dispute
 		return items
 	}
 

@@ -11,7 +11,12 @@ import (
 )
 
 // In these tests the leader fails while a follower is degraded, or shortly afterwards.
+//
+// l is the first leader. afterExit, afterSilence and stallFailover are the usual times for replacing a leader
+// that has exited, fallen silent or stalled. Among equal followers, followers[0] campaigns first.
 
+// One node suffers a series of ever longer faults, and recovers from each. They must not raise the detector's
+// thresholds: when the leader then fails for good, it is replaced as fast as usual.
 func TestFailoverIgnoresEarlierFaults(t *testing.T) {
 	faults := []struct {
 		name   string

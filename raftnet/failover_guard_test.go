@@ -15,6 +15,10 @@ import (
 	"github.com/leasenode/leasenode/raftnet"
 )
 
+// These tests check who campaigns when the leader l fails. Among equal followers, followers[0] is the best
+// candidate, because it has the lowest name. afterExit is the time limit for a failover without any waiting,
+// and afterSilence allows for one short timeout.
+
 // The best candidate is leaderless, but its outgoing pings are dropped.
 func TestFailoverFallsBackToNextCandidate(t *testing.T) {
 	withIdleCluster(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
@@ -48,7 +52,7 @@ func TestNodeThatHasVotedDoesNotCampaign(t *testing.T) {
 			t.Fatal(vote, err)
 		}
 		c.kill(l)
-		time.Sleep(90 * time.Millisecond)
+		time.Sleep(90 * time.Millisecond) // just under the 100 ms that an election is given
 		if voter.events("campaigned") != 0 {
 			t.Error("node campaigned after voting")
 		}

@@ -34,8 +34,8 @@ func (m *member) events(event string) int {
 	return 0
 }
 
-// withIdleCluster runs a test on a cluster of n that has been quiet for a while. followers are
-// in the order of their names.
+// withIdleCluster runs a test on a cluster of n that has been quiet for a while. l is the leader, and
+// followers are in the order of their names. One lease is held, so the leader commits a tick every second.
 func withIdleCluster(t *testing.T, n int, test func(t *testing.T, c *cluster, l *member, followers []*member)) {
 	t.Helper()
 	bubble.Test(t, func(t *testing.T) {
@@ -127,6 +127,7 @@ func TestLeaderIsElectedAsSoonAsQuorumIsBack(t *testing.T) {
 	})
 }
 
+// A minority cannot ping the leader. It suspects the leader, but starts no election.
 func TestFailoverRequiresQuorum(t *testing.T) {
 	for _, n := range []int{3, 5} {
 		withIdleCluster(t, n, func(t *testing.T, c *cluster, l *member, followers []*member) {
@@ -179,6 +180,7 @@ func TestConnectionResetsCauseNoElection(t *testing.T) {
 func TestLeaderThatHasSteppedDownIsReplaced(t *testing.T) {
 	withIdleCluster(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
 		l.abstains.Store(true)
+		// A heartbeat from another node makes the leader step down, without a new term.
 		request := &raft.AppendEntriesRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: 3}, Term: l.Term()}
 		require.NoError(t, followers[0].net.AppendEntries(l.id, raft.ServerAddress(l.id), request, &raft.AppendEntriesResponse{}))
 		c.awaitFailover(l, 2*afterExit)

@@ -11,6 +11,12 @@ import (
 	"github.com/leasenode/leasenode/raftnet"
 )
 
+// These tests play the leaders of one follower f, with the helpers of follower_test.go. log.through(last, term)
+// extends the leader's log, f.replicate(log, first, last, commit) sends entries, and f.install(log, index)
+// sends a snapshot.
+
+// A snapshot that is labeled 5 contains the state at 9. A later snapshot at 7 is newer to raft, but must not
+// take the state back.
 func TestSnapshotDoesNotRollBackState(t *testing.T) {
 	withFollower(t, func(t *testing.T, f *follower) {
 		log := newLeaderLog().through(9, 2)
@@ -31,7 +37,7 @@ func TestRaftGetsNoRequestAfterAFailedRestore(t *testing.T) {
 		log := newLeaderLog().through(9, 2)
 		f.replicate(log, 2, 4, 2)
 		request, data := f.snapshotOf(log, 6)
-		require.NoError(t, f.fsm.Close())
+		require.NoError(t, f.fsm.Close()) // makes the restore fail
 		go func() { _ = f.send(request, bytes.NewReader(data)) }()
 		<-f.failures
 		raftnet.Cancel(f.Node)

@@ -110,7 +110,7 @@ func (l leaderLog) through(last, term uint64) leaderLog {
 
 func (l leaderLog) term() uint64 { return l[len(l)-1].Term }
 
-// replicate sends the entries first to last, which the follower has to accept.
+// replicate sends the entries first to last, with the leader's commit index. The follower has to accept them.
 func (f *follower) replicate(l leaderLog, first, last, commit uint64) {
 	f.t.Helper()
 	var response raft.AppendEntriesResponse
@@ -156,6 +156,7 @@ func (f *follower) send(request *raft.InstallSnapshotRequest, data io.Reader) er
 	return errors.New("the snapshot was rejected")
 }
 
+// install sends the leader's snapshot at index, which the follower has to accept.
 func (f *follower) install(l leaderLog, index uint64) {
 	f.t.Helper()
 	request, data := f.snapshotOf(l, index)
@@ -177,6 +178,8 @@ func (f *follower) wantSnapshots(n int) {
 	}
 }
 
+// The follower has entries 4 to 6 from a deposed leader. The new leader has committed other entries up to 9,
+// but has only confirmed the follower's log up to 3.
 func TestFollowerCommitsOnlyWhatRequestHasMatched(t *testing.T) {
 	withFollower(t, func(_ *testing.T, f *follower) {
 		common := newLeaderLog().through(3, 2)
@@ -186,6 +189,7 @@ func TestFollowerCommitsOnlyWhatRequestHasMatched(t *testing.T) {
 	})
 }
 
+// After a snapshot at 5, the follower accepts requests that start right after it, lie within it, or span it.
 func TestEntriesAtTheSnapshotBoundaryCanBeRetried(t *testing.T) {
 	withFollower(t, func(_ *testing.T, f *follower) {
 		log := newLeaderLog().through(9, 2)
@@ -199,6 +203,8 @@ func TestEntriesAtTheSnapshotBoundaryCanBeRetried(t *testing.T) {
 	})
 }
 
+// The follower's entries from 4 on are from a deposed leader. The new leader's snapshot at 6 must remove those
+// that it covers, and the rest must never be applied.
 func TestSnapshotReplacesConflictingLog(t *testing.T) {
 	for _, end := range []uint64{5, 6, 8} { // before, at and after the snapshot
 		withFollower(t, func(t *testing.T, f *follower) {
@@ -209,7 +215,7 @@ func TestSnapshotReplacesConflictingLog(t *testing.T) {
 			if err := f.stores.Logs.GetLog(4, &raft.Log{}); !errors.Is(err, raft.ErrLogNotFound) {
 				t.Errorf("log up to %d: GetLog(uncommitted entry below the snapshot) = %v, want ErrLogNotFound", end, err)
 			}
-			f.replicate(log, 7, 6, 9)
+			f.replicate(log, 7, 6, 9) // no entries, only the commit index
 			f.wantApplied(6)
 			f.replicate(log, 7, 9, 9)
 			f.wantApplied(9)
@@ -217,6 +223,7 @@ func TestSnapshotReplacesConflictingLog(t *testing.T) {
 	}
 }
 
+// Entry 8 removes a member. Snapshots at 3 and 7, which arrive after it, must not bring that member back.
 func TestSnapshotArrivingLateKeepsNewerEntries(t *testing.T) {
 	withFollower(t, func(t *testing.T, f *follower) {
 		log := newLeaderLog().through(9, 2)
@@ -278,6 +285,7 @@ func TestStoredSnapshotThatCannotBeRestoredStopsNode(t *testing.T) {
 	})
 }
 
+// Only 5 of 50 entries are committed, so the log is still over its limit after a snapshot.
 func TestUncommittedEntriesDoNotRepeatASnapshot(t *testing.T) {
 	withFollower(t, func(_ *testing.T, f *follower) {
 		f.replicate(newLeaderLog().through(50, 2), 2, 50, 5)

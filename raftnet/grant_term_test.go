@@ -27,7 +27,9 @@ func (c *stallingClock) Wall() time.Time {
 	return c.Clock.Wall()
 }
 
-// Between two terms of one leader, a retry can learn of the grant from another leader.
+// Owner a cancels its poll just as it is granted the key, so the leader queues a release. The proposer is
+// stalled before it gets to that. Meanwhile, a retries at another leader, and receives the grant. When the
+// first leader is reelected, it must drop the queued release, because a now relies on the lease.
 func TestAbandonedGrantIsNotReleasedInLaterTerm(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		clock := &stallingClock{Clock: lease.NewSystemClock(), resume: make(chan struct{})}
@@ -42,7 +44,7 @@ func TestAbandonedGrantIsNotReleasedInLaterTerm(t *testing.T) {
 		}
 
 		deliver := c.net.hold(link{l.id, others[0].id}, link{l.id, others[1].id})
-		a := l.poll("a", 10*time.Second, 0)
+		a := l.poll("a", longPoll, noPriorWait)
 		a.cancel()
 		<-a.result
 		clock.armed.Store(true)
@@ -55,7 +57,7 @@ func TestAbandonedGrantIsNotReleasedInLaterTerm(t *testing.T) {
 		synctest.Wait()
 
 		transfer(l, others[0])
-		others[0].poll("a", 10*time.Second, 0).granted(t, "a", 1)
+		others[0].poll("a", longPoll, noPriorWait).granted(t, "a", 1)
 		transfer(others[0], l)
 		close(clock.resume)
 		if got, err := l.do(acquire("k", "b", heldTTL)); lease.CodeOf(err) != lease.CodeHeld {

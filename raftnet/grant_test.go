@@ -13,12 +13,15 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// These tests check which poll receives a grant. In each, "holder" has the key at epoch 1, so the next grant
+// has epoch 2. l.log.hang blocks the leader's disk, which keeps the granting entry in flight.
+
 // A grant belongs to the poll whose acquire is in the entry. A poll that arrives while that entry
 // is in flight gets an entry of its own: otherwise its holder would count the lease
 // from a later time than the stamp.
 func TestGrantBelongsToPollInEntry(t *testing.T) {
 	withHeldKey(t, 3, func(t *testing.T, c *cluster, l *member) {
-		first := l.poll("a", 10*time.Second, 0)
+		first := l.poll("a", longPoll, noPriorWait)
 		resume := l.log.hang()
 		released := make(chan error, 1)
 		go func() { _, err := l.do(release("holder", 1)); released <- err }()
@@ -28,7 +31,7 @@ func TestGrantBelongsToPollInEntry(t *testing.T) {
 		synctest.Wait()
 		// Two entries are in flight, so later mutations are packed when these are done.
 		time.Sleep(400 * time.Millisecond) // too short for the leader to step down
-		second := l.poll("a", 10*time.Second, 0)
+		second := l.poll("a", longPoll, noPriorWait)
 		first.pending(t, "the first poll")
 		sent := time.Now()
 		resume()
@@ -48,11 +51,11 @@ func TestGrantBelongsToPollInEntry(t *testing.T) {
 // A poll that a later one replaces returns immediately; only the later one gets the grant.
 func TestPollReplacesOlderPoll(t *testing.T) {
 	withHeldKey(t, 1, func(t *testing.T, c *cluster, l *member) {
-		first := l.poll("a", 10*time.Second, 0)
-		b := l.poll("b", 10*time.Second, 0)
+		first := l.poll("a", longPoll, noPriorWait)
+		b := l.poll("b", longPoll, noPriorWait)
 		time.Sleep(time.Second)
 		before := l.fsm.AppliedIndex()
-		second := l.poll("a", 10*time.Second, 0)
+		second := l.poll("a", longPoll, noPriorWait)
 		first.wantPosition(t, "a", 1)
 		if used := l.fsm.AppliedIndex() - before; used != 0 {
 			t.Errorf("replacing a poll took %d entries, want 0", used)
@@ -68,8 +71,8 @@ func TestPollReplacesOlderPoll(t *testing.T) {
 // A grant for a call that has ended is released if no other call can learn of it.
 func TestGrantToCanceledCallIsReleased(t *testing.T) {
 	withHeldKey(t, 3, func(t *testing.T, c *cluster, l *member) {
-		a := l.poll("a", 10*time.Second, 0)
-		b := l.poll("b", 10*time.Second, 0)
+		a := l.poll("a", longPoll, noPriorWait)
+		b := l.poll("b", longPoll, noPriorWait)
 		resume := l.log.hang()
 		released := make(chan error, 1)
 		go func() { _, err := l.do(release("holder", 1)); released <- err }()
@@ -92,7 +95,7 @@ func TestGrantToCanceledCallIsReleased(t *testing.T) {
 // waiting that has the same request id.
 func TestGrantVisibleToAnotherCallIsNotReleased(t *testing.T) {
 	for name, secondCall := range map[string]func(l *member) waiting{
-		"a later poll": func(l *member) waiting { return l.poll("a", 10*time.Second, 0) },
+		"a later poll": func(l *member) waiting { return l.poll("a", longPoll, noPriorWait) },
 		"a plain acquire": func(l *member) waiting {
 			w := waiting{result: make(chan pollResult, 1)}
 			go func() {
@@ -105,7 +108,7 @@ func TestGrantVisibleToAnotherCallIsNotReleased(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			withHeldKey(t, 3, func(t *testing.T, c *cluster, l *member) {
-				a := l.poll("a", 10*time.Second, 0)
+				a := l.poll("a", longPoll, noPriorWait)
 				resume := l.log.hang()
 				released := make(chan error, 1)
 				go func() { _, err := l.do(release("holder", 1)); released <- err }()
@@ -127,8 +130,8 @@ func TestGrantVisibleToAnotherCallIsNotReleased(t *testing.T) {
 
 func TestReleaseToAWaiter(t *testing.T) {
 	withHeldKey(t, 3, func(t *testing.T, c *cluster, l *member) {
-		a := l.poll("a", 10*time.Second, 0)
-		b := l.poll("b", 10*time.Second, 0)
+		a := l.poll("a", longPoll, noPriorWait)
+		b := l.poll("b", longPoll, noPriorWait)
 		ctx := context.Background()
 		_, err := l.ReleaseTo(ctx, release("holder", 1), "nobody")
 		if rejected, ok := errors.AsType[*lease.NotWaitingError](err); !ok || *rejected != (lease.NotWaitingError{Key: "k", Owner: "nobody"}) {
@@ -152,8 +155,8 @@ func TestReleaseToRequiresCurrentOwner(t *testing.T) {
 	withHeldKey(t, 3, func(t *testing.T, _ *cluster, l *member) {
 		end := time.Now().Add(heldTTL)
 		time.Sleep(heldTTL - 6*time.Second)
-		first := l.poll("first", 10*time.Second, 0)
-		last := l.poll("last", 10*time.Second, 0)
+		first := l.poll("first", longPoll, noPriorWait)
+		last := l.poll("last", longPoll, noPriorWait)
 		time.Sleep(time.Until(end.Add(-2 * time.Millisecond)))
 		done := make(chan struct{})
 		for range 8 {

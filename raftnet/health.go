@@ -14,9 +14,14 @@ import (
 	"github.com/leasenode/leasenode/raftnet/internal/failover"
 )
 
+// This file tells how well the node and its peers work. It has two sources: stopwatches around this node's own
+// operations (timings.go), and the failure detector, which pings the peers. The results go into the node's
+// health report, its responses to pings, and timeouts that adapt to a slow cluster.
+
 // Health reports the latencies of this node and the other members.
 type Health struct {
-	// Progress is this node's, except that CommitLatency is always the leader's, and 0 without one.
+	// Progress describes this node. The exception is CommitLatency, which only a leader can measure: a follower
+	// reports its leader's value, or 0 if it has no leader.
 	failover.Progress
 	// Peers holds the other members, by raft ID.
 	Peers map[string]failover.Peer
@@ -26,7 +31,7 @@ type Health struct {
 // It is safe for concurrent use.
 type monitor struct {
 	*replica
-	timings
+	timings    // the stopwatches writes, applies, mainLoop and commits
 	detector   *failover.Detector
 	stores     timedStores
 	commitWait commitWait
@@ -60,7 +65,7 @@ func (m *monitor) health() Health {
 func (m *monitor) progress() failover.Progress {
 	writing, _ := m.writes.running()
 	applying, _ := m.applies.running()
-	looping, _ := m.mainLoop.running()
+	mainLoopBusy, _ := m.mainLoop.running()
 	var committing time.Duration
 	if committed := m.raft.CommitIndex(); m.Elected() && committed < m.raft.LastIndex() {
 		committing = m.commitWait.at(m.Term(), committed)
@@ -69,20 +74,22 @@ func (m *monitor) progress() failover.Progress {
 		Serving:       m.IsLeader(),
 		WriteLatency:  max(m.writes.recent().Median(), writing),
 		CommitLatency: m.commits.recent().Median(),
-		Stalled:       max(writing, applying, looping, committing),
+		Stalled:       max(writing, applying, mainLoopBusy, committing),
 	}
 }
 
-// roundTimeout returns how long to wait for this node and the given members to store an entry. It
-// allows for their distance, but expects their disks to be about as fast as a quorum's: a write that
-// hangs must not extend the wait for itself.
+// roundTimeout returns how long to wait for one round of replication, in which this node and the given members
+// store an entry. That is a second plus three times the expected duration, and at most two election timeouts.
 func (m *monitor) roundTimeout(ids ...raft.ServerID) time.Duration {
 	h := m.health()
-	quorum := m.detector.QuorumLatency()
+	quorumLatency := m.detector.QuorumLatency()
 	slowest := h.CommitLatency
 	for _, id := range ids {
 		if p := h.Peers[string(id)]; p.Responsive {
-			slowest = max(slowest, h.WriteLatency+p.RoundTrip+min(p.WriteLatency, quorum))
+			// A peer whose disk hangs reports an ever longer write. That must not prolong the wait for that
+			// very peer, so its write counts for no more than the time that a quorum needs.
+			peerWrite := min(p.WriteLatency, quorumLatency)
+			slowest = max(slowest, h.WriteLatency+p.RoundTrip+peerWrite)
 		}
 	}
 	return min(time.Second+3*slowest, 2*m.cfg.Tuning.ElectionTimeout)
@@ -92,9 +99,10 @@ func (m *monitor) roundTimeout(ids ...raft.ServerID) time.Duration {
 // entry, its term, and two for its own vote.
 const handoverSteps = 4
 
-// handoverTimeout returns how long a leader may hold back requests in order to step down. The
-// followers do not see that as a stall, so nothing else ends it. It follows the fastest quorum,
-// because the leader or its successor may be the faulty node.
+// handoverTimeout returns how long a leader may hold back requests while it hands the leadership over.
+//
+// Meanwhile it proposes nothing, so the followers see a healthy, idle leader, and only this timeout ends the
+// outage. It is based on the speed of the fastest quorum, so that one faulty node cannot prolong it.
 func (m *monitor) handoverTimeout() time.Duration {
 	return min(time.Second+handoverSteps*m.detector.QuorumLatency(), 2*m.cfg.Tuning.ElectionTimeout)
 }
@@ -110,31 +118,34 @@ func (m *monitor) watchMainLoop() {
 	})
 }
 
-// recovered reports whether a peer has responded to a ping sent after failedAt.
+// recovered reports whether a peer works again, after replication to it failed at failedAt.
 func (m *monitor) recovered(id raft.ServerID, failedAt time.Time) bool {
 	p := m.detector.Peers()[string(id)]
-	// A stalled peer responds to pings, but would let the next request time out as well.
+	// A response to a later ping is not enough. If the peer is still stuck in an operation from before the
+	// failure, the next request would time out as well.
 	return p.PingedAt.After(failedAt) && p.Stalled < time.Since(failedAt)
 }
 
 // Status implements [failover.Node].
 func (m *monitor) Status() failover.Status {
 	_, writing := m.writes.running()
-	looping, _ := m.mainLoop.running()
+	mainLoopBusy, _ := m.mainLoop.running()
 	return failover.Status{
 		Term:     m.Term(),
 		State:    m.raft.State(),
 		Leader:   m.Leader(),
 		Members:  m.raft.GetConfiguration().Configuration().Servers,
 		Abstains: m.abstains(),
-		Busy:     writing || looping >= m.cfg.Tuning.MinSilence,
+		Busy:     writing || mainLoopBusy >= m.cfg.Tuning.MinSilence,
 		Progress: m.progress(),
 	}
 }
 
-// ProbeDisk implements [failover.Node].
+// ProbeDisk implements [failover.Node]. Only the duration of the write matters; nothing reads the value.
 func (m *monitor) ProbeDisk() error {
-	if m.cfg.Abstain() { // the probe would succeed in the reserved space, but entries would not
+	// A node abstains when its disk is too full for entries. The store reserves space for small writes such as
+	// this one, so the probe would wrongly succeed.
+	if m.cfg.Abstain() {
 		return errors.New("disk is full")
 	}
 	return m.stores.SetUint64([]byte("DiskProbe"), uint64(m.writes.recent().Count()))
@@ -150,11 +161,12 @@ func (m *monitor) LastEntry() (term, index uint64) { return m.raft.LastEntry() }
 
 const quorumPoll = 200 * time.Millisecond
 
-// quorumLoop tells waiters when this leader has lost its quorum. It closes the channel in quorumLost when
-// no quorum responds to pings, and replaces it with an open one when that is over.
+// quorumLoop tells waiters when this leader has lost its quorum. It closes the channel in quorumLost when no
+// quorum responds to pings, and replaces it with an open one when that is over. [Node.Wait] and [Node.Close]
+// receive from the channel.
 //
-// A partitioned leader does not step down before the election timeout, because its links may only have
-// become slow. But it may have a successor, and its waiters should look for that.
+// A partitioned leader stays in office until the election timeout, but the other nodes elect a new one much
+// sooner. Clients that wait for a key here should move to the new leader without that delay.
 func (m *monitor) quorumLoop() {
 	wasLost := false
 	m.repeat(quorumPoll, func() {
@@ -169,6 +181,7 @@ func (m *monitor) quorumLoop() {
 	})
 }
 
+// quorumResponds reports whether a majority of the voters responds to pings, or has only just stopped.
 func (m *monitor) quorumResponds() bool {
 	voters := m.voters()
 	peers := m.detector.Peers()
@@ -194,7 +207,7 @@ type commitWait struct {
 	since       time.Time
 }
 
-// at returns the time since it was first called with these values.
+// at notes that the leader of term is at that commit index, and returns for how long it has been there.
 func (w *commitWait) at(term, index uint64) time.Duration {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -22,19 +22,26 @@ var errMayBeElected = errors.New("was sent a request to campaign and may still b
 
 // leaderTransfer moves the leadership to another voter: on request, at shutdown, or because this
 // node's disk is slow.
+//
+// A transfer has three steps:
+//
+//  1. Pause the proposer, and wait for the entries in flight, so that the log stops growing.
+//  2. Wait until the voter has the whole log.
+//  3. Send it raft's TimeoutNow request, which makes it start an election. This node steps down when it sees
+//     the new term.
 type leaderTransfer struct {
 	*replica
 	monitor  *monitor
 	proposer *proposer
-	changing chan struct{} // shared with [membership]
+	changing chan struct{} // a semaphore that excludes membership changes; see yieldTo in slowleader.go
 	// requests are the TimeoutNow calls in progress. One to a silent voter lasts until it times out,
 	// or raft is closed.
 	requests backgroundCalls
 	failures failedTransfers
 }
 
-// failedTransfers remembers the voters that have failed to take over, whoever asked for the transfer.
-// It is safe for concurrent use.
+// failedTransfers remembers the voters that have failed to take over within the last transferBackoff, so that a
+// slow leader does not choose them again. It is safe for concurrent use.
 type failedTransfers struct {
 	mu sync.Mutex
 	at map[string]time.Time
@@ -61,7 +68,8 @@ func (f *failedTransfers) isRecent(id string) bool {
 // changes, or are proposed if the transfer fails. raft's own transfer is not
 // used: if interrupted, it can leave a leader that rejects every entry (RW26).
 //
-// The errors carry no code, because their meaning depends on the caller's request.
+// id is "" if bestFollower has found no voter. The errors wrap neither [lease.ErrUnavailable] nor
+// [lease.ErrOutcomeUnknown]. The caller adds the one that is true of its own request.
 func (t *leaderTransfer) transferTo(ctx context.Context, id raft.ServerID) (err error) {
 	if id == "" {
 		return errors.New("no other voter can take over leadership")
@@ -86,7 +94,7 @@ func (t *leaderTransfer) transferTo(ctx context.Context, id raft.ServerID) (err 
 		return fmt.Errorf("cannot transfer leadership to %q: it did not catch up (%w)", name, err)
 	}
 	if !t.Elected() {
-		// TimeoutNow would depose the successor.
+		// Another node may lead by now, and a further election would depose it.
 		return fmt.Errorf("lost leadership before the transfer to %q", name)
 	}
 
@@ -101,14 +109,18 @@ func (t *leaderTransfer) transferTo(ctx context.Context, id raft.ServerID) (err 
 	return nil
 }
 
-// finishEntries waits for the entries in flight, and reports whether they have ended. It can allow for
-// this node's own speed, because the followers replace a leader whose entries stall.
+// finishEntries waits until the entries in flight have ended or this node is deposed. It returns false if that
+// takes too long.
+//
+// The timeout grows with this node's own write latency. That cannot cause a long outage: if the entries are
+// stuck, the followers notice, and elect another leader.
 func (t *leaderTransfer) finishEntries(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, t.monitor.roundTimeout(t.voters()...))
 	defer cancel()
 	return t.pollUntil(ctx, transferPoll, func() bool {
 		_, writing := t.monitor.writes.running() // not every entry comes from the proposer
-		return t.proposer.idle() && !writing || !t.Elected()
+		finished := t.proposer.idle() && !writing
+		return finished || !t.Elected()
 	})
 }
 
@@ -128,7 +140,8 @@ func (t *leaderTransfer) requestCampaign(ctx context.Context, id raft.ServerID) 
 		return err
 	}
 
-	if err := t.awaitVoter(ctx, id, func() bool { return len(result) > 0 }); err != nil {
+	requestEnded := func() bool { return len(result) > 0 }
+	if err := t.awaitVoter(ctx, id, requestEnded); err != nil {
 		return err
 	}
 	if err := <-result; err != nil {
@@ -141,10 +154,11 @@ func (t *leaderTransfer) requestCampaign(ctx context.Context, id raft.ServerID) 
 func (t *leaderTransfer) awaitVoter(ctx context.Context, id raft.ServerID, done func() bool) error {
 	began := time.Now()
 	silent := func() bool {
-		// A voter that has just started counts as unresponsive until its next ping.
+		// A voter that has just started counts as unresponsive until its next ping, so give it MinSilence
+		// first.
 		return time.Since(began) >= t.cfg.Tuning.MinSilence && !t.monitor.detector.Peers()[string(id)].Responsive
 	}
-	err := errors.New("timed out")
+	err := errors.New("timed out") // the result, unless one of the cases below ends the wait
 	t.pollUntil(ctx, transferPoll, func() bool {
 		switch {
 		case done():

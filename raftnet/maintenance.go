@@ -6,6 +6,8 @@ import (
 
 // A larger state file is checked less often, so that the average cost of the checks stays the same. Two
 // checks are one maintenance interval apart for each checkBytes of the file, but at most maxCheckIntervals.
+//
+// For example, with an interval of a minute, a file of 80 MiB is checked every 10 minutes.
 const (
 	checkBytes        = 8 << 20
 	maxCheckIntervals = 120
@@ -24,7 +26,7 @@ func (m *maintainer) run() {
 		case <-time.After(m.cfg.Tuning.MaintenanceInterval):
 		}
 
-		// A snapshot makes the same checks.
+		// Taking a snapshot checks the file too, so the count starts over.
 		if newest := m.raft.SnapshotIndex(); newest != snapshot || m.raft.Snapshotting() {
 			snapshot = newest
 			unchecked = 0

@@ -15,6 +15,15 @@ import (
 
 // memberChange is one call of [Node.ChangeMember], with the configuration that was committed at its start.
 // Each action has a method, which checks that the change is safe before it passes it to raft.
+//
+// A new node first announces itself to the members, and is then "pending". add makes it a learner, which
+// receives the log but has no vote, and promote makes it a voter.
+//
+// The operator refers to a node by its name, m.ID. Raft's ID also depends on the node's "incarnation", which
+// identifies its data directory. So a member and its replacement have one name, but two raft IDs.
+//
+// Two methods of [membership] test other members: responding returns those that respond to the leader now, and
+// storing those that can also store a new entry.
 type memberChange struct {
 	lease.MemberChange
 	*membership
@@ -24,6 +33,7 @@ type memberChange struct {
 	target *raft.Server
 }
 
+// begin reads the committed configuration, and looks up the member that c names.
 func (ms *membership) begin(c lease.MemberChange) *memberChange {
 	index, configuration := ms.raft.Committed.Get()
 	m := &memberChange{MemberChange: c, membership: ms, servers: configuration.Servers, index: index}
@@ -34,9 +44,12 @@ func (ms *membership) begin(c lease.MemberChange) *memberChange {
 	return m
 }
 
-// alreadyDone acknowledges a change that needs no entry, once the configuration is proven current.
-// This node may have been deposed, or its log may hold an opposite change whose caller timed out. A
-// tick commits only on the leader, and after any such change.
+// alreadyDone handles a request for something that is true already, such as the promotion of a voter. It
+// returns nil once it has confirmed that the configuration in m is still current.
+//
+// The configuration is outdated if this node was deposed without noticing, or if an opposite change is still
+// uncommitted in its log. Committing a tick rules out both: that succeeds only on the leader, and commits all
+// earlier entries too.
 func (m *memberChange) alreadyDone(ctx context.Context) error {
 	if err := m.tick(ctx); err != nil {
 		// Not wrapped: even if the outcome of the tick is unknown, this request has changed nothing.
@@ -48,6 +61,7 @@ func (m *memberChange) alreadyDone(ctx context.Context) error {
 	return nil
 }
 
+// reject returns the error for a change whose precondition is not met.
 func (m *memberChange) reject(format string, args ...any) error {
 	return &lease.MemberError{Change: m.MemberChange, Problem: fmt.Sprintf(format, args...)}
 }
@@ -66,8 +80,8 @@ func (m *memberChange) notAMember() error {
 	return m.reject("node is not a member; the members are %s", strings.Join(names, ", "))
 }
 
-// candidate returns the pending node of that name, or nil if there is none.
-func (m *memberChange) candidate() (*peer.PendingNode, error) {
+// pendingNode returns the pending node of that name, or nil if there is none.
+func (m *memberChange) pendingNode() (*peer.PendingNode, error) {
 	var found *peer.PendingNode
 	for _, p := range m.cfg.Members.Pending() {
 		if p.ID != m.ID {
@@ -88,22 +102,23 @@ func (m *memberChange) candidate() (*peer.PendingNode, error) {
 
 // add adds a node that is waiting to join as a learner, which is a member without a vote.
 func (m *memberChange) add(ctx context.Context) error {
-	candidate, err := m.candidate()
+	pending, err := m.pendingNode()
 	switch {
 	case err != nil:
 		return err
-	case m.target != nil && candidate != nil:
+	case m.target != nil && pending != nil:
 		return m.reject("a member with that name already exists with another data directory: replace it (leasenode member replace %s) or use a different --id",
 			m.ID)
 	case m.target != nil:
 		return m.alreadyDone(ctx)
-	case candidate == nil:
+	case pending == nil:
 		return m.reject("no node with that name is waiting to join: start it with --id %s, an empty data directory and a member in --cluster or --join",
 			m.ID)
 	}
-	return m.addLearner(ctx, candidate)
+	return m.addLearner(ctx, pending)
 }
 
+// addLearner checks that the cluster can take p, and commits a configuration with p as a learner.
 func (m *memberChange) addLearner(ctx context.Context, p *peer.PendingNode) error {
 	if len(m.servers) >= maxMembers {
 		return m.reject("the cluster already has the maximum of %d members", len(m.servers))
@@ -135,6 +150,7 @@ func (m *memberChange) canJoin(ctx context.Context, p *peer.PendingNode) error {
 	return nil
 }
 
+// reachProblem explains why a pending node was not found at its address. err is the error of Identify.
 func reachProblem(err error) error {
 	if err == nil {
 		return errors.New("a different node responded")
@@ -154,8 +170,8 @@ func (m *memberChange) promote(ctx context.Context) error {
 	alive := m.responding(ctx, m.target.ID)
 	matched := m.matched(m.target.ID)
 	last := m.raft.LastIndex()
-	lag := last - min(last, matched)
-	added, _ := m.raft.Committed.Get()
+	lag := last - min(last, matched)   // never negative
+	added, _ := m.raft.Committed.Get() // at or after the entry that added the learner
 	switch {
 	case len(alive) == 0:
 		return m.notYet("node does not respond to the leader: start it or check its logs")
@@ -215,23 +231,23 @@ func (m *memberChange) removeTarget(ctx context.Context) error {
 // node, it first transfers the leadership, and returns an error too: the new leader must make
 // the change.
 func (m *memberChange) prepareToLoseVote(ctx context.Context) error {
-	var left []raft.ServerID
+	var remaining []raft.ServerID
 	for _, s := range m.servers {
 		if s.Suffrage == raft.Voter && s.ID != m.target.ID {
-			left = append(left, s.ID)
+			remaining = append(remaining, s.ID)
 		}
 	}
 
-	if len(left) == 0 {
+	if len(remaining) == 0 {
 		return m.reject("node is the last voter")
 	}
-	alive, err := m.storing(ctx, left...)
+	alive, err := m.storing(ctx, remaining...)
 	switch {
 	case err != nil:
 		return err
-	case len(alive) <= len(left)/2:
+	case len(alive) <= len(remaining)/2:
 		return m.reject("the cluster would lose quorum: of %d remaining voters, only %d can store new entries (%s); start the others or check their disks",
-			len(left), len(alive), strings.Join(alive, ", "))
+			len(remaining), len(alive), strings.Join(alive, ", "))
 	case string(m.target.ID) != m.cfg.ID:
 		return nil
 	}
@@ -244,33 +260,34 @@ func (m *memberChange) prepareToLoseVote(ctx context.Context) error {
 
 // replace removes a member that has stopped, and adds the waiting node of the same name as a learner.
 func (m *memberChange) replace(ctx context.Context) error {
-	candidate, err := m.candidate()
+	pending, err := m.pendingNode()
 	switch {
 	case err != nil:
 		return err
-	case m.target == nil && candidate == nil:
+	case m.target == nil && pending == nil:
 		return m.notAMember()
 	case m.target == nil: // removed by an earlier attempt
-		return m.addLearner(ctx, candidate)
+		return m.addLearner(ctx, pending)
 	}
 
 	alive := len(m.responding(ctx, m.target.ID)) > 0
 	switch {
-	case candidate == nil && alive:
+	case pending == nil && alive: // presumably the replacement, which an earlier attempt has added
 		return m.alreadyDone(ctx)
-	case candidate == nil:
+	case pending == nil:
 		return m.reject("no replacement is waiting to join: start one with the same --id, an empty data directory and --cluster or --join")
 	case alive:
 		return m.reject("member is still running: stop it first, or remove it (leasenode member remove %s)", m.ID)
 	}
 
-	if err := m.canJoin(ctx, candidate); err != nil { // first: a removal cannot be undone
+	if err := m.canJoin(ctx, pending); err != nil { // first: a removal cannot be undone
 		return err
 	}
 	if err := m.removeTarget(ctx); err != nil {
 		return err
 	}
-	if err := m.begin(m.MemberChange).addLearner(ctx, candidate); err != nil {
+	// The removal has changed the configuration, so begin reads it again.
+	if err := m.begin(m.MemberChange).addLearner(ctx, pending); err != nil {
 		// Not wrapped: err may say that nothing was changed.
 		return fmt.Errorf("%w: removed the old member, but failed to add its replacement: %v",
 			lease.ErrOutcomeUnknown, err)
@@ -278,6 +295,7 @@ func (m *memberChange) replace(ctx context.Context) error {
 	return nil
 }
 
+// transfer makes the member the leader.
 func (m *memberChange) transfer(ctx context.Context) error {
 	switch {
 	case m.target == nil:

@@ -33,6 +33,7 @@ func (l lateTimeoutNow) TimeoutNow(id raft.ServerID, target raft.ServerAddress, 
 	}
 }
 
+// The request to campaign is delayed until the transfer has timed out, and then still takes effect.
 func TestLeadershipTransferTimeoutHasUnknownOutcome(t *testing.T) {
 	for name, result := range map[string]error{"acknowledged": nil, "response lost": errPartitioned} {
 		t.Run(name, func(t *testing.T) {
@@ -87,6 +88,8 @@ func (j *joining) Identify(_ context.Context, n peer.PendingNode) (string, error
 	return n.Incarnation, j.reach()
 }
 
+// A replacement removes the old member, and then adds the new one. The fault strikes in between, when there are
+// two members. A retry must complete the replacement, and a further retry must not repeat it.
 func TestPartialReplacementHasUnknownOutcome(t *testing.T) {
 	for name, injectFault := range map[string]func(c *cluster, leader *member) error{
 		"the new node is gone": func(*cluster, *member) error { return errPartitioned },

@@ -20,7 +20,7 @@ import (
 type Directory interface {
 	// SetConfiguration durably stores the committed configuration, of the entry at index.
 	SetConfiguration(index uint64, configuration raft.Configuration) error
-	// ServerID returns the raft ID for a node name and incarnation.
+	// ServerID returns the raft ID for a node name and an incarnation, which identifies the node's data directory.
 	ServerID(name, incarnation string) string
 	// Pending returns the nodes that are waiting to join.
 	Pending() []peer.PendingNode
@@ -45,11 +45,14 @@ const (
 )
 
 // membership changes the members of the cluster, and tracks their addresses and versions.
+//
+// Raft calls the list of members the "configuration". This file has the background loop, and the helpers for an
+// operator's changes. The rules for each kind of change are in memberchange.go.
 type membership struct {
 	*replica
 	transfers    *leaderTransfer
-	tick         func(context.Context) error          // [proposer.tick]
-	roundTimeout func(...raft.ServerID) time.Duration // [monitor.roundTimeout]
+	tick         func(context.Context) error          // commits an entry without mutations
+	roundTimeout func(...raft.ServerID) time.Duration // how long those members may take to store an entry
 	// changing is a semaphore that serializes membership changes, version changes, and the
 	// leadership transfers of a slow leader.
 	changing chan struct{}
@@ -58,7 +61,7 @@ type membership struct {
 // run stores each committed configuration in the directory. While this node is the
 // leader, it also updates the addresses of members and the entry version.
 func (ms *membership) run() {
-	stored := uint64(0)
+	storedIndex := uint64(0)
 	var version versionSince
 	for {
 		select {
@@ -68,12 +71,12 @@ func (ms *membership) run() {
 		case <-wakeup.Next(directoryInterval):
 		}
 
-		if index, configuration := ms.raft.Committed.Get(); index > stored {
+		if index, configuration := ms.raft.Committed.Get(); index > storedIndex {
 			if err := ms.cfg.Members.SetConfiguration(index, configuration); err != nil {
 				ms.cfg.Logger.Error("failed to persist membership; retrying", "error", err)
 				continue
 			}
-			stored = index
+			storedIndex = index
 		}
 		if ms.IsLeader() {
 			ms.updateAddress()
@@ -82,8 +85,9 @@ func (ms *membership) run() {
 	}
 }
 
-// updateAddress records the address of one member that runs elsewhere than the committed
-// configuration says. The new configuration prompts the next call.
+// updateAddress looks for a member that has restarted at another address, and commits that address. Raft allows
+// one change at a time, so it handles only the first such member. The commit wakes run, which then calls it
+// again.
 func (ms *membership) updateAddress() {
 	before, configuration := ms.raft.Committed.Get()
 	for _, s := range configuration.Servers {
@@ -159,7 +163,7 @@ func (ms *membership) change(ctx context.Context, c lease.MemberChange) error {
 		return m.remove(ctx)
 	case lease.MemberReplace:
 		return m.replace(ctx)
-	default:
+	default: // lease.MemberTransfer
 		return m.transfer(ctx)
 	}
 }
@@ -170,7 +174,7 @@ func (ms *membership) change(ctx context.Context, c lease.MemberChange) error {
 func (ms *membership) responding(ctx context.Context, ids ...raft.ServerID) []string {
 	ctx, cancel := context.WithTimeout(ctx, ms.roundTimeout(ids...))
 	defer cancel()
-	barrier := ms.raft.Acks.Barrier(ms.raft.CurrentTerm())
+	barrier := ms.raft.Acks.Barrier(ms.raft.CurrentTerm()) // separates earlier requests from later ones
 	var names []string
 	ms.pollUntil(ctx, transferPoll, func() bool {
 		names = nil
@@ -184,16 +188,17 @@ func (ms *membership) responding(ctx context.Context, ids ...raft.ServerID) []st
 	return names
 }
 
-// storing returns the names of the given members that store an entry appended after the call, as soon
-// as they are a majority of ids. A member with a full disk responds, but cannot be part of a quorum.
+// storing appends an empty entry, and returns the names of the given members that store it. It returns as soon
+// as they are a majority of ids, or else after roundTimeout. This is a stricter test than responding: a member
+// with a full disk responds, but cannot be part of a quorum.
 func (ms *membership) storing(ctx context.Context, ids ...raft.ServerID) ([]string, error) {
-	l := ms.current()
+	l := ms.openedTerm()
 	if l == nil {
 		return nil, ms.notLeader()
 	}
 
 	before := ms.raft.LastIndex()
-	// The entry need not be committed: the change may be what restores the quorum.
+	// Do not wait for the entry to commit. The cluster may lack a quorum until the operator's change is made.
 	stamp := fsm.Stamp{Reading: l.reading(ms.cfg.Clock.Monotonic()), Term: l.term, Wall: ms.cfg.Clock.Wall()}
 	if _, err := ms.applyEntry(fsm.EncodeBatch(stamp, nil)); err != nil {
 		return nil, err
@@ -205,13 +210,17 @@ func (ms *membership) storing(ctx context.Context, ids ...raft.ServerID) ([]stri
 	ms.pollUntil(ctx, transferPoll, func() bool {
 		names = nil
 		for _, id := range ids {
-			if ms.raft.Acks.Matched(id, l.term) > before || string(id) == ms.cfg.ID && ms.raft.LastIndex() > before {
+			acknowledged := ms.raft.Acks.Matched(id, l.term) > before
+			isThisNode := string(id) == ms.cfg.ID
+			if acknowledged || (isThisNode && ms.raft.LastIndex() > before) {
 				names = append(names, peer.NodeName(string(id)))
 			}
 		}
 		return len(names) > len(ids)/2
 	})
-	if ms.cfg.Abstain() || !ms.Elected() || ms.Term() != l.term { // the others are not at fault
+	// If this node's disk is full, or it was deposed, the entry may never have been sent. The result then says
+	// nothing about the members.
+	if ms.cfg.Abstain() || !ms.Elected() || ms.Term() != l.term {
 		return nil, ms.notLeader()
 	}
 	return names, nil
@@ -234,7 +243,8 @@ func (ms *membership) updateEntryVersion(since versionSince) versionSince {
 	select {
 	case ms.changing <- struct{}{}:
 		defer func() { <-ms.changing }()
-	default: // a node that is being added was checked against the current version
+	default:
+		// A node may be joining, and its binary was checked only against the current version. Try again later.
 		return since
 	}
 
@@ -248,7 +258,7 @@ func (ms *membership) updateEntryVersion(since versionSince) versionSince {
 	// A member may have restarted with an older binary in the meantime.
 	responding := ms.responding(ctx, ids...)
 	if len(responding) < len(ids) || ms.cfg.Members.EntryVersion() != supported {
-		return versionSince{}
+		return versionSince{} // the delay starts over
 	}
 	if _, err := ms.applyChanges(ctx, fsm.RaiseEntryVersion(supported)); err != nil {
 		ms.cfg.Logger.Warn("failed to raise entry version; retrying", "version", supported, "error", err)

@@ -99,7 +99,7 @@ type entryOutcome string
 
 const (
 	entryApplied entryOutcome = "applied"
-	// entryNotDone: rejected by raft, or for its term. Certainly not applied.
+	// entryNotDone: rejected by raft, or stamped in an earlier term. It has certainly had no effect.
 	entryNotDone entryOutcome = "not_done"
 	// entryUnknown: may still be applied.
 	entryUnknown entryOutcome = "unknown"
@@ -115,6 +115,7 @@ func (m *Metrics) entry(outcome entryOutcome, mutations int, took time.Duration)
 	m.commit.Observe(took.Seconds())
 }
 
+// confirmed counts a round of heartbeats in which a quorum confirmed this node's leadership.
 func (m *Metrics) confirmed() { m.rounds.Inc() }
 
 // transferStarted is the event of a slow leader that starts a leadership transfer.

@@ -66,8 +66,8 @@ func TestEntriesAreCountedByOutcome(t *testing.T) {
 // A grant to a call that had ended is released, and does not count as a handoff.
 func TestHandoffMetricExcludesUndeliveredGrants(t *testing.T) {
 	withHeldKey(t, 3, func(t *testing.T, _ *cluster, l *member) {
-		a := l.poll("a", 10*time.Second, 0)
-		b := l.poll("b", 10*time.Second, 0)
+		a := l.poll("a", longPoll, noPriorWait)
+		b := l.poll("b", longPoll, noPriorWait)
 		resume := l.log.hang()
 		released := make(chan error, 1)
 		go func() { _, err := l.do(release("holder", 1)); released <- err }()
@@ -101,7 +101,7 @@ func TestMemoryIsMeasuredInBytes(t *testing.T) {
 		}
 		synctest.Wait()
 		for _, name := range []string{"leasenode_log_cache_bytes", "leasenode_event_bytes", "leasenode_state_bytes"} {
-			if got := gauge(name); name != "leasenode_state_bytes" && got < 4000*keys || got == 0 || got > 1<<20 {
+			if got := gauge(name); (name != "leasenode_state_bytes" && got < 4000*keys) || got == 0 || got > 1<<20 {
 				t.Errorf("%s is %.0f after %d keys of 4 kB, want it to reflect their size, up to 1 MiB", name, got, keys)
 			}
 		}

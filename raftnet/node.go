@@ -27,7 +27,7 @@ type Node struct {
 	reads      *readIndex      // confirms the leadership for linearizable reads
 	transfers  *leaderTransfer // moves the leadership to another voter
 	membership *membership     // adds and removes members
-	retirer    *retirer        // removes idle keys
+	retirer    *retirer        // deletes the records of idle keys
 
 	stop    context.CancelFunc
 	closing sync.Once
@@ -64,6 +64,7 @@ func Open(cfg Config) (*Node, error) {
 // newNode connects the components, and starts none of them.
 func newNode(cfg Config) *Node {
 	r := &replica{cfg: cfg, started: make(chan struct{}), reopenTerm: make(chan struct{}, 1)}
+	// The components get a clock that omits pauses of the process. Only the wait queues use the original.
 	r.cfg.Clock = newRunningClock(cfg.Clock, cfg.Tuning.Tick)
 	n := &Node{replica: r, monitor: newMonitor(r)}
 	r.ctx, n.stop = context.WithCancel(context.Background())
@@ -79,6 +80,7 @@ func newNode(cfg Config) *Node {
 	n.proposer = newProposer(r, queue, n.waits, load, &n.monitor.timings)
 	n.reads = &readIndex{replica: r, wake: make(chan struct{}, 1)}
 
+	// This semaphore keeps membership changes and the transfers of a slow leader from overlapping.
 	changing := make(chan struct{}, 1)
 	n.transfers = &leaderTransfer{replica: r, monitor: n.monitor, proposer: n.proposer, changing: changing}
 	n.membership = &membership{
@@ -165,8 +167,8 @@ func (n *Node) drain() {
 	ctx, cancel := context.WithTimeout(n.ctx, max(stopWait, n.monitor.handoverTimeout()))
 	defer cancel()
 	n.waits.close(fmt.Errorf("this node is stopping: %w", lease.ErrUnavailable))
-	last := newCall(ctx, [][]byte{nil})
-	last.priority = priorityLast
+	last := newCall(ctx, [][]byte{nil}) // an item without a body is a tick
+	last.priority = priorityLast        // also closes the queue
 	err := n.proposer.queue.add(last)
 	if err != nil || n.raft.State() != raft.Leader {
 		return
@@ -181,8 +183,10 @@ func (n *Node) drain() {
 // Health returns the current measurements. It waits neither for raft nor for the disk.
 func (n *Node) Health() Health { return n.monitor.health() }
 
-// SetDisputed records that this node's state may be wrong from that log index on; 0 ends the dispute.
-// Meanwhile, mutations that this node would propose fail with [lease.ErrUnavailable], because their
-// outcomes would come from that state. Replication, ticks and member changes continue, so that the
-// dispute can be resolved. It is safe for concurrent use.
+// SetDisputed records that this node's state differs from a voter's at that log index, and that it is not known
+// which of them is right. An index of 0 ends the dispute. It is safe for concurrent use.
+//
+// Meanwhile, mutations that this node would propose fail with [lease.ErrUnavailable], because their outcomes
+// would come from that state. Replication, ticks and member changes continue, so that the dispute can be
+// resolved.
 func (n *Node) SetDisputed(index uint64) { n.proposer.disputed.Store(index) }

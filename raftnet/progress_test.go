@@ -24,6 +24,8 @@ func slowEntries(d time.Duration, members ...*member) {
 	}
 }
 
+// All nodes report that a large request is arriving. The first two leaders that stall are replaced. With the
+// third, the followers conclude that all links are slow, and tolerate further stalls.
 func TestOccasionalLargeEntriesOnSlowLinksCostFewElections(t *testing.T) {
 	withIdleCluster(t, 3, func(_ *testing.T, c *cluster, l *member, _ []*member) {
 		for _, m := range c.members {
@@ -70,6 +72,8 @@ func TestLeaderWithOnlyAMinorityIsReplaced(t *testing.T) {
 	})
 }
 
+// Every commit takes 10 s, so the threshold must grow until a leader can stay. A leader whose disk hangs is
+// still replaced quickly.
 func TestStallThresholdBacksOffWhenEveryLeaderIsSlow(t *testing.T) {
 	withIdleCluster(t, 3, func(t *testing.T, c *cluster, _ *member, _ []*member) {
 		slowEntries(10*time.Second, c.members...)
@@ -133,6 +137,7 @@ func TestTickFollowsAWriteWithinItsInterval(t *testing.T) {
 	})
 }
 
+// The configured limits are 1 byte, but the newest snapshot is as large as 100 entries, which raises both.
 func TestLogLimitsFollowTheSnapshotSize(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		const entries, entryBytes = 100, 4000
@@ -158,6 +163,7 @@ func TestLogLimitsFollowTheSnapshotSize(t *testing.T) {
 	})
 }
 
+// A snapshot leaves four times the usual 10 entries while the lagging follower is alive, but not after it died.
 func TestLogTailIsLongerWhileAFollowerCatchesUp(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		c := openClusterWith(t, 3, func(cfg *raftnet.Config) { cfg.Tuning.TrailingBytes = 10 * 600 }) // 10 entries

@@ -15,10 +15,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// inFlightEntries is how many entries can be in flight at once. An entry costs each node as
-// much as tens of mutations, so few large entries are better than many small ones. A second
-// entry is therefore pipelined only if its batch is at least as large as the first one's; a
-// smaller batch is merged with the mutations that arrive next.
+// inFlightEntries is how many entries can be in flight at once: passed to raft, but still without a result.
 const inFlightEntries = 2
 
 // proposer batches queued mutations into log entries, and pipelines the entries.
@@ -31,23 +28,24 @@ type proposer struct {
 	*replica
 	queue   *proposalQueue
 	waits   *waitQueues
-	load    *renewalLoad
-	timings *timings
+	load    *renewalLoad // receives the cost of each entry, for admission control
+	timings *timings     // stopwatches for log writes, applies and commits
 
 	// inFlight counts entries with unresolved futures. entryDone is signaled when one is written or
 	// resolved.
 	inFlight          atomic.Int32
 	entryDone         chan struct{}
 	leadershipChanged chan struct{}
-	paused            atomic.Bool
-	// disputed is the index given to [Node.SetDisputed].
+	paused            atomic.Bool // during a leadership transfer
+	// disputed is not 0 while this node's state may be wrong, so that it must reject mutations; see
+	// [Node.SetDisputed].
 	disputed atomic.Uint64
 
 	// The remaining fields belong to the goroutine of run.
-	carryOver     []*item   // planned items that did not fit into the latest entry
-	entries       uint64    // the number of the latest entry
-	lastBatchSize int       // its items
-	proposedAt    time.Time // its time
+	carryOver     []*item   // items that have left the queue, but did not fit into the latest entry
+	entries       uint64    // numbers the entries, because their results can be handled out of order
+	lastBatchSize int       // the number of items in the latest entry
+	proposedAt    time.Time // when the latest entry was passed to raft
 }
 
 func newProposer(r *replica, queue *proposalQueue, waits *waitQueues, load *renewalLoad, t *timings) *proposer {
@@ -93,7 +91,10 @@ func (p *proposer) propose(ctx context.Context, c *call) ([]lease.Outcome, error
 	}
 }
 
-// run packs the queued mutations into entries and proposes them.
+// run packs the queued mutations into entries and proposes them. After each wake-up, the inner loop proposes
+// entries until it has to wait again.
+//
+// Items that are not urgent "linger" in the queue for a while, in the hope of sharing an entry with others.
 func (p *proposer) run() {
 	var linger <-chan time.Time
 	for {
@@ -124,7 +125,7 @@ func (p *proposer) run() {
 				p.carryOver = nil
 				break
 			}
-			if p.current() == nil { // leadershipLoop opens the term and signals leadershipChanged
+			if p.openedTerm() == nil { // leadershipLoop opens the term and signals leadershipChanged
 				wakeup.Signal(p.reopenTerm)
 				break
 			}
@@ -148,7 +149,11 @@ func (p *proposer) resume() {
 // idle reports whether no entry is in flight.
 func (p *proposer) idle() bool { return p.inFlight.Load() == 0 }
 
-// mayPipeline reports whether the next entry can be proposed now; see inFlightEntries.
+// mayPipeline reports whether the next entry can be proposed now.
+//
+// An entry costs each node as much as tens of mutations, so few large entries are better than many small ones.
+// While one entry is in flight, a second is therefore proposed only if it would be at least as large. A smaller
+// batch waits, and grows with the mutations that arrive next.
 func (p *proposer) mayPipeline() bool {
 	if p.paused.Load() {
 		return false
@@ -159,14 +164,17 @@ func (p *proposer) mayPipeline() bool {
 	case inFlightEntries:
 		return false
 	}
+
+	// A second entry cannot be written before the first, so its batch may as well grow until then.
 	_, writing := p.timings.writes.running()
-	if _, ended := p.timings.writes.last(); writing || ended.Before(p.proposedAt) {
-		return false // it would wait for the previous write, and the batch can still grow
+	_, lastWriteEnded := p.timings.writes.last()
+	if writing || lastWriteEnded.Before(p.proposedAt) {
+		return false
 	}
 	return len(p.carryOver) > 0 || p.queue.length() >= p.lastBatchSize
 }
 
-// wakeAfterWrite lets run check whether it can pipeline an entry.
+// wakeAfterWrite is called after each write to raft's stores. It lets run check mayPipeline again.
 func (p *proposer) wakeAfterWrite() {
 	if p.inFlight.Load() > 0 {
 		wakeup.Signal(p.entryDone)
@@ -177,12 +185,12 @@ func (p *proposer) wakeAfterWrite() {
 func (p *proposer) proposeEntry() {
 	items := p.nextItems()
 	items = p.rejectIfDisputed(items)
-	l := p.current()
+	l := p.openedTerm()
 	if l != nil {
 		items = rejectOtherTerms(items, l.term)
 	}
 	if len(items) == 0 || l == nil {
-		finishAll(items, p.notLeader())
+		finishAll(items, p.notLeader()) // does nothing if there are no items
 		return
 	}
 
@@ -193,8 +201,9 @@ func (p *proposer) proposeEntry() {
 		}
 	}
 
-	// The clock is read after the last mutation was added: an earlier reading could precede
-	// the sending of a request in the entry.
+	// A lease runs from the stamp of its entry, but its holder counts from when it sent the request. If the
+	// stamp were earlier than that, the lease could expire while the holder relies on it. So the clock must be
+	// read here, after the last item was added.
 	stamp := fsm.Stamp{Reading: l.reading(p.cfg.Clock.Monotonic()), Term: l.term, Wall: p.cfg.Clock.Wall()}
 	p.entries++
 	number := p.entries
@@ -230,8 +239,11 @@ func (p *proposer) recordCost(items []*item, took time.Duration) {
 	p.load.record(items, cost.fill(), commitLatency)
 }
 
-// nextItems returns the items of the next entry. The acquires of waiters, which plan adds, can
-// exceed the size of an entry: the rest goes to carryOver, for the entry after it.
+// nextItems returns the items of the next entry.
+//
+// Normally it takes a batch from the queue, and lets the wait queues "plan" it: they insert the acquires of
+// waiters, for example after the release of their key. That can make the batch too large. The excess goes to
+// carryOver, which later calls use up before they take a new batch.
 func (p *proposer) nextItems() []*item {
 	items := p.carryOver
 	if len(items) == 0 {
@@ -249,7 +261,7 @@ func (p *proposer) nextItems() []*item {
 	size := 0
 	for i, it := range items {
 		size += len(it.body)
-		if size > p.cfg.Tuning.BatchBytes && i > 0 {
+		if size > p.cfg.Tuning.BatchBytes && i > 0 { // the first item always fits
 			p.carryOver = items[i:]
 			return items[:i:i]
 		}
@@ -257,8 +269,11 @@ func (p *proposer) nextItems() []*item {
 	return items
 }
 
-// rejectOtherTerms fails the items that are bound to another term, and returns the rest. The queue
-// can outlive a term, if the proposer does not run while this node is a follower.
+// rejectOtherTerms fails the items whose call is valid only in another term, and returns the rest. Most calls
+// have the term 0, and are valid in any.
+//
+// run empties the queue when this node becomes a follower, but it can miss that if the node is quickly
+// reelected.
 func rejectOtherTerms(items []*item, term uint64) []*item {
 	return slices.DeleteFunc(items, func(it *item) bool {
 		stale := it.call.term != 0 && it.call.term != term
@@ -287,7 +302,7 @@ func (p *proposer) awaitEntry(number uint64, items []*item, future raft.ApplyFut
 		return entryNotDone
 	}
 
-	response := p.traced(items, future.Response())
+	response := p.reportTraces(items, future.Response())
 	switch result := response.(type) {
 	case []lease.Outcome:
 		p.finishApplied(number, items, result)
@@ -305,12 +320,14 @@ func (p *proposer) awaitEntry(number uint64, items []*item, future raft.ApplyFut
 // finishApplied gives the items of the numbered entry their outcomes, and updates the records that the wait
 // queues have cached. There is one outcome for each item that is not a tick.
 func (p *proposer) finishApplied(number uint64, items []*item, outcomes []lease.Outcome) {
-	next := 0
+	next := 0 // the index in outcomes
 	for i, it := range items {
 		if it.body == nil {
 			it.finish(lease.Outcome{})
 			continue
 		}
+		// Skip a release that hands its key straight to a waiter, so that the cache never shows that key as
+		// free.
 		if p.waits.count.Load() > 0 && !handsOver(items[i:], outcomes[next:]) {
 			p.waits.updateRecord(number, it.mutation, outcomes[next])
 		}

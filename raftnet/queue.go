@@ -12,28 +12,30 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// priority is the order in which queued items are proposed.
+// priority determines the order in which queued items are proposed: first, renewal, normal, last.
 type priority uint8
 
 const (
 	priorityNormal priority = iota
 	priorityRenewal
-	// priorityFirst precedes everything that is queued later. Safety depends on that: see [waitQueues].
+	// priorityFirst precedes everything that is queued later. The leader uses it to release a grant that
+	// reached no client, before a retry can find that grant: see [waitQueues].
 	priorityFirst
-	// priorityLast follows everything else, and closes the queue.
+	// priorityLast follows everything else, and closes the queue. A node that stops uses it for a final tick.
 	priorityLast
-	priorities
+	priorities // the number of priorities
 )
 
 const (
-	// Renewals leave 1/normalShare of an entry to other mutations, because any client can send
-	// renewals, even for leases it does not hold.
+	// Renewals leave 1/normalShare of an entry to other mutations. Any client can send renewals, even for
+	// leases that it does not hold, and could otherwise block all acquires.
 	normalShare = 16
-	// In its turn, a flow adds turnCost to an entry. An item costs its size plus itemCost.
+	// Flows take turns at filling an entry. A turn ends when its items have cost turnCost, and an item costs
+	// its size in bytes plus itemCost. So a turn has at most 16 small items, or a single one of 4 KiB.
 	turnCost = 4 << 10
 	itemCost = 256
-	// Once maxLingering items linger, they are proposed immediately. That many are worth an entry, and
-	// their calls occupy concurrency slots while they wait.
+	// Once maxLingering items wait to share an entry, they are proposed immediately. That many are worth an
+	// entry, and their calls count toward the server's limit of concurrent requests while they wait.
 	maxLingering = 128
 )
 
@@ -58,8 +60,8 @@ type proposalQueue struct {
 	maxItems     int // of an entry; see [entryCost.itemLimit]
 	// maxNormal limits the items of priorityNormal among them.
 	maxNormal int
-	// urgent counts the items that do not linger. lingerUntil is the earliest deadline of the
-	// others. A dropped item's deadline still counts, so that its replacement waits no longer.
+	// urgent counts the items that do not linger. lingerUntil is the earliest deadline of the others. It is
+	// reset only when the queue is empty, so a client that replaces its request does not start a new wait.
 	urgent      int
 	lingerUntil time.Time
 }
@@ -67,7 +69,8 @@ type proposalQueue struct {
 type laneName struct {
 	priority priority
 	flow     string
-	// session gives sessions a lane of their own, so that they do not wait while many leases are attached.
+	// session gives a flow's operations on sessions a lane of their own. Otherwise the one renewal on which all
+	// its leases depend could wait behind thousands of renewals of single leases.
 	session bool
 }
 
@@ -89,10 +92,12 @@ func newProposalQueue(maxBytes int) *proposalQueue {
 	}
 }
 
-// add queues all items of c, or none. A lane may use no more than is free, so the largest is
-// rejected first and always leaves space for others.
+// add queues all items of c, or none.
+//
+// A lane may not grow larger than the queue's free space. One client can thus fill only about half of the
+// queue, a second one half of the rest, and so on, which leaves space for others.
 func (q *proposalQueue) add(c *call) error {
-	name := laneName{c.priority, flow.Of(c.ctx), c.sessionCost > 0}
+	name := laneName{priority: c.priority, flow: flow.Of(c.ctx), session: c.sessionCost > 0}
 	size := 0
 	for i := range c.items {
 		size += len(c.items[i].body)
@@ -109,13 +114,14 @@ func (q *proposalQueue) add(c *call) error {
 		l = &lane{name: name}
 	}
 
-	// While proposals are stalled, abandoned attempts would pile up with each retry. One item
-	// stays, because a scheduled lane must not be empty.
+	// While the proposer is stalled, holders keep timing out and retrying their renewals. Drop the abandoned
+	// ones, which would fill the lane. One item stays, because a lane in q.turns must not be empty.
 	for c.priority == priorityRenewal && len(l.items) > 1 && l.items[0].call.ctx.Err() != nil {
 		q.popLocked(l)
 	}
 
-	if size > 0 && l.bytes+size > q.maxBytes-q.bytes {
+	freeBytes := q.maxBytes - q.bytes
+	if size > 0 && l.bytes+size > freeBytes { // a tick has no size, and always fits
 		return &lease.ExhaustedError{Resource: "bytes of queued requests", Limit: uint64(q.maxBytes)}
 	}
 	if len(l.items) == 0 {
@@ -186,15 +192,17 @@ func (q *proposalQueue) takeBatch(maxBytes int) []*item {
 	return b.items
 }
 
-// renewalsBefore takes renewals from the queue, and returns them followed by items, which are packed
-// already. It takes only as many as fit into maxBytes together with items[0], so that items make progress
-// too.
+// renewalsBefore lets queued renewals overtake items, which the proposer has left over from its previous entry.
+// It takes the renewals from the queue, and returns them followed by items.
 func (q *proposalQueue) renewalsBefore(items []*item, maxBytes int) []*item {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+	// The batch starts with items[0] only to reserve space for it, so that renewals cannot starve the
+	// leftovers.
 	b := batch{items: items[:1:1], bytes: len(items[0].body), maxItems: q.maxItems, maxBytes: maxBytes}
 	q.fillLocked(&b, priorityRenewal)
-	return append(b.items[1:], items...)
+	renewals := b.items[1:]
+	return append(renewals, items...)
 }
 
 // fillLocked moves items of one priority to b, and reports whether all of them fit.
@@ -208,7 +216,7 @@ func (q *proposalQueue) fillLocked(b *batch, p priority) bool {
 		// Move the lane to the back, or remove it if it is empty.
 		q.turns[p][0] = nil
 		q.turns[p] = q.turns[p][1:]
-		l.spent -= turnCost
+		l.spent -= turnCost // what it has overspent shortens its next turn
 		if len(l.items) > 0 {
 			q.turns[p] = append(q.turns[p], l)
 		} else {
@@ -221,7 +229,8 @@ func (q *proposalQueue) fillLocked(b *batch, p priority) bool {
 // takeTurnLocked moves items from l to b until l is empty or has used up its turn. It returns false if b is
 // full before that.
 func (q *proposalQueue) takeTurnLocked(b *batch, l *lane) (completed bool) {
-	// Checking a context is slow, because it has many layers. live is the call that passed the check last.
+	// Items are dropped if their caller has given up. Checking a context is slow, so that is done only once for
+	// consecutive items of a call. live is the call that passed the check last.
 	var live *call
 	for len(l.items) > 0 && l.spent < turnCost {
 		it := l.items[0]
@@ -245,6 +254,7 @@ func (q *proposalQueue) takeTurnLocked(b *batch, l *lane) (completed bool) {
 	return true
 }
 
+// popLocked removes the first item of l, and updates the counters.
 func (q *proposalQueue) popLocked(l *lane) {
 	it := l.items[0]
 	l.items[0] = nil

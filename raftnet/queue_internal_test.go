@@ -15,6 +15,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// callOf returns a call with the lane's flow and priority, and that many items of size bytes each.
 func callOf(name laneName, items, size int) *call {
 	c := newCall(flow.With(context.Background(), name.flow), slices.Repeat([][]byte{make([]byte, size)}, items))
 	c.priority = name.priority
@@ -47,6 +48,7 @@ func TestFloodDelaysOtherFlowsByOneEntryAtMost(t *testing.T) {
 	}
 }
 
+// Of the 4,096 items in an entry, renewals leave a sixteenth to normal items. Nothing overtakes priorityFirst.
 func TestPriorities(t *testing.T) {
 	many := func(p priority) *call { return callOf(laneName{priority: p, flow: "a"}, 5000, 20) }
 	if got := nextEntry(t, many(priorityNormal), many(priorityRenewal), callOf(laneName{priority: priorityLast, flow: ""}, 1, 0)); !slices.Equal(got, []int{256, 3840, 0}) {
@@ -71,6 +73,8 @@ func TestFloodLeavesSpaceInQueue(t *testing.T) {
 }
 
 // orderOf lets each flow join the queue of one key, with a longer Waited than those before it.
+//
+// It returns the resulting line as indices into flows: "10" means that the second has overtaken the first.
 func orderOf(t *testing.T, flows ...string) (order string) {
 	qs := newWaitQueues(t.Context(), newProposalQueue(1<<20), nil)
 	qs.now = func() time.Duration { return 0 }
@@ -91,7 +95,7 @@ func TestWaitedOvertakesNoOtherIdentity(t *testing.T) {
 	if got := orderOf(t, "a", "a", "b", "a"); got != "1023" {
 		t.Errorf("queue order with identities = %s, want 1023", got)
 	}
-	if got := orderOf(t, "@1", "@2"); got != "10" {
+	if got := orderOf(t, flow.AddressPrefix+"1", flow.AddressPrefix+"2"); got != "10" {
 		t.Errorf("queue order with addresses = %s, want 10", got)
 	}
 }
@@ -225,6 +229,8 @@ func TestDueWaitersAreWokenInBatches(t *testing.T) {
 	require.Equal(t, wakeBatch+1, qs.queue.length())
 }
 
+// A plain acquire is left over from a full entry, and a release with the priority of renewals gets ahead of it.
+// The waiter's acquire must be inserted between the two.
 func TestReleaseThatOvertakesCarryOverServesFirstWaiter(t *testing.T) {
 	w := newQueueSim(t, 2)
 	first, other := w.clients[0], w.clients[1]

@@ -13,11 +13,12 @@ import (
 	"github.com/leasenode/leasenode/raftnet/internal/raftcompat"
 )
 
-// readIndex confirms the leadership for the reads that wait for it.
+// readIndex confirms that this node is still the leader, before it serves a read from its local state. A leader
+// that was deposed without noticing would return stale data.
 //
-// It works in rounds. A round takes all waiting reads, prompts raft to send heartbeats, and ends when a
-// quorum has responded. A read that arrives during a round waits for the next one, because only responses to
-// requests that were sent after the read prove that this node was still the leader.
+// It works in rounds. A round takes all waiting reads, prompts raft to send heartbeats, and ends when a quorum
+// has responded. A read that arrives during a round waits for the next one, because only responses to requests
+// that were sent after the read prove that this node was still the leader.
 type readIndex struct {
 	*replica
 	// wake is signaled when a read is added or leadership changes.
@@ -85,7 +86,8 @@ func (r *readIndex) run() {
 	}
 }
 
-// runBarrier returns nil once a quorum has responded to requests sent after the call.
+// runBarrier performs one round. It sets a "barrier", which marks the requests that raft has sent so far, and
+// returns nil once a quorum has responded to later ones. It signals prompt to make heartbeatLoop send them.
 func (r *readIndex) runBarrier(prompt chan struct{}) error {
 	timer := time.NewTicker(barrierRecheck)
 	defer timer.Stop()
@@ -94,7 +96,7 @@ func (r *readIndex) runBarrier(prompt chan struct{}) error {
 		if r.raft.State() != raft.Leader {
 			return r.notLeader()
 		}
-		l := r.current()
+		l := r.openedTerm()
 		switch {
 		case l == nil: // leadershipLoop opens the term and signals wake
 			wakeup.Signal(r.reopenTerm)
@@ -117,9 +119,9 @@ func (r *readIndex) runBarrier(prompt chan struct{}) error {
 	}
 }
 
-// heartbeatLoop triggers immediate heartbeats by calling VerifyLeader, and ignores the result
-// (RW03). Only one call is pending at a time, because raft's heartbeats block when they cannot
-// deliver their result.
+// heartbeatLoop makes raft send heartbeats whenever prompt is signaled. It calls VerifyLeader for that, but
+// ignores the result, which also counts responses to older requests (RW03). Only one call is pending at a time,
+// because raft's heartbeats block when they cannot deliver their result.
 func (r *readIndex) heartbeatLoop(prompt <-chan struct{}) {
 	for {
 		select {

@@ -17,11 +17,12 @@ import (
 	"github.com/leasenode/leasenode/raftnet/internal/raftcompat"
 )
 
-// replica is what all components of a [Node] build on: its raft instance, the term that it has
-// opened, and the lifetime of its goroutines. It calls none of them. It is safe for concurrent use.
+// replica is the state that all components of a [Node] share by embedding it: the raft instance, the current
+// leadership, and the lifetime of the goroutines. It depends on no component, and is safe for concurrent use.
+// (It is a replica of the raft log, and has nothing to do with the replicas of a user's service.)
 //
-// A leader has "opened" its term once the term's first entry is applied: see [Node.openTerm]. Only then does
-// it have the latest state and a cluster clock, and can it serve requests.
+// A leader has "opened" its term once the term's first entry is applied: see [Node.openTerm]. Only then does it
+// have the latest state and a cluster clock, and can it serve requests.
 type replica struct {
 	cfg  Config
 	raft *raftcompat.Node
@@ -43,11 +44,11 @@ func (r *replica) Elected() bool { return r.raft.State() == raft.Leader }
 
 // IsLeader reports whether this node is the leader and has opened its term, so that it can serve
 // mutations and reads. Another node may have been elected since: see [Node.ConfirmLeadership].
-func (r *replica) IsLeader() bool { return r.current() != nil }
+func (r *replica) IsLeader() bool { return r.openedTerm() != nil }
 
-// current returns the leadership of raft's current term, or nil if this node is not the leader or
+// openedTerm returns the leadership of raft's current term, or nil if this node is not the leader or
 // has not opened the term.
-func (r *replica) current() *leadership {
+func (r *replica) openedTerm() *leadership {
 	l := r.leadership.Load()
 	if l == nil || r.raft.State() != raft.Leader || r.raft.CurrentTerm() != l.term {
 		return nil
@@ -62,7 +63,7 @@ func (r *replica) notLeader() error {
 // Reading returns the leader's reading of the cluster clock, and false if this node is not the
 // leader.
 func (r *replica) Reading() (lease.Instant, bool) {
-	l := r.current()
+	l := r.openedTerm()
 	if l == nil {
 		return 0, false
 	}
@@ -78,6 +79,7 @@ func (r *replica) Leader() string {
 // NotifyLeaderChange signals changed, without blocking, whenever the result of [Node.Leader] changes.
 // The channel needs a buffer of one.
 func (r *replica) NotifyLeaderChange(changed chan struct{}) {
+	// The observer has no channel. Its filter function sends the signal, and lets no observation through.
 	r.raft.RegisterObserver(raft.NewObserver(nil, false, func(o *raft.Observation) bool {
 		if _, ok := o.Data.(raft.LeaderObservation); ok {
 			wakeup.Signal(changed)
@@ -89,10 +91,14 @@ func (r *replica) NotifyLeaderChange(changed chan struct{}) {
 // Term returns raft's current term.
 func (r *replica) Term() uint64 { return r.raft.CurrentTerm() }
 
-// abstains reports whether this node must not campaign now.
+// abstains reports whether this node must not campaign now: it cannot write its log, or the log lacks entries
+// that another member knows to be committed.
 func (r *replica) abstains() bool {
 	<-r.started
-	return r.cfg.Abstain() || r.cfg.Committed != nil && r.raft.LastIndex() < r.cfg.Committed()
+	if r.cfg.Abstain() {
+		return true
+	}
+	return r.cfg.Committed != nil && r.raft.LastIndex() < r.cfg.Committed()
 }
 
 // ConfiguredMember is a member of the latest configuration.
@@ -164,8 +170,9 @@ func (r *replica) applyChanges(ctx context.Context, changes map[string]uint64) (
 	}
 }
 
-// supports returns a [*lease.NotSupportedError] unless the cluster's entry version is at least
-// version. That never decreases, so a nil result stays valid while a mutation is queued.
+// supports returns a [*lease.NotSupportedError] for the feature called what, unless the cluster's entry version
+// is at least version. The entry version never decreases, so a nil result stays valid while a mutation is
+// queued.
 func (r *replica) supports(what string, version uint64) error {
 	if version <= fsm.MinEntryVersion {
 		return nil

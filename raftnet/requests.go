@@ -13,12 +13,15 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file has the methods with which the API server passes requests to a [Node]. Most of them check the
+// request, and hand it to one of the node's components.
+
 // Propose commits mutations, which the caller has validated, and returns their outcomes in order.
 // They may be split across entries. An error means that none was applied: this node is not the
 // leader ([lease.ErrUnavailable]), it is saturated or its queue is full ([*lease.ExhaustedError]),
 // or a member does not support them ([*lease.NotSupportedError]).
 //
-// Renewals and session operations have priority, including the releases that precede the latter.
+// Renewals and session operations have priority. So do releases that are sent with a session's renewal.
 // The callers' flows (see [flow.With]) are served round-robin.
 //
 // When ctx is done, mutations that are not yet in an entry are dropped. Other unfinished mutations
@@ -26,7 +29,7 @@ import (
 func (n *Node) Propose(ctx context.Context, mutations []lease.Mutation) ([]lease.Outcome, error) {
 	bodies := make([][]byte, len(mutations))
 	for i, m := range mutations {
-		if i == 0 || m.Op != mutations[i-1].Op {
+		if i == 0 || m.Op != mutations[i-1].Op { // one check covers a run of the same operation
 			if err := n.supports(m.Op.String(), fsm.OperationVersion(m.Op)); err != nil {
 				return nil, err
 			}
@@ -50,7 +53,9 @@ func (n *Node) Propose(ctx context.Context, mutations []lease.Mutation) ([]lease
 	return n.proposer.propose(ctx, c)
 }
 
-// classify sets how a call is scheduled and measured.
+// classify recognizes the calls that keep leases alive, and gives them priority. It also sets two fields by
+// which admission control measures their load: ttl, the TTL of what they renew, and sessionCost, the work for a
+// session, counted in renewals. Any other call keeps the normal priority.
 func (n *Node) classify(c *call, mutations []lease.Mutation) {
 	c.arrived = flow.Arrival(c.ctx)
 	last := mutations[len(mutations)-1]
@@ -65,10 +70,12 @@ func (n *Node) classify(c *call, mutations []lease.Mutation) {
 		c.priority = priorityRenewal
 		c.sessionCost = openCost
 		c.ttl = last.TTL
-	case last.Op == lease.OpDetach && allOthersAre(lease.OpDetach): // a renewal of the session waits for them
+	case last.Op == lease.OpDetach && allOthersAre(lease.OpDetach):
+		// Before the leader renews a session, it detaches the keys that the holder may no longer use.
 		c.priority = priorityRenewal
 		c.sessionCost = 1
 	case last.Op == lease.OpRenewSession && allOthersAre(lease.OpRelease):
+		// A holder can send releases along with the renewal of its session.
 		s, known := n.cfg.FSM.Session(last.Session)
 		c.priority = priorityRenewal
 		c.sessionCost = 1
@@ -87,13 +94,18 @@ const (
 	maxSessionLinger   = 400 * time.Millisecond
 )
 
-// onSchedule reports whether a renewal of s that arrives now has time to spare. An early one may be the
-// retry of a lost response. After an election, the holder has less time left than the cluster clock shows.
+// onSchedule reports whether a renewal of s that arrives now can afford to wait for other items. With a TTL of
+// 8 s, that is so from 1 s to 4 s after the previous renewal.
+//
+// A later renewal is too close to the holder's deadline. An earlier one may be a retry: the holder has missed
+// the previous response, and so has less time left than the session shows.
 func (n *Node) onSchedule(s lease.Session) bool {
-	l := n.current()
+	l := n.openedTerm()
 	if l == nil {
 		return false
 	}
+	// During an election, the cluster clock stops while the holder's clock runs on. So the time since the
+	// previous renewal is known only if that came after l.base, the start of this term.
 	renewedInThisTerm := s.Until.Sub(l.base) > s.TTL
 	if !renewedInThisTerm {
 		return false
@@ -117,23 +129,26 @@ func (n *Node) ReleaseTo(ctx context.Context, m lease.Mutation, to string) (leas
 	return outcomes[0].Result, outcomes[0].Err
 }
 
-// Wait commits an acquire. While the key is held, the acquire stays in the key's wait queue for up
-// to lp.Wait. The result is that of [Node.Propose] for one mutation. If the poll times out, or is
-// replaced by a newer poll with the same request ID, the [*lease.HeldError] includes the queue
-// position.
+// Wait commits an acquire. While the key is held, the acquire stays in the key's wait queue for up to lp.Wait.
+// The result is that of [Node.Propose] for one mutation.
 //
-// Polls are ordered by Waited, then by arrival. An older poll that arrives late also waits, and
-// takes over if the newer one finishes first. When this node loses leadership or its quorum, polls
-// that are not in an entry fail with [lease.ErrUnavailable]. Too many waiters, or too many polls
-// per attempt, cause a [*lease.ExhaustedError].
+// One call is a "poll". To wait for longer, a client sends a series of overlapping polls with the same request
+// ID, which form one "attempt". If a poll times out, or a newer one replaces it, it returns a
+// [*lease.HeldError] with the queue position.
 //
-// When ctx is done, the attempt leaves the queue immediately, unless it has another poll or this
-// one was replaced. A grant that races with the cancellation is released.
+// The newer of two polls is the one with the larger lp.Waited or, if that is equal, the later arrival. An older
+// poll that arrives late also waits, and takes over if the newer one finishes first.
+//
+// When this node loses leadership or its quorum, polls that are not in an entry fail with
+// [lease.ErrUnavailable]. Too many waiters, or too many polls per attempt, cause a [*lease.ExhaustedError].
+//
+// When ctx is done, the attempt leaves the queue immediately, unless it has another poll or this one was
+// replaced. A grant that races with the cancellation is released.
 func (n *Node) Wait(ctx context.Context, lp lease.Poll) (lease.Result, error) {
 	if !n.IsLeader() {
 		return lease.Result{}, n.notLeader()
 	}
-	quorumLost := *n.monitor.quorumLost.Load()
+	quorumLost := *n.monitor.quorumLost.Load() // closed when no quorum responds to pings
 	select {
 	case <-quorumLost:
 		return lease.Result{}, n.monitor.noQuorum()
@@ -153,6 +168,8 @@ func (n *Node) Wait(ctx context.Context, lp lease.Poll) (lease.Result, error) {
 
 // awaitPoll returns the outcome of p. It ends the poll when its time is up, when quorumLost is closed, or
 // when ctx is done.
+//
+// After pollExpired, the loop still waits for p.done, because an acquire that is in flight may yet be granted.
 func (n *Node) awaitPoll(ctx context.Context, p *poll, quorumLost <-chan struct{}) lease.Outcome {
 	timer := time.NewTimer(waitWithin(ctx, p.wait))
 	defer timer.Stop()
@@ -162,7 +179,7 @@ func (n *Node) awaitPoll(ctx context.Context, p *poll, quorumLost <-chan struct{
 		select {
 		case <-p.done:
 			if _, held := errors.AsType[*lease.HeldError](p.outcome.Err); held && !hasQuorum {
-				return lease.Outcome{Err: n.monitor.noQuorum()} // the key may be free at a successor
+				return lease.Outcome{Err: n.monitor.noQuorum()} // "held" may be stale if there is a new leader
 			}
 			return p.outcome
 		case <-quorumLost:
@@ -249,7 +266,7 @@ func (n *Node) Restore(ctx context.Context, step []byte) (lease.RestoreProgress,
 		return lease.RestoreProgress{}, err
 	}
 
-	l := n.current()
+	l := n.openedTerm()
 	if l == nil {
 		return lease.RestoreProgress{}, n.notLeader()
 	}
@@ -273,7 +290,7 @@ func (n *Node) Restore(ctx context.Context, step []byte) (lease.RestoreProgress,
 		return response, nil
 	case *lease.RestoreError:
 		return lease.RestoreProgress{}, response
-	case *fsm.TermError: // nothing was done
+	case *fsm.TermError: // the term changed after the entry was stamped, so nothing was done
 		wakeup.Signal(n.reopenTerm)
 		return lease.RestoreProgress{}, fmt.Errorf("%w: %w", lease.ErrUnavailable, response)
 	default:

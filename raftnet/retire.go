@@ -11,36 +11,40 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file retires keys, which means that it deletes their records. A record outlives its lease, so without
+// that a cluster would fill up with keys that nobody uses. A key is "free" while it has no lease. The leader
+// retires free keys for two reasons:
+//
+//   - A key has been free for longer than the cluster setting retire-after-ms. See sweep.
+//   - The number of keys is near a limit: the setting max-keys, or the quota of a prefix. See makeRoom.
+
 const (
 	// When keys exceed retireAbove of a limit, the leader retires the oldest, down to retireTo. The
 	// rest of the limit is room for the keys that arrive meanwhile.
 	retireAbove = 0.75
 	retireTo    = 0.65
-	// A leader applies retire-after-ms every tenth of it, and at least every maxSweepInterval.
+	// Two sweeps are a tenth of retire-after-ms apart, but at most maxSweepInterval.
 	maxSweepInterval = time.Hour
-	// retirePause is the delay between pages, which limits CPU usage.
+	// retirePause is the delay between the pages of a scan, which limits CPU usage.
 	retirePause = 20 * time.Millisecond
-	// scanCredit is how many keys a scan may examine per round, on average, for each free key.
+	// scanCredit is the credit that each free key earns per round; see payForScan.
 	scanCredit = 100
 )
 
-// retirer chooses the keys that a leader retires: those that have been free for retire-after-ms and,
-// near max-keys or a key quota, those that have been free longest. The state machine makes the final
-// decision, because a key may be used again after it is chosen.
-//
-// Retiring a key deletes its record. Finding the keys takes a scan, which is wasted if nearly all keys are
-// held. So a scan must be paid for with credit, which grows in each round with the number of free keys.
+// retirer chooses the keys to retire, in periodic rounds, and proposes their retirement. The state machine
+// makes the final decision, because a key may be used again after it is chosen.
 type retirer struct {
 	*replica
 	propose func(context.Context, []lease.Mutation) ([]lease.Outcome, error) // [Node.Propose]
 	// clockAdvanced is signaled when a test clock has moved.
 	clockAdvanced chan struct{}
-	// nextSweep is when retire-after-ms is applied next.
+	// nextSweep is when the next sweep is due, on the monotonic clock. 0 means immediately.
 	nextSweep time.Duration
-	// keys is the last known number of keys by prefix. The state machine counts a prefix only from
-	// the first new key after a restart or snapshot restore, which must already find room.
+	// keys is the last known number of keys under each prefix. After a restart, the state machine has no count
+	// for a prefix until a client adds a key there, which is too late to make room. Until then, the number
+	// comes from a scan by makeRoom.
 	keys map[string]int
-	// credit is the number of keys that each postponed scan may examine so far.
+	// credit is what each postponed scan has saved up, by its query; see payForScan.
 	credit map[query.Idle]int
 }
 
@@ -84,8 +88,9 @@ func (r *retirer) round() error {
 			}
 		}
 	}
-	r.keys[""] = int(cfg.FSM.Keys())
-	return r.makeRoom("", settings.MaxKeys)
+	const allKeys = "" // the prefix of every key
+	r.keys[allKeys] = int(cfg.FSM.Keys())
+	return r.makeRoom(allKeys, settings.MaxKeys)
 }
 
 // sweep retires all keys that have been free for retire-after-ms, if a sweep is due.
@@ -106,38 +111,44 @@ func (r *retirer) sweep(settings fsm.Settings) error {
 	return nil
 }
 
-// payForScan adds this round's credit for q. If the total covers a scan of that many keys, it spends the
+// payForScan adds this round's credit for q. If the total covers a scan of keyCount keys, it spends the
 // credit and returns true.
-func (r *retirer) payForScan(q query.Idle, keys int) bool {
+//
+// A scan examines held keys too, so it is wasted if few keys are free. It therefore costs one credit per key.
+// For example, with 3,000 keys of which one is free, a round earns 100, and only every 30th round scans. With
+// 30 free keys, every round does.
+func (r *retirer) payForScan(q query.Idle, keyCount int) bool {
 	free := int(r.cfg.FSM.Keys()) - r.cfg.FSM.EventLog().Held()
 	r.credit[q] += scanCredit * max(1, free)
-	if r.credit[q] < keys {
+	if r.credit[q] < keyCount {
 		return false
 	}
 	delete(r.credit, q)
 	return true
 }
 
-// makeRoom retires the keys under prefix that have been free longest, if they are near the limit. It
-// scans twice, so that it keeps only 8 bytes for each key in memory.
+// makeRoom retires the keys under prefix that have been free longest, if their number is near the limit.
+//
+// It scans twice, so that it need not keep all names in memory. The first scan collects only the times since
+// which the keys are free. That gives a cutoff, and the second scan retires the keys up to it.
 func (r *retirer) makeRoom(prefix string, limit uint64) error {
-	nearLimit := func(keys int) bool { return float64(keys) > retireAbove*float64(limit) }
+	nearLimit := func(keyCount int) bool { return float64(keyCount) > retireAbove*float64(limit) }
 	q := query.Idle{Prefix: prefix, For: fsm.MinIdle}
-	if keys, known := r.keys[prefix]; known {
-		if !nearLimit(keys) {
+	if keyCount, known := r.keys[prefix]; known {
+		if !nearLimit(keyCount) {
 			return nil
 		}
-		if paid := r.payForScan(q, keys); !paid {
+		if paid := r.payForScan(q, keyCount); !paid {
 			return nil
 		}
 	}
 
-	var keys int
-	var ends []lease.Instant
+	var keyCount int
+	var freeSince []lease.Instant
 	err := r.scan(q, func(page query.IdleView) error {
-		keys += page.Examined
+		keyCount += page.Examined
 		for _, k := range page.Keys {
-			ends = append(ends, k.Since)
+			freeSince = append(freeSince, k.Since)
 		}
 		return nil
 	})
@@ -145,20 +156,22 @@ func (r *retirer) makeRoom(prefix string, limit uint64) error {
 		return err
 	}
 
-	r.keys[prefix] = keys
-	if !nearLimit(keys) || len(ends) == 0 {
+	r.keys[prefix] = keyCount
+	if !nearLimit(keyCount) || len(freeSince) == 0 {
 		return nil
 	}
-	excess := keys - int(retireTo*float64(limit))
-	return r.retire(q, oldest(ends, min(excess, len(ends))))
+	excess := keyCount - int(retireTo*float64(limit))
+	return r.retire(q, oldest(freeSince, min(excess, len(freeSince))))
 }
 
-// oldest returns a function that chooses the keys with the n earliest of ends. It counts ties,
-// because many keys can become free in one entry.
-func oldest(ends []lease.Instant, n int) func(query.IdleKey) bool {
-	slices.Sort(ends)
-	last := ends[n-1]
-	ties := n - slices.Index(ends, last)
+// oldest returns a filter, for one scan, that chooses the n keys that have been free longest.
+//
+// Many keys can become free at the same instant. For example, with the times 1, 2, 2, 2, 3 and n = 3, the
+// filter chooses the key with the time 1, and only the first two with the time 2.
+func oldest(freeSince []lease.Instant, n int) func(query.IdleKey) bool {
+	slices.Sort(freeSince)
+	last := freeSince[n-1]                    // the cutoff
+	ties := n - slices.Index(freeSince, last) // how many keys to choose at exactly the cutoff
 	return func(k query.IdleKey) bool {
 		if k.Since == last {
 			ties--
@@ -200,8 +213,11 @@ func (r *retirer) scan(q query.Idle, visit func(query.IdleView) error) error {
 		if err != nil {
 			return err
 		}
-		if err := visit(page); err != nil || !page.More {
+		if err := visit(page); err != nil {
 			return err
+		}
+		if !page.More {
+			return nil
 		}
 
 		q.After = page.Next
@@ -213,6 +229,8 @@ func (r *retirer) scan(q query.Idle, visit func(query.IdleView) error) error {
 	}
 }
 
+// retireKeys proposes retiring keys. It fails if the proposal may not have been committed. That the state
+// machine rejects a key, for example because it is in use again, is no error.
 func (r *retirer) retireKeys(keys []string) error {
 	outcomes, err := r.propose(r.ctx, lease.RetireRequest{Keys: keys, Mode: lease.RetireIdle}.Mutations())
 	for _, o := range outcomes {

@@ -16,7 +16,8 @@ import (
 	"github.com/leasenode/leasenode/raftnet"
 )
 
-// The leader retires keys that have been idle for retire-after-ms, and no others.
+// The leader retires keys that have been idle for retire-after-ms, here an hour, and no others. "used" and
+// "held" are acquired again halfway through. "floor" is exempt, because its record remembers a forget.
 func TestIdleKeysAreRetired(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		c := openCluster(t, 1) // package sim has several, whose heartbeats take long for an hour
@@ -101,6 +102,8 @@ func TestRetirementSustainsSingleUseKeys(t *testing.T) {
 	})
 }
 
+// Above 75 keys, the leader retires down to 65. Order 0 is held, and order 1 is exempt because of its forget.
+// The others expire in the order of their IDs, so the 11 to go are 2 to 12.
 func TestRetirementTakesKeysThatWereFreeLongest(t *testing.T) {
 	withKeyLimit(t, 100, func(t *testing.T, l *member, order func(int, time.Duration) lease.Mutation) {
 		l.mustDo(t, order(0, time.Hour))
@@ -121,6 +124,8 @@ func TestRetirementTakesKeysThatWereFreeLongest(t *testing.T) {
 	})
 }
 
+// Even at the limit, a key stays for MinIdle, so that retries are recognized. Then 7 of 20 go, which leaves
+// 65%.
 func TestRetirementWaitsForRetries(t *testing.T) {
 	withKeyLimit(t, 20, func(t *testing.T, l *member, order func(int, time.Duration) lease.Mutation) {
 		var burst []lease.Mutation
@@ -172,8 +177,8 @@ func (m *member) keys(t *testing.T) []string {
 // A key with waiters is not retired, and an immediate eviction grants it to the first waiter.
 func TestWaitersAndOperators(t *testing.T) {
 	withHeldKey(t, 3, func(t *testing.T, _ *cluster, l *member) {
-		first := l.poll("first", 10*time.Second, 0)
-		second := l.poll("second", 10*time.Second, 0)
+		first := l.poll("first", longPoll, noPriorWait)
+		second := l.poll("second", longPoll, noPriorWait)
 		retire := lease.RetireRequest{Keys: []string{"k"}, Mode: lease.RetireFree}.Mutations()[0]
 		if _, err := l.do(retire); lease.CodeOf(err) != lease.CodeKeyInUse {
 			t.Errorf("retire with waiters = %v, want CodeKeyInUse", err)

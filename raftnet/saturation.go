@@ -7,54 +7,53 @@ import (
 	"github.com/leasenode/leasenode/internal/base/flow"
 )
 
+// This file measures the "load": the share of the leader's capacity that renewals use. The "saturation" is the
+// load divided by its limit. From a saturation of 1 on, [admission] rejects new leases, so that the existing
+// ones can still be renewed.
+//
+// The proposer reports each applied log entry to [renewalLoad.record]. The load is a moving average of the time
+// spent on those entries. Time alone would mislead, because a slow disk is always busy, even with nearly empty
+// entries. So an entry's time is multiplied by the larger of two measures:
+//
+//   - Fill: how much of the entry's capacity the renewals used, from 0 to 1.
+//   - Lateness: how long they were delayed, where 1 is the longest tolerable delay. It rises only when no
+//     headroom is left, but it also reveals bottlenecks ahead of the proposal queue.
+//
+// For example, if the leader commits all the time, and punctual renewals fill 30% of each entry, the load
+// approaches 0.3. With a limit of 0.6, that is a saturation of 0.5.
+//
+// Two kinds of renewals are special:
+//
+//   - Opening or renewing a session adds a fixed load as well. Each is a request of its own, and handling that
+//     costs CPU time that shows neither as fill nor as lateness.
+//   - An attachment, the renewal that hands a new lease to its session, happens only once per lease. It counts
+//     only if it is late, and is forgotten sooner than the "recurring" load of other renewals.
+
 const (
-	// loadWindow is the time constant of the average load.
+	// loadWindow is the time constant of the moving average: in that time, past load fades to 1/e.
 	loadWindow = 2 * time.Second
-	// peakWindow is the time constant with which a peak of recurring load fades. Admission follows the peak,
-	// because leases that were admitted in each brief dip of the average would stay, and add up.
+	// peakWindow is the time constant with which a peak of recurring load fades. Admission goes by the recent
+	// peak of the average. Otherwise every brief dip would let in more leases, which then stay.
 	peakWindow = 20 * time.Second
 	// loadInterval is the shortest time between two updates of the peaks.
 	loadInterval = 100 * time.Millisecond
 	// maxEntryTime limits the weight of one entry, so that a stall is not taken for load.
 	maxEntryTime = time.Second
-	// otherCost is the approximate cost of any other mutation, in renewals.
+	// A mutation that is not a renewal costs about as much as otherCost renewals.
 	otherCost = 4
-	// A renewal is late if it takes normalCommits commits plus one lateShare of its TTL, or plus
-	// minLate if that is more.
-	normalCommits = 4
-	lateShare     = 20
-	minLate       = 100 * time.Millisecond
-	// maxLate is the highest weight of late renewals. It exceeds 1, so that admission closes
-	// well within loadWindow.
+	// maxLate is the highest lateness that counts. It exceeds 1, so that severe delays drive the average to its
+	// limit well within loadWindow.
 	maxLate = 2
-	// sessionRatePerCPU and maxSessionCPUs give the default [Limits].SessionRate. A renewal takes about
-	// 180 µs of a 2 GHz core, retries can double that, and not all of the work is parallel.
+	// The default [Limits].SessionRate is sessionRatePerCPU for each of at most maxSessionCPUs cores, because
+	// not all of the work is parallel. A renewal takes about 180 µs of a 2 GHz core, or twice that with
+	// retries, so 1,500 per second use up to 54% of a core.
 	sessionRatePerCPU, maxSessionCPUs = 1500, 16
-	// openCost is the load of opening a session, in renewals. It includes the attachment that follows,
-	// because admission must close before the first renewals of new holders arrive.
+	// Opening a session counts as openCost renewals: itself, and in advance the attachment that follows. A
+	// surge of new holders is thus noticed before their first renewals arrive.
 	openCost = 2
 )
 
-// renewalLoad measures the share of the leader's capacity that renewals use. [admission] rejects new leases
-// while that share exceeds its limit, so that the existing ones can still be renewed. It is safe for concurrent
-// use.
-//
-// The load is a moving average of the time spent on log entries, for each flow (a client; see package flow).
-// Time alone would mislead, because a slow disk is always busy, even with nearly empty entries. So an entry's
-// time is weighted by the larger of two measures:
-//
-//   - Fill: how much of the entry's capacity the renewals used.
-//   - Lateness: how long they were delayed. It rises only when no headroom is left, but it also reveals
-//     bottlenecks ahead of the proposal queue.
-//
-// For example, if the leader commits all the time, and punctual renewals fill 30% of each entry, the load
-// approaches 0.3. With a limit of 0.6, that is a "saturation" of 0.5.
-//
-// A call for a session adds a fixed load. Its cost lies in request handling, which slows the commits too, so
-// its entries look neither full nor late.
-//
-// An attachment is the renewal that hands a new lease to its session. Late attachments count as load, because
-// each new lease needs one. They do not recur, so their load fades sooner than that of other renewals.
+// renewalLoad holds the load of each flow. It is safe for concurrent use.
 type renewalLoad struct {
 	limit      float64 // [Limits].RenewalLoad
 	perSession float64 // what one session renewal adds to the average
@@ -70,9 +69,10 @@ type renewalLoad struct {
 
 func newRenewalLoad(limits Limits) *renewalLoad {
 	return &renewalLoad{
-		limit:      limits.RenewalLoad,
-		current:    flowLoads{window: loadWindow, flows: map[string]float64{}},
-		recurring:  flowLoads{window: peakWindow, flows: map[string]float64{}},
+		limit:     limits.RenewalLoad,
+		current:   flowLoads{window: loadWindow, flows: map[string]float64{}},
+		recurring: flowLoads{window: peakWindow, flows: map[string]float64{}},
+		// A steady rate adds up to rate × loadWindow × perSession, which reaches the limit at SessionRate.
 		perSession: limits.RenewalLoad / (float64(limits.SessionRate) * loadWindow.Seconds()),
 	}
 }
@@ -80,10 +80,10 @@ func newRenewalLoad(limits Limits) *renewalLoad {
 // record adds the load of an entry that was just applied. fill is the share of its capacity that the entry
 // used, and commit is the commit latency.
 func (l *renewalLoad) record(items []*item, fill float64, commit time.Duration) {
-	renewals := map[renewalGroup]int{}
-	cost := countRenewals(items, renewals)
+	renewals := map[renewalGroup]int{}          // filled by countRenewals, with a count for each call and kind
+	totalCost := countRenewals(items, renewals) // of all items, counted in renewals
 	if len(renewals) == 0 {
-		return // if this entry has delayed renewals, that time counts with their entry
+		return // any renewals that had to wait for this entry report the delay with their own
 	}
 
 	l.mu.Lock()
@@ -92,9 +92,9 @@ func (l *renewalLoad) record(items []*item, fill float64, commit time.Duration) 
 	l.updateLocked(now)
 
 	// Divide the entry's time among its items.
-	share := l.entryShareLocked(renewals, now, commit)
-	weight := share / float64(cost) // the share of one renewal
-	lateLimit := l.lateLimitLocked(share)
+	entryWeight := l.entryWeightLocked(renewals, now, commit)
+	renewalWeight := entryWeight / float64(totalCost)
+	lateLimit := l.lateLimitLocked(entryWeight)
 	l.applied = now
 
 	// Charge each group of renewals to its flow. An attachment counts only by its lateness.
@@ -102,9 +102,9 @@ func (l *renewalLoad) record(items []*item, fill float64, commit time.Duration) 
 	for group, count := range renewals {
 		name := flow.Of(group.ctx)
 		late := min(lateLimit, group.lateness(now, commit))
-		load := weight * float64(count) * max(0, late)
+		load := renewalWeight * float64(count) * max(0, late)
 		if group.kind == loadRecurring {
-			fillLoad := weight * float64(count) * min(1, fill)
+			fillLoad := renewalWeight * float64(count) * min(1, fill)
 			load = max(load, fillLoad) + l.perSession*float64(group.sessionCost)
 			l.recurring.flows[name] += load
 			worstRecurringLate = max(worstRecurringLate, late)
@@ -118,15 +118,18 @@ func (l *renewalLoad) record(items []*item, fill float64, commit time.Duration) 
 	for _, it := range items {
 		if worstLate > 0 && it.load == loadAcquire {
 			name := flow.Of(it.call.ctx)
-			l.current.flows[name] += weight * otherCost * worstLate
-			l.recurring.flows[name] += weight * otherCost * worstRecurringLate
+			l.current.flows[name] += renewalWeight * otherCost * worstLate
+			l.recurring.flows[name] += renewalWeight * otherCost * worstRecurringLate
 		}
 	}
 }
 
-// entryShareLocked returns the weight of an entry in the moving average, from 0 to 1. It follows from the
-// time that its slowest renewal took, without the time that the previous entry has accounted for.
-func (l *renewalLoad) entryShareLocked(renewals map[renewalGroup]int, now time.Time, commit time.Duration) float64 {
+// entryWeightLocked returns the weight of an entry in the moving average, from 0 to 1. For example, an entry
+// that kept the leader busy for 20 ms weighs about 20 ms / loadWindow = 0.01.
+//
+// The busy time is the latency of the entry's slowest renewal. It reaches back no further than to the previous
+// entry with renewals, so that no time counts twice.
+func (l *renewalLoad) entryWeightLocked(renewals map[renewalGroup]int, now time.Time, commit time.Duration) float64 {
 	var slowest time.Duration
 	for group := range renewals {
 		slowest = max(slowest, group.latency(now, commit))
@@ -135,12 +138,15 @@ func (l *renewalLoad) entryShareLocked(renewals map[renewalGroup]int, now time.T
 	return 1 - decay(busy, loadWindow)
 }
 
-// lateLimitLocked returns the highest lateness that counts for an entry with that share.
-func (l *renewalLoad) lateLimitLocked(share float64) float64 {
+// lateLimitLocked returns the highest lateness that counts for an entry of that weight.
+//
+// Under light load, one very late entry points to a hiccup, such as a paused process, rather than to overload.
+// It then adds no more load than a full entry that took maxEntryTime. That is 0.39, which is below the default
+// limit of 0.55.
+func (l *renewalLoad) lateLimitLocked(entryWeight float64) float64 {
 	if l.peakLocked() < l.limit/2 {
-		// Under light load, a late entry counts no more than a full one that took maxEntryTime.
-		maxShare := 1 - decay(maxEntryTime, loadWindow)
-		return min(maxLate, maxShare/share)
+		maxWeight := 1 - decay(maxEntryTime, loadWindow)
+		return min(maxLate, maxWeight/entryWeight)
 	}
 	return maxLate
 }
@@ -166,7 +172,8 @@ func (l *renewalLoad) saturation() float64 {
 	return l.peakLocked() / l.limit
 }
 
-// saturationFor returns the saturation that applies to the acquires of a flow.
+// saturationFor returns the saturation that applies to the acquires of the named flow. If one flow causes most
+// of the load, the others get a lower value, and may still acquire: see [flowLoads].
 func (l *renewalLoad) saturationFor(name string) float64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()

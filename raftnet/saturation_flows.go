@@ -5,7 +5,9 @@ import (
 	"time"
 )
 
-// flowLoads has the average load of each flow, and the recent peak of their sum. See [renewalLoad].
+// flowLoads has the average load of each flow, and the recent peak of their sum. A load is the share of the
+// leader's capacity that renewals use. [renewalLoad] adds to the averages, and a flow gets no new leases while
+// the peak is over a limit.
 //
 // One flow must not saturate the cluster for the others, so there are two peaks. For example, with a limit of
 // 0.6, flow a has a load of 0.7, and b of 0.1. For a, the heaviest, the peak is 0.8, which is over the limit.
@@ -16,10 +18,11 @@ type flowLoads struct {
 
 	peak       float64 // applies to the heaviest flow
 	sharedPeak float64 // applies to the others
-	heaviest   string
+	heaviest   string  // the name of the flow that is blamed for the peak
 }
 
-// age raises the peaks to the averages, and lets both fade. limit is [Limits].RenewalLoad.
+// age raises the peaks to the current sum of the averages, and then lets everything fade for the elapsed time:
+// the averages with the time constant loadWindow, and the peaks with l.window.
 func (l *flowLoads) age(elapsed time.Duration, limit float64) {
 	var total, heaviestLoad float64
 	var heaviest string

@@ -6,14 +6,15 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file classifies the items of an applied log entry, for [renewalLoad].
+// This file classifies the items of an applied log entry. [renewalLoad] uses that to estimate how busy renewals
+// keep the leader, and thus whether it can admit more leases.
 
 // loadKind is what an applied item says about future load.
 type loadKind uint8
 
 const (
-	// loadNone is work that ends whether or not leases are admitted: a release, an eviction, or the
-	// renewal of something lost.
+	// loadNone says nothing about future load. Examples are a release, an eviction, and the failed renewal of a
+	// lease or session that is lost.
 	loadNone loadKind = iota
 	// loadAcquire may add a lease.
 	loadAcquire
@@ -23,7 +24,8 @@ const (
 	loadRecurring
 )
 
-// loadKindOf classifies m, which may be nil. Only the outcome shows whether a renewal has attached.
+// loadKindOf classifies m, which is nil for a tick. A renewal that names a session asks to be attached to it,
+// and the record in the outcome shows whether that has happened.
 func loadKindOf(m *lease.Mutation, outcome lease.Outcome) loadKind {
 	if outcome.Err != nil {
 		if code := lease.CodeOf(outcome.Err); code == lease.CodeLost || code == lease.CodeSessionLost {
@@ -51,13 +53,14 @@ type renewalGroup struct {
 	kind loadKind
 }
 
-// countRenewals counts the renewals among items in groups. It returns the cost of all items, in renewals.
+// countRenewals adds the renewals among items to the counts in groups. It returns the cost of all items, where
+// a renewal costs 1 and any other item otherCost.
 func countRenewals(items []*item, groups map[renewalGroup]int) (cost int) {
 	for _, it := range items {
 		switch {
 		case it.call.ttl == 0: // not a renewal
 			cost += otherCost
-		case it.load == loadNone:
+		case it.load == loadNone: // takes time, but will not recur
 			cost++
 		default:
 			groups[renewalGroup{it.call, it.load}]++
@@ -67,7 +70,15 @@ func countRenewals(items []*item, groups map[renewalGroup]int) (cost int) {
 	return cost
 }
 
-// lateness returns the delay of the renewals as a multiple of the delay from which they count as late. It is
+const (
+	// A renewal normally takes up to normalCommits commits. Any further time is its delay.
+	normalCommits = 4
+	// The tolerated delay is 1/lateShare of the TTL, but at least minLate.
+	lateShare = 20
+	minLate   = 100 * time.Millisecond
+)
+
+// lateness returns the delay of the renewals as a multiple of the tolerated delay. It is
 // negative if they took less than normalCommits commits.
 //
 // For example, with a TTL of 10 s and commits of 5 ms, a latency of 20 ms is normal, and 500 ms more are

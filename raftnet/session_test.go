@@ -23,10 +23,12 @@ func (m *member) openSession(t *testing.T) lease.Mutation {
 	return lease.RenewSessionRequest{Session: outcomes[0].Session.Session.ID, Owner: "holder"}.Mutation()
 }
 
+// attach returns the renewal that attaches the lease of "holder" on k to a session.
 func attach(session lease.SessionID) lease.Mutation {
 	return lease.RenewRequest{Key: "k", Owner: "holder", Epoch: 1, TTL: sessionTTL, Session: session}.Mutation()
 }
 
+// 100 renewals arrive within 3 s. Each may wait 400 ms to share an entry, so they need 8 entries.
 func TestSessionRenewalsShareEntries(t *testing.T) {
 	withIdleCluster(t, 1, func(t *testing.T, _ *cluster, l *member, _ []*member) {
 		var renewals []lease.Mutation
@@ -53,6 +55,7 @@ func TestSessionRenewalLingersOnlyOnSchedule(t *testing.T) {
 	withIdleCluster(t, 3, func(t *testing.T, c *cluster, l *member, _ []*member) {
 		time.Sleep(time.Second)
 		renewal := l.openSession(t)
+		// latency waits for after, renews the session, and returns how long the renewal took.
 		latency := func(after time.Duration, releases ...lease.Mutation) time.Duration {
 			time.Sleep(after)
 			began := time.Now()
@@ -71,6 +74,8 @@ func TestSessionRenewalLingersOnlyOnSchedule(t *testing.T) {
 	})
 }
 
+// While a session keeps the lease alive, its waiters cause no entries, and see the extended expiry. The first
+// gets the key one TTL after the last renewal.
 func TestWaiterFollowsSession(t *testing.T) {
 	withIdleCluster(t, 1, func(t *testing.T, _ *cluster, l *member, _ []*member) {
 		renewal := l.openSession(t)

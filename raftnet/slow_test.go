@@ -22,12 +22,15 @@ func (c *cluster) write(d time.Duration) (latency time.Duration) {
 	return latency
 }
 
+// slowDisks makes each write of the members take d.
 func slowDisks(d time.Duration, members ...*member) {
 	for _, m := range members {
 		m.log.delay.Store(int64(d))
 	}
 }
 
+// All links or all disks become slow and recover, and the leader stays. When it is killed during a second slow
+// spell, one election is enough.
 func TestUniformSlownessCausesNoElection(t *testing.T) {
 	for _, d := range []time.Duration{200 * time.Millisecond, 600 * time.Millisecond, 2 * time.Second} {
 		for name, slow := range map[string]func(*cluster, time.Duration){
@@ -76,6 +79,7 @@ func TestSlowLeaderTransfersLeadershipOnce(t *testing.T) {
 	}
 }
 
+// One follower's disk is only twice as fast as the leader's, and the other follower cannot lead.
 func TestSlowLeaderStaysWithoutHealthierVoter(t *testing.T) {
 	withIdleCluster(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
 		term := l.Term()

@@ -12,20 +12,25 @@ import (
 // This file moves the leadership away from a node with a slow disk, because every commit waits for the
 // leader's write. The leader compares its disk with each voter's, and adds up the time for which the voter
 // was clearly healthier. That time is the voter's advantage. When it is large enough, the voter takes over.
+//
+// For example, the leader's writes take 20 ms, and a voter's 1 ms. Each check adds 200 ms to the voter's
+// advantage. With the default MinSilence of 300 ms, the voter takes over when that has reached 3 s.
 
 const (
+	// slowLeaderPoll is the time between two checks.
 	slowLeaderPoll = 200 * time.Millisecond
-	// A voter is clearly healthier if its disk is diskFactor times as fast, by a margin. Slow links
-	// are no reason, because leadership itself loads them.
+	// A voter is clearly healthier if the leader's write takes longer than diskFactor times the voter's, plus
+	// diskMargin. Networks are not compared: a leader's is busier just because it leads.
 	diskFactor = 3
 	diskMargin = 5 * time.Millisecond
-	// A write in progress counts from diskStall, so that the usual outliers do not.
+	// A write that takes diskStall is a stall. A shorter outlier is ignored.
 	diskStall = 50 * time.Millisecond
-	// The advantage must add up to advantageSilences times Tuning.MinSilence, over advantageWrites
-	// leader writes. It shrinks advantageDecay times slower than it grows, so that intermittent stalls add up.
+	// A transfer needs an advantage of advantageSilences times Tuning.MinSilence, during which the leader has
+	// completed at least advantageWrites writes.
 	advantageSilences = 10
 	advantageWrites   = 2
-	advantageDecay    = 10
+	// An advantage shrinks advantageDecay times slower than it grows, so that intermittent stalls add up.
+	advantageDecay = 10
 	// transferBackoff is the minimum time between transfers by one node. It limits flapping if
 	// leadership itself causes the slowness. After a failed transfer, it applies only to that voter.
 	transferBackoff = 30 * time.Second
@@ -34,8 +39,8 @@ const (
 // advantage records for how long a voter has been clearly healthier than this leader.
 type advantage struct {
 	total  time.Duration
-	writes int    // the leader's write count when it began
-	index  uint64 // the leader's last index when it began
+	writes int    // the leader's write count when the advantage began
+	index  uint64 // the leader's last index when the advantage began
 }
 
 // slowLeaderLoop transfers the leadership while this node's disk is slow and a voter's is not. A leader
@@ -55,12 +60,14 @@ func (t *leaderTransfer) slowLeaderLoop() {
 			if transferred := t.yieldTo(id); transferred {
 				transferredAt = time.Now()
 			}
-			break // the advantages are outdated, and the queued requests go first
+			// Try only one voter per check. An attempt takes time, and holds up the clients' requests.
+			break
 		}
 	})
 }
 
-// isProven reports whether a voter's advantage has lasted, while both nodes stored entries.
+// isProven reports whether a voter's advantage justifies a transfer. It must have reached the maximum, and both
+// nodes must have stored entries since it began. Otherwise their latencies could be old measurements.
 func (t *leaderTransfer) isProven(id string, a advantage) bool {
 	lasting := a.total == t.maxAdvantage() && t.monitor.writes.recent().Count() >= a.writes+advantageWrites
 	return lasting && t.matched(raft.ServerID(id)) > a.index
@@ -78,9 +85,9 @@ func (t *leaderTransfer) healthierVoters(previous map[string]advantage) map[stri
 	// When all disks become slow, the leader notices its own first. It compares its fastest recent write,
 	// so that it does not step down for a voter that is just as slow.
 	writes := t.monitor.writes.recent()
-	own := writes.Min()
+	ownWrite := writes.Min()
 	if writing, _ := t.monitor.writes.running(); writing >= diskStall {
-		own = max(own, writing)
+		ownWrite = max(ownWrite, writing)
 	}
 
 	current := map[string]advantage{}
@@ -91,9 +98,9 @@ func (t *leaderTransfer) healthierVoters(previous map[string]advantage) map[stri
 		}
 
 		switch {
-		case clearlyHealthier(p, own):
+		case clearlyHealthier(p, ownWrite):
 			a.total = min(a.total+slowLeaderPoll, t.maxAdvantage())
-		case p.WriteLatency >= diskStall: // its own stalls cancel the leader's
+		case p.WriteLatency >= diskStall: // the voter stalls too, which offsets a stall of the leader
 			a.total -= slowLeaderPoll
 		default:
 			a.total -= slowLeaderPoll / advantageDecay
@@ -109,7 +116,8 @@ func (t *leaderTransfer) healthierVoters(previous map[string]advantage) map[stri
 // clearlyHealthier reports whether p could lead, and writes much faster than this node, which takes
 // ownWrite.
 func clearlyHealthier(p failover.Peer, ownWrite time.Duration) bool {
-	// The round trip to the peer includes this node's scheduling delay, which also inflates its writes.
+	// If this node is short of CPU, its writes look slow, but so do its pings. Adding a round trip to the
+	// peer's write cancels that out.
 	peerWrite := p.WriteLatency + max(p.RoundTrip, p.QuorumRoundTrip)
 	return p.Responsive && p.Electable && ownWrite > diskFactor*peerWrite+diskMargin
 }
@@ -123,7 +131,8 @@ func (t *leaderTransfer) yieldTo(id string) bool {
 		return false
 	}
 
-	// The membership change that this has waited for may have been a transfer to the same voter.
+	// Check again, after the wait for the semaphore. It is held during an operator's membership change, which
+	// may itself have been a transfer, even a failed one to the same voter.
 	own := t.monitor.detector.Report()
 	other := t.monitor.detector.Peers()[id]
 	if !own.IsLeader || !other.Electable || t.failures.isRecent(id) {

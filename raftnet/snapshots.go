@@ -15,6 +15,9 @@ import (
 const applyWait = time.Second
 
 // snapshotter decides when to take a snapshot, and how much of the log to retain.
+//
+// After a snapshot, raft deletes the log except for its newest entries, the "tail". A follower that lags by
+// more than the tail has to be sent the whole snapshot.
 type snapshotter struct {
 	*replica
 	peers func() map[string]failover.Peer
@@ -46,6 +49,7 @@ func (s *snapshotter) run() {
 			}
 			grown = nil // wait before the next attempt, however much the log grows
 		} else {
+			// Have grown signaled when the next snapshot is due.
 			s.raft.Log.NotifyAt(s.raft.SnapshotIndex(), s.scaleToSnapshot(s.cfg.Tuning.SnapshotBytes))
 		}
 
@@ -64,6 +68,7 @@ func (s *snapshotter) newestIsMissing() bool {
 	return size != nil && s.raft.SnapshotIndex() > 0 && size() == 0
 }
 
+// due reports whether a snapshot is needed: the newest one is unusable, or the log has grown enough since.
 func (s *snapshotter) due() bool {
 	bytes, _ := s.raft.Log.After(s.raft.SnapshotIndex())
 	return s.raft.SnapshotLost() || bytes >= s.scaleToSnapshot(s.cfg.Tuning.SnapshotBytes)
@@ -85,8 +90,11 @@ func (s *snapshotter) setTrailingLogs() error {
 // catchUpFactor limits the tail that a leader keeps for a lagging member, relative to the usual one.
 const catchUpFactor = 4
 
-// trailingEntries returns the length of the tail. A follower that receives a snapshot lags by what is
-// written in the meantime, and needs another if those entries are deleted.
+// trailingEntries returns the number of entries in the tail.
+//
+// A follower that is receiving a snapshot falls behind by what is written in the meantime. If those entries
+// were deleted, it would need another snapshot, and might never catch up. So a leader keeps a longer tail while
+// a live member lags by more than the usual one.
 func (s *snapshotter) trailingEntries() uint64 {
 	bytes := s.scaleToSnapshot(s.cfg.Tuning.TrailingBytes)
 	usual := s.raft.Log.Tail(bytes)

@@ -11,6 +11,11 @@ import (
 	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
+// This file begins and ends this node's time as the leader, and keeps the cluster clock in the log current.
+//
+// A node that has just been elected may not have applied all entries of its predecessors. So it first "opens"
+// its term: it commits one entry, and waits until that is applied. Only then does it serve requests.
+
 const (
 	// openRetry is how long a leader waits before it tries again to open its term.
 	openRetry = 50 * time.Millisecond
@@ -26,7 +31,7 @@ func (n *Node) leadershipLoop() {
 		var again <-chan time.Time
 		if n.raft.State() != raft.Leader {
 			n.stepDown()
-		} else if n.current() == nil {
+		} else if n.openedTerm() == nil {
 			if err := n.openTerm(); err != nil && n.ctx.Err() == nil {
 				n.cfg.Logger.Warn("failed to commit the term's opening entry",
 					"term", n.raft.CurrentTerm(), "error", err)
@@ -44,6 +49,8 @@ func (n *Node) leadershipLoop() {
 	}
 }
 
+// stepDown fails the waiters, and wakes the proposer and the reads so that they fail their requests too. It is
+// idempotent.
 func (n *Node) stepDown() {
 	n.waits.close(n.notLeader())
 	if l := n.leadership.Swap(nil); l != nil {
@@ -53,9 +60,11 @@ func (n *Node) stepDown() {
 	wakeup.Signal(n.reads.wake)
 }
 
-// openTerm commits the term's opening entry, whose result contains the term and the cluster clock.
-// The monotonic anchor is read afterwards; otherwise the cluster clock would run ahead by the
-// commit latency.
+// openTerm commits the term's opening entry, and starts the cluster clock of the term.
+//
+// The clock continues from the time in the entry's result (base), and counts from a reading of the monotonic
+// clock (anchor). The anchor must be read after the commit. Otherwise the cluster clock could run ahead by the
+// commit latency, and leases would expire early.
 func (n *Node) openTerm() error {
 	entry := fsm.EncodeOpening(fsm.Opening{
 		Wall:         n.cfg.Clock.Wall(),
@@ -82,7 +91,7 @@ func (n *Node) openTerm() error {
 	n.waits.close(n.notLeader()) // drop the waiters of an earlier term
 	l := &leadership{term: opened.Term, base: opened.Now, anchor: n.cfg.Clock.Monotonic()}
 	if n.cfg.TestClock {
-		l = l.stopped()
+		l = l.withFrozenClock()
 	}
 
 	n.leadership.Store(l)
@@ -93,8 +102,11 @@ func (n *Node) openTerm() error {
 	return nil
 }
 
-// tickLoop commits the leader's clock while leases or sessions run, unless another entry has done so
-// within a tick. It must read that clock every tick: see [runningClock].
+// tickLoop commits the cluster clock every Tuning.Tick, unless another entry has done so. The next leader
+// continues from the latest time in the log, so any time that is not committed would prolong all leases.
+//
+// On a leader, the loop must read the clock at every tick, even if it commits nothing. [runningClock] takes a
+// long gap between readings for a pause of the process.
 func (n *Node) tickLoop() {
 	timer := time.NewTimer(n.cfg.Tuning.Tick)
 	defer timer.Stop()
@@ -106,12 +118,12 @@ func (n *Node) tickLoop() {
 		}
 
 		timer.Reset(n.cfg.Tuning.Tick)
-		now, latestEnd := n.cfg.FSM.Clock()
+		committedTime, latestExpiry := n.cfg.FSM.Clock()
 		reading, isLeader := n.Reading()
-		lag := reading.Sub(now)
+		lag := reading.Sub(committedTime)
 		switch {
-		case !isLeader || now >= latestEnd:
-		// Only a leader ticks, and only while something can still expire.
+		case !isLeader || committedTime >= latestExpiry:
+			// Only a leader ticks, and only while something can still expire.
 		case lag < n.cfg.Tuning.Tick && !n.cfg.TestClock:
 			// Another entry has committed the clock recently.
 			timer.Reset(n.cfg.Tuning.Tick - lag)

@@ -10,6 +10,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file implements [Config.TestClock], with which a test can expire leases without waiting. The leader's
+// cluster clock is then frozen at the field base of its [leadership]. Advancing it means replacing that value,
+// and committing a tick, which carries the new time to all nodes.
+
 // advanceRecheck is the polling interval of [Node.AdvanceClock].
 const advanceRecheck = 5 * time.Millisecond
 
@@ -27,13 +31,13 @@ func (n *Node) AdvanceClock(ctx context.Context, to lease.Instant) error {
 	if !n.cfg.TestClock {
 		return errClockRuns
 	}
-	var failed error
+	var lastTickErr error
 	for {
-		if l := n.current(); l != nil && n.clockBefore(to) {
+		if l := n.openedTerm(); l != nil && n.clockBefore(to) {
 			n.moveClock(l, to)
 			// Tick twice, because the second entry tells the followers that the first is committed.
 			// Otherwise they would learn that some 50 ms later.
-			failed = errors.Join(n.Tick(ctx), n.Tick(ctx))
+			lastTickErr = errors.Join(n.Tick(ctx), n.Tick(ctx))
 		}
 		if !n.clockBefore(to) {
 			return nil
@@ -42,7 +46,7 @@ func (n *Node) AdvanceClock(ctx context.Context, to lease.Instant) error {
 		select {
 		case <-ctx.Done():
 			return fmt.Errorf("advance the cluster clock to %d ms: %w",
-				to.Millis(), errors.Join(context.Cause(ctx), failed))
+				to.Millis(), errors.Join(context.Cause(ctx), lastTickErr))
 		case <-n.ctx.Done():
 			return fmt.Errorf("advance the cluster clock to %d ms: this node is stopping: %w",
 				to.Millis(), lease.ErrOutcomeUnknown)
@@ -70,9 +74,9 @@ func (n *Node) moveClock(l *leadership, to lease.Instant) {
 	wakeup.Signal(n.retirer.clockAdvanced)
 }
 
-// stopped returns l with a frozen clock, rounded up to the millisecond precision of the wire format
+// withFrozenClock returns l with a frozen clock, rounded up to the millisecond precision of the wire format
 // so that clients can compute exact instants.
-func (l *leadership) stopped() *leadership {
+func (l *leadership) withFrozenClock() *leadership {
 	whole := lease.InstantFromMillis(l.base.Millis())
 	if whole < l.base {
 		whole = whole.Add(time.Millisecond)

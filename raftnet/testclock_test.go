@@ -119,7 +119,7 @@ func TestWaitsFollowTheTestClock(t *testing.T) {
 		if _, err := l.ChangeSettings(t.Context(), map[string]uint64{"retire-after-ms": 3_600_000}); err != nil {
 			t.Fatal(err)
 		}
-		first := l.poll("first", 10*time.Second, 0)
+		first := l.poll("first", longPoll, noPriorWait)
 		c.advance(end.Add(-time.Millisecond))
 		first.pending(t, "first")
 		c.advance(end)

@@ -11,13 +11,15 @@ import (
 
 // timings measures the writes to the stores, the batches of the state machine, raft's main loop, and
 // the entries that this node proposes.
+//
+// The failure detector uses them to recognize a slow or stuck node, and the proposer to size its entries.
 type timings struct{ writes, applies, mainLoop, commits stopwatch }
 
 // stopwatch times operations that run one at a time. It is safe for concurrent use.
 type stopwatch struct {
 	mu     sync.Mutex
-	began  time.Time // zero between operations
-	window failover.Window
+	began  time.Time       // zero between operations
+	window failover.Window // the durations of the latest few operations
 	// took and ended describe the latest completed operation.
 	took  time.Duration
 	ended time.Time
@@ -34,6 +36,7 @@ func (s *stopwatch) stop() {
 	s.record(took)
 }
 
+// record completes an operation. Callers that measure the time themselves use it instead of start and stop.
 func (s *stopwatch) record(took time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -71,7 +74,8 @@ type timedStores struct {
 	raft.StableStore
 	writes  *stopwatch
 	written func() // called after each write
-	// writing is a semaphore of one, because a probe of the disk runs beside raft's writes.
+	// writing is a semaphore of one. The stopwatch can time only one write at a time, but the failure
+	// detector's test write can coincide with a write by raft.
 	writing chan struct{}
 }
 

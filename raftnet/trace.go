@@ -52,9 +52,9 @@ func (f tracedFSM) ApplyBatch(logs []*raft.Log) []any {
 	return results
 }
 
-// traced calls Trace for the items of an entry, and returns the state machine's response
+// reportTraces calls Trace for the items of an entry, and returns the state machine's response
 // without the times.
-func (p *proposer) traced(items []*item, result any) any {
+func (p *proposer) reportTraces(items []*item, result any) any {
 	timed, ok := result.(*timedOutcomes)
 	if !ok {
 		return result

@@ -35,14 +35,16 @@ import (
 //
 // # Safety
 //
-// A holder measures its lease from when it sent the poll. So a poll may receive a grant only if it reached
-// the leader before the granting entry was stamped. Each acquire in an entry therefore belongs to one poll,
-// and only that poll gets its outcome.
+// A holder measures its lease from when it sent the poll. Suppose that an entry stamped at 5 s grants a lease
+// until 15 s. If that outcome went to a poll that was sent at 6 s, its holder would count on the lease until
+// 16 s. Each acquire in an entry therefore belongs to one poll, which arrived before the stamp, and only that
+// poll gets its outcome.
 //
-// If that poll has ended, its grant is undelivered, and the leader releases it. That is safe only once no
-// call can observe the grant, as a later poll or another acquire with the same request ID could. Therefore:
+// If that poll was canceled meanwhile, its grant is "undelivered". The leader releases it, so that the key is
+// not blocked for a whole TTL. But a later poll or acquire with the same request ID counts as a retry, and
+// would return that same grant. These rules keep the leader from releasing a lease that a client has received:
 //
-//   - Such calls are recorded under mu before they enter an entry. No grant is released while its attempt
+//   - Retries are recorded under mu before they enter an entry. No grant is released while its attempt
 //     has a pending poll or item.
 //   - The release is queued under mu with priorityFirst. Any later acquire follows it in the log, and finds
 //     the lease released.
@@ -50,9 +52,11 @@ import (
 //
 // # Overlapping polls
 //
-// The polls of an attempt overlap and may be reordered. The one with the highest [lease.Poll].Waited is
-// tried, because clients cancel older polls first. An older poll that arrives late stays pending, and is
-// tried when the newer one finishes. Waited comes from the client, so safety does not rely on it.
+// A client sends its next poll before the previous one ends, so that it is never without one. The network
+// may reorder them. The newest is the one with the highest [lease.Poll].Waited, which is how long the client
+// had waited when it sent the poll. That one is tried, because clients cancel older polls first. An older poll
+// that arrives late stays pending, and is tried when the newer one finishes. Waited comes from the client, so
+// safety does not rely on it.
 //
 // # Locking
 //
@@ -64,16 +68,16 @@ type waitQueues struct {
 	metrics *Metrics
 	// count is the number of waiters of all keys. If it is 0, the proposer skips plan.
 	count atomic.Int64
-	// wake is signaled when a deadline may have moved earlier.
+	// wake tells the loop in waitqueue_expiry.go that a deadline may have moved earlier.
 	wake chan struct{}
 
 	mu        sync.Mutex
-	term      uint64 // that this node leads, or 0
+	term      uint64 // the term that this node leads, or 0 if it is not the leader
 	keys      map[string]*waitQueue
 	absent    map[*waiter]time.Duration // waiters without a poll, and when they lose their position
 	byFlow    map[string]int            // the number of waiters of each flow that has any
-	deadlines deadlineHeap
-	number    uint64 // of the latest waiter
+	deadlines deadlineHeap              // the queues, ordered by when their key's lease expires
+	number    uint64                    // of the latest waiter
 	// now and clusterNow read the monotonic and the cluster clock.
 	now        func() time.Duration
 	clusterNow func() (lease.Instant, bool)
@@ -84,10 +88,10 @@ type waitQueues struct {
 // waitQueue holds the waiters for one key.
 type waitQueue struct {
 	key     string
-	order   []*waiter // those with a position, by since, then number
-	waiters map[attemptName]*waiter
-	// record is the latest known record of the key, from the outcome of entry recordFrom. Its
-	// epoch is 0 before any is known.
+	order   []*waiter               // the line: the waiters that have a position, the longest-waiting first
+	waiters map[attemptName]*waiter // all waiters, including those that are leaving
+	// record is the latest known record of the key. Its epoch is 0 before any is known. recordFrom is the
+	// proposer's number for the entry whose outcome contained it.
 	record     lease.Record
 	recordFrom uint64
 	// waking means that the first waiter is being tried because the lease has ended.
@@ -116,9 +120,9 @@ type waiter struct {
 	number uint64        // in order of arrival; it breaks ties of since
 
 	queued bool // whether it has a position in queue.order
-	// proposed means that an acquire of the attempt was put into an entry in this term. Before
-	// that, plan does not move it ahead of other items: the queue may have a release of an
-	// earlier grant of the same attempt.
+	// proposed means that an acquire of the attempt was put into an entry in this term. Until then, plan does
+	// not try the waiter. Its first acquire must pass through the proposal queue, so that it cannot overtake
+	// the release of an undelivered grant with the same request ID.
 	proposed bool
 	// polls are the pending polls, in descending order of Waited, which is also their order of
 	// arrival.
@@ -128,7 +132,7 @@ type waiter struct {
 	// grant is a grant whose poll had already ended. It is released when the waiter is deleted, unless
 	// delivered or plainAcquire shows that the client may know of it.
 	grant        *lease.Record
-	granted      bool // a grant was made or found
+	granted      bool // an acquire of the attempt has succeeded
 	delivered    bool // a call has received a grant
 	plainAcquire bool // an acquire that does not wait has the same owner and request ID
 }
@@ -168,7 +172,7 @@ func (qs *waitQueues) close(err error) {
 				if withdrawn := qs.withdraw(p); withdrawn {
 					qs.respond(p, lease.Outcome{Err: err})
 				} else {
-					p.ended = true
+					p.ended = true // it completes when its item has an outcome
 				}
 			}
 		}
@@ -193,7 +197,7 @@ func (qs *waitQueues) join(ctx context.Context, lp lease.Poll) (*poll, error) {
 	if err != nil {
 		return nil, err
 	}
-	if w.newer(lp.Waited) >= maxPolls {
+	if w.countNewerPolls(lp.Waited) >= maxPolls {
 		return nil, &lease.ExhaustedError{Resource: "polls of one attempt", Limit: maxPolls, Key: lp.Mutation.Key}
 	}
 
@@ -207,15 +211,15 @@ func (qs *waitQueues) join(ctx context.Context, lp lease.Poll) (*poll, error) {
 		waited:   lp.Waited,
 		done:     make(chan struct{}),
 	}
-	qs.addPoll(p)
-	qs.tryNext(w)
-	qs.schedule(w.queue)
+	qs.addPoll(p)        // replaces the older polls
+	qs.tryNext(w)        // queues an acquire, if the waiter needs one now
+	qs.schedule(w.queue) // sets the deadline for the expiry of the current lease
 	w.parkIfIdle()
 	return p, nil
 }
 
-// parkIfIdle gives back the concurrency slots that the polls of w occupy, so that other requests can run
-// while they wait. The polls keep their slots while an acquire is in flight.
+// parkIfIdle tells the server that the polls of w are only waiting, unless an acquire is in flight. They then
+// no longer count toward its limit of concurrent requests.
 func (w *waiter) parkIfIdle() {
 	if w.inFlight == 0 {
 		for _, p := range w.polls {
@@ -224,7 +228,8 @@ func (w *waiter) parkIfIdle() {
 	}
 }
 
-// waiterFor returns the waiter of the poll. A new one is queued by how long it has waited.
+// waiterFor returns the waiter to which a poll belongs, and creates it if necessary. from is the poll's flow. A
+// new waiter's position depends on how long it has already waited, for example at a previous leader.
 func (qs *waitQueues) waiterFor(from string, lp lease.Poll) (*waiter, error) {
 	m := lp.Mutation
 	q := qs.keys[m.Key]
@@ -260,7 +265,10 @@ func (qs *waitQueues) waiterFor(from string, lp lease.Poll) (*waiter, error) {
 func (qs *waitQueues) forgetIfDone(w *waiter) {
 	q := w.queue
 	active := w.queued || len(w.polls) > 0 || w.inFlight > 0
-	if q == nil || active || q.waiters[w.name] != w {
+	if q == nil || active {
+		return
+	}
+	if q.waiters[w.name] != w { // deleted already
 		return
 	}
 

@@ -10,13 +10,20 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file tries the first waiter of a key when its lease expires. No log entry announces an expiry, so
-// each queue caches the record of its key, and has a deadline at the end of that lease. See [waitQueues] for
-// the terms.
+// This file gives a key to its first waiter when the current lease expires. No log entry announces an expiry,
+// so the leader has to watch for it:
+//
+//  1. The proposer passes outcomes to updateRecord, which caches the key's record in its wait queue, q.record.
+//  2. schedule sets q.deadline to the end of that lease. The heap qs.deadlines orders the queues by it.
+//  3. At the deadline, wakeDue sets q.waking, and adds a placeholder item, a "wake", to the proposal queue.
+//  4. The proposer "tries" the first waiter: it replaces the wake with that waiter's acquire. The outcome of
+//     the acquire clears q.waking.
+//
+// updateRecord and wakeDue lock qs.mu. The helpers that they call require it.
 
-// handsOver reports whether the first item ends a lease and the second grants the key to a waiter.
-// The queue must not see the intermediate state, or run would spend an entry on the next
-// waiter.
+// handsOver reports whether items[0] ends a lease, and items[1] grants the key to a waiter. The proposer then
+// skips updateRecord for items[0]. Otherwise the key would look free for a moment, and run would waste an entry
+// on trying the next waiter.
 func handsOver(items []*item, outcomes []lease.Outcome) bool {
 	if len(items) < 2 {
 		return false
@@ -25,7 +32,8 @@ func handsOver(items []*item, outcomes []lease.Outcome) bool {
 	return followsRelease && outcomes[1].Err == nil
 }
 
-// updateRecord caches the record from the outcome of a mutation in the numbered entry.
+// updateRecord caches the record from the outcome of m, if its key has waiters. number is the proposer's
+// sequence number for the entry. Outcomes can arrive out of order, and those of an older entry are ignored.
 func (qs *waitQueues) updateRecord(number uint64, m *lease.Mutation, outcome lease.Outcome) {
 	record := outcome.Result.Record
 	var held *lease.HeldError
@@ -46,9 +54,10 @@ func (qs *waitQueues) updateRecord(number uint64, m *lease.Mutation, outcome lea
 	if q == nil || number < q.recordFrom {
 		return
 	}
-	if m.Op == lease.OpRenew && outcome.Err == nil { // its result has no attributes
+	if m.Op == lease.OpRenew && outcome.Err == nil {
+		// The result of a renewal omits the lease's attributes, so they have to come from the cached record.
 		if record.Epoch != q.record.Epoch {
-			return // the outcome of the grant, or of a waiter's attempt, is still to come
+			return // this lease is not cached yet; the outcome of an acquire will bring its full record
 		}
 		record.Attributes = q.record.Attributes
 	}
@@ -58,9 +67,10 @@ func (qs *waitQueues) updateRecord(number uint64, m *lease.Mutation, outcome lea
 	qs.schedule(q)
 }
 
-// refresh updates the end of an attached lease, which its session extends without an outcome for the key.
+// refresh rereads the end of the lease from the state machine, if the lease is attached to a session. Renewing
+// a session extends its leases without naming their keys, so updateRecord does not learn of that.
 func (qs *waitQueues) refresh(q *waitQueue) {
-	if q.record.Session == 0 {
+	if q.record.Session == 0 { // a standalone lease
 		return
 	}
 	if view, err := qs.current(q.key); err == nil && view.Record.Epoch == q.record.Epoch {
@@ -88,19 +98,20 @@ func (qs *waitQueues) schedule(q *waitQueue) {
 
 // needsDeadline reports whether q has a waiter to try at the end of a known lease.
 func (qs *waitQueues) needsDeadline(q *waitQueue) bool {
-	if q.waking || q.record.Epoch == 0 {
+	recordKnown := q.record.Epoch != 0
+	if q.waking || !recordKnown {
 		return false
 	}
 	dropped := qs.keys[q.key] != q
-	return !dropped && q.head("") != nil
+	return !dropped && q.firstPoll(anyOwner) != nil
 }
 
 // waitRecheck is the longest time between two checks of the deadlines while there are waiters:
 // timers do not follow the cluster clock exactly.
 const waitRecheck = 100 * time.Millisecond
 
-// wakeBatch limits the keys that wakeDue handles at a time. All keys of a session are due at once, and
-// the proposer needs the lock.
+// wakeBatch limits the keys that wakeDue handles at a time. When a session expires, all its keys are due at
+// once, and holding qs.mu for all of them would block the proposer.
 const wakeBatch = 256
 
 // run tries the first waiter of a key when its lease expires, and removes waiters that have
@@ -120,11 +131,12 @@ func (qs *waitQueues) run() {
 	}
 }
 
-// wakeDue queues an item with wake set for each key whose deadline has passed, and returns the
-// time until the next deadline, or 0 if there are no waiters.
+// wakeDue queues a wake for each key whose deadline has passed. It returns the time until it should be called
+// again, or 0 if there are no waiters or this node is not the leader.
 func (qs *waitQueues) wakeDue() time.Duration {
 	qs.mu.Lock()
 	defer qs.mu.Unlock()
+	// A waiter without a poll is "absent", and retains its position only for a while.
 	for w, until := range qs.absent {
 		if qs.now() >= until {
 			qs.remove(w)
@@ -147,7 +159,7 @@ func (qs *waitQueues) wakeDue() time.Duration {
 		}
 
 		qs.refresh(q)
-		if q.deadline > now {
+		if q.deadline > now { // its session was renewed
 			continue
 		}
 
@@ -158,7 +170,7 @@ func (qs *waitQueues) wakeDue() time.Duration {
 		}
 		qs.schedule(q)
 	}
-	wakeup.Signal(qs.wake)
+	wakeup.Signal(qs.wake) // more keys may be due, so continue immediately
 	return waitRecheck
 }
 
@@ -166,7 +178,7 @@ func (qs *waitQueues) wakeDue() time.Duration {
 // item counts toward that waiter's flow.
 func (qs *waitQueues) queueWake(q *waitQueue) error {
 	ctx := qs.nodeCtx
-	if p := q.head(""); p != nil {
+	if p := q.firstPoll(anyOwner); p != nil {
 		ctx = flow.With(ctx, p.waiter.flow)
 	}
 	c := newCall(ctx, [][]byte{nil})

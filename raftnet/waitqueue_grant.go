@@ -2,9 +2,14 @@ package raftnet
 
 import "github.com/leasenode/leasenode/lease"
 
-// This file hands keys to their waiters. Before the proposer encodes an entry, plan inserts the acquires of
-// waiters among its items, so that a release and the next grant commit together. When the entry is applied,
-// setOutcome delivers the results. See [waitQueues] for the terms and the safety rules.
+// This file hands keys to their waiters. Before the proposer encodes an entry, it passes the items to plan,
+// which inserts the acquires of waiters among them. A release and the next grant thus commit together. When the
+// entry is applied, waitqueue_outcome.go delivers the results.
+//
+// To "try" a waiter means to insert its acquire. That needs no certainty: if the key turns out to be held, the
+// state machine rejects the acquire, and the waiter keeps waiting.
+//
+// qs.keys has a queue for each key with waiters. The acquire of a waiter has it.poll set; any other is "plain".
 
 // grantCause is the trigger of a waiter's acquire, as a metric label.
 type grantCause string
@@ -15,7 +20,8 @@ const (
 	causeNamed   grantCause = "named"
 )
 
-// enqueue adds c to the proposal queue, after it has passed its items to markWaiter. Renewals skip that.
+// enqueue adds c to the proposal queue, after it has noted the plain acquires in it. A call with the priority
+// of renewals has none.
 func (qs *waitQueues) enqueue(c *call) error {
 	if c.priority == priorityRenewal {
 		return qs.queue.add(c)
@@ -23,27 +29,29 @@ func (qs *waitQueues) enqueue(c *call) error {
 	qs.mu.Lock()
 	defer qs.mu.Unlock()
 	for i := range c.items {
-		qs.markWaiter(&c.items[i])
+		qs.notePlainAcquire(&c.items[i])
 	}
 	return qs.queue.add(c)
 }
 
-// takeBatch takes the items of the next entry from the proposal queue. It marks waiters again: one of
-// another flow may have joined after an acquire was queued, and overtaken it.
+// takeBatch takes the items of the next entry from the proposal queue. It notes the plain acquires again,
+// because the matching waiter may have joined only after they were queued.
 func (qs *waitQueues) takeBatch(maxBytes int) []*item {
 	qs.mu.Lock()
 	defer qs.mu.Unlock()
 	items := qs.queue.takeBatch(maxBytes)
 	for _, it := range items {
-		qs.markWaiter(it)
+		qs.notePlainAcquire(it)
 	}
 	return items
 }
 
-// markWaiter handles an acquire that does not wait, but has the owner and request ID of a waiter. To the state
-// machine it is a retry, which returns that waiter's grant. The client may thus learn of the grant, so
-// markWaiter keeps it from being released as undelivered.
-func (qs *waitQueues) markWaiter(it *item) {
+// notePlainAcquire handles a plain acquire that has the owner and request ID of a waiter.
+//
+// If a waiter's poll is canceled just as it is granted the key, the leader normally releases the lease, because
+// no client knows of it. But to the state machine, this acquire is a retry, which returns that same lease. So
+// the flag w.plainAcquire forbids the release.
+func (qs *waitQueues) notePlainAcquire(it *item) {
 	m := it.mutation
 	plainAcquire := it.poll == nil && m != nil && m.Op == lease.OpAcquire
 	if !plainAcquire || m.RequestID == "" {
@@ -102,7 +110,8 @@ func (qs *waitQueues) plan(items []*item) []*item {
 			planned = qs.planWake(planned, q, tried)
 		case m.Op == lease.OpRetire && q != nil:
 			it.finish(lease.Outcome{Err: &lease.InUseError{Key: m.Key, Problem: "it has waiters"}})
-		case it.poll != nil && it.poll.completed: // the outcome of another item has completed the poll
+		case it.poll != nil && it.poll.completed:
+			// The poll has returned already, so drop its acquire. Nobody sees this error.
 			qs.setOutcomeLocked(it, lease.Outcome{Err: lease.ErrUnavailable})
 		case m.Op == lease.OpAcquire && q != nil:
 			planned = qs.planAcquire(planned, it, q, tried)
@@ -121,7 +130,7 @@ func (qs *waitQueues) plan(items []*item) []*item {
 func freesKey(m *lease.Mutation) bool {
 	switch m.Op {
 	case lease.OpRelease:
-		return m.Keep == 0
+		return m.Keep == 0 // Keep delays the release
 	case lease.OpEvict:
 		return m.Mode == lease.EvictNow
 	default:
@@ -135,15 +144,16 @@ func (qs *waitQueues) planWake(planned []*item, q *waitQueue, tried map[string]b
 		return planned
 	}
 	if !tried[q.key] {
-		if first := q.head(""); first != nil {
-			attempt := qs.newAttempt(first, causeExpiry)
-			attempt.wake = true
+		if first := q.firstPoll(anyOwner); first != nil {
+			acquire := qs.newAcquire(first, causeExpiry)
+			acquire.wake = true // its outcome clears q.waking
 			tried[q.key] = true
-			return append(planned, attempt)
+			return append(planned, acquire)
 		}
 	}
 
-	// No waiter has a poll, or this plan already tries the first one. Drop the wake.
+	// No waiter has a poll, or this plan already tries the first one. Drop the wake, and let the queue
+	// watch for the expiry again.
 	q.waking = false
 	qs.schedule(q)
 	return planned
@@ -152,11 +162,11 @@ func (qs *waitQueues) planWake(planned []*item, q *waitQueue, tried map[string]b
 // planAcquire appends an acquire. The first waiter goes ahead of it, in case the lease has just expired.
 func (qs *waitQueues) planAcquire(planned []*item, acquire *item, q *waitQueue, tried map[string]bool) []*item {
 	if acquire.poll != nil {
-		acquire.poll.waiter.proposed = true
+		acquire.poll.waiter.proposed = true // from now on, firstPoll considers this waiter
 	}
 	if !tried[q.key] {
-		if first := q.head(""); first != nil && !acquire.belongsTo(first.waiter) {
-			planned = append(planned, qs.newAttempt(first, causeExpiry))
+		if first := q.firstPoll(anyOwner); first != nil && !acquire.belongsTo(first.waiter) {
+			planned = append(planned, qs.newAcquire(first, causeExpiry))
 		}
 		tried[q.key] = true
 	}
@@ -169,8 +179,8 @@ func (qs *waitQueues) planRelease(planned []*item, release *item, q *waitQueue, 
 	if q == nil {
 		return planned
 	}
-	if first := q.head(""); first != nil {
-		planned = append(planned, qs.newAttempt(first, causeRelease))
+	if first := q.firstPoll(anyOwner); first != nil {
+		planned = append(planned, qs.newAcquire(first, causeRelease))
 	}
 	tried[q.key] = true
 	return planned
@@ -186,29 +196,32 @@ func (qs *waitQueues) planNamedRelease(planned []*item, release *item, q *waitQu
 
 	var next *poll
 	if q != nil {
-		next = q.head(release.to)
+		next = q.firstPoll(release.to)
 	}
 	if next == nil {
 		release.finish(lease.Outcome{Err: &lease.NotWaitingError{Key: m.Key, Owner: release.to}})
 		return planned
 	}
 
-	attempt := qs.newAttempt(next, causeNamed)
+	acquire := qs.newAcquire(next, causeNamed)
 	tried[q.key] = true
-	return append(planned, release, attempt)
+	return append(planned, release, acquire)
 }
 
 // belongsTo reports whether the item is the acquire of a poll of w.
 func (it *item) belongsTo(w *waiter) bool { return it.poll != nil && it.poll.waiter == w }
 
-// replan repairs a plan that did not fit into one entry. Renewals go ahead of the rest of such a plan, and the
-// renewal of a session can bring releases with it. An acquire in the rest would then find its key free, and
-// overtake the waiters. So replan inserts the first waiter, B:
+// replan takes the place of plan for items that were left over because the previous entry was full.
+//
+// The proposer puts new renewals ahead of those leftovers, and the renewal of a session can bring releases
+// with it. A leftover acquire would then find its key free, and overtake the waiters. So replan inserts the
+// first waiter, B:
 //
 //	items     release by A, acquire by D
 //	planned   release by A, acquire by B, acquire by D
 //
-// Unlike plan, it adds nothing after a release that no acquire follows, so that the planned items drain.
+// Unlike plan, it adds nothing after a release that no acquire follows. Otherwise the leftovers could
+// grow with every entry, and never be used up.
 func (qs *waitQueues) replan(items []*item) []*item {
 	qs.mu.Lock()
 	defer qs.mu.Unlock()
@@ -216,15 +229,15 @@ func (qs *waitQueues) replan(items []*item) []*item {
 	released := map[string]bool{}
 	for _, it := range items {
 		switch m := it.mutation; {
-		case m == nil || qs.keys[m.Key] == nil:
+		case m == nil || qs.keys[m.Key] == nil: // a tick, or a key without waiters
 		case m.Op == lease.OpRelease:
 			released[m.Key] = true
 		case m.Op == lease.OpAcquire && released[m.Key]:
 			delete(released, m.Key)
 			// An acquire overtakes nobody if plan has inserted it (it has a cause), or if it is the first
 			// waiter's.
-			if p := qs.keys[m.Key].head(""); p != nil && it.cause == "" && !it.belongsTo(p.waiter) {
-				planned = append(planned, qs.newAttempt(p, causeRelease))
+			if p := qs.keys[m.Key].firstPoll(anyOwner); p != nil && it.cause == "" && !it.belongsTo(p.waiter) {
+				planned = append(planned, qs.newAcquire(p, causeRelease))
 			}
 		}
 		planned = append(planned, it)
@@ -237,13 +250,13 @@ func (qs *waitQueues) replan(items []*item) []*item {
 func (qs *waitQueues) isLatestGrant(m *lease.Mutation) bool {
 	view, err := qs.current(m.Key)
 	if err != nil {
-		return true
+		return true // the state machine checks the release in any case
 	}
 	return view.Record.Owner == m.Owner && view.Record.Epoch == m.Epoch && !view.Record.ExpiredAt(view.Now)
 }
 
-// newAttempt returns a packed item with the acquire of p.
-func (qs *waitQueues) newAttempt(p *poll, cause grantCause) *item {
+// newAcquire returns a packed item with the acquire of p.
+func (qs *waitQueues) newAcquire(p *poll, cause grantCause) *item {
 	it := &item{call: newCall(qs.nodeCtx, nil), body: p.body, mutation: &p.mutation, poll: p, cause: cause}
 	it.state.Store(packed)
 	p.inFlight++

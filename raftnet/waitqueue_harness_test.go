@@ -15,7 +15,16 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-const heldTTL = 40 * time.Second // polls of 10 s
+// These helpers test the wait queue of one key, "k". A typical test starts with withHeldKey, lets some owners
+// poll, releases the key, and checks who is granted the next epoch.
+
+const (
+	heldTTL = 40 * time.Second
+	// longPoll is the longest poll that a client sends for that TTL.
+	longPoll = heldTTL / 4
+	// noPriorWait is what a client reports as its waiting time in its first poll.
+	noPriorWait time.Duration = 0
+)
 
 // pollResult is the result of a poll.
 type pollResult struct {
@@ -29,7 +38,12 @@ type waiting struct {
 	cancel context.CancelFunc
 }
 
-// poll starts a poll of owner for the key k. The request id is the owner's name.
+// poll starts a poll of owner for the key k, which stays open for up to wait. It returns when the node has
+// handled the poll as far as it can without time passing.
+//
+// The request ID is the owner's name, so all polls of one owner belong to one waiter. waited is how long the
+// client claims to have waited before: a larger value means a newer poll, and a better position for a new
+// waiter.
 func (m *member) poll(owner string, wait, waited time.Duration) waiting {
 	ctx, cancel := context.WithCancel(context.Background())
 	w := waiting{result: make(chan pollResult, 1), cancel: cancel}
@@ -73,11 +87,12 @@ func (w waiting) wantPosition(t *testing.T, who string, position int) {
 	}
 }
 
+// release returns the release of k by its owner at that epoch.
 func release(owner string, epoch uint64) lease.Mutation {
 	return lease.ReleaseRequest{Key: "k", Owner: owner, Epoch: epoch}.Mutation()
 }
 
-// history returns what happened to k: "7 acquire a 1".
+// history returns what happened to k, as log index, operation, owner and epoch: "7 acquire a 1".
 func (m *member) history(t *testing.T) []string {
 	t.Helper()
 	view, err := m.fsm.History(query.History{Key: "k", Limit: 1000, MaxBytes: 1 << 20})

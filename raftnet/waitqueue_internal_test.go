@@ -13,6 +13,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// These tests drive a queueSim (waitqueue_model_internal_test.go) through random steps. It has real wait queues
+// for one key, and simulates the clients, the network and the log. A simPoll is a poll as its client sees it.
+// Its field p is the leader's side, and is nil while the poll is in transit.
+
 func quietMetrics() *Metrics { return NewMetrics(prometheus.NewRegistry()) }
 
 // collect handles the new responses to polls, and checks that they are allowed.
@@ -66,14 +70,14 @@ func (w *queueSim) check() {
 		if call.p == nil || call.seen || call.timedOut || call.replaced || call.ctx.Err() != nil {
 			continue
 		}
-		x := call.p.waiter
-		if x.queue == nil && call.p.inFlight > 0 { // the leadership ended, and the entry's outcome will complete it
+		waiter := call.p.waiter
+		if waiter.queue == nil && call.p.inFlight > 0 { // the leadership ended, and the entry's outcome will complete it
 			continue
 		}
-		if x.queue == nil || x.newest() == nil || !x.queued && x.inFlight == 0 {
+		if waiter.queue == nil || waiter.newest() == nil || (!waiter.queued && waiter.inFlight == 0) {
 			w.t.Fatalf("the poll of %s that was sent at %v is in no queue", call.id, call.sent)
 		}
-		if newest := x.newest(); newest.waited < call.waited {
+		if newest := waiter.newest(); newest.waited < call.waited {
 			w.t.Fatalf("a poll of %s that waited %v goes before one that waited %v", call.id, newest.waited, call.waited)
 		}
 	}
@@ -96,7 +100,7 @@ func (w *queueSim) finishAll() {
 	w.t.Fatal("proposal queue never drained")
 }
 
-// step does one random step.
+// step does one random step. A name that is listed several times is drawn more often.
 func (w *queueSim) step(t *rapid.T) {
 	pickPoll := func(name string, matches func(*simPoll) bool) *simPoll {
 		var candidates []*simPoll
@@ -124,7 +128,7 @@ func (w *queueSim) step(t *rapid.T) {
 		if call := pickPoll("poll", inTransit); call != nil {
 			w.deliver(call)
 		}
-	case "pass":
+	case "pass": // time passes
 		w.advance(time.Duration(rapid.IntRange(1, 6).Draw(t, "ms")) * time.Millisecond)
 	case "pack":
 		if len(w.entries) < inFlightEntries {
@@ -132,7 +136,7 @@ func (w *queueSim) step(t *rapid.T) {
 		}
 	case "commit":
 		w.commit()
-	case "settle":
+	case "settle": // a committed entry delivers its outcomes
 		if decided := slices.DeleteFunc(slices.Clone(w.entries), func(e *simEntry) bool { return !e.decided }); len(decided) > 0 {
 			w.finishEntry(rapid.SampledFrom(decided).Draw(t, "entry"))
 		}
@@ -144,7 +148,7 @@ func (w *queueSim) step(t *rapid.T) {
 		if c.holding > 0 {
 			w.release(c, rapid.SampledFrom(w.clients).Draw(t, "to").name)
 		}
-	case "leave":
+	case "leave": // a poll is canceled, and the leader notices it immediately
 		if call := pickPoll("poll", atLeader); call != nil {
 			w.leave(call)
 		}
@@ -152,21 +156,22 @@ func (w *queueSim) step(t *rapid.T) {
 		if call := pickPoll("poll", atLeader); call != nil {
 			call.cancel()
 		}
-	case "lose":
+	case "lose": // the network loses a poll
 		if call := pickPoll("poll", inTransit); call != nil {
 			call.cancel()
 		}
 	case "giveUp":
 		w.giveUp(c)
-	case "claim":
+	case "claim": // an acquire that does not wait, with the request ID of a waiter
 		w.propose(w.acquire(c), "")
-	case "plain":
+	case "plain": // an acquire by an unrelated owner
 		w.propose(lease.AcquireRequest{Key: "k", Owner: "plain", TTL: simTTL}.Mutation(), "")
-	case "change":
+	case "change": // an election
 		w.changeTerm(rapid.IntRange(0, len(w.entries)).Draw(t, "committed"))
 	}
 }
 
+// giveUp cancels all polls of the client's current attempt.
 func (w *queueSim) giveUp(c *simClient) {
 	for _, call := range w.calls {
 		if call.id == c.id {

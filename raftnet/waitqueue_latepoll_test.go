@@ -13,6 +13,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// The polls of one client overlap, and the network can reorder them. A poll is "late" if it arrives after one
+// that was sent later. The leader tells that from the last argument of l.poll: how long the client had waited
+// when it sent the poll. In each test, "holder" has the key at epoch 1, so the next grant has epoch 2.
+
 // packTogether blocks the log with as many entries in flight as are allowed. Mutations that
 // arrive until resume is called are packed into one entry.
 func (m *member) packTogether(t *testing.T) (resume func()) {
@@ -35,8 +39,8 @@ func (m *member) packTogether(t *testing.T) (resume func()) {
 // older one first.
 func TestLatePollDoesNotReplaceNewer(t *testing.T) {
 	withHeldKey(t, 1, func(t *testing.T, _ *cluster, l *member) {
-		b := l.poll("b", 10*time.Second, 0)
-		newer := l.poll("a", 10*time.Second, 20*time.Millisecond)
+		b := l.poll("b", longPoll, noPriorWait)
+		newer := l.poll("a", longPoll, 20*time.Millisecond)
 		before := l.fsm.AppliedIndex()
 		late := l.poll("a", 250*time.Millisecond, 10*time.Millisecond)
 		later := l.poll("a", 2*time.Second, 0)
@@ -63,11 +67,11 @@ func TestLatePollDoesNotReplaceNewer(t *testing.T) {
 // arrived later does.
 func TestLatePollReplacesOlderPolls(t *testing.T) {
 	withHeldKey(t, 1, func(t *testing.T, _ *cluster, l *member) {
-		newer := l.poll("a", 10*time.Second, time.Second)
-		one := l.poll("a", 10*time.Second, 0)
-		two := l.poll("a", 10*time.Second, 0)
+		newer := l.poll("a", longPoll, time.Second)
+		one := l.poll("a", longPoll, noPriorWait)
+		two := l.poll("a", longPoll, noPriorWait)
 		one.wantPosition(t, "first poll", 1)
-		three := l.poll("a", 10*time.Second, 10*time.Millisecond)
+		three := l.poll("a", longPoll, 10*time.Millisecond)
 		two.wantPosition(t, "second poll", 1)
 		newer.cancel()
 		<-newer.result
@@ -90,8 +94,8 @@ func TestLatePollInheritsPosition(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			withHeldKey(t, 1, func(t *testing.T, _ *cluster, l *member) {
 				newer := l.poll("a", time.Second, 20*time.Millisecond)
-				b := l.poll("b", 10*time.Second, 0)
-				late := l.poll("a", 10*time.Second, 0)
+				b := l.poll("b", longPoll, noPriorWait)
+				late := l.poll("a", longPoll, noPriorWait)
 				end(t, newer)
 				late.pending(t, "late poll")
 				l.mustDo(t, release("holder", 1))
@@ -108,7 +112,7 @@ func TestLatePollInheritsPosition(t *testing.T) {
 func TestLatePollReplacesUnproposedPoll(t *testing.T) {
 	withHeldKey(t, 1, func(t *testing.T, _ *cluster, l *member) {
 		resume := l.packTogether(t)
-		newer := l.poll("a", 10*time.Second, time.Second)
+		newer := l.poll("a", longPoll, time.Second)
 		late := l.poll("a", time.Second, 0)
 		newer.cancel()
 		if got := <-newer.result; !errors.Is(got.err, lease.ErrUnavailable) {
@@ -123,9 +127,9 @@ func TestLatePollReplacesUnproposedPoll(t *testing.T) {
 // remains at that entry.
 func TestLatePollFindsGrant(t *testing.T) {
 	withHeldKey(t, 3, func(t *testing.T, _ *cluster, l *member) {
-		newer := l.poll("a", 10*time.Second, time.Second)
-		late := l.poll("a", 10*time.Second, time.Millisecond)
-		later := l.poll("a", 10*time.Second, 0)
+		newer := l.poll("a", longPoll, time.Second)
+		late := l.poll("a", longPoll, time.Millisecond)
+		later := l.poll("a", longPoll, noPriorWait)
 		before := l.fsm.AppliedIndex()
 		l.mustDo(t, release("holder", 1))
 		one := newer.granted(t, "a", 2)
@@ -148,15 +152,15 @@ func TestLatePollFindsGrant(t *testing.T) {
 func TestGrantIsNotReleasedWhileLatePollWaits(t *testing.T) {
 	for name, join := range map[string]func(l *member, hang func()) waiting{
 		"arrives before the entry": func(l *member, hang func()) waiting {
-			w := l.poll("a", 10*time.Second, 0)
+			w := l.poll("a", longPoll, noPriorWait)
 			hang()
 			return w
 		},
-		"arrives during the entry": func(l *member, hang func()) waiting { hang(); return l.poll("a", 10*time.Second, 0) },
+		"arrives during the entry": func(l *member, hang func()) waiting { hang(); return l.poll("a", longPoll, noPriorWait) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			withHeldKey(t, 3, func(t *testing.T, _ *cluster, l *member) {
-				newer := l.poll("a", 10*time.Second, time.Second)
+				newer := l.poll("a", longPoll, time.Second)
 				released := make(chan error, 1)
 				var resume func()
 				late := join(l, func() {
@@ -187,7 +191,7 @@ func TestGrantIsNotReleasedWhileLatePollWaits(t *testing.T) {
 // Late polls end with the leadership, as all others do.
 func TestLatePollsEndWithTheLeadership(t *testing.T) {
 	withHeldKey(t, 3, func(t *testing.T, c *cluster, l *member) {
-		polls := []waiting{l.poll("a", 10*time.Second, time.Second), l.poll("a", 10*time.Second, 0)}
+		polls := []waiting{l.poll("a", longPoll, time.Second), l.poll("a", longPoll, noPriorWait)}
 		time.Sleep(time.Second) // so that none of them is in flight
 		began := time.Now()
 		c.isolate(l)
@@ -207,13 +211,13 @@ func TestTooManyPollsOfOneAttempt(t *testing.T) {
 		const limit = 16
 		var polls []waiting
 		for i := range limit {
-			polls = append(polls, l.poll("a", 10*time.Second, time.Duration(limit-i)*time.Second))
+			polls = append(polls, l.poll("a", longPoll, time.Duration(limit-i)*time.Second))
 		}
-		got := <-l.poll("a", 10*time.Second, 0).result
+		got := <-l.poll("a", longPoll, noPriorWait).result
 		if exhausted, ok := errors.AsType[*lease.ExhaustedError](got.err); !ok || exhausted.Limit != limit || exhausted.Key != "k" {
 			t.Errorf("poll beyond the limit = %v, want an ExhaustedError for k with limit %d", got.err, limit)
 		}
-		newest := l.poll("a", 10*time.Second, time.Minute)
+		newest := l.poll("a", longPoll, time.Minute)
 		for _, w := range polls {
 			w.wantPosition(t, "replaced poll", 1)
 		}
@@ -228,7 +232,7 @@ func TestReplacedPollReportsOwner(t *testing.T) {
 	withHeldKey(t, 1, func(t *testing.T, _ *cluster, l *member) {
 		resume := l.packTogether(t)
 		first := l.poll("a", 250*time.Millisecond, 0)
-		second := l.poll("a", 10*time.Second, 10*time.Millisecond)
+		second := l.poll("a", longPoll, 10*time.Millisecond)
 		resume()
 		got := <-first.result
 		if held, ok := errors.AsType[*lease.HeldError](got.err); !ok || held.Record.Owner != "holder" || held.QueuePosition != 1 {
@@ -246,7 +250,7 @@ func TestReplacedPollAcquiresFreeKey(t *testing.T) {
 		l.mustDo(t, release("holder", 1))
 		resume := l.packTogether(t)
 		first := l.poll("a", 250*time.Millisecond, 0)
-		second := l.poll("a", 10*time.Second, 10*time.Millisecond)
+		second := l.poll("a", longPoll, 10*time.Millisecond)
 		resume()
 		one := first.granted(t, "a", 2)
 		two := second.granted(t, "a", 2)

@@ -10,11 +10,13 @@ import (
 // waiterRetryDelay is the retry delay of a waiter that is rejected for a limit.
 const waiterRetryDelay = time.Second
 
-// checkLimits returns a [*lease.ExhaustedError] unless the flow may add a waiter. The caller holds mu.
+// checkLimits returns a [*lease.ExhaustedError] unless the flow named from may add a waiter. The caller holds
+// mu.
 func (qs *waitQueues) checkLimits(from string, lp lease.Poll) error {
 	own := qs.byFlow[from]
 	q := qs.keys[lp.Mutation.Key]
-	// A flow gets half of the remaining capacity, so that some is always left for the next flow.
+	// A flow gets half of what the other flows leave free, rounded up, so that some is left for the next flow.
+	// Of 100,000 waiters, the first flow can have 50,000, and the second then 25,000.
 	others := int(qs.count.Load()) - own
 	share := (lease.MaxWaiters - others + 1) / 2
 	switch {

@@ -11,7 +11,8 @@ import (
 func TestWaiterLimitsPerFlow(t *testing.T) {
 	qs := newWaitQueues(t.Context(), newProposalQueue(1<<20), nil)
 	qs.now = func() time.Duration { return 0 }
-	// Waiters that are already there are admitted again, and count once.
+	// fill checks that the flow can have exactly want waiters. Those that are already there are admitted again,
+	// and count once.
 	fill := func(from string, quota, want int) {
 		t.Helper()
 		for i := range want + 1 {
@@ -22,10 +23,13 @@ func TestWaiterLimitsPerFlow(t *testing.T) {
 			}
 		}
 	}
-	fill("a", 0, lease.MaxWaiters/2)
-	fill("b", 0, lease.MaxWaiters/4)
+	const noQuota = 0
+	fill("a", noQuota, lease.MaxWaiters/2)
+	fill("b", noQuota, lease.MaxWaiters/4)
 	fill("c", 3, 3)
-	fill("c", 1, 3)
+	fill("c", 1, 3) // a lower quota does not affect existing waiters
+
+	// A waiter that leaves frees its place, and so does the end of the leadership.
 	w := qs.keys["c0"].order[0]
 	qs.remove(w)
 	qs.forgetIfDone(w)

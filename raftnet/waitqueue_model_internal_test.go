@@ -22,12 +22,12 @@ type queueSim struct {
 	queue   *proposalQueue
 	now     time.Duration // real time; the cluster clock is behind by lag
 	lag     time.Duration
-	number  uint64
+	number  uint64      // of the latest entry
 	entries []*simEntry // in flight, in log order
 	state   simState
 	clients []*simClient
 	calls   []*simPoll
-	names   int
+	names   int // counts the request IDs
 
 	ended   map[uint64]time.Duration // the latest time at which the lease of an epoch can have ended
 	known   map[uint64]bool          // epochs that a client knows of, or may know of
@@ -48,14 +48,14 @@ type simEntry struct {
 	stamp    lease.Instant
 	at       time.Duration // the real time of the stamp
 	outcomes []lease.Outcome
-	decided  bool
+	decided  bool // it is committed, and has its outcomes
 }
 
 // simState is the state of the only key.
 type simState struct {
-	record lease.Record
-	id     string
-	over   map[string]bool // request IDs of all grants
+	record  lease.Record
+	id      string          // the request ID of the latest grant
+	granted map[string]bool // request IDs of all grants
 }
 
 // simClient waits for the key, holds it, releases it, and waits again.
@@ -78,7 +78,7 @@ type simPoll struct {
 	p        *poll // nil until it arrives
 	timedOut bool
 	replaced bool // by one that was sent later or at the same time
-	seen     bool
+	seen     bool // collect has handled its response
 }
 
 // simLease is a lease as its client sees it, measured from when the poll was sent.
@@ -89,7 +89,7 @@ type simLease struct {
 
 func newQueueSim(t rapid.TB, clients int) *queueSim {
 	w := &queueSim{t: t, queue: newProposalQueue(DefaultLimits().QueueBytes), ended: map[uint64]time.Duration{}, known: map[uint64]bool{}, claimed: map[string]bool{}}
-	w.state.over = map[string]bool{}
+	w.state.granted = map[string]bool{}
 	w.queues = newWaitQueues(context.Background(), w.queue, nil)
 	w.queues.metrics = quietMetrics()
 	w.queues.now = func() time.Duration { return w.now }
@@ -117,7 +117,8 @@ func (w *queueSim) acquire(c *simClient) lease.Mutation {
 	return lease.AcquireRequest{Key: "k", Owner: c.name, TTL: simTTL, RequestID: c.id}.Mutation()
 }
 
-// send sends a poll.
+// send creates a poll, which is in transit until deliver is called. Its waiting time is rounded, so that polls
+// can have equal ones.
 func (w *queueSim) send(c *simClient) *simPoll {
 	call := &simPoll{client: c, id: c.id, sent: w.now, waited: (w.now - c.began).Truncate(2 * time.Millisecond)}
 	call.ctx, call.cancel = context.WithCancel(context.Background())
@@ -233,26 +234,26 @@ func (w *queueSim) finishEntry(e *simEntry) {
 // apply models the state machine for acquires and releases.
 func (w *queueSim) apply(m *lease.Mutation, e *simEntry) lease.Outcome {
 	b := &w.state
-	over := b.record.ExpiredAt(e.stamp)
+	expired := b.record.ExpiredAt(e.stamp)
 	result := lease.Result{Record: b.record, Now: e.stamp, Remaining: b.record.RemainingAt(e.stamp)}
 	switch {
 	case m.Op == lease.OpRelease && (b.record.Owner != m.Owner || b.record.Epoch != m.Epoch):
 		return lease.Outcome{Err: &lease.LostError{Record: b.record, Remaining: result.Remaining}}
-	case m.Op == lease.OpRelease && !over:
+	case m.Op == lease.OpRelease && !expired:
 		w.end(b.record.Epoch, e.at)
 		b.record.LeaseUntil = e.stamp
 		return lease.Outcome{Result: lease.Result{Record: b.record, Now: e.stamp, Changed: true}}
-	case m.Op == lease.OpRelease, m.RequestID != "" && m.RequestID == b.id && !over:
+	case m.Op == lease.OpRelease, m.RequestID != "" && m.RequestID == b.id && !expired: // a retry, which changes nothing
 		return lease.Outcome{Result: result}
-	case b.over[m.RequestID]:
+	case b.granted[m.RequestID]: // the retry of an acquire whose lease has ended
 		return lease.Outcome{Err: &lease.LostError{Record: b.record, Remaining: result.Remaining}}
-	case !over:
+	case !expired:
 		return lease.Outcome{Err: &lease.HeldError{Record: b.record, Remaining: result.Remaining}}
 	}
 	w.end(b.record.Epoch, e.at)
 	b.record = lease.Record{Key: "k", Owner: m.Owner, Epoch: b.record.Epoch + 1, LeaseUntil: e.stamp.Add(m.TTL)}
 	b.id = m.RequestID
-	b.over[b.id] = b.id != ""
+	b.granted[b.id] = b.id != ""
 	w.grants = append(w.grants, m.Owner)
 	return lease.Outcome{Result: lease.Result{Record: b.record, Now: e.stamp, Remaining: m.TTL, Changed: true}}
 }

@@ -3,12 +3,16 @@ package raftnet
 import (
 	"cmp"
 	"slices"
+	"time"
 
 	"github.com/leasenode/leasenode/internal/base/flow"
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file maintains the order of the waiters for one key. See [waitQueues] for the terms.
+// This file maintains q.order, the line of waiters for one key. It is sorted by since, the time at which each
+// began to wait, and then by number, the order of arrival. w.queued says whether w is in the line.
+//
+// Except for waiters, the methods require that the caller holds qs.mu.
 
 // insert places w in the queue, by the time since which it has waited. That lets waiters regain their order at
 // a new leader.
@@ -16,12 +20,13 @@ import (
 // The time comes from the client, which could lie. So w goes behind all waiters of other authenticated
 // identities. Without authentication it is trusted, since any client could evict the lease anyway.
 func (qs *waitQueues) insert(w *waiter) {
+	// Look at the waiters that w would overtake, from the back. Stop directly behind one that it must not.
 	for _, other := range slices.Backward(w.queue.order) {
 		if other.since < w.since {
 			break
 		}
 		if other.flow != w.flow && flow.IsIdentity(other.flow) {
-			w.since = other.since + 1
+			w.since = other.since + time.Nanosecond
 			break
 		}
 	}
@@ -39,12 +44,16 @@ func (w *waiter) compare(other *waiter) int {
 	return cmp.Or(cmp.Compare(w.since, other.since), cmp.Compare(w.number, other.number))
 }
 
-// head returns the newest poll of the first waiter, or of the first waiter of that owner if
-// owner is not empty. Waiters that have no poll at present are skipped. It returns nil if there
-// is none.
-func (q *waitQueue) head(owner string) *poll {
+// anyOwner makes firstPoll consider all waiters.
+const anyOwner = ""
+
+// firstPoll returns the newest poll of the first waiter with that owner, or nil if there is none. It skips the
+// waiters that cannot be given the key now: those between two polls, and new ones whose first acquire has not
+// been proposed yet.
+func (q *waitQueue) firstPoll(owner string) *poll {
 	for _, w := range q.order {
-		if !w.proposed || owner != "" && w.name.owner != owner {
+		otherOwner := owner != anyOwner && w.name.owner != owner
+		if !w.proposed || otherOwner {
 			continue
 		}
 		if p := w.newest(); p != nil {
@@ -64,7 +73,7 @@ func (qs *waitQueues) remove(w *waiter) {
 	if at, in := w.queue.find(w); in {
 		w.queue.order = slices.Delete(w.queue.order, at, at+1)
 	}
-	qs.schedule(w.queue)
+	qs.schedule(w.queue) // with nobody left in line, the expiry of the lease needs no timer
 }
 
 // waiters returns a page of the waiters of a key, in the order of its queue.
@@ -79,7 +88,8 @@ func (qs *waitQueues) waiters(req lease.WaitersRequest) lease.WaitersPage {
 	page := lease.WaitersPage{Total: len(q.order)}
 	now := qs.now()
 	first := min(req.Skip, len(q.order))
-	for i, w := range q.order[first:min(first+req.PageSize, len(q.order))] {
+	end := min(first+req.PageSize, len(q.order))
+	for i, w := range q.order[first:end] {
 		page.Waiters = append(page.Waiters, lease.Waiter{
 			Position: first + i + 1,
 			Owner:    w.name.owner,

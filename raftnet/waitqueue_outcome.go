@@ -8,8 +8,14 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file passes the outcome of a waiter's acquire to its poll. See [waitQueues] for the terms and the safety
-// rules.
+// This file handles the outcome of a waiter's acquire. Each such item belongs to one poll p, which is one
+// request of the waiter w. Both count their items without an outcome in inFlight. Three more fields matter:
+//
+//   - p.ended: the poll has timed out or was replaced, and only waits for the outcomes of its items.
+//   - p.completed: the poll has its response, which qs.respond gives it.
+//   - w.queued: the waiter has a position in the line for its key, which qs.remove takes away.
+//
+// w.queue is nil once this node has lost the leadership.
 
 // setOutcome handles the outcome of an item that belongs to a poll.
 func (qs *waitQueues) setOutcome(it *item, outcome lease.Outcome) {
@@ -24,6 +30,7 @@ func (qs *waitQueues) setOutcomeLocked(it *item, outcome lease.Outcome) {
 	p.inFlight--
 	w.inFlight--
 	if it.wake && w.queue != nil {
+		// The expiry of a lease prompted this acquire. The queue may now watch for the next expiry.
 		w.queue.waking = false
 	}
 
@@ -46,15 +53,18 @@ func (qs *waitQueues) setOutcomeLocked(it *item, outcome lease.Outcome) {
 	}
 
 	if w.queue != nil {
-		qs.schedule(w.queue)
+		qs.schedule(w.queue) // updates the timer for the expiry of the key's lease
 	}
-	qs.tryNext(w)
-	qs.forgetIfDone(w)
-	w.parkIfIdle()
+	qs.tryNext(w)      // another poll of w may need an acquire of its own now
+	qs.forgetIfDone(w) // deletes w if it has no position, poll or item left
+	w.parkIfIdle()     // polls that only wait do not count as running requests
 }
 
-// deliverGrant delivers a new or existing grant to the item's poll, and to no other. If that call
-// has returned, a new grant is recorded for forgetIfDone to release.
+// deliverGrant handles a successful acquire. Result.Changed is true if it has created the lease, and false if
+// it was a retry that found the lease of an earlier poll.
+//
+// Only the item's own poll may get the outcome. A holder counts its lease from when it sent the poll, so with a
+// later poll it would overestimate the time that is left.
 func (qs *waitQueues) deliverGrant(it *item, outcome lease.Outcome) {
 	p := it.poll
 	w := p.waiter
@@ -62,12 +72,14 @@ func (qs *waitQueues) deliverGrant(it *item, outcome lease.Outcome) {
 	w.granted = true
 	switch {
 	case !p.completed && p.ctx.Err() == nil:
-		if outcome.Result.Changed && it.cause != "" {
+		if outcome.Result.Changed && it.cause != "" { // a handoff, and not a key that was free on arrival
 			qs.metrics.grantedToWaiter(it.cause)
 		}
 		qs.respond(p, outcome)
 		w.delivered = true
 	case outcome.Result.Changed && !w.delivered:
+		// The caller is gone, so nobody knows of the new lease. forgetIfDone releases it, unless a retry finds
+		// it first.
 		w.grant = &outcome.Result.Record
 		if !p.completed {
 			qs.respond(p, lease.Outcome{Err: fmt.Errorf("%w: %w", lease.ErrOutcomeUnknown, context.Cause(p.ctx))})

@@ -10,7 +10,21 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// poll is one call of [Node.Wait]. See [waitQueues] for the terms. It has three states:
+// This file handles the polls of a waiter. A waiter is one attempt to acquire a held key. Its client sends a
+// series of requests, the polls, which overlap so that there is no gap between them. Each poll says how long
+// the client had already waited, so a larger value of waited means a newer poll.
+//
+// A poll can get the key only through an acquire in the log. Normally [waitQueues.plan] inserts that when the
+// key becomes free, which is called "trying" the waiter. These fields of a [waiter] matter here:
+//
+//   - polls are its pending polls, the newest first.
+//   - queued says that it has a position in the line for its key.
+//   - proposed says that one of its acquires has been in an entry. Until then, plan skips it.
+//   - queue is the key's queue, with a cached record of the key. It is nil after a loss of leadership.
+//
+// pollExpired and pollCanceled lock qs.mu. All other methods require it.
+
+// poll is one call of [Node.Wait]. It has three states:
 //
 //	open       It waits for the key.
 //	ended      Its time is up, or a newer poll has replaced it. But its acquire is in flight and may be
@@ -27,8 +41,8 @@ type poll struct {
 	wait     time.Duration  // how long this poll may stay open
 	waited   time.Duration  // how long the attempt had waited when the poll was sent
 	inFlight int            // items of the poll, queued or packed, without an outcome
-	// first is the item that propose queued for this poll; nil if there was none.
-	first *item
+	// queuedItem is the item that propose queued for this poll; nil if there was none.
+	queuedItem *item
 	// ended means that the poll completes as soon as it has no item in flight.
 	ended     bool
 	completed bool
@@ -45,7 +59,8 @@ func waitWithin(ctx context.Context, wait time.Duration) time.Duration {
 	}
 	const maxReserve = 50 * time.Millisecond
 	left := time.Until(deadline)
-	return min(wait, left-min(maxReserve, left/10))
+	reserve := min(maxReserve, left/10) // for the response to travel
+	return min(wait, left-reserve)
 }
 
 // maxLinger is how long an attempt's first item waits to share an entry. Without it, an owner that
@@ -58,7 +73,7 @@ const maxLinger = 10 * time.Millisecond
 // Only a new waiter that is behind another may wait. It is not next in line, so its acquire is not urgent: it
 // only finds out whether this attempt has been granted before.
 func (w *waiter) linger() time.Time {
-	first := w.queue.head("")
+	first := w.queue.firstPoll(anyOwner)
 	if w.proposed || first == nil || w.compare(first.waiter) < 0 {
 		return time.Time{}
 	}
@@ -79,8 +94,8 @@ func (w *waiter) newest() *poll {
 	return nil
 }
 
-// newer returns the number of polls of w with a larger Waited.
-func (w *waiter) newer(waited time.Duration) int {
+// countNewerPolls returns the number of polls of w with a larger Waited.
+func (w *waiter) countNewerPolls(waited time.Duration) int {
 	at := 0
 	for at < len(w.polls) && w.polls[at].waited > waited {
 		at++
@@ -96,13 +111,13 @@ func (w *waiter) newer(waited time.Duration) int {
 // in a busy loop.
 func (qs *waitQueues) addPoll(p *poll) {
 	w := p.waiter
-	at := w.newer(p.waited)
+	at := w.countNewerPolls(p.waited)
 	replaced := slices.Clone(w.polls[at:])
 	w.polls = append(w.polls[:at], p)
 	delete(qs.absent, w)
 	for _, old := range replaced {
-		// A replaced poll returns "held", with the key's record. If no record is known yet (epoch 0), its
-		// acquire is not withdrawn, because that will reveal one.
+		// A replaced poll returns "held", with the key's record. If no record is cached yet (epoch 0), the
+		// poll's acquire is left to run, because its outcome will contain the record.
 		idle := old.inFlight == 0
 		if !idle && w.queue.record.Epoch > 0 {
 			idle = qs.withdraw(old)
@@ -150,7 +165,7 @@ func (qs *waitQueues) propose(p *poll) error {
 	if err := qs.queue.add(c); err != nil {
 		return err
 	}
-	p.first = &c.items[0]
+	p.queuedItem = &c.items[0]
 	p.inFlight++
 	p.waiter.inFlight++
 	return nil
@@ -159,8 +174,8 @@ func (qs *waitQueues) propose(p *poll) error {
 // withdraw drops the item of p unless it is already packed. It reports whether p has no item in
 // flight and can be completed.
 func (qs *waitQueues) withdraw(p *poll) bool {
-	if p.first != nil {
-		if withdrawn := p.first.state.CompareAndSwap(waiting, dropped); withdrawn {
+	if p.queuedItem != nil {
+		if withdrawn := p.queuedItem.state.CompareAndSwap(waiting, dropped); withdrawn {
 			p.inFlight--
 			p.waiter.inFlight--
 		}
@@ -168,16 +183,19 @@ func (qs *waitQueues) withdraw(p *poll) bool {
 	return p.inFlight == 0
 }
 
-// respond completes p. If that was the waiter's last poll, the waiter retains its position for the
-// poll's wait duration.
+// respond completes p. If that was the waiter's last poll, the waiter becomes "absent": it retains its position
+// for another p.wait, to give the client time for its next poll.
 func (qs *waitQueues) respond(p *poll, outcome lease.Outcome) {
-	qs.withdraw(p) // the queue would drop its item without an outcome, once its call has ended
+	// Once the call has returned, the proposal queue would drop its item silently, and inFlight would never
+	// return to 0.
+	qs.withdraw(p)
+
 	p.completed = true
 	p.outcome = outcome
 	close(p.done)
 	w := p.waiter
 	at := slices.Index(w.polls, p)
-	if at < 0 {
+	if at < 0 { // a newer poll has replaced p
 		return
 	}
 	w.polls = slices.Delete(w.polls, at, at+1)
@@ -187,7 +205,8 @@ func (qs *waitQueues) respond(p *poll, outcome lease.Outcome) {
 	}
 }
 
-// heldOutcome returns the outcome of a poll that ends without a grant.
+// heldOutcome returns the outcome of a poll that ends without a grant: a [*lease.HeldError] with the current
+// lease and the waiter's position or, if no record of the key is cached, [lease.ErrUnavailable].
 func (qs *waitQueues) heldOutcome(w *waiter) lease.Outcome {
 	q := w.queue
 	if q == nil || q.record.Epoch == 0 {
@@ -204,7 +223,7 @@ func (qs *waitQueues) heldOutcome(w *waiter) lease.Outcome {
 	return lease.Outcome{Err: held}
 }
 
-// pollExpired ends the wait of p.
+// pollExpired is called when the time of p is up. It responds "held", unless an acquire of p is in flight.
 func (qs *waitQueues) pollExpired(p *poll) {
 	qs.mu.Lock()
 	defer qs.mu.Unlock()
@@ -212,7 +231,7 @@ func (qs *waitQueues) pollExpired(p *poll) {
 	case p.completed:
 	case p.inFlight == 0:
 		qs.respond(p, qs.heldOutcome(p.waiter))
-		qs.forgetIfDone(p.waiter) // p may be the last poll that could have observed a grant
+		qs.forgetIfDone(p.waiter) // p may have been all that was left of the waiter
 	default:
 		p.ended = true
 	}

@@ -18,11 +18,15 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// In most of these tests, "holder" has the key k at epoch 1, and l is the leader. l.poll(owner, wait, waited)
+// starts a request that waits for k. The numbers passed to release and granted are epochs. The helpers are in
+// waitqueue_harness_test.go.
+
 // The first waiter gets the key first, in the same entry as the release.
 func TestWaitersAreServedInOrder(t *testing.T) {
 	withHeldKey(t, 3, func(t *testing.T, c *cluster, l *member) {
-		a := l.poll("a", 10*time.Second, 0)
-		b := l.poll("b", 10*time.Second, 0)
+		a := l.poll("a", longPoll, noPriorWait)
+		b := l.poll("b", longPoll, noPriorWait)
 		before := l.fsm.AppliedIndex()
 		l.mustDo(t, release("holder", 1))
 		a.granted(t, "a", 2)
@@ -71,7 +75,7 @@ func TestHandoffAtExpiry(t *testing.T) {
 		gone.wantPosition(t, "gone", 1)
 		time.Sleep(heldTTL - 6*time.Second)
 		away := l.poll("away", time.Second, time.Minute)
-		b := l.poll("b", 10*time.Second, 0)
+		b := l.poll("b", longPoll, noPriorWait)
 		away.wantPosition(t, "away", 1)
 		b.granted(t, "b", 2)
 		if late := time.Since(end); late < 0 || late > 5*time.Millisecond {
@@ -84,7 +88,7 @@ func TestHandoffAtExpiry(t *testing.T) {
 func TestRenewalKeepsWaitersWaiting(t *testing.T) {
 	withHeldKey(t, 1, func(t *testing.T, c *cluster, l *member) {
 		time.Sleep(heldTTL - 5*time.Second)
-		a := l.poll("a", 10*time.Second, 0)
+		a := l.poll("a", longPoll, noPriorWait)
 		before := l.fsm.AppliedIndex()
 		l.mustDo(t, lease.RenewRequest{Key: "k", Owner: "holder", Epoch: 1, TTL: heldTTL}.Mutation())
 		a.wantPosition(t, "a", 1)
@@ -111,9 +115,9 @@ func TestWaitReportsAttributesAfterRenewal(t *testing.T) {
 // position, but is skipped.
 func TestWaitersWithoutAPollAreSkipped(t *testing.T) {
 	withHeldKey(t, 3, func(t *testing.T, c *cluster, l *member) {
-		a := l.poll("a", 10*time.Second, 0)
+		a := l.poll("a", longPoll, noPriorWait)
 		b := l.poll("b", time.Second, 0)
-		d := l.poll("d", 10*time.Second, 0)
+		d := l.poll("d", longPoll, noPriorWait)
 		a.cancel()
 		if got := <-a.result; !errors.Is(got.err, lease.ErrUnavailable) {
 			t.Errorf("canceled poll = %v, want ErrUnavailable", got.err)
@@ -121,7 +125,7 @@ func TestWaitersWithoutAPollAreSkipped(t *testing.T) {
 		b.wantPosition(t, "b", 1)
 		l.mustDo(t, release("holder", 1))
 		d.granted(t, "d", 2)
-		b = l.poll("b", 10*time.Second, 0)
+		b = l.poll("b", longPoll, noPriorWait)
 		l.mustDo(t, release("d", 2))
 		b.granted(t, "b", 3)
 	})
@@ -131,8 +135,8 @@ func TestWaitersWithoutAPollAreSkipped(t *testing.T) {
 // same entry, or when the lease has just expired.
 func TestPlainAcquireDoesNotOvertake(t *testing.T) {
 	withHeldKey(t, 3, func(t *testing.T, c *cluster, l *member) {
-		a := l.poll("a", 10*time.Second, 0)
-		b := l.poll("b", 10*time.Second, 0)
+		a := l.poll("a", longPoll, noPriorWait)
+		b := l.poll("b", longPoll, noPriorWait)
 		resume := l.log.hang() // mutations that come now are packed into one entry
 		outcomes := make(chan []lease.Outcome, 3)
 		propose := func(ms ...lease.Mutation) {
@@ -171,7 +175,7 @@ func TestPlainAcquireDoesNotOvertakeAtExpiry(t *testing.T) {
 	withHeldKey(t, 3, func(t *testing.T, c *cluster, l *member) {
 		end := time.Now().Add(heldTTL)
 		time.Sleep(heldTTL - 5*time.Second)
-		a := l.poll("a", 10*time.Second, 0)
+		a := l.poll("a", longPoll, noPriorWait)
 		time.Sleep(time.Until(end) - 20*time.Millisecond)
 		stop := make(chan struct{})
 		for i := range 4 {
@@ -196,8 +200,8 @@ func TestPlainAcquireDoesNotOvertakeAtExpiry(t *testing.T) {
 // waiter depends on how long it has waited.
 func TestWaitQueuesEndWithTheLeadership(t *testing.T) {
 	withHeldKey(t, 3, func(t *testing.T, c *cluster, l *member) {
-		a := l.poll("a", 10*time.Second, 0)
-		b := l.poll("b", 10*time.Second, 0)
+		a := l.poll("a", longPoll, noPriorWait)
+		b := l.poll("b", longPoll, noPriorWait)
 		time.Sleep(time.Second) // so that none of them is in flight
 		began := time.Now()
 		c.isolate(l)
@@ -211,7 +215,7 @@ func TestWaitQueuesEndWithTheLeadership(t *testing.T) {
 		}
 		next := c.leader(l)
 		c.heal()
-		b, a = next.poll("b", 10*time.Second, time.Second), next.poll("a", 10*time.Second, 2*time.Second)
+		b, a = next.poll("b", longPoll, time.Second), next.poll("a", longPoll, 2*time.Second)
 		next.mustDo(t, release("holder", 1))
 		a.granted(t, "a", 2)
 		b.pending(t, "b")
@@ -227,7 +231,7 @@ func TestStoppingEndsWaits(t *testing.T) {
 		c := openCluster(t, 1)
 		l := c.leader()
 		l.mustDo(t, acquire("k", "holder", heldTTL))
-		a := l.poll("a", 10*time.Second, 0)
+		a := l.poll("a", longPoll, noPriorWait)
 		began := time.Now()
 		c.close()
 		if got := <-a.result; !errors.Is(got.err, lease.ErrUnavailable) || time.Since(began) > time.Second {
@@ -273,7 +277,7 @@ func TestTooManyWaiters(t *testing.T) {
 			}()
 		}
 		synctest.Wait()
-		got := <-l.poll("one more", 10*time.Second, 0).result
+		got := <-l.poll("one more", longPoll, noPriorWait).result
 		if exhausted, ok := errors.AsType[*lease.ExhaustedError](got.err); !ok || exhausted.Limit != lease.MaxWaitersPerKey || exhausted.Key != "k" {
 			t.Errorf("Wait() beyond the limit = %v, want an ExhaustedError for k with MaxWaitersPerKey", got.err)
 		}

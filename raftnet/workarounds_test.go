@@ -21,7 +21,8 @@ func TestStaleConfigurationIndexIsRetryable(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		c := openCluster(t, 1)
 		defer c.close()
-		err := raftnet.Raft(c.leader().Node).AddNonvoter("n1", "n1", 99, 0).Error()
+		const wrongIndex, noTimeout = 99, 0
+		err := raftnet.Raft(c.leader().Node).AddNonvoter("n1", "n1", wrongIndex, noTimeout).Error()
 		err = raftnet.ClassifyChangeError(err)
 		if !errors.Is(err, lease.ErrUnavailable) {
 			t.Errorf("ClassifyChangeError(stale index) = %v, want %v", err, lease.ErrUnavailable)
@@ -37,6 +38,8 @@ type blockingLogger struct {
 
 func (l blockingLogger) Info(string, ...any) { <-l.resume }
 
+// The leader steps down and is reelected while its leadership loop is blocked. The loop never sees it as a
+// follower, and must still open the new term.
 func TestTermIsOpenedAfterMissedStepDown(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		resume := make(chan struct{})

@@ -70,17 +70,17 @@ const (
 	leaderInterval = 100 * time.Millisecond
 	pingInterval   = 50 * time.Millisecond
 	idleInterval   = 200 * time.Millisecond
-	// The other nodes notice a failure at about the same time. So a node that has just become
-	// leaderless polls them every pollInterval, for pollBurst.
+	// The other nodes notice a failure at about the same time. To learn of that quickly, a node that has just
+	// become leaderless pings them every pollInterval, for the duration of pollBurst.
 	pollInterval = 2 * time.Millisecond
 	pollBurst    = 60 * time.Millisecond
-	// delayFactor is the weight of a measured delay in a threshold.
+	// A threshold allows for delayFactor times a measured delay, such as a round trip.
 	delayFactor = 4
-	// maxDoublings limits the backoff after elections that did not help.
+	// maxDoublings limits how often a threshold doubles after elections that did not help.
 	maxDoublings = 8
 	// stallFactor is the ratio of the lowest threshold for a stall to Config.MinSilence.
 	stallFactor = 4
-	// congestionMemory is how long after a slow transfer the links are assumed to lack bandwidth.
+	// congestionMemory is how long the detector remembers a leader that stalled while it sent a large request.
 	congestionMemory = 10 * time.Minute
 )
 
@@ -97,23 +97,23 @@ type Detector struct {
 	changed, campaign, probe chan struct{}
 
 	mu      sync.Mutex
-	links   map[string]*link
-	verdict verdict
+	links   map[string]*link // the state of the pings to each other member, by raft ID
+	verdict verdict          // whether this node has a working leader
 	disk    diskProbe
 	// replaced counts the leaders that were suspected and replaced since one last worked. suspectedTerm
 	// is the term of a suspected leader that has no successor yet, or 0.
 	replaced      int
 	suspectedTerm uint64
 
-	congestion congestion
+	congestion congestion // recognizes a lack of bandwidth on all links; see verdict.go
 
 	// electionAt is when this node last campaigned or saw a new term. elections counts the terms
 	// since it last had a working leader.
 	electionAt time.Time
 	elections  int
-	// attempts is Report.Attempts.
+	// attempts counts this node's recent campaigns. Nodes with fewer go first; see [Report].Attempts.
 	attempts int
-	// starting means that this node is about to become a candidate. It may first store a term as a follower.
+	// starting means that this node has decided to campaign, although raft may still show it as a follower.
 	starting bool
 	// agreedAt is when a quorum became ready to vote for this node; zero if none is.
 	agreedAt time.Time
@@ -179,8 +179,9 @@ func (d *Detector) step(ctx context.Context, due time.Time) time.Time {
 	return next
 }
 
-// discountLocked accounts for time during which this process was not scheduled. It does not count
-// as peer silence.
+// discountLocked handles a step that runs late, because this process was paused or short of CPU. Responses may
+// have arrived unread in that time, so it must not count as the silence of a peer. A link's silence is measured
+// from waitingSince, which therefore moves forward.
 func (d *Detector) discountLocked(late time.Duration) {
 	if late < pingInterval {
 		return
@@ -194,14 +195,20 @@ func (d *Detector) discountLocked(late time.Duration) {
 
 // thresholdLocked returns how long the leader may be silent or stalled. That is the fixed time, doubled for
 // each election that did not help, plus an allowance for slow links.
+//
+// For example, fixed is 300 ms, a round trip to a quorum takes 10 ms, and three leaders in a row were replaced.
+// The first two elections did not help, so the result is 300 ms × 2 × 2 + 4 × 10 ms.
 func (d *Detector) thresholdLocked(s Status, fixed time.Duration) time.Duration {
 	unhelpfulElections := max(0, d.replaced-1) // the latest one may still help
 	backedOff := fixed << min(unhelpfulElections, maxDoublings)
 	return backedOff + delayFactor*d.quorumRoundTripLocked(s)
 }
 
-// responsiveLocked reports whether the report of l is current. It allows for a distant member, whose vote
-// may be needed, and so must not be used to judge a leader.
+// responsiveLocked reports whether the member of l responds about as fast as it usually does, so that its
+// latest report is current.
+//
+// The slower a member's link, the more time it gets, because its vote may be needed. That makes this test unfit
+// for judging a leader, whose bad link would become its own excuse.
 func (d *Detector) responsiveLocked(l *link) bool {
 	return l.failures < maxFailures && l.silence() < d.cfg.MinSilence+delayFactor*l.roundTrips.Median()
 }
@@ -255,7 +262,8 @@ func (d *Detector) roundDelayLocked(now time.Time) time.Duration {
 
 // pingSpacingLocked returns the shortest time between two pings over l.
 func (d *Detector) pingSpacingLocked(l *link, now time.Time) time.Duration {
-	// With a leader, rounds are aligned to the clock, so they can be slightly less than an interval apart.
+	// With a leader, rounds fall on multiples of leaderInterval, so two can be slightly less than an interval
+	// apart. Without the slack, such a round would skip its ping.
 	const slack = leaderInterval / 2
 	switch {
 	case d.verdict.leaderless() && l.failures == 0:
@@ -273,7 +281,9 @@ func (d *Detector) pingSpacingLocked(l *link, now time.Time) time.Duration {
 func (d *Detector) startPingLocked(s Status, l *link, now time.Time) {
 	l.dueAt = now
 	if l.waitingSince.IsZero() {
-		// If both ends see slow links, the ping stays slow even if the links recover meanwhile.
+		// No earlier ping is outstanding, so silence starts when this one's response is due. If both nodes find
+		// the whole network slow, that is a slow round trip from now. It is fixed here, because a ping that is
+		// already delayed stays so, even if the network recovers and the threshold falls.
 		expectedRoundTrip := min(d.quorumRoundTripLocked(s), l.report.QuorumRoundTrip)
 		l.waitingSince = now.Add(expectedRoundTrip)
 	}

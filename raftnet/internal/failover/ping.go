@@ -13,6 +13,9 @@ import (
 	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
+// This file exchanges the pings. For each other member, a pingLoop sends one whenever [Detector.step] asks for
+// it, and stores the response in that member's [link]. acceptLoop serves the pings of the others.
+
 // Report is the response to a ping. On the wire, a ping is one byte and a report one line of JSON.
 type Report struct {
 	Term     uint64 `json:"term"`
@@ -26,9 +29,9 @@ type Report struct {
 	LastIndex  uint64 `json:"last_index,omitempty"`
 	// Electable means that the node is a voter, and could serve as the leader.
 	Electable bool `json:"electable,omitempty"`
-	// Attempts counts the node's campaigns since a leader last worked for a whole election timeout. It
-	// is at least 1 after the node has stalled as the leader. Pings do not prove that a node can lead, so
-	// candidates take turns.
+	// Attempts counts the node's campaigns since a leader last worked for a whole election timeout. It is at
+	// least 1 after the node has stalled as the leader. The candidate with the fewest attempts goes first, so
+	// that a node that responds to pings but cannot lead does not try again and again.
 	Attempts int `json:"attempts,omitempty"`
 	// QuorumRoundTrip is the time in which the node reaches a quorum.
 	QuorumRoundTrip time.Duration `json:"quorum_round_trip,omitempty"`
@@ -66,8 +69,8 @@ type link struct {
 
 	// dueAt is when due was last signaled.
 	dueAt time.Time
-	// waitingSince is when the response to the first outstanding ping was due, plus the time for which this
-	// process has not run since. It is zero if there is none.
+	// waitingSince is when the member's silence begins: the time at which the response to the outstanding ping
+	// is due. It is zero if no ping is outstanding. A pause of this process moves it forward.
 	waitingSince time.Time
 	failures     int // consecutive
 	roundTrips   Window
@@ -95,7 +98,7 @@ func (d *Detector) pingLoop(ctx context.Context, l *link) {
 		case <-redial:
 		}
 
-		err := d.connectAndPing(ctx, l)
+		err := d.connectAndPing(ctx, l) // returns only with an error
 		d.mu.Lock()
 		l.failures++
 		failures := l.failures
@@ -179,6 +182,7 @@ func (d *Detector) received(l *link, report Report, sentAt time.Time) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	l.roundTrips.Add(time.Since(sentAt))
+	// Run the detector's next step immediately if this report can change its decision.
 	if d.verdict.leaderless() || report.IsLeader != l.report.IsLeader {
 		wakeup.Signal(d.changed)
 	}

@@ -13,14 +13,18 @@ import (
 // This file decides when a leaderless node campaigns. The node polls the other voters: their responses to
 // its pings show whether they are leaderless too, and would vote for it. Once a quorum would, the node waits
 // for as long as the better candidates need to try first, and then starts an election.
+//
+// [Detector.step] calls updatePollLocked and mayCampaignLocked. If they agree, it has tryCampaign called on
+// another goroutine. Throughout, s is this node's status, and d.links has the latest report of each other
+// member.
 
 const (
 	// pollGrace is how long a candidate waits for the remaining voters once a quorum agrees.
 	pollGrace = 20 * time.Millisecond
 	// electionSteps is the maximum number of sequential writes, or round trips, in an election.
 	electionSteps = 5
-	// slowWrite is the log write latency from which a disk counts as slow. Such a node is a worse
-	// candidate, and as a leader the timing of its writes matters more than the cost of an entry.
+	// slowWrite is the log write latency from which a disk counts as slow, which makes its node a worse
+	// candidate.
 	slowWrite = 50 * time.Millisecond
 )
 
@@ -35,8 +39,9 @@ type tally struct {
 	undecided int
 	// successor means that another node has taken over, or is doing so.
 	successor bool
-	// laterTerm is the highest term of a leaderless voter, if that is above this node's, and otherwise 0. Such
-	// a voter rejects a candidate that does not overtake it, and stays ahead if its own elections keep failing.
+	// laterTerm is the highest term of a leaderless voter, if that is above this node's, and otherwise 0. The
+	// campaign must skip past it. For example, if failed elections have taken a voter to term 9 while this node
+	// is in term 5, the voter would reject a campaign for term 6. So this node campaigns for term 10.
 	laterTerm uint64
 }
 
@@ -45,7 +50,7 @@ func (t tally) canWin() bool { return !t.successor && t.votes > t.voters/2 }
 
 // tallyLocked evaluates the responses to the pings that were sent since this node became leaderless.
 func (d *Detector) tallyLocked(s Status) tally {
-	t := tally{voters: 1, votes: 1}
+	t := tally{voters: 1, votes: 1} // this node
 	lastTerm, lastIndex := d.cfg.Node.LastEntry()
 	for _, l := range d.links {
 		if voter, _ := suffrage(s.Members, l.id); !voter {
@@ -60,6 +65,7 @@ func (d *Detector) tallyLocked(s Status) tally {
 		leadsOrCampaigns := r.IsLeader || r.Campaigning
 		switch {
 		case r.Electable && r.Term >= s.Term && leadsOrCampaigns:
+			// The report does not count if its sender has since fallen silent, as a failed leader does.
 			t.successor = t.successor || l.silence() < d.thresholdLocked(s, d.cfg.MinSilence)
 		case !r.Leaderless || l.sentAt.Before(d.verdict.leaderlessAt):
 			t.undecided++
@@ -96,7 +102,8 @@ func (d *Detector) isBetterCandidateLocked(s Status, l *link, logOrder int) bool
 	}
 }
 
-// diskRank is higher for a slower disk. It is coarse, so that all healthy disks are equal.
+// diskRank is higher for a slower disk. It is coarse, so that all healthy disks are equal: 0 for writes below
+// 50 ms, 1 below 100 ms, 2 below 200 ms, and so on.
 func diskRank(p Progress) int { return bits.Len64(uint64(p.WriteLatency / slowWrite)) }
 
 // updatePollLocked counts the votes for this node, and records since when it could win. A node that is not
@@ -128,9 +135,10 @@ func (d *Detector) mayCampaignLocked(s Status, t tally) bool {
 	return time.Since(d.agreedAt) >= wait
 }
 
-// readyToVoteLocked reports whether this node is leaderless, with a log that is not about to grow.
+// readyToVoteLocked reports whether this node is leaderless in its current term, and not busy. A busy node may
+// be appending entries, so its log cannot be compared with a candidate's yet.
 func (d *Detector) readyToVoteLocked(s Status) bool {
-	return d.verdict.leaderless() && d.verdict.about(s) && !s.Busy
+	return d.verdict.leaderless() && d.verdict.appliesTo(s) && !s.Busy
 }
 
 // electable reports whether this node is a voter, and could serve as the leader.
@@ -139,12 +147,14 @@ func (d *Detector) electable(s Status) bool {
 	return voter && !s.Abstains && s.Stalled < d.minStall()
 }
 
-// electionTimeLocked returns how long an election by the fastest quorum may take. It grows with each
-// one that fails.
+// electionTimeLocked returns how long an election by the fastest quorum may take. For example, if a round trip
+// and a write take 4 ms together, that is 2 × 50 ms + 5 × 4 ms = 120 ms. The second election in a row without a
+// leader gets twice that time, the third three times, and so on.
 func (d *Detector) electionTimeLocked(s Status) time.Duration {
 	slowest := d.quorumDelayLocked(s, func(l *link) (time.Duration, bool) {
-		// Assume the faster of the two disks, because the other one may have recovered. If it has not, its
-		// node is busy, which delays the next poll anyway.
+		// The voter's write latency may date from a slow spell that is over, so assume that its disk is no
+		// slower than this node's. If it is, the voter reports that it is not ready, which delays the next
+		// campaign anyway.
 		delay := l.roundTrips.Last() + min(s.WriteLatency, l.report.WriteLatency)
 		working := d.responsiveLocked(l) && l.report.Stalled < d.minStall()
 		return delay, working
@@ -183,7 +193,7 @@ func (d *Detector) tryCampaign() {
 	}
 
 	d.electionAt = time.Now()
-	d.verdict.reason = ""
+	d.verdict.reason = "" // a node does not count as leaderless during its election
 	d.attempts++
 	d.mu.Unlock()
 
@@ -192,8 +202,9 @@ func (d *Detector) tryCampaign() {
 	d.cfg.Logger.Info("a quorum has no working leader; starting an election", "previous_term", status.Term)
 }
 
-// confirmCampaign counts the votes again after raft has processed its pending requests, because one of them
-// may have come from a new leader. It records and returns whether the campaign goes ahead.
+// confirmCampaign counts the votes again after raft has processed its pending requests, because one of them may
+// have come from a new leader. It returns whether the campaign goes ahead. If so, d.starting makes this node's
+// reports say that it is campaigning, so that the others hold back.
 func (d *Detector) confirmCampaign(s Status) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -7,6 +7,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
+// This file publishes what the detector knows: about this node in a [Report], for the members that ping it, and
+// about the other members in a [Peer]. d.links has the measurements and the latest report of each member.
+
 // Report returns this node's response to a ping. It does not block.
 func (d *Detector) Report() Report {
 	s := d.cfg.Node.Status()
@@ -21,6 +24,7 @@ func (d *Detector) Report() Report {
 		Campaigning: d.campaigningLocked(s),
 		Leaderless:  d.readyToVoteLocked(s),
 		QuorumRoundTrip: d.quorumDelayLocked(s, func(l *link) (time.Duration, bool) {
+			// An overdue ping shows that the link has become slower than its past round trips say.
 			return max(l.roundTrips.Median(), l.silence()), true
 		}),
 	}
@@ -38,7 +42,7 @@ func (d *Detector) campaigningLocked(s Status) bool {
 	if s.State != raft.Candidate || s.Leader != "" {
 		return false
 	}
-	termJustBegan := s.Term != d.verdict.term // no step has seen it yet
+	termJustBegan := s.Term != d.verdict.term // the detector has not started to time this election yet
 	return s.Busy || termJustBegan || d.electingLocked(s)
 }
 
@@ -61,6 +65,9 @@ func (d *Detector) QuorumLatency() time.Duration {
 // quorumDelayLocked returns the delay of the slowest voter in the fastest quorum. delayOf returns the delay
 // of one voter, or false to leave that voter out. If too few remain for a quorum, the result is the longest
 // of their delays.
+//
+// For example, of five voters with delays of 0 (this node), 2, 3, 40 and 900 ms, the first three are a quorum,
+// and the result is 3 ms.
 func (d *Detector) quorumDelayLocked(s Status, delayOf func(*link) (time.Duration, bool)) time.Duration {
 	// This node counts as a voter without a delay.
 	voters := 1
@@ -74,7 +81,8 @@ func (d *Detector) quorumDelayLocked(s Status, delayOf func(*link) (time.Duratio
 		}
 	}
 	slices.Sort(delays)
-	return delays[min(voters/2, len(delays)-1)]
+	lastOfQuorum := voters / 2 // an index from 0
+	return delays[min(lastOfQuorum, len(delays)-1)]
 }
 
 // Peer is the state of another member, as measured by pings.

@@ -9,6 +9,18 @@ import (
 	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
+// This file decides whether this node has a working leader. [Detector.step] calls updateVerdictLocked several
+// times per second, with this node's status s. The evidence is in the leader's [link]: its latest report, and
+// sentAt, the time of the ping that fetched that report.
+//
+// The file also maintains these fields of the [Detector]:
+//
+//   - electionAt is when the latest election began, and elections how many there were since a leader was known.
+//     From them, electingLocked tells whether an election may still succeed.
+//   - suspectedTerm is the term of a leader that seems to have failed, or 0. replaced counts such leaders once
+//     they have a successor, and raises the result of thresholdLocked.
+//   - attempts counts this node's recent tries at leading. Nodes with fewer campaign first.
+
 // verdict is this node's opinion of the leader of a term: whether it works and, if not, why. The detector
 // updates it in every step, and starts a new one when the term or the leader changes.
 type verdict struct {
@@ -19,7 +31,7 @@ type verdict struct {
 	// unblockedAt is when this node last began to follow, or finished a slow operation. Before that, the
 	// leader may have been waiting for this node, so its stall counts only from then on.
 	unblockedAt time.Time
-	// workingSince is when the leader was last new, suspected or stalled.
+	// workingSince is since when the leader has been neither suspected nor stalled.
 	workingSince time.Time
 
 	// reason is why this node is leaderless, or "" if it is not. leaderlessAt is when it became leaderless.
@@ -29,8 +41,8 @@ type verdict struct {
 
 func (v verdict) leaderless() bool { return v.reason != "" }
 
-// about reports whether v still applies to the leader of s.
-func (v verdict) about(s Status) bool { return v.term == s.Term && v.leader == s.Leader }
+// appliesTo reports whether v still applies to the leader of s.
+func (v verdict) appliesTo(s Status) bool { return v.term == s.Term && v.leader == s.Leader }
 
 // updateVerdictLocked brings the verdict up to date with this node's status and the latest pings.
 func (d *Detector) updateVerdictLocked(s Status) {
@@ -39,7 +51,7 @@ func (d *Detector) updateVerdictLocked(s Status) {
 		d.electionAt = now
 		d.elections++
 	}
-	if !d.verdict.about(s) {
+	if !d.verdict.appliesTo(s) {
 		d.resetVerdictLocked(s, now)
 	}
 
@@ -50,10 +62,12 @@ func (d *Detector) updateVerdictLocked(s Status) {
 		d.electionAt = now
 	}
 
-	// These two times follow the clock while their condition holds, and so record when it ended.
+	// Each step with a leader overwrites leaderlessAt, so its last value is when the leader was lost.
 	if !d.verdict.leaderless() {
 		d.verdict.leaderlessAt = now
 	}
+	// Likewise, unblockedAt ends up as the last moment at which this node was stuck itself. The detector's own
+	// disk probe does not count.
 	if s.Stalled >= d.cfg.MinSilence && !d.disk.pending {
 		d.verdict.unblockedAt = now
 	}
@@ -67,7 +81,7 @@ func (d *Detector) updateVerdictLocked(s Status) {
 // resetVerdictLocked starts the verdict on a new term or a new leader.
 func (d *Detector) resetVerdictLocked(s Status, now time.Time) {
 	d.verdict = verdict{term: s.Term, leader: s.Leader, since: now, unblockedAt: now, workingSince: now}
-	d.agreedAt = time.Time{}
+	d.agreedAt = time.Time{} // an earlier poll of the voters no longer counts
 
 	// The leader has just made contact, so earlier failures to reach it no longer count.
 	if l := d.links[s.Leader]; l != nil {
@@ -89,7 +103,9 @@ func (d *Detector) judgeElectionLocked(s Status, now time.Time) {
 	if l := d.links[s.Leader]; l != nil {
 		leader, reportedAt = l.report.Progress, l.sentAt
 	}
-	worked := reportedAt.Sub(d.verdict.workingSince) - leader.Stalled
+	// A leader proves itself in one of two ways: it works for long enough, or it commits its first entry
+	// without having been suspected.
+	workedFor := reportedAt.Sub(d.verdict.workingSince) - leader.Stalled
 	committedInTime := leader.Serving && reportedAt.After(d.verdict.since) && d.suspectedTerm == 0
 
 	switch {
@@ -97,13 +113,13 @@ func (d *Detector) judgeElectionLocked(s Status, now time.Time) {
 		d.verdict.workingSince = now
 		d.suspectedTerm = s.Term
 		if s.State == raft.Leader {
-			d.attempts = max(1, d.attempts)
+			d.attempts = max(1, d.attempts) // this node has stalled as the leader, so others go first
 		}
-	case worked >= d.minStall() || committedInTime:
+	case workedFor >= d.minStall() || committedInTime:
 		d.replaced = 0
 		d.suspectedTerm = 0
 		// If the attempts were forgotten sooner, two faulty nodes could take turns as the leader.
-		if worked >= d.cfg.Timeout {
+		if workedFor >= d.cfg.Timeout {
 			d.attempts = 0
 		}
 	}
@@ -112,7 +128,7 @@ func (d *Detector) judgeElectionLocked(s Status, now time.Time) {
 // examineLeaderLocked returns why this node has no working leader. It returns "" if it has one, or is about
 // to. It may start a disk probe: see examineStallLocked.
 func (d *Detector) examineLeaderLocked(s Status) string {
-	if s.State == raft.Leader || s.Leader == "" && d.electingLocked(s) {
+	if s.State == raft.Leader || (s.Leader == "" && d.electingLocked(s)) {
 		return ""
 	}
 	l := d.links[s.Leader]
@@ -125,7 +141,7 @@ func (d *Detector) examineLeaderLocked(s Status) string {
 		return "unreachable"
 	case l.silence() >= d.thresholdLocked(s, d.cfg.MinSilence):
 		return "not responding to pings"
-	case !l.sentAt.After(d.verdict.since): // the report may precede its election
+	case !l.sentAt.After(d.verdict.since): // the report may be from before the leader was elected
 		return ""
 	case !l.report.IsLeader:
 		return "stepped down"
@@ -139,6 +155,10 @@ func (d *Detector) examineLeaderLocked(s Status) string {
 //
 // If this node's disk is as slow as the leader's, an election would only add writes. The follower of a
 // stalled leader has nothing to write, so it starts a disk probe to find out, and decides in a later step.
+//
+// The probe is one write, and d.disk has its times. For example, with a threshold of 1.2 s, the probe starts
+// 1.2 s into the stall. If it takes 1 ms, the leader counts as stalled almost immediately. If it takes 500 ms,
+// the leader gets another 4 × 500 ms.
 func (d *Detector) examineStallLocked(s Status, leader *link) string {
 	began, excess := d.measureStallLocked(s, leader)
 	probedDuringStall := d.disk.began.After(began)
@@ -150,11 +170,13 @@ func (d *Detector) examineStallLocked(s Status, leader *link) string {
 		return ""
 	}
 
-	// If this node's full disk was the cause, the leader needs time to send the entries again.
+	// A probe fails while this node's disk is full. If that was so a moment ago, the leader may have been
+	// waiting for this node, and needs time to send the entries again.
 	if time.Since(d.disk.failedAt) < d.minStall() {
 		return ""
 	}
 
+	// A large request is still arriving, so the cause is a lack of bandwidth; see congestion.
 	if d.cfg.Peers.Receiving(d.minStall()) {
 		d.congestion.record(s.Leader)
 		if d.congestion.affectsAllLinks() {
@@ -167,13 +189,15 @@ func (d *Detector) examineStallLocked(s Status, leader *link) string {
 // measureStallLocked returns when the leader's stall began, and by how much it exceeds the threshold. The
 // excess is negative until the threshold is reached.
 func (d *Detector) measureStallLocked(s Status, leader *link) (began time.Time, excess time.Duration) {
-	stalled := min(leader.report.Stalled, leader.sentAt.Sub(d.verdict.unblockedAt))
+	sinceUnblocked := leader.sentAt.Sub(d.verdict.unblockedAt)
+	stalled := min(leader.report.Stalled, sinceUnblocked)
 	overThreshold := stalled - d.thresholdLocked(s, d.minStall())
 
 	// A write that hangs gets no allowance for slow links or earlier elections, because the disk probe
 	// alone shows whether an election would help.
 	writing := min(stalled, leader.report.WriteLatency)
-	return leader.sentAt.Add(-stalled), max(overThreshold, writing-d.minStall())
+	writeOverThreshold := writing - d.minStall()
+	return leader.sentAt.Add(-stalled), max(overThreshold, writeOverThreshold)
 }
 
 // requestProbeLocked starts a disk probe, unless one is in progress or has just succeeded.

@@ -9,7 +9,7 @@ import (
 // to follow a change when each sample takes seconds. The zero value is empty. It is not safe for
 // concurrent use.
 type Window struct {
-	samples [3]time.Duration
+	samples [3]time.Duration // a ring buffer; unused elements are 0
 	count   int
 }
 
@@ -31,6 +31,6 @@ func (w Window) Last() time.Duration { return w.samples[max(0, w.count-1)%len(w.
 // Median returns the median sample, or 0 if there is none.
 func (w Window) Median() time.Duration {
 	n := min(w.count, len(w.samples))
-	slices.Sort(w.samples[:n])
+	slices.Sort(w.samples[:n]) // sorts a copy, because w is passed by value
 	return w.samples[n/2]
 }

@@ -12,6 +12,10 @@ import (
 // AckTracker records the responses to AppendEntries, so that the leader can tell which members have
 // acknowledged it since a given point. raft's VerifyLeader also counts responses to requests sent
 // before the call (RW03).
+//
+// The tracker wraps the transport, and numbers the requests. For example, a read arrives after request 41 was
+// sent, and takes a [ReadBarrier]. Once a quorum has responded to requests from 42 on, this node is known to
+// have still been the leader when the read arrived.
 type AckTracker struct {
 	Transport
 	sent atomic.Uint64 // number of the latest AppendEntries that was sent, or is about to be
@@ -45,7 +49,7 @@ func (t *AckTracker) AppendEntries(
 	}
 	if resp.Term == args.Term {
 		a := ack{term: args.Term, sent: number}
-		if resp.Success { // a heartbeat has no previous entry, and so matches none
+		if resp.Success { // for a heartbeat, the sum is 0
 			a.matched = args.PrevLogEntry + uint64(len(args.Entries))
 		}
 		t.record(id, a)
@@ -53,6 +57,8 @@ func (t *AckTracker) AppendEntries(
 	return nil
 }
 
+// record merges a into what is known of the peer. Responses can arrive out of order, so within a term the
+// numbers only grow, and a response of an older term is ignored.
 func (t *AckTracker) record(id raft.ServerID, a ack) {
 	t.mu.Lock()
 	last := t.acks[id]

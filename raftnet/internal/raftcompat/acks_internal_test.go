@@ -13,7 +13,7 @@ type heldTransport struct {
 	Transport
 	arrived chan struct{}
 	release chan raft.AppendEntriesResponse
-	votes   []error
+	votes   []error // the results of the next calls of RequestVote
 }
 
 func (g *heldTransport) AppendEntries(_ raft.ServerID, _ raft.ServerAddress, _ *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
@@ -40,6 +40,7 @@ func TestNodeWithFullDiskRequestsNoVotes(t *testing.T) {
 	}
 }
 
+// Node a leads term 7. One valid response from b completes its quorum.
 func TestAcksConfirmOnlyLaterRequestsInTerm(t *testing.T) {
 	voters := []raft.ServerID{"a", "b", "c"}
 	g := &heldTransport{arrived: make(chan struct{}), release: make(chan raft.AppendEntriesResponse)}

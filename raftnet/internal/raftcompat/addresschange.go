@@ -16,7 +16,9 @@ var errAddressChanged = errors.New("member address changed")
 // That avoids a data race (RW08) in raft (v1.7.3 and v1.8.0). After the leader has stored a configuration, it
 // overwrites its record of a member whose address differs (startStopReplication). Replication reads
 // that record without the lock when it processes a response (updateLastAppended, handleStaleTerm).
-// A response that has just passed the guard has the time of one write to the log to be processed.
+//
+// The guard learns of a new address before the configuration is written to the log, and raft overwrites its
+// record afterwards. So the race remains only if raft takes longer than that write to process a response.
 type addressGuard struct {
 	Transport
 	log *configurationLog
@@ -26,10 +28,14 @@ type addressGuard struct {
 func (g addressGuard) AppendEntries(
 	id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
 ) error {
-	if err := g.Transport.AppendEntries(id, target, args, resp); err != nil || isHeartbeat(args) {
+	if err := g.Transport.AppendEntries(id, target, args, resp); err != nil {
 		return err
 	}
-	// A configuration of another term may have been removed from the log.
+	if isHeartbeat(args) {
+		return nil
+	}
+
+	// Only a configuration of this term counts. An older one may have been removed from the log since.
 	latest := g.log.latest.Load()
 	if latest == nil || latest.term != args.Term {
 		return nil

@@ -21,12 +21,15 @@ func (n *Node) rewriteAppend(r raft.AppendEntriesRequest) *raft.AppendEntriesReq
 	last := r.PrevLogEntry + uint64(len(r.Entries))
 	r.LeaderCommitIndex = min(r.LeaderCommitIndex, last)
 
-	// raft rejects a request whose previous entry is only in a snapshot, and the leader then sends
-	// the same snapshot forever (RW17). Applied entries are committed, so they match those of any leader
-	// whose term raft accepts. That holds for a pending write too, which ends before the term changes.
+	// raft checks that its log contains the entry before the request's first. If that entry is only in a
+	// snapshot, it rejects the request, and the leader then sends the same snapshot forever (RW17).
+	//
+	// The check is unnecessary for an applied entry: it is committed, so every later leader has the same one.
+	// (On a leader, AppliedIndex can include an entry that is still being written. But that write ends before
+	// the node accepts another leader's term: see overlap.go.)
 	applied := n.AppliedIndex()
 	first, err := n.Log.FirstIndex()
-	compacted := err == nil && (first == 0 || r.PrevLogEntry < first)
+	compacted := err == nil && (first == 0 || r.PrevLogEntry < first) // 0 means an empty log
 	if compacted && r.PrevLogEntry <= applied {
 		// Drop the entries that are applied already. Without a previous entry, raft skips its check.
 		alreadyApplied := min(applied, last) - r.PrevLogEntry

@@ -29,8 +29,11 @@ func (t *appendLimiter) AppendEntries(
 	if short := firstWithin(args.Entries, limit); len(short) < len(args.Entries) {
 		args.Entries = short
 	}
-	if err := t.Transport.AppendEntries(id, target, args, resp); err != nil || isHeartbeat(args) {
+	if err := t.Transport.AppendEntries(id, target, args, resp); err != nil {
 		return err
+	}
+	if isHeartbeat(args) { // says nothing about the peer's log
+		return nil
 	}
 
 	if resp.Success {

@@ -10,17 +10,19 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// maxReplicationFailures is the number of consecutive failures that raft may count for a peer,
-// which corresponds to a backoff of 80 ms. The first failures are not delayed, because a reset or
-// stale connection is best retried immediately.
+// maxReplicationFailures is the number of consecutive failures from which the limiter waits for a peer. Until
+// then, raft's own backoff is at most 80 ms. The first staleAttempts failures may only be due to pooled
+// connections that the peer has closed, and are best retried immediately.
 const maxReplicationFailures = staleAttempts + 1
 
-// backoffLimiter resumes replication as soon as a peer can accept entries again.
+// backoffLimiter wraps raft's transport, and resumes replication as soon as a peer can accept entries again.
 //
-// raft doubles its backoff after each replication failure, up to 10 s, and nothing cuts it short
-// (RW09). Heartbeats continue meanwhile, so a leader whose quorum depends on a recovered peer would
-// stay in office without committing, for as long as many leases last. The limiter keeps raft's
-// failure count low and does the waiting itself.
+// raft doubles its backoff after each replication failure, up to 10 s, and nothing cuts it short (RW09).
+// Suppose that one follower returns from an outage, and the other then stops. The leader could not commit for
+// up to 10 s, which is longer than many leases last.
+//
+// So after a few failures, the limiter does not return the error to raft until the peer is back. raft thus
+// counts few failures, and its backoff stays short.
 type backoffLimiter struct {
 	Transport
 	node *Node
@@ -47,8 +49,9 @@ func (l *backoffLimiter) AppendEntries(
 		return errStaleTerm
 	}
 	if l.node.ctx.Err() != nil {
-		// A leader resolves its futures when it steps down, but not when it shuts down (RW12). This
-		// response forces it to step down without a write or a term change.
+		// This node is stopping. A leader resolves its futures when it steps down, but not when it shuts down
+		// (RW12). So pretend that the peer is in a later term. raft then steps down, without a write or a term
+		// change.
 		*resp = raft.AppendEntriesResponse{Term: args.Term + 1}
 		return nil
 	}
@@ -60,6 +63,8 @@ func (l *backoffLimiter) AppendEntries(
 			}
 			return err
 		}
+		// raft handles these responses well: success, a log mismatch (NoRetryBackoff), and a later term. Any
+		// other rejection means that the peer could not store the entries.
 		if resp.Success || resp.NoRetryBackoff || resp.Term > args.Term {
 			l.clearFailures(id)
 			return nil
@@ -146,10 +151,10 @@ func (l *backoffLimiter) awaitPeer(id raft.ServerID, term uint64) {
 	}
 }
 
-// isStale reports whether a later term has begun. raft may then have read its request from stores
-// that the next leader was changing (RW11).
+// isStale reports whether a later term has begun. A request of the old term must then not be sent: raft may
+// have built it from the log while the new leader's entries were overwriting that log (RW11).
 func (l *backoffLimiter) isStale(term uint64) bool {
-	<-l.node.started
+	<-l.node.started // raft's goroutines can get here before New has stored the raft instance
 	return l.node.CurrentTerm() != term
 }
 

@@ -8,8 +8,8 @@ import (
 	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
-// entryOverhead is roughly the disk space of an entry in addition to its data. It also limits how
-// many small entries a restart must read.
+// entryOverhead is roughly the disk space of an entry in addition to its data. Since even an empty entry counts
+// for that much, a limit in bytes also limits the number of entries that a restart must read.
 const entryOverhead = 512
 
 // BoundedLog wraps raft's log store. It caches the newest entries up to a limit in bytes, which
@@ -20,14 +20,14 @@ type BoundedLog struct {
 	limits Limits
 
 	mu    sync.RWMutex
-	sizes entrySizes
+	sizes entrySizes // running totals of the entry sizes, which deleting old entries does not lower
 	// newest are the latest entries, consecutive; cached is their size in bytes. They alias
 	// the data that raft passed in.
 	newest []*raft.Log
 	cached uint64
-	// limit is the cumulative size at which grown is signaled.
-	limit uint64
-	grown chan struct{}
+	// notifyAtTotal is the value of sizes.total at which grown is signaled.
+	notifyAtTotal uint64
+	grown         chan struct{}
 }
 
 // newBoundedLog reads the whole log once to record the entry sizes.
@@ -43,14 +43,14 @@ func newBoundedLog(inner raft.LogStore, limits Limits) (*BoundedLog, error) {
 		return nil, err
 	}
 
-	for i := first; first > 0 && i <= last; i++ {
+	for i := first; first > 0 && i <= last; i++ { // first is 0 if the log is empty
 		var entry raft.Log
 		if err := inner.GetLog(i, &entry); err != nil {
 			return nil, err
 		}
 		l.sizes.append(i, sizeOfEntry(&entry))
 	}
-	l.limit = l.sizes.total()
+	l.notifyAtTotal = l.sizes.total()
 	return l, nil
 }
 
@@ -84,7 +84,7 @@ func (l *BoundedLog) StoreLogs(entries []*raft.Log) error {
 		l.sizes.append(entry.Index, sizeOfEntry(entry))
 		l.cacheLocked(entry)
 	}
-	if l.sizes.total() >= l.limit {
+	if l.sizes.total() >= l.notifyAtTotal {
 		wakeup.Signal(l.grown)
 	}
 	return nil
@@ -96,12 +96,13 @@ func (l *BoundedLog) cacheLocked(entry *raft.Log) {
 		l.newest = nil
 		l.cached = 0
 	}
-	// On the leader, entry points into raft's future, and would keep the much larger response alive.
+	// Cache a copy. On the leader, entry points into raft's future, and would keep the much larger response
+	// alive.
 	l.newest = append(l.newest, new(*entry))
 	l.cached += sizeOfEntry(entry)
 	for len(l.newest) > l.limits.CacheEntries || l.cached > l.limits.CacheBytes {
 		l.cached -= sizeOfEntry(l.newest[0])
-		l.newest[0] = nil // the array is kept for some time
+		l.newest[0] = nil // or the underlying array would keep the entry alive
 		l.newest = l.newest[1:]
 	}
 }
@@ -149,8 +150,8 @@ func (l *BoundedLog) Tail(bytes uint64) uint64 {
 func (l *BoundedLog) NotifyAt(index, bytes uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.limit = l.sizes.through(index) + bytes
-	if l.sizes.total() >= l.limit {
+	l.notifyAtTotal = l.sizes.through(index) + bytes
+	if l.sizes.total() >= l.notifyAtTotal {
 		wakeup.Signal(l.grown)
 	}
 }

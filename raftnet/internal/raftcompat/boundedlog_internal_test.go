@@ -55,7 +55,7 @@ func TestEntrySizes(t *testing.T) {
 				sizes.remove(last()-uint64(n)+1, last()+7)
 				model = model[:len(model)-n]
 			},
-			"": func(t *rapid.T) {
+			"": func(t *rapid.T) { // rapid runs this check after every action
 				bytes := rapid.Uint64Range(0, 50).Draw(t, "bytes")
 				want := 0
 				for want < len(model) && sum(model[len(model)-want-1:]) <= bytes {
@@ -145,7 +145,7 @@ func TestAppendEntriesHasByteLimit(t *testing.T) {
 	}{
 		{nil, 0},
 		{[]int{1, 2, 3}, 3},
-		{slices.Repeat([]int{512 << 10}, 64), 7},
+		{slices.Repeat([]int{512 << 10}, 64), 7}, // with their overhead, 8 would exceed 4 MiB
 		{[]int{5 << 20, 1}, 1},
 		{[]int{1, 5 << 20}, 1},
 	} {
@@ -170,6 +170,7 @@ func TestLogCacheDoesNotRetainFutures(t *testing.T) {
 	}
 }
 
+// raft offers two entries each time. After a rejection, only one is sent, until a request succeeds.
 func TestAppendLimiterSendsLittleAfterMismatch(t *testing.T) {
 	peer := &heldTransport{arrived: make(chan struct{}, 1), release: make(chan raft.AppendEntriesResponse, 1)}
 	limiter, entry := &appendLimiter{Transport: peer, maxBytes: 4 << 20}, &raft.Log{Data: make([]byte, probeBytes)}

@@ -49,8 +49,8 @@ func (c *CommittedConfiguration) Get() (index uint64, servers raft.Configuration
 type configurationFSM struct {
 	raft.BatchingFSM
 	committed *CommittedConfiguration
-	// delivered is the index of the last entry passed. A restored state machine may be further
-	// ahead.
+	// delivered is the index of the last entry that raft has passed to the state machine. [Node.TakeSnapshot]
+	// reads it to tell whether there is anything new. Restoring a snapshot does not advance it.
 	delivered *atomic.Uint64
 }
 

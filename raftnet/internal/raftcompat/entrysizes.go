@@ -4,6 +4,9 @@ import "sort"
 
 // entrySizes tracks the size of each log entry, at a cost of 8 bytes per entry, so that the log can
 // be limited in bytes. It is not safe for concurrent use.
+//
+// For example, entries 7, 8 and 9 have 10, 20 and 30 bytes, and the deleted entries before them had 100 in all.
+// Then first is 7, before is 100, and sums is [110, 130, 160].
 type entrySizes struct {
 	// first is the index of the first entry, or 0 if there is none.
 	first uint64

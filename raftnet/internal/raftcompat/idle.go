@@ -7,15 +7,17 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// repeatsPerTimeout is how often, per election timeout, an idle follower is sent the same commit index.
-// One that has restarted needs it again.
+// repeatsPerTimeout is how often, per election timeout, an idle follower is still sent the same commit index.
+// Some repeats are necessary, because a follower forgets the index when it restarts.
 const repeatsPerTimeout = 20
 
-// idleFilter drops AppendEntries requests that tell a follower nothing new. raft repeats its commit index
-// every CommitTimeout (RW37), and raising that would delay the watches on followers.
+// idleFilter wraps raft's transport, and drops AppendEntries requests that tell a follower nothing new. raft
+// repeats its commit index every CommitTimeout (RW37). Raising that timeout is no solution, because followers
+// would then also learn of new commits later.
 //
-// raft takes a dropped request for contact, so an isolated leader steps down up to repeatAfter later.
-// The [AckTracker] must not see such a response.
+// For a dropped request, the filter returns the follower's previous response. raft takes that for a sign of
+// life, so an isolated leader steps down up to repeatAfter later. Reads must not rely on such a response, which
+// is why the [AckTracker] is closer to the network, and never sees it.
 type idleFilter struct {
 	Transport
 	repeatAfter time.Duration

@@ -59,6 +59,8 @@ type Limits struct {
 // crash would lose. Only the state machine's index shows that an entry is committed.
 type Node struct {
 	*raft.Raft
+	// These expose what raft does not: the followers' responses, the size of the log, and the committed
+	// members.
 	Acks      *AckTracker
 	Log       *BoundedLog
 	Committed *CommittedConfiguration
@@ -68,7 +70,7 @@ type Node struct {
 	filter    *rpcFilter
 	stores    *overlappedStores
 	snapshots *snapshotStore
-	// snapshotting is a semaphore; see lockSnapshots.
+	// snapshotting is a semaphore that is held while a snapshot is taken or received.
 	snapshotting chan struct{}
 	// transfer carries the data of the latest incoming snapshot.
 	transfer atomic.Pointer[io.PipeWriter]
@@ -100,8 +102,12 @@ func New(ctx context.Context, cfg Config) (*Node, error) {
 	machine := &durableFSM{BatchingFSM: configurationFSM{cfg.FSM, n.Committed, &n.delivered}, stores: n.stores}
 
 	cfg.Transport.SetTermFunc(n.activeTerm)
-	// From the network up to raft. Requests are truncated before the tracker counts their entries, the
-	// idle filter sees the commit index that is sent, and the address guard is the last to see a response.
+	// Wrap the transport, from the network up to raft. An outgoing request passes the wrappers in the reverse
+	// order. The order matters in three places:
+	//
+	//   - appendLimiter shortens a request before the AckTracker counts its entries.
+	//   - commitLimiter lowers the commit index before idleFilter compares it with the previous one.
+	//   - addressGuard is the last to see a response before raft does.
 	n.Acks = newAckTracker(newBackoffLimiter(n))
 	var transport Transport = &appendLimiter{Transport: n.Acks, maxBytes: cfg.Limits.AppendBytes}
 	transport = &idleFilter{Transport: transport, repeatAfter: cfg.Raft.ElectionTimeout / repeatsPerTimeout}
@@ -134,6 +140,7 @@ func (n *Node) isLeader() bool {
 	return n.State() == raft.Leader
 }
 
+// activeTerm returns the current term, or 0 once the node is stopping.
 func (n *Node) activeTerm() uint64 {
 	<-n.started
 	if n.ctx.Err() != nil {

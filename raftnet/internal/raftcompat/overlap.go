@@ -20,11 +20,14 @@ type LogStore interface {
 
 // overlappedStores lets a leader replicate entries while it writes them. raft would write first (RW38).
 //
-// raft counts the leader's copy as soon as StoreLogs returns, so its commit index can include a pending
-// write. The following rules keep such an entry from taking effect before it is durable. For the
+// StoreLogs returns early, and the write continues in the background. Until it is durable, it is "pending".
+// But raft counts the leader's copy toward the quorum as soon as StoreLogs returns. With three nodes, it can
+// thus consider an entry committed that is on only one follower's disk.
+//
+// The following rules keep such an entry from taking effect before the leader's copy is durable. For the
 // argument, see docs/internals/decisions/13-overlapped-write.md.
 //
-//  1. Only a leader's commands are written in the background.
+//  1. Only a leader writes in the background, and only commands: not raft's own entries, such as configurations.
 //  2. Every other write, including that of a new term, waits for the pending one.
 //  3. Pending entries are not applied: see [durableFSM].
 //  4. No commit index that is sent includes them: see [commitLimiter].
@@ -63,7 +66,7 @@ func (s *overlappedStores) awaitDurable(index uint64) error {
 
 // afterPending calls write once the pending write, if any, has ended.
 func (s *overlappedStores) afterPending(write func() error) error {
-	_ = s.awaitDurable(math.MaxUint64) // if that has failed, so does write: see LogStore
+	_ = s.awaitDurable(math.MaxUint64) // after a failure, the store fails all later writes itself
 	return write()
 }
 
@@ -86,14 +89,15 @@ func onlyCommands(entries []*raft.Log) bool {
 	})
 }
 
-// startWrite returns when the store has accepted or rejected the entries.
+// startWrite writes entries in the background. It returns as soon as the store has accepted them, which makes
+// them pending, or has rejected them.
 func (s *overlappedStores) startWrite(entries []*raft.Log) error {
 	w := &pendingWrite{entries: entries, done: make(chan struct{})}
 	accepted := make(chan struct{})
 	s.writers.Go(func() {
 		defer close(w.done)
 		w.err = s.Append(entries, func() {
-			s.pending.CompareAndSwap(nil, w) // a failed write is never replaced
+			s.pending.CompareAndSwap(nil, w) // an earlier write that has failed stays pending (rule 5)
 			close(accepted)
 		})
 		if w.err == nil {

@@ -34,6 +34,8 @@ func (s *gatedStore) Append(entries []*raft.Log, accepted func()) error {
 	return errors.Join(<-s.result, s.StoreLogs(entries)) // entries can be readable after a failed sync
 }
 
+// gatedNode is a node on a gatedStore. As the leader, its write of a command stays pending until the test sends
+// to disk.result. Its field delivered is the last index that has reached the state machine.
 type gatedNode struct {
 	*Node
 	disk *gatedStore
@@ -44,7 +46,8 @@ func (n gatedNode) durable() uint64 {
 	return last
 }
 
-// commandIndex follows the bootstrap configuration and the leader's no-op.
+// commandIndex is the index of a test's first command. It follows the bootstrap configuration and the leader's
+// no-op.
 const commandIndex = 3
 
 // settle lets simulated time pass until followers have been sent the commit index.
@@ -152,6 +155,7 @@ func TestOverlappedWriteExcludesOtherEntryTypes(t *testing.T) {
 	})
 }
 
+// Each operation must block while the write of a command is pending.
 func TestOverlappedWriteIsAwaited(t *testing.T) {
 	for name, operation := range map[string]func(gatedNode) error{
 		"entries":  func(n gatedNode) error { return n.stores.StoreLog(&raft.Log{Index: commandIndex + 1}) },

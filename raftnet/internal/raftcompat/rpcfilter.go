@@ -8,13 +8,13 @@ import (
 )
 
 // rpcFilter wraps raft's transport. All incoming requests pass through it. It can also
-// inject a TimeoutNow request from this node.
+// inject a TimeoutNow request from this node, which makes raft start an election immediately.
 //
 // One goroutine, pumpLoop, takes the requests from the network, rewrites them and passes them to raft.
 // Between two requests it runs tasks, which can therefore talk to raft without another request interfering.
 type rpcFilter struct {
 	Transport
-	out     chan raft.RPC
+	out     chan raft.RPC // raft's main loop receives from it
 	tasks   chan func()
 	rewrite func(request any) any
 	receive func(raft.RPC, *raft.InstallSnapshotRequest)
@@ -107,10 +107,12 @@ func (f *rpcFilter) forward(rpc raft.RPC) {
 	}
 }
 
-// injectTimeoutNow makes raft start an election without a pre-vote if allowed returns true, and
-// reports whether it did. raft obeys TimeoutNow even if it has just voted for another node (RW14). So
-// allowed is called when raft has processed all earlier requests, and nothing is forwarded between
-// that and the injection. The election is for a term above after.
+// injectTimeoutNow makes raft start an election without a pre-vote if allowed returns true, and reports whether
+// it did. The election is for a term above after. If after is 0, raft's next term will do.
+//
+// raft obeys TimeoutNow even if it has just voted for another node (RW14), and would spoil that node's
+// election. So allowed is called when raft has processed all earlier requests, and nothing is forwarded between
+// that and the injection.
 func (f *rpcFilter) injectTimeoutNow(ctx context.Context, after uint64, allowed func() bool) (injected bool) {
 	_ = f.exclusively(func() error {
 		for range injectAttempts {
@@ -137,8 +139,9 @@ func (f *rpcFilter) injectTimeoutNow(ctx context.Context, after uint64, allowed 
 	return injected
 }
 
-// follow makes raft a follower in term, unless that is over. A heartbeat that names no leader changes
-// only the state and the term, and a node may always raise its own term.
+// follow makes raft a follower in term, unless it is in a later term already. It does so with a forged
+// heartbeat that names no leader. That is safe: it changes only the state and the term, and a node may always
+// raise its own term.
 func (f *rpcFilter) follow(term uint64) {
 	f.call(raft.RPC{Command: &raft.AppendEntriesRequest{RPCHeader: localHeader(), Term: term}})
 }

@@ -9,14 +9,21 @@ import (
 	"github.com/hashicorp/raft"
 )
 
+// This file receives a snapshot from the leader. raft would read it on its main loop, and neither vote nor
+// campaign while the sender is slow or frozen (RW18). So the [rpcFilter] diverts the request here:
+//
+//  1. If this node already has the snapshot's entries, there is nothing to install.
+//  2. Otherwise the data is written to a sink of the snapshot store, while raft continues to run.
+//  3. Only then does raft get the request. It expects to create a sink and copy the data itself. So it is given
+//     the full sink, which now ignores writes, and placeholder bytes to copy.
+//  4. raft closes the sink, which makes the snapshot durable, and restores the state machine from it.
+//
+// n.filter.call passes a request to raft, and n.filter.exclusively holds back all other requests meanwhile.
+
 var errSuperseded = errors.New("a newer transfer has begun")
 
-// receiveSnapshot handles an InstallSnapshot request on a goroutine of its own.
-//
-// raft would read the snapshot on its main loop, and neither vote nor campaign while the sender is
-// slow or frozen (RW18). So it is written to the snapshot store here, and raft sees the request only when
-// the transfer is complete. Nor does such a sender delay a retry or its successor: the newer transfer
-// interrupts the older.
+// receiveSnapshot handles an InstallSnapshot request on a goroutine of its own. A newer transfer interrupts an
+// older one, so that a frozen sender cannot block a retry, or the snapshot of the next leader.
 func (n *Node) receiveSnapshot(rpc raft.RPC, request *raft.InstallSnapshotRequest) {
 	// The data passes through a pipe, which a newer transfer can close to interrupt this one.
 	data, transfer := io.Pipe()
@@ -35,7 +42,8 @@ func (n *Node) receiveSnapshot(rpc raft.RPC, request *raft.InstallSnapshotReques
 	_ = data.Close()
 	reading.Wait()
 
-	// The transport would parse unread data as the next request. If this fails, so does that read.
+	// Discard any unread data, which the transport would parse as the next request. If the connection has
+	// failed, the transport notices that itself.
 	_, _ = io.Copy(io.Discard, rpc.Reader)
 	if err != nil && n.ctx.Err() == nil {
 		n.cfg.Logger.Warn("failed to install snapshot from leader", "index", request.LastLogIndex, "error", err)
@@ -56,8 +64,11 @@ func (n *Node) installSnapshot(request *raft.InstallSnapshotRequest, data io.Rea
 		success, err = n.fastForward(request)
 		return err
 	})
-	if success || err != nil || request.Term < n.CurrentTerm() {
+	if err != nil {
 		return success, err
+	}
+	if success || request.Term < n.CurrentTerm() { // the snapshot is unnecessary, or its sender was deposed
+		return success, nil
 	}
 
 	sink, err := n.cfg.Snapshots.Create(request.SnapshotVersion, request.LastLogIndex, request.LastLogTerm,
@@ -106,12 +117,13 @@ func (n *Node) fastForward(request *raft.InstallSnapshotRequest) (bool, error) {
 
 // restoreSnapshot passes a completely received snapshot to raft.
 func (n *Node) restoreSnapshot(request *raft.InstallSnapshotRequest, received *receivedSnapshot) (bool, error) {
-	n.snapshots.received.Store(received)
+	n.snapshots.received.Store(received) // raft gets this when it asks the store for a new sink
 	defer n.snapshots.received.Store(nil)
 	result := n.filter.call(raft.RPC{Command: request, Reader: io.LimitReader(placeholder{}, request.Size)})
 	if result.Error != nil && received.closed {
-		// The stores have moved on to the snapshot, and raft has not (RW22). Only a restart reconciles
-		// them, so raft gets no further requests.
+		// The snapshot is stored, and the log before it may be deleted, but raft has failed to restore it, and
+		// would continue from its old state (RW22). Only a restart repairs that, so raft gets no further
+		// requests.
 		n.filter.halt()
 		if n.ctx.Err() == nil {
 			n.cfg.OnFailure(result.Error)

@@ -18,8 +18,8 @@ type snapshotStore struct {
 	committed *CommittedConfiguration
 	// received is the snapshot that raft is installing, or nil otherwise.
 	received atomic.Pointer[receivedSnapshot]
-	// newest is the index of the last snapshot that this process has taken or opened. lost is set
-	// when that turns out to be unusable.
+	// newest is the index of the last snapshot that this process has taken or opened, or 0. lost is set when
+	// that snapshot turns out to be unusable, which makes the node take another: see [Node.SnapshotLost].
 	newest atomic.Uint64
 	lost   atomic.Bool
 }
@@ -42,7 +42,7 @@ func (s *snapshotStore) Create(
 // next, without checking that the log continues from there (RW23).
 func (s *snapshotStore) List() ([]*raft.SnapshotMeta, error) {
 	newest := s.newest.Load()
-	usable, err := s.SnapshotStore.List()
+	usable, err := s.SnapshotStore.List() // the newest first, and without corrupt ones
 	if err != nil {
 		return nil, err
 	}
@@ -66,18 +66,27 @@ func (s *snapshotStore) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, erro
 	return meta, content, nil
 }
 
-// deleteSuperseded deletes the log up to a snapshot, unless the log has the snapshot's last entry
-// (Raft paper, figure 13). raft would keep those entries although they may never have been committed,
-// and send them to followers as a leader (RW20). Later entries stay, since raft remembers its last index. It
-// replaces them like any other conflicting entries.
+// deleteSuperseded deletes the log up to a snapshot, unless the log has the snapshot's last entry (Raft paper,
+// figure 13).
+//
+// A log without that entry may contain entries of an old leader that were never committed. raft would keep
+// them, and send them to followers if this node became the leader (RW20).
+//
+// Entries after the snapshot must stay, because raft has cached the index of its last entry. It replaces them
+// like any other conflicting entries.
 func (s *snapshotStore) deleteSuperseded(meta *raft.SnapshotMeta) error {
 	first, err := s.log.FirstIndex()
-	if err != nil || first == 0 || first > meta.Index {
+	if err != nil {
 		return err
 	}
+	if first == 0 || first > meta.Index { // the log is empty, or begins after the snapshot
+		return nil
+	}
+
 	var entry raft.Log
 	err = s.log.GetLog(meta.Index, &entry)
-	if errors.Is(err, raft.ErrLogNotFound) || err == nil && entry.Term != meta.Term {
+	conflicts := err == nil && entry.Term != meta.Term
+	if errors.Is(err, raft.ErrLogNotFound) || conflicts {
 		return s.log.DeleteRange(first, meta.Index)
 	}
 	return err

@@ -22,7 +22,8 @@ func (n *Node) TakeSnapshot(prepare func() error) error {
 	}
 	defer unlock()
 
-	// Uncommitted entries make a snapshot due as well, and raft would write the same one again (RW34).
+	// The caller goes by the size of the log, which includes uncommitted entries. If no entry has reached the
+	// state machine since the newest snapshot, raft would write the same snapshot again (RW34).
 	if n.delivered.Load() <= n.SnapshotIndex() && !n.snapshots.lost.Load() {
 		return raft.ErrNothingNewToSnapshot
 	}

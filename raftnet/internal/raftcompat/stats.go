@@ -34,7 +34,7 @@ func (n *Node) logEndsBefore(term, index uint64) bool {
 	before := func(last string) bool {
 		ownTerm, _ := strconv.ParseUint(stats[last+"_term"], 10, 64)
 		ownIndex, _ := strconv.ParseUint(stats[last+"_index"], 10, 64)
-		return ownTerm < term || ownTerm == term && ownIndex < index
+		return ownTerm < term || (ownTerm == term && ownIndex < index)
 	}
 	return before("last_log") && before("last_snapshot")
 }

@@ -11,8 +11,8 @@ import (
 // A node must be able to vote for them (Ongaro, "Consensus: Bridging Theory and Practice", section
 // 4.1): it may have been down when the candidate was added, and both may be needed for a quorum.
 // raft rejects such requests by their ID (RW13). It uses the ID for nothing else and records the
-// vote under Addr, so the ID is replaced with that of a known voter. Package peer admits only
-// members.
+// vote under Addr, so the ID is replaced with that of a known voter. That lets no stranger in,
+// because package peer accepts connections only from members.
 func (n *Node) admitCandidate(request any) any {
 	switch r := request.(type) {
 	case *raft.RequestPreVoteRequest:

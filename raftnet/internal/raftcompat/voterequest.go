@@ -43,7 +43,8 @@ func (t voteRequester) RequestPreVote(
 	return retryStale(func() error { return t.Transport.RequestPreVote(id, target, args, resp) })
 }
 
-// staleAttempts is one more than the largest number of pooled connections to a peer.
+// staleAttempts is one more than the largest number of pooled connections to a peer. Each failure discards one
+// of them, so the last attempt uses a new connection.
 const staleAttempts = 4
 
 // retryStale repeats call while it fails because its connection was closed, up to staleAttempts times in
