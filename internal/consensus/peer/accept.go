@@ -8,6 +8,10 @@ import (
 	"github.com/leasenode/leasenode/internal/base/connlimit"
 )
 
+// This file serves incoming connections. The node that has dialed, the "caller", sends its [Handshake] first,
+// which states the purpose of the connection. Connections for raft, forwarded calls and pings then go to the
+// listener for that purpose. All others carry only handshakes, and end here.
+
 func (p *Port) acceptLoop() {
 	for {
 		conn, err := p.cfg.Listener.Accept()
@@ -38,7 +42,7 @@ func (p *Port) serveConn(conn net.Conn) {
 	}
 
 	_ = conn.SetDeadline(time.Now().Add(p.handshakeTimeout()))
-	plain := conn
+	rawConn := conn // secure wraps conn, but untrack needs the original
 	var handshake Handshake
 	conn, err := p.secure(conn)
 	if err == nil {
@@ -48,7 +52,7 @@ func (p *Port) serveConn(conn net.Conn) {
 		p.serveProbes(conn)
 	}
 
-	p.untrack(plain)
+	p.untrack(rawConn)
 	id := p.membership().ServerID(handshake.ID, handshake.Incarnation)
 	if listener := p.listeners[handshake.Purpose]; err == nil && listener != nil {
 		if delivered := listener.deliver(id, conn); delivered {
@@ -62,8 +66,9 @@ func (p *Port) serveConn(conn net.Conn) {
 	_ = conn.Close()
 }
 
-// serveProbes responds to further handshakes on conn, until one fails or none arrives in time. The peer
-// dials again when it has something new to report.
+// serveProbes responds to further handshakes on conn, with which a member reports its progress every
+// contactInterval. It returns when one fails or none arrives in time. The member dials again when it has
+// something new to report.
 func (p *Port) serveProbes(conn net.Conn) {
 	for {
 		_ = conn.SetDeadline(time.Now().Add(contactInterval + p.handshakeTimeout()))
@@ -81,12 +86,13 @@ func (p *Port) respond(conn net.Conn) (Handshake, error) {
 		return Handshake{}, err
 	}
 	if rejected, ok := errors.AsType[*RejectedError](checkName(conn, handshake.ID)); ok {
-		// It may be a client of the same CA, which must not learn the membership.
+		// The certificate is not that of the named node. The caller may be an ordinary client with a certificate
+		// from the same CA, so the response must not reveal the membership.
 		err := writeHandshake(conn, Handshake{ID: p.cfg.Identity.ID, Rejection: rejected.Reason})
 		return handshake, errors.Join(rejected, err)
 	}
 
-	connlimit.Of(conn).Trust()
+	connlimit.Of(conn).Trust() // lifts the resource limits for unauthenticated connections
 	err = p.verifyCaller(handshake)
 	response := p.responseTo(handshake)
 	if rejected, ok := errors.AsType[*RejectedError](err); ok {
@@ -105,16 +111,19 @@ func (p *Port) respond(conn net.Conn) (Handshake, error) {
 }
 
 // responseTo returns this node's handshake, omitting what the sender of h does not need to know.
+//
+// LastStarts, which is what this node has seen of each member, goes only to present or former members. The
+// membership also goes to nodes that are joining or bootstrapping.
 func (p *Port) responseTo(h Handshake) Handshake {
 	response := p.newHandshake(h.Purpose)
 	switch {
-	case response.Membership == nil:
+	case response.Membership == nil: // this node has no cluster yet, and nothing to hide
 	case h.Purpose == PurposeJoin:
 		response.LastStarts = nil
 		response.Issued = p.cfg.Identity.vouchFor(h, *response.Membership)
 	case h.Purpose == PurposeBootstrap:
 		response.LastStarts = nil
-	case h.Membership == nil || h.Membership.ClusterID() != response.Cluster: // it has never been a member
+	case h.Membership == nil || h.Membership.ClusterID() != response.Cluster: // the caller has never been a member
 		response.LastStarts = nil
 		response.Membership = nil
 	}

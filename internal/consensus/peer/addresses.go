@@ -11,12 +11,15 @@ import (
 // member, including the address, and passes that on in its handshakes. Two members that have both moved can
 // therefore find each other through a third, even without a leader. Once there is a leader, it writes the new
 // addresses to raft's configuration.
+//
+// In this file, id is a raft ID, and p.peers has the latest handshake of each member.
 
 // addressMark separates the peer address from the node's name in a raft address.
 const addressMark = "/"
 
-// RaftAddress returns the raft address of a member that has moved to addr. raft requires distinct
-// addresses, but another member may still be recorded at addr, as in a swap.
+// RaftAddress returns the raft address of a member that has moved to addr, such as "10.0.0.2:7101/n1". The name
+// makes it unique. raft rejects duplicate addresses, and when two members swap theirs, the other one is still
+// recorded at addr.
 func RaftAddress(id raft.ServerID, addr string) raft.ServerAddress {
 	return raft.ServerAddress(addr + addressMark + NodeName(string(id)))
 }
@@ -27,8 +30,8 @@ func RecordedAddr(s raft.Server) string {
 	return addr
 }
 
-// AdvertisedAddr returns the peer address of member id, or "" if this process has had no handshake
-// with its latest known start.
+// AdvertisedAddr returns the peer address from the latest handshake of member id. It returns "" if there was
+// none, or if the member is known to have restarted since, and so may have moved.
 func (p *Port) AdvertisedAddr(id string) string {
 	if id == p.cfg.Identity.ServerID() {
 		return p.cfg.PeerAddr
@@ -55,7 +58,8 @@ func (p *Port) latestStart(id string) LastStart {
 	return latest
 }
 
-// otherAddrs returns the addresses at which member id may be, besides the one that is dialed.
+// otherAddrs returns the addresses at which to look for member id if it does not respond at the usual one. They
+// come from its latest start, from the membership, and from the seeds, which the operator has configured.
 func (p *Port) otherAddrs(id string) []string {
 	members := p.membership()
 	recorded, _ := members.byServerID(id)

@@ -16,6 +16,17 @@ import (
 	"github.com/leasenode/leasenode/internal/state/setting"
 )
 
+// This file creates a cluster. The operator starts each node with an empty data directory, and the same list of
+// nodes in --cluster. Then:
+//
+//  1. The nodes exchange handshakes in rounds. Each sends its "view": its list, its settings, and the
+//     incarnations of the nodes that it has met. They are ready when all views are equal.
+//  2. The operator runs "leasenode init". One node, the decider, creates the membership: see bootstrap_init.go.
+//  3. The others find that membership in a later handshake. They adopt it, and store it before they start raft.
+//
+// All listed nodes must take part, and not only a quorum. So nodes whose disks were wiped cannot create a
+// second cluster while one initial member has its data: that member responds with the existing membership.
+
 // BootstrapView is the bootstrap state that a node sends to its peers.
 type BootstrapView struct {
 	// List holds the nodes of --cluster, itself included, as id=address, in order.
@@ -30,25 +41,19 @@ type BootstrapView struct {
 	Approval *Approval `json:"approval,omitempty"`
 }
 
-// bootstrapper exchanges handshakes with the listed nodes until an operator initializes the
-// cluster. That requires every pair of nodes to have completed a handshake, all without data and
-// with the same list, settings and incarnations. One node decides and stores the membership. The
-// others adopt it from an initial member and store it before they start raft.
-//
-// The settings therefore do not depend on the first leader. A wiped node has a new incarnation, and
-// even a quorum of wiped nodes cannot bootstrap a second cluster while one initial member has its
-// data, because that member responds with the existing membership.
+// bootstrapper is the state of a bootstrap in progress. The port passes it the other nodes' handshakes,
+// whichever side has dialed: see receive. It is safe for concurrent use.
 type bootstrapper struct {
 	identity *Identity
 	list     map[string]string // id to address
 	settings setting.Values    // from this node's flags
 	logger   hclog.Logger
-	changed  chan struct{} // one pending signal
+	changed  chan struct{} // starts the next round of handshakes early
 	finished chan struct{} // closed when Bootstrap returns
 
 	mu         sync.Mutex
-	handshaken map[string]string
-	views      map[string]BootstrapView
+	handshaken map[string]string        // the incarnations of this node and those that it has met, by name
+	views      map[string]BootstrapView // the latest view of each other node, by name
 	// warnings holds the last warning that was logged about each node.
 	warnings map[string]string
 	// mismatches describes each node whose member list or settings do not match. Such nodes do not
@@ -56,7 +61,7 @@ type bootstrapper struct {
 	mismatches     map[string]string
 	members        Membership     // empty until the bootstrap is done
 	agreedSettings setting.Values // the settings of the cluster, set with members
-	fault          error          // why the bootstrap cannot succeed
+	fatalErr       error          // why the bootstrap cannot succeed
 }
 
 // BootstrapConfig must be identical on all initial members.
@@ -128,9 +133,11 @@ func newBootstrapper(identity *Identity, cfg BootstrapConfig, logger hclog.Logge
 	}
 }
 
-// dialAll exchanges handshakes with all other listed nodes. One that does not respond counts as
-// missing again: it may come back with another data directory. One response can show that the cluster
-// exists, and then the others are not needed.
+// dialAll performs one round of handshakes with all other listed nodes. The port passes the responses to
+// receive.
+//
+// A node that does not respond counts as missing again, because it may come back with another data directory.
+// If a response shows that this node must join an existing cluster, the round ends early.
 func (b *bootstrapper) dialAll(ctx context.Context, port *Port) {
 	ctx, abort := context.WithCancel(ctx)
 	defer abort()
@@ -143,7 +150,7 @@ func (b *bootstrapper) dialAll(ctx context.Context, port *Port) {
 			ctx, cancel := context.WithTimeout(ctx, port.handshakeTimeout())
 			defer cancel()
 			conn, _, err := port.dial(ctx, id, PurposeBootstrap)
-			if _, _, fault := b.outcome(); fault != nil {
+			if _, _, fatalErr := b.outcome(); fatalErr != nil {
 				abort()
 			}
 			if err == nil {
@@ -170,7 +177,7 @@ func (b *bootstrapper) receive(h Handshake) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 
-	if b.members.Exists() || b.fault != nil {
+	if b.members.Exists() || b.fatalErr != nil {
 		return
 	}
 	switch {
@@ -191,7 +198,7 @@ func (b *bootstrapper) receive(h Handshake) {
 		}
 	}
 
-	if b.members.Exists() || b.fault != nil {
+	if b.members.Exists() || b.fatalErr != nil {
 		b.signal()
 	}
 }
@@ -227,28 +234,30 @@ func (b *bootstrapper) warnLocked(id, text string, details ...any) {
 	b.logger.Warn(text, append([]any{"node", id}, details...)...)
 }
 
-// adoptLocked handles a handshake from a member of an existing cluster. Only an initial member
-// adopts the membership, and only from a listed initial member. Any other node must join, if the
-// cluster knows its name or its list names the sender.
+// adoptLocked handles a handshake whose sender already belongs to a cluster.
 func (b *bootstrapper) adoptLocked(h Handshake) {
 	members := *h.Membership
 	initial := InitialMembership(h.Membership.InitialMembers)
-	own, listed := members.Members.Member(b.identity.ID)
-	first, wasInitial := members.InitialMembers.Member(b.identity.ID)
+	own, isMember := members.Members.Member(b.identity.ID)
+	ownAtBootstrap, wasInitial := members.InitialMembers.Member(b.identity.ID)
+	neverReplaced := own.Incarnation == ownAtBootstrap.Incarnation
 	fromInitialMember := b.list[h.ID] != "" && initial.Has(h.ID, h.Incarnation)
-	knowsThisName := listed || wasInitial
+	knowsThisName := isMember || wasInitial
 	fromListedNode := b.list[h.ID] != "" && h.Bootstrap != nil
 
 	switch {
 	case h.Cluster != members.ClusterID():
 		b.warnLocked(h.ID, "peer sent the membership of another cluster")
-	case fromInitialMember && own.Incarnation == first.Incarnation && own.Incarnation == b.identity.Incarnation:
+	case fromInitialMember && neverReplaced && own.Incarnation == b.identity.Incarnation:
+		// The cluster was created with this very data directory, so the bootstrap has succeeded.
 		if h.Bootstrap != nil { // otherwise the next round fetches the settings
 			b.members = members
 			b.agreedSettings = h.Bootstrap.Settings
 		}
 	case knowsThisName || fromListedNode:
-		b.fault = &ClusterExistsError{ID: b.identity.ID, Members: members}
+		// It is the cluster that this node is meant for, but the sender cannot confirm this data directory as
+		// an initial member's. The node has to join.
+		b.fatalErr = &ClusterExistsError{ID: b.identity.ID, Members: members}
 	default:
 		b.warnLocked(h.ID, "ignoring connection from a member of another cluster", "cluster", h.Cluster)
 	}
@@ -270,6 +279,7 @@ func (e *ClusterExistsError) Error() string {
 		e.Members.ClusterID(), e.ID, e.ID)
 }
 
+// newTable returns the initial members that the cluster would have if it were created now. The caller holds mu.
 func (b *bootstrapper) newTable() Table {
 	var table Table
 	for id, addr := range b.list {
@@ -279,10 +289,12 @@ func (b *bootstrapper) newTable() Table {
 	return table
 }
 
+// outcome returns the result of the bootstrap. While it is in progress, the membership is empty and the error
+// nil.
 func (b *bootstrapper) outcome() (Membership, setting.Values, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.members, b.agreedSettings, b.fault
+	return b.members, b.agreedSettings, b.fatalErr
 }
 
 func (b *bootstrapper) view() *BootstrapView {
@@ -291,6 +303,7 @@ func (b *bootstrapper) view() *BootstrapView {
 	return &BootstrapView{List: b.listed(), Handshaken: maps.Clone(b.handshaken), Settings: b.settings}
 }
 
+// listed returns the list in the form of [BootstrapView].List.
 func (b *bootstrapper) listed() []string {
 	var items []string
 	for id, addr := range b.list {

@@ -13,9 +13,13 @@ import (
 // This file implements "leasenode init", which completes a bootstrap. The operator can send it to any node.
 // That node turns it into an [Approval], and forwards it to the decider: the listed node with the lowest
 // name. The decider creates the membership, and the others adopt it from its handshakes.
+//
+// Meanwhile, [Bootstrap] runs on another goroutine. Once b.members is set, it stores that membership in the
+// identity file, and closes b.finished. A node is "missing" until it has met all other listed nodes.
 
-// Approval is an operator's request to create one particular cluster. It is never stored, and the
-// cluster ID binds it to the data directories of the initial members.
+// Approval is an operator's request to create one particular cluster. It is never stored. A cluster ID is a
+// hash over the initial members and their incarnations, so an approval is void once a directory is replaced.
+// The other fields are the options of [lease.InitRequest].
 type Approval struct {
 	ClusterID    string `json:"cluster"`
 	EpochFloor   uint64 `json:"epoch_floor"`
@@ -39,15 +43,18 @@ func (p *Port) Init(ctx context.Context, req lease.InitRequest) (lease.InitResul
 		return lease.InitResult{}, fmt.Errorf("node %q is starting: %w", p.cfg.Identity.ID, lease.ErrUnavailable)
 	}
 
-	b.dialAll(ctx, p)
+	b.dialAll(ctx, p) // finds out which nodes are up right now
 	proposed, err := b.propose(req)
 	if err != nil {
 		return lease.InitResult{}, err
 	}
 
 	result := lease.InitResult{ClusterID: proposed.ClusterID()}
-	if err := checkInit(req, proposed); err != nil || req.DryRun {
+	if err := checkInit(req, proposed); err != nil {
 		return result, err
+	}
+	if req.DryRun {
+		return result, nil
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, p.handshakeTimeout())
@@ -81,10 +88,12 @@ func checkInit(req lease.InitRequest, m Membership) error {
 	return nil
 }
 
-// noteCaller passes a member's handshake to a bootstrap in progress, so that a node that lost its
-// disk can discover members that are not in its list.
-// The caller's cluster must list this node's name at this node's address: names such as n1 are
-// common, and addresses are reused.
+// noteCaller handles a member of some cluster that has dialed this node during its bootstrap. That happens when
+// this node has lost its disk, and its old cluster still calls it. From the handshake, the bootstrap learns
+// that the cluster exists, even if the caller is not in --cluster.
+//
+// The caller's cluster must list this node's name at this node's address. One of the two could be a
+// coincidence: names such as n1 are common, and addresses are reused.
 func (p *Port) noteCaller(h Handshake) {
 	b := p.bootstrapInProgress()
 	if b == nil || h.Membership == nil {
@@ -101,7 +110,7 @@ func (p *Port) noteCaller(h Handshake) {
 func (b *bootstrapper) propose(req lease.InitRequest) (Membership, error) {
 	b.mu.Lock()
 	decided := b.members
-	fault := b.fault
+	fatalErr := b.fatalErr
 	missing := b.missingLocked()
 	proposed := InitialMembership(b.newTable())
 	b.mu.Unlock()
@@ -109,8 +118,8 @@ func (b *bootstrapper) propose(req lease.InitRequest) (Membership, error) {
 	switch {
 	case decided.Exists():
 		return decided, nil
-	case fault != nil:
-		return Membership{}, &lease.InitError{Problem: fault.Error()}
+	case fatalErr != nil:
+		return Membership{}, &lease.InitError{Problem: fatalErr.Error()}
 	case len(missing) > 0:
 		return Membership{}, fmt.Errorf("node %q is waiting for %s: %w",
 			b.identity.ID, b.withMismatches(strings.Join(missing, ", ")), lease.ErrUnavailable)
@@ -125,7 +134,7 @@ func (b *bootstrapper) propose(req lease.InitRequest) (Membership, error) {
 // initial members with different options.
 func (b *bootstrapper) decider() string { return slices.Min(slices.Collect(maps.Keys(b.list))) }
 
-// approve delivers a to the deciding node. The caller learns the outcome from the identity.
+// approve delivers a to the deciding node. If that succeeds, the bootstrap finishes soon afterwards.
 func (b *bootstrapper) approve(ctx context.Context, port *Port, a Approval) {
 	defer b.signal()
 	if b.decider() == b.identity.ID {
@@ -151,7 +160,7 @@ func (b *bootstrapper) approve(ctx context.Context, port *Port, a Approval) {
 // exchanged handshakes. Other nodes see the decision only after it is stored and [Port.Serve] is
 // called.
 func (b *bootstrapper) decideLocked(a Approval) {
-	ended := b.members.Exists() || b.fault != nil
+	ended := b.members.Exists() || b.fatalErr != nil
 	if ended || b.decider() != b.identity.ID || len(b.missingLocked()) > 0 {
 		return
 	}

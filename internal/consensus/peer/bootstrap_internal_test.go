@@ -13,6 +13,7 @@ func TestBootstrapDiscardsHandshakeAfterSettingsChange(t *testing.T) {
 	settings := fsm.DefaultSettings()
 	list := map[string]string{"n1": "a:1", "n2": "a:2", "n3": "a:3"}
 	incarnations := map[string]string{"n1": "i1", "n2": "i2", "n3": "i3"}
+	// decided reports whether n1 creates the cluster, if n2 sends a matching handshake and then a modified one.
 	decided := func(modify func(h *Handshake)) bool {
 		f := newBootstrapper(&Identity{ID: "n1", Incarnation: "i1"}, BootstrapConfig{
 			List:     list,

@@ -19,7 +19,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// bootstrap runs a bootstrap on all given peers, and returns the result of each.
+// bootstrap runs a bootstrap on all given peers, and returns the result of each. It also plays the operator,
+// who runs init on the last node as soon as that has met all others.
 func (ps *testPeers) bootstrap(ctx context.Context, nodes ...*testPeer) (members []peer.Membership, errs []error) {
 	members, errs = make([]peer.Membership, len(nodes)), make([]error, len(nodes))
 	done := make(chan struct{})

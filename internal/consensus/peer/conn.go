@@ -20,12 +20,17 @@ import (
 const (
 	ackDelay         = 100 * time.Millisecond
 	frameHeaderBytes = 4
-	// TLS delivers only whole records, so full ones look like silence on a slow link. A write that would
-	// fill one is sent in small ones.
+	// TLS passes data to the reader only when a whole record has arrived. On a slow link, a full record takes
+	// so long that the acknowledgment would be overdue. So a write of fullRecordBytes or more is split into
+	// pieces of smallRecordBytes.
 	fullRecordBytes, smallRecordBytes = 16 << 10, 2 << 10
 )
 
-// dialedConn is the dialing side of a connection. Its user must read whenever it has written.
+// dialedConn is the dialing side of a connection. Its user must read whenever it has written, because only Read
+// notices the acknowledgments.
+//
+// The embedded activity measures the peer's silence: expect starts that clock, and received stops it. If the
+// silence lasts although the peer responds on a new connection, the port calls replace.
 type dialedConn struct {
 	net.Conn
 	*activity
@@ -36,7 +41,8 @@ type dialedConn struct {
 	unread   uint32 // bytes of the current frame
 }
 
-// dialWatched dials node id, and starts over if the dial is aborted for its silence.
+// dialWatched dials node id, and has the port watch the connection for silence. The dial itself is watched too:
+// if it hangs although the peer responds on a newer connection, the port aborts it, and it starts over.
 func (p *Port) dialWatched(ctx context.Context, id string, purpose Purpose) (*dialedConn, error) {
 	for {
 		attempt, cancel := context.WithCancelCause(ctx)
@@ -59,7 +65,9 @@ func (p *Port) dialWatched(ctx context.Context, id string, purpose Purpose) (*di
 // Read returns the payload of the frames. Empty frames only show that the peer is alive.
 func (c *dialedConn) Read(b []byte) (int, error) {
 	for c.unread == 0 {
-		if c.purpose == PurposeRaft { // raft reads only during a request, which has keepalives
+		// Other protocols also read while they are idle. raft reads only during a request, for which the peer
+		// keeps sending signs of life (see stall.go), so something is always due.
+		if c.purpose == PurposeRaft {
 			c.expect()
 		}
 		header, err := c.reader.Peek(frameHeaderBytes)
@@ -78,6 +86,7 @@ func (c *dialedConn) Read(b []byte) (int, error) {
 	return n, c.explain(err)
 }
 
+// Write sends b, in small pieces if TLS requires that. There are no frames in this direction.
 func (c *dialedConn) Write(b []byte) (written int, err error) {
 	size := len(b)
 	if _, secured := c.Conn.(*tls.Conn); secured && size >= fullRecordBytes {
@@ -124,8 +133,8 @@ func (c *dialedConn) explain(err error) error {
 // acceptedConn is the accepting side of a connection. An empty write is an acknowledgment.
 type acceptedConn struct {
 	net.Conn
-	ackDue  atomic.Bool
-	ack     *time.Timer
+	ackDue  atomic.Bool   // something was read since the last write
+	ack     *time.Timer   // sends the acknowledgment
 	writing chan struct{} // a semaphore that guards frame
 	frame   []byte
 }
@@ -148,6 +157,7 @@ func (c *acceptedConn) Read(b []byte) (int, error) {
 	return n, err
 }
 
+// Write sends b as one frame, which also acknowledges all that was read so far.
 func (c *acceptedConn) Write(b []byte) (int, error) {
 	c.writing <- struct{}{}
 	defer func() { <-c.writing }()

@@ -9,17 +9,26 @@ import (
 	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
-// contactInterval is how often a node stores its progress and reports it to the members. A rollback
-// by less than about twice as long can go undetected.
+// This file keeps the other members informed about this node, by exchanging handshakes with them: once at
+// startup, and then whenever there is news. A handshake carries the node's start, its address and its progress.
+//
+// The members remember what they were told. If this node is later started on an older copy of its data
+// directory, their responses reveal that rollback, and the node stops: see rollback.go. The port acts on every
+// handshake as it verifies it, and keeps the latest one of each member in p.peers.
+
+// contactInterval is how often a node stores its progress and reports it to the members. They take up to
+// another interval to store the report, so a rollback by less than about two intervals can go undetected.
 const contactInterval = time.Second
 
-// Contact exchanges handshakes with all members, any of which may know that this node was rolled back
-// or removed. It waits up to the handshake timeout for a quorum, and then only briefly for the rest: a
-// later response still stops the node. Call it after [Port.Serve] and before the node votes. It returns
-// the error of [Identity.Usable], also if ctx ends the wait.
+// Contact exchanges handshakes with all members, any of which may know that this node was rolled back or
+// removed. Call it after [Port.Serve] and before the node votes. It returns the error of [Identity.Usable],
+// also if ctx ends the wait.
 //
-// Until the port is closed, it then contacts members in the background to report this start, a new
-// address or new progress.
+// It waits up to the handshake timeout for a quorum, and then only briefly for the rest. Bad news that arrives
+// later still stops the node, through [PortConfig].Expelled.
+//
+// Until the port is closed, it then contacts members in the background to report this start, a new address or
+// new progress.
 func (p *Port) Contact(ctx context.Context) error {
 	c := &contacts{port: p, reported: map[string]uint64{}, busy: map[string]bool{}, conns: map[string]net.Conn{}}
 	c.contactAll(p.ctx)
@@ -60,9 +69,8 @@ func (p *Port) Committed() (committed uint64) {
 	return committed
 }
 
-// contacts reports this node's start, address and progress to the other members, by exchanging handshakes
-// with them. Its progress is the applied index that it has stored, which lets the members detect a rollback:
-// see rollback.go. Each exchange has its own goroutine, so an unreachable member does not delay the others.
+// contacts is the state of the exchanges with the members. Each exchange has its own goroutine, so an
+// unreachable member does not delay the others.
 type contacts struct {
 	port *Port
 	wg   sync.WaitGroup
@@ -84,7 +92,7 @@ func (c *contacts) await(ctx context.Context) {
 			grace = time.After(c.port.contactGrace())
 		}
 		select {
-		case <-c.port.contacted:
+		case <-c.port.contacted: // a member was verified, or an exchange has ended
 		case <-grace:
 			return
 		case <-ctx.Done():
@@ -111,7 +119,7 @@ func (c *contacts) loop() {
 
 	for p.ctx.Err() == nil {
 		select {
-		case <-p.ctx.Done(): // persist the members' latest reports
+		case <-p.ctx.Done(): // one last checkpoint, which also stores what the members have reported
 		case <-time.After(contactInterval):
 		}
 		if err := p.cfg.Identity.checkpoint(p.applied()); err != nil {
@@ -123,7 +131,8 @@ func (c *contacts) loop() {
 	}
 }
 
-// contactAll starts the exchanges that are due.
+// contactAll starts an exchange with each member that lacks this node's latest progress or address. It also
+// looks for unreachable members at other addresses.
 func (c *contacts) contactAll(ctx context.Context) {
 	p := c.port
 	members := p.membership()
@@ -131,8 +140,8 @@ func (c *contacts) contactAll(ctx context.Context) {
 	own, _ := members.Members.Member(p.cfg.Identity.ID)
 	moved := p.cfg.PeerAddr != "" && own.Addr != p.cfg.PeerAddr
 
-	// A node that is removed before it receives the entry that added it has no other way to find
-	// out.
+	// A node whose log has not reached its membership's entry keeps asking, even without news. If it is removed
+	// before it catches up, it gets no more entries, and can learn of the removal only from a handshake.
 	behind := progress < members.Index
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -179,6 +188,7 @@ func (c *contacts) startLocked(target string, exchange func()) {
 	})
 }
 
+// contact reports progress to member id, and records whether that has succeeded.
 func (c *contacts) contact(ctx context.Context, id string, progress uint64) {
 	ctx, cancel := context.WithTimeout(ctx, c.port.handshakeTimeout())
 	defer cancel()

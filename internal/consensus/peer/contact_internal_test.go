@@ -13,6 +13,7 @@ import (
 	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
+// Five reports in a row need one dial. When that connection is closed, the next five need one more.
 func TestProgressReportsReuseConnection(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		n1, n2 := offlinePair(t)
@@ -49,12 +50,14 @@ func (c socketLikePipe) SetDeadline(t time.Time) error {
 	return nil
 }
 
-// Only n3 knows that n1 was rolled back.
+// n1 starts on an old copy of its directory. Only n3, the witness, knows that, because it has seen start 9. n2
+// completes the quorum, after which Contact waits only for the grace period. n1 is stopped whenever n3
+// responds, even if Contact has returned by then.
 func TestContactWaitsBrieflyBeyondAQuorum(t *testing.T) {
 	const grace, late, never = DefaultTimeout / 10, 2 * time.Second, time.Hour
 	for name, test := range map[string]struct {
 		n2, n3 time.Duration // until they respond
-		want   time.Duration
+		want   time.Duration // until Contact returns
 	}{
 		"prompt witness": {n3: grace / 2, want: grace / 2},
 		"late witness":   {n3: late, want: grace},

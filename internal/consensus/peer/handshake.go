@@ -31,6 +31,9 @@ const (
 )
 
 // Handshake is the first message of both sides of a connection between nodes.
+//
+// On the wire, it is handshakeMagic (4 bytes), the length of the rest (4 bytes), and this struct as JSON. The
+// fields from ID to Lineage identify the sender and its start, and are explained at [Identity].
 type Handshake struct {
 	// Cluster is the cluster's ID; empty before the bootstrap is done.
 	Cluster      string  `json:"cluster,omitempty"`
@@ -41,7 +44,8 @@ type Handshake struct {
 	Lineage      Lineage `json:"lineage,omitempty"`
 	Purpose      Purpose `json:"purpose"`
 	APIAddr      string  `json:"api_addr"`
-	// Progress, Resumed, Vouchers and LastStarts are copied from the node's [Identity].
+	// Progress and Resumed let the receiver detect a rollback of the sender, and LastStarts a rollback of
+	// itself. Vouchers prove that the sender is a member. All four are copied from the sender's [Identity].
 	Progress   uint64               `json:"progress,omitempty"`
 	Resumed    []uint64             `json:"resumed,omitempty"`
 	Vouchers   []Voucher            `json:"vouchers,omitempty"`

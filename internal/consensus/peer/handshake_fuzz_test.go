@@ -63,7 +63,8 @@ func FuzzHandshake(f *testing.F) {
 		change(&h)
 		var sent bytes.Buffer
 		require.NoError(f, writeHandshake(&sent, h))
-		f.Add(sent.Bytes()[8:])
+		const headerBytes = 8 // the magic and the length
+		f.Add(sent.Bytes()[headerBytes:])
 	}
 
 	f.Fuzz(func(t *testing.T, body []byte) {

@@ -90,7 +90,7 @@ func TestHandshakeRejectsForgery(t *testing.T) {
 	} {
 		for _, forged.Purpose = range []peer.Purpose{peer.PurposeRaft, peer.PurposeCall, peer.PurposeBootstrap, peer.PurposeIdentify, peer.PurposeProbe, peer.PurposeJoin} {
 			result := sendHandshake(t, n1.addr, config, forged)
-			if result != "" && !strings.Contains(result, "certificate") || strings.Contains(result, forged.Cluster) {
+			if (result != "" && !strings.Contains(result, "certificate")) || strings.Contains(result, forged.Cluster) {
 				t.Errorf("%s, %s: response = %q, want none, or a certificate error without the cluster ID", name, forged.Purpose, result)
 			}
 		}
@@ -190,8 +190,9 @@ func TestSlowHandshakesDoNotBlockPeers(t *testing.T) {
 	n2 := ps.open("n2", memdir.New(t))
 	ps.mustBootstrap(n1, n2)
 	head := binary.BigEndian.AppendUint32([]byte("LNP2"), 64<<10) // the maximum size
+	const startOfTLSRecord = "\x16\x03\x01"
 	var slow []net.Conn
-	for _, partial := range []string{"", "L", string(head), string(head) + `{"id":"` + strings.Repeat("n", 60_000), "\x16\x03\x01"} {
+	for _, partial := range []string{"", "L", string(head), string(head) + `{"id":"` + strings.Repeat("n", 60_000), startOfTLSRecord} {
 		for range 20 {
 			conn, err := net.Dial("tcp", n1.addr)
 			require.NoError(t, err)

@@ -22,6 +22,10 @@ import (
 	"github.com/leasenode/leasenode/internal/state/setting"
 )
 
+// This file maintains identity.json, in which a node records who it is, which cluster it belongs to, and the
+// history of its starts. Handshakes carry that history, so that the members can recognize a data directory that
+// was restored from a copy. rollback.go makes those comparisons.
+
 // Member is a node in the membership.
 type Member struct {
 	ID string `json:"id"`
@@ -76,10 +80,12 @@ type Identity struct {
 	// processes.
 	StartCount   uint64 `json:"start_count"`
 	ProcessNonce string `json:"process_nonce"`
-	// Lineage exposes an old copy of the directory, even after it has been restarted.
+	// Lineage has a part of the nonce of each recent start. A copy that is started gets other nonces than the
+	// original, so the two differ even when their start counts are equal.
 	Lineage Lineage `json:"lineage,omitempty"`
-	// Progress is the applied index at the latest checkpoint. Resumed has its value at each of the
-	// latest starts, the newest last. They reveal a copy that was made while the node ran.
+	// Progress is the applied index, which is stored about once per second. Resumed has the Progress with
+	// which each recent start began, the newest last. A copy that was made while the node ran resumes with
+	// less progress than the members have seen.
 	Progress uint64   `json:"progress,omitempty"`
 	Resumed  []uint64 `json:"resumed,omitempty"`
 	// Membership is the newest one that is known; empty until the node belongs to a cluster.
@@ -102,7 +108,7 @@ type Identity struct {
 	written []byte // the contents of the file; guarded by writing
 	// mu is never held during disk I/O, because requests need it.
 	mu sync.Mutex
-	// halted is why this process must stop; see [Port.halt].
+	// halted is set when a member reports that this node was removed or rolled back; see [Port.halt].
 	halted error
 }
 
@@ -126,7 +132,7 @@ type LastStart struct {
 	PeerAddr     string `json:"peer_addr,omitempty"`
 	// Progress is the highest [Identity].Progress that the node has reported in that start.
 	Progress uint64 `json:"progress,omitempty"`
-	// Fork is the process nonce of the latest start whose history contradicted this one.
+	// Fork is the process nonce of the latest start that was found to run on an outdated copy, or "".
 	Fork string `json:"fork,omitempty"`
 }
 
@@ -177,7 +183,7 @@ func OpenIdentity(dir, id string) (*Identity, error) {
 
 // recordStart adds a start to the history, before the identity is shared.
 func (i *Identity) recordStart() {
-	excess := max(0, len(i.Resumed)+1-maxResumed)
+	excess := max(0, len(i.Resumed)+1-maxResumed) // the oldest values, which make room for the new one
 	i.Resumed = append(i.Resumed[excess:], i.Progress)
 	i.StartCount++
 	i.ProcessNonce = rand.Text()
@@ -233,6 +239,7 @@ func checksumMatches(raw []byte) bool {
 	return string(sum) == hex.EncodeToString(want[:])
 }
 
+// encode updates the checksum, and returns the contents of the file.
 func (i *Identity) encode() ([]byte, error) {
 	i.Checksum = ""
 	body, err := json.MarshalIndent(i, "", "  ")
@@ -276,7 +283,8 @@ func (i *Identity) ClusterID() string { return i.Current().ClusterID() }
 // ServerID returns the raft ID of this node, once it belongs to a cluster.
 func (i *Identity) ServerID() string { return i.Current().ServerID(i.ID, i.Incarnation) }
 
-// InitialMember reports whether the node took part in the bootstrap of its cluster.
+// InitialMember reports whether the node took part in the bootstrap of its cluster. Only such a node has its
+// plain name as its raft ID.
 func (i *Identity) InitialMember() bool { return i.ServerID() == i.ID }
 
 // Current returns the newest known membership.
@@ -334,7 +342,8 @@ func (i *Identity) lastStart(id string) LastStart {
 	return i.LastStarts[id]
 }
 
-// setLastStart durably stores the latest start of node id, if it is new.
+// setLastStart durably stores the latest start of node id, if it is new. For a start that is known already, it
+// only notes the progress in memory, and the next write of the file includes that.
 func (i *Identity) setLastStart(id string, s LastStart) error {
 	if known := i.noteProgress(id, s); known {
 		return nil
@@ -349,9 +358,14 @@ func (i *Identity) setLastStart(id string, s LastStart) error {
 	})
 }
 
-// change stores a change and then applies it, so that readers neither wait for the disk nor see a
-// membership, start or progress that is not durable. It calls apply twice: first to encode the new file, and
-// again when that file is durable.
+// change modifies the identity and its file. apply sets the fields, and must be idempotent.
+//
+// Readers must neither wait for the disk, nor see a membership, start or progress that a crash could undo. So
+// there are three steps:
+//
+//  1. With mu held, encodeWith calls apply, encodes the result, and takes the change back.
+//  2. Without mu, the file is written, unless its contents are the same.
+//  3. With mu held, apply is called again, this time for good.
 func (i *Identity) change(apply func()) error {
 	i.writing.Lock()
 	defer i.writing.Unlock()

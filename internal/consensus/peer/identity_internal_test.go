@@ -9,6 +9,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
+// A directory in the place of the temporary file makes writes fail. The failed changes must not count as
+// stored, or repeating them would write nothing.
 func TestIdentityWriteIsRetried(t *testing.T) {
 	dir := t.TempDir()
 	identity, err := OpenIdentity(dir, "n1")

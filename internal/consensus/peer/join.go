@@ -16,6 +16,15 @@ import (
 	"github.com/leasenode/leasenode/internal/state/setting"
 )
 
+// This file lets a new node join an existing cluster:
+//
+//  1. The node calls [Join], which sends a handshake with PurposeJoin to every member, once per joinInterval.
+//  2. Each member lists the node as "pending", and responds with the current membership.
+//  3. The operator runs "leasenode member add", and the leader commits a membership that includes the node.
+//  4. The next response has that membership, and vouchers with which the node can prove it. Join stores both.
+//
+// The members' side comes first, and the new node's side from [joiner] on.
+
 // PendingNode is a node that is waiting to join.
 type PendingNode struct {
 	ID          string
@@ -46,7 +55,7 @@ func (p *Port) addPending(h Handshake) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if !p.members.Exists() || p.members.Has(h.ID, h.Incarnation) {
-		return nil // the response has the membership
+		return nil // the sender sees either case from the membership in the response
 	}
 
 	validID := h.ID != "" && !strings.Contains(h.ID, incarnationMark)
@@ -138,9 +147,10 @@ type joiner struct {
 
 	mu sync.Mutex
 	// addrs are the addresses to contact: the configured ones and those learned from responses.
-	addrs    []string
-	busy     map[string]bool // the addresses with a request in progress
-	cluster  string          // of the first response
+	addrs   []string
+	busy    map[string]bool // the addresses with a request in progress
+	cluster string          // the cluster ID in the first response, which all others must match
+	// accepted is the newest membership that includes this node, or nil. vouchers and settings came with it.
 	accepted *Membership
 	vouchers []Voucher
 	settings setting.Values
@@ -205,6 +215,7 @@ func (j *joiner) requestAll(ctx context.Context) {
 	}
 }
 
+// request sends one join request, and handles its result.
 func (j *joiner) request(ctx context.Context, addr string) {
 	response, err := j.port.handshakeAt(ctx, addr, PurposeJoin)
 	if err == nil {
@@ -217,7 +228,8 @@ func (j *joiner) request(ctx context.Context, addr string) {
 	delete(j.busy, addr)
 }
 
-// receive handles the response of a member.
+// receive handles the response of a member. It learns the addresses of further members from it. Then it ends
+// the requests if this node has been added, and otherwise logs what the operator has to do.
 func (j *joiner) receive(addr string, h Handshake) {
 	own := j.port.cfg.Identity
 	switch {
@@ -256,10 +268,10 @@ func (j *joiner) receive(addr string, h Handshake) {
 		j.log(addr, hclog.Error, "join target belongs to another cluster; check --cluster or --join",
 			"node", h.ID, "cluster", h.Cluster, "expected_cluster", cluster)
 	case known:
-		j.log("", hclog.Warn, "a member with this name has another data directory; use that directory (never an older copy) or, if it is lost or corrupt, replace the member",
+		j.log(wholeCluster, hclog.Warn, "a member with this name has another data directory; use that directory (never an older copy) or, if it is lost or corrupt, replace the member",
 			"cluster", h.Cluster, "peer_addr", member.Addr, "command", "leasenode member replace "+own.ID)
 	default:
-		j.log("", hclog.Info, "waiting to be added to the cluster",
+		j.log(wholeCluster, hclog.Info, "waiting to be added to the cluster",
 			"cluster", h.Cluster, "command", "leasenode member add "+own.ID)
 	}
 }
@@ -280,6 +292,9 @@ func (j *joiner) acceptIfAddedLocked(h Handshake) {
 	}
 }
 
+// wholeCluster takes the place of the address in a message that is the same for all members.
+const wholeCluster = ""
+
 // log logs a message about an address, suppressing consecutive duplicates.
 func (j *joiner) log(addr string, level hclog.Level, text string, details ...any) {
 	j.mu.Lock()
@@ -289,7 +304,7 @@ func (j *joiner) log(addr string, level hclog.Level, text string, details ...any
 	if repeated {
 		return
 	}
-	if addr != "" {
+	if addr != wholeCluster {
 		details = append([]any{"addr", addr}, details...)
 	}
 	j.logger.Log(level, text, details...)

@@ -25,8 +25,11 @@ func (l Lineage) with(nonce string) Lineage {
 // contains reports whether l includes the start with the given nonce.
 func (l Lineage) contains(nonce string) bool { return strings.Contains(string(l), mark(nonce)) }
 
-// contradicts reports whether the lineage of a directory with the given start count excludes seen.
-// A start outside the recorded range is not a contradiction.
+// contradicts reports whether l has another mark than expected for seen, a start that a member remembers. count
+// is the number of the last start in l. A start outside the recorded range is not a contradiction.
+//
+// For example, with three marks and a count of 7, l covers the starts 5, 6 and 7. If seen is start 6, its nonce
+// must match the second mark.
 func (l Lineage) contradicts(count uint64, seen LastStart) bool {
 	marks := uint64(len(l) / markBytes)
 	if seen.StartCount == 0 || seen.StartCount > count || count-seen.StartCount >= marks {

@@ -12,7 +12,8 @@ type Membership struct {
 	// InitialMembers are the members at the bootstrap. The cluster's ID is their hash, so they never
 	// change.
 	InitialMembers Table `json:"initial_members"`
-	// EpochFloor and AwaitRestore are set by init and never change.
+	// EpochFloor and AwaitRestore are the options of "leasenode init", and never change. All epochs start above
+	// EpochFloor, and AwaitRestore makes the new cluster reject acquires until a backup is restored.
 	EpochFloor   uint64 `json:"epoch_floor,omitempty"`
 	AwaitRestore bool   `json:"await_restore,omitempty"`
 	// Index is the index of the log entry with the configuration.
@@ -85,7 +86,7 @@ func (m Membership) Next(index uint64, configuration raft.Configuration) Members
 	}
 	for _, server := range configuration.Servers {
 		name, incarnation, joined := strings.Cut(string(server.ID), incarnationMark)
-		if !joined {
+		if !joined { // an initial member, whose raft ID is only its name
 			initial, _ := m.InitialMembers.Member(name)
 			incarnation = initial.Incarnation
 		}

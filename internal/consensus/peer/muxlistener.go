@@ -8,8 +8,11 @@ import (
 	"time"
 )
 
-// muxListener accepts the connections of one purpose. Close also closes accepted connections,
-// because not all callers do.
+// muxListener is the net.Listener for the connections of one [Purpose], such as raft's. All purposes share one
+// TCP port: the [Port] performs the handshake, and passes the connection to deliver.
+//
+// The listener tracks the connections that it has handed out, so that it can close those of a removed member.
+// Close closes all of them, because not all callers of Accept do.
 type muxListener struct {
 	addr   net.Addr
 	conns  chan net.Conn
@@ -44,7 +47,9 @@ func (l *muxListener) deliver(id string, conn net.Conn) bool {
 			return true
 		case <-l.closed:
 			return false
-		case <-time.After(ackDelay): // a node that is still starting is slow, not silent
+		case <-time.After(ackDelay):
+			// Nobody calls Accept while this node is starting. Send an empty frame as a sign of life, or the
+			// peer would conclude that the network has dropped the connection; see conn.go.
 			if _, err := tracked.Write(nil); err != nil {
 				_ = tracked.Close()
 				return false
@@ -93,6 +98,7 @@ func (l *muxListener) closeWhere(removed func(id string) bool) {
 
 func (l *muxListener) Addr() net.Addr { return l.addr }
 
+// muxConn is a connection that its listener tracks until it is closed.
 type muxConn struct {
 	net.Conn
 	peer     string // the raft ID

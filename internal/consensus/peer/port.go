@@ -55,8 +55,12 @@ type PortConfig struct {
 // none of them. Each side of a connection accepts the other according to the membership in its own
 // identity file, and adopts a newer membership sent by a member. Nodes are addressed by raft ID;
 // see [Membership.ServerID]. It is safe for concurrent use.
+//
+// This file has the port's life cycle and its outgoing connections. accept.go serves the incoming ones, and
+// verify.go checks the handshakes of both.
 type Port struct {
-	// bulkAt is when data of a long raft request last arrived; see [receiverConn].
+	// bulkAt is when data of a long raft request, such as a snapshot, last arrived. It shows that a slow link
+	// is busy rather than broken.
 	bulkAt atomic.Pointer[time.Time]
 
 	cfg       PortConfig
@@ -68,13 +72,13 @@ type Port struct {
 	contacted chan struct{}
 
 	mu            sync.Mutex
-	peers         map[string]Handshake // the latest handshake of each peer, by raft ID
-	members       Membership           // empty until this node belongs to a cluster
-	bootstrapping *bootstrapper        // nil except during a bootstrap
-	pending       map[string]pendingNode
-	warned        map[string]string // the latest warning about the peer at an address
-	handshaking   map[net.Conn]struct{}
-	outgoing      map[*activity]struct{}
+	peers         map[string]Handshake   // the latest handshake of each peer, by raft ID
+	members       Membership             // empty until this node belongs to a cluster
+	bootstrapping *bootstrapper          // nil except during a bootstrap
+	pending       map[string]pendingNode // the nodes that are waiting to join, by raft ID
+	warned        map[string]string      // the latest warning about the peer at an address
+	handshaking   map[net.Conn]struct{}  // incoming connections that no listener has yet
+	outgoing      map[*activity]struct{} // the dials and connections that silenceLoop watches
 	// rejections are the latest reasons why other nodes have rejected this one.
 	rejections map[string]string
 }
@@ -111,7 +115,7 @@ func OpenPort(cfg PortConfig) *Port {
 	return p
 }
 
-// Serve accepts the connections of members.
+// Serve makes the port accept the connections of the members in m, and ends any bootstrap. It does not block.
 func (p *Port) Serve(m Membership) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -177,9 +181,11 @@ func (p *Port) Close() error {
 	return err
 }
 
-// Dial connects to a node's [Port.Listener] for a purpose. The error is a [*RejectedError] if one of
-// the two nodes rejects the other. The connection fails with ECONNRESET once the node responds only
-// on new ones; see silence.go.
+// Dial connects to a node's [Port.Listener] for a purpose. The error is a [*RejectedError] if one of the two
+// nodes rejects the other.
+//
+// If the connection later falls silent although the node responds on new ones, the network has dropped it. Its
+// reads and writes then fail with ECONNRESET; see silence.go.
 func (p *Port) Dial(ctx context.Context, id string, purpose Purpose) (net.Conn, error) {
 	conn, err := p.dialWatched(ctx, id, purpose)
 	if err != nil {
@@ -198,6 +204,7 @@ func (p *Port) DialMember(ctx context.Context, name string, purpose Purpose) (ne
 	return p.Dial(ctx, members.ServerID(m.ID, m.Incarnation), purpose)
 }
 
+// dial is dialWith, with this node's usual handshake for the purpose.
 func (p *Port) dial(ctx context.Context, id string, purpose Purpose) (net.Conn, Handshake, error) {
 	return p.dialWith(ctx, id, p.newHandshake(purpose))
 }
@@ -228,7 +235,9 @@ func (p *Port) overridden(name, addr string) string {
 	return addr
 }
 
-// dialWith dials a node and exchanges handshakes with it.
+// dialWith dials node id, sends handshake, and returns the connection and the response. It fails if another
+// node responds, or if either side rejects the other. PurposeIdentify only asks who is there, so that response
+// need not come from a valid member.
 func (p *Port) dialWith(ctx context.Context, id string, handshake Handshake) (net.Conn, Handshake, error) {
 	addr, ok := p.addrOf(id)
 	if !ok {
@@ -300,12 +309,14 @@ func (p *Port) exchange(ctx context.Context, conn net.Conn, handshake Handshake)
 	if err != nil {
 		return Handshake{}, err
 	}
-	if stopped := stop(); !stopped {
+	if stopped := stop(); !stopped { // ctx has ended, and may spoil the deadline at any moment
 		return Handshake{}, context.Cause(ctx)
 	}
 	return response, errors.Join(checkName(conn, response.ID), conn.SetDeadline(time.Time{}))
 }
 
+// newHandshake returns this node's handshake. A member includes its membership, and also the cluster's initial
+// settings if the other node is new. A node that is bootstrapping includes the state of its bootstrap.
 func (p *Port) newHandshake(purpose Purpose) Handshake {
 	id := p.cfg.Identity
 	h := id.handshake()

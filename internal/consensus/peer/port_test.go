@@ -62,6 +62,7 @@ func listen(t *testing.T, addr string) net.Listener {
 	return ln
 }
 
+// open starts node id on the data directory dir. Each call counts as a new start of that directory.
 func (ps *testPeers) open(id, dir string) *testPeer {
 	ps.t.Helper()
 	return ps.openAt(id, ps.addrs[id], dir)
@@ -96,6 +97,8 @@ func (ps *testPeers) openAt(id, listenAddr, dir string) *testPeer {
 
 func (p *testPeer) close() { _ = p.port.Close() }
 
+// An impostor takes the address of n3, with an identity that is wrong in one respect. The keys of rejections
+// are the expected reasons.
 func TestUnknownMembersAreRejectedInBothDirections(t *testing.T) {
 	ps := newPeers(t, "n1", "n2", "n3")
 	dirs := map[string]string{"n1": memdir.New(t), "n2": memdir.New(t), "n3": memdir.New(t)}
@@ -140,7 +143,7 @@ func TestUnknownMembersAreRejectedInBothDirections(t *testing.T) {
 		if _, err := all[0].port.Dial(timeoutContext(t, 10*time.Second), "n3", peer.PurposeRaft); !errors.As(err, &rejected) {
 			t.Errorf("%s: Dial() to the non-member = %v, want a RejectedError", want, err)
 		}
-		if _, err := nonMember.port.Dial(timeoutContext(t, 10*time.Second), "n1", peer.PurposeRaft); !errors.As(err, &rejected) || !strings.Contains(err.Error(), want) && want != "belongs to cluster" {
+		if _, err := nonMember.port.Dial(timeoutContext(t, 10*time.Second), "n1", peer.PurposeRaft); !errors.As(err, &rejected) || (!strings.Contains(err.Error(), want) && want != "belongs to cluster") {
 			t.Errorf("%s: Dial() by the non-member = %v, want a RejectedError with that reason", want, err)
 		}
 		nonMember.close()
@@ -155,6 +158,7 @@ func TestPortSurvivesNoise(t *testing.T) {
 	silent, err := net.Dial("tcp", n1.addr) // holds its connection open and sends nothing
 	require.NoError(t, err)
 	defer silent.Close()
+	// The last two have the right magic, followed by a body that is not JSON, and by an excessive length.
 	for _, noise := range []string{"GET / HTTP/1.1\r\n\r\n", strings.Repeat("\xff", 100), "LNP2\x00\x00\x00\x05hello", "LNP2\xff\xff\xff\xff"} {
 		conn, err := net.Dial("tcp", n1.addr)
 		require.NoError(t, err)

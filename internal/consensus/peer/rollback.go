@@ -9,6 +9,17 @@ import (
 // other members can notice. Each directory therefore has a history: its starts (see [Lineage]), and
 // within a start its progress, the applied index. A node reports only what it has stored, and members
 // remember the latest report. A directory whose history lacks that report has gone back in time.
+//
+// For example, a member has last seen start 5 of a node, with a progress of 900. It rejects the node if that
+// reports any of these:
+//
+//   - Start 4. The copy is from before start 5.
+//   - Start 5 with another nonce, or a later start whose lineage has another nonce for start 5. The copy is
+//     from before start 5 too, but has been started since.
+//   - Start 6, which began with a progress of 700. The copy was made during start 5.
+//
+// In this file, seen is what a member remembers of a node. Resumed lists the progress with which each of the
+// node's recent starts began, the newest last.
 
 // maxResumed is the number of recent starts whose initial progress is retained.
 const maxResumed = 100
@@ -31,7 +42,7 @@ func (e *RolledBackError) Error() string {
 
 // rollbackEvidence explains why the history in h contradicts seen, or returns "" if it does not.
 func (h Handshake) rollbackEvidence(seen LastStart) string {
-	startsSince := h.StartCount - seen.StartCount // starts since the one that was seen
+	startsSince := h.StartCount - seen.StartCount // used only after the first case has ruled out an underflow
 	switch {
 	case h.StartCount < seen.StartCount:
 		return fmt.Sprintf("a later start was seen (start %d, this is start %d), so the node runs on an older copy",
@@ -45,11 +56,12 @@ func (h Handshake) rollbackEvidence(seen LastStart) string {
 	// The start after the one that was seen must have resumed with at least the progress that was seen. If
 	// that start is no longer in Resumed, the oldest one stands in for it, because progress never decreases.
 	kept := uint64(len(h.Resumed))
-	if resumed := h.Resumed[kept-min(startsSince, kept)]; resumed < seen.Progress {
+	startAfterSeen := kept - min(startsSince, kept)
+	if resumed := h.Resumed[startAfterSeen]; resumed < seen.Progress {
 		return fmt.Sprintf("it had reached log index %d, and was then started on a copy from index %d",
 			seen.Progress, resumed)
 	}
-	if seen.Fork != "" && h.Lineage.contains(seen.Fork) {
+	if seen.Fork != "" && h.Lineage.contains(seen.Fork) { // see noteFork
 		return "it was found to be an outdated copy at an earlier start"
 	}
 	return ""
@@ -59,7 +71,8 @@ func (h Handshake) rollbackEvidence(seen LastStart) string {
 // returns "" if it does not.
 func (i *Identity) RollbackEvidence(seen LastStart) string {
 	own := i.handshake()
-	// Only the directory's owner can check this: a peer may be looking at a delayed handshake.
+	// Within one start, progress never decreases. Only the node itself can check that: to a peer, a handshake
+	// that the network has delayed would look like a decrease.
 	if seen.ProcessNonce == own.ProcessNonce && seen.Progress > own.Progress {
 		return fmt.Sprintf("it had reached log index %d, and this copy is from index %d", seen.Progress, own.Progress)
 	}
@@ -81,8 +94,8 @@ func (p *Port) checkRollback(h Handshake) error {
 	return p.halt(&RolledBackError{ID: identity.ID, Witness: h.ID, Evidence: evidence})
 }
 
-// halt stops this process because of a peer's report, and returns cause. It stores nothing: the peer
-// may itself run on a copy, so the next start asks the members again.
+// halt stops this process because of a peer's report, and returns cause. It writes nothing to disk, because the
+// report may be wrong: the peer may be the one that runs on a copy. The next start asks the members again.
 func (p *Port) halt(cause error) error {
 	identity := p.cfg.Identity
 	identity.mu.Lock()
@@ -132,8 +145,12 @@ func (i *Identity) noteProgress(id string, s LastStart) bool {
 	return true
 }
 
-// noteFork records the start in h for the next checkpoint, if it contradicts an earlier start of member
-// id. Histories are bounded, so a copy in a restart loop would otherwise outlast the evidence.
+// noteFork remembers the nonce in h as a "fork" if h comes from an outdated copy of member id. The next
+// checkpoint stores it.
+//
+// A history covers only the recent starts. A copy that is rejected and restarted again and again would
+// eventually lose the start that gives it away. But its lineage still has the fork, which each rejection
+// renews.
 func (i *Identity) noteFork(id string, h Handshake) {
 	i.mu.Lock()
 	defer i.mu.Unlock()

@@ -17,6 +17,10 @@ import (
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
 )
 
+// This file adds TLS to peer connections: connect on the dialing side, and secure on the accepting side. TLS
+// proves that the peer has a certificate from a trusted CA. When the peer has stated its name in its
+// [Handshake], checkName verifies that the certificate is for that name.
+
 // Security is the configuration of mutual TLS between nodes.
 type Security struct {
 	// Source provides this node's certificate, which must contain its name, and the peer CAs.
@@ -29,25 +33,29 @@ type Security struct {
 // tlsRecord is the first byte of a TLS connection. A plain one begins with handshakeMagic.
 const tlsRecord = 0x16
 
-// connect dials addr, with TLS if this node has a certificate.
+// connect dials addr, with TLS if this node has a certificate. If the peer has none and TLS is not required, it
+// dials again without TLS.
 func (p *Port) connect(ctx context.Context, addr string) (net.Conn, error) {
 	conn, err := p.cfg.Dial(ctx, addr)
-	if err != nil || p.cfg.Security == nil {
+	if err != nil {
 		return conn, err
+	}
+	if p.cfg.Security == nil {
+		return conn, nil
 	}
 
 	secured := tls.Client(conn, p.cfg.Security.Source.Peer(conn))
-	failed := secured.HandshakeContext(ctx)
-	if failed == nil {
+	tlsErr := secured.HandshakeContext(ctx)
+	if tlsErr == nil {
 		return secured, nil
 	}
 
 	_ = conn.Close()
-	if _, plain := errors.AsType[tls.RecordHeaderError](failed); plain && p.cfg.Security.Required {
-		return nil, fmt.Errorf("node at %s does not use TLS: configure --peer-tls-cert on it: %w", addr, failed)
+	if _, plain := errors.AsType[tls.RecordHeaderError](tlsErr); plain && p.cfg.Security.Required {
+		return nil, fmt.Errorf("node at %s does not use TLS: configure --peer-tls-cert on it: %w", addr, tlsErr)
 	}
-	if p.cfg.Security.Required || !isPlaintextPeer(failed) {
-		return nil, fmt.Errorf("TLS handshake with %s: %w", addr, failed)
+	if p.cfg.Security.Required || !isPlaintextPeer(tlsErr) {
+		return nil, fmt.Errorf("TLS handshake with %s: %w", addr, tlsErr)
 	}
 	p.warnPlain(addr)
 	return p.cfg.Dial(ctx, addr)
@@ -95,7 +103,9 @@ const (
 // record header error.
 func (p *Port) rejectMode(conn net.Conn, reason string) error {
 	// Closing with unread data would reset the connection and discard the response.
-	_, _ = io.ReadAtLeast(conn, make([]byte, maxHandshakeBytes), 6)
+	// So read the peer's first message, which is longer than the 5 bytes of a TLS record header.
+	const minMessageBytes = 6
+	_, _ = io.ReadAtLeast(conn, make([]byte, maxHandshakeBytes), minMessageBytes)
 	_ = writeHandshake(conn, Handshake{ID: p.cfg.Identity.ID, Rejection: reason})
 	host, _, _ := net.SplitHostPort(conn.RemoteAddr().String())
 	p.warnOnce(host, "rejected peer connection: "+reason)
@@ -117,6 +127,7 @@ func (p *Port) secure(conn net.Conn) (net.Conn, error) {
 	case encrypted:
 		secured := tls.Server(conn, security.Source.Server(nil))
 		handshake := func() error { return secured.HandshakeContext(p.ctx) }
+		// connlimit restricts the CPU time that unauthenticated callers can use up with TLS handshakes.
 		if err := connlimit.Of(conn).Handshake(handshake); err != nil {
 			return conn, fmt.Errorf("TLS handshake: %w", err)
 		}
@@ -139,6 +150,8 @@ func checkName(conn net.Conn, id string) error {
 	return checkCertificate(secured.ConnectionState().PeerCertificates[0], id)
 }
 
+// checkCertificate returns an error unless certificate is that of the node named id. The same CA may issue the
+// certificates of clients, so a node's must also be valid for a server.
 func checkCertificate(certificate *x509.Certificate, id string) error {
 	usages := certificate.ExtKeyUsage
 	allowsServer := len(usages) == 0 ||

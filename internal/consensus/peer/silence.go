@@ -10,13 +10,17 @@ import (
 	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
-// A firewall can drop connections without a reset, and TCP is slow to resume after a partition. So
-// while a connection or a dial is silent, the port probes that peer on new connections. If a probe
-// succeeds and the silence lasts, it aborts all connections and dials to the peer, except those that
-// have received something since the probe began.
+// This file replaces outgoing connections that the network has dropped without a reset, as a firewall can. It
+// also helps after a partition, when TCP is slow to resume.
 //
-// A peer that is merely slow is not silent, because it acknowledges what it reads. One that is paused
-// or partitioned does not respond to probes either.
+// A peer acknowledges whatever it reads within ackDelay, which is 100 ms (see conn.go), even if it is slow to
+// respond. A connection or a dial is "silent" when nothing has come back for silenceTimeout. Then:
+//
+//  1. The port probes the peer, by exchanging handshakes on a new connection.
+//  2. If the probe fails, the peer is paused or partitioned, and new connections would not help.
+//  3. If the probe succeeds and the silence lasts, the port aborts all connections and dials to the peer,
+//     except those that have received something since the probe began. Their users dial again.
+
 const (
 	silenceTimeout = 4 * ackDelay
 	// probeInterval is the time between the starts of two probes. They overlap, so that one that is
@@ -25,8 +29,8 @@ const (
 	// probeGrace, plus twice the duration of a probe, is the time that an older connection has to
 	// respond after it.
 	probeGrace = 3 * ackDelay
-	// No probe starts within transferPause after a long request has made progress. On a link that the
-	// request saturates, silence is normal, and TLS handshakes would take most of the bandwidth.
+	// No probe starts within transferPause after a long request, such as a snapshot, has made progress. On a
+	// link that the request saturates, silence is normal, and TLS handshakes would take most of the bandwidth.
 	transferPause = 1500 * time.Millisecond
 )
 
@@ -61,6 +65,8 @@ func (a *activity) received() {
 	a.waitingSince = time.Time{}
 }
 
+// allowSilence tolerates d of silence in addition to silenceTimeout. During a raft request, [senderConn] sets
+// it to half of the request's age, because a long transfer is expensive to start over.
 func (a *activity) allowSilence(d time.Duration) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -74,7 +80,8 @@ func (a *activity) silentSince(t time.Time) bool {
 	return !a.waitingSince.IsZero() && t.Sub(a.waitingSince) >= silenceTimeout+a.allowance
 }
 
-// idleSince reports whether a has received nothing since t.
+// idleSince reports whether a has received nothing since t, nor within its allowance before t. Unlike a silent
+// connection, an idle one need not be expecting anything.
 func (a *activity) idleSince(t time.Time) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -166,6 +173,7 @@ func (p *Port) probeSilent(id string) {
 	}
 
 	p.cfg.Logger.Warn("replacing silent connections: the peer responds on a new one", "node", NodeName(id))
+	// Whatever has dropped the silent connections has probably dropped the unused ones too.
 	idle := p.outgoingWhere(func(a *activity) bool { return a.peer == id && a.idleSince(began) })
 	for _, a := range idle {
 		p.unwatch(a)

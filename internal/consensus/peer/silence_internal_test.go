@@ -30,7 +30,8 @@ type faultyLink struct {
 // hold delays the responses on the connections that were dialed before a time.
 type hold struct{ dialedBefore, until time.Time }
 
-// fail holds the current connections, and those dialed within newFor, for d.
+// fail delays all responses until d from now, on the existing connections and on those that are dialed within
+// newFor. With a newFor of 0, new connections work immediately, as after a firewall has dropped the old ones.
 func (l *faultyLink) fail(newFor, d time.Duration) {
 	time.Sleep(time.Millisecond)
 	l.hold.Store(&hold{time.Now().Add(newFor), time.Now().Add(d)})
@@ -72,7 +73,8 @@ func withFaultyLink(t *testing.T, test func(*testing.T, *faultyLink)) {
 	})
 }
 
-// requester returns a function that sends one request, which n2 takes that long to serve.
+// requester prepares one request, which n2 takes that long to serve, and returns a function that waits for its
+// result. A raft request is sent immediately, and any other when that function is called.
 func (l *faultyLink) requester(t *testing.T, purpose Purpose, serving time.Duration) func() error {
 	if purpose == PurposeRaft {
 		from := NewTransport(l.n1, hclog.NewNullLogger())
@@ -105,6 +107,8 @@ func (l *faultyLink) requester(t *testing.T, purpose Purpose, serving time.Durat
 	}
 }
 
+// One connection carries a request that takes a minute, and another is idle. If they stay blocked while new
+// ones work, both must be reset within a second. Otherwise both must survive.
 func TestSilenceReplacesConnectionsOnlyIfNewOneResponds(t *testing.T) {
 	for name, test := range map[string]struct {
 		newFor, hold time.Duration
@@ -136,6 +140,7 @@ func TestSilenceReplacesConnectionsOnlyIfNewOneResponds(t *testing.T) {
 	}
 }
 
+// A request that has run for 10 s may be silent for 5 s. So an outage of 4 s resets only the ping's connection.
 func TestSilenceSparesLongRequest(t *testing.T) {
 	withFaultyLink(t, func(t *testing.T, l *faultyLink) {
 		ping := l.requester(t, PurposePing, 0)
@@ -156,12 +161,14 @@ func TestSilenceRestartsDialAfterPartition(t *testing.T) {
 	})
 }
 
+// The outage ends before transferPause has passed, so there is no probe, and even the ping's connection
+// survives.
 func TestSilenceIsNotProbedWhileLongRequestProgresses(t *testing.T) {
 	withFaultyLink(t, func(t *testing.T, l *faultyLink) {
 		ping := l.requester(t, PurposePing, 0)
 		snapshot := l.requester(t, PurposeRaft, time.Minute)
 		time.Sleep(10 * time.Second)
-		l.fail(0, 1400*time.Millisecond)
+		l.fail(0, 1400*time.Millisecond) // transferPause is 1500 ms
 		assert.NoError(t, errors.Join(ping(), snapshot()))
 	})
 }

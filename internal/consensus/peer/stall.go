@@ -25,7 +25,8 @@ import (
 // sender, the first Write begins a request, and the next Read ends it. For the receiver it is the reverse.
 
 const (
-	// keepalive cannot be the start of a response, which is a MessagePack string.
+	// keepalive is the value of a keepalive byte. No response starts with it, because raft's responses begin
+	// with a MessagePack string.
 	keepalive            = 0
 	keepalivesPerTimeout = 5
 )
@@ -44,19 +45,21 @@ type senderConn struct {
 	timeout time.Duration
 	// term returns the current term, or 0 once the node is stopping.
 	term func() uint64
-	// allowSilence sets how long the connection may receive nothing without counting as silent; see [activity].
+	// allowSilence gives the connection more time before the port replaces it for being silent; see silence.go.
 	allowSilence func(time.Duration)
-	// await returns when the response begins or the request has failed. It is nil between requests.
-	await func() error
+	// awaitResponse returns when the response begins or the request has failed. It is nil between requests.
+	awaitResponse func() error
 }
 
-// Write sends a part of a request. The first part also arranges for the receiver's keepalives to be read, so
-// that a write that blocks is interrupted when they stop.
+// Write sends a part of a request.
+//
+// A large write can block, and someone has to watch the keepalives meanwhile. So the first part schedules
+// skipKeepalives. For a slow request it starts in the background, and for a fast one Read runs it directly.
 func (c *senderConn) Write(b []byte) (int, error) {
-	if c.await == nil {
+	if c.awaitResponse == nil {
 		term := c.term()
 		_ = c.SetReadDeadline(time.Now().Add(c.timeout))
-		c.await = runWithin(keepaliveInterval(c.timeout), func() error { return c.skipKeepalives(term) })
+		c.awaitResponse = runWithin(keepaliveInterval(c.timeout), func() error { return c.skipKeepalives(term) })
 	}
 	n, err := c.Conn.Write(b)
 	if err != nil {
@@ -85,8 +88,8 @@ func (c *senderConn) Close() error {
 
 // endRequest waits until the response to the current request begins, or the request has failed.
 func (c *senderConn) endRequest() error {
-	await := c.await
-	c.await = nil
+	await := c.awaitResponse
+	c.awaitResponse = nil
 	if await == nil {
 		return nil
 	}
@@ -127,8 +130,8 @@ type receiverConn struct {
 	stopKeepalives atomic.Pointer[func()]
 	// reading is set during a Read, and progressed if one has returned since the last keepalive.
 	reading, progressed atomic.Bool
-	// bulkAt is when a long transfer last made progress. It is set whenever data arrives for a request that
-	// began more than silenceTimeout ago.
+	// bulkAt points to the port's record of when a long transfer last made progress, from which the failure
+	// detector tells a busy link from a broken one. A request counts as long after silenceTimeout.
 	bulkAt *atomic.Pointer[time.Time]
 	began  time.Time // of the current request
 }
@@ -136,7 +139,7 @@ type receiverConn struct {
 // Read receives a part of a request. The first part starts the keepalives, and each further one must arrive
 // within the timeout.
 func (c *receiverConn) Read(b []byte) (int, error) {
-	var deadline time.Time
+	var deadline time.Time // none between requests
 	idle := c.stopKeepalives.Load() == nil
 	if !idle {
 		deadline = time.Now().Add(c.timeout)

@@ -45,7 +45,7 @@ func (c *raftConns) serveSlowly() {
 		time.Sleep(time.Second)
 	}
 	time.Sleep(time.Minute)
-	_, _ = c.receiver.Write([]byte{1, keepalive})
+	_, _ = c.receiver.Write([]byte{1, keepalive}) // inside a response, that byte is ordinary data
 }
 
 func (c *raftConns) call() (response [2]byte, err error) {
@@ -109,7 +109,7 @@ func TestKeepalivesStopWithTheRequestData(t *testing.T) {
 
 func TestRequestIsCanceledWithItsTerm(t *testing.T) {
 	for _, at := range []time.Duration{10 * time.Second, 2 * time.Minute} { // while writing, while waiting
-		for _, term := range []uint64{0, 2} {
+		for _, term := range []uint64{0, 2} { // the node stops, or a new term begins
 			withRaftConns(t, func(t *testing.T, c *raftConns) {
 				c.wg.Go(c.serveSlowly)
 				time.AfterFunc(at, func() { c.term.Store(term) })

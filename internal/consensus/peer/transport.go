@@ -19,7 +19,7 @@ func NewTransport(port *Port, logger hclog.Logger) *Transport {
 		ServerAddressProvider: idAddresses{},
 		Stream:                stream,
 		MaxPool:               3,
-		Timeout:               0, // the connections have their own
+		Timeout:               0, // no fixed deadlines: stall.go detects a lack of progress instead
 		// Pipelining can permanently stop replication to a lagging follower (RW02).
 		MaxRPCsInFlight: 1,
 		Logger:          logger,
@@ -34,8 +34,10 @@ type Transport struct {
 	stream *streamLayer
 }
 
-// SetTermFunc sets the source of the current term. It must be called before the first request. A
-// request is canceled at its next keepalive once term returns another value, or 0.
+// SetTermFunc sets the source of the current term. It must be called before the first request.
+//
+// During a request, the peer sends periodic signs of life, called keepalives. At each one, the request is
+// canceled if the term has changed, or if term returns 0, which means that the node is stopping.
 func (t *Transport) SetTermFunc(term func() uint64) { t.stream.term = term }
 
 // CancelRequests makes all outgoing requests fail, including later ones and those to a silent peer,
@@ -49,7 +51,7 @@ func (t *Transport) Close() error {
 	return err
 }
 
-// idAddresses makes raft dial by ID: stream resolves it.
+// idAddresses makes raft use a node's raft ID as its address. The port looks up the real address at each dial.
 type idAddresses struct{}
 
 func (idAddresses) ServerAddr(id raft.ServerID) (raft.ServerAddress, error) {
@@ -91,7 +93,8 @@ func (s *streamLayer) Accept() (net.Conn, error) {
 	return &receiverConn{Conn: conn, timeout: s.port.cfg.Timeout, bulkAt: &s.port.bulkAt}, nil
 }
 
-// boundConn is a connection that a context interrupts.
+// boundConn is a connection that is interrupted when the stream layer's context ends. unbind cancels that
+// arrangement, so that the context does not retain closed connections.
 type boundConn struct {
 	net.Conn
 	unbind func() bool

@@ -8,6 +8,13 @@ import (
 	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
+// This file decides whether to accept the handshake h of another node, and learns from those that it accepts.
+// The entry points are verifyCaller for an incoming connection, and authenticateAs for an outgoing one. Both
+// lead to authenticate. Any TLS certificate has been checked before.
+//
+// A handshake also says what its sender knows about this node. If that shows that this node was removed, or
+// runs on an outdated copy of its directory, p.halt stops the process.
+
 // Rejections that the rejected node acts on. They are part of the protocol.
 const (
 	noClusterYet     = "the peer is starting or does not belong to a cluster yet"
@@ -17,7 +24,7 @@ const (
 // verifyCaller returns an error if a connection from another node is rejected.
 func (p *Port) verifyCaller(h Handshake) error {
 	switch {
-	case h.Purpose == PurposeIdentify:
+	case h.Purpose == PurposeIdentify: // anyone may ask who this node is
 		return nil
 	case h.TestClock != p.cfg.TestClock:
 		return &RejectedError{
@@ -31,14 +38,15 @@ func (p *Port) verifyCaller(h Handshake) error {
 	case p.listeners[h.Purpose] == nil && h.Purpose != PurposeProbe:
 		return &RejectedError{ID: h.ID, Reason: fmt.Sprintf("unknown connection purpose %q", h.Purpose)}
 	case !p.membership().Exists():
-		p.noteCaller(h)
+		p.noteCaller(h) // tells a bootstrap in progress that a cluster may exist already
 		return &RejectedError{ID: h.ID, Reason: noClusterYet}
 	}
 	return p.authenticateFromAnywhere(h)
 }
 
-// authenticateFromAnywhere is authenticate for a node that was not dialed at its known address, and
-// may therefore be a duplicate of the process there.
+// authenticateFromAnywhere is authenticate for a node that was not dialed at its known address. If such a node
+// reports a new start, the member may have restarted. But someone may also have started a copy of its directory
+// elsewhere, while the original still runs.
 func (p *Port) authenticateFromAnywhere(h Handshake) error {
 	id := p.membership().ServerID(h.ID, h.Incarnation)
 	if h.StartCount > p.cfg.Identity.lastStart(id).StartCount {
@@ -56,7 +64,7 @@ func (p *Port) checkSingleProcess(h Handshake) error {
 	defer cancel()
 	conn, response, err := p.dial(ctx, p.membership().ServerID(h.ID, h.Incarnation), PurposeIdentify)
 	if err != nil {
-		return nil
+		return nil // no other process responds there
 	}
 	_ = conn.Close()
 	if response.ProcessNonce != h.ProcessNonce && response.Incarnation == h.Incarnation {
@@ -68,6 +76,9 @@ func (p *Port) checkSingleProcess(h Handshake) error {
 // authenticate stores h if its sender is a member with an up-to-date data directory, and returns an
 // error otherwise. h has no effect until the local membership or a [Voucher] proves that the sender
 // is a member.
+//
+// There are two exceptions, in which it returns nil without a check: this node has no cluster yet, or the
+// sender is still bootstrapping.
 func (p *Port) authenticate(h Handshake) error {
 	if !p.membership().Exists() {
 		p.mu.Lock()
@@ -78,7 +89,7 @@ func (p *Port) authenticate(h Handshake) error {
 		return nil
 	}
 	if h.Purpose == PurposeBootstrap && h.Cluster == "" {
-		return nil // the peer decides from the membership in the response
+		return nil // the membership in the response tells the sender that the cluster exists
 	}
 
 	// A sender that was added while this node was down is checked against its own, newer membership.
@@ -89,7 +100,7 @@ func (p *Port) authenticate(h Handshake) error {
 
 	id := members.ServerID(h.ID, h.Incarnation)
 	if reason := rejectReason(h, members, p.cfg.Identity.lastStart(id)); reason != "" {
-		p.cfg.Identity.noteFork(id, h)
+		p.cfg.Identity.noteFork(id, h) // if the sender is an outdated copy, remember that
 		return &RejectedError{ID: h.ID, Reason: reason}
 	}
 	if h.ID == p.cfg.Identity.ID && h.Incarnation == p.cfg.Identity.Incarnation {
@@ -101,7 +112,8 @@ func (p *Port) authenticate(h Handshake) error {
 // learnFrom acts on the handshake of the verified member id. It stops this node if h shows that it was rolled
 // back or removed. Otherwise it stores the sender's membership, if that is newer, and the sender's start.
 func (p *Port) learnFrom(id string, h Handshake) error {
-	// A node that must stop adopts nothing: the membership may come from a cluster of copies.
+	// Check for a reason to stop before storing anything. The sender may belong to a second cluster that was
+	// started from copies of the directories, and its membership must not end up in this node's file.
 	if err := p.cfg.Identity.Usable(); err != nil {
 		return err
 	}
@@ -182,7 +194,9 @@ func (p *Port) adopt(m *Membership) error {
 	if !p.membership().precedes(m) {
 		return nil
 	}
-	if own := p.cfg.Identity; !m.Has(own.ID, own.Incarnation) { // only this node's log makes its removal permanent
+	if own := p.cfg.Identity; !m.Has(own.ID, own.Incarnation) {
+		// Stop, but do not store m, which would make the directory unusable for good. The sender may run on a
+		// copy, so a removal is stored only when it arrives through this node's own log.
 		return p.halt(&RemovedError{ID: own.ID, ClusterID: m.ClusterID(), Index: m.Index})
 	}
 	return p.SetMembership(*m)

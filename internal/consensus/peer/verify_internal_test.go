@@ -17,6 +17,11 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
+// These tests pass handshakes between ports by hand: a.authenticate(b.newHandshake(…)) is a's check of b.
+// Opening another port on the same directory is a restart. checkpoint(n) stores a progress of n, and
+// checkpoint(0) only stores what the node has learned of others. A made-up LastStart with a high StartCount
+// tells a node that it was rolled back.
+
 // offlinePort returns the port of a node in dir, which can neither accept nor dial.
 func offlinePort(t *testing.T, dir, id string) *Port {
 	t.Helper()
@@ -38,6 +43,7 @@ func tableOf(ports ...*Port) (table Table) {
 	return table
 }
 
+// offlinePair returns the two members of a new cluster.
 func offlinePair(t *testing.T) (n1, n2 *Port) {
 	n1, n2 = offlinePort(t, t.TempDir(), "n1"), offlinePort(t, t.TempDir(), "n2")
 	m := InitialMembership(tableOf(n1, n2))
@@ -58,6 +64,8 @@ func sponsor(t *testing.T, p *Port, id string) *Port {
 	return added
 }
 
+// n1 has missed that n2 added n3, and n3 added n4. It accepts n4 only with the intact chain of both vouchers,
+// and no longer once n4 is removed.
 func TestLaggingNodeAcceptsOnlyVouchedMembers(t *testing.T) {
 	lagging, n2 := offlinePair(t)
 	n3 := sponsor(t, n2, "n3")
@@ -98,6 +106,8 @@ func TestHandshakeHidesMembershipFromNonMembers(t *testing.T) {
 	}
 }
 
+// The directory of n2 is copied at progress 10, and the witness then sees n2 reach 20. It rejects the copy, but
+// accepts the original, and even a delayed handshake from it.
 func TestCopyOfRunningNodeIsDetectedAsRollback(t *testing.T) {
 	witness, n2 := offlinePair(t)
 	require.NoError(t, n2.cfg.Identity.checkpoint(10))
@@ -130,6 +140,7 @@ func TestCopyOfRunningNodeIsDetectedAsRollback(t *testing.T) {
 	require.NoError(t, witness.authenticate(n2.newHandshake(PurposeRaft)))
 }
 
+// The start that was seen is too old to be in Resumed, but all the later ones began at progress 10.
 func TestCrashLoopDoesNotHideRollback(t *testing.T) {
 	h := Handshake{StartCount: 2 * maxResumed, Resumed: slices.Repeat([]uint64{10}, maxResumed)}
 	if h.rollbackEvidence(LastStart{StartCount: 1, Progress: 11}) == "" {
@@ -266,6 +277,7 @@ func TestHaltedNodeAdoptsNoMembership(t *testing.T) {
 	}
 }
 
+// An outdated copy restarts so often that its history no longer reaches back to the rollback.
 func TestRollbackEvidenceOutlastsRestartLoop(t *testing.T) {
 	witness, n2 := offlinePair(t)
 	copied := t.TempDir()
@@ -296,6 +308,7 @@ func TestRollbackEvidenceOutlastsRestartLoop(t *testing.T) {
 	require.NoError(t, witness.authenticate(n2.newHandshake(PurposeProbe)))
 }
 
+// n3 moves, and tells only n2. n1 learns the new address from n2, even after n2 has restarted.
 func TestAddressOfLatestStartSpreadsThroughPeers(t *testing.T) {
 	n1, n2 := offlinePair(t)
 	n3 := sponsor(t, n2, "n3")

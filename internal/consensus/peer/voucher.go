@@ -14,6 +14,9 @@ import (
 // quorum, while all the members that it knows are gone. So a joining node receives a voucher from a
 // member, its sponsor, together with the sponsor's own vouchers: a chain that reaches back to an
 // initial member. An incarnation is the hash of a public key, so a membership is enough to verify it.
+//
+// For example, while n1 is down, n2 sponsors n4, and n4 later sponsors n5. n5 shows both vouchers to n1. Since
+// n1 knows n2, the first makes it trust n4, and the second n5.
 type Voucher struct {
 	Sponsor    string            `json:"sponsor"`
 	SponsorKey ed25519.PublicKey `json:"sponsor_key"`
@@ -63,10 +66,12 @@ func (i *Identity) vouchFor(h Handshake, m Membership) []Voucher {
 	return chain[max(0, len(chain)-maxVouchers):]
 }
 
-// vouches reports whether the vouchers in h prove that its sender became a member after m. Those of a
-// removed member prove nothing, since they are older than its removal.
+// vouches reports whether the vouchers in h prove that its sender became a member after m.
+//
+// Only vouchers with a later index than m count. Otherwise a node that was removed before m could get back in
+// with its old ones.
 func (m Membership) vouches(h Handshake) bool {
-	var proved Member // by the previous voucher
+	var proved Member // the latest node that the chain has proved to be a member
 	for _, v := range h.Vouchers[:min(len(h.Vouchers), maxVouchers)] {
 		sponsor := Member{ID: v.Sponsor, Incarnation: incarnationOf(v.SponsorKey)}
 		trusted := m.Has(sponsor.ID, sponsor.Incarnation) || sponsor == proved
