@@ -16,18 +16,22 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file is the workload that downloads backups during the faults. restore.go tests a restore after them.
+
 const (
 	// backupPause is the mean delay between backups.
 	backupPause   = 4 * time.Second
 	backupTimeout = 10 * time.Second
+	// backupStream separates this workload's random numbers from the others of the same seed.
+	backupStream = 0x6261636b757073
 )
 
 // saveBackups saves backups of any node until ctx ends, and records what is in each. A backup that a
 // node reports as complete must be intact.
 func (r *runner) saveBackups(ctx context.Context) {
-	random := rand.New(rand.NewPCG(r.seed, 0x6261636b757073))
+	random := rand.New(rand.NewPCG(r.seed, backupStream))
 	for n := 1; sleep(ctx, upTo(random, 2*backupPause)) == nil; n++ {
-		from := r.clients[random.IntN(len(r.clients))]
+		from := r.nodeClients[random.IntN(len(r.nodeClients))]
 		requested := r.cluster.Now()
 		var file bytes.Buffer
 		timed, cancel := context.WithTimeout(ctx, backupTimeout)
@@ -41,10 +45,10 @@ func (r *runner) saveBackups(ctx context.Context) {
 			records = append(records, r)
 			return nil
 		})
-		intact := r.passes(failedBackup, err)
+		intact := r.recordCheck(eventFailedBackup, err)
 		if intact {
 			r.recordBackup(fmt.Sprintf("backup-%d", n), requested, saved, records)
-			r.passes(failedBackup, rejectsCorruption(random, file.Bytes()))
+			r.recordCheck(eventFailedBackup, rejectsCorruption(random, file.Bytes()))
 		}
 	}
 }
@@ -65,8 +69,14 @@ func rejectsCorruption(random *rand.Rand, file []byte) error {
 	if err != nil {
 		return err
 	}
+
+	// The first copy is truncated.
 	copies := [][]byte{file[:random.IntN(len(file))]}
-	for span := len(content); span > 16; span /= 2 { // the start has the most structure
+
+	// Each other copy has one bit flipped within its first span bytes. span halves each time, so most flips
+	// hit the start of the backup, which has the most structure. The copy is packed again, because gzip's
+	// checksum would otherwise catch the flip before the backup's own checks do.
+	for span := len(content); span > 16; span /= 2 {
 		corrupt := slices.Clone(content)
 		corrupt[random.IntN(span)] ^= 1 << random.IntN(8)
 		var packed bytes.Buffer
@@ -84,7 +94,9 @@ func rejectsCorruption(random *rand.Rand, file []byte) error {
 	return nil
 }
 
-// recordBackup records a backup as a watcher's listing.
+// recordBackup adds a backup's records to the run's history. A watcher is a client that lists the records and
+// then follows their changes, and package check already verifies such listings. So the backup is recorded as
+// a watcher with the given name, which began at the time requested and only listed.
 func (r *runner) recordBackup(name string, requested time.Duration, b fsm.Backup, records []lease.Record) {
 	lines := []history.Watched{
 		{Mark: history.WatchBegan, When: requested},
@@ -97,7 +109,7 @@ func (r *runner) recordBackup(name string, requested time.Duration, b fsm.Backup
 		line.Watcher = name
 		line.Seq = i + 1
 		line.Node = b.Node
-		if i > 0 {
+		if i > 0 { // the first line has the time of the request
 			line.When = r.cluster.Now()
 		}
 		r.recorder.AddWatched(line)

@@ -12,8 +12,12 @@ import (
 	"github.com/leasenode/leasenode/node"
 )
 
-// maxDrift is the highest drift that the clock-fast fault adds.
-const maxDrift = 0.1
+// This file turns the history of a finished run into a verdict. The checks of package check use what clients
+// saw. The simulation also looks inside the nodes while they run: it counts each such observation
+// (evidence.go), and records an event if it finds a violation. Here those counts and events become results.
+
+// clockFastDrift is the highest drift that the clock-fast fault adds.
+const clockFastDrift = 0.1
 
 // Check applies the chaos checkers to a result of [Run], plus checkers of the nodes' internal
 // state.
@@ -21,15 +25,17 @@ func Check(run history.Run) check.Verdict {
 	p := drawProfile(uint64(run.Info.Seed))
 	o := check.Options{
 		Rate:             nodeDrift,
-		Recovery:         recovery,
+		Recovery:         recoveryTimeout,
 		RetainedGrants:   p.historyGrants,
 		RetainedRenewals: p.historyRenewals,
 		Skip:             map[string]string{},
 	}
+
+	// o.Rate is the clock drift that the checks tolerate. Injected clock faults exceed the normal drift.
 	for _, fault := range run.Faults {
 		switch nemesis.Kind(fault.Kind) {
 		case nemesis.ClockFast:
-			o.Rate = nodeDrift + maxDrift
+			o.Rate = nodeDrift + clockFastDrift
 		case nemesis.ClockJump:
 			o.Skip["clock"] = "the run includes clock jumps"
 		}
@@ -50,45 +56,47 @@ type eventCheck struct{ name, event, guarantee string }
 
 func eventChecks() []eventCheck {
 	return []eventCheck{
-		{"exits", exited, "A node exits only because of an injected fault."},
-		{"logs", diverged, "No two nodes write different entries under one index and term."},
-		{"committed", uncommitted, "Every state of a node results from the committed entries."},
-		{"durable-apply", earlyApply, "A leader applies a replicated entry only after it has synced it."},
-		{"durable-commit", earlyCommit, "A leader sends no commit index beyond what it has synced."},
-		{"durable-ack", earlyAck, "A follower acknowledges only entries that it has synced."},
-		{"lost-write", appliedLost, "A leader that loses a replicated entry has not applied it."},
-		{"step-down", earlyTerm, "A leader that steps down during a write finishes it before it enters a later term."},
-		{"snapshot-loop", snapshotLoop, "A follower makes progress after it has installed a snapshot."},
-		{"catch-up", stuck, "Once faults stop, every node applies all committed entries in time."},
-		{"state", wrongState, "The records and the history of every node equal those of the model."},
-		{"session-rules", wrongSession, "A session extends exactly its attached leases, and never resumes."},
+		{"exits", eventExited, "A node exits only because of an injected fault."},
+		{"logs", eventDiverged, "No two nodes write different entries under one index and term."},
+		{"committed", eventUncommitted, "Every state of a node results from the committed entries."},
+		{"durable-apply", eventEarlyApply, "A leader applies a replicated entry only after it has synced it."},
+		{"durable-commit", eventEarlyCommit, "A leader sends no commit index beyond what it has synced."},
+		{"durable-ack", eventEarlyAck, "A follower acknowledges only entries that it has synced."},
+		{"lost-write", eventAppliedLost, "A leader that loses a replicated entry has not applied it."},
+		{"step-down", eventEarlyTerm, "A leader that steps down during a write finishes it before it enters a later term."},
+		{"snapshot-loop", eventSnapshotLoop, "A follower makes progress after it has installed a snapshot."},
+		{"catch-up", eventStuck, "Once faults stop, every node applies all committed entries in time."},
+		{"state", eventWrongState, "The records and the history of every node equal those of the model."},
+		{"session-rules", eventWrongSession, "A session extends exactly its attached leases, and never resumes."},
 		{
 			"detached",
-			silentDetach,
+			eventSilentDetach,
 			"A session reports each key that it no longer extends, unless its holder released it.",
 		},
-		{"given-up", keptKey, "A holder never extends a lease that it did not receive or has given up."},
-		{"session-identity", wrongIdentity, "Only the identity that opened a session can renew it."},
-		{"session-quota", overQuota, "No identity exceeds its quota of sessions."},
-		{"pages", wrongPage, "Paged reads return what was requested, in order."},
-		{"idle", wrongIdle, "The leader retires exactly the idle keys."},
-		{"restart", failedRestart, "Every node restarts from its files."},
-		{"backup", failedBackup, "A backup is intact and restores into a new cluster."},
+		{"given-up", eventKeptKey, "A holder never extends a lease that it did not receive or has given up."},
+		{"session-identity", eventWrongIdentity, "Only the identity that opened a session can renew it."},
+		{"session-quota", eventOverQuota, "No identity exceeds its quota of sessions."},
+		{"pages", eventWrongPage, "Paged reads return what was requested, in order."},
+		{"idle", eventWrongIdle, "The leader retires exactly the idle keys."},
+		{"restart", eventFailedRestart, "Every node restarts from its files."},
+		{"backup", eventFailedBackup, "A backup is intact and restores into a new cluster."},
 	}
 }
 
-// reportProgress reports the windows of [runner.checkProgress], and how many of them were outages.
+// reportProgress returns the result of [runner.checkProgress], which waits again and again for a new entry to
+// commit. Each wait is called a window. A long window is an outage, and has an eventQuorumWaited with its
+// length. Outages are only noted; the check fails if one was so long that it has an eventQuorumStalled.
 func reportProgress(run history.Run) check.Check {
-	c := checkEvents(run, quorumStalled, check.Check{
+	c := checkEvents(run, eventQuorumStalled, check.Check{
 		Name:      "progress",
 		Guarantee: "A healthy, connected quorum commits in time.",
 		Unit:      "windows",
-		Examined:  examined(run, quorumStalled),
+		Examined:  examined(run, eventQuorumStalled),
 	})
 	outages := 0
 	longest := time.Duration(0)
 	for _, e := range run.Events {
-		if waited, err := time.ParseDuration(e.Detail); err == nil && e.What == quorumWaited {
+		if waited, err := time.ParseDuration(e.Detail); err == nil && e.What == eventQuorumWaited {
 			outages++
 			longest = max(longest, waited)
 		}
@@ -97,7 +105,8 @@ func reportProgress(run history.Run) check.Check {
 	return c
 }
 
-// checkEvents adds a violation to c for each event of one kind, except for expected exits.
+// checkEvents completes the result c with a violation for each event of the kind what. A check that examined
+// nothing and found nothing is skipped, not passed.
 func checkEvents(run history.Run, what string, c check.Check) check.Check {
 	c.Status = check.Pass
 	if c.Examined == 0 {
@@ -105,7 +114,10 @@ func checkEvents(run history.Run, what string, c check.Check) check.Check {
 		c.Notes = []string{"no evidence"}
 	}
 	for _, e := range run.Events {
-		if e.What != what || what == exited && expectedExit(e.Detail) {
+		if e.What != what {
+			continue
+		}
+		if what == eventExited && expectedExit(e.Detail) {
 			continue
 		}
 		c.Status = check.Fail
@@ -124,41 +136,43 @@ func checkEvents(run history.Run, what string, c check.Check) check.Check {
 
 // The events that [Check] looks for.
 const (
-	exited        = "exited"
-	diverged      = "log diverged"
-	uncommitted   = "state not committed"
-	snapshotLoop  = "snapshot loop"
-	stuck         = "stuck"
-	wrongState    = "wrong state"
-	wrongPage     = "wrong page"
-	wrongIdle     = "wrong idle keys"
-	failedRestart = "restart failed"
-	failedBackup  = "backup failed"
+	eventExited        = "exited"
+	eventDiverged      = "log diverged"
+	eventUncommitted   = "state not committed"
+	eventSnapshotLoop  = "snapshot loop"
+	eventStuck         = "stuck"
+	eventWrongState    = "wrong state"
+	eventWrongPage     = "wrong page"
+	eventWrongIdle     = "wrong idle keys"
+	eventFailedRestart = "restart failed"
+	eventFailedBackup  = "backup failed"
 
-	earlyApply  = "applied before sync"
-	earlyCommit = "committed before sync"
-	earlyAck    = "acknowledged before sync"
-	appliedLost = "applied a lost entry"
-	earlyTerm   = "term changed before sync"
+	eventEarlyApply  = "applied before sync"
+	eventEarlyCommit = "committed before sync"
+	eventEarlyAck    = "acknowledged before sync"
+	eventAppliedLost = "applied a lost entry"
+	eventEarlyTerm   = "term changed before sync"
 
-	wrongSession  = "wrong session"
-	silentDetach  = "detachment not reported"
-	keptKey       = "session kept a key"
-	wrongIdentity = "wrong identity"
-	overQuota     = "session quota exceeded"
+	eventWrongSession  = "wrong session"
+	eventSilentDetach  = "detachment not reported"
+	eventKeptKey       = "session kept a key"
+	eventWrongIdentity = "wrong identity"
+	eventOverQuota     = "session quota exceeded"
 
-	quorumWaited  = "quorum waited"
-	quorumStalled = "quorum stalled"
+	eventQuorumWaited  = "quorum waited"
+	eventQuorumStalled = "quorum stalled"
 )
 
-// expectedExit reports whether a node was stopped or removed, or had an injected disk fault. A node
-// that finds its state corrupt also exits with [node.ExitStorage], so that code is not enough.
+// expectedExit reports whether the detail of an exit event shows a cause that the simulation injects: a
+// shutdown, a removal, or a hung or failing disk. A node that finds its state corrupt exits with the same
+// code as after a failed write, so for that code the error must also be the injected one.
 func expectedExit(detail string) bool {
-	has := func(code int) bool { return strings.HasPrefix(detail, exitText(code)) }
-	if has(node.ExitStorage) {
+	hasCode := func(code int) bool { return strings.HasPrefix(detail, exitText(code)) }
+	if hasCode(node.ExitStorage) {
 		return strings.Contains(detail, errInjected.Error())
 	}
-	return has(0) || has(node.ExitHung) || has(node.ExitRemoved)
+	return hasCode(0) || hasCode(node.ExitHung) || hasCode(node.ExitRemoved)
 }
 
+// exitText returns how the detail of an exit event begins.
 func exitText(code int) string { return fmt.Sprintf("exit code %d: ", code) }

@@ -12,10 +12,10 @@ import (
 // clock is a host's monotonic clock with adjustable drift.
 type clock struct {
 	*driftclock.Clock
-	wall time.Duration // offset of the wall clock
-	// paused holds an optional func() that runs on every wall clock read. It can block, to simulate
-	// preemption.
-	paused atomic.Value
+	wallOffset time.Duration // offset of the wall clock
+	// onWallRead holds an optional func() that runs on every read of the wall clock. Scenario tests block in
+	// it, to suspend a leader at the moment when it timestamps an entry.
+	onWallRead atomic.Value
 }
 
 var _ lease.Clock = (*clock)(nil)
@@ -28,10 +28,10 @@ func newClock(rate float64) *clock {
 
 // Wall includes an arbitrary offset, because correctness must not depend on it.
 func (c *clock) Wall() time.Time {
-	if paused, ok := c.paused.Load().(func()); ok {
-		paused()
+	if onWallRead, ok := c.onWallRead.Load().(func()); ok {
+		onWallRead()
 	}
-	return time.Now().Add(c.wall)
+	return time.Now().Add(c.wallOffset)
 }
 
 // set changes the rate from now on, and jumps ahead once.

@@ -45,42 +45,43 @@ type Config struct {
 type Cluster struct {
 	options  Config
 	seed     uint64
-	dir      string
+	dir      string // contains the nodes' data directories
 	logger   hclog.Logger
-	began    time.Time
+	began    time.Time // time 0 of [Cluster.Now]
 	network  *network
-	oracle   *logOracle
-	injector injector
-	evidence evidence
-	machines []*nodeHost
-	holders  []*replica
-	// sessionPolicy is set before any node starts.
+	oracle   *logOracle   // records every log entry that any node writes
+	injector injector     // decides when failpoints fire
+	checks   checkCounter // counts how often each check was made
+	machines []*machine   // the hosts of the nodes
+	holders  []*replica   // the hosts of the holders
+	// sessionPolicy restricts sessions; see policy.go. It is set before any node starts.
 	sessionPolicy
-	// operator is nil if the membership is fixed.
+	// operator changes the membership, as an administrator would. It is nil if the membership is fixed.
 	operator   *workload.Operator
 	wg         sync.WaitGroup
 	firstStart sync.Once
 
 	mu      sync.Mutex
 	closed  bool
-	links   map[route]faults.LinkState // as they were set
+	links   map[route]faults.LinkState // the injected link faults, without the effects of pauses
 	failure error                      // of the simulation itself
 }
 
 var _ faults.Target = (*Cluster)(nil)
 
-// logOf returns the log store of node i. Unless c.Log is set, a third of the seeds use each of the two
-// stores, and the rest alternate between them.
+// logOf returns the log store of node i. Unless c.Log is set, a third of the seeds use the first of the two
+// stores on all nodes, and another third the second. In the rest, the stores alternate from node to node.
 func (c Config) logOf(i int) storage.LogKind {
 	kinds := storage.LogKinds()
-	way := c.Seed % 3
+	choice := c.Seed % 3
 	switch {
 	case c.Log != "":
 		return c.Log
-	case way < uint64(len(kinds)):
-		return kinds[way]
+	case choice < uint64(len(kinds)):
+		return kinds[choice]
 	default:
-		return kinds[(c.Seed/3+uint64(i))%uint64(len(kinds))]
+		offset := c.Seed / 3 // varies the store of the first node
+		return kinds[(offset+uint64(i))%uint64(len(kinds))]
 	}
 }
 
@@ -105,17 +106,18 @@ func NewCluster(cfg Config) (*Cluster, error) {
 		c.logger = hclog.NewNullLogger()
 	}
 
-	random := rand.New(rand.NewPCG(cfg.Seed, 0x636c6f636b))
+	const clockStream = 0x636c6f636b // separates these random numbers from the others of the seed
+	random := rand.New(rand.NewPCG(cfg.Seed, clockStream))
 	var peers []node.Peer
 	for i := range cfg.Nodes {
 		peers = append(peers, node.Peer{ID: nodeName(i), Addr: peerAddr(i)})
 	}
 	for i := range cfg.Nodes {
-		m := &nodeHost{
+		m := &machine{
 			cluster: c,
 			host:    host(i),
 			limits:  limits{tuning: cfg.Tuning},
-			drift:   drift(random, nodeDrift),
+			drift:   drawDrift(random, nodeDrift),
 			config: node.Config{
 				ID:       nodeName(i),
 				PeerAddr: peerAddr(i),
@@ -130,12 +132,13 @@ func NewCluster(cfg Config) (*Cluster, error) {
 			return nil, errors.Join(err, os.RemoveAll(dir))
 		}
 		m.clock = newClock(m.drift)
-		m.clock.wall = time.Duration(random.Int64N(int64(4*time.Hour))) - 2*time.Hour
+		// The time of day is wrong by up to two hours in either direction.
+		m.clock.wallOffset = time.Duration(random.Int64N(int64(4*time.Hour))) - 2*time.Hour
 		c.machines = append(c.machines, m)
 	}
 
 	for i := range cfg.Holders {
-		c.holders = append(c.holders, newReplica(c, i, drift(random, holderDrift)))
+		c.holders = append(c.holders, newReplica(c, i, drawDrift(random, holderDrift)))
 	}
 	return c, nil
 }
@@ -146,14 +149,14 @@ const (
 	holderDrift = 0.05
 )
 
-// drift draws a clock's drift between -most and most.
-func drift(random *rand.Rand, most float64) float64 { return (2*random.Float64() - 1) * most }
+// drawDrift draws a clock's drift between -most and most.
+func drawDrift(random *rand.Rand, most float64) float64 { return (2*random.Float64() - 1) * most }
 
 func nodeName(i int) string { return fmt.Sprintf("n%d", i+1) }
 func peerAddr(i int) string { return nodeName(i) + ":7101" }
 func apiAddr(i int) string  { return nodeName(i) + ":7201" }
 
-// hostOf resolves an address.
+// hostOf returns the host of a node's name or address, such as "n1:7101", or false if there is no such node.
 func (c *Cluster) hostOf(addr string) (host, bool) {
 	name, _, _ := strings.Cut(addr, ":")
 	for i, m := range c.machines {
@@ -161,7 +164,7 @@ func (c *Cluster) hostOf(addr string) (host, bool) {
 			return host(i), true
 		}
 	}
-	return outside, false
+	return plainClientHost, false
 }
 
 // Now returns the time since the cluster was created.
@@ -176,7 +179,8 @@ func (c *Cluster) Endpoints() []string {
 	return endpoints
 }
 
-// StartAll starts all nodes. The first call also initializes the cluster.
+// StartAll starts all nodes that are not running. The first call also initializes the cluster, with those
+// nodes that are not configured to join later.
 func (c *Cluster) StartAll() {
 	var initial []string
 	for _, m := range c.machines {
@@ -191,7 +195,7 @@ func (c *Cluster) StartAll() {
 		err := c.Init(ctx, initial...)
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		c.fail(err)
+		c.failLocked(err)
 	})
 }
 
@@ -222,8 +226,8 @@ func (c *Cluster) killAll(why string) {
 	}
 }
 
-// fail records an error of the simulator. The caller must hold c.mu.
-func (c *Cluster) fail(err error) { c.failure = errors.Join(c.failure, err) }
+// failLocked records an error of the simulator, for Close to return. A nil error has no effect.
+func (c *Cluster) failLocked(err error) { c.failure = errors.Join(c.failure, err) }
 
 // dialFrom returns a dialer for connections from h.
 func (c *Cluster) dialFrom(h host) func(ctx context.Context, addr string) (net.Conn, error) {
@@ -242,7 +246,7 @@ func (c *Cluster) dial(ctx context.Context, proc *process, addr string) (net.Con
 	if err != nil {
 		return nil, err
 	}
-	if proc.ctx.Err() != nil { // died meanwhile
+	if proc.isDead() { // died meanwhile
 		_ = conn.Close()
 		return nil, net.ErrClosed
 	}
@@ -254,5 +258,5 @@ func (c *Cluster) Client(endpoints ...string) (*client.Client, error) {
 	if len(endpoints) == 0 {
 		endpoints = c.Endpoints()
 	}
-	return client.Dial(endpoints, client.WithDialer(c.dialFrom(outside)))
+	return client.Dial(endpoints, client.WithDialer(c.dialFrom(plainClientHost)))
 }

@@ -7,32 +7,38 @@ import (
 	"time"
 )
 
+// This file implements a connection of the simulated network. A wire is the whole connection, and a connEnd
+// is the [net.Conn] that one side holds. The data travels through two pipes (pipe.go), which apply the delays
+// and faults.
+
 // wire is one connection: a pipe for each direction.
 type wire struct {
 	network *network
-	ends    route  // from dialer to listener
-	addr    string // that was dialed
-	pipes   [2]*pipe
-	closed  int // ends that were closed
+	ends    route    // from dialer to listener
+	addr    string   // that was dialed
+	pipes   [2]*pipe // from dialer to listener, and back
+	closed  int      // ends that were closed
 }
 
 func newWire(n *network, r route, addr string) *wire {
 	return &wire{network: n, ends: r, addr: addr, pipes: [2]*pipe{newPipe(n, r), newPipe(n, r.back())}}
 }
 
-// source returns the dialer's address. For a node it names the host, because the peer dials back to
-// it if the configured address is unreachable.
+// source returns the dialer's address, with an arbitrary port. If the dialer is a node, the address has its
+// real host name, because a peer that cannot reach the node's configured address dials that host instead.
 func (w *wire) source() address {
-	if w.ends.from > outside {
+	if w.ends.from.isNode() {
 		return address(nodeName(int(w.ends.from)) + ":1")
 	}
 	return "client:1"
 }
 
+// dialer returns the end for the side that dialed.
 func (w *wire) dialer() *connEnd {
 	return &connEnd{wire: w, out: w.pipes[0], in: w.pipes[1], local: w.source(), remote: address(w.addr)}
 }
 
+// accepted returns the end for the listening side.
 func (w *wire) accepted() *connEnd {
 	return &connEnd{wire: w, out: w.pipes[1], in: w.pipes[0], local: address(w.addr), remote: w.source()}
 }
@@ -46,11 +52,11 @@ func (w *wire) along(r route) bool { return w.ends == r || w.ends == r.back() }
 func (w *wire) resetLocked(err error) {
 	delete(w.network.conns, w)
 	for _, p := range w.pipes {
-		p.breakOff(err)
+		p.abort(err)
 	}
 }
 
-// closedLocked records that one end was closed.
+// closedLocked records that one end was closed. The network forgets the connection when both are.
 func (w *wire) closedLocked() {
 	w.closed++
 	if w.closed == 2 {
@@ -62,11 +68,11 @@ func (w *wire) closedLocked() {
 func (w *wire) dieLocked(h host) {
 	for _, p := range w.pipes {
 		if p.route.from == h {
-			p.finish(syscall.ECONNRESET)
-			p.forbid(net.ErrClosed)
+			p.endStream(syscall.ECONNRESET)
+			p.failWrites(net.ErrClosed)
 		}
 		if p.route.to == h {
-			p.abandon()
+			p.closeRead()
 		}
 	}
 }
@@ -93,16 +99,16 @@ var _ net.Conn = (*connEnd)(nil)
 
 func (e *connEnd) Read(b []byte) (int, error) {
 	n, err := e.in.get(b)
-	return n, e.explain("read", err)
+	return n, e.wrapError("read", err)
 }
 
 func (e *connEnd) Write(b []byte) (int, error) {
 	n, err := e.out.put(b)
-	return n, e.explain("write", err)
+	return n, e.wrapError("write", err)
 }
 
-// explain wraps all errors but the end of the stream, as the net package does.
-func (e *connEnd) explain(op string, err error) error {
+// wrapError wraps all errors but the end of the stream, as the net package does.
+func (e *connEnd) wrapError(op string, err error) error {
 	if err == nil || err == io.EOF {
 		return err
 	}
@@ -111,9 +117,9 @@ func (e *connEnd) explain(op string, err error) error {
 
 // Close still delivers pending writes.
 func (e *connEnd) Close() error {
-	e.out.finish(io.EOF)
-	e.out.forbid(net.ErrClosed)
-	e.in.abandon()
+	e.out.endStream(io.EOF)
+	e.out.failWrites(net.ErrClosed)
+	e.in.closeRead()
 	n := e.wire.network
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -132,10 +138,11 @@ func (e *connEnd) SetDeadline(t time.Time) error {
 	return e.SetWriteDeadline(t)
 }
 
+// SetReadDeadline also wakes a blocked Read, so that it sees the new deadline.
 func (e *connEnd) SetReadDeadline(t time.Time) error {
 	e.in.mu.Lock()
 	defer e.in.mu.Unlock()
-	e.in.read.set(t, e.in.wake)
+	e.in.readDeadline.set(t, e.in.wake)
 	e.in.cond.Broadcast()
 	return nil
 }
@@ -143,7 +150,7 @@ func (e *connEnd) SetReadDeadline(t time.Time) error {
 func (e *connEnd) SetWriteDeadline(t time.Time) error {
 	e.out.mu.Lock()
 	defer e.out.mu.Unlock()
-	e.out.write.set(t, e.out.wake)
+	e.out.writeDeadline.set(t, e.out.wake)
 	e.out.cond.Broadcast()
 	return nil
 }

@@ -19,15 +19,23 @@ import (
 	"github.com/leasenode/leasenode/internal/consensus/storage"
 )
 
+// This file simulates a node's disk. The files are real, and a write to the log reaches them in two steps.
+// First, a wrapper in stores.go calls [drive.use], which admits one writer at a time and adds the disk's
+// latency. Inside that, the real log store calls [driveBackend.Write], which may hang, fail or kill the node.
+//
+// Goroutines cannot be killed, so a dead process may go on writing. To make those writes count as lost, a
+// crash copies the files ([drive.copyTo]), and the node's next process starts from the copy.
+
 // driveBackend applies a drive's faults to log writes.
 type driveBackend struct {
 	storage.Backend
 	proc *process
-	// appending describes the current write if it is an append. The drive's turn guards it.
+	// appending describes the current write if it is an append, and is otherwise zero. [logs.write] sets it.
+	// It needs no lock, because the drive admits one writer at a time.
 	appending logAppend
 }
 
-// logAppend is a write of entries that the store has accepted.
+// logAppend describes a write that appends entries to the log.
 type logAppend struct {
 	entries []*raft.Log
 	// delayed is set if a failpoint has given the followers time to store the entries first.
@@ -37,27 +45,29 @@ type logAppend struct {
 // errInjected marks the storage errors that the simulation causes.
 var errInjected = errors.New("injected fault")
 
-func (m *driveBackend) Write(c storage.LogChange) error {
-	m.proc.drive.hang()
+// Write makes a change of the log durable, unless a fault prevents it. It also adds the appended entries to
+// the machine's record of what it has synced, which the checks in durability.go read.
+func (b *driveBackend) Write(c storage.LogChange) error {
+	b.proc.drive.waitWhileHanging()
 
 	// Choose the two failpoints that apply to this kind of write.
 	powerLoss, failure := powerLossInWrite, writeENOSPC
 	switch {
-	case m.appending.delayed:
+	case b.appending.delayed:
 		powerLoss, failure = powerLossAfterSend, failAfterSend
-	case c.Delete != (storage.Range{}):
+	case c.Delete != (storage.Range{}): // the write deletes entries
 		failure = deleteENOSPC
 	}
 
-	m.proc.mayLosePower(powerLoss)
-	if _, fires := m.proc.fires(failure); fires {
+	b.proc.maybeLosePower(powerLoss)
+	if _, fires := b.proc.tryFailpoint(failure); fires {
 		return fmt.Errorf("%w: %w", errInjected, syscall.ENOSPC)
 	}
-	return m.proc.drive.commit(func() error {
-		if !m.proc.drive.hasEnded() {
-			m.proc.machine.synced.addEntries(m.appending.entries)
+	return b.proc.drive.commit(func() error {
+		if !b.proc.drive.hasEnded() {
+			b.proc.machine.synced.addEntries(b.appending.entries)
 		}
-		return m.Backend.Write(c)
+		return b.Backend.Write(c)
 	})
 }
 
@@ -71,11 +81,11 @@ type drive struct {
 	random    *rand.Rand
 	state     faults.DiskState
 	changed   chan struct{} // closed, and replaced, when state changes
-	turn      chan struct{} // held by the current writer
+	turn      chan struct{} // a semaphore, which the current writer holds
 	ended     bool          // the process has exited, so nothing blocks
-	fullUntil time.Time     // regardless of state
+	fullUntil time.Time     // a failpoint keeps the disk full until then, whatever state says
 
-	// writing is held while the files of the log change.
+	// writing is held while the files of the log change, so that copyTo never sees half a write.
 	writing sync.Mutex
 }
 
@@ -88,8 +98,9 @@ const (
 )
 
 func newDrive(seed uint64, state faults.DiskState) *drive {
+	const diskStream = 0x6469736b // separates these random numbers from the others of the seed
 	return &drive{
-		random:  rand.New(rand.NewPCG(seed, 0x6469736b)),
+		random:  rand.New(rand.NewPCG(seed, diskStream)),
 		state:   state,
 		changed: make(chan struct{}),
 		turn:    make(chan struct{}, 1),
@@ -113,7 +124,8 @@ func (d *drive) is(state faults.DiskState) bool {
 	return d.state == state
 }
 
-// end unblocks the writes of a dead process. They must find that it has ended, or they count as synced.
+// end marks the process as dead, and unblocks its hanging writes. It does both under one lock, because a
+// write that resumed before ended is set would be recorded as synced, although the crash has lost it.
 func (d *drive) end() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -124,7 +136,7 @@ func (d *drive) end() {
 	}
 }
 
-// hasEnded reports whether the process has exited, so that the next one will not see a write.
+// hasEnded reports whether the process has exited. The node's next process does not see later writes.
 func (d *drive) hasEnded() bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -145,14 +157,14 @@ func (d *drive) use(write func() error) error {
 func (d *drive) useWithDelay(write func(delay time.Duration) error) error {
 	d.turn <- struct{}{}
 	defer func() { <-d.turn }()
-	before, after := d.times()
+	before, after := d.drawDelays()
 	err := write(before)
 	time.Sleep(after)
 	return err
 }
 
-// times draws the delays before and after a write becomes durable.
-func (d *drive) times() (before, after time.Duration) {
+// drawDelays draws the delays before and after a write becomes durable.
+func (d *drive) drawDelays() (before, after time.Duration) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.ended {
@@ -162,13 +174,13 @@ func (d *drive) times() (before, after time.Duration) {
 	if d.state == faults.DiskSlow {
 		most += slowWrite
 	}
-	all := d.state.Delay() + minWrite + time.Duration(d.random.Int64N(int64(most-minWrite)))
-	before = time.Duration(d.random.Int64N(int64(all)))
-	return before, all - before
+	total := d.state.Delay() + minWrite + time.Duration(d.random.Int64N(int64(most-minWrite)))
+	before = time.Duration(d.random.Int64N(int64(total)))
+	return before, total - before
 }
 
-// hang waits for as long as the drive hangs.
-func (d *drive) hang() {
+// waitWhileHanging waits for as long as the drive hangs.
+func (d *drive) waitWhileHanging() {
 	for {
 		d.mu.Lock()
 		changed, hangs := d.changed, d.state == faults.DiskHanging
@@ -184,22 +196,22 @@ func (d *drive) hang() {
 func (d *drive) commit(write func() error) error {
 	d.mu.Lock()
 	failing := d.state == faults.DiskFailing && !d.ended
-	late := failing && d.random.IntN(2) == 0
+	killAfterWrite := failing && d.random.IntN(2) == 0
 	d.mu.Unlock()
-	if failing && !late {
+	if failing && !killAfterWrite {
 		d.fail()
 	}
 	d.writing.Lock()
 	err := write()
 	d.writing.Unlock()
-	if late {
+	if killAfterWrite {
 		d.fail()
 	}
 	return err
 }
 
-// free returns the free space. It is too small for a spare file, which would only slow the
-// simulation down.
+// free returns the free space. A node with plenty of space sets some aside in a ballast file. Writing that
+// file would slow the simulation down, so even a healthy drive reports too little space for it.
 func (d *drive) free(string) (uint64, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -223,8 +235,8 @@ const (
 	freeWhenHealthy = 14 << 20
 )
 
-// copyTo copies the durable files to the directory of the node's next process. It omits the state
-// file, which is a cache.
+// copyTo copies the log, the identity file and the snapshots from one data directory to another. It omits the
+// state machine's file, which is never synced, and which a node rebuilds from the others.
 func (d *drive) copyTo(from, to string) error {
 	d.writing.Lock()
 	defer d.writing.Unlock()
@@ -243,8 +255,11 @@ func (d *drive) copyTo(from, to string) error {
 		if errors.Is(err, fs.ErrNotExist) {
 			return nil // removed meanwhile, or there are none
 		}
-		if err != nil || entry.IsDir() {
+		if err != nil {
 			return err
+		}
+		if entry.IsDir() {
+			return nil
 		}
 		return copyFile(path, filepath.Join(to, "snapshots", strings.TrimPrefix(path, snapshots)))
 	})

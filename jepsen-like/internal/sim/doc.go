@@ -7,6 +7,17 @@
 //     the failpoints (failpoints.go). Every run ends with the checks in final.go.
 //   - [Cluster] gives step-by-step control, for the scenario tests.
 //
+// All files use these terms:
+//
+//   - The schedule injects faults at planned times. A failpoint injects one when a node reaches a certain
+//     operation. The load, made of workloads, is what clients and holders do meanwhile.
+//   - A machine, usually called m, is the part of a node that survives restarts. A process, called proc, is
+//     one run of that node. Nodes are numbered from 0, but named from n1.
+//   - A runner, called r, drives one run: it has the cluster, the clients and the model.
+//   - The model is a separate state machine that applies the committed log. Every node must agree with it.
+//   - A check that fails does not stop the run. It records an event, such as eventStuck, in the run's
+//     history, where [Check] finds it afterward.
+//
 // Use Run and Cluster only inside a bubble. A seed determines faults and delays, but not goroutine
 // scheduling.
 //

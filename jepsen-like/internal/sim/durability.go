@@ -9,8 +9,15 @@ import (
 	"github.com/leasenode/leasenode/internal/consensus/peer"
 )
 
-// syncHistory records what a node has ever made durable. It keeps deleted entries, because their
-// acknowledgment can arrive later. It is safe for concurrent use.
+// This file checks that no node relies on a log entry before it has synced it to disk. That is easy to get
+// wrong, because a leader sends an entry to its followers while it is still writing it. The followers can
+// thus have an entry that the leader may yet lose.
+//
+// The simulated disk records each completed write in the machine's syncHistory, m.synced. The log wrapper
+// (stores.go) and the transport (transport.go) call the checks.
+
+// syncHistory records what a node has ever made durable. It keeps entries that the node has deleted since,
+// because an acknowledgment of them may still be on its way to the leader. It is safe for concurrent use.
 type syncHistory struct {
 	mu       sync.Mutex
 	entries  map[logPosition]bool
@@ -36,6 +43,7 @@ func (h *syncHistory) addSnapshot(index uint64) {
 	h.snapshot = max(h.snapshot, index)
 }
 
+// has reports whether the node has synced the entry, or a snapshot that covers it.
 func (h *syncHistory) has(at logPosition) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -48,45 +56,54 @@ func (h *syncHistory) lastIndex() uint64 {
 	return max(h.last, h.snapshot)
 }
 
-// checkLeaderWrite checks that nothing has overtaken a leader's write of the entries from first on. The
-// write has just ended, and the node does not know yet.
+// checkLeaderWrite is called when a leader's write of the entries from first on has succeeded or failed, but
+// before the node learns the result. The node must not have applied those entries yet. If it has stepped down
+// during the write, it must not have entered a later term yet either.
 func (proc *process) checkLeaderWrite(first logPosition) {
 	m := proc.machine
 	c := proc.machine.cluster
 	b := proc.backend.Load()
-	replicated := slices.ContainsFunc(c.machines, func(other *nodeHost) bool {
+	replicated := slices.ContainsFunc(c.machines, func(other *machine) bool {
 		return other != m && other.synced.has(first)
 	})
-	if b == nil || !replicated && c.Nodes() > 1 {
+	if b == nil { // raft is not running yet
 		return
 	}
-	event := earlyApply
-	if !m.synced.has(first) {
-		event = appliedLost
+	if !replicated && c.Nodes() > 1 { // no follower was faster, so the entry cannot look committed
+		return
+	}
+
+	event := eventEarlyApply
+	if !m.synced.has(first) { // the write failed, or was lost in a crash
+		event = eventAppliedLost
 	}
 	c.expect(event, b.AppliedIndex() < first.index, "%s applied %+v, which it had not synced", m.config.ID, first)
-	if !proc.elected() && proc.ctx.Err() == nil {
-		c.expect(earlyTerm, b.Term() <= first.term, "%s entered a later term before it synced %+v", m.config.ID, first)
+	if !proc.isLeader() && !proc.isDead() {
+		c.expect(eventEarlyTerm, b.Term() <= first.term, "%s entered a later term before it synced %+v",
+			m.config.ID, first)
 	}
 }
 
-// checkCommitIndex checks a request that proc is about to send.
+// checkCommitIndex checks that a request that proc is about to send announces as committed only what proc has
+// synced. A heartbeat has the commit index 0, which announces nothing.
 func (proc *process) checkCommitIndex(request *raft.AppendEntriesRequest) {
 	m, commit := proc.machine, request.LeaderCommitIndex
-	if last := m.synced.lastIndex(); commit > 0 && proc.ctx.Err() == nil {
-		m.cluster.expect(earlyCommit, commit <= last, "%s sent commit index %d, but has synced only %d",
+	if last := m.synced.lastIndex(); commit > 0 && !proc.isDead() {
+		m.cluster.expect(eventEarlyCommit, commit <= last, "%s sent commit index %d, but has synced only %d",
 			m.config.ID, commit, last)
 	}
 }
 
-// checkAcknowledgment checks a request that a follower has accepted. That also covers the entries
-// which it already had.
+// checkAcknowledgment checks that a follower that has accepted a request has synced the request's last entry.
+// By accepting a request without entries, a follower acknowledges the entry PrevLogEntry. A heartbeat has 0
+// there, and acknowledges nothing.
 func (c *Cluster) checkAcknowledgment(follower raft.ServerID, request *raft.AppendEntriesRequest) {
 	last := logPosition{request.PrevLogEntry, request.PrevLogTerm}
 	if n := len(request.Entries); n > 0 {
 		last = logPosition{request.Entries[n-1].Index, request.Entries[n-1].Term}
 	}
 	if h, ok := c.hostOf(peer.NodeName(string(follower))); ok && last.index > 0 {
-		c.expect(earlyAck, c.machines[h].synced.has(last), "%s acknowledged %+v, which it has not synced", follower, last)
+		c.expect(eventEarlyAck, c.machines[h].synced.has(last), "%s acknowledged %+v, which it has not synced",
+			follower, last)
 	}
 }

@@ -8,44 +8,47 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
-// evidence counts how often a run looked for each event of [Check], so that the absence of the
-// event means something. It is safe for concurrent use.
-type evidence struct {
+// checkCounter counts how often a run has made each check. A check is identified by the event that it records
+// when it fails. With the counts, [Check] can tell a check that passed from one that never ran. It is safe
+// for concurrent use.
+type checkCounter struct {
 	mu     sync.Mutex
 	counts map[string]int
 }
 
-// evidencePrefix precedes the event in the keys of [history.Info.Options].
+// The counts reach [Check] in the map [history.Info.Options]. Each key is evidencePrefix and an event.
 const evidencePrefix = "examined for "
 
-func (e *evidence) add(event string) {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	if e.counts == nil {
-		e.counts = map[string]int{}
+// count records that the check for event was made once.
+func (c *checkCounter) count(event string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.counts == nil {
+		c.counts = map[string]int{}
 	}
-	e.counts[event]++
+	c.counts[event]++
 }
 
 // options returns the counts in the form that [examined] reads.
-func (e *evidence) options() map[string]string {
-	e.mu.Lock()
-	defer e.mu.Unlock()
+func (c *checkCounter) options() map[string]string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	options := map[string]string{}
-	for event, n := range e.counts {
+	for event, n := range c.counts {
 		options[evidencePrefix+event] = strconv.Itoa(n)
 	}
 	return options
 }
 
+// examined returns how often a finished run has made the check for event.
 func examined(run history.Run, event string) int {
 	n, _ := strconv.Atoi(run.Info.Options[evidencePrefix+event]) // 0 if absent
 	return n
 }
 
-// expect counts evidence for an event of [Check], and records the event unless ok.
+// expect counts one check. If ok is false, it records event with the formatted message as a violation.
 func (c *Cluster) expect(event string, ok bool, format string, args ...any) {
-	c.evidence.add(event)
+	c.checks.count(event)
 	if !ok && c.options.Recorder != nil {
 		c.options.Recorder.AddEvent(history.NodeEvent{What: event, At: c.Now(), Detail: fmt.Sprintf(format, args...)})
 	}

@@ -10,10 +10,13 @@ import (
 
 // failpoint is a fault that hits a single operation. A schedule cannot aim at one: a truncation or
 // a snapshot transfer takes a millisecond, once or twice in a run.
+//
+// The wrappers of a node's disk and transport call one of the maybe methods below at each such operation. If
+// the seed has enabled that failpoint, it then "fires" with some probability.
 type failpoint string
 
 const (
-	// The disk fills up just before the operation.
+	// The disk fills up just before the operation or, for fullInSnapshot, in the middle of it.
 	fullAtAppend        failpoint = "full-at-append"
 	fullAtConfiguration failpoint = "full-at-configuration"
 	fullAtTruncation    failpoint = "full-at-truncation"
@@ -42,11 +45,11 @@ const (
 	crashAfterVote       failpoint = "crash-after-vote"
 	// Just before a write is synced, the node and a random subset of the others crash and restart.
 	powerLossInWrite failpoint = "power-loss-in-write"
-	// A leader's write takes longer than replication.
+	// A leader sends entries while it writes them. This delays the write, so that the followers finish first.
 	delayLeaderWrite failpoint = "delay-leader-write"
-	// During such a write, a follower that has stored the entries campaigns.
+	// During that delayed write, a follower that has stored the entries starts an election.
 	deposeAfterSend failpoint = "depose-after-send"
-	// Such a write ends in a power loss, or fails.
+	// The delayed write ends in a power loss, or fails.
 	powerLossAfterSend failpoint = "power-loss-after-send"
 	failAfterSend      failpoint = "fail-after-send"
 )
@@ -72,19 +75,22 @@ func drawFailpoints(random *rand.Rand) map[failpoint]float64 {
 		stallTransfer:             0.4,
 		pauseSnapshot:             0.2,
 	}
+
+	// Disable each with a probability of 60%. The keys are sorted, so that the result depends only on the
+	// seed.
 	for _, disabled := range subset(random, 0.6, slices.Sorted(maps.Keys(enabled))...) {
 		delete(enabled, disabled)
 	}
 
-	// At most one kind of crash is enabled.
+	// At most one kind of crash is enabled. For half of the seeds, its probability is 0.
 	crash := oneOf(random, crashAfterSnapshot, crashAfterTruncation, crashAfterVote)
 	enabled[crash] = oneOf(random, 0, 0, 0.1, 0.4)
 	enabled[ignoreTimeoutNow] = 0.3
 	return enabled
 }
 
-// drawSyncFailpoints returns the failpoints that aim at unsynced writes. Half of the seeds have none,
-// since frequent elections hide the faults that need a long term.
+// drawSyncFailpoints returns the failpoints that aim at unsynced writes, or nil for half of the seeds. These
+// failpoints cause frequent elections, which would hide the bugs that need one leader to stay for long.
 func drawSyncFailpoints(random *rand.Rand) map[failpoint]float64 {
 	return oneOf(random, nil, map[failpoint]float64{
 		powerLossInWrite:   oneOf(random, 0, 0.001),
@@ -102,7 +108,7 @@ const maxFailpointTime = 3 * time.Second
 type injector struct {
 	mu     sync.Mutex
 	random *rand.Rand
-	armed  map[failpoint]float64
+	armed  map[failpoint]float64 // the enabled failpoints, with their probabilities
 }
 
 // arm replaces the enabled failpoints.
@@ -124,51 +130,54 @@ func (i *injector) draw(f failpoint) (time.Duration, bool) {
 	if roll >= probability {
 		return 0, false
 	}
-	return upTo(i.random, oneOf(i.random, maxFailpointTime/100, maxFailpointTime)), true
+	limit := oneOf(i.random, maxFailpointTime/100, maxFailpointTime) // half of the faults are very short
+	return upTo(i.random, limit), true
 }
 
 // choose returns a random subset of nodes.
-func (i *injector) choose(nodes []*nodeHost) []*nodeHost {
+func (i *injector) choose(nodes []*machine) []*machine {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	return subset(i.random, i.random.Float64(), nodes...)
 }
 
-// fires reports whether f hits the current operation of proc and for how long, and records that.
-func (proc *process) fires(f failpoint) (time.Duration, bool) {
+// tryFailpoint decides whether f fires at the current operation of proc, and returns a length for the fault.
+// The caller injects the fault. If f fires, tryFailpoint records an event and marks the node as faulty, so
+// that the progress check does not expect it to help commit.
+func (proc *process) tryFailpoint(f failpoint) (time.Duration, bool) {
 	c := proc.machine.cluster
 	length, fires := c.injector.draw(f)
-	if !fires || proc.ctx.Err() != nil {
+	if !fires || proc.isDead() {
 		return 0, false
 	}
-	c.event(proc.machine, "failpoint", string(f))
+	c.recordEvent(proc.machine, "failpoint", string(f))
 	proc.machine.markFaulty(0)
 	return length, true
 }
 
-// mayPause sleeps if f fires.
-func (proc *process) mayPause(f failpoint) {
-	if length, fires := proc.fires(f); fires {
+// maybePause sleeps if f fires.
+func (proc *process) maybePause(f failpoint) {
+	if length, fires := proc.tryFailpoint(f); fires {
 		proc.machine.markFaulty(length)
 		_ = sleep(proc.ctx, length)
 	}
 }
 
-// mayCrash kills and restarts the node if f fires.
-func (proc *process) mayCrash(f failpoint) {
-	if _, fires := proc.fires(f); fires {
+// maybeCrash kills and restarts the node if f fires.
+func (proc *process) maybeCrash(f failpoint) {
+	if _, fires := proc.tryFailpoint(f); fires {
 		proc.machine.kill(proc, "killed", string(f))
 		proc.machine.start()
 	}
 }
 
-// mayLosePower kills and restarts the node and a random subset of the others if f fires.
-func (proc *process) mayLosePower(f failpoint) {
-	if _, fires := proc.fires(f); !fires {
+// maybeLosePower kills and restarts the node and a random subset of the others if f fires.
+func (proc *process) maybeLosePower(f failpoint) {
+	if _, fires := proc.tryFailpoint(f); !fires {
 		return
 	}
 	c := proc.machine.cluster
-	var killed []*nodeHost
+	var killed []*machine
 	for _, m := range append(c.injector.choose(c.machines), proc.machine) {
 		if victim := m.running(); victim != nil {
 			m.kill(victim, "killed", string(f))
@@ -184,24 +193,27 @@ func (proc *process) mayLosePower(f failpoint) {
 // electionTime is enough for an election on healthy disks and links.
 const electionTime = 20 * maxWrite
 
-// leaderWriteDelay returns how much longer a leader's next write takes, usually 0. It may set deposing.
+// leaderWriteDelay returns how much longer a leader's next write takes: usually 0, but 40 to 140 ms if
+// delayLeaderWrite fires. If deposeAfterSend fires too, it sets proc.deposing, which tells
+// [transport.maybeDepose] to make a follower start an election during the write.
 func (proc *process) leaderWriteDelay() time.Duration {
-	length, fires := proc.fires(delayLeaderWrite)
+	length, fires := proc.tryFailpoint(delayLeaderWrite)
 	if !fires {
 		return 0
 	}
-	_, deposing := proc.fires(deposeAfterSend)
+	_, deposing := proc.tryFailpoint(deposeAfterSend)
 	proc.deposing.Store(deposing)
-	return electionTime + length/30
+	return electionTime + length/30 // length is below 3 s, so it adds up to 100 ms
 }
 
 // freeSpaceCached is how long the storage relies on its last check of the free space.
 const freeSpaceCached = 250 * time.Millisecond
 
-// mayFill fills the disk if f fires, and returns when the storage will notice.
-func (proc *process) mayFill(f failpoint) {
-	if length, fires := proc.fires(f); fires {
-		length += freeSpaceCached + maxWrite
+// maybeFillDisk fills the disk for a while if f fires. It then sleeps until the storage's cached free space is out
+// of date, so that the caller's write finds the disk full.
+func (proc *process) maybeFillDisk(f failpoint) {
+	if length, fires := proc.tryFailpoint(f); fires {
+		length += freeSpaceCached + maxWrite // the fault must outlast the sleep and the write
 		proc.machine.markFaulty(length)
 		proc.drive.fillFor(length)
 		_ = sleep(proc.ctx, freeSpaceCached)

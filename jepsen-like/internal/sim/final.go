@@ -14,14 +14,19 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file has the checks that end a run. The nodes must catch up, have the same state as the model, and
+// keep that state through a restart. The model (model.go) applies the committed log on its own, so it has the
+// state that the nodes should have. r.recordCheck records an error as a violation, and reports whether there
+// was none.
+
 // pollInterval is the time between two attempts of [eventually].
 const pollInterval = 200 * time.Millisecond
 
-// eventually retries until attempt succeeds, or returns its last error after the time for recovery.
+// eventually retries until attempt succeeds, or returns its last error after recoveryTimeout.
 func eventually(attempt func(context.Context) error) error {
-	deadline := time.Now().Add(recovery)
+	deadline := time.Now().Add(recoveryTimeout)
 	for {
-		ctx, cancel := context.WithTimeout(context.Background(), recovery)
+		ctx, cancel := context.WithTimeout(context.Background(), recoveryTimeout)
 		err := attempt(ctx)
 		cancel()
 		if err == nil || time.Now().After(deadline) {
@@ -34,12 +39,14 @@ func eventually(attempt func(context.Context) error) error {
 // finalChecks ends every run, after faults and load have stopped. It returns at the first failure,
 // since each check needs a cluster that has passed the previous ones.
 func (r *runner) finalChecks(watchers *workload.Watchers) {
-	ok := r.passes(stuck, eventually(r.resetMaxKeys))
+	// The load may have left the setting max-keys low. The leader would then delete unused keys during the
+	// checks.
+	ok := r.recordCheck(eventStuck, eventually(r.resetMaxKeys))
 	if ok {
-		ok = r.passes(stuck, eventually(r.caughtUp))
+		ok = r.recordCheck(eventStuck, eventually(r.caughtUp))
 	}
 	// Package check needs the final state, even that of a cluster that is stuck.
-	recorded := r.passes(wrongState, r.recordFinalState(watchers))
+	recorded := r.recordCheck(eventWrongState, r.recordFinalState(watchers))
 	if !ok || !recorded {
 		return
 	}
@@ -48,24 +55,25 @@ func (r *runner) finalChecks(watchers *workload.Watchers) {
 		event string // reports a failure
 		run   func() error
 	}
-	steps := []step{{wrongState, r.compareNodes}}
+	steps := []step{{eventWrongState, r.compareNodes}}
 	if r.profile.has(featureIdle) {
-		steps = append(steps, step{wrongIdle, r.retireOldest}, step{wrongIdle, r.retireIdle})
+		steps = append(steps, step{eventWrongIdle, r.retireOldest}, step{eventWrongIdle, r.retireIdle})
 	}
 
-	steps = append(steps, step{failedRestart, r.restartAll}, step{failedBackup, r.restoreBackup})
+	steps = append(steps, step{eventFailedRestart, r.restartAll}, step{eventFailedBackup, r.restoreBackup})
 	for _, s := range steps {
-		passed := r.passes(s.event, s.run())
+		passed := r.recordCheck(s.event, s.run())
 		if !passed {
 			return
 		}
 	}
 }
 
-// caughtUp returns an error unless all nodes are voters, agree on that, and promptly apply what is
-// committed. It advances the model.
+// caughtUp advances the model to the end of the committed log. It returns an error unless, a moment later,
+// every node has applied as much, and lists all nodes as voters.
 func (r *runner) caughtUp(ctx context.Context) error {
-	r.cluster.StartAll() // a node may learn only now that it was removed
+	// A node that a fault removed from the cluster exits when it learns of that, which may be only now.
+	r.cluster.StartAll()
 	if err := r.model.advance(ctx); err != nil {
 		return err
 	}
@@ -87,8 +95,8 @@ func (r *runner) caughtUp(ctx context.Context) error {
 	return nil
 }
 
-// recordFinalState records the contents of the model for package check, and stops the watchers once
-// they have seen all of it.
+// recordFinalState adds the model's records and their history to the run's history, for package check. It
+// stops the watchers, the clients that follow all changes, once they have seen the last change.
 func (r *runner) recordFinalState(watchers *workload.Watchers) error {
 	final, err := r.model.contents()
 	if err != nil {
@@ -102,7 +110,7 @@ func (r *runner) recordFinalState(watchers *workload.Watchers) error {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), endTimeout)
 	defer cancel()
-	r.digests(ctx)
+	r.recordDigests(ctx)
 	watchers.Finish(ctx, last)
 	return nil
 }
@@ -124,6 +132,8 @@ func (r *runner) compareNodes() error {
 		if err != nil {
 			return err
 		}
+
+		// The comparison is valid only if the state has not changed while the nodes were read.
 		if err := r.model.advance(ctx); err != nil {
 			return err
 		}
@@ -141,6 +151,8 @@ func (r *runner) compareNodes() error {
 		if err := r.model.compare(got[i], want); err != nil {
 			return fmt.Errorf("%s diverged from the model: %w", nodeName(i), err)
 		}
+
+		// compare allows a node to have deleted old history, but all nodes must have deleted the same amount.
 		if len(got[i].history) != len(got[0].history) {
 			return fmt.Errorf("%s has %d history entries, and n1 has %d",
 				nodeName(i), len(got[i].history), len(got[0].history))
@@ -149,9 +161,11 @@ func (r *runner) compareNodes() error {
 	return nil
 }
 
+// readNodes returns the state of each node. It uses stale reads, which a node serves from its own state
+// instead of asking the leader.
 func (r *runner) readNodes(ctx context.Context) (all []contents, err error) {
-	all = make([]contents, len(r.clients))
-	for i, c := range r.clients {
+	all = make([]contents, len(r.nodeClients))
+	for i, c := range r.nodeClients {
 		all[i].records, err = listAll(ctx, c, lease.ListRequest{Consistency: lease.Stale})
 		if err != nil {
 			return nil, err
@@ -176,7 +190,7 @@ func (r *runner) restartAll() error {
 	}
 
 	err := eventually(func(context.Context) error {
-		if i := slices.IndexFunc(c.machines, func(m *nodeHost) bool { return m.running() != nil }); i >= 0 {
+		if i := slices.IndexFunc(c.machines, func(m *machine) bool { return m.running() != nil }); i >= 0 {
 			return fmt.Errorf("%s did not stop", nodeName(i))
 		}
 		return nil

@@ -11,11 +11,22 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// idleTime is the setting retire-after-ms. Half of it exceeds every TTL of the load.
+// This file has the final checks of automatic retirement. A key's record stays after its lease has ended,
+// until the leader "retires" the key by deleting the record. The leader does that in two cases:
+//
+//   - The number of keys nears the setting max-keys (retireOldest).
+//   - A key has been free for the setting retire-after-ms (retireIdle).
+//
+// It never retires a key that has a "floor" (ForgottenAtEpoch > 0), because that record tells later owners
+// which of the key's data is erased.
+
+// idleTime is the value that retireIdle gives to retire-after-ms. After half of it, every lease of the load
+// has expired.
 const idleTime = time.Hour
 
-// skip moves all clocks ahead. Call it after the load: it would break the guarantee for any holder.
-func (r *runner) skip(d time.Duration) {
+// advanceClocks moves all nodes' clocks ahead. Call it only after the load has stopped, because leases then
+// expire while their holders still rely on them.
+func (r *runner) advanceClocks(d time.Duration) {
 	for _, m := range r.cluster.machines {
 		m.clock.set(m.drift, d)
 	}
@@ -27,8 +38,9 @@ func (r *runner) resetMaxKeys(ctx context.Context) error {
 	return err
 }
 
-// retireOldest lowers max-keys to the number of keys. The leader must retire at least a quarter of
-// them, all among the 35% without a forgotten floor that have been free longest.
+// retireOldest lowers max-keys to the number of keys, and checks that the leader retires enough keys, and
+// only old ones. For example, of 100 keys without a floor, at most 75 may remain, and only the 35 whose
+// leases ended first may be retired.
 func (r *runner) retireOldest() error {
 	if err := eventually(r.queuesEmpty); err != nil {
 		return err
@@ -39,15 +51,16 @@ func (r *runner) retireOldest() error {
 	}
 
 	total := len(before.records)
-	free := slices.DeleteFunc(slices.Clone(before.records), func(k lease.Record) bool { return k.ForgottenAtEpoch > 0 })
-	if len(free) == 0 {
+	hasFloor := func(k lease.Record) bool { return k.ForgottenAtEpoch > 0 }
+	retirable := slices.DeleteFunc(slices.Clone(before.records), hasFloor)
+	if len(retirable) == 0 {
 		return nil
 	}
-	slices.SortFunc(free, func(a, b lease.Record) int { return cmp.Compare(a.LeaseUntil, b.LeaseUntil) })
-	eligible := min(total-total*65/100, len(free)) // 35% of all keys, rounded up
-	cutoff := free[eligible-1].LeaseUntil
+	slices.SortFunc(retirable, func(grant, b lease.Record) int { return cmp.Compare(grant.LeaseUntil, b.LeaseUntil) })
+	eligible := min(total-total*65/100, len(retirable)) // 35% of all keys, rounded up
+	cutoff := retirable[eligible-1].LeaseUntil          // a key whose lease ends later must remain
 
-	r.skip(idleTime / 2)
+	r.advanceClocks(idleTime / 2) // all leases expire
 	if err := r.changeSettings(map[string]uint64{"max-keys": uint64(total)}); err != nil {
 		return err
 	}
@@ -56,12 +69,14 @@ func (r *runner) retireOldest() error {
 		if err != nil {
 			return err
 		}
-		if want := max(total*3/4, total-len(free)); len(left) > want {
+
+		// Three quarters of the keys may remain, or all those with a floor if they are more.
+		if want := max(total*3/4, total-len(retirable)); len(left) > want {
 			return fmt.Errorf("%d of %d keys remain at max-keys, want at most %d", len(left), total, want)
 		}
 		for _, k := range before.records {
 			kept := slices.ContainsFunc(left, func(l lease.Record) bool { return l.Key == k.Key })
-			if !kept && (k.ForgottenAtEpoch > 0 || k.LeaseUntil > cutoff) {
+			if !kept && (hasFloor(k) || k.LeaseUntil > cutoff) {
 				return fmt.Errorf("%+v was retired, want only keys without a floor that were free at %d", k, cutoff)
 			}
 		}
@@ -74,8 +89,8 @@ func (r *runner) retireOldest() error {
 	return resetErr
 }
 
-// retireIdle moves all clocks past retire-after-ms, and acquires some keys while the leader retires
-// the rest.
+// retireIdle moves all clocks past retire-after-ms, and acquires about a quarter of the keys while the leader
+// retires the rest. Exactly the acquired keys and those with a floor must remain.
 func (r *runner) retireIdle() error {
 	before, err := r.model.contents()
 	if err != nil {
@@ -85,7 +100,7 @@ func (r *runner) retireIdle() error {
 		return err
 	}
 
-	r.skip(2 * idleTime)
+	r.advanceClocks(2 * idleTime)
 	random := newRandom(r.seed, "idle")
 	var want []string
 	for _, record := range before.records {
@@ -114,8 +129,9 @@ func (r *runner) retireIdle() error {
 	})
 }
 
-// queuesEmpty returns an error while a waiter that has stopped polling keeps its place. The leader
-// does not retire such a key.
+// queuesEmpty returns an error if any key has a waiter, which is a client in the queue to acquire it. A
+// waiter keeps its place for a while after its client has stopped, and the leader does not retire the key
+// until then.
 func (r *runner) queuesEmpty(ctx context.Context) error {
 	records, err := listAll(ctx, r.client, lease.ListRequest{})
 	if err != nil {
@@ -135,13 +151,13 @@ func (r *runner) queuesEmpty(ctx context.Context) error {
 
 // acquireAfter acquires the key of an old record, which must yield a higher epoch.
 func (r *runner) acquireAfter(old lease.Record) error {
-	var a lease.Result
+	var grant lease.Result
 	err := eventually(func(ctx context.Context) (err error) {
-		a, err = r.client.Acquire(ctx, lease.AcquireRequest{Key: old.Key, Owner: "successor", TTL: time.Second})
+		grant, err = r.client.Acquire(ctx, lease.AcquireRequest{Key: old.Key, Owner: "successor", TTL: time.Second})
 		return err
 	})
-	if err == nil && a.Record.Epoch <= old.Epoch {
-		return fmt.Errorf("%q was granted at epoch %d after epoch %d", old.Key, a.Record.Epoch, old.Epoch)
+	if err == nil && grant.Record.Epoch <= old.Epoch {
+		return fmt.Errorf("%q was granted at epoch %d after epoch %d", old.Key, grant.Record.Epoch, old.Epoch)
 	}
 	return err
 }

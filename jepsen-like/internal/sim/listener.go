@@ -13,23 +13,23 @@ type address string
 func (a address) Network() string { return "sim" }
 func (a address) String() string  { return string(a) }
 
-// listener is a simulated [net.Listener].
+// listener is a simulated [net.Listener]. [network.connect] queues new connections, and Accept takes them.
 type listener struct {
 	network *network
 	host    host
 	addr    string
-	come    chan struct{} // a signal that queue is not empty
+	arrived chan struct{} // a signal that queue is not empty
 
 	// Guarded by the network's mutex.
-	queue []net.Conn
-	over  bool
-	ended chan struct{}
+	queue  []net.Conn
+	closed bool
+	ended  chan struct{} // closed when closed is set
 }
 
 func (l *listener) Accept() (net.Conn, error) {
 	for {
 		l.network.mu.Lock()
-		if len(l.queue) > 0 && !l.over {
+		if len(l.queue) > 0 && !l.closed {
 			conn := l.queue[0]
 			l.queue = l.queue[1:]
 			l.network.mu.Unlock()
@@ -37,7 +37,7 @@ func (l *listener) Accept() (net.Conn, error) {
 		}
 		l.network.mu.Unlock()
 		select {
-		case <-l.come:
+		case <-l.arrived:
 		case <-l.ended:
 			return nil, &net.OpError{Op: "accept", Net: "sim", Addr: l.Addr(), Err: net.ErrClosed}
 		}
@@ -46,12 +46,13 @@ func (l *listener) Accept() (net.Conn, error) {
 
 func (l *listener) queueLocked(conn net.Conn) {
 	l.queue = append(l.queue, conn)
-	wakeup.Signal(l.come)
+	wakeup.Signal(l.arrived)
 }
 
+// endLocked makes Accept fail from now on. The network also calls it when the host crashes.
 func (l *listener) endLocked() {
-	if !l.over {
-		l.over = true
+	if !l.closed {
+		l.closed = true
 		close(l.ended)
 	}
 }
@@ -60,7 +61,7 @@ func (l *listener) endLocked() {
 func (l *listener) Close() error {
 	l.network.mu.Lock()
 	defer l.network.mu.Unlock()
-	if l.over {
+	if l.closed {
 		return &net.OpError{Op: "close", Net: "sim", Addr: l.Addr(), Err: net.ErrClosed}
 	}
 	if l.network.listeners[l.addr] == l {

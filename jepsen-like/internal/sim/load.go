@@ -15,14 +15,23 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file starts the load: what clients and holders do while the faults are injected. Package workload
+// implements most of it, and records the requests and responses for the checks. The seed's profile
+// (profile.go) says which optional workloads, or features, run.
+//
+// The workloads use separate keys: c/ for random operations, h/ and s/ for holders, q/ for the wait queue,
+// and b/ for churn.
+
 // startLoad starts the workloads of the seed. stop returns when they have finished.
 func (r *runner) startLoad() (stop func() error) {
 	ctx, cancel := context.WithCancel(context.Background())
+
+	// The ledger records when each holder considered itself the owner of a key.
 	ledger := workload.NewLedger(0, r.recorder)
 	var all sync.WaitGroup
 	all.Go(func() { r.runClients(ctx) })
 	all.Go(func() { r.checkProgress(ctx) })
-	if isLinkSeed(r.seed) {
+	if isLinkSeed(r.seed) { // its links are slow, or lose large messages
 		all.Go(func() { r.writeLargeEntries(ctx) })
 	}
 
@@ -48,6 +57,7 @@ func (r *runner) startLoad() (stop func() error) {
 		}
 	}
 
+	// The resource stands for a database to which holders write with their epochs.
 	resource := workload.NewMemoryResource(r.cluster.Now)
 	failures := make([]error, r.cluster.Holders())
 	for i := range failures {
@@ -82,7 +92,7 @@ func (r *runner) runClients(ctx context.Context) {
 	})
 }
 
-// administer evicts holders and retires their keys.
+// administer acts as an administrator who revokes the holders' leases, and deletes the records of their keys.
 func (r *runner) administer(ctx context.Context) {
 	o := workload.AdministerOptions{Seed: r.seed, Endpoints: r.endpoints, Now: r.cluster.Now, Sink: r.recorder}
 	for i := range holderKeys {
@@ -91,12 +101,18 @@ func (r *runner) administer(ctx context.Context) {
 	workload.Administer(ctx, o)
 }
 
+// holderKey returns the key of holder i. There are fewer keys than holders, so holders contend.
 func holderKey(i int) string { return fmt.Sprintf("h/k%d", i%holderKeys+1) }
 
-// hold runs holder i.
+// holderSeed returns a separate seed for the random choices of holder i.
+func (r *runner) holderSeed(i int) uint64 { return r.seed + uint64(i)<<32 }
+
+// hold runs holder i, which acquires its key again and again, and writes to the resource while it has it.
 func (r *runner) hold(ctx context.Context, i int, ledger *workload.Ledger, resource workload.Resource) error {
 	name := fmt.Sprintf("h%d", i+1)
-	random := rand.New(rand.NewPCG(r.seed, 0x74746c00+uint64(i)))
+	const ttlStream = 0x74746c00 // separates these random numbers from the others of the seed
+	random := rand.New(rand.NewPCG(r.seed, ttlStream+uint64(i)))
+	// With featureElect, the first holder of each key uses Holder.Run, and contends for two more keys.
 	run := workload.Hold
 	if i < holderKeys && r.profile.has(featureElect) {
 		run = func(ctx context.Context, o workload.HoldOptions) error {
@@ -104,16 +120,17 @@ func (r *runner) hold(ctx context.Context, i int, ledger *workload.Ledger, resou
 		}
 	}
 	return r.cluster.holders[i].hold(ctx, workload.HoldOptions{
-		Seed:     r.seed + uint64(i)<<32,
+		Seed:     r.holderSeed(i),
 		Name:     name,
 		Key:      holderKey(i),
-		TTL:      800*time.Millisecond + time.Duration(random.IntN(22))*100*time.Millisecond,
+		TTL:      800*time.Millisecond + time.Duration(random.IntN(22))*100*time.Millisecond, // 0.8 to 2.9 s
 		Resource: resource,
 		Sink:     ledger.Of(name),
 	}, run)
 }
 
-// holdMany runs two holders that contend for several keys each, and evicts single keys.
+// holdMany tests sessions. It runs two holders that contend for several keys each, and an administrator who
+// revokes single leases.
 func (r *runner) holdMany(ctx context.Context, ledger *workload.Ledger, resource workload.Resource) error {
 	var keys []string
 	for i := range sessionKeys {
@@ -124,7 +141,7 @@ func (r *runner) holdMany(ctx context.Context, ledger *workload.Ledger, resource
 	for i := range failures {
 		name := fmt.Sprintf("s%d", i+1)
 		o := workload.HoldOptions{
-			Seed:     r.seed + uint64(i)<<32,
+			Seed:     r.holderSeed(i),
 			Name:     name,
 			TTL:      oneOf(newRandom(r.seed, name), time.Second, 2500*time.Millisecond),
 			Resource: resource,
@@ -132,13 +149,14 @@ func (r *runner) holdMany(ctx context.Context, ledger *workload.Ledger, resource
 		}
 		all.Go(func() {
 			failures[i] = r.cluster.holders[i].hold(ctx, o, func(ctx context.Context, o workload.HoldOptions) error {
-				return workload.HoldMany(ctx, o, keys, func(err error) { r.passes(keptKey, err) })
+				// The callback gets an error if a session still extends a lease that its holder has given up.
+				return workload.HoldMany(ctx, o, keys, func(err error) { r.recordCheck(eventKeptKey, err) })
 			})
 		})
 	}
 
 	workload.Administer(ctx, workload.AdministerOptions{
-		Seed:      ^r.seed,
+		Seed:      ^r.seed, // differs from the seed in administer
 		Name:      "admin2",
 		Keys:      keys,
 		Endpoints: r.endpoints,
@@ -149,6 +167,7 @@ func (r *runner) holdMany(ctx context.Context, ledger *workload.Ledger, resource
 	return errors.Join(failures...)
 }
 
+// churn creates bursts of new keys, and deletes most of them again.
 func (r *runner) churn(ctx context.Context) {
 	workload.Churn(ctx, workload.ChurnOptions{
 		Seed:      r.seed,
@@ -159,8 +178,8 @@ func (r *runner) churn(ctx context.Context) {
 	})
 }
 
-// writeLargeEntries proposes an entry that exceeds any MTU twice a second. Once a minute, it proposes a
-// burst that takes 10 s at minBandwidth.
+// writeLargeEntries gives bad links something to fail on. Twice a second, the leader proposes an entry that
+// is too large to pass an MTU fault. Once a minute, it proposes a burst that takes 10 s on the slowest link.
 func (r *runner) writeLargeEntries(ctx context.Context) {
 	const (
 		interval     = 500 * time.Millisecond
@@ -202,13 +221,20 @@ func (r *runner) varySettings(ctx context.Context) {
 			"max-sessions":       oneOf(random, 2, standard.MaxSessions, standard.MaxSessions),
 		}
 		if random.IntN(3) == 0 {
-			changes[oneOf(random, "max-keys", "max-ttl-ms", "retire-after-ms", "unknown")] = 5 // valid only for the first
+			// 5 is a valid max-keys. With any of the other names, the cluster must reject the change.
+			changes[oneOf(random, "max-keys", "max-ttl-ms", "retire-after-ms", "unknown")] = 5
 		}
+
+		// With a low max-keys, the leader deletes keys that have been free for fsm.MinIdle. No client
+		// requests that, so the checks would take those keys for lost. Stop lowering it well before any key
+		// is that old.
 		if r.cluster.Now() > fsm.MinIdle/3 {
 			changes["max-keys"] = standard.MaxKeys // the history cannot explain keys that the leader retires
 		}
 		timed, cancel := context.WithTimeout(ctx, time.Second)
-		_, _ = oneOf(random, r.clients...).ChangeSettings(timed, changes) // the model follows the log
+
+		// The result does not matter, because the model learns from the log whether the change took effect.
+		_, _ = oneOf(random, r.nodeClients...).ChangeSettings(timed, changes)
 		cancel()
 	}
 }

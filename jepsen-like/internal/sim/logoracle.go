@@ -15,28 +15,30 @@ import (
 // index and term. Raft would treat such logs as equal forever, and the divergence might never show
 // in the state.
 //
-// It also collects the nodes' state digests for the [model].
+// The [model] reads the committed log from here. The oracle also collects digests, which are hashes of the
+// nodes' states, for the model to compare with its own.
 type logOracle struct {
 	mu      sync.Mutex
 	entries map[logPosition]loggedEntry
-	digests map[query.Digest]*nodeHost // to a node that had it
+	digests map[query.Digest]*machine // for each digest, a node that reported it
 }
 
+// logPosition identifies an entry. Leaders of different terms can write different entries at one index.
 type logPosition struct{ index, term uint64 }
 
-// loggedEntry is an entry with the term of its predecessor.
+// loggedEntry is an entry with the term of its predecessor, so that a log can be followed backward.
 type loggedEntry struct {
 	log          raft.Log
 	previousTerm uint64
 }
 
 func newLogOracle() *logOracle {
-	return &logOracle{entries: map[logPosition]loggedEntry{}, digests: map[query.Digest]*nodeHost{}}
+	return &logOracle{entries: map[logPosition]loggedEntry{}, digests: map[query.Digest]*machine{}}
 }
 
-// note records entries that a node is about to append, and returns what is wrong with them, or "".
+// recordEntries records entries that a node is about to append, and returns what is wrong with them, or "".
 // termAt returns the term of an entry that the node has.
-func (o *logOracle) note(entries []*raft.Log, termAt func(index uint64) uint64) string {
+func (o *logOracle) recordEntries(entries []*raft.Log, termAt func(index uint64) uint64) string {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	for _, e := range entries {
@@ -47,8 +49,10 @@ func (o *logOracle) note(entries []*raft.Log, termAt func(index uint64) uint64) 
 			}
 			continue
 		}
+
+		// The entry is new. Its predecessor has the same term, unless it is the first entry of its leader.
 		previous := e.Term
-		if _, ok := o.entries[logPosition{e.Index - 1, e.Term}]; !ok { // the first entry of a leader
+		if _, ok := o.entries[logPosition{e.Index - 1, e.Term}]; !ok {
 			previous = termAt(e.Index - 1)
 		}
 		o.entries[at] = loggedEntry{*e, previous}
@@ -62,6 +66,8 @@ func (o *logOracle) between(from, to logPosition) ([]*raft.Log, error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	var entries []*raft.Log
+
+	// Walk backward from to.
 	for at := to; at != from; {
 		e, ok := o.entries[at]
 		if !ok || at.index <= from.index {
@@ -75,14 +81,14 @@ func (o *logOracle) between(from, to logPosition) ([]*raft.Log, error) {
 	return entries, nil
 }
 
-// sampleDigest records the digest of the current state of proc. One is enough: the effect of a
-// wrong entry stays.
+// sampleDigest records the digest of the current state of proc. It need not record every state: once a node
+// has applied a wrong entry, its later digests are wrong too.
 func (proc *process) sampleDigest() {
 	backend := proc.backend.Load()
 	if backend == nil {
 		return
 	}
-	if digests := backend.Digests(); len(digests) > 0 && proc.ctx.Err() == nil {
+	if digests := backend.Digests(); len(digests) > 0 && !proc.isDead() {
 		o := proc.machine.cluster.oracle
 		o.mu.Lock()
 		defer o.mu.Unlock()
@@ -91,10 +97,10 @@ func (proc *process) sampleDigest() {
 }
 
 // takeDigests removes and returns the recorded digests up to index.
-func (o *logOracle) takeDigests(index uint64) map[query.Digest]*nodeHost {
+func (o *logOracle) takeDigests(index uint64) map[query.Digest]*machine {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	taken := map[query.Digest]*nodeHost{}
+	taken := map[query.Digest]*machine{}
 	for d, m := range o.digests {
 		if d.Index <= index {
 			taken[d] = m

@@ -15,22 +15,29 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// model is the state that every node must have: that of a state machine which applies the committed
-// log once, and never restarts, restores a snapshot or trims its history. It shares
-// the rules with the nodes. Package check tests those, by comparing it with what clients saw.
+// model is the state that every node must have: that of a state machine which applies the committed log once,
+// and never restarts, restores a snapshot or deletes old history. The final checks compare each node with it.
+// It reads the log from the cluster's oracle, which records every entry that any node writes.
+//
+// The model runs the same state machine code as the nodes, so it cannot find a bug in the rules for leases.
+// Package check finds those, by comparing the model's state with what clients saw.
 type model struct {
 	cluster  *Cluster
 	state    *fsm.FSM
-	sessions *sessionModel
-	applied  logPosition
-	digests  map[query.Digest]bool
-	// trimmed is set once history-operations was lowered. Nodes then lack the oldest history.
+	sessions *sessionModel // checks the rules of sessions independently
+	applied  logPosition   // the last entry that the model has applied
+	// digests has the hash of every state that the model has had.
+	digests map[query.Digest]bool
+	// trimmed is set once the setting history-operations, which limits the stored history of leases, was
+	// lowered. Nodes then lack the oldest history.
 	trimmed bool
 }
 
 func openModel(c *Cluster) (*model, error) {
 	l := fsm.DefaultLimits()
-	l.TrimEntries = 0
+	l.TrimEntries = 0 // delete no history when history-operations is lowered
+
+	// Nodes may be upgraded during the run, so the model accepts the newest version of entries.
 	state, err := fsm.Open(fsm.Config{Dir: filepath.Join(c.dir, "model"), Limits: l, EntryVersion: nextVersion})
 	if err != nil {
 		return nil, fmt.Errorf("open the model: %w", err)
@@ -38,8 +45,8 @@ func openModel(c *Cluster) (*model, error) {
 	return &model{cluster: c, state: state, sessions: newSessionModel(c), digests: map[query.Digest]bool{}}, nil
 }
 
-// advance applies everything that is committed, and reports the nodes that had another state on the
-// way. It fails if there is no leader.
+// advance applies everything that is committed. It then records a violation for each node that has had a
+// state that the model never had. It fails if there is no leader.
 func (m *model) advance(ctx context.Context) error {
 	committed, err := m.cluster.committed(ctx)
 	if err != nil {
@@ -72,6 +79,9 @@ func (m *model) apply(e *raft.Log) (err error) {
 			if o.Session == nil {
 				continue
 			}
+
+			// A response for a session lists the keys that have left it. The state machine's outcome does not
+			// have that list yet, so look it up.
 			o.Session.Detached, err = m.state.Detached(*o.Session)
 			if err != nil {
 				return err
@@ -89,12 +99,13 @@ func (m *model) apply(e *raft.Log) (err error) {
 	return nil
 }
 
-// checkDigests reports the first index at which each node had a state that the model never had.
+// checkDigests examines the digests that the oracle has sampled from the nodes. For each node, it reports the
+// first index at which the node had a state that the model never had.
 func (m *model) checkDigests() {
-	first := map[*nodeHost]uint64{}
+	first := map[*machine]uint64{}
 	for d, node := range m.cluster.oracle.takeDigests(m.applied.index) {
-		m.cluster.evidence.add(uncommitted)
-		if d.Index == 0 || m.digests[d] {
+		m.cluster.checks.count(eventUncommitted)
+		if d.Index == 0 || m.digests[d] { // at index 0, the node had applied nothing
 			continue
 		}
 		if index, known := first[node]; !known || d.Index < index {
@@ -102,7 +113,7 @@ func (m *model) checkDigests() {
 		}
 	}
 	for node, index := range first {
-		m.cluster.event(node, uncommitted,
+		m.cluster.recordEvent(node, eventUncommitted,
 			fmt.Sprintf("its state at index %d does not result from the committed entries", index))
 	}
 }
@@ -121,7 +132,9 @@ func (c *Cluster) committed(ctx context.Context) (logPosition, error) {
 		if err := b.ConfirmLeadership(ctx); err != nil {
 			continue
 		}
-		// A leader that serves has applied an entry of its own term.
+
+		// A confirmed leader has applied an entry of its own term. So its last applied entry has that term,
+		// unless the term has changed meanwhile.
 		index := b.AppliedIndex()
 		if b.Term() == term {
 			return logPosition{index, term}, nil
@@ -130,12 +143,13 @@ func (c *Cluster) committed(ctx context.Context) (logPosition, error) {
 	return logPosition{}, errors.New("no leader available")
 }
 
-// contents is a whole state, as precise as the API reports it.
+// contents is a whole state. Its times are in whole milliseconds, as the API reports them.
 type contents struct {
 	records []lease.Record
 	history []lease.HistoryEntry
 }
 
+// contents returns the model's state, in the form in which a node's API would return it.
 func (m *model) contents() (contents, error) {
 	list, err := m.state.List(query.List{})
 	if err != nil {
@@ -167,12 +181,15 @@ func (m *model) compare(got, want contents) error {
 	if err := firstDifference(got.records, want.records); err != nil {
 		return fmt.Errorf("records: %w", err)
 	}
-	for _, renewals := range []bool{false, true} { // they are trimmed separately
-		other := func(e lease.HistoryEntry) bool { return (e.Op == lease.OpRenew) != renewals }
-		got := slices.DeleteFunc(slices.Clone(got.history), other)
-		want := slices.DeleteFunc(slices.Clone(want.history), other)
+
+	// Nodes delete old renewals separately from other old operations, so compare the two kinds separately.
+	for _, renewals := range []bool{false, true} {
+		isOtherKind := func(e lease.HistoryEntry) bool { return (e.Op == lease.OpRenew) != renewals }
+		got := slices.DeleteFunc(slices.Clone(got.history), isOtherKind)
+		want := slices.DeleteFunc(slices.Clone(want.history), isOtherKind)
 		if m.trimmed {
-			want = want[max(0, len(want)-len(got)):]
+			deleted := max(0, len(want)-len(got)) // the oldest entries, which the node no longer has
+			want = want[deleted:]
 		}
 		if err := firstDifference(got, want); err != nil {
 			return fmt.Errorf("history: %w", err)
@@ -181,7 +198,8 @@ func (m *model) compare(got, want contents) error {
 	return nil
 }
 
-// firstDifference compares by text, so that a nil map equals an empty one.
+// firstDifference returns an error for the first position at which got and want differ, or nil. It compares
+// by text, so that a nil map equals an empty one.
 func firstDifference[T any](got, want []T) error {
 	text := func(all []T, i int) string {
 		if i >= len(all) {

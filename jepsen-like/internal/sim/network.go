@@ -12,16 +12,22 @@ import (
 	"github.com/leasenode/leasenode/internal/chaos/faults"
 )
 
-// host identifies a machine. Nodes count from 0, plain clients share outside, and holders count
-// down from there.
+// host identifies a machine on the simulated network. The nodes are 0, 1, 2 and so on. All clients other than
+// holders share -1. Each holder has its own host, so that it can be partitioned alone: -2, -3 and so on.
 type host int
 
-const outside host = -1
+const plainClientHost host = -1
 
-// clientHost returns outside for 0, and the machine of holder i for i + 1.
-func clientHost(i int) host { return outside - host(i) }
+func (h host) isNode() bool { return h >= 0 }
 
-func holderOf(h host) int { return int(outside-h) - 1 }
+// clientHost enumerates the hosts that are not nodes: first plainClientHost, and then those of the holders.
+func clientHost(i int) host { return plainClientHost - host(i) }
+
+// holderHost returns the host of holder i.
+func holderHost(i int) host { return clientHost(i + 1) }
+
+// holderOf is the inverse of holderHost.
+func holderOf(h host) int { return int(plainClientHost-h) - 1 }
 
 // route is a directed path between two hosts, regardless of which one dialed.
 type route struct{ from, to host }
@@ -39,17 +45,17 @@ type network struct {
 	routes    map[route]*routeState
 	changed   chan struct{} // closed, and replaced, whenever a route or a host changes
 	listeners map[string]*listener
-	conns     map[*wire]struct{}
-	made      int // connections, so far
+	conns     map[*wire]struct{} // the open connections; see conn.go
+	made      int                // the number of connections so far, which a test reads
 }
 
 // routeState is the state of a route.
 type routeState struct {
 	state  faults.LinkState                 // guarded by the network's mutex
-	shared atomic.Pointer[faults.LinkState] // a copy of state, for pipes
+	shared atomic.Pointer[faults.LinkState] // a copy of state, which connections read without that mutex
 	// refuses makes dials fail with ECONNREFUSED.
-	refuses bool // guarded by the network's mutex
-	reset   *time.Timer
+	refuses bool        // guarded by the network's mutex
+	reset   *time.Timer // for the next reset, if state.ResetEvery is set
 }
 
 // A healthy network takes from minLatency to maxLatency for each message.
@@ -59,8 +65,9 @@ const (
 )
 
 func newNetwork(seed uint64) *network {
+	const networkStream = 0x6e6574 // separates these random numbers from the others of the seed
 	return &network{
-		random:    rand.New(rand.NewPCG(seed, 0x6e6574)),
+		random:    rand.New(rand.NewPCG(seed, networkStream)),
 		routes:    map[route]*routeState{},
 		changed:   make(chan struct{}),
 		listeners: map[string]*listener{},
@@ -68,19 +75,20 @@ func newNetwork(seed uint64) *network {
 	}
 }
 
-// set puts a route into a state.
+// set replaces the faults of a route. HalfOpen makes the route's connections drop their data silently, and
+// they go on doing so after the route has healed.
 func (n *network) set(r route, state faults.LinkState) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	way := n.routeStateLocked(r)
-	if way.reset != nil {
-		way.reset.Stop()
-		way.reset = nil
+	rs := n.routeStateLocked(r)
+	if rs.reset != nil {
+		rs.reset.Stop()
+		rs.reset = nil
 	}
-	way.state = state
-	way.shared.Store(&state)
+	rs.state = state
+	rs.shared.Store(&state)
 	if state.ResetEvery > 0 {
-		n.resetAgainLocked(r, state.ResetEvery)
+		n.resetPeriodicallyLocked(r, state.ResetEvery)
 	}
 	if state.HalfOpen {
 		for w := range n.conns {
@@ -90,6 +98,7 @@ func (n *network) set(r route, state faults.LinkState) {
 	n.changedLocked()
 }
 
+// routeStateLocked returns the state of r, and creates a healthy one at the first use.
 func (n *network) routeStateLocked(r route) *routeState {
 	if n.routes[r] == nil {
 		n.routes[r] = &routeState{}
@@ -109,13 +118,13 @@ func (n *network) changedLocked() {
 	}
 }
 
-// resetAgainLocked periodically resets the connections on r, until its state changes.
-func (n *network) resetAgainLocked(r route, every time.Duration) {
-	way := n.routeStateLocked(r)
-	way.reset = time.AfterFunc(every, func() {
+// resetPeriodicallyLocked periodically resets the connections on r, until its state changes.
+func (n *network) resetPeriodicallyLocked(r route, every time.Duration) {
+	rs := n.routeStateLocked(r)
+	rs.reset = time.AfterFunc(every, func() {
 		n.mu.Lock()
 		defer n.mu.Unlock()
-		if way.state.ResetEvery != every {
+		if rs.state.ResetEvery != every { // the fault changed while this call waited for the mutex
 			return
 		}
 		for w := range n.conns {
@@ -123,7 +132,7 @@ func (n *network) resetAgainLocked(r route, every time.Duration) {
 				w.resetLocked(syscall.ECONNRESET)
 			}
 		}
-		n.resetAgainLocked(r, every)
+		n.resetPeriodicallyLocked(r, every)
 	})
 }
 
@@ -172,10 +181,10 @@ func (n *network) down(h host) {
 func (n *network) close() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	for _, way := range n.routes {
-		way.state = faults.LinkState{}
-		if way.reset != nil {
-			way.reset.Stop()
+	for _, rs := range n.routes {
+		rs.state = faults.LinkState{}
+		if rs.reset != nil {
+			rs.reset.Stop()
 		}
 	}
 	for w := range n.conns {
@@ -190,7 +199,7 @@ func (n *network) listen(h host, addr string) (net.Listener, error) {
 	if n.listeners[addr] != nil {
 		return nil, &net.OpError{Op: "listen", Net: "sim", Addr: address(addr), Err: syscall.EADDRINUSE}
 	}
-	ln := &listener{network: n, host: h, addr: addr, come: make(chan struct{}, 1), ended: make(chan struct{})}
+	ln := &listener{network: n, host: h, addr: addr, arrived: make(chan struct{}, 1), ended: make(chan struct{})}
 	n.listeners[addr] = ln
 	return ln, nil
 }
@@ -208,7 +217,7 @@ func (n *network) dial(ctx context.Context, h, to host, addr string) (net.Conn, 
 		there := n.routeStateLocked(r)
 		back := n.routeStateLocked(r.back())
 		cut := there.state.Cut || back.state.Cut
-		trip := n.tripLocked(there) + n.tripLocked(back)
+		roundTrip := n.drawLatencyLocked(there) + n.drawLatencyLocked(back)
 		n.mu.Unlock()
 		if cut {
 			select {
@@ -218,7 +227,7 @@ func (n *network) dial(ctx context.Context, h, to host, addr string) (net.Conn, 
 				continue
 			}
 		}
-		if err := sleep(ctx, trip); err != nil {
+		if err := sleep(ctx, roundTrip); err != nil {
 			return failed(err)
 		}
 		conn, err := n.connect(r, addr)
@@ -229,6 +238,7 @@ func (n *network) dial(ctx context.Context, h, to host, addr string) (net.Conn, 
 	}
 }
 
+// connect completes a dial. It queues one end of a new connection at the listener, and returns the other.
 func (n *network) connect(r route, addr string) (net.Conn, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -248,21 +258,22 @@ func (n *network) connect(r route, addr string) (net.Conn, error) {
 	return w.dialer(), nil
 }
 
-// trip draws a message's latency.
-func (n *network) trip(w *routeState) time.Duration {
+// drawLatency draws a message's latency.
+func (n *network) drawLatency(rs *routeState) time.Duration {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return n.tripLocked(w)
+	return n.drawLatencyLocked(rs)
 }
 
-func (n *network) tripLocked(w *routeState) time.Duration {
-	trip := minLatency + time.Duration(n.random.Int64N(int64(maxLatency-minLatency))) + w.state.Delay
-	if w.state.Jitter > 0 {
-		trip += time.Duration(n.random.Int64N(int64(w.state.Jitter)))
+func (n *network) drawLatencyLocked(rs *routeState) time.Duration {
+	latency := minLatency + time.Duration(n.random.Int64N(int64(maxLatency-minLatency))) + rs.state.Delay
+	if rs.state.Jitter > 0 {
+		latency += time.Duration(n.random.Int64N(int64(rs.state.Jitter)))
 	}
-	return trip
+	return latency
 }
 
+// sleep waits for d. It returns the context's error if ctx ends first.
 func sleep(ctx context.Context, d time.Duration) error {
 	timer := time.NewTimer(d)
 	defer timer.Stop()

@@ -17,7 +17,9 @@ import (
 	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
-// connPair is a network of two hosts, 0 and 1, of which 0 has dialed 1.
+const hostA, hostB host = 0, 1
+
+// connPair is a network with one connection, which hostA has dialed to hostB. a and b are their ends of it.
 type connPair struct {
 	*network
 	t    *testing.T
@@ -34,9 +36,9 @@ func withConnPair(t *testing.T, act func(w *connPair)) {
 	t.Helper()
 	bubble.Test(t, func(t *testing.T) {
 		w := &connPair{network: newNetwork(1), t: t}
-		ln, err := w.listen(1, serverAddr)
+		ln, err := w.listen(hostB, serverAddr)
 		require.NoError(t, err)
-		w.a, err = w.dial(t.Context(), 0, 1, serverAddr)
+		w.a, err = w.dial(t.Context(), hostA, hostB, serverAddr)
 		require.NoError(t, err)
 		w.b, err = ln.Accept()
 		require.NoError(t, err)
@@ -80,16 +82,16 @@ func (w *connPair) expectNothing(c net.Conn) {
 func TestNetworkCutBlocksOneDirection(t *testing.T) {
 	withConnPair(t, func(w *connPair) {
 		t := w.t
-		w.set(route{0, 1}, faults.LinkState{Cut: true})
+		w.set(route{hostA, hostB}, faults.LinkState{Cut: true})
 		w.send(w.a, "1")
 		w.send(w.a, "2")
 		w.send(w.b, "back")
 		w.expect(w.a, "back")
 		w.expectNothing(w.b)
-		if _, err := w.dial(shortContext(t), 0, 1, serverAddr); !errors.Is(err, context.DeadlineExceeded) {
+		if _, err := w.dial(shortContext(t), hostA, hostB, serverAddr); !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("dial() over a cut link = %v, want DeadlineExceeded", err)
 		}
-		w.set(route{0, 1}, faults.LinkState{})
+		w.set(route{hostA, hostB}, faults.LinkState{})
 		w.expect(w.b, "12")
 	})
 }
@@ -104,13 +106,13 @@ func shortContext(t *testing.T) context.Context {
 func TestNetworkDelayAndBandwidth(t *testing.T) {
 	withConnPair(t, func(w *connPair) {
 		t := w.t
-		w.set(route{0, 1}, faults.LinkState{Delay: 100 * time.Millisecond})
+		w.set(route{hostA, hostB}, faults.LinkState{Delay: 100 * time.Millisecond})
 		began := time.Now()
 		w.send(w.a, "x")
 		if _, err := w.receive(w.b, time.Second); err != nil || time.Since(began) < 100*time.Millisecond {
 			t.Errorf("receive() took %v: %v, want at least 100ms", time.Since(began), err)
 		}
-		w.set(route{0, 1}, faults.LinkState{BytesPerSecond: 10})
+		w.set(route{hostA, hostB}, faults.LinkState{BytesPerSecond: 10})
 		began = time.Now()
 		w.send(w.a, "0123456789")
 		w.expect(w.b, "0")
@@ -122,13 +124,13 @@ func TestNetworkDelayAndBandwidth(t *testing.T) {
 
 func TestMTUBlocksConnectionAtFirstLargeMessage(t *testing.T) {
 	withConnPair(t, func(w *connPair) {
-		w.set(route{0, 1}, faults.LinkState{MTU: 2})
+		w.set(route{hostA, hostB}, faults.LinkState{MTU: 2})
 		for _, message := range []string{"12", "345", "6"} {
 			w.send(w.a, message)
 		}
 		w.expect(w.b, "12")
 		w.expectNothing(w.b)
-		w.set(route{0, 1}, faults.LinkState{})
+		w.set(route{hostA, hostB}, faults.LinkState{})
 		w.expect(w.b, "3456")
 	})
 }
@@ -136,7 +138,7 @@ func TestMTUBlocksConnectionAtFirstLargeMessage(t *testing.T) {
 func TestNetworkDialWithoutListener(t *testing.T) {
 	withConnPair(t, func(w *connPair) {
 		t := w.t
-		if _, err := w.dial(t.Context(), 0, 1, "b:2"); !errors.Is(err, syscall.ECONNREFUSED) {
+		if _, err := w.dial(t.Context(), hostA, hostB, "b:2"); !errors.Is(err, syscall.ECONNREFUSED) {
 			t.Errorf("dial() = %v, want ECONNREFUSED", err)
 		}
 	})
@@ -145,7 +147,7 @@ func TestNetworkDialWithoutListener(t *testing.T) {
 func TestNetworkResets(t *testing.T) {
 	withConnPair(t, func(w *connPair) {
 		t := w.t
-		w.set(route{1, 0}, faults.LinkState{ResetEvery: 10 * time.Millisecond})
+		w.set(route{hostB, hostA}, faults.LinkState{ResetEvery: 10 * time.Millisecond})
 		time.Sleep(11 * time.Millisecond)
 		for _, c := range []net.Conn{w.a, w.b} {
 			if _, err := w.receive(c, deliveryTimeout); !errors.Is(err, syscall.ECONNRESET) {
@@ -158,12 +160,12 @@ func TestNetworkResets(t *testing.T) {
 func TestNetworkHalfOpenConnectionNeverRecovers(t *testing.T) {
 	withConnPair(t, func(w *connPair) {
 		t := w.t
-		w.set(route{0, 1}, faults.LinkState{HalfOpen: true})
+		w.set(route{hostA, hostB}, faults.LinkState{HalfOpen: true})
 		w.send(w.a, "lost")
-		late, err := w.dial(t.Context(), 0, 1, serverAddr)
+		late, err := w.dial(t.Context(), hostA, hostB, serverAddr)
 		require.NoError(t, err)
 		defer late.Close()
-		w.set(route{0, 1}, faults.LinkState{})
+		w.set(route{hostA, hostB}, faults.LinkState{})
 		w.send(w.a, "lost too")
 		w.expectNothing(w.b)
 		w.expectNothing(late)
@@ -174,7 +176,7 @@ func TestNetworkHostDown(t *testing.T) {
 	withConnPair(t, func(w *connPair) {
 		t := w.t
 		w.send(w.a, "last")
-		w.down(0)
+		w.down(hostA)
 		if _, err := w.a.Write([]byte("zombie")); !errors.Is(err, net.ErrClosed) {
 			t.Errorf("Write() on a dead host = %v, want ErrClosed", err)
 		}
@@ -182,8 +184,8 @@ func TestNetworkHostDown(t *testing.T) {
 		if _, err := w.receive(w.b, deliveryTimeout); !errors.Is(err, syscall.ECONNRESET) {
 			t.Errorf("receive() from a dead host = %v, want ECONNRESET", err)
 		}
-		w.down(1)
-		if _, err := w.dial(t.Context(), 0, 1, serverAddr); !errors.Is(err, syscall.ECONNREFUSED) {
+		w.down(hostB)
+		if _, err := w.dial(t.Context(), hostA, hostB, serverAddr); !errors.Is(err, syscall.ECONNREFUSED) {
 			t.Errorf("dial() to a dead host = %v, want ECONNREFUSED", err)
 		}
 	})
@@ -206,9 +208,9 @@ func TestNetworkClose(t *testing.T) {
 // Closing one end twice must not unregister the other end, whose reads still fail when its host dies.
 func TestNetworkDoubleClose(t *testing.T) {
 	withConnPair(t, func(w *connPair) {
-		w.set(route{0, 1}, faults.LinkState{Cut: true})
+		w.set(route{hostA, hostB}, faults.LinkState{Cut: true})
 		_, _ = w.a.Close(), w.a.Close()
-		w.down(1)
+		w.down(hostB)
 		if _, err := w.receive(w.b, deliveryTimeout); !errors.Is(err, net.ErrClosed) {
 			w.t.Errorf("receive() on a dead host = %v, want ErrClosed", err)
 		}

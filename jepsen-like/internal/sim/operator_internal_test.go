@@ -21,11 +21,22 @@ import (
 	"github.com/leasenode/leasenode/node"
 )
 
+// This file simulates an operator's mistakes. A seed gives each node a fate: it is left alone or restarted,
+// its data directory is wiped, or it is "rolled back" to an older copy of that directory. Holders compete for
+// keys throughout, and no key may get two owners.
+//
+// A rolled-back node is "exposed", and must exit, when it meets a node that remembers it with more progress.
+// If a quorum forms without any such witness, the rollback is undetectable, and a violation is the documented
+// result.
+
 const (
-	// evidenceTime is how long members may take to learn of progress, according to docs/operations/disaster-recovery.md.
+	// evidenceTime is how long members may take to learn of each other's progress, which is their evidence of
+	// a later rollback. See docs/operations/disaster-recovery.md.
 	evidenceTime = 3 * time.Second
 	// rejectionTime is long enough for a start, an election and a grant, if the nodes allow them.
 	rejectionTime = 8 * time.Second
+	// anyCluster is the cluster ID with which a client accepts the first cluster that responds.
+	anyCluster = ""
 )
 
 // operatorRun executes an [operatorPlan].
@@ -41,22 +52,27 @@ type operatorRun struct {
 // RunOperatorFault runs and checks the operator fault of a seed.
 func RunOperatorFault(t *testing.T, seed uint64) {
 	r := &operatorRun{operatorPlan: drawOperatorPlan(seed), copies: map[int]string{}}
-	t.Logf("%+v\nrerun: go test ./jepsen-like/internal/sim -run TestOperatorFaults -first %d -seeds 1 -count 10", r.operatorPlan, seed)
-	runScenarioWith(t, Config{Seed: seed, Nodes: len(r.fates), Recorder: history.NewRecorder(nil)}, nil, func(s *scenario) {
+	t.Logf("%+v\nrerun: go test ./jepsen-like/internal/sim -run TestOperatorFaults -first %d -seeds 1 -count 10",
+		r.operatorPlan, seed)
+	runScenarioWith(t, Config{Seed: seed, Nodes: len(r.fates), Recorder: history.NewRecorder(nil)}, noSetup, func(s *scenario) {
 		r.scenario = s
 		r.run()
 		if violations := r.ledger.violations; len(violations) > 0 && r.undetected {
 			s.t.Log("as documented:", violations[0])
 		} else if len(violations) > 0 {
-			s.caught("exclusion", "%s", violations[0])
+			s.reportViolation("exclusion", "%s", violations[0])
 		}
 	})
 }
 
+// run takes the copies while two holders compete, makes the mistake, and starts the nodes with a third
+// holder.
 func (r *operatorRun) run() {
-	clusterID := r.status(r.leader()).ClusterID
-	defer r.compete("old", "")()
-	defer r.compete("rival", "")()
+	clusterID := r.status(r.awaitLeader()).ClusterID
+	stopOld := r.compete("old", anyCluster)
+	defer stopOld()
+	stopRival := r.compete("rival", anyCluster)
+	defer stopRival()
 	r.awaitGrant("old")
 	r.awaitGrant("rival")
 	r.each(r.Kill, absent)
@@ -64,23 +80,25 @@ func (r *operatorRun) run() {
 	r.takeCopies(newerCopy)
 
 	r.each(r.Kill, restarted, wiped, olderCopy, newerCopy)
-	if r.late {
+	if r.currentStartLate {
 		r.each(r.Kill, untouched)
 	}
 	r.replaceDisks()
-	if r.second {
+	if r.secondCluster {
 		r.initSecondCluster()
 	} else {
-		clusterID = "" // a new client needs it only to tell two clusters apart
+		clusterID = anyCluster // a new client needs the ID only to tell two clusters apart
 	}
-	defer r.compete("new", clusterID)()
-	if r.late {
+	stopNew := r.compete("new", clusterID)
+	defer stopNew()
+	if r.currentStartLate {
 		r.startAndCheck(absent, wiped, olderCopy, newerCopy)
 	}
 	// This also restarts the nodes that have exited, as a supervisor would.
 	r.startAndCheck(absent, wiped, olderCopy, newerCopy, restarted, untouched)
 }
 
+// each calls do for every node that has one of the fates.
 func (r *operatorRun) each(do func(node int) error, fates ...fate) {
 	for _, i := range r.nodes(fates...) {
 		require.NoError(r.t, do(i))
@@ -96,7 +114,7 @@ func (r *operatorRun) takeCopies(f fate) {
 	if r.stopped[f] {
 		r.each(r.Terminate, f)
 		for _, i := range nodes {
-			r.until(nodeName(i)+" stops", func() bool { return r.machines[i].running() == nil })
+			r.waitUntil(nodeName(i)+" stops", func() bool { return r.machines[i].running() == nil })
 		}
 	}
 	synctest.Wait()
@@ -110,9 +128,11 @@ func (r *operatorRun) takeCopies(f fate) {
 		}
 		r.copies[i] = dir
 	}
+
+	// Make the copies out of date: the nodes apply more grants, and their peers learn of that.
 	r.each(r.Start, f)
 	r.awaitGrant("old")
-	epoch := r.granted(r.leader(), string(f), "operator", time.Second).Record.Epoch
+	epoch := r.acquireUntilGranted(r.awaitLeader(), string(f), "operator", time.Second).Record.Epoch
 	for _, i := range nodes {
 		r.awaitEpoch(i, string(f), epoch)
 	}
@@ -136,7 +156,8 @@ func (r *operatorRun) initSecondCluster() {
 	var peers []node.Peer
 	var endpoints []string
 	for _, i := range r.nodes(wiped) {
-		peers, endpoints = append(peers, node.Peer{ID: nodeName(i), Addr: peerAddr(i)}), append(endpoints, apiAddr(i))
+		peers = append(peers, node.Peer{ID: nodeName(i), Addr: peerAddr(i)})
+		endpoints = append(endpoints, apiAddr(i))
 	}
 	for _, i := range r.nodes(wiped) {
 		r.mu.Lock()
@@ -150,7 +171,7 @@ func (r *operatorRun) initSecondCluster() {
 	ctx, cancel := withTimeout(time.Minute)
 	defer cancel()
 	require.NoError(r.t, r.Init(ctx, endpoints...))
-	r.leader(r.nodes(untouched)...)
+	r.awaitLeaderOtherThan(r.nodes(untouched)...)
 	for _, i := range r.nodes(wiped) {
 		r.heal(i)
 	}
@@ -175,7 +196,7 @@ func (r *operatorRun) startAndCheck(fates ...fate) {
 	default:
 		time.Sleep(rejectionTime)
 		if r.ledger.count("new") > 0 {
-			r.caught("rejection", "a lease was granted without an intact quorum")
+			r.reportViolation("rejection", "a lease was granted without an intact quorum")
 		}
 	}
 	for _, i := range up {
@@ -194,19 +215,23 @@ func (r *operatorRun) repeatInit() {
 	}
 }
 
+// checkNode checks that node i has exited as rolled back exactly if it is exposed, and that a wiped node has
+// not rejoined the cluster.
 func (r *operatorRun) checkNode(i int, exposed bool) {
 	var last history.NodeEvent
 	for _, e := range r.options.Recorder.Run().Events {
-		if e.Node == nodeName(i) && e.What != diverged { // the log oracle assumes a single history
+		if e.Node == nodeName(i) && e.What != eventDiverged { // the log oracle assumes a single history
 			last = e
 		}
 	}
 	rolledBack := strings.HasPrefix(last.Detail, exitText(node.ExitRolledBack))
+	unexpectedExit := last.What == eventExited && !exposed && !r.undetected
 	switch {
-	case exposed != rolledBack, last.What == exited && !exposed && !r.undetected:
-		r.caught("exits", "%s (%s) must exit: %t, but has %s %s", last.Node, r.fates[i], exposed, last.What, last.Detail)
-	case r.fates[i] == wiped && !r.second && r.machines[i].backend() != nil:
-		r.caught("rejection", "%s has entered a cluster with an empty directory", last.Node)
+	case exposed != rolledBack || unexpectedExit:
+		r.reportViolation("exits", "%s (%s) must exit: %t, but has %s %s",
+			last.Node, r.fates[i], exposed, last.What, last.Detail)
+	case r.fates[i] == wiped && !r.secondCluster && r.machines[i].backend() != nil:
+		r.reportViolation("rejection", "%s has entered a cluster with an empty directory", last.Node)
 	}
 }
 
@@ -227,7 +252,7 @@ func (f fate) current() bool    { return f == untouched || f == restarted }
 
 // exposes reports whether a node with fate f has evidence that one with fate other was rolled back.
 func (f fate) exposes(other fate) bool {
-	return f.current() && other.rolledBack() || f == newerCopy && other == olderCopy
+	return (f.current() && other.rolledBack()) || (f == newerCopy && other == olderCopy)
 }
 
 // operatorPlan is the operator fault of one seed.
@@ -235,16 +260,16 @@ type operatorPlan struct {
 	fates []fate
 	// stopped says which copies are taken of stopped nodes.
 	stopped map[fate]bool
-	// late keeps the current nodes down until the others have had time to elect a leader.
-	late bool
-	// second initializes another cluster on the wiped nodes.
-	second bool
+	// currentStartLate keeps the current nodes down until the others have had time to elect a leader.
+	currentStartLate bool
+	// secondCluster initializes another cluster on the wiped nodes.
+	secondCluster bool
 }
 
 func drawOperatorPlan(seed uint64) operatorPlan {
 	random := newRandom(seed, "operator")
 	oneIn := func(n int) bool { return random.IntN(n) == 0 }
-	n := []int{1, 3, 3, 3, 3, 3, 5, 5}[random.IntN(8)]
+	n := oneOf(random, 1, 3, 3, 3, 3, 3, 5, 5) // the size of the cluster
 	mistakes := [][]fate{{wiped}, {newerCopy}, {olderCopy, newerCopy}, {wiped, olderCopy, newerCopy}}[random.IntN(4)]
 	p := operatorPlan{fates: make([]fate, n), stopped: map[fate]bool{olderCopy: oneIn(2), newerCopy: oneIn(2)}}
 	affected := 1 + random.IntN(1+random.IntN(n+1)) // favors minorities
@@ -260,8 +285,8 @@ func drawOperatorPlan(seed uint64) operatorPlan {
 			p.fates[i] = untouched
 		}
 	}
-	p.late = slices.ContainsFunc(p.fates, fate.current) && oneIn(3)
-	p.second = len(p.nodes(wiped))%2 == 1 && oneIn(2)
+	p.currentStartLate = slices.ContainsFunc(p.fates, fate.current) && oneIn(3)
+	p.secondCluster = len(p.nodes(wiped))%2 == 1 && oneIn(2) // the second cluster gets an odd size
 	return p
 }
 
@@ -293,7 +318,8 @@ func (p operatorPlan) expect(up []int) (result outcome, exposed []int) {
 		case slices.ContainsFunc(up, func(j int) bool { return p.fates[j].exposes(f) }):
 			exposed = append(exposed, i)
 		case f.rolledBack():
-			result, voters = undetectable, voters+1
+			result = undetectable
+			voters++
 		case f != wiped:
 			voters++
 		}
@@ -321,12 +347,14 @@ func (g *ledger) add(l *holder.Lease) {
 			continue
 		case l.Held() && earlier.Held():
 			problem = "still holds"
-		case l.Epoch() == earlier.Epoch() && l.Owner() != earlier.Owner(), l.Epoch() < earlier.Epoch() && l.Held():
+		case l.Epoch() == earlier.Epoch() && l.Owner() != earlier.Owner(), // the epoch was reused
+			l.Epoch() < earlier.Epoch() && l.Held(): // the epoch has decreased
 			problem = "already had"
 		default:
 			continue
 		}
-		g.violations = append(g.violations, fmt.Sprintf("%s received epoch %d of %q, but %s %s epoch %d", l.Owner(), l.Epoch(), l.Key(), earlier.Owner(), problem, earlier.Epoch()))
+		g.violations = append(g.violations, fmt.Sprintf("%s received epoch %d of %q, but %s %s epoch %d",
+			l.Owner(), l.Epoch(), l.Key(), earlier.Owner(), problem, earlier.Epoch()))
 	}
 	g.leases = append(g.leases, l)
 }
@@ -344,10 +372,10 @@ func (g *ledger) count(owner string) (n int) {
 }
 
 // compete runs a holder until stop is called. It takes turns with the others on one key, and keeps
-// another for as long as it can. An empty clusterID pins the first cluster that responds.
+// another for as long as it can.
 func (r *operatorRun) compete(owner, clusterID string) (stop func()) {
 	const turn = 500 * time.Millisecond
-	c, err := client.Dial(r.Endpoints(), client.WithDialer(r.dialFrom(outside)), client.WithClusterID(clusterID))
+	c, err := client.Dial(r.Endpoints(), client.WithDialer(r.dialFrom(plainClientHost)), client.WithClusterID(clusterID))
 	require.NoError(r.t, err)
 	h, err := holder.New(c, holder.Config{Owner: owner, TTL: 6 * time.Second, Clock: newClock(0)})
 	if err != nil {
@@ -384,5 +412,5 @@ func (r *operatorRun) compete(owner, clusterID string) (stop func()) {
 func (r *operatorRun) awaitGrant(owner string) {
 	r.t.Helper()
 	before := r.ledger.count(owner)
-	r.until("a grant to the "+owner+" holder", func() bool { return r.ledger.count(owner) > before })
+	r.waitUntil("a grant to the "+owner+" holder", func() bool { return r.ledger.count(owner) > before })
 }

@@ -11,6 +11,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file reads the results that the API returns in several pages: listings of the current records, and
+// histories of past operations. readPages is a workload that checks such reads while other workloads change
+// the keys under c/ and h/.
+
 // listAll reads all pages of a listing. After an error it returns those read so far.
 func listAll(ctx context.Context, c *client.Client, req lease.ListRequest) ([]lease.Record, error) {
 	var records []lease.Record
@@ -52,26 +56,29 @@ func (r *runner) readPages(ctx context.Context) {
 	for sleep(ctx, upTo(random, 3*time.Second)) == nil {
 		timed, cancel := context.WithTimeout(ctx, time.Second)
 		check := oneOf(random, checkListing, checkHistory)
-		read, err := check(timed, oneOf(random, r.clients...), random)
-		if read > 0 {
-			r.passes(wrongPage, err)
+		read, err := check(timed, oneOf(random, r.nodeClients...), random)
+		if read > 0 { // an empty result proves nothing
+			r.recordCheck(eventWrongPage, err)
 		}
 		cancel()
 	}
 }
 
-// checkListing reads a random listing, whose keys must match the request and be sorted.
+// checkListing reads a random listing, and returns the number of its records. It returns an error only if
+// their keys do not match the request or are not sorted, not if the read fails.
 func checkListing(ctx context.Context, c *client.Client, random *rand.Rand) (read int, err error) {
 	req := lease.ListRequest{
 		Prefix:      oneOf(random, "", "c/", "h/"),
 		Selection:   oneOf(random, lease.AllRecords, lease.HeldOnly),
 		Consistency: oneOf(random, lease.Linearizable, lease.Stale),
-		PageSize:    oneOf(random, 0, 3),
+		PageSize:    oneOf(random, 0, 3), // 0 is the default size
 	}
 	records, _ := listAll(ctx, c, req)
 	for i, record := range records {
-		if !strings.HasPrefix(record.Key, req.Prefix) || i > 0 && record.Key <= records[i-1].Key {
-			return len(records), fmt.Errorf("%+v returned %+v", req, records[max(0, i-1):i+1])
+		outOfOrder := i > 0 && record.Key <= records[i-1].Key
+		if !strings.HasPrefix(record.Key, req.Prefix) || outOfOrder {
+			withPrevious := records[max(0, i-1) : i+1]
+			return len(records), fmt.Errorf("%+v returned %+v", req, withPrevious)
 		}
 	}
 	return len(records), nil
@@ -84,8 +91,11 @@ func checkHistory(ctx context.Context, c *client.Client, random *rand.Rand) (rea
 	req.PageSize = oneOf(random, 0, 5)
 	entries, _ := historyAll(ctx, c, req)
 	for i, e := range entries {
-		if !strings.HasPrefix(e.Key, req.Key+req.Prefix) || i > 0 && e.Index < entries[i-1].Index {
-			return len(entries), fmt.Errorf("%+v returned %+v", req, entries[max(0, i-1):i+1])
+		matches := strings.HasPrefix(e.Key, req.Key+req.Prefix) // only one of the two is set
+		outOfOrder := i > 0 && e.Index < entries[i-1].Index
+		if !matches || outOfOrder {
+			withPrevious := entries[max(0, i-1) : i+1]
+			return len(entries), fmt.Errorf("%+v returned %+v", req, withPrevious)
 		}
 	}
 	return len(entries), nil

@@ -14,37 +14,43 @@ const pipeBytes = 256 << 10
 
 // pipe is one direction of a connection: a queue of messages with arrival times. Nothing arrives
 // while the route is partitioned.
+//
+// One end of the connection (conn.go) writes with put, and the other reads with get. Both wait on cond.
+// Timers wake them when a message is due or a deadline passes, and the network does when a route's faults
+// change.
 type pipe struct {
-	network *network
-	route   route
-	way     *routeState
+	network    *network
+	route      route
+	routeState *routeState // the route's current faults
 
 	mu    sync.Mutex
 	cond  *sync.Cond // signals any change
 	queue []packet
-	bytes int
-	// last is when the latest message arrives; none overtakes it.
-	last time.Time
+	bytes int // in queue
+	// lastArrival is when the latest message arrives; none overtakes it.
+	lastArrival time.Time
 	// busyUntil is when a limited bandwidth allows the next read.
 	busyUntil time.Time
-	// ended is the read error after the queue has drained, from endedAt on.
-	ended    error
-	endedAt  time.Time
-	broken   error // immediate read error
-	rejected error // write error
-	silent   bool  // writes are dropped
+	// endErr, such as io.EOF, is set when the writer has gone. The reader gets it after all queued messages,
+	// and not before endArrival.
+	endErr     error
+	endArrival time.Time
+	readErr    error // if set, reads fail immediately
+	writeErr   error // if set, writes fail
+	silent     bool  // writes are dropped
 
-	read, write deadline
-	alarm       *time.Timer // for the next message to arrive
+	readDeadline, writeDeadline deadline
+	alarm                       *time.Timer // for the next message to arrive
 }
 
+// packet is a message in flight.
 type packet struct {
 	data []byte
-	at   time.Time
+	at   time.Time // when it arrives
 }
 
 func newPipe(n *network, r route) *pipe {
-	p := &pipe{network: n, route: r, way: n.routeStateLocked(r)}
+	p := &pipe{network: n, route: r, routeState: n.routeStateLocked(r)}
 	p.cond = sync.NewCond(&p.mu)
 	return p
 }
@@ -55,57 +61,56 @@ func (p *pipe) wake() {
 	p.cond.Broadcast()
 }
 
-// breakOff discards pending data, and makes reads and writes fail immediately.
-func (p *pipe) breakOff(err error) {
+// abort discards pending data, and makes reads and writes fail immediately.
+func (p *pipe) abort(err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.broken == nil {
-		p.broken = err
+	if p.readErr == nil {
+		p.readErr = err
 	}
-	if p.rejected == nil {
-		p.rejected = err
+	if p.writeErr == nil {
+		p.writeErr = err
 	}
 	p.queue = nil
 	p.bytes = 0
 	p.cond.Broadcast()
 }
 
-// abandon closes the read end and drops later writes. As with TCP, the writer finds out only
-// through the opposite pipe.
-func (p *pipe) abandon() {
+// closeRead closes the read end. Later writes succeed, but are dropped. As with TCP, the other side learns of
+// the close only when it reads from the opposite pipe.
+func (p *pipe) closeRead() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.broken = net.ErrClosed
+	p.readErr = net.ErrClosed
 	p.silent = true
 	p.queue = nil
 	p.bytes = 0
 	if p.alarm != nil {
 		p.alarm.Stop()
 	}
-	p.read.set(time.Time{}, nil)
+	p.readDeadline.clear()
 	p.cond.Broadcast()
 }
 
-// finish delivers err to the reader after all pending data.
-func (p *pipe) finish(err error) {
-	trip := maxLatency
+// endStream delivers err to the reader after all pending data.
+func (p *pipe) endStream(err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.ended == nil && !p.silent {
-		p.ended = err
-		p.endedAt = later(time.Now().Add(trip), p.last)
+	if p.endErr == nil && !p.silent {
+		p.endErr = err
+		p.endArrival = later(time.Now().Add(maxLatency), p.lastArrival)
 	}
 	p.cond.Broadcast()
 }
 
-// forbid makes later writes fail with err.
-func (p *pipe) forbid(err error) {
+// failWrites makes later writes fail with err.
+func (p *pipe) failWrites(err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.rejected == nil {
-		p.rejected = err
+	if p.writeErr == nil {
+		p.writeErr = err
 	}
-	p.write.set(time.Time{}, nil)
+	p.writeDeadline.clear()
 	p.cond.Broadcast()
 }
 
@@ -133,25 +138,26 @@ func (p *pipe) put(b []byte) (int, error) {
 	return written, nil
 }
 
+// putPart waits until b fits in the pipe, and queues it as one message.
 func (p *pipe) putPart(b []byte) error {
-	trip := p.network.trip(p.way)
+	latency := p.network.drawLatency(p.routeState)
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for p.rejected == nil && !p.write.passed() && p.bytes+len(b) > pipeBytes {
+	for p.writeErr == nil && !p.writeDeadline.passed() && p.bytes+len(b) > pipeBytes {
 		p.cond.Wait()
 	}
 
 	switch {
-	case p.rejected != nil:
-		return p.rejected
-	case p.write.passed():
+	case p.writeErr != nil:
+		return p.writeErr
+	case p.writeDeadline.passed():
 		return os.ErrDeadlineExceeded
 	case p.silent:
 		return nil
 	}
 
-	at := later(time.Now().Add(trip), p.last)
-	p.last = at
+	at := later(time.Now().Add(latency), p.lastArrival)
+	p.lastArrival = at
 	p.queue = append(p.queue, packet{append([]byte(nil), b...), at})
 	p.bytes += len(b)
 	p.cond.Broadcast()
@@ -171,23 +177,25 @@ func (p *pipe) get(b []byte) (int, error) {
 	defer p.mu.Unlock()
 	for {
 		now := time.Now()
-		link := p.way.shared.Load()
+		link := p.routeState.shared.Load()
+		queued := len(p.queue) > 0
 		switch {
-		case p.broken != nil:
-			return 0, p.broken
-		case p.read.passed():
+		case p.readErr != nil:
+			return 0, p.readErr
+		case p.readDeadline.passed():
 			return 0, os.ErrDeadlineExceeded
-		case link.Cut || len(p.queue) > 0 && link.Blocks(len(p.queue[0].data)): // woken when the route heals
-		case len(p.queue) > 0 && p.busyUntil.After(now):
-			p.alarmLocked(p.busyUntil.Sub(now))
-		case len(p.queue) > 0 && !p.queue[0].at.After(now):
+		case link.Cut || (queued && link.Blocks(len(p.queue[0].data))):
+			// The route is partitioned, or the next message exceeds its MTU. Wait until it heals.
+		case queued && p.busyUntil.After(now): // the last read has used up the bandwidth
+			p.wakeAfterLocked(p.busyUntil.Sub(now))
+		case queued && !p.queue[0].at.After(now): // a message has arrived
 			return p.drainLocked(b, now, link), nil
-		case len(p.queue) > 0:
-			p.alarmLocked(p.queue[0].at.Sub(now))
-		case p.ended != nil && !p.endedAt.After(now):
-			return 0, p.ended
-		case p.ended != nil:
-			p.alarmLocked(p.endedAt.Sub(now))
+		case queued: // a message is on its way
+			p.wakeAfterLocked(p.queue[0].at.Sub(now))
+		case p.endErr != nil && !p.endArrival.After(now): // the end of the stream has arrived
+			return 0, p.endErr
+		case p.endErr != nil: // the end is on its way
+			p.wakeAfterLocked(p.endArrival.Sub(now))
 		}
 		p.cond.Wait()
 	}
@@ -197,7 +205,9 @@ func (p *pipe) get(b []byte) (int, error) {
 // at a time, so that the reader sees a large message make progress.
 func (p *pipe) drainLocked(b []byte, now time.Time, link *faults.LinkState) int {
 	if link.BytesPerSecond > 0 {
-		b = b[:min(len(b), max(1, link.BytesPerSecond/20))]
+		const readsPerSecond = 20
+		bytesPerRead := max(1, link.BytesPerSecond/readsPerSecond)
+		b = b[:min(len(b), bytesPerRead)]
 	}
 	n := 0
 	for n < len(b) && len(p.queue) > 0 {
@@ -220,8 +230,8 @@ func (p *pipe) drainLocked(b []byte, now time.Time, link *faults.LinkState) int 
 	return n
 }
 
-// alarmLocked wakes the reader up after d.
-func (p *pipe) alarmLocked(d time.Duration) {
+// wakeAfterLocked wakes the reader up after d.
+func (p *pipe) wakeAfterLocked(d time.Duration) {
 	if p.alarm == nil {
 		p.alarm = time.AfterFunc(d, p.wake)
 	} else {
@@ -235,6 +245,7 @@ type deadline struct {
 	timer *time.Timer
 }
 
+// set replaces the deadline, and arranges a call of wake when it passes. The zero time means no deadline.
 func (d *deadline) set(at time.Time, wake func()) {
 	if d.timer != nil {
 		d.timer.Stop()
@@ -245,5 +256,8 @@ func (d *deadline) set(at time.Time, wake func()) {
 		d.timer = time.AfterFunc(time.Until(at), wake)
 	}
 }
+
+// clear removes the deadline, and stops its timer.
+func (d *deadline) clear() { d.set(time.Time{}, nil) }
 
 func (d *deadline) passed() bool { return !d.at.IsZero() && !time.Now().Before(d.at) }

@@ -10,7 +10,12 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// churnPrefix starts the keys of featureChurn.
+// In production, a client proves an identity, and a policy gives that identity quotas, which the node adds to
+// the client's mutations. A policy requires TLS, which the simulation lacks. To test the state machine's
+// rules for identities and quotas anyway, this file adds them to the mutations just before a node proposes
+// them.
+
+// churnPrefix starts the keys of the workload that creates and deletes many keys.
 const churnPrefix = "b/"
 
 // impostorEvery is how many session renewals a node proposes for each one with a wrong identity.
@@ -22,19 +27,21 @@ type sessionPolicy struct {
 	impostors    bool   // some renewals get a wrong identity, so their holders must change sessions
 }
 
-// policyConsensus stands in for a policy, which requires TLS. It adds a key quota to acquires under
-// churnPrefix, and makes each owner an identity with a session quota. A node that miscounts after a
-// snapshot or restart diverges from the model.
+// policyConsensus wraps a node's consensus. It limits the number of keys under churnPrefix, and uses each
+// owner's name as its identity. If a node miscounts keys or sessions after a snapshot or a restart, it
+// applies a quota differently from the model, and the comparison of their states fails.
 type policyConsensus struct {
 	api.Consensus
 	cluster  *Cluster
-	keys     uint64 // 0 for no limit
-	renewals atomic.Uint64
+	keys     uint64        // the quota of keys under churnPrefix; 0 for no limit
+	renewals atomic.Uint64 // counts session renewals
 }
 
+// Propose adds identities and quotas, and checks that a renewal with a wrong identity is rejected.
 func (c *policyConsensus) Propose(ctx context.Context, mutations []lease.Mutation) ([]lease.Outcome, error) {
 	mutations = slices.Clone(mutations)
-	impostor := -1
+	const none = -1
+	impostor := none // the index of the mutation that got a wrong identity
 	for i, m := range mutations {
 		impersonate := false
 		if m.Op == lease.OpRenewSession && c.cluster.impostors {
@@ -51,14 +58,14 @@ func (c *policyConsensus) Propose(ctx context.Context, mutations []lease.Mutatio
 		case impersonate:
 			mutations[i].Identity = "impostor"
 			impostor = i
-		case m.Session != 0:
+		case m.Session != 0: // any other use of a session
 			mutations[i].Identity = m.Owner
 		}
 	}
 
 	outcomes, err := c.Consensus.Propose(ctx, mutations)
-	if err == nil && impostor >= 0 {
-		c.cluster.expect(wrongIdentity, outcomes[impostor].Err != nil, "another identity renewed %+v",
+	if err == nil && impostor != none {
+		c.cluster.expect(eventWrongIdentity, outcomes[impostor].Err != nil, "another identity renewed %+v",
 			outcomes[impostor].Session)
 	}
 	return outcomes, err

@@ -14,20 +14,24 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/nemesis"
 )
 
+// This file derives from a seed what its run does: the workloads and failpoints (the profile), and the
+// schedule of faults. Most seeds get a random mix. Slow, link, gray and saturated seeds each have a special
+// purpose, which isSlowSeed and the functions after it describe.
+
 // feature is a part of the workload that a seed may enable.
 type feature string
 
 const (
-	featureAdminister feature = "evict"
-	featureBackups    feature = "backups"
-	featureChurn      feature = "batch-retire"
-	featureElect      feature = "holder-run"
-	featureIdle       feature = "idle-retire"
-	featureQueue      feature = "queue"
-	featureReads      feature = "paged-reads"
-	featureSessions   feature = "many-keys"
-	featureSettings   feature = "settings"
-	featureUpgrade    feature = "upgrade"
+	featureAdminister feature = "evict"        // an administrator revokes leases
+	featureBackups    feature = "backups"      // backups are downloaded
+	featureChurn      feature = "batch-retire" // many keys are created and deleted
+	featureElect      feature = "holder-run"   // some holders use Holder.Run
+	featureIdle       feature = "idle-retire"  // the final checks test the deletion of unused keys
+	featureQueue      feature = "queue"        // clients wait in line for a key
+	featureReads      feature = "paged-reads"  // clients read results of several pages
+	featureSessions   feature = "many-keys"    // holders have several keys in one session
+	featureSettings   feature = "settings"     // the cluster's settings change
+	featureUpgrade    feature = "upgrade"      // nodes are upgraded when they restart
 )
 
 // profile is what a seed enables. Each seed uses a random subset of everything, because operations
@@ -39,9 +43,9 @@ type profile struct {
 	omitted []history.Kind
 	// failpoints are the enabled ones, with their probabilities.
 	failpoints map[failpoint]float64
-	// historyGrants and historyRenewals are the settings of those names.
+	// historyGrants and historyRenewals set how many past grants and renewals the cluster retains.
 	historyGrants, historyRenewals int
-	// keyPadding lengthens the keys of featureChurn, so that buckets span several pages.
+	// keyPadding lengthens the keys of featureChurn, so that they fill several pages of a node's database.
 	keyPadding int
 	// clients is the number of clients that send random operations.
 	clients int
@@ -50,6 +54,7 @@ type profile struct {
 	sessions sessionPolicy
 }
 
+// drawProfile returns the profile of a seed. The same seed always gives the same profile.
 func drawProfile(seed uint64) profile {
 	random := newRandom(seed, "profile")
 	p := profile{
@@ -83,20 +88,21 @@ func drawProfile(seed uint64) profile {
 	return p
 }
 
-// isSlowSeed reports whether a seed has only the faults of [nemesis.Slow]. The cluster must then stay
-// available, so the seed has no failpoints, and no settings or limits that reject requests.
+// isSlowSeed reports whether a seed has only moderate delays, the faults of [nemesis.Slow]. The cluster must
+// then stay available, so the seed has no failpoints, and no settings or limits that reject requests.
 func isSlowSeed(seed uint64) bool { return seed%11 == 0 }
 
-// isLinkSeed reports whether a seed has the faults of [planLinks], large entries, and the replication
-// limits of a production node.
+// isLinkSeed reports whether a seed tests replication over bad links. It has the faults of [planLinks], large
+// entries, and the replication limits of a production node.
 func isLinkSeed(seed uint64) bool { return seed%5 == 4 && !isSlowSeed(seed) }
 
-// isGraySeed reports whether a seed has the faults of [planGray]. It has no failpoints, because a
-// restart erases what a node has learned.
+// isGraySeed reports whether a seed tries to mislead the failure detector with an unreliable node; see
+// [planGray]. It has no failpoints, because some restart a node, which erases what its detector has learned.
 func isGraySeed(seed uint64) bool { return seed%5 == 3 && !isSlowSeed(seed) }
 
-// isSaturatedSeed reports whether a few renewals saturate the leader. Such seeds are rare, because
-// rejected acquires exercise nothing else, and they have no check that needs new leases.
+// isSaturatedSeed reports whether a seed tests overload: a few renewals make the leader reject new leases.
+// Few seeds do, because a rejected acquire exercises little code. Those with featureIdle never do, because
+// its checks must acquire keys.
 func isSaturatedSeed(seed uint64) bool {
 	if isSlowSeed(seed) || isLinkSeed(seed) {
 		return false
@@ -118,9 +124,7 @@ func Describe(seed uint64, nodes int) string {
 	return text
 }
 
-// Plan returns the schedule of a simulation, with a random subset of the groups of faults. The
-// simulated disks support neither kill-snapshot nor disk-read-only. Even seeds have no clock faults,
-// so that a fast clock does not excuse a lease that ends slightly early.
+// Plan returns the schedule of a simulation, with a random subset of the groups of faults.
 func Plan(seed uint64, nodes int, length time.Duration) nemesis.Schedule {
 	if isLinkSeed(seed) {
 		return planLinks(seed, nodes, length)
@@ -138,10 +142,16 @@ func Plan(seed uint64, nodes int, length time.Duration) nemesis.Schedule {
 	kinds = slices.DeleteFunc(kinds, func(k nemesis.Kind) bool {
 		return (nemesis.GroupOf(k) == nemesis.Slow) != isSlowSeed(seed)
 	})
+
+	// Remove what the simulation does not support: two disk faults, and the faults of a user's service.
+	// Possible returns the kinds that are not in the given groups.
 	kinds = slices.DeleteFunc(kinds, func(k nemesis.Kind) bool {
 		return k == nemesis.KillSnapshot || k == nemesis.DiskIsReadOnly
 	})
 	kinds = nemesis.Possible(kinds, nemesis.Owner)
+
+	// With clock faults, the checks must tolerate a lease that ends slightly early, which could hide a bug.
+	// So even seeds have none.
 	if seed%2 == 0 {
 		kinds = nemesis.Possible(kinds, nemesis.Clock)
 	}
@@ -159,8 +169,9 @@ func Plan(seed uint64, nodes int, length time.Duration) nemesis.Schedule {
 	})
 }
 
-// planLinks returns a schedule of faults that usually leave a quorum connected. A limited bandwidth
-// lasts for its whole phase, so that other faults make a quorum depend on a follower that lags.
+// planLinks returns a schedule of faults that usually leave a quorum connected. In half of the phases, some
+// nodes also have a low bandwidth throughout, so they fall behind. When another fault then takes out a fast
+// node, the quorum depends on a follower that lags.
 func planLinks(seed uint64, nodes int, length time.Duration) nemesis.Schedule {
 	o := nemesis.Options{
 		Seed:      seed,
@@ -177,7 +188,7 @@ func planLinks(seed uint64, nodes int, length time.Duration) nemesis.Schedule {
 			Kind:  nemesis.Bandwidth,
 			At:    phase.From,
 			For:   phase.Heal - phase.From,
-			Nodes: random.Perm(nodes)[:(nodes+1)/3],
+			Nodes: random.Perm(nodes)[:(nodes+1)/3], // one of three, or two of five
 			Link:  faults.LinkState{BytesPerSecond: minBandwidth + random.IntN(minBandwidth/2)},
 		})
 	}

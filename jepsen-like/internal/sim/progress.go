@@ -11,14 +11,19 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
+// This file checks liveness: a cluster that never commits anything would pass every safety check. quorums.go
+// works out which quorums are healthy, meaning that their nodes have no fault and can reach each other. It
+// can count only links without any fault (isNormal), or slow links too (isLossless).
+
 const (
-	// commitBound is the time in which a healthy quorum must commit a new entry. A holder with the
-	// recommended TTL survives about 4.5 s. slowCommitBound applies to a quorum with a slow link, because
-	// a follower may have to catch up.
-	commitBound     = 3 * time.Second
+	// commitBound is the time in which a healthy quorum must commit a new entry. It is well below the outage
+	// of about 4.5 s that a holder with a TTL of 10 s survives.
+	commitBound = 3 * time.Second
+	// slowCommitBound applies to a quorum with a slow link, over which a follower may have to catch up first.
 	slowCommitBound = 90 * time.Second
 	commitPoll      = 50 * time.Millisecond
-	// windowPause is the time between two windows. A window that takes longer is an outage.
+	// windowPause is the time between two waits for a commit. A wait that is longer than this is listed as an
+	// outage in the report, but is no failure.
 	windowPause = 200 * time.Millisecond
 )
 
@@ -31,20 +36,22 @@ const (
 func (r *runner) checkProgress(ctx context.Context) {
 	c := r.cluster
 	for sleep(ctx, windowPause) == nil {
-		normal := quorumWait{}
-		slow := quorumWait{}
-		c.commitsWhile(func() bool {
-			normal.observe(c.healthyQuorums(isNormal), c.Now())
-			slow.observe(c.healthyQuorums(isLossless), c.Now())
+		onNormalLinks := quorumWait{}
+		onAnyLinks := quorumWait{}
+		c.awaitCommit(func() bool {
+			onNormalLinks.observe(c.healthyQuorums(isNormal), c.Now())
+			onAnyLinks.observe(c.healthyQuorums(isLossless), c.Now())
 			return ctx.Err() == nil
 		})
-		if slow.quorum == "" { // no quorum was healthy, so the window proves nothing
+		if onAnyLinks.quorum == "" { // no quorum was healthy, so the window proves nothing
 			continue
 		}
-		c.expect(quorumStalled, normal.longest < commitBound && slow.longest < slowCommitBound,
-			"no new entry was committed while %v were healthy on normal links, and %v on any links", normal, slow)
-		if normal.longest > windowPause {
-			r.recorder.AddEvent(history.NodeEvent{What: quorumWaited, At: c.Now(), Detail: normal.longest.String()})
+		c.expect(eventQuorumStalled, onNormalLinks.longest < commitBound && onAnyLinks.longest < slowCommitBound,
+			"no new entry was committed while %v were healthy on normal links, and %v on any links",
+			onNormalLinks, onAnyLinks)
+		if onNormalLinks.longest > windowPause {
+			waited := onNormalLinks.longest.String()
+			r.recorder.AddEvent(history.NodeEvent{What: eventQuorumWaited, At: c.Now(), Detail: waited})
 		}
 	}
 }
@@ -61,7 +68,7 @@ func (w *quorumWait) observe(healthy []string, now time.Duration) {
 	since := map[string]time.Duration{}
 	for _, quorum := range healthy {
 		since[quorum] = w.since[quorum]
-		if since[quorum] == 0 {
+		if since[quorum] == 0 { // it was not healthy at the previous call
 			since[quorum] = now
 		}
 		if waited := now - since[quorum]; waited >= w.longest {
@@ -77,39 +84,42 @@ func (w quorumWait) String() string { return fmt.Sprintf("[%s] (for %v)", w.quor
 // holdFaults sometimes keeps the current faults in place, and injects no new ones, until an entry commits. Most
 // faults are shorter than the bounds, so a cluster that is stuck until its fault heals would otherwise pass the
 // check.
+//
+// The schedule calls it while faults are active, and is suspended until it returns. It returns early if no
+// quorum is healthy.
 func (r *runner) holdFaults(random *rand.Rand) {
 	c := r.cluster
-	// Most seeds have tiny batches, which take a round trip for each entry to catch up. So slow links
-	// count as usable only with the production limits of a link seed.
+
+	// Most seeds replicate in tiny batches, so a follower on a slow link may never catch up. Only link seeds,
+	// which test bad links with production batch sizes, wait for a quorum with such a link.
 	usable := isNormal
 	switch {
 	case isLinkSeed(r.seed):
 		usable = isLossless
 	case isSlowSeed(r.seed), isGraySeed(r.seed): // their faults must have the planned length
 		return
-	case random.IntN(4) > 0: // faults must also hit a cluster that has not recovered
+	case random.IntN(4) > 0: // usually go on, so that faults also hit a cluster that has not recovered
 		return
 	}
-	c.injector.arm(nil)
+	c.injector.arm(nil) // no failpoints during the wait
 	defer c.injector.arm(r.profile.failpoints)
-	deadline := c.Now() + slowCommitBound + 2*windowPause
-	c.commitsWhile(func() bool { return c.Now() < deadline && c.healthyQuorums(usable) != nil })
+	deadline := c.Now() + slowCommitBound + 2*windowPause // long enough for checkProgress to fail
+	c.awaitCommit(func() bool { return c.Now() < deadline && c.healthyQuorums(usable) != nil })
 }
 
-// commitsWhile waits for any node to commit a new entry, and reports whether one did. It calls waiting at every
-// poll, and gives up when that returns false.
-func (c *Cluster) commitsWhile(waiting func() bool) bool {
+// awaitCommit waits for any node to commit a new entry, and reports whether one did. It calls keepWaiting
+// every commitPoll, and gives up when that returns false.
+func (c *Cluster) awaitCommit(keepWaiting func() bool) bool {
 	var proposers sync.WaitGroup
 	defer proposers.Wait()
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
 
 	// An idle cluster may have nothing to commit, so each node proposes a tick, an entry without mutations,
-	// whenever it is the leader. The first tick that commits cancels ctx. Any entry after the index stored is
-	// new.
-	var stored uint64
+	// whenever it is the leader. The first tick that commits cancels ctx.
+	var lastOldIndex uint64 // the highest index that any node has now, so later entries are new
 	for _, m := range c.machines {
-		stored = max(stored, m.synced.lastIndex())
+		lastOldIndex = max(lastOldIndex, m.synced.lastIndex())
 		proposers.Go(func() {
 			for ctx.Err() == nil {
 				if b := m.backend(); b != nil && b.IsLeader() {
@@ -122,14 +132,14 @@ func (c *Cluster) commitsWhile(waiting func() bool) bool {
 		})
 	}
 
-	// With tiny batches, the tick can wait behind many other new entries.
-	appliedNew := func(m *nodeHost) bool {
+	// The tick may be queued behind many other new entries. Any of those proves progress too.
+	appliedNew := func(m *machine) bool {
 		b := m.backend()
-		return b != nil && b.IsLeader() && b.AppliedIndex() > stored
+		return b != nil && b.IsLeader() && b.AppliedIndex() > lastOldIndex
 	}
-	for waiting() {
+	for keepWaiting() {
 		err := sleep(ctx, commitPoll)
-		tickCommitted := err != nil
+		tickCommitted := err != nil // nothing else cancels ctx
 		if tickCommitted || slices.ContainsFunc(c.machines, appliedNew) {
 			return true
 		}

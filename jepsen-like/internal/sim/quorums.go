@@ -16,8 +16,8 @@ import (
 // healthyQuorums returns each set of healthy nodes, such as "n1 n3", that have usable links to each
 // other, and are a majority in the configuration of every running node.
 func (c *Cluster) healthyQuorums(usable func(faults.LinkState) bool) (quorums []string) {
-	var configurations [][]string
-	var voters []*nodeHost
+	var configurations [][]string // the voters, according to each running node
+	var voters []*machine         // the nodes that consider themselves voters
 	for _, m := range c.machines {
 		if names := m.expectedVoters(); len(names) > 0 {
 			configurations = append(configurations, names)
@@ -40,14 +40,16 @@ func (c *Cluster) healthyQuorums(usable func(faults.LinkState) bool) (quorums []
 	return quorums
 }
 
+// isMajority reports whether group contains more than half of voters.
 func isMajority(group, voters []string) bool {
 	missing := slices.DeleteFunc(slices.Clone(voters), func(name string) bool { return slices.Contains(group, name) })
 	return 2*len(missing) < len(voters)
 }
 
-// expectedVoters is knownVoters, except that a starting node has the voters of its previous process.
-// So the time that it takes to start raft counts toward the bounds.
-func (m *nodeHost) expectedVoters() []string {
+// expectedVoters returns the voters according to m, or nil if m is down. It remembers them in m.voters, and
+// returns those while a restarted node does not run raft yet. A node thus counts as healthy from the start of
+// its process, and a slow start fails the progress check.
+func (m *machine) expectedVoters() []string {
 	names := m.knownVoters()
 	m.cluster.mu.Lock()
 	defer m.cluster.mu.Unlock()
@@ -61,8 +63,9 @@ func (m *nodeHost) expectedVoters() []string {
 }
 
 // knownVoters returns the voters in the configuration of m, or nil if raft does not run.
-func (m *nodeHost) knownVoters() (names []string) {
-	if b := m.backend(); b != nil && b.Term() > 0 { // an empty node lists the initial members
+func (m *machine) knownVoters() (names []string) {
+	// A node in term 0 has no log yet, and would only list the members that it was configured with.
+	if b := m.backend(); b != nil && b.Term() > 0 {
 		for _, member := range b.Members() {
 			if member.Role == api.RoleVoter {
 				names = append(names, member.ID)
@@ -74,17 +77,17 @@ func (m *nodeHost) knownVoters() (names []string) {
 
 // connectedGroups returns all subsets of nodes that have no shutdown, pause, disk fault or failpoint in effect,
 // and whose links to each other are usable.
-func (c *Cluster) connectedGroups(nodes []*nodeHost, usable func(faults.LinkState) bool) [][]*nodeHost {
+func (c *Cluster) connectedGroups(nodes []*machine, usable func(faults.LinkState) bool) [][]*machine {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	// Start with the empty group.
-	groups := [][]*nodeHost{nil}
+	groups := [][]*machine{nil}
 	for _, m := range nodes {
-		running := m.process != nil && !m.process.stopping.Load() && !m.stopped
+		running := m.process != nil && !m.process.stopping.Load() && !m.paused
 		if !running || m.disk != faults.DiskHealthy || c.Now() <= m.faultyUntil {
 			continue
 		}
-		disconnected := func(other *nodeHost) bool {
+		disconnected := func(other *machine) bool {
 			return !usable(c.links[route{m.host, other.host}]) || !usable(c.links[route{other.host, m.host}])
 		}
 		// Every group so far yields one more, with m, if m is connected to all its members.
@@ -105,8 +108,9 @@ func isLossless(s faults.LinkState) bool {
 // isNormal reports whether a link is neither lossy nor slow.
 func isNormal(s faults.LinkState) bool { return isLossless(s) && !s.Slow() }
 
-// markFaulty excludes m from healthy quorums for that long, and for at least one poll.
-func (m *nodeHost) markFaulty(length time.Duration) {
+// markFaulty excludes m from healthy quorums for the length of a failpoint's fault. Even a length of 0
+// excludes it for commitPoll, the interval at which the progress check looks, so that the check notices.
+func (m *machine) markFaulty(length time.Duration) {
 	m.cluster.mu.Lock()
 	defer m.cluster.mu.Unlock()
 	m.faultyUntil = max(m.faultyUntil, m.cluster.Now()+max(length, commitPoll))

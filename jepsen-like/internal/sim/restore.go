@@ -14,13 +14,19 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file is the last check of a run: it restores a backup into a new cluster, as after a disaster.
+//
+// A restore uploads the backup in several requests, called steps. The old cluster may have granted leases
+// after the backup, so the new one protects against them in two ways. It raises all epochs to a higher base
+// epoch, and it grants nothing during a hold-off, in which the old leases expire.
+
 // restoreBackup saves a backup of any node, kills the cluster, and restores the backup into a new one.
 func (r *runner) restoreBackup() (err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), endTimeout)
 	defer cancel()
 	random := newRandom(r.seed, "restore")
 	path := filepath.Join(r.cluster.dir, "backup")
-	download := func(w io.Writer) error { return oneOf(random, r.clients...).Backup(ctx, w) }
+	download := func(w io.Writer) error { return oneOf(random, r.nodeClients...).Backup(ctx, w) }
 	if _, err := backup.Save(path, download); err != nil {
 		return err
 	}
@@ -32,7 +38,7 @@ func (r *runner) restoreBackup() (err error) {
 	// The wall clocks of the nodes are hours off, and a restore must come after its backup.
 	restore, err := backup.Prepare(path, backup.Options{
 		Now:       time.Now().Add(24 * time.Hour),
-		StepBytes: oneOf(random, 1, 500, 0),
+		StepBytes: oneOf(random, 1, 500, 0), // 0 is the default size
 	})
 	if err != nil {
 		return err
@@ -50,6 +56,7 @@ func (r *runner) restoreBackup() (err error) {
 	}
 	r.cluster.killAll("the cluster is replaced")
 
+	// Start the new cluster, usually with a single node.
 	cfg := r.cluster.options
 	cfg.Nodes = oneOf(random, 1, 1, 1, 3)
 	cfg.Holders = 0
@@ -59,19 +66,25 @@ func (r *runner) restoreBackup() (err error) {
 	}
 	defer func() { err = errors.Join(err, next.close()) }()
 
-	next.cluster.began = r.cluster.began      // both write to one history
-	for _, m := range next.cluster.machines { // the backup may need the upgraded version
+	next.cluster.began = r.cluster.began // both record events in one history, so they need the same time 0
+
+	// If the old cluster was upgraded, the backup may need the newer version of log entries. The new nodes
+	// must support it, and switch to it without the usual delay.
+	for _, m := range next.cluster.machines {
 		m.version = r.cluster.machines[0].version
 		m.tuning.VersionDelay = time.Millisecond
 	}
 	next.cluster.StartAll()
-	if err := next.restore(restore, saved.records); err != nil || len(saved.records) == 0 {
+	if err := next.restore(restore, saved.records); err != nil {
 		return err
+	}
+	if len(saved.records) == 0 {
+		return nil // restore has not ended the hold-off
 	}
 	return next.openSessionAfter(r.model.sessions.last)
 }
 
-// openSessionAfter opens a session, which must get an ID above last.
+// openSessionAfter opens a session, which must get an ID above last, the highest ID of the old cluster.
 func (r *runner) openSessionAfter(last lease.SessionID) error {
 	var opened lease.SessionResult
 	err := eventually(func(ctx context.Context) (err error) {
@@ -84,8 +97,10 @@ func (r *runner) openSessionAfter(last lease.SessionID) error {
 	return err
 }
 
-// restore restores a backup with those records, often with a crash of all nodes between two steps.
+// restore runs a restore on r's cluster, and checks that the cluster then has the saved records.
 func (r *runner) restore(restore *backup.Restore, saved []lease.Record) error {
+	// All nodes crash after this many steps, and the restore is run again. There is no crash if the number is
+	// 0, or if the restore has fewer steps.
 	stepsToCrash := newRandom(r.seed, "restore crash").IntN(12)
 	var progress lease.RestoreProgress
 	err := eventually(func(ctx context.Context) (err error) {
@@ -113,6 +128,8 @@ func (r *runner) restore(restore *backup.Restore, saved []lease.Record) error {
 		return err
 	}
 
+	// A restored record has the base epoch, and has lost its eviction and its session. Its expiry is on the
+	// new cluster's clock, so any value is accepted.
 	want := slices.Clone(saved)
 	for i := range min(len(want), len(restored.records)) {
 		want[i].Epoch = progress.BaseEpoch
@@ -121,8 +138,11 @@ func (r *runner) restore(restore *backup.Restore, saved []lease.Record) error {
 		want[i].Session = 0
 	}
 
-	if err := firstDifference(restored.records, want); err != nil || len(saved) == 0 {
+	if err := firstDifference(restored.records, want); err != nil {
 		return err
+	}
+	if len(saved) == 0 {
+		return nil
 	}
 	return r.checkHoldOff(saved[0])
 }
@@ -136,7 +156,7 @@ func (r *runner) checkHoldOff(old lease.Record) error {
 		return errors.Join(errors.New("an acquire during the hold-off was not rejected"), err)
 	}
 	for _, m := range r.cluster.machines {
-		m.clock.set(m.drift, backup.MinHoldOff)
+		m.clock.set(m.drift, backup.MinHoldOff) // jump past the hold-off
 	}
 	return r.acquireAfter(old)
 }

@@ -34,15 +34,16 @@ type Options struct {
 }
 
 const (
+	// The size of the load; see load.go.
 	holders     = 4
-	holderKeys  = 2
-	sessionKeys = 5
-	clientKeys  = 3
-	restTime    = 120 * time.Millisecond
-	// rotate keeps the history of each key short enough to be checked.
+	holderKeys  = 2                      // keys for which those holders contend
+	sessionKeys = 5                      // keys of the holders that have several at a time
+	clientKeys  = 3                      // keys on which clients perform random operations
+	restTime    = 120 * time.Millisecond // between a client's operations
+	// rotate is how often clients switch to new keys, which keeps each key's history short enough to check.
 	rotate = 10 * time.Second
-	// recovery is the time within which nodes must serve after faults heal.
-	recovery = 30 * time.Second
+	// recoveryTimeout is the time within which nodes must serve after faults heal.
+	recoveryTimeout = 30 * time.Second
 	// digestTimeout and digestPause control the polling for digests.
 	digestTimeout = 5 * time.Second
 	digestPause   = 200 * time.Millisecond
@@ -84,23 +85,28 @@ func Run(o Options) (history.Run, error) {
 	recorder.SetInfo(info)
 	runErr := r.run(s)
 	err = errors.Join(runErr, r.close())
-	info.Options = r.cluster.evidence.options()
+
+	// Record the info again, now with how often each check was made.
+	info.Options = r.cluster.checks.options()
 	recorder.SetInfo(info)
 	return recorder.Run(), errors.Join(err, recorder.Err())
 }
 
 // runner is one cluster with its clients and its model.
 type runner struct {
-	cluster   *Cluster
-	model     *model
-	recorder  *history.Recorder
-	seed      uint64
-	profile   profile
-	endpoints []workload.Endpoint
-	watched   []workload.WatchEndpoint
-	clients   []*client.Client // of each node
-	client    *client.Client
-	closers   []io.Closer
+	cluster  *Cluster
+	model    *model
+	recorder *history.Recorder
+	seed     uint64
+	profile  profile
+
+	// These have one client for each node, which talks only to that node.
+	endpoints   []workload.Endpoint      // never retry
+	watched     []workload.WatchEndpoint // nodeClients, in the form that watchers need
+	nodeClients []*client.Client
+
+	client  *client.Client // uses all nodes
+	closers []io.Closer    // closed in reverse order
 }
 
 // newRunner returns a runner whose nodes have the limits of the seed, and are not started. The
@@ -128,6 +134,7 @@ func newRunner(cfg Config) (*runner, error) {
 	return r, nil
 }
 
+// open creates the model and the clients.
 func (r *runner) open() (err error) {
 	c := r.cluster
 	r.model, err = openModel(c)
@@ -142,19 +149,20 @@ func (r *runner) open() (err error) {
 
 	r.closers = append(r.closers, r.client)
 	for i, addr := range c.Endpoints() {
-		direct, err := workload.NewDirect(addr, c.dialFrom(outside))
+		direct, err := workload.NewDirect(addr, c.dialFrom(plainClientHost))
 		if err != nil {
 			return err
 		}
 		r.closers = append(r.closers, direct)
 		r.endpoints = append(r.endpoints, workload.Endpoint{Node: nodeName(i), Store: direct})
-		one, err := client.Dial([]string{addr}, client.WithFixedEndpoints(), client.WithDialer(c.dialFrom(outside)))
+		nodeClient, err := client.Dial([]string{addr},
+			client.WithFixedEndpoints(), client.WithDialer(c.dialFrom(plainClientHost)))
 		if err != nil {
 			return err
 		}
-		r.closers = append(r.closers, one)
-		r.clients = append(r.clients, one)
-		r.watched = append(r.watched, workload.WatchEndpoint{Node: nodeName(i), Watcher: one})
+		r.closers = append(r.closers, nodeClient)
+		r.nodeClients = append(r.nodeClients, nodeClient)
+		r.watched = append(r.watched, workload.WatchEndpoint{Node: nodeName(i), Watcher: nodeClient})
 	}
 	return nil
 }
@@ -180,6 +188,7 @@ func (r *runner) run(s nemesis.Schedule) error {
 		return fmt.Errorf("new cluster is unavailable: %w", err)
 	}
 
+	// Watchers are clients that follow all changes. The checks verify that they miss none.
 	watchers := workload.StartWatchers(workload.WatchOptions{
 		Seed:      r.seed,
 		Any:       r.client,
@@ -189,9 +198,13 @@ func (r *runner) run(s nemesis.Schedule) error {
 	})
 	defer watchers.Stop()
 
+	// The operator acts as an administrator, who makes nodes voters again after membership faults.
 	ctx, stop := context.WithCancel(context.Background())
 	var operating sync.WaitGroup
 	operating.Go(func() { c.operator.Run(ctx) })
+
+	// A slow seed has only delays, which must cause no outage. The canary holds leases and writes
+	// continuously, and records any failure.
 	if isSlowSeed(r.seed) {
 		operating.Go(func() {
 			workload.Canary(ctx, workload.CanaryOptions{
@@ -209,12 +222,15 @@ func (r *runner) run(s nemesis.Schedule) error {
 	defer stop()
 
 	stopLoad := r.startLoad()
-	holds := newRandom(r.seed, "progress")
+
+	// Inject the faults. Failpoints are enabled along with them, and r.healed disables them for each recovery
+	// period. r.holdFaults sometimes prolongs a fault until the cluster has committed in spite of it.
+	holdRandom := newRandom(r.seed, "progress")
 	err := nemesis.Run(ctx, s, c, nemesis.Hooks{
 		Now:    c.Now,
 		Fault:  r.recorder.AddFault,
 		Healed: r.healed,
-		Hold:   func() { r.holdFaults(holds) },
+		Hold:   func() { r.holdFaults(holdRandom) },
 		Active: func([]history.Fault) { c.injector.arm(r.profile.failpoints) },
 	})
 	c.injector.arm(nil)
@@ -226,8 +242,9 @@ func (r *runner) run(s nemesis.Schedule) error {
 	return nil
 }
 
-// passes records err, unless it is nil, as an event for [Check].
-func (r *runner) passes(event string, err error) bool {
+// recordCheck counts one check, and reports whether it passed, which means that err is nil. Otherwise it
+// records event as a violation, for [Check].
+func (r *runner) recordCheck(event string, err error) bool {
 	r.cluster.expect(event, err == nil, "%v", err)
 	return err == nil
 }
@@ -247,24 +264,25 @@ func (r *runner) changeSettings(changes map[string]uint64) error {
 	return err
 }
 
-// healed measures how soon all nodes serve.
-func (r *runner) healed(ctx context.Context, healed time.Duration) {
+// healed is called when the faults of a phase have ended. It disables the failpoints, and records how soon
+// each node serves again.
+func (r *runner) healed(ctx context.Context, healedAt time.Duration) {
 	r.cluster.injector.arm(nil)
 	workload.Probe(ctx, workload.ProbeOptions{
 		Endpoints: r.endpoints,
 		Prefix:    "probe/",
 		Now:       r.cluster.Now,
-		Healed:    healed,
-		Timeout:   recovery,
+		Healed:    healedAt,
+		Timeout:   recoveryTimeout,
 		Sink:      r.recorder,
 		Saturates: isSaturatedSeed(r.seed),
 	})
-	r.digests(ctx)
+	r.recordDigests(ctx)
 }
 
-// digests records the nodes' state digests. It waits for at least two, because a node that has just
-// started has none.
-func (r *runner) digests(ctx context.Context) {
+// recordDigests records hashes of the nodes' states at one log index, which package check compares. A node
+// that has just started has no digest, so it waits until there are at least two to compare.
+func (r *runner) recordDigests(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, digestTimeout)
 	defer cancel()
 	for ctx.Err() == nil {

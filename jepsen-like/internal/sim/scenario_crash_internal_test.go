@@ -13,6 +13,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// These scenarios crash nodes in the middle of a write. A hanging disk keeps the write unsynced, so the crash
+// loses it.
+
 // Acknowledged writes survive a crash of all nodes. Writes that complete after the crash are discarded.
 func TestCrashOfAllNodes(t *testing.T) {
 	for _, log := range storage.LogKinds() {
@@ -21,23 +24,23 @@ func TestCrashOfAllNodes(t *testing.T) {
 }
 
 func crashAll(t *testing.T, log storage.LogKind) {
-	runScenarioOn(t, log, 3, nil, func(s *scenario) {
-		leader := s.leader()
-		latest := s.granted(leader, "k", "o", time.Hour).Record.Epoch
+	runScenarioOn(t, log, threeNodes, noSetup, func(s *scenario) {
+		leader := s.awaitLeader()
+		latest := s.acquireUntilGranted(leader, "k", "o", time.Hour).Record.Epoch
 		for i := range s.machines {
-			s.disk(i, faults.DiskHanging)
+			s.setDisk(i, faults.DiskHanging)
 		}
-		s.send(leader, "lost")
+		s.acquireInBackground(leader, "lost")
 		time.Sleep(100 * time.Millisecond)
 		for i := range s.machines {
 			_ = s.Kill(i) // unblocks the killed process's disk writes
-			s.disk(i, faults.DiskHealthy)
+			s.setDisk(i, faults.DiskHealthy)
 		}
 		s.StartAll()
-		leader = s.leader()
+		leader = s.awaitLeader()
 		ctx, cancel := withTimeout(time.Second)
 		defer cancel()
-		for key, want := range map[string]uint64{"k": latest, "lost": 0} {
+		for key, want := range map[string]uint64{"k": latest, "lost": 0} { // epoch 0 means never granted
 			result, err := s.direct[leader].Get(ctx, lease.GetRequest{Key: key})
 			if err != nil || result.Record.Epoch != want {
 				s.t.Errorf("%s has epoch %d, %v, want %d", key, result.Record.Epoch, err, want)
@@ -46,43 +49,47 @@ func crashAll(t *testing.T, log storage.LogKind) {
 	})
 }
 
-// pendingGrant is a grant of key "k" that only one follower has synced. The disks of the other two nodes hang.
+// pendingGrant is the state in which only one follower has synced a grant of the key "k" to the owner
+// "first". That is possible because a leader sends an entry while it is still writing it.
 type pendingGrant struct {
 	*scenario
-	old, ahead, behind int // the leader and the followers
+	old    int // the leader, whose disk hangs
+	ahead  int // the follower that has synced the grant
+	behind int // the other follower, whose disk hangs too
 }
 
-// runPendingGrant calls act during a pendingGrant. Afterwards, all nodes must catch up, and the check
-// for event must have evidence.
+// runPendingGrant sets up a pendingGrant, and calls act. Afterward, all nodes must agree on the owner of "k",
+// and none of the simulation's checks may have failed. event names the check in durability.go at which the
+// test aims. That check must have run at least once.
 func runPendingGrant(t *testing.T, log storage.LogKind, event string, act func(pendingGrant)) {
 	recorder := history.NewRecorder(nil)
-	runScenarioWith(t, Config{Seed: 3, Nodes: 3, Log: log, Recorder: recorder}, nil, func(s *scenario) {
-		leader := s.leader()
+	runScenarioWith(t, Config{Seed: 3, Nodes: 3, Log: log, Recorder: recorder}, noSetup, func(s *scenario) {
+		leader := s.awaitLeader()
 		time.Sleep(evidenceTime) // the members know each other's progress
 		p := pendingGrant{s, leader, (leader + 1) % 3, (leader + 2) % 3}
-		s.disk(p.old, faults.DiskHanging)
-		s.disk(p.behind, faults.DiskHanging)
+		s.setDisk(p.old, faults.DiskHanging)
+		s.setDisk(p.behind, faults.DiskHanging)
 		ctx, cancel := withTimeout(time.Second)
 		defer cancel()
 		if _, err := s.direct[leader].Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "first", TTL: time.Hour}); err == nil {
-			s.caught("an early response", "a grant was returned that only one node has synced")
+			s.reportViolation("an early response", "a grant was returned that only one node has synced")
 		}
 		require.Greater(s.t, s.machines[p.ahead].synced.lastIndex(), s.machines[p.old].synced.lastIndex())
 
 		act(p)
 
 		s.StartAll()
-		epoch := s.granted(s.leader(), "after", "o", time.Second).Record.Epoch
+		epoch := s.acquireUntilGranted(s.awaitLeader(), "after", "o", time.Second).Record.Epoch
 		for i := range s.machines {
 			s.awaitEpoch(i, "after", epoch)
-			require.Equal(s.t, p.owner(0), p.owner(i))
+			require.Equal(s.t, p.owner(n1), p.owner(i))
 		}
 		for _, e := range recorder.Run().Events {
 			if e.What != "started" && e.What != "killed" {
-				s.caught(e.What, "%s %s", e.Node, e.Detail)
+				s.reportViolation(e.What, "%s %s", e.Node, e.Detail)
 			}
 		}
-		require.Contains(s.t, s.evidence.options(), evidencePrefix+event)
+		require.Contains(s.t, s.checks.options(), evidencePrefix+event)
 	})
 }
 
@@ -98,16 +105,17 @@ func (p pendingGrant) losePower(nodes ...int) {
 	for _, i := range nodes {
 		_ = p.Kill(i)
 	}
-	p.disk(p.old, faults.DiskHealthy)
-	p.disk(p.behind, faults.DiskHealthy)
+	p.setDisk(p.old, faults.DiskHealthy)
+	p.setDisk(p.behind, faults.DiskHealthy)
 }
 
-// A leader that restarts with less than it has sent is not taken for a rollback, whichever followers crash too.
+// A leader crashes, and loses an entry that it has already sent. Nodes exit if they appear to run on an older
+// copy of their data, but this must not be mistaken for that. Each subset of the followers crashes too.
 func TestLeaderRejoinsAfterLosingSentEntry(t *testing.T) {
 	for _, log := range storage.LogKinds() {
 		for followers := range 4 {
 			t.Run(fmt.Sprintf("%s/followers=%02b", log, followers), func(t *testing.T) {
-				runPendingGrant(t, log, appliedLost, func(p pendingGrant) {
+				runPendingGrant(t, log, eventAppliedLost, func(p pendingGrant) {
 					subsets := [][]int{{p.old}, {p.old, p.ahead}, {p.old, p.behind}, {p.old, p.ahead, p.behind}}
 					p.losePower(subsets[followers]...)
 				})
@@ -116,26 +124,28 @@ func TestLeaderRejoinsAfterLosingSentEntry(t *testing.T) {
 	}
 }
 
-// raft took the entry for committed, but a quorum has lost it, and grants its epoch to another owner.
+// raft counts the leader's unsynced write and the follower's synced one as a quorum. Then the leader crashes,
+// and forms a quorum with the other follower. Neither has the grant, so they give epoch 1 to another owner.
+// That is safe only if nobody has seen the first grant.
 func TestEntryThatLeaderLostCanBeReplaced(t *testing.T) {
-	runPendingGrant(t, storage.LogBolt, appliedLost, func(p pendingGrant) {
+	runPendingGrant(t, storage.LogBolt, eventAppliedLost, func(p pendingGrant) {
 		if p.owner(p.ahead) != "" {
-			p.caught("a dirty read", "a follower has applied a grant that only it has synced")
+			p.reportViolation("a dirty read", "a follower has applied a grant that only it has synced")
 		}
 		p.isolate(p.ahead)
 		p.losePower(p.old, p.behind)
 		p.StartAll()
-		require.EqualValues(p.t, 1, p.granted(p.leader(p.ahead), "k", "second", time.Hour).Record.Epoch)
+		require.EqualValues(p.t, 1, p.acquireUntilGranted(p.awaitLeaderOtherThan(p.ahead), "k", "second", time.Hour).Record.Epoch)
 		p.heal(p.ahead)
 	})
 }
 
 // The next leader commits an entry that its predecessor is still writing.
 func TestLeaderStepsDownDuringWrite(t *testing.T) {
-	runPendingGrant(t, storage.LogBolt, earlyTerm, func(p pendingGrant) {
-		p.disk(p.behind, faults.DiskHealthy)
-		require.Equal(p.t, "first", p.owner(p.leader(p.old)))
-		p.until("the leader steps down", func() bool { return !p.machines[p.old].running().elected() })
-		p.disk(p.old, faults.DiskHealthy)
+	runPendingGrant(t, storage.LogBolt, eventEarlyTerm, func(p pendingGrant) {
+		p.setDisk(p.behind, faults.DiskHealthy)
+		require.Equal(p.t, "first", p.owner(p.awaitLeaderOtherThan(p.old)))
+		p.waitUntil("the leader steps down", func() bool { return !p.machines[p.old].running().isLeader() })
+		p.setDisk(p.old, faults.DiskHealthy)
 	})
 }

@@ -18,11 +18,15 @@ import (
 	"github.com/leasenode/leasenode/raftnet"
 )
 
+// This scenario loses a whole cluster, and restores its backup into a new one. A restore uploads the backup
+// in several requests, called steps. It is followed by a hold-off, in which the new cluster grants nothing,
+// so that the leases of the lost one can expire.
+
 // disaster is a permanently lost cluster and its replacement.
 type disaster struct {
-	*tracked // the lost one
-	path     string
-	after    *tracked
+	*tracked          // the lost cluster, with the epochs and leases that it has granted
+	path     string   // of the backup
+	after    *tracked // the replacement
 }
 
 // A backup is restored while holders of the lost cluster still have valid leases. Leases must not overlap and
@@ -32,11 +36,11 @@ func TestRestorePreservesExclusionAndEpochs(t *testing.T) {
 	skipIfShort(t)
 	for node := range 4 { // back up each node, then whichever responds first
 		t.Run(fmt.Sprint(node), func(t *testing.T) {
-			runScenario(t, 3, nil, func(s *scenario) {
+			runScenario(t, threeNodes, noSetup, func(s *scenario) {
 				lost, closeClient := track(s)
 				defer closeClient()
 				d := &disaster{tracked: lost, path: filepath.Join(t.TempDir(), "backup")}
-				h, cleanup := s.holder(0, 90*time.Second)
+				h, cleanup := s.newHolder(h1, 90*time.Second)
 				defer cleanup()
 				d.populate(h, node)
 				for i := range s.machines {
@@ -49,33 +53,36 @@ func TestRestorePreservesExclusionAndEpochs(t *testing.T) {
 	}
 }
 
-// populate grants keys before and after it saves a backup from node.
+// populate grants keys before and after it saves a backup from node. If node is out of range, any node may
+// serve the backup.
 func (d *disaster) populate(h *holder.Holder, node int) {
 	d.t.Helper()
 	for i := range 80 { // more than one step of a restore
-		d.grant(fmt.Sprintf("many/%02d", i), 1)
+		d.acquireAndRelease(fmt.Sprintf("many/%02d", i), 1)
 	}
-	d.grant("again", 3)
-	d.grant("retired", 2)
+	d.acquireAndRelease("again", 3)
+	d.acquireAndRelease("retired", 2)
 	d.hold(h, "held/before")
 	endpoints := d.Endpoints()
 	if node < len(endpoints) {
 		endpoints = endpoints[node : node+1]
 	}
-	from, err := client.Dial(endpoints, client.WithFixedEndpoints(), client.WithDialer(d.dialFrom(outside)))
+	from, err := client.Dial(endpoints, client.WithFixedEndpoints(), client.WithDialer(d.dialFrom(plainClientHost)))
 	require.NoError(d.t, err)
 	defer from.Close()
 	ctx, cancel := withTimeout(time.Minute)
 	defer cancel()
 	_, err = backup.Save(d.path, func(w io.Writer) error { return from.Backup(ctx, w) })
 	require.NoError(d.t, err)
-	d.grant("again", 2)
+
+	// The backup knows nothing of what follows. To retire a key is to delete its record.
+	d.acquireAndRelease("again", 2)
 	outcomes, err := d.client.Retire(ctx, lease.RetireRequest{Keys: []string{"again", "retired"}, Mode: lease.RetireFree})
 	if err != nil || outcomes[0].Err != nil || outcomes[1].Err != nil {
 		d.t.Fatal(outcomes, err)
 	}
-	d.grant("retired", 2) // at epochs after those of "again"
-	d.grant("late", 1)
+	d.acquireAndRelease("retired", 2) // at epochs after those of "again"
+	d.acquireAndRelease("late", 1)
 	d.hold(h, "held/late")
 }
 
@@ -90,16 +97,17 @@ func (d *disaster) rebuild() {
 	var closeClient func()
 	d.after, closeClient = track(after)
 	defer closeClient()
-	// Each bubble begins at the same time, and a restore comes later than its backup.
+
+	// The simulated wall clocks are hours off, and a restore must come later than its backup.
 	restore, err := backup.Prepare(d.path, backup.Options{Now: time.Now().Add(24 * time.Hour)})
 	require.NoError(d.t, err)
 	var waited <-chan error
-	for broken, done := 1, false; !done; broken++ {
+	for steps, done := 1, false; !done; steps++ {
 		// Each attempt gets one step further before the leader crashes and the response is lost.
-		interrupting := &interruptingClient{Client: d.after.client, after: broken, broken: func() {
-			leader := d.after.leader()
+		interrupting := &interruptingClient{Client: d.after.client, stepsLeft: steps, interrupt: func() {
+			leader := d.after.awaitLeader()
 			_ = c.Kill(leader)
-			d.after.leader(leader)
+			d.after.awaitLeaderOtherThan(leader)
 			_ = c.Start(leader)
 		}}
 		ctx, cancel := withTimeout(time.Minute)
@@ -109,12 +117,12 @@ func (d *disaster) rebuild() {
 		if !done && !errors.Is(err, errInterrupted) {
 			d.t.Fatal(err)
 		}
-		d.contend()
-		if waited == nil {
+		d.tryAcquireAll()  // no grant in the middle of the restore may conflict either
+		if waited == nil { // after the first attempt
 			waited = d.after.waitFor("waited")
 		}
 	}
-	for began := time.Now(); !d.contend(); time.Sleep(time.Second) {
+	for began := time.Now(); !d.tryAcquireAll(); time.Sleep(time.Second) {
 		if time.Since(began) > 2*time.Minute {
 			d.t.Fatal("the hold-off of 90 s does not end")
 		}
@@ -133,7 +141,7 @@ func (d *disaster) rebuild() {
 // waitFor starts a holder that waits for key during the restore.
 func (k *tracked) waitFor(key string) <-chan error {
 	waited := make(chan error, 1)
-	h, cleanup := k.holder(1, 10*time.Second)
+	h, cleanup := k.newHolder(h2, 10*time.Second)
 	k.wg.Go(func() {
 		defer cleanup()
 		ctx, cancel := withTimeout(10 * time.Minute)
@@ -149,24 +157,25 @@ var errInterrupted = errors.New("interrupted")
 // interruptingClient interrupts a restore after a number of steps.
 type interruptingClient struct {
 	*client.Client
-	after  int
-	broken func()
+	stepsLeft int
+	interrupt func()
 }
 
 func (b *interruptingClient) Restore(ctx context.Context, step []byte) (lease.RestoreProgress, error) {
 	progress, err := b.Client.Restore(ctx, step)
-	b.after--
-	if b.after == 0 && err == nil {
-		b.broken()
+	b.stepsLeft--
+	if b.stepsLeft == 0 && err == nil {
+		b.interrupt()
 		return lease.RestoreProgress{}, errInterrupted
 	}
 	return progress, err
 }
 
-// contend acquires keys from the new cluster until one is rejected. It reports whether all are granted.
-func (d *disaster) contend() bool {
-	leader := d.after.leader()
-	for key, token := range d.tokens {
+// tryAcquireAll tries to acquire each key of the lost cluster from the new one, and checks every grant
+// against the old epochs and leases. It returns false at the first rejection, as during the hold-off.
+func (d *disaster) tryAcquireAll() bool {
+	leader := d.after.awaitLeader()
+	for key, oldEpoch := range d.epochs {
 		a, err := d.after.acquire(leader, key, "next", time.Hour)
 		switch {
 		case lease.CodeOf(err) == lease.CodeHeld: // acquired by an earlier call
@@ -174,13 +183,15 @@ func (d *disaster) contend() bool {
 		case err != nil:
 			return false
 		}
-		if a.Record.Epoch <= token {
-			d.caught("epochs", "%s is granted at epoch %d, after %d of the lost cluster", key, a.Record.Epoch, token)
+		if a.Record.Epoch <= oldEpoch {
+			d.reportViolation("epochs", "%s is granted at epoch %d, after %d of the lost cluster",
+				key, a.Record.Epoch, oldEpoch)
 		}
-		d.tokens[key] = a.Record.Epoch
+		d.epochs[key] = a.Record.Epoch
 		for _, l := range d.held {
 			if l.Key() == key && l.Held() {
-				d.caught("exclusion", "%s is granted while a holder of the lost cluster has it for another %v", key, l.Remaining())
+				d.reportViolation("exclusion", "%s is granted while a holder of the lost cluster has it for another %v",
+					key, l.Remaining())
 			}
 		}
 	}

@@ -9,18 +9,23 @@ import (
 	"github.com/leasenode/leasenode/internal/chaos/faults"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/node"
 )
 
-// neverStepDown keeps the first node from noticing that it lost its quorum, as if it were paused.
-func neverStepDown(c *Cluster) { c.machines[0].tuning.ElectionTimeout = time.Hour }
+// In these scenarios, the other nodes replace the leader n1, which has not noticed yet. A heartbeat, or a
+// response to one, then reaches n1 at the worst moment.
 
-// electFirstNode transfers leadership to the first node, whose election timeout never fires.
+// neverStepDown keeps the first node from noticing that it lost its quorum, as if it were paused.
+func neverStepDown(c *Cluster) { c.machines[n1].tuning.ElectionTimeout = time.Hour }
+
+// electFirstNode makes n1 the leader. After neverStepDown, n1 does not time out and campaign, so this
+// restarts each other leader until one hands over to n1.
 func (s *scenario) electFirstNode() {
 	s.t.Helper()
-	for before := s.leader(); before != 0; before = s.leader() {
+	for before := s.awaitLeader(); before != n1; before = s.awaitLeader() {
 		time.Sleep(time.Second)
 		_ = s.Terminate(before) // transfers leadership, usually to the first node
-		s.until("the old leader exits", func() bool { return s.machines[before].running() == nil })
+		s.waitUntil("the old leader exits", func() bool { return s.machines[before].running() == nil })
 		_ = s.Start(before)
 	}
 }
@@ -42,43 +47,52 @@ func TestHeartbeatDuringAppendKeepsEntryTerm(t *testing.T) {
 		neverStepDown(c)
 		for i, m := range c.machines {
 			m.filter = func(sent message) bool {
+				// Node i is sending a message, which is delivered if this returns true.
 				switch allowed.Load() {
 				case allowNone:
-					return i != 0 && sent.to != "n1"
+					return i != n1 && sent.to != "n1"
 				case allowHeartbeatsToFirst:
 					if sent.to == "n1" && sent.heartbeat {
 						heartbeats.Add(1)
 					}
-					return i != 0 && (sent.to != "n1" || sent.heartbeat)
+					return i != n1 && (sent.to != "n1" || sent.heartbeat)
 				default:
 					return true
 				}
 			}
 		}
 	}
-	runScenario(t, 3, arrange, func(s *scenario) {
-		pauses, release := s.pauses()
+	runScenario(t, threeNodes, arrange, func(s *scenario) {
+		pauses, release := s.installPauses()
 		defer release()
 		s.electFirstNode()
 		time.Sleep(5 * time.Second)
-		if s.leader() != 0 {
+		if s.awaitLeader() != n1 {
 			s.t.Fatal("the first node has lost its leadership already")
 		}
+
+		// Cut n1 off, so that the others elect a successor.
 		allowed.Store(allowNone)
-		s.leader(0)
-		pauses[0].armed.Store(true)
-		s.send(0, "k")
-		s.until("a timestamped entry", func() bool { return len(pauses[0].reached) > 0 })
+		s.awaitLeaderOtherThan(n1)
+
+		// Give n1 a request, and suspend it between timestamping the entry and submitting it to raft.
+		pauses[n1].armed.Store(true)
+		s.acquireInBackground(n1, "k")
+		s.waitUntil("a timestamped entry", func() bool { return len(pauses[n1].reached) > 0 })
+
+		// Let a heartbeat tell n1 the new term, and then let it submit the entry.
 		allowed.Store(allowHeartbeatsToFirst)
-		s.until("a heartbeat of the successor", func() bool { return heartbeats.Load() > 0 })
-		time.Sleep(20 * time.Millisecond) // short: anything that wakes the leader loop ends it
-		pauses[0].resume <- struct{}{}
+		s.waitUntil("a heartbeat of the successor", func() bool { return heartbeats.Load() > 0 })
+		time.Sleep(20 * time.Millisecond) // any longer, and raft might notice the term and stop leading first
+		pauses[n1].resume <- struct{}{}
 		time.Sleep(time.Second)
+
+		// With the wrong term, n1's entry would now pass for the successor's entry at the same index.
 		allowed.Store(allowAll)
 		time.Sleep(5 * time.Second)
 		for _, e := range recorder.Run().Events {
-			if e.What == diverged || strings.Contains(e.Detail, exitText(12)) {
-				s.caught("logs", "%s: %s", e.Node, e.Detail)
+			if e.What == eventDiverged || strings.Contains(e.Detail, exitText(node.ExitDiverged)) {
+				s.reportViolation("logs", "%s: %s", e.Node, e.Detail)
 			}
 		}
 	})
@@ -87,31 +101,36 @@ func TestHeartbeatDuringAppendKeepsEntryTerm(t *testing.T) {
 // A deposed leader receives a read, followed by delayed heartbeat responses. Heartbeats sent before the read
 // must not confirm its leadership.
 func TestReadIgnoresEarlierHeartbeatResponses(t *testing.T) {
-	runScenario(t, 3, neverStepDown, func(s *scenario) {
+	runScenario(t, threeNodes, neverStepDown, func(s *scenario) {
 		for round := 0; round < scaledRounds(rounds) && !s.t.Failed(); round++ {
 			s.electFirstNode()
-			s.granted(0, "k", "before", lease.MinTTL)
+			s.acquireUntilGranted(n1, "k", "before", lease.MinTTL)
 			time.Sleep(3 * time.Second) // the cluster clock passes its expiry
-			s.oneWay(0, inbound, faults.LinkState{Cut: true})
-			time.Sleep(150 * time.Millisecond) // requests arrive, but responses are delayed
-			s.isolate(0)
-			latest := s.granted(s.leader(0), "k", "after", lease.MinTTL).Record.Epoch
+
+			// A cut link holds data until it heals. So n1's heartbeats arrive, but their responses are held
+			// back.
+			s.setPeerLinksOneWay(n1, inbound, faults.LinkState{Cut: true})
+			time.Sleep(150 * time.Millisecond)
+			s.isolate(n1)
+			latest := s.acquireUntilGranted(s.awaitLeaderOtherThan(n1), "k", "after", lease.MinTTL).Record.Epoch
+
+			// A successor has granted the key again. Start a read on n1, and then deliver the old responses.
 			read := make(chan uint64, 1)
 			s.wg.Go(func() {
 				ctx, cancel := withTimeout(500 * time.Millisecond)
 				defer cancel()
-				result, err := s.direct[0].Get(ctx, lease.GetRequest{Key: "k"})
+				result, err := s.direct[n1].Get(ctx, lease.GetRequest{Key: "k"})
 				if err != nil {
-					result.Record.Epoch = latest
+					result.Record.Epoch = latest // a failed read is acceptable
 				}
 				read <- result.Record.Epoch
 			})
 			time.Sleep(20 * time.Millisecond)
-			s.heal(0)
+			s.heal(n1)
 			if epoch := <-read; epoch < latest {
-				s.caught("linearizable", "a deposed leader was read, and had epoch %d after %d", epoch, latest)
+				s.reportViolation("linearizable", "a deposed leader was read, and had epoch %d after %d", epoch, latest)
 			}
-			s.awaitEpoch(0, "k", latest)
+			s.awaitEpoch(n1, "k", latest)
 			time.Sleep(time.Second)
 		}
 	})

@@ -12,6 +12,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// A node whose disk was wiped has forgotten the grants that it acknowledged. If it could still vote, a quorum
+// without those grants could form, and grant their epochs again.
+
 // wipe empties the data directory of the stopped node i.
 func (s *scenario) wipe(i int) {
 	s.t.Helper()
@@ -25,12 +28,12 @@ func (s *scenario) wipe(i int) {
 	require.NoError(s.t, os.Mkdir(m.dir, 0o700))
 }
 
-// grants grants a key n times and returns the latest epoch.
-func (s *scenario) grants(key string, n int) uint64 {
+// grantNTimes grants a key n times, lets each lease expire, and returns the latest epoch.
+func (s *scenario) grantNTimes(key string, n int) uint64 {
 	var epoch uint64
-	leader := s.leader()
+	leader := s.awaitLeader()
 	for range n {
-		epoch = s.granted(leader, key, "o", lease.MinTTL).Record.Epoch
+		epoch = s.acquireUntilGranted(leader, key, "o", lease.MinTTL).Record.Epoch
 		time.Sleep(2 * lease.MinTTL)
 	}
 	return epoch
@@ -38,10 +41,11 @@ func (s *scenario) grants(key string, n int) uint64 {
 
 // checkNoEpochReuse keeps acquiring key on the nodes, and fails if one grants an epoch up to latest.
 func (s *scenario) checkNoEpochReuse(key string, latest uint64, nodes ...int) {
-	for began := time.Now(); time.Since(began) < testsize.Pick(20*time.Second, 8*time.Second); time.Sleep(100 * time.Millisecond) {
+	length := testsize.Pick(20*time.Second, 8*time.Second)
+	for began := time.Now(); time.Since(began) < length; time.Sleep(100 * time.Millisecond) {
 		for _, i := range nodes {
 			if result, err := s.acquire(i, key, "again", time.Second); err == nil && result.Record.Epoch <= latest {
-				s.caught("epochs", "epoch %d was granted again, after %d", result.Record.Epoch, latest)
+				s.reportViolation("epochs", "epoch %d was granted again, after %d", result.Record.Epoch, latest)
 				return
 			}
 		}
@@ -51,28 +55,33 @@ func (s *scenario) checkNoEpochReuse(key string, latest uint64, nodes ...int) {
 // A node acknowledges entries and restarts with an empty disk. It must not form a quorum with a node that
 // lacks them.
 func TestWipedNodeFormsNoQuorum(t *testing.T) {
-	runScenario(t, 3, nil, func(s *scenario) {
-		s.leader()
-		_ = s.Kill(2)
-		latest := s.grants("k", 3)
-		_, _ = s.Kill(0), s.Kill(1)
-		s.wipe(1)
-		_, _ = s.Start(1), s.Start(2)
-		s.checkNoEpochReuse("k", latest, 1, 2)
+	runScenario(t, threeNodes, noSetup, func(s *scenario) {
+		s.awaitLeader()
+		_ = s.Kill(n3)
+		latest := s.grantNTimes("k", 3) // only n1 and n2 have these
+		_ = s.Kill(n1)
+		_ = s.Kill(n2)
+		s.wipe(n2)
+		_ = s.Start(n2)
+		_ = s.Start(n3)
+		s.checkNoEpochReuse("k", latest, n2, n3)
 	})
 }
 
 // Two wiped nodes of three must not bootstrap a second cluster.
 func TestWipedQuorumCannotBootstrap(t *testing.T) {
-	runScenario(t, 3, nil, func(s *scenario) {
-		latest := s.grants("k", 2)
-		_, _, _ = s.Kill(0), s.Kill(1), s.Kill(2)
-		s.wipe(0)
-		s.wipe(1)
-		_, _ = s.Start(0), s.Start(1)
+	runScenario(t, threeNodes, noSetup, func(s *scenario) {
+		latest := s.grantNTimes("k", 2)
+		_ = s.Kill(n1)
+		_ = s.Kill(n2)
+		_ = s.Kill(n3)
+		s.wipe(n1)
+		s.wipe(n2)
+		_ = s.Start(n1)
+		_ = s.Start(n2)
 		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 		defer cancel()
-		_ = s.Init(ctx, apiAddr(0), apiAddr(1)) // a mistake, which must have no effect
-		s.checkNoEpochReuse("k", latest, 0, 1)
+		_ = s.Init(ctx, apiAddr(n1), apiAddr(n2)) // a mistake, which must have no effect
+		s.checkNoEpochReuse("k", latest, n1, n2)
 	})
 }

@@ -27,27 +27,39 @@ import (
 // Scenarios construct, step by step, interleavings that random schedules reach once in thousands of runs.
 // Package mutants verifies that they fail when the rule under test is removed.
 
-// scenario is a simulated cluster that a test controls.
+// The nodes and holders by name. Helpers take these indexes.
+const (
+	n1, n2, n3, n4, n5 = 0, 1, 2, 3, 4
+	h1, h2             = 0, 1
+)
+
+// Cluster sizes, for runScenario.
+const oneNode, twoNodes, threeNodes, fourNodes, fiveNodes = 1, 2, 3, 4, 5
+
+// noSetup leaves a scenario's cluster with its default configuration.
+func noSetup(*Cluster) {}
+
+// scenario is a simulated cluster that a test controls. Time is simulated, so a sleep is exact and cheap.
 type scenario struct {
 	*Cluster
 	t      *testing.T
-	direct []*workload.Direct
+	direct []*workload.Direct // for each node, a client that calls only that node and never retries
 }
 
-// runScenario starts a cluster of n nodes and calls act. If change is set, it configures the cluster first.
-func runScenario(t *testing.T, n int, change func(*Cluster), act func(*scenario)) {
+// runScenario creates a cluster of n nodes, lets setup configure it, starts it, and calls act.
+func runScenario(t *testing.T, n int, setup func(*Cluster), act func(*scenario)) {
 	t.Helper()
-	runScenarioOn(t, storage.LogBolt, n, change, act)
+	runScenarioOn(t, storage.LogBolt, n, setup, act)
 }
 
 // runScenarioOn is runScenario with the given log store.
-func runScenarioOn(t *testing.T, log storage.LogKind, n int, change func(*Cluster), act func(*scenario)) {
+func runScenarioOn(t *testing.T, log storage.LogKind, n int, setup func(*Cluster), act func(*scenario)) {
 	t.Helper()
-	runScenarioWith(t, Config{Seed: uint64(n), Nodes: n, Log: log, Holders: 2}, change, act)
+	runScenarioWith(t, Config{Seed: uint64(n), Nodes: n, Log: log, Holders: 2}, setup, act)
 }
 
 // runScenarioWith is runScenario with a configuration, to which it adds the tuning and the directory.
-func runScenarioWith(t *testing.T, cfg Config, change func(*Cluster), act func(*scenario)) {
+func runScenarioWith(t *testing.T, cfg Config, setup func(*Cluster), act func(*scenario)) {
 	t.Helper()
 	bubble.Test(t, func(t *testing.T) {
 		cfg.Tuning, cfg.Dir = raftnet.DefaultTuning(), memdir.New(t)
@@ -55,9 +67,7 @@ func runScenarioWith(t *testing.T, cfg Config, change func(*Cluster), act func(*
 		require.NoError(t, err)
 		s := &scenario{Cluster: c, t: t}
 		defer s.end()
-		if change != nil {
-			change(c)
-		}
+		setup(c)
 		s.dialNodes()
 		c.StartAll()
 		act(s)
@@ -68,7 +78,7 @@ func runScenarioWith(t *testing.T, cfg Config, change func(*Cluster), act func(*
 func (s *scenario) dialNodes() {
 	s.t.Helper()
 	for _, addr := range s.Endpoints() {
-		d, err := workload.NewDirect(addr, s.dialFrom(outside))
+		d, err := workload.NewDirect(addr, s.dialFrom(plainClientHost))
 		require.NoError(s.t, err)
 		s.direct = append(s.direct, d)
 	}
@@ -81,8 +91,9 @@ func (s *scenario) end() {
 	assert.NoError(s.t, s.Close())
 }
 
-// caught fails the test in the format that package mutants parses.
-func (s *scenario) caught(by, format string, args ...any) {
+// reportViolation fails the test, and names the check that caught the violation. Package mutants parses the
+// message.
+func (s *scenario) reportViolation(by, format string, args ...any) {
 	s.t.Helper()
 	s.t.Errorf("caught by %s: %s", by, fmt.Sprintf(format, args...))
 }
@@ -91,8 +102,8 @@ func withTimeout(d time.Duration) (context.Context, context.CancelFunc) {
 	return context.WithTimeout(context.Background(), d)
 }
 
-// until polls a condition, and fails the scenario after a minute.
-func (s *scenario) until(what string, holds func() bool) {
+// waitUntil polls a condition, and fails the scenario after a minute.
+func (s *scenario) waitUntil(what string, holds func() bool) {
 	s.t.Helper()
 	for began := time.Now(); time.Since(began) < time.Minute; time.Sleep(5 * time.Millisecond) {
 		if holds() {
@@ -102,11 +113,17 @@ func (s *scenario) until(what string, holds func() bool) {
 	s.t.Fatalf("not within a minute: %s", what)
 }
 
-// leader waits for a node, other than those given, that serves a read as the leader.
-func (s *scenario) leader(except ...int) int {
+// awaitLeader waits for a node that serves a read as the leader, and returns it.
+func (s *scenario) awaitLeader() int {
+	s.t.Helper()
+	return s.awaitLeaderOtherThan()
+}
+
+// awaitLeaderOtherThan is like awaitLeader, but ignores the given nodes.
+func (s *scenario) awaitLeaderOtherThan(except ...int) int {
 	s.t.Helper()
 	found := -1
-	s.until("a leader that serves", func() bool {
+	s.waitUntil("a leader that serves", func() bool {
 		for i, m := range s.machines {
 			proc := m.running()
 			if proc == nil || slices.Contains(except, i) {
@@ -137,11 +154,11 @@ func (s *scenario) acquire(i int, key, owner string, ttl time.Duration) (lease.R
 	return s.direct[i].Acquire(ctx, lease.AcquireRequest{Key: key, Owner: owner, TTL: ttl})
 }
 
-// granted retries an acquire on node i until it succeeds.
-func (s *scenario) granted(i int, key, owner string, ttl time.Duration) lease.Result {
+// acquireUntilGranted retries an acquire on node i until it succeeds.
+func (s *scenario) acquireUntilGranted(i int, key, owner string, ttl time.Duration) lease.Result {
 	s.t.Helper()
 	var result lease.Result
-	s.until("a grant of "+key, func() (ok bool) {
+	s.waitUntil("a grant of "+key, func() (ok bool) {
 		var err error
 		result, err = s.acquire(i, key, owner, ttl)
 		return err == nil
@@ -149,19 +166,19 @@ func (s *scenario) granted(i int, key, owner string, ttl time.Duration) lease.Re
 	return result
 }
 
-// send starts an acquire on node i and ignores the result.
-func (s *scenario) send(i int, key string) {
+// acquireInBackground starts an acquire on node i and ignores the result.
+func (s *scenario) acquireInBackground(i int, key string) {
 	s.wg.Go(func() { _, _ = s.acquire(i, key, "sender", time.Second) })
 	synctest.Wait()
 }
 
 // isolate partitions node i from its peers, but not from clients. heal undoes it.
-func (s *scenario) isolate(i int) { s.bothWays(i, faults.LinkState{Cut: true}) }
-func (s *scenario) heal(i int)    { s.bothWays(i, faults.LinkState{}) }
+func (s *scenario) isolate(i int) { s.setPeerLinks(i, faults.LinkState{Cut: true}) }
+func (s *scenario) heal(i int)    { s.setPeerLinks(i, faults.LinkState{}) }
 
-func (s *scenario) bothWays(i int, state faults.LinkState) {
-	s.oneWay(i, outbound, state)
-	s.oneWay(i, inbound, state)
+func (s *scenario) setPeerLinks(i int, state faults.LinkState) {
+	s.setPeerLinksOneWay(i, outbound, state)
+	s.setPeerLinksOneWay(i, inbound, state)
 }
 
 // direction selects a node's outbound or inbound traffic.
@@ -172,8 +189,8 @@ const (
 	inbound
 )
 
-// oneWay sets the state of node i's peer links in one direction.
-func (s *scenario) oneWay(i int, d direction, state faults.LinkState) {
+// setPeerLinksOneWay sets the state of node i's peer links in one direction.
+func (s *scenario) setPeerLinksOneWay(i int, d direction, state faults.LinkState) {
 	for j := range s.machines {
 		switch {
 		case j == i:
@@ -185,12 +202,12 @@ func (s *scenario) oneWay(i int, d direction, state faults.LinkState) {
 	}
 }
 
-func (s *scenario) disk(i int, state faults.DiskState) { _ = s.SetDisk(i, state) }
+func (s *scenario) setDisk(i int, state faults.DiskState) { _ = s.SetDisk(i, state) }
 
 // awaitEpoch waits until node i's own state has the key at an epoch.
 func (s *scenario) awaitEpoch(i int, key string, epoch uint64) {
 	s.t.Helper()
-	s.until(fmt.Sprintf("%s has epoch %d of %s", nodeName(i), epoch, key), func() bool {
+	s.waitUntil(fmt.Sprintf("%s has epoch %d of %s", nodeName(i), epoch, key), func() bool {
 		ctx, cancel := withTimeout(100 * time.Millisecond)
 		defer cancel()
 		result, err := s.direct[i].Get(ctx, lease.GetRequest{Key: key, Consistency: lease.Stale})
@@ -198,10 +215,10 @@ func (s *scenario) awaitEpoch(i int, key string, epoch uint64) {
 	})
 }
 
-// holder returns holder i and a function that closes it.
-func (s *scenario) holder(i int, ttl time.Duration) (h *holder.Holder, cleanup func()) {
+// newHolder returns holder i and a function that closes it.
+func (s *scenario) newHolder(i int, ttl time.Duration) (h *holder.Holder, cleanup func()) {
 	s.t.Helper()
-	client, err := client.Dial(s.Endpoints(), client.WithDialer(s.dialFrom(clientHost(1+i))))
+	client, err := client.Dial(s.Endpoints(), client.WithDialer(s.dialFrom(holderHost(i))))
 	require.NoError(s.t, err)
 	h, err = holder.New(client, holder.Config{Owner: fmt.Sprintf("h%d", i+1), TTL: ttl, Clock: s.holders[i].clock})
 	if err != nil {
@@ -213,16 +230,16 @@ func (s *scenario) holder(i int, ttl time.Duration) (h *holder.Holder, cleanup f
 	}
 }
 
-// toHolder sets the state of the links to holder i, and fromHolder of the links from it.
-func (s *scenario) toHolder(i int, state faults.LinkState) {
+// setLinksToHolder sets the state of the links to holder i, and setLinksFromHolder of the links from it.
+func (s *scenario) setLinksToHolder(i int, state faults.LinkState) {
 	for n := range s.machines {
-		s.network.set(route{host(n), clientHost(1 + i)}, state)
+		s.network.set(route{host(n), holderHost(i)}, state)
 	}
 }
 
-func (s *scenario) fromHolder(i int, state faults.LinkState) {
+func (s *scenario) setLinksFromHolder(i int, state faults.LinkState) {
 	for n := range s.machines {
-		s.network.set(route{clientHost(1 + i), host(n)}, state)
+		s.network.set(route{holderHost(i), host(n)}, state)
 	}
 }
 
@@ -232,7 +249,7 @@ func initialMembers(n int) func(*Cluster) {
 		for i, m := range c.machines {
 			m.config.Cluster = m.config.Cluster[:n]
 			if i >= n {
-				m.config.Cluster, m.config.Join = nil, []string{peerAddr(0)}
+				m.config.Cluster, m.config.Join = nil, []string{peerAddr(n1)}
 			}
 		}
 	}
@@ -250,18 +267,18 @@ func (s *scenario) call(do func(context.Context, *client.Client) error, endpoint
 	return do(ctx, c)
 }
 
-// tryChange requests a membership change once.
-func (s *scenario) tryChange(action lease.MemberAction, i int, endpoints ...string) error {
+// tryChangeMember requests a membership change once.
+func (s *scenario) tryChangeMember(action lease.MemberAction, i int, endpoints ...string) error {
 	return s.call(func(ctx context.Context, c *client.Client) error {
 		return c.ChangeMember(ctx, lease.MemberChange{Action: action, ID: nodeName(i)})
 	}, endpoints...)
 }
 
-// change retries a membership change until it succeeds.
-func (s *scenario) change(action lease.MemberAction, i int, endpoints ...string) {
+// changeMember retries a membership change until it succeeds.
+func (s *scenario) changeMember(action lease.MemberAction, i int, endpoints ...string) {
 	s.t.Helper()
-	s.until(string(action)+" "+nodeName(i), func() bool {
-		err := s.tryChange(action, i, endpoints...)
+	s.waitUntil(string(action)+" "+nodeName(i), func() bool {
+		err := s.tryChangeMember(action, i, endpoints...)
 		if err != nil {
 			time.Sleep(200 * time.Millisecond)
 		}
@@ -272,16 +289,16 @@ func (s *scenario) change(action lease.MemberAction, i int, endpoints ...string)
 // checkRejected checks that a membership change is rejected with the given problem.
 func (s *scenario) checkRejected(action lease.MemberAction, i int, problem string) {
 	s.t.Helper()
-	err := s.tryChange(action, i, apiAddr(s.leader()))
+	err := s.tryChangeMember(action, i, apiAddr(s.awaitLeader()))
 	if rejection, ok := errors.AsType[*lease.MemberError](err); !ok || !strings.Contains(rejection.Problem, problem) {
-		s.caught("an invalid membership change", "%s %s: got %v, want %q", action, nodeName(i), err, problem)
+		s.reportViolation("an invalid membership change", "%s %s: got %v, want %q", action, nodeName(i), err, problem)
 	}
 }
 
 // status returns the cluster status from node i.
 func (s *scenario) status(i int) (status client.Status) {
 	s.t.Helper()
-	s.until("the status of "+nodeName(i), func() bool {
+	s.waitUntil("the status of "+nodeName(i), func() bool {
 		return s.call(func(ctx context.Context, c *client.Client) (err error) {
 			status, err = c.Status(ctx)
 			return err
@@ -294,7 +311,7 @@ func (s *scenario) status(i int) (status client.Status) {
 func (s *scenario) checkVoters(want ...string) {
 	s.t.Helper()
 	var got []string
-	for _, m := range s.status(s.leader()).Members {
+	for _, m := range s.status(s.awaitLeader()).Members {
 		if m.Role != "learner" {
 			got = append(got, m.ID)
 		}
@@ -306,7 +323,7 @@ func (s *scenario) checkVoters(want ...string) {
 }
 
 // restart kills node i, applies change, restarts it, and waits for it to contact its peers.
-func (s *scenario) restart(i int, change func(*nodeHost)) {
+func (s *scenario) restart(i int, change func(*machine)) {
 	_ = s.Kill(i)
 	s.mu.Lock()
 	change(s.machines[i])
@@ -315,9 +332,10 @@ func (s *scenario) restart(i int, change func(*nodeHost)) {
 	time.Sleep(3 * time.Second)
 }
 
-// exitsAsRemoved restarts node i on its old directory, and reports whether it exits because it was removed.
+// exitsAsRemoved restarts node i, and reports whether it exits because it was removed. It first clears
+// m.removed, which would make the start wipe the node's directory. Such an exit sets the flag again.
 func (s *scenario) exitsAsRemoved(i int) bool {
-	s.restart(i, func(m *nodeHost) { m.removed = false })
+	s.restart(i, func(m *machine) { m.removed = false })
 	time.Sleep(5 * time.Second)
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -328,38 +346,45 @@ func (s *scenario) exitsAsRemoved(i int) bool {
 type tracked struct {
 	*scenario
 	client *client.Client
-	tokens map[string]uint64 // the highest epoch of each key
+	epochs map[string]uint64 // the highest epoch of each key
 	held   []*holder.Lease
 }
 
 // track returns s once it serves, and a function that closes its client.
 func track(s *scenario) (k *tracked, closeClient func()) {
 	s.t.Helper()
-	s.leader()
+	s.awaitLeader()
 	c, err := s.Client()
 	require.NoError(s.t, err)
-	return &tracked{scenario: s, client: c, tokens: map[string]uint64{}}, func() { _ = c.Close() }
+	return &tracked{scenario: s, client: c, epochs: map[string]uint64{}}, func() { _ = c.Close() }
 }
 
-// grant acquires and releases key n times.
-func (k *tracked) grant(key string, n int) {
+// acquireAndRelease grants key n times, with large attributes.
+func (k *tracked) acquireAndRelease(key string, n int) {
 	k.t.Helper()
 	ctx, cancel := withTimeout(time.Minute)
 	defer cancel()
 	for range n {
-		a, err := k.client.Acquire(ctx, lease.AcquireRequest{Key: key, Owner: "o", TTL: time.Minute, Attributes: map[string]string{"padding": strings.Repeat("x", 4000)}})
+		a, err := k.client.Acquire(ctx, lease.AcquireRequest{
+			Key:        key,
+			Owner:      "o",
+			TTL:        time.Minute,
+			Attributes: map[string]string{"padding": strings.Repeat("x", 4000)},
+		})
 		require.NoError(k.t, err)
 		_, err = k.client.Release(ctx, lease.ReleaseRequest{Key: key, Owner: "o", Epoch: a.Record.Epoch})
 		require.NoError(k.t, err)
-		k.tokens[key] = a.Record.Epoch
+		k.epochs[key] = a.Record.Epoch
 	}
 }
 
+// hold acquires key with h, which keeps renewing it, and adds the lease to k.held.
 func (k *tracked) hold(h *holder.Holder, key string) {
 	k.t.Helper()
 	ctx, cancel := withTimeout(time.Minute)
 	defer cancel()
 	l, err := h.Acquire(ctx, key)
 	require.NoError(k.t, err)
-	k.held, k.tokens[key] = append(k.held, l), l.Epoch()
+	k.held = append(k.held, l)
+	k.epochs[key] = l.Epoch()
 }

@@ -11,19 +11,26 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// pause suspends one goroutine of a node right after it reads the monotonic clock.
+// These scenarios test the cluster clock, on which leases expire, and reads across changes of the leader.
+//
+// The leader advances that clock by putting a timestamp in each entry. A new leader first commits an
+// "opening" entry, which resumes the clock where the log left it. So timestamps of different terms are not
+// comparable, and one that is applied in the wrong term could move the clock ahead and end leases early.
+
+// pause suspends a leader's goroutine when it has taken the timestamp for an entry, but has not submitted the
+// entry yet.
 type pause struct {
-	armed   atomic.Bool
+	armed   atomic.Bool   // set it to suspend the next goroutine that gets there
 	reached chan struct{} // signaled when a goroutine is suspended
 	resume  chan struct{} // signal to resume it
 }
 
-// pauses installs a pause on each node. release resumes all goroutines.
-func (s *scenario) pauses() (all []*pause, release func()) {
+// installPauses installs a pause on each node. release resumes all goroutines.
+func (s *scenario) installPauses() (all []*pause, release func()) {
 	done := make(chan struct{})
 	for _, m := range s.machines {
 		p := &pause{reached: make(chan struct{}, 1), resume: make(chan struct{}, 1)}
-		m.clock.paused.Store(func() {
+		m.clock.onWallRead.Store(func() {
 			if !p.armed.CompareAndSwap(true, false) {
 				return
 			}
@@ -42,28 +49,37 @@ func (s *scenario) pauses() (all []*pause, release func()) {
 // suspended goroutine, and checks that the lease does not expire early.
 func (s *scenario) reelect(old int, paused *pause) {
 	s.t.Helper()
-	other := s.leader(old)
+	other := s.awaitLeaderOtherThan(old)
 	s.heal(old)
-	mark := s.granted(other, "mark", "o", lease.MinTTL)
-	s.awaitEpoch(old, "mark", mark.Record.Epoch)
+	mark := s.acquireUntilGranted(other, "mark", "o", lease.MinTTL)
+	s.awaitEpoch(old, "mark", mark.Record.Epoch) // old has caught up, so it can be elected
+
 	const ttl = 1500 * time.Millisecond
 	sent := time.Now()
-	grant := s.granted(other, "k", "o", ttl)
+	grant := s.acquireUntilGranted(other, "k", "o", ttl)
 	_ = s.Terminate(other) // transfers leadership, to old if that is its first candidate
-	s.until("a new leader", func() bool { i, ok := s.Leader(s.t.Context()); return ok && i != other })
+	s.waitUntil("a new leader", func() bool {
+		i, ok := s.Leader(s.t.Context())
+		return ok && i != other
+	})
 	paused.resume <- struct{}{}
+
+	// Until shortly before the TTL has passed, nobody else may get the key.
 	for time.Since(sent) < ttl-200*time.Millisecond {
 		for i := range s.machines {
 			if _, err := s.acquire(i, "k", "thief", ttl); err == nil {
-				s.caught("early end", "a lease of %v at epoch %d expired after %v", ttl, grant.Record.Epoch, time.Since(sent))
+				s.reportViolation("early end", "a lease of %v at epoch %d expired after %v",
+					ttl, grant.Record.Epoch, time.Since(sent))
 				return
 			}
 		}
 		time.Sleep(20 * time.Millisecond)
 	}
-	s.until("the previous leader exits", func() bool { return s.machines[other].running() == nil })
+
+	// Restore the cluster for the next round.
+	s.waitUntil("the previous leader exits", func() bool { return s.machines[other].running() == nil })
 	_ = s.Start(other)
-	s.leader()
+	s.awaitLeader()
 	time.Sleep(2 * time.Second)
 }
 
@@ -89,20 +105,25 @@ func scaledRounds(all int) int {
 // A deposed leader timestamps an entry, and is reelected before it submits the entry. The timestamp belongs to
 // the old term and must not advance the cluster clock.
 func TestClockIgnoresTimestampFromOlderTerm(t *testing.T) {
-	runScenario(t, 3, nil, func(s *scenario) {
-		paused, release := s.pauses()
+	runScenario(t, threeNodes, noSetup, func(s *scenario) {
+		paused, release := s.installPauses()
 		defer release()
 		for round := 0; round < scaledRounds(rounds) && !s.t.Failed(); round++ {
-			old := s.leader()
+			old := s.awaitLeader()
+			followerA, followerB := (old+1)%3, (old+2)%3
+
+			// Separate all nodes. The committed cluster clock stands still, while old's reading of it runs 3 s ahead.
 			s.isolate(old)
-			s.isolate((old + 1) % 3)    // without a successor, the cluster clock falls behind old's
+			s.isolate(followerA)
 			time.Sleep(3 * time.Second) // old steps down only after the election timeout
 			paused[old].armed.Store(true)
-			s.send(old, "y")
-			s.until("a timestamped entry", func() bool { return len(paused[old].reached) > 0 })
+			s.acquireInBackground(old, "y")
+			s.waitUntil("a timestamped entry", func() bool { return len(paused[old].reached) > 0 })
 			<-paused[old].reached
-			s.SetLink((old+1)%3, (old+2)%3, faults.LinkState{})
-			s.SetLink((old+2)%3, (old+1)%3, faults.LinkState{})
+
+			// Let the followers elect a successor.
+			s.SetLink(followerA, followerB, faults.LinkState{})
+			s.SetLink(followerB, followerA, faults.LinkState{})
 			s.reelect(old, paused[old])
 		}
 	})
@@ -111,18 +132,20 @@ func TestClockIgnoresTimestampFromOlderTerm(t *testing.T) {
 // A leader is deposed just before it opens its term, and is then reelected. Time before the opening entry
 // commits must not advance the cluster clock.
 func TestClockIgnoresDelayedTermOpening(t *testing.T) {
-	runScenario(t, 3, nil, func(s *scenario) {
-		paused, release := s.pauses()
+	runScenario(t, threeNodes, noSetup, func(s *scenario) {
+		paused, release := s.installPauses()
 		defer release()
 		for round := 0; round < scaledRounds(rounds) && !s.t.Failed(); round++ {
-			before := s.leader()
+			before := s.awaitLeader()
 			others := []int{(before + 1) % 3, (before + 2) % 3}
+
+			// Kill the leader, and suspend whichever node succeeds it at its opening entry.
 			for _, i := range others {
 				paused[i].armed.Store(true)
 			}
 			_ = s.Kill(before)
-			elected := -1
-			s.until("a leader that opens its term", func() bool {
+			elected := -1 // none yet
+			s.waitUntil("a leader that opens its term", func() bool {
 				for _, i := range others {
 					if len(paused[i].reached) > 0 {
 						elected = i
@@ -141,7 +164,8 @@ func TestClockIgnoresDelayedTermOpening(t *testing.T) {
 	})
 }
 
-// A mutation joins a queued batch. The batch's timestamp must not precede the mutation.
+// Mutations that wait to be proposed are batched into one entry, with one timestamp. Here an acquire joins a
+// batch that has waited for 200 ms. If the timestamp were that old, the lease would end 200 ms early.
 func TestBatchTimestampFollowsLastMutation(t *testing.T) {
 	// With the default threshold, the sudden delay can make the followers replace the leader.
 	keepLeader := func(c *Cluster) {
@@ -149,15 +173,15 @@ func TestBatchTimestampFollowsLastMutation(t *testing.T) {
 			m.limits.tuning.MinSilence = time.Second
 		}
 	}
-	runScenario(t, 3, keepLeader, func(s *scenario) {
-		leader := s.leader()
+	runScenario(t, threeNodes, keepLeader, func(s *scenario) {
+		leader := s.awaitLeader()
 		for j := range s.machines {
 			if j != leader {
 				s.SetLink(leader, j, faults.LinkState{Delay: 300 * time.Millisecond})
 			}
 		}
 		for _, key := range []string{"x", "y", "z"} { // two in flight, one queued
-			s.send(leader, key)
+			s.acquireInBackground(leader, key)
 			time.Sleep(5 * time.Millisecond)
 		}
 		time.Sleep(200 * time.Millisecond)
@@ -166,32 +190,36 @@ func TestBatchTimestampFollowsLastMutation(t *testing.T) {
 		grant, err := s.acquire(leader, "k", "o", ttl)
 		require.NoError(s.t, err)
 		s.heal(leader)
-		s.granted(leader, "k", "next", ttl)
-		if lasted := time.Since(sent); lasted < ttl-ttl/50 {
-			s.caught("early end", "a lease of %v at epoch %d expired %v after the request", ttl, grant.Record.Epoch, lasted)
+		s.acquireUntilGranted(leader, "k", "next", ttl)
+		if lasted := time.Since(sent); lasted < ttl-ttl/50 { // 2% allows for clock drift
+			s.reportViolation("early end", "a lease of %v at epoch %d expired %v after the request",
+				ttl, grant.Record.Epoch, lasted)
 		}
 	})
 }
 
 // Once a read reports a lease as expired, it cannot be renewed, even after a failover.
 func TestReadOfExpiredLeaseSurvivesFailover(t *testing.T) {
-	runScenario(t, 3, nil, func(s *scenario) {
+	runScenario(t, threeNodes, noSetup, func(s *scenario) {
 		for round := range scaledRounds(8) {
-			leader := s.leader()
-			grant := s.granted(leader, "k", "o", time.Second+time.Duration(round)*130*time.Millisecond)
-			s.until("a read reports the lease as expired", func() bool {
+			leader := s.awaitLeader()
+
+			// The leader commits its clock once a second. The TTL varies, so that the expiry falls at
+			// different points between two such commits.
+			grant := s.acquireUntilGranted(leader, "k", "o", time.Second+time.Duration(round)*130*time.Millisecond)
+			s.waitUntil("a read reports the lease as expired", func() bool {
 				ctx, cancel := withTimeout(time.Second)
 				defer cancel()
 				result, err := s.direct[leader].Get(ctx, lease.GetRequest{Key: "k"})
 				return err == nil && result.Remaining == 0
 			})
 			_ = s.Kill(leader)
-			next := s.leader(leader)
+			next := s.awaitLeaderOtherThan(leader)
 			ctx, cancel := withTimeout(time.Second)
 			_, err := s.direct[next].Renew(ctx, lease.RenewRequest{Key: "k", Owner: "o", Epoch: grant.Record.Epoch, TTL: time.Second})
 			cancel()
 			if err == nil {
-				s.caught("linearizable", "a lease was renewed after a read reported it expired")
+				s.reportViolation("linearizable", "a lease was renewed after a read reported it expired")
 				return
 			}
 			_ = s.Start(leader)
@@ -202,19 +230,19 @@ func TestReadOfExpiredLeaseSurvivesFailover(t *testing.T) {
 
 // A deposed leader with a hung disk must not serve a read from its local state.
 func TestReadFromDeposedLeaderIsNotStale(t *testing.T) {
-	runScenario(t, 3, nil, func(s *scenario) {
-		old := s.leader()
-		s.granted(old, "k", "before", lease.MinTTL)
+	runScenario(t, threeNodes, noSetup, func(s *scenario) {
+		old := s.awaitLeader()
+		s.acquireUntilGranted(old, "k", "before", lease.MinTTL)
 		time.Sleep(3 * time.Second) // the cluster clock passes its expiry
-		s.disk(old, faults.DiskHanging)
-		s.send(old, "x")
+		s.setDisk(old, faults.DiskHanging)
+		s.acquireInBackground(old, "x")
 		s.isolate(old)
-		s.granted(s.leader(old), "k", "after", time.Minute)
+		s.acquireUntilGranted(s.awaitLeaderOtherThan(old), "k", "after", time.Minute)
 		ctx, cancel := withTimeout(500 * time.Millisecond)
 		defer cancel()
 		result, err := s.direct[old].Get(ctx, lease.GetRequest{Key: "k"})
 		if err == nil && result.Record.Owner != "after" {
-			s.caught("linearizable", "a deposed leader was read, and had %q", result.Record.Owner)
+			s.reportViolation("linearizable", "a deposed leader was read, and had %q", result.Record.Owner)
 		}
 	})
 }

@@ -11,72 +11,98 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// These scenarios test membership changes. A node joins as a learner, which replicates the log but does not
+// vote, and is then promoted to a voter. The setup initialMembers(n) starts the cluster with its first n
+// nodes, while the others wait to be added. A machine's filter returns whether a raft message that it sends
+// is delivered.
+
+// isForAddedMember reports whether msg goes to a member that was added after the cluster was created. The raft
+// ID of such a member is its name, "@" and a suffix that distinguishes it from earlier members of that name.
+func isForAddedMember(msg message) bool { return strings.Contains(string(msg.to), "@") }
+
 // awaitJoined waits until node i has been added and has a term.
 func (s *scenario) awaitJoined(i int) {
 	s.t.Helper()
-	s.until(nodeName(i)+" has joined", func() bool { proc := s.machines[i].running(); return proc != nil && proc.term() > 0 })
+	s.waitUntil(nodeName(i)+" has joined", func() bool {
+		proc := s.machines[i].running()
+		return proc != nil && proc.term() > 0
+	})
 }
 
-// Two of five nodes are replaced while a third is partitioned and still counts them as voters. The
-// replacements lack the entries that their predecessors acknowledged, so they must not elect the third.
+// While n5 is partitioned and misses some grants, n3 and n4 are replaced by empty nodes of the same names. n5
+// still counts those names as voters. If the replacements voted for it, n5 would lead without the grants, and
+// reuse their epochs.
 func TestReplacedNodesDoNotVoteForTheirNames(t *testing.T) {
-	// The replacements receive no entries, or their logs would be ahead of the third node's.
-	silent := func(c *Cluster) {
+	// Only n5 can send to the replacements. If they received the leader's entries, they would refuse to vote
+	// for n5 just because its log is behind, and the test would prove nothing.
+	starveReplacements := func(c *Cluster) {
 		for _, m := range c.machines {
-			m.filter = func(msg message) bool { return !strings.Contains(string(msg.to), "@") || m.host == 4 }
+			m.filter = func(msg message) bool { return !isForAddedMember(msg) || m.host == n5 }
 		}
 	}
-	runScenario(t, 5, silent, func(s *scenario) {
-		s.leader()
-		s.grants("k", 1)
-		s.isolate(4)
-		s.leader(4)
-		latest := s.grants("k", 2)
-		healthy := []string{apiAddr(0), apiAddr(1)}
-		_ = s.Kill(2)
-		s.wipe(2)
-		_ = s.Start(2)
-		s.change(lease.MemberReplace, 2, healthy...)
-		s.awaitJoined(2)
-		s.change(lease.MemberRemove, 3, healthy...)
-		s.until("the removed node exits", func() bool { return s.machines[3].running() == nil })
-		_ = s.Start(3)
-		s.change(lease.MemberAdd, 3, healthy...)
-		s.awaitJoined(3)
-		// Its links to the first two nodes stay cut, because they buffer the entries that it lacks.
-		s.isolate(0)
-		s.isolate(1)
-		for _, i := range []int{2, 3} {
-			s.SetLink(4, i, faults.LinkState{})
-			s.SetLink(i, 4, faults.LinkState{})
+	runScenario(t, fiveNodes, starveReplacements, func(s *scenario) {
+		s.awaitLeader()
+		s.grantNTimes("k", 1)
+		s.isolate(n5)
+		s.awaitLeaderOtherThan(n5)
+		latest := s.grantNTimes("k", 2)
+
+		// Replace n3 in one step. The requests go to n1 and n2.
+		healthy := []string{apiAddr(n1), apiAddr(n2)}
+		_ = s.Kill(n3)
+		s.wipe(n3)
+		_ = s.Start(n3)
+		s.changeMember(lease.MemberReplace, n3, healthy...)
+		s.awaitJoined(n3)
+
+		// Replace n4 by removing and adding it. The start of a removed node wipes its disk.
+		s.changeMember(lease.MemberRemove, n4, healthy...)
+		s.waitUntil("the removed node exits", func() bool { return s.machines[n4].running() == nil })
+		_ = s.Start(n4)
+		s.changeMember(lease.MemberAdd, n4, healthy...)
+		s.awaitJoined(n4)
+
+		// Connect n5 to the replacements only. Its cut links to n1 and n2 still hold the entries that it
+		// lacks, and would deliver them if they healed.
+		s.isolate(n1)
+		s.isolate(n2)
+		for _, i := range []int{n3, n4} {
+			s.SetLink(n5, i, faults.LinkState{})
+			s.SetLink(i, n5, faults.LinkState{})
 		}
-		s.checkNoEpochReuse("k", latest, 4)
+		s.checkNoEpochReuse("k", latest, n5)
 	})
 }
 
 // A node that was down when it was removed learns that from a handshake, at every start.
 func TestRemovedNodeExitsAtEveryStart(t *testing.T) {
-	runScenario(t, 3, nil, func(s *scenario) {
-		s.awaitEpoch(2, "k", s.grants("k", 1))
-		_ = s.Kill(2)
-		s.change(lease.MemberRemove, 2)
-		if !s.exitsAsRemoved(2) {
-			s.caught("a removed node that runs", "it has not learned of its removal")
+	runScenario(t, threeNodes, noSetup, func(s *scenario) {
+		s.awaitEpoch(n3, "k", s.grantNTimes("k", 1))
+		_ = s.Kill(n3)
+		s.changeMember(lease.MemberRemove, n3)
+		if !s.exitsAsRemoved(n3) {
+			s.reportViolation("a removed node that runs", "it has not learned of its removal")
 		}
-		// The removed node does not store a peer's report, so the members must remember.
-		if stored, err := peer.ReadIdentity(s.machines[0].dir); err != nil || len(stored.Current().Members) != 2 {
-			s.caught("a removed node that runs", "a member has not stored the removal: %v", err)
+
+		// The removed node does not store what it has learned, so the two remaining members must remember the
+		// removal.
+		if stored, err := peer.ReadIdentity(s.machines[n1].dir); err != nil || len(stored.Current().Members) != 2 {
+			s.reportViolation("a removed node that runs", "a member has not stored the removal: %v", err)
 		}
-		if !s.exitsAsRemoved(2) {
-			s.caught("a removed node that runs", "it was admitted at its second start")
+		if !s.exitsAsRemoved(n3) {
+			s.reportViolation("a removed node that runs", "it was admitted at its second start")
 		}
 	})
 }
 
-// onlyHeartbeats drops all Raft messages except heartbeats while on is set.
-func onlyHeartbeats(c *Cluster, on *atomic.Bool) {
-	for _, m := range c.machines {
-		m.filter = func(msg message) bool { return msg.heartbeat || !on.Load() }
+// starveLearner returns a setup in which n1 is the only initial member. While starved is set, all raft messages
+// except heartbeats are dropped, so a learner receives no entries.
+func starveLearner(starved *atomic.Bool) func(*Cluster) {
+	return func(c *Cluster) {
+		initialMembers(1)(c)
+		for _, m := range c.machines {
+			m.filter = func(msg message) bool { return msg.heartbeat || !starved.Load() }
+		}
 	}
 }
 
@@ -84,17 +110,17 @@ func onlyHeartbeats(c *Cluster, on *atomic.Bool) {
 func TestLearnerIsNotPromotedUntilCaughtUp(t *testing.T) {
 	var starved atomic.Bool
 	starved.Store(true)
-	runScenario(t, 2, func(c *Cluster) { initialMembers(1)(c); onlyHeartbeats(c, &starved) }, func(s *scenario) {
-		s.change(lease.MemberAdd, 1)
-		s.awaitJoined(1)
-		s.checkRejected(lease.MemberPromote, 1, "has not yet replicated the entry that added it")
-		s.isolate(1)
-		s.checkRejected(lease.MemberPromote, 1, "does not respond")
-		latest := s.grants("k", 2)
-		s.heal(1)
+	runScenario(t, twoNodes, starveLearner(&starved), func(s *scenario) {
+		s.changeMember(lease.MemberAdd, n2)
+		s.awaitJoined(n2)
+		s.checkRejected(lease.MemberPromote, n2, "has not yet replicated the entry that added it")
+		s.isolate(n2)
+		s.checkRejected(lease.MemberPromote, n2, "does not respond")
+		latest := s.grantNTimes("k", 2)
+		s.heal(n2)
 		starved.Store(false)
-		s.change(lease.MemberPromote, 1)
-		s.awaitEpoch(1, "k", latest)
+		s.changeMember(lease.MemberPromote, n2)
+		s.awaitEpoch(n2, "k", latest)
 	})
 }
 
@@ -102,9 +128,9 @@ func TestLearnerIsNotPromotedUntilCaughtUp(t *testing.T) {
 func (s *scenario) addLearners(nodes ...int) {
 	s.t.Helper()
 	for _, i := range nodes {
-		s.change(lease.MemberAdd, i)
+		s.changeMember(lease.MemberAdd, i)
 	}
-	latest := s.grants("added", 1)
+	latest := s.grantNTimes("added", 1)
 	for _, i := range nodes {
 		s.awaitEpoch(i, "added", latest)
 	}
@@ -112,13 +138,13 @@ func (s *scenario) addLearners(nodes ...int) {
 
 // The leader and two learners are three of five members, but not a quorum.
 func TestLearnersConfirmNoRead(t *testing.T) {
-	runScenario(t, 5, initialMembers(3), func(s *scenario) {
-		s.addLearners(3, 4)
-		leader := s.leader()
+	runScenario(t, fiveNodes, initialMembers(3), func(s *scenario) {
+		s.addLearners(n4, n5)
+		leader := s.awaitLeader()
 		s.isolate((leader + 1) % 3)
 		s.isolate((leader + 2) % 3)
 		if s.servesRead(leader) {
-			s.caught("a read without a quorum", "only learners responded")
+			s.reportViolation("a read without a quorum", "only learners responded")
 		}
 	})
 }
@@ -126,45 +152,50 @@ func TestLearnersConfirmNoRead(t *testing.T) {
 // Once the leader appends a fourth voter, two nodes are no longer a quorum, and further changes must wait.
 func TestUncommittedPromotionChangesQuorum(t *testing.T) {
 	var starved atomic.Bool
-	starveVoters := func(c *Cluster) { // a learner that stores no entries is not promoted
+
+	// While starved is set, the initial voters receive no entries, so nothing commits. The learners still
+	// receive them, because the leader would not try to promote a learner that lags.
+	starveVoters := func(c *Cluster) {
 		initialMembers(3)(c)
 		for _, m := range c.machines {
 			m.limits.tuning.MinSilence = time.Minute // prevents the stalled leader from being replaced
 			m.filter = func(msg message) bool {
-				return msg.heartbeat || !starved.Load() || strings.Contains(string(msg.to), "@")
+				return msg.heartbeat || !starved.Load() || isForAddedMember(msg)
 			}
 		}
 	}
-	runScenario(t, 5, starveVoters, func(s *scenario) {
-		s.addLearners(3, 4)
-		leader := s.leader()
+	runScenario(t, fiveNodes, starveVoters, func(s *scenario) {
+		s.addLearners(n4, n5)
+		leader := s.awaitLeader()
 		starved.Store(true)
-		for _, i := range []int{3, 4} {
-			if s.tryChange(lease.MemberPromote, i, apiAddr(leader)) == nil {
+
+		// The promotion of n4 is appended, but cannot commit. That of n5 must not even be appended.
+		for _, i := range []int{n4, n5} {
+			if s.tryChangeMember(lease.MemberPromote, i, apiAddr(leader)) == nil {
 				t.Errorf("promoting %s succeeded without a quorum, want an error", nodeName(i))
 			}
 		}
-		if s.tryChange(lease.MemberDemote, 3, apiAddr(leader)) == nil {
+		if s.tryChangeMember(lease.MemberDemote, n4, apiAddr(leader)) == nil {
 			t.Error("the demotion of n4 is acknowledged, and its promotion can still be committed")
 		}
 		s.checkVoters("n1", "n2", "n3", "n4")
 		s.isolate((leader + 1) % 3)
-		s.isolate(3)
+		s.isolate(n4)
 		if s.servesRead(leader) {
-			s.caught("a read without a quorum", "two of four voters responded")
+			s.reportViolation("a read without a quorum", "two of four voters responded")
 		}
 	})
 }
 
 // A leader must update its own address, because no other node reports it.
 func TestLeaderAddressChange(t *testing.T) {
-	runScenario(t, 1, nil, func(s *scenario) {
-		s.leader()
-		s.restart(0, (*nodeHost).moveLocked)
-		s.until("the members have the new address", func() bool {
-			return s.status(0).Members[0].PeerAddr == s.machines[0].config.PeerAddr
+	runScenario(t, oneNode, noSetup, func(s *scenario) {
+		s.awaitLeader()
+		s.restart(n1, (*machine).moveLocked)
+		s.waitUntil("the members have the new address", func() bool {
+			return s.status(n1).Members[0].PeerAddr == s.machines[n1].config.PeerAddr
 		})
-		s.grants("k", 1)
+		s.grantNTimes("k", 1)
 	})
 }
 
@@ -172,11 +203,11 @@ func TestLeaderAddressChange(t *testing.T) {
 func TestLearnerAddressChangeBeforeFirstEntry(t *testing.T) {
 	var starved atomic.Bool
 	starved.Store(true)
-	runScenario(t, 2, func(c *Cluster) { initialMembers(1)(c); onlyHeartbeats(c, &starved) }, func(s *scenario) {
-		s.change(lease.MemberAdd, 1)
-		s.awaitJoined(1)
-		s.restart(1, func(m *nodeHost) { m.config.PeerAddr = m.config.ID + ":8000" })
+	runScenario(t, twoNodes, starveLearner(&starved), func(s *scenario) {
+		s.changeMember(lease.MemberAdd, n2)
+		s.awaitJoined(n2)
+		s.restart(n2, func(m *machine) { m.config.PeerAddr = m.config.ID + ":8000" })
 		starved.Store(false)
-		s.awaitEpoch(1, "k", s.grants("k", 1))
+		s.awaitEpoch(n2, "k", s.grantNTimes("k", 1))
 	})
 }

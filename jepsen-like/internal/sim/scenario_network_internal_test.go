@@ -7,15 +7,16 @@ import (
 	"github.com/leasenode/leasenode/internal/chaos/faults"
 )
 
-// Forwarded requests must not wait forever on a half-open connection to the leader.
+// A follower forwards reads to the leader. Here all existing connections become half-open: they drop data
+// without an error, even after the links heal. The nodes must notice that, and connect again.
 func TestHalfOpenPeerConnectionsAreClosed(t *testing.T) {
-	runScenario(t, 3, nil, func(s *scenario) {
-		s.leader()
+	runScenario(t, threeNodes, noSetup, func(s *scenario) {
+		s.awaitLeader()
 		for i := range s.machines {
-			s.until("each node serves", func() bool { return s.servesRead(i) })
+			s.waitUntil("each node serves", func() bool { return s.servesRead(i) })
 		}
 		for i := range s.machines {
-			s.bothWays(i, faults.LinkState{HalfOpen: true})
+			s.setPeerLinks(i, faults.LinkState{HalfOpen: true})
 		}
 		time.Sleep(time.Second)
 		for i := range s.machines {
@@ -23,7 +24,7 @@ func TestHalfOpenPeerConnectionsAreClosed(t *testing.T) {
 		}
 		healed := time.Now()
 		for i := range s.machines {
-			s.until(nodeName(i)+" serves again", func() bool { return s.servesRead(i) })
+			s.waitUntil(nodeName(i)+" serves again", func() bool { return s.servesRead(i) })
 		}
 		if took := time.Since(healed); took > 20*time.Second {
 			s.t.Errorf("recovery took %v, want at most 20s", took)
@@ -33,8 +34,8 @@ func TestHalfOpenPeerConnectionsAreClosed(t *testing.T) {
 
 // Two nodes that wait for a third must back off between handshakes.
 func TestBootstrapBacksOffWhilePeerIsMissing(t *testing.T) {
-	runScenario(t, 3, nil, func(s *scenario) {
-		_ = s.Kill(2) // before its first handshake
+	runScenario(t, threeNodes, noSetup, func(s *scenario) {
+		_ = s.Kill(n3) // before its first handshake
 		time.Sleep(time.Second)
 		connections := func() int {
 			s.network.mu.Lock()

@@ -11,15 +11,18 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// When renewals use too much of the leader's capacity, it rejects new leases in order to keep the existing
+// ones. The test adds holders until that happens. No lease may be lost, and acquires must work again after
+// the releases.
 func TestSaturatedClusterKeepsItsOwnersAndRecovers(t *testing.T) {
 	t.Parallel()
 	lowRenewalLimit := func(c *Cluster) {
 		for _, m := range c.machines {
-			m.limits.tuning.RenewalLoad = 2e-5
+			m.limits.tuning.RenewalLoad = 2e-5 // the share of the capacity that renewals may use
 		}
 	}
-	runScenario(t, 3, lowRenewalLimit, func(s *scenario) {
-		s.leader()
+	runScenario(t, threeNodes, lowRenewalLimit, func(s *scenario) {
+		s.awaitLeader()
 		var cleanups []func()
 		defer func() {
 			for _, cleanup := range cleanups {
@@ -27,7 +30,7 @@ func TestSaturatedClusterKeepsItsOwnersAndRecovers(t *testing.T) {
 			}
 		}()
 		acquire := func(key int, timeout time.Duration) (*holder.Lease, error) {
-			h, cleanup := s.holder(0, time.Second) // the load follows the number of holders
+			h, cleanup := s.newHolder(h1, time.Second) // a new holder each time, since one renews all its leases at once
 			cleanups = append(cleanups, cleanup)
 			ctx, cancel := withTimeout(timeout)
 			defer cancel()
@@ -36,7 +39,7 @@ func TestSaturatedClusterKeepsItsOwnersAndRecovers(t *testing.T) {
 		var held []*holder.Lease
 		for ; ; time.Sleep(100 * time.Millisecond) {
 			l, err := acquire(len(held), 3*time.Second)
-			if lease.RetryAfter(err) > 0 {
+			if lease.RetryAfter(err) > 0 { // rejected because of the overload
 				break
 			}
 			held = append(held, l)

@@ -11,49 +11,57 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Keys that are idle for an hour are retired across leader changes. Keys that are held, recently used or have
-// a floor remain, and no epoch is reused.
+// The leader "retires" a key that has been unused for an hour, by deleting its record. That must work across
+// leader changes, and a retired key must not reuse an epoch. Three kinds of key must remain: those that are
+// held, those that were used recently, and those with a floor, which records that the key's data was erased.
 func TestIdleKeysAreRetired(t *testing.T) {
 	skipIfShort(t)
-	runScenario(t, 3, nil, func(s *scenario) {
+	runScenario(t, threeNodes, noSetup, func(s *scenario) {
 		k, closeClient := track(s)
 		defer closeClient()
 		ctx, cancel := withTimeout(2 * time.Hour)
 		defer cancel()
-		_, err := k.client.ChangeSettings(ctx, map[string]uint64{"retire-after-ms": 3_600_000})
+		_, err := k.client.ChangeSettings(ctx, map[string]uint64{"retire-after-ms": uint64(time.Hour.Milliseconds())})
 		require.NoError(t, err)
 		const keys = 300
 		for i := range keys {
-			k.grant(idleKey(i), 1+i%3)
+			k.acquireAndRelease(idleKey(i), 1+i%3) // so that their epochs differ
 		}
-		h, cleanup := s.holder(0, 10*time.Second)
+		h, cleanup := s.newHolder(h1, 10*time.Second)
 		defer cleanup()
 		k.setFloor(h)
-		time.Sleep(55 * time.Minute) // with no lease held, the cluster clock is paused
+
+		// Five minutes before the hour is over, use every tenth key again.
+		time.Sleep(55 * time.Minute)
 		k.hold(h, "held")
 		for i := 0; i < keys; i += 10 {
-			k.grant(idleKey(i), 1)
+			k.acquireAndRelease(idleKey(i), 1)
 		}
-		for range 6 { // each leader garbage-collects
-			leader := s.leader()
+
+		// Pass the hour under six leaders, each of which has a minute to look for unused keys.
+		for range 6 {
+			leader := s.awaitLeader()
 			_ = s.Kill(leader)
-			s.leader(leader)
+			s.awaitLeaderOtherThan(leader)
 			_ = s.Start(leader)
 			time.Sleep(61 * time.Second)
 		}
-		remaining := k.remaining()
+
+		remaining := k.remaining() // yields 0 for a retired key
 		if !k.held[0].Held() || remaining["held"] == 0 || remaining["floor"] == 0 {
-			t.Errorf("Held() = %t; %d keys remain, the held key at epoch %d and the floor key at %d, want both retained", k.held[0].Held(), len(remaining), remaining["held"], remaining["floor"])
+			t.Errorf("Held() = %t; %d keys remain, the held key at epoch %d and the floor key at %d, want both retained",
+				k.held[0].Held(), len(remaining), remaining["held"], remaining["floor"])
 		}
 		for i := range keys {
 			key := idleKey(i)
 			if used := i%10 == 0; used != (remaining[key] > 0) {
-				t.Errorf("%s: recently used = %t, epoch = %d, want a record exactly if recently used", key, used, remaining[key])
+				t.Errorf("%s: recently used = %t, epoch = %d, want a record exactly if recently used",
+					key, used, remaining[key])
 			}
-			before := k.tokens[key]
-			k.grant(key, 1)
-			if k.tokens[key] <= before {
-				s.caught("epochs", "%s is granted epoch %d after %d", key, k.tokens[key], before)
+			before := k.epochs[key]
+			k.acquireAndRelease(key, 1)
+			if k.epochs[key] <= before {
+				s.reportViolation("epochs", "%s is granted epoch %d after %d", key, k.epochs[key], before)
 			}
 		}
 	})

@@ -10,38 +10,45 @@ import (
 )
 
 // In these scenarios one member is paused: like a lost host, it neither responds nor refuses connections.
+// The others must not wait for it. Stop pauses a node.
 
+// With n3 paused, a commit needs both n1 and n2. So a prompt commit after their restarts shows that a
+// starting node does not wait for n3. healthyQuorums lists the sets of nodes that the simulation expects to
+// commit.
 func TestSilentMemberDoesNotDelayStart(t *testing.T) {
-	runScenario(t, 3, nil, func(s *scenario) {
-		s.settled()
-		_ = s.Stop(2)
-		s.checkCommits("the pause")
+	runScenario(t, threeNodes, noSetup, func(s *scenario) {
+		s.awaitStableLeader()
+		_ = s.Stop(n3)
+		s.checkCommitsSoonAfter("the pause")
 		quorums := s.healthyQuorums(isNormal)
 
-		_ = s.Kill(1)
-		_ = s.Start(1)
+		_ = s.Kill(n2)
+		_ = s.Start(n2)
 		require.Equal(s.t, quorums, s.healthyQuorums(isNormal), "a starting node must count as healthy")
-		s.checkCommits("a restart")
+		s.checkCommitsSoonAfter("a restart")
 
-		_, _ = s.Kill(0), s.Kill(1)
-		_ = s.Start(0)
-		time.Sleep(10 * time.Millisecond) // n2 refuses its connection
-		_ = s.Start(1)
-		s.checkCommits("a restart of both survivors")
+		_ = s.Kill(n1)
+		_ = s.Kill(n2)
+		_ = s.Start(n1)
+		time.Sleep(10 * time.Millisecond) // n1 dials n2, which is still down
+		_ = s.Start(n2)
+		s.checkCommitsSoonAfter("a restart of both survivors")
 	})
 }
 
+// While one of five members is paused, another loses its disk, and is removed and added again. Each step must
+// be quick.
 func TestSilentMemberDoesNotDelayReplacement(t *testing.T) {
 	skipIfShort(t)
-	runScenario(t, 5, nil, func(s *scenario) {
-		leader, _ := s.settled()
+	runScenario(t, fiveNodes, noSetup, func(s *scenario) {
+		leader, _ := s.awaitStableLeader()
 		silent, lost := (leader+1)%5, (leader+2)%5
 		backend := s.machines[leader].backend()
 		within := func(limit time.Duration, what string, done func() bool) {
 			began := s.Now()
-			s.until(what, done)
+			s.waitUntil(what, done)
 			if took := s.Now() - began; took > limit {
-				s.caught("progress", "%s took %v, want at most %v", what, took, limit)
+				s.reportViolation("progress", "%s took %v, want at most %v", what, took, limit)
 			}
 		}
 		_ = s.Stop(silent)
@@ -51,7 +58,7 @@ func TestSilentMemberDoesNotDelayReplacement(t *testing.T) {
 		s.wipe(lost)
 		_ = s.Start(lost)
 		within(time.Second, "the join request", func() bool { return len(backend.Pending()) > 0 })
-		s.change(lease.MemberAdd, lost, apiAddr(leader))
+		s.changeMember(lease.MemberAdd, lost, apiAddr(leader))
 		within(2*time.Second, "the start of raft", func() bool { return s.machines[lost].backend() != nil })
 	})
 }

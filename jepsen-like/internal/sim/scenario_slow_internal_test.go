@@ -21,6 +21,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// These scenarios make links or disks slow. Holders must keep their leases through delays that are small
+// compared with their TTL, and the cluster must replace a leader that alone is slow or silent.
+
 // slowdown applies a delay to one node.
 type slowdown func(s *scenario, node int, delay time.Duration)
 
@@ -29,25 +32,26 @@ func slowClients(s *scenario, node int, roundTrip time.Duration) {
 }
 
 func slowPeers(s *scenario, node int, roundTrip time.Duration) {
-	s.bothWays(node, faults.LinkState{Delay: roundTrip / 2})
+	s.setPeerLinks(node, faults.LinkState{Delay: roundTrip / 2})
 }
 
 // slowDisk delays each log write, which is one fsync with wal and two with bolt.
-func slowDisk(s *scenario, node int, delay time.Duration) { s.disk(node, faults.DiskDelayed(delay)) }
+func slowDisk(s *scenario, node int, delay time.Duration) { s.setDisk(node, faults.DiskDelayed(delay)) }
 
+// stallDisk blocks a node's writes once, for that long.
 func stallDisk(s *scenario, node int, length time.Duration) {
-	s.disk(node, faults.DiskHanging)
+	s.setDisk(node, faults.DiskHanging)
 	s.wg.Go(func() {
 		time.Sleep(length)
-		s.disk(node, faults.DiskHealthy)
+		s.setDisk(node, faults.DiskHealthy)
 	})
 }
 
 // runSlowScenario runs act on three nodes with production timeouts, and fails if one exits.
 func runSlowScenario(t *testing.T, act func(s *scenario, leader int)) {
 	t.Parallel()
-	runScenarioOn(t, storage.LogWAL, 3, nil, func(s *scenario) {
-		act(s, s.leader())
+	runScenarioOn(t, storage.LogWAL, threeNodes, noSetup, func(s *scenario) {
+		act(s, s.awaitLeader())
 		for _, m := range s.machines {
 			if m.running() == nil {
 				s.t.Errorf("%s exited", m.config.ID)
@@ -56,11 +60,13 @@ func runSlowScenario(t *testing.T, act func(s *scenario, leader int)) {
 	})
 }
 
+// Each row says what is slow, on which nodes, and by how much. Holders with the row's TTL must not be
+// affected.
 func TestSlowClusterKeepsItsOwners(t *testing.T) {
 	const ms, sec = time.Millisecond, time.Second
-	scopes := map[string][]int{"all": {0, 1, 2}, "leader": {0}, "follower": {1}} // counted from the leader
+	scopes := map[string][]int{"all": {0, 1, 2}, "leader": {0}, "follower": {1}} // offsets from the leader's index
 	slowdowns := map[string]slowdown{"clients": slowClients, "peers": slowPeers, "disk": slowDisk, "stall": stallDisk}
-	const short = 2 // rows that run under -short
+	const short = 2 // only the first two rows run under -short
 	for i, c := range []struct {
 		what, scope string
 		delay, ttl  time.Duration
@@ -105,7 +111,8 @@ func TestSlowClusterKeepsItsOwners(t *testing.T) {
 	}
 }
 
-// expectAvailable runs the canary for two TTLs, and allows one leader change.
+// expectAvailable runs the canary, a workload that holds a few leases and writes continuously, for two TTLs.
+// It must lose no lease and no write, and the leader may change at most once.
 func (s *scenario) expectAvailable(ttl time.Duration) {
 	leaderChanges := s.countLeaderChanges()
 	recorder := history.NewRecorder(nil)
@@ -123,17 +130,18 @@ func (s *scenario) expectAvailable(ttl time.Duration) {
 	}
 }
 
-// countLeaderChanges counts how often a node becomes the leader, until stop is called. The term
-// would count too much: a candidate loses if a delayed entry reaches another voter first.
+// countLeaderChanges counts how often a node becomes the leader, until stop is called. It does not compare
+// terms, because the term also grows with failed elections, which delays make likely.
 func (s *scenario) countLeaderChanges() (stop func() int) {
 	ctx, cancel := context.WithCancel(s.t.Context())
 	count := make(chan int, 1)
 	go func() {
-		led, changes := make([]bool, len(s.machines)), -1 // the current leader is no change
+		led := make([]bool, len(s.machines)) // at the previous poll
+		changes := -1                        // the first poll counts the current leader, which is no change
 		for ; ctx.Err() == nil; _ = sleep(ctx, 10*time.Millisecond) {
 			for i, m := range s.machines {
 				proc := m.running()
-				leads := proc != nil && (*proc.leads.Load())()
+				leads := proc != nil && proc.isLeader()
 				if leads && !led[i] {
 					changes++
 				}
@@ -169,7 +177,8 @@ func (s *scenario) writeFor(c *client.Client, length time.Duration) (stats write
 			defer mu.Unlock()
 			failure = cmp.Or(failure, err)
 			stats.latency += time.Since(sent) / count
-			stats.gap, last = max(stats.gap, time.Since(last)), time.Now()
+			stats.gap = max(stats.gap, time.Since(last))
+			last = time.Now()
 		})
 		time.Sleep(interval)
 	}
@@ -198,7 +207,7 @@ func TestSilentLeaderInterruptsWritesBriefly(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			runWriteScenario(t, func(s *scenario, c *client.Client, _ writeStats) {
-				silence(s, s.leader())
+				silence(s, s.awaitLeader())
 				if gap := s.writeFor(c, time.Second).gap; gap > limit {
 					s.t.Errorf("no write succeeded for %v; the limit is %v", gap, limit)
 				}
@@ -207,13 +216,14 @@ func TestSilentLeaderInterruptsWritesBriefly(t *testing.T) {
 	}
 }
 
+// Only the leader's disk is slow. Within 9 s, another node must lead, and writes must be fast again.
 func TestSlowLeaderTransfersLeadership(t *testing.T) {
 	skipIfShort(t)
 	for _, delay := range []time.Duration{80 * time.Millisecond, 400 * time.Millisecond} {
 		t.Run(delay.String(), func(t *testing.T) {
 			runWriteScenario(t, func(s *scenario, c *client.Client, healthy writeStats) {
 				leaderChanges := s.countLeaderChanges()
-				slowDisk(s, s.leader(), delay)
+				slowDisk(s, s.awaitLeader(), delay)
 				s.writeFor(c, 9*time.Second)
 				if latency := s.writeFor(c, time.Second).latency; latency > 2*healthy.latency {
 					s.t.Errorf("writes take %v after 9 s, and took %v before the fault", latency, healthy.latency)
@@ -226,9 +236,15 @@ func TestSlowLeaderTransfersLeadership(t *testing.T) {
 	}
 }
 
+// All disks hang for so long that the holders reach their deadlines. Soon after the disks recover, every
+// holder must be working again.
 func TestOwnersReturnAfterAllDisksStall(t *testing.T) {
 	skipIfShort(t)
-	const stall, limit, owners = 8 * time.Second, 2 * time.Second, 4
+	const (
+		stall  = 8 * time.Second
+		limit  = 2 * time.Second
+		owners = 4
+	)
 	runSlowScenario(t, func(s *scenario, _ int) {
 		var working atomic.Int32
 		var wg sync.WaitGroup
@@ -236,7 +252,7 @@ func TestOwnersReturnAfterAllDisksStall(t *testing.T) {
 		ctx, cancel := context.WithCancel(context.Background())
 		defer cancel()
 		for i := range owners {
-			h, cleanup := s.holder(i%2, 10*time.Second)
+			h, cleanup := s.newHolder(i%2, 10*time.Second) // they share the scenario's two holder hosts
 			wg.Go(func() {
 				defer cleanup()
 				_ = h.Run(ctx, fmt.Sprint("k", i), func(ctx context.Context, _ *holder.Lease) error {

@@ -11,18 +11,18 @@ import (
 	"github.com/leasenode/leasenode/internal/test/testsize"
 )
 
-// checkStable injects a fault. The term must grow by less than 3, and a holder with the recommended TTL must
-// never be fenced.
+// checkStable checks that a lasting fault of one node does not cause election after election. While inject
+// runs, the term may grow by at most 2, and a holder with a TTL of 10 s must keep its lease.
 func checkStable(t *testing.T, inject func(s *scenario, leader int)) {
-	runScenario(t, 3, nil, func(s *scenario) {
-		leader := s.leader()
-		h, cleanup := s.holder(0, 10*time.Second)
+	runScenario(t, threeNodes, noSetup, func(s *scenario) {
+		leader := s.awaitLeader()
+		h, cleanup := s.newHolder(h1, 10*time.Second)
 		defer cleanup()
 		ctx, cancel := withTimeout(time.Minute)
 		defer cancel()
 		l, err := h.Acquire(ctx, "k")
 		require.NoError(s.t, err)
-		held := l.Context()
+		held := l.Context() // ends if the lease is fenced
 		before := s.term()
 		inject(s, leader)
 		if after := s.term(); after-before >= 3 {
@@ -39,7 +39,7 @@ func (s *scenario) term() uint64 {
 	s.t.Helper()
 	highest := uint64(0)
 	for _, addr := range s.Endpoints() {
-		client, err := client.Dial([]string{addr}, client.WithFixedEndpoints(), client.WithDialer(s.dialFrom(outside)))
+		client, err := client.Dial([]string{addr}, client.WithFixedEndpoints(), client.WithDialer(s.dialFrom(plainClientHost)))
 		require.NoError(s.t, err)
 		ctx, cancel := withTimeout(5 * time.Second)
 		if status, err := client.Status(ctx); err == nil {
@@ -62,11 +62,13 @@ func TestOneWayLossFromTheLeader(t *testing.T) {
 	checkStable(t, oneWayFor(testsize.Pick(time.Minute, 15*time.Second), outbound))
 }
 
+// oneWayFor returns a fault that cuts one direction of the leader's links for that long, and then waits as
+// long again.
 func oneWayFor(length time.Duration, d direction) func(s *scenario, leader int) {
 	return func(s *scenario, leader int) {
-		s.oneWay(leader, d, faults.LinkState{Cut: true})
+		s.setPeerLinksOneWay(leader, d, faults.LinkState{Cut: true})
 		time.Sleep(length)
-		s.oneWay(leader, d, faults.LinkState{})
+		s.setPeerLinksOneWay(leader, d, faults.LinkState{})
 		time.Sleep(length)
 	}
 }

@@ -12,9 +12,16 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// These scenarios test upgrades. The entry version is the format of the log. The cluster switches to a newer
+// one when all members have supported it for VersionDelay, and an older binary cannot apply the log after
+// that.
+//
+// initialMembers(n) starts the cluster with its first n nodes. The others can be added as learners, which do
+// not vote.
+
 // oldBinary makes a node support the current entry version, and newBinary the next one.
-func oldBinary(m *nodeHost) { m.version = fsm.EntryVersion }
-func newBinary(m *nodeHost) { m.version = nextVersion }
+func oldBinary(m *machine) { m.version = fsm.EntryVersion }
+func newBinary(m *machine) { m.version = nextVersion }
 
 // entryVersion returns the entry version that the cluster writes.
 func entryVersion(t *testing.T, s *scenario) (version uint64) {
@@ -37,16 +44,16 @@ func TestUpgradeWaitsForLearner(t *testing.T) {
 			m.tuning.VersionDelay = time.Second
 		}
 	}
-	runScenario(t, 2, old, func(s *scenario) {
-		s.addLearners(1)
-		s.granted(0, "k", "o", time.Hour)
-		s.restart(0, newBinary)
+	runScenario(t, twoNodes, old, func(s *scenario) {
+		s.addLearners(n2)
+		s.acquireUntilGranted(n1, "k", "o", time.Hour)
+		s.restart(n1, newBinary)
 		time.Sleep(5 * time.Second)
 		if version := entryVersion(t, s); version == nextVersion {
-			s.caught("an entry that a member does not support", "the version is %d", version)
+			s.reportViolation("an entry that a member does not support", "the version is %d", version)
 			return
 		}
-		s.restart(1, newBinary)
+		s.restart(n2, newBinary)
 		time.Sleep(5 * time.Second)
 		if version := entryVersion(t, s); version != nextVersion {
 			t.Errorf("entry version %d after the upgrade, want %d", version, nextVersion)
@@ -63,17 +70,20 @@ func TestAddMemberRejectsOlderBinary(t *testing.T) {
 			m.tuning.VersionDelay = time.Second
 		}
 	}
-	runScenario(t, 4, upgraded, func(s *scenario) {
-		s.leader()
-		time.Sleep(5 * time.Second)
-		s.restart(2, func(m *nodeHost) { m.wipeLocked(); oldBinary(m) })
-		s.restart(3, oldBinary)
-		s.checkRejected(lease.MemberAdd, 3, "upgrade its binary")
-		s.checkRejected(lease.MemberReplace, 2, "upgrade its binary")
+	runScenario(t, fourNodes, upgraded, func(s *scenario) {
+		s.awaitLeader()
+		time.Sleep(5 * time.Second) // the cluster switches to the new version
+		s.restart(n3, func(m *machine) {
+			m.wipeLocked()
+			oldBinary(m)
+		})
+		s.restart(n4, oldBinary)
+		s.checkRejected(lease.MemberAdd, n4, "upgrade its binary")
+		s.checkRejected(lease.MemberReplace, n3, "upgrade its binary")
 		s.checkVoters("n1", "n2", "n3")
-		s.restart(2, newBinary)
-		s.change(lease.MemberReplace, 2)
-		s.change(lease.MemberPromote, 2)
+		s.restart(n3, newBinary)
+		s.changeMember(lease.MemberReplace, n3)
+		s.changeMember(lease.MemberPromote, n3)
 	})
 }
 
@@ -86,17 +96,21 @@ func TestUpgradeIsCanceledByMemberDowngrade(t *testing.T) {
 			m.tuning.VersionDelay = 10 * time.Second
 		}
 	}
-	runScenario(t, 2, old, func(s *scenario) {
-		s.addLearners(1)
-		s.restart(0, newBinary)
-		for down := 7 * time.Second; down < 9*time.Second; down += 400 * time.Millisecond { // one restart coincides with the leader's query
-			s.restart(1, newBinary)
-			_ = s.Kill(1)
+	runScenario(t, twoNodes, old, func(s *scenario) {
+		s.addLearners(n2)
+		s.restart(n1, newBinary)
+
+		// n2 reports the new version, goes down, and returns with the old one about when the VersionDelay of
+		// 10 s ends: restart itself takes 3 s. The downtime varies, so that one return coincides with the
+		// leader's query.
+		for down := 7 * time.Second; down < 9*time.Second; down += 400 * time.Millisecond {
+			s.restart(n2, newBinary)
+			_ = s.Kill(n2)
 			time.Sleep(down)
-			s.restart(1, oldBinary)
+			s.restart(n2, oldBinary)
 		}
 		if version := entryVersion(t, s); version == nextVersion {
-			s.caught("an entry that a member does not support", "the version is %d", version)
+			s.reportViolation("an entry that a member does not support", "the version is %d", version)
 		}
 	})
 }

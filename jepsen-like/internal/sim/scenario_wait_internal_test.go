@@ -16,6 +16,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// These scenarios test waiting for a held key. A waiter keeps its place in line by sending short, overlapping
+// acquire requests, called polls. When the key is released, the leader hands it off by granting the waiter's
+// poll.
+
 // release releases a lease through node i in the background.
 func (s *scenario) release(i int, key, owner string, epoch uint64) {
 	s.wg.Go(func() {
@@ -26,21 +30,22 @@ func (s *scenario) release(i int, key, owner string, epoch uint64) {
 	time.Sleep(20 * time.Millisecond) // it is in the leader's log
 }
 
-// A slow disk delays a handoff while two more polls arrive. The deadline must be measured from the poll that
-// the entry contains.
+// The leader's disk delays a handoff by 1 s, while two more polls arrive. The lease began before those were
+// sent, so the holder must count its deadline from the poll that was granted. Counted from a later one, the
+// deadline would be up to 750 ms late, which is more than the margin.
 func TestHandoffDeadlineUsesGrantedPoll(t *testing.T) {
-	runScenario(t, 3, nil, func(s *scenario) {
+	runScenario(t, threeNodes, noSetup, func(s *scenario) {
 		// Polls are sent 375 ms apart, and a lease of 2 s is fenced 400 ms before its end.
-		const ttl, hold = 2 * time.Second, time.Second
-		leader := s.leader()
-		h, cleanup := s.holder(0, ttl)
+		const ttl, stall = 2 * time.Second, time.Second
+		leader := s.awaitLeader()
+		h, cleanup := s.newHolder(h1, ttl)
 		defer cleanup()
 		ctx, cancel := withTimeout(time.Minute)
 		defer cancel()
 		if _, err := h.Acquire(ctx, "warm"); err != nil { // connects to the leader
 			s.t.Fatal(err)
 		}
-		before := s.granted(leader, "k", "before", time.Minute)
+		before := s.acquireUntilGranted(leader, "k", "before", time.Minute)
 		got := make(chan *holder.Lease, 1)
 		s.wg.Go(func() {
 			l, err := h.Await(ctx, "k")
@@ -50,34 +55,37 @@ func TestHandoffDeadlineUsesGrantedPoll(t *testing.T) {
 			got <- l
 		})
 		time.Sleep(time.Second)
-		s.disk(leader, faults.DiskHanging)
+		s.setDisk(leader, faults.DiskHanging)
 		s.release(leader, "k", "before", before.Record.Epoch)
-		time.Sleep(hold)
-		s.disk(leader, faults.DiskHealthy)
+		time.Sleep(stall)
+		s.setDisk(leader, faults.DiskHealthy)
 		first := <-got
 		if first == nil {
 			return
 		}
-		s.toHolder(0, faults.LinkState{Cut: true})
-		s.fromHolder(0, faults.LinkState{Cut: true})
+
+		// h1 can no longer renew. checkHandoff verifies that it stops before another holder gets the key.
+		s.setLinksToHolder(h1, faults.LinkState{Cut: true})
+		s.setLinksFromHolder(h1, faults.LinkState{Cut: true})
 		if now, ok := s.Leader(ctx); !ok || now != leader || first.Epoch() != before.Record.Epoch+1 {
-			s.t.Fatalf("leader %d was deposed (%d, %v), or the key not handed over: epoch %d", leader, now, ok, first.Epoch())
+			s.t.Fatalf("leader %d was deposed (%d, %v), or the key not handed over: epoch %d",
+				leader, now, ok, first.Epoch())
 		}
 		s.checkHandoff("k", first, ttl)
 	})
 }
 
-// A poll is canceled while its grant is in flight. If a retry with the same request ID receives that grant,
-// the leader must not release it.
+// A poll is canceled while its grant is being committed. The leader normally releases such a grant, because
+// nobody has received it. But if a retry with the same request ID does receive it, the leader must not.
 func TestCanceledGrantIsKeptForRetriedPoll(t *testing.T) {
-	grantTwice(t, func(ctx context.Context, c leasepb.LeaseServiceClient, p lease.Poll) (*leasepb.Result, error) {
+	cancelAndRetry(t, func(ctx context.Context, c leasepb.LeaseServiceClient, p lease.Poll) (*leasepb.Result, error) {
 		return c.Acquire(ctx, pollToProto(p))
 	})
 }
 
 // The same applies if the retry does not wait.
 func TestCanceledGrantIsKeptForRetriedAcquire(t *testing.T) {
-	grantTwice(t, func(ctx context.Context, c leasepb.LeaseServiceClient, p lease.Poll) (*leasepb.Result, error) {
+	cancelAndRetry(t, func(ctx context.Context, c leasepb.LeaseServiceClient, p lease.Poll) (*leasepb.Result, error) {
 		p.Wait = 0
 		return c.Acquire(ctx, pollToProto(p))
 	})
@@ -95,19 +103,19 @@ func pollToProto(p lease.Poll) *leasepb.AcquireRequest {
 func (s *scenario) service(i int) (c leasepb.LeaseServiceClient, cleanup func()) {
 	s.t.Helper()
 	conn, err := grpc.NewClient("passthrough:///"+apiAddr(i), grpc.WithTransportCredentials(insecure.NewCredentials()),
-		grpc.WithContextDialer(s.dialFrom(outside)))
+		grpc.WithContextDialer(s.dialFrom(plainClientHost)))
 	require.NoError(s.t, err)
 	return leasepb.NewLeaseServiceClient(conn), func() { _ = conn.Close() }
 }
 
-// grantTwice cancels a poll while its grant is uncommitted, and calls retry before the commit. No other owner
-// may acquire the key within the time that the retry returns.
-func grantTwice(t *testing.T, retry func(context.Context, leasepb.LeaseServiceClient, lease.Poll) (*leasepb.Result, error)) {
-	runScenario(t, 3, nil, func(s *scenario) {
-		leader := s.leader()
+// cancelAndRetry cancels a poll while its grant is uncommitted, and calls retry before the commit. The retry
+// receives the grant, and no other owner may acquire the key for as long as that response promises.
+func cancelAndRetry(t *testing.T, retry func(context.Context, leasepb.LeaseServiceClient, lease.Poll) (*leasepb.Result, error)) {
+	runScenario(t, threeNodes, noSetup, func(s *scenario) {
+		leader := s.awaitLeader()
 		client, cleanup := s.service(leader)
 		defer cleanup()
-		before := s.granted(leader, "k", "before", time.Minute)
+		before := s.acquireUntilGranted(leader, "k", "before", time.Minute)
 		const ttl = 2 * time.Second
 		poll := lease.Poll{
 			Mutation: lease.Mutation{Op: lease.OpAcquire, Key: "k", Owner: "waits", TTL: ttl, RequestID: "one"},
@@ -116,12 +124,14 @@ func grantTwice(t *testing.T, retry func(context.Context, leasepb.LeaseServiceCl
 		ctx, cancelPoll := withTimeout(time.Minute)
 		s.wg.Go(func() { _, _ = client.Acquire(ctx, pollToProto(poll)) })
 		time.Sleep(50 * time.Millisecond)
-		s.oneWay(leader, outbound, faults.LinkState{Cut: true})
+
+		// The release makes the leader grant the poll, but nothing can commit until the links heal.
+		s.setPeerLinksOneWay(leader, outbound, faults.LinkState{Cut: true})
 		s.release(leader, "k", "before", before.Record.Epoch)
 		cancelPoll()
 		time.Sleep(20 * time.Millisecond) // the cancellation reaches the leader
 		sent := time.Now()
-		heal := time.AfterFunc(100*time.Millisecond, func() { s.oneWay(leader, outbound, faults.LinkState{}) })
+		heal := time.AfterFunc(100*time.Millisecond, func() { s.setPeerLinksOneWay(leader, outbound, faults.LinkState{}) })
 		defer heal.Stop()
 		ctx, cancel := withTimeout(5 * time.Second)
 		defer cancel()
@@ -131,10 +141,11 @@ func grantTwice(t *testing.T, retry func(context.Context, leasepb.LeaseServiceCl
 		if err != nil || result.Record.Epoch != before.Record.Epoch+1 {
 			s.t.Fatalf("retry = %+v, %v, want the next epoch", result, err)
 		}
-		until := sent.Add(result.Remaining - ttl/20)
+		until := sent.Add(result.Remaining - ttl/20) // less an allowance for clock drift
 		for time.Now().Before(until) {
 			if thief, err := s.acquire(leader, "k", "thief", ttl); err == nil {
-				s.caught("exclusion", "epochs %d and %d are both held, the first for another %v", result.Record.Epoch, thief.Record.Epoch, time.Until(until))
+				s.reportViolation("exclusion", "epochs %d and %d are both held, the first for another %v",
+					result.Record.Epoch, thief.Record.Epoch, time.Until(until))
 				return
 			}
 			time.Sleep(20 * time.Millisecond)

@@ -55,12 +55,15 @@ func TestSeeds(t *testing.T) {
 	case *oneSeed != 0:
 		runRepeatedly(t, plan(*oneSeed))
 	default:
+		// A check has "evidence" in a seed if it examined anything there. One that has none in many seeds no
+		// longer protects anything, which fails the test.
 		var mu sync.Mutex
-		runs, evidence := 0, map[string]int{}
+		runs := 0
+		evidence := map[string]int{} // for each check, the number of seeds with evidence
 		t.Cleanup(func() {
 			t.Logf("seeds with evidence, of %d: %v", runs, evidence)
 			for name, n := range evidence {
-				if n == 0 && runs >= seedsForEvidence && name != "takeover" { // which is for users' workloads
+				if n == 0 && runs >= seedsForEvidence && name != "takeover" { // the simulation has no takeover faults
 					t.Errorf("check %s had no evidence in %d seeds", name, runs)
 				}
 			}
@@ -98,15 +101,15 @@ func TestOperatorFaults(t *testing.T) {
 	eachSeed(t, shortOperatorSeed, defaultSeeds*2/5, sim.RunOperatorFault)
 }
 
-// eachSeed runs the seeds of -first and -seeds in parallel. The default is count seeds, or under
-// -short the seed short.
-func eachSeed(t *testing.T, short, count uint64, run func(*testing.T, uint64)) {
+// eachSeed runs the seeds of -first and -seeds in parallel. Without -seeds, it runs defaultCount seeds or,
+// under -short, only seedIfShort.
+func eachSeed(t *testing.T, seedIfShort, defaultCount uint64, run func(*testing.T, uint64)) {
 	first, n := *firstSeed, *seeds
 	switch {
 	case n == 0 && testing.Short():
-		first, n = short, 1
+		first, n = seedIfShort, 1
 	case n == 0:
-		n = count
+		n = defaultCount
 	}
 	for seed := first; seed < first+n; seed++ {
 		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) {
@@ -138,7 +141,8 @@ func runRepeatedly(t *testing.T, s nemesis.Schedule) {
 	}
 }
 
-// runOnce simulates a schedule, and fails the test unless all checks pass.
+// runOnce simulates a schedule, and fails the test unless all checks pass. suffix keeps apart the -out
+// directories of several runs of one seed.
 func runOnce(t *testing.T, s nemesis.Schedule, suffix string) check.Verdict {
 	dir := ""
 	if *out != "" {
@@ -163,7 +167,8 @@ func runOnce(t *testing.T, s nemesis.Schedule, suffix string) check.Verdict {
 
 // rerunCommand returns the command that runs a seed again.
 func rerunCommand(s nemesis.Schedule) string {
-	return fmt.Sprintf("rerun: go test ./jepsen-like/internal/sim -run 'TestSeeds$' -seed %d -nodes %d -length %v", s.Seed, s.Nodes, s.Time)
+	return fmt.Sprintf("rerun: go test ./jepsen-like/internal/sim -run 'TestSeeds$' -seed %d -nodes %d -length %v",
+		s.Seed, s.Nodes, s.Time)
 }
 
 // simulate runs and checks a schedule. If dir is set, it writes the artifacts there.

@@ -6,11 +6,16 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// sessionModel checks the outcomes of the committed log against the rules of sessions. It shares no
-// code with the state machine, and extends each attached lease eagerly.
+// sessionModel checks the outcome of each committed mutation against the rules of sessions. It shares no code
+// with the state machine. The rules are:
 //
-// The rules are that a renewal of a session extends all its attached leases, that an expired session never
-// resumes, and that each lease that leaves a session (a "detachment") is reported to the holder.
+//   - A renewal of a session extends all its attached leases.
+//   - An expired session never resumes.
+//   - Each lease that leaves a session (a "detachment") is reported to the holder. A lease leaves when it is
+//     released, when an administrator evicts it, or when its key's data is declared erased (a "forget").
+//
+// A record's Session is 0 if its lease is not attached. cluster.expect records a violation if its condition
+// is false.
 type sessionModel struct {
 	cluster  *Cluster
 	last     lease.SessionID                         // the highest so far, so a higher one is a new session
@@ -29,10 +34,11 @@ func newSessionModel(c *Cluster) *sessionModel {
 	}
 }
 
+// apply checks the outcomes of one log entry. [model.apply] calls it in log order.
 func (m *sessionModel) apply(outcomes []lease.Outcome) {
 	for _, o := range outcomes {
 		switch {
-		case o.Err != nil:
+		case o.Err != nil: // a rejected mutation changes nothing
 		case o.Session == nil:
 			m.changed(o.Result)
 		case o.Session.Session.ID > m.last:
@@ -43,7 +49,8 @@ func (m *sessionModel) apply(outcomes []lease.Outcome) {
 	}
 }
 
-// opened applies the opening of a session, which must respect its identity's quota.
+// opened applies the opening of a session. The client that opened it, its identity, must not have more live
+// sessions than the quota, if there is one.
 func (m *sessionModel) opened(r lease.SessionResult) {
 	m.last = r.Session.ID
 	m.results[r.Session.ID] = r
@@ -54,7 +61,8 @@ func (m *sessionModel) opened(r lease.SessionResult) {
 		}
 	}
 	if quota := m.cluster.sessionQuota; quota > 0 {
-		m.cluster.expect(overQuota, live <= quota, "%+v is one of %d sessions with a quota of %d", r.Session, live, quota)
+		m.cluster.expect(eventOverQuota, live <= quota, "%+v is one of %d sessions with a quota of %d",
+			r.Session, live, quota)
 	}
 }
 
@@ -72,34 +80,44 @@ func (m *sessionModel) renewed(r lease.SessionResult) {
 			m.attached[key] = record
 		}
 	}
-	m.cluster.expect(wrongSession, r.Now < before.Session.Until, "%+v was resumed or reused at %d", before.Session, r.Now)
-	m.cluster.expect(wrongSession, r.Session == want && r.Remaining <= want.TTL, "got %+v, want %+v", r, want)
+	m.cluster.expect(eventWrongSession, r.Now < before.Session.Until, "%+v was resumed or reused at %d",
+		before.Session, r.Now)
+	m.cluster.expect(eventWrongSession, r.Session == want && r.Remaining <= want.TTL, "got %+v, want %+v", r, want)
 
-	// The result must report the first of the detachments that the holder has not acknowledged yet.
-	all := m.detached[id]
+	m.checkDetachments(before, r)
+	m.results[id] = r
+}
+
+// checkDetachments checks what the renewal r tells the holder about detachments. before is the session's
+// previous result.
+//
+// For example, the keys a, b and c have left the session, and the holder has acknowledged one detachment.
+// r.Detachments must be 3. The list r.Detached may be incomplete, but not empty, so it is [b] or [b c].
+func (m *sessionModel) checkDetachments(before, r lease.SessionResult) {
+	all := m.detached[r.Session.ID]
 	total := uint64(len(all))
-	m.cluster.expect(wrongSession, before.Acknowledged <= r.Acknowledged && r.Acknowledged <= r.Detachments,
+	m.cluster.expect(eventWrongSession, before.Acknowledged <= r.Acknowledged && r.Acknowledged <= r.Detachments,
 		"%+v follows %+v", r, before)
 	if total > 0 || r.Detachments > 0 {
 		pending := all[min(r.Acknowledged, total):]
-		page := pending[:min(len(pending), max(1, len(r.Detached)))]
-		m.cluster.expect(silentDetach, r.Detachments == total && slices.Equal(r.Detached, page),
+		pageSize := max(1, len(r.Detached))
+		page := pending[:min(len(pending), pageSize)]
+		m.cluster.expect(eventSilentDetach, r.Detachments == total && slices.Equal(r.Detached, page),
 			"%+v does not report %q", r, pending)
 	}
-	m.results[id] = r
 }
 
 // changed applies the result of a mutation of a key.
 func (m *sessionModel) changed(result lease.Result) {
 	r, now := result.Record, result.Now
-	before := m.attached[r.Key]
+	before := m.attached[r.Key] // if the lease was not attached, the zero record, which counts as expired
 	m.attached[r.Key] = r
 
 	// A lease can join only a live session of its own owner, and then lasts at least as long.
 	if r.Session == 0 {
 		delete(m.attached, r.Key)
 	} else if s := m.results[r.Session].Session; r.Session != before.Session {
-		m.cluster.expect(wrongSession, s.Owner == r.Owner && now < s.Until && s.Until <= r.LeaseUntil,
+		m.cluster.expect(eventWrongSession, s.Owner == r.Owner && now < s.Until && s.Until <= r.LeaseUntil,
 			"%+v was attached to %+v at %d", r, s, now)
 	}
 
@@ -108,7 +126,9 @@ func (m *sessionModel) changed(result lease.Result) {
 		m.detached[before.Session] = append(m.detached[before.Session], r.Key)
 	}
 
-	// A lease that is attached and live must keep its epoch and expiry, unless it is released or evicted.
+	// A lease that was attached and live must keep its epoch, and must not be shortened, except by a release
+	// or an immediate eviction. The result does not name its operation, so a detachment that is neither an
+	// eviction nor a forget is taken for a release.
 	sameEpoch := r.Epoch == before.Epoch
 	onlyDetached := r.Session == 0 && !r.Evicted && r.ForgottenAtEpoch == before.ForgottenAtEpoch
 	mayBeRelease := sameEpoch && onlyDetached
@@ -117,5 +137,5 @@ func (m *sessionModel) changed(result lease.Result) {
 	}
 	evictedImmediately := r.Evicted && r.LeaseUntil == now
 	kept := sameEpoch && (r.LeaseUntil >= before.LeaseUntil || evictedImmediately)
-	m.cluster.expect(wrongSession, kept, "%+v became %+v at %d", before, r, now)
+	m.cluster.expect(eventWrongSession, kept, "%+v became %+v at %d", before, r, now)
 }

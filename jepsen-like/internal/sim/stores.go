@@ -10,12 +10,26 @@ import (
 	"github.com/leasenode/leasenode/internal/consensus/storage"
 )
 
+// This file wraps the three stores to which raft writes: the log, the stable store with the term and the
+// vote, and the snapshots. The wrappers add three things to the real stores:
+//
+//   - Latency. Each write goes through the process's simulated drive (disk.go), which delays it.
+//   - Failpoints. A call such as proc.maybeCrash(crashAfterVote) usually does nothing, but sometimes injects
+//     the named fault (failpoints.go).
+//   - Checks. The cluster's oracle (logoracle.go) receives every entry, to compare it with those of the other
+//     nodes. proc.sampleDigest gives it a hash of the node's state, to compare with the model later.
+//
+// Goroutines cannot be killed, so a dead process can still call these methods. Its writes go to an abandoned
+// directory, and must not be recorded.
+
 // openStores opens the real storage of a node on the process's drive.
 func (proc *process) openStores(cfg storage.Config) (*storage.Stores, error) {
-	proc.leads.Store(&cfg.IsLeader)
+	proc.leads.Store(&cfg.IsLeader) // for proc.isLeader
 	cfg.Free = proc.drive.free
 	cfg.Reserve = reserve
-	cfg.Wake = proc.wake
+	cfg.Wake = proc.watchdogTicks
+
+	// The backend is the layer below the log store that writes the files. Disk faults are injected there.
 	backend := &driveBackend{proc: proc}
 	cfg.Wrap = func(inner storage.Backend) storage.Backend {
 		backend.Backend = inner
@@ -31,7 +45,7 @@ func (proc *process) openStores(cfg storage.Config) (*storage.Stores, error) {
 	return stores, nil
 }
 
-// These wrappers serialize and delay raft's writes, and add failpoints.
+// The wrappers.
 type (
 	logs struct {
 		storage.LogStore
@@ -47,7 +61,9 @@ type (
 		raft.SnapshotStore
 		proc *process
 	}
-	// sink never sleeps in Write: its caller has a read transaction, for which apply may wait on a mutex.
+	// sink is a snapshot that is being written. Only its Close is delayed. The caller of Write holds a read
+	// transaction, for which another goroutine may wait on a mutex, so a sleep there could deadlock the
+	// bubble.
 	sink struct {
 		raft.SnapshotSink
 		index uint64
@@ -59,36 +75,57 @@ func (s *logs) StoreLog(log *raft.Log) error { return s.StoreLogs([]*raft.Log{lo
 
 func (s *logs) StoreLogs(entries []*raft.Log) error { return s.Append(entries, func() {}) }
 
+// Append writes entries to the log. It calls accepted when the store has accepted the entries, but before
+// they are durable. A leader sends them to its followers from that moment on.
 func (s *logs) Append(entries []*raft.Log, accepted func()) error {
-	if m := s.proc.machine; s.proc.ctx.Err() == nil { // ignore a zombie's writes
-		m.cluster.evidence.add(diverged)
-		if wrong := m.cluster.oracle.note(entries, s.termAt); wrong != "" {
-			m.cluster.event(m, diverged, wrong)
-		}
+	if !s.proc.isDead() {
+		s.compareWithOtherLogs(entries)
 	}
 	s.proc.sampleDigest()
+
+	// Membership changes are rare, so they have a failpoint of their own, which fires more often. The
+	// configuration at index 1 is the initial one, not a change.
 	point := fullAtAppend
 	changesMembers := func(e *raft.Log) bool { return e.Type == raft.LogConfiguration && e.Index > 1 }
 	if slices.ContainsFunc(entries, changesMembers) {
 		point = fullAtConfiguration
 	}
-	s.proc.mayFill(point)
+	s.proc.maybeFillDisk(point)
 	return s.proc.drive.useWithDelay(func(delay time.Duration) error { return s.write(entries, accepted, delay) })
 }
 
-// write delays an append after the store has accepted it, which is when a leader sends the entries.
+// compareWithOtherLogs records a violation if any node has written a different entry with the same index
+// and term as one of entries.
+func (s *logs) compareWithOtherLogs(entries []*raft.Log) {
+	m := s.proc.machine
+	m.cluster.checks.count(eventDiverged)
+	conflict := m.cluster.oracle.recordEntries(entries, s.termAt)
+	if conflict != "" {
+		m.cluster.recordEvent(m, eventDiverged, conflict)
+	}
+}
+
+// write performs an append. The real store first runs the callback below, and then writes the files through
+// s.backend. The callback sleeps for the disk's delay, so a leader's followers can store the entries before
+// the leader does. Afterward, checkLeaderWrite verifies that the leader has not applied them in that time.
 func (s *logs) write(entries []*raft.Log, accepted func(), delay time.Duration) error {
 	var leads bool
 	err := s.LogStore.Append(entries, func() {
-		var extra time.Duration
-		leads = s.proc.elected()
+		var failpointDelay time.Duration
+		leads = s.proc.isLeader()
 		if leads {
-			extra = s.proc.leaderWriteDelay()
+			failpointDelay = s.proc.leaderWriteDelay() // 0, unless a failpoint fires
 		}
 		accepted()
-		time.Sleep(delay + extra)
+		time.Sleep(delay + failpointDelay)
+
+		// leaderWriteDelay may have set deposing, which tells the transport to provoke an election during the
+		// sleep. That opportunity is over now.
 		s.proc.deposing.Store(false)
-		s.backend.appending = logAppend{entries: entries, delayed: extra > 0}
+
+		// driveBackend.Write runs next. Tell it which entries to record as synced, and whether to use the
+		// failpoints for a delayed write.
+		s.backend.appending = logAppend{entries: entries, delayed: failpointDelay > 0}
 	})
 	s.backend.appending = logAppend{}
 	if leads {
@@ -99,6 +136,7 @@ func (s *logs) write(entries []*raft.Log, accepted func(), delay time.Duration) 
 
 // termAt returns the term of the node's entry at index, or 0 if it has none.
 func (s *logs) termAt(index uint64) uint64 {
+	// The entry may be the last one of the newest snapshot, all[0], and no longer be in the log.
 	if all, err := s.snapshots.List(); err == nil && len(all) > 0 && all[0].Index == index {
 		return all[0].Term
 	}
@@ -109,15 +147,17 @@ func (s *logs) termAt(index uint64) uint64 {
 	return entry.Term
 }
 
-// DeleteRange truncates the log if the range includes the last entry, and otherwise compacts it.
+// DeleteRange deletes entries. raft does that for two reasons, which have different failpoints. A truncation
+// deletes the end of the log, which conflicts with the leader's. A compaction deletes the start, as the last
+// step of a snapshot.
 func (s *logs) DeleteRange(low, high uint64) error {
 	s.proc.sampleDigest()
 	if last, err := s.LastIndex(); err == nil && high >= last {
-		s.proc.mayFill(fullAtTruncation)
-		defer s.proc.mayCrash(crashAfterTruncation)
+		s.proc.maybeFillDisk(fullAtTruncation)
+		defer s.proc.maybeCrash(crashAfterTruncation)
 	} else {
-		s.proc.mayPause(pauseSnapshot)
-		s.proc.mayFill(fullAtLogCompaction)
+		s.proc.maybePause(pauseSnapshot)
+		s.proc.maybeFillDisk(fullAtLogCompaction)
 	}
 	return s.proc.drive.use(func() error { return s.LogStore.DeleteRange(low, high) })
 }
@@ -130,12 +170,13 @@ func (s *stable) SetUint64(key []byte, value uint64) error {
 	return s.write(func() error { return s.StableStore.SetUint64(key, value) })
 }
 
+// write runs set, which stores the term or the vote, with the drive's delay and failpoints.
 func (s *stable) write(set func() error) error {
-	s.proc.mayFill(fullAtVote)
+	s.proc.maybeFillDisk(fullAtVote)
 	err := s.proc.drive.use(set)
-	s.proc.mayCrash(crashAfterVote)
-	if s.proc.ctx.Err() != nil {
-		return nil // raft would panic, but a real process has exited by now
+	s.proc.maybeCrash(crashAfterVote)
+	if s.proc.isDead() {
+		return nil // raft panics at an error here, which would end the whole simulation
 	}
 	return err
 }
@@ -147,19 +188,20 @@ func (s *snapshots) Create(
 	configurationIndex uint64,
 	trans raft.Transport,
 ) (raft.SnapshotSink, error) {
-	s.proc.mayPause(pauseSnapshot)
-	s.proc.mayFill(fullAtSnapshot)
+	s.proc.maybePause(pauseSnapshot)
+	s.proc.maybeFillDisk(fullAtSnapshot)
 	inner, err := s.SnapshotStore.Create(version, index, term, configuration, configurationIndex, trans)
 	if err != nil {
 		return nil, err
 	}
-	s.proc.mayFill(fullInSnapshot)
+	s.proc.maybeFillDisk(fullInSnapshot)
 	return &sink{inner, index, s.proc}, nil
 }
 
+// Close makes the snapshot durable. It records that in machine.synced, for the checks in durability.go.
 func (s *sink) Close() error {
-	s.proc.mayPause(pauseSnapshot)
-	defer s.proc.mayCrash(crashAfterSnapshot)
+	s.proc.maybePause(pauseSnapshot)
+	defer s.proc.maybeCrash(crashAfterSnapshot)
 	return s.proc.drive.use(func() error {
 		if !s.proc.drive.hasEnded() {
 			s.proc.machine.synced.addSnapshot(s.index)
@@ -168,30 +210,32 @@ func (s *sink) Close() error {
 	})
 }
 
-// The watchdog of a node wakes up ten times a second. Here it does so only while its
-// disk may hang, and a little longer.
+// A node's storage has a watchdog, which makes the node exit if a write hangs for too long. In production, a
+// timer ticks it all the time. The simulation ticks it only from when the disk hangs until just after it
+// heals.
 const (
-	wakeInterval = 100 * time.Millisecond
-	wakesAfter   = 2
+	watchdogInterval  = 100 * time.Millisecond
+	ticksAfterHealing = 2
 )
 
-// wakeLoop ticks proc's watchdog until shortly after the disk has healed.
-func (proc *process) wakeLoop() {
-	ticker := time.NewTicker(wakeInterval)
+// watchdogTickLoop ticks proc's watchdog until shortly after the disk has healed. [machine.applyDiskLocked] starts it
+// when the disk hangs, and sets proc.tickingWatchdog so that only one loop runs.
+func (proc *process) watchdogTickLoop() {
+	ticker := time.NewTicker(watchdogInterval)
 	defer ticker.Stop()
-	for healthyTicks := 0; healthyTicks < wakesAfter; healthyTicks++ {
+	for healthyTicks := 0; healthyTicks < ticksAfterHealing; healthyTicks++ {
 		select {
 		case <-proc.ctx.Done():
 			return
 		case now := <-ticker.C:
 			select {
-			case proc.wake <- now:
-			default: // not started yet, or stopped
+			case proc.watchdogTicks <- now:
+			default: // the watchdog is not running
 			}
 		}
 		if proc.drive.is(faults.DiskHanging) {
 			healthyTicks = 0
 		}
 	}
-	proc.waking.Store(false)
+	proc.tickingWatchdog.Store(false)
 }

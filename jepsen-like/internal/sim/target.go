@@ -7,29 +7,35 @@ import (
 	"github.com/leasenode/leasenode/internal/chaos/faults"
 )
 
+// This file has the methods through which a schedule or a scenario test injects faults into a [Cluster].
+//
+// A route is one direction between two hosts. c.links has the fault that was set for each route. A pause is
+// simulated by cutting all routes of a host, so the network gets the combination of c.links and the pauses.
+
 // Nodes implements [faults.Target].
 func (c *Cluster) Nodes() int { return len(c.machines) }
 
 // Holders implements [faults.Target].
 func (c *Cluster) Holders() int { return len(c.holders) }
 
-// Leader implements [faults.Target] by inspecting the processes.
+// Leader implements [faults.Target]. If several nodes consider themselves the leader, it returns the one with
+// the highest term.
 func (c *Cluster) Leader(context.Context) (int, bool) {
-	best := 0
-	newest := 0.0
+	leader := 0
+	highestTerm := 0.0 // terms are read from a metric, so they are floats
 	found := false
 	for i, m := range c.machines {
 		proc := m.running()
 		if proc == nil {
 			continue
 		}
-		if term, leads := proc.leading(); leads && term >= newest {
-			best = i
-			newest = term
+		if term, leads := proc.leading(); leads && term >= highestTerm {
+			leader = i
+			highestTerm = term
 			found = true
 		}
 	}
-	return best, found
+	return leader, found
 }
 
 // SetLink implements [faults.Target].
@@ -44,15 +50,18 @@ func (c *Cluster) SetLink(from, to int, state faults.LinkState) {
 func (c *Cluster) SetClientLink(node int, state faults.LinkState) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for i := range 1 + len(c.holders) {
-		for _, r := range both(host(node), clientHost(i)) {
+	for i := range c.clientHosts() {
+		for _, r := range bothDirections(host(node), clientHost(i)) {
 			c.links[r] = state
 			c.applyRouteLocked(r)
 		}
 	}
 }
 
-func both(a, b host) []route { return []route{{a, b}, {b, a}} }
+// clientHosts returns the number of hosts that are not nodes. Each holder has one, and all other clients share one.
+func (c *Cluster) clientHosts() int { return 1 + len(c.holders) }
+
+func bothDirections(a, b host) []route { return []route{{a, b}, {b, a}} }
 
 // applyRouteLocked applies a route's fault. The route is partitioned while either host is paused.
 func (c *Cluster) applyRouteLocked(r route) {
@@ -63,12 +72,12 @@ func (c *Cluster) applyRouteLocked(r route) {
 
 func (c *Cluster) pausedLocked(h host) bool {
 	switch {
-	case h >= 0:
-		return c.machines[h].stopped
-	case h == outside:
+	case h.isNode():
+		return c.machines[h].paused
+	case h == plainClientHost:
 		return false
 	default:
-		return c.holders[holderOf(h)].stopped()
+		return c.holders[holderOf(h)].isPaused()
 	}
 }
 
@@ -114,8 +123,8 @@ func (c *Cluster) setPaused(node int, paused bool) {
 	}
 }
 
-func (c *Cluster) setPausedLocked(m *nodeHost, paused bool) {
-	m.stopped = paused
+func (c *Cluster) setPausedLocked(m *machine, paused bool) {
+	m.paused = paused
 	m.applyDiskLocked()
 	c.applyRoutesLocked(m.host)
 }
@@ -124,14 +133,14 @@ func (c *Cluster) setPausedLocked(m *nodeHost, paused bool) {
 func (c *Cluster) applyRoutesLocked(h host) {
 	for i := range c.machines {
 		if host(i) != h {
-			for _, r := range both(h, host(i)) {
+			for _, r := range bothDirections(h, host(i)) {
 				c.applyRouteLocked(r)
 			}
 		}
 	}
-	for i := range 1 + len(c.holders) {
-		for _, r := range both(h, clientHost(i)) {
-			if h >= 0 {
+	for i := range c.clientHosts() {
+		for _, r := range bothDirections(h, clientHost(i)) {
+			if h.isNode() { // clients have no routes to each other
 				c.applyRouteLocked(r)
 			}
 		}
@@ -155,20 +164,21 @@ func (c *Cluster) setHolderPaused(holder int, paused bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.holders[holder].setPaused(paused)
-	c.applyRoutesLocked(clientHost(1 + holder))
+	c.applyRoutesLocked(holderHost(holder))
 }
 
-// SetClock implements [faults.Target].
+// SetClock implements [faults.Target]. The fault's rate adds to the drift that the node's clock always has.
 func (c *Cluster) SetClock(node int, state faults.ClockState) error {
 	m := c.machines[node]
 	m.clock.set(m.drift+state.Rate, state.Jump)
 	return nil
 }
 
-// SetMember implements [faults.Target].
+// SetMember implements [faults.Target]. c.operator makes the change as an administrator would, and skips one
+// that is unsafe, such as wiping a second disk before the first node has recovered.
 func (c *Cluster) SetMember(node int, state faults.MemberState) error {
 	name := nodeName(node)
-	change := func(do func(context.Context, string)) error {
+	inBackground := func(do func(context.Context, string)) error {
 		c.wg.Go(func() { do(context.Background(), name) })
 		return nil
 	}
@@ -179,16 +189,16 @@ func (c *Cluster) SetMember(node int, state faults.MemberState) error {
 			c.mu.Lock()
 			defer c.mu.Unlock()
 			c.machines[node].wipeLocked()
-			c.event(c.machines[node], "wiped", "")
+			c.recordEvent(c.machines[node], "wiped", "")
 		}
 		return nil
 	case faults.MemberRemoved:
-		return change(c.operator.Remove)
+		return inBackground(c.operator.Remove)
 	case faults.MemberDemoted:
-		return change(c.operator.Demote)
+		return inBackground(c.operator.Demote)
 	case faults.MemberLeads:
-		return change(c.operator.Lead)
-	default:
+		return inBackground(c.operator.Lead)
+	default: // the fault has ended, so the node may become a voter again
 		c.operator.Restore(name)
 		return nil
 	}

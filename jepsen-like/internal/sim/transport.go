@@ -15,11 +15,18 @@ import (
 	"github.com/leasenode/leasenode/raftnet"
 )
 
+// This file intercepts the raft requests that a node sends, for three purposes:
+//
+//   - A scenario test can drop requests with a messageFilter.
+//   - Failpoints (failpoints.go) lose responses, provoke elections, and interrupt snapshots.
+//   - Checks verify that nodes announce and acknowledge only what they have synced (durability.go), and that
+//     a leader does not send the same snapshot forever.
+
 // message describes a raft RPC to a messageFilter.
 type message struct {
 	to         raft.ServerID
 	heartbeat  bool
-	timeoutNow bool
+	timeoutNow bool // tells a follower to start an election, to transfer leadership
 }
 
 // messageFilter decides which of raft's messages get through. It is called by many goroutines.
@@ -42,8 +49,9 @@ type installation struct {
 	count       int
 }
 
-// maxInstallations is the count from which replication is stuck in a loop. The final checks would
-// miss that, since the leader's next snapshot ends the loop, and snapshots are frequent here.
+// maxInstallations is how often in a row a peer must install one snapshot for replication to count as stuck
+// in a loop. The final checks would miss such a loop, because the leader's next snapshot ends it, and the
+// simulation takes snapshots often.
 const maxInstallations = 10
 
 var errLost = errors.New("message lost")
@@ -51,8 +59,8 @@ var errLost = errors.New("message lost")
 // lostAfter is how long it takes until a message counts as lost.
 const lostAfter = 20 * time.Millisecond
 
-// pass returns errLost, after a delay, if the filter drops m.
-func (t *transport) pass(m message) error {
+// applyFilter returns errLost, after a delay, if the filter drops m.
+func (t *transport) applyFilter(m message) error {
 	if t.filter == nil || t.filter(m) {
 		return nil
 	}
@@ -67,7 +75,7 @@ func (t *transport) AppendEntries(
 	resp *raft.AppendEntriesResponse,
 ) error {
 	heartbeat := len(args.Entries) == 0 && args.PrevLogEntry == 0 && args.PrevLogTerm == 0
-	if err := t.pass(message{to: id, heartbeat: heartbeat}); err != nil {
+	if err := t.applyFilter(message{to: id, heartbeat: heartbeat}); err != nil {
 		return err
 	}
 	t.proc.checkCommitIndex(args)
@@ -77,21 +85,27 @@ func (t *transport) AppendEntries(
 
 	if resp.Success {
 		t.proc.machine.cluster.checkAcknowledgment(id, args)
-		t.mayDepose(id, target, args)
+		t.maybeDepose(id, target, args)
 	}
+
+	// The first entries after a snapshot are rare, so losing their response is a separate, more likely
+	// failpoint.
 	if resp.Success && len(args.Entries) > 0 {
 		followsSnapshot := t.endInstallation(id)
 		if followsSnapshot {
-			return t.mayLose(loseResponseAfterSnapshot)
+			return t.maybeLoseResponse(loseResponseAfterSnapshot)
 		}
 	}
-	return t.mayLose(loseAppendResponse)
+	return t.maybeLoseResponse(loseAppendResponse)
 }
 
-// mayDepose implements deposeAfterSend for a follower that has accepted a request.
-func (t *transport) mayDepose(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest) {
+// maybeDepose tries to replace this leader while it is still writing entries that a follower already has. The
+// failpoint deposeAfterSend asks for that by setting proc.deposing during a write. If the follower id, which
+// has just accepted args, is ahead of the leader's disk and is a voter, it is told to start an election.
+func (t *transport) maybeDepose(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest) {
 	m := t.proc.machine
-	if !t.proc.deposing.Load() || args.PrevLogEntry+uint64(len(args.Entries)) <= m.synced.lastIndex() {
+	followerIndex := args.PrevLogEntry + uint64(len(args.Entries))
+	if !t.proc.deposing.Load() || followerIndex <= m.synced.lastIndex() {
 		return
 	}
 	if !slices.Contains(m.knownVoters(), peer.NodeName(string(id))) {
@@ -104,6 +118,7 @@ func (t *transport) mayDepose(id raft.ServerID, target raft.ServerAddress, args 
 	}
 }
 
+// InstallSnapshot sends a snapshot, and records a violation if the peer has installed it too often.
 func (t *transport) InstallSnapshot(
 	id raft.ServerID,
 	target raft.ServerAddress,
@@ -114,25 +129,26 @@ func (t *transport) InstallSnapshot(
 	if err := t.Transport.InstallSnapshot(id, target, args, resp, data); err != nil {
 		return err
 	}
-	if err := t.mayLose(loseSnapshotResponse); err != nil {
+	if err := t.maybeLoseResponse(loseSnapshotResponse); err != nil {
 		return err
 	}
 
 	m := t.proc.machine
-	m.cluster.evidence.add(snapshotLoop)
+	m.cluster.checks.count(eventSnapshotLoop)
 	if !resp.Success {
 		return nil
 	}
 	installations := t.countInstallation(id, args)
 	if installations == maxInstallations {
-		m.cluster.event(m, snapshotLoop,
+		m.cluster.recordEvent(m, eventSnapshotLoop,
 			fmt.Sprintf("%s installed its snapshot at index %d %d times in a row",
 				id, args.LastLogIndex, maxInstallations))
-		_ = sleep(t.proc.ctx, recovery) // the run has failed, and the loop is expensive
+		_ = sleep(t.proc.ctx, recoveryTimeout) // the run has failed anyway, so slow the loop down to save CPU time
 	}
 	return nil
 }
 
+// countInstallation records that a peer has installed a snapshot, and returns how often in a row it has.
 func (t *transport) countInstallation(id raft.ServerID, args *raft.InstallSnapshotRequest) int {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -154,9 +170,9 @@ func (t *transport) endInstallation(id raft.ServerID) bool {
 	return ok
 }
 
-// mayLose returns an error instead of a response if f fires.
-func (t *transport) mayLose(f failpoint) error {
-	if _, fires := t.proc.fires(f); fires {
+// maybeLoseResponse returns an error instead of a response if f fires.
+func (t *transport) maybeLoseResponse(f failpoint) error {
+	if _, fires := t.proc.tryFailpoint(f); fires {
 		return errLost
 	}
 	return nil
@@ -168,13 +184,13 @@ func (t *transport) RequestVote(
 	args *raft.RequestVoteRequest,
 	resp *raft.RequestVoteResponse,
 ) error {
-	if err := t.pass(message{to: id}); err != nil {
+	if err := t.applyFilter(message{to: id}); err != nil {
 		return err
 	}
 	if err := t.Transport.RequestVote(id, target, args, resp); err != nil {
 		return err
 	}
-	return t.mayLose(loseVoteResponse)
+	return t.maybeLoseResponse(loseVoteResponse)
 }
 
 func (t *transport) RequestPreVote(
@@ -183,7 +199,7 @@ func (t *transport) RequestPreVote(
 	args *raft.RequestPreVoteRequest,
 	resp *raft.RequestPreVoteResponse,
 ) error {
-	if err := t.pass(message{to: id}); err != nil {
+	if err := t.applyFilter(message{to: id}); err != nil {
 		return err
 	}
 	return t.Transport.RequestPreVote(id, target, args, resp)
@@ -195,17 +211,17 @@ func (t *transport) TimeoutNow(
 	args *raft.TimeoutNowRequest,
 	resp *raft.TimeoutNowResponse,
 ) error {
-	if err := t.pass(message{to: id, timeoutNow: true}); err != nil {
+	if err := t.applyFilter(message{to: id, timeoutNow: true}); err != nil {
 		return err
 	}
-	if _, fires := t.proc.fires(ignoreTimeoutNow); fires {
+	if _, fires := t.proc.tryFailpoint(ignoreTimeoutNow); fires {
 		return nil
 	}
 	return t.Transport.TimeoutNow(id, target, args, resp)
 }
 
-// peerConn is a connection to a peer on which a snapshot can stop halfway. The transport cannot do
-// that, since raft buffers a small snapshot and sends it in one write.
+// peerConn is a connection to a peer on which a snapshot can stop halfway. Pausing the reader in
+// InstallSnapshot would not achieve that, because raft buffers a small snapshot and sends it in one write.
 type peerConn struct {
 	*connEnd
 	proc *process
@@ -214,6 +230,8 @@ type peerConn struct {
 // snapshotMagic is how a snapshot starts.
 const snapshotMagic = "LEASENOD"
 
+// Write sends the start of a snapshot in two halves, with failpoints between them. Other data passes
+// unchanged.
 func (c peerConn) Write(b []byte) (int, error) {
 	if !bytes.HasPrefix(b, []byte(snapshotMagic)) {
 		return c.connEnd.Write(b)
@@ -222,10 +240,10 @@ func (c peerConn) Write(b []byte) (int, error) {
 	if err != nil {
 		return half, err
 	}
-	c.proc.mayPause(pauseTransfer)
-	if _, fires := c.proc.fires(stallTransfer); fires {
+	c.proc.maybePause(pauseTransfer)
+	if _, fires := c.proc.tryFailpoint(stallTransfer); fires {
 		time.Sleep(lostAfter) // the first half arrives
-		c.out.silence()
+		c.out.silence()       // the rest is dropped, without an error
 	}
 	rest, err := c.connEnd.Write(b[half:])
 	return half + rest, err

@@ -13,11 +13,15 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/sim"
 )
 
+// This file detects a hung simulation. A goroutine inside the bubble sends a pulse as simulated time passes.
+// A watchdog outside it, on real time, ends the test binary if the pulses stop.
+
 const (
-	// pulseInterval is how often a run shows, in simulated time, that this time passes. That takes a
-	// few milliseconds of CPU time, so the watchdog does not depend on how long a whole run takes.
+	// pulseInterval is the simulated time between two pulses. Simulating that much takes only a few
+	// milliseconds, so even a long run sends pulses often.
 	pulseInterval = 100 * time.Millisecond
-	// maxOvertime exceeds the sum of the timeouts after one phase, or of the final checks.
+	// maxOvertime is by how much each phase, and the final checks, may exceed the schedule. It is more than
+	// the sum of their timeouts.
 	maxOvertime = 10 * time.Minute
 )
 
@@ -26,19 +30,23 @@ const (
 func inBubble(t *testing.T, o sim.Options, run func()) {
 	var silent atomic.Int64 // seconds since the last pulse
 	// The watchdog counts ticks and not elapsed time, so a suspended process is not a hang.
-	defer every(time.Second, func() {
-		if time.Duration(silent.Add(1))*time.Second > *hangTime {
+	stopWatchdog := every(time.Second, func() {
+		seconds := silent.Add(1)
+		if time.Duration(seconds)*time.Second > *hangTime {
 			exitHung(o, fmt.Sprintf("simulated time has stopped for %v", *hangTime))
 		}
-	})()
+	})
+	defer stopWatchdog()
+
 	bubble.Test(t, func(*testing.T) {
 		deadline := time.Now().Add(o.Schedule.Time + time.Duration(1+len(o.Schedule.Phases))*maxOvertime)
-		defer every(pulseInterval, func() {
+		stopPulses := every(pulseInterval, func() {
 			silent.Store(0)
 			if time.Now().After(deadline) {
 				exitHung(o, "the run does not end")
 			}
-		})()
+		})
+		defer stopPulses()
 		run()
 	})
 }

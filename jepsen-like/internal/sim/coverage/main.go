@@ -24,7 +24,7 @@ const (
 	minFile    = 60
 )
 
-// minimum returns the coverage that a package or a file needs.
+// minimum returns the coverage in percent that a package or a file needs, or 0 if any is enough.
 func minimum(name string) int {
 	gated := []string{"fsm", "raftnet", "raftnet/internal/raftcompat", "holder", "holder/internal/core"}
 	switch {
@@ -58,6 +58,7 @@ func main() {
 
 type statements struct{ covered, total int }
 
+// run prints the table, and returns an error for each file or package that is below its minimum.
 func run(profile io.Reader, out io.Writer) error {
 	counts, err := parse(profile)
 	if err != nil {
@@ -67,7 +68,7 @@ func run(profile io.Reader, out io.Writer) error {
 	table := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	for _, name := range slices.Sorted(maps.Keys(counts)) {
 		s := counts[name]
-		percent := float64(1000*s.covered/s.total) / 10 // rounded down
+		percent := float64(1000*s.covered/s.total) / 10 // rounded down to one decimal
 		fmt.Fprintf(table, "%s\t%5.1f%%\t%d/%d\t%s\n", name, percent, s.covered, s.total, exemption(name))
 		if percent < float64(minimum(name)) {
 			low = append(low, fmt.Errorf("%s: coverage is %.1f%%, minimum %d%%", name, percent, minimum(name)))
@@ -77,10 +78,13 @@ func run(profile io.Reader, out io.Writer) error {
 }
 
 // parse returns the statements of each file and each package in the profile of one test binary.
+//
+// Each line, such as "fsm/apply.go:10.2,12.16 3 1", has a block of code, the number of its statements, and
+// how often it ran.
 func parse(profile io.Reader) (map[string]statements, error) {
 	counts := map[string]statements{}
 	lines := bufio.NewScanner(profile)
-	lines.Scan() // the mode
+	lines.Scan() // skip the header, such as "mode: set"
 	for lines.Scan() {
 		var block string
 		var size, hits int
