@@ -1,6 +1,5 @@
 // Package faults defines the fault states of links, clocks, disks and members, and the [Target]
-// that applies them. Fault schedules, the proxy, the process cluster and the simulation share these
-// types.
+// that applies them. The chaos tests, which run real processes, and the simulation share these types.
 package faults
 
 import (
@@ -67,7 +66,7 @@ type LinkState struct {
 func (s LinkState) Slow() bool { return s.Delay > 0 || s.Jitter > 0 || s.BytesPerSecond > 0 }
 
 // Blocks reports whether the link holds back a message of that size.
-func (s LinkState) Blocks(bytes int) bool { return s.Cut || s.MTU > 0 && bytes > s.MTU }
+func (s LinkState) Blocks(bytes int) bool { return s.Cut || (s.MTU > 0 && bytes > s.MTU) }
 
 // ClockState holds the faults of a node's clock. The zero value is accurate.
 type ClockState struct {
@@ -84,7 +83,7 @@ type MemberState string
 const (
 	MemberVotes   MemberState = ""        // a voter
 	MemberLeads   MemberState = "leads"   // receives leadership
-	MemberDemoted MemberState = "demoted" // a learner
+	MemberDemoted MemberState = "demoted" // a learner, which replicates but does not vote
 	MemberRemoved MemberState = "removed" // not a member
 	MemberLost    MemberState = "lost"    // wiped, and replaced by a new member
 )
@@ -106,7 +105,7 @@ const (
 
 const delayedPrefix = "delayed "
 
-// DiskDelayed returns the state in which each write takes exactly delay longer.
+// DiskDelayed returns the state in which each write takes exactly delay longer, such as "delayed 20ms".
 func DiskDelayed(delay time.Duration) DiskState { return DiskState(delayedPrefix + delay.String()) }
 
 // Delay returns the delay of a [DiskDelayed] state, and 0 for any other.

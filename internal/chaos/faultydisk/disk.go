@@ -37,7 +37,7 @@ type Disk struct {
 	mu      sync.Mutex
 	state   faults.DiskState
 	changed chan struct{} // closed when the state changes
-	failed  bool
+	failed  bool          // see Failed
 }
 
 // New returns a healthy disk.
@@ -54,7 +54,8 @@ func (d *Disk) Set(state faults.DiskState) error {
 		faults.DiskHanging,
 		faults.DiskDeadly,
 	}
-	if !slices.Contains(known, state) && state.Delay() <= 0 {
+	isDelayed := state.Delay() > 0 // see faults.DiskDelayed
+	if !slices.Contains(known, state) && !isDelayed {
 		return fmt.Errorf("unknown disk state %q", state)
 	}
 	d.mu.Lock()
@@ -65,6 +66,7 @@ func (d *Disk) Set(state faults.DiskState) error {
 	return nil
 }
 
+// current returns the state, and a channel that is closed when it changes.
 func (d *Disk) current() (faults.DiskState, <-chan struct{}) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -88,7 +90,8 @@ func (d *Disk) beginWrite() (faults.DiskState, <-chan struct{}) {
 	return d.state, d.changed
 }
 
-// Open opens the stores of a node on the disk.
+// Open is [storage.Open] with the disk's faults. It wraps the backend, which writes the log and the vote, and
+// the snapshot store, and it replaces the query for free space.
 func (d *Disk) Open(cfg storage.Config) (*storage.Stores, error) {
 	wrap := cfg.Wrap
 	cfg.Wrap = func(m storage.Backend) storage.Backend {
@@ -105,7 +108,7 @@ func (d *Disk) Open(cfg storage.Config) (*storage.Stores, error) {
 	}
 	stores, err := storage.Open(cfg)
 	if err == nil {
-		stores.Snapshots = snapshots{SnapshotStore: stores.Snapshots, logs: stores.Logs, faults: d}
+		stores.Snapshots = snapshots{SnapshotStore: stores.Snapshots, logs: stores.Logs, disk: d}
 	}
 	return stores, err
 }
@@ -113,12 +116,12 @@ func (d *Disk) Open(cfg storage.Config) (*storage.Stores, error) {
 // faultyBackend applies a Disk's state to log writes.
 type faultyBackend struct {
 	storage.Backend
-	faults *Disk
+	disk *Disk
 }
 
 func (m faultyBackend) Write(c storage.LogChange) error {
 	for {
-		state, changed := m.faults.beginWrite()
+		state, changed := m.disk.beginWrite()
 		switch state {
 		case faults.DiskFailing:
 			return ErrInjected
@@ -128,8 +131,10 @@ func (m faultyBackend) Write(c storage.LogChange) error {
 			time.Sleep(slowness)
 			return m.Backend.Write(c)
 		case faults.DiskHanging:
-			<-changed
-		default: // a full disk is detected before the write, and votes still fit
+			<-changed // and then try again with the new state
+		default:
+			// This includes a full disk. The storage checks the free space itself before it appends entries,
+			// and a small write, such as a vote, still fits.
 			time.Sleep(state.Delay())
 			return m.Backend.Write(c)
 		}

@@ -47,7 +47,8 @@ func writeSnapshot(stores *storage.Stores, last raft.Log) error {
 
 const content = "snapshot data"
 
-// The node is killed at each of the three crash points, and only while its disk is deadly.
+// A deadly disk kills its node at one of three random points in each snapshot, and a healthy disk never does.
+// Here Die only counts the kills, so every snapshot goes on to complete.
 func TestDeadlyDiskKillsDuringSnapshot(t *testing.T) {
 	dir := t.TempDir()
 	var events []faults.Event
@@ -58,11 +59,14 @@ func TestDeadlyDiskKillsDuringSnapshot(t *testing.T) {
 		last := events[len(events)-1]
 		died[last.Detail]++
 		unfinished, err := filepath.Glob(filepath.Join(dir, "snapshots", "*.tmp"))
-		if finished := strings.Contains(last.Detail, ", finalized"); err != nil || finished != (len(unfinished) == 0) || last.What != faults.Killed {
+		reportedFinal := strings.Contains(last.Detail, ", finalized")
+		isFinal := len(unfinished) == 0
+		if err != nil || reportedFinal != isFinal || last.What != faults.Killed {
 			t.Errorf("event %+v does not match the unfinished snapshots %v (%v)", last, unfinished, err)
 		}
 	}
 	stores := openStores(t, d, dir)
+	// A snapshot that ends at an entry of the log counts as taken locally, and any other as received.
 	if err := writeSnapshot(stores, raft.Log{Index: 4, Term: 1}); err != nil || len(died) > 0 || len(events) != 1 || events[0].What != faults.SnapshotTaken {
 		t.Fatalf("local snapshot: error %v, events %+v, want one SnapshotTaken", err, events)
 	}

@@ -9,6 +9,10 @@ import (
 	"github.com/leasenode/leasenode/internal/chaos/faults"
 )
 
+// This file injects faults into snapshots. A "deadly" disk ([faults.DiskDeadly]) kills its node while it
+// writes one. Each snapshot draws one of three crash points when it is created, and the node dies there if
+// the disk is deadly at that moment.
+
 // crashPoint is a step of writing a snapshot at which the node may be killed.
 type crashPoint int
 
@@ -26,8 +30,8 @@ func (m crashPoint) String() string {
 // snapshots is a node's snapshot store on a disk with faults.
 type snapshots struct {
 	raft.SnapshotStore
-	logs   raft.LogStore
-	faults *Disk
+	logs raft.LogStore
+	disk *Disk
 }
 
 func (s snapshots) Create(
@@ -37,23 +41,23 @@ func (s snapshots) Create(
 	configurationIndex uint64,
 	trans raft.Transport,
 ) (raft.SnapshotSink, error) {
-	if state, _ := s.faults.current(); state == faults.DiskReadOnly {
+	if state, _ := s.disk.current(); state == faults.DiskReadOnly {
 		return nil, errReadOnly
 	}
 	inner, err := s.SnapshotStore.Create(version, index, term, configuration, configurationIndex, trans)
 	if err != nil {
 		return nil, err
 	}
-	k := &sink{SnapshotSink: inner, faults: s.faults, what: faults.SnapshotReceived, fatal: rand.N(crashPoints)}
-	if s.has(index, term) {
-		k.what = faults.SnapshotTaken
+	wrapped := &sink{SnapshotSink: inner, disk: s.disk, what: faults.SnapshotReceived, crashAt: rand.N(crashPoints)}
+	if s.logHas(index, term) {
+		wrapped.what = faults.SnapshotTaken
 	}
-	return k, nil
+	return wrapped, nil
 }
 
-// has reports whether the log contains a snapshot's last entry. That distinguishes a local snapshot
-// from a received one.
-func (s snapshots) has(index, term uint64) bool {
+// logHas reports whether the log contains the entry at which a snapshot ends. If so, the node is taking the
+// snapshot itself. If not, it is receiving the snapshot from the leader.
+func (s snapshots) logHas(index, term uint64) bool {
 	var entry raft.Log
 	return s.logs.GetLog(index, &entry) == nil && entry.Term == term
 }
@@ -61,41 +65,48 @@ func (s snapshots) has(index, term uint64) bool {
 // sink is a snapshot that is being written. It is used by one goroutine.
 type sink struct {
 	raft.SnapshotSink
-	faults *Disk
-	what   string     // the event to report when the snapshot is complete
-	fatal  crashPoint // where the node is killed, if the disk is deadly then
-	closed bool
+	disk    *Disk
+	what    string     // the event to report when the snapshot is complete
+	crashAt crashPoint // where the node is killed, if the disk is deadly then
+	closed  bool
 }
 
-func (k *sink) Write(b []byte) (int, error) {
-	if k.fatal != halfWritten || !k.faults.deadly() {
-		return k.SnapshotSink.Write(b)
+// Write passes b on. If the node is to die here, it first writes only half of b.
+func (s *sink) Write(b []byte) (int, error) {
+	if s.crashAt != halfWritten || !s.disk.deadly() {
+		return s.SnapshotSink.Write(b)
 	}
-	n, err := k.SnapshotSink.Write(b[:len(b)/2])
-	k.die(halfWritten)
+	n, err := s.SnapshotSink.Write(b[:len(b)/2])
+	s.maybeDie(halfWritten)
 	if err != nil {
 		return n, err
 	}
-	rest, err := k.SnapshotSink.Write(b[n:]) // the fault has just healed
+
+	// The node is still alive, because the disk has healed since the check above. Complete the write.
+	rest, err := s.SnapshotSink.Write(b[n:])
 	return n + rest, err
 }
 
-func (k *sink) Close() error {
-	k.die(written)
-	err := k.SnapshotSink.Close()
-	if err != nil || k.closed {
+// Close finalizes the snapshot, and reports it.
+func (s *sink) Close() error {
+	s.maybeDie(written)
+	err := s.SnapshotSink.Close()
+	if err != nil {
 		return err
 	}
-	k.closed = true
-	k.faults.report(faults.Event{What: k.what})
-	k.die(finished)
+	if s.closed { // an earlier call has reported the snapshot
+		return nil
+	}
+	s.closed = true
+	s.disk.report(faults.Event{What: s.what})
+	s.maybeDie(finished)
 	return nil
 }
 
-// die kills the node if at is this snapshot's crash point and the disk is deadly.
-func (k *sink) die(at crashPoint) {
-	if k.fatal == at {
-		k.faults.dieIfDeadly(faults.Event{What: faults.Killed, Detail: "at a " + k.what + ", " + at.String()})
+// maybeDie kills the node if at is this snapshot's crash point and the disk is deadly.
+func (s *sink) maybeDie(at crashPoint) {
+	if s.crashAt == at {
+		s.disk.dieIfDeadly(faults.Event{What: faults.Killed, Detail: "at a " + s.what + ", " + at.String()})
 	}
 }
 
@@ -104,15 +115,15 @@ func (d *Disk) deadly() bool {
 	return state == faults.DiskDeadly
 }
 
-// dieIfDeadly reports last and kills the process if the disk is deadly. It holds the lock, so no
-// kill follows a Set that healed the disk.
-func (d *Disk) dieIfDeadly(last faults.Event) {
+// dieIfDeadly reports the event and kills the process if the disk is deadly. It holds the lock throughout, so
+// once a Set that heals the disk has returned, the node is safe.
+func (d *Disk) dieIfDeadly(event faults.Event) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.state != faults.DiskDeadly {
 		return
 	}
-	d.report(last)
+	d.report(event)
 	if d.Die != nil {
 		d.Die()
 		return

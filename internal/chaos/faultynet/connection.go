@@ -27,13 +27,14 @@ const (
 //	client --> readLoop  --> upstream queue   --> writeLoop --> target
 //	client <-- writeLoop <-- downstream queue <-- readLoop  <-- target
 type connection struct {
-	proxy  *Proxy
-	client *net.TCPConn
-	done   chan struct{} // closed on teardown
-	ended  sync.Once
-	// gone is closed when the client has finished sending.
-	gone chan struct{}
-	// silent drops all data until the connection is reset.
+	proxy    *Proxy
+	client   *net.TCPConn
+	done     chan struct{} // closed on teardown
+	teardown sync.Once     // either a reset or a graceful close, whichever comes first
+	// clientDone is closed when the client has finished sending.
+	clientDone chan struct{}
+	// silent is set by the proxy when a link becomes half-open. All data is then dropped, without an error,
+	// until the proxy resets the connection.
 	silent atomic.Bool
 
 	mu     sync.Mutex
@@ -43,16 +44,16 @@ type connection struct {
 // chunk is the data of one read. An empty chunk means EOF.
 type chunk struct {
 	bytes []byte
-	due   time.Time
+	due   time.Time // when the link's delay has passed
 }
 
 func newConnection(p *Proxy, client *net.TCPConn) *connection {
-	return &connection{proxy: p, client: client, done: make(chan struct{}), gone: make(chan struct{})}
+	return &connection{proxy: p, client: client, done: make(chan struct{}), clientDone: make(chan struct{})}
 }
 
 // reset aborts the connection with a TCP reset to both ends.
 func (cn *connection) reset() {
-	cn.ended.Do(func() {
+	cn.teardown.Do(func() {
 		close(cn.done)
 		abort(cn.client)
 		cn.mu.Lock()
@@ -63,6 +64,7 @@ func (cn *connection) reset() {
 	})
 }
 
+// abort closes conn with a TCP reset, which is the effect of a linger time of 0.
 func abort(conn *net.TCPConn) {
 	_ = conn.SetLinger(0)
 	_ = conn.Close()
@@ -75,7 +77,7 @@ func (cn *connection) run() {
 	defer wg.Wait()
 	upstream := make(chan chunk, chunksHeld)
 	wg.Go(func() {
-		defer close(cn.gone)
+		defer close(cn.clientDone)
 		cn.readLoop(cn.client, cn.proxy.cfg.Upstream, upstream)
 	})
 	connected := cn.connect()
@@ -87,11 +89,11 @@ func (cn *connection) run() {
 	downstream := make(chan chunk, chunksHeld)
 	wg.Go(func() { cn.readLoop(cn.target, cn.proxy.cfg.Downstream, downstream) })
 	var written sync.WaitGroup
-	written.Add(2)
+	written.Add(2) // the two writeLoops
 	wg.Go(func() {
 		written.Wait()
 		// Close gracefully, unless the connection was already reset.
-		cn.ended.Do(func() {
+		cn.teardown.Do(func() {
 			close(cn.done)
 			_ = cn.client.Close()
 			_ = cn.target.Close()
@@ -99,11 +101,11 @@ func (cn *connection) run() {
 	})
 	wg.Go(func() {
 		defer written.Done()
-		cn.writeLoop(upstream, cn.target, pair{cn.proxy.cfg.Upstream, cn.proxy.cfg.Downstream})
+		cn.writeLoop(upstream, cn.target, linkPair{cn.proxy.cfg.Upstream, cn.proxy.cfg.Downstream})
 	})
 	wg.Go(func() {
 		defer written.Done()
-		cn.writeLoop(downstream, cn.client, pair{cn.proxy.cfg.Downstream, cn.proxy.cfg.Upstream})
+		cn.writeLoop(downstream, cn.client, linkPair{cn.proxy.cfg.Downstream, cn.proxy.cfg.Upstream})
 	})
 	<-cn.done
 }
@@ -127,7 +129,8 @@ func (cn *connection) connect() bool {
 	}
 }
 
-// awaitPassage waits until data can pass in both directions. It returns false if the connection ends first.
+// awaitPassage waits until data can pass in both directions. It returns false if the connection ends or the
+// client stops sending first.
 func (cn *connection) awaitPassage() bool {
 	for {
 		upstream, upstreamChanged := cn.proxy.cfg.Upstream.current()
@@ -138,7 +141,7 @@ func (cn *connection) awaitPassage() bool {
 		select {
 		case <-cn.done:
 			return false
-		case <-cn.gone:
+		case <-cn.clientDone:
 			return false
 		case <-upstreamChanged:
 		case <-downstreamChanged:
@@ -160,7 +163,8 @@ func (cn *connection) setTarget(target *net.TCPConn) bool {
 	}
 }
 
-// readLoop queues data from conn with its arrival time. Jitter never reorders chunks.
+// readLoop queues the data from conn, each chunk with the time at which it is due. A chunk with a shorter
+// random delay than its predecessor waits behind it in the queue, so data is never reordered.
 func (cn *connection) readLoop(conn *net.TCPConn, link *Link, out chan<- chunk) {
 	buffer := make([]byte, chunkBytes)
 	for {
@@ -179,7 +183,7 @@ func (cn *connection) readLoop(conn *net.TCPConn, link *Link, out chan<- chunk) 
 		case err == io.EOF:
 			cn.put(out, chunk{due: due})
 		default:
-			cn.fail(link)
+			cn.resetWhenReachable(link)
 		}
 		return
 	}
@@ -195,11 +199,11 @@ func (cn *connection) put(out chan<- chunk, c chunk) bool {
 	}
 }
 
-// pair is a link and its reverse direction.
-type pair struct{ link, opposite *Link }
+// linkPair is a link and its reverse direction.
+type linkPair struct{ link, opposite *Link }
 
 // writeLoop delivers queued chunks to conn as the link allows.
-func (cn *connection) writeLoop(in <-chan chunk, conn *net.TCPConn, lines pair) {
+func (cn *connection) writeLoop(in <-chan chunk, conn *net.TCPConn, links linkPair) {
 	for {
 		var c chunk
 		select {
@@ -207,7 +211,7 @@ func (cn *connection) writeLoop(in <-chan chunk, conn *net.TCPConn, lines pair) 
 		case <-cn.done:
 			return
 		}
-		if !cn.await(lines.link, c) {
+		if !cn.await(links.link, c) {
 			return
 		}
 		if cn.silent.Load() {
@@ -217,16 +221,17 @@ func (cn *connection) writeLoop(in <-chan chunk, conn *net.TCPConn, lines pair) 
 			_ = conn.CloseWrite()
 			return
 		}
-		written := cn.write(c.bytes, conn, lines.link)
+		written := cn.write(c.bytes, conn, links.link)
 		if !written {
 			// The receiver has failed. The sender learns of that over the link in the other direction.
-			cn.fail(lines.opposite)
+			cn.resetWhenReachable(links.opposite)
 			return
 		}
 	}
 }
 
-// write paces bytes in pieces of about 50 ms of bandwidth.
+// write sends bytes to conn. With a limited bandwidth, it sends small pieces, and waits before each until the
+// link has had time to carry it. It returns false if a write fails or the connection ends.
 func (cn *connection) write(bytes []byte, conn *net.TCPConn, link *Link) bool {
 	for len(bytes) > 0 {
 		state, _ := link.current()
@@ -234,7 +239,7 @@ func (cn *connection) write(bytes []byte, conn *net.TCPConn, link *Link) bool {
 		if state.BytesPerSecond > 0 {
 			n = min(n, max(minPieceBytes, state.BytesPerSecond/piecesPerSecond))
 		}
-		due := link.reserve(n)
+		due := link.reserve(n) // zero if the bandwidth is unlimited
 		if !due.IsZero() && !cn.await(link, chunk{due: due}) {
 			return false
 		}
@@ -264,11 +269,13 @@ func (cn *connection) await(link *Link, c chunk) bool {
 		if wait <= 0 && !blocked {
 			return true
 		}
+
+		// Prefer the configured Sleep, which is more precise than a timer.
 		if p := cn.proxy; p.cfg.Sleep != nil && !blocked && p.ctx.Err() == nil {
 			p.cfg.Sleep(p.ctx, wait)
 			continue
 		}
-		var due <-chan time.Time
+		var due <-chan time.Time // stays nil while the link blocks c, so that only a change ends the wait
 		if !blocked {
 			due = time.After(wait)
 		}
@@ -281,8 +288,8 @@ func (cn *connection) await(link *Link, c chunk) bool {
 	}
 }
 
-// fail resets the connection after one end has failed, as soon as link can deliver the reset.
-func (cn *connection) fail(link *Link) {
+// resetWhenReachable resets the connection after one end has failed, as soon as link can deliver the reset.
+func (cn *connection) resetWhenReachable(link *Link) {
 	for {
 		state, changed := link.current()
 		if !state.Cut && !cn.silent.Load() {

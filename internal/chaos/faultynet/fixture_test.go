@@ -26,6 +26,10 @@ const (
 	quietPeriod = 100 * time.Millisecond
 )
 
+// greeting is the first byte of a test's connection. The target consumes it, to tell the connection from the
+// proxy's probes, which send nothing.
+const greeting = "!"
+
 // fixture is a proxy in front of a target that passes its connections to the test.
 type fixture struct {
 	t                    *testing.T
@@ -105,7 +109,7 @@ func (s *fixture) dial() *net.TCPConn {
 func (s *fixture) pair() (client, server *net.TCPConn) {
 	s.t.Helper()
 	client = s.dial()
-	s.send(client, "!")
+	s.send(client, greeting)
 	return client, s.accept()
 }
 

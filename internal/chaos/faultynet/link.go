@@ -15,9 +15,9 @@ type Link struct {
 	mu      sync.Mutex
 	state   faults.LinkState
 	changed chan struct{} // closed when the state changes
-	proxies []*Proxy
-	// free is when the bandwidth limit allows the next byte.
-	free time.Time
+	proxies []*Proxy      // those that use the link, which Set notifies
+	// busyUntil is when the bandwidth limit allows the next byte.
+	busyUntil time.Time
 }
 
 // NewLink returns a healthy link.
@@ -27,7 +27,7 @@ func NewLink() *Link { return &Link{changed: make(chan struct{})} }
 func (l *Link) Set(state faults.LinkState) {
 	l.mu.Lock()
 	if l.state.BytesPerSecond != state.BytesPerSecond {
-		l.free = time.Time{}
+		l.busyUntil = time.Time{}
 	}
 	l.state = state
 	close(l.changed)
@@ -46,18 +46,19 @@ func (l *Link) current() (faults.LinkState, <-chan struct{}) {
 	return l.state, l.changed
 }
 
-// reserve reserves bandwidth for n bytes, and returns the time at which they arrive.
+// reserve reserves bandwidth for n bytes, after all earlier reservations, and returns when the bytes arrive.
+// It returns the zero time if the bandwidth is unlimited.
 func (l *Link) reserve(n int) time.Time {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.state.BytesPerSecond == 0 {
 		return time.Time{}
 	}
-	if now := time.Now(); l.free.Before(now) {
-		l.free = now
+	if now := time.Now(); l.busyUntil.Before(now) {
+		l.busyUntil = now
 	}
-	l.free = l.free.Add(time.Duration(n) * time.Second / time.Duration(l.state.BytesPerSecond))
-	return l.free
+	l.busyUntil = l.busyUntil.Add(time.Duration(n) * time.Second / time.Duration(l.state.BytesPerSecond))
+	return l.busyUntil
 }
 
 func (l *Link) join(p *Proxy) {

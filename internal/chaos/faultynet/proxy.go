@@ -34,29 +34,36 @@ const (
 	dialTimeout = 2 * time.Second
 )
 
-// Proxy is one listener in front of one address. Its methods are safe for concurrent
-// use.
+// Proxy forwards connections to one address, the target, with the faults of its links. Its methods are safe
+// for concurrent use.
+//
+// A client should see what it would see without a proxy. So while the target is down, the proxy closes its
+// listener, which makes dials fail, and probes the target until it is back. But if a link is cut or half-open
+// (silently dropping data), a real client would get no response, not even a refusal. The listener then stays
+// open.
 type Proxy struct {
 	cfg  Config
 	ctx  context.Context
 	stop context.CancelFunc
 	wg   sync.WaitGroup
-	// poke wakes tendLoop.
-	poke chan struct{}
-	used atomic.Bool
+	// probeNow wakes probeLoop before its next tick.
+	probeNow chan struct{}
+	used     atomic.Bool
 
 	mu       sync.Mutex
 	listener *net.TCPListener // nil while dials must fail
 	conns    map[*connection]struct{}
-	// up is set while the target is listening. generation increases when up changes or Down is
-	// called, which invalidates dials in flight.
-	up         bool
+	// targetUp is set while the target is believed to be listening.
+	targetUp bool
+	// generation increases when targetUp changes or Down is called. The result of a dial that began in an
+	// earlier generation is out of date.
 	generation int
 }
 
 // Open starts a proxy, which accepts connections once the target is listening. It fails if the
 // listen address is in use.
 func Open(cfg Config) (*Proxy, error) {
+	// Only check that the address is free. updateListenerLocked opens the real listener.
 	ln, err := net.Listen("tcp", cfg.Listen)
 	if err != nil {
 		return nil, fmt.Errorf("open proxy: %w", err)
@@ -64,11 +71,11 @@ func Open(cfg Config) (*Proxy, error) {
 	if err := ln.Close(); err != nil {
 		return nil, fmt.Errorf("open proxy: %w", err)
 	}
-	p := &Proxy{cfg: cfg, poke: make(chan struct{}, 1), conns: map[*connection]struct{}{}}
+	p := &Proxy{cfg: cfg, probeNow: make(chan struct{}, 1), conns: map[*connection]struct{}{}}
 	p.ctx, p.stop = context.WithCancel(context.Background())
 	cfg.Upstream.join(p)
 	cfg.Downstream.join(p)
-	p.wg.Go(p.tendLoop)
+	p.wg.Go(p.probeLoop)
 	p.wg.Go(p.resetLoop)
 	return p, nil
 }
@@ -81,9 +88,9 @@ func (p *Proxy) Addr() string { return p.cfg.Listen }
 func (p *Proxy) Down() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.up = false
+	p.targetUp = false
 	p.generation++
-	p.tendLocked()
+	p.updateListenerLocked()
 }
 
 // Close resets all connections and waits for the proxy's goroutines. It is idempotent.
@@ -125,12 +132,12 @@ func (p *Proxy) linkChanged() {
 	} else {
 		p.resetLocked(func(cn *connection) bool { return cn.silent.Load() })
 	}
-	p.tendLocked()
-	wakeup.Signal(p.poke)
+	p.updateListenerLocked()
+	wakeup.Signal(p.probeNow)
 }
 
-// tendLoop probes the target until the proxy is closed.
-func (p *Proxy) tendLoop() {
+// probeLoop probes the target until the proxy is closed.
+func (p *Proxy) probeLoop() {
 	ticker := time.NewTicker(probeInterval)
 	defer ticker.Stop()
 	for {
@@ -138,19 +145,19 @@ func (p *Proxy) tendLoop() {
 		select {
 		case <-p.ctx.Done():
 			return
-		case <-p.poke:
+		case <-p.probeNow:
 		case <-ticker.C:
 		}
 	}
 }
 
-// probe dials the target, unless it is known to be up.
+// probe dials the target, unless it is known to be up. dialTarget records the result.
 func (p *Proxy) probe() {
 	p.mu.Lock()
-	p.tendLocked()
-	up := p.up
+	p.updateListenerLocked()
+	targetUp := p.targetUp
 	p.mu.Unlock()
-	if up {
+	if targetUp {
 		return
 	}
 	if conn, err := p.dialTarget(); err == nil {
@@ -158,11 +165,11 @@ func (p *Proxy) probe() {
 	}
 }
 
-// tendLocked opens or closes the listener. Dials must fail while the target is down, unless a link
+// updateListenerLocked opens or closes the listener. Dials must fail while the target is down, unless a link
 // fault would hide that from the client.
-func (p *Proxy) tendLocked() {
+func (p *Proxy) updateListenerLocked() {
 	cut, silent := p.linkFaults()
-	if !p.up && !cut && !silent {
+	if !p.targetUp && !cut && !silent {
 		p.closeListenerLocked()
 		return
 	}
@@ -225,41 +232,45 @@ func (p *Proxy) serve(conn *net.TCPConn) {
 	})
 }
 
-// dialTarget dials the target, and updates p.up from the result.
+// dialTarget dials the target, and updates p.targetUp from the result.
 func (p *Proxy) dialTarget() (*net.TCPConn, error) {
-	learn := p.beginDial()
+	reportResult := p.beginDial()
 	dialer := net.Dialer{Timeout: dialTimeout}
 	conn, err := dialer.DialContext(p.ctx, "tcp", p.cfg.Target)
-	learn(err)
+	reportResult(err)
 	if err != nil {
 		return nil, err
 	}
 	return conn.(*net.TCPConn), nil
 }
 
-// beginDial returns a callback for the result of a dial that starts now. Success opens the
-// listener, and ECONNREFUSED closes it. A stale result is ignored, because closing the listener
-// would reset the clients in its backlog.
-func (p *Proxy) beginDial() (learn func(error)) {
+// beginDial returns a callback for the result of a dial to the target that starts now. Success means that the
+// target is up, and ECONNREFUSED that it is down. Other errors prove nothing.
+//
+// Dials can finish out of order, so the callback ignores a result from an earlier generation. An old refusal
+// would otherwise close the listener of a target that is back, and reset the clients that wait to be
+// accepted.
+func (p *Proxy) beginDial() (reportResult func(error)) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	generation := p.generation
 	return func(err error) {
-		up := err == nil
-		if !up && !errors.Is(err, syscall.ECONNREFUSED) {
+		targetUp := err == nil
+		if !targetUp && !errors.Is(err, syscall.ECONNREFUSED) {
 			return
 		}
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		if p.generation == generation && p.up != up {
-			p.up = up
+		if p.generation == generation && p.targetUp != targetUp {
+			p.targetUp = targetUp
 			p.generation++
-			p.tendLocked()
+			p.updateListenerLocked()
 		}
 	}
 }
 
-// resetLoop implements [faults.LinkState.ResetEvery].
+// resetLoop resets all connections periodically while a link has ResetEvery set. If both have, the shorter
+// interval applies.
 func (p *Proxy) resetLoop() {
 	for {
 		upstream, upstreamChanged := p.cfg.Upstream.current()
@@ -269,7 +280,7 @@ func (p *Proxy) resetLoop() {
 		if every == 0 || downstreamIsSooner {
 			every = downstream.ResetEvery
 		}
-		var due <-chan time.Time
+		var due <-chan time.Time // stays nil, and never fires, if neither link has resets
 		if every > 0 {
 			due = time.After(every)
 		}
@@ -279,14 +290,14 @@ func (p *Proxy) resetLoop() {
 		case <-upstreamChanged:
 		case <-downstreamChanged:
 		case <-due:
-			p.resetUnless(upstreamChanged, downstreamChanged)
+			p.resetUnlessChanged(upstreamChanged, downstreamChanged)
 		}
 	}
 }
 
-// resetUnless resets all connections unless a link has changed. It checks under the lock, so no reset
+// resetUnlessChanged resets all connections unless a link has changed. It checks under the lock, so no reset
 // follows a [Link.Set] that has ended the fault.
-func (p *Proxy) resetUnless(upstreamChanged, downstreamChanged <-chan struct{}) {
+func (p *Proxy) resetUnlessChanged(upstreamChanged, downstreamChanged <-chan struct{}) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	select {

@@ -7,7 +7,9 @@ import (
 	"github.com/leasenode/leasenode/internal/test/porttest"
 )
 
-// Dials can complete out of order.
+// Dials to the target can complete out of order. beginDial returns the callback for a dial's result, so
+// p.beginDial()(nil) is a dial that succeeds immediately. The result of an earlier dial must not undo its
+// effect.
 func TestStaleDialResultIsIgnored(t *testing.T) {
 	// No background loops: only this test reports dials.
 	p := &Proxy{cfg: Config{Listen: porttest.Addrs(t, 1)[0], Upstream: NewLink(), Downstream: NewLink()}, ctx: t.Context(), stop: func() {}}

@@ -18,6 +18,10 @@ import (
 	"github.com/leasenode/leasenode/internal/test/polltest"
 )
 
+// Each test has a proxy in front of a target (fixture_test.go). s.pair returns both ends of a connection
+// through it. s.upstream is the link from the client to the target, and s.downstream the link back. The
+// target accepts a connection when it has read the one-byte greeting.
+
 func TestHealthyLinkDeliversDataAndEOF(t *testing.T) {
 	s := newFixture(t)
 	client, server := s.pair()
@@ -84,11 +88,11 @@ func TestCutStallsNewConnections(t *testing.T) {
 			s.dial()
 			link(s).Set(faults.LinkState{Cut: true})
 			abandoned := s.dial()
-			s.send(abandoned, "?")
+			s.send(abandoned, greeting)
 			_ = abandoned.CloseWrite()
 			s.expectReset(abandoned) // the proxy has noticed
 			client := s.dial()
-			s.send(client, "!hello")
+			s.send(client, greeting+"hello")
 			s.expectNoData(client)
 			select {
 			case <-s.accepted:
@@ -120,7 +124,7 @@ func TestDelayPreservesOrder(t *testing.T) {
 		time.Sleep(time.Millisecond) // so that they are read one by one
 	}
 	s.expectData(server, want)
-	if took := time.Since(began); took < 250*time.Millisecond {
+	if took := time.Since(began); took < 250*time.Millisecond { // 200 ms of sending, plus the delay
 		t.Errorf("delivery took %v, want at least the link's delay", took)
 	}
 	s.send(server, "downstream")
@@ -196,7 +200,7 @@ func TestHalfOpen(t *testing.T) {
 	s.expectNoData(client)
 	late := s.dial()
 	polltest.Eventually(t, waitTimeout, "the proxy accepts the connection", func() bool { return s.proxy.Connections() == 2 })
-	s.send(late, "!")
+	s.send(late, greeting)
 	s.expectNoData(late)
 	s.downstream.Set(faults.LinkState{})
 	s.expectReset(client)
@@ -276,7 +280,7 @@ func TestResetIsForwarded(t *testing.T) {
 	s := newFixture(t)
 	client, server := s.pair()
 	s.downstream.Set(faults.LinkState{Cut: true})
-	_ = server.SetLinger(0)
+	_ = server.SetLinger(0) // makes Close send a reset
 	_ = server.Close()
 	s.expectNoData(client)
 	s.downstream.Set(faults.LinkState{})

@@ -18,6 +18,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// storageExit is how the exit event begins after a failed write.
+const storageExit = "exit code 10: "
+
+// dial opens a connection, and closes it immediately.
 func dial(addr string) (net.Conn, error) {
 	conn, err := net.Dial("tcp", addr)
 	if err == nil {
@@ -29,14 +33,14 @@ func dial(addr string) (net.Conn, error) {
 // Without faults, chaosnode behaves like leasenode.
 func TestChaosnodeServesWithoutFaults(t *testing.T) {
 	t.Parallel()
-	s := start(t, chaos)
+	s := start(t, useChaosnode)
 	client := s.client(s.Endpoints()...)
 	s.acquire(client, "k")
-	leader := s.leader(-1)
+	leader := s.awaitLeader()
 	require.NoError(t, s.Terminate(leader))
 	require.NoError(t, s.Start(leader))
-	s.ready()
-	if detail := s.exit(leader); !strings.HasPrefix(detail, "exit code 0: ") {
+	s.awaitReady()
+	if detail := s.awaitExit(leader); !strings.HasPrefix(detail, "exit code 0: ") {
 		t.Errorf("exit = %q, want code 0", detail)
 	}
 	if _, err := client.Renew(s.ctx(), lease.RenewRequest{Key: "k", Owner: "owner", Epoch: 1, TTL: time.Hour}); err != nil {
@@ -53,11 +57,15 @@ func (s *fixture) now(client *client.Client) lease.Instant {
 }
 
 func TestClockDriftsAndJumps(t *testing.T) {
+	const tenTimesAsFast = 9 // gains 9 s per second
 	t.Parallel()
-	s := start(t, func(t *testing.T, c *cluster.Config) { chaos(t, c); c.Nodes = 1 })
+	s := start(t, func(t *testing.T, c *cluster.Config) {
+		useChaosnode(t, c)
+		c.Nodes = 1
+	})
 	client := s.client(s.Direct()...)
 	s.acquire(client, "k")
-	require.NoError(t, s.SetClock(0, faults.ClockState{Rate: 9}))
+	require.NoError(t, s.SetClock(0, faults.ClockState{Rate: tenTimesAsFast}))
 	s.assertClockIsFast(client)
 	require.NoError(t, s.SetClock(0, faults.ClockState{}))
 	began := time.Now()
@@ -71,10 +79,10 @@ func TestClockDriftsAndJumps(t *testing.T) {
 		t.Error("SetClock accepted a rate that moves the clock backward")
 	}
 	// A rate outlives a restart.
-	require.NoError(t, s.SetClock(0, faults.ClockState{Rate: 9}))
+	require.NoError(t, s.SetClock(0, faults.ClockState{Rate: tenTimesAsFast}))
 	require.NoError(t, s.Kill(0))
 	require.NoError(t, s.Start(0))
-	s.ready()
+	s.awaitReady()
 	client = s.client(s.Direct()...)
 	s.assertClockIsFast(client)
 }
@@ -93,42 +101,43 @@ func (s *fixture) assertClockIsFast(client *client.Client) {
 
 func TestDiskFailureStopsNode(t *testing.T) {
 	t.Parallel()
-	s := start(t, chaos)
-	leader := s.leader(-1)
+	s := start(t, useChaosnode)
+	leader := s.awaitLeader()
 	require.NoError(t, s.SetDisk(leader, faults.DiskFailing))
 	s.acquire(s.client(s.Endpoints()...), "a")
-	if detail := s.exit(leader); !strings.HasPrefix(detail, "exit code 10: ") || !strings.Contains(detail, "(injected)") {
+	if detail := s.awaitExit(leader); !strings.HasPrefix(detail, storageExit) || !strings.Contains(detail, "(injected)") {
 		t.Errorf("exit = %q, want code 10 and the injected error", detail)
 	}
 	require.NoError(t, s.SetDisk(leader, faults.DiskHealthy))
 	require.NoError(t, s.Start(leader))
-	s.ready()
+	s.awaitReady()
 }
 
 func TestDiskReadOnlyStopsNode(t *testing.T) {
 	t.Parallel()
-	s := start(t, chaos)
-	leader := s.leader(-1)
+	s := start(t, useChaosnode)
+	leader := s.awaitLeader()
 	require.NoError(t, s.SetDisk(leader, faults.DiskReadOnly))
 	s.acquire(s.client(s.Endpoints()...), "a")
-	if detail := s.exit(leader); !strings.HasPrefix(detail, "exit code 10: ") || !strings.Contains(detail, "read-only") {
+	if detail := s.awaitExit(leader); !strings.HasPrefix(detail, storageExit) || !strings.Contains(detail, "read-only") {
 		t.Errorf("exit = %q, want code 10 and a read-only error", detail)
 	}
 	require.NoError(t, s.SetDisk(leader, faults.DiskHealthy))
 	require.NoError(t, s.Start(leader))
-	s.ready()
+	s.awaitReady()
 }
 
-// A node is killed while taking a snapshot and while receiving one, but not after its disk heals.
-// It recovers each time.
+// A "deadly" disk kills its node in the middle of the next snapshot. One follower dies while it takes a
+// snapshot, and again while it receives one, and must recover. Another node, whose disk has healed in time,
+// must not die.
 func TestNodeRecoversFromKillDuringSnapshot(t *testing.T) {
 	if testing.Short() {
 		t.Skip("writes until every node has taken several snapshots")
 	}
 	t.Parallel()
-	s := start(t, chaos)
+	s := start(t, useChaosnode)
 	client := s.client(s.Endpoints()...)
-	node := (s.leader(-1) + 1) % s.Nodes()
+	node := (s.awaitLeader() + 1) % s.Nodes()
 	// The log is still too short for a snapshot, so this node cannot die before its disk heals.
 	healed := (node + 1) % s.Nodes()
 	require.NoError(t, s.SetDisk(healed, faults.DiskDeadly))
@@ -138,6 +147,8 @@ func TestNodeRecoversFromKillDuringSnapshot(t *testing.T) {
 			return e.Node == s.Names()[node] && e.What == faults.Killed && strings.HasPrefix(e.Detail, "at a "+at)
 		})
 	}
+
+	// First, write until the follower takes a snapshot of its own.
 	require.NoError(t, s.SetDisk(node, faults.DiskDeadly))
 	direct := s.client(s.Direct()[node])
 	key := s.acquire(client, rand.Text()).Record.Key
@@ -152,14 +163,20 @@ func TestNodeRecoversFromKillDuringSnapshot(t *testing.T) {
 		}
 		return died(faults.SnapshotTaken)
 	})
-	for range 200 { // until the others have compacted the entries that it needs
+
+	// Second, write while it is down, until the others have deleted the entries that it needs. After its
+	// restart, the leader must then send it a snapshot.
+	for range 200 {
 		s.acquire(client, rand.Text())
 	}
 	isPeerSnapshot := func(e history.NodeEvent) bool { return e.Node != s.Names()[node] && e.What == faults.SnapshotTaken }
-	before := len(slices.DeleteFunc(s.recorded(), func(e history.NodeEvent) bool { return !isPeerSnapshot(e) }))
+	peerSnapshots := func() int {
+		return len(slices.DeleteFunc(s.recorded(), func(e history.NodeEvent) bool { return !isPeerSnapshot(e) }))
+	}
+	before := peerSnapshots()
 	s.eventually("both others take snapshots", func() bool {
 		s.acquire(client, rand.Text())
-		return len(slices.DeleteFunc(s.recorded(), func(e history.NodeEvent) bool { return !isPeerSnapshot(e) })) > before+4
+		return peerSnapshots() > before+4
 	})
 	s.eventually("the node is killed again", func() bool {
 		_, running := s.PID(node)
@@ -172,13 +189,14 @@ func TestNodeRecoversFromKillDuringSnapshot(t *testing.T) {
 		s.acquire(client, rand.Text())
 		return false
 	})
+	// Finally, heal its disk.
 	require.NoError(t, s.SetDisk(node, faults.DiskHealthy))
 	require.NoError(t, s.Start(node))
-	s.ready()
-	taken := len(s.recorded())
+	s.awaitReady()
+	earlierEvents := len(s.recorded())
 	s.eventually("the node takes snapshots again", func() bool {
 		s.acquire(client, rand.Text())
-		return slices.ContainsFunc(s.recorded()[taken:], func(e history.NodeEvent) bool { return e.Node == s.Names()[node] && e.What == faults.SnapshotTaken })
+		return slices.ContainsFunc(s.recorded()[earlierEvents:], func(e history.NodeEvent) bool { return e.Node == s.Names()[node] && e.What == faults.SnapshotTaken })
 	})
 	if slices.Contains(s.eventKinds(node), "exited") {
 		t.Errorf("events = %v, want no exit", s.eventKinds(node))
@@ -186,30 +204,30 @@ func TestNodeRecoversFromKillDuringSnapshot(t *testing.T) {
 	s.eventually("the healed node has completed a snapshot", func() bool {
 		return slices.Contains(s.eventKinds(healed), faults.SnapshotTaken)
 	})
-	s.ready() // fails if a node has died
+	s.awaitReady() // fails if a node has died
 }
 
 func TestDiskHangCausesFailover(t *testing.T) {
 	t.Parallel()
-	s := start(t, chaos)
-	leader := s.leader(-1)
+	s := start(t, useChaosnode)
+	leader := s.awaitLeader()
 	require.NoError(t, s.SetDisk(leader, faults.DiskHanging))
 	s.acquire(s.client(s.Endpoints()...), "a")
-	s.leader(leader) // another node has taken over
+	s.awaitLeaderOtherThan(leader) // another node has taken over
 }
 
 // When a disk heals, a node that is exiting is restarted, and a running one is left alone.
 func TestStartAfterDiskHeals(t *testing.T) {
 	t.Parallel()
-	s := start(t, chaos)
-	leader := s.leader(-1)
+	s := start(t, useChaosnode)
+	leader := s.awaitLeader()
 	client := s.client(s.Endpoints()...)
 	for range 3 {
 		require.NoError(t, s.SetDisk(leader, faults.DiskFailing))
 		s.tryAcquire(client)
 		require.NoError(t, s.SetDisk(leader, faults.DiskHealthy))
 		require.NoError(t, s.Start(leader))
-		s.ready()
+		s.awaitReady()
 	}
 	pid, _ := s.PID(leader)
 	require.NoError(t, s.SetDisk(leader, faults.DiskHanging))
@@ -229,7 +247,10 @@ func (s *fixture) tryAcquire(client *client.Client) {
 
 func TestDiskFullOrSlowKeepsNodeRunning(t *testing.T) {
 	t.Parallel()
-	s := start(t, func(t *testing.T, c *cluster.Config) { chaos(t, c); c.Nodes = 1 })
+	s := start(t, func(t *testing.T, c *cluster.Config) {
+		useChaosnode(t, c)
+		c.Nodes = 1
+	})
 	client := s.client(s.Direct()...)
 	s.acquire(client, "a")
 	require.NoError(t, s.SetDisk(0, faults.DiskSlow))

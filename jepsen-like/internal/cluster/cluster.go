@@ -34,9 +34,9 @@ type Config struct {
 	// Program is the node implementation, and Binary is its path.
 	Program Program
 	Binary  string
-	// OldBinary is an optional older version of Binary. All nodes bootstrap with it. The first node
-	// keeps it, which pins the cluster's entry version. The others switch versions at every
-	// restart.
+	// OldBinary is an optional older version of Binary, to test upgrades and downgrades. All nodes start with
+	// it, and all but the first switch versions at every restart. The first keeps the old one, so that the
+	// cluster never moves to a log format that the old version cannot read.
 	OldBinary string
 	// Broken names a bug to inject into chaosnode, if any.
 	Broken string
@@ -76,16 +76,17 @@ type Cluster struct {
 	ports   *portblock.Block
 	network *network
 
-	// operator is nil if the membership is fixed. changes tracks its requests, which use the
-	// context changing.
-	operator   *workload.Operator
-	changes    sync.WaitGroup
-	changing   context.Context
-	endChanges context.CancelFunc
+	// operator changes the membership, as an administrator would. It is nil if the membership is fixed.
+	// SetMember runs its requests in the background with changesCtx. Close cancels them with cancelChanges,
+	// and waits for changes.
+	operator      *workload.Operator
+	changes       sync.WaitGroup
+	changesCtx    context.Context
+	cancelChanges context.CancelFunc
 
-	eventMu sync.Mutex
-	closing sync.Once
-	closed  error
+	eventMu   sync.Mutex // serializes calls of cfg.OnEvent
+	closeOnce sync.Once
+	closeErr  error
 }
 
 var _ faults.Target = (*Cluster)(nil)
@@ -102,7 +103,7 @@ func Open(ctx context.Context, cfg Config) (*Cluster, error) {
 	}
 
 	c := &Cluster{cfg: cfg}
-	c.changing, c.endChanges = context.WithCancel(context.Background())
+	c.changesCtx, c.cancelChanges = context.WithCancel(context.Background())
 	if err := errors.Join(c.prepare(), ctx.Err()); err != nil {
 		return nil, errors.Join(fmt.Errorf("start a cluster: %w", err), c.Close())
 	}
@@ -127,29 +128,29 @@ func (c *Cluster) prepare() error {
 		return err
 	}
 
-	at, err := takeAddresses(c.ports, n)
+	addrs, err := takeAddresses(c.ports, n)
 	if err != nil {
 		return err
 	}
-	c.network, err = openNetwork(at)
+	c.network, err = openNetwork(addrs)
 	if err != nil {
 		return err
 	}
 
-	var list []string
-	for i, addr := range at.peers {
-		list = append(list, nodeName(i)+"="+addr)
+	var peerList []string
+	for i, addr := range addrs.peers {
+		peerList = append(peerList, nodeName(i)+"="+addr)
 	}
 	for i := range n {
 		m := &member{
 			cluster: c,
 			index:   i,
 			id:      nodeName(i),
-			api:     at.apis[i],
+			api:     addrs.apis[i],
 			dir:     filepath.Join(c.cfg.Dir, nodeName(i)),
 			log:     filepath.Join(c.cfg.Dir, nodeName(i)+".log"),
 		}
-		m.args = c.arguments(m, at.peers[i], strings.Join(list, ","))
+		m.args = c.arguments(m, addrs.peers[i], strings.Join(peerList, ","))
 		if entries, err := os.ReadDir(m.dir); err == nil && len(entries) > 0 {
 			return fmt.Errorf("directory %s is not empty", m.dir)
 		}
@@ -161,14 +162,16 @@ func (c *Cluster) prepare() error {
 	return nil
 }
 
-// arguments returns a node's command line. peer is its own peer address, and list those of all nodes.
-func (c *Cluster) arguments(m *member, peer, list string) []string {
+// arguments returns a node's command line. peer is its own peer address, and peerList has those of all nodes.
+// The node listens on its own addresses, but advertises a proxy to clients (--api-addr), and reaches its
+// peers through proxies (--dial).
+func (c *Cluster) arguments(m *member, peer, peerList string) []string {
 	args := []string{"serve"}
 	if c.cfg.Program == Chaosnode {
 		args = append(args, "--control", "--broken", c.cfg.Broken)
 	}
 	args = append(args,
-		"--id", m.id, "--data-dir", m.dir, "--peer-addr", peer, "--cluster", list,
+		"--id", m.id, "--data-dir", m.dir, "--peer-addr", peer, "--cluster", peerList,
 		"--api-addr", c.Endpoints()[m.index], "--api-listen", m.api,
 	)
 	if dial := c.network.dialFlag(m.index); dial != "" {
@@ -182,9 +185,9 @@ func (c *Cluster) arguments(m *member, peer, list string) []string {
 
 // Close kills all nodes and waits for them to exit. It is idempotent.
 func (c *Cluster) Close() error {
-	c.closing.Do(func() {
+	c.closeOnce.Do(func() {
 		var errs []error
-		c.endChanges()
+		c.cancelChanges()
 		c.changes.Wait()
 		for _, m := range c.members {
 			errs = append(errs, m.close())
@@ -195,9 +198,9 @@ func (c *Cluster) Close() error {
 		if c.ports != nil {
 			_ = c.ports.Close()
 		}
-		c.closed = errors.Join(errs...)
+		c.closeErr = errors.Join(errs...)
 	})
-	return c.closed
+	return c.closeErr
 }
 
 // Names returns the names of the nodes, in order.

@@ -24,12 +24,13 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// Kill and Start are each called twice, because they must be idempotent.
 func TestNodesAreKilledAndStarted(t *testing.T) {
 	t.Parallel()
 	s := start(t, defaults)
 	client := s.client(s.Endpoints()...)
 	s.acquire(client, "a")
-	leader := s.leader(-1)
+	leader := s.awaitLeader()
 	require.NoError(t, s.Kill(leader))
 	require.NoError(t, s.Kill(leader))
 	if _, runs := s.PID(leader); runs {
@@ -38,11 +39,11 @@ func TestNodesAreKilledAndStarted(t *testing.T) {
 	if conn, err := dial(s.Endpoints()[leader]); !errors.Is(err, syscall.ECONNREFUSED) {
 		t.Errorf("dial() = %v, %v, want ECONNREFUSED", conn, err)
 	}
-	s.leader(leader)
+	s.awaitLeaderOtherThan(leader)
 	s.acquire(client, "b")
 	require.NoError(t, s.Start(leader))
 	require.NoError(t, s.Start(leader))
-	s.ready()
+	s.awaitReady()
 	assert.Equal(t, []string{"started", "killed", "started"}, s.eventKinds(leader))
 	if log, err := os.ReadFile(s.Log(leader)); err != nil || strings.Count(string(log), "---- starting") != 2 {
 		t.Errorf("the log does not contain both starts: %v", err)
@@ -52,12 +53,12 @@ func TestNodesAreKilledAndStarted(t *testing.T) {
 func TestTerminate(t *testing.T) {
 	t.Parallel()
 	s := start(t, defaults)
-	leader := s.leader(-1)
+	leader := s.awaitLeader()
 	require.NoError(t, s.Terminate(leader))
 	require.NoError(t, s.Start(leader)) // waits for the previous process to exit
-	s.ready()
+	s.awaitReady()
 	assert.Equal(t, []string{"started", "exited", "started"}, s.eventKinds(leader))
-	if detail := s.exit(leader); !strings.HasPrefix(detail, "exit code 0: ") || !strings.Contains(detail, "stopped") {
+	if detail := s.awaitExit(leader); !strings.HasPrefix(detail, "exit code 0: ") || !strings.Contains(detail, "stopped") {
 		t.Errorf("exit = %q, want a clean shutdown", detail)
 	}
 }
@@ -68,14 +69,14 @@ func TestLeaderPartition(t *testing.T) {
 	s := start(t, defaults)
 	client := s.client(s.Endpoints()...)
 	s.acquire(client, "a")
-	leader := s.leader(-1)
+	leader := s.awaitLeader()
 	for other := range 3 {
 		if other != leader {
 			s.SetLink(leader, other, faults.LinkState{Cut: true})
 			s.SetLink(other, leader, faults.LinkState{Cut: true})
 		}
 	}
-	s.leader(leader)
+	s.awaitLeaderOtherThan(leader)
 	s.acquire(client, "b")
 	for other := range 3 {
 		if other != leader {
@@ -83,14 +84,14 @@ func TestLeaderPartition(t *testing.T) {
 			s.SetLink(other, leader, faults.LinkState{})
 		}
 	}
-	s.ready()
+	s.awaitReady()
 }
 
 // Clients connect through proxies, even when they follow a leader hint.
 func TestClientPartition(t *testing.T) {
 	t.Parallel()
 	s := start(t, defaults)
-	leader := s.leader(-1)
+	leader := s.awaitLeader()
 	follower := (leader + 1) % 3
 	s.SetClientLink(leader, faults.LinkState{Cut: true})
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
@@ -114,27 +115,29 @@ func TestClientPartition(t *testing.T) {
 	s.acquire(s.client(s.Endpoints()[leader]), "b")
 }
 
+// Stop and Continue are idempotent, and a paused node can be killed and started again.
 func TestPauseAndResume(t *testing.T) {
 	t.Parallel()
 	s := start(t, defaults)
-	leader := s.leader(-1)
+	leader := s.awaitLeader()
 	require.NoError(t, s.Stop(leader))
 	require.NoError(t, s.Stop(leader))
-	s.leader(leader)
+	s.awaitLeaderOtherThan(leader)
 	require.NoError(t, s.Continue(leader))
 	require.NoError(t, s.Continue(leader))
-	s.ready()
+	s.awaitReady()
 	assert.Equal(t, []string{"started", "stopped", "continued"}, s.eventKinds(leader))
 	require.NoError(t, s.Stop(leader))
 	require.NoError(t, s.Kill(leader))
 	require.NoError(t, s.Start(leader))
-	s.ready()
+	s.awaitReady()
 	if err := s.StopHolder(0); err == nil {
 		t.Error("StopHolder succeeded in a cluster without holders")
 	}
 }
 
-// processState returns the state of a process from /proc.
+// processState returns the state of a process from /proc: "Z" if it has exited but was not reaped, or "" if
+// it is gone.
 func processState(pid int) string {
 	text, err := os.ReadFile(filepath.Join("/proc", strconv.Itoa(pid), "stat"))
 	if err != nil {
@@ -157,6 +160,9 @@ func TestUnsupportedFaults(t *testing.T) {
 }
 
 // No node survives a killed harness, even if it is paused.
+//
+// The harness is this test binary, run again with harnessEnv set. It starts three nodes, prints their PIDs,
+// pauses one, and prints "running".
 func TestNodesExitWithHarness(t *testing.T) {
 	if runtime.GOOS != "linux" {
 		t.Skip("requires /proc")
@@ -184,7 +190,10 @@ func TestNodesExitWithHarness(t *testing.T) {
 			}
 			s := &fixture{t: t}
 			s.eventually("all nodes are gone", func() bool {
-				return !slices.ContainsFunc(pids, func(pid int) bool { state := processState(pid); return state != "" && state != "Z" })
+				return !slices.ContainsFunc(pids, func(pid int) bool {
+					state := processState(pid)
+					return state != "" && state != "Z"
+				})
 			})
 		})
 	}

@@ -30,7 +30,8 @@ type fixture struct {
 	events []history.NodeEvent
 }
 
-// start returns a cluster of three nodes that serve.
+// start returns a cluster that serves. It has three leasenode processes, unless change configures it
+// otherwise. If the test fails, the end of each node's log is printed.
 func start(t *testing.T, change func(*testing.T, *cluster.Config)) *fixture {
 	t.Helper()
 	s := &fixture{t: t}
@@ -54,13 +55,14 @@ func start(t *testing.T, change func(*testing.T, *cluster.Config)) *fixture {
 			}
 		}
 	})
-	s.ready()
+	s.awaitReady()
 	return s
 }
 
 func defaults(*testing.T, *cluster.Config) {}
 
-func chaos(t *testing.T, c *cluster.Config) {
+// useChaosnode selects the build of the node that supports clock and disk faults.
+func useChaosnode(t *testing.T, c *cluster.Config) {
 	c.Program, c.Binary = cluster.Chaosnode, binaries.Chaosnode(t)
 }
 
@@ -70,7 +72,7 @@ func (s *fixture) ctx() context.Context {
 	return ctx
 }
 
-func (s *fixture) ready() {
+func (s *fixture) awaitReady() {
 	s.t.Helper()
 	require.NoError(s.t, s.Ready(s.ctx()))
 }
@@ -88,8 +90,15 @@ func (s *fixture) recorded() []history.NodeEvent {
 	return slices.Clone(s.events)
 }
 
-// leader waits until a node other than except is the leader.
-func (s *fixture) leader(except int) int {
+// awaitLeader waits until any node is the leader, and returns it.
+func (s *fixture) awaitLeader() int {
+	s.t.Helper()
+	const noNode = -1
+	return s.awaitLeaderOtherThan(noNode)
+}
+
+// awaitLeaderOtherThan waits until a node other than except is the leader.
+func (s *fixture) awaitLeaderOtherThan(except int) int {
 	s.t.Helper()
 	leader := -1
 	s.eventually("another node is the leader", func() bool {
@@ -126,8 +135,8 @@ func (s *fixture) eventKinds(node int) []string {
 	return eventKinds
 }
 
-// exit waits for a node to exit, and returns the event's detail.
-func (s *fixture) exit(node int) string {
+// awaitExit waits for a node to exit, and returns the event's detail.
+func (s *fixture) awaitExit(node int) string {
 	s.t.Helper()
 	detail := ""
 	s.eventually("the node exits", func() bool {

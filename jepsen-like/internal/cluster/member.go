@@ -12,7 +12,9 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/control"
 )
 
-// member is one node, across restarts.
+// member is one node, across restarts. Each run of it is a process (process.go). The cluster's
+// [faults.Target] methods call the methods here, from one goroutine at a time. Only watch runs in the
+// background.
 type member struct {
 	cluster  *Cluster
 	index    int
@@ -24,10 +26,12 @@ type member struct {
 	// clock and disk are the current faults. Only the Target methods access them.
 	clock faults.ClockState
 	disk  faults.DiskState
-	// removed is set if the data directory belongs to a removed member. Guarded by mu.
+	// removed is set if the node exited because it was removed from the cluster. Its next start wipes the
+	// data directory. Guarded by mu.
 	removed bool
-	// diskFailed is set after a fatal disk fault, which may still make the node exit.
-	diskFailed bool
+	// hadFatalDiskFault is set when a disk fault ends that makes a node exit if it writes. The node may still
+	// be about to exit, so the next start waits for that.
+	hadFatalDiskFault bool
 	// starts counts its processes.
 	starts int
 
@@ -59,11 +63,15 @@ const diskExitTimeout = time.Second
 // start starts the node unless it is running. It first waits for a process that is exiting.
 func (m *member) start() error {
 	if p := m.running(); p != nil {
-		if running, err := m.awaitExit(p); running || err != nil {
+		stillRunning, err := m.awaitExit(p)
+		if err != nil {
 			return err
 		}
+		if stillRunning {
+			return nil
+		}
 	}
-	m.diskFailed = false
+	m.hadFatalDiskFault = false
 	if err := m.wipeIfRemoved(); err != nil {
 		return err
 	}
@@ -85,7 +93,8 @@ func (m *member) start() error {
 	m.cluster.recordEvent(m, "started", version)
 	go m.watch(p)
 
-	// Clock and disk faults outlive a restart.
+	// Clock and disk faults outlive a restart, so send them to the new process. Only a chaosnode takes
+	// commands.
 	healthy := m.clock == (faults.ClockState{}) && m.disk == faults.DiskHealthy
 	if healthy || p.commands == nil {
 		return nil
@@ -93,7 +102,8 @@ func (m *member) start() error {
 	return p.sendCommand(control.Command{Clock: &m.clock, Disk: &m.disk})
 }
 
-// program returns the binary of the next start and, if there are two, which one it is.
+// program returns the binary for the next start and, if there are two, a label for it. In that case the first
+// node always runs the old binary, and the others alternate, beginning with the old one.
 func (m *member) program() (binary, version string) {
 	cfg := m.cluster.cfg
 	switch {
@@ -116,16 +126,18 @@ func (m *member) markStart() error {
 	return errors.Join(err, log.Close())
 }
 
-// awaitExit waits for a process that is expected to exit, and reports whether it is still running.
+// awaitExit gives p time to exit if it has a reason to, and reports whether it is still running. Otherwise
+// start would leave a dying node alone, and the node would stay down. A process that outlasts its time after
+// SIGTERM is killed.
 func (m *member) awaitExit(p *process) (running bool, err error) {
 	wait := time.Duration(0)
 	switch {
-	case p.terminating, p.writeFailed && !p.stopped:
+	case p.terminating || (p.writeFailed && !p.paused): // it got SIGTERM or reported a failed write, so it will exit
 		wait = exitTimeout
-	case m.diskFailed && !p.stopped:
+	case m.hadFatalDiskFault && !p.paused: // it may exit
 		wait = diskExitTimeout
 	}
-	m.diskFailed = false
+	m.hadFatalDiskFault = false
 	p.writeFailed = false
 	select {
 	case <-p.exited:
@@ -144,8 +156,8 @@ func (m *member) watch(p *process) {
 	m.cluster.network.down(m.index)
 	killDetail := p.awaitOutput()
 	switch {
-	case p.wasKilled(): // by the harness, which needs no report
-	case killDetail != "":
+	case p.wasKilled(): // member.kill records that event
+	case killDetail != "": // a disk fault made the node kill itself during a snapshot
 		m.cluster.recordEvent(m, faults.Killed, killDetail)
 	default:
 		m.mu.Lock()
@@ -198,12 +210,13 @@ func (m *member) setClock(state faults.ClockState) error {
 	return nil
 }
 
+// setDisk replaces the node's disk fault. An unmodified leasenode supports only a healthy disk.
 func (m *member) setDisk(state faults.DiskState) error {
 	switch {
 	case m.cluster.cfg.Program == Chaosnode:
-		switch m.disk {
+		switch m.disk { // the fault that ends now
 		case faults.DiskFailing, faults.DiskReadOnly, faults.DiskHanging:
-			m.diskFailed = true
+			m.hadFatalDiskFault = true
 		}
 		m.disk = state
 		if p := m.running(); p != nil {

@@ -11,6 +11,9 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/workload"
 )
 
+// This file injects membership faults. The operator makes the changes through the API, as an administrator
+// would. It skips one that is unsafe, such as wiping a second disk before the first node has recovered.
+
 // exitRemoved is the exit code of a node that was removed from its cluster.
 const exitRemoved = 14
 
@@ -23,8 +26,8 @@ func (c *Cluster) SetMember(node int, state faults.MemberState) error {
 	if c.operator == nil {
 		return errors.New("membership faults require an operator")
 	}
-	change := func(do func(context.Context, string)) error {
-		c.changes.Go(func() { do(c.changing, m.id) })
+	inBackground := func(do func(context.Context, string)) error {
+		c.changes.Go(func() { do(c.changesCtx, m.id) })
 		return nil
 	}
 	switch state {
@@ -36,12 +39,12 @@ func (c *Cluster) SetMember(node int, state faults.MemberState) error {
 		c.recordEvent(m, "wiped", "")
 		return m.wipe()
 	case faults.MemberRemoved:
-		return change(c.operator.Remove)
+		return inBackground(c.operator.Remove)
 	case faults.MemberDemoted:
-		return change(c.operator.Demote)
+		return inBackground(c.operator.Demote)
 	case faults.MemberLeads:
-		return change(c.operator.Lead)
-	default:
+		return inBackground(c.operator.Lead)
+	default: // the fault has ended, so the node may become a voter again
 		c.operator.Restore(m.id)
 		return nil
 	}

@@ -11,12 +11,15 @@ import (
 	"github.com/leasenode/leasenode/internal/chaos/faultynet"
 )
 
-// network holds a cluster's links and proxies.
+// network holds the proxies through which all traffic to the nodes passes. A proxy forwards connections to
+// one address. A link holds the faults of one direction, which the proxies apply.
+//
+// For example, n1 dials n2 through peers[0][1]. Its requests suffer the faults of links[0][1], and the
+// responses those of links[1][0]. Clients use a [Route], which is a set of one proxy for each node's API.
 type network struct {
-	// links is indexed by sender and receiver, and peers by dialer and listener.
-	links [][]*faultynet.Link
-	peers [][]*faultynet.Proxy
-	at    addresses
+	links [][]*faultynet.Link  // by sender and receiver
+	peers [][]*faultynet.Proxy // by dialer and listener; nil where they are the same node
+	addrs addresses
 	// advertised is the route whose addresses the nodes report to clients.
 	advertised *Route
 
@@ -29,7 +32,8 @@ type addresses struct{ peers, apis, proxies []string }
 
 // takeAddresses allocates the addresses for n nodes.
 func takeAddresses(ports *portblock.Block, n int) (addresses, error) {
-	// Each node has a peer and an API address, a proxy for clients, and one for each other node.
+	// Each node has a peer and an API address. It also has n proxies: one for clients, and one for each other
+	// node.
 	all, err := ports.Addrs(2*n + n*n)
 	if err != nil {
 		return addresses{}, err
@@ -40,10 +44,10 @@ func takeAddresses(ports *portblock.Block, n int) (addresses, error) {
 func nodeName(i int) string { return fmt.Sprintf("n%d", i+1) }
 
 // openNetwork starts the proxies. It cleans up after an error.
-func openNetwork(at addresses) (*network, error) {
-	n := len(at.peers)
-	listen := at.proxies
-	w := &network{at: at, advertised: &Route{}, links: make([][]*faultynet.Link, n), peers: make([][]*faultynet.Proxy, n)}
+func openNetwork(addrs addresses) (*network, error) {
+	n := len(addrs.peers)
+	unused := addrs.proxies
+	w := &network{addrs: addrs, advertised: &Route{}, links: make([][]*faultynet.Link, n), peers: make([][]*faultynet.Proxy, n)}
 	for from := range n {
 		w.peers[from] = make([]*faultynet.Proxy, n)
 		for range n {
@@ -57,8 +61,8 @@ func openNetwork(at addresses) (*network, error) {
 				continue
 			}
 			p, err := faultynet.Open(faultynet.Config{
-				Listen:     listen[0],
-				Target:     at.peers[to],
+				Listen:     unused[0],
+				Target:     addrs.peers[to],
 				Upstream:   w.links[from][to],
 				Downstream: w.links[to][from],
 			})
@@ -67,11 +71,12 @@ func openNetwork(at addresses) (*network, error) {
 				return nil, err
 			}
 			w.peers[from][to] = p
-			listen = listen[1:]
+			unused = unused[1:]
 		}
 	}
 
-	if err := w.openRoute(w.advertised, listen); err != nil {
+	// n addresses are left, for the clients' proxies.
+	if err := w.openRoute(w.advertised, unused); err != nil {
 		w.advertised.close()
 		w.close()
 		return nil, err
@@ -93,7 +98,7 @@ func (w *network) proxiesOf(node int) []*faultynet.Proxy {
 	return proxies
 }
 
-// dialFlag returns the value of a node's --dial flag.
+// dialFlag returns the value of a node's --dial flag, which makes it reach each peer through a proxy.
 func (w *network) dialFlag(node int) string {
 	var items []string
 	for to, p := range w.peers[node] {

@@ -14,20 +14,26 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/control"
 )
 
-// process is one run of a node.
+// process is one run of a node. If it is a chaosnode, the harness sets its clock and disk faults by writing
+// commands to its standard input. The node writes responses and events to its standard output; see package
+// control.
 type process struct {
 	*proccluster.Process
-	// exited is closed after the process's exit has been recorded.
+	// exited is closed by [member.watch], after it has recorded the process's exit.
 	exited chan struct{}
 	wg     sync.WaitGroup
-	// terminating, stopped and writeFailed belong to the goroutine of the target's methods.
-	terminating, stopped, writeFailed bool
+
+	// [member.awaitExit] reads these to decide whether the process is about to exit. They need no lock, because
+	// only the goroutine that injects faults uses them.
+	terminating bool // it was sent SIGTERM
+	paused      bool // by SIGSTOP
+	writeFailed bool // it has reported a failed log write
 
 	// commands and responses connect to a chaosnode. They are nil for leasenode.
 	commands  io.WriteCloser
 	responses chan control.Response
-	// outputDone is closed at the end of the output. After that, killDetail is the point at which
-	// the node killed itself, or "".
+	// outputDone is closed at the end of the output. After that, killDetail may be read. If a disk fault made
+	// the node kill itself, it says at which step of a snapshot. Otherwise it is "".
 	outputDone chan struct{}
 	killDetail string
 	number     int // of the last command
@@ -68,19 +74,21 @@ func (p *process) launchControlled(c proccluster.Command, onEvent func(faults.Ev
 	}
 
 	p.commands = commands
+
+	// Nobody waits for the responses of a paused node, so they stay in this buffer until the next command.
 	p.responses = make(chan control.Response, 1000)
 	p.outputDone = make(chan struct{})
 	p.wg.Go(func() {
 		defer commands.Close()
 		defer responses.Close()
 		defer close(p.outputDone)
-		p.listen(responses, onEvent)
+		p.readOutput(responses, onEvent)
 	})
 	return nil
 }
 
-// listen dispatches a chaosnode's output until EOF.
-func (p *process) listen(in io.Reader, onEvent func(faults.Event)) {
+// readOutput dispatches a chaosnode's output until EOF.
+func (p *process) readOutput(in io.Reader, onEvent func(faults.Event)) {
 	defer close(p.responses)
 	lines := json.NewDecoder(in)
 	for {
@@ -117,9 +125,9 @@ func (p *process) sendCommand(c control.Command) error {
 	p.number++
 	c.Number = p.number
 	if err := json.NewEncoder(p.commands).Encode(c); err != nil {
-		return p.goneOr(fmt.Errorf("send command: %w", err))
+		return p.ignoreIfExiting(fmt.Errorf("send command: %w", err))
 	}
-	if p.stopped {
+	if p.paused {
 		return nil
 	}
 
@@ -130,10 +138,10 @@ func (p *process) sendCommand(c control.Command) error {
 		case response, ok := <-p.responses:
 			switch {
 			case !ok:
-				return p.goneOr(errors.New("node sent invalid control output"))
+				return p.ignoreIfExiting(errors.New("node sent invalid control output"))
 			case response.Error != "":
 				return errors.New(response.Error)
-			case response.Number >= c.Number:
+			case response.Number >= c.Number: // a lower number belongs to a command that nobody waited for
 				p.writeFailed = response.DiskFailed
 				return nil
 			}
@@ -143,8 +151,9 @@ func (p *process) sendCommand(c control.Command) error {
 	}
 }
 
-// goneOr returns err, unless the process exits within a second.
-func (p *process) goneOr(err error) error {
+// ignoreIfExiting returns nil if the process exits within a second, and otherwise err. Faults make nodes exit at any
+// time, so a command that fails for that reason is no error.
+func (p *process) ignoreIfExiting(err error) error {
 	select {
 	case <-p.exited:
 		return nil

@@ -10,7 +10,7 @@ import (
 
 // Route is a set of proxies through which clients reach the nodes. Its slices are in node order.
 type Route struct {
-	upstream, downstream []*faultynet.Link
+	upstream, downstream []*faultynet.Link // the faults toward each node, and back
 	apis                 []*faultynet.Proxy
 	ports                *portblock.Block // nil if the ports are the cluster's
 }
@@ -19,14 +19,14 @@ type Route struct {
 func (w *network) openRoute(r *Route, listen []string) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for node := range w.at.apis {
+	for node := range w.addrs.apis {
 		upstream := faultynet.NewLink()
 		downstream := faultynet.NewLink()
 		r.upstream = append(r.upstream, upstream)
 		r.downstream = append(r.downstream, downstream)
 		api, err := faultynet.Open(faultynet.Config{
 			Listen:     listen[node],
-			Target:     w.at.apis[node],
+			Target:     w.addrs.apis[node],
 			Upstream:   upstream,
 			Downstream: downstream,
 		})
@@ -58,8 +58,11 @@ func (c *Cluster) OpenRoute() (*Route, error) {
 	return r, nil
 }
 
-// Partition cuts r until heal is called. Clients discover the advertised addresses, so those are
-// cut too, with resets that make the other clients return to their own routes at once.
+// Partition cuts off the client that uses r, until heal is called.
+//
+// Cutting r is not enough: the nodes advertise the addresses of a shared route, and the client would switch
+// to those. So the shared route is cut too. Other clients may be using it, so its connections are also reset
+// repeatedly, which sends those clients back to their own routes without waiting for a timeout.
 func (c *Cluster) Partition(r *Route) (heal func()) {
 	set := func(own, advertised faults.LinkState) {
 		for node := range c.Nodes() {

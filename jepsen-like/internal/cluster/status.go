@@ -19,6 +19,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file has the requests that the harness itself sends to the nodes: to find the leader, to wait until
+// they serve, and to initialize the cluster.
+
 const (
 	// requestTimeout limits one request. It is short because a leader lookup delays the schedule.
 	requestTimeout = time.Second
@@ -31,18 +34,18 @@ const (
 func (c *Cluster) Leader(ctx context.Context) (node int, ok bool) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	named := make([]string, len(c.members))
+	reported := make([]string, len(c.members)) // the leader according to each node, or ""
 	var requests sync.WaitGroup
 	for i, m := range c.members {
-		if p := m.running(); p != nil && !p.stopped {
-			requests.Go(func() { named[i] = queryLeader(ctx, m.api) })
+		if p := m.running(); p != nil && !p.paused {
+			requests.Go(func() { reported[i] = queryLeader(ctx, m.api) })
 		}
 	}
 
 	requests.Wait()
 	votes := map[string]int{}
 	leader := ""
-	for _, id := range named {
+	for _, id := range reported {
 		if id == "" {
 			continue
 		}
@@ -59,7 +62,8 @@ func (c *Cluster) Leader(ctx context.Context) (node int, ok bool) {
 	return node, true
 }
 
-// queryLeader returns a node's view of the leader. A stale read works without a quorum.
+// queryLeader returns the name of the leader according to the node at addr, or "". The response to any read
+// names the leader. It uses a stale read, which a node serves from its own state even without a quorum.
 func queryLeader(ctx context.Context, addr string) string {
 	options := append(callstream.DialOptions(), grpc.WithTransportCredentials(insecure.NewCredentials()))
 	conn, err := grpc.NewClient(addr, options...)
@@ -86,6 +90,7 @@ func (c *Cluster) Ready(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
+// readyOne retries a read through m's proxy until it succeeds, ctx ends or m exits.
 func (c *Cluster) readyOne(ctx context.Context, m *member) error {
 	client, err := client.Dial([]string{c.Endpoints()[m.index]}, client.WithFixedEndpoints())
 	if err != nil {
@@ -102,7 +107,8 @@ func (c *Cluster) readyOne(ctx context.Context, m *member) error {
 		return nil
 	})
 	if !p.Running() {
-		<-p.exited // so that the caller sees the event, and can restart the node
+		// Wait until the exit is recorded, so that the caller sees its event and can restart the node.
+		<-p.exited
 	}
 	return err
 }
@@ -110,7 +116,8 @@ func (c *Cluster) readyOne(ctx context.Context, m *member) error {
 // initTimeout is how long the nodes may take to start on a busy machine.
 const initTimeout = 90 * time.Second
 
-// initialize creates the cluster. If a node has exited, it leaves the report to [Cluster.Ready].
+// initialize performs "leasenode init". If a node has exited, it returns nil, because [Cluster.Ready] will
+// report that exit.
 func (c *Cluster) initialize(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, initTimeout)
 	defer cancel()

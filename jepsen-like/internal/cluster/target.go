@@ -7,29 +7,34 @@ import (
 	"github.com/leasenode/leasenode/internal/chaos/faults"
 )
 
+// This file has the methods through which a schedule injects process, clock and disk faults. As with signals,
+// to "stop" a node means to pause it.
+
 // Nodes implements [faults.Target].
 func (c *Cluster) Nodes() int { return len(c.members) }
 
 // Kill implements [faults.Target].
-func (c *Cluster) Kill(node int) error { return c.do("kill", node, (*member).kill) }
+func (c *Cluster) Kill(node int) error { return c.withMember("kill", node, (*member).kill) }
 
 // Start implements [faults.Target].
-func (c *Cluster) Start(node int) error { return c.do("start", node, (*member).start) }
+func (c *Cluster) Start(node int) error { return c.withMember("start", node, (*member).start) }
 
 // Terminate implements [faults.Target]. It does not wait for the node to exit.
-func (c *Cluster) Terminate(node int) error { return c.do("terminate", node, (*member).terminate) }
+func (c *Cluster) Terminate(node int) error {
+	return c.withMember("terminate", node, (*member).terminate)
+}
 
 // Stop implements [faults.Target].
 func (c *Cluster) Stop(node int) error {
-	return c.do("stop", node, func(m *member) error {
+	return c.withMember("stop", node, func(m *member) error {
 		p := m.running()
-		if p == nil || p.stopped {
+		if p == nil || p.paused {
 			return nil
 		}
 		if err := PID(p.PID()).Stop(); err != nil {
 			return err
 		}
-		p.stopped = true
+		p.paused = true
 		c.recordEvent(m, "stopped", "")
 		return nil
 	})
@@ -37,15 +42,15 @@ func (c *Cluster) Stop(node int) error {
 
 // Continue implements [faults.Target].
 func (c *Cluster) Continue(node int) error {
-	return c.do("continue", node, func(m *member) error {
+	return c.withMember("continue", node, func(m *member) error {
 		p := m.running()
-		if p == nil || !p.stopped {
+		if p == nil || !p.paused {
 			return nil
 		}
 		if err := PID(p.PID()).Continue(); err != nil {
 			return err
 		}
-		p.stopped = false
+		p.paused = false
 		c.recordEvent(m, "continued", "")
 		return nil
 	})
@@ -53,15 +58,16 @@ func (c *Cluster) Continue(node int) error {
 
 // SetClock implements [faults.Target]. A rate persists across restarts; a jump does not.
 func (c *Cluster) SetClock(node int, clock faults.ClockState) error {
-	return c.do("set the clock of", node, func(m *member) error { return m.setClock(clock) })
+	return c.withMember("set the clock of", node, func(m *member) error { return m.setClock(clock) })
 }
 
 // SetDisk implements [faults.Target]. The state outlives a restart of the node.
 func (c *Cluster) SetDisk(node int, disk faults.DiskState) error {
-	return c.do("change the disk of", node, func(m *member) error { return m.setDisk(disk) })
+	return c.withMember("change the disk of", node, func(m *member) error { return m.setDisk(disk) })
 }
 
-func (c *Cluster) do(what string, node int, do func(*member) error) error {
+// withMember calls do for a node, and adds the action what and the node's name to its error.
+func (c *Cluster) withMember(what string, node int, do func(*member) error) error {
 	m := c.members[node]
 	if err := do(m); err != nil {
 		return fmt.Errorf("%s %s: %w", what, m.id, err)

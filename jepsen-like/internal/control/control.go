@@ -1,7 +1,8 @@
-// Package control is the protocol through which the harness sets a chaosnode's clock and disk
-// faults. The harness writes numbered JSON commands, one per line, to the node's standard input.
-// The node writes responses with matching numbers, and events, to its standard output. It exits
-// when its input closes.
+// Package control is the protocol through which the harness, the program that runs a chaos test, sets the
+// clock and disk faults of a chaosnode, a node that is built for such tests.
+//
+// The harness writes numbered JSON commands, one per line, to the node's standard input. The node writes
+// responses with matching numbers, and events, to its standard output. It exits when its input closes.
 package control
 
 import (

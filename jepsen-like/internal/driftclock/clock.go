@@ -16,9 +16,9 @@ type Clock struct {
 	inner lease.Clock
 
 	mu     sync.Mutex
-	anchor time.Duration // inner's reading when base was this clock's
-	base   time.Duration
-	rate   float64 // drift, as a fraction
+	anchor time.Duration // inner's reading at the last Set, or at New
+	base   time.Duration // this clock's reading at that moment
+	rate   float64       // the drift since then: 0.05 gains 50 ms per second, and -1 stops the clock
 }
 
 var _ lease.Clock = (*Clock)(nil)
@@ -36,7 +36,8 @@ func (c *Clock) Monotonic() time.Duration {
 	return c.readLocked()
 }
 
-// readLocked reads inner under the lock, which keeps readings monotonic.
+// readLocked returns the current reading. inner must be read under the lock: otherwise a Set in between would
+// apply the new rate to an older reading, and the clock could go backward.
 func (c *Clock) readLocked() time.Duration {
 	passed := c.inner.Monotonic() - c.anchor
 	return c.base + passed + time.Duration(float64(passed)*c.rate)

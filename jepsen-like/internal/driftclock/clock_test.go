@@ -19,7 +19,7 @@ func TestClock(t *testing.T) {
 	for _, step := range []struct {
 		name string
 		set  faults.ClockState
-		want time.Duration // after two more seconds
+		want time.Duration // the total since origin, after inner has advanced by two more seconds
 	}{
 		{"accurate", faults.ClockState{}, 2 * time.Second},
 		{"fast", faults.ClockState{Rate: 0.5}, 5 * time.Second},

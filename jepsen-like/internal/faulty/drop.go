@@ -16,7 +16,8 @@ import (
 const (
 	// One in dropOneOf entries is dropped, on average.
 	dropOneOf = 25
-	// dropFromBytes spares the entries that carry a clock and no mutation.
+	// Only entries of at least dropFromBytes are dropped. Smaller ones just advance the cluster clock, and
+	// change no lease.
 	dropFromBytes = 48
 )
 
@@ -28,7 +29,8 @@ func dropEntries(p *node.Deps) {
 	}
 }
 
-// dropping is a transport that replaces some entries with no-ops.
+// dropping is a raft transport that replaces some incoming entries with no-ops. The follower acknowledges
+// such an entry as usual, but never applies its mutations.
 type dropping struct {
 	raftnet.Transport
 	logger hclog.Logger
@@ -44,6 +46,8 @@ func newDropping(inner raftnet.Transport, logger hclog.Logger) *dropping {
 	return d
 }
 
+// passLoop takes requests from the real transport, alters them, and passes them to raft, which reads
+// Consumer.
 func (d *dropping) passLoop() {
 	for {
 		select {

@@ -14,7 +14,7 @@ import (
 type earlyAck struct {
 	honest
 	mu      sync.Mutex
-	pending map[string]chan struct{} // by key; closed when the grant is decided
+	pending map[string]chan struct{} // by key; closed when the real acquire has succeeded or failed
 }
 
 func newEarlyAck(h honest) (api.Consensus, api.State) {
@@ -26,7 +26,8 @@ const decisionTimeout = 30 * time.Second
 
 func (e *earlyAck) Propose(ctx context.Context, mutations []lease.Mutation) ([]lease.Outcome, error) {
 	if len(mutations) == 1 && mutations[0].Op == lease.OpAcquire {
-		if result, ok := e.predict(mutations[0]); ok {
+		result, ok := e.grantEarly(mutations[0])
+		if ok {
 			return []lease.Outcome{{Result: result}}, nil
 		}
 	}
@@ -38,12 +39,12 @@ func (e *earlyAck) Propose(ctx context.Context, mutations []lease.Mutation) ([]l
 	return e.Consensus.Propose(ctx, mutations)
 }
 
-// predict predicts the result of acquiring a free key with no pending grant, and proposes it in
-// the background.
-func (e *earlyAck) predict(m lease.Mutation) (lease.Result, bool) {
+// grantEarly proposes the acquire m in the background, and returns the result that it will probably have. It
+// does nothing and returns false unless this node leads, and the key is free and has no pending grant.
+func (e *earlyAck) grantEarly(m lease.Mutation) (lease.Result, bool) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	now, leads := e.Reading()
+	now, leads := e.Reading() // of the cluster clock
 	view, err := e.state.Get(m.Key)
 	free := err == nil && view.Record.ExpiredAt(now)
 	if e.pending[m.Key] != nil || !leads || !free {
@@ -51,7 +52,7 @@ func (e *earlyAck) predict(m lease.Mutation) (lease.Result, bool) {
 	}
 	decided := make(chan struct{})
 	e.pending[m.Key] = decided
-	go e.propose(m, decided) // returns on shutdown or timeout
+	go e.commitPending(m, decided) // returns on shutdown or timeout
 	r := view.Record
 	r.Epoch++
 	r.Owner = m.Owner
@@ -60,7 +61,9 @@ func (e *earlyAck) predict(m lease.Mutation) (lease.Result, bool) {
 	return lease.Result{Record: r, Now: now, Remaining: m.TTL, Changed: true}, true
 }
 
-func (e *earlyAck) propose(m lease.Mutation, decided chan struct{}) {
+// commitPending proposes an acquire that grantEarly has acknowledged, and then lets the waiting requests
+// continue.
+func (e *earlyAck) commitPending(m lease.Mutation, decided chan struct{}) {
 	ctx, cancel := context.WithTimeout(context.Background(), decisionTimeout)
 	defer cancel()
 	_, _ = e.Consensus.Propose(ctx, []lease.Mutation{m}) // already acknowledged
@@ -70,7 +73,7 @@ func (e *earlyAck) propose(m lease.Mutation, decided chan struct{}) {
 	close(decided)
 }
 
-// await waits until no grant of key is pending.
+// await waits for the pending grant of key, if there is one. It returns false if ctx ends first.
 func (e *earlyAck) await(ctx context.Context, key string) bool {
 	e.mu.Lock()
 	decided := e.pending[key]

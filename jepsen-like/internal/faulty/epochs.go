@@ -9,13 +9,15 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// constantEpoch reports every grant as epoch 1, and maps epoch 1 in requests to the current epoch.
+// constantEpoch is the bug that epochs never increase: clients see every grant as epoch 1. The real state
+// machine still counts epochs, so the bug translates them in both directions.
 type constantEpoch struct{ honest }
 
 func newConstantEpoch(h honest) (api.Consensus, api.State) {
 	return constantEpoch{h}, constantHistory{rewritten{h.state, atEpochOne}}
 }
 
+// atEpochOne lowers a record's epochs to 1. An epoch of 0, which means none, stays 0.
 func atEpochOne(r lease.Record) lease.Record {
 	r.Epoch = min(r.Epoch, 1)
 	r.ForgottenAtEpoch = min(r.ForgottenAtEpoch, 1)
@@ -33,6 +35,8 @@ func (c constantHistory) History(q query.History) (query.HistoryView, error) {
 	return view, err
 }
 
+// Propose replaces epoch 1 in requests with the key's real epoch, so that renewals and releases still
+// succeed, and hides the real epoch in the outcomes.
 func (c constantEpoch) Propose(ctx context.Context, mutations []lease.Mutation) ([]lease.Outcome, error) {
 	mutations = slices.Clone(mutations)
 	for i := range mutations {

@@ -12,69 +12,86 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file implements the bugs that lose or repeat the events of a watch, a request that reports each change
+// of some keys.
+//
+// A node serves watches from its event log, which receives the applied log entries and turns them into
+// events. The bug puts a second event log behind the real one. A goroutine watches the real log, turns its
+// events back into entries, omits or duplicates some changes, and feeds the result to the copy. Clients watch
+// the copy.
+
 // One in changeEvery changes is lost or duplicated.
 const changeEvery = 12
 
-// otherEvents serves watches from a copy of the event log that omits or duplicates some changes.
-type otherEvents struct {
+// faultyEvents serves watches from a copy of the event log that omits or duplicates some changes.
+type faultyEvents struct {
 	api.State
 	times   int // how often an affected change appears in the copy: 0 or 2
 	changes int // the number of changes so far; only copyFrom uses it
 
 	mu  sync.Mutex
-	log *eventlog.Log
+	log *eventlog.Log // the copy; nil until the first call of EventLog
 }
 
+// newEvents returns the bug in which an affected change appears that many times.
 func newEvents(times int) func(honest) (api.Consensus, api.State) {
 	return func(h honest) (api.Consensus, api.State) {
-		return h.Consensus, &otherEvents{State: h.state, times: times}
+		return h.Consensus, &faultyEvents{State: h.state, times: times}
 	}
 }
 
-// EventLog returns the wrong event log, which is closed with the real one.
-func (o *otherEvents) EventLog() api.EventLog {
-	right := o.State.EventLog()
+// EventLog returns the copy, and starts it at the first call. It returns nil if the real log cannot be
+// watched.
+func (o *faultyEvents) EventLog() api.EventLog {
+	realLog := o.State.EventLog()
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.log != nil {
 		return o.log
 	}
+
+	// Watch everything from the beginning or, if the real log has discarded that, from the oldest index it
+	// has.
 	all := query.KeyFilter{Renewals: true}
-	watcher, err := right.Watch(all, 0)
+	watcher, err := realLog.Watch(all, 0)
 	if gone, isGone := errors.AsType[*query.GoneError](err); isGone {
-		watcher, err = right.Watch(all, gone.Oldest)
+		watcher, err = realLog.Watch(all, gone.Oldest)
 	}
 	if err != nil {
 		return nil
 	}
-	records := &lastRecords{latest: map[string]lease.Record{}, due: map[lease.SessionID][]string{}}
+	records := &lastRecords{latest: map[string]lease.Record{}, expired: map[lease.SessionID][]string{}}
 	o.log = eventlog.Open(records, eventlog.Limits{})
-	go o.copyFrom(right, watcher, records) // until the real log is closed
+	go o.copyFrom(realLog, watcher, records) // until the real log is closed
 	return o.log
 }
 
-// copyFrom fills the wrong event log. It copies entries without events too, since a watch
-// begins only when its log has reached the leader's index.
-func (o *otherEvents) copyFrom(right api.EventLog, from query.Watcher, records *lastRecords) {
-	to := o.log
-	defer to.Close()
+// copyFrom fills the copy with what the watcher from reads in realLog, and closes the copy when realLog is
+// closed.
+func (o *faultyEvents) copyFrom(realLog api.EventLog, from query.Watcher, records *lastRecords) {
+	copyLog := o.log
+	defer copyLog.Close()
 	defer from.Close()
 	for {
-		batch, err := from.NextWithin(math.MaxInt)
+		batch, err := from.NextWithin(math.MaxInt) // no size limit
 		if err != nil {
 			return
 		}
 
 		entries := o.entriesOf(batch.Events, records)
+
+		// Many log entries cause no event, so the real log can be at a later index than its last event. A
+		// client's watch begins only when the copy has reached the leader's index, so advance the copy with
+		// an empty entry.
 		behind := len(entries) == 0 || entries[len(entries)-1].Index < batch.Index
 		if behind && !batch.More {
 			entries = append(entries, eventlog.AppliedEntry{Index: batch.Index, Now: batch.Now})
 		}
-		records.at(entries[len(entries)-1].Index)
-		to.Add(entries)
+		records.setIndex(entries[len(entries)-1].Index)
+		copyLog.Add(entries)
 
-		if len(batch.Events) == 0 {
-			if err := right.Await(context.Background(), batch.Index+1); err != nil {
+		if len(batch.Events) == 0 { // caught up, so wait for the next entry
+			if err := realLog.Await(context.Background(), batch.Index+1); err != nil {
 				return
 			}
 		}
@@ -83,14 +100,19 @@ func (o *otherEvents) copyFrom(right api.EventLog, from query.Watcher, records *
 
 // entriesOf turns events back into log entries, with some changes omitted or duplicated. It
 // applies the changes to records too.
-func (o *otherEvents) entriesOf(events []lease.Event, records *lastRecords) []eventlog.AppliedEntry {
+func (o *faultyEvents) entriesOf(events []lease.Event, records *lastRecords) []eventlog.AppliedEntry {
 	var entries []eventlog.AppliedEntry
 	for _, e := range events {
+		// Consecutive events with the same index belong to one entry.
 		if n := len(entries); n == 0 || entries[n-1].Index != e.Index {
 			entries = append(entries, eventlog.AppliedEntry{Index: e.Index, Now: e.At})
 		}
 		last := &entries[len(entries)-1]
-		if e.Kind == lease.Expired { // the copy generates its own expiry events
+
+		// An expiry is not a change: an event log works it out from the time. But the copy cannot do that for
+		// a lease in a session, because renewals of sessions cause no events. So tell it that the session has
+		// expired.
+		if e.Kind == lease.Expired {
 			if e.Record.Session != 0 {
 				last.ExpiredSessions = append(last.ExpiredSessions, e.Record.Session)
 				records.addEvent(e)
@@ -106,7 +128,7 @@ func (o *otherEvents) entriesOf(events []lease.Event, records *lastRecords) []ev
 		for range times {
 			last.Changes = append(last.Changes, eventlog.RecordChange{
 				Op:        opOf(e.Kind),
-				Before:    new(records.of(e.Record.Key)),
+				Before:    new(records.get(e.Record.Key)),
 				After:     &e.Record,
 				InSession: e.Record.Session != 0,
 			})
@@ -116,6 +138,7 @@ func (o *otherEvents) entriesOf(events []lease.Event, records *lastRecords) []ev
 	return entries
 }
 
+// opOf returns the operation that causes an event of that kind. All other kinds are treated as OpForget.
 func opOf(kind lease.EventKind) lease.Op {
 	for _, op := range []lease.Op{lease.OpAcquire, lease.OpRenew, lease.OpRelease} {
 		if lease.EventKindOf(op) == kind {
@@ -125,13 +148,13 @@ func opOf(kind lease.EventKind) lease.Op {
 	return lease.OpForget
 }
 
-// lastRecords are the records that the changes in the wrong event log lead to. It is safe
-// for concurrent use.
+// lastRecords stands in for the state machine, in which an event log looks up records. It has the records
+// that result from the changes in the copy. It is safe for concurrent use.
 type lastRecords struct {
-	mu     sync.Mutex
-	latest map[string]lease.Record
-	index  uint64
-	due    map[lease.SessionID][]string // expired keys that Attached has not returned yet
+	mu      sync.Mutex
+	latest  map[string]lease.Record      // by key
+	index   uint64                       // of the last entry in the copy
+	expired map[lease.SessionID][]string // expired keys that Attached has not returned yet
 }
 
 var _ eventlog.State = (*lastRecords)(nil)
@@ -152,18 +175,18 @@ func (r *lastRecords) Records(keys []string) ([]lease.Record, uint64, error) {
 	return records, r.index, nil
 }
 
-// Attached implements [eventlog.State]. Events do not show the renewals of a session, so it returns only
-// the keys that the real log has expired.
+// Attached implements [eventlog.State]. The copy calls it for an expired session, to learn which keys expire
+// with it. It returns each key once that the real log has reported as expired.
 func (r *lastRecords) Attached(session lease.SessionID, _ string, limit int) ([]string, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	keys := r.due[session]
+	keys := r.expired[session]
 	n := min(limit, len(keys))
-	r.due[session] = keys[n:]
+	r.expired[session] = keys[n:]
 	return keys[:n], nil
 }
 
-func (r *lastRecords) of(key string) lease.Record {
+func (r *lastRecords) get(key string) lease.Record {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.latest[key]
@@ -174,11 +197,11 @@ func (r *lastRecords) addEvent(e lease.Event) {
 	defer r.mu.Unlock()
 	r.latest[e.Record.Key] = e.Record
 	if e.Kind == lease.Expired {
-		r.due[e.Record.Session] = append(r.due[e.Record.Session], e.Record.Key)
+		r.expired[e.Record.Session] = append(r.expired[e.Record.Session], e.Record.Key)
 	}
 }
 
-func (r *lastRecords) at(index uint64) {
+func (r *lastRecords) setIndex(index uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.index = index

@@ -10,16 +10,19 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file has two bugs that grant a key while it is held. The real state machine never does that, so both
+// secretly release the current lease first.
+
 // steal releases a lease on its owner's behalf and grants it to the requester.
 func (h honest) steal(ctx context.Context, held lease.Record, request lease.Mutation) lease.Outcome {
-	request.RequestID = "" // it may match a previous grant
+	request.RequestID = "" // with a known ID, the cluster would take the request for a retry
 	outcomes, err := h.Consensus.Propose(ctx, []lease.Mutation{
 		{Op: lease.OpRelease, Key: held.Key, Owner: held.Owner, Epoch: held.Epoch}, request,
 	})
 	if err != nil {
 		return lease.Outcome{Err: err}
 	}
-	return outcomes[1]
+	return outcomes[1] // of request
 }
 
 // One in stealEvery rejections becomes a grant.
@@ -48,7 +51,7 @@ func (d *doubleGrant) Propose(ctx context.Context, mutations []lease.Mutation) (
 	return outcomes, err
 }
 
-// Wait applies the same bug to the wait queue.
+// Wait applies the same bug to an acquire that waits in line for a held key.
 func (d *doubleGrant) Wait(ctx context.Context, poll lease.Poll) (lease.Result, error) {
 	result, err := d.Consensus.Wait(ctx, poll)
 	held, ok := errors.AsType[*lease.HeldError](err)
@@ -63,7 +66,8 @@ func (d *doubleGrant) Wait(ctx context.Context, poll lease.Poll) (lease.Result, 
 	return o.Result, o.Err
 }
 
-// forgetsRequests treats a retried acquire as new, and ends the lease of the first attempt.
+// forgetsRequests breaks retries. A client retries an acquire with the same request ID, and should get the
+// same grant again. With this bug, the first lease ends, and the retry gets a new epoch.
 type forgetsRequests struct {
 	honest
 	mu   sync.Mutex
@@ -82,7 +86,7 @@ func (f *forgetsRequests) Propose(ctx context.Context, mutations []lease.Mutatio
 			continue
 		}
 		retried := f.remember(m.RequestID)
-		if retried && !o.Result.Changed {
+		if retried && !o.Result.Changed { // the state machine has returned the earlier grant
 			outcomes[i] = f.steal(ctx, o.Result.Record, m)
 		}
 	}

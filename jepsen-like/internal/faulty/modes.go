@@ -38,6 +38,12 @@ const (
 // fastRate is a drift far beyond any holder's margin.
 const fastRate = 0.5
 
+// How many times a watch reports an affected change.
+const (
+	omitted    = 0
+	duplicated = 2
+)
+
 // Modes returns all modes.
 func Modes() []Mode {
 	return []Mode{
@@ -58,8 +64,8 @@ func Modes() []Mode {
 		{ForgetsRequests, "treats a retried acquire as a new grant", wrap(newForgetsRequests)},
 		{FloorBack, "resets the forgotten floor after a later grant", wrap(newFloorBack)},
 		{DoubleGrant, "occasionally grants a held key", wrap(newDoubleGrant)},
-		{LosesEvents, "occasionally drops a watch event", wrap(newEvents(0))},
-		{RepeatsEvents, "occasionally duplicates a watch event", wrap(newEvents(2))},
+		{LosesEvents, "occasionally drops a watch event", wrap(newEvents(omitted))},
+		{RepeatsEvents, "occasionally duplicates a watch event", wrap(newEvents(duplicated))},
 	}
 }
 

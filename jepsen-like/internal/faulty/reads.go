@@ -9,6 +9,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file has the bugs that leave a node's state correct, but report it wrongly.
+
 // staleReads makes every node serve reads as if it were the leader. Followers still reject
 // mutations.
 type staleReads struct{ honest }
@@ -17,21 +19,22 @@ func newStaleReads(h honest) (api.Consensus, api.State) {
 	return staleReads{h}, &lagging{State: h.state}
 }
 
-// IsLeader returns true as soon as there is a state to read.
+// IsLeader returns true on any node that has a state to read, which it has once it knows its cluster's ID.
 func (s staleReads) IsLeader() bool { return s.ClusterID() != "" }
 
 func (s staleReads) ConfirmLeadership(context.Context) error { return nil }
 
+// Reading returns the cluster clock from the local state. Normally only the leader can read that clock.
 func (s staleReads) Reading() (lease.Instant, bool) {
 	now, _ := s.state.Clock()
 	return now, true
 }
 
-// lagging is a state that is one read behind. A healthy follower lags too briefly for a short run
-// to notice.
+// lagging is a state in which Get returns what the previous Get of that key should have returned. staleReads
+// needs it because a healthy follower lags too briefly for a short test to notice.
 type lagging struct {
 	api.State
-	views sync.Map // by key
+	views sync.Map // the latest correct query.View of each key
 }
 
 func (l *lagging) Get(key string) (query.View, error) {
@@ -46,7 +49,8 @@ func (l *lagging) Get(key string) (query.View, error) {
 	return view, nil
 }
 
-// hideDigests reports no digests, which disables divergence detection.
+// hideDigests reports no digests. Those are hashes of the state, which nodes compare to detect that they have
+// diverged.
 type hideDigests struct{ api.State }
 
 func newHideDigests(h honest) (api.Consensus, api.State) { return h, hideDigests{h.state} }
@@ -88,7 +92,9 @@ func rewriteOutcomes(outcomes []lease.Outcome, rewrite func(lease.Record) lease.
 	}
 }
 
-// floorBack forgets the floor with each later grant.
+// floorBack loses a key's floor, ForgottenAtEpoch, which tells owners that the data written up to that epoch
+// is erased. The floor must never decrease. With this bug, it is reported as 0 once the key has a later
+// epoch.
 type floorBack struct{ honest }
 
 func newFloorBack(h honest) (api.Consensus, api.State) {

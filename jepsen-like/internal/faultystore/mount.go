@@ -13,7 +13,8 @@ type Mount struct {
 // Attach makes Path lead to the shared directory.
 func (m Mount) Attach() error { return m.pointTo(m.Shared) }
 
-// Break makes every operation under Path fail, with an error other than "does not exist".
+// Break makes every operation under Path fail, with an error other than "does not exist". It does so by
+// pointing the link at itself.
 func (m Mount) Break() error { return m.pointTo(m.Path) }
 
 // Detach leaves a local directory at Path, as unmounting does. Other replicas never see its files.

@@ -54,9 +54,9 @@ type Proxy struct {
 // outage lasts from [Proxy.Inject] to [Proxy.Heal].
 type outage struct {
 	faults   []Fault
-	affected int // requests
-	inFlight sync.WaitGroup
-	healed   chan struct{}
+	affected int            // the number of requests that got a fault
+	inFlight sync.WaitGroup // those of them that are unfinished; Heal waits for them
+	healed   chan struct{}  // closed by Heal
 }
 
 // NewProxy starts a healthy proxy. The caller must call [Proxy.Close].
@@ -109,7 +109,8 @@ func (p *Proxy) Close() {
 	p.transport.CloseIdleConnections()
 }
 
-// draw chooses the fault of a request. Unless that is None, the request is in flight in the outage.
+// draw chooses the fault of a request. Unless that is None, it adds the request to the outage's inFlight, and
+// the caller must call Done.
 func (p *Proxy) draw(method string) (Fault, *outage) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -118,7 +119,7 @@ func (p *Proxy) draw(method string) (Fault, *outage) {
 	}
 	fault := p.current.faults[p.random.IntN(len(p.current.faults))]
 	isRead := method == http.MethodGet || method == http.MethodHead
-	if fault == None || fault == HoldWrite && isRead {
+	if fault == None || (fault == HoldWrite && isRead) {
 		return None, nil
 	}
 	p.current.affected++
@@ -141,12 +142,17 @@ type response struct {
 	cut    bool // the connection closes in the middle of the body
 }
 
+// serve handles one request of the replica. A panic with [http.ErrAbortHandler] is how a handler makes
+// net/http close the connection.
 func (p *Proxy) serve(w http.ResponseWriter, r *http.Request) {
 	body, err := io.ReadAll(r.Body)
 	if err != nil {
 		panic(http.ErrAbortHandler)
 	}
-	request := r.Clone(context.Background()) // with its Host, which is signed
+
+	// The copy has its own context and body, so that it can outlive the client. It keeps the original Host
+	// header, which is part of the S3 signature.
+	request := r.Clone(context.Background())
 	request.RequestURI = ""
 	request.URL.Scheme = p.store.Scheme
 	request.URL.Host = p.store.Host
@@ -163,7 +169,9 @@ func (p *Proxy) serve(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 
-	if len(result.body) > 0 { // otherwise the header would be a complete response
+	// Send half of the body, and close the connection. Without a body, send nothing, because the header alone
+	// would be a complete response.
+	if len(result.body) > 0 {
 		_, _ = w.Write(result.body[:len(result.body)/2])
 		_ = http.NewResponseController(w).Flush()
 	}

@@ -11,35 +11,36 @@ import (
 // desired state is computed by adding each active step to a healthy state. Zero values mean healthy. The slices
 // are indexed by node, except for holders.
 type targetState struct {
-	links   [][]faults.LinkState // from, to
-	clients []faults.LinkState
-	ending  []exitKind
-	stopped []bool // paused
-	clocks  []faults.ClockState
-	disks   []faults.DiskState
-	members []faults.MemberState
-	holders []bool // stopped
+	links         [][]faults.LinkState // links[from][to] is one direction between two nodes
+	clients       []faults.LinkState   // between all clients and the node
+	process       []processState
+	paused        []bool
+	clocks        []faults.ClockState
+	disks         []faults.DiskState
+	members       []faults.MemberState
+	pausedHolders []bool
 }
 
-// exitKind is how a node was stopped, if at all.
-type exitKind uint8
+// processState says whether a node runs, or how it was brought down. If faults overlap, the highest value
+// wins.
+type processState uint8
 
 const (
-	runs exitKind = iota
-	terminated
-	killed
+	running    processState = iota
+	terminated              // by SIGTERM
+	killed                  // by SIGKILL
 )
 
 func newTargetState(nodes, holders int) *targetState {
 	ts := &targetState{
-		links:   make([][]faults.LinkState, nodes),
-		clients: make([]faults.LinkState, nodes),
-		ending:  make([]exitKind, nodes),
-		stopped: make([]bool, nodes),
-		clocks:  make([]faults.ClockState, nodes),
-		disks:   make([]faults.DiskState, nodes),
-		members: make([]faults.MemberState, nodes),
-		holders: make([]bool, holders),
+		links:         make([][]faults.LinkState, nodes),
+		clients:       make([]faults.LinkState, nodes),
+		process:       make([]processState, nodes),
+		paused:        make([]bool, nodes),
+		clocks:        make([]faults.ClockState, nodes),
+		disks:         make([]faults.DiskState, nodes),
+		members:       make([]faults.MemberState, nodes),
+		pausedHolders: make([]bool, holders),
 	}
 	for i := range ts.links {
 		ts.links[i] = make([]faults.LinkState, nodes)
@@ -57,39 +58,39 @@ func (ts *targetState) add(step Step, nodes []int) {
 			for to := range ts.links {
 				affected := len(nodes) == 0 || slices.Contains(nodes, from) || slices.Contains(nodes, to)
 				if from != to && affected {
-					ts.links[from][to] = combine(ts.links[from][to], step.Link)
+					ts.links[from][to] = combineLinks(ts.links[from][to], step.Link)
 				}
 			}
 		}
 	case Client:
 		for _, node := range ts.orAll(nodes) {
-			ts.clients[node] = combine(ts.clients[node], step.Link)
+			ts.clients[node] = combineLinks(ts.clients[node], step.Link)
 		}
 	case Process:
-		if step.Kind == KillSnapshot {
-			ts.worsen(step, nodes)
+		if step.Kind == KillSnapshot { // the node's disk kills it, at its next snapshot
+			ts.addDiskFault(step, nodes)
 			return
 		}
 		how := killed
-		if step.Kind == Transfer {
+		if step.Kind == Transfer { // a graceful shutdown transfers leadership
 			how = terminated
 		}
 		for _, node := range ts.orAll(nodes) {
-			ts.ending[node] = max(ts.ending[node], how)
+			ts.process[node] = max(ts.process[node], how)
 		}
 	case Pause:
 		ts.pause(step, nodes)
 	case Clock:
 		for _, node := range ts.orAll(nodes) {
-			ts.clocks[node].Rate = larger(ts.clocks[node].Rate, step.Clock.Rate)
+			ts.clocks[node].Rate = largerDrift(ts.clocks[node].Rate, step.Clock.Rate)
 			ts.clocks[node].Jump += step.Clock.Jump
 		}
 	case Disk:
-		ts.worsen(step, nodes)
+		ts.addDiskFault(step, nodes)
 	case Members:
 		ts.members[nodes[0]] = memberState(step.Kind)
-		if step.Kind == LoseDisk {
-			ts.ending[nodes[0]] = killed
+		if step.Kind == LoseDisk { // a disk can be wiped only while its node is down
+			ts.process[nodes[0]] = killed
 		}
 	}
 }
@@ -102,40 +103,41 @@ func memberState(kind Kind) faults.MemberState {
 		return faults.MemberRemoved
 	case DemoteMember:
 		return faults.MemberDemoted
-	default:
+	default: // TransferMember
 		return faults.MemberLeads
 	}
 }
 
-// worsen adds a step's disk fault to those that the nodes already have.
-func (ts *targetState) worsen(step Step, nodes []int) {
+// addDiskFault adds a step's disk fault to those that the nodes already have.
+func (ts *targetState) addDiskFault(step Step, nodes []int) {
 	for _, node := range ts.orAll(nodes) {
-		ts.disks[node] = worse(ts.disks[node], step.Disk)
+		ts.disks[node] = combineDisks(ts.disks[node], step.Disk)
 	}
 }
 
 func (ts *targetState) pause(step Step, nodes []int) {
 	if step.Kind == PauseHolder {
-		ts.holders[step.Holder] = true
+		ts.pausedHolders[step.Holder] = true
 		return
 	}
 	for _, node := range nodes {
-		ts.stopped[node] = true
+		ts.paused[node] = true
 	}
 }
 
 // cut blocks each directed link for which the function returns true.
-func (ts *targetState) cut(cut func(from, to int) bool) {
+func (ts *targetState) cut(isCut func(from, to int) bool) {
 	for from := range ts.links {
 		for to := range ts.links {
-			if from != to && cut(from, to) {
+			if from != to && isCut(from, to) {
 				ts.links[from][to].Cut = true
 			}
 		}
 	}
 }
 
-// cuts reports whether a partition blocks the directed link between two nodes.
+// cuts reports whether a partition blocks the directed link between two nodes. nodes are the step's nodes. If
+// the partition concerns a single node, that is nodes[0].
 func cuts(kind Kind, nodes []int, from, to int) bool {
 	switch kind {
 	case Isolate, IsolateLeader, Flapping:
@@ -154,12 +156,12 @@ func cuts(kind Kind, nodes []int, from, to int) bool {
 		if from == nodes[0] || to == nodes[0] {
 			return false
 		}
-		half := nodes[1 : 1+len(nodes)/2]
+		half := nodes[1 : 1+len(nodes)/2] // of [a b c d e], b and c
 		return slices.Contains(half, from) != slices.Contains(half, to)
 	case Ring: // each node reaches only its two neighbors in the list
 		apart := slices.Index(nodes, from) - slices.Index(nodes, to)
 		adjacent := apart == 1 || apart == -1
-		closesRing := apart == len(nodes)-1 || apart == 1-len(nodes)
+		closesRing := apart == len(nodes)-1 || apart == 1-len(nodes) // the first and the last
 		return !adjacent && !closesRing
 	default:
 		return false
@@ -178,39 +180,39 @@ func (ts *targetState) orAll(nodes []int) []int {
 	return all
 }
 
-// combine merges two link faults.
-func combine(a, b faults.LinkState) faults.LinkState {
+// combineLinks merges two link faults.
+func combineLinks(a, b faults.LinkState) faults.LinkState {
 	return faults.LinkState{
 		Cut:            a.Cut || b.Cut,
 		HalfOpen:       a.HalfOpen || b.HalfOpen,
-		MTU:            lesser(a.MTU, b.MTU),
+		MTU:            stricterLimit(a.MTU, b.MTU),
 		Delay:          a.Delay + b.Delay,
 		Jitter:         a.Jitter + b.Jitter,
-		BytesPerSecond: lesser(a.BytesPerSecond, b.BytesPerSecond),
-		ResetEvery:     lesser(a.ResetEvery, b.ResetEvery),
+		BytesPerSecond: stricterLimit(a.BytesPerSecond, b.BytesPerSecond),
+		ResetEvery:     stricterLimit(a.ResetEvery, b.ResetEvery),
 	}
 }
 
-// lesser returns the stricter limit; 0 means unlimited.
-func lesser[N ~int | ~int64](a, b N) N {
-	if a == 0 || b != 0 && b < a {
+// stricterLimit returns the stricter limit; 0 means unlimited.
+func stricterLimit[N ~int | ~int64](a, b N) N {
+	if a == 0 || (b != 0 && b < a) {
 		return b
 	}
 	return a
 }
 
-// larger returns the drift with the greater magnitude.
-func larger(a, b float64) float64 {
+// largerDrift returns the drift with the greater magnitude.
+func largerDrift(a, b float64) float64 {
 	if math.Abs(a) > math.Abs(b) {
 		return a
 	}
 	return b
 }
 
-// worse returns the state of a disk that has two faults. Two delays add up. Otherwise the more severe one
+// combineDisks returns the state of a disk that has two faults. Two delays add up. Otherwise the more severe one
 // applies.
-func worse(a, b faults.DiskState) faults.DiskState {
-	order := []faults.DiskState{
+func combineDisks(a, b faults.DiskState) faults.DiskState {
+	bySeverity := []faults.DiskState{
 		faults.DiskHealthy,
 		faults.DiskSlow,
 		faults.DiskDeadly,
@@ -227,7 +229,7 @@ func worse(a, b faults.DiskState) faults.DiskState {
 		if s.Delay() > 0 {
 			s = faults.DiskSlow
 		}
-		return slices.Index(order, s)
+		return slices.Index(bySeverity, s)
 	}
 	if rank(a) > rank(b) {
 		return a

@@ -14,18 +14,18 @@ import (
 // target records the calls it receives, and tracks the state that real processes would be in.
 type target struct {
 	nodes, holders int
-	leader         int
+	leader         int // -1 for none
 	began          time.Time
 
 	mu      sync.Mutex
-	log     []string
+	log     []string // the calls with their times, such as "1s kill 0"
 	links   map[[2]int]faults.LinkState
 	clients map[int]faults.LinkState
 	down    map[int]bool
-	stopped map[int]bool
+	stopped map[int]bool // paused nodes
 	paused  map[int]bool // holders
 	clocks  map[int]faults.ClockState
-	jumped  time.Duration
+	jumped  time.Duration // the sum of all clock jumps
 	disks   map[int]faults.DiskState
 	members map[int]faults.MemberState
 	reject  error // returned by Kill
@@ -33,12 +33,22 @@ type target struct {
 
 func newTarget(nodes, holders int) *target {
 	return &target{
-		nodes: nodes, holders: holders, leader: -1, began: time.Now(),
-		links: map[[2]int]faults.LinkState{}, clients: map[int]faults.LinkState{}, down: map[int]bool{},
-		stopped: map[int]bool{}, paused: map[int]bool{}, clocks: map[int]faults.ClockState{}, disks: map[int]faults.DiskState{}, members: map[int]faults.MemberState{},
+		nodes:   nodes,
+		holders: holders,
+		leader:  -1,
+		began:   time.Now(),
+		links:   map[[2]int]faults.LinkState{},
+		clients: map[int]faults.LinkState{},
+		down:    map[int]bool{},
+		stopped: map[int]bool{},
+		paused:  map[int]bool{},
+		clocks:  map[int]faults.ClockState{},
+		disks:   map[int]faults.DiskState{},
+		members: map[int]faults.MemberState{},
 	}
 }
 
+// record logs a call, and runs f, its effect on the state, under the lock.
 func (c *target) record(f func(), format string, args ...any) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -73,11 +83,13 @@ func (c *target) Start(node int) error {
 	return nil
 }
 
+// Terminate has no effect on a paused node, which cannot handle the signal.
 func (c *target) Terminate(node int) error {
 	c.record(func() { c.down[node] = !c.stopped[node] }, "terminate %d", node)
 	return nil
 }
 
+// Stop has no effect on a node that is down.
 func (c *target) Stop(node int) error {
 	c.record(func() { c.stopped[node] = !c.down[node] }, "stop %d", node)
 	return nil
@@ -99,7 +111,8 @@ func (c *target) ContinueHolder(h int) error {
 }
 
 func (c *target) SetClock(node int, clock faults.ClockState) error {
-	c.record(func() { c.clocks[node] = faults.ClockState{Rate: clock.Rate}; c.jumped += clock.Jump }, "clock %d %+v", node, clock)
+	c.record(func() { c.clocks[node] = faults.ClockState{Rate: clock.Rate}; c.jumped += clock.Jump }, "clock %d %+v",
+		node, clock)
 	return nil
 }
 
@@ -129,8 +142,12 @@ func (c *target) checkHealed(t *testing.T) {
 		}
 	}
 	for node := range c.nodes {
-		if c.clients[node] != (faults.LinkState{}) || c.down[node] || c.stopped[node] || c.clocks[node] != (faults.ClockState{}) || c.disks[node] != "" {
-			t.Errorf("node %d is not healed: client %+v, down %v, stopped %v, clock %+v, disk %q", node, c.clients[node], c.down[node], c.stopped[node], c.clocks[node], c.disks[node])
+		runs := !c.down[node] && !c.stopped[node]
+		reachable := c.clients[node] == (faults.LinkState{})
+		hardwareWorks := c.clocks[node] == (faults.ClockState{}) && c.disks[node] == faults.DiskHealthy
+		if !runs || !reachable || !hardwareWorks {
+			t.Errorf("node %d is not healed: client %+v, down %v, stopped %v, clock %+v, disk %q",
+				node, c.clients[node], c.down[node], c.stopped[node], c.clocks[node], c.disks[node])
 		}
 	}
 	for h, paused := range c.paused {

@@ -6,6 +6,9 @@ import (
 	"strings"
 )
 
+// This file is the catalog of faults. [Kinds] describes each one, and [Parse] reads the names by which a user
+// selects them.
+
 // Kind is a kind of fault.
 type Kind string
 
@@ -23,7 +26,7 @@ const (
 	Disk      Group = "disk"      // disk errors and delays
 	Members   Group = "members"   // membership changes
 	Slow      Group = "slow"      // delays that the cluster must tolerate without an outage
-	Owner     Group = "owner"     // faults that last until another instance takes over; see [Schedule.Takeovers]
+	Owner     Group = "owner"     // faults of a key's owner, its service or its store; see [Schedule.Takeovers]
 )
 
 // The kinds of fault. A leader fault targets the node that leads when it starts.
@@ -107,11 +110,13 @@ type About struct {
 	Group Group
 	// Text is a short description.
 	Text string
-	// Explicit faults violate leasenode's assumptions, so groups and "all" exclude them.
+	// Explicit is set for a fault that must be selected by its own name, because it violates leasenode's
+	// assumptions. Its group and "all" exclude it.
 	Explicit bool
 }
 
-// Kinds returns all faults, ordered by group.
+// Kinds returns all faults, ordered by group. In the texts, a "takeover" is when another owner acquires the
+// key.
 func Kinds() []About {
 	return []About{
 		{Kind: Isolate, Group: Partition, Text: "partition a node from all others"},
@@ -236,6 +241,7 @@ func Possible(kinds []Kind, impossible ...Group) []Kind {
 	return slices.DeleteFunc(slices.Clone(kinds), func(k Kind) bool { return slices.Contains(impossible, GroupOf(k)) })
 }
 
+// inOrder returns kinds without duplicates, in the order of [Kinds].
 func inOrder(kinds []Kind) []Kind {
 	var ordered []Kind
 	for _, about := range Kinds() {

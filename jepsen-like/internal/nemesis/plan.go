@@ -49,7 +49,9 @@ func Plan(o Options) Schedule {
 		}
 	}
 
-	// Owner faults are not steps. They fill the time after the phases, so leave time for them.
+	// Faults of the group Owner last until another owner takes a key over, so they cannot be planned as
+	// steps. The caller injects them after the phases. Remove them from the kinds, and leave them half of the
+	// time, or nearly all of it if there are no other faults.
 	o.Kinds = Possible(o.Kinds, Owner)
 	switch {
 	case s.Takeovers != nil && len(o.Kinds) == 0:
@@ -58,8 +60,11 @@ func Plan(o Options) Schedule {
 		o.Time /= 2
 	}
 
-	p := planner{Options: o, random: rand.New(rand.NewPCG(o.Seed, 0x6e656d6573697300))}
+	const planStream = 0x6e656d6573697300 // separates these random numbers from the others of the seed
+	p := planner{Options: o, random: rand.New(rand.NewPCG(o.Seed, planStream))}
 	phases := max(1, int((o.Time+o.PhaseTime/2)/o.PhaseTime)) // rounded to the nearest
+	// The delays of the group Slow must cause no outage. To check that, they get the first phases to
+	// themselves.
 	slow, slowPhases := p.splitSlow(phases)
 	for i := range phases {
 		from := o.Time * time.Duration(i) / time.Duration(phases)
@@ -92,23 +97,26 @@ func (p *planner) phase(phase Phase) []Step {
 		return nil
 	}
 
-	// Draw faults until their total duration gives the requested intensity.
-	load := p.Intensity * float64(length)
-	for load > 0 {
+	// Draw faults until their total duration gives the requested intensity. For example, an intensity of 1.5
+	// for 10 s takes 15 s of faults.
+	faultTimeLeft := p.Intensity * float64(length)
+	for faultTimeLeft > 0 {
 		kind, ok := p.draw(steps)
 		if !ok {
 			return steps
 		}
 		step := p.step(kind, length)
-		step.At = phase.From + time.Duration(p.random.Int64N(int64(length-step.For)+1))
+		latestStart := length - step.For
+		step.At = phase.From + time.Duration(p.random.Int64N(int64(latestStart)+1))
 		steps = append(steps, step)
-		load -= float64(step.For)
+		faultTimeLeft -= float64(step.For)
 	}
 	return steps
 }
 
-// draw returns the next kind in the deck that fits the cluster and the phase.
-func (p *planner) draw(phase []Step) (Kind, bool) {
+// draw returns the next kind in the deck that fits the cluster and the steps already planned for the phase.
+// It returns false if no kind fits.
+func (p *planner) draw(planned []Step) (Kind, bool) {
 	// That is enough draws for the rest of this deck and a whole new one, so every kind is considered.
 	for range 2*len(p.Kinds) + 1 {
 		if len(p.deck) == 0 {
@@ -120,7 +128,7 @@ func (p *planner) draw(phase []Step) (Kind, bool) {
 		}
 		kind := p.deck[0]
 		p.deck = p.deck[1:]
-		if p.fits(kind, phase) {
+		if p.fits(kind, planned) {
 			return kind, true
 		}
 	}
@@ -128,7 +136,7 @@ func (p *planner) draw(phase []Step) (Kind, bool) {
 }
 
 // fits reports whether a fault is possible with the cluster's size and the phase's other steps.
-func (p *planner) fits(kind Kind, phase []Step) bool {
+func (p *planner) fits(kind Kind, planned []Step) bool {
 	switch kind {
 	case Ring:
 		return p.Nodes >= 4
@@ -140,18 +148,18 @@ func (p *planner) fits(kind Kind, phase []Step) bool {
 		return p.Holders > 0
 	case ClockJump:
 		// Several jumps within one TTL could exceed the holder's margin.
-		return !slices.ContainsFunc(phase, func(s Step) bool { return s.Kind == ClockJump })
+		return !slices.ContainsFunc(planned, func(s Step) bool { return s.Kind == ClockJump })
 	default:
 		return true
 	}
 }
 
-// step draws the parameters of a fault that lasts at most length. The number of draws depends only
-// on the kind, so one step's values do not affect the next.
+// step draws the nodes and the parameters of a fault that lasts at most length. If it sets Leader, [Run]
+// replaces the first node with the one that leads when the step starts.
 func (p *planner) step(kind Kind, length time.Duration) Step {
 	step := Step{Kind: kind, For: p.between(500*time.Millisecond, 4*time.Second)}
-	nodes := p.random.Perm(p.Nodes)
-	half := p.random.IntN(2) == 0 // true for half of the steps
+	nodes := p.random.Perm(p.Nodes)   // in random order, so nodes[:n] are n random nodes
+	coinFlip := p.random.IntN(2) == 0 // true for half of the steps
 	majority := p.Nodes/2 + 1
 	switch kind {
 	case Isolate, Flapping, KillNode, KillSnapshot, PauseNode, SlowRestart, Restarts, TransferMember:
@@ -161,12 +169,12 @@ func (p *planner) step(kind Kind, length time.Duration) Step {
 		step.Leader = true
 	case LoseIncoming, LoseOutgoing, MTU, LoseDisk, RemoveMember, DemoteMember:
 		step.Nodes = nodes[:1]
-		step.Leader = half
+		step.Leader = coinFlip
 	case Split:
 		step.Nodes = nodes[:1+p.random.IntN((p.Nodes-1)/2)] // a minority
 	case Partial:
 		step.Nodes = nodes[:2+p.random.IntN(p.Nodes-2)] // at least two, but not all
-		step.Leader = half
+		step.Leader = coinFlip
 	case Bridge, Ring:
 		step.Nodes = nodes
 	case KillMajority, PauseMajority:
@@ -176,8 +184,8 @@ func (p *planner) step(kind Kind, length time.Duration) Step {
 	case ClockBeyond, KillAll: // no nodes means all of them
 	default: // network, client, clock and disk faults
 		step.Nodes = nodes[:1]
-		if half && GroupOf(kind) != Disk {
-			step.Nodes = nil
+		if coinFlip && GroupOf(kind) != Disk {
+			step.Nodes = nil // all nodes
 		}
 	}
 	p.refine(&step, length)
@@ -218,13 +226,13 @@ func (p *planner) refine(step *Step, length time.Duration) {
 	case ClientCut:
 		step.Link.Cut = true
 	case ClockFast:
-		step.Clock.Rate = 0.02 + 0.08*p.random.Float64()
+		step.Clock.Rate = 0.02 + 0.08*p.random.Float64() // 2% to 10% fast
 	case ClockSlow:
-		step.Clock.Rate = -0.02 - 0.13*p.random.Float64()
+		step.Clock.Rate = -0.02 - 0.13*p.random.Float64() // 2% to 15% slow
 	case ClockJump:
 		step.Clock.Jump = p.between(5*time.Millisecond, 50*time.Millisecond)
 	case ClockBeyond:
-		step.Clock.Rate = 2
+		step.Clock.Rate = 2 // gains 2 s per second
 		step.For = length
 	case DiskIsFull:
 		step.Disk = faults.DiskFull

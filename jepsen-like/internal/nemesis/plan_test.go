@@ -13,11 +13,13 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/nemesis"
 )
 
+// allKinds returns the faults of "all" without the group Owner, for which Plan would set aside half of the
+// time.
 func allKinds(t *testing.T) []nemesis.Kind {
 	t.Helper()
 	kinds, err := nemesis.Parse([]string{"all"})
 	require.NoError(t, err)
-	return nemesis.Possible(kinds, nemesis.Owner) // which would take half of the time
+	return nemesis.Possible(kinds, nemesis.Owner)
 }
 
 func TestPlanIsDeterministic(t *testing.T) {
@@ -143,6 +145,7 @@ func TestParseGroupsAndKinds(t *testing.T) {
 }
 
 func TestDecodeRejectsInvalidSteps(t *testing.T) {
+	// The schedule has three nodes, one holder, and faults for 6 s. Durations are in nanoseconds.
 	head := `{"seed":1,"nodes":3,"holders":1,"time":9,"phases":[{"from":0,"heal":6000000000,"until":9000000000}],"steps":[`
 	for step, wantErr := range map[string]string{
 		`{"kind":"fire","at":1,"for":1}`:                            "unknown fault",

@@ -13,6 +13,13 @@ import (
 	"github.com/leasenode/leasenode/internal/chaos/faults"
 )
 
+// This file executes a schedule. Whenever a step starts or ends, the runner computes the combined effect of
+// the active steps (effect.go), and moves the target, the cluster under test, to that state (apply.go).
+//
+// It uses two kinds of time. Harness time is the clock of the calling test, [Hooks.Now], and goes into the
+// history. Schedule time is what steps and phases refer to. It starts at 0, and falls behind when a hook
+// delays the run.
+
 // Hooks holds the callbacks of [Run]. Only Now is required. All except Healed run on Run's
 // goroutine.
 type Hooks struct {
@@ -22,12 +29,12 @@ type Hooks struct {
 	Fault func(history.Fault)
 	// Active is called whenever the set of active faults changes.
 	Active func([]history.Fault)
-	// Hold is called at the start and at the end of each period in which faults are active and do not
-	// change. The schedule is suspended until it returns.
+	// Hold lets the caller prolong the current faults: the schedule is suspended until it returns. While a
+	// fault is in effect, it is called just after each change of the faults, and again just before the next.
 	Hold func()
 	// Healed is called after each phase's faults have healed, even if Run is canceled. Its context
 	// is never canceled. The next phase waits for it, so that recovery is measured without faults.
-	Healed func(ctx context.Context, healed time.Duration)
+	Healed func(ctx context.Context, healedAt time.Duration)
 }
 
 const (
@@ -52,7 +59,7 @@ func Run(ctx context.Context, s Schedule, target faults.Target, hooks Hooks) (er
 		schedule: s,
 		target:   target,
 		hooks:    hooks,
-		begun:    hooks.Now(),
+		origin:   hooks.Now(),
 		current:  newTargetState(target.Nodes(), target.Holders()),
 	}
 	defer func() { err = errors.Join(err, r.heal()) }()
@@ -79,8 +86,8 @@ type runner struct {
 	schedule Schedule
 	target   faults.Target
 	hooks    Hooks
-	// begun is the harness time of schedule time 0. A hold, or a phase that overruns, shifts it.
-	begun   time.Duration
+	// origin is the harness time of schedule time 0. Adding to it postpones the rest of the schedule.
+	origin  time.Duration
 	current *targetState // last applied state
 	active  []*fault
 }
@@ -88,82 +95,89 @@ type runner struct {
 // fault is an active step.
 type fault struct {
 	step   Step
-	nodes  []int // resolved targets
+	nodes  []int // step.Nodes, with the actual leader if the step asks for it
 	on     bool  // false in the off half of a periodic fault
 	record history.Fault
 }
 
-func (r *runner) elapsed() time.Duration { return r.hooks.Now() - r.begun }
+func (r *runner) scheduleTime() time.Duration { return r.hooks.Now() - r.origin }
 
-// faultPhase runs a phase's steps until phase.Heal.
+// faultPhase runs a phase's steps until phase.Heal. Each round of its loop starts the steps that are due,
+// updates the target, and sleeps until the next step starts, toggles or ends.
 func (r *runner) faultPhase(ctx context.Context, phase Phase) error {
-	var waiting []Step
+	var upcoming []Step // the steps that have not started, earliest first
 	for _, step := range r.schedule.Steps {
 		if step.At >= phase.From && step.At < phase.Heal {
 			step.For = min(step.For, phase.Heal-step.At)
-			waiting = append(waiting, step)
+			upcoming = append(upcoming, step)
 		}
 	}
 
 	for ctx.Err() == nil {
-		now := r.elapsed()
-		next := phase.Heal
-		for len(waiting) > 0 && waiting[0].At <= now {
-			r.begin(ctx, waiting[0])
-			waiting = waiting[1:]
+		now := r.scheduleTime()
+		nextChange := phase.Heal
+		for len(upcoming) > 0 && upcoming[0].At <= now {
+			r.begin(ctx, upcoming[0])
+			upcoming = upcoming[1:]
 		}
-		if len(waiting) > 0 {
-			next = min(next, waiting[0].At)
+		if len(upcoming) > 0 {
+			nextChange = min(nextChange, upcoming[0].At)
 		}
-		next, err := r.advance(now, next)
+		nextChange, err := r.advance(now, nextChange)
 		if err != nil {
 			return err
 		}
 		if now >= phase.Heal {
 			return nil
 		}
-		r.hold()
-		r.wait(ctx, next)
-		r.hold()
+		r.callHoldHook()
+		r.sleepUntil(ctx, nextChange)
+		r.callHoldHook()
 	}
 	return nil
 }
 
-// hold calls the Hold hook if a fault is in effect, and delays the schedule by the time that it takes.
-func (r *runner) hold() {
+// callHoldHook calls the Hold hook if a fault is in effect, and delays the schedule by the time that it takes.
+func (r *runner) callHoldHook() {
 	if r.hooks.Hold != nil && slices.ContainsFunc(r.active, func(f *fault) bool { return f.on }) {
 		from := r.hooks.Now()
 		r.hooks.Hold()
-		r.begun += r.hooks.Now() - from
+		r.origin += r.hooks.Now() - from
 	}
 }
 
-// begin makes a step active.
+// begin adds a step to the active faults. The next call of advance injects it.
 func (r *runner) begin(ctx context.Context, step Step) {
 	nodes := slices.Clone(step.Nodes)
 	if step.Leader {
 		ctx, cancel := context.WithTimeout(ctx, leaderTimeout)
 		if leader, ok := r.target.Leader(ctx); ok {
-			if i := slices.Index(nodes, leader); i > 0 {
-				nodes[i] = nodes[0]
-			}
-			nodes[0] = leader
+			putFirst(nodes, leader)
 		}
 		cancel()
 	}
 	record := history.Fault{
 		Kind:    string(step.Kind),
-		Targets: names(step, nodes, r.schedule.Nodes),
+		Targets: targetNames(step, nodes, r.schedule.Nodes),
 		Detail:  detail(step),
 		From:    r.hooks.Now(),
 	}
 	r.active = append(r.active, &fault{step: step, nodes: nodes, record: record})
 }
 
+// putFirst makes leader the first of nodes, which is a step's main target. If leader is already in the list,
+// the two swap places, so that no node appears twice. With leader 2, [0 1] becomes [2 1], and [0 2] becomes [2 0].
+func putFirst(nodes []int, leader int) {
+	if i := slices.Index(nodes, leader); i > 0 {
+		nodes[i] = nodes[0]
+	}
+	nodes[0] = leader
+}
+
 // advance applies the faults that are active at now, and ends the others. It returns the time of
 // their next change, or limit if that is earlier.
-func (r *runner) advance(now, limit time.Duration) (next time.Duration, err error) {
-	next = limit
+func (r *runner) advance(now, limit time.Duration) (nextChange time.Duration, err error) {
+	nextChange = limit
 	var active, ended []*fault
 	for _, f := range r.active {
 		if now >= f.step.End() {
@@ -171,25 +185,26 @@ func (r *runner) advance(now, limit time.Duration) (next time.Duration, err erro
 			continue
 		}
 		active = append(active, f)
-		next = min(next, f.step.End())
+		nextChange = min(nextChange, f.step.End())
 		f.on = true
 		if every := f.step.Every; every > 0 {
+			// A periodic fault is on for one interval, off for the next, and so on.
 			toggles := (now - f.step.At) / every
 			f.on = toggles%2 == 0
-			next = min(next, f.step.At+(toggles+1)*every)
+			nextChange = min(nextChange, f.step.At+(toggles+1)*every)
 		}
 	}
 	r.active = active
 
-	if err := r.applyState(r.wanted()); err != nil {
+	if err := r.applyState(r.wantedState()); err != nil {
 		return 0, err
 	}
 	r.reportFaults(ended)
-	return next, nil
+	return nextChange, nil
 }
 
-// wanted returns the combined effect of the active faults.
-func (r *runner) wanted() *targetState {
+// wantedState returns the combined effect of the active faults.
+func (r *runner) wantedState() *targetState {
 	ts := newTargetState(r.target.Nodes(), r.target.Holders())
 	for _, f := range r.active {
 		if f.on {
@@ -221,12 +236,13 @@ func (r *runner) reportFaults(ended []*fault) {
 func (r *runner) heal() error {
 	ended := r.active
 	r.active = nil
-	applyErr := r.applyState(r.wanted())
+	applyErr := r.applyState(r.wantedState())
 	restartErr := r.restartNodes()
 	r.reportFaults(ended)
 	return errors.Join(applyErr, restartErr)
 }
 
+// restartNodes starts the nodes that have exited. Start does nothing to a running node.
 func (r *runner) restartNodes() error {
 	var err error
 	for node := range r.target.Nodes() {
@@ -235,36 +251,43 @@ func (r *runner) restartNodes() error {
 	return err
 }
 
-// recoveryPhase waits for the end of the phase and the Healed hook, restarting nodes that exit.
+// recoveryPhase runs the Healed hook, and restarts nodes that exit meanwhile. It always waits for the hook to
+// return. Unless ctx is canceled, it also waits for the end of the phase.
 func (r *runner) recoveryPhase(ctx context.Context, phase Phase) error {
-	healed := r.hooks.Now()
-	done := make(chan struct{})
+	healedAt := r.hooks.Now()
+	hookDone := make(chan struct{})
 	var measuring sync.WaitGroup
 	measuring.Go(func() {
-		defer close(done)
+		defer close(hookDone)
 		if r.hooks.Healed != nil {
-			r.hooks.Healed(context.WithoutCancel(ctx), healed)
+			r.hooks.Healed(context.WithoutCancel(ctx), healedAt)
 		}
 	})
 	defer measuring.Wait()
-	for !closed(done) || ctx.Err() == nil && r.elapsed() < phase.Until {
-		r.pause(ctx, done)
+
+	phaseContinues := func() bool { return ctx.Err() == nil && r.scheduleTime() < phase.Until }
+	for !isClosed(hookDone) || phaseContinues() {
+		r.sleepBetweenRestarts(ctx, hookDone)
 		if err := r.restartNodes(); err != nil {
 			return err
 		}
 	}
-	r.begun += max(0, r.elapsed()-phase.Until)
+
+	// If the recovery took longer than planned, postpone the next phase, so that it keeps its full length.
+	overrun := max(0, r.scheduleTime()-phase.Until)
+	r.origin += overrun
 	return nil
 }
 
-// pause sleeps for restartInterval. It returns early once measured is closed and ctx is done.
-func (r *runner) pause(ctx context.Context, measured <-chan struct{}) {
+// sleepBetweenRestarts sleeps for restartInterval. A canceled ctx cuts the sleep short only after hookDone is
+// closed, because the caller's loop goes on until then, and would spin.
+func (r *runner) sleepBetweenRestarts(ctx context.Context, hookDone <-chan struct{}) {
 	timer := time.NewTimer(restartInterval)
 	defer timer.Stop()
 	select {
 	case <-timer.C:
 		return
-	case <-measured:
+	case <-hookDone:
 	}
 	select {
 	case <-timer.C:
@@ -272,7 +295,7 @@ func (r *runner) pause(ctx context.Context, measured <-chan struct{}) {
 	}
 }
 
-func closed(c <-chan struct{}) bool {
+func isClosed(c <-chan struct{}) bool {
 	select {
 	case <-c:
 		return true
@@ -281,9 +304,9 @@ func closed(c <-chan struct{}) bool {
 	}
 }
 
-// wait sleeps until a schedule time, or until ctx is done.
-func (r *runner) wait(ctx context.Context, until time.Duration) {
-	timer := time.NewTimer(until - r.elapsed())
+// sleepUntil sleeps until a schedule time, or until ctx is done.
+func (r *runner) sleepUntil(ctx context.Context, until time.Duration) {
+	timer := time.NewTimer(until - r.scheduleTime())
 	defer timer.Stop()
 	select {
 	case <-timer.C:

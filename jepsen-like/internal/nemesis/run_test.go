@@ -16,6 +16,10 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/nemesis"
 )
 
+// These tests run schedules in simulated time against a fake cluster. newTarget(nodes, holders) creates it,
+// and its log has each call with its time: "1s kill 0" means that node 0 was killed after one second. To
+// "stop" a node is to pause it. Recorded faults name node 0 "n1".
+
 func sinceNow() func() time.Duration {
 	origin := time.Now()
 	return func() time.Duration { return time.Since(origin) }
@@ -39,13 +43,19 @@ func TestRunInjectsAndHealsEveryFault(t *testing.T) {
 			healed := 0
 			now := sinceNow()
 			err := nemesis.Run(t.Context(), plan, c, nemesis.Hooks{
-				Now:    now,
-				Fault:  func(f history.Fault) { injected = append(injected, f) },
-				Healed: func(context.Context, time.Duration) { c.checkHealed(t); healed++ },
+				Now:   now,
+				Fault: func(f history.Fault) { injected = append(injected, f) },
+				Healed: func(context.Context, time.Duration) {
+					c.checkHealed(t)
+					healed++
+				},
 			})
 			c.checkHealed(t)
-			if err != nil || healed != len(plan.Phases) || len(injected) != len(plan.Steps) || now() < plan.Time || now() > plan.Time+time.Second {
-				t.Errorf("seed %d: Run() = %v; %d healed, %d of %d injected, after %v; want all healed and injected in %v", seed, err, healed, len(injected), len(plan.Steps), now(), plan.Time)
+			complete := healed == len(plan.Phases) && len(injected) == len(plan.Steps)
+			onTime := now() >= plan.Time && now() <= plan.Time+time.Second
+			if err != nil || !complete || !onTime {
+				t.Errorf("seed %d: Run() = %v; %d healed, %d of %d injected, after %v; want all healed and injected in %v",
+					seed, err, healed, len(injected), len(plan.Steps), now(), plan.Time)
 			}
 			for _, f := range injected {
 				if f.Until < f.From || len(f.Targets) == 0 {
@@ -92,6 +102,8 @@ func TestPartitionsCutExpectedLinks(t *testing.T) {
 	}
 }
 
+// The Hold hook runs after the fault starts and again before it ends, so it adds two minutes to a fault of
+// 1 s.
 func TestHoldSuspendsTheSchedule(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		var lasted time.Duration
@@ -105,6 +117,8 @@ func TestHoldSuspendsTheSchedule(t *testing.T) {
 	})
 }
 
+// Node 1 is killed by two faults, and stays down until both have ended at 3 s. Only then does its pause
+// apply. Two delays on one link add up, and a link keeps its delay during and after a partition.
 func TestOverlappingFaultsCombine(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		c := newTarget(5, 1)
@@ -155,6 +169,7 @@ func TestPauseSurvivesRestart(t *testing.T) {
 	})
 }
 
+// There is no leader at the first step, which falls back to its node 4. Node 2 leads by the second step.
 func TestLeaderIsResolvedWhenStepBegins(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		c := newTarget(5, 1)
@@ -210,7 +225,7 @@ func TestExitedNodesAreRestarted(t *testing.T) {
 		)
 		err := nemesis.Run(t.Context(), plan, c, nemesis.Hooks{Now: sinceNow(), Healed: func(ctx context.Context, _ time.Duration) {
 			c.mu.Lock()
-			c.down[1] = true
+			c.down[1] = true // a node exits during the recovery
 			c.mu.Unlock()
 		}})
 		c.checkHealed(t)
@@ -220,6 +235,8 @@ func TestExitedNodesAreRestarted(t *testing.T) {
 	})
 }
 
+// Each of the two phases has 10 s of faults, and then a Healed hook that takes 20 s instead of the planned
+// 5 s. No fault may start until the hook has returned.
 func TestPhaseWaitsForRecovery(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		c := newTarget(3, 0)
@@ -236,7 +253,7 @@ func TestPhaseWaitsForRecovery(t *testing.T) {
 			Healed: func(ctx context.Context, healed time.Duration) {
 				busy = true
 				c.mu.Lock()
-				c.down[1] = true
+				c.down[1] = true // a node exits during the recovery
 				c.mu.Unlock()
 				time.Sleep(20 * time.Second)
 				c.checkHealed(t) // the node was restarted meanwhile

@@ -18,7 +18,8 @@ type Step struct {
 	// At is the offset from the start of the schedule, and For is the duration.
 	At  time.Duration `json:"at"`
 	For time.Duration `json:"for"`
-	// Nodes holds the zero-based targets. For some kinds, the order matters.
+	// Nodes are the affected nodes, numbered from 0. For some kinds, none means all; see needsNode. The order
+	// matters for some partitions; see cuts.
 	Nodes []int `json:"nodes,omitempty"`
 	// Leader replaces Nodes[0] with the leader at the start of the step.
 	Leader bool `json:"leader,omitempty"`
@@ -27,6 +28,7 @@ type Step struct {
 	// Every is the interval at which the fault toggles, or 0 for a constant fault.
 	Every time.Duration `json:"every,omitempty"`
 
+	// The parameters of a link, clock or disk fault. Only the one that suits Kind is set.
 	Link  faults.LinkState  `json:"link,omitzero"`
 	Clock faults.ClockState `json:"clock,omitzero"`
 	Disk  faults.DiskState  `json:"disk,omitempty"`
@@ -53,8 +55,9 @@ type Schedule struct {
 	Phases []Phase `json:"phases"`
 	// Steps is sorted by start time.
 	Steps []Step `json:"steps"`
-	// Takeovers are the faults of the group [Owner]. Their targets and durations depend on the
-	// workload, so the caller injects them, in order, after [Run].
+	// Takeovers are the faults of the group [Owner], such as pausing a key's owner until another takes the
+	// key over. Their targets and durations depend on the workload, so the caller injects them, in order,
+	// after [Run].
 	Takeovers []Kind `json:"takeovers,omitempty"`
 }
 
@@ -82,31 +85,31 @@ func (s Schedule) sort() {
 
 // Validate returns all errors in the schedule, joined.
 func (s Schedule) Validate() error {
-	var faults []error
+	var errs []error
 	if s.Nodes < 1 || s.Holders < 0 {
-		faults = append(faults, fmt.Errorf("invalid size: %d nodes and %d holders", s.Nodes, s.Holders))
+		errs = append(errs, fmt.Errorf("invalid size: %d nodes and %d holders", s.Nodes, s.Holders))
 	}
-	at := time.Duration(0)
+	previousEnd := time.Duration(0)
 	for i, p := range s.Phases {
-		if p.From != at || p.Heal < p.From || p.Until < p.Heal {
-			faults = append(faults,
+		if p.From != previousEnd || p.Heal < p.From || p.Until < p.Heal {
+			errs = append(errs,
 				fmt.Errorf("phase %d (from %v, heal %v, until %v): times must start at %v and not decrease",
-					i, p.From, p.Heal, p.Until, at))
+					i, p.From, p.Heal, p.Until, previousEnd))
 		}
-		at = p.Until
+		previousEnd = p.Until
 	}
 
 	for i, step := range s.Steps {
 		if err := s.validateStep(step); err != nil {
-			faults = append(faults, fmt.Errorf("step %d (%s at %v): %w", i, step.Kind, step.At, err))
+			errs = append(errs, fmt.Errorf("step %d (%s at %v): %w", i, step.Kind, step.At, err))
 		}
 	}
 	for _, kind := range s.Takeovers {
 		if GroupOf(kind) != Owner {
-			faults = append(faults, fmt.Errorf("takeovers: %q is not in the group %s", kind, Owner))
+			errs = append(errs, fmt.Errorf("takeovers: %q is not in the group %s", kind, Owner))
 		}
 	}
-	return errors.Join(faults...)
+	return errors.Join(errs...)
 }
 
 func (s Schedule) validateStep(step Step) error {

@@ -20,7 +20,7 @@ func TestShrinkKeepsRequiredSteps(t *testing.T) {
 		kill, pause := false, false
 		for _, step := range s.Steps {
 			kill = kill || step.Kind == nemesis.KillLeader
-			pause = pause || step.Kind == nemesis.PauseLeader && step.For >= time.Second
+			pause = pause || (step.Kind == nemesis.PauseLeader && step.For >= time.Second)
 		}
 		return kill && pause
 	}
@@ -32,7 +32,10 @@ func TestShrinkKeepsRequiredSteps(t *testing.T) {
 		t.Errorf("Shrink() = %+v, want 2 failing steps", shrunk.Steps)
 	}
 	for _, step := range shrunk.Steps {
-		if step.Kind == nemesis.KillLeader && step.For >= 600*time.Millisecond || step.Kind == nemesis.PauseLeader && step.For >= 2*time.Second {
+		// Shrink halves a step while it can: the kill down to the minimum of 300 ms, and the pause down to 1 s.
+		longKill := step.Kind == nemesis.KillLeader && step.For >= 600*time.Millisecond
+		longPause := step.Kind == nemesis.PauseLeader && step.For >= 2*time.Second
+		if longKill || longPause {
 			t.Errorf("%s lasts %v after Shrink(), want it shortened", step.Kind, step.For)
 		}
 	}

@@ -7,8 +7,12 @@ import (
 	"github.com/leasenode/leasenode/internal/chaos/faults"
 )
 
-// The limits of the group [Slow]. A lease with a TTL of 10 s has 4.6 s for each renewal, which is
-// enough for any one of them. Concurrent faults each get a share of their limit.
+// This file plans the faults of the group [Slow]: delays that are small enough that no holder may lose its
+// lease. Other faults can legitimately cause an outage, so the slow ones get the first phases of a schedule
+// to themselves.
+
+// The longest delays. A holder with a TTL of 10 s has about 4.6 s from sending a renewal until its deadline,
+// which is enough for any one of them. If a phase has two faults, each gets half of its limit.
 const (
 	maxPeerRoundTrip   = 600 * time.Millisecond
 	maxClientRoundTrip = 1800 * time.Millisecond
@@ -16,7 +20,8 @@ const (
 	maxStall           = 3 * time.Second
 )
 
-// EffectOf returns the group whose mechanism a kind uses: its own, except in the group [Slow].
+// EffectOf returns the group that says how a fault is injected. That is the fault's own group, except in the
+// group [Slow], whose faults are milder forms of network, client and disk faults.
 func EffectOf(kind Kind) Group {
 	switch kind {
 	case SlowPeers:
@@ -33,19 +38,19 @@ func EffectOf(kind Kind) Group {
 // SlowUntil returns for how long the schedule has only faults of the group [Slow], or 0 if it does
 // not begin with one.
 func (s Schedule) SlowUntil() time.Duration {
-	other := slices.IndexFunc(s.Steps, func(step Step) bool { return GroupOf(step.Kind) != Slow })
+	firstOther := slices.IndexFunc(s.Steps, func(step Step) bool { return GroupOf(step.Kind) != Slow })
 	switch {
-	case len(s.Steps) == 0 || other == 0:
+	case len(s.Steps) == 0 || firstOther == 0:
 		return 0
-	case other < 0:
+	case firstOther < 0: // all steps are slow
 		return s.Time
 	default:
-		return s.Steps[other].At
+		return s.Steps[firstOther].At
 	}
 }
 
-// splitSlow moves the group [Slow] to a planner of its own, and returns how many of the first
-// phases that one gets. They come first so that no earlier fault can explain an outage.
+// splitSlow removes the slow kinds from p, and returns a second planner that has only those. slowPhases is
+// how many of the schedule's phases that planner should fill.
 func (p *planner) splitSlow(phases int) (slow planner, slowPhases int) {
 	slow = *p
 	slow.Kinds = slices.DeleteFunc(slices.Clone(p.Kinds), func(k Kind) bool { return GroupOf(k) != Slow })
@@ -60,14 +65,17 @@ func (p *planner) splitSlow(phases int) (slow planner, slowPhases int) {
 	}
 }
 
-// slowPhase draws one or two faults. Delays last until the phase heals, which is several renewals.
+// slowPhase draws one or two faults, which start in the first third of the fault period. Except for a stall,
+// they last until its end, so that they affect several renewals.
 func (p *planner) slowPhase(phase Phase) []Step {
 	length := phase.Heal - phase.From
 	if length < shortestFault {
 		return nil
 	}
 	steps := make([]Step, 1+p.random.IntN(2))
-	share := func(limit time.Duration) time.Duration { return p.between(limit/3, limit) / time.Duration(len(steps)) }
+
+	// drawDelay returns between a third of limit and all of it, divided by the number of faults.
+	drawDelay := func(limit time.Duration) time.Duration { return p.between(limit/3, limit) / time.Duration(len(steps)) }
 	for i := range steps {
 		step := &steps[i]
 		step.Kind, _ = p.draw(nil) // every slow kind fits
@@ -86,14 +94,14 @@ func (p *planner) slowPhase(phase Phase) []Step {
 		}
 		switch step.Kind {
 		case SlowPeers:
-			step.Link.Delay = share(maxPeerRoundTrip) / 2
+			step.Link.Delay = drawDelay(maxPeerRoundTrip) / 2 // in each direction
 		case SlowClients:
-			step.Link.Delay = share(maxClientRoundTrip) / 2
+			step.Link.Delay = drawDelay(maxClientRoundTrip) / 2 // in each direction
 		case SlowDisks:
-			step.Disk = faults.DiskDelayed(share(maxWriteDelay))
+			step.Disk = faults.DiskDelayed(drawDelay(maxWriteDelay))
 		case StalledDisks:
 			step.Disk = faults.DiskHanging
-			step.For = min(step.For, share(maxStall))
+			step.For = min(step.For, drawDelay(maxStall))
 		}
 	}
 	return steps
