@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -42,8 +43,11 @@ func TestServiceVerdicts(t *testing.T) {
 			})...)
 			r.expect(t, c.code, c.want)
 			require.Regexp(t, `\n(PASS|FAIL|INCONCLUSIVE): .*\n$`, r.stdout+r.stderr, "the verdict comes last")
-			created, _ := filepath.Glob(filepath.Join(r.dir, "resource", "k1[6-9]x*"))
-			require.NotEmpty(t, created, "keys are created during the faults")
+
+			// The run starts with the keys k00 to k15. A faulty service may have no file for a later one.
+			recorded, err := os.ReadFile(filepath.Join(r.dir, historyFile))
+			require.NoError(t, err)
+			require.True(t, strings.Contains(string(recorded), `"k16x`), "keys are created during the faults")
 		})
 	}
 }
