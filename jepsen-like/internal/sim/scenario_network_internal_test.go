@@ -34,7 +34,8 @@ func TestHalfOpenPeerConnectionsAreClosed(t *testing.T) {
 
 // Two nodes that wait for a third must back off between handshakes.
 func TestBootstrapBacksOffWhilePeerIsMissing(t *testing.T) {
-	runScenario(t, threeNodes, noSetup, func(s *scenario) {
+	skipInit := func(c *Cluster) { c.firstStart.Do(func() {}) }
+	runScenario(t, threeNodes, skipInit, func(s *scenario) {
 		_ = s.Kill(n3) // before its first handshake
 		time.Sleep(time.Second)
 		connections := func() int {
