@@ -46,6 +46,7 @@ func TestMetricsMatchDocumentation(t *testing.T) {
 	if err != nil || len(documents) == 0 {
 		t.Fatalf("no documents found: %v", err)
 	}
+	holderMetrics := metricsIn(t, "../holder/holdermetrics/README.md") // its package tests that list
 	for _, path := range documents {
 		for _, name := range slices.Sorted(maps.Keys(metricsIn(t, path))) {
 			// A histogram's series have suffixes.
@@ -55,6 +56,7 @@ func TestMetricsMatchDocumentation(t *testing.T) {
 				"leasenode_state", // a field of statestore
 			}, name)
 			isOther = isOther || strings.HasPrefix(name, "leasenode_proxy_") // see TestProxyMetricsMatchDocumentation
+			isOther = isOther || holderMetrics[name]
 			if !registered[name] && !registered[base] && !isOther {
 				t.Errorf("%s in docs/%s is not a registered metric", name, path)
 			}
