@@ -12,28 +12,30 @@ const (
 	// maxAbandoned limits the connections that are kept open for abandoned requests. It is the longest
 	// accept queue that Linux allows by default.
 	maxAbandoned = 4096
-	// abandonedTimeouts is how long such a connection is kept, as a multiple of --hang-timeout.
-	abandonedTimeouts = 10
+	// abandonedTimeoutFactor is how long such a connection is kept, as a multiple of --hang-timeout.
+	abandonedTimeoutFactor = 10
 )
 
-// upstreamConn is a connection to the application that notices the response to an abandoned request,
-// which is one whose client has given up.
+// upstreamConn wraps each TCP connection to the application, in order to notice the response to an "abandoned"
+// request: one whose client has given up.
 //
-// An overloaded application works through abandoned requests, and the health check is queued behind
-// them. Only its responses to those requests distinguish it from a hung application. So if a response
-// is outstanding, Close shuts down only the sending side. The application sees an ordinary close,
-// while the proxy keeps listening.
+// The proxy concludes that the application has hung if it sends nothing for --hang-timeout. An overloaded
+// application can spend that whole time on abandoned requests, with the health check queued behind them. If the
+// proxy closed their connections, it would miss the responses, and kill an application that is working.
+//
+// So while a response is outstanding, Close shuts down only the sending side. The application sees an ordinary
+// close, and the proxy keeps listening.
 type upstreamConn struct {
 	net.Conn
 	app *application
 
-	awaitsResponse atomic.Bool // something was written after the latest read
-	closed         atomic.Bool // Close has been called
-	reading        sync.Mutex  // held during Read
+	responseOutstanding atomic.Bool // something was written after the latest read
+	closed              atomic.Bool // Close has been called
+	reading             sync.Mutex  // held during Read
 }
 
 func (c *upstreamConn) Write(p []byte) (int, error) {
-	c.awaitsResponse.Store(true)
+	c.responseOutstanding.Store(true)
 	return c.Conn.Write(p)
 }
 
@@ -44,7 +46,7 @@ func (c *upstreamConn) Read(p []byte) (int, error) {
 		return 0, net.ErrClosed
 	}
 	n, err := c.Conn.Read(p)
-	c.awaitsResponse.Store(false)
+	c.responseOutstanding.Store(false)
 	if n > 0 && c.closed.Load() {
 		// The response arrived during Close, so awaitResponse will not see it.
 		c.app.noteResponse()
@@ -58,12 +60,13 @@ func (c *upstreamConn) Close() error {
 	if alreadyClosed {
 		return net.ErrClosed
 	}
-	if !c.awaitsResponse.Load() {
+	if !c.responseOutstanding.Load() {
 		return c.Conn.Close()
 	}
 
+	// Take one of the maxAbandoned slots. awaitResponse gives it back.
 	select {
-	case c.app.abandoned <- struct{}{}:
+	case c.app.abandonedSlots <- struct{}{}:
 	default: // too many are open already
 		return c.Conn.Close()
 	}
@@ -75,14 +78,14 @@ func (c *upstreamConn) Close() error {
 // awaitResponse waits for the first byte of the response, records it as a sign of life, and closes the
 // connection. It gives up when the application is gone, so that [application.stop] can wait for it.
 func (c *upstreamConn) awaitResponse() {
-	defer func() { <-c.app.abandoned }()
+	defer func() { <-c.app.abandonedSlots }()
 	defer c.Conn.Close()
 	unbind := context.AfterFunc(c.app.present, func() { _ = c.Conn.Close() })
 	defer unbind()
 
 	// The Read that Close has interrupted must return before the deadline is extended.
 	c.reading.Lock()
-	_ = c.SetReadDeadline(time.Now().Add(abandonedTimeouts * c.app.HangTimeout))
+	_ = c.SetReadDeadline(time.Now().Add(abandonedTimeoutFactor * c.app.HangTimeout))
 	c.reading.Unlock()
 
 	n, _ := c.Conn.Read(make([]byte, 1))

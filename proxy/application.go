@@ -15,7 +15,7 @@ import (
 	"github.com/leasenode/leasenode/internal/base/httponce"
 )
 
-// The values of application.protocol.
+// The values of application.protocol, apart from 0, which means that it is not known yet.
 const (
 	speaksHTTP = iota + 1
 	speaksGRPC
@@ -34,35 +34,43 @@ type application struct {
 	present  context.Context
 	markGone context.CancelFunc // cancels present
 
-	// upstream reaches whichever process is listening, unlike that of an instance.
+	// upstream sends requests to whichever process listens on the application's port. Each instance has its own
+	// upstream too, which refuses to connect after a restart.
 	upstream *upstream
 	// protocol is what health checks and callbacks use. It is 0 until the first response.
 	protocol atomic.Int32
 
+	// The health checks and the detection of hangs, in health.go, use these three.
 	responded atomic.Bool                   // the application has sent something since the previous tick
-	abandoned chan struct{}                 // a semaphore for the half-closed connections; see [upstreamConn]
 	checkNow  chan struct{}                 // requests a health check ahead of its time
-	passed    atomic.Pointer[chan struct{}] // is closed and replaced whenever a health check passes
+	nextPass  atomic.Pointer[chan struct{}] // is closed and replaced whenever a health check passes
 
-	// exited is closed when both the command and the server are known to have exited, which makes it safe
-	// to release the keys. Without a command, that is never known.
+	// abandonedSlots is a semaphore. When a client gives up, a goroutine takes a slot and keeps waiting for the
+	// application's response, which would show that the application has not hung. See [upstreamConn].
+	abandonedSlots chan struct{}
+
+	// The "server" is the processes that listen on the application's port. The command may be only a wrapper that
+	// starts them, such as a shell script.
+	//
+	// exited is closed when both the command and the server are known to have exited. [guardedStore] waits for that
+	// before it releases the keys of a crashed application. Without a command, exited is never closed.
 	exited chan struct{}
 	// serverExited reports whether the processes that listened on the port have exited. It is nil unless
 	// [findServer] has found them among those of the command.
 	serverExited atomic.Pointer[func() bool]
 
-	err       error                   // the command's result; set before present is canceled
-	terminate context.CancelFunc      // sends SIGTERM to the command
-	kill      context.CancelCauseFunc // kills the command
+	commandErr error                   // the command's result; set before present is canceled
+	terminate  context.CancelFunc      // sends SIGTERM to the command
+	kill       context.CancelCauseFunc // kills the command
 }
 
 // startApplication runs the command, if there is one. The caller must call stop.
 func startApplication(c *Config) *application {
 	a := &application{Config: c, checkNow: make(chan struct{}, 1), exited: make(chan struct{})}
 	a.upstream = newUpstream(a.dial)
-	a.abandoned = make(chan struct{}, maxAbandoned)
+	a.abandonedSlots = make(chan struct{}, maxAbandoned)
 	a.present, a.markGone = context.WithCancel(context.Background())
-	a.passed.Store(new(make(chan struct{})))
+	a.nextPass.Store(new(make(chan struct{})))
 	if c.Command == nil {
 		a.terminate = a.markGone
 		a.kill = func(error) {}
@@ -80,7 +88,7 @@ func startApplication(c *Config) *application {
 // supervise runs the command. Afterwards, it closes a.exited if the server has provably exited too.
 func (a *application) supervise(run Process) {
 	defer a.markGone()
-	a.err = a.Command(run)
+	a.commandErr = a.Command(run)
 
 	serverExited := a.serverExited.Load()
 	if serverExited == nil {
@@ -129,14 +137,15 @@ func (a *application) stop() error {
 	a.terminate()
 	<-a.present.Done()
 
-	// Taking every slot of the semaphore waits for all calls of [upstreamConn.awaitResponse].
+	// Taking every slot of the semaphore waits for all the goroutines that hold one.
 	for range maxAbandoned {
-		a.abandoned <- struct{}{}
+		a.abandonedSlots <- struct{}{}
 	}
-	return a.err
+	return a.commandErr
 }
 
-// isExposed reports whether an upstream on 127.0.0.1 is known to listen on other addresses too.
+// isExposed reports whether the application, which the proxy reaches at a loopback address, is known to listen on
+// other addresses too. Clients could then bypass the proxy.
 func (a *application) isExposed() bool {
 	upstream, err := netip.ParseAddrPort(a.Upstream)
 	if err != nil || !upstream.Addr().IsLoopback() {
@@ -144,7 +153,7 @@ func (a *application) isExposed() bool {
 	}
 	// A server that also listens on the next address, such as 127.0.0.2, has bound all of them.
 	neighbor := netip.AddrPortFrom(upstream.Addr().Next(), upstream.Port())
-	return listenerID(neighbor) != 0
+	return listenerID(neighbor) != unknownListener
 }
 
 // noteResponse records that the application has sent something, and so has not hung.
@@ -171,7 +180,7 @@ func (a *application) send(ctx context.Context, via *upstream, r *http.Request) 
 	a.noteResponse()
 
 	// Only a gRPC health check has its result in the body, and that is in the first few bytes.
-	start, err := io.ReadAll(io.LimitReader(response.Body, int64(len(servingMessage))))
+	bodyPrefix, err := io.ReadAll(io.LimitReader(response.Body, int64(len(servingMessage))))
 	if err == nil {
 		_, err = io.Copy(io.Discard, response.Body)
 	}
@@ -179,7 +188,7 @@ func (a *application) send(ctx context.Context, via *upstream, r *http.Request) 
 		return 0, fmt.Errorf("%w: %w", httponce.ErrMaybeExecuted, err)
 	}
 	if isGRPC(r.Header) {
-		return grpcResult(response, start)
+		return grpcResult(response, bodyPrefix)
 	}
 	return response.StatusCode, nil
 }

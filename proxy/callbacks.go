@@ -18,9 +18,15 @@ import (
 	"github.com/leasenode/leasenode/proxy/internal/core"
 )
 
-// This file starts and stops keys. Package ondemand calls three hooks for each key: start after it has
-// acquired the lease, watch while it holds it, and stop before it releases it. With --callback, the
-// hooks notify the application by a POST request, which is called a callback.
+// This file starts and stops keys. Package ondemand calls three hooks for each key: start after it has acquired the
+// lease, watch while it holds the lease, and stop before it releases the lease. With --callback, the hooks notify
+// the application by a POST request, which is called a callback.
+//
+// The hooks are methods of the [instance], and have to allow for its end at any moment. That has these stages:
+//
+//	in.alive ends          The application has crashed, restarted or hung. in.ended() is true from now on.
+//	in.releasable closes   Keys that may have caused that are in "quarantine": no replica serves them for a while.
+//	in.retired closes      The instance has released its leases, or has left them to expire.
 
 const (
 	// maxCallbacks limits the concurrent start callbacks, and separately the stop callbacks.
@@ -38,12 +44,14 @@ var errShuttingDown = errors.New("the replica is shutting down, and no other has
 
 // tenant is the proxy's state for a key that it owns. Each new epoch of the key gets a new tenant.
 type tenant struct {
-	key      string             // without the service's prefix
-	header   http.Header        // added to each of its requests and callbacks
-	database *tenantdb.Database // nil without --sqlite
-	unknown  chan struct{}      // signaled when the application responds that it does not know the key
-	stopped  atomic.Bool        // the stop callback has begun
+	key          string             // without the service's prefix
+	header       http.Header        // added to each of its requests and callbacks
+	database     *tenantdb.Database // nil without --sqlite
+	unknownToApp chan struct{}      // an exchange signals it if the application does not know the key (421)
+	stopped      atomic.Bool        // the stop callback has begun, so exchanges must fail
 
+	// Exchanges record their cuts here, as readings of the monotonic clock. The application may react to a cut by
+	// saving the key's state, so stop waits for a grace period after the latest one.
 	cutAt       atomic.Int64 // when a connection last ended without a complete response
 	socketCutAt atomic.Int64 // the same, for WebSockets only
 }
@@ -57,7 +65,7 @@ func (t *tenant) cuts() core.Cuts {
 func (in *instance) start(ctx context.Context, l *holder.Lease, t *tenant) error {
 	t.key = strings.TrimPrefix(l.Key(), in.Service+"/")
 	t.header = tenantHeader(t.key, l)
-	t.unknown = make(chan struct{}, 1)
+	t.unknownToApp = make(chan struct{}, 1)
 	t.cutAt.Store(int64(core.LongAgo))
 	t.socketCutAt.Store(int64(core.LongAgo))
 
@@ -69,7 +77,8 @@ func (in *instance) start(ctx context.Context, l *holder.Lease, t *tenant) error
 	}
 
 	if in.databases != nil {
-		// Drop the hook's timeout, within which a large database could never be restored.
+		// ctx has a timeout of 30 s, which is too short to download a large database. Allow the start to take as
+		// long as the lease is held.
 		ctx = l.Context()
 	}
 	if err := in.openDatabase(ctx, l, t); err != nil {
@@ -91,7 +100,8 @@ func (in *instance) start(ctx context.Context, l *holder.Lease, t *tenant) error
 // An application with callbacks confirms that it has finished. Any other gets a grace period if one of
 // the key's connections was cut recently.
 func (in *instance) stop(_ context.Context, l *holder.Lease, t *tenant) error {
-	// A shutdown reports the keys that lose their lease during this wait.
+	// A shutdown must report the keys that lose their lease before the application has finished with them. Count
+	// this key if that happens while this function runs.
 	unbind := context.AfterFunc(l.Context(), func() {
 		if !in.ended() && in.state.load().Phase() >= core.Draining {
 			in.fencedKeys.Add(1)
@@ -107,6 +117,7 @@ func (in *instance) stop(_ context.Context, l *holder.Lease, t *tenant) error {
 		await(in.alive, time.After(releaseAt-now))
 	}
 
+	// If the application has ended first, the key stays in openKeys, and a shutdown reports it as not handed over.
 	if !in.ended() {
 		in.openKeys.Add(-1)
 	}
@@ -119,7 +130,7 @@ func (in *instance) stop(_ context.Context, l *holder.Lease, t *tenant) error {
 // again, at a new epoch.
 func (in *instance) watch(ctx context.Context, l *holder.Lease, t *tenant) error {
 	select {
-	case <-t.unknown:
+	case <-t.unknownToApp:
 		return errUnknownKey
 	case <-t.databaseFailure().Done():
 		return context.Cause(t.databaseFailure())
@@ -131,25 +142,27 @@ func (in *instance) watch(ctx context.Context, l *holder.Lease, t *tenant) error
 	return in.stopAtFence(ctx, l, t)
 }
 
-// stopAtFence stops a key whose lease can no longer be relied on, which the application cannot see for
-// itself. It also releases the lease, so that the stopped key does not resume at the same epoch.
+// stopAtFence sends the stop callback for a fenced key, because the application cannot see the fence for itself. A
+// fenced lease becomes valid again if a late renewal succeeds, but the application has dropped the key by then. So
+// stopAtFence also releases the lease, and the key's next request starts a new epoch.
 func (in *instance) stopAtFence(fenced context.Context, l *holder.Lease, t *tenant) error {
 	in.callStop(t)
 	in.closeDatabase(fenced, t)
 	return l.Release(in.alive)
 }
 
-// callStart sends the start callback, once.
+// callStart waits for one of the maxCallbacks slots, and sends the start callback. It does not retry.
 func (in *instance) callStart(ctx context.Context, l *holder.Lease, t *tenant) error {
 	select {
-	case in.starts <- struct{}{}:
-		defer func() { <-in.starts }()
+	case in.startSlots <- struct{}{}:
+		defer func() { <-in.startSlots }()
 	case <-ctx.Done():
 	}
 	if err := cmp.Or(context.Cause(ctx), l.Check()); err != nil {
 		return err
 	}
 
+	// If the application crashes now, the keys in this set go into quarantine.
 	in.starting.Store(t, nil)
 	defer in.starting.Delete(t)
 	err := in.call("start", t, in.upstream)
@@ -158,7 +171,7 @@ func (in *instance) callStart(ctx context.Context, l *holder.Lease, t *tenant) e
 		// in quarantine before it is released.
 		in.callStop(t)
 		if in.ended() {
-			<-in.releasable // [instance.retire] imposes the quarantine
+			<-in.releasable // closed when [instance.retire] has imposed the quarantine
 		} else { // only one of the application's workers has crashed
 			in.quarantine.impose(ctx, []string{t.key})
 		}
@@ -166,7 +179,8 @@ func (in *instance) callStart(ctx context.Context, l *holder.Lease, t *tenant) e
 	if err == nil || errors.Is(err, ondemand.ErrRefused) {
 		return err
 	}
-	// The cause is not wrapped: even if the callback may have been executed, the client's request was not.
+	// Use %v, because err may be ErrMaybeExecuted. That is true of the callback, but if it were wrapped, the client
+	// would be told that its own request may have been executed.
 	return fmt.Errorf("%w: %v", errStartFailed, err)
 }
 
@@ -181,19 +195,21 @@ func (in *instance) callStop(t *tenant) {
 
 	for delay := minStopBackoff; ; delay = min(2*delay, maxStopBackoff) {
 		via := in.upstream
-		ended := in.ended()
-		if ended {
-			// An application that has only hung still has the key, so notify it when it recovers. If a new process
-			// responds instead, [guardedStore] still blocks the release.
+		endedBeforeAttempt := in.ended()
+		if endedBeforeAttempt {
+			// The instance's upstream no longer connects. But an application that has only hung still has the key,
+			// so notify whichever process passes the next health check. That may be a new process, whose response
+			// proves nothing about the old one. This is safe, because [guardedStore] blocks the release until the
+			// old process is known to have exited.
 			via = in.app.upstream
 			if !in.app.awaitHealthy(in.app.present) {
 				return
 			}
 		}
 
-		in.stops <- struct{}{}
+		in.stopSlots <- struct{}{}
 		err := in.call("stop", t, via)
-		<-in.stops
+		<-in.stopSlots
 		if err == nil || in.app.present.Err() != nil {
 			return
 		}
@@ -202,8 +218,8 @@ func (in *instance) callStop(t *tenant) {
 		select {
 		case <-time.After(delay):
 		case <-in.app.present.Done():
-		case <-in.retired:
-			if ended {
+		case <-in.retired: // give up, provided that one attempt was made after the end of the instance
+			if endedBeforeAttempt {
 				return
 			}
 		}

@@ -15,9 +15,14 @@ import (
 	"github.com/leasenode/leasenode/proxy/internal/core"
 )
 
-// clients tracks the requests in progress, in order to disconnect those whose client sends or receives
-// too slowly (--client-timeout). Such a request can occupy a thread of the application. The zero value
-// is ready, and safe for concurrent use.
+// This file disconnects clients that send or receive too slowly (--client-timeout), because each of their requests
+// can occupy a thread of the application.
+//
+// [proxy.ServeHTTP] wraps every request in a [client], which counts the bytes that are transferred, and records
+// whether a read or write is blocked. Once per second, [clients.tick] charges each blocked request for that second,
+// and credits it for its bytes. A request whose balance exceeds the timeout is disconnected.
+
+// clients is the set of requests in progress. The zero value is ready, and safe for concurrent use.
 type clients struct {
 	mu   sync.Mutex
 	open map[*client]struct{}
@@ -29,17 +34,17 @@ type client struct {
 	body clientBody
 	key  string // of the request, for the log; empty if it has none
 
-	forwarded bool // the client claims to be another proxy
-	isPeer    bool // it has proved that claim
-	completed bool // the whole response has been written
-	ahead     int  // how many requests were in progress when this one arrived
+	forwarded     bool // the client claims to be another proxy
+	isPeer        bool // it has proved that claim; see identify
+	completed     bool // the whole response has been written
+	requestsAhead int  // how many were in progress when this one arrived; [proxy.route] limits that
 
 	timedOut atomic.Bool  // it has exceeded --client-timeout
 	blocked  atomic.Int32 // the number of reads and writes in progress
 	bytes    atomic.Int64 // read and written since the previous tick
 	// sentAt is when the request was sent to this proxy's application, or [core.Never].
 	sentAt    atomic.Int64
-	allowance core.Allowance // guarded by clients.mu
+	allowance core.Allowance // the balance of charges and credits; guarded by clients.mu
 }
 
 // add begins to track a request. The caller must use the results instead of w and r, and call remove
@@ -59,7 +64,7 @@ func (cs *clients) add(w http.ResponseWriter, r *http.Request) (*client, *http.R
 	if cs.open == nil {
 		cs.open = map[*client]struct{}{}
 	}
-	c.ahead = len(cs.open)
+	c.requestsAhead = len(cs.open)
 	cs.open[c] = struct{}{}
 	return c, r
 }
@@ -70,8 +75,10 @@ func (cs *clients) remove(c *client) {
 	delete(cs.open, c)
 }
 
-// tick runs once per second, and disconnects the clients that have exceeded timeout. Of the other
-// requests that are waiting for their client, it returns when the oldest was sent to the application.
+// tick runs once per second, and disconnects the clients that have exceeded timeout.
+//
+// Its result is for the detection of hangs: an application that is waiting for a slow client is silent without
+// having hung. oldestBlocked is the earliest sentAt of the requests that remain blocked, or [core.Never].
 func (cs *clients) tick(timeout time.Duration) (oldestBlocked time.Duration) {
 	cs.mu.Lock()
 	defer cs.mu.Unlock()
@@ -82,7 +89,8 @@ func (cs *clients) tick(timeout time.Duration) (oldestBlocked time.Duration) {
 		switch {
 		case c.allowance.Exceeds(timeout):
 			c.timedOut.Store(true)
-			// With a deadline in the past, HTTP/2 would block this goroutine.
+			// Make the blocked call fail. The deadline is slightly in the future, because HTTP/2 would act on a
+			// past one in this goroutine, and could block it.
 			c.setDeadline(time.Now().Add(time.Millisecond))
 		case transfer.Blocked:
 			oldestBlocked = min(oldestBlocked, time.Duration(c.sentAt.Load()))
@@ -99,13 +107,15 @@ func clientOf(w http.ResponseWriter) *client {
 	return clientOf(w.(interface{ Unwrap() http.ResponseWriter }).Unwrap())
 }
 
-// identify records whether r comes from another proxy, and whether it is a gRPC stream. owner is the
-// name under which this replica holds its leases.
+// identify records whether r comes from another proxy, and whether it is a gRPC stream.
+//
+// A proxy that forwards a request adds a "marker" header, which it signs with the owner name in the key's lease.
+// Ordinary clients cannot read leases, so they cannot forge that. owner is the name in this replica's leases.
 func (c *client) identify(r *http.Request, owner string) {
 	marker, forwarded := hop.Read(r)
 	c.forwarded = forwarded
 	c.isPeer = forwarded && marker.IsFor(owner)
-	canStream := r.ProtoMajor == 2 || c.isPeer
+	canStream := r.ProtoMajor == 2 || c.isPeer // proxies forward gRPC to each other in HTTP/1.1
 	c.body.mayIdle = canStream && r.ContentLength < 0 && isGRPC(r.Header)
 }
 
@@ -113,9 +123,11 @@ func (c *client) identify(r *http.Request, owner string) {
 // response, and discards the unread part of the request. Ticks no longer cover that, so it gets a
 // deadline.
 func (p *proxy) limitRemainder(c *client, r *http.Request) {
+	// An HTTP/1 response with a Content-Length needs no final chunk or frame after its body. Flushing it now, while
+	// ticks still apply, leaves nothing to limit. That saves most requests the cost of a deadline.
 	endsWithBody := r.ProtoMajor == 1 && r.Header["Upgrade"] == nil && c.Header()["Content-Length"] != nil
 	if c.completed && endsWithBody && !c.hasUnreadBody() {
-		_ = c.FlushError() // then nothing remains, which saves most requests a timer
+		_ = c.FlushError()
 		return
 	}
 
@@ -177,7 +189,8 @@ func (b *clientBody) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// Close leaves the source to the server. Closing it here would keep the key until the client has sent the rest.
+// Close does nothing, and net/http closes the source after the handler has returned. Closing it here would wait for
+// the rest of the upload, and the request's key could not move meanwhile.
 func (b *clientBody) Close() error { return nil }
 
 // connKey is the context key of a client's *net.TCPConn.
@@ -187,7 +200,7 @@ type connKey struct{}
 // implements [http.Server.ConnContext].
 func acceptClient(ctx context.Context, conn net.Conn) context.Context {
 	if limited := connlimit.Of(conn); limited != nil {
-		conn = limited.Conn
+		conn = limited.Conn // unwrap it, to reach the TCP socket
 	}
 	tcp, ok := conn.(*net.TCPConn)
 	if !ok {

@@ -97,17 +97,18 @@ type Config struct {
 // DefaultConfig returns the defaults of the flags.
 func DefaultConfig() Config {
 	return Config{
-		// A lost host's keys are served again within 5 s, even if a thousand have to start. See also renewalsPerTTL.
+		// The keys of a lost host should be served again within 5 s. That is this TTL, plus about 1.5 s in which
+		// other replicas can start a thousand keys.
 		TTL: 3500 * time.Millisecond,
-		// HAProxy notices a failing check within 6 s. Kubernetes allows a shutdown 30 s, of which this delay
-		// and a full drain leave the application up to 5 s to exit.
+		// HAProxy notices a failing readiness check within 6 s. The delay cannot be much longer, because Kubernetes
+		// allows a shutdown 30 s, which must also cover the drain (15 s) and the exit of the application.
 		ShutdownDelay: 7 * time.Second,
 		DrainTimeout:  ondemand.DefaultDrainTimeout,
 		GracePeriod:   2 * time.Second,
 		HangTimeout:   time.Minute,
 		ClientTimeout: 30 * time.Second,
 		MaxKeys:       10_000,
-		// Any time of yesterday can be exported.
+		// With two days, you can export a database as it was at any time yesterday.
 		SQLiteRetention: 48 * time.Hour,
 		SQLiteTimeout:   tenantdb.DefaultTimeout,
 	}
@@ -125,14 +126,15 @@ type Process struct {
 
 // system is a proxy's access to the network, to processes and to clocks. Simulations replace it.
 type system struct {
-	listen     func(network, address string) (net.Listener, error)
-	dial       dialFunc
+	listen func(network, address string) (net.Listener, error)
+	dial   dialFunc
+	// findServer finds the command's processes that listen on port. exited reports whether they are all gone.
 	findServer func(port string) (exited func() bool, err error)
 	// leaseClock keeps counting while the host is suspended, which makes each reading a system call.
 	leaseClock lease.Clock
 	// clock is cheaper, and is used for everything but leases.
 	clock lease.Clock
-	// descriptors is the limit of open files, or 0.
+	// descriptors is the limit of open files, or 0 if none is known.
 	descriptors int
 }
 
@@ -244,10 +246,14 @@ func (c *Config) listenUpstream() (net.Listener, error) {
 }
 
 // address returns the URL at which other proxies reach this one.
+//
+// An address such as ":8080" or "0.0.0.0:8080" names no host that others could use. It then gets the local IP
+// address from which this host reaches the cluster.
 func (c *Config) address(ctx context.Context) string {
 	host, port, _ := net.SplitHostPort(cmp.Or(c.Advertise, c.Listen))
 	for _, endpoint := range c.Endpoints {
-		if host != "" && !net.ParseIP(host).IsUnspecified() {
+		hostIsKnown := host != "" && !net.ParseIP(host).IsUnspecified()
+		if hostIsKnown {
 			break
 		}
 		// Dialing UDP sends nothing, but reveals the local address that faces the cluster.

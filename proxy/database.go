@@ -14,11 +14,18 @@ import (
 	"github.com/leasenode/leasenode/proxy/internal/core"
 )
 
+// This file connects the proxy to package tenantdb, which implements --sqlite. It opens the store when the proxy
+// starts, and opens and closes each key's database when that key starts and stops.
+//
+// A response waits until its commits are uploaded; see output.go. An application can also commit without
+// responding, as a background job does. To "flush" is to wait until those commits are uploaded too.
+
 // maxCrashFlushTime is how long the keys of a crashed application wait for its unacknowledged commits to be stored.
 const maxCrashFlushTime = time.Second
 
-// maxStampTime limits the wait for [tenantdb.Store.Stamp] at the end of a shutdown. The stamp lets a
-// later start distinguish the store from an outdated copy of it.
+// maxStampTime limits the wait for [tenantdb.Store.Stamp] at the end of a shutdown. A "stamp" is a serial number
+// that is written to both the store and the cluster. If a proxy is later started with an older copy of the store,
+// that copy lacks the latest stamp, and is rejected.
 const maxStampTime = 2 * time.Second
 
 var errNoDatabase = errors.New("the database is unavailable")
@@ -37,7 +44,7 @@ func (p *proxy) runWithDatabases() error {
 
 	p.databases, err = tenantdb.NewManager(tenantdb.Config{
 		Store:     store,
-		Cluster:   p.store,
+		Cluster:   p.cluster,
 		TempDir:   os.TempDir(),
 		Retention: p.SQLiteRetention,
 		Timeout:   p.SQLiteTimeout,
@@ -59,6 +66,7 @@ func (p *proxy) runWithDatabases() error {
 	}
 
 	p.Log.Info("storing the databases", "store", p.SQLite)
+	// The manager's context ends if the service changes to another store. This proxy must then shut down.
 	unbind := context.AfterFunc(p.databases.Context(), func() { p.stopServing(context.Cause(p.databases.Context())) })
 	err = p.run()
 	unbind()
@@ -68,7 +76,7 @@ func (p *proxy) runWithDatabases() error {
 
 	ctx, cancel := context.WithTimeout(context.Background(), maxStampTime)
 	defer cancel()
-	if err := store.Stamp(ctx, p.store); err != nil {
+	if err := store.Stamp(ctx, p.cluster); err != nil {
 		p.Log.Warn("cannot stamp the store, so a copy from before this shutdown could pass for it", "error", err)
 	}
 	return nil
@@ -78,7 +86,8 @@ func (p *proxy) runWithDatabases() error {
 // whether it is. It retries while either is unavailable. Any other error ends the proxy.
 func (p *proxy) awaitStore(store *tenantdb.Store) bool {
 	for p.serving.Err() == nil {
-		err := store.Register(p.serving, p.store)
+		err := store.Register(p.serving, p.cluster)
+		// Register holds a lease while it works, which an outage of the cluster can fence.
 		_, fenced := errors.AsType[*lease.FencedError](err)
 		clusterFailed := fenced || errors.Is(err, lease.ErrUnavailable) || errors.Is(err, lease.ErrOutcomeUnknown)
 		switch {
@@ -94,8 +103,9 @@ func (p *proxy) awaitStore(store *tenantdb.Store) bool {
 	return false
 }
 
-// flushingAtExit wraps command so that, after SIGTERM, it returns only when the application's last
-// commits have been stored. Its return is what releases the remaining keys.
+// flushingAtExit wraps command so that it flushes the databases when the application has exited after SIGTERM. An
+// application may save its state as it exits, and the proxy releases the remaining keys as soon as the command
+// returns. Without the flush, their next owners could miss those commits.
 func (p *proxy) flushingAtExit(command func(Process) error) func(Process) error {
 	return func(process Process) error {
 		err := command(process)
@@ -133,8 +143,8 @@ func (in *instance) openDatabase(ctx context.Context, l *holder.Lease, t *tenant
 	return nil
 }
 
-// tenantError is a failure to start a key that any other replica would have too. It wraps
-// [ondemand.ErrRefused], so that it does not count against this replica.
+// tenantError is a failure to start a key that any other replica would have too. Package ondemand stops giving keys
+// to a replica whose starts keep failing, unless the errors wrap [ondemand.ErrRefused], as this one does.
 type tenantError struct{ error }
 
 func (e tenantError) Unwrap() []error { return []error{e.error, ondemand.ErrRefused} }
@@ -149,7 +159,7 @@ func (in *instance) closeDatabase(ctx context.Context, t *tenant) {
 	defer cancel()
 	err := t.database.Close(ctx)
 	if err != nil && in.state.load().Phase() >= core.Draining {
-		in.discardedCommits.Store(true)
+		in.discardedCommits.Store(true) // the shutdown reports this in its error
 	}
 }
 

@@ -8,6 +8,7 @@
 //
 //   - The application is the user's server. The command is what the proxy runs to start it. There is
 //     no command if something else runs the application.
+//   - The upstream is the application's address, or the proxy's connections to that address.
 //   - An instance is one life of the application: from a passed health check until it exits, restarts
 //     or hangs. Keys belong to an instance, because the application loses their state with it.
 //   - The application is present until the command exits or the proxy has finished with it. An
@@ -15,6 +16,7 @@
 //   - A replica holds a key, or owns it, while it has a valid lease on it.
 //   - A tenant is one key, for as long as this replica holds its lease at one epoch.
 //   - An exchange is one request to the application, with its response.
+//   - A callback is a request that tells the application that a key starts or stops (--callback).
 //   - To cut a request is to close its connection before the response is complete.
 //   - A key is fenced when its lease can no longer be relied on, as when a renewal is late.
 //   - A tick happens once per second. The hang and client timeouts count ticks.

@@ -16,6 +16,10 @@ import (
 	"github.com/leasenode/leasenode/proxy/internal/keys"
 )
 
+// This file has the responses that the proxy sends when it cannot deliver one from the application. [classify] maps
+// any error to a [failure], and [proxy.respond] sends that in HTTP or gRPC. Each response tells the client whether
+// its request may have been executed, so that the client knows whether a retry is safe.
+
 // The proxy's own responses, and no others, name it in a Proxy-Status header (RFC 9209).
 const (
 	proxyStatusHeader = "Proxy-Status"
@@ -131,12 +135,13 @@ func (f failure) text() string {
 func (p *proxy) respond(w http.ResponseWriter, r *http.Request, err error) {
 	f := classify(err)
 	p.record(clientOf(w).key, r, f, err)
+	// The router may have set this header for a status that classify has not chosen.
 	w.Header().Del("Retry-After")
 	if isGRPC(r.Header) {
 		w.Header().Set("Content-Type", grpcContentType)
 		w.Header().Set("Content-Length", "0")
 		maps.Copy(w.Header(), grpcStatus(f))
-		w.WriteHeader(http.StatusOK)
+		w.WriteHeader(http.StatusOK) // gRPC reports errors in its own headers
 		return
 	}
 	if f.status == http.StatusServiceUnavailable {
@@ -164,7 +169,8 @@ func (p *proxy) record(key string, r *http.Request, f failure, err error) {
 	p.Log.Warn("cannot serve the request", append(fields, "error", err)...)
 }
 
-// respondForRouter responds to a request that has not reached the application of this proxy.
+// respondForRouter is the error handler of the router (package httproute), which takes each request to the owner of its
+// key. status is the response that the router suggests.
 func (p *proxy) respondForRouter(w http.ResponseWriter, r *http.Request, status int, err error) {
 	switch {
 	case errors.Is(err, ondemand.ErrClosed) && p.serving.Err() == nil:
@@ -172,14 +178,17 @@ func (p *proxy) respondForRouter(w http.ResponseWriter, r *http.Request, status 
 		w.Header().Del("Retry-After")
 		p.route(w, r)
 	case status == http.StatusBadRequest:
+		// The proxy has already validated the key, so the router can only have objected to the body.
 		p.respond(w, r, fmt.Errorf("%w: %w", errBadBody, err))
 	default:
 		p.respond(w, r, err)
 	}
 }
 
-// removeProxyStatus removes the proxy's mark from a response of the application, which may have copied it
-// from a nested call. The client would conclude that its own request was not executed.
+// removeProxyStatus removes the proxy's Proxy-Status from a response of the application.
+//
+// Suppose that a handler calls another tenant through the proxy, gets a 503, and passes that response on with its
+// headers. The client would conclude that its own request was not executed, although the handler has run.
 func removeProxyStatus(h http.Header) {
 	if values := h[proxyStatusHeader]; values != nil {
 		h[proxyStatusHeader] = slices.DeleteFunc(values, func(value string) bool {

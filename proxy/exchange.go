@@ -48,8 +48,11 @@ type exchange struct {
 	// stops waiting for the request.
 	ctx context.Context
 
-	// A route keeps its key on this replica, and has the key's lease and tenant.
-	route         *ondemand.Route[tenant] // for the request's key; nil if it has none
+	// An [ondemand.Route] marks a key as in use, which keeps it on this replica until Done is called. Its State is
+	// the key's [tenant], and its Context ends when the key must no longer be used.
+	//
+	// An exchange can involve two keys, because a response can create one, as a login creates a session ID.
+	route         *ondemand.Route[tenant]
 	created       *ondemand.Route[tenant] // for a key that the response creates; usually nil
 	unbindCreated func() bool             // stops watching the context of created
 
@@ -58,11 +61,14 @@ type exchange struct {
 	body     io.ReadCloser  // the body of received
 	response *http.Response // a copy of received for the client, whose body is the exchange
 
-	ahead   atomic.Pointer[readAhead] // nil until output has had to wait for commits to be stored
-	pending bool                      // the application may have the request, and has not completed the response
+	ahead      atomic.Pointer[readAhead] // buffers the body while the gate waits for commits; nil until then
+	incomplete bool                      // the application may have the request, and has not completed the response
 }
 
 // passKeyless passes a request without a key to the application.
+//
+// Such a request has no route, so a shutdown needs another way to wait for it and to cut it. The shutdown waits for
+// p.keylessRequests to reach 0, and then cancels p.keyless.
 func (p *proxy) passKeyless(w http.ResponseWriter, r *http.Request, in *instance) {
 	if p.keyless.Err() != nil {
 		p.respond(w, r, errUnreachable)
@@ -92,7 +98,8 @@ func (p *proxy) pass(w http.ResponseWriter, r *http.Request, e *exchange) {
 	reverse.Rewrite = e.rewrite
 	reverse.Transport = e
 	reverse.ErrorHandler = func(w http.ResponseWriter, r *http.Request, err error) {
-		if e.upgraded() { // an upgrade can fail after the response
+		// If the application has accepted a WebSocket, it has executed the request, whatever fails afterward.
+		if e.upgraded() {
 			err = fmt.Errorf("%w: %w", httponce.ErrMaybeExecuted, err)
 		}
 		p.respond(w, r, fmt.Errorf("%w: %w", errUnreachable, err))
@@ -112,7 +119,9 @@ func (e *exchange) RoundTrip(r *http.Request) (*http.Response, error) {
 	fromHTTP1 := r.ProtoMajor == 1 // send changes the field
 	response, err := e.send(r)
 	if fromHTTP1 && e.upload.Source != nil && !e.upload.Complete() {
-		// The response begins during the upload, part of which net/http would discard by default.
+		// The application has responded while the client is still uploading. In HTTP/1, net/http discards unread
+		// input when a response begins, unless full duplex is enabled. The application may never read the rest, so
+		// the client's connection cannot be reused.
 		_ = http.NewResponseController(e.w).EnableFullDuplex()
 		e.w.Header().Set("Connection", "close")
 	}
@@ -121,10 +130,10 @@ func (e *exchange) RoundTrip(r *http.Request) (*http.Response, error) {
 
 // prepareBody buffers a small body, and streams any other.
 //
-// It also prevents request smuggling. If a handler does not read its body, some servers parse that
-// body as the next request, whose key the proxy has never checked. [upstream.keepsAlive] tests for
-// this, but only with one handler. So the connection is closed after any body that could contain a
-// request: one that has a line break, or that is streamed.
+// It also prevents request smuggling. If a handler does not read its body, some servers parse that body as the next
+// request on the connection, and the proxy has never checked the key of that request. So prepareBody sets r.Close,
+// which ends the connection after this request, for any body that could contain a request: one that has a line
+// break, or that is streamed and so cannot be inspected.
 func (e *exchange) prepareBody(r *http.Request) error {
 	switch {
 	case r.Body == nil:
@@ -165,7 +174,7 @@ func (e *exchange) send(r *http.Request) (*http.Response, error) {
 	// Even the header can acknowledge a write, so it waits until the commits so far are stored. Meanwhile the
 	// body is read ahead.
 	commits := e.barriers()
-	e.readAheadUnless(commits)
+	e.readAheadIfWaiting(commits)
 	if err := e.gate(commits); err != nil {
 		return nil, fmt.Errorf("%w: %w", httponce.ErrMaybeExecuted, err)
 	}
@@ -173,7 +182,7 @@ func (e *exchange) send(r *http.Request) (*http.Response, error) {
 	// With callbacks, 421 means that the application has forgotten the key. [instance.watch] then gives
 	// the key up, so that it starts again.
 	if response.StatusCode == http.StatusMisdirectedRequest && e.route != nil && e.in.Callback != "" {
-		wakeup.Signal(e.route.State.unknown)
+		wakeup.Signal(e.route.State.unknownToApp)
 		return nil, errUnknownKey
 	}
 	return response, nil
@@ -182,6 +191,7 @@ func (e *exchange) send(r *http.Request) (*http.Response, error) {
 // receiveHeader sends the request, and sets e.received.
 func (e *exchange) receiveHeader(r *http.Request) (err error) {
 	if e.route != nil && e.route.State.database != nil {
+		// This keeps the proxy's own SQLite checkpoints, which lock the database, out of the request's way.
 		if err := e.route.State.database.BeginRequest(r.Context()); err != nil {
 			return fmt.Errorf("%w: %w", errNoDatabase, err)
 		}
@@ -191,19 +201,22 @@ func (e *exchange) receiveHeader(r *http.Request) (err error) {
 		return err
 	}
 
-	// A request with a key gets the tenant's headers, and is tracked until the application responds.
+	// A request with a key gets the tenant's headers. It is also recorded as unanswered until the application
+	// responds, so that if the application hangs, the proxy knows which keys may have caused that.
 	via := e.in.upstream
 	now := e.in.now()
 	if e.route != nil {
 		maps.Copy(r.Header, e.route.State.header)
 		e.in.unanswered.add(e, sentRequest{e.route.State.key, now})
 	} else if e.in.ended() {
-		via = e.in.app.upstream // a restarted application can serve it before it gets keys
+		// The upstream of an ended instance no longer connects. A request without a key needs no lease, so it can
+		// go to whichever process is listening now.
+		via = e.in.app.upstream
 	}
-	clientOf(e.w).sentAt.Store(int64(now))
+	clientOf(e.w).sentAt.Store(int64(now)) // for the detection of hangs; see [clients.tick]
 
 	e.received, err = via.send(r.Context(), r)
-	e.pending = err == nil || errors.Is(err, httponce.ErrMaybeExecuted)
+	e.incomplete = err == nil || errors.Is(err, httponce.ErrMaybeExecuted)
 	if err != nil {
 		return err
 	}
@@ -218,20 +231,23 @@ func (e *exchange) receiveHeader(r *http.Request) (err error) {
 func (e *exchange) claimNamedKey(ctx context.Context, response *http.Response) error {
 	key, err := e.in.rules.Named(response)
 	isRequestKey := e.route != nil && key == e.route.State.key
-	if key == "" || isRequestKey {
+	if key == "" || isRequestKey { // there is no new key; err is set if the response names an invalid one
 		return err
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, e.in.routeTimeout())
 	defer cancel()
 	route, err := e.in.replica.Claim(ctx, e.in.Service+"/"+key)
-	if err != nil || route.Lease == nil {
+	if err != nil {
 		return err
+	}
+	if route.Lease == nil { // another replica owns the key
+		return nil
 	}
 
 	e.created = route
 	if e.upgraded() {
-		route.Stream()
+		route.Stream() // a WebSocket never ends by itself, so a move must not wait for it
 	}
 	// End the response if the new key is fenced or has to move.
 	e.unbindCreated = context.AfterFunc(route.Context, func() {
@@ -249,7 +265,9 @@ func (e *exchange) checkRoute(route *ondemand.Route[tenant]) error {
 	switch {
 	case route == nil:
 		return nil
-	case route.State.stopped.Load(): // a fenced lease can become valid again after the stop callback
+	// The application was told to stop the key at a fence. Checking the lease would not be enough, because a late
+	// renewal can make it valid again.
+	case route.State.stopped.Load():
 		return ondemand.ErrStopping
 	default:
 		return cmp.Or(route.Lease.Check(), context.Cause(e.in.alive))
@@ -265,7 +283,7 @@ func (e *exchange) upgraded() bool {
 func (e *exchange) Read(p []byte) (int, error) {
 	c := e.nextChunk(p)
 	if !e.upgraded() && errors.Is(c.err, io.EOF) {
-		e.pending = false
+		e.incomplete = false
 		e.response.Trailer = e.received.Trailer
 		removeProxyStatus(e.response.Trailer)
 	}
@@ -301,7 +319,7 @@ func (e *exchange) finish() {
 	if ahead := e.ahead.Load(); ahead != nil {
 		ahead.stop()
 	}
-	if e.pending {
+	if e.incomplete {
 		e.noteCut(e.route)
 		e.noteCut(e.created)
 	}

@@ -15,6 +15,16 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// These tests run whole proxies on a fake clock; see simulation_test.go. In a URL /t/KEY/ACTION, the action tells
+// the application what to do:
+//
+//	wait?9s    respond after 9 s
+//	answer?9s  stream the response for 9 s
+//	socket?9s  accept a WebSocket and, after it has closed, take 9 s to save the key
+//
+// The result "200 r1" is a response from the first replica that was started, and "failed" is a broken response.
+
+// A client leaves before or during its response, at the owner a or through b. a.open counts the running handlers.
 func TestDisconnectReachesTheApplication(t *testing.T) {
 	inEveryMode(t, func(s *service) {
 		a := s.start()
@@ -23,7 +33,7 @@ func TestDisconnectReachesTheApplication(t *testing.T) {
 			for _, action := range []string{"wait", "answer"} {
 				conn := via.send("GET /t/k/" + action + "?1h HTTP/1.1\nHost: a\n\n")
 				s.tasks.Go(func() { _, _ = io.Copy(io.Discard, conn) })
-				time.Sleep(1500 * time.Millisecond)
+				time.Sleep(1500 * time.Millisecond) // a streamed answer has sent its first part
 				require.EqualValues(s, 1, a.open.Load())
 				require.NoError(s, conn.Close())
 				synctest.Wait()
@@ -33,6 +43,8 @@ func TestDisconnectReachesTheApplication(t *testing.T) {
 	})
 }
 
+// Two keys become idle together. Two seconds later, the one whose response was complete can start elsewhere. The
+// one whose WebSocket has closed still has 18 s of its grace period left.
 func TestGracePeriodDelaysOnlyAKeyThatWasCut(t *testing.T) {
 	simulate(t, func(s *service) {
 		s.config.GracePeriod = 20 * time.Second
@@ -58,6 +70,8 @@ func (c *pausedClock) Monotonic() time.Duration {
 	return c.Clock.Monotonic() + time.Duration(c.pause.Load())
 }
 
+// The proxy is paused beyond its lease while the application works on a request. The client must get 502 or, if it
+// already has the header, a broken body.
 func TestResponseIsWithheldAfterAPause(t *testing.T) {
 	for want, headerFirst := range map[string]bool{"502": false, "failed": true} {
 		simulate(t, func(s *service) {
@@ -65,7 +79,7 @@ func TestResponseIsWithheldAfterAPause(t *testing.T) {
 			s.clock = clock
 			a := s.start()
 			a.handle("late", func(w http.ResponseWriter, _ *http.Request) {
-				w.Header().Set("Content-Length", "2")
+				w.Header().Set("Content-Length", "2")               // the body is "r1"
 				w.Header().Set("Content-Type", "text/event-stream") // is flushed immediately
 				if headerFirst {
 					w.(http.Flusher).Flush()
@@ -91,13 +105,15 @@ func TestInformationalResponseIsDropped(t *testing.T) {
 	})
 }
 
+// A response streams through 20 outages, each a little shorter than the 2.4 s that a lease survives. The time
+// between them varies, so that they begin at different points between two renewals.
 func TestOutageOfTheClusterIsInvisibleIfItIsShort(t *testing.T) {
 	inEveryMode(t, func(s *service) {
 		a := s.start()
 		result := a.begin("/t/k/answer?100s")
 		for i := range 20 {
 			a.store.Partition()
-			time.Sleep(2200 * time.Millisecond) // a hung disk stops writes for 1.5 s
+			time.Sleep(2200 * time.Millisecond) // longer than the 1.5 s for which a leader's hung disk stops writes
 			a.store.Heal()
 			time.Sleep(time.Second + time.Duration(i)*70*time.Millisecond)
 		}
@@ -112,6 +128,8 @@ func TestLostHostIsReplacedWithinFiveSeconds(t *testing.T) {
 		a.get("/t/k/")
 		time.Sleep(10 * time.Second)
 		a.store.Partition()
+		// A lost host does not refuse connections, but is silent. Replace a's proxy with a server that never
+		// responds.
 		silent, _ := s.Listen("tcp", "r1:80")
 		server := &http.Server{Handler: http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() })}
 		s.tasks.Go(func() { _ = server.Serve(silent) })

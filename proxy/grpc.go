@@ -48,12 +48,13 @@ func (a *application) grpcRequest(method string) *http.Request {
 
 // grpcResult returns the HTTP status that corresponds to the complete response to a grpcRequest.
 func grpcResult(response *http.Response, body []byte) (int, error) {
+	// The status is in the trailers, or in the header of a response that has no message.
 	code, err := strconv.Atoi(cmp.Or(response.Trailer.Get("Grpc-Status"), response.Header.Get("Grpc-Status")))
 	switch {
 	case err != nil:
 		return 0, fmt.Errorf("%w: the response has no gRPC status", httponce.ErrMaybeExecuted)
-	case code == 0 && response.Request.URL.Path == grpcHealthMethod && string(body) != servingMessage:
-		return http.StatusServiceUnavailable, nil
+	case code == int(codes.OK) && response.Request.URL.Path == grpcHealthMethod && string(body) != servingMessage:
+		return http.StatusServiceUnavailable, nil // the call has succeeded, but reports NOT_SERVING or the like
 	default:
 		return runtime.HTTPStatusFromCode(codes.Code(code)), nil
 	}
@@ -68,7 +69,8 @@ func allowGRPCTrailers(response *http.Response) {
 	}
 }
 
-// grpcCode returns the gRPC code for the HTTP status of a [failure].
+// grpcCode returns the gRPC code for the HTTP status of a [failure], which is an error response of the proxy
+// itself.
 func grpcCode(status int) codes.Code {
 	switch status {
 	case http.StatusBadRequest:
@@ -96,7 +98,8 @@ func grpcStatus(f failure) http.Header {
 		proxyStatusHeader: {f.proxyStatus()},
 	}
 	if f.status == http.StatusBadGateway {
-		h.Set("Grpc-Retry-Pushback-Ms", "-1") // keeps a retry policy from executing the call twice
+		// 502 means that the call may have been executed. A negative pushback tells gRPC clients not to retry it.
+		h.Set("Grpc-Retry-Pushback-Ms", "-1")
 	}
 	return h
 }
@@ -140,9 +143,10 @@ func (p *proxy) routeGRPC(c *client, r *http.Request) {
 	p.route(trailerWriter{c}, r)
 }
 
-// trailerWriter postpones write deadlines to at least trailerTime from now. The router interrupts a
-// response by setting a deadline, which would otherwise reset the stream before routeGRPC can send the
-// status.
+// trailerWriter postpones write deadlines to at least trailerTime from now.
+//
+// When a key is fenced or moves, package httproute interrupts its responses by setting a write deadline. An expired
+// deadline resets the HTTP/2 stream, after which routeGRPC could no longer send the status.
 type trailerWriter struct{ http.ResponseWriter }
 
 func (w trailerWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }

@@ -11,15 +11,16 @@ import (
 	"github.com/leasenode/leasenode/internal/base/httponce"
 )
 
-// The headers that the proxy adds. Only it can send those that begin with reservedPrefix.
+// The headers that the proxy adds. The application can trust them, because the proxy removes every header that
+// begins with reservedPrefix from a client's request.
 const (
 	reservedPrefix = "leasenode"
 
 	keyHeader       = "Leasenode-Key"
 	epochHeader     = "Leasenode-Epoch"
-	forgottenHeader = "Leasenode-Forgotten-At-Epoch"
+	forgottenHeader = "Leasenode-Forgotten-At-Epoch" // the application must erase state up to this epoch
 	databaseHeader  = "Leasenode-Database"
-	eventHeader     = "Leasenode-Event"
+	eventHeader     = "Leasenode-Event" // "start" or "stop", in a callback
 )
 
 // tenantHeader returns the headers of every request and callback for a key.
@@ -47,6 +48,8 @@ func (e *exchange) rewrite(r *httputil.ProxyRequest) {
 	httponce.KeepRawPath(r.Out.URL)
 	r.Out.Trailer = nil
 
+	// ReverseProxy has copied the client's headers to r.Out, except for the forwarding headers. Restore
+	// X-Forwarded-For, to which SetXForwarded appends the sender's address. The loop then makes the exceptions.
 	h := r.Out.Header
 	h["X-Forwarded-For"] = r.In.Header["X-Forwarded-For"]
 	r.SetXForwarded()
@@ -55,12 +58,12 @@ func (e *exchange) rewrite(r *httputil.ProxyRequest) {
 		case name == "Forwarded", name == "X-Forwarded-Host", name == "X-Forwarded-Proto":
 			h[name] = values // keep what the load balancer has reported
 		case name == "X-Forwarded-For" && clientOf(e.w).isPeer:
-			h[name] = values // without the address of the other proxy
+			h[name] = values // the sender is another proxy, which has already appended the client's address
 		case name == "Expect", isReserved(name):
 			delete(h, name)
-		case !isPlainName(name) && !isGRPC(h) && !e.in.rules.ReadsHeader(name):
+		case !isPlainName(name) && !isGRPC(h) && !e.in.rules.ReadsHeader(name): // unless --key names it
 			delete(h, name)
-		case name == "Upgrade" && !isWebSocket(r.In): // h2c would tunnel unchecked requests
+		case name == "Upgrade" && !isWebSocket(r.In): // after an upgrade to HTTP/2, requests would pass unchecked
 			delete(h, name)
 			delete(h, "Connection")
 		}

@@ -15,6 +15,16 @@ import (
 	"github.com/leasenode/leasenode/proxy/internal/core"
 )
 
+// This file watches the application's health, with two goroutines:
+//
+//   - checkLoop sends a health check about once per second.
+//   - tickLoop notes once per second whether the application has sent anything, on any connection.
+//
+// Both report to the [core.Core] in p.state, which decides. After --hang-timeout, an application that has been
+// silent is Hung, and one whose checks have kept returning an error status is Failed. [proxy.update] acts on that.
+//
+// p.current is the latest instance. It is nil until the first check has passed.
+
 const (
 	// retryInterval is the time between health checks of an application that is not listening.
 	retryInterval = 50 * time.Millisecond
@@ -40,7 +50,7 @@ func (p *proxy) tickLoop(ctx context.Context) {
 		p.update(func(c *core.Core) {
 			c.Tick(p.now(), activity)
 			if in := p.current.Load(); in != nil {
-				in.unanswered.prune(*c)
+				in.unanswered.prune(*c) // keeps only the requests that could have caused a hang
 			}
 		})
 	}
@@ -85,7 +95,7 @@ func modeOf(c core.Core) ondemand.Mode {
 func (p *proxy) checkLoop(ctx context.Context) {
 	var checks sync.WaitGroup
 	defer checks.Wait()
-	quietUntil := p.now() + startupTime
+	nextWarningAt := p.now() + startupTime
 	for ctx.Err() == nil {
 		result := make(chan error, 1)
 		checks.Go(func() { result <- p.check(ctx) })
@@ -93,19 +103,20 @@ func (p *proxy) checkLoop(ctx context.Context) {
 		select {
 		case err = <-result:
 		case <-time.After(p.HangTimeout / 4):
-			// Start another check, which may reach a free worker. The slow one stays open, so that it keeps its
-			// place in the application's queue.
+			// The check may be stuck behind a busy worker of the application, so start another, which may reach a
+			// free one. The slow check is not canceled: it keeps its place in the application's queue, and records
+			// its own result.
 			continue
 		}
 
-		if err != nil && ctx.Err() == nil && p.now() >= quietUntil {
+		if err != nil && ctx.Err() == nil && p.now() >= nextWarningAt {
 			p.logFailedCheck(err)
-			quietUntil = p.now() + warnInterval
+			nextWarningAt = p.now() + warnInterval
 		}
 
 		interval := core.TickInterval
 		if err != nil && !errors.Is(err, errUnhealthy) {
-			interval = retryInterval
+			interval = retryInterval // there was no response, as when the application is still starting
 		}
 		select {
 		case <-ctx.Done():
@@ -130,13 +141,15 @@ func (p *proxy) check(ctx context.Context) error {
 	defer cancel()
 	via := p.app.upstream
 	if in := p.current.Load(); in != nil && in.alive.Err() == nil {
-		via = in.upstream // so that [instance.dial] notices a restart
+		via = in.upstream // this one ends the instance if it finds that the application has restarted
 	}
 
 	status, err := p.app.sendCheck(ctx, via)
 	switch {
 	case errors.Is(err, syscall.EMFILE), errors.Is(err, syscall.EADDRNOTAVAIL):
-		p.app.noteResponse() // the proxy has run out of descriptors or ports, which is not a hang
+		// The proxy has run out of file descriptors or ports, and could not send the check. Count that as a
+		// response, so that the application is not killed for a silence that is not its fault.
+		p.app.noteResponse()
 		return err
 	case err != nil:
 		return err
@@ -146,7 +159,7 @@ func (p *proxy) check(ctx context.Context) error {
 	}
 
 	p.update((*core.Core).CheckPassed)
-	passed := p.app.passed.Swap(new(make(chan struct{})))
+	passed := p.app.nextPass.Swap(new(make(chan struct{})))
 	close(*passed) // wakes the callers of awaitHealthy
 	return nil
 }
@@ -155,13 +168,15 @@ func (p *proxy) check(ctx context.Context) error {
 // HTTP/1 first, and then gRPC if the application accepts connections but has never responded in
 // HTTP/1.
 func (a *application) sendCheck(ctx context.Context, via *upstream) (status int, err error) {
-	known := a.protocol.Load()
-	if known != speaksGRPC && a.Health != grpcHealthMethod {
+	knownProtocol := a.protocol.Load()
+	mayUseHTTP := knownProtocol != speaksGRPC && a.Health != grpcHealthMethod
+	if mayUseHTTP {
 		status, err = a.send(ctx, via, a.httpCheck())
 		if err == nil {
 			a.protocol.Store(speaksHTTP)
+			return status, nil
 		}
-		if err == nil || known == speaksHTTP || errors.Is(err, syscall.ECONNREFUSED) {
+		if knownProtocol == speaksHTTP || errors.Is(err, syscall.ECONNREFUSED) { // gRPC would fail too
 			return status, err
 		}
 	}
@@ -183,7 +198,7 @@ func (a *application) httpCheck() *http.Request {
 
 // awaitHealthy returns true when a health check passes, or false when ctx ends.
 func (a *application) awaitHealthy(ctx context.Context) bool {
-	passed := *a.passed.Load()
+	passed := *a.nextPass.Load()
 	wakeup.Signal(a.checkNow)
 	return await(ctx, passed)
 }

@@ -12,6 +12,17 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
+// These tests run whole proxies on a fake clock; see simulation_test.go. The hang timeout is 60 s, and the client
+// timeout 30 s. In a URL /t/KEY/ACTION, the action tells the application what to do:
+//
+//	compute?9s  occupy a thread for 9 s, and then respond
+//	answer?9s   stream the response for 9 s
+//
+// handle adds other actions, or the callback "start". The result "200 r1" is a response from the first replica that
+// was started.
+
+// Health checks are queued for minutes behind the only thread. But the application sends something at least every
+// 50 s, so it has not hung.
 func TestBusyApplicationKeepsItsKeys(t *testing.T) {
 	inEveryMode(t, func(s *service) {
 		a := s.startWithThreads(1)
@@ -27,6 +38,8 @@ func TestBusyApplicationKeepsItsKeys(t *testing.T) {
 	})
 }
 
+// One request hangs the only thread. Stalled uploads keep arriving, which would excuse the silence if they had come
+// first. The application must still be killed after 60 s, and only the culprit's key be quarantined.
 func TestHungApplicationIsKilledDespiteNewUploads(t *testing.T) {
 	simulate(t, func(s *service) {
 		a := s.startWithThreads(1)
@@ -34,7 +47,7 @@ func TestHungApplicationIsKilledDespiteNewUploads(t *testing.T) {
 		a.get("/t/k/")
 		result := a.begin("/t/culprit/compute?1h")
 		began := time.Now()
-		for sleep(a.running, 7*time.Second) {
+		for sleep(a.running, 7*time.Second) { // until the application is killed
 			conn := a.send("POST /t/k/ HTTP/1.1\nHost: a\nContent-Length: 100000\n\n")
 			sleep(a.running, 20*time.Second)
 			require.NoError(s, conn.Close())
@@ -49,13 +62,13 @@ func TestHungApplicationIsKilledDespiteNewUploads(t *testing.T) {
 
 func TestWaitingRequestSurvivesARestartOfTheApplication(t *testing.T) {
 	simulate(t, func(s *service) {
-		s.sidecar = true
+		s.sidecar = true // the proxy does not run the application, and so outlives it
 		a := s.start()
 		a.get("/t/k/")
 		a.crash(nil)
-		time.Sleep(2 * time.Second)
+		time.Sleep(2 * time.Second) // the proxy has noticed, but the lease has not expired
 		result := a.begin("/t/k/")
-		listener, _ := s.Listen("tcp", "r1:82")
+		listener, _ := s.Listen("tcp", "r1:82") // the application's port
 		restarted := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			fmt.Fprint(w, "epoch ", r.Header.Get("Leasenode-Epoch"))
 		})}
@@ -74,15 +87,16 @@ func TestUnhealthyApplicationGivesItsKeysOnlyToAHealthyOne(t *testing.T) {
 		for _, r := range []*replica{a, b} {
 			r.handle("health", func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusInternalServerError) })
 		}
-		time.Sleep(3 * time.Minute)
+		time.Sleep(3 * time.Minute) // both have failed for longer than the hang timeout
 		require.False(s, a.ready())
 		require.Equal(s, "200 r1", b.get("/t/k/"))
-		b.handlers.Clear()
+		b.handlers.Clear() // b is healthy again
 		time.Sleep(5 * time.Second)
 		require.Equal(s, "200 r2", a.get("/t/k/"))
 	})
 }
 
+// An upload may take any time if it sustains 500 bytes per second. A slower one is disconnected.
 func TestSlowClientKeepsAThreadOnlyWhileItMakesProgress(t *testing.T) {
 	for bytesPerSecond, completes := range map[int]bool{0: false, 10: false, 1000: true} {
 		simulate(t, func(s *service) {
@@ -94,9 +108,9 @@ func TestSlowClientKeepsAThreadOnlyWhileItMakesProgress(t *testing.T) {
 			})
 			conn := a.send("POST /t/k/upload HTTP/1.1\nHost: a\nContent-Length: 100000\n\n")
 			for second := range 100 { // longer than the hang timeout
-				time.Sleep(1001 * time.Millisecond)
+				time.Sleep(1001 * time.Millisecond) // so as not to coincide with the proxy's ticks
 				fmt.Fprint(conn, strings.Repeat("x", bytesPerSecond))
-				if second == 35 {
+				if second == 35 { // after the client timeout, only a fast enough upload still has its handler
 					require.Equal(s, completes, a.open.Load() == 1)
 				}
 			}
@@ -106,6 +120,7 @@ func TestSlowClientKeepsAThreadOnlyWhileItMakesProgress(t *testing.T) {
 	}
 }
 
+// A client never reads its response. The next request gets the only thread after the client timeout.
 func TestSlowClientCannotStallADownload(t *testing.T) {
 	simulate(t, func(s *service) {
 		a := s.startWithThreads(1)
@@ -119,6 +134,8 @@ func TestSlowClientCannotStallADownload(t *testing.T) {
 	})
 }
 
+// The key "poison" crashes the first replica, and is quarantined for 15 s. It then crashes the second, and is
+// quarantined for 60 s. The third replica is checked every second until just before each quarantine ends.
 func TestQuarantineConfinesAKeyWhoseStartCrashes(t *testing.T) {
 	simulate(t, func(s *service) {
 		s.config.Callback = "/hook"
@@ -133,9 +150,9 @@ func TestQuarantineConfinesAKeyWhoseStartCrashes(t *testing.T) {
 			})
 		}
 		all[0].get("/t/innocent/")
-		for i, quarantine := range []int{14, 59} {
+		for i, seconds := range []int{14, 59} {
 			require.NotContains(s, all[i].get("/t/poison/"), "200")
-			for range quarantine {
+			for range seconds {
 				require.Contains(s, all[2].get("/t/poison/"), "503")
 				require.Contains(s, all[2].get("/t/innocent/"), "200")
 				time.Sleep(time.Second)
@@ -154,7 +171,7 @@ func TestQuarantineAppliesIfOnlyAWorkerCrashes(t *testing.T) {
 		a.get("/t/poison/")
 		b := s.start()
 		require.Contains(s, b.get("/t/poison/"), "503")
-		time.Sleep(15 * time.Second)
+		time.Sleep(15 * time.Second) // until the quarantine ends
 		require.Equal(s, "200 r2", b.get("/t/poison/"))
 	})
 }

@@ -20,9 +20,11 @@ import (
 )
 
 const (
-	// renewalsPerTTL is how often leases are renewed. At this rate, they survive a cluster outage of 0.69
-	// TTL. With the default TTL, that is well above the time to replace a leader whose disk hangs. It is
-	// cheap, because one request renews all keys.
+	// renewalsPerTTL is how often leases are renewed. Frequent renewals let the keys survive a longer outage of the
+	// cluster, and are cheap, because one request renews all keys.
+	//
+	// With the default TTL of 3.5 s, a key is fenced about 2.8 s after its last renewal. That renewal is at most
+	// 0.35 s old when an outage begins, which leaves 2.4 s: enough for the cluster to replace its leader.
 	renewalsPerTTL = 10
 	// maxRetireTime limits the wait for the exit of an application whose port has closed, and for the
 	// release of its keys. A restarted application gets no keys before that.
@@ -30,6 +32,9 @@ const (
 	// minRouteTimeout is how long a request waits for its key to have an owner.
 	minRouteTimeout = 30 * time.Second
 )
+
+// unknownListener is the result of [listenerID] if it cannot identify a listening socket.
+const unknownListener = 0
 
 // instance is one life of the application: from a passed health check until the application exits,
 // restarts or hangs.
@@ -48,30 +53,30 @@ type instance struct {
 	// application may have lost its state or has hung. Its keys are no longer served.
 	alive context.Context
 	end   context.CancelCauseFunc // cancels alive
-	// Second, releasable is closed, after the proxy has tried to store the last commits and to quarantine
-	// the keys that may have caused the end.
+	// Second, releasable is closed. By then, the proxy has tried to upload the last commits, and to "quarantine"
+	// the keys that may have crashed or hung the application, so that no replica serves them for a while.
 	releasable chan struct{}
 	// Third, retired is closed. The keys are released or left to expire, and another instance may begin.
 	retired    chan struct{}
 	releaseErr error // why the release failed; set before retired is closed
 
-	upstream *upstream     // connects only to this life of the application
-	listener atomic.Uint64 // the [listenerID] of the application's socket; 0 until it is known
-	starts   chan struct{} // a semaphore for start callbacks
-	stops    chan struct{} // a semaphore for stop callbacks
+	upstream   *upstream     // connects only to this life of the application
+	listener   atomic.Uint64 // the kernel's ID of the application's listening socket, or unknownListener
+	startSlots chan struct{} // a semaphore for start callbacks
+	stopSlots  chan struct{} // a semaphore for stop callbacks
 
 	// These show which keys may have caused a crash or a hang; see [instance.suspects].
-	starting   sync.Map // the set of *tenant whose start callback is in progress
-	unanswered unanswered
+	starting   sync.Map   // the set of *tenant whose start callback is in progress
+	unanswered unanswered // the requests to which the application has not responded
 
 	// These let a shutdown report what it has abandoned.
 	openKeys         atomic.Int64 // keys that were started, and not stopped while the instance was alive
 	fencedKeys       atomic.Int64 // keys that lost their lease while the shutdown was stopping them
 	discardedCommits atomic.Bool  // the shutdown has failed to store a database
 
-	replica *ondemand.Replica[tenant]
-	router  *httproute.Router[tenant]
-	handler http.Handler // for the requests that the router serves locally
+	replica *ondemand.Replica[tenant] // acquires, moves and releases the keys
+	router  *httproute.Router[tenant] // takes each request to the owner of its key
+	handler http.Handler              // for the requests that the router serves locally
 	metrics *prometheus.Registry
 }
 
@@ -91,13 +96,13 @@ func (p *proxy) newInstance() (in *instance, err error) {
 		databases:  p.databases,
 		releasable: make(chan struct{}),
 		retired:    make(chan struct{}),
-		starts:     make(chan struct{}, maxCallbacks),
-		stops:      make(chan struct{}, maxCallbacks),
+		startSlots: make(chan struct{}, maxCallbacks),
+		stopSlots:  make(chan struct{}, maxCallbacks),
 	}
 	in.alive, in.end = context.WithCancelCause(p.app.present)
 	in.upstream = newUpstream(in.dial)
 
-	in.replica, err = ondemand.New(guardedStore{p.store, in}, in.replicaConfig(address))
+	in.replica, err = ondemand.New(guardedStore{p.cluster, in}, in.replicaConfig(address))
 	if err != nil {
 		return nil, err
 	}
@@ -146,14 +151,16 @@ func (in *instance) replicaConfig(address string) ondemand.Config[tenant] {
 
 func (in *instance) routeTimeout() time.Duration { return max(minRouteTimeout, 2*in.TTL) }
 
-// ended reports whether the instance is over. It also checks the parent context of alive, because a
-// cancellation is visible there a moment earlier.
+// ended reports whether the instance is over. alive derives from app.present, and a parent context is canceled a
+// moment before its children. Checking both keeps a caller that has seen the application exit from finding the
+// instance still alive.
 func (in *instance) ended() bool { return in.app.present.Err() != nil || in.alive.Err() != nil }
 
 // dial connects to the application, and verifies that it is still the same instance. It ends the
 // instance if the port is unexpectedly closed, or if another socket now listens on it.
 func (in *instance) dial(ctx context.Context, network, address string) (net.Conn, error) {
 	conn, err := in.app.dial(ctx, network, address)
+	// A closed port is expected during a shutdown, when the application may be saving before it exits.
 	if errors.Is(err, syscall.ECONNREFUSED) && !in.state.load().AwaitsExit() {
 		in.end(err)
 	}
@@ -161,8 +168,8 @@ func (in *instance) dial(ctx context.Context, network, address string) (net.Conn
 		return nil, err
 	}
 
-	if id := listenerOf(conn); id != 0 {
-		in.listener.CompareAndSwap(0, id) // the first connection records the socket
+	if id := listenerOf(conn); id != unknownListener {
+		in.listener.CompareAndSwap(unknownListener, id) // the first connection records the socket
 		if in.listener.Load() != id {
 			in.end(errors.New("the application has restarted"))
 		}
@@ -173,13 +180,13 @@ func (in *instance) dial(ctx context.Context, network, address string) (net.Conn
 	return conn, nil
 }
 
-// listenerOf returns the [listenerID] of a server on this host, or 0.
+// listenerOf returns the ID of the listening socket that has accepted conn. Only a server on this host has one.
 func listenerOf(conn net.Conn) uint64 {
 	remote, ok := conn.RemoteAddr().(*net.TCPAddr)
 	if ok && (remote.IP.IsLoopback() || remote.IP.Equal(conn.LocalAddr().(*net.TCPAddr).IP)) {
 		return listenerID(remote.AddrPort())
 	}
-	return 0
+	return unknownListener
 }
 
 // retire waits for the instance to end, and then gives up all its keys. They are released if the
@@ -194,6 +201,7 @@ func (in *instance) retire() {
 			"reason", context.Cause(in.alive))
 	}
 
+	// After a TTL, the leases have expired, so nothing below waits for longer than that.
 	ctx, cancel := context.WithTimeout(context.Background(), in.TTL)
 	defer cancel()
 	releasing, cancel := context.WithTimeout(ctx, maxRetireTime)
@@ -208,11 +216,12 @@ func (in *instance) retire() {
 	})
 
 	if in.Command != nil {
-		// A crash closes the port just before the exit is reported. [guardedStore] makes these releases wait
-		// for that report.
+		// Release all leases. The holder's calls go through [guardedStore], which delays them until in.releasable
+		// is closed and the application is known to have exited. After a crash, that takes only a moment.
 		in.releaseErr = in.replica.Holder().Shutdown(releasing)
 	}
-	in.replica.Holder().Close()
+	in.replica.Holder().Close() // leaves any remaining leases to expire
+
 	// Wait for the stop callbacks, but not forever. One that arrives later carries its old epoch, so the
 	// application can distinguish it from those of the next instance.
 	_ = in.replica.Drain(ctx)

@@ -14,6 +14,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// Once the application is gone, guardedStore must block releases and renewals until two things are known: that the
+// application has exited, and that the keys that may have crashed it are in quarantine.
 func TestGateClosesAsSoonAsTheApplicationIsGone(t *testing.T) {
 	ended, cancel := context.WithCancel(t.Context())
 	cancel() // a call that would wait fails
@@ -25,7 +27,7 @@ func TestGateClosesAsSoonAsTheApplicationIsGone(t *testing.T) {
 	_, err = g.RenewSession(ended, lease.RenewSessionRequest{})
 	require.ErrorIs(t, err, lease.ErrUnavailable)
 	close(g.in.app.exited)
-	for range 20 {
+	for range 20 { // a select chooses at random between the exit and the canceled context
 		require.Error(t, g.wait(ended), "suspects are not in quarantine yet")
 	}
 }
@@ -51,6 +53,7 @@ func TestUpstreamPortIsNotAnEphemeralOne(t *testing.T) {
 		listener, err := c.listenUpstream()
 		require.NoError(t, err)
 		defer listener.Close()
-		require.Greater(t, listener.Addr().(*net.TCPAddr).Port, 60999)
+		const lastEphemeralPort = 60999 // Linux's default
+		require.Greater(t, listener.Addr().(*net.TCPAddr).Port, lastEphemeralPort)
 	}
 }

@@ -23,8 +23,10 @@ func newLimits(c *Config) connlimit.Proxy {
 	return connlimit.NewProxy(connlimit.ProxyConfig{Descriptors: descriptors, TLS: c.TLS.Set(), Logger: c.Log})
 }
 
-// newMetricsServer returns the server of --metrics-addr. It charges every request to the client's
-// address, and a scrape costs extra; see [connlimit.Conn.ChargeRequest].
+// newMetricsServer returns the server of --metrics-addr.
+//
+// That port needs no authentication, so it is rate-limited. Each client address has a budget of CPU time, to which
+// every request is charged, and a scrape costs extra. A request over the budget waits, or is dropped.
 func (p *proxy) newMetricsServer() *http.Server {
 	type limitedKey struct{}
 	next := p.metricsHandler()

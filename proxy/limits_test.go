@@ -6,6 +6,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
+// With 32 file descriptors, the proxy admits 14 requests at a time. Each of those takes a second ("wait?1s"),
+// during which further requests are rejected, with or without a key. "200 r1" is a response from the application.
 func TestRequestsLeaveDescriptorsForRenewals(t *testing.T) {
 	simulate(t, func(s *service) {
 		s.descriptors = 32

@@ -8,6 +8,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
+// These tests use the simulation in simulation_test.go. "200 r1" is a response from the first replica that was
+// started, and port 81 has a replica's metrics.
+
 func TestMetricsCountAForwardedRequestOnce(t *testing.T) {
 	simulate(t, func(s *service) {
 		owner := s.start()

@@ -9,19 +9,24 @@ import (
 	"github.com/leasenode/leasenode/internal/tenantdb"
 )
 
-// This file has the output gate, which every part of a response passes on its way to the client. The
-// gate ensures that a client sees only what the key's owner has produced and, with --sqlite, only data
-// that the next owner will have too.
+// This file has the output gate, which every part of a response passes on its way to the client. The gate ensures
+// that a client sees only what the key's owner has produced and, with --sqlite, only data that the next owner will
+// have too.
+//
+// [exchange.Read] takes two steps for each part, or "chunk", of the body:
+//
+//	nextChunk  reads the chunk from the application (e.body), and notes which commits have been made so far
+//	gate       waits until those commits are in the store, and then checks the lease (e.check)
 
-// maxChunksAhead limits the output that is buffered while commits are being stored, to 512 KiB per
-// response.
+// maxChunksAhead limits the output of one response that is buffered while commits are being stored. A chunk has up
+// to 32 KiB, so that is 512 KiB.
 const maxChunksAhead = 16
 
-// barriers says which commits must be stored before a part of a response may leave. A barrier marks
-// the commits of one database up to some moment, and has passed once they are stored.
+// barriers says which commits must be stored before a part of a response may leave. A barrier marks the commits of
+// one database up to some moment, and has passed once they are stored.
 //
-// There is one for the request's key, and one for a key that the response creates. An unused one is
-// zero, and has always passed.
+// The first is for the request's key (e.route). The second is for a key that the response creates, such as a new
+// session ID (e.created). An unused barrier is zero, and has always passed.
 type barriers [2]tenantdb.Barrier
 
 // barriers returns the barriers for everything that the application has committed so far.
@@ -64,14 +69,14 @@ func (e *exchange) receive(p []byte) chunk {
 	if e.arrivedWithHeader() {
 		return chunk{data: p[:n], err: err}
 	}
-	return chunk{p[:n], err, e.barriers()}
+	return chunk{data: p[:n], err: err, barriers: e.barriers()}
 }
 
 // arrivedWithHeader reports whether the whole body was received with the header, as most short ones
 // are. Such a body cannot reflect later commits than the header, so it needs no barriers of its own.
 func (e *exchange) arrivedWithHeader() bool {
 	body, isPooled := e.body.(*pooledBody)
-	return isPooled && body.arrived
+	return isPooled && body.arrivedWithHeader
 }
 
 // nextChunk reads the next output into p. It has not passed the gate.
@@ -81,13 +86,13 @@ func (e *exchange) nextChunk(p []byte) chunk {
 	}
 	c := e.receive(p)
 	if c.err == nil {
-		e.readAheadUnless(c.barriers)
+		e.readAheadIfWaiting(c.barriers)
 	}
 	return c
 }
 
-// readAheadUnless starts to read ahead, unless the barriers have passed.
-func (e *exchange) readAheadUnless(b barriers) {
+// readAheadIfWaiting starts a [readAhead] if the gate will have to wait for b, and more of the body is to come.
+func (e *exchange) readAheadIfWaiting(b barriers) {
 	if b.passed() || e.arrivedWithHeader() {
 		return
 	}
@@ -97,9 +102,12 @@ func (e *exchange) readAheadUnless(b barriers) {
 	e.ahead.Store(ahead)
 }
 
-// readAhead keeps reading a response while an earlier part of it waits at the gate, so that each part
-// gets its barriers when it arrives. Otherwise, the header, the body and the end of a response would
-// each wait for the commits that other requests have made during the previous wait.
+// readAhead keeps reading a response while an earlier part of it waits at the gate, so that each part gets its
+// barriers when it arrives.
+//
+// Suppose that an upload takes 30 ms, and other requests keep committing. The header waits for one upload. If the
+// body were read only then, its barrier would include the commits of those 30 ms, which the body does not depend
+// on, and it would wait for a second upload. The end of the response would wait for a third.
 type readAhead struct {
 	chunks    chan chunk
 	rest      chunk // what next has not yet returned of the current chunk
@@ -144,7 +152,7 @@ func (r *readAhead) next(p []byte) chunk {
 	n := copy(p, r.rest.data)
 	r.rest.data = r.rest.data[n:]
 	if len(r.rest.data) > 0 {
-		return chunk{p[:n], nil, r.rest.barriers}
+		return chunk{data: p[:n], barriers: r.rest.barriers}
 	}
-	return chunk{p[:n], r.rest.err, r.rest.barriers}
+	return chunk{data: p[:n], err: r.rest.err, barriers: r.rest.barriers}
 }

@@ -35,8 +35,9 @@ const (
 // CPU time.
 type pool struct {
 	dial dialFunc
-	// misbehaved is called when the server has closed an idle connection, or has sent something on it.
-	misbehaved func()
+	// onUnsafeReuse is called when the server has closed an idle connection, or has sent something on it. That
+	// could make a request fail, so the [upstream] that owns the pool then stops using it.
+	onUnsafeReuse func()
 
 	mu      sync.Mutex
 	idle    []*pooledConn // oldest first
@@ -73,7 +74,7 @@ func (p *pool) send(ctx context.Context, r *http.Request) (*http.Response, error
 	if err != nil {
 		wasReused := !c.idleSince.IsZero()
 		if ctx.Err() == nil && wasReused {
-			p.misbehaved()
+			p.onUnsafeReuse()
 		}
 		_ = body.Close()
 		return nil, fmt.Errorf("%w: %w", httponce.ErrMaybeExecuted, cmp.Or(context.Cause(ctx), err))
@@ -81,7 +82,8 @@ func (p *pool) send(ctx context.Context, r *http.Request) (*http.Response, error
 
 	body.source = response.Body
 	body.reusable = writeErr == nil && !response.Close && !mayHaveStrayBody(response)
-	body.arrived = 0 <= response.ContentLength && response.ContentLength <= int64(c.reader.Buffered())
+	// ContentLength is -1 if it is unknown.
+	body.arrivedWithHeader = 0 <= response.ContentLength && response.ContentLength <= int64(c.reader.Buffered())
 	response.Body = body
 	return response, nil
 }
@@ -109,7 +111,7 @@ func (c *pooledConn) readResponse(r *http.Request) (*http.Response, error) {
 		case response.StatusCode == http.StatusSwitchingProtocols, response.StatusCode < http.StatusContinue:
 			return nil, fmt.Errorf("unexpected status %d", response.StatusCode)
 		case response.StatusCode >= http.StatusOK:
-			c.limit.N = math.MaxInt64
+			c.limit.N = math.MaxInt64 // the body may have any size
 			return response, nil
 		}
 	}
@@ -122,7 +124,7 @@ func (p *pool) get(ctx context.Context, address string) (*pooledConn, error) {
 		if idle.isQuiet() {
 			return idle, nil
 		}
-		p.misbehaved()
+		p.onUnsafeReuse()
 		_ = idle.Close()
 	}
 
@@ -135,6 +137,7 @@ func (p *pool) get(ctx context.Context, address string) (*pooledConn, error) {
 	return c, nil
 }
 
+// takeIdle removes and returns the newest idle connection. If even that has expired, it returns nil.
 func (p *pool) takeIdle() *pooledConn {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -158,7 +161,9 @@ func (c *pooledConn) isQuiet() bool {
 	if quiet, known := pollQuiet(c.Conn); known {
 		return quiet
 	}
-	_ = c.SetReadDeadline(time.Now().Add(100 * time.Microsecond)) // with a past deadline, Read would not try
+	// This platform cannot poll the socket, so try a read, which must time out. The deadline is slightly in the
+	// future, because with a past one, Read would time out without looking for input.
+	_ = c.SetReadDeadline(time.Now().Add(100 * time.Microsecond))
 	_, err := c.Read(make([]byte, 1))
 	_ = c.SetReadDeadline(time.Time{})
 	return errors.Is(err, os.ErrDeadlineExceeded)
@@ -194,16 +199,18 @@ func (p *pool) closeExpired() {
 
 // pooledBody returns its connection to the pool once it has been read to its end. Close interrupts a Read.
 type pooledBody struct {
-	pool     *pool
-	conn     *pooledConn
-	source   io.Reader
-	reusable bool // the connection can serve another request afterwards
-	arrived  bool // the whole body was received with the header
+	pool              *pool
+	conn              *pooledConn
+	source            io.Reader
+	reusable          bool // the connection can serve another request afterwards
+	arrivedWithHeader bool // the whole body is already buffered; see [exchange.arrivedWithHeader]
 	// err is the error of the latest Read. It is kept because the source reports a truncation only once,
 	// and a clean end after that.
 	err error
-	// unbind stops the request's context from closing the connection. Read, Close and that context race to
-	// dispose of the connection, and unbind returns true only to a caller that has won.
+	// unbind stops the request's context from closing the connection.
+	//
+	// It also decides who disposes of the connection. Read wants to return it to the pool, while Close and the end
+	// of the context want to close it. unbind returns true only once, and only if the context has not acted.
 	unbind func() bool
 }
 
@@ -214,8 +221,8 @@ func (b *pooledBody) Read(p []byte) (int, error) {
 	n, err := b.source.Read(p)
 	b.err = err
 	if errors.Is(err, io.EOF) && b.reusable {
-		first := b.unbind()
-		if first {
+		ownsConn := b.unbind()
+		if ownsConn {
 			b.pool.put(b.conn)
 		}
 	}
@@ -223,8 +230,8 @@ func (b *pooledBody) Read(p []byte) (int, error) {
 }
 
 func (b *pooledBody) Close() error {
-	first := b.unbind()
-	if !first {
+	ownsConn := b.unbind()
+	if !ownsConn {
 		return nil
 	}
 	return b.conn.Close()

@@ -24,7 +24,7 @@ import (
 type testPool struct {
 	pool
 	app        *application
-	complaints atomic.Int64
+	complaints atomic.Int64 // the calls of onUnsafeReuse
 }
 
 func newTestPool(t *testing.T, handler http.HandlerFunc) *testPool {
@@ -33,7 +33,7 @@ func newTestPool(t *testing.T, handler http.HandlerFunc) *testPool {
 	p := &testPool{app: startApplication(&Config{Upstream: server.Listener.Addr().String(), HangTimeout: time.Minute, system: newSystem()})}
 	t.Cleanup(func() { assert.NoError(t, p.app.stop()) })
 	p.dial = p.app.dial
-	p.misbehaved = func() { p.complaints.Add(1) }
+	p.onUnsafeReuse = func() { p.complaints.Add(1) }
 	return p
 }
 
@@ -48,6 +48,8 @@ func (p *testPool) fetch(ctx context.Context, path string, limit int64) (string,
 	return string(body), err
 }
 
+// Clients alternate between a request that they abandon and one that they complete. Each response repeats its path,
+// so it would show if the rest of an abandoned response reached the next user of the connection.
 func TestPoolGivesEachRequestItsOwnResponse(t *testing.T) {
 	var connections sync.Map
 	var reused atomic.Bool
@@ -77,6 +79,8 @@ func TestPoolGivesEachRequestItsOwnResponse(t *testing.T) {
 	require.Zero(t, p.complaints.Load())
 }
 
+// The server sends raw text, and closes the connection. Whether or not that is a complete response, the connection
+// must not return to the pool.
 func TestPoolAcceptsOnlyACompleteResponse(t *testing.T) {
 	for text, complete := range map[string]bool{
 		"HTTP/1.1 200 OK\r\n\r\nuntil the close":                          true,

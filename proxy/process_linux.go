@@ -11,8 +11,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// findServer looks for the descendants of this process that listen on a port. It returns a function that reports
-// whether they have all exited. One can outlive the command if the init of another PID namespace adopts it.
+// findServer looks for the descendants of this process that listen on a port, and returns a function that reports
+// whether they have all exited.
+//
+// The proxy calls that function when the command has exited, before it releases the keys. A server can outlive the
+// command, for example if the init process of another PID namespace has adopted it.
 func findServer(port string) (exited func() bool, err error) {
 	system, err := procfs.NewDefaultFS()
 	if err != nil {
@@ -65,6 +68,7 @@ func descendants(system procfs.FS) ([]procfs.Proc, error) {
 			children[stat.PPID] = append(children[stat.PPID], process)
 		}
 	}
+	// This is a breadth-first search, in which found is also the queue.
 	found := children[os.Getpid()]
 	for i := 0; i < len(found); i++ {
 		found = append(found, children[found[i].PID]...)

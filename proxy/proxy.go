@@ -25,10 +25,21 @@ import (
 	"github.com/leasenode/leasenode/proxy/internal/keys"
 )
 
+// This file has the life of a proxy, and the entry point of its requests. [Run] takes these steps:
+//
+//	newProxy        validates the configuration
+//	awaitCluster    waits until the cluster responds
+//	run             starts the application and the background loops, and then calls:
+//	serveInstances  serves, with a new instance after each restart of the application
+//	shutDown        hands over the keys, and stops the application; see shutdown.go
+//
+// Each request enters at [proxy.ServeHTTP].
+
 const (
-	// keepAliveTimeout limits an idle connection. Load balancers keep theirs for up to 10 min.
+	// keepAliveTimeout limits an idle connection. Load balancers keep theirs for up to 10 min, and must be the ones
+	// to close them, or a request could meet a connection that is just closing.
 	keepAliveTimeout = 15 * time.Minute
-	// peerDialTimeout allows for one lost SYN.
+	// peerDialTimeout limits connecting to another proxy. It allows for one lost SYN, which TCP resends after 1 s.
 	peerDialTimeout = 2 * time.Second
 	// peerTLSDialTimeout also covers the handshake.
 	peerTLSDialTimeout = 5 * time.Second
@@ -42,17 +53,17 @@ const (
 // application. What lasts for only one life of the application is in an [instance].
 type proxy struct {
 	*Config
-	store        ondemand.Store // the client of the cluster
-	rules        *keys.Rules
+	cluster      ondemand.Store // the client of the cluster
+	rules        *keys.Rules    // where a request has its key
 	metrics      processMetrics
 	databases    *tenantdb.Manager // nil without --sqlite
 	app          *application
 	certificates *tlsfiles.Source      // nil without TLS
 	reverse      httputil.ReverseProxy // a template, which each exchange copies
 	server       *http.Server
-	state        *state
-	quarantine   *quarantine
-	clients      clients
+	state        *state      // the application's health, and the phase of a shutdown
+	quarantine   *quarantine // the keys that are rejected because they have crashed an application
+	clients      clients     // the requests in progress
 	limits       connlimit.Proxy
 
 	// serving is canceled when the proxy must shut down.
@@ -71,9 +82,11 @@ type proxy struct {
 	keylessRequests atomic.Int64 // how many are in progress, without WebSockets
 }
 
-// Run serves until ctx ends or the command exits, and then shuts down, which takes as long as the
-// application needs. The error is a [*lease.InvalidError] for each invalid setting, includes that of
-// [Config.Command], and says whether the shutdown has abandoned keys.
+// Run serves until ctx ends or the command exits, and then shuts down, which takes as long as the application
+// needs.
+//
+// If c is invalid, the error has a [*lease.InvalidError] for each invalid setting. After a shutdown, it includes
+// the error of [Config.Command], and reports any keys that could not be handed over.
 func Run(ctx context.Context, store ondemand.Store, c Config) error {
 	p, err := newProxy(store, &c)
 	if err != nil {
@@ -116,10 +129,10 @@ func newProxy(store ondemand.Store, c *Config) (*proxy, error) {
 	}
 
 	c.system = cmp.Or(c.system, newSystem())
-	p := &proxy{Config: c, store: store, rules: rules, state: newState(c)}
+	p := &proxy{Config: c, cluster: store, rules: rules, state: newState(c)}
 	p.metrics = newProcessMetrics(p.checkReadiness)
 	p.keyless, p.cutKeyless = context.WithCancel(context.Background())
-	p.quarantine = &quarantine{Config: c, store: store, until: map[string]time.Duration{}}
+	p.quarantine = &quarantine{Config: c, cluster: store, until: map[string]time.Duration{}}
 	p.limits = newLimits(c)
 
 	p.server = p.newServer(c.Listen, p)
@@ -217,9 +230,10 @@ func (p *proxy) reloadLoop(ctx context.Context) {
 // outage. Any other error, such as a missing permission, ends the proxy.
 func (p *proxy) awaitCluster() bool {
 	for p.serving.Err() == nil {
-		// A cluster that is slower than this could not sustain a lease.
+		// The timeout is generous: a cluster that needs over half a TTL to respond could not renew leases in time.
+		// The key need not exist.
 		ctx, cancel := context.WithTimeout(p.serving, max(5*time.Second, p.TTL/2))
-		_, err := p.store.Get(ctx, lease.GetRequest{Key: p.Service + "/"})
+		_, err := p.cluster.Get(ctx, lease.GetRequest{Key: p.Service + "/"})
 		cancel()
 		switch code := lease.CodeOf(err); {
 		case err == nil:
@@ -248,7 +262,7 @@ func (p *proxy) run() error {
 
 	p.serveInstances()
 	if p.app.present.Err() != nil {
-		p.Log.Warn("the application has exited", "error", p.app.err)
+		p.Log.Warn("the application has exited", "error", p.app.commandErr)
 	}
 	if in := p.current.Load(); in != nil {
 		return p.shutDown(in)
@@ -276,7 +290,8 @@ func (p *proxy) serveInstances() {
 
 		old := p.current.Swap(in)
 		if old != nil {
-			// The real server stays open for the new instance, so the old router gets a dummy.
+			// Shutting down a router also shuts down the server that it is given. p.server must stay open for the
+			// new instance, so the old router gets an unused one.
 			p.tasks.Go(func() { _ = old.router.Shutdown(context.Background(), &http.Server{}) })
 		} else if err := p.listen(p.server, p.limits.Clients); err != nil {
 			p.stopServing(err)
@@ -290,6 +305,7 @@ func (p *proxy) serveInstances() {
 				"so callers can bypass the proxy and forge its headers; bind it to 127.0.0.1")
 		}
 
+		// Serve until this instance has ended and given up its keys.
 		if !await(p.serving, in.retired) {
 			return
 		}
@@ -304,11 +320,14 @@ func (p *proxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if !client.forwarded {
 		p.metrics.requests.Inc()
 	}
-	if p.serving.Err() != nil && !isWebSocket(r) && !client.forwarded {
+	shuttingDown := p.serving.Err() != nil
+	if shuttingDown && !isWebSocket(r) && !client.forwarded {
 		w.Header().Set("Connection", "close") // so that the client's next request goes through its load balancer
 	}
 
 	defer p.limitRemainder(client, r)
+	// An HTTP/1.0 client can take an ordinary close for the end of the response. So until the response is complete,
+	// closing its connection must send a reset.
 	setLinger(r, resetOnClose)
 	if isGRPC(r.Header) && r.ProtoMajor == 2 {
 		p.routeGRPC(client, r)
@@ -329,11 +348,11 @@ func (p *proxy) route(w http.ResponseWriter, r *http.Request) {
 		err = p.quarantine.check(key)
 	}
 	switch {
-	case key == "" && clientOf(w).forwarded:
+	case key == "" && clientOf(w).forwarded: // the other proxy has found a key where this one finds none
 		p.respond(w, r, errOtherKeys)
 	case err != nil:
 		p.respond(w, r, err)
-	case clientOf(w).ahead >= p.limits.Requests:
+	case clientOf(w).requestsAhead >= p.limits.Requests:
 		p.respond(w, r, errTooManyRequests)
 	case key != "":
 		leaseKey := func(*http.Request) string { return p.Service + "/" + key }

@@ -18,6 +18,10 @@ import (
 // quarantineNotice is how long other replicas have to see a quarantine before its key is released.
 const quarantineNotice = 100 * time.Millisecond
 
+// maxSuspects is the most keys that are quarantined together. Among more, any one key is unlikely to be at fault.
+// It covers all the keys whose start callbacks can be in progress at once.
+const maxSuspects = maxCallbacks
+
 var errQuarantined = errors.New("the key is in quarantine, because an application has crashed or hung on it")
 
 // quarantine keeps a key that crashes or hangs the application from doing so to all replicas in turn.
@@ -29,14 +33,14 @@ var errQuarantined = errors.New("the key is in quarantine, because an applicatio
 // It is safe for concurrent use.
 type quarantine struct {
 	*Config
-	store ondemand.Store
+	cluster ondemand.Store
 
 	mu    sync.RWMutex
 	until map[string]time.Duration // when the quarantine of each key ends
 }
 
-// prefix returns the prefix of the markers. It is under that of the service's membership leases, so it
-// needs no additional permission.
+// prefix returns the prefix of the markers. Replicas already hold leases under replicas/SERVICE/ to announce
+// themselves to each other, so markers there need no additional permission.
 func (q *quarantine) prefix() string { return ondemand.MemberPrefix + q.Service + "/quarantine/" }
 
 // check returns errQuarantined if key is in quarantine.
@@ -49,12 +53,12 @@ func (q *quarantine) check(key string) error {
 	return nil
 }
 
-// watchLoop follows the markers until ctx ends. It does not log errors, because the replica's watch of
-// the membership leases logs the same ones.
+// watchLoop follows the markers until ctx ends, and restarts a failed watch after a second. It does not log errors,
+// because package ondemand watches the enclosing prefix, and logs the same ones.
 func (q *quarantine) watchLoop(ctx context.Context) {
 	for ctx.Err() == nil {
 		request := lease.WatchRequest{Prefix: q.prefix(), Sync: true, Selection: lease.HeldOnly}
-		for update := range q.store.Watch(ctx, request) {
+		for update := range q.cluster.Watch(ctx, request) {
 			for _, r := range update.Records {
 				q.record(r, update.Now)
 			}
@@ -66,19 +70,20 @@ func (q *quarantine) watchLoop(ctx context.Context) {
 	}
 }
 
-// record notes the state of a marker at a time of the cluster clock, and forgets the expired ones.
-func (q *quarantine) record(r lease.Record, at lease.Instant) {
+// record notes when a marker expires, and forgets those that have expired. r is the marker's lease as of
+// clusterTime. Its remaining time is converted to this process's monotonic clock.
+func (q *quarantine) record(r lease.Record, clusterTime lease.Instant) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	now := q.now()
-	q.until[strings.TrimPrefix(r.Key, q.prefix())] = now + r.RemainingAt(at)
+	q.until[strings.TrimPrefix(r.Key, q.prefix())] = now + r.RemainingAt(clusterTime)
 	maps.DeleteFunc(q.until, func(_ string, until time.Duration) bool { return until <= now })
 }
 
 // impose quarantines the suspects. It returns when other replicas have had time to notice, so that the
 // suspects can be released.
 func (q *quarantine) impose(ctx context.Context, suspects []string) {
-	if len(suspects) == 0 || len(suspects) > maxCallbacks { // with so many, none is likely to be at fault
+	if len(suspects) == 0 || len(suspects) > maxSuspects {
 		return
 	}
 	var calls sync.WaitGroup
@@ -97,10 +102,15 @@ func (q *quarantine) impose(ctx context.Context, suspects []string) {
 // acquire acquires the marker for key, unless it is already held. suspects is the number of keys that
 // are being quarantined together.
 func (q *quarantine) acquire(ctx context.Context, key string, suspects int) error {
-	previous, err := q.store.Get(ctx, lease.GetRequest{Key: q.prefix() + key})
-	if err != nil || previous.Remaining > 0 {
+	previous, err := q.cluster.Get(ctx, lease.GetRequest{Key: q.prefix() + key})
+	if err != nil {
 		return err
 	}
+	if previous.Remaining > 0 { // the key is already in quarantine
+		return nil
+	}
+
+	// A key that was in quarantine recently gets a longer one. Epoch 0 means that it has never had a marker.
 	sincePrevious := core.Never
 	if previous.Record.Epoch > 0 {
 		sincePrevious = previous.Now.Sub(previous.Record.LeaseUntil)
@@ -108,7 +118,7 @@ func (q *quarantine) acquire(ctx context.Context, key string, suspects int) erro
 	duration := core.Quarantine(suspects, sincePrevious)
 	q.Log.Warn("the application may have crashed or hung on this key, so no replica serves it for a while",
 		"key", q.Service+"/"+key, "quarantine", duration)
-	_, err = q.store.Acquire(ctx, lease.AcquireRequest{
+	_, err = q.cluster.Acquire(ctx, lease.AcquireRequest{
 		Key:       q.prefix() + key,
 		Owner:     "quarantine",
 		TTL:       duration,
@@ -117,8 +127,11 @@ func (q *quarantine) acquire(ctx context.Context, key string, suspects int) erro
 	return err
 }
 
-// suspects returns the keys that may have ended the instance. After a crash, those are only the ones that
-// were starting: any crash interrupts requests, and their keys must be served again immediately.
+// suspects returns the keys that may have ended the instance: those whose start callback was in progress and, after
+// a hang, those with an unanswered request.
+//
+// After a crash, unanswered requests do not count. Every crash interrupts the requests of innocent keys, which must
+// be served again immediately.
 func (in *instance) suspects() []string {
 	var keys []string
 	for t := range in.starting.Range {

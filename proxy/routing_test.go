@@ -16,6 +16,13 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
+// These tests run whole proxies on a fake clock; see simulation_test.go. A URL is /t/KEY/ACTION, or /public/ACTION
+// without a key. The action "wait?1m" responds after a minute, and "answer?1m" streams for a minute. handle adds
+// other actions, of which "start" is the start callback, and "/" the health check.
+//
+// The application ends each body with its replica's name, so "200 r1" is a response from the first replica that was
+// started. "failed" is a broken response.
+
 // header returns a header of the response to a GET.
 func (r *replica) header(target, name string) string {
 	response, err := r.s.client.Do(r.request(target))
@@ -24,6 +31,8 @@ func (r *replica) header(target, name string) string {
 	return response.Header.Get(name)
 }
 
+// A response that names a new session makes its replica the owner. Another replica that names it later does not
+// take it.
 func TestCreatedKeyStaysWithItsCreator(t *testing.T) {
 	simulate(t, func(s *service) {
 		s.config.Keys = []string{"Session: {key}"}
@@ -46,6 +55,7 @@ func TestCreatedKeyStaysWithItsCreator(t *testing.T) {
 	})
 }
 
+// When the replica loses the cluster, a response that has created a key is cut, and no new key reaches a client.
 func TestCreatedKeyIsRevealedOnlyUnderItsLease(t *testing.T) {
 	simulate(t, func(s *service) {
 		s.config.Keys = []string{"Session: {key}"}
@@ -77,7 +87,7 @@ func TestProxyStatusMarksOnlyTheResponsesOfTheProxy(t *testing.T) {
 	simulate(t, func(s *service) {
 		s.config.MaxKeys = 1
 		a := s.start()
-		a.begin("/t/k/wait?1m")
+		a.begin("/t/k/wait?1m") // keeps the only key in use
 		capacity := a.header("/t/other/", "Proxy-Status")
 		require.Equal(s, `leasenode; error=destination_unavailable; details="capacity"`, capacity)
 		a.handle("copy", func(w http.ResponseWriter, _ *http.Request) {
@@ -93,6 +103,7 @@ func TestProxyStatusMarksOnlyTheResponsesOfTheProxy(t *testing.T) {
 	})
 }
 
+// The second replica finds the key k in a path that the owner, with other settings, considers keyless.
 func TestForwardedRequestIsNeverServedAsKeyless(t *testing.T) {
 	simulate(t, func(s *service) {
 		a := s.start()
@@ -116,7 +127,7 @@ func TestHeadersThatCouldPassForVariablesAreDropped(t *testing.T) {
 	})
 }
 
-// closeSilently responds like uWSGI.
+// closeSilently responds like uWSGI: it closes the connection 10 ms after the response, without announcing that.
 func closeSilently(w http.ResponseWriter, _ *http.Request) {
 	conn, _, _ := http.NewResponseController(w).Hijack()
 	defer conn.Close()
@@ -128,16 +139,18 @@ func closeSilently(w http.ResponseWriter, _ *http.Request) {
 func TestConnectionsAreReusedOnlyWhileTheServerKeepsThemOpen(t *testing.T) {
 	simulate(t, func(s *service) {
 		a := s.start()
-		var last atomic.Bool
-		a.handle("post", func(_ http.ResponseWriter, r *http.Request) { last.Store(r.Close) })
+		var askedToClose atomic.Bool
+		a.handle("post", func(_ http.ResponseWriter, r *http.Request) { askedToClose.Store(r.Close) })
+		// reuses posts a body, and reports whether the proxy has sent it without "Connection: close".
 		reuses := func(body string) bool {
 			request, _ := http.NewRequestWithContext(s.Context(), http.MethodPost, "http://r1/t/k/post", strings.NewReader(body))
 			require.Equal(s, "200 r1", s.do(request))
-			return !last.Load()
+			return !askedToClose.Load()
 		}
 		require.True(s, reuses("{}"))
 		require.False(s, reuses("GET\t/t/other/\n"), "the body could become the next request")
 
+		// The server begins to close its connections, also after the health checks with which the proxy tests it.
 		a.handle("/", closeSilently)
 		a.handle("uwsgi", closeSilently)
 		require.Equal(s, "200 ok", a.get("/t/k/uwsgi"))
@@ -149,7 +162,7 @@ func TestConnectionsAreReusedOnlyWhileTheServerKeepsThemOpen(t *testing.T) {
 			require.False(s, reuses("{}"))
 		}
 		a.handlers.Delete("/")
-		time.Sleep(5 * time.Minute)
+		time.Sleep(5 * time.Minute) // until the next test, which the server passes
 		require.True(s, reuses("{}"))
 	})
 }
@@ -158,7 +171,8 @@ func TestConnectionsAreNotReusedIfTheServerLeavesBodiesUnread(t *testing.T) {
 	simulate(t, func(s *service) {
 		store := leasetest.NewFaulty(s.memory)
 		store.FailNext(leasetest.Get, leasetest.Fault{DelayBefore: time.Second}) // until the handlers are set
-		a := s.launch(100, store)
+		const threads = 100
+		a := s.launch(threads, store)
 		a.handle("/", func(w http.ResponseWriter, _ *http.Request) { // like Python's http.server
 			conn, buffer, _ := http.NewResponseController(w).Hijack()
 			defer conn.Close()
@@ -169,7 +183,7 @@ func TestConnectionsAreNotReusedIfTheServerLeavesBodiesUnread(t *testing.T) {
 		})
 		a.handle("last", func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, r.Close, " ") })
 		time.Sleep(5 * time.Second)
-		require.Equal(s, "200 true r1", a.get("/t/k/last"))
+		require.Equal(s, "200 true r1", a.get("/t/k/last")) // true: the request had "Connection: close"
 	})
 }
 
@@ -179,7 +193,7 @@ func TestConnectionsAreNotReusedIfTheyOccupyWorkers(t *testing.T) {
 		a := s.start()
 		a.handle("last", func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, r.Close, " ") })
 		time.Sleep(5 * time.Second)
-		require.Equal(s, "200 true r1", a.get("/t/k/last"))
+		require.Equal(s, "200 true r1", a.get("/t/k/last")) // true: the request had "Connection: close"
 	})
 }
 
@@ -196,6 +210,8 @@ func TestPathReachesTheApplicationUnchanged(t *testing.T) {
 	})
 }
 
+// The application passes on the trailers of a failed call of its own. The client must get the status (14 is
+// UNAVAILABLE), but not Proxy-Status, which only the proxy may send.
 func TestGRPCTrailersArriveWithoutACopiedMark(t *testing.T) {
 	simulate(t, func(s *service) {
 		a := s.start()

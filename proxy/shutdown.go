@@ -11,14 +11,25 @@ import (
 	"github.com/leasenode/leasenode/proxy/internal/core"
 )
 
-// minCloseTime lets the router finish its short requests before stalled clients are disconnected.
+// This file has the shutdown of the proxy. When a key can be released depends on how the proxy learns that the
+// application has finished saving it:
+//
+//   - With callbacks, the response to the stop callback says so. Without a command, the proxy can only wait for a
+//     grace period. In both cases, every key is released before the application is stopped.
+//   - With a command and no callbacks, the only proof is that the application has exited. Keys whose connections
+//     have to be cut are then served for as long as possible, cut together just before SIGTERM, and released at
+//     the exit. [core.Core.CutsLast] is true in this case.
+
+// minCloseTime is the least time before closeServer disconnects the remaining clients. The router first keeps
+// serving for twice MaxAddressAge (1 s), until other replicas have stopped forwarding to it. Its last requests then
+// get as long again.
 const minCloseTime = 4 * ondemand.MaxAddressAge
 
 // shutDown stops the proxy in four phases. It skips the waits that are pointless because the
 // application has ended. The error includes that of the command, and says what could not be handed
 // over.
 func (p *proxy) shutDown(in *instance) error {
-	planned := !in.ended()
+	planned := !in.ended() // false if the application has already crashed or hung
 
 	// Fail the readiness check, but keep serving.
 	p.enter(core.Leaving)
@@ -39,7 +50,7 @@ func (p *proxy) shutDown(in *instance) error {
 	// Terminate the application. Its exit releases any keys that are left.
 	p.enter(core.Exiting)
 	exitErr := p.stopApplication()
-	<-in.retired
+	<-in.retired // closed when the leases have been released, or left to expire
 	if !planned {
 		p.closeServer(in, 0) // a quick restart matters more than the requests that are being forwarded
 		return exitErr
@@ -54,6 +65,8 @@ func (p *proxy) shutDown(in *instance) error {
 	return errors.Join(exitErr, fmt.Errorf("incomplete shutdown: %v", abandoned))
 }
 
+// unstoppedKeys returns an error if the application has ended while it still had keys. Like the next two methods,
+// it reads what the instance has recorded while it started and stopped its keys.
 func (in *instance) unstoppedKeys() error {
 	if keys := in.openKeys.Load(); keys > 0 && in.ended() {
 		return fmt.Errorf("the application ended before %d keys were handed over", keys)
@@ -116,8 +129,8 @@ func (p *proxy) cut(in *instance) error {
 	if p.state.load().CutsLast() {
 		return nil
 	}
-	_ = in.replica.Drain(in.alive)
-	if in.alive.Err() != nil {
+	_ = in.replica.Drain(in.alive) // waits until the keys that were just cut have stopped
+	if in.alive.Err() != nil {     // the application has ended, so [instance.retire] deals with the leases
 		return nil
 	}
 	return in.replica.Holder().Shutdown(in.alive)

@@ -17,12 +17,40 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
+// These tests run whole proxies on a fake clock; see simulation_test.go. s.start starts a replica, which takes 1 s.
+// signal begins its shutdown, and stop also waits for the result. get sends a request, and begin does so in the
+// background. Both give the status and the replica that has served it: "200 r1" is from the first that was started.
+//
+// A URL is /t/KEY/ACTION, or /public/ACTION without a key. The action tells the application what to do:
+//
+//	wait?9s    respond after 9 s
+//	answer?9s  stream the response for 9 s
+//	socket?9s  accept a WebSocket and, after it has closed, take 9 s to save the key
+//
+// The durations are chosen around the default timeline of a shutdown:
+//
+//	0 s         The readiness check fails, but the proxy serves as before (ShutdownDelay).
+//	7 s         The drain begins. Keys move as their requests finish.
+//	up to 22 s  When no request is left, or after DrainTimeout, the rest is cut, and the application gets SIGTERM.
+
+// maxShutdownTime is what Kubernetes allows by default.
+const maxShutdownTime = 30 * time.Second
+
+// The actions that the clients of a mixedLoad repeat.
+const (
+	longRequest    = "wait?10s"  // ends within the drain timeout of 15 s
+	streamedAnswer = "answer?6s" // likewise
+	outlastsDrain  = "wait?25s"  // may have to be cut
+	overlapping    = "wait?9s"   // two clients of one tenant leave no gap for a move, so it may have to be cut
+	savingSocket   = "socket?1s" // is cut by every move
+)
+
 // mixedLoad has tenants of every kind, behind a load balancer.
 type mixedLoad struct {
 	s        *service
-	rotation atomic.Pointer[[]*replica]
+	rotation atomic.Pointer[[]*replica] // the replicas to which the load balancer sends requests
 	clients  sync.WaitGroup
-	checked  atomic.Int64
+	checked  atomic.Int64 // the calls of mustComplete
 }
 
 func (l *mixedLoad) pick() *replica {
@@ -30,7 +58,7 @@ func (l *mixedLoad) pick() *replica {
 	return all[rand.N(len(all))]
 }
 
-// repeat starts a client at a random time.
+// repeat starts a client that waits for a random time, and then calls request again and again until ctx ends.
 func (l *mixedLoad) repeat(ctx context.Context, request func()) {
 	l.clients.Go(func() {
 		sleep(ctx, rand.N(10*time.Second))
@@ -40,21 +68,26 @@ func (l *mixedLoad) repeat(ctx context.Context, request func()) {
 	})
 }
 
+// mustComplete sends a request, and expects a 200 from any replica.
 func (l *mixedLoad) mustComplete(target string) {
 	result := l.pick().get(target)
-	assert.Equal(l.s, "200 r", result[:min(5, len(result))], "%s: %s", target, result)
+	const success = "200 r"
+	assert.Equal(l.s, success, result[:min(len(success), len(result))], "%s: %s", target, result)
 	l.checked.Add(1)
 }
 
-// addTenant adds a client for each action, and one for short requests.
+// addTenant adds a client for each action, whose requests must succeed unless a move is allowed to cut them. It
+// also adds a client for short requests, which must always succeed, and within maxDelay.
 func (l *mixedLoad) addTenant(ctx context.Context, key string, actions []string) {
 	maxDelay := time.Second
-	cutLast := !l.s.sidecar && l.s.config.Callback == "" && slices.Contains(actions, "socket?1s")
+	// If the proxy runs the application and has no callbacks, a tenant with a WebSocket stays until the end of the
+	// drain. Whatever request it has at that moment may be cut with the WebSocket.
+	cutLast := !l.s.sidecar && l.s.config.Callback == "" && slices.Contains(actions, savingSocket)
 	for _, action := range actions {
 		target := "/t/" + key + "/" + action
 		mayBeCut := true
 		switch {
-		case action == "socket?1s":
+		case action == savingSocket:
 			if l.s.config.Callback != "" { // such an application saves in its stop callback
 				target = "/t/" + key + "/socket"
 			}
@@ -63,14 +96,14 @@ func (l *mixedLoad) addTenant(ctx context.Context, key string, actions []string)
 				context.AfterFunc(ctx, func() { _ = conn.Close() })
 				<-closed
 			})
-		case action == "wait?25s", action == "wait?9s", cutLast:
+		case action == outlastsDrain, action == overlapping, cutLast:
 			l.repeat(ctx, func() { l.pick().get(target) })
 		default:
 			mayBeCut = false
 			l.repeat(ctx, func() { l.mustComplete(target) })
 		}
 		if mayBeCut && l.s.config.Callback == "" {
-			maxDelay = 3 * time.Second
+			maxDelay = 3 * time.Second // after a cut, the key also waits for the grace period of 2 s
 		}
 	}
 	l.repeat(ctx, func() {
@@ -79,9 +112,18 @@ func (l *mixedLoad) addTenant(ctx context.Context, key string, actions []string)
 	})
 }
 
+// Three replicas are replaced one by one under load, and a fourth is added. The clients check their own responses.
 func TestDeploymentCutsOnlyWhatCannotFinish(t *testing.T) {
-	kinds := [][]string{{}, {"wait?10s"}, {"answer?6s"}, {"wait?25s"}, {"socket?1s"}, {"socket?1s", "answer?6s"}, {"wait?9s", "wait?9s"}}
-	const tenants = 28
+	kinds := [][]string{
+		{}, // only short requests
+		{longRequest},
+		{streamedAnswer},
+		{outlastsDrain},
+		{savingSocket},
+		{savingSocket, streamedAnswer},
+		{overlapping, overlapping},
+	}
+	const tenants = 28 // four of each kind
 	inEveryMode(t, func(s *service) {
 		all := []*replica{s.start(), s.start(), s.start()}
 		load := &mixedLoad{s: s}
@@ -92,19 +134,19 @@ func TestDeploymentCutsOnlyWhatCannotFinish(t *testing.T) {
 		for i := range tenants {
 			load.addTenant(ctx, fmt.Sprint("k", i), kinds[i%len(kinds)])
 		}
-		time.Sleep(12 * time.Second)
+		time.Sleep(12 * time.Second) // until all clients have started
 
 		for range 3 {
 			leaving := all[0]
 			all = all[1:]
 			rest := slices.Clone(all)
-			time.AfterFunc(6*time.Second, func() { load.rotation.Store(&rest) }) // as HAProxy does
-			require.Less(s, timed(func() { require.NoError(s, leaving.stop()) }), 30*time.Second)
+			time.AfterFunc(6*time.Second, func() { load.rotation.Store(&rest) }) // HAProxy takes that long to notice
+			require.Less(s, timed(func() { require.NoError(s, leaving.stop()) }), maxShutdownTime)
 			all = append(all, s.start())
 			load.rotation.Store(new(slices.Clone(all)))
 		}
 		all = append(all, s.start())
-		time.Sleep(time.Minute)
+		time.Sleep(time.Minute) // until the keys are balanced
 		for _, r := range all {
 			require.InEpsilon(s, tenants/len(all), r.keys(), 0.2)
 		}
@@ -121,31 +163,35 @@ func TestShutdownFailsReadinessAndKeepsServing(t *testing.T) {
 		a.signal()
 		s.start()
 		require.False(s, a.ready())
-		time.Sleep(5 * time.Second)
+		time.Sleep(5 * time.Second) // balancing would begin after 3 s, and the drain has not begun
 		require.Equal(s, 10, a.keys(), "balancing has stopped")
 		response, err := s.client.Do(a.request("/t/k0/"))
 		require.NoError(s, err)
 		require.NoError(s, response.Body.Close())
 		require.Equal(s, http.StatusOK, response.StatusCode)
-		require.True(s, response.Close)
+		require.True(s, response.Close) // the client is told to reconnect
 	})
 }
 
+// A request of 20 s ends before the cut at 22 s. One of an hour is cut: the client's read fails if the response has
+// begun, and otherwise it gets 502.
 func TestShutdownTreatsOwnedForwardedAndKeylessRequestsAlike(t *testing.T) {
 	for _, prefix := range []string{"/t/owned/", "/t/forwarded/", "/public/"} {
 		for action, want := range map[string]string{"answer?20s": "200 r", "answer?1h": "failed", "wait?1h": "502"} {
 			inEveryMode(t, func(s *service) {
 				a := s.start()
 				b := s.start()
-				b.get("/t/forwarded/")
+				b.get("/t/forwarded/") // makes b the owner
 				result := a.begin(prefix + action)
-				require.Less(s, timed(func() { require.NoError(s, a.stop()) }), 30*time.Second)
+				require.Less(s, timed(func() { require.NoError(s, a.stop()) }), maxShutdownTime)
 				require.Contains(s, <-result, want, prefix+action)
 			})
 		}
 	}
 }
 
+// One tenant's request keeps the application running for 20 s. Another tenant, whose WebSocket is cut, must not be
+// unavailable for all that time.
 func TestShutdownKeepsATenantAvailableNextToASlowRequest(t *testing.T) {
 	inEveryMode(t, func(s *service) {
 		a := s.start()
@@ -159,6 +205,8 @@ func TestShutdownKeepsATenantAvailableNextToASlowRequest(t *testing.T) {
 	})
 }
 
+// The application takes 5 min to save "doc" after its WebSocket closes, whether the client closes it just before
+// the shutdown or the proxy cuts it. That key must not move until the application exits, but an idle key must.
 func TestShutdownKeepsKeysWhileTheApplicationSaves(t *testing.T) {
 	for _, clientLeaves := range []bool{false, true} {
 		simulate(t, func(s *service) {
@@ -168,10 +216,10 @@ func TestShutdownKeepsKeysWhileTheApplicationSaves(t *testing.T) {
 			if clientLeaves {
 				require.NoError(s, conn.Close())
 			}
-			a.begin("/t/doc/wait?9s")
+			a.begin("/t/doc/wait?9s") // is still in progress when the drain begins
 			a.signal()
 			b := s.start()
-			time.Sleep(2 * time.Minute)
+			time.Sleep(2 * time.Minute) // the application is still saving
 			require.Equal(s, "200 r2", b.get("/t/idle/"))
 			require.Contains(s, b.get("/t/doc/"), "503")
 			require.NoError(s, a.stop())
@@ -180,22 +228,24 @@ func TestShutdownKeepsKeysWhileTheApplicationSaves(t *testing.T) {
 	}
 }
 
+// Each stop callback takes a minute, and there are more keys than callbacks may run at once.
 func TestShutdownWaitsForEveryStopCallback(t *testing.T) {
 	simulate(t, func(s *service) {
 		s.config.Callback = "/hook"
 		a := s.start()
+		const keys, maxCallbacks = 300, 256
 		var saved atomic.Int64
 		a.handle("stop", func(_ http.ResponseWriter, r *http.Request) {
-			assert.LessOrEqual(s, a.open.Load(), int64(256), "concurrent callbacks")
+			assert.LessOrEqual(s, a.open.Load(), int64(maxCallbacks), "concurrent callbacks")
 			if sleep(r.Context(), time.Minute) {
 				saved.Add(1)
 			}
 		})
-		for i := range 300 {
+		for i := range keys {
 			a.get(fmt.Sprint("/t/k", i))
 		}
 		require.NoError(s, a.stop())
-		require.EqualValues(s, 300, saved.Load())
+		require.EqualValues(s, keys, saved.Load())
 	})
 }
 
@@ -212,6 +262,7 @@ func TestShutdownReportsKeysThatWereNotStopped(t *testing.T) {
 	}
 }
 
+// The cluster becomes unreachable just before the drain begins.
 func TestShutdownReportsKeysThatWereNotReleased(t *testing.T) {
 	inEveryMode(t, func(s *service) {
 		a := s.start()
@@ -226,12 +277,15 @@ func TestStartupWaitsForASlowCluster(t *testing.T) {
 		s.config.TTL = time.Minute
 		store := leasetest.NewFaulty(s.memory)
 		store.FailAll(leasetest.Get, leasetest.Fault{DelayBefore: 8 * time.Second})
-		a := s.launch(1, store)
-		time.Sleep(9 * time.Second)
+		const threads = 1
+		a := s.launch(threads, store)
+		time.Sleep(9 * time.Second) // until the first read has succeeded
 		require.True(s, a.ready())
 	})
 }
 
+// The drain waits for a report, and would cut the WebSockets when that ends at 9 s. Just before, "chat" gets a
+// request of 5 s. The shutdown must wait for that too, but not for the WebSockets, which would take until 22 s.
 func TestShutdownWaitsForARequestThatBeginsJustBeforeTheCut(t *testing.T) {
 	simulate(t, func(s *service) {
 		a := s.start()
@@ -239,12 +293,15 @@ func TestShutdownWaitsForARequestThatBeginsJustBeforeTheCut(t *testing.T) {
 		a.openSocket("/public/socket")
 		a.begin("/t/report/wait?9s")
 		a.signal()
-		time.Sleep(8800 * time.Millisecond)
+		const justBeforeTheReportEnds = 9*time.Second - 200*time.Millisecond
+		time.Sleep(justBeforeTheReportEnds)
 		require.Equal(s, "200 r1", a.get("/t/chat/wait?5s"))
 		require.Less(s, timed(func() { require.NoError(s, a.stop()) }), 4*time.Second, "it has waited for a WebSocket")
 	})
 }
 
+// The WebSocket is cut at 7 s, so the application saves until it exits at 9 s. No replica can start a new key, so
+// requests at 8 s and 9.5 s must get 503, without waiting the usual 30 s for an owner.
 func TestShutdownOfTheLastReplicaRejectsLateRequests(t *testing.T) {
 	simulate(t, func(s *service) {
 		a := s.start()
@@ -257,6 +314,7 @@ func TestShutdownOfTheLastReplicaRejectsLateRequests(t *testing.T) {
 	})
 }
 
+// The application saves from 7 s to 37 s. Meanwhile, the cluster is unreachable for longer than the TTL of 3.5 s.
 func TestShutdownReportsALeaseLostWhileSaving(t *testing.T) {
 	simulate(t, func(s *service) {
 		a := s.start()
@@ -267,17 +325,22 @@ func TestShutdownReportsALeaseLostWhileSaving(t *testing.T) {
 	})
 }
 
+// A service manager may send SIGTERM to the application as well as to the proxy. The application then closes its
+// port early, which must not count as a crash: its key may move only when it has saved and exited.
 func TestShutdownKeepsTheKeysOfAnApplicationThatWasSignaledToo(t *testing.T) {
 	simulate(t, func(s *service) {
 		a := s.start()
 		b := s.start()
 		a.openSocket("/t/doc/socket?10s")
 		a.signal()
-		time.Sleep(time.Millisecond)
+		time.Sleep(time.Millisecond) // until the shutdown has begun
+
+		// Take over the application's port and close it, so that new connections are refused.
 		closed, _ := s.Listen("tcp", "r1:82")
 		require.NoError(s, closed.Close())
-		time.Sleep(8 * time.Second)
+
+		time.Sleep(8 * time.Second) // the WebSocket was cut at 7 s, and the application saves until 17 s
 		require.Equal(s, "200 r2", b.get("/t/doc/"))
-		require.Error(s, a.running.Err())
+		require.Error(s, a.running.Err()) // that request has waited for the exit of a's application
 	})
 }

@@ -30,14 +30,28 @@ import (
 	"github.com/leasenode/leasenode/proxy"
 )
 
-// This file runs whole proxies with their default settings on the fake clock. The network, the store and
-// the application are in memory. cmd/leasenode has the tests with real processes.
+// This file runs whole proxies with their default settings on a fake clock, so a sleep takes no real time and is
+// exact. The network, the cluster and the application are in memory. cmd/leasenode has the tests with real
+// processes.
+//
+// Replicas are named r1, r2 and so on, in the order in which they start. Each has its proxy on port 80, its metrics
+// on port 81, and its application on port 82.
+//
+// A request's URL tells the application what to do. It is /t/KEY/ACTION?DURATION, or /public/ACTION?DURATION for a
+// request without a key:
+//
+//	wait?9s     responds after 9 s, or returns earlier if the request is canceled
+//	compute?9s  responds after 9 s, even if the request is canceled
+//	answer?9s   streams its response for 9 s
+//	socket?9s   is a WebSocket; after it closes, the application takes 9 s to save the key
+//
+// Any other action responds immediately. The body of a response is the name of the replica that has served it.
 
 // service is the replicas of one service. It checks that no key is ever in use on two of them.
 type service struct {
 	*testing.T
 	pipenet.Network
-	memory *leasetest.Memory
+	memory *leasetest.Memory // the cluster
 	client *http.Client
 	// config is for the replicas that start next. sidecar makes their proxies run no command.
 	config  proxy.Config
@@ -51,9 +65,10 @@ type service struct {
 	tasks   sync.WaitGroup
 
 	mu   sync.Mutex
-	uses map[string]map[*replica]int // by key
+	uses map[string]map[*replica]int // the requests in progress, by key and replica
 }
 
+// simulate runs test on the fake clock, with a service that has no replicas yet.
 func simulate(t *testing.T, test func(*service)) {
 	bubble.Test(t, func(t *testing.T) {
 		s := &service{T: t, clock: lease.NewSystemClock(), config: proxy.DefaultConfig(), uses: map[string]map[*replica]int{}}
@@ -68,6 +83,10 @@ func simulate(t *testing.T, test func(*service)) {
 }
 
 // inEveryMode runs test with each way in which the proxy can learn that the application is done with a key.
+//
+//	command    The proxy runs the application, and sees it exit.
+//	callbacks  The application also responds to a stop callback.
+//	sidecar    Something else runs the application, so the proxy can only wait for the grace period.
 func inEveryMode(t *testing.T, test func(*service)) {
 	for _, mode := range []string{"command", "callbacks", "sidecar"} {
 		t.Run(mode, func(t *testing.T) {
@@ -105,19 +124,20 @@ func (s *service) use(r *replica, key string) (done func()) {
 type replica struct {
 	s      *service
 	name   string
-	store  *leasetest.Faulty
+	store  *leasetest.Faulty // its connection to the cluster
 	log    logtest.Buffer
-	signal context.CancelFunc
-	exited chan struct{}
-	err    error // of the proxy
+	signal context.CancelFunc // begins the proxy's shutdown, as SIGTERM does
+	exited chan struct{}      // closed when the proxy has returned
+	err    error              // of the proxy
 
 	running  context.Context // until the application has exited
 	crash    context.CancelCauseFunc
-	threads  chan struct{} // a semaphore
-	open     atomic.Int64  // requests with a key
-	handlers sync.Map      // replaces the response to an event or to a last path segment
+	threads  chan struct{} // a semaphore, of which each request takes a slot
+	open     atomic.Int64  // the requests and callbacks with a key that are in progress
+	handlers sync.Map      // by action; see handle
 }
 
+// start starts a replica, and returns a second later, when it is ready.
 func (s *service) start() *replica { return s.startWithThreads(10_000) }
 
 func (s *service) startWithThreads(threads int) *replica {
@@ -127,6 +147,7 @@ func (s *service) startWithThreads(threads int) *replica {
 	return r
 }
 
+// launch starts a replica whose application serves up to threads requests at once. It does not wait.
 func (s *service) launch(threads int, store *leasetest.Faulty) *replica {
 	s.started++
 	r := &replica{s: s, name: fmt.Sprint("r", s.started), store: store, exited: make(chan struct{}), threads: make(chan struct{}, threads)}
@@ -194,6 +215,8 @@ func sleep(ctx context.Context, d time.Duration) bool {
 	}
 }
 
+// handle makes the application call h for an action, before it does what it otherwise would. The actions of
+// callbacks are "start" and "stop", and that of the default health check is "/".
 func (r *replica) handle(action string, h http.HandlerFunc) { r.handlers.Store(action, h) }
 
 // ServeHTTP is the application. The last segment of the path is an action, and the query its duration.
@@ -297,6 +320,7 @@ func (r *replica) openSocket(target string) (net.Conn, <-chan struct{}) {
 
 func (r *replica) ready() bool { return r.get(":81/readyz") == "200 ok" }
 
+// keys returns how many keys the replica owns.
 func (r *replica) keys() (n int) {
 	_, value, _ := strings.Cut(r.get(":81/metrics"), "\nleasenode_replica_keys ")
 	_, err := fmt.Sscan(value, &n)

@@ -10,28 +10,34 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// listenerID returns the kernel's unique ID, or cookie, of the socket that listens on a local address.
-// It returns 0 if there is none, or if the query fails. A change of the ID reveals a restart of the
-// application that was too fast for any connection to be refused. See sock_diag(7).
+// This file has three independent uses of Linux sockets: identifying the application's listening socket, limiting a
+// client's send queue, and polling an idle connection.
+
+// listenerID returns the kernel's unique ID, or "cookie", of the socket that listens on a local address. It returns
+// unknownListener if there is none, or if the query fails. See sock_diag(7).
+//
+// An application can restart so quickly that no connection is refused. The proxy still notices, because the new
+// process has a socket with another ID.
 func listenerID(address netip.AddrPort) uint64 {
 	const socketType = unix.SOCK_DGRAM | unix.SOCK_CLOEXEC | unix.SOCK_NONBLOCK
 	fd, err := unix.Socket(unix.AF_NETLINK, socketType, unix.NETLINK_SOCK_DIAG)
 	if err != nil {
-		return 0
+		return unknownListener
 	}
 	defer func() { _ = unix.Close(fd) }()
 
-	// The kernel responds during the write. If that fails, so does the read.
+	// The kernel queues its response during the write, so the read need not wait. If the write fails, so does the
+	// read. The request's buffer is reused, and is large enough for the part of the response that has the ID.
 	buffer, _ := binary.Append(nil, binary.NativeEndian, newDiagRequest(address))
 	_, _ = unix.Write(fd, buffer)
 	if _, err := unix.Read(fd, buffer); err != nil {
-		return 0
+		return unknownListener
 	}
 
 	var response diagResponse
 	_, err = binary.Decode(buffer, binary.NativeEndian, &response)
 	if err != nil || response.Header.Type != unix.SOCK_DIAG_BY_FAMILY {
-		return 0
+		return unknownListener
 	}
 	return response.ID.Cookie
 }
@@ -41,7 +47,7 @@ type diagRequest struct {
 	Header   unix.NlMsghdr
 	Family   uint8
 	Protocol uint8
-	_        [6]byte
+	_        [6]byte // extensions, padding and a filter of states
 	ID       socketID
 }
 
@@ -67,7 +73,7 @@ func newDiagRequest(address netip.AddrPort) diagRequest {
 // diagResponse is a netlink message with the beginning of a struct inet_diag_msg.
 type diagResponse struct {
 	Header unix.NlMsghdr
-	_      [4]byte
+	_      [4]byte // family, state, timer and retransmissions
 	ID     socketID
 }
 

@@ -7,8 +7,8 @@ import (
 	"net/netip"
 )
 
-// listenerID returns 0: on this platform, only a refused connection reveals a restart.
-func listenerID(netip.AddrPort) uint64 { return 0 }
+// listenerID identifies no socket: on this platform, only a refused connection reveals a restart.
+func listenerID(netip.AddrPort) uint64 { return unknownListener }
 
 func limitUnsentBytes(*net.TCPConn) {}
 

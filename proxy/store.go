@@ -9,12 +9,13 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// guardedStore is the cluster client of an instance. It keeps a key from passing to another replica
-// while the application may still be working on it.
+// guardedStore is the cluster client of an instance. It keeps a key from passing to another replica while the
+// application may still be working on it.
 //
-// While the instance is alive, all calls pass through. After it has ended, releases wait until the
-// application is known to have exited. If that is never known, the leases expire. Renewals wait too,
-// because a renewal can carry releases.
+// While the instance is alive, all calls pass through. But an instance also ends if the application has only hung
+// or closed its port, and such a process can still write. So from then on, releases wait until the application is
+// known to have exited. If that is never known, the leases expire. Renewals wait too, because the request that
+// renews a session can also release some of its keys.
 type guardedStore struct {
 	ondemand.Store
 	in *instance
@@ -27,6 +28,8 @@ func (g guardedStore) wait(ctx context.Context) error {
 	}
 	exited := await(ctx, g.in.app.exited)
 	if exited {
+		// Also wait while [instance.retire] uploads the last commits, and marks the keys that may have caused a
+		// crash.
 		releasable := await(ctx, g.in.releasable)
 		if releasable {
 			return nil

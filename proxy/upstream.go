@@ -17,7 +17,8 @@ import (
 )
 
 const (
-	// keepAliveTestTime is how long a server must leave an idle connection open before any is reused.
+	// keepAliveTestTime is how long a server must leave an idle connection open before any is reused. It is safely
+	// above maxIdleTime (500 ms), after which the pool stops using an idle connection.
 	keepAliveTestTime = maxIdleTime * 3 / 2
 	// idleTestConns is how many idle connections a server must tolerate before any is reused. It exceeds
 	// the usual numbers of workers.
@@ -27,6 +28,9 @@ const (
 	minRetestDelay = time.Minute
 	maxRetestDelay = time.Hour
 )
+
+// testFailed takes the place of an HTTP status if a test request has got no usable response.
+const testFailed = 0
 
 // upstream sends requests to the application, and decides whether they reuse connections. It is safe
 // for concurrent use.
@@ -50,17 +54,17 @@ func newUpstream(dial dialFunc) *upstream {
 	var h2c http.Protocols
 	h2c.SetUnencryptedHTTP2(true)
 	u.single = httponce.NewTransport(&http.Transport{DialContext: dial, DisableKeepAlives: true})
-	u.pool = &pool{dial: dial, misbehaved: u.stopReuse}
+	u.pool = &pool{dial: dial, onUnsafeReuse: u.stopReuse}
 	u.grpc = httponce.NewTransport(&http.Transport{DialContext: dial, Protocols: &h2c})
 	return u
 }
 
-// send is like [httponce.Transport.Send]. It changes r to suit the protocol. A request whose
-// body is not in memory must have Close set.
+// send sends r at most once, and changes it to suit the protocol. Unless the error is [httponce.ErrMaybeExecuted],
+// nothing was sent. The pool cannot stream a body, so a request whose body is not in memory must have Close set.
 func (u *upstream) send(ctx context.Context, r *http.Request) (*http.Response, error) {
 	if isGRPC(r.Header) {
 		r.ProtoMajor = 2
-		r.Close = false // HTTP/2 keeps its requests apart
+		r.Close = false // in HTTP/2, an unread body cannot be mistaken for the next request
 		return u.grpc.Send(ctx, r)
 	}
 	r.ProtoMajor = 1
@@ -74,6 +78,7 @@ func (u *upstream) closeIdleConnections() {
 	u.grpc.CloseIdleConnections()
 }
 
+// stopReuse turns reuse off. The pool calls it when the server has closed an idle connection after all.
 func (u *upstream) stopReuse() {
 	wasReusing := u.reuses.Swap(false)
 	if wasReusing {
@@ -89,7 +94,7 @@ func (u *upstream) reuseLoop(ctx context.Context, check *http.Request) {
 			u.reuses.Store(true)
 			began := time.Now()
 			await(ctx, u.reuseStopped)
-			if time.Since(began) > maxRetestDelay {
+			if time.Since(began) > maxRetestDelay { // reuse has worked for a long time, so reset the backoff
 				delay = minRetestDelay
 			}
 		}
@@ -103,7 +108,7 @@ func (u *upstream) keepsAlive(ctx context.Context, check *http.Request) bool {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	conn, status := u.openTest(ctx, check)
-	if status == 0 {
+	if status == testFailed {
 		return false
 	}
 
@@ -119,7 +124,7 @@ func (u *upstream) keepsAlive(ctx context.Context, check *http.Request) bool {
 	withBody, _ := http.NewRequest(check.Method, check.URL.String(), strings.NewReader("{ } "))
 	withBody.Header.Set("User-Agent", check.UserAgent())
 	withBody.Header.Set("Content-Type", "application/json")
-	if conn.statusOf(withBody) == 0 {
+	if conn.statusOf(withBody) == testFailed {
 		return false
 	}
 	return conn.statusOf(check) == status
@@ -131,7 +136,7 @@ func (u *upstream) toleratesIdle(ctx context.Context, check *http.Request) bool 
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	for range idleTestConns {
-		if _, status := u.openTest(ctx, check); status == 0 {
+		if _, status := u.openTest(ctx, check); status == testFailed {
 			return false
 		}
 	}
@@ -144,31 +149,31 @@ type testConn struct {
 	reader *bufio.Reader
 }
 
-// openTest opens a connection, and sends check on it. It returns the status of the response, or 0
+// openTest opens a connection, and sends check on it. It returns the status of the response, or testFailed
 // after a failure. The connection is closed when ctx ends.
 func (u *upstream) openTest(ctx context.Context, check *http.Request) (testConn, int) {
 	dialing, cancel := context.WithTimeout(ctx, maxIdleTime)
 	defer cancel()
 	conn, err := u.dial(dialing, "tcp", check.URL.Host)
 	if err != nil {
-		return testConn{}, 0
+		return testConn{}, testFailed
 	}
 	context.AfterFunc(ctx, func() { _ = conn.Close() })
 	c := testConn{conn, bufio.NewReader(conn)}
 	return c, c.statusOf(check)
 }
 
-// statusOf sends r, and returns the status of the response, or 0 if that is late or ends the
+// statusOf sends r, and returns the status of the response, or testFailed if that is late or ends the
 // connection.
 func (c testConn) statusOf(r *http.Request) int {
 	_ = c.SetDeadline(time.Now().Add(maxIdleTime))
 	_ = r.Write(c) // if it fails, so does the read
 	response, err := http.ReadResponse(c.reader, r)
 	if err != nil || response.Close {
-		return 0
+		return testFailed
 	}
 	if _, err := io.Copy(io.Discard, response.Body); err != nil {
-		return 0
+		return testFailed
 	}
 	return response.StatusCode
 }

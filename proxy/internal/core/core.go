@@ -23,8 +23,9 @@ const (
 	LongAgo = time.Duration(math.MinInt64)
 )
 
-// silenceOnset is how close to the application's latest response a request must have been sent to
-// count as a possible cause of the silence that followed.
+// silenceOnset is how close to the application's latest response a request must have been sent to count as a
+// possible cause of the silence that followed. The proxy knows only roughly when a silence began: it sends a health
+// check once per tick, and notices the response at the next tick.
 const silenceOnset = 2 * TickInterval
 
 // Config holds the settings on which the decisions depend.
@@ -63,16 +64,17 @@ const (
 	Hung    // it has not responded to anything for the hang timeout
 )
 
-// Core is the state of a proxy.
+// Core is the state of a proxy: the health of its application, and how far a shutdown has got. The proxy reports
+// events with Enter, CheckPassed, CheckFailed, Tick and LoseSupervision. The other methods are its questions.
 type Core struct {
-	config Config
-	phase  Phase
-	leftAt time.Duration // when Leaving began
+	config          Config
+	phase           Phase
+	shutdownBeganAt time.Duration // when the phase became Leaving
 
 	health      Health
 	respondedAt time.Duration // the latest tick that saw a response
-	silence     time.Duration // how long the application has sent nothing
-	failure     time.Duration // how long it has been failing its check
+	silentFor   time.Duration // how long the application has sent nothing
+	failingFor  time.Duration // how long it has been failing its check
 }
 
 // New returns the state of a proxy whose application is starting.
@@ -87,7 +89,7 @@ func (c Core) Health() Health { return c.health }
 // Enter advances to a later phase.
 func (c *Core) Enter(phase Phase, now time.Duration) {
 	if c.phase == Serving {
-		c.leftAt = now
+		c.shutdownBeganAt = now
 	}
 	c.phase = phase
 }
@@ -95,8 +97,8 @@ func (c *Core) Enter(phase Phase, now time.Duration) {
 // CheckPassed records a successful health check.
 func (c *Core) CheckPassed() {
 	c.health = Healthy
-	c.silence = 0
-	c.failure = 0
+	c.silentFor = 0
+	c.failingFor = 0
 }
 
 // CheckFailed records that the application has responded to a health check with an error status. A
@@ -122,32 +124,34 @@ func (c *Core) Tick(now time.Duration, a Activity) {
 		return
 	}
 
-	// Silence does not count while slow clients may be occupying all the application's threads. That
-	// excuse holds only for requests from before the silence or its onset. Later ones cannot have caused
-	// it, and steady traffic would otherwise hide a hang forever.
+	// An application whose threads are all waiting for slow clients is silent, but has not hung. So silence does
+	// not count while such a request is open, provided that the request is old enough to have caused it.
+	//
+	// For example, the last response was at 10 s. A slow upload that began at 9 s excuses the silence. One that
+	// began at 20 s does not, or a steady supply of slow uploads would hide a real hang forever.
 	excused := a.OldestBlocked <= c.respondedAt+silenceOnset
 	switch {
 	case a.Responded:
-		c.silence = 0
+		c.silentFor = 0
 		c.respondedAt = now
 	case !excused:
-		c.silence += TickInterval
+		c.silentFor += TickInterval
 	}
 
 	if c.health == Failing {
-		c.failure += TickInterval
+		c.failingFor += TickInterval
 	}
 	switch {
-	case c.silence >= c.config.HangTimeout:
+	case c.silentFor >= c.config.HangTimeout:
 		c.health = Hung
-	case c.failure >= c.config.HangTimeout:
+	case c.failingFor >= c.config.HangTimeout:
 		c.health = Failed
 	}
 }
 
-// PrecedesSilence reports whether a request was sent at about the time of the application's latest
-// response. A working application responds to a health check at every tick, so a request that has hung
-// it must have been sent then.
+// PrecedesSilence reports whether a request was sent at about the time of the application's latest response. The
+// proxy uses it to find the requests that may have caused a hang. The application kept responding after the earlier
+// requests, and was already silent before the later ones.
 func (c Core) PrecedesSilence(sentAt time.Duration) bool {
 	return (sentAt - c.respondedAt).Abs() <= silenceOnset
 }
@@ -162,12 +166,14 @@ func (c Core) StartsKeys() bool { return c.phase < Cutting }
 // must keep its keys until then. At other times, it means that the application has lost its state.
 func (c Core) AwaitsExit() bool { return c.config.Supervised && c.phase != Serving }
 
-// CutsLast reports whether a shutdown postpones all cuts until just before it terminates the
-// application. Without callbacks, only the exit proves that the application has finished saving. A key
-// that was cut earlier would be unavailable until then.
+// CutsLast reports whether a shutdown postpones all cuts until just before it terminates the application.
+//
+// Without callbacks, only the application's exit proves that it has finished saving, so a key that was cut is not
+// released before then. Cutting the key early would only make it unavailable for longer.
 func (c Core) CutsLast() bool { return c.config.Supervised && !c.config.Callbacks }
 
-// LoseSupervision records that the exit of the command does not show that of the application.
+// LoseSupervision records that the proxy will not learn when the application exits, although it has started it.
+// That happens with a command such as "docker run", whose server is not one of its child processes.
 func (c *Core) LoseSupervision() { c.config.Supervised = false }
 
 // Cuts says when a key's connections were last cut. A time is [LongAgo] if that has never happened.
@@ -176,18 +182,19 @@ type Cuts struct {
 	WebSocket time.Duration // the latest end of a WebSocket
 }
 
-// MayBeSaving reports whether a shutdown must keep a key until the application exits, even though the
-// key has no connections left. That is so if one of its WebSockets closed during the shutdown or just
-// before. Many close together then, so saving can take longer than the grace period.
+// MayBeSaving reports whether a shutdown must keep a key until the application exits, even though the key has no
+// connections left. That is so if one of its WebSockets closed during the shutdown, or less than a grace period
+// before it. In a shutdown, many WebSockets close together, so the application has many keys to save, and can need
+// more than the grace period.
 func (c Core) MayBeSaving(cuts Cuts) bool {
 	shuttingDown := c.phase != Serving
-	graceOverlapsShutdown := cuts.WebSocket+c.config.GracePeriod > c.leftAt
+	graceOverlapsShutdown := cuts.WebSocket+c.config.GracePeriod > c.shutdownBeganAt
 	return c.CutsLast() && shuttingDown && graceOverlapsShutdown
 }
 
-// ReleaseAt returns when a key that stops at now can be released, if the application has no callbacks.
-// That is normally the end of the grace period. [Never] means that the key must wait for the
-// application's exit, which ends any wait.
+// ReleaseAt returns when a key that stops at now can be released, if the application has no callbacks. That is
+// normally the end of the grace period after its latest cut, which may be in the past. [Never] means that the key
+// is released only when the application exits.
 func (c Core) ReleaseAt(cuts Cuts, now time.Duration) time.Duration {
 	graceEnds := cuts.Any + c.config.GracePeriod
 	cutByShutdown := c.CutsLast() && c.phase >= Cutting && now < graceEnds

@@ -9,7 +9,8 @@ import (
 	"github.com/leasenode/leasenode/proxy/internal/core"
 )
 
-// idle lets ten minutes pass without a response.
+// idle lets ten minutes pass without a response, starting at time 0. oldestBlocked is when a request was sent that
+// waits for its slow client throughout, or core.Never if there is none.
 func idle(c *core.Core, oldestBlocked time.Duration) core.Health {
 	for now := time.Second; now < 10*time.Minute; now += core.TickInterval {
 		c.Tick(now, core.Activity{OldestBlocked: oldestBlocked})
@@ -28,6 +29,8 @@ func TestSilenceIsAHangOnlyWithoutAnotherExplanation(t *testing.T) {
 	require.Equal(t, core.Healthy, idle(&c, core.Never))
 }
 
+// The suspects divide 15 s among them, but each gets at least 100 ms. A key that was just in quarantine gets a
+// minute.
 func TestQuarantineIsSharedUnlessItRepeats(t *testing.T) {
 	require.Equal(t, 15*time.Second, core.Quarantine(1, core.Never))
 	require.Equal(t, 2142*time.Millisecond, core.Quarantine(7, time.Hour))

@@ -17,7 +17,8 @@ const (
 // application. suspects counts all such keys. sincePrevious is the time since the end of the key's previous
 // quarantine, or Never.
 //
-// The application may have ended for another reason, so first-time suspects share one quarantine.
+// The more suspects there are, the less likely each is to be at fault. So firstQuarantine is divided among
+// them: a single suspect gets 15 s, and each of three gets 5 s.
 func Quarantine(suspects int, sincePrevious time.Duration) time.Duration {
 	if sincePrevious < probation {
 		return repeatedQuarantine

@@ -28,12 +28,15 @@ func skeleton(name string) string {
 		if unicode.IsLetter(c) || unicode.IsDigit(c) {
 			return c
 		}
-		return -1
+		return -1 // drops the character
 	}, fold(name))
 }
 
-// hasSkeleton reports whether name has the skeleton want, as a whole or up to a point where a parser may
-// end it, as in room[0].
+// hasSkeleton reports whether some parser could read name as a name with the skeleton want.
+//
+// A parser may end a name at a bracket or a NUL byte, or ignore those characters. So name is split there, and
+// matches if its first few parts add up to want. For "room", that is true of "room[0]" and "ro[om", but not of
+// "room_type" or "filter[room]".
 func hasSkeleton(name, want string) bool {
 	mayEnd := func(c rune) bool { return c == '[' || c == ']' || c == 0 }
 	for part := range strings.FieldsFuncSeq(unescape(name), mayEnd) {
@@ -57,6 +60,7 @@ func unescape(s string) string {
 	}
 	decoded := []byte(before)
 	for part := range strings.SplitSeq(after, "%") {
+		// Each part follows a "%". It is a valid escape if it begins with two hexadecimal digits.
 		b, _ := hex.DecodeString(part[:min(2, len(part))])
 		if len(b) == 1 {
 			decoded = append(decoded, b[0])
@@ -85,7 +89,8 @@ func headerKey(h http.Header, name string) (string, error) {
 	return h.Get(name), checkEndToEnd(h, name)
 }
 
-// checkEndToEnd rejects a header that would be removed before it reaches the application.
+// checkEndToEnd rejects a request whose Connection header lists the header name. HTTP requires proxies to remove
+// such a header, so the application would not see the key by which the request was routed.
 func checkEndToEnd(h http.Header, name string) error {
 	if httpguts.HeaderValuesContainsToken(h["Connection"], name) {
 		return invalidf("remove %q from the Connection header", name)
@@ -131,7 +136,8 @@ func (l fieldList) find(list, name string) (value string, err error) {
 
 // resembles reports whether some parser could find a name with the skeleton want in field.
 func (l fieldList) resembles(field, want string) bool {
-	// Whatever precedes an "=" could end in a name.
+	// field is one field by the standard, but a lenient parser may see several in it. So examine the text before
+	// each "=", not only before the first.
 	parts := strings.Split(field, "=")
 	for i, name := range parts[:len(parts)-1] {
 		name = strings.TrimSpace(name)
@@ -139,8 +145,8 @@ func (l fieldList) resembles(field, want string) bool {
 			return true
 		}
 		// A name can also follow a nonstandard separator, as "room" does in "a=1;room=2".
-		split := strings.LastIndexAny(name, l.otherSeparators)
-		if split >= 0 && hasSkeleton(name[split:], want) {
+		separatorAt := strings.LastIndexAny(name, l.otherSeparators)
+		if separatorAt >= 0 && hasSkeleton(name[separatorAt:], want) {
 			return true
 		}
 	}
@@ -209,5 +215,6 @@ func deletesCookie(attributes string) bool {
 		return false
 	}
 	expired := !c.Expires.IsZero() && c.Expires.Before(time.Now())
+	// In net/http, a negative MaxAge stands for "Max-Age=0", and 0 for no Max-Age, in which case Expires applies.
 	return c.MaxAge < 0 || (c.MaxAge == 0 && expired)
 }

@@ -54,6 +54,8 @@ func forwardedHosts(h http.Header) (hosts []string) {
 		hosts = append(hosts, strings.Split(value, ",")...)
 	}
 	for _, value := range h["Forwarded"] {
+		// A value looks like "for=192.0.2.1;host=a.example.com, for=...". Take what follows each "host=", up to the
+		// next separator or the end.
 		for _, rest := range strings.Split(strings.ToLower(value), "host=")[1:] {
 			end := strings.IndexAny(rest+";", ";,")
 			hosts = append(hosts, rest[:end])
@@ -62,9 +64,13 @@ func forwardedHosts(h http.Header) (hosts []string) {
 	return hosts
 }
 
-// keyOf returns the key in a canonical host. An IP address has no key, and unless the whole host is
-// the key, nor do localhost and the bare domain. A host in any other domain is an error, because a
-// framework would still take its subdomain for a tenant.
+// keyOf returns the key in a canonical host. With the pattern "{key}.example.com":
+//
+//	acme.example.com                   has the key "acme"
+//	example.com, localhost, 192.0.2.1  have no key
+//	acme.other.org, a.b.example.com    are errors, because a framework could still find a tenant in them
+//
+// With the pattern "{key}", every host but an IP address is a key.
 func (ds domains) keyOf(host string) (string, error) {
 	if ip, err := netip.ParseAddr(strings.Trim(host, "[]")); err == nil && ip.Zone() == "" {
 		return "", nil

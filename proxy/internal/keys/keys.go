@@ -53,14 +53,14 @@ type Rules struct {
 	patterns []string // the values of --key, for error messages
 
 	// The same patterns, by where they have the key.
-	paths   []prefix
-	domains domains
-	headers []string
-	params  []string
-	cookies []string
+	paths   []prefix // the segments before the key: ["tenants"] for "/tenants/{key}/"
+	domains domains  // ".example.com" for "{key}.example.com"
+	headers []string // "X-Tenant" for "X-Tenant: {key}"
+	params  []string // "room" for "?room={key}"
+	cookies []string // "sid" for "Cookie: sid={key}"
 
-	keyless  []listing
-	callback prefix // nil without callbacks
+	keyless  []keylessPattern
+	callback prefix // the path of --callback, which clients must not reach; nil without one
 }
 
 // Parse returns the rules for c. The error has a [*lease.InvalidError] for each invalid pattern.
@@ -74,7 +74,7 @@ func Parse(c Config) (*Rules, error) {
 		faults = append(faults, rules.add(pattern))
 	}
 	for _, pattern := range c.Keyless {
-		l, err := newListing(pattern)
+		l, err := newKeylessPattern(pattern)
 		rules.keyless = append(rules.keyless, l)
 		faults = append(faults, err)
 	}
@@ -88,6 +88,7 @@ func (rules *Rules) add(pattern string) error {
 		Problem: fmt.Sprintf("is %q", pattern),
 		Limit:   "'/PREFIX/{key}/', 'HEADER: {key}', '?PARAMETER={key}', 'Cookie: NAME={key}' or '{key}.DOMAIN'",
 	}
+	// For example, in "Cookie: sid={key}", before is "Cookie: sid=", header is "Cookie", and value is "sid=".
 	before, after, found := strings.Cut(pattern, placeholder)
 	header, value, isHeader := strings.Cut(before, ":")
 	header = http.CanonicalHeaderKey(header)
@@ -102,7 +103,7 @@ func (rules *Rules) add(pattern string) error {
 		rules.paths = append(rules.paths, newPrefix(before))
 	case isHost && isHostName(after):
 		rules.domains = append(rules.domains, canonicalHost(after))
-	case after != "":
+	case after != "": // in the remaining forms, the key comes last
 		return invalid
 	case strings.HasPrefix(before, "?") && isAssignment(before[1:]):
 		rules.params = append(rules.params, strings.TrimSuffix(before[1:], "="))
@@ -125,9 +126,11 @@ func isAssignment(s string) bool {
 // ReadsHeader reports whether the header with that canonical name holds a key.
 func (rules *Rules) ReadsHeader(name string) bool { return slices.Contains(rules.headers, name) }
 
-// Find returns the percent-encoded key of r, or "" if r is listed and has none.
+// Find returns the percent-encoded key of r, or "" if r has none and matches a --keyless pattern.
 func (rules *Rules) Find(r *http.Request) (string, error) {
-	// HTTP/2 allows spaces in these, with which a client could write its own request line.
+	// HTTP/2 allows spaces in the method and the target. The application gets the request in HTTP/1, where spaces
+	// separate those two, so a method such as "GET /other" would change the path. A valid method has the same
+	// syntax as a header name.
 	if !httpguts.ValidHeaderFieldName(r.Method) || strings.Contains(r.RequestURI, " ") {
 		return "", invalidf("the method must be a token, and the target must have ' ' encoded as %%20")
 	}
@@ -142,7 +145,8 @@ func (rules *Rules) Find(r *http.Request) (string, error) {
 	var found agreement
 	for _, p := range rules.paths {
 		key, err := p.key(path)
-		if err != nil || !rules.listsLiteral(r, len(p)) {
+		// The key is the segment after the prefix, at index len(p), unless --keyless names that segment.
+		if err != nil || !rules.hasKeylessLiteral(r, len(p)) {
 			found.add(key, err)
 		}
 	}
@@ -157,7 +161,7 @@ func (rules *Rules) Find(r *http.Request) (string, error) {
 		found.add(cookieKey(r.Header, name))
 	}
 
-	if found.err == nil && found.key == "" && !rules.lists(r) {
+	if found.err == nil && found.key == "" && !rules.matchesKeyless(r) {
 		return "", fmt.Errorf("%w: add it as in '%s', or have the path listed with --keyless",
 			ErrMissing, strings.Join(rules.patterns, "' or '"))
 	}
@@ -166,7 +170,12 @@ func (rules *Rules) Find(r *http.Request) (string, error) {
 
 // checkCallback rejects a path that some server could take for that of the callbacks.
 func (rules *Rules) checkCallback(path []string) error {
-	if len(rules.callback) == 0 || !strings.Contains(fold(strings.Join(path, "/")), fold(rules.callback[0])) {
+	if len(rules.callback) == 0 {
+		return nil
+	}
+	// matches also rejects paths that are merely ambiguous, such as "//a". Spare those that do not contain the
+	// callback's first segment anywhere, in upper or lower case.
+	if !strings.Contains(fold(strings.Join(path, "/")), fold(rules.callback[0])) {
 		return nil
 	}
 	matches, err := rules.callback.matches(path)
@@ -176,19 +185,21 @@ func (rules *Rules) checkCallback(path []string) error {
 	return err
 }
 
-// lists reports whether r matches a --keyless pattern.
-func (rules *Rules) lists(r *http.Request) bool {
-	return slices.ContainsFunc(rules.keyless, func(l listing) bool { return l.matches(r) })
+// matchesKeyless reports whether r matches a --keyless pattern.
+func (rules *Rules) matchesKeyless(r *http.Request) bool {
+	return slices.ContainsFunc(rules.keyless, func(l keylessPattern) bool { return l.matches(r) })
 }
 
-// listsLiteral reports whether r matches a --keyless pattern that has no wildcard at the given
-// segment. That segment is then not a key: as in [http.ServeMux], /static/ takes precedence over
-// /{key}/.
-func (rules *Rules) listsLiteral(r *http.Request, segment int) bool {
-	return slices.ContainsFunc(rules.keyless, func(l listing) bool { return l.hasLiteral(segment) && l.matches(r) })
+// hasKeylessLiteral reports whether r matches a --keyless pattern that has a fixed name at the given segment. That
+// segment is then not a key. For example, with --key '/{key}/' and --keyless /static/, a request for
+// /static/logo.png does not belong to a tenant "static".
+func (rules *Rules) hasKeylessLiteral(r *http.Request, segment int) bool {
+	return slices.ContainsFunc(rules.keyless, func(l keylessPattern) bool { return l.hasLiteral(segment) && l.matches(r) })
 }
 
 // Named returns the percent-encoded key that a response tells its client to send from now on, or "".
+//
+// For example, the response to a login names a new session ID in its Set-Cookie header.
 func (rules *Rules) Named(response *http.Response) (string, error) {
 	var found agreement
 	for _, name := range rules.headers {

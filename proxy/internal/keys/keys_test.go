@@ -15,13 +15,25 @@ import (
 	"github.com/leasenode/leasenode/proxy/internal/keys"
 )
 
+// Most tests here are tables from a request to its expected result. A request is its target, followed by any
+// headers, each after a "|". The result is the percent-encoded key, noKey, or rejected with a part of the error.
+
+const (
+	noKey     = ""
+	anyError  = ""
+	errorMark = "!" // distinguishes an expected error from an expected key
+)
+
+// rejected is the expected result of a request whose error contains part.
+func rejected(part string) string { return errorMark + part }
+
 // parseRequest takes a target and headers, separated by "|".
 func parseRequest(text string) (*http.Request, error) {
 	target, headers, _ := strings.Cut(text, "|")
 	return http.ReadRequest(bufio.NewReader(strings.NewReader("GET " + target + " HTTP/1.1\n" + strings.ReplaceAll(headers, "|", "\n") + "\n\n")))
 }
 
-// check expects a key for each request, or "!" and a part of the error.
+// check compares the result of each request with the expected one.
 func check(t *testing.T, c keys.Config, requests map[string]string) {
 	t.Helper()
 	rules, err := keys.Parse(c)
@@ -30,7 +42,7 @@ func check(t *testing.T, c keys.Config, requests map[string]string) {
 		r, err := parseRequest(text)
 		require.NoError(t, err)
 		key, err := rules.Find(r)
-		if part, rejected := strings.CutPrefix(want, "!"); rejected {
+		if part, wantsError := strings.CutPrefix(want, errorMark); wantsError {
 			assert.ErrorContains(t, err, part, text)
 		} else if assert.NoError(t, err, text) {
 			assert.Equal(t, want, key, text)
@@ -38,60 +50,121 @@ func check(t *testing.T, c keys.Config, requests map[string]string) {
 	}
 }
 
-// lenient lists every path, so that a key that is overlooked shows.
+// lenient returns a configuration in which no path needs a key. An ambiguous key that the rules overlook then shows
+// as noKey, instead of being rejected as missing.
 func lenient(patterns ...string) keys.Config {
 	return keys.Config{Keys: patterns, Keyless: []string{"/"}, Callback: "/hook"}
 }
 
 func TestPathKeyHasOneReading(t *testing.T) {
 	check(t, lenient("/t/{key}/", "/api/{version}/{key}"), map[string]string{
-		"/t/a/x": "a", "/t/a": "a", "/T/%61/": "a", "/%74/a": "a", "/t/a/x%2Fy//z;v": "a", "/api/v2/b/x": "b",
-		"/t/": "", "/x/t/a": "", "/": "",
-		"/t/a@b.c+d:e": "a@b.c+d:e", "/t/%C3%A9%20x%25": "%C3%A9%20x%25",
-		"/t//a": "!", "//h/t/a": "!", `/\h/t/a`: "!", "/./t/a": "!", "/;x/t/a": "!", "/t%20/a": "!", "/t;x/a": "!", `/t\a`: "!",
-		"/x/../t/a": "!..", "/t/a/%2e%2e/b": "!..", "/t/a/..;/b": "!..", "/t/a#b": "!%23",
-		"/t/a%2Fb": "!'/'", "/t/a%2Fb/{": "!'/'", "/t/a;b": "!';'", "/t/a%00": `!'\x00'`, "/t/%FF": "!0xFF",
-		"/t/" + strings.Repeat("x", 201): "!limit is 200",
-		"/HOOK/":                         "!reserved",
+		"/t/a/x":           "a",
+		"/t/a":             "a",
+		"/T/%61/":          "a",
+		"/%74/a":           "a",
+		"/t/a/x%2Fy//z;v":  "a",
+		"/api/v2/b/x":      "b",
+		"/t/":              noKey,
+		"/x/t/a":           noKey,
+		"/":                noKey,
+		"/t/a@b.c+d:e":     "a@b.c+d:e",
+		"/t/%C3%A9%20x%25": "%C3%A9%20x%25",
+
+		// Some server would normalize each of these to a path with a key.
+		"/t//a":         rejected(anyError),
+		"//h/t/a":       rejected(anyError),
+		`/\h/t/a`:       rejected(anyError),
+		"/./t/a":        rejected(anyError),
+		"/;x/t/a":       rejected(anyError),
+		"/t%20/a":       rejected(anyError),
+		"/t;x/a":        rejected(anyError),
+		`/t\a`:          rejected(anyError),
+		"/x/../t/a":     rejected(".."),
+		"/t/a/%2e%2e/b": rejected(".."),
+		"/t/a/..;/b":    rejected(".."),
+		"/t/a#b":        rejected("%23"),
+		"/t/a%2Fb":      rejected("'/'"),
+		"/t/a%2Fb/{":    rejected("'/'"),
+		"/t/a;b":        rejected("';'"),
+
+		"/t/a%00":                        rejected(`'\x00'`),
+		"/t/%FF":                         rejected("0xFF"),
+		"/t/" + strings.Repeat("x", 201): rejected("limit is 200"),
+		"/HOOK/":                         rejected("reserved"),
 	})
 }
 
 func TestFieldKeyHasOneReading(t *testing.T) {
 	check(t, lenient("x-id: {key}", "?room={key}", "Cookie: sid={key}"), map[string]string{
-		"/|X-ID:a/b": "a%2Fb", "/|X-Id:a|X-Id:b": "!once", "/|X_Id:b": "!once", "/|X-Id:a|Connection:x-id": "!Connection", "/|X-Id:..": "!prefix",
+		"/|X-ID:a/b":               "a%2Fb",
+		"/|X-Id:a|X-Id:b":          rejected("once"),
+		"/|X_Id:b":                 rejected("once"),
+		"/|X-Id:a|Connection:x-id": rejected("Connection"),
+		"/|X-Id:..":                rejected("prefix"),
 
-		"/?x=1&room=a+b%3B": "a%20b%3B", "/?room=": "", "/?room_type=x&next=/a?room=b&filter[room]=c": "",
-		"/?room=a&room=b": "!once", "/?Room=b": "!once", "/?r%6Fom=b": "!once", "/?room[0]=b": "!once", "/?[room]=b": "!once",
-		"/?ro[om=b": "!once", "/?x=1;room=b": "!once", "/?room=a;b": "!%3B", "/?room=%zz": "!%25", "/?room=+a": "!space",
+		"/?x=1&room=a+b%3B": "a%20b%3B",
+		"/?room=":           noKey,
+		"/?room_type=x&next=/a?room=b&filter[room]=c": noKey,
+
+		// Some parser would find another value for "room" in each of these.
+		"/?room=a&room=b": rejected("once"),
+		"/?Room=b":        rejected("once"),
+		"/?r%6Fom=b":      rejected("once"),
+		"/?room[0]=b":     rejected("once"),
+		"/?[room]=b":      rejected("once"),
+		"/?ro[om=b":       rejected("once"),
+		"/?x=1;room=b":    rejected("once"),
+		"/?room=a;b":      rejected("%3B"),
+		"/?room=%zz":      rejected("%25"),
+		"/?room=+a":       rejected("space"),
 
 		`/|Cookie: x={"a":1, "sid":2}; sid="s%3Aa="; sid.sig=b`: "s:a=",
-		"/|Cookie: sid=a|Cookie: sid=b":                         "!once",
+		"/|Cookie: sid=a|Cookie: sid=b":                         rejected("once"),
 
-		"/|Cookie: x=1, sid=b": "!once", "/|Cookie: x=1 sid=b": "!once", "/|Cookie: sid =b": "!once", `/|Cookie: sid="\141"`: "!%5C",
+		"/|Cookie: x=1, sid=b": rejected("once"),
+		"/|Cookie: x=1 sid=b":  rejected("once"),
+		"/|Cookie: sid =b":     rejected("once"),
+		`/|Cookie: sid="\141"`: rejected("%5C"),
 
-		"/?room=a&%5Broom%5D%=b": "!once", "/|Cookie: sid=j:7": "!JSON", `/|Cookie: sid="a; b"`: "!%22", "/|Cookie: sid=a; sid=a": "a",
-		"/@a%2Fb;c?room=a": "a", "//hook?room=a": "!",
+		"/?room=a&%5Broom%5D%=b": rejected("once"),
+		"/|Cookie: sid=j:7":      rejected("JSON"),
+		`/|Cookie: sid="a; b"`:   rejected("%22"),
+		"/|Cookie: sid=a; sid=a": "a",
+		"/@a%2Fb;c?room=a":       "a",
+		"//hook?room=a":          rejected(anyError),
 
-		"/?room=a|X-Id:a|Cookie: sid=a": "a", "/?room=a|X-Id:b": `!both "b" and "a"`,
+		"/?room=a|X-Id:a|Cookie: sid=a": "a",
+		"/?room=a|X-Id:b":               rejected(`both "b" and "a"`),
 	})
 }
 
 func TestHostKeyHasOneReading(t *testing.T) {
 	check(t, lenient("{key}.b.org", "{key}.eu.b.org"), map[string]string{
-		"/|Host:A.b.org.:80": "a", "/|Host:a.eu.b.org": "a", "/|Host:b.org": "", "/|Host:[::1]:80": "",
-		"/|Host:[::1%.a.b.org]": "!",
-		"/|Host:x.a.b.org":      "!'.'", "/|Host:a.b.com": "!KEY.b.org", "/|Host:%61.b.org": `!"%"`,
+		"/|Host:A.b.org.:80":    "a",
+		"/|Host:a.eu.b.org":     "a",
+		"/|Host:b.org":          noKey,
+		"/|Host:[::1]:80":       noKey,
+		"/|Host:[::1%.a.b.org]": rejected(anyError),
+		"/|Host:x.a.b.org":      rejected("'.'"),
+		"/|Host:a.b.com":        rejected("KEY.b.org"),
+		"/|Host:%61.b.org":      rejected(`"%"`),
 		"/|Host:a.b.org|X-Forwarded-Host:a.b.org:443": "a",
-		"/|Host:a.b.org|X-Forwarded-Host:c.b.com":     "!forwarded",
-		"/|Host:b.org|Forwarded:for=x;Host=c.b.org":   "!forwarded",
+		"/|Host:a.b.org|X-Forwarded-Host:c.b.com":     rejected("forwarded"),
+		"/|Host:b.org|Forwarded:for=x;Host=c.b.org":   rejected("forwarded"),
 	})
 	check(t, lenient("Host: {key}"), map[string]string{"/|Host:a.org": "a.org"})
 }
 
 func TestRequestWithoutAKeyMustBeListed(t *testing.T) {
 	check(t, keys.Config{Keys: []string{"/t/{key}/"}, Keyless: []string{"/login", "/static/", "POST /mcp", "/t/new", "/t/{id}/logo"}}, map[string]string{
-		"/login": "", "/static/a/b": "", "/t/new": "", "/t/a/logo": "a",
-		"/": "!--keyless", "/login/x": "!'/t/{key}/'", "/mcp": "!no key", "/static/..%2Ft/a": "!..",
+		"/login":           noKey,
+		"/static/a/b":      noKey,
+		"/t/new":           noKey,
+		"/t/a/logo":        "a",
+		"/":                rejected("--keyless"),
+		"/login/x":         rejected("'/t/{key}/'"),
+		"/mcp":             rejected("no key"),
+		"/static/..%2Ft/a": rejected(".."),
 	})
 }
 
@@ -121,8 +194,11 @@ func TestResponseNamesTheKeyThatTheClientSendsNext(t *testing.T) {
 	rules, err := keys.Parse(lenient("Cookie: sid={key}"))
 	require.NoError(t, err)
 	for cookie, want := range map[string]string{
-		"sid=s%3Aa; Path=/": "s:a", "sid=é": "%C3%A9", "other=a": "",
-		"sid=deleted; Max-Age=0": "", "sid=x; Expires=Thu, 01 Jan 1970 00:00:01 GMT": "",
+		"sid=s%3Aa; Path=/":      "s:a",
+		"sid=é":                  "%C3%A9",
+		"other=a":                noKey,
+		"sid=deleted; Max-Age=0": noKey,
+		"sid=x; Expires=Thu, 01 Jan 1970 00:00:01 GMT": noKey,
 	} {
 		key, err := rules.Named(&http.Response{Header: http.Header{"Set-Cookie": {cookie}}})
 		require.NoError(t, err)

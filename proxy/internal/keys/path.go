@@ -11,11 +11,16 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file finds a key in the path of a request, and matches the patterns of --keyless. [Rules.Find] calls it.
+//
+// Servers normalize paths differently. For example, some read "/t/a;x/" as "/t/a/", and "/t//a" as "/t/a". So every
+// segment up to and including the key must be "plain": written so that all servers read it alike.
+
 // isSeparator reports whether some server ends a path segment at c, even if it was percent-encoded.
 func isSeparator(c rune) bool { return c == '/' || c == '\\' || c == ';' || unicode.IsControl(c) }
 
-// splitPath returns the decoded segments of a path. It rejects one whose later segments could change
-// the meaning of the earlier ones.
+// splitPath returns the decoded segments of a path. It rejects ".." anywhere, because "/t/a/../b" seems to have the
+// key a, but a server that resolves the path would serve b.
 func splitPath(r *http.Request) ([]string, error) {
 	if !strings.HasPrefix(r.URL.Path, "/") || strings.Contains(r.RequestURI, "#") {
 		return nil, invalidf(`the target must begin with "/", and have "#" encoded as %%23`)
@@ -26,7 +31,9 @@ func splitPath(r *http.Request) ([]string, error) {
 		}
 	}
 
-	// Prefer RawPath, because EscapedPath turns %2F into a slash if anything else needs encoding.
+	// Split the path as the client has sent it, so that an encoded slash (%2F) stays within its segment. RawPath
+	// has that form, unless it is the default encoding. EscapedPath alone would not do: it turns %2F into a slash
+	// if the client has left any other character unencoded.
 	sent := cmp.Or(r.URL.RawPath, r.URL.EscapedPath())
 	segments := strings.Split(sent, "/")[1:]
 	for i := range segments {
@@ -87,7 +94,7 @@ func (p prefix) matches(path []string) (bool, error) {
 		segment, err := plainSegment(path, i)
 		equal := segment == want || isWildcard(want) || fold(segment) == fold(want)
 		if segment == "" || !equal {
-			return false, err
+			return false, err // err is nil for a plain segment that differs, or a path that is too short
 		}
 	}
 	return true, nil
@@ -102,13 +109,14 @@ func (p prefix) key(path []string) (string, error) {
 	return plainSegment(path, len(p))
 }
 
-// listing is a pattern of --keyless. Each has a mux of its own, so that patterns can overlap.
-type listing struct {
+// keylessPattern is a pattern of --keyless, in the syntax of [http.ServeMux]. Each has a mux of its own, because
+// one mux would reject patterns that conflict.
+type keylessPattern struct {
 	mux  *http.ServeMux
 	path prefix
 }
 
-func newListing(pattern string) (l listing, err error) {
+func newKeylessPattern(pattern string) (l keylessPattern, err error) {
 	invalid := &lease.InvalidError{
 		Field:   "keyless",
 		Problem: fmt.Sprintf("is %q", pattern),
@@ -128,17 +136,17 @@ func newListing(pattern string) (l listing, err error) {
 	if method != "" && !strings.HasSuffix(method, " ") {
 		return l, invalid
 	}
-	l = listing{mux: http.NewServeMux(), path: newPrefix(path)}
+	l = keylessPattern{mux: http.NewServeMux(), path: newPrefix(path)}
 	l.mux.Handle(pattern, http.NotFoundHandler())
 	return l, nil
 }
 
-func (l listing) matches(r *http.Request) bool {
+func (l keylessPattern) matches(r *http.Request) bool {
 	_, pattern := l.mux.Handler(r)
 	return pattern != ""
 }
 
 // hasLiteral reports whether the pattern has a fixed name, not a wildcard, at that segment.
-func (l listing) hasLiteral(segment int) bool {
+func (l keylessPattern) hasLiteral(segment int) bool {
 	return segment < len(l.path) && !isWildcard(l.path[segment])
 }
