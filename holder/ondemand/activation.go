@@ -12,32 +12,38 @@ import (
 )
 
 // activation is one epoch of a key on this replica, from its start hook to the release of its lease.
-// Its goroutine, [activation.run], serves the key until it must stop. A caller is somebody who has a
-// local [Route] to the key, and to cut a caller is to cancel the context of that route.
+//
+// [Replica.activate] creates it and runs the start hook. [Replica.admitLocked] then starts its goroutine,
+// [activation.run], which serves the key until something calls [activation.stopLocked]: a move, the idle timeout or
+// the loss of the lease. activation_moves.go has that method, and tracks the callers.
+//
+// To "cut" a caller is to cancel the context of its [Route].
 type activation[T any] struct {
 	replica *Replica[T]
 	lease   *holder.Lease
 	state   T
 	period  atomic.Pointer[period]
 
-	admitting     context.Context // ends when the key must stop
-	stopAdmitting context.CancelCauseFunc
-	left          chan struct{} // signaled when the last caller leaves a stopping key
+	admitting      context.Context // stopLocked cancels it; the key then admits no more callers
+	stopAdmitting  context.CancelCauseFunc
+	lastCallerLeft chan struct{} // signaled when the last caller leaves a stopping key
 
 	// The replica's mutex guards the rest.
 	usage     handover.Key  // the callers, and the phase of any move
 	reason    Reason        // why the key is moving
 	timer     *time.Timer   // fires at the next step of the move, or is nil
 	restUntil time.Duration // until then balancing skips the key, because a peer has declined it
-	// idle is the key's entry in the replica's idle list, or nil if the key is in use or listed.
-	// The entry of a displaced key has already left the list.
-	idle      *list.Element
+	// idleEntry is the key's place in the replica's list of idle keys, or nil if the key is in use or listed. A
+	// full replica removes the oldest entry from that list and stops its key, without resetting this field.
+	idleEntry *list.Element
 	idleSince time.Duration
-	moved     bool  // it ran on a peer before, so a failure is not the fault of the key
+	ranOnPeer bool  // the key has moved here, so if it fails now, this replica is probably at fault
 	workErr   error // set if the work hook has ended the activation
 }
 
-// period is the time from a grant or resumption to the next fence.
+// period is a span of time in which the lease is held without interruption. A fence ends it. If a late renewal then
+// succeeds, the lease "resumes" at the same epoch, and a new period begins. The callers and the work hook get the
+// context of the current period.
 type period struct {
 	ctx    context.Context
 	cancel context.CancelCauseFunc
@@ -48,10 +54,11 @@ func (a *activation[T]) beginPeriod() {
 	a.period.Store(&period{ctx, cancel})
 }
 
-// admitLocked begins to serve a started key, and returns a use for each of its first callers.
+// admitLocked begins to serve a key whose start hook has succeeded. callers is how many have been waiting for the
+// key. It returns a [handover.Use] for each, which marks the key as in use until that caller is done.
 func (r *Replica[T]) admitLocked(a *activation[T], callers int) (uses []*handover.Use) {
 	r.active[a.lease.Key()] = a
-	if r.config.Work == nil {
+	if r.config.Work == nil { // otherwise, the start counts as a success only later; see servePeriod
 		a.recordSuccessLocked()
 	}
 	r.cache.forget(a.lease.Key())
@@ -60,7 +67,7 @@ func (r *Replica[T]) admitLocked(a *activation[T], callers int) (uses []*handove
 		uses = append(uses, a.usage.Begin(now))
 	}
 	a.usageChangedLocked()
-	if r.draining() {
+	if r.draining() { // serve the waiting callers, and then give the key up again
 		a.moveLocked(ReasonDrain, r.drain.lateMove(a, now))
 	}
 	r.wg.Go(a.run)
@@ -81,13 +88,15 @@ func (a *activation[T]) run() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	delete(r.active, a.lease.Key())
-	if a.idle != nil {
-		r.idle.Remove(a.idle)
+	if a.idleEntry != nil {
+		r.idle.Remove(a.idleEntry)
 	}
 
-	r.stopping--
-	r.unreserveLocked(a.lease.Key())
+	r.stopping--                     // stopLocked has counted this key
+	r.unreserveLocked(a.lease.Key()) // it no longer counts toward MaxKeys
 	if a.workErr != nil {
+		// Cache the error, so that callers do not restart a failing key immediately. The last argument is a time
+		// that matters only when an address is cached.
 		r.cache.put(a.lease.Key(), r.failure(a.workErr, failureInterval), 0)
 	}
 }
@@ -106,7 +115,7 @@ func (a *activation[T]) serveLoop() {
 
 	a.replica.mu.Lock()
 	defer a.replica.mu.Unlock()
-	a.stopLocked(ReasonLost)
+	a.stopLocked(ReasonLost) // has no effect if the key is already stopping for another reason
 }
 
 // servePeriod returns when the key is fenced or must stop, and its work has returned.
@@ -116,10 +125,10 @@ func (a *activation[T]) servePeriod() {
 	defer working.Wait()
 	defer cancel(ErrStopping)
 
-	var proven <-chan time.Time // fires when the work has run long enough to count as a success
+	var workSucceeded <-chan time.Time // fires when the work has run long enough to count as a success
 	if a.replica.config.Work != nil && a.admitting.Err() == nil {
 		working.Go(func() { a.work(ctx) })
-		proven = time.After(workTrial)
+		workSucceeded = time.After(workTrial)
 	}
 
 	idle := time.NewTimer(a.replica.config.IdleTimeout)
@@ -130,7 +139,7 @@ func (a *activation[T]) servePeriod() {
 			return
 		case <-ctx.Done():
 			return
-		case <-proven:
+		case <-workSucceeded:
 			a.replica.mu.Lock()
 			a.recordSuccessLocked()
 			a.replica.mu.Unlock()
@@ -141,9 +150,10 @@ func (a *activation[T]) servePeriod() {
 	}
 }
 
-// awaitResumption gives a fenced lease one TTL to resume. A partitioned replica cannot learn that it
-// has lost the key, and must stop it nevertheless. A listed key keeps waiting, because it would
-// only have to start again.
+// awaitResumption waits for a fenced lease to resume, and reports whether it has.
+//
+// A replica that cannot reach the store never learns that it has lost the key, so the wait ends after one TTL. A
+// listed key has no such limit: if it were stopped, this replica would only try to start it again.
 func (a *activation[T]) awaitResumption() bool {
 	if a.replica.listed.has(a.lease.Key()) {
 		return a.lease.AwaitHeld(a.admitting) == nil
@@ -159,7 +169,7 @@ func (a *activation[T]) stopIfIdle() time.Duration {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	left := r.config.IdleTimeout
-	if a.idle != nil {
+	if a.idleEntry != nil {
 		left -= r.clock.Monotonic() - a.idleSince
 	}
 	if left <= 0 {
@@ -174,7 +184,7 @@ func (a *activation[T]) cutCallers() {
 	overdue := time.After(slowCaller)
 	for a.inUse() {
 		select {
-		case <-a.left:
+		case <-a.lastCallerLeft:
 		case <-overdue:
 			a.replica.log.Warn("key is unavailable until its canceled callers return",
 				"key", a.lease.Key(), "epoch", a.lease.Epoch())
@@ -194,8 +204,8 @@ func (a *activation[T]) release() {
 	ctx, cancel := context.WithTimeout(context.Background(), releaseTimeout)
 	defer cancel()
 	select {
-	case r.releasing <- struct{}{}:
-		defer func() { <-r.releasing }()
+	case r.releaseSlots <- struct{}{}:
+		defer func() { <-r.releaseSlots }()
 	case <-ctx.Done():
 	}
 	if err := a.lease.Release(ctx); err != nil { // the holder keeps trying, and reports it at shutdown

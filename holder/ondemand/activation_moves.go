@@ -9,14 +9,25 @@ import (
 	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
-// This file tracks the callers of an active key, and stops the key when a move allows it. Package
-// handover makes the decisions, and these methods carry them out.
+// This file tracks the callers of an [activation], which is a key that runs on this replica, and stops the key when
+// it has to move to another.
+//
+// a.usage, a [handover.Key], counts the callers and decides when to stop. A move takes it through these phases:
+//
+//	Serving  No move is in progress.
+//	Waiting  The key keeps serving until its long requests have finished.
+//	Holding  New callers are held back while the short requests finish.
+//	Stopped  The remaining callers must be cut.
+//
+// The methods here report each event to a.usage, and act on the resulting phase.
 
-// enterLocked adds a caller, or returns nil if the key admits none. a may be nil.
+// enterLocked adds a caller, and returns the record of its use of the key. It returns nil if the key admits no
+// callers now. It also does so if a is nil, which stands for a key that does not run here.
 func (a *activation[T]) enterLocked() *handover.Use {
 	if a == nil {
 		return nil
 	}
+	// drain.holding is set while [Replica.Cut] holds back the callers of all keys together.
 	if a.replica.drain.holding || !a.usage.Admits() || a.fenced() {
 		return nil
 	}
@@ -25,7 +36,8 @@ func (a *activation[T]) enterLocked() *handover.Use {
 	return use
 }
 
-// route returns the route of a caller that has entered. If the lease is not held, the caller leaves.
+// route returns the route of a caller that has entered. If the lease is not held, it removes the caller again, and
+// returns errPending, on which [Replica.Resolve] retries.
 func (a *activation[T]) route(use *handover.Use) (*Route[T], error) {
 	route := &Route[T]{Lease: a.lease, State: &a.state, Context: a.period.Load().ctx, local: a, use: use}
 	if !a.lease.Held() || route.Context.Err() != nil {
@@ -35,12 +47,13 @@ func (a *activation[T]) route(use *handover.Use) (*Route[T], error) {
 	return route, nil
 }
 
-// usageChangedLocked continues a move, and updates the idle list.
+// usageChangedLocked must be called when a caller has entered or left. It continues any move, and updates the
+// replica's list of idle keys, from which keys are stopped after IdleTimeout or to make room.
 func (a *activation[T]) usageChangedLocked() {
 	r := a.replica
-	if a.idle != nil {
-		r.idle.Remove(a.idle)
-		a.idle = nil
+	if a.idleEntry != nil {
+		r.idle.Remove(a.idleEntry)
+		a.idleEntry = nil
 	}
 
 	a.advanceLocked()
@@ -48,11 +61,11 @@ func (a *activation[T]) usageChangedLocked() {
 		return
 	}
 	if !r.listed.has(a.lease.Key()) {
-		a.idle = r.idle.PushBack(a)
+		a.idleEntry = r.idle.PushBack(a)
 		a.idleSince = r.clock.Monotonic()
 	}
-	if a.admitting.Err() != nil {
-		wakeup.Signal(a.left)
+	if a.admitting.Err() != nil { // the key is stopping, and its goroutine waits for the last caller
+		wakeup.Signal(a.lastCallerLeft)
 	}
 }
 
@@ -104,6 +117,6 @@ func (a *activation[T]) stopLocked(reason Reason) {
 	a.usage.Stop()
 	a.stopAdmitting(ErrStopping)
 	r.stopping++
-	r.moves[reason]++
-	r.placer.offers.withdraw(a)
+	r.moves[reason]++           // for the metrics
+	r.placer.offers.withdraw(a) // if the key was offered to a peer, that offer is finished
 }

@@ -9,11 +9,23 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// maxAdoptions limits the keys for which a replica waits at the store in order to balance.
+// This file is the side of a move that takes a key. To "adopt" a key is to acquire and start it because a peer has
+// asked for that, with one of two messages:
+//
+//   - An offer (kindOffer) is for a key that the peer owns. This replica joins the key's wait queue at the store,
+//     and replies with a claim (kindClaim). The peer then releases the key, and the store grants it to this
+//     replica.
+//   - An assignment (kindAssign) is for a free key, which this replica acquires immediately.
+//
+// The reply kindEnd tells the peer to stop waiting. messages.go has the whole protocol.
+//
+// A key is "reserved" while it counts toward MaxKeys, from before its acquire until after its release. A replica is
+// "suspect" after several different keys in a row have failed to start on it; see [startRecord].
+
+// maxAdoptions is the number of adoptions in progress at which a replica declines offers that are only for balance.
 const maxAdoptions = 512
 
-// adopter takes the keys that peers offer or assign to this replica; see messages.go. To adopt a key
-// is to acquire and start it. The replica's mutex guards the adopter.
+// adopter tracks the adoptions of a replica. The replica's mutex guards it.
 type adopter[T any] struct {
 	replica *Replica[T]
 	placer  *placer[T]
@@ -35,7 +47,8 @@ func (ad *adopter[T]) receiveLocked(m group.Message) (accepted bool) {
 	current, adopting := ad.adoptions[m.Key]
 	ownerChanged := adopting && m.Kind == kindOffer && current.from != m.Peer
 	if ownerChanged && p.acceptingLocked() {
-		// The sender got the key first, so this replica is still waiting for it.
+		// Peer A has offered this key earlier, but peer B acquired it first, and now offers it too. This replica is
+		// still in the key's wait queue, so it only has to send B a claim.
 		ad.adoptions[m.Key] = adoption{from: m.Peer, cancel: current.cancel}
 		p.reply(m, kindClaim)
 		return true
@@ -59,26 +72,30 @@ func (ad *adopter[T]) declinesLocked(m group.Message) bool {
 	if !p.acceptingLocked() || ad.replica.reserved[m.Key] != nil {
 		return true
 	}
-	if p.starts.suspect() && m.Kind == kindAssign { // it tries only keys that have started elsewhere
+	// A suspect replica needs to find out whether it is broken. Only a key that has run on a peer can show that.
+	if p.startFailures.suspect() && m.Kind == kindAssign {
 		return true
 	}
-	if m.Limit <= noLimit {
+	if m.Limit <= noLimit { // the key has to go somewhere, as in a drain
 		return false
 	}
-	busy := ad.starting >= maxRequests || len(ad.adoptions) >= maxAdoptions
-	return p.keptLocked() >= m.Limit || busy
+	// The offer is only for balance, and m.Limit is this replica's fair share of the keys.
+	busy := ad.starting >= maxKeyOperations || len(ad.adoptions) >= maxAdoptions
+	return p.keyCountLocked() >= m.Limit || busy
 }
 
 // beginLocked reserves the key of m, and adopts it in the background.
 func (ad *adopter[T]) beginLocked(m group.Message) {
 	r := ad.replica
 	r.reserveLocked(m.Key)
-	// Show the peer that this replica responds, however long the start takes.
+	// A peer avoids a replica that shows no reaction within offerTimeout, and the start may take longer than that.
+	// Publishing this replica's key count is such a reaction.
 	ad.placer.group.Publish()
 
-	// The owner waits for its callers, and then runs its stop hook. MaxTTL keeps the sum from overflowing.
+	// Before the owner releases the key, it waits for its callers, and then runs its stop hook. Either timeout may
+	// be configured as practically infinite, so each is capped to keep the sum from overflowing.
 	moveTime := min(r.config.DrainTimeout, lease.MaxTTL) + min(r.config.HookTimeout, lease.MaxTTL)
-	ctx, cancel := context.WithTimeout(r.keeping, lookupTimeout+moveTime)
+	ctx, cancel := context.WithTimeout(r.untilDrain, lookupTimeout+moveTime)
 	ad.adoptions[m.Key] = adoption{from: m.Peer, cancel: cancel}
 	r.wg.Go(func() {
 		defer cancel()
@@ -109,18 +126,19 @@ func (ad *adopter[T]) adopt(ctx context.Context, m group.Message) {
 	defer r.mu.Unlock()
 	delete(ad.adoptions, m.Key)
 	if started != nil {
-		started.moved = m.Kind == kindOffer
-		r.admitLocked(started, 0)
+		started.ranOnPeer = m.Kind == kindOffer
+		r.admitLocked(started, 0) // no callers are waiting for it
 	} else {
 		r.unreserveLocked(m.Key)
 	}
 
 	if acquireErr != nil || m.Kind == kindAssign {
-		p.reply(m, kindEnd) // the peer's offer may still be open
+		// A peer closes its offer when it gives up the key. In these two cases, it may still be waiting.
+		p.reply(m, kindEnd)
 	} else if started == nil {
 		// The peer could run the key, so this replica is at fault, even if the hook returned ErrRefused.
-		p.starts.fail(m.Key, p.now())
-		p.starts.backOff(p.now())
+		p.startFailures.fail(m.Key, p.now())
+		p.startFailures.backOff(p.now())
 	}
 }
 

@@ -8,9 +8,14 @@ import (
 // settleTime is how long an imbalance must last, so that replicas that start together cause one rebalance.
 const settleTime = 3 * time.Second
 
-// balancer offers keys to peers while this replica has more than its share. It also evacuates a replica
-// that is unreachable or in [ModeEvacuating]: it then offers all keys, at the same pace. policy.go has
-// the thresholds. The replica's mutex guards the balancer.
+// balancer offers keys to peers while this replica has more than its share. The [placer] calls it at every tick.
+//
+// It has two thresholds for this replica's lead over the peer with the fewest keys. Balancing starts when the lead
+// has exceeded 15 % of the mean for settleTime (startsBalancing). It continues until the lead is down to 5 %
+// (continuesBalancing).
+//
+// The balancer also "evacuates" a replica that is unreachable or in [ModeEvacuating]: it then offers all keys, at
+// the same pace. The replica's mutex guards the balancer.
 type balancer[T any] struct {
 	replica *Replica[T]
 	placer  *placer[T]
@@ -21,7 +26,8 @@ type balancer[T any] struct {
 // tickLocked offers the keys that should move in one placeInterval.
 func (b *balancer[T]) tickLocked() {
 	p := b.placer
-	loads := p.trialLoadsLocked()
+	// Include the peers whose latest starts have failed, because they need a key to show that they have recovered.
+	loads := p.loadsWithSuspectsLocked()
 	b.trackImbalanceLocked(loads)
 
 	evacuating := p.reasonLocked() != ReasonBalance
@@ -30,13 +36,15 @@ func (b *balancer[T]) tickLocked() {
 		return
 	}
 
-	// Keys that are slow to stop are unavailable, so they delay further moves.
-	pace := min(loads.pace(), maxRequests-b.replica.stopping) - p.offers.unclaimed
+	// Decide how many keys to offer. A key is unavailable while it stops, so at most maxKeyOperations should be
+	// stopping at once. Earlier offers that no peer has responded to count against this tick.
+	pace := min(loads.pace(), maxKeyOperations-b.replica.stopping) - p.offers.unclaimed
+	// Moving a cheap key at most delays its callers. Moving a costly one may cut them, so those have a lower pace.
 	cheap, costly := p.cheapestKeysLocked(pace)
 	costly = firstN(costly, loads.cuttingPace())
 
 	for i, a := range slices.Concat(cheap, costly) {
-		loads = p.trialLoadsLocked() // each offer changes them
+		loads = p.loadsWithSuspectsLocked() // each offer changes them
 		isCheap := i < len(cheap)
 		switch {
 		case evacuating:

@@ -5,7 +5,7 @@ import "time"
 // maxCached limits the entries of a cache. Keys and addresses have bounded lengths.
 const maxCached = 1 << 16
 
-// outcome is the result of a lookup that did not acquire the key: an address or an error.
+// outcome is the result of asking the store who owns a key: the address, name and epoch of a peer, or an error.
 type outcome struct {
 	address string
 	owner   string
@@ -14,11 +14,12 @@ type outcome struct {
 	expires time.Duration // 0 if it must not be cached
 }
 
-// cache remembers the outcomes of lookups. It is not safe for concurrent use.
+// cache remembers the outcomes of lookups, so that most requests for a peer's key need no call to the store. Times
+// are readings of the replica's monotonic clock. It is not safe for concurrent use.
 //
-// An owner is remembered until its lease could expire, but only while some lookup, of any key, has
-// confirmed its address within MaxAddressAge. A replica that has drained is thus forgotten quickly,
-// for the price of one lookup per replica instead of one per key.
+// An owner is cached until its lease could expire. But a peer that shuts down releases its keys before that, and
+// must stop getting requests. So an entry is used only if some lookup, of any key, has found the same address
+// within MaxAddressAge (1 s). For a peer with 1,000 keys, that costs one lookup per second instead of 1,000.
 type cache struct {
 	outcomes  map[string]outcome       // by key
 	confirmed map[string]time.Duration // when a lookup last found each address
@@ -34,7 +35,10 @@ func (c cache) get(key string, now time.Duration) (outcome, bool) {
 	if now >= o.expires {
 		return o, false
 	}
-	return o, o.err != nil || now < c.confirmed[o.address]+MaxAddressAge
+	if o.err != nil { // an error has no address to confirm
+		return o, true
+	}
+	return o, now < c.confirmed[o.address]+MaxAddressAge
 }
 
 func (c cache) forget(key string) { delete(c.outcomes, key) }
@@ -50,7 +54,7 @@ func (c cache) put(key string, o outcome, began time.Duration) {
 	}
 }
 
-// invalidate forgets the owner of key, unless a later one is known.
+// invalidate forgets the owner of key at epoch. If the cache already has another epoch, that entry stays.
 func (c cache) invalidate(key string, epoch uint64) {
 	if c.outcomes[key].epoch == epoch {
 		delete(c.outcomes, key)

@@ -22,13 +22,16 @@ const (
 	// AddressAttribute is the reserved lease attribute that holds [Config.Address]. Every client with
 	// permission to acquire a key can set it, and so attract the requests for that key.
 	AddressAttribute = "address"
-	// SupervisorVariable is the environment variable with the address of "leasenode supervise". A replica gets a
-	// token from there, and puts it in the reserved SupervisorAttribute of its keys and its membership lease. Those are
-	// released when the kernel shows that the process has exited. Other leases of [Replica.Holder] expire as usual.
+	// SupervisorVariable is the environment variable with the address of "leasenode supervise". That command runs a
+	// replica, and releases its leases as soon as the process has exited, so that they need not expire.
+	//
+	// To let the supervisor find those leases, the replica gets a token from it, and puts the token in the
+	// SupervisorAttribute of its keys and its membership lease. Other leases of [Replica.Holder] expire as usual.
 	SupervisorVariable = "LEASENODE_SUPERVISOR"
 	// SupervisorAttribute is the reserved lease attribute that holds the token; see [SupervisorVariable].
 	SupervisorAttribute = "supervisor"
-	// MemberPrefix begins the keys of membership leases. See [Config.Service].
+	// MemberPrefix begins the keys of membership leases, by which replicas announce themselves to each other. See
+	// [Config.Service].
 	MemberPrefix = "replicas/"
 	// MaxAddressAge is how long other replicas keep returning an address from their caches after its
 	// replica has released its last key.
@@ -156,7 +159,7 @@ func notNegative[N int | time.Duration](field string, n N) error {
 func (c Config[T]) withDefaults() Config[T] {
 	c.HookTimeout = cmp.Or(c.HookTimeout, 30*time.Second)
 	if c.NoBalance && c.IdleTimeout == 0 {
-		c.IdleTimeout = math.MaxInt64
+		c.IdleTimeout = math.MaxInt64 // no limit
 	}
 	c.IdleTimeout = cmp.Or(c.IdleTimeout, 5*time.Minute)
 	c.DrainTimeout = cmp.Or(c.DrainTimeout, DefaultDrainTimeout)
@@ -172,7 +175,7 @@ func (c Config[T]) withDefaults() Config[T] {
 	return c
 }
 
-// supervisorToken is empty if no supervisor watches this process.
+// supervisorToken identifies this process to its supervisor; see [SupervisorVariable]. It is empty without one.
 type supervisorToken string
 
 func connectSupervisor() (supervisorToken, error) {
@@ -196,6 +199,7 @@ func (token supervisorToken) mark(attributes map[string]string) map[string]strin
 
 // programName returns a name that differs between programs, but not between versions of one.
 func programName() string {
+	// Every program that is built from a list of files, as by "go run main.go", has the same placeholder path.
 	if info, ok := debug.ReadBuildInfo(); ok && info.Path != "" && info.Path != "command-line-arguments" {
 		return info.Path
 	}

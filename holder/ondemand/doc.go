@@ -2,6 +2,15 @@
 // replica where a key is. A key is activated by a request, or is listed as always active. Start with
 // [Config] and [Replica.Resolve]. Package httproute builds net/http middleware on it.
 //
+// # Terms
+//
+//   - The store is the lease cluster, or a substitute for it in tests.
+//   - A peer is another replica of the same service.
+//   - A key is free if it has no owner, and listed if it is in [Config.Keys].
+//   - A caller is code that is using a key on its owner, from [Replica.Resolve] until [Route.Done].
+//   - A hook is one of your functions [Config.Start], [Config.Work] and [Config.Stop].
+//   - To drain a replica is to give up all its keys, usually before a shutdown.
+//
 // # Life cycle
 //
 // A replica acquires a free key, calls [Config.Start], and lets callers use the key concurrently.

@@ -10,6 +10,14 @@ import (
 	"github.com/leasenode/leasenode/holder/ondemand/internal/handover"
 )
 
+// This file has the methods that make a replica give up its keys. They record a [drainPlan], and wait. The placer's
+// loop does the work in the background, by offering the keys to peers; see drain_moves.go.
+//
+// Each key in r.active eventually gets an "order" to move, a [handover.Move] with a deadline. The key keeps serving
+// while it has a long request, which is one that has run for over half a second. It then holds back new callers,
+// lets the short requests finish, and stops. At the deadline, it stops waiting for long requests, and cuts them.
+// The key's usage field tracks those requests, and the phase of the move.
+
 // Mode is the part that a replica takes in placement. In every mode, it serves the keys that it has,
 // and starts a free key that no other replica takes.
 type Mode uint8
@@ -29,15 +37,17 @@ func (r *Replica[T]) SetMode(mode Mode) {
 	r.mode = mode
 }
 
-// drainPlan says how a draining replica gives up its keys. The replica's mutex guards it.
+// drainPlan says how a draining replica gives up its keys. Its deadlines are readings of the replica's monotonic
+// clock. The replica's mutex guards it.
 type drainPlan[T any] struct {
 	begun bool
-	// searchBy is when keys stop waiting for a peer to take them.
-	searchBy time.Duration
+	// peerSearchDeadline is when keys stop waiting for a peer to take them.
+	peerSearchDeadline time.Duration
 	// deadline is when keys stop waiting for their long requests.
 	deadline time.Duration
-	// timeout replaces the deadline for a key that starts during the drain, and counts from that start.
-	timeout time.Duration
+	// A draining replica still starts a key that has callers if no peer takes it. Such a "late" key waits for its
+	// long requests for lateKeyTimeout from its start, instead of until the deadline.
+	lateKeyTimeout time.Duration
 	// keep is the argument of [Replica.HandOver]. It is nil except between HandOver and Cut.
 	keep func(*T) bool
 	// holding makes all keys hold back new callers, while Cut looks for a moment without requests.
@@ -56,11 +66,11 @@ func (d drainPlan[T]) move(a *activation[T]) handover.Move {
 // lateMove returns the order for a key that has started during the drain.
 func (d drainPlan[T]) lateMove(a *activation[T], now time.Duration) handover.Move {
 	m := d.move(a)
-	m.Deadline = now + d.timeout
+	m.Deadline = now + d.lateKeyTimeout
 	return m
 }
 
-func (r *Replica[T]) draining() bool { return r.keeping.Err() != nil }
+func (r *Replica[T]) draining() bool { return r.untilDrain.Err() != nil }
 
 // planDrainLocked marks the replica as draining, and sets the deadlines. The search for peers gets at
 // most half of the time of ctx, which leaves the rest for stopping the keys.
@@ -68,21 +78,29 @@ func (r *Replica[T]) planDrainLocked(ctx context.Context) {
 	now := r.clock.Monotonic()
 	timeout := r.config.DrainTimeout
 	if !r.drain.begun {
-		r.drain = drainPlan[T]{begun: true, searchBy: now + timeout, deadline: now + timeout, timeout: timeout}
+		r.drain = drainPlan[T]{
+			begun:              true,
+			peerSearchDeadline: now + timeout,
+			deadline:           now + timeout,
+			lateKeyTimeout:     timeout,
+		}
 	}
-	r.drain.searchBy = min(r.drain.searchBy, now+retry.TimeLeft(ctx)/2)
-	r.cancelKeeping()
+	r.drain.peerSearchDeadline = min(r.drain.peerSearchDeadline, now+retry.TimeLeft(ctx)/2)
+	r.markDraining()
 }
 
-// beginDrainLocked applies the plan, also to the moves in progress.
+// beginDrainLocked plans the drain, and starts to move keys. It may be called again, to change keep.
 func (r *Replica[T]) beginDrainLocked(ctx context.Context, keep func(*T) bool) {
 	r.planDrainLocked(ctx)
 	r.drain.keep = keep
 	for _, a := range r.active {
+		// A key that is already moving gets a new order, so that keep applies to it. That never extends its
+		// deadline. A key whose work hook has failed must stop regardless of keep.
 		if a.usage.Phase() != handover.Serving && a.workErr == nil {
-			a.moveLocked(ReasonDrain, r.drain.lateMove(a, r.clock.Monotonic())) // an earlier deadline remains
+			a.moveLocked(ReasonDrain, r.drain.lateMove(a, r.clock.Monotonic()))
 		}
 	}
+	// Tell the peers that this replica takes no more keys, and begin without waiting for the placer's next tick.
 	r.placer.group.Publish()
 	r.placer.updatePeersLocked()
 	r.placer.drainBusyKeysLocked()
@@ -100,6 +118,7 @@ func (r *Replica[T]) Drain(ctx context.Context) error {
 	r.beginDrainLocked(ctx, nil)
 	lookups := maps.Clone(r.lookups)
 	r.mu.Unlock()
+	// A lookup in progress may still start its key here, so wait for those first.
 	for key, q := range lookups {
 		if err := await(ctx, q.done); err != nil {
 			return fmt.Errorf("drain: %q is still starting: %w", key, err)
@@ -109,6 +128,7 @@ func (r *Replica[T]) Drain(ctx context.Context) error {
 	r.mu.Lock()
 	reserved := maps.Clone(r.reserved)
 	r.mu.Unlock()
+	// Each key that is starting, running or stopping has a channel, which is closed after its release.
 	for key, released := range reserved {
 		if err := await(ctx, released); err != nil {
 			return fmt.Errorf("drain: %q is still stopping: %w", key, err)
@@ -149,7 +169,8 @@ func (r *Replica[T]) Cut(ctx context.Context) error {
 
 	r.mu.Lock()
 	r.planDrainLocked(ctx)
-	r.drain.timeout = 0
+	// From now on, no key waits for its long requests. The zero Move has a deadline that has already passed.
+	r.drain.lateKeyTimeout = 0
 	for _, a := range r.active {
 		a.moveLocked(ReasonDrain, handover.Move{})
 	}
@@ -177,7 +198,8 @@ func (r *Replica[T]) awaitQuiet(ctx context.Context) {
 	}
 }
 
-// holdAll holds back the callers of all keys, and reports whether their requests have turned out to be short.
+// holdAll holds back the new callers of all keys, and reports whether the requests in progress have all finished
+// within [handover.ShortRequest]. In either case, callers remain held back.
 func (r *Replica[T]) holdAll(ctx context.Context) bool {
 	r.setHolding(true)
 	ctx, cancel := context.WithTimeout(ctx, handover.ShortRequest)
@@ -238,7 +260,7 @@ func (r *Replica[T]) Shutdown(ctx context.Context) error {
 
 	r.mu.Lock()
 	r.planDrainLocked(ctx)
-	r.cancelOpen()
+	r.markShutDown()
 	r.mu.Unlock()
 	err := r.Drain(ctx)
 	r.stopPlacing()
@@ -247,6 +269,6 @@ func (r *Replica[T]) Shutdown(ctx context.Context) error {
 		r.holder.Close()
 		return err
 	}
-	r.wg.Wait()
+	r.wg.Wait() // for the goroutines of the keys
 	return r.holder.Shutdown(ctx)
 }

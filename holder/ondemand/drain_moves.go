@@ -12,10 +12,10 @@ const drainWindow = 256
 // look for one, it stops all keys without a successor.
 func (p *placer[T]) drainLocked() {
 	r := p.replica
-	if r.stopping == len(r.active) {
+	if r.stopping == len(r.active) { // every key is already stopping
 		return
 	}
-	if p.now() >= r.drain.searchBy || len(p.loadsLocked().peers) == 0 {
+	if p.now() >= r.drain.peerSearchDeadline || len(p.loadsLocked().peers) == 0 {
 		for _, a := range r.active {
 			p.beginMoveLocked(a)
 		}
@@ -34,8 +34,10 @@ func (p *placer[T]) drainLocked() {
 	}
 }
 
-// drainBusyKeysLocked begins the moves that will have to wait, so that none misses the gap between two
-// requests. They need no successor, because their clients start them elsewhere.
+// drainBusyKeysLocked begins to move the keys that cannot stop yet, usually because of a long request.
+//
+// Such a key can move without a cut only in the gap between two requests, and could miss that gap while it waited
+// for its turn to be offered. It needs no offer, because its client's next request starts it on a peer.
 func (p *placer[T]) drainBusyKeysLocked() {
 	for _, a := range p.replica.active {
 		if a.movableLocked() && a.usage.WouldWait(p.replica.drain.move(a), p.now()) {

@@ -11,21 +11,28 @@ import (
 	"github.com/leasenode/leasenode/holder/ondemand/internal/handover"
 )
 
-// This file calls the user's hooks: [Config.Start], [Config.Work] and [Config.Stop].
+// This file calls the user's hooks for an [activation], which is one epoch of a key on this replica.
+//
+// A hook can fail because of the key or because of the replica, so failures are recorded in two places:
+//
+//   - listed.failed delays this replica's next attempt at that key, if the key is listed.
+//   - placer.startFailures notices when several different keys fail in a row. The replica then backs off from
+//     taking any keys.
 
-// activate runs the start hook of a reserved key, and releases the lease if it fails.
+// activate runs the start hook of a key that has just been acquired, and releases the lease if the hook fails. A
+// fence or a shutdown cancels the hook.
 func (r *Replica[T]) activate(l *holder.Lease) (*activation[T], error) {
-	a := &activation[T]{replica: r, lease: l, left: make(chan struct{}, 1)}
+	a := &activation[T]{replica: r, lease: l, lastCallerLeft: make(chan struct{}, 1)}
 	ctx, cancel := context.WithCancelCause(l.Context())
 	defer cancel(nil)
-	unbind := context.AfterFunc(r.open, func() { cancel(ErrClosed) })
+	unbind := context.AfterFunc(r.untilShutdown, func() { cancel(ErrClosed) })
 	defer unbind()
 
 	if err := a.callWithTimeout(ctx, "start", r.config.Start); err != nil {
 		a.release()
 		r.mu.Lock()
 		defer r.mu.Unlock()
-		if errors.Is(err, ErrRefused) {
+		if errors.Is(err, ErrRefused) { // only the key is at fault
 			r.listed.failLocked(l.Key())
 		} else {
 			r.moves[ReasonFailed]++
@@ -65,7 +72,8 @@ func (a *activation[T]) call(ctx context.Context, name string, hook Hook[T]) (er
 
 var errWorkReturned = errors.New("returned while the key was held")
 
-// work runs the work hook for one period. If the hook returns early, the key has failed, and stops.
+// work runs the work hook until ctx ends, which happens when the key is fenced or stops. If the hook returns before
+// that, even with nil, the key has failed, and work stops it.
 func (a *activation[T]) work(ctx context.Context) {
 	r := a.replica
 	err := a.call(ctx, "work", func(ctx context.Context, l *holder.Lease, state *T) error {
@@ -81,23 +89,25 @@ func (a *activation[T]) work(ctx context.Context) {
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	a.workErr = fmt.Errorf("%w: %v", errPending, err)
-	r.placer.offers.withdraw(a)                 // otherwise, the end of the offer would cancel the move below
+	a.workErr = fmt.Errorf("%w: %v", errPending, err) // on errPending, callers wait for the key to start again
+
+	// If the key is on offer to a peer, and the peer declined, the move below would be canceled. So end the offer.
+	r.placer.offers.withdraw(a)
 	a.moveLocked(ReasonFailed, handover.Move{}) // the zero deadline has passed, so long requests are cut
 	a.recordFailureLocked()
-	if a.moved {
-		r.placer.starts.backOff(r.placer.now())
+	if a.ranOnPeer { // the key has worked elsewhere, so this replica is at fault
+		r.placer.startFailures.backOff(r.placer.now())
 	}
 }
 
 // recordSuccessLocked forgets earlier failures, because the key has proved to run on this replica.
 func (a *activation[T]) recordSuccessLocked() {
-	a.replica.placer.starts = startRecord{}
+	a.replica.placer.startFailures = startRecord{}
 	delete(a.replica.listed.failed, a.lease.Key())
 }
 
 // recordFailureLocked counts a failed hook against both this replica and the key.
 func (a *activation[T]) recordFailureLocked() {
-	a.replica.placer.starts.fail(a.lease.Key(), a.replica.clock.Monotonic())
+	a.replica.placer.startFailures.fail(a.lease.Key(), a.replica.clock.Monotonic())
 	a.replica.listed.failLocked(a.lease.Key())
 }

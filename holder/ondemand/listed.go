@@ -59,7 +59,8 @@ func newListedKeys[T any](r *Replica[T]) *listedKeys[T] {
 
 func (l *listedKeys[T]) has(key string) bool { return l.keys[key] }
 
-// watch tracks the free keys until ctx ends. Without permission to watch, all count as free, and are polled.
+// watch keeps l.free up to date until ctx ends. If the replica has no permission to watch the store, all listed
+// keys count as free, so takeLocked polls them.
 func (l *listedKeys[T]) watch(ctx context.Context) {
 	keys := l.replica.config.Keys
 	if len(keys) == 0 {
@@ -112,7 +113,8 @@ func (l *listedKeys[T]) apply(e lease.Event) {
 	wakeup.Signal(l.replica.placer.wake)
 }
 
-// failLocked doubles the delay before this replica takes a listed key again, up to a TTL.
+// failLocked records that a hook of key has failed. If the key is listed, this replica waits before it takes the
+// key again: first for failureInterval (1 s), and then twice as long each time, up to a TTL.
 func (l *listedKeys[T]) failLocked(key string) {
 	if l.has(key) {
 		backoff := max(failureInterval, min(2*l.failed[key].backoff, l.replica.config.Holder.TTL))
@@ -121,6 +123,8 @@ func (l *listedKeys[T]) failLocked(key string) {
 }
 
 // takeLocked starts lookups of free keys: immediately up to this replica's share, and later beyond it.
+//
+// The replica's [placer] calls it at every tick, and whenever its wake channel is signaled.
 func (l *listedKeys[T]) takeLocked() {
 	if len(l.free) == 0 {
 		return
@@ -131,7 +135,7 @@ func (l *listedKeys[T]) takeLocked() {
 	examined := 0
 	for key, free := range l.free {
 		examined++
-		if examined > maxExamined || l.lookups >= maxRequests {
+		if examined > maxExamined || l.lookups >= maxKeyOperations {
 			return
 		}
 		if !l.mayLookUpLocked(key, now) {

@@ -14,16 +14,18 @@ import (
 )
 
 const (
-	// maxLookups and lookupTimeout bound the lookups that callers leave behind during an outage.
+	// A lookup continues even if all its callers give up. maxLookups and lookupTimeout keep such lookups from
+	// piling up while the store is unreachable.
 	maxLookups    = 10_000
 	lookupTimeout = 5 * time.Second
 	// pollInterval is the minimum time between lookups of a key that callers are waiting for.
 	pollInterval = 50 * time.Millisecond
-	// failureInterval keeps a failing start hook from using an epoch for every request.
+	// failureInterval is how long a failure is cached. Without it, every request for a key whose start hook fails
+	// would acquire and release the lease again.
 	failureInterval = time.Second
 )
 
-// errPending marks the conditions that Resolve waits out.
+// errPending marks a temporary condition, such as a key between two owners. [Replica.Resolve] retries on it.
 var errPending = errors.New("no replica is serving the key")
 
 // placement says where a free key may start.
@@ -49,8 +51,8 @@ const (
 type lookup[T any] struct {
 	replica *Replica[T]
 	key     string
-	began   time.Duration
-	done    chan struct{}
+	began   time.Duration // on the replica's monotonic clock
+	done    chan struct{} // closed when the result is set
 
 	// The replica's mutex guards the rest.
 	//
@@ -66,7 +68,7 @@ type lookup[T any] struct {
 // joinLookupLocked adds a waiter to the lookup of key, which it starts if necessary. The waiter must
 // call [lookup.await].
 func (r *Replica[T]) joinLookupLocked(key string, where placement) (*lookup[T], error) {
-	if r.open.Err() != nil {
+	if r.untilShutdown.Err() != nil {
 		return nil, ErrClosed
 	}
 	q := r.lookups[key]
@@ -85,6 +87,8 @@ func (r *Replica[T]) joinLookupLocked(key string, where placement) (*lookup[T], 
 	return q, nil
 }
 
+// startLookupLocked starts a lookup without waiters. [listedKeys] also calls it, to take a listed key that is free,
+// and needs the count of such lookups in order not to exceed its share.
 func (r *Replica[T]) startLookupLocked(key string) *lookup[T] {
 	q := &lookup[T]{replica: r, key: key, began: r.clock.Monotonic(), done: make(chan struct{})}
 	r.lookups[key] = q
@@ -119,8 +123,9 @@ func (q *lookup[T]) await(ctx context.Context) (*Route[T], error) {
 
 // run finds the owner of the key, has a peer start it, or starts it here, in that order.
 //
-// It reads before it acquires, so that a key with a remote owner displaces no local key. If a peer
-// does not start the key, this replica does, and so learns the error of a key that cannot start.
+// An acquire alone would also reveal the owner. But the key must be reserved first, for which a full replica stops
+// an idle key, so run reads before it acquires. If a peer fails to start the key, the key is free again, and this
+// replica tries. The callers then get the start hook's error, which the peer does not report.
 func (q *lookup[T]) run() (*activation[T], outcome) {
 	r := q.replica
 	err := q.checkFree()
@@ -148,7 +153,7 @@ func (q *lookup[T]) run() (*activation[T], outcome) {
 
 // checkFree returns nil if the key is free, and a [*lease.HeldError] if it has an owner.
 func (q *lookup[T]) checkFree() error {
-	ctx, cancel := context.WithTimeout(q.replica.open, lookupTimeout)
+	ctx, cancel := context.WithTimeout(q.replica.untilShutdown, lookupTimeout)
 	defer cancel()
 	current, err := q.replica.store.Get(ctx, lease.GetRequest{Key: q.key})
 	if err == nil && current.Remaining > 0 {
@@ -157,8 +162,10 @@ func (q *lookup[T]) checkFree() error {
 	return err
 }
 
-// assign asks a peer to start the key if that is better for balance, waits for the peer, and reports
-// whether it has done so. A listed key without waiters is never assigned: peers take those on their own.
+// assign asks a peer to start the key if that is better for balance. It returns true when the peer has finished or
+// is overdue, so the key may or may not have started. It returns false if no peer was asked, or at a shutdown.
+//
+// A listed key without waiters is never assigned, because peers take those on their own.
 func (q *lookup[T]) assign() bool {
 	r := q.replica
 	var ended <-chan struct{}
@@ -171,7 +178,7 @@ func (q *lookup[T]) assign() bool {
 	if ended == nil {
 		return false
 	}
-	err := await(r.open, ended)
+	err := await(r.untilShutdown, ended)
 	return err == nil
 }
 
@@ -179,11 +186,11 @@ func (q *lookup[T]) assign() bool {
 // and waits for its release. The timeout allows for a slow stop hook, because if this lookup gave up, the next
 // would displace yet another key.
 func (q *lookup[T]) reserve() error {
-	ctx, cancel := context.WithTimeout(q.replica.open, max(q.replica.config.HookTimeout, lookupTimeout))
+	ctx, cancel := context.WithTimeout(q.replica.untilShutdown, max(q.replica.config.HookTimeout, lookupTimeout))
 	defer cancel()
 	for {
 		displaced, err := q.tryReserve()
-		if displaced == nil {
+		if displaced == nil { // there is nothing to wait for: the key is reserved, or err says why not
 			return err
 		}
 		if err := await(ctx, displaced); err != nil {
@@ -214,7 +221,7 @@ func (q *lookup[T]) tryReserve() (displaced <-chan struct{}, err error) {
 
 // activate acquires and starts the reserved key. If it returns nil, the outcome says why.
 func (q *lookup[T]) activate() (*activation[T], outcome) {
-	ctx, cancel := context.WithTimeout(q.replica.open, lookupTimeout)
+	ctx, cancel := context.WithTimeout(q.replica.untilShutdown, lookupTimeout)
 	defer cancel()
 	l, err := q.replica.holder.Acquire(ctx, q.key, q.replica.keyAttributes)
 	if err != nil {
@@ -232,6 +239,7 @@ func (q *lookup[T]) outcomeOf(err error) outcome {
 	// The key has an owner. If that has a usable address, requests go there until its lease may have expired.
 	if held, ok := errors.AsType[*lease.HeldError](err); ok {
 		address := held.Record.Attributes[AddressAttribute]
+		// An owner with this replica's address is a previous process, or this one while it cannot serve the key.
 		if address != "" && address != q.replica.config.Address && len(address) <= maxAddressBytes {
 			return outcome{
 				address: address,
@@ -270,7 +278,7 @@ func (q *lookup[T]) finish(a *activation[T], o outcome) {
 	}
 	if r.listed.has(q.key) {
 		r.listed.lookups--
-		wakeup.Signal(r.placer.wake)
+		wakeup.Signal(r.placer.wake) // it may now look up another listed key
 	}
 	close(q.done)
 }

@@ -2,7 +2,8 @@ package ondemand
 
 import "github.com/leasenode/leasenode/holder/internal/group"
 
-// The kinds of messages that replicas exchange. Any message can be late or lost.
+// The kinds of messages that replicas exchange in order to move keys. Package group delivers them through the
+// store. Any message can be late or lost.
 //
 // A key moves in three steps:
 //
@@ -48,17 +49,18 @@ func (p *placer[T]) receive(m group.Message) {
 		accepted = p.receiveClaimLocked(m.Key, from)
 	case kindEnd:
 		p.receiveEndLocked(m)
-	case kindUnlisted:
-		from.unlistedUntil = p.now() + verdictAge
-	case kindUnreachable:
-		from.complainsUntil = p.now() + verdictAge
+	case kindUnlisted: // offer the sender no keys for a while
+		from.unlistedUntil = p.now() + badNewsLifetime
+	case kindUnreachable: // while all peers complain, this replica gives its keys away
+		from.complainsUntil = p.now() + badNewsLifetime
 	}
 	if !accepted {
 		p.reply(m, kindEnd)
 	}
 }
 
-// receiveEndLocked ends this replica's side of an exchange with the sender: an offer or an adoption.
+// receiveEndLocked handles kindEnd. If this replica has offered or assigned the key to the sender, it closes that
+// offer. Otherwise the key was to come from the sender, and this replica stops waiting for it.
 func (p *placer[T]) receiveEndLocked(m group.Message) {
 	if o := p.offers.byKey[m.Key]; o != nil && o.to.Name == m.Peer {
 		p.abandonOfferLocked(o)

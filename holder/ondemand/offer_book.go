@@ -2,6 +2,12 @@ package ondemand
 
 import "time"
 
+// This file keeps track of the keys that this replica has asked peers to take. offers.go sends the requests.
+//
+// A peer accepts the offer of a running key with a "claim", which says that it is waiting for the key's lease. From
+// then on, the key count that the peer publishes includes the key. Until then, this replica adds the key to that
+// count itself, in peer.offered, so that it does not send all its keys to the same peer.
+
 // offerState is the state of an open offer. The only transition is from offerUnclaimed to offerClaimed.
 type offerState uint8
 
@@ -15,12 +21,13 @@ const (
 type offer[T any] struct {
 	key   string
 	state offerState
-	local *activation[T] // nil in the state offerAssigned
+	local *activation[T] // the running key; nil in the state offerAssigned
 	to    *peer
-	// peerEpoch is the peer's [group.Member.Epoch] when the offer was made. If that has changed, the peer is alive.
+	// peerEpoch is the epoch of the peer's membership lease when the offer was made. That epoch increases whenever
+	// the peer publishes anything. If it is unchanged at the deadline, the peer has not reacted at all.
 	peerEpoch uint64
 	deadline  time.Duration // when the offer expires, unless it is claimed
-	ended     chan struct{} // closed when the offer is
+	ended     chan struct{} // closed when the offer ends, whatever the result
 }
 
 // offerBook holds the open offers of a replica, and counts them, so that placement can allow for

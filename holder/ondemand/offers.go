@@ -8,8 +8,16 @@ import (
 	"github.com/leasenode/leasenode/holder/ondemand/internal/handover"
 )
 
-// This file is the side of a move that gives a key away. adopter.go is the side that takes it, and
-// messages.go describes the exchange.
+// This file is the side of a move that gives a key away. adopter.go is the side that takes it.
+//
+//	offerLocked         This replica offers a running key, an [activation], to a peer.
+//	receiveClaimLocked  The peer "claims" the key: it is now in the key's wait queue at the store.
+//	beginMoveLocked     The key stops when its callers allow. Its release grants the lease to the peer.
+//
+// A free key needs none of that. It is "assigned": the peer is simply asked to start it.
+//
+// p.offers holds both offers and assignments until they end. An offer is "abandoned" if the peer declines it,
+// disappears or does not respond.
 
 const (
 	// offerTimeout is how long a peer has to claim an offered key, or to start an assigned one.
@@ -32,7 +40,7 @@ func (p *placer[T]) assignLocked(key string) <-chan struct{} {
 	if len(loads.peers) == 0 || p.offers.has(key) {
 		return nil
 	}
-	if p.wantsFreeKeysLocked() && !loads.assignsNewKeys() {
+	if p.wantsFreeKeysLocked() && !loads.assignsNewKeys() { // this replica is healthy, and not far ahead
 		return nil
 	}
 
@@ -69,6 +77,7 @@ func (p *placer[T]) beginMoveLocked(a *activation[T]) {
 		a.moveLocked(ReasonDrain, r.drain.move(a))
 		return
 	}
+	// Unlike a drain, this move is not urgent, so its deadline is extended at each gap between long requests.
 	timeout := r.config.DrainTimeout
 	a.moveLocked(p.reasonLocked(), handover.Move{Deadline: p.now() + timeout, Extension: timeout})
 }
@@ -80,13 +89,13 @@ func (p *placer[T]) abandonOfferLocked(o *offer[T]) {
 		return
 	}
 	if !p.replica.draining() {
-		o.local.usage.Stay()
+		o.local.usage.Stay() // cancels the move, if it has begun
 		o.local.restUntil = p.now() + restTime
 		return
 	}
 
-	// In a drain, the key must leave. If the peer has stopped accepting keys, the drain offers it to
-	// another. Otherwise it leaves without a successor.
+	// In a drain, the key must leave. If the peer has stopped accepting keys, the next round of the drain chooses
+	// another peer. Otherwise that round could choose the same one again, so release the key without a successor.
 	if o.to.Accepting {
 		p.beginMoveLocked(o.local)
 	}
@@ -104,24 +113,28 @@ func (p *placer[T]) expireOffersLocked() {
 			p.abandonOfferLocked(o)
 
 		case o.state != offerClaimed && p.now() >= o.deadline:
+			// A peer's epoch increases whenever it publishes anything. If it has not, the peer may be dead, and
+			// gets no keys for a while.
 			peerSilent := o.to.Epoch == o.peerEpoch
 			if peerSilent {
-				o.to.ignoredUntil = p.now() + verdictAge
+				o.to.ignoredUntil = p.now() + badNewsLifetime
 			}
 			p.abandonOfferLocked(o)
 		}
 	}
 }
 
-// cheapestKeysLocked chooses up to n keys to offer, in the order of their [handover.Cost]. Moving a cheap
-// key at most delays its callers. Moving a costly one may cut them.
+// cheapestKeysLocked chooses up to n keys to offer, in the order of their [handover.Cost]. n may be negative.
+//
+// The two lowest costs are cheap: Free, for a key without callers, and Delays, for one with only short requests.
+// Moving a key of any higher cost may cut its callers.
 func (p *placer[T]) cheapestKeysLocked(n int) (cheap, costly []*activation[T]) {
 	r := p.replica
 	now := p.now()
 	var byCost [handover.Costs][]*activation[T]
-	maxCost := handover.CutsRequests
+	maxCost := handover.CutsRequests // the highest cost, which excludes no key
 	for key, a := range r.active {
-		if len(byCost[handover.Free]) >= n {
+		if len(byCost[handover.Free]) >= n { // no other key could be cheaper
 			return byCost[handover.Free], nil
 		}
 		if !a.movableLocked() || p.offers.has(key) {
@@ -130,8 +143,8 @@ func (p *placer[T]) cheapestKeysLocked(n int) (cheap, costly []*activation[T]) {
 
 		cost := a.usage.Cost(now, r.config.DrainTimeout)
 		if now < a.restUntil && !r.draining() {
-			// A peer has declined this key, but it can soon be offered again. That is better than moving
-			// a key that costs more, unless that one is cheap too.
+			// A peer has declined this key, so it is skipped for restTime. Waiting for it is better than cutting
+			// the callers of a key that costs more, so exclude those keys. Cheap keys are never excluded.
 			maxCost = min(maxCost, max(cost, handover.Delays))
 			continue
 		}

@@ -6,14 +6,21 @@ import (
 	"github.com/leasenode/leasenode/holder/internal/group"
 )
 
-// verdictAge is how long a replica acts on bad news from or about a peer: a complaint, an ignored
+// This file holds what a replica knows about its peers, in order to choose those to which it can offer keys. It has
+// three sources: the report that each peer publishes, with its key count; the peer's reactions to earlier offers;
+// and "probes", which test whether the peer can be reached over the network.
+//
+// Times are readings of the replica's monotonic clock.
+
+// badNewsLifetime is how long a replica acts on bad news from or about a peer: a complaint, an ignored
 // offer, or an offer of a key that the peer does not list.
-const verdictAge = 10 * time.Second
+const badNewsLifetime = 10 * time.Second
 
 // peer is what this replica knows about another.
 type peer struct {
 	group.Member
-	// offered counts the keys that it has neither claimed nor declined.
+	// offered counts the keys that this replica has offered to the peer, without a response so far. The peer's
+	// report does not include them yet.
 	offered int
 
 	reachable    bool          // the latest probe has succeeded, or the peer cannot be probed
@@ -29,7 +36,8 @@ type peer struct {
 	complainsUntil time.Duration
 }
 
-// needsProbe reports whether a probe is due. A peer that keys are waiting for is probed at every tick.
+// needsProbe reports whether a probe is due. While a peer has offers to respond to, it always is, so that those
+// keys do not wait for a peer that has died.
 func (p *peer) needsProbe(now time.Duration) bool {
 	due := now >= p.probeAt || p.offered > 0
 	return due && p.Address != "" && !p.probing
@@ -38,7 +46,8 @@ func (p *peer) needsProbe(now time.Duration) bool {
 // peers holds the other replicas by name. It is not safe for concurrent use.
 type peers map[string]*peer
 
-// updated returns the peers for a new member list. A member at the own address is a previous process.
+// updated returns the peers for a new member list, and keeps what is known about each. It omits a member with this
+// replica's address, which is a previous process whose membership has not expired yet.
 func (ps peers) updated(members []group.Member, ownAddress string) peers {
 	next := make(peers, len(members))
 	for _, m := range members {
@@ -49,7 +58,7 @@ func (ps peers) updated(members []group.Member, ownAddress string) peers {
 		if p == nil {
 			p = &peer{}
 		}
-		if p.Epoch != m.Epoch {
+		if p.Epoch != m.Epoch { // the peer has published a new report
 			p.Member = m
 			p.ignoredUntil = 0
 		}
@@ -58,7 +67,8 @@ func (ps peers) updated(members []group.Member, ownAddress string) peers {
 	return next
 }
 
-// available returns the loads of the peers that can take keys, and of those that take them only on trial.
+// available returns the key counts of the peers that can take keys. A peer is suspect if it reports that its latest
+// keys have failed to start, and trusted otherwise.
 func (ps peers) available(now time.Duration) (trusted, suspect []load) {
 	for _, p := range ps {
 		avoided := now < p.ignoredUntil || now < p.unlistedUntil

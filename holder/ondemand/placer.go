@@ -22,6 +22,9 @@ const placeInterval = 200 * time.Millisecond
 //   - messages.go is the protocol between those two.
 //   - probes.go checks that peers are reachable.
 //
+// To move a key, its owner sends a peer an "offer", which the peer accepts with a "claim". The peer then "adopts"
+// the key: it acquires and starts it. A replica is "suspect" after several different keys in a row have failed on it.
+//
 // The replica's mutex guards the placer.
 type placer[T any] struct {
 	replica *Replica[T]
@@ -30,11 +33,11 @@ type placer[T any] struct {
 	// probe is the function of [Replica.SetProbe], or nil.
 	probe func(ctx context.Context, address string) error
 
-	peers    peers
-	starts   startRecord
-	offers   offerBook[T]
-	adopter  adopter[T]
-	balancer balancer[T]
+	peers         peers
+	startFailures startRecord  // says whether this replica is suspect
+	offers        offerBook[T] // those that this replica has made
+	adopter       adopter[T]
+	balancer      balancer[T]
 }
 
 func newPlacer[T any](r *Replica[T]) *placer[T] {
@@ -47,7 +50,7 @@ func newPlacer[T any](r *Replica[T]) *placer[T] {
 		Prefix:     MemberPrefix + r.config.Service + "/",
 		Owner:      r.holder.Owner(),
 		TTL:        r.config.Holder.TTL,
-		Attributes: r.token.mark(nil),
+		Attributes: r.token.mark(nil), // lets a supervisor end the membership after a crash
 		Report:     p.report,
 		Receive:    p.receive,
 		Log:        r.log,
@@ -81,7 +84,8 @@ func (p *placer[T]) run(ctx context.Context) {
 	}
 }
 
-// drainOrTakeLocked does the work that should not wait for a tick.
+// drainOrTakeLocked does the work that should not wait for a tick. A draining replica offers its next keys, and any
+// other takes its share of the listed keys that are free.
 func (p *placer[T]) drainOrTakeLocked() {
 	if p.replica.draining() {
 		p.drainLocked()
@@ -128,40 +132,46 @@ func (p *placer[T]) report() group.Report {
 func (p *placer[T]) reportLocked() group.Report {
 	return group.Report{
 		Address:   p.replica.config.Address,
-		Keys:      p.keptLocked(),
+		Keys:      p.keyCountLocked(),
 		Accepting: p.acceptingLocked(),
-		Suspect:   p.starts.suspect(),
+		Suspect:   p.startFailures.suspect(),
 	}
 }
 
-// keptLocked counts the keys that this replica has or is about to get, and that no peer counts.
-func (p *placer[T]) keptLocked() int {
+// keyCountLocked returns the key count for this replica's report. reserved has all keys that are starting, running
+// or stopping here. Those that are stopping are about to leave, and those that a peer has claimed are already in
+// that peer's count.
+func (p *placer[T]) keyCountLocked() int {
 	return len(p.replica.reserved) - p.replica.stopping - p.offers.claimed
 }
 
 // acceptingLocked reports whether this replica takes more keys from its peers.
 func (p *placer[T]) acceptingLocked() bool {
 	r := p.replica
-	onTrial := p.starts.suspect() && len(p.adopter.adoptions) > 0 // a suspect replica tries one key at a time
+	onTrial := p.startFailures.suspect() && len(p.adopter.adoptions) > 0 // a suspect replica tries one key at a time
 	willing := !r.draining() && r.mode == ModeNormal && len(r.reserved) < r.config.MaxKeys
-	able := !onTrial && p.now() >= p.starts.retryAt && !p.peers.allComplain(p.now())
+	// It is unable while it backs off after failed starts, or while all peers say that they cannot reach it.
+	able := !onTrial && p.now() >= p.startFailures.retryAt && !p.peers.allComplain(p.now())
 	return willing && able
 }
 
 // wantsFreeKeysLocked reports whether this replica is a good place for a key that runs nowhere.
-func (p *placer[T]) wantsFreeKeysLocked() bool { return p.acceptingLocked() && !p.starts.suspect() }
+func (p *placer[T]) wantsFreeKeysLocked() bool {
+	return p.acceptingLocked() && !p.startFailures.suspect()
+}
 
 // loadsLocked returns the key counts as they will be if all open offers succeed. It leaves out the
 // suspect peers, whose latest starts have failed; see [startRecord].
 func (p *placer[T]) loadsLocked() loads {
 	trusted, _ := p.peers.available(p.now())
-	return loads{own: p.keptLocked() - p.offers.unclaimed, peers: trusted}
+	return loads{own: p.keyCountLocked() - p.offers.unclaimed, peers: trusted}
 }
 
-// trialLoadsLocked includes the suspect peers. Only balancing gives them keys, so that they can recover.
-func (p *placer[T]) trialLoadsLocked() loads {
+// loadsWithSuspectsLocked is like loadsLocked, but includes the suspect peers. A peer stays suspect until a key
+// succeeds on it, so balancing uses these loads to give it that chance.
+func (p *placer[T]) loadsWithSuspectsLocked() loads {
 	trusted, suspect := p.peers.available(p.now())
-	return loads{own: p.keptLocked() - p.offers.unclaimed, peers: append(trusted, suspect...)}
+	return loads{own: p.keyCountLocked() - p.offers.unclaimed, peers: append(trusted, suspect...)}
 }
 
 // reasonLocked returns why this replica would move a key now.

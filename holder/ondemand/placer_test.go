@@ -23,13 +23,21 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
+// These tests run several replicas of one service on a fake clock, with a TTL of 10 s. Most start replicas with
+// join, create keys with visit or use, and check with wantBalance where the keys end up.
+//
+// Their timing follows from the defaults. Balancing begins when an imbalance has lasted for 3 s, and then moves
+// keys five times per second. A peer has 2 s to respond to the offer of a key. A move waits for callers for 15 s.
+// Replicas send each other messages by acquiring their membership leases again, so a fault in Acquire also delays
+// or loses messages.
+
 // fleet is the replicas of one service. It checks that a key never has two workers.
 type fleet struct {
 	service
-	starts      atomic.Int64
-	working     sync.Map // by key
-	unreachable sync.Map // by address
-	latency     time.Duration
+	starts      atomic.Int64  // the calls of Start on all replicas
+	working     sync.Map      // the keys whose Work is running
+	unreachable sync.Map      // the addresses whose probes fail
+	latency     time.Duration // delays each Acquire of the replicas that join next
 	joined      int
 }
 
@@ -37,6 +45,7 @@ func withFleet(t *testing.T, test func(*fleet)) {
 	withService(t, func(s service) { test(&fleet{service: s, latency: 2 * time.Millisecond}) })
 }
 
+// join starts n replicas, and waits a second, so that they see their peers.
 func (f *fleet) join(n int, c config) (replicas []*replica) {
 	start, work := c.Start, c.Work
 	c.Holder = holder.Config{TTL: ttl, Logger: slog.New(slog.DiscardHandler), Clock: lease.NewSystemClock()}
@@ -88,7 +97,8 @@ func keys(n int) (all []string) {
 	return all
 }
 
-// visit resolves n keys, and returns how many failed.
+// visit resolves the keys k/0 to k/n-1, which starts those that are free, and leaves them idle. It returns how many
+// failed.
 func (r *replica) visit(n int) (failed int) {
 	for _, key := range keys(n) {
 		if route, err := r.resolveWithin(key, time.Minute); err != nil {
@@ -108,7 +118,7 @@ func (f *fleet) wantBalance(n int, replicas ...*replica) int {
 	starts := f.starts.Swap(0)
 	mean := float64(n) / float64(len(replicas))
 	for _, r := range replicas {
-		require.InDelta(f, mean, r.Metrics().Keys, max(0.99, mean/5))
+		require.InDelta(f, mean, r.Metrics().Keys, max(0.99, mean/5)) // within 20 %, or the mean rounded either way
 		n -= r.Metrics().Keys
 	}
 	require.Zero(f, n, "keys without an owner")
@@ -127,9 +137,10 @@ func TestPlacementStaysBalancedWithFewMoves(t *testing.T) {
 			withFleet(t, func(f *fleet) {
 				n := cmp.Or(len(c.Keys), many)
 				all := f.join(3, c)
-				require.Zero(f, all[0].visit(n-len(c.Keys)))
+				require.Zero(f, all[0].visit(n-len(c.Keys))) // listed keys need no visit
 				require.Equal(f, n, f.wantBalance(n, all...))
 
+				// Replace each replica in turn.
 				for i, r := range all {
 					owned := r.Metrics().Keys
 					f.starts.Store(0)
@@ -142,12 +153,15 @@ func TestPlacementStaysBalancedWithFewMoves(t *testing.T) {
 				}
 				f.wantBalance(n, all...)
 
+				// Scale from three to five. Two fifths of the keys have to move, and half as many again are
+				// tolerated.
 				all = append(all, f.join(2, c)...)
 				require.LessOrEqual(f, f.wantBalance(n, all...), n*2/5*3/2)
 
+				// Lose a replica.
 				all[0].store.Partition()
 				time.Sleep(ttl)
-				require.Zero(f, all[1].visit(n-len(c.Keys)))
+				require.Zero(f, all[1].visit(n-len(c.Keys))) // listed keys need no visit
 				f.wantBalance(n, all[1:]...)
 			})
 		})
@@ -159,7 +173,7 @@ func TestBalancingIsPaced(t *testing.T) {
 		f.join(1, config{})[0].visit(600)
 		b := f.join(1, config{})[0]
 		time.Sleep(4 * time.Second)
-		require.InDelta(f, 100, b.Metrics().Keys, 99)
+		require.InDelta(f, 100, b.Metrics().Keys, 99) // some have moved, but far fewer than b's share of 300
 	})
 }
 
@@ -173,13 +187,15 @@ func TestBalancingWorksWithSlowStoreAndHooks(t *testing.T) {
 	})
 }
 
-// use returns a route that is done when it is cut.
+// use starts a caller that keeps using key until a move cuts it.
 func (r *replica) use(key string) *ondemand.Route[int] {
 	route := r.wantRoute(key, "epoch 1")
 	context.AfterFunc(route.Context, route.Done)
 	return route
 }
 
+// a has two idle keys, one with a stream, and one with two long requests. A second replica must get the idle keys.
+// With four replicas, one more key has to move, which must be the stream.
 func TestBalancingMovesStreamsLateAndOverlappingCallersLast(t *testing.T) {
 	withFleet(t, func(f *fleet) {
 		a := f.join(1, config{})[0]
@@ -205,7 +221,7 @@ func TestBalancingPacesStreams(t *testing.T) {
 		}
 		b := f.join(1, config{})[0]
 		time.Sleep(4 * time.Second)
-		require.InDelta(f, 6, b.Metrics().Keys, 5)
+		require.InDelta(f, 6, b.Metrics().Keys, 5) // about 2 s of balancing, at 5 streams per second
 		f.wantBalance(100, a, b)
 	})
 }
@@ -232,7 +248,7 @@ func TestReplicaThatCannotServeAttractsNoKeys(t *testing.T) {
 			}
 			return errors.New("no disk")
 		}})[0]
-		require.Equal(f, 3, broken.visit(90))
+		require.Equal(f, 3, broken.visit(90)) // after three failures, it leaves new keys to its peers
 		for range 60 {
 			time.Sleep(2 * time.Second)
 			require.Zero(f, broken.visit(90))
@@ -242,6 +258,7 @@ func TestReplicaThatCannotServeAttractsNoKeys(t *testing.T) {
 		time.Sleep(time.Minute)
 		f.wantBalance(90, all[0], all[1], broken)
 
+		// Now it becomes unreachable instead. It must give its keys away, and take none of 30 new ones.
 		f.unreachable.Store(broken.Address(), true)
 		f.wantBalance(90, all...)
 		require.NotZero(f, broken.Metrics().Moves[ondemand.ReasonUnreachable])
@@ -268,12 +285,14 @@ func TestListedKeysSurviveIdlenessOutagesAndNewLists(t *testing.T) {
 		}
 		time.Sleep(2 * ttl)
 		f.wantBalance(10, all...)
-		next := f.join(2, config{Keys: keys(12)[4:]})
+		next := f.join(2, config{Keys: keys(12)[4:]}) // a deployment drops four keys, and adds two
 		require.NoError(f, errors.Join(all[0].Shutdown(f.Context()), all[1].Shutdown(f.Context())))
 		f.wantBalance(8, next...)
 	})
 }
 
+// Work runs three times. It returns early at epoch 1, so the key starts again at epoch 2. A fence then ends the
+// second run, and the third begins when the same lease resumes.
 func TestWorkRestartsAfterFenceOrEarlyReturn(t *testing.T) {
 	withService(t, func(s service) {
 		runs := make(chan context.Context, 10)
@@ -292,7 +311,7 @@ func TestWorkRestartsAfterFenceOrEarlyReturn(t *testing.T) {
 		<-second.Done()
 		a.store.Heal()
 		<-runs
-		a.wantHooks("+k1 -k1 +k2")
+		a.wantHooks("+k1 -k1 +k2") // Start and Stop at epoch 1, and only one Start at epoch 2
 	})
 }
 
@@ -306,7 +325,7 @@ func TestReplicaWhoseWorkFailsAttractsNoKeys(t *testing.T) {
 		before := broken.Metrics().Moves[ondemand.ReasonFailed]
 		time.Sleep(time.Minute)
 		require.Less(f, broken.Metrics().Moves[ondemand.ReasonFailed]-before, uint64(10))
-		require.GreaterOrEqual(f, a.Metrics().Keys, 29)
+		require.GreaterOrEqual(f, a.Metrics().Keys, 29) // the broken replica may be trying one key
 	})
 }
 
@@ -320,6 +339,7 @@ func TestBrokenReplicasDoNotAssignKeysToEachOther(t *testing.T) {
 	})
 }
 
+// Three of b's four keys keep failing. It must still take the fourth, k/3, soon after a has given it up.
 func TestListedKeysThatCannotStartDoNotDelayOthers(t *testing.T) {
 	withFleet(t, func(f *fleet) {
 		a := f.join(1, config{Keys: keys(4)[3:]})[0]
@@ -352,10 +372,12 @@ func TestDrainSkipsAReplicaThatDrainsToo(t *testing.T) {
 		for _, r := range all[1:] {
 			go func() { assert.NoError(f, r.Drain(f.Context())) }()
 		}
-		require.Equal(f, 20, f.wantBalance(30, all[0]))
+		require.Equal(f, 20, f.wantBalance(30, all[0])) // each of their 20 keys has moved only once
 	})
 }
 
+// A drain offers its key while the replica is still waiting for the response to an earlier publication, which is
+// then lost. The offer must reach the peer nevertheless.
 func TestMembershipLosesNoMessageAfterAnUnknownOutcome(t *testing.T) {
 	withFleet(t, func(f *fleet) {
 		all := f.join(2, config{})
@@ -368,6 +390,8 @@ func TestMembershipLosesNoMessageAfterAnUnknownOutcome(t *testing.T) {
 	})
 }
 
+// The replica cannot release its membership lease, and so cannot acquire it again. It must not retry in a tight
+// loop.
 func TestMembershipBacksOffWhileItsLostLeaseLasts(t *testing.T) {
 	withFleet(t, func(f *fleet) {
 		a := f.join(1, config{})[0]
@@ -378,6 +402,7 @@ func TestMembershipBacksOffWhileItsLostLeaseLasts(t *testing.T) {
 	})
 }
 
+// For a minute, both keys get a request of 1.5 s every 100 ms, so neither is ever unused. One must still move.
 func TestBalancingMovesKeysWhoseCallersOverlap(t *testing.T) {
 	withFleet(t, func(f *fleet) {
 		a := f.join(1, config{})[0]
@@ -401,7 +426,7 @@ func TestPlacementOutlastsASilentReplica(t *testing.T) {
 		all[1].store.Partition()
 		began := time.Now()
 		require.Zero(f, all[0].visit(30))
-		require.Less(f, time.Since(began), 3*time.Second)
+		require.Less(f, time.Since(began), 3*time.Second) // it has waited for the silent peer only once
 	})
 }
 
@@ -420,7 +445,7 @@ func TestListedKeyThatCannotStartIsRetriedWithBackoff(t *testing.T) {
 	withFleet(t, func(f *fleet) {
 		f.join(1, config{Keys: keys(1), Start: failingHook})
 		time.Sleep(time.Minute)
-		require.InDelta(f, 9, f.starts.Load(), 2)
+		require.InDelta(f, 9, f.starts.Load(), 2) // the delays are 1, 2, 4 and 8 s, and then a TTL each
 	})
 }
 
@@ -451,6 +476,8 @@ func TestDrainMovesAKeyWhoseClaimWasLost(t *testing.T) {
 		a.visit(2)
 		f.latency = 300 * time.Millisecond
 		b := f.join(1, config{})[0]
+		// Wait until b reacts to the offer of a key. Then partition a, so that it misses b's acceptance (the
+		// claim).
 		for calls := b.store.Calls(leasetest.Acquire); b.store.Calls(leasetest.Acquire) == calls; {
 			time.Sleep(50 * time.Millisecond)
 		}
@@ -463,6 +490,8 @@ func TestDrainMovesAKeyWhoseClaimWasLost(t *testing.T) {
 	})
 }
 
+// The starts of 80 requested keys hang. They must not count toward the limit of 64 concurrent lookups of listed
+// keys.
 func TestListedKeysDoNotWaitForRequestedOnes(t *testing.T) {
 	withService(t, func(s service) {
 		a := s.start(config{Address: "a", Keys: []string{"listed"}, Start: func(ctx context.Context, l *holder.Lease, _ *int) error {
@@ -479,6 +508,8 @@ func TestListedKeysDoNotWaitForRequestedOnes(t *testing.T) {
 	})
 }
 
+// a offers k/0 to late, whose acquire is so slow that winner gets the key first. late stays in the key's wait
+// queue. winner's other keys have streams, so balancing offers k/0 first, and late must accept it a second time.
 func TestBalancingMovesAKeyToAReplicaThatLostTheRaceForIt(t *testing.T) {
 	withFleet(t, func(f *fleet) {
 		all := f.join(2, config{})
@@ -505,9 +536,12 @@ func TestBalancingIncludesAReplicaThatRespondsSlowly(t *testing.T) {
 	})
 }
 
+// A replica that is ahead asks its peer to start new keys. If it can tell that the peer is dead, it must not wait
+// 2 s for a response.
 func TestAssignmentDoesNotWaitForADeadReplica(t *testing.T) {
 	for name, reveal := range map[string]func(*fleet, *replica){
 		"probe fails": func(f *fleet, dead *replica) { f.unreachable.Store(dead.Address(), true) },
+		// A supervisor ends the membership of a crashed replica by acquiring its lease without a report.
 		"membership is ended": func(f *fleet, dead *replica) {
 			page, err := f.memory.List(f.Context(), lease.ListRequest{Prefix: ondemand.MemberPrefix})
 			require.NoError(f, err)
@@ -543,12 +577,12 @@ func TestSupervisorTokenMarksOnlyKeysAndMemberships(t *testing.T) {
 		time.Sleep(ttl)
 		page, err := f.memory.List(f.Context(), lease.ListRequest{Selection: lease.HeldOnly})
 		require.NoError(f, err)
-		require.Len(f, page.Results, 33)
+		require.Len(f, page.Results, 33) // 30 keys, 2 memberships and the job
 		for _, r := range page.Results {
 			assert.Equal(f, r.Record.Key != "job", r.Record.Attributes[ondemand.SupervisorAttribute] == supervisor.Token, r.Record.Key)
 		}
 	})
-	runtime.GC()
+	runtime.GC() // must not close the connection by which the supervisor sees that this process lives
 	require.False(t, supervisor.Close(50*time.Millisecond), "this process has not exited")
 	withFleet(t, func(f *fleet) {
 		f.join(1, config{})[0].visit(1)
@@ -561,6 +595,8 @@ func TestSupervisorTokenMarksOnlyKeysAndMemberships(t *testing.T) {
 	})
 }
 
+// Balancing begins to move a key to b, and waits for its caller. b drains before the move's deadline, which must
+// cancel the move. Over 30 s, both keys admit every new caller, and none is cut.
 func TestMoveKeepsServingAndEndsWithItsSuccessor(t *testing.T) {
 	withFleet(t, func(f *fleet) {
 		a := f.join(1, config{})[0]

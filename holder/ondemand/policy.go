@@ -7,7 +7,9 @@ import (
 	"time"
 )
 
-// This file has the placement decisions, without locks, clocks or I/O.
+// This file has the placement decisions, without locks, clocks or I/O: when a replica has too many keys, how fast
+// it gives them away, and when it stops taking keys because they fail on it. The [placer] acts on them at every
+// tick, five times per second.
 
 // loads holds the key counts of this replica, and of the peers that can take more keys.
 type loads struct {
@@ -36,14 +38,17 @@ func (l loads) mean() float64 {
 // share returns the most keys that a replica has if all are balanced.
 func (l loads) share() int { return int(math.Ceil(l.mean())) }
 
-// exceeds reports whether this replica is above the mean, and ahead of some peer by more than both a
-// number of keys and a fraction of the mean. Keys only move toward the mean, so none moves twice.
-func (l loads) exceeds(keys int, fraction float64) bool {
+// exceeds reports whether this replica is above the mean, and leads the peer with the fewest keys by more than both
+// leadKeys and leadFraction of the mean. For example, with 110 keys here and peers with 100 and 90, the lead is 20
+// keys, or 0.2 of the mean.
+//
+// A replica at or below the mean gives no keys away, because it would have to get others back later.
+func (l loads) exceeds(leadKeys int, leadFraction float64) bool {
 	if float64(l.own) <= l.mean() {
 		return false
 	}
 	lead := l.own - l.least().keys
-	return lead > keys && float64(lead) > fraction*l.mean()
+	return lead > leadKeys && float64(lead) > leadFraction*l.mean()
 }
 
 // startsBalancing reports whether this replica is far enough ahead to start moving keys.
@@ -57,13 +62,14 @@ func (l loads) continuesBalancing() bool { return l.exceeds(1, 0.05) }
 // A lead of a few keys does not count, because a local start is faster.
 func (l loads) assignsNewKeys() bool { return l.exceeds(8, 0.08) }
 
-// pace is how many keys balancing moves per placeInterval: 10, plus 1 % of this replica's.
+// pace is how many keys balancing moves per tick: 10, plus 1 % of this replica's.
 func (l loads) pace() int { return 10 + l.own/100 }
 
-// cuttingPace is how many of those may have callers to cut. It is lower, because their clients all reconnect.
+// cuttingPace is how many of those keys may have connections that the move cuts: 1, plus 0.5 %. It is lower,
+// because all the clients of such a key reconnect at once.
 func (l loads) cuttingPace() int { return 1 + l.own/200 }
 
-// isStale reports whether peers that act on the published count could misjudge the balance.
+// isStale reports whether this replica's key count has changed enough to publish it again.
 func isStale(published, current int) bool {
 	const tolerancePercent = 2
 	difference := max(published-current, current-published)
@@ -80,9 +86,12 @@ const (
 	workTrial = 5 * time.Second
 )
 
-// startRecord distinguishes a replica that cannot start any key from a key that no replica can start.
-// After failures of suspectKeys keys in a row, the replica is suspect: peers give it only keys that
-// already run, one at a time. The zero value means that the latest start has succeeded.
+// startRecord distinguishes a replica that cannot start any key, as with a full disk, from a key that no replica
+// can start.
+//
+// When suspectKeys different keys have failed in a row, the replica is "suspect". It then takes only keys that are
+// known to work because they run on a peer, one at a time, and with a growing delay after each failure. Any
+// successful start resets the record to its zero value.
 type startRecord struct {
 	failed  []string      // the different keys that have failed since the last success
 	backoff time.Duration // the latest delay
@@ -91,7 +100,7 @@ type startRecord struct {
 
 func (s *startRecord) suspect() bool { return len(s.failed) == suspectKeys }
 
-// fail records the failure of any key.
+// fail records that key has failed. If that makes the replica suspect, the first delay begins.
 func (s *startRecord) fail(key string, now time.Duration) {
 	if !s.suspect() && !slices.Contains(s.failed, key) {
 		s.failed = append(s.failed, key)
@@ -99,7 +108,8 @@ func (s *startRecord) fail(key string, now time.Duration) {
 	}
 }
 
-// backOff delays the next attempt of a suspect replica.
+// backOff begins the next delay, which is twice the previous one. It does nothing unless the replica is suspect and
+// the previous delay is over.
 func (s *startRecord) backOff(now time.Duration) {
 	if s.suspect() && now >= s.retryAt {
 		s.backoff = min(max(minStartBackoff, 2*s.backoff), maxStartBackoff)

@@ -8,20 +8,23 @@ import (
 	"github.com/leasenode/leasenode/holder/internal/group"
 )
 
-// A probe checks that this replica can reach a peer; see [Replica.SetProbe]. A peer can hold its membership
-// lease and still be unreachable, and a key that moved there would be unavailable.
+// A probe checks that this replica can reach a peer; see [Replica.SetProbe]. A peer can be connected to the store
+// and still be unreachable for other replicas, and a key that moved there would be unavailable.
+//
+// The peer cannot notice that itself. So after several failed probes, this replica sends it a "complaint" through
+// the store. A replica that has complaints from all its peers gives its keys away.
 
 const (
 	// probeInterval is the time from the end of a probe to the next.
 	probeInterval = time.Second
-	// probeTimeout allows for a slow connection and TLS handshake. Its sum with probeInterval is below
-	// verdictAge, so that a complaint is repeated before the peer forgets it.
+	// probeTimeout allows for a slow connection and TLS handshake. Even if every probe times out, a complaint is
+	// repeated every 8 s, before the peer forgets it after badNewsLifetime (10 s).
 	probeTimeout = 7 * time.Second
 	// complaintProbes is the number of consecutive failures from which this replica complains to the peer.
 	complaintProbes = 3
 )
 
-// startProbesLocked starts the probes that are due, as goroutines of probes.
+// startProbesLocked starts a goroutine for each probe that is due, and adds it to the wait group.
 func (p *placer[T]) startProbesLocked(ctx context.Context, probes *sync.WaitGroup) {
 	probe := p.probe
 	if probe == nil {
@@ -64,6 +67,6 @@ func (p *placer[T]) recordProbe(to *peer, err error) int {
 	if to.failedProbes >= complaintProbes {
 		p.group.Send(group.Message{Peer: to.Name, Kind: kindUnreachable})
 	}
-	p.expireOffersLocked()
+	p.expireOffersLocked() // keys that were offered to an unreachable peer must not wait for it
 	return to.failedProbes
 }

@@ -29,8 +29,9 @@ var (
 )
 
 const (
-	// maxRequests limits the concurrent requests of a replica that acquires or releases many keys.
-	maxRequests = 64
+	// maxKeyOperations limits how many keys a replica acquires, starts, stops or releases at once when it moves
+	// many.
+	maxKeyOperations = 64
 	// releaseTimeout limits the wait for a release after a key has stopped.
 	releaseTimeout = 3 * time.Second
 	// slowCaller is when a caller that ignores its cancellation is logged.
@@ -42,34 +43,34 @@ type Replica[T any] struct {
 	config        Config[T]
 	store         Store
 	holder        *holder.Holder
-	token         supervisorToken
+	token         supervisorToken      // see [SupervisorVariable]
 	keyAttributes holder.AcquireOption // sets the attributes of the replica's keys
 	log           logqueue.Logger
 	clock         lease.Clock // for idle keys, placement and the cache; exclusion does not depend on it
 
-	open          context.Context // until Shutdown; canceled under mu
-	cancelOpen    context.CancelFunc
-	keeping       context.Context // until Drain; canceled under mu
-	cancelKeeping context.CancelFunc
-	releasing     chan struct{}  // a semaphore that limits concurrent releases
-	wg            sync.WaitGroup // lookups, adoptions and activations
-	placing       sync.WaitGroup // the group, the placer and the watch of listed keys
+	untilShutdown context.Context // canceled under mu
+	markShutDown  context.CancelFunc
+	untilDrain    context.Context // canceled under mu
+	markDraining  context.CancelFunc
+	releaseSlots  chan struct{}  // a semaphore that limits concurrent releases
+	wg            sync.WaitGroup // the goroutines that each work on one key
+	placing       sync.WaitGroup // the three background loops that New starts
 	stopPlacing   context.CancelFunc
 
 	mu      sync.Mutex
-	lookups map[string]*lookup[T]
-	active  map[string]*activation[T]
-	idle    list.List // the activations without callers, longest idle first
-	// reserved has the keys that count toward MaxKeys, from before the acquire until after the release,
-	// which closes the channel. Invariant: a key has at most one acquire or activation at a time.
+	lookups map[string]*lookup[T]     // the keys whose owner is being found, or that are being acquired
+	active  map[string]*activation[T] // the keys that have started here, and are not yet released
+	idle    list.List                 // the activations without callers, longest idle first
+	// reserved has the keys that count toward MaxKeys. A key is added before its acquire. After its release, it is
+	// removed, and its channel is closed. Invariant: a key has at most one acquire or activation at a time.
 	reserved map[string]chan struct{}
 	stopping int // active keys that admit no more callers
 	mode     Mode
 	drain    drainPlan[T]
-	moves    map[Reason]uint64
-	placer   *placer[T]
-	listed   *listedKeys[T]
-	cache    cache
+	moves    map[Reason]uint64 // see [Metrics.Moves]
+	placer   *placer[T]        // exchanges keys with peers
+	listed   *listedKeys[T]    // keeps Config.Keys active
+	cache    cache             // the owners of other keys, and recent errors
 }
 
 // New returns a replica, which joins its service in the background. Hooks can run from then on. store
@@ -99,22 +100,22 @@ func New[T any](store Store, config Config[T]) (*Replica[T], error) {
 		log:           log,
 		clock:         lease.NewSystemClock(),
 		keyAttributes: holder.WithAttributes(token.mark(config.Holder.Attributes)),
-		releasing:     make(chan struct{}, maxRequests),
+		releaseSlots:  make(chan struct{}, maxKeyOperations),
 		reserved:      map[string]chan struct{}{},
 		moves:         newMoves(),
 		lookups:       map[string]*lookup[T]{},
 		active:        map[string]*activation[T]{},
 		cache:         newCache(),
 	}
-	r.open, r.cancelOpen = context.WithCancel(context.Background())
-	r.keeping, r.cancelKeeping = context.WithCancel(r.open)
+	r.untilShutdown, r.markShutDown = context.WithCancel(context.Background())
+	r.untilDrain, r.markDraining = context.WithCancel(r.untilShutdown)
 	r.placer = newPlacer(r)
 	r.listed = newListedKeys(r)
 	ctx, cancel := context.WithCancel(context.Background())
 	r.stopPlacing = cancel
 	r.placing.Go(func() { r.placer.group.Run(ctx) })
 	r.placing.Go(func() { r.placer.run(ctx) })
-	r.placing.Go(func() { r.listed.watch(r.keeping) })
+	r.placing.Go(func() { r.listed.watch(r.untilDrain) })
 	return r, nil
 }
 
@@ -154,8 +155,11 @@ type Route[T any] struct {
 	// Owner is the name of the remote owner.
 	Owner string
 
+	// A remote route has these, for [Replica.Invalidate].
 	key   string
 	epoch uint64
+
+	// A local route has these. use is this caller's entry among those that the key must wait for.
 	local *activation[T]
 	use   *handover.Use // nil after Done; the replica's mutex guards it
 }
@@ -211,6 +215,7 @@ func (r *Replica[T]) Claim(ctx context.Context, key string) (*Route[T], error) {
 	return r.resolve(ctx, key, here)
 }
 
+// resolve repeats attempt for as long as it returns errPending, which marks the conditions that Resolve waits out.
 func (r *Replica[T]) resolve(ctx context.Context, key string, where placement) (*Route[T], error) {
 	if err := lease.ValidateKey(key); err != nil {
 		return nil, fmt.Errorf("resolve: %w", err)
@@ -233,16 +238,17 @@ func (r *Replica[T]) resolve(ctx context.Context, key string, where placement) (
 	}
 }
 
-// attempt uses the local key, the cache or a lookup, in that order.
+// attempt tries once to find a route. It uses the key if it runs here, or else a cached result, or else waits for a
+// lookup at the store.
 func (r *Replica[T]) attempt(ctx context.Context, key string, where placement) (*Route[T], error) {
 	r.mu.Lock()
 	a := r.active[key]
-	use := a.enterLocked()
+	use := a.enterLocked() // nil if a is nil, or admits no callers now
 	if use != nil {
 		r.mu.Unlock()
 		return a.route(use)
 	}
-	if o, ok := r.cache.get(key, r.clock.Monotonic()); ok && r.open.Err() == nil {
+	if o, ok := r.cache.get(key, r.clock.Monotonic()); ok && r.untilShutdown.Err() == nil {
 		r.mu.Unlock()
 		return remoteRoute[T](key, o)
 	}
@@ -268,7 +274,7 @@ func remoteRoute[T any](key string, o outcome) (*Route[T], error) {
 func (r *Replica[T]) Local(key string) (*Route[T], bool) {
 	r.mu.Lock()
 	a := r.active[key]
-	use := a.enterLocked()
+	use := a.enterLocked() // nil if a is nil, or admits no callers now
 	r.mu.Unlock()
 	if use == nil {
 		return nil, false
@@ -298,7 +304,7 @@ func (r *Replica[T]) unreserveLocked(key string) {
 	if r.listed.has(key) {
 		r.listed.reserved--
 	}
-	wakeup.Signal(r.placer.wake)
+	wakeup.Signal(r.placer.wake) // it may now move or take another key
 }
 
 func await(ctx context.Context, done <-chan struct{}) error {

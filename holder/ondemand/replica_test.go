@@ -21,11 +21,18 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
+// These tests run on a fake clock. Their replicas share a store, but are not peers, so keys never move for balance.
+// placer_test.go tests that. Two helpers state most expectations:
+//
+//	a.wantRoute("k", "epoch 1")  a serves k itself, at epoch 1; k stays in use until Done is called
+//	a.wantRoute("k", "b")        a finds k at the address b
+//	a.wantHooks("+k1 -k1")       since the last check, a has started (+) and stopped (-) k at epoch 1
+
 const ttl = 10 * time.Second
 
 type config = ondemand.Config[int]
 
-// service is a store and the replicas that share it, in a bubble.
+// service is a store and the replicas that share it, on the fake clock.
 type service struct {
 	*testing.T
 	memory *leasetest.Memory
@@ -38,8 +45,8 @@ func withService(t *testing.T, test func(service)) {
 type replica struct {
 	*ondemand.Replica[int]
 	t     *testing.T
-	store *leasetest.Faulty
-	hooks chan string
+	store *leasetest.Faulty // its own connection to the store, which a test can break
+	hooks chan string       // the calls of Start and Stop, for wantHooks
 }
 
 func (s service) start(c config) *replica {
@@ -93,6 +100,8 @@ func (r *replica) wantRoute(key, want string) *ondemand.Route[int] {
 	return route
 }
 
+// wantCode expects that resolving key fails with a code. CodeUnavailable means that it was still waiting after
+// 200 ms.
 func (r *replica) wantCode(key string, want lease.Code) {
 	r.t.Helper()
 	_, err := r.resolveWithin(key, 200*time.Millisecond)
@@ -110,6 +119,7 @@ func (r *replica) wantHooks(want string) {
 	require.Equal(r.t, want, strings.Join(got, " "))
 }
 
+// requests counts the replica's reads from the store, and the keys that it has acquired.
 func (r *replica) requests() int {
 	return r.store.Calls(leasetest.Get) + int(r.Holder().Stats().Acquired)
 }
@@ -130,7 +140,7 @@ func TestCallersShareAnAcquireThatOutlivesTheFirst(t *testing.T) {
 		callers.Wait()
 		a.wantRoute("k", "epoch 1")
 		a.wantHooks("+k1")
-		require.Equal(s, 2, a.requests())
+		require.Equal(s, 2, a.requests()) // one read and one acquire
 	})
 }
 
@@ -145,7 +155,9 @@ func TestRemoteOwnerIsCachedWhileItsAddressIsConfirmed(t *testing.T) {
 		time.Sleep(ondemand.MaxAddressAge)
 		b.wantRoute("x", "a")
 		b.wantRoute("y", "a")
-		require.Equal(s, 3, b.requests())
+		require.Equal(s, 3, b.requests()) // x, y, and x again, which has confirmed the address for y too
+
+		// After a has drained, b's entries are stale until they are invalidated or too old.
 		require.NoError(s, a.Drain(s.Context()))
 		b.Invalidate(b.wantRoute("x", "a"))
 		b.wantRoute("x", "epoch 2")
@@ -181,6 +193,7 @@ func TestPartitionedReplicaStopsItsKeys(t *testing.T) {
 	})
 }
 
+// The holder's clock jumps past the lease without firing any timer, as when a paused process resumes.
 func TestLocalReadsTheClockAfterAPause(t *testing.T) {
 	withService(t, func(s service) {
 		clock := leasetest.NewManualClock(time.Now())
@@ -193,6 +206,8 @@ func TestLocalReadsTheClockAfterAPause(t *testing.T) {
 	})
 }
 
+// a loses k while a caller is stuck in it. Even when k is free again, a must not start it before that caller is
+// done, and the old epoch has stopped.
 func TestLostKeyStopsBeforeItStartsAgain(t *testing.T) {
 	withService(t, func(s service) {
 		a := s.start(config{Address: "a"})
@@ -233,7 +248,7 @@ func TestFailedStartReleasesTheKey(t *testing.T) {
 	} {
 		withService(t, func(s service) {
 			a := s.start(config{Address: "a", Start: hook, MaxKeys: 1})
-			for _, key := range []string{"x", "x", "y"} {
+			for _, key := range []string{"x", "x", "y"} { // the second x gets the cached error; y needs x's place
 				_, err := a.resolveWithin(key, time.Minute)
 				require.Equal(s, fmt.Sprintf("resolve %q: start: %s", key, want), fmt.Sprint(err))
 			}
@@ -321,7 +336,7 @@ func TestShutdownWaitsForCallers(t *testing.T) {
 		require.NoError(s, busy.Context.Err())
 		_, err := a.resolveWithin("x", time.Second)
 		require.ErrorIs(s, err, ondemand.ErrClosed)
-		time.Sleep(2 * ttl)
+		time.Sleep(2 * ttl) // beyond the drain timeout: the caller is canceled, but a keeps x until it is done
 		require.Same(s, ondemand.ErrStopping, context.Cause(busy.Context))
 		b.Invalidate(b.wantRoute("x", "a"))
 		busy.Done()

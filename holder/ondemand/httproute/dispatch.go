@@ -18,6 +18,7 @@ import (
 // request to serve. Otherwise it responds, with the owner's response or an error, and returns nil.
 func (rt *Router[T]) dispatch(w http.ResponseWriter, r *http.Request, key string) (*ondemand.Route[T], *http.Request) {
 	var route *ondemand.Route[T]
+	// The forwarder may read the body into memory. From here on, f.request() is the request with its body unread.
 	f, err := newForwarder(r, key)
 	if err == nil {
 		route, err = rt.reachOwner(w, f, key)
@@ -40,12 +41,17 @@ func (rt *Router[T]) dispatch(w http.ResponseWriter, r *http.Request, key string
 	return nil, nil
 }
 
-// reachOwner returns a local route, or nil once it has relayed the response of a remote owner.
+// reachOwner resolves the key and forwards the request, and repeats that while the key is changing owners. It
+// returns one of:
+//
+//   - a route, if this replica turns out to be the owner;
+//   - nil and no error, if it has relayed the response of another replica to w;
+//   - an error, if the caller has to respond.
 func (rt *Router[T]) reachOwner(w http.ResponseWriter, f *forwarder, key string) (*ondemand.Route[T], error) {
 	ctx, cancel := context.WithTimeout(f.in.Context(), rt.config.RouteTimeout)
 	defer cancel()
 	ctx, giveUp := context.WithCancelCause(ctx)
-	unbind := context.AfterFunc(rt.routing, func() { giveUp(ondemand.ErrClosed) })
+	unbind := context.AfterFunc(rt.routing, func() { giveUp(ondemand.ErrClosed) }) // a shutdown ends the wait
 	defer unbind()
 
 	began := time.Now()
@@ -54,8 +60,11 @@ func (rt *Router[T]) reachOwner(w http.ResponseWriter, f *forwarder, key string)
 	for n := 0; ; n++ {
 		route, err := rt.replica.Resolve(ctx, key)
 		waited = time.Since(began)
-		if err != nil || route.Lease != nil {
+		if err != nil {
 			return route, err
+		}
+		if route.Lease != nil { // the key is local
+			return route, nil
 		}
 
 		owner, err := rt.parsePeer(route.Address)
@@ -69,6 +78,8 @@ func (rt *Router[T]) reachOwner(w http.ResponseWriter, f *forwarder, key string)
 		}
 
 		rt.replica.Invalidate(route)
+		// Do not retry if the request may have run, if the owner would compute another key again, or if a part of a
+		// streamed body is gone.
 		final := errors.Is(err, httponce.ErrMaybeExecuted) || errors.Is(err, errKeyMismatch) || f.consumed
 		if !final {
 			waitedForRetry := retry.WaitForOwner(ctx, n)

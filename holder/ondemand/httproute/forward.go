@@ -18,8 +18,13 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// maxBufferedBytes limits the bodies that are kept for another attempt. Other bodies are streamed
-// once the owner has sent 100 Continue, which costs a round trip.
+// This file builds the request that a replica sends to the owner of a key. relay.go sends it.
+//
+// The supposed owner may have just given up the key. It then rejects the request, which must go to the next owner
+// with its body intact. So a small body is kept in memory. Any other is sent with "Expect: 100-continue", and is
+// not read from the client until the owner has accepted the request. That costs a round trip.
+
+// maxBufferedBytes limits the bodies that are kept in memory.
 const maxBufferedBytes = 64 << 10
 
 var (
@@ -29,6 +34,8 @@ var (
 	errOwnerReplaced = errors.New("the owner lost the key without responding")
 )
 
+// isBuffered reports whether the body of r is kept in memory. If the client itself waits for 100 Continue, it is
+// not, because the owner's handler must decide whether to ask for the body.
 func isBuffered(r *http.Request) bool {
 	return r.ContentLength > 0 && r.ContentLength <= maxBufferedBytes && r.Header.Get("Expect") == ""
 }
@@ -39,8 +46,8 @@ type forwarder struct {
 	in    *http.Request
 	key   string
 	owner string // the name of the owner that gets the current attempt
-	// caller is nil unless this is a nested call: a request that a handler passes to the router in
-	// process. It is then the outermost request that is being served.
+	// caller is nil unless this is a "nested call": the handler of one key has built a request for another, and has
+	// passed it directly to the router's ServeHTTP. caller is then the client's request that began it all.
 	caller   *http.Request
 	buffered []byte // the body, if it is small enough to keep
 	consumed bool   // a failed attempt has read from a body that is not buffered
@@ -54,7 +61,7 @@ func newForwarder(r *http.Request, key string) (*forwarder, error) {
 	f.caller, _ = r.Context().Value(callerKey{}).(*http.Request)
 	if isBuffered(r) {
 		var err error
-		f.buffered, err = io.ReadAll(io.LimitReader(r.Body, r.ContentLength+1))
+		f.buffered, err = io.ReadAll(io.LimitReader(r.Body, r.ContentLength+1)) // one more byte reveals a longer body
 		if err != nil {
 			return nil, fmt.Errorf("read the request body: %w", err)
 		}
@@ -83,16 +90,18 @@ func (f *forwarder) outgoing(owner *url.URL, stream *httponce.Body) *http.Reques
 		URL:           f.target(),
 		Host:          cmp.Or(in.Host, owner.Host),
 		Header:        f.header(),
-		ProtoMajor:    max(1, in.ProtoMajor),
-		ProtoMinor:    1, // the transport ignores Expect in HTTP/1.0
+		ProtoMajor:    max(1, in.ProtoMajor), // selects the transport; a handmade request may have 0
+		ProtoMinor:    1,                     // the transport ignores Expect in HTTP/1.0
 		ContentLength: in.ContentLength,
 		Trailer:       in.Trailer, // filled in at the end of the body
 	}
 	out.URL.Scheme = owner.Scheme
 	out.URL.Host = owner.Host
+	// This header tells the receiver that the request was forwarded, so that it does not forward it again.
 	hop.Mark(out, hop.Destination{Key: f.key, Address: owner.String(), Owner: f.owner})
 	if in.Method == http.MethodHead {
-		// The response ends with its header, but the handler of a stream runs until the connection closes.
+		// The response to HEAD is complete after its header, but a handler that streams keeps running until its
+		// connection closes. That would block the next request on the connection, so use one that is not reused.
 		out.ProtoMajor = 1
 		out.Close = true
 	}
@@ -112,16 +121,18 @@ func (f *forwarder) outgoing(owner *url.URL, stream *httponce.Body) *http.Reques
 		stream.Source = in.Body
 		out.Body = io.NopCloser(stream)
 		if in.Header.Get("Expect") == "" {
-			out.Header.Set(continueHeader, "1")
+			out.Header.Set(continueHeader, "1") // tells the owner that Expect is from the router, not the client
 		}
 		out.Header.Set("Expect", "100-continue")
 	}
 	return out
 }
 
-// target returns the URL as the client sent it, since the owner applies all middleware again, such as
-// http.StripPrefix. That is usually RequestURI. In a nested call, RequestURI is missing or stale, so
-// target rebuilds the URL.
+// target returns the URL as the client sent it. Middleware such as http.StripPrefix may have turned /api/acme into
+// /acme here. The owner runs the same middleware, so it must get /api/acme again.
+//
+// RequestURI normally has that form. In a nested call, it is empty, or is a leftover from the caller's request.
+// target then takes the URL, and puts back the prefix that was stripped from the caller's.
 func (f *forwarder) target() *url.URL {
 	u, err := url.ParseRequestURI(f.in.RequestURI)
 	copiedFromCaller := f.caller != nil && f.caller.RequestURI == f.in.RequestURI
@@ -150,8 +161,8 @@ func (f *forwarder) strippedPrefix() string {
 	return strings.TrimSuffix(sent.Path, f.caller.URL.Path)
 }
 
-// header returns the outgoing header. It keeps most hop-by-hop headers, because both replicas are the
-// same hop to the client.
+// header returns the outgoing header. An ordinary proxy would drop hop-by-hop headers such as Te. Most are kept
+// here, because the handler must see the same request whichever replica the client has reached.
 func (f *forwarder) header() http.Header {
 	h := http.Header{"User-Agent": {""}} // suppresses the default
 	maps.Copy(h, f.in.Header)

@@ -18,6 +18,11 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// The test plays the owner of the key k. It never renews the lease, so it becomes a former owner after ttl. It
+// sends the header of its response after headerAfter, and the body after another bodyAfter.
+//
+// The forwarding replica must wait for as long as the lease lasts, and after that through silences of up to 5 s.
+// want is the status and the body that the client gets.
 func TestForwardingGivesUpOnlyOnASilentFormerOwner(t *testing.T) {
 	for name, test := range map[string]struct {
 		ttl, headerAfter, bodyAfter time.Duration
@@ -39,6 +44,8 @@ func TestForwardingGivesUpOnlyOnASilentFormerOwner(t *testing.T) {
 				}))
 
 				r := must(ondemand.New(store, ondemand.Config[int]{Address: "http://other:80"}))
+				// This replica only keeps the owner's address a member of the service. Otherwise, the limit would
+				// be 1 s.
 				peer := must(ondemand.New(store, ondemand.Config[int]{Address: "http://owner:80"}))
 				defer func() { require.NoError(t, peer.Shutdown(t.Context())) }()
 				conn, owner := net.Pipe()

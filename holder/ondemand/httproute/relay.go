@@ -17,11 +17,20 @@ import (
 	"github.com/leasenode/leasenode/internal/base/httponce"
 )
 
-// How long a relay waits for a replica that no longer owns the key. One that is still a peer has handed
-// the key over, and may be slow to deliver its response. Any other has probably lost its host.
+// This file sends a request to the owner of its key, and decides how long to wait for the response.
+// relay_response.go copies that response to the client.
+//
+// A handler may take any time, so there is no fixed timeout. But if the owner's host is lost, no response or error
+// ever arrives. The lease tells the two cases apart: the relay waits for as long as that replica owns the key. Once
+// it is a "former owner", the relay gives up if it stays silent.
+
+// How long a former owner may be silent.
 const (
-	peerSilence     = 5 * time.Second
-	strangerSilence = time.Second
+	// peerSilence applies if it is still a member of the service. It has then handed the key over, and its response
+	// may be on the way. The time counts from when the relay has noticed the change of owner.
+	peerSilence = 5 * time.Second
+	// lostHostSilence applies if its membership has ended too.
+	lostHostSilence = time.Second
 )
 
 // minOwnerCheck is the shortest time between two checks of a relay's owner. They use the replica's cache.
@@ -30,11 +39,11 @@ const minOwnerCheck = 200 * time.Millisecond
 // relay is one attempt to forward a request and to copy its response. Unlike httputil.ReverseProxy, it
 // keeps headers, flushes, and the data that a client sends ahead of an upgrade.
 type relay struct {
-	*forwarder
-	w            responseWriter
-	body         httponce.Body
-	streams      context.Context // until this replica shuts down or the owner is replaced
-	writeTimeout time.Duration
+	*forwarder                   // has the client's request, as the field in
+	w            responseWriter  // to the client
+	body         httponce.Body   // the request's body, if it is streamed
+	streams      context.Context // ends when a relayed WebSocket must be cut: at a shutdown or a change of owner
+	writeTimeout time.Duration   // the WriteTimeout of this replica's server, or 0
 	// encoded means that outer middleware compresses whatever is written, so the owner must not.
 	encoded bool
 	// waitingSince is when the relay began to wait for the owner, or nil while it writes to the client.
@@ -45,6 +54,7 @@ type relay struct {
 // request was not executed.
 func (rt *Router[T]) forward(w http.ResponseWriter, f *forwarder, owner *url.URL) error {
 	ctx, cancel := context.WithCancelCause(f.in.Context())
+	// A shutdown ends rt.routing first, and rt.forwarding when ordinary requests have had their time.
 	streams, endStreams := context.WithCancel(rt.routing)
 	defer endStreams()
 	r := &relay{forwarder: f, streams: streams, encoded: w.Header().Get("Content-Encoding") != ""}
@@ -69,20 +79,21 @@ func (rt *Router[T]) forward(w http.ResponseWriter, f *forwarder, owner *url.URL
 		}
 	})
 
+	// If this attempt reads from a streamed body, the request cannot be sent again.
 	defer func() { f.consumed = r.body.Detach() }()
 	r.beginOwnerRead()
-	defer r.beginClientWrite()
+	defer r.beginClientWrite() // the end of the response, or an error, is written after this function
 	response, err := r.send(ctx, rt.transport, f.outgoing(owner, &r.body))
 	if err != nil {
 		return err
 	}
 	defer response.Body.Close()
-	defer cancel(nil) // or Close would wait for the client's upload
+	defer cancel(nil) // runs before Close, which would otherwise wait for the client's upload
 	return r.respond(response)
 }
 
-// awaitReplacement tells a hung owner from a slow one by its lease. It returns true once the replica
-// at address has lost key, or false when ctx ends.
+// awaitReplacement polls the owner of key. It returns true once that is no longer the replica at address, or false
+// when ctx ends.
 func (rt *Router[T]) awaitReplacement(ctx context.Context, key, address string) bool {
 	checks := retry.Backoff{Initial: minOwnerCheck, Max: ondemand.MaxAddressAge, Multiplier: 1.05}
 	for n := 0; checks.Sleep(ctx, n); n++ {
@@ -101,15 +112,15 @@ func (rt *Router[T]) awaitReplacement(ctx context.Context, key, address string) 
 // cancelWhenSilent cancels the relay once a former owner has sent nothing for too long. Time spent
 // writing to the client does not count, so that a slow client still gets a finished response.
 func (r *relay) cancelWhenSilent(ctx context.Context, isPeer func() bool) {
-	replaced := time.Now()
+	replacedAt := time.Now()
 	for retry.Sleep(ctx, minOwnerCheck) {
 		since := r.waitingSince.Load()
 		if since == nil {
 			continue
 		}
 		silence := time.Since(*since)
-		silenceSinceReplaced := min(silence, time.Since(replaced))
-		if silenceSinceReplaced >= peerSilence || (silence >= strangerSilence && !isPeer()) {
+		silenceSinceReplaced := min(silence, time.Since(replacedAt))
+		if silenceSinceReplaced >= peerSilence || (silence >= lostHostSilence && !isPeer()) {
 			r.w.cancel(errOwnerReplaced)
 		}
 	}
@@ -123,8 +134,10 @@ func (r *relay) beginOwnerRead() {
 	}
 }
 
-// beginClientWrite records that the relay is about to write to the client. Each write gets the server's
-// full WriteTimeout, because the owner already applies it to the whole response, or has extended it.
+// beginClientWrite records that the relay is about to write to the client.
+//
+// WriteTimeout normally limits a whole response. The owner's server already enforces that, and its handler may have
+// extended the deadline, which this replica cannot see. So here the timeout limits only each write.
 func (r *relay) beginClientWrite() {
 	r.waitingSince.Store(nil)
 	if r.writeTimeout > 0 {
@@ -132,7 +145,8 @@ func (r *relay) beginClientWrite() {
 	}
 }
 
-// beginStream implements [source]. The end of the relay also ends r.streams.
+// beginStream implements [source], and is called when the connection is upgraded. The AfterFunc need not be
+// stopped, because forward cancels r.streams when it returns.
 func (r *relay) beginStream() {
 	context.AfterFunc(r.streams, func() { r.w.cut(ondemand.ErrStopping) })
 }
@@ -163,6 +177,7 @@ func (r *relay) send(ctx context.Context, t httponce.Transport, out *http.Reques
 	}}
 
 	response, err := t.Send(httptrace.WithClientTrace(ctx, trace), out)
+	// If the upload has exceeded an [http.MaxBytesReader], report that, so that the client gets 413.
 	if limit := r.body.TooLarge(); err != nil && limit != nil {
 		return nil, fmt.Errorf("%w: %w", httponce.ErrMaybeExecuted, limit)
 	}

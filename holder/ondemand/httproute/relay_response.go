@@ -13,7 +13,12 @@ import (
 	"github.com/leasenode/leasenode/internal/base/httponce"
 )
 
-// This file copies the owner's response to the client. relay.go sends the request.
+// This file is the second half of a [relay]: it copies the response of a key's owner to the client. r.in is the
+// client's request, and r.w writes to the client. The client should see the same response as if it had connected to
+// the owner itself.
+//
+// The relay gives up on an owner that has lost the key and stays silent. beginOwnerRead starts the clock for that
+// silence, and beginClientWrite stops it, so that a slow client is not blamed on the owner.
 
 // copyBufferBytes is the largest buffer for a response body, as in io.Copy.
 const copyBufferBytes = 32 << 10
@@ -21,8 +26,10 @@ const copyBufferBytes = 32 << 10
 // headerDelay is how long a header waits to share a packet with a body of known length.
 const headerDelay = 10 * time.Millisecond
 
-// respond copies the owner's response to the client. If it is a rejection (see [reject]), respond writes
-// nothing and returns the reason.
+// respond copies the owner's response to the client.
+//
+// A replica that does not serve the key rejects the request with a 421 that repeats its hop.Header. Handlers never
+// see that header, so their own 421 cannot match. For a rejection, respond writes nothing, and returns the reason.
 func (r *relay) respond(response *http.Response) error {
 	rejected := response.StatusCode == http.StatusMisdirectedRequest &&
 		response.Header.Get(hop.Header) == response.Request.Header.Get(hop.Header)
@@ -40,7 +47,7 @@ func (r *relay) respond(response *http.Response) error {
 	r.beginOwnerRead() // the header counts as progress
 	r.writeHeader(response)
 	if err := r.copyBody(response); err != nil {
-		r.w.abort(r.in)
+		r.w.abort(r.in) // so that the partial response does not look complete
 	}
 
 	for name, values := range response.Trailer {
@@ -50,11 +57,12 @@ func (r *relay) respond(response *http.Response) error {
 	return nil
 }
 
+// writeHeader sends the client the status and the header of the owner's response.
 func (r *relay) writeHeader(response *http.Response) {
 	h := r.w.Header()
-	if r.caller == nil {
-		// Drop what outer middleware has set here. It has also run on the owner, whose handler may have
-		// removed its headers.
+	if r.caller == nil { // the request is from a client, not from a handler in this process
+		// Middleware around the router may have set headers here, as for CORS. It has also run on the owner, so the
+		// response already has them, unless the handler has removed them on purpose. Drop the local ones.
 		maps.DeleteFunc(h, func(name string, _ []string) bool {
 			return name != "Connection" && name != "Content-Encoding"
 		})
@@ -65,7 +73,7 @@ func (r *relay) writeHeader(response *http.Response) {
 
 	response.Header.Del("Connection")
 	maps.Copy(h, response.Header)
-	if r.encoded {
+	if r.encoded { // middleware here compresses the body, which changes its length
 		h.Del("Content-Length")
 	}
 
@@ -80,11 +88,11 @@ func (r *relay) writeHeader(response *http.Response) {
 	r.w.WriteHeader(response.StatusCode)
 }
 
-// copyBody flushes whatever arrives, because the owner may have flushed it.
+// copyBody copies the body, and flushes after each read, because the response may be a stream of events.
 func (r *relay) copyBody(response *http.Response) error {
 	size := int64(copyBufferBytes)
 	if response.ContentLength >= 0 {
-		size = min(size, response.ContentLength+1)
+		size = min(size, response.ContentLength+1) // +1, so that the buffer is never empty
 	}
 	buffer := make([]byte, size)
 
@@ -109,8 +117,10 @@ func (r *relay) copyBody(response *http.Response) error {
 	}
 }
 
-// readFirst reads the first part of the body. It flushes the header meanwhile, unless a body of known
-// length follows within headerDelay.
+// readFirst reads the first part of the body, and sees to it that the header is not stuck in a buffer meanwhile.
+//
+// A response of unknown length (-1) may be a stream, so its header is flushed immediately. A body of known length
+// usually follows at once, so its header is flushed only if the read takes longer than headerDelay.
 func (r *relay) readFirst(response *http.Response, p []byte) (int, error) {
 	if response.ContentLength < 0 {
 		r.w.Flush()
@@ -141,6 +151,7 @@ func (r *relay) tunnel(response *http.Response, owner io.ReadWriteCloser) error 
 	defer copying.Wait()
 	defer owner.Close()
 
+	// From the client to the owner. If the client closes only its sending side, pass that on.
 	copying.Go(func() {
 		_, err := io.Copy(owner, buffer.Reader)
 		if err == nil {
@@ -151,6 +162,7 @@ func (r *relay) tunnel(response *http.Response, owner io.ReadWriteCloser) error 
 		}
 	})
 
+	// From the owner to the client, beginning with the 101 response.
 	copying.Go(func() {
 		defer client.Close()
 		fmt.Fprintf(buffer, "HTTP/1.1 %s\r\n", response.Status)
@@ -160,6 +172,6 @@ func (r *relay) tunnel(response *http.Response, owner io.ReadWriteCloser) error 
 			_, _ = io.Copy(client, owner)
 		}
 	})
-	<-r.w.hijacked.closed
+	<-r.w.hijacked.closed // until client is closed, by one of the goroutines or by a cut
 	return nil
 }

@@ -24,17 +24,21 @@ import (
 	"github.com/leasenode/leasenode/holder/ondemand/httproute"
 )
 
+// This file has one test, TestForwardingIsInvisible. It sends each scenario's request twice: directly to the owner
+// of the key k, and through another replica. Everything that the client can observe must be equal.
+
 // scenario is a request whose result must not depend on the replica that gets it.
 type scenario struct {
 	handler http.HandlerFunc
-	outer   func(http.Handler) http.Handler
-	size    int // of the request body; negative for a chunked one
-	prepare func(*http.Request)
+	outer   func(http.Handler) http.Handler // middleware around the router, on both replicas
+	size    int                             // of the request body; -N sends N bytes without a Content-Length
+	prepare func(*http.Request)             // changes the request before it is sent
 	// converse runs after the response header, and writes the request body.
 	converse func(request io.WriteCloser, response io.ReadCloser)
 	want     string // part of the result
 }
 
+// describe responds with all that a handler can observe, except for X-Forwarded-For, which forwarding extends.
 func describe(w http.ResponseWriter, r *http.Request) {
 	body, err := io.ReadAll(r.Body)
 	r.Header.Del("X-Forwarded-For")
@@ -43,6 +47,7 @@ func describe(w http.ResponseWriter, r *http.Request) {
 
 func flush(w http.ResponseWriter) { _ = http.NewResponseController(w).Flush() }
 
+// duplex sends the header of its response before it reads the request's body.
 func duplex(w http.ResponseWriter, r *http.Request) {
 	_ = http.NewResponseController(w).EnableFullDuplex()
 	flush(w)
@@ -50,6 +55,7 @@ func duplex(w http.ResponseWriter, r *http.Request) {
 	fmt.Fprintln(w, "read", n, err)
 }
 
+// limited responds with 413 after 1 MiB, while the client is still uploading.
 func limited(w http.ResponseWriter, r *http.Request) {
 	if _, err := io.Copy(io.Discard, http.MaxBytesReader(w, r.Body, 1<<20)); err != nil {
 		http.Error(w, "Request Entity Too Large", http.StatusRequestEntityTooLarge)
@@ -102,7 +108,7 @@ func scenarios(client *http.Client) map[string]scenario {
 		request = *http.Request
 	)
 	expect := func(r request) { r.Header.Set("Expect", "100-continue") }
-	step := make(chan struct{})
+	step := make(chan struct{}) // by which a client lets its handler continue
 	return map[string]scenario{
 		"no body":      {handler: describe, want: "read 0 <nil>"},
 		"small body":   {handler: describe, size: 10, want: "read 10 <nil>"},
@@ -111,7 +117,7 @@ func scenarios(client *http.Client) map[string]scenario {
 		"HEAD": {
 			handler: http.NotFound,
 			prepare: func(r request) { r.Method = "HEAD" },
-			want:    "Content-Length:[19]",
+			want:    "Content-Length:[19]", // of "404 page not found\n"
 		},
 		"raw target": {
 			handler: describe,
@@ -269,7 +275,7 @@ func (s scenario) result(client *http.Client, via *replica) string {
 	var result strings.Builder
 	request := via.request("POST", "k", bytes.NewReader(make([]byte, max(s.size, -s.size))))
 	request.Host = "example.com"
-	request.ContentLength = int64(max(s.size, -1))
+	request.ContentLength = int64(max(s.size, -1)) // -1 means unknown
 	reader, writer := io.Pipe()
 	if s.converse != nil {
 		request.Body = reader
@@ -300,6 +306,7 @@ func (s scenario) result(client *http.Client, via *replica) string {
 // start returns a replica that owns key.
 func (s scenario) start(t *testing.T, store ondemand.Store, scheme, key string) *replica {
 	r := newReplica(t, store, scheme)
+	// The router needs the transport of the started server, so the handler can only be set afterward.
 	var handler atomic.Pointer[http.Handler]
 	r.server.Config.Addr = r.Address()
 	r.server.Config.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

@@ -47,11 +47,12 @@ type responseWriter struct {
 	severing  *time.Timer   // closes hijacked after a cut, or is nil
 }
 
-// source is the local request or the relay that writes a response.
+// source is what produces the response: a handler on this replica ([localRequest]), or the [relay] that copies it
+// from another replica.
 type source interface {
 	// beginStream is called when the connection is hijacked.
 	beginStream()
-	// ended reports whether the source has been canceled.
+	// ended reports whether the request's key is known to be fenced or stopping, so that a cut is imminent.
 	ended() bool
 }
 
@@ -65,7 +66,10 @@ func (w *responseWriter) start() {
 	w.started = true
 	w.openEnded = w.Header()["Content-Length"] == nil && !w.interruptedLocked()
 	if w.wasCutLocked() {
-		w.Header().Set("Connection", "close") // after a read timeout, the server cancels all later requests
+		// The handler is responding after a cut, probably with an error, and gets closeGrace to write that. The cut
+		// has also set a read deadline. Once that expires, net/http cancels every later request on this connection,
+		// so the client must not reuse it.
+		w.Header().Set("Connection", "close")
 		w.deadline = time.Now().Add(closeGrace)
 		_ = w.controller().SetWriteDeadline(w.deadline)
 	}
@@ -143,7 +147,8 @@ func (w *responseWriter) SetWriteDeadline(t time.Time) error {
 // later deadline is ignored. So is the zero time, which means no deadline.
 func (w *responseWriter) setDeadline(set func(time.Time) error, t time.Time) (err error) {
 	w.unlessFinished(func() {
-		if !w.wasCutLocked() || (!t.IsZero() && t.Before(w.deadline)) {
+		shortens := !t.IsZero() && t.Before(w.deadline)
+		if !w.wasCutLocked() || shortens {
 			err = set(t)
 		}
 	})
@@ -178,11 +183,11 @@ func (w *responseWriter) cut(cause error) {
 	w.deadline = time.Now().Add(closeGrace)
 	switch {
 	case w.hijacked == nil:
-		_ = w.controller().SetReadDeadline(w.deadline) // without support, only the server's timeouts apply
+		_ = w.controller().SetReadDeadline(w.deadline) // fails if middleware hides the connection
 		if w.started {
 			_ = w.controller().SetWriteDeadline(w.deadline)
 		}
-	case errors.Is(cause, ondemand.ErrStopping):
+	case errors.Is(cause, ondemand.ErrStopping): // a planned stop leaves time for a close frame
 		w.severing = time.AfterFunc(closeGrace, w.hijacked.sever)
 	default: // the lease is no longer held
 		w.hijacked.sever()
@@ -196,18 +201,20 @@ func (w *responseWriter) truncated() bool {
 	return w.started && w.openEnded && w.interruptedLocked()
 }
 
-// abort makes the client's read of the body fail. Under a server, it does not return.
+// abort makes the client's read of the body fail. It panics with [http.ErrAbortHandler], which net/http recovers.
+// It returns only if the request does not come from an [http.Server], as in a test.
 func (w *responseWriter) abort(r *http.Request) {
 	w.Flush()
 	_ = w.SetWriteDeadline(time.Unix(1, 0)) // in the past: writes fail even if middleware recovers the panic
 	w.finish()
-	resetIfUnframed(w.ResponseWriter, r)
+	resetIfUnframed(w.ResponseWriter, r) // an HTTP/1.0 client would take an ordinary close for the end
 	if r.Context().Value(http.ServerContextKey) != nil {
 		panic(http.ErrAbortHandler)
 	}
 }
 
-// finish must be called before the ResponseWriter becomes invalid.
+// finish cancels the request, closes a hijacked connection, and makes later cuts do nothing. The router must call
+// it before its handler returns, after which net/http forbids any use of the ResponseWriter.
 func (w *responseWriter) finish() {
 	w.mu.Lock()
 	defer w.mu.Unlock()

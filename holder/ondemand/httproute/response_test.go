@@ -54,7 +54,7 @@ func startService(t *testing.T, handler http.HandlerFunc) *service {
 		s.replicas[host], s.stop[host] = r, func() error { cancel(); return <-served }
 		t.Cleanup(func() { _ = s.stop[host]() })
 	}
-	time.Sleep(3 * time.Second)
+	time.Sleep(3 * time.Second) // until the replicas have found and probed each other
 	require.Equal(t, 1, s.replicas[ownerHost].Metrics().Peers, "the probe succeeds")
 	return s
 }
@@ -65,7 +65,8 @@ func (s *service) openSocket(host string) *websocket.Conn {
 	return conn
 }
 
-// restart stops one replica while it sends uploads to the other, and returns their longest duration.
+// restart shuts down one replica, and returns the longest time that a request for /k has taken meanwhile. It sends
+// those to the other replica every 200 ms for 16 s, which outlasts the drain timeout of 15 s.
 func (s *service) restart(t *testing.T, host string) (longest time.Duration) {
 	via := map[string]string{ownerHost: otherHost, otherHost: ownerHost}[host]
 	var stopping sync.WaitGroup
@@ -109,6 +110,8 @@ func flood(contentType string) http.HandlerFunc {
 	}
 }
 
+// A client has an endless response open, and does not read it. Either the owner or the forwarding replica shuts
+// down. That must end the response, and delay the key's other requests by less than a second.
 func TestRestartCutsEndlessResponsesVisibly(t *testing.T) {
 	for _, kind := range []string{"socket", "text/event-stream", "text/plain"} {
 		for _, path := range []struct{ via, stopped string }{{ownerHost, ownerHost}, {otherHost, ownerHost}, {otherHost, otherHost}} {
@@ -127,6 +130,7 @@ func TestRestartCutsEndlessResponsesVisibly(t *testing.T) {
 					time.Sleep(time.Second)
 					require.Less(t, s.restart(t, path.stopped), time.Second)
 					_, err := io.Copy(io.Discard, stream)
+					// A WebSocket's connection just closes. An HTTP body must fail, or it would look complete.
 					require.Equal(t, kind != "socket", err != nil)
 				})
 			})
@@ -140,7 +144,7 @@ func TestRestartCompletesFiniteResponses(t *testing.T) {
 			s := startService(t, func(w http.ResponseWriter, r *http.Request) {
 				w.Header().Set("Content-Type", "text/event-stream")
 				flush(w)
-				time.Sleep(14 * time.Second)
+				time.Sleep(14 * time.Second) // just within the drain timeout
 				fmt.Fprint(w, r.Context().Err())
 			})
 			response := must(s.client.Get("http://" + otherHost + "/k"))
@@ -150,7 +154,7 @@ func TestRestartCompletesFiniteResponses(t *testing.T) {
 			go func() { _, err := io.Copy(&body, response.Body); copied <- err }()
 			require.Less(t, s.restart(t, stopped), time.Second)
 			require.NoError(t, <-copied)
-			require.Equal(t, "<nil>", body.String())
+			require.Equal(t, "<nil>", body.String()) // the handler's context was not canceled
 		})
 	}
 }
@@ -159,7 +163,7 @@ func TestForwardingLetsAHandlerExtendItsWriteTimeout(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		s := startService(t, func(w http.ResponseWriter, _ *http.Request) {
 			_ = http.NewResponseController(w).SetWriteDeadline(time.Time{})
-			time.Sleep(2 * time.Minute)
+			time.Sleep(2 * time.Minute) // twice the servers' WriteTimeout
 			must(w.Write(make([]byte, 1e6)))
 		})
 		response := must(s.client.Get("http://" + otherHost + "/k"))
@@ -168,6 +172,7 @@ func TestForwardingLetsAHandlerExtendItsWriteTimeout(t *testing.T) {
 	})
 }
 
+// An open WebSocket keeps its key in use after its handler has returned, and is closed at the instant of a fence.
 func TestHijackedConnectionFollowsOwnership(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		s := startService(t, detachedSocket)
@@ -184,6 +189,7 @@ func TestHijackedConnectionFollowsOwnership(t *testing.T) {
 	})
 }
 
+// The handler runs until its connection closes. If the forwarding replica reused that, the second HEAD would hang.
 func TestHeadOfAStreamBlocksNoOtherRequest(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		s := startService(t, func(w http.ResponseWriter, r *http.Request) { flush(w); <-r.Context().Done() })
@@ -197,6 +203,7 @@ func TestHeadOfAStreamBlocksNoOtherRequest(t *testing.T) {
 	})
 }
 
+// A stuck caller keeps a replica's shutdown from finishing. Requests that it forwards meanwhile must not be cut.
 func TestSlowShutdownCompletesLateResponses(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		s := startService(t, func(w http.ResponseWriter, _ *http.Request) { flush(w); time.Sleep(time.Millisecond) })
@@ -211,6 +218,8 @@ func TestSlowShutdownCompletesLateResponses(t *testing.T) {
 	})
 }
 
+// The handler reads exactly the length of the body, and never sees io.EOF. The router must not take the upload for
+// incomplete and close the connection between the replicas, which the second request reuses.
 func TestUploadReadWithoutEOFFailsNoOtherRequest(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		s := startService(t, func(w http.ResponseWriter, r *http.Request) {

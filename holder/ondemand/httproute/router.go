@@ -82,10 +82,10 @@ type Router[T any] struct {
 
 	stopServing, stopRouting, stopForwarding context.CancelFunc
 
-	receiving sync.Map // the set of the nonces of forwarded requests in progress
+	receiving sync.Map // the IDs (nonces) of the forwarded requests that are being served here; see readMarker
 
 	mu    sync.Mutex
-	waits holder.Histogram
+	waits holder.Histogram // see [Metrics.OwnerWait]
 }
 
 // New returns a router for replica, whose address must have the form http://HOST:PORT or
@@ -123,7 +123,8 @@ func New[T any](replica *ondemand.Replica[T], config Config) (*Router[T], error)
 	return rt, nil
 }
 
-// probe sends "OPTIONS *", to which net/http responds without calling a handler.
+// probe checks that another replica is reachable, before keys move there. It sends "OPTIONS *", to which net/http
+// responds without calling a handler.
 func (rt *Router[T]) probe(ctx context.Context, address string) error {
 	peer, err := rt.parsePeer(address)
 	if err != nil {
@@ -185,26 +186,28 @@ func respondWithStatus(w http.ResponseWriter, r *http.Request, status int, err e
 func (rt *Router[T]) Handler(key func(*http.Request) string, next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		k := key(r)
+		// The marker is the Leasenode-Forwarded header, which names the key that the sending replica has computed.
 		marker, forwarded := rt.readMarker(r, k)
 		switch {
-		case forwarded && marker.Key != k:
+		case forwarded && marker.Key != k: // the replicas have different key functions
 			w.Header().Set(mismatchHeader, "1")
 			reject(w, r)
 			return
 		case forwarded:
 			rt.receive(w, r, marker, next)
 			return
-		case r.Header[hop.Header] != nil:
+		case r.Header[hop.Header] != nil: // the marker is invalid, or was copied from another request
 			r = withoutMarker(r)
 		}
 
+		// During a shutdown, make the client reconnect, so that its load balancer can choose another replica.
 		if rt.serving.Err() != nil && r.Header.Get("Upgrade") == "" {
 			w.Header().Set("Connection", "close")
 		}
 		route, local := rt.replica.Local(k)
 		if !local {
 			route, r = rt.dispatch(w, r, k)
-			if route == nil {
+			if route == nil { // dispatch has sent the owner's response, or an error
 				return
 			}
 		}
@@ -232,25 +235,26 @@ func (rt *Router[T]) Serve(ctx context.Context, server *http.Server, listener ne
 	return err
 }
 
-// Shutdown drains the replica, keeps serving for 2 s until the other replicas have stopped forwarding
-// to it, and shuts down server and the replica. What it forwards to other replicas is treated like its
-// own keys: requests have until the drain timeout, and streams are cut. If ctx ends first, it closes
-// the server, fences the remaining leases, and returns an error.
+// Shutdown drains the replica, keeps serving for 2 s until the other replicas have stopped forwarding to it, and
+// shuts down server and the replica. Requests that this replica is forwarding to others have until the drain
+// timeout to finish, and forwarded streams are cut. If ctx ends first, Shutdown closes the server, fences the
+// remaining leases, and returns an error.
 //
-// Use it instead of [http.Server.Shutdown], which closes connections that other replicas are about to
-// use. They cannot tell whether those requests were executed.
+// Use it instead of [http.Server.Shutdown], which closes connections that other replicas are about to use. They
+// cannot tell whether those requests were executed.
 func (rt *Router[T]) Shutdown(ctx context.Context, server *http.Server) error {
 	defer rt.transport.CloseIdleConnections()
 	rt.stopServing()
 	_ = rt.replica.Drain(ctx) // the replica's Shutdown reports what is left
 	retry.Sleep(ctx, 2*ondemand.MaxAddressAge)
 
-	// While the server waits for its requests, end first those without an owner, and then the relayed ones.
+	// server.Shutdown waits for all requests, so two timers limit those. Requests that are still looking for an
+	// owner get half a second. Requests that are being forwarded get the rest of the drain timeout.
 	defer rt.stopRouting()
-	lastCall := time.AfterFunc(handover.ShortRequest, rt.stopRouting)
-	defer lastCall.Stop()
-	cut := time.AfterFunc(max(rt.replica.DrainTimeLeft(), handover.ShortRequest), rt.stopForwarding)
-	defer cut.Stop()
+	routingTimer := time.AfterFunc(handover.ShortRequest, rt.stopRouting)
+	defer routingTimer.Stop()
+	forwardingTimer := time.AfterFunc(max(rt.replica.DrainTimeLeft(), handover.ShortRequest), rt.stopForwarding)
+	defer forwardingTimer.Stop()
 
 	err := server.Shutdown(ctx)
 	if err != nil {

@@ -31,6 +31,9 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
+// These tests run replicas with real HTTP servers, and a store in memory. Two idioms recur: Resolve(key).Done()
+// makes a replica the owner of a free key, and Holder().Close() fences all its keys.
+
 func TestMain(m *testing.M) {
 	slog.SetDefault(slog.New(slog.DiscardHandler))
 	goleak.VerifyTestMain(m)
@@ -48,7 +51,7 @@ type replica struct {
 	*ondemand.Replica[int]
 	router   *httproute.Router[int]
 	server   *httptest.Server
-	received atomic.Int64
+	received atomic.Int64 // the requests that have reached its server, including forwarded ones
 	// before runs ahead of the router.
 	before atomic.Pointer[func()]
 }
@@ -70,6 +73,7 @@ func newServiceReplica(t testing.TB, store ondemand.Store, scheme, service strin
 	return r
 }
 
+// handle gives the replica a router, which calls handler for the keys that the replica owns.
 func (r *replica) handle(config httproute.Config, handler http.HandlerFunc) *replica {
 	r.router = must(httproute.New(r.Replica, config))
 	routed := http.StripPrefix("/api/", r.router.Handler(func(r *http.Request) string { return r.URL.Path }, handler))
@@ -118,6 +122,7 @@ func TestForwardingAppendsTheClientAddress(t *testing.T) {
 	require.Equal(t, "200 [192.0.2.1, 127.0.0.1]", other.do(request))
 }
 
+// For the same request, one replica computes the key "staging/k", and the owner "k". A retry could not help.
 func TestKeyMismatchFailsImmediately(t *testing.T) {
 	store := newStore()
 	owner := start(t, store, echo)
@@ -131,18 +136,21 @@ func TestKeyMismatchFailsImmediately(t *testing.T) {
 	require.EqualValues(t, 1, owner.received.Load())
 }
 
+// others[0] forwards a request to an owner that gives up the key just as the request arrives. The next owner, which
+// is others[0] itself or others[1], must get the whole body. The sizes are on both sides of the limit for
+// buffering, and a length of -1 makes the body chunked.
 func TestBodySurvivesAChangeOfOwner(t *testing.T) {
 	for _, size := range []int{1, 64 << 10, 1 << 20} {
 		for _, length := range []int{size, -1} {
-			for next := range 2 {
+			for nextOwner := range 2 {
 				store := newStore()
 				former := start(t, store, nil)
 				others := []*replica{start(t, store, echo), start(t, store, echo)}
 				must(former.Resolve(t.Context(), "k")).Done()
 				former.before.Store(new(func() {
 					_ = former.Drain(t.Context())
-					if next > 0 {
-						must(others[next].Resolve(t.Context(), "k")).Done()
+					if nextOwner > 0 {
+						must(others[nextOwner].Resolve(t.Context(), "k")).Done()
 					}
 				}))
 				body := strings.Repeat("x", size)
@@ -150,7 +158,7 @@ func TestBodySurvivesAChangeOfOwner(t *testing.T) {
 				request.ContentLength = int64(length)
 				require.Equal(t, "200 "+body, others[0].do(request))
 				require.EqualValues(t, 1, former.received.Load())
-				require.Equal(t, int64(next), others[1].received.Load())
+				require.Equal(t, int64(nextOwner), others[1].received.Load())
 			}
 		}
 	}
@@ -173,6 +181,8 @@ func TestExecutedRequestIsNotReplayed(t *testing.T) {
 	}
 }
 
+// A replica rejects a forwarded request with a 421 that repeats its Leasenode-Forwarded header, and the sender then
+// retries. A handler that echoes all its headers in a 421 must not cause such a retry.
 func TestHandlerCannotForgeARejection(t *testing.T) {
 	owner, other := startPair(t, func(w http.ResponseWriter, r *http.Request) {
 		maps.Copy(w.Header(), r.Header)
@@ -194,6 +204,9 @@ func TestForgedHeaderNeitherServesNorForwards(t *testing.T) {
 	require.Zero(t, owner.received.Load())
 }
 
+// Replica 0 owns the tenant "0", and replica 1 the tenant "1". A request for "0" is forwarded, and so gets a marker
+// (the Leasenode-Forwarded header). Its handler copies all headers into four calls for "1": through each replica,
+// with the same path and with another. The outer request and all four calls must get 200.
 func TestMarkerDoesNotAffectANestedCall(t *testing.T) {
 	store := newStore()
 	replicas := []*replica{newServiceReplica(t, store, "http", "s"), newServiceReplica(t, store, "http", "s")}
@@ -233,6 +246,7 @@ func TestUnusableOwnerIsUnavailable(t *testing.T) {
 	store := newStore()
 	r := newReplica(t, store, "http").handle(httproute.Config{RouteTimeout: 100 * time.Millisecond}, echo)
 	r.server.Start()
+	// The owner's address is missing, is this replica's under either name, refuses connections, or is not HTTP.
 	alias := strings.Replace(r.Address(), "127.0.0.1", "localhost", 1)
 	for i, address := range []string{"", r.Address(), alias, "http://127.0.0.1:1", "file:///etc"} {
 		key := fmt.Sprint(i)
@@ -294,6 +308,8 @@ func TestCutResponseFailsForAnHTTP10Client(t *testing.T) {
 	}
 }
 
+// The key is fenced during the handler. If the handler then sends no final response, the client must get 502
+// instead of net/http's implicit 200. A response that the handler does send is left alone.
 func TestFencedHandlerDoesNotSucceedByDefault(t *testing.T) {
 	for _, test := range []struct {
 		want    string
@@ -315,6 +331,8 @@ func TestFencedHandlerDoesNotSucceedByDefault(t *testing.T) {
 	}
 }
 
+// A handler notices a fence, and returns in the middle of its response. The router must abort that response even if
+// it has not yet seen the fence itself. That is a race, so the test repeats it.
 func TestFencedHandlerCannotTruncateSilently(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		r := must(ondemand.New(newStore(), ondemand.Config[int]{Address: "http://host:80"}))
@@ -345,6 +363,8 @@ func TestDrainedHandlerDoesNotSucceedByDefault(t *testing.T) {
 	require.Equal(t, http.StatusBadGateway, response.Code)
 }
 
+// One client never sends its body, and another never reads its response. Both handlers must be unblocked by a
+// fence.
 func TestStalledClientCannotKeepAKey(t *testing.T) {
 	t.Parallel()
 	entered := make(chan struct{})
@@ -422,9 +442,9 @@ func compareLatency(b *testing.B, keys int, handler http.HandlerFunc) {
 	for key := range keys {
 		must(r.Resolve(b.Context(), fmt.Sprint(key))).Done()
 	}
-	var latencies [2][]float64
+	var latencies [2][]float64 // 0 is without the router, and 1 with it, as in the paths
 	for i := 0; b.Loop(); i++ {
-		for _, arm := range []int{i % 2, 1 - i%2} {
+		for _, arm := range []int{i % 2, 1 - i%2} { // they take turns at going first
 			request := r.request("GET", fmt.Sprintf("%d/%d", arm, i%keys), nil)
 			began := time.Now()
 			got := r.do(request)

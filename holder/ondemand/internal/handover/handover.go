@@ -22,13 +22,15 @@ import (
 )
 
 const (
-	// ShortRequest is the age at which a request becomes long. It is also the usual limit on a hold, the time
-	// for which new requests are held back. It leaves the other half of a second for moving the lease.
+	// ShortRequest is the age at which a request becomes long. It is also the usual limit on a "hold", the time for
+	// which new requests are held back. A move should delay a request by at most a second: half for the hold, and
+	// half for passing the lease to the next owner.
 	ShortRequest = 500 * time.Millisecond
-	// maxHold limits the last hold of a move, so that a shutdown still fits in 30 s.
+	// maxHold limits the hold at a move's deadline, so that a shutdown still fits in the 30 s that Kubernetes
+	// allows.
 	maxHold = 3 * time.Second
-	// overlapMemory is how long a key whose long requests have overlapped is expected to repeat that.
-	// It spans two ordinary long polls.
+	// overlapMemory is how long [Key.Cost] remembers that two long requests of a key have overlapped, and expects
+	// that to happen again. It spans two long polls of the usual 30 s.
 	overlapMemory = time.Minute
 	// Never is a time in the infinite future.
 	Never = time.Duration(math.MaxInt64)
@@ -57,9 +59,10 @@ type Key struct {
 	overlapsUntil time.Duration
 
 	move Move
-	// slowest is the longest duration of a request that has ended during the move.
+	// slowest is the duration of the longest long request that has ended during the move, or 0 if none has.
 	slowest time.Duration
-	// nextHold keeps two holds apart, so that a request that polls for the key cannot meet both.
+	// nextHold is the earliest time for another hold, after one that has failed to stop the key. Requests that are
+	// held back poll for the key, so it must admit them for a while, or they would wait through both holds.
 	nextHold time.Duration
 }
 
@@ -73,7 +76,7 @@ func (u *Use) longAt() time.Duration { return u.began + ShortRequest }
 
 func useOf(e *list.Element) *Use { return e.Value.(*Use) }
 
-// isLong reports whether there is such a request, and it is long.
+// isLong reports whether e, an element of Key.requests or nil, is a long request.
 func isLong(e *list.Element, now time.Duration) bool { return e != nil && now >= useOf(e).longAt() }
 
 // Phase returns the phase as of the latest [Key.Advance].
@@ -126,14 +129,16 @@ func (k *Key) End(u *Use, now time.Duration) {
 
 func (k *Key) hasLongRequest(now time.Duration) bool { return isLong(k.requests.Front(), now) }
 
-// holdEnds returns when a hold has no request left to wait for.
+// holdEnds returns when a hold stops waiting for the requests in progress. That is normally when even the youngest
+// has become long, so that no short request is left.
 func (k *Key) holdEnds(now time.Duration) time.Duration {
 	youngest := k.requests.Back()
 	switch {
 	case youngest == nil:
 		return now
 	case now >= k.move.Deadline && k.slowest > 0 && k.slowest <= maxHold:
-		// This is the last hold, and the key's requests are only a little long, so wait for them.
+		// The deadline has passed, so whatever outlasts this hold is cut. But this key's requests are only a little
+		// long, so allow twice the slowest so far. For example, if they take 1.2 s, the youngest gets 2.4 s.
 		return useOf(youngest).began + min(2*k.slowest, maxHold)
 	default:
 		return useOf(youngest).longAt()
@@ -144,8 +149,9 @@ func (k *Key) holdEnds(now time.Duration) time.Duration {
 type Move struct {
 	// Deadline is when the key stops waiting for long requests.
 	Deadline time.Duration
-	// Extension, if not 0, restarts the wait at each gap between long requests. A move that has missed
-	// one gap then waits for the next, instead of cutting a request.
+	// Extension, if not 0, moves the deadline to that long from now whenever the key's only long request ends. The
+	// key can fail to stop in that gap, because the next request has already begun. The move then waits for the
+	// following gap, instead of cutting that request.
 	Extension time.Duration
 	// Keep, if not nil, postpones cuts until another order replaces this one. The key keeps serving
 	// while it has a long request or a stream, or while Keep returns true.
@@ -194,7 +200,8 @@ func (k *Key) Advance(now time.Duration) (next time.Duration) {
 	}
 }
 
-// mayHold reports whether a hold can begin: the previous one was long enough ago, or this one takes no time.
+// mayHold reports whether a hold can begin. Before nextHold, it can only if it would end immediately, and so delay
+// nobody.
 func (k *Key) mayHold(now time.Duration) bool { return now >= k.nextHold || now >= k.holdEnds(now) }
 
 // endHold stops the key, or lets it serve again if the move has to wait after all.
@@ -217,7 +224,8 @@ func (k *Key) WouldWait(m Move, now time.Duration) bool {
 	return k.hasLongRequest(now) || k.streams > 0 || m.Keep()
 }
 
-// Settled reports whether a move has nothing left to wait for: the key has stopped, or is only kept.
+// Settled reports whether a move has no request left to wait for. Either the key has stopped, or it is still
+// serving only because [Move.Keep] postpones the cut.
 func (k *Key) Settled(now time.Duration) bool {
 	if k.phase != Waiting {
 		return k.phase == Stopped
@@ -241,6 +249,7 @@ const (
 // Cost returns the cost of a move that would wait for up to timeout.
 func (k *Key) Cost(now, timeout time.Duration) Cost {
 	oldest := k.requests.Front()
+	// If the second oldest request is long, so is the oldest, and the two overlap.
 	overlapping := oldest != nil && (now < k.overlapsUntil || isLong(oldest.Next(), now))
 	endless := oldest != nil && now-useOf(oldest).began >= timeout
 	switch {

@@ -10,6 +10,8 @@ import (
 	"github.com/leasenode/leasenode/holder/ondemand/internal/handover"
 )
 
+// Some of these tests simulate the clients of one key, in steps of 10 ms. The key is ordered to move at moveAt.
+
 const (
 	step     = 10 * time.Millisecond
 	moveAt   = 20 * time.Second
@@ -20,10 +22,10 @@ const (
 type client struct {
 	duration, pause time.Duration
 	next            time.Duration // when its request begins or ends
-	use             *handover.Use
+	use             *handover.Use // its request in progress, or nil; after a move, the request that was cut
 }
 
-// act reports whether it has changed k.
+// act begins or ends the client's request if that is due, and reports whether it has.
 func (c *client) act(k *handover.Key, now time.Duration) bool {
 	switch {
 	case now < c.next, c.use == nil && !k.Admits():
@@ -39,13 +41,14 @@ func (c *client) act(k *handover.Key, now time.Duration) bool {
 	return true
 }
 
-// move returns when the key has stopped, and the longest time for which it held requests back.
+// move runs the simulation. It returns the time at which the key has stopped, and the longest time for which it
+// held requests back.
 func move(t *testing.T, clients []*client) (now, longestHold time.Duration) {
 	var k handover.Key
-	k.Stream(k.Begin(0))
+	k.Stream(k.Begin(0)) // stays open throughout, and must not delay the move
 	var admittedAt time.Duration
 	for due := handover.Never; k.Phase() != handover.Stopped; now += step {
-		if now > deadline+4*time.Second {
+		if now > deadline+4*time.Second { // the last hold may take 3 s
 			t.Fatal("the move has outlasted its deadline")
 		}
 		if now == moveAt {
@@ -73,9 +76,11 @@ func TestMoveFollowsItsRulesUnderRandomTraffic(t *testing.T) {
 		upTo := func(d time.Duration) time.Duration {
 			return step + time.Duration(random.Int64N(int64(d))).Truncate(step)
 		}
-		long := random.IntN(4)
+		// The first clients send requests of 3 to 14 s, each of which fits in the move's 15 s. The rest send short
+		// ones.
+		longClients := random.IntN(4)
 		var clients []*client
-		for range long {
+		for range longClients {
 			clients = append(clients, &client{duration: 3*time.Second + upTo(11*time.Second), next: upTo(moveAt)})
 		}
 		for range 1 + random.IntN(5) {
@@ -83,14 +88,14 @@ func TestMoveFollowsItsRulesUnderRandomTraffic(t *testing.T) {
 		}
 		stopped, longestHold := move(t, clients)
 		require.LessOrEqual(t, longestHold, 500*time.Millisecond, "seed %d", seed)
-		if long == 0 {
+		if longClients == 0 {
 			require.Less(t, stopped-moveAt, time.Second, "seed %d: the move waited for a stream", seed)
 		}
 		for i, c := range clients {
 			if c.use != nil {
 				cuts++
-				require.Less(t, i, long, "seed %d: a short request was cut", seed)
-				require.Greater(t, long, 1, "seed %d: a request was cut without an overlap", seed)
+				require.Less(t, i, longClients, "seed %d: a short request was cut", seed)
+				require.Greater(t, longClients, 1, "seed %d: a request was cut without an overlap", seed)
 				require.GreaterOrEqual(t, stopped, deadline, "seed %d", seed)
 			}
 		}
@@ -114,6 +119,8 @@ func TestCostRanksKeysByWhatAMoveWouldCut(t *testing.T) {
 	require.Equal(t, handover.CutsStreams, k.Cost(20*time.Second, timeout))
 }
 
+// Eight staggered clients send requests of 1.6 s, so a long one is always in progress. At the deadline, the key
+// must hold new requests back until those have finished.
 func TestMoveWaitsForRequestsThatAreOnlyALittleLong(t *testing.T) {
 	var clients []*client
 	for i := range 8 {
@@ -126,6 +133,7 @@ func TestMoveWaitsForRequestsThatAreOnlyALittleLong(t *testing.T) {
 	}
 }
 
+// At 10 s, one long request ends just after the next has begun. That moves the deadline from 15 s to 25 s.
 func TestMoveWithAnExtensionOutlastsAMissedGap(t *testing.T) {
 	var k handover.Key
 	first := k.Begin(0)
