@@ -17,6 +17,8 @@ type Barrier struct {
 
 // Barrier returns the barrier for all commits so far, and has them uploaded. It does not wait.
 func (d *Database) Barrier() Barrier {
+	// If something has replaced the database's files, commits would go unnoticed. d.fail ends d.usable, after which
+	// no new barrier passes.
 	if err := d.copy.Verify(); err != nil {
 		d.fail(err)
 	}
@@ -24,8 +26,10 @@ func (d *Database) Barrier() Barrier {
 	return Barrier{database: d, upload: pending}
 }
 
-// requestUpload requests an upload of the commits so far, unless one is in progress, and returns it. It
-// returns nil if they are already stored.
+// requestUpload returns the upload that will store all commits so far, or nil if they are already stored.
+//
+// Uploads run one at a time, in [Database.uploadLoop]. The local copy has a "state" that changes with every commit,
+// so comparing states shows whether an upload includes the latest commit.
 func (d *Database) requestUpload() *upload {
 	if d.lease.ForgottenAtEpoch() >= d.lease.Epoch() {
 		d.fail(errForgotten)
@@ -40,13 +44,13 @@ func (d *Database) requestUpload() *upload {
 	switch {
 	case d.usable.Err() != nil:
 		return newUpload() // this upload never runs, so its barrier never passes
-	case state == d.stored:
+	case state == d.storedState:
 		return nil
-	case d.current != nil && state == d.current.state:
-		return d.current
+	case d.currentUpload != nil && state == d.currentUpload.state: // nothing was committed since it began
+		return d.currentUpload
 	default:
 		wakeup.Signal(d.uploadDue)
-		return d.next
+		return d.nextUpload
 	}
 }
 
@@ -63,8 +67,10 @@ func (b Barrier) Passed() bool {
 	}
 }
 
-// Wait returns nil when the commits are in the store. They will be restored only if the lease is held after
-// that. The error is the cause of ctx, or [ErrNotStored].
+// Wait returns nil when the commits are in the store. The error is the cause of ctx, or [ErrNotStored].
+//
+// The caller must check the lease afterward. If the lease was lost meanwhile, the next owner may have restored the
+// database without these commits.
 func (b Barrier) Wait(ctx context.Context) error {
 	if b.Passed() {
 		return nil

@@ -19,7 +19,9 @@ import (
 // cleanupInterval is how often a process lists the whole store, at one request per 1,000 objects.
 const cleanupInterval = 24 * time.Hour
 
-// cleanupLoop begins at a random time, so it runs about once per interval however often processes restart.
+// cleanupLoop runs cleanUp once per cleanupInterval. The first run is at a random time. If it were at the start,
+// every deployment would list the store, and if it were after a full interval, processes that restart daily would
+// never clean up.
 func (m *Manager) cleanupLoop(ctx context.Context) {
 	delay := 10*time.Minute + rand.N(cleanupInterval)
 	for sleep(ctx, delay) {
@@ -30,9 +32,10 @@ func (m *Manager) cleanupLoop(ctx context.Context) {
 	}
 }
 
-// cleanUp deletes what no write or move would: the expired history of idle tenants, and late uploads of
-// forgotten ones.
+// cleanUp deletes old versions whose retention has ended, and uploads that arrived after their tenant was erased.
+// It continues after a tenant fails, and returns the first error.
 func (m *Manager) cleanUp(ctx context.Context) error {
+	// The databases that are open here collect their own garbage, and only need to be woken.
 	for _, d := range m.databases() {
 		wakeup.Signal(d.maintenanceDue)
 	}
@@ -42,47 +45,50 @@ func (m *Manager) cleanUp(ctx context.Context) error {
 	}
 	defer h.Close()
 
-	var failure error
-	err = m.config.Store.listTenants(ctx, func(t tenant, files listing, oldest uint64) {
-		m.forgotten.eraseIfForgotten(t.key(), oldest)
+	var firstErr error
+	err = m.config.Store.listTenants(ctx, func(t tenant, files listing, oldestEpoch uint64) {
+		m.forgotten.eraseIfForgotten(t.key(), oldestEpoch)
 		if _, due := files.garbage(m.config.Clock.Wall(), m.config.Retention); due {
 			err := m.collectIfFree(ctx, h, t)
-			if failure == nil {
-				failure = err
+			if firstErr == nil {
+				firstErr = err
 			}
 		}
 	})
-	return cmp.Or(err, failure)
+	return cmp.Or(err, firstErr)
 }
 
 // listTenants visits each tenant with its files, and the oldest epoch among them.
-func (s *Store) listTenants(ctx context.Context, visit func(t tenant, files listing, oldest uint64)) error {
+//
+// It makes one listing of the whole store, whose names are ordered by tenant and then by epoch. So a tenant's first
+// object has its oldest epoch, and the tenant is complete when the next one begins.
+func (s *Store) listTenants(ctx context.Context, visit func(t tenant, files listing, oldestEpoch uint64)) error {
 	var (
-		current tenant
-		files   listing
-		oldest  uint64
+		current     tenant
+		files       listing
+		oldestEpoch uint64
 	)
 
-	finish := func() {
-		if oldest > 0 {
-			visit(current, files, oldest)
+	visitCurrent := func() {
+		if oldestEpoch > 0 { // it is 0 before the first tenant
+			visit(current, files, oldestEpoch)
 		}
 	}
 	err := s.objects.List(ctx, dataDir, func(o objects.Object) {
 		dir, epoch := parseName(o.Name)
-		if epoch == 0 {
+		if epoch == 0 { // no proxy has stored this object
 			return
 		}
 		if dir != current.dir {
-			finish()
+			visitCurrent()
 			current = tenant{s, strings.Clone(dir)}
 			files = listing{}
-			oldest = epoch
+			oldestEpoch = epoch
 		}
 		files.add(current, o)
 	})
 	if err == nil {
-		finish()
+		visitCurrent()
 	}
 	return err
 }
@@ -100,9 +106,13 @@ func (m *Manager) collectIfFree(ctx context.Context, h *holder.Holder, t tenant)
 	defer func() { _ = held.Release(ctx) }() // or it expires
 
 	l, err := t.listFor(ctx, held)
-	if err != nil || l.Epoch() == 0 {
+	if err != nil {
 		return err
 	}
+	if l.Epoch() == 0 { // the tenant has no objects, apart from forgotten ones
+		return nil
+	}
+	// If the current version cannot be restored, delete nothing.
 	if _, err := l.Chain(l.Head()); err != nil {
 		return corruptError(err)
 	}

@@ -30,7 +30,8 @@ type Database struct {
 	// usable ends when no more commits will be stored. Its cause says why.
 	usable context.Context
 	fail   context.CancelCauseFunc
-	// requests has a unit taken for each request at the application, or all of them for a checkpoint.
+	// requests works like a read-write lock whose waits can time out. Each request to the application takes one
+	// unit, and a checkpoint takes all of them; see [Database.BeginRequest].
 	requests       *semaphore.Weighted
 	uploadDue      chan struct{}  // wakes uploadLoop
 	maintenanceDue chan struct{}  // wakes maintenanceLoop
@@ -38,12 +39,12 @@ type Database struct {
 	closeOnce      sync.Once
 	closeErr       error
 
-	mu      sync.Mutex
-	stored  local.State    // every commit up to this state is in the store
-	current *upload        // in progress, or the last
-	next    *upload        // has not begun
-	objects listing        // known to be in the store
-	chain   []catalog.File // the files that restore this epoch's last upload; the copy has them too
+	mu            sync.Mutex
+	storedState   local.State    // the state of the copy up to which every commit is in the store
+	currentUpload *upload        // in progress, or the last
+	nextUpload    *upload        // has not begun; barriers for newer commits wait for it
+	objects       listing        // the tenant's files and markers that are known to be in the store
+	chain         []catalog.File // restores this epoch's last upload; also kept on disk, for compaction
 }
 
 func newDatabase(m *Manager, held *holder.Lease) *Database {
@@ -53,18 +54,20 @@ func newDatabase(m *Manager, held *holder.Lease) *Database {
 		lease:          held,
 		log:            m.config.Log.With("key", held.Key(), "epoch", held.Epoch()),
 		requests:       semaphore.NewWeighted(allRequests),
-		next:           newUpload(),
+		nextUpload:     newUpload(),
 		uploadDue:      make(chan struct{}, 1),
 		maintenanceDue: make(chan struct{}, 1),
 	}
 }
 
+// openCopy opens the database that has been restored to dir. All its content came from the store, so its first
+// state counts as stored.
 func (d *Database) openCopy(dir local.Dir) (err error) {
 	d.copy, err = local.Open(dir, d.lease.Epoch())
 	if err != nil {
 		return err
 	}
-	d.stored, err = d.copy.State()
+	d.storedState, err = d.copy.State()
 	if err != nil {
 		_ = d.copy.Close()
 	}
@@ -89,8 +92,11 @@ func (d *Database) Path() string { return d.copy.Path() }
 func (d *Database) Context() context.Context { return d.usable }
 
 // BeginRequest waits for a checkpoint in progress. If it returns nil, the caller must call EndRequest when the
-// application has responded. Checkpoints prefer the gaps between requests, because they take the write lock: an
-// application that never had a second writer would not expect SQLITE_BUSY.
+// application has responded.
+//
+// A checkpoint moves commits from SQLite's write-ahead log into the database file, for which this process takes the
+// write lock. An application with a single connection does not expect to find its database locked, and may fail
+// with SQLITE_BUSY. These two methods let checkpoints run in the gaps between requests.
 func (d *Database) BeginRequest(ctx context.Context) error {
 	if err := context.Cause(d.usable); err != nil {
 		return err
@@ -116,7 +122,7 @@ func (d *Database) close(ctx context.Context) error {
 	// If the key was forgotten, one of this epoch's uploads may have arrived after the erasure.
 	defer m.forgotten.eraseIfForgotten(d.lease.Key(), d.lease.Epoch())
 
-	if d.usable.Err() != nil { // the failure has been reported
+	if d.usable.Err() != nil { // the database has already failed, and can store nothing more
 		d.discard()
 		return nil
 	}
@@ -128,6 +134,7 @@ func (d *Database) close(ctx context.Context) error {
 
 	ctx, cancel := context.WithTimeout(context.Background(), m.config.Timeout)
 	defer cancel()
+	// Mark the final version, so that the next owner notices if its files are missing.
 	if err := d.markHead(ctx); err != nil {
 		d.log.Warn("cannot mark the last upload; the next owner continues as after a crash", "error", err)
 	}
@@ -137,8 +144,8 @@ func (d *Database) close(ctx context.Context) error {
 // storeAndDiscard stores the commits so far, locks out further writers, and stores what they have committed
 // meanwhile. It discards the copy in any case.
 func (d *Database) storeAndDiscard(ctx context.Context) error {
-	// Wait for the store before taking a place among the closing databases. If the store is failing, their
-	// timeouts then run together instead of one after another.
+	// The semaphore manager.closing lets only a few databases close at once, so do the first wait outside it. If
+	// the store is down, all databases then time out together, instead of one group after another.
 	err := d.Barrier().Wait(context.Background())
 	_ = d.manager.closing.Acquire(context.Background(), 1)
 	defer d.manager.closing.Release(1)

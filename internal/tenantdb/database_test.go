@@ -16,12 +16,21 @@ import (
 	"github.com/leasenode/leasenode/internal/test/testsize"
 )
 
+// These tests use the helpers in harness_test.go, with a database that is a table of notes:
+//
+//	start(key)  takes the key at a new epoch, without telling its previous owner, and restores the database
+//	commit("a") adds a note
+//	flush()     waits until the commits are stored, as a response does
+//	write("a")  commits and flushes each note, so that each is one upload
+//	notes()     returns all notes, concatenated
+//	stop()      closes the database, and releases the key; an owner that is not stopped has "crashed"
+
 func TestDatabaseFollowsItsLease(t *testing.T) {
 	s := newService(t)
 	a := s.replica()
 	b := s.replica()
-	a.start(acme).write("a", "b") // and crashes
-	require.Empty(t, a.start(strings.ToLower(acme)).notes())
+	a.start(acme).write("a", "b")                            // and crashes
+	require.Empty(t, a.start(strings.ToLower(acme)).notes()) // a key that differs in case is another tenant
 	before, _ := s.files(dataDir)
 	reader := b.start(acme)
 	require.Equal(t, "ab", reader.notes())
@@ -52,7 +61,7 @@ func TestWritesShareAnUploadAndReadsMakeNoRequest(t *testing.T) {
 	require.Equal(t, "a", o.notes())
 	require.True(t, o.Barrier().Passed())
 
-	release := r.objects.hold(t)
+	release := r.objects.hold(t) // blocks uploads
 	o.commit("b")
 	first := o.Barrier()
 	r.await("the upload has begun", func() bool { return r.objects.requests.Load() == 1 })
@@ -65,13 +74,13 @@ func TestWritesShareAnUploadAndReadsMakeNoRequest(t *testing.T) {
 	}
 	release()
 	require.NoError(t, last.Wait(t.Context()))
-	require.EqualValues(t, 2, r.objects.requests.Load())
+	require.EqualValues(t, 2, r.objects.requests.Load()) // one upload for "b", and one for all the "c"
 }
 
 func TestSlowUploadFailsItsResponseAndStillSucceeds(t *testing.T) {
 	r := newService(t).replica(func(c *Config) { c.Timeout = 10 * time.Millisecond })
 	o := r.start(acme)
-	release := r.objects.hold(t)
+	release := r.objects.hold(t) // blocks uploads
 	o.commit("a")
 	barrier := o.Barrier()
 	require.ErrorIs(t, barrier.Wait(t.Context()), ErrNotStored)
@@ -80,6 +89,8 @@ func TestSlowUploadFailsItsResponseAndStillSucceeds(t *testing.T) {
 	r.await("the commit is stored", barrier.Passed)
 }
 
+// An upload is delayed until the next owner has started. It is either the epoch's first (a snapshot), or a later
+// one.
 func TestLateUploadIsNeverRestored(t *testing.T) {
 	for name, acknowledged := range map[string][]string{"snapshot": nil, "change": {"a"}} {
 		t.Run(name, func(t *testing.T) {
@@ -87,7 +98,7 @@ func TestLateUploadIsNeverRestored(t *testing.T) {
 			a := s.replica()
 			b := s.replica()
 			former := a.start(acme).write(acknowledged...)
-			release := a.objects.hold(t)
+			release := a.objects.hold(t) // blocks uploads
 			former.commit("late")
 			b.start(acme)
 			release()
@@ -97,6 +108,8 @@ func TestLateUploadIsNeverRestored(t *testing.T) {
 	}
 }
 
+// An owner that has lost its key makes 32 more uploads, which triggers a compaction. It must not delete the merged
+// files, because its successor's version needs the first of them.
 func TestFormerOwnerDeletesNothing(t *testing.T) {
 	s := newService(t)
 	former := s.replica(withoutHistory).start(acme).write("a")
@@ -106,6 +119,8 @@ func TestFormerOwnerDeletesNothing(t *testing.T) {
 	require.Equal(t, "a", s.replica().start(acme).notes())
 }
 
+// The store must become small again after many moves, after enough uploads for a compaction, and after a large
+// table is dropped. The limit on objects allows for the unneeded markers, which are deleted only 16 at a time.
 func TestSpaceFollowsTheDatabase(t *testing.T) {
 	s := newService(t)
 	r := s.replica(withoutHistory)
@@ -156,7 +171,7 @@ func TestCheckpointsLimitTheWALAndNeverBlockARequest(t *testing.T) {
 	clients.Wait()
 	wal, err := os.Stat(o.Path() + "-wal")
 	require.NoError(t, err)
-	require.Less(t, wal.Size(), int64(9<<20))
+	require.Less(t, wal.Size(), int64(9<<20)) // a checkpoint is due after every 4 MiB
 	require.Len(t, r.start(acme).notes(), 2*requests)
 }
 
@@ -164,12 +179,13 @@ func TestCloseWaitsForATransaction(t *testing.T) {
 	r := newService(t).replica()
 	o := r.start(acme).write("a")
 	o.exec("BEGIN; INSERT INTO notes VALUES ('b')")
+	// Commit only when Close has found the database locked, and checks its context before it tries again.
 	waiting := &pollingContext{Context: t.Context(), onPoll: sync.OnceFunc(func() { o.exec("COMMIT") })}
 	require.NoError(t, o.Close(waiting))
 	require.Equal(t, "ab", r.start(acme).notes())
 }
 
-// pollingContext tells when its user considers giving up.
+// pollingContext calls onPoll whenever somebody checks whether it has ended.
 type pollingContext struct {
 	context.Context
 	onPoll func()
@@ -180,6 +196,8 @@ func (c *pollingContext) Err() error {
 	return nil
 }
 
+// The application runs one statement before its database is closed, and another after. Whatever state the first has
+// left the connection in, everything after the close must fail.
 func TestStaleConnectionFails(t *testing.T) {
 	const insert = "INSERT INTO notes VALUES ('lost')"
 	for name, test := range map[string]struct{ before, after string }{
@@ -247,6 +265,8 @@ func TestApplicationMayCheckpointAndDisconnect(t *testing.T) {
 	require.Equal(t, "PFRT", r.start(acme).notes())
 }
 
+// The application keeps trying to create its database file while the copy is being deleted. If it succeeded, it
+// would have an empty database that nobody uploads.
 func TestEarlierPathNeverBecomesANewDatabase(t *testing.T) {
 	r := newService(t).replica()
 	for range 10 {

@@ -8,6 +8,16 @@
 //	data/KEY/EPOCH/...   a Litestream replica for each epoch that has written
 //	markers/KEY/...      empty objects whose names say which version an epoch has had
 //
+// These terms recur:
+//
+//   - An LTX file has the database pages that one or more uploads have changed. A snapshot has all pages.
+//   - A version is the state of a database after an upload. The head is the current version.
+//   - A chain is the files that restore a version: a snapshot, and the later changes.
+//   - A late upload is one that reaches the store after the key has got a new owner. It must be ignored.
+//   - To mark a version is to store a marker, which tells later owners which version this epoch has had.
+//   - Garbage is the objects that neither the head nor the retained older versions need.
+//   - A key's forgotten floor is an epoch in its lease record. The data of all epochs up to it counts as erased.
+//
 // Four rules keep every acknowledged write. docs/spec/database.pml shows that each is necessary.
 //
 //  1. An owner writes only under its own epoch.

@@ -10,8 +10,12 @@ import (
 )
 
 // This file erases the databases of forgotten tenants. To forget a key is to raise its forgotten floor in the
-// cluster: all state of the epochs up to that floor counts as erased. Every process watches the floors, and
-// deletes the objects of those epochs.
+// cluster: all state of the epochs up to that floor counts as erased.
+//
+// Every process runs two goroutines for that. watchLoop follows the floors, and queues each key whose floor has
+// risen. eraseLoop takes keys from the queue, and deletes their objects from the store.
+//
+// An operator can also "retire" a key, which removes its record from the cluster, and its floor with it.
 
 // forgotten holds the forgotten floors of a service's tenants. It is safe for concurrent use.
 type forgotten struct {
@@ -19,10 +23,13 @@ type forgotten struct {
 
 	mu     sync.Mutex
 	floors map[string]uint64 // by key
-	// unerased is a stack of keys, so that a new forget does not wait while old ones are checked after a start.
+	// unerased has the keys that may have objects to delete. A process that starts queues every key that has a
+	// floor, most of which were erased long ago. The newest entry is taken first, so that it does not wait for
+	// those.
 	unerased []string
 }
 
+// setFloor records the floor of key, and reports whether it has risen. 0 means that the key has none.
 func (f *forgotten) setFloor(key string, floor uint64) (raised bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -35,7 +42,8 @@ func (f *forgotten) setFloor(key string, floor uint64) (raised bool) {
 	return raised
 }
 
-// eraseIfForgotten queues key for erasure if epoch, of which it may have objects, is forgotten.
+// eraseIfForgotten is for a caller that knows that the store may have objects of key from epoch. It queues the key
+// for erasure if that epoch is forgotten.
 func (f *forgotten) eraseIfForgotten(key string, epoch uint64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -58,8 +66,8 @@ func (f *forgotten) pop() string {
 	return key
 }
 
-// watchLoop follows the forgotten floors, including that of the store's record.
-// Its first listing has those that were raised while no proxy ran.
+// watchLoop follows the floors of the service's keys. A watch begins with all existing records, so it also finds
+// the keys that were forgotten while no proxy ran.
 func (m *Manager) watchLoop(ctx context.Context) {
 	request := lease.WatchRequest{Prefix: m.config.Store.service + "/", Sync: true}
 	for ctx.Err() == nil {
@@ -73,6 +81,8 @@ func (m *Manager) watchLoop(ctx context.Context) {
 			for _, e := range update.Events {
 				m.noteEvent(e)
 			}
+			// The same watch covers the key that records which store the service uses; see registration.go. Wake
+			// checkStoreLoop if that key has changed, or may have changed before this watch began.
 			if update.Synced || slices.ContainsFunc(update.Events, m.changesRecord) {
 				wakeup.Signal(m.recordChanged)
 			}
@@ -87,12 +97,13 @@ func (m *Manager) noteEvent(e lease.Event) {
 		m.noteFloor(e.Record.Key, 0)
 	case lease.Forgotten:
 		if d := m.database(e.Record.Key); d != nil && d.lease.Epoch() <= e.Record.ForgottenAtEpoch {
-			d.fail(errForgotten) // sooner than its next renewal would
+			d.fail(errForgotten) // the open database would otherwise learn of it only at its next renewal
 		}
 		m.noteFloor(e.Record.Key, e.Record.ForgottenAtEpoch)
 	}
 }
 
+// noteFloor records the floor of a tenant, and queues the tenant if the floor has risen. It ignores other keys.
 func (m *Manager) noteFloor(key string, floor uint64) {
 	if _, err := ServiceOf(key); err != nil {
 		return
@@ -106,7 +117,7 @@ func (m *Manager) noteFloor(key string, floor uint64) {
 // eraseLoop deletes the objects of forgotten tenants. A key that fails does not delay the others.
 func (m *Manager) eraseLoop(ctx context.Context) {
 	for await(ctx, m.forgotten.wake) {
-		var failed []string
+		var failedKeys []string
 		for {
 			key := m.forgotten.pop()
 			if key == "" || ctx.Err() != nil {
@@ -115,21 +126,21 @@ func (m *Manager) eraseLoop(ctx context.Context) {
 			if err := m.erase(ctx, key); err != nil && ctx.Err() == nil {
 				m.config.Metrics.uploadFailures.Inc()
 				m.config.Log.Warn("cannot erase a forgotten database yet", "key", key, "error", err)
-				failed = append(failed, key)
+				failedKeys = append(failedKeys, key)
 			}
 		}
 
-		for _, key := range failed {
-			m.forgotten.eraseIfForgotten(key, 1) // any epoch may be left, even the first
+		for _, key := range failedKeys {
+			m.forgotten.eraseIfForgotten(key, 1) // queues it again, because every floor includes epoch 1
 		}
-		if failed != nil {
+		if failedKeys != nil {
 			sleep(ctx, maintenanceRetryDelay)
 		}
 	}
 }
 
-// erase deletes the forgotten objects of key. It reads the floor again, because the watch can be behind a
-// retire or a restore that has removed it.
+// erase deletes the forgotten objects of key. It reads the floor from the cluster again, because the watch may be
+// out of date: retiring the key, or restoring the cluster from a backup, can have removed the floor.
 func (m *Manager) erase(ctx context.Context, key string) error {
 	current, err := m.config.Cluster.Get(ctx, lease.GetRequest{Key: key})
 	if err != nil {

@@ -26,9 +26,15 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
+// This file has the helpers of the package's tests. A [service] has replicas, and a [replica] starts a tenant,
+// which gives an [owner]. The test application keeps a table of notes, so after write("a", "b"), notes() is "ab".
+
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-const acme, waitTimeout = "notes/Acme", 30 * time.Second
+const (
+	acme        = "notes/Acme" // the key of the usual tenant
+	waitTimeout = 30 * time.Second
+)
 
 // service is a cluster and a store in a directory.
 type service struct {
@@ -65,7 +71,7 @@ func (s *service) files(dir string) (paths []string, bytes int64) {
 	return paths, bytes
 }
 
-// export returns the notes of a version.
+// export returns the notes that acme had at a time, or the current ones for the zero time.
 func (s *service) export(at time.Time) (string, error) {
 	path := filepath.Join(s.t.TempDir(), "export.db")
 	_, err := s.store(Location{s.dir, "notes"}).Export(s.t.Context(), ExportRequest{Key: acme, Path: path, At: at})
@@ -125,6 +131,7 @@ type owner struct {
 	connection
 }
 
+// start takes the key at a new epoch, and opens its database. A previous owner is not told, and keeps running.
 func (r *replica) start(key string) owner {
 	r.t.Helper()
 	d, err := r.Open(r.t.Context(), r.acquire(key))
@@ -144,6 +151,7 @@ func (o owner) write(notes ...string) owner {
 
 func (o owner) flush() { require.NoError(o.t, o.Barrier().Wait(o.t.Context())) }
 
+// stop closes the database and releases the key, as in a planned move.
 func (o owner) stop() {
 	require.NoError(o.t, o.Close(o.t.Context()))
 	require.NoError(o.t, o.lease.Release(o.t.Context()))
@@ -174,6 +182,7 @@ func (c connection) query(statement string) (result string) {
 	return result
 }
 
+// commit adds a note, without waiting for its upload.
 func (c connection) commit(note string) {
 	c.t.Helper()
 	c.exec("BEGIN IMMEDIATE; CREATE TABLE IF NOT EXISTS notes (body); INSERT INTO notes VALUES (?); COMMIT", note)

@@ -11,10 +11,15 @@ import (
 	"github.com/leasenode/leasenode/internal/tenantdb/internal/catalog"
 )
 
-// maintenanceRetryDelay follows a failure that no client is waiting for.
+// maintenanceRetryDelay is the wait before background work is retried. It can be long, because no client is
+// waiting.
 const maintenanceRetryDelay = 10 * time.Second
 
-// maintenanceLoop keeps the objects of an open database few and small, without delaying its uploads.
+// maintenanceLoop keeps the objects of an open database few and small. Every upload adds a file to d.chain, and a
+// restore has to download them all. So the loop merges them, and deletes the objects that are no longer needed.
+//
+// It runs whenever d.maintenanceDue is signaled, until the database closes or fails. It has its own goroutine, so
+// that it does not delay uploads.
 func (d *Database) maintenanceLoop() {
 	for await(d.usable, d.maintenanceDue) {
 		compactErr := d.compact()
@@ -23,7 +28,7 @@ func (d *Database) maintenanceLoop() {
 		if err == nil {
 			continue
 		}
-		if d.lease.Held() {
+		if d.lease.Held() { // deleting needs the lease, so without it a failure is expected
 			d.reportFailure(err)
 		}
 		sleep(d.usable, maintenanceRetryDelay)
@@ -31,8 +36,9 @@ func (d *Database) maintenanceLoop() {
 	}
 }
 
+// compactionLocked returns the files that should be merged now, or nil.
 func (d *Database) compactionLocked() []catalog.File {
-	return catalog.Compaction(d.chain, d.stored.DatabaseBytes())
+	return catalog.Compaction(d.chain, d.storedState.DatabaseBytes())
 }
 
 // compact merges small files of this epoch into one, if that is due, and uploads it.

@@ -20,7 +20,8 @@ import (
 )
 
 const (
-	// pollInterval leaves most of a second to store a commit that no response waits for.
+	// pollInterval is how often open databases are checked for commits that no response waits for, such as those of
+	// a background job. They should be stored within a second, which leaves 600 ms for the upload.
 	pollInterval = 400 * time.Millisecond
 	// maxTransitions limits the databases that are being opened, and those that are being closed. Each needs
 	// additional file descriptors.
@@ -29,7 +30,7 @@ const (
 
 // Config configures a [Manager].
 type Config struct {
-	// Store must be registered.
+	// Store holds the databases. [Store.Register] must have succeeded.
 	Store   *Store
 	Cluster Cluster
 	// TempDir is where the local copies are.
@@ -48,11 +49,11 @@ type Config struct {
 // Manager opens the databases of one process, and cleans up the store. It is safe for concurrent use.
 type Manager struct {
 	config           Config
-	workspace        *local.Workspace
+	workspace        *local.Workspace    // the directory with the local copies
 	opening, closing *semaphore.Weighted // see maxTransitions
-	forgotten        forgotten
-	recordChanged    chan struct{}   // wakes checkStoreLoop
-	running          context.Context // see [Manager.Context]
+	forgotten        forgotten           // the tenants whose data must be erased
+	recordChanged    chan struct{}       // signaled when the service may have changed to another store
+	running          context.Context     // see [Manager.Context]
 	stop             context.CancelCauseFunc
 	tasks            sync.WaitGroup
 
@@ -66,7 +67,8 @@ func MaxOpen() int {
 	if descriptors == 0 { // no known limit
 		descriptors = math.MaxInt32
 	}
-	return max(1, descriptors/4*3/local.Descriptors)
+	forDatabases := descriptors / 4 * 3
+	return max(1, forDatabases/local.Descriptors)
 }
 
 // DescriptorsFor returns how many file descriptors that many databases need, up to [MaxOpen].
@@ -106,7 +108,8 @@ func (m *Manager) Context() context.Context { return m.running }
 func (m *Manager) Open(ctx context.Context, held *holder.Lease) (*Database, error) {
 	began := m.config.Clock.Monotonic()
 	if former := m.database(held.Key()); former != nil && former.lease.Epoch() < held.Epoch() {
-		// The application must not serve the new epoch through a connection that still works.
+		// This process still has the database open from an earlier epoch. Close it, which breaks the application's
+		// connections to it. The application could otherwise serve the new epoch from the outdated file.
 		former.fail(errClosed)
 		_ = former.Close(ctx)
 	}
@@ -126,7 +129,7 @@ func (m *Manager) Open(ctx context.Context, held *holder.Lease) (*Database, erro
 		level = slog.LevelInfo
 	}
 
-	d.log.Log(ctx, level, "restored the database", "bytes", d.stored.DatabaseBytes(), "duration", duration)
+	d.log.Log(ctx, level, "restored the database", "bytes", d.storedState.DatabaseBytes(), "duration", duration)
 	d.start()
 	added := m.add(d)
 	if !added {
@@ -162,8 +165,10 @@ func (m *Manager) restore(ctx context.Context, held *holder.Lease) (*Database, e
 		err = d.markHead(ctx)
 	}
 
-	if lost := held.Check(); lost != nil { // the successor may have deleted what seemed to be missing
-		err = lost
+	// If the lease was lost, the next owner may have deleted files that this restore needed. That looks like
+	// corruption, so report the lost lease instead.
+	if leaseErr := held.Check(); leaseErr != nil {
+		err = leaseErr
 	}
 	if err != nil {
 		return nil, errors.Join(err, dir.Remove())
@@ -222,6 +227,7 @@ func (m *Manager) Flush(ctx context.Context) error {
 		barriers = append(barriers, d.Barrier())
 	}
 	for _, b := range barriers {
+		// Skip a database that has closed or failed, because it can store nothing more.
 		if err := b.Wait(ctx); err != nil && b.database.usable.Err() == nil {
 			return err
 		}

@@ -19,17 +19,24 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// The cluster records the store of a service. Otherwise, a missing mount would look like a new service, and an old
-// copy like the store itself.
+// This file makes sure that all replicas of a service use the same store. Without it, a directory that is not
+// mounted would look like a new service, and yesterday's copy of the store like the store itself.
 //
-// The record is the key SERVICE/sqlite/STORE_ID/CLUSTER_ID. To stamp the store, a process acquires that key, stores
-// an object that is named after the epoch, and raises the key's forgotten floor to it. A store without a stamp that
-// high is a copy. The floor also survives a restore, and keeps the cluster from retiring the key automatically.
+// To recognize another store, each has a random ID in its manifest. The cluster remembers that ID in the name of a
+// key, called the "record": SERVICE/sqlite/STORE_ID/CLUSTER_ID.
+//
+// A copy has the same ID, so proxies also "stamp" the store when they start and stop. For example, a proxy acquires
+// the record, and gets epoch 7. It stores the empty object stamps/7, and then raises the record's forgotten floor
+// to 7. A copy from before that has stamps only up to 6, which is below the floor, and is rejected.
+//
+// Nothing is erased here. The floor serves as a number that the cluster keeps for good: it survives a restore from
+// a backup, and keeps the cluster from removing ("retiring") the unused key automatically. A record with a floor of
+// 0 has never been stamped, or was retired by an operator.
 
 const (
 	stampsDir = "stamps"
-	// keptStamps is how many old stamps remain. It is more than can be replaced during one listing, so a
-	// listing never misses them all.
+	// keptStamps is how many old stamps remain. A listing can miss both an object that is added meanwhile and one
+	// that is deleted meanwhile. If only the latest stamp were kept, a listing could therefore find none.
 	keptStamps = 16
 )
 
@@ -42,6 +49,8 @@ func (s *Store) Register(ctx context.Context, cluster Cluster) error {
 	}
 	defer h.Close()
 
+	// h.Run holds a lease while it calls a function. The lock keeps two replicas that start together from
+	// registering different stores.
 	err = h.Run(ctx, s.keyPrefix()+"lock", func(ctx context.Context, _ *holder.Lease) error {
 		if err := s.identify(ctx, cluster); err != nil {
 			return err
@@ -56,7 +65,7 @@ func (s *Store) Register(ctx context.Context, cluster Cluster) error {
 	return err
 }
 
-// Stamp makes every copy of the store so far recognizable as one. It must follow Register.
+// Stamp stamps the store, so that all copies that were made before are rejected. It must follow Register.
 func (s *Store) Stamp(ctx context.Context, cluster Cluster) error {
 	h, err := newHolder(cluster)
 	if err != nil {
@@ -78,7 +87,8 @@ func (s *Store) recordKey() string { return s.keyPrefix() + s.id + "/" + s.clust
 
 func stampName(epoch uint64) string { return fmt.Sprintf("%s/%0*d", stampsDir, epochDigits, epoch) }
 
-// identify sets the IDs from the record or, if there is none, from the store and the cluster.
+// identify sets s.id and s.cluster. If the service has a record, they come from its name, and the store must match.
+// Otherwise this is the first registration, and they come from the store and the cluster themselves.
 func (s *Store) identify(ctx context.Context, cluster Cluster) error {
 	page, err := cluster.List(ctx, lease.ListRequest{Prefix: s.keyPrefix(), PageSize: lease.MaxPageSize})
 	if err != nil {
@@ -128,7 +138,8 @@ func (s *Store) stamp(ctx context.Context, record *holder.Lease) error {
 		return fmt.Errorf("record the store in the cluster, which needs the forget permission on %s: %w",
 			s.keyPrefix(), err)
 	}
-	return s.objects.Delete(ctx, stamps[:max(0, len(stamps)-keptStamps)])
+	surplus := max(0, len(stamps)-keptStamps)
+	return s.objects.Delete(ctx, stamps[:surplus])
 }
 
 // checkStamps returns the names of this cluster's stamps in order, or an error if none reaches the record's floor.
@@ -136,6 +147,7 @@ func (s *Store) checkStamps(ctx context.Context, record lease.Record) (names []s
 	floor := record.ForgottenAtEpoch
 	err = s.objects.List(ctx, stampsDir, func(o objects.Object) {
 		epoch, err := strconv.ParseUint(strings.TrimPrefix(o.Name, stampsDir+"/"), 10, 64)
+		// A stamp that is far above the record's epoch is from another cluster, and proves nothing to this one.
 		if err == nil && epoch < record.Epoch+catalog.ClusterGap {
 			names = append(names, o.Name)
 		}
@@ -144,7 +156,8 @@ func (s *Store) checkStamps(ctx context.Context, record lease.Record) (names []s
 		return nil, err
 	}
 	slices.Sort(names)
-	if floor > 0 && (len(names) == 0 || names[len(names)-1] < stampName(floor)) {
+	reachesFloor := len(names) > 0 && names[len(names)-1] >= stampName(floor) // names sort by epoch
+	if floor > 0 && !reachesFloor {
 		return nil, fmt.Errorf("%s is an outdated copy: %w", s.url, ErrWrongStore)
 	}
 	return names, nil
@@ -171,7 +184,8 @@ func newHolder(cluster Cluster) (*holder.Holder, error) {
 	return holder.New(cluster, holder.Config{Logger: slog.New(slog.DiscardHandler)})
 }
 
-// changesRecord reports whether e affects the cluster's record of the store; see registration.go.
+// changesRecord reports whether e affects the cluster's record of the store. [Manager.watchLoop] then signals
+// m.recordChanged.
 func (m *Manager) changesRecord(e lease.Event) bool {
 	return (e.Kind == lease.Forgotten || e.Kind == lease.Retired) && e.Record.Key == m.config.Store.recordKey()
 }
@@ -183,7 +197,9 @@ func (m *Manager) checkStoreLoop(ctx context.Context) {
 		err := m.config.Store.checkRecord(ctx, m.config.Cluster)
 		if errors.Is(err, ErrWrongStore) {
 			m.stop(err)
-		} else if err != nil { // an outage proves nothing, and is a likely reason to change the store
+		} else if err != nil {
+			// The check could not be made. Keep trying, because an outage of this store is just when an operator
+			// would move the service to another.
 			sleep(ctx, maxRetryDelay)
 			wakeup.Signal(m.recordChanged)
 		}

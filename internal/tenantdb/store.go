@@ -14,11 +14,10 @@ import (
 )
 
 const (
-	// DefaultTimeout is the default of [Config.Timeout]. It is also the least time that a request to the store may
-	// go without progress, so that a short timeout for responses does not keep a slow upload from ever succeeding.
+	// DefaultTimeout is the default of [Config.Timeout].
 	DefaultTimeout = 30 * time.Second
 
-	format           = 1
+	format           = 1 // the version of the store's layout
 	maxManifestBytes = 4 << 10
 )
 
@@ -41,12 +40,16 @@ type Store struct {
 	objects objects.Store
 	url     string
 	service string
-	// Register sets these. cluster is the ID of the cluster at the registration, which a restored one keeps.
+	// Register sets these. id is the random ID in the store's manifest. cluster is the ID of the cluster that first
+	// registered the store. It stays the same if that cluster is restored from a backup.
 	id, cluster string
 }
 
 // OpenStore returns the store at a location, without sending a request. An unsupported URL is a
-// [*lease.InvalidError]. See [DefaultTimeout] for timeout.
+// [*lease.InvalidError].
+//
+// A request to S3 fails if it makes no progress for timeout, or for [DefaultTimeout] if that is longer. A user may
+// choose a short timeout so that responses fail quickly, but a slow upload must still be able to finish.
 func OpenStore(ctx context.Context, at Location, timeout time.Duration) (*Store, error) {
 	o, err := objects.Open(ctx, at.URL, max(timeout, DefaultTimeout))
 	if err != nil {

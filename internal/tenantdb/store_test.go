@@ -18,6 +18,15 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
+// These tests use the helpers in harness_test.go, with a database that is a table of notes:
+//
+//	start(key)  takes the key at a new epoch, without telling its previous owner, and restores the database
+//	commit("a") adds a note
+//	flush()     waits until the commits are stored, as a response does
+//	write("a")  commits and flushes each note, so that each is one upload
+//	notes()     returns all notes, concatenated
+//	stop()      closes the database, and releases the key; an owner that is not stopped has "crashed"
+
 func TestMissingObjectFailsOnlyItsTenant(t *testing.T) {
 	s := newService(t)
 	r := s.replica()
@@ -27,6 +36,7 @@ func TestMissingObjectFailsOnlyItsTenant(t *testing.T) {
 	epoch := o.tenant.replicaDir(2)
 	paths, _ := s.files(epoch)
 	require.Len(t, paths, 3)
+	// Remove in turn each file of epoch 2, the epoch's directory, and the tenant's directory.
 	away := filepath.Join(t.TempDir(), "away")
 	for _, path := range append(paths, filepath.Join(s.dir, epoch), filepath.Join(s.dir, epoch, "..")) {
 		require.NoError(t, os.Rename(path, away))
@@ -51,6 +61,8 @@ func TestCorruptObjectIsNeverRestored(t *testing.T) {
 	r := s.replica()
 	r.start(acme).write("a", "b").stop()
 	paths, _ := s.files(dataDir)
+	// paths[0] is the upload of "b", and paths[1] the snapshot with "a". Replace the former with nothing, with the
+	// snapshot, and with versions of itself that are truncated or changed in one of the last 40 bytes.
 	intact, err := os.ReadFile(paths[0])
 	require.NoError(t, err)
 	older, err := os.ReadFile(paths[1])
@@ -98,12 +110,15 @@ func TestRegistrationAllowsOneStorePerService(t *testing.T) {
 	require.ErrorContains(t, s.store(Location{s.dir, "blog"}).Register(t.Context(), s.cluster), `belongs to the service "notes"`)
 }
 
+// The service moves to a copy of its store. Each registration adds a "stamp" object to the copy, which the original
+// lacks. The original must then be rejected, even by a replica that is already running.
 func TestOnlyOneCopyOfAStoreIsUsed(t *testing.T) {
 	s := newService(t)
 	r := s.replica()
 	o := r.start(acme).write("a")
 	moved := s.store(Location{t.TempDir(), "notes"})
 	require.NoError(t, os.CopyFS(moved.url, os.DirFS(s.dir)))
+	// Neither a stray file nor the far higher stamp of another cluster may make the original look current.
 	for _, stray := range []string{stampsDir + "/Thumbs.db", stampName(1e15)} {
 		require.NoError(t, r.config.Store.putBytes(t.Context(), stray, nil))
 	}
@@ -126,7 +141,7 @@ func TestForgetSparesTheHigherEpochsOfAnotherCluster(t *testing.T) {
 	r.start(acme)
 	other := r.store(Location{r.dir, "notes"})
 	other.cluster = "other"
-	_, err := other.tenant(acme).erase(t.Context(), 1)
+	_, err := other.tenant(acme).erase(t.Context(), 1) // up to epoch 1, whose data epoch 2 still needs
 	require.ErrorIs(t, err, ErrForeign)
 	require.Equal(t, "a", r.start(acme).notes())
 }
@@ -147,6 +162,7 @@ func TestForgetErasesOpenAndIdleTenants(t *testing.T) {
 	o.stop()
 	awaitEmpty()
 
+	// A tenant is forgotten while no proxy runs. Its objects are ignored, and the next proxy to start deletes them.
 	r.start(acme).write("b").stop()
 	require.NoError(t, r.Close()) // no proxy sees the next forget
 	require.NoError(t, s.acquire(acme).Forget(t.Context()))
@@ -156,6 +172,7 @@ func TestForgetErasesOpenAndIdleTenants(t *testing.T) {
 	r = s.replica()
 	awaitEmpty()
 
+	// An upload arrives after the erasure. The daily cleanup deletes it.
 	require.NoError(t, r.config.Store.putBytes(t.Context(), o.tenant.replicaDir(1)+"/late.tmp", nil))
 	require.NoError(t, r.cleanUp(t.Context()))
 	awaitEmpty()
@@ -171,6 +188,8 @@ func TestCleanupExpiresTheHistoryOfIdleTenants(t *testing.T) {
 	o := r.start(acme).write("b")
 	o.stop()
 	require.NoError(t, r.config.Store.putBytes(t.Context(), o.tenant.replicaDir(1)+"/crashed.tmp", nil))
+	// Two tenants have two snapshots each. The first cleanup deletes only the temporary file. The second is after
+	// the retention of an hour, and also deletes the older snapshots.
 	for _, want := range []int{4, 2} {
 		require.NoError(t, r.cleanUp(t.Context()))
 		s.await("the garbage is deleted", func() bool {
@@ -193,7 +212,7 @@ func TestExportFindsEarlierVersionsAcrossMovesAndImports(t *testing.T) {
 	s := newService(t)
 	r := s.replica()
 	beginning := s.instant()
-	times := map[string]time.Time{}
+	times := map[string]time.Time{} // from the expected notes to the time at which the database had them
 	for range 2 {
 		o := r.start(acme)
 		for range 2 {
@@ -201,7 +220,7 @@ func TestExportFindsEarlierVersionsAcrossMovesAndImports(t *testing.T) {
 			times[notes] = s.instant()
 		}
 	}
-	path := filepath.Join(t.TempDir(), "in use %41.db")
+	path := filepath.Join(t.TempDir(), "in use %41.db") // the name must not be decoded as a URI
 	source := connect(t, path)
 	source.exec("PRAGMA page_size = 65536; PRAGMA journal_mode = WAL")
 	source.commit("imported")
@@ -227,7 +246,7 @@ func TestExportIgnoresCorruptionOfOtherVersions(t *testing.T) {
 	o := r.start(acme).write("a", "b")
 	r.start(acme).write("c")
 	paths, _ := r.files(o.tenant.replicaDir(1))
-	require.NoError(t, os.Truncate(paths[0], 0))
+	require.NoError(t, os.Truncate(paths[0], 0)) // a file of epoch 1; epoch 2 has its own snapshot
 	notes, err := r.export(time.Now())
 	require.NoError(t, err)
 	require.Equal(t, "abc", notes)
@@ -239,7 +258,7 @@ func TestImportRejectsWhatIsNotADatabase(t *testing.T) {
 	c.commit("a")
 	corrupt, err := os.ReadFile(path)
 	require.NoError(t, err)
-	clear(corrupt[4096:])
+	clear(corrupt[4096:]) // all but the first page
 	for _, content := range [][]byte{nil, []byte("CREATE TABLE notes (body)"), corrupt} {
 		require.NoError(t, os.WriteFile(path, content, 0o600))
 		_, err := NewSnapshot(t.Context(), path)

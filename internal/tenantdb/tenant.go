@@ -18,6 +18,12 @@ import (
 	"github.com/leasenode/leasenode/internal/tenantdb/internal/objects"
 )
 
+// This file reads and writes the objects of one tenant. Package catalog decides which objects are needed, and this
+// file translates between its values and the names in the store. With the leading zeros left out:
+//
+//	data/acme/7/LEVEL/3-5.ltx     the file with uploads 3 to 5 of epoch 7; LEVEL is where Litestream expects it
+//	markers/acme/8-7-5-CLUSTER    the marker by which epoch 8 says that it has had upload 5 of epoch 7
+
 const (
 	dataDir    = "data"
 	markersDir = "markers"
@@ -29,11 +35,10 @@ const (
 	maxListings = 3
 )
 
-// tenant is the part of a store that belongs to one key. It maps the files and markers of package catalog
-// to the names of objects; the package comment shows the layout.
+// tenant is the part of a store that belongs to one key.
 type tenant struct {
 	store *Store
-	dir   string
+	dir   string // "acme" in the examples above
 }
 
 // tenant returns the tenant with a lease's key. If the key has capital letters, its directory also has a
@@ -52,6 +57,7 @@ func (t tenant) key() string {
 	return t.store.service + "/" + key
 }
 
+// replicaDir returns the directory with the files of an epoch, which Litestream calls a replica.
 func (t tenant) replicaDir(epoch uint64) string {
 	return fmt.Sprintf("%s/%s/%0*d", dataDir, t.dir, epochDigits, epoch)
 }
@@ -65,7 +71,8 @@ func (t tenant) markerName(m catalog.Marker) string {
 		markersDir, t.dir, epochDigits, m.Epoch, m.Version.Epoch, m.Version.TXID, m.Cluster)
 }
 
-// parseName returns the directory of the tenant that has stored an object, and its epoch, or 0.
+// parseName returns the tenant's directory and the epoch from the name of a file or a marker. Both have the form
+// KIND/TENANT/EPOCH..., and the epoch is 0 for any other name.
 func parseName(name string) (dir string, epoch uint64) {
 	parts := strings.Split(name, "/")
 	if len(parts) < 3 || len(parts[2]) < epochDigits {
@@ -78,7 +85,7 @@ func parseName(name string) (dir string, epoch uint64) {
 // listing is what the store has for a tenant.
 type listing struct {
 	catalog.Catalog
-	// debris names the unfinished files of former owners.
+	// debris names the temporary files that former owners have left, by crashing during an upload.
 	debris []string
 }
 
@@ -103,8 +110,10 @@ func (l *listing) add(t tenant, o objects.Object) {
 	}
 }
 
-// list returns the objects of the epochs above a forgotten floor. It lists the markers first, because the files
-// that a marker names were stored before it.
+// list returns the objects of the epochs above a forgotten floor.
+//
+// An owner may be uploading meanwhile, and stores each file before the marker that names it. Listing the markers
+// first ensures that the result has no marker whose file was too new to be listed.
 func (t tenant) list(ctx context.Context, floor uint64) (listing, error) {
 	var l listing
 	for _, dir := range []string{markersDir, dataDir} {
@@ -117,20 +126,24 @@ func (t tenant) list(ctx context.Context, floor uint64) (listing, error) {
 			return listing{}, err
 		}
 	}
-	if l.Epoch() == 0 { // a new tenant, unless the whole store is gone
+	if l.Epoch() == 0 { // no objects: the tenant is new, unless the whole store is gone
 		return l, t.store.checkManifest(ctx)
 	}
 	return l, nil
 }
 
-// listFor returns the objects that the holder of a new lease may continue.
+// listFor lists the objects for a new owner, and checks that it may continue the database. Its epoch must be above
+// all those in the store; see [catalog.Catalog.Admits].
 func (t tenant) listFor(ctx context.Context, held *holder.Lease) (listing, error) {
 	l, err := t.list(ctx, held.ForgottenAtEpoch())
-	if err != nil || l.Admits(t.store.cluster, held.Epoch()) {
+	if err != nil {
 		return l, err
 	}
+	if l.Admits(t.store.cluster, held.Epoch()) {
+		return l, nil
+	}
 
-	// The objects are either from a successor, or from another cluster.
+	// If the lease was lost, the objects can be from a later owner. Otherwise they must be from another cluster.
 	if err := held.Check(); err != nil {
 		return l, err
 	}
@@ -204,8 +217,11 @@ func (l listing) garbage(now time.Time, retention time.Duration) (garbage listin
 	return garbage, len(garbage.Files) > 0 || len(garbage.debris) > 0 || len(garbage.Markers) >= minMarkers
 }
 
-// delete deletes garbage. The renewal proves, without a clock, that no successor has listed the store before
-// what replaces the garbage was there. The deletions are then harmless, however late they arrive.
+// delete deletes garbage. The objects that replace it must already be in the store.
+//
+// It renews the lease first. If that succeeds, the key has had no later owner so far. Every later owner will
+// therefore find the replacements, and will not need the garbage. So the deletions are harmless even if they are
+// delayed until after the lease has expired.
 func (t tenant) delete(ctx context.Context, held *holder.Lease, garbage listing) error {
 	if err := held.Renew(ctx); err != nil {
 		return err
@@ -226,7 +242,8 @@ func (t tenant) erase(ctx context.Context, floor uint64) (erased int, err error)
 	if err != nil {
 		return 0, err
 	}
-	if l.IsForeign(t.store.cluster) { // the floor says nothing about those epochs
+	// If another cluster has written the latest epoch, this cluster's floor says nothing about the data.
+	if l.IsForeign(t.store.cluster) {
 		return 0, foreignError(l.Catalog)
 	}
 

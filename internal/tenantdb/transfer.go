@@ -18,6 +18,12 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file implements "leasenode database export" and "import", which copy a tenant's database between the store
+// and an ordinary SQLite file.
+//
+// An export can choose from the tenant's "history": the versions that can still be restored, oldest first. Each is
+// represented by the last file of its chain.
+
 // ServiceOf returns the service in the key of a tenant's lease, or a [*lease.InvalidError] for another key.
 func ServiceOf(key string) (string, error) {
 	service, name, _ := strings.Cut(key, "/")
@@ -82,7 +88,8 @@ func (s *Store) Export(ctx context.Context, req ExportRequest) (result Exported,
 
 // restoreAt restores the newest intact version that is not later than at, or the current one if at is zero.
 func (t tenant) restoreAt(ctx context.Context, at time.Time, dir local.Dir) (Exported, error) {
-	l, err := t.list(ctx, 0)
+	const noFloor = 0 // only the cluster knows the forgotten floor, and an export does not contact it
+	l, err := t.list(ctx, noFloor)
 	if err != nil {
 		return Exported{}, err
 	}
@@ -91,17 +98,20 @@ func (t tenant) restoreAt(ctx context.Context, at time.Time, dir local.Dir) (Exp
 	}
 
 	history := l.History()
-	if _, err := l.Chain(l.Head()); err != nil && (at.IsZero() || len(history) == 0) {
+	// A missing file of the current version does not matter if an earlier version is wanted and available.
+	needsHead := at.IsZero() || len(history) == 0
+	if _, err := l.Chain(l.Head()); err != nil && needsHead {
 		return Exported{}, gapError{err}
 	}
 	if at.IsZero() {
 		return t.restoreThrough(ctx, l.Catalog, history[len(history)-1], dir)
 	}
 
-	candidates, err := t.until(ctx, history, at)
+	candidates, err := t.historyUntil(ctx, history, at)
 	if err != nil {
 		return Exported{}, err
 	}
+	// Try the newest candidate first, and fall back to an older one only if it is corrupt.
 	var result Exported
 	for _, last := range slices.Backward(candidates) {
 		result, err = t.restoreThrough(ctx, l.Catalog, last, dir)
@@ -124,11 +134,13 @@ func (t tenant) restoreThrough(
 	return result, t.restore(ctx, c, last.Version(), dir)
 }
 
-// until returns the part of a history that is not later than at. It reads the times from the files, because those
+// historyUntil returns the part of a history that is not later than at. It reads the times from the files, because those
 // of a listing are rounded, and change when a store is copied.
-func (t tenant) until(ctx context.Context, history []catalog.File, at time.Time) ([]catalog.File, error) {
-	notFound := ErrCorrupt
-	// This is a binary search that drops unreadable files. history[:earlier] is known not to be later than at.
+func (t tenant) historyUntil(ctx context.Context, history []catalog.File, at time.Time) ([]catalog.File, error) {
+	notFoundErr := ErrCorrupt // the result if every file is unreadable
+
+	// This is a binary search. history[:earlier] is known not to be later than at. Files that are later, or
+	// unreadable, are removed from history, until only that part remains.
 	earlier := 0
 	for earlier < len(history) {
 		middle := (earlier + len(history)) / 2
@@ -140,7 +152,7 @@ func (t tenant) until(ctx context.Context, history []catalog.File, at time.Time)
 			return nil, err
 		case captured.After(at):
 			history = history[:middle]
-			notFound = fmt.Errorf("the oldest retained version of %s is from %s",
+			notFoundErr = fmt.Errorf("the oldest retained version of %s is from %s",
 				t.key(), captured.UTC().Format(time.RFC3339Nano))
 		default:
 			earlier = middle + 1
@@ -148,11 +160,12 @@ func (t tenant) until(ctx context.Context, history []catalog.File, at time.Time)
 	}
 
 	if len(history) == 0 {
-		return nil, notFound
+		return nil, notFoundErr
 	}
 	return history, nil
 }
 
+// captureTime reads from the header of a stored file when the owner wrote it.
 func (t tenant) captureTime(ctx context.Context, f catalog.File) (time.Time, error) {
 	content, err := t.fetch(ctx, f)
 	if err != nil {
@@ -184,6 +197,7 @@ func NewSnapshot(ctx context.Context, path string) (*Snapshot, error) {
 	return s, nil
 }
 
+// load copies the database at path, and converts the copy to one LTX file.
 func (s *Snapshot) load(ctx context.Context, path string) error {
 	dir, err := s.workspace.NewDir()
 	if err != nil {
@@ -193,7 +207,7 @@ func (s *Snapshot) load(ctx context.Context, path string) error {
 		return err
 	}
 
-	s.copy, err = local.Open(dir, 0)
+	s.copy, err = local.Open(dir, 0) // the epoch is not known yet; Import sets it
 	if err != nil {
 		return err
 	}
@@ -201,7 +215,7 @@ func (s *Snapshot) load(ctx context.Context, path string) error {
 	if err != nil {
 		return err
 	}
-	s.file = files[0]
+	s.file = files[0] // the first capture of a copy is a snapshot
 	return nil
 }
 
@@ -230,6 +244,7 @@ func (s *Store) Import(ctx context.Context, held *holder.Lease, snapshot *Snapsh
 	}
 
 	if err == nil {
+		// The renewal proves that the key has had no later owner yet, so every later owner will find the import.
 		err = held.Renew(ctx)
 	}
 	if err != nil {

@@ -11,8 +11,14 @@ import (
 	"github.com/leasenode/leasenode/internal/tenantdb/internal/local"
 )
 
-// This file has the goroutine that copies the commits of an open database to the store. It also runs
-// SQLite's checkpoints, which move commits from the write-ahead log (WAL) to the database file.
+// This file has the goroutine that copies the commits of an open database to the store.
+//
+// [Database.requestUpload] wakes it through d.uploadDue, and gives d.nextUpload to the responses that must wait.
+// The goroutine makes that the current upload, writes the new commits to LTX files, and stores those. It runs until
+// d.usable ends, when the database is closed or has failed.
+//
+// SQLite appends each changed page to its write-ahead log (WAL), as a "frame". To keep the WAL small, the goroutine
+// also runs "checkpoints", which move the frames into the database file.
 
 const (
 	// checkpointFrames is the growth of the WAL between checkpoints. It is SQLite's default.
@@ -27,21 +33,25 @@ const (
 
 // upload stores all commits that precede its beginning.
 type upload struct {
-	state local.State // at its beginning
-	done  chan struct{}
+	state local.State   // identifies the copy's latest commit when the upload began
+	done  chan struct{} // closed when the commits are stored
 }
 
 func newUpload() *upload { return &upload{done: make(chan struct{})} }
 
-// uploadLoop runs one upload at a time, so all commits during one share the next. It retries errors of the
-// store. An error of the local copy ends it, because commits may then have left the WAL unread.
+// uploadLoop runs one upload at a time. All commits that are made during one upload go into the next.
+//
+// Errors of the store are retried. An error of the local copy ends the loop, because SQLite may then have reused a
+// part of the WAL that was not yet read, and later uploads would lack those commits.
 func (d *Database) uploadLoop() error {
-	checkpointed := 0 // the frames that the last checkpoint has left in the WAL
+	// A checkpoint cannot empty the WAL while the application has a transaction open. Count the growth from what
+	// it has left, so that not every upload tries again.
+	leftoverFrames := 0
 	for await(d.usable, d.uploadDue) {
 		state, err := d.uploadCommits()
-		checkpointed = min(checkpointed, state.WALFrames()) // the WAL may have restarted since
-		if err == nil && state.WALFrames() >= checkpointed+checkpointFrames {
-			checkpointed, err = d.checkpoint()
+		leftoverFrames = min(leftoverFrames, state.WALFrames()) // the WAL may have restarted since
+		if err == nil && state.WALFrames() >= leftoverFrames+checkpointFrames {
+			leftoverFrames, err = d.checkpoint()
 		}
 		if err != nil {
 			d.reportFailure(err)
@@ -65,6 +75,8 @@ func (d *Database) uploadCommits() (local.State, error) {
 	for _, f := range files {
 		err := d.store(f)
 		if err == nil && f.IsSnapshot() {
+			// This is the epoch's first upload. Mark it, so that if the epoch's files are ever lost, the next owner
+			// fails instead of silently restoring an older version.
 			err = d.retry(func() error { return d.markHead(d.usable) })
 		}
 		if err != nil {
@@ -78,24 +90,27 @@ func (d *Database) uploadCommits() (local.State, error) {
 func (d *Database) beginUpload() (u *upload, err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.current = d.next
-	d.next = newUpload()
-	d.current.state, err = d.copy.State()
-	return d.current, err
+	d.currentUpload = d.nextUpload
+	d.nextUpload = newUpload()
+	d.currentUpload.state, err = d.copy.State()
+	return d.currentUpload, err
 }
 
+// finishUpload wakes those who wait for u. It also wakes the maintenance goroutine if there are enough files to
+// merge, or if a snapshot may have turned the files of earlier epochs into garbage.
 func (d *Database) finishUpload(u *upload, files []catalog.File) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.stored = u.state
+	d.storedState = u.state
 	close(u.done)
-	replacesEpoch := slices.ContainsFunc(files, catalog.File.IsSnapshot)
-	if replacesEpoch || d.compactionLocked() != nil {
+	hasSnapshot := slices.ContainsFunc(files, catalog.File.IsSnapshot)
+	if hasSnapshot || d.compactionLocked() != nil {
 		wakeup.Signal(d.maintenanceDue)
 	}
 }
 
-// store uploads a file of the copy. In the chain, it replaces the files that it includes.
+// store uploads a local LTX file, and records it in d.objects and d.chain. If it is the result of a merge, it
+// replaces its inputs in the chain.
 func (d *Database) store(f catalog.File) error {
 	if err := d.retry(func() error { return d.tenant.upload(d.usable, d.copy.Dir, f) }); err != nil {
 		return err
@@ -152,7 +167,9 @@ func (d *Database) reportFailure(err error) {
 func (d *Database) checkpoint() (frames int, err error) {
 	ctx, cancel := context.WithTimeout(d.usable, maxQuietWait)
 	defer cancel()
-	// Without a gap between requests, it proceeds anyway, or the WAL would grow without limit.
+	// A checkpoint takes the write lock, which could fail a request with SQLITE_BUSY. So wait until the application
+	// has no request, and hold new ones back. After maxQuietWait, proceed anyway, or the WAL would grow without
+	// limit.
 	if err := d.requests.Acquire(ctx, allRequests); err == nil {
 		defer d.requests.Release(allRequests)
 	}

@@ -1,5 +1,13 @@
 // Package catalog decides what to do with the stored objects of one tenant: which to restore, which to
 // compact, and which to delete. It has no locks, clocks or I/O. docs/spec/database.pml models its rules.
+//
+// Each owner of the tenant uploads its commits as numbered files under its own epoch. Its first upload is a
+// "snapshot", with all pages of the database, and later ones have only the changed pages. A "version" is the
+// database after some upload, and the "head" is the current version. A "chain" is the files that restore a version,
+// such as a snapshot of uploads 1-40, followed by 41-50 and 51-51.
+//
+// An upload is "late" if it arrives after the next owner has restored the database. No client was told that it
+// succeeded, and it must never be restored. A [Marker] ensures that.
 package catalog
 
 import (
@@ -20,9 +28,10 @@ func (v Version) Compare(w Version) int {
 
 func (v Version) String() string { return fmt.Sprintf("upload %d of epoch %d", v.TXID, v.Epoch) }
 
-// File is an LTX file with the pages that the uploads from Min to Max have changed.
+// File is a stored file, in Litestream's LTX format, with the pages that the uploads from Min to Max have changed.
+// Min equals Max, unless compaction has merged several uploads.
 //
-// Invariant: two files of an epoch are disjoint, or one includes the other.
+// Invariant: the ranges of two files of an epoch are disjoint, or one includes the other.
 type File struct {
 	Epoch, Min, Max uint64
 	Size            int64
@@ -46,12 +55,14 @@ func (f File) base() Version {
 
 // Marker records that the owner of Epoch has had a version of the database.
 //
-// An owner marks the version that it has restored, so that its successors ignore a former owner's late
-// uploads. It also marks its first and its last upload, so that they notice if those are missing.
+// An owner marks the version that it has restored. Suppose that epoch 8 restores upload 5 of epoch 7 and only
+// reads, and upload 6 then arrives late. The marker tells epoch 9 that the head is still upload 5.
+//
+// An owner also marks its own first and last upload, so that its successors notice if those files are missing.
 type Marker struct {
 	Epoch   uint64
 	Version Version
-	// Cluster has granted Epoch.
+	// Cluster is the ID of the cluster that has granted Epoch.
 	Cluster string
 }
 
@@ -90,10 +101,12 @@ func (c Catalog) Head() (head Version) {
 }
 
 // ClusterGap is how far a cluster's epochs must be above those of another cluster, before it may continue that
-// cluster's databases. Such a jump shows that an operator has decided so, as in a restore. Merely higher
-// epochs would not, because every failed start uses one.
+// cluster's databases.
 //
-// A restore sets the epochs to the current time in microseconds, so two restores that are 10 s apart have this gap.
+// Two clusters that use one store by mistake could each give a tenant an owner. Requiring merely a higher epoch
+// would not stop the second cluster, because each of its failed starts raises its epoch by one. A jump of this size
+// takes an operator, who restores the cluster from a backup. That sets the epochs to the current time in
+// microseconds, so even two such restores that are 10 s apart have this gap.
 const ClusterGap = 10_000_000
 
 // Admits reports whether the owner of an epoch may continue the database.
@@ -113,6 +126,7 @@ func (c Catalog) IsForeign(cluster string) bool {
 func (c Catalog) Chain(v Version) ([]File, error) {
 	widest := c.widest()
 	var chain []File
+	// Walk backward until a snapshot, whose base is the empty database.
 	for v != (Version{}) {
 		f, found := widest[v]
 		if !found {
@@ -125,7 +139,7 @@ func (c Catalog) Chain(v Version) ([]File, error) {
 	return chain, nil
 }
 
-// widest returns, for each version, the file that includes the most uploads before it.
+// widest returns, for each version, the file that ends at it and covers the most uploads: 41-50 instead of 50-50.
 func (c Catalog) widest() map[Version]File {
 	widest := make(map[Version]File, len(c.Files))
 	for _, f := range c.Files {

@@ -12,14 +12,18 @@ import (
 	"github.com/leasenode/leasenode/internal/test/testsize"
 )
 
+// file returns the file with the uploads from first to last of an epoch.
 func file(epoch, first, last uint64) catalog.File {
 	return catalog.File{Epoch: epoch, Min: first, Max: last}
 }
 
+// marker returns the marker by which epoch says that it has had the version of f.
 func marker(epoch uint64, f catalog.File) catalog.Marker {
 	return catalog.Marker{Epoch: epoch, Version: f.Version(), Cluster: "ours"}
 }
 
+// Epochs 2 and 3 have both restored upload 2 of epoch 1, and epoch 4 has restored upload 1 of epoch 3. Each of the
+// first three epochs has one more upload, which its successor has not seen.
 func TestHistoryOmitsLateUploads(t *testing.T) {
 	late := []catalog.File{file(1, 3, 3), file(2, 1, 1), file(3, 2, 2)}
 	history := []catalog.File{file(1, 1, 1), file(1, 2, 2), file(3, 1, 1)}
@@ -76,9 +80,10 @@ type writer struct {
 	now       time.Time
 	epoch     uint64
 	chain     []catalog.File
-	uploads   []catalog.File
+	uploads   []catalog.File // all that were ever made
 }
 
+// move begins the next epoch, whose owner marks the version that it restores.
 func (w *writer) move() {
 	w.epoch++
 	w.chain = nil
@@ -96,6 +101,7 @@ func (w *writer) store(f catalog.File, size int64) catalog.File {
 	return f
 }
 
+// write uploads 8 KiB, and then compacts and deletes garbage when a real owner would.
 func (w *writer) write() {
 	id := uint64(1)
 	if len(w.chain) > 0 {
@@ -128,7 +134,9 @@ func versionAt(files []catalog.File, at time.Time) (v catalog.Version) {
 	return v
 }
 
-// The bounds are those of docs/guides/sqlite.md.
+// A tenant is written at random times over about three days. The store must never exceed maxCopies times the size
+// of the database. Afterward, an export for any time within the retention may be too old by at most a quarter of
+// that time's age, plus a minute. These bounds are those of docs/guides/sqlite.md.
 func TestSpaceIsBoundedAndHistoryIsPrecise(t *testing.T) {
 	writes := testsize.Pick(10_000, 1000)
 	for name, test := range map[string]struct {
@@ -149,7 +157,7 @@ func TestSpaceIsBoundedAndHistoryIsPrecise(t *testing.T) {
 				}
 				w.now = w.now.Add(time.Duration(random.Int64N(int64(144*time.Hour) / int64(writes))))
 				w.write()
-				require.LessOrEqual(t, len(w.chain), 48)
+				require.LessOrEqual(t, len(w.chain), 48) // 32 recent uploads, and a few merged files
 				require.LessOrEqual(t, size(w.Files), test.maxCopies*databaseBytes+1<<20)
 				require.Less(t, len(w.Files)+len(w.Markers), 1000, "one page of a listing")
 			}

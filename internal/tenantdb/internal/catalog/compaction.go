@@ -31,13 +31,17 @@ func Compaction(chain []File, databaseBytes int64) []File {
 	}
 
 	end := min(len(chain), first+maxUploads)
-	if totalSize(chain) > 2*databaseBytes+negligibleBytes { // large writes, or the database has shrunk
+	// After large writes, or if the database has shrunk, the chain can be much larger than the database. Merge it
+	// from its beginning, which gives a new snapshot.
+	if totalSize(chain) > 2*databaseBytes+negligibleBytes {
 		return chain[:end]
 	}
 	if end-first < minUploads {
 		return nil
 	}
 
+	// Extend the merge to older files. For example, 1 MB of uploads takes in a preceding file of 2 MB, and those 3
+	// MB take in one of 5 MB, but the resulting 8 MB leave a snapshot of 100 MB alone.
 	for first > 0 && chain[first-1].Size <= 2*totalSize(chain[first:end]) {
 		first--
 	}

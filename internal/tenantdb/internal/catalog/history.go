@@ -7,17 +7,24 @@ import (
 	"time"
 )
 
+// This file decides which older versions of a database are kept, so that an operator can export one. Those versions
+// are the "history", and all other objects are "garbage".
+//
+// A version is kept for the retention time after it was replaced. If that takes too much space, the history is
+// "thinned": recent versions stay close together, and older ones are kept at growing intervals.
+
 // History is thinned while a tenant has more than maxFiles files, or more than maxCopies times the bytes
-// of its database. The largest snapshot counts too, so that deleting the data does not delete its history.
+// of its database.
 const (
 	maxFiles  = 256
 	maxCopies = 4
 )
 
-// A density says how much history is retained: at a density of 4, the versions of an hour ago are at most a
-// quarter of an hour apart. That is about 70 versions for two days, and 6 more for each doubling.
+// A "density" says how much history is retained: the interval between retained versions is their age divided by
+// the density. At a density of 4, the versions of an hour ago are up to 15 minutes apart, and those of a day ago
+// up to 6 hours.
 const (
-	everyVersion = 4096
+	everyVersion = 4096 // the highest density, which stands for no thinning at all
 	minDensity   = 4
 )
 
@@ -31,8 +38,9 @@ func (c Catalog) History() []File {
 		}
 	}
 
-	// Walk back from the head. Before the beginning of an epoch comes the version that it has restored.
-	// Any version between those two is a former owner's late upload.
+	// Walk back from the head, and skip the versions above limit. For example, if epoch 8 has restored upload 5 of
+	// epoch 7, that becomes the limit after the oldest file of epoch 8. Upload 6 of epoch 7 was late, and is
+	// skipped.
 	var history []File
 	limit := c.Head()
 	for _, f := range slices.Backward(c.restorable()) {
@@ -49,6 +57,8 @@ func (c Catalog) History() []File {
 	return history
 }
 
+// isOldestOfEpoch reports whether f is the oldest version of its epoch that can be restored. Every chain begins
+// with a snapshot, so that is the epoch's oldest snapshot.
 func (c Catalog) isOldestOfEpoch(f File) bool {
 	isOlder := func(g File) bool { return g.IsSnapshot() && g.Epoch == f.Epoch && g.Max < f.Max }
 	return f.IsSnapshot() && !slices.ContainsFunc(c.Files, isOlder)
@@ -68,11 +78,11 @@ func (c Catalog) restorable() []File {
 	return files
 }
 
-// Garbage returns the objects that neither the head nor the retained history needs. It returns none if the
-// head cannot be restored. The time affects only the history.
+// Garbage returns the objects that neither the head nor the retained history needs. It returns none if the head
+// cannot be restored. A wrong value of now can cost history, but never the head.
 //
-// Only the owner of the highest epoch may delete them, and only if it has confirmed its lease after every
-// object in c was stored. Each successor then lists what replaces them.
+// Only the owner of the highest epoch may delete the garbage, and only if it has confirmed its lease after every
+// object in c was stored. Each later owner is then sure to find the objects that replace the garbage.
 func (c Catalog) Garbage(now time.Time, retention time.Duration) Catalog {
 	chain, err := c.Chain(c.Head())
 	if err != nil {
@@ -98,6 +108,8 @@ func (c Catalog) Garbage(now time.Time, retention time.Duration) Catalog {
 // If none fits, it uses minDensity.
 func (c Catalog) retainedFiles(headChain []File, now time.Time, retention time.Duration) (files []File) {
 	history := c.History()
+	// Allow for the largest size that the database has had. If somebody deletes all its data by mistake, the limit
+	// must not shrink with it, and discard the versions from before the mistake.
 	databaseBytes := totalSize(headChain)
 	for _, f := range history {
 		databaseBytes = max(databaseBytes, f.Size)
@@ -121,40 +133,45 @@ type thinning struct {
 	density   int
 }
 
-// files returns the chains of the head, and of the retained versions.
+// files returns the files that restore the head and the retained versions. It goes from the newest to the oldest,
+// because keeping a file means keeping the earlier one to which its changes apply.
 func (t thinning) files(history []File) []File {
 	var files []File
 	isBase := map[Version]bool{} // the versions that a retained file applies to
-	replaced := t.now            // when the next version was stored
+	replacedAt := t.now          // when the next version was stored
 	for i, f := range slices.Backward(history) {
-		stored := f.Time
-		if stored.After(replaced) { // a compacted file is stored after later uploads
-			stored = replaced
+		storedAt := f.Time
+		if storedAt.After(replacedAt) { // a compacted file is stored after later uploads
+			storedAt = replacedAt
 		}
 		isHead := i == len(history)-1
-		if isHead || isBase[f.Version()] || t.retains(stored, replaced) {
+		if isHead || isBase[f.Version()] || t.retains(storedAt, replacedAt) {
 			files = append(files, f)
 			isBase[f.base()] = true
 		}
-		replaced = stored
+		replacedAt = storedAt
 	}
 	return files
 }
 
-// retains reports whether to keep a version that was current from stored until replaced.
+// retains reports whether to keep a version that was current from storedAt until replacedAt.
 //
-// History is sampled at regular times, with an interval that grows with age. A version is kept if it was
-// current at one of those times. Intervals are powers of two, so the times of a longer interval are also
-// times of the shorter ones, and no version is deleted that will be needed when it is older.
-func (t thinning) retains(stored, replaced time.Time) bool {
-	age := t.now.Sub(replaced)
+// Think of sampling the database at every multiple of some interval. A version is kept if it was current at one of
+// those times. With an interval of 8, a version that was current from 14 to 17 is kept, for the sample at 16. One
+// that was current from 17 to 23 is not.
+//
+// The interval grows as the version ages, but is always a power of two. Every multiple of 16 is also one of 8, so a
+// version that will be needed for the longer interval is not deleted under the shorter one.
+func (t thinning) retains(storedAt, replacedAt time.Time) bool {
+	age := t.now.Sub(replacedAt)
 	if age >= t.retention {
 		return false
 	}
 	if t.density == everyVersion {
 		return true
 	}
-	maxInterval := (age + time.Minute) / time.Duration(t.density)
+	maxInterval := (age + time.Minute) / time.Duration(t.density)         // the minute keeps it above 0 for new versions
 	interval := time.Duration(1) << (bits.Len64(uint64(maxInterval)) - 1) // rounded down to a power of two
-	return replaced.Truncate(interval).After(stored)
+	lastSample := replacedAt.Truncate(interval)
+	return lastSample.After(storedAt)
 }

@@ -19,7 +19,7 @@ import (
 )
 
 // SQLite commits by appending frames to its write-ahead log (WAL). A frame is a header and one changed page.
-// When the WAL restarts from its beginning, it gets new salts, which every frame repeats. To capture
+// When the WAL restarts from its beginning, it gets two new "salts": numbers that every frame repeats. To capture
 // commits is to copy their pages to an LTX file, Litestream's format for a set of pages.
 //
 // For example, the previous capture ended with frame 2, and the WAL now has five frames:
@@ -28,12 +28,17 @@ import (
 //	page   1  7 | 7  9  7
 //
 // The next LTX file gets page 9 from frame 4, and the latest version of page 7, from frame 5.
-
-// Capture writes every commit that preceded the call to LTX files at [Dir.FilePath], and returns the new ones
-// in order. The first of all is a snapshot. After an error, the copy can only be closed.
 //
-// Like a SQLite connection, it takes the frames that the WAL index has published. Litestream takes those with a valid
-// checksum instead, which can be too many or too few; see docs/internals/decisions/16-databases.md.
+// A [State] is the header of the WAL index at some moment. It has the number of committed frames, the salts, and
+// the size of the database. c.captured is the state at the previous capture, and is zero before the first.
+
+// Capture writes every commit that preceded the call to LTX files at [Dir.FilePath], and returns the new files in
+// order. There can be several, because [Copy.Checkpoint] captures too. The first file of a copy is a snapshot, with
+// every page. After an error, the copy can only be closed.
+//
+// Like a SQLite connection, it relies on the WAL index to say which frames are committed. Their checksums do not
+// show that: a process that is killed in a commit can leave valid frames that SQLite ignores. See
+// docs/internals/decisions/16-databases.md.
 func (c *Copy) Capture(ctx context.Context) ([]catalog.File, error) {
 	if err := c.capture(ctx); err != nil {
 		return nil, err
@@ -45,20 +50,21 @@ func (c *Copy) Capture(ctx context.Context) ([]catalog.File, error) {
 
 // capture writes the commits since c.captured to one file, if there are any, and adds it to c.pending.
 func (c *Copy) capture(ctx context.Context) error {
-	now, err := c.settledState(ctx)
+	current, err := c.settledState(ctx)
 	if err != nil {
 		return err
 	}
 
 	// Skip the frames that are already captured. If the salts have changed, the WAL has restarted, and all its
-	// frames are new. No commit is lost in a restart; see Copy.reader.
+	// frames are new. The copy keeps a read transaction open, which prevents a restart until all frames are
+	// captured.
 	skipped := 0
-	if now.salts() == c.captured.salts() {
+	if current.salts() == c.captured.salts() {
 		skipped = c.captured.WALFrames()
 	}
 
-	isEmpty := now.WALFrames() == 0 && skipped == 0
-	if isEmpty || now.endsLike(c.captured) {
+	isEmpty := current.WALFrames() == 0 && skipped == 0
+	if isEmpty || current.endsLike(c.captured) { // there is no new commit
 		return nil
 	}
 	wal, err := os.Open(c.walPath())
@@ -67,7 +73,7 @@ func (c *Copy) capture(ctx context.Context) error {
 	}
 	defer wal.Close()
 
-	source := pageSource{state: now, database: c.database, wal: wal}
+	source := pageSource{state: current, database: c.database, wal: wal}
 	if err := source.readFrames(skipped, c.lastFrame); err != nil {
 		return fmt.Errorf("read %s: %w", wal.Name(), err)
 	}
@@ -76,11 +82,11 @@ func (c *Copy) capture(ctx context.Context) error {
 		return err
 	}
 
-	c.captured = now
-	c.lastFrame = source.last
+	c.captured = current
+	c.lastFrame = source.lastHeader
 	c.lastID = f.Max
 	c.pending = append(c.pending, f)
-	return c.verify(c.Path(), c.walPath())
+	return c.verify(c.Path(), c.walPath()) // fails if something has replaced the files that were just read
 }
 
 // pageSource reads the pages of a database as they are in one state.
@@ -88,7 +94,7 @@ type pageSource struct {
 	state         State
 	database, wal *os.File
 	frames        map[uint32]int64 // the offset of each changed page in the WAL
-	last          frameHeader      // the header that was read last
+	lastHeader    frameHeader      // the header that was read last
 }
 
 // frameHeader precedes each page in the WAL: https://sqlite.org/fileformat2.html#wal_file_format.
@@ -104,7 +110,7 @@ func (s *pageSource) readFrames(skipped int, lastSkipped frameHeader) error {
 		if _, err := s.readHeader(skipped - 1); err != nil {
 			return err
 		}
-		if s.last != lastSkipped || skipped >= s.state.WALFrames() {
+		if s.lastHeader != lastSkipped || skipped >= s.state.WALFrames() {
 			return errors.New("commits have disappeared")
 		}
 	}
@@ -115,20 +121,22 @@ func (s *pageSource) readFrames(skipped int, lastSkipped frameHeader) error {
 		if err != nil {
 			return err
 		}
-		s.frames[s.last.Page] = offset
+		s.frames[s.lastHeader.Page] = offset
 	}
 	return nil
 }
 
-// readHeader sets s.last, and returns the offset of the frame's page.
+// readHeader reads the header of a frame, counted from 0, into s.lastHeader. It returns the offset in the WAL of
+// the page that follows the header.
 func (s *pageSource) readHeader(frame int) (int64, error) {
 	const size = litestream.WALFrameHeaderSize
 	offset := litestream.WALHeaderSize + int64(frame)*(size+s.state.pageSize())
-	if err := binary.Read(io.NewSectionReader(s.wal, offset, size), binary.BigEndian, &s.last); err != nil {
+	if err := binary.Read(io.NewSectionReader(s.wal, offset, size), binary.BigEndian, &s.lastHeader); err != nil {
 		return 0, err
 	}
-	unsalted := s.last.Salts == [2]uint32{} // as after a large ROLLBACK TO in SQLite 3.40
-	if s.last.Page == 0 || (s.last.Salts != s.state.salts() && !unsalted) {
+	// After a large ROLLBACK TO, SQLite 3.40 commits frames whose salts are zero. Those are valid too.
+	unsalted := s.lastHeader.Salts == [2]uint32{}
+	if s.lastHeader.Page == 0 || (s.lastHeader.Salts != s.state.salts() && !unsalted) {
 		return 0, fmt.Errorf("frame %d does not belong to this WAL", frame+1)
 	}
 	return offset + size, nil
@@ -139,7 +147,8 @@ func (s *pageSource) pagesSince(before State) []uint32 {
 	// Of the pages that exist in both states, take those that have changed. Then add all pages by which the
 	// database has grown. In the first capture, that is every page, which makes it a snapshot.
 	numbers := slices.Sorted(maps.Keys(s.frames))
-	numbers = slices.DeleteFunc(numbers, func(n uint32) bool { return n > min(before.pages(), s.state.pages()) })
+	lastCommonPage := min(before.pages(), s.state.pages())
+	numbers = slices.DeleteFunc(numbers, func(n uint32) bool { return n > lastCommonPage })
 	for n := before.pages() + 1; n <= s.state.pages(); n++ {
 		if n != ltx.LockPgno(uint32(s.state.pageSize())) { // SQLite leaves the page at 1 GiB unused
 			numbers = append(numbers, n)
@@ -155,7 +164,7 @@ func (s *pageSource) readPage(number uint32, page []byte) error {
 		return err
 	}
 	n, err := s.database.ReadAt(page, int64(number-1)*s.state.pageSize())
-	if errors.Is(err, io.EOF) { // SQLite need not write a page that is free
+	if errors.Is(err, io.EOF) { // the file can end early, because SQLite need not write unused pages
 		clear(page[n:])
 		return nil
 	}
@@ -183,7 +192,7 @@ func (c *Copy) writeFile(ctx context.Context, source pageSource) (catalog.File, 
 		MinTXID:   ltx.TXID(f.Min),
 		MaxTXID:   ltx.TXID(f.Max),
 		PageSize:  uint32(source.state.pageSize()),
-		Commit:    source.state.pages(),
+		Commit:    source.state.pages(), // LTX's name for the size of the database
 		Timestamp: time.Now().UnixMilli(),
 	})
 	if err != nil {

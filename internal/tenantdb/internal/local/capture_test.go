@@ -85,7 +85,7 @@ func TestCaptureAgreesWithSQLiteAfterAKilledCommit(t *testing.T) {
 			before, err := r.copy.State()
 			require.NoError(t, err)
 			r.exec("INSERT INTO t VALUES (randomblob(100000))")
-			r.overwrite(r.copy.indexPath(), 0, before[:unwritten])
+			r.overwrite(r.copy.indexPath(), 0, before[:unwritten]) // undoes the commit's update of the index
 			r.compare()
 			r.exec("INSERT INTO t VALUES ('after')")
 			r.compare()
@@ -101,8 +101,12 @@ func TestCaptureTakesFramesWithoutChecksumsAndNoticesTheirLoss(t *testing.T) {
 			r.exec("INSERT INTO t VALUES ('unsalted')")
 			wal, err := os.Stat(r.copy.walPath())
 			require.NoError(t, err)
-			r.overwrite(r.copy.walPath(), wal.Size()-4096-16, make([]byte, 16))
+			// Clear the salts and the checksum of the last frame, which directly precede its page.
+			const pageBytes, clearedBytes = 4096, 16
+			r.overwrite(r.copy.walPath(), wal.Size()-pageBytes-clearedBytes, make([]byte, clearedBytes))
 			r.compare()
+			// Erase the index, which makes SQLite recover it. With 0, 1 or 2 more commits, the WAL is then shorter
+			// than at the last capture, as long, or longer.
 			r.overwrite(r.copy.indexPath(), 0, make([]byte, headerBytes))
 			for range commits {
 				r.exec("INSERT INTO t VALUES ('after the recovery')")
@@ -146,13 +150,14 @@ func TestCaptureFollowsRandomWritesAndCheckpoints(t *testing.T) {
 	}
 }
 
+// SQLite never uses the page that begins at 1 GiB. A database grows by three pages, of which that is the second.
 func TestCaptureSkipsTheLockPage(t *testing.T) {
 	withPages := func(pages uint32) (s State) {
 		binary.NativeEndian.PutUint16(s[pageSizeOffset:], 4096)
 		binary.NativeEndian.PutUint32(s[pagesOffset:], pages)
 		return s
 	}
-	const gibibyte = 1 << 30 / 4096
-	source := pageSource{state: withPages(gibibyte + 2)}
-	require.Equal(t, []uint32{gibibyte, gibibyte + 2}, source.pagesSince(withPages(gibibyte-1)))
+	const pagesPerGiB = 1 << 30 / 4096
+	source := pageSource{state: withPages(pagesPerGiB + 2)}
+	require.Equal(t, []uint32{pagesPerGiB, pagesPerGiB + 2}, source.pagesSince(withPages(pagesPerGiB-1)))
 }

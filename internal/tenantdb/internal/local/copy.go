@@ -37,7 +37,7 @@ const beginRead = "BEGIN; PRAGMA schema_version"
 type Copy struct {
 	Dir
 	epoch           uint64
-	database, index *os.File
+	database, index *os.File // db.sqlite and db.sqlite-shm, for reading them without SQLite
 
 	// reader always has a read transaction, which began before any commit that has not been captured. SQLite
 	// does not checkpoint beyond a reader, and restarts the WAL only if all of it is checkpointed. So whatever
@@ -45,13 +45,14 @@ type Copy struct {
 	reader *sql.DB
 	writer *sql.DB // has the write lock after BlockWriters
 
+	// These record how far [Copy.Capture] has got.
 	captured  State          // the state up to which LTX files have been written
 	lastFrame frameHeader    // the last frame of the WAL in that state
 	lastID    uint64         // the transaction ID of the last LTX file
 	pending   []catalog.File // the files that Capture has not returned yet
 
 	mu    sync.RWMutex           // is held during a checkpoint
-	files map[string]os.FileInfo // by path, as of the last checkpoint
+	files map[string]os.FileInfo // what verify expects of the three files, by path
 }
 
 // Open opens the database in dir, or creates it. The copy takes over dir, even if Open fails.
@@ -89,10 +90,12 @@ func (c *Copy) open() (err error) {
 	return err
 }
 
-// beginWAL makes the first commit of a WAL, by setting user_version to the value that it already has.
+// beginWAL makes the first commit of a WAL, by setting user_version to the value that it already has. The commit
+// also shrinks a WAL file of over 16 MiB.
 //
-// A first commit rewrites the headers of the WAL and its index. If that were left to the application, it could
-// repair the headers that [invalidate] has erased. The commit also shrinks a WAL of over 16 MiB.
+// [Copy.Close] makes the application's connections fail by erasing the headers of the files. But the first commit
+// of a WAL writes new headers. If that commit were the application's, it could undo the erasure, and the
+// application could keep writing to a closed copy.
 func beginWAL(db *sql.DB) error {
 	if _, err := db.Exec("PRAGMA journal_size_limit = 16777216; BEGIN IMMEDIATE"); err != nil {
 		return err
@@ -105,19 +108,20 @@ func beginWAL(db *sql.DB) error {
 	return err
 }
 
-// Verify fails if something other than SQLite has changed the files, in which case [Copy.State] misses writes.
+// Verify fails if something other than SQLite has changed the files. Such a change bypasses the WAL, so it would
+// never be captured.
 func (c *Copy) Verify() error { return c.verify(c.Path(), c.indexPath()) }
 
 func (c *Copy) verify(paths ...string) error {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
 	for _, path := range paths {
-		now, err := os.Stat(path)
+		current, err := os.Stat(path)
 		if err != nil {
 			return err
 		}
-		replaced := !os.SameFile(now, c.files[path])
-		overwritten := path == c.Path() && c.isOverwrittenLocked(now)
+		replaced := !os.SameFile(current, c.files[path])
+		overwritten := path == c.Path() && c.isOverwrittenLocked(current)
 		if replaced || overwritten {
 			return fmt.Errorf("%s was replaced, overwritten or touched; "+
 				"the application must change it only through SQLite, in WAL mode",
@@ -127,11 +131,12 @@ func (c *Copy) verify(paths ...string) error {
 	return nil
 }
 
-// isOverwrittenLocked detects an application that saves the whole file, or copies a template over a new database.
-// SQLite writes to that file only in checkpoints.
-func (c *Copy) isOverwrittenLocked(now os.FileInfo) bool {
+// isOverwrittenLocked detects an application that saves the whole database file, or copies a template over it.
+// SQLite writes to that file only in checkpoints, and this package updates c.files after its own. So unless the
+// application has begun a checkpoint, the file must be unchanged.
+func (c *Copy) isOverwrittenLocked(current os.FileInfo) bool {
 	before := c.files[c.Path()]
-	changed := now.Size() != before.Size() || !now.ModTime().Equal(before.ModTime())
+	changed := current.Size() != before.Size() || !current.ModTime().Equal(before.ModTime())
 	return changed && !c.hasBegunCheckpoint()
 }
 
@@ -141,7 +146,7 @@ func (c *Copy) Checkpoint(ctx context.Context) error {
 	writer := connect(c.Path())
 	defer writer.Close()
 	if err := lockEagerly(writer); err != nil {
-		return unlessBusy(err)
+		return unlessBusy(err) // if the application has the write lock, skip this checkpoint
 	}
 
 	// With the write lock, no commit can arrive between this capture and the checkpoint.
@@ -187,7 +192,7 @@ func (c *Copy) BlockWriters(ctx context.Context) error {
 // Close makes the application's connections fail, and deletes the copy.
 func (c *Copy) Close() error {
 	err := invalidate(c.Dir)
-	// These fail, because their connections are invalid too.
+	// invalidate has broken this package's own connections too, so ignore their errors.
 	if c.writer != nil {
 		_ = c.writer.Close()
 	}

@@ -43,6 +43,8 @@ func ParseFileName(name string) (f catalog.File, ok bool) {
 }
 
 // Level returns the compaction level at which Litestream looks for a file.
+//
+// Litestream keeps single transactions at level 0, merged files above that, and snapshots at a level of their own.
 func Level(f catalog.File) int {
 	switch {
 	case f.IsSnapshot():
@@ -131,13 +133,15 @@ func (fetch Fetcher) download(ctx context.Context, f catalog.File, dir string) e
 	return nil
 }
 
-// hasHeaderOf detects an intact file that has the name of another, which would restore an older version.
+// hasHeaderOf reports whether the file's header has the transaction IDs of f. A file that was stored under the
+// wrong name passes its checksum, but would restore another version.
 func hasHeaderOf(file io.ReaderAt, f catalog.File) bool {
 	header, _, err := ltx.DecodeHeader(io.NewSectionReader(file, 0, ltx.HeaderSize))
 	return err == nil && uint64(header.MinTXID) == f.Min && uint64(header.MaxTXID) == f.Max
 }
 
-// hasTrailer detects a truncated file, on which Litestream can panic in a goroutine of its own.
+// hasTrailer reports whether the file ends as a complete LTX file does. On a truncated file, Litestream can panic
+// in a goroutine of its own, which would crash this process.
 func hasTrailer(file io.ReaderAt, size int64) bool {
 	// These are the last 24 bytes of a complete file. The database checksum is 0 because of headerFlags.
 	var end struct{ IndexBytes, DatabaseChecksum, FileChecksum uint64 }
@@ -149,7 +153,7 @@ func hasTrailer(file io.ReaderAt, size int64) bool {
 	return end.IndexBytes < uint64(size) && end.DatabaseChecksum == 0 && hasFileChecksum
 }
 
-// bufferedClient saves the three system calls that Litestream makes for each page.
+// bufferedClient adds buffering to the files that Litestream reads. Without it, each page takes three system calls.
 type bufferedClient struct{ litestream.ReplicaClient }
 
 func (c bufferedClient) OpenLTXFile(

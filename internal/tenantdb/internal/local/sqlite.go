@@ -16,6 +16,9 @@ import (
 	"github.com/leasenode/leasenode/internal/base/atomicfile"
 )
 
+// This file has the helpers for this package's own SQLite connections. It also has [Dir.Load] and [Dir.Save], which
+// read and write ordinary database files for an import or an export.
+
 // busyTimeout is how long one attempt waits for a lock of the application.
 const busyTimeout = 250 * time.Millisecond
 
@@ -49,8 +52,10 @@ func unlessBusy(err error) error {
 	return err
 }
 
-// lockEagerly begins a write transaction, or fails after busyTimeout. SQLite's own wait sleeps between attempts, and
-// would always miss the gap between two transactions of a busy job.
+// lockEagerly takes the write lock by beginning a write transaction, or fails with SQLITE_BUSY after busyTimeout.
+//
+// An application that runs one transaction after another frees the lock only for an instant. SQLite's own wait
+// sleeps between attempts, and would miss that. So lockEagerly turns that wait off, and retries without sleeping.
 func lockEagerly(db *sql.DB) error {
 	if _, err := db.Exec("PRAGMA busy_timeout = 0"); err != nil {
 		return err
@@ -125,7 +130,8 @@ func (d Dir) check(ctx context.Context) error {
 	var result string
 	err := db.QueryRowContext(ctx, "PRAGMA quick_check(1)").Scan(&result)
 	switch {
-	case hasCode(err, sqlite3.SQLITE_ERROR): // the check needs an extension of the application
+	case hasCode(err, sqlite3.SQLITE_ERROR):
+		// The check cannot run, because the schema uses an extension that only the application has.
 		return nil
 	case err == nil && result != "ok":
 		return fmt.Errorf("the database is corrupt: %q", result)
@@ -134,7 +140,8 @@ func (d Dir) check(ctx context.Context) error {
 	}
 }
 
-// Save moves the database to a path next to the directory, as a single file.
+// Save moves the database to path, which must be on the same file system. It first turns WAL mode off, so that the
+// result is a single file.
 func (d Dir) Save(ctx context.Context, path string) error {
 	db := connect(d.Path())
 	_, err := db.ExecContext(ctx, "PRAGMA journal_mode = DELETE")

@@ -10,17 +10,21 @@ import (
 	"os"
 )
 
+// This file accesses the WAL index directly, without SQLite. It reads the index to notice commits cheaply, and
+// destroys it to lock the application out of a closed copy. A "frame" is one changed page in the WAL.
+
 // The WAL index is the "-shm" file that all connections share. Different versions of SQLite can use it at the
 // same time, so its format is stable: https://sqlite.org/walformat.html#the_wal_index_file_format.
 const (
-	headerBytes             = 96 // two copies, which differ only while a commit is writing them
+	headerBytes             = 96 // two copies of 48 bytes, which differ only while a commit is writing them
 	pageSizeOffset          = 14
-	framesOffset            = 16
-	pagesOffset             = 20
+	framesOffset            = 16 // the number of committed frames
+	pagesOffset             = 20 // the size of the database in pages; the last frame's checksum follows
 	saltsOffset             = 32
-	checksumOffset          = 40
-	backfillAttemptedOffset = 128
-	blockBytes              = 32 << 10 // the second half of each block is a hash table
+	checksumOffset          = 40  // the checksum of the header itself
+	backfillAttemptedOffset = 128 // how many frames a checkpoint has tried to copy to the database
+	// The index consists of blocks. The second half of each is a hash table, by which SQLite finds a page's frames.
+	blockBytes = 32 << 10
 )
 
 // State identifies a version of the database. It changes with every commit, before any connection can see that
@@ -57,8 +61,9 @@ func (s State) salts() [2]uint32 {
 	return [2]uint32{binary.BigEndian.Uint32(s[saltsOffset:]), binary.BigEndian.Uint32(s[saltsOffset+4:])}
 }
 
-// endsLike reports whether the WAL ends with the same frame in both states. It ignores the other fields, which
-// also change when SQLite rebuilds the index after a crash.
+// endsLike reports whether the WAL ends with the same frame in both states. It compares the number of frames, the
+// size of the database, the last frame's checksum and the salts. The other fields can change without a commit, when
+// SQLite rebuilds the index after a crash.
 func (s State) endsLike(other State) bool {
 	return bytes.Equal(s[framesOffset:checksumOffset], other[framesOffset:checksumOffset])
 }
@@ -108,7 +113,7 @@ func invalidate(dir Dir) error {
 		if err != nil {
 			return err
 		}
-		defer file.Close() // only at the end, because it drops the locks
+		defer file.Close() // only after the loop, because closing drops this process's locks on the file
 		if path == dir.indexPath() {
 			failures = append(failures, fillHashTables(file))
 		}

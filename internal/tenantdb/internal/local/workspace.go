@@ -24,8 +24,11 @@ type Workspace struct {
 	dirs int // how many NewDir has created
 }
 
-// NewWorkspace creates a workspace in parent. It first invalidates and deletes the copies that dead processes
-// have left there, because an application can outlive its proxy.
+// NewWorkspace creates a workspace in parent.
+//
+// It first removes the workspaces that dead proxies have left there. An application can outlive its proxy, and keep
+// writing to a copy that nobody uploads. So those copies are also "invalidated": their files are overwritten in a
+// way that makes every connection fail.
 func NewWorkspace(parent string) (*Workspace, error) {
 	if runtime.GOOS == "windows" {
 		return nil, fmt.Errorf("%w on Windows", errors.ErrUnsupported)
@@ -47,16 +50,16 @@ func NewWorkspace(parent string) (*Workspace, error) {
 // create creates and locks the directory under a temporary name, and then renames it. Otherwise, another
 // process could find it unlocked, and delete it as abandoned.
 func (w *Workspace) create(parent string) error {
-	unnamed, err := os.MkdirTemp(parent, "."+workspacePrefix)
+	tempPath, err := os.MkdirTemp(parent, "."+workspacePrefix)
 	if err != nil {
 		return err
 	}
 	w.path = filepath.Join(parent, workspacePrefix+rand.Text()[:12])
-	w.lock = directoryLock(unnamed)
+	w.lock = directoryLock(tempPath)
 	if err := w.lock.Lock(); err != nil {
-		return errors.Join(err, os.Remove(unnamed))
+		return errors.Join(err, os.Remove(tempPath))
 	}
-	return os.Rename(unnamed, w.path)
+	return os.Rename(tempPath, w.path)
 }
 
 func directoryLock(path string) *flock.Flock { return flock.New(path, flock.SetFlag(os.O_RDONLY)) }

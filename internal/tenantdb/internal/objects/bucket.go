@@ -35,7 +35,7 @@ const (
 	maxDeletes = 1000
 )
 
-// bucket stores objects under a prefix in S3.
+// bucket implements [Store] with the objects under a prefix in S3, or in a compatible server.
 type bucket struct {
 	client    *s3.Client
 	transport *http.Transport
@@ -80,13 +80,14 @@ func hasExtras(u *url.URL, location string) bool {
 	return u.User != nil || u.Port() != "" || strings.ContainsAny(location, "?#")
 }
 
+// configure sets the options of the S3 client.
 func (b *bucket) configure(o *s3.Options) {
 	o.HTTPClient = &http.Client{
 		Transport: b.transport,
 		// A redirect could turn a PUT into a GET, whose success would pass for that of the upload.
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}
-	o.UsePathStyle = o.BaseEndpoint != nil
+	o.UsePathStyle = o.BaseEndpoint != nil // servers other than Amazon's rarely have a host name per bucket
 	// Many compatible servers lack the newer checksums. Put sends an MD5, and LTX files have their own.
 	o.RequestChecksumCalculation = aws.RequestChecksumCalculationWhenRequired
 	o.ResponseChecksumValidation = aws.ResponseChecksumValidationWhenRequired
@@ -96,12 +97,14 @@ func (b *bucket) configure(o *s3.Options) {
 	})
 }
 
+// limitTransport limits the connections of t, and makes a request fail if it transfers nothing for stallTimeout.
 func limitTransport(t *http.Transport, stallTimeout time.Duration) {
 	t.MaxConnsPerHost = maxConnections
 	t.MaxIdleConns = maxConnections
 	t.MaxIdleConnsPerHost = maxConnections
-	t.IdleConnTimeout = stallTimeout / 2
-	// In HTTP/2, other requests would hide the stall of one.
+	t.IdleConnTimeout = stallTimeout / 2 // closes an idle connection before it would count as stalled
+	// Stalls are detected per connection, so use HTTP/1. In HTTP/2, requests share a connection, and the traffic of
+	// the others would hide that one has stalled.
 	t.Protocols = new(http.Protocols)
 	t.Protocols.SetHTTP1(true)
 	t.TLSClientConfig.NextProtos = nil
@@ -115,7 +118,8 @@ func limitTransport(t *http.Transport, stallTimeout time.Duration) {
 	}
 }
 
-// watchedConn fails when it has neither sent nor received for a while, so a transfer of any size can succeed.
+// watchedConn fails when it has neither sent nor received for stallTimeout. Unlike a timeout for the whole request,
+// that lets a transfer of any size succeed.
 type watchedConn struct {
 	net.Conn
 	stallTimeout time.Duration
@@ -131,7 +135,8 @@ func (c watchedConn) Write(p []byte) (int, error) {
 	return c.Conn.Write(p)
 }
 
-// classify marks the errors that the SDK has retried in vain.
+// classify wraps err in [ErrUnavailable] if the SDK has used up its retries, which it spends only on temporary
+// errors.
 func classify(err error) error {
 	if _, retried := errors.AsType[*retry.MaxAttemptsError](err); retried {
 		return fmt.Errorf("%w: %w", ErrUnavailable, err)
@@ -195,7 +200,9 @@ func (b *bucket) List(ctx context.Context, dir string, visit func(Object)) error
 		if err != nil {
 			return classify(err)
 		}
-		if page.IsTruncated == nil { // the SDK takes an empty body for an empty listing
+		// Every real listing has this field. The SDK also accepts a 200 with an empty body, as from a broken
+		// gateway, which would make a tenant seem to have no data.
+		if page.IsTruncated == nil {
 			return fmt.Errorf("%w: the listing of %s is incomplete", ErrUnavailable, dir)
 		}
 		for _, o := range page.Contents {

@@ -16,11 +16,15 @@ import (
 	"github.com/leasenode/leasenode/internal/base/atomicfile"
 )
 
-// TempSuffix ends the name of a file that is being written, or that a crash has left. Listings include those,
-// because they have a tenant's data.
+// TempSuffix ends the name of a file that is being written, or that a crash has left. Listings include such files,
+// so that they are deleted with the rest of a tenant's data.
 const TempSuffix = ".tmp"
 
-// directory stores each object as a file. A call cannot be canceled while the file system hangs.
+// directory implements [Store] with a file for each object. A call cannot be canceled while the file system hangs.
+//
+// The root is usually a network mount. If that is unmounted, an empty local directory takes its place: tenants
+// would seem to have no data, and uploads would go where no other replica sees them. So the methods check that the
+// [Manifest] is there before they report a success or a missing object.
 type directory struct{ root string }
 
 func openDirectory(root string) (Store, error) {
@@ -30,7 +34,7 @@ func openDirectory(root string) (Store, error) {
 
 func (d directory) path(name string) string { return filepath.Join(d.root, filepath.FromSlash(name)) }
 
-// checkMounted keeps the store from reading or writing an empty mount point.
+// checkMounted returns [ErrMissingStore] if the root has no manifest.
 func (d directory) checkMounted() error {
 	_, err := os.Stat(d.path(Manifest))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -61,18 +65,19 @@ func (d directory) Put(ctx context.Context, name string, content *io.SectionRead
 	return d.checkMounted()
 }
 
-// createTemp tries several times, because a concurrent Delete removes directories that are still empty.
+// createTemp creates the temporary file for an object, and its directory if that is missing. It tries several
+// times, because a concurrent Delete can remove the new directory while it is still empty.
 func (d directory) createTemp(ctx context.Context, name string) (temp *os.File, err error) {
 	file := d.path(name) + "." + rand.Text() + TempSuffix
 	const attempts = 10
 	for range attempts {
-		if name != Manifest {
+		if name != Manifest { // writing the manifest is what creates the store
 			if err := cmp.Or(context.Cause(ctx), d.checkMounted()); err != nil {
 				return nil, err
 			}
 		}
 		temp, err = os.OpenFile(file, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o660)
-		if !errors.Is(err, fs.ErrNotExist) {
+		if !errors.Is(err, fs.ErrNotExist) { // a success, or an error other than a missing directory
 			break
 		}
 		if err := mkdirDurably(filepath.Dir(file)); err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -82,6 +87,7 @@ func (d directory) createTemp(ctx context.Context, name string) (temp *os.File, 
 	return temp, err
 }
 
+// mkdirDurably is like [os.MkdirAll], but syncs each parent, so that the new directories survive a power failure.
 func mkdirDurably(dir string) error {
 	parent := filepath.Dir(dir)
 	if _, err := os.Stat(parent); errors.Is(err, fs.ErrNotExist) && parent != dir {
@@ -103,14 +109,16 @@ func (d directory) Get(_ context.Context, name string) (io.ReadCloser, error) {
 	if err != nil {
 		return nil, err
 	}
-	err = atomicfile.SyncDir(filepath.Dir(file.Name())) // its writer may have crashed before that
+	// Get must return only durable objects. The writer may have crashed after it renamed the file, but before it
+	// synced the directory, so sync it now. That is not possible on a read-only mount (EROFS).
+	err = atomicfile.SyncDir(filepath.Dir(file.Name()))
 	if err != nil && !errors.Is(err, syscall.EROFS) {
 		return nil, errors.Join(err, file.Close())
 	}
 	return file, nil
 }
 
-// List holds the root open, so that it cannot see a part of the store and a part of an empty mount point.
+// List holds the root open, so that an unmount during the walk cannot make the rest of the store look empty.
 func (d directory) List(ctx context.Context, dir string, visit func(Object)) error {
 	root, err := os.OpenRoot(d.root)
 	if err != nil {
@@ -129,7 +137,7 @@ func (d directory) List(ctx context.Context, dir string, visit func(Object)) err
 		if info != nil {
 			visit(Object{Name: name, Size: info.Size(), Time: info.ModTime()})
 		}
-		if errors.Is(err, fs.ErrNotExist) {
+		if errors.Is(err, fs.ErrNotExist) { // dir has no objects, or this entry has just been deleted
 			return nil
 		}
 		return cmp.Or(err, context.Cause(ctx))

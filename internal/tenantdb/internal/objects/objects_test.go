@@ -54,6 +54,8 @@ func (s store) list(dir string) (names []string) {
 	return names
 }
 
+// checkContract tests the methods of an empty store. It stores and reads one object with content, and then lists
+// and deletes count empty ones.
 func (s store) checkContract(count int, content []byte) {
 	t := s.t
 	_, err := s.get(objects.Manifest)
@@ -69,7 +71,7 @@ func (s store) checkContract(count int, content []byte) {
 		names = append(names, fmt.Sprintf("%s/%d/%d", dir, i%3, i))
 		require.NoError(t, s.put(names[i], nil))
 	}
-	require.NoError(t, s.put(dir+"1/other", nil))
+	require.NoError(t, s.put(dir+"1/other", nil)) // in another directory, whose name begins with dir
 	require.ElementsMatch(t, names, s.list(dir))
 	require.NoError(t, s.Delete(t.Context(), append(names, "data/absent")))
 	require.Empty(t, s.list(dir))
@@ -120,8 +122,10 @@ func TestBucketMeetsTheContract(t *testing.T) {
 		}
 		httputil.NewSingleHostReverseProxy(target).ServeHTTP(w, r)
 	})
+	// 1,100 objects need two requests to list or to delete, and 70 MiB are uploaded in parts.
 	open(t, "s3://"+server.Bucket+"/large/", time.Minute).checkContract(1100, bytes.Repeat([]byte("content"), 10<<20))
 	require.Greater(t, parts.Load(), int64(1))
+	// Some compatible servers can only delete one object at a time.
 	rejectBatches.Store(true)
 	open(t, "s3://"+server.Bucket, time.Minute).checkContract(5, []byte("content"))
 }
