@@ -15,39 +15,43 @@ import (
 // and a retirement removes a key's record. The checkers use this file to find out whether a recorded
 // request or a stored entry explains such a change. The history checker finds entries without a request.
 
-// Upper limits for times and epochs.
+// These are above every real time and epoch. As an upper limit, each means "no limit".
 const (
-	ever     = time.Duration(math.MaxInt64)
-	anyEpoch = uint64(math.MaxUint64)
+	endOfTime = time.Duration(math.MaxInt64)
+	anyEpoch  = uint64(math.MaxUint64)
 )
 
-// removal is the range of epochs [from, until) in which a record was removed.
-type removal struct{ from, until uint64 }
+// epochRange is the epochs from from up to, but not including, until.
+type epochRange struct{ from, until uint64 }
 
-func (r removal) contains(epoch uint64) bool { return epoch >= r.from && epoch < r.until }
+func (r epochRange) contains(epoch uint64) bool { return epoch >= r.from && epoch < r.until }
 
-// removalBefore returns the epochs, starting at from, at which a key can have been retired before
-// it had the record later. If later is empty, there is no upper limit.
-func removalBefore(from uint64, later lease.Record) removal {
+// epochsBetween returns the epochs at which a key can have been retired between two observations: first it had
+// the epoch from, and then the record later. If the key then had no record, there is no upper limit.
+func epochsBetween(from uint64, later lease.Record) epochRange {
 	if later.Epoch == 0 {
-		return removal{from, anyEpoch}
+		return epochRange{from, anyEpoch}
 	}
-	return removal{from, later.Epoch}
+	return epochRange{from, later.Epoch}
 }
 
-// retired reports whether an operation of one of kinds, called by the given time, may have retired
+// mayBeRetired reports whether an operation of one of kinds, called by the given time, may have retired
 // the key at one of the epochs.
-func (g *grants) retired(epochs removal, by time.Duration, kinds ...history.Kind) bool {
+//
+// g.retires has the key's retire requests that succeeded or got no response.
+func (g *grants) mayBeRetired(epochs epochRange, by time.Duration, kinds ...history.Kind) bool {
 	for _, op := range g.retires {
-		within := !changed(op) || epochs.contains(op.Record.Epoch) // without a response, any epoch is possible
+		within := !isAckedChange(op) || epochs.contains(op.Record.Epoch) // without a response, any epoch is possible
 		if within && op.Call <= by && slices.Contains(kinds, op.Kind) {
 			return true
 		}
 	}
-	return slices.Contains(kinds, history.Retire) && slices.ContainsFunc(g.retiredAt, epochs.contains)
+
+	// The stored history also lists retirements, but not their kind. So they count only as plain ones.
+	return slices.Contains(kinds, history.Retire) && slices.ContainsFunc(g.storedRetirements, epochs.contains)
 }
 
-// anyRetire lists the operations that can retire a key without a floor.
+// anyRetire lists both kinds of retirement. A plain Retire is rejected for a key with a floor.
 var anyRetire = []history.Kind{history.Retire, history.RetireWithFloor}
 
 // evictedImmediately reports whether an immediate eviction of epoch was requested by the given time. The
@@ -63,7 +67,7 @@ func (g *grants) evictedImmediately(epoch uint64, by time.Duration) bool {
 func (g *grants) addRetirements(s *subject, key string) {
 	for _, e := range s.stored[key] {
 		if e.Op == lease.OpRetire {
-			g.retiredAt = append(g.retiredAt, e.Epoch)
+			g.storedRetirements = append(g.storedRetirements, e.Epoch)
 		}
 	}
 }
@@ -73,7 +77,7 @@ func (g *grants) addRetirements(s *subject, key string) {
 func basesOf(run history.Run) []uint64 {
 	bases := map[uint64]bool{0: true}
 	for _, op := range run.Ops {
-		if op.Kind.Op() == lease.OpRetire && changed(op) {
+		if op.Kind.Op() == lease.OpRetire && isAckedChange(op) {
 			bases[op.Record.Epoch] = true
 		}
 	}
@@ -90,25 +94,25 @@ func basesOf(run history.Run) []uint64 {
 	return slices.Sorted(maps.Keys(bases))
 }
 
-// begins reports whether a key without a record can start at epoch, if its previous epoch was
-// least.
-func (s *subject) begins(epoch, least uint64) bool {
+// mayStartAt reports whether a key without a record can start at epoch, after a retirement at retiredEpoch.
+func (s *subject) mayStartAt(epoch, retiredEpoch uint64) bool {
 	_, known := slices.BinarySearch(s.bases, epoch-1)
-	return known && epoch > least
+	return known && epoch > retiredEpoch
 }
 
-// beginning returns the highest epoch in (least, next] at which a key without a record can start,
-// or 0.
-func (s *subject) beginning(next, least uint64) uint64 {
-	at, _ := slices.BinarySearch(s.bases, next)
-	if at == 0 || s.bases[at-1] < least {
+// highestStart returns the highest epoch at which a key without a record can start, above retiredEpoch and at
+// most limit, or 0 if there is none. For example, with the bases 0, 3 and 8, and a limit of 6, that is 4.
+func (s *subject) highestStart(limit, retiredEpoch uint64) uint64 {
+	basesBelow, _ := slices.BinarySearch(s.bases, limit)
+	if basesBelow == 0 || s.bases[basesBelow-1] < retiredEpoch {
 		return 0
 	}
-	return s.bases[at-1] + 1
+	return s.bases[basesBelow-1] + 1
 }
 
-// checkAdminResults finds admin responses for holders' keys that match no event of a fully observed grant. No
-// other checker covers these responses.
+// checkAdminResults checks the responses to admin operations on holders' keys, which the linearizability
+// checker skips. If a watcher received all events of a grant, the record in such a response must match one of
+// them.
 func checkAdminResults(s *subject, result *checkResult) {
 	states := watchedStates(s)
 	for _, op := range s.run.Ops {

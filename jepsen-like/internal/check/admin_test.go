@@ -13,9 +13,13 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// These tests edit adminRun, and look at the verdict. op changes one operation, without removes one, watch
+// changes watch events, and all combines edits. at converts a time to the cluster clock, and rec takes an
+// owner, an epoch, an expiry and a floor.
+
 // adminRun is a valid run with an operator, "o". It evicts "a" gracefully, evicts "b"
 // immediately during its local view, and retires the key with the floor of "c". Then "a" acquires
-// it and the new key "l", both above the retired epoch.
+// it and "b" the new key "l", both above the retired epoch.
 func adminRun() history.Run {
 	run := goodRun()
 	run.Ops = adminOps()
@@ -53,6 +57,27 @@ func evicted(r lease.Record) lease.Record {
 	return r
 }
 
+// The IDs of the operations in adminOps, in order.
+const (
+	firstGrant = iota + 1
+	gracefulEviction
+	renewalAfterEviction
+	secondGrant
+	immediateEviction
+	thirdGrant
+	forgetOfThird
+	releaseOfThird
+	retireRejectedForFloor
+	retireWithFloor
+	readAfterRetirement
+	grantAfterRetirement
+	grantOfNewKey
+	retireRejectedAsHeld
+	lastRelease
+	staleReadOfEviction
+)
+
+// adminOps returns the operations of adminRun. Each is applied 5 ms after its call, and the TTL is 1 s.
 func adminOps() []history.Op {
 	free := lease.Record{Key: "k"}
 	other := lease.Record{Key: "l", Owner: "b", Epoch: 4, LeaseUntil: at(3005 * ms)}
@@ -220,7 +245,7 @@ func adminWatched() []history.Watched {
 
 // readOfTheNextGrant makes "b" read the key after it is granted again, without its floor.
 func readOfTheNextGrant() historyEdit {
-	return op(14, func(o *history.Op) {
+	return op(retireRejectedAsHeld, func(o *history.Op) {
 		o.Client = "b"
 		o.Kind = history.Get
 		o.Outcome = history.OK
@@ -240,17 +265,17 @@ func TestAdminRunPasses(t *testing.T) {
 				{Mark: history.WatchListed, Key: "k"},
 			}, all[i:]...)
 		}),
-		"evicted in the millisecond in which the lease ends": all(op(2, func(o *history.Op) {
+		"evicted in the millisecond in which the lease ends": all(op(gracefulEviction, func(o *history.Op) {
 			o.Call = 1000 * ms
 			o.Return = 1010 * ms
 			o.Now = at(1005 * ms)
 			o.Remaining = 0
-		}), without(3), func(r *history.Run) {
+		}), without(renewalAfterEviction), func(r *history.Run) {
 			for i := range r.Ops {
 				r.Ops[i].ID = i + 1
 			}
 		}, watch(bothWatchers, altered(lease.Evicted, 1, func(w *history.Watched) { w.At = at(1005 * ms) }))),
-		"a retire returns after a read of the next grant": all(readOfTheNextGrant(), op(10, func(o *history.Op) {
+		"a retire returns after a read of the next grant": all(readOfTheNextGrant(), op(retireWithFloor, func(o *history.Op) {
 			o.Return = 2150 * ms
 		})),
 		"only admin operations are recorded": func(r *history.Run) {
@@ -294,7 +319,7 @@ func TestAdminViolations(t *testing.T) {
 func adminResponseEdits() map[string]adminEdit {
 	const notLinearizable = "not linearizable"
 	return map[string]adminEdit{
-		"an evicted lease is renewed": {op(3, func(o *history.Op) {
+		"an evicted lease is renewed": {op(renewalAfterEviction, func(o *history.Op) {
 			o.Outcome = history.OK
 			o.Changed = true
 			o.Record = evicted(rec("a", 1, 1205*ms, 0))
@@ -302,80 +327,80 @@ func adminResponseEdits() map[string]adminEdit {
 			o.Remaining = time.Second
 		}), "linearizable", notLinearizable},
 		"an eviction is not shown": {
-			op(3, func(o *history.Op) { o.Record.Evicted = false }),
+			op(renewalAfterEviction, func(o *history.Op) { o.Record.Evicted = false }),
 			"linearizable",
 			notLinearizable,
 		},
-		"evicted at the wrong epoch": {op(2, func(o *history.Op) { o.Epoch = 2 }), "linearizable", notLinearizable},
-		"an immediate eviction is deferred": {op(5, func(o *history.Op) {
+		"evicted at the wrong epoch": {op(gracefulEviction, func(o *history.Op) { o.Epoch = 2 }), "linearizable", notLinearizable},
+		"an immediate eviction is deferred": {op(immediateEviction, func(o *history.Op) {
 			o.Record.LeaseUntil = at(2105 * ms)
 			o.Remaining = 800 * ms
 		}), "linearizable", notLinearizable},
-		"retired while held": {op(14, func(o *history.Op) {
+		"retired while held": {op(retireRejectedAsHeld, func(o *history.Op) {
 			o.Outcome = history.OK
 			o.Changed = true
 			o.Now = at(2105 * ms)
 		}), "linearizable", notLinearizable},
 		"retired, and still there": {
-			op(11, func(o *history.Op) { o.Record = rec("c", 3, 1505*ms, 3) }),
+			op(readAfterRetirement, func(o *history.Op) { o.Record = rec("c", 3, 1505*ms, 3) }),
 			"epochs",
 			"after the key was retired",
 		},
 		"a read misses that it was retired": {
-			op(11, func(o *history.Op) { o.Record = rec("c", 3, 1505*ms, 3) }),
+			op(readAfterRetirement, func(o *history.Op) { o.Record = rec("c", 3, 1505*ms, 3) }),
 			"fresh-reads",
 			"misses a retirement",
 		},
 		"a retired key restarts at epoch 1": {
-			op(12, func(o *history.Op) { o.Record.Epoch = 1 }),
+			op(grantAfterRetirement, func(o *history.Op) { o.Record.Epoch = 1 }),
 			"linearizable",
 			notLinearizable,
 		},
 		"a retired key skips epochs": {
-			op(12, func(o *history.Op) { o.Record.Epoch = 9 }),
+			op(grantAfterRetirement, func(o *history.Op) { o.Record.Epoch = 9 }),
 			"linearizable",
 			notLinearizable,
 		},
 		"a floor survives": {
-			op(12, func(o *history.Op) { o.Record.ForgottenAtEpoch = 3 }),
+			op(grantAfterRetirement, func(o *history.Op) { o.Record.ForgottenAtEpoch = 3 }),
 			"linearizable",
 			notLinearizable,
 		},
 		"a plain retire removes a floor": {
-			op(10, func(o *history.Op) { o.Kind = history.Retire }),
+			op(retireWithFloor, func(o *history.Op) { o.Kind = history.Retire }),
 			"floor",
 			"a plain retire removed",
 		},
 		"a read misses a floor that was not retired": {
-			all(readOfTheNextGrant(), op(10, func(o *history.Op) {
+			all(readOfTheNextGrant(), op(retireWithFloor, func(o *history.Op) {
 				o.Kind = history.Retire
 				o.Return = 2150 * ms
 			})),
 			"fresh-reads", "misses a floor",
 		},
 		"a floor without a forget": {
-			all(without(7), op(8, func(o *history.Op) { o.Record.ForgottenAtEpoch = 0 }), op(10, func(o *history.Op) {
+			all(without(forgetOfThird), op(releaseOfThird, func(o *history.Op) { o.Record.ForgottenAtEpoch = 0 }), op(retireWithFloor, func(o *history.Op) {
 				o.Record.ForgottenAtEpoch = 0
 			})),
 			"floor", "no floor prevents it",
 		},
 		"overlap after a graceful eviction": {
-			op(5, func(o *history.Op) { o.Kind = history.Evict }),
+			op(immediateEviction, func(o *history.Op) { o.Kind = history.Evict }),
 			"exclusion",
 			"two holders overlap",
 		},
 		"overlap after evicting an older epoch": {
-			op(5, func(o *history.Op) { o.Epoch = 1 }),
+			op(immediateEviction, func(o *history.Op) { o.Epoch = 1 }),
 			"exclusion",
 			"two holders overlap",
 		},
 		"overlap after evicting the newer epoch": {
-			op(5, func(o *history.Op) { o.Epoch = 3 }),
+			op(immediateEviction, func(o *history.Op) { o.Epoch = 3 }),
 			"exclusion",
 			"two holders overlap",
 		},
 		"overlap before the eviction": {
-			op(5, func(o *history.Op) { o.Call = 1450 * ms }),
+			op(immediateEviction, func(o *history.Op) { o.Call = 1450 * ms }),
 			"exclusion",
 			"two holders overlap",
 		},
@@ -394,22 +419,22 @@ func adminResponseEdits() map[string]adminEdit {
 			"fencing",
 			"accepted token 2",
 		},
-		"a stale read of an eviction without a request": {op(16, func(o *history.Op) {
+		"a stale read of an eviction without a request": {op(staleReadOfEviction, func(o *history.Op) {
 			o.Record = evicted(rec("c", 3, 2405*ms, 0))
 			o.Remaining = 1005 * ms
 		}), "stale-reads", "an eviction that was never requested"},
 		"evict with an owner": {
-			op(2, func(o *history.Op) { o.Owner = "a" }),
+			op(gracefulEviction, func(o *history.Op) { o.Owner = "a" }),
 			"well-formed",
 			"do not match its kind",
 		},
 		"retire with an epoch": {
-			op(10, func(o *history.Op) { o.Epoch = 3 }),
+			op(retireWithFloor, func(o *history.Op) { o.Epoch = 3 }),
 			"well-formed",
 			"do not match its kind",
 		},
 		"a floor blocks retire-with-floor": {
-			op(9, func(o *history.Op) { o.Kind = history.RetireWithFloor }),
+			op(retireRejectedForFloor, func(o *history.Op) { o.Kind = history.RetireWithFloor }),
 			"floor",
 			"no floor prevents it",
 		},
@@ -429,7 +454,7 @@ func adminStoreEdits() map[string]adminEdit {
 			"history",
 			"not in the stored history",
 		},
-		"a retirement without a request": {without(10), "history", "which no operation accounts for"},
+		"a retirement without a request": {without(retireWithFloor), "history", "which no operation accounts for"},
 		"a lower epoch after it": {
 			func(r *history.Run) { r.Stored[1].Epoch = 3 },
 			"history",
@@ -454,7 +479,7 @@ func adminStoreEdits() map[string]adminEdit {
 			"durability",
 			"acknowledged, but lost",
 		},
-		"a record remains after its retired event": {all(without(10), without(12), without(15), func(r *history.Run) {
+		"a record remains after its retired event": {all(without(retireWithFloor), without(grantAfterRetirement), without(lastRelease), func(r *history.Run) {
 			r.Records[0] = rec("c", 3, 1505*ms, 3)
 		}, watch(bothWatchers, func(all []history.Watched) []history.Watched {
 			return slices.DeleteFunc(all, func(w history.Watched) bool { return w.Key == "k" && w.Epoch == 4 })
@@ -472,6 +497,7 @@ func adminEventEdits() map[string]adminEdit {
 	watchEdit := func(change func([]history.Watched) []history.Watched, text string) adminEdit {
 		return adminEdit{watch(bothWatchers, change), "watch", text}
 	}
+	// after inserts a changed copy of an event behind the original.
 	after := func(kind lease.EventKind, epoch uint64, change func(*history.Watched)) func([]history.Watched) []history.Watched {
 		return func(all []history.Watched) []history.Watched {
 			i := eventIndex(all, kind, epoch)

@@ -27,6 +27,9 @@ func backedUp(requested time.Duration, saved history.Watched, records ...history
 }
 
 // A backup equals the state at its index, and includes everything observed before the request.
+//
+// In adminRun, "c" acquires the key at log index 15, and forgets at index 16, which is applied at 1455 ms and
+// acknowledged at 1460. The key is retired at index 18.
 func TestBackups(t *testing.T) {
 	forgotten := history.Watched{Key: "k", Owner: "c", Epoch: 3, LeaseUntil: at(2405 * ms), Floor: 3}
 	before := forgotten
@@ -61,7 +64,7 @@ func TestBackups(t *testing.T) {
 		hasViolation := slices.ContainsFunc(found.Violations, func(v check.Violation) bool {
 			return strings.Contains(v.Text, c.text)
 		})
-		if c.text == "" && found.Status != check.Pass || c.text != "" && !hasViolation {
+		if (c.text == "" && found.Status != check.Pass) || (c.text != "" && !hasViolation) {
 			t.Errorf("%s: watch check = %+v, want violation %q", name, found, c.text)
 		}
 	}

@@ -25,9 +25,10 @@ type Options struct {
 	// Recovery is the time within which every node must serve after faults heal. If it is 0, any
 	// recovery time passes.
 	Recovery time.Duration
-	// Application means that the holders are a user's workload, which must stop when a lease ends.
+	// Application is set if the holders are a user's program, which reports its own local views and writes.
 	Application bool
-	// Service means that the application is checked by its responses instead of its own reports.
+	// Service is set if the run tests a user's HTTP service, which reports nothing. Its responses are checked
+	// instead.
 	Service bool
 	// RequireEvidence makes a check that examined nothing [Unknown] instead of [Skipped]. Leave it
 	// unset only for a run that is one of many.
@@ -59,15 +60,17 @@ func (o Options) withDefaults() Options {
 	return o
 }
 
-// subject is a run, indexed for checking.
+// subject is the run under examination, with the indexes that the checkers share.
 type subject struct {
 	run     history.Run
 	options Options
-	keys    []string // fully recorded keys, sorted
-	ops     map[string][]history.Op
-	stored  map[string][]lease.HistoryEntry
-	grants  map[string]*grants // for every key in the run
-	bases   []uint64           // see basesOf
+
+	fullyRecordedKeys []string                        // sorted
+	ops               map[string][]history.Op         // by key, in call order
+	stored            map[string][]lease.HistoryEntry // by key, in log order
+	grants            map[string]*grants              // what is known of each key's epochs
+	// bases has 0 and each epoch at which any key was retired, sorted. A new key starts one above a base.
+	bases []uint64
 }
 
 func newSubject(run history.Run, o Options) *subject {
@@ -85,12 +88,12 @@ func newSubject(run history.Run, o Options) *subject {
 
 	for key := range s.ops {
 		if s.fullyRecorded(key) {
-			s.keys = append(s.keys, key)
+			s.fullyRecordedKeys = append(s.fullyRecordedKeys, key)
 		}
 		s.indexKey(key)
 	}
 
-	slices.Sort(s.keys)
+	slices.Sort(s.fullyRecordedKeys)
 	for _, view := range run.LocalViews {
 		s.indexKey(view.Key)
 	}
@@ -123,6 +126,7 @@ func (s *subject) indexKey(key string) {
 // checkResult accumulates the result of one checker.
 type checkResult struct{ Check }
 
+// violation fails the check. It counts every violation, but retains only the first [MaxViolations].
 func (result *checkResult) violation(v Violation) {
 	result.Found++
 	result.Status = Fail
@@ -132,8 +136,8 @@ func (result *checkResult) violation(v Violation) {
 	}
 }
 
-// unknown marks the check as inconclusive, unless it has failed, and notes the reason.
-func (result *checkResult) unknown(format string, args ...any) {
+// inconclusive marks the check as inconclusive, unless it has failed, and notes the reason.
+func (result *checkResult) inconclusive(format string, args ...any) {
 	if result.Status != Fail {
 		result.Status = Unknown
 	}
@@ -147,20 +151,20 @@ func (result *checkResult) note(format string, args ...any) {
 // requireEvidence withdraws the pass of a check that examined nothing.
 func (result *checkResult) requireEvidence(required bool) {
 	switch {
-	case result.Status != Pass || result.Examined > 0:
+	case result.Status != Pass || result.Examined > 0: // the status stands
 	case required:
-		result.unknown("no evidence: %s", advice(result.Name))
+		result.inconclusive("no evidence: %s", advice(result.Name))
 	default:
 		result.Status = Skipped
 		result.note("no evidence")
 	}
 }
 
-// timing wraps a checker of the cluster's speed. An overloaded machine fails it too, which must
-// not be held against an application.
-func timing(look func(*subject, *checkResult)) func(*subject, *checkResult) {
+// excuseSlowCluster wraps a checker of the cluster's speed, which an overloaded machine can fail too. If the
+// run tests a user's program, such a failure says nothing about that program, so it becomes inconclusive.
+func excuseSlowCluster(run func(*subject, *checkResult)) func(*subject, *checkResult) {
 	return func(s *subject, result *checkResult) {
-		look(s, result)
+		run(s, result)
 		if (s.options.Application || s.options.Service) && result.Status == Fail {
 			result.note("%s; the cluster was too slow, so rerun on a less busy machine", result.Violations[0])
 			result.Status = Unknown
@@ -193,7 +197,7 @@ type checker struct {
 	name      string
 	guarantee string
 	unit      string // what it counts as evidence
-	look      func(*subject, *checkResult)
+	run       func(*subject, *checkResult)
 }
 
 // checkers returns the checkers of leases, in the order of the report. The linearizability checker
@@ -204,111 +208,111 @@ func checkers(v *Verdict) []checker {
 			name:      "well-formed",
 			guarantee: "The recorded history is complete and well-formed.",
 			unit:      "entries",
-			look:      wellFormed,
+			run:       wellFormed,
 		},
 		{
 			name:      "linearizable",
 			guarantee: "The operations on each key are linearizable.",
 			unit:      "responses",
-			look:      func(s *subject, result *checkResult) { v.Keys = linearizable(s, result) },
+			run:       func(s *subject, result *checkResult) { v.Keys = linearizable(s, result) },
 		},
 		{
 			name:      "fresh-reads",
 			guarantee: "A linearizable read reflects every change acknowledged before it started.",
 			unit:      "reads",
-			look:      freshReads,
+			run:       freshReads,
 		},
 		{
 			name:      "stale-reads",
 			guarantee: "A stale read returns a state that once existed.",
 			unit:      "reads",
-			look:      staleReads,
+			run:       staleReads,
 		},
 		{
 			name:      "epochs",
 			guarantee: "Each epoch is granted once, to one owner and request. Epochs increase by one.",
 			unit:      "records",
-			look:      epochs,
+			run:       epochs,
 		},
 		{
 			name:      "exclusion",
 			guarantee: "No two holders consider themselves the owner of a key at the same time.",
 			unit:      "changes of owner",
-			look:      exclusion,
+			run:       exclusion,
 		},
 		{
 			name:      "local-views",
 			guarantee: "No holder considers a lease valid after it has ended, or for longer than was granted.",
 			unit:      "local views",
-			look:      localViews,
+			run:       localViews,
 		},
 		{
 			name:      "fencing",
 			guarantee: "The resource accepts only granted fencing tokens, in non-decreasing order.",
 			unit:      "changes of token",
-			look:      fencing,
+			run:       fencing,
 		},
 		{
 			name:      "takeover",
 			guarantee: "The application stops writing when it releases or loses a lease.",
 			unit:      "lost leases",
-			look:      takeover,
+			run:       takeover,
 		},
 		{
 			name:      "floor",
 			guarantee: "The forgotten floor never decreases, and advances only through a forget.",
 			unit:      "records",
-			look:      floor,
+			run:       floor,
 		},
 		{
 			name: "history",
 			guarantee: "The stored history has all acknowledged changes and held grants, in order, " +
 				"and nothing unrequested.",
 			unit: "entries",
-			look: storedHistory,
+			run:  storedHistory,
 		},
 		{
 			name:      "durability",
 			guarantee: "The final records reflect every acknowledged change.",
 			unit:      "records",
-			look:      durability,
+			run:       durability,
 		},
 		{
 			name:      "digests",
 			guarantee: "Nodes that have applied the same entries have the same state.",
 			unit:      "digests",
-			look:      digests,
+			run:       digests,
 		},
 		{
 			name:      "watch",
 			guarantee: "Watchers receive every change and expiry exactly once, in order.",
 			unit:      "events",
-			look:      watched,
+			run:       watched,
 		},
 		{
 			name:      "sessions",
 			guarantee: "A session has one owner, and extends no detached lease. Once it expires, so do all its leases.",
 			unit:      "events",
-			look:      sessions,
+			run:       sessions,
 		},
 		{
 			name:      "clock",
 			guarantee: "The cluster clock is monotonic and no faster than real time. No lease expires early.",
 			unit:      "readings",
-			look:      clock,
+			run:       clock,
 		},
 		{
 			name:      "liveness",
 			guarantee: "Every node serves requests after faults heal.",
 			unit:      "recoveries",
-			look:      timing(liveness),
+			run:       excuseSlowCluster(liveness),
 		},
 		{
 			name: "slow",
 			guarantee: "While disks and links are only slow, no owner is fenced, no node exits, writes succeed, " +
 				"and elections are few.",
 			unit: "faults",
-			look: timing(slow),
+			run:  excuseSlowCluster(slow),
 		},
 	}
 }
@@ -318,6 +322,8 @@ func Run(run history.Run, o Options) Verdict {
 	began := time.Now()
 	s := newSubject(run, o)
 	v := Verdict{Waits: longestWaits(run)}
+
+	// A service gets a check of its data, instead of the four checks that need reports from holders.
 	if o.Service {
 		result := &checkResult{Check{
 			Name:        dataCheck,
@@ -333,8 +339,8 @@ func Run(run history.Run, o Options) Verdict {
 	}
 
 	for _, c := range checkers(&v) {
-		ofHolders := slices.Contains([]string{"exclusion", "local-views", "fencing", "takeover"}, c.name)
-		if ofHolders && o.Service {
+		needsHolderReports := slices.Contains([]string{"exclusion", "local-views", "fencing", "takeover"}, c.name)
+		if needsHolderReports && o.Service {
 			continue
 		}
 		result := &checkResult{
@@ -343,14 +349,14 @@ func Run(run history.Run, o Options) Verdict {
 				Guarantee:   c.guarantee,
 				Unit:        c.unit,
 				Status:      Pass,
-				Application: ofHolders && o.Application,
+				Application: needsHolderReports && o.Application,
 			},
 		}
 		if reason, skip := s.options.Skip[c.name]; skip {
 			result.Status = Skipped
 			result.note("%s", reason)
 		} else {
-			c.look(s, result)
+			c.run(s, result)
 			result.requireEvidence(o.RequireEvidence)
 		}
 		v.Checks = append(v.Checks, result.Check)

@@ -74,7 +74,7 @@ func TestBrokenStoresAreCaught(t *testing.T) {
 			for _, seed := range seeds {
 				run := historytest.Generate(historytest.Setup{
 					Seed:     seed,
-					Clients:  10 - 7*int(seed%2),
+					Clients:  10 - 7*int(seed%2), // 10 or 3
 					Keys:     []string{"k"},
 					Length:   60 * time.Second,
 					Loss:     15,
@@ -100,20 +100,25 @@ func TestBrokenStoresAreCaught(t *testing.T) {
 }
 
 // nearMisses returns valid runs that resemble violations.
+//
+// The cases edit goodRun, in which "a" holds epoch 1 from 5 ms until its release at 505, "b" holds epoch 2 from
+// 605 until it expires at 1605, and "c" holds epoch 3 from 3005 until its release at 3105. op changes one
+// operation, without removes one, and all combines edits. at converts a time to the cluster clock, and rec
+// takes an owner, an epoch, an expiry and a floor.
 func nearMisses() map[string]historyEdit {
 	return map[string]historyEdit{
-		"a lease that ends in the millisecond of the next grant": all(without(6), without(9), func(r *history.Run) {
+		"a lease that ends in the millisecond of the next grant": all(without(aReleases), without(aRenewsTooLate), func(r *history.Run) {
 			r.Stored = slices.Delete(r.Stored, 3, 4)
 			r.Stored[3].At = at(1305 * ms)
 			r.LocalViews = r.LocalViews[:2]
 			r.Writes = nil
-		}, op(8, func(o *history.Op) {
+		}, op(bAcquires, func(o *history.Op) {
 			o.Call = 1300 * ms
 			o.Return = 1310 * ms
 			o.Now = at(1305 * ms)
 			o.Record.LeaseUntil = at(2305 * ms)
-		}), op(10, func(o *history.Op) { o.Client = "another for b" })),
-		"a renewal in the last millisecond": all(without(4), without(5), without(6), without(7), func(r *history.Run) {
+		}), op(bRenewalTimesOut, func(o *history.Op) { o.Client = "another for b" })),
+		"a renewal in the last millisecond": all(without(aForgets), without(bReads), without(aReleases), without(bReadsStale), func(r *history.Run) {
 			r.Stored = slices.Delete(r.Stored, 2, 4)
 			r.Stored[1].At = at(1005 * ms)
 			r.Stored[2].At = at(2005 * ms)
@@ -123,41 +128,41 @@ func nearMisses() map[string]historyEdit {
 			for i := range r.Ops {
 				r.Ops[i].Record.ForgottenAtEpoch = 0
 			}
-		}, op(3, func(o *history.Op) {
+		}, op(aRenews, func(o *history.Op) {
 			o.Call = 1000 * ms
 			o.Return = 1010 * ms
 			o.Now = at(1005 * ms)
 			o.Record.LeaseUntil = at(2005 * ms)
 		}),
-			op(8, func(o *history.Op) {
+			op(bAcquires, func(o *history.Op) {
 				o.Call = 2000 * ms
 				o.Return = 2010 * ms
 				o.Now = at(2005 * ms)
 				o.Record.LeaseUntil = at(3005 * ms)
-			}), without(9), without(10)),
-		"a read that rounds up":      op(5, func(o *history.Op) { o.Remaining += ms }),
-		"a forget that rounds down":  op(4, func(o *history.Op) { o.Remaining -= ms }),
-		"a rejection that rounds up": op(2, func(o *history.Op) { o.Remaining += ms }),
-		"a rejection in the millisecond of the grant": op(2, func(o *history.Op) {
+			}), without(aRenewsTooLate), without(bRenewalTimesOut)),
+		"a read that rounds up":      op(bReads, func(o *history.Op) { o.Remaining += ms }),
+		"a forget that rounds down":  op(aForgets, func(o *history.Op) { o.Remaining -= ms }),
+		"a rejection that rounds up": op(bIsRejected, func(o *history.Op) { o.Remaining += ms }),
+		"a rejection in the millisecond of the grant": op(bIsRejected, func(o *history.Op) {
 			o.Call = ms
 			o.Remaining = 1001 * ms
 		}),
-		"local views that touch": func(r *history.Run) { r.LocalViews[2].Until = 3010 * ms },
-		"a read ahead of the log": op(5, func(o *history.Op) {
+		"local views that touch": func(r *history.Run) { r.LocalViews[viewOfB].Until = 3010 * ms },
+		"a read ahead of the log": op(bReads, func(o *history.Op) {
 			o.Now = at(430 * ms)
 			o.Remaining = 875 * ms
 		}),
-		"an unknown renewal took effect": all(op(11, func(o *history.Op) {
+		"an unknown renewal took effect": all(op(cAcquires, func(o *history.Op) {
 			o.Call = 2990 * ms
 			o.Return = 3010 * ms
 		}),
 			add(history.Op{Client: "d", Kind: history.Get, Call: 2000 * ms, Return: 2010 * ms, Outcome: history.OK, Record: rec("b", 2, 2555*ms, 1), Now: at(2005 * ms), Remaining: 550 * ms}), stored(5, entry(16, lease.OpRenew, "b", 2, 1555*ms))),
 		"an unknown release took effect, later": all(
-			op(10, func(o *history.Op) {
+			op(bRenewalTimesOut, func(o *history.Op) {
 				o.Kind = history.Release
 				o.TTL = 0
 			}),
-			op(11, func(o *history.Op) {
+			op(cAcquires, func(o *history.Op) {
 				o.Call = 1500 * ms
 				o.Return = 1510 * ms
 				o.Now = at(1505 * ms)
@@ -172,13 +177,13 @@ func nearMisses() map[string]historyEdit {
 				Record:  rec("b", 2, 1420*ms, 1),
 				Now:     at(1455 * ms),
 			}),
-			without(12), without(13), without(14), func(r *history.Run) {
-				r.LocalViews[2].Until = 1400 * ms
+			without(cReleases), without(bReleasesTooLate), without(lastRead), func(r *history.Run) {
+				r.LocalViews[viewOfB].Until = 1400 * ms
 				r.Stored[5].At = at(1505 * ms)
 				r.Stored = r.Stored[:6]
 				r.Records[0].LeaseUntil = at(2505 * ms)
-				r.LocalViews[3].From = 1510 * ms
-				r.LocalViews[3].Until = 1600 * ms
+				r.LocalViews[viewOfC].From = 1510 * ms
+				r.LocalViews[viewOfC].Until = 1600 * ms
 			}),
 		"an unknown acquire took effect after the client had gone": all(add(history.Op{
 			Client:    "d",
@@ -190,20 +195,20 @@ func nearMisses() map[string]historyEdit {
 			Return:    950 * ms,
 			Outcome:   history.Unknown,
 		}),
-			op(11, func(o *history.Op) {
+			op(cAcquires, func(o *history.Op) {
 				o.Record.Epoch = 4
 				o.Call = 2990 * ms
 				o.Return = 3010 * ms
-			}), op(12, func(o *history.Op) {
+			}), op(cReleases, func(o *history.Op) {
 				o.Record.Epoch = 4
 				o.Epoch = 4
-			}), op(13, func(o *history.Op) { o.Record.Epoch = 4 }), op(14, func(o *history.Op) { o.Record.Epoch = 4 }),
+			}), op(bReleasesTooLate, func(o *history.Op) { o.Record.Epoch = 4 }), op(lastRead, func(o *history.Op) { o.Record.Epoch = 4 }),
 			stored(5, entry(16, lease.OpAcquire, "d", 3, 1700*ms)), func(r *history.Run) {
 				r.Stored[6].Epoch = 4
 				r.Stored[7].Epoch = 4
 				r.Records[0].Epoch = 4
-				r.LocalViews[3].Epoch = 4
-				r.Writes[3].Token = 4
+				r.LocalViews[viewOfC].Epoch = 4
+				r.Writes[writeOfC].Token = 4
 			}),
 		"a retried acquire gets its grant": all(add(history.Op{
 			ID:        40,
@@ -216,19 +221,19 @@ func nearMisses() map[string]historyEdit {
 			Return:    560 * ms,
 			Outcome:   history.Unknown,
 		}),
-			op(8, func(o *history.Op) {
+			op(bAcquires, func(o *history.Op) {
 				o.Changed = false
 				o.Record.LeaseUntil = at(1570 * ms)
 				o.Remaining = 965 * ms
-			}), op(9, func(o *history.Op) {
+			}), op(aRenewsTooLate, func(o *history.Op) {
 				o.Record.LeaseUntil = at(1570 * ms)
 				o.Remaining = 945 * ms
 			}),
 			func(r *history.Run) {
 				r.Stored[4].At = at(570 * ms)
-				r.LocalViews[2].Until = 1300 * ms
+				r.LocalViews[viewOfB].Until = 1300 * ms
 			}),
-		"an automatic retry gets its grant": all(op(8, func(o *history.Op) {
+		"an automatic retry gets its grant": all(op(bAcquires, func(o *history.Op) {
 			o.Attempts = 0
 			o.RequestID = ""
 			o.Call = 550 * ms
@@ -236,20 +241,20 @@ func nearMisses() map[string]historyEdit {
 			o.Record.LeaseUntil = at(1570 * ms)
 			o.Remaining = 965 * ms
 		}),
-			op(9, func(o *history.Op) {
+			op(aRenewsTooLate, func(o *history.Op) {
 				o.Record.LeaseUntil = at(1570 * ms)
 				o.Remaining = 945 * ms
 			}), func(r *history.Run) {
 				r.Stored[4].At = at(570 * ms)
-				r.LocalViews[2].Until = 1300 * ms
+				r.LocalViews[viewOfB].Until = 1300 * ms
 			}),
-		"a renewal after the local deadline": all(op(3, func(o *history.Op) {
+		"a renewal after the local deadline": all(op(aRenews, func(o *history.Op) {
 			o.Call = 900 * ms
 			o.Return = 910 * ms
 			o.Now = at(905 * ms)
 			o.Record.LeaseUntil = at(1905 * ms)
-		}), without(4), without(5), without(6), without(7), without(9), without(10),
-			op(8, func(o *history.Op) {
+		}), without(aForgets), without(bReads), without(aReleases), without(bReadsStale), without(aRenewsTooLate), without(bRenewalTimesOut),
+			op(bAcquires, func(o *history.Op) {
 				o.Call = 2000 * ms
 				o.Return = 2010 * ms
 				o.Now = at(2005 * ms)
@@ -268,7 +273,7 @@ func nearMisses() map[string]historyEdit {
 					{Holder: "a", Key: "k", Epoch: 1, From: 910 * ms, Until: 1700 * ms},
 				}
 			}),
-		"the cluster loses time": op(14, func(o *history.Op) { o.Now = at(3106 * ms) }),
+		"the cluster loses time": op(lastRead, func(o *history.Op) { o.Now = at(3106 * ms) }),
 		"a leader's clock is lost with it": all(
 			add(history.Op{
 				Client:  "d",
@@ -279,16 +284,16 @@ func nearMisses() map[string]historyEdit {
 				Record:  rec("b", 2, 1605*ms, 1),
 				Now:     at(2005 * ms),
 			}),
-			op(11, func(o *history.Op) {
+			op(cAcquires, func(o *history.Op) {
 				o.Now = at(2004 * ms)
 				o.Record.LeaseUntil = at(3004 * ms)
 			}),
-			op(12, func(o *history.Op) {
+			op(cReleases, func(o *history.Op) {
 				o.Now = at(2104 * ms)
 				o.Record.LeaseUntil = at(2104 * ms)
 			}),
-			op(13, func(o *history.Op) { o.Record.LeaseUntil = at(2104 * ms) }),
-			op(14, func(o *history.Op) {
+			op(bReleasesTooLate, func(o *history.Op) { o.Record.LeaseUntil = at(2104 * ms) }),
+			op(lastRead, func(o *history.Op) {
 				o.Now = at(2304 * ms)
 				o.Record.LeaseUntil = at(2104 * ms)
 			}),
@@ -307,12 +312,12 @@ func nearMisses() map[string]historyEdit {
 			Return:  200 * ms,
 			Outcome: history.Unavailable,
 		}),
-		"a very stale read": op(7, func(o *history.Op) {
+		"a very stale read": op(bReadsStale, func(o *history.Op) {
 			o.Record = rec("a", 1, 1005*ms, 0)
 			o.Now = at(5 * ms)
 			o.Remaining = time.Second
 		}),
-		"a stale read before the first grant": op(7, func(o *history.Op) {
+		"a stale read before the first grant": op(bReadsStale, func(o *history.Op) {
 			o.Record = lease.Record{Key: "k"}
 			o.Now = at(0)
 			o.Remaining = 0
@@ -320,7 +325,7 @@ func nearMisses() map[string]historyEdit {
 		"a read of a leader whose clock was lost with it": readAndRelease(
 			read{call: 3400 * ms, now: 3420 * ms}, release{call: 3495 * ms, now: 3400 * ms}),
 		"a clock that is fast within the rate": func(r *history.Run) {
-			op(14, func(o *history.Op) { o.Now = at(3318 * ms) })(r)
+			op(lastRead, func(o *history.Op) { o.Now = at(3318 * ms) })(r)
 		},
 	}
 }
@@ -366,7 +371,7 @@ func TestWorkloadWithoutOperations(t *testing.T) {
 	if verdict.Status() != check.Pass {
 		t.Errorf("want PASS, got %s", verdict.Summary())
 	}
-	run.LocalViews[2].Until = 3020 * ms
+	run.LocalViews[viewOfB].Until = 3020 * ms
 	if got := check.Run(run, check.Options{}).Check("exclusion").Status; got != check.Fail {
 		t.Errorf("local views that overlap: exclusion is %s, want fail", got)
 	}
@@ -395,6 +400,7 @@ func TestNearMissesPass(t *testing.T) {
 			if run.Watched == nil {
 				o.Skip["watch"] = "no watchers"
 			}
+			// A word in the name of a case selects the options that make it valid.
 			if strings.Contains(what, "rate") {
 				o.Rate = 0.01
 			}

@@ -36,7 +36,7 @@ func digests(s *subject, result *checkResult) {
 	}
 
 	if compared == 0 {
-		result.unknown("no two nodes reported a digest for the same index")
+		result.inconclusive("no two nodes reported a digest for the same index")
 		return
 	}
 	result.note("compared at %d indexes", compared)

@@ -19,21 +19,21 @@ import (
 func durability(s *subject, result *checkResult) {
 	if s.run.Records == nil { // empty but non-nil if all keys were retired
 		if anyChanged(s.run.Ops) || len(s.run.LocalViews) > 0 {
-			result.unknown("the run has no final records")
+			result.inconclusive("the run has no final records")
 		}
 		return
 	}
 
-	records := s.recordsOf()
+	records := s.finalRecords()
 	result.Examined = len(records)
-	if twice := len(s.run.Records) - len(records); twice > 0 {
-		result.violation(Violation{Text: fmt.Sprintf("%d keys have duplicate final records", twice)})
+	if duplicates := len(s.run.Records) - len(records); duplicates > 0 {
+		result.violation(Violation{Text: fmt.Sprintf("%d keys have duplicate final records", duplicates)})
 	}
 	compareFinalGrants(s, records, result)
 	compareFinalEvents(s, records, result)
-	for _, key := range s.keys {
+	for _, key := range s.fullyRecordedKeys {
 		for _, op := range s.ops[key] {
-			if changed(op) && missingFrom(records[key], op, s.grants[key]) {
+			if isAckedChange(op) && missingFrom(records[key], op, s.grants[key]) {
 				final := records[key]
 				text := fmt.Sprintf(
 					"acknowledged, but lost: %s; the final record is epoch %d of %q until %d ms, floor %d",
@@ -49,13 +49,15 @@ func durability(s *subject, result *checkResult) {
 
 // missingFrom reports whether the final record r lacks the effect of op, an acknowledged change. The epoch of r
 // is 0 if the key has no record.
+//
+// g has the key's retirements and releases, including those without a response.
 func missingFrom(r lease.Record, op history.Op, g *grants) bool {
-	gone := removalBefore(op.Record.Epoch, r)
+	epochsSince := epochsBetween(op.Record.Epoch, r)
 	switch {
 	case op.Kind.Op() == lease.OpRetire:
 		// A retired key must have no record, or one from a later grant.
 		return r.Epoch > 0 && r.Epoch <= op.Record.Epoch
-	case g.retired(gone, ever, anyRetire...):
+	case g.mayBeRetired(epochsSince, endOfTime, anyRetire...):
 		// A retirement may have deleted the record that op changed.
 		return false
 	case r.Epoch < op.Record.Epoch || r.ForgottenAtEpoch < op.Record.ForgottenAtEpoch:
@@ -70,11 +72,11 @@ func missingFrom(r lease.Record, op history.Op, g *grants) bool {
 
 // compareFinalGrants finds final records that are older than a grant that a holder reported.
 func compareFinalGrants(s *subject, records map[string]lease.Record, result *checkResult) {
-	byKey := heldByKey(s.run)
+	byKey := reportedGrantsByKey(s.run) // key, then grant, to the time of its first use
 	for _, key := range slices.Sorted(maps.Keys(byKey)) {
-		latest := slices.MaxFunc(slices.Collect(maps.Keys(byKey[key])), held.compare)
+		latest := slices.MaxFunc(slices.Collect(maps.Keys(byKey[key])), reportedGrant.compare)
 		r := records[key]
-		retired := r.Epoch == 0 && s.grants[key].retired(removal{latest.epoch, anyEpoch}, ever, anyRetire...)
+		retired := r.Epoch == 0 && s.grants[key].mayBeRetired(epochRange{latest.epoch, anyEpoch}, endOfTime, anyRetire...)
 		if r.Epoch < latest.epoch && !retired {
 			result.violation(Violation{
 				Key:   key,

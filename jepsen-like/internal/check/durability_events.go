@@ -10,15 +10,17 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file is the part of [durability] that compares the final records with what watchers saw. A [segment] is
-// one watcher's listing and the events that followed it. An indeterminate operation is one without a response,
-// which may take effect even after the watchers have stopped.
+// This file is the part of [durability] that compares the final records with what watchers saw.
+//
+// A watcher that reached the end of the stored history has seen every change until then, so each final record
+// should match one of its entries. But a request can still be in flight when the watchers stop: one that timed
+// out, or one from a holder. So a record without a match is a violation only if no such late change can explain
+// it.
 
-// compareFinalEvents finds final records that match no watch event, although a watcher was fully caught up.
-// It allows for later changes by indeterminate operations and unrecorded holders.
+// compareFinalEvents finds final records that match no watch entry, although a watcher was caught up.
 func compareFinalEvents(s *subject, records map[string]lease.Record, result *checkResult) {
-	segments := gatherSegments(s, &checkResult{})
-	p := gatherPace(s.run)
+	segments := s.segments()
+	progress := gatherClockProgress(s.run)
 	// Collect every state of each key that any watcher has seen.
 	states := map[string][]lease.Record{}
 	for _, segment := range segments {
@@ -29,12 +31,12 @@ func compareFinalEvents(s *subject, records map[string]lease.Record, result *che
 
 	for _, segment := range segments {
 		// Only a segment that has all kinds of events, up to the end of the stored history, is a witness.
-		if !segment.renewals || segment.until < p.lastIndex {
+		if !segment.seesRenewals || segment.untilIndex < progress.lastStoredIndex {
 			continue
 		}
 
 		// A record that the watcher saw retired must not be back.
-		for key, epoch := range segment.retiredAt(segment.until) {
+		for key, epoch := range segment.retiredKeysAt(segment.untilIndex) {
 			if r := records[key]; r.Epoch > 0 && r.Epoch <= epoch {
 				result.violation(Violation{
 					Key:   key,
@@ -48,12 +50,12 @@ func compareFinalEvents(s *subject, records map[string]lease.Record, result *che
 		}
 
 		// Any other key must end in a state that was seen, or that a change after the segment can explain.
-		last := segment.stateAt(segment.until)
+		last := segment.stateAt(segment.untilIndex)
 		for _, key := range slices.Sorted(maps.Keys(last)) {
 			r := records[key]
-			r.LeaseUntil = lease.InstantFromMillis(r.LeaseUntil.Millis())
+			r.LeaseUntil = lease.InstantFromMillis(r.LeaseUntil.Millis()) // events have whole milliseconds
 			watched := slices.ContainsFunc(states[key], func(seen lease.Record) bool { return matchesEvent(r, seen) })
-			if watched || s.mayHaveChangedLater(r, last[key], segment, p) {
+			if watched || s.mayHaveChangedLater(r, last[key], segment, progress) {
 				continue
 			}
 			result.violation(Violation{
@@ -71,19 +73,20 @@ func compareFinalEvents(s *subject, records map[string]lease.Record, result *che
 
 // mayHaveChangedLater reports whether unobserved changes after a segment can have led from a key's
 // last entry in it to the final record r, which is empty if the key has no record.
-func (s *subject) mayHaveChangedLater(r lease.Record, last history.Watched, segment *segment, p pace) bool {
-	if r.Key == "" {
+func (s *subject) mayHaveChangedLater(r lease.Record, last history.Watched, segment *segment, progress clockProgress) bool {
+	if r.Key == "" { // only a retirement deletes a record
 		return slices.ContainsFunc(s.grants[last.Key].retires, indeterminate)
 	}
-	if !segment.mayBecome(r, last, p) || !s.mayEvict(r, last) {
+	if !segment.mayBecome(r, last, progress) || !s.evictionIsConsistent(r, last) {
 		return false
 	}
+	// Some request must have made the change. Those of holders are not recorded, so one may always exist.
 	return !s.fullyRecorded(last.Key) || s.mayHaveProduced(r)
 }
 
 // mayBecome reports whether changes between the end of the segment and the end of the run could have turned
 // last, the key's last entry in the segment, into r.
-func (s *segment) mayBecome(r lease.Record, last history.Watched, p pace) bool {
+func (s *segment) mayBecome(r lease.Record, last history.Watched, progress clockProgress) bool {
 	var longestTTL, lastEventAt time.Duration
 	for _, w := range s.events {
 		lastEventAt = w.When
@@ -92,12 +95,18 @@ func (s *segment) mayBecome(r lease.Record, last history.Watched, p pace) bool {
 		}
 	}
 
+	// A late change happened between the end of the segment and the end of the run, and set an expiry at most
+	// one TTL ahead. If the segment ends at cluster time 50 s, the run lasts 2 s longer, and the TTL is 3 s,
+	// that expiry is between 50 s and 55 s.
+	unwatchedTime := progress.runEnd - lastEventAt
+	expiresTooEarly := r.LeaseUntil.Millis() < s.endClock.Millis()
+	expiresTooLate := r.LeaseUntil >= s.endClock.Add(longestTTL+unwatchedTime)
+
 	was := recordOf(last)
 	switch {
-	case r.LeaseUntil.Millis() < s.ended.Millis() || r.LeaseUntil >= s.ended.Add(longestTTL+p.ended-lastEventAt):
-		// Such a change sets an expiry after the segment, and at most one TTL after the end of the run.
+	case expiresTooEarly || expiresTooLate:
 		return false
-	case r.Epoch < was.Epoch || r.Epoch == was.Epoch && r.Owner != was.Owner:
+	case r.Epoch < was.Epoch || (r.Epoch == was.Epoch && r.Owner != was.Owner):
 		// Epochs never decrease, and each has one owner.
 		return false
 	case r.Epoch > was.Epoch && r.LeaseUntil == was.LeaseUntil:
@@ -110,10 +119,12 @@ func (s *segment) mayBecome(r lease.Record, last history.Watched, p pace) bool {
 	}
 }
 
-// mayEvict reports whether r.Evicted is consistent with was and the requested evictions.
-func (s *subject) mayEvict(r lease.Record, was history.Watched) bool {
+// evictionIsConsistent reports whether r.Evicted can follow from the entry was. Only an eviction sets that
+// flag, and only a new grant clears it.
+func (s *subject) evictionIsConsistent(r lease.Record, was history.Watched) bool {
 	if r.Evicted {
-		return was.Evicted && r.Epoch == was.Epoch || len(s.grants[r.Key].evictions[r.Epoch]) > 0
+		alreadyEvicted := was.Evicted && r.Epoch == was.Epoch
+		return alreadyEvicted || len(s.grants[r.Key].evictions[r.Epoch]) > 0
 	}
 	return !was.Evicted || r.Epoch > was.Epoch
 }

@@ -28,7 +28,9 @@ type epochChecker struct {
 	*checkResult
 	subject *subject
 	key     string
-	grants  *grants
+	// grants has the first observed owner of each epoch, and the acquires and retirements that may have taken
+	// effect.
+	grants *grants
 }
 
 // checkOwners checks that all responses agree on the owner of each epoch.
@@ -55,16 +57,19 @@ func (e epochChecker) checkOwners(ops []history.Op) {
 }
 
 // checkRequests checks that each epoch is granted to only one request.
+//
+// Several acquires may return the same epoch only if they are retries. Those share a request ID, and at most
+// one of them reports a change.
 func (e epochChecker) checkRequests(ops []history.Op) {
-	got := map[uint64]history.Op{}
+	firstAcquire := map[uint64]history.Op{}
 	for _, op := range ops {
 		if op.Kind != history.Acquire || op.Outcome != history.OK {
 			continue
 		}
-		before, known := got[op.Record.Epoch]
+		before, known := firstAcquire[op.Record.Epoch]
 		switch {
 		case !known:
-			got[op.Record.Epoch] = op
+			firstAcquire[op.Record.Epoch] = op
 		case before.Changed && op.Changed:
 			text := fmt.Sprintf("epoch %d was granted twice: %s; %s",
 				op.Record.Epoch, model.Describe(before), model.Describe(op))
@@ -86,7 +91,7 @@ func (e epochChecker) checkOrder(ops []history.Op) {
 		if hasFreshRecord(op) && op.Record.Epoch > latest.Record.Epoch {
 			latest = op
 		}
-		if op.Kind.Op() == lease.OpRetire && changed(op) && op.Record.Epoch > retired.Record.Epoch {
+		if op.Kind.Op() == lease.OpRetire && isAckedChange(op) && op.Record.Epoch > retired.Record.Epoch {
 			retired = op
 		}
 	}
@@ -98,43 +103,49 @@ func (e epochChecker) checkOrder(ops []history.Op) {
 			e.violation(opViolation(text, retired, op))
 		}
 		// Epoch 0 means that the key has no record, which is valid if it may have been retired.
-		gone := epoch == 0 && e.grants.retired(removal{latest.Record.Epoch, anyEpoch}, op.Return, anyRetire...)
-		if hasFreshRecord(op) && epoch < latest.Record.Epoch && !gone {
+		mayHaveNoRecord := epoch == 0 &&
+			e.grants.mayBeRetired(epochRange{latest.Record.Epoch, anyEpoch}, op.Return, anyRetire...)
+		if hasFreshRecord(op) && epoch < latest.Record.Epoch && !mayHaveNoRecord {
 			text := fmt.Sprintf("epoch decreased from %d to %d: %s; then %s",
 				latest.Record.Epoch, op.Record.Epoch, model.Describe(latest), model.Describe(op))
 			e.violation(opViolation(text, latest, op))
 		}
 	}
-	inOrder(ops, remember, compare)
+	// This calls compare for each operation, after remember for all that had returned before its call.
+	replayInRealTime(ops, remember, compare)
 }
 
 // findGaps finds epochs that no acquire accounts for. For example, if only the epochs 3 and 5 were observed, an
 // acquire without a response must have been granted 4. Only a key without a record, which is new or was
 // retired, may skip epochs.
 func (e epochChecker) findGaps(ops []history.Op) {
-	before := uint64(0)
-	for _, shown := range slices.Sorted(maps.Keys(e.grants.owner)) {
-		epoch := before + 1
-		if before == 0 || e.grants.retired(removal{before, shown}, ever, anyRetire...) {
-			epoch = max(epoch, e.subject.beginning(shown, before))
+	previous := uint64(0)
+	for _, observed := range slices.Sorted(maps.Keys(e.grants.owner)) {
+		// Find the first epoch that needs an acquire. If the key may have had no record, assume that it started
+		// as high as it could.
+		epoch := previous + 1
+		if previous == 0 || e.grants.mayBeRetired(epochRange{previous, observed}, endOfTime, anyRetire...) {
+			epoch = max(epoch, e.subject.highestStart(observed, previous))
 		}
-		for ; epoch < shown; epoch++ {
-			if !e.grants.possible(epoch, "") {
-				e.violation(e.shownFrom(ops, epoch,
+		for ; epoch < observed; epoch++ {
+			if !e.grants.mayBeGranted(epoch, anyOwner) {
+				e.violation(e.violationAt(ops, epoch,
 					fmt.Sprintf("epoch %d was skipped: no acquire accounts for it", epoch)))
 				break // report each gap once
 			}
 		}
-		if owner := e.grants.owner[shown]; !e.grants.possible(shown, owner) {
-			e.violation(e.shownFrom(ops, shown,
-				fmt.Sprintf("epoch %d was granted to %q without a matching acquire", shown, owner)))
+
+		// The observed epoch itself needs an acquire by its owner.
+		if owner := e.grants.owner[observed]; !e.grants.mayBeGranted(observed, owner) {
+			e.violation(e.violationAt(ops, observed,
+				fmt.Sprintf("epoch %d was granted to %q without a matching acquire", observed, owner)))
 		}
-		before = shown
+		previous = observed
 	}
 }
 
-// shownFrom attributes a violation to the first operation that observed epoch or a later one.
-func (e epochChecker) shownFrom(ops []history.Op, epoch uint64, text string) Violation {
+// violationAt attributes a violation to the first operation that observed epoch or a later one.
+func (e epochChecker) violationAt(ops []history.Op, epoch uint64, text string) Violation {
 	for _, op := range ops {
 		if hasFreshRecord(op) && op.Record.Epoch >= epoch {
 			return opViolation(text+": "+model.Describe(op), op)
@@ -151,7 +162,7 @@ func (e epochChecker) checkHoldersAndRecord(run history.Run) {
 			continue
 		}
 		v := Violation{Key: view.Key, From: view.From, Until: view.Until}
-		if !e.grants.possible(view.Epoch, "") {
+		if !e.grants.mayBeGranted(view.Epoch, anyOwner) {
 			v.Text = fmt.Sprintf("holder %q reported epoch %d, which was not granted", view.Holder, view.Epoch)
 			e.violation(v)
 		}

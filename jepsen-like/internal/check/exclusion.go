@@ -9,8 +9,8 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
-// exclusion finds overlapping local views of different grants or holders. Adjacent views do not
-// overlap.
+// exclusion checks that no two holders believed at the same time that they owned a key. It finds local views
+// that overlap, and differ in their holder or epoch. One view may begin at the instant at which another ends.
 func exclusion(s *subject, result *checkResult) {
 	byKey := map[string][]history.LocalView{}
 	for _, view := range s.run.LocalViews {
@@ -21,7 +21,10 @@ func exclusion(s *subject, result *checkResult) {
 	for _, key := range slices.Sorted(maps.Keys(byKey)) {
 		views := byKey[key]
 		slices.SortStableFunc(views, func(a, b history.LocalView) int { return cmp.Compare(a.From, b.From) })
-		s.overlaps(views, result)
+		s.findOverlaps(views, result)
+
+		// Only a change of holder could have shown a violation, so that is the evidence. views[i] precedes
+		// next.
 		for i, next := range views[1:] {
 			if next.Holder != views[i].Holder {
 				result.Examined++
@@ -41,28 +44,31 @@ func (c heldGrant) compare(other heldGrant) int {
 	return cmp.Or(cmp.Compare(c.epoch, other.epoch), cmp.Compare(c.holder, other.holder))
 }
 
-// overlaps scans a key's local views by start time, tracking the latest end per grant.
-func (s *subject) overlaps(views []history.LocalView, result *checkResult) {
-	longest := map[heldGrant]history.LocalView{}
+// findOverlaps reports each pair of grants whose views overlap, once. views must be those of one key, sorted by
+// their start. Each is compared with the earlier views that have not ended by then.
+func (s *subject) findOverlaps(views []history.LocalView, result *checkResult) {
+	lastEnding := map[heldGrant]history.LocalView{} // of each grant's views so far, the one that ends last
 	reported := map[[2]heldGrant]bool{}
 	for _, view := range views {
-		mine := heldGrant{view.Holder, view.Epoch}
-		for _, other := range slices.SortedFunc(maps.Keys(longest), heldGrant.compare) {
-			before := longest[other]
+		current := heldGrant{view.Holder, view.Epoch}
+		for _, other := range slices.SortedFunc(maps.Keys(lastEnding), heldGrant.compare) {
+			before := lastEnding[other]
 			if before.Until <= view.From {
-				delete(longest, other) // no later local view begins earlier
+				delete(lastEnding, other) // it cannot overlap the remaining views either
 				continue
 			}
-			if other == mine || reported[[2]heldGrant{other, mine}] {
+			if other == current || reported[[2]heldGrant{other, current}] {
 				continue
-			}
-			older := min(before.Epoch, view.Epoch)
-			if before.Epoch != view.Epoch && s.grants[view.Key].evictedImmediately(older, view.From) {
-				continue // the evicted holder may not know yet
 			}
 
-			reported[[2]heldGrant{other, mine}] = true
-			reported[[2]heldGrant{mine, other}] = true
+			// An immediate eviction frees the key before its holder knows, so an overlap is expected then.
+			older := min(before.Epoch, view.Epoch)
+			if before.Epoch != view.Epoch && s.grants[view.Key].evictedImmediately(older, view.From) {
+				continue
+			}
+
+			reported[[2]heldGrant{other, current}] = true
+			reported[[2]heldGrant{current, other}] = true
 			until := min(before.Until, view.Until)
 			result.violation(Violation{
 				Key:   view.Key,
@@ -74,8 +80,8 @@ func (s *subject) overlaps(views []history.LocalView, result *checkResult) {
 					view.Holder, view.Epoch, brief(view.From), brief(view.Until)),
 			})
 		}
-		if before, known := longest[mine]; !known || before.Until < view.Until {
-			longest[mine] = view
+		if before, known := lastEnding[current]; !known || before.Until < view.Until {
+			lastEnding[current] = view
 		}
 	}
 }

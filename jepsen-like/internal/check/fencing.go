@@ -11,6 +11,9 @@ import (
 
 // fencing checks that each key's fenced resource received only tokens that were granted, and never
 // accepted a token below one that it had accepted before.
+//
+// A token is the epoch of the writer's lease. The resource numbers the attempts on each key, in Seq, in the
+// order in which it decides them.
 func fencing(s *subject, result *checkResult) {
 	byKey := map[string][]history.Write{}
 	for _, w := range s.run.Writes {
@@ -20,10 +23,10 @@ func fencing(s *subject, result *checkResult) {
 	for _, key := range slices.Sorted(maps.Keys(byKey)) {
 		writes := byKey[key]
 		slices.SortStableFunc(writes, func(a, b history.Write) int { return cmp.Compare(a.Seq, b.Seq) })
-		s.numbering(key, writes, result)
-		var highest history.Write
+		s.checkSequence(key, writes, result)
+		var highest history.Write // the accepted write with the highest token so far
 		for _, w := range writes {
-			if !s.grants[key].possible(w.Token, "") {
+			if !s.grants[key].mayBeGranted(w.Token, anyOwner) {
 				result.violation(Violation{
 					Key:   key,
 					From:  w.At,
@@ -48,7 +51,7 @@ func fencing(s *subject, result *checkResult) {
 				continue
 			}
 			if highest.Token > 0 && w.Token > highest.Token {
-				result.Examined++
+				result.Examined++ // only a change of token is evidence
 			}
 			highest = w
 		}
@@ -56,15 +59,17 @@ func fencing(s *subject, result *checkResult) {
 	result.note("%d accepted, %d rejected", accepted, len(s.run.Writes)-accepted)
 }
 
-// numbering checks that a key's sorted writes are numbered consecutively from 1, and that only
-// stale tokens were rejected. A gap is inconclusive, except in a user's workload, which faults may
-// kill before it reports a write.
-func (s *subject) numbering(key string, writes []history.Write, result *checkResult) {
+// checkSequence checks that a key's sorted writes are numbered consecutively from 1, and that only stale tokens
+// were rejected.
+//
+// A gap in the numbers means that a write was not reported, which makes the check inconclusive. For a user's
+// program, gaps are normal, because a fault may kill it between a write and its report.
+func (s *subject) checkSequence(key string, writes []history.Write, result *checkResult) {
 	last := map[string]history.Write{} // of each holder
 	var highest uint64
 	missing := 0
 	for i, w := range writes {
-		wrong := func(format string, args ...any) {
+		report := func(format string, args ...any) {
 			write := fmt.Sprintf("write %d by %q with token %d ", w.Seq, w.Holder, w.Token)
 			result.violation(Violation{Key: key, From: w.At, Until: w.At, Text: write + fmt.Sprintf(format, args...)})
 		}
@@ -73,19 +78,20 @@ func (s *subject) numbering(key string, writes []history.Write, result *checkRes
 			before = writes[i-1]
 		}
 		if w.Seq < 1 || w.Seq == before.Seq {
-			wrong("has a duplicate or missing sequence number")
+			report("has a duplicate or missing sequence number")
 		}
 		missing += max(0, w.Seq-before.Seq-1)
-		if own := last[w.Holder]; w.At < own.At || w.At < 0 {
-			wrong("has an earlier time than write %d", own.Seq)
+		if previousOfHolder := last[w.Holder]; w.At < previousOfHolder.At || w.At < 0 {
+			report("has an earlier time than write %d", previousOfHolder.Seq)
 		}
+		// After a gap, the higher token that justifies a rejection may be in a missing write.
 		if !w.Accepted && missing == 0 && w.Token >= highest {
-			wrong("was rejected, but no higher token preceded it")
+			report("was rejected, but no higher token preceded it")
 		}
 		last[w.Holder] = w
 		highest = max(highest, w.Token)
 	}
 	if missing > 0 && !s.options.Application {
-		result.unknown("%d writes for key %q were not reported", missing, key)
+		result.inconclusive("%d writes for key %q were not reported", missing, key)
 	}
 }

@@ -8,6 +8,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// Most tests of this package take a small valid run, edit it, and look at the verdict. This file has that run
+// and the edits.
+
 const ms = time.Millisecond
 
 // at converts harness time to the cluster clock, assuming that no time is lost.
@@ -18,8 +21,56 @@ func rec(owner string, epoch uint64, until time.Duration, floor uint64) lease.Re
 	return lease.Record{Key: "k", Owner: owner, Epoch: epoch, LeaseUntil: at(until), ForgottenAtEpoch: floor}
 }
 
+// The IDs of goodRun's operations.
+const (
+	aAcquires = iota + 1
+	bIsRejected
+	aRenews
+	aForgets
+	bReads
+	aReleases
+	bReadsStale
+	bAcquires
+	aRenewsTooLate
+	bRenewalTimesOut
+	cAcquires
+	cReleases
+	bReleasesTooLate
+	lastRead
+)
+
+// Indexes in goodRun's local views.
+const (
+	firstViewOfA = iota
+	secondViewOfA
+	viewOfB
+	viewOfC
+)
+
+// Indexes in goodRun's writes.
+const (
+	writeOfA = iota
+	writeOfB
+	lateWriteOfA
+	writeOfC
+)
+
+// Indexes in goodRun's stored history.
+const (
+	storedGrantA = iota
+	storedRenewalA
+	storedForgetA
+	storedReleaseA
+	storedGrantB
+	storedGrantC
+	storedReleaseC
+)
+
 // goodRun is a valid run: "a" acquires, renews, forgets and releases; "b" acquires and has an
 // indeterminate renewal; then "c" acquires.
+//
+// Unless stated otherwise, an operation is applied 5 ms after its call, and returns after 10 ms. The TTL is 1
+// s, so the acquire at 0 lasts until 1005 ms.
 func goodRun() history.Run {
 	op := func(id int, client string, kind history.Kind, call time.Duration, o history.Op) history.Op {
 		o.ID = id
@@ -52,20 +103,20 @@ func goodRun() history.Run {
 	return history.Run{
 		Info: history.Info{Nodes: []string{"n1", "n2", "n3"}, Length: 4 * time.Second},
 		Ops: []history.Op{
-			op(1, "a", history.Acquire, 0, history.Op{Record: rec("a", 1, 1005*ms, 0), Remaining: time.Second, Changed: true}),
-			op(2, "b", history.Acquire, 20*ms, history.Op{Outcome: history.Held, Record: rec("a", 1, 1005*ms, 0), Remaining: 980 * ms}),
-			op(3, "a", history.Renew, 300*ms, history.Op{Epoch: 1, Record: rec("a", 1, 1305*ms, 0), Remaining: time.Second, Changed: true}),
-			op(4, "a", history.Forget, 400*ms, history.Op{Epoch: 1, Record: rec("a", 1, 1305*ms, 1), Remaining: 900 * ms, Changed: true}),
-			op(5, "b", history.Get, 420*ms, history.Op{Record: rec("a", 1, 1305*ms, 1), Remaining: 880 * ms}),
-			op(6, "a", history.Release, 500*ms, history.Op{Epoch: 1, Record: rec("a", 1, 505*ms, 1), Changed: true}),
-			op(7, "b", history.GetStale, 520*ms, history.Op{Record: rec("a", 1, 1305*ms, 0), Now: at(305 * ms), Remaining: time.Second}),
-			op(8, "b", history.Acquire, 600*ms, history.Op{Record: rec("b", 2, 1605*ms, 1), Remaining: time.Second, Changed: true}),
-			op(9, "a", history.Renew, 620*ms, history.Op{Epoch: 1, Outcome: history.Lost, Record: rec("b", 2, 1605*ms, 1), Remaining: 980 * ms}),
-			op(10, "b", history.Renew, 700*ms, history.Op{Epoch: 2, Outcome: history.Unknown, Return: 1700 * ms}),
-			op(11, "c", history.Acquire, 3000*ms, history.Op{Record: rec("c", 3, 4005*ms, 1), Remaining: time.Second, Changed: true}),
-			op(12, "c", history.Release, 3100*ms, history.Op{Epoch: 3, Record: rec("c", 3, 3105*ms, 1), Changed: true}),
-			op(13, "b", history.Release, 3200*ms, history.Op{Epoch: 2, Outcome: history.Lost, Record: rec("c", 3, 3105*ms, 1)}),
-			op(14, "b", history.Get, 3300*ms, history.Op{Record: rec("c", 3, 3105*ms, 1)}),
+			op(aAcquires, "a", history.Acquire, 0, history.Op{Record: rec("a", 1, 1005*ms, 0), Remaining: time.Second, Changed: true}),
+			op(bIsRejected, "b", history.Acquire, 20*ms, history.Op{Outcome: history.Held, Record: rec("a", 1, 1005*ms, 0), Remaining: 980 * ms}),
+			op(aRenews, "a", history.Renew, 300*ms, history.Op{Epoch: 1, Record: rec("a", 1, 1305*ms, 0), Remaining: time.Second, Changed: true}),
+			op(aForgets, "a", history.Forget, 400*ms, history.Op{Epoch: 1, Record: rec("a", 1, 1305*ms, 1), Remaining: 900 * ms, Changed: true}),
+			op(bReads, "b", history.Get, 420*ms, history.Op{Record: rec("a", 1, 1305*ms, 1), Remaining: 880 * ms}),
+			op(aReleases, "a", history.Release, 500*ms, history.Op{Epoch: 1, Record: rec("a", 1, 505*ms, 1), Changed: true}),
+			op(bReadsStale, "b", history.GetStale, 520*ms, history.Op{Record: rec("a", 1, 1305*ms, 0), Now: at(305 * ms), Remaining: time.Second}),
+			op(bAcquires, "b", history.Acquire, 600*ms, history.Op{Record: rec("b", 2, 1605*ms, 1), Remaining: time.Second, Changed: true}),
+			op(aRenewsTooLate, "a", history.Renew, 620*ms, history.Op{Epoch: 1, Outcome: history.Lost, Record: rec("b", 2, 1605*ms, 1), Remaining: 980 * ms}),
+			op(bRenewalTimesOut, "b", history.Renew, 700*ms, history.Op{Epoch: 2, Outcome: history.Unknown, Return: 1700 * ms}),
+			op(cAcquires, "c", history.Acquire, 3000*ms, history.Op{Record: rec("c", 3, 4005*ms, 1), Remaining: time.Second, Changed: true}),
+			op(cReleases, "c", history.Release, 3100*ms, history.Op{Epoch: 3, Record: rec("c", 3, 3105*ms, 1), Changed: true}),
+			op(bReleasesTooLate, "b", history.Release, 3200*ms, history.Op{Epoch: 2, Outcome: history.Lost, Record: rec("c", 3, 3105*ms, 1)}),
+			op(lastRead, "b", history.Get, 3300*ms, history.Op{Record: rec("c", 3, 3105*ms, 1)}),
 		},
 		LocalViews: []history.LocalView{
 			{Holder: "a", Key: "k", Epoch: 1, From: 10 * ms, Until: 500 * ms},
@@ -96,6 +147,7 @@ func goodRun() history.Run {
 	}
 }
 
+// entry returns an entry of the stored history of key "k".
 func entry(index uint64, op lease.Op, owner string, epoch uint64, moment time.Duration) lease.HistoryEntry {
 	return lease.HistoryEntry{Index: index, Op: op, Key: "k", Owner: owner, Epoch: epoch, At: at(moment)}
 }

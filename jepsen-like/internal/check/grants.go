@@ -5,6 +5,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file has the predicates that classify an operation, and [grants], the index by which the checkers find
+// out whether any operation can explain what they observe.
+
 // hasFreshRecord reports whether op returned a linearizable record, in a result or a rejection.
 func hasFreshRecord(op history.Op) bool {
 	return op.Kind != history.GetStale && hasRecord(op)
@@ -24,8 +27,8 @@ func isRead(op history.Op) bool {
 	return op.Kind == history.Get || op.Kind == history.GetStale
 }
 
-// changed reports whether op is an acknowledged change.
-func changed(op history.Op) bool {
+// isAckedChange reports whether op is an acknowledged change.
+func isAckedChange(op history.Op) bool {
 	return op.Outcome == history.OK && op.Changed && !isRead(op)
 }
 
@@ -38,6 +41,8 @@ func indeterminate(op history.Op) bool {
 	case history.Unavailable, history.Invalid, history.Exhausted, history.InUse:
 		return false
 	default:
+		// Even with a response, another attempt may have taken effect. Attempts is 0 if their number is
+		// unknown.
 		return op.Outcome == history.Unknown || op.Attempts != 1
 	}
 }
@@ -45,18 +50,20 @@ func indeterminate(op history.Op) bool {
 // grants is what is known of the grants of a key.
 type grants struct {
 	// unrecorded is set if the owners' operations are not in the history.
-	unrecorded bool
-	latest     uint64            // the highest observed epoch
-	owner      map[uint64]string // as first observed
+	unrecorded   bool
+	highestEpoch uint64            // the highest observed epoch
+	owner        map[uint64]string // as first observed
 	// granted holds the first acknowledged grant of each epoch.
 	granted map[uint64]history.Op
-	// open holds the acquires that may have been granted without acknowledgment.
-	open []history.Op
-	// The operations that may have affected each epoch. releases includes immediate evictions.
+	// indeterminateAcquires holds the acquires that may have been granted without acknowledgment.
+	indeterminateAcquires []history.Op
+	// These have, by epoch, the operations that took effect or may have. releases includes immediate evictions,
+	// which also end a lease.
 	releases, forgets, renewals, evictions map[uint64][]history.Op
-	// retires may have retired the key. retiredAt holds the retired epochs in the stored history.
-	retires   []history.Op
-	retiredAt []uint64
+	// retires has the retirements that took effect or may have.
+	retires []history.Op
+	// storedRetirements has the epochs at which the stored history says that the key was retired.
+	storedRetirements []uint64
 }
 
 // gatherGrants collects what the operations, the stored history and the final records show of a key.
@@ -76,31 +83,32 @@ func gatherGrants(s *subject, key string) *grants {
 
 	g.addRetirements(s, key)
 	for _, e := range s.stored[key] {
-		g.show(e.Epoch, e.Owner)
+		g.observe(e.Epoch, e.Owner)
 	}
 	for _, r := range s.run.Records {
 		if r.Key == key {
-			g.show(r.Epoch, r.Owner)
+			g.observe(r.Epoch, r.Owner)
 		}
 	}
 	return g
 }
 
+// addOp notes the owner in op's response, and files op by its kind if it may have changed the key.
 func (g *grants) addOp(op history.Op) {
 	if hasFreshRecord(op) {
-		g.show(op.Record.Epoch, op.Record.Owner)
+		g.observe(op.Record.Epoch, op.Record.Owner)
 	}
-	if !changed(op) && !indeterminate(op) {
+	if !isAckedChange(op) && !indeterminate(op) {
 		return
 	}
 
 	switch op.Kind {
 	case history.Acquire:
-		if _, known := g.granted[op.Record.Epoch]; changed(op) && !known {
+		if _, known := g.granted[op.Record.Epoch]; isAckedChange(op) && !known {
 			g.granted[op.Record.Epoch] = op
 		}
 		if indeterminate(op) {
-			g.open = append(g.open, op)
+			g.indeterminateAcquires = append(g.indeterminateAcquires, op)
 		}
 	case history.Renew:
 		g.renewals[op.Epoch] = append(g.renewals[op.Epoch], op)
@@ -118,36 +126,40 @@ func (g *grants) addOp(op history.Op) {
 	}
 }
 
-// show records the first observed owner of epoch.
-func (g *grants) show(epoch uint64, owner string) {
+// observe records the first observed owner of epoch.
+func (g *grants) observe(epoch uint64, owner string) {
 	if epoch == 0 {
 		return
 	}
-	g.latest = max(g.latest, epoch)
+	g.highestEpoch = max(g.highestEpoch, epoch)
 	if _, known := g.owner[epoch]; !known {
 		g.owner[epoch] = owner
 	}
 }
 
-// possible reports whether an acknowledged or indeterminate acquire accounts for epoch. A non-empty
-// owner must match. For an unrecorded key, any epoch up to the latest is possible.
-func (g *grants) possible(epoch uint64, owner string) bool {
+// anyOwner makes [grants.mayBeGranted] accept a grant to anyone.
+const anyOwner = ""
+
+// mayBeGranted reports whether an acknowledged or indeterminate acquire can have given epoch to owner.
+func (g *grants) mayBeGranted(epoch uint64, owner string) bool {
 	if g.unrecorded {
-		return g.latest == 0 || epoch <= g.latest
+		// There are no acquires to compare with. So accept any epoch up to the highest observed, if there is
+		// one.
+		return g.highestEpoch == 0 || epoch <= g.highestEpoch
 	}
 	if op, known := g.granted[epoch]; known {
-		return owner == "" || op.Record.Owner == owner
+		return owner == anyOwner || op.Record.Owner == owner
 	}
-	for _, op := range g.open {
-		if owner == "" || op.Owner == owner {
+	for _, op := range g.indeterminateAcquires {
+		if owner == anyOwner || op.Owner == owner {
 			return true
 		}
 	}
 	return false
 }
 
-// recordsOf returns the final records by key.
-func (s *subject) recordsOf() map[string]lease.Record {
+// finalRecords returns the final records by key.
+func (s *subject) finalRecords() map[string]lease.Record {
 	records := map[string]lease.Record{}
 	for _, r := range s.run.Records {
 		records[r.Key] = r

@@ -11,20 +11,21 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/model"
 )
 
-// linearizable checks each key against the model, up to GOMAXPROCS at a time.
+// linearizable searches, for each key, for an order of the operations that explains all responses. It runs up
+// to GOMAXPROCS searches at a time, and returns their results for the report.
 func linearizable(s *subject, result *checkResult) []model.Result {
-	results := make([]model.Result, len(s.keys))
-	free := make(chan struct{}, runtime.GOMAXPROCS(0))
+	results := make([]model.Result, len(s.fullyRecordedKeys))
+	slots := make(chan struct{}, runtime.GOMAXPROCS(0))
 	var searches sync.WaitGroup
-	for i, key := range s.keys {
-		free <- struct{}{}
+	for i, key := range s.fullyRecordedKeys {
+		slots <- struct{}{}
 		searches.Go(func() {
 			results[i] = model.Check(key, s.ops[key], model.Options{
 				Timeout:          s.options.PerKey,
 				RememberedGrants: s.options.RetainedGrants,
 				Bases:            s.bases,
 			})
-			<-free
+			<-slots
 		})
 	}
 
@@ -35,7 +36,7 @@ func linearizable(s *subject, result *checkResult) []model.Result {
 		case porcupine.Illegal:
 			result.violation(notLinearizable(r))
 		case porcupine.Unknown:
-			result.unknown("%q: search timed out after %v with %d operations",
+			result.inconclusive("%q: search timed out after %v with %d operations",
 				r.Key, r.Took.Round(s.options.PerKey/100), r.Checked+r.Possible)
 		}
 	}

@@ -8,7 +8,8 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
-// liveness checks the nodes' recovery times.
+// liveness checks that each node served requests again soon after faults were healed. A recovery has the time
+// of healing, and the time by which the node had served a read and a write, which is negative if it never did.
 func liveness(s *subject, result *checkResult) {
 	var took []time.Duration
 	for _, r := range s.run.Recoveries {
@@ -46,17 +47,17 @@ func liveness(s *subject, result *checkResult) {
 		result.note("longest %v, median %v",
 			took[len(took)-1].Round(time.Millisecond), took[len(took)/2].Round(time.Millisecond))
 	case result.Examined == 0 && len(s.run.Faults) > 0:
-		result.unknown("faults were injected, but no recovery was measured")
+		result.inconclusive("faults were injected, but no recovery was measured")
 	}
 }
 
 // servedBy reports whether a recorded read and write confirm r. It returns true if no operation
 // names a node.
 func servedBy(ops []history.Op, r history.Recovery) bool {
-	var named, read, written bool
+	var anyNodeNamed, read, written bool
 	for _, op := range ops {
 		if op.Node != "" {
-			named = true
+			anyNodeNamed = true
 		}
 		duringRecovery := op.Call >= r.Healed && op.Return <= r.Served
 		if op.Node != r.Node || !hasFreshRecord(op) || !duringRecovery {
@@ -68,5 +69,5 @@ func servedBy(ops []history.Op, r history.Recovery) bool {
 			written = true
 		}
 	}
-	return !named || read && written
+	return !anyNodeNamed || (read && written)
 }

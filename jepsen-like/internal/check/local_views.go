@@ -10,27 +10,29 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// localViews finds holders that considered a lease valid after it had ended, or for longer than any
-// response allowed. That is a violation even if no other holder took over.
+// localViews finds holders that considered a lease valid for too long. That is a violation even if no other
+// holder took over.
 //
-// Responses to holders are not recorded, so the limits come from watch events: when a grant had
-// ended at the latest, and its expiry on the cluster clock. The last call plus the TTL is not a
-// limit, because a retried acquire can return late, with the time remaining on a clock that has
-// since fallen behind. After an immediate eviction, a holder may rely on the lease's previous
-// expiry.
+// Responses to holders are not recorded, so two limits are derived from watch events:
+//
+//   - A view must end before any watcher sees its lease end. This does not apply after an immediate eviction,
+//     of which the holder may not know.
+//   - A view must end before the cluster clock is seen to reach the lease's last expiry. That expiry is known
+//     only if a watcher received all events of the grant.
 func localViews(s *subject, result *checkResult) {
-	progress := gatherPace(s.run)
-	ofGrants := watchedGrants(s, progress)
-	bounded := 0
+	progress := gatherClockProgress(s.run)
+	summaries := watchedGrants(s, progress)
+	fullyObserved := 0
 	for _, view := range s.run.LocalViews {
-		grant := ofGrants[grantID{view.Key, view.Epoch}]
+		grant := summaries[grantID{view.Key, view.Epoch}]
 		if grant == nil {
 			continue
 		}
+		// endedBy is the harness time at which a watcher first saw the lease end, or 0 if none did.
 		if grant.endedBy > 0 || grant.fullyObserved {
 			result.Examined++
 		}
-		outlastsGrant := grant.endedBy > 0 && view.Until > grant.endedBy+rounding
+		outlastsGrant := grant.endedBy > 0 && view.Until > grant.endedBy+roundingError
 		if outlastsGrant && !s.grants[view.Key].evictedImmediately(view.Epoch, grant.endedBy) {
 			result.violation(Violation{
 				Key:   view.Key,
@@ -45,68 +47,73 @@ func localViews(s *subject, result *checkResult) {
 		if !grant.fullyObserved {
 			continue
 		}
-		bounded++
-		if bound := progress.latestEnd(grant.last, grant.until); view.Until > bound+rounding {
+		fullyObserved++
+		if limit := progress.latestEnd(grant.extendedAt, grant.expiry); view.Until > limit+roundingError {
 			result.violation(Violation{
 				Key:   view.Key,
-				From:  bound,
+				From:  limit,
 				Until: view.Until,
 				Text: fmt.Sprintf(
 					"%q held until %v with epoch %d, %v longer than any response allows: the lease ended at clock %d ms",
-					view.Holder, brief(view.Until), view.Epoch, brief(view.Until-bound), grant.until.Millis()),
+					view.Holder, brief(view.Until), view.Epoch, brief(view.Until-limit), grant.expiry.Millis()),
 			})
 		}
 	}
-	result.note("%d with a fully observed lease", bounded)
+	result.note("%d with a fully observed lease", fullyObserved)
 }
 
-// pace is the observed progress of the cluster clock.
-type pace struct {
-	samples   []clockSample // sorted by harness time
-	ended     time.Duration // the end of the run
-	lastIndex uint64        // of the stored history
+// clockProgress says how far the cluster clock had advanced at various harness times. It can fall behind real
+// time, because it pauses while there is no leader.
+type clockProgress struct {
+	samples         []clockSample // sorted by harness time
+	runEnd          time.Duration // the end of the run
+	lastStoredIndex uint64        // the log index of the stored history's last entry
 }
 
 // clockSample is a cluster time that the log had reached by a harness time.
 type clockSample struct {
-	instant lease.Instant
-	by      time.Duration
+	clusterTime lease.Instant
+	observedAt  time.Duration
 }
 
-func gatherPace(run history.Run) pace {
-	p := pace{ended: run.Info.Length}
-	for _, t := range readingsOf(run.Ops) {
-		if t.Kind != history.Get { // a read's clock can be lost in a failover
-			p.samples = append(p.samples, clockSample{t.least, t.Return})
+// gatherClockProgress takes a sample from each response to a mutation, and from each watch event.
+func gatherClockProgress(run history.Run) clockProgress {
+	p := clockProgress{runEnd: run.Info.Length}
+	for _, reading := range readingsOf(run.Ops) {
+		if reading.Kind != history.Get { // a read has the leader's clock, which may be ahead of the log
+			p.samples = append(p.samples, clockSample{reading.earliest, reading.Return})
 		}
-		p.ended = max(p.ended, t.Return)
+		p.runEnd = max(p.runEnd, reading.Return)
 	}
 	for _, w := range run.Watched {
 		if w.Mark == history.WatchEvent {
 			p.samples = append(p.samples, clockSample{w.At, w.When})
 		}
-		p.ended = max(p.ended, w.When)
+		p.runEnd = max(p.runEnd, w.When)
 	}
 	for _, e := range run.Stored {
-		p.lastIndex = max(p.lastIndex, e.Index)
+		p.lastStoredIndex = max(p.lastStoredIndex, e.Index)
 	}
-	slices.SortFunc(p.samples, func(a, b clockSample) int { return cmp.Compare(a.by, b.by) })
+	slices.SortFunc(p.samples, func(a, b clockSample) int { return cmp.Compare(a.observedAt, b.observedAt) })
 	return p
 }
 
-// latestEnd returns the latest harness time to which a response at or after cluster time from can
-// extend a local view, for a lease that expires at until. That is when the clock was seen to reach
-// until. If it never was, it is the maximum, over all response times, of the time remaining on the
-// clock as observed by then.
-func (p pace) latestEnd(from, until lease.Instant) time.Duration {
+// latestEnd returns the harness time by which a local view must end, for a lease that was last extended at the
+// cluster time extendedAt, until expiry. Normally, that is when the cluster clock was first seen at or past
+// expiry.
+//
+// If the clock never got there, the result is the most that any response can have promised. For example, the
+// expiry is 50 s, and until harness time 8 s, the clock is only known to have reached 49 s. A response at 8 s
+// may then have said that 1 s remains, which allows a view until 9 s.
+func (p clockProgress) latestEnd(extendedAt, expiry lease.Instant) time.Duration {
 	var latest time.Duration
-	now := from
-	for _, t := range p.samples {
-		latest = max(latest, t.by+until.Sub(now))
-		if t.instant >= until {
-			return t.by
+	reached := extendedAt
+	for _, sample := range p.samples {
+		latest = max(latest, sample.observedAt+expiry.Sub(reached))
+		if sample.clusterTime >= expiry {
+			return sample.observedAt
 		}
-		now = max(now, t.instant)
+		reached = max(reached, sample.clusterTime)
 	}
-	return max(latest, p.ended+until.Sub(now))
+	return max(latest, p.runEnd+expiry.Sub(reached))
 }

@@ -10,6 +10,11 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
+// This file generates the mutations for TestHistoryMutationsAreCaught. A mutation is one small corruption of a
+// valid history file: it removes a line, repeats it, or changes one field. Each line is a JSON object with one
+// member, whose name, such as "op", is the line's kind. A mutation has a name such as "op renew/ok: epoch one
+// more".
+
 // fieldKind determines how a field is mutated.
 type fieldKind int
 
@@ -94,6 +99,7 @@ func (p location) objectIn(l map[string]any) map[string]any {
 	return l[p.kind].(map[string]any)
 }
 
+// mutateFields adds to all the mutations of content, the object at p.
 func (h *historyFile) mutateFields(all map[string][]historyMutation, p location, content map[string]any) {
 	category := strings.TrimSpace(p.kind + " " + variant(p.kind, content))
 	add := func(what string, m historyMutation) {
@@ -103,6 +109,7 @@ func (h *historyFile) mutateFields(all map[string][]historyMutation, p location,
 		all[name] = append(all[name], m)
 	}
 	if p.at >= 0 {
+		// resize replaces the list's element with n copies of it.
 		resize := func(n int) func(map[string]any) {
 			return func(l map[string]any) {
 				list := l[p.kind].([]any)
@@ -148,6 +155,7 @@ func variant(kind string, content map[string]any) string {
 	}
 }
 
+// get returns a field such as "owner" or "record.epoch", or "" if it is absent.
 func get(content map[string]any, field string) any {
 	if outer, inner, nested := strings.Cut(field, "."); nested {
 		return get(content[outer].(map[string]any), inner)
@@ -170,7 +178,7 @@ func set(content map[string]any, field string, value any) {
 func (h *historyFile) alternatives(kind, field string, fieldType fieldKind, current any) map[string]any {
 	values := map[string]any{}
 	number, _ := strconv.ParseInt(fmt.Sprint(current), 10, 64)
-	steps := map[string]int64{}
+	steps := map[string]int64{} // what to add to a number; times are nanoseconds
 	switch fieldType {
 	case harnessTimeField:
 		steps = map[string]int64{"40ms earlier": -40e6, "40ms later": 40e6, "6s earlier": -6e9, "6s later": 6e9}
@@ -214,7 +222,7 @@ func (h *historyFile) otherValue(kind, field string, current any) any {
 			continue
 		}
 		item, ok := content.(map[string]any)
-		if !ok || strings.HasPrefix(field, "record.") && item["record"] == nil {
+		if !ok || (strings.HasPrefix(field, "record.") && item["record"] == nil) {
 			continue
 		}
 		if value := get(item, field); value != "" && value != current {

@@ -29,7 +29,8 @@ var (
 	mutationFilter    = flag.String("mutation", "", "run only the mutations whose names contain this, and log each verdict")
 )
 
-// Every plausible change of one field must fail a check, unless it is a listed exception. The
+// This test looks for blind spots of the checkers. It corrupts one field or line of a valid history at a time.
+// Each such mutation must keep the run from passing, unless the list of exceptions says why it is harmless. The
 // histories are 5 s simulations with 3 nodes, named by seed.
 func TestHistoryMutationsAreCaught(t *testing.T) {
 	paths, err := filepath.Glob(filepath.Join("testdata", "simulated-*.jsonl"))
@@ -78,6 +79,7 @@ func (h *historyFile) tryMutations(t *testing.T, passed map[string][]string) {
 			continue
 		}
 		matched++
+		// A short test tries only every 150th kind.
 		if matched%testsize.Pick(1, 150) != 0 && *mutationFilter == "" {
 			continue
 		}
@@ -105,7 +107,7 @@ func spread(all []historyMutation, n int) []historyMutation {
 	}
 	var sample []historyMutation
 	for i := range n {
-		sample = append(sample, all[(2*i+1)*len(all)/(2*n)])
+		sample = append(sample, all[(2*i+1)*len(all)/(2*n)]) // the middle of the ith of n equal parts
 	}
 	return sample
 }

@@ -8,16 +8,17 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
-// inOrder calls look for each op in call order, after calling past for every op that had returned
-// by then.
-func inOrder(ops []history.Op, past, look func(history.Op)) {
+// replayInRealTime lets a checker compare each operation with those that certainly preceded it. It calls
+// compare for each operation, in call order. Before that, it has called remember once for every operation that
+// had returned by then.
+func replayInRealTime(ops []history.Op, remember, compare func(history.Op)) {
 	returns := byReturn(ops)
 	for _, op := range byCall(ops) {
 		for len(returns) > 0 && returns[0].Return < op.Call {
-			past(returns[0])
+			remember(returns[0])
 			returns = returns[1:]
 		}
-		look(op)
+		compare(op)
 	}
 }
 

@@ -8,16 +8,17 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// freshReads compares each linearizable read with the changes acknowledged before its call.
+// freshReads checks that a linearizable read reflects every change that was acknowledged before its call. It
+// replays each key's operations, and adds a change to an [acknowledgedState] when its response arrives.
 func freshReads(s *subject, result *checkResult) {
-	for _, key := range s.keys {
-		b := acknowledgedState{}
-		inOrder(s.ops[key], b.addOp, func(op history.Op) {
+	for _, key := range s.fullyRecordedKeys {
+		acked := acknowledgedState{}
+		replayInRealTime(s.ops[key], acked.addOp, func(op history.Op) {
 			if op.Kind != history.Get || op.Outcome != history.OK {
 				return
 			}
 			result.Examined++
-			if what, change := b.missedBy(op, s.grants[key]); what != "" {
+			if what, change := acked.missedBy(op, s.grants[key]); what != "" {
 				text := fmt.Sprintf("a read misses %s that was acknowledged %v before it began: %s; read: %s",
 					what, brief(op.Call-change.Return), model.Describe(change), model.Describe(op))
 				result.violation(opViolation(text, change, op))
@@ -27,65 +28,73 @@ func freshReads(s *subject, result *checkResult) {
 }
 
 // acknowledgedState holds the acknowledged changes of a key that a later read must reflect.
+//
+// A field is the zero Op, with ID and epoch 0, if there is no such change.
 type acknowledgedState struct {
-	grant   history.Op // has the highest epoch
-	floor   history.Op // has the highest forgotten floor
-	end     history.Op // has the latest expiry of that epoch
-	release history.Op // released that epoch
-	retired history.Op // is the last retirement
+	grant     history.Op // has the highest epoch
+	floor     history.Op // has the highest forgotten floor
+	extension history.Op // has the latest expiry of that epoch
+	release   history.Op // released that epoch
+	retired   history.Op // is the last retirement
 }
 
-func (b *acknowledgedState) addOp(op history.Op) {
+// addOp adds op if it is an acknowledged change. Responses can arrive out of order, so op may be older than
+// what is already known.
+func (acked *acknowledgedState) addOp(op history.Op) {
 	r := op.Record
-	if !changed(op) || r.Epoch <= b.retired.Record.Epoch {
+	if !isAckedChange(op) || r.Epoch <= acked.retired.Record.Epoch {
 		return
 	}
 	if op.Kind.Op() == lease.OpRetire { // discards all previous state
-		*b = acknowledgedState{retired: op}
+		*acked = acknowledgedState{retired: op}
 		return
 	}
 
-	if r.Epoch > b.grant.Record.Epoch {
-		b.grant = op
-		b.end = op
-		b.release = history.Op{}
+	if r.Epoch > acked.grant.Record.Epoch {
+		acked.grant = op
+		acked.extension = op
+		acked.release = history.Op{}
 	}
-	if r.ForgottenAtEpoch > b.floor.Record.ForgottenAtEpoch {
-		b.floor = op
+	if r.ForgottenAtEpoch > acked.floor.Record.ForgottenAtEpoch {
+		acked.floor = op
 	}
-	if r.Epoch < b.grant.Record.Epoch {
+	if r.Epoch < acked.grant.Record.Epoch {
 		return
 	}
 
 	if op.Kind == history.Release || op.Kind == history.EvictNow {
-		b.release = op
-	} else if r.LeaseUntil > b.end.Record.LeaseUntil {
-		b.end = op
+		acked.release = op
+	} else if r.LeaseUntil > acked.extension.Record.LeaseUntil {
+		acked.extension = op
 	}
 }
 
-// missedBy returns an acknowledged change that read does not reflect, or "".
-func (b *acknowledgedState) missedBy(read history.Op, g *grants) (what string, change history.Op) {
+// missedBy returns an acknowledged change that read does not reflect, and a name for it. The name is "" if
+// there is none. g has all operations that may have changed the key, even those without a response.
+func (acked *acknowledgedState) missedBy(read history.Op, g *grants) (what string, change history.Op) {
 	r := read.Record
-	gone := removalBefore(b.grant.Record.Epoch, r)
-	// The floor may be older than the grant, and a retirement between them not yet acknowledged.
-	floorGone := removal{b.floor.Record.ForgottenAtEpoch, gone.until}
-	floorDecreased := r.ForgottenAtEpoch < b.floor.Record.ForgottenAtEpoch
+
+	// A retirement deletes the record, so a read after it rightly lacks the earlier changes. These are the
+	// epochs at which one would excuse a missing grant, and a missing floor, which may be older.
+	sinceGrant := epochsBetween(acked.grant.Record.Epoch, r)
+	sinceFloor := epochRange{acked.floor.Record.ForgottenAtEpoch, sinceGrant.until}
+	floorDecreased := r.ForgottenAtEpoch < acked.floor.Record.ForgottenAtEpoch
 	switch {
-	case r.Epoch > 0 && r.Epoch <= b.retired.Record.Epoch:
-		return "a retirement", b.retired
-	case g.retired(gone, read.Return, anyRetire...):
+	case r.Epoch > 0 && r.Epoch <= acked.retired.Record.Epoch:
+		return "a retirement", acked.retired
+	case g.mayBeRetired(sinceGrant, read.Return, anyRetire...):
 		return "", change
-	case r.Epoch < b.grant.Record.Epoch:
-		return "a grant", b.grant
-	case floorDecreased && !g.retired(floorGone, read.Return, history.RetireWithFloor):
-		return "a floor", b.floor
-	case r.Epoch != b.grant.Record.Epoch:
+	case r.Epoch < acked.grant.Record.Epoch:
+		return "a grant", acked.grant
+	case floorDecreased && !g.mayBeRetired(sinceFloor, read.Return, history.RetireWithFloor):
+		return "a floor", acked.floor
+	case r.Epoch != acked.grant.Record.Epoch: // a newer grant has replaced the lease
 		return "", change
-	case b.release.ID != 0 && read.Remaining > 0:
-		return "a release", b.release
-	case !calledBefore(g.releases[r.Epoch], read) && r.LeaseUntil < b.end.Record.LeaseUntil:
-		return "a renewal", b.end
+	case acked.release.ID != 0 && read.Remaining > 0:
+		return "a release", acked.release
+	case !anyCalledBeforeReturn(g.releases[r.Epoch], read) && r.LeaseUntil < acked.extension.Record.LeaseUntil:
+		// Only a release can make the expiry earlier, and none was requested.
+		return "a renewal", acked.extension
 	default:
 		return "", change
 	}

@@ -11,6 +11,8 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
+// This file checks a user's service by its responses alone. Start reading at serviceData.
+
 // anomaly is a format that says what a service did with a number of writes.
 type anomaly string
 
@@ -32,8 +34,8 @@ type finding struct {
 	witness history.Request
 }
 
-// serviceData checks that each key of a service behaves as a set that only grows. It returns what
-// the service did, as the predicate of a sentence, or "" if there are no requests.
+// serviceData checks that each key of a service behaves as a set that only grows. It returns a summary
+// such as "lost 2 of 9 acknowledged writes", or "" if there are no requests.
 //
 // A request either appends a unique number, its Value, to a key, or reads all of the key's numbers, in which
 // case Value is 0. For example, after the appends of 1 and 2 were acknowledged:
@@ -43,10 +45,10 @@ type finding struct {
 //	[1] until the end  2 is lost
 //	[1 2 2]            2 is duplicated
 func serviceData(s *subject, result *checkResult) string {
-	appends := map[int]history.Request{}
+	appends := map[int]history.Request{} // by value
 	acknowledged := 0
 	for _, r := range s.run.Requests {
-		if r.Value != 0 {
+		if isAppend(r) {
 			appends[r.Value] = r
 			if r.Outcome == history.OK {
 				acknowledged++
@@ -64,9 +66,11 @@ func serviceData(s *subject, result *checkResult) string {
 	for _, key := range slices.Sorted(maps.Keys(byKey)) {
 		requests := byKey[key]
 		reads := slices.DeleteFunc(slices.Clone(requests), func(r history.Request) bool {
-			return r.Value != 0 || r.Outcome != history.OK
+			return isAppend(r) || r.Outcome != history.OK
 		})
 		slices.SortStableFunc(reads, func(a, b history.Request) int { return cmp.Compare(a.Call, b.Call) })
+
+		// Without a read at the end, a loss could go unnoticed.
 		readAtEnd := false
 		if len(reads) > 0 {
 			readAtEnd = countEvidence(s.run, requests, reads[len(reads)-1].Call, result)
@@ -74,16 +78,19 @@ func serviceData(s *subject, result *checkResult) string {
 		if !readAtEnd {
 			unread = append(unread, key)
 		}
-		for _, x := range slices.Concat(missingValues(requests, reads, appends), extraValues(reads, appends)) {
-			found[x.anomaly] = append(found[x.anomaly], x)
+		for _, f := range slices.Concat(missingValues(requests, reads, appends), extraValues(reads, appends)) {
+			found[f.anomaly] = append(found[f.anomaly], f)
 		}
 	}
 
 	if len(unread) > 0 {
-		result.unknown("keys not read at the end: %s", firstFew(unread))
+		result.inconclusive("keys not read at the end: %s", firstFew(unread))
 	}
 	return reportAnomalies(s.run, found, acknowledged, result)
 }
+
+// isAppend reports whether r is an append, not a read.
+func isAppend(r history.Request) bool { return r.Value != 0 }
 
 // noteOwnerFaults notes each fault that did not work as intended. Most make the check inconclusive.
 func noteOwnerFaults(run history.Run, result *checkResult) {
@@ -93,7 +100,7 @@ func noteOwnerFaults(run history.Run, result *checkResult) {
 		}
 		switch e.What {
 		case history.NoTakeover, history.NoEffect:
-			result.unknown("%s", e.Detail)
+			result.inconclusive("%s", e.Detail)
 		case history.Untested:
 			result.note("%s", e.Detail)
 		}
@@ -102,21 +109,21 @@ func noteOwnerFaults(run history.Run, result *checkResult) {
 
 // reportAnomalies reports all findings as violations, and returns their summary for [Verdict.Data].
 func reportAnomalies(run history.Run, found map[anomaly][]finding, acknowledged int, result *checkResult) string {
-	var did []string
+	var phrases []string
 	for _, a := range []anomaly{lostValue, staleValue, duplicateValue, rejectedValue, unsentValue, foreignValue} {
 		if n := len(found[a]); n > 0 {
 			amount := countWrites(n)
 			if a == lostValue {
 				amount = fmt.Sprintf("%d of %d acknowledged writes", n, acknowledged)
 			}
-			did = append(did, fmt.Sprintf(string(a), amount))
+			phrases = append(phrases, fmt.Sprintf(string(a), amount))
 			reportFindings(run, found[a], result)
 		}
 	}
-	if len(did) == 0 {
+	if len(phrases) == 0 {
 		return fmt.Sprintf("retained all %d acknowledged writes", acknowledged)
 	}
-	return strings.Join(did, ", and ")
+	return strings.Join(phrases, ", and ")
 }
 
 // requestsByKey returns each key's requests in the order of their return.
@@ -130,20 +137,23 @@ func requestsByKey(run history.Run) map[string][]history.Request {
 	return byKey
 }
 
-// countEvidence counts a key's acknowledged writes that were read after a fault. It reports whether
-// the last read followed all of them, and the start of all faults.
+// countEvidence adds to result.Examined the acknowledged writes of a key that were put to the test: a fault
+// began after the write, and before lastRead, the call of the key's last read.
+//
+// It reports whether that read came at the end: after all acknowledged writes, and after the start of the run's
+// last fault.
 func countEvidence(run history.Run, requests []history.Request, lastRead time.Duration, result *checkResult) bool {
-	fault := faultBefore(run, lastRead)
-	final := fault.From == faultBefore(run, ever).From
+	fault := faultBefore(run, lastRead) // the last to begin before the read
+	readAtEnd := fault.From == faultBefore(run, endOfTime).From
 	for _, r := range requests {
-		if r.Value != 0 && r.Outcome == history.OK {
-			final = final && r.Return < lastRead
+		if isAppend(r) && r.Outcome == history.OK {
+			readAtEnd = readAtEnd && r.Return < lastRead
 			if r.Return < fault.From {
 				result.Examined++
 			}
 		}
 	}
-	return final
+	return readAtEnd
 }
 
 // missingValues finds the values of a key that a read lacks, although they were acknowledged or
@@ -166,14 +176,15 @@ func missingValues(requests, reads []history.Request, appends map[int]history.Re
 			}
 		}
 
-		// This read must have all of them. A finding whose value is 0 means that the map has none.
+		// This read must have all of them. Skip what was never appended to this key: extraValues reports that.
 		has := occurrences(read)
 		for value, witness := range known {
+			alreadyAbsent := absentSince[value].value != 0
 			if has[value] > 0 {
 				delete(absentSince, value)
-			} else if absentSince[value].value == 0 && appends[value].Key == read.Key {
+			} else if !alreadyAbsent && appends[value].Key == read.Key {
 				absentSince[value] = finding{staleValue, value, read, *witness}
-				if firstAbsence[value].value == 0 {
+				if firstAbsence[value].value == 0 { // it has never been absent before
 					firstAbsence[value] = absentSince[value]
 				}
 			}
@@ -181,16 +192,16 @@ func missingValues(requests, reads []history.Request, appends map[int]history.Re
 	}
 
 	// An acknowledged value that never came back is lost. Any other absence is a stale read.
-	for value, x := range absentSince {
+	for value, f := range absentSince {
 		if appends[value].Outcome == history.OK {
-			x.anomaly = lostValue
-			firstAbsence[value] = x
+			f.anomaly = lostValue
+			firstAbsence[value] = f
 		}
 	}
 	return slices.Collect(maps.Values(firstAbsence))
 }
 
-// extraValues finds the values that the reads of a key must not contain, or only once.
+// extraValues finds the values that a read has but must not have, or has more than once.
 func extraValues(reads []history.Request, appends map[int]history.Request) []finding {
 	first := map[int]finding{}
 	// Go backward, so that the finding of the earliest read overwrites the others.

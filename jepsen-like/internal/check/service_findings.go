@@ -11,23 +11,29 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// reportFindings reports the findings of one anomaly as a violation per key and fault.
+// reportFindings turns findings of one kind, such as lost writes, into violations. A finding has one value, the
+// read that was wrong about it, and the witness: the earlier request that the read contradicts.
+//
+// Findings with the same key and the same preceding fault become one violation, such as:
+//
+//	lost 2 writes (chaos000001, chaos000002) after kill-owner h1; owned by h1 (epoch 1), then h2 (epoch 2)
 func reportFindings(run history.Run, found []finding, result *checkResult) {
 	slices.SortStableFunc(found, func(a, b finding) int {
 		return cmp.Or(cmp.Compare(a.read.Return, b.read.Return), a.value-b.value)
 	})
 	for len(found) > 0 {
+		// Take the earliest finding and all that belong with it. The others remain for the next iteration.
 		first := found[0]
 		fault := faultBefore(run, found[0].read.Return)
 		v := Violation{Key: first.read.Key, From: first.witness.Call}
 		var values []string
 		var others []finding
-		for _, x := range found {
-			if x.read.Key == v.Key && faultBefore(run, x.read.Return).From == fault.From {
-				values = append(values, fmt.Sprintf(history.ValueFormat, x.value))
-				v.Until = x.read.Return
+		for _, f := range found {
+			if f.read.Key == v.Key && faultBefore(run, f.read.Return).From == fault.From {
+				values = append(values, fmt.Sprintf(history.ValueFormat, f.value))
+				v.Until = f.read.Return
 			} else {
-				others = append(others, x)
+				others = append(others, f)
 			}
 		}
 		found = others
@@ -36,6 +42,9 @@ func reportFindings(run history.Run, found []finding, result *checkResult) {
 		if fault.Kind != "" {
 			when = strings.TrimSpace("after " + fault.Kind + " " + strings.Join(fault.Targets, ", "))
 		}
+
+		// Name the key's owners since the fault or the witness. If they are unknown, name the replicas that
+		// were called.
 		who := fmt.Sprintf("requests through %s, then %s", first.witness.Replica, first.read.Replica)
 		if owners := ownersOf(run, Violation{Key: v.Key, From: min(v.From, fault.From), Until: v.Until}); len(owners) > 0 {
 			who = "owned by " + strings.Join(owners, ", then ")
@@ -47,9 +56,9 @@ func reportFindings(run history.Run, found []finding, result *checkResult) {
 
 // ownersOf returns the owners of a violation's key during its interval, as watchers saw them.
 func ownersOf(run history.Run, v Violation) []string {
-	leaseKey := run.Leases()[v.Key]
-	names := map[uint64]string{} // the owner of each epoch
-	var first uint64             // the epoch at the start of the interval
+	leaseKey := run.Leases()[v.Key] // the lease that protects the service's key
+	names := map[uint64]string{}    // the owner of each epoch
+	var first uint64                // the epoch at the start of the interval
 	for _, w := range run.Watched {
 		showsGrant := w.Event == lease.Acquired.String() || w.Mark == history.WatchListed
 		if w.Key == leaseKey && w.When <= v.Until && showsGrant {
@@ -77,8 +86,8 @@ func countWrites(n int) string {
 }
 
 func firstFew(names []string) string {
-	if len(names) > shown {
-		return fmt.Sprintf("%s and %d more", strings.Join(names[:shown], ", "), len(names)-shown)
+	if len(names) > maxListed {
+		return fmt.Sprintf("%s and %d more", strings.Join(names[:maxListed], ", "), len(names)-maxListed)
 	}
 	return strings.Join(names, ", ")
 }

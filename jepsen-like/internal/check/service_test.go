@@ -14,6 +14,8 @@ import (
 func TestServiceData(t *testing.T) {
 	type requests = []history.Request
 	const ok, unknown, rejected, second = history.OK, history.Unknown, history.Unavailable, time.Second
+	// add appends a value, and read returns the given values. Each is called at the second at, and takes 1 s.
+	// An add of the value 0 stands for a read with that outcome.
 	add := func(at, value int, outcome history.Outcome) history.Request {
 		call := time.Duration(at) * second
 		return history.Request{

@@ -19,9 +19,9 @@ func faultBefore(run history.Run, at time.Duration) (last history.Fault) {
 	return last
 }
 
-// nextFault returns when the first fault began after another had ended, or ever.
+// nextFault returns when the first fault began after the given one had ended, or endOfTime if none did.
 func nextFault(run history.Run, after history.Fault) time.Duration {
-	next := ever
+	next := endOfTime
 	for _, fault := range run.Faults {
 		if fault.From > after.From && fault.From >= after.Until {
 			next = min(next, fault.From)
@@ -30,33 +30,39 @@ func nextFault(run history.Run, after history.Fault) time.Duration {
 	return next
 }
 
-// longestWaits returns the longest that a client of the service waited during each kind of fault, up
-// to the next fault. It ignores requests to a fault's targets, which a load balancer would avoid.
+// longestWaits returns, for the report, the longest that a client of the service waited during each kind of
+// fault.
+//
+// A wait lasts from a request's call until the key's next success, or until the next fault. For example, if a
+// request at 10 s fails, and another succeeds at 13 s, the wait is 3 s. Requests to a fault's targets are
+// ignored, because a load balancer would avoid those replicas.
 func longestWaits(run history.Run) []Wait {
 	longest := map[string]Wait{}
 	byKey := requestsByKey(run)
 	for _, key := range slices.Sorted(maps.Keys(byKey)) {
 		requests := byKey[key]
-		// The run abandons a key's other requests once its last read has succeeded.
+		// At its end, the run reads each key, and cancels the requests that are still open. Those would look
+		// like endless waits, so drop whatever returned after that last read.
 		for i, r := range slices.Backward(requests) {
-			if r.Outcome == history.OK && r.Value == 0 && r.Call >= faultBefore(run, ever).From {
+			if r.Outcome == history.OK && !isAppend(r) && r.Call >= faultBefore(run, endOfTime).From {
 				requests = requests[:i+1]
 				break
 			}
 		}
 
 		// A wait ends at the key's next success, so go backward in time.
-		end := requests[len(requests)-1].Return
+		waitEnd := requests[len(requests)-1].Return
 		served := false
 		for _, r := range slices.Backward(requests) {
 			if r.Outcome == history.OK {
-				end, served = r.Return, true
+				waitEnd, served = r.Return, true
 			}
 			fault := faultBefore(run, r.Call)
-			if fault.Kind == "" || slices.Contains(fault.Targets, r.Replica) {
+			beforeAnyFault := fault.Kind == ""
+			if beforeAnyFault || slices.Contains(fault.Targets, r.Replica) {
 				continue
 			}
-			w := Wait{Fault: fault.Kind, Key: key, Took: min(end, nextFault(run, fault)) - r.Call, Endless: !served}
+			w := Wait{Fault: fault.Kind, Key: key, Took: min(waitEnd, nextFault(run, fault)) - r.Call, Endless: !served}
 			if w.longerThan(longest[fault.Kind]) {
 				longest[fault.Kind] = w
 			}

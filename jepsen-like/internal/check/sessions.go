@@ -13,17 +13,20 @@ import (
 //
 // So one lease's expiry proves that its session has expired. From then on, no lease may be attached to that
 // session, and its other leases must expire too, once their own time is up.
+//
+// In a watch entry, Session is 0 for a standalone lease. A renewal attaches a lease, and a release, an eviction
+// or a forget detaches it.
 func sessions(s *subject, result *checkResult) {
 	owners := map[lease.SessionID]string{}
-	for _, segment := range gatherSegments(s, &checkResult{}) {
-		if !segment.renewals {
+	for _, segment := range s.segments() {
+		if !segment.seesRenewals { // so it cannot see when a lease is attached
 			continue
 		}
 		v := sessionView{
 			checkResult: result,
 			owners:      owners,
 			attached:    map[string]history.Watched{},
-			ended:       map[lease.SessionID]lease.Instant{},
+			expiredBy:   map[lease.SessionID]lease.Instant{},
 		}
 		for _, w := range slices.Concat(segment.listed, segment.events) {
 			v.apply(w)
@@ -32,7 +35,7 @@ func sessions(s *subject, result *checkResult) {
 		// The leases that are still attached at the end must not be overdue.
 		for _, key := range slices.Sorted(maps.Keys(v.attached)) {
 			w := v.attached[key]
-			if end, known := v.latestEnd(w); known && end.Millis() < segment.ended.Millis() {
+			if end, known := v.latestEnd(w); known && end.Millis() < segment.endClock.Millis() {
 				result.violation(watchViolation(w,
 					"%s received no expiry event for epoch %d, although session %d has expired",
 					w.Watcher, w.Epoch, w.Session))
@@ -49,14 +52,15 @@ func sessions(s *subject, result *checkResult) {
 // sessionView is what one segment shows of the sessions.
 type sessionView struct {
 	*checkResult
-	owners   map[lease.SessionID]string
-	attached map[string]history.Watched        // the latest entry of each attached lease
-	ended    map[lease.SessionID]lease.Instant // a time by which each had expired
+	owners    map[lease.SessionID]string        // shared by all segments
+	attached  map[string]history.Watched        // by key: the latest entry of each attached lease
+	expiredBy map[lease.SessionID]lease.Instant // a cluster time by which the session had expired
 }
 
-// latestEnd returns by when the lease in w expires, if its session is known to have expired.
+// latestEnd returns by when the lease in w must expire, if its session is known to have expired. An attached
+// lease lasts until its own expiry or its session's, whichever is later.
 func (v sessionView) latestEnd(w history.Watched) (end lease.Instant, known bool) {
-	end, known = v.ended[w.Session]
+	end, known = v.expiredBy[w.Session]
 	return max(end, w.LeaseUntil), known
 }
 
@@ -75,8 +79,9 @@ func (v sessionView) apply(w history.Watched) {
 			w.Watcher, eventText(w), w.Session, problem))
 	}
 	if w.Event == lease.Expired.String() {
-		if _, known := v.ended[before.Session]; !known && before.Session != 0 {
-			v.ended[before.Session] = w.LeaseUntil
+		// The first of a session's leases to expire shows by when the session had expired.
+		if _, known := v.expiredBy[before.Session]; !known && before.Session != 0 {
+			v.expiredBy[before.Session] = w.LeaseUntil
 		}
 	} else if w.Session != 0 {
 		v.attached[w.Key] = w
@@ -84,14 +89,15 @@ func (v sessionView) apply(w history.Watched) {
 	}
 }
 
-// problem returns why w cannot follow before, which is zero for a standalone lease, or "".
+// problem returns why the entry w is invalid, or "". before is the key's previous entry if its lease was
+// attached, and zero otherwise.
 func (v sessionView) problem(before, w history.Watched) string {
-	owner, owned := v.owners[w.Session]
-	_, expired := v.ended[w.Session]
-	end, bounded := v.latestEnd(before)
+	owner, ownerKnown := v.owners[w.Session]
+	_, expired := v.expiredBy[w.Session]
+	end, previousSessionExpired := v.latestEnd(before)
 	renewed := w.Event == lease.Renewed.String()
 	switch {
-	case owned && owner != w.Owner:
+	case ownerKnown && owner != w.Owner:
 		return "the session belongs to " + owner
 	case renewed && expired && w.Session != before.Session:
 		return "the session had expired"
@@ -99,15 +105,15 @@ func (v sessionView) problem(before, w history.Watched) string {
 		return ""
 	case w.Session != 0 && w.Event != lease.Expired.String():
 		return "only a renewal leaves a lease attached"
-	case bounded && w.LeaseUntil > end:
+	case previousSessionExpired && w.LeaseUntil > end:
 		return "the lease was extended after its session had expired"
 	default:
 		return ""
 	}
 }
 
-// matchesEvent reports whether a key can have record r while seen is the record of its latest event.
-// A session extends a lease without an event.
+// matchesEvent reports whether a key can have the record r while seen is the record of its latest event. They
+// must be equal, except that an attached lease may expire later: its session extends it without an event.
 func matchesEvent(r, seen lease.Record) bool {
 	if seen.Session != 0 {
 		seen.LeaseUntil = max(seen.LeaseUntil, r.LeaseUntil)

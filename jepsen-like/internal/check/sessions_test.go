@@ -16,6 +16,7 @@ import (
 // sessionRun is a valid run in which session 7 keeps keys for several TTLs. "e" is evicted, and "k"
 // and "l" expire with the session.
 func sessionRun() history.Run {
+	// now and until are the time of the event and the lease's expiry, in milliseconds. Session 0 means none.
 	event := func(kind lease.EventKind, key string, session lease.SessionID, now, until time.Duration) history.Watched {
 		return history.Watched{
 			Mark: history.WatchEvent, Event: kind.String(), Key: key, Owner: "a", Epoch: 1, Session: session,
@@ -64,6 +65,8 @@ func TestSessionExtendsLeasesWithoutEvents(t *testing.T) {
 	}
 }
 
+// Each case edits sessionRun, whose watch entries are numbered there, and names the check that must report the
+// text.
 func TestSessionViolations(t *testing.T) {
 	for _, c := range []struct {
 		check, text string
@@ -89,6 +92,8 @@ func TestSessionViolations(t *testing.T) {
 	}
 }
 
+// "e" is released at 3000 ms, but stays taken until 3800. The watch ends there, and an operator evicts the
+// lease at 3500. No watcher has seen the evicted record, which is not a violation.
 func TestWatchThatEndsAfterDelayedReleaseMayMissEviction(t *testing.T) {
 	v := checkSessionRun(func(r *history.Run) {
 		released := r.Watched[8]

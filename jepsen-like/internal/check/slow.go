@@ -10,8 +10,11 @@ import (
 // electionsPerFault allows one leader change, with a split vote.
 const electionsPerFault = 2
 
-// slow checks the beginning of a run, during which the canary ran and the only faults were delays
-// that its TTL allows. The canary is a workload that reports fences, failed requests and elections.
+// slow checks that slow disks and links alone cause no outage.
+//
+// A run can begin with a period in which the only faults are delays. During it, a workload called the canary
+// holds leases with a TTL that is long enough for those delays. It records an event for each fence, failed
+// request and election, and a last one when the period ends.
 func slow(s *subject, result *checkResult) {
 	last := slices.IndexFunc(s.run.Events, func(e history.NodeEvent) bool {
 		return e.Node == history.Canary && e.What == history.CanaryFinished
@@ -31,11 +34,12 @@ func slow(s *subject, result *checkResult) {
 
 	elections := 0
 	for _, e := range s.run.Events {
+		nodeExited := e.What == "exited" && slices.Contains(s.run.Info.Nodes, e.Node)
 		switch {
 		case e.At >= until: // other faults may have begun
 		case e.Node == history.Canary && e.What == history.CanaryElection:
 			elections++
-		case e.Node == history.Canary, e.What == "exited" && slices.Contains(s.run.Info.Nodes, e.Node):
+		case e.Node == history.Canary, nodeExited:
 			result.violation(Violation{
 				From:  e.At,
 				Until: e.At,
@@ -44,6 +48,7 @@ func slow(s *subject, result *checkResult) {
 		}
 	}
 
+	// result.Examined is the number of faults in the period.
 	if limit := electionsPerFault * result.Examined; elections > limit {
 		result.violation(Violation{
 			Until: until,

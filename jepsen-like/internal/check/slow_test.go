@@ -7,6 +7,8 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
+// The cluster is only slow until time 10, with one fault, which allows two elections. Events at 5 are within
+// that period, and those at 12 are after it.
 func TestSlow(t *testing.T) {
 	type events = []history.NodeEvent
 	canary := func(what string) history.NodeEvent { return history.NodeEvent{Node: history.Canary, What: what, At: 5} }

@@ -15,7 +15,7 @@ import (
 // must come from an operation that was called before the read returned.
 func staleReads(s *subject, result *checkResult) {
 	states := watchedStates(s)
-	for _, key := range s.keys {
+	for _, key := range s.fullyRecordedKeys {
 		g := s.grants[key]
 		for _, op := range s.ops[key] {
 			if op.Kind != history.GetStale || op.Outcome != history.OK {
@@ -38,6 +38,8 @@ func staleReads(s *subject, result *checkResult) {
 }
 
 // impossibleState returns the part of op's record that cannot have existed, or "".
+//
+// ops are all operations on the key. g indexes, by epoch, those that took effect or may have.
 func impossibleState(op history.Op, g *grants, ops []history.Op) string {
 	r := op.Record
 	if r.Epoch == 0 {
@@ -51,11 +53,12 @@ func impossibleState(op history.Op, g *grants, ops []history.Op) string {
 	switch {
 	case shown && owner != r.Owner:
 		return fmt.Sprintf("epoch %d with an owner other than %q", r.Epoch, owner)
-	case !g.possible(r.Epoch, r.Owner):
+	case !g.mayBeGranted(r.Epoch, r.Owner):
 		return "an epoch that its owner was not granted"
-	case r.ForgottenAtEpoch > r.Epoch || r.ForgottenAtEpoch > 0 && !calledBefore(g.forgets[r.ForgottenAtEpoch], op):
+	case r.ForgottenAtEpoch > r.Epoch,
+		r.ForgottenAtEpoch > 0 && !anyCalledBeforeReturn(g.forgets[r.ForgottenAtEpoch], op):
 		return "a floor that was never set"
-	case r.Evicted && !calledBefore(g.evictions[r.Epoch], op):
+	case r.Evicted && !anyCalledBeforeReturn(g.evictions[r.Epoch], op):
 		return "an eviction that was never requested"
 	case !expiryPossible(op, g, ops):
 		return "an expiry that no operation produced"
@@ -87,14 +90,14 @@ func expiryPossible(read history.Op, g *grants, ops []history.Op) bool {
 	return false
 }
 
-// wrongClock returns why a stale read's clock contradicts its remaining time, or "". The clock is
-// not comparable with other responses: it can lag, or be ahead after a failover.
+// wrongClock returns why a stale read's remaining time is not its expiry minus its clock, or "". Rounding may
+// add 1 ms. The clock is that of one node, so it cannot be compared with other responses.
 func wrongClock(read history.Op) string {
 	if read.Now == 0 {
 		return "" // the node has no clock reading
 	}
 	left := read.Record.LeaseUntil.Millis() - read.Now.Millis()
-	remaining := (read.Remaining + rounding - 1).Milliseconds() // rounded up
+	remaining := (read.Remaining + roundingError - 1).Milliseconds() // rounded up
 	endedEarly := remaining == 0 && left > 0
 	mismatch := remaining > 0 && remaining != left && remaining != left+1
 	if endedEarly || mismatch {
@@ -109,10 +112,10 @@ type grantStates map[grantID][]lease.Record
 // watchedStates collects the record of each event, for the grants whose events are all known.
 func watchedStates(s *subject) grantStates {
 	all := grantStates{}
-	whole := watchedGrants(s, gatherPace(s.run))
+	summaries := watchedGrants(s, gatherClockProgress(s.run))
 	for _, w := range s.run.Watched {
 		g := grantID{w.Key, w.Epoch}
-		if grant := whole[g]; w.Mark == history.WatchEvent && grant != nil && grant.fullyObserved {
+		if grant := summaries[g]; w.Mark == history.WatchEvent && grant != nil && grant.fullyObserved {
 			all[g] = append(all[g], recordOf(w))
 		}
 	}

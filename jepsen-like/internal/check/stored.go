@@ -13,10 +13,12 @@ import (
 // storedHistory compares the history that the cluster stores for each key with the responses to clients. The
 // entries must be in a possible order, each must come from some operation, and each acknowledged change must
 // have one, unless the cluster may have trimmed it.
+//
+// The cluster trims the history of each key to its latest RetainedGrants grants and RetainedRenewals renewals.
 func storedHistory(s *subject, result *checkResult) {
 	if len(s.run.Stored) == 0 {
 		if anyChanged(s.run.Ops) || len(s.run.LocalViews) > 0 {
-			result.unknown("the run has no stored history")
+			result.inconclusive("the run has no stored history")
 		}
 		return
 	}
@@ -25,24 +27,24 @@ func storedHistory(s *subject, result *checkResult) {
 		s.indexKey(key)
 	}
 	s.checkFirstEpochs(result)
-	held := heldByKey(s.run)
+	reported := reportedGrantsByKey(s.run)
 	for _, key := range slices.Sorted(maps.Keys(s.grants)) {
 		h := historyChecker{
 			checkResult:  result,
 			subject:      s,
 			key:          key,
 			entries:      s.stored[key],
-			acknowledged: map[act][]history.Op{},
+			acknowledged: map[change][]history.Op{},
 		}
 		for _, op := range s.ops[key] {
 			if leavesEntry(op) {
-				a := actOf(op)
-				h.acknowledged[a] = append(h.acknowledged[a], op)
+				c := changeOf(op)
+				h.acknowledged[c] = append(h.acknowledged[c], op)
 			}
 		}
 		result.Examined += len(h.entries)
 		h.checkOrder()
-		h.missingGrants(held[key])
+		h.missingGrants(reported[key])
 		h.findInvented()
 		h.findMissing()
 	}
@@ -50,21 +52,21 @@ func storedHistory(s *subject, result *checkResult) {
 
 // leavesEntry reports whether op creates a history entry: a change, or any successful renewal.
 func leavesEntry(op history.Op) bool {
-	return changed(op) || op.Kind == history.Renew && op.Outcome == history.OK
+	return isAckedChange(op) || (op.Kind == history.Renew && op.Outcome == history.OK)
 }
 
 func anyChanged(ops []history.Op) bool {
 	for _, op := range ops {
-		if changed(op) {
+		if isAckedChange(op) {
 			return true
 		}
 	}
 	return false
 }
 
-// act identifies a change by the fields that both a history entry and a response have, so that the two can be
-// matched. Several changes can have the same act, such as two renewals in one millisecond, so acts are counted.
-type act struct {
+// change describes a mutation by the fields that both a history entry and a response have, so that the two can
+// be matched. It is not unique: two renewals in one millisecond are equal. So the checks compare counts.
+type change struct {
 	op    lease.Op
 	owner string
 	epoch uint64
@@ -72,16 +74,16 @@ type act struct {
 	at    int64  // milliseconds of the cluster clock
 }
 
-func actOf(op history.Op) act {
-	a := act{op: op.Kind.Op(), owner: op.Record.Owner, epoch: op.Record.Epoch, at: op.Now.Millis()}
+func changeOf(op history.Op) change {
+	c := change{op: op.Kind.Op(), owner: op.Record.Owner, epoch: op.Record.Epoch, at: op.Now.Millis()}
 	if op.Kind.IsAdmin() {
-		a.by = op.Client
+		c.by = op.Client
 	}
-	return a
+	return c
 }
 
-func actOfEntry(e lease.HistoryEntry) act {
-	return act{op: e.Op, owner: e.Owner, epoch: e.Epoch, by: e.By, at: e.At.Millis()}
+func changeOfEntry(e lease.HistoryEntry) change {
+	return change{op: e.Op, owner: e.Owner, epoch: e.Epoch, by: e.By, at: e.At.Millis()}
 }
 
 // historyChecker checks the stored history of one key.
@@ -90,10 +92,11 @@ type historyChecker struct {
 	subject      *subject
 	key          string
 	entries      []lease.HistoryEntry
-	acknowledged map[act][]history.Op
+	acknowledged map[change][]history.Op
 }
 
-func (h historyChecker) wrong(format string, args ...any) {
+// report adds a violation. It is dated at the end of the run, when the history was read.
+func (h historyChecker) report(format string, args ...any) {
 	last := h.subject.run.Info.Length
 	h.violation(Violation{Key: h.key, From: last, Until: last, Text: fmt.Sprintf(format, args...)})
 }
@@ -102,40 +105,41 @@ func (h historyChecker) wrong(format string, args ...any) {
 func (h historyChecker) checkOrder() {
 	for _, e := range h.entries {
 		if e.By != "" && e.Op != lease.OpEvict && e.Op != lease.OpRetire {
-			h.wrong("history entry %s names caller %q, but is not an admin operation", entryText(e), e.By)
+			h.report("history entry %s names caller %q, but is not an admin operation", entryText(e), e.By)
 		}
 	}
 	for i := 1; i < len(h.entries); i++ {
 		before, e := h.entries[i-1], h.entries[i]
 		switch {
 		case e.Index < before.Index || e.At < before.At:
-			h.wrong("the history is out of order: %s follows %s", entryText(e), entryText(before))
+			h.report("the history is out of order: %s follows %s", entryText(e), entryText(before))
 		case before.Op == lease.OpRetire: // it removed all previous entries
-			if e.Epoch <= before.Epoch || e.Op != lease.OpAcquire && e.Op != lease.OpRetire {
-				h.wrong("the history goes from %s to %s: a retired key must resume with a grant at a higher epoch",
+			// A grant comes next, unless a second retirement has removed that too.
+			if e.Epoch <= before.Epoch || (e.Op != lease.OpAcquire && e.Op != lease.OpRetire) {
+				h.report("the history goes from %s to %s: a retired key must resume with a grant at a higher epoch",
 					entryText(before), entryText(e))
 			}
 		case (before.Op == lease.OpEvict || before.Op == lease.OpRelease) && e.Op == lease.OpRenew:
-			h.wrong("the history has %s after %s", entryText(e), entryText(before))
+			h.report("the history has %s after %s", entryText(e), entryText(before))
 		case e.Op == lease.OpAcquire && e.Epoch != before.Epoch+1:
-			h.wrong("the history goes from %s to %s: the epoch must increase by one", entryText(before), entryText(e))
+			h.report("the history goes from %s to %s: the epoch must increase by one", entryText(before), entryText(e))
 		case e.Op != lease.OpAcquire && (e.Epoch != before.Epoch || e.Owner != before.Owner):
-			h.wrong("the history has %s within a different grant, %s", entryText(e), entryText(before))
+			h.report("the history has %s within a different grant, %s", entryText(e), entryText(before))
 		}
 	}
 }
 
 // findInvented finds entries that no operation accounts for.
 func (h historyChecker) findInvented() {
-	used := map[act]int{}
+	used := map[change]int{}
 	for _, e := range h.entries {
 		if h.subject.grants[h.key].unrecorded && e.Op != lease.OpEvict && e.Op != lease.OpRetire {
 			continue // no operations to compare with
 		}
-		a := actOfEntry(e)
-		used[a]++
-		if used[a] > len(h.acknowledged[a]) && !h.mayHaveCreated(e) {
-			h.wrong("the history has %s, which no operation accounts for", entryText(e))
+		c := changeOfEntry(e)
+		used[c]++
+		if used[c] > len(h.acknowledged[c]) && !h.mayHaveCreated(e) {
+			h.report("the history has %s, which no operation accounts for", entryText(e))
 		}
 	}
 }
@@ -144,56 +148,59 @@ func (h historyChecker) findInvented() {
 func (h historyChecker) mayHaveCreated(e lease.HistoryEntry) bool {
 	return slices.ContainsFunc(h.subject.ops[h.key], func(op history.Op) bool {
 		callerMatches := !op.Kind.IsAdmin() || op.Client == e.By
-		return indeterminate(op) && mayBe(op, actOfEntry(e)) && callerMatches
+		return indeterminate(op) && requestsChange(op, changeOfEntry(e)) && callerMatches
 	})
 }
 
-// mayBe reports whether op requests a.
-func mayBe(op history.Op, a act) bool {
-	ownerMatches := op.Owner == a.owner || op.Kind.IsAdmin()
-	epochMatches := op.Epoch == a.epoch || op.Epoch == 0
-	return op.Kind.Op() == a.op && ownerMatches && epochMatches
+// requestsChange reports whether op asks for the change c. An admin operation names no owner, and an acquire or
+// a retirement names no epoch.
+func requestsChange(op history.Op, c change) bool {
+	ownerMatches := op.Owner == c.owner || op.Kind.IsAdmin()
+	epochMatches := op.Epoch == c.epoch || op.Epoch == 0
+	return op.Kind.Op() == c.op && ownerMatches && epochMatches
 }
 
 // findMissing finds acknowledged changes that the history should contain but does not.
 func (h historyChecker) findMissing() {
-	stored := map[act]int{}
-	var latest uint64
+	stored := map[change]int{}
+	var latestEpoch uint64
 	for _, e := range h.entries {
-		stored[actOfEntry(e)]++
-		latest = max(latest, e.Epoch)
+		stored[changeOfEntry(e)]++
+		latestEpoch = max(latestEpoch, e.Epoch)
 	}
 
 	for _, op := range h.subject.ops[h.key] {
-		a := actOf(op)
+		c := changeOf(op)
 		if !leavesEntry(op) {
 			continue
 		}
-		if stored[a] > 0 {
-			stored[a]--
+		if stored[c] > 0 {
+			stored[c]--
 			continue
 		}
-		if h.trimmed(op, latest) {
+		if h.mayBeTrimmed(op, latestEpoch) {
 			continue
 		}
 		h.violation(opViolation(fmt.Sprintf("acknowledged, but not in the stored history: %s", model.Describe(op)), op))
 	}
 }
 
-// trimmed reports whether op's entry may have been removed by a retirement or a retention limit.
-func (h historyChecker) trimmed(op history.Op, latest uint64) bool {
+// mayBeTrimmed reports whether op's entry may have been removed by a retirement or a retention limit.
+//
+// latestEpoch is the highest in the key's history. With 20, and 16 retained grants, epochs up to 4 are gone.
+func (h historyChecker) mayBeTrimmed(op history.Op, latestEpoch uint64) bool {
 	if op.Kind.Op() == lease.OpRetire {
 		return false // retirements are stored separately
 	}
 
 	// A retirement deletes the earlier entries of its key.
-	retiresIt := func(e lease.HistoryEntry) bool { return e.Op == lease.OpRetire && e.Epoch >= op.Record.Epoch }
-	if slices.ContainsFunc(h.entries, retiresIt) {
+	deletesEntry := func(e lease.HistoryEntry) bool { return e.Op == lease.OpRetire && e.Epoch >= op.Record.Epoch }
+	if slices.ContainsFunc(h.entries, deletesEntry) {
 		return true
 	}
 
 	// Only the latest grants are retained.
-	if op.Record.Epoch+uint64(h.subject.options.RetainedGrants) <= latest {
+	if op.Record.Epoch+uint64(h.subject.options.RetainedGrants) <= latestEpoch {
 		return true
 	}
 	if op.Kind != history.Renew {
@@ -212,8 +219,8 @@ func (h historyChecker) trimmed(op history.Op, latest uint64) bool {
 
 // checkFirstEpochs checks that a key without a record starts one above the highest retired epoch.
 func (s *subject) checkFirstEpochs(result *checkResult) {
-	var base uint64
-	has := map[string]bool{} // the keys that have a record
+	var base uint64                   // the highest epoch at which any key has been retired so far
+	hasRecordNow := map[string]bool{} // the keys that have a record
 	grants := map[string]int{}
 	for _, e := range s.run.Stored {
 		if e.Op == lease.OpAcquire {
@@ -224,12 +231,12 @@ func (s *subject) checkFirstEpochs(result *checkResult) {
 	for _, e := range s.run.Stored {
 		if e.Op == lease.OpRetire {
 			base = max(base, e.Epoch)
-			has[e.Key] = false
+			hasRecordNow[e.Key] = false
 			continue
 		}
-		whole := grants[e.Key] < s.options.RetainedGrants // otherwise its first grant may be trimmed
-		createsRecord := e.Op == lease.OpAcquire && !has[e.Key]
-		if createsRecord && whole && e.Epoch != base+1 {
+		noneTrimmed := grants[e.Key] < s.options.RetainedGrants // otherwise its first grant may be trimmed
+		createsRecord := e.Op == lease.OpAcquire && !hasRecordNow[e.Key]
+		if createsRecord && noneTrimmed && e.Epoch != base+1 {
 			result.violation(Violation{
 				Key:   e.Key,
 				From:  s.run.Info.Length,
@@ -239,7 +246,7 @@ func (s *subject) checkFirstEpochs(result *checkResult) {
 					e.Epoch, base, entryText(e)),
 			})
 		}
-		has[e.Key] = true
+		hasRecordNow[e.Key] = true
 	}
 }
 

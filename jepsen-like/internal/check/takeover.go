@@ -11,13 +11,18 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Writes in flight may arrive after a takeover, in any number and with any delay. A holder has
-// failed to stop only if they keep coming: in more than maxLateRounds rounds that are at least
-// [history.RoundInterval] apart, while the new owner makes progress in between.
+// This file checks that a user's program stops writing once it has lost a lease. A takeover is the first use of
+// a later epoch of the key.
+//
+// A few late writes prove nothing, because they may have been in flight. So writes are counted in rounds: all
+// those within one [history.RoundInterval] count as one.
+
+// maxLateRounds is how many rounds of writes a former owner may make after a takeover.
 const maxLateRounds = 5
 
-// To show that it has stopped, a former owner must outlive a takeover by minObserved, and by
-// minObservedRounds of its successors. With fewer, it might not have exceeded maxLateRounds yet.
+// A former owner that is killed soon after a takeover has had no time to exceed maxLateRounds, even if it is
+// faulty. So it counts as evidence only if it runs for another minObserved, and until the new owners have made
+// minObservedRounds rounds of writes.
 const (
 	minObserved       = time.Second
 	minObservedRounds = 2 * maxLateRounds
@@ -39,25 +44,27 @@ func takeover(s *subject, result *checkResult) {
 	for _, v := range s.run.LocalViews {
 		views[v.Key] = append(views[v.Key], v)
 	}
-	byKey := heldByKey(s.run)
+	byKey := reportedGrantsByKey(s.run)
 	released := releasedGrants(s.run)
 	for _, key := range slices.Sorted(maps.Keys(byKey)) {
-		k := keyUse{key: key, first: byKey[key], writes: writes[key], views: views[key]}
+		k := keyUse{key: key, firstUse: byKey[key], writes: writes[key], views: views[key]}
 		slices.SortStableFunc(k.writes, func(a, b history.Write) int { return cmp.Compare(a.At, b.At) })
-		k.writesAfterRelease(result)
-		for _, g := range slices.SortedFunc(maps.Keys(k.first), held.compare) {
-			k.keepsWriting(g, result)
+		k.findWritesAfterRelease(result)
+		for _, grant := range slices.SortedFunc(maps.Keys(k.firstUse), reportedGrant.compare) {
+			k.findContinuedWrites(grant, result)
 			// Only a lease that was lost by a holder that kept running is evidence.
-			at := k.observed(g)
-			if at != ever && !released[grantID{key, g.epoch}] && survived(s.run, g.holder, k.first[g], at) {
+			judgedAt := k.observedLongEnoughAt(grant)
+			lostToAnother := judgedAt != endOfTime && !released[grantID{key, grant.epoch}]
+			if lostToAnother && survived(s.run, grant.holder, k.firstUse[grant], judgedAt) {
 				result.Examined++
 			}
 		}
 	}
 
+	// If a fault failed to cause a takeover, the program was not fully tested.
 	for _, e := range s.run.Events {
 		if e.What == history.NoTakeover {
-			result.unknown("%s", e.Detail)
+			result.inconclusive("%s", e.Detail)
 		}
 	}
 }
@@ -88,42 +95,43 @@ func survived(run history.Run, holder string, from, until time.Duration) bool {
 
 // keyUse is what the holders reported about one key.
 type keyUse struct {
-	key    string
-	first  map[held]time.Duration // the first use of each grant
-	writes []history.Write        // in time order
-	views  []history.LocalView
+	key      string
+	firstUse map[reportedGrant]time.Duration // the first use of each grant
+	writes   []history.Write                 // in time order
+	views    []history.LocalView
 }
 
-// superseded returns when an epoch after g's was first used, by a holder for which by returns true. If that
-// never happened, it returns the constant ever, which is later than any time.
-func (k keyUse) superseded(g held, by func(holder string) bool) time.Duration {
-	at := ever
-	for next, first := range k.first {
-		if next.epoch > g.epoch && by(next.holder) {
-			at = min(at, first)
+// supersededBy returns when a holder that matches first used an epoch after that of grant, or endOfTime if none
+// did.
+func (k keyUse) supersededBy(grant reportedGrant, matches func(holder string) bool) time.Duration {
+	at := endOfTime
+	for next, firstUse := range k.firstUse {
+		if next.epoch > grant.epoch && matches(next.holder) {
+			at = min(at, firstUse)
 		}
 	}
 	return at
 }
 
-// observed returns when g had been taken over for long enough to judge its holder, or ever.
-func (k keyUse) observed(g held) time.Duration {
-	at := k.superseded(g, func(holder string) bool { return holder != g.holder })
-	n, nextRound := 0, at
+// observedLongEnoughAt returns when both minObserved and minObservedRounds had passed since another holder took
+// over from grant, or endOfTime if they never did.
+func (k keyUse) observedLongEnoughAt(grant reportedGrant) time.Duration {
+	takenOverAt := k.supersededBy(grant, func(holder string) bool { return holder != grant.holder })
+	rounds, nextRound := 0, takenOverAt
 	for _, w := range k.writes {
-		if w.Token > g.epoch && w.At >= nextRound {
+		if w.Token > grant.epoch && w.At >= nextRound {
 			nextRound = w.At + history.RoundInterval
-			n++
-			if n == minObservedRounds {
-				return max(w.At, at+minObserved)
+			rounds++
+			if rounds == minObservedRounds {
+				return max(w.At, takenOverAt+minObserved)
 			}
 		}
 	}
-	return ever
+	return endOfTime
 }
 
-// writesAfterRelease finds holders that released a valid lease before their work had ended.
-func (k keyUse) writesAfterRelease(result *checkResult) {
+// findWritesAfterRelease finds holders that released a valid lease before their work had ended.
+func (k keyUse) findWritesAfterRelease(result *checkResult) {
 	for _, v := range k.views {
 		if !v.Released {
 			continue
@@ -142,22 +150,26 @@ func (k keyUse) writesAfterRelease(result *checkResult) {
 	}
 }
 
-// keepsWriting finds a holder that continued to write with g after a later epoch was in use.
+// findContinuedWrites reports the holder of grant if it kept writing with that epoch after a later one was in
+// use.
 //
-// It counts rounds instead of writes. If o is a write of the old owner and N one of the new, "N o o o o N" is a
-// single round, which requests in flight can explain. "N o N o N o" is three, if they are far enough apart.
-// Once the old owner has a later epoch itself, its rounds count without any N in between.
-func (k keyUse) keepsWriting(g held, result *checkResult) {
-	supersededAt := k.superseded(g, func(string) bool { return true })
-	reacquired := k.superseded(g, func(holder string) bool { return holder == g.holder })
+// A slow resource can spread writes in flight over a long time. So a new round counts only if the new owner has
+// written since the previous one. If o is a write of the old owner and N one of the new, "N o o o o N" is a
+// single round. "N o N o N o" is three, if they are far enough apart.
+//
+// If the old owner has acquired the key again, but still writes with its old epoch, there is no N. Its rounds
+// then count without one.
+func (k keyUse) findContinuedWrites(grant reportedGrant, result *checkResult) {
+	supersededAt := k.supersededBy(grant, func(string) bool { return true })
+	reacquired := k.supersededBy(grant, func(holder string) bool { return holder == grant.holder })
 	var lateWrites, rounds int
 	var lastLateAt, nextRound time.Duration
 	successorWrote := true
 	for _, w := range k.writes {
-		if w.Token > g.epoch {
+		if w.Token > grant.epoch {
 			successorWrote = true
 		}
-		withGrant := w.Holder == g.holder && w.Token == g.epoch
+		withGrant := w.Holder == grant.holder && w.Token == grant.epoch
 		if w.At <= supersededAt || !withGrant {
 			continue
 		}
@@ -179,7 +191,7 @@ func (k keyUse) keepsWriting(g held, result *checkResult) {
 			Text: fmt.Sprintf(
 				"%q kept writing with epoch %d after it was superseded (%d writes in %v): "+
 					"stop when the lease ends, and use the current lease's epoch",
-				g.holder, g.epoch, lateWrites, brief(lastLateAt-supersededAt)),
+				grant.holder, grant.epoch, lateWrites, brief(lastLateAt-supersededAt)),
 		})
 	}
 }

@@ -11,7 +11,8 @@ import (
 func TestEmptyRunPassesNoCheck(t *testing.T) {
 	for _, required := range []bool{false, true} {
 		for _, c := range check.Run(history.Run{}, check.Options{Application: true, RequireEvidence: required}).Checks {
-			if c.Status == check.Pass || required && c.Status != check.Unknown && c.Name != "slow" && c.Name != "sessions" || len(c.Notes) == 0 {
+			mustBeUnknown := required && c.Name != "slow" && c.Name != "sessions" // these two are skipped
+			if c.Status == check.Pass || (mustBeUnknown && c.Status != check.Unknown) || len(c.Notes) == 0 {
 				t.Errorf("RequireEvidence = %v: check = %+v, want a note and no pass (unknown if evidence is required)",
 					required, c)
 			}
@@ -31,6 +32,8 @@ func TestSingleOwnerIsNoEvidence(t *testing.T) {
 	}
 }
 
+// "a" holds epoch 1 until 1 s, and "b" holds epoch 2 from 2 s. Each case adds writes from 3 s on. "a" fails
+// with more than 5 rounds of late writes, at least 100 ms apart. It passes only if "b" makes 10 rounds.
 func TestTakeover(t *testing.T) {
 	writes := func(holder string, token uint64, n int, every time.Duration) historyEdit {
 		return func(r *history.Run) {

@@ -63,8 +63,8 @@ type Check struct {
 // MaxViolations limits the violations retained per checker.
 const MaxViolations = 100
 
-// shown limits the length of a list in a summary.
-const shown = 3
+// maxListed limits the length of a list in a summary.
+const maxListed = 3
 
 // Wait is the longest time that a client of a service waited during one kind of fault. After a
 // failed request, the wait lasts until the key's next success.
@@ -142,7 +142,9 @@ func (v Verdict) Split() (application, cluster Verdict) {
 	return application, cluster
 }
 
-// Headline says whose verdict it is, and why.
+// Headline says in one sentence what passed or failed, such as "the application lost 2 of 9 acknowledged
+// writes". The application is the user's program, if the run tested one. A failure of the cluster takes
+// precedence, because it may have caused the application's.
 func (v Verdict) Headline() string {
 	application, cluster := v.Split()
 	text := "the application " + application.result()
@@ -164,7 +166,8 @@ func (v Verdict) Headline() string {
 	return text
 }
 
-// result names the checks that determine the status, as the predicate of a sentence.
+// result returns a phrase such as "failed its lease checks (epochs, clock)", which names the checks that
+// determine the status.
 func (v Verdict) result() string {
 	var names []string
 	for _, c := range v.Checks {
@@ -217,8 +220,8 @@ func (v Verdict) table() string {
 		}
 		b.WriteByte('\n')
 		for i, violation := range c.Violations {
-			if i == shown {
-				fmt.Fprintf(&b, "             and %d more\n", c.Found-shown)
+			if i == maxListed {
+				fmt.Fprintf(&b, "             and %d more\n", c.Found-maxListed)
 				break
 			}
 			fmt.Fprintf(&b, "             %s\n", violation)

@@ -11,6 +11,13 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// These tests check that each checker finds the violations that it is meant to find.
+//
+// The cases edit goodRun, in which "a" holds epoch 1 from 5 ms until its release at 505, "b" holds epoch 2 from
+// 605 until it expires at 1605, and "c" holds epoch 3 from 3005 until its release at 3105. op changes one
+// operation, without removes one, and all combines edits. at converts a time to the cluster clock, and rec
+// takes an owner, an epoch, an expiry and a floor.
+
 func TestValidRunPasses(t *testing.T) {
 	if v := check.Run(goodRun(), check.Options{}); v.Status() != check.Pass {
 		t.Errorf("want PASS, got %s", v.Summary())
@@ -24,13 +31,13 @@ func editedHistories() map[string]map[string]historyEdit {
 		"local-views":  overlongViews(),
 		"linearizable": editedResponses(),
 		"fresh-reads": {
-			"misses a grant": op(14, func(o *history.Op) { o.Record = rec("b", 2, 1605*ms, 1) }),
-			"misses a floor": op(5, func(o *history.Op) { o.Record.ForgottenAtEpoch = 0 }),
-			"misses a renewal": op(5, func(o *history.Op) {
+			"misses a grant": op(lastRead, func(o *history.Op) { o.Record = rec("b", 2, 1605*ms, 1) }),
+			"misses a floor": op(bReads, func(o *history.Op) { o.Record.ForgottenAtEpoch = 0 }),
+			"misses a renewal": op(bReads, func(o *history.Op) {
 				o.Record.LeaseUntil = at(1005 * ms)
 				o.Remaining = 580 * ms
 			}),
-			"misses a release": op(14, func(o *history.Op) {
+			"misses a release": op(lastRead, func(o *history.Op) {
 				o.Record.LeaseUntil = at(4005 * ms)
 				o.Remaining = 700 * ms
 			}),
@@ -52,7 +59,7 @@ func editedHistories() map[string]map[string]historyEdit {
 		"clock": editedClocks(),
 		"liveness": {
 			"a node never serves":              func(r *history.Run) { r.Recoveries[1].Served = -1 },
-			"no response shows that it served": op(14, func(o *history.Op) { o.Node = "n2" }),
+			"no response shows that it served": op(lastRead, func(o *history.Op) { o.Node = "n2" }),
 			"a node serves too late": func(r *history.Run) {
 				r.Recoveries[0].Served = 1700*ms + 20*time.Second + 1
 			},
@@ -62,25 +69,25 @@ func editedHistories() map[string]map[string]historyEdit {
 
 func editedStaleReads() map[string]historyEdit {
 	cases := map[string]historyEdit{
-		"epoch of the future": op(7, func(o *history.Op) { o.Record = rec("c", 3, 4005*ms, 1) }),
-		"epoch never granted": op(7, func(o *history.Op) { o.Record.Epoch = 9 }),
-		"other owner":         op(7, func(o *history.Op) { o.Record.Owner = "z" }),
-		"floor without a forget": op(7, func(o *history.Op) {
+		"epoch of the future": op(bReadsStale, func(o *history.Op) { o.Record = rec("c", 3, 4005*ms, 1) }),
+		"epoch never granted": op(bReadsStale, func(o *history.Op) { o.Record.Epoch = 9 }),
+		"other owner":         op(bReadsStale, func(o *history.Op) { o.Record.Owner = "z" }),
+		"floor without a forget": op(bReadsStale, func(o *history.Op) {
 			o.Call = 310 * ms
 			o.Return = 320 * ms
 			o.Record.ForgottenAtEpoch = 1
 		}),
-		"expiry without an operation": op(7, func(o *history.Op) {
+		"expiry without an operation": op(bReadsStale, func(o *history.Op) {
 			o.Record.LeaseUntil = at(1306 * ms)
 			o.Remaining = 1001 * ms
 		}),
-		"expiry without an event": all(op(3, func(o *history.Op) { o.Attempts = 2 }), op(7, func(o *history.Op) {
+		"expiry without an event": all(op(aRenews, func(o *history.Op) { o.Attempts = 2 }), op(bReadsStale, func(o *history.Op) {
 			o.Record.LeaseUntil = at(1306 * ms)
 			o.Remaining = 1001 * ms
 		})),
-		"expired early":      op(7, func(o *history.Op) { o.Remaining = 0 }),
-		"too little remains": op(7, func(o *history.Op) { o.Remaining -= ms }),
-		"too much remains":   op(7, func(o *history.Op) { o.Remaining += 2 * ms }),
+		"expired early":      op(bReadsStale, func(o *history.Op) { o.Remaining = 0 }),
+		"too little remains": op(bReadsStale, func(o *history.Op) { o.Remaining -= ms }),
+		"too much remains":   op(bReadsStale, func(o *history.Op) { o.Remaining += 2 * ms }),
 	}
 	for what, change := range cases { // most are violations even without watch events
 		if what != "expiry without an event" {
@@ -92,47 +99,47 @@ func editedStaleReads() map[string]historyEdit {
 
 func editedResponses() map[string]historyEdit {
 	return map[string]historyEdit{
-		"granted while held": op(2, func(o *history.Op) {
+		"granted while held": op(bIsRejected, func(o *history.Op) {
 			o.Outcome = history.OK
 			o.Changed = true
 			o.Record = rec("b", 2, 1025*ms, 0)
 			o.Remaining = time.Second
 			o.Now = at(25 * ms)
 		}),
-		"granted 1 ms early": all(without(6), op(8, func(o *history.Op) {
+		"granted 1 ms early": all(without(aReleases), op(bAcquires, func(o *history.Op) {
 			o.Call = 1300 * ms
 			o.Return = 1310 * ms
 			o.Now = at(1304 * ms)
 			o.Record.LeaseUntil = at(2304 * ms)
-		}), without(9)),
-		"renewed a millisecond late": all(only(1, 3), op(3, func(o *history.Op) {
+		}), without(aRenewsTooLate)),
+		"renewed a millisecond late": all(only(aAcquires, aRenews), op(aRenews, func(o *history.Op) {
 			o.Call = 1000 * ms
 			o.Return = 1010 * ms
 			o.Now = at(1006 * ms)
 			o.Record.LeaseUntil = at(2006 * ms)
 		})),
-		"grant with too much left": op(8, func(o *history.Op) { o.Remaining += ms }),
-		"renewal that changes nothing and should": all(only(1, 3), op(3, func(o *history.Op) {
+		"grant with too much left": op(bAcquires, func(o *history.Op) { o.Remaining += ms }),
+		"renewal that changes nothing and should": all(only(aAcquires, aRenews), op(aRenews, func(o *history.Op) {
 			o.Changed = false
 			o.Record.LeaseUntil = at(1005 * ms)
 		})),
-		"a floor that is gone":   op(14, func(o *history.Op) { o.Record.ForgottenAtEpoch = 0 }),
-		"held by an older clock": all(only(1, 2), op(2, func(o *history.Op) { o.Remaining = 1002 * ms })),
-		"renewed after the next": op(9, func(o *history.Op) {
+		"a floor that is gone":   op(lastRead, func(o *history.Op) { o.Record.ForgottenAtEpoch = 0 }),
+		"held by an older clock": all(only(aAcquires, bIsRejected), op(bIsRejected, func(o *history.Op) { o.Remaining = 1002 * ms })),
+		"renewed after the next": op(aRenewsTooLate, func(o *history.Op) {
 			o.Outcome = history.OK
 			o.Record = rec("a", 1, 1625*ms, 1)
 			o.Remaining = time.Second
 			o.Now = at(625 * ms)
 		}),
-		"too much remains":   op(3, func(o *history.Op) { o.Remaining += ms }),
-		"too little remains": op(4, func(o *history.Op) { o.Remaining -= 2 * ms }),
-		"grant ends too late": op(8, func(o *history.Op) {
+		"too much remains":   op(aRenews, func(o *history.Op) { o.Remaining += ms }),
+		"too little remains": op(aForgets, func(o *history.Op) { o.Remaining -= 2 * ms }),
+		"grant ends too late": op(bAcquires, func(o *history.Op) {
 			o.Record.LeaseUntil++
 			o.Record.LeaseUntil = o.Record.LeaseUntil.Add(ms)
 		}),
-		"renewal shortens":     op(3, func(o *history.Op) { o.Record.LeaseUntil = at(1004 * ms) }),
-		"a read calls it free": op(5, func(o *history.Op) { o.Remaining = 0 }),
-		"a read calls it held": op(14, func(o *history.Op) { o.Remaining = ms }),
+		"renewal shortens":     op(aRenews, func(o *history.Op) { o.Record.LeaseUntil = at(1004 * ms) }),
+		"a read calls it free": op(bReads, func(o *history.Op) { o.Remaining = 0 }),
+		"a read calls it held": op(lastRead, func(o *history.Op) { o.Remaining = ms }),
 		"held after its release": add(history.Op{
 			Client:    "d",
 			Kind:      history.Acquire,
@@ -145,7 +152,7 @@ func editedResponses() map[string]historyEdit {
 			Record:    rec("a", 1, 1305*ms, 1),
 			Remaining: 750 * ms,
 		}),
-		"lost though it is held": op(5, func(o *history.Op) {
+		"lost though it is held": op(bReads, func(o *history.Op) {
 			o.Kind = history.Renew
 			o.Client = "a"
 			o.Owner = "a"
@@ -154,70 +161,70 @@ func editedResponses() map[string]historyEdit {
 			o.Outcome = history.Lost
 			o.Now = 0
 		}),
-		"release reports no change": op(6, func(o *history.Op) { o.Changed = false }),
-		"forget reports no change":  op(4, func(o *history.Op) { o.Changed = false }),
-		"retry granted a new epoch": op(11, func(o *history.Op) {
+		"release reports no change": op(aReleases, func(o *history.Op) { o.Changed = false }),
+		"forget reports no change":  op(aForgets, func(o *history.Op) { o.Changed = false }),
+		"retry granted a new epoch": op(cAcquires, func(o *history.Op) {
 			o.Owner = "a"
 			o.RequestID = "a1"
 			o.Record.Owner = "a"
 		}),
-		"retry gets another grant": op(8, func(o *history.Op) { o.Changed = false }),
-		"retry rejected as held": op(2, func(o *history.Op) {
+		"retry gets another grant": op(bAcquires, func(o *history.Op) { o.Changed = false }),
+		"retry rejected as held": op(bIsRejected, func(o *history.Op) {
 			o.Client = "a"
 			o.Owner = "a"
 			o.RequestID = "a1"
 		}),
-		"clock decreases": op(4, func(o *history.Op) {
+		"clock decreases": op(aForgets, func(o *history.Op) {
 			o.Now = at(304 * ms)
 			o.Remaining = time.Second
 		}),
-		"read of an older clock": op(5, func(o *history.Op) {
+		"read of an older clock": op(bReads, func(o *history.Op) {
 			o.Now = at(404 * ms)
 			o.Remaining = 901 * ms
 		}),
-		"never granted": op(14, func(o *history.Op) { o.Record = lease.Record{Key: "k"} }),
+		"never granted": op(lastRead, func(o *history.Op) { o.Record = lease.Record{Key: "k"} }),
 	}
 }
 
 func editedEpochs() map[string]historyEdit {
 	return map[string]historyEdit{
-		"two owners of one epoch": op(14, func(o *history.Op) { o.Record.Owner = "b" }),
-		"granted twice to one attempt": op(11, func(o *history.Op) {
+		"two owners of one epoch": op(lastRead, func(o *history.Op) { o.Record.Owner = "b" }),
+		"granted twice to one attempt": op(cAcquires, func(o *history.Op) {
 			o.Owner = "b"
 			o.RequestID = "b1"
 			o.Record.Owner = "b"
 			o.Record.Epoch = 2
 		}),
-		"granted twice": op(11, func(o *history.Op) { o.Record.Epoch = 2 }),
-		"shared by two requests": op(8, func(o *history.Op) {
+		"granted twice": op(cAcquires, func(o *history.Op) { o.Record.Epoch = 2 }),
+		"shared by two requests": op(bAcquires, func(o *history.Op) {
 			o.Owner = "a"
 			o.Changed = false
 			o.Record.Owner = "a"
 			o.Record.Epoch = 1
 		}),
-		"grant of another owner": op(8, func(o *history.Op) { o.Record.Owner = "a" }),
-		"decreases": op(14, func(o *history.Op) {
+		"grant of another owner": op(bAcquires, func(o *history.Op) { o.Record.Owner = "a" }),
+		"decreases": op(lastRead, func(o *history.Op) {
 			o.Record.Epoch = 2
 			o.Record.Owner = "b"
 		}),
-		"skipped": all(op(11, func(o *history.Op) { o.Record.Epoch = 4 }), op(12, func(o *history.Op) {
+		"skipped": all(op(cAcquires, func(o *history.Op) { o.Record.Epoch = 4 }), op(cReleases, func(o *history.Op) {
 			o.Record.Epoch = 4
 		})),
-		"skipped everywhere": all(op(11, func(o *history.Op) { o.Record.Epoch = 4 }), op(12, func(o *history.Op) {
+		"skipped everywhere": all(op(cAcquires, func(o *history.Op) { o.Record.Epoch = 4 }), op(cReleases, func(o *history.Op) {
 			o.Epoch = 4
 			o.Record.Epoch = 4
 		}),
-			op(13, func(o *history.Op) { o.Record.Epoch = 4 }), op(14, func(o *history.Op) { o.Record.Epoch = 4 }),
+			op(bReleasesTooLate, func(o *history.Op) { o.Record.Epoch = 4 }), op(lastRead, func(o *history.Op) { o.Record.Epoch = 4 }),
 			func(r *history.Run) {
-				r.Stored[5].Epoch = 4
-				r.Stored[6].Epoch = 4
+				r.Stored[storedGrantC].Epoch = 4
+				r.Stored[storedReleaseC].Epoch = 4
 				r.Records[0].Epoch = 4
-				r.LocalViews[3].Epoch = 4
-				r.Writes[3].Token = 4
+				r.LocalViews[viewOfC].Epoch = 4
+				r.Writes[writeOfC].Token = 4
 			}),
-		"local view without a grant": func(r *history.Run) { r.LocalViews[3].Epoch = 4 },
-		"shared by two requests without ids": all(op(1, func(o *history.Op) { o.RequestID = "" }),
-			op(8, func(o *history.Op) {
+		"local view without a grant": func(r *history.Run) { r.LocalViews[viewOfC].Epoch = 4 },
+		"shared by two requests without ids": all(op(aAcquires, func(o *history.Op) { o.RequestID = "" }),
+			op(bAcquires, func(o *history.Op) {
 				o.Owner = "a"
 				o.Attempts = 0
 				o.RequestID = ""
@@ -225,9 +232,9 @@ func editedEpochs() map[string]historyEdit {
 				o.Record.Owner = "a"
 				o.Record.Epoch = 1
 			})),
-		"two holders report one epoch":    func(r *history.Run) { r.LocalViews[1].Holder = "z" },
+		"two holders report one epoch":    func(r *history.Run) { r.LocalViews[secondViewOfA].Holder = "z" },
 		"wrong owner in the final record": func(r *history.Run) { r.Records[0].Owner = "z" },
-		"owner without acquiring": op(14, func(o *history.Op) {
+		"owner without acquiring": op(lastRead, func(o *history.Op) {
 			o.Record.Epoch = 4
 			o.Record.Owner = "z"
 		}),
@@ -236,7 +243,7 @@ func editedEpochs() map[string]historyEdit {
 
 func overlappingViews() map[string]historyEdit {
 	return map[string]historyEdit{
-		"a nanosecond": func(r *history.Run) { r.LocalViews[2].Until = 3010*ms + 1 },
+		"a nanosecond": func(r *history.Run) { r.LocalViews[viewOfB].Until = 3010*ms + 1 },
 		"inside a longer one": func(r *history.Run) {
 			r.LocalViews = append(r.LocalViews, history.LocalView{
 				Holder: "c",
@@ -247,42 +254,42 @@ func overlappingViews() map[string]historyEdit {
 			})
 		},
 		"in the longer of two, reported last": func(r *history.Run) {
-			r.LocalViews[0].Until = 320 * ms
-			r.LocalViews[1].Until = 620 * ms
+			r.LocalViews[firstViewOfA].Until = 320 * ms
+			r.LocalViews[secondViewOfA].Until = 620 * ms
 		},
-		"in the longer of two, reported first": func(r *history.Run) { r.LocalViews[0].Until = 620 * ms },
-		"two of one epoch":                     func(r *history.Run) { r.LocalViews[1].Holder = "z" },
+		"in the longer of two, reported first": func(r *history.Run) { r.LocalViews[firstViewOfA].Until = 620 * ms },
+		"two of one epoch":                     func(r *history.Run) { r.LocalViews[secondViewOfA].Holder = "z" },
 		"one holder, two grants": func(r *history.Run) {
-			r.LocalViews[2] = history.LocalView{Holder: "a", Key: "k", Epoch: 2, From: 450 * ms, Until: 1400 * ms}
+			r.LocalViews[viewOfB] = history.LocalView{Holder: "a", Key: "k", Epoch: 2, From: 450 * ms, Until: 1400 * ms}
 		},
 	}
 }
 
 func editedWrites() map[string]historyEdit {
 	return map[string]historyEdit{
-		"older after newer":         func(r *history.Run) { r.Writes[2].Accepted = true },
-		"never granted":             func(r *history.Run) { r.Writes[3].Token = 4 },
-		"duplicate sequence number": func(r *history.Run) { r.Writes[3].Seq = 3 },
-		"zero sequence number":      func(r *history.Run) { r.Writes[0].Seq = 0 },
-		"duplicate write":           func(r *history.Run) { r.Writes = append(r.Writes, r.Writes[3]) },
-		"a newer token is rejected": func(r *history.Run) { r.Writes[3].Accepted = false },
+		"older after newer":         func(r *history.Run) { r.Writes[lateWriteOfA].Accepted = true },
+		"never granted":             func(r *history.Run) { r.Writes[writeOfC].Token = 4 },
+		"duplicate sequence number": func(r *history.Run) { r.Writes[writeOfC].Seq = 3 },
+		"zero sequence number":      func(r *history.Run) { r.Writes[writeOfA].Seq = 0 },
+		"duplicate write":           func(r *history.Run) { r.Writes = append(r.Writes, r.Writes[writeOfC]) },
+		"a newer token is rejected": func(r *history.Run) { r.Writes[writeOfC].Accepted = false },
 		"the latest is rejected": func(r *history.Run) {
 			r.Writes = append(r.Writes, history.Write{Seq: 5, Holder: "c", Key: "k", Token: 3, At: 3030 * ms})
 		},
-		"one holder's writes out of order": func(r *history.Run) { r.Writes[2].At = 10 * ms },
+		"one holder's writes out of order": func(r *history.Run) { r.Writes[lateWriteOfA].At = 10 * ms },
 		"token missing from the stored history": func(r *history.Run) {
 			for i := range r.Stored {
 				r.Stored[i].Key = "other"
 			}
-			r.Writes[3].Key = "other"
-			r.Writes[3].Token = 4
+			r.Writes[writeOfC].Key = "other"
+			r.Writes[writeOfC].Token = 4
 		},
 	}
 }
 
 func editedFloors() map[string]historyEdit {
 	return map[string]historyEdit{
-		"decreases": op(14, func(o *history.Op) { o.Record.ForgottenAtEpoch = 0 }),
+		"decreases": op(lastRead, func(o *history.Op) { o.Record.ForgottenAtEpoch = 0 }),
 		"above the epoch": all(add(history.Op{
 			Client:  "b",
 			Kind:    history.Forget,
@@ -292,10 +299,10 @@ func editedFloors() map[string]historyEdit {
 			Return:  360 * ms,
 			Outcome: history.Unknown,
 		}),
-			op(5, func(o *history.Op) { o.Record.ForgottenAtEpoch = 2 })),
+			op(bReads, func(o *history.Op) { o.Record.ForgottenAtEpoch = 2 })),
 		"decreases in the final record": func(r *history.Run) { r.Records[0].ForgottenAtEpoch = 0 },
-		"never requested":               op(14, func(o *history.Op) { o.Record.ForgottenAtEpoch = 2 }),
-		"set before the request":        op(3, func(o *history.Op) { o.Record.ForgottenAtEpoch = 1 }),
+		"never requested":               op(lastRead, func(o *history.Op) { o.Record.ForgottenAtEpoch = 2 }),
+		"set before the request":        op(aRenews, func(o *history.Op) { o.Record.ForgottenAtEpoch = 1 }),
 	}
 }
 
@@ -307,15 +314,15 @@ func editedStoredHistories() map[string]historyEdit {
 		return func(r *history.Run) { r.Stored[i], r.Stored[j] = r.Stored[j], r.Stored[i] }
 	}
 	return map[string]historyEdit{
-		"a grant is missing":   drop(4),
-		"the first is missing": drop(0),
-		"a renewal is missing": drop(1),
-		"a release is missing": drop(6),
-		"a forget is missing":  drop(2),
-		"out of order":         swap(1, 2),
-		"the clock decreases":  func(r *history.Run) { r.Stored[1].At = at(4 * ms) },
-		"another instant":      func(r *history.Run) { r.Stored[1].At = at(306 * ms) },
-		"another owner":        func(r *history.Run) { r.Stored[5].Owner = "z" },
+		"a grant is missing":   drop(storedGrantB),
+		"the first is missing": drop(storedGrantA),
+		"a renewal is missing": drop(storedRenewalA),
+		"a release is missing": drop(storedReleaseC),
+		"a forget is missing":  drop(storedForgetA),
+		"out of order":         swap(storedRenewalA, storedForgetA),
+		"the clock decreases":  func(r *history.Run) { r.Stored[storedRenewalA].At = at(4 * ms) },
+		"another instant":      func(r *history.Run) { r.Stored[storedRenewalA].At = at(306 * ms) },
+		"another owner":        func(r *history.Run) { r.Stored[storedGrantC].Owner = "z" },
 		"the clock decreases in an unacknowledged entry": stored(5, entry(16, lease.OpRenew, "b", 2, 604*ms)),
 		"an epoch left out by an unacknowledged entry": all(
 			add(history.Op{
@@ -332,23 +339,23 @@ func editedStoredHistories() map[string]historyEdit {
 		"an entry without a request": func(r *history.Run) {
 			r.Stored = append(r.Stored, entry(18, lease.OpForget, "c", 3, 3105*ms))
 		},
-		"duplicate entry": func(r *history.Run) { r.Stored = append(r.Stored, r.Stored[6]) },
+		"duplicate entry": func(r *history.Run) { r.Stored = append(r.Stored, r.Stored[storedReleaseC]) },
 		"renewed by a former owner": func(r *history.Run) {
 			r.Stored = append(r.Stored, entry(18, lease.OpRenew, "b", 2, 3106*ms))
 		},
 		"an epoch is left out": func(r *history.Run) {
-			r.Stored[5].Epoch = 4
-			r.Stored[6].Epoch = 4
+			r.Stored[storedGrantC].Epoch = 4
+			r.Stored[storedReleaseC].Epoch = 4
 		},
 
-		"holder key: an epoch is left out": all(heldOnly, func(r *history.Run) { r.Stored[7].Epoch = 3 }),
+		"holder key: an epoch is left out": all(heldOnly, func(r *history.Run) { r.Stored[storedGrantH2].Epoch = 3 }),
 		"holder key: the clock decreases": all(heldOnly, func(r *history.Run) {
-			r.Stored[8].At = r.Stored[7].At - 1
+			r.Stored[storedRenewalH2].At = r.Stored[storedGrantH2].At - 1
 		}),
-		"holder key: another's in the middle": all(heldOnly, func(r *history.Run) { r.Stored[8].Owner = "h1" }),
+		"holder key: another's in the middle": all(heldOnly, func(r *history.Run) { r.Stored[storedRenewalH2].Owner = "h1" }),
 		"holder key: local view of another owner's grant": all(heldOnly, func(r *history.Run) {
-			r.Stored[7].Owner = "h3"
-			r.Stored[8].Owner = "h3"
+			r.Stored[storedGrantH2].Owner = "h3"
+			r.Stored[storedRenewalH2].Owner = "h3"
 		}),
 		"holder key: local view without a grant": all(heldOnly, func(r *history.Run) { r.Stored = r.Stored[:7] }),
 		"holder key: the first grant is missing": all(heldOnly, func(r *history.Run) {
@@ -373,7 +380,7 @@ func editedRecords() map[string]historyEdit {
 		"final expiry without an event": func(r *history.Run) { r.Records[0].LeaseUntil = at(3106 * ms) },
 		"an owner without an event":     func(r *history.Run) { r.Records[0].Owner = "z" },
 		"a floor without an event":      func(r *history.Run) { r.Records[0].ForgottenAtEpoch = 3 },
-		"a renewal is lost": all(withoutWatchers, without(11), without(12), without(13), without(14),
+		"a renewal is lost": all(withoutWatchers, without(cAcquires), without(cReleases), without(bReleasesTooLate), without(lastRead),
 			func(r *history.Run) {
 				r.Records[0] = rec("b", 2, 1604*ms, 1)
 			}),
@@ -382,7 +389,7 @@ func editedRecords() map[string]historyEdit {
 
 func editedClocks() map[string]historyEdit {
 	return map[string]historyEdit{
-		"too fast by 2 ms": op(14, func(o *history.Op) { o.Now = at(3310*ms + 7*ms) }),
+		"too fast by 2 ms": op(lastRead, func(o *history.Op) { o.Now = at(3310*ms + 7*ms) }),
 		"a read too fast after a mutation": readAndRelease(
 			read{call: 3501 * ms, now: 3620 * ms}, release{call: 3400 * ms, now: 3400 * ms}),
 		"a mutation too fast beside a read": readAndRelease(
@@ -399,16 +406,16 @@ func editedClocks() map[string]historyEdit {
 			Record:    rec("b", 2, 1605*ms, 1),
 			Remaining: ms,
 		}),
-		"decreases":                     op(14, func(o *history.Op) { o.Now = at(3104 * ms) }),
+		"decreases":                     op(lastRead, func(o *history.Op) { o.Now = at(3104 * ms) }),
 		"an event too early":            func(r *history.Run) { r.Watched[6].When = 516 * ms },
-		"a local view before its grant": func(r *history.Run) { r.LocalViews[3].From = 2998 * ms },
-		"a write before its grant":      func(r *history.Run) { r.Writes[3].At = 2998 * ms },
-		"decreases after an event": all(op(14, func(o *history.Op) {
+		"a local view before its grant": func(r *history.Run) { r.LocalViews[viewOfC].From = 2998 * ms },
+		"a write before its grant":      func(r *history.Run) { r.Writes[writeOfC].At = 2998 * ms },
+		"decreases after an event": all(op(lastRead, func(o *history.Op) {
 			o.Call = 3120 * ms
 			o.Now = at(3104 * ms)
-		}), without(13), without(12)),
-		"expired early": op(9, func(o *history.Op) { o.Remaining = 0 }),
-		"lease ends early": all(without(6), without(9), op(8, func(o *history.Op) {
+		}), without(bReleasesTooLate), without(cReleases)),
+		"expired early": op(aRenewsTooLate, func(o *history.Op) { o.Remaining = 0 }),
+		"lease ends early": all(without(aReleases), without(aRenewsTooLate), op(bAcquires, func(o *history.Op) {
 			o.Call = 1200 * ms
 			o.Return = 1298 * ms
 			o.Now = at(1205 * ms)
@@ -510,6 +517,12 @@ func TestEachRuleReportsViolations(t *testing.T) {
 	}
 }
 
+// Indexes in the stored history after heldOnly.
+const (
+	storedGrantH2   = 7
+	storedRenewalH2 = 8
+)
+
 // heldOnly drops the good run's last release, and adds a key that holders "h1" and "h2" acquire without
 // recorded operations.
 func heldOnly(r *history.Run) {
@@ -517,7 +530,7 @@ func heldOnly(r *history.Run) {
 		e.Key = "held"
 		return e
 	}
-	r.Ops = slices.DeleteFunc(r.Ops, func(o history.Op) bool { return o.ID == 12 || o.ID == 13 || o.ID == 14 })
+	r.Ops = slices.DeleteFunc(r.Ops, func(o history.Op) bool { return o.ID == cReleases || o.ID == bReleasesTooLate || o.ID == lastRead })
 	r.Stored = append(r.Stored[:6:6], on(entry(17, lease.OpAcquire, "h1", 1, 20*ms)),
 		on(entry(18, lease.OpAcquire, "h2", 2, 1100*ms)), on(entry(19, lease.OpRenew, "h2", 2, 1200*ms)))
 	r.Records = []lease.Record{rec("c", 3, 4005*ms, 1), {Key: "held", Owner: "h2", Epoch: 2, LeaseUntil: at(2200 * ms)}}

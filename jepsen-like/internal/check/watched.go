@@ -13,7 +13,7 @@ import (
 func watched(s *subject, result *checkResult) {
 	if len(s.run.Watched) == 0 {
 		if anyChanged(s.run.Ops) {
-			result.unknown("the run has no watchers")
+			result.inconclusive("the run has no watchers")
 		}
 		return
 	}
@@ -22,38 +22,42 @@ func watched(s *subject, result *checkResult) {
 	checkBackups(s.run, result)
 	segments := gatherSegments(s, result)
 	facts := gatherFacts(s)
-	logClock(s.run, result)
-	for _, one := range segments {
-		result.Examined += len(one.events)
-		one.walk(s, result)
-		facts.compare(one, result)
-		one.listings(segments, result)
+	checkLogClock(s.run, result)
+	for _, seg := range segments {
+		result.Examined += len(seg.events)
+		seg.walk(s, result)                // can each event follow the previous one?
+		facts.compare(seg, result)         // do the events match the stored history and the responses?
+		seg.checkListing(segments, result) // does the listing match what other watchers knew?
 	}
 
-	for i, one := range segments {
+	for i, seg := range segments {
 		for _, other := range segments[i+1:] {
-			if one.watcher != other.watcher {
-				agree(one, other, result)
+			if seg.watcher != other.watcher {
+				compareWatchers(seg, other, result)
 			}
 		}
 	}
 }
 
-// segment is an uninterrupted part of a watch: a listing of the records at the log index from, and the events
-// after it, up to and including the index until. A watcher begins a new segment whenever it lists again. A
-// backup is recorded as a segment without events.
+// segment is an uninterrupted part of a watch: a listing of all records, and the events after it. A watcher
+// begins a new segment whenever it lists again. A backup is recorded as a segment without events.
 type segment struct {
-	watcher  string
-	renewals bool // the watcher requested renewal events
-	from     uint64
-	began    lease.Instant // the clock at from
-	until    uint64
-	ended    lease.Instant // the clock at until
-	listed   []history.Watched
-	events   []history.Watched
-	// positions holds the watcher's position before each event.
+	watcher      string
+	seesRenewals bool // the watcher requested renewal events
+
+	fromIndex  uint64        // the log index of the listing
+	untilIndex uint64        // the watcher has received all events up to and including this index
+	startClock lease.Instant // the cluster time at fromIndex
+	endClock   lease.Instant // the cluster time at untilIndex
+
+	listed []history.Watched
+	events []history.Watched
+	// positions[i] is what untilIndex was when events[i] arrived. The event must have a higher index.
 	positions []uint64
 }
+
+// segments returns the segments of all watchers. It ignores any problems with them, which [watched] reports.
+func (s *subject) segments() []*segment { return gatherSegments(s, &checkResult{}) }
 
 // gatherSegments groups the watch entries by watcher and listing. Missing entries make the check
 // inconclusive; a rejected resume is a violation.
@@ -80,18 +84,22 @@ func gatherSegments(s *subject, result *checkResult) []*segment {
 		})
 		switch {
 		case !whole:
-			result.unknown("entries of %s are missing", name)
+			result.inconclusive("entries of %s are missing", name)
 		case isBackup: // it has no events, so it need not reach the end
 		case len(segments) == 0:
-			result.unknown("%s received nothing", name)
-		case segments[len(segments)-1].until < lastStoredIndex:
-			result.unknown("%s reached only index %d of %d", name, segments[len(segments)-1].until, lastStoredIndex)
+			result.inconclusive("%s received nothing", name)
+		case segments[len(segments)-1].untilIndex < lastStoredIndex:
+			result.inconclusive("%s reached only index %d of %d",
+				name, segments[len(segments)-1].untilIndex, lastStoredIndex)
 		}
 	}
 	return all
 }
 
 // segmentsOf splits one watcher's entries into segments. whole is false if entries are missing.
+//
+// An entry's mark says what it is. WatchReset begins a listing, and WatchSaved a backup. WatchReached confirms
+// that all events up to an index have arrived.
 func segmentsOf(all []history.Watched, result *checkResult) (segments []*segment, whole bool) {
 	var current *segment
 	var reached uint64
@@ -108,12 +116,12 @@ func segmentsOf(all []history.Watched, result *checkResult) (segments []*segment
 			})
 		case w.Mark == history.WatchReset || w.Mark == history.WatchSaved:
 			current = &segment{
-				watcher:  w.Watcher,
-				renewals: w.Renewals,
-				from:     w.Index,
-				began:    w.At,
-				until:    w.Index,
-				ended:    w.At,
+				watcher:      w.Watcher,
+				seesRenewals: w.Renewals,
+				fromIndex:    w.Index,
+				startClock:   w.At,
+				untilIndex:   w.Index,
+				endClock:     w.At,
 			}
 			reached = w.Index
 			segments = append(segments, current)
@@ -124,21 +132,21 @@ func segmentsOf(all []history.Watched, result *checkResult) (segments []*segment
 			current.events = append(current.events, w)
 			current.positions = append(current.positions, reached)
 		case w.Mark == history.WatchReached:
-			current.until = w.Index
-			current.ended = w.At
+			current.untilIndex = w.Index
+			current.endClock = w.At
 			reached = w.Index
 		}
 	}
 	return segments, true
 }
 
-// agree compares two watchers' events over their common index range.
-func agree(a, b *segment, result *checkResult) {
-	from := max(a.from, b.from)
-	until := min(a.until, b.until)
-	renewals := a.renewals && b.renewals
-	first := a.within(from, until, renewals)
-	second := b.within(from, until, renewals)
+// compareWatchers compares two watchers' events over their common index range.
+func compareWatchers(a, b *segment, result *checkResult) {
+	from := max(a.fromIndex, b.fromIndex)
+	until := min(a.untilIndex, b.untilIndex)
+	seesRenewals := a.seesRenewals && b.seesRenewals
+	first := a.within(from, until, seesRenewals)
+	second := b.within(from, until, seesRenewals)
 	for i := range max(len(first), len(second)) {
 		switch {
 		case i >= len(first):
@@ -157,10 +165,11 @@ func agree(a, b *segment, result *checkResult) {
 	}
 }
 
-// within returns the events of the entries after from and up to until.
-func (s *segment) within(from, until uint64, renewals bool) (events []history.Watched) {
+// within returns the events with a log index after from and up to until. It omits renewals unless seesRenewals
+// is set.
+func (s *segment) within(from, until uint64, seesRenewals bool) (events []history.Watched) {
 	for _, w := range s.events {
-		wanted := renewals || w.Event != lease.Renewed.String()
+		wanted := seesRenewals || w.Event != lease.Renewed.String()
 		if w.Index > from && w.Index <= until && wanted {
 			events = append(events, w)
 		}

@@ -10,38 +10,38 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// dated is a log index with its cluster time and the source of the observation.
-type dated struct {
-	index uint64
-	at    lease.Instant
-	when  time.Duration
-	by    string
+// indexTime is a log index with its cluster time and the source of the observation.
+type indexTime struct {
+	index       uint64
+	clusterTime lease.Instant
+	harnessTime time.Duration
+	source      string
 }
 
-// logClock checks that each index has one cluster time, and that the time never decreases along the
+// checkLogClock checks that each index has one cluster time, and that the time never decreases along the
 // log.
-func logClock(run history.Run, result *checkResult) {
-	var all []dated
+func checkLogClock(run history.Run, result *checkResult) {
+	var all []indexTime
 	for _, w := range run.Watched {
 		if hasClusterTime(w) {
-			all = append(all, dated{w.Index, w.At, w.When, w.Watcher})
+			all = append(all, indexTime{w.Index, w.At, w.When, w.Watcher})
 		}
 	}
 
 	for _, e := range run.Stored {
-		all = append(all, dated{e.Index, e.At, run.Info.Length, "the stored history"})
+		all = append(all, indexTime{e.Index, e.At, run.Info.Length, "the stored history"})
 	}
-	slices.SortStableFunc(all, func(a, b dated) int { return cmp.Compare(a.index, b.index) })
+	slices.SortStableFunc(all, func(a, b indexTime) int { return cmp.Compare(a.index, b.index) })
 	for i := 1; i < len(all); i++ {
 		before, d := all[i-1], all[i]
-		if d.at < before.at || d.index == before.index && d.at != before.at {
-			from := min(before.when, d.when)
-			until := max(before.when, d.when)
+		if d.clusterTime < before.clusterTime || (d.index == before.index && d.clusterTime != before.clusterTime) {
+			from := min(before.harnessTime, d.harnessTime)
+			until := max(before.harnessTime, d.harnessTime)
 			result.violation(Violation{
 				From:  from,
 				Until: until,
 				Text: fmt.Sprintf("inconsistent cluster clock: %d ms at index %d (%s), but %d ms at index %d (%s)",
-					before.at.Millis(), before.index, before.by, d.at.Millis(), d.index, d.by),
+					before.clusterTime.Millis(), before.index, before.source, d.clusterTime.Millis(), d.index, d.source),
 			})
 		}
 	}
@@ -53,7 +53,7 @@ func hasClusterTime(w history.Watched) bool {
 	case history.WatchEvent, history.WatchReached, history.WatchSaved:
 		return true
 	case history.WatchReset:
-		return w.At > 0
+		return w.At > 0 // a listing may have no time
 	default:
 		return false
 	}

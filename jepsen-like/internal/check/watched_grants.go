@@ -7,6 +7,12 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file works out from watch events how long each grant lasted. The responses to holders are not recorded,
+// so this is how [localViews] learns the expiry that a holder may rely on.
+//
+// In an event, At is the cluster time of the change, LeaseUntil is the expiry after it, and When is the harness
+// time at which the watcher received it.
+
 // grantID identifies a grant.
 type grantID struct {
 	key   string
@@ -15,27 +21,32 @@ type grantID struct {
 
 // watchedGrant summarizes the watch events of a grant.
 type watchedGrant struct {
-	// endedBy is when a watcher first saw the grant end, or 0.
+	// endedBy is the harness time at which a watcher first saw the grant end, or 0.
 	endedBy time.Duration
-	// last is the time of the last acquire or renewal, and until is the resulting expiry.
-	last, until lease.Instant
+	// extendedAt is the cluster time of the last acquire or renewal that extended the lease. expiry is the
+	// latest that the lease ever had, even if a release ended it earlier.
+	extendedAt, expiry lease.Instant
 	// fullyObserved is set if one watcher received all of the grant's events, and no session may still extend it.
 	fullyObserved bool
 }
 
-// extendBySession accounts for the session's renewals between a lease's own renewal and its next
-// event. An event that shortens the lease hides their effect, which is at most one TTL.
+// extendBySession updates the expiry of a lease that renewal attached to a session. A session extends its
+// leases without events, so only the lease's next event shows how far it got.
+//
+// A release or an immediate eviction overwrites that expiry. Then assume the most: that the session was renewed
+// just before. With a TTL of 3 s and a release at 50 s, the holder may have been promised 53 s.
 func (grant *watchedGrant) extendBySession(renewal, next history.Watched) {
-	until := next.LeaseUntil
-	evictedImmediately := next.Event == lease.Evicted.String() && until <= next.At
+	expiry := next.LeaseUntil
+	evictedImmediately := next.Event == lease.Evicted.String() && expiry <= next.At
 	if next.Event == lease.Released.String() || evictedImmediately {
-		until = next.At.Add(renewal.LeaseUntil.Sub(renewal.At))
+		ttl := renewal.LeaseUntil.Sub(renewal.At)
+		expiry = next.At.Add(ttl)
 	}
-	grant.until = max(grant.until, until)
+	grant.expiry = max(grant.expiry, expiry)
 }
 
-// endBy records that the grant had ended when a watcher received w.
-func (grant *watchedGrant) endBy(w history.Watched) {
+// markEnded records that the grant had ended when a watcher received w.
+func (grant *watchedGrant) markEnded(w history.Watched) {
 	if grant.endedBy == 0 || w.When < grant.endedBy {
 		grant.endedBy = w.When
 	}
@@ -50,37 +61,38 @@ func (grant *watchedGrant) addEvent(w history.Watched) (final bool) {
 		if expiresLater {
 			return false // a graceful eviction leaves the expiry unchanged
 		}
-		grant.endBy(w)
+		grant.markEnded(w)
 		return true
 	case lease.Retired.String():
-		grant.endBy(w)
+		grant.markEnded(w)
 		return false
 	case lease.Released.String(), lease.Expired.String():
-		grant.endBy(w)
-		return !expiresLater // an eviction or another release can follow a delayed release
+		grant.markEnded(w)
+		// A release can ask to keep the key taken for a while. More events can follow in that time.
+		return !expiresLater
 	case lease.Forgotten.String():
 		return false // the expiry is unchanged
-	default:
-		if w.LeaseUntil > grant.until {
-			grant.last = w.At
-			grant.until = w.LeaseUntil
+	default: // an acquire or a renewal
+		if w.LeaseUntil > grant.expiry {
+			grant.extendedAt = w.At
+			grant.expiry = w.LeaseUntil
 		}
 		return false
 	}
 }
 
 // watchedGrants summarizes every grant of which any watcher received an event.
-func watchedGrants(s *subject, p pace) map[grantID]*watchedGrant {
+func watchedGrants(s *subject, progress clockProgress) map[grantID]*watchedGrant {
 	all := map[grantID]*watchedGrant{}
-	for _, segment := range gatherSegments(s, &checkResult{}) {
-		segment.summarizeGrants(all, p)
+	for _, segment := range s.segments() {
+		segment.summarizeGrants(all, progress)
 	}
 	return all
 }
 
 // summarizeGrants adds the segment's events to the summaries in all.
-func (s *segment) summarizeGrants(all map[grantID]*watchedGrant, p pace) {
-	begun := map[grantID]bool{}               // grants that this watcher saw from the start
+func (s *segment) summarizeGrants(all map[grantID]*watchedGrant, progress clockProgress) {
+	sawAcquire := map[grantID]bool{}          // grants that this watcher saw from the start
 	attached := map[grantID]history.Watched{} // the last renewal of each lease that is attached to a session
 	for _, w := range s.events {
 		id := grantID{w.Key, w.Epoch}
@@ -98,20 +110,21 @@ func (s *segment) summarizeGrants(all map[grantID]*watchedGrant, p pace) {
 		}
 
 		if w.Event == lease.Acquired.String() {
-			begun[id] = true
+			sawAcquire[id] = true
 			if previous := all[grantID{w.Key, w.Epoch - 1}]; previous != nil {
-				previous.endBy(w)
+				previous.markEnded(w)
 			}
 		}
 		final := grant.addEvent(w)
-		if final && s.renewals && begun[id] {
+		if final && s.seesRenewals && sawAcquire[id] {
 			grant.fullyObserved = true
 		}
 	}
 
-	// A watcher that reached the end of the run also has all events of the grants that are still held.
-	caughtUp := s.renewals && s.until >= p.lastIndex
-	for id := range begun {
+	// A watcher that reached the end of the run also has all events of the grants that are still held. But the
+	// expiry of those that are attached to a session remains unknown.
+	caughtUp := s.seesRenewals && s.untilIndex >= progress.lastStoredIndex
+	for id := range sawAcquire {
 		if caughtUp && attached[id].Session == 0 {
 			all[id].fullyObserved = true
 		}

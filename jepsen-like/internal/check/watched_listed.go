@@ -8,43 +8,48 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// listings compares the segment's listing with the state of other segments at that index.
-func (s *segment) listings(others []*segment, result *checkResult) {
-	for _, o := range others {
-		coversListing := o.from <= s.from && s.from <= o.until
-		if o == s || !o.renewals || !coversListing {
+// checkListing verifies the listing with which s begins. Any other segment that spans the listing's log index
+// knows, from its own listing and events, what each record was at that index. The two must agree. A segment
+// without renewal events is no witness, because its expiries are outdated.
+func (s *segment) checkListing(others []*segment, result *checkResult) {
+	for _, other := range others {
+		coversListing := other.fromIndex <= s.fromIndex && s.fromIndex <= other.untilIndex
+		if other == s || !other.seesRenewals || !coversListing {
 			continue
 		}
-		had := o.stateAt(s.from)
-		has := s.stateAt(s.from)
-		for _, key := range slices.Sorted(maps.Keys(had)) {
-			if w, listed := has[key]; !listed {
-				result.violation(watchViolation(had[key],
+		expected := other.stateAt(s.fromIndex)
+		actual := s.stateAt(s.fromIndex)
+		for _, key := range slices.Sorted(maps.Keys(expected)) {
+			if w, listed := actual[key]; !listed {
+				result.violation(watchViolation(expected[key],
 					"the listing of %s lacks %q at index %d, but %s had received %s",
-					s.watcher, key, s.from, o.watcher, eventText(had[key])))
-			} else if !matchesListed(w, had[key]) {
+					s.watcher, key, s.fromIndex, other.watcher, eventText(expected[key])))
+			} else if !matchesListed(w, expected[key]) {
 				result.violation(watchViolation(w,
 					"the listing of %s has %q at index %d as epoch %d of %q until %d ms, floor %d, "+
-						"but %s had received %s, floor %d", s.watcher, key, s.from,
-					w.Epoch, w.Owner, w.LeaseUntil.Millis(), w.Floor, o.watcher, eventText(had[key]), had[key].Floor))
+						"but %s had received %s, floor %d", s.watcher, key, s.fromIndex,
+					w.Epoch, w.Owner, w.LeaseUntil.Millis(), w.Floor,
+					other.watcher, eventText(expected[key]), expected[key].Floor))
 			}
 		}
-		for _, key := range slices.Sorted(maps.Keys(has)) {
-			if _, seen := had[key]; !seen {
-				result.violation(watchViolation(has[key],
+		for _, key := range slices.Sorted(maps.Keys(actual)) {
+			if _, seen := expected[key]; !seen {
+				result.violation(watchViolation(actual[key],
 					"the listing of %s has %q at index %d, but %s had no record of it",
-					s.watcher, key, s.from, o.watcher))
+					s.watcher, key, s.fromIndex, other.watcher))
 			}
 		}
 	}
 }
 
-// matchesListed reports whether a listed record agrees with another watcher's entry. Of two
-// listings, either may have read an attached lease first.
+// matchesListed reports whether a listed record agrees with another watcher's entry.
+//
+// A session extends its leases without events, so matchesEvent lets its first argument have the later expiry.
+// If both entries come from listings, either may be the later one, so both orders are tried.
 func matchesListed(listed, other history.Watched) bool {
 	a := recordOf(listed)
 	b := recordOf(other)
-	return matchesEvent(a, b) || other.Mark == history.WatchListed && matchesEvent(b, a)
+	return matchesEvent(a, b) || (other.Mark == history.WatchListed && matchesEvent(b, a))
 }
 
 // stateAt returns the last entry for each key up to index.
@@ -52,7 +57,7 @@ func (s *segment) stateAt(index uint64) map[string]history.Watched {
 	state := map[string]history.Watched{}
 	for _, w := range s.listed {
 		state[w.Key] = w
-		if w.Epoch == 0 { // retracts a listed record
+		if w.Epoch == 0 { // the key was retired while the listing was being sent
 			delete(state, w.Key)
 		}
 	}
@@ -68,8 +73,8 @@ func (s *segment) stateAt(index uint64) map[string]history.Watched {
 	return state
 }
 
-// retiredAt returns the epochs at which keys were retired that have no record at index.
-func (s *segment) retiredAt(index uint64) map[string]uint64 {
+// retiredKeysAt returns the keys whose last event up to index is a retirement, each with its last epoch.
+func (s *segment) retiredKeysAt(index uint64) map[string]uint64 {
 	retired := map[string]uint64{}
 	for _, w := range s.events {
 		if w.Index > index {

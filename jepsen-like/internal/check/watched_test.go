@@ -11,6 +11,14 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// These tests check the checker of watch events. The watcher w1 receives renewals, and w2, the quiet one, does
+// not.
+//
+// The cases edit goodRun, in which "a" holds epoch 1 from 5 ms until its release at 505, "b" holds epoch 2 from
+// 605 until it expires at 1605, and "c" holds epoch 3 from 3005 until its release at 3105. op changes one
+// operation, without removes one, and all combines edits. at converts a time to the cluster clock, and rec
+// takes an owner, an epoch, an expiry and a floor.
+
 // goodWatched returns two watchers' entries for the good run.
 func goodWatched() []history.Watched {
 	event := func(index uint64, kind lease.EventKind, r lease.Record, clock time.Duration) history.Watched {
@@ -89,6 +97,7 @@ func eventIndex(all []history.Watched, kind lease.EventKind, epoch uint64) int {
 	return slices.IndexFunc(all, func(w history.Watched) bool { return w.Event == kind.String() && w.Epoch == epoch })
 }
 
+// dropped removes the event with that kind and epoch.
 func dropped(kind lease.EventKind, epoch uint64) func([]history.Watched) []history.Watched {
 	return func(all []history.Watched) []history.Watched {
 		i := eventIndex(all, kind, epoch)
@@ -96,6 +105,7 @@ func dropped(kind lease.EventKind, epoch uint64) func([]history.Watched) []histo
 	}
 }
 
+// altered changes the event with that kind and epoch.
 func altered(
 	kind lease.EventKind,
 	epoch uint64,
@@ -107,7 +117,10 @@ func altered(
 	}
 }
 
+// editedWatches returns edits that the watch checker must reject.
 func editedWatches() map[string]historyEdit {
+	// after inserts a copy of an event behind it, with the kind of w, and with its index and time if it has
+	// them.
 	after := func(kind lease.EventKind, epoch uint64, w history.Watched) func([]history.Watched) []history.Watched {
 		return func(all []history.Watched) []history.Watched {
 			i := eventIndex(all, kind, epoch)
@@ -135,7 +148,7 @@ func editedWatches() map[string]historyEdit {
 		"out of order":                          watch(oneWatcher, swapped),
 		"an expiry is missing":                  watch(oneWatcher, dropped(lease.Expired, 2)),
 		"an expiry is missing for all watchers": watch(bothWatchers, dropped(lease.Expired, 2)),
-		"the last expiry is missing for all watchers": all(without(11), without(12), without(13), without(14),
+		"the last expiry is missing for all watchers": all(without(cAcquires), without(cReleases), without(bReleasesTooLate), without(lastRead),
 			func(r *history.Run) {
 				r.Stored = r.Stored[:5]
 				r.Records[0] = rec("b", 2, 1605*ms, 1)
@@ -253,6 +266,7 @@ func addFullWatcher(r *history.Run) {
 
 // Each comparison in the watch checker must report a violation independently.
 func TestWatchViolations(t *testing.T) {
+	const watchersDisagree = " where w" // as in "w1 received X where w2 received Y"
 	held := history.Watched{Mark: history.WatchListed, Key: "k", Owner: "a", Epoch: 1, LeaseUntil: at(1305 * ms)}
 	other := history.Watched{Mark: history.WatchListed, Key: "l", Owner: "a", Epoch: 1, LeaseUntil: at(1305 * ms)}
 	heldWith := func(change func(*history.Watched)) history.Watched {
@@ -260,9 +274,11 @@ func TestWatchViolations(t *testing.T) {
 		change(&w)
 		return w
 	}
+	// differs changes an event for w2 only.
 	differs := func(kind lease.EventKind, epoch uint64, change func(*history.Watched)) historyEdit {
 		return all(onlyWatched, watch(quietWatcher, altered(kind, epoch, change)))
 	}
+	// duplicate gives w1 a changed copy of an event, after the original.
 	duplicate := func(kind lease.EventKind, epoch uint64, change func(*history.Watched)) historyEdit {
 		return watch(oneWatcher, func(all []history.Watched) []history.Watched {
 			i := eventIndex(all, kind, epoch)
@@ -271,6 +287,7 @@ func TestWatchViolations(t *testing.T) {
 			return slices.Insert(all, i+1, w)
 		})
 	}
+	// position changes the last entry of w2, which says how far it has come.
 	position := func(change func(*history.Watched)) historyEdit {
 		return watch(quietWatcher, func(all []history.Watched) []history.Watched {
 			change(&all[len(all)-1])
@@ -283,33 +300,33 @@ func TestWatchViolations(t *testing.T) {
 	}{
 		"another event": {
 			differs(lease.Expired, 2, func(w *history.Watched) { w.Event = "released" }),
-			" where w",
+			watchersDisagree,
 		},
 		"another key": {
 			differs(lease.Expired, 2, func(w *history.Watched) { w.Key = "l" }),
-			" where w",
+			watchersDisagree,
 		},
 		"another owner": {
 			differs(lease.Acquired, 2, func(w *history.Watched) { w.Owner = "z" }),
-			" where w",
+			watchersDisagree,
 		},
 		"another epoch": {
 			differs(lease.Acquired, 3, func(w *history.Watched) { w.Epoch = 4 }),
-			" where w",
+			watchersDisagree,
 		},
 		"another expiry": {
 			differs(lease.Acquired, 2, func(w *history.Watched) { w.LeaseUntil++ }),
-			" where w",
+			watchersDisagree,
 		},
 		"another floor": {
 			differs(lease.Acquired, 2, func(w *history.Watched) { w.Floor = 0 }),
-			" where w",
+			watchersDisagree,
 		},
 		"another index": {
 			differs(lease.Released, 3, func(w *history.Watched) { w.Index = 18 }),
-			" where w",
+			watchersDisagree,
 		},
-		"another clock": {differs(lease.Released, 3, func(w *history.Watched) { w.At++ }), " where w"},
+		"another clock": {differs(lease.Released, 3, func(w *history.Watched) { w.At++ }), watchersDisagree},
 		"second watcher misses an event": {
 			all(onlyWatched, watch(quietWatcher, dropped(lease.Released, 3))),
 			"w2 received nothing more up to",
@@ -320,7 +337,7 @@ func TestWatchViolations(t *testing.T) {
 		},
 		"a watcher misses a renewal": {
 			all(watch(oneWatcher, dropped(lease.Renewed, 1)), addFullWatcher, onlyWatched),
-			" where w",
+			watchersDisagree,
 		},
 
 		"a position's clock": {position(func(w *history.Watched) { w.At++ }), "inconsistent cluster clock"},

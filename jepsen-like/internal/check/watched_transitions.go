@@ -14,12 +14,16 @@ import (
 //	held  -- Released, Evicted or Expired -->   free
 //	free  -- Retired -->                        no record
 //
-// A delayed release and a graceful eviction leave the lease held until it expires. The text of a problem states
-// the fact that the event contradicts.
+// A graceful eviction leaves the lease held until it expires. So does a delayed release, which asks to keep
+// the key taken for a while.
+//
+// [segment.walk] keeps a watchedKey for each key, with its previous entry (record) and whether its lease is
+// held (status). For each event w, it calls problemWith and then update. In w, At is the cluster time of the
+// event, and LeaseUntil the expiry after it. A problem completes the sentence "The watcher received w, but...".
 
 // problemWith returns why w cannot be the key's next event, or "".
-// renewals says whether the watcher receives renewal events.
-func (k *watchedKey) problemWith(w history.Watched, renewals bool) string {
+// seesRenewals says whether the watcher receives renewal events.
+func (k *watchedKey) problemWith(w history.Watched, seesRenewals bool) string {
 	kind, known := lease.ParseEventKind(w.Event)
 	before := k.record
 	switch {
@@ -28,7 +32,7 @@ func (k *watchedKey) problemWith(w history.Watched, renewals bool) string {
 	case kind == lease.Restored:
 		return "no backup was restored"
 	case kind == lease.Acquired:
-		return k.acquired(w)
+		return k.problemWithAcquire(w)
 	case w.Epoch != before.Epoch || w.Owner != before.Owner:
 		return fmt.Sprintf("the latest grant was epoch %d of %q", before.Epoch, before.Owner)
 	case kind != lease.Evicted && w.Evicted != before.Evicted:
@@ -45,31 +49,32 @@ func (k *watchedKey) problemWith(w history.Watched, renewals bool) string {
 	case kind == lease.Retired:
 		return ""
 	case k.status == ended:
-		return "the lease was " + k.how
+		return "the lease was " + k.endReason
 	}
 
 	// The remaining events change a lease that is held.
-	exact := k.knowsExpiry(renewals)
+	expiryKnown := k.knowsExpiry(seesRenewals)
 	switch kind {
 	case lease.Renewed:
-		return k.renewed(w, renewals)
+		return k.problemWithRenewal(w, seesRenewals)
 	case lease.Evicted:
-		return k.evicted(w, exact)
+		return k.problemWithEviction(w, expiryKnown)
 	case lease.Released:
-		return k.released(w, exact)
+		return k.problemWithRelease(w, expiryKnown)
 	case lease.Expired:
-		return k.expired(w, exact)
+		return k.problemWithExpiry(w, expiryKnown)
 	default:
 		return ""
 	}
 }
 
-// The following methods each return the problem with one kind of event, or "". If exact is set,
-// k.record has the lease's actual expiry; otherwise, the lease may have been extended unseen.
+// The following methods each return the problem with one kind of event, or "". If expiryKnown is set,
+// k.record has the lease's actual expiry. Otherwise the lease may have been extended since: by a session, or by
+// renewals that this watcher does not receive.
 
-func (k *watchedKey) renewed(w history.Watched, renewals bool) string {
+func (k *watchedKey) problemWithRenewal(w history.Watched, seesRenewals bool) string {
 	switch {
-	case !renewals:
+	case !seesRenewals:
 		return "it did not request renewals"
 	case k.record.Evicted:
 		return "its owner was evicted"
@@ -80,16 +85,16 @@ func (k *watchedKey) renewed(w history.Watched, renewals bool) string {
 	}
 }
 
-func (k *watchedKey) released(w history.Watched, exact bool) string {
+func (k *watchedKey) problemWithRelease(w history.Watched, expiryKnown bool) string {
 	inPast := w.LeaseUntil.Millis() < w.At.Millis()
-	extended := exact && w.LeaseUntil.Millis() > k.record.LeaseUntil.Millis()
+	extended := expiryKnown && w.LeaseUntil.Millis() > k.record.LeaseUntil.Millis()
 	if inPast || extended {
 		return "the expiry is not between the release and the previous expiry"
 	}
 	return ""
 }
 
-func (k *watchedKey) acquired(w history.Watched) string {
+func (k *watchedKey) problemWithAcquire(w history.Watched) string {
 	switch {
 	case w.Epoch != k.record.Epoch+1:
 		return fmt.Sprintf("the previous epoch was %d", k.record.Epoch)
@@ -104,26 +109,26 @@ func (k *watchedKey) acquired(w history.Watched) string {
 	}
 }
 
-// evicted validates a graceful or immediate eviction event.
-func (k *watchedKey) evicted(w history.Watched, exact bool) string {
+// problemWithEviction validates a graceful or immediate eviction event.
+func (k *watchedKey) problemWithEviction(w history.Watched, expiryKnown bool) string {
 	immediate := w.LeaseUntil.Millis() == w.At.Millis()
 	switch {
 	case !w.Evicted:
 		return "the record is not marked as evicted"
 	case !immediate && k.record.Evicted:
 		return "it was evicted already"
-	case !immediate && k.expiryMoved(w, exact):
+	case !immediate && k.expiryMoved(w, expiryKnown):
 		return fmt.Sprintf("it was held until %d ms", k.record.LeaseUntil.Millis())
 	default:
 		return ""
 	}
 }
 
-func (k *watchedKey) expired(w history.Watched, exact bool) string {
+func (k *watchedKey) problemWithExpiry(w history.Watched, expiryKnown bool) string {
 	switch {
 	case w.At.Millis() < w.LeaseUntil.Millis():
 		return "the expiry is in the future"
-	case k.expiryMoved(w, exact):
+	case k.expiryMoved(w, expiryKnown):
 		return fmt.Sprintf("it was held until %d ms", k.record.LeaseUntil.Millis())
 	default:
 		return ""
@@ -131,20 +136,22 @@ func (k *watchedKey) expired(w history.Watched, exact bool) string {
 }
 
 // expiryMoved reports whether w's expiry differs from the key's in a way that no unseen renewal explains.
-func (k *watchedKey) expiryMoved(w history.Watched, exact bool) bool {
-	if exact {
+func (k *watchedKey) expiryMoved(w history.Watched, expiryKnown bool) bool {
+	if expiryKnown {
 		return w.LeaseUntil != k.record.LeaseUntil
 	}
 	return w.LeaseUntil < k.record.LeaseUntil
 }
 
-// become updates the key's state from w.
+// update makes w the key's latest entry, and sets the status.
 //
-// If a release or an eviction shows an expiry in its own millisecond, it has either ended the lease, or left it
-// to expire a moment later. Unless the expiry is known to have moved, the status is then unclear.
-func (k *watchedKey) become(w history.Watched, renewals bool) {
-	before := k.record.LeaseUntil
-	exact := k.knowsExpiry(renewals)
+// Times are rounded to milliseconds, so a release at 6000 that shows the expiry 6000 is ambiguous. If the
+// expiry was 7000 before, the release has ended the lease. If it was 6000 already, or is unknown, the release
+// may be a delayed one, which an expiry event will follow. The status is then unclear. The same goes for
+// evictions.
+func (k *watchedKey) update(w history.Watched, seesRenewals bool) {
+	previousExpiry := k.record.LeaseUntil
+	expiryKnown := k.knowsExpiry(seesRenewals)
 	k.record = w
 	switch w.Event {
 	case lease.Acquired.String():
@@ -152,23 +159,23 @@ func (k *watchedKey) become(w history.Watched, renewals bool) {
 	case lease.Released.String():
 		switch {
 		case w.LeaseUntil > w.At: // delayed
-		case w.LeaseUntil == before || !exact: // possibly delayed, expiring within this millisecond
+		case w.LeaseUntil == previousExpiry || !expiryKnown: // possibly delayed, expiring within this millisecond
 			k.status = unclear
 		default:
 			k.status = ended
-			k.how = "released"
+			k.endReason = "released"
 		}
 	case lease.Evicted.String():
 		switch {
 		case w.LeaseUntil > w.At: // graceful
-		case w.LeaseUntil == before || !exact: // possibly graceful, expiring within this millisecond
+		case w.LeaseUntil == previousExpiry || !expiryKnown: // possibly graceful, expiring within this millisecond
 			k.status = unclear
 		default:
 			k.status = ended
-			k.how = "ended by an eviction"
+			k.endReason = "ended by an eviction"
 		}
 	case lease.Expired.String():
 		k.status = ended
-		k.how = "already expired"
+		k.endReason = "already expired"
 	}
 }

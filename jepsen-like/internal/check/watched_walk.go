@@ -9,71 +9,85 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file replays what one watcher received, and checks that it is consistent: the events are in log order,
+// each can follow the previous state of its key, and each lease that runs out gets an expiry event in time.
+//
+// One log entry can cause several events, which share its Index and its cluster time, At. First come the leases
+// that have expired by then, in the order of their expiry, and then the entry's own changes.
+
 // leaseStatus is the state of a key's latest lease, according to a watcher.
 type leaseStatus int
 
 const (
 	isHeld leaseStatus = iota
 	ended
-	// unclear follows a listing in the millisecond of the expiry, or a reported violation.
+	// unclear accepts whatever may follow either of the others. It is used when rounding hides whether the
+	// lease has ended, and after a violation, so that one error is reported once.
 	unclear
 )
 
 // watchedKey is a watcher's view of a key.
 type watchedKey struct {
-	record history.Watched // epoch, owner, end and floor
-	status leaseStatus
-	how    string // how the lease ended
+	record    history.Watched // the key's latest entry
+	status    leaseStatus
+	endReason string // how the lease ended, for messages
 }
 
 // walk replays a segment's events and reports invalid transitions.
-func (s *segment) walk(of *subject, result *checkResult) {
+func (s *segment) walk(run *subject, result *checkResult) {
 	keys := map[string]*watchedKey{}
 	for _, w := range s.listed {
-		keys[w.Key] = listedKey(w, s.began)
+		keys[w.Key] = listedKey(w, s.startClock)
 		if w.Epoch == 0 { // retired during the listing
 			delete(keys, w.Key)
 		}
 	}
 
-	retired := uint64(0)       // highest retired epoch
-	var earliest lease.Instant // no held lease expires before it
+	highestRetired := uint64(0)  // the highest epoch at which any key was retired
+	var nextExpiry lease.Instant // no held lease expires before it
 	for i, w := range s.events {
-		if problem := s.order(i); problem != "" {
+		if problem := s.orderProblem(i); problem != "" {
 			result.violation(watchViolation(w, "%s received %s %s", s.watcher, eventText(w), problem))
 			continue
 		}
-		if overdue(earliest, w) {
-			earliest = s.due(keys, w, result)
+
+		// Scanning all keys is slow, so do it only when some lease may have run out.
+		if overdue(nextExpiry, w) {
+			nextExpiry = s.reportOverdue(keys, w, result)
 		}
-		earliest = min(earliest, w.LeaseUntil)
+		nextExpiry = min(nextExpiry, w.LeaseUntil)
+
 		k := keys[w.Key]
 		if k == nil {
-			k = &watchedKey{status: ended, how: "never granted"}
+			k = &watchedKey{status: ended, endReason: "never granted"}
 			keys[w.Key] = k
-			if of.begins(w.Epoch, retired) {
-				k.record.Epoch = w.Epoch - 1 // the base epoch
+			// After retirements, a new key starts above epoch 1. If this is a valid start, act as if the key
+			// had had the epoch before it, so that the usual rule for a grant applies.
+			if run.mayStartAt(w.Epoch, highestRetired) {
+				k.record.Epoch = w.Epoch - 1
 			}
 		}
-		if problem := k.problemWith(w, s.renewals); problem != "" {
+		if problem := k.problemWith(w, s.seesRenewals); problem != "" {
 			result.violation(watchViolation(w, "%s received %s, but %s", s.watcher, eventText(w), problem))
 			k.status = unclear
 		}
-		k.become(w, s.renewals)
+		k.update(w, s.seesRenewals)
 		if w.Event == lease.Retired.String() {
-			retired = max(retired, w.Epoch)
+			highestRetired = max(highestRetired, w.Epoch)
 			delete(keys, w.Key)
 		}
 	}
-	s.due(keys, history.Watched{At: s.ended}, result)
+
+	// The end of the segment acts as a last event.
+	s.reportOverdue(keys, history.Watched{At: s.endClock}, result)
 }
 
 // listedKey returns the view of a key that was listed at cluster time now.
 func listedKey(w history.Watched, now lease.Instant) *watchedKey {
-	k := &watchedKey{record: w, how: "listed as ended"}
-	switch { // the wire has whole milliseconds
-	case w.Session != 0: // held, although its page may predate a renewal of the session
-	case w.LeaseUntil.Millis() == now.Millis():
+	k := &watchedKey{record: w, status: isHeld, endReason: "listed as ended"}
+	switch {
+	case w.Session != 0: // held: the session may have extended it beyond the listed expiry
+	case w.LeaseUntil.Millis() == now.Millis(): // rounding hides which came first
 		k.status = unclear
 	case w.LeaseUntil < now:
 		k.status = ended
@@ -81,8 +95,9 @@ func listedKey(w history.Watched, now lease.Instant) *watchedKey {
 	return k
 }
 
-// order returns why event i cannot follow its predecessor and the watcher's position, or "".
-func (s *segment) order(i int) string {
+// orderProblem returns why event i is out of order, or "". s.positions[i] is the index up to which the watcher
+// had already been told that it has all events.
+func (s *segment) orderProblem(i int) string {
 	w := s.events[i]
 	if w.Index <= s.positions[i] {
 		return fmt.Sprintf("after reaching index %d", s.positions[i])
@@ -92,35 +107,38 @@ func (s *segment) order(i int) string {
 	}
 
 	before := s.events[i-1]
-	ends := w.Event == lease.Expired.String()
-	endsBefore := before.Event == lease.Expired.String()
+	isExpiry := w.Event == lease.Expired.String()
+	followsExpiry := before.Event == lease.Expired.String()
 	switch {
 	case w.Index < before.Index, w.At < before.At, w.Index == before.Index && w.At != before.At:
 		return "out of order, after " + eventText(before)
 	case sameEvent(w, before) && w.Event != lease.Renewed.String(): // one entry can renew a lease twice
 		return "twice"
-	case w.Index == before.Index && ends && !endsBefore:
+	case w.Index == before.Index && isExpiry && !followsExpiry:
 		return "after a change in the same entry, " + eventText(before)
-	case w.Index == before.Index && ends && w.LeaseUntil < before.LeaseUntil:
+	case w.Index == before.Index && isExpiry && w.LeaseUntil < before.LeaseUntil:
 		return "out of expiry order, after " + eventText(before)
 	default:
 		return ""
 	}
 }
 
-// overdue reports whether the event for an expiry at until should have preceded w.
-func overdue(until lease.Instant, w history.Watched) bool {
-	inTurn := w.Event == lease.Expired.String() && until >= w.LeaseUntil // its event is this one or a later one
-	return until.Millis() < w.At.Millis() && !inTurn
+// overdue reports whether a lease with that expiry should have had its expiry event before w.
+func overdue(expiry lease.Instant, w history.Watched) bool {
+	// While w is itself an expiry event, those of leases that expired no earlier may follow it.
+	mayStillCome := w.Event == lease.Expired.String() && expiry >= w.LeaseUntil
+	return expiry.Millis() < w.At.Millis() && !mayStillCome
 }
 
-// due reports leases whose expiry event should have preceded w, or the end of the segment. A
-// watcher without renewals does not know expiry times; [agree] covers it, and [sessions] covers
-// attached leases. due returns the earliest expiry of the other held leases.
-func (s *segment) due(keys map[string]*watchedKey, w history.Watched, result *checkResult) lease.Instant {
-	earliest := lease.Instant(math.MaxInt64)
-	if !s.renewals {
-		return earliest
+// reportOverdue reports the leases whose expiry event should have preceded w. It returns the earliest expiry of
+// the other held leases.
+//
+// It needs to know each expiry. So it skips watchers without renewal events, which [compareWatchers] covers,
+// and attached leases, which [sessions] covers.
+func (s *segment) reportOverdue(keys map[string]*watchedKey, w history.Watched, result *checkResult) lease.Instant {
+	nextExpiry := lease.Instant(math.MaxInt64)
+	if !s.seesRenewals {
+		return nextExpiry
 	}
 	var late []string
 	for key, k := range keys {
@@ -129,7 +147,7 @@ func (s *segment) due(keys map[string]*watchedKey, w history.Watched, result *ch
 		case overdue(k.record.LeaseUntil, w):
 			late = append(late, key)
 		default:
-			earliest = min(earliest, k.record.LeaseUntil)
+			nextExpiry = min(nextExpiry, k.record.LeaseUntil)
 		}
 	}
 
@@ -141,8 +159,10 @@ func (s *segment) due(keys map[string]*watchedKey, w history.Watched, result *ch
 			s.watcher, w.At.Millis(), k.record.Epoch, k.record.LeaseUntil.Millis()))
 		k.status = unclear
 	}
-	return earliest
+	return nextExpiry
 }
 
 // knowsExpiry reports whether the lease cannot have been extended since the watcher's last entry.
-func (k *watchedKey) knowsExpiry(renewals bool) bool { return renewals && k.record.Session == 0 }
+func (k *watchedKey) knowsExpiry(seesRenewals bool) bool {
+	return seesRenewals && k.record.Session == 0
+}

@@ -11,7 +11,7 @@ import (
 // wellFormed checks that the history has no missing, duplicate or malformed entries. The other
 // checkers rely on that.
 func wellFormed(s *subject, result *checkResult) {
-	operations(s.run, result)
+	checkOperations(s.run, result)
 	for _, view := range s.run.LocalViews {
 		result.Examined++
 		validInterval := view.From >= 0 && view.Until > view.From
@@ -36,13 +36,13 @@ func wellFormed(s *subject, result *checkResult) {
 			})
 		}
 	}
-	knownNodes(s.run, result)
-	phases(s.run, result)
-	watcherLines(s.run, result)
+	checkNodeNames(s.run, result)
+	checkRecoveries(s.run, result)
+	checkWatchEntries(s.run, result)
 }
 
-// knownNodes checks that every node in the history is listed in the run's info.
-func knownNodes(run history.Run, result *checkResult) {
+// checkNodeNames checks that every node in the history is listed in the run's info.
+func checkNodeNames(run history.Run, result *checkResult) {
 	named := map[string]bool{}
 	for _, op := range run.Ops {
 		named[op.Node] = true
@@ -58,9 +58,9 @@ func knownNodes(run history.Run, result *checkResult) {
 		named[w.Node] = true
 	}
 
-	delete(named, "") // the client chose
+	delete(named, "") // a request that was not sent to a particular node
 	if len(run.Info.Nodes) == 0 && len(named) > 0 {
-		result.unknown("the run does not list its nodes")
+		result.inconclusive("the run does not list its nodes")
 		return
 	}
 	for _, node := range slices.Sorted(maps.Keys(named)) {
@@ -70,32 +70,33 @@ func knownNodes(run history.Run, result *checkResult) {
 	}
 }
 
-// phases validates the recorded recoveries. In each phase of a run, faults are injected and then healed, and
+// checkRecoveries validates the recorded recoveries. In each phase of a run, faults are injected and then healed, and
 // each node gets one recovery, which says when it served again. The time of healing identifies the phase. The
 // last phase can be incomplete if the run was interrupted.
-func phases(run history.Run, result *checkResult) {
-	served := map[int64]map[string]bool{} // of each phase
-	last := int64(-1)
+func checkRecoveries(run history.Run, result *checkResult) {
+	nodesByPhase := map[int64]map[string]bool{} // the nodes that have a recovery
+	lastPhase := int64(-1)
 	for _, r := range run.Recoveries {
 		result.Examined++
-		healed := int64(r.Healed)
-		last = max(last, healed)
-		if served[healed] == nil {
-			served[healed] = map[string]bool{}
+		phase := int64(r.Healed)
+		lastPhase = max(lastPhase, phase)
+		if nodesByPhase[phase] == nil {
+			nodesByPhase[phase] = map[string]bool{}
 		}
-		if served[healed][r.Node] || r.Served >= 0 && r.Served < r.Healed {
+		servedTooEarly := r.Served >= 0 && r.Served < r.Healed // a negative time means "never"
+		if nodesByPhase[phase][r.Node] || servedTooEarly {
 			result.violation(Violation{
 				From:  r.Healed,
 				Until: max(r.Healed, r.Served),
 				Text:  fmt.Sprintf("node %q recovered twice in one phase, or before faults healed", r.Node),
 			})
 		}
-		served[healed][r.Node] = true
+		nodesByPhase[phase][r.Node] = true
 	}
 
-	for _, healed := range slices.Sorted(maps.Keys(served)) {
-		if nodes := served[healed]; healed != last && len(nodes) < len(run.Info.Nodes) {
-			result.unknown("a phase has recoveries for only %d nodes", len(nodes))
+	for _, phase := range slices.Sorted(maps.Keys(nodesByPhase)) {
+		if nodes := nodesByPhase[phase]; phase != lastPhase && len(nodes) < len(run.Info.Nodes) {
+			result.inconclusive("a phase has recoveries for only %d nodes", len(nodes))
 		}
 	}
 }

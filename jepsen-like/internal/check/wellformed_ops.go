@@ -10,8 +10,8 @@ import (
 
 // This file is the part of [wellFormed] that checks the clients' operations.
 
-// operations validates the recorded client operations.
-func operations(run history.Run, result *checkResult) {
+// checkOperations validates the recorded client operations.
+func checkOperations(run history.Run, result *checkResult) {
 	byID := map[int]history.Op{}
 	lastOfClient := map[string]history.Op{}
 	byRequestID := map[string]history.Op{}
@@ -45,7 +45,7 @@ func operations(run history.Run, result *checkResult) {
 		byRequestID[op.RequestID] = op
 	}
 	if missing := highestID - len(byID); missing > 0 {
-		result.unknown("%d operations are missing", missing)
+		result.inconclusive("%d operations are missing", missing)
 	}
 }
 
@@ -74,7 +74,7 @@ func malformed(op history.Op) string {
 		return "failed, but has a result"
 	case isRejection(op) && hasSuccessFields:
 		return "was rejected, but has fields of a successful result"
-	case op.Remaining < 0 || op.Outcome == history.OK && op.Error != "":
+	case op.Remaining < 0 || (op.Outcome == history.OK && op.Error != ""):
 		return "has a negative remaining time, or succeeded with an error"
 	default:
 		return ""

@@ -10,15 +10,20 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// The cases edit goodRun, in which "a" holds epoch 1 from 5 ms until its release at 505, "b" holds epoch 2 from
+// 605 until it expires at 1605, and "c" holds epoch 3 from 3005 until its release at 3105. op changes one
+// operation, without removes one, and all combines edits. at converts a time to the cluster clock, and rec
+// takes an owner, an epoch, an expiry and a floor.
+
 // editedLines returns malformed histories.
 func editedLines() map[string]historyEdit {
 	view := func(change func(*history.LocalView)) historyEdit {
-		return func(r *history.Run) { change(&r.LocalViews[0]) }
+		return func(r *history.Run) { change(&r.LocalViews[firstViewOfA]) }
 	}
 	fault := func(change func(*history.Fault)) historyEdit { return func(r *history.Run) { change(&r.Faults[0]) } }
 	cases := map[string]historyEdit{
-		"duplicate operation ID":              op(7, func(o *history.Op) { o.ID = 6 }),
-		"concurrent operations of one client": op(7, func(o *history.Op) { o.Call = 429 * ms }),
+		"duplicate operation ID":              op(bReadsStale, func(o *history.Op) { o.ID = 6 }),
+		"concurrent operations of one client": op(bReadsStale, func(o *history.Op) { o.Call = 429 * ms }),
 		"an id of another key": add(history.Op{
 			Client:    "d",
 			Kind:      history.Acquire,
@@ -35,7 +40,7 @@ func editedLines() map[string]historyEdit {
 		"local view without a holder":      view(func(b *history.LocalView) { b.Holder = "" }),
 		"fault ends before it starts":      fault(func(f *history.Fault) { f.Until = f.From - 1 }),
 		"fault with negative start":        fault(func(f *history.Fault) { f.From = -1 }),
-		"operation on an unknown node":     op(7, func(o *history.Op) { o.Node = "n4" }),
+		"operation on an unknown node":     op(bReadsStale, func(o *history.Op) { o.Node = "n4" }),
 		"digest of an unknown node":        func(r *history.Run) { r.Digests[0].Node = "n4" },
 		"recovery of an unknown node":      func(r *history.Run) { r.Recoveries[0].Node = "n4" },
 		"watch on an unknown node":         func(r *history.Run) { r.Watched[2].Node = "n4" },
@@ -43,19 +48,19 @@ func editedLines() map[string]historyEdit {
 		"recovery before healing": func(r *history.Run) {
 			r.Recoveries[0].Served = r.Recoveries[0].Healed - 1
 		},
-		"a watcher begins twice": watchLine(2, func(w *history.Watched) {
+		"a watcher begins twice": watchLine(acquiredLine, func(w *history.Watched) {
 			*w = history.Watched{Watcher: w.Watcher, Seq: w.Seq, Renewals: true, Mark: history.WatchBegan}
 		}),
 		"a watcher never begins": func(r *history.Run) { r.Watched = r.Watched[1:] },
-		"receive time decreases": watchLine(3, func(w *history.Watched) { w.When = 0 }),
-		"renewals flag changes":  watchLine(3, func(w *history.Watched) { w.Renewals = false }),
-		"unknown mark":           watchLine(3, func(w *history.Watched) { w.Mark = "heard" }),
-		"a rejection with a record": watchLine(3, func(w *history.Watched) {
+		"receive time decreases": watchLine(renewedLine, func(w *history.Watched) { w.When = 0 }),
+		"renewals flag changes":  watchLine(renewedLine, func(w *history.Watched) { w.Renewals = false }),
+		"unknown mark":           watchLine(renewedLine, func(w *history.Watched) { w.Mark = "heard" }),
+		"a rejection with a record": watchLine(renewedLine, func(w *history.Watched) {
 			w.Mark = history.WatchRejected
 			w.Error = "why"
 			w.Event = ""
 		}),
-		"listed record with a position": watchLine(3, func(w *history.Watched) {
+		"listed record with a position": watchLine(renewedLine, func(w *history.Watched) {
 			w.Mark = history.WatchListed
 			w.Event = ""
 		}),
@@ -76,28 +81,28 @@ func editedLines() map[string]historyEdit {
 // malformed returns edits that make one operation malformed.
 func malformed() map[string]historyEdit {
 	return map[string]historyEdit{
-		"no ID":                          op(7, func(o *history.Op) { o.ID = 0 }),
-		"no client":                      op(7, func(o *history.Op) { o.Client = "" }),
-		"no key":                         op(10, func(o *history.Op) { o.Key = "" }),
-		"a negative call time":           op(1, func(o *history.Op) { o.Call = -1 }),
-		"a return before its call":       op(10, func(o *history.Op) { o.Return = o.Call - 1 }),
-		"negative attempts":              op(10, func(o *history.Op) { o.Attempts = -1 }),
-		"a response about another key":   op(2, func(o *history.Op) { o.Record.Key = "other" }),
-		"an epoch and no response":       op(10, func(o *history.Op) { o.Record.Epoch = 1 }),
-		"a record and no response":       op(10, func(o *history.Op) { o.Record.Key = "k" }),
-		"a clock and no response":        op(10, func(o *history.Op) { o.Now = 1 }),
-		"remaining time and no response": op(10, func(o *history.Op) { o.Remaining = 1 }),
-		"a change and no response":       op(10, func(o *history.Op) { o.Changed = true }),
-		"a clock in a rejection":         op(2, func(o *history.Op) { o.Now = at(25 * ms) }),
-		"a change in a rejection":        op(2, func(o *history.Op) { o.Changed = true }),
-		"negative remaining time":        op(14, func(o *history.Op) { o.Remaining = -1 }),
-		"an error in a response":         op(3, func(o *history.Op) { o.Error = "why" }),
-		"an owner to read":               op(7, func(o *history.Op) { o.Owner = "b" }),
-		"an epoch to read":               op(7, func(o *history.Op) { o.Epoch = 1 }),
-		"a ttl to read":                  op(7, func(o *history.Op) { o.TTL = 1 }),
-		"an id to read":                  op(7, func(o *history.Op) { o.RequestID = "b9" }),
-		"a read that changes":            op(7, func(o *history.Op) { o.Changed = true }),
-		"a read that is rejected": op(7, func(o *history.Op) {
+		"no ID":                          op(bReadsStale, func(o *history.Op) { o.ID = 0 }),
+		"no client":                      op(bReadsStale, func(o *history.Op) { o.Client = "" }),
+		"no key":                         op(bRenewalTimesOut, func(o *history.Op) { o.Key = "" }),
+		"a negative call time":           op(aAcquires, func(o *history.Op) { o.Call = -1 }),
+		"a return before its call":       op(bRenewalTimesOut, func(o *history.Op) { o.Return = o.Call - 1 }),
+		"negative attempts":              op(bRenewalTimesOut, func(o *history.Op) { o.Attempts = -1 }),
+		"a response about another key":   op(bIsRejected, func(o *history.Op) { o.Record.Key = "other" }),
+		"an epoch and no response":       op(bRenewalTimesOut, func(o *history.Op) { o.Record.Epoch = 1 }),
+		"a record and no response":       op(bRenewalTimesOut, func(o *history.Op) { o.Record.Key = "k" }),
+		"a clock and no response":        op(bRenewalTimesOut, func(o *history.Op) { o.Now = 1 }),
+		"remaining time and no response": op(bRenewalTimesOut, func(o *history.Op) { o.Remaining = 1 }),
+		"a change and no response":       op(bRenewalTimesOut, func(o *history.Op) { o.Changed = true }),
+		"a clock in a rejection":         op(bIsRejected, func(o *history.Op) { o.Now = at(25 * ms) }),
+		"a change in a rejection":        op(bIsRejected, func(o *history.Op) { o.Changed = true }),
+		"negative remaining time":        op(lastRead, func(o *history.Op) { o.Remaining = -1 }),
+		"an error in a response":         op(aRenews, func(o *history.Op) { o.Error = "why" }),
+		"an owner to read":               op(bReadsStale, func(o *history.Op) { o.Owner = "b" }),
+		"an epoch to read":               op(bReadsStale, func(o *history.Op) { o.Epoch = 1 }),
+		"a ttl to read":                  op(bReadsStale, func(o *history.Op) { o.TTL = 1 }),
+		"an id to read":                  op(bReadsStale, func(o *history.Op) { o.RequestID = "b9" }),
+		"a read that changes":            op(bReadsStale, func(o *history.Op) { o.Changed = true }),
+		"a read that is rejected": op(bReadsStale, func(o *history.Op) {
 			o.Outcome = history.Lost
 			o.Now = 0
 		}),
@@ -108,21 +113,21 @@ func malformed() map[string]historyEdit {
 			Return:  2,
 			Outcome: history.Exhausted,
 		}),
-		"no owner to acquire":         op(2, func(o *history.Op) { o.Owner = "" }),
-		"an epoch to acquire":         op(2, func(o *history.Op) { o.Epoch = 1 }),
-		"no ttl to acquire":           op(2, func(o *history.Op) { o.TTL = 0 }),
-		"no owner to renew":           op(10, func(o *history.Op) { o.Owner = "" }),
-		"no epoch to renew":           op(10, func(o *history.Op) { o.Epoch = 0 }),
-		"no ttl to renew":             op(10, func(o *history.Op) { o.TTL = 0 }),
-		"an id to renew":              op(10, func(o *history.Op) { o.RequestID = "b9" }),
-		"a renewal that is held":      op(9, func(o *history.Op) { o.Outcome = history.Held }),
-		"a renewal that is exhausted": op(10, func(o *history.Op) { o.Outcome = history.Exhausted }),
-		"no owner to release":         op(13, func(o *history.Op) { o.Owner = "" }),
-		"no epoch to release":         op(13, func(o *history.Op) { o.Epoch = 0 }),
-		"a ttl to release":            op(13, func(o *history.Op) { o.TTL = 1 }),
-		"an id to release":            op(13, func(o *history.Op) { o.RequestID = "b9" }),
-		"a release that is held":      op(13, func(o *history.Op) { o.Outcome = history.Held }),
-		"a release that is exhausted": op(13, func(o *history.Op) {
+		"no owner to acquire":         op(bIsRejected, func(o *history.Op) { o.Owner = "" }),
+		"an epoch to acquire":         op(bIsRejected, func(o *history.Op) { o.Epoch = 1 }),
+		"no ttl to acquire":           op(bIsRejected, func(o *history.Op) { o.TTL = 0 }),
+		"no owner to renew":           op(bRenewalTimesOut, func(o *history.Op) { o.Owner = "" }),
+		"no epoch to renew":           op(bRenewalTimesOut, func(o *history.Op) { o.Epoch = 0 }),
+		"no ttl to renew":             op(bRenewalTimesOut, func(o *history.Op) { o.TTL = 0 }),
+		"an id to renew":              op(bRenewalTimesOut, func(o *history.Op) { o.RequestID = "b9" }),
+		"a renewal that is held":      op(aRenewsTooLate, func(o *history.Op) { o.Outcome = history.Held }),
+		"a renewal that is exhausted": op(bRenewalTimesOut, func(o *history.Op) { o.Outcome = history.Exhausted }),
+		"no owner to release":         op(bReleasesTooLate, func(o *history.Op) { o.Owner = "" }),
+		"no epoch to release":         op(bReleasesTooLate, func(o *history.Op) { o.Epoch = 0 }),
+		"a ttl to release":            op(bReleasesTooLate, func(o *history.Op) { o.TTL = 1 }),
+		"an id to release":            op(bReleasesTooLate, func(o *history.Op) { o.RequestID = "b9" }),
+		"a release that is held":      op(bReleasesTooLate, func(o *history.Op) { o.Outcome = history.Held }),
+		"a release that is exhausted": op(bReleasesTooLate, func(o *history.Op) {
 			o.Outcome = history.Exhausted
 			o.Record = lease.Record{}
 		}),
@@ -142,21 +147,21 @@ func malformedMarks() map[string]historyEdit {
 		"an error": func(w *history.Watched) { w.Error = "why" },
 	}
 	cases := map[string]historyEdit{
-		"began with an index":   watchLine(0, func(w *history.Watched) { w.Index = 1 }),
-		"began with a clock":    watchLine(0, func(w *history.Watched) { w.At = 1 }),
-		"reset at no index":     watchLine(1, func(w *history.Watched) { w.Index = 0 }),
-		"event with an error":   watchLine(2, func(w *history.Watched) { w.Error = "why" }),
-		"event without key":     watchLine(2, func(w *history.Watched) { w.Key = "" }),
-		"event without owner":   watchLine(2, func(w *history.Watched) { w.Owner = "" }),
-		"event without epoch":   watchLine(2, func(w *history.Watched) { w.Epoch = 0 }),
-		"event without expiry":  watchLine(2, func(w *history.Watched) { w.LeaseUntil = 0 }),
-		"event without index":   watchLine(2, func(w *history.Watched) { w.Index = 0 }),
-		"event without clock":   watchLine(2, func(w *history.Watched) { w.At = 0 }),
-		"event of unknown kind": watchLine(2, func(w *history.Watched) { w.Event = "borrowed" }),
-		"rejection without an error": watchLine(2, func(w *history.Watched) {
+		"began with an index":   watchLine(beganLine, func(w *history.Watched) { w.Index = 1 }),
+		"began with a clock":    watchLine(beganLine, func(w *history.Watched) { w.At = 1 }),
+		"reset at no index":     watchLine(resetLine, func(w *history.Watched) { w.Index = 0 }),
+		"event with an error":   watchLine(acquiredLine, func(w *history.Watched) { w.Error = "why" }),
+		"event without key":     watchLine(acquiredLine, func(w *history.Watched) { w.Key = "" }),
+		"event without owner":   watchLine(acquiredLine, func(w *history.Watched) { w.Owner = "" }),
+		"event without epoch":   watchLine(acquiredLine, func(w *history.Watched) { w.Epoch = 0 }),
+		"event without expiry":  watchLine(acquiredLine, func(w *history.Watched) { w.LeaseUntil = 0 }),
+		"event without index":   watchLine(acquiredLine, func(w *history.Watched) { w.Index = 0 }),
+		"event without clock":   watchLine(acquiredLine, func(w *history.Watched) { w.At = 0 }),
+		"event of unknown kind": watchLine(acquiredLine, func(w *history.Watched) { w.Event = "borrowed" }),
+		"rejection without an error": watchLine(acquiredLine, func(w *history.Watched) {
 			*w = history.Watched{Watcher: w.Watcher, Seq: w.Seq, Renewals: true, Index: 11, Mark: history.WatchRejected}
 		}),
-		"rejection with a clock": watchLine(2, func(w *history.Watched) {
+		"rejection with a clock": watchLine(acquiredLine, func(w *history.Watched) {
 			*w = history.Watched{
 				Watcher:  w.Watcher,
 				Seq:      w.Seq,
@@ -178,23 +183,35 @@ func malformedMarks() map[string]historyEdit {
 	return cases
 }
 
+// The first entries of the first watcher.
+const (
+	beganLine = iota
+	resetLine
+	acquiredLine
+	renewedLine
+)
+
 // watchLine edits entry i of the first watcher.
 func watchLine(i int, change func(*history.Watched)) historyEdit {
 	return func(r *history.Run) { change(&r.Watched[i]) }
 }
 
 // overlongViews returns local views that last too long without overlapping another.
+//
+// Each ends just after a limit plus 1 ms for rounding. Watchers see the release of "a" at 515 ms, and the grant
+// to "c" at 3015. After heldAtTheEnd, "b" may have 980 ms left when the run ends at 4000, so the limit is 4980,
+// or 1710 with lateClockReading.
 func overlongViews() map[string]historyEdit {
 	until := func(i int, until time.Duration) historyEdit {
 		return func(r *history.Run) { r.LocalViews[i].Until = until }
 	}
 	return map[string]historyEdit{
-		"after a release": until(0, 516*ms+1),
-		"after the next grant": all(until(2, 3016*ms+1), func(r *history.Run) {
+		"after a release": until(firstViewOfA, 516*ms+1),
+		"after the next grant": all(until(viewOfB, 3016*ms+1), func(r *history.Run) {
 			r.LocalViews = r.LocalViews[:3]
 		}),
-		"beyond any possible response":     all(heldAtTheEnd, until(2, 4981*ms+1)),
-		"past expiry on the cluster clock": all(heldAtTheEnd, until(2, 1711*ms+2), lateClockReading),
+		"beyond any possible response":     all(heldAtTheEnd, until(viewOfB, 4981*ms+1)),
+		"past expiry on the cluster clock": all(heldAtTheEnd, until(viewOfB, 1711*ms+2), lateClockReading),
 		"after its end, renewed": all(heldAtTheEnd, watch(bothWatchers, func(all []history.Watched) []history.Watched {
 			return slices.Insert(all, len(all)-1, history.Watched{
 				Mark:       history.WatchEvent,
@@ -207,14 +224,14 @@ func overlongViews() map[string]historyEdit {
 				Index:      15,
 				At:         at(655 * ms),
 			})
-		}), until(2, 1711*ms+2), lateClockReading),
+		}), until(viewOfB, 1711*ms+2), lateClockReading),
 	}
 }
 
 // heldAtTheEnd ends the good run while "b" still holds. The last clock reading is 625 ms, observed
 // at 630 ms.
 func heldAtTheEnd(r *history.Run) {
-	all(without(11), without(12), without(13), without(14),
+	all(without(cAcquires), without(cReleases), without(bReleasesTooLate), without(lastRead),
 		watch(bothWatchers, func(all []history.Watched) []history.Watched {
 			return append(all[:eventIndex(all, lease.Acquired, 2)+1], history.Watched{
 				Mark:  history.WatchReached,
@@ -254,12 +271,12 @@ func TestLocalViewMayLastUntilExpiry(t *testing.T) {
 	for name, edit := range map[string]historyEdit{
 		"a grant that has not ended": heldAtTheEnd,
 		"to the last moment": all(heldAtTheEnd, func(r *history.Run) {
-			r.LocalViews[2].Until = 4980 * ms
+			r.LocalViews[viewOfB].Until = 4980 * ms
 		}),
 		"until the clock is seen past the expiry": all(heldAtTheEnd, lateClockReading, func(r *history.Run) {
-			r.LocalViews[2].Until = 1710 * ms
+			r.LocalViews[viewOfB].Until = 1710 * ms
 		}),
-		"with incomplete events": all(heldAtTheEnd, func(r *history.Run) { r.LocalViews[2].Until = 9 * time.Second },
+		"with incomplete events": all(heldAtTheEnd, func(r *history.Run) { r.LocalViews[viewOfB].Until = 9 * time.Second },
 			watch(bothWatchers, func(all []history.Watched) []history.Watched {
 				i := eventIndex(all, lease.Acquired, 2)
 				return []history.Watched{
@@ -268,8 +285,8 @@ func TestLocalViewMayLastUntilExpiry(t *testing.T) {
 					{Mark: history.WatchListed, Key: "k", Owner: "b", Epoch: 2, LeaseUntil: all[i].LeaseUntil, Floor: 1},
 				}
 			})),
-		"until the release is observed":    func(r *history.Run) { r.LocalViews[0].Until = 515 * ms },
-		"until the next grant is observed": func(r *history.Run) { r.LocalViews[2].Until = 3010 * ms },
+		"until the release is observed":    func(r *history.Run) { r.LocalViews[firstViewOfA].Until = 515 * ms },
+		"until the next grant is observed": func(r *history.Run) { r.LocalViews[viewOfB].Until = 3010 * ms },
 	} {
 		run := goodRun()
 		edit(&run)
@@ -288,7 +305,7 @@ func TestIncompleteHistoryIsUnknown(t *testing.T) {
 		edit historyEdit
 		want check.Status
 	}{
-		"an operation is missing": {without(7), check.Unknown},
+		"an operation is missing": {without(bReadsStale), check.Unknown},
 		"no nodes are named":      {func(r *history.Run) { r.Info.Nodes = nil }, check.Unknown},
 		"no nodes and no node data": {func(r *history.Run) {
 			r.Info.Nodes = nil
@@ -300,14 +317,14 @@ func TestIncompleteHistoryIsUnknown(t *testing.T) {
 		"the earlier phase is complete": {all(phase, func(r *history.Run) {
 			r.Recoveries = append(r.Recoveries, history.Recovery{Node: "n3", Healed: 1700 * ms, Served: -1})
 		}), check.Pass},
-		"client-generated request IDs": {all(op(1, func(o *history.Op) {
+		"client-generated request IDs": {all(op(aAcquires, func(o *history.Op) {
 			o.RequestID = ""
 			o.Attempts = 0
-		}), op(8, func(o *history.Op) {
+		}), op(bAcquires, func(o *history.Op) {
 			o.RequestID, o.Attempts, o.Key = "", 0, "l"
 			o.Record.Key = "l"
 		})), check.Pass},
-		"an invalid request": {op(10, func(o *history.Op) {
+		"an invalid request": {op(bRenewalTimesOut, func(o *history.Op) {
 			o.Outcome = history.Invalid
 			o.Epoch = 0
 		}), check.Pass},

@@ -7,9 +7,12 @@ import (
 
 // This file is the part of [wellFormed] that checks what watchers have recorded. Each entry has a "mark" that
 // says what it is, such as a listed record or an event, and that determines which of its fields are set.
+//
+// A watcher's entries start with WatchBegan. A backup is recorded like a watcher: WatchBegan, WatchSaved, and
+// then a WatchListed entry for each record.
 
-// watcherLines validates the recorded watch entries.
-func watcherLines(run history.Run, result *checkResult) {
+// checkWatchEntries validates the recorded watch entries.
+func checkWatchEntries(run history.Run, result *checkResult) {
 	last := map[string]history.Watched{}
 	backups := map[string]bool{}
 	for _, w := range run.Watched {
@@ -17,7 +20,7 @@ func watcherLines(run history.Run, result *checkResult) {
 		before, began := last[w.Watcher]
 		problem := malformedMark(w)
 		switch {
-		case problem != "":
+		case problem != "": // report only the first problem
 		case began && w.Mark == history.WatchBegan, !began && w.Mark != history.WatchBegan:
 			problem = "a watcher must have exactly one start entry, before all others"
 		case backups[w.Watcher] && w.Mark != history.WatchListed:
