@@ -3,10 +3,15 @@ package model
 import "github.com/leasenode/leasenode/jepsen-like/internal/history"
 
 // This file has the [rules] for an operator's actions. A graceful eviction forbids renewals, and lets the lease
-// expire. An immediate one ends it. A retirement deletes the record of a free key.
+// expire. An immediate eviction ends the lease. A retirement deletes the record of a free key.
+//
+// Each method gets the key's state s and an operation in. It returns the next state, and whether the operation
+// can come next. The fields clock, expiry and remaining of in are the times in its response, in milliseconds.
+// The state knows its own expiry only as a range, from minExpiry to maxExpiry. narrowExpiry checks that a
+// response is within that range, and reduces the range to that one value.
 
-// evicted applies an acknowledged eviction.
-func (r *rules) evicted(s state, in *input) (state, bool) {
+// applyEvict applies an acknowledged eviction.
+func (r *rules) applyEvict(s state, in *input) (state, bool) {
 	immediate := in.op.Kind == history.EvictNow
 	if s.epoch == 0 || s.epoch != in.op.Epoch {
 		return s, false
@@ -15,57 +20,64 @@ func (r *rules) evicted(s state, in *input) (state, bool) {
 	// An eviction changes nothing if the lease has ended, or if it is graceful and not the first.
 	repeated := s.evicted && !immediate
 	switch {
-	case !in.op.Changed && (!repeated || in.now > in.until):
+	case !in.op.Changed && (!repeated || in.clock > in.expiry):
 		// Nothing has changed, and the reason must be that the lease had ended.
-		return s.foundOver(in)
-	case !in.op.Changed && in.now == in.until && in.remaining == 0: // expired, or about to
-		return s.expiresAt(in.until)
-	case s.endedBefore(in.now), in.op.Changed && repeated:
+		return s.applyAlreadyEnded(in)
+	case !in.op.Changed && in.clock == in.expiry && in.remaining == 0:
+		// A repeated eviction in the lease's last millisecond does not show whether the lease had ended.
+		return s.narrowExpiry(in.expiry)
+	case s.endedBefore(in.clock), in.op.Changed && repeated:
 		// The response needs a live lease where there is none, or reports a change where there can be none.
 		return s, false
 	}
 
 	s.evicted = true
 	if immediate {
-		if in.until != in.now || in.remaining != 0 || r.mustStayAlive(s) {
+		// The lease ends at the time of the eviction.
+		if in.expiry != in.clock || in.remaining != 0 || r.mustStayAlive(s) {
 			return s, false
 		}
-		s.minExpiry = in.now
-		s.maxExpiry = in.now
-		s.over = true
+		s.minExpiry = in.clock
+		s.maxExpiry = in.clock
+		s.knownEnded = true
 		return s, true
 	}
 
 	// A graceful eviction leaves the expiry as it is. The remaining time may be rounded down.
-	s.minExpiry = max(s.minExpiry, in.now)
-	s, ok := s.expiresAt(in.until)
-	left := s.minExpiry - in.now
-	return s, ok && (in.remaining == left || in.remaining == max(0, left-1))
+	s.minExpiry = max(s.minExpiry, in.clock)
+	s, ok := s.narrowExpiry(in.expiry)
+	return s, ok && in.hasRemaining(s.minExpiry-in.clock)
 }
 
-// foundOver applies an operation that found the lease already ended.
-func (s state) foundOver(in *input) (state, bool) {
-	s, ok := s.expiresAt(in.until)
-	stillHeld := !s.over && in.now < s.minExpiry
+// applyAlreadyEnded applies an operation that found the lease already ended.
+func (s state) applyAlreadyEnded(in *input) (state, bool) {
+	s, ok := s.narrowExpiry(in.expiry)
+	stillHeld := !s.knownEnded && in.clock < s.minExpiry
 	if !ok || stillHeld || in.remaining != 0 {
 		return s, false
 	}
-	s.over = true
+	s.knownEnded = true
 	return s, true
 }
 
-// retired applies a retirement that returned the last record.
-func (r *rules) retired(s state, in *input) (state, bool) {
-	s, ok := s.decide(in.now, 0)
-	matches := s.epoch > 0 && s.shows(in.op.Record)
+// applyRetire applies a retirement that returned the last record.
+func (r *rules) applyRetire(s state, in *input) (state, bool) {
+	s, ok := s.advanceClock(in.clock, exactTime)
+	matches := s.epoch > 0 && s.matchesRecord(in.op.Record)
 	if !ok || !matches || s.floorPrevents(in) {
 		return s, false
 	}
-	s, ok = s.foundOver(in)
-	if !ok || r.lookahead && r.hasPendingResponses(s, 1) {
+	s, ok = s.applyAlreadyEnded(in)
+	if !ok {
 		return s, false
 	}
-	return s.retired(), true
+
+	// No later response can show the deleted record, so all but this one must have been placed.
+	const thisResponse = 1
+	if r.lookahead && r.hasUnplacedResponses(s, thisResponse) {
+		return s, false
+	}
+	return s.withoutRecord(), true
 }
 
 // floorPrevents reports whether the key's forgotten floor makes the store reject a retirement.
@@ -73,9 +85,10 @@ func (s state) floorPrevents(in *input) bool {
 	return s.floor > 0 && in.op.Kind == history.Retire
 }
 
-// The following methods apply indeterminate admin operations; see [rules.possible].
+// The following methods are for operations without a response. Each assumes that its operation takes effect
+// here, and returns false if that is impossible or would change nothing.
 
-func (r *rules) mayEvict(s state, in *input) (state, bool) {
+func (r *rules) assumeEvict(s state, in *input) (state, bool) {
 	if s.epoch == 0 || s.epoch != in.op.Epoch {
 		return s, false
 	}
@@ -86,26 +99,27 @@ func (r *rules) mayEvict(s state, in *input) (state, bool) {
 	return s, true
 }
 
-func (r *rules) mayEvictNow(s state, in *input) (state, bool) {
+func (r *rules) assumeEvictNow(s state, in *input) (state, bool) {
 	if s.epoch == 0 || s.epoch != in.op.Epoch {
 		return s, false
 	}
-	s, ok := r.mayEnd(s)
+	s, ok := r.assumeEnded(s)
 	if ok {
 		s.evicted = true
 	}
 	return s, ok
 }
 
-func (r *rules) mayRetire(s state, in *input) (state, bool) {
+func (r *rules) assumeRetire(s state, in *input) (state, bool) {
 	if s.epoch == 0 || s.floorPrevents(in) {
 		return s, false
 	}
-	if r.lookahead && r.hasPendingResponses(s, 0) {
+	// All responses that show the record must come before its deletion.
+	if r.lookahead && r.hasUnplacedResponses(s, 0) {
 		return s, false
 	}
-	if !s.over {
-		s.now = max(s.now, s.minExpiry) // the lease must have expired
+	if !s.knownEnded {
+		s.clock = max(s.clock, s.minExpiry) // the lease must have expired
 	}
-	return s.retired(), true
+	return s.withoutRecord(), true
 }

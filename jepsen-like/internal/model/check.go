@@ -18,8 +18,8 @@ import (
 type Options struct {
 	// Timeout limits the search for one key; 0 means no limit.
 	Timeout time.Duration
-	// RememberedGrants is how many grants of a key the store remembers, with their
-	// request ids, the current one included; 0 is all.
+	// RememberedGrants is for how many of a key's latest grants the store remembers the request ID. If it is 0,
+	// the store remembers all.
 	RememberedGrants int
 	// Bases holds the possible base epochs, besides 0, for a key without a record: those at which
 	// any key was retired.
@@ -34,14 +34,15 @@ type Result struct {
 	// Checked counts the responses, and Possible the indeterminate effects that the search
 	// considered.
 	Checked, Possible int
-	// Stuck holds, for an Illegal key, the operations outside the longest valid order, sorted by
-	// return time.
+	// If the key is Illegal, the search could order only some of its operations. Stuck holds the others, sorted
+	// by return time.
 	Stuck []history.Op
-	// After describes the key at the end of that order.
+	// After describes the key's state after the operations that could be ordered.
 	After string
 	// Took is how long the search took.
 	Took time.Duration
 
+	// These are set only for an Illegal key, for Visualize.
 	model porcupine.Model
 	info  porcupine.LinearizationInfo
 }
@@ -60,24 +61,31 @@ func Split(ops []history.Op) map[string][]history.Op {
 
 // Check tests whether ops, which must all be on key, are linearizable. It takes at most about three
 // times Timeout.
+//
+// It converts the operations to porcupine's form, and searches for a valid order. If there is none, it searches
+// once more to find out where the history goes wrong.
 func Check(key string, ops []history.Op, o Options) Result {
 	began := time.Now()
-	inputs, extra := prepare(ops)
+	inputs, unacked := prepare(ops)
 	bases := append([]uint64{0}, o.Bases...)
 	slices.Sort(bases)
-	r := &rules{evidence: gather(inputs), remembered: o.RememberedGrants, bases: bases, lookahead: true}
-	r.evidence.first = max(1, r.evidence.beginning(0, bases, 0))
-	r.evidence.retires = slices.ContainsFunc(ops, func(op history.Op) bool { return op.Kind.Op() == lease.OpRetire })
+	r := &rules{evidence: gatherEvidence(inputs), rememberedGrants: o.RememberedGrants, bases: bases, lookahead: true}
+
+	// Nobody may have seen the key's first grant. To keep the search small, assume at first that the key started
+	// at the highest epoch that fits the responses.
+	const neverRetired, highestBase = 0, 0
+	r.evidence.firstEpoch = max(1, r.evidence.startingEpoch(neverRetired, bases, highestBase))
+	r.evidence.mayBeRetired = slices.ContainsFunc(ops, func(op history.Op) bool { return op.Kind.Op() == lease.OpRetire })
 
 	result := Result{Key: key, Checked: len(inputs)}
-	operations := r.schedule(inputs, extra)
+	operations := r.schedule(inputs, unacked)
 	result.Status = porcupine.CheckOperationsTimeout(r.porcupine(), operations, o.Timeout)
-	if result.Status == porcupine.Illegal && len(bases) > 1 && slices.ContainsFunc(extra, r.evidence.isRemembered) {
-		// A remembered grant may need other unobserved grants before and after it. Searching for
-		// those is expensive and rarely necessary.
-		r.evidence.first = 1
-		r.anyBeginning = true
-		operations = r.schedule(inputs, extra)
+	if result.Status == porcupine.Illegal && len(bases) > 1 && slices.ContainsFunc(unacked, r.evidence.provesGranted) {
+		// That assumption may be wrong, because a rejected retry proves a grant whose response was lost, and
+		// that grant may have had a lower epoch. So search again with every starting epoch, which is slow.
+		r.evidence.firstEpoch = 1
+		r.tryAllBases = true
+		operations = r.schedule(inputs, unacked)
 		result.Status = porcupine.CheckOperationsTimeout(r.porcupine(), operations, o.Timeout)
 	}
 
@@ -97,44 +105,50 @@ func (r Result) Visualize(path string) error {
 	return nil
 }
 
-// prepare returns the ranked responses and the operations with indeterminate effects.
-func prepare(ops []history.Op) (inputs []*input, extra []history.Op) {
-	var instants []int64
+// prepare returns the operations whose responses must be checked, and those with an attempt that was not
+// acknowledged. A retried operation can be in both lists.
+func prepare(ops []history.Op) (inputs []*input, unacked []history.Op) {
+	var logTimes []int64
 	for _, op := range ops {
-		if checked(op) {
+		if hasCheckedResponse(op) {
 			in := inputOf(op)
 			inputs = append(inputs, in)
-			if instantKnown(op) {
-				instants = append(instants, in.now)
+			if hasLogTime(op) {
+				logTimes = append(logTimes, in.clock)
 			}
 		}
-		if mayHaveActed(op) != 0 {
-			extra = append(extra, op)
+		if maxUnackedEffects(op) != 0 {
+			unacked = append(unacked, op)
 		}
 	}
-	slices.Sort(instants)
+
+	// An operation's rank is the number of mutations with an earlier time.
+	slices.Sort(logTimes)
 	for _, in := range inputs {
-		in.rank, _ = slices.BinarySearch(instants, in.now)
+		in.rank, _ = slices.BinarySearch(logTimes, in.clock)
 	}
-	return inputs, extra
+	return inputs, unacked
 }
 
-// schedule builds porcupine's input: the responses, an operation that never returns for each
-// indeterminate effect of extra, and a marker for the end of the history.
-func (r *rules) schedule(inputs []*input, extra []history.Op) []porcupine.Operation {
+// schedule builds porcupine's input, in which each operation has a time of call and of return.
+//
+// Porcupine must place every operation, but an indeterminate one may have had no effect. So it gets a return at
+// the end of time, and a marker follows the last response. The model treats whatever is placed after that
+// marker as having no effect.
+func (r *rules) schedule(inputs []*input, unacked []history.Op) []porcupine.Operation {
 	clients := map[string]int{}
-	client := func(name string) int {
+	clientID := func(name string) int {
 		if _, known := clients[name]; !known {
 			clients[name] = len(clients)
 		}
 		return clients[name]
 	}
 	var operations []porcupine.Operation
-	last := int64(0)
+	lastReturn := int64(0)
 	for _, in := range inputs {
-		last = max(last, int64(in.op.Return))
+		lastReturn = max(lastReturn, int64(in.op.Return))
 		operations = append(operations, porcupine.Operation{
-			ClientId: client(in.op.Client),
+			ClientId: clientID(in.op.Client),
 			Input:    in,
 			Output:   in.op.Outcome,
 			Call:     int64(in.op.Call),
@@ -142,14 +156,16 @@ func (r *rules) schedule(inputs []*input, extra []history.Op) []porcupine.Operat
 		})
 	}
 
-	for _, op := range extra {
-		for range r.evidence.worthwhile(op, mayHaveActed(op)) {
-			for skip := range r.beginnings(op) {
+	// Add a copy of each indeterminate operation for each time that it may take effect, and for each epoch at
+	// which it may start the key.
+	for _, op := range unacked {
+		for range r.evidence.effectsToTry(op, maxUnackedEffects(op)) {
+			for basesToSkip := range r.startingEpochCount(op) {
 				in := inputOf(op)
-				in.part = possible
-				in.skip = skip
+				in.role = indeterminate
+				in.basesToSkip = basesToSkip
 				operations = append(operations, porcupine.Operation{
-					ClientId: client(op.Client + " (no response)"),
+					ClientId: clientID(op.Client + " (no response)"),
 					Input:    in,
 					Output:   history.Unknown,
 					Call:     int64(op.Call),
@@ -160,23 +176,24 @@ func (r *rules) schedule(inputs []*input, extra []history.Op) []porcupine.Operat
 	}
 
 	return append(operations, porcupine.Operation{
-		ClientId: client("end of history"),
-		Input:    &input{part: endOfHistory},
+		ClientId: clientID("end of history"),
+		Input:    &input{role: endOfHistory},
 		Output:   history.OK,
-		Call:     last + 1,
+		Call:     lastReturn + 1,
 		Return:   math.MaxInt64,
 	})
 }
 
-// beginnings returns how many starting epochs to try for an indeterminate op. At most one takes
-// effect, because the request ID is remembered.
-func (r *rules) beginnings(op history.Op) int {
-	if r.evidence.isRemembered(op) || op.Kind == history.Acquire && r.anyBeginning {
+// startingEpochCount returns how many bases to try for an indeterminate op, in case it creates the key's
+// record. Normally the highest is enough. The copies share a request ID, so at most one of them is granted.
+func (r *rules) startingEpochCount(op history.Op) int {
+	if r.evidence.provesGranted(op) || (op.Kind == history.Acquire && r.tryAllBases) {
 		return len(r.bases)
 	}
 	return 1
 }
 
+// porcupine adapts the rules to the library's interface.
 func (r *rules) porcupine() porcupine.Model {
 	return porcupine.Model{
 		Init: func() any { return initial() },

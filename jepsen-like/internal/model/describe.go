@@ -26,11 +26,12 @@ func requestText(op history.Op) string {
 	}
 }
 
+// responseText formats op's outcome, followed by the record and the clock if the response has them.
 func responseText(op history.Op) string {
 	r := op.Record
 	var shown string
 	switch {
-	case !checked(op) && op.Kind != history.GetStale:
+	case !hasCheckedResponse(op) && op.Kind != history.GetStale:
 		return string(op.Outcome)
 	case r.Epoch == 0:
 		shown = "never granted"
@@ -54,11 +55,12 @@ func responseText(op history.Op) string {
 	return string(op.Outcome) + ", " + shown
 }
 
+// describe returns the label of an operation in porcupine's visualization.
 func (in *input) describe() string {
-	switch in.part {
+	switch in.role {
 	case endOfHistory:
 		return "end of history: pending operations have no effect"
-	case possible:
+	case indeterminate:
 		return fmt.Sprintf("#%d %s by %s: outcome unknown", in.op.ID, requestText(in.op), in.op.Client)
 	default:
 		return Describe(in.op)

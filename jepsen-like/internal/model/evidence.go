@@ -10,22 +10,25 @@ import (
 // evidence holds the facts about a key that are true in every order of its operations. The search
 // uses them to abandon an order early, and to leave out indeterminate operations (those without a
 // response) that cannot have affected any response.
+//
+// For example, if five responses show epoch 3, an order that grants epoch 4 after only four of them must fail,
+// and the search need not continue it. [Check] gathers the evidence before the search begins.
 type evidence struct {
-	latest uint64 // highest observed epoch
-	epochs map[uint64]*epochEvidence
-	floors map[uint64]bool // observed
-	// shown holds the observed epochs and floors, sorted.
-	shown []uint64
-	// first is the first epoch that has to be accounted for.
-	first uint64
-	// remembered holds the acquires that were rejected as lost, and so must have been granted
-	// before.
-	remembered map[attempt]bool
-	// retires is set if the key may have been retired.
-	retires bool
+	epochs       map[uint64]*epochEvidence // has each epoch that a response shows
+	highestEpoch uint64                    // the highest of those
+	floors       map[uint64]bool           // the floors that responses show
+	// observedEpochs lists the keys of epochs and floors, sorted. A floor proves that its epoch existed.
+	observedEpochs []uint64
+	// provenGrants has the acquires that were rejected as lost. The store says that only to the retry of an
+	// acquire that it has granted, so an earlier attempt must have succeeded.
+	provenGrants map[attempt]bool
+
+	// Check sets these two.
+	firstEpoch   uint64 // the epoch at which the search assumes that the key started
+	mayBeRetired bool   // some operation tried to retire the key
 }
 
-// attempt names an attempt to acquire.
+// attempt identifies an acquire and its retries, by owner and request ID.
 type attempt struct{ owner, id string }
 
 func attemptOf(op history.Op) attempt { return attempt{op.Owner, op.RequestID} }
@@ -33,67 +36,73 @@ func attemptOf(op history.Op) attempt { return attempt{op.Owner, op.RequestID} }
 // epochEvidence is what the responses show of one epoch. Times are milliseconds of the cluster clock.
 type epochEvidence struct {
 	owner string
-	// Each is set if that change was acknowledged.
-	granted, released, forgot bool
-	// evicted is set if an eviction was observed, and evictAcked if a graceful one was acknowledged.
-	// An immediate eviction does not count, because a graceful one may precede it.
-	evicted, evictAcked bool
-	// shown counts the responses with this epoch, and alive those with a live lease.
-	shown, alive int
-	// needed counts the expiries, and renewals after an expiry, that no acknowledged operation
-	// accounts for.
-	needed int
 
-	grantedAt     int64      // if granted
+	responses     int // how many show this epoch
+	liveResponses int // how many of those show that its lease has not ended
+
+	// Each of these is set if a response acknowledged that change.
+	granted  bool
+	released bool // by a release or an immediate eviction
+	forgot   bool
+	// evictionAcked is only for a graceful eviction. An immediate one does not explain every record that is
+	// marked as evicted, because a graceful one without a response may have come before it.
+	evictionAcked bool
+
+	evicted   bool  // some response shows the record as evicted
+	grantedAt int64 // valid if granted
+
 	expiries      []int64    // all observed expiries
-	endedExpiries []int64    // expiries observed on an ended lease
-	liveExpiries  []int64    // expiries observed on a live lease, one per response
-	renewed       []interval // from acknowledged grants and renewals
+	endedExpiries []int64    // those observed on an ended lease
+	liveExpiries  []int64    // those observed on a live lease, one per response
+	acknowledged  []interval // one for each acknowledged grant, renewal and release
+
+	// unexplained counts the observations that only an indeterminate operation can explain.
+	unexplained int
 }
 
 // interval runs from the time of an acknowledged mutation to the expiry that it guaranteed.
 type interval struct {
-	at, until int64
-	made      bool // the mutation changed the expiry
+	at, until     int64
+	changedExpiry bool // false for a renewal of a lease that already lasted longer
 }
 
-// gather collects the evidence in a key's responses.
-func gather(inputs []*input) *evidence {
-	ev := &evidence{epochs: map[uint64]*epochEvidence{}, floors: map[uint64]bool{}, remembered: map[attempt]bool{}}
+// gatherEvidence collects the evidence in a key's responses.
+func gatherEvidence(inputs []*input) *evidence {
+	ev := &evidence{epochs: map[uint64]*epochEvidence{}, floors: map[uint64]bool{}, provenGrants: map[attempt]bool{}}
 	for _, in := range inputs {
 		ev.addInput(in)
 	}
 	for _, e := range ev.epochs {
-		e.account()
+		e.countUnexplained()
 	}
-	ev.shown = slices.Concat(slices.Collect(maps.Keys(ev.epochs)), slices.Collect(maps.Keys(ev.floors)))
-	slices.Sort(ev.shown)
+	ev.observedEpochs = slices.Concat(slices.Collect(maps.Keys(ev.epochs)), slices.Collect(maps.Keys(ev.floors)))
+	slices.Sort(ev.observedEpochs)
 	return ev
 }
 
-// isRemembered reports whether op is an acquire that another response proves was granted.
-func (ev *evidence) isRemembered(op history.Op) bool {
-	return op.Kind == history.Acquire && ev.remembered[attemptOf(op)]
+// provesGranted reports whether op is an acquire that another response proves was granted.
+func (ev *evidence) provesGranted(op history.Op) bool {
+	return op.Kind == history.Acquire && ev.provenGrants[attemptOf(op)]
 }
 
-// shownOf counts the responses with epoch.
-func (ev *evidence) shownOf(epoch uint64) int {
+// responseCount counts the responses with epoch.
+func (ev *evidence) responseCount(epoch uint64) int {
 	if e := ev.epochs[epoch]; e != nil {
-		return e.shown
+		return e.responses
 	}
 	return 0
 }
 
-// aliveOf counts the responses that show the lease of epoch as live.
-func (ev *evidence) aliveOf(epoch uint64) int {
+// liveResponseCount counts the responses that show the lease of epoch as live.
+func (ev *evidence) liveResponseCount(epoch uint64) int {
 	if e := ev.epochs[epoch]; e != nil {
-		return e.alive
+		return e.liveResponses
 	}
 	return 0
 }
 
-// grow returns the evidence for epoch, creating it if necessary.
-func (ev *evidence) grow(epoch uint64) *epochEvidence {
+// ofEpoch returns the evidence for epoch, creating it if necessary.
+func (ev *evidence) ofEpoch(epoch uint64) *epochEvidence {
 	e := ev.epochs[epoch]
 	if e == nil {
 		e = &epochEvidence{}
@@ -102,24 +111,25 @@ func (ev *evidence) grow(epoch uint64) *epochEvidence {
 	return e
 }
 
+// addInput adds what one response shows.
 func (ev *evidence) addInput(in *input) {
 	op := in.op
-	ev.latest = max(ev.latest, op.Record.Epoch)
+	ev.highestEpoch = max(ev.highestEpoch, op.Record.Epoch)
 	ev.floors[op.Record.ForgottenAtEpoch] = true
-	e := ev.grow(op.Record.Epoch)
+	e := ev.ofEpoch(op.Record.Epoch)
 	e.owner = op.Record.Owner
 	e.evicted = e.evicted || op.Record.Evicted
-	e.shown++
-	if alive(op) {
-		e.alive++
-		e.liveExpiries = append(e.liveExpiries, in.until)
+	e.responses++
+	if showsLiveLease(op) {
+		e.liveResponses++
+		e.liveExpiries = append(e.liveExpiries, in.expiry)
 	} else {
-		e.endedExpiries = append(e.endedExpiries, in.until)
+		e.endedExpiries = append(e.endedExpiries, in.expiry)
 	}
 
-	e.expiries = append(e.expiries, in.until)
+	e.expiries = append(e.expiries, in.expiry)
 	if op.Outcome == history.Lost && op.Kind == history.Acquire {
-		ev.remembered[attemptOf(op)] = true
+		ev.provenGrants[attemptOf(op)] = true
 	}
 	if op.Outcome != history.OK {
 		return
@@ -129,55 +139,58 @@ func (ev *evidence) addInput(in *input) {
 	case history.Acquire:
 		if op.Changed {
 			e.granted = true
-			e.grantedAt = in.now
-			e.renewed = append(e.renewed, interval{in.now, in.now + in.ttl, true})
+			e.grantedAt = in.clock
+			e.acknowledged = append(e.acknowledged, interval{at: in.clock, until: in.clock + in.ttl, changedExpiry: true})
 		}
 	case history.Renew:
-		e.renewed = append(e.renewed, interval{in.now, in.now + in.ttl, op.Changed})
+		e.acknowledged = append(e.acknowledged, interval{at: in.clock, until: in.clock + in.ttl, changedExpiry: op.Changed})
 	case history.Evict:
-		e.evictAcked = e.evictAcked || op.Changed
+		e.evictionAcked = e.evictionAcked || op.Changed
 	case history.Release, history.EvictNow:
 		if op.Changed {
 			e.released = true
-			e.renewed = append(e.renewed, interval{in.now, in.now, true})
+			e.acknowledged = append(e.acknowledged, interval{at: in.clock, until: in.clock, changedExpiry: true})
 		}
 	case history.Forget:
 		e.forgot = e.forgot || op.Changed
 	}
 }
 
-// account computes e.needed.
-func (e *epochEvidence) account() {
+// countUnexplained sorts the epoch's lists and sets e.unexplained. All responses must have been added.
+func (e *epochEvidence) countUnexplained() {
 	slices.Sort(e.liveExpiries)
 	slices.Sort(e.expiries)
 	e.expiries = slices.Compact(e.expiries)
 
-	// An expiry that no acknowledged mutation has set needs an indeterminate one.
+	// If no acknowledged mutation has set an observed expiry, an indeterminate one must have.
 	for _, end := range e.expiries {
-		if !slices.ContainsFunc(e.renewed, func(i interval) bool { return i.made && i.until == end }) {
-			e.needed++
+		if !slices.ContainsFunc(e.acknowledged, func(i interval) bool { return i.changedExpiry && i.until == end }) {
+			e.unexplained++
 		}
 	}
 
-	// So does a mutation that succeeded after all earlier ones had run out.
-	slices.SortFunc(e.renewed, func(a, b interval) int { return int(a.at - b.at) })
-	var until int64
-	for i, r := range e.renewed {
-		if i > 0 && r.at >= until {
-			e.needed++
+	// A gap between the intervals needs an explanation too. If a grant lasted until 6000, and a renewal
+	// succeeded at 6500, an indeterminate renewal must have kept the lease alive in between.
+	slices.SortFunc(e.acknowledged, func(a, b interval) int { return int(a.at - b.at) })
+	var coveredUntil int64
+	for i, r := range e.acknowledged {
+		if i > 0 && r.at >= coveredUntil {
+			e.unexplained++
 		}
-		until = max(until, r.until)
+		coveredUntil = max(coveredUntil, r.until)
 	}
 }
 
-// mayExpireFrom reports whether epoch's expiry can be from or later, after placed responses with a live
-// lease are linearized. A live lease's expiry only increases, so no response with an earlier one
-// may remain.
-func (ev *evidence) mayExpireFrom(epoch uint64, from int64, placed int) bool {
+// mayExpireFrom reports whether the search may now extend the lease of epoch to expiry, when it has placed
+// placedLive of the responses that show this lease as live.
+//
+// The expiry of a live lease only increases. So if responses show 6000, 6000 and 7000, the lease can be
+// extended to 6400 only after two of them have been placed.
+func (ev *evidence) mayExpireFrom(epoch uint64, expiry int64, placedLive int) bool {
 	e := ev.epochs[epoch]
 	if e == nil {
 		return true
 	}
-	earlier, _ := slices.BinarySearch(e.liveExpiries, from)
-	return earlier <= placed
+	withEarlierExpiry, _ := slices.BinarySearch(e.liveExpiries, expiry)
+	return withEarlierExpiry <= placedLive
 }

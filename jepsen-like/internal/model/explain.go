@@ -10,15 +10,16 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
-// withoutLookahead returns rules that do not prune. Pruning stops before the invalid step, which a
-// report needs to show.
+// withoutLookahead returns a copy of the rules that does not abandon hopeless orders early. With lookahead, the
+// search gives up before it reaches the invalid response, so a report would blame the wrong operation.
 func (r *rules) withoutLookahead() *rules {
 	plain := *r
 	plain.lookahead = false
 	return &plain
 }
 
-// explain finds, within timeout, the longest valid order and the operations outside it.
+// explain repeats a failed search, to find the longest order that is valid. It sets r.After to the state at the
+// end of that order, and r.Stuck to the responses that the order lacks.
 func (r *Result) explain(rules *rules, operations []porcupine.Operation, timeout time.Duration) {
 	r.model = rules.porcupine()
 	_, r.info = porcupine.CheckOperationsVerbose(r.model, operations, timeout)
@@ -31,6 +32,7 @@ func (r *Result) explain(rules *rules, operations []porcupine.Operation, timeout
 		}
 	}
 
+	// Replay the order to get its final state.
 	placed := map[*input]bool{}
 	s := initial()
 	for _, op := range longest {
@@ -41,7 +43,7 @@ func (r *Result) explain(rules *rules, operations []porcupine.Operation, timeout
 
 	r.After = s.String()
 	for _, op := range operations {
-		if in := op.Input.(*input); in.part == completed && !placed[in] {
+		if in := op.Input.(*input); in.role == completed && !placed[in] {
 			r.Stuck = append(r.Stuck, in.op)
 		}
 	}

@@ -2,97 +2,110 @@ package model
 
 import "github.com/leasenode/leasenode/jepsen-like/internal/history"
 
-// possible applies an indeterminate operation, and returns false if it would have no effect here.
-// Such an operation has no response, so its time is unknown, and the lease's expiry becomes a range.
-// An operation that never takes effect is linearized after endOfHistory.
+// assumeEffect returns the state that follows s if in, an operation without a response, takes effect here. It
+// returns false if that is impossible or would change nothing. The search then tries the operation later.
 //
-// For example, the clock is at 5400, the lease expires at 6000, and a renewal for 1000 gets no response. If it
-// took effect, it did so between 5400 and 6000, so the lease now expires between 6400 and 7000. The state
+// The time of the effect is unknown. It is no earlier than s.clock, the latest time that the log is known to
+// have reached. So the new expiry is a range, which the state describes with these fields:
+//
+//	minExpiry   the earliest that the lease can expire
+//	pendingBy   the latest time at which the operation can have taken effect
+//	pendingTTL  how long the lease lasts from that effect
+//	maxExpiry   the latest expiry, without the pending operation; a later response adds it
+//
+// For example, the clock is at 5400 ms, the lease expires at 6000, and a renewal for 1000 gets no response. If
+// it took effect, it did so between 5400 and 6000, so the lease now expires between 6400 and 7000. The state
 // records that as minExpiry 6400, pendingBy 6000 and pendingTTL 1000.
-func (r *rules) possible(s state, in *input) (state, bool) {
+func (r *rules) assumeEffect(s state, in *input) (state, bool) {
 	switch in.op.Kind {
 	case history.Acquire:
-		return r.mayAcquire(s, in)
+		return r.assumeAcquire(s, in)
 	case history.Renew:
-		return r.mayRenew(s, in)
+		return r.assumeRenew(s, in)
 	case history.Release:
-		return r.mayRelease(s, in)
+		return r.assumeRelease(s, in)
 	case history.Evict:
-		return r.mayEvict(s, in)
+		return r.assumeEvict(s, in)
 	case history.EvictNow:
-		return r.mayEvictNow(s, in)
+		return r.assumeEvictNow(s, in)
 	case history.Retire, history.RetireWithFloor:
-		return r.mayRetire(s, in)
+		return r.assumeRetire(s, in)
 	default:
-		return r.mayForget(s, in)
+		return r.assumeForget(s, in)
 	}
 }
 
-// mayAcquire grants the next epoch, at any time after the previous lease has ended.
-func (r *rules) mayAcquire(s state, in *input) (state, bool) {
+// assumeAcquire grants the next epoch, at any time after the previous lease has ended.
+func (r *rules) assumeAcquire(s state, in *input) (state, bool) {
+	// A key without a record may start above any of several bases. The search can have a copy of the acquire
+	// for each, numbered by basesToSkip. A key with a record has only one next epoch, so it needs only copy 0.
 	epoch := s.epoch + 1
 	if s.epoch == 0 {
-		epoch = r.evidence.beginning(s.least, r.bases, in.skip)
-	} else if in.skip > 0 {
-		return s, false // the variant without a skip covers this case
-	}
-	if !r.mayGrant(s, far) || !r.evidence.allows(epoch, in) || r.isRetry(s, in) {
+		epoch = r.evidence.startingEpoch(s.retiredEpoch, r.bases, in.basesToSkip)
+	} else if in.basesToSkip > 0 {
 		return s, false
 	}
-	if !s.over {
-		s.now = max(s.now, s.minExpiry) // the previous lease must have expired
+	// The grant may be arbitrarily late. It must not contradict any response, or reuse a request ID.
+	if !r.mayGrant(s, farFuture) || !r.evidence.allowsGrant(epoch, in) || r.isRetry(s, in) {
+		return s, false
 	}
-	s = s.granted(epoch, in.op.Owner, in.id)
-	s.minExpiry = s.now + in.ttl
-	s.maxExpiry = s.now + in.ttl
+	if !s.knownEnded {
+		s.clock = max(s.clock, s.minExpiry) // the previous lease must have expired
+	}
+	s = s.withGrant(epoch, in.op.Owner, in.id)
+	s.minExpiry = s.clock + in.ttl
+	s.maxExpiry = s.clock + in.ttl
 	s.pendingTTL = in.ttl
-	s.pendingBy = far
+	s.pendingBy = farFuture
 	return s, true
 }
 
-// mayRenew extends the lease, at any time before it would have expired.
-func (r *rules) mayRenew(s state, in *input) (state, bool) {
-	last := s.latestEnd()
+// assumeRenew extends the lease, at any time before it would have expired.
+func (r *rules) assumeRenew(s state, in *input) (state, bool) {
+	previousExpiry := s.latestExpiry()
 	if !namesCurrentGrant(s, in) || s.evicted || s.hasEnded() {
 		return s, false
 	}
-	s.minExpiry = max(s.minExpiry, s.now+in.ttl)
-	if r.lookahead && !r.evidence.mayExpireFrom(s.epoch, s.minExpiry, s.alive) {
+	s.minExpiry = max(s.minExpiry, s.clock+in.ttl)
+	// Give up if a response with an earlier expiry has yet to be placed. It could not follow this renewal.
+	if r.lookahead && !r.evidence.mayExpireFrom(s.epoch, s.minExpiry, s.placedLive) {
 		return s, false
 	}
 	if s.pendingTTL != nonePending {
+		// Another operation is pending too, so the range must cover both.
 		s.pendingTTL = max(s.pendingTTL, in.ttl)
-		s.pendingBy = max(s.pendingBy, last)
+		s.pendingBy = max(s.pendingBy, previousExpiry)
 	} else {
 		s.pendingTTL = in.ttl
-		s.pendingBy = last
+		s.pendingBy = previousExpiry
 	}
 	s.maxExpiry = max(s.maxExpiry, s.minExpiry)
 	return s, true
 }
 
-func (r *rules) mayRelease(s state, in *input) (state, bool) {
+func (r *rules) assumeRelease(s state, in *input) (state, bool) {
 	if !namesCurrentGrant(s, in) {
 		return s, false
 	}
-	return r.mayEnd(s)
+	return r.assumeEnded(s)
 }
 
-// mayEnd ends the lease at an instant that has to be inferred.
-func (r *rules) mayEnd(s state) (state, bool) {
-	last := s.latestEnd()
+// assumeEnded ends the lease at an unknown time between s.clock and its expiry, as a release does.
+func (r *rules) assumeEnded(s state) (state, bool) {
+	previousExpiry := s.latestExpiry()
 	if s.hasEnded() || r.mustStayAlive(s) {
 		return s, false
 	}
-	s.minExpiry = s.now
-	s.maxExpiry = s.now
-	s.over = true
-	s.pendingTTL = 0
-	s.pendingBy = last
+	s.minExpiry = s.clock
+	s.maxExpiry = s.clock
+	s.knownEnded = true
+	s.pendingTTL = 0 // the lease ends at the very time of the operation
+	s.pendingBy = previousExpiry
 	return s, true
 }
 
-func (r *rules) mayForget(s state, in *input) (state, bool) {
+// assumeForget raises the floor to the current epoch.
+func (r *rules) assumeForget(s state, in *input) (state, bool) {
 	if !namesCurrentGrant(s, in) || s.hasEnded() || s.floor == s.epoch {
 		return s, false
 	}

@@ -7,60 +7,73 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
-// input is one operation as the model sees it. All times are whole milliseconds.
+// input is one operation as the model sees it: the request, and the response if there was one. Porcupine passes
+// it to [rules.step]. All times are whole milliseconds.
 type input struct {
 	op history.Op
-	// id is the request ID, or a placeholder if the client generated it.
-	id string
-	// ownID is set if id is a placeholder.
-	ownID bool
+	// id is an acquire's request ID. If the client library chose the ID, the history does not have it, so the
+	// model makes up a unique placeholder.
+	id              string
+	idIsPlaceholder bool
 
 	ttl       int64 // as requested
-	now       int64 // the cluster clock in the response
-	until     int64 // the expiry in the response
+	clock     int64 // the cluster clock in the response
+	expiry    int64 // the expiry in the response
 	remaining int64 // the time left in the response
 
-	// rank is, for a mutation with a known time, the number of such mutations with an earlier time.
+	// rank is, for a successful mutation, the number of such mutations with an earlier clock. The search must
+	// place all of those first.
 	rank int
-	part part
-	// skip selects the starting epoch of an indeterminate grant; see [evidence.beginning].
-	skip int
+	role role
+	// basesToSkip applies to an indeterminate acquire of a key without a record. With 0, the key starts above
+	// the highest base that fits; with 1, above the next lower one; and so on.
+	basesToSkip int
 }
 
-// part is an operation's role in the search.
-type part uint8
+// role is an operation's role in the search.
+type role uint8
 
 const (
-	completed    part = iota // has a result or rejection that must be valid
-	possible                 // takes effect at most once
-	endOfHistory             // follows all responses; indeterminate operations after it have no effect
+	completed     role = iota // has a result or rejection, which must be valid
+	indeterminate             // one attempt without a response, which may or may not take effect
+	endOfHistory              // a marker after all responses; attempts placed after it have no effect
 )
 
+// inputOf converts op, with the role completed.
 func inputOf(op history.Op) *input {
 	in := &input{
 		op:        op,
 		id:        op.RequestID,
 		ttl:       op.TTL.Milliseconds(),
-		now:       op.Now.Millis(),
-		until:     op.Record.LeaseUntil.Millis(),
+		clock:     op.Now.Millis(),
+		expiry:    op.Record.LeaseUntil.Millis(),
 		remaining: millisUp(op.Remaining),
 	}
+	// Round as the API does. An owner must not overestimate its time, so a mutation's result is rounded down.
+	// Reads and rejections are rounded up.
 	if op.Outcome == history.OK && op.Kind != history.Get {
-		in.remaining = op.Remaining.Milliseconds() // rounded down for a holder
+		in.remaining = op.Remaining.Milliseconds()
 	}
-	if op.Kind == history.Acquire && op.RequestID == "" && op.Attempts != 1 {
-		in.id = fmt.Sprintf("\x00own of %d", op.ID)
-		in.ownID = true
+	mayBeRetried := op.Attempts != 1
+	if op.Kind == history.Acquire && op.RequestID == "" && mayBeRetried {
+		in.id = fmt.Sprintf("\x00own of %d", op.ID) // the zero byte sets it apart from real IDs
+		in.idIsPlaceholder = true
 	}
 	return in
+}
+
+// hasRemaining reports whether a mutation's response shows left as the remaining time. The store subtracts
+// exact times and then rounds down, so its result may be 1 ms less than the model's.
+func (in *input) hasRemaining(left int64) bool {
+	return in.remaining == left || in.remaining == max(0, left-1)
 }
 
 func millisUp(d time.Duration) int64 {
 	return int64((d + time.Millisecond - 1) / time.Millisecond)
 }
 
-// checked reports whether the model checks op's response.
-func checked(op history.Op) bool {
+// hasCheckedResponse reports whether the model checks op's response.
+func hasCheckedResponse(op history.Op) bool {
 	switch op.Outcome {
 	case history.OK, history.Held, history.Lost:
 		return op.Kind != history.GetStale
@@ -72,31 +85,33 @@ func checked(op history.Op) bool {
 // unlimited is the number of effects of an operation whose client retried it internally.
 const unlimited = -1
 
-// mayHaveActed returns the maximum number of op's unacknowledged effects, or [unlimited].
-func mayHaveActed(op history.Op) int {
+// maxUnackedEffects returns how many attempts of op may have taken effect without a response, or [unlimited].
+func maxUnackedEffects(op history.Op) int {
 	switch op.Outcome {
-	case history.Unavailable, history.Invalid, history.Exhausted, history.InUse:
+	case history.Unavailable, history.Invalid, history.Exhausted, history.InUse: // definitely not applied
 		return 0
 	}
 	switch {
 	case op.Kind == history.Get || op.Kind == history.GetStale:
 		return 0
-	case op.Attempts == 0:
+	case op.Attempts == 0: // the number is unknown
 		return unlimited
-	case checked(op):
-		return op.Attempts - 1
+	case hasCheckedResponse(op):
+		return op.Attempts - 1 // one attempt got the response
 	default:
 		return op.Attempts
 	}
 }
 
-// instantKnown reports whether op's Now is the instant at which the log decided it.
-func instantKnown(op history.Op) bool {
-	return op.Outcome == history.OK && op.Kind.Op() != 0
+// hasLogTime reports whether op is a successful mutation, whose response has the time of its log entry.
+func hasLogTime(op history.Op) bool {
+	isMutation := op.Kind.Op() != 0
+	return op.Outcome == history.OK && isMutation
 }
 
-// alive reports whether op observed a live lease.
-func alive(op history.Op) bool {
+// showsLiveLease reports whether op's response proves that the lease had not ended. The remaining time alone
+// does not tell, because it may have been rounded down to 0.
+func showsLiveLease(op history.Op) bool {
 	needsLiveLease := op.Kind == history.Acquire || op.Kind == history.Renew || op.Kind == history.Forget
 	switch {
 	case op.Outcome == history.Held:

@@ -16,6 +16,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// setup describes a valid history of 5 to 10 clients on one key. attempts is 1 if each request is known to have
+// been sent once, and 0 if the model must allow for any number of retries.
 func setup(seed uint64, attempts int) historytest.Setup {
 	return historytest.Setup{Seed: seed, Clients: 5 + int(seed%6), Keys: []string{"k"}, Length: testsize.Pick(60*time.Second, 15*time.Second), Loss: 15, Attempts: attempts}
 }
@@ -53,6 +55,7 @@ func TestCheckTimesOutAsUnknown(t *testing.T) {
 	t.Error("no search timed out")
 }
 
+// "a" acquires the key, and then "b" reads that it was never granted. The report must blame the read.
 func TestStuckOperationsAreReported(t *testing.T) {
 	record := lease.Record{Key: "k", Owner: "a", Epoch: 1, LeaseUntil: lease.InstantFromMillis(1005)}
 	ops := []history.Op{
@@ -73,6 +76,8 @@ func TestStuckOperationsAreReported(t *testing.T) {
 
 // Only indeterminate operations explain these responses, and each one is needed.
 func TestIndeterminateOperations(t *testing.T) {
+	// Times are milliseconds of the cluster clock, and each lease lasts 1000. So a key that is free again at 9
+	// cannot have expired.
 	grant := func(owner string, epoch uint64, now int64) history.Op {
 		record := lease.Record{Key: "k", Owner: owner, Epoch: epoch, LeaseUntil: lease.InstantFromMillis(now + 1000)}
 		return history.Op{Kind: history.Acquire, Owner: owner, TTL: time.Second, Outcome: history.OK, Record: record, Now: lease.InstantFromMillis(now), Remaining: time.Second, Changed: true}
@@ -88,6 +93,8 @@ func TestIndeterminateOperations(t *testing.T) {
 	withFloor := grant("b", 2, 5000)
 	withFloor.Record.ForgottenAtEpoch = 1
 	third := grant("b", 3, 5000)
+	// The retry of "c" is rejected as lost, which proves that its first attempt was granted. So the key cannot
+	// have started at epoch 3, although the base 2 would allow that.
 	attempt := history.Op{Kind: history.Acquire, Owner: "c", RequestID: "r", TTL: time.Second, Outcome: history.Unknown}
 	repeated := attempt
 	repeated.Outcome = history.Lost
@@ -102,6 +109,7 @@ func TestIndeterminateOperations(t *testing.T) {
 		"granted and forgotten":     {unknown(history.Acquire), unknown(history.Forget), withFloor},
 		"remembered, before a base": {unknown(history.Acquire), attempt, third, repeated},
 	} {
+		// Each operation returns before the next is called.
 		for i := range ops {
 			ops[i].Key, ops[i].Attempts, ops[i].Call, ops[i].Return = "k", 1, time.Duration(2*i), time.Duration(2*i+1)
 		}

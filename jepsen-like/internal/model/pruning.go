@@ -14,20 +14,24 @@ import (
 // For example, the release of epoch 4 times out, and that lease would have expired at 6000 ms. If epoch 5 was
 // granted at 5500 ms, only the release can explain that, so it must be tried. If epoch 5 was granted at 7000
 // ms, the expiry explains it just as well.
+//
+// The decisions rest on the [evidence], a summary of all responses. Its map epochs has an entry for each epoch
+// that some response shows. The entry's flags granted, released and forgot mean that a response acknowledged
+// that change. Start reading at effectsToTry.
 
-// releaseMatters reports whether any response might be invalid if epoch expired without a release.
+// releaseMatters reports whether some response may be explicable only if epoch was released before it expired.
 func (ev *evidence) releaseMatters(epoch uint64) bool {
-	if ev.retires {
+	if ev.mayBeRetired {
 		return true // the key may have been observed as retired before the expiry
 	}
 	e, next := ev.epochs[epoch], ev.epochs[epoch+1]
-	if e.needed > 0 && len(e.endedExpiries) > 0 {
-		return true // a release may explain the unaccounted expiry
+	if e.unexplained > 0 && len(e.endedExpiries) > 0 {
+		return true // no acknowledged operation has set one of the expiries, so a release may have
 	}
 
 	// Does a response show that the lease ended before its latest known expiry?
 	latestExpiry := slices.Max(e.expiries)
-	for _, r := range e.renewed {
+	for _, r := range e.acknowledged {
 		latestExpiry = max(latestExpiry, r.until)
 	}
 	if slices.ContainsFunc(e.endedExpiries, func(end int64) bool { return end < latestExpiry }) {
@@ -36,32 +40,33 @@ func (ev *evidence) releaseMatters(epoch uint64) bool {
 
 	// Was the next epoch granted before that expiry? If the time of its grant is unknown, it may have been.
 	if next == nil || !next.granted {
-		return epoch < ev.latest
+		return epoch < ev.highestEpoch // whether there was a later grant at all
 	}
 	return next.grantedAt < latestExpiry
 }
 
-// worthwhile returns how many of op's n possible effects could affect a response. n can be [unlimited], which
-// is negative. The search tries only that many, so too low a result would reject a valid history.
-func (ev *evidence) worthwhile(op history.Op, n int) int {
-	most := ev.observableEffects(op)
-	if n < 0 {
-		return most
+// effectsToTry returns how many times the search should let op take effect, given the number of its attempts
+// without a response. That number is negative if it is unknown. Too low a result would reject a valid history.
+func (ev *evidence) effectsToTry(op history.Op, attempts int) int {
+	observable := ev.observableEffects(op)
+	if attempts < 0 {
+		return observable
 	}
-	return min(n, most)
+	return min(attempts, observable)
 }
 
-// observableEffects is like worthwhile, for any number of attempts.
+// observableEffects returns how many effects of op could make a difference to some response.
 func (ev *evidence) observableEffects(op history.Op) int {
 	e := ev.epochs[op.Epoch]
 	switch {
-	case ev.isRemembered(op): // another response proves that this acquire was granted
-		return maxOpen
+	case ev.provesGranted(op): // another response proves that this acquire was granted
+		return maxEffects
 	case op.Kind == history.Acquire:
-		return ev.openTo(op.Owner)
+		return ev.unackedGrantsTo(op.Owner)
 	case op.Kind == history.Renew && e != nil && e.owner == op.Owner:
-		// A renewal matters only if the acknowledged operations leave an expiry of its epoch unexplained.
-		return min(2*e.needed, maxOpen)
+		// A renewal matters only if the acknowledged operations leave an expiry of its epoch unexplained. That
+		// may take two attempts: one that keeps the lease alive, and a later one that sets the expiry.
+		return min(2*e.unexplained, maxEffects)
 	case ev.mattersOnce(op):
 		return 1
 	default:
@@ -77,10 +82,12 @@ func (ev *evidence) mattersOnce(op history.Op) bool {
 	}
 
 	e := ev.epochs[op.Epoch]
-	if e == nil { // no response shows the epoch, but a later one may follow from its end or its floor
+	if e == nil {
+		// No response shows this epoch. But ending it may have freed the key for a later grant, and a forget
+		// leaves a floor that later records show.
 		switch op.Kind {
 		case history.Release, history.EvictNow:
-			return op.Epoch <= ev.latest
+			return op.Epoch <= ev.highestEpoch
 		case history.Forget:
 			return ev.floors[op.Epoch]
 		default:
@@ -90,7 +97,7 @@ func (ev *evidence) mattersOnce(op history.Op) bool {
 
 	// Otherwise the operation matters if its effect may have been observed, and no acknowledged one explains
 	// that.
-	unexplainedEviction := e.evicted && !e.evictAcked
+	unexplainedEviction := e.evicted && !e.evictionAcked
 	switch op.Kind {
 	case history.Evict:
 		return unexplainedEviction
@@ -105,48 +112,52 @@ func (ev *evidence) mattersOnce(op history.Op) bool {
 	}
 }
 
-// openTo counts the epochs that may have been granted to owner without acknowledgment.
-func (ev *evidence) openTo(owner string) int {
-	open := 0
-	for epoch := ev.first; epoch <= ev.latest && open < maxOpen; epoch++ {
-		e := ev.epochs[epoch]
-		if e == nil || !e.granted && e.owner == owner {
-			open++
+// unackedGrantsTo counts, up to maxEffects, the epochs that may have been granted to owner without a response.
+func (ev *evidence) unackedGrantsTo(owner string) int {
+	count := 0
+	for epoch := ev.firstEpoch; epoch <= ev.highestEpoch && count < maxEffects; epoch++ {
+		if ev.mayBeUnackedGrant(epoch, owner) {
+			count++
 		}
 	}
-	return open
+	return count
 }
 
-// beginning returns the epoch that an indeterminate acquire may have given to a key without a record, or 0 if
-// there is none. Such a key starts one above a base. That epoch must be above least, and must not exceed the
-// next observed one.
-//
-// For example, with the bases 0, 3 and 8, and 6 as the next observed epoch, the key can start at 4 or at 1. A
-// skip of 0 selects the highest, 4, and a skip of 1 the next.
-//
-// The highest usually suffices, because it only omits grants that nobody observed. The others are needed if a
-// request ID proves that one of those grants happened.
-func (ev *evidence) beginning(least uint64, bases []uint64, skip int) uint64 {
-	next, _ := slices.BinarySearch(ev.shown, least+1)
-	if next == len(ev.shown) {
-		return 0
-	}
-	at, _ := slices.BinarySearch(bases, ev.shown[next])
-	at -= skip
-	if at <= 0 || bases[at-1] < least {
-		return 0
-	}
-	return bases[at-1] + 1
-}
-
-// maxOpen limits the indeterminate effects of an operation with an unknown number of attempts.
-const maxOpen = 2
-
-// allows reports whether granting epoch to in is consistent with all responses.
-func (ev *evidence) allows(epoch uint64, in *input) bool {
-	if epoch == 0 || epoch > ev.latest {
-		return false // unobservable, so equivalent to no effect
-	}
+// mayBeUnackedGrant reports whether epoch can have gone to an acquire by owner that got no response. Either
+// nobody has seen the epoch, or it is that owner's and no response acknowledged its grant.
+func (ev *evidence) mayBeUnackedGrant(epoch uint64, owner string) bool {
 	e := ev.epochs[epoch]
-	return e == nil || !e.granted && e.owner == in.op.Owner
+	return e == nil || (!e.granted && e.owner == owner)
+}
+
+// startingEpoch returns the epoch that an indeterminate acquire may have given to a key without a record, or 0
+// if there is none. Such a key starts one above a base. That epoch must be above retiredEpoch, the last that
+// the key had, and must not exceed the next observed one.
+//
+// For example, with the bases 0, 3 and 8, and 6 as the next observed epoch, the key can start at 4 or at 1. If
+// basesToSkip is 0, the result is 4. If it is 1, the result is 1.
+func (ev *evidence) startingEpoch(retiredEpoch uint64, bases []uint64, basesToSkip int) uint64 {
+	next, _ := slices.BinarySearch(ev.observedEpochs, retiredEpoch+1)
+	if next == len(ev.observedEpochs) {
+		return 0
+	}
+
+	// The candidates are the bases below that observed epoch. Use the last that is not skipped.
+	candidates, _ := slices.BinarySearch(bases, ev.observedEpochs[next])
+	candidates -= basesToSkip
+	if candidates <= 0 || bases[candidates-1] < retiredEpoch {
+		return 0
+	}
+	return bases[candidates-1] + 1
+}
+
+// maxEffects limits the indeterminate effects of an operation with an unknown number of attempts.
+const maxEffects = 2
+
+// allowsGrant reports whether the indeterminate acquire in can have been granted epoch.
+func (ev *evidence) allowsGrant(epoch uint64, in *input) bool {
+	if epoch == 0 || epoch > ev.highestEpoch {
+		return false // no response follows such a grant, so the search need not try it
+	}
+	return ev.mayBeUnackedGrant(epoch, in.op.Owner)
 }

@@ -6,38 +6,51 @@ import (
 	"math"
 )
 
-// state is a key between two operations. Times are whole milliseconds, rounded down.
-// It is a value: steps make new ones.
+// state is what the model knows of a key between two operations. It is a value: a method returns a changed
+// copy, so that the search can go back. Times are whole milliseconds of the cluster clock.
+//
+// After a mutation without a response, the expiry is uncertain. For example:
+//
+//	                                 minExpiry  maxExpiry  pendingBy  pendingTTL
+//	the clock is at 5400                  6000       6000          -           -
+//	a renewal for 1000, no response       6400       6400       6000        1000
+//	the next response has clock 5700      6400       6700          -           -
+//	and it shows the expiry 6550          6550       6550          -           -
+//
+// The third row is the work of resolvePending, and the fourth that of narrowExpiry.
 type state struct {
 	epoch   uint64 // 0 if there is no record
 	owner   string
 	floor   uint64
 	evicted bool
-	// least is, without a record, the epoch that the key had before it was retired.
-	least uint64
+	// retiredEpoch is, without a record, the epoch that the key had before it was retired.
+	retiredEpoch uint64
 
 	// The lease expires between minExpiry and maxExpiry. They are equal once a response shows the expiry.
 	minExpiry, maxExpiry int64
-	// An indeterminate mutation is pending until the next response with a known time limits when it
-	// happened. It happened no later than pendingBy, and moved the expiry to at most pendingTTL after
-	// its own time. pendingTTL is nonePending if there is no such mutation.
+	// A mutation without a response is pending until the next response limits when it happened. It happened no
+	// later than pendingBy, and made the lease last for pendingTTL from then. maxExpiry does not include it
+	// yet. pendingTTL is nonePending if there is no such mutation.
 	pendingTTL, pendingBy int64
-	// over is set if the lease is known to have ended.
-	over bool
-	// now is a lower bound of the log's clock.
-	now int64
+	// knownEnded is set if the lease is known to have ended.
+	knownEnded bool
+	// clock is the latest time that the log is known to have reached.
+	clock int64
 
 	grants     *grant // of all epochs, the latest first
 	grantsHash uint64 // a hash of grants
 
-	// decided counts the mutations with known times so far. shown and alive count the responses
-	// with the current epoch.
-	decided, shown, alive int
-	// ended is set after the end of the history.
-	ended bool
+	// These count what the order so far contains. The rules compare them with the totals of the history, to
+	// abandon an order that has left out a response.
+	placedMutations int // successful mutations
+	placedResponses int // responses that show the current epoch
+	placedLive      int // those of them that show its lease as live
+
+	// historyEnded is set once all responses have been placed. Any further operations have no effect.
+	historyEnded bool
 }
 
-// grant is one grant and those before it.
+// grant is an element of a linked list, which states share. id is the request ID of the acquire.
 type grant struct {
 	epoch     uint64
 	owner, id string
@@ -45,19 +58,22 @@ type grant struct {
 }
 
 const (
-	// far is later than any time in a history, and small enough that adding to it does not overflow.
-	far = math.MaxInt64 / 4
+	// farFuture is later than any time in a history, and small enough that adding to it does not overflow.
+	farFuture = math.MaxInt64 / 4
 	// nonePending is the only negative value of state.pendingTTL.
 	nonePending = -1
+	// allGrants tells state.remembers to search without a limit.
+	allGrants = 0
 )
 
 func initial() state { return state{pendingTTL: nonePending} }
 
-var seed = maphash.MakeSeed()
+var hashSeed = maphash.MakeSeed()
 
+// hash lets porcupine recognize a state that it has visited. grantsHash stands in for the list of grants.
 func (s state) hash() uint64 {
 	s.grants = nil
-	return maphash.Comparable(seed, s)
+	return maphash.Comparable(hashSeed, s)
 }
 
 // equal compares two states. Their grants are compared by grantsHash, not by address.
@@ -67,24 +83,30 @@ func (s state) equal(other state) bool {
 	return s == other
 }
 
-// granted returns s with an epoch granted.
-func (s state) granted(epoch uint64, owner, id string) state {
+// withGrant returns s with a new grant. The caller sets the expiry.
+func (s state) withGrant(epoch uint64, owner, id string) state {
 	s.epoch = epoch
 	s.owner = owner
 	s.evicted = false
-	s.least = 0
+	s.retiredEpoch = 0
 	s.grants = &grant{epoch: s.epoch, owner: owner, id: id, before: s.grants}
-	s.grantsHash = maphash.Comparable(seed, [2]any{s.grantsHash, [2]string{owner, id}})
-	s.shown = 0
-	s.alive = 0
-	s.over = false
+	s.grantsHash = maphash.Comparable(hashSeed, [2]any{s.grantsHash, [2]string{owner, id}})
+	s.placedResponses = 0
+	s.placedLive = 0
+	s.knownEnded = false
 	s.pendingTTL = nonePending
 	return s
 }
 
-// retired returns s without its record, and without the request ids.
-func (s state) retired() state {
-	return state{least: s.epoch, pendingTTL: nonePending, now: s.now, decided: s.decided, ended: s.ended}
+// withoutRecord returns s after a retirement, which deletes the record and the request IDs.
+func (s state) withoutRecord() state {
+	return state{
+		retiredEpoch:    s.epoch,
+		pendingTTL:      nonePending,
+		clock:           s.clock,
+		placedMutations: s.placedMutations,
+		historyEnded:    s.historyEnded,
+	}
 }
 
 // isCurrent reports whether owner and id match the current grant.
@@ -95,16 +117,16 @@ func (s state) isCurrent(owner, id string) bool {
 	return s.grants.owner == owner && s.grants.id == id
 }
 
-// remembers reports whether owner and id match a recent grant, including the current one. most
-// limits the number of grants; 0 means all.
-func (s state) remembers(owner, id string, most int) bool {
+// remembers reports whether owner and id match one of the key's latest grants, of which it examines up to
+// limit.
+func (s state) remembers(owner, id string, limit int) bool {
 	if id == "" {
 		return false
 	}
 	n := 0
 	for g := s.grants; g != nil; g = g.before {
 		n++
-		if most != 0 && n > most {
+		if limit != allGrants && n > limit {
 			break
 		}
 		if g.owner == owner && g.id == id {
@@ -114,8 +136,8 @@ func (s state) remembers(owner, id string, most int) bool {
 	return false
 }
 
-// latestEnd returns the latest instant at which the lease may end.
-func (s state) latestEnd() int64 {
+// latestExpiry returns the latest instant at which the lease may end.
+func (s state) latestExpiry() int64 {
 	if s.pendingTTL == nonePending {
 		return s.maxExpiry
 	}
@@ -123,33 +145,39 @@ func (s state) latestEnd() int64 {
 }
 
 // hasEnded reports whether the lease has certainly ended by the log's clock.
-func (s state) hasEnded() bool { return s.over || s.now > s.latestEnd() }
+func (s state) hasEnded() bool { return s.knownEnded || s.clock > s.latestExpiry() }
 
-// endedBefore reports whether the lease has certainly ended before now. No mutation may be pending.
-func (s state) endedBefore(now int64) bool { return s.over || now > s.maxExpiry }
+// endedBefore reports whether the lease has certainly ended before clock. No mutation may be pending.
+func (s state) endedBefore(clock int64) bool { return s.knownEnded || clock > s.maxExpiry }
 
-// settle takes into account that the log's clock is at most now.
-func (s state) settle(now int64) state {
+// resolvePending includes the pending mutation in maxExpiry, given that it happened no later than clock.
+func (s state) resolvePending(clock int64) state {
 	if s.pendingTTL != nonePending {
-		s.maxExpiry = max(s.maxExpiry, min(now, s.pendingBy)+s.pendingTTL)
+		s.maxExpiry = max(s.maxExpiry, min(clock, s.pendingBy)+s.pendingTTL)
 		s.pendingTTL = nonePending
 	}
 	return s
 }
 
-// decide advances the log's clock to a time in [now, now+slack]. It returns false if the clock
-// would decrease.
-func (s state) decide(now, slack int64) (state, bool) {
-	if now+slack < s.now {
+// The values of advanceClock's slack.
+const (
+	exactTime     = 0 // the response has the time
+	roundingSlack = 1 // the time was computed from two rounded values
+)
+
+// advanceClock moves to an operation that happened between clock and clock+slack. It returns false if the log
+// had already passed that time.
+func (s state) advanceClock(clock, slack int64) (state, bool) {
+	if clock+slack < s.clock {
 		return s, false
 	}
-	s = s.settle(now + slack)
-	s.now = max(s.now, now)
+	s = s.resolvePending(clock + slack)
+	s.clock = max(s.clock, clock)
 	return s, true
 }
 
-// expiresAt narrows the expiry to at, and returns false if that is out of range.
-func (s state) expiresAt(at int64) (state, bool) {
+// narrowExpiry narrows the expiry to at, and returns false if that is out of range.
+func (s state) narrowExpiry(at int64) (state, bool) {
 	if at < s.minExpiry || at > s.maxExpiry {
 		return s, false
 	}
@@ -160,22 +188,22 @@ func (s state) expiresAt(at int64) (state, bool) {
 
 func (s state) String() string {
 	switch {
-	case s.epoch == 0 && s.least > 0:
-		return fmt.Sprintf("retired after epoch %d, clock %d ms or later", s.least, s.now)
+	case s.epoch == 0 && s.retiredEpoch > 0:
+		return fmt.Sprintf("retired after epoch %d, clock %d ms or later", s.retiredEpoch, s.clock)
 	case s.epoch == 0:
 		return "never granted"
 	}
 
 	end := fmt.Sprint(s.minExpiry)
-	if last := s.latestEnd(); last != s.minExpiry {
+	if last := s.latestExpiry(); last != s.minExpiry {
 		end = fmt.Sprintf("%d..%d", s.minExpiry, last)
-		if last >= far {
+		if last >= farFuture {
 			end = fmt.Sprintf("%d or later", s.minExpiry)
 		}
 	}
 
 	text := fmt.Sprintf("epoch %d of %q, ends at %s ms", s.epoch, s.owner, end)
-	if s.over {
+	if s.knownEnded {
 		text += " (over)"
 	}
 	if s.evicted {
@@ -184,5 +212,5 @@ func (s state) String() string {
 	if s.floor > 0 {
 		text += fmt.Sprintf(", floor %d", s.floor)
 	}
-	return text + fmt.Sprintf(", clock %d ms or later", s.now)
+	return text + fmt.Sprintf(", clock %d ms or later", s.clock)
 }

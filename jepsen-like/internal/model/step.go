@@ -14,7 +14,7 @@ import (
 //
 // For example, these responses are valid in this order. Times are milliseconds of the cluster clock:
 //
-//	operation             in.now  in.until  in.remaining  state afterwards
+//	operation           in.clock in.expiry  in.remaining  state afterwards
 //	A acquires for 1000     5000      6000          1000  epoch 1 of A, expires at 6000
 //	B is rejected: held               6000           700  the same, and the clock has reached 5300
 //	A renews for 1000       5400      6400          1000  expires at 6400
@@ -25,232 +25,243 @@ import (
 //
 // Responses are rounded to milliseconds, so a remaining time may differ by one from the model's.
 type rules struct {
+	// evidence summarizes all responses of the history, such as how many show each epoch.
 	evidence *evidence
-	// remembered is the number of a key's latest grants whose request IDs the store must recognize.
-	remembered int
+	// rememberedGrants is the number of a key's latest grants whose request IDs the store must recognize.
+	rememberedGrants int
 	// bases are the epochs after which a key without a record can begin, in order.
 	bases []uint64
-	// anyBeginning tries each indeterminate acquire after every base, not only the highest that
+	// tryAllBases tries each indeterminate acquire after every base, not only the highest that
 	// fits.
-	anyBeginning bool
-	// lookahead shortens the search: it rejects a step if the evidence shows that a later one must fail.
+	tryAllBases bool
+	// lookahead shortens the search. The state counts the responses placed so far, and the evidence has the
+	// totals. If a step would make a remaining response impossible, it is rejected immediately.
 	lookahead bool
 }
 
 // step applies in to s, and returns false if the transition is invalid.
 func (r *rules) step(s state, in *input) (state, bool) {
-	switch in.part {
+	switch in.role {
 	case endOfHistory:
-		s.ended = true
+		s.historyEnded = true
 		return s, true
-	case possible:
+	case indeterminate:
 		// An indeterminate operation. Placing it after the end of the history means that it had no effect.
-		if s.ended {
+		if s.historyEnded {
 			return s, true
 		}
-		return r.possible(s, in)
+		return r.assumeEffect(s, in)
 	}
 
-	if instantKnown(in.op) {
-		if r.lookahead && s.decided < in.rank {
+	if hasLogTime(in.op) {
+		if r.lookahead && s.placedMutations < in.rank {
 			// A mutation with an earlier time has not been placed yet, and could not follow this one.
 			return s, false
 		}
-		s.decided++
+		s.placedMutations++
 	}
+
+	// A retirement is the only operation that returns the record from before its effect.
 	if in.op.Kind.Op() == lease.OpRetire && in.op.Outcome == history.OK && in.op.Changed {
-		return r.retired(s, in)
+		return r.applyRetire(s, in)
 	}
 
 	// The record in the response must be that of the new state. Count the response for the lookahead.
-	next, ok := r.completed(s, in)
-	if !ok || !next.shows(in.op.Record) {
+	next, ok := r.applyResponse(s, in)
+	if !ok || !next.matchesRecord(in.op.Record) {
 		return s, false
 	}
-	next.shown++
-	if alive(in.op) {
-		next.alive++
+	next.placedResponses++
+	if showsLiveLease(in.op) {
+		next.placedLive++
 	}
 	return next, true
 }
 
-// shows reports whether a response may contain r in state s. The rule of each operation checks the expiry.
-func (s state) shows(r lease.Record) bool {
+// matchesRecord reports whether a response may contain r in state s. The rule of each operation checks the expiry.
+func (s state) matchesRecord(r lease.Record) bool {
 	sameGrant := s.epoch == r.Epoch && s.owner == r.Owner
 	sameMarks := s.floor == r.ForgottenAtEpoch && s.evicted == r.Evicted
 	return sameGrant && sameMarks && r.Session == 0
 }
 
-// completed applies an operation that has a result or a rejection.
-func (r *rules) completed(s state, in *input) (state, bool) {
+// applyResponse applies an operation that has a result or a rejection.
+func (r *rules) applyResponse(s state, in *input) (state, bool) {
 	switch in.op.Outcome {
 	case history.Held:
-		return r.held(s, in)
+		return r.applyHeld(s, in)
 	case history.Lost:
-		return r.lost(s, in)
+		return r.applyLost(s, in)
 	}
 
 	if in.op.Kind == history.Get {
-		return r.read(s, in)
+		return r.applyRead(s, in)
 	}
 
 	// A successful mutation advances the log's clock to its own time.
-	s, ok := s.decide(in.now, 0)
+	s, ok := s.advanceClock(in.clock, exactTime)
 	if !ok {
 		return s, false
 	}
 
 	switch in.op.Kind {
 	case history.Acquire:
-		return r.acquired(s, in)
+		return r.applyAcquire(s, in)
 	case history.Renew:
-		return r.renewed(s, in)
+		return r.applyRenew(s, in)
 	case history.Release:
-		return r.released(s, in)
+		return r.applyRelease(s, in)
 	case history.Evict, history.EvictNow:
-		return r.evicted(s, in)
+		return r.applyEvict(s, in)
 	case history.Retire, history.RetireWithFloor:
-		return s, s.epoch == 0 && in.until == 0 && in.remaining == 0 // there was nothing to retire
+		return s, s.epoch == 0 && in.expiry == 0 && in.remaining == 0 // there was nothing to retire
 	default:
-		return r.forgotten(s, in)
+		return r.applyForget(s, in)
 	}
 }
 
-// acquired applies an acquire that was granted by this attempt or a previous one.
-func (r *rules) acquired(s state, in *input) (state, bool) {
+// applyAcquire applies an acquire that was granted by this attempt or a previous one.
+func (r *rules) applyAcquire(s state, in *input) (state, bool) {
 	// A retry returns the grant that its request ID already has, which must still be live.
 	if !in.op.Changed {
-		if !s.isCurrent(in.op.Owner, in.id) || s.evicted || s.endedBefore(in.now) {
+		if !s.isCurrent(in.op.Owner, in.id) || s.evicted || s.endedBefore(in.clock) {
 			return s, false
 		}
-		s.minExpiry = max(s.minExpiry, in.now)
-		s, ok := s.expiresAt(in.until)
-		left := s.minExpiry - in.now
-		return s, ok && (in.remaining == min(left, in.ttl) || in.remaining == max(0, min(left-1, in.ttl)))
+		s.minExpiry = max(s.minExpiry, in.clock) // the lease was still live at that time
+		s, ok := s.narrowExpiry(in.expiry)
+
+		// The response has the time left, but no more than the requested TTL.
+		left := s.minExpiry - in.clock
+		exact := min(left, in.ttl)
+		roundedDown := max(0, min(left-1, in.ttl))
+		return s, ok && (in.remaining == exact || in.remaining == roundedDown)
 	}
 
 	// A new grant needs a free key, the next epoch and a new request ID. It lasts exactly its TTL.
 	epoch := in.op.Record.Epoch
-	if !r.mayGrant(s, in.now) || !r.mayFollow(s, epoch) || r.isRetry(s, in) {
+	if !r.mayGrant(s, in.clock) || !r.isNextEpoch(s, epoch) || r.isRetry(s, in) {
 		return s, false
 	}
-	s = s.granted(epoch, in.op.Owner, in.id)
-	s.minExpiry = in.now + in.ttl
-	s.maxExpiry = in.now + in.ttl
-	return s, in.until == s.maxExpiry && in.remaining == in.ttl
+	s = s.withGrant(epoch, in.op.Owner, in.id)
+	s.minExpiry = in.clock + in.ttl
+	s.maxExpiry = in.clock + in.ttl
+	return s, in.expiry == s.maxExpiry && in.remaining == in.ttl
 }
 
 // isRetry reports whether the store must recognize in's request ID as that of an earlier grant.
 func (r *rules) isRetry(s state, in *input) bool {
-	return !in.ownID && s.remembers(in.op.Owner, in.id, r.remembered)
+	return !in.idIsPlaceholder && s.remembers(in.op.Owner, in.id, r.rememberedGrants)
 }
 
 // mustStayAlive reports whether the lookahead forbids ending the lease, because responses that show
 // it as live remain to be linearized.
 func (r *rules) mustStayAlive(s state) bool {
-	return r.lookahead && s.alive < r.evidence.aliveOf(s.epoch)
+	return r.lookahead && s.placedLive < r.evidence.liveResponseCount(s.epoch)
 }
 
-// mayGrant reports whether the next epoch can be granted at now.
+// mayGrant reports whether the key can be free at now. All responses that show the current epoch must come
+// first.
 func (r *rules) mayGrant(s state, now int64) bool {
-	if r.lookahead && r.hasPendingResponses(s, 0) {
+	if r.lookahead && r.hasUnplacedResponses(s, 0) {
 		return false
 	}
-	return s.epoch == 0 || s.over || now >= s.minExpiry
+	return s.epoch == 0 || s.knownEnded || now >= s.minExpiry
 }
 
-// hasPendingResponses reports whether more than next responses with the current epoch remain to be
-// linearized. Epoch 0 can recur if the key can be retired.
-func (r *rules) hasPendingResponses(s state, next int) bool {
-	return (s.epoch > 0 || !r.evidence.retires) && s.shown+next < r.evidence.shownOf(s.epoch)
+// hasUnplacedResponses reports whether more than the allowed number of responses show the current epoch, and
+// have yet to be placed. They cannot be placed once the key has left that epoch.
+func (r *rules) hasUnplacedResponses(s state, allowed int) bool {
+	// The exception is epoch 0, "no record", to which a retirement returns the key.
+	neverRecurs := s.epoch > 0 || !r.evidence.mayBeRetired
+	return neverRecurs && s.placedResponses+allowed < r.evidence.responseCount(s.epoch)
 }
 
-// mayFollow reports whether epoch can be granted next. A key without a record starts one above a base, and
+// isNextEpoch reports whether epoch can be granted next. A key without a record starts one above a base, and
 // above any epoch that it had before it was retired.
-func (r *rules) mayFollow(s state, epoch uint64) bool {
+func (r *rules) isNextEpoch(s state, epoch uint64) bool {
 	if s.epoch > 0 {
 		return epoch == s.epoch+1
 	}
 	_, known := slices.BinarySearch(r.bases, epoch-1)
-	return known && epoch > s.least
+	return known && epoch > s.retiredEpoch
 }
 
-// renewed applies an acknowledged renewal. It changes nothing if the lease already lasts longer.
-func (r *rules) renewed(s state, in *input) (state, bool) {
-	end := in.now + in.ttl
-	renewable := namesCurrentGrant(s, in) && !s.evicted && !s.endedBefore(in.now)
-	if !renewable || in.until < end || in.remaining != in.ttl {
+// applyRenew applies an acknowledged renewal. It changes nothing if the lease already lasts longer.
+func (r *rules) applyRenew(s state, in *input) (state, bool) {
+	requestedExpiry := in.clock + in.ttl
+	renewable := namesCurrentGrant(s, in) && !s.evicted && !s.endedBefore(in.clock)
+	if !renewable || in.expiry < requestedExpiry || in.remaining != in.ttl {
 		return s, false
 	}
-	s.minExpiry = max(s.minExpiry, in.now)
+	s.minExpiry = max(s.minExpiry, in.clock) // the lease was still live at that time
 	if in.op.Changed {
-		if s.minExpiry > end || in.until != end {
+		if s.minExpiry > requestedExpiry || in.expiry != requestedExpiry {
 			return s, false
 		}
-		s.minExpiry = end
-		s.maxExpiry = end
+		s.minExpiry = requestedExpiry
+		s.maxExpiry = requestedExpiry
 		return s, true
 	}
-	return s.expiresAt(in.until)
+	return s.narrowExpiry(in.expiry)
 }
 
-// released applies an acknowledged release. It changes nothing if the lease has already ended.
-func (r *rules) released(s state, in *input) (state, bool) {
+// applyRelease applies an acknowledged release. It changes nothing if the lease has already ended.
+func (r *rules) applyRelease(s state, in *input) (state, bool) {
 	switch {
 	case !namesCurrentGrant(s, in) || in.remaining != 0:
 		return s, false
 	case in.op.Changed:
-		if s.endedBefore(in.now) || in.until != in.now || r.mustStayAlive(s) {
+		if s.endedBefore(in.clock) || in.expiry != in.clock || r.mustStayAlive(s) {
 			return s, false
 		}
-		s.minExpiry = in.now
-		s.maxExpiry = in.now
-		s.over = true
+		s.minExpiry = in.clock
+		s.maxExpiry = in.clock
+		s.knownEnded = true
 		return s, true
 	default:
-		return s.foundOver(in)
+		return s.applyAlreadyEnded(in)
 	}
 }
 
-// forgotten applies an acknowledged forget, which raises the floor to the current epoch.
-func (r *rules) forgotten(s state, in *input) (state, bool) {
+// applyForget applies an acknowledged forget, which raises the floor to the current epoch.
+func (r *rules) applyForget(s state, in *input) (state, bool) {
 	raisesFloor := s.floor < s.epoch
-	if !namesCurrentGrant(s, in) || s.endedBefore(in.now) || in.op.Changed != raisesFloor {
+	if !namesCurrentGrant(s, in) || s.endedBefore(in.clock) || in.op.Changed != raisesFloor {
 		return s, false
 	}
 	s.floor = s.epoch
-	s.minExpiry = max(s.minExpiry, in.now)
-	s, ok := s.expiresAt(in.until)
-	left := s.minExpiry - in.now
-	return s, ok && (in.remaining == left || in.remaining == max(0, left-1))
+	s.minExpiry = max(s.minExpiry, in.clock) // the lease was still live at that time
+	s, ok := s.narrowExpiry(in.expiry)
+	return s, ok && in.hasRemaining(s.minExpiry-in.clock)
 }
 
-// read applies a linearizable read, whose clock is not behind the log's.
-func (r *rules) read(s state, in *input) (state, bool) {
-	if in.now < s.now {
+// applyRead applies a linearizable read, whose clock is not behind the log's.
+func (r *rules) applyRead(s state, in *input) (state, bool) {
+	if in.clock < s.clock {
 		return s, false
 	}
-	s, ok := s.settle(in.now).expiresAt(in.until)
+	// Any indeterminate mutation so far happened before the read, which limits the expiry that it can have set.
+	s, ok := s.resolvePending(in.clock).narrowExpiry(in.expiry)
 	if !ok {
 		return s, false
 	}
 	if in.remaining == 0 {
-		return s.overBy(in.now)
+		return s.markEndedBy(in.clock)
 	}
-	left := s.minExpiry - in.now
-	return s, !s.over && (in.remaining == left || in.remaining == left+1)
+	left := s.minExpiry - in.clock
+	return s, !s.knownEnded && (in.remaining == left || in.remaining == left+1) // a read rounds up
 }
 
-// overBy records that the lease ended no later than now.
-func (s state) overBy(now int64) (state, bool) {
+// markEndedBy records that the lease ended no later than now. It returns false if the lease lasts longer.
+func (s state) markEndedBy(now int64) (state, bool) {
 	if s.epoch == 0 {
 		return s, true
 	}
-	if now < s.minExpiry && !s.over {
+	if now < s.minExpiry && !s.knownEnded {
 		return s, false
 	}
-	s.over = true
-	s.now = max(s.now, s.minExpiry)
+	s.knownEnded = true
+	s.clock = max(s.clock, s.minExpiry)
 	return s, true
 }
 
