@@ -7,8 +7,8 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
-// Counts reports whether op is included in statistics. Recovery probes are checked but not counted,
-// because their retries would distort the success rate.
+// Counts reports whether op is included in statistics. After each phase of faults, clients named "probe-NODE"
+// retry until their node serves again. They are left out, because they would distort the success rate.
 func Counts(op history.Op) bool { return !strings.HasPrefix(op.Client, "probe-") }
 
 // Completed reports whether outcome is a definite result, including a rejection.
@@ -29,8 +29,8 @@ func Percent(n, all int) string {
 	return fmt.Sprintf("%d.%d%%", 100*n/all, 1000*n/all%10)
 }
 
-// counted returns the operations that count.
-func counted(ops []history.Op) []history.Op {
+// withoutProbes returns the operations for which [Counts] is true.
+func withoutProbes(ops []history.Op) []history.Op {
 	var some []history.Op
 	for _, op := range ops {
 		if Counts(op) {

@@ -1,7 +1,8 @@
-// Package report renders a run and its verdict as a self-contained report.html, plus a porcupine
-// visualization of every key that is not linearizable.
+// Package report renders a chaos run and its verdict as a self-contained report.html. For each key whose
+// operations are not linearizable, it adds a "picture": a page drawn by porcupine, the linearizability checker.
+// Start reading at [Write].
 //
-// The timeline shows the holders' local views and the cluster's grants, not individual operations.
-// Cluster times are mapped to the harness clock through nearby responses, so they are accurate to
-// within a request's latency.
+// The report's timeline shows who owned each key, twice: as the holders believed (their local views), and as
+// the cluster granted it. Its axis is the harness clock, the real time since the run began. Cluster times are
+// mapped to that clock through nearby responses, so they are accurate to within a request's latency.
 package report

@@ -34,6 +34,7 @@ func exampleRun(length time.Duration, clients int, keys []string, wrap func(leas
 	run.Info.Name = "chaos"
 	run.Info.Options = map[string]string{"faults": "all", "nodes": "3", "time": length.String(), "out": "results"}
 	kinds := []string{"isolate one", "kill -9", "latency", "stop", "one-way loss"}
+	// Add a fault of 2 to 6 s every 5 s. They are only there to be drawn.
 	for i := range int(length / (5 * time.Second)) {
 		from := time.Duration(i)*5*time.Second + time.Second
 		node := run.Info.Nodes[i%3]
@@ -57,6 +58,7 @@ func keys(n int) []string {
 	return all
 }
 
+// writeReport checks run, writes its report to dir, and returns the verdict and the page.
 func writeReport(t *testing.T, dir string, run history.Run, o check.Options) (check.Verdict, string) {
 	t.Helper()
 	verdict := check.Run(run, o)
@@ -117,6 +119,7 @@ func TestReportSizeIsLimited(t *testing.T) {
 		perKey = 100 * time.Millisecond
 	}
 	run := exampleRun(length, 40, keys(20), leasetest.BrokenStores()["ForgetsForAnyone"])
+	// Pad the run with failed reads, which are cheap to check.
 	for n := len(run.Ops); len(run.Ops) < ops; n++ {
 		op := run.Ops[n%1000]
 		op.ID = n + 1_000_000
@@ -217,6 +220,8 @@ func TestTimelineShowsOnlyWorkloadKeys(t *testing.T) {
 	}
 }
 
+// The keys a and b belong to clients, and x, y and z to the workload. b and z have violations. So the
+// violations must be listed as z, b, and the timeline's rows as z, b, x, y, a.
 func TestReportStartsWithViolationsAndWorkloadKeys(t *testing.T) {
 	run := history.Run{
 		Ops:        []history.Op{{Client: "c1", Key: "a"}, {Client: "c1", Key: "b"}},

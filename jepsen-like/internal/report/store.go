@@ -11,20 +11,26 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// storeBars returns the bars that the report's timeline draws for each key: one for each grant, as the store
-// saw it. No single source has all grants, so it merges the responses, the stored history, the watch events and
-// the final records. A bar ends at the latest observed expiry, the release or the next grant.
-func storeBars(run history.Run, owner func(string) int) map[string][]bar {
-	clock := clockOf(run.Ops)
-	keys := map[string]map[uint64]*tenure{}
+// This file works out when each lease began and ended according to the cluster, which is called the store here.
+// The timeline draws each lease as a bar. The cluster reports times on its own clock, as a [lease.Instant], so
+// they must be converted to harness time, a [time.Duration] since the start of the run.
+
+// storeBars returns, for each key, one bar per epoch. ownerIndex gives the number by which a bar refers to its
+// owner.
+//
+// No single source has all grants, so it merges the responses to clients, the cluster's stored history, the
+// watch events and the final records.
+func storeBars(run history.Run, ownerIndex func(string) int) map[string][]bar {
+	clock := newClockMap(run.Ops)
+	tenures := map[string]map[uint64]*tenure{} // by key and epoch
 	tenureOf := func(key string, epoch uint64) *tenure {
-		if keys[key] == nil {
-			keys[key] = map[uint64]*tenure{}
+		if tenures[key] == nil {
+			tenures[key] = map[uint64]*tenure{}
 		}
-		if keys[key][epoch] == nil {
-			keys[key][epoch] = &tenure{}
+		if tenures[key][epoch] == nil {
+			tenures[key][epoch] = &tenure{}
 		}
-		return keys[key][epoch]
+		return tenures[key][epoch]
 	}
 	for _, op := range run.Ops {
 		if op.Record.Epoch > 0 && op.Kind != history.GetStale {
@@ -41,29 +47,39 @@ func storeBars(run history.Run, owner func(string) int) map[string][]bar {
 		}
 	}
 
+	// A session extends its leases without events, so only the final record may have the last expiry.
 	for _, r := range run.Records {
-		if t := keys[r.Key][r.Epoch]; t != nil { // a session extends a lease without an event
-			t.until = max(t.until, r.LeaseUntil)
+		if t := tenures[r.Key][r.Epoch]; t != nil {
+			t.latestExpiry = max(t.latestExpiry, r.LeaseUntil)
 		}
 	}
 	bars := map[string][]bar{}
-	for _, key := range slices.Sorted(maps.Keys(keys)) {
-		bars[key] = barsOf(keys[key], clock, owner)
+	for _, key := range slices.Sorted(maps.Keys(tenures)) {
+		bars[key] = barsOf(tenures[key], clock, ownerIndex)
 	}
 	return bars
 }
 
 // barsOf returns one bar for each epoch of a key. A bar is cut short where the next one begins.
-func barsOf(tenures map[uint64]*tenure, clock clock, owner func(string) int) []bar {
+func barsOf(tenures map[uint64]*tenure, clock clockMap, ownerIndex func(string) int) []bar {
 	var bars []bar
 	for _, epoch := range slices.Sorted(maps.Keys(tenures)) {
 		t := tenures[epoch]
-		b := bar{Owner: owner(t.owner), Epoch: epoch, From: millis(t.seen), Until: millis(clock.moment(t.end()))}
-		if t.granted != 0 {
-			b.From = millis(clock.moment(t.granted))
+		// The bar begins at the grant or, if that time is unknown, when the epoch was first seen.
+		b := bar{
+			Owner: ownerIndex(t.owner),
+			Epoch: epoch,
+			From:  millis(t.firstSeen),
+			Until: millis(clock.toHarnessTime(t.end())),
 		}
+		if t.grantedAt != 0 {
+			b.From = millis(clock.toHarnessTime(t.grantedAt))
+		}
+
+		// The times are approximate, so make sure that bars do not overlap, or end before they begin.
 		if n := len(bars); n > 0 && bars[n-1].Until > b.From {
-			bars[n-1].Until = max(bars[n-1].From, b.From)
+			previous := &bars[n-1]
+			previous.Until = max(previous.From, b.From)
 		}
 		b.Until = max(b.From, b.Until)
 		bars = append(bars, b)
@@ -73,103 +89,119 @@ func barsOf(tenures map[uint64]*tenure, clock clock, owner func(string) int) []b
 
 // tenure is what is known of one epoch of a key.
 type tenure struct {
-	owner    string
-	seen     time.Duration // harness time of the first observation
-	granted  lease.Instant // 0 if not known
-	released lease.Instant // 0 if not known
-	until    lease.Instant // latest observed expiry
+	owner        string
+	firstSeen    time.Duration // harness time of the first observation
+	grantedAt    lease.Instant // 0 if not known
+	endedAt      lease.Instant // when it was released, evicted or seen to expire; 0 if not known
+	latestExpiry lease.Instant // the latest that any source shows
 }
 
+// isEmpty reports whether nothing has been added yet. Every source names the owner.
+func (t *tenure) isEmpty() bool { return t.owner == "" }
+
+// addOp adds what the response to a client's operation shows.
 func (t *tenure) addOp(op history.Op) {
-	if t.owner == "" || op.Return < t.seen {
-		t.seen = op.Return
+	if t.isEmpty() || op.Return < t.firstSeen {
+		t.firstSeen = op.Return
 	}
 	t.owner = op.Record.Owner
-	t.until = max(t.until, op.Record.LeaseUntil)
+	t.latestExpiry = max(t.latestExpiry, op.Record.LeaseUntil)
 	switch {
-	case op.Outcome != history.OK || !op.Changed:
+	case op.Outcome != history.OK || !op.Changed: // it neither began nor ended the lease
 	case op.Kind == history.Acquire:
-		t.granted = op.Now
+		t.grantedAt = op.Now
 	case op.Kind == history.Release || op.Kind == history.EvictNow:
-		t.released = op.Now
+		t.endedAt = op.Now
 	}
 }
 
+// addEntry adds an entry of the stored history. An entry has no expiry, so its own time stands in for one.
 func (t *tenure) addEntry(e lease.HistoryEntry) {
 	t.owner = e.Owner
-	t.until = max(t.until, e.At)
+	t.latestExpiry = max(t.latestExpiry, e.At)
 	switch e.Op {
 	case lease.OpAcquire:
-		t.granted = e.At
+		t.grantedAt = e.At
 	case lease.OpRelease:
-		t.released = e.At
+		t.endedAt = e.At
 	}
 }
 
-// addEvent supplies the expiry of a holder's lease, whose responses are not recorded.
+// addEvent adds a watch event. The responses to holders are not recorded, so their expiries come from here.
 func (t *tenure) addEvent(w history.Watched) {
-	if t.owner == "" {
-		t.seen = w.When
+	if t.isEmpty() {
+		t.firstSeen = w.When
 	}
 	t.owner = w.Owner
-	t.until = max(t.until, w.LeaseUntil)
+	t.latestExpiry = max(t.latestExpiry, w.LeaseUntil)
 	switch {
 	case w.Event == lease.Acquired.String():
-		t.granted = w.At
-	case w.LeaseUntil <= w.At:
-		t.released = w.LeaseUntil
+		t.grantedAt = w.At
+	case w.LeaseUntil <= w.At: // the lease had ended by the time of the event
+		t.endedAt = w.LeaseUntil
 	}
 }
 
+// end returns the cluster time at which the bar ends.
 func (t *tenure) end() lease.Instant {
-	if t.released != 0 {
-		return t.released
+	if t.endedAt != 0 {
+		return t.endedAt
 	}
-	return t.until
+	return t.latestExpiry
 }
 
-// clock maps cluster time to harness time by extrapolating from the preceding response.
-type clock []sample
+// clockMap converts cluster time to harness time. The cluster clock pauses while there is no leader, so no
+// single offset fits. The map has a sample from each response, sorted by cluster time.
+type clockMap []sample
 
 // sample is the cluster time in a response, and the harness time at which the response arrived.
 type sample struct {
-	now    lease.Instant
-	moment time.Duration
+	clusterTime lease.Instant
+	harnessTime time.Duration
 }
 
-func clockOf(ops []history.Op) clock {
-	var c clock
+func newClockMap(ops []history.Op) clockMap {
+	var c clockMap
 	for _, op := range ops {
 		if op.Outcome == history.OK && op.Kind != history.GetStale && op.Now != 0 {
 			c = append(c, sample{op.Now, op.Return})
 		}
 	}
 	slices.SortFunc(c, func(a, b sample) int {
-		if a.now != b.now {
-			return cmp.Compare(a.now, b.now)
+		if a.clusterTime != b.clusterTime {
+			return cmp.Compare(a.clusterTime, b.clusterTime)
 		}
-		return cmp.Compare(a.moment, b.moment)
+		return cmp.Compare(a.harnessTime, b.harnessTime)
 	})
 	return c
 }
 
-// moment returns the harness time at which the cluster clock showed now.
+// toHarnessTime returns the harness time at which the cluster clock showed clusterTime.
 //
 // For example, if a response with the cluster time 50 s arrived at 2 s, then 50.3 s maps to 2.3 s, or to the
 // arrival of the next sample if that is earlier.
-func (c clock) moment(now lease.Instant) time.Duration {
+func (c clockMap) toHarnessTime(clusterTime lease.Instant) time.Duration {
 	if len(c) == 0 {
 		return 0
 	}
-	i := sort.Search(len(c), func(i int) bool { return c[i].now > now })
-	if i > 0 && c[i-1].now == now {
-		// Of several samples with exactly this time, use the first.
-		i = sort.Search(len(c), func(i int) bool { return c[i].now >= now }) + 1
+
+	// Count from the last sample that is not later than clusterTime. next is the index after that sample.
+	next := sort.Search(len(c), func(i int) bool { return c[i].clusterTime > clusterTime })
+	if next > 0 && c[next-1].clusterTime == clusterTime {
+		// Of several samples with exactly this time, use the one that arrived first.
+		firstEqual := sort.Search(len(c), func(i int) bool { return c[i].clusterTime >= clusterTime })
+		next = firstEqual + 1
 	}
-	before := c[max(i-1, 0)]
-	moment := before.moment + now.Sub(before.now)
-	if i < len(c) {
-		moment = min(moment, max(c[i].moment, before.moment)) // the clock may have lost time between them
+	before := c[0] // if all samples are later, count backward from the first
+	if next > 0 {
+		before = c[next-1]
 	}
-	return max(0, moment)
+
+	harnessTime := before.harnessTime + clusterTime.Sub(before.clusterTime)
+	if next < len(c) {
+		// The cluster clock had reached clusterTime when both samples had arrived, which can be in either order.
+		bothArrived := max(c[next].harnessTime, before.harnessTime)
+		harnessTime = min(harnessTime, bothArrived)
+	}
+	return max(0, harnessTime)
 }

@@ -8,6 +8,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// Epoch 1 is granted at 100 ms and released at 300. Epoch 2 is granted at 500, and renewed until 1800. The one
+// read tells the report how the cluster clock relates to harness time.
 func TestStoreBarsUseWatchEvents(t *testing.T) {
 	at := func(ms int64) lease.Instant { return lease.InstantFromMillis(5000 + ms) }
 	event := func(kind lease.EventKind, epoch uint64, now, until int64) history.Watched {

@@ -10,8 +10,9 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
-// timeline is what the page's script draws. All times are milliseconds on the harness's
-// clock.
+// timeline is the data that the page's script draws, as JSON: a row for each key and each process, a band for
+// each fault, and a mark for each violation. All times are milliseconds on the harness clock. Lists are never
+// nil, because the script expects arrays.
 type timeline struct {
 	Length float64     `json:"length"`
 	Owners []string    `json:"owners"`
@@ -24,17 +25,17 @@ type timeline struct {
 // keyLine is one key's ownership according to the holders and the cluster.
 type keyLine struct {
 	Name       string `json:"name"`
-	Workload   bool   `json:"workload"` // the application uses it
-	Service    bool   `json:"service"`  // it has requests instead of local views
-	LocalViews []bar  `json:"views"`
-	Store      []bar  `json:"store"`
+	Workload   bool   `json:"workload"` // holders or the user's service use it, not the harness's clients
+	Service    bool   `json:"service"`  // it belongs to the user's service, which reports no local views
+	LocalViews []bar  `json:"views"`    // when holders believed that they owned it
+	Store      []bar  `json:"store"`    // when the cluster had granted it
 }
 
 // bar is a time for which an owner held an epoch.
 type bar struct {
 	From  float64 `json:"f"`
 	Until float64 `json:"u"`
-	Owner int     `json:"o"`
+	Owner int     `json:"o"` // an index into timeline.Owners
 	Epoch uint64  `json:"e"`
 }
 
@@ -55,7 +56,10 @@ type nodeEvent struct {
 	Detail string  `json:"detail,omitempty"`
 }
 
-// mark is one violation. Key is an index into Keys, or -1.
+// noKey is the Key of a mark that belongs to no row.
+const noKey = -1
+
+// mark is one violation. Key is an index into Keys, or noKey.
 type mark struct {
 	Number int     `json:"n"`
 	Key    int     `json:"key"`
@@ -75,22 +79,23 @@ func timelineOf(run history.Run, violations []violation) timeline {
 	}
 	owners := map[string]int{}
 
-	// owner returns the index of a name in t.Owners, and adds the name if it is new.
-	owner := func(name string) int {
-		name = run.Replica(name)
+	// ownerIndex returns the index of a name in t.Owners, and adds the name if it is new.
+	ownerIndex := func(name string) int {
+		name = run.Replica(name) // for a service, show the replica instead of the owner name that it chose
 		if _, known := owners[name]; !known {
 			owners[name] = len(t.Owners)
 			t.Owners = append(t.Owners, name)
 		}
 		return owners[name]
 	}
-	views := localViewBars(run, owner)
-	store := storeBars(run, owner)
-	lines := map[string]int{}
+	views := localViewBars(run, ownerIndex)
+	store := storeBars(run, ownerIndex)
+	rows := map[string]int{} // each key's index in t.Keys
 	workload := workloadKeys(run)
 	leases := run.Leases()
 	for _, key := range keysOf(run, workload, violations) {
-		lines[key] = len(t.Keys)
+		rows[key] = len(t.Keys)
+		// The cluster knows a service's key, such as "acme", under another name, such as "notes/acme".
 		leaseKey, service := leases[key]
 		t.Keys = append(t.Keys, keyLine{
 			Name:       key,
@@ -105,13 +110,13 @@ func timelineOf(run history.Run, violations []violation) timeline {
 		t.Faults = append(t.Faults, faultBand{Text: faultText(f), From: millis(f.From), Until: millis(f.Until)})
 	}
 	for _, v := range violations {
-		line, known := lines[v.Key]
+		row, known := rows[v.Key]
 		if !known {
-			line = -1
+			row = noKey
 		}
 		t.Marks = append(t.Marks, mark{
 			Number: v.Number,
-			Key:    line,
+			Key:    row,
 			From:   millis(v.From),
 			Until:  millis(v.Until),
 			Text:   v.Check + ": " + v.Text,
@@ -161,8 +166,8 @@ func lengthOf(run history.Run) time.Duration {
 // workloadKeys returns the application's keys. The others belong to the harness's clients.
 func workloadKeys(run history.Run) map[string]bool {
 	keys := map[string]bool{}
-	for _, b := range run.LocalViews {
-		keys[b.Key] = true
+	for _, view := range run.LocalViews {
+		keys[view.Key] = true
 	}
 	for _, r := range run.Requests {
 		keys[r.Key] = true
@@ -173,12 +178,12 @@ func workloadKeys(run history.Run) map[string]bool {
 	return keys
 }
 
-// keysOf returns the keys to draw: first those with violations, then the workload's. Probe keys
-// appear only if they have a violation.
+// keysOf returns the keys to draw: first those with violations, then the workload's, then the clients'. The
+// keys with which the harness probes for recovery appear only if they have a violation.
 func keysOf(run history.Run, workload map[string]bool, violations []violation) []string {
 	keys := maps.Clone(workload)
 	violated := map[string]bool{}
-	for _, op := range counted(run.Ops) {
+	for _, op := range withoutProbes(run.Ops) {
 		keys[op.Key] = true
 	}
 	for _, v := range violations {
@@ -188,11 +193,15 @@ func keysOf(run history.Run, workload map[string]bool, violations []violation) [
 		}
 	}
 	return slices.SortedFunc(maps.Keys(keys), func(a, b string) int {
-		return cmp.Or(rank(violated, a)-rank(violated, b), rank(workload, a)-rank(workload, b), cmp.Compare(a, b))
+		return cmp.Or(
+			rank(violated, a)-rank(violated, b),
+			rank(workload, a)-rank(workload, b),
+			cmp.Compare(a, b),
+		)
 	})
 }
 
-// rank sorts the keys in first before all others.
+// rank returns 0 for a key in first, and 1 for any other, so that sorting by rank puts those keys first.
 func rank(first map[string]bool, key string) int {
 	if first[key] {
 		return 0
@@ -205,15 +214,15 @@ func nodeLines(run history.Run) []nodeLine {
 	for _, e := range run.Events {
 		events[e.Node] = append(events[e.Node], nodeEvent{At: millis(e.At), What: e.What, Detail: e.Detail})
 	}
-	lines := []nodeLine{}
+	rows := []nodeLine{}
 	for _, node := range slices.Sorted(maps.Keys(events)) {
-		lines = append(lines, nodeLine{Name: node, Events: events[node]})
+		rows = append(rows, nodeLine{Name: node, Events: events[node]})
 	}
-	return lines
+	return rows
 }
 
 // localViewBars merges the local views of each grant where they overlap or touch.
-func localViewBars(run history.Run, owner func(string) int) map[string][]bar {
+func localViewBars(run history.Run, ownerIndex func(string) int) map[string][]bar {
 	views := slices.SortedStableFunc(slices.Values(run.LocalViews), func(a, b history.LocalView) int {
 		return cmp.Compare(a.From, b.From)
 	})
@@ -223,21 +232,21 @@ func localViewBars(run history.Run, owner func(string) int) map[string][]bar {
 	}
 	latest := map[grant]int{} // the index of the grant's last bar
 	bars := map[string][]bar{}
-	for _, b := range views {
-		if b.Until <= b.From {
+	for _, view := range views {
+		if view.Until <= view.From {
 			continue
 		}
-		g := grant{b.Key, b.Holder, b.Epoch}
-		if i, known := latest[g]; known && millis(b.From) <= bars[b.Key][i].Until {
-			bars[b.Key][i].Until = max(bars[b.Key][i].Until, millis(b.Until))
+		g := grant{view.Key, view.Holder, view.Epoch}
+		if i, known := latest[g]; known && millis(view.From) <= bars[view.Key][i].Until {
+			bars[view.Key][i].Until = max(bars[view.Key][i].Until, millis(view.Until))
 			continue
 		}
-		latest[g] = len(bars[b.Key])
-		bars[b.Key] = append(bars[b.Key], bar{
-			From:  millis(b.From),
-			Until: millis(b.Until),
-			Owner: owner(b.Holder),
-			Epoch: b.Epoch,
+		latest[g] = len(bars[view.Key])
+		bars[view.Key] = append(bars[view.Key], bar{
+			From:  millis(view.From),
+			Until: millis(view.Until),
+			Owner: ownerIndex(view.Holder),
+			Epoch: view.Epoch,
 		})
 	}
 	return bars

@@ -14,7 +14,7 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
-// view is the template's data.
+// view is the data of the template page.html.
 type view struct {
 	Style  template.CSS
 	Script template.JS
@@ -22,19 +22,19 @@ type view struct {
 	Title        string
 	Status       check.Status
 	Headline     string
-	Facts        []fact
-	Options      []fact
-	Application  check.Verdict
-	Cluster      check.Verdict
+	Facts        []fact        // the seed, the duration and other totals
+	Options      []fact        // the run's settings
+	Application  check.Verdict // the checks of the user's program
+	Cluster      check.Verdict // the checks of leasenode itself
 	Waits        []check.Wait
 	Inconclusive []check.Check
 	Violations   []violation
 	Hidden       int // violations beyond the limit per checker
 	Outcomes     []share
-	Completed    string // percentage
-	Done         string // percentage
-	Kinds        []kindRow
-	Columns      []history.Outcome
+	Completed    string            // the percentage of operations with a definite result, even a rejection
+	Done         string            // the percentage that succeeded
+	Kinds        []kindRow         // the rows of the table of operations
+	Columns      []history.Outcome // its columns
 	Timeline     timeline
 	Events       []history.NodeEvent
 	Faults       []history.Fault
@@ -46,7 +46,7 @@ type fact struct{ Name, Value string }
 type violation struct {
 	check.Violation
 	Number  int
-	Picture string
+	Picture string // the file with porcupine's visualization of the key, if any
 }
 
 // share is the proportion of operations with one outcome.
@@ -56,6 +56,7 @@ type share struct {
 	Percent float64
 }
 
+// kindRow counts the operations of one kind. Counts has an element for each of view.Columns.
 type kindRow struct {
 	Kind   history.Kind
 	Counts []int
@@ -63,6 +64,7 @@ type kindRow struct {
 	Done   string // percentage that succeeded
 }
 
+// viewOf prepares the page's data. pictures maps a key to the file with its visualization.
 func viewOf(run history.Run, verdict check.Verdict, pictures map[string]string) view {
 	v := view{
 		Title:      titleOf(run.Info),
@@ -80,6 +82,7 @@ func viewOf(run history.Run, verdict check.Verdict, pictures map[string]string) 
 		v.Options = append(v.Options, fact{name, run.Info.Options[name]})
 	}
 
+	// List the violations on the application's keys first, because they matter most to its author.
 	violations := verdict.Violations()
 	workload := workloadKeys(run)
 	slices.SortStableFunc(violations, func(a, b check.Violation) int {
@@ -99,7 +102,7 @@ func viewOf(run history.Run, verdict check.Verdict, pictures map[string]string) 
 			v.Inconclusive = append(v.Inconclusive, c)
 		}
 	}
-	v.countOps(counted(run.Ops))
+	v.countOps(withoutProbes(run.Ops))
 	v.Timeline = timelineOf(run, v.Violations)
 	return v
 }
@@ -108,19 +111,20 @@ func titleOf(info history.Info) string {
 	return cmp.Or(info.Name, "run")
 }
 
+// factsOf returns the figures that summarize the run.
 func factsOf(run history.Run, verdict check.Verdict) []fact {
-	i := run.Info
-	facts := []fact{{"seed", strconv.FormatInt(i.Seed, 10)}}
-	if len(i.Nodes) > 0 {
-		facts = append(facts, fact{"nodes", fmt.Sprintf("%d (%s)", len(i.Nodes), strings.Join(i.Nodes, ", "))})
+	info := run.Info
+	facts := []fact{{"seed", strconv.FormatInt(info.Seed, 10)}}
+	if len(info.Nodes) > 0 {
+		facts = append(facts, fact{"nodes", fmt.Sprintf("%d (%s)", len(info.Nodes), strings.Join(info.Nodes, ", "))})
 	}
-	if !i.Began.IsZero() {
-		facts = append(facts, fact{"started", i.Began.UTC().Format("2006-01-02 15:04:05 UTC")})
+	if !info.Began.IsZero() {
+		facts = append(facts, fact{"started", info.Began.UTC().Format("2006-01-02 15:04:05 UTC")})
 	}
 
 	keys := workloadKeys(run)
 	clients := map[string]bool{}
-	ops := counted(run.Ops)
+	ops := withoutProbes(run.Ops)
 	for _, op := range ops {
 		keys[op.Key] = true
 		clients[op.Client] = true
@@ -143,7 +147,7 @@ func factsOf(run history.Run, verdict check.Verdict) []fact {
 	)
 }
 
-// countOps counts the operations by kind and outcome.
+// countOps fills in the statistics: v.Outcomes, v.Done, v.Completed and v.Kinds.
 func (v *view) countOps(ops []history.Op) {
 	byKind := map[history.Kind]map[history.Outcome]int{}
 	all := map[history.Outcome]int{}
