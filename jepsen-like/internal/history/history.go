@@ -3,6 +3,18 @@
 // [Run], so a saved run can be checked again.
 //
 // Unless noted, times are on the harness clock: the monotonic time since the run started.
+//
+// A run has these participants:
+//
+//   - Clients send random operations to the cluster. Each is recorded as an [Op].
+//   - Holders use the holder library. Their requests are not recorded, but they report when they believe that
+//     they own a key ([LocalView]), and each [Write] to the fenced resource, a stand-in for a database that
+//     rejects outdated epochs.
+//   - Watchers subscribe to all changes, and record them as [Watched] entries.
+//   - If a user's service is tested, the harness sends it appends and reads, each a [Request].
+//
+// Faults come in phases. After each phase, all faults are healed, and the harness measures a [Recovery] for
+// each node.
 package history
 
 import (
@@ -33,7 +45,8 @@ type Run struct {
 	Requests []Request
 }
 
-// Leases maps the keys of the user's service to their lease keys, or to "" if unknown.
+// Leases maps each key of the user's service, such as "acme", to the key of the lease that protects it, such as
+// "notes/acme", or to "" if that is unknown.
 func (run *Run) Leases() map[string]string {
 	leases := map[string]string{}
 	for _, r := range run.Requests {
@@ -44,7 +57,8 @@ func (run *Run) Leases() map[string]string {
 	return leases
 }
 
-// Replica returns the replica that uses an owner name, or else the name.
+// Replica returns the harness's name for the replica that acquires leases as owner. If none is known, it
+// returns owner.
 func (run *Run) Replica(owner string) string {
 	for _, e := range run.Events {
 		if e.What == OwnsAs && e.Detail == owner {
@@ -76,13 +90,13 @@ type Outcome string
 // The outcomes. OK, Held and Lost come with a record.
 const (
 	OK          Outcome = "ok"
-	Held        Outcome = "held"
-	Lost        Outcome = "lost"
+	Held        Outcome = "held"        // rejected: the key has a live lease
+	Lost        Outcome = "lost"        // rejected: the caller's lease has ended or was evicted
 	Unavailable Outcome = "unavailable" // definitely not applied
 	Unknown     Outcome = "unknown"     // may be applied at any later time
 	Invalid     Outcome = "invalid"     // rejected before reaching the log
-	Exhausted   Outcome = "exhausted"
-	// InUse rejects a retire because the key has a forgotten floor or waiters. It changes nothing.
+	Exhausted   Outcome = "exhausted"   // rejected: a limit was reached
+	// InUse rejects a retire, because the key has a floor (see Forget) or clients are waiting for it.
 	InUse Outcome = "in-use"
 )
 
@@ -99,12 +113,12 @@ const (
 	Acquire  Kind = "acquire"
 	Renew    Kind = "renew"
 	Release  Kind = "release"
-	Forget   Kind = "forget"
+	Forget   Kind = "forget" // declares the key's data erased, by raising its "floor" to the current epoch
 	Get      Kind = "get"
 	GetStale Kind = "get-stale"
 
-	// Admin operations. Evict lets a lease expire; EvictNow ends it immediately. Retire rejects a
-	// key with a forgotten floor; RetireWithFloor does not.
+	// Admin operations. Evict forbids renewals, so that a lease expires; EvictNow ends it immediately. Retire
+	// deletes the record of a free key, unless it has a floor; RetireWithFloor deletes it even then.
 	Evict           Kind = "evict"
 	EvictNow        Kind = "evict-now"
 	Retire          Kind = "retire"
@@ -139,8 +153,10 @@ func (k Kind) Op() lease.Op {
 // IsAdmin reports whether k is an admin operation.
 func (k Kind) IsAdmin() bool { return k.Op() == lease.OpEvict || k.Op() == lease.OpRetire }
 
-// Op is one client operation, from call to return. Either all mutations of a key must be recorded
-// or, for holders' keys, only the admin operations.
+// Op is one client operation, from call to return.
+//
+// The checkers expect one of two things for each key. For a key of the clients, the run has all mutations. For
+// a key of the holders, it has only the admin operations.
 type Op struct {
 	// ID is unique within the run.
 	ID int `json:"id"`
@@ -168,10 +184,11 @@ type Op struct {
 	Record lease.Record `json:"record"`
 	// Now is the result's cluster clock, with millisecond precision. It is 0 for a rejection.
 	Now lease.Instant `json:"now,omitempty"`
-	// Remaining comes from the result or rejection.
+	// Remaining is the time left on the lease, according to the result or rejection.
 	Remaining time.Duration `json:"remaining,omitempty"`
-	Changed   bool          `json:"changed,omitempty"`
-	Error     string        `json:"error,omitempty"`
+	// Changed is false for a success that left the record as it was, such as a repeated release.
+	Changed bool   `json:"changed,omitempty"`
+	Error   string `json:"error,omitempty"`
 }
 
 // Request appends a value to a key of the user's service, or reads the key's values.
@@ -206,8 +223,8 @@ type LocalView struct {
 	Released bool `json:"released,omitempty"`
 }
 
-// RoundInterval is the length of a round of writes. A holder's progress is counted in rounds, so
-// that a batch counts once.
+// RoundInterval groups a holder's writes into rounds: those within this time count as one. The harness measures
+// progress in rounds, so that one batch of many writes does not look like continued work.
 const RoundInterval = 100 * time.Millisecond
 
 // Write is one attempt to write to the fenced resource of a key.
@@ -216,7 +233,7 @@ type Write struct {
 	Seq      int           `json:"seq"`
 	Holder   string        `json:"holder"`
 	Key      string        `json:"key"`
-	Token    uint64        `json:"token"`
+	Token    uint64        `json:"token"` // the epoch of the holder's lease
 	At       time.Duration `json:"at"`
 	Accepted bool          `json:"accepted"`
 }
@@ -239,7 +256,7 @@ type NodeEvent struct {
 	Detail string `json:"detail,omitempty"`
 }
 
-// The events of owner faults.
+// Values of [NodeEvent.What] for owner faults, which disable the owner of a key so that another must take over.
 const (
 	NoTakeover = "no takeover" // Detail has the reason
 	OwnsAs     = "owns as"     // Detail is an owner name of the replica
@@ -247,7 +264,8 @@ const (
 	NoEffect   = "no effect"   // like Untested, but the run is inconclusive
 )
 
-// Canary is the Node of the events of the workload that observes a slow cluster.
+// Canary is the [NodeEvent.Node] of the canary, a workload that holds leases while the cluster is merely slow,
+// and reports any disruption.
 const Canary = "canary"
 
 // The events of [Canary].

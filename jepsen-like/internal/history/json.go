@@ -9,7 +9,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// These types define the JSON form of the domain types. Times and durations are nanoseconds.
+// This file converts the types of package lease to and from their form in a history file. They have no JSON
+// tags, so each has a counterpart here, its "shape". Times and durations are nanoseconds.
 
 type recordJSON struct {
 	Key              string            `json:"key"`
@@ -34,9 +35,10 @@ type entryJSON struct {
 	Wall    time.Time       `json:"wall,omitzero"`
 }
 
-// plainOp is an Op without its methods; opJSON's record shadows its own.
+// plainOp is an Op without its methods, so that encoding it does not call MarshalJSON again.
 type plainOp Op
 
+// opJSON is the shape of an [Op]. Its Record field hides that of the embedded plainOp.
 type opJSON struct {
 	plainOp
 	Record *recordJSON `json:"record,omitempty"`

@@ -63,6 +63,8 @@ func (r *Recorder) add(l jsonLine) {
 	}
 }
 
+// addLine stores the one field that is set in l. The Recorder and [Read] both use it, so they build the same
+// run.
 func (run *Run) addLine(l jsonLine) error {
 	switch {
 	case l.Info != nil:
@@ -112,7 +114,7 @@ func (r *Recorder) NextID() int {
 func (r *Recorder) AddOp(op Op) { r.add(jsonLine{Op: &op}) }
 
 // AddLocalView adds a local view of a holder.
-func (r *Recorder) AddLocalView(b LocalView) { r.add(jsonLine{LocalView: &b}) }
+func (r *Recorder) AddLocalView(view LocalView) { r.add(jsonLine{LocalView: &view}) }
 
 // AddWrite adds an attempt to write to the resource.
 func (r *Recorder) AddWrite(w Write) { r.add(jsonLine{Write: &w}) }

@@ -6,6 +6,11 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// A watcher follows the changes of all keys. It first receives a listing of the current records, and then an
+// event for each change. Its position is an index in the cluster's log. Its entries typically look like this:
+//
+//	began, reset, listed, listed, event, event, reached, event, reached
+
 // Mark is the type of a [Watched] entry.
 type Mark string
 
@@ -40,7 +45,8 @@ type Watched struct {
 	// Renewals is set if the watcher requested renewal events.
 	Renewals bool `json:"renewals,omitempty"`
 
-	// Event is the result of [lease.EventKind.String].
+	// Event is the kind of an event, such as "acquired". The fields from Key to Evicted are those of the
+	// [lease.Record] in an event or a listing.
 	Event      string          `json:"event,omitempty"`
 	Key        string          `json:"key,omitempty"`
 	Owner      string          `json:"owner,omitempty"`
