@@ -8,6 +8,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// The admin operations are evict, which revokes a lease, and retire, which deletes the record of a free key. A
+// key has a "floor" once its owner has called Forget, to declare its data erased. Retiring such a key loses
+// that information, so it needs an explicit request.
+
 // Rule is a rule for admin operations that a run can disable.
 type Rule string
 
@@ -37,7 +41,7 @@ type adminStore struct {
 // keyState is a record with the owners and request IDs of its grants.
 type keyState struct {
 	lease.Record
-	attempts [][2]string
+	grants [][2]string // owner and request ID, oldest first
 }
 
 // follows reports whether the rule r is enabled.
@@ -66,18 +70,18 @@ func (s *adminStore) do(m lease.Mutation) (lease.Result, error) {
 func (s *adminStore) acquire(m lease.Mutation, k *keyState) (lease.Result, error) {
 	now := s.now()
 	left := k.RemainingAt(now)
-	attempt := [2]string{m.Owner, m.RequestID}
-	known := m.RequestID != "" && slices.Contains(k.attempts, attempt)
-	retriesCurrentGrant := known && k.attempts[len(k.attempts)-1] == attempt
+	request := [2]string{m.Owner, m.RequestID}
+	isRetry := m.RequestID != "" && slices.Contains(k.grants, request)
+	retriesCurrentGrant := isRetry && k.grants[len(k.grants)-1] == request
 	switch {
 	case retriesCurrentGrant && left > 0 && !k.Evicted:
 		return lease.Result{Record: k.Record, Now: now, Remaining: min(left, m.TTL)}, nil
-	case known:
+	case isRetry:
 		return lease.Result{}, &lease.LostError{Record: k.Record, Remaining: left}
 	case left > 0:
 		return lease.Result{}, &lease.HeldError{Record: k.Record, Remaining: left}
 	case k.Epoch == 0 && s.follows(BaseEpoch):
-		k.Epoch = s.base
+		k.Epoch = s.base // a new key starts above all retired epochs, so that none repeats
 	}
 
 	s.keys[m.Key] = k
@@ -85,7 +89,7 @@ func (s *adminStore) acquire(m lease.Mutation, k *keyState) (lease.Result, error
 	k.Owner = m.Owner
 	k.Evicted = false
 	k.LeaseUntil = now.Add(m.TTL)
-	k.attempts = append(k.attempts, attempt)
+	k.grants = append(k.grants, request)
 	return s.recordChange(m, k, m.TTL)
 }
 
@@ -93,10 +97,10 @@ func (s *adminStore) acquire(m lease.Mutation, k *keyState) (lease.Result, error
 func (s *adminStore) applyAsOwner(m lease.Mutation, k *keyState) (lease.Result, error) {
 	now := s.now()
 	left := k.RemainingAt(now)
-	mine := k.Epoch > 0 && k.Epoch == m.Epoch && k.Owner == m.Owner
+	namesCurrentGrant := k.Epoch > 0 && k.Epoch == m.Epoch && k.Owner == m.Owner
 	evicted := m.Op == lease.OpRenew && k.Evicted && s.follows(NoRenewalOfTheEvicted)
-	tooLate := left == 0 && m.Op != lease.OpRelease
-	if !mine || tooLate || evicted {
+	tooLate := left == 0 && m.Op != lease.OpRelease // releasing one's own expired lease succeeds
+	if !namesCurrentGrant || tooLate || evicted {
 		return lease.Result{}, &lease.LostError{Record: k.Record, Remaining: left}
 	}
 
@@ -112,12 +116,13 @@ func (s *adminStore) applyAsOwner(m lease.Mutation, k *keyState) (lease.Result, 
 		k.ForgottenAtEpoch = k.Epoch
 	}
 
-	moved := k.LeaseUntil != before.LeaseUntil || k.ForgottenAtEpoch != before.ForgottenAtEpoch
-	if !moved && m.Op != lease.OpRenew {
+	// A renewal enters the history even if it changes nothing. The other operations do not.
+	changed := k.LeaseUntil != before.LeaseUntil || k.ForgottenAtEpoch != before.ForgottenAtEpoch
+	if !changed && m.Op != lease.OpRenew {
 		return lease.Result{Record: k.Record, Now: now, Remaining: left}, nil
 	}
 	result, err := s.recordChange(m, k, left)
-	result.Changed = moved
+	result.Changed = changed
 	return result, err
 }
 
@@ -129,11 +134,11 @@ func (s *adminStore) evict(m lease.Mutation, k *keyState) (lease.Result, error) 
 	switch {
 	case k.Epoch == 0 || k.Epoch != m.Epoch:
 		return lease.Result{}, &lease.LostError{Record: k.Record, Remaining: left}
-	case left == 0 || k.Evicted && !immediate:
+	case left == 0 || (k.Evicted && !immediate): // there is nothing left to do
 		return lease.Result{Record: k.Record, Now: now, Remaining: left}, nil
 	}
 	k.Evicted = true
-	if immediate && s.follows(ImmediateEvictionEnds) || !s.follows(EvictionAtEndWaits) {
+	if (immediate && s.follows(ImmediateEvictionEnds)) || !s.follows(EvictionAtEndWaits) {
 		k.LeaseUntil = now
 	}
 	return s.recordChange(m, k, k.RemainingAt(now))

@@ -22,86 +22,87 @@ const (
 // to the store, and receive records the response. A "local view" is an interval in which the client believes
 // that it holds the key.
 type client struct {
-	world *generator
-	name  string
-	key   string
+	generator *generator // has the simulated time, the random source, the store and the run
+	name      string
+	key       string
 
-	epoch     uint64 // 0 if it has no lease that it knows of
-	requestID string // of the pending acquire
-	attempts  int
-	views     int    // index of the first local view of this grant
-	seen      uint64 // latest observed epoch
+	epoch        uint64 // 0 if it has no lease that it knows of
+	requestID    string // of the current acquire; kept after a timeout, so that the next one is a retry
+	acquires     int    // numbers the request IDs
+	firstView    int    // where the views of the current grant begin in the run's LocalViews
+	highestEpoch uint64 // in any response so far
 }
 
 // next chooses and sends the next operation.
 func (c *client) next() {
-	g := c.world
+	g := c.generator
 	if g.now > g.setup.Length {
 		return
 	}
 	switch {
-	case g.setup.Operators && g.chance(15):
-		c.operate()
+	case g.setup.Operators && g.percentChance(15):
+		c.sendAdminOp()
 	case g.setup.Guessing:
 		c.guess()
-	case g.chance(20):
+	case g.percentChance(20):
 		c.send(history.Op{Kind: history.Get})
-	case g.chance(8):
+	case g.percentChance(8):
 		c.send(history.Op{Kind: history.GetStale})
 	case c.epoch == 0:
 		if c.requestID == "" {
-			c.beginAttempt()
+			c.newRequestID()
 		}
 		c.send(history.Op{Kind: history.Acquire, Owner: c.name, TTL: c.ttl(), RequestID: c.requestID})
-	case g.chance(12):
+	case g.percentChance(12):
 		c.endLocalViews(g.now)
 		c.send(history.Op{Kind: history.Release, Owner: c.name, Epoch: c.epoch})
-	case g.chance(10):
+	case g.percentChance(10):
 		c.send(history.Op{Kind: history.Forget, Owner: c.name, Epoch: c.epoch})
-	case g.chance(8): // away for longer than the lease lasts
+	case g.percentChance(8): // away for longer than the lease lasts
 		g.after(3*time.Second+g.upTo(time.Second), c.next)
 	default:
 		c.send(history.Op{Kind: history.Renew, Owner: c.name, Epoch: c.epoch, TTL: c.ttl()})
 	}
 }
 
-func (c *client) beginAttempt() {
-	c.attempts++
-	c.requestID = fmt.Sprintf("%s/%d", c.name, c.attempts)
+func (c *client) newRequestID() {
+	c.acquires++
+	c.requestID = fmt.Sprintf("%s/%d", c.name, c.acquires)
 }
 
 // guess sends a random operation, regardless of previous responses.
 func (c *client) guess() {
-	g := c.world
+	g := c.generator
 	switch {
-	case g.chance(15):
+	case g.percentChance(15):
 		c.send(history.Op{Kind: history.Get})
-	case g.chance(50):
-		if c.requestID == "" || g.chance(30) {
-			c.beginAttempt()
+	case g.percentChance(50):
+		if c.requestID == "" || g.percentChance(30) {
+			c.newRequestID()
 		}
 		c.send(history.Op{Kind: history.Acquire, Owner: c.name, TTL: c.ttl(), RequestID: c.requestID})
-	case g.chance(33):
+	case g.percentChance(33):
 		c.send(history.Op{Kind: history.Release, Owner: c.name, Epoch: c.latestEpoch()})
-	case g.chance(50):
+	case g.percentChance(50):
 		c.send(history.Op{Kind: history.Forget, Owner: c.name, Epoch: c.latestEpoch()})
 	default:
 		c.send(history.Op{Kind: history.Renew, Owner: c.name, Epoch: c.latestEpoch(), TTL: c.ttl()})
 	}
 }
 
-// latestEpoch returns the client's estimate of the key's epoch.
+// latestEpoch returns the client's estimate of the key's epoch. A guessing client adds up to 2, to hit grants
+// whose responses were lost.
 func (c *client) latestEpoch() uint64 {
-	if c.world.setup.Guessing {
-		return max(1, c.seen+c.world.random.Uint64N(3))
+	if c.generator.setup.Guessing {
+		return max(1, c.highestEpoch+c.generator.random.Uint64N(3))
 	}
-	return max(1, c.seen)
+	return max(1, c.highestEpoch)
 }
 
-// operate sends a random admin operation.
-func (c *client) operate() {
+// sendAdminOp sends a random admin operation.
+func (c *client) sendAdminOp() {
 	kinds := []history.Kind{history.Evict, history.EvictNow, history.Retire, history.RetireWithFloor}
-	op := history.Op{Kind: kinds[c.world.random.IntN(len(kinds))]}
+	op := history.Op{Kind: kinds[c.generator.random.IntN(len(kinds))]}
 	if op.Kind.Op() == lease.OpEvict {
 		op.Epoch = c.latestEpoch()
 	}
@@ -110,12 +111,12 @@ func (c *client) operate() {
 
 // ttl varies, so that a renewal can request less than the remaining time.
 func (c *client) ttl() time.Duration {
-	return time.Second + time.Duration(c.world.random.IntN(1500))*time.Millisecond
+	return time.Second + time.Duration(c.generator.random.IntN(1500))*time.Millisecond
 }
 
 // send passes op through the lossy network.
 func (c *client) send(op history.Op) {
-	g := c.world
+	g := c.generator
 	g.nextID++
 	op.ID = g.nextID
 	op.Client = c.name
@@ -124,7 +125,7 @@ func (c *client) send(op history.Op) {
 	op.Call = g.now
 	requestDelay := g.upTo(40 * time.Millisecond)
 	responseDelay := g.upTo(40 * time.Millisecond)
-	if !g.chance(g.setup.Loss) {
+	if !g.percentChance(g.setup.Loss) {
 		g.after(requestDelay, func() {
 			c.perform(&op)
 			g.after(responseDelay, func() { c.receive(op) })
@@ -147,18 +148,18 @@ func (c *client) send(op history.Op) {
 		op.Outcome = history.Unknown
 		op.Error = "request timed out"
 		if op.Kind == history.Get || op.Kind == history.GetStale {
-			op.Outcome = history.Unavailable
+			op.Outcome = history.Unavailable // a read has no effect to be unsure of
 		}
 		c.receive(op)
 	})
 }
 
-// perform applies op to the store, and records the result with wire precision.
+// perform applies op to the store, and sets its outcome.
 func (c *client) perform(op *history.Op) {
 	ctx := context.Background()
 	var result lease.Result
 	var err error
-	store := c.world.store
+	store := c.generator.store
 	switch op.Kind {
 	case history.Acquire:
 		result, err = store.Acquire(ctx, lease.AcquireRequest{
@@ -174,7 +175,7 @@ func (c *client) perform(op *history.Op) {
 	case history.Forget:
 		result, err = store.Forget(ctx, lease.ForgetRequest{Key: op.Key, Owner: op.Owner, Epoch: op.Epoch})
 	case history.Evict, history.EvictNow, history.Retire, history.RetireWithFloor:
-		result, err = c.world.operated.do(lease.Mutation{
+		result, err = c.generator.adminStore.do(lease.Mutation{
 			Op:    op.Kind.Op(),
 			Key:   op.Key,
 			Epoch: op.Epoch,
@@ -186,7 +187,7 @@ func (c *client) perform(op *history.Op) {
 	default:
 		result, err = store.Get(ctx, lease.GetRequest{Key: op.Key, Consistency: lease.Stale})
 	}
-	note(op, result, err)
+	setOutcome(op, result, err)
 }
 
 var modes = map[history.Kind]lease.Mode{
@@ -196,8 +197,9 @@ var modes = map[history.Kind]lease.Mode{
 	history.RetireWithFloor: lease.RetireWithFloor,
 }
 
-// note stores a result or an error in op.
-func note(op *history.Op, result lease.Result, err error) {
+// setOutcome stores a result or an error in op. It rounds to milliseconds as the real API does: the remaining
+// time is rounded down for a mutation's result, and up for reads and rejections.
+func setOutcome(op *history.Op, result lease.Result, err error) {
 	var held *lease.HeldError
 	var lost *lease.LostError
 	switch {
@@ -205,7 +207,7 @@ func note(op *history.Op, result lease.Result, err error) {
 		op.Outcome = history.OK
 		op.Record = result.Record
 		op.Changed = result.Changed
-		op.Now = wireInstant(result.Now)
+		op.Now = truncateToMillis(result.Now)
 		op.Remaining = result.Remaining.Truncate(time.Millisecond)
 		if op.Kind == history.Get || op.Kind == history.GetStale {
 			op.Remaining = roundUp(result.Remaining)
@@ -225,7 +227,7 @@ func note(op *history.Op, result lease.Result, err error) {
 		op.Outcome = history.Unknown
 		op.Error = err.Error()
 	}
-	op.Record.LeaseUntil = wireInstant(op.Record.LeaseUntil)
+	op.Record.LeaseUntil = truncateToMillis(op.Record.LeaseUntil)
 }
 
 func roundUp(d time.Duration) time.Duration {
@@ -234,18 +236,18 @@ func roundUp(d time.Duration) time.Duration {
 
 // receive handles a response or timeout, and schedules the next operation.
 func (c *client) receive(op history.Op) {
-	g := c.world
+	g := c.generator
 	op.Return = g.now
 	g.run.Ops = append(g.run.Ops, op)
-	c.seen = max(c.seen, op.Record.Epoch)
+	c.highestEpoch = max(c.highestEpoch, op.Record.Epoch)
 	switch {
-	case op.Kind.IsAdmin(), g.setup.Guessing:
+	case op.Kind.IsAdmin(), g.setup.Guessing: // the client does not act as a holder
 	case op.Kind == history.Acquire && op.Outcome == history.OK:
 		c.requestID = ""
 		c.epoch = op.Record.Epoch
-		c.views = len(g.run.LocalViews)
+		c.firstView = len(g.run.LocalViews)
 		c.recordLocalView(op)
-	case op.Kind == history.Acquire && op.Outcome != history.Unknown:
+	case op.Kind == history.Acquire && op.Outcome != history.Unknown: // rejected, so do not retry it
 		c.requestID = ""
 	case op.Kind == history.Renew && op.Outcome == history.OK:
 		c.recordLocalView(op)
@@ -256,10 +258,10 @@ func (c *client) receive(op history.Op) {
 	g.after(g.upTo(300*time.Millisecond), c.next)
 }
 
-// recordLocalView records a view from now to the deadline. The client writes now and again later,
-// possibly with a stale token.
+// recordLocalView records that the client relies on its lease from now until its deadline. The client also
+// writes to the fenced resource twice: now, and up to 5 s later, when its epoch may be outdated.
 func (c *client) recordLocalView(op history.Op) {
-	g := c.world
+	g := c.generator
 	deadline := op.Call + op.Remaining - margin
 	if deadline <= g.now {
 		return
@@ -278,10 +280,10 @@ func (c *client) recordLocalView(op history.Op) {
 
 // endLocalViews ends the client's local views at the given time.
 func (c *client) endLocalViews(at time.Duration) {
-	for i := c.views; i < len(c.world.run.LocalViews); i++ {
-		b := &c.world.run.LocalViews[i]
-		if b.Holder == c.name && b.Key == c.key && b.Epoch == c.epoch {
-			b.Until = max(b.From, min(b.Until, at))
+	for i := c.firstView; i < len(c.generator.run.LocalViews); i++ {
+		view := &c.generator.run.LocalViews[i]
+		if view.Holder == c.name && view.Key == c.key && view.Epoch == c.epoch {
+			view.Until = max(view.From, min(view.Until, at))
 		}
 	}
 }

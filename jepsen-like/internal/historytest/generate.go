@@ -28,9 +28,11 @@ type Setup struct {
 	Attempts int
 	// Wrap, if set, injects a bug into the store.
 	Wrap func(lease.Store) lease.Store
-	// Operators adds admin operations, using a store in which the rule Without is disabled.
+	// Operators adds the admin operations evict and retire. It selects a store that supports them, so Wrap has
+	// no effect.
 	Operators bool
-	Without   Rule
+	// Without, if set, injects a bug into that store, by disabling one of its rules.
+	Without Rule
 	// Guessing makes clients send random operations with guessed epochs and old request IDs. With a
 	// high Loss, entire leases go unobserved. There are no local views or writes.
 	Guessing bool
@@ -45,21 +47,22 @@ type store interface {
 	Get(ctx context.Context, req lease.GetRequest) (lease.Result, error)
 }
 
-// generator builds a run.
+// generator builds a run. It is a discrete-event simulation: clients schedule actions, and loop executes them
+// in time order. It also plays the fenced resource, which rejects a write whose epoch ("token") is outdated.
 type generator struct {
 	setup  Setup
 	random *rand.Rand
 	clock  *leasetest.ManualClock
-	memory *leasetest.Memory
-	store  store
-	// operated is the store if Setup.Operators is set.
-	operated *adminStore
-	run      history.Run
-	events   []event
-	now      time.Duration
-	nextID   int
-	tokens   map[string]uint64 // the highest that each key's resource has seen
-	seqs     map[string]int
+	memory *leasetest.Memory // a correct store
+	store  store             // what clients call: memory, its wrapper, or adminStore
+	// adminStore is the store if Setup.Operators is set.
+	adminStore   *adminStore
+	run          history.Run
+	events       []event           // sorted by time
+	now          time.Duration     // the virtual time since the start
+	nextID       int               // the ID of the latest operation
+	highestToken map[string]uint64 // the highest that each key's resource has seen
+	writeCount   map[string]int    // by key
 }
 
 // event is an action that is scheduled in virtual time.
@@ -73,29 +76,29 @@ func Generate(s Setup) history.Run {
 	clock := leasetest.NewManualClock(time.Unix(1_700_000_000, 123_456_789))
 	memory := leasetest.NewMemory(clock)
 	g := &generator{
-		setup:  s,
-		random: rand.New(rand.NewPCG(s.Seed, 1)),
-		clock:  clock,
-		memory: memory,
-		store:  memory,
-		tokens: map[string]uint64{},
-		seqs:   map[string]int{},
+		setup:        s,
+		random:       rand.New(rand.NewPCG(s.Seed, 1)),
+		clock:        clock,
+		memory:       memory,
+		store:        memory,
+		highestToken: map[string]uint64{},
+		writeCount:   map[string]int{},
 	}
 	if s.Wrap != nil {
 		g.store = s.Wrap(memory)
 	}
 
 	if s.Operators {
-		g.operated = &adminStore{
+		g.adminStore = &adminStore{
 			now:     func() lease.Instant { return lease.Instant(clock.Wall().UnixNano()) },
 			without: s.Without,
 			keys:    map[string]*keyState{},
 		}
-		g.store = g.operated
+		g.store = g.adminStore
 	}
 
 	for i := range s.Clients {
-		c := &client{world: g, name: fmt.Sprintf("c%d", i+1), key: s.Keys[i%len(s.Keys)]}
+		c := &client{generator: g, name: fmt.Sprintf("c%d", i+1), key: s.Keys[i%len(s.Keys)]}
 		g.at(g.upTo(100*time.Millisecond), c.next)
 	}
 	g.loop()
@@ -105,6 +108,7 @@ func Generate(s Setup) history.Run {
 
 // at schedules do, after any other events of the same time.
 func (g *generator) at(when time.Duration, do func()) {
+	// The comparison never reports a match, so the search finds the first event that is later.
 	i, _ := slices.BinarySearchFunc(g.events, when, func(e event, t time.Duration) int {
 		if e.at <= t {
 			return -1
@@ -121,7 +125,7 @@ func (g *generator) upTo(d time.Duration) time.Duration {
 	return time.Duration(g.random.Int64N(int64(d))) + 1
 }
 
-func (g *generator) chance(percent int) bool { return g.random.IntN(100) < percent }
+func (g *generator) percentChance(percent int) bool { return g.random.IntN(100) < percent }
 
 func (g *generator) loop() {
 	for len(g.events) > 0 {
@@ -143,6 +147,9 @@ func (g *generator) finish() {
 		Began:  g.clock.Wall().Add(-g.now).UTC(),
 		Length: g.now,
 	}
+
+	// There are no real nodes. Make up equal state hashes and quick recoveries, so that the checks of those
+	// pass.
 	for i, node := range g.run.Info.Nodes {
 		g.run.Digests = append(g.run.Digests, history.Digest{Node: node, Index: 7, Sum: "0f"})
 		g.run.Recoveries = append(g.run.Recoveries, history.Recovery{
@@ -152,8 +159,8 @@ func (g *generator) finish() {
 		})
 	}
 
-	if g.operated != nil {
-		g.finishOperated()
+	if g.adminStore != nil {
+		g.finishAdminStore()
 		return
 	}
 	for _, key := range g.setup.Keys {
@@ -162,51 +169,55 @@ func (g *generator) finish() {
 			panic(err)
 		}
 		for _, e := range page.Entries {
-			e.At = wireInstant(e.At)
+			e.At = truncateToMillis(e.At)
 			g.run.Stored = append(g.run.Stored, e)
 		}
 		result, err := g.memory.Get(ctx, lease.GetRequest{Key: key})
 		if err != nil {
 			panic(err)
 		}
-		result.Record.LeaseUntil = wireInstant(result.Record.LeaseUntil)
+		result.Record.LeaseUntil = truncateToMillis(result.Record.LeaseUntil)
 		if result.Record.Epoch > 0 {
 			g.run.Records = append(g.run.Records, result.Record)
 		}
 	}
 
+	// Merge the keys' histories into log order. Leave a single one alone: sorting would hide the bug of a store
+	// that returns it out of order.
 	if len(g.setup.Keys) == 1 {
-		return // in the store's order, right or wrong
+		return
 	}
 	slices.SortStableFunc(g.run.Stored, func(a, b lease.HistoryEntry) int { return int(a.Index) - int(b.Index) })
 }
 
-func (g *generator) finishOperated() {
-	g.run.Records = []lease.Record{}
-	for _, e := range g.operated.history {
-		e.At = wireInstant(e.At)
+// finishAdminStore records the history and the records of g.adminStore.
+func (g *generator) finishAdminStore() {
+	g.run.Records = []lease.Record{} // nil would mean that they could not be read
+	for _, e := range g.adminStore.history {
+		e.At = truncateToMillis(e.At)
 		g.run.Stored = append(g.run.Stored, e)
 	}
 	for _, key := range g.setup.Keys {
-		if k := g.operated.keys[key]; k != nil {
+		if k := g.adminStore.keys[key]; k != nil {
 			r := k.Record
-			r.LeaseUntil = wireInstant(r.LeaseUntil)
+			r.LeaseUntil = truncateToMillis(r.LeaseUntil)
 			g.run.Records = append(g.run.Records, r)
 		}
 	}
 }
 
-func wireInstant(t lease.Instant) lease.Instant { return lease.InstantFromMillis(t.Millis()) }
+// truncateToMillis reduces t to the precision of the real API.
+func truncateToMillis(t lease.Instant) lease.Instant { return lease.InstantFromMillis(t.Millis()) }
 
 // write records an attempt to write to the fenced resource.
 func (g *generator) write(holder, key string, token uint64) {
-	g.seqs[key]++
-	accepted := token >= g.tokens[key]
+	g.writeCount[key]++
+	accepted := token >= g.highestToken[key]
 	if accepted {
-		g.tokens[key] = token
+		g.highestToken[key] = token
 	}
 	g.run.Writes = append(g.run.Writes, history.Write{
-		Seq:      g.seqs[key],
+		Seq:      g.writeCount[key],
 		Holder:   holder,
 		Key:      key,
 		Token:    token,
