@@ -21,15 +21,19 @@ import (
 )
 
 const (
-	// requestTimeout outlasts a fault, because a paused replica would drop the request of a client that has left.
+	// requestTimeout is longer than a fault. A paused replica should find its requests still open when it
+	// resumes, so that it executes them late.
 	requestTimeout   = 45 * time.Second
 	maxResponseBytes = 16 << 20
 	// maxRedirects limits the redirects that one request follows.
 	maxRedirects = 10
+	// noValue is the Value of a request that reads. Appended values start at 1.
+	noValue = 0
 )
 
-// API says how to reach the values of a key. Append and Read are "METHOD PATH [BODY]", and Headers are
-// "NAME: VALUE". All can contain {key} and {value}.
+// API says how to append to a key of the service, and how to read it. Append and Read are templates of the form
+// "METHOD PATH [BODY]", such as "POST /tenants/{key}/notes". Headers are "NAME: VALUE". All can contain {key}
+// and {value}.
 type API struct {
 	Append, Read string
 	Headers      []string
@@ -55,13 +59,14 @@ func (a API) Validate() error {
 	return nil
 }
 
-// client sends requests at most once, and records them. It is safe for concurrent use.
+// client sends requests to the service, and records them. It never retries, because a repeated append would
+// look like a duplicate made by the service. It is safe for concurrent use.
 type client struct {
 	*Config
-	adapter   string // its address, if there is one
-	transport httponce.Transport
-	values    *regexp.Regexp // finds the values in a response
-	lastValue atomic.Int64   // the value of the latest append; the first is 1
+	adapter      string // the adapter's address, or ""
+	transport    httponce.Transport
+	valuePattern *regexp.Regexp // matches a value such as "chaos000042", and captures its number
+	lastValue    atomic.Int64   // the value of the latest append; the first is 1
 }
 
 // append appends a new, unique value to a key. The default request is that of an adapter.
@@ -72,11 +77,14 @@ func (c *client) append(ctx context.Context, to *replica, k *key) history.Reques
 
 // read reads all values of a key. The default request is that of an adapter.
 func (c *client) read(ctx context.Context, to *replica, k *key) history.Request {
-	return c.send(ctx, to, k, cmp.Or(c.Read, "GET /{key}"), 0)
+	return c.send(ctx, to, k, cmp.Or(c.Read, "GET /{key}"), noValue)
 }
 
-// send sends one request and records its outcome. The value is 0 for a read. The outcome of a
-// failure is unknown, unless it shows that the service has not executed the request.
+// send sends one request, and records it with one of these outcomes:
+//
+//   - OK: the status is 2xx, or 404 for a read, which means that the key has no values.
+//   - Unavailable: the request was certainly not executed, so its value must never appear.
+//   - Unknown: it may have been executed.
 func (c *client) send(ctx context.Context, to *replica, k *key, template string, value int) history.Request {
 	r := history.Request{
 		Replica: to.name,
@@ -86,10 +94,12 @@ func (c *client) send(ctx context.Context, to *replica, k *key, template string,
 		Call:    c.Now(),
 		Outcome: history.Unknown,
 	}
+
+	// The URL begins with "http://REPLICA" or, with an adapter, "http://ADAPTER/REPLICA".
 	status, body, err := c.exchange(ctx, path.Join(c.adapter, to.listen), template, r)
 	r.Return = c.Now()
 
-	isRead := value == 0
+	isRead := value == noValue
 	switch {
 	case err != nil:
 		r.Error = err.Error()
@@ -114,7 +124,7 @@ func (c *client) send(ctx context.Context, to *replica, k *key, template string,
 // parseValues returns the values in a response of any format.
 func (c *client) parseValues(body []byte) []int {
 	var values []int
-	for _, match := range c.values.FindAllSubmatch(body, -1) {
+	for _, match := range c.valuePattern.FindAllSubmatch(body, -1) {
 		n, _ := strconv.Atoi(string(match[1])) // cannot fail: the match is six digits
 		values = append(values, n)
 	}
@@ -150,8 +160,8 @@ func (c *client) exchange(ctx context.Context, base, template string, r history.
 
 // newRequest fills in a template of the form "METHOD PATH [BODY]" with the key and value of r.
 func (c *client) newRequest(ctx context.Context, base, template string, r history.Request) (*http.Request, error) {
-	if r.Value != 0 && !strings.Contains(template, "{value}") {
-		template += " {value}"
+	if r.Value != noValue && !strings.Contains(template, "{value}") {
+		template += " {value}" // by default, the value is the body
 	}
 	placeholders := strings.NewReplacer("{key}", r.Key, "{value}", fmt.Sprintf(history.ValueFormat, r.Value))
 	method, rest, _ := strings.Cut(placeholders.Replace(template), " ")
@@ -169,7 +179,7 @@ func (c *client) newRequest(ctx context.Context, base, template string, r histor
 		name, value, _ := strings.Cut(placeholders.Replace(header), ":")
 		request.Header.Set(name, strings.TrimSpace(value))
 	}
-	request.Host = request.Header.Get("Host")
+	request.Host = request.Header.Get("Host") // net/http ignores a Host among the headers
 	return request, nil
 }
 

@@ -13,12 +13,24 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/nemesis"
 )
 
+// This file has the faults that affect replicas. Most follow one pattern: interrupt the victim in the middle of
+// its writes, wait until other replicas serve its keys, and bring it back. They share these steps:
+//
+//   - burst sends writes to a replica, and returns while most of them are in flight.
+//   - awaitServed waits until a write to each key has succeeded. If it is given a replica, it avoids that one,
+//     and so waits for a takeover.
+//   - surveyLeases asks the cluster which replica owns each lease, and notes new owner names for the report.
+//
+// The report shows how long clients waited during each recorded fault. So if a fault has a slow preparation or
+// aftermath, that part is recorded under a name of its own.
+
 // Inject injects a fault of the group [nemesis.Owner], and returns when the service has recovered.
 // The error is [ErrNotServed], that of ctx, or a failure to start a replica.
 //
 // A fault runs all its steps even if one fails, so that it always heals what it has broken.
 func (s *Service) Inject(ctx context.Context, kind nemesis.Kind) (err error) {
-	if err := each(ctx, s.all, (*replica).revive); err != nil {
+	// Restart any replica that has exited since the last fault.
+	if err := inParallel(ctx, s.all, (*replica).revive); err != nil {
 		return err
 	}
 	victim, keys := s.chooseVictim(ctx)
@@ -56,31 +68,36 @@ func (s *Service) Inject(ctx context.Context, kind nemesis.Kind) (err error) {
 	case nemesis.StoreLatePaused:
 		err = s.lateUploadsWhilePaused(ctx, victim, keys, &fault)
 	}
-	return s.recover(ctx, fault, err)
+	return s.finishFault(ctx, fault, err)
 }
 
-// chooseVictim returns the replica with the most leases, and its keys. If none is known to be its
-// own, it returns all keys.
+// loadedKeyWeight makes one key under load count for more than all the idle keys that a run creates.
+const loadedKeyWeight = maxCreatedKeys
+
+// chooseVictim returns the replica that owns the most keys under load, and those keys. Other leases break a
+// tie. If no owner can be identified, it returns a random replica and all keys.
 func (s *Service) chooseVictim(ctx context.Context) (*replica, []*key) {
-	held := s.survey(ctx)
-	counts := map[*replica]int{}
+	ownerOf := s.surveyLeases(ctx)
+	score := map[*replica]int{}
 	victim := s.replicas[s.random.IntN(len(s.replicas))]
-	for name, r := range held {
-		counts[r]++
-		if slices.ContainsFunc(s.keys, func(k *key) bool { return *k.lease.Load() == name }) {
-			counts[r] += maxCreatedKeys // a key under load outweighs all others
+	for leaseKey, r := range ownerOf {
+		score[r]++
+		if slices.ContainsFunc(s.keys, func(k *key) bool { return *k.lease.Load() == leaseKey }) {
+			score[r] += loadedKeyWeight
 		}
-		if slices.Contains(s.replicas, r) && counts[r] > counts[victim] {
+		if slices.Contains(s.replicas, r) && score[r] > score[victim] {
 			victim = r
 		}
 	}
+
+	// The fault may send signals, so update the lists of processes.
 	for _, r := range s.replicas {
-		r.scan()
+		r.scanProcesses()
 	}
 
 	var owned []*key
 	for _, k := range s.keys {
-		if held[*k.lease.Load()] == victim {
+		if ownerOf[*k.lease.Load()] == victim {
 			owned = append(owned, k)
 		}
 	}
@@ -90,8 +107,8 @@ func (s *Service) chooseVictim(ctx context.Context) (*replica, []*key) {
 	return victim, owned
 }
 
-// recover waits for the service unless the fault has failed with err, and records the fault.
-func (s *Service) recover(ctx context.Context, fault history.Fault, err error) error {
+// finishFault waits for the service unless the fault has failed with err, and records the fault.
+func (s *Service) finishFault(ctx context.Context, fault history.Fault, err error) error {
 	if err == nil {
 		err = s.awaitServed(ctx)
 	}
@@ -103,10 +120,10 @@ func (s *Service) recover(ctx context.Context, fault history.Fault, err error) e
 // partition disconnects the victim from the cluster until a takeover.
 func (s *Service) partition(ctx context.Context, victim *replica, keys []*key) error {
 	heal := s.Cluster.Partition(victim.route)
-	sleep(ctx, s.remaining)
+	sleep(ctx, s.leaseTTL) // its leases expire
 	err := s.readAfterTakeover(ctx, victim, keys)
 	heal()
-	sleep(ctx, time.Second)
+	sleep(ctx, time.Second) // let it run while it is connected again
 	return err
 }
 
@@ -122,7 +139,7 @@ func (s *Service) terminate(ctx context.Context, victim *replica) error {
 // victim after a takeover. A supervisor survives the kill, and can release the keys.
 func (s *Service) killApplication(ctx context.Context, victim *replica, keys []*key, fault *history.Fault) error {
 	s.freeze(ctx, victim, keys, fault)
-	signal(victim.leaves, (*os.Process).Kill)
+	signal(victim.appProcesses, (*os.Process).Kill)
 	takeoverErr := s.awaitServed(ctx, victim)
 	stopErr := victim.stop(ctx)
 	startErr := victim.start(ctx)
@@ -131,15 +148,15 @@ func (s *Service) killApplication(ctx context.Context, victim *replica, keys []*
 
 // restartAll calls stop for all replicas at the same time, and then starts them again.
 func (s *Service) restartAll(ctx context.Context, stop func(*replica, context.Context) error) error {
-	stopErr := each(ctx, s.replicas, stop)
-	startErr := each(ctx, s.replicas, (*replica).start)
+	stopErr := inParallel(ctx, s.replicas, stop)
+	startErr := inParallel(ctx, s.replicas, (*replica).start)
 	return errors.Join(stopErr, startErr)
 }
 
 // rollingRestart restarts one replica at a time, each with writes in flight.
 func (s *Service) rollingRestart(ctx context.Context) (err error) {
 	for _, r := range s.replicas {
-		s.survey(ctx)
+		s.surveyLeases(ctx)
 		s.burst(ctx, r, s.keys)
 		stopErr := r.stop(ctx)
 		startErr := r.start(ctx)
@@ -150,32 +167,35 @@ func (s *Service) rollingRestart(ctx context.Context) (err error) {
 
 // scale adds the spare replicas, lets keys move to them, and removes them with writes in flight.
 func (s *Service) scale(ctx context.Context) error {
-	startErr := each(ctx, s.spares, (*replica).start)
+	startErr := inParallel(ctx, s.spares, (*replica).start)
 	sleep(ctx, settleTime)
-	s.survey(ctx)
+	s.surveyLeases(ctx)
 	s.burst(ctx, s.spares[0], s.keys)
-	stopErr := each(ctx, s.spares, (*replica).stop)
+	stopErr := inParallel(ctx, s.spares, (*replica).stop)
 	return errors.Join(startErr, stopErr)
 }
 
-// freeze leaves the application suspended in the middle of a burst. It queues the writes and runs the
-// application in short steps, because a fast one completes them before the harness can react.
+// freeze leaves the victim's application suspended in the middle of a burst.
 //
-// The time that this takes is recorded as a fault of its own, and the next fault begins after it.
-// Otherwise it would be added to the wait that the report shows for the next fault.
+// A fast application would complete the whole burst before a signal could reach it. So freeze suspends it
+// first, lets the writes queue up, and then runs it for a millisecond at a time, until the first writes have
+// completed.
+//
+// This is recorded as the fault "slow-owner". The start of next, the fault that it prepares, is moved to its
+// end.
 func (s *Service) freeze(ctx context.Context, victim *replica, keys []*key, next *history.Fault) {
-	signal(victim.leaves, suspend)
+	signal(victim.appProcesses, suspend)
 	stepping, stop := context.WithCancel(ctx)
 	s.requests.Go(func() {
-		defer stop()
+		defer stop() // ends the loop below
 		s.burst(ctx, victim, keys)
 	})
 
 	sleep(stepping, thinkTime)
 	for stepping.Err() == nil {
-		signal(victim.leaves, resume)
+		signal(victim.appProcesses, resume)
 		time.Sleep(time.Millisecond)
-		signal(victim.leaves, suspend)
+		signal(victim.appProcesses, suspend)
 		sleep(stepping, stepPause)
 	}
 
@@ -186,18 +206,22 @@ func (s *Service) freeze(ctx context.Context, victim *replica, keys []*key, next
 // pause suspends the victim until a takeover.
 func (s *Service) pause(ctx context.Context, victim *replica, keys []*key, fault *history.Fault) error {
 	s.freeze(ctx, victim, keys, fault)
-	signal(victim.tree, suspend)
+	signal(victim.allProcesses, suspend)
 	err := s.readAfterTakeover(ctx, victim, keys)
 	resumeErr := s.resumeAlone(ctx, victim, fault, func() {
-		signal(victim.leaves, resume) // before a supervisor can kill them
+		// The supervisor would notice that the leases have expired, and kill the application. So resume the
+		// application first, and give it time to make its late writes.
+		signal(victim.appProcesses, resume)
 		sleep(ctx, thinkTime)
-		signal(victim.tree, resume)
+		signal(victim.allProcesses, resume)
 	})
 	return errors.Join(err, resumeErr)
 }
 
-// resumeAlone calls resumeVictim while the other replicas are down. Otherwise their next write would
-// repair what the victim overwrites or deletes, before any replica loads that.
+// resumeAlone stops the other replicas, calls resumeVictim, and starts them again.
+//
+// A faulty victim overwrites stored data when it resumes. A running successor could hide that, by saving its
+// own copy again. After a restart, it must load what is stored, so the damage shows.
 func (s *Service) resumeAlone(ctx context.Context, victim *replica, fault *history.Fault, resumeVictim func()) error {
 	// Record the rest as a separate fault, so that its wait does not count toward the takeover.
 	fault.Until = s.Now()
@@ -206,34 +230,37 @@ func (s *Service) resumeAlone(ctx context.Context, victim *replica, fault *histo
 	fault.From = fault.Until
 
 	others := slices.DeleteFunc(slices.Clone(s.replicas), func(r *replica) bool { return r == victim })
-	err := each(ctx, others, (*replica).stop)
+	err := inParallel(ctx, others, (*replica).stop)
 	resumeVictim()
-	startErr := each(ctx, others, (*replica).start)
+	startErr := inParallel(ctx, others, (*replica).start)
 	return errors.Join(err, startErr)
 }
 
-// readAfterTakeover waits until the other replicas have written to every key, and then reads from the former owner.
+// readAfterTakeover waits until the other replicas have written to every key. It then sends reads to the former
+// owner, which must not answer them from its outdated copy.
 func (s *Service) readAfterTakeover(ctx context.Context, former *replica, keys []*key) error {
 	err := s.awaitServed(ctx, former)
 	for _, k := range keys {
-		s.requests.Go(func() { s.read(s.load, former, k) })
+		s.requests.Go(func() { s.read(s.loadCtx, former, k) })
 	}
 	sleep(ctx, thinkTime)
 	return err
 }
 
 // isolate resets and then blocks the connections of other replicas. Clients and the cluster still reach the victim.
+//
+// Replicas reach each other through peerProxy, a TCP proxy whose faults are set on peerLink.
 func (s *Service) isolate(ctx context.Context, victim *replica) {
-	if !slices.ContainsFunc(s.all, func(r *replica) bool { return r.front.Used() }) {
+	if !slices.ContainsFunc(s.all, func(r *replica) bool { return r.peerProxy.Used() }) {
 		victim.record(history.Untested,
 			"partition-replicas had no effect, because no replica has connected to {advertise}")
 		return
 	}
-	victim.link.Set(faults.LinkState{ResetEvery: 10 * time.Millisecond, Delay: 2 * time.Millisecond})
+	victim.peerLink.Set(faults.LinkState{ResetEvery: 10 * time.Millisecond, Delay: 2 * time.Millisecond})
 	for _, r := range s.replicas {
 		s.burst(ctx, r, s.keys)
 	}
-	victim.link.Set(faults.LinkState{Cut: true})
+	victim.peerLink.Set(faults.LinkState{Cut: true})
 	sleep(ctx, settleTime)
-	victim.link.Set(faults.LinkState{})
+	victim.peerLink.Set(faults.LinkState{})
 }

@@ -15,17 +15,19 @@ import (
 // lease by comparing the service's leases before and after the first requests.
 func (s *Service) addKey(ctx context.Context) error {
 	k := newKey(len(s.keys))
-	before := s.survey(ctx)
+	before := s.surveyLeases(ctx)
 	s.keys = append(s.keys, k)
 
 	// Read first, to catch a service that goes on remembering that the key did not exist.
-	if err := s.await(ctx, k, s.read); err != nil {
+	if err := s.retryUntilServed(ctx, k, s.read); err != nil {
 		return fmt.Errorf("check --read, which must respond 2xx or 404 for a new key: %w", err)
 	}
-	if err := s.await(ctx, k, s.append); err != nil {
+	if err := s.retryUntilServed(ctx, k, s.append); err != nil {
 		return fmt.Errorf("check --append: %w", err)
 	}
-	after := s.survey(ctx)
+
+	// A lease protects this key if it is the only new one, the only one at all, or named after the key.
+	after := s.surveyLeases(ctx)
 	for name := range after {
 		_, existed := before[name]
 		onlyNewLease := !existed && len(after) == len(before)+1
@@ -35,7 +37,7 @@ func (s *Service) addKey(ctx context.Context) error {
 		}
 	}
 
-	if err := s.await(ctx, k, s.readNonEmpty); err != nil {
+	if err := s.retryUntilServed(ctx, k, s.readNonEmpty); err != nil {
 		return fmt.Errorf("check --read: %w", err)
 	}
 	return nil
@@ -55,32 +57,36 @@ func (s *Service) readNonEmpty(ctx context.Context, to *replica, k *key) history
 	return r
 }
 
-// survey returns the service's leases, with the replica that holds each, or nil if that is not evident.
-// It also updates s.remaining, and records the owner names that the replicas use.
-func (s *Service) survey(ctx context.Context) map[string]*replica {
+// surveyLeases maps the key of each lease that the service holds to its replica, or to nil if the replica
+// cannot be identified.
+//
+// It also raises s.leaseTTL, the estimate of the service's TTL, and records which replica uses each owner name,
+// for the report.
+func (s *Service) surveyLeases(ctx context.Context) map[string]*replica {
 	ctx, cancel := context.WithTimeout(ctx, s.Recovery)
 	defer cancel()
 	// The error is ignored: without the list, faults are only aimed less well.
 	page, _ := s.Store.List(ctx, lease.ListRequest{Selection: lease.HeldOnly, PageSize: lease.MaxPageSize})
-	held := map[string]*replica{}
+	ownerOf := map[string]*replica{}
 	for _, result := range page.Results {
 		l := result.Record
+		// Skip the harness's own leases, and those by which replicas announce that they exist.
 		if strings.HasPrefix(l.Key, s.OwnPrefix) || strings.HasPrefix(l.Key, ondemand.MemberPrefix) {
 			continue
 		}
-		s.remaining = max(s.remaining, result.Remaining)
+		s.leaseTTL = max(s.leaseTTL, result.Remaining)
 
 		i := slices.IndexFunc(s.all, func(r *replica) bool { return r.owns(l) })
 		if i < 0 {
-			held[l.Key] = nil
+			ownerOf[l.Key] = nil
 			continue
 		}
 		owner := s.all[i]
-		held[l.Key] = owner
+		ownerOf[l.Key] = owner
 		if !s.owners[l.Owner] {
 			s.owners[l.Owner] = true
 			owner.record(history.OwnsAs, l.Owner)
 		}
 	}
-	return held
+	return ownerOf
 }

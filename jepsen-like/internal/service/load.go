@@ -13,10 +13,16 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
+// This file sends the requests to the service: the background load, and the extra requests that faults need.
+// s.read and s.append record each request for the checker, so most callers ignore the result.
+//
+// Background requests run under s.loadCtx, and [Service.Close] waits for them through s.requests. A replica is
+// "in rotation" from its start until the harness stops it, as it would be behind a load balancer.
+
 // startLoad starts the clients that run during the faults: one that creates keys, and one for each
 // pair of a replica and a key.
 func (s *Service) startLoad() {
-	creating, stop := context.WithCancel(s.load)
+	creating, stop := context.WithCancel(s.loadCtx)
 	s.stopCreating = stop
 	s.creating.Go(func() { s.createLoop(creating) })
 
@@ -28,14 +34,16 @@ func (s *Service) startLoad() {
 	}
 }
 
-// newKey returns a key whose name is new even to a database that outlives the run.
+// newKey returns a key such as "k07x3fa9". The suffix is random, because the service's database may still have
+// the keys of an earlier run.
 func newKey(number int) *key {
 	k := &key{name: fmt.Sprintf("k%02dx%04x", number, rand.N(1<<16))}
-	k.lease.Store(new(""))
+	k.lease.Store(new("")) // its lease is not known yet
 	return k
 }
 
-// race writes to one key at a time through all replicas at once, and then reads the result.
+// race looks for bugs that need no fault. It writes to one key at a time through all replicas at once, and
+// finally reads every key.
 func (s *Service) race(ctx context.Context) error {
 	until := s.Now() + raceTime
 	for n := 0; s.Now() < until; n++ {
@@ -45,7 +53,7 @@ func (s *Service) race(ctx context.Context) error {
 		}
 		s.writeConcurrently(ctx, s.keys[n%len(s.keys)], slices.Repeat(s.replicas, raceWrites))
 	}
-	return each(ctx, s.keys, func(k *key, ctx context.Context) error { return s.await(ctx, k, s.read) })
+	return inParallel(ctx, s.keys, func(k *key, ctx context.Context) error { return s.retryUntilServed(ctx, k, s.read) })
 }
 
 // writeConcurrently sends a write through each replica that is in rotation, and waits for them or the recovery time.
@@ -61,10 +69,11 @@ func (s *Service) writeConcurrently(ctx context.Context, k *key, replicas []*rep
 	writes.Wait()
 }
 
-// createLoop creates keys during the faults, so that those also meet a key's first read and first writes.
+// createLoop creates new keys throughout the run, so that faults also hit a key's first read and first writes.
 func (s *Service) createLoop(ctx context.Context) {
 	for n := range maxCreatedKeys {
-		// The pause grows with the age of the run, so that the keys last through a long one.
+		// The number of keys is limited, so a long run must create them ever more slowly. The pause is 2% of
+		// the time so far, such as 12 s after 10 minutes, but at least three times that of the other clients.
 		sleep(ctx, max(3*s.Pause, s.Now()/50))
 		if ctx.Err() != nil {
 			return
@@ -97,12 +106,12 @@ func (s *Service) readUntilServed(ctx context.Context, k *key) {
 // requestLoop sends random reads and appends for one key to one replica, until the load stops.
 func (s *Service) requestLoop(to *replica, k *key, random *rand.Rand) {
 	pause := s.Pause
-	if k == s.keys[0] {
+	if k == s.keys[0] { // one key is kept busy, so that it accumulates many writes
 		pause = min(pause, busyKeyPause)
 	}
 	for {
-		sleep(s.load, time.Duration(random.Int64N(int64(2*pause))))
-		if s.load.Err() != nil {
+		sleep(s.loadCtx, time.Duration(random.Int64N(int64(2*pause))))
+		if s.loadCtx.Err() != nil {
 			return
 		}
 		if !to.inRotation.Load() {
@@ -111,9 +120,9 @@ func (s *Service) requestLoop(to *replica, k *key, random *rand.Rand) {
 
 		drewRead := random.IntN(2) == 0
 		if drewRead || s.readOnly.Load() {
-			s.read(s.load, to, k)
+			s.read(s.loadCtx, to, k)
 		} else {
-			s.append(s.load, to, k)
+			s.append(s.loadCtx, to, k)
 		}
 	}
 }
@@ -121,56 +130,63 @@ func (s *Service) requestLoop(to *replica, k *key, random *rand.Rand) {
 // operation is a read or an append.
 type operation func(context.Context, *replica, *key) history.Request
 
-// await returns when op has succeeded through any replica but the excluded ones. Attempts overlap,
-// because one can hang on a former owner.
-func (s *Service) await(ctx context.Context, k *key, op operation, excluded ...*replica) error {
-	limit := (2*s.remaining + s.Recovery).Round(time.Second)
+// retryUntilServed tries op on each replica in turn, except the excluded ones, until it succeeds. After two
+// TTLs plus s.Recovery, it returns [ErrNotServed].
+//
+// An attempt can hang on a former owner, so the next one starts after thinkTime, without waiting for it.
+func (s *Service) retryUntilServed(ctx context.Context, k *key, op operation, excluded ...*replica) error {
+	limit := (2*s.leaseTTL + s.Recovery).Round(time.Second)
 	waiting, cancel := context.WithTimeoutCause(ctx, limit, ErrNotServed)
 	defer cancel()
-	var failure atomic.Value
-	failure.Store("no response")
+	var lastError atomic.Value
+	lastError.Store("no response")
 
-	first := max(0, slices.Index(s.keys, k)) // spreads the keys over the replicas
+	// Each key begins at another replica. A key that was created later has no index, and begins at the first.
+	first := max(0, slices.Index(s.keys, k))
 	for n := first; waiting.Err() == nil; n++ {
 		to := s.replicas[n%len(s.replicas)]
 		if slices.Contains(excluded, to) {
 			continue
 		}
 		s.requests.Go(func() {
-			r := op(s.load, to, k)
+			r := op(s.loadCtx, to, k)
 			if r.Outcome == history.OK {
-				cancel()
+				cancel() // ends the loop, with a cause other than ErrNotServed
 			} else {
-				failure.Store(r.Error)
+				lastError.Store(r.Error)
 			}
 		})
 		sleep(waiting, thinkTime)
 	}
 
 	if errors.Is(context.Cause(waiting), ErrNotServed) {
-		return fmt.Errorf("%w (%v; see --recovery): %s: %s", ErrNotServed, limit, k.name, failure.Load())
+		return fmt.Errorf("%w (%v; see --recovery): %s: %s", ErrNotServed, limit, k.name, lastError.Load())
 	}
 	return ctx.Err()
 }
 
-// awaitServed returns when every key has been written, or read at the end of the run.
+// awaitServed waits until a write to every key has succeeded. At the end of the run, when clients only read, it
+// reads every key instead, including those that createLoop has added.
 func (s *Service) awaitServed(ctx context.Context, excluded ...*replica) error {
-	defer s.survey(ctx)
+	defer s.surveyLeases(ctx) // note the new owners
 	keys, op := s.keys, s.append
 	if s.readOnly.Load() {
 		keys = slices.Concat(s.keys, s.created)
 		op = s.read
 	}
-	return each(ctx, keys, func(k *key, ctx context.Context) error { return s.await(ctx, k, op, excluded...) })
+	return inParallel(ctx, keys, func(k *key, ctx context.Context) error {
+		return s.retryUntilServed(ctx, k, op, excluded...)
+	})
 }
 
-// burst sends several writes per key, and returns when some are complete and most are in flight.
+// burst sends burstWrites writes per key at once. It returns when as many have finished as there are keys, so
+// that the replica is at work, and most are still in flight.
 func (s *Service) burst(ctx context.Context, to *replica, keys []*key) {
 	writes := slices.Repeat(keys, burstWrites)
 	done := make(chan struct{}, len(writes))
 	for _, k := range writes {
 		s.requests.Go(func() {
-			s.append(s.load, to, k)
+			s.append(s.loadCtx, to, k)
 			done <- struct{}{}
 		})
 	}

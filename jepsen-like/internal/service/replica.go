@@ -33,19 +33,19 @@ const (
 // injects faults changes it.
 type replica struct {
 	*Config
-	name, listen string
+	name, listen string // listen is the address at which it serves clients
 	args, env    []string
 	route        *cluster.Route     // carries its connections to the cluster
-	link         *faultynet.Link    // carries the connections from other replicas
-	front        *faultynet.Proxy   // listens on the advertised address
-	s3           *faultystore.Proxy // nil unless the store is S3
-	mount        faultystore.Mount  // zero unless the store is a directory
+	peerLink     *faultynet.Link    // sets the faults of peerProxy
+	peerProxy    *faultynet.Proxy   // forwards from the advertised address, which other replicas use, to listen
+	s3           *faultystore.Proxy // injects faults into its requests to S3; nil for another store
+	mount        faultystore.Mount  // its own path to a shared directory; zero for another store
 	inRotation   atomic.Bool        // clients send requests to it, as they would behind a load balancer
 
 	process *proccluster.Process // nil while it is meant to be down
-	// tree is the process and its descendants at the last scan. leaves are those without children:
-	// the application itself, without a supervisor such as leasenode proxy.
-	tree, leaves []*os.Process
+	// allProcesses is the process and its descendants, as scanProcesses last found them. appProcesses are those
+	// without children: the application itself, without a supervisor such as leasenode proxy.
+	allProcesses, appProcesses []*os.Process
 }
 
 // newReplica prepares a replica's addresses, network and command, and adds it to s.all. It does not start it.
@@ -54,17 +54,18 @@ func (s *Service) newReplica(name string, command []string) (*replica, error) {
 	if err != nil {
 		return nil, err
 	}
-	r := &replica{Config: s.Config, name: name, listen: addrs[0], args: slices.Clone(command), link: faultynet.NewLink()}
+	listen, advertise := addrs[0], addrs[1]
+	r := &replica{Config: s.Config, name: name, listen: listen, args: slices.Clone(command), peerLink: faultynet.NewLink()}
 	r.route, err = s.Cluster.OpenRoute()
 	if err != nil {
 		return nil, err
 	}
 
-	r.front, err = faultynet.Open(faultynet.Config{
-		Listen:     addrs[1],
+	r.peerProxy, err = faultynet.Open(faultynet.Config{
+		Listen:     advertise,
 		Target:     r.listen,
-		Upstream:   r.link,
-		Downstream: r.link,
+		Upstream:   r.peerLink,
+		Downstream: r.peerLink,
 	})
 	if err != nil {
 		return nil, err
@@ -75,12 +76,15 @@ func (s *Service) newReplica(name string, command []string) (*replica, error) {
 	if err != nil {
 		return nil, err
 	}
+
+	// The replica gets each setting in two ways: as an environment variable, and through a placeholder in its
+	// command.
 	_, port, _ := net.SplitHostPort(r.listen)
 	for _, v := range []struct{ placeholder, variable, value string }{
 		{"{endpoints}", "LEASENODE_ENDPOINTS", strings.Join(r.route.Endpoints(), ",")},
 		{"{listen}", "LEASENODE_LISTEN", r.listen},
 		{"{port}", "PORT", port},
-		{"{advertise}", "LEASENODE_ADVERTISE", addrs[1]},
+		{"{advertise}", "LEASENODE_ADVERTISE", advertise},
 		{"{dir}", "LEASENODE_RESOURCE", dir},
 		{"{name}", "LEASENODE_HOLDER", name},
 	} {
@@ -110,12 +114,13 @@ func (r *replica) record(what, detail string) {
 	r.Recorder.AddEvent(history.NodeEvent{Node: r.name, What: what, At: r.Now(), Detail: detail})
 }
 
-// start returns when the replica accepts connections.
+// start starts the replica's process, and waits until it accepts connections.
 func (r *replica) start(ctx context.Context) (err error) {
 	if err := os.MkdirAll(r.tempDir(), 0o700); err != nil {
 		return err
 	}
 	log := filepath.Join(r.Dir, "holders", r.name+".log")
+	// env(1) sets the variables, and looks for the command in a PATH that includes the leasenode binary.
 	args := slices.Concat(r.env, []string{"PATH=" + os.Getenv("PATH") + ":" + r.BinaryDir}, r.args)
 	r.process, err = proccluster.Start(proccluster.Command{Name: r.name, Path: "/usr/bin/env", Args: args, Log: log})
 	if err != nil {
@@ -135,15 +140,16 @@ func (r *replica) start(ctx context.Context) (err error) {
 	if err != nil {
 		return fmt.Errorf("%s must listen on {listen} or $PORT: %w\n%s", r.name, err, r.process.LastLines(5))
 	}
-	r.scan()
+	r.scanProcesses()
 	r.inRotation.Store(true)
 	return nil
 }
 
-// scan finds the descendants, which a supervisor puts in other process groups.
-func (r *replica) scan() {
+// scanProcesses updates the lists of the replica's processes. A supervisor puts its children in other process
+// groups, so each must be signaled by itself.
+func (r *replica) scanProcesses() {
 	if r.process != nil && r.process.Running() {
-		r.tree, r.leaves = r.process.Tree()
+		r.allProcesses, r.appProcesses = r.process.Tree()
 	}
 }
 
@@ -160,7 +166,7 @@ func resume(p *os.Process) error  { return cluster.PID(p.Pid).Continue() }
 // stop sends SIGTERM to the process, and kills whatever is left after its exit.
 func (r *replica) stop(ctx context.Context) error {
 	r.inRotation.Store(false)
-	r.scan()
+	r.scanProcesses()
 	if r.process != nil && ctx.Err() == nil {
 		_ = r.process.Stop(stopTimeout) // kill records how it has exited
 	}
@@ -173,13 +179,13 @@ func (r *replica) kill(context.Context) error {
 	if r.process == nil {
 		return nil
 	}
-	signal(slices.Concat(r.leaves, r.tree), (*os.Process).Kill)
+	signal(slices.Concat(r.appProcesses, r.allProcesses), (*os.Process).Kill)
 	err := r.process.Kill()
 	r.record("exited", r.process.ExitReason())
 	r.process = nil
-	r.tree = nil
-	r.leaves = nil
-	r.front.Down()
+	r.allProcesses = nil
+	r.appProcesses = nil
+	r.peerProxy.Down() // refuse connections, as a dead process would
 	return errors.Join(err, r.removeTempDir())
 }
 
@@ -193,22 +199,23 @@ func (r *replica) revive(ctx context.Context) error {
 	return errors.Join(killErr, startErr)
 }
 
-// owns recognizes a lease of the replica by its name, its address or a process ID.
+// owns guesses whether l is a lease of this replica. A service chooses its own owner names, so it looks in the
+// owner and the attributes for the replica's name or one of its ports, and in the owner for ":PID:".
 func (r *replica) owns(l lease.Record) bool {
 	words := regexp.MustCompile(`\w+`).FindAllString(fmt.Sprint(l.Owner, " ", l.Attributes), -1)
 	for _, word := range words {
-		isPort := strings.HasSuffix(r.listen, ":"+word) || strings.HasSuffix(r.front.Addr(), ":"+word)
+		isPort := strings.HasSuffix(r.listen, ":"+word) || strings.HasSuffix(r.peerProxy.Addr(), ":"+word)
 		if word == r.name || isPort {
 			return true
 		}
 	}
-	return slices.ContainsFunc(r.tree, func(p *os.Process) bool {
+	return slices.ContainsFunc(r.allProcesses, func(p *os.Process) bool {
 		return strings.Contains(l.Owner, fmt.Sprintf(":%d:", p.Pid))
 	})
 }
 
-// each calls f for all items concurrently, waits for the calls, and returns the first error.
-func each[T any](ctx context.Context, items []T, f func(T, context.Context) error) error {
+// inParallel calls f for all items concurrently, waits for the calls, and returns the first error.
+func inParallel[T any](ctx context.Context, items []T, f func(T, context.Context) error) error {
 	var group errgroup.Group
 	for _, item := range items {
 		group.Go(func() error { return f(item, ctx) })

@@ -3,7 +3,14 @@
 // reports nothing about itself: package check verifies the responses. Start with [Start] and [Service.Inject].
 //
 // A key is the service's own unit of data, such as a tenant, and is protected by a lease whose name
-// the harness has to discover. The victim is the replica that a fault is aimed at.
+// the harness has to discover. The other terms are:
+//
+//   - The victim is the replica that a fault is aimed at. In a takeover, other replicas acquire its keys.
+//   - A replica is a tree of processes: the application, and usually a supervisor such as leasenode proxy.
+//   - The load is the background clients. A burst is a batch of extra writes, sent just before a fault so that
+//     the fault interrupts some of them.
+//   - The adapter is an optional program of the user's that translates the harness's HTTP requests, for a
+//     service with another protocol.
 package service
 
 import (
@@ -31,18 +38,20 @@ const (
 	spareReplicas = 2
 	// thinkTime lets a replica serve a request before the harness takes its next step.
 	thinkTime = 400 * time.Millisecond
-	// stepPause separates steps that repeat quickly: the rounds of a race, and the steps of a frozen application.
+	// stepPause separates steps that repeat quickly.
 	stepPause = thinkTime / 8
-	// raceWrites is how many writes each replica receives in one round of a race.
+	// Before any fault, the harness looks for races: it writes to one key through all replicas at once.
+	// raceWrites is how many writes each replica receives in one such round.
 	raceWrites = 3
 	// A burst sends burstWrites writes per key, and waits at most burstTimeout for the first of them.
 	burstWrites  = 6
 	burstTimeout = 2 * time.Second
-	// busyKeyPause gives one key dozens of writes between two faults, so that a service also compacts.
+	// busyKeyPause limits the pause for the first key. That key gets dozens of writes between two faults, so
+	// that a service that compacts its data after many writes does so during the test.
 	busyKeyPause = 200 * time.Millisecond
 	// settleTime lets a service move keys to a replica that has joined or returned.
 	settleTime = 5 * time.Second
-	// raceTime is how long concurrent writes run before the first fault, which would be blamed for a race.
+	// raceTime is how long the harness looks for races. If they showed only later, a fault would get the blame.
 	raceTime = 3 * time.Second
 	// maxCreatedKeys limits the keys that are created during the faults. They are spread over the run.
 	maxCreatedKeys = 200
@@ -54,22 +63,22 @@ var ErrNotServed = errors.New("the service did not serve a key in time")
 // Config describes a service, and the run that tests it.
 type Config struct {
 	API
-	Command   []string
-	DataStore DataStore
-	KeyCount  int
+	Command   []string  // starts one replica
+	DataStore DataStore // where the service stores its data
+	KeyCount  int       // how many keys are under load
 	// Pause is the mean delay between the requests for one key to one replica.
 	Pause time.Duration
 	// Dir is the run's directory, and BinaryDir is added to PATH.
 	Dir, BinaryDir string
-	// OwnPrefix begins the lease keys of the harness.
+	// OwnPrefix begins the keys of the harness's own leases, which must not be mistaken for the service's.
 	OwnPrefix string
 	Seed      uint64
-	// Recovery limits the wait for a key, in addition to twice the time left on the leases.
+	// After a fault, each key must be served again within twice the TTL plus Recovery.
 	Recovery time.Duration
 	Cluster  *cluster.Cluster
-	Store    lease.Store
+	Store    lease.Store // a client of the cluster, to list the leases
 	Recorder *history.Recorder
-	Now      func() time.Duration
+	Now      func() time.Duration // the time since the run began
 }
 
 // Service is a running service under load. It is not safe for concurrent use.
@@ -82,15 +91,16 @@ type Service struct {
 	spares   []*replica // run only during [nemesis.Scale]
 	all      []*replica // replicas, spares and the adapter
 
-	keys      []*key          // are under load for the whole run
-	owners    map[string]bool // the recorded owner names
-	remaining time.Duration   // the longest that a lease has had left, which approximates the TTL
+	keys     []*key          // are under load for the whole run
+	owners   map[string]bool // the owner names that the history already maps to a replica
+	leaseTTL time.Duration   // an estimate: the most time that was ever seen left on a lease
 
-	load     context.Context // the lifetime of the clients
+	loadCtx  context.Context // the lifetime of the clients
 	stopLoad context.CancelFunc
 	requests sync.WaitGroup
 	readOnly atomic.Bool // set at the end of the run, when clients stop writing
 
+	// Another client creates new keys during the faults.
 	creating     sync.WaitGroup
 	stopCreating context.CancelFunc
 	created      []*key // during the faults; createLoop owns it while it runs
@@ -105,11 +115,11 @@ type key struct {
 // Start starts the replicas and the load. The caller must call [Service.Close], even after an error.
 func Start(ctx context.Context, c Config) (*Service, error) {
 	s := &Service{
-		client: client{Config: &c, transport: httponce.NewTransport(nil), values: regexp.MustCompile(`chaos(\d{6})`)},
+		client: client{Config: &c, transport: httponce.NewTransport(nil), valuePattern: regexp.MustCompile(`chaos(\d{6})`)},
 		random: rand.New(rand.NewPCG(c.Seed, 0)),
 		owners: map[string]bool{},
 	}
-	s.load, s.stopLoad = context.WithCancel(ctx)
+	s.loadCtx, s.stopLoad = context.WithCancel(ctx)
 	initial, err := s.createReplicas()
 	if err != nil {
 		return s, err
@@ -135,7 +145,7 @@ func (s *Service) createReplicas() (initial []*replica, err error) {
 		}
 	}
 
-	s.replicas = slices.Clip(s.all[:replicaCount])
+	s.replicas = slices.Clip(s.all[:replicaCount]) // so that the append below cannot overwrite a spare
 	s.spares = s.all[replicaCount:]
 	if s.Adapter == "" {
 		return s.replicas, nil
@@ -151,7 +161,7 @@ func (s *Service) createReplicas() (initial []*replica, err error) {
 
 // warmUp starts the initial replicas, creates the keys, and tests concurrent writes without any fault.
 func (s *Service) warmUp(ctx context.Context, initial []*replica) error {
-	if err := each(ctx, initial, (*replica).start); err != nil {
+	if err := inParallel(ctx, initial, (*replica).start); err != nil {
 		return err
 	}
 	for len(s.keys) < s.KeyCount {
@@ -169,7 +179,7 @@ func (s *Service) Finish(ctx context.Context) error {
 	s.readOnly.Store(true)
 	fault := history.Fault{Kind: "final-restart", From: s.Now()}
 	err := s.restartAll(ctx, (*replica).stop)
-	return s.recover(ctx, fault, err)
+	return s.finishFault(ctx, fault, err)
 }
 
 // Close stops the load, and kills the replicas.
@@ -179,9 +189,9 @@ func (s *Service) Close() (err error) {
 	s.requests.Wait()
 	s.transport.CloseIdleConnections()
 	for _, r := range s.all {
-		r.scan()
-		err = errors.Join(err, r.kill(s.load))
-		r.front.Close()
+		r.scanProcesses()
+		err = errors.Join(err, r.kill(s.loadCtx))
+		r.peerProxy.Close()
 		if r.s3 != nil {
 			r.s3.Close()
 		}

@@ -14,8 +14,15 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/nemesis"
 )
 
-// outageTime is how long a fault of the store lasts before keys move, and again afterwards. It
-// allows for a few retries.
+// This file has the faults of the store in which the service keeps its data. Each replica reaches the store
+// through something that the harness can break: its own proxy to S3 (r.s3), or its own symbolic link to a
+// shared directory (r.mount). {dir} is the placeholder for that directory in the replica's command.
+//
+// Each fault disturbs the store, and meanwhile forces the victim's keys to move. Sleeping for s.leaseTTL lets
+// the victim's leases expire.
+
+// outageTime is how long a fault of the store lasts before keys move, and again afterwards. It gives the
+// service time for a few retries.
 const outageTime = 2 * time.Second
 
 // DataStore is where a service stores its data: [Directory], the URL of an S3 server, or "" if the
@@ -70,13 +77,14 @@ func (r *replica) connectStore(seed uint64) (string, error) {
 	return shared, nil
 }
 
-// slowStore kills the victim while its uploads are in flight. Its successors restore slowly too.
+// slowStore delays all requests to S3, and kills the victim while its uploads are in flight. The delay
+// continues while its successors download the data.
 func (s *Service) slowStore(ctx context.Context, victim *replica, keys []*key, fault *history.Fault) error {
 	s.injectS3(faultystore.Delay)
 	sleep(ctx, outageTime)
 	s.burst(ctx, victim, keys)
 	err := victim.kill(ctx)
-	sleep(ctx, s.remaining+outageTime)
+	sleep(ctx, s.leaseTTL+outageTime)
 	s.healS3(fault)
 	startErr := victim.start(ctx)
 	return errors.Join(err, startErr)
@@ -105,20 +113,22 @@ func (s *Service) failStore(ctx context.Context, victim *replica, fault *history
 	return errors.Join(err, startErr)
 }
 
-// disturbMounts moves the victim's keys while no replica reaches the directory. It kills the victim,
-// which could not complete a shutdown.
+// disturbMounts calls disturb to cut every replica off from the directory, and then moves the victim's keys. A
+// graceful shutdown would need the directory, so it kills the victim.
 func (s *Service) disturbMounts(ctx context.Context, victim *replica, disturb func(faultystore.Mount) error) (err error) {
 	for _, r := range s.replicas {
 		err = errors.Join(err, disturb(r.mount))
 	}
-	// Only the responses can show that the service depends on the directory.
-	from := s.Now()
+
+	// Writes should fail now. If one succeeds, the service may keep its data elsewhere, and then this fault
+	// tests nothing.
+	disturbedAt := s.Now()
 	s.burst(ctx, victim, s.keys)
-	if s.acknowledgedSince(from) {
+	if s.acknowledgedSince(disturbedAt) {
 		s.recordNoEffect("the service acknowledged writes without {dir}")
 	}
 	err = errors.Join(err, victim.kill(ctx))
-	sleep(ctx, s.remaining+outageTime)
+	sleep(ctx, s.leaseTTL+outageTime)
 	for _, r := range s.replicas {
 		err = errors.Join(err, r.mount.Attach())
 	}
@@ -127,18 +137,21 @@ func (s *Service) disturbMounts(ctx context.Context, victim *replica, disturb fu
 }
 
 // acknowledgedSince reports whether a write that was sent after from has succeeded.
-func (s *Service) acknowledgedSince(from time.Duration) bool {
+func (s *Service) acknowledgedSince(disturbedAt time.Duration) bool {
 	return slices.ContainsFunc(s.Recorder.Run().Requests, func(r history.Request) bool {
-		return r.Value != 0 && r.Call > from && r.Outcome == history.OK
+		return r.Value != noValue && r.Call > disturbedAt && r.Outcome == history.OK
 	})
 }
 
-// lateUploads delivers the victim's uploads when its keys have new owners. The victim keeps running,
-// so it knows by then that its leases have expired.
+// lateUploads tests that a former owner's uploads cannot overwrite its successor's data. It holds the victim's
+// uploads back, partitions the victim from the cluster until a takeover, and then delivers them.
+//
+// resumeAlone restarts the other replicas around the delivery, so that they must load whatever the store has
+// afterwards.
 func (s *Service) lateUploads(ctx context.Context, victim *replica, keys []*key, fault *history.Fault) error {
 	s.holdUploads(ctx, victim, keys)
 	heal := s.Cluster.Partition(victim.route)
-	sleep(ctx, s.remaining)
+	sleep(ctx, s.leaseTTL)
 	err := s.readAfterTakeover(ctx, victim, keys)
 	resumeErr := s.resumeAlone(ctx, victim, fault, func() {
 		s.healS3(fault)
@@ -147,23 +160,24 @@ func (s *Service) lateUploads(ctx context.Context, victim *replica, keys []*key,
 	return errors.Join(err, resumeErr)
 }
 
-// lateUploadsWhilePaused is like lateUploads, but the victim cannot cancel its uploads: it resumes to
-// find that they have succeeded. Nothing can hold a write to a directory, so there it relies on
-// the pause to interrupt one.
+// lateUploadsWhilePaused is like lateUploads, but pauses the victim. So the victim cannot cancel its uploads
+// when its leases expire, and resumes to find that they have succeeded.
+//
+// The harness cannot hold back a write to a directory. There, it relies on the pause to interrupt one.
 func (s *Service) lateUploadsWhilePaused(ctx context.Context, victim *replica, keys []*key, fault *history.Fault) error {
 	if s.DataStore == Directory {
 		s.burst(ctx, victim, keys)
 	} else {
 		s.holdUploads(ctx, victim, keys)
 	}
-	signal(victim.tree, suspend)
-	sleep(ctx, s.remaining)
+	signal(victim.allProcesses, suspend)
+	sleep(ctx, s.leaseTTL)
 	err := s.readAfterTakeover(ctx, victim, keys)
 	resumeErr := s.resumeAlone(ctx, victim, fault, func() {
 		if s.DataStore != Directory {
 			s.healS3(fault)
 		}
-		signal(victim.tree, resume)
+		signal(victim.allProcesses, resume)
 	})
 	return errors.Join(err, resumeErr)
 }
@@ -179,6 +193,7 @@ func (s *Service) holdUploads(ctx context.Context, victim *replica, keys []*key)
 	}
 }
 
+// injectS3 makes each request to S3 suffer a random one of faults, until healS3.
 func (s *Service) injectS3(faults ...faultystore.Fault) {
 	for _, r := range s.replicas {
 		r.s3.Inject(faults...)
