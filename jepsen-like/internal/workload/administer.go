@@ -32,7 +32,7 @@ const (
 // Administer evicts holders, gracefully or immediately, and retires free keys until ctx is done. It
 // does not record its reads, so that the history has only admin operations for holders' keys.
 func Administer(ctx context.Context, o AdministerOptions) {
-	random := rand.New(rand.NewPCG(o.Seed, 0x61646d696e000000))
+	random := rand.New(rand.NewPCG(o.Seed, adminStream))
 	a := invoker{now: o.Now, timeout: administerTimeout, sink: o.Sink}
 	retirements := []history.Kind{history.Retire, history.RetireWithFloor}
 	evictions := []history.Kind{history.Evict, history.EvictNow}
@@ -41,13 +41,14 @@ func Administer(ctx context.Context, o AdministerOptions) {
 		to := oneOf(random, o.Endpoints...)
 		variant := random.IntN(2)
 
-		look, cancel := context.WithTimeout(ctx, administerTimeout)
-		result, err := to.Store.Get(look, lease.GetRequest{Key: key})
+		readCtx, cancel := context.WithTimeout(ctx, administerTimeout)
+		result, err := to.Store.Get(readCtx, lease.GetRequest{Key: key})
 		cancel()
 		if err != nil || result.Record.Epoch == 0 {
 			continue
 		}
 
+		// Retire the key if it is free, and evict its owner otherwise.
 		op := history.Op{Client: cmp.Or(o.Name, "admin"), Key: key, Kind: retirements[variant]}
 		if result.Remaining > 0 {
 			op.Kind = evictions[variant]

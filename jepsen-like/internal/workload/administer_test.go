@@ -13,7 +13,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// adminStore is a store whose key is held on every other read. It records admin requests.
+// adminStore is a store whose key is held on every other read, and whose epoch is the number of reads. It
+// counts admin requests by a text with their mode, their caller, and whether the last read showed the key as
+// held.
 type adminStore struct {
 	failingStore
 	mu       sync.Mutex

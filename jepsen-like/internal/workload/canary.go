@@ -13,7 +13,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// CanaryTTL is the TTL for which the faults of the group "slow" are sized.
+// CanaryTTL is long enough that the faults of the group "slow", which only delay disks and links, must not cost
+// a lease.
 const CanaryTTL = 10 * time.Second
 
 const (
@@ -27,26 +28,29 @@ type CanaryOptions struct {
 	Dial func() (*client.Client, error)
 	// Prefix begins the keys, which nothing else may use.
 	Prefix string
-	// TTL is that of the owners, and twice the timeout of a write.
+	// TTL is the duration of the leases. A write fails if it takes more than half of that.
 	TTL time.Duration
 	// Length is how long to run; 0 does nothing.
 	Length time.Duration
-	// Clock is that of the owners; nil for the system clock, which a synctest bubble does not fake.
+	// Clock is the holders' clock, or nil for the default. A simulation must pass its own.
 	Clock lease.Clock
 	Now   func() time.Duration
 	Sink  interface{ AddEvent(history.NodeEvent) }
 }
 
-// Canary holds a few leases and writes continuously, with default clients, for o.Length or until
-// ctx ends. It records each fenced owner, failed write and election as an event of
-// [history.Canary].
+// Canary shows whether ordinary users would notice that the cluster is slow. For o.Length or until ctx ends, it
+// holds a few leases and keeps acquiring new keys, with default clients. It records each fenced owner, failed
+// write and election as an event of [history.Canary].
 func Canary(ctx context.Context, o CanaryOptions) {
 	if o.Length == 0 {
 		return
 	}
-	// Not a deadline: requests would fail shortly before it.
+	// The tasks are canceled instead of having a deadline. Requests would fail shortly before a deadline, and
+	// that would be recorded as a failure.
 	running, stop := context.WithCancel(ctx)
 	var all sync.WaitGroup
+
+	// start runs a task with its own client. A task that returns before it is stopped has failed.
 	start := func(task func(context.Context, *client.Client) error) {
 		all.Go(func() {
 			c, err := o.Dial()
@@ -63,7 +67,9 @@ func Canary(ctx context.Context, o CanaryOptions) {
 	start(o.watchTerm)
 	for i := range canaryOwners {
 		start(func(ctx context.Context, c *client.Client) error {
-			sleep(ctx, o.TTL/3*time.Duration(i)/canaryOwners) // spreads the renewals
+			// Stagger the owners over a third of the TTL, so that they renew at different times.
+			stagger := o.TTL / 3
+			sleep(ctx, stagger*time.Duration(i)/canaryOwners)
 			return o.own(ctx, c, fmt.Sprint(o.Prefix, "owner", i+1))
 		})
 	}
@@ -116,13 +122,13 @@ func (o CanaryOptions) write(ctx context.Context, c *client.Client) error {
 	return ctx.Err()
 }
 
-// watchTerm polls the cluster's term, and records an election for each one after the first.
+// watchTerm polls the Raft term, and records an election for each increase.
 func (o CanaryOptions) watchTerm(ctx context.Context, c *client.Client) error {
 	var term uint64
 	for ctx.Err() == nil {
 		// An error loses nothing, because the next response shows how many terms have passed.
 		if status, err := c.Status(ctx); err == nil {
-			if term == 0 {
+			if term == 0 { // the first response
 				term = status.Term
 			}
 			for term < status.Term {

@@ -31,10 +31,12 @@ const (
 	churnRetirers = 2
 )
 
-// Churn acquires bursts of new keys and retires most of them in concurrent, overlapping batches,
-// until ctx ends. The remaining keys are never written again, so nothing hides their loss.
+// Churn keeps creating and deleting records, until ctx ends. Each round acquires new keys with the shortest
+// TTL, and retires most keys of the previous round, in concurrent batches that overlap.
+//
+// The remaining keys are never written again. So if the cluster loses one, no later write hides the loss.
 func Churn(ctx context.Context, o ChurnOptions) {
-	random := rand.New(rand.NewPCG(o.Seed, 0x636875726e))
+	random := rand.New(rand.NewPCG(o.Seed, churnStream))
 	a := invoker{now: o.Now, timeout: defaultTimeout, sink: o.Sink}
 	var keys []string
 	for round := 1; sleep(ctx, around(random, churnPause)); round++ {
@@ -92,7 +94,7 @@ func (a invoker) retireBatch(ctx context.Context, to Endpoint, req lease.RetireR
 		if err == nil {
 			outcome = outcomes[i]
 		}
-		settle(&op, outcome.Result, outcome.Err)
+		setOutcome(&op, outcome.Result, outcome.Err)
 		a.sink.AddOp(op)
 	}
 }

@@ -54,7 +54,7 @@ func Clients(ctx context.Context, o ClientOptions) {
 			number:        n,
 			name:          clientName(n),
 			known:         map[string]knowledge{},
-			random:        rand.New(rand.NewPCG(o.Seed, uint64(n)+0x636c69656e740000)),
+			random:        rand.New(rand.NewPCG(o.Seed, uint64(n)+clientStream)),
 			invoker:       invoker{now: o.Now, timeout: o.Timeout, sink: o.Sink},
 		}
 		all.Go(func() { c.loop(ctx) })
@@ -64,7 +64,7 @@ func Clients(ctx context.Context, o ClientOptions) {
 
 func clientName(n int) string { return fmt.Sprintf("c%d", n+1) }
 
-// caller is one client of the load.
+// caller is one client. Its invoker sends an operation once, and records it.
 type caller struct {
 	ClientOptions
 	invoker
@@ -77,9 +77,10 @@ type caller struct {
 // knowledge is what a client remembers of a key.
 type knowledge struct {
 	epoch       uint64     // latest observed
-	lastAcquire history.Op // latest acquire that succeeded or may have
+	lastAcquire history.Op // the latest acquire that succeeded or may have; the client sometimes retries it
 }
 
+// loop draws random choices, turns them into an operation on some node, sends it, and learns from the response.
 func (c *caller) loop(ctx context.Context) {
 	for {
 		d := c.draw()

@@ -80,7 +80,7 @@ func TestClientsAreDeterministic(t *testing.T) {
 	}
 }
 
-// flakyStore fails some calls, which it may still have applied.
+// flakyStore applies every acquire, but loses the response to every third.
 type flakyStore struct {
 	workload.Store
 	mu    sync.Mutex
@@ -139,6 +139,7 @@ func (f failingStore) Get(context.Context, lease.GetRequest) (lease.Result, erro
 	return lease.Result{}, f.err
 }
 
+// Each error of the store is recorded as the matching outcome. A failed read is always Unavailable.
 func TestOutcomes(t *testing.T) {
 	record := lease.Record{Key: "k", Owner: "o", Epoch: 3}
 	for _, c := range []struct {

@@ -116,7 +116,8 @@ func (d *Direct) Get(ctx context.Context, req lease.GetRequest) (lease.Result, e
 	return outcome(resp, err, wire.Reads)
 }
 
-// outcome converts a gRPC response or error.
+// outcome converts a gRPC response or error. effect says whether the call was a mutation: if the response to
+// one is lost or cannot be decoded, it may still have been applied.
 func outcome(resp *leasepb.Result, err error, effect wire.Effect) (lease.Result, error) {
 	if err != nil {
 		return lease.Result{}, wire.FromCall(err, effect)

@@ -12,4 +12,14 @@
 //
 // Holders use the library unmodified, so their requests are not recorded. Their grants appear in
 // their own reports and in the cluster's final state.
+//
+// The package uses these terms:
+//
+//   - A grant is one acquisition of a key, identified by its epoch.
+//   - A local view is an interval in which a holder considers its lease valid.
+//   - The fenced resource stands for a database. It rejects a write whose epoch, or "token", is outdated.
+//   - To evict is to revoke a lease. To retire a key is to delete its record. To forget is to declare its data
+//     erased.
+//   - A sink receives what is recorded, and Now returns the time for it. Package check judges the results
+//     later, so the code here ignores most errors.
 package workload

@@ -9,24 +9,27 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
-// drawn holds the random choices for one operation. All fields are always drawn, so that a response
-// does not shift the random sequence.
+// This file chooses the operations of [Clients], in two steps. draw makes all random choices. next combines
+// them with what the client has learned from responses: each key's latest epoch, and its own last acquire.
+
+// drawn holds the random choices for one operation. All fields are always drawn, even if they go unused.
+// Otherwise one different response would change all later choices of the same seed.
 type drawn struct {
-	pause     time.Duration
-	kind      history.Kind
-	key       int
-	ttl       time.Duration
-	endpoint  int
-	owner     int     // the client to impersonate
-	twist     float64 // selects the field to falsify, if any
-	retry     float64 // decides whether to retry the last acquire
-	requestID string
+	pause       time.Duration
+	kind        history.Kind
+	key         int
+	ttl         time.Duration
+	endpoint    int
+	owner       int     // the client to impersonate, if the owner is falsified
+	falsifyRoll float64 // from 0 to 1; selects the field to falsify, if any
+	retryRoll   float64 // from 0 to 1; decides whether to retry the last acquire
+	requestID   string
 }
 
 // weights gives each kind's frequency in percent.
 var weights = []struct {
-	kind history.Kind
-	of   int
+	kind    history.Kind
+	percent int
 }{
 	{history.Acquire, 30},
 	{history.Renew, 18},
@@ -42,18 +45,19 @@ var weights = []struct {
 
 func (c *caller) draw() drawn {
 	d := drawn{
-		pause:    around(c.random, c.Pause),
-		kind:     kindAt(c.random.IntN(100)),
-		key:      c.random.IntN(max(1, c.Keys)),
-		ttl:      300*time.Millisecond + time.Duration(c.random.IntN(1200))*time.Millisecond,
-		endpoint: c.random.IntN(len(c.Endpoints)),
-		owner:    c.random.IntN(c.Clients),
-		twist:    c.random.Float64(),
-		retry:    c.random.Float64(),
+		pause:       around(c.random, c.Pause),
+		kind:        kindAt(c.random.IntN(100)),
+		key:         c.random.IntN(max(1, c.Keys)),
+		ttl:         300*time.Millisecond + time.Duration(c.random.IntN(1200))*time.Millisecond,
+		endpoint:    c.random.IntN(len(c.Endpoints)),
+		owner:       c.random.IntN(c.Clients),
+		falsifyRoll: c.random.Float64(),
+		retryRoll:   c.random.Float64(),
 	}
-	long := time.Duration(c.random.IntN(3500)) * time.Millisecond
+	// Most TTLs are 0.3 to 1.5 s. One in six is up to 3.5 s longer.
+	extraTTL := time.Duration(c.random.IntN(3500)) * time.Millisecond
 	if c.random.IntN(6) == 0 {
-		d.ttl += long
+		d.ttl += extraTTL
 	}
 	d.requestID = fmt.Sprintf("%s-%016x", c.name, c.random.Uint64())
 	return d
@@ -62,7 +66,7 @@ func (c *caller) draw() drawn {
 // kindAt maps a number in [0, 100) to a kind, according to the weights.
 func kindAt(chance int) history.Kind {
 	for _, w := range weights {
-		chance -= w.of
+		chance -= w.percent
 		if chance < 0 {
 			return w.kind
 		}
@@ -74,7 +78,7 @@ func kindAt(chance int) history.Kind {
 func (c *caller) next(d drawn) (history.Op, Endpoint) {
 	to := c.Endpoints[d.endpoint]
 	op := history.Op{Client: c.name, Kind: d.kind, Key: c.keyName(d.key)}
-	if !to.admits(d.kind) || slices.Contains(c.Omit, d.kind) {
+	if !to.supports(d.kind) || slices.Contains(c.Omit, d.kind) {
 		op.Kind = history.Get
 	}
 	known := c.known[op.Key]
@@ -82,17 +86,17 @@ func (c *caller) next(d drawn) (history.Op, Endpoint) {
 	case history.Get, history.GetStale, history.Retire, history.RetireWithFloor:
 		return op, to
 	case history.Evict, history.EvictNow:
-		op.Epoch = max(1, known.epoch)
+		op.Epoch = max(1, known.epoch) // 0, for a key not seen yet, would be invalid
 		return op, to
 	case history.Acquire:
-		if again := known.lastAcquire; d.retry < chanceToRetry(again) {
-			op.Owner = again.Owner
-			op.TTL = again.TTL
-			op.RequestID = again.RequestID
+		if previous := known.lastAcquire; d.retryRoll < chanceToRetry(previous) {
+			op.Owner = previous.Owner
+			op.TTL = previous.TTL
+			op.RequestID = previous.RequestID
 			return op, to
 		}
 		op.RequestID = d.requestID
-	default:
+	default: // renew, release and forget
 		op.Epoch = max(1, known.epoch)
 	}
 
@@ -118,17 +122,18 @@ func chanceToRetry(previous history.Op) float64 {
 
 // falsify occasionally gives op a wrong owner or epoch.
 func (c *caller) falsify(op *history.Op, d drawn) {
-	const each = 0.06
+	const chanceOfEach = 0.06
 	switch {
-	case d.twist < each:
+	case d.falsifyRoll < chanceOfEach:
 		op.Owner = clientName(d.owner)
-	case d.twist < 2*each && op.Epoch > 1:
+	case d.falsifyRoll < 2*chanceOfEach && op.Epoch > 1:
 		op.Epoch--
-	case d.twist < 3*each && op.Epoch > 0:
+	case d.falsifyRoll < 3*chanceOfEach && op.Epoch > 0:
 		op.Epoch++
 	}
 }
 
+// keyName returns the current name of key n. With rotation, it ends in a number that increases every c.Rotate.
 func (c *caller) keyName(n int) string {
 	if c.Rotate <= 0 {
 		return fmt.Sprintf("%sk%d", c.Prefix, n+1)
@@ -136,7 +141,20 @@ func (c *caller) keyName(n int) string {
 	return fmt.Sprintf("%sk%d/%d", c.Prefix, n+1, c.now()/c.Rotate)
 }
 
-// around returns a random duration with that mean.
+// Each kind of load combines the run's seed with its own constant, so that their random sequences differ. The
+// values are arbitrary, but changing one changes what every seed does.
+const (
+	adminStream    = 0x61646d696e000000
+	churnStream    = 0x636875726e
+	clientStream   = 0x636c69656e740000
+	electStream    = 0x656c656374
+	holdStream     = 0x686f6c6465720000
+	holdManyStream = 0x6d616e79
+	queueStream    = 0x717565756500
+	watchStream    = 0x7761746368000000
+)
+
+// around returns a random duration between 0 and twice the mean.
 func around(random *rand.Rand, mean time.Duration) time.Duration {
 	return time.Duration(random.Int64N(int64(2 * mean)))
 }

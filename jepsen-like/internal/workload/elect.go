@@ -20,14 +20,18 @@ import (
 // electLifetime is the mean lifetime of a holder of [Elect].
 const electLifetime = 5 * time.Second
 
-// semaphoreKey is the key whose slots all candidates contend for, some of the time.
+// semaphoreKey names a semaphore with two slots, each of which is a lease. All candidates sometimes contend for
+// it instead of their own key.
 const semaphoreKey = "h/slots"
 
-// Elect is like [Hold], but contends for o.Key and the other keys with a single holder, mostly
-// through [holder.Holder.Run]. Each holder has a random configuration, and is shut down or closed
-// while its calls are in progress.
+// Elect exercises as much of the holder's API as it can, until ctx is done. Like [Hold], it holds leases,
+// writes, and reports both. But one holder contends for o.Key and the other keys at once, mostly through
+// [holder.Holder.Run].
+//
+// Each holder has a random configuration, is shut down or closed while its calls are in progress, and is then
+// replaced. Its log is discarded: logging only serves to run the code that produces the messages.
 func Elect(ctx context.Context, o HoldOptions, others ...string) error {
-	random := rand.New(rand.NewPCG(o.Seed, 0x656c656374))
+	random := rand.New(rand.NewPCG(o.Seed, electStream))
 	for ctx.Err() == nil {
 		if err := electOnce(ctx, random, o, append([]string{o.Key}, others...)); err != nil {
 			return err
@@ -38,23 +42,24 @@ func Elect(ctx context.Context, o HoldOptions, others ...string) error {
 
 // electOnce runs one holder, with a candidate for each key, for a random lifetime.
 func electOnce(ctx context.Context, random *rand.Rand, o HoldOptions, keys []string) error {
-	delay := oneOf(random, 0, o.TTL/4)
+	// oneOf picks one of its values at random. A value that is listed twice is twice as likely.
+	callbackDelay := oneOf(random, 0, o.TTL/4)
 	config := holder.Config{
 		Owner:      o.Name,
 		TTL:        o.TTL,
 		Clock:      o.Clock,
-		Margin:     oneOf(random, 0, o.TTL/2),
+		Margin:     oneOf(random, 0, o.TTL/2), // 0 selects the default
 		Renewal:    oneOf(random, holder.Automatic, holder.Automatic, holder.Manual),
 		Attributes: oneOf(random, nil, map[string]string{"address": o.Name, "zone": strings.Repeat("z", 300)}),
 		Logger:     slog.New(slog.NewTextHandler(io.Discard, nil)),
-		OnChange:   func(holder.Change) { time.Sleep(delay) }, // fencing must not wait for it
+		OnChange:   func(holder.Change) { time.Sleep(callbackDelay) }, // a slow callback must not delay fencing
 	}
 	h, err := holder.New(o.Store, config)
 	if err != nil {
 		return err
 	}
 
-	open, stop := context.WithCancel(ctx)
+	running, stop := context.WithCancel(ctx)
 	var all sync.WaitGroup
 	failures := make([]error, len(keys))
 	for i, key := range keys {
@@ -66,10 +71,12 @@ func electOnce(ctx context.Context, random *rand.Rand, o HoldOptions, keys []str
 			log:         config.Logger,
 			random:      rand.New(rand.NewPCG(random.Uint64(), 0)),
 		}
-		all.Go(func() { failures[i] = c.loop(open) })
+		all.Go(func() { failures[i] = c.loop(running) })
 	}
 
 	sleep(ctx, around(random, electLifetime))
+
+	// The shortest remaining time must be at most the TTL, and positive exactly if some lease is held.
 	m := h.Metrics()
 	holdsLeases := m.Held > 0
 	hasTimeLeft := m.MinRemaining > 0
@@ -79,8 +86,9 @@ func electOnce(ctx context.Context, random *rand.Rand, o HoldOptions, keys []str
 
 	// Three holders in four shut down gracefully before they are closed.
 	if random.IntN(4) > 0 {
-		timed, cancel := context.WithTimeout(context.WithoutCancel(ctx), oneOf(random, time.Millisecond, o.TTL, o.TTL))
-		shutdownErr := h.Shutdown(timed)
+		timeout := oneOf(random, time.Millisecond, o.TTL, o.TTL)
+		shutdownCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), timeout)
+		shutdownErr := h.Shutdown(shutdownCtx)
 		config.Logger.Info("shut down", "error", shutdownErr, "stats", h.Stats())
 		cancel()
 	}
@@ -93,20 +101,21 @@ func electOnce(ctx context.Context, random *rand.Rand, o HoldOptions, keys []str
 // candidate contends for one key of a holder.
 type candidate struct {
 	HoldOptions
-	holder  *holder.Holder
-	renewal holder.Renewal
-	log     *slog.Logger
-	random  *rand.Rand
-	failure error // of the resource
+	holder      *holder.Holder
+	renewal     holder.Renewal
+	log         *slog.Logger
+	random      *rand.Rand
+	resourceErr error // a write has failed, which ends the workload
 }
 
+// loop contends again and again. Errors of the holder are expected under faults, so they do not end it.
 func (c *candidate) loop(ctx context.Context) error {
-	for c.failure == nil && ctx.Err() == nil {
+	for c.resourceErr == nil && ctx.Err() == nil {
 		err := c.contend(ctx)
 		c.log.Info("contended", "error", err)
 		sleep(ctx, around(c.random, 300*time.Millisecond))
 	}
-	return c.failure
+	return c.resourceErr
 }
 
 // contend tries to hold a lease in a random way: with Acquire, with Run, or as a semaphore's slot.
@@ -123,6 +132,7 @@ func (c *candidate) contend(ctx context.Context) error {
 		return errors.Join(workErr, releaseErr)
 	}
 
+	// Use each of these options half of the time.
 	options := []holder.RunOption{
 		holder.WithReacquire(),
 		holder.WithHardDeadline(func(l *holder.Lease) { c.log.Warn("overdue", "key", l.Key(), "ended", l.Ended()) }),
@@ -135,21 +145,24 @@ func (c *candidate) contend(ctx context.Context) error {
 	return c.holder.Run(ctx, c.Key, c.work, options...)
 }
 
-// work is a [holder.Work]. Sometimes it ignores its context.
+// work uses a lease for a random time, as a [tenure] that writes and reports its local view. One time in three,
+// it ignores its context, as a careless application would.
 func (c *candidate) work(ctx context.Context, l *holder.Lease) error {
-	s := &tenure{
-		HoldOptions: c.HoldOptions,
-		lease:       l,
-		grant:       reporter.Grant{Key: l.Key(), Epoch: l.Epoch()},
-		length:      around(c.random, 2*time.Second),
-		write:       around(c.random, c.TTL/3),
-		forgets:     c.random.IntN(5) == 0,
-		renews:      c.renewal == holder.Manual || c.random.IntN(5) == 0,
+	t := &tenure{
+		HoldOptions:    c.HoldOptions,
+		lease:          l,
+		grant:          reporter.Grant{Key: l.Key(), Epoch: l.Epoch()},
+		length:         around(c.random, 2*time.Second),
+		writeInterval:  around(c.random, c.TTL/3),
+		willForget:     c.random.IntN(5) == 0,
+		renewsManually: c.renewal == holder.Manual || c.random.IntN(5) == 0,
 	}
-	err := s.work(oneOf(c.random, ctx, ctx, context.WithoutCancel(ctx)))
-	c.failure = errors.Join(c.failure, err)
-	if s.held {
-		c.Sink.Released(s.grant, s.sure) // Shutdown may have released it since the last sample
+	err := t.work(oneOf(c.random, ctx, ctx, context.WithoutCancel(ctx)))
+	c.resourceErr = errors.Join(c.resourceErr, err)
+	if t.held {
+		// The lease was valid when the tenure last looked, but a concurrent Shutdown may have released it
+		// since. So end the local view at that time, not now.
+		c.Sink.Released(t.grant, t.lastSeenValid)
 	}
 	return context.Cause(ctx)
 }

@@ -46,8 +46,13 @@ const (
 	awaitTimeout = 10 * time.Second
 )
 
-// A tenure draws a number below endings, which decides how it ends: with a release, or from these
-// values on, with a shutdown or a crash. If lateWriteEvery divides the number, a late write follows.
+// A random number from 0 to 9 decides how the holder gives up a lease:
+//
+//	0 to 3  It releases the lease.
+//	4 to 6  It shuts down, which also releases it.
+//	7 to 9  It acts as if it had crashed, and lets the lease expire.
+//
+// After 0, 3, 6 and 9, it also writes once more, without the lease.
 const (
 	firstShutdown  = 4
 	firstCrash     = 7
@@ -58,17 +63,17 @@ const (
 // Hold repeatedly acquires one key, holds it, and releases or abandons it, until ctx is done. It
 // returns an error only if the resource or the store is unusable.
 func Hold(ctx context.Context, o HoldOptions) error {
-	random := rand.New(rand.NewPCG(o.Seed, 0x686f6c6465720000))
+	random := rand.New(rand.NewPCG(o.Seed, holdStream))
 	for ctx.Err() == nil {
-		s := &tenure{
-			HoldOptions: o,
-			length:      200*time.Millisecond + time.Duration(random.IntN(2800))*time.Millisecond,
-			write:       20*time.Millisecond + time.Duration(random.IntN(150))*time.Millisecond,
-			end:         random.IntN(endings),
-			forgets:     random.IntN(3) == 0,
-			late:        time.Duration(random.IntN(1500)) * time.Millisecond,
+		t := &tenure{
+			HoldOptions:    o,
+			length:         200*time.Millisecond + time.Duration(random.IntN(2800))*time.Millisecond,
+			writeInterval:  20*time.Millisecond + time.Duration(random.IntN(150))*time.Millisecond,
+			ending:         random.IntN(endings),
+			willForget:     random.IntN(3) == 0,
+			lateWriteDelay: time.Duration(random.IntN(1500)) * time.Millisecond,
 		}
-		if err := s.run(ctx); err != nil {
+		if err := t.run(ctx); err != nil {
 			return err
 		}
 		if !sleep(ctx, time.Duration(random.IntN(400))*time.Millisecond) {
@@ -81,30 +86,31 @@ func Hold(ctx context.Context, o HoldOptions) error {
 // tenure is one cycle of waiting for, holding and giving up a lease.
 type tenure struct {
 	HoldOptions
-	length  time.Duration // to hold
-	write   time.Duration // between writes
-	end     int           // how it ends; see endings
-	forgets bool          // it has yet to call Forget
-	renews  bool          // with each write
-	late    time.Duration // delay before the stale write, if any
+	length         time.Duration // how long to hold the lease
+	writeInterval  time.Duration // between writes
+	ending         int           // how it ends; see endings
+	willForget     bool          // it has yet to call Forget
+	renewsManually bool          // it calls Renew after each write
+	lateWriteDelay time.Duration // delay before the stale write, if any
 
-	holder *holder.Holder
-	lease  *holder.Lease
-	grant  reporter.Grant
-	held   bool
-	sure   time.Duration // when the lease was last seen valid
+	holder        *holder.Holder
+	lease         *holder.Lease
+	grant         reporter.Grant
+	held          bool          // the last sample found the lease valid
+	lastSeenValid time.Duration // when the lease was last seen valid
 }
 
-func (s *tenure) run(ctx context.Context) error {
-	h, err := holder.New(s.Store, holder.Config{Owner: s.Name, TTL: s.TTL, Clock: s.Clock})
+// run performs the cycle with a new holder.
+func (t *tenure) run(ctx context.Context) error {
+	h, err := holder.New(t.Store, holder.Config{Owner: t.Name, TTL: t.TTL, Clock: t.Clock})
 	if err != nil {
 		return err
 	}
 	defer h.Close()
-	await, cancel := context.WithTimeout(ctx, awaitTimeout)
+	awaitCtx, cancel := context.WithTimeout(ctx, awaitTimeout)
 	defer cancel()
 
-	l, err := h.Await(await, s.Key)
+	l, err := h.Await(awaitCtx, t.Key)
 	if invalid, ok := errors.AsType[*lease.InvalidError](err); ok {
 		return invalid
 	}
@@ -112,117 +118,122 @@ func (s *tenure) run(ctx context.Context) error {
 		return nil // timed out, or the cluster is unavailable
 	}
 
-	s.holder = h
-	s.lease = l
-	s.grant = reporter.Grant{Key: s.Key, Epoch: l.Epoch()}
-	if err := s.work(ctx); err != nil {
+	t.holder = h
+	t.lease = l
+	t.grant = reporter.Grant{Key: t.Key, Epoch: l.Epoch()}
+	if err := t.work(ctx); err != nil {
 		return err
 	}
-	s.leave()
-	return s.writeLate(ctx)
+	t.leave()
+	return t.writeLate(ctx)
 }
 
-// work samples and writes for s.length, or until the lease is lost.
-func (s *tenure) work(ctx context.Context) error {
-	until := s.Now() + s.length
-	nextWrite := s.Now()
+// work samples and writes for t.length, or until the lease is lost.
+func (t *tenure) work(ctx context.Context) error {
+	until := t.Now() + t.length
+	nextWrite := t.Now()
 	for {
-		mayBeValid := s.sample()
-		if !mayBeValid || s.Now() >= until || ctx.Err() != nil {
+		mayBeValid := t.sample()
+		if !mayBeValid || t.Now() >= until || ctx.Err() != nil {
 			return nil
 		}
 
-		if s.held && s.Now() >= nextWrite {
-			nextWrite = s.Now() + s.write
-			if err := s.writeNow(); err != nil {
+		if t.held && t.Now() >= nextWrite {
+			nextWrite = t.Now() + t.writeInterval
+			if err := t.writeIfValid(); err != nil {
 				return err
 			}
-			if s.renews {
-				_ = s.lease.Renew(ctx) // the next sample shows the result
+			if t.renewsManually {
+				_ = t.lease.Renew(ctx) // the next sample shows the result
 			}
 		}
-		if s.held && s.forgets {
-			s.forgets = false
-			_ = s.lease.Forget(ctx) // the stored history shows the result
+		if t.held && t.willForget {
+			t.willForget = false
+			_ = t.lease.Forget(ctx) // the stored history shows the result
 		}
 		sleep(ctx, sampleEvery)
 	}
 }
 
-// sample reports the current local view, and returns false once the lease is permanently lost. The
-// view is conservative: it starts after the call to Remaining, and its end is counted from before.
-func (s *tenure) sample() bool {
-	before := s.Now()
-	remaining := s.lease.Remaining()
-	after := s.Now()
+// sample reports for how long the lease is valid, or that it has been fenced. It returns false once the lease
+// is permanently lost.
+//
+// The process can be paused at any point, and must not claim more than the holder did. So it reads the clock
+// before and after it asks. If those readings are 10 s and 11 s, and 3 s remain, it reports 11 s to 13 s.
+func (t *tenure) sample() bool {
+	before := t.Now()
+	remaining := t.lease.Remaining()
+	after := t.Now()
 	if remaining > 0 {
-		s.held = true
-		s.sure = before
+		t.held = true
+		t.lastSeenValid = before
 		if until := before + remaining; after < until {
-			s.Sink.Held(s.grant, reporter.Span{From: after, Until: until})
+			t.Sink.Held(t.grant, reporter.Span{From: after, Until: until})
 		}
 		return true
 	}
 
-	fence, _ := errors.AsType[*lease.FencedError](s.lease.Check())
-	expired := fence == nil || fence.Reason == lease.ReasonExpiredLocally // nil: resumed just now
-	if s.held {
-		s.held = false
+	// A lease that has only passed its local deadline resumes if a renewal still succeeds. If fence is nil,
+	// that has just happened.
+	fence, _ := errors.AsType[*lease.FencedError](t.lease.Check())
+	mayResume := fence == nil || fence.Reason == lease.ReasonExpiredLocally
+	if t.held {
+		t.held = false
 		at := before
-		if !expired { // it may have been fenced at any time since the last sample
-			at = s.sure
+		if !mayResume { // it may have been fenced at any time since the last sample
+			at = t.lastSeenValid
 		}
-		s.Sink.Fenced(s.grant, at)
+		t.Sink.Fenced(t.grant, at)
 	}
-	return expired
+	return mayResume
 }
 
-// writeNow writes to the resource if the lease is valid.
-func (s *tenure) writeNow() error {
-	if s.lease.Check() != nil {
+// writeIfValid writes to the resource if the lease is valid.
+func (t *tenure) writeIfValid() error {
+	if t.lease.Check() != nil {
 		return nil
 	}
-	return s.writeTo()
+	return t.writeUnchecked()
 }
 
-// writeTo writes to the resource without checking the lease, and reports the result.
-func (s *tenure) writeTo() error {
-	w, err := s.Resource.Write(reporter.Write{Holder: s.Name, Key: s.grant.Key, Token: s.grant.Epoch})
+// writeUnchecked writes to the resource without checking the lease, and reports the result.
+func (t *tenure) writeUnchecked() error {
+	w, err := t.Resource.Write(reporter.Write{Holder: t.Name, Key: t.grant.Key, Token: t.grant.Epoch})
 	if errors.Is(err, reporter.ErrBusy) {
 		return nil
 	}
 	if err != nil {
-		return fmt.Errorf("write to the resource of %q: %w", s.grant.Key, err)
+		return fmt.Errorf("write to the resource of %q: %w", t.grant.Key, err)
 	}
-	s.Sink.Wrote(w)
+	t.Sink.Wrote(w)
 	return nil
 }
 
 // leave ends the tenure with a release, a shutdown, or a simulated crash.
-func (s *tenure) leave() {
-	at := s.Now()
-	if s.end >= firstCrash {
-		s.Sink.Fenced(s.grant, at)
+func (t *tenure) leave() {
+	at := t.Now()
+	if t.ending >= firstCrash {
+		t.Sink.Fenced(t.grant, at)
 		return
 	}
-	s.Sink.Released(s.grant, at)
-	release, cancel := context.WithTimeout(context.Background(), s.TTL)
+	t.Sink.Released(t.grant, at)
+	releaseCtx, cancel := context.WithTimeout(context.Background(), t.TTL)
 	defer cancel()
-	if s.end >= firstShutdown {
-		_ = s.holder.Shutdown(release)
+	if t.ending >= firstShutdown {
+		_ = t.holder.Shutdown(releaseCtx)
 		return
 	}
-	_ = s.lease.Release(release) // on failure, the lease expires
+	_ = t.lease.Release(releaseCtx) // on failure, the lease expires
 }
 
 // writeLate sometimes writes after the lease has ended, as a paused process would. The resource
 // must reject the write if it has seen a newer token.
-func (s *tenure) writeLate(ctx context.Context) error {
-	if s.end%lateWriteEvery != 0 {
+func (t *tenure) writeLate(ctx context.Context) error {
+	if t.ending%lateWriteEvery != 0 {
 		return nil
 	}
-	if !sleep(ctx, s.late) {
+	if !sleep(ctx, t.lateWriteDelay) {
 		return nil
 	}
-	return s.writeTo()
+	return t.writeUnchecked()
 }

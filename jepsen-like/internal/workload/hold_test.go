@@ -111,7 +111,10 @@ type deadlineSink struct {
 }
 
 func (c deadlineSink) Held(g reporter.Grant, span reporter.Span) {
-	if now := c.now(); span.From > now || span.From < now-time.Millisecond || span.Until > now+800*time.Millisecond || span.Until <= span.From {
+	const untilDeadline = 800 * time.Millisecond // the TTL of 1 s, minus the default margin
+	now := c.now()
+	startsAtWrongTime := span.From > now || span.From < now-time.Millisecond
+	if startsAtWrongTime || span.Until > now+untilDeadline || span.Until <= span.From {
 		c.t.Errorf("at %v: invalid local view from %v until %v", now, span.From, span.Until)
 	}
 	c.HoldSink.Held(g, span)

@@ -12,25 +12,30 @@ import (
 
 // LocalViewSink records local views and writes: a [history.Recorder].
 type LocalViewSink interface {
-	AddLocalView(b history.LocalView)
+	AddLocalView(view history.LocalView)
 	AddWrite(w history.Write)
 }
 
 // Ledger merges holders' overlapping reports into local views, and truncates a view when the holder
 // releases or is fenced. It is safe for concurrent use. Create one with [NewLedger], and call Close
 // to flush it.
+//
+// For example, a holder reports "held from 1 s to 4 s", "held from 2 s to 5 s" and "released at 3 s". The
+// ledger records one local view, from 1 s to 3 s. A view is open while further reports can change it.
+//
+// The ledger also passes the holders' writes on, and tracks each key's latest owner, at which faults are aimed.
 type Ledger struct {
-	origin time.Duration
+	origin time.Duration // subtracted from reported times, to get the time since the run began
 	sink   LocalViewSink
 
 	mu         sync.Mutex
-	spans      map[grantEntry]reporter.Span // open views
-	unnumbered []history.Write              // without a sequence number
-	grants     map[reporter.Grant]bool      // true once released while valid
-	owners     map[string]Owner             // by key
+	openViews  map[viewKey]reporter.Span // not yet passed to the sink
+	unnumbered []history.Write           // writes without a sequence number, which Close assigns
+	released   map[reporter.Grant]bool   // true if the holder gave it up while it was valid
+	owners     map[string]Owner          // by key
 }
 
-type grantEntry struct {
+type viewKey struct {
 	holder string
 	grant  reporter.Grant
 }
@@ -39,11 +44,11 @@ type grantEntry struct {
 // time 0.
 func NewLedger(origin time.Duration, sink LocalViewSink) *Ledger {
 	return &Ledger{
-		origin: origin,
-		sink:   sink,
-		spans:  map[grantEntry]reporter.Span{},
-		grants: map[reporter.Grant]bool{},
-		owners: map[string]Owner{},
+		origin:    origin,
+		sink:      sink,
+		openViews: map[viewKey]reporter.Span{},
+		released:  map[reporter.Grant]bool{},
+		owners:    map[string]Owner{},
 	}
 }
 
@@ -51,7 +56,7 @@ func NewLedger(origin time.Duration, sink LocalViewSink) *Ledger {
 func (l *Ledger) Released(g reporter.Grant) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.grants[g]
+	return l.released[g]
 }
 
 // Take processes one line of a holder's output.
@@ -77,40 +82,40 @@ func (l *Ledger) Take(holder string, line Line) {
 }
 
 // Of returns the sink for one holder, by name.
-func (l *Ledger) Of(holder string) HoldSink { return ledgerPage{l, holder} }
+func (l *Ledger) Of(holder string) HoldSink { return holderSink{l, holder} }
 
 // Close flushes open views and unnumbered writes. No report may follow it.
 func (l *Ledger) Close() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for of := range l.spans {
-		l.closeLocked(of)
+	for key := range l.openViews {
+		l.closeLocked(key)
 	}
 	l.numberLocked()
 }
 
 // closeLocked records a holder's open view of a grant, if there is one.
-func (l *Ledger) closeLocked(of grantEntry) {
-	span, ok := l.spans[of]
+func (l *Ledger) closeLocked(key viewKey) {
+	span, ok := l.openViews[key]
 	if !ok {
 		return
 	}
-	delete(l.spans, of)
+	delete(l.openViews, key)
 	if span.From < span.Until {
 		l.sink.AddLocalView(history.LocalView{
-			Holder:   of.holder,
-			Key:      of.grant.Key,
-			Epoch:    of.grant.Epoch,
+			Holder:   key.holder,
+			Key:      key.grant.Key,
+			Epoch:    key.grant.Epoch,
 			From:     span.From - l.origin,
 			Until:    span.Until - l.origin,
-			Released: l.grants[of.grant],
+			Released: l.released[key.grant],
 		})
 	}
 }
 
 // numberLocked assigns the missing sequence numbers in time order.
 func (l *Ledger) numberLocked() {
-	slices.SortStableFunc(l.unnumbered, func(a, b history.Write) int { return cmp.Compare(a.At, b.At) })
+	slices.SortStableFunc(l.unnumbered, func(a, view history.Write) int { return cmp.Compare(a.At, view.At) })
 	seqs := map[string]int{}
 	for _, w := range l.unnumbered {
 		seqs[w.Key]++
@@ -120,53 +125,56 @@ func (l *Ledger) numberLocked() {
 	l.unnumbered = nil
 }
 
-// ledgerPage is the ledger for one holder.
-type ledgerPage struct {
+// holderSink adds one holder's reports to the ledger.
+type holderSink struct {
 	ledger *Ledger
 	holder string
 }
 
 // Held implements [HoldSink].
-func (p ledgerPage) Held(g reporter.Grant, span reporter.Span) {
-	l := p.ledger
+func (s holderSink) Held(g reporter.Grant, span reporter.Span) {
+	l := s.ledger
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	of := grantEntry{p.holder, g}
-	l.grants[g] = false // not released
-	l.useLocked(p.holder, g)
-	if known, ok := l.spans[of]; ok && span.From <= known.Until {
-		l.spans[of] = reporter.Span{From: min(known.From, span.From), Until: max(known.Until, span.Until)}
+	key := viewKey{s.holder, g}
+	l.released[g] = false
+	l.noteOwnerLocked(s.holder, g)
+
+	// Extend the open view if the span touches it. After a gap, begin a new view.
+	if known, ok := l.openViews[key]; ok && span.From <= known.Until {
+		l.openViews[key] = reporter.Span{From: min(known.From, span.From), Until: max(known.Until, span.Until)}
 		return
 	}
-	l.closeLocked(of)
-	l.spans[of] = span
+	l.closeLocked(key)
+	l.openViews[key] = span
 }
 
 // Released implements [HoldSink].
-func (p ledgerPage) Released(g reporter.Grant, at time.Duration) { p.cut(g, at, true) }
+func (s holderSink) Released(g reporter.Grant, at time.Duration) { s.endView(g, at, true) }
 
 // Fenced implements [HoldSink].
-func (p ledgerPage) Fenced(g reporter.Grant, at time.Duration) { p.cut(g, at, false) }
+func (s holderSink) Fenced(g reporter.Grant, at time.Duration) { s.endView(g, at, false) }
 
-// cut ends the holder's open view of g no later than at.
-func (p ledgerPage) cut(g reporter.Grant, at time.Duration, released bool) {
-	l := p.ledger
+// endView ends the holder's open view of g no later than at. If the view had already run out by then, the lease
+// counts as lost, even if the holder says that it has released it.
+func (s holderSink) endView(g reporter.Grant, at time.Duration, released bool) {
+	l := s.ledger
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	of := grantEntry{p.holder, g}
-	if span, ok := l.spans[of]; ok {
-		l.grants[g] = released && at < span.Until
-		l.spans[of] = reporter.Span{From: span.From, Until: min(span.Until, at)}
-		l.closeLocked(of)
+	key := viewKey{s.holder, g}
+	if span, ok := l.openViews[key]; ok {
+		l.released[g] = released && at < span.Until
+		l.openViews[key] = reporter.Span{From: span.From, Until: min(span.Until, at)}
+		l.closeLocked(key)
 	}
 }
 
 // Wrote implements [HoldSink].
-func (p ledgerPage) Wrote(w reporter.Write) {
-	l := p.ledger
+func (s holderSink) Wrote(w reporter.Write) {
+	l := s.ledger
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.useLocked(p.holder, reporter.Grant{Key: w.Key, Epoch: w.Token})
+	l.noteOwnerLocked(s.holder, reporter.Grant{Key: w.Key, Epoch: w.Token})
 	l.countRoundLocked(w)
 	w.At -= l.origin
 	if w.Seq == 0 {

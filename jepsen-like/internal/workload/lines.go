@@ -12,6 +12,13 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/reporter"
 )
 
+// This file parses what a holder process prints. After the header, each line is one of:
+//
+//	held EPOCH FROM UNTIL KEY
+//	released EPOCH AT KEY
+//	fenced EPOCH AT KEY
+//	wrote TOKEN SEQ AT accepted|rejected KEY
+
 // firstLine is the header of the line protocol; see package [reporter].
 const firstLine = "leasenode-workload 1"
 
@@ -69,15 +76,15 @@ func parse(text string) (Line, error) {
 	switch verb {
 	case "held":
 		line.Grant.Epoch = p.number("EPOCH")
-		line.Span.From = p.moment("FROM")
-		line.Span.Until = p.moment("UNTIL")
+		line.Span.From = p.timestamp("FROM")
+		line.Span.Until = p.timestamp("UNTIL")
 	case "released", "fenced":
 		line.Grant.Epoch = p.number("EPOCH")
-		line.At = p.moment("AT")
+		line.At = p.timestamp("AT")
 	case "wrote":
 		line.Grant.Epoch = p.number("TOKEN")
 		line.Seq = p.sequence()
-		line.At = p.moment("AT")
+		line.At = p.timestamp("AT")
 		line.Accepted = p.decision()
 	default:
 		return line, errors.New("must start with held, released, fenced or wrote")
@@ -90,7 +97,7 @@ func parse(text string) (Line, error) {
 	return line, p.err
 }
 
-// parser takes words from the front of a line.
+// parser takes words from the front of a line. It keeps the first error, so that the caller checks only once.
 type parser struct {
 	rest string
 	err  error
@@ -116,7 +123,7 @@ func (p *parser) number(name string) uint64 {
 	return n
 }
 
-func (p *parser) moment(name string) time.Duration {
+func (p *parser) timestamp(name string) time.Duration {
 	word := p.word()
 	n, err := strconv.ParseInt(word, 10, 64)
 	if err != nil || n < 0 {

@@ -23,6 +23,7 @@ func TestProtocolRoundTrip(t *testing.T) {
 	w.Fenced(g, 4*ms)
 	w.Wrote(reporter.Write{Key: g.Key, Token: 7, Seq: 9, At: 5 * ms, Accepted: true})
 	w.Wrote(reporter.Write{Key: g.Key, Token: 7, Seq: 10, At: 6 * ms})
+	// Scan must ignore the empty line, the comment and the unterminated line that follow the reports.
 	var lines []workload.Line
 	err := workload.Scan(strings.NewReader(out.String()+"\n# a remark\nheld 1 2"), func(l workload.Line) {
 		lines = append(lines, l)
@@ -54,7 +55,7 @@ func TestInvalidLines(t *testing.T) {
 		"leasenode-workload 1\nheld 99999999999999999999 2 3 k": "", // an unterminated line is ignored
 	} {
 		err := workload.Scan(strings.NewReader(text), func(workload.Line) {})
-		if wantErr == "" && err != nil || wantErr != "" && (err == nil || !strings.Contains(err.Error(), wantErr)) {
+		if (wantErr == "" && err != nil) || (wantErr != "" && (err == nil || !strings.Contains(err.Error(), wantErr))) {
 			t.Errorf("Scan(%q) = %v, want %q", text, err, wantErr)
 		}
 	}
@@ -71,7 +72,11 @@ func FuzzScan(f *testing.F) {
 	})
 }
 
-// holderLine is a line of holder h with epoch 1 of key k.
+// origin is when the run began on the holders' clock. The ledger subtracts it from all times.
+const origin = 1 * ms
+
+// holderLine returns a report about epoch 1 of key k. "held" takes two times, from and until; the other verbs
+// take one.
 func holderLine(verb string, times ...time.Duration) workload.Line {
 	line := workload.Line{Verb: verb, Grant: reporter.Grant{Key: "k", Epoch: 1}, At: times[0]}
 	if verb == "held" {
@@ -117,7 +122,7 @@ func TestLedgerMergesAndTruncatesViews(t *testing.T) {
 		"released but never held": {[]workload.Line{holderLine("released", 2*ms)}, nil},
 	} {
 		recorder := history.NewRecorder(nil)
-		ledger := workload.NewLedger(1*ms, recorder)
+		ledger := workload.NewLedger(origin, recorder)
 		for _, line := range c.lines {
 			ledger.Take("h", line)
 		}
@@ -127,7 +132,7 @@ func TestLedgerMergesAndTruncatesViews(t *testing.T) {
 			if b.Holder != "h" || b.Key != "k" || b.Epoch != 1 {
 				t.Errorf("%s: local view = %+v, want holder h, key k, epoch 1", name, b)
 			}
-			got = append(got, reporter.Span{From: b.From + 1*ms, Until: b.Until + 1*ms})
+			got = append(got, reporter.Span{From: b.From + origin, Until: b.Until + origin})
 		}
 		if !reflect.DeepEqual(got, c.want) {
 			t.Errorf("%s: local views = %v, want %v", name, got, c.want)
@@ -137,7 +142,7 @@ func TestLedgerMergesAndTruncatesViews(t *testing.T) {
 
 func TestLedgerAssignsMissingSequenceNumbers(t *testing.T) {
 	recorder := history.NewRecorder(nil)
-	ledger := workload.NewLedger(1*ms, recorder)
+	ledger := workload.NewLedger(origin, recorder)
 	for _, at := range []time.Duration{5 * ms, 3 * ms, 4 * ms} {
 		ledger.Take("h", workload.Line{Verb: "wrote", Grant: reporter.Grant{Key: "k", Epoch: 1}, At: at, Accepted: true})
 	}

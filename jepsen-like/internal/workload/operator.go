@@ -15,20 +15,24 @@ type MemberClient interface {
 	ChangeMember(ctx context.Context, change lease.MemberChange) error
 }
 
-// Operator changes the membership as an administrator would. It demotes and removes members for
-// faults, and restores them as voters afterwards. It never requests a change that must lose data,
-// such as wiping two of three disks. It is safe for concurrent use.
+// Operator changes the cluster's membership as a careful administrator would. Faults ask it to demote or remove
+// a node, or for permission to wipe a disk. [Operator.Run] brings such nodes back in the background:
+//
+//	pending (waits to join)  -- add or replace -->  learner (has no vote)  -- promote -->  voter
+//
+// It lets only one node at a time lose its vote or its disk. Wiping two of three disks, for example, would lose
+// data through no fault of the cluster. It is safe for concurrent use.
 type Operator struct {
 	client MemberClient
-	// changing serializes membership changes. It is a channel because waiting for a mutex stops
-	// simulated time.
+	// changing is a lock that serializes membership changes: a send acquires it, and endChange releases it. It
+	// is not a mutex because, in a simulation, time cannot advance while a goroutine waits for one.
 	changing chan struct{}
 
 	mu sync.Mutex
-	// voters holds the nodes that are known to be voters with an intact disk.
+	// voters has every node. The value is true if the node is known to be a voter with an intact disk.
 	voters map[string]bool
-	// held holds the nodes that must not be promoted yet.
-	held map[string]bool
+	// keptOut has the nodes whose fault is still in progress. They are not promoted until Restore.
+	keptOut map[string]bool
 }
 
 const (
@@ -39,7 +43,7 @@ const (
 
 // NewOperator returns the operator of a cluster in which all nodes are voters.
 func NewOperator(client MemberClient, nodes []string) *Operator {
-	o := &Operator{client: client, changing: make(chan struct{}, 1), voters: map[string]bool{}, held: map[string]bool{}}
+	o := &Operator{client: client, changing: make(chan struct{}, 1), voters: map[string]bool{}, keptOut: map[string]bool{}}
 	for _, node := range nodes {
 		o.voters[node] = true
 	}
@@ -51,17 +55,17 @@ func NewOperator(client MemberClient, nodes []string) *Operator {
 func (o *Operator) LoseDisk(node string) bool {
 	select {
 	case o.changing <- struct{}{}:
-		defer o.done()
-		return o.takeVote(node)
-	default:
+		defer o.endChange()
+		return o.tryMarkNonVoter(node)
+	default: // a change is in progress
 		return false
 	}
 }
 
-func (o *Operator) done() { <-o.changing }
+func (o *Operator) endChange() { <-o.changing }
 
-// takeVote marks node as a non-voter, if all other nodes are voters.
-func (o *Operator) takeVote(node string) bool {
+// tryMarkNonVoter marks node as a non-voter if all other nodes are voters, and reports whether it did.
+func (o *Operator) tryMarkNonVoter(node string) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	for other, votes := range o.voters {
@@ -83,14 +87,16 @@ func (o *Operator) Remove(ctx context.Context, node string) {
 	o.applyAction(ctx, lease.MemberRemove, node)
 }
 
+// applyAction demotes or removes node, if that is safe.
 func (o *Operator) applyAction(ctx context.Context, action lease.MemberAction, node string) {
-	// Set this before waiting for another change, which may outlast Restore.
+	// Mark the node first. Restore may be called while this waits for the lock, and nothing would ever clear a
+	// mark that was set after that.
 	o.mu.Lock()
-	o.held[node] = true
+	o.keptOut[node] = true
 	o.mu.Unlock()
 	o.changing <- struct{}{}
-	defer o.done()
-	safe := o.takeVote(node)
+	defer o.endChange()
+	safe := o.tryMarkNonVoter(node)
 	if safe {
 		o.change(ctx, action, node)
 	}
@@ -99,7 +105,7 @@ func (o *Operator) applyAction(ctx context.Context, action lease.MemberAction, n
 // Lead transfers leadership to node.
 func (o *Operator) Lead(ctx context.Context, node string) {
 	o.changing <- struct{}{}
-	defer o.done()
+	defer o.endChange()
 	o.change(ctx, lease.MemberTransfer, node)
 }
 
@@ -107,7 +113,7 @@ func (o *Operator) Lead(ctx context.Context, node string) {
 func (o *Operator) Restore(node string) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	delete(o.held, node)
+	delete(o.keptOut, node)
 }
 
 // Run adds, replaces and promotes eligible nodes until ctx is done.
@@ -124,10 +130,10 @@ func (o *Operator) Run(ctx context.Context) {
 // repair makes one attempt to add or replace each pending node, and to promote each non-voter.
 func (o *Operator) repair(ctx context.Context) {
 	o.changing <- struct{}{}
-	defer o.done()
-	look, cancel := context.WithTimeout(ctx, operatorTimeout)
+	defer o.endChange()
+	statusCtx, cancel := context.WithTimeout(ctx, operatorTimeout)
 	defer cancel()
-	status, err := o.client.Status(look)
+	status, err := o.client.Status(statusCtx)
 	if err != nil {
 		return
 	}
@@ -135,7 +141,9 @@ func (o *Operator) repair(ctx context.Context) {
 	members := map[string]bool{}
 	for _, m := range status.Members {
 		members[m.ID] = true
-		if m.Role == "learner" { // a request that timed out can arrive after the next promotion
+		// A demotion that timed out can still take effect after the node was promoted again. So believe the
+		// cluster.
+		if m.Role == "learner" {
 			o.mu.Lock()
 			o.voters[m.ID] = false
 			o.mu.Unlock()
@@ -144,36 +152,36 @@ func (o *Operator) repair(ctx context.Context) {
 
 	for _, p := range status.Pending {
 		action := lease.MemberAdd
-		if members[p.ID] {
+		if members[p.ID] { // a member that waits to join has lost its disk
 			action = lease.MemberReplace
 		}
 		o.change(ctx, action, p.ID)
 	}
 
-	for _, node := range o.withoutVote() {
+	for _, node := range o.promotable() {
 		succeeded := o.change(ctx, lease.MemberPromote, node)
 		if succeeded {
-			o.promoted(ctx, node)
+			o.confirmVoter(ctx, node)
 		}
 	}
 }
 
-// withoutVote returns the non-voters that may be promoted.
-func (o *Operator) withoutVote() []string {
+// promotable returns the non-voters that may be promoted.
+func (o *Operator) promotable() []string {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	var nodes []string
 	for node, votes := range o.voters {
-		if !votes && !o.held[node] {
+		if !votes && !o.keptOut[node] {
 			nodes = append(nodes, node)
 		}
 	}
 	return nodes
 }
 
-// promoted marks node as a voter if it is healthy. An unhealthy one may have lost its disk and
+// confirmVoter marks node as a voter if it is healthy. An unhealthy one may have lost its disk and
 // await replacement.
-func (o *Operator) promoted(ctx context.Context, node string) {
+func (o *Operator) confirmVoter(ctx context.Context, node string) {
 	ctx, cancel := context.WithTimeout(ctx, operatorTimeout)
 	defer cancel()
 	status, err := o.client.Status(ctx)

@@ -7,15 +7,18 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/reporter"
 )
 
+// This file is the part of the [Ledger] that tracks each key's owner, from the holders' reports. The harness
+// uses it to aim a fault at an owner, and to see when a successor is at work.
+
 // Owner is the holder that reported the highest epoch of a key.
 type Owner struct {
 	reporter.Grant
 	Holder string
-	// Rounds counts the writes on the key, by any holder, with the epoch that was then the highest.
-	// Those within a [history.RoundInterval] count as one.
+	// Rounds measures the progress of the key's owners, past and present. It counts their writes, but those
+	// within one [history.RoundInterval] count as one. Late writes of former owners do not count.
 	Rounds int
 
-	nextRound time.Duration
+	nextRound time.Duration // the earliest time at which a write counts again
 }
 
 // Owner returns the owner of key, or the zero value.
@@ -41,8 +44,8 @@ func (l *Ledger) Victim(preferred string) (victim Owner) {
 	return victim
 }
 
-// useLocked notes a report that holder has used g.
-func (l *Ledger) useLocked(holder string, g reporter.Grant) {
+// noteOwnerLocked makes holder the owner of g's key, if g has the highest epoch so far.
+func (l *Ledger) noteOwnerLocked(holder string, g reporter.Grant) {
 	if o := l.owners[g.Key]; g.Epoch > o.Epoch {
 		o.Grant = g
 		o.Holder = holder

@@ -21,7 +21,8 @@ type ProbeOptions struct {
 	Healed time.Duration
 	// Timeout is how long to retry, counted from Healed.
 	Timeout time.Duration
-	// Saturates says that the cluster may reject new leases. The write is then a release.
+	// Saturates is set if the cluster may be full, and reject new leases. The probe then releases a lease that
+	// does not exist. The rejection, "lost", also shows that the node can process a write.
 	Saturates bool
 	Sink      interface {
 		OpSink
@@ -32,6 +33,8 @@ type ProbeOptions struct {
 const (
 	minProbeTimeout = time.Second
 	probePause      = 50 * time.Millisecond
+	// neverServed is the time of a recovery that timed out.
+	neverServed = -1
 )
 
 // Probe records how soon each node serves a linearizable read and a write. It returns when all
@@ -44,6 +47,7 @@ func Probe(ctx context.Context, o ProbeOptions) {
 	all.Wait()
 }
 
+// probe sends one node a read and then a write, until both are served or the time is up.
 func (o ProbeOptions) probe(ctx context.Context, to Endpoint) {
 	name := "probe-" + to.Node
 	read := history.Op{Client: name, Kind: history.Get, Key: o.Prefix + to.Node}
@@ -67,7 +71,7 @@ func (o ProbeOptions) probe(ctx context.Context, to Endpoint) {
 			return
 		}
 		if o.Now()-o.Healed > o.Timeout {
-			o.Sink.AddRecovery(history.Recovery{Node: to.Node, Healed: o.Healed, Served: -1})
+			o.Sink.AddRecovery(history.Recovery{Node: to.Node, Healed: o.Healed, Served: neverServed})
 			return
 		}
 		if !sleep(ctx, probePause) {
@@ -76,9 +80,11 @@ func (o ProbeOptions) probe(ctx context.Context, to Endpoint) {
 	}
 }
 
-// callTimeout returns half of the elapsed time, limited by the time left. It starts short, so that
-// a lost request adds little to the measurement, and grows, so that a slow node is not mistaken for
-// an unavailable one.
+// callTimeout returns the timeout of the next request: half of the time since healing, but no more than the
+// time left, and at least minProbeTimeout.
+//
+// At first it is short, so that a lost request adds little to the measurement. It grows so that a slow node can
+// succeed: one that needs 3 s per write does so after about 6 s.
 func (o ProbeOptions) callTimeout() time.Duration {
 	passed := o.Now() - o.Healed
 	return max(minProbeTimeout, min(passed/2, o.Timeout-passed))

@@ -13,6 +13,7 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
+// Faults heal at 1 s. n1 serves immediately. n2 never does, so the probe gives up 5 s later, and records -1.
 func TestProbe(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		recorder := history.NewRecorder(nil)

@@ -28,7 +28,7 @@ const queueWaiters = 3
 func Queue(ctx context.Context, o QueueOptions) {
 	var all sync.WaitGroup
 	for i := range queueWaiters {
-		random := rand.New(rand.NewPCG(o.Seed, 0x717565756500+uint64(i)))
+		random := rand.New(rand.NewPCG(o.Seed, queueStream+uint64(i)))
 		all.Go(func() {
 			for sleep(ctx, around(random, 500*time.Millisecond)) {
 				o.waitOnce(ctx, random, waiterName(i))
@@ -48,7 +48,7 @@ func (o QueueOptions) waitOnce(ctx context.Context, random *rand.Rand, owner str
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	called := o.Now()
-	a, err := o.Client.Acquire(ctx, lease.AcquireRequest{
+	acquired, err := o.Client.Acquire(ctx, lease.AcquireRequest{
 		Key:   o.Key,
 		Owner: owner,
 		TTL:   ttl,
@@ -59,21 +59,25 @@ func (o QueueOptions) waitOnce(ctx context.Context, random *rand.Rand, owner str
 	}
 
 	granted := o.Now()
+	// List the queue, only to exercise that call.
 	_, _ = o.Client.Waiters(ctx, lease.WaitersRequest{Key: o.Key, PageSize: random.IntN(queueWaiters)})
 	sleep(ctx, around(random, ttl/8))
-	// The lease started after the call, and half of it is enough margin for any clock.
+
+	// Report the time from the grant until now as held, but no more than is certain. The lease began after the
+	// call, so even on a fast cluster clock, it lasts for half its TTL from then.
 	if until := min(o.Now(), called+ttl/2); granted < until {
-		o.Ledger.Of(owner).Held(reporter.Grant{Key: o.Key, Epoch: a.Record.Epoch},
+		o.Ledger.Of(owner).Held(reporter.Grant{Key: o.Key, Epoch: acquired.Record.Epoch},
 			reporter.Span{From: granted, Until: until})
 	}
 
 	release := lease.ReleaseRequest{
 		Key:   o.Key,
 		Owner: owner,
-		Epoch: a.Record.Epoch,
+		Epoch: acquired.Record.Epoch,
 		To:    waiterName(random.IntN(queueWaiters)),
 	}
 	if _, err := o.Client.Release(ctx, release); err != nil {
+		// The handover fails if that owner is not waiting. Then release the key to anyone.
 		release.To = ""
 		_, _ = o.Client.Release(ctx, release) // otherwise it expires
 	}

@@ -36,10 +36,10 @@ func NewMemoryResource(now func() time.Duration) *MemoryResource {
 func (r *MemoryResource) Write(attempt reporter.Write) (reporter.Write, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	end := r.keys[attempt.Key]
-	attempt.Seq = end.seq + 1
+	state := r.keys[attempt.Key]
+	attempt.Seq = state.seq + 1
 	attempt.At = r.now()
-	attempt.Accepted = attempt.Token >= end.highest
-	r.keys[attempt.Key] = keyState{seq: attempt.Seq, highest: max(end.highest, attempt.Token)}
+	attempt.Accepted = attempt.Token >= state.highest
+	r.keys[attempt.Key] = keyState{seq: attempt.Seq, highest: max(state.highest, attempt.Token)}
 	return attempt, nil
 }

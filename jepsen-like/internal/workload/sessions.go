@@ -14,14 +14,20 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// HoldMany is like [Hold], but contends for all keys with one holder, whose session outlives each
-// lease. Some of its acquires are canceled and some of its releases fail. It ends with a simulated
-// crash, tries to renew the expired session, and starts again.
+// noSession is not the ID of any session.
+const noSession lease.SessionID = 0
+
+// HoldMany tests that a session stops extending a lease that its holder has given up. Otherwise that key would
+// stay taken for as long as the holder lives.
 //
-// After giving up a key, it waits for the next renewal of the session and reads the key. It calls
-// givenUp, possibly concurrently, with an error if the session still has the lease, or else with nil.
-func HoldMany(ctx context.Context, o HoldOptions, keys []string, givenUp func(error)) error {
-	random := rand.New(rand.NewPCG(o.Seed, 0x6d616e79))
+// Like [Hold], it holds leases, writes, and reports both, until ctx is done. But one holder contends for all
+// keys, so its session outlives each lease. Some of its acquires are canceled, and some of its releases fail.
+// After a while, the holder is closed as if it had crashed, and a new one starts.
+//
+// After giving up a key, it usually checks that the lease has left the session. It passes the result, an error
+// or nil, to onChecked, possibly concurrently.
+func HoldMany(ctx context.Context, o HoldOptions, keys []string, onChecked func(error)) error {
+	random := rand.New(rand.NewPCG(o.Seed, holdManyStream))
 	failures := make([]error, len(keys))
 	for errors.Join(failures...) == nil && ctx.Err() == nil {
 		store := &lossyStore{Store: o.Store, random: rand.New(rand.NewPCG(random.Uint64(), 0))}
@@ -34,7 +40,7 @@ func HoldMany(ctx context.Context, o HoldOptions, keys []string, givenUp func(er
 		if err != nil {
 			return err
 		}
-		open, stop := context.WithCancel(ctx)
+		running, stop := context.WithCancel(ctx)
 		var all sync.WaitGroup
 		for i, key := range keys {
 			o.Key = key
@@ -42,24 +48,25 @@ func HoldMany(ctx context.Context, o HoldOptions, keys []string, givenUp func(er
 				HoldOptions: o,
 				holder:      h,
 				store:       store,
-				givenUp:     givenUp,
+				onChecked:   onChecked,
 				random:      rand.New(rand.NewPCG(random.Uint64(), 0)),
 			}
-			all.Go(func() { failures[i] = k.loop(open) })
+			all.Go(func() { failures[i] = k.loop(running) })
 		}
 		sleep(ctx, around(random, 5*o.TTL))
 		h.Close()
 		stop()
 		all.Wait()
-		renewExpiredSession(ctx, o, store.renewedAfter(time.Time{}))
+		lastSession := store.renewedAfter(time.Time{})
+		renewExpiredSession(ctx, o, lastSession)
 	}
 	return errors.Join(failures...)
 }
 
-// renewExpiredSession waits for a session's TTL, and then tries to renew it. The result needs no
-// check here, because it is in the log.
+// renewExpiredSession waits for a session's TTL, and then tries to renew it, which must not revive an expired
+// session. It ignores the response, because the attempt is in the cluster's log, which the simulation checks.
 func renewExpiredSession(ctx context.Context, o HoldOptions, session lease.SessionID) {
-	if session == 0 {
+	if session == noSession {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, 2*o.TTL)
@@ -73,10 +80,10 @@ func renewExpiredSession(ctx context.Context, o HoldOptions, session lease.Sessi
 // sessionKey contends for one key of [HoldMany].
 type sessionKey struct {
 	HoldOptions
-	holder  *holder.Holder
-	store   *lossyStore
-	givenUp func(error)
-	random  *rand.Rand
+	holder    *holder.Holder
+	store     *lossyStore
+	onChecked func(error)
+	random    *rand.Rand
 }
 
 func (k *sessionKey) loop(ctx context.Context) error {
@@ -84,8 +91,10 @@ func (k *sessionKey) loop(ctx context.Context) error {
 		if err := k.hold(ctx); err != nil {
 			return err
 		}
-		if k.random.IntN(4) > 0 { // otherwise, the next lease may overlap a pending release
-			k.inspect(ctx)
+		// The check takes a while. Skip it one time in four, so that the next acquire can overlap a pending
+		// release.
+		if k.random.IntN(4) > 0 {
+			k.checkDetached(ctx)
 		}
 	}
 	return nil
@@ -93,44 +102,49 @@ func (k *sessionKey) loop(ctx context.Context) error {
 
 // hold waits for the key, works with it twice, and releases it.
 func (k *sessionKey) hold(ctx context.Context) error {
-	await, cancel := context.WithTimeout(ctx, around(k.random, oneOf(k.random, 3*time.Millisecond, k.TTL, k.TTL)))
+	// One wait in three is so short that it may be canceled while the acquire is in flight.
+	awaitCtx, cancel := context.WithTimeout(ctx, around(k.random, oneOf(k.random, 3*time.Millisecond, k.TTL, k.TTL)))
 	defer cancel()
-	l, err := k.holder.Await(await, k.Key)
+	l, err := k.holder.Await(awaitCtx, k.Key)
 	if err != nil {
 		return nil // canceled, or the cluster is unavailable
 	}
 	t := &tenure{
-		HoldOptions: k.HoldOptions,
-		lease:       l,
-		grant:       reporter.Grant{Key: k.Key, Epoch: l.Epoch()},
-		length:      around(k.random, k.TTL),
-		write:       k.TTL / 2,
+		HoldOptions:   k.HoldOptions,
+		lease:         l,
+		grant:         reporter.Grant{Key: k.Key, Epoch: l.Epoch()},
+		length:        around(k.random, k.TTL),
+		writeInterval: k.TTL / 2,
 	}
+
+	// During the first period of work, a renewal usually attaches the lease to the session. The second
+	// sometimes begins with a Forget, which detaches it.
 	err = t.work(ctx)
-	t.forgets = k.random.IntN(3) == 0 // by now, it is usually attached
+	t.willForget = k.random.IntN(3) == 0
 	err = errors.Join(err, t.work(ctx))
 	t.leave()
 	return err
 }
 
-// inspect reads the key after a successful session renewal that was sent after this call.
-func (k *sessionKey) inspect(ctx context.Context) {
+// checkDetached checks a key that the holder has given up. Even if the release failed, the holder's next
+// renewal of its session must drop the lease. So it waits for such a renewal, and then reads the key.
+func (k *sessionKey) checkDetached(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, k.TTL)
 	defer cancel()
 	since := time.Now()
 	for sleep(ctx, k.TTL/10) {
 		session := k.store.renewedAfter(since)
-		if session == 0 {
+		if session == noSession {
 			continue
 		}
 		result, err := k.Store.Get(ctx, lease.GetRequest{Key: k.Key})
 		switch {
-		case err != nil:
+		case err != nil: // no result
 		case result.Record.Session == session:
-			k.givenUp(fmt.Errorf("%s does not hold epoch %d of %q, but has extended it through session %d",
+			k.onChecked(fmt.Errorf("%s does not hold epoch %d of %q, but has extended it through session %d",
 				k.Name, result.Record.Epoch, k.Key, session))
-		case result.Record.Owner == k.Name:
-			k.givenUp(nil)
+		case result.Record.Owner == k.Name: // a key with a new owner would prove nothing
+			k.onChecked(nil)
 		}
 		return
 	}
@@ -143,13 +157,14 @@ type lossyStore struct {
 	mu      sync.Mutex
 	random  *rand.Rand
 	session lease.SessionID // of the latest successful renewal
-	sent    time.Time
+	sentAt  time.Time       // when that renewal was sent
 }
 
 // errReleaseDropped is not retried, unlike [lease.ErrUnavailable].
 var errReleaseDropped = errors.New("injected failure of a release")
 
-// draw returns whether a release fails, and otherwise its Keep.
+// draw decides whether a release fails, which half of them do. keep delays one that does not: the key stays
+// taken for that long, or until the lease expires.
 func (s *lossyStore) draw() (fails bool, keep time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -166,23 +181,23 @@ func (s *lossyStore) Release(ctx context.Context, req lease.ReleaseRequest) (lea
 }
 
 func (s *lossyStore) RenewSession(ctx context.Context, req lease.RenewSessionRequest) (lease.SessionResult, error) {
-	sent := time.Now()
+	sentAt := time.Now()
 	result, err := s.Store.RenewSession(ctx, req)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if err == nil && sent.After(s.sent) {
+	if err == nil && sentAt.After(s.sentAt) {
 		s.session = req.Session
-		s.sent = sent
+		s.sentAt = sentAt
 	}
 	return result, err
 }
 
-// renewedAfter returns the session of a successful renewal that was sent after t, or 0.
+// renewedAfter returns the session of a successful renewal that was sent after t, or noSession.
 func (s *lossyStore) renewedAfter(t time.Time) lease.SessionID {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if !s.sent.After(t) {
-		return 0
+	if !s.sentAt.After(t) {
+		return noSession
 	}
 	return s.session
 }

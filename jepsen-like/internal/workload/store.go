@@ -33,8 +33,8 @@ type Endpoint struct {
 	Store Store
 }
 
-// admits reports whether the endpoint supports kind.
-func (e Endpoint) admits(kind history.Kind) bool {
+// supports reports whether the endpoint supports kind.
+func (e Endpoint) supports(kind history.Kind) bool {
 	_, isAdmin := e.Store.(Admin)
 	return isAdmin || !kind.IsAdmin()
 }
@@ -68,11 +68,12 @@ func (a invoker) invokeWithin(ctx context.Context, to Endpoint, op history.Op) h
 	op.Call = a.now()
 	result, err := send(ctx, to.Store, op)
 	op.Return = a.now()
-	settle(&op, result, err)
+	setOutcome(&op, result, err)
 	a.sink.AddOp(op)
 	return op
 }
 
+// send makes the call that op describes.
 func send(ctx context.Context, store Store, op history.Op) (lease.Result, error) {
 	switch op.Kind {
 	case history.Acquire:
@@ -115,8 +116,9 @@ func retire(ctx context.Context, store Admin, op history.Op) (lease.Result, erro
 	return outcomes[0].Result, outcomes[0].Err
 }
 
-// settle sets op's outcome from a result or error.
-func settle(op *history.Op, result lease.Result, err error) {
+// setOutcome stores a result or an error in op. The checkers rely on the difference between Unavailable, which
+// means that op certainly had no effect, and Unknown. So an unrecognized error is Unknown.
+func setOutcome(op *history.Op, result lease.Result, err error) {
 	var (
 		held      *lease.HeldError
 		lost      *lease.LostError
@@ -149,7 +151,8 @@ func settle(op *history.Op, result lease.Result, err error) {
 		op.Remaining = lost.Remaining
 	case errors.As(err, &invalid):
 		op.Outcome = history.Invalid
-	case errors.As(err, &exhausted) && exhausted.Key == "" && op.Kind != history.Acquire: // the node is overloaded
+	case errors.As(err, &exhausted) && exhausted.Key == "" && op.Kind != history.Acquire:
+		// The limit is not one on keys or leases: the node is overloaded, and has refused the request.
 		op.Outcome = history.Unavailable
 	case errors.As(err, &exhausted):
 		op.Outcome = history.Exhausted

@@ -12,6 +12,13 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file records every change of every key, so that the checkers can find missing, repeated or reordered
+// events.
+//
+// A watch is a stream of updates. It begins with a listing of all records, and continues with events. Some
+// updates have a position: the log index up to which everything has been delivered. When a watch breaks, the
+// next one resumes from the last position.
+
 // WatchSink records watch entries. [history.Recorder] implements it.
 type WatchSink interface {
 	AddWatched(history.Watched)
@@ -43,29 +50,29 @@ const (
 
 // Watchers is a set of running watchers. Create it with [StartWatchers], and call Finish or Stop.
 type Watchers struct {
-	stop  context.CancelFunc
-	again context.CancelFunc // restarts every watch
-	wg    sync.WaitGroup
-	all   []*watcher
-	moved chan struct{} // signaled when a watcher advances
+	stop     context.CancelFunc
+	restart  context.CancelFunc // restarts every watch
+	wg       sync.WaitGroup
+	all      []*watcher
+	advanced chan struct{} // signaled when a watcher advances
 }
 
 // StartWatchers watches the keys until [Watchers.Finish] or [Watchers.Stop].
 func StartWatchers(o WatchOptions) *Watchers {
 	ctx, stop := context.WithCancel(context.Background())
-	first, again := context.WithCancel(ctx)
-	w := &Watchers{stop: stop, again: again, moved: make(chan struct{}, 1)}
+	untilRestart, restart := context.WithCancel(ctx)
+	w := &Watchers{stop: stop, restart: restart, advanced: make(chan struct{}, 1)}
 	anywhere := []WatchEndpoint{{Watcher: o.Any}}
 	for i, one := range []*watcher{
 		{name: watchesAll, renewals: true, endpoints: anywhere},
 		{name: watchesQuiet, endpoints: anywhere},
-		{name: watchesMoved, renewals: true, endpoints: o.Endpoints, moves: true},
+		{name: watchesMoved, renewals: true, endpoints: o.Endpoints, switchesNodes: true},
 	} {
 		one.WatchOptions = o
-		one.moved = w.moved
-		one.random = rand.New(rand.NewPCG(o.Seed, uint64(i)+0x7761746368000000))
+		one.advanced = w.advanced
+		one.random = rand.New(rand.NewPCG(o.Seed, uint64(i)+watchStream))
 		w.all = append(w.all, one)
-		w.wg.Go(func() { one.loop(ctx, first) })
+		w.wg.Go(func() { one.loop(ctx, untilRestart) })
 	}
 	return w
 }
@@ -73,10 +80,11 @@ func StartWatchers(o WatchOptions) *Watchers {
 // Finish waits until all watchers reach index or ctx is done, then stops them.
 func (w *Watchers) Finish(ctx context.Context, index uint64) {
 	defer w.Stop()
-	w.again() // a new watch reports its position immediately
+	// An idle watch may not report its position for a while, but a new one does so immediately.
+	w.restart()
 	for !w.reached(index) {
 		select {
-		case <-w.moved:
+		case <-w.advanced:
 		case <-ctx.Done():
 			return
 		}
@@ -92,7 +100,7 @@ func (w *Watchers) Stop() {
 func (w *Watchers) reached(index uint64) bool {
 	for _, one := range w.all {
 		one.mu.Lock()
-		last := one.last.Index
+		last := one.position.Index
 		one.mu.Unlock()
 		if last < index {
 			return false
@@ -102,9 +110,9 @@ func (w *Watchers) reached(index uint64) bool {
 }
 
 const (
-	// A watcher that moves stays for minStay to minStay + moreStay.
-	minStay  = 500 * time.Millisecond
-	moreStay = 4 * time.Second
+	// The watcher that switches nodes stays on each for minStay, plus a random time of up to maxExtraStay.
+	minStay      = 500 * time.Millisecond
+	maxExtraStay = 4 * time.Second
 	// watchPause is the delay before a watch is restarted.
 	watchPause = 50 * time.Millisecond
 )
@@ -112,36 +120,38 @@ const (
 // watcher records the events of all keys, through a series of watches that each resume the last.
 type watcher struct {
 	WatchOptions
-	name      string
-	renewals  bool
-	endpoints []WatchEndpoint
-	moves     bool // it switches to another endpoint from time to time
-	random    *rand.Rand
-	moved     chan<- struct{}
+	name          string
+	renewals      bool // it asks for renewal events too
+	endpoints     []WatchEndpoint
+	switchesNodes bool // it switches to another endpoint from time to time
+	random        *rand.Rand
+	advanced      chan<- struct{}
 
-	seq  int
-	node string
-	now  lease.Instant // cluster time at position last
-	// open buffers the records and events received since the last position.
-	open    []history.Watched
-	listing bool
+	seq         int           // the number of recorded entries
+	node        string        // serves the current watch
+	clusterTime lease.Instant // at position
+	// unconfirmed buffers the records and events received since the last position.
+	unconfirmed []history.Watched
+	listing     bool // a listing has begun, and has no position yet
 
-	mu   sync.Mutex
-	last lease.Position
+	mu       sync.Mutex     // lets Finish read position; only the watcher's goroutine writes it
+	position lease.Position // zero until a listing is complete
 }
 
-// loop restarts the watch until ctx is done. Canceling first forces one restart.
-func (w *watcher) loop(ctx, first context.Context) {
+// loop runs one watch after another, until ctx is done. The watches run under untilRestart, until Finish
+// cancels that to force a restart. Later ones run under ctx.
+func (w *watcher) loop(ctx, untilRestart context.Context) {
 	w.add(history.Watched{Mark: history.WatchBegan})
-	turn := w.random.IntN(len(w.endpoints))
+	current := w.random.IntN(len(w.endpoints))
 	for {
-		parent := first
-		if first.Err() != nil {
+		parent := untilRestart
+		if untilRestart.Err() != nil {
 			parent = ctx
 		}
-		w.watchOnce(parent, w.endpoints[turn])
-		if w.moves && len(w.endpoints) > 1 {
-			turn = (turn + 1 + w.random.IntN(len(w.endpoints)-1)) % len(w.endpoints)
+		w.watchOnce(parent, w.endpoints[current])
+		if w.switchesNodes && len(w.endpoints) > 1 {
+			// Pick any endpoint but the current one.
+			current = (current + 1 + w.random.IntN(len(w.endpoints)-1)) % len(w.endpoints)
 		}
 		if !sleep(ctx, watchPause) {
 			return
@@ -149,28 +159,29 @@ func (w *watcher) loop(ctx, first context.Context) {
 	}
 }
 
-// watchOnce runs one watch, for a random time if w.moves is set.
+// watchOnce runs one watch until it fails or, if the watcher switches nodes, for a random time. It then records
+// how far the watcher has come.
 func (w *watcher) watchOnce(ctx context.Context, at WatchEndpoint) {
-	if w.moves {
+	if w.switchesNodes {
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, minStay+time.Duration(w.random.Int64N(int64(moreStay))))
+		ctx, cancel = context.WithTimeout(ctx, minStay+time.Duration(w.random.Int64N(int64(maxExtraStay))))
 		defer cancel()
 	}
 	w.node = at.Node
 	w.follow(ctx, at.Watcher)
-	w.open = nil
+	w.unconfirmed = nil
 	w.listing = false
-	if w.last != (lease.Position{}) {
-		w.add(history.Watched{Mark: history.WatchReached, Index: w.last.Index, At: w.now})
+	if w.position != (lease.Position{}) {
+		w.add(history.Watched{Mark: history.WatchReached, Index: w.position.Index, At: w.clusterTime})
 	}
 }
 
 // follow records one watch, resuming from the last position.
 func (w *watcher) follow(ctx context.Context, store lease.Watcher) {
-	req := lease.WatchRequest{Renewals: w.renewals, After: w.last, Sync: true}
+	req := lease.WatchRequest{Renewals: w.renewals, After: w.position, Sync: true} // Sync: list if it cannot resume
 	for update, err := range store.Watch(ctx, req) {
 		if invalid, ok := errors.AsType[*lease.InvalidError](err); ok {
-			w.add(history.Watched{Mark: history.WatchRejected, Index: w.last.Index, Error: invalid.Error()})
+			w.add(history.Watched{Mark: history.WatchRejected, Index: w.position.Index, Error: invalid.Error()})
 		}
 		if err != nil {
 			return // loop restarts it
@@ -179,16 +190,16 @@ func (w *watcher) follow(ctx context.Context, store lease.Watcher) {
 	}
 }
 
-// recordUpdate buffers an update, and records the buffer when a position arrives. The next watch
-// redelivers anything after the last position.
+// recordUpdate buffers an update, and records the buffer when a position arrives. If the watch breaks before
+// that, the next one delivers the same entries again, so recording them earlier would duplicate them.
 func (w *watcher) recordUpdate(u lease.WatchUpdate) {
-	if u.Reset {
-		w.open = nil
+	if u.Reset { // a new listing begins
+		w.unconfirmed = nil
 		w.listing = true
-		w.reach(lease.Position{})
+		w.setPosition(lease.Position{})
 	}
 	for _, r := range u.Records {
-		w.open = append(w.open, history.WatchedRecord(history.WatchListed, r))
+		w.unconfirmed = append(w.unconfirmed, history.WatchedRecord(history.WatchListed, r))
 	}
 
 	for _, e := range u.Events {
@@ -196,7 +207,7 @@ func (w *watcher) recordUpdate(u lease.WatchUpdate) {
 		entry.Event = e.Kind.String()
 		entry.Index = e.Index
 		entry.At = e.At
-		w.open = append(w.open, entry)
+		w.unconfirmed = append(w.unconfirmed, entry)
 	}
 
 	if u.Position == (lease.Position{}) {
@@ -207,21 +218,22 @@ func (w *watcher) recordUpdate(u lease.WatchUpdate) {
 		w.listing = false
 	}
 
-	for _, entry := range w.open {
+	for _, entry := range w.unconfirmed {
 		w.add(entry)
 	}
-	w.open = nil
-	w.now = u.Now
-	w.reach(u.Position)
+	w.unconfirmed = nil
+	w.clusterTime = u.Now
+	w.setPosition(u.Position)
 }
 
-func (w *watcher) reach(p lease.Position) {
+func (w *watcher) setPosition(p lease.Position) {
 	w.mu.Lock()
-	w.last = p
+	w.position = p
 	w.mu.Unlock()
-	wakeup.Signal(w.moved)
+	wakeup.Signal(w.advanced)
 }
 
+// add numbers an entry, and records it.
 func (w *watcher) add(entry history.Watched) {
 	w.seq++
 	entry.Watcher = w.name

@@ -38,6 +38,8 @@ func (c tickingWatcher) Watch(ctx context.Context, req lease.WatchRequest) iter.
 	}
 }
 
+// Each of the three watchers must record consecutive indexes, although its watch is restarted. Finish is called
+// at index 30, and must wait until all have reached 40.
 func TestWatchersRecordEachEventOnce(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		recorder := history.NewRecorder(nil)
