@@ -23,12 +23,16 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/faulty"
 )
 
+// These tests run the whole harness, with real processes. chaosWith takes its command line, and expect checks
+// the exit code and that the output contains each string. A string such as "  pass     watch" is a row in the
+// table of checks.
+
 func TestLeasenodePasses(t *testing.T) {
 	t.Parallel()
 	r := chaosWith(t, t.Context(), "--time", testsize.Pick("15s", "6s"), "--seed", "11", "--intensity", "1")
 	r.expect(t, exitPass, "PASS", "  pass     watch", "omitted faults: kill-snapshot, clock-fast, ", "stalled-disks (these require --node chaosnode)", "rerun:  leasenode-chaos --chaosnode", "--seed 11", "recovery: ")
 	for _, name := range []string{historyFile, "report.html", "nodes/n1.log", "nodes/n3.log", "holders/h3.log"} {
-		if info, err := os.Stat(filepath.Join(r.dir, name)); err != nil || info.Size() == 0 && !strings.HasPrefix(name, "holders") {
+		if info, err := os.Stat(filepath.Join(r.dir, name)); err != nil || (info.Size() == 0 && !strings.HasPrefix(name, "holders")) {
 			t.Errorf("output file %s is missing or empty: %v", name, err)
 		}
 	}
@@ -132,6 +136,7 @@ func TestExcessiveClockDriftIsCaught(t *testing.T) {
 	chaosWith(t, t.Context(), "--faults", "clock-beyond", "--time", "9s", "--seed", "2").expect(t, exitFail, "  fail     clock")
 }
 
+// A run that is interrupted after its first fault still gets a verdict, and leaves no process behind.
 func TestInterruptedRun(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithCancel(t.Context())
@@ -154,6 +159,7 @@ func TestInterruptedRun(t *testing.T) {
 	}
 	checkNodesExited(t, r.dir)
 
+	// ctx is canceled by now, so this run ends before there is anything to check.
 	r = chaosWith(t, ctx, "--time", "10m")
 	r.expect(t, exitError, "interrupted before the cluster was ready")
 	checkNodesExited(t, r.dir)

@@ -60,17 +60,19 @@ func parseNodeOptions(args []string, out io.Writer) (nodeOptions, error) {
 
 // runChaosnode is like "leasenode serve", but lets the harness inject clock faults, disk faults and
 // bugs. It serves until ctx is done or the node fails, and returns the exit code.
-func runChaosnode(ctx context.Context, p environment) int {
-	o, err := parseNodeOptions(p.args, p.stderr)
+func runChaosnode(ctx context.Context, env environment) int {
+	o, err := parseNodeOptions(env.args, env.stderr)
 	if err != nil {
-		fmt.Fprintf(p.stderr, "chaosnode: %v\n", err)
+		fmt.Fprintf(env.stderr, "chaosnode: %v\n", err)
 		return exitUsage
 	}
 	logger := hclog.New(&hclog.LoggerOptions{
 		Name:   o.config.ID,
 		Level:  hclog.LevelFromString(o.logLevel),
-		Output: p.stderr,
+		Output: env.stderr,
 	})
+
+	// Wrap the node's clock and disk, so that they can be made to misbehave.
 	deps := node.SystemDeps(logger)
 	clock := driftclock.New(deps.Clock)
 	drive := faultydisk.New()
@@ -79,26 +81,29 @@ func runChaosnode(ctx context.Context, p environment) int {
 	tune(&deps.Tuning)
 	if o.broken != "" {
 		if err := faulty.Break(&deps, o.broken); err != nil {
-			fmt.Fprintf(p.stderr, "chaosnode: %v\n", err)
+			fmt.Fprintf(env.stderr, "chaosnode: %v\n", err)
 			return exitUsage
 		}
 	}
 
+	// The harness sends commands for the clock and the disk on standard input, and reads replies and events,
+	// such as snapshots, from standard output. The node stops when the input closes.
 	if o.controlled {
-		drive.OnEvent = func(e faults.Event) { _ = control.WriteEvent(p.stdout, e) } // fails only if the harness has exited
+		// The write fails only if the harness has exited.
+		drive.OnEvent = func(e faults.Event) { _ = control.WriteEvent(env.stdout, e) }
 		var stop context.CancelFunc
 		ctx, stop = context.WithCancel(ctx)
 		// Not joined: the read cannot be canceled.
 		go func() {
 			defer stop()
-			if err := control.Serve(p.stdin, p.stdout, clock, drive); err != nil {
-				fmt.Fprintf(p.stderr, "chaosnode: %v\n", err)
+			if err := control.Serve(env.stdin, env.stdout, clock, drive); err != nil {
+				fmt.Fprintf(env.stderr, "chaosnode: %v\n", err)
 			}
 		}()
 	}
 
 	if err := serve(ctx, o.config, deps); err != nil {
-		fmt.Fprintf(p.stderr, "chaosnode: node %s: %v\n", o.config.ID, err)
+		fmt.Fprintf(env.stderr, "chaosnode: node %s: %v\n", o.config.ID, err)
 		return node.ExitCode(err)
 	}
 	return 0
@@ -107,12 +112,13 @@ func runChaosnode(ctx context.Context, p environment) int {
 // tune lowers the snapshot thresholds, so that a node takes a snapshot every second or two and
 // receives one after a few seconds of downtime.
 func tune(t *raftnet.Tuning) {
-	t.SnapshotBytes = 96 << 10
-	t.TrailingBytes = 12 << 10
-	t.LogRatio = 0
+	t.SnapshotBytes = 96 << 10 // how much log triggers a snapshot
+	t.TrailingBytes = 12 << 10 // how much log remains after one
+	t.LogRatio = 0             // do not raise these two as the state grows
 	t.SnapshotInterval = 500 * time.Millisecond
 }
 
+// serve runs a node until it fails or ctx is done. Being stopped during startup is not an error.
 func serve(ctx context.Context, config node.Config, deps node.Deps) error {
 	n, err := node.Open(ctx, config, deps)
 	if err != nil {

@@ -15,6 +15,9 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/report"
 )
 
+// This file checks a recorded run and prints the result, both after a live run and for --check. The history
+// stores the flags that matter, as its "options", so that both give the same verdict.
+
 // Keys of [history.Info.Options].
 const (
 	optionNode     = "node"
@@ -28,7 +31,7 @@ const (
 	optionOmitted  = "omitted faults"
 )
 
-// maxDrift is the highest clock drift that the supported faults cause.
+// maxDrift is how much faster a node's clock may run under the fault clock-fast: 10%.
 const maxDrift = 0.1
 
 // checkAndReport checks a run and writes the report to dir.
@@ -45,8 +48,8 @@ func optionsFor(run history.Run) check.Options {
 		Skip:            map[string]string{},
 	}
 	o.Service = run.Info.Options[optionService] != ""
-	if bound, err := time.ParseDuration(run.Info.Options[optionRecovery]); err == nil {
-		o.Recovery = bound
+	if recoveryLimit, err := time.ParseDuration(run.Info.Options[optionRecovery]); err == nil {
+		o.Recovery = recoveryLimit
 	}
 
 	skip := func(reason string, checks ...string) {
@@ -85,13 +88,13 @@ func checkDir(w io.Writer, dir string) error {
 	if err != nil {
 		return err
 	}
-	bound, _ := time.ParseDuration(run.Info.Options[optionRecovery])
+	recoveryLimit, _ := time.ParseDuration(run.Info.Options[optionRecovery])
 	printSummary(w, summary{
 		dir:      dir,
 		run:      run,
 		warnings: warnings,
 		verdict:  v,
-		recovery: bound,
+		recovery: recoveryLimit,
 		rerun:    run.Info.Options[optionRerun],
 	})
 	return outcome(v)
@@ -138,10 +141,11 @@ type summary struct {
 	interrupted bool
 	// harnessErr is why the run could not be checked in full, or nil.
 	harnessErr error
-	recovery   time.Duration
-	rerun      string // command that repeats the run
+	recovery   time.Duration // the value of --recovery
+	rerun      string        // command that repeats the run
 }
 
+// printSummary prints the checks, the statistics and, last, the verdict.
 func printSummary(w io.Writer, s summary) {
 	fmt.Fprintf(w, "\n%s", s.verdict.Details())
 	if s.harnessErr != nil {
@@ -156,24 +160,25 @@ func printSummary(w io.Writer, s summary) {
 	}
 	counts := countOps(s.run.Ops)
 	fmt.Fprintf(w, "operations: %d (%s completed)\n", counts.ops, counts.share())
-	longest, failed := slowest(s.run.Recoveries)
+	longest, timedOut := slowest(s.run.Recoveries)
 	fmt.Fprintf(w, "recovery: %d node recoveries, slowest %v",
-		len(s.run.Recoveries)-failed, longest.Round(time.Millisecond))
-	if failed > 0 {
-		fmt.Fprintf(w, "; %d timed out after %v", failed, s.recovery)
+		len(s.run.Recoveries)-timedOut, longest.Round(time.Millisecond))
+	if timedOut > 0 {
+		fmt.Fprintf(w, "; %d timed out after %v", timedOut, s.recovery)
 	}
 	if s.run.Info.Options[optionNode] == chaosNode {
 		fmt.Fprintf(w, "\nsnapshots: %s", countSnapshots(s.run.Events))
 	}
 
-	if left := s.run.Info.Options[optionOmitted]; left != "" {
-		fmt.Fprintf(w, "\nomitted faults: %s", left)
+	if omitted := s.run.Info.Options[optionOmitted]; omitted != "" {
+		fmt.Fprintf(w, "\nomitted faults: %s", omitted)
 	}
 	fmt.Fprintf(w, "\nreport: %s\n", filepath.Join(s.dir, report.FileName))
 	if s.rerun != "" {
 		fmt.Fprintf(w, "rerun:  %s\n", s.rerun)
 	}
 
+	// If the harness itself failed, the checks covered only part of the run, so do not call that a pass.
 	conclusion := s.verdict.Conclusion()
 	if s.harnessErr != nil && s.verdict.Status() == check.Pass {
 		conclusion = "INCOMPLETE: until the error above," + strings.TrimPrefix(conclusion, "PASS:")

@@ -16,7 +16,7 @@ type opCounts struct {
 }
 
 func (c *opCounts) add(op history.Op) {
-	if !report.Counts(op) {
+	if !report.Counts(op) { // it is a probe that measures recovery
 		return
 	}
 	c.ops++
@@ -50,7 +50,7 @@ func countSnapshots(events []history.NodeEvent) string {
 			taken++
 		case e.What == faults.SnapshotReceived:
 			received++
-		case e.What == faults.Killed && e.Detail != "":
+		case e.What == faults.Killed && e.Detail != "": // Detail names the step of the snapshot
 			killed++
 		}
 	}
@@ -58,12 +58,12 @@ func countSnapshots(events []history.NodeEvent) string {
 }
 
 // slowest returns the longest recovery time and the number of recoveries that timed out.
-func slowest(recoveries []history.Recovery) (longest time.Duration, failed int) {
+func slowest(recoveries []history.Recovery) (longest time.Duration, timedOut int) {
 	for _, r := range recoveries {
 		if r.Served < 0 {
-			failed++
+			timedOut++
 		}
 		longest = max(longest, r.Served-r.Healed)
 	}
-	return longest, failed
+	return longest, timedOut
 }

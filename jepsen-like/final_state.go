@@ -11,6 +11,14 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file records what the cluster says about itself, for the checkers:
+//
+//   - Digests are hashes of the nodes' states, which must be equal at the same log index. Any node can report
+//     those of all healthy nodes. They are polled during the run and at its end.
+//   - The records of all keys, and the cluster's stored history of changes, are read at the end.
+//
+// t.recovery, the value of --recovery, limits each wait at the end.
+
 const (
 	digestEvery   = 500 * time.Millisecond
 	digestTimeout = 2 * time.Second
@@ -18,7 +26,7 @@ const (
 
 // watchDigests polls the nodes for state digests until ctx is done.
 func (t *chaosRun) watchDigests(ctx context.Context, endpoints []string) {
-	t.pollDigests(ctx, endpoints, math.MaxInt)
+	t.pollDigests(ctx, endpoints, math.MaxInt) // no number is enough
 }
 
 // pollDigests polls the nodes round-robin until one reports enough digests or ctx is done.
@@ -39,15 +47,16 @@ func (t *chaosRun) pollDigests(ctx context.Context, endpoints []string, enough i
 	}
 }
 
-// recordFinalDigests polls for comparable digests for up to the recovery timeout. A short run on a
-// busy machine may not have collected any yet.
+// recordFinalDigests polls until it has the digests of two nodes to compare, or of the only node. A short run
+// on a busy machine may not have collected any yet.
 func (t *chaosRun) recordFinalDigests(ctx context.Context, endpoints []string) {
 	ctx, cancel := context.WithTimeout(ctx, t.recovery)
 	defer cancel()
 	t.pollDigests(ctx, endpoints, min(2, len(endpoints)))
 }
 
-// addDigests records the digests that one node reports, and returns their number.
+// addDigests records the digests that one node reports, except those already seen, and returns how many it
+// reported. Nodes are often down during a run, so an error just counts as 0.
 func (t *chaosRun) addDigests(ctx context.Context, endpoint string, seen map[history.Digest]bool) int {
 	ctx, cancel := context.WithTimeout(ctx, digestTimeout)
 	defer cancel()
@@ -71,7 +80,8 @@ func (t *chaosRun) addDigests(ctx context.Context, endpoint string, seen map[his
 	return len(status.Digests)
 }
 
-// recordFinalState reads the cluster's records and history within the recovery timeout.
+// recordFinalState records the cluster's records and history. It then stops the watchers, once they have
+// received the events up to the end of that history.
 func (t *chaosRun) recordFinalState(ctx context.Context, endpoints []string) {
 	ctx, cancel := context.WithTimeout(ctx, t.recovery)
 	defer cancel()
@@ -117,8 +127,11 @@ func readSettled(ctx context.Context, r stateReader) ([]lease.Record, []lease.Hi
 			return nil, nil, err
 		}
 		after, err := readHistory(ctx, r)
-		if err != nil || lastIndex(after) == lastIndex(before) {
+		if err != nil {
 			return records, after, err
+		}
+		if lastIndex(after) == lastIndex(before) {
+			return records, after, nil
 		}
 		before = after
 	}

@@ -38,7 +38,9 @@ func ttlOf(key int) time.Duration {
 
 // holdCommand is the built-in holder process. It exits when standard input closes, so that it
 // cannot outlive the harness.
-func holdCommand(p environment, running *bool) *cobra.Command {
+//
+// It sets *running once its flags are parsed, so that a later error is not reported as a usage error.
+func holdCommand(env environment, running *bool) *cobra.Command {
 	var h holdOptions
 	cmd := &cobra.Command{
 		Use:    "hold",
@@ -49,10 +51,10 @@ func holdCommand(p environment, running *bool) *cobra.Command {
 			ctx, cancel := context.WithCancel(cmd.Context())
 			defer cancel()
 			go func() { // not joined: the read cannot be canceled
-				_, _ = io.Copy(io.Discard, p.stdin)
+				_, _ = io.Copy(io.Discard, env.stdin)
 				cancel()
 			}()
-			return h.hold(ctx, p.stdout)
+			return h.hold(ctx, env.stdout)
 		},
 	}
 	flags := cmd.Flags()
@@ -76,7 +78,7 @@ func (h holdOptions) hold(ctx context.Context, out io.Writer) error {
 	for i, key := range h.keys {
 		all.Go(func() {
 			failures[i] = workload.Hold(ctx, workload.HoldOptions{
-				Seed:     h.seed + uint64(i)<<32,
+				Seed:     h.seed + uint64(i)<<32, // a different seed for each key
 				Name:     h.name,
 				Key:      key,
 				TTL:      ttlOf(i),

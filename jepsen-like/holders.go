@@ -19,6 +19,10 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/workload"
 )
 
+// This file runs the holder processes, which are either built-in holders or instances of the user's workload.
+// It starts them, reads their reports from standard output, injects faults into them, and stops them. Each has
+// its own process group, so that a signal also reaches its children.
+
 // stopTimeout is the grace period between SIGTERM and SIGKILL.
 const stopTimeout = 5 * time.Second
 
@@ -32,7 +36,8 @@ type holderSpec struct {
 	partition func() (heal func()) // disconnects it from the cluster
 }
 
-// holderSet manages the holder processes. It implements the holder methods of [faults.Target].
+// holderSet manages the holder processes. The fault injector pauses and resumes them by index, through the
+// methods of [faults.Target].
 type holderSet struct {
 	now  func() time.Duration
 	sink interface{ AddEvent(history.NodeEvent) }
@@ -50,12 +55,12 @@ type holderProcess struct {
 	log         *os.File
 	started     chan struct{} // closed at its first output, or at EOF
 	done        chan struct{} // closed once it has exited and its output is consumed
-	protocolErr error         // protocol error; read after done
+	protocolErr error         // its output was not a valid report; read after done
 
-	mu          sync.Mutex
-	terminating bool  // the harness is ending it
-	stopped     bool  // by StopHolder
-	exit        error // unexpected exit; read after done
+	mu             sync.Mutex
+	terminating    bool  // the harness is ending it
+	paused         bool  // by StopHolder
+	unexpectedExit error // why it exited, if the harness did not end it; read after done
 }
 
 // start starts a holder process, and consumes its output in the background.
@@ -98,7 +103,7 @@ func (set *holderSet) start(spec holderSpec) error {
 func (set *holderSet) follow(hp *holderProcess, pipe io.Reader) {
 	defer close(hp.done)
 	stdout := bufio.NewReader(pipe)
-	_, _ = stdout.Peek(1) // Scan reports the error
+	_, _ = stdout.Peek(1) // wait for the first output; Scan reports any error
 	close(hp.started)
 	hp.protocolErr = workload.Scan(stdout, func(line workload.Line) { set.take(hp.name, line) })
 	if hp.protocolErr != nil {
@@ -110,15 +115,15 @@ func (set *holderSet) follow(hp *holderProcess, pipe io.Reader) {
 	hp.mu.Lock()
 	defer hp.mu.Unlock()
 	if !hp.terminating {
-		hp.exit = err
+		hp.unexpectedExit = err
 		if err == nil {
-			hp.exit = errors.New("exit status 0")
+			hp.unexpectedExit = errors.New("exit status 0")
 		}
 	}
 
 	detail := "stopped by the harness"
-	if hp.exit != nil {
-		detail = hp.exit.Error()
+	if hp.unexpectedExit != nil {
+		detail = hp.unexpectedExit.Error()
 	}
 	set.recordEvent(hp, "exited", detail)
 }
@@ -130,17 +135,17 @@ func (set *holderSet) recordEvent(hp *holderProcess, what, detail string) {
 // Holders implements [faults.Target].
 func (set *holderSet) Holders() int { return len(set.running) }
 
-// StopHolder implements [faults.Target].
+// StopHolder pauses holder n with SIGSTOP.
 func (set *holderSet) StopHolder(n int) error { return set.running[n].setPaused(set, true) }
 
-// ContinueHolder implements [faults.Target].
+// ContinueHolder resumes holder n with SIGCONT.
 func (set *holderSet) ContinueHolder(n int) error { return set.running[n].setPaused(set, false) }
 
 // setPaused pauses or resumes the process, unless it has exited.
 func (hp *holderProcess) setPaused(set *holderSet, paused bool) error {
 	hp.mu.Lock()
 	defer hp.mu.Unlock()
-	if hp.hasExited() || hp.stopped == paused {
+	if hp.hasExited() || hp.paused == paused {
 		return nil
 	}
 	signal, what := resumeGroup, "continued"
@@ -150,7 +155,7 @@ func (hp *holderProcess) setPaused(set *holderSet, paused bool) error {
 	if err := signal(hp.cmd); err != nil {
 		return fmt.Errorf("%s could not be %s: %w", hp.name, what, err)
 	}
-	hp.stopped = paused
+	hp.paused = paused
 	set.recordEvent(hp, what, "")
 	return nil
 }
@@ -179,10 +184,11 @@ func (set *holderSet) started() bool {
 // stop terminates all holders and waits for them. It returns their protocol errors and unexpected
 // exits.
 func (set *holderSet) stop() error {
-	// After an interrupt, SIGTERM could precede the first line, whose absence is a protocol error.
+	// If the run was interrupted early, a holder may not have printed its header line yet. Terminating it now
+	// would look like a protocol error, so wait for that line.
 	poll(context.Background(), stopTimeout, set.started)
 	for _, hp := range set.running {
-		hp.end(terminateGroup)
+		hp.signalExit(terminateGroup)
 	}
 	deadline := time.Now().Add(stopTimeout)
 	var errs []error
@@ -192,13 +198,13 @@ func (set *holderSet) stop() error {
 	return errors.Join(errs...)
 }
 
-// end sends the process a signal that makes it exit.
-func (hp *holderProcess) end(signal func(*exec.Cmd) error) {
+// signalExit sends the process a signal that makes it exit.
+func (hp *holderProcess) signalExit(signal func(*exec.Cmd) error) {
 	hp.mu.Lock()
 	defer hp.mu.Unlock()
 	hp.terminating = !hp.hasExited()
 	if hp.terminating {
-		_ = resumeGroup(hp.cmd) // fails only if it has exited
+		_ = resumeGroup(hp.cmd) // a paused process would not handle SIGTERM
 		_ = signal(hp.cmd)
 	}
 	_ = hp.stdin.Close()
@@ -215,15 +221,14 @@ func (hp *holderProcess) wait(deadline time.Time) error {
 	}
 	_ = killAll(hp.cmd) // leftover children
 	err := errors.Join(hp.protocolErr, hp.log.Close())
-	if hp.exit != nil {
+	if hp.unexpectedExit != nil {
 		err = errors.Join(err,
-			fmt.Errorf("%s exited unexpectedly: %w (see %s)", hp.name, hp.exit, filepath.Base(hp.log.Name())))
+			fmt.Errorf("%s exited unexpectedly: %w (see %s)", hp.name, hp.unexpectedExit, filepath.Base(hp.log.Name())))
 	}
 	return err
 }
 
-// disable injects an owner fault into the named holder, until heal is called. A restart changes
-// the holders' indexes.
+// disable partitions, pauses, terminates or kills the named holder, and returns a function that undoes that.
 func (set *holderSet) disable(name string, kind nemesis.Kind) (heal func() error, err error) {
 	n := slices.IndexFunc(set.running, func(hp *holderProcess) bool { return hp.name == name })
 	hp := set.running[n]
@@ -239,10 +244,12 @@ func (set *holderSet) disable(name string, kind nemesis.Kind) (heal func() error
 		err = set.StopHolder(n)
 		return func() error { return set.ContinueHolder(n) }, err
 	case nemesis.TerminateOwner:
-		hp.end(terminateGroup)
+		hp.signalExit(terminateGroup)
 	default:
-		hp.end(killAll)
+		hp.signalExit(killAll)
 	}
+
+	// The process is exiting, so healing starts a new one. That changes the holders' indexes.
 	set.running = slices.Delete(set.running, n, n+1)
 	err = hp.wait(time.Now().Add(stopTimeout))
 	return func() error { return set.start(hp.spec) }, err

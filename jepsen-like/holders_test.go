@@ -18,6 +18,8 @@ import (
 
 func TestStopKillsEveryHolderThatIgnoresSIGTERM(t *testing.T) {
 	t.Parallel()
+	// The script ignores SIGTERM, and then reports a lease on a key with its own name, to show that it is
+	// ready.
 	const script = `trap '' TERM; echo leasenode-workload 1; echo "held 1 1 2 $0"; sleep 120`
 	recorder := history.NewRecorder(nil)
 	ledger := workload.NewLedger(0, recorder)

@@ -12,6 +12,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// A workload may use any key, even one of maximum length with spaces and non-ASCII letters. The run has no
+// faults, so it may be inconclusive, but it must not fail.
 func TestWorkloadChoosesItsKeys(t *testing.T) {
 	t.Parallel()
 	key := " tenants/Müller & Söhne "

@@ -11,7 +11,19 @@
 // workload runs clients and holders, history records the run, check verifies it, and report renders
 // it. Start reading at chaos in run.go.
 //
-// Hidden subcommands run its child processes: hold is a built-in holder, and serve is a chaosnode.
+// This program is called the harness. Its clients send random operations to the cluster. Besides them, a run
+// has one of these:
+//
+//   - Built-in holders: processes that contend for leases, write to a file that rejects outdated epochs (the
+//     fenced resource), and report both on standard output.
+//   - A workload: the user's own program, from --workload-command, which reports in the same way.
+//   - A service: the user's HTTP server, from the command after "--", which is judged by its responses.
+//
+// The last two are applications. They also get owner faults, which disable the current owner of a key so that
+// another instance must take over.
+//
+// Hidden subcommands run the harness's child processes. hold is a built-in holder. serve is a chaosnode: a
+// node into which clock faults, disk faults and bugs can be injected.
 package main
 
 import (
@@ -33,18 +45,18 @@ const (
 func main() {
 	slog.SetDefault(slog.New(slog.DiscardHandler)) // clients would warn of every injected fault
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM, syscall.SIGHUP)
-	p := environment{
+	env := environment{
 		program: invocation(os.Args[0]),
 		args:    os.Args[1:],
 		stdin:   os.Stdin,
 		stdout:  os.Stdout,
 		stderr:  os.Stderr,
 	}
-	if len(p.args) > 0 && p.args[0] == "serve" {
-		p.args = p.args[1:]
-		os.Exit(runChaosnode(ctx, p))
+	if len(env.args) > 0 && env.args[0] == "serve" {
+		env.args = env.args[1:]
+		os.Exit(runChaosnode(ctx, env))
 	}
 	// The first signal stops the run gracefully. A second one kills the process.
 	context.AfterFunc(ctx, stop)
-	os.Exit(run(ctx, p))
+	os.Exit(run(ctx, env))
 }

@@ -7,7 +7,13 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/nemesis"
 )
 
-// plan generates the schedule, and selects the node binary.
+// This file decides which faults a run injects. c.faults has the words of --faults. Each is the name of one
+// kind of fault, of a group such as "process", or "all".
+//
+// Not every fault is possible in every run: some need a service, a store or chaosnode. In general, an
+// impossible fault is an error if the user has named it, and is dropped if it only came with "all" or a group.
+
+// plan sets c.schedule, c.node and c.omitted.
 func (c *runConfig) plan() error {
 	kinds, err := nemesis.Parse(c.faults)
 	if err != nil {
@@ -19,18 +25,20 @@ func (c *runConfig) plan() error {
 		}
 	}
 
+	// Drop the faults that have no target. Those that the user has named stay, so that the caller can reject
+	// them.
 	kinds = slices.DeleteFunc(kinds, func(k nemesis.Kind) bool { return !c.store.Allows(k) })
-	if c.command == nil {
+	if c.command == nil { // there is no service
 		kinds = slices.DeleteFunc(kinds, func(k nemesis.Kind) bool {
 			return needsService(k) && !slices.Contains(c.faults, string(k))
 		})
 	}
 	if !c.hasApplication() && slices.Contains(c.faults, "all") {
-		kinds = nemesis.Possible(kinds, nemesis.Owner)
+		kinds = withoutGroup(kinds, nemesis.Owner)
 	}
 
 	c.chooseNode(kinds)
-	kinds, err = c.possible(kinds)
+	kinds, err = c.dropUnsupported(kinds)
 	if err != nil {
 		return err
 	}
@@ -43,6 +51,11 @@ func (c *runConfig) plan() error {
 		Intensity: c.intensity,
 	})
 	return nil
+}
+
+// withoutGroup returns the kinds that are not in group.
+func withoutGroup(kinds []nemesis.Kind, group nemesis.Group) []nemesis.Kind {
+	return nemesis.Possible(kinds, group)
 }
 
 // needsService reports whether a fault applies only to the replicas of a service.
@@ -67,8 +80,9 @@ func (c *runConfig) chooseNode(kinds []nemesis.Kind) {
 	}
 }
 
-// unsupported returns the faults that cannot be injected into an unmodified leasenode.
-func unsupported(kinds []nemesis.Kind) []nemesis.Kind {
+// needingChaosnode returns those of kinds that cannot be injected into an unmodified leasenode: the faults of
+// the clock and the disk, and a kill during a snapshot.
+func needingChaosnode(kinds []nemesis.Kind) []nemesis.Kind {
 	return slices.DeleteFunc(slices.Clone(kinds), func(kind nemesis.Kind) bool {
 		switch nemesis.EffectOf(kind) {
 		case nemesis.Clock, nemesis.Disk:
@@ -79,13 +93,13 @@ func unsupported(kinds []nemesis.Kind) []nemesis.Kind {
 	})
 }
 
-// requiredKinds returns the requested faults that need chaosnode. Faults selected only through
-// "all" or the process group are optional.
+// requiredKinds returns the faults that need chaosnode, and that the user clearly wants. That excludes those
+// that only came with "all" or the group "process", whose other faults work with leasenode.
 func (c *runConfig) requiredKinds(kinds []nemesis.Kind) []nemesis.Kind {
 	if slices.Contains(c.faults, "all") {
 		return nil
 	}
-	return slices.DeleteFunc(unsupported(kinds), func(kind nemesis.Kind) bool {
+	return slices.DeleteFunc(needingChaosnode(kinds), func(kind nemesis.Kind) bool {
 		group := string(nemesis.GroupOf(kind))
 		viaProcessGroup := group == string(nemesis.Process) && slices.Contains(c.faults, group)
 		named := slices.Contains(c.faults, string(kind))
@@ -93,20 +107,20 @@ func (c *runConfig) requiredKinds(kinds []nemesis.Kind) []nemesis.Kind {
 	})
 }
 
-// possible drops the optional faults that the node binary does not support. It fails for a required
+// dropUnsupported drops the optional faults that the node binary does not support. It fails for a required
 // one.
-func (c *runConfig) possible(kinds []nemesis.Kind) ([]nemesis.Kind, error) {
-	needsPause := len(nemesis.Possible(kinds, nemesis.Pause)) < len(kinds)
+func (c *runConfig) dropUnsupported(kinds []nemesis.Kind) ([]nemesis.Kind, error) {
+	needsPause := len(withoutGroup(kinds, nemesis.Pause)) < len(kinds)
 	if needsPause && !cluster.CanPause {
 		return nil, usagef("this platform cannot pause processes: select other faults with --faults")
 	}
-	cannot := unsupported(kinds)
-	if c.node == chaosNode || len(cannot) == 0 {
+	unsupported := needingChaosnode(kinds)
+	if c.node == chaosNode || len(unsupported) == 0 {
 		return kinds, nil
 	}
 	if required := c.requiredKinds(kinds); len(required) > 0 {
 		return nil, usagef("faults %v require chaosnode: omit --node or use --node chaosnode", required)
 	}
-	c.omitted = cannot
-	return slices.DeleteFunc(kinds, func(kind nemesis.Kind) bool { return slices.Contains(cannot, kind) }), nil
+	c.omitted = unsupported
+	return slices.DeleteFunc(kinds, func(kind nemesis.Kind) bool { return slices.Contains(unsupported, kind) }), nil
 }

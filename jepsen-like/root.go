@@ -36,12 +36,12 @@ var errFailed = errors.New("a guarantee was violated")
 var errUnknown = errors.New("a check was inconclusive")
 
 // run executes one command line and returns the exit code.
-func run(ctx context.Context, p environment) int {
+func run(ctx context.Context, env environment) int {
 	running := false
-	root := rootCommand(p, &running)
-	root.SetArgs(p.args)
-	root.SetOut(p.stdout)
-	root.SetErr(p.stderr)
+	root := rootCommand(env, &running)
+	root.SetArgs(env.args)
+	root.SetOut(env.stdout)
+	root.SetErr(env.stderr)
 	err := root.ExecuteContext(ctx)
 	usage, isUsage := errors.AsType[*usageError](err)
 	switch {
@@ -51,21 +51,21 @@ func run(ctx context.Context, p environment) int {
 		return exitFail
 	case errors.Is(err, errUnknown):
 		return exitError
-	case isUsage || !running:
+	case isUsage || !running: // an error before the command runs is cobra's, about the arguments
 		if isUsage {
 			err = usage
 		}
-		fmt.Fprintf(p.stderr, "leasenode-chaos: %v\nTry --help.\n", err)
+		fmt.Fprintf(env.stderr, "leasenode-chaos: %v\nTry --help.\n", err)
 		return exitUsage
 	default:
-		fmt.Fprintf(p.stderr, "leasenode-chaos: %v\n", err)
+		fmt.Fprintf(env.stderr, "leasenode-chaos: %v\n", err)
 		return exitError
 	}
 }
 
 // rootCommand returns the harness's command. It sets *running once the command line has been
 // parsed, so that the caller can tell cobra's usage errors from the errors of a run.
-func rootCommand(p environment, running *bool) *cobra.Command {
+func rootCommand(env environment, running *bool) *cobra.Command {
 	s := settings{}
 	cmd := &cobra.Command{
 		Use:   "leasenode-chaos [flags] [-- COMMAND ARG...]",
@@ -107,18 +107,19 @@ inconclusive check.`,
 			}
 			s.command = append(s.command, args...)
 			*running = true
-			return s.do(cmd.Context(), p, cmd.Flags())
+			return s.do(cmd.Context(), env, cmd.Flags())
 		},
 	}
 	s.define(cmd.Flags())
-	cmd.AddCommand(holdCommand(p, running))
+	cmd.AddCommand(holdCommand(env, running))
 	cmd.CompletionOptions.DisableDefaultCmd = true
 	return cmd
 }
 
 // invocation returns the shell command that starts the program at path again.
 func invocation(path string) string {
-	// The executable of "go run" is temporary or in the build cache.
+	// Under "go run", the executable is in a temporary directory named "exe", or in a directory of the build
+	// cache whose name ends in "-d". Neither path is of use later.
 	dir := filepath.Base(filepath.Dir(path))
 	name := strings.TrimSuffix(filepath.Base(path), ".exe")
 	if name == "jepsen-like" && (dir == "exe" || strings.HasSuffix(dir, "-d")) {
@@ -131,6 +132,7 @@ func invocation(path string) string {
 func rerunCommand(program string, c runConfig, flags *pflag.FlagSet) string {
 	words := []string{program}
 	flags.Visit(func(f *pflag.Flag) {
+		// The next run needs a new directory. The seed and the headers are added below.
 		if f.Name == "out" || f.Name == "seed" || f.Name == "header" {
 			return
 		}
@@ -163,22 +165,23 @@ func quoted(word string) string {
 }
 
 // do starts a run or checks a saved one, depending on the flags.
-func (s *settings) do(ctx context.Context, p environment, flags *pflag.FlagSet) error {
+func (s *settings) do(ctx context.Context, env environment, flags *pflag.FlagSet) error {
 	if s.checkDir != "" {
-		return checkDir(p.stdout, s.checkDir)
+		return checkDir(env.stdout, s.checkDir)
 	}
 	c, err := s.resolve(flags)
 	if err != nil {
 		return err
 	}
-	c.rerun = rerunCommand(p.program, c, flags)
+	c.rerun = rerunCommand(env.program, c, flags)
 	if err := createRunDir(c.out); err != nil {
 		return err
 	}
-	return chaos(ctx, p, c)
+	return chaos(ctx, env, c)
 }
 
-// These result in about 130 requests per second.
+// The defaults of --keys and --pause for a service. Each of its 3 replicas gets a request for each key after
+// each pause, which makes a little over 120 requests per second.
 const (
 	defaultServiceKeys  = 16
 	defaultServicePause = 400 * time.Millisecond

@@ -15,15 +15,18 @@ import (
 const historyFile = "history.jsonl"
 
 // chaos executes and checks a run, and prints the result.
-func chaos(ctx context.Context, p environment, c runConfig) error {
-	release, err := c.findBinary(ctx, p.stderr)
+//
+// If the harness itself fails after the workload has started, the partial history is still checked. It can show
+// a violation, but cannot pass.
+func chaos(ctx context.Context, env environment, c runConfig) error {
+	release, err := c.findBinary(ctx, env.stderr)
 	if err != nil {
 		return err
 	}
 	defer release()
-	announce(p.stdout, c)
-	r, harnessErr := runOnce(ctx, p.stdout, c)
-	if harnessErr != nil && !r.loaded {
+	announce(env.stdout, c)
+	r, harnessErr := runOnce(ctx, env.stdout, c)
+	if harnessErr != nil && !r.workloadStarted {
 		return fmt.Errorf("%w\nsee the logs in %s", harnessErr, c.out)
 	}
 
@@ -31,7 +34,7 @@ func chaos(ctx context.Context, p environment, c runConfig) error {
 	if err != nil {
 		return errors.Join(harnessErr, err)
 	}
-	printSummary(p.stdout, summary{
+	printSummary(env.stdout, summary{
 		dir:         c.out,
 		run:         r.run,
 		verdict:     v,

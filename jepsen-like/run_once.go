@@ -19,6 +19,14 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/reporter"
 )
 
+// This file executes a run, and records its history for the checkers. The steps are:
+//
+//   - Start the cluster, and wait until every node serves requests.
+//   - Start the watchers, which record every change, and the holders.
+//   - Inject the faults. injectFaults, in takeover.go, first calls runClusterFaults, and then injects the owner
+//     faults.
+//   - Stop the holders, and record the cluster's final state.
+
 // holderKeys is how many keys the holders of a run contend for.
 const holderKeys = 3
 
@@ -27,27 +35,27 @@ const keyPrefix = "chaos/"
 
 // chaosRun is one execution of a runConfig.
 type chaosRun struct {
-	runConfig
-	out io.Writer // for the progress
-	dir string
+	runConfig           // the flags, and the schedule of faults
+	out       io.Writer // for the progress
+	dir       string
 
-	now         func() time.Duration
-	recorder    *history.Recorder
-	ledger      *workload.Ledger
-	processes   *holderSet
-	direct      []workload.Endpoint // one direct client per node
-	watchers    *workload.Watchers
-	warnings    []string // problems other than violations
-	interrupted bool
-	loaded      bool // the workload has started
+	now             func() time.Duration // the harness clock: the time since the run began
+	recorder        *history.Recorder
+	ledger          *workload.Ledger    // turns the holders' reports into entries of the history
+	processes       *holderSet          // the holders
+	nodeClients     []workload.Endpoint // one for each node; they neither retry nor fail over
+	watchers        *workload.Watchers
+	warnings        []string // problems other than violations
+	interrupted     bool     // a signal has ended the run early
+	workloadStarted bool     // from then on, the history is worth checking
 }
 
 // result is the outcome of a run, before checking.
 type result struct {
-	run         history.Run
-	warnings    []string
-	interrupted bool
-	loaded      bool // the workload has started
+	run             history.Run
+	warnings        []string
+	interrupted     bool
+	workloadStarted bool // from then on, the history is worth checking
 }
 
 // runOnce runs c. An error is a harness failure, not a violation.
@@ -71,9 +79,15 @@ func runOnce(ctx context.Context, out io.Writer, c runConfig) (result, error) {
 	err = t.run(ctx)
 	recorder.SetInfo(t.info(began))
 	err = errors.Join(err, recorder.Err(), file.Close())
-	return result{run: recorder.Run(), warnings: t.warnings, interrupted: t.interrupted, loaded: t.loaded}, err
+	return result{
+		run:             recorder.Run(),
+		warnings:        t.warnings,
+		interrupted:     t.interrupted,
+		workloadStarted: t.workloadStarted,
+	}, err
 }
 
+// info returns the run's metadata, including the flags that are needed to check it again later.
 func (t *chaosRun) info(began time.Time) history.Info {
 	info := history.Info{
 		Name:    "chaos",
@@ -97,7 +111,7 @@ func (t *chaosRun) info(began time.Time) history.Info {
 		info.Options[optionService] = strings.Join(t.command, " ")
 	}
 
-	for _, node := range t.direct {
+	for _, node := range t.nodeClients {
 		info.Nodes = append(info.Nodes, node.Node)
 	}
 	return info
@@ -105,7 +119,7 @@ func (t *chaosRun) info(began time.Time) history.Info {
 
 // run starts the cluster, runs the workload and the faults, and records the final state.
 func (t *chaosRun) run(ctx context.Context) error {
-	sys, err := t.open(ctx)
+	sys, err := t.startCluster(ctx)
 	if err != nil && ctx.Err() != nil {
 		return fmt.Errorf("interrupted before the cluster was ready: %w", err)
 	}
@@ -123,7 +137,7 @@ func (t *chaosRun) runOn(ctx context.Context, sys system) error {
 		return err
 	}
 	defer closeNodes()
-	if err := t.await(ctx); err != nil {
+	if err := t.awaitNodes(ctx); err != nil {
 		return err
 	}
 
@@ -137,22 +151,22 @@ func (t *chaosRun) runOn(ctx context.Context, sys system) error {
 	}
 
 	poll(ctx, startTimeout, t.processes.started) // the faults would otherwise miss a program that starts slowly
-	var failed error
+	var runErr error
 	if t.command != nil {
-		failed = t.testService(ctx, sys)
+		runErr = t.testService(ctx, sys)
 	} else {
-		failed = t.injectFaults(ctx, sys, t.retryTakeover)
+		runErr = t.injectFaults(ctx, sys, t.retryTakeover)
 	}
 
 	t.interrupted = ctx.Err() != nil
-	failed = errors.Join(failed, t.processes.stop())
+	runErr = errors.Join(runErr, t.processes.stop())
 	t.ledger.Close()
-	if t.broken == "" { // a broken node may never report a digest
+	if t.broken == "" { // a node with an injected bug may never report a digest
 		t.recordFinalDigests(ctx, sys.Endpoints())
 	}
 	// An interrupted run is still checked.
 	t.recordFinalState(context.WithoutCancel(ctx), sys.Endpoints())
-	return failed
+	return runErr
 }
 
 // dialNodes opens a direct connection to each node.
@@ -170,7 +184,7 @@ func (t *chaosRun) dialNodes(sys system) (closeAll func(), err error) {
 			return nil, err
 		}
 		stores = append(stores, store)
-		t.direct = append(t.direct, workload.Endpoint{Node: fmt.Sprintf("n%d", i+1), Store: store})
+		t.nodeClients = append(t.nodeClients, workload.Endpoint{Node: fmt.Sprintf("n%d", i+1), Store: store})
 	}
 	return closeAll, nil
 }
@@ -182,16 +196,18 @@ const (
 	brokenTimeout = 5 * time.Second
 )
 
-// await waits until every node serves requests.
-func (t *chaosRun) await(ctx context.Context) error {
+// awaitNodes waits until every node serves requests.
+func (t *chaosRun) awaitNodes(ctx context.Context) error {
 	timeout := startTimeout
 	if t.broken != "" {
 		timeout = brokenTimeout
 	}
+	// This is the probe that also measures recovery from faults. Its result has a negative time for a node that
+	// never served.
 	var served []history.Recovery
 	sink := &probeSink{Recorder: t.recorder, add: func(r history.Recovery) { served = append(served, r) }}
 	workload.Probe(ctx, workload.ProbeOptions{
-		Endpoints: t.direct,
+		Endpoints: t.nodeClients,
 		Prefix:    keyPrefix + "start/",
 		Now:       t.now,
 		Healed:    t.now(),
@@ -210,7 +226,8 @@ func (t *chaosRun) await(ctx context.Context) error {
 	return nil
 }
 
-// probeSink keeps the startup probe's recoveries out of the history.
+// probeSink records a probe's operations, but passes its results to add. At startup, there was no fault, so
+// they must not appear in the history as recoveries.
 type probeSink struct {
 	*history.Recorder
 	mu  sync.Mutex
@@ -224,40 +241,45 @@ func (s *probeSink) AddRecovery(r history.Recovery) {
 	s.add(r)
 }
 
-// underLoad runs the clients and the faults until the schedule is complete.
-func (t *chaosRun) underLoad(ctx context.Context, sys system) error {
-	load, stop := context.WithCancel(context.WithoutCancel(ctx))
-	var all sync.WaitGroup
-	defer all.Wait()
+// runClusterFaults injects the scheduled faults, other than owner faults, while background tasks keep the
+// cluster busy.
+func (t *chaosRun) runClusterFaults(ctx context.Context, sys system) error {
+	// After an interrupt, the tasks continue until this function returns.
+	loadCtx, stop := context.WithCancel(context.WithoutCancel(ctx))
+	var tasks sync.WaitGroup
+	defer tasks.Wait()
 	defer stop()
 
-	all.Go(func() {
-		workload.Clients(load, workload.ClientOptions{
+	tasks.Go(func() {
+		workload.Clients(loadCtx, workload.ClientOptions{
 			Seed:      t.seed,
 			Clients:   t.clients,
 			Keys:      t.keys,
 			Prefix:    keyPrefix,
-			Endpoints: t.direct,
+			Endpoints: t.nodeClients,
 			Now:       t.now,
 			Pause:     t.pause,
-			Rotate:    20 * time.Second,
+			Rotate:    20 * time.Second, // switch to new keys, so that each key's history stays short
 			Sink:      t.recorder,
 		})
 	})
+
+	// Evict the built-in holders and retire their keys. A user's workload is spared that.
 	if len(t.runConfig.workloadArgs) == 0 && t.holders > 0 {
-		all.Go(func() {
-			workload.Administer(load, workload.AdministerOptions{
+		tasks.Go(func() {
+			workload.Administer(loadCtx, workload.AdministerOptions{
 				Seed:      t.seed,
 				Keys:      heldKeys(),
-				Endpoints: t.direct,
+				Endpoints: t.nodeClients,
 				Now:       t.now,
 				Sink:      t.recorder,
 			})
 		})
 	}
 
-	all.Go(func() {
-		workload.Canary(load, workload.CanaryOptions{
+	// A schedule can begin with faults that only slow the cluster. The canary checks that they cost no lease.
+	tasks.Go(func() {
+		workload.Canary(loadCtx, workload.CanaryOptions{
 			Dial:   func() (*client.Client, error) { return client.Dial(sys.Endpoints()) },
 			Prefix: keyPrefix + "canary/",
 			TTL:    workload.CanaryTTL,
@@ -266,13 +288,13 @@ func (t *chaosRun) underLoad(ctx context.Context, sys system) error {
 			Sink:   t.recorder,
 		})
 	})
-	all.Go(func() { t.watchDigests(load, sys.Endpoints()) })
-	all.Go(func() { sys.operator.Run(load) })
+	tasks.Go(func() { t.watchDigests(loadCtx, sys.Endpoints()) })
+	tasks.Go(func() { sys.operator.Run(loadCtx) }) // restores the members that faults remove
 
 	until := t.now() + t.schedule.Time
 	err := nemesis.Run(ctx, t.schedule, target{sys, t.processes}, nemesis.Hooks{
 		Now:    t.now,
-		Healed: t.measure,
+		Healed: t.measureRecovery,
 		Fault: func(f history.Fault) {
 			t.recorder.AddFault(f)
 			t.printProgress(until, f.Kind+" "+strings.Join(f.Targets, ","))
@@ -288,8 +310,8 @@ func (t *chaosRun) printProgress(until time.Duration, fault string) {
 	fmt.Fprintf(t.out, "%v left · %s\n", max(0, until-t.now()).Round(time.Second), fault)
 }
 
-// hasEvidence reports whether the built-in clients and holders have produced the evidence that a
-// short run on a slow machine may lack: a stale read, and writes by two owners of a key.
+// hasEvidence reports whether the run has a stale read, and writes by two owners of a key, as far as its flags
+// allow them. Without those, some checks are inconclusive, so a short run on a slow machine waits for them.
 func (t *chaosRun) hasEvidence() bool {
 	run := t.recorder.Run()
 	hasStaleRead := slices.ContainsFunc(run.Ops, func(op history.Op) bool {
@@ -317,10 +339,10 @@ func writerChanged(writes []history.Write) bool {
 	return false
 }
 
-// measure records each node's recovery time after a phase.
-func (t *chaosRun) measure(ctx context.Context, healed time.Duration) {
+// measureRecovery records how soon each node serves again. It is called whenever all faults have been healed.
+func (t *chaosRun) measureRecovery(ctx context.Context, healed time.Duration) {
 	workload.Probe(ctx, workload.ProbeOptions{
-		Endpoints: t.direct,
+		Endpoints: t.nodeClients,
 		Prefix:    fmt.Sprintf("%sprobe/%d/", keyPrefix, healed),
 		Now:       t.now,
 		Healed:    healed,
@@ -337,11 +359,11 @@ func (t *chaosRun) startHolders(sys system) error {
 		}
 	}
 	for n := range t.holders {
-		p, err := t.holderSpec(n, sys)
+		spec, err := t.holderSpec(n, sys)
 		if err != nil {
 			return err
 		}
-		if err := t.processes.start(p); err != nil {
+		if err := t.processes.start(spec); err != nil {
 			return err
 		}
 	}

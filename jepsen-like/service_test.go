@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
+// Each case runs this test binary as a service with one bug, behind the proxy, under the fault that exposes it.
 func TestServiceVerdicts(t *testing.T) {
 	skipIfShort(t)
 	t.Parallel()
@@ -52,7 +53,15 @@ func TestServiceVerdicts(t *testing.T) {
 	}
 }
 
-// runService keeps a file per key, and may have a bug.
+// runService serves a file per key: POST appends to it, and GET returns it. bug selects a defect:
+//
+//   - caches-not-found: the read after one that found nothing also returns nothing.
+//   - races: concurrent writes replace the file without a lock.
+//   - acknowledges-early: it responds before it writes.
+//   - writes-without-epoch: it replaces the whole file, so a former owner overwrites its successor.
+//
+// It always ignores write errors and never uses S3, so the other names need no code. As "adapter", it instead
+// forwards /REPLICA/KEY to that replica.
 func runService(bug string) error {
 	var locks, notFound sync.Map
 	return http.ListenAndServe("127.0.0.1:"+os.Getenv("PORT"), http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

@@ -15,7 +15,8 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/service"
 )
 
-// settings are the flags.
+// settings holds the command's flags as they were given. The help texts in define explain each. resolve turns
+// them into a [runConfig].
 type settings struct {
 	nodes     int
 	time      time.Duration
@@ -26,7 +27,7 @@ type settings struct {
 
 	clients, holders, keys int
 
-	command []string // of a service
+	command []string // starts a replica of the user's service; nil if there is no service
 	api     service.API
 	store   service.DataStore
 
@@ -126,7 +127,7 @@ type runConfig struct {
 func (s settings) resolve(flags *pflag.FlagSet) (runConfig, error) {
 	c := runConfig{settings: s, workloadArgs: strings.Fields(s.workloadCommand)}
 	if c.seed == 0 {
-		c.seed = uint64(time.Now().UnixNano() % 1_000_000)
+		c.seed = uint64(time.Now().UnixNano() % 1_000_000) // short enough to type
 	}
 	if c.command != nil {
 		c.applyServiceDefaults(flags)
@@ -142,6 +143,7 @@ func (s settings) resolve(flags *pflag.FlagSet) (runConfig, error) {
 		return c, err
 	}
 
+	// The schedule's Takeovers are its owner faults, which need a user's program as their target.
 	lacksApplication := len(c.schedule.Takeovers) > 0 && !c.hasApplication()
 	lacksService := c.command == nil && slices.ContainsFunc(c.schedule.Takeovers, needsService)
 	if lacksApplication || lacksService {
@@ -156,6 +158,8 @@ func (s settings) resolve(flags *pflag.FlagSet) (runConfig, error) {
 	return c, err
 }
 
+// applyServiceDefaults sets the defaults that differ for a service. Its replicas take the place of the holders.
+// The cluster's own clients still run with c.keys and c.pause, so the service's clients have separate fields.
 func (c *runConfig) applyServiceDefaults(flags *pflag.FlagSet) {
 	c.holders = 0
 	if !flags.Changed("time") {
@@ -265,7 +269,7 @@ func faultHelp() string {
 		note := ""
 		if about.Explicit {
 			note = " (only if named)"
-		} else if len(unsupported([]nemesis.Kind{about.Kind})) > 0 {
+		} else if len(needingChaosnode([]nemesis.Kind{about.Kind})) > 0 {
 			note = " *"
 		}
 		fmt.Fprintf(&text, "    %-18s %s%s\n", about.Kind, about.Text, note)

@@ -18,6 +18,7 @@ func TestUsage(t *testing.T) {
 	full := t.TempDir()
 	require.NoError(t, os.WriteFile(filepath.Join(full, "file"), nil, 0o600))
 	emptyFile := filepath.Join(full, "file")
+	// These words in a command line stand for a file, a directory with a file, and an empty directory.
 	paths := map[string]string{"FILE": emptyFile, "FULL": full, "EMPTY": t.TempDir()}
 	for line, wantOutput := range map[string]string{
 		"--nodes 2":                             "--nodes is 2: it must be odd",
@@ -133,6 +134,8 @@ func TestBuildIsAnnounced(t *testing.T) {
 	}
 }
 
+// Each command line selects a node binary. The number counts the faults that are omitted because they need
+// chaosnode.
 func TestNodeBinarySelection(t *testing.T) {
 	for line, want := range map[string]string{
 		"":                                  "leasenode, omitted 11",

@@ -14,7 +14,8 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/workload"
 )
 
-// system is the cluster under test, and the operator that repairs its membership.
+// system is the cluster under test. Its operator acts as an administrator: it removes members when a fault asks
+// for that, and adds them back. Its client reaches the nodes directly, so network faults do not affect it.
 type system struct {
 	*cluster.Cluster
 	client   *client.Client
@@ -23,7 +24,7 @@ type system struct {
 
 func (s system) close() error { return errors.Join(s.Close(), s.client.Close()) }
 
-// target is a cluster with its holders.
+// target is what faults are injected into: the cluster and the holder processes.
 type target struct {
 	system
 	*holderSet
@@ -31,8 +32,8 @@ type target struct {
 
 var _ faults.Target = target{}
 
-// open starts the cluster.
-func (t *chaosRun) open(ctx context.Context) (system, error) {
+// startCluster starts the cluster.
+func (t *chaosRun) startCluster(ctx context.Context) (system, error) {
 	c, err := cluster.Open(ctx, cluster.Config{
 		Dir:       filepath.Join(t.dir, "nodes"),
 		Nodes:     t.runConfig.nodes,
@@ -71,39 +72,42 @@ func heldKeys() []string {
 
 func holderName(n int) string { return fmt.Sprintf("h%d", n+1) }
 
-// holderSpec returns the command for holder n.
+// holderSpec returns how to start holder n: as the user's workload if there is one, or else as the harness's
+// own "hold" subcommand.
 func (t *chaosRun) holderSpec(n int, sys system) (holderSpec, error) {
-	p := holderSpec{name: holderName(n), log: filepath.Join(t.dir, "holders", holderName(n)+".log")}
+	spec := holderSpec{name: holderName(n), log: filepath.Join(t.dir, "holders", holderName(n)+".log")}
 	addrs := strings.Join(sys.Endpoints(), ",")
 	resource := filepath.Join(t.dir, "resource")
 	if len(t.runConfig.workloadArgs) > 0 {
-		r, err := sys.OpenRoute()
+		// Each instance gets its own network proxies to the nodes, so that it can be partitioned alone.
+		route, err := sys.OpenRoute()
 		if err != nil {
-			return p, err
+			return spec, err
 		}
-		p.args = t.runConfig.workloadArgs
-		p.partition = func() (heal func()) { return sys.Partition(r) }
-		p.env = []string{
-			"LEASENODE_ENDPOINTS=" + strings.Join(r.Endpoints(),
-				","), "LEASENODE_KEY=" + workloadKey, "LEASENODE_HOLDER=" + p.name,
+		spec.args = t.runConfig.workloadArgs
+		spec.partition = func() (heal func()) { return sys.Partition(route) }
+		spec.env = []string{
+			"LEASENODE_ENDPOINTS=" + strings.Join(route.Endpoints(), ","),
+			"LEASENODE_KEY=" + workloadKey,
+			"LEASENODE_HOLDER=" + spec.name,
 			"LEASENODE_RESOURCE=" + resource,
 		}
-		return p, nil
+		return spec, nil
 	}
 
 	self, err := os.Executable()
 	if err != nil {
-		return p, fmt.Errorf("locate the harness executable: %w", err)
+		return spec, fmt.Errorf("locate the harness executable: %w", err)
 	}
-	p.args = []string{
+	spec.args = []string{
 		self, "hold",
-		"--name", p.name,
+		"--name", spec.name,
 		"--endpoints", addrs,
 		"--resource", resource,
-		"--seed", fmt.Sprint(t.seed + uint64(n)<<16),
+		"--seed", fmt.Sprint(t.seed + uint64(n)<<16), // a different seed for each holder
 	}
 	for _, key := range heldKeys() {
-		p.args = append(p.args, "--key", key)
+		spec.args = append(spec.args, "--key", key)
 	}
-	return p, nil
+	return spec, nil
 }

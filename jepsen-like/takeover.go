@@ -14,14 +14,24 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file injects the owner faults. Each pauses, partitions, terminates or kills the instance that owns a
+// key, waits until another instance takes over, and then lets the former owner run again, to see whether it
+// still writes.
+//
+// Package service does that for a service. For a workload, the code is here. It learns who owns a key from
+// t.ledger, which collects the instances' reports. t.recovery, the value of --recovery, is the allowance in
+// every wait.
+
 const (
-	// After a takeover, the former owner is observed for observeTime, and until its successor has
-	// made observeRounds rounds of writes, which adapts to the pace of the application.
+	// After a takeover, the former owner is observed for at least observeTime. A slow application needs longer,
+	// so its successor must also have made observeRounds rounds of writes. Writes in quick succession are one
+	// round.
 	observeTime   = 2 * time.Second
 	observeRounds = 12
-	// pauseAttempts limits the pauses that miss, because the owner was just releasing.
+	// pauseAttempts limits how often retryTakeover pauses an owner.
 	pauseAttempts = 5
-	// takeoverTTLs allows for the owner's lease, and for a grant whose response was lost.
+	// takeoverTTLs is how many lease durations a takeover may take. The owner's lease must expire first. So
+	// must the next one, if the response that granted it was lost.
 	takeoverTTLs = 4
 	pollInterval = 50 * time.Millisecond
 )
@@ -31,12 +41,13 @@ type noTakeoverError string
 
 func (e noTakeoverError) Error() string { return string(e) }
 
-// injectFaults runs the schedule. It repeats the owner faults, one at a time, while the cluster is healthy.
+// injectFaults runs the whole schedule: first the faults of the cluster, and then, with a healthy cluster, the
+// owner faults. It calls inject for one of those at a time, until the time is over.
 func (t *chaosRun) injectFaults(ctx context.Context, sys system, inject func(context.Context, nemesis.Kind) error) error {
-	t.loaded = true
+	t.workloadStarted = true
 	until := t.now() + t.schedule.Time
 	kinds := t.schedule.Takeovers
-	if err := t.underLoad(ctx, sys); err != nil {
+	if err := t.runClusterFaults(ctx, sys); err != nil {
 		return err
 	}
 	if len(kinds) == 0 {
@@ -101,14 +112,17 @@ func (t *chaosRun) testService(ctx context.Context, sys system) error {
 	return errors.Join(err, s.Close())
 }
 
-// retryTakeover injects an owner fault into the user's workload. It repeats a pause that has missed,
-// because the owner was releasing its key anyway.
+// retryTakeover injects an owner fault into the user's workload. A pause is meant to make the owner lose its
+// lease. If the owner was just releasing it anyway, the pause has tested nothing, so it is repeated.
 func (t *chaosRun) retryTakeover(ctx context.Context, kind nemesis.Kind) error {
 	for range pauseAttempts {
 		released, err := t.forceTakeover(ctx, kind)
 		missed := released && kind == nemesis.PauseOwner
-		if err != nil || !missed {
+		if err != nil {
 			return err
+		}
+		if !missed {
+			return nil
 		}
 	}
 	return nil
@@ -132,7 +146,7 @@ func (t *chaosRun) forceTakeover(ctx context.Context, kind nemesis.Kind) (releas
 	replaced := poll(ctx, limit, func() bool { return t.ledger.Owner(owner.Key).Holder != owner.Holder })
 	fault.Detail = fmt.Sprintf("%s, epoch %d", owner.Key, owner.Epoch)
 	err = heal()
-	poll(ctx, startTimeout, t.processes.started)
+	poll(ctx, startTimeout, t.processes.started) // healing may have restarted the process
 	fault.Until = t.now()
 	t.recorder.AddFault(fault)
 	if err != nil {
@@ -144,21 +158,26 @@ func (t *chaosRun) forceTakeover(ctx context.Context, kind nemesis.Kind) (releas
 			"no instance took %q from %s within %v: others must keep trying to acquire it",
 			owner.Key, owner.Holder, limit))
 	}
-	before := t.ledger.Owner(owner.Key).Rounds
+
+	// Let both instances run. The checkers later judge what the former owner has written.
+	roundsBefore := t.ledger.Owner(owner.Key).Rounds
 	poll(ctx, observeTime+t.recovery, func() bool {
 		rounds := t.ledger.Owner(owner.Key).Rounds
-		return t.now() >= fault.Until+observeTime && (rounds == 0 || rounds >= before+observeRounds)
+		reportsNoWrites := rounds == 0
+		return t.now() >= fault.Until+observeTime && (reportsNoWrites || rounds >= roundsBefore+observeRounds)
 	})
 	return t.ledger.Released(owner.Grant), nil
 }
 
-// findVictim waits for an owner whose lease the cluster confirms, and returns the time left on it.
+// findVictim waits for an instance that reports a lease which the cluster confirms. remaining is the most time
+// that it has seen left on a lease, which serves as an estimate of the TTL.
 func (t *chaosRun) findVictim(ctx context.Context) (owner workload.Owner, remaining time.Duration, ok bool) {
+	// find makes one attempt, and updates the results owner and remaining.
 	find := func() bool {
 		ctx, cancel := context.WithTimeout(ctx, t.recovery)
 		defer cancel()
 		owner = t.ledger.Victim(workloadKey)
-		result, err := t.direct[0].Store.Get(ctx, lease.GetRequest{Key: owner.Key})
+		result, err := t.nodeClients[0].Store.Get(ctx, lease.GetRequest{Key: owner.Key})
 		remaining = max(remaining, result.Remaining)
 		confirmed := err == nil && result.Record.Epoch == owner.Epoch && result.Remaining > 0
 		return confirmed && !t.ledger.Released(owner.Grant)

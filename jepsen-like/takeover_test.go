@@ -19,6 +19,7 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/reporter"
 )
 
+// Each case runs this test binary as an [application] with one bug, under the faults that expose it.
 func TestApplicationVerdicts(t *testing.T) {
 	skipIfShort(t)
 	t.Parallel()
@@ -51,6 +52,16 @@ func TestApplicationVerdicts(t *testing.T) {
 }
 
 // application is a workload that keeps its key for as long as it can, and may have a bug.
+//
+// The values of bug are:
+//
+//   - slow-with-private-keys: correct, but writes once a second, and also holds keys that no other instance
+//     wants.
+//   - reports-only-writes: never reports that it holds the lease.
+//   - never-checks: always believes that its lease is valid.
+//   - ignores-cancellation: knows when its lease has ended, but keeps writing.
+//   - releases-early: writes after its release.
+//   - reuses-epoch: always writes with the first epoch that it had.
 type application struct {
 	bug        string
 	report     *reporter.Reporter

@@ -5,7 +5,9 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/workload"
 )
 
-// startWatchers watches all keys of the run. closeAll stops the watchers and closes their clients.
+// startWatchers starts the clients that record every change of a key, and stores them in t.watchers. They get
+// one connection that can use any node, and one to each single node. closeAll stops them and closes the
+// connections.
 func (t *chaosRun) startWatchers(endpoints []string) (closeAll func(), err error) {
 	var clients []*client.Client
 	closeAll = func() {
@@ -19,9 +21,9 @@ func (t *chaosRun) startWatchers(endpoints []string) (closeAll func(), err error
 
 	// A failed dial sets err, which is checked after the last one.
 	dial := func(endpoints ...string) *client.Client {
-		client, failed := client.Dial(endpoints, client.WithFixedEndpoints())
-		if failed != nil {
-			err = failed
+		client, dialErr := client.Dial(endpoints, client.WithFixedEndpoints())
+		if dialErr != nil {
+			err = dialErr
 			return nil
 		}
 		clients = append(clients, client)
@@ -29,7 +31,7 @@ func (t *chaosRun) startWatchers(endpoints []string) (closeAll func(), err error
 	}
 	o := workload.WatchOptions{Seed: t.seed, Any: dial(endpoints...), Now: t.now, Sink: t.recorder}
 	for i, endpoint := range endpoints {
-		o.Endpoints = append(o.Endpoints, workload.WatchEndpoint{Node: t.direct[i].Node, Watcher: dial(endpoint)})
+		o.Endpoints = append(o.Endpoints, workload.WatchEndpoint{Node: t.nodeClients[i].Node, Watcher: dial(endpoint)})
 	}
 	if err != nil {
 		closeAll()

@@ -92,13 +92,14 @@ func (w worker) work(ctx context.Context, l *holder.Lease) error {
 			w.report.Fenced(grant, before+w.overrun)
 			return nil
 		}
-		// Count from before the call to Remaining, so that a pause cannot extend the span.
+		// Report until when the lease is valid. The process may have been paused since it called Remaining, so
+		// adding remaining to the current time could claim too much. Add it to the time before that call.
 		w.report.Held(grant, reporter.Span{From: reporter.Now(), Until: before + remaining + w.overrun})
 		written, err := w.resource.Write(reporter.Write{Holder: l.Owner(), Key: grant.Key, Token: grant.Epoch})
 		switch {
 		case err == nil:
 			w.report.Wrote(written)
-		case !errors.Is(err, reporter.ErrBusy):
+		case !errors.Is(err, reporter.ErrBusy): // ErrBusy only means that the file was locked
 			return fmt.Errorf("write to %s: %w", filepath.Base(os.Getenv("LEASENODE_RESOURCE")), err)
 		}
 		time.Sleep(30 * time.Millisecond)
@@ -110,7 +111,7 @@ func (w worker) work(ctx context.Context, l *holder.Lease) error {
 // it.
 func (w worker) release(l *holder.Lease) {
 	w.report.Released(reporter.Grant{Key: l.Key(), Epoch: l.Epoch()}, reporter.Now()+w.overrun)
-	release, cancel := context.WithTimeout(context.Background(), ttl)
+	ctx, cancel := context.WithTimeout(context.Background(), ttl)
 	defer cancel()
-	_ = l.Release(release) // on failure, the lease expires
+	_ = l.Release(ctx) // on failure, the lease expires
 }

@@ -60,42 +60,45 @@ func (r *FileResource) Write(attempt Write) (w Write, err error) {
 		return attempt, err
 	}
 	defer func() { err = errors.Join(err, file.Close()) }()
-	end, size, err := readState(file)
+	state, endOffset, err := readState(file)
 	if err != nil {
 		return attempt, err
 	}
 
-	attempt.Seq = end.seq + 1
+	attempt.Seq = state.seq + 1
 	attempt.At = Now()
-	attempt.Accepted = attempt.Token >= end.highest
+	attempt.Accepted = attempt.Token >= state.highest
 	line := fmt.Sprintf("%d %d %d %s %d %s\n",
-		attempt.Seq, max(end.highest, attempt.Token), attempt.Token, attempt.decision(), attempt.At, attempt.Holder)
-	_, err = file.WriteAt([]byte(line), size)
+		attempt.Seq, max(state.highest, attempt.Token), attempt.Token, attempt.decision(), attempt.At, attempt.Holder)
+	_, err = file.WriteAt([]byte(line), endOffset)
 	return attempt, err
 }
 
 // readState parses the last complete line of file and returns the offset of its end. A killed
 // writer may leave a partial line, which the next write overwrites.
 func readState(file *os.File) (keyState, int64, error) {
-	const longest = 1024 // an owner has 256 bytes at most
+	const maxLineBytes = 1024 // an owner has 256 bytes at most
 	info, err := file.Stat()
 	if err != nil {
 		return keyState{}, 0, err
 	}
-	from := max(0, info.Size()-2*longest)
+
+	// Read enough for one complete line and one partial line.
+	from := max(0, info.Size()-2*maxLineBytes)
 	tail := make([]byte, info.Size()-from)
 	if _, err := file.ReadAt(tail, from); err != nil && !errors.Is(err, io.EOF) {
 		return keyState{}, 0, err
 	}
 
-	last := bytes.LastIndexByte(tail, '\n')
-	if last < 0 {
+	lastNewline := bytes.LastIndexByte(tail, '\n')
+	if lastNewline < 0 { // no write has completed yet
 		return keyState{}, from, nil
 	}
-	line := tail[bytes.LastIndexByte(tail[:last], '\n')+1 : last]
-	var end keyState
-	if _, err := fmt.Sscan(string(line), &end.seq, &end.highest); err != nil {
+	lineStart := bytes.LastIndexByte(tail[:lastNewline], '\n') + 1
+	line := tail[lineStart:lastNewline]
+	var state keyState
+	if _, err := fmt.Sscan(string(line), &state.seq, &state.highest); err != nil {
 		return keyState{}, 0, fmt.Errorf("resource file %s: invalid line %q", file.Name(), line)
 	}
-	return end, from + int64(last) + 1, nil
+	return state, from + int64(lastNewline) + 1, nil
 }

@@ -60,6 +60,8 @@ func TestFileResourceConcurrentWriters(t *testing.T) {
 	}
 }
 
+// The file has a complete write with token 7, and half a line with token 9, as a killed writer leaves it. The
+// half line must not count, so token 8 is accepted.
 func TestFileResourceRecoversFromTornWrite(t *testing.T) {
 	dir := t.TempDir()
 	path := filepath.Join(dir, fmt.Sprintf("%x", sha256.Sum256([]byte("k"))))

@@ -30,6 +30,8 @@ const (
 	exitViolation = 1
 )
 
+// The example applications must lose no data, on either store. To show that the harness would notice a loss,
+// the test first runs the controls: proxies that were built without one safety rule, and must fail.
 func TestSQLiteChaos(t *testing.T) {
 	if *seeds == 0 {
 		t.Skip(`takes minutes; run "make chaos-sqlite"`)

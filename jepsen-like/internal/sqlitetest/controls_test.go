@@ -17,7 +17,8 @@ type control struct {
 }
 
 func controls() []control {
-	// A proxy that restores the wrong version can find its files deleted. The tenant then fails, and no read shows the loss.
+	// A proxy that restores the wrong version may find that garbage collection has deleted its files. The
+	// tenant then fails, and no read shows the loss. So some controls also disable garbage collection.
 	keepGarbage := mutants.Edit{File: "internal/tenantdb/database.go", Old: "d.tasks.Go(d.maintenanceLoop)", New: ""}
 	return []control{
 		{faults: "store-slow,store-late", Mutant: mutants.Mutant{
@@ -72,6 +73,8 @@ func TestControlsAreUpToDate(t *testing.T) {
 	}
 }
 
+// overlay applies the control's edits to copies of the source files, and returns the file for "go build
+// -overlay".
 func (c control) overlay(t *testing.T) string {
 	dir, err := filepath.Abs(root)
 	require.NoError(t, err)
