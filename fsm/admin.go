@@ -8,14 +8,20 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file implements the administrative operations: evict and retire.
+// This file implements the two operations of an operator, evict and retire. The leader also retires idle keys
+// automatically.
+//
+// Both are methods of [step], which applies one mutation to one key. s.before is the key's stored record, or
+// nil if it has none. s.record is a working copy of its lease, which s.changed stores. s.unchanged reports
+// success without storing anything, and s.lost rejects the mutation.
 
 // MaxBase is the highest base epoch. It leaves half of the epoch range for grants.
 const MaxBase = math.MaxInt64 / 2
 
-// MinIdle is how long a key must be free before it is retired automatically. Retiring a key discards
-// its request IDs, so this is the least time for which a retried acquire is recognized after its
-// lease has ended.
+// MinIdle is how long a key must be free before it is retired automatically.
+//
+// A record remembers the request IDs of its grants, so that a retried acquire is not granted twice. Retiring
+// the key discards those IDs, so it has to wait until no more retries are expected.
 const MinIdle = setting.MinIdle
 
 // evict takes a lease from its owner, who can no longer renew it. The lease runs until it expires, unless
@@ -25,7 +31,7 @@ func (s step) evict() (lease.Outcome, error) {
 	switch {
 	case s.before == nil || s.record.Epoch != s.mutation.Epoch:
 		return s.lost(), nil
-	case s.record.ExpiredAt(now) || s.record.Evicted && !immediately:
+	case s.record.ExpiredAt(now) || (s.record.Evicted && !immediately):
 		return s.unchanged(s.record.RemainingAt(now)), nil
 	}
 	s.record.Evicted = true
@@ -65,7 +71,7 @@ func (s step) retire() (lease.Outcome, error) {
 		}}, nil
 	}
 
-	m.base = max(m.base, s.record.Epoch)
+	m.baseEpoch = max(m.baseEpoch, s.record.Epoch)
 	o := s.batch.operation(lease.OpRetire, s.ordinal, s.record)
 	o.by = s.mutation.By
 	if err := s.batch.write(s.before, change{op: o.op, position: o.position, retired: &o}); err != nil {

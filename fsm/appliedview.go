@@ -9,16 +9,19 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// appliedView exposes applied entries that are not yet in the state file, and serves reads that
-// need only metadata.
+// appliedView lets readers see the entries that are applied, but not yet in the state file.
+//
+// The goroutine that applies entries collects their changes in a [writeBuffer], which readers must not touch.
+// After each entry, it publishes the changes here. A reader looks here first, and then in the state file.
 type appliedView struct {
 	mu sync.RWMutex
 	// meta is the metadata as of the last applied entry.
-	meta    meta
-	history digestHistory // changed in place
-	// values are the changed records of the open write buffer, nil for removed ones.
+	meta meta
+	// history has the digests of recent entries. It is changed in place, so readers get a copy.
+	history digestHistory
+	// values has the encoded records that differ from the state file, by key. That of a removed record is nil.
 	values map[string][]byte
-	// rows are its changes to the sessions bucket.
+	// rows has the keys and values of the sessions bucket that differ from the state file.
 	rows tree[row]
 }
 
@@ -26,7 +29,7 @@ func newAppliedView() *appliedView {
 	return &appliedView{values: map[string][]byte{}, rows: newRows()}
 }
 
-// publish makes records, rows and m visible.
+// publish makes the result of one entry visible: its meta m, and the records and session rows that it changed.
 func (v *appliedView) publish(m meta, changed []*bufferedRecord, rows []row) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -50,15 +53,16 @@ func (v *appliedView) committed() {
 	v.rows = newRows()
 }
 
-// replace resets the view to m. It calls use, which swaps the state file, under the lock.
-func (v *appliedView) replace(m meta, use func()) {
+// replace resets the view to m, the meta of a restored snapshot. It calls swapFile under the lock, so that no
+// reader combines the new meta with the old state file.
+func (v *appliedView) replace(m meta, swapFile func()) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	v.meta = m
 	v.history = digestHistory{m.digest()}
 	v.values = map[string][]byte{}
 	v.rows = newRows()
-	use()
+	swapFile()
 }
 
 // latest returns the meta of the last applied entry.
@@ -82,17 +86,18 @@ type lookup struct {
 	values map[string][]byte
 }
 
-// lookUp calls view with all applied entries. Unlike [FSM.read] it does not flush the write buffer, so
-// view can read only the records of keys.
-func (f *FSM) lookUp(keys []string, view func(lookup) error) (err error) {
+// lookUp calls read with a consistent view that includes all applied entries. It is the cheap way to read:
+// unlike [FSM.read], it does not flush the write buffer. In return, the caller has to list the keys whose
+// records it needs. All sessions are readable.
+func (f *FSM) lookUp(keys []string, read func(lookup) error) (err error) {
 	defer func() { f.stopIfCorrupt(err) }()
 	f.applied.mu.RLock()
-	s, err := f.use()
+	file, err := f.use()
 	if err != nil {
 		f.applied.mu.RUnlock()
 		return err
 	}
-	defer f.endUse(s)
+	defer f.endUse(file)
 
 	// Copy what the view needs from the write buffer, so that it can run without the lock.
 	l := lookup{
@@ -106,17 +111,18 @@ func (f *FSM) lookUp(keys []string, view func(lookup) error) (err error) {
 		}
 	}
 	// Begin under the lock, so that the transaction sees everything that is not buffered.
-	l.file, err = s.store.begin()
+	l.file, err = file.store.begin()
 	f.applied.mu.RUnlock()
 	if err != nil {
 		return err
 	}
 	defer l.file.close()
-	err = view(l)
+	err = read(l)
+	// A corrupt page ends a read early, and sets l.file.err. That error takes precedence.
 	return cmp.Or(l.file.err, err)
 }
 
-// record returns the record of a requested key.
+// record returns the record of one of the keys that were passed to [FSM.lookUp].
 func (l *lookup) record(key string) (_ lease.Record, err error) {
 	value, ok := l.values[key]
 	if !ok {

@@ -14,6 +14,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// Each kind of read must see a grant that is still in the write buffer. Uncommitted counts the records there:
+// Get leaves them, while the reads that scan flush them first.
 func TestReadsSeeUnflushedWrites(t *testing.T) {
 	m := openMachine(t, fsm.Settings{})
 	m.do(acquire("a", "x", "", time.Minute))
@@ -72,6 +74,8 @@ func (m *machine) mustGet(key string) lease.Record {
 	return view.Record
 }
 
+// The buffer is flushed when it has 1,024 records. It is also flushed when few records have kept 8 MiB of log
+// entries alive.
 func TestWriteBufferIsBounded(t *testing.T) {
 	m := openMachine(t, fsm.Settings{})
 	highest := 0
@@ -120,6 +124,8 @@ func TestCommitFailureStopsNode(t *testing.T) {
 	}
 }
 
+// A key is granted 600 more times, and the state file is replaced after every 100 grants. Concurrent readers
+// must never see an epoch, the clock or the index decrease.
 func TestReadsAreMonotonicAcrossCommitsAndRestores(t *testing.T) {
 	m := openMachine(t, fsm.Settings{})
 	m.do(acquire("k", "x", "", time.Minute))

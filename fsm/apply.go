@@ -8,11 +8,20 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file implements the lease rules. They are a pure function of the previous state, the entry
-// and its log position: no clock, randomness, map order or logging, and no I/O except state reads.
+// This file implements the lease rules. They are a pure function of the previous state, the entry and its log
+// position: no clock, randomness, map order or logging, and no I/O except state reads.
+//
+// The write buffer calls [applyEntry] for each log entry. There are three levels:
+//
+//   - applyEntry handles the entry, and returns its [effects] for the caller to store.
+//   - A [batchState] collects those effects while the entry's mutations are applied in order.
+//   - A [step] applies one mutation to the record of its key.
+//
+// The rules for sessions are in session_apply.go. All that matters here is that a session keeps a row for each
+// detachment until its holder has acknowledged it, and that later entries delete ("trim") those rows.
 
-// records are the records and sessions that an entry is applied to.
-type records interface {
+// priorState is read-only access to the state before an entry. [writeBuffer] implements it.
+type priorState interface {
 	// record returns the stored record of key, or nil if it was never granted.
 	record(key string) (*stored, error)
 	// countKeys returns the number of records whose key has prefix.
@@ -27,7 +36,7 @@ type records interface {
 	countSessions(identity string) int
 	// backlog returns the number of unacknowledged detachments in the sessions of identity.
 	backlog(identity string) int64
-	// nextUntrimmed returns the first session above after that has rows of acknowledged detachments, or 0.
+	// nextUntrimmed returns the lowest session ID above after that has rows to trim, or 0 if there is none.
 	nextUntrimmed(after lease.SessionID) lease.SessionID
 }
 
@@ -41,7 +50,7 @@ type Opened struct {
 
 // effects is the result of applying one entry.
 type effects struct {
-	// meta is the meta after the entry, except for the counts of references and the sum:
+	// meta is the meta after the entry. Its sum of hashes and its counts of operations are not updated yet:
 	// [writeBuffer.applyEffects] derives them from changes.
 	meta meta
 	// wall is the proposer's wall time in nanoseconds; 0 if there are no changes.
@@ -58,8 +67,8 @@ type effects struct {
 	response any
 }
 
-// change is one granted operation. before is nil for a new key, and after is nil for a retired one.
-// Both include the time of their sessions.
+// change is the effect of one operation on a record. before is nil for a new key, and after is nil for a
+// retired one. If a lease is attached, its expiry here is already extended to that of its session.
 type change struct {
 	op            lease.Op
 	position      query.OpPosition
@@ -75,16 +84,16 @@ func (c change) key() string {
 	return c.after.record.Key
 }
 
-// applyEntry returns the effects of e on the state with meta m and records base. On a read error or
-// an [*InvariantError], the entry has no effects.
-func applyEntry(base records, m meta, e entry) (effects, error) {
+// applyEntry returns the effects of e on the state that consists of prior and m. The caller has already set the
+// index and the term of m to those of e. On a read error or an [*InvariantError], the entry has no effects.
+func applyEntry(prior priorState, m meta, e entry) (effects, error) {
 	switch e.kind {
 	case kindOpening:
 		return applyOpening(m, e.opening), nil
 	case kindChanges:
 		return applySettings(m, e.changes)
 	default:
-		return applyStamped(base, m, e)
+		return applyStamped(prior, m, e)
 	}
 }
 
@@ -94,7 +103,7 @@ func applyOpening(m meta, opening Opening) effects {
 	if !m.opened {
 		m.opened = true
 		m.settings = opening.Settings
-		m.base = opening.EpochFloor
+		m.baseEpoch = opening.EpochFloor
 		if opening.AwaitRestore {
 			m.restore.id = awaitedRestore
 		}
@@ -118,7 +127,9 @@ func applySettings(m meta, changes map[string]uint64) (effects, error) {
 
 // applyStamped applies an entry that carries the leader's clock: a batch of mutations, or a step of a
 // restore. It first advances the cluster clock, and expires the sessions that are due.
-func applyStamped(base records, m meta, e entry) (effects, error) {
+func applyStamped(prior priorState, m meta, e entry) (effects, error) {
+	// A leader can read its clock, lose an election, and log the entry after winning a later one. The cluster
+	// clock pauses between leaders, so the old reading is not valid in the new term.
 	if e.stamp.Term != m.term {
 		return effects{meta: m, response: &TermError{Entry: e.stamp.Term, Log: m.term}}, nil
 	}
@@ -127,7 +138,8 @@ func applyStamped(base records, m meta, e entry) (effects, error) {
 	}
 
 	m.now = max(m.now, e.stamp.Reading)
-	b := newBatchState(base, m, e)
+	b := newBatchState(prior, m, e)
+	// Each mutation can add one detachment. Trimming more than that ensures that the rows do not pile up.
 	if err := b.trimDetachments(trimmedPerEntry + uint64(len(e.mutations))); err != nil {
 		return effects{}, err
 	}
@@ -156,23 +168,23 @@ func applyStamped(base records, m meta, e entry) (effects, error) {
 // ones.
 type batchState struct {
 	effects
-	base   records
-	counts prefixCounts
-	// The maps are never iterated.
-	latest    map[string]*stored      // records changed by this batch, nil for removed ones
-	sessionAt map[lease.SessionID]int // positions in sessions
-	opened    map[string]int          // by identity: the sessions that were opened, less those that expired
-	backlogs  map[string]int64        // by identity: the change in unacknowledged detachments
+	prior  priorState
+	counts prefixCounts // the number of keys under each prefix, for quotas
+	// The maps are never iterated, because their order would differ between nodes.
+	changedRecords map[string]*stored      // records changed by this batch, nil for removed ones
+	sessionAt      map[lease.SessionID]int // the position of each changed session in effects.sessions
+	sessionDelta   map[string]int          // by identity: the sessions that were opened, less those that expired
+	backlogDelta   map[string]int64        // by identity: the change in unacknowledged detachments
 }
 
-func newBatchState(base records, m meta, e entry) *batchState {
+func newBatchState(prior priorState, m meta, e entry) *batchState {
 	return &batchState{
-		effects:   effects{meta: m, wall: wallNanos(e.stamp.Wall), changes: make([]change, 0, len(e.mutations))},
-		base:      base,
-		latest:    make(map[string]*stored, len(e.mutations)),
-		sessionAt: map[lease.SessionID]int{},
-		opened:    map[string]int{},
-		backlogs:  map[string]int64{},
+		effects:        effects{meta: m, wall: wallNanos(e.stamp.Wall), changes: make([]change, 0, len(e.mutations))},
+		prior:          prior,
+		changedRecords: make(map[string]*stored, len(e.mutations)),
+		sessionAt:      map[lease.SessionID]int{},
+		sessionDelta:   map[string]int{},
+		backlogDelta:   map[string]int64{},
 	}
 }
 
@@ -216,12 +228,13 @@ func (b *batchState) mutate(m lease.Mutation, ordinal uint32) (lease.Outcome, er
 	}
 }
 
-// record returns the record of key, extended by its session, or nil.
+// record returns the current record of key, or nil. Renewing a session does not rewrite its leases, so the
+// expiry of an attached lease is extended here to that of its session.
 func (b *batchState) record(key string) (*stored, error) {
-	s, ok := b.latest[key]
+	s, ok := b.changedRecords[key]
 	if !ok {
 		var err error
-		s, err = b.base.record(key)
+		s, err = b.prior.record(key)
 		if err != nil {
 			return nil, err
 		}
@@ -237,11 +250,14 @@ func (b *batchState) record(key string) (*stored, error) {
 }
 
 // step is the application of one valid mutation to the current record of its key.
+//
+// Each rule modifies record, and ends in one of three ways: changed stores the record, unchanged succeeds
+// without storing it, and a rejection such as lost puts an error in the outcome.
 type step struct {
 	batch    *batchState
 	mutation lease.Mutation
 	ordinal  uint32
-	before   *stored      // nil if there is none
+	before   *stored      // the stored record, or nil if the key has none
 	record   lease.Record // copy of before.record, or only the key
 }
 
@@ -284,7 +300,7 @@ func (s step) acquire() (lease.Outcome, error) {
 	}
 
 	if s.before == nil {
-		s.record.Epoch = s.batch.meta.base // a retired key must not reuse an epoch
+		s.record.Epoch = s.batch.meta.baseEpoch // a retired key must not reuse an epoch
 	}
 	s.record.Owner = m.Owner
 	s.record.Attributes = m.Attributes
@@ -314,24 +330,27 @@ func (s step) renew() (lease.Outcome, error) {
 
 	outcome, err := s.changed(ttl)
 	outcome.Result.Changed = longer || s.record.Session != s.before.session()
-	outcome.Result.Record.Attributes = nil
+	outcome.Result.Record.Attributes = nil // the response to a renewal omits them
 	return outcome, err
 }
 
-// allowsTTL reports whether the lease may be renewed for ttl. It keeps its TTL when the limit is lowered.
-// Capping it would fence the holder, whose renewal interval and safety margin can both exceed the new limit.
+// allowsTTL reports whether the lease may be renewed for ttl.
+//
+// A lease keeps its TTL when an operator lowers the limit. Suppose that the limit drops to 10 s while a holder
+// renews a lease of 60 s every 20 s. If its renewals were capped at 10 s, the lease would expire between them.
 func (s step) allowsTTL(ttl time.Duration) bool {
 	return ttl <= s.batch.meta.settings.TTLLimit() || ttl <= s.before.ttl
 }
 
 // release ends the caller's lease, immediately or after the delay in Keep.
 func (s step) release() (lease.Outcome, error) {
-	if !s.current() {
+	if !s.namesLatestGrant() {
 		return s.lost(), nil
 	}
 	now, keep := s.batch.meta.now, s.mutation.Keep
-	// Only the first delay counts, which also bounds the history of an epoch.
-	if s.record.ExpiredAt(now) || keep > 0 && !s.unreleased() {
+	// After a delayed release, only an immediate one has an effect. Otherwise a client could add any number of
+	// releases to the key's history.
+	if s.record.ExpiredAt(now) || (keep > 0 && !s.unreleased()) {
 		return s.unchanged(s.record.RemainingAt(now)), nil
 	}
 	s.record.LeaseUntil = min(s.record.LeaseUntil, now.Add(keep))
@@ -352,14 +371,16 @@ func (s step) forget() (lease.Outcome, error) {
 	return s.changed(s.record.RemainingAt(now))
 }
 
-// current reports whether the mutation names the owner and the epoch of the latest grant.
-func (s step) current() bool {
+// namesLatestGrant reports whether the mutation names the owner and the epoch of the latest grant.
+func (s step) namesLatestGrant() bool {
 	return s.before != nil && s.record.Owner == s.mutation.Owner && s.record.Epoch == s.mutation.Epoch
 }
 
-// unreleased is like current, but false after a release, even if the key is still taken.
-func (s step) unreleased() bool { return s.current() && !s.before.underwent(lease.OpRelease) }
+// unreleased reports whether the mutation names the latest grant, and that grant has not been released. A
+// delayed release counts, although the key stays taken until the delay is over.
+func (s step) unreleased() bool { return s.namesLatestGrant() && !s.before.underwent(lease.OpRelease) }
 
+// lost returns the rejection for a caller that does not hold the lease that it names.
 func (s step) lost() lease.Outcome {
 	return lease.Outcome{Err: &lease.LostError{Record: s.record, Remaining: s.record.RemainingAt(s.batch.meta.now)}}
 }

@@ -16,12 +16,15 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file writes and reads backups, for "leasenode backup". A backup is a compressed snapshot with an extra
+// header. Like a snapshot, it is a sequence of frames, each with a kind and a payload: the meta, then the rows
+// of the sessions bucket, then the records, and then the history. snapshot.go describes them.
+
 // The permanent format of a backup: a gzip stream of
 //
 //	backup = magic version info frame... sum
 //
-// info is a frame of kind 0 with a [BackupInfo] as JSON. Everything else is as in a snapshot, so
-// that the sum covers all.
+// info is a frame of kind 0 with a [BackupInfo] as JSON. sum is a checksum of everything before it.
 
 const (
 	backupMagic   = "LEASEBAK"
@@ -85,8 +88,9 @@ type Backup struct {
 	// HighestEpoch is the highest epoch of any record, or 0. BaseEpoch is the epoch above which new
 	// keys started.
 	HighestEpoch, BaseEpoch uint64
-	// LongestTTL is the longest TTL that holders may still use: the longest ever granted, capped
-	// at the max-ttl-ms setting, or that of a held lease or unexpired session if it is longer.
+	// LongestTTL is the longest TTL that holders may still use, so a restored cluster must wait that long
+	// before it grants leases. It is the longest TTL ever granted, capped at the max-ttl-ms setting. A lease or
+	// session keeps its TTL when that setting is lowered, so the cap does not apply to unexpired ones.
 	LongestTTL time.Duration
 	// HoldOff is what remained of the hold-off, if the cluster was itself restored from a backup.
 	HoldOff  time.Duration
@@ -137,15 +141,18 @@ func asCorruptBackup(err error) error {
 	}
 }
 
-// backupLoader receives the content of a backup.
+// backupLoader is the [loader] to which [readState] passes the verified frames of a backup. It summarizes them
+// in backup, and calls each for every record.
 type backupLoader struct {
 	backup Backup
-	now    lease.Instant
+	now    lease.Instant // the cluster clock of the backup
 	each   func(lease.Record) error
-	// live and tombstones are ordered by ID. Sessions precede the records.
+	// live and tombstones have the expiries of the unexpired and the expired sessions, ordered by ID. They are
+	// complete when the first record arrives.
 	live, tombstones []sessionExpiry
 }
 
+// read reads the whole backup, and completes l.backup.
 func (l *backupLoader) read(r *frameReader) error {
 	if err := r.header(backupMagic, backupVersion); err != nil {
 		return err
@@ -170,7 +177,7 @@ func (l *backupLoader) read(r *frameReader) error {
 	b.Digest = m.digest()
 	b.Now = m.now
 	b.Keys = m.keys
-	b.BaseEpoch = m.base
+	b.BaseEpoch = m.baseEpoch
 	b.Settings = m.settings
 	b.LongestTTL = max(b.LongestTTL, min(m.longestTTL, m.settings.TTLLimit()))
 	b.Sessions = m.sessions
@@ -189,12 +196,12 @@ func (l *backupLoader) meta(m meta) error {
 	return nil
 }
 
-// put implements loader.
+// put implements loader. It ignores all frames other than records, sessions and tombstones.
 func (l *backupLoader) put(kind byte, key, value []byte) error {
 	switch {
 	case kind == frameRecord:
 		return l.record(string(key), string(value))
-	case kind != frameSession || key[0] > rowTombstone: // neither a session nor a tombstone
+	case kind != frameSession || !holdsSession(key):
 		return nil
 	}
 	s, err := decodeSession(row{string(key), value})
@@ -207,6 +214,7 @@ func (l *backupLoader) put(kind byte, key, value []byte) error {
 	return err
 }
 
+// record adds an encoded record to the summary, and passes it to l.each.
 func (l *backupLoader) record(key, value string) error {
 	s, err := decodeRecord(key, value)
 	if err != nil {

@@ -75,6 +75,7 @@ func TestBackupCorruptionIsRejected(t *testing.T) {
 	reject("trailing", append(bytes.Clone(good), 0))
 	reject("twice", slices.Concat(good, good))
 	reject("foreign", []byte("PK\x03\x04 this is something else"))
+	// Corrupt the content and compress it again, so that gzip's own checksum does not notice.
 	unpack, err := gzip.NewReader(bytes.NewReader(good))
 	require.NoError(t, err)
 	content, err := io.ReadAll(unpack)

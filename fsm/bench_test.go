@@ -10,6 +10,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// scatterStride is a prime. Multiplying by it modulo n visits the numbers below n out of order.
+const scatterStride = 7919
+
 var batchSizes = []int{1, 64, 512}
 
 func benchKey(i int) string { return "orgs/organization-1/tenants/t-" + strconv.Itoa(1_000_000_000+i) }
@@ -27,7 +30,7 @@ func BenchmarkApply(b *testing.B) {
 			for n := 0; b.Loop(); n++ {
 				for i := range mutations {
 					// Scatter consecutive keys across the B-tree.
-					mutations[i] = acquire(benchKey((n*size+i)*7919%100_000_007), "host-1/worker-1", "request-0123456789", 10*time.Second)
+					mutations[i] = acquire(benchKey((n*size+i)*scatterStride%100_000_007), "host-1/worker-1", "request-0123456789", 10*time.Second)
 				}
 				m.do(mutations...)
 			}
@@ -44,7 +47,7 @@ func BenchmarkApply(b *testing.B) {
 			for n := 0; b.Loop(); n++ {
 				m.since += time.Microsecond
 				m.do(mutationsFor(size, func(i int) lease.Mutation {
-					return renew(benchKey((n*size+i)*7919%keys), "host-1/worker-1", 1, 24*time.Hour)
+					return renew(benchKey((n*size+i)*scatterStride%keys), "host-1/worker-1", 1, 24*time.Hour)
 				})...)
 			}
 			perMutation(b, size)
@@ -103,6 +106,7 @@ func BenchmarkSession(b *testing.B) {
 	})
 }
 
+// mutationsFor returns the mutations for the numbers 0 to n-1.
 func mutationsFor(n int, mutationAt func(i int) lease.Mutation) []lease.Mutation {
 	mutations := make([]lease.Mutation, n)
 	for i := range mutations {

@@ -5,6 +5,8 @@ import (
 	"fmt"
 )
 
+// This file has the building blocks for encoding and decoding log entries, records and snapshots.
+
 // All formats are built from length-prefixed strings, uvarints and zigzag varints. Varints must be
 // minimal, so that each value has exactly one encoding.
 
@@ -28,7 +30,9 @@ type decodeError struct {
 
 func (f *decodeError) Error() string { return fmt.Sprintf("byte %d: %s", f.offset, f.problem) }
 
-// reader decodes values. After the first error it returns zero values. Decoded strings alias in.
+// reader decodes values from the string in, starting at the offset off. It remembers its first error and then
+// returns zero values, so a caller can read all fields and check the error once, with end. Decoded strings
+// share the memory of in.
 type reader struct {
 	in  string
 	off int
@@ -66,11 +70,13 @@ func (r *reader) uvarint() uint64 {
 	var v uint64
 	for shift := 0; r.err == nil; shift += 7 {
 		c := r.byte()
+		// Nine bytes hold 63 bits, so the tenth may add only one.
 		if shift == 63 && c > 1 {
 			r.fail("varint overflows 64 bits")
 		}
 		v |= uint64(c&0x7f) << shift
 		if c < 0x80 {
+			// This is the last byte. If it is 0, it could have been left out.
 			if c == 0 && shift > 0 {
 				r.fail("varint is not minimally encoded")
 			}
@@ -84,7 +90,7 @@ func (r *reader) uvarint() uint64 {
 	return v
 }
 
-// varint reads a zigzag varint, whose lowest bit is the sign.
+// varint reads a signed varint. The zigzag encoding stores 0, -1, 1, -2 as the uvarints 0, 1, 2, 3.
 func (r *reader) varint() int64 {
 	u := r.uvarint()
 	return int64(u>>1) ^ -int64(u&1)
@@ -116,6 +122,7 @@ func (r *reader) text() string {
 	return r.in[r.off-int(n) : r.off]
 }
 
+// fixed64 reads a big-endian number of 8 bytes.
 func (r *reader) fixed64() uint64 {
 	if r.err != nil || r.left() < 8 {
 		r.fail("truncated")

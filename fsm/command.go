@@ -12,24 +12,37 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// The permanent format of log entries:
+// This file encodes the log entries that a leader proposes. command_read.go decodes them. An entry is an
+// opening, a batch of mutations, a change of settings, or a step of a restore from a backup.
+//
+// A node stops at an entry that it cannot decode, and every node gets the same entries. So the functions here
+// panic instead of returning such an entry.
+//
+// The format is permanent. Below, | separates alternatives, [ ] is optional, and ... repeats. The fields are
+// those of [Opening], [Stamp] and [lease.Mutation].
 //
 //	entry     = version kind ( opening | batch | changes | restore )
 //	opening   = wall setting... [ epoch-floor | await-restore ]                     kind 1
 //	batch     = reading term wall count mutation...                                 kind 2
 //	changes   = count ( number setting )...                  ascending by number    kind 3
 //	restore   = reading term wall step                       of a [RestoreStep]     kind 4
-//	mutation  = [ quota | session | keep ] op key
-//	                   ( owner ( ttl request-id attributes | epoch ttl | epoch )
-//	                             acquire                     renew       release, forget
-//	                   | epoch mode by | mode by )
-//	                     evict           retire
-//	          | op owner identity ( ttl session-quota | id acknowledged | id key )
-//	                                open_session        renew_session     detach
-//	session   = 0x82 id identity                            before a renew only; id is not 0
-//	quota     = 0x80 prefix keys attribute-bytes            before an acquire only
-//	keep      = 0x81 ttl                                    before a release only; not 0
-//	attributes = count ( name value )...                    ascending by name
+//
+// The fields of a mutation depend on op, its operation:
+//
+//	acquire       = [ quota ] op key owner ttl request-id attributes
+//	renew         = [ session ] op key owner epoch ttl
+//	release       = [ keep ] op key owner epoch
+//	forget        = op key owner epoch
+//	evict         = op key epoch mode by
+//	retire        = op key mode by
+//	open_session  = op owner identity ttl session-quota
+//	renew_session = op owner identity id acknowledged
+//	detach        = op owner identity id key
+//
+//	quota      = 0x80 prefix keys attribute-bytes    the limits for keys with that prefix
+//	keep       = 0x81 ttl                            the delay of the release; not 0
+//	session    = 0x82 id identity                    the session to attach the lease to; id is not 0
+//	attributes = count ( name value )...             ascending by name
 //
 // The fields are encoded as follows:
 //
@@ -65,7 +78,7 @@ const (
 	// [EncodeMutation] returns them. The header of [EncodeBatch], at most maxHeaderBytes, is not
 	// counted.
 	MaxEntryBytes  = 512 << 10
-	maxHeaderBytes = 2 + 4*binary.MaxVarintLen64
+	maxHeaderBytes = 2 + 4*binary.MaxVarintLen64 // version and kind; reading, term, wall and count
 )
 
 const (
@@ -82,17 +95,19 @@ const (
 	sessionMarker = 0x82
 )
 
-// maxInstant is low enough that adding the longest TTL never overflows. maxWall is in the year
-// 2116; a cluster clock that starts there can run for as long again.
 const (
+	// maxInstant is the highest reading of the cluster clock. Adding the longest TTL to it does not overflow.
 	maxInstant = math.MaxInt64 - uint64(lease.MaxTTL)
-	maxWall    = uint64(1) << 62
+	// maxWall is the highest wall time, in the year 2116. The cluster clock starts at a wall time, and can run
+	// for another 146 years even from this one.
+	maxWall = uint64(1) << 62
 )
 
 // minMutationBytes is the length of the shortest mutation: op, key, owner, epoch.
 const minMutationBytes = 4
 
-// Opening is the first entry of a new leader's term. It carries no cluster clock reading.
+// Opening is the first entry of a new leader's term. Applying it tells the leader where the cluster clock
+// stands. Its fields initialize a new cluster, so only those of the very first opening have an effect.
 type Opening struct {
 	// Wall is the proposer's wall time, limited to 1970 to 2116. The cluster clock starts from
 	// it if the state has no clock yet. Otherwise it is ignored.
@@ -107,7 +122,7 @@ type Opening struct {
 	AwaitRestore bool
 }
 
-// Stamp holds the leader's clock readings at the time it sealed a batch.
+// Stamp holds the leader's clock readings at the time when it finished collecting a batch.
 type Stamp struct {
 	// Reading is the leader's reading of the cluster clock, after the last mutation was added
 	// to the batch: 0 to 2^63 - 1 - [lease.MaxTTL].
@@ -129,7 +144,7 @@ func EncodeOpening(o Opening) []byte {
 	b = binary.AppendUvarint(b, wallNanos(o.Wall))
 	b = appendSettings(b, s)
 	if o.AwaitRestore {
-		return append(b, 0, 1)
+		return append(b, 0, 1) // an epoch floor of 0, which is never written otherwise, and "true"
 	}
 	if o.EpochFloor > 0 {
 		b = binary.AppendUvarint(b, o.EpochFloor)
@@ -199,7 +214,8 @@ func appendStamp(b []byte, s Stamp) []byte {
 // use. It panics if the operation is unknown: such an entry would stop every node. The limits
 // of m are checked when the entry is applied.
 func EncodeMutation(m lease.Mutation) []byte {
-	b := make([]byte, 0, 32+len(m.Key)+len(m.Owner)+len(m.RequestID)+len(m.Identity))
+	const typicalNumberBytes = 32
+	b := make([]byte, 0, typicalNumberBytes+len(m.Key)+len(m.Owner)+len(m.RequestID)+len(m.Identity))
 	if q := m.Quota; q != nil && m.Op == lease.OpAcquire {
 		b = append(b, quotaMarker)
 		b = appendText(b, q.Prefix)
@@ -279,6 +295,7 @@ func appendAttributes(b []byte, attributes map[string]string) []byte {
 	return b
 }
 
+// appendSettings appends the values of the settings that exist in the entry version of s.
 func appendSettings(b []byte, s Settings) []byte {
 	for _, f := range s.Fields() {
 		if f.Since <= s.EntryVersion {

@@ -10,11 +10,17 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file decodes log entries. command.go describes their format. A [reader] remembers its first error, so
-// the functions here read on, and the error is checked at the end. They return an error themselves only for
-// something that a newer binary may have written.
+// This file decodes log entries. command.go describes their format. Decoding can fail in two ways:
+//
+//   - The entry is malformed. The functions here then call r.fail, and return nil or read on. The [reader]
+//     remembers its first failure, and [decodeAny] checks for one at the end.
+//   - The entry has something that a newer binary may have written, such as an unknown operation. They then
+//     return an [*UnknownEntryError].
 
-// entry is a decoded log entry. Invariant: kind is one of the kinds.
+// minPairBytes is the least size of two encoded values, such as an attribute's name and value.
+const minPairBytes = 2
+
+// entry is a decoded log entry. Its kind determines which of the other fields are set.
 type entry struct {
 	kind      byte
 	opening   Opening // for kindOpening
@@ -30,9 +36,11 @@ type entry struct {
 func (f *FSM) PrepareEntry(entry []byte) error {
 	settings, _ := f.Settings()
 	SetEntryVersion(entry, max(settings.EntryVersion, MinEntryVersion))
+	// Decode the entry only to check it. The slice of mutations is kept for the next call, and cleared so that
+	// it does not keep the entry's strings alive.
 	f.prepareMu.Lock()
 	defer f.prepareMu.Unlock()
-	e, err := decodeEntry(entry, f.latest, f.prepared)
+	e, err := decodeEntry(entry, f.maxEntryVersion, f.prepared)
 	clear(e.mutations)
 	f.prepared = e.mutations
 	return err
@@ -40,27 +48,27 @@ func (f *FSM) PrepareEntry(entry []byte) error {
 
 // decodeEntry is the inverse of the functions that encode entries. It returns an
 // [*UnknownEntryError] or a [*CorruptEntryError] for anything that they would not return. It
-// does not alias data. latest is the highest supported version. The mutations reuse the array of
+// does not alias data. maxVersion is the highest supported version. The mutations reuse the array of
 // scratch, which may be nil.
-func decodeEntry(data []byte, latest uint64, scratch []lease.Mutation) (entry, error) {
-	e, err := decodeAny(data, latest, scratch)
+func decodeEntry(data []byte, maxVersion uint64, scratch []lease.Mutation) (entry, error) {
+	e, err := decodeAny(data, maxVersion, scratch)
 	if unknown, ok := errors.AsType[*UnknownEntryError](err); ok {
-		unknown.Latest = latest
+		unknown.Latest = maxVersion
 	}
 	return e, err
 }
 
 // decodeAny does the work of [decodeEntry]. An entry is a version, a kind, and the fields of that kind.
-func decodeAny(data []byte, latest uint64, scratch []lease.Mutation) (entry, error) {
+func decodeAny(data []byte, maxVersion uint64, scratch []lease.Mutation) (entry, error) {
 	r := &reader{in: string(data)}
 	version := uint64(r.byte())
-	if r.err == nil && (version < MinEntryVersion || version > latest) {
+	if r.err == nil && (version < MinEntryVersion || version > maxVersion) {
 		return entry{}, &UnknownEntryError{Field: "version", Number: version}
 	}
 
 	e := entry{kind: r.byte(), mutations: scratch[:0]}
 	switch {
-	case r.err != nil:
+	case r.err != nil: // reported below
 	case e.kind == kindOpening:
 		e.opening = r.opening()
 	case e.kind == kindBatch:
@@ -78,13 +86,15 @@ func decodeAny(data []byte, latest uint64, scratch []lease.Mutation) (entry, err
 		return entry{}, &UnknownEntryError{Field: "kind", Number: uint64(e.kind)}
 	}
 
-	if f := r.end(); f != nil {
-		return entry{}, &CorruptEntryError{Offset: f.offset, Problem: f.problem}
+	if failure := r.end(); failure != nil {
+		return entry{}, &CorruptEntryError{Offset: failure.offset, Problem: failure.problem}
 	}
+	// One of the cluster's settings is the entry version that leaders write. An entry cannot carry the settings
+	// of a later version than its own, nor raise that setting beyond what this binary supports.
 	if e.settingsVersion() > version {
 		return entry{}, &UnknownEntryError{Field: "version", Number: e.settingsVersion()}
 	}
-	if raised := e.changes[setting.EntryVersionName]; raised > latest {
+	if raised := e.changes[setting.EntryVersionName]; raised > maxVersion {
 		return entry{}, &UnknownEntryError{Field: "version", Number: raised}
 	}
 	return e, nil
@@ -101,22 +111,22 @@ func (e entry) settingsVersion() uint64 {
 
 // changes reads changes of settings: pairs of a setting's number and its value, in ascending order.
 func (r *reader) changes(e *entry, version uint64) error {
-	names := (&Settings{}).Fields()
+	fields := (&Settings{}).Fields()
 	e.changes = map[string]uint64{}
-	next := uint64(0)
-	for range r.count(2, "setting count") {
+	lowestAllowed := uint64(0)
+	for range r.count(minPairBytes, "setting count") {
 		number := r.uvarint()
 		switch {
 		case r.err != nil:
 			return nil
-		case number >= uint64(len(names)) || names[number].Since > version:
+		case number >= uint64(len(fields)) || fields[number].Since > version:
 			return &UnknownEntryError{Field: "setting", Number: number}
-		case number < next:
+		case number < lowestAllowed:
 			r.fail("settings out of order")
 			return nil
 		}
-		e.changes[names[number].Name] = r.uvarint()
-		next = number + 1
+		e.changes[fields[number].Name] = r.uvarint()
+		lowestAllowed = number + 1
 	}
 	return nil
 }
@@ -143,8 +153,8 @@ func (r *reader) batch(e *entry, version uint64) error {
 	return nil
 }
 
-// op reads the operation of a mutation. A marker can come in its place, and introduces optional fields. The
-// operation then follows those.
+// op reads the byte that names the operation of a mutation. Optional fields come before that byte, and begin
+// with a marker. So if the first byte is a marker, op reads those fields, and then the real operation.
 func (r *reader) op(m *lease.Mutation) {
 	m.Op = lease.Op(r.byte())
 	switch m.Op {
@@ -224,27 +234,31 @@ func (r *reader) mutation(m *lease.Mutation, version uint64) error {
 }
 
 func (r *reader) attributes() map[string]string {
-	n := r.count(2, "attribute count")
+	n := r.count(minPairBytes, "attribute count")
 	if n == 0 {
 		return nil
 	}
 
 	attributes := make(map[string]string, n)
-	before := ""
+	previous := ""
 	for i := range n {
 		name := r.text()
-		if i > 0 && name <= before {
+		if i > 0 && name <= previous {
 			r.fail("attributes out of order")
 		}
 		attributes[name] = r.text()
-		before = name
+		previous = name
 	}
 	return attributes
 }
 
+// settings reads the values of all settings, in their fixed order.
+//
+// Which settings are present depends on s.EntryVersion, which is itself one of them. It is 0 until the loop has
+// read it, but the settings up to that point exist in every version.
 func (r *reader) settings() Settings {
 	var s Settings
-	for _, f := range s.Fields() { // the entry version comes before the settings that depend on it
+	for _, f := range s.Fields() {
 		if f.Since <= max(MinEntryVersion, s.EntryVersion) {
 			*f.Value = r.uvarint()
 		}

@@ -15,6 +15,16 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// A hand-written entry begins with its version and its kind. command.go describes the rest.
+const (
+	v3 = 3
+
+	kindOpening = 1
+	kindBatch   = 2
+	kindChanges = 3
+	kindUnknown = 5
+)
+
 var testStamp = fsm.Stamp{Reading: 1_772_366_400_123_456_789, Term: 7, Wall: startTime}
 
 // entries returns one log entry of each kind, keyed by golden file name.
@@ -107,9 +117,9 @@ func TestEntryWithUnknownFieldIsRejected(t *testing.T) {
 	op := bytes.Index(good, fsm.EncodeMutation(renew("k", "x", 1, time.Second)))
 	for name, data := range map[string][]byte{
 		"version":   changed(0, fsm.EntryVersion+1),
-		"kind":      changed(1, 5),
-		"setting":   {3, 3, 1, 99, 0},
-		"operation": changed(op, 7),
+		"kind":      changed(1, kindUnknown),
+		"setting":   {v3, kindChanges, 1, 99, 0},        // one change, of setting number 99
+		"operation": changed(op, byte(lease.OpRestore)), // valid only in histories
 	} {
 		_, err := fsm.Reencode(data)
 		var unknown *fsm.UnknownEntryError
@@ -132,20 +142,22 @@ func TestPreReleaseEntriesAreRejected(t *testing.T) {
 
 func TestCorruptEntriesAreRejected(t *testing.T) {
 	good := batch(testStamp, acquire("key", "x", "r", time.Second))
+	// A batch continues with four uvarints: the clock reading, the term, the wall time and the number of
+	// mutations. A run of 0xff makes one of them huge.
 	corrupt := map[string][]byte{
 		"empty":               {},
 		"trailing":            append(bytes.Clone(good), 0),
-		"too long":            append([]byte{3, 2, 0, 0, 0, 1}, make([]byte, fsm.MaxEntryBytes+1)...),
-		"many mutations":      {3, 2, 0, 0, 0, 0xff, 0xff, 0xff, 0xff, 0x0f},
-		"long number":         {3, 2, 0x80, 0, 0, 0, 0},
-		"number of 65 bits":   {3, 2, 0, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 2, 0, 0},
-		"overlong number":     append([]byte{3, 2}, bytes.Repeat([]byte{0xff}, 11)...),
-		"reading":             append([]byte{3, 2}, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f, 0, 0, 0),
-		"wall":                append([]byte{3, 2, 0, 0}, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f, 0),
-		"settings of 0":       {3, 1, 0, 0, 1, 1, 1, 100, 3, 0},
-		"unsorted settings":   {3, 3, 2, 1, 5, 0, 5},
-		"unsorted attributes": {3, 2, 0, 0, 0, 1, 1, 1, 'k', 1, 'x', 0, 0, 2, 1, 'b', 0, 1, 'a', 0},
-		"duplicate attribute": {3, 2, 0, 0, 0, 1, 1, 1, 'k', 1, 'x', 0, 0, 2, 1, 'a', 0, 1, 'a', 0},
+		"too long":            append([]byte{v3, kindBatch, 0, 0, 0, 1}, make([]byte, fsm.MaxEntryBytes+1)...),
+		"many mutations":      {v3, kindBatch, 0, 0, 0, 0xff, 0xff, 0xff, 0xff, 0x0f},
+		"long number":         {v3, kindBatch, 0x80, 0, 0, 0, 0},
+		"number of 65 bits":   {v3, kindBatch, 0, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 2, 0, 0},
+		"overlong number":     append([]byte{v3, kindBatch}, bytes.Repeat([]byte{0xff}, 11)...),
+		"reading":             append([]byte{v3, kindBatch}, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f, 0, 0, 0),
+		"wall":                append([]byte{v3, kindBatch, 0, 0}, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f, 0),
+		"settings of 0":       {v3, kindOpening, 0, 0, 1, 1, 1, 100, 3, 0},
+		"unsorted settings":   {v3, kindChanges, 2, 1, 5, 0, 5},
+		"unsorted attributes": {v3, kindBatch, 0, 0, 0, 1, 1, 1, 'k', 1, 'x', 0, 0, 2, 1, 'b', 0, 1, 'a', 0},
+		"duplicate attribute": {v3, kindBatch, 0, 0, 0, 1, 1, 1, 'k', 1, 'x', 0, 0, 2, 1, 'a', 0, 1, 'a', 0},
 	}
 	for n := range good {
 		corrupt["cut at "+string(rune('a'+n))] = good[:n]

@@ -16,6 +16,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// These tests flip one bit in the state file while a machine serves a random series of calls. The "flip"
+// helpers build that machine and those calls.
+
 const flipKeys = 120
 
 // flipKey is long, so that few keys make a tree of three levels.
@@ -155,13 +158,15 @@ func runWithFlip(t *testing.T, r *rand.Rand, calls []flipCall, want []any) (dete
 				checkStopped(t, m, nil)
 			}
 			behind = behind || call.name == "apply"
-		} else if err != nil || !behind && !reflect.DeepEqual(got, want[i]) {
+		} else if err != nil || (!behind && !reflect.DeepEqual(got, want[i])) {
 			t.Fatalf("call %d (%s) = %.20v, %v; want %.20v", i, call.name, got, err, want[i])
 		}
 	}
 	return detectedBy
 }
 
+// After 200 operations, the limit of the history drops to 1. The resulting deletions must be flushed as they
+// accumulate, and not in one large transaction.
 func TestHistoryTrimmingIsBoundedPerFlush(t *testing.T) {
 	limits := fsm.DefaultLimits()
 	limits.BufferRecords = 32

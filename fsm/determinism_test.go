@@ -33,7 +33,7 @@ func TestStateIsIndependentOfBatchingAndSnapshots(t *testing.T) {
 			n := rapid.IntRange(1, len(logs)-len(got)).Draw(rt, "batch")
 			got = append(got, other.ApplyBatch(logs[len(got):len(got)+n])...)
 			if snapshotAt >= 0 && len(got) >= snapshotAt {
-				snapshotAt = -1
+				snapshotAt = -1 // restore only once
 				before := other
 				other = before.restored()
 				if !reflect.DeepEqual(other.lastDigest(), before.lastDigest()) {
@@ -48,6 +48,7 @@ func TestStateIsIndependentOfBatchingAndSnapshots(t *testing.T) {
 	})
 }
 
+// compareMachines fails unless both machines have the same snapshot, histories and digests.
 func compareMachines(t *rapid.T, one, other *machine) {
 	if !bytes.Equal(one.snapshot(), other.snapshot()) {
 		t.Fatal("the snapshots differ")
@@ -99,6 +100,8 @@ func TestDigestsDoNotDependOnBatching(t *testing.T) {
 	}
 }
 
+// Each case builds a state that differs from the others in one respect. Empty batches bring them to the same
+// index, because the index alone would change the digest.
 func TestDigestsDistinguishStates(t *testing.T) {
 	seen := map[query.Digest]string{}
 	for name, act := range map[string]func(m *machine){
@@ -141,6 +144,8 @@ func TestDigestsDistinguishStates(t *testing.T) {
 	}
 }
 
+// The history of all keys retains three renewals and, separately, three other operations. Entry 2 is the first
+// acquire, 3 to 22 are renewals, and 23 has two more acquires.
 func TestGlobalHistoryIsBounded(t *testing.T) {
 	m := openMachine(t, fsm.Settings{HistoryGrants: 5, HistoryRenewals: 50, HistoryOperations: 3})
 	m.mustApply(acquire("k", "x", "", time.Second))

@@ -8,6 +8,10 @@ import (
 	"github.com/leasenode/leasenode/internal/state/query"
 )
 
+// This file computes the digest, a hash of the whole state. Nodes compare their digests at the same log index
+// to detect that their states have diverged. There is a digest after every entry, so computing one must not
+// read all records.
+
 // The digest of the state contains an additive multiset hash of all records and sessions: the sum of
 // their SHA-256 hashes, in four words of 64 bits, each modulo 2^64. So a change updates the sum in
 // constant time, and the order of the records does not matter.
@@ -62,13 +66,15 @@ func valueHash(key string, value []byte) (s hashSum) {
 	return s
 }
 
-// digest returns the digest of the state that m belongs to. It covers neither the term, which
-// is the log's, nor the indexes of operations and attachments, which follow from the records.
+// digest returns the digest of the state that m belongs to. m.sum stands for the records and sessions. The
+// digest omits the term, which is a property of the log, and the lookup tables that are derived from the
+// records.
 func (m meta) digest() query.Digest {
-	b := m.appendRecovery(append(make([]byte, 0, 256), "leasenode state 3\n"...))
+	b := append(make([]byte, 0, 256), "leasenode state 3\n"...)
+	b = m.appendRecovery(b) // the base epoch, the longest TTL and the state of a restore
 	words := []uint64{m.index, uint64(m.now), uint64(m.latestEnd), m.keys, m.sessions, uint64(m.lastSession)}
 	for _, f := range m.settings.Fields() {
-		if f.Since <= m.settings.EntryVersion {
+		if f.Since <= m.settings.EntryVersion { // skip settings that older nodes of the cluster may not know
 			words = append(words, *f.Value)
 		}
 	}
@@ -80,16 +86,18 @@ func (m meta) digest() query.Digest {
 
 // digestHistory holds digests to compare with other nodes, in index order: the most recent ones,
 // and those at multiples of digestInterval.
+//
+// After entry 200, for example, it has the digests at 64, 128, and 185 to 200.
 type digestHistory []query.Digest
 
 // add appends d and prunes old digests in place.
-func (k *digestHistory) add(d query.Digest) {
+func (h *digestHistory) add(d query.Digest) {
 	// The digest at n is no longer among the recent ones. It stays only if it is at a multiple of the interval.
-	if n := len(*k) - recentDigests; n >= 0 && (*k)[n].Index%digestInterval != 0 {
-		*k = slices.Delete(*k, n, n+1)
+	if n := len(*h) - recentDigests; n >= 0 && (*h)[n].Index%digestInterval != 0 {
+		*h = slices.Delete(*h, n, n+1)
 	}
-	*k = append(*k, d)
-	if len(*k) > maxDigests {
-		*k = slices.Delete(*k, 0, len(*k)-maxDigests)
+	*h = append(*h, d)
+	if len(*h) > maxDigests {
+		*h = slices.Delete(*h, 0, len(*h)-maxDigests)
 	}
 }

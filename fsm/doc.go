@@ -4,6 +4,27 @@
 // The API of this package is unstable: it exists for the leasenode server and may change in any
 // release. Applications should use packages lease and holder.
 //
+// # Terms
+//
+//   - A record is what the cluster stores about a key: its latest owner, epoch and expiry. It remains after the
+//     lease has ended.
+//   - A mutation is one request to change the state, such as an acquire. Most log entries are batches of
+//     mutations. A mutation's ordinal is its number within its batch, from 0.
+//   - An operation is a mutation that has succeeded, as a key's history records it. A grant is an operation
+//     that starts an epoch.
+//   - An opening is the first entry that a new leader writes in its term.
+//   - The meta is the part of the state that belongs to no key or session, such as the settings and the counts.
+//     Its field now is the cluster clock. Wall time, the leader's time of day, is recorded for display.
+//   - To retire a key is to delete its record. New keys start above the base epoch, which is raised to the
+//     epoch of each retired key, so that no epoch of a key repeats.
+//   - A key's forgotten floor is the epoch up to which an owner has declared the key's data erased.
+//   - An identity is the name under which a client has authenticated. Quotas on sessions apply to it.
+//   - A detachment is the removal of a lease from its session, for example by a release or an eviction.
+//   - The hold-off is the period after a restore from a backup in which nothing is granted, so that the
+//     leases of the old cluster can expire.
+//   - The state file is the bbolt database that holds the records and the sessions.
+//   - A digest is a hash of the whole state.
+//
 // # Guarantees
 //
 // The FSM applies the rules of package lease, using the cluster clock recorded in each entry. The

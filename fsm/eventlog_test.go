@@ -53,7 +53,7 @@ func (m *eventModel) apply(index uint64, stamp fsm.Stamp, ops []lease.Mutation, 
 				m.live[key] = r
 			}
 		}
-		if o.Err != nil || !o.Result.Changed && ops[i].Op != lease.OpRenew {
+		if o.Err != nil || (!o.Result.Changed && ops[i].Op != lease.OpRenew) { // every successful renewal is an event
 			continue
 		}
 		r := o.Result.Record
@@ -70,7 +70,11 @@ func (m *eventModel) apply(index uint64, stamp fsm.Stamp, ops []lease.Mutation, 
 // want returns the events that match a filter and follow the given index.
 func (m *eventModel) want(s query.KeyFilter, after uint64) (events []lease.Event) {
 	for _, e := range m.events {
-		if e.Index > after && (s.Renewals || e.Kind != lease.Renewed) && (s.Key == "" && len(e.Record.Key) >= len(s.Prefix) && e.Record.Key[:len(s.Prefix)] == s.Prefix || s.Key == e.Record.Key) {
+		key := e.Record.Key
+		hasPrefix := len(key) >= len(s.Prefix) && key[:len(s.Prefix)] == s.Prefix
+		keyMatches := (s.Key == "" && hasPrefix) || s.Key == key
+		kindMatches := s.Renewals || e.Kind != lease.Renewed
+		if e.Index > after && kindMatches && keyMatches {
 			events = append(events, e)
 		}
 	}
@@ -87,6 +91,7 @@ type eventReader struct {
 	index  uint64
 }
 
+// watchEvents starts to watch the events that follow the log index after.
 func watchEvents(t testing.TB, m *machine, filter query.KeyFilter, after uint64) *eventReader {
 	t.Helper()
 	w, err := m.EventLog().Watch(filter, after)
@@ -178,7 +183,8 @@ func TestEventsMatchModel(t *testing.T) {
 			}
 			for _, m := range machines {
 				for n, r := range readers[m] {
-					if n != 1 && rapid.Bool().Draw(rt, "read") {
+					const readsOnlyAtEnd = 1 // the second of each machine's three readers
+					if n != readsOnlyAtEnd && rapid.Bool().Draw(rt, "read") {
 						require.NoError(rt, r.readTo(log.Index))
 					}
 				}
@@ -258,7 +264,9 @@ func TestEventLogMassExpiry(t *testing.T) {
 	}
 }
 
-// The ring buffer overruns a watcher. A new watch from the oldest index gets all retained events.
+// The log retains 100 renewals and 100 other events. 300 renewals overrun only the watcher that wants renewals.
+// 300 releases and acquires then overrun the slow one too, but not the watcher of a key without events. A new
+// watch from the oldest index gets all retained events.
 func TestWatcherFailsWhenTooSlow(t *testing.T) {
 	f, err := fsm.Open(fsm.Config{Dir: t.TempDir(), EventLog: eventlog.Limits{Events: 100}})
 	require.NoError(t, err)
@@ -306,7 +314,8 @@ func TestWatcherFailsWhenTooSlow(t *testing.T) {
 	}
 }
 
-// Leases granted before the resynchronization must still expire.
+// A restored snapshot or a full queue makes the event log start over from the state. A watcher fails if it has
+// missed events. Leases that were granted before must still be reported when they expire.
 func TestWatcherFailsAfterRestoreOrOverflow(t *testing.T) {
 	for name, lose := range map[string]func(m *machine) error{
 		"restore": func(m *machine) error { return m.restore(m.snapshot()) },
@@ -332,7 +341,7 @@ func TestWatcherFailsAfterRestoreOrOverflow(t *testing.T) {
 			if err := behind.readTo(m.index); !errors.Is(err, query.ErrRestored) {
 				t.Errorf("lagging watcher: got %v, want ErrRestored", err)
 			}
-			if err := ahead.readTo(m.index); name == "overflow" && !errors.Is(err, query.ErrRestored) || name == "restore" && err != nil {
+			if err := ahead.readTo(m.index); (name == "overflow" && !errors.Is(err, query.ErrRestored)) || (name == "restore" && err != nil) {
 				t.Errorf("caught-up watcher: got %v, want ErrRestored only after an overflow", err)
 			}
 			after := watchEvents(t, m, query.KeyFilter{Prefix: "k"}, m.index)

@@ -131,7 +131,7 @@ func WriteOver(before, after lease.Record, op lease.Op) error {
 }
 
 // Operations returns the number of operations in the global history, excluding renewals.
-func (f *FSM) Operations() uint64 { return f.applied.latest().references[lifecycle] }
+func (f *FSM) Operations() uint64 { return f.applied.latest().operationCounts[lifecycle] }
 
 // Buckets of the state file, for Overwrite.
 const (
@@ -170,7 +170,7 @@ func (f *FSM) UsedPages() (path string, pages []Extent, err error) {
 	s := f.file.store
 	pages = []Extent{{0, metaBytes}, {s.pageSize, metaBytes}}
 	reader := s.newReader()
-	for _, r := range s.tracker.live {
+	for _, r := range s.tracker.byID {
 		if r == nil {
 			continue
 		}

@@ -41,28 +41,33 @@ type Config struct {
 // FSM is the replicated state machine. It implements [raft.BatchingFSM]. Only raft calls
 // Apply, ApplyBatch, Snapshot and Restore, one at a time; all other methods are safe for
 // concurrent use.
+//
+// An applied entry first changes only the write buffer, in memory, and readers see it through applied. The
+// buffer is flushed to the state file later. Restoring a snapshot replaces that file with a new one while
+// readers may still use the old one. So files are reference-counted: see [FSM.use].
 type FSM struct {
-	dir       string
-	logger    hclog.Logger
-	onFailure func(error)
-	limits    Limits
-	latest    uint64 // highest supported version of entries
+	dir             string
+	logger          hclog.Logger
+	onFailure       func(error)
+	limits          Limits
+	maxEntryVersion uint64 // highest supported version of entries
 
 	// writeMu is held while the state is changed.
-	writeMu sync.Mutex
-	files   int // state files created so far; guarded by writeMu
+	writeMu      sync.Mutex
+	filesCreated int // state files created so far; guarded by writeMu
 	// buffer has applied changes that are not in the state file yet; nil if there are none.
 	// Guarded by writeMu.
 	buffer *writeBuffer
 	// restoredIndex is the index of the last entry in the restored snapshot. Guarded by writeMu.
 	restoredIndex uint64
-	// failed is the error that stopped the FSM permanently.
-	failed atomic.Pointer[error]
+	// fatalErr is the error that stopped the FSM permanently.
+	fatalErr atomic.Pointer[error]
 
 	// fileMu guards file, which is nil after Close.
 	fileMu sync.RWMutex
 	file   *stateFile
 
+	// applied shows readers the meta and the buffered changes, as of the last applied entry.
 	applied *appliedView
 
 	// prepareMu guards prepared, the scratch space of PrepareEntry.
@@ -77,10 +82,10 @@ var _ raft.BatchingFSM = (*FSM)(nil)
 // Open deletes leftover state files and returns an empty FSM at index 0. The caller must close it.
 func Open(config Config) (*FSM, error) {
 	f := &FSM{
-		dir:       config.Dir,
-		logger:    config.Logger,
-		onFailure: config.OnFailure,
-		latest:    cmp.Or(config.EntryVersion, EntryVersion),
+		dir:             config.Dir,
+		logger:          config.Logger,
+		onFailure:       config.OnFailure,
+		maxEntryVersion: cmp.Or(config.EntryVersion, EntryVersion),
 	}
 	f.limits = cmp.Or(config.Limits, DefaultLimits())
 	if f.logger == nil {
@@ -119,8 +124,8 @@ func Open(config Config) (*FSM, error) {
 func (f *FSM) EventLog() *eventlog.Log { return f.eventLog }
 
 func (f *FSM) createFile() (*stateFile, error) {
-	f.files++
-	return createStateFile(f.dir, f.files, f.limits)
+	f.filesCreated++
+	return createStateFile(f.dir, f.filesCreated, f.limits)
 }
 
 // Close deletes the state file as soon as the snapshots and views that read it are done. All
@@ -129,12 +134,12 @@ func (f *FSM) Close() error {
 	f.eventLog.Close()
 	f.writeMu.Lock()
 	defer f.writeMu.Unlock()
-	old := f.swap(nil)
-	return f.release(old)
+	old := f.swapFile(nil)
+	return f.releaseFile(old)
 }
 
-// swap makes next the current state file and returns the previous one.
-func (f *FSM) swap(next *stateFile) *stateFile {
+// swapFile makes next the current state file and returns the previous one.
+func (f *FSM) swapFile(next *stateFile) *stateFile {
 	f.fileMu.Lock()
 	defer f.fileMu.Unlock()
 	old := f.file
@@ -142,9 +147,9 @@ func (f *FSM) swap(next *stateFile) *stateFile {
 	return old
 }
 
-// release drops the write buffer, and ends the FSM's use of old, the previous state file or nil.
+// releaseFile drops the write buffer, and ends the FSM's use of old, the previous state file or nil.
 // The caller holds writeMu.
-func (f *FSM) release(old *stateFile) error {
+func (f *FSM) releaseFile(old *stateFile) error {
 	if f.buffer != nil {
 		f.buffer.rollback()
 		f.buffer = nil
@@ -191,6 +196,7 @@ func (f *FSM) ApplyBatch(logs []*raft.Log) []any {
 		}
 		return err
 	})
+	// The entries that were not applied get the error as their response.
 	for len(responses) < len(logs) {
 		responses = append(responses, err)
 	}
@@ -200,10 +206,10 @@ func (f *FSM) ApplyBatch(logs []*raft.Log) []any {
 // change calls do, which may change the state, with writeMu held. The first error stops the FSM
 // permanently.
 func (f *FSM) change(do func() error) error {
-	var first error
-	defer func() { // after unlocking
-		if first != nil {
-			f.reportFailure(first)
+	var firstFailure error
+	defer func() { // runs after the unlock below, so that OnFailure is not called with writeMu held
+		if firstFailure != nil {
+			f.reportFailure(firstFailure)
 		}
 	}()
 
@@ -213,8 +219,8 @@ func (f *FSM) change(do func() error) error {
 	if err == nil || errors.Is(err, ErrClosed) {
 		return err
 	}
-	if isFirst := f.failed.CompareAndSwap(nil, new(err)); isFirst {
-		first = err
+	if isFirst := f.fatalErr.CompareAndSwap(nil, new(err)); isFirst {
+		firstFailure = err
 	}
 	return err
 }
@@ -224,7 +230,7 @@ func (f *FSM) stopIfCorrupt(err error) {
 	if _, corrupt := errors.AsType[*CorruptStateError](err); !corrupt {
 		return
 	}
-	if isFirst := f.failed.CompareAndSwap(nil, new(err)); isFirst {
+	if isFirst := f.fatalErr.CompareAndSwap(nil, new(err)); isFirst {
 		f.reportFailure(err)
 	}
 }
@@ -236,14 +242,14 @@ func (f *FSM) reportFailure(err error) {
 
 // failure returns the error that stopped the FSM permanently, or nil.
 func (f *FSM) failure() error {
-	if failed := f.failed.Load(); failed != nil {
+	if failed := f.fatalErr.Load(); failed != nil {
 		return *failed
 	}
 	return nil
 }
 
-// applyBatch returns the responses to the applied entries, and the error of the one after
-// them.
+// applyBatch applies entries until one fails. It returns the responses to the entries before that one, and the
+// error. If the write buffer or the state file has failed, it returns no responses.
 func (f *FSM) applyBatch(logs []*raft.Log) ([]any, error) {
 	b, err := f.openBuffer()
 	if err != nil {
@@ -254,11 +260,11 @@ func (f *FSM) applyBatch(logs []*raft.Log) ([]any, error) {
 	fresh := entriesAfter(logs, f.restoredIndex)
 	responses := make([]any, len(logs)-len(fresh), len(logs))
 	events := make([]eventlog.AppliedEntry, 0, len(fresh))
-	var stop error
+	var entryErr error
 	for _, log := range fresh {
 		response, applied, err := b.apply(log)
 		if err != nil {
-			stop = fmt.Errorf("applying log entry %d of term %d: %w", log.Index, log.Term, err)
+			entryErr = fmt.Errorf("applying log entry %d of term %d: %w", log.Index, log.Term, err)
 			break
 		}
 		responses = append(responses, response)
@@ -266,15 +272,15 @@ func (f *FSM) applyBatch(logs []*raft.Log) ([]any, error) {
 	}
 
 	f.eventLog.Add(events)
-	if b.failed {
-		return nil, stop
+	if b.failed { // the buffer holds part of an entry, so it can never be flushed
+		return nil, entryErr
 	}
 	if b.full() {
 		if err := f.flushLocked(); err != nil {
 			return nil, err
 		}
 	}
-	return responses, stop
+	return responses, entryErr
 }
 
 // entriesAfter returns entries without the leading ones up to index.
@@ -306,7 +312,7 @@ func (f *FSM) flushLocked() error {
 	if b == nil {
 		return nil
 	}
-	if b.failed { // the state file lacks acknowledged changes
+	if b.failed { // it cannot be flushed, and the caller must not read the outdated state file
 		return f.failure()
 	}
 	if err := b.commit(); err != nil {
@@ -333,8 +339,8 @@ func (f *FSM) Clock() (now, latestEnd lease.Instant) {
 	return m.now, m.latestEnd
 }
 
-// AppliedIndex returns the index of the last log entry that is applied and visible to views.
-// Entries that raft does not pass on (no-ops, barriers) count when the next one is applied.
+// AppliedIndex returns the index of the last log entry that is applied and visible to readers. raft does not
+// pass its no-op and barrier entries to the FSM, so the result can be lower than raft's own applied index.
 func (f *FSM) AppliedIndex() uint64 { return f.applied.latest().index }
 
 // Keys returns the number of records.

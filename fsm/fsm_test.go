@@ -74,6 +74,8 @@ func TestApplyBatchResponses(t *testing.T) {
 	}
 }
 
+// A batch is logged in term 2, but was stamped in an earlier or a later term. Neither its clock reading, an
+// hour ahead, nor its acquires may take effect.
 func TestApplyRejectsBatchFromAnotherTerm(t *testing.T) {
 	m := openMachine(t, fsm.Settings{})
 	m.mustApply(acquire("k", "x", "", time.Second))
@@ -193,6 +195,8 @@ func TestBatchBeforeOpeningStopsNode(t *testing.T) {
 	checkStopped(t, m, nil)
 }
 
+// After 70 intervals of 64 entries and 20 more entries, 64 digests remain: 48 at the ends of the intervals 23
+// to 70, and those of the last 16 entries.
 func TestDigestRetention(t *testing.T) {
 	m := openMachine(t, fsm.Settings{})
 	for m.index < 64*70+20 {

@@ -23,7 +23,8 @@ var update = flag.Bool("update", false, "update the golden files in testdata")
 // startTime is the wall time of the first opening entry, at which the lease clock starts.
 var startTime = time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)
 
-// machine wraps an FSM and tracks its last log index and term.
+// machine is an FSM for which the test plays the part of raft and of the leader: it numbers the log entries,
+// and stamps them with a clock. To let time pass, set since. The FSM sees the new time with the next batch.
 type machine struct {
 	*fsm.FSM
 	t     testing.TB
@@ -70,8 +71,10 @@ func (m *machine) entry(data []byte) *raft.Log {
 	return &raft.Log{Index: m.index, Term: m.term, Type: raft.LogCommand, Data: data}
 }
 
+// log applies an encoded entry as the next one, and returns its response.
 func (m *machine) log(data []byte) any { return m.Apply(m.entry(data)) }
 
+// stamp returns the leader's clock readings for the next batch.
 func (m *machine) stamp() fsm.Stamp {
 	return fsm.Stamp{Reading: instant(m.since), Term: m.term, Wall: startTime.Add(m.since)}
 }
@@ -84,7 +87,7 @@ func batch(stamp fsm.Stamp, mutations ...lease.Mutation) []byte {
 	return fsm.EncodeBatch(stamp, bodies)
 }
 
-// do applies mutations as one batch.
+// do applies mutations as one batch. Without any, it only advances the cluster clock to m.since.
 func (m *machine) do(mutations ...lease.Mutation) []lease.Outcome {
 	m.t.Helper()
 	response := m.log(batch(m.stamp(), mutations...))
@@ -141,6 +144,7 @@ func (*sink) ID() string      { return "sink" }
 func (s *sink) Close() error  { s.closed = true; return nil }
 func (s *sink) Cancel() error { s.cancelled = true; return nil }
 
+// persist takes a snapshot, and writes it to a sink.
 func (m *machine) persist(to *sink) error {
 	s, err := m.Snapshot()
 	if err != nil {
@@ -180,6 +184,7 @@ func (m *machine) lastDigest() query.Digest {
 	return digests[len(digests)-1]
 }
 
+// instant returns the cluster clock at that time after startTime.
 func instant(since time.Duration) lease.Instant {
 	return lease.Instant(startTime.UnixNano()).Add(since)
 }

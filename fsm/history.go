@@ -7,8 +7,15 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file maintains the history that each [stored] record carries. Renewals are kept in a list of their
-// own, with its own limit, so that frequent renewals do not displace the other operations.
+// This file maintains the history that each [stored] record carries. Renewals are kept in a list of their own,
+// with its own limit, so that frequent renewals do not displace the other operations. For example:
+//
+//	log index   10        11     12     13        20        21
+//	history     acquire                 release   acquire
+//	renewals              renew  renew                      renew
+//
+// history always begins with a grant. A renewal stores only its session and its [moment], which is its position
+// in the log and its time. Records are immutable, so a change returns a new version.
 
 // extended returns the version of s that follows o, an operation other than a renewal. record is the lease
 // after o, and s is nil for a new key. If the history then has more than HistoryGrants grants, the oldest
@@ -27,11 +34,13 @@ func (s *stored) extended(record lease.Record, o operation, settings Settings) *
 
 	next.requestID = o.requestID
 	next.ttl = record.LeaseUntil.Sub(o.at)
+	// Drop the oldest epoch by cutting the history just before its second grant.
 	for countGrants(next.history) > settings.HistoryGrants {
 		secondGrant := 1 + slices.IndexFunc(next.history[1:], operation.grants)
 		next.history = next.history[secondGrant:]
 	}
 
+	// Drop the renewals of the epochs that were just dropped.
 	for len(next.renewals) > 0 && next.renewals[0].position.Before(next.history[0].position) {
 		next.renewals = next.renewals[1:]
 	}
@@ -41,8 +50,8 @@ func (s *stored) extended(record lease.Record, o operation, settings Settings) *
 // renewed returns the version of s that follows a renewal at m. record is the lease after it. Only the
 // newest HistoryRenewals renewals are kept.
 //
-// The result can share its array of renewals with s. That is safe because no version of a record has two
-// successors.
+// The append below can write to the array that s uses too. That is safe because the result replaces s, so
+// nothing else will append to the renewals of s.
 func (s *stored) renewed(record lease.Record, m moment, settings Settings) *stored {
 	next := *s
 	next.record = record
@@ -75,12 +84,12 @@ func (s *stored) operations(yield func(operation) bool) {
 
 // inOrder reports whether the positions of all operations ascend, and their times never descend.
 func (s *stored) inOrder() bool {
-	var before moment
+	var previous moment
 	for o := range s.operations {
-		if !before.position.Before(o.position) || o.at < before.at {
+		if !previous.position.Before(o.position) || o.at < previous.at {
 			return false
 		}
-		before = o.moment
+		previous = o.moment
 	}
 	return true
 }

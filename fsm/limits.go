@@ -12,9 +12,9 @@ import (
 // must be positive. Except for TrimEntries they affect only cost, so nodes may use different values.
 // The simulation draws tiny ones to reach rare paths.
 type Limits struct {
-	// BufferRecords and BufferBytes are the sizes at which the write buffer is flushed. Higher
-	// values save little, and delay the next entry for longer. BufferRecords also limits the index entries
-	// that it adds and trims, and in proportion its sessions.
+	// BufferRecords and BufferBytes are the sizes at which the write buffer is flushed. Higher values save
+	// little, and delay the next entry for longer. Buffered changes to the history and to sessions are measured
+	// against BufferRecords too: see [writeBuffer.full].
 	BufferRecords, BufferBytes int
 	// MmapBytes is the initial address space of a state file. Growing it waits for all readers.
 	MmapBytes int
@@ -28,8 +28,8 @@ type Limits struct {
 	HistoryExamined int
 	// DetachedKeys limits a page of detached keys. It is at most [lease.MaxDetachedKeys].
 	DetachedKeys int
-	// TrimEntries limits the index entries that are removed for each added one, so that lowering
-	// [Settings].HistoryOperations does not stall the cluster. It must be the same on all nodes.
+	// TrimEntries limits how many old log entries each new one removes from the history of all keys. Without
+	// it, lowering [Settings].HistoryOperations would stall the cluster. It must be the same on all nodes.
 	TrimEntries int
 }
 
@@ -53,5 +53,5 @@ func defaultMmapBytes() int {
 	if strconv.IntSize < 64 || runtime.GOOS == "windows" {
 		return 16 << 20
 	}
-	return min(10<<30, math.MaxInt)
+	return min(10<<30, math.MaxInt) // without min, the constant would not compile on 32-bit systems
 }

@@ -9,10 +9,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// The format of the meta value, in the state file and in snapshots:
+// The format of a [meta] in snapshots and backups. restore has the fields of [restoreState].
 //
 //	meta    = version index term opened now latest-end keys sessions last-session settings
-//	          references references sum base longest-ttl restore
+//	          lifecycle-count renewal-count sum base-epoch longest-ttl restore
 //	restore = id last keys hold-off finished held-until [predecessors]
 //
 // version, opened and finished (0 or 1) are a byte, sum is four big-endian words, id, last and
@@ -21,7 +21,7 @@ import (
 
 const metaVersion = 3
 
-// meta is the whole state except for the records, the sessions and the indexes of operations.
+// meta is the part of the state that belongs to no key or session. It is small, so each entry works on a copy.
 type meta struct {
 	index, term uint64 // of the last entry applied
 	// opened is set by the first opening entry. Until then the state has no clock or settings.
@@ -30,22 +30,24 @@ type meta struct {
 	now lease.Instant
 	// latestEnd is the latest expiry that a lease or session ever had. Invariant: it never decreases.
 	latestEnd lease.Instant
-	keys      uint64
+	keys      uint64 // the number of records
 	settings  Settings
 	// sessions is the number of unexpired sessions.
 	sessions uint64
 	// lastSession is the highest session ID so far. Invariant: it never decreases.
 	lastSession lease.SessionID
-	// references are the numbers of operations in the two indexes.
-	references [2]uint64
-	// sum is the multiset hash of all records and sessions.
+	// operationCounts has the sizes of the two indexes that make up the history of all keys. The second index
+	// has the renewals, and the first all other ("lifecycle") operations.
+	operationCounts [2]uint64
+	// sum is the sum of the hashes of all records and sessions, from which the digest is computed.
 	sum hashSum
-	// base is the epoch above which new keys start. No retired key had a higher one. Invariant: it
+	// baseEpoch is the epoch above which new keys start. No retired key had a higher one. Invariant: it
 	// never decreases.
-	base uint64
+	baseEpoch uint64
 	// longestTTL is the longest TTL that was ever granted.
 	longestTTL time.Duration
-	restore    restoreState
+	// restore is the progress of a restore from a backup, if there was one.
+	restore restoreState
 }
 
 func appendMeta(b []byte, m meta) []byte {
@@ -62,7 +64,7 @@ func appendMeta(b []byte, m meta) []byte {
 		b = appendSettings(b, m.settings)
 	}
 
-	for _, n := range m.references {
+	for _, n := range m.operationCounts {
 		b = binary.AppendUvarint(b, n)
 	}
 	for _, word := range m.sum {
@@ -73,12 +75,12 @@ func appendMeta(b []byte, m meta) []byte {
 
 // appendRecovery appends the base epoch, the longest TTL and the state of a restore.
 func (m meta) appendRecovery(b []byte) []byte {
-	b = binary.AppendUvarint(b, m.base)
+	b = binary.AppendUvarint(b, m.baseEpoch)
 	b = binary.AppendUvarint(b, uint64(m.longestTTL))
 	r := m.restore
 	b = appendText(b, r.id)
-	b = appendText(b, r.last)
-	for _, n := range []uint64{r.keys, uint64(r.holdOff)} {
+	b = appendText(b, r.lastKey)
+	for _, n := range []uint64{r.totalKeys, uint64(r.holdOff)} {
 		b = binary.AppendUvarint(b, n)
 	}
 	b = appendBool(b, r.finished)
@@ -103,19 +105,19 @@ func decodeMeta(value string) (meta, *decodeError) {
 		m.settings = r.settings()
 	}
 
-	for i := range m.references {
-		m.references[i] = r.uvarint()
+	for i := range m.operationCounts {
+		m.operationCounts[i] = r.uvarint()
 	}
 	for i := range m.sum {
 		m.sum[i] = r.fixed64()
 	}
 
-	m.base = r.atMost(MaxBase, "base epoch")
+	m.baseEpoch = r.atMost(MaxBase, "base epoch")
 	m.longestTTL = time.Duration(r.atMost(uint64(lease.MaxTTL), "longest TTL"))
 	m.restore = restoreState{
 		id:        r.text(),
-		last:      r.text(),
-		keys:      r.uvarint(),
+		lastKey:   r.text(),
+		totalKeys: r.uvarint(),
 		holdOff:   time.Duration(r.atMost(uint64(MaxHoldOff), "hold-off")),
 		finished:  r.bool(),
 		heldUntil: lease.Instant(r.atMost(math.MaxInt64, "hold-off deadline")),

@@ -12,12 +12,14 @@ import (
 	"github.com/leasenode/leasenode/fsm"
 )
 
+// Scattered writes touch pages all over the state file. The kernel's report on that file's mapping must still
+// show little resident memory (Rss).
 func TestStateFileResidencyIsBounded(t *testing.T) {
 	limits := fsm.DefaultLimits()
 	limits.ResidentBytes = 64 << 10
 	m := newMachineWith(t, fsm.Config{Limits: limits})
 	m.log(fsm.EncodeOpening(fsm.Opening{Wall: startTime}))
-	m.fillSession(5000, func(i int) string { return benchKey(i * 7919 % 5000) })
+	m.fillSession(5000, func(i int) string { return benchKey(i * scatterStride % 5000) })
 	path, _, err := m.UsedPages()
 	require.NoError(t, err)
 	path, err = filepath.EvalSymlinks(path)

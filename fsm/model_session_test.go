@@ -10,7 +10,11 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// modelSession is never removed, and its renewal rewrites each of its leases.
+// This file adds sessions to the [model] of model_test.go, against which the FSM is compared.
+
+// modelSession is a session of the model. Unlike a real one, it is never removed, and its renewal rewrites each
+// of its leases. detached lists every key that has left it, of which the holder has acknowledged the first
+// ones.
 type modelSession struct {
 	lease.Session
 	detached     []string
@@ -77,6 +81,8 @@ func (w *model) decideSession(m lease.Mutation) *lease.SessionResult {
 }
 
 // hasCapacity reports whether s has few enough unacknowledged detachments to take a lease.
+//
+// The backlog of s must be less than what its identity's sessions leave free of MaxKeys, so it counts twice.
 func (w *model) hasCapacity(s *modelSession) bool {
 	used := len(s.detached[s.acknowledged:])
 	for _, other := range w.sessions {
@@ -120,6 +126,7 @@ func (w *model) aim(t *rapid.T, m *lease.Mutation) {
 	}
 }
 
+// checkSessions checks that all queries about sessions agree with the model.
 func checkSessions(t *rapid.T, m *machine, w *model) {
 	var listed []lease.Session
 	for req := (lease.SessionsRequest{PageSize: 2}); ; {

@@ -15,6 +15,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// These tests apply a random log both to the FSM and to a simple model, and compare the outcomes.
+// model_session_test.go has the sessions of the model.
+
 // modelSettings has small limits, so that the property tests reach them.
 var modelSettings = fsm.Settings{MaxKeys: 3, MaxSessions: 3, HistoryGrants: 2, HistoryRenewals: 2, HistoryOperations: 6}
 
@@ -34,7 +37,8 @@ type modelKey struct {
 	attempts [][2]string // owner and request id of each grant
 }
 
-// decide returns the outcome of m, and for a grant whether it changed the record.
+// decide applies m to the model. The first case that matches determines the verdict: "done" if m has changed
+// the record, "found" if it has succeeded without a change, and otherwise the name of the rejection.
 func (w *model) decide(m lease.Mutation) (verdict string, remaining time.Duration) {
 	if m.Validate() != nil {
 		return "invalid", 0
@@ -46,6 +50,9 @@ func (w *model) decide(m lease.Mutation) (verdict string, remaining time.Duratio
 	held, isOwner := w.now < k.LeaseUntil, k.Epoch > 0 && k.Owner == m.Owner && k.Epoch == m.Epoch
 	left := max(0, k.LeaseUntil.Sub(w.now))
 	attempt := [2]string{m.Owner, m.RequestID}
+	remembered := k.attempts[max(0, len(k.attempts)-int(modelSettings.HistoryGrants)):] // still in the history
+	usedRecently := m.Mode == lease.RetireIdle && w.now.Sub(k.LeaseUntil) < time.Minute
+	wouldLoseFloor := m.Mode != lease.RetireWithFloor && k.ForgottenAtEpoch > 0
 	switch {
 	case m.Op == lease.OpDetach && w.usable(m) == nil:
 		return "session lost", 0
@@ -56,7 +63,7 @@ func (w *model) decide(m lease.Mutation) (verdict string, remaining time.Duratio
 		return "done", left
 	case m.Op == lease.OpEvict && (k.Epoch == 0 || k.Epoch != m.Epoch):
 		return "lost", left
-	case m.Op == lease.OpEvict && (!held || k.Evicted && m.Mode == lease.EvictAtEnd):
+	case m.Op == lease.OpEvict && (!held || (k.Evicted && m.Mode == lease.EvictAtEnd)):
 		return "found", left
 	case m.Op == lease.OpEvict:
 		w.detach(k)
@@ -69,7 +76,7 @@ func (w *model) decide(m lease.Mutation) (verdict string, remaining time.Duratio
 		return "found", 0
 	case m.Op == lease.OpRetire && held:
 		return "held", left
-	case m.Op == lease.OpRetire && (m.Mode == lease.RetireIdle && w.now.Sub(k.LeaseUntil) < time.Minute || m.Mode != lease.RetireWithFloor && k.ForgottenAtEpoch > 0):
+	case m.Op == lease.OpRetire && (usedRecently || wouldLoseFloor):
 		return "in use", 0
 	case m.Op == lease.OpRetire:
 		w.detach(k)
@@ -78,7 +85,7 @@ func (w *model) decide(m lease.Mutation) (verdict string, remaining time.Duratio
 		return "done", 0
 	case m.Op == lease.OpAcquire && m.RequestID != "" && held && !k.Evicted && k.attempts[len(k.attempts)-1] == attempt:
 		return "found", min(left, m.TTL)
-	case m.Op == lease.OpAcquire && m.RequestID != "" && slices.Contains(k.attempts[max(0, len(k.attempts)-int(modelSettings.HistoryGrants)):], attempt):
+	case m.Op == lease.OpAcquire && m.RequestID != "" && slices.Contains(remembered, attempt):
 		return "lost", left
 	case m.Op == lease.OpAcquire && held:
 		return "held", left
@@ -90,7 +97,7 @@ func (w *model) decide(m lease.Mutation) (verdict string, remaining time.Duratio
 		k.Record = lease.Record{Key: m.Key, Owner: m.Owner, Epoch: k.first + uint64(len(k.attempts)), LeaseUntil: w.now.Add(m.TTL), ForgottenAtEpoch: k.ForgottenAtEpoch}
 		w.keys[m.Key] = k
 		return "done", m.TTL
-	case !isOwner || m.Op != lease.OpRelease && !held || m.Op == lease.OpRenew && k.Evicted:
+	case !isOwner || (m.Op != lease.OpRelease && !held) || (m.Op == lease.OpRenew && k.Evicted):
 		return "lost", left
 	case m.Op == lease.OpRenew && w.usable(m) != nil && k.Session != m.Session && w.hasCapacity(w.usable(m)):
 		w.detach(k)
@@ -115,6 +122,7 @@ func (w *model) decide(m lease.Mutation) (verdict string, remaining time.Duratio
 	}
 }
 
+// verdictOf translates an outcome of the FSM to the results of [model.decide].
 func verdictOf(o lease.Outcome) (string, time.Duration) {
 	switch err := o.Err.(type) {
 	case nil:
@@ -139,6 +147,8 @@ func verdictOf(o lease.Outcome) (string, time.Duration) {
 	}
 }
 
+// drawMutation returns a random mutation. It draws from few values, so that mutations collide. A value that is
+// listed twice is more likely.
 func drawMutation(t *rapid.T) lease.Mutation {
 	m := lease.Mutation{
 		Op: rapid.SampledFrom([]lease.Op{
@@ -176,7 +186,7 @@ func drawMutation(t *rapid.T) lease.Mutation {
 		m.Epoch = rapid.Uint64Range(0, 4).Draw(t, "epoch")
 	}
 	if m.Op <= lease.OpRenew || m.Op == lease.OpOpenSession {
-		m.TTL = rapid.SampledFrom([]time.Duration{500, 1000, 100, 99}).Draw(t, "ttl") * time.Millisecond
+		m.TTL = rapid.SampledFrom([]time.Duration{500, 1000, 100, 99}).Draw(t, "ttl") * time.Millisecond // 99 is too short
 	}
 	return m
 }
@@ -197,25 +207,32 @@ func drawLog(t *rapid.T) ([]*raft.Log, map[uint64][]lease.Mutation) {
 		}
 		logs = append(logs, &raft.Log{Index: index, Term: term, Type: kind, Data: data})
 	}
+	// Of 20 kinds of entries, all but these are ordinary batches.
+	const (
+		newTerm = iota
+		configuration
+		batchAfterGap
+		staleBatch
+	)
 	for range rapid.IntRange(8, 40).Draw(t, "entries") {
 		entryKind := 19 - rapid.IntRange(0, 19).Draw(t, "kind") // rapid favors low numbers
-		if entryKind == 0 || term == 0 {
+		if entryKind == newTerm || term == 0 {
 			term++
 			add(raft.LogCommand, fsm.EncodeOpening(fsm.Opening{Wall: startTime.Add(time.Duration(index) * time.Hour), Settings: modelSettings}))
 			continue
 		}
-		if entryKind == 1 {
+		if entryKind == configuration {
 			add(raft.LogConfiguration, nil)
 			continue
 		}
-		if entryKind == 2 {
+		if entryKind == batchAfterGap {
 			index += 40 // raft-internal entries, which the FSM never sees
 		}
 		since += time.Duration(rapid.IntRange(-300, 900).Draw(t, "step")) * time.Millisecond
 		since = max(since, 0)
 		stamp := fsm.Stamp{Reading: instant(since), Term: term, Wall: startTime.Add(-since)}
 		mutations := rapid.SliceOfN(rapid.Custom(drawMutation), 0, 5).Draw(t, "mutations")
-		if entryKind == 3 {
+		if entryKind == staleBatch {
 			stamp.Term--
 		} else {
 			w.now = max(w.now, stamp.Reading)

@@ -32,30 +32,38 @@ import (
 //  2. After it, addRoot records the checksums of 9, 8 and 7. It already knows 4, and marks it as kept.
 //  3. removeReplaced drops the old pages that were not kept, 2, 3 and 5, and checks them once more.
 
-// pageRef describes a page as it was written. Like the pages, references form a copy-on-write tree.
-// The children of its root are the buckets.
+// pageRef describes a page as it was written. The mirrors of successive commits share the pageRefs of unchanged
+// pages. The children of the root are bbolt's buckets, each of which is a tree of its own.
 type pageRef struct {
 	id   uint64
 	sum  uint64 // the checksum
-	size int    // in bytes, with its overflow pages
+	size int    // in bytes; a page with a large value spans several pages of the file
 	// inlineIn is set for an inline bucket, which is so small that bbolt stores it within another page. It
 	// points to that page, and id is 0.
 	inlineIn *pageRef
-	// resident is the content of a branch or an inline bucket. Other leaves stay on disk.
-	resident rawPage
-	children []*pageRef
+	// cached is the content of a branch or an inline bucket, kept in memory. It is nil for all other pages.
+	cached   rawPage
+	children []*pageRef // nil for a leaf
 
 	// These are the IDs of the last write transactions that verified the page and that left it in place. Only
 	// the writer uses them. The other fields are immutable.
 	verifiedInTx, keptInTx int
 }
 
-// child returns child i, counted from the end if i is negative. The children of nil are nil.
-func (r *pageRef) child(i int) *pageRef {
+// firstChild returns the leftmost child of the branch r, or nil if r is nil.
+func (r *pageRef) firstChild() *pageRef {
 	if r == nil {
 		return nil
 	}
-	return r.children[(i+len(r.children))%len(r.children)]
+	return r.children[0]
+}
+
+// lastChild returns the rightmost child of the branch r, or nil if r is nil.
+func (r *pageRef) lastChild() *pageRef {
+	if r == nil {
+		return nil
+	}
+	return r.children[len(r.children)-1]
 }
 
 // pageReader copies pages from a file, so that they cannot change after they were verified.
@@ -69,8 +77,8 @@ func corruptPage(id uint64, problem string) error {
 	return &CorruptStateError{Where: fmt.Sprintf("page %d", id), Problem: problem}
 }
 
-// fill reads size bytes into the buffer, starting at page id.
-func (p *pageReader) fill(id uint64, size int) error {
+// loadBuffer reads size bytes into p.buffer, starting at page id. It does not verify them.
+func (p *pageReader) loadBuffer(id uint64, size int) error {
 	p.buffer = slices.Grow(p.buffer[:0], size)[:size]
 	if _, err := p.file.ReadAt(p.buffer, int64(id)*int64(p.pageSize)); err != nil {
 		return corruptPage(id, err.Error())
@@ -81,10 +89,11 @@ func (p *pageReader) fill(id uint64, size int) error {
 // read returns the verified content of r, which is valid until the next call.
 func (p *pageReader) read(r *pageRef) (rawPage, error) {
 	if r.inlineIn != nil {
+		// An inline bucket has no checksum of its own, so verify the page that contains it.
 		_, err := p.read(r.inlineIn)
-		return r.resident, err
+		return r.cached, err
 	}
-	if err := p.fill(r.id, r.size); err != nil {
+	if err := p.loadBuffer(r.id, r.size); err != nil {
 		return nil, err
 	}
 	if xxhash.Sum64(p.buffer) != r.sum {
@@ -98,8 +107,9 @@ type pageTracker struct {
 	pageReader
 	// txID is that of the current write transaction.
 	txID int
-	// live has the pages of the latest tree, by ID. A commit never writes to one of them.
-	live []*pageRef
+	// byID has an element for each page of the file, which is nil unless the latest tree uses that page. bbolt
+	// writes only to unused pages. So a page that is found here after a commit has not changed.
+	byID []*pageRef
 }
 
 // verify checks the pages that are not nil, once per transaction.
@@ -116,72 +126,87 @@ func (t *pageTracker) verify(pages ...*pageRef) error {
 	return nil
 }
 
-// verifyPath checks the pages that bbolt reads to apply w to the bucket r: those from r down to the leaf with
-// the key. After a deletion, bbolt may merge each of them with its left or right neighbor on the same level, so
-// those are checked too.
-func (t *pageTracker) verifyPath(r *pageRef, w keyValue) error {
+// verifyPath checks the pages that bbolt reads to apply a write to the bucket ref: those from ref down to the
+// leaf with the key. After a deletion, bbolt may merge each of them with its left or right neighbor on the same
+// level, so those are checked too.
+func (t *pageTracker) verifyPath(ref *pageRef, write keyValue) error {
+	// left and right are the neighbors of ref. They are nil at the edges of the tree, and if nothing is
+	// deleted.
 	var left, right *pageRef
 	for {
-		if err := t.verify(left, r, right); err != nil || r.children == nil {
+		if err := t.verify(left, ref, right); err != nil {
 			return err
 		}
-		i, _ := r.resident.search(w.key)
-		if w.value == nil { // a deletion
-			// The neighbors of child i are its siblings. At either end of r, the neighbor is the nearest
-			// child of r's own neighbor.
-			left = left.child(-1)
-			right = right.child(0)
+		if ref.children == nil { // the leaf was reached
+			return nil
+		}
+
+		i, _ := ref.cached.search(write.key) // the child that covers the key
+		if write.value == nil {              // a deletion
+			// The neighbors of child i are its siblings. But the first child has no left sibling, so its left
+			// neighbor is the last child of the page left of ref. The same goes for the right side.
+			left = left.lastChild()
+			right = right.firstChild()
 			if i > 0 {
-				left = r.children[i-1]
+				left = ref.children[i-1]
 			}
-			if i+1 < len(r.children) {
-				right = r.children[i+1]
+			if i+1 < len(ref.children) {
+				right = ref.children[i+1]
 			}
 		}
-		r = r.children[i]
+		ref = ref.children[i]
 	}
 }
 
-// addRoot returns the tree of a commit, whose root page has that ID. To bbolt, the root is a leaf with one
-// element for each bucket, so add does not descend from it. It is always a single page, because bbolt never
-// splits a page of up to four elements.
+// addRoot builds and returns the mirror of a commit, whose root page has that ID.
+//
+// To bbolt, the root is a leaf with one element for each bucket. add stops at leaves, so addRoot descends into
+// the buckets itself. The root is always a single page, because the state file has four buckets, and bbolt
+// never splits a page of up to four elements.
 func (t *pageTracker) addRoot(id uint64) (*pageRef, error) {
 	root, err := t.add(id)
-	if err != nil || root.keptInTx == t.txID {
+	if err != nil {
 		return root, err
 	}
-	buckets := slices.Clone(t.buffer) // add has left the root page there
+	if root.keptInTx == t.txID { // the commit has changed nothing
+		return root, nil
+	}
+
+	// The root is new, so add has just read it into the buffer. Reading its children will overwrite that.
+	buckets := slices.Clone(t.buffer)
 	return root, t.addChildren(root, buckets)
 }
 
-// add returns the reference to a page of the new tree, and records the checksums of new pages.
+// add returns the reference to a page of the new tree. If the previous tree had that page too, add marks it as
+// kept. Otherwise it reads the page into t.buffer, records its checksum and, for a branch, adds its children.
 func (t *pageTracker) add(id uint64) (*pageRef, error) {
-	if r := t.live[id]; r != nil {
+	if r := t.byID[id]; r != nil {
 		r.keptInTx = t.txID
 		return r, nil
 	}
-	if err := t.fill(id, t.pageSize); err != nil {
+	if err := t.loadBuffer(id, t.pageSize); err != nil {
 		return nil, err
 	}
 
 	// A large page continues in the "overflow" pages that follow it. Its header says how many there are.
 	overflow := t.buffer.overflow()
+	filePages := len(t.byID)
 	switch {
-	case t.buffer.id() != id || overflow >= len(t.live):
+	case t.buffer.id() != id || overflow >= filePages:
 		return nil, corruptPage(id, "invalid header after a write")
 	case overflow > 0:
-		if err := t.fill(id, (1+overflow)*t.pageSize); err != nil {
+		if err := t.loadBuffer(id, (1+overflow)*t.pageSize); err != nil {
 			return nil, err
 		}
 	}
 
 	r := &pageRef{id: id, sum: xxhash.Sum64(t.buffer), size: len(t.buffer)}
-	t.live[id] = r
+	t.byID[id] = r
 	if !t.buffer.isBranch() {
 		return r, nil
 	}
-	r.resident = slices.Clone(t.buffer)
-	return r, t.addChildren(r, r.resident)
+	r.cached = slices.Clone(t.buffer)
+	return r, t.addChildren(r, r.cached)
 }
 
 // addChildren adds the pages to which the elements of r point. r is a branch, or the root with its buckets.
@@ -189,9 +214,9 @@ func (t *pageTracker) addChildren(r *pageRef, content rawPage) (err error) {
 	r.children = make([]*pageRef, content.count())
 	for i := range r.children {
 		_, value := content.element(i)
-		id := binary.NativeEndian.Uint64(value)
-		if id == 0 { // a small bucket, whose page is stored inline in the value
-			r.children[i] = &pageRef{inlineIn: r, resident: value[bucketHeaderBytes:]}
+		id := binary.NativeEndian.Uint64(value) // in both cases, the value begins with the child's page ID
+		if id == 0 {                            // a small bucket, whose page is stored inline in the value
+			r.children[i] = &pageRef{inlineIn: r, cached: value[bucketHeaderBytes:]}
 			continue
 		}
 		r.children[i], err = t.add(id)
@@ -204,13 +229,13 @@ func (t *pageTracker) addChildren(r *pageRef, content rawPage) (err error) {
 
 // removeReplaced drops the pages of the previous tree that the commit has replaced, starting at r.
 //
-// It verifies each once more. If one became corrupt just before bbolt copied it, the copy would otherwise have
-// the corrupt record under a valid checksum.
+// It verifies each of them once more, because a page can become corrupt after verifyPath but before bbolt copies
+// it. The copy's checksum is then computed from the corrupt data, so only the old page reveals the problem.
 func (t *pageTracker) removeReplaced(r *pageRef) error {
 	if r == nil || r.keptInTx == t.txID {
 		return nil
 	}
-	t.live[r.id] = nil
+	t.byID[r.id] = nil
 	for _, child := range r.children {
 		if err := t.removeReplaced(child); err != nil {
 			return err

@@ -8,6 +8,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// Restoring a backup creates a cluster with a new ID. A client that expects the old ID may switch to ("follow")
+// the new cluster, but not to an unrelated one. So a cluster remembers the clusters that it descends from.
+
 // maxPredecessors is the number of restores that a client can miss and still follow.
 const maxPredecessors = 16
 
@@ -30,7 +33,8 @@ func (f *FSM) RestoredFrom(clusterID string) bool {
 	return r.finished && slices.Contains(r.predecessors.ids(), clusterID)
 }
 
-// appendPredecessors appends nothing for an empty list, which must therefore be the last field.
+// appendPredecessors encodes p. It appends nothing for an empty list, which the decoder recognizes by the end
+// of its input. So p must be the last field of a format.
 func appendPredecessors(b []byte, p Predecessors) []byte {
 	if p == "" {
 		return b

@@ -10,8 +10,14 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// An acquire carries its quota in the log entry, so all nodes decide alike whatever their policy
-// files say. The key counts are derived from the records: they are not in snapshots or digests.
+// This file enforces quotas, which limit the number of keys under a prefix and the size of a lease's
+// attributes. The leader copies the quota from its policy file into each acquire, so all nodes decide alike
+// even if their policy files differ.
+//
+// The number of keys under a prefix is the sum of three layers: the state file, the changes in the
+// [writeBuffer], and the changes of the entry that is being applied ([batchState]). Counting needs a scan, so
+// the result is cached in a [prefixCounts] and then kept up to date. The counts are not part of snapshots or
+// digests.
 
 // overQuota returns the rejection of an acquire that exceeds its quota, or nil.
 func (s step) overQuota() error {
@@ -25,6 +31,8 @@ func (s step) overQuota() error {
 		size += len(name) + len(value)
 	}
 
+	// A limit of 0 means no limit.
+	isNewKey := s.before == nil
 	switch {
 	case q.AttributeBytes > 0 && uint64(size) > q.AttributeBytes:
 		return &lease.ExhaustedError{
@@ -33,7 +41,7 @@ func (s step) overQuota() error {
 			Limit:    q.AttributeBytes,
 			Key:      m.Key,
 		}
-	case q.Keys > 0 && s.before == nil && uint64(s.batch.countKeys(q.Prefix)) >= q.Keys:
+	case q.Keys > 0 && isNewKey && uint64(s.batch.countKeys(q.Prefix)) >= q.Keys:
 		return &lease.ExhaustedError{
 			Quota:    lease.QuotaKeys,
 			Resource: fmt.Sprintf("keys under %q", q.Prefix),
@@ -44,10 +52,10 @@ func (s step) overQuota() error {
 	return nil
 }
 
-// countKeys includes the changes of the batch so far.
+// countKeys returns the number of keys under prefix, including the changes of the batch so far.
 func (b *batchState) countKeys(prefix string) int {
 	return b.counts.get(prefix, func() int {
-		n := b.base.countKeys(prefix)
+		n := b.prior.countKeys(prefix)
 		for _, c := range b.changes {
 			if strings.HasPrefix(c.key(), prefix) {
 				n += c.keyDelta()
@@ -57,7 +65,7 @@ func (b *batchState) countKeys(prefix string) int {
 	})
 }
 
-// countKeys implements [records]. It scans a prefix once for each state file.
+// countKeys implements [priorState]. It scans a prefix once for each state file.
 func (b *writeBuffer) countKeys(prefix string) int {
 	return b.counts.get(prefix, func() (n int) {
 		for key := range b.file.from(recordsBucket, prefix) {
@@ -72,10 +80,10 @@ func (b *writeBuffer) countKeys(prefix string) int {
 			if !strings.HasPrefix(key, prefix) {
 				continue
 			}
-			if r.inFile {
+			if r.inFile { // it was counted above
 				n--
 			}
-			if r.current != nil {
+			if r.current != nil { // it exists now
 				n++
 			}
 		}
@@ -108,11 +116,12 @@ func (c change) keyDelta() int {
 }
 
 // prefixCounts caches the number of keys under prefixes. Invariant: update has seen every change
-// since a prefix was counted. It has one writer, which reads without mu.
+// since a prefix was counted. Only the goroutine that applies entries changes it, so that goroutine can read
+// without mu. The lock is for [FSM.QuotaKeys].
 type prefixCounts struct {
 	mu      sync.Mutex
 	keys    map[string]int
-	longest int // of the prefixes
+	longest int // the length of the longest prefix in keys
 }
 
 // get returns the number of keys under prefix. It calls count if that is not cached.
@@ -132,6 +141,7 @@ func (p *prefixCounts) update(c change) {
 	if delta == 0 {
 		return
 	}
+	// Look up each prefix of the key: for "ab", these are "", "a" and "ab".
 	for end := range min(len(key), p.longest) + 1 {
 		if n, ok := p.keys[key[:end]]; ok {
 			p.set(key[:end], n+delta)
@@ -145,6 +155,6 @@ func (p *prefixCounts) set(prefix string, n int) {
 	if p.keys == nil {
 		p.keys = map[string]int{}
 	}
-	p.keys[strings.Clone(prefix)] = n // prefix shares the memory of a log entry
+	p.keys[strings.Clone(prefix)] = n // without a copy, prefix would keep its whole log entry in memory
 	p.longest = max(p.longest, len(prefix))
 }

@@ -18,7 +18,9 @@ func acquireWithin(key string, q lease.PrefixQuota) lease.Mutation {
 	return m
 }
 
-// The quotas differ between entries, as they do under leaders with different policies.
+// Random acquires and retires are compared with a set of the existing keys. An acquire must be rejected exactly
+// if it would add a key to a full prefix. The quotas differ between entries, as they do under leaders with
+// different policies.
 func TestKeyQuotaIsExact(t *testing.T) {
 	mutation := rapid.Custom(func(t *rapid.T) lease.Mutation {
 		key := rapid.StringMatching("[ab]{2,3}").Draw(t, "key")
@@ -43,7 +45,7 @@ func TestKeyQuotaIsExact(t *testing.T) {
 					t.Fatalf("mutation of %q with quota %v and keys %v = %v, want exhausted = %t", key, q, keys, outcome.Err, want)
 				}
 				if outcome.Err == nil {
-					keys[key] = q != nil
+					keys[key] = q != nil // only acquires have a quota
 				}
 			}
 			for prefix, n := range m.QuotaKeys() {
@@ -70,6 +72,8 @@ func keysUnder(keys map[string]bool, prefix string) (n int) {
 	return n
 }
 
+// An acquire with 4 bytes of attributes succeeds, and the quota then drops to 3. Its retry must still get the
+// grant, but a new request is rejected.
 func TestLoweredQuotaDoesNotRejectRetry(t *testing.T) {
 	m := openMachine(t, fsm.Settings{})
 	a := acquireWithin("a/1", lease.PrefixQuota{Prefix: "a/", Keys: 1, AttributeBytes: 4})

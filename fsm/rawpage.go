@@ -9,8 +9,9 @@ import (
 
 // This file reads bbolt's pages directly, for the checksums in pagetree.go.
 
-// rawPage is a page in version 2 of bbolt's file format, with its overflow pages. A header is followed
-// by elements, whose offsets are relative to themselves. Sizes in bytes:
+// rawPage is a page of a B+ tree, in version 2 of bbolt's file format. A header is followed by count elements.
+// An element's offset is the distance from that element to its key. In a leaf, the value follows the key.
+// overflow is the number of further pages that a large page occupies. Sizes are in bytes:
 //
 //	header         = id:8 flags:2 count:2 overflow:4
 //	branch element = offset:4 keySize:4 child:8
@@ -58,6 +59,8 @@ func (p rawPage) search(key []byte) (i int, exact bool) {
 		return bytes.Compare(key, other)
 	})
 	if p.isBranch() && !exact {
+		// Each element of a branch has the lowest key of its child. Element i is the first above key, so key
+		// belongs to the child before it. A key that is below all elements belongs to the first child.
 		i = max(0, i-1)
 	}
 	return i, exact

@@ -5,7 +5,8 @@ import (
 	"iter"
 )
 
-// readTx is a consistent view of the state after one log entry.
+// readTx is a consistent view of the state after one log entry. The embedded reader has its two sources: file,
+// a read transaction of the state file, and buffered, the session rows that are not in that file.
 type readTx struct {
 	sessionReader
 	meta meta
@@ -26,16 +27,19 @@ func (tx *readTx) records(start string) iter.Seq2[string, []byte] {
 // keyAfter returns the lowest string that sorts after key.
 func keyAfter(key string) string { return key + "\x00" }
 
-// read flushes the write buffer, which is small, and calls view with all applied entries. A view
-// holds the transaction for one page, and never while it waits for anything. Corruption stops the FSM,
-// and overrides the result of view.
+// read calls view with the state after all applied entries. It first flushes the write buffer, so that view can
+// iterate over the state file alone.
+//
+// An open transaction can delay writes, so view must not wait for clients or other nodes. If it hits a corrupt
+// page, the FSM stops, and read returns that error instead of the result of view.
 func (f *FSM) read(view func(tx *readTx) error) (err error) {
 	defer func() { f.stopIfCorrupt(err) }()
 
-	// Flush and begin under one lock, so that no entry is applied in between. Any error that is returned to
-	// change stops the FSM. A failure to begin should do so only if it is corruption, so it is kept apart.
+	// f.change holds the write lock, so no entry is applied between the flush and the start of the transaction.
+	// It also stops the FSM if its function returns an error. A failure to begin is not necessarily fatal, so
+	// that error is passed out in beginErr.
 	var (
-		s        *stateFile
+		file     *stateFile
 		tx       readTx
 		beginErr error
 	)
@@ -43,10 +47,10 @@ func (f *FSM) read(view func(tx *readTx) error) (err error) {
 		if err := f.flushLocked(); err != nil {
 			return err
 		}
-		s, beginErr = f.use()
+		file, beginErr = f.use() // keeps the file open until endUse
 		if beginErr == nil {
-			tx.file, beginErr = s.store.begin()
-			tx.buffered = newRows()
+			tx.file, beginErr = file.store.begin()
+			tx.buffered = newRows() // empty after the flush
 			tx.meta = f.applied.latest()
 		}
 		return nil
@@ -55,10 +59,10 @@ func (f *FSM) read(view func(tx *readTx) error) (err error) {
 		return err
 	}
 
-	if s == nil {
+	if file == nil { // the FSM is closed
 		return beginErr
 	}
-	defer f.endUse(s)
+	defer f.endUse(file)
 
 	if beginErr != nil {
 		return beginErr

@@ -10,6 +10,11 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file defines [stored], the record of a key with its recent history, and its encoding in the state file
+// and in snapshots. Every change rewrites the whole record, so the encoding omits whatever can be derived.
+//
+// Decoding uses a [reader], which remembers the first call of fail. The error is checked at the end.
+
 // The permanent format of a record's value, stored under its key:
 //
 //	value      = lease-until session state epoch floor owner request-id attributes ttl history renewals
@@ -24,10 +29,13 @@ import (
 // entries, everything else is a uvarint. Deltas are relative to the previous moment of a list,
 // those of the first operation to 0, and those of the first renewal to the first operation.
 //
-// A grant is an acquire, or the restore from a backup with which a history can
-// begin. Each grant has its owner and request ID, except for the last one, which is the record's
-// own. An evict has by. Epochs are not written: the last grant has the record's epoch, and each
-// earlier one has one less.
+// floor is the forgotten floor. grants and operations are counts. by is the operator of an evict.
+//
+// A grant is an acquire, or a restore from a backup. Only grants have an owner and a request ID. The last grant
+// omits them too, because they are those of the record.
+//
+// The epochs of operations are not written. If a record has epoch 7 and its history has 3 grants, those have
+// the epochs 5, 6 and 7. Any other operation has the epoch and the owner of the grant before it.
 
 // The states of a record.
 const (
@@ -51,13 +59,13 @@ type stored struct {
 	ttl time.Duration
 	// history has the retained operations of the key other than renewals, in log order. Invariants:
 	// it begins with a grant; the last grant is the current one; each grant has the next epoch;
-	// the operations after a grant have its epoch; a restore comes first.
+	// the operations after a grant have its epoch; only the first operation can be a restore.
 	history []operation
 	// renewals are the retained renewals, in log order. Invariant: all are later than history[0].
 	renewals []renewal
 }
 
-// session returns the session of s, which may be nil.
+// session returns the session to which the lease is attached. It returns 0 if there is none, or if s is nil.
 func (s *stored) session() lease.SessionID {
 	if s == nil {
 		return 0
@@ -99,11 +107,12 @@ type operation struct {
 // grants reports whether o starts an epoch.
 func (o operation) grants() bool { return o.op == lease.OpAcquire || o.op == lease.OpRestore }
 
-func appendMoment(b []byte, before, m moment) []byte {
-	b = binary.AppendUvarint(b, m.position.Index-before.position.Index)
+// appendMoment encodes m as its difference from the previous moment.
+func appendMoment(b []byte, previous, m moment) []byte {
+	b = binary.AppendUvarint(b, m.position.Index-previous.position.Index)
 	b = binary.AppendUvarint(b, uint64(m.position.Ordinal))
-	b = binary.AppendUvarint(b, uint64(m.at-before.at))
-	return binary.AppendVarint(b, int64(m.wall)-int64(before.wall))
+	b = binary.AppendUvarint(b, uint64(m.at-previous.at))
+	return binary.AppendVarint(b, int64(m.wall)-int64(previous.wall))
 }
 
 func appendRecord(b []byte, s *stored) []byte {
@@ -123,32 +132,33 @@ func appendRecord(b []byte, s *stored) []byte {
 	b = binary.AppendUvarint(b, uint64(s.ttl))
 	b = appendHistory(b, s.history)
 	b = binary.AppendUvarint(b, uint64(len(s.renewals)))
-	before := s.history[0].moment
+	previous := s.history[0].moment
 	for _, r := range s.renewals {
-		b = appendMoment(b, before, r.moment)
+		b = appendMoment(b, previous, r.moment)
 		b = binary.AppendUvarint(b, uint64(r.session))
-		before = r.moment
+		previous = r.moment
 	}
 	return b
 }
 
+// appendHistory encodes the operations other than renewals.
 func appendHistory(b []byte, history []operation) []byte {
-	grants := countGrants(history)
-	b = binary.AppendUvarint(b, grants)
+	grantsLeft := countGrants(history)
+	b = binary.AppendUvarint(b, grantsLeft)
 	b = binary.AppendUvarint(b, uint64(len(history)))
-	var before moment
+	var previous moment
 	for _, o := range history {
 		b = append(b, byte(o.op))
-		b = appendMoment(b, before, o.moment)
-		before = o.moment
+		b = appendMoment(b, previous, o.moment)
+		previous = o.moment
 		if o.op == lease.OpEvict {
 			b = appendText(b, o.by)
 		}
 		if !o.grants() {
 			continue
 		}
-		grants--
-		if grants > 0 { // the last grant has the owner and the request ID of the record
+		grantsLeft--
+		if grantsLeft > 0 { // the last grant has the owner and the request ID of the record
 			b = appendText(b, o.owner)
 			b = appendText(b, o.requestID)
 		}
@@ -207,7 +217,7 @@ func decodeNumbers(key string, value []byte) (lease.Record, error) {
 	return record, nil
 }
 
-// numbers reads a value up to the owner.
+// numbers reads the fields from lease-until to floor.
 func (r *reader) numbers(record *lease.Record) {
 	record.LeaseUntil = lease.Instant(r.atMost(math.MaxInt64, "lease expiry"))
 	record.Session = r.sessionID()
@@ -237,13 +247,14 @@ func (r *reader) history(s *stored) []operation {
 	grants := r.atMost(min(s.record.Epoch, MaxHistoryPerKey), "grant count")
 	n := r.count(minOperationBytes, "operation count")
 	history := make([]operation, 0, n)
-	before := operation{epoch: s.record.Epoch - grants}
+	// Start one epoch below the oldest grant. r.operation adds 1 for each grant.
+	previous := operation{epoch: s.record.Epoch - grants}
 	for range n {
-		o := r.operation(before)
+		o := r.operation(previous)
 		switch {
 		case o.op == lease.OpRestore && len(history) > 0:
 			r.fail("restore is not the first history entry")
-		case o.grants() && o.epoch == s.record.Epoch:
+		case o.grants() && o.epoch == s.record.Epoch: // the last grant
 			o.owner = s.record.Owner
 			o.requestID = s.requestID
 		case o.grants():
@@ -257,18 +268,19 @@ func (r *reader) history(s *stored) []operation {
 			return nil
 		}
 		history = append(history, o)
-		before = o
+		previous = o
 	}
 
-	if before.epoch != s.record.Epoch || n == 0 {
+	if previous.epoch != s.record.Epoch || n == 0 {
 		r.fail("history lacks the current grant")
 	}
 	return history
 }
 
 // operation reads one operation, with the owner of the previous one.
-func (r *reader) operation(before operation) operation {
-	o := operation{op: lease.Op(r.byte()), epoch: before.epoch, owner: before.owner}
+func (r *reader) operation(previous operation) operation {
+	o := operation{op: lease.Op(r.byte()), epoch: previous.epoch, owner: previous.owner}
+	// A retire deletes the record, and renewals have a list of their own, so neither can appear here.
 	inRange := o.op >= lease.OpAcquire && o.op <= lease.OpRestore
 	if !inRange || o.op == lease.OpRetire || o.op == lease.OpRenew {
 		r.fail(fmt.Sprintf("invalid operation %d", o.op))
@@ -276,7 +288,7 @@ func (r *reader) operation(before operation) operation {
 	if o.grants() {
 		o.epoch++
 	}
-	o.moment = r.moment(before.moment)
+	o.moment = r.moment(previous.moment)
 	if o.op == lease.OpEvict {
 		o.by = r.text()
 	}
@@ -287,24 +299,24 @@ func (r *reader) sessionID() lease.SessionID {
 	return lease.SessionID(r.atMost(lease.MaxEpoch, "session"))
 }
 
-func (r *reader) renewals(before moment) []renewal {
+func (r *reader) renewals(previous moment) []renewal {
 	renewals := make([]renewal, r.count(minMomentBytes, "renewal count"))
 	for i := range renewals {
-		renewals[i] = renewal{moment: r.moment(before), session: r.sessionID()}
-		before = renewals[i].moment
+		renewals[i] = renewal{moment: r.moment(previous), session: r.sessionID()}
+		previous = renewals[i].moment
 	}
 	return renewals
 }
 
-// moment reads a moment, which is encoded as its difference from the one before.
-func (r *reader) moment(before moment) (o moment) {
-	o.position.Index = before.position.Index + r.atMost(math.MaxUint64-before.position.Index, "log index")
+// moment is the inverse of appendMoment. It limits each difference so that adding it cannot overflow.
+func (r *reader) moment(previous moment) (o moment) {
+	o.position.Index = previous.position.Index + r.atMost(math.MaxUint64-previous.position.Index, "log index")
 	o.position.Ordinal = uint32(r.atMost(math.MaxUint32, "ordinal"))
-	if !before.position.Before(o.position) {
+	if !previous.position.Before(o.position) {
 		r.fail("operations out of order")
 	}
-	o.at = before.at + lease.Instant(r.atMost(math.MaxInt64-uint64(before.at), "cluster time"))
-	wall := int64(before.wall) + r.varint()
+	o.at = previous.at + lease.Instant(r.atMost(math.MaxInt64-uint64(previous.at), "cluster time"))
+	wall := int64(previous.wall) + r.varint()
 	if wall < 0 || uint64(wall) > maxWall {
 		r.fail("wall time out of range")
 	}

@@ -13,6 +13,8 @@ import (
 )
 
 // populated returns a machine with a key whose history has every owner operation.
+//
+// That key, "k", ends up held by x at epoch 3, with epoch 1 forgotten. x also holds "j", at epoch 1.
 func populated(t testing.TB) *machine {
 	m := openMachine(t, fsm.Settings{})
 	full := acquire("k", "x", "r1", time.Second)
@@ -90,7 +92,14 @@ func TestRecordRejectsMisorderedRenewals(t *testing.T) {
 		"later than the next":       {3, 21, true},
 	} {
 		// An acquire at index 2 and time 10, a forget at index 4 and time 20, and the renewal.
-		value := []byte{99, 0, 1, 1, 1, 1, 'x', 0, 0, 0, 1, 2, byte(lease.OpAcquire), 2, 0, 10, 0, byte(lease.OpForget), 2, 0, 10, 0, 1, c.index - 2, 0, c.at - 10, 0, 0}
+		value := []byte{
+			99, 0, 1, 1, 1, // expiry, session, state, epoch and floor
+			1, 'x', 0, 0, 0, // the owner; no request ID, attributes or TTL
+			1, 2, // one grant among two operations
+			byte(lease.OpAcquire), 2, 0, 10, 0, // index, ordinal, time and wall time
+			byte(lease.OpForget), 2, 0, 10, 0, // the same, relative to the acquire
+			1, c.index - 2, 0, c.at - 10, 0, 0, // one renewal, relative to the acquire, without a session
+		}
 		_, err := fsm.ReencodeRecord("k", string(value))
 		if _, corrupt := errors.AsType[*fsm.CorruptStateError](err); corrupt != c.corrupt {
 			t.Errorf("ReencodeRecord(%s) = %v, want corrupt = %v", name, err, c.corrupt)

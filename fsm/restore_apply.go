@@ -7,21 +7,27 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file applies the steps of a restore from a backup; restore_step.go defines them. The cluster grants
-// no lease during the restore, nor during the "hold-off" after it, which gives the holders of the old
-// cluster time to stop.
+// This file applies a restore from a backup to a new cluster. "leasenode backup restore" sends the backup as a
+// series of log entries, each with a [RestoreStep] that has the ID of the restore:
+//
+//   - The first step has Begin. It sets the base epoch above all epochs that the old cluster can have granted.
+//   - Each of the next steps has Records, in key order, and in After the last key of the previous step.
+//   - A step with neither finishes the restore.
+//
+// The cluster grants no lease during the restore, nor during the "hold-off" after it, which gives the holders
+// of the old cluster time to stop.
 
-// awaitedRestore is the ID of the unfinished restore that [Opening.AwaitRestore] creates, and that
-// any restore may replace. No step can have this ID.
+// awaitedRestore is a placeholder for the ID of a restore. A cluster that is created for a restore
+// ([Opening.AwaitRestore]) starts with it, so that it grants nothing before the real restore begins.
 const awaitedRestore = "awaited"
 
 // restoreState tracks a restore from a backup, in progress or finished.
 type restoreState struct {
 	id string // empty if there was none
-	// last is the key restored last.
-	last string
-	// keys is the number of records in the backup.
-	keys uint64
+	// lastKey is the highest key that has been restored so far.
+	lastKey string
+	// totalKeys is the number of records in the backup.
+	totalKeys uint64
 	// holdOff is how long acquires are rejected after the restore finishes. heldUntil is the
 	// resulting deadline, or 0 while the restore is unfinished.
 	holdOff   time.Duration
@@ -52,7 +58,8 @@ func (f *FSM) Restoring() (holdOff time.Duration, restoring bool) {
 	return f.applied.latest().restoring()
 }
 
-// restore applies a step. It returns a [lease.RestoreProgress] or an [*lease.RestoreError].
+// restore applies a step. Its first result is the response to the client: a [lease.RestoreProgress], or a
+// [*lease.RestoreError] if the step is rejected. An error in the second result stops the node.
 func (b *batchState) restore(s RestoreStep) (any, error) {
 	m := &b.meta
 	if s.EndHoldOff {
@@ -78,21 +85,23 @@ func (b *batchState) restore(s RestoreStep) (any, error) {
 	case s.Begin != nil || m.restore.finished:
 		// A retried step changes nothing.
 	case len(s.Records) > 0:
-		if s.After != m.restore.last {
+		if s.After != m.restore.lastKey {
 			break // duplicate or out-of-order step: the response says where to resume
 		}
-		if r, ok := b.unexpected(s.Records); ok {
-			return reject("key %q has epoch %d; it must be below the restore's base epoch %d", r.Key, r.Epoch, m.base)
+		if r, ok := b.firstWithHighEpoch(s.Records); ok {
+			return reject("key %q has epoch %d; it must be below the restore's base epoch %d", r.Key, r.Epoch, m.baseEpoch)
 		}
 		if err := b.restoreRecords(s.Records); err != nil {
 			return nil, err
 		}
-	case m.keys != m.restore.keys:
-		return reject("only %d of %d keys were restored; rerun the command", m.keys, m.restore.keys)
+	case m.keys != m.restore.totalKeys: // the step would finish the restore too early
+		return reject("only %d of %d keys were restored; rerun the command", m.keys, m.restore.totalKeys)
 	default: // the step that finishes the restore
 		m.restore.finished = true
 		m.restore.heldUntil = m.now.Add(m.restore.holdOff)
-		m.latestEnd = max(m.latestEnd, m.restore.heldUntil) // keeps the cluster clock ticking
+		// An idle leader advances the cluster clock only until latestEnd, which must therefore cover the
+		// hold-off.
+		m.latestEnd = max(m.latestEnd, m.restore.heldUntil)
 	}
 	return m.restoreProgress(), nil
 }
@@ -106,7 +115,7 @@ func (m *meta) restoreObstacle() string {
 		return "another restore is in progress: resume it with the same file and flags, or initialize a new cluster"
 	case m.restore.id != "":
 		return "the cluster was already restored from a different file or with different flags: restore into a new cluster"
-	case m.keys > 0 || m.base > 0:
+	case m.keys > 0 || m.baseEpoch > 0:
 		return "the cluster has granted leases or has an epoch floor, so a restore could reuse epochs: restore into a new cluster (leasenode init --restore)"
 	case m.sessions > 0:
 		return "the cluster has open sessions, whose IDs the backup's cluster may have used: retry when they have expired (leasenode sessions), or restore into a new cluster (leasenode init --restore)"
@@ -115,7 +124,8 @@ func (m *meta) restoreObstacle() string {
 	}
 }
 
-// endHoldOff returns a [lease.RestoreProgress] or an [*lease.RestoreError]. It is idempotent.
+// endHoldOff ends the hold-off early, at an operator's request. It returns a [lease.RestoreProgress] or a
+// [*lease.RestoreError], and is idempotent.
 func (m *meta) endHoldOff() any {
 	switch {
 	case m.restore.id == "":
@@ -130,28 +140,30 @@ func (m *meta) endHoldOff() any {
 func (m meta) restoreProgress() lease.RestoreProgress {
 	remaining, _ := m.restoring()
 	return lease.RestoreProgress{
-		LastKey:   m.restore.last,
+		LastKey:   m.restore.lastKey,
 		Keys:      m.keys,
-		BaseEpoch: m.base,
+		BaseEpoch: m.baseEpoch,
 		Finished:  m.restore.finished,
 		HoldOff:   remaining,
 	}
 }
 
+// beginRestore applies the first step. The cluster adopts the backup's settings, except for the version of log
+// entries, which depends on what its own nodes support.
 func (b *batchState) beginRestore(s RestoreStep) {
 	m, begin := &b.meta, s.Begin
 	settings := begin.Settings
 	settings.EntryVersion = m.settings.EntryVersion
 	m.settings = settings
-	m.base = begin.BaseEpoch
+	m.baseEpoch = begin.BaseEpoch
 	m.longestTTL = max(m.longestTTL, begin.LongestTTL)
-	m.restore = restoreState{id: s.ID, keys: begin.Keys, holdOff: begin.HoldOff, predecessors: begin.Predecessors}
+	m.restore = restoreState{id: s.ID, totalKeys: begin.Keys, holdOff: begin.HoldOff, predecessors: begin.Predecessors}
 }
 
-// unexpected returns the first record whose epoch is not below the base epoch.
-func (b *batchState) unexpected(records []lease.Record) (lease.Record, bool) {
+// firstWithHighEpoch returns the first record whose epoch is not below the base epoch.
+func (b *batchState) firstWithHighEpoch(records []lease.Record) (lease.Record, bool) {
 	for _, r := range records {
-		if r.Epoch >= b.meta.base {
+		if r.Epoch >= b.meta.baseEpoch {
 			return r, true
 		}
 	}
@@ -162,7 +174,7 @@ func (b *batchState) unexpected(records []lease.Record) (lease.Record, bool) {
 // the same epoch. Histories and request IDs are not restored.
 func (b *batchState) restoreRecords(records []lease.Record) error {
 	for i, r := range records {
-		r.Epoch = b.meta.base
+		r.Epoch = b.meta.baseEpoch
 		r.LeaseUntil = b.meta.now
 		o := b.operation(lease.OpRestore, uint32(i), r)
 		after := &stored{record: r, history: []operation{o}}
@@ -170,6 +182,6 @@ func (b *batchState) restoreRecords(records []lease.Record) error {
 			return err
 		}
 	}
-	b.meta.restore.last = records[len(records)-1].Key
+	b.meta.restore.lastKey = records[len(records)-1].Key
 	return nil
 }

@@ -9,6 +9,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file encodes and decodes the steps of a restore. Package admin/backup sends them, and restore_apply.go
+// applies them.
+//
 // A restore from a backup goes through the log, in steps: it begins, loads the records in the
 // order of their keys, and finishes. Each step is idempotent, even across leaders.
 //
@@ -18,8 +21,8 @@ import (
 //	finish  = 3
 //	end     = 4                  ends the hold-off; its id is empty
 //
-// 1 to 4 are a byte, longest-ttl and hold-off are nanoseconds, and everything is encoded as in
-// the other log entries.
+// 1 to 4 are a byte. Other numbers are uvarints, durations are in nanoseconds, and strings are preceded by their
+// length. base is the base epoch, and floor is a record's forgotten floor.
 
 const (
 	stepBegin      = 1
@@ -119,6 +122,7 @@ func EncodeRestore(s Stamp, step []byte) []byte {
 	return append(appendStamp([]byte{MinEntryVersion, kindRestore}, s), step...)
 }
 
+// restoreStep decodes and validates a step. r.fail records the first problem, which the caller gets from r.end.
 func (r *reader) restoreStep() RestoreStep {
 	s := RestoreStep{ID: r.text()}
 	kind := r.byte()
@@ -128,7 +132,7 @@ func (r *reader) restoreStep() RestoreStep {
 	if len(s.ID) < 1 || len(s.ID) > lease.MaxRequestIDBytes {
 		r.fail(fmt.Sprintf("invalid restore ID length %d", len(s.ID)))
 	}
-	if s.ID == awaitedRestore {
+	if s.ID == awaitedRestore { // the placeholder of a cluster that is waiting for its restore
 		r.fail("reserved restore ID")
 	}
 
@@ -142,14 +146,14 @@ func (r *reader) restoreStep() RestoreStep {
 		if n == 0 {
 			r.fail("no records")
 		}
-		before := s.After
+		previousKey := s.After
 		for i := 0; i < n && r.err == nil; i++ {
 			record := r.restoredRecord()
-			if r.err == nil && (record.Key <= before) {
+			if r.err == nil && (record.Key <= previousKey) {
 				r.fail("keys out of order")
 			}
 			s.Records = append(s.Records, record)
-			before = record.Key
+			previousKey = record.Key
 		}
 	case stepFinish:
 	default:
@@ -177,6 +181,8 @@ func (r *reader) restoredRecord() lease.Record {
 	record := lease.Record{Key: r.text(), Owner: r.text(), Epoch: r.atMost(MaxBase, "epoch")}
 	record.ForgottenAtEpoch = r.atMost(record.Epoch, "forgotten floor")
 	record.Attributes = r.attributes()
+	// The key, owner and attributes must be ones that a client could have acquired, so validate them as an
+	// acquire.
 	grant := lease.Mutation{
 		Op:         lease.OpAcquire,
 		Key:        record.Key,

@@ -20,6 +20,13 @@ import (
 
 var listAll = query.List{Limit: 1000}
 
+// The positions of the steps in the result of restoreSteps.
+const (
+	beginStep = iota
+	recordsStep
+	finishStep
+)
+
 // restoreSteps returns the steps of a complete restore of two keys.
 func restoreSteps() []fsm.RestoreStep {
 	return []fsm.RestoreStep{
@@ -48,6 +55,8 @@ func (m *machine) mustStep(s fsm.RestoreStep) lease.RestoreProgress {
 	return p
 }
 
+// The test restores two keys, one at a time, and finishes at 1 s. Acquires are rejected until the hold-off of a
+// minute ends, at 61 s. All keys then continue above the base epoch of 1000.
 func TestRestoreInSteps(t *testing.T) {
 	steps := restoreSteps()
 	m := openMachine(t, fsm.Settings{})
@@ -60,30 +69,30 @@ func TestRestoreInSteps(t *testing.T) {
 			}
 		}
 	}
-	if got, want := m.mustStep(steps[0]), (lease.RestoreProgress{BaseEpoch: 1000}); got != want {
+	if got, want := m.mustStep(steps[beginStep]), (lease.RestoreProgress{BaseEpoch: 1000}); got != want {
 		t.Errorf("progress after begin = %+v, want only the base epoch", got)
 	}
 	rejected(0)
-	one := fsm.RestoreStep{ID: "r", Records: steps[1].Records[:1]}
+	one := fsm.RestoreStep{ID: "r", Records: steps[recordsStep].Records[:1]}
 	if got, want := m.mustStep(one), (lease.RestoreProgress{LastKey: "a", Keys: 1, BaseEpoch: 1000}); got != want {
 		t.Errorf("progress after one record = %+v, want 1 key", got)
 	}
 	// Retried and premature steps change nothing, and the response says where to resume. The progress
 	// also survives a snapshot.
 	m = m.restored()
-	for _, s := range []fsm.RestoreStep{steps[0], one, {ID: "r", After: "b", Records: []lease.Record{{Key: "c", Owner: "x", Epoch: 9}}}} {
+	for _, s := range []fsm.RestoreStep{steps[beginStep], one, {ID: "r", After: "b", Records: []lease.Record{{Key: "c", Owner: "x", Epoch: 9}}}} {
 		if got, want := m.mustStep(s), (lease.RestoreProgress{LastKey: "a", Keys: 1, BaseEpoch: 1000}); got != want {
 			t.Errorf("step(%+v) = %+v, want unchanged progress", s, got)
 		}
 	}
-	if err, _ := m.step(steps[2]).(error); lease.CodeOf(err) != lease.CodeRestoreRejected {
+	if err, _ := m.step(steps[finishStep]).(error); lease.CodeOf(err) != lease.CodeRestoreRejected {
 		t.Errorf("premature finish = %v, want a RestoreError", err)
 	}
-	m.mustStep(fsm.RestoreStep{ID: "r", After: "a", Records: steps[1].Records[1:]})
+	m.mustStep(fsm.RestoreStep{ID: "r", After: "a", Records: steps[recordsStep].Records[1:]})
 	rejected(0)
 	m.since = time.Second
 	for range 2 {
-		if got, want := m.mustStep(steps[2]), (lease.RestoreProgress{LastKey: "b", Keys: 2, BaseEpoch: 1000, Finished: true, HoldOff: time.Minute}); got != want {
+		if got, want := m.mustStep(steps[finishStep]), (lease.RestoreProgress{LastKey: "b", Keys: 2, BaseEpoch: 1000, Finished: true, HoldOff: time.Minute}); got != want {
 			t.Errorf("progress after finish = %+v, want 2 keys and a hold-off of 1m", got)
 		}
 	}
@@ -156,24 +165,24 @@ func TestRestoreRejections(t *testing.T) {
 	}
 	used := openMachine(t, fsm.Settings{})
 	used.mustApply(acquire("a", "x", "", time.Second))
-	reject(used, steps[0], "has granted leases")
+	reject(used, steps[beginStep], "has granted leases")
 	used.mustApply(release("a", "x", 1))
 	used.mustApply(retire("a", lease.RetireFree, ""))
-	reject(used, steps[0], "has granted leases")
+	reject(used, steps[beginStep], "has granted leases")
 
 	m := openMachine(t, fsm.Settings{})
-	reject(m, steps[1], "has not started")
-	reject(m, steps[2], "has not started")
-	m.mustStep(steps[0])
-	other := steps[0]
+	reject(m, steps[recordsStep], "has not started")
+	reject(m, steps[finishStep], "has not started")
+	m.mustStep(steps[beginStep])
+	other := steps[beginStep]
 	other.ID = "other"
 	reject(m, other, "another restore is in progress")
 	reject(m, fsm.RestoreStep{ID: "r", Records: []lease.Record{{Key: "a", Owner: "x", Epoch: 1000}}}, "must be below")
-	m.mustStep(steps[1])
+	m.mustStep(steps[recordsStep])
 	if err := m.do(retire("b", lease.RetireFree, ""))[0].Err; lease.CodeOf(err) != lease.CodeKeyInUse {
 		t.Errorf("retire during a restore = %v, want an InUseError", err)
 	}
-	m.mustStep(steps[2])
+	m.mustStep(steps[finishStep])
 	reject(m, other, "was already restored")
 }
 
@@ -244,7 +253,7 @@ func TestRestoreNeverReusesEpochs(t *testing.T) {
 		m.mustStep(fsm.RestoreStep{ID: "r"})
 		m.log(fsm.EncodeChanges(map[string]uint64{"max-keys": 100}))
 		for key, token := range tokens {
-			if key == "" {
+			if key == "" { // from an outcome without a record
 				continue
 			}
 			if got := m.mustApply(acquire(key, "z", "", time.Second)).Record.Epoch; got <= token {

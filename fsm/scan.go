@@ -28,8 +28,12 @@ func (f *FSM) scan(view func(tx *readTx) error) error {
 	return f.read(view)
 }
 
-// scanState turns the state of tx into the frames of a snapshot. Each frame passes the checks of a
-// snapshot's reader before emit receives it, so whatever is written can be read back.
+// scanState passes the whole state of tx to emit, as the frames of a snapshot. A frame is a kind and a payload.
+// There is one for the meta, one for each key of the state file, and a last one with the number of frames of
+// each kind.
+//
+// Each frame first goes through the [checker] that also reads snapshots. So corruption is detected, and
+// whatever is written can be read back.
 func scanState(tx *readTx, emit func(kind byte, payload []byte) error) error {
 	c := &checker{
 		into: discard{},
@@ -50,11 +54,14 @@ func scanState(tx *readTx, emit func(kind byte, payload []byte) error) error {
 		return err
 	}
 
+	// Each kind between the first and the last frame corresponds to one bucket of the state file.
 	var counts, payload []byte
 	for kind := byte(frameSession); kind < frameEnd; kind++ {
 		for key, value := range tx.file.from(bucketOf(kind), "") {
 			payload = payload[:0]
-			if kind <= frameRecord { // the other keys have a fixed length
+			// The keys of sessions and records vary in length. Those of the later kinds are log indexes of 8
+			// bytes.
+			if kind <= frameRecord {
 				payload = binary.AppendUvarint(payload, uint64(len(key)))
 			}
 			payload = append(payload, key...)
@@ -64,7 +71,7 @@ func scanState(tx *readTx, emit func(kind byte, payload []byte) error) error {
 			}
 		}
 
-		if err := tx.file.err; err != nil {
+		if err := tx.file.err; err != nil { // a corrupt page has ended the loop early
 			return err
 		}
 		counts = binary.AppendUvarint(counts, c.counts[kind])

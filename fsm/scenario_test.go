@@ -35,6 +35,7 @@ func TestScenarios(t *testing.T) {
 	}
 }
 
+// runScenario executes the commands in text, and returns the text with fresh results.
 func runScenario(t *testing.T, text string) string {
 	s := &scenario{machine: openMachine(t, fsm.Settings{MaxKeys: 4, HistoryGrants: 3, HistoryRenewals: 2, HistoryOperations: 100})}
 	for line := range strings.Lines(text) {
@@ -75,8 +76,9 @@ func (s *scenario) flush() {
 	s.waiting = nil
 }
 
+// run executes one command. A mutation is only queued for flush, because the next line may add to its entry.
 func (s *scenario) run(words []string) {
-	argument := append(words, "", "", "")[1]
+	argument := append(words, "", "", "")[1] // empty if there is none
 	switch words[0] {
 	case "at":
 		since, err := time.ParseDuration(argument)
@@ -85,7 +87,7 @@ func (s *scenario) run(words []string) {
 	case "acquire", "renew", "release", "forget", "detach":
 		s.waiting = append(s.waiting, s.parse(words))
 	case "open_session", "renew_session":
-		s.waiting = append(s.waiting, s.parse(slices.Insert(words, 1, "")))
+		s.waiting = append(s.waiting, s.parse(slices.Insert(words, 1, ""))) // these have no key
 	case "evict", "retire":
 		s.waiting = append(s.waiting, s.parseAdmin(words))
 	case "set":
@@ -203,6 +205,7 @@ func (s *scenario) parseAdmin(words []string) lease.Mutation {
 	return m
 }
 
+// describe formats an outcome. A success is "done" if it has changed the record, and "found" otherwise.
 func describe(o lease.Outcome) string {
 	var held *lease.HeldError
 	var lost *lease.LostError

@@ -14,7 +14,7 @@ import (
 // detachments, and reports them to its holder until the holder acknowledges them. Their rows are then
 // "trimmed", which means deleted.
 
-// The permanent format of the rows in the sessions bucket:
+// A "row" is a key and its value in the sessions bucket of the state file. The format of the rows is permanent:
 //
 //	key       value
 //	1 id      session     an unexpired session
@@ -24,15 +24,19 @@ import (
 //
 //	session = until ttl leases owner identity detachments acknowledged trimmed
 //
-// 1 to 4 are a byte, and id and n are 8 bytes, big-endian. A session is encoded like a log entry.
+// 1 to 4 are a byte, and id and n are 8 bytes, big-endian. In a session, numbers are uvarints, and strings are
+// preceded by their length.
 const (
 	rowLive       = 1
 	rowTombstone  = 2
 	rowAttachment = 3
 	rowDetachment = 4
 
-	rowPrefixBytes = 1 + 8
+	rowPrefixBytes = 1 + 8 // the kind of the row, and the session's ID
 )
+
+// holdsSession reports whether the valid row with that key is a session or a tombstone.
+func holdsSession(key []byte) bool { return key[0] <= rowTombstone }
 
 // rowKey returns the key of a row. key is empty for a session or a tombstone.
 func rowKey(kind byte, id lease.SessionID, key string) string {
@@ -48,15 +52,18 @@ func detachmentKey(id lease.SessionID, n uint64) string {
 
 // rowSession returns the ID in the key of a row.
 func rowSession(key string) lease.SessionID {
-	return lease.SessionID((&reader{in: key, off: 1}).fixed64())
+	afterKind := reader{in: key, off: 1}
+	return lease.SessionID(afterKind.fixed64())
 }
 
 // session is a stored session. The zero value is one that does not exist, and counts as expired.
 type session struct {
 	lease.Session
-	// detachments and acknowledged are as in [lease.SessionResult], and the rows of the first trimmed
-	// detachments are deleted. Invariant: trimmed <= acknowledged <= detachments, and none decreases.
-	// A tombstone has acknowledged them all.
+	// These count the detachments that have happened, that the holder has acknowledged, and whose rows are
+	// deleted. With 9, 7 and 4, the rows 5 to 9 exist, and the holder still has to learn of 8 and 9.
+	//
+	// Invariant: trimmed <= acknowledged <= detachments, and none decreases. In a tombstone, all detachments
+	// count as acknowledged.
 	detachments, acknowledged, trimmed uint64
 }
 

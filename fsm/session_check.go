@@ -8,6 +8,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// The sessions bucket of the state file has a row for each session, for each lease that is attached to one, and
+// for each detachment that has not been deleted ("trimmed") yet. This file checks those rows whenever the whole
+// state is read, as for a snapshot.
+
 // sessionChecker checks that the sessions bucket agrees with the meta and with the records. Call row for
 // each row and record for each record, and then end.
 //
@@ -19,10 +23,12 @@ type sessionChecker struct {
 	live uint64
 	// attachments balances the attachment rows against the records that name a session.
 	attachments uint64
-	// leases balances each session's count of leases against the records that name it.
+	// leases balances each session's count of leases against the records that name it. A session with 3 leases
+	// adds its hash 3 times, and each of the records subtracts it once.
 	leases uint64
-	// detachments balances each session's range of detachments against their rows. The session adds
-	// hash(last) - hash(trimmed), and row n subtracts hash(n) - hash(n-1), so a complete range cancels out.
+	// detachments balances each session's range of detachments against their rows. Suppose that a session has
+	// had 6 detachments, and has trimmed 4. It adds hash(6) - hash(4). Row 5 subtracts hash(5) - hash(4), and
+	// row 6 subtracts hash(6) - hash(5), which leaves zero.
 	detachments uint64
 }
 
@@ -32,7 +38,8 @@ func detachmentHash(id lease.SessionID, n uint64) uint64 {
 	return xxhash.Sum64String(detachmentKey(id, n))
 }
 
-// row checks r, and adds it to sum unless it is derived from a record.
+// row checks r. It also adds the hash of r to sum, with which the caller recomputes the digest. Attachments are
+// not part of the digest, because they follow from the records.
 func (c *sessionChecker) row(m *meta, r row, sum *hashSum) error {
 	switch {
 	case r.isAttachment():
@@ -40,7 +47,8 @@ func (c *sessionChecker) row(m *meta, r row, sum *hashSum) error {
 		return nil
 	case r.isDetachment():
 		id := rowSession(r.key)
-		n := (&reader{in: r.key, off: rowPrefixBytes}).fixed64()
+		afterPrefix := reader{in: r.key, off: rowPrefixBytes}
+		n := afterPrefix.fixed64() // the number of the detachment
 		c.detachments -= detachmentHash(id, n) - detachmentHash(id, n-1)
 		sum.add(valueHash(r.key, r.value))
 		return nil
@@ -78,7 +86,7 @@ func (c *sessionChecker) session(m *meta, r row, sum *hashSum) error {
 	switch {
 	case s.ID == 0 || s.ID > m.lastSession:
 		return s.broken("was never opened")
-	case s.Until > min(m.latestEnd, m.now.Add(s.TTL)):
+	case s.Until > min(m.latestEnd, m.now.Add(s.TTL)): // after the latest expiry so far, or over a TTL from now
 		return s.broken("expires too late")
 	case expired != isTombstone || invalidTombstone:
 		return s.broken("has a row that contradicts its expiry")
@@ -92,6 +100,7 @@ func (c *sessionChecker) session(m *meta, r row, sum *hashSum) error {
 	return nil
 }
 
+// record subtracts an attached lease from the balances.
 func (c *sessionChecker) record(r lease.Record) {
 	if r.Session != 0 {
 		c.attachments -= xxhash.Sum64String(rowKey(rowAttachment, r.Session, r.Key))

@@ -9,20 +9,24 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// sessionIndex indexes the sessions of a state file and its write buffer. It is all that sessions keep
-// in memory. Only the writer of the file uses it.
+// sessionIndex answers the questions about sessions that would otherwise need a scan of the state file for each
+// entry: which are due to expire, how many an identity has, and which have rows to delete.
+//
+// The write buffer keeps it up to date, by removing the old version of a session and adding the new one. Only
+// the goroutine that applies entries uses it.
 type sessionIndex struct {
 	// byExpiry and byIdentity have the unexpired sessions, so max-sessions bounds them.
 	byExpiry   tree[sessionExpiry]
 	byIdentity map[string]sessionUsage
-	// untrimmed has the sessions and tombstones with rows of acknowledged detachments.
+	// A session stores a row for each detachment. After its holder has acknowledged the detachment, the row is
+	// deleted ("trimmed"). untrimmed has the sessions and tombstones for which that is still to be done.
 	untrimmed tree[lease.SessionID]
 }
 
 // sessionUsage is the total of the unexpired sessions of an identity.
 type sessionUsage struct {
 	sessions int
-	backlog  int64
+	backlog  int64 // the number of unacknowledged detachments
 }
 
 type sessionExpiry struct {
@@ -31,7 +35,7 @@ type sessionExpiry struct {
 }
 
 func newSessionIndex() *sessionIndex {
-	less := func(a, b sessionExpiry) bool { return a.until < b.until || a.until == b.until && a.id < b.id }
+	less := func(a, b sessionExpiry) bool { return a.until < b.until || (a.until == b.until && a.id < b.id) }
 	return &sessionIndex{
 		byExpiry:   btree.NewBTreeGOptions(less, btree.Options{NoLocks: true}),
 		byIdentity: map[string]sessionUsage{},
@@ -39,7 +43,7 @@ func newSessionIndex() *sessionIndex {
 	}
 }
 
-// add indexes s, whose row has that kind.
+// add indexes s. kind is rowLive if s is unexpired, and rowTombstone otherwise.
 func (x *sessionIndex) add(kind byte, s session) {
 	if s.trimmed < s.acknowledged {
 		x.untrimmed.Set(s.ID)
@@ -53,7 +57,7 @@ func (x *sessionIndex) add(kind byte, s session) {
 	x.byIdentity[identity] = sessionUsage{used.sessions + 1, used.backlog + s.backlog()}
 }
 
-// remove does nothing if s is not in the index.
+// remove undoes add. It does nothing if s is not in the index.
 func (x *sessionIndex) remove(s session) {
 	x.untrimmed.Delete(s.ID)
 	if _, ok := x.byExpiry.Delete(sessionExpiry{s.ID, s.Until}); !ok {
@@ -66,7 +70,7 @@ func (x *sessionIndex) remove(s session) {
 	}
 }
 
-// dueSessions implements [records].
+// dueSessions implements [priorState].
 func (x *sessionIndex) dueSessions(now lease.Instant) (ids []lease.SessionID) {
 	for e := range x.byExpiry.Scan {
 		if e.until > now {
@@ -77,13 +81,13 @@ func (x *sessionIndex) dueSessions(now lease.Instant) (ids []lease.SessionID) {
 	return ids
 }
 
-// countSessions implements [records].
+// countSessions implements [priorState].
 func (x *sessionIndex) countSessions(identity string) int { return x.byIdentity[identity].sessions }
 
-// backlog implements [records].
+// backlog implements [priorState].
 func (x *sessionIndex) backlog(identity string) int64 { return x.byIdentity[identity].backlog }
 
-// nextUntrimmed implements [records].
+// nextUntrimmed implements [priorState]. It returns the lowest ID in untrimmed that is above after, or 0.
 func (x *sessionIndex) nextUntrimmed(after lease.SessionID) (next lease.SessionID) {
 	x.untrimmed.Ascend(after+1, func(id lease.SessionID) bool {
 		next = id

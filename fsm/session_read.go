@@ -12,6 +12,14 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file reads the sessions bucket of the state file, both for the rules and for the API. The key of each
+// row begins with a prefix of rowPrefixBytes: its kind and a session's ID. There are four kinds:
+//
+//   - rowLive and rowTombstone hold an unexpired and an expired session.
+//   - rowAttachment names an attached lease, whose key follows the prefix.
+//   - rowDetachment has the key of a lease that has left the session. Detachments are numbered from 1. Their
+//     rows are deleted some time after the holder has acknowledged their numbers.
+
 // row is a row of the sessions bucket. A nil value means that it does not exist.
 type row struct {
 	key   string
@@ -29,7 +37,8 @@ type sessionReader struct {
 	buffered tree[row]
 }
 
-// find returns the row of a session or its tombstone. The value is valid until the next call.
+// find returns the row of a session or its tombstone. The value is nil if there is neither, and is otherwise
+// valid until the next call.
 func (r sessionReader) find(id lease.SessionID) (found row, err error) {
 	for _, kind := range [...]byte{rowLive, rowTombstone} {
 		found.key = rowKey(kind, id, "")
@@ -38,14 +47,17 @@ func (r sessionReader) find(id lease.SessionID) (found row, err error) {
 		} else {
 			found.value, err = r.file.get(sessionsBucket, found.key)
 		}
-		if found.value != nil || err != nil {
+		if err != nil {
+			return found, err
+		}
+		if found.value != nil {
 			break
 		}
 	}
 	return found, err
 }
 
-// session implements [records].
+// session returns the session with that ID, or the zero session if there is none.
 func (r sessionReader) session(id lease.SessionID) (session, error) {
 	found, err := r.find(id)
 	if found.value == nil {
@@ -54,20 +66,21 @@ func (r sessionReader) session(id lease.SessionID) (session, error) {
 	return decodeSession(found)
 }
 
-// sessionEnd implements [records].
+// sessionEnd returns the expiry of the session that a record names. It returns 0 for ID 0, a standalone lease.
 func (r sessionReader) sessionEnd(id lease.SessionID) (lease.Instant, error) {
 	if id == 0 {
 		return 0, nil
 	}
 	found, err := r.find(id)
 	until, n := binary.Uvarint(found.value) // the expiry is the first field
-	if err == nil && n <= 0 {
+	missing := n <= 0
+	if err == nil && missing {
 		err = &CorruptStateError{Where: fmt.Sprintf("session %d", id), Problem: "it has a lease, but is missing"}
 	}
 	return lease.Instant(until), err
 }
 
-// extend adds the time of its session to a stored record.
+// extend raises the expiry of an attached record to that of its session.
 func (r sessionReader) extend(record *lease.Record) error {
 	until, err := r.sessionEnd(record.Session)
 	record.LeaseUntil = max(record.LeaseUntil, until)
@@ -96,8 +109,8 @@ func (r sessionReader) numbers(key string, value []byte) (lease.Record, error) {
 	return record, err
 }
 
-// rows yields the rows in key order, from start on, while they share its first prefixBytes. A value is
-// valid for one iteration.
+// rows yields the rows in key order, beginning at the key start. It stops at the first key that does not begin
+// with start[:prefixBytes]. A value is valid for one iteration.
 //
 // It merges two sorted sources, the state file and the write buffer. If both have a key, the buffer wins.
 func (r sessionReader) rows(start string, prefixBytes int) iter.Seq[row] {
@@ -115,10 +128,12 @@ func (r sessionReader) rows(start string, prefixBytes int) iter.Seq[row] {
 		buffered := concrete(r.buffered).Iter()
 		defer buffered.Release()
 
-		more := buffered.Seek(row{key: start})
+		hasBuffered := buffered.Seek(row{key: start})
 		for key, value := range r.file.from(sessionsBucket, start) {
 			next := row{string(key), value}
-			for ; more && buffered.Item().key <= next.key; more = buffered.Next() {
+			// First emit the buffered rows that precede this row of the file. One with the same key replaces
+			// it.
+			for ; hasBuffered && buffered.Item().key <= next.key; hasBuffered = buffered.Next() {
 				if item := buffered.Item(); item.key == next.key {
 					next = item
 				} else if !emit(item) {
@@ -131,11 +146,11 @@ func (r sessionReader) rows(start string, prefixBytes int) iter.Seq[row] {
 		}
 
 		// The remaining buffered rows follow the last row of the file.
-		for more {
+		for hasBuffered {
 			if !emit(buffered.Item()) {
 				return
 			}
-			more = buffered.Next()
+			hasBuffered = buffered.Next()
 		}
 	}
 }
@@ -162,9 +177,11 @@ func (r sessionReader) detachments(id lease.SessionID, span detachmentRange) ite
 	}
 }
 
-// Detached returns the page of detached keys for the outcome of an applied renewal. The page may be
-// empty if a later entry has acknowledged its first key or expired the session.
-// Errors: [ErrClosed], [*CorruptStateError].
+// Detached returns the keys to report in the response to a session's renewal: those of its unacknowledged
+// detachments, as many as fit on a page.
+//
+// The state may have advanced since the renewal. If the row of the first such detachment has been deleted
+// meanwhile, the page is empty. Errors: [ErrClosed], [*CorruptStateError].
 func (f *FSM) Detached(renewal lease.SessionResult) (keys []string, err error) {
 	err = f.lookUp(nil, func(l lookup) error {
 		bytes := 0
@@ -181,8 +198,8 @@ func (f *FSM) Detached(renewal lease.SessionResult) (keys []string, err error) {
 	return keys, err
 }
 
-// Unacknowledged returns how many detachments a session would retain after that acknowledgement, or 0
-// if the FSM cannot be read. It costs one lookup.
+// Unacknowledged returns how many detachments of a session would remain if its holder acknowledged those up to
+// the given number. It changes nothing, and returns 0 if the FSM cannot be read.
 func (f *FSM) Unacknowledged(id lease.SessionID, acknowledged uint64) (n uint64) {
 	_ = f.lookUp(nil, func(l lookup) error {
 		s, err := l.session(id)

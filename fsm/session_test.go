@@ -37,7 +37,8 @@ func (m *machine) mustApplySession(mutation lease.Mutation) *lease.SessionResult
 	return outcome.Session
 }
 
-// fillSession opens a session of x for a minute, with n new leases that have a second of their own.
+// fillSession opens a session of owner x with a TTL of a minute, and attaches n new leases with a TTL of a
+// second.
 func (m *machine) fillSession(n int, key func(int) string) lease.SessionID {
 	const perEntry = 500
 	id := m.mustApplySession(openSession("x", time.Minute)).Session.ID
@@ -50,7 +51,9 @@ func (m *machine) fillSession(n int, key func(int) string) lease.SessionID {
 	return id
 }
 
-// withSessions returns a machine with the tombstone 1, and session 2 with a lease and a detached key.
+// withSessions returns a machine at 100 s, with two sessions. Session 1 expired at 90 s, and remains as a
+// tombstone because the key "expired" names it. Session 2 lasts until 140 s. It has the lease k0, and k1 was
+// detached from it.
 func withSessions(t testing.TB) *machine {
 	m := openMachine(t, fsm.Settings{})
 	m.fillSession(1, func(int) string { return "expired" })
@@ -68,6 +71,7 @@ func TestSessionEncodingIsStable(t *testing.T) {
 	golden(t, "snapshot-sessions", withSessions(t).snapshot())
 }
 
+// page returns the detached keys that the response to a renewal would report.
 func (m *machine) page(renewal *lease.SessionResult) []string {
 	keys, err := m.Detached(*renewal)
 	require.NoError(m.t, err)
@@ -83,6 +87,8 @@ func (m *machine) fillBacklog(n int, key func(int) string) lease.SessionID {
 	return id
 }
 
+// A session has two more detachments than fit on a page. Short keys reach the limit on their number, and long
+// keys the limit on bytes.
 func TestSessionPagesDetachedKeys(t *testing.T) {
 	for keyBytes, full := range map[int]int{8: lease.MaxDetachedKeys, 512: lease.MaxDetachedBytes / 512} {
 		m := openMachine(t, fsm.Settings{})
@@ -99,6 +105,8 @@ func TestSessionPagesDetachedKeys(t *testing.T) {
 	}
 }
 
+// Once 2,500 detachments are acknowledged or their session expires, each entry deletes 1,024 of them. A page is
+// empty if its first detachment is deleted, which shows exactly how far the deletion has come.
 func TestSessionDeletesDetachmentsOverSeveralEntries(t *testing.T) {
 	const n = 2500
 	for name, since := range map[string]time.Duration{"acknowledged": 0, "expired": time.Hour} {
@@ -273,11 +281,23 @@ func TestAttachingObeysLoweredMaxTTL(t *testing.T) {
 }
 
 func TestSessionCorruptionIsDetected(t *testing.T) {
-	const id = "\x00\x00\x00\x00\x00\x00\x00"
+	// The key of a row is its kind, a session's ID, and for some kinds a lease's key or a number.
+	const (
+		live, tombstone, attachment, detachment, unknownKind = "\x01", "\x02", "\x03", "\x04", "\x09"
+
+		one = "\x00\x00\x00\x00\x00\x00\x00\x01"
+		two = "\x00\x00\x00\x00\x00\x00\x00\x02"
+	)
+	// nil deletes a row that must exist. Any other value adds a row that must not.
 	for key, value := range map[string][]byte{
-		"\x01" + id + "\x02": nil, "\x02" + id + "\x01": nil, "\x03" + id + "\x02k0": nil,
-		"\x03" + id + "\x02k1": {}, "\x01" + id + "\x01": {1}, "\x09": {},
-		"\x04" + id + "\x02" + id + "\x01": nil, "\x04" + id + "\x02" + id + "\x02": []byte("k0"),
+		live + two:              nil,
+		tombstone + one:         nil,
+		attachment + two + "k0": nil,
+		attachment + two + "k1": {},
+		live + one:              {1},
+		unknownKind:             {},
+		detachment + two + one:  nil,
+		detachment + two + two:  []byte("k0"),
 	} {
 		m := withSessions(t)
 		require.NoError(t, m.Overwrite(fsm.Sessions, key, value))

@@ -19,6 +19,8 @@ func TestSettingsAreComparedAndValidated(t *testing.T) {
 		t.Errorf("equal settings differ: %v", d)
 	}
 	names := map[string]bool{}
+	// The loop lowers each setting by 1, which must leave it valid. The defaults of these two are at their
+	// minimum.
 	own.RetireAfter = own.MaxTTL + 1
 	own.EntryVersion++
 	for i := range reflect.TypeFor[fsm.Settings]().NumField() {
@@ -33,7 +35,7 @@ func TestSettingsAreComparedAndValidated(t *testing.T) {
 			continue
 		}
 		names[d[0].Name] = true
-		if others.Validate() != nil || none.Validate() == nil && field.Name != "RetireAfter" {
+		if others.Validate() != nil || (none.Validate() == nil && field.Name != "RetireAfter") {
 			t.Errorf("%s: Validate() = %v, and %v for zero; want nil and an error", field.Name, others.Validate(), none.Validate())
 		}
 	}
@@ -94,6 +96,7 @@ func TestGlobalHistoryIsTrimmedIncrementally(t *testing.T) {
 		m.since += time.Second
 	}
 	m.log(fsm.EncodeChanges(map[string]uint64{"history-operations": 1}))
+	// Each entry adds one operation, and removes at most 1,000.
 	for i, want := range []int{before + 1 - 1000, before + 2 - 2000, 1} {
 		m.do(acquire("k", "o", "", lease.MinTTL))
 		m.since += time.Second
@@ -103,6 +106,8 @@ func TestGlobalHistoryIsTrimmedIncrementally(t *testing.T) {
 	}
 }
 
+// The limit on TTLs drops to a minute while k is held for an hour. That lease can still be renewed for an hour,
+// even across snapshots, but not for more. All other leases, including the next one of k, obey the new limit.
 func TestHeldLeaseKeepsItsTTLUnderALowerLimit(t *testing.T) {
 	m := openMachine(t, fsm.Settings{})
 	first := acquire("k", "o", "first", time.Hour)

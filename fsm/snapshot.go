@@ -14,6 +14,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file writes snapshots: copies of the whole state, which let raft truncate its log and bring a lagging
+// node up to date. snapshot_read.go reads them.
+
 // The permanent format of a snapshot:
 //
 //	snapshot = magic version frame... sum
@@ -23,10 +26,10 @@ import (
 // everything before it. Nothing follows it. Frames are in the order of their kinds:
 //
 //	1 meta       the meta value; the first frame
-//	2 session    key, after its length, and value of a row of the sessions bucket; ascending by key
-//	3 record     key, after its length, and the record's value; ascending by key
-//	4 lifecycle  log index as 8 bytes, and the references; ascending
-//	5 renewals   the same
+//	2 session    key length, key and value of a row of the sessions bucket; ascending by key
+//	3 record     key length, key and value of a record; ascending by key
+//	4 lifecycle  a log index as 8 bytes, and that entry's operations other than renewals; ascending
+//	5 renewals   the same for renewals; kinds 4 and 5 make up the history of all keys
 //	6 end        the numbers of frames of kinds 2 to 5, as uvarints
 
 const (
@@ -43,17 +46,25 @@ const (
 	frameEnd       = 6
 )
 
-// maxFrameBytes is the maximum size of a payload, about 38 MiB. The largest one is the index value
-// of an entry that is full of retires: it adds the owner and five numbers to each mutation. A record
-// with the longest history has less than a tenth of that.
-const maxFrameBytes = MaxEntryBytes + MaxEntryBytes/minMutationBytes*(lease.MaxOwnerBytes+5*binary.MaxVarintLen64)
+// maxFrameBytes is the maximum size of a payload, about 38 MiB.
+//
+// The largest frame is the history of a log entry that is full of retires. A retired key has no record anymore,
+// so the history itself stores its owner and five numbers, in addition to what the mutation has.
+const maxFrameBytes = MaxEntryBytes + maxMutationsPerEntry*extraBytesPerRetire
+
+const (
+	maxMutationsPerEntry = MaxEntryBytes / minMutationBytes
+	extraBytesPerRetire  = lease.MaxOwnerBytes + 5*binary.MaxVarintLen64
+)
 
 // Snapshot returns a snapshot with at least the entries that have been applied so far.
 //
-// The state is read in Persist, not here. Between the two calls raft waits for its main loop, which
-// may wait for entries to be applied, which may wait for all open transactions. So a snapshot can
-// contain committed entries after the index under which raft stores it. After a restore those are
-// skipped, as with etcd's consistent index.
+// The state is read later, in Persist, because opening a transaction here could deadlock. raft may need more
+// entries to be applied before it calls Persist, and applying waits for all open transactions when the state
+// file outgrows its memory mapping.
+//
+// So a snapshot that raft stores under index 100 can contain the entries up to 103. After restoring it, raft
+// replays the log from 101, and the FSM skips the three entries that it already has.
 func (f *FSM) Snapshot() (raft.FSMSnapshot, error) {
 	if err := f.failure(); err != nil {
 		return nil, err
@@ -133,15 +144,15 @@ func bucketOf(kind byte) int {
 
 // frameWriter writes frames and computes their checksum. After the first error it writes nothing.
 type frameWriter struct {
-	to  io.Writer
-	out *bufio.Writer // to both to and sum
-	sum hash.Hash
-	err error
+	dest io.Writer
+	out  *bufio.Writer // writes to dest, and feeds sum
+	sum  hash.Hash
+	err  error
 }
 
 func newFrameWriter(to io.Writer) *frameWriter {
 	sum := xxhash.New()
-	return &frameWriter{to: to, out: bufio.NewWriterSize(io.MultiWriter(to, sum), 64<<10), sum: sum}
+	return &frameWriter{dest: to, out: bufio.NewWriterSize(io.MultiWriter(to, sum), 64<<10), sum: sum}
 }
 
 func (w *frameWriter) write(b []byte) {
@@ -157,12 +168,13 @@ func (w *frameWriter) frame(kind byte, payload []byte) {
 	w.write(payload)
 }
 
+// finish flushes the frames, and appends their checksum.
 func (w *frameWriter) finish() error {
 	if w.err == nil {
 		w.err = w.out.Flush()
 	}
 	if w.err == nil {
-		_, w.err = w.to.Write(w.sum.Sum(nil))
+		_, w.err = w.dest.Write(w.sum.Sum(nil))
 	}
 	return w.err
 }

@@ -14,8 +14,12 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file reads the snapshot format that snapshot.go describes. A [frameReader] splits the bytes into
-// frames, a [checker] verifies their content, and a [loader] receives it.
+// This file reads snapshots and the body of backups. A [frameReader] splits the bytes into frames, a [checker]
+// verifies their content, and a [loader] receives it.
+//
+// A snapshot is a header, a series of frames, and a checksum. Each frame has a kind, a length and a payload.
+// The kinds come in ascending order: the meta, the rows of the sessions bucket, the records, the two indexes
+// that make up the history of all keys (frameLifecycle and frameRenewals), and an end frame with counts.
 
 // loader receives the contents of a snapshot, in the order of its frames. Key and value are
 // valid during the call only.
@@ -96,6 +100,7 @@ func (r *frameReader) corrupt(format string, args ...any) error {
 	return &CorruptSnapshotError{Offset: r.off, Problem: fmt.Sprintf(format, args...)}
 }
 
+// header reads the magic string and the format version, and checks that they are the given ones.
 func (r *frameReader) header(magic string, version uint64) error {
 	begins, err := r.bytes(len(magic))
 	if err != nil {
@@ -115,6 +120,7 @@ func (r *frameReader) header(magic string, version uint64) error {
 	return nil
 }
 
+// frame reads the next frame. The payload is valid until the next read.
 func (r *frameReader) frame() (kind byte, payload []byte, err error) {
 	first, err := r.bytes(1)
 	if err != nil {
@@ -171,6 +177,7 @@ func (r *frameReader) bytes(n int) ([]byte, error) {
 	return b, nil
 }
 
+// uvarint collects the bytes of a uvarint, and decodes them with a [reader], which rejects invalid encodings.
 func (r *frameReader) uvarint() (uint64, error) {
 	var encoded []byte
 	for {
@@ -179,13 +186,14 @@ func (r *frameReader) uvarint() (uint64, error) {
 			return 0, err
 		}
 		encoded = append(encoded, c[0])
-		if c[0] >= 0x80 && len(encoded) < binary.MaxVarintLen64 {
+		continues := c[0] >= 0x80 // the top bit is set in all bytes but the last
+		if continues && len(encoded) < binary.MaxVarintLen64 {
 			continue
 		}
 		digits := &reader{in: string(encoded)}
 		v := digits.uvarint()
-		if f := digits.end(); f != nil {
-			return 0, r.corrupt("%s", f.problem)
+		if failure := digits.end(); failure != nil {
+			return 0, r.corrupt("%s", failure.problem)
 		}
 		return v, nil
 	}
@@ -197,12 +205,14 @@ type checker struct {
 	into    loader
 	meta    meta
 
-	kind     byte   // of the previous frame
-	key      []byte // of the previous frame of the same kind
-	counts   [frameEnd]uint64
-	refs     [2]uint64
-	sum      hashSum
-	sessions sessionChecker
+	kind        byte   // of the latest frame; 0 before the first
+	previousKey []byte // of the previous frame of the same kind; nil if there is none
+
+	// These are the totals so far, which end compares with those that the snapshot declares.
+	counts          [frameEnd]uint64 // frames, by kind
+	operationCounts [2]uint64        // operations in each index of the history
+	sum             hashSum          // of the hashes of the records and sessions
+	sessions        sessionChecker
 }
 
 // take checks the next frame, and passes its content to the loader.
@@ -215,18 +225,18 @@ func (c *checker) take(kind byte, payload []byte) error {
 		return c.corrupt("unexpected frame of kind %d after kind %d", kind, c.kind)
 	}
 	if kind != c.kind {
-		c.key = nil
+		c.previousKey = nil
 	}
 
 	c.kind = kind
 	switch kind {
 	case frameMeta:
-		m, f := decodeMeta(string(payload))
+		m, failure := decodeMeta(string(payload))
 		c.meta = m
-		if f == nil {
+		if failure == nil {
 			return c.into.meta(m)
 		}
-		return c.inFrame(f)
+		return c.inFrame(failure)
 	case frameSession:
 		return c.session(payload)
 	case frameRecord:
@@ -238,27 +248,28 @@ func (c *checker) take(kind byte, payload []byte) error {
 	}
 }
 
-// inFrame attributes f to the last frame read.
-func (c *checker) inFrame(f *decodeError) error {
-	if f == nil {
+// inFrame returns the error for a failure to decode the latest frame.
+func (c *checker) inFrame(failure *decodeError) error {
+	if failure == nil {
 		return nil
 	}
-	return c.corrupt("preceding frame of kind %d: %s", c.kind, f.Error())
+	return c.corrupt("preceding frame of kind %d: %s", c.kind, failure.Error())
 }
 
 // accept passes key and value to the loader, if key is in order.
 func (c *checker) accept(key, value []byte) error {
-	if c.key != nil && bytes.Compare(c.key, key) >= 0 {
-		return c.corrupt("keys out of order: %q follows %q", key, c.key)
+	if c.previousKey != nil && bytes.Compare(c.previousKey, key) >= 0 {
+		return c.corrupt("keys out of order: %q follows %q", key, c.previousKey)
 	}
-	c.key = append(c.key[:0], key...)
-	if c.key == nil {
-		c.key = []byte{}
+	c.previousKey = append(c.previousKey[:0], key...)
+	if c.previousKey == nil { // the key is empty, but nil would mean that there was none
+		c.previousKey = []byte{}
 	}
 	c.counts[c.kind]++
 	return c.into.put(c.kind, key, value)
 }
 
+// session checks a row of the sessions bucket. The payload is a length-prefixed key, followed by the value.
 func (c *checker) session(payload []byte) error {
 	r := &reader{in: string(payload)}
 	key := r.text()
@@ -269,9 +280,11 @@ func (c *checker) session(payload []byte) error {
 	if err := c.sessions.row(&c.meta, row{key, value}, &c.sum); err != nil {
 		return c.corrupt("preceding session: %v", err)
 	}
-	return c.accept(payload[r.off-len(key):r.off], value)
+	keyBytes := payload[r.off-len(key) : r.off]
+	return c.accept(keyBytes, value)
 }
 
+// record checks a record. The payload is a length-prefixed key, followed by the value.
 func (c *checker) record(payload []byte) error {
 	r := &reader{in: string(payload)}
 	key := r.text()
@@ -290,12 +303,14 @@ func (c *checker) record(payload []byte) error {
 	value := payload[r.off:]
 	c.sum.add(valueHash(key, value))
 	c.sessions.record(s.record)
-	return c.accept(payload[r.off-len(key):r.off], value)
+	keyBytes := payload[r.off-len(key) : r.off]
+	return c.accept(keyBytes, value)
 }
 
 // checkRecord returns an error if s is invalid or inconsistent with m. It omits the checks of
 // decodeRecord.
 func (m meta) checkRecord(s *stored) error {
+	// The fields must be ones that a client could have sent, so validate them as an acquire.
 	grant := lease.Mutation{
 		Op:         lease.OpAcquire,
 		Key:        s.record.Key,
@@ -314,29 +329,32 @@ func (m meta) checkRecord(s *stored) error {
 		return &InvariantError{Key: s.record.Key, Problem: "lease expires after the latest recorded expiry"}
 	case latest.position.Index > m.index || latest.at > m.now:
 		return &InvariantError{Key: s.record.Key, Problem: "history is ahead of the applied index or the cluster clock"}
-	case s.record.Session != 0 && latest.op != lease.OpRenew:
+	case s.record.Session != 0 && latest.op != lease.OpRenew: // any other operation detaches a lease
 		return &InvariantError{Key: s.record.Key, Problem: fmt.Sprintf("lease is attached after %v", latest.op)}
-	case len(s.renewals) > MaxHistoryPerKey: // the settings may have been higher
+	case len(s.renewals) > MaxHistoryPerKey: // not the current setting, which may have been lowered
 		return &InvariantError{Key: s.record.Key, Problem: "history exceeds the length limit"}
 	}
 	return nil
 }
 
-// references checks a frame of one of the two indexes of operations.
+// references checks a frame of the history of all keys. The payload is a log index, followed by a [reference]
+// to each operation of that log entry.
 func (c *checker) references(payload []byte) error {
-	if len(payload) < 8 {
+	const logIndexBytes = 8
+	if len(payload) < logIndexBytes {
 		return c.corrupt("frame of kind %d has no log index", c.kind)
 	}
-	key := payload[:8]
-	value := payload[8:]
-	references, f := decodeReferences(string(value))
-	if f != nil {
-		return c.inFrame(f)
+	key := payload[:logIndexBytes]
+	value := payload[logIndexBytes:]
+	references, failure := decodeReferences(string(value))
+	if failure != nil {
+		return c.inFrame(failure)
 	}
 	if index := binary.BigEndian.Uint64(key); index > c.meta.index {
 		return c.corrupt("history at log index %d is ahead of applied index %d", index, c.meta.index)
 	}
-	c.refs[c.kind-frameLifecycle] += uint64(len(references))
+	historyIndex := c.kind - frameLifecycle // 0 for frameLifecycle, and 1 for frameRenewals
+	c.operationCounts[historyIndex] += uint64(len(references))
 	return c.accept(key, value)
 }
 
@@ -349,10 +367,10 @@ func (c *checker) end(payload []byte) error {
 		}
 	}
 
-	if f := r.end(); f != nil {
-		return c.inFrame(f)
+	if failure := r.end(); failure != nil {
+		return c.inFrame(failure)
 	}
-	if c.counts[frameRecord] != c.meta.keys || c.refs != c.meta.references || c.sum != c.meta.sum {
+	if c.counts[frameRecord] != c.meta.keys || c.operationCounts != c.meta.operationCounts || c.sum != c.meta.sum {
 		return c.corrupt("the records and operations do not match the stored digest and counts")
 	}
 	if err := c.sessions.end(&c.meta); err != nil {

@@ -7,7 +7,10 @@ import (
 	"slices"
 )
 
-// Restore replaces the state with a snapshot and closes source. It builds a new state file and
+// Restore replaces the state with a snapshot and closes source. raft calls it at startup, and when the leader
+// sends a snapshot to a node that lags behind.
+//
+// It builds a new state file and
 // switches to it only after verifying the whole snapshot, so an error leaves the state unchanged.
 // Reads in progress continue to see the old state. Errors: [*CorruptSnapshotError], and
 // [*UnknownSnapshotError] for an unsupported format.
@@ -30,30 +33,34 @@ func (f *FSM) restore(source io.Reader) error {
 	}
 
 	f.endUse(s)
+
+	// Until the new file becomes the current one, endUse deletes it.
 	next, err := f.createFile()
 	if err != nil {
 		return fmt.Errorf("restoring a snapshot: %w", err)
 	}
 
 	m, err := f.load(next, source)
-	if err == nil && m.settings.EntryVersion > f.latest {
-		err = &UnknownEntryError{Field: "version", Number: m.settings.EntryVersion, Latest: f.latest}
-		f.onFailure(err) // a retry cannot succeed
+	if err == nil && m.settings.EntryVersion > f.maxEntryVersion {
+		err = &UnknownEntryError{Field: "version", Number: m.settings.EntryVersion, Latest: f.maxEntryVersion}
+		f.onFailure(err) // this binary is too old for the cluster, so stop instead of letting raft retry
 	}
 	if err != nil {
 		f.endUse(next)
 		return fmt.Errorf("restoring a snapshot: %w", err)
 	}
 	if m.index < f.restoredIndex {
-		// The previous snapshot had entries beyond its raft index, and beyond this snapshot.
+		// A snapshot can contain more entries than raft knows of. If the previous one was stored under index 100
+		// but reached 105, raft can now send one that ends at 103. The state is already past that.
 		f.endUse(next)
 		return nil
 	}
 
+	// Switch readers to the new meta and the new file at once.
 	var old *stateFile
-	f.applied.replace(m, func() { old = f.swap(next) })
+	f.applied.replace(m, func() { old = f.swapFile(next) })
 	f.restoredIndex = m.index
-	if err := f.release(old); err != nil {
+	if err := f.releaseFile(old); err != nil {
 		f.logger.Warn("cannot delete an old state file", "error", err)
 	}
 
@@ -72,7 +79,8 @@ func (f *FSM) load(s *stateFile, snapshot io.Reader) (meta, error) {
 	return m, b.commit()
 }
 
-// builder fills a state file in key order, in transactions of limited size, which bounds its memory.
+// builder is the [loader] that receives the verified content of a snapshot, and writes it to a new state file.
+// It commits transactions of limited size, which bounds its memory.
 type builder struct {
 	file  *stateFile
 	limit int // bytes per transaction
@@ -92,17 +100,19 @@ func (b *builder) commit() error {
 // meta implements loader. The meta value is kept only in memory.
 func (b *builder) meta(meta) error { return nil }
 
-// put implements loader.
+// put implements loader. It adds a key and its value to the next transaction. A session also goes into the
+// file's in-memory index.
 func (b *builder) put(kind byte, key, value []byte) error {
-	if kind == frameSession && key[0] <= rowTombstone {
+	if kind == frameSession && holdsSession(key) {
 		s, err := decodeSession(row{string(key), value})
 		if err != nil {
 			return err
 		}
-		b.file.sessions.add(key[0], s)
+		rowKind := key[0]
+		b.file.sessions.add(rowKind, s)
 	}
-	to := &b.batch[bucketOf(kind)]
-	*to = append(*to, keyValue{slices.Clone(key), slices.Clone(value)})
+	writes := &b.batch[bucketOf(kind)]
+	*writes = append(*writes, keyValue{slices.Clone(key), slices.Clone(value)})
 	b.bytes += len(key) + len(value)
 	if b.bytes >= b.limit {
 		return b.commit()

@@ -22,6 +22,17 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// A snapshot is a header, frames and a checksum. A frame is a kind, a length and a payload. See snapshot.go.
+const (
+	versionAt   = 8 // after the magic string
+	headerBytes = versionAt + 1
+
+	frameRecord   = 3
+	frameRenewals = 5
+	frameEnd      = 6
+	frameUnknown  = 7
+)
+
 func TestSnapshotEncodingIsStable(t *testing.T) {
 	golden(t, "snapshot", populated(t).snapshot())
 	golden(t, "snapshot-administered", administered(t).snapshot())
@@ -99,9 +110,9 @@ func TestSnapshotDetectsEveryBitFlip(t *testing.T) {
 // The test flips bits and recomputes the checksum, as a buggy writer would.
 func TestSnapshotRecordsAreCheckedAgainstDigest(t *testing.T) {
 	good := populated(t).snapshot()
-	at, records := 9, 0
+	at, records := headerBytes, 0
 	for _, frame := range frames(t, good) {
-		if frame[0] == 3 {
+		if frame[0] == frameRecord {
 			records++
 			for i := range frame {
 				for bit := range 8 {
@@ -122,7 +133,7 @@ func TestSnapshotRecordsAreCheckedAgainstDigest(t *testing.T) {
 
 func TestSnapshotRejectsNewerVersion(t *testing.T) {
 	data := populated(t).snapshot()
-	data[8]++
+	data[versionAt]++
 	var unknown *fsm.UnknownSnapshotError
 	if err := newMachine(t).restore(fixChecksum(data)); !errors.As(err, &unknown) || unknown.Version != 4 {
 		t.Errorf("Restore() = %v, want an UnknownSnapshotError for version 4", err)
@@ -277,7 +288,7 @@ func FuzzSnapshot(f *testing.F) {
 // frames splits a snapshot into its frames.
 func frames(t *testing.T, snapshot []byte) [][]byte {
 	var all [][]byte
-	rest := snapshot[9 : len(snapshot)-checksumBytes]
+	rest := snapshot[headerBytes : len(snapshot)-checksumBytes]
 	for len(rest) > 0 {
 		n, width := binary.Uvarint(rest[1:])
 		end := 1 + width + int(n)
@@ -292,7 +303,9 @@ func frames(t *testing.T, snapshot []byte) [][]byte {
 
 func TestSnapshotRejectsInvalidFrameSequences(t *testing.T) {
 	good := populated(t).snapshot()
-	header := good[:9]
+	header := good[:headerBytes]
+	// Frame 0 is the meta, 1 and 2 are records, and the history begins at 3. The last frame has four counts: no
+	// sessions, two records, three frames of other operations, and two of renewals.
 	all := frames(t, good)
 	join := func(frames ...[]byte) []byte {
 		content := slices.Concat(append([][]byte{header}, frames...)...)
@@ -300,7 +313,7 @@ func TestSnapshotRejectsInvalidFrameSequences(t *testing.T) {
 	}
 	require.NoError(t, fsm.CheckSnapshot(bytes.NewReader(join(all...))))
 	last := len(all) - 1
-	if !bytes.Equal(all[last], []byte{6, 4, 0, 2, 3, 2}) {
+	if !bytes.Equal(all[last], []byte{frameEnd, 4, 0, 2, 3, 2}) {
 		t.Fatalf("end frame = %x, want 060400020302", all[last])
 	}
 	moreKeys := bytes.Clone(all[0])
@@ -314,11 +327,11 @@ func TestSnapshotRejectsInvalidFrameSequences(t *testing.T) {
 		"missing operation":               join(slices.Delete(slices.Clone(all), 3, 4)...),
 		"no end":                          join(all[:last]...),
 		"end twice":                       join(append(slices.Clone(all), all[last])...),
-		"unknown frame kind":              join(slices.Insert(slices.Clone(all), last, []byte{7, 0})...),
-		"oversized frame":                 join(slices.Insert(slices.Clone(all), last, []byte{5, 0xff, 0xff, 0xff, 0x7f})...),
-		"missing operation, adjusted end": join(slices.Concat(all[:3], all[4:last], [][]byte{{6, 4, 0, 2, 2, 2}})...),
+		"unknown frame kind":              join(slices.Insert(slices.Clone(all), last, []byte{frameUnknown, 0})...),
+		"oversized frame":                 join(slices.Insert(slices.Clone(all), last, []byte{frameRenewals, 0xff, 0xff, 0xff, 0x7f})...),
+		"missing operation, adjusted end": join(slices.Concat(all[:3], all[4:last], [][]byte{{frameEnd, 4, 0, 2, 2, 2}})...),
 		"wrong key count":                 join(slices.Insert(slices.Clone(all[1:]), 0, moreKeys)...),
-		"an empty operation":              join(slices.Insert(slices.Clone(all), last, []byte{5, 0})...),
+		"an empty operation":              join(slices.Insert(slices.Clone(all), last, []byte{frameRenewals, 0})...),
 	} {
 		var corrupt *fsm.CorruptSnapshotError
 		if err := fsm.CheckSnapshot(bytes.NewReader(data)); !errors.As(err, &corrupt) {

@@ -12,10 +12,14 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// The buckets of the state file. There cannot be more than four: see [pageTracker.addRoot].
+// This file defines the buckets and the lifetime of the state file, and the format of the history of all keys.
+
+// The buckets of the state file. [pageTracker.addRoot] needs bbolt to list them on one page, which is
+// guaranteed only for up to four.
 //
-// The first two are indexes of operations by big-endian log index, which together make up the history of all
-// keys. They are separate so that renewals do not evict grants.
+// The first two are the "indexes" that make up the history of all keys. Each maps the log index of an entry to
+// a list of that entry's operations. They have limited sizes, and are separate so that frequent renewals do not
+// displace the other operations.
 const (
 	lifecycle      = iota // the index of all operations other than renewals
 	renewals              // the index of renewals
@@ -33,7 +37,8 @@ type stateFile struct {
 	store *store
 	path  string
 	users atomic.Int64
-	// counts and sessions include the changes in the write buffer.
+	// counts caches the number of keys under the prefixes of quotas, and sessions indexes the sessions. Both
+	// are in memory, and include the changes in the write buffer.
 	counts   prefixCounts
 	sessions *sessionIndex
 }
@@ -66,17 +71,19 @@ func (s *stateFile) release() error {
 type reference struct {
 	ordinal uint32
 	key     string
-	// retired stores a retire operation inline, because the key no longer has a record. It shares
-	// the reference's position.
+	// retired has the details of a retire, which leaves no record to look them up in. It is nil for other
+	// operations.
 	retired *operation
 }
 
-// The value of an index at a log index:
+// The references of one log entry are encoded as follows, in ascending order of their ordinals:
 //
-//	count ( ordinal key | 2^32+ordinal key epoch owner by at wall )...
+//	value  = count ( plain | retire )...
+//	plain  = ordinal key
+//	retire = retiredFlag+ordinal key epoch owner by at wall
 //
-// the numbers as uvarints, the texts after their length. The second form is that of a retired
-// key. Ordinals ascend.
+// Numbers are uvarints, and strings are preceded by their length. by is the operator, and at is the cluster
+// clock. An ordinal has 32 bits, so the next higher bit is free to mark a retire.
 const retiredFlag = 1 << 32
 
 func appendReferences(b []byte, references []reference) []byte {
@@ -101,10 +108,10 @@ func appendReferences(b []byte, references []reference) []byte {
 // decodeReferences is the inverse of appendReferences.
 func decodeReferences(value string) ([]reference, *decodeError) {
 	r := &reader{in: value}
-	references := make([]reference, r.count(2, "reference count"))
+	references := make([]reference, r.count(minPairBytes, "reference count"))
 	for i := range references {
-		ordinal := r.atMost(2*retiredFlag-1, "ordinal")
-		references[i] = reference{ordinal: uint32(ordinal), key: r.text()}
+		ordinal := r.atMost(retiredFlag+math.MaxUint32, "ordinal")
+		references[i] = reference{ordinal: uint32(ordinal), key: r.text()} // the conversion drops the flag
 		if ordinal >= retiredFlag {
 			references[i].retired = &operation{
 				op:    lease.OpRetire,

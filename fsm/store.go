@@ -14,25 +14,27 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// store is a bbolt file whose reads are verified. It is the only way to the state file.
+// store is a bbolt file whose reads are verified. All access to the state file goes through it.
 //
-// bbolt trusts its data pages: a corrupt one makes it return wrong values, skip keys, panic or loop.
-// This process has written the whole file, so it keeps the checksum of every page in memory, and reads
-// the pages itself (pagetree.go). A verified page proves both which keys exist and which do not.
-// bbolt writes the pages, and does not reuse those that a reader needs.
+// A bbolt file is a tree of pages without checksums. A corrupt page makes bbolt return wrong values, skip keys,
+// panic or loop. But this process has written the whole file, so it can keep a mirror of the tree in memory, in
+// which a [pageRef] holds the checksum and the children of each page (pagetree.go).
+//
+// Writes go through bbolt, and a [pageTracker] updates the mirror after each commit. Reads bypass bbolt: a
+// [cursor] walks down the mirror, reads a leaf from the file, and verifies its checksum.
 type store struct {
 	db            *bbolt.DB
-	file          *os.File
+	file          *os.File // the same file, for reads that bypass bbolt
 	pageSize      int
-	residentPages int
+	residentPages int // how many pages of bbolt's memory mapping stay in memory between commits
 	latest        atomic.Pointer[storeVersion]
 
-	// writeMu guards tracker. It is held until latest describes a commit.
+	// writeMu guards tracker. A write holds it until it has stored the new mirror in latest.
 	writeMu sync.Mutex
 	tracker pageTracker
 }
 
-// storeVersion is the content of a store after a transaction.
+// storeVersion is the mirror of the file after one transaction. The children of root are the buckets.
 type storeVersion struct {
 	txID int
 	root *pageRef
@@ -93,7 +95,8 @@ func (s *store) remove() error {
 
 func (s *store) newReader() pageReader { return pageReader{file: s.file, pageSize: s.pageSize} }
 
-// checkTxID detects a corrupt meta page, which makes bbolt fall back to the previous commit.
+// checkTxID checks that bbolt is at the expected transaction. If bbolt's newest header ("meta page") is
+// corrupt, it silently falls back to the previous commit.
 func checkTxID(tx *bbolt.Tx, want int) error {
 	if tx.ID() != want {
 		return &CorruptStateError{
@@ -104,8 +107,9 @@ func checkTxID(tx *bbolt.Tx, want int) error {
 	return nil
 }
 
-// write commits batch. Pages of records that it splits are left filled to the fraction recordFill.
-// It may wait for all read transactions. After an error it must not be called again.
+// write commits batch. recordFill is loadFill or randomFill, depending on the order in which keys arrive. If
+// bbolt has to enlarge its memory mapping, write waits for all read transactions. After an error it must not be
+// called again.
 func (s *store) write(batch storeBatch, recordFill float64) error {
 	s.writeMu.Lock()
 	defer s.writeMu.Unlock()
@@ -136,8 +140,8 @@ func (s *store) write(batch storeBatch, recordFill float64) error {
 	return s.publish(old.root)
 }
 
-// commit applies b to tx. A page can become corrupt after it was verified, so bbolt can still panic.
-// Rolling back tx then releases its lock.
+// commit applies b to tx. A page can become corrupt after it was verified, so bbolt can still panic or access
+// invalid memory. commit turns both into an error.
 func (b storeBatch) commit(tx *bbolt.Tx, recordFill float64) (err error) {
 	previous := debug.SetPanicOnFault(true)
 	defer debug.SetPanicOnFault(previous)
@@ -150,7 +154,7 @@ func (b storeBatch) commit(tx *bbolt.Tx, recordFill float64) (err error) {
 	for bucket, writes := range b {
 		to := tx.Bucket([]byte{byte(bucket)})
 		to.FillPercent = appendFill
-		if bucket >= recordsBucket {
+		if bucket >= recordsBucket { // records and sessions; the earlier buckets hold the history
 			to.FillPercent = recordFill
 		}
 
@@ -170,12 +174,13 @@ func (b storeBatch) commit(tx *bbolt.Tx, recordFill float64) (err error) {
 
 // How full a page is left when it is split.
 const (
-	appendFill = 0.95 // for the indexes, which only append
+	appendFill = 0.95 // for the history, which grows only at its end
 	loadFill   = 0.9  // for records that are loaded in key order
 	randomFill = 0.5  // for records that are written in any order
 )
 
-// publish records the pages of the last commit, which replaced the tree old, and lets readers see it.
+// publish builds the mirror of the last commit, and lets readers see it. old is the root of the previous
+// mirror, or nil for a new file.
 func (s *store) publish(old *pageRef) error {
 	t := &s.tracker
 	return s.db.View(func(tx *bbolt.Tx) error {
@@ -183,9 +188,11 @@ func (s *store) publish(old *pageRef) error {
 			return err
 		}
 
+		// The tracker needs a slot for each page, and the file may have grown.
 		filePages := int(tx.Size() / int64(s.pageSize))
-		t.live = append(t.live, make([]*pageRef, filePages-len(t.live))...)
-		root, err := t.addRoot(uint64(tx.Cursor().Bucket().Root()))
+		t.byID = append(t.byID, make([]*pageRef, filePages-len(t.byID))...)
+		rootID := uint64(tx.Cursor().Bucket().Root())
+		root, err := t.addRoot(rootID)
 		if err != nil {
 			return err
 		}
@@ -194,10 +201,11 @@ func (s *store) publish(old *pageRef) error {
 		}
 
 		// Limit the memory that bbolt's mapping of the file occupies; see [Limits].ResidentBytes.
-		if excess := len(t.live) - s.residentPages; excess > 0 {
-			dropPages(s.db.Info().Data+uintptr(s.residentPages*s.pageSize), uintptr(excess*s.pageSize))
+		if excess := len(t.byID) - s.residentPages; excess > 0 {
+			excessAddress := s.db.Info().Data + uintptr(s.residentPages*s.pageSize)
+			dropPages(excessAddress, uintptr(excess*s.pageSize))
 		}
-		t.buffer = nil // it can be as large as the largest value
+		t.buffer = nil // free the read buffer, which can be as large as the largest value
 		s.latest.Store(&storeVersion{txID: t.txID, root: root})
 		return nil
 	})
@@ -206,9 +214,9 @@ func (s *store) publish(old *pageRef) error {
 // storeTx is a read transaction. It is not safe for concurrent use.
 type storeTx struct {
 	store *store
-	pin   *bbolt.Tx // keeps bbolt from reusing the pages
+	pin   *bbolt.Tx // is never read, but keeps bbolt from overwriting the pages of this version
 	root  *pageRef
-	// lookups are the cursors of get, which reuses their memory and their last pages.
+	// lookups has one cursor per bucket for get. Consecutive lookups in the same leaf thus read it only once.
 	lookups [bucketCount]cursor
 	// err is the first [*CorruptStateError]. It ends all cursors early, so the owner of the
 	// transaction must check it before using a result.
@@ -220,12 +228,13 @@ func (s *store) begin() (*storeTx, error) {
 	if tx, err := s.tryBegin(); err == nil {
 		return tx, nil
 	}
-	// A commit may not be published yet.
+	// Between a commit and publish, bbolt is ahead of the mirror, and tryBegin fails. Wait for that write to end.
 	s.writeMu.Lock()
 	defer s.writeMu.Unlock()
 	return s.tryBegin()
 }
 
+// tryBegin starts a read transaction. It fails unless bbolt and the mirror are at the same commit.
 func (s *store) tryBegin() (*storeTx, error) {
 	pin, err := s.db.Begin(false)
 	if err != nil {
@@ -290,10 +299,11 @@ type cursor struct {
 	at      int     // the next element of content
 }
 
-// descend moves to the position of key below r, and reports whether the key exists.
+// descend walks from r down to the leaf that covers key, and moves to the first element that is not below key.
+// It reports whether the key exists. If the leaf is corrupt, it sets c.tx.err.
 func (c *cursor) descend(r *pageRef, key []byte) (exact bool) {
 	for r.children != nil {
-		i, _ := r.resident.search(key)
+		i, _ := r.cached.search(key)
 		c.path = append(c.path, r.children[i+1:])
 		r = r.children[i]
 	}

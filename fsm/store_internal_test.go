@@ -28,6 +28,7 @@ func TestStoreAgreesWithAMap(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 1))
 	model := map[string][]byte{}
 	key := func(i int) string { return fmt.Sprintf("%0400d", i%keys) }
+	// write commits a random run of consecutive keys, each either deleted or set to a value of up to 8 KiB.
 	write := func(deletePercent int) {
 		var writes []keyValue
 		for i, n := r.IntN(keys), r.IntN(keys); n > 0; i, n = i+1, n-1 {
@@ -41,6 +42,7 @@ func TestStoreAgreesWithAMap(t *testing.T) {
 		}
 		require.NoError(t, s.write(storeBatch{recordsBucket: writes}, randomFill))
 	}
+	// check begins a read, commits three writes, and checks that the read still sees the earlier content.
 	check := func(round int) {
 		tx, err := s.begin()
 		require.NoError(t, err)
@@ -48,7 +50,7 @@ func TestStoreAgreesWithAMap(t *testing.T) {
 		want := maps.Clone(model)
 		start := key(r.IntN(keys))
 		for range 3 {
-			write([]int{10, 90, 100}[round/4%3])
+			write([]int{10, 90, 100}[round/4%3]) // four rounds each of growing, shrinking and only deleting
 		}
 		for i := range keys {
 			if got, err := tx.get(recordsBucket, key(i)); err != nil || !bytes.Equal(got, want[key(i)]) {
@@ -69,6 +71,8 @@ func TestStoreAgreesWithAMap(t *testing.T) {
 	}
 }
 
+// A page becomes corrupt after the store has verified it, but before bbolt reads it. Byte 3 is in the page's
+// ID, which bbolt checks. Byte 1000 is in a value, which it copies unchecked.
 func TestStoreDetectsCorruptionDuringACommit(t *testing.T) {
 	for name, offset := range map[string]int64{"bbolt panics": 3, "bbolt copies it": 1000} {
 		t.Run(name, func(t *testing.T) {

@@ -2,8 +2,8 @@ package fsm
 
 import "github.com/tidwall/btree"
 
-// tree is a [*btree.BTreeG]. No field or method has that type, because every package that reaches it
-// from [FSM] would compile all methods of each instance again, which takes about 2 s per package.
+// tree hides a [*btree.BTreeG] behind an interface, only to save build time. If a field of [FSM] led to the
+// generic type, every importing package would compile all its methods again, which takes about 2 s each.
 type tree[T any] interface {
 	Get(T) (T, bool)
 	Set(T) (T, bool)
@@ -13,5 +13,6 @@ type tree[T any] interface {
 	Ascend(from T, yield func(T) bool)
 }
 
-// concrete gives access to the methods whose results would expose the type.
+// concrete returns the underlying B-tree, for methods such as Copy and Iter. Those cannot be in the interface,
+// because their results have the generic type.
 func concrete(rows tree[row]) *btree.BTreeG[row] { return rows.(*btree.BTreeG[row]) }

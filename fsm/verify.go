@@ -34,7 +34,7 @@ func (f *FSM) Verify() (Stats, error) {
 	err := f.read(func(tx *readTx) error {
 		m := tx.meta
 		v := &verifier{tx: tx, meta: m}
-		v.stats = Stats{Digest: m.digest(), Now: m.now, Sessions: m.sessions, BaseEpoch: m.base}
+		v.stats = Stats{Digest: m.digest(), Now: m.now, Sessions: m.sessions, BaseEpoch: m.baseEpoch}
 		if err := v.verify(); err != nil {
 			return fmt.Errorf("verifying the state of log index %d: %w", m.index, err)
 		}
@@ -44,7 +44,8 @@ func (f *FSM) Verify() (Stats, error) {
 	return stats, err
 }
 
-// verifier recomputes the incremental values of meta.
+// verifier reads the whole state. The meta has totals that are updated with each entry, such as the number of
+// keys and the sum of all hashes. The verifier recomputes them from the stored data, and compares.
 type verifier struct {
 	tx       *readTx
 	meta     meta
@@ -53,8 +54,9 @@ type verifier struct {
 	sessions sessionChecker
 }
 
+// verify checks the sessions, the records and the history of all keys, and then the totals.
 func (v *verifier) verify() error {
-	for r := range v.tx.rows("", 0) {
+	for r := range v.tx.rows("", 0) { // the whole sessions bucket
 		if err := v.sessions.row(&v.meta, r, &v.sum); err != nil {
 			return err
 		}
@@ -66,8 +68,8 @@ func (v *verifier) verify() error {
 		}
 	}
 
-	for which := range v.meta.references {
-		if err := v.index(which); err != nil {
+	for bucket := range v.meta.operationCounts {
+		if err := v.index(bucket); err != nil {
 			return err
 		}
 	}
@@ -82,6 +84,7 @@ func (v *verifier) verify() error {
 	return v.sessions.end(&v.meta)
 }
 
+// record checks one encoded record, and adds it to the totals.
 func (v *verifier) record(key string, value []byte) error {
 	s, err := decodeRecord(key, string(value))
 	if err != nil {
@@ -97,7 +100,7 @@ func (v *verifier) record(key string, value []byte) error {
 	if problem := s.contradiction(v.meta.now); problem != "" {
 		return &InvariantError{Key: s.record.Key, Problem: problem}
 	}
-	if err := v.tx.extend(&s.record); err != nil {
+	if err := v.tx.extend(&s.record); err != nil { // to the expiry of its session
 		return err
 	}
 
@@ -127,40 +130,44 @@ func (s *stored) contradiction(now lease.Instant) string {
 	releasedImmediately := latest.op == lease.OpRelease && r.LeaseUntil <= latest.at
 	ended := releasedImmediately || latest.op == lease.OpRestore
 
-	// extended is the latest time at which the expiry can have been raised. lease.OpDetach raises it to the
-	// session's without appearing in the history, so that can have happened at any time until now.
-	extended := latest.at
-	if latest.session != 0 && r.Session == 0 {
-		extended = now
+	// A lease expires at most MaxTTL after it was last extended, which is normally no later than its last
+	// operation. The exception is lease.OpDetach, which copies the session's expiry into the record without
+	// appearing in the history. It can have happened at any time until now.
+	extendedAt := latest.at
+	detachedSinceRenewal := latest.session != 0 && r.Session == 0
+	if detachedSinceRenewal {
+		extendedAt = now
 	}
 
 	switch {
 	case r.Evicted != s.underwent(lease.OpEvict):
 		return fmt.Sprintf("evicted is %v, which contradicts the history", r.Evicted)
-	case latest.op == lease.OpEvict && r.LeaseUntil == latest.at: // immediate eviction
+	case latest.op == lease.OpEvict && r.LeaseUntil == latest.at: // valid: an immediate eviction
 	case ended && r.LeaseUntil != latest.at:
 		return fmt.Sprintf("%v was at %d, but the lease expires at %d", latest.op, latest.at, r.LeaseUntil)
 	case !ended && r.LeaseUntil <= latest.at:
 		return fmt.Sprintf("lease expires at %d, before the %v granted at %d", r.LeaseUntil, latest.op, latest.at)
-	case r.LeaseUntil.Sub(extended) > lease.MaxTTL:
-		return fmt.Sprintf("lease expires at %d, more than the maximum TTL after %d", r.LeaseUntil, extended)
+	case r.LeaseUntil.Sub(extendedAt) > lease.MaxTTL:
+		return fmt.Sprintf("lease expires at %d, more than the maximum TTL after %d", r.LeaseUntil, extendedAt)
 	}
 	return ""
 }
 
-// index checks one index of operations against the records.
-func (v *verifier) index(which int) error {
+// index checks one of the two buckets that hold the history of all keys. Each operation in it must refer to a
+// key that has a record, and their number must match the meta.
+func (v *verifier) index(bucket int) error {
 	var counted uint64
-	for key, value := range v.tx.file.from(which, "") {
-		references, f := decodeReferences(string(value))
-		if f != nil {
-			return corruptIndex(key, f)
+	for key, value := range v.tx.file.from(bucket, "") {
+		references, failure := decodeReferences(string(value))
+		if failure != nil {
+			return corruptIndex(key, failure)
 		}
 
 		counted += uint64(len(references))
 		for _, ref := range references {
-			// Operations of a retired key stay in the index until they are trimmed.
-			if v.meta.base > 0 {
+			// The operations of a retired key outlive its record. Retiring raises the base epoch, so a missing
+			// record is certain to be an error only while that is 0.
+			if v.meta.baseEpoch > 0 {
 				break
 			}
 			if record, err := v.tx.file.get(recordsBucket, ref.key); record == nil {
@@ -175,9 +182,9 @@ func (v *verifier) index(which int) error {
 		}
 	}
 
-	if counted != v.meta.references[which] {
+	if counted != v.meta.operationCounts[bucket] {
 		return &InvariantError{Problem: fmt.Sprintf("there are %d entries in history index %d, but the count is %d",
-			counted, which, v.meta.references[which])}
+			counted, bucket, v.meta.operationCounts[bucket])}
 	}
 	return nil
 }

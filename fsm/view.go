@@ -8,6 +8,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file serves reads of records: Get and List for the API, Idle for retiring unused keys, and the reads of
+// the event log. [FSM.lookUp] gives a consistent view of given keys, and [FSM.read] one of the whole state.
+
 // Get returns the record of key, without validating the key. Errors: [ErrClosed],
 // [*CorruptStateError].
 func (f *FSM) Get(key string) (query.View, error) {
@@ -32,9 +35,10 @@ func (f *FSM) List(q query.List) (query.ListView, error) {
 	return view, err
 }
 
+// fillList adds the records that q selects to v, until the page is full.
 func fillList(v *query.ListView, tx *readTx, q query.List) error {
-	page := page{limit: q.Limit, bytes: q.MaxBytes, examined: q.MaxExamined}
-	for key, value := range tx.records(max(q.Prefix, keyAfter(q.After))) {
+	page := page{maxItems: q.Limit, maxBytes: q.MaxBytes, maxExamined: q.MaxExamined}
+	for key, value := range tx.records(firstKeyOfPage(q.Prefix, q.After)) {
 		if !strings.HasPrefix(key, q.Prefix) {
 			break
 		}
@@ -49,19 +53,31 @@ func fillList(v *query.ListView, tx *readTx, q query.List) error {
 
 		page.count(size)
 		v.Next = key
-		if size > 0 {
+		if size != skippedSize {
 			v.Records = append(v.Records, record)
 		}
 	}
 	return nil
 }
 
-// selected decodes a record. The size is 0 if the selection excludes it.
+// firstKeyOfPage returns where the scan for a page begins: after the last key of the previous page, but not
+// before the keys with prefix.
+func firstKeyOfPage(prefix, after string) string { return max(prefix, keyAfter(after)) }
+
+// skippedSize is the size of an item that was examined, but is not put on the page.
+const skippedSize = 0
+
+// selected decodes a record, and returns it with the size of its strings. If the selection excludes the record,
+// the size is skippedSize.
 func (tx *readTx) selected(key string, value []byte, selection lease.Selection) (lease.Record, int, error) {
 	if selection == lease.HeldOnly {
 		// Most keys may be free, so decode only the expiry first.
-		if record, err := tx.numbers(key, value); err != nil || record.ExpiredAt(tx.meta.now) {
+		record, err := tx.numbers(key, value)
+		if err != nil {
 			return lease.Record{}, 0, err
+		}
+		if record.ExpiredAt(tx.meta.now) {
+			return lease.Record{}, skippedSize, nil
 		}
 	}
 
@@ -80,23 +96,23 @@ func (tx *readTx) selected(key string, value []byte, selection lease.Selection) 
 // page tracks a page's usage against its limits. A limit of 0 means unlimited.
 type page struct {
 	// The limits on the number of items, on their total size, and on the number of examined items.
-	limit, bytes, examined int
+	maxItems, maxBytes, maxExamined int
 	// The usage so far, in the same order.
 	items, size, seen int
 }
 
 // fits reports whether an item of size bytes fits on the page. The first item may have any size.
 func (p *page) fits(size int) bool {
-	full := p.limit > 0 && p.items >= p.limit
-	examinedEnough := p.examined > 0 && p.seen >= p.examined
-	tooLarge := p.bytes > 0 && p.items > 0 && p.size+size > p.bytes
+	full := p.maxItems > 0 && p.items >= p.maxItems
+	examinedEnough := p.maxExamined > 0 && p.seen >= p.maxExamined
+	tooLarge := p.maxBytes > 0 && p.items > 0 && p.size+size > p.maxBytes
 	return !full && !examinedEnough && !tooLarge
 }
 
-// count adds an item of size bytes to the usage. An item of size 0 was only examined.
+// count adds an item of size bytes to the usage. A skipped item counts only as examined.
 func (p *page) count(size int) {
 	p.seen++
-	if size > 0 {
+	if size != skippedSize {
 		p.items++
 		p.size += size
 	}
@@ -107,7 +123,7 @@ func (p *page) count(size int) {
 func (f *FSM) Idle(q query.Idle) (query.IdleView, error) {
 	view := query.IdleView{Next: q.After}
 	err := f.read(func(tx *readTx) error {
-		for key, value := range tx.records(max(q.Prefix, keyAfter(q.After))) {
+		for key, value := range tx.records(firstKeyOfPage(q.Prefix, q.After)) {
 			if !strings.HasPrefix(key, q.Prefix) {
 				break
 			}
@@ -132,13 +148,14 @@ func (f *FSM) Idle(q query.Idle) (query.IdleView, error) {
 	return view, err
 }
 
-// eventLogState implements [eventlog.State].
+// eventLogState implements [eventlog.State], through which the event log finds the leases whose expiry it has
+// to report to watchers.
 type eventLogState struct{ fsm *FSM }
 
 var _ eventlog.State = eventLogState{}
 
-// Leases implements [eventlog.State]. It holds a read transaction, and no more than one
-// record at a time.
+// Leases implements [eventlog.State]. It calls yield for each unexpired lease, and keeps only one record in
+// memory at a time.
 func (s eventLogState) Leases(yield func(eventlog.RecordChange)) (index uint64, now lease.Instant, err error) {
 	err = s.fsm.read(func(tx *readTx) error {
 		index, now = tx.meta.index, tx.meta.now
@@ -147,12 +164,12 @@ func (s eventLogState) Leases(yield func(eventlog.RecordChange)) (index uint64, 
 			if err != nil {
 				return err
 			}
-			until, err := tx.sessionEnd(record.Session)
+			sessionEnd, err := tx.sessionEnd(record.Session) // 0 for a standalone lease
 			if err != nil {
 				return err
 			}
-			if until > now || !record.ExpiredAt(now) {
-				yield(eventlog.RecordChange{After: &record, InSession: until > now})
+			if sessionEnd > now || !record.ExpiredAt(now) {
+				yield(eventlog.RecordChange{After: &record, InSession: sessionEnd > now})
 			}
 		}
 		return nil

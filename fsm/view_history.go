@@ -7,24 +7,32 @@ import (
 	"github.com/leasenode/leasenode/internal/state/query"
 )
 
-// History returns a page of history. Errors: [ErrClosed], [*CorruptStateError].
+// This file serves pages of history. Each record holds the recent operations of its own key.
 //
-// The history of one key comes from its record. The history of all keys comes from the two indexes of
-// operations, whose references point into the records.
+// The history of all keys comes from two "indexes" in the state file: renewals, and lifecycle for all other
+// operations. Each maps a log index to a list of references. A [reference] names only a key and an ordinal, so
+// the operation itself is looked up in the record of that key. If the record has dropped it meanwhile, it is
+// skipped.
+
+// History returns a page of the history of q.Key or, if that is empty, of all keys. Errors: [ErrClosed],
+// [*CorruptStateError].
 func (f *FSM) History(q query.History) (query.HistoryView, error) {
 	h := historyPage{
 		prefix: q.Prefix,
-		page:   page{limit: q.Limit, bytes: q.MaxBytes},
+		page:   page{maxItems: q.Limit, maxBytes: q.MaxBytes},
 		view:   query.HistoryView{Next: q.After},
 	}
 	err := f.read(func(tx *readTx) error {
 		if q.Key == "" {
-			h.examined = f.limits.HistoryExamined
+			h.maxExamined = f.limits.HistoryExamined
 			return h.fillFromAll(tx)
 		}
-		s, err := find(tx, q.Key)
-		if err != nil || s == nil {
+		s, err := findRecord(tx, q.Key)
+		if err != nil {
 			return err
+		}
+		if s == nil { // an unknown key has an empty history
+			return nil
 		}
 		h.fillFromKey(s)
 		return nil
@@ -34,13 +42,15 @@ func (f *FSM) History(q query.History) (query.HistoryView, error) {
 
 // historyPage is a page of history that is being filled.
 type historyPage struct {
-	page
+	page // the limits, and how much of them is used
+	// view is the result. view.Next is the last position that was examined, initially that of the previous page.
 	view query.HistoryView
 	// prefix filters the history of all keys.
 	prefix string
 }
 
-func find(tx *readTx, key string) (*stored, error) {
+// findRecord returns the stored record of key, or nil if there is none.
+func findRecord(tx *readTx, key string) (*stored, error) {
 	value, err := tx.file.get(recordsBucket, key)
 	if value == nil {
 		return nil, err
@@ -48,6 +58,7 @@ func find(tx *readTx, key string) (*stored, error) {
 	return decodeRecord(key, string(value))
 }
 
+// fillFromKey fills the page from the history in one record.
 func (h *historyPage) fillFromKey(s *stored) {
 	after := h.view.Next
 	for o := range s.operations {
@@ -75,11 +86,11 @@ func (h *historyPage) add(key string, o operation) bool {
 
 // skip moves past an operation that is not shown. If the page is full, it sets More and reports false.
 func (h *historyPage) skip(position query.OpPosition) bool {
-	if !h.fits(0) {
+	if !h.fits(skippedSize) {
 		h.view.More = true
 		return false
 	}
-	h.count(0)
+	h.count(skippedSize)
 	h.view.Next = position
 	return true
 }
@@ -94,8 +105,11 @@ func (h *historyPage) fillFromAll(tx *readTx) error {
 	cache := recordCache{}
 	for {
 		position, ref, ok, err := merged.next()
-		if err != nil || !ok {
+		if err != nil {
 			return err
+		}
+		if !ok { // the end of the history
+			return nil
 		}
 
 		var o operation
@@ -107,12 +121,13 @@ func (h *historyPage) fillFromAll(tx *readTx) error {
 			}
 		}
 
+		var fitted bool
 		if shown {
-			ok = h.add(ref.key, o)
+			fitted = h.add(ref.key, o)
 		} else {
-			ok = h.skip(position)
+			fitted = h.skip(position)
 		}
-		if !ok {
+		if !fitted {
 			return nil
 		}
 	}
@@ -131,7 +146,7 @@ func (c recordCache) resolve(tx *readTx, ref reference, position query.OpPositio
 
 	s, cached := c[ref.key]
 	if !cached {
-		s, err = find(tx, ref.key)
+		s, err = findRecord(tx, ref.key)
 		if err != nil {
 			return operation{}, false, err
 		}
@@ -150,21 +165,22 @@ type mergedHistory struct{ indexes [2]indexCursor }
 // indexCursor is a position in one index.
 type indexCursor struct {
 	cursor     *cursor
-	key        []byte      // nil at the end
+	key        []byte      // the log index, in 8 bytes; nil at the end
 	references []reference // the rest of the log entry at key
 }
 
-// newMergedHistory begins at the first operation after after.
+// newMergedHistory begins at the first operation that follows the given position.
 func newMergedHistory(tx *storeTx, after query.OpPosition) (*mergedHistory, error) {
 	m := &mergedHistory{}
-	for which := range m.indexes {
-		s := &m.indexes[which]
-		s.cursor = tx.seek(which, indexKey(after.Index))
-		if err := s.load(s.cursor.next()); err != nil {
+	for bucket := range m.indexes {
+		index := &m.indexes[bucket]
+		index.cursor = tx.seek(bucket, indexKey(after.Index))
+		if err := index.load(index.cursor.next()); err != nil {
 			return nil, err
 		}
-		for s.key != nil && !after.Before(s.position()) {
-			if err := s.advance(); err != nil {
+		// The previous page may have ended within this log entry. Skip the operations that it has covered.
+		for !index.atEnd() && !after.Before(index.position()) {
+			if err := index.advance(); err != nil {
 				return nil, err
 			}
 		}
@@ -174,18 +190,22 @@ func newMergedHistory(tx *storeTx, after query.OpPosition) (*mergedHistory, erro
 
 // next returns the next operation; ok is false at the end.
 func (m *mergedHistory) next() (position query.OpPosition, ref reference, ok bool, err error) {
-	s := &m.indexes[lifecycle]
-	if other := &m.indexes[renewals]; s.key == nil || other.key != nil && other.position().Before(s.position()) {
-		s = other
+	// Take the index whose next operation comes first in the log.
+	earliest := &m.indexes[lifecycle]
+	other := &m.indexes[renewals]
+	if earliest.atEnd() || (!other.atEnd() && other.position().Before(earliest.position())) {
+		earliest = other
 	}
-	if s.key == nil {
+	if earliest.atEnd() {
 		return query.OpPosition{}, reference{}, false, nil
 	}
-	position = s.position()
-	ref = s.references[0]
-	err = s.advance()
+	position = earliest.position()
+	ref = earliest.references[0]
+	err = earliest.advance()
 	return position, ref, true, err
 }
+
+func (s *indexCursor) atEnd() bool { return s.key == nil }
 
 // position returns the position of the next operation. s must not be at the end.
 func (s *indexCursor) position() query.OpPosition {
@@ -207,10 +227,10 @@ func (s *indexCursor) load(key, value []byte) error {
 	if key == nil {
 		return nil
 	}
-	var f *decodeError
-	s.references, f = decodeReferences(string(value))
-	if f != nil {
-		return corruptIndex(key, f)
+	var failure *decodeError
+	s.references, failure = decodeReferences(string(value))
+	if failure != nil {
+		return corruptIndex(key, failure)
 	}
 	return nil
 }

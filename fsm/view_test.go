@@ -59,6 +59,8 @@ func TestListPages(t *testing.T) {
 	}
 }
 
+// All four operations are in log entry 2, with the ordinals 0 to 3. Each counts as 6 bytes, its key and owner.
+// next is the ordinal of the last operation that the page has examined.
 func TestHistoryPages(t *testing.T) {
 	m := openMachine(t, fsm.Settings{})
 	m.do(acquire("a", "owner", "", time.Second), acquire("b", "owner", "", time.Second), renew("a", "owner", 1, 2*time.Second), release("a", "owner", 1))
@@ -102,6 +104,8 @@ func TestHistoryPages(t *testing.T) {
 	}
 }
 
+// The history of all keys refers to 9,000 renewals, of which the record retains only the last. A page must end
+// after a limited number of such dead references, even though it is almost empty.
 func TestHistoryPageLimitsScanOfTrimmedOperations(t *testing.T) {
 	m := openMachine(t, fsm.Settings{HistoryRenewals: 1})
 	m.mustApply(acquire("k", "x", "", time.Second))

@@ -10,8 +10,13 @@ import (
 // This file enforces the invariants of records and sessions, independently of the rules in apply.go and
 // session_apply.go. No request can violate them unless those rules have a bug. If one does, the state machine
 // stops instead of storing the change.
+//
+// A [change] has a record before and after one operation. before is nil for a new key, and after is nil for a
+// retired one. Accepted changes are collected in the [batchState] of the entry that is being applied. Session
+// ID 0 means no session.
 
-// operation returns an operation of this entry for a history.
+// operation returns the history item for op, the mutation with that ordinal in the current entry. r is the
+// lease.
 func (b *batchState) operation(op lease.Op, ordinal uint32, r lease.Record) operation {
 	at := moment{position: query.OpPosition{Index: b.meta.index, Ordinal: ordinal}, at: b.meta.now, wall: b.wall}
 	return operation{op: op, moment: at, epoch: r.Epoch, owner: r.Owner}
@@ -37,8 +42,8 @@ func (b *batchState) write(before *stored, c change) error {
 		b.meta.latestEnd = max(b.meta.latestEnd, c.after.record.LeaseUntil)
 	}
 
-	b.latest[c.key()] = c.after
-	b.counts.update(c)
+	b.changedRecords[c.key()] = c.after
+	b.counts.update(c) // the keys under each prefix, for quotas
 	b.changes = append(b.changes, c)
 	return nil
 }
@@ -51,7 +56,7 @@ func (m meta) checkChange(c change) error {
 
 	// A new key continues from the base epoch. A restored one has no earlier epoch to compare with.
 	record := c.after.record
-	old := lease.Record{Key: c.after.record.Key, Epoch: m.base}
+	old := lease.Record{Key: c.after.record.Key, Epoch: m.baseEpoch}
 	if c.before != nil {
 		old = c.before.record
 	} else if c.op == lease.OpRestore {
@@ -70,8 +75,8 @@ func (m meta) checkChange(c change) error {
 	switch {
 	case old.Key != record.Key:
 		return broken("record would overwrite key %q", old.Key)
-	case c.op == lease.OpRestore && (c.before != nil || record.Epoch != m.base):
-		return broken("restore would set epoch %d, but the base epoch is %d", record.Epoch, m.base)
+	case c.op == lease.OpRestore && (c.before != nil || record.Epoch != m.baseEpoch):
+		return broken("restore would set epoch %d, but the base epoch is %d", record.Epoch, m.baseEpoch)
 	case !validEpochStep || record.Epoch == 0:
 		return broken("epoch would change from %d to %d", old.Epoch, record.Epoch)
 	case record.ForgottenAtEpoch < old.ForgottenAtEpoch || record.ForgottenAtEpoch > record.Epoch:
@@ -93,14 +98,15 @@ func (m meta) checkRemoval(c change) error {
 	switch {
 	case c.before == nil:
 		return &InvariantError{Problem: "nonexistent record would be removed"}
-	case c.op != lease.OpRetire || !c.before.record.ExpiredAt(m.now) || c.before.record.Epoch > m.base:
+	case c.op != lease.OpRetire || !c.before.record.ExpiredAt(m.now) || c.before.record.Epoch > m.baseEpoch:
 		return &InvariantError{Key: c.before.record.Key, Problem: "record would be removed without a valid retire"}
 	}
 	return nil
 }
 
-// writeAttachment checks c against the sessions that it involves, counts their leases, and sets
-// c.inSession.
+// writeAttachment checks that the lease of c may leave its old session, and may be in its new one. It updates
+// the number of leases in both. It also sets c.inSession, which tells the event log that an unexpired session
+// keeps the lease alive.
 func (b *batchState) writeAttachment(c *change) error {
 	from := c.before.session()
 	to := c.after.session()
@@ -145,18 +151,22 @@ func (b *batchState) writeAttachment(c *change) error {
 // writeSession is the only function with which the rules change a session. It rejects forbidden
 // changes with an [*InvariantError]. before is zero for a new session.
 func (b *batchState) writeSession(before, after session) error {
-	// extended is what after must be if only the expiry has changed.
-	extended := before.Session
-	extended.Until = after.Until
+	// Of the fields that clients see, only the expiry may change.
+	allowed := before.Session
+	allowed.Until = after.Until
+	// The holder must learn of every detachment. So the counts of detachments and acknowledgements never
+	// decrease, and a detachment is deleted ("trimmed") only after the holder has acknowledged it.
 	losesDetachments := after.detachments < before.detachments ||
 		after.acknowledged < before.acknowledged ||
 		after.trimmed > after.acknowledged
+	isNew := before.ID == 0
 	switch {
-	case before.ID == 0 && (after.ID <= b.meta.lastSession || uint64(after.ID) <= b.meta.base):
+	// After a restore, the old cluster may have used any session ID up to the base epoch.
+	case isNew && (after.ID <= b.meta.lastSession || uint64(after.ID) <= b.meta.baseEpoch):
 		return after.broken("would reuse an ID")
-	case before.ID == 0:
+	case isNew:
 		b.meta.lastSession = after.ID
-	case after.Session != extended || losesDetachments:
+	case after.Session != allowed || losesDetachments:
 		return after.broken("would change more than its expiry, or lose detachments")
 	case after.Until < before.Until:
 		return after.broken("would expire earlier")
@@ -165,7 +175,7 @@ func (b *batchState) writeSession(before, after session) error {
 	}
 
 	b.meta.latestEnd = max(b.meta.latestEnd, after.Until)
-	b.backlogs[after.Identity] += after.backlog() - before.backlog()
+	b.backlogDelta[after.Identity] += after.backlog() - before.backlog() // unacknowledged detachments
 	b.putSession(after)
 	return nil
 }
@@ -180,6 +190,7 @@ func (b *batchState) putSession(s session) {
 	b.sessions = append(b.sessions, s)
 }
 
+// broken returns an [*InvariantError] about s.
 func (s session) broken(format string, args ...any) error {
 	return &InvariantError{Problem: fmt.Sprintf("session %d ", s.ID) + fmt.Sprintf(format, args...)}
 }

@@ -8,6 +8,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// At time 10, session 1 has just expired, and session 2 lasts until 20. Each change bypasses the rules, and
+// must be rejected as a violation of an invariant.
 func TestSessionInvariants(t *testing.T) {
 	at := func(id lease.SessionID, until lease.Instant) session {
 		return session{Session: lease.Session{ID: id, Owner: "x", Until: until, Leases: 1}}
@@ -19,7 +21,7 @@ func TestSessionInvariants(t *testing.T) {
 	live := at(2, 20)
 	stolen := at(2, 20)
 	stolen.Identity = "thief"
-	b := newBatchState(nil, meta{now: 10, lastSession: 2, base: 1}, entry{})
+	b := newBatchState(nil, meta{now: 10, lastSession: 2, baseEpoch: 1}, entry{})
 	b.putSession(expired)
 	b.putSession(live)
 	for name, err := range map[string]error{

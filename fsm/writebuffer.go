@@ -22,27 +22,37 @@ import (
 // and change nothing. applyEffects stores their result in the buffer, and publish makes it visible to
 // readers. Whenever a record, a session or a detachment changes, its old hash is subtracted from the sum in
 // the meta and its new one is added: see digest.go.
+//
+// The buffer holds three kinds of data:
+//
+//   - Records, by key.
+//   - Rows of the sessions bucket: one for each session, attached lease and detachment (session.go). A row with
+//     a nil value is a deletion.
+//   - The two indexes that make up the history of all keys: renewals, and lifecycle for all other operations.
+//     Each maps a log index to a list of references to that entry's operations.
 type writeBuffer struct {
-	// sessionReader has the state file, which lacks the changes of this buffer, and the rows of view.
+	// sessionReader provides two fields. file is a read transaction of the state file, which lacks the changes of
+	// this buffer. buffered has the session rows that this buffer has published.
 	sessionReader
 	*sessionIndex
-	// latest is the highest supported version of entries.
-	latest  uint64
-	limits  Limits
-	store   *store
-	indexes [2]indexBuffer
-	counts  *prefixCounts
-	loaded  map[string]*bufferedRecord
-	// bytes is the approximate memory that the loaded records keep alive: their texts share
-	// the memory of the entries.
+	// maxEntryVersion is the highest supported version of entries.
+	maxEntryVersion uint64
+	limits          Limits
+	store           *store
+	indexes         [2]indexBuffer
+	counts          *prefixCounts              // the number of keys under each prefix, for quotas
+	loaded          map[string]*bufferedRecord // all records that entries have read or changed
+	// bytes is the approximate memory that the buffer keeps alive. That includes the log entries, because the
+	// strings of a record point into the entry that set them.
 	bytes int
 	// changed and changedRows were set since the last call of publish.
 	changedRows []row
 	changed     []*bufferedRecord
 	meta        meta
-	scratch     []byte
-	references  []reference      // scratch
-	mutations   []lease.Mutation // scratch
+	// These three are reused only to avoid allocations.
+	scratch    []byte
+	references []reference
+	mutations  []lease.Mutation
 	// view is where applied entries become visible.
 	view *appliedView
 	// failed is set after a partially applied entry or a failed commit. The buffer must not be
@@ -54,12 +64,12 @@ type writeBuffer struct {
 type bufferedRecord struct {
 	key     string
 	current *stored // nil if there is none
-	// value is the encoded record as meta's sum counts it; nil if it is not part of the sum.
-	// It is immutable.
-	value   []byte
-	inFile  bool // the state file has a record of key
-	dirty   bool // differs from the state file
-	changed bool // is in writeBuffer.changed
+	// value is the encoding of the record as of the last publish, or nil if there was no record. Readers share
+	// it, so it is replaced and never modified.
+	value       []byte
+	inFile      bool // the state file has a record of key
+	dirty       bool // differs from the state file
+	unpublished bool // current is newer than value, and the record is in writeBuffer.changed
 }
 
 // indexBuffer has the changes to an index of operations.
@@ -77,15 +87,15 @@ func (f *FSM) newWriteBuffer(s *stateFile) (*writeBuffer, error) {
 	}
 
 	return &writeBuffer{
-		latest:        f.latest,
-		limits:        f.limits,
-		store:         s.store,
-		counts:        &s.counts,
-		view:          f.applied,
-		sessionReader: sessionReader{file: tx, buffered: f.applied.rows},
-		sessionIndex:  s.sessions,
-		loaded:        map[string]*bufferedRecord{},
-		meta:          f.applied.latest(),
+		maxEntryVersion: f.maxEntryVersion,
+		limits:          f.limits,
+		store:           s.store,
+		counts:          &s.counts,
+		view:            f.applied,
+		sessionReader:   sessionReader{file: tx, buffered: f.applied.rows},
+		sessionIndex:    s.sessions,
+		loaded:          map[string]*bufferedRecord{},
+		meta:            f.applied.latest(),
 	}, nil
 }
 
@@ -102,7 +112,7 @@ func (b *writeBuffer) full() bool {
 	return largest >= b.limits.BufferRecords || b.bytes >= b.limits.BufferBytes
 }
 
-// record implements [records].
+// record implements [priorState].
 func (b *writeBuffer) record(key string) (*stored, error) {
 	r, err := b.load(key)
 	if err != nil {
@@ -115,8 +125,8 @@ func (b *writeBuffer) record(key string) (*stored, error) {
 func (b *writeBuffer) set(r *bufferedRecord, s *stored) {
 	r.current = s
 	r.dirty = true
-	if !r.changed {
-		r.changed = true
+	if !r.unpublished {
+		r.unpublished = true
 		b.changed = append(b.changed, r)
 	}
 }
@@ -160,6 +170,7 @@ func (b *writeBuffer) nextMeta(index, term uint64) (meta, error) {
 // the buffer is unchanged, unless it has failed.
 func (b *writeBuffer) apply(log *raft.Log) (response any, events eventlog.AppliedEntry, err error) {
 	e, err := b.effectsOf(log)
+	// A corrupt page ends a scan early without failing it, so check the transaction's error too.
 	err = cmp.Or(b.file.err, err)
 	if err != nil {
 		return nil, events, err
@@ -172,12 +183,16 @@ func (b *writeBuffer) apply(log *raft.Log) (response any, events eventlog.Applie
 	return e.response, events, nil
 }
 
+// effectsOf decodes an entry, and runs the rules on it.
 func (b *writeBuffer) effectsOf(log *raft.Log) (effects, error) {
 	m, err := b.nextMeta(log.Index, log.Term)
-	if err != nil || log.Type != raft.LogCommand {
+	if err != nil {
 		return effects{meta: m}, err
 	}
-	e, err := decodeEntry(log.Data, b.latest, b.mutations)
+	if log.Type != raft.LogCommand { // raft's own entries only advance the index and the term
+		return effects{meta: m}, nil
+	}
+	e, err := decodeEntry(log.Data, b.maxEntryVersion, b.mutations)
 	if err != nil {
 		return effects{}, err
 	}
@@ -185,7 +200,8 @@ func (b *writeBuffer) effectsOf(log *raft.Log) (effects, error) {
 	return applyEntry(b, m, e)
 }
 
-// applyEffects adds the effects of an entry of size bytes. It fails only if the state file does.
+// applyEffects stores and publishes the effects of an entry of size bytes. It returns them in the form for the
+// event log, which notifies watchers. It fails only if the state file does.
 func (b *writeBuffer) applyEffects(e effects, size int) (eventlog.AppliedEntry, error) {
 	entry := eventEntry(e, size)
 	b.meta = e.meta
@@ -197,7 +213,7 @@ func (b *writeBuffer) applyEffects(e effects, size int) (eventlog.AppliedEntry, 
 			return entry, err
 		}
 		b.counts.update(c)
-		// The event's texts share the memory of the log entry and of the previous value.
+		// The event's strings can point into the previous value, and keep it in memory.
 		entry.Bytes += len(r.value)
 		b.set(r, c.after)
 		b.indexAttachment(c)
@@ -215,8 +231,8 @@ func (b *writeBuffer) applyEffects(e effects, size int) (eventlog.AppliedEntry, 
 		}
 	}
 
-	for which := range b.indexes {
-		if err := b.indexOperations(which, e.changes); err != nil {
+	for bucket := range b.indexes {
+		if err := b.indexOperations(bucket, e.changes); err != nil {
 			return entry, err
 		}
 	}
@@ -224,20 +240,25 @@ func (b *writeBuffer) applyEffects(e effects, size int) (eventlog.AppliedEntry, 
 	return entry, nil
 }
 
-// indexAttachment moves the key of c between sessions.
+// indexAttachment updates the rows that list the leases of each session, if c moves a lease. ID 0 is no
+// session.
 func (b *writeBuffer) indexAttachment(c change) {
 	from := c.before.session()
 	to := c.after.session()
 	if from != to && from != 0 {
-		b.changedRows = append(b.changedRows, row{key: rowKey(rowAttachment, from, c.key())})
+		b.changedRows = append(b.changedRows, deletedRow(rowKey(rowAttachment, from, c.key())))
 	}
 	if from != to && to != 0 {
 		b.changedRows = append(b.changedRows, row{rowKey(rowAttachment, to, c.key()), []byte{}})
 	}
 }
 
-// setSession stores s, or removes it if it is expired and unreferenced. It must be called at most once
-// for each session and entry.
+// deletedRow returns the change that deletes the row with that key.
+func deletedRow(key string) row { return row{key: key} }
+
+// setSession stores s. An expired session becomes a tombstone, or is removed if no record or detachment names
+// it. setSession reads the published version of s, so it must be called at most once for each session and
+// entry.
 func (b *writeBuffer) setSession(s session) error {
 	old, err := b.find(s.ID)
 	if err != nil {
@@ -249,6 +270,7 @@ func (b *writeBuffer) setSession(s session) error {
 	if !live {
 		next.key = rowKey(rowTombstone, s.ID, "")
 	}
+	// Remove the previous version, and the detachments that s has discarded ("trimmed") since.
 	if old.value != nil {
 		before, err := decodeSession(old)
 		if err != nil {
@@ -259,13 +281,16 @@ func (b *writeBuffer) setSession(s session) error {
 		}
 		b.sessionIndex.remove(before)
 		b.meta.sum.subtract(valueHash(old.key, old.value))
-		if old.key != next.key {
-			b.changedRows = append(b.changedRows, row{key: old.key})
+		if old.key != next.key { // the session has just expired
+			b.changedRows = append(b.changedRows, deletedRow(old.key))
 		}
 	}
 
+	// Add the new version. If there is none, next.value stays nil, which deletes the row and has a hash of
+	// zero.
 	if live || s.referenced() {
-		b.sessionIndex.add(next.key[0], s)
+		rowKind := next.key[0]
+		b.sessionIndex.add(rowKind, s)
 		b.scratch = appendSession(b.scratch[:0], s)
 		next.value = slices.Clone(b.scratch)
 	}
@@ -281,7 +306,7 @@ func (b *writeBuffer) deleteDetachments(s session, last uint64) error {
 	deleted := s.trimmed
 	for r := range b.detachments(s.ID, detachmentRange{after: s.trimmed, last: last}) {
 		b.meta.sum.subtract(valueHash(r.key, r.value))
-		b.changedRows = append(b.changedRows, row{key: r.key})
+		b.changedRows = append(b.changedRows, deletedRow(r.key))
 		deleted++
 	}
 	if b.file.err == nil && deleted != last {
@@ -293,15 +318,16 @@ func (b *writeBuffer) deleteDetachments(s session, last uint64) error {
 	return b.file.err
 }
 
-// eventEntry returns e for the event log, with zero changes to be filled in.
+// eventEntry returns e for the event log, with an estimate of its memory. The caller fills in the Changes.
 func eventEntry(e effects, size int) eventlog.AppliedEntry {
-	const changeBytes = int(unsafe.Sizeof(eventlog.RecordChange{}) + 2*unsafe.Sizeof(lease.Record{}))
+	const changeBytes = int(unsafe.Sizeof(eventlog.RecordChange{}) + 2*unsafe.Sizeof(lease.Record{})) // before and after
+	const sessionIDBytes = 8
 	entry := eventlog.AppliedEntry{
 		Index:           e.meta.index,
 		Now:             e.meta.now,
 		Wall:            e.wall,
 		ExpiredSessions: e.expired,
-		Bytes:           size + len(e.changes)*changeBytes + 8*len(e.expired),
+		Bytes:           size + len(e.changes)*changeBytes + sessionIDBytes*len(e.expired),
 	}
 	if len(e.changes) > 0 {
 		entry.Changes = make([]eventlog.RecordChange, len(e.changes))
@@ -309,9 +335,9 @@ func eventEntry(e effects, size int) eventlog.AppliedEntry {
 	return entry
 }
 
-// event returns c for the event log. A retired key has its last record on both sides.
+// event returns c for the event log. For a retire, Before and After are both the deleted record.
 func (c change) event() eventlog.RecordChange {
-	// Copies, which keep no history alive.
+	// The records are copied, because a pointer into a [stored] would keep its whole history in memory.
 	e := eventlog.RecordChange{Op: c.op, InSession: c.inSession}
 	if c.before != nil {
 		e.Before = new(c.before.record)
@@ -331,12 +357,12 @@ func (c change) event() eventlog.RecordChange {
 	return e
 }
 
-// indexOperations adds the operations of an entry to an index, and removes the oldest
-// entries beyond the allowed number of operations, but never this one.
-func (b *writeBuffer) indexOperations(which int, changes []change) error {
+// indexOperations adds the operations of an entry to the index in that bucket. If the index then exceeds the
+// setting HistoryOperations, its oldest entries are removed. The new entry stays even if it alone is too large.
+func (b *writeBuffer) indexOperations(bucket int, changes []change) error {
 	references := b.references[:0]
 	for _, c := range changes {
-		if c.op != lease.OpDetach && indexFor(c.op) == which {
+		if c.op != lease.OpDetach && indexFor(c.op) == bucket {
 			references = append(references, reference{ordinal: c.position.Ordinal, key: c.key(), retired: c.retired})
 		}
 	}
@@ -346,12 +372,12 @@ func (b *writeBuffer) indexOperations(which int, changes []change) error {
 		return nil
 	}
 
-	index := &b.indexes[which]
+	index := &b.indexes[bucket]
 	b.scratch = appendReferences(b.scratch[:0], references)
 	index.added = append(index.added, keyValue{indexKey(b.meta.index), slices.Clone(b.scratch)})
 	added := uint64(len(references))
-	b.meta.references[which] += added
-	return b.trimIndex(which, max(b.meta.settings.HistoryOperations, added))
+	b.meta.operationCounts[bucket] += added
+	return b.trimIndex(bucket, max(b.meta.settings.HistoryOperations, added))
 }
 
 // indexFor returns the index that holds operations of that kind.
@@ -364,13 +390,13 @@ func indexFor(op lease.Op) int {
 
 // trimIndex removes the oldest entries of an index while it has more than limit operations. One call removes
 // at most [Limits].TrimEntries.
-func (b *writeBuffer) trimIndex(which int, limit uint64) error {
-	total := &b.meta.references[which]
+func (b *writeBuffer) trimIndex(bucket int, limit uint64) error {
+	total := &b.meta.operationCounts[bucket]
 	for range b.limits.TrimEntries {
 		if *total <= limit {
 			break
 		}
-		key, value, err := b.removeOldest(which)
+		key, value, err := b.removeOldest(bucket)
 		if err != nil {
 			return err
 		}
@@ -386,11 +412,12 @@ func (b *writeBuffer) trimIndex(which int, limit uint64) error {
 	return nil
 }
 
-// removeOldest removes and returns the first entry of an index.
-func (b *writeBuffer) removeOldest(which int) (key, value []byte, err error) {
-	index := &b.indexes[which]
+// removeOldest removes and returns the first entry of an index. That is in the state file or, once all entries
+// there have been removed, among those that this buffer has added.
+func (b *writeBuffer) removeOldest(bucket int) (key, value []byte, err error) {
+	index := &b.indexes[bucket]
 	if index.oldest == nil {
-		index.oldest = b.file.seek(which, nil)
+		index.oldest = b.file.seek(bucket, nil)
 	}
 	key, value = index.oldest.next()
 	if key != nil {
@@ -409,7 +436,7 @@ func (b *writeBuffer) publish() {
 	for _, r := range b.changed {
 		b.meta.sum.subtract(valueHash(r.key, r.value))
 		b.bytes -= len(r.value)
-		r.changed = false
+		r.unpublished = false
 		if r.current == nil { // retired
 			r.value = nil
 			continue
@@ -441,8 +468,8 @@ func (b *writeBuffer) commit() error {
 		batch[sessionsBucket] = append(batch[sessionsBucket], keyValue{[]byte(r.key), r.value})
 	}
 
-	for which, index := range b.indexes {
-		batch[which] = slices.Concat(index.removed, index.added)
+	for bucket, index := range b.indexes {
+		batch[bucket] = slices.Concat(index.removed, index.added)
 	}
 	if err := b.store.write(batch, randomFill); err != nil {
 		return fmt.Errorf("committing up to log index %d: %w", b.meta.index, err)

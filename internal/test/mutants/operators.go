@@ -37,12 +37,12 @@ func operators() []Mutant {
 			Edits: []Edit{
 				{
 					File: admin,
-					Old:  "\tm.base = max(m.base, s.record.Epoch)\n",
+					Old:  "\tm.baseEpoch = max(m.baseEpoch, s.record.Epoch)\n",
 					New:  "",
 				},
 				{
 					File: write,
-					Old:  " || c.before.record.Epoch > m.base:",
+					Old:  " || c.before.record.Epoch > m.baseEpoch:",
 					New:  ":",
 				},
 			},
@@ -54,7 +54,7 @@ func operators() []Mutant {
 			Rule: "retiring one key does not let another reuse an epoch",
 			Edits: []Edit{{
 				File: admin,
-				Old:  "max(m.base, s.record.Epoch)",
+				Old:  "max(m.baseEpoch, s.record.Epoch)",
 				New:  "s.record.Epoch",
 			}},
 			Package: state,
@@ -117,12 +117,12 @@ func operators() []Mutant {
 			Edits: []Edit{
 				{
 					File: restore,
-					Old:  "\t\tr.Epoch = b.meta.base\n",
+					Old:  "\t\tr.Epoch = b.meta.baseEpoch\n",
 					New:  "",
 				},
 				{
 					File: write,
-					Old:  "(c.before != nil || record.Epoch != m.base)",
+					Old:  "(c.before != nil || record.Epoch != m.baseEpoch)",
 					New:  "c.before != nil",
 				},
 			},
@@ -134,7 +134,7 @@ func operators() []Mutant {
 			Rule: "a restore rejects epochs at or above the new base epoch",
 			Edits: []Edit{{
 				File: restore,
-				Old:  "if r.Epoch >= b.meta.base {",
+				Old:  "if r.Epoch >= b.meta.baseEpoch {",
 				New:  "if false {",
 			}},
 			Package: state,
@@ -188,7 +188,7 @@ func operators() []Mutant {
 			Rule: "a cluster that has granted a lease rejects a restore",
 			Edits: []Edit{{
 				File: restore,
-				Old:  "case m.keys > 0 || m.base > 0:",
+				Old:  "case m.keys > 0 || m.baseEpoch > 0:",
 				New:  "case false:",
 			}},
 			Package: state,

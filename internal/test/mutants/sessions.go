@@ -3,7 +3,7 @@ package mutants
 // sessionStates are mutants of the cluster's side of sessions.
 func sessionStates() []Mutant {
 	const stored, apply, write = "fsm/session.go", "fsm/session_apply.go", "fsm/write.go"
-	const reports = "err != nil || from.expiredAt(s.batch.meta.now)"
+	const reports = "if from.expiredAt(s.batch.meta.now)"
 	return []Mutant{
 		{
 			Name: "session-resumes",
@@ -29,12 +29,12 @@ func sessionStates() []Mutant {
 			Edits: []Edit{
 				{
 					File: apply,
-					Old:  "max(b.meta.lastSession, lease.SessionID(b.meta.base)) + 1",
+					Old:  "max(b.meta.lastSession, lease.SessionID(b.meta.baseEpoch)) + 1",
 					New:  "b.meta.lastSession + 1",
 				},
 				{
 					File: write,
-					Old:  " || uint64(after.ID) <= b.meta.base",
+					Old:  " || uint64(after.ID) <= b.meta.baseEpoch",
 					New:  "",
 				},
 			},
@@ -163,7 +163,7 @@ func sessionStates() []Mutant {
 			Rule: "the cost of applying a session's expiry does not depend on its keys",
 			Edits: []Edit{{
 				apply, "b.expired = append(b.expired, id)", "b.expired = append(b.expired, id)\n" +
-					"for r := range b.base.(*writeBuffer).rows(rowKey(rowAttachment, id, \"\"), rowPrefixBytes) {\n" +
+					"for r := range b.prior.(*writeBuffer).rows(rowKey(rowAttachment, id, \"\"), rowPrefixBytes) {\n" +
 					"old, _ := b.record(r.key[rowPrefixBytes:])\n" +
 					"detached := *old\n" +
 					"detached.record.Session = 0\n" +
