@@ -2,7 +2,8 @@ package eventlog
 
 import "sort"
 
-// cursor reads the events of both rings in log order. It is valid until a ring changes.
+// cursor merges the events of both rings in log order, for a watcher that reads a batch. It has an element for
+// each class of events, and is valid until a ring changes.
 type cursor [2]ringCursor
 
 // next returns the next event and its group. It reports false at the end.
@@ -20,13 +21,14 @@ func (c *cursor) next() (*group, *event, bool) {
 
 // ringCursor is at an event of one ring, or at its end. The zero value is at the end.
 type ringCursor struct {
-	groups []*group
-	next   int // in the first of groups
+	groups []*group // those that still have unread events
+	next   int      // the next event of groups[0]
 }
 
 // after returns a cursor at the first event after p.
 func (r *ring) after(p position) ringCursor {
-	kept := r.groups[r.first:]
+	kept := r.groups[r.first:] // without the evicted groups
+	// Find the first group that ends after p.
 	first := sort.Search(len(kept), func(i int) bool { return p.before(kept[i].last()) })
 	c := ringCursor{groups: kept[first:]}
 

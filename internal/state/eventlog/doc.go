@@ -1,6 +1,17 @@
 // Package eventlog turns applied log entries into events, retains the most recent ones in memory,
 // and serves them to watchers.
 //
+// # Terms
+//
+//   - An event reports a change of one lease, such as an acquire, a release or an expiry. A raft log entry can
+//     have any number of events. An event's order is its number within its entry, from 1.
+//   - A position is a point in the sequence of all events: a log index and an order.
+//   - There are two classes of events: renewals, and "lifecycle" events, which are all others.
+//   - A ring retains the recent events of one class. It stores them in groups, each from one log entry.
+//   - The head is the last entry whose events are all in the rings. A large entry is published in several
+//     groups, so the end of the rings, the tail, can be beyond the head.
+//   - A watcher reads the events of one key or prefix for a client, one batch at a time.
+//
 // # Guarantees
 //
 // Events are a pure function of the raft log: they are identical on every node, regardless of the

@@ -9,23 +9,31 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// event is a retained event. Its strings are stored in its group, so it has no pointers for the
-// garbage collector to scan.
+// event is the compact form in which a ring retains an event, with the lease record that it reports.
+//
+// There can be hundreds of thousands of events, so they contain no pointers for the garbage collector to scan.
+// Instead, the strings of all events in a [group] are concatenated in that group's text. The part of one event
+// is:
+//
+//	key owner by ( name value )...
+//
+// by is the operator of an evict or a retire. The lengths of the first three are in the event. The names and
+// values are the attributes, sorted by name, and each is preceded by its length as a uvarint.
 type event struct {
 	until   lease.Instant
 	epoch   uint64
-	floor   uint64
+	floor   uint64 // the record's ForgottenAtEpoch
 	session lease.SessionID
-	// offset and length locate the event's text: the key, the owner, the actor, and the
-	// uvarint-length-prefixed attribute names and values, sorted by name.
-	offset, length uint32
-	order          uint32 // its number in its log entry
-	key, owner, by uint16 // lengths
-	kind           lease.EventKind
-	evicted        bool
+	// offset and length locate the event's part of the group's text.
+	offset, length          uint32
+	order                   uint32 // its number in its log entry
+	keyLen, ownerLen, byLen uint16
+	kind                    lease.EventKind
+	evicted                 bool
 }
 
-// eventBytes is the fixed size charged per event, in memory and in a batch, excluding strings.
+// eventBytes is the size of the event struct. For all limits in bytes, an event counts as that plus its
+// strings.
 const eventBytes = 56
 
 // groupBuilder collects the events of a group, so that the group is allocated once, at its final size.
@@ -50,18 +58,18 @@ func (b *groupBuilder) add(kind lease.EventKind, order uint32, c RecordChange) i
 	}
 
 	e := event{
-		kind:    kind,
-		evicted: r.Evicted,
-		order:   order,
-		until:   r.LeaseUntil,
-		epoch:   r.Epoch,
-		floor:   r.ForgottenAtEpoch,
-		session: r.Session,
-		offset:  uint32(offset),
-		length:  uint32(len(b.text) - offset),
-		key:     uint16(len(r.Key)),
-		owner:   uint16(len(r.Owner)),
-		by:      uint16(len(c.By)),
+		kind:     kind,
+		evicted:  r.Evicted,
+		order:    order,
+		until:    r.LeaseUntil,
+		epoch:    r.Epoch,
+		floor:    r.ForgottenAtEpoch,
+		session:  r.Session,
+		offset:   uint32(offset),
+		length:   uint32(len(b.text) - offset),
+		keyLen:   uint16(len(r.Key)),
+		ownerLen: uint16(len(r.Owner)),
+		byLen:    uint16(len(c.By)),
 	}
 	b.events = append(b.events, e)
 	return e.bytes()
@@ -89,13 +97,13 @@ func appendText(b []byte, s string) []byte {
 	return append(b, s...)
 }
 
-func (e *event) keyText(g *group) string { return g.text[e.offset:][:e.key] }
+func (e *event) keyText(g *group) string { return g.text[e.offset:][:e.keyLen] }
 
 // byText returns the actor: who evicted the owner or retired the key.
 func (e *event) byText(g *group) string {
 	text := g.text[e.offset:]
-	start := int(e.key) + int(e.owner)
-	return text[start:][:e.by]
+	start := int(e.keyLen) + int(e.ownerLen)
+	return text[start:][:e.byLen]
 }
 
 func (e *event) bytes() int { return eventBytes + int(e.length) }
@@ -104,15 +112,15 @@ func (e *event) bytes() int { return eventBytes + int(e.length) }
 func (e *event) record(g *group) lease.Record {
 	text := strings.Clone(g.text[e.offset:][:e.length])
 	r := lease.Record{
-		Key:              text[:e.key],
-		Owner:            text[e.key:][:e.owner],
+		Key:              text[:e.keyLen],
+		Owner:            text[e.keyLen:][:e.ownerLen],
 		Epoch:            e.epoch,
 		LeaseUntil:       e.until,
 		Session:          e.session,
 		ForgottenAtEpoch: e.floor,
 		Evicted:          e.evicted,
 	}
-	rest := text[int(e.key)+int(e.owner)+int(e.by):]
+	rest := text[int(e.keyLen)+int(e.ownerLen)+int(e.byLen):]
 	for rest != "" {
 		var name, value string
 		name, rest = cutText(rest)
@@ -125,8 +133,9 @@ func (e *event) record(g *group) lease.Record {
 	return r
 }
 
+// cutText is the inverse of appendText. It returns the first string in s, and what follows it.
 func cutText(s string) (text, rest string) {
 	head := min(len(s), binary.MaxVarintLen64)
-	length, n := binary.Uvarint([]byte(s[:head]))
-	return s[n:][:length], s[n+int(length):]
+	length, prefixBytes := binary.Uvarint([]byte(s[:head]))
+	return s[prefixBytes:][:length], s[prefixBytes+int(length):]
 }

@@ -8,36 +8,39 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// expiryIndex orders the unexpired leases by end and key. The leases of an unexpired session are only
-// counted. It is not safe for concurrent use.
+// expiryIndex orders the unexpired leases by expiry and key. An expiry changes no record, so the log needs this
+// index to know when to generate its event. It is not safe for concurrent use.
 //
-// An expiry changes no record, so the log needs this index to know when to generate its event.
+// A lease in an unexpired session is counted in held, but is not in ends, because every renewal of the session
+// would move it. It is scheduled only when the session expires.
 type expiryIndex struct {
-	// ends is a [*btree.BTreeG]. With that type, every importer would compile its methods again.
+	// ends is a [*btree.BTreeG]. The interface only saves build time: with the generic type here, every
+	// importing package would compile all its methods again.
 	ends interface {
 		SetHint(expiry, *btree.PathHint) (expiry, bool)
 		Delete(expiry) (expiry, bool)
 		Min() (expiry, bool)
 		PopMin() (expiry, bool)
 	}
-	// latest is the position of the latest insertion. Leases with one TTL end in the order of their grants.
-	latest btree.PathHint
-	held   int
+	// insertHint remembers where the latest insertion went. The next one is usually adjacent, because leases
+	// with the same TTL expire in the order of their grants.
+	insertHint btree.PathHint
+	held       int // the number of unexpired leases
 }
 
 type expiry struct {
 	at  lease.Instant
-	key string // a copy: it keeps no log entry alive
+	key string // a copy, because the original would keep its whole log entry in memory
 }
 
 func newExpiryIndex() *expiryIndex {
-	less := func(a, b expiry) bool { return a.at < b.at || a.at == b.at && a.key < b.key }
+	less := func(a, b expiry) bool { return a.at < b.at || (a.at == b.at && a.key < b.key) }
 	return &expiryIndex{ends: btree.NewBTreeGOptions(less, btree.Options{NoLocks: true})}
 }
 
-// schedule adds the end of a lease that is already counted. It is idempotent.
+// schedule adds the expiry of r to ends, without changing held. It is idempotent.
 func (x *expiryIndex) schedule(r *lease.Record) {
-	x.ends.SetHint(expiry{r.LeaseUntil, strings.Clone(r.Key)}, &x.latest)
+	x.ends.SetHint(expiry{r.LeaseUntil, strings.Clone(r.Key)}, &x.insertHint)
 }
 
 // add adds the unexpired lease c.After.

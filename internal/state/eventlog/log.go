@@ -14,7 +14,8 @@ import (
 // State gives read access to the state machine. Each method is safe for concurrent use and reads a
 // consistent view as of the returned index.
 type State interface {
-	// Leases calls yield for every unexpired lease. It sets InSession, and the key and end of After.
+	// Leases calls yield for every unexpired lease. Only InSession, and the key and expiry of After, are
+	// guaranteed to be set.
 	Leases(yield func(RecordChange)) (index uint64, now lease.Instant, err error)
 	// Records returns the records of keys, in order. A missing record has epoch 0.
 	Records(keys []string) (records []lease.Record, index uint64, err error)
@@ -64,12 +65,16 @@ const (
 	renewals  = 1
 )
 
-// maxRenewalBytes is small because few watchers ask for renewals, while attaching leases to sessions
-// fills their ring.
+// maxRenewalBytes caps the ring of renewals. Each lease is renewed once to attach it to a session, so that ring
+// is often full, although few watchers ask for renewals.
 const maxRenewalBytes = 4 << 20
 
 // Log keeps the events of applied log entries. [Log.Add] and [Log.Reset] are for the
 // goroutine that applies entries; all other methods are safe for concurrent use.
+//
+// Add only puts entries in a queue. A goroutine, processLoop, takes them out, and appends their events to the
+// rings. If the queue overflows or the state is replaced, entries are missing, and the queue is "invalidated".
+// processLoop then starts over from the current state: see [Log.resync].
 type Log struct {
 	state  State
 	limits Limits
@@ -79,23 +84,28 @@ type Log struct {
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
 
-	// expiries and syncedIndex belong to processLoop. Entries up to syncedIndex are part of
-	// expiries already.
-	expiries    *expiryIndex
+	// Only processLoop uses the next three fields.
+	//
+	// expiries tells it which leases expire with each entry.
+	expiries *expiryIndex
+	// syncedIndex is the index of the state that the last resync read. Queued entries up to it are skipped,
+	// because expiries already reflects them.
 	syncedIndex uint64
-	// builders belong to processLoop too.
+	// builders collect the next group of each class.
 	builders [2]groupBuilder
 
+	// mu guards the remaining fields, which watchers share with processLoop.
 	mu    sync.Mutex
 	rings [2]ring
 	// head is the last entry that is processed completely. tail is the end of the rings; it is
 	// ahead of head while a large entry is being processed.
 	head query.Head
 	tail position
-	// resynced is where the last resynchronization ended.
+	// resynced is the end of the events that the last resync discarded. A watcher that is still before it fails
+	// with [query.ErrRestored].
 	resynced      position
-	subscriptions subscriptionIndex
-	held          int // unexpired leases at head
+	subscriptions subscriptionIndex // the watchers to wake for each key
+	held          int               // unexpired leases at head
 	// headMoved is closed when head moves; nil if no goroutine waits for that.
 	headMoved chan struct{}
 	err       error // set when the log fails or closes
@@ -224,6 +234,7 @@ var errInvalidated = errors.New("the queue is invalidated")
 // to do.
 func (l *Log) processNext() (processed bool, err error) {
 	if l.queue.isInvalidated() {
+		// Close also invalidates the queue, but there is no point in resynchronizing then.
 		if l.ctx.Err() != nil {
 			return false, nil
 		}
@@ -248,8 +259,10 @@ func (l *Log) processNext() (processed bool, err error) {
 	return true, err
 }
 
-// resync drops all events and reads the expiry index from the state again.
+// resync drops all events, rebuilds the expiry index from the current state, and moves the head there. It wakes
+// all watchers, so that those which have missed events fail.
 func (l *Log) resync() error {
+	// Accept entries again before reading the state, so that none falls between the two.
 	l.queue.revalidate()
 	l.expiries = newExpiryIndex()
 	l.builders = [2]groupBuilder{}

@@ -5,6 +5,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file turns one applied log entry into events, on the goroutine of [Log.processLoop]. An entry lists the
+// records that it has changed, but not the leases that expire because it advances the cluster clock. Those come
+// from l.expiries, an index of the leases by expiry.
+
 // process generates the events of e: first the expiries, then the changes.
 func (l *Log) process(e AppliedEntry) error {
 	p := entryProcessor{log: l, entry: e}
@@ -29,7 +33,7 @@ func (l *Log) process(e AppliedEntry) error {
 	for i := range e.Changes {
 		c := &e.Changes[i]
 		l.expiries.update(*c, e.Now)
-		if c.Op != lease.OpDetach {
+		if c.Op != lease.OpDetach { // merely leaving a session is not an event
 			p.add(lease.EventKindOf(c.Op), *c)
 		}
 	}
@@ -42,20 +46,26 @@ func (l *Log) process(e AppliedEntry) error {
 // The event of an expiry contains the lease's record, which must be read from the state. But the state
 // machine does not wait for the event log, so it may have changed that record since. The processor undoes
 // such changes with the help of the queued entries, which contain each record as it was before.
+//
+// For example, a lease of owner A expires with entry 10, and B acquires the key in entry 12. When entry 10 is
+// processed, the state may already name B. But entry 12 is then in the queue, and its Before has the record of
+// A.
 type entryProcessor struct {
-	log    *Log
-	entry  AppliedEntry
-	order  uint32 // of the last event, from 1
-	events int    // in the log's builders
-	bytes  int
+	log   *Log
+	entry AppliedEntry
+	order uint32 // of the last event, from 1
+	// pendingEvents and pendingBytes measure the events that are in the log's builders, but not yet in its rings.
+	pendingEvents int
+	pendingBytes  int
 	// before has the records as they were before the entry, of all keys that it or a later
 	// entry up to beforeIndex has changed.
 	before      map[string]lease.Record
 	beforeIndex uint64
 }
 
-// scheduleExpiredSessions adds the leases of the sessions that expire with the entry to the expiry
-// index. Most are due at once, but a lease's own renewal can outlast its session.
+// scheduleExpiredSessions adds the leases of the sessions that expire with the entry to the expiry index, which
+// omits them while their session lasts. Most expire with this entry too, but a lease that was renewed
+// individually can outlast its session.
 func (p *entryProcessor) scheduleExpiredSessions() error {
 	expired := map[lease.SessionID]bool{}
 	for _, id := range p.entry.ExpiredSessions {
@@ -65,7 +75,8 @@ func (p *entryProcessor) scheduleExpiredSessions() error {
 		}
 	}
 
-	// An expired session gains no keys, but the state lacks those that have left it since.
+	// If the state is ahead, some keys may have left the session since it expired, so scheduleAttached has
+	// missed them. Their earlier records are in p.before.
 	for _, r := range p.before {
 		if expired[r.Session] {
 			p.log.expiries.schedule(&r)
@@ -84,7 +95,8 @@ func (p *entryProcessor) scheduleAttached(id lease.SessionID) error {
 			return err
 		}
 
-		records, err := p.recordsBefore(keys) // even without keys, to update p.before
+		// This call is needed even if there are no keys, because it updates p.before for our caller.
+		records, err := p.recordsBefore(keys)
 		if err != nil {
 			return err
 		}
@@ -100,22 +112,21 @@ func (p *entryProcessor) scheduleAttached(id lease.SessionID) error {
 	}
 }
 
-// add adds an event for c.After.
+// add adds an event for c.After. It publishes the pending events once they fill a group.
 func (p *entryProcessor) add(kind lease.EventKind, c RecordChange) {
 	class := lifecycle
 	if kind == lease.Renewed {
 		class = renewals
 	}
 	p.order++
-	p.events++
-	p.bytes += p.log.builders[class].add(kind, p.order, c)
-	if p.events >= p.log.limits.GroupEvents || p.bytes >= p.log.limits.GroupBytes {
+	p.pendingEvents++
+	p.pendingBytes += p.log.builders[class].add(kind, p.order, c)
+	if p.pendingEvents >= p.log.limits.GroupEvents || p.pendingBytes >= p.log.limits.GroupBytes {
 		p.publish()
 	}
 }
 
-// publish moves the groups into the rings and wakes their watchers. The entry is not
-// complete yet.
+// publish publishes the pending events of a large entry, before the entry is complete.
 func (p *entryProcessor) publish() {
 	p.log.mu.Lock()
 	defer p.log.mu.Unlock()
@@ -136,12 +147,15 @@ func (p *entryProcessor) finish() {
 	l.notifyHeadLocked()
 }
 
+// publishLocked moves the pending events into the rings. It wakes the watchers of their keys and, with
+// wakePartial, those that have stopped in the middle of this entry.
 func (p *entryProcessor) publishLocked() {
-	if p.events == 0 {
+	if p.pendingEvents == 0 {
 		return
 	}
 	l := p.log
-	read := position{p.entry.Index, p.order - uint32(p.events)} // just before the events in the builders
+	// A waiting watcher has had no matching event so far, so it can resume just before the pending events.
+	beforePending := position{p.entry.Index, p.order - uint32(p.pendingEvents)}
 	for class := range l.builders {
 		g := l.builders[class].take(p.entry)
 		if g == nil {
@@ -149,18 +163,19 @@ func (p *entryProcessor) publishLocked() {
 		}
 		l.rings[class].add(g)
 		for i := range g.events {
-			l.subscriptions.wake(class, g.events[i].keyText(g), read)
+			l.subscriptions.wake(class, g.events[i].keyText(g), beforePending)
 		}
 	}
 
 	l.tail = position{p.entry.Index, p.order}
 	l.subscriptions.wakePartial()
-	p.events = 0
-	p.bytes = 0
+	p.pendingEvents = 0
+	p.pendingBytes = 0
 }
 
-// recordsBefore returns the records of keys as they were before the entry. The state may be
-// ahead of the entry, by queued entries at most; their changes have the earlier records.
+// recordsBefore returns the records of keys as they were before the entry. It reads them from the state, and
+// substitutes those that have changed since. To know which have, it first extends p.before with the queued
+// entries up to the state's index.
 func (p *entryProcessor) recordsBefore(keys []string) ([]lease.Record, error) {
 	if p.before == nil {
 		p.before = map[string]lease.Record{}
@@ -168,23 +183,23 @@ func (p *entryProcessor) recordsBefore(keys []string) ([]lease.Record, error) {
 		p.noteBefore(p.entry)
 	}
 
-	records, index, err := p.log.state.Records(keys)
+	records, stateIndex, err := p.log.state.Records(keys)
 	if err != nil {
 		return nil, err
 	}
 
-	waiting, ok := p.log.queue.entriesUpTo(index)
-	if !ok || index < p.entry.Index {
+	queued, ok := p.log.queue.entriesUpTo(stateIndex)
+	if !ok || stateIndex < p.entry.Index { // entries were dropped, or an older snapshot has replaced the state
 		return nil, errInvalidated
 	}
 
-	for _, e := range waiting {
-		if e.Index > p.beforeIndex && e.Index <= index {
+	for _, e := range queued {
+		if e.Index > p.beforeIndex && e.Index <= stateIndex {
 			p.noteBefore(e)
 		}
 	}
 
-	p.beforeIndex = max(p.beforeIndex, index)
+	p.beforeIndex = max(p.beforeIndex, stateIndex)
 	for i, key := range keys {
 		if r, changed := p.before[key]; changed {
 			records[i] = r

@@ -36,17 +36,20 @@ type RecordChange struct {
 	By string
 }
 
-// queue has the applied entries that are not processed yet. It is safe for concurrent use.
-// Adding never waits.
+// queue passes applied entries from the state machine to the goroutine that generates their events. It is safe
+// for concurrent use.
+//
+// The state machine must never wait. So if the queue exceeds maxBytes, it is "invalidated": it drops all
+// entries, including new ones, until the consumer calls revalidate and rereads the state.
 type queue struct {
 	maxBytes int
 
-	mu      sync.Mutex
-	changed sync.Cond // on mu: added, invalidated or closed has changed
-	entries []AppliedEntry
-	first   int // in entries: those before it are processed
-	bytes   int
-	added   uint64 // the index of the last entry ever added
+	mu        sync.Mutex
+	changed   sync.Cond // wakes entriesUpTo when lastAdded, invalidated or closed changes
+	entries   []AppliedEntry
+	first     int // entries[:first] have been popped
+	bytes     int
+	lastAdded uint64 // the index of the last entry ever added
 	// invalidated is set when entries were dropped, so the log must resynchronize with the state.
 	invalidated bool
 	closed      bool
@@ -65,7 +68,8 @@ func (q *queue) add(entries []AppliedEntry) {
 	for _, e := range entries {
 		q.bytes += e.Bytes
 	}
-	q.added = entries[len(entries)-1].Index
+	q.lastAdded = entries[len(entries)-1].Index
+	// If the queue is already invalidated, this resets the bytes that were just counted.
 	if q.bytes > q.maxBytes || q.invalidated {
 		q.invalidateLocked()
 	}
@@ -127,10 +131,13 @@ func (q *queue) revalidate() {
 
 // entriesUpTo waits until the entry at index has been added, and returns all pending entries. It
 // reports false if the queue is invalidated or closed. The slice is valid until the next pop.
+//
+// The caller has seen the state at index. The state machine makes an entry visible just before it adds it here,
+// so the wait is short.
 func (q *queue) entriesUpTo(index uint64) (waiting []AppliedEntry, ok bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	for q.added < index && !q.invalidated && !q.closed {
+	for q.lastAdded < index && !q.invalidated && !q.closed {
 		q.changed.Wait()
 	}
 	if q.invalidated || q.closed {

@@ -10,14 +10,18 @@ import (
 // It picks the matching events from the rings, a limited number each time that it holds the log's lock. A
 // batch normally ends between two log entries, once it has reached its target size. It ends within an entry,
 // with More set, only if it is full or if the rest of that entry is not processed yet.
+//
+// [watcher.NextWithin] calls readSome until the batch is complete, and then truncate if it exceeds maxBytes. A
+// batch that ends between entries has the Index and the cluster clock (Now) of the last entry that it covers. A
+// client can resume its watch from that index.
 type batchReader struct {
 	watcher  *watcher
-	maxBytes int
+	maxBytes int      // the caller's limit for this batch
 	start    position // of the watcher, before the first event in picked
 	picked   []pickedEvent
-	bytes    int
-	now      lease.Instant // of the last event examined
-	batch    query.Batch
+	bytes    int           // the size of picked
+	now      lease.Instant // the cluster clock at the last event examined
+	batch    query.Batch   // the result, to which the caller adds the picked events
 }
 
 // pickedEvent is an event with its group, both immutable.
@@ -34,7 +38,7 @@ func (r *batchReader) readSome() (done bool, err error) {
 	if err := w.checkLocked(); err != nil {
 		return false, err
 	}
-	if w.waitsIn != nil { // nothing has woken the watcher since it caught up
+	if w.waitsIn != nil { // the watcher is still on a wait list, so there is no new event for it
 		r.endAtHeadLocked()
 		return true, nil
 	}
@@ -49,12 +53,13 @@ func (r *batchReader) readSome() (done bool, err error) {
 
 	for range l.limits.Examined {
 		g, e, ok := c.next()
-		if !ok {
+		if !ok { // the watcher has caught up: put it on a wait list, which does not block
 			w.waitLocked()
 			r.endAtHeadLocked()
 			return true, nil
 		}
-		if g.index != w.position.index && r.reachedTarget() {
+		startsEntry := g.index != w.position.index
+		if startsEntry && r.reachedTarget() {
 			r.batch.Index = w.position.index
 			r.batch.Now = r.now
 			return true, nil
@@ -92,19 +97,23 @@ func (r *batchReader) full() bool {
 // endAtHeadLocked ends the batch of a watcher that has read everything.
 func (r *batchReader) endAtHeadLocked() {
 	w, l := r.watcher, r.watcher.log
+	// An event beyond the head belongs to an entry that is still being processed.
 	if n := len(r.picked); n > 0 && r.picked[n-1].group.index > l.head.Index {
 		r.batch.More = true
 		return
 	}
 	r.batch.Index = l.head.Index
 	r.batch.Now = l.head.Now
-	if w.position == endOf(w.position.index) { // it may have begun beyond the head
+	// A watch can begin after an entry that this node has not processed yet. Its index must not fall back to
+	// the head then. A position in the middle of an entry does not count, because that entry is not fully read.
+	if w.position == endOf(w.position.index) {
 		r.batch.Index = max(r.batch.Index, w.position.index)
 	}
 }
 
-// truncate cuts the batch after the last log entry that fits in maxBytes, and rewinds the watcher
-// to that point.
+// truncate cuts a batch that exceeds maxBytes after the last log entry that fits, and rewinds the watcher to
+// that point. With entries of 40, 50 and 30 bytes and a limit of 100, it keeps the first two. If not even the
+// first entry fits, it rewinds the whole batch, and returns that entry's size in a [*query.BudgetError].
 func (r *batchReader) truncate() error {
 	kept := 0 // the number of events before the log entry that is being measured
 	bytes := 0
@@ -115,7 +124,7 @@ func (r *batchReader) truncate() error {
 			kept = i
 		}
 		bytes += p.event.bytes()
-		if kept == 0 {
+		if kept == 0 { // still in the first entry, which is measured in full
 			firstEntryBytes = bytes
 		} else if bytes > r.maxBytes {
 			break

@@ -26,11 +26,11 @@ func (p position) before(q position) bool { return p.compare(q) < 0 }
 // group holds events of one log entry and one class: renewals, or all others. It is immutable once it is in
 // a ring.
 type group struct {
-	index  uint64
-	now    lease.Instant
-	wall   uint64
-	events []event // not empty; ascending by order
-	text   string  // of all events
+	index  uint64        // of the log entry
+	now    lease.Instant // the cluster clock at that entry
+	wall   uint64        // the leader's wall time, in nanoseconds since 1970
+	events []event       // not empty; ascending by order
+	text   string        // the strings of all events, concatenated
 }
 
 func (g *group) last() position { return position{g.index, g.events[len(g.events)-1].order} }
@@ -51,7 +51,7 @@ type ring struct {
 	maxEvents, maxBytes int
 
 	groups []*group
-	first  int // in groups: those before it are evicted
+	first  int // groups[:first] are evicted, and nil
 	events int
 	bytes  int
 	// evicted is the position up to which events are missing.

@@ -7,21 +7,29 @@ import (
 	"github.com/leasenode/leasenode/internal/state/query"
 )
 
+// This file decides which watchers to wake for an event, so that an event costs nothing for the watchers of
+// other keys.
+//
+// A watcher that has read everything waits in a list, together with the others that have the same filter. It
+// does not move its position while it waits, and the events at that position may be evicted. But none of the
+// events that passed meanwhile matched it. So waking also moves the watcher forward, to the position resumeAt.
+
 // subscriptionIndex finds the watchers that match an event, with one lookup for the key and one per
 // prefix length in use. Only caught-up watchers wait in it. It is not safe for concurrent use.
 type subscriptionIndex struct {
-	// classes has the watchers without renewals under lifecycle, and those with renewals
-	// under renewals.
+	// classes[lifecycle] has the watchers that want only lifecycle events. classes[renewals] has those that
+	// want renewals too.
 	classes [2]subscriptions
-	// partial has the watchers that have read a part of the entry that is being processed.
-	// Any progress wakes them.
+	// partial has the watchers that caught up in the middle of a large entry. They must learn when that entry
+	// is complete, so any progress wakes them, whatever their filter.
 	partial subscribers
 }
 
 // subscriptions are those of one class, by key and by prefix.
 type subscriptions struct {
 	keys, prefixes map[string]*subscribers
-	// lengths has the lengths of the prefixes, ascending.
+	// lengths has the distinct lengths of the watched prefixes, ascending. If "a/" and "jobs/" are watched, an
+	// event needs lookups only for the first 2 and the first 5 bytes of its key.
 	lengths []prefixLength
 }
 
@@ -30,7 +38,7 @@ type prefixLength struct{ length, prefixes int }
 
 // subscribers are the watchers of one key or prefix.
 type subscribers struct {
-	watchers int
+	watchers int // all of them, waiting or not
 	waiting  []*watcher
 }
 
@@ -42,47 +50,49 @@ func newSubscriptionIndex() subscriptionIndex {
 	return x
 }
 
-// find returns the class, map and map key for s.
-func (x *subscriptionIndex) find(s query.KeyFilter) (*subscriptions, map[string]*subscribers, string) {
+// find returns where the watchers with that filter are stored: their class, its map of either keys or prefixes,
+// and the key or prefix to look up in that map.
+func (x *subscriptionIndex) find(filter query.KeyFilter) (*subscriptions, map[string]*subscribers, string) {
 	class := &x.classes[lifecycle]
-	if s.Renewals {
+	if filter.Renewals {
 		class = &x.classes[renewals]
 	}
-	if s.Key != "" {
-		return class, class.keys, s.Key
+	if filter.Key != "" {
+		return class, class.keys, filter.Key
 	}
-	return class, class.prefixes, s.Prefix
+	return class, class.prefixes, filter.Prefix
 }
 
-// subscribe registers a watcher of s and returns its wait list.
-func (x *subscriptionIndex) subscribe(s query.KeyFilter) *subscribers {
-	class, texts, text := x.find(s)
-	subs := texts[text]
+// subscribe registers a watcher with that filter, and returns its wait list.
+func (x *subscriptionIndex) subscribe(filter query.KeyFilter) *subscribers {
+	class, byPattern, pattern := x.find(filter)
+	subs := byPattern[pattern]
 	if subs == nil {
 		subs = &subscribers{}
-		texts[text] = subs
-		if s.Key == "" {
-			class.countPrefix(len(text), 1)
+		byPattern[pattern] = subs
+		if filter.Key == "" {
+			class.countPrefix(len(pattern), 1)
 		}
 	}
 	subs.watchers++
 	return subs
 }
 
-// unsubscribe removes a watcher of s.
-func (x *subscriptionIndex) unsubscribe(s query.KeyFilter) {
-	class, texts, text := x.find(s)
-	subs := texts[text]
+// unsubscribe removes a watcher with that filter.
+func (x *subscriptionIndex) unsubscribe(filter query.KeyFilter) {
+	class, byPattern, pattern := x.find(filter)
+	subs := byPattern[pattern]
 	subs.watchers--
 	if subs.watchers > 0 {
 		return
 	}
-	delete(texts, text)
-	if s.Key == "" {
-		class.countPrefix(len(text), -1)
+	delete(byPattern, pattern)
+	if filter.Key == "" {
+		class.countPrefix(len(pattern), -1)
 	}
 }
 
+// countPrefix adds change, 1 or -1, to the number of watched prefixes of that length.
 func (s *subscriptions) countPrefix(length, change int) {
 	at, found := slices.BinarySearchFunc(s.lengths, length, func(p prefixLength, length int) int {
 		return p.length - length
@@ -96,63 +106,64 @@ func (s *subscriptions) countPrefix(length, change int) {
 	}
 }
 
-// wake wakes the watchers that match an event, and advances them to read, which precedes the event.
-func (x *subscriptionIndex) wake(class int, key string, read position) {
+// wake wakes the watchers that match an event of that class and key. resumeAt must precede the event.
+func (x *subscriptionIndex) wake(class int, key string, resumeAt position) {
 	if class == lifecycle {
-		x.classes[lifecycle].wake(key, read)
+		x.classes[lifecycle].wake(key, resumeAt)
 	}
-	x.classes[renewals].wake(key, read)
+	x.classes[renewals].wake(key, resumeAt) // these watchers want both classes
 }
 
-func (s *subscriptions) wake(key string, read position) {
+func (s *subscriptions) wake(key string, resumeAt position) {
 	if subs := s.keys[key]; subs != nil {
-		subs.wake(read)
+		subs.wake(resumeAt)
 	}
 	for _, p := range s.lengths {
 		if p.length > len(key) {
 			return
 		}
 		if subs := s.prefixes[key[:p.length]]; subs != nil {
-			subs.wake(read)
+			subs.wake(resumeAt)
 		}
 	}
 }
 
+// wakePartial wakes the watchers in x.partial. The zero position leaves each of them where it is.
 func (x *subscriptionIndex) wakePartial() { x.partial.wake(position{}) }
 
-// wakeAll wakes all watchers. Those that have read everything move to read.
-func (x *subscriptionIndex) wakeAll(read position) {
-	x.partial.wake(position{})
+// wakeAll wakes all watchers. All but those in x.partial move to resumeAt.
+func (x *subscriptionIndex) wakeAll(resumeAt position) {
+	x.wakePartial()
 	for class := range x.classes {
-		for _, texts := range []map[string]*subscribers{x.classes[class].keys, x.classes[class].prefixes} {
-			for _, subs := range texts {
-				subs.wake(read)
+		for _, byPattern := range []map[string]*subscribers{x.classes[class].keys, x.classes[class].prefixes} {
+			for _, subs := range byPattern {
+				subs.wake(resumeAt)
 			}
 		}
 	}
 }
 
-// wake wakes the waiting watchers and advances them to read. No event before read matches them.
-func (s *subscribers) wake(read position) {
+// wake empties the wait list, and signals its watchers. Those that are before resumeAt move there.
+func (s *subscribers) wake(resumeAt position) {
 	for i, w := range s.waiting {
 		s.waiting[i] = nil
 		w.waitsIn = nil
-		if w.position.before(read) {
-			w.position = read
+		if w.position.before(resumeAt) {
+			w.position = resumeAt
 		}
 		wakeup.Signal(w.ready)
 	}
 	s.waiting = s.waiting[:0]
 }
 
-// add makes w wait for the next wake.
+// add puts w on the wait list. w remembers the list and its place in it, for remove.
 func (s *subscribers) add(w *watcher) {
 	w.waitsIn = s
 	w.waitsAt = len(s.waiting)
 	s.waiting = append(s.waiting, w)
 }
 
-// remove takes w off the wait list.
+// remove takes w off the wait list in constant time, by moving the last watcher into its place.
 func (s *subscribers) remove(w *watcher) {
 	last := len(s.waiting) - 1
 	s.waiting[w.waitsAt] = s.waiting[last]

@@ -22,7 +22,7 @@ type watcher struct {
 	// waiting in subs. log.mu guards it and the following fields.
 	position position
 	waitsIn  *subscribers // nil if it does not wait
-	waitsAt  int          // in waitsIn.waiting
+	waitsAt  int          // its index in waitsIn.waiting
 }
 
 // Watch returns a watcher of the events after the log entry at index after, which may be in
@@ -41,10 +41,11 @@ func (l *Log) Watch(filter query.KeyFilter, after uint64) (query.Watcher, error)
 	return w, nil
 }
 
-// evictedLocked returns the position up to which events of s are missing.
-func (l *Log) evictedLocked(s query.KeyFilter) position {
+// evictedLocked returns the position up to which events are missing from the rings that a watcher with that
+// filter reads.
+func (l *Log) evictedLocked(filter query.KeyFilter) position {
 	evicted := l.rings[lifecycle].evicted
-	if renewed := l.rings[renewals].evicted; s.Renewals && evicted.before(renewed) {
+	if renewed := l.rings[renewals].evicted; filter.Renewals && evicted.before(renewed) {
 		evicted = renewed
 	}
 	return evicted
@@ -71,20 +72,24 @@ func (w *watcher) Check() error {
 	return w.checkLocked()
 }
 
+// checkLocked returns an error if the log has stopped, or if w may have missed events.
 func (w *watcher) checkLocked() error {
 	switch l := w.log; {
 	case l.err != nil:
 		return l.err
-	case w.waitsIn != nil || !w.position.before(l.evictedLocked(w.filter)):
+	case w.waitsIn != nil: // a matching event would have woken it, so it has missed none
 		return nil
-	case w.position.before(l.resynced):
+	case !w.position.before(l.evictedLocked(w.filter)): // all its unread events are retained
+		return nil
+	case w.position.before(l.resynced): // they were dropped when the log resynchronized with the state
 		return query.ErrRestored
 	default:
 		return query.ErrTooSlow
 	}
 }
 
-// NextWithin implements [query.Watcher].
+// NextWithin implements [query.Watcher]. A [batchReader] picks the matching events, in several rounds so that
+// it never holds the log's lock for long. They are then decoded without the lock.
 func (w *watcher) NextWithin(maxBytes int) (query.Batch, error) {
 	r := batchReader{watcher: w, maxBytes: maxBytes}
 	for done := false; !done; {
@@ -114,7 +119,7 @@ func (w *watcher) NextWithin(maxBytes int) (query.Batch, error) {
 	return r.batch, nil
 }
 
-// waitLocked parks a caught-up watcher until the next matching event.
+// waitLocked puts a watcher that has read everything on a wait list. It does not block.
 func (w *watcher) waitLocked() {
 	l := w.log
 	if w.position.before(l.tail) {
@@ -124,6 +129,8 @@ func (w *watcher) waitLocked() {
 	case <-w.ready:
 	default:
 	}
+	// If an entry is only partly published, the watcher must learn when it is complete, even if no further
+	// event matches. The list partial is woken by any progress.
 	if l.head.Index < l.tail.index {
 		l.subscriptions.partial.add(w)
 		return

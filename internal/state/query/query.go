@@ -6,7 +6,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// View is a record in one consistent state.
+// View is the record of one key, as of one applied log entry.
 type View struct {
 	// Record has epoch 0 if the key was never granted.
 	Record lease.Record
@@ -21,7 +21,7 @@ type List struct {
 	Prefix string
 	// After is [ListView.Next] of the previous page; empty for the first.
 	After     string
-	Selection lease.Selection
+	Selection lease.Selection // all records, or only held leases
 	// Limit is the maximum number of records.
 	Limit int
 	// MaxBytes limits the total size of the texts of the records. The first record is
@@ -77,7 +77,7 @@ type OpPosition struct {
 
 // Before reports whether p is earlier in the log than q.
 func (p OpPosition) Before(q OpPosition) bool {
-	return p.Index < q.Index || p.Index == q.Index && p.Ordinal < q.Ordinal
+	return p.Index < q.Index || (p.Index == q.Index && p.Ordinal < q.Ordinal)
 }
 
 // Digest is the digest of the whole state after the log entry at Index. Two nodes whose
@@ -87,7 +87,8 @@ type Digest struct {
 	Sum   [32]byte
 }
 
-// Idle requests a page of idle keys in bytewise order.
+// Idle requests a page of the keys that nobody has held for some time, in bytewise order. It is used to find
+// records that can be deleted ("retired").
 type Idle struct {
 	Prefix string
 	// For is the minimum time between a lease's expiry and Now.

@@ -13,9 +13,11 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Values are the cluster-wide limits. They are replicated, so that all nodes enforce the same
-// values. The first opening entry initializes them; after that only a settings change or a restore
-// modifies them.
+// Values are the cluster-wide limits. They are replicated, so that all nodes enforce the same values. The first
+// leader initializes them. After that, only a settings change or a restore from a backup modifies them.
+//
+// The cluster keeps a record for each key, even after its lease has ended, with a history of its recent
+// operations. A grant is a successful acquire. To retire a key is to delete its record.
 type Values struct {
 	// MaxKeys is the maximum number of keys. Near the limit, the leader retires the keys that have
 	// been free longest. At the limit, acquiring a new key is rejected.
@@ -33,11 +35,11 @@ type Values struct {
 	// MaxTTL is the maximum TTL in milliseconds: 100 to 86400000. A lease that is already
 	// held with a longer one can still be renewed with it.
 	MaxTTL uint64 `json:"max_ttl_ms"`
-	// EntryVersion is the version of the entries that leaders write. The cluster raises it when
-	// all members support a later one. It never decreases.
+	// EntryVersion is the format version of the log entries that leaders write. The cluster raises it when all
+	// members support a later one. It never decreases.
 	EntryVersion uint64 `json:"entry_version"`
-	// RetireAfter is how long a key must be idle before the leader retires it, in milliseconds; 0
-	// means only near MaxKeys or a quota. Otherwise it is at least [MinIdle].
+	// RetireAfter is how long a key must be idle before the leader retires it, in milliseconds. It is at least
+	// [MinIdle], or 0. With 0, keys are retired only when their number approaches MaxKeys or a quota.
 	RetireAfter uint64 `json:"retire_after_ms,omitzero"`
 	// MaxSessions is the maximum number of unexpired sessions. At the limit, opening one is rejected.
 	MaxSessions uint64 `json:"max_sessions"`
@@ -55,6 +57,7 @@ type Field struct {
 // order, so new ones must come last.
 func (s *Values) Fields() []Field {
 	return []Field{
+		// Name, Value, Min, Max, Since
 		{"max-keys", &s.MaxKeys, 1, MaxCount, MinEntryVersion},
 		{"history-grants", &s.HistoryGrants, 1, MaxHistoryPerKey, MinEntryVersion},
 		{"history-renewals", &s.HistoryRenewals, 1, MaxHistoryPerKey, MinEntryVersion},
@@ -108,7 +111,7 @@ func (s Values) With(changes map[string]uint64) (Values, error) {
 			continue
 		}
 		if f.Name == EntryVersionName {
-			f.Min = s.EntryVersion
+			f.Min = s.EntryVersion // the version must not decrease
 		}
 		if value < f.Min || value > f.Max {
 			return Values{}, &lease.InvalidError{
@@ -177,5 +180,5 @@ func (s Values) Validate() error {
 	return nil
 }
 
-// MaxCount prevents sums of counts from overflowing.
+// MaxCount is the maximum of the settings that are counts. It is low enough that adding two does not overflow.
 const MaxCount = 1 << 62
