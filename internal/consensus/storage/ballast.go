@@ -73,6 +73,7 @@ func CheckSpace(cfg Config) error {
 	if err != nil {
 		return fmt.Errorf("determine the free space in %s: %w", cfg.Dir, err)
 	}
+	// Require the same margin above the reserve that a full disk needs before it accepts writes again.
 	if needed := cfg.Reserve + slack(cfg.Reserve); free < needed {
 		return &SmallDiskError{Dir: cfg.Dir, Free: free, Needed: needed}
 	}
@@ -101,7 +102,7 @@ func WaitForSpace(ctx context.Context, cfg Config) error {
 			cfg.Logger.Warn("disk full: deleting the ballast file", "dir", cfg.Dir)
 			continue
 		}
-		if attempts == 0 {
+		if attempts == 0 { // log the wait only once
 			details := []any{"dir", cfg.Dir, "free", free, "needed", minStartBytes}
 			if err != nil { // else there is no ballast file
 				details = append(details, "error", err)
@@ -117,7 +118,8 @@ func WaitForSpace(ctx context.Context, cfg Config) error {
 	}
 }
 
-// fill writes random bytes, which no file system can compress.
+// fill allocates disk space where fallocate is not available. It writes random bytes, because a file system
+// could compress zeros.
 func fill(f *os.File, size int64) error {
 	if _, err := io.CopyN(f, rand.Reader, size); err != nil {
 		return err

@@ -17,13 +17,15 @@ import (
 // LogFile is the name of the [LogBolt] store in a data directory.
 const LogFile = "raft.db"
 
-// boltBackend is the backend on raft-boltdb. raft-boltdb makes exactly one transaction for each
-// call, so the number of the next transaction is known in advance.
+// boltBackend is the [Backend] for raft.db. It stores entries with the library raft-boltdb, which uses bbolt.
 //
-// A change is one StoreLogs with the metadata record and the entries. If it deletes entries,
-// the metadata record has their range, and a DeleteRange follows. The change is done when the
-// first of the two is durable. After a crash between them, the deleted entries still exist but
-// are not part of the log, and the next start deletes them.
+// Every write includes a [seal], stored like an entry at metadataIndex. It has the metadata record and the
+// number of the bbolt transaction that writes it, so that the next start can tell whether the record is the
+// newest. That number is known in advance, because raft-boltdb makes exactly one transaction for each call.
+//
+// raft-boltdb cannot write and delete in one call, so a change that deletes entries takes two transactions. The
+// seal in the first lists those entries as "pending", which removes them from the log. The second deletes them.
+// After a crash between the two, the next start does that.
 type boltBackend struct {
 	store boltStore
 	path  string
@@ -39,9 +41,9 @@ type boltStore interface {
 	Close() error
 }
 
-// boltOptions returns the options of bbolt. The list of free pages is not written, since it grows
-// with the file: bbolt rebuilds it at each start. The file starts at 1 MiB, because each doubling costs
-// an fsync, and a new log would double every few seconds.
+// boltOptions returns the options of bbolt. The list of free pages is not written, since it grows with the
+// file: bbolt rebuilds it at each start. bbolt grows a file by doubling its size, which costs an fsync.
+// Starting at 1 MiB avoids the frequent doublings of a small file.
 func boltOptions() *bbolt.Options {
 	return &bbolt.Options{
 		Timeout:         time.Second,
@@ -51,26 +53,29 @@ func boltOptions() *bbolt.Options {
 	}
 }
 
-// openBolt verifies and opens the file. It writes the metadata record again, since raft-boltdb
-// makes a first transaction without one.
+// openBolt verifies and opens the file.
+//
+// A valid file has at most one transaction after its newest seal, and opening it with raft-boltdb adds such a
+// transaction. So openBolt first makes sure that the file ends with a seal, and writes another one afterwards.
 func openBolt(path string) (*opened, error) {
 	scan, err := scanBolt(path)
 	if err != nil {
 		return nil, err
 	}
 
-	// After a process crash, the newest meta page may be only in the page cache. The next transaction
-	// would overwrite pages that the meta page on disk still uses.
+	// After a process crash, the newest transaction may be only in the page cache. The next one reuses pages of
+	// the transaction before it, which is still the newest on the disk. A power failure would then corrupt the
+	// file.
 	if err := syncFile(path); err != nil {
 		return nil, openFailed(path, err)
 	}
 
-	newest := scan.pages.meta.transaction
-	if !scan.complete() {
+	expectedTx := scan.pages.meta.transaction
+	if !scan.complete() { // a deletion is pending, or the newest transaction has no seal
 		if err := finishBoltDeletion(scan); err != nil {
 			return nil, openFailed(path, err)
 		}
-		newest++
+		expectedTx++
 	}
 
 	info, err := os.Stat(path)
@@ -83,10 +88,10 @@ func openBolt(path string) (*opened, error) {
 		return nil, openFailed(path, err)
 	}
 
-	newest++ // raft-boltdb makes one transaction when it opens the file
-	if b.transaction != newest {
+	expectedTx++ // raft-boltdb makes one transaction when it opens the file
+	if b.transaction != expectedTx {
 		err = fmt.Errorf("the newest transaction is %d, expected %d: another process wrote to the file",
-			b.transaction, newest)
+			b.transaction, expectedTx)
 	} else {
 		_, err = protect(path, func() error { return b.Write(LogChange{Metadata: scan.metadata.encode()}) })
 	}
@@ -119,6 +124,7 @@ func openFailed(path string, err error) error {
 // record.
 func newBoltBackend(path string) (*boltBackend, error) {
 	b := &boltBackend{path: path}
+	// bbolt can panic on a corrupt file. protect turns that into an error.
 	_, err := protect(path, func() error {
 		store, err := raftboltdb.New(raftboltdb.Options{
 			Path:                    path,
@@ -149,9 +155,8 @@ func syncFile(path string) error {
 	return errors.Join(f.Sync(), f.Close())
 }
 
-// finishBoltDeletion completes an interrupted deletion and writes the metadata record, in one
-// transaction. raft-boltdb cannot do that: it would first make another transaction without a
-// metadata record, and the scan accepts at most one of these.
+// finishBoltDeletion deletes any pending entries and writes a new seal, in one transaction. It uses bbolt
+// directly, because opening the file with raft-boltdb would first add a transaction without a seal.
 func finishBoltDeletion(scan *boltScan) error {
 	_, err := protect(scan.path, func() error {
 		db, err := bbolt.Open(scan.path, 0o600, boltOptions())
@@ -162,7 +167,7 @@ func finishBoltDeletion(scan *boltScan) error {
 		err = db.Update(func(tx *bbolt.Tx) error {
 			logs := tx.Bucket([]byte(boltLogs))
 			pending := scan.seal.pending
-			for i := pending.First; i > 0 && i <= pending.Last; i++ {
+			for i := pending.First; i > 0 && i <= pending.Last; i++ { // an empty range begins at 0
 				if err := logs.Delete(entryKey(i)); err != nil {
 					return fmt.Errorf("delete entry %d: %w", i, err)
 				}
@@ -201,7 +206,7 @@ func buildBolt(path string) error {
 // Write applies c in one transaction, with two fsyncs, and in a second one if entries are
 // deleted.
 func (b *boltBackend) Write(c LogChange) error {
-	pending, err := c.leftover()
+	pending, err := c.leftover() // the entries that c deletes without overwriting them
 	if err != nil {
 		return err
 	}

@@ -21,6 +21,10 @@ import (
 	"github.com/leasenode/leasenode/internal/test/testsize"
 )
 
+// In raft.db, a deletion takes two transactions. The first writes a metadata record that lists the entries as
+// "pending", and the second deletes them. Many of these tests copy the directory between the two, as a crash
+// would leave it. [original.check] then opens the copy, and compares it with the expected content.
+
 // openWithDeletionHook opens stores that call do between the two transactions of each deletion.
 func openWithDeletionHook(t *testing.T, dir string, do func()) *storage.Stores {
 	t.Helper()

@@ -12,9 +12,11 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// raft-boltdb stores a raft.Log in msgpack under its index. Its Data is the encoded entry with
-// all fields of raft's entry, or, under metadataIndex, the seal with the metadata record. All other
-// fields are zero except for the index, so an entry always has the same encoding.
+// This file defines the values in raft.db.
+//
+// The library raft-boltdb can store only a raft.Log, which it encodes in msgpack without a checksum. So we use
+// that type as a mere envelope, and set only its Index and Data. Data is either a log entry in our own
+// checksummed format (entry.go) or, at metadataIndex, a [seal].
 
 // metadataIndex is the index of the metadata record. bbolt rewrites a whole leaf to change one
 // value, so the record is the last key: its leaf is the one that an append rewrites anyway.
@@ -23,8 +25,8 @@ const metadataIndex uint64 = math.MaxUint64
 // boltLog returns the raft.Log that stores data at index.
 func boltLog(index uint64, data []byte) *raft.Log { return &raft.Log{Index: index, Data: data} }
 
-// boltCoder encodes and decodes values as raft-boltdb does with MsgpackUseNewTimeFormat. Not
-// safe for concurrent use.
+// boltCoder encodes and decodes envelopes as raft-boltdb does, for code that accesses the file without that
+// library. It is not safe for concurrent use.
 type boltCoder struct {
 	encoder *codec.Encoder
 	decoder *codec.Decoder
@@ -46,8 +48,8 @@ func (c *boltCoder) encode(index uint64, data []byte) ([]byte, error) {
 	return c.encoded, nil
 }
 
-// decode returns the data in the value that is stored at index. It returns an error if any byte
-// of the value differs from the encoding, even if the data would be the same.
+// decode returns the data in the value that is stored at index. No checksum covers the envelope, so decode
+// verifies it by encoding the data again, and comparing the bytes.
 func (c *boltCoder) decode(index uint64, value []byte) ([]byte, error) {
 	var log raft.Log
 	c.decoder.ResetBytes(value)
@@ -82,12 +84,12 @@ type seal struct {
 //	metadata       the rest, up to the checksum
 //	checksum       4  CRC-32C of everything before it
 const (
-	sealFixed = 24
-	sealBytes = sealFixed + crc32.Size
+	sealHeaderBytes   = 24                           // the three numbers
+	sealOverheadBytes = sealHeaderBytes + crc32.Size // everything but the metadata
 )
 
 func (s seal) encode() []byte {
-	b := make([]byte, 0, sealBytes+len(s.metadata))
+	b := make([]byte, 0, sealOverheadBytes+len(s.metadata))
 	b = binary.BigEndian.AppendUint64(b, s.transaction)
 	b = binary.BigEndian.AppendUint64(b, s.pending.First)
 	b = binary.BigEndian.AppendUint64(b, s.pending.Last)
@@ -96,13 +98,13 @@ func (s seal) encode() []byte {
 }
 
 func decodeSeal(b []byte) (seal, error) {
-	if len(b) < sealBytes || !endsWithChecksum(b) {
+	if len(b) < sealOverheadBytes || !endsWithChecksum(b) {
 		return seal{}, errors.New("checksum mismatch in the metadata record")
 	}
 	return seal{
 		transaction: binary.BigEndian.Uint64(b),
 		pending:     Range{binary.BigEndian.Uint64(b[8:]), binary.BigEndian.Uint64(b[16:])},
-		metadata:    b[sealFixed : len(b)-crc32.Size],
+		metadata:    b[sealHeaderBytes : len(b)-crc32.Size],
 	}, nil
 }
 
@@ -112,21 +114,22 @@ func endsWithChecksum(b []byte) bool {
 	return crc32.Checksum(b[:end], castagnoli()) == binary.BigEndian.Uint32(b[end:])
 }
 
-// leftover returns the entries that c deletes and does not replace. They are one range.
+// leftover returns the entries that c deletes and does not overwrite. If c deletes 5 to 9 and writes 5 and 6,
+// these are 7 to 9. It fails if they are not one range.
 func (c LogChange) leftover() (Range, error) {
-	if c.Delete.First == 0 || len(c.Put) == 0 {
+	if c.Delete.First == 0 || len(c.Put) == 0 { // nothing is deleted, or nothing is written
 		return c.Delete, nil
 	}
 	first := c.Put[0].Index
 	last := c.Put[len(c.Put)-1].Index
 	switch {
-	case last < c.Delete.First || first > c.Delete.Last:
+	case last < c.Delete.First || first > c.Delete.Last: // none is overwritten
 		return c.Delete, nil
-	case first <= c.Delete.First && last >= c.Delete.Last:
+	case first <= c.Delete.First && last >= c.Delete.Last: // all are
 		return Range{}, nil
-	case first <= c.Delete.First:
+	case first <= c.Delete.First: // the first ones are
 		return Range{last + 1, c.Delete.Last}, nil
-	case last >= c.Delete.Last:
+	case last >= c.Delete.Last: // the last ones are
 		return Range{c.Delete.First, first - 1}, nil
 	default:
 		return Range{}, fmt.Errorf("cannot write entries %d to %d into %d to %d, which are pending truncation",

@@ -8,27 +8,29 @@ import (
 	"slices"
 )
 
-// The file contains raft-boltdb's two buckets. The log bucket includes the metadata record. The
-// stable bucket stays empty, because its values are in that record.
+// The file contains raft-boltdb's two buckets. boltLogs has the entries and the metadata record. boltConf is
+// meant for the vote, but stays empty, because we store the vote in that record.
 const (
 	boltLogs = "logs"
 	boltConf = "conf"
 )
 
-// boltScan reads and verifies a raft.db, one entry at a time.
+// boltScan reads and verifies a raft.db, one entry at a time, before the file is opened. The embedded
+// scanResult checks the entries against the metadata record. boltScan checks that this record is the newest.
 //
-// The metadata record has the number of the transaction that wrote it. That must be the
-// newest one of the file. There are two exceptions, transactions without a metadata record that
-// can follow one: the deletion of the pending entries, and the empty transaction with which
-// raft-boltdb creates its buckets at each start. Their effects are verified: either all pending
-// entries exist or none, and an empty transaction does not move the root page.
+// The record is stored in a [seal], with the number of the bbolt transaction that wrote it. If that is 40, the
+// file must end in one of three ways:
+//
+//   - The newest transaction is 40. Any entries that the seal lists as "pending" deletion all still exist.
+//   - It is 41, and has deleted all the pending entries.
+//   - It is 41, and has changed nothing. raft-boltdb makes such a transaction whenever it opens the file.
 type boltScan struct {
 	*scanResult
-	pages *pages
+	pages *pages // reads the file without bbolt
 	coder *boltCoder
 	seal  seal
-	// left is the number of pending entries that still exist.
-	left uint64
+	// pendingFound is the number of pending entries that still exist.
+	pendingFound uint64
 }
 
 // scanBolt verifies the file at path without modifying it. No other process may have it open. If it
@@ -53,7 +55,7 @@ func (s *boltScan) scan(f *os.File) error {
 	}
 
 	s.pages = p
-	// The entries are verified against the metadata record, so it is read first.
+	// The entries are verified against the metadata record, which has the highest key. So read that first.
 	if err := p.walk(lastKey, s.visit); err != nil {
 		return err
 	}
@@ -119,20 +121,20 @@ func (s *boltScan) begin(data []byte) error {
 		return s.corrupt("metadata record", err.Error())
 	}
 
-	newest := s.pages.meta.transaction
-	wrote := s.seal.transaction
+	newestTx := s.pages.meta.transaction
+	sealTx := s.seal.transaction
 	// One transaction may follow the record: the pending deletion, or an empty one.
 	mayBeFollowed := s.seal.pending != Range{} || s.pages.unchanged
-	isCurrent := wrote == newest || (mayBeFollowed && wrote+1 == newest)
+	isCurrent := sealTx == newestTx || (mayBeFollowed && sealTx+1 == newestTx)
 	if !isCurrent {
-		return s.corrupt("metadata record", fmt.Sprintf("written by transaction %d, expected %d", wrote, newest))
+		return s.corrupt("metadata record", fmt.Sprintf("written by transaction %d, expected %d", sealTx, newestTx))
 	}
 
-	h, err := decodeMetadata(s.seal.metadata)
+	record, err := decodeMetadata(s.seal.metadata)
 	if err != nil {
 		return s.corrupt("metadata record", err.Error())
 	}
-	return s.scanResult.begin(h)
+	return s.scanResult.begin(record)
 }
 
 // addPending verifies and counts an entry that is pending deletion.
@@ -140,7 +142,7 @@ func (s *boltScan) addPending(index uint64, value []byte) error {
 	if err := verifyEntry(index, value); err != nil {
 		return s.corruptEntry(index, err.Error())
 	}
-	s.left++
+	s.pendingFound++
 	return nil
 }
 
@@ -157,11 +159,11 @@ func (s *boltScan) finish() error {
 	if s.seal.transaction != s.pages.meta.transaction {
 		want = 0 // the transaction after the record has deleted them
 	}
-	if s.left != want {
+	if s.pendingFound != want {
 		pending := s.seal.pending
 		return s.corrupt(
 			fmt.Sprintf("entries %d to %d", pending.First, pending.Last),
-			fmt.Sprintf("found %d entries pending truncation, expected %d", s.left, want),
+			fmt.Sprintf("found %d entries pending truncation, expected %d", s.pendingFound, want),
 		)
 	}
 	return nil

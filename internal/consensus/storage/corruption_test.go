@@ -22,6 +22,18 @@ import (
 // pageSize is bbolt's page size.
 var pageSize = os.Getpagesize()
 
+// The layout of a bbolt file; see pages.go.
+const (
+	metaPages = 2 // at the start of the file
+
+	// Offsets in the header of a page, which begins with its ID.
+	flagsAt = 8
+	countAt = 10
+
+	branchFlag = 1
+	leafFlag   = 2
+)
+
 // corruptionSeeds is the number of random corruptions per test.
 func corruptionSeeds() int { return testsize.Pick(1000, 60) }
 
@@ -34,6 +46,8 @@ type original struct {
 
 // newOriginal creates a directory whose log still contains pages of older transactions, because a
 // stale page is the hardest corruption to detect.
+//
+// It ends up with the entries 21 to 89, snapshots at 30 and 50, and a vote for n2 in term 9.
 func newOriginal(t *testing.T) *original {
 	t.Helper()
 	o := &original{dir: t.TempDir(), vote: vote{9, 9, "n2"}}
@@ -151,7 +165,9 @@ func TestBoltDetectsRandomCorruption(t *testing.T) {
 	}
 }
 
-// A lost write leaves a stale page in the file.
+// A lost write leaves a stale page in the file. The test saves the file after each of many random operations,
+// and then reverts each page of the final file to each older version. Open must reject the file, or return the
+// right data if the page was unused.
 func TestBoltDetectsLostWrite(t *testing.T) {
 	const metas = 2
 	dir := memdir.New(t)
@@ -196,6 +212,9 @@ func TestBoltDetectsLostWrite(t *testing.T) {
 }
 
 // A page with the entries of an earlier leader at the same indexes has valid checksums.
+//
+// The test replaces the entries of term 1 with those of term 2, and then copies old pages over their
+// successors.
 func TestBoltRejectsEntriesOfPreviousLeader(t *testing.T) {
 	for name, n := range map[string]uint64{"in one page of many": 300, "in the only page": 20} {
 		dir := t.TempDir()
@@ -211,13 +230,13 @@ func TestBoltRejectsEntriesOfPreviousLeader(t *testing.T) {
 		require.NoError(t, err)
 		o := original{log: entries(1, n, 2)}
 		rejections := 0
-		for at := 2 * pageSize; at < len(intact); at += pageSize {
-			for from := 2 * pageSize; from < len(earlier); from += pageSize {
+		for at := metaPages * pageSize; at < len(intact); at += pageSize {
+			for from := metaPages * pageSize; from < len(earlier); from += pageSize {
 				if !isLogPage(intact[at:]) || !isLogPage(earlier[from:]) || !bytes.Equal(firstKey(intact[at:]), firstKey(earlier[from:])) {
 					continue
 				}
 				changed := append([]byte{}, intact...)
-				copy(changed[at+8:at+pageSize], earlier[from+8:]) // all but the page's id
+				copy(changed[at+flagsAt:at+pageSize], earlier[from+flagsAt:]) // all but the page's id
 				require.NoError(t, os.WriteFile(path, changed, 0o600))
 				rejected, err := o.check(t, dir)
 				if err != nil {
@@ -236,7 +255,7 @@ func TestBoltRejectsEntriesOfPreviousLeader(t *testing.T) {
 
 // isLogPage reports whether a page is a leaf page with entries.
 func isLogPage(page []byte) bool {
-	return page[8] == 2 && page[10] > 1 && len(firstKey(page)) == 8
+	return page[flagsAt] == leafFlag && page[countAt] > 1 && len(firstKey(page)) == 8
 }
 
 // firstKey returns the first key of a leaf page.
@@ -257,8 +276,8 @@ func TestBoltDetectsBranchPageCorruption(t *testing.T) {
 	intact, err := os.ReadFile(path)
 	require.NoError(t, err)
 	rejections := 0
-	for page := 2 * pageSize; page < len(intact); page += pageSize {
-		if intact[page+8] != 1 {
+	for page := metaPages * pageSize; page < len(intact); page += pageSize {
+		if intact[page+flagsAt] != branchFlag {
 			continue
 		}
 		for at := page; at < page+120; at += testsize.Pick(1, 4) {

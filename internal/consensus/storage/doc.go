@@ -2,6 +2,17 @@
 // handles disks that fail, hang, fill up or return wrong data. [Open] opens the stores; [Inspect]
 // reads the directory of a stopped node without changing it.
 //
+// # Terms
+//
+//   - A backend stores the log and the vote in one of two formats: the file raft.db, or the directory wal.
+//   - The metadata record is stored with every write. It has the vote, the range of the log, and the checksums
+//     at both ends of that range.
+//   - The fail-stop is a switch that all stores share. The first failure "trips" it, which stops the node.
+//   - The watchdog ends the process if a disk operation hangs.
+//   - The reserve is free disk space that ordinary writes leave untouched. The disk counts as full below it.
+//   - "raft" is the library hashicorp/raft. Tags such as RW33 name our workarounds for its behavior, which
+//     docs/internals/raft-workarounds.md lists.
+//
 // # Guarantees
 //
 // Data that is read is exactly what was written, or there is a [*CorruptError] with the file,

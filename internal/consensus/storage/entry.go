@@ -11,7 +11,10 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// The format of an entry, numbers big-endian:
+// This file defines how both backends store a raft.Log. Each entry includes the checksum of the one before it, so
+// an intact entry that is left over from an overwritten part of the log is detected too.
+//
+// The format, with sizes in bytes and big-endian numbers:
 //
 //	previous  4  checksum of the entry before; 0 for the first of a log
 //	checksum  4  CRC-32C of the index as 8 bytes, previous, and what follows
@@ -29,7 +32,7 @@ const (
 	entryAppendedAt = 17
 	entryLengthAt   = 25
 
-	entryHeader = 29
+	entryHeader = 29 // the size of all fields before the data
 	noTime      = math.MinInt64
 )
 
@@ -60,7 +63,7 @@ func encodeEntry(log *raft.Log, previous uint32) ([]byte, error) {
 
 // sumEntry computes the checksum that the entry v must have at index.
 func sumEntry(index uint64, v []byte) uint32 {
-	var head [12]byte
+	var head [8 + 4]byte // the index, and the field "previous"
 	binary.BigEndian.PutUint64(head[:], index)
 	copy(head[8:], v[:entrySumAt])
 	return crc32.Update(crc32.Checksum(head[:], castagnoli()), castagnoli(), v[entryTermAt:])

@@ -30,7 +30,7 @@ type faulty struct {
 	failWrite, failRead int32
 	failMode            failMode
 
-	writes, reads, after atomic.Int32
+	writes, reads, writesAfterFailure atomic.Int32
 }
 
 type failMode int
@@ -45,7 +45,7 @@ const (
 func (f *faulty) Write(c storage.LogChange) error {
 	n := f.writes.Add(1)
 	if n > f.failWrite {
-		f.after.Add(1)
+		f.writesAfterFailure.Add(1)
 	}
 	if n != f.failWrite {
 		return f.Backend.Write(c)
@@ -71,7 +71,7 @@ func (f *faulty) Read(index uint64) ([]byte, error) {
 type model struct {
 	log     []*raft.Log
 	vote    vote
-	covered uint64
+	covered uint64 // the index of the newest snapshot
 }
 
 // last is the index of the last entry.
@@ -81,34 +81,34 @@ func (m *model) last() uint64 { return m.log[len(m.log)-1].Index }
 func (m *model) step(r *rand.Rand, s *storage.Stores) (model, error) {
 	next := *m
 	switch r.IntN(8) {
-	case 0:
+	case 0: // start a new term
 		next.vote.current = m.vote.current + 1 + uint64(r.IntN(3))
 		return next, setTerm(s, next.vote.current)
-	case 1:
+	case 1: // vote
 		next.vote.term, next.vote.candidate = m.vote.current, fmt.Sprintf("n%d", r.IntN(5))
 		return next, castVote(s, next.vote.term, next.vote.candidate)
-	case 2:
+	case 2: // take a snapshot
 		next.covered = m.log[r.IntN(len(m.log))].Index
 		if next.covered < m.covered {
 			return *m, nil
 		}
 		_, err := takeSnapshot(s, next.covered, m.vote.current, r.IntN(2000))
 		return next, err
-	case 3:
+	case 3: // delete the entries that the snapshot covers, but never the last one
 		high := min(m.covered, m.last()-1)
 		if high < m.log[0].Index {
 			return *m, nil
 		}
 		next.log = m.log[high-m.log[0].Index+1:]
 		return next, s.Logs.DeleteRange(0, high)
-	case 4:
+	case 4: // delete up to three entries at the end
 		low := m.last() - min(m.last()-1, uint64(r.IntN(3)))
 		if low <= m.covered || low <= m.log[0].Index {
 			return *m, nil
 		}
 		next.log = m.log[: low-m.log[0].Index : low-m.log[0].Index]
 		return next, s.Logs.DeleteRange(low, m.last())
-	default:
+	default: // append
 		more := entries(m.last()+1, m.last()+1+uint64(r.IntN(5)), m.vote.current)
 		next.log = append(m.log[:len(m.log):len(m.log)], more...)
 		return next, s.Logs.StoreLogs(more)
@@ -147,7 +147,7 @@ func testFailStopAfterWriteError(t *testing.T) {
 			after, err = before.step(r, s)
 		}
 		checkFailStop(t, s, err, &failed)
-		if n := f.after.Load(); n > 0 {
+		if n := f.writesAfterFailure.Load(); n > 0 {
 			t.Errorf("seed %d: %d writes after the failure, want 0", seed, n)
 		}
 		reopened := open(t, config(t, crashCopy(t, dir)))
@@ -322,6 +322,7 @@ func testFailStopCallsOnFailureFirst(t *testing.T) {
 		cfg.Wrap = func(m storage.Backend) storage.Backend { inner.Backend = m; f.failWrite = 99; return f }
 		s := open(t, cfg)
 		require.NoError(t, s.Logs.StoreLogs(entries(1, 9, 1)))
+		// One write hangs in the backend, while two reads fail and OnFailure blocks.
 		inner.hang.Store(&hang)
 		returned := make(chan error, 3)
 		go func() { returned <- setTerm(s, 7) }()
@@ -360,7 +361,7 @@ func TestBoltDiscardsTornTransaction(t *testing.T) {
 	s := openWithDeletionHook(t, dir, func() { states = append(states, read()) })
 	before := model{log: entries(1, 30, 1)}
 	require.NoError(t, s.Logs.StoreLogs(before.log))
-	second := 0
+	secondTransactions := 0
 	for seed := range uint64(testsize.Pick(60, 12)) {
 		r := rand.New(rand.NewPCG(seed, 4))
 		states = [][]byte{read()}
@@ -370,6 +371,8 @@ func TestBoltDiscardsTornTransaction(t *testing.T) {
 		crash := crashCopy(t, dir)
 		for n := range states[1:] {
 			for try := range 6 {
+				// Try 0 writes transaction n completely, and the others tear it. The change takes effect with
+				// its first transaction, so only tearing that one undoes it.
 				want := &after
 				if n == 0 && try > 0 {
 					want = &before
@@ -382,12 +385,12 @@ func TestBoltDiscardsTornTransaction(t *testing.T) {
 				}
 				closeStores(t, reopened)
 			}
-			second += n
+			secondTransactions += n
 		}
 		before = after
 	}
-	if second < testsize.Pick(5, 1) {
-		t.Errorf("only %d changes had two transactions", second)
+	if secondTransactions < testsize.Pick(5, 1) {
+		t.Errorf("only %d changes had two transactions", secondTransactions)
 	}
 }
 
@@ -399,7 +402,7 @@ func tear(r *rand.Rand, old, written []byte, all bool) []byte {
 	state := make([]byte, len(written))
 	copy(state, old)
 	for at := 0; at < len(written); at += sector {
-		if all || at >= metas && r.IntN(2) == 0 {
+		if all || (at >= metas && r.IntN(2) == 0) {
 			copy(state[at:at+sector], written[at:])
 		}
 	}

@@ -12,23 +12,20 @@ import (
 	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
-// freeSpace rejects writes that need more space while the disk is nearly full, so that neither
-// bbolt nor a snapshot gets ENOSPC.
+// freeSpace rejects writes while the disk is nearly full, so that they do not fail with ENOSPC. The log and the
+// snapshot store call admit before they write.
 //
-// bbolt does not recover from ENOSPC. The error of a commit does not say whether writing a data
-// page, an fsync, or writing the meta page has failed. After a failed data page, the disk is
-// unchanged, and bbolt only reads the whole file again to find its free pages. After a failed
-// fsync, written pages are lost although the kernel still returns them. After a failed meta
-// page, later transactions build on the one that was reported as failed. So any error of bbolt
-// trips the fail-stop, ENOSPC too, and the process restarts from what is on the disk. bbolt's
-// MaxSize does not help: it limits one file, but other files fill the disk too.
+// A rejected write is harmless, but a failed one is not. When a commit of bbolt fails, we cannot tell what has
+// reached the disk, so the node has to stop. bbolt's MaxSize does not help, because other files fill the disk
+// too.
 //
-// Between two checks of the disk, written bytes are subtracted from the free space twice, since
-// bbolt copies the pages that it changes.
+// With the defaults, the disk becomes "full" when less than the reserve of 64 MiB is free, and stays full until
+// 80 MiB are. Votes are still written meanwhile. If other programs use up the reserve too, freeSpace makes room
+// for votes by deleting the ballast, a file of 4 MiB that exists only for this purpose.
 type freeSpace struct {
 	dir  string
-	free func(dir string) (uint64, error)
-	// reserve is the free space that writes need, unless twice the largest batch is more.
+	free func(dir string) (uint64, error) // asks the file system for its free bytes
+	// reserve is the configured reserve. [freeSpace.neededLocked] returns the effective one.
 	reserve uint64
 	logger  hclog.Logger
 	metrics *metrics
@@ -44,14 +41,17 @@ type freeSpace struct {
 	mu        sync.Mutex
 	checkedAt time.Time
 	left      uint64 // the free space at the last check, less what was written since
-	largest   uint64 // the largest batch
-	fault     error  // of the last check
+	largest   uint64 // the size of the largest write so far
+	checkErr  error  // the error of the last check
 }
 
 const (
-	checkInterval   = 200 * time.Millisecond
-	defaultReserve  = 64 << 20
+	checkInterval  = 200 * time.Millisecond
+	defaultReserve = 64 << 20
+	// A write is assumed to use twice its size, because bbolt copies the pages that it changes.
 	copiesOfAChange = 2
+	// unknownFree is the value of lastFree before the first successful check.
+	unknownFree = math.MaxUint64
 )
 
 func newFreeSpace(cfg Config, m *metrics, w *watchdog) *freeSpace {
@@ -64,7 +64,7 @@ func newFreeSpace(cfg Config, m *metrics, w *watchdog) *freeSpace {
 		watchdog: w,
 		ballast:  &ballast{dir: cfg.Dir},
 	}
-	s.lastFree.Store(math.MaxUint64)
+	s.lastFree.Store(unknownFree)
 	return s
 }
 
@@ -75,7 +75,9 @@ func (s *freeSpace) admit(size uint64) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.largest = max(s.largest, size)
-	if s.left < s.neededLocked()+copiesOfAChange*size || time.Since(s.checkedAt) >= checkInterval {
+	// Rely on the estimate in s.left, unless it is old or this write would reach the reserve.
+	reachesReserve := s.left < s.neededLocked()+copiesOfAChange*size
+	if reachesReserve || time.Since(s.checkedAt) >= checkInterval {
 		s.checkLocked()
 	}
 	if s.full.Load() {
@@ -90,7 +92,7 @@ func (s *freeSpace) admit(size uint64) error {
 func (s *freeSpace) exhausted() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.full.Store(true)
+	s.full.Store(true) // so that the check applies the higher threshold
 	s.checkLocked()
 	return s.rejectLocked()
 }
@@ -101,19 +103,20 @@ func (s *freeSpace) rejectLocked() error {
 	return &FullError{Dir: s.dir, Free: s.left, Reserve: needed + slack(needed)}
 }
 
+// neededLocked returns the free space below which the disk is full. It always has room for the largest write.
 func (s *freeSpace) neededLocked() uint64 { return max(s.reserve, copiesOfAChange*s.largest) }
 
-// slack is the extra free space required to leave the full state. It prevents flapping, including
-// when the ballast file is deleted.
+// slack returns the extra free space that is required to leave the full state, so that the state does not flap.
+// It exceeds the size of the ballast file, so deleting that file is never enough.
 func slack(needed uint64) uint64 { return max(needed/4, 2*ballastBytes) }
 
-// checkLocked determines the free space.
+// checkLocked measures the free space, and decides whether the disk is full.
 func (s *freeSpace) checkLocked() {
 	end := s.watchdog.begin(opFreeSpace)
 	free, err := s.free(s.dir)
 	end()
 	s.checkedAt = time.Now()
-	s.fault = err
+	s.checkErr = err
 	if err != nil {
 		s.full.Store(false)
 		return
@@ -130,7 +133,7 @@ func (s *freeSpace) checkLocked() {
 
 // freeBytes returns the free space at the last check, for a metric; NaN if it is unknown.
 func (s *freeSpace) freeBytes() float64 {
-	if free := s.lastFree.Load(); free < math.MaxUint64 {
+	if free := s.lastFree.Load(); free != unknownFree {
 		return float64(free)
 	}
 	return math.NaN()
@@ -158,29 +161,31 @@ func (s *freeSpace) monitor(logged string) string {
 	left := s.left
 	needed := s.neededLocked()
 	full := s.full.Load()
-	fault := s.fault
+	checkErr := s.checkErr
 	s.mu.Unlock()
 
-	state := ""
+	problem := ""
 	switch {
-	case fault != nil:
-		state = fmt.Sprintf("cannot determine free disk space: %v", fault)
+	case checkErr != nil:
+		problem = fmt.Sprintf("cannot determine free disk space: %v", checkErr)
 	case full:
-		state = "disk full: rejecting writes until space is freed"
+		problem = "disk full: rejecting writes until space is freed"
 	}
 
-	if state != logged && state != "" {
-		s.logger.Warn(state, "dir", s.dir, "free", left, "reserve", needed)
+	if problem != logged && problem != "" {
+		s.logger.Warn(problem, "dir", s.dir, "free", left, "reserve", needed)
 	}
-	if state == "" && logged != "" {
+	if problem == "" && logged != "" {
 		s.logger.Info("disk space is available again", "dir", s.dir, "free", left)
 	}
-	if fault == nil {
+	if checkErr == nil {
 		s.monitorBallast(left, needed, full)
 	}
-	return state
+	return problem
 }
 
+// monitorBallast deletes the ballast file when the disk has almost no space left. It creates the file again
+// once that cannot make the disk full.
 func (s *freeSpace) monitorBallast(left, needed uint64, full bool) {
 	switch {
 	case left < ballastBytes/2:

@@ -16,8 +16,15 @@ import (
 	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
-const reserve = 64 << 20
+const (
+	reserve = 64 << 20 // the default of Config.Reserve
+	plenty  = 1 << 40  // free bytes
+	// untilNextCheck is a little longer than the interval at which the free space is measured.
+	untilNextCheck = 250 * time.Millisecond
+)
 
+// Below the reserve, new entries and snapshots are rejected, and so is deleting a suffix, which new entries
+// would follow. Votes and deleting a prefix still work.
 func TestFullDiskRejectsOnlyGrowth(t *testing.T) {
 	forEachKind(t, testFullDiskRejectsOnlyGrowth)
 }
@@ -25,7 +32,7 @@ func TestFullDiskRejectsOnlyGrowth(t *testing.T) {
 func testFullDiskRejectsOnlyGrowth(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		var free atomic.Uint64
-		free.Store(1 << 40)
+		free.Store(plenty)
 		dir := t.TempDir()
 		cfg := config(t, dir)
 		cfg.Free = func(string) (uint64, error) { return free.Load(), nil }
@@ -34,7 +41,7 @@ func testFullDiskRejectsOnlyGrowth(t *testing.T) {
 		_, err := takeSnapshot(s, 5, 1, 8)
 		require.NoError(t, err)
 		free.Store(reserve - 1)
-		time.Sleep(250 * time.Millisecond)
+		time.Sleep(untilNextCheck)
 		for operation, err := range map[string]error{
 			"StoreLogs": s.Logs.StoreLogs(entries(10, 12, 1)),
 			"Append":    s.Logs.Append(entries(10, 12, 1), func() { t.Error("Append accepted entries on a full disk") }),
@@ -56,12 +63,12 @@ func testFullDiskRejectsOnlyGrowth(t *testing.T) {
 		checkLog(t, s.Logs, entries(6, 9, 1))
 
 		free.Store(reserve + 1) // hysteresis: resuming needs more than the reserve
-		time.Sleep(250 * time.Millisecond)
+		time.Sleep(untilNextCheck)
 		if !s.Full() {
 			t.Error("Full() = false just above the reserve, want true")
 		}
 		free.Store(2 * reserve)
-		time.Sleep(250 * time.Millisecond)
+		time.Sleep(untilNextCheck)
 		var lastWhenAccepted uint64
 		require.NoError(t, s.Logs.Append(entries(10, 12, 1), func() { lastWhenAccepted, _ = s.Logs.LastIndex() }))
 		require.EqualValues(t, 9, lastWhenAccepted, "Append must accept entries before it writes them")
@@ -137,6 +144,7 @@ func TestReserveGrowsWithBatchSize(t *testing.T) {
 	}
 }
 
+// The ballast file of 4 MiB is deleted when less than 2 MiB are free. It returns only well above the reserve.
 func TestBallastIsDeletedAndRecreated(t *testing.T) {
 	forEachKind(t, testBallastIsDeletedAndRecreated)
 }
@@ -144,7 +152,7 @@ func TestBallastIsDeletedAndRecreated(t *testing.T) {
 func testBallastIsDeletedAndRecreated(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		var free atomic.Uint64
-		free.Store(1 << 40)
+		free.Store(plenty)
 		cfg := config(t, t.TempDir())
 		cfg.Free = func(string) (uint64, error) { return free.Load(), nil }
 		s := open(t, cfg)
@@ -152,7 +160,7 @@ func testBallastIsDeletedAndRecreated(t *testing.T) {
 			t.Helper()
 			time.Sleep(time.Second)
 			info, err := os.Stat(filepath.Join(cfg.Dir, storage.BallastFile))
-			if (err == nil) != want || want && info.Size() != 4<<20 {
+			if (err == nil) != want || (want && info.Size() != 4<<20) {
 				t.Errorf("Stat(ballast) = %v, %v; want exists: %t", info, err, want)
 			}
 		}
@@ -163,7 +171,7 @@ func testBallastIsDeletedAndRecreated(t *testing.T) {
 		checkBallast(false)
 		free.Store(5 << 20)
 		checkBallast(false)
-		free.Store(1 << 40)
+		free.Store(plenty)
 		checkBallast(true)
 		closeStores(t, s)
 	})

@@ -16,9 +16,9 @@ type Contents struct {
 func CheckGap(dir string, e Contents) error {
 	gap := GapError{Dir: dir, From: e.Snapshot + 1, Snapshot: e.Snapshot}
 	switch {
-	case e.Last > e.Snapshot && e.First > e.Snapshot+1:
+	case e.Last > e.Snapshot && e.First > e.Snapshot+1: // for example, a snapshot up to 9 and a log from 12
 		gap.To = e.First - 1
-	case max(e.Last, e.Snapshot) < e.SnapshotIndex:
+	case max(e.Last, e.Snapshot) < e.SnapshotIndex: // a newer snapshot was lost, and the log does not reach it
 		gap.From = max(e.Last, e.Snapshot) + 1
 		gap.To = e.SnapshotIndex
 	default:

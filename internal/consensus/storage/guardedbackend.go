@@ -68,7 +68,8 @@ func (g *guardedBackend) reserveSpace(c LogChange, next *metadata) (bool, error)
 	err := g.call(opPreallocate, func() error {
 		err := g.preallocate(c)
 		if errors.Is(err, syscall.ENOSPC) {
-			enough, err = false, nil
+			enough = false
+			err = nil // nothing was written, so this must not trip the fail-stop
 		}
 		return err
 	})
@@ -93,7 +94,7 @@ func (g *guardedBackend) call(op string, do func() error) error {
 	if err == nil {
 		return nil
 	}
-	if g.closed.Load() {
+	if g.closed.Load() { // a concurrent Close may have caused the error
 		return ErrClosed
 	}
 	return g.failStop.trip(op, err)

@@ -88,6 +88,7 @@ func entry(index, term uint64) *raft.Log {
 	return &raft.Log{Index: index, Term: term, Data: fmt.Appendf(nil, "entry %d of term %d", index, term), AppendedAt: time.Unix(int64(index), 5)}
 }
 
+// entries returns the entries from first to last, inclusive. Their content depends only on index and term.
 func entries(first, last, term uint64) []*raft.Log {
 	var logs []*raft.Log
 	for i := first; i <= last; i++ {
@@ -137,7 +138,8 @@ func compareLog(logs raft.LogStore, want []*raft.Log) error {
 	return nil
 }
 
-// vote has the values that raft reads before it votes.
+// vote has the values that raft reads before it votes: the current term, and the term and candidate of its last
+// vote.
 type vote struct {
 	current, term uint64
 	candidate     string

@@ -55,11 +55,12 @@ func Inspect(dir string) (*Report, error) {
 
 	contents := Contents{First: report.First, Last: report.Last, SnapshotIndex: report.Covered}
 	for i := range found {
-		verifySnapshot(snapshotDir, &found[i])
-		if _, corrupt := errors.AsType[*CorruptError](found[i].Corruption); found[i].Corruption != nil && !corrupt {
-			return nil, found[i].Corruption
+		verifySnapshot(snapshotDir, &found[i]) // stores its error in Corruption
+		verifyErr := found[i].Corruption
+		if _, corrupt := errors.AsType[*CorruptError](verifyErr); verifyErr != nil && !corrupt {
+			return nil, verifyErr // an I/O error
 		}
-		if found[i].Corruption == nil && contents.Snapshot == 0 {
+		if verifyErr == nil && contents.Snapshot == 0 { // the first usable snapshot is the newest
 			contents.Snapshot = found[i].Index
 		}
 	}
@@ -74,6 +75,7 @@ func Inspect(dir string) (*Report, error) {
 	return report, nil
 }
 
+// read copies the range of the log and the vote from a scan that has found the metadata record.
 func (r *Report) read(scanned *scanResult) {
 	meta := scanned.metadata
 	r.First = meta.first

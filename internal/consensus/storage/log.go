@@ -6,7 +6,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// LogStore is a raft.LogStore that tells when it has accepted a write.
+// LogStore is a raft.LogStore that reports when a write has passed all checks, so that the caller can continue
+// while the disk syncs.
 type LogStore interface {
 	raft.LogStore
 	// Append is StoreLogs, but calls accepted before it writes. After that, it cannot return a
@@ -18,8 +19,12 @@ type LogStore interface {
 // without a gap: an append or a deletion that would leave one trips the fail-stop, since it
 // shows a bug in raft's use of the log.
 //
-// After raft has installed a snapshot that is ahead of the log, the next append leaves a gap (RW32). The
-// entries before the gap are in the snapshot, and are deleted in the same change.
+// There is one exception (RW32). If a follower has the entries 1 to 5 and installs a snapshot up to 100, raft
+// appends 101 next. The store then deletes 1 to 5 in the same change.
+//
+// Each write also stores an updated copy of the [metadata] record, called next below. Its first and last are the
+// range of the log. Each entry includes the checksum of its predecessor, and the record has both ends of that
+// chain: sumBeforeFirst and lastSum. All four are 0 if the log is empty.
 //
 // It is safe for concurrent use. Reads do not wait for writes.
 type logStore struct {
@@ -75,8 +80,8 @@ func (l *logStore) Append(logs []*raft.Log, accepted func()) error {
 		return l.store.failStop.trip(opAppend, err)
 	}
 
-	// A leader stores a configuration in its own write, and adopts it even if that fails (RW33). So it is written
-	// to the reserve, or the node stops.
+	// A leader appends a change of the cluster's members as a single entry, and raft adopts the change even if
+	// that write fails (RW33). So a full disk must not reject this entry: it uses the reserve.
 	isLeaderConfiguration := len(logs) == 1 && logs[0].Type == raft.LogConfiguration && l.isLeader()
 	if !isLeaderConfiguration {
 		if err := l.admit(c, next); err != nil {
@@ -106,6 +111,7 @@ func (l *logStore) admit(c LogChange, next *metadata) error {
 		return err
 	}
 
+	// l.space only estimates. The wal backend also allocates the space, and can find that it is gone.
 	enough, err := l.guard.reserveSpace(c, next)
 	if err == nil && !enough {
 		err = l.space.exhausted()
@@ -113,20 +119,22 @@ func (l *logStore) admit(c LogChange, next *metadata) error {
 	return err
 }
 
-// appendLocked returns the change that appends logs, and the new metadata record.
+// appendLocked returns the change that appends logs, and the new metadata record. It writes nothing.
 func (l *logStore) appendLocked(logs []*raft.Log) (LogChange, *metadata, error) {
 	c := LogChange{}
 	next := *l.store.metadata()
 	if begin := logs[0].Index; next.last == 0 || begin != next.last+1 {
-		if begin == 0 || begin <= next.last || begin > next.snapshotIndex+1 {
+		overwrites := begin <= next.last
+		leavesGap := begin > next.snapshotIndex+1 // no snapshot has the entry before begin
+		if begin == 0 || overwrites || leavesGap {
 			return c, nil, fmt.Errorf("entry %d does not follow entry %d, and snapshots end at %d",
 				begin, next.last, next.snapshotIndex)
 		}
 		// The log is empty, or a snapshot covers the gap. Start over at begin.
 		c.Delete = Range{next.first, next.last}
 		next.first = begin
-		next.before = 0
-		next.sum = 0
+		next.sumBeforeFirst = 0
+		next.lastSum = 0
 		next.last = begin - 1
 	}
 
@@ -134,13 +142,13 @@ func (l *logStore) appendLocked(logs []*raft.Log) (LogChange, *metadata, error) 
 		if log.Index != next.last+1 {
 			return c, nil, fmt.Errorf("entry %d does not follow entry %d", log.Index, next.last)
 		}
-		v, err := encodeEntry(log, next.sum)
+		v, err := encodeEntry(log, next.lastSum)
 		if err != nil {
 			return c, nil, err
 		}
 		c.Put = append(c.Put, Entry{log.Index, v})
 		next.last = log.Index
-		next.sum = entrySum(v)
+		next.lastSum = entrySum(v)
 	}
 	return c, &next, nil
 }
@@ -166,6 +174,7 @@ func (l *logStore) DeleteRange(low, high uint64) error {
 	case low == meta.first && high <= meta.snapshotIndex:
 		return l.deleteFrontLocked(high)
 	case high == meta.last:
+		// The entries that replace these cannot be rejected, so check now whether the disk is full.
 		if err := l.space.admit(0); err != nil {
 			return err
 		}
@@ -184,8 +193,8 @@ func (l *logStore) deleteFrontLocked(high uint64) error {
 	if high == next.last {
 		next.first = 0
 		next.last = 0
-		next.before = 0
-		next.sum = 0
+		next.sumBeforeFirst = 0
+		next.lastSum = 0
 		return l.store.write(c, &next)
 	}
 
@@ -195,7 +204,7 @@ func (l *logStore) deleteFrontLocked(high uint64) error {
 	}
 
 	next.first = high + 1
-	next.before = entrySum(v)
+	next.sumBeforeFirst = entrySum(v)
 	return l.store.write(c, &next)
 }
 
@@ -206,15 +215,15 @@ func (l *logStore) deleteEndLocked(low uint64) error {
 	if low == next.first {
 		next.first = 0
 		next.last = 0
-		next.before = 0
-		next.sum = 0
+		next.sumBeforeFirst = 0
+		next.lastSum = 0
 	} else {
 		v, err := l.store.entryLocked(low - 1)
 		if err != nil {
 			return err
 		}
 		next.last = low - 1
-		next.sum = entrySum(v)
+		next.lastSum = entrySum(v)
 	}
 
 	if err := l.store.write(c, &next); err != nil {

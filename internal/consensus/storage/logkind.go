@@ -12,6 +12,9 @@ import (
 	"github.com/leasenode/leasenode/internal/consensus/storage/wal"
 )
 
+// This file finds, creates and opens the log in a data directory, in either of its two formats. bolt.go and
+// wal.go implement them.
+
 // LogKind is the format of a log. The zero value means the format of the existing log, or
 // [LogBolt] for a new one.
 type LogKind string
@@ -98,7 +101,7 @@ func createLog(cfg Config) (string, LogKind, error) {
 	}
 
 	path := filepath.Join(cfg.Dir, kind.name())
-	if cfg.Initialized {
+	if cfg.Initialized { // the node had a log before, so it has lost data
 		return "", "", &CorruptError{File: path, Location: "directory entry", Problem: "file is missing"}
 	}
 
@@ -121,9 +124,11 @@ func createLog(cfg Config) (string, LogKind, error) {
 	return path, kind, nil
 }
 
-// LogFiles returns the relative paths of the log's files in a data directory. If they are
-// copied in this order while no entry is written, the copy is consistent: the marker, which can
-// lag behind the segments, comes first.
+// LogFiles returns the relative paths of the log's files in a data directory. If they are copied in this order
+// while no entry is written, the copy is consistent.
+//
+// A wal directory has a marker file, which names a record that the other files must contain. The marker comes
+// first, so that its copy is never newer than theirs.
 func LogFiles(dir string) ([]string, error) {
 	path, kind, err := FindLog(dir)
 	if err != nil {
@@ -143,7 +148,7 @@ func LogFiles(dir string) ([]string, error) {
 	var files []string
 	for _, e := range entries {
 		file := filepath.Join(name, e.Name())
-		if e.Name() == wal.MarkerName { // it is written some time after the segments
+		if e.Name() == wal.MarkerName {
 			files = slices.Insert(files, 0, file)
 			continue
 		}
@@ -176,7 +181,10 @@ func openKind(path string, kind LogKind) (*opened, error) {
 // checkLinked returns a [*CorruptError] if path no longer names the opened file. Writes to that file
 // still succeed, but a restart would not find them.
 func checkLinked(path string, opened os.FileInfo) error {
-	if now, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) || err == nil && !os.SameFile(now, opened) {
+	current, err := os.Stat(path)
+	deleted := errors.Is(err, fs.ErrNotExist)
+	replaced := err == nil && !os.SameFile(current, opened)
+	if deleted || replaced {
 		return &CorruptError{
 			File:     path,
 			Location: "directory entry",

@@ -14,9 +14,9 @@ import (
 type metadata struct {
 	// first and last are the range of the log, both 0 if it is empty.
 	first, last uint64
-	// before is the checksum of the entry before first, sum that of the last one; both 0 if the
-	// log is empty.
-	before, sum uint32
+	// Each entry includes the checksum of its predecessor. These are the two ends of that chain: the checksum
+	// of the entry before first, and that of the last entry. Both are 0 if the log is empty.
+	sumBeforeFirst, lastSum uint32
 	// snapshotIndex is the index of the newest snapshot that was ever finished on this node.
 	snapshotIndex uint64
 	// stable holds the keys and values of raft's stable store.
@@ -28,19 +28,19 @@ func (m *metadata) hasEntry(index uint64) bool { return Range{m.first, m.last}.h
 
 // The format of a metadata record, with sizes in bytes and big-endian numbers:
 //
-//	format         1
-//	first          8
-//	last           8
-//	before         4
-//	sum            4
-//	snapshotIndex  8
-//	stable         each key and its value, ascending by key; both are preceded by a length of 2 bytes
+//	format          1
+//	first           8
+//	last            8
+//	sumBeforeFirst  4
+//	lastSum         4
+//	snapshotIndex   8
+//	stable          each key and its value, ascending by key; both are preceded by a length of 2 bytes
 //
 // The backend makes sure that the record is the newest one: for raft.db, see seal.
 
 const (
 	metadataFormat     = 1
-	metadataFixedBytes = 33
+	metadataFixedBytes = 33 // all fields before stable
 	// maxStableBytes limits a key and a value. raft has three short ones.
 	maxStableBytes = 4096
 )
@@ -49,8 +49,8 @@ func (m *metadata) encode() []byte {
 	b := append(make([]byte, 0, 256), metadataFormat) // enough for a term and a vote
 	b = binary.BigEndian.AppendUint64(b, m.first)
 	b = binary.BigEndian.AppendUint64(b, m.last)
-	b = binary.BigEndian.AppendUint32(b, m.before)
-	b = binary.BigEndian.AppendUint32(b, m.sum)
+	b = binary.BigEndian.AppendUint32(b, m.sumBeforeFirst)
+	b = binary.BigEndian.AppendUint32(b, m.lastSum)
 	b = binary.BigEndian.AppendUint64(b, m.snapshotIndex)
 	for _, key := range slices.Sorted(maps.Keys(m.stable)) {
 		b = binary.BigEndian.AppendUint16(b, uint16(len(key)))
@@ -70,12 +70,12 @@ func decodeMetadata(b []byte) (*metadata, error) {
 	}
 
 	m := &metadata{
-		first:         binary.BigEndian.Uint64(b[1:]),
-		last:          binary.BigEndian.Uint64(b[9:]),
-		before:        binary.BigEndian.Uint32(b[17:]),
-		sum:           binary.BigEndian.Uint32(b[21:]),
-		snapshotIndex: binary.BigEndian.Uint64(b[25:]),
-		stable:        map[string][]byte{},
+		first:          binary.BigEndian.Uint64(b[1:]),
+		last:           binary.BigEndian.Uint64(b[9:]),
+		sumBeforeFirst: binary.BigEndian.Uint32(b[17:]),
+		lastSum:        binary.BigEndian.Uint32(b[21:]),
+		snapshotIndex:  binary.BigEndian.Uint64(b[25:]),
+		stable:         map[string][]byte{},
 	}
 	for b = b[metadataFixedBytes:]; len(b) > 0; {
 		var key, value []byte

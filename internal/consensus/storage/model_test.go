@@ -76,7 +76,7 @@ func testStoresMatchModel(t *testing.T) {
 				require.NoError(rt, os.CopyFS(dir, os.DirFS(crashDir)))
 				s = reopen()
 			},
-			"": func(rt *rapid.T) {
+			"": func(rt *rapid.T) { // rapid runs this check after every action
 				require.NoError(rt, m.compare(t, s))
 				if err := s.Logs.GetLog(last+1, &raft.Log{}); err == nil {
 					rt.Fatal("GetLog(last+1) succeeded, want an error")

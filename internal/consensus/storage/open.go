@@ -37,7 +37,7 @@ type Config struct {
 	// immediately. It must not block or use the disk, not even to log: the error was already
 	// logged, if that was possible.
 	OnHang func(error)
-	// IsLeader reports whether the node is raft's leader, even if it has not opened its term yet.
+	// IsLeader reports whether the node is raft's leader, from the moment at which it wins the election.
 	// It is called for each configuration entry, and must not block.
 	IsLeader func() bool
 
@@ -89,12 +89,12 @@ type Stores struct {
 	guard     *guardedBackend
 	store     *store
 	snapshots *snapshotStore
-	checkLog  func() error
+	checkLog  func() error // fails if a file of the log was deleted or replaced
 
-	stop    chan struct{}
-	wg      sync.WaitGroup
-	closing sync.Once
-	closed  error
+	stop      chan struct{}
+	wg        sync.WaitGroup
+	closeOnce sync.Once
+	closeErr  error
 }
 
 // Open verifies and opens the storage in a directory. It returns an error, with nothing
@@ -130,8 +130,9 @@ func (s *Stores) open(cfg Config) error {
 	return s.metrics.register(s)
 }
 
-// checkFilesLoop notices every second if another process has deleted what a restart needs. The log
-// cannot be replaced, so that is a failure. A snapshot can: see [Stores.SnapshotBytes].
+// checkFilesLoop checks every second whether another process has deleted files that a restart needs. A deleted
+// log stops the node. A deleted snapshot only makes [Stores.SnapshotBytes] return 0, because the node can take
+// another.
 func (s *Stores) checkFilesLoop() {
 	for {
 		select {
@@ -147,6 +148,8 @@ func (s *Stores) checkFilesLoop() {
 	}
 }
 
+// openLog opens the backend, and builds s.Logs and s.Stable on it. Both go through one [store], which holds the
+// metadata record, and one [guardedBackend], which applies the watchdog and the fail-stop.
 func (s *Stores) openLog(cfg Config) error {
 	path, kind, err := findOrCreateLog(cfg)
 	if err != nil {
@@ -176,6 +179,7 @@ func (s *Stores) openLog(cfg Config) error {
 	return nil
 }
 
+// openSnapshots opens s.Snapshots, and checks that no entries are missing between the snapshots and the log.
 func (s *Stores) openSnapshots(cfg Config) error {
 	var err error
 	s.snapshots, err = openSnapshots(cfg, s)
@@ -197,13 +201,14 @@ func (s *Stores) openSnapshots(cfg Config) error {
 	if err := CheckGap(cfg.Dir, contents); err != nil {
 		return err
 	}
-	if contents.Snapshot <= contents.SnapshotIndex {
+	if contents.Snapshot <= contents.SnapshotIndex { // the metadata record knows of the newest usable snapshot
 		return nil
 	}
 
-	// The process crashed before it stored the snapshot's index, and perhaps before it synced the checksum.
+	// The last steps of taking a snapshot are to sync its checksum file, and to store its index in the metadata
+	// record. The previous process crashed before it had completed them, so repeat both.
 	if err := writeSum(filepath.Join(s.snapshots.dir, usable[0].ID)); err != nil {
-		return s.snapshots.check(err)
+		return s.snapshots.tripOnDiskFailure(err)
 	}
 	return s.store.setSnapshotIndex(contents.Snapshot)
 }
@@ -226,13 +231,13 @@ func (s *Stores) Err() error { return s.failStop.failure() }
 // Close waits for the calls in progress, closes the files, and returns when all goroutines have
 // ended. While the disk hangs, it does not return. Shut raft down first. It is idempotent.
 func (s *Stores) Close() error {
-	s.closing.Do(func() {
+	s.closeOnce.Do(func() {
 		close(s.stop)
 		s.wg.Wait()
 		if s.guard != nil {
-			s.closed = s.guard.Close()
+			s.closeErr = s.guard.Close()
 		}
 		s.metrics.unregister()
 	})
-	return s.closed
+	return s.closeErr
 }

@@ -9,8 +9,9 @@ import (
 	"io"
 )
 
-// pages reads a bbolt file without bbolt. A walk reads no page twice, and checks each number
-// before it uses it. bbolt can safely open a file that passes.
+// pages reads raft.db without bbolt, which can crash or loop on a corrupt file. [pages.walk] visits the keys, and
+// verifies the file's structure on the way: it reads no page twice, and checks each offset before it uses it.
+// bbolt can safely open a file that passes.
 //
 // A bbolt file is a B+ tree of pages of one size. Pages 0 and 1 are meta pages, which transactions write
 // alternately. The newer one points to the root tree, whose values are buckets. Each bucket is another tree.
@@ -39,6 +40,7 @@ type pages struct {
 	seen []bool
 }
 
+// boltMeta has the fields of a meta page that a walk needs.
 type boltMeta struct {
 	pageSize uint64
 	root     uint64
@@ -48,21 +50,33 @@ type boltMeta struct {
 }
 
 const (
-	boltMagic     = 0xED0CDAED
-	boltVersion   = 2
-	pageHeader    = 16
-	metaBytes     = 64
-	elementBytes  = 16
-	bucketHeader  = 16
-	flagBranch    = 1
-	flagLeaf      = 2
-	elementBucket = 1
-	minPageSize   = 1 << 10
-	maxPageSize   = 1 << 24
-	maxDepth      = 64
-	metaPages     = 2
-	minPages      = 4  // the size of a new file
-	metaSumAt     = 56 // the offset of the checksum in a meta
+	boltMagic   = 0xED0CDAED
+	boltVersion = 2
+
+	// The sizes of the structures above, in bytes.
+	pageHeader   = 16
+	metaBytes    = 64
+	elementBytes = 16
+	bucketHeader = 16
+
+	flagBranch    = 1 // in a page's header
+	flagLeaf      = 2 // in a page's header
+	elementBucket = 1 // the flags of a leaf element whose value is a bucket
+
+	// Limits on plausible values.
+	minPageSize = 1 << 10
+	maxPageSize = 1 << 24
+	maxDepth    = 64
+	metaPages   = 2
+	minPages    = 4 // the size of a new file
+
+	// The offsets of the fields in a meta.
+	metaVersionAt     = 4
+	metaPageSizeAt    = 8
+	metaRootAt        = 16
+	metaEndAt         = 40
+	metaTransactionAt = 48
+	metaSumAt         = 56
 )
 
 // visit is called for each key and value of a bucket, ascending by key.
@@ -90,11 +104,12 @@ func openPages(r io.ReaderAt, path string, size int64) (*pages, error) {
 		p.meta = second
 	}
 
+	// Transactions write the two pages alternately, so their numbers must be consecutive.
 	older := min(first.transaction, second.transaction)
 	if first.pageSize != second.pageSize || older != p.meta.transaction-1 {
 		return nil, p.corrupt("offset 0", "meta pages do not match")
 	}
-	if have := uint64(size) / p.meta.pageSize; p.meta.end < minPages || have < p.meta.end {
+	if filePages := uint64(size) / p.meta.pageSize; p.meta.end < minPages || filePages < p.meta.end {
 		return nil, p.corrupt(
 			fmt.Sprintf("offset %d", size),
 			fmt.Sprintf("unexpected end of file, expected %d pages of %d bytes", p.meta.end, p.meta.pageSize),
@@ -112,6 +127,7 @@ func (p *pages) corruptPage(id uint64, format string, args ...any) error {
 	return p.corrupt(fmt.Sprintf("page %d (offset %d)", id, id*p.meta.pageSize), fmt.Sprintf(format, args...))
 }
 
+// readMeta reads and verifies the meta page at a byte offset.
 func (p *pages) readMeta(offset uint64) (boltMeta, error) {
 	location := fmt.Sprintf("offset %d", offset)
 	var b [pageHeader + metaBytes]byte
@@ -124,17 +140,17 @@ func (p *pages) readMeta(offset uint64) (boltMeta, error) {
 	_, _ = sum.Write(m[:metaSumAt])
 	order := binary.NativeEndian
 	switch {
-	case order.Uint32(m) != boltMagic || order.Uint32(m[4:]) != boltVersion:
+	case order.Uint32(m) != boltMagic || order.Uint32(m[metaVersionAt:]) != boltVersion:
 		return boltMeta{}, p.corrupt(location, "not a leasenode log file")
 	case sum.Sum64() != order.Uint64(m[metaSumAt:]):
 		return boltMeta{}, p.corrupt(location, "checksum mismatch in the meta page")
 	}
 
 	found := boltMeta{
-		pageSize:    uint64(order.Uint32(m[8:])),
-		root:        order.Uint64(m[16:]),
-		end:         order.Uint64(m[40:]),
-		transaction: order.Uint64(m[48:]),
+		pageSize:    uint64(order.Uint32(m[metaPageSizeAt:])),
+		root:        order.Uint64(m[metaRootAt:]),
+		end:         order.Uint64(m[metaEndAt:]),
+		transaction: order.Uint64(m[metaTransactionAt:]),
 	}
 	if found.pageSize < minPageSize || found.pageSize > maxPageSize {
 		return boltMeta{}, p.corrupt(location, "invalid page size")
@@ -159,13 +175,13 @@ type selection int
 
 const (
 	allKeys selection = iota
-	lastKey
+	lastKey           // only the highest key, under which the metadata record is stored
 )
 
 // start returns the first selected element of a page with count elements.
 func (s selection) start(count int) int {
 	if s == lastKey {
-		return max(count-1, 0)
+		return max(count-1, 0) // an empty page has no last element
 	}
 	return 0
 }
@@ -193,8 +209,9 @@ func (p *pages) bucket(e leafElement, keys selection, do visit) error {
 		return p.tree(span{page: root, keys: keys}, each)
 	}
 
+	// A small bucket has no page of its own. Its only leaf is stored in the value.
 	inline := boltPage{id: e.page, b: e.value[bucketHeader:]}
-	if len(inline.b) < pageHeader || inline.number() != 0 || inline.flags() != flagLeaf {
+	if len(inline.b) < pageHeader || inline.storedID() != 0 || inline.flags() != flagLeaf {
 		return p.corruptPage(e.page, "invalid bucket %q", e.key)
 	}
 	return p.leaf(span{page: e.page, keys: keys}, inline, each)
@@ -218,14 +235,15 @@ func (s span) allows(key, previous []byte) bool {
 	return len(key) > 0 && s.has(key) && bytes.Compare(previous, key) < 0
 }
 
+// boltPage is the content b of a page, which was read from the location id. storedID is what its header claims.
 type boltPage struct {
 	id uint64
 	b  []byte
 }
 
-func (page boltPage) number() uint64 { return binary.NativeEndian.Uint64(page.b) }
-func (page boltPage) flags() uint16  { return binary.NativeEndian.Uint16(page.b[8:]) }
-func (page boltPage) count() int     { return int(binary.NativeEndian.Uint16(page.b[10:])) }
+func (page boltPage) storedID() uint64 { return binary.NativeEndian.Uint64(page.b) }
+func (page boltPage) flags() uint16    { return binary.NativeEndian.Uint16(page.b[8:]) }
+func (page boltPage) count() int       { return int(binary.NativeEndian.Uint16(page.b[10:])) }
 
 // cut returns size bytes of the page at position.
 func (page boltPage) cut(position, size uint64) ([]byte, bool) {
@@ -284,7 +302,7 @@ func (p *pages) load(id uint64) (boltPage, error) {
 	}
 
 	overflow := uint64(binary.NativeEndian.Uint32(page.b[12:]))
-	if page.number() != id || overflow >= p.meta.end-id {
+	if page.storedID() != id || overflow >= p.meta.end-id {
 		return boltPage{}, p.corruptPage(id, "invalid page header")
 	}
 
@@ -324,17 +342,17 @@ func (p *pages) tree(at span, do func(leafElement) error) error {
 // its own up to that of the next child.
 func (p *pages) branch(at span, page boltPage, do func(leafElement) error) error {
 	var children []span
-	var last []byte
+	var previousKey []byte
 	for i := range page.count() {
 		key, child, ok := page.branchElement(i)
-		if !ok || !at.allows(key, last) {
+		if !ok || !at.allows(key, previousKey) {
 			return p.corruptPage(page.id, "invalid element %d", i)
 		}
 		if i > 0 {
 			children[i-1].high = key
 		}
 		children = append(children, span{page: child, low: key, high: at.high, depth: at.depth + 1, keys: at.keys})
-		last = key
+		previousKey = key
 	}
 
 	for _, child := range children[at.keys.start(len(children)):] {
@@ -345,17 +363,18 @@ func (p *pages) branch(at span, page boltPage, do func(leafElement) error) error
 	return nil
 }
 
+// leaf verifies the selected elements of a leaf page, and calls do for each.
 func (p *pages) leaf(at span, page boltPage, do func(leafElement) error) error {
-	var last []byte
+	var previousKey []byte
 	for i := at.keys.start(page.count()); i < page.count(); i++ {
 		e, ok := page.leafElement(i)
-		if !ok || !at.allows(e.key, last) {
+		if !ok || !at.allows(e.key, previousKey) {
 			return p.corruptPage(page.id, "invalid element %d", i)
 		}
 		if err := do(e); err != nil {
 			return err
 		}
-		last = e.key
+		previousKey = e.key
 	}
 	return nil
 }

@@ -143,6 +143,7 @@ func testRaftContinuesAfterASnapshot(t *testing.T) {
 	apply(t, peers, 10)
 	stopPeers(t, peers)
 
+	// The third node stays down, while the others apply 50 more entries and truncate their logs.
 	peers = startPeers(t, []string{dirs[0], dirs[1], ""})
 	apply(t, peers, 50)
 	for _, p := range peers[:2] {

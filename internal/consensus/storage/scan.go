@@ -16,19 +16,22 @@ type scanResult struct {
 	lastTerm uint64
 
 	path string
-	sum  uint32 // of the entry at verified, or of the one before the first
+	// sum is the checksum that the next entry must name as that of its predecessor.
+	sum uint32
 }
 
 // begin checks the metadata record, which must come before the entries.
-func (s *scanResult) begin(h *metadata) error {
-	if h.last < h.first || (h.first == 0) != (h.last == 0) {
+func (s *scanResult) begin(record *metadata) error {
+	onlyOneIsZero := (record.first == 0) != (record.last == 0) // an empty log has 0 for both
+	if record.last < record.first || onlyOneIsZero {
 		return s.corrupt("metadata record", "invalid index range")
 	}
-	s.metadata = h
-	s.sum = h.before
+	s.metadata = record
+	s.sum = record.sumBeforeFirst
 	return nil
 }
 
+// addEntry checks that an entry has the next index, is intact, and continues the chain of checksums.
 func (s *scanResult) addEntry(index uint64, value []byte) error {
 	if s.metadata == nil {
 		return s.corrupt("metadata record", "record is missing")
@@ -36,7 +39,7 @@ func (s *scanResult) addEntry(index uint64, value []byte) error {
 	expected := s.next()
 	if index != expected {
 		return s.corruptEntry(
-			min(index, expected),
+			min(index, expected), // the surplus entry, or the missing one
 			fmt.Sprintf("found entry %d, expected entry %d; the log spans %d to %d",
 				index, expected, s.metadata.first, s.metadata.last),
 		)
@@ -76,7 +79,7 @@ func (s *scanResult) finish() error {
 			s.next(),
 			fmt.Sprintf("entry is missing; the log spans %d to %d", s.metadata.first, s.metadata.last),
 		)
-	case s.sum != s.metadata.sum:
+	case s.sum != s.metadata.lastSum:
 		return s.corruptEntry(s.metadata.last, "last entry does not match the metadata record")
 	}
 	return nil

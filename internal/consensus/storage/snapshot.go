@@ -21,18 +21,20 @@ import (
 	"github.com/leasenode/leasenode/internal/base/atomicfile"
 )
 
+// This file lists and verifies the snapshots on disk. snapshots.go builds raft's snapshot store on it.
+//
 // Snapshots use the format of raft's FileSnapshotStore: a directory with the state and meta.json,
 // which contains the state's checksum. An additional file holds the checksum of meta.json (RW35).
 // It is written last, so a snapshot without it is incomplete.
 
 const (
-	snapshotsDir  = "snapshots"
-	metaFile      = "meta.json"
-	metaSumFile   = "meta.sum"
-	stateFile     = "state.bin"
-	unfinished    = ".tmp"
-	maxMetaBytes  = 16 << 20
-	snapshotParts = 3
+	snapshotsDir     = "snapshots"
+	metaFile         = "meta.json"
+	metaSumFile      = "meta.sum"
+	stateFile        = "state.bin"
+	unfinishedSuffix = ".tmp" // marks the directory of a snapshot that is being written
+	maxMetaBytes     = 16 << 20
+	snapshotParts    = 3 // the numbers in the name of a snapshot's directory
 )
 
 // Snapshot is a finished snapshot on disk.
@@ -58,7 +60,9 @@ func parseSnapshot(name string) (Snapshot, bool) {
 	var millis int64
 	n, err := fmt.Sscanf(name, "%d-%d-%d", &s.Term, &s.Index, &millis)
 	s.Created = time.UnixMilli(millis)
-	return s, err == nil && n == snapshotParts && name == fmt.Sprintf("%d-%d-%d", s.Term, s.Index, millis)
+	parsed := err == nil && n == snapshotParts
+	// Sscanf ignores trailing text such as ".tmp", so check that the numbers make up the whole name.
+	return s, parsed && name == fmt.Sprintf("%d-%d-%d", s.Term, s.Index, millis)
 }
 
 // HasSnapshots reports whether a data directory has snapshots that a node would start from. It
@@ -150,8 +154,8 @@ func sumMeta(name string, raw []byte) string {
 	return fmt.Sprintf("%08x\n", sum)
 }
 
-// writeSum writes metaSumFile, which completes a snapshot.
-// It does not truncate the file, so repeating it is safe at a crash.
+// writeSum writes metaSumFile, which completes a snapshot. It may be called again for a complete snapshot. It
+// then overwrites the file with the same bytes without truncating it, so a crash meanwhile does no harm.
 func writeSum(dir string) error {
 	raw, err := readBounded(filepath.Join(dir, metaFile))
 	if err != nil {
@@ -175,7 +179,8 @@ func writeSum(dir string) error {
 	return atomicfile.SyncDir(dir)
 }
 
-// verifySnapshot reads and verifies a whole snapshot in dir, and fills in s.
+// verifySnapshot reads and verifies the snapshot s, one of those in dir. It stores any error in s.Corruption.
+// It also sets s.Size and, if the snapshot is usable, s.meta.
 func verifySnapshot(dir string, s *Snapshot) {
 	snapshotDir := filepath.Join(dir, s.ID)
 	meta, crc, err := readSnapshotMeta(snapshotDir)
@@ -197,6 +202,7 @@ func verifySnapshot(dir string, s *Snapshot) {
 	}
 }
 
+// verifyState checks that the file at path has that size and checksum.
 func verifyState(path string, size int64, crc []byte) error {
 	f, err := os.Open(path)
 	if errors.Is(err, os.ErrNotExist) {
@@ -226,4 +232,4 @@ func verifyState(path string, size int64, crc []byte) error {
 }
 
 // isUnfinished reports whether a directory has an unfinished snapshot, by its name.
-func isUnfinished(name string) bool { return strings.HasSuffix(name, unfinished) }
+func isUnfinished(name string) bool { return strings.HasSuffix(name, unfinishedSuffix) }

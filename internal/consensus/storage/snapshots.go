@@ -23,15 +23,19 @@ import (
 // A failed write or fsync trips the fail-stop. If the disk is full, or the process has too many
 // open files, only the snapshot fails, since nothing depends on it before it is finished. Safe
 // for concurrent use.
+//
+// A snapshot is a directory, whose name ends in ".tmp" while it is "unfinished". [sink.Close] has
+// FileSnapshotStore rename it, and then adds a checksum file. A snapshot is "usable" if it has that file and
+// passes verification.
 type snapshotStore struct {
 	inner    *raft.FileSnapshotStore
 	dir      string
-	log      *store
+	log      *store // holds the metadata record, with the index of the newest snapshot
 	failStop *failStop
 	space    *freeSpace
 	logger   hclog.Logger
 	metrics  *metrics
-	verify   func(io.Reader) error // may be nil
+	verify   func(io.Reader) error // [Config].VerifySnapshot; may be nil
 	// newest is the newest usable snapshot, or nil if there is none.
 	newest atomic.Pointer[Snapshot]
 
@@ -47,7 +51,8 @@ const retainedSnapshots = 2
 
 // openSnapshots opens the snapshots in cfg.Dir and deletes unfinished ones of earlier processes.
 func openSnapshots(cfg Config, s *Stores) (*snapshotStore, error) {
-	// prune deletes old snapshots. FileSnapshotStore would count corrupt ones as kept (RW35).
+	// Tell FileSnapshotStore to retain all snapshots, and delete old ones in prune instead. It would count
+	// corrupt snapshots among those that it retains, and could delete the last usable one (RW35).
 	inner, err := raft.NewFileSnapshotStoreWithLogger(cfg.Dir, math.MaxInt, cfg.Logger)
 	if err != nil {
 		return nil, fmt.Errorf("open the snapshots in %s: %w", cfg.Dir, err)
@@ -85,12 +90,12 @@ func (s *snapshotStore) Create(
 		return nil, fmt.Errorf("the snapshot at index %d is older than the newest, at %d", index, newest)
 	}
 
-	// A snapshot that is ahead of the log comes from the leader.
+	// The source is only for metrics. A snapshot that is ahead of the log comes from the leader.
 	source := taken
 	if index > s.log.metadata().last {
 		source = received
 	}
-	if err := s.space.admit(0); err != nil {
+	if err := s.space.admit(0); err != nil { // the disk is already full
 		s.metrics.unfinished(source)
 		return nil, err
 	}
@@ -101,14 +106,14 @@ func (s *snapshotStore) Create(
 	if err != nil {
 		s.removeUnfinishedLocked()
 		s.metrics.unfinished(source)
-		return nil, s.check(err)
+		return nil, s.tripOnDiskFailure(err)
 	}
 	s.writing[inner.ID()] = true
 	return &sink{inner: inner, store: s, source: source, index: index}, nil
 }
 
 // List returns the usable snapshots, newest first, at most two. It reads and verifies all of
-// their content.
+// their content, and updates s.newest.
 func (s *snapshotStore) List() ([]*raft.SnapshotMeta, error) {
 	found, _, err := listSnapshots(s.dir)
 	if err != nil {
@@ -120,7 +125,7 @@ func (s *snapshotStore) List() ([]*raft.SnapshotMeta, error) {
 	s.mu.Unlock()
 	var usable []*raft.SnapshotMeta
 	for i := range found {
-		verifySnapshot(s.dir, &found[i])
+		verifySnapshot(s.dir, &found[i]) // sets either Corruption or meta
 		if found[i].Corruption != nil {
 			s.logCorrupt(&found[i])
 			continue
@@ -174,6 +179,7 @@ func (s *snapshotStore) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, erro
 	}
 	_, state, err := s.inner.Open(id)
 	if err != nil {
+		// FileSnapshotStore's error does not identify corruption, so verify the snapshot to get one that does.
 		found := Snapshot{ID: id, Index: meta.Index, Term: meta.Term}
 		verifySnapshot(s.dir, &found)
 		if found.Corruption != nil {
@@ -184,11 +190,11 @@ func (s *snapshotStore) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, erro
 	return meta, state, nil
 }
 
-// check trips the fail-stop if err is a failure of the disk, and returns the error for the
-// caller.
-func (s *snapshotStore) check(err error) error {
-	var number syscall.Errno
-	if !errors.As(err, &number) {
+// tripOnDiskFailure trips the fail-stop if err comes from a system call, unless that call merely ran out of a
+// resource. It returns the error for the caller.
+func (s *snapshotStore) tripOnDiskFailure(err error) error {
+	var errno syscall.Errno
+	if !errors.As(err, &errno) {
 		return err
 	}
 	for _, transient := range []error{syscall.ENOSPC, syscall.EDQUOT, syscall.EMFILE, syscall.ENFILE, syscall.ENOMEM} {
@@ -208,7 +214,7 @@ func (s *snapshotStore) removeUnfinishedLocked() {
 	}
 
 	for _, name := range others {
-		if !isUnfinished(name) || s.writing[strings.TrimSuffix(name, unfinished)] {
+		if !isUnfinished(name) || s.writing[strings.TrimSuffix(name, unfinishedSuffix)] {
 			continue
 		}
 		// A failed sink of FileSnapshotStore leaves its file open (RW35). Its disk space is freed only
@@ -221,7 +227,7 @@ func (s *snapshotStore) removeUnfinishedLocked() {
 	}
 }
 
-// prune deletes all snapshots that are older than the newest usable ones, corrupt ones too.
+// prune keeps the two newest usable snapshots, and deletes all that are older, whether corrupt or not.
 func (s *snapshotStore) prune() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -269,21 +275,21 @@ func (k *sink) Write(b []byte) (int, error) {
 	}
 	n, err := k.inner.Write(b)
 	if err != nil {
-		return n, k.store.check(err)
+		return n, k.store.tripOnDiskFailure(err)
 	}
 	return n, nil
 }
 
-// Close finishes the snapshot. When it returns nil, the snapshot is durable, and the log can be
-// truncated. A second call returns the same result.
+// Close finishes the snapshot. When it returns nil, the snapshot is durable, and the log can be truncated. A
+// second call returns the same result.
 func (k *sink) Close() error {
 	return k.end(func() error {
 		dir := filepath.Join(k.store.dir, k.ID())
 		if err := k.inner.Close(); err != nil {
-			return k.store.check(err)
+			return k.store.tripOnDiskFailure(err)
 		}
 		if err := k.store.complete(dir); err != nil {
-			return errors.Join(k.store.check(err), os.RemoveAll(dir))
+			return errors.Join(k.store.tripOnDiskFailure(err), os.RemoveAll(dir))
 		}
 		if err := k.store.log.setSnapshotIndex(k.index); err != nil {
 			return err
@@ -318,6 +324,7 @@ func (k *sink) Cancel() error {
 	if k.ended {
 		return nil
 	}
+	// errCanceled makes end clean up as after a failure, and is the result of a later Close.
 	_ = k.end(func() error { return errors.Join(errCanceled, k.inner.Cancel()) })
 	return nil
 }

@@ -220,7 +220,7 @@ func testCheckGap(t *testing.T) {
 	} {
 		err := storage.CheckGap("dir", c.extent)
 		gap, rejected := errors.AsType[*storage.GapError](err)
-		if rejected != (c.from > 0) || rejected && (gap.From != c.from || gap.To != c.to) {
+		if rejected != (c.from > 0) || (rejected && (gap.From != c.from || gap.To != c.to)) {
 			t.Errorf("CheckGap(%s) = %v, want gap %d to %d", c.name, err, c.from, c.to)
 		}
 	}
@@ -253,7 +253,7 @@ func testOpenReportsLostSnapshotAsGap(t *testing.T) {
 		}
 		reopened, err := storage.Open(config(t, copied))
 		gap, rejected := errors.AsType[*storage.GapError](err)
-		if rejected != (c.from > 0) || rejected && (gap.From != c.from || gap.To != c.to) {
+		if rejected != (c.from > 0) || (rejected && (gap.From != c.from || gap.To != c.to)) {
 			t.Errorf("Open() without %v = %v, want gap %d to %d", c.lost, err, c.from, c.to)
 		}
 		if err == nil {

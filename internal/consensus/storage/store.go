@@ -8,8 +8,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// store is shared by the log and the stable store. Both change the same metadata record, which
-// each write replaces.
+// store is the layer between the backend and raft's log store and stable store, which holds the vote. Both of
+// those change the same metadata record, so store serializes their writes. It also verifies each entry that is
+// read.
 type store struct {
 	backend Backend
 	path    string
@@ -60,7 +61,9 @@ func (s *store) entry(index uint64) ([]byte, error) {
 	if v != nil {
 		return v, s.verify(index, v)
 	}
-	// The entry may have been deleted and written again between the two reads.
+
+	// The backend had no entry, but the metadata record says that it should. That is not yet proof of corruption,
+	// because a write may have come between the two reads. Read both again, with writes locked out.
 	s.writing.Lock()
 	defer s.writing.Unlock()
 	return s.entryLocked(index)

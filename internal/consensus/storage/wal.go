@@ -13,7 +13,12 @@ import (
 // WALDir is the name of the [LogWAL] store in a data directory.
 const WALDir = "wal"
 
-// walBackend is the backend on package wal. Each change is one record.
+// walBackend is the [Backend] on package wal, which appends opaque records to a series of files, its
+// "segments".
+//
+// Each [LogChange] is one record, even if it only deletes entries. At startup, all records are replayed into a
+// [walIndex], which says where each entry of the log is stored. A segment is deleted once the index no longer
+// points into it.
 type walBackend struct {
 	dir *wal.Dir
 	log *wal.Log
@@ -24,7 +29,7 @@ type walBackend struct {
 	// record is the buffer in which changes are encoded.
 	record []byte
 
-	mu    sync.RWMutex
+	mu    sync.RWMutex // guards index
 	index *walIndex
 }
 
@@ -35,7 +40,7 @@ const maxReusedBuffer = 1 << 20
 func openWAL(path string) (*opened, error) {
 	dir, err := wal.OpenDir(path)
 	if err != nil {
-		return nil, walInUse(path, err)
+		return nil, walOpenError(path, err)
 	}
 
 	index := &walIndex{}
@@ -55,7 +60,7 @@ func openWAL(path string) (*opened, error) {
 	}
 
 	b := &walBackend{dir: dir, log: log, index: index}
-	log.TruncateBefore(index.needed())
+	log.TruncateBefore(index.oldestNeededSegment())
 	return &opened{
 		backend:     b,
 		path:        path,
@@ -66,7 +71,7 @@ func openWAL(path string) (*opened, error) {
 	}, nil
 }
 
-func walInUse(path string, err error) error {
+func walOpenError(path string, err error) error {
 	if errors.Is(err, wal.ErrInUse) {
 		return &inUseError{path}
 	}
@@ -88,7 +93,7 @@ func buildWAL(path string) error {
 func scanWAL(path string) (*scanResult, error) {
 	dir, err := wal.OpenDirReadOnly(path)
 	if err != nil {
-		return &scanResult{}, walInUse(path, err)
+		return &scanResult{}, walOpenError(path, err)
 	}
 	index := &walIndex{}
 	view, err := wal.Scan(dir, index.visit)
@@ -99,16 +104,18 @@ func scanWAL(path string) (*scanResult, error) {
 	return scanned, errors.Join(err, view.Close(), dir.Close())
 }
 
-// scanResultOf verifies the entries of a scanned log. The result includes the metadata record only
-// if it is known to be the newest. If entries are corrupt, the error names the first; those before
-// it are intact.
+// scanResultOf verifies the raft entries in a log whose records [wal.Scan] has replayed into index.
+//
+// That scan continues after a corrupt record. If it has still reached the newest record, we know which entries
+// the log should have, so the error can name the first one that is lost. Otherwise the result has no metadata
+// record, and the error names only the place in the file.
 func scanResultOf(path string, view *wal.ScannedLog, index *walIndex) (*scanResult, error) {
 	scanned := &scanResult{path: path}
 	var corruption *CorruptError
-	if d := view.Corruption; d != nil {
-		corruption = &CorruptError{File: filepath.Join(path, d.Name), Location: "directory entry", Problem: d.Problem}
-		if d.Offset >= 0 {
-			corruption.Location = fmt.Sprintf("offset %d", d.Offset)
+	if found := view.Corruption; found != nil {
+		corruption = &CorruptError{File: filepath.Join(path, found.Name), Location: "directory entry", Problem: found.Problem}
+		if found.Offset >= 0 { // a negative offset stands for the whole file
+			corruption.Location = fmt.Sprintf("offset %d", found.Offset)
 		}
 		if !view.Newest {
 			return scanned, corruption
@@ -118,12 +125,12 @@ func scanResultOf(path string, view *wal.ScannedLog, index *walIndex) (*scanResu
 	if err := scanned.begin(index.metadata); err != nil {
 		return scanned, err
 	}
-	for i := index.metadata.first; i > 0 && i <= index.metadata.last; i++ {
-		p, ok := index.find(i)
+	for i := index.metadata.first; i > 0 && i <= index.metadata.last; i++ { // first is 0 if the log is empty
+		entry, ok := index.find(i)
 		if !ok {
-			return scanned, missing(scanned, i, corruption)
+			return scanned, missingEntryError(scanned, i, corruption)
 		}
-		value, err := view.Read(p.at, int(p.length))
+		value, err := view.Read(entry.at, int(entry.length))
 		if err != nil {
 			return scanned, fmt.Errorf("read entry %d in %s: %w", i, path, err)
 		}
@@ -138,8 +145,8 @@ func scanResultOf(path string, view *wal.ScannedLog, index *walIndex) (*scanResu
 	return scanned, scanned.finish()
 }
 
-// missing returns the error for a missing entry, with the location of the corruption if there is any.
-func missing(scanned *scanResult, index uint64, corruption *CorruptError) error {
+// missingEntryError returns the error for a missing entry, with the location of the corruption if there is any.
+func missingEntryError(scanned *scanResult, index uint64, corruption *CorruptError) error {
 	c := corruptEntry(
 		scanned.path,
 		index,
@@ -160,7 +167,7 @@ func (b *walBackend) Write(c LogChange) error {
 		return ErrClosed
 	}
 
-	record, starts := encodeChange(b.record[:0], c)
+	record, entryOffsets := encodeChange(b.record[:0], c)
 	b.record = record
 	if cap(record) > maxReusedBuffer {
 		b.record = nil
@@ -172,10 +179,10 @@ func (b *walBackend) Write(c LogChange) error {
 	}
 
 	b.mu.Lock()
-	b.index.apply(c, at, starts)
-	needed := b.index.needed()
+	b.index.apply(c, at, entryOffsets)
+	oldestNeeded := b.index.oldestNeededSegment()
 	b.mu.Unlock()
-	b.log.TruncateBefore(needed)
+	b.log.TruncateBefore(oldestNeeded)
 	return nil
 }
 
@@ -197,13 +204,13 @@ func (b *walBackend) Read(index uint64) ([]byte, error) {
 	}
 
 	b.mu.RLock()
-	p, ok := b.index.find(index)
+	entry, ok := b.index.find(index)
 	b.mu.RUnlock()
 	if !ok {
 		return nil, nil
 	}
 
-	value, err := b.log.Read(p.at, int(p.length))
+	value, err := b.log.Read(entry.at, int(entry.length))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil // it was deleted meanwhile
 	}

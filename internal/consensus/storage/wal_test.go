@@ -22,6 +22,8 @@ import (
 	"github.com/leasenode/leasenode/internal/test/testsize"
 )
 
+// The tests run in a subtest named "wal", because [config] takes the kind of log from the test's name.
+
 // walFiles returns the files of the WAL in dir, by name.
 func walFiles(t *testing.T, dir string) map[string][]byte {
 	t.Helper()
@@ -119,7 +121,7 @@ func TestWALDetectsRandomCorruption(t *testing.T) {
 // checkReport fails the test if the report on a corrupt log is wrong.
 func (o *original) checkReport(t *testing.T, r *storage.Report, corruption string) {
 	t.Helper()
-	if r.Term == 0 && r.Last == 0 && r.Verified == 0 {
+	if r.Term == 0 && r.Last == 0 && r.Verified == 0 { // the metadata record was unreadable, so the report claims nothing
 		return
 	}
 	first, last := o.log[0].Index, o.log[len(o.log)-1].Index
@@ -173,6 +175,8 @@ func TestWALDiscardsTornRecord(t *testing.T) {
 			crash = crashCopy(t, dir)
 			written := walFiles(t, crash)
 			for try := range 6 {
+				// Try 0 keeps the whole write. The others keep random blocks of it, which can happen to be all
+				// of them.
 				want := &before
 				state := map[string][]byte{}
 				for name, content := range written {

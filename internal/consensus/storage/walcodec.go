@@ -8,14 +8,17 @@ import (
 	"github.com/leasenode/leasenode/internal/consensus/storage/wal"
 )
 
+// This file has the two parts with which [walBackend] stores a raft log in the append-only files ("segments") of
+// package wal: the encoding of its records, and the index that finds an entry in them.
+//
 // A record of the WAL is one [LogChange]. Sizes are in bytes, and numbers are big-endian:
 //
 //	change = length:4 metadata firstDeleted:8 lastDeleted:8 entry...
 //	entry  = index:8 length:4 value
 
 const (
-	changeFixed = 20
-	entryFixed  = 12
+	changeFixed = 4 + 8 + 8 // the bytes of a change without its metadata and entries
+	entryFixed  = 8 + 4     // the bytes of an entry without its value
 )
 
 // encodeChange appends c to b. starts has the offset of each entry's value in the result.
@@ -42,7 +45,7 @@ func sizeOfChange(c LogChange) int {
 	return size
 }
 
-// decodeChange decodes the change in b, and aliases b.
+// decodeChange is the inverse of encodeChange. The result shares the memory of b.
 func decodeChange(b []byte) (c LogChange, starts []uint32, err error) {
 	errShort := errors.New("the record is truncated")
 	size := len(b)
@@ -81,7 +84,7 @@ func decodeChange(b []byte) (c LogChange, starts []uint32, err error) {
 
 // walIndex maps the indexes of entries to their locations in the WAL. It is not safe for concurrent use.
 type walIndex struct {
-	// base is the index of the entry at locations[0]. A location with segment 0 has no entry.
+	// locations[i] belongs to the entry with index base+i. It is zero for an entry that was lost to corruption.
 	base      uint64
 	locations []location
 	// metadata is the metadata record of the newest change.
@@ -96,7 +99,10 @@ type location struct {
 	length uint32
 }
 
-// visit applies a record that was read.
+// exists reports whether l is the location of an entry. Segments are numbered from 1.
+func (l location) exists() bool { return l.at.Segment > 0 }
+
+// visit replays a record at startup.
 func (x *walIndex) visit(r wal.ScannedRecord) error {
 	c, starts, err := decodeChange(r.Payload)
 	if err != nil {
@@ -123,6 +129,7 @@ func (x *walIndex) apply(c LogChange, at wal.PayloadPosition, starts []uint32) {
 // end returns the index after the last location.
 func (x *walIndex) end() uint64 { return x.base + uint64(len(x.locations)) }
 
+// remove drops the entries in r from the index.
 func (x *walIndex) remove(r Range) {
 	empty := r.First == 0 || len(x.locations) == 0
 	disjoint := r.Last < x.base || r.First >= x.end()
@@ -131,26 +138,26 @@ func (x *walIndex) remove(r Range) {
 	}
 
 	switch {
-	case r.First <= x.base && r.Last+1 >= x.end():
+	case r.First <= x.base && r.Last+1 >= x.end(): // all entries
 		x.locations = nil
-	case r.First <= x.base:
+	case r.First <= x.base: // a prefix
 		x.locations = x.locations[r.Last+1-x.base:]
 		x.base = r.Last + 1
-	case r.Last+1 >= x.end():
+	case r.Last+1 >= x.end(): // a suffix
 		x.locations = x.locations[:r.First-x.base]
-	default:
+	default: // a range in the middle
 		clear(x.locations[r.First-x.base : r.Last+1-x.base])
 	}
 }
 
-// put stores the location of an entry. If its index is far from the others, which happens only
-// with corrupt logs, it replaces them all.
+// put stores the location of an entry. Its index is normally x.end(). In a corrupt log it can be anything, so
+// put fills a small gap with zero locations. It starts over at an index that is before base or far ahead.
 func (x *walIndex) put(index uint64, p location) {
-	const farthest = 1 << 24
+	const maxGap = 1 << 24
 	switch {
-	case len(x.locations) == 0 || index < x.base || index > x.end()+farthest:
+	case len(x.locations) == 0 || index < x.base || index > x.end()+maxGap:
 		x.base = index
-		x.locations = append(x.locations[:0:0], p)
+		x.locations = append(x.locations[:0:0], p) // in a new array
 	case index < x.end():
 		x.locations[index-x.base] = p
 	default:
@@ -165,13 +172,14 @@ func (x *walIndex) find(index uint64) (location, bool) {
 		return location{}, false
 	}
 	p := x.locations[index-x.base]
-	return p, p.at.Segment > 0
+	return p, p.exists()
 }
 
-// needed returns the first segment that has an entry of the log or the newest change.
-func (x *walIndex) needed() uint32 {
+// oldestNeededSegment returns the first segment that must not be deleted: that of the first entry or, in an
+// empty log, that of the newest metadata record.
+func (x *walIndex) oldestNeededSegment() uint32 {
 	for _, p := range x.locations {
-		if p.at.Segment > 0 {
+		if p.exists() {
 			return min(p.at.Segment, x.segment)
 		}
 	}

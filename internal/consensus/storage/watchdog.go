@@ -20,10 +20,10 @@ const (
 // completes calls is not hung, however slow it is: a restart would not help, and all nodes may
 // share the cause.
 //
-// Calls for the log and the vote are watched, but not those for snapshots: these take long on a
-// healthy disk too, and if the disk hangs, so do the others.
+// Calls for the log and the vote are watched. Those for snapshots are not, because they take long on a healthy
+// disk too. If the disk hangs, the next write to the log reveals it.
 type watchdog struct {
-	end     func(error)
+	onHang  func(error)
 	logger  hclog.Logger
 	metrics *metrics
 
@@ -43,7 +43,7 @@ type diskCall struct {
 const logTimeout = 200 * time.Millisecond
 
 func newWatchdog(cfg Config, m *metrics) *watchdog {
-	return &watchdog{end: cfg.OnHang, logger: cfg.Logger, metrics: m, calls: map[*diskCall]struct{}{}}
+	return &watchdog{onHang: cfg.OnHang, logger: cfg.Logger, metrics: m, calls: map[*diskCall]struct{}{}}
 }
 
 // begin is called at the start of an operation, and the returned function at its end.
@@ -109,6 +109,6 @@ func (w *watchdog) fire(hang *HangError) {
 	case <-logged:
 	case <-timer.C:
 	}
-	w.end(hang)
-	<-logged
+	w.onHang(hang)
+	<-logged // reached only if onHang does not exit, as in tests
 }

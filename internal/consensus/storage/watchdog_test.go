@@ -101,6 +101,7 @@ func (p *slowStorage) hangFor(t *testing.T, d time.Duration) time.Duration {
 	return p.hungAt.Sub(began)
 }
 
+// Slow writes do not fire the watchdog, even if they take 59 s each. One that hangs for over a minute does.
 func TestWatchdogFiresAfterOneMinute(t *testing.T) {
 	for _, isLeader := range []bool{false, true} {
 		bubble.Test(t, func(t *testing.T) {

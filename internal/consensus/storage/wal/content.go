@@ -3,7 +3,8 @@ package wal
 // This file finds the records in the blocks of one segment, for [scan]. A record consists of consecutive
 // blocks, its "parts". The header of each says, for example, "record 8, part 0 of 3".
 
-// content is a segment with its data.
+// content is a segment that was read into memory. The embedded segment has its number of blocks, and the seed
+// of their checksums.
 type content struct {
 	*segment
 	raw []byte
@@ -30,12 +31,13 @@ func (c *content) part(number uint32) (header blockInfo, ok bool) {
 	header, ok = openBlock(c.seed, number, c.block(number))
 	valid := ok && header.record > 0 && header.part < header.parts
 	// The record must begin after the segment's first block, and end within the segment.
-	withinSegment := header.part < number && header.parts <= c.blocks-(number-header.part)
+	recordStart := number - header.part
+	withinSegment := header.part < number && header.parts <= c.blocks-recordStart
 	return header, valid && withinSegment
 }
 
-// record returns the complete record that begins at a block, and the record to which it is
-// chained. It returns false if there is none.
+// record reads the record that begins at block at. It returns the header of that block, the payload, and the
+// number and checksum that the previous record must have. It returns false if no complete record begins there.
 func (c *content) record(at uint32) (blockInfo, []byte, link, bool) {
 	header, ok := c.part(at)
 	if !ok || header.part != 0 {
@@ -52,28 +54,30 @@ func (c *content) record(at uint32) (blockInfo, []byte, link, bool) {
 	return header, payload, link{header.record - 1, previous}, ok
 }
 
-// tornAt reports whether the segment ends with a torn write of that record, beginning at block at, and returns
-// how many parts the record should have. Every remaining block must be either zero or the right part of that
-// record, and at least one part must be missing.
+// tornAt reports whether the segment ends with a "torn" record: one whose write a crash has interrupted. From block
+// at onward, every block must be either zero or the right part of the record with that number, and at least one
+// part must be missing. tornAt also returns how many parts the record should have.
 func (c *content) tornAt(at uint32, record uint64) (parts uint32, ok bool) {
-	missing := false
+	hasHole := false
 	for i := at; i < c.used; i++ {
 		if isZero(c.block(i)) {
-			missing = true
+			hasHole = true
 			continue
 		}
 		header, ok := c.part(i)
 		belongs := ok && header.record == record && header.part == i-at
-		sameLength := parts == 0 || header.parts == parts
+		sameLength := parts == 0 || header.parts == parts // parts is 0 until the first part is found
 		if !belongs || !sameLength {
 			return 0, false
 		}
 		parts = header.parts
 	}
-	return parts, missing || c.used < at+parts
+	endIsMissing := c.used < at+parts
+	return parts, hasHole || endIsMissing
 }
 
-// firstBad returns the first block, starting at at, that prevents a complete record there.
+// firstBad locates the corruption when no complete record begins at block at. It returns the first block that
+// is not the expected part. If all are, then the record as a whole is invalid, and it returns at.
 func (c *content) firstBad(at uint32) uint32 {
 	begin, ok := c.part(at)
 	if !ok || begin.part != 0 {

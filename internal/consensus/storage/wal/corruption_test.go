@@ -47,6 +47,8 @@ func newOriginal(t *testing.T) *original {
 		w, at = w.add(t, l, size)
 		const content, header = 492, 12
 		o.last.name = fmt.Sprintf("%08d.seg", at.Segment)
+		// Convert the payload's position to the record's range in the file. A block has 492 bytes of content,
+		// and a record has a header of 12 bytes.
 		o.last.from = int(at.Offset-header) / content * sector
 		o.last.to = o.last.from + (size+header+content-1)/content*sector
 		o.earlier = append(o.earlier, contents(disk))
@@ -184,7 +186,7 @@ func TestScanDetectsMisplacedBlocks(t *testing.T) {
 // A corrupt last segment may have held the newest record, so Scan must not claim to have read it.
 func TestScanDetectsCorruptLastSegment(t *testing.T) {
 	o := newOriginal(t)
-	o.files["mark"] = o.earlier[0]["mark"]
+	o.files["mark"] = o.earlier[0]["mark"] // an old marker, as after a crash
 	o.mustReject(t, o.changed(o.last.name, func(b []byte) []byte { return b[:o.last.from] }), "truncated before the last record")
 	o.mustReject(t, o.changed(o.last.name, func(b []byte) []byte { b[30] ^= 1; return b }), "without its first block")
 }
@@ -232,9 +234,10 @@ func TestScanDetectsFilesOfAnotherLog(t *testing.T) {
 // After a crash the marker lags, and the last record can be torn. Anything else is corruption.
 func TestScanAllowsOnlyLastRecordToBeTorn(t *testing.T) {
 	o := newOriginal(t)
-	o.files["mark"] = o.earlier[0]["mark"]
+	o.files["mark"] = o.earlier[0]["mark"] // an old marker, as after a crash
 	complete := o.written[:len(o.written)-1]
 	blocks := (o.last.to - o.last.from) / sector
+	// Each bit of lost stands for a block of the last record that the crash has kept from being written.
 	for lost := 1; lost < 1<<blocks; lost += testsize.Pick(1, 5) {
 		m := o.changed(o.last.name, func(b []byte) []byte {
 			for i := range blocks {
@@ -272,6 +275,9 @@ func TestScanAllowsOnlyLastRecordToBeTorn(t *testing.T) {
 
 // After a crash, an incomplete record is zeroed and replaced. If the disk loses that write, the
 // old record has valid checksums.
+//
+// The test continues one log in two ways, with records of the same numbers of blocks: block 3, and blocks 4 to
+// 6. It then copies blocks of the first version into the second.
 func TestScanDetectsStaleReplacedRecord(t *testing.T) {
 	disk := newMemFS()
 	l, w := create(t, disk)
@@ -303,7 +309,7 @@ func TestScanDetectsStaleReplacedRecord(t *testing.T) {
 	}
 	for at := 3 * sector; at < 7*sector; at += sector {
 		for _, blocks := range []int{1, 2, 3} {
-			if at+blocks*sector > 7*sector || at < 4*sector && blocks > 1 {
+			if at+blocks*sector > 7*sector || (at < 4*sector && blocks > 1) {
 				continue
 			}
 			end := at + blocks*sector

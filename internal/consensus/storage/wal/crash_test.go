@@ -74,7 +74,7 @@ func runWithCrashes(t *testing.T, seed uint64) (written, *crashes) {
 			}
 		}
 	})
-	segments := []uint32{0, 1}
+	segments := []uint32{0, 1} // the segment of each record, by its number; there is no record 0
 	for range 20 {
 		size := r.IntN([]int{100, 700, 3000, 3000, 9000, 70_000}[r.IntN(6)])
 		var at wal.PayloadPosition
@@ -82,14 +82,14 @@ func runWithCrashes(t *testing.T, seed uint64) (written, *crashes) {
 		c.acknowledged.Store(uint64(len(w)))
 		segments = append(segments, at.Segment)
 		switch r.IntN(4) {
-		case 0:
+		case 0: // perhaps long enough for the marker to be written
 			time.Sleep(time.Duration(r.IntN(400)) * time.Millisecond)
-		case 1:
+		case 1: // give up some old records
 			needed := c.needed.Load()
 			needed += uint64(r.IntN(len(w) - int(needed) + 1))
 			c.needed.Store(needed)
 			l.TruncateBefore(segments[needed])
-		case 2:
+		case 2: // let the background work finish
 			synctest.Wait()
 		}
 	}

@@ -10,7 +10,7 @@ import (
 	"github.com/leasenode/leasenode/internal/base/atomicfile"
 )
 
-// FS is the directory of a log. All operations on the disk go through it.
+// FS is the directory of a log. All operations on the disk go through it, so that tests can simulate crashes.
 type FS interface {
 	// List returns the names of all files.
 	List() ([]string, error)
@@ -38,15 +38,15 @@ type File interface {
 // ErrInUse means that another process, or another part of this one, has the log open.
 var ErrInUse = errors.New("the log is in use")
 
-// Dir is a directory on a real disk.
+// Dir is the [FS] of a directory on a real disk.
 type Dir struct {
 	path string
-	flag int
-	lock *os.File
+	flag int      // for opening existing files: os.O_RDWR or os.O_RDONLY
+	lock *os.File // the locked file, or nil
 
 	// mu is held while a name changes.
 	mu sync.Mutex
-	// used are the files that were opened or created, by their current names.
+	// used are the files that were opened or created, by their current names, for [Dir.CheckFiles].
 	used map[string]os.FileInfo
 }
 
@@ -72,7 +72,8 @@ func CreateDir(path string) (*Dir, error) {
 	return &Dir{path: path, flag: os.O_RDWR}, err
 }
 
-// acquire locks the marker file. A log without one is corrupt, so it needs no lock.
+// acquire locks the log, by locking its marker file. If that file is missing, acquire only checks that the
+// directory exists. [Scan] will report such a log as corrupt, so nobody can write to it.
 func (d *Dir) acquire(lock func(*os.File) error) error {
 	f, err := os.Open(filepath.Join(d.path, MarkerName))
 	if errors.Is(err, os.ErrNotExist) {
@@ -158,8 +159,9 @@ func (d *Dir) Remove(name string) error {
 	return os.Remove(filepath.Join(d.path, name))
 }
 
-// CheckFiles calls check for each file in use, and returns the first error. d renames and removes
-// none of them meanwhile.
+// CheckFiles lets the caller detect that another process has deleted or replaced a file. It calls check with
+// the path of each file in use, and with its information from when it was opened. It returns the first error. d
+// renames and removes no file meanwhile.
 func (d *Dir) CheckFiles(check func(path string, opened os.FileInfo) error) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()

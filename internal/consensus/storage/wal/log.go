@@ -16,17 +16,20 @@ import (
 
 // Log is a log that is open for writing. Call only one of Append, Preallocate and
 // TruncateBefore at a time. Read and Bytes are safe for concurrent use, also with the others.
+//
+// Two goroutines run in the background (preallocate.go). prepareLoop creates the next segment and deletes old
+// ones, and markerLoop updates the marker file.
 type Log struct {
 	files    FS
 	markFile File
-	id       uint64
+	id       uint64 // random; every block's checksum depends on it
 
-	// block is the next free block in the current segment, which is the last of live.
-	// lastRecord is the newest record.
-	block      uint32
+	// nextBlock is the next free block in the current segment, which is the last of live.
+	// lastRecord is the number and the checksum of the newest record.
+	nextBlock  uint32
 	lastRecord link
-	// batch is the buffer in which records are encoded.
-	batch []byte
+	// buffer is where records are encoded.
+	buffer []byte
 
 	// creating is held while a segment is created, or moved from preallocated to live.
 	creating sync.Mutex
@@ -38,10 +41,10 @@ type Log struct {
 	// firstNeeded is the number of the first segment that must not be deleted.
 	firstNeeded atomic.Uint32
 
-	// newest is the newest durable record.
+	// newest is a copy of lastRecord that markerLoop can read concurrently.
 	newest atomic.Pointer[link]
-	// failed is the first failure, after which nothing is written.
-	failed atomic.Pointer[error]
+	// failure is the first failure, after which nothing is written.
+	failure atomic.Pointer[error]
 
 	// prepare wakes prepareLoop, appended wakes markerLoop.
 	prepare, appended, stop chan struct{}
@@ -62,15 +65,16 @@ const (
 // Create creates a log with one record in an empty directory, and returns when it is durable. Use
 // [Scan] and [Open] to open it.
 func Create(files FS, payload []byte) error {
-	id := rand.Uint64() // only distinguishes logs, so it need not be secret
-	parts := partsFor(len(payload))
-	seg, err := createSegment(files, id, 1, max(minBlocks, parts+1))
+	id := rand.Uint64()             // only distinguishes logs, so it need not be secret
+	parts := partsFor(len(payload)) // the number of blocks
+	const firstSegment = 1
+	seg, err := createSegment(files, id, firstSegment, max(minBlocks, firstRecordBlock+parts))
 	if err != nil {
 		return err
 	}
 
-	raw, sum := encodeRecord(nil, seg.seed, 1, link{}, payload)
-	_, err = seg.file.WriteAt(raw, blockBytes)
+	raw, sum := encodeRecord(nil, seg.seed, firstRecordBlock, link{}, payload) // it has no previous record
+	_, err = seg.file.WriteAt(raw, firstRecordBlock*blockBytes)
 	if err == nil {
 		err = seg.file.Sync()
 	}
@@ -85,7 +89,7 @@ func Create(files FS, payload []byte) error {
 		return fmt.Errorf("write the durable marker: %w", err)
 	}
 
-	_, err = f.WriteAt(durableMarker{id, link{1, sum}}.encode(), 0)
+	_, err = f.WriteAt(durableMarker{id, link{number: 1, sum: sum}}.encode(), 0)
 	if err == nil {
 		err = f.Sync()
 	}
@@ -97,57 +101,59 @@ func Create(files FS, payload []byte) error {
 	return nil
 }
 
-// Open opens a scanned log for writing. It takes ownership of v, which must not be used
+// Open opens a scanned log for writing. It takes ownership of scanned, which must not be used
 // afterwards. It zeroes an incomplete record that a crash has left, and makes the others durable.
-// If the log is corrupt, it closes v and returns the [*CorruptError].
-func Open(v *ScannedLog) (*Log, error) {
-	if v.Corruption != nil {
-		return nil, errors.Join(v.Corruption, v.Close())
+// If the log is corrupt, it closes scanned and returns the [*CorruptError].
+func Open(scanned *ScannedLog) (*Log, error) {
+	if scanned.Corruption != nil {
+		return nil, errors.Join(scanned.Corruption, scanned.Close())
 	}
-	if err := v.repair(); err != nil {
-		return nil, errors.Join(err, v.Close())
+	if err := scanned.repair(); err != nil {
+		return nil, errors.Join(err, scanned.Close())
 	}
-	if err := v.persist(); err != nil {
-		return nil, errors.Join(fmt.Errorf("sync the recovered log: %w", err), v.Close())
+	if err := scanned.persist(); err != nil {
+		return nil, errors.Join(fmt.Errorf("sync the recovered log: %w", err), scanned.Close())
 	}
 
+	// scanned.end is the block after the last complete record. Any later segments are empty.
 	l := &Log{
-		files:        v.files,
-		markFile:     v.markFile,
-		id:           v.mark.id,
-		block:        v.end.block,
-		lastRecord:   v.lastRecord,
-		live:         slices.Clone(v.segments[:v.end.segment+1]),
-		preallocated: slices.Clone(v.segments[v.end.segment+1:]),
+		files:        scanned.files,
+		markFile:     scanned.markFile,
+		id:           scanned.mark.id,
+		nextBlock:    scanned.end.block,
+		lastRecord:   scanned.lastRecord,
+		live:         slices.Clone(scanned.segments[:scanned.end.segment+1]),
+		preallocated: slices.Clone(scanned.segments[scanned.end.segment+1:]),
 		prepare:      make(chan struct{}, 1),
 		appended:     make(chan struct{}, 1),
 		stop:         make(chan struct{}),
 	}
-	l.newest.Store(&v.lastRecord)
+	l.newest.Store(&scanned.lastRecord)
 	wakeup.Signal(l.prepare)
 	l.wg.Go(l.prepareLoop)
 	l.wg.Go(l.markerLoop)
 	return l, nil
 }
 
-// repair zeroes an incomplete record, and deletes segments that were not renamed yet.
-func (v *ScannedLog) repair() error {
-	if v.torn != nil {
-		seg := v.segments[v.torn.at.segment]
-		zeros := make([]byte, int64(v.torn.parts)*blockBytes)
-		if _, err := seg.file.WriteAt(zeros, int64(v.torn.at.block)*blockBytes); err != nil {
+// repair removes what a crash has left: it zeroes the blocks of an incomplete ("torn") record, and deletes the
+// temporary files of segments that were being created.
+func (scanned *ScannedLog) repair() error {
+	if scanned.torn != nil {
+		seg := scanned.segments[scanned.torn.at.segment]
+		zeros := make([]byte, int64(scanned.torn.parts)*blockBytes)
+		if _, err := seg.file.WriteAt(zeros, int64(scanned.torn.at.block)*blockBytes); err != nil {
 			return fmt.Errorf("remove an unfinished record: %w", err)
 		}
 	}
 
-	names, err := v.files.List()
+	names, err := scanned.files.List()
 	if err != nil {
 		return fmt.Errorf("list the segments: %w", err)
 	}
 
 	for _, name := range names {
 		if strings.HasSuffix(name, unfinishedSuffix) {
-			if err := v.files.Remove(name); err != nil {
+			if err := scanned.files.Remove(name); err != nil {
 				return fmt.Errorf("remove an unfinished segment: %w", err)
 			}
 		}
@@ -157,12 +163,13 @@ func (v *ScannedLog) repair() error {
 
 // persist makes the log durable as it was scanned and repaired. The last writes of a process that
 // crashed may be only in the page cache.
-func (v *ScannedLog) persist() error {
-	if v.lastRecord.number > v.mark.newest.number {
-		// If the record's sync failed, Linux considers its pages clean until they are written again.
-		file := v.segments[v.end.segment].file
-		raw := make([]byte, int64(v.lastParts)*blockBytes)
-		at := int64(v.end.block-v.lastParts) * blockBytes
+func (scanned *ScannedLog) persist() error {
+	if scanned.lastRecord.number > scanned.mark.newest.number {
+		// The marker does not vouch for the last record, so its sync may have failed. Linux then keeps the data
+		// readable, but no later sync writes it to the disk. Writing the same bytes again fixes that.
+		file := scanned.segments[scanned.end.segment].file
+		raw := make([]byte, int64(scanned.lastParts)*blockBytes)
+		at := int64(scanned.end.block-scanned.lastParts) * blockBytes
 		if _, err := file.ReadAt(raw, at); err != nil {
 			return err
 		}
@@ -171,42 +178,43 @@ func (v *ScannedLog) persist() error {
 		}
 	}
 
-	for _, seg := range v.segments[v.end.segment:] {
+	for _, seg := range scanned.segments[scanned.end.segment:] {
 		if err := seg.file.Sync(); err != nil {
 			return err
 		}
 	}
-	return v.files.Sync()
+	return scanned.files.Sync()
 }
 
 // fail records err if it is the first failure, and returns the first failure.
 func (l *Log) fail(err error) error {
-	l.failed.CompareAndSwap(nil, &err)
-	return *l.failed.Load()
+	l.failure.CompareAndSwap(nil, &err)
+	return *l.failure.Load()
 }
 
 // Append writes a record, and returns the position of its payload when the record is durable.
 // After an error, the record may have been written or not, and all later calls fail.
 func (l *Log) Append(payload []byte) (PayloadPosition, error) {
-	if err := l.failed.Load(); err != nil {
+	if err := l.failure.Load(); err != nil {
 		return PayloadPosition{}, *err
 	}
 	if len(payload) > maxRecordBytes {
 		return PayloadPosition{}, l.fail(fmt.Errorf("record of %d bytes exceeds the limit of %d",
 			len(payload), maxRecordBytes))
 	}
+	// Switch to the next segment if the record does not fit in the current one.
 	if err := l.rotate(partsFor(len(payload))); err != nil {
 		return PayloadPosition{}, l.fail(err)
 	}
 
 	seg := l.current()
-	raw, sum := encodeRecord(l.batch[:0], seg.seed, l.block, l.lastRecord, payload)
-	l.batch = raw
+	raw, sum := encodeRecord(l.buffer[:0], seg.seed, l.nextBlock, l.lastRecord, payload)
+	l.buffer = raw
 	if cap(raw) > maxReusedBuffer {
-		l.batch = nil
+		l.buffer = nil
 	}
 
-	_, err := seg.file.WriteAt(raw, int64(l.block)*blockBytes)
+	_, err := seg.file.WriteAt(raw, int64(l.nextBlock)*blockBytes)
 	if err == nil {
 		err = seg.file.Sync()
 	}
@@ -214,8 +222,9 @@ func (l *Log) Append(payload []byte) (PayloadPosition, error) {
 		return PayloadPosition{}, l.fail(fmt.Errorf("write %s: %w", segmentName(seg.number), err))
 	}
 
-	at := PayloadPosition{seg.number, l.block*contentBytes + recordHeader}
-	l.block += uint32(len(raw) / blockBytes)
+	// An offset counts only the content of blocks, not their headers. The payload follows the record's header.
+	at := PayloadPosition{seg.number, l.nextBlock*contentBytes + recordHeader}
+	l.nextBlock += uint32(len(raw) / blockBytes)
 	l.lastRecord = link{l.lastRecord.number + 1, sum}
 	newest := l.lastRecord
 	l.newest.Store(&newest)
@@ -234,7 +243,7 @@ func (l *Log) current() *segment {
 // error is [fs.ErrNotExist].
 func (l *Log) Read(at PayloadPosition, size int) ([]byte, error) {
 	l.mu.RLock()
-	i := int(at.Segment) - int(l.live[0].number)
+	i := int(at.Segment) - int(l.live[0].number) // segments have consecutive numbers
 	if i < 0 || i >= len(l.live) {
 		l.mu.RUnlock()
 		return nil, fs.ErrNotExist
@@ -242,7 +251,7 @@ func (l *Log) Read(at PayloadPosition, size int) ([]byte, error) {
 	seg := l.live[i]
 	l.mu.RUnlock()
 	b, err := seg.read(at.Offset, size)
-	if errors.Is(err, fs.ErrClosed) {
+	if errors.Is(err, fs.ErrClosed) { // the segment was deleted just now
 		return nil, fs.ErrNotExist
 	}
 	return b, err

@@ -49,6 +49,9 @@ func TestAppendCostsOneWriteAndOneSync(t *testing.T) {
 }
 
 // The marker lags by at most maxMarkerDelay, even under continuous appends.
+//
+// A record of one block is appended every 10 ms, so the marker is at most 20 records behind. The loss of the
+// last 3 goes unnoticed, but that of 25 or more must be detected.
 func TestMarkerLagIsBounded(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		disk := newMemFS()
@@ -214,7 +217,7 @@ func TestReadsAndAppendsAreConcurrent(t *testing.T) {
 				if r == nil {
 					continue
 				}
-				if b, err := l.Read(r.at, len(r.text)); err != nil && !errors.Is(err, fs.ErrNotExist) || err == nil && string(b) != r.text {
+				if b, err := l.Read(r.at, len(r.text)); (err != nil && !errors.Is(err, fs.ErrNotExist)) || (err == nil && string(b) != r.text) {
 					t.Errorf("Read() = %q, %v; want %q", b, err, r.text)
 					return
 				}

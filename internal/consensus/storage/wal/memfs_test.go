@@ -32,12 +32,14 @@ type memFS struct {
 	count map[string]int
 }
 
+// memFile is a file of a memFS. written is the content that a process reads, and durable that as of the last
+// Sync.
 type memFile struct {
 	owner            *memFS
 	written, durable []byte
 	closed           bool
-	// flushable, if set, is written without the data of a failed sync, which Linux keeps readable but
-	// never writes again.
+	// flushable simulates an earlier failed sync, whose data Linux keeps readable but never writes to the disk.
+	// If set, it is the content without that data, and Sync makes it durable instead of written.
 	flushable []byte
 }
 
@@ -86,11 +88,13 @@ func (m *memFS) copied() *memFS {
 	return survived
 }
 
+// put adds a file that is already durable.
 func (m *memFS) put(name string, content []byte) {
 	f := &memFile{owner: m, written: slices.Clone(content), durable: slices.Clone(content)}
 	m.names[name], m.durable[name] = f, f
 }
 
+// crash returns the content after a power failure. The new size and each unsynced sector survive at random.
 func (f *memFile) crash(r *rand.Rand) []byte {
 	survived := slices.Clone(f.durable)
 	if bytes.Equal(survived, f.written) {
@@ -120,7 +124,8 @@ func (m *memFS) begin(op string) error {
 	return nil
 }
 
-func (m *memFS) rename(change func(map[string]*memFile)) {
+// changeNames applies a change to the directory, and records it as not yet durable.
+func (m *memFS) changeNames(change func(map[string]*memFile)) {
 	change(m.names)
 	m.changed = append(m.changed, change)
 }
@@ -138,7 +143,7 @@ func (m *memFS) Create(name string) (wal.File, error) {
 		return nil, err
 	}
 	f := &memFile{owner: m}
-	m.rename(func(names map[string]*memFile) { names[name] = f })
+	m.changeNames(func(names map[string]*memFile) { names[name] = f })
 	return f, nil
 }
 
@@ -163,7 +168,7 @@ func (m *memFS) Rename(from, to string) error {
 		return err
 	}
 	f := m.names[from]
-	m.rename(func(names map[string]*memFile) {
+	m.changeNames(func(names map[string]*memFile) {
 		delete(names, from)
 		names[to] = f
 	})
@@ -183,7 +188,7 @@ func (m *memFS) Remove(name string) error {
 	if m.free >= 0 {
 		m.free += int64(len(f.written))
 	}
-	m.rename(func(names map[string]*memFile) { delete(names, name) })
+	m.changeNames(func(names map[string]*memFile) { delete(names, name) })
 	return nil
 }
 

@@ -11,16 +11,20 @@ import (
 
 // This file keeps slow work out of [Log.Append]. In the background, it creates the next segment before the
 // current one is full, deletes the segments that are no longer needed, and writes the marker.
+//
+// l.live lists the segments in use, and records are appended to the last of them, at l.nextBlock.
+// l.preallocated lists the empty segments that follow. l.mu guards both lists, and is held only briefly, because
+// readers need it. l.creating is held for the whole time that it takes to create a segment.
 
 // rotate switches to the next segment if the current one has no space for that many blocks.
-func (l *Log) rotate(parts uint32) error {
-	if parts <= l.current().blocks-l.block {
+func (l *Log) rotate(recordBlocks uint32) error {
+	if recordBlocks <= l.current().blocks-l.nextBlock {
 		return nil
 	}
 	l.creating.Lock()
 	defer l.creating.Unlock()
 
-	if err := l.createNextLocked(parts); err != nil {
+	if err := l.createNextLocked(recordBlocks); err != nil {
 		return err
 	}
 	l.mu.Lock()
@@ -28,28 +32,29 @@ func (l *Log) rotate(parts uint32) error {
 	l.preallocated = l.preallocated[1:]
 	l.mu.Unlock()
 
-	l.block = 1
+	l.nextBlock = firstRecordBlock
 	wakeup.Signal(l.prepare)
 	return nil
 }
 
-// Preallocate allocates the disk space for a record of size bytes, and for some short ones
-// after it. If it fails, nothing has changed, and the log can still be used.
+// Preallocate allocates the disk space for a record of size bytes. It also leaves reserveBlocks for short
+// records, such as votes, that must be written even if the disk is full. If it fails, nothing has changed, and
+// the log can still be used.
 func (l *Log) Preallocate(size int) error {
-	parts := partsFor(size)
-	if parts+reserveBlocks <= l.current().blocks-l.block {
+	recordBlocks := partsFor(size)
+	if recordBlocks+reserveBlocks <= l.current().blocks-l.nextBlock {
 		return nil
 	}
 	l.creating.Lock()
 	defer l.creating.Unlock()
-	return l.createNextLocked(parts)
+	return l.createNextLocked(recordBlocks)
 }
 
 // createNextLocked ensures that there is a next segment with space for the given blocks plus a
 // reserve for short records. If the disk cannot fit the usual size, it creates the smallest
 // sufficient segment.
-func (l *Log) createNextLocked(parts uint32) error {
-	need := 1 + parts + reserveBlocks // the first block identifies the segment
+func (l *Log) createNextLocked(recordBlocks uint32) error {
+	need := firstRecordBlock + recordBlocks + reserveBlocks
 	l.mu.RLock()
 	last := l.live[len(l.live)-1]
 	var next *segment
@@ -61,6 +66,7 @@ func (l *Log) createNextLocked(parts uint32) error {
 		return nil
 	}
 
+	// A segment is usually twice as large as the previous one, within limits.
 	doubled := min(maxBlocks, max(minBlocks, 2*last.blocks))
 	usual := max(need, doubled)
 	created, err := createSegment(l.files, l.id, last.number+1, usual)
@@ -100,7 +106,7 @@ func (l *Log) prepareLoop() {
 		case <-l.prepare:
 		}
 		l.creating.Lock()
-		_ = l.createNextLocked(0)
+		_ = l.createNextLocked(0) // no record is waiting, so any size will do
 		l.creating.Unlock()
 		for more := true; more; {
 			more = l.removeOldest()
@@ -152,7 +158,7 @@ func (l *Log) markerLoop() {
 // writeMarker records the newest record in the marker file. Like a failed append, an error is fatal
 // to the log.
 func (l *Log) writeMarker() error {
-	if err := l.failed.Load(); err != nil {
+	if err := l.failure.Load(); err != nil { // nothing is written after a failure
 		return nil
 	}
 	_, err := l.markFile.WriteAt(durableMarker{l.id, *l.newest.Load()}.encode(), 0)

@@ -15,19 +15,23 @@ import "fmt"
 // A torn record is harmless only at the very end of the log, and only beyond the marker, which is a file that
 // names a record known to be durable. The scan continues after corruption, and visits the intact records that
 // follow.
+//
+// It collects its results in the embedded ScannedLog. lastRecord is the last complete record so far, whose
+// number is 0 before the first. end is the block after it, and torn is the torn record, if there is one.
+// mark.newest is the record that the marker names.
 type scan struct {
 	*ScannedLog
 	visit Visit
-	// lost means that there was corruption after the last complete record, so records are missing
-	// before the next one.
-	lost bool
-	// partial means that a segment or a part of one is missing. It may have had the newest record.
-	partial bool
+	// afterCorruption is set from a corruption until the next complete record. Records may be missing in
+	// between.
+	afterCorruption bool
+	// segmentsIncomplete means that a segment or a part of one is missing. It may have had the newest record.
+	segmentsIncomplete bool
 }
 
 // corrupt records corruption. Only the first is kept.
 func (s *scan) corrupt(name string, offset int64, problem string) {
-	s.lost = true
+	s.afterCorruption = true
 	if s.Corruption == nil {
 		s.Corruption = &CorruptError{Name: name, Offset: offset, Problem: problem}
 	}
@@ -52,12 +56,11 @@ func (s *scan) readSegments() error {
 
 // readSegment visits the records of one segment.
 func (s *scan) readSegment(index int, c *content) error {
-	// Block 0 identifies the segment.
-	for at := uint32(1); at < c.blocks; {
-		header, payload, follows, ok := c.record(at)
+	for at := uint32(firstRecordBlock); at < c.blocks; {
+		header, payload, predecessor, ok := c.record(at)
 		switch {
 		case ok:
-			if err := s.addRecord(blockPosition{index, at}, header, payload, follows); err != nil {
+			if err := s.addRecord(blockPosition{index, at}, header, payload, predecessor); err != nil {
 				return err
 			}
 			at += header.parts
@@ -67,7 +70,7 @@ func (s *scan) readSegment(index int, c *content) error {
 		}
 
 		// A crash can tear only one record: the one that directly follows the last complete one.
-		if parts, ok := c.tornAt(at, s.lastRecord.number+1); ok && s.torn == nil && !s.lost {
+		if parts, ok := c.tornAt(at, s.lastRecord.number+1); ok && s.torn == nil && !s.afterCorruption {
 			s.torn = &tornRecord{blockPosition{index, at}, parts}
 			return nil
 		}
@@ -75,14 +78,14 @@ func (s *scan) readSegment(index int, c *content) error {
 		// Anything else is corruption. Skip it, and look for the next complete record.
 		bad := c.firstBad(at)
 		s.corruptBlock(blockPosition{index, bad}, "invalid block")
-		at = max(bad, at+1)
+		at = max(bad, at+1) // a record may begin at the unexpected block, but always advance
 	}
 	return nil
 }
 
 // addRecord checks that a complete record is the next one, and visits it. Each record stores the checksum of
-// its predecessor, which chains them together. follows is what this one says about its predecessor.
-func (s *scan) addRecord(at blockPosition, header blockInfo, payload []byte, follows link) error {
+// its predecessor, which chains them together. predecessor is the number and checksum that this record expects.
+func (s *scan) addRecord(at blockPosition, header blockInfo, payload []byte, predecessor link) error {
 	if s.torn != nil {
 		// The torn record was complete once, since another one follows it.
 		s.corruptBlock(
@@ -100,20 +103,20 @@ func (s *scan) addRecord(at blockPosition, header blockInfo, payload []byte, fol
 	if !first && header.record <= s.lastRecord.number {
 		return nil
 	}
-	if !first && !s.lost && follows.sum != s.lastRecord.sum {
+	if !first && !s.afterCorruption && predecessor.sum != s.lastRecord.sum {
 		s.corruptBlock(at, fmt.Sprintf("broken checksum chain at record %d", header.record))
 	}
 
 	// If the marker names this record, it must have the same checksum.
-	s.lastRecord = link{header.record, sumRecord(follows.sum, header.record, payload)}
+	s.lastRecord = link{header.record, sumRecord(predecessor.sum, header.record, payload)}
 	if s.lastRecord.number == s.mark.newest.number && s.lastRecord.sum != s.mark.newest.sum {
 		s.corruptBlock(at, fmt.Sprintf("record %d does not match %s", header.record, MarkerName))
 	}
 
-	s.lost = false
+	s.afterCorruption = false
 	s.end = blockPosition{at.segment, at.block + header.parts}
 	s.lastParts = header.parts
-	offset := at.block*contentBytes + recordHeader
+	offset := at.block*contentBytes + recordHeader // of the payload, not counting the headers of blocks
 	return s.visit(ScannedRecord{
 		Number:  header.record,
 		At:      PayloadPosition{s.segments[at.segment].number, offset},
@@ -132,7 +135,8 @@ func (s *scan) isNext(at blockPosition, record uint64) bool {
 	return at.segment == 0 && (truncated || record == 1)
 }
 
-// finish checks whether records are missing at the end.
+// finish checks whether records are missing at the end, and decides whether the last record that was visited is
+// certainly the newest.
 func (s *scan) finish() {
 	switch {
 	case s.Corruption != nil && s.markFile == nil: // no marker says where the log should end
@@ -149,5 +153,5 @@ func (s *scan) finish() {
 			fmt.Sprintf("the log ends at record %d, expected %d", s.lastRecord.number, s.mark.newest.number),
 		)
 	}
-	s.Newest = !s.lost && !s.partial
+	s.Newest = !s.afterCorruption && !s.segmentsIncomplete
 }

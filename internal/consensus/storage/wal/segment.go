@@ -11,7 +11,7 @@ type segment struct {
 	number uint32
 	// blocks is the number of blocks, including the first one.
 	blocks uint32
-	seed   uint32
+	seed   uint32 // the initial value of the checksums of its blocks
 	file   File
 }
 
@@ -25,6 +25,15 @@ const (
 	maxBlocks = 16384
 	// zeroBytes is the size of the writes that fill a segment with zeros.
 	zeroBytes = 256 << 10
+	// firstRecordBlock is where the records of a segment begin. Block 0 identifies the segment.
+	firstRecordBlock = 1
+)
+
+// The content of block 0 is a magic string, followed by three numbers at these offsets.
+const (
+	logIDAt         = len(magic)
+	segmentNumberAt = logIDAt + 8
+	blockCountAt    = segmentNumberAt + 4
 )
 
 func segmentName(number uint32) string { return fmt.Sprintf("%08d%s", number, segmentSuffix) }
@@ -39,15 +48,15 @@ func parseSegment(name string) (uint32, bool) {
 
 // createSegment creates an empty segment, and returns when the file and its name are durable. It
 // replaces a segment of that number. If it fails, it tries to delete the incomplete file.
-func createSegment(files FS, id uint64, number, blocks uint32) (*segment, error) {
+func createSegment(files FS, logID uint64, number, blocks uint32) (*segment, error) {
 	unfinished := segmentName(number) + unfinishedSuffix
 	f, err := files.Create(unfinished)
 	if err != nil {
 		return nil, fmt.Errorf("create segment %d: %w", number, err)
 	}
 
-	seg := &segment{number: number, blocks: blocks, seed: seedOf(id, number), file: f}
-	err = seg.fill(id)
+	seg := &segment{number: number, blocks: blocks, seed: seedOf(logID, number), file: f}
+	err = seg.fill(logID)
 	if err == nil {
 		err = files.Rename(unfinished, segmentName(number))
 	}
@@ -61,8 +70,8 @@ func createSegment(files FS, id uint64, number, blocks uint32) (*segment, error)
 	return seg, nil
 }
 
-// fill writes all blocks and makes them durable.
-func (seg *segment) fill(id uint64) error {
+// fill writes zeros to the whole file, which allocates its disk space. It then writes block 0, and syncs.
+func (seg *segment) fill(logID uint64) error {
 	size := int64(seg.blocks) * blockBytes
 	zeros := make([]byte, min(size, zeroBytes))
 	for at := int64(0); at < size; at += int64(len(zeros)) {
@@ -70,41 +79,43 @@ func (seg *segment) fill(id uint64) error {
 			return err
 		}
 	}
-	if _, err := seg.file.WriteAt(encodeSegment(id, seg.number, seg.blocks), 0); err != nil {
+	if _, err := seg.file.WriteAt(encodeSegment(logID, seg.number, seg.blocks), 0); err != nil {
 		return err
 	}
 	return seg.file.Sync()
 }
 
 // encodeSegment returns the first block of a segment. block.go describes its format.
-func encodeSegment(id uint64, number, blocks uint32) []byte {
+func encodeSegment(logID uint64, number, blocks uint32) []byte {
 	b := make([]byte, blockBytes)
 	content := b[blockHeader:]
 	copy(content, magic)
-	binary.BigEndian.PutUint64(content[len(magic):], id)
-	binary.BigEndian.PutUint32(content[len(magic)+8:], number)
-	binary.BigEndian.PutUint32(content[len(magic)+12:], blocks)
-	sealBlock(seedOf(id, number), 0, b, blockInfo{})
+	binary.BigEndian.PutUint64(content[logIDAt:], logID)
+	binary.BigEndian.PutUint32(content[segmentNumberAt:], number)
+	binary.BigEndian.PutUint32(content[blockCountAt:], blocks)
+	sealBlock(seedOf(logID, number), 0, b, blockInfo{}) // adds the checksum; the block belongs to no record
 	return b
 }
 
 // decodeSegment returns the number of blocks of a segment. b is its first block. ok is false if
-// b is corrupt, or does not belong to the log id and the segment number.
-func decodeSegment(id uint64, number uint32, b []byte) (blocks uint32, ok bool) {
-	p, ok := openBlock(seedOf(id, number), 0, b)
+// b is corrupt, or does not belong to that log and that segment.
+func decodeSegment(logID uint64, number uint32, b []byte) (blocks uint32, ok bool) {
+	header, ok := openBlock(seedOf(logID, number), 0, b)
 	content := b[blockHeader:]
-	if !ok || p != (blockInfo{}) || string(content[:len(magic)]) != magic {
+	if !ok || header != (blockInfo{}) || string(content[:len(magic)]) != magic {
 		return 0, false
 	}
-	storedID := binary.BigEndian.Uint64(content[len(magic):])
-	storedNumber := binary.BigEndian.Uint32(content[len(magic)+8:])
-	if storedID != id || storedNumber != number {
+	storedID := binary.BigEndian.Uint64(content[logIDAt:])
+	storedNumber := binary.BigEndian.Uint32(content[segmentNumberAt:])
+	if storedID != logID || storedNumber != number {
 		return 0, false
 	}
-	return binary.BigEndian.Uint32(content[len(magic)+12:]), true
+	return binary.BigEndian.Uint32(content[blockCountAt:]), true
 }
 
-// read returns size bytes of the contents of the blocks, starting at offset.
+// read returns size bytes of the contents of the blocks, starting at offset. A block has a header of 20 bytes
+// and 492 bytes of content, and offset counts only the content. So offset 1,000 is byte 16 of the content of
+// block 2.
 func (seg *segment) read(offset uint32, size int) ([]byte, error) {
 	first := offset / contentBytes
 	skip := int(offset % contentBytes)

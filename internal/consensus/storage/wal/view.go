@@ -9,6 +9,9 @@ import (
 	"slices"
 )
 
+// This file has [Scan], the first step of opening a log. It opens the marker and the segments, and scan.go then
+// reads their records. Corruption does not end a scan: [scan.corrupt] notes it in the result.
+
 // CorruptError means that a file failed verification.
 type CorruptError struct {
 	// Name is the name of the file.
@@ -55,7 +58,7 @@ type ScannedLog struct {
 
 	files    FS
 	markFile File
-	mark     durableMarker
+	mark     durableMarker // the content of markFile
 	// segments are the segments with a valid first block, ascending.
 	segments []*segment
 	// end is the location for the next record. lastRecord is the last complete one, and occupies the
@@ -76,7 +79,7 @@ type blockPosition struct {
 // tornRecord is the location of an incomplete record that a crash has left.
 type tornRecord struct {
 	at    blockPosition
-	parts uint32
+	parts uint32 // the number of blocks that it should have
 }
 
 // Scan reads and verifies the whole log, and calls visit for its records. After corruption it
@@ -148,7 +151,7 @@ func (s *scan) readMarker() error {
 // openSegments opens the segments and verifies their first blocks. That needs the log's ID from
 // the marker.
 func (s *scan) openSegments() error {
-	if s.Corruption != nil {
+	if s.Corruption != nil { // the marker is missing or invalid
 		return nil
 	}
 	names, err := s.files.List()
@@ -167,7 +170,7 @@ func (s *scan) openSegments() error {
 	for i, number := range numbers {
 		if i > 0 && number != numbers[i-1]+1 {
 			s.corrupt(segmentName(numbers[i-1]+1), wholeFile, "file is missing")
-			s.partial = true
+			s.segmentsIncomplete = true
 		}
 		if err := s.openSegment(number); err != nil {
 			return err
@@ -176,6 +179,8 @@ func (s *scan) openSegments() error {
 	return nil
 }
 
+// openSegment checks a segment's first block and its size. It adds the segment to s.segments if any of it can
+// be read.
 func (s *scan) openSegment(number uint32) error {
 	name := segmentName(number)
 	f, err := s.files.Open(name)
@@ -187,7 +192,7 @@ func (s *scan) openSegment(number uint32) error {
 	_, err = f.ReadAt(b, 0)
 	size, sizeErr := f.Size()
 	err = errors.Join(err, sizeErr)
-	if err != nil && !errors.Is(err, io.EOF) {
+	if err != nil && !errors.Is(err, io.EOF) { // a short file is reported as corruption below
 		return errors.Join(fmt.Errorf("read %s: %w", name, err), f.Close())
 	}
 
@@ -196,11 +201,12 @@ func (s *scan) openSegment(number uint32) error {
 	switch {
 	case !ok:
 		s.corrupt(name, 0, "segment does not belong to this log")
-		s.partial = true
+		s.segmentsIncomplete = true
 		return f.Close()
 	case size != expected:
 		s.corrupt(name, min(size, expected), fmt.Sprintf("file has %d bytes, expected %d", size, expected))
-		s.partial = true
+		s.segmentsIncomplete = true
+		// Read only the blocks that the segment both declares and has.
 		blocks = uint32(min(size/blockBytes, int64(blocks), math.MaxUint32))
 		if blocks == 0 {
 			return f.Close()
