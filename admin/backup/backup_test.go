@@ -137,6 +137,7 @@ func TestRestoreOptions(t *testing.T) {
 	second := time.Second
 	month := 31 * 24 * time.Hour
 	negative := -time.Second
+	// Each key is the flag that the error must name. The spaces only make the keys distinct.
 	for field, o := range map[string]backup.Options{
 		" --jump":    {Jump: fsm.MaxBase / 2},            // the backup has epochs
 		"--jump ":    {Now: time.Unix(1_700_000_000, 0)}, // before the backup

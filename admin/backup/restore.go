@@ -12,6 +12,14 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file plans and runs a restore. The old cluster kept granting leases after the backup was taken, so the
+// new one has to guard against two things that the backup does not show:
+//
+//   - Higher epochs. All keys therefore continue above one "base epoch", which must exceed every epoch of the
+//     old cluster.
+//   - Holders that still use their leases. The new cluster therefore grants nothing for a while, the
+//     "hold-off".
+
 const (
 	// MinHoldOff is the minimum default hold-off.
 	MinHoldOff = time.Minute
@@ -22,9 +30,11 @@ const (
 
 // Options configures a restore.
 type Options struct {
-	// Epochs continue above Now in microseconds since 1970. No key is granted a million times a
-	// second, so that orders all restores, unless epochs were ever ahead of the clock. In that case
-	// Jump is required: epochs then continue at least that far above the highest one of the backup.
+	// The base epoch is normally Now, in microseconds since 1970. No key is granted a million times a second,
+	// so epochs that start below that number never catch up with it.
+	//
+	// That does not work if the backup's epochs are already ahead of the clock. The operator must then set
+	// Jump. The base epoch is at least the backup's highest epoch plus Jump.
 	Jump uint64
 	Now  time.Time
 	// HoldOff is how long acquires are rejected after the restore. If nil, it is the longest of
@@ -70,8 +80,9 @@ func Prepare(path string, o Options) (*Restore, error) {
 	}, nil
 }
 
-// PrepareEmpty plans a restore without keys, which only raises the epochs and starts a hold-off.
-// Clients of lostCluster, an optional cluster ID, follow it. Call [Restore.UseSettings] before Run.
+// PrepareEmpty plans a restore for a cluster that was lost without a backup. It has no keys, and only raises
+// the epochs and starts a hold-off. If the ID lostCluster is given, that cluster's clients accept the new one
+// as its successor. Call [Restore.UseSettings] before Run.
 func PrepareEmpty(lostCluster string, o Options) (*Restore, error) {
 	var b fsm.Backup
 	b.ClusterID = lostCluster
@@ -112,12 +123,13 @@ func plan(b fsm.Backup, o Options) (*fsm.RestoreBegin, error) {
 		}
 	}
 
-	// Session IDs continue above the base epoch too.
+	// New session IDs also start above the base epoch, so it must exceed the old ones too.
 	highest := max(b.BaseEpoch, b.HighestEpoch, uint64(b.LastSession))
 	if err := checkJump(b, o, highest); err != nil {
 		return nil, err
 	}
 	begin.BaseEpoch = max(highest+o.Jump, clockEpoch(o.Now))
+	// Record the cluster's ancestry, so that clients of the old cluster accept the new one.
 	begin.Predecessors = b.Predecessors.With(b.ClusterID)
 	return begin, nil
 }
@@ -125,7 +137,7 @@ func plan(b fsm.Backup, o Options) (*fsm.RestoreBegin, error) {
 // checkJump fails if o.Jump is too large, or if it is missing although the clock alone cannot
 // guarantee unused epochs. highest is the highest epoch of the backup.
 func checkJump(b fsm.Backup, o Options, highest uint64) error {
-	// Half of the epochs are left for later restores.
+	// highest plus the jump may reach half of the maximum base epoch. The rest is left for later restores.
 	maxJump := fsm.MaxBase/2 - min(highest, fsm.MaxBase/2)
 	switch {
 	case o.Jump > maxJump:
@@ -143,7 +155,8 @@ func checkJump(b fsm.Backup, o Options, highest uint64) error {
 			Limit: "set, unless you correct the clock",
 		}
 	case highest >= clockEpoch(b.Created):
-		// The backup cannot tell where another restore, perhaps of another backup, continued.
+		// The clock is no upper bound for this cluster's epochs. Only the operator knows how far they have risen
+		// since the backup, perhaps through other restores.
 		return &lease.InvalidError{
 			Field: "--jump",
 			Problem: fmt.Sprintf("is required, because the highest epoch of the backup, %d, was ahead of the clock",
@@ -172,9 +185,13 @@ func (r *Restore) Run(
 	report func(lease.RestoreProgress),
 ) (lease.RestoreProgress, error) {
 	s := sender{ctx: ctx, cluster: c, id: r.id, stepBytes: r.stepBytes, report: report}
-	if err := s.send(fsm.RestoreStep{Begin: r.begin}); err != nil || s.progress.Finished {
+	if err := s.send(fsm.RestoreStep{Begin: r.begin}); err != nil {
 		return s.progress, err
 	}
+	if s.progress.Finished { // an earlier run has completed this restore
+		return s.progress, nil
+	}
+
 	err := r.sendRecords(&s)
 	if err == nil {
 		err = s.send(fsm.RestoreStep{}) // finishes the restore
@@ -182,6 +199,7 @@ func (r *Restore) Run(
 	return s.progress, err
 }
 
+// sendRecords reads the backup a second time, and sends its records.
 func (r *Restore) sendRecords(s *sender) error {
 	if r.path == "" {
 		return nil
@@ -202,10 +220,11 @@ func EndHoldOff(ctx context.Context, c Cluster) (lease.RestoreProgress, error) {
 	return c.Restore(ctx, fsm.EncodeRestoreStep(fsm.RestoreStep{EndHoldOff: true}))
 }
 
-// restoreID derives an ID from the backup and the options other than Now. A resumed restore keeps
-// its original base epoch.
+// restoreID returns the ID by which the cluster recognizes a restore when the command is run again. It depends
+// on the backup and the operator's options, but not on Now. A resumed restore keeps its original base epoch.
 func restoreID(b fsm.Backup, o Options) string {
-	holdOff := time.Duration(-1)
+	const unset = time.Duration(-1)
+	holdOff := unset
 	if o.HoldOff != nil {
 		holdOff = *o.HoldOff
 	}
@@ -220,7 +239,7 @@ type sender struct {
 	id        string
 	stepBytes int
 	report    func(lease.RestoreProgress)
-	progress  lease.RestoreProgress
+	progress  lease.RestoreProgress // the latest response; the cluster has all keys up to its LastKey
 	// next are the records of the next step, and bytes is their approximate size.
 	next  []lease.Record
 	bytes int
@@ -254,13 +273,17 @@ func (r *sender) add(record lease.Record) error {
 	return nil
 }
 
+// flush sends the collected records.
+//
+// The cluster ignores a step unless its After is the last key that the cluster has. That can happen if another
+// process is restoring the same backup. So flush drops the records that the cluster reports having, and sends
+// the rest again.
 func (r *sender) flush() error {
 	for len(r.next) > 0 {
 		before := r.progress.LastKey
 		if err := r.send(fsm.RestoreStep{After: before, Records: r.next}); err != nil {
 			return err
 		}
-		// Another command may restore the same backup at the same time.
 		for len(r.next) > 0 && r.next[0].Key <= r.progress.LastKey {
 			r.next = r.next[1:]
 		}

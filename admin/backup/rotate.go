@@ -29,8 +29,11 @@ func SaveIn(dir string, keep int, write func(io.Writer) error) (path string, b S
 		path = filepath.Join(dir, namePrefix(b)+b.Created.UTC().Format("20060102T150405Z")+".backup")
 		return path
 	})
-	if err != nil || keep == 0 {
+	if err != nil {
 		return path, b, err
+	}
+	if keep == 0 {
+		return path, b, nil
 	}
 	return path, b, deleteOldest(path, namePrefix(b), keep)
 }
@@ -44,7 +47,7 @@ func namePrefix(b Summary) string {
 		if isDigit || isLetter {
 			return r
 		}
-		return -1
+		return -1 // drops the character
 	}, b.ClusterID)
 	return fmt.Sprintf("leasenode-%.8s-", id)
 }
@@ -57,6 +60,7 @@ func deleteOldest(path, prefix string, keep int) error {
 		return err
 	}
 	others = slices.DeleteFunc(others, func(other string) bool { return other == path })
+	// The names sort by time, so the oldest come first. path counts as one of those that remain.
 	excess := max(0, len(others)+1-keep)
 	for _, old := range others[:excess] {
 		err = errors.Join(err, os.Remove(old))

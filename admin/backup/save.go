@@ -12,7 +12,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Save writes a backup to path, verifies it and returns its summary. A regular file is replaced
+// Save calls write to produce a backup, stores it at path, verifies it and returns its summary.
+//
+// A regular file is replaced
 // atomically and durably; a device or pipe is written directly. A PEM file is never replaced,
 // because it may be the only copy of a private key. Symbolic links are followed.
 func Save(path string, write func(io.Writer) error) (Summary, error) {
@@ -58,9 +60,9 @@ func save(dir string, write func(io.Writer) error, target func(Summary) string) 
 	return s, atomicfile.Commit(file, target(s))
 }
 
-// Verify passes the output of write through to the given writer, verifies it as a backup and
-// returns its summary.
-func Verify(to io.Writer, write func(io.Writer) error) (Summary, error) {
+// Verify calls write to produce a backup, copies it to dest, and returns its summary. A goroutine verifies the
+// bytes as they pass, so dest need not be readable.
+func Verify(dest io.Writer, write func(io.Writer) error) (Summary, error) {
 	reader, writer := io.Pipe()
 	type result struct {
 		summary Summary
@@ -72,7 +74,7 @@ func Verify(to io.Writer, write func(io.Writer) error) (Summary, error) {
 		_ = reader.CloseWithError(err) // unblocks the writer; never fails
 		verified <- result{summarize(b), err}
 	}()
-	err := write(io.MultiWriter(to, writer))
+	err := write(io.MultiWriter(dest, writer))
 	_ = writer.CloseWithError(err) // never fails
 	r := <-verified
 	if err != nil {

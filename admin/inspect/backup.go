@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"math"
 	"os"
 	"strings"
 	"time"
@@ -13,9 +12,11 @@ import (
 	"github.com/leasenode/leasenode/fsm"
 )
 
-// WriteBackup writes a backup from the data directory of a stopped node. It applies the whole log,
-// including a possibly uncommitted tail, which is harmless. It fails if the directory has any
+// WriteBackup writes a backup from the data directory of a stopped node. It fails if the directory has any
 // problem.
+//
+// It applies the whole log, including any entries at the end that were never committed. A grant among them is
+// harmless, because a restore ends all leases and raises all epochs.
 func WriteBackup(ctx context.Context, dir string, w io.Writer) (err error) {
 	dirs, err := FindDirs(dir)
 	if err != nil {
@@ -45,19 +46,20 @@ func WriteBackup(ctx context.Context, dir string, w io.Writer) (err error) {
 	return n.writeBackup(ctx, w)
 }
 
+// writeBackup rebuilds the state of n from its snapshot and log, and writes it to w.
 func (n *dataDir) writeBackup(ctx context.Context, w io.Writer) error {
-	if n.empty || n.report == nil || n.identity == nil {
+	if n.empty || n.stored == nil || n.identity == nil { // no data, no log, or no valid identity file
 		if len(n.problems) > 0 {
 			return n.unusable()
 		}
 		return fmt.Errorf("no node data in %s", n.Dir)
 	}
 
-	r, err := n.newReplay(math.MaxUint64)
+	r, err := n.newReplay(endOfLog)
 	if err != nil {
 		return err
 	}
-	if r == nil {
+	if r == nil { // there is nothing to start the replay from
 		return n.unusable()
 	}
 	err = r.finish(ctx)

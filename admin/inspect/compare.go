@@ -9,6 +9,13 @@ import (
 	"slices"
 )
 
+// This file checks that several nodes have the same state. They have stopped at different points in the log, so
+// [examine] takes three steps:
+//
+//   - compareLogs picks the latest log entry that the nodes have in common.
+//   - Each node's log is replayed up to that entry, which sets its [dataDir].digest.
+//   - compareStates compares those digests.
+
 // comparison compares the states of several nodes at one log index.
 type comparison struct {
 	total int // nodes, compared or not
@@ -17,7 +24,7 @@ type comparison struct {
 	nodes    map[string]*dataDir
 	index    uint64
 	omitted  []NotCompared
-	diverged []string
+	diverged []string // the names of the nodes whose digest is not the most common one
 }
 
 // compareLogs finds the highest index at which the nodes can be compared. Uncommitted log tails may
@@ -39,7 +46,7 @@ func compareLogs(ctx context.Context, nodes []*dataDir) (*comparison, error) {
 			c.exclude(names[i], "directory is empty")
 		case n.log == nil:
 			c.exclude(names[i], "log is missing, corrupt, or not contiguous with a snapshot")
-		case n.highest() == 0:
+		case n.lastRebuildable() == 0:
 			c.exclude(names[i], "log is empty")
 		default:
 			c.nodes[names[i]] = n
@@ -59,6 +66,7 @@ func compareLogs(ctx context.Context, nodes []*dataDir) (*comparison, error) {
 		c.checkCommitted(low)
 		c.exclude(c.shortest(), "no log entry in common with the other nodes")
 	}
+	// At most one node is left.
 	for name := range c.nodes {
 		c.exclude(name, "no other node to compare with")
 	}
@@ -87,14 +95,14 @@ func namesOf(nodes []*dataDir) []string {
 	return names
 }
 
-// lowest returns the first index at which the state of n, whose log is intact, can be
-// built.
-func (n *dataDir) lowest() uint64 {
+// firstRebuildable returns the first index at which the state of n can be rebuilt. If its log has been
+// truncated, that is the oldest intact snapshot that the log continues without a gap. n.log must not be nil.
+func (n *dataDir) firstRebuildable() uint64 {
 	if n.log.first == 1 {
 		return 1
 	}
 	low := n.log.first
-	for _, s := range n.report.Snapshots { // newest first
+	for _, s := range n.stored.Snapshots { // newest first
 		if s.Corruption == nil && n.logContinues(s.Index) {
 			low = s.Index
 		}
@@ -102,9 +110,10 @@ func (n *dataDir) lowest() uint64 {
 	return low
 }
 
-// highest returns the last index at which the state of n can be built.
-func (n *dataDir) highest() uint64 {
-	for _, s := range n.report.Snapshots {
+// lastRebuildable returns the last index at which the state of n can be rebuilt: the end of its log or of its
+// newest intact snapshot, whichever is later.
+func (n *dataDir) lastRebuildable() uint64 {
+	for _, s := range n.stored.Snapshots {
 		if s.Corruption == nil {
 			return max(n.log.last, s.Index)
 		}
@@ -115,7 +124,7 @@ func (n *dataDir) highest() uint64 {
 // termAt returns the term of the entry at index; false if n has neither the entry nor a
 // snapshot at it.
 func (n *dataDir) termAt(index uint64) (uint64, bool) {
-	for _, s := range n.report.Snapshots {
+	for _, s := range n.stored.Snapshots {
 		if s.Corruption == nil && s.Index == index {
 			return s.Term, true
 		}
@@ -127,14 +136,14 @@ func (n *dataDir) termAt(index uint64) (uint64, bool) {
 func (c *comparison) overlap() (low, high uint64) {
 	low, high = 1, math.MaxUint64
 	for _, n := range c.nodes {
-		low = max(low, n.lowest())
-		high = min(high, n.highest())
+		low = max(low, n.firstRebuildable())
+		high = min(high, n.lastRebuildable())
 	}
 	return low, high
 }
 
-// termsAt returns the terms of the nodes' entries at index, nil if a node has no entry
-// there.
+// termsAt returns the set of terms that the nodes' entries at index have, so it has one element if they agree.
+// It is nil if a node has no entry there.
 func (c *comparison) termsAt(index uint64) map[uint64]bool {
 	terms := map[uint64]bool{}
 	for _, n := range c.nodes {
@@ -158,9 +167,9 @@ func (c *comparison) latestCommon(low, high uint64) uint64 {
 	return 0
 }
 
-// checkCommitted adds problems if the nodes' entries at low, the start of their overlap,
-// differ in their term. Only nodes that have committed their entry count: a deposed leader can
-// have another one.
+// checkCommitted is called when the nodes agree on no entry, not even on low, the first that they all have.
+// That can be harmless, because a deposed leader keeps entries that were never committed. But if two nodes have
+// both committed entry low, with different terms, they have diverged, and checkCommitted adds problems.
 func (c *comparison) checkCommitted(low uint64) {
 	committed := &comparison{nodes: maps.Clone(c.nodes)}
 	maps.DeleteFunc(committed.nodes, func(_ string, n *dataDir) bool { return !n.hasCommitted(low) })
@@ -182,7 +191,8 @@ func (c *comparison) checkCommitted(low uint64) {
 	}
 }
 
-// hasCommitted reports whether the entry at index is in a snapshot of n, or is the first.
+// hasCommitted reports whether the entry at index is known to be committed on n. raft does not store its commit
+// index, but snapshots contain only committed entries, and entry 1 is the cluster's initial configuration.
 func (n *dataDir) hasCommitted(index uint64) bool {
 	return index == 1 || slices.ContainsFunc(n.Snapshots, func(s SnapshotReport) bool {
 		return s.Usable && s.Index >= index
@@ -194,7 +204,7 @@ const divergenceAdvice = "preserve the directories for analysis, and do not star
 // shortest returns the name of the node whose log ends first.
 func (c *comparison) shortest() string {
 	return slices.MinFunc(slices.Sorted(maps.Keys(c.nodes)), func(a, b string) int {
-		return cmp.Compare(c.nodes[a].highest(), c.nodes[b].highest())
+		return cmp.Compare(c.nodes[a].lastRebuildable(), c.nodes[b].lastRebuildable())
 	})
 }
 
@@ -243,10 +253,10 @@ func (c *comparison) compareStates() {
 func mostCommon(byDigest map[string][]string) string {
 	common, tied := "", false
 	for _, digest := range slices.Sorted(maps.Keys(byDigest)) {
-		switch n := len(byDigest[digest]) - len(byDigest[common]); {
-		case n > 0:
+		switch lead := len(byDigest[digest]) - len(byDigest[common]); {
+		case lead > 0:
 			common, tied = digest, false
-		case n == 0:
+		case lead == 0:
 			tied = true
 		}
 	}
@@ -266,6 +276,7 @@ func (c *comparison) result() *Comparison {
 		r.Digests[name] = n.digest
 		r.DigestIndex = n.digestIndex
 	}
+	// Append, so that empty lists are [] in JSON, and not null.
 	r.Diverged = append(r.Diverged, c.diverged...)
 	r.NotCompared = append(r.NotCompared, c.omitted...)
 	return r

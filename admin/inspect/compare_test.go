@@ -21,6 +21,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// checkComparison is the subtest of TestCheck for several directories. It works on copies of a stopped cluster.
 func (s clusterFixture) checkComparison(t *testing.T) {
 	t.Run("missing directory", func(t *testing.T) {
 		dir := copyOf(t, s.dir)
@@ -46,6 +47,8 @@ func (s clusterFixture) checkComparison(t *testing.T) {
 		assert.Equal(t, Corrupt, verdictOf(result))
 		expectProblem(t, result, Problem{Kind: Diverged, Part: PartIdentity, Message: "different clusters"})
 	})
+	// Three logs end with an entry of the same index and term, but the first has another owner in it. With only
+	// two logs, neither state is the most common, so both are reported.
 	t.Run("diverged state", func(t *testing.T) {
 		a := s.withEntry(t, 0, acquireBy("a"))
 		b := s.withEntry(t, 0, acquireBy("b"))
@@ -57,6 +60,7 @@ func (s clusterFixture) checkComparison(t *testing.T) {
 		result = mustInspect(t, a, b)
 		assert.Len(t, result.Comparison.Diverged, 2)
 	})
+	// The last entries have different terms, which raft allows. The nodes are compared one entry earlier.
 	t.Run("conflicting uncommitted entries", func(t *testing.T) {
 		a := s.withEntry(t, 1, acquireBy("a"))
 		b := s.withEntry(t, 2, acquireBy("b"))

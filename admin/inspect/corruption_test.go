@@ -22,6 +22,10 @@ import (
 	"github.com/leasenode/leasenode/internal/consensus/storage"
 )
 
+// These are subtests of TestCheck. Each damages a copy of one node's directory from a real, stopped cluster,
+// and checks the problem that is reported.
+
+// snapshot returns the directory of one of a node's snapshots. Number 0 is the newest.
 func (s clusterFixture) snapshot(t *testing.T, dir string, which int) string {
 	t.Helper()
 	report, err := storage.Inspect(dir)
@@ -138,6 +142,9 @@ func (s clusterFixture) checkBits(t *testing.T) {
 }
 
 // checkContent checks that invalid data is reported even if its checksums are valid.
+//
+// An entry begins with a byte for its version, and a snapshot has one after "LEASENOD". The current version is
+// 3, so 0x63 is from the future, and 2 is obsolete.
 func (s clusterFixture) checkContent(t *testing.T) {
 	for _, c := range []struct {
 		name, entry, snapshot string

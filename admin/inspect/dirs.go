@@ -79,8 +79,8 @@ func lockAll(dirs []string) (release func() error, err error) {
 		return errors.Join(errs...)
 	}
 	for _, dir := range dirs {
-		// Read-only, so that a missing file is not created. It is missing where no node has
-		// started, and in copies.
+		// A running node holds an exclusive lock on this file. Open it read-only, so that it is not created if
+		// it is missing, as it is where no node has ever started.
 		lock := flock.New(filepath.Join(dir, "lock"), flock.SetFlag(os.O_RDONLY))
 		taken, err := lock.TryRLock()
 		switch {

@@ -8,6 +8,14 @@ import (
 	"github.com/leasenode/leasenode/internal/consensus/peer"
 )
 
+// This file compares the identity files of several nodes, to find a data directory that was swapped, wiped, or
+// restored from an older copy. A node with such a directory has forgotten its votes and entries, which is
+// unsafe.
+//
+// The directory itself looks intact, so only another node, a "witness", can tell. Each node records two things
+// about the other members: their incarnation, a unique ID that a directory gets when it is created, and their
+// latest start.
+
 // reportMixedClusters reports whether the nodes belong to different clusters, and if so adds a
 // problem to each.
 func reportMixedClusters(nodes []*dataDir) bool {
@@ -58,21 +66,23 @@ func compareIdentities(nodes []*dataDir) {
 // recorded under n's name, or is an older copy of it.
 func (n *dataDir) compareIdentity(witness *dataDir) {
 	p := Problem{Kind: Diverged, Part: PartIdentity, File: n.path(peer.IdentityFile), Location: "file contents"}
-	member, listed := witness.identity.Current().Members.Member(n.identity.ID)
-	evidence := n.identity.RollbackEvidence(witness.identity.LastStarts[n.identity.ServerID()])
+	member, isMember := witness.identity.Current().Members.Member(n.identity.ID)
+	// This is empty, unless the witness has seen something of n that n's directory does not remember.
+	rollbackEvidence := n.identity.RollbackEvidence(witness.identity.LastStarts[n.identity.ServerID()])
+	isOtherDirectory := isMember && member.Incarnation != n.identity.Incarnation
 	switch {
-	case listed && member.Incarnation != n.identity.Incarnation && n.identity.ClusterID() == "":
+	case isOtherDirectory && n.identity.ClusterID() == "":
 		p.Message = fmt.Sprintf("%s is a new directory, but member %s joined with a different one: "+
 			"reattach the original or, if it is lost, start the node and replace the member (leasenode member replace %s)",
 			n.Dir, n.ID, n.ID)
-	case listed && member.Incarnation != n.identity.Incarnation:
+	case isOtherDirectory:
 		p.Message = fmt.Sprintf("%s is not the current directory of member %s: "+
 			"reattach that directory or, if it is lost, replace the member (leasenode member replace %s)",
 			n.Dir, n.ID, n.ID)
-	case evidence != "":
+	case rollbackEvidence != "":
 		p.Message = fmt.Sprintf("%s is an older copy, according to %s: %s; "+
 			"reattach the newest, or see docs/operations/disaster-recovery.md",
-			n.Dir, witness.ID, evidence)
+			n.Dir, witness.ID, rollbackEvidence)
 	default:
 		return
 	}

@@ -41,7 +41,8 @@ func Dirs(ctx context.Context, dirs []string) (result Result, err error) {
 	return examine(ctx, nodes)
 }
 
-// examine builds the state of each node and compares the nodes.
+// examine finds the latest log entry that the nodes have in common, rebuilds the state of each node, and
+// compares their digests at that entry.
 func examine(ctx context.Context, nodes []*dataDir) (Result, error) {
 	if !anyData(nodes) {
 		return Result{}, fmt.Errorf("no node data in %s", nodes[0].Dir)

@@ -167,7 +167,7 @@ func (s clusterFixture) checkDigest(t *testing.T) {
 	n, err := readDataDir(t.Context(), filepath.Join(s.dir, "n1"), t.TempDir())
 	require.NoError(t, err)
 	defer func() { assert.NoError(t, n.close()) }()
-	for _, limit := range []uint64{s.status.DigestIndex, n.report.Snapshots[1].Index} { // from the newest snapshot, and from the one before
+	for _, limit := range []uint64{s.status.DigestIndex, n.stored.Snapshots[1].Index} { // from the newest snapshot, and from the one before
 		r, err := n.newReplay(limit)
 		require.NoError(t, err)
 		require.NoError(t, r.computeDigest(t.Context(), s.status.DigestIndex))

@@ -16,19 +16,19 @@ import (
 	"github.com/leasenode/leasenode/internal/consensus/storage"
 )
 
-// logCopy is a copy of a node's log. It is opened like the log of a running node, which may
-// write to it.
+// logCopy reads the entries of a node's log. Package storage writes to a log when it opens it, and the original
+// must not change. So this is a copy, in a temporary directory.
 type logCopy struct {
 	stores *storage.Stores
 	// first and last are its range, both 0 if it is empty.
 	first, last uint64
-	terms       []termRun
+	terms       []termRun // ascending; the term of every entry, without reading it again
 }
 
 // termRun is the start of a run of entries with the same term.
 type termRun struct{ from, term uint64 }
 
-// copyLog copies the log of n, which is intact.
+// copyLog copies and opens the log of n, which must be intact.
 func copyLog(ctx context.Context, n *dataDir) (*logCopy, error) {
 	dir := filepath.Join(n.scratch, "log")
 	if err := os.MkdirAll(filepath.Join(dir, snapshotsDir), 0o700); err != nil {
@@ -38,7 +38,8 @@ func copyLog(ctx context.Context, n *dataDir) (*logCopy, error) {
 		return nil, fmt.Errorf("copy the log: %w", err)
 	}
 
-	for _, s := range n.report.Snapshots {
+	// storage.Open rejects a truncated log unless a snapshot has the entries before it.
+	for _, s := range n.stored.Snapshots {
 		if s.Corruption != nil {
 			continue
 		}
@@ -54,13 +55,13 @@ func copyLog(ctx context.Context, n *dataDir) (*logCopy, error) {
 		OnFailure: func(error) {}, // the caller of the store gets the error too
 		OnHang:    func(error) {},
 		IsLeader:  func() bool { return false },
-		Wake:      make(chan time.Time), // an offline check needs no disk watchdog
+		Wake:      make(chan time.Time), // never fires, which disables the watchdog for hung disks
 	})
 	if err != nil {
 		return nil, fmt.Errorf("open the copy of the log: %w", err)
 	}
 
-	l := &logCopy{stores: stores, first: n.report.First, last: n.report.Last}
+	l := &logCopy{stores: stores, first: n.stored.First, last: n.stored.Last}
 	if err := l.readTerms(ctx); err != nil {
 		return nil, errors.Join(err, l.close())
 	}
@@ -155,7 +156,8 @@ func (l *logCopy) forEach(ctx context.Context, low, high uint64, f func([]*raft.
 		}
 		chunk = append(chunk, entry)
 		size += len(entry.Data)
-		if i < high && len(chunk) < maxChunkEntries && size < maxChunkBytes {
+		hasRoom := len(chunk) < maxChunkEntries && size < maxChunkBytes
+		if i < high && hasRoom {
 			continue
 		}
 		if err := f(chunk); err != nil {
@@ -166,6 +168,7 @@ func (l *logCopy) forEach(ctx context.Context, low, high uint64, f func([]*raft.
 	return nil
 }
 
+// readTerms fills l.terms with the indexes at which the term changes.
 func (l *logCopy) readTerms(ctx context.Context) error {
 	if l.last == 0 {
 		return nil

@@ -17,16 +17,19 @@ import (
 
 // dataDir is the data directory of a node, with what was found in it.
 type dataDir struct {
-	NodeReport
-	problems []Problem
+	NodeReport // the findings, as they are printed
+	problems   []Problem
 	// scratch is a temporary directory, created on demand.
 	scratch string
 	// empty is true if the directory is missing or has no node data.
 	empty bool
-	// identity is nil if the file is missing or corrupt. report is nil if there is no log.
+	// identity is nil if the identity file is missing or corrupt.
 	identity *peer.Identity
-	report   *storage.Report
-	// log is nil if the log is corrupt or not contiguous with a snapshot.
+	// stored is what package storage has found in the log and the snapshots, or nil if there is no log. Its
+	// fields Log and Gap are errors: corruption in the log, and entries that are missing between it and the
+	// snapshots.
+	stored *storage.Report
+	// log gives access to the entries. It is nil if the log is missing, is corrupt, or has such a gap.
 	log *logCopy
 	// digest is the state digest to compare, computed at digestIndex. It is empty if the state
 	// cannot be rebuilt.
@@ -56,7 +59,7 @@ func readDataDir(ctx context.Context, dir, scratch string) (*dataDir, error) {
 	if err := n.readStorage(); err != nil {
 		return nil, err
 	}
-	if n.report == nil || n.report.Log != nil || n.report.Gap != nil { // the log is missing, corrupt or has a gap
+	if n.stored == nil || n.stored.Log != nil || n.stored.Gap != nil { // the log is missing, corrupt or has a gap
 		return n, nil
 	}
 	n.log, err = copyLog(ctx, n)
@@ -114,10 +117,11 @@ func (n *dataDir) addCorruption(part string, err error) error {
 	return nil
 }
 
+// readIdentity sets n.identity, or adds a problem if the file is missing or invalid.
 func (n *dataDir) readIdentity() error {
 	path := n.path(peer.IdentityFile)
 	identity, err := peer.ReadIdentity(n.Dir)
-	var failed *fs.PathError
+	var ioErr *fs.PathError
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		n.addProblem(Problem{
@@ -128,7 +132,7 @@ func (n *dataDir) readIdentity() error {
 			Message:  fmt.Sprintf("identity file %s is missing: replace the member (leasenode member replace)", path),
 		})
 		return nil
-	case errors.As(err, &failed):
+	case errors.As(err, &ioErr):
 		return err
 	case errors.Is(err, errors.ErrUnsupported):
 		n.addProblem(Problem{
@@ -180,24 +184,28 @@ func identityOf(i *peer.Identity) *IdentityReport {
 func (n *dataDir) readStorage() error {
 	path := n.logPath()
 	if _, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) {
-		return n.withoutLog(path)
+		return n.reportMissingLog(path)
 	}
 	report, err := storage.Inspect(n.Dir)
 	if err != nil {
 		return err
 	}
-	n.report = report
+	n.stored = report
 	n.Log = &LogReport{
 		FirstIndex:    report.First,
 		LastIndex:     report.Last,
 		VerifiedIndex: report.Verified,
 		OK:            report.Log == nil,
 	}
-	if report.Log == nil || report.Last > 0 || report.Term > 0 {
+	// Even a corrupt log can have a readable vote. If it does not, all numbers in the report are 0.
+	voteIsKnown := report.Log == nil || report.Last > 0 || report.Term > 0
+	if voteIsKnown {
 		n.Vote = &Vote{Term: report.Term, VotedInTerm: report.VoteTerm, VotedFor: report.VoteCandidate}
 	}
 
 	errs := []error{report.Log, report.Gap}
+	// Joined is set once a node has stored its first entry. If it now has no entries, and has never taken a
+	// snapshot (Covered), then its log was lost.
 	hasJoined := n.identity != nil && n.identity.Joined
 	isEmpty := report.Log == nil && report.Last == 0 && report.Covered == 0
 	if hasJoined && isEmpty {
@@ -219,8 +227,9 @@ func (n *dataDir) readStorage() error {
 	return n.readSnapshots()
 }
 
-// correctPosition sets the index and term of s to those of the last entry that it contains, which can be
-// later than its name says. If it cannot be read, that is reported when it is restored.
+// correctPosition sets the index and term of s to those of the last entry that it contains. A node keeps
+// applying entries after raft has named a snapshot, so they can be later than the name says. Errors are ignored
+// here, because the replay reports them.
 func (n *dataDir) correctPosition(s *storage.Snapshot) {
 	file, err := os.Open(n.path(snapshotsDir, s.ID, snapshotFile))
 	if err != nil {
@@ -233,10 +242,11 @@ func (n *dataDir) correctPosition(s *storage.Snapshot) {
 	}
 }
 
+// readSnapshots adds the snapshots to the report, and a problem for each corrupt one.
 func (n *dataDir) readSnapshots() error {
-	n.UnfinishedSnapshots = append(n.UnfinishedSnapshots, n.report.Unfinished...)
-	for i := range n.report.Snapshots {
-		s := &n.report.Snapshots[i]
+	n.UnfinishedSnapshots = append(n.UnfinishedSnapshots, n.stored.Unfinished...)
+	for i := range n.stored.Snapshots {
+		s := &n.stored.Snapshots[i]
 		n.correctPosition(s)
 		n.Snapshots = append(n.Snapshots, SnapshotReport{
 			Name:    s.ID,
@@ -267,8 +277,9 @@ func (n *dataDir) readSnapshots() error {
 	return nil
 }
 
-// withoutLog adds a problem unless the node may have stopped before it created its log.
-func (n *dataDir) withoutLog(path string) error {
+// reportMissingLog adds a problem, unless the node may have stopped before it created its log. Such a node has
+// never stored an entry, and has no directory for snapshots.
+func (n *dataDir) reportMissingLog(path string) error {
 	_, err := os.Stat(n.path(snapshotsDir))
 	if n.identity != nil && !n.identity.Joined && errors.Is(err, fs.ErrNotExist) {
 		return nil

@@ -17,19 +17,33 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// buildState rebuilds and verifies the state as the node would at startup. If compareAt is not 0,
-// it also computes the digest at that index, replaying from an older snapshot if necessary.
+// This file rebuilds the state of one node in a temporary state machine: it restores a snapshot, and applies
+// the log entries after it. It reads the list of snapshots in [dataDir].stored, which is nil if the node has no
+// log, and the entries in [dataDir].log, which is also nil if the log is corrupt. It stores the results in the
+// dataDir.
+
+// endOfLog is an index beyond all entries.
+const endOfLog = math.MaxUint64
+
+// buildState rebuilds and verifies the state as the node would at startup, and sets n.State. If compareAt is
+// not 0, it also sets n.digest to the digest at that index, for the comparison with other nodes.
+//
+// One replay usually does both. But if compareAt is 90 and the newest snapshot is at 100, the digest needs a
+// second replay, from an older snapshot.
 func (n *dataDir) buildState(ctx context.Context, compareAt uint64) error {
-	if n.report == nil {
+	if n.stored == nil {
 		return nil
 	}
-	r, err := n.newReplay(math.MaxUint64)
-	if err != nil || r == nil {
+	r, err := n.newReplay(endOfLog)
+	if err != nil {
 		return err
+	}
+	if r == nil { // there is nothing to start from
+		return nil
 	}
 
 	// The replay passes compareAt, unless it starts from a later snapshot.
-	inReach := compareAt >= r.upTo && compareAt > 0
+	inReach := compareAt >= r.appliedIndex && compareAt > 0
 	if inReach {
 		err = r.computeDigest(ctx, compareAt)
 	}
@@ -37,14 +51,20 @@ func (n *dataDir) buildState(ctx context.Context, compareAt uint64) error {
 		err = r.finish(ctx)
 	}
 	err = errors.Join(err, r.close())
-	if err != nil || inReach || compareAt == 0 {
+	if err != nil {
 		return err
+	}
+	if inReach || compareAt == 0 { // the digest is computed, or not wanted
+		return nil
 	}
 
 	// Replay again, from an older snapshot.
 	r, err = n.newReplay(compareAt)
-	if err != nil || r == nil {
+	if err != nil {
 		return err
+	}
+	if r == nil { // there is nothing to start from
+		return nil
 	}
 	err = r.computeDigest(ctx, compareAt)
 	return errors.Join(err, r.close())
@@ -54,24 +74,26 @@ func (n *dataDir) buildState(ctx context.Context, compareAt uint64) error {
 type replay struct {
 	node  *dataDir
 	state *fsm.FSM
-	// snapshot is the index of the initial snapshot, or 0. upTo is the last applied index.
-	snapshot, upTo uint64
+	// snapshotIndex is that of the initial snapshot, or 0. appliedIndex is the last entry in the state so far.
+	snapshotIndex, appliedIndex uint64
 	// stopped is set if an entry could not be applied.
 	stopped bool
-	// superseded is set if the entries after the snapshot have an earlier term. They were never
-	// committed, and stay in the log until the leader replaces them.
+	// superseded is set if the entries after the snapshot have an earlier term than the snapshot. That happens
+	// when a deposed leader has installed its successor's snapshot, but still has its own uncommitted entries.
+	// They must not be applied.
 	superseded bool
 }
 
-// newReplay begins with the newest usable snapshot up to limit that the log continues. It
-// returns nil if there is none and the log lacks its first entries.
+// newReplay starts a replay from the newest usable snapshot that is at or before the index limit, and that the
+// log continues. Without such a snapshot, it starts from the empty state if the log begins at entry 1.
+// Otherwise it returns a nil replay, which is not an error.
 func (n *dataDir) newReplay(limit uint64) (*replay, error) {
 	state, err := fsm.Open(fsm.Config{Dir: filepath.Join(n.scratch, "state")})
 	if err != nil {
 		return nil, err
 	}
 	r := &replay{node: n, state: state}
-	for _, s := range n.report.Snapshots {
+	for _, s := range n.stored.Snapshots {
 		if s.Corruption != nil || s.Index > limit || !n.logContinues(s.Index) {
 			continue
 		}
@@ -95,7 +117,8 @@ func (n *dataDir) logContinues(index uint64) bool {
 	return n.log == nil || n.log.last <= index || n.log.first <= index+1
 }
 
-// restore reports whether the snapshot could be restored. If not, it adds a problem.
+// restore loads a snapshot into the state, and reports whether it could. Invalid or unsupported content adds a
+// problem, and is not an error.
 func (r *replay) restore(s storage.Snapshot) (bool, error) {
 	path := r.node.path(snapshotsDir, s.ID, snapshotFile)
 	file, err := os.Open(path)
@@ -118,8 +141,8 @@ func (r *replay) restore(s storage.Snapshot) (bool, error) {
 		return false, nil
 	}
 
-	r.snapshot = s.Index
-	r.upTo = s.Index
+	r.snapshotIndex = s.Index
+	r.appliedIndex = s.Index
 	if l := r.node.log; l != nil {
 		term, ok := l.termAt(s.Index + 1)
 		r.superseded = ok && term < s.Term
@@ -140,7 +163,7 @@ func (r *replay) advance(ctx context.Context, index uint64) error {
 	if l == nil || r.stopped || r.superseded {
 		return nil
 	}
-	return l.forEach(ctx, r.upTo+1, min(index, l.last), func(entries []*raft.Log) error {
+	return l.forEach(ctx, r.appliedIndex+1, min(index, l.last), func(entries []*raft.Log) error {
 		if r.stopped {
 			return nil
 		}
@@ -148,7 +171,7 @@ func (r *replay) advance(ctx context.Context, index uint64) error {
 	})
 }
 
-// apply passes the state machine the entries that raft passes it: no no-ops and barriers.
+// apply passes entries to the state machine. Like raft, it leaves out no-op and barrier entries.
 func (r *replay) apply(entries []*raft.Log) error {
 	var commands []*raft.Log
 	for _, e := range entries {
@@ -163,7 +186,7 @@ func (r *replay) apply(entries []*raft.Log) error {
 			}
 		}
 	}
-	r.upTo = entries[len(entries)-1].Index
+	r.appliedIndex = entries[len(entries)-1].Index
 	return nil
 }
 
@@ -188,7 +211,7 @@ func (r *replay) stopAt(entry *raft.Log, err error) error {
 	_, broken := errors.AsType[*fsm.InvariantError](err)
 	unknown, unsupported := errors.AsType[*fsm.UnknownEntryError](err)
 	switch {
-	case unsupported && !unknown.PreRelease():
+	case unsupported && !unknown.PreRelease(): // a newer binary wrote it; an obsolete format counts as corrupt
 		p.Kind = Unsupported
 	case !unsupported && !malformed && !broken:
 		return err
@@ -196,14 +219,17 @@ func (r *replay) stopAt(entry *raft.Log, err error) error {
 	p.Message = fmt.Sprintf("%s contains an entry that cannot be applied: %v", p.File, err)
 	r.node.addProblemOnce(p)
 	r.stopped = true
-	r.upTo = entry.Index - 1
+	r.appliedIndex = entry.Index - 1
 	return nil
 }
 
 // computeDigest sets the node's digest at index, if the replay gets there.
 func (r *replay) computeDigest(ctx context.Context, index uint64) error {
-	if err := r.advance(ctx, index); err != nil || r.stopped {
+	if err := r.advance(ctx, index); err != nil {
 		return err
+	}
+	if r.stopped {
+		return nil
 	}
 	if digests := r.state.Digests(); len(digests) > 0 {
 		last := digests[len(digests)-1]
@@ -213,19 +239,22 @@ func (r *replay) computeDigest(ctx context.Context, index uint64) error {
 	return nil
 }
 
-// finish applies the rest of the log, verifies the state, and describes it.
+// finish applies the rest of the log, verifies the state, and describes it in r.node.State.
 func (r *replay) finish(ctx context.Context) error {
-	if err := r.advance(ctx, math.MaxUint64); err != nil {
+	if err := r.advance(ctx, endOfLog); err != nil {
 		return err
 	}
 	stats, err := r.verify()
-	if err != nil || stats == nil {
+	if err != nil {
 		return err
+	}
+	if stats == nil { // verify has added a problem
+		return nil
 	}
 
 	r.node.State = &StateReport{
-		SnapshotIndex: r.snapshot,
-		AppliedIndex:  r.upTo,
+		SnapshotIndex: r.snapshotIndex,
+		AppliedIndex:  r.appliedIndex,
 		Complete:      r.node.log != nil && !r.stopped,
 		Keys:          stats.Keys,
 		Held:          stats.Held,

@@ -49,6 +49,9 @@ type NodeReport struct {
 }
 
 // IdentityReport describes a node's identity file.
+//
+// Incarnation is a unique ID that a data directory gets when it is created. StartCount is how often a node has
+// started in it.
 type IdentityReport struct {
 	Incarnation    string          `json:"incarnation"`
 	StartCount     uint64          `json:"start_count"`
@@ -110,8 +113,11 @@ type StateReport struct {
 	Sessions     uint64 `json:"sessions"`
 	HighestEpoch uint64 `json:"highest_epoch"`
 	// BaseEpoch is the epoch above which new keys start.
-	BaseEpoch   uint64 `json:"base_epoch"`
-	NowMS       int64  `json:"now_ms"`
+	BaseEpoch uint64 `json:"base_epoch"`
+	// NowMS is the cluster clock, in milliseconds.
+	NowMS int64 `json:"now_ms"`
+	// DigestIndex is the entry at which Digest was computed. It is below AppliedIndex if the log ends with
+	// entries that raft does not pass to the state machine.
 	DigestIndex uint64 `json:"digest_index"`
 	Digest      string `json:"digest"`
 }
