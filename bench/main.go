@@ -49,6 +49,8 @@ func start(args []string, stdout, stderr io.Writer) int {
 		fmt.Fprintln(stderr, "bench:", err)
 		return code
 	}
+	// The suites start this binary again for their helper processes: an etcd member, a plain reverse proxy, a test
+	// application and a gray trial. Each has a first argument that usage does not list.
 	if etcdmember.IsMember(args) {
 		return exit(1, etcdmember.Run(args))
 	}
@@ -86,9 +88,11 @@ func start(args []string, stdout, stderr io.Writer) int {
 // command is a parsed command line.
 type command struct {
 	suite.Options
-	suite             suite.Suite
-	line, parent, out string
-	check             bool
+	suite  suite.Suite
+	line   string // the whole command line, for the report
+	parent string // --dir
+	out    string // --out
+	check  bool   // --check
 }
 
 // parse parses args, which start with the name of s.
@@ -104,6 +108,8 @@ func parse(s suite.Suite, args []string, stderr io.Writer) (*command, error) {
 	return c, suite.Parse(s, flags, args[1:])
 }
 
+// run runs the suite in a new directory, and prints its report. A suite can return a partial report together with
+// an error. An interrupted run does not overwrite --out.
 func (c *command) run(ctx context.Context, stdout io.Writer) (err error) {
 	c.Dir, err = os.MkdirTemp(c.parent, "run-")
 	if err != nil {

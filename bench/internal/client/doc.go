@@ -27,7 +27,7 @@ const writeTimeout = 250 * time.Millisecond
 // owner names a caller.
 func owner(caller int) string { return fmt.Sprintf("owner-%d", caller) }
 
-// keys generates unique keys for a session. It is safe for concurrent use.
+// keys generates keys that no other workload uses. It is safe for concurrent use.
 type keys struct {
 	prefix string
 	made   atomic.Int64

@@ -11,7 +11,11 @@ import (
 	"github.com/leasenode/leasenode/bench/internal/measure"
 )
 
-// Etcd is a session with etcd. Its methods are safe for concurrent use.
+// Etcd provides the benchmark's operations on etcd. Most methods do some setup and return a [measure.Call], which
+// the load generator then invokes from many goroutines, the callers. Callers are numbered from 0, and share a few
+// clients. The methods are safe for concurrent use.
+//
+// In etcd, a lease is separate from a key: Grant creates the lease, and a transaction (Txn) attaches a key to it.
 type Etcd struct {
 	clients []*clientv3.Client
 	keys    *keys
@@ -28,7 +32,7 @@ var (
 	errLost = errors.New("key is no longer held")
 )
 
-// DialEtcd opens a session with the given number of clients.
+// DialEtcd creates the given number of clients.
 func DialEtcd(target Target, clients int) (*Etcd, error) {
 	e := &Etcd{keys: newKeys()}
 	for range clients {
@@ -50,7 +54,8 @@ func (e *Etcd) Close() error {
 	return err
 }
 
-func (e *Etcd) of(caller int) *clientv3.Client { return e.clients[caller%len(e.clients)] }
+// clientOf returns the client that a caller uses.
+func (e *Etcd) clientOf(caller int) *clientv3.Client { return e.clients[caller%len(e.clients)] }
 
 // Acquire acquires distinct keys with a lease per key: one Grant and one Txn.
 func (e *Etcd) Acquire() measure.Call {
@@ -60,27 +65,28 @@ func (e *Etcd) Acquire() measure.Call {
 	}
 }
 
+// acquire creates a new key with a lease of its own.
 func (e *Etcd) acquire(ctx context.Context, caller int) (Owned, error) {
-	granted, err := e.of(caller).Grant(ctx, int64(ttl/time.Second))
+	granted, err := e.clientOf(caller).Grant(ctx, int64(ttl/time.Second))
 	if err != nil {
 		return Owned{}, err
 	}
 	owned := Owned{Key: e.keys.next(), Lease: granted.ID}
-	return owned, e.take(ctx, caller, owned)
+	return owned, e.createKey(ctx, caller, owned)
 }
 
-// take creates a key, and fails if it exists.
-func (e *Etcd) take(ctx context.Context, caller int, owned Owned) error {
+// createKey creates a key, and fails if it exists.
+func (e *Etcd) createKey(ctx context.Context, caller int, owned Owned) error {
 	return e.commit(ctx, caller, errHeld,
 		clientv3.Compare(clientv3.CreateRevision(owned.Key), "=", 0),
 		clientv3.OpPut(owned.Key, owner(caller), clientv3.WithLease(owned.Lease)))
 }
 
-// commit runs op in a Txn if the comparison holds, and returns rejected otherwise.
-func (e *Etcd) commit(ctx context.Context, caller int, rejected error, comparison clientv3.Cmp, op clientv3.Op) error {
-	result, err := e.of(caller).Txn(ctx).If(comparison).Then(op).Commit()
+// commit runs op in a Txn if the comparison holds, and returns errIfFalse otherwise.
+func (e *Etcd) commit(ctx context.Context, caller int, errIfFalse error, comparison clientv3.Cmp, op clientv3.Op) error {
+	result, err := e.clientOf(caller).Txn(ctx).If(comparison).Then(op).Commit()
 	if err == nil && !result.Succeeded {
-		err = rejected
+		err = errIfFalse
 	}
 	return err
 }
@@ -97,14 +103,14 @@ func (e *Etcd) AcquireShared(ctx context.Context) (measure.Call, error) {
 	}
 	return func(ctx context.Context, caller int) error {
 		owned := Owned{Key: e.keys.next(), Lease: leases[caller%len(leases)]}
-		return e.take(ctx, caller, owned)
+		return e.createKey(ctx, caller, owned)
 	}, nil
 }
 
 // Renew acquires a key per caller. Each call rewrites the key if the caller still owns it. Unlike
 // KeepAlive, this is durable.
 func (e *Etcd) Renew(ctx context.Context, callers int) (measure.Call, error) {
-	owned, err := prepared(ctx, callers, callers, e.acquire)
+	owned, err := createAll(ctx, callers, callers, e.acquire)
 	if err != nil {
 		return nil, err
 	}
@@ -119,24 +125,24 @@ func (e *Etcd) Renew(ctx context.Context, callers int) (measure.Call, error) {
 
 // KeepAlive acquires a key per caller. Each call sends one keepalive, which is not durable.
 func (e *Etcd) KeepAlive(ctx context.Context, callers int) (measure.Call, error) {
-	owned, err := prepared(ctx, callers, callers, e.acquire)
+	owned, err := createAll(ctx, callers, callers, e.acquire)
 	if err != nil {
 		return nil, err
 	}
 	return func(ctx context.Context, caller int) error {
-		_, err := e.of(caller).KeepAliveOnce(ctx, owned[caller].Lease)
+		_, err := e.clientOf(caller).KeepAliveOnce(ctx, owned[caller].Lease)
 		return err
 	}, nil
 }
 
-// Write returns a call that puts the caller's key, with a short timeout.
+// Write returns the call that runs during a failover. It puts the caller's key, with a short timeout.
 func (e *Etcd) Write(_ context.Context, callers int) (measure.Call, error) {
 	keys := make([]string, callers)
 	for i := range keys {
 		keys[i] = e.keys.next()
 	}
 	return withWriteTimeout(func(ctx context.Context, caller int) error {
-		_, err := e.of(caller).Put(ctx, keys[caller], owner(caller))
+		_, err := e.clientOf(caller).Put(ctx, keys[caller], owner(caller))
 		return err
 	}), nil
 }

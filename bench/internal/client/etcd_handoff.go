@@ -12,7 +12,8 @@ import (
 	"github.com/leasenode/leasenode/bench/internal/measure"
 )
 
-// EtcdWaiters holds a [concurrency.Session] per caller.
+// EtcdWaiters are the callers of the handoff workload, in which one lock passes from caller to caller. etcd's
+// mutex needs a [concurrency.Session] for each of them.
 type EtcdWaiters struct {
 	etcd     *Etcd
 	sessions []*concurrency.Session
@@ -20,12 +21,14 @@ type EtcdWaiters struct {
 
 // Waiters creates n waiters. Closing e closes their sessions.
 func (e *Etcd) Waiters(ctx context.Context, n int) (*EtcdWaiters, error) {
-	sessions, err := prepared(ctx, min(n, 64), n, func(ctx context.Context, caller int) (*concurrency.Session, error) {
-		granted, err := e.of(caller).Grant(ctx, int64(ttl/time.Second))
+	const maxCreators = 64 // concurrent ones
+	creators := min(n, maxCreators)
+	sessions, err := createAll(ctx, creators, n, func(ctx context.Context, caller int) (*concurrency.Session, error) {
+		granted, err := e.clientOf(caller).Grant(ctx, int64(ttl/time.Second))
 		if err != nil {
 			return nil, err
 		}
-		return concurrency.NewSession(e.of(caller), concurrency.WithLease(granted.ID))
+		return concurrency.NewSession(e.clientOf(caller), concurrency.WithLease(granted.ID))
 	})
 	if err != nil {
 		return nil, fmt.Errorf("create %d waiters: %w", n, err)
@@ -47,6 +50,7 @@ func (w *EtcdWaiters) Handoff() measure.Call {
 		if err := mutex.Lock(ctx); err != nil {
 			return err
 		}
+		// Check that no other caller has the mutex, and pass it on immediately.
 		var err error
 		concurrent := holders.Add(1)
 		if concurrent != 1 {

@@ -12,13 +12,15 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Leasenode is a session with leasenode. Its methods are safe for concurrent use.
+// Leasenode provides the benchmark's operations on leasenode. Most methods do some setup and return a
+// [measure.Call], which the load generator then invokes from many goroutines, the callers. Callers are numbered
+// from 0, and share a few clients. The methods are safe for concurrent use.
 type Leasenode struct {
 	clients []*client.Client
 	keys    *keys
 }
 
-// DialLeasenode opens a session with the given number of clients.
+// DialLeasenode creates the given number of clients.
 func DialLeasenode(target Target, clients int) (*Leasenode, error) {
 	l := &Leasenode{keys: newKeys()}
 	for range clients {
@@ -31,7 +33,7 @@ func DialLeasenode(target Target, clients int) (*Leasenode, error) {
 	return l, nil
 }
 
-// Close ends the session.
+// Close closes the clients.
 func (l *Leasenode) Close() error {
 	var err error
 	for _, client := range l.clients {
@@ -40,10 +42,11 @@ func (l *Leasenode) Close() error {
 	return err
 }
 
-func (l *Leasenode) of(caller int) *client.Client { return l.clients[caller%len(l.clients)] }
+// clientOf returns the client that a caller uses.
+func (l *Leasenode) clientOf(caller int) *client.Client { return l.clients[caller%len(l.clients)] }
 
 func (l *Leasenode) acquire(ctx context.Context, caller int) (lease.Record, error) {
-	result, err := l.of(caller).Acquire(ctx, lease.AcquireRequest{Key: l.keys.next(), Owner: owner(caller), TTL: ttl})
+	result, err := l.clientOf(caller).Acquire(ctx, lease.AcquireRequest{Key: l.keys.next(), Owner: owner(caller), TTL: ttl})
 	return result.Record, err
 }
 
@@ -62,7 +65,7 @@ func (l *Leasenode) Renew(ctx context.Context, callers int) (measure.Call, error
 		return nil, err
 	}
 	return func(ctx context.Context, caller int) error {
-		_, err := l.of(caller).Renew(ctx, renewal(records[caller]))
+		_, err := l.clientOf(caller).Renew(ctx, renewal(records[caller]))
 		return err
 	}, nil
 }
@@ -84,7 +87,7 @@ func (l *Leasenode) BatchRenew(ctx context.Context, callers int) (measure.Call, 
 		batches[i%callers] = append(batches[i%callers], renewal(record))
 	}
 	return func(ctx context.Context, caller int) error {
-		outcomes, err := l.of(caller).BatchRenew(ctx, batches[caller])
+		outcomes, err := l.clientOf(caller).BatchRenew(ctx, batches[caller])
 		for _, outcome := range outcomes {
 			err = errors.Join(err, outcome.Err)
 		}
@@ -92,7 +95,7 @@ func (l *Leasenode) BatchRenew(ctx context.Context, callers int) (measure.Call, 
 	}, nil
 }
 
-// Write is [Leasenode.Renew] with a short timeout.
+// Write returns the call that runs during a failover. It is [Leasenode.Renew] with a short timeout.
 func (l *Leasenode) Write(ctx context.Context, callers int) (measure.Call, error) {
 	renew, err := l.Renew(ctx, callers)
 	if err != nil {
@@ -110,16 +113,17 @@ func withWriteTimeout(call measure.Call) measure.Call {
 	}
 }
 
-// prepare acquires n keys with the given concurrency.
+// prepare acquires n keys with the given number of concurrent callers. An earlier workload may have saturated the
+// cluster, so it retries whenever the cluster asks for that.
 func (l *Leasenode) prepare(ctx context.Context, callers, n int) ([]lease.Record, error) {
-	return prepared(ctx, callers, n, func(ctx context.Context, caller int) (lease.Record, error) {
+	return createAll(ctx, callers, n, func(ctx context.Context, caller int) (lease.Record, error) {
 		for {
 			record, err := l.acquire(ctx, caller)
 			delay := lease.RetryAfter(err)
-			if delay == 0 {
+			if delay == 0 { // success, or an error that is not caused by load
 				return record, err
 			}
-			select { // an earlier workload has saturated the cluster
+			select {
 			case <-time.After(delay):
 			case <-ctx.Done():
 				return record, err
@@ -128,8 +132,8 @@ func (l *Leasenode) prepare(ctx context.Context, callers, n int) ([]lease.Record
 	})
 }
 
-// prepared creates n items concurrently. Caller i%callers creates item i.
-func prepared[T any](
+// createAll creates n items concurrently. Caller i%callers creates item i.
+func createAll[T any](
 	ctx context.Context,
 	callers, n int,
 	makeOne func(ctx context.Context, caller int) (T, error),

@@ -17,7 +17,7 @@ func (l *Leasenode) Handoff() measure.Call {
 	key := l.keys.next()
 	var holders atomic.Int64
 	return func(ctx context.Context, caller int) error {
-		client := l.of(caller)
+		client := l.clientOf(caller)
 		result, err := client.Acquire(ctx, lease.AcquireRequest{
 			Key:   key,
 			Owner: owner(caller),
@@ -27,17 +27,18 @@ func (l *Leasenode) Handoff() measure.Call {
 		if err != nil {
 			return err
 		}
+		// Check that no other caller has the key, and pass it on immediately.
 		concurrent := holders.Add(1)
 		if concurrent != 1 {
 			err = errTwoHolders
 		}
 		holders.Add(-1)
 		r := result.Record
-		_, failed := client.Release(context.WithoutCancel(ctx), lease.ReleaseRequest{
+		_, releaseErr := client.Release(context.WithoutCancel(ctx), lease.ReleaseRequest{
 			Key:   r.Key,
 			Owner: r.Owner,
 			Epoch: r.Epoch,
 		})
-		return errors.Join(err, failed)
+		return errors.Join(err, releaseErr)
 	}
 }

@@ -82,13 +82,14 @@ func (z *ZooKeeper) Close() error {
 	return nil
 }
 
-func (z *ZooKeeper) of(caller int) *zk.Conn { return z.conns[caller%len(z.conns)] }
+func (z *ZooKeeper) connOf(caller int) *zk.Conn { return z.conns[caller%len(z.conns)] }
 
-// Acquire creates distinct ephemeral nodes.
+// Acquire creates distinct ephemeral nodes. Such a node is ZooKeeper's equivalent of a lease: it is deleted when
+// its session ends.
 func (z *ZooKeeper) Acquire() measure.Call {
 	acl := zk.WorldACL(zk.PermAll)
 	return func(_ context.Context, caller int) error {
-		_, err := z.of(caller).Create("/"+z.keys.next(), []byte(owner(caller)), zk.FlagEphemeral, acl)
+		_, err := z.connOf(caller).Create("/"+z.keys.next(), []byte(owner(caller)), zk.FlagEphemeral, acl)
 		return err
 	}
 }

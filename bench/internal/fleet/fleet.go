@@ -12,8 +12,8 @@ import (
 
 const pollInterval = 100 * time.Millisecond
 
-// owner is one holder with its own client. It keeps the counts of its fleet current, and requeues
-// the keys that it loses.
+// owner stands for one process that holds keys, with a client of its own. owner.go implements it for leasenode and
+// for etcd. An owner updates the counters of its fleet, and calls [fleet.requeue] for each key that it loses.
 type owner interface {
 	// acquire acquires key, and keeps it alive until Close.
 	acquire(ctx context.Context, key string) error
@@ -26,25 +26,28 @@ type claim struct {
 	key   string
 }
 
-// fleet is the load: owners that together try to hold the offered number of keys.
+// fleet generates the load: a set of owners that together try to hold a given number of keys. The scenario sets
+// that number, and watches the counters to see how the system copes.
 type fleet struct {
-	prefix        string
-	owners        []owner
+	prefix string // of all its keys
+	owners []owner
+	// offered is how many keys the owners try to hold, and held is how many they hold now.
 	offered, held atomic.Int64
 	// fences counts the times that a key stopped being held; rejections, the acquires that were
 	// rejected because of load.
 	fences, rejections atomic.Int64
-	// excused is the number of fences that do not count towards a collapse.
+	// excused is the number of fences that [fleet.collapsed] ignores. [trial.fill] sets it for etcd, which may
+	// lose leases before the measurement begins.
 	excused atomic.Int64
 	// failure is the latest error of an acquire.
 	failure atomic.Pointer[error]
 
 	mu      sync.Mutex
-	issued  int64
-	retries []claim
+	issued  int64   // how many distinct keys next has handed out
+	retries []claim // keys that were lost, or whose acquire failed
 }
 
-// run acquires keys until ctx ends.
+// run acquires keys until ctx ends, with at most callers acquires in progress. It retries those that fail.
 func (f *fleet) run(ctx context.Context, callers int) {
 	claims := make(chan claim, callers)
 	var wg sync.WaitGroup
@@ -87,9 +90,13 @@ func (f *fleet) next() (c claim, ok bool) {
 	return claim{f.owners[int(f.issued)%len(f.owners)], f.key(f.issued)}, true
 }
 
-// key returns key number n, from 1. The odd factor scatters the keys of an owner over the key space,
-// without collisions.
-func (f *fleet) key(n int64) string { return fmt.Sprintf("%s%08x", f.prefix, uint32(n)*2654435761) }
+// key returns the name of key number n, from 1.
+func (f *fleet) key(n int64) string {
+	// Knuth's multiplicative hash scatters consecutive numbers over the key space. The factor is odd, so no two
+	// numbers get the same name.
+	const scatter = 2654435761
+	return fmt.Sprintf("%s%08x", f.prefix, uint32(n)*scatter)
+}
 
 func (f *fleet) requeue(c claim) {
 	f.mu.Lock()
@@ -97,12 +104,14 @@ func (f *fleet) requeue(c claim) {
 	f.retries = append(f.retries, c)
 }
 
-func (f *fleet) fenced() {
+// countFence records that a key has stopped being held.
+func (f *fleet) countFence() {
 	f.held.Add(-1)
 	f.fences.Add(1)
 }
 
 func (f *fleet) full() bool { return f.held.Load() >= f.offered.Load() }
 
-// collapsed reports whether the fences exceed a tenth of the keys that are held.
+// collapsed reports whether the system has failed to keep the leases alive, which ends a trial. The threshold is
+// one fence for every ten keys that are held.
 func (f *fleet) collapsed() bool { return f.fences.Load()-f.excused.Load() > f.held.Load()/10 }

@@ -12,19 +12,27 @@ import (
 	"github.com/leasenode/leasenode/bench/internal/sut"
 )
 
+// This file records what a trial costs: the CPU time, writes and memory of the cluster's nodes, next to the
+// counters of the [fleet], which is the set of holders that generates the load.
+//
+// Saturation is a leasenode node's own estimate of how busy it is, which it publishes as a metric. etcd has none.
+
 const (
 	nodes = 3
 	mib   = 1 << 20
-	// progressInterval is also that of scrapes, which cost the nodes CPU time.
+	// progressInterval is the time between progress lines. The nodes' metrics are scraped only this often, because
+	// a scrape costs them CPU time.
 	progressInterval = 5 * time.Second
+	// unknownSaturation means that no node has reported its saturation. It is lower than any real value.
+	unknownSaturation = -1.0
 )
 
 // sample is the state of a trial at one time. Counters are totals since its start.
 type sample struct {
-	at                                time.Duration
-	offered, held, fences, rejections int64
+	at                                time.Duration // since the monitor began
+	offered, held, fences, rejections int64         // the counters of the fleet
 	nodes                             [nodes]proc.Usage
-	load                              proc.Usage
+	load                              proc.Usage // of this process, which runs the holders
 	// memory and saturation are the highest of any node. Saturation is negative if unknown.
 	memory     proc.Memory
 	saturation float64
@@ -45,7 +53,8 @@ type series []sample
 // summary is the last sample of a series, with the peaks of memory and saturation, and mean rates.
 type summary struct {
 	sample
-	duration         time.Duration
+	duration time.Duration
+	// cores is the CPU seconds per second of all nodes together, and loadCores that of this process.
 	cores, loadCores float64
 	// written is the MB/s of the node that wrote most.
 	written float64
@@ -62,6 +71,7 @@ func (s series) summary() summary {
 		sum.cores += used.CPU.Seconds() / seconds
 		sum.written = max(sum.written, float64(used.Written)/1e6/seconds)
 	}
+	// The first sample only marks the start, so it does not count towards the peaks.
 	for _, one := range s[1:] {
 		sum.memory = maxMemory(sum.memory, one.memory)
 		sum.saturation = max(sum.saturation, one.saturation)
@@ -78,11 +88,11 @@ type monitor struct {
 	mu         sync.Mutex
 	samples    series
 	usage      map[int]proc.Usage // the latest of each process id, so that totals survive a restart
-	saturation float64
+	saturation float64            // from the latest scrape
 }
 
 func newMonitor(cluster *sut.Cluster, f *fleet) *monitor {
-	m := &monitor{cluster: cluster, fleet: f, began: time.Now(), usage: map[int]proc.Usage{}, saturation: -1}
+	m := &monitor{cluster: cluster, fleet: f, began: time.Now(), usage: map[int]proc.Usage{}, saturation: unknownSaturation}
 	m.sample()
 	return m
 }
@@ -91,6 +101,7 @@ func newMonitor(cluster *sut.Cluster, f *fleet) *monitor {
 func (m *monitor) sample() series {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	// Start from the previous sample, because usage is added to its totals.
 	var s sample
 	if len(m.samples) > 0 {
 		s = m.samples[len(m.samples)-1]
@@ -129,9 +140,9 @@ func (m *monitor) sampleLoop(ctx context.Context) {
 	}
 }
 
-// scrapeSaturation returns the highest saturation that a node reports, or -1.
+// scrapeSaturation returns the highest saturation that a node reports, or unknownSaturation.
 func (m *monitor) scrapeSaturation(ctx context.Context) float64 {
-	saturation := -1.0
+	saturation := unknownSaturation
 	for _, url := range m.cluster.Metrics() {
 		bounded, cancel := context.WithTimeout(ctx, progressInterval/nodes)
 		values, _ := sut.Scrape(bounded, url) // the node may be down
@@ -145,7 +156,7 @@ func (m *monitor) scrapeSaturation(ctx context.Context) float64 {
 
 // progressLoop prints a summary of the samples of each progressInterval.
 func (m *monitor) progressLoop(ctx context.Context, w io.Writer, name string) {
-	first := 0
+	first := 0 // the index of the sample at which the current interval began
 	for {
 		untilNext := progressInterval - time.Since(m.began)%progressInterval
 		if !sut.Sleep(ctx, untilNext) {

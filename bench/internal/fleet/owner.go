@@ -17,6 +17,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file implements [owner], a simulated process that holds keys, for leasenode and for etcd. An owner reports
+// to its [fleet], the load generator: it counts the keys that it holds and the acquires that were rejected because
+// of load, and it requeues each key that it loses, so that the fleet acquires that key again.
+
 // newOwner returns an owner with its own client of the trial's system.
 func (t *trial) newOwner(f *fleet, name string) (owner, error) {
 	padding := strings.Repeat("x", t.scenario.attributeBytes)
@@ -53,8 +57,10 @@ func (t *trial) newOwner(f *fleet, name string) (owner, error) {
 	return o, nil
 }
 
-// leasenodeOwner holds keys with package holder. It is also the store of its holders, so that it can
-// count the rejections that they retry, and deny them sessions.
+// leasenodeOwner holds keys with package holder.
+//
+// It passes itself to its holders in place of the client, and overrides two of the client's methods: OpenSession
+// and Acquire.
 type leasenodeOwner struct {
 	*client.Client
 	fleet    *fleet
@@ -62,10 +68,15 @@ type leasenodeOwner struct {
 	config   holder.Config
 
 	mu      sync.Mutex
-	holders map[string]*holder.Holder // by key, or one under ""
-	held    map[*holder.Lease]bool
+	holders map[string]*holder.Holder // by key, or a single one under allKeys
+	held    map[*holder.Lease]bool    // the leases that fleet.held includes
 }
 
+// allKeys is the entry of leasenodeOwner.holders if all keys share one holder.
+const allKeys = ""
+
+// OpenSession pretends that the session quota is used up, if the scenario asks for that. The holder then has to
+// renew each lease separately.
 func (o *leasenodeOwner) OpenSession(ctx context.Context, req lease.OpenSessionRequest) (lease.SessionResult, error) {
 	if o.scenario.noSessions {
 		return lease.SessionResult{}, &lease.ExhaustedError{Quota: lease.QuotaSessions, Resource: "sessions"}
@@ -73,6 +84,8 @@ func (o *leasenodeOwner) OpenSession(ctx context.Context, req lease.OpenSessionR
 	return o.Client.OpenSession(ctx, req)
 }
 
+// Acquire counts the rejections that are caused by load. The holder retries them, so its caller would not see
+// them.
 func (o *leasenodeOwner) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
 	res, err := o.Client.Acquire(ctx, req)
 	if lease.RetryAfter(err) > 0 {
@@ -81,6 +94,7 @@ func (o *leasenodeOwner) Acquire(ctx context.Context, req lease.AcquireRequest) 
 	return res, err
 }
 
+// acquire implements [owner].
 func (o *leasenodeOwner) acquire(ctx context.Context, key string) error {
 	h, err := o.holderOf(key)
 	if err == nil {
@@ -89,9 +103,10 @@ func (o *leasenodeOwner) acquire(ctx context.Context, key string) error {
 	return err
 }
 
+// holderOf returns the holder for key, and creates it on first use.
 func (o *leasenodeOwner) holderOf(key string) (*holder.Holder, error) {
 	if !o.scenario.holderPerKey {
-		key = ""
+		key = allKeys
 	}
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -105,6 +120,8 @@ func (o *leasenodeOwner) holderOf(key string) (*holder.Holder, error) {
 	return o.holders[key], nil
 }
 
+// onChange is called by the holders when a lease changes state. A fenced lease may still recover, so its key is
+// requeued only once the lease is lost.
 func (o *leasenodeOwner) onChange(c holder.Change) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -115,7 +132,7 @@ func (o *leasenodeOwner) onChange(c holder.Change) {
 		o.fleet.held.Add(1)
 	case !held && o.held[c.Lease]:
 		delete(o.held, c.Lease)
-		o.fleet.fenced()
+		o.fleet.countFence()
 	}
 	if c.State == holder.StateLost {
 		o.fleet.requeue(claim{o, c.Lease.Key()})
@@ -129,18 +146,19 @@ func (o *leasenodeOwner) Close() error {
 	return o.Client.Close()
 }
 
-// etcdOwner holds a key until the KeepAlive channel of its lease closes.
+// etcdOwner holds keys in etcd. There, a lease is separate from its keys, and the client renews it with
+// keepalives. A key counts as held until the client gives up on the lease, and closes its KeepAlive channel.
 type etcdOwner struct {
 	client    *clientv3.Client
 	fleet     *fleet
 	ttl       time.Duration
-	value     string
-	perHolder bool          // all its keys share one lease
-	writers   chan struct{} // limits the concurrent writes of all owners
-	watchers  sync.WaitGroup
+	value     string         // stored in each of its keys, to identify this owner
+	perHolder bool           // all its keys share one lease
+	writers   chan struct{}  // limits the concurrent writes of all owners
+	watchers  sync.WaitGroup // the keepAlive goroutines
 
 	mu     sync.Mutex
-	shared *etcdLease
+	shared *etcdLease // the current lease if perHolder is set, or nil
 }
 
 // etcdLease is a lease with its keys. The mutex of its owner guards keys and ended.
@@ -152,6 +170,7 @@ type etcdLease struct {
 	confirmed chan struct{}
 }
 
+// acquire implements [owner]. It writes key with a lease, and waits for that lease's first keepalive.
 func (o *etcdOwner) acquire(ctx context.Context, key string) (err error) {
 	defer func() {
 		if errors.Is(err, rpctypes.ErrTooManyRequests) {
@@ -159,8 +178,8 @@ func (o *etcdOwner) acquire(ctx context.Context, key string) (err error) {
 		}
 	}()
 	o.writers <- struct{}{}
-	written := sync.OnceFunc(func() { <-o.writers })
-	defer written()
+	freeWriterSlot := sync.OnceFunc(func() { <-o.writers })
+	defer freeWriterSlot()
 
 	ctx, cancel := context.WithTimeout(ctx, o.ttl)
 	defer cancel()
@@ -169,7 +188,8 @@ func (o *etcdOwner) acquire(ctx context.Context, key string) (err error) {
 		return err
 	}
 
-	// The second condition takes the key over from an earlier lease of this owner.
+	// The key can be taken if it does not exist, or if it is left over from an earlier lease of this owner. A
+	// transaction cannot express "or", so try the conditions in turn.
 	conditions := []clientv3.Cmp{
 		clientv3.Compare(clientv3.CreateRevision(key), "=", 0),
 		clientv3.Compare(clientv3.Value(key), "=", o.value),
@@ -181,7 +201,7 @@ func (o *etcdOwner) acquire(ctx context.Context, key string) (err error) {
 			return err
 		}
 		if response.Succeeded {
-			written()
+			freeWriterSlot()
 			err := o.attach(l, key)
 			// Writes delay etcd's keepalives. Without this wait, a burst of acquires starves them.
 			select {
@@ -194,7 +214,8 @@ func (o *etcdOwner) acquire(ctx context.Context, key string) (err error) {
 	return fmt.Errorf("%s changed during the acquire", key)
 }
 
-// lease returns the lease for another key. A lease without keys is left to expire.
+// lease returns the lease for another key: the shared one if there is one, or else a new one. Concurrent calls may
+// each create a lease to share. The first of those is used, and the others are left to expire.
 func (o *etcdOwner) lease(ctx context.Context) (*etcdLease, error) {
 	o.mu.Lock()
 	l := o.shared
@@ -221,6 +242,7 @@ func (o *etcdOwner) lease(ctx context.Context) (*etcdLease, error) {
 	return o.shared, nil
 }
 
+// attach counts key as held under l. It starts the keepalives of an unshared lease; a shared one has them already.
 func (o *etcdOwner) attach(l *etcdLease, key string) error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -235,7 +257,8 @@ func (o *etcdOwner) attach(l *etcdLease, key string) error {
 	return nil
 }
 
-// keepAlive returns when the lease is lost or the client is closed.
+// keepAlive renews l until it is lost or the client is closed. If it is lost, its keys are counted as fenced, and
+// requeued.
 func (o *etcdOwner) keepAlive(l *etcdLease) {
 	confirm := sync.OnceFunc(func() { close(l.confirmed) })
 	defer confirm()
@@ -256,7 +279,7 @@ func (o *etcdOwner) keepAlive(l *etcdLease) {
 	l.ended = true
 	o.shared = nil
 	for _, key := range l.keys {
-		o.fleet.fenced()
+		o.fleet.countFence()
 		o.fleet.requeue(claim{o, key})
 	}
 }

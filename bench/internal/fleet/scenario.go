@@ -16,6 +16,18 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file lists the scenarios and implements their steps, which [trial.run] calls.
+//
+// While a step runs, t.fleet acquires keys in the background. The steps steer and observe it through its counters:
+//
+//	offered     how many keys the holders try to hold
+//	held        how many they hold now; the fleet is "full" when that reaches offered
+//	fences      how often a key stopped being held; above a tenth of held, the fleet has "collapsed"
+//	rejections  how many acquires the cluster rejected because of load
+//
+// t.note adds a remark to the report. await polls a condition, and reports whether it became true within a
+// timeout.
+
 // The scenarios.
 const (
 	small       = "10k"
@@ -34,7 +46,8 @@ const (
 	warmUp = 5 * time.Second
 	// disturbance is the minimum length of [trial.disturb].
 	disturbance = 3 * time.Minute
-	// etcdWindow can be short: keepalives write nothing, so there are no snapshots to average over.
+	// etcdWindow limits the measured window of etcd. Its keepalives write nothing, so it takes no snapshots whose
+	// cost a longer window would have to average out.
 	etcdWindow = 15 * time.Second
 )
 
@@ -48,7 +61,7 @@ type scenario struct {
 	name                   string
 	systems                []string
 	leases, attributeBytes int
-	window                 time.Duration
+	window                 time.Duration // how long to measure
 	// holderPerKey gives each key its own holder, and so its own session. The holders share the clients.
 	holderPerKey bool
 	// noSessions makes the holders renew each lease, as they do beyond their session quota.
@@ -59,7 +72,7 @@ type scenario struct {
 }
 
 func scenarios() []scenario {
-	alone := []string{leasenode}
+	leasenodeOnly := []string{leasenode}
 	both := []string{leasenode, etcdPerHolder}
 	fill := (*trial).fill
 	exceed := (*trial).exceedCapacity
@@ -67,11 +80,19 @@ func scenarios() []scenario {
 	const short, long = 30 * time.Second, time.Minute
 	return []scenario{
 		{name: small, systems: append(both, etcdPerKey), leases: 10_000, window: short, prepare: fill, observe: hold},
-		{name: padded, systems: alone, leases: 10_000, attributeBytes: 4000, window: short, prepare: fill, observe: hold},
+		{
+			name:           padded,
+			systems:        leasenodeOnly,
+			leases:         10_000,
+			attributeBytes: 4000,
+			window:         short,
+			prepare:        fill,
+			observe:        hold,
+		},
 		{name: large, systems: both, leases: 100_000, window: long, prepare: fill, observe: hold},
 		{
 			name:    million,
-			systems: alone,
+			systems: leasenodeOnly,
 			leases:  1_000_000,
 			window:  long,
 			prepare: fill,
@@ -80,7 +101,7 @@ func scenarios() []scenario {
 		},
 		{
 			name:    deadHolder,
-			systems: alone,
+			systems: leasenodeOnly,
 			leases:  100_000,
 			window:  10 * time.Second,
 			prepare: fill,
@@ -88,17 +109,25 @@ func scenarios() []scenario {
 		},
 		{
 			name:         manyHolders,
-			systems:      alone,
+			systems:      leasenodeOnly,
 			leases:       5000,
 			holderPerKey: true,
 			window:       short,
 			prepare:      fill,
 			observe:      hold,
 		},
-		{name: standalone, systems: alone, leases: 15_000, noSessions: true, window: short, prepare: fill, observe: hold},
+		{
+			name:       standalone,
+			systems:    leasenodeOnly,
+			leases:     15_000,
+			noSessions: true,
+			window:     short,
+			prepare:    fill,
+			observe:    hold,
+		},
 		{
 			name:       overload,
-			systems:    alone,
+			systems:    leasenodeOnly,
 			leases:     1_000_000,
 			noSessions: true,
 			window:     long,
@@ -107,7 +136,7 @@ func scenarios() []scenario {
 		},
 		{
 			name:         surge,
-			systems:      alone,
+			systems:      leasenodeOnly,
 			leases:       100_000,
 			holderPerKey: true,
 			window:       long,
@@ -131,7 +160,8 @@ func (t *trial) fill(ctx context.Context) error {
 	timeout := t.fillTimeout
 	done := func() bool { return t.fleet.full() || t.fleet.collapsed() }
 	if t.system != leasenode {
-		// etcd is the reference for the steady state, so it may lose leases on the way there.
+		// etcd is compared only once all leases are held. So the fences until then are excused: they do not count
+		// towards a collapse. It gets a quarter of the time, as --fill-timeout says.
 		timeout /= 4
 		done = func() bool {
 			t.fleet.excused.Store(t.fleet.fences.Load())
@@ -160,19 +190,21 @@ func (t *trial) hold(ctx context.Context, d time.Duration) error {
 	return ctx.Err()
 }
 
-// exceedCapacity waits for two TTLs in which acquires are rejected and the held leases grow by less
-// than 2 %, and then offers twice their number.
+// exceedCapacity finds how many leases the cluster can keep alive, and then offers twice as many. The capacity is
+// reached when, during two TTLs, acquires are rejected and the held leases grow by less than 2 %.
 func (t *trial) exceedCapacity(ctx context.Context) error {
 	began := time.Now()
 	for time.Since(began) < t.fillTimeout && !t.fleet.full() {
-		held := t.fleet.held.Load()
-		rejections := t.fleet.rejections.Load()
+		heldBefore := t.fleet.held.Load()
+		rejectionsBefore := t.fleet.rejections.Load()
 		if err := t.hold(ctx, 2*t.ttl); err != nil {
 			return err
 		}
-		if now := t.fleet.held.Load(); now < held+held/50 && t.fleet.rejections.Load() > rejections {
-			t.note("capacity %s, found in %.0f s", count(now), time.Since(began).Seconds())
-			t.fleet.offered.Store(2 * now)
+		held := t.fleet.held.Load()
+		stoppedGrowing := held < heldBefore+heldBefore/50
+		if stoppedGrowing && t.fleet.rejections.Load() > rejectionsBefore {
+			t.note("capacity %s, found in %.0f s", count(held), time.Since(began).Seconds())
+			t.fleet.offered.Store(2 * held)
 			return nil
 		}
 	}
@@ -239,10 +271,11 @@ func (t *trial) snapshot(ctx context.Context) error {
 		TTL:        t.ttl,
 		Attributes: map[string]string{"padding": strings.Repeat("x", 4000)},
 	}
-	for range 32 {
+	const writers = 32
+	for range writers {
 		wg.Go(func() {
 			for ctx.Err() == nil {
-				_, err := t.admin.Acquire(ctx, req) // LEASE_HELD is a log entry too
+				_, err := t.admin.Acquire(ctx, req) // enters the log even though the key is already held
 				sut.Sleep(ctx, lease.RetryAfter(err))
 			}
 		})
@@ -284,21 +317,22 @@ func (t *trial) checkLive(ctx context.Context, prefix string, want int64) error 
 	return nil
 }
 
-// killHolder adds one holder with as many keys as all others, and stops it without a release. Its keys
-// are available once waiters have been granted a sample of them, and a list shows the rest as free.
+// killHolder measures how soon the keys of a dead holder become available. It adds a holder with as many keys as
+// all others together, and stops it without a release. It then waits to acquire up to 100 of those keys, evenly
+// spaced. Once it has them, a listing must show all the other keys as free.
 func (t *trial) killHolder(ctx context.Context, afterward time.Duration) error {
 	victim := &fleet{prefix: "victim/"}
 	victim.offered.Store(t.fleet.offered.Load())
-	killed, err := t.fillAndStop(ctx, victim)
+	stoppedAt, err := t.fillAndStop(ctx, victim)
 	if err != nil {
 		return err
 	}
 
-	sample := min(100, victim.offered.Load())
+	sampleSize := min(100, victim.offered.Load())
 	var waiters errgroup.Group
-	for i := range sample {
+	for i := range sampleSize {
 		waiters.Go(func() error {
-			key := victim.key((i + 1) * victim.offered.Load() / sample)
+			key := victim.key((i + 1) * victim.offered.Load() / sampleSize)
 			_, err := t.admin.Acquire(ctx, lease.AcquireRequest{
 				Key:   key,
 				Owner: "successor",
@@ -312,11 +346,11 @@ func (t *trial) killHolder(ctx context.Context, afterward time.Duration) error {
 	if err := waiters.Wait(); err != nil {
 		return err
 	}
-	if err := t.checkLive(ctx, victim.prefix, sample); err != nil {
+	if err := t.checkLive(ctx, victim.prefix, sampleSize); err != nil {
 		return err
 	}
 
-	t.recovery = time.Since(killed)
+	t.recovery = time.Since(stoppedAt)
 	t.note("the %s keys of another holder were available %.1f s after it stopped",
 		count(victim.offered.Load()), t.recovery.Seconds())
 	return t.hold(ctx, afterward)
@@ -365,6 +399,7 @@ func (t *trial) killLeader(ctx context.Context) (int, error) {
 	return old, err
 }
 
+// leader waits until the cluster has a leader, and returns its index.
 func (t *trial) leader(ctx context.Context) (node int, err error) {
 	await(ctx, 30*time.Second, func() bool {
 		node, err = t.cluster.Leader(ctx)

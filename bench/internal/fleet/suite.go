@@ -37,6 +37,7 @@ type Suite struct {
 	leaseScale, timeScale         float64
 }
 
+// scaled applies --time-scale to d.
 func (c *Suite) scaled(d time.Duration) time.Duration { return time.Duration(float64(d) * c.timeScale) }
 
 // Run implements [suite.Suite].
@@ -49,6 +50,7 @@ func (c *Suite) Run(ctx context.Context, o suite.Options) (*report.Report, error
 	return c.report(measureAll(ctx, c))
 }
 
+// measureAll runs a trial for each selected scenario on each selected system.
 func measureAll(ctx context.Context, c *Suite) results {
 	var all results
 	for _, s := range scenarios() {

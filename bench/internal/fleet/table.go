@@ -10,6 +10,9 @@ import (
 	"github.com/leasenode/leasenode/bench/internal/report"
 )
 
+// This file renders the results as Markdown, with one row for each trial. The legend, which is printed in the
+// report, explains the columns.
+
 const legend = `
 ## Measurements
 
@@ -49,6 +52,7 @@ func (c *Suite) report(all results) (_ *report.Report, err error) {
 	return out, err
 }
 
+// measurements renders the table of all trials and, if the overload scenario was run, its timeline.
 func measurements(all results) string {
 	var b strings.Builder
 	b.WriteString(legend + header())
@@ -62,7 +66,9 @@ func measurements(all results) string {
 			"file"))
 		const step = 10 * time.Second
 		for i, s := range r.samples {
-			if i == 0 || i == len(r.samples)-1 || s.at/step > r.samples[i-1].at/step {
+			// Show the first sample of every 10 s, and the last one of all.
+			beginsStep := i == 0 || s.at/step > r.samples[i-1].at/step
+			if beginsStep || i == len(r.samples)-1 {
 				b.WriteString(report.Line(fmt.Sprintf("%.0f s", s.at.Seconds()), count(s.held), count(s.fences),
 					count(s.rejections),
 					formatSaturation(s.saturation), s.memory.Resident/mib, s.memory.Anonymous/mib, s.memory.File/mib))
@@ -72,6 +78,7 @@ func measurements(all results) string {
 	return b.String()
 }
 
+// row renders a trial. One that could not start has no samples, so its row has only the notes.
 func (r result) row() string {
 	notes := slices.Clone(r.notes)
 	if r.err != nil {
@@ -81,21 +88,21 @@ func (r result) row() string {
 		return report.Line(r.scenario.name, r.system, "", "", "", "", "", "", "", "", "", strings.Join(notes, "; "))
 	}
 
-	w := r.window.summary()
-	s := r.samples.summary()
+	window := r.window.summary() // the measured part of the trial
+	s := r.samples.summary()     // the whole trial
 	notes = append(notes, fmt.Sprintf("RSS at the end of the window %d MiB", r.restingMemory()/mib))
-	if w.saturation >= 0 {
-		notes = append(notes, "peak saturation in the window "+formatSaturation(w.saturation))
+	if window.saturation >= 0 {
+		notes = append(notes, "peak saturation in the window "+formatSaturation(window.saturation))
 	}
 
 	return report.Line(
 		r.scenario.name,
 		r.system,
 		count(s.held)+" / "+count(s.offered),
-		fmt.Sprintf("%.0f s", w.duration.Seconds()),
-		fmt.Sprintf("%.3f", w.cores),
-		fmt.Sprintf("%.3f", w.loadCores),
-		fmt.Sprintf("%.2f", w.written),
+		fmt.Sprintf("%.0f s", window.duration.Seconds()),
+		fmt.Sprintf("%.3f", window.cores),
+		fmt.Sprintf("%.3f", window.loadCores),
+		fmt.Sprintf("%.2f", window.written),
 		fmt.Sprintf("%d (%d, %d)", s.memory.Peak/mib, s.memory.Anonymous/mib, s.memory.File/mib),
 		count(s.fences),
 		count(s.rejections),
@@ -104,13 +111,14 @@ func (r result) row() string {
 	)
 }
 
-// restingMemory returns the resident bytes at the end of the window. The peak is that of loading.
+// restingMemory returns the resident bytes at the end of the window. The peak is reached earlier, while the leases
+// are being acquired.
 func (r result) restingMemory() int64 { return r.window[len(r.window)-1].memory.Resident }
 
 func count(n int64) string { return report.Count(int(n)) }
 
 func formatSaturation(v float64) string {
-	if v < 0 {
+	if v < 0 { // unknownSaturation
 		return "n/a"
 	}
 	return fmt.Sprintf("%.2f", v)

@@ -21,13 +21,16 @@ func (all results) find(scenario, system string) *result {
 	return nil
 }
 
-// target is a limit on a figure of leasenode. The figure is NaN if its reference is missing.
+// target is the range in which one figure of leasenode must lie, in one scenario. Some figures are relative to
+// another trial, the reference. They are NaN if that trial failed or was not run.
 type target struct {
 	scenario, text string
 	figure         func(*result) float64
 	min, max       float64
 }
 
+// targets lists the performance targets. In a result, samples covers the whole trial, and window only the part
+// that is measured after the preparation.
 func targets(all results, ttl time.Duration) []target {
 	cpuRatio := func(reference *result) func(*result) float64 {
 		return func(r *result) float64 {
@@ -42,10 +45,11 @@ func targets(all results, ttl time.Duration) []target {
 	fences := func(r *result) float64 { return float64(r.samples.summary().fences) }
 	rejections := func(r *result) float64 { return float64(r.window.summary().rejections - r.window[0].rejections) }
 	recovery := func(r *result) float64 { return r.recovery.Seconds() }
-	growth := func(r *result) float64 {
+	memoryGrowth := func(r *result) float64 {
 		half := len(r.window) / 2
 		return float64(r.window[half:].summary().memory.Resident) / float64(r.window[:half].summary().memory.Resident)
 	}
+	// The columns are the scenario (see scenario.go), the description, the figure, its minimum and its maximum.
 	return []target{
 		{small, "CPU, relative to etcd with a lease per key", cpuRatio(all.find(small, etcdPerKey)), 0, 0.5},
 		{padded, "CPU, relative to leases without attributes", cpuRatio(all.find(small, leasenode)), 0, 1.3},
@@ -61,7 +65,7 @@ func targets(all results, ttl time.Duration) []target {
 		{manyHolders, "fences", fences, 0, 0},
 		{overload, "acquires rejected with twice the capacity offered", rejections, 1, math.Inf(1)},
 		{overload, "fences", fences, 0, 0},
-		{overload, "peak RSS in the second half of the window, relative to the first", growth, 0, 1.1},
+		{overload, "peak RSS in the second half of the window, relative to the first", memoryGrowth, 0, 1.1},
 		{surge, "fences while new holders arrive without limit", fences, 0, 0},
 		{outage, "seconds until all leases are held again", recovery, 0, 2 * ttl.Seconds()},
 	}

@@ -28,20 +28,22 @@ type result struct {
 	recovery time.Duration
 }
 
-// trial runs one scenario on one system.
+// trial runs one scenario on one system. It reads its settings from the embedded Suite, and fills in the embedded
+// result.
 type trial struct {
 	*Suite
 	result
 	cluster *sut.Cluster
-	admin   *client.Client // nil with etcd
-	fleet   fleet
-	monitor *monitor
+	admin   *client.Client // for the scenario's own requests; nil with etcd
+	fleet   fleet          // the holders, which generate the load
+	monitor *monitor       // samples the resource usage and the fleet's counters
 	// writers limits the concurrent writes to etcd.
 	writers chan struct{}
 }
 
 func (t *trial) name() string { return t.scenario.name + "." + t.system }
 
+// note adds a remark to the trial's row of the report, and prints it.
 func (t *trial) note(format string, args ...any) {
 	text := fmt.Sprintf(format, args...)
 	t.notes = append(t.notes, text)
@@ -106,12 +108,13 @@ func (t *trial) run(ctx context.Context) error {
 	return errors.Join(err, t.cluster.Exited())
 }
 
-// measure runs the scenario. If the leases cannot be acquired, the window is that attempt.
+// measure prepares the scenario, observes it, and stores the samples in t.samples and t.window. The window
+// normally begins after the preparation. If that fails, the window covers the failed preparation instead.
 func (t *trial) measure(ctx context.Context) error {
-	first := 0
+	windowStart := 0 // an index into the samples
 	defer func() {
 		t.samples = t.monitor.sample()
-		t.window = t.samples[first:]
+		t.window = t.samples[windowStart:]
 	}()
 	if err := t.scenario.prepare(t, ctx); err != nil {
 		return err
@@ -121,7 +124,7 @@ func (t *trial) measure(ctx context.Context) error {
 		window = min(window, etcdWindow)
 	}
 	window = t.scaled(window)
-	first = len(t.monitor.sample()) - 1
+	windowStart = len(t.monitor.sample()) - 1
 	return t.scenario.observe(t, ctx, window)
 }
 

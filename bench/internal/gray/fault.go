@@ -31,8 +31,11 @@ const defaultFaults = "healthy,client-rtt=1s,client-rtt=1.8s,peer-rtt=600ms,fsyn
 	"leader-off,leader-frozen,leader-cut,leader-killed,fsync-leader=80ms,stall-all=8s," +
 	"disk-degrades,follower-pauses,connections-dropped,busy"
 
+// busyPerCore is how many spinning processes the busy fault starts for each CPU.
 const busyPerCore = 8
 
+// fault is what a trial does to its cluster; [testbed.inject] implements it. Delay is the added latency or the
+// length of a stall, for the kinds that take one.
 type fault struct {
 	Kind  kind
 	Delay time.Duration
@@ -41,14 +44,22 @@ type fault struct {
 // spec describes a kind of fault.
 type spec struct {
 	title    string
-	hasDelay bool
+	hasDelay bool // it is given as "kind=delay"
 	// disk is set if the fault needs control over fsync.
 	disk bool
 	// failover is set if the leader does not come back.
 	failover bool
-	target   target
+	// target is what leasenode must achieve under the fault.
+	target target
 }
 
+// spec returns the description of f, or the zero value if its kind is unknown. The targets are:
+//
+//	undisturbed(n)      no owner stops, no node exits, and there are at most n elections
+//	latencyRecovers(d)  within d, writes take at most twice as long as before the fault
+//	ownersReturn(d)     no node exits, and all owners work again within d of the end of the stall
+//	gapRatio(r)         the gap, the longest time without a successful write, is at most r times etcd's
+//	ownersSurvive(d)    no owner stops, and the gap is shorter than d
 func (f fault) spec() spec {
 	specs := map[kind]spec{
 		healthy:   {title: "healthy", target: undisturbed(0)},
@@ -125,12 +136,13 @@ func (f fault) duration(ttl time.Duration) time.Duration {
 // interval is the default time between writes, and so the resolution of a gap.
 func (f fault) interval() time.Duration {
 	if f.Kind == leaderKilled {
-		return 2 * time.Millisecond // the target is about 60 ms
+		return 2 * time.Millisecond // the gap to detect is only about 60 ms
 	}
 	return 20 * time.Millisecond
 }
 
-// repeat is the default number of trials. Election timeouts are random, so one says little.
+// repeat is the default number of trials. Election timeouts are random, so a fault that can cause an election gets
+// several.
 func (f fault) repeat() int {
 	if f.spec().failover || f.Kind == connectionsDropped {
 		return 5

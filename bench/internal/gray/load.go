@@ -11,6 +11,9 @@ import (
 	"github.com/leasenode/leasenode/bench/internal/measure"
 )
 
+// This file records the two things that a trial observes: a stream of writes, which shows the cluster's latency
+// and availability, and the owners, each of which works for as long as it holds its lease.
+
 // never is the time until something that did not happen, such as the success of a failed write.
 const never = time.Duration(math.MaxInt64)
 
@@ -18,7 +21,7 @@ func writeTimeout(ttl time.Duration) time.Duration { return max(5*time.Second, t
 
 type write struct {
 	sent    time.Time
-	latency time.Duration
+	latency time.Duration // never, if the write failed
 }
 
 type writes []write
@@ -65,7 +68,7 @@ func (ws writes) succeeded() writes {
 	return slices.DeleteFunc(slices.Clone(ws), func(w write) bool { return w.latency == never })
 }
 
-// median counts failed writes as infinitely slow.
+// median returns the median latency. Failed writes count as infinitely slow.
 func (ws writes) median() time.Duration {
 	if len(ws) == 0 {
 		return never
@@ -77,7 +80,8 @@ func (ws writes) median() time.Duration {
 	return measure.Quantile(latencies, 0.5)
 }
 
-// longestGap includes a gap that began before s, and one that is still open at its end.
+// longestGap returns the longest time during s in which no write succeeded. A gap that began before s counts in
+// full. The end of s is treated as a success, so that a gap that is still open then counts too.
 func (ws writes) longestGap(s span) time.Duration {
 	times := []time.Time{s.to}
 	for _, w := range ws.succeeded() {
@@ -88,8 +92,8 @@ func (ws writes) longestGap(s span) time.Duration {
 	return measure.LongestGap(times, s.from)
 }
 
-// recovery returns the end of the first second of s in which the median latency is within limit,
-// provided that the median from there on is, too.
+// recovery returns how long after the start of s the latency was back within limit, in whole seconds, or never. A
+// single good second is not enough: the median from that second to the end of s must be within limit too.
 func (ws writes) recovery(s span, limit time.Duration) time.Duration {
 	for from := s.from; from.Before(s.to); from = from.Add(time.Second) {
 		to := from.Add(time.Second)
@@ -105,7 +109,7 @@ type owners struct {
 	mu        sync.Mutex
 	working   int
 	lastStart time.Time
-	stopped   map[string]bool
+	stopped   map[string]bool // the keys whose owners have stopped at least once
 }
 
 // work counts the owner of key as working until lost is closed.

@@ -18,6 +18,9 @@ import (
 	"github.com/leasenode/leasenode/internal/base/proccluster"
 )
 
+// This file decides which trials run, and in which order, and runs each in a child process. The parent's side
+// starts at [measureAll], and the child's at [ServeTrial].
+
 // TrialCommand is the first argument of the child process that runs a trial. The second is the
 // trial as JSON. The child prints a newline when it is ready, injects the fault when its input
 // is closed, and prints the result as JSON.
@@ -37,6 +40,7 @@ func plan(c *Suite) (rows []*row, rounds [][]job) {
 		for _, system := range c.systems {
 			rows = append(rows, &row{fault: f, system: system})
 		}
+		// A flag that is 0 was not given, so cmp.Or selects the fault's default.
 		for range cmp.Or(c.repeat, f.repeat()) {
 			var round []job
 			for _, r := range rows[first:] {
@@ -65,27 +69,30 @@ type scheduler struct {
 	mu sync.Mutex // guards the rows
 }
 
-// measureAll runs all trials. Those with busy processes come last, because they slow the whole machine.
+// measureAll runs all trials, up to --parallel at a time, and returns the rows with their results. Two faults are
+// exceptions. A leaderKilled trial runs alone, because its frequent writes need the CPUs. The busy trials run
+// last, because their spinning processes slow the whole machine.
 func measureAll(ctx context.Context, c *Suite) []*row {
 	rows, rounds := plan(c)
 	s := scheduler{Options: c.Options}
 	slots := make(chan struct{}, c.parallel)
 	var running sync.WaitGroup
 	var busyRounds [][]job
+	doNothing := func() error { return nil }
 	for _, round := range rounds {
 		if round[0].trial.Fault.Kind == busy {
 			busyRounds = append(busyRounds, round)
 			continue
 		}
 		for _, j := range round {
-			if j.trial.Fault.Kind == leaderKilled { // its frequent writes need the CPUs
+			if j.trial.Fault.Kind == leaderKilled {
 				running.Wait()
-				s.run(ctx, j, func() error { return nil })
+				s.run(ctx, j, doNothing)
 				continue
 			}
 			slots <- struct{}{}
 			running.Go(func() {
-				s.run(ctx, j, func() error { return nil })
+				s.run(ctx, j, doNothing)
 				<-slots
 			})
 		}
@@ -98,11 +105,12 @@ func measureAll(ctx context.Context, c *Suite) []*row {
 	return rows
 }
 
-// runBusy runs the jobs at once, and starts one set of busy processes when all are ready.
+// runBusy runs the jobs of the busy fault at the same time, so that all systems compete with the same spinning
+// processes. Each job waits just before its fault, and the spinners start when all jobs have got that far.
 func (s *scheduler) runBusy(ctx context.Context, jobs []job) {
 	var running, preparing sync.WaitGroup
 	var spinners []*proccluster.Process
-	spin := sync.OnceValue(func() error {
+	startSpinners := sync.OnceValue(func() error {
 		preparing.Wait()
 		for range busyPerCore * runtime.NumCPU() {
 			p, err := proccluster.Start(proccluster.Command{
@@ -121,11 +129,11 @@ func (s *scheduler) runBusy(ctx context.Context, jobs []job) {
 	preparing.Add(len(jobs))
 	for _, j := range jobs {
 		running.Go(func() {
-			prepared := sync.OnceFunc(preparing.Done)
-			defer prepared()
+			markPrepared := sync.OnceFunc(preparing.Done)
+			defer markPrepared() // a job that fails early must not block the others
 			s.run(ctx, j, func() error {
-				prepared()
-				return spin()
+				markPrepared()
+				return startSpinners()
 			})
 		})
 	}
@@ -136,8 +144,9 @@ func (s *scheduler) runBusy(ctx context.Context, jobs []job) {
 	}
 }
 
-func (s *scheduler) run(ctx context.Context, j job, ready func() error) {
-	r, err := spawnTrial(ctx, j.trial, ready)
+// run runs a job, and adds its result or error to its row. It calls beforeFault as [spawnTrial] does.
+func (s *scheduler) run(ctx context.Context, j job, beforeFault func() error) {
+	r, err := spawnTrial(ctx, j.trial, beforeFault)
 	if !s.Keep {
 		_ = os.RemoveAll(j.trial.Dir) // retried at exit
 	}
@@ -155,8 +164,9 @@ func (s *scheduler) run(ctx context.Context, j job, ready func() error) {
 		r.Sent, format(r.Latency), format(r.Gap))
 }
 
-// spawnTrial runs t in a new network namespace, and calls ready just before the fault.
-func spawnTrial(ctx context.Context, t trial, ready func() error) (r result, err error) {
+// spawnTrial runs t in a child process with a new network namespace. When the child is ready to inject the fault,
+// it waits until beforeFault has returned.
+func spawnTrial(ctx context.Context, t trial, beforeFault func() error) (r result, err error) {
 	encoded, err := json.Marshal(t)
 	if err != nil {
 		return r, err
@@ -164,6 +174,7 @@ func spawnTrial(ctx context.Context, t trial, ready func() error) (r result, err
 	cmd := exec.CommandContext(ctx, "/proc/self/exe", TrialCommand, string(encoded))
 	cmd.Stderr = os.Stderr
 	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNET, Pdeathsig: syscall.SIGKILL}
+	// Only root can create a network namespace, so make the child the root of a new user namespace.
 	if os.Geteuid() != 0 {
 		cmd.SysProcAttr.Cloneflags |= syscall.CLONE_NEWUSER
 		cmd.SysProcAttr.UidMappings = []syscall.SysProcIDMap{{HostID: os.Geteuid(), Size: 1}}
@@ -182,9 +193,9 @@ func spawnTrial(ctx context.Context, t trial, ready func() error) (r result, err
 	if err := cmd.Start(); err != nil {
 		return r, fmt.Errorf("start a process in a new network namespace: %w", err)
 	}
-	_, err = out.Read(make([]byte, 1))
+	_, err = out.Read(make([]byte, 1)) // the newline that says that the child is ready
 	if err == nil {
-		readyErr := ready()
+		readyErr := beforeFault()
 		closeErr := in.Close() // the child injects the fault now
 		decodeErr := json.NewDecoder(out).Decode(&r)
 		err = errors.Join(readyErr, closeErr, decodeErr)
@@ -203,6 +214,7 @@ func ServeTrial(ctx context.Context, encoded string) error {
 		return err
 	}
 	r, err := t.run(ctx, func() {
+		// Report that the trial is ready, and wait until the parent closes the input.
 		fmt.Println()
 		_, _ = io.Copy(io.Discard, os.Stdin)
 	})

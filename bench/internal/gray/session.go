@@ -14,13 +14,15 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// session is one client of a system.
+// session is one client of leasenode or etcd, behind the operations that a trial needs. It is unrelated to the
+// sessions with which holders renew leases.
 type session interface {
 	// write commits one log entry for a new key.
 	write(ctx context.Context, key string) error
 	// own holds a lease until ctx ends, and acquires it again when it is lost. It calls work each
 	// time it holds the lease, with a channel that is closed when it no longer does.
 	own(ctx context.Context, key string, work func(lost <-chan struct{})) error
+	// term returns the cluster's Raft term, from which a trial counts the elections.
 	term(ctx context.Context) (uint64, error)
 	Close() error
 }
@@ -63,6 +65,7 @@ func (s etcdSession) write(ctx context.Context, key string) error {
 	return err
 }
 
+// own needs no key: a [concurrency.Session] is an etcd lease that the client keeps alive.
 func (s etcdSession) own(ctx context.Context, _ string, work func(<-chan struct{})) error {
 	for {
 		held, err := concurrency.NewSession(s.Client, concurrency.WithTTL(int(s.ttl.Seconds())),

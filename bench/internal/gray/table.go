@@ -19,7 +19,8 @@ type row struct {
 	err error
 }
 
-// summary has the total of the writes, and the worst of every other figure.
+// summary combines the trials of a row. It has the total of the writes, and the worst of every other figure. The
+// text of intro, below, defines the figures.
 type summary struct {
 	result
 	medianGap time.Duration
@@ -65,7 +66,7 @@ func (c *Suite) report(rows []*row) (*report.Report, error) {
 		title := r.fault.String()
 		goal := target.text
 		if i > 0 && rows[i-1].fault == r.fault {
-			title, goal = "", ""
+			title, goal = "", "" // only the first row of a fault shows them
 		}
 		if r.err != nil {
 			out.Body += report.Line(title, r.system, "", "", "", "", "", "", goal, "**trial failed**")
@@ -74,12 +75,13 @@ func (c *Suite) report(rows []*row) (*report.Report, error) {
 		}
 		out.AddVersion(r.results[0].Version)
 		s := summarize(r.results)
-		v, outcome := target.check(s, reference(rows, r))
+		verdict, outcome := target.check(s, reference(rows, r))
+		// Targets apply only to leasenode. The cell is the verdict, followed by the deciding figure if any.
 		if r.system != etcd {
-			outcome = strings.TrimSuffix(string(v)+": "+outcome, ": ")
+			outcome = strings.TrimSuffix(string(verdict)+": "+outcome, ": ")
 			out.Targets = append(out.Targets, report.Target{
 				Name:    fmt.Sprintf("%v, %s: %s", r.fault, r.system, target.text),
-				Verdict: v,
+				Verdict: verdict,
 			})
 		}
 		gap := format(s.medianGap)

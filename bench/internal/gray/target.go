@@ -7,11 +7,14 @@ import (
 	"github.com/leasenode/leasenode/bench/internal/report"
 )
 
+// The targets use two terms. An owner "stops" when it no longer holds its lease. The "gap" of a trial is its
+// longest time without a successful write.
+
 // target is what leasenode must achieve under a fault.
 type target struct {
 	text string
-	// check also returns the deciding figure, unless it has a column. The reference is etcd's
-	// summary, or nil.
+	// check evaluates s, the combined trials of one system. reference is the same for etcd, or nil. The string is
+	// the figure that decided the verdict. It is empty if the report already has a column for that figure.
 	check func(s summary, reference *summary) (report.Verdict, string)
 }
 
@@ -25,7 +28,7 @@ func undisturbed(elections uint64) target {
 	}
 }
 
-// gapRatio compares median with median, and worst with worst.
+// gapRatio limits the gap relative to etcd's. The limit applies both to the median of the trials and to the worst.
 func gapRatio(limit float64) target {
 	return target{
 		text: fmt.Sprintf("gap ≤ %v of etcd's", limit),

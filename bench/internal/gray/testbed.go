@@ -29,16 +29,23 @@ const (
 
 func nodeIP(node int) string { return fmt.Sprint("10.77.0.", node+1) }
 
-// testbed is three hosts on a bridge. It has proxies and disks only if its fault needs them.
-// Proxies add the network delay because not every kernel has netem; they do not delay the TCP
-// handshake.
+// testbed is the simulated environment of a trial, and injects its fault. It consists of three hosts, each a
+// network namespace, and a bridge, br0. A virtual cable (a veth pair) joins each host to the bridge. Its ends are
+// called eth0 on the host, and v0, v1 or v2 at the bridge.
+//
+// A namespace belongs to an operating system thread, so each host has a thread, on which its commands run.
+//
+// The testbed has proxies and disks only if its fault needs them. Proxies add the network delay because not every
+// kernel has netem; they do not delay the TCP handshake.
 type testbed struct {
-	fault   fault
+	fault fault
+	link  *faultynet.Link // sets the delay of all proxies
+
+	// These are indexed by node.
 	hosts   []sut.Host
 	threads []*slow.Thread
 	disks   []*slow.Disk
 	proxies []*faultynet.Proxy
-	link    *faultynet.Link
 }
 
 func openTestbed(f fault) (*testbed, error) {
@@ -68,20 +75,23 @@ func ip(format string, args ...any) error {
 
 // plugIn moves t to a new network namespace, and connects that to the bridge.
 func plugIn(t *slow.Thread, node int) error {
-	var id int
+	var threadID int
 	err := t.Do(func() error {
-		id = unix.Gettid()
+		threadID = unix.Gettid()
 		return unix.Unshare(unix.CLONE_NEWNET)
 	})
 	if err != nil {
 		return fmt.Errorf("create a network namespace: %w", err)
 	}
-	if err := ip("link add v%d type veth peer name eth0 netns %d; link set v%[1]d master br0 up", node, id); err != nil {
+	err = ip("link add v%d type veth peer name eth0 netns %d; link set v%[1]d master br0 up", node, threadID)
+	if err != nil {
 		return err
 	}
 	return t.Do(func() error { return ip("link set lo up; addr add %s/24 dev eth0; link set eth0 up", nodeIP(node)) })
 }
 
+// addHost creates the host of a node. To delay a connection, the node advertises a proxy's address instead of its
+// own.
 func (b *testbed) addHost(node int) (err error) {
 	t := slow.StartThread()
 	b.threads = append(b.threads, t)
@@ -108,6 +118,7 @@ func (b *testbed) addHost(node int) (err error) {
 	return err
 }
 
+// addProxy starts a proxy in front of target, and returns its address.
 func (b *testbed) addProxy(target string) (string, error) {
 	p, err := faultynet.Open(faultynet.Config{
 		Listen:     fmt.Sprint(bridgeIP, ":", 7001+len(b.proxies)),
@@ -122,13 +133,13 @@ func (b *testbed) addProxy(target string) (string, error) {
 	return p.Addr(), nil
 }
 
-// inject returns once the last stage of the fault has begun. Busy processes are started by the
-// parent process.
+// inject applies the fault. If the fault has several stages, it returns once the last one has begun. It does
+// nothing for the busy fault, whose processes the parent process starts.
 func (b *testbed) inject(ctx context.Context, cluster *sut.Cluster, leader int) error {
 	delay := b.fault.Delay
 	switch b.fault.Kind {
 	case clientRTT, peerRTT:
-		b.link.Set(faults.LinkState{Delay: delay / 2})
+		b.link.Set(faults.LinkState{Delay: delay / 2}) // in each direction
 	case fsyncAll:
 		for _, d := range b.disks {
 			d.SetDelay(delay)
@@ -140,7 +151,8 @@ func (b *testbed) inject(ctx context.Context, cluster *sut.Cluster, leader int) 
 			d.Stall(time.Now().Add(delay))
 		}
 	case leaderOff:
-		unplugErr := ip("link set v%d nomaster", leader) // first, so that no peer sees its connections close
+		// Unplug the host from the bridge first, so that no peer sees its connections close.
+		unplugErr := ip("link set v%d nomaster", leader)
 		killErr := cluster.Kill(leader)
 		return errors.Join(unplugErr, killErr)
 	case leaderFrozen:
@@ -152,6 +164,7 @@ func (b *testbed) inject(ctx context.Context, cluster *sut.Cluster, leader int) 
 		y := (leader + 2) % nodeCount
 		return errors.Join(b.drop(leader, x, y), b.drop(x, leader), b.drop(y, leader))
 	case diskDegrades:
+		// The disk stalls for longer and longer, works for 1.5 s after each stall, and finally hangs.
 		for _, stall := range []time.Duration{1100 * ms, 1900 * ms, 3300 * ms, 5800 * ms} {
 			b.disks[leader].Stall(time.Now().Add(stall))
 			sut.Sleep(ctx, stall+1500*ms)
@@ -159,6 +172,8 @@ func (b *testbed) inject(ctx context.Context, cluster *sut.Cluster, leader int) 
 		b.disks[leader].Stall(time.Now().Add(time.Hour))
 	case followerPauses:
 		var err error
+		// A follower is paused for longer and longer, and runs for 600 ms after each pause. Then the leader
+		// freezes.
 		follower := cluster.Process((leader + 1) % nodeCount)
 		for _, pause := range []time.Duration{400 * ms, 800 * ms, 1500 * ms, 2500 * ms, 2500 * ms} {
 			err = errors.Join(err, follower.Signal(unix.SIGSTOP))
@@ -179,6 +194,9 @@ func (b *testbed) inject(ctx context.Context, cluster *sut.Cluster, leader int) 
 
 // dropPeerConnections routes the established peer connections of the calling thread's namespace to an
 // unused address, like a firewall that has lost its state.
+//
+// A rule for each connection selects routing table 1, whose only route leads to unusedIP. New connections have
+// other ports, so they work.
 func dropPeerConnections() error {
 	out, err := exec.Command("ss", "-Htn", "state", "established", "not", "dst", bridgeIP).Output()
 	if err != nil {

@@ -17,6 +17,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file runs one trial, inside its child process. It starts a cluster and the owners, which work for as long
+// as they hold their leases. It then writes at a fixed rate, has the [testbed] inject the fault, and records what
+// the writes and the owners notice.
+
 const (
 	ownerCount   = 20
 	retryBackoff = 20 * time.Millisecond
@@ -28,9 +32,13 @@ const (
 
 // trial is one fault on one new cluster.
 type trial struct {
-	Fault                   fault
-	System, Leasenode, Dir  string
-	TTL, Duration, Interval time.Duration
+	Fault     fault
+	System    string        // "etcd", or the log store of leasenode
+	Leasenode string        // the path of the binary
+	Dir       string        // for data and logs
+	TTL       time.Duration // of the owners' leases
+	Duration  time.Duration // how long to observe the fault
+	Interval  time.Duration // between writes
 }
 
 // result is what a trial has measured. The child process prints it as JSON.
@@ -43,10 +51,11 @@ type result struct {
 	Stopped, Exits int
 	// Elections is the increase of the term: at least the number of leader changes.
 	Elections       uint64
-	Sent, Succeeded int
+	Sent, Succeeded int // writes during the fault
 	// Baseline and Latency are the median latency before and during the fault.
 	Baseline, Latency time.Duration
-	Gap               time.Duration
+	// Gap is the longest time without a successful write.
+	Gap time.Duration
 	// Recovered is the time from the fault until latency is at most twice the baseline.
 	Recovered time.Duration
 	// OwnersBack is the time from the end of a stall until all owners work.
@@ -114,7 +123,8 @@ func (r *runner) dial(addrs []string) (session, error) {
 	return leasenodeSession{Client: c, ttl: r.TTL, log: r.log}, err
 }
 
-// rotateLeadership leaves every leasenode node with connections to all others, as etcd always has.
+// rotateLeadership makes each node the leader once. Afterwards, every leasenode node has connections to all
+// others, as etcd's members always do. So a fault that drops the existing connections hits both systems alike.
 func (r *runner) rotateLeadership(ctx context.Context) error {
 	c, err := r.cluster.Target().Leasenode()
 	if err != nil {
@@ -128,7 +138,9 @@ func (r *runner) rotateLeadership(ctx context.Context) error {
 	return errors.Join(err, c.Close())
 }
 
-// startOwners spreads the owners over one renewal period, so that the fault hits every phase.
+// startOwners starts the owners, and waits until all of them work. An owner renews about every third of the TTL.
+// The starts are spread over that time, so that the fault finds some owners just before a renewal and some just
+// after.
 func (r *runner) startOwners(ctx context.Context) error {
 	for i := range ownerCount {
 		s, err := r.dial(r.cluster.Addrs())
@@ -176,7 +188,7 @@ func (r *runner) measure(ctx context.Context, ready func()) (result, error) {
 	defer stopWrites()
 
 	sut.Sleep(ctx, baselineTime)
-	leader, term, err := r.leadership(ctx)
+	leader, termBefore, err := r.leadership(ctx)
 	if err != nil {
 		return result{}, err
 	}
@@ -186,6 +198,7 @@ func (r *runner) measure(ctx context.Context, ready func()) (result, error) {
 	if err := r.testbed.inject(ctx, r.cluster, leader); err != nil {
 		return result{}, err
 	}
+	// The trial's duration counts from the end of a stall of all disks. For other faults, it counts from now.
 	stallEnd := time.Now()
 	if r.Fault.Kind == stallAll {
 		stallEnd = injected.Add(r.Fault.Delay)
@@ -207,12 +220,12 @@ func (r *runner) measure(ctx context.Context, ready func()) (result, error) {
 	}
 
 	survivors, exits := r.survivors(leader)
-	last, err := r.term(ctx, survivors)
+	termAfter, err := r.term(ctx, survivors)
 	if err != nil {
 		return result{}, fmt.Errorf("%d nodes exited and %d owners stopped: %w", exits, res.Stopped, err)
 	}
 	res.Exits = exits
-	res.Elections = last - term
+	res.Elections = termAfter - termBefore
 	return res, nil
 }
 
@@ -234,17 +247,20 @@ func (ws writes) result(observed span) result {
 // survivors returns the addresses of the nodes that can respond, and how many exited by themselves.
 func (r *runner) survivors(leader int) (addrs []string, exits int) {
 	for node, addr := range r.cluster.Addrs() {
+		killedByFault := node == leader && (r.Fault.Kind == leaderKilled || r.Fault.Kind == leaderOff)
+		disabledByFault := node == leader && r.Fault.spec().failover
 		switch {
-		case node == leader && (r.Fault.Kind == leaderKilled || r.Fault.Kind == leaderOff): // the fault killed it
+		case killedByFault: // neither a survivor nor an exit
 		case !r.cluster.Process(node).Running():
 			exits++
-		case node != leader || !r.Fault.spec().failover:
+		case !disabledByFault:
 			addrs = append(addrs, addr)
 		}
 	}
 	return addrs, exits
 }
 
+// leadership waits for a leader, and returns its index and the Raft term.
 func (r *runner) leadership(ctx context.Context) (leader int, term uint64, err error) {
 	err = retry(ctx, func(ctx context.Context) error {
 		term, err = r.term(ctx, r.cluster.Addrs())
@@ -272,6 +288,7 @@ func (r *runner) term(ctx context.Context, addrs []string) (term uint64, err err
 	return term, err
 }
 
+// retry calls attempt until it succeeds. After stepTimeout, it returns the last error.
 func retry(ctx context.Context, attempt func(context.Context) error) error {
 	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()

@@ -26,14 +26,16 @@ const (
 const failureBackoff = time.Millisecond
 
 // Load is a closed loop: each client starts a call when its previous one returns.
+//
+// A run begins with a warm-up, which is not measured. The measured period that follows is the window.
 type Load struct {
 	Clients int
 	// Warm is the warm-up time. Window is the measurement time.
 	Warm, Window time.Duration
-	// Units is how much work one call does; 0 stands for 1.
+	// Units is how many operations one call performs, such as the size of a batch. 0 stands for 1.
 	Units int
 	End   End
-	// AtEdge, if not nil, is called when the window opens and when it closes.
+	// AtEdge, if not nil, is called when the window opens and when it closes, for example to read CPU times.
 	AtEdge func()
 }
 
@@ -61,26 +63,26 @@ func (r Result) Rate() float64 {
 // Run generates the load and waits for all calls. It counts those that return within the window. It
 // fails only if ctx is done.
 func (l Load) Run(ctx context.Context, call Call) (Result, error) {
-	callCtx, cut := context.WithCancel(ctx)
-	defer cut()
+	callCtx, cancelCalls := context.WithCancel(ctx)
+	defer cancelCalls()
 	r := running{call: call, returned: make(chan struct{})}
-	done := make([]*work, l.Clients)
+	byClient := make([]*work, l.Clients)
 	var window interval
-	if l.Warm <= 0 {
+	if l.Warm <= 0 { // open the window before the clients start, so that their first calls count
 		window.from = l.edge()
 	}
 
 	var clients sync.WaitGroup
-	for i := range done {
-		done[i] = &work{}
-		clients.Go(func() { r.clientLoop(callCtx, i, done[i]) })
+	for i := range byClient {
+		byClient[i] = &work{}
+		clients.Go(func() { r.clientLoop(callCtx, i, byClient[i]) })
 	}
 	if l.Warm > 0 {
 		wait(ctx, l.Warm)
 		window.from = l.edge()
 	}
 
-	r.open.Store(true)
+	r.windowOpened.Store(true)
 	wait(ctx, l.Window)
 	if l.End == LetFinish {
 		select {
@@ -90,15 +92,15 @@ func (l Load) Run(ctx context.Context, call Call) (Result, error) {
 	}
 
 	window.to = l.edge()
-	r.over.Store(true)
+	r.windowClosed.Store(true)
 	if l.End == Cancel {
-		cut()
+		cancelCalls()
 	}
 	clients.Wait()
-	return l.result(window, done), context.Cause(ctx)
+	return l.result(window, byClient), context.Cause(ctx)
 }
 
-// edge returns the time of an edge of the window.
+// edge calls AtEdge, and returns the time at which the window opens or closes.
 func (l Load) edge() time.Time {
 	if l.AtEdge != nil {
 		l.AtEdge()
@@ -110,10 +112,10 @@ type interval struct{ from, to time.Time }
 
 func (i interval) contains(t time.Time) bool { return !t.Before(i.from) && t.Before(i.to) }
 
-func (l Load) result(window interval, done []*work) Result {
+func (l Load) result(window interval, byClient []*work) Result {
 	result := Result{Window: window.to.Sub(window.from)}
 	var took []time.Duration
-	for _, w := range done {
+	for _, w := range byClient {
 		result.Failures += w.failures
 		if result.FirstFailure == nil {
 			result.FirstFailure = w.firstFailure
@@ -145,10 +147,11 @@ type success struct {
 // running is a load in progress.
 type running struct {
 	call Call
-	over atomic.Bool
 
-	open     atomic.Bool
-	returns  sync.Once
+	windowOpened atomic.Bool
+	windowClosed atomic.Bool // tells the clients to stop
+
+	returns  sync.Once     // closes returned
 	returned chan struct{} // closed when the first call returns in the window
 }
 
@@ -162,11 +165,12 @@ func wait(ctx context.Context, d time.Duration) {
 	}
 }
 
+// clientLoop makes one client's calls until the window closes, and records their outcomes in w.
 func (r *running) clientLoop(ctx context.Context, client int, w *work) {
-	for !r.over.Load() && ctx.Err() == nil {
+	for !r.windowClosed.Load() && ctx.Err() == nil {
 		sent := time.Now()
 		err := r.call(ctx, client)
-		open := r.open.Load()
+		open := r.windowOpened.Load()
 		now := time.Now()
 		if open {
 			r.returns.Do(func() { close(r.returned) })

@@ -19,6 +19,12 @@ import (
 	"github.com/leasenode/leasenode/bench/internal/workloads"
 )
 
+// This file runs the phases of "bench peers". Each phase starts new clusters, has package workloads measure them,
+// and stops them. The results are rows with performance goals (Goals), rows with resource usage (Costs), and the
+// messages of errors (Faults).
+//
+// "bolt" and "wal" are the two log stores that leasenode can run with.
+
 var errTimeLimit = errors.New("time limit exceeded")
 
 // benchmark is a run in progress.
@@ -27,7 +33,7 @@ type benchmark struct {
 	began  time.Time
 	// clusters numbers the cluster directories.
 	clusters int
-	versions map[string]string
+	versions map[string]string // by system
 	results  workloads.Results
 }
 
@@ -60,9 +66,9 @@ func (c *Suite) Run(ctx context.Context, o suite.Options) (*report.Report, error
 		switch {
 		case ctx.Err() != nil:
 			return nil, ctx.Err()
-		case err != nil && len(b.results.Goals) == 0:
+		case err != nil && len(b.results.Goals) == 0: // there is nothing to report yet
 			return nil, err
-		case err != nil:
+		case err != nil: // keep the results so far, and list the error in the report
 			b.results.Faults = append(b.results.Faults,
 				fmt.Sprintf("%s phase: %v", phase.name, errors.Join(context.Cause(limited), err)))
 		}
@@ -80,9 +86,12 @@ func (c *Suite) Run(ctx context.Context, o suite.Options) (*report.Report, error
 	return document.Report(), err
 }
 
-// probe measures the disk, and the delays if a phase needs them. It fails if they cannot be added.
+// probe measures how long a sync takes on this machine, for the report's description of the setup. The disk and
+// network phases add artificial delays. If either is selected, probe also measures with those delays, and fails if
+// this machine cannot add them.
 func (b *benchmark) probe(ctx context.Context) ([]report.Fact, error) {
-	syncs, err := proc.SyncTimes(b.config.Dir, 200)
+	const samples = 200
+	syncs, err := proc.SyncTimes(b.config.Dir, samples)
 	if err != nil {
 		return nil, err
 	}
@@ -210,7 +219,7 @@ func (b *benchmark) start(ctx context.Context, s setup) (workloads.Clusters, fun
 	zooKeeper := func(home sut.Home) (*sut.Cluster, error) { return sut.StartZooKeeper(ctx, home) }
 	systems := []struct {
 		name    string
-		into    **sut.Cluster
+		into    **sut.Cluster // the field of clusters to set
 		enabled bool
 		start   func(sut.Home) (*sut.Cluster, error)
 		home    sut.Home

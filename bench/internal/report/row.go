@@ -56,9 +56,10 @@ type Goal struct {
 	Bound      float64
 }
 
-// Row is one line of a table.
+// Row is one line of a table. It compares leasenode with the other systems, its peers, on one workload. The
+// systems are measured in turn for several rounds, and each round gives one figure per system.
 type Row struct {
-	Work      string
+	Work      string // describes the workload
 	Unit      Unit
 	Aggregate Aggregate
 	// Figures are what was measured, by system, in the order of the rounds.
@@ -81,7 +82,8 @@ func (r Row) Figure(s System) float64 {
 // Ratio is leasenode's figure divided by the peer's.
 type Ratio struct {
 	Value float64
-	// Low and High are the range of per-round ratios, or NaN if the rounds are not paired.
+	// Low and High are the range of the ratios of the individual rounds. They are NaN if the systems have
+	// different numbers of rounds, or if the row shows the maximum.
 	Low, High float64
 }
 
@@ -111,7 +113,9 @@ func (r Row) Check(g Goal) Verdict {
 	switch {
 	case !ok:
 		return Unmeasured
-	case g.Comparison == AtLeast && ratio.Value >= g.Bound, g.Comparison == AtMost && ratio.Value <= g.Bound:
+	case g.Comparison == AtLeast && ratio.Value >= g.Bound:
+		return Met
+	case g.Comparison == AtMost && ratio.Value <= g.Bound:
 		return Met
 	default:
 		return Missed

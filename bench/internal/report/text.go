@@ -10,10 +10,13 @@ import (
 	"github.com/leasenode/leasenode/bench/internal/measure"
 )
 
+// This file formats the cells of a [Row], which has one figure per round for each system. A peer is a system with
+// which leasenode is compared.
+
 // none marks an empty cell.
 const none = "-"
 
-// figure formats a system's aggregate, range and note.
+// figure formats a system's aggregate, range and note, as in "1,200/s (1,100 to 1,350); failed".
 func (r Row) figure(s System) string {
 	var parts []string
 	if figures := r.Figures[s]; len(figures) > 0 {
@@ -32,7 +35,7 @@ func (r Row) figure(s System) string {
 	return strings.Join(parts, "; ")
 }
 
-// ratios shows the ratio to each peer that has figures.
+// ratios formats the ratio to each peer that has figures, as in "2.50 x etcd (2.10 to 2.80)".
 func (r Row) ratios() string {
 	var parts []string
 	for _, peer := range []System{Etcd, ZooKeeper, PlainLeasenode} {
@@ -49,6 +52,7 @@ func (r Row) ratios() string {
 	return orNone(parts)
 }
 
+// goals formats the row's goals, as in ">= 2 x etcd".
 func (r Row) goals() string {
 	var parts []string
 	for _, g := range r.Goals {
@@ -126,6 +130,7 @@ func Summary(values []float64) string {
 // Count formats n with thousands separators.
 func Count(n int) string { return thousands(strconv.Itoa(n)) }
 
+// thousands inserts a comma before every third digit from the right, but not directly after a minus sign.
 func thousands(digits string) string {
 	for i := len(digits) - 3; i > 0 && digits[i-1] != '-'; i -= 3 {
 		digits = digits[:i] + "," + digits[i:]

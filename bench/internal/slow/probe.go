@@ -17,7 +17,8 @@ const probeCount = 200
 // Timings are measured latencies, including the delays and the cost of injecting them.
 type Timings struct{ Syncs, RoundTrips []time.Duration }
 
-// Probe times syncs in dir, and round trips, through an injector.
+// Probe measures the latencies that an [Injector] with these delays really causes. It times syncs of a file in
+// dir, and round trips through a proxy.
 func Probe(ctx context.Context, dir string, delays Delays) (t Timings, err error) {
 	in, err := Open(delays)
 	if err != nil {
@@ -35,6 +36,7 @@ func Probe(ctx context.Context, dir string, delays Delays) (t Timings, err error
 	return t, err
 }
 
+// roundTrips starts an echo server behind one of the injector's proxies, and times round trips to it.
 func (in *Injector) roundTrips(ctx context.Context) ([]time.Duration, error) {
 	ports, err := portblock.Claim()
 	if err != nil {

@@ -42,8 +42,9 @@ func (t *Thread) Start(c proccluster.Command) (p *proccluster.Process, err error
 	return p, err
 }
 
-// Close ends the thread. Stop all child processes first: the kernel kills those that the thread has
-// started, even for another goroutine before [StartThread].
+// Close ends the thread. The kernel then kills the child processes that were started from it. Before
+// [StartThread], any goroutine may have run on this thread and started a process, so stop all child processes
+// first.
 func (t *Thread) Close() {
 	close(t.calls)
 	<-t.results

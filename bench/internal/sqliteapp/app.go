@@ -87,6 +87,8 @@ func (a *app) execute(r *http.Request, path string) (rows int64, _ error) {
 	return result.LastInsertId()
 }
 
+// database returns the database at path. Concurrent requests all call the function that was stored first, so the
+// database is opened only once.
 func (a *app) database(path string) (*sql.DB, error) {
 	openOnce := sync.OnceValues(func() (*sql.DB, error) { return open(path) })
 	first, _ := a.databases.LoadOrStore(path, openOnce)

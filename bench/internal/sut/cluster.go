@@ -35,15 +35,17 @@ const (
 	leads
 )
 
-// Cluster is a running system. Its methods are safe for concurrent use.
+// Cluster is a running system under test: three processes, its members, which are numbered from 0. [StartEtcd],
+// [StartLeasenode] and [StartZooKeeper] fill in what differs between the systems (commands, probe and initialize),
+// and call start. The methods are safe for concurrent use.
 type Cluster struct {
 	name, version string
 	addrs         []string       // for clients
 	metrics       []string       // URLs; leasenode only
 	tls           tlsfiles.Files // of members and clients; empty without TLS
 	commands      []proccluster.Command
-	hosts         []Host         // nil on the loopback interface
-	injector      *slow.Injector // nil without delays
+	hosts         []Host         // where each member runs; nil on the loopback interface
+	injector      *slow.Injector // slows the members' syncs and links; nil without delays
 	closeInjector sync.Once
 	ports         *portblock.Block
 	// probe returns the role of the member at a client address, or an error if it is not serving.
@@ -108,6 +110,7 @@ func (c *Cluster) startMember(member int) (*proccluster.Process, error) {
 	return proccluster.Start(c.commands[member])
 }
 
+// current returns a copy of the list of processes, which Restart changes.
 func (c *Cluster) current() proccluster.Cluster {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -136,17 +139,17 @@ func (c *Cluster) DelayedSyncs() slow.Syncs {
 
 // Leader returns the index of the leader.
 func (c *Cluster) Leader(ctx context.Context) (int, error) {
-	var failed error
+	var probeErr error
 	for i, addr := range c.addrs {
 		role, err := c.probeOnce(ctx, addr)
 		switch {
 		case err != nil:
-			failed = err
+			probeErr = err
 		case role == leads:
 			return i, nil
 		}
 	}
-	return 0, fmt.Errorf("%s: no leader: %w", c.name, errors.Join(failed, ctx.Err()))
+	return 0, fmt.Errorf("%s: no leader: %w", c.name, errors.Join(probeErr, ctx.Err()))
 }
 
 // AwaitLeader is like [Cluster.Leader], but waits for an election to end.

@@ -45,7 +45,7 @@ func StartEtcd(ctx context.Context, home Home) (*Cluster, error) {
 	return c.start(ctx)
 }
 
-// probeEtcd requests the member's status and a linearizable read.
+// probeEtcd returns the role of the member at addr. It fails unless the member serves a linearizable read.
 func (c *Cluster) probeEtcd(ctx context.Context, addr string) (role, error) {
 	client, err := c.Target().Only(addr).Etcd()
 	if err != nil {

@@ -14,7 +14,8 @@ import (
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
 )
 
-// Home is the environment in which clusters are created.
+// Home says where and how a cluster runs: in which directory, on which hosts, and with which delays. The functions
+// that start a system call [Home.newCluster] to get a directory and addresses for each member.
 type Home struct {
 	// Dir is a directory on the storage to measure.
 	Dir string
@@ -28,7 +29,8 @@ type Home struct {
 
 // Host is the environment of one member, such as a network namespace.
 type Host struct {
-	// ClientAddr and PeerAddr are advertised. They lead to ClientListen and PeerListen.
+	// The member listens on ClientListen and PeerListen, and tells others to connect to ClientAddr and PeerAddr.
+	// The two pairs differ if there is a proxy in between.
 	ClientAddr, PeerAddr     string
 	ClientListen, PeerListen string
 	// Start starts a process on the host.
@@ -59,7 +61,8 @@ func (h Home) WithTLS() (Home, error) {
 type member struct {
 	name string
 	dir  string
-	// election is ZooKeeper's election address. leasenode serves HTTP on it.
+	// client and peer are the advertised addresses. election is a third one, which ZooKeeper uses for elections
+	// and leasenode for metrics.
 	client, peer, election string
 	// clientListen and peerListen differ from client and peer behind a proxy.
 	clientListen, peerListen string
@@ -72,7 +75,7 @@ func (h Home) newCluster(system string) (*Cluster, []member, error) {
 		return nil, nil, fmt.Errorf("create %s cluster: %w", system, err)
 	}
 	c := &Cluster{name: system, ports: ports, tls: h.tls, hosts: h.Hosts}
-	places, err := h.members(system, ports)
+	places, err := h.placeMembers(system, ports)
 	if err == nil && h.Delays != (slow.Delays{}) {
 		err = c.inject(h.Delays, places)
 	}
@@ -82,11 +85,15 @@ func (h Home) newCluster(system string) (*Cluster, []member, error) {
 	return c, places, nil
 }
 
-// inject sets up the delays. To add a round trip, it changes the members' advertised peer addresses.
+// inject sets up the delays. To slow the links between members, it starts a proxy in front of each member, and
+// changes places so that the member advertises that proxy to its peers.
 func (c *Cluster) inject(delays slow.Delays, places []member) (err error) {
 	c.injector, err = slow.Open(delays)
-	if err != nil || delays.RoundTrip == 0 {
+	if err != nil {
 		return err
+	}
+	if delays.RoundTrip == 0 {
+		return nil
 	}
 	addrs, err := c.ports.Addrs(len(places))
 	for i, addr := range addrs {
@@ -96,10 +103,11 @@ func (c *Cluster) inject(delays slow.Delays, places []member) (err error) {
 	return err
 }
 
-func (h Home) members(system string, ports *portblock.Block) ([]member, error) {
+// placeMembers creates a directory and chooses the addresses for each member.
+func (h Home) placeMembers(system string, ports *portblock.Block) ([]member, error) {
 	var places []member
 	for i := range members {
-		addrs, err := ports.Addrs(3)
+		addrs, err := ports.Addrs(3) // client, peer and election
 		if err != nil {
 			return nil, err
 		}

@@ -35,6 +35,8 @@ func StartLeasenode(ctx context.Context, home Home, l Leasenode) (*Cluster, erro
 		return nil, fmt.Errorf("get version of %s: %w", binary, err)
 	}
 
+	// The name includes the log store so that two clusters in one home get different directories. places has each
+	// member's directory and addresses.
 	c, places, err := home.newCluster("leasenode" + l.LogStore)
 	if err != nil {
 		return nil, err
@@ -59,7 +61,7 @@ func StartLeasenode(ctx context.Context, home Home, l Leasenode) (*Cluster, erro
 			DataDir:     filepath.Join(m.dir, "data"),
 			PeerAddr:    m.peer,
 			APIAddr:     m.client,
-			MetricsAddr: m.election,
+			MetricsAddr: m.election, // a spare address: only ZooKeeper needs one for elections
 		})
 	}
 
@@ -74,6 +76,7 @@ func StartLeasenode(ctx context.Context, home Home, l Leasenode) (*Cluster, erro
 	return c.start(ctx)
 }
 
+// initLeasenode bootstraps the cluster, as "leasenode init" does.
 func (c *Cluster) initLeasenode(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
@@ -85,7 +88,8 @@ func (c *Cluster) initLeasenode(ctx context.Context) error {
 	return errors.Join(err, operator.Close())
 }
 
-// probeLeasenode requests the cluster status and a linearizable read.
+// probeLeasenode returns the role of the node at addr. It fails unless the node is healthy and serves a
+// linearizable read.
 func (c *Cluster) probeLeasenode(ctx context.Context, addr string) (role, error) {
 	client, err := c.Target().Only(addr).Leasenode(client.WithFixedEndpoints())
 	if err != nil {
@@ -102,7 +106,7 @@ func (c *Cluster) probeLeasenode(ctx context.Context, addr string) (role, error)
 	}
 	for _, m := range status.Members {
 		switch {
-		case m.APIAddr != addr:
+		case m.APIAddr != addr: // another node
 		case !m.Healthy:
 			return follows, errors.New("node is unhealthy")
 		case m.ID == status.Leader:

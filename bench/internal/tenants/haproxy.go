@@ -13,7 +13,8 @@ import (
 
 const (
 	haproxy = "/usr/sbin/haproxy"
-	// HAProxy itself responds to /status, in the format of a metric.
+	// With this configuration, HAProxy itself responds to /status with the number of healthy replicas, as in "up
+	// 3". That is the format of a metric, so [sut.Scrape] can read it.
 	haproxyConfig = `global
 	maxconn 1000
 defaults

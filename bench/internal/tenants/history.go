@@ -27,11 +27,14 @@ func (o outcome) String() string {
 func (o outcome) ended() time.Time { return o.began.Add(o.took) }
 func (o outcome) completed() bool  { return o.err == nil }
 func (o outcome) failed() bool     { return o.err != nil }
-func (o outcome) cut() bool        { return o.failed() && o.kind != short }
-func (o outcome) truncated() bool  { return errors.Is(o.err, errTruncated) }
 
-// atCut reports whether one of the cuts can explain a delay of o. A cut is a long request or a
-// WebSocket that failed. It excuses only its own tenant, and only for delayAtCutMax.
+// cut reports whether o is a cut: a long request or a WebSocket that failed, typically because its tenant moved.
+func (o outcome) cut() bool { return o.failed() && o.kind != short }
+
+func (o outcome) truncated() bool { return errors.Is(o.err, errTruncated) }
+
+// atCut reports whether o's tenant had one of the cuts during o, or less than delayAtCutMax before o began. After
+// a cut, the proxy can delay the tenant's other requests, so such a request has a more generous latency target.
 func (o outcome) atCut(cuts history) bool {
 	return slices.ContainsFunc(cuts, func(cut outcome) bool {
 		recent := o.began.Sub(cut.ended()) < delayAtCutMax
@@ -39,6 +42,7 @@ func (o outcome) atCut(cuts history) bool {
 	})
 }
 
+// history is the outcomes of a load's requests.
 type history []outcome
 
 func (h history) where(matches func(outcome) bool) history {

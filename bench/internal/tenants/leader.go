@@ -11,11 +11,15 @@ import (
 	"github.com/leasenode/leasenode/bench/internal/sut"
 )
 
+// This file is the leader phase. It checks that the clients of a service notice nothing when the cluster's leader
+// is killed, is frozen, or has its disk hang. A [load] is those clients, with the history of their requests.
+
 const (
 	faultRounds = 3
-	// faultDuration is over twice the proxy's default TTL, so that no lease can outlast a fault.
+	// faultDuration is over twice the proxy's default TTL. So a proxy cannot simply wait for the fault to end: it
+	// keeps its leases only if another node takes over.
 	faultDuration = 8 * time.Second
-	// recoveryTime exceeds one TTL, in which every lease is renewed before the next fault.
+	// recoveryTime is the wait between faults. It exceeds the TTL, so that every lease is renewed in between.
 	recoveryTime = 4 * time.Second
 )
 
@@ -42,6 +46,7 @@ type leaderFault struct {
 	inject func(ctx context.Context, member int) error
 }
 
+// run injects each fault while clients send short requests, long requests and WebSocket messages.
 func (t leaderTrial) run(ctx context.Context) error {
 	loads, err := t.newLoads(ctx, short, long, webSockets)
 	if err != nil {
@@ -122,6 +127,7 @@ func (t leaderTrial) hangDisk(ctx context.Context, member int) error {
 	return ctx.Err()
 }
 
+// check reports the targets of a load: for each kind of request, some have completed and none has failed.
 func (t leaderTrial) check(l *load) {
 	prefix := fmt.Sprintf("leader faults, %s, ", l.service.mode)
 	for _, k := range l.kinds {

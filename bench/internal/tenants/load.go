@@ -9,7 +9,11 @@ import (
 	"github.com/leasenode/leasenode/bench/internal/sut"
 )
 
-// kind is a kind of request. A tenant gets one kind in addition to short requests.
+// This file generates the client traffic of the mixed and leader phases. Tenants are numbered, and each kind of
+// request has 15 of them: tenants 0 to 14 get the load's first kind, 15 to 29 the second, and so on. Every tenant
+// also gets frequent short requests, whose latency shows how long the tenant was unavailable.
+
+// kind is a kind of request.
 type kind string
 
 const (
@@ -24,12 +28,14 @@ const (
 const (
 	tenantsPerKind = 15
 	longDuration   = 10 * time.Second
-	pollDuration   = 25 * time.Second // longer than the proxy's drain timeout
-	// shortInterval is also the most by which a tenant's stall can exceed the measured one.
+	pollDuration   = 25 * time.Second // longer than a proxy waits for requests before it moves a tenant
+	// shortInterval is the pause between a tenant's short requests. An outage can begin during that pause, so it
+	// may be this much longer than measured.
 	shortInterval = 250 * time.Millisecond
 	// retryBackoff keeps a client that fails immediately from spinning.
 	retryBackoff = 100 * time.Millisecond
-	// warmUp is the time until the last client has started; see startClients.
+	// warmUp covers the delays with which startClients starts the clients: up to longDuration, and half as much
+	// again for overlapping requests.
 	warmUp = longDuration * 3 / 2
 )
 
@@ -45,6 +51,8 @@ type load struct {
 }
 
 // newLoads starts a service with callbacks and one without, and returns an idle load for each.
+//
+// Callbacks are the requests with which a proxy tells its application to start and stop a tenant.
 func (t *trial) newLoads(ctx context.Context, kinds ...kind) ([]*load, error) {
 	var loads []*load
 	for _, m := range []mode{withCallbacks, withoutCallbacks} {
@@ -68,7 +76,9 @@ func (t *trial) newLoads(ctx context.Context, kinds ...kind) ([]*load, error) {
 func underLoad(ctx context.Context, loads []*load, disturb func() error) error {
 	for _, l := range loads {
 		for tenant := range l.tenants() {
-			l.send(ctx, tenant, short) // in order, to spread each kind over the replicas
+			// The first request decides where a tenant lives. The load balancer uses the replicas in turn, so
+			// sending these requests one by one spreads each kind evenly.
+			l.send(ctx, tenant, short)
 			l.startClients(ctx, tenant)
 		}
 	}
@@ -86,6 +96,8 @@ func underLoad(ctx context.Context, loads []*load, disturb func() error) error {
 
 func (l *load) tenants() int { return len(l.kinds) * tenantsPerKind }
 
+// startClients starts a tenant's clients: one for short requests, and one for the tenant's kind. For overlapping
+// requests, a third runs half a request behind, so that the tenant is never idle.
 func (l *load) startClients(ctx context.Context, tenant int) {
 	start := func(k kind, delay time.Duration) {
 		l.clients.Go(func() {
@@ -105,6 +117,7 @@ func (l *load) startClients(ctx context.Context, tenant int) {
 	}
 }
 
+// requestLoop sends one request after another until the load stops.
 func (l *load) requestLoop(ctx context.Context, tenant int, k kind) {
 	for !l.stopped() {
 		o := l.send(ctx, tenant, k)

@@ -9,11 +9,20 @@ import (
 	"github.com/leasenode/leasenode/bench/internal/sut"
 )
 
+// This file is the mixed phase. While clients send requests of every kind (see [load]), it restarts each replica
+// of a service, and then adds one. Both make tenants move. A long request or a WebSocket that fails is called a
+// cut.
+//
+// Two services run side by side. In one, the proxy tells the application to stop a tenant with a callback. The
+// other has no callbacks, so after a cut the proxy gives the application a grace period before the tenant moves.
+//
+// results.record adds a figure to the report, results.require sets its target, and results.check does both.
+
 // The targets of a deployment.
 const (
-	delayMax      = time.Second
-	delayAtCutMax = 3 * time.Second  // without callbacks: adds the proxy's grace period
-	shutdownMax   = 30 * time.Second // Kubernetes' default
+	delayMax      = time.Second      // for a short request
+	delayAtCutMax = 3 * time.Second  // for a short request that has to wait for the grace period
+	shutdownMax   = 30 * time.Second // from SIGTERM to a proxy's exit; Kubernetes' default limit
 	imbalanceMax  = 20               // percent of the mean, after settleTime
 	settleTime    = time.Minute
 )
@@ -53,7 +62,7 @@ type deployment struct {
 	*load
 	longestShutdown time.Duration
 	cleanExits      int
-	// The imbalances are results of settle.
+	// These say how unevenly the tenants were spread after each step; see [deployment.settle].
 	restartImbalance, scaleOutImbalance float64
 }
 
@@ -68,13 +77,14 @@ func (d *deployment) run(ctx context.Context) (err error) {
 		return err
 	}
 	d.service.trial.logf("%s: scaling out", d.service.mode)
-	if err := d.service.startReplica(ctx, replicas); err != nil {
+	if err := d.service.startReplica(ctx, replicas); err != nil { // the first unused index
 		return err
 	}
 	d.scaleOutImbalance, err = d.settle(ctx)
 	return err
 }
 
+// restart shuts replica i down, records how that went, and starts it again.
 func (d *deployment) restart(ctx context.Context, i int) error {
 	proxy := d.service.proxies[i]
 	d.service.trial.logf("%s: SIGTERM", proxy)
@@ -100,16 +110,20 @@ func (d *deployment) settle(ctx context.Context) (float64, error) {
 		return 0, err
 	}
 	d.service.trial.logf("%s: keys per replica: %v", d.service.mode, counts)
-	// The mean comes from the load, so that replicas without any keys do not count as balanced.
+	// Compute the mean from the number of tenants, not from counts. Otherwise, a service that has lost all its
+	// keys would look balanced.
 	mean := float64(d.tenants()) / float64(len(counts))
 	deviation := max(slices.Max(counts)-mean, mean-slices.Min(counts))
 	return 100 * deviation / mean, nil
 }
 
+// figure returns the full name of one of this service's figures.
 func (d *deployment) figure(name string) string {
 	return fmt.Sprintf("mixed load, %s, %s", d.service.mode, name)
 }
 
+// checkCuts reports the failed requests of each kind. Long polls, WebSockets and overlapping requests can keep a
+// tenant busy for longer than a proxy waits, so their cuts have no target.
 func (d *deployment) checkCuts(r *results) {
 	for _, k := range d.kinds {
 		name := d.figure(string(k))
@@ -128,6 +142,8 @@ func (d *deployment) checkCuts(r *results) {
 	r.check(d.figure("truncated responses that ended cleanly"), truncated, atMost(0))
 }
 
+// checkDelays reports the slowest short request. Without callbacks, those that coincide with a cut of their tenant
+// are reported separately.
 func (d *deployment) checkDelays(r *results) {
 	requests := d.history.of(short)
 	if d.service.mode == withoutCallbacks {
@@ -147,6 +163,7 @@ func (r *results) checkLongest(name string, requests history, bound time.Duratio
 	r.require(name, atMost(bound.Seconds()))
 }
 
+// checkReplicas reports the balance and the shutdowns.
 func (d *deployment) checkReplicas(r *results) {
 	balanced := atMost(imbalanceMax)
 	inTime := below(shutdownMax.Seconds())

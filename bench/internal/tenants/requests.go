@@ -16,9 +16,12 @@ import (
 	"github.com/leasenode/leasenode/bench/internal/sqliteapp"
 )
 
+// This file has the requests that the benchmark sends to a service. get and send go directly to a proxy, and
+// report who served them. wait, stream and chat go through the load balancer to the test application, app.js.
+
 const (
-	// stallTimeout is how late a response can be before it counts as failed. It exceeds the proxy's
-	// drain timeout, so that a wait for a drain shows as a delay.
+	// stallTimeout is how late a response can be before it counts as failed. It is longer than a proxy waits for a
+	// tenant's requests before it moves the tenant, so a request that is held up by a move only counts as slow.
 	stallTimeout = 20 * time.Second
 	streamEvents = 60 // app.js sends ten a second
 )
@@ -27,8 +30,8 @@ var errTruncated = errors.New("an incomplete response ended cleanly")
 
 func path(tenant int) string { return fmt.Sprintf("/tenants/%d/", tenant) }
 
-// owner is an application's response to a short request. The epoch is 0 without a lease, and rows
-// is 0 without a database.
+// owner identifies who served a request: the application's process ID, the epoch of the tenant's lease, and the
+// number of rows in the tenant's database. epoch is 0 without a lease, and rows is 0 without a database.
 type owner struct{ pid, epoch, rows int }
 
 // get sends a short request directly to a proxy.
@@ -44,9 +47,10 @@ func (s *service) send(ctx context.Context, method, url string) (owner, error) {
 	return readOwner(s.client.Do(request))
 }
 
-func readOwner(response *http.Response, failure error) (o owner, err error) {
-	if failure != nil {
-		return o, failure
+// readOwner parses a response whose body is "PID EPOCH". It takes both results of the call that got the response.
+func readOwner(response *http.Response, requestErr error) (o owner, err error) {
+	if requestErr != nil {
+		return o, requestErr
 	}
 	defer func() { _ = response.Body.Close() }()
 	if response.StatusCode != http.StatusOK {
@@ -64,6 +68,8 @@ func readOwner(response *http.Response, failure error) (o owner, err error) {
 
 // post returns the body of a response through the load balancer. It uses POST because
 // http.Transport would hide a failed GET by retrying it.
+//
+// duration is how long the application is expected to take.
 func (s *service) post(ctx context.Context, path string, duration time.Duration) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, duration+stallTimeout)
 	defer cancel()

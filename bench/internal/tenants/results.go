@@ -8,7 +8,10 @@ import (
 	"github.com/leasenode/leasenode/bench/internal/report"
 )
 
-// results collects figures and their targets. It is not safe for concurrent use.
+// results collects what the phases measure, and renders the report. A figure is a named quantity, such as "longest
+// shutdown, seconds", with one value for each time that it was measured. It may have a target.
+//
+// results is not safe for concurrent use.
 type results struct {
 	version string
 	names   []string // of the figures, in order
@@ -22,6 +25,7 @@ type target struct {
 	limit  limit
 }
 
+// limit is a condition on a value, with its text for the report.
 type limit struct {
 	text   string
 	allows func(float64) bool
@@ -72,6 +76,7 @@ func (r *results) last(name string) float64 {
 
 func (r *results) median(name string) float64 { return measure.Median(r.figures[name]) }
 
+// report renders two tables: the figures with targets, and all others.
 func (r *results) report(intro string) *report.Report {
 	out := &report.Report{Intro: intro}
 	out.AddVersion(r.version)

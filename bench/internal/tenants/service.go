@@ -27,13 +27,13 @@ var app string
 type mode string
 
 const (
-	withCallbacks    mode = "callbacks"
+	withCallbacks    mode = "callbacks" // the proxy tells app.js when to start and stop a tenant
 	withoutCallbacks mode = "no-callbacks"
 
 	// These run sqliteapp instead of app.js.
-	withSQLite     mode = "sqlite"
-	withLocalFiles mode = "local-files"
-	withoutState   mode = "no-state"
+	withSQLite     mode = "sqlite"      // the proxy provides the databases, with --sqlite
+	withLocalFiles mode = "local-files" // the application opens its own databases
+	withoutState   mode = "no-state"    // there are no databases
 )
 
 // service is a set of proxies and, optionally, their load balancer.
@@ -42,9 +42,9 @@ type service struct {
 	mode   mode
 	ports  *portblock.Block
 	client *http.Client
-	env    []string // of its processes; nil inherits
+	env    []string // of its processes; nil for the environment of this process
 
-	// These are indexed by replica.
+	// These are indexed by replica. A proxy that has not been started is nil.
 	proxies      proccluster.Cluster
 	addrs        []string
 	metricsAddrs []string
@@ -59,6 +59,7 @@ func (t *trial) newService(m mode) (*service, error) {
 	if err != nil {
 		return nil, err
 	}
+	// Each replica needs an address for requests and one for metrics, and the load balancer needs one.
 	addrs, err := ports.Addrs(2*replicasMax + 1)
 	if err != nil {
 		return nil, errors.Join(err, ports.Close())
@@ -84,6 +85,7 @@ func (s *service) close() error {
 	return errors.Join(err, s.ports.Close())
 }
 
+// startProcess runs a command with its output in a log file of the trial.
 func (s *service) startProcess(name string, command []string) (*proccluster.Process, error) {
 	name = fmt.Sprintf("%s-%s", s.mode, name)
 	return proccluster.Start(proccluster.Command{

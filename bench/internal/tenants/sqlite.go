@@ -42,9 +42,9 @@ them through the survivors, until each is served with its row. Without state, th
 
 // sqliteScale is the size of a run.
 type sqliteScale struct {
-	rounds, readRounds        int
-	openTenants, crashTenants int
-	idle                      time.Duration
+	rounds, readRounds        int           // repetitions in most phases, and in the reads phase
+	openTenants, crashTenants int           // tenants in the idle phase, and in the crash phase
+	idle                      time.Duration // how long the idle phase watches the store
 }
 
 // SQLiteSuite is "bench sqlite".
@@ -91,6 +91,7 @@ func (s *SQLiteSuite) Run(ctx context.Context, o suite.Options) (_ *report.Repor
 	}
 	defer server.Stop()
 
+	// link is the proxy that delays and counts the requests to S3.
 	link, err := startS3Link(server.URL)
 	if err != nil {
 		return nil, err
@@ -120,7 +121,7 @@ func (s *SQLiteSuite) runPhases(ctx context.Context, stores []store) (failures e
 		for _, store := range stores {
 			name := store.name + ", phase " + phase
 			s.logf("%s", name)
-			store.url += "/" + phase // a store belongs to one cluster
+			store.url += "/" + phase // each trial has a new cluster, and clusters cannot share a store
 			err := s.runTrial(ctx, nil, func(t *trial, ctx context.Context) error {
 				return phases[phase](&sqliteTrial{trial: t, store: store, scale: s.scale, litestream: s.litestream}, ctx)
 			})

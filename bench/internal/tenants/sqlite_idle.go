@@ -21,6 +21,9 @@ const (
 )
 
 // idlePhase measures the memory and the store requests of many tenants that are open but unused.
+//
+// It creates the tenants, leaves them alone for a while, and shuts the proxies down. results.record adds a figure
+// to the report, and results.check adds one with a target.
 func (t *sqliteTrial) idlePhase(ctx context.Context) error {
 	tenants := t.scale.openTenants
 	name := t.figure("%s open tenants", report.Count(tenants))
@@ -85,6 +88,7 @@ func (t *sqliteTrial) startServiceFor(ctx context.Context, tenants int) (*servic
 	return s, t.growTo(ctx, s, proxies)
 }
 
+// proxiesFor returns how many proxies the tenants need, if each proxy can have descriptorsMax files open.
 func proxiesFor(tenants int, descriptorsMax uint64) (int, error) {
 	capacity := math.Floor(float64(descriptorsMax) * descriptorShare / descriptorsPerTenant)
 	proxies := int(math.Ceil(float64(tenants) / capacity))

@@ -13,7 +13,14 @@ import (
 	"github.com/leasenode/leasenode/bench/internal/sut"
 )
 
+// This file has the two phases of "bench sqlite" in which tenants change owners: move, after a clean shutdown, and
+// crash. An [owner] value is the application's response to a request: its process ID, the epoch and the number of
+// rows.
+
 // movePhase measures the first read and write of a tenant after it has moved to a new proxy.
+//
+// There are two tenants. The number that identifies each is also the size of its database: smallMB or largeMB. The
+// service has a single replica, number 0, which is replaced in each round.
 func (t *sqliteTrial) movePhase(ctx context.Context) error {
 	s, err := t.startService(ctx, withSQLite)
 	if err != nil {
@@ -47,44 +54,46 @@ func (t *sqliteTrial) movePhase(ctx context.Context) error {
 	return nil
 }
 
-// movedTenant is smallMB or largeMB, with the response to its last write.
+// movedTenant is a tenant that has just lost its owner.
 type movedTenant struct {
-	size   int
-	former owner
+	size   int   // in MB, and also the tenant's number
+	former owner // the response to its last write before the move
 }
 
-// firstRead compares a tenant's first read with "litestream restore". The read comes first, so
-// that only litestream can gain from a cache in the store.
+// firstRead times a tenant's first read, for which the proxy has to restore the database from the store. The
+// baseline is the stock Litestream tool, which can restore the same objects. The read comes first, so that only
+// Litestream can gain from a cache in the store.
 func (t *sqliteTrial) firstRead(ctx context.Context, s *service, tenant movedTenant) error {
 	began := time.Now()
 	o, err := s.get(ctx, 0, path(tenant.size))
 	if err != nil {
 		return err
 	}
-	read := millisecondsSince(began)
+	readMS := millisecondsSince(began)
 	if err := o.checkReplaces(tenant.former); err != nil {
 		return err
 	}
-	restore, err := t.stockRestore(ctx, tenant)
+	restoreMS, err := t.stockRestore(ctx, tenant)
 	if err != nil {
 		return err
 	}
 	name := t.figure("first read after a move at %d MB", tenant.size)
-	t.results.record(name+", ms", read)
-	t.results.record(t.figure("litestream restore at %d MB, ms", tenant.size), restore)
-	t.results.check(name+", time relative to litestream restore", read/restore, atMost(1.5))
+	t.results.record(name+", ms", readMS)
+	t.results.record(t.figure("litestream restore at %d MB, ms", tenant.size), restoreMS)
+	t.results.check(name+", time relative to litestream restore", readMS/restoreMS, atMost(1.5))
 	return nil
 }
 
 // stockRestore runs "litestream restore" on the former owner's epoch, and checks the result.
 func (t *sqliteTrial) stockRestore(ctx context.Context, tenant movedTenant) (milliseconds float64, _ error) {
-	replica := fmt.Sprintf("%s/data/%d/%020d", t.store.url, tenant.size, tenant.former.epoch)
+	// The store has a directory for each epoch of each tenant.
+	epochURL := fmt.Sprintf("%s/data/%d/%020d", t.store.url, tenant.size, tenant.former.epoch)
 	if t.store.isS3() {
 		// Without a region, litestream would spend a request on looking it up.
-		replica += "?region=us-east-1&endpoint=" + url.QueryEscape(t.store.link.URL)
+		epochURL += "?region=us-east-1&endpoint=" + url.QueryEscape(t.store.link.URL)
 	}
 	file := filepath.Join(t.dir, "restored.db")
-	command := exec.CommandContext(ctx, t.litestream, "restore", "-o", file, replica)
+	command := exec.CommandContext(ctx, t.litestream, "restore", "-o", file, epochURL)
 	command.Env = append(os.Environ(), t.store.env...)
 	command.Env = append(command.Env, "AWS_CA_BUNDLE=") // litestream fails if it is set
 	began := time.Now()
@@ -100,6 +109,8 @@ func (t *sqliteTrial) stockRestore(ctx context.Context, tenant movedTenant) (mil
 	return milliseconds, os.Remove(file)
 }
 
+// crashPhase measures how soon tenants are served again after their application is killed. It runs without
+// databases first, to show how much of that time they add.
 func (t *sqliteTrial) crashPhase(ctx context.Context) error {
 	if err := t.crashReplica(ctx, withoutState, t.figure("crash without state")); err != nil {
 		return err
@@ -108,6 +119,8 @@ func (t *sqliteTrial) crashPhase(ctx context.Context) error {
 }
 
 // crashReplica measures the takeover from a replica that has all tenants of a new service.
+//
+// That replica, the victim, gets all tenants because the others start only after the tenants have been created.
 func (t *sqliteTrial) crashReplica(ctx context.Context, m mode, name string) error {
 	s, err := t.startService(ctx, m)
 	if err != nil {

@@ -9,7 +9,13 @@ import (
 	"github.com/leasenode/leasenode/bench/internal/measure"
 )
 
-// writesPerRound is enough for a round to include a compaction.
+// This file has the phases of "bench sqlite" that measure ordinary requests: writes, writers and reads.
+//
+// Each result is a named figure. t.figure builds the name, results.record adds a value, results.require sets a
+// target for the median of the values, and results.check does both.
+
+// writesPerRound is the number of writes to each tenant in a round. It is enough for the proxy to compact the
+// uploaded commits, so that a round includes that cost.
 const writesPerRound = 40
 
 // writesPhase measures whether the cost of a write depends on the size of the database.
@@ -30,7 +36,7 @@ func (t *sqliteTrial) writesPhase(ctx context.Context) error {
 	}
 
 	if t.store.isS3() {
-		writes := float64(2 * writesPerRound * t.scale.rounds)
+		writes := float64(2 * writesPerRound * t.scale.rounds) // two tenants
 		requests := t.store.requests() - requestsBefore
 		t.results.record(t.figure("mean requests to the store per write"), requests/writes)
 	}
@@ -38,6 +44,8 @@ func (t *sqliteTrial) writesPhase(ctx context.Context) error {
 }
 
 // writesRound writes to the small and the large tenant in turn.
+//
+// The number that identifies each of these tenants is also its size in MB.
 func (t *sqliteTrial) writesRound(ctx context.Context, s *service) error {
 	sizes := []int{smallMB, largeMB}
 	took := map[int][]float64{}
@@ -71,7 +79,7 @@ func (t *sqliteTrial) writersPhase(ctx context.Context) error {
 	}
 
 	names := map[int]string{1: t.figure("one writer, writes/s"), callers: t.figure("%d writers, writes/s", callers)}
-	ratio := t.figure("rate of %d writers relative to one", callers)
+	ratioName := t.figure("rate of %d writers relative to one", callers)
 	for range t.scale.rounds {
 		for _, writers := range []int{1, callers} {
 			perSecond, err := s.writeRate(ctx, writers)
@@ -80,11 +88,12 @@ func (t *sqliteTrial) writersPhase(ctx context.Context) error {
 			}
 			t.results.record(names[writers], perSecond)
 		}
-		t.results.record(ratio, t.results.last(names[callers])/t.results.last(names[1]))
+		t.results.record(ratioName, t.results.last(names[callers])/t.results.last(names[1]))
 	}
 
+	// Concurrent writers gain by sharing an upload, which matters only if uploads are slow.
 	if t.store.isS3() {
-		t.results.require(ratio, atLeast(10))
+		t.results.require(ratioName, atLeast(10))
 	}
 	return nil
 }
@@ -114,11 +123,12 @@ func (t *sqliteTrial) readsPhase(ctx context.Context) error {
 	names := map[mode]string{withSQLite: t.figure("reads"), withLocalFiles: t.figure("reads without --sqlite")}
 	for range t.scale.readRounds {
 		for _, s := range t.services {
-			if err := s.round(ctx, 0, names[s.mode]); err != nil {
+			// This loads the service's only proxy, and records the rate under the name plus rateSuffix.
+			if err := s.measureRate(ctx, 0, names[s.mode]); err != nil {
 				return err
 			}
 		}
-		ratio := t.results.last(names[withSQLite]+rate) / t.results.last(names[withLocalFiles]+rate)
+		ratio := t.results.last(names[withSQLite]+rateSuffix) / t.results.last(names[withLocalFiles]+rateSuffix)
 		t.results.check(t.figure("rate of reads relative to that without --sqlite"), ratio, atLeast(0.8))
 	}
 	return nil

@@ -14,9 +14,14 @@ import (
 	"github.com/leasenode/leasenode/bench/internal/sqliteapp"
 )
 
+// This file has what the phases of "bench sqlite" share: the store, and helpers that start a service and fill its
+// tenants' databases. Tenants are identified by numbers. An [owner] value is the application's response to a
+// request.
+
 const (
 	s3Delay = 20 * time.Millisecond
-	// The tenants of the writes and move phases are numbered by their size.
+	// The writes and move phases use two tenants, whose numbers are also their sizes: tenant 1 has a database of 1
+	// MB, and tenant 100 has one of 100 MB.
 	smallMB, largeMB = 1, 100
 	rowsPerMB        = 1_000_000 / sqliteapp.RowBytes
 	// shutdownTimeout is far above the 30 s of a service manager, so that a slow shutdown is measured.
@@ -26,9 +31,9 @@ const (
 // store is where the proxies store their databases.
 type store struct {
 	name string
-	url  string // file:// or s3://
-	env  []string
-	link *s3Link // nil for a directory
+	url  string   // file:// or s3://
+	env  []string // the variables with which a process reaches S3
+	link *s3Link  // nil for a directory
 }
 
 func (s store) isS3() bool { return s.link != nil }
@@ -87,7 +92,8 @@ func (t *sqliteTrial) startService(ctx context.Context, m mode) (*service, error
 	return s, t.startReplica(ctx, s, 0)
 }
 
-// startReplica starts proxy i with sqliteapp. Tenants move only when a phase moves them.
+// startReplica starts proxy i. Its application is this binary, which runs package sqliteapp. Balancing is off, so
+// that tenants move only when a phase moves them.
 func (t *sqliteTrial) startReplica(ctx context.Context, s *service, i int) error {
 	self, err := os.Executable()
 	if err != nil {

@@ -15,9 +15,15 @@ import (
 	"github.com/leasenode/leasenode/bench/internal/sut"
 )
 
+// This file is the takeover phase. A trial fills three replicas with tenants, and makes one of them, the victim,
+// fail. It then requests the victim's tenants through the other two, the survivors, and times the first success of
+// each.
+//
+// An [owner] value is the application's response to a request: its process ID, the epoch and the number of rows.
+
 const (
-	perReplica     = 1000
-	callers        = 32
+	perReplica     = 1000 // tenants
+	callers        = 32   // concurrent requests
 	takeoverRounds = 3
 	// sessionJoinTime is enough for new leases to join their sessions.
 	sessionJoinTime = 5 * time.Second
@@ -43,6 +49,7 @@ func (s *Suite) takeoverPhase(ctx context.Context) error {
 	return nil
 }
 
+// crash kills the victim's application. Its proxy survives, and can release the leases.
 func (t *trial) crash(ctx context.Context) error {
 	v, err := t.newVictim(ctx)
 	if err != nil {
@@ -51,14 +58,16 @@ func (t *trial) crash(ctx context.Context) error {
 	return v.takeOver(ctx, crashed, v.killApplication)
 }
 
+// loseHost suspends all processes of the victim, as if its machine had vanished. Its leases have to expire.
 func (t *trial) loseHost(ctx context.Context) error {
 	v, err := t.newVictim(ctx)
 	if err != nil {
 		return err
 	}
-	v.service.client.Timeout = 250 * time.Millisecond // see intro
+	// A request that is forwarded to the suspended replica gets no response, so give up early and retry.
+	v.service.client.Timeout = 250 * time.Millisecond
 	err = v.takeOver(ctx, lost, func() error { return v.signal(syscall.SIGSTOP) })
-	_ = v.signal(syscall.SIGKILL) // some processes exit with their parent
+	_ = v.signal(syscall.SIGKILL) // fails for processes that have already exited with their parent
 	return err
 }
 
@@ -67,10 +76,11 @@ type victim struct {
 	service   *service
 	processes []*os.Process // the proxy, and then its descendants
 	appPID    int
-	tenants   []int
-	owners    []owner // of all tenants of the service
+	tenants   []int   // those that the victim owns
+	owners    []owner // of all tenants of the service, indexed by tenant
 }
 
+// newVictim starts and fills a service, and checks that replica 0 has at least 90 % of its share of the tenants.
 func (t *trial) newVictim(ctx context.Context) (*victim, error) {
 	s, err := t.newService(withoutCallbacks)
 	if err != nil {
@@ -87,6 +97,7 @@ func (t *trial) newVictim(ctx context.Context) (*victim, error) {
 	return v, nil
 }
 
+// victim describes replica 0. Its tenants are those that one of its processes has served.
 func (s *service) victim(owners []owner) *victim {
 	processes, _ := s.proxies[0].Tree()
 	v := &victim{service: s, processes: processes, owners: owners}
@@ -99,7 +110,7 @@ func (s *service) victim(owners []owner) *victim {
 	return v
 }
 
-// fill starts the replicas and returns the owners of their tenants.
+// fill starts the replicas, creates the tenants by requesting each, and returns their owners.
 func (s *service) fill(ctx context.Context) ([]owner, error) {
 	if err := s.startReplicas(ctx); err != nil {
 		return nil, err
@@ -113,7 +124,8 @@ func (s *service) fill(ctx context.Context) ([]owner, error) {
 		return nil, err
 	}
 	sut.Sleep(ctx, sessionJoinTime)
-	return owners, each(len(owners), read) // some may have moved
+	err := each(len(owners), read) // again, because some tenants may have moved
+	return owners, err
 }
 
 func (v *victim) killApplication() error { return syscall.Kill(v.appPID, syscall.SIGKILL) }
@@ -135,7 +147,7 @@ func (v *victim) takeOver(ctx context.Context, name string, fault func() error) 
 	var failed atomic.Int64
 	err := each(len(v.tenants), func(i int) error {
 		tenant := v.tenants[i]
-		survivor := 1 + i%(replicas-1)
+		survivor := 1 + i%(replicas-1) // replicas 1 and 2 in turn
 		for {
 			o, err := v.service.get(ctx, survivor, path(tenant))
 			if err == nil {
@@ -162,6 +174,7 @@ func (v *victim) takeOver(ctx context.Context, name string, fault func() error) 
 	return nil
 }
 
+// checkReplaces returns an error unless the tenant has really moved from old to o, with all its rows.
 func (o owner) checkReplaces(old owner) error {
 	if o.pid == old.pid || o.epoch <= old.epoch {
 		return fmt.Errorf("a tenant of %+v is served by %+v, want another process and a higher epoch", old, o)

@@ -17,17 +17,23 @@ import (
 	"github.com/leasenode/leasenode/bench/internal/proc"
 )
 
+// This file is the throughput phase. It puts three proxies in front of the same application, an nginx with a fixed
+// response, and loads them in turn: leasenode proxy, a "bare" reverse proxy from Go's standard library, and
+// another nginx.
+
 // BareCommand is the first argument of the child process that calls [ServeBare].
 const BareCommand = "bare-proxy"
 
 const (
 	// These are parts of the names of figures.
-	ours = "leasenode proxy"
-	bare = "bare proxy"
-	rate = ", requests/s"
+	ours       = "leasenode proxy"
+	bare       = "bare proxy"
+	rateSuffix = ", requests/s"
 
-	rounds      = 21
-	nginx       = "/usr/sbin/nginx"
+	rounds = 21
+	nginx  = "/usr/sbin/nginx"
+	// The arguments of nginxConfig are the address to listen on, that of the application, and the directive that
+	// handles a request.
 	nginxConfig = `daemon off; master_process off; pid %[1]s.pid; events {}
 http {
 	client_body_temp_path .; proxy_temp_path .; fastcgi_temp_path .; uwsgi_temp_path .; scgi_temp_path .;
@@ -35,6 +41,14 @@ http {
 	upstream app { server %[2]s; keepalive 128; keepalive_requests 100000000; }
 	server { listen %[1]s; location / { %[3]s; } }
 }`
+)
+
+// This phase uses a service's slots for replicas, in s.proxies and s.addrs, for its four servers.
+const (
+	oursSlot = iota
+	bareSlot
+	nginxSlot
+	appSlot
 )
 
 // ServeBare forwards requests from addr to upstream.
@@ -62,8 +76,8 @@ func (s *Suite) throughputPhase(ctx context.Context) error {
 	if err := s.runTrial(ctx, nil, (*trial).throughput); err != nil {
 		return err
 	}
-	ratio := s.results.median(ours+rate) / s.results.median(bare+rate)
-	s.results.check(ours+rate+" relative to the "+bare, ratio, atLeast(0.85))
+	ratio := s.results.median(ours+rateSuffix) / s.results.median(bare+rateSuffix)
+	s.results.check(ours+rateSuffix+" relative to the "+bare, ratio, atLeast(0.85))
 	return nil
 }
 
@@ -76,8 +90,8 @@ func (t *trial) throughput(ctx context.Context) error {
 		return err
 	}
 	for range rounds {
-		for proxy, name := range []string{ours, bare, "nginx"} {
-			if err := s.round(ctx, proxy, name); err != nil {
+		for proxy, name := range []string{oursSlot: ours, bareSlot: bare, nginxSlot: "nginx"} {
+			if err := s.measureRate(ctx, proxy, name); err != nil {
 				return err
 			}
 		}
@@ -85,13 +99,15 @@ func (t *trial) throughput(ctx context.Context) error {
 	return nil
 }
 
-// startContenders starts leasenode, the bare proxy and nginx as proxies 0 to 2 of one upstream.
+// startContenders starts the three proxies. leasenode proxy starts the application, which the others use too.
 func (s *service) startContenders(ctx context.Context) error {
-	dir, upstream := s.trial.dir, s.addrs[3]
+	dir, upstream := s.trial.dir, s.addrs[appSlot]
+	// The response is "PID EPOCH", as readOwner expects. The leading 0 makes the epoch a number even if the
+	// request has no such header.
 	const respond = `return 200 "$pid 0$http_leasenode_epoch"`
 	configs := map[string][]byte{
 		"app.conf":   fmt.Appendf(nil, nginxConfig, upstream, upstream, respond),
-		"proxy.conf": fmt.Appendf(nil, nginxConfig, s.addrs[2], upstream, "proxy_pass http://app"),
+		"proxy.conf": fmt.Appendf(nil, nginxConfig, s.addrs[nginxSlot], upstream, "proxy_pass http://app"),
 	}
 	for name, config := range configs {
 		if err := os.WriteFile(filepath.Join(dir, name), config, 0o644); err != nil {
@@ -100,13 +116,13 @@ func (s *service) startContenders(ctx context.Context) error {
 	}
 
 	args := []string{"--upstream", upstream, "--", nginx, "-e", "stderr", "-p", dir, "-c", "app.conf"}
-	if err := s.startProxy(ctx, 0, args...); err != nil {
+	if err := s.startProxy(ctx, oursSlot, args...); err != nil {
 		return err
 	}
-	if err := s.startBaseline(ctx, 1, "/proc/self/exe", BareCommand, s.addrs[1], upstream); err != nil {
+	if err := s.startBaseline(ctx, bareSlot, "/proc/self/exe", BareCommand, s.addrs[bareSlot], upstream); err != nil {
 		return err
 	}
-	return s.startBaseline(ctx, 2, nginx, "-e", "stderr", "-p", dir, "-c", "proxy.conf")
+	return s.startBaseline(ctx, nginxSlot, nginx, "-e", "stderr", "-p", dir, "-c", "proxy.conf")
 }
 
 // startBaseline runs a command as proxy i, and waits until it passes a request through.
@@ -122,8 +138,9 @@ func (s *service) startBaseline(ctx context.Context, i int, command ...string) e
 	})
 }
 
-// round loads one proxy. It avoids http.Client, whose CPU time would hide the differences.
-func (s *service) round(ctx context.Context, proxy int, name string) error {
+// measureRate loads one proxy for one round, and records its rate and CPU time under name. It writes requests
+// directly to TCP connections, because the CPU time of http.Client would hide the differences between the proxies.
+func (s *service) measureRate(ctx context.Context, proxy int, name string) error {
 	var conns []*textproto.Conn
 	for range callers {
 		conn, err := textproto.Dial("tcp", s.addrs[proxy])
@@ -135,7 +152,7 @@ func (s *service) round(ctx context.Context, proxy int, name string) error {
 		conns = append(conns, conn)
 	}
 
-	var cpu []time.Duration
+	var cpu []time.Duration // the proxy's total at the start and at the end of the measurement
 	var usageErr error
 	load := measure.Load{
 		Clients: callers,
@@ -163,7 +180,7 @@ func (s *service) round(ctx context.Context, proxy int, name string) error {
 	}
 
 	micros := float64((cpu[1] - cpu[0]).Microseconds())
-	s.trial.results.record(name+rate, result.Rate())
+	s.trial.results.record(name+rateSuffix, result.Rate())
 	s.trial.results.record(name+", µs of CPU per request", micros/float64(result.Units))
 	return nil
 }

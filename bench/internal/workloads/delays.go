@@ -7,8 +7,9 @@ import (
 	"github.com/leasenode/leasenode/bench/internal/slow"
 )
 
-// NewDelayedLoad is [NewLoad] for clusters that were started with delays. If only syncs are delayed,
-// it compares one client's latency with the goals. With a round trip, it also measures throughput.
+// NewDelayedLoad is [NewLoad] for clusters whose disk syncs, and possibly network round trips, are artificially
+// slow. It always measures the latency of one client's acquires. If round trips are delayed, it also measures the
+// throughput of many clients. Goals apply only if they are not.
 func NewDelayedLoad(clusters Clusters, delays slow.Delays, progress Progress) *Load {
 	l := &Load{clusters: clusters, opened: &closers{}, progress: progress}
 	l.warming = l.delayedWorkload(delays, manyCallers)
@@ -20,6 +21,8 @@ func NewDelayedLoad(clusters Clusters, delays slow.Delays, progress Progress) *L
 	return l
 }
 
+// delayedWorkload returns the acquire workload for a number of callers. etcd appears in two variants: with a lease
+// for each key ("own"), and with one lease for many keys ("shared").
 func (l *Load) delayedWorkload(delays slow.Delays, callers int) workload {
 	label := fmt.Sprintf("+%v ms per sync", milliseconds(delays.Sync))
 	if delays.RoundTrip > 0 {
@@ -29,19 +32,31 @@ func (l *Load) delayedWorkload(delays slow.Delays, callers int) workload {
 	s := &sessions{clusters: l.clusters, callers: callers, opened: l.opened}
 	w := workload{work: label + "acquire", clients: callers, delays: delays, systems: s.acquirers()}
 	w.costs = []rowPlan{
-		{work: label + "measured delay per sync, mean", unit: report.Milliseconds, value: syncDelay, from: ownLease},
+		{work: label + "measured delay per sync, mean", unit: report.Milliseconds, value: syncDelay, columns: ownLease},
 	}
 	if callers > 1 {
 		w.rows = []rowPlan{
-			{work: label + acquireOwn, unit: report.PerSecond, value: rate, from: ownLease},
-			{work: label + acquireOwn, of: "p99", unit: report.Milliseconds, value: p99, from: ownLease},
-			{work: label + acquireShared, unit: report.PerSecond, value: rate, from: sharedLease},
+			{work: label + acquireOwn, unit: report.PerSecond, value: rate, columns: ownLease},
+			{work: label + acquireOwn, statistic: "p99", unit: report.Milliseconds, value: p99, columns: ownLease},
+			{work: label + acquireShared, unit: report.PerSecond, value: rate, columns: sharedLease},
 		}
 		return w
 	}
 
-	own := rowPlan{work: label + acquireOwn, of: "p50", unit: report.Milliseconds, value: p50, from: ownLease}
-	shared := rowPlan{work: label + acquireShared, of: "p50", unit: report.Milliseconds, value: p50, from: sharedLease}
+	own := rowPlan{
+		work:      label + acquireOwn,
+		statistic: "p50",
+		unit:      report.Milliseconds,
+		value:     p50,
+		columns:   ownLease,
+	}
+	shared := rowPlan{
+		work:      label + acquireShared,
+		statistic: "p50",
+		unit:      report.Milliseconds,
+		value:     p50,
+		columns:   sharedLease,
+	}
 	if delays.RoundTrip == 0 {
 		own.goals = []report.Goal{atMost(report.Etcd, 0.75)}
 		own.walGoals = []report.Goal{atMost(report.ZooKeeper, 1)}
@@ -51,13 +66,20 @@ func (l *Load) delayedWorkload(delays slow.Delays, callers int) workload {
 	return w
 }
 
+// syncDelay returns the mean time for which a sync was held back, in milliseconds.
 func syncDelay(s sample) float64 { return milliseconds(s.syncs.Held) / float64(s.syncs.Count) }
 
-// checkSyncs fails if writes escaped the delay. Each needs a sync on a quorum, and a sync covers at
-// most one write per client. A client's first write may have been synced before the window opened.
+// checkSyncs fails if too few syncs were delayed for the number of writes, s.Units. The system then makes its
+// writes durable in a way that escapes the delay, and the comparison would be unfair.
+//
+// A client waits for each write before it sends the next, so each of its writes needs a separate sync on a quorum.
+// Different clients can share those syncs, and a client's first write may have been synced before the measurement
+// began. For example, 10 clients with 100 writes each need at least 2 × 99 syncs.
 func (s sample) checkSyncs(clients int) error {
 	const quorum = 2
-	if want := max(1, quorum*(s.Units/clients-1)); s.syncs.Count < want {
+	writesPerClient := s.Units / clients
+	want := max(1, quorum*(writesPerClient-1))
+	if s.syncs.Count < want {
 		return fmt.Errorf(
 			"%d syncs were delayed, but %d writes need at least %d: "+
 				"the system does not sync them with fsync or fdatasync", s.syncs.Count, s.Units, want)

@@ -1,6 +1,10 @@
 // Package workloads defines the benchmark's workloads and goals. [Load] measures throughput and
 // latency, and [Failover] kills leaders. Each returns report rows.
 //
+// A workload is one operation, such as acquire, with a number of concurrent clients (also called callers). It is
+// measured on each system in turn, for several rounds. Each measurement is a sample, and a rowPlan turns the samples
+// into a row of the report. A goal is a bound on the ratio of leasenode's figure to another system's.
+//
 // This process generates the load and shares the CPUs with the systems, so the report includes its
 // CPU time.
 package workloads
@@ -58,14 +62,14 @@ func (c Clusters) of(s systemName) *sut.Cluster {
 
 // workload is one operation, measured on each of its systems.
 type workload struct {
-	work    string
+	work    string // the name of the operation
 	clients int
-	end     measure.End
+	end     measure.End // what happens to the calls in progress when a round ends
 	// delays are those that the clusters were started with.
 	delays  slow.Delays
 	systems []system
-	rows    []rowPlan
-	costs   []rowPlan
+	rows    []rowPlan // for the report's table of goals
+	costs   []rowPlan // for its table of resource usage
 }
 
 func (w workload) name() string { return w.work + ", " + clientCount(w.clients) }
@@ -81,29 +85,30 @@ func clientCount(n int) string {
 type system struct {
 	name systemName
 	// prepare sets up sessions and keys.
-	prepare func(ctx context.Context) (rounds, error)
+	prepare func(ctx context.Context) (callFactory, error)
 	// clients overrides the workload's number of clients, unless it is 0.
 	clients int
-	// units is how much work one call does, 0 for 1.
+	// units is how many operations one call performs, such as the size of a batch. 0 stands for 1.
 	units int
 }
 
-// rounds returns the call for a round.
-type rounds func() measure.Call
+// callFactory returns the call to measure in the next round. Most workloads reuse one call, but a handoff needs a
+// new key in each round.
+type callFactory func() measure.Call
 
-// every uses the same call in every round.
-func every(call measure.Call) rounds { return func() measure.Call { return call } }
+// reuse returns a factory that gives every round the same call.
+func reuse(call measure.Call) callFactory { return func() measure.Call { return call } }
 
 // rowPlan is a row of the report that is made from a workload.
 type rowPlan struct {
-	work string
-	// of names the statistic, unless it is the rate.
-	of    string
-	unit  report.Unit
-	value func(sample) float64
-	// from maps columns to systems.
-	from  map[report.System]systemName
-	goals []report.Goal
+	work string // the row's label
+	// statistic is appended to the label, as in "p99". It is empty for a rate.
+	statistic string
+	unit      report.Unit
+	value     func(sample) float64 // extracts the row's figure
+	// columns says whose samples fill each column. For example, the etcd column can show etcd or etcdShared.
+	columns map[report.System]systemName
+	goals   []report.Goal
 	// walGoals are additional goals for the wal log store.
 	walGoals []report.Goal
 }

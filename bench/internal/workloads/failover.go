@@ -57,17 +57,18 @@ func Targets(clusters Clusters) []Target {
 	}
 }
 
-// Failover repeatedly kills and restarts each system's leader under write load. It measures the
-// longest time without a successful write after each kill.
+// Failover repeatedly kills and restarts each system's leader under write load. After each kill, it measures the
+// gap: the longest time without a successful write.
 func Failover(ctx context.Context, targets []Target, kills int, progress Progress) Results {
 	gaps := map[report.System][]float64{}
 	notes := map[report.System]string{}
-	var found Results
+	var results Results
+	// Only a failure adds a note here, so the loop ends after the first round in which a system fails.
 	for n := 0; n < kills && len(notes) == 0; n++ {
 		for _, t := range targets {
 			gap, err := t.kill(ctx)
 			if err != nil {
-				found.Faults = append(found.Faults, fmt.Sprintf("kill %d of the leader of %s: %v", n+1, t.System, err))
+				results.Faults = append(results.Faults, fmt.Sprintf("kill %d of the leader of %s: %v", n+1, t.System, err))
 				notes[t.System] = "failed"
 				continue
 			}
@@ -79,8 +80,8 @@ func Failover(ctx context.Context, targets []Target, kills int, progress Progres
 	for system, all := range gaps {
 		notes[system] = joinNotes(fmt.Sprintf("%d kills", len(all)), notes[system])
 	}
-	found.Goals = failoverRows(gaps, notes)
-	return found
+	results.Goals = failoverRows(gaps, notes)
+	return results
 }
 
 func joinNotes(a, b string) string {
@@ -111,7 +112,7 @@ func failoverRows(gaps map[report.System][]float64, notes map[report.System]stri
 	}
 }
 
-// kill kills and restarts the leader, and waits until all members are ready.
+// kill kills and restarts the leader once, waits until all members are ready, and returns the gap.
 func (t Target) kill(ctx context.Context) (gap time.Duration, err error) {
 	if err := t.Cluster.AwaitReady(ctx); err != nil {
 		return 0, err
@@ -125,9 +126,9 @@ func (t Target) kill(ctx context.Context) (gap time.Duration, err error) {
 	}
 
 	w := startWriting(ctx, call)
-	killed, member, err := t.killUnder(ctx, w)
+	killedAt, member, err := t.killWhileWriting(ctx, w)
 	successes := w.stop()
-	if !killed.IsZero() {
+	if !killedAt.IsZero() {
 		restartErr := t.Cluster.Restart(member)
 		readyErr := t.Cluster.AwaitReady(ctx)
 		err = errors.Join(err, restartErr, readyErr)
@@ -135,41 +136,44 @@ func (t Target) kill(ctx context.Context) (gap time.Duration, err error) {
 	if err != nil {
 		return 0, err
 	}
-	return measure.LongestGap(successes, killed), nil
+	return measure.LongestGap(successes, killedAt), nil
 }
 
-// killUnder kills the leader while w writes. killed is zero if it failed before the kill.
-func (t Target) killUnder(ctx context.Context, w *writing) (killed time.Time, member int, err error) {
+// killWhileWriting waits until w's writes succeed, kills the leader, and waits until they succeed again. It
+// returns when it killed which member, even with an error, so that the caller can restart that member. killedAt is
+// zero if the error came before the kill.
+func (t Target) killWhileWriting(ctx context.Context, w *writing) (killedAt time.Time, member int, err error) {
 	if !sut.Sleep(ctx, beforeKill) {
-		return killed, 0, context.Cause(ctx)
+		return killedAt, 0, context.Cause(ctx)
 	}
 	if err := w.awaitWriteAfter(ctx, time.Now()); err != nil {
-		return killed, 0, fmt.Errorf("before the kill: %w", err)
+		return killedAt, 0, fmt.Errorf("before the kill: %w", err)
 	}
 
 	member, err = t.Cluster.AwaitLeader(ctx)
 	if err != nil {
-		return killed, 0, err
+		return killedAt, 0, err
 	}
-	killed = time.Now()
+	killedAt = time.Now()
 	if err := t.Cluster.Kill(member); err != nil {
-		return killed, member, err
+		return killedAt, member, err
 	}
 
 	if err := w.awaitWriteAfter(ctx, time.Now()); err != nil {
-		return killed, member, fmt.Errorf("after the kill: %w", err)
+		return killedAt, member, fmt.Errorf("after the kill: %w", err)
 	}
 	if !sut.Sleep(ctx, afterKill) {
-		return killed, member, context.Cause(ctx)
+		return killedAt, member, context.Cause(ctx)
 	}
-	return killed, member, nil
+	return killedAt, member, nil
 }
 
 // writing is a group of callers that write until stopped.
 type writing struct {
 	cancel  context.CancelFunc
 	callers sync.WaitGroup
-	// latest is when the latest write that has succeeded began, in Unix nanoseconds.
+	// latest is the highest start time of any successful write, in Unix nanoseconds. The start matters because a
+	// write that began before the kill does not show that the cluster has recovered.
 	latest atomic.Int64
 	// successes are when writes succeeded, by caller.
 	successes [writers][]time.Time

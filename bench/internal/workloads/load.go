@@ -12,6 +12,8 @@ import (
 	"github.com/leasenode/leasenode/bench/internal/report"
 )
 
+// This file runs the workloads, which table.go defines, and turns their samples into rows of the report.
+
 // Plan sets the length of a run.
 type Plan struct {
 	// Rounds is the number of measurements per system and workload.
@@ -19,7 +21,7 @@ type Plan struct {
 	// WarmUp is the load on each system before its first measurement. ZooKeeper gets JVMWarmUp
 	// instead, for JIT compilation.
 	WarmUp, JVMWarmUp time.Duration
-	// Warm and Window apply to each measurement.
+	// Each measurement runs for Warm without counting, and is then measured for Window.
 	Warm, Window time.Duration
 	// Kills is the number of leader kills per system.
 	Kills int
@@ -30,8 +32,9 @@ const NotInstalled = "not installed"
 
 // Results holds the report rows and errors of a phase.
 type Results struct {
-	Goals, Costs []report.Row
-	Faults       []string
+	Goals  []report.Row // throughput and latency
+	Costs  []report.Row // resource usage
+	Faults []string     // error messages
 }
 
 // Add appends the results of another phase.
@@ -49,7 +52,7 @@ type Load struct {
 	clusters  Clusters
 	warming   workload // what warms the systems up
 	workloads []workload
-	opened    *closers
+	opened    *closers // the clients that the workloads have opened
 	progress  Progress
 }
 
@@ -71,7 +74,7 @@ func (l *Load) Close() error { return l.opened.close() }
 
 // Run measures all workloads. If ctx is done, the remaining ones fail.
 func (l *Load) Run(ctx context.Context, p Plan) Results {
-	var found Results
+	var results Results
 	if len(l.workloads) > 0 {
 		l.warmUp(ctx, p)
 	}
@@ -79,9 +82,9 @@ func (l *Load) Run(ctx context.Context, p Plan) Results {
 		l.progress(w.name())
 		o := outcome{workload: w, samples: map[systemName][]sample{}, notes: map[systemName]string{}}
 		l.runWorkload(ctx, p, &o)
-		found.Add(o.found(l.clusters))
+		results.Add(o.results(l.clusters))
 	}
-	return found
+	return results
 }
 
 // warmUp acquires keys on every system. It ignores errors, which the measurements will report.
@@ -94,11 +97,12 @@ func (l *Load) warmUp(ctx context.Context, p Plan) {
 		if sys.name == zooKeeper {
 			once.Window = p.JVMWarmUp
 		}
-		if calls, err := sys.prepare(ctx); err == nil {
-			_, _ = l.measure(ctx, once, w, sys, calls())
+		if newCall, err := sys.prepare(ctx); err == nil {
+			_, _ = l.measure(ctx, once, w, sys, newCall())
 		}
 	}
-	// This deletes ZooKeeper's nodes, so that its longer warm-up does not enlarge its snapshots.
+	// Closing ZooKeeper's sessions deletes the keys that they created. Otherwise, its longer warm-up would leave
+	// it with more data than the other systems, and so with larger snapshots.
 	_ = l.opened.close()
 }
 
@@ -119,23 +123,24 @@ func (o *outcome) fail(s systemName, err error) {
 
 // runWorkload measures the systems in turn in each round, so that other load affects them alike.
 func (l *Load) runWorkload(ctx context.Context, p Plan, o *outcome) {
-	prepared := map[systemName]rounds{}
+	prepared := map[systemName]callFactory{}
 	for _, sys := range o.workload.systems {
-		calls, err := sys.prepare(ctx)
+		newCall, err := sys.prepare(ctx)
 		if err != nil {
 			o.fail(sys.name, err)
 			continue
 		}
-		prepared[sys.name] = calls
+		prepared[sys.name] = newCall
 	}
 
 	for range p.Rounds {
 		for _, sys := range o.workload.systems {
-			calls := prepared[sys.name]
-			if calls == nil || o.notes[sys.name] != "" {
+			newCall := prepared[sys.name]
+			hasFailed := o.notes[sys.name] != ""
+			if newCall == nil || hasFailed {
 				continue
 			}
-			s, err := l.measure(ctx, p, o.workload, sys, calls())
+			s, err := l.measure(ctx, p, o.workload, sys, newCall())
 			if err != nil {
 				o.fail(sys.name, err)
 				continue
@@ -171,6 +176,7 @@ func (l *Load) measure(ctx context.Context, p Plan, w workload, sys system, call
 	if err != nil {
 		return sample{}, err
 	}
+	// The meter reads the processes' resource usage at both edges of the window.
 	m := &meter{cluster: cluster, leader: leader}
 	load := measure.Load{Clients: w.clients, Warm: p.Warm, Window: p.Window, Units: sys.units, End: w.end, AtEdge: m.read}
 	if sys.clients > 0 {
@@ -181,18 +187,21 @@ func (l *Load) measure(ctx context.Context, p Plan, w workload, sys system, call
 	if err != nil {
 		return sample{}, err
 	}
+	// With LetFinish, the window stays open until a call returns. So if nothing was counted, the calls failed.
 	if result.Units == 0 && w.end == measure.LetFinish {
 		return sample{}, errors.Join(errors.New("no call succeeded"), result.FirstFailure)
 	}
 
 	s := sample{Result: result}
 	m.addTo(&s)
+	// If syncs are artificially delayed, verify that the system's writes were subject to the delay.
 	if m.err == nil && w.delays.Sync > 0 {
 		return s, s.checkSyncs(load.Clients)
 	}
 	return s, m.err
 }
 
+// countFailures adds an error message to the report if any of the system's calls failed.
 func (o *outcome) countFailures(s systemName) {
 	failures := 0
 	var first error
@@ -208,38 +217,41 @@ func (o *outcome) countFailures(s systemName) {
 	}
 }
 
-// found returns the report rows.
-func (o *outcome) found(clusters Clusters) Results {
-	found := Results{Faults: o.faults}
+// results returns the report rows.
+func (o *outcome) results(clusters Clusters) Results {
+	results := Results{Faults: o.faults}
 	for _, plan := range o.workload.rows {
-		found.Goals = append(found.Goals, o.row(plan, clusters))
+		results.Goals = append(results.Goals, o.row(plan, clusters))
 	}
 	for _, plan := range o.workload.costs {
 		row := o.row(plan, clusters)
-		for system, from := range plan.from { // pool the rounds: one is too short
-			if samples := o.samples[from]; len(samples) > 0 {
-				row.Figures[system] = []float64{plan.value(sum(samples))}
+		// The kernel counts CPU time in steps that are too coarse for one round. So replace the figures of the
+		// rounds with a single one for all rounds together.
+		for column, source := range plan.columns {
+			if samples := o.samples[source]; len(samples) > 0 {
+				row.Figures[column] = []float64{plan.value(sum(samples))}
 			}
 		}
-		found.Costs = append(found.Costs, row)
+		results.Costs = append(results.Costs, row)
 	}
-	return found
+	return results
 }
 
+// row builds a row with one figure for each round in each column.
 func (o *outcome) row(plan rowPlan, clusters Clusters) report.Row {
 	row := report.Row{
-		Work:    joinNotes(plan.work+", "+clientCount(o.workload.clients), plan.of),
+		Work:    joinNotes(plan.work+", "+clientCount(o.workload.clients), plan.statistic),
 		Unit:    plan.unit,
 		Goals:   plan.goals,
 		Figures: map[report.System][]float64{},
 		Notes:   map[report.System]string{},
 	}
-	for _, system := range slices.Sorted(maps.Keys(plan.from)) {
-		from := plan.from[system]
-		row.Figures[system] = values(o.samples[from], plan.value)
-		row.Notes[system] = o.notes[from]
-		if clusters.of(from) == nil {
-			row.Notes[system] = NotInstalled
+	for _, column := range slices.Sorted(maps.Keys(plan.columns)) {
+		source := plan.columns[column]
+		row.Figures[column] = values(o.samples[source], plan.value)
+		row.Notes[column] = o.notes[source]
+		if clusters.of(source) == nil {
+			row.Notes[column] = NotInstalled
 		}
 	}
 	return row

@@ -16,9 +16,11 @@ type sample struct {
 	// process's CPU time.
 	leader, follower proc.Usage
 	generator        time.Duration
-	// syncs are the delayed syncs of all members.
+	// syncs are the disk syncs of all members that were artificially delayed.
 	syncs slow.Syncs
 }
+
+// The following functions each extract one figure from a sample, for use as the value of a rowPlan.
 
 func rate(s sample) float64 { return s.Rate() }
 func p50(s sample) float64  { return milliseconds(s.P50) }
@@ -26,24 +28,25 @@ func p99(s sample) float64  { return milliseconds(s.P99) }
 
 func milliseconds(d time.Duration) float64 { return d.Seconds() * 1000 }
 
-func leaderCPU(s sample) float64    { return s.each(microseconds(s.leader.CPU)) }
-func followerCPU(s sample) float64  { return s.each(microseconds(s.follower.CPU)) }
-func generatorCPU(s sample) float64 { return s.each(microseconds(s.generator)) }
+func leaderCPU(s sample) float64    { return s.perOperation(microseconds(s.leader.CPU)) }
+func followerCPU(s sample) float64  { return s.perOperation(microseconds(s.follower.CPU)) }
+func generatorCPU(s sample) float64 { return s.perOperation(microseconds(s.generator)) }
 
-func leaderBytes(s sample) float64   { return s.each(float64(s.leader.Written)) }
-func followerBytes(s sample) float64 { return s.each(float64(s.follower.Written)) }
+func leaderBytes(s sample) float64   { return s.perOperation(float64(s.leader.Written)) }
+func followerBytes(s sample) float64 { return s.perOperation(float64(s.follower.Written)) }
 
 func microseconds(d time.Duration) float64 { return d.Seconds() * 1e6 }
 
-// each divides a total by the units of work. It returns 0 if there were none.
-func (s sample) each(all float64) float64 {
+// perOperation divides a total by the number of operations in the sample. It returns 0 if there were none.
+func (s sample) perOperation(all float64) float64 {
 	if s.Units == 0 {
 		return 0
 	}
 	return all / float64(s.Units)
 }
 
-// sum pools samples, for counters that are too coarse for a single one.
+// sum adds up the operations and the resource usage of samples. The kernel's counters are too coarse for one
+// sample.
 func sum(samples []sample) sample {
 	var total sample
 	for _, s := range samples {
@@ -60,7 +63,7 @@ func sum(samples []sample) sample {
 // meter measures the resource usage of a cluster and this process during a window.
 type meter struct {
 	cluster *sut.Cluster
-	leader  int
+	leader  int // the index of the member that leads
 	// readings are taken when the window opens and closes.
 	readings []reading
 	err      error

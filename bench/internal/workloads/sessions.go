@@ -9,8 +9,11 @@ import (
 	"github.com/leasenode/leasenode/bench/internal/client"
 )
 
-// sessions holds the lazily opened clients of one concurrency level. Either all of its systems
-// use TLS, or none does.
+// sessions has the connections to each system, here called sessions, for workloads with the same number of
+// callers. A session is opened when a workload first needs it, and is then reused.
+//
+// A system with TLS uses the same field as that system without it, so one sessions value must not be used for
+// both.
 type sessions struct {
 	clusters Clusters
 	callers  int
@@ -36,7 +39,8 @@ func (c *closers) close() error {
 	return err
 }
 
-// open returns *session, which it dials on first use.
+// open returns the session in a field of s, to which session points. If the field is nil, it first dials, stores
+// the result there, and registers it to be closed.
 func open[S interface {
 	comparable
 	io.Closer
@@ -45,32 +49,33 @@ func open[S interface {
 	if *session != none {
 		return *session, nil
 	}
-	made, err := dial()
+	dialed, err := dial()
 	if err != nil {
 		return none, err
 	}
-	*session = made
-	s.opened.add(made)
-	return made, nil
+	*session = dialed
+	s.opened.add(dialed)
+	return dialed, nil
 }
 
-func (s *sessions) toEtcd(at systemName) (*client.Etcd, error) {
+func (s *sessions) toEtcd(name systemName) (*client.Etcd, error) {
 	return open(s, &s.etcd, func() (*client.Etcd, error) {
-		return client.DialEtcd(s.clusters.of(at).Target(), min(s.callers, client.Connections))
+		return client.DialEtcd(s.clusters.of(name).Target(), min(s.callers, client.Connections))
 	})
 }
 
-func (s *sessions) toLeasenode(at systemName) (*client.Leasenode, error) {
+func (s *sessions) toLeasenode(name systemName) (*client.Leasenode, error) {
 	session := &s.leasenode
-	if at == leasenodeWAL {
+	if name == leasenodeWAL {
 		session = &s.leasenodeWAL
 	}
 	return open(s, session, func() (*client.Leasenode, error) {
-		return client.DialLeasenode(s.clusters.of(at).Target(), min(s.callers, client.Connections))
+		return client.DialLeasenode(s.clusters.of(name).Target(), min(s.callers, client.Connections))
 	})
 }
 
-// toZooKeeper connects the first session to the leader, to match leasenode's clients.
+// toZooKeeper puts the leader's address first. A single caller then talks to the leader, as it does with
+// leasenode.
 func (s *sessions) toZooKeeper(ctx context.Context) (*client.ZooKeeper, error) {
 	return open(s, &s.zooKeeper, func() (*client.ZooKeeper, error) {
 		leader, err := s.clusters.ZooKeeper.Leader(ctx)

@@ -8,11 +8,17 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// etcdWork, leasenodeWork and zooKeeperWork wrap a session's operation as a system.
+// This file connects the workloads to package client. For each operation, it lists one [system] value for every
+// system that takes part. Nothing connects until the workload runs and calls that value's prepare function.
+// prepare returns a [callFactory], which supplies the call to measure in each round.
 
-func (s *sessions) etcdWork(at systemName, work func(ctx context.Context, e *client.Etcd) (rounds, error)) system {
-	return system{name: at, prepare: func(ctx context.Context) (rounds, error) {
-		e, err := s.toEtcd(at)
+// etcdWork returns a system that connects to the named etcd cluster, and has work set up the operation.
+func (s *sessions) etcdWork(
+	name systemName,
+	work func(ctx context.Context, e *client.Etcd) (callFactory, error),
+) system {
+	return system{name: name, prepare: func(ctx context.Context) (callFactory, error) {
+		e, err := s.toEtcd(name)
 		if err != nil {
 			return nil, err
 		}
@@ -20,12 +26,13 @@ func (s *sessions) etcdWork(at systemName, work func(ctx context.Context, e *cli
 	}}
 }
 
+// leasenodeWork is like etcdWork, for leasenode.
 func (s *sessions) leasenodeWork(
-	at systemName,
-	work func(ctx context.Context, l *client.Leasenode) (rounds, error),
+	name systemName,
+	work func(ctx context.Context, l *client.Leasenode) (callFactory, error),
 ) system {
-	return system{name: at, prepare: func(ctx context.Context) (rounds, error) {
-		l, err := s.toLeasenode(at)
+	return system{name: name, prepare: func(ctx context.Context) (callFactory, error) {
+		l, err := s.toLeasenode(name)
 		if err != nil {
 			return nil, err
 		}
@@ -33,8 +40,9 @@ func (s *sessions) leasenodeWork(
 	}}
 }
 
-func (s *sessions) zooKeeperWork(work func(z *client.ZooKeeper) rounds) system {
-	return system{name: zooKeeper, prepare: func(ctx context.Context) (rounds, error) {
+// zooKeeperWork is like etcdWork, for ZooKeeper.
+func (s *sessions) zooKeeperWork(work func(z *client.ZooKeeper) callFactory) system {
+	return system{name: zooKeeper, prepare: func(ctx context.Context) (callFactory, error) {
 		z, err := s.toZooKeeper(ctx)
 		if err != nil {
 			return nil, err
@@ -43,46 +51,50 @@ func (s *sessions) zooKeeperWork(work func(z *client.ZooKeeper) rounds) system {
 	}}
 }
 
-// same is like [every], but also passes on the error from preparing the call.
-func same(call measure.Call, err error) (rounds, error) {
+// reuseOrFail returns a factory that gives every round the same call, or the error from preparing that call.
+func reuseOrFail(call measure.Call, err error) (callFactory, error) {
 	if err != nil {
 		return nil, err
 	}
-	return every(call), nil
+	return reuse(call), nil
 }
 
+// acquirers acquire a new key with each call.
 func (s *sessions) acquirers() []system {
 	return []system{
 		s.etcdAcquirer(etcd),
-		s.etcdWork(etcdShared, func(ctx context.Context, e *client.Etcd) (rounds, error) {
-			return same(e.AcquireShared(ctx))
+		s.etcdWork(etcdShared, func(ctx context.Context, e *client.Etcd) (callFactory, error) {
+			return reuseOrFail(e.AcquireShared(ctx))
 		}),
-		s.zooKeeperWork(func(z *client.ZooKeeper) rounds { return every(z.Acquire()) }),
+		s.zooKeeperWork(func(z *client.ZooKeeper) callFactory { return reuse(z.Acquire()) }),
 		s.leasenodeAcquirer(leasenode),
 		s.leasenodeAcquirer(leasenodeWAL),
 	}
 }
 
-func (s *sessions) etcdAcquirer(at systemName) system {
-	return s.etcdWork(at, func(_ context.Context, e *client.Etcd) (rounds, error) { return every(e.Acquire()), nil })
-}
-
-func (s *sessions) leasenodeAcquirer(at systemName) system {
-	return s.leasenodeWork(at, func(_ context.Context, l *client.Leasenode) (rounds, error) {
-		return every(l.Acquire()), nil
+func (s *sessions) etcdAcquirer(name systemName) system {
+	return s.etcdWork(name, func(_ context.Context, e *client.Etcd) (callFactory, error) {
+		return reuse(e.Acquire()), nil
 	})
 }
 
+func (s *sessions) leasenodeAcquirer(name systemName) system {
+	return s.leasenodeWork(name, func(_ context.Context, l *client.Leasenode) (callFactory, error) {
+		return reuse(l.Acquire()), nil
+	})
+}
+
+// renewers durably renew the caller's lease with each call.
 func (s *sessions) renewers() []system {
 	return []system{
-		s.etcdWork(etcd, func(ctx context.Context, e *client.Etcd) (rounds, error) {
-			return same(e.Renew(ctx, s.callers))
+		s.etcdWork(etcd, func(ctx context.Context, e *client.Etcd) (callFactory, error) {
+			return reuseOrFail(e.Renew(ctx, s.callers))
 		}),
-		s.leasenodeWork(leasenode, func(ctx context.Context, l *client.Leasenode) (rounds, error) {
-			return same(l.Renew(ctx, s.callers))
+		s.leasenodeWork(leasenode, func(ctx context.Context, l *client.Leasenode) (callFactory, error) {
+			return reuseOrFail(l.Renew(ctx, s.callers))
 		}),
-		s.leasenodeWork(leasenodeWAL, func(ctx context.Context, l *client.Leasenode) (rounds, error) {
-			return same(l.Renew(ctx, s.callers))
+		s.leasenodeWork(leasenodeWAL, func(ctx context.Context, l *client.Leasenode) (callFactory, error) {
+			return reuseOrFail(l.Renew(ctx, s.callers))
 		}),
 	}
 }
@@ -92,14 +104,14 @@ const batchCallers = 8
 
 // batchRenewers keep many leases alive: etcd with a call for each, leasenode in batches.
 func (s *sessions) batchRenewers() []system {
-	batch := s.leasenodeWork(leasenode, func(ctx context.Context, l *client.Leasenode) (rounds, error) {
-		return same(l.BatchRenew(ctx, batchCallers))
+	batch := s.leasenodeWork(leasenode, func(ctx context.Context, l *client.Leasenode) (callFactory, error) {
+		return reuseOrFail(l.BatchRenew(ctx, batchCallers))
 	})
 	batch.clients = batchCallers
 	batch.units = lease.MaxBatchRenew
 	return []system{
-		s.etcdWork(etcd, func(ctx context.Context, e *client.Etcd) (rounds, error) {
-			return same(e.KeepAlive(ctx, s.callers))
+		s.etcdWork(etcd, func(ctx context.Context, e *client.Etcd) (callFactory, error) {
+			return reuseOrFail(e.KeepAlive(ctx, s.callers))
 		}),
 		batch,
 	}
@@ -108,11 +120,12 @@ func (s *sessions) batchRenewers() []system {
 // maxWaiterClients limits the clients that waiters share. Each represents a separate process.
 const maxWaiterClients = 64
 
-// waiters hand one key over among the callers, in a new session.
+// waiters pass one key from caller to caller. They use more clients than the other workloads, so they open their
+// own.
 func waiters(clusters Clusters, opened *closers, callers int) []system {
 	clients := min(callers, maxWaiterClients)
 	return []system{
-		{name: etcd, prepare: func(ctx context.Context) (rounds, error) {
+		{name: etcd, prepare: func(ctx context.Context) (callFactory, error) {
 			e, err := client.DialEtcd(clusters.Etcd.Target(), clients)
 			if err != nil {
 				return nil, err
@@ -129,9 +142,9 @@ func waiters(clusters Clusters, opened *closers, callers int) []system {
 	}
 }
 
-func leasenodeWaiters(at systemName, clusters Clusters, opened *closers, clients int) system {
-	return system{name: at, prepare: func(context.Context) (rounds, error) {
-		l, err := client.DialLeasenode(clusters.of(at).Target(), clients)
+func leasenodeWaiters(name systemName, clusters Clusters, opened *closers, clients int) system {
+	return system{name: name, prepare: func(context.Context) (callFactory, error) {
+		l, err := client.DialLeasenode(clusters.of(name).Target(), clients)
 		if err != nil {
 			return nil, err
 		}

@@ -9,8 +9,14 @@ import (
 	"github.com/leasenode/leasenode/bench/internal/report"
 )
 
+// This file defines the standard workloads, with their rows and goals. A goal is a ratio: atLeast(report.Etcd, 6)
+// means that leasenode's figure must be at least six times etcd's.
+
 // manyCallers is the concurrency of the throughput rows and of the warm-up.
 const manyCallers = 128
+
+// handoffCallers is how many callers contend for one key.
+const handoffCallers = 64
 
 // table returns the workloads in order. Renewals are last because they saturate leasenode,
 // which then rejects acquires for a while.
@@ -18,7 +24,7 @@ func table(clusters Clusters, opened *closers) []workload {
 	one := &sessions{clusters: clusters, callers: 1, opened: opened}
 	many := &sessions{clusters: clusters, callers: manyCallers, opened: opened}
 	return forClusters(clusters, []workload{
-		acquireWorkload(one), acquireWorkload(many), handoffWorkload(clusters, opened, 64),
+		acquireWorkload(one), acquireWorkload(many), handoffWorkload(clusters, opened, handoffCallers),
 		renewWorkload(many), batchRenewWorkload(many),
 	})
 }
@@ -34,16 +40,17 @@ func forClusters(clusters Clusters, all []workload) []workload {
 	return all
 }
 
-// addWAL adds rows for the wal log store, if the workload measures it.
+// addWAL repeats the workload's rows for leasenode's alternative log store, wal, if the workload measures it. In
+// each copy, the leasenode column shows the cluster with that store.
 func (w *workload) addWAL() {
-	if !slices.ContainsFunc(w.systems, func(by system) bool { return by.name == leasenodeWAL }) {
+	if !slices.ContainsFunc(w.systems, func(sys system) bool { return sys.name == leasenodeWAL }) {
 		return
 	}
 	for _, rows := range []*[]rowPlan{&w.rows, &w.costs} {
-		for _, row := range *rows {
-			if row.from[report.Leasenode] == leasenode {
-				row.from = maps.Clone(row.from)
-				row.from[report.Leasenode] = leasenodeWAL
+		for _, row := range *rows { // row is a copy, and the loop does not visit the rows that it appends
+			if row.columns[report.Leasenode] == leasenode {
+				row.columns = maps.Clone(row.columns)
+				row.columns[report.Leasenode] = leasenodeWAL
 				row.work = "(wal) " + row.work
 				row.goals = slices.Concat(row.goals, row.walGoals)
 				*rows = append(*rows, row)
@@ -54,10 +61,11 @@ func (w *workload) addWAL() {
 
 // installed leaves out the systems that are not installed.
 func installed(clusters Clusters, systems []system) []system {
-	return slices.DeleteFunc(systems, func(by system) bool { return clusters.of(by.name) == nil })
+	return slices.DeleteFunc(systems, func(sys system) bool { return clusters.of(sys.name) == nil })
 }
 
-// These say which system fills each column of a row.
+// These say which system fills each column of a row. With ownLease, etcd has a lease for each key, and with
+// sharedLease, one for many keys. onlyEtcd is ownLease without ZooKeeper.
 var (
 	ownLease = map[report.System]systemName{
 		report.Etcd:      etcd,
@@ -82,6 +90,7 @@ const (
 	acquireShared = "acquire (etcd: one Txn on a shared lease)"
 )
 
+// acquireWorkload acquires new keys. Its rows and goals depend on whether there is one caller or many.
 func acquireWorkload(s *sessions) workload {
 	w := workload{
 		work:    "acquire",
@@ -91,41 +100,41 @@ func acquireWorkload(s *sessions) workload {
 	}
 	if s.callers == 1 {
 		w.rows = []rowPlan{{
-			work:  acquireOwn,
-			of:    "p50",
-			unit:  report.Milliseconds,
-			value: p50,
-			from:  ownLease,
-			goals: []report.Goal{atMost(report.Etcd, 0.5)},
+			work:      acquireOwn,
+			statistic: "p50",
+			unit:      report.Milliseconds,
+			value:     p50,
+			columns:   ownLease,
+			goals:     []report.Goal{atMost(report.Etcd, 0.5)},
 		}, {
-			work:  acquireShared,
-			unit:  report.PerSecond,
-			value: rate,
-			from:  sharedLease,
-			goals: []report.Goal{atLeast(report.Etcd, 0.9)},
+			work:    acquireShared,
+			unit:    report.PerSecond,
+			value:   rate,
+			columns: sharedLease,
+			goals:   []report.Goal{atLeast(report.Etcd, 0.9)},
 		}}
 		return w
 	}
 
 	w.rows = []rowPlan{{
-		work:  acquireOwn,
-		unit:  report.PerSecond,
-		value: rate,
-		from:  ownLease,
-		goals: []report.Goal{atLeast(report.Etcd, 6), atLeast(report.ZooKeeper, 1.2)},
+		work:    acquireOwn,
+		unit:    report.PerSecond,
+		value:   rate,
+		columns: ownLease,
+		goals:   []report.Goal{atLeast(report.Etcd, 6), atLeast(report.ZooKeeper, 1.2)},
 	}, {
-		work:  acquireOwn,
-		of:    "p99",
-		unit:  report.Milliseconds,
-		value: p99,
-		from:  ownLease,
-		goals: []report.Goal{atMost(report.Etcd, 0.4), atMost(report.ZooKeeper, 0.4)},
+		work:      acquireOwn,
+		statistic: "p99",
+		unit:      report.Milliseconds,
+		value:     p99,
+		columns:   ownLease,
+		goals:     []report.Goal{atMost(report.Etcd, 0.4), atMost(report.ZooKeeper, 0.4)},
 	}, {
-		work:  acquireShared,
-		unit:  report.PerSecond,
-		value: rate,
-		from:  sharedLease,
-		goals: []report.Goal{atLeast(report.Etcd, 2.2)},
+		work:    acquireShared,
+		unit:    report.PerSecond,
+		value:   rate,
+		columns: sharedLease,
+		goals:   []report.Goal{atLeast(report.Etcd, 2.2)},
 	}}
 	w.costs = append(w.costs, costs("acquire (etcd: shared lease)", sharedLease)...)
 	return w
@@ -137,11 +146,11 @@ func renewWorkload(s *sessions) workload {
 		clients: s.callers,
 		systems: s.renewers(),
 		rows: []rowPlan{{
-			work:  "durable renewal, unbatched (etcd: Txn)",
-			unit:  report.PerSecond,
-			value: rate,
-			from:  onlyEtcd,
-			goals: []report.Goal{atLeast(report.Etcd, 3)},
+			work:    "durable renewal, unbatched (etcd: Txn)",
+			unit:    report.PerSecond,
+			value:   rate,
+			columns: onlyEtcd,
+			goals:   []report.Goal{atLeast(report.Etcd, 3)},
 		}},
 		costs: costs("durable renewal", onlyEtcd),
 	}
@@ -155,10 +164,10 @@ func batchRenewWorkload(s *sessions) workload {
 		rows: []rowPlan{{
 			work: fmt.Sprintf("leases renewed by BatchRenew, %d concurrent batches (etcd: KeepAliveOnce, not durable)",
 				batchCallers),
-			unit:  report.PerSecond,
-			value: rate,
-			from:  onlyEtcd,
-			goals: []report.Goal{atLeast(report.Etcd, 4)},
+			unit:    report.PerSecond,
+			value:   rate,
+			columns: onlyEtcd,
+			goals:   []report.Goal{atLeast(report.Etcd, 4)},
 		}},
 	}
 }
@@ -170,21 +179,21 @@ func handoffWorkload(clusters Clusters, opened *closers, callers int) workload {
 		end:     measure.Cancel,
 		systems: waiters(clusters, opened, callers),
 		rows: []rowPlan{{
-			work:  "handoff of one key (etcd: concurrency.Mutex; leasenode: Acquire with a wait)",
-			unit:  report.PerSecond,
-			value: rate,
-			from:  onlyEtcd,
+			work:    "handoff of one key (etcd: concurrency.Mutex; leasenode: Acquire with a wait)",
+			unit:    report.PerSecond,
+			value:   rate,
+			columns: onlyEtcd,
 		}},
 	}
 }
 
 // costs returns the rows for each process's resource usage.
-func costs(work string, from map[report.System]systemName) []rowPlan {
+func costs(work string, columns map[report.System]systemName) []rowPlan {
 	return []rowPlan{
-		{work: "leader CPU, " + work, unit: report.Microseconds, value: leaderCPU, from: from},
-		{work: "follower CPU, " + work, unit: report.Microseconds, value: followerCPU, from: from},
-		{work: "load generator CPU, " + work, unit: report.Microseconds, value: generatorCPU, from: from},
-		{work: "bytes written by the leader, " + work, unit: report.Bytes, value: leaderBytes, from: from},
-		{work: "bytes written by a follower, " + work, unit: report.Bytes, value: followerBytes, from: from},
+		{work: "leader CPU, " + work, unit: report.Microseconds, value: leaderCPU, columns: columns},
+		{work: "follower CPU, " + work, unit: report.Microseconds, value: followerCPU, columns: columns},
+		{work: "load generator CPU, " + work, unit: report.Microseconds, value: generatorCPU, columns: columns},
+		{work: "bytes written by the leader, " + work, unit: report.Bytes, value: leaderBytes, columns: columns},
+		{work: "bytes written by a follower, " + work, unit: report.Bytes, value: followerBytes, columns: columns},
 	}
 }

@@ -13,6 +13,7 @@ func NewTLSLoad(clusters Clusters, progress Progress) *Load {
 	return l
 }
 
+// tlsWorkload acquires on four clusters: etcd and leasenode, each with and without TLS.
 func (l *Load) tlsWorkload(callers int) workload {
 	w := workload{work: "acquire", clients: callers}
 	for _, pair := range []struct{ etcd, leasenode systemName }{{etcd, leasenode}, {etcdTLS, leasenodeTLS}} {
@@ -26,15 +27,15 @@ func (l *Load) tlsWorkload(callers int) workload {
 		report.PlainLeasenode: leasenode,
 	}
 	w.rows = []rowPlan{
-		{work: "acquire without TLS", unit: report.PerSecond, value: rate, from: onlyEtcd},
+		{work: "acquire without TLS", unit: report.PerSecond, value: rate, columns: onlyEtcd},
 		{
-			work:  work,
-			unit:  report.PerSecond,
-			value: rate,
-			from:  secured,
-			goals: []report.Goal{atLeast(report.PlainLeasenode, tlsShareMin)},
+			work:    work,
+			unit:    report.PerSecond,
+			value:   rate,
+			columns: secured,
+			goals:   []report.Goal{atLeast(report.PlainLeasenode, tlsShareMin)},
 		},
-		{work: work, of: "p99", unit: report.Milliseconds, value: p99, from: secured},
+		{work: work, statistic: "p99", unit: report.Milliseconds, value: p99, columns: secured},
 	}
 	w.costs = costs(work, secured)
 	return w
