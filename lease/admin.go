@@ -50,10 +50,11 @@ type RestoreProgress struct {
 	Keys uint64
 	// BaseEpoch is a lower bound for epochs: every new grant has a higher one.
 	BaseEpoch uint64
-	// Finished reports that the restore is complete. HoldOff is the time left until the cluster
-	// grants leases again.
+	// Finished reports that the restore is complete.
 	Finished bool
-	HoldOff  time.Duration
+	// HoldOff is the time left until the cluster grants leases again. It waits because owners may still be working
+	// under leases from the cluster that it replaces.
+	HoldOff time.Duration
 }
 
 // InUseError reports that a key cannot be retired. Nothing was changed.

@@ -11,7 +11,8 @@ const MaxClusterIDBytes = 64
 // ValidateClusterID returns an [*InvalidError] if id cannot be a cluster ID.
 func ValidateClusterID(id string) error {
 	const alphabet = "0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ_-"
-	if id == "" || len(id) > MaxClusterIDBytes || strings.Trim(id, alphabet) != "" {
+	validCharacters := strings.Trim(id, alphabet) == ""
+	if id == "" || len(id) > MaxClusterIDBytes || !validCharacters {
 		return &InvalidError{
 			Field:   "cluster_id",
 			Problem: fmt.Sprintf("is %.80q", id),
@@ -61,13 +62,13 @@ func (e *RolledBackError) Error() string {
 // Code returns [CodeRolledBack].
 func (e *RolledBackError) Code() Code { return CodeRolledBack }
 
-// maxLag is the number of log entries that a healthy node may be behind: more than a cluster
-// commits while its nodes report their positions.
+// maxLag is the number of log entries that a healthy node may be behind. Nodes report their positions at slightly
+// different times, so it has to exceed what a cluster commits in between.
 const maxLag = 1000
 
-// Lagging reports whether a node with the given applied index is behind its cluster, in which the
-// highest applied index is furthest. A node lags if it has applied nothing yet, as after a start,
-// or is more than 1,000 entries behind.
+// Lagging reports whether a node has fallen behind its cluster. applied is the last log index that the node has
+// applied, and furthest is the highest such index of any node. A node lags if it is more than 1,000 entries
+// behind, or if it has applied nothing while others have, as after a start.
 func Lagging(applied, furthest uint64) bool {
 	return applied < furthest && (applied == 0 || furthest-applied > maxLag)
 }

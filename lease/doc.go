@@ -5,6 +5,19 @@
 // To own keys in an application, use [github.com/leasenode/leasenode/holder], which renews leases
 // and tracks their deadlines.
 //
+// # Terms
+//
+// A store is anything that implements [Store]: the client of a cluster, or a test double. A grant is
+// a successful acquire. A mutation is a request that changes state. A cluster appends each mutation
+// to its Raft log, where an entry is identified by its index and can contain several mutations.
+//
+// Besides acquire, renew and release, there are three operations on a key:
+//
+//   - Forget: the owner declares that the application state written so far counts as erased. The
+//     key's record keeps that epoch as its forgotten floor.
+//   - Evict: an operator revokes the lease.
+//   - Retire: the record of a free key is deleted.
+//
 // # Guarantees
 //
 // At most one owner holds an unexpired lease on a key at any time. Each grant of a key has a higher
@@ -17,8 +30,10 @@
 // # How expiry works
 //
 // Only the cluster clock decides whether a lease has expired (see [Instant]). It is part of the
-// replicated state and advances only through the log. The leader stamps each mutation after
-// receiving it, measuring on its monotonic clock from an entry that it committed in the same term.
+// replicated state and advances only through the log. A new leader first commits an entry. It stamps
+// each mutation that it then receives with the time of that entry, plus what has passed since on its
+// own monotonic clock. Time without a leader is not counted.
+//
 // The cluster clock therefore never runs ahead of real time between two entries: a leader change
 // can lengthen a lease, but never shorten it.
 //

@@ -115,7 +115,8 @@ func (e *LostError) Error() string {
 // Code returns [CodeLost].
 func (e *LostError) Code() Code { return CodeLost }
 
-// FenceReason describes the state of a lease that its holder may no longer use.
+// FenceReason describes the state of a lease that its holder may no longer use. [FenceCause] says how it got
+// there.
 type FenceReason string
 
 // Fence reasons. All but [ReasonExpiredLocally] are permanent.
@@ -319,13 +320,18 @@ func CodeOf(err error) Code {
 // does not resolve it: UNAVAILABLE, EXHAUSTED, FORBIDDEN, UNAUTHENTICATED, WRONG_CLUSTER, or
 // INVALID for ttl_ms, whose limit is a cluster setting. The result is then still an
 // [ErrOutcomeUnknown], and does not wrap latest.
+//
+// For example, an acquire times out, and its retry finds no leader. Returning the second error would claim that
+// nothing was applied, although the first attempt may have been granted.
 func KeepUnknown(earlier, latest error) error {
 	switch {
 	case CodeOf(earlier) != CodeOutcomeUnknown || !isInconclusive(latest):
 		return latest
-	case CodeOf(latest) == CodeUnavailable: // its message would say "not applied"
+	case CodeOf(latest) == CodeUnavailable:
+		// Do not quote latest, because its message says "not applied".
 		return earlier
 	}
+	// After several retries, quote only the latest rejection.
 	if before, ok := errors.AsType[*rejectedRetryError](earlier); ok {
 		earlier = before.unknown
 	}
@@ -339,6 +345,8 @@ func isInconclusive(rejection error) bool {
 	case CodeUnavailable, CodeExhausted, CodeForbidden, CodeUnauthenticated, CodeWrongCluster:
 		return true
 	default:
+		// The cluster's limit on TTLs may have been lowered between the attempts. Any other invalid field would
+		// have failed the earlier attempt too.
 		invalid, ok := errors.AsType[*InvalidError](rejection)
 		return ok && invalid.Field == "ttl_ms"
 	}

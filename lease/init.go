@@ -2,21 +2,22 @@ package lease
 
 import "fmt"
 
-// MaxEpochFloor is the highest [InitRequest.EpochFloor]. It leaves room for the epoch jumps of
-// later restores.
+// MaxEpochFloor is the highest [InitRequest.EpochFloor]. Each restore from a backup skips many epochs, so it is
+// well below [MaxEpoch].
 const MaxEpochFloor = 1 << 60
 
 // InitRequest asks a node to create a cluster with the other nodes in its --cluster list.
 type InitRequest struct {
 	// EpochFloor makes every epoch of the new cluster greater than it: 0 to [MaxEpochFloor].
 	EpochFloor uint64
-	// AwaitRestore makes the new cluster reject acquires until a backup has been restored into it
-	// and the hold-off has ended. EpochFloor must be 0.
+	// AwaitRestore makes the new cluster reject acquires until a backup has been restored into it, and the old
+	// cluster's leases have had time to expire. EpochFloor must be 0.
 	AwaitRestore bool
 	// DryRun checks the request and reports the ID that the cluster has or would have.
 	DryRun bool
-	// ExpectedID, if not empty, is the ID from a dry run. The ID depends on the data directories,
-	// so a delayed or retried request cannot initialize other directories.
+	// ExpectedID, if not empty, is the cluster ID from a dry run, which the new cluster must have. The ID depends
+	// on the nodes' data directories. So if those are replaced, a delayed or retried request cannot initialize a
+	// second cluster.
 	ExpectedID string
 }
 

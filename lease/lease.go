@@ -85,8 +85,8 @@ const (
 	// OpOpenSession and OpRenewSession apply to a [Session], and have no key.
 	OpOpenSession  Op = 8
 	OpRenewSession Op = 9
-	// OpDetach detaches a lease from the caller's session. The leader proposes it for a key that is no
-	// longer permitted. It appears in no history and has no event.
+	// OpDetach detaches a lease from the caller's session, which then no longer extends it. The leader proposes it
+	// if the access policy no longer lets the caller hold the key. It appears in no history and has no event.
 	OpDetach Op = 10
 )
 
@@ -146,9 +146,10 @@ type Mutation struct {
 	Session SessionID
 	// Acknowledged is [RenewSessionRequest.Acknowledged].
 	Acknowledged uint64
-	// Identity is the caller of a mutation that opens or names a session, and SessionQuota limits its
-	// unexpired sessions; 0 for no limit. The leader sets both, and clients cannot send them.
-	Identity     string
+	// Identity is the authenticated caller of a mutation that opens or names a session. The leader sets it, and
+	// clients cannot send it.
+	Identity string
+	// SessionQuota limits the unexpired sessions of Identity; 0 for no limit. The leader sets this too.
 	SessionQuota uint64
 }
 
@@ -163,7 +164,8 @@ const (
 	// EvictNow ends the lease immediately. The owner finds out on its next request; until then,
 	// only the fencing token protects the resource.
 	EvictNow Mode = 2
-	// RetireIdle retires a key that has been free for at least a minute. Leaders use it.
+	// RetireIdle retires a key that has been free for at least a minute. The leader uses it for
+	// automatic cleanup.
 	RetireIdle Mode = 3
 	// RetireFree retires a free key. Like RetireIdle, it rejects a key that has a forgotten floor.
 	RetireFree Mode = 4

@@ -11,9 +11,9 @@ import (
 	"unicode/utf8"
 )
 
-// Request limits. Values outside them are rejected with an [*InvalidError], never clamped. The
-// limits on mutations are tied to the log entry version, because every node must apply an entry
-// identically.
+// Request limits. Values outside them are rejected with an [*InvalidError], never clamped. Every
+// node validates a mutation when it applies the log, and all must reach the same result. So a limit on
+// mutations can change only together with the version of the log entry format.
 const (
 	MaxKeyBytes       = 512
 	MaxOwnerBytes     = 256
@@ -44,10 +44,13 @@ const (
 const MaxEpoch = 1<<63 - 1
 
 // Validate returns an [*InvalidError] for the first invalid field, or nil.
+//
+// The operations have different fields, so it proceeds in three stages: operations on a session have no key, those
+// of an operator have a key but no owner, and all others have both.
 func (m Mutation) Validate() error {
 	needsSession := m.Op == OpRenewSession || m.Op == OpDetach
 	switch {
-	case m.Session > MaxEpoch || (needsSession && m.Session == 0):
+	case m.Session > MaxEpoch || (needsSession && m.Session == 0): // session IDs have the range of epochs
 		return &InvalidError{
 			Field:   "session",
 			Problem: fmt.Sprintf("%d is out of range", m.Session),
@@ -123,6 +126,7 @@ func (m Mutation) validateRetire() error {
 	return validateBy(m.By)
 }
 
+// validateBy checks the optional name of the operator; see [Mutation.By].
 func validateBy(by string) error {
 	if by == "" {
 		return nil
@@ -288,8 +292,9 @@ func tooLong(field string, n, limit int) error {
 
 // isPlainText reports whether s is valid UTF-8 without control characters (Unicode Cc).
 func isPlainText(s string) bool {
+	// Most text is printable ASCII. Skip that, and decode only from the first other byte.
 	for i := range len(s) {
-		if s[i] < ' ' || s[i] > '~' { // printable ASCII needs no decoding
+		if s[i] < ' ' || s[i] > '~' {
 			return utf8.ValidString(s[i:]) && !strings.ContainsFunc(s[i:], unicode.IsControl)
 		}
 	}

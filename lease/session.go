@@ -19,13 +19,18 @@ const (
 // Session keeps any number of leases alive with one renewal. Package holder manages sessions
 // automatically; use them directly only to implement a holder.
 //
-// Every lease starts standalone. A renewal with [RenewRequest.Session] attaches it, so a session never
-// keeps a grant that its holder did not receive. An attached lease lasts until the session expires,
-// but at least as long as its own grant and renewals promised.
+// Every lease starts standalone. A renewal with [RenewRequest.Session] attaches it. An acquire cannot,
+// because its response may be lost, and the session would then keep a lease alive that nobody knows of.
+// An attached lease lasts until the session expires, but at least as long as its own grant and renewals
+// promised.
 //
 // A release by any caller, an eviction, a forget, a move to another session, or the loss of the
-// permission to hold the key detaches the lease, which the session then no longer extends. The session
-// numbers its detachments from 1, and [Store.RenewSession] reports each until it is acknowledged.
+// permission to hold the key detaches the lease, which the session then no longer extends.
+//
+// The holder has to learn of each detachment, or it would go on believing that the session extends that lease. So
+// the session numbers its detachments from 1, and every [Store.RenewSession] reports their keys until the holder
+// acknowledges them. For example, after a, b and c have been detached, a renewal with Acknowledged 1 returns
+// Detachments 3, Acknowledged 1, and the keys b and c.
 type Session struct {
 	ID    SessionID
 	Owner string
@@ -96,7 +101,8 @@ func (r RenewSessionRequest) Validate() error {
 type SessionResult struct {
 	Session Session
 	// Now, Remaining and SentAt work as in [Result]. Remaining applies to the attached leases only
-	// once the holder has processed as many detachments as Detachments.
+	// once the holder has processed all the detachments that Detachments counts. Until then, it cannot
+	// know which leases are still attached.
 	Now       Instant
 	Remaining time.Duration
 	SentAt    time.Duration
@@ -110,9 +116,11 @@ type SessionResult struct {
 	Detached []string
 }
 
-// DetachedSince returns the keys of the page that follow the first processed detachments. If ok is
-// false, another caller has acknowledged detachments that the holder never saw, and the holder must
-// treat the session as lost.
+// DetachedSince returns the keys in Detached that are new to a holder that has already processed the given number
+// of detachments. For example, if Acknowledged is 1, Detached is b and c, and processed is 2, it returns c.
+//
+// If ok is false, another caller has acknowledged detachments that the holder never saw, and the holder must treat
+// the session as lost.
 //
 // The holder must not apply this or any later result to a detached lease. It renews the lease with
 // [RenewRequest.Session], which either attaches it again or reports why it is lost.

@@ -87,10 +87,12 @@ type Outcome struct {
 
 // AcquireRequest is the argument of [Store.Acquire].
 type AcquireRequest struct {
-	Key        string
-	Owner      string
-	TTL        time.Duration
-	RequestID  string
+	Key   string
+	Owner string
+	TTL   time.Duration
+	// RequestID, if set, makes the request safe to retry; see [Store.Acquire].
+	RequestID string
+	// Attributes are stored with the grant; see [Record.Attributes].
 	Attributes map[string]string
 	// Wait is how long to wait for a held key, from 0 (do not wait) to [MaxWait]. Waiters take
 	// precedence over callers that do not wait. The queue position belongs to the request ID and is
@@ -166,8 +168,11 @@ type ReleaseRequest struct {
 
 // Validate returns an [*InvalidError] for the first invalid field, or nil.
 func (r ReleaseRequest) Validate() error {
-	if err := r.Mutation().Validate(); err != nil || r.To == "" {
+	if err := r.Mutation().Validate(); err != nil {
 		return err
+	}
+	if r.To == "" {
+		return nil
 	}
 	if r.Keep > 0 {
 		return &InvalidError{Field: "keep", Problem: "is set in a handoff", Limit: "0"}
@@ -177,8 +182,11 @@ func (r ReleaseRequest) Validate() error {
 
 // ValidateInBatch is like Validate, but also requires To to be empty.
 func (r ReleaseRequest) ValidateInBatch() error {
-	if err := r.Mutation().Validate(); err != nil || r.To == "" {
+	if err := r.Mutation().Validate(); err != nil {
 		return err
+	}
+	if r.To == "" {
+		return nil
 	}
 	return &InvalidError{Field: "to", Problem: "is set in a batch", Limit: "empty: release this key separately"}
 }

@@ -6,19 +6,23 @@ import (
 	"time"
 )
 
+// An acquire can wait for a key that is held. The leader keeps a queue of such waiters for each key. A client does
+// not wait in one long request, but in a series of short ones, called polls.
+
 // Wait queue limits.
 const (
 	// MaxWait is the maximum [AcquireRequest.Wait].
 	MaxWait = 10 * time.Minute
-	// MaxPoll is the maximum length of a [Poll]. In addition, at least PollsPerTTL polls must fit
-	// into the requested TTL, because the holder counts the lease from when it sent the successful
-	// poll.
-	MaxPoll     = 10 * time.Second
+	// MaxPoll is the maximum length of a [Poll].
+	MaxPoll = 10 * time.Second
+	// PollsPerTTL is how many polls must fit into the requested TTL. A holder counts its lease from when it sent
+	// the successful poll, so the time that this poll spent waiting is lost. With a TTL of 10 s, a poll lasts at
+	// most 2.5 s, which leaves about 7.5 s.
 	PollsPerTTL = 4
 
-	// MaxWaitersPerKey and MaxWaiters limit the waiters for one key and for all keys. Further
-	// waiters are rejected with an [*ExhaustedError]. One client may use at most half of the share
-	// of MaxWaiters that other clients leave free.
+	// MaxWaitersPerKey and MaxWaiters limit the waiters for one key and for all keys. Further waiters are rejected
+	// with an [*ExhaustedError]. One client may use at most half of what the others leave free: if they have
+	// 20,000 waiters, it can have 40,000.
 	MaxWaitersPerKey = 10_000
 	MaxWaiters       = 100_000
 )
@@ -29,9 +33,11 @@ func MaxPollFor(ttl time.Duration) time.Duration {
 	return min(ttl/PollsPerTTL, MaxPoll).Truncate(time.Millisecond)
 }
 
-// Poll is one long-poll request of a waiting acquire. A waiter sends overlapping polls with the
-// same request ID, which holds its queue position. It is for implementations of [Store];
-// applications set [AcquireRequest.Wait].
+// Poll is one request of a waiting acquire. All polls of a waiter have the same request ID, which holds its queue
+// position. The key can be granted only to a waiter with an open poll, so a waiter sends the next poll before the
+// previous one ends.
+//
+// Poll is for implementations of [Store]; applications set [AcquireRequest.Wait].
 type Poll struct {
 	Mutation Mutation
 	// Wait is how long this poll stays queued. It is positive and at most [MaxPollFor].

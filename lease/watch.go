@@ -10,6 +10,10 @@ import (
 )
 
 // Watcher streams the changes of a store. It is safe for concurrent use.
+//
+// A watch is a stream of updates. It can begin with a listing, which is the current records, spread over one or
+// more updates. Later updates carry events, each of which is one change to a key, and a [Position] from which
+// another watch can resume. A store retains only recent events; the older ones are said to be compacted.
 type Watcher interface {
 	// Watch yields the changes to the selected keys in log order, without gaps or duplicates. The
 	// first update arrives as soon as the watch starts, and has a position unless it starts a
@@ -95,7 +99,8 @@ type WatchUpdate struct {
 	// Records is part of a listing. If a key appears more than once, the last record wins. A record
 	// with epoch 0 means that the key was retired during the listing.
 	//
-	// A listed record with a Session is held until an event ends it, even if its LeaseUntil has
+	// Renewals of a session have no events, so a watcher does not see them extend LeaseUntil. A listed
+	// record with a Session is therefore held until an event ends it, even if its LeaseUntil has
 	// passed. Expired leases are listed without a Session.
 	Records []Record
 	// Synced marks the end of a listing, which then reflects the state at Position and Now.
@@ -183,7 +188,7 @@ func EventKindOf(op Op) EventKind {
 		return Retired
 	case OpRestore:
 		return Restored
-	default:
+	default: // OpForget; the operations on sessions have no events
 		return Forgotten
 	}
 }

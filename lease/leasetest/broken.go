@@ -99,6 +99,7 @@ func evictsHolder(ctx context.Context, s lease.Store, req lease.AcquireRequest) 
 	return result, err
 }
 
+// evict releases the lease that held describes in its owner's name, and then acquires the key.
 func evict(ctx context.Context, s lease.Store, held *lease.HeldError, req lease.AcquireRequest) (lease.Result, error) {
 	release := lease.ReleaseRequest{Key: req.Key, Owner: held.Record.Owner, Epoch: held.Record.Epoch}
 	if _, err := s.Release(ctx, release); err != nil {
@@ -117,7 +118,7 @@ func admitsHolderAgain(ctx context.Context, s lease.Store, req lease.AcquireRequ
 
 func constantEpoch(ctx context.Context, s lease.Store, req lease.AcquireRequest) (lease.Result, error) {
 	result, err := s.Acquire(ctx, req)
-	result.Record.Epoch = min(result.Record.Epoch, 1)
+	result.Record.Epoch = min(result.Record.Epoch, 1) // stays 0 after an error
 	return result, err
 }
 
@@ -169,6 +170,7 @@ func renewsForAnyone(ctx context.Context, s lease.Store, req lease.RenewRequest)
 	return result, err
 }
 
+// renewsAfterExpiry fabricates a successful result if the caller's own lease has ended.
 func renewsAfterExpiry(ctx context.Context, s lease.Store, req lease.RenewRequest) (lease.Result, error) {
 	result, err := s.Renew(ctx, req)
 	lost, ok := errors.AsType[*lease.LostError](err)
@@ -214,6 +216,7 @@ func releasesOnce(ctx context.Context, s lease.Store, req lease.ReleaseRequest) 
 	return result, err
 }
 
+// dropsFloor hides a ForgottenAtEpoch that was set under an earlier grant.
 func dropsFloor(s lease.Store) lease.Store {
 	drop := func(result lease.Result, err error) (lease.Result, error) {
 		if result.Record.ForgottenAtEpoch < result.Record.Epoch {

@@ -6,8 +6,13 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file has the stores that break the rules of sessions. [BrokenStores] says what each does wrong.
+// This file has the stores that break the rules of sessions. Each function replaces one method of the
+// correct store s; see [BrokenStores].
+//
+// A lease that leaves its session is detached. A session renewal has to report such leases, in pages, until the
+// holder acknowledges them; see [lease.Session].
 
+// renewsSession returns a wrapper that replaces RenewSession.
 func renewsSession(
 	renew func(context.Context, lease.Store, lease.RenewSessionRequest) (lease.SessionResult, error),
 ) wrapper {
@@ -19,6 +24,7 @@ func renewsSession(
 	}
 }
 
+// feignsAttachment reports that it has attached the lease to the session, but has not.
 func feignsAttachment(ctx context.Context, s lease.Store, req lease.RenewRequest) (lease.Result, error) {
 	session := req.Session
 	req.Session = 0
@@ -27,6 +33,7 @@ func feignsAttachment(ctx context.Context, s lease.Store, req lease.RenewRequest
 	return result, err
 }
 
+// resumesSession reports success for a session that is lost.
 func resumesSession(ctx context.Context, s lease.Store, req lease.RenewSessionRequest) (lease.SessionResult, error) {
 	result, err := s.RenewSession(ctx, req)
 	if lease.CodeOf(err) == lease.CodeSessionLost {
@@ -36,6 +43,7 @@ func resumesSession(ctx context.Context, s lease.Store, req lease.RenewSessionRe
 	return result, err
 }
 
+// hidesDetached reports no detachments.
 func hidesDetached(ctx context.Context, s lease.Store, req lease.RenewSessionRequest) (lease.SessionResult, error) {
 	result, err := s.RenewSession(ctx, req)
 	result.Detachments = 0
@@ -43,12 +51,14 @@ func hidesDetached(ctx context.Context, s lease.Store, req lease.RenewSessionReq
 	return result, err
 }
 
+// endsAtFirstPage pretends that there are no detachments beyond the page that it returns.
 func endsAtFirstPage(ctx context.Context, s lease.Store, req lease.RenewSessionRequest) (lease.SessionResult, error) {
 	result, err := s.RenewSession(ctx, req)
 	result.Detachments = result.Acknowledged + uint64(len(result.Detached))
 	return result, err
 }
 
+// echoesAcknowledged conceals that another caller has acknowledged more detachments than this one.
 func echoesAcknowledged(
 	ctx context.Context, s lease.Store, req lease.RenewSessionRequest,
 ) (lease.SessionResult, error) {
@@ -57,6 +67,7 @@ func echoesAcknowledged(
 	return result, err
 }
 
+// skipsSessionReleases ignores the releases that come with a session renewal.
 func skipsSessionReleases(
 	ctx context.Context, s lease.Store, req lease.RenewSessionRequest,
 ) (lease.SessionResult, error) {

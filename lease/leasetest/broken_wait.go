@@ -9,7 +9,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file has the stores that break the rules of waiting. [BrokenStores] says what each does wrong.
+// This file has the stores that break the rules of waiting. Most functions replace one method of the
+// correct store s; see [BrokenStores].
 
 // pollsWithoutQueue implements waiting by polling. Later waiters poll faster, so they and
 // non-waiting acquires overtake earlier ones.
@@ -20,7 +21,7 @@ func pollsWithoutQueue(s lease.Store) lease.Store {
 		delay := max(10*time.Millisecond, time.Second>>number) // halves with each call
 		wait := req.Wait
 		end := time.Now().Add(req.Wait)
-		if wait < 0 || wait > lease.MaxWait {
+		if wait < 0 || wait > lease.MaxWait { // let the correct store reject it
 			return s.Acquire(ctx, req)
 		}
 
@@ -32,7 +33,7 @@ func pollsWithoutQueue(s lease.Store) lease.Store {
 				return result, err
 			}
 
-			held.QueuePosition = 1
+			held.QueuePosition = 1 // pretend to be queued
 			if req.OnAttempt != nil {
 				req.OnAttempt(held)
 			}
@@ -75,6 +76,7 @@ func hidesQueuePosition(ctx context.Context, s lease.Store, req lease.AcquireReq
 	return result, err
 }
 
+// forgetsQueuePosition drops the request ID, by which the store would recognize a retry of a wait.
 func forgetsQueuePosition(ctx context.Context, s lease.Store, req lease.AcquireRequest) (lease.Result, error) {
 	if req.Wait > 0 {
 		req.RequestID = ""
@@ -88,6 +90,7 @@ func omitsSentAt(ctx context.Context, s lease.Store, req lease.AcquireRequest) (
 	return result, err
 }
 
+// overstatesSentAt makes a holder count its lease from too late a time.
 func overstatesSentAt(ctx context.Context, s lease.Store, req lease.AcquireRequest) (lease.Result, error) {
 	result, err := s.Acquire(ctx, req)
 	if result.SentAt != 0 {
@@ -96,6 +99,7 @@ func overstatesSentAt(ctx context.Context, s lease.Store, req lease.AcquireReque
 	return result, err
 }
 
+// releasesToAnyone ignores the recipient that a release names.
 func releasesToAnyone(ctx context.Context, s lease.Store, req lease.ReleaseRequest) (lease.Result, error) {
 	req.To = ""
 	return s.Release(ctx, req)
@@ -113,6 +117,7 @@ func noHandoffOnExpiry(ctx context.Context, s lease.Store, req lease.AcquireRequ
 		return result, err
 	}
 	page, err := s.History(ctx, lease.HistoryRequest{Key: req.Key, PageSize: lease.MaxPageSize})
+	// The last entry is this grant, so the one before it shows whether the previous lease was released.
 	if n := len(page.Entries); err == nil && n > 1 && page.Entries[n-2].Op != lease.OpRelease {
 		return lease.Result{}, &lease.HeldError{Record: result.Record, QueuePosition: 1}
 	}

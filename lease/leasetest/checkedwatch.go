@@ -18,14 +18,20 @@ const maxSilence = 30 * time.Second
 var errSilence = fmt.Errorf("no matching update within %v", maxSilence)
 
 // checkedWatch is an open watch that checks the invariants of every update that it receives.
+//
+// The watch checks read it with initialPosition, listing, updates or events. It reports violations to its
+// [checkRun], and does nothing once that run has failed.
+//
+// An event belongs to an entry of the store's log, and has that entry's index. A position is the index up to which
+// a watch has delivered everything. A listing is the current records, which a watch can send before any events.
 type checkedWatch struct {
 	t    *checkRun
-	pull func() (lease.WatchUpdate, error, bool)
-	end  context.CancelCauseFunc
+	pull func() (lease.WatchUpdate, error, bool) // returns the next element of the watch
+	end  context.CancelCauseFunc                 // cancels the watch
 
-	position  lease.Position // the latest
-	entry     uint64         // of the latest event
-	inListing bool           // a listing is in progress
+	position       lease.Position // the latest that the watch has reported
+	lastEventIndex uint64
+	inListing      bool // a listing is in progress
 }
 
 // watch starts a watch that lasts until the end of the run.
@@ -83,7 +89,7 @@ func (w *checkedWatch) checkUpdate(u lease.WatchUpdate) {
 	w.inListing = (w.inListing || u.Reset) && !u.Synced
 	if u.Reset {
 		w.position = lease.Position{}
-		w.entry = 0
+		w.lastEventIndex = 0
 	}
 
 	hasPosition := u.Position != (lease.Position{})
@@ -106,18 +112,20 @@ func (w *checkedWatch) checkUpdate(u lease.WatchUpdate) {
 	// The position must cover all delivered events, or a watch that resumes from it would repeat some.
 	if !w.inListing {
 		if n := len(u.Events); n > 0 {
-			w.entry = u.Events[n-1].Index
+			w.lastEventIndex = u.Events[n-1].Index
 		}
 		if hasPosition {
 			w.position = u.Position
 		}
-		if w.position.Index < w.entry {
-			t.failf("want a position at or after delivered entry %d, got %v", w.entry, w.position)
+		if w.position.Index < w.lastEventIndex {
+			t.failf("want a position at or after delivered entry %d, got %v", w.lastEventIndex, w.position)
 		}
 	}
 }
 
 // checkEvent checks an event against those that precede it in its update.
+//
+// Events are in log order. Within one entry, the expiries come first, ordered by when the leases expired.
 func (w *checkedWatch) checkEvent(e lease.Event, before []lease.Event) {
 	t := w.t
 	switch {
@@ -166,6 +174,7 @@ func (t *checkRun) markEnd(key string) {
 func (w *checkedWatch) updates() (updates []lease.WatchUpdate) {
 	stopTimeout := w.startTimeout()
 	defer stopTimeout()
+	// Tell the run which renewals were seen. If one was applied twice, a failed check is repeated.
 	var reported []renewal
 	defer func() { w.t.noteRenewals(reported) }()
 	for {
@@ -200,8 +209,8 @@ func (w *checkedWatch) events() (events []lease.Event) {
 // listing is the state that a watch has listed.
 type listing struct {
 	records map[string]lease.Record
-	at      lease.Position
-	now     lease.Instant
+	at      lease.Position // where the listing ended
+	now     lease.Instant  // the cluster clock at that position
 }
 
 // listing reads a complete listing.
@@ -258,7 +267,7 @@ func (t *checkRun) describeEvents(events []lease.Event) (words []string) {
 	return words
 }
 
-// sameRecord expects got to be want, at the resolution of the wire.
+// sameRecord expects got to be want. It compares times in milliseconds, to which a remote store rounds them.
 func (t *checkRun) sameRecord(what string, got, want lease.Record) {
 	sameGrant := got.Key == want.Key && got.Owner == want.Owner && got.Epoch == want.Epoch
 	sameState := got.LeaseUntil.Millis() == want.LeaseUntil.Millis() && got.ForgottenAtEpoch == want.ForgottenAtEpoch

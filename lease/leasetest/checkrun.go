@@ -29,12 +29,16 @@ type checkRun struct {
 	steps    []string // the steps so far
 	err      error    // the first failure
 	cleanups []func() // cancel open waits and watches
-	// retried means that a retry by the store's client explains every failure.
-	retried bool
-	// polled means that late polls may explain a failure.
-	polled bool
-	// renewedTwice means that a retried renewal, which appears twice in the history, may explain a
-	// failure.
+
+	// A correct store can fail a check if it is reached over a network, because its client resends slow
+	// requests ([Subject.Retries]). Each of these flags records a reason to suspect that. If one is set,
+	// [Check.Run] repeats a failed check.
+
+	// retryExplainsFailure is set if every failure is one that a resent request can cause.
+	retryExplainsFailure bool
+	// dependsOnPolls is set by the checks of waiting; see needsTimelyPolls.
+	dependsOnPolls bool
+	// renewedTwice is set if a renewal may have been applied twice.
 	renewedTwice bool
 }
 
@@ -54,9 +58,9 @@ func (t *checkRun) failf(format string, args ...any) {
 	t.err = fmt.Errorf("%w; steps: %s", fmt.Errorf(format, args...), strings.Join(steps, ", "))
 }
 
-// needsTimelyPolls marks the run as sensitive to network delays: even a correct store skips a
-// waiter that has no open poll.
-func (t *checkRun) needsTimelyPolls() { t.polled = t.subject.Retries }
+// needsTimelyPolls marks the run as sensitive to network delays. A remote client waits for a key with a series of
+// requests, called polls. If the next poll is late, even a correct store passes that waiter over.
+func (t *checkRun) needsTimelyPolls() { t.dependsOnPolls = t.subject.Retries }
 
 // renewal identifies a renewal across attempts.
 type renewal struct {
@@ -65,7 +69,7 @@ type renewal struct {
 	at    int64 // cluster clock in milliseconds
 }
 
-// noteRenewals detects duplicates among the renewals that the store reports.
+// noteRenewals sets renewedTwice if the renewals from a history or a watch include a duplicate.
 func (t *checkRun) noteRenewals(reported []renewal) {
 	seen := map[renewal]bool{}
 	for _, r := range reported {
@@ -80,19 +84,20 @@ func (t *checkRun) noteRenewals(reported []renewal) {
 func (t *checkRun) retryableFailf(format string, args ...any) {
 	if t.err == nil {
 		t.failf(format, args...)
-		t.retried = t.subject.Retries
+		t.retryExplainsFailure = t.subject.Retries
 	}
 }
 
 // subtest runs steps in a separate run, so that their failure does not stop other subtests.
 func (t *checkRun) subtest(name string, run func(*checkRun)) {
-	p := &checkRun{ctx: t.ctx, subject: t.subject, keys: t.keys + unique() + "/"}
-	run(p)
-	p.end()
-	t.renewedTwice = t.renewedTwice || p.renewedTwice
-	if p.err != nil {
-		t.retried = p.retried && (t.retried || t.err == nil)
-		t.err = errors.Join(t.err, fmt.Errorf("%s: %w", name, p.err))
+	sub := &checkRun{ctx: t.ctx, subject: t.subject, keys: t.keys + unique() + "/"}
+	run(sub)
+	sub.end()
+	t.renewedTwice = t.renewedTwice || sub.renewedTwice
+	if sub.err != nil {
+		earlierFailuresExplained := t.retryExplainsFailure || t.err == nil
+		t.retryExplainsFailure = sub.retryExplainsFailure && earlierFailuresExplained
+		t.err = errors.Join(t.err, fmt.Errorf("%s: %w", name, sub.err))
 	}
 }
 
@@ -142,15 +147,16 @@ func (t *checkRun) wantSuccess(result lease.Result, err error) lease.Result {
 	return result
 }
 
-// wantChanged expects Result.Changed to be set.
+// wantChanged expects Result.Changed to be set. If the client has resent the request, the second copy finds
+// nothing left to change.
 func (t *checkRun) wantChanged(result lease.Result) {
 	if !result.Changed {
 		t.retryableFailf("want changed true, got false")
 	}
 }
 
-// wantHandover expects a release with waiters to succeed. A retry of it would be lost, because the
-// next epoch already exists.
+// wantHandover expects the release of a key that has waiters to succeed. If the client has resent the release, the
+// second copy finds the key granted to a waiter, and fails with a LostError.
 func (t *checkRun) wantHandover(result lease.Result, err error) {
 	if _, lost := errors.AsType[*lease.LostError](err); lost {
 		t.retryableFailf("want a successful release, got %w", err)
@@ -201,6 +207,7 @@ func (t *checkRun) wantNotWaiting(owner string, err error) {
 
 var errSuccess = errors.New("success")
 
+// orSuccess makes a nil error printable, for messages such as "want X, got success".
 func orSuccess(err error) error {
 	if err == nil {
 		return errSuccess
@@ -223,12 +230,12 @@ func equal[T comparable](t *checkRun, what string, got, want T) {
 	}
 }
 
-// expectedRecord is what a check expects of a record, at the resolution of the wire.
+// expectedRecord is what a check expects of a record. Times are compared in whole milliseconds.
 type expectedRecord struct {
 	owner string
 	epoch uint64
-	left  time.Duration // of the lease
-	floor uint64
+	left  time.Duration // until the lease expires; 0 if the key is free
+	floor uint64        // Record.ForgottenAtEpoch
 }
 
 // wantState expects result to have this state, and a Remaining that matches its timestamps.

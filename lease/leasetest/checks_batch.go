@@ -7,13 +7,13 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Each check below is listed with the rule that it verifies. [checkRun] explains how to read one.
+// Each check below is listed with the rule that it verifies. The package comment explains how to read one.
 
 func batchChecks() []Check {
 	return []Check{
 		{"batch renewals have independent outcomes, in request order", batchInOrder},
 		{"batch renewals of one key are applied in order", batchOfOneKey},
-		{"a batch has at most 1000 renewals", batchSize},
+		{"a batch has at most 1000 renewals", renewalsSize},
 		{"batch releases have independent outcomes, in request order", releasesInOrder},
 		{"a batch release is safe to retry", releasesRepeated},
 		{"a batch has at most 1000 releases", releasesSize},
@@ -30,7 +30,7 @@ func (t *checkRun) batch(reqs ...lease.RenewRequest) []lease.Outcome {
 	}
 	equal(t, "number of outcomes", len(outcomes), len(reqs))
 	if t.err != nil {
-		return make([]lease.Outcome, len(reqs))
+		return make([]lease.Outcome, len(reqs)) // so that the check can still index them
 	}
 	return outcomes
 }
@@ -38,33 +38,35 @@ func (t *checkRun) batch(reqs ...lease.RenewRequest) []lease.Outcome {
 func batchInOrder(t *checkRun) {
 	a := t.claimant("a")
 	b := t.claimant("b")
-	keys := []string{t.key("1"), t.key("2"), t.key("3"), t.key("never"), t.key("over")}
-	for _, key := range keys[:3] {
+	first, second, third := t.key("1"), t.key("2"), t.key("3")
+	unknown, expired := t.key("never"), t.key("over")
+	for _, key := range []string{first, second, third} {
 		a.forKey(key).granted(1)
 	}
 
-	a.forKey(keys[4]).forTTL(lease.MinTTL).granted(1)
+	a.forKey(expired).forTTL(lease.MinTTL).granted(1)
 	t.advance(ttl / 2)
 	out := t.batch(
-		a.forKey(keys[2]).renewal(1),
-		b.forKey(keys[1]).renewal(1),
-		a.forKey(keys[3]).renewal(1),
-		a.forKey(keys[0]).forTTL(time.Minute).renewal(1),
-		a.forKey(keys[1]).forTTL(0).renewal(1),
-		a.forKey(keys[4]).renewal(1),
-		a.forKey(keys[1]).renewal(1),
+		a.forKey(third).renewal(1),
+		b.forKey(second).renewal(1), // wrong owner
+		a.forKey(unknown).renewal(1),
+		a.forKey(first).forTTL(time.Minute).renewal(1),
+		a.forKey(second).forTTL(0).renewal(1), // invalid TTL
+		a.forKey(expired).renewal(1),
+		a.forKey(second).renewal(1),
 	)
-	t.wantRenewed(out[0], keys[2], ttl)
-	equal(t, "rejected key", t.wantLost(out[1].Result, out[1].Err).Record.Key, keys[1])
-	equal(t, "unknown key", t.wantLost(out[2].Result, out[2].Err).Record.Key, keys[3])
-	t.wantRenewed(out[3], keys[0], time.Minute)
+	t.wantRenewed(out[0], third, ttl)
+	equal(t, "rejected key", t.wantLost(out[1].Result, out[1].Err).Record.Key, second)
+	equal(t, "unknown key", t.wantLost(out[2].Result, out[2].Err).Record.Key, unknown)
+	t.wantRenewed(out[3], first, time.Minute)
 	t.wantInvalid("ttl", out[4].Err)
-	equal(t, "expired key", t.wantLost(out[5].Result, out[5].Err).Record.Key, keys[4])
-	t.wantRenewed(out[6], keys[1], ttl)
-	t.wantState(a.forKey(keys[0]).read(), expectedRecord{owner: "a", epoch: 1, left: time.Minute})
-	t.wantState(a.forKey(keys[1]).read(), expectedRecord{owner: "a", epoch: 1, left: ttl})
+	equal(t, "expired key", t.wantLost(out[5].Result, out[5].Err).Record.Key, expired)
+	t.wantRenewed(out[6], second, ttl)
+	t.wantState(a.forKey(first).read(), expectedRecord{owner: "a", epoch: 1, left: time.Minute})
+	t.wantState(a.forKey(second).read(), expectedRecord{owner: "a", epoch: 1, left: ttl})
 }
 
+// wantRenewed expects that owner "a" has extended its lease of key at epoch 1, which now lasts for left.
 func (t *checkRun) wantRenewed(out lease.Outcome, key string, left time.Duration) {
 	result := t.wantSuccess(out.Result, out.Err)
 	equal(t, "renewed key", result.Record.Key, key)
@@ -94,7 +96,7 @@ func (t *checkRun) releases(reqs ...lease.ReleaseRequest) []lease.Outcome {
 	}
 	equal(t, "number of outcomes", len(outcomes), len(reqs))
 	if t.err != nil {
-		return make([]lease.Outcome, len(reqs))
+		return make([]lease.Outcome, len(reqs)) // so that the check can still index them
 	}
 	return outcomes
 }
@@ -109,35 +111,38 @@ func (t *checkRun) wantReleased(out lease.Outcome, key string) {
 func releasesInOrder(t *checkRun) {
 	a := t.claimant("a")
 	b := t.claimant("b")
-	keys := []string{t.key("1"), t.key("2"), t.key("3"), t.key("never"), t.key("4")}
-	for _, i := range []int{0, 1, 2, 4} {
-		a.forKey(keys[i]).granted(1)
+	first, second, third, fourth := t.key("1"), t.key("2"), t.key("3"), t.key("4")
+	unknown := t.key("never")
+	for _, key := range []string{first, second, third, fourth} {
+		a.forKey(key).granted(1)
 	}
 
-	named := a.forKey(keys[4]).releaseRequest(1)
-	named.To = "b"
+	handoff := a.forKey(fourth).releaseRequest(1)
+	handoff.To = "b"
 	out := t.releases(
-		a.forKey(keys[2]).releaseRequest(1),
-		b.forKey(keys[1]).releaseRequest(1),
-		a.forKey(keys[3]).releaseRequest(1),
-		a.forKey(keys[0]).releaseRequest(1),
-		a.forKey(keys[1]).releaseRequest(0),
-		named,
-		a.forKey(keys[1]).releaseRequest(2),
+		a.forKey(third).releaseRequest(1),
+		b.forKey(second).releaseRequest(1), // wrong owner
+		a.forKey(unknown).releaseRequest(1),
+		a.forKey(first).releaseRequest(1),
+		a.forKey(second).releaseRequest(0), // invalid epoch
+		handoff,                            // not allowed in a batch
+		a.forKey(second).releaseRequest(2), // wrong epoch
 	)
-	t.wantReleased(out[0], keys[2])
-	equal(t, "rejected key", t.wantLost(out[1].Result, out[1].Err).Record.Key, keys[1])
-	equal(t, "unknown key", t.wantLost(out[2].Result, out[2].Err).Record.Key, keys[3])
-	t.wantReleased(out[3], keys[0])
+	t.wantReleased(out[0], third)
+	equal(t, "rejected key", t.wantLost(out[1].Result, out[1].Err).Record.Key, second)
+	equal(t, "unknown key", t.wantLost(out[2].Result, out[2].Err).Record.Key, unknown)
+	t.wantReleased(out[3], first)
 	t.wantInvalid("epoch", out[4].Err)
 	t.wantInvalid("to", out[5].Err)
 	t.wantLost(out[6].Result, out[6].Err)
-	for _, held := range []string{keys[1], keys[4]} {
+	for _, held := range []string{second, fourth} {
 		t.wantState(a.forKey(held).read(), expectedRecord{owner: "a", epoch: 1, left: ttl})
 	}
-	b.forKey(keys[0]).granted(2)
+	b.forKey(first).granted(2)
 }
 
+// releasesRepeated releases two keys twice. That changes nothing for the key that is still free, and is rejected
+// for the one that b has taken in between.
 func releasesRepeated(t *checkRun) {
 	a := t.claimant("a")
 	b := t.claimant("b")
@@ -159,7 +164,7 @@ func releasesRepeated(t *checkRun) {
 func releasesSize(t *checkRun) {
 	a := t.claimant("a")
 	a.granted(1)
-	t.releases()
+	t.releases() // an empty batch is valid
 	reqs := make([]lease.ReleaseRequest, lease.MaxBatchRelease+1)
 	for i := range reqs {
 		reqs[i] = a.releaseRequest(1)
@@ -169,15 +174,15 @@ func releasesSize(t *checkRun) {
 	})
 	t.wantInvalid("releases", err)
 	t.wantState(a.read(), expectedRecord{owner: "a", epoch: 1, left: ttl})
-	for _, out := range t.releases(reqs[1:]...) {
+	for _, out := range t.releases(reqs[1:]...) { // exactly the maximum
 		t.wantState(t.wantSuccess(out.Result, out.Err), expectedRecord{owner: "a", epoch: 1})
 	}
 }
 
-func batchSize(t *checkRun) {
+func renewalsSize(t *checkRun) {
 	a := t.claimant("a")
 	a.granted(1)
-	t.batch()
+	t.batch() // an empty batch is valid
 	t.advance(time.Second)
 	reqs := make([]lease.RenewRequest, lease.MaxBatchRenew)
 	for i := range reqs {

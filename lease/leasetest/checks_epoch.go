@@ -6,7 +6,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Each check below is listed with the rule that it verifies. [checkRun] explains how to read one.
+// Each check below is listed with the rule that it verifies. The package comment explains how to read one.
 
 func epochChecks() []Check {
 	return []Check{
@@ -39,6 +39,8 @@ func nextEpochAfterRelease(t *checkRun) {
 	t.wantState(b.read(), expectedRecord{owner: "b", epoch: 3, left: ttl})
 }
 
+// epochsNeverRepeat grants one key ten times, sometimes to the same owner twice in a row. The leases end in three
+// ways in turn: by expiry, by release, and by expiry with a late release.
 func epochsNeverRepeat(t *checkRun) {
 	owners := []claimant{t.claimant("a"), t.claimant("b"), t.claimant("b"), t.claimant("c")}
 	for i := range uint64(10) {
@@ -69,6 +71,7 @@ func supersededIsRejected(t *checkRun) {
 	b.granted(2)
 
 	t.advance(ttl / 2)
+	// a is rejected with its own epoch and with b's, and each error describes b's lease.
 	for _, epoch := range []uint64{1, 2} {
 		for _, send := range []func(uint64) (lease.Result, error){a.renew, a.release, a.forget} {
 			lost := t.wantLost(send(epoch))

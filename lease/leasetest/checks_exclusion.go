@@ -9,7 +9,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Each check below is listed with the rule that it verifies. [checkRun] explains how to read one.
+// Each check below is listed with the rule that it verifies. The package comment explains how to read one.
 
 func exclusionChecks() []Check {
 	return []Check{
@@ -25,6 +25,7 @@ func excludesOthers(t *checkRun) {
 	a := t.claimant("a")
 	b := t.claimant("b")
 	a.granted(1)
+	// Try just after the grant, in the middle of the lease, and 1 ms before its end.
 	left := ttl
 	for _, d := range []time.Duration{time.Millisecond, ttl / 2, ttl/2 - 2*time.Millisecond} {
 		t.advance(d)
@@ -67,6 +68,7 @@ func expiresOnTime(t *checkRun) {
 		})
 	}
 
+	// The same holds for an expiry that a renewal has set.
 	a.granted(1)
 	t.advance(ttl / 2)
 	t.wantSuccess(a.renew(1))
@@ -108,10 +110,12 @@ func oneOfMany(t *checkRun) {
 }
 
 func keysAreIndependent(t *checkRun) {
+	// A store that normalizes paths, case, white space or Unicode would confuse some of these keys.
 	names := []string{"a", "a/", "a/b", "A", "ab", "a ", "é", "e\u0301"}
 	for _, name := range names {
 		t.claimant("o").forKey(t.key(name)).granted(1)
 	}
+	// A store that concatenates key and owner would confuse these two.
 	t.claimant("c").forKey(t.key("x/ab")).granted(1)
 	t.claimant("bc").forKey(t.key("x/a")).granted(1)
 	t.wantSuccess(t.claimant("o").forKey(t.key("a/")).release(1))

@@ -1,6 +1,9 @@
 package leasetest
 
-// Each check below is listed with the rule that it verifies. [checkRun] explains how to read one.
+// Each check below is listed with the rule that it verifies. The package comment explains how to read one.
+//
+// With Forget, an owner declares that the application state written so far counts as erased. The store records the
+// owner's epoch as the key's "floor", [lease.Record.ForgottenAtEpoch].
 
 func forgetChecks() []Check {
 	return []Check{
@@ -54,5 +57,5 @@ func forgetIsIdempotent(t *checkRun) {
 	again := t.wantSuccess(a.forget(1))
 	t.wantState(again, expectedRecord{owner: "a", epoch: 1, left: ttl, floor: 1})
 	equal(t, "changed", again.Changed, false)
-	equal(t, "number of entries", len(a.history()), 2)
+	equal(t, "number of entries", len(a.history()), 2) // the grant, and one forget
 }

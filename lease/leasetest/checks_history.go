@@ -9,7 +9,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Each check below is listed with the rule that it verifies. [checkRun] explains how to read one.
+// Each check below is listed with the rule that it verifies. The package comment explains how to read one.
 // An expected entry or event has the form "KIND KEY OWNER EPOCH @MILLISECONDS".
 
 func historyChecks() []Check {
@@ -29,6 +29,7 @@ func historyChecks() []Check {
 // history reads all pages and returns the entries of this run's keys.
 func (t *checkRun) history(req lease.HistoryRequest) []lease.HistoryEntry {
 	var entries []lease.HistoryEntry
+	// Tell the run which renewals were seen. If one was applied twice, a failed check is repeated.
 	defer func() {
 		var reported []renewal
 		for _, e := range entries {
@@ -143,7 +144,7 @@ func (t *checkRun) mutateWithNoOps() claimant {
 	a := t.claimant("a").withRequestID("one")
 	b := t.claimant("b")
 	a.granted(1)
-	t.wantSuccess(a.acquire())
+	t.wantSuccess(a.acquire()) // a retry, because it has the same request ID
 	t.wantHeld(b.acquire())
 	t.wantLost(b.renew(1))
 	t.wantLost(b.release(1))
@@ -152,7 +153,7 @@ func (t *checkRun) mutateWithNoOps() claimant {
 	t.wantSuccess(a.forget(1))
 	t.wantSuccess(a.release(1))
 	t.wantSuccess(a.release(1))
-	t.wantLost(a.acquire())
+	t.wantLost(a.acquire()) // a retry whose grant has ended
 	return a
 }
 
@@ -216,6 +217,7 @@ func historyByBytes(t *checkRun) {
 	t.wantInvalid("prefix", err)
 }
 
+// historyFromIndex reads from the index of each entry in turn, and expects that entry and all later ones.
 func historyFromIndex(t *checkRun) {
 	a := t.claimant("a")
 	for epoch := uint64(1); epoch <= 2; epoch++ {
@@ -253,6 +255,8 @@ func historyPages(t *checkRun) {
 	}
 }
 
+// keptGrants makes three more grants than a history retains. The oldest three must disappear, together with their
+// forgets and releases.
 func keptGrants(t *checkRun) {
 	a := t.claimant("a")
 	kept := RetainedGrants
@@ -271,27 +275,29 @@ func keptGrants(t *checkRun) {
 	t.wantSequence("history", t.describeEntries(a.history()), want)
 }
 
+// keptRenewals makes as many grants as a history retains, and renews each as often as it retains renewals. All
+// grants and releases must remain, but only the renewals of the last grant.
 func keptRenewals(t *checkRun) {
 	a := t.claimant("a")
 	kept := RetainedRenewals
 	grants := RetainedGrants
 	var want []string
-	now := 0
+	elapsedMS := 0
 	for epoch := 1; epoch <= grants; epoch++ {
 		a.granted(uint64(epoch))
-		want = append(want, fmt.Sprintf("acquire k a %d @%d", epoch, now))
+		want = append(want, fmt.Sprintf("acquire k a %d @%d", epoch, elapsedMS))
 		// The last epoch's renewals displace all earlier ones.
 		for range kept {
 			t.advance(time.Millisecond)
-			now++
+			elapsedMS++
 			t.wantSuccess(a.renew(uint64(epoch)))
 			if epoch == grants {
-				want = append(want, fmt.Sprintf("renew k a %d @%d", epoch, now))
+				want = append(want, fmt.Sprintf("renew k a %d @%d", epoch, elapsedMS))
 			}
 		}
 		if epoch < grants {
 			t.wantSuccess(a.release(uint64(epoch)))
-			want = append(want, fmt.Sprintf("release k a %d @%d", epoch, now))
+			want = append(want, fmt.Sprintf("release k a %d @%d", epoch, elapsedMS))
 		}
 	}
 	t.wantSequence("history", t.describeEntries(a.history()), want)

@@ -6,7 +6,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Each check below is listed with the rule that it verifies. [checkRun] explains how to read one.
+// Each check below is listed with the rule that it verifies. The package comment explains how to read one.
 
 func renewChecks() []Check {
 	return []Check{
@@ -40,7 +40,7 @@ func renewalNeverShortens(t *checkRun) {
 		renewed := t.wantSuccess(a.forTTL(length).renew(1))
 		equal(t, "expiry (ms)", renewed.Record.LeaseUntil.Millis(), end)
 		equal(t, "changed", renewed.Changed, false)
-		equal(t, "remaining", renewed.Remaining, length)
+		equal(t, "remaining", renewed.Remaining, length) // a result never reports more than was requested
 	}
 	t.wantState(a.read(), expectedRecord{owner: "a", epoch: 1, left: time.Minute})
 }
@@ -50,6 +50,7 @@ func renewalOfAnother(t *checkRun) {
 	t.wantLost(a.renew(1))
 	a.granted(1)
 	t.advance(ttl / 2)
+	// Owner names must match exactly. The last one is a Cyrillic letter that looks like "a".
 	for _, other := range []string{"b", "A", "a ", " a", "aa", "\u0430"} {
 		lost := t.wantLost(t.claimant(other).renew(1))
 		equal(t, "owner in LostError", lost.Record.Owner, "a")
@@ -80,6 +81,7 @@ func renewalAfterEnd(t *checkRun) {
 	a.granted(2)
 }
 
+// remainingIsBounded uses a request ID, so every acquire after the first is a retry that returns the same grant.
 func remainingIsBounded(t *checkRun) {
 	a := t.claimant("a").withRequestID("one")
 	bounded := func(result lease.Result, most time.Duration) {
@@ -125,6 +127,8 @@ func releaseEnds(t *checkRun) {
 	b.granted(2)
 }
 
+// releaseDelayed releases a lease with a delay ([lease.ReleaseRequest.Keep]). During the delay, a cannot use the
+// lease and b cannot acquire the key. A second release without a delay frees it.
 func releaseDelayed(t *checkRun) {
 	a := t.claimant("a").withRequestID("r").forTTL(2 * ttl)
 	b := t.claimant("b")
@@ -147,6 +151,7 @@ func releaseDelayed(t *checkRun) {
 func releaseDelayLimits(t *checkRun) {
 	a := t.claimant("a")
 	end := a.granted(1).Record.LeaseUntil
+	// A delay must be in range, and cannot be combined with a recipient.
 	for _, req := range []lease.ReleaseRequest{{Keep: -ttl}, {Keep: lease.MaxTTL + ttl}, {Keep: ttl, To: "b"}} {
 		req.Key = a.key
 		req.Owner = a.owner
@@ -156,6 +161,7 @@ func releaseDelayLimits(t *checkRun) {
 		})
 		t.wantInvalid("keep", err)
 	}
+	// A delay that is longer than the lease leaves the expiry unchanged.
 	out := t.releases(lease.ReleaseRequest{Key: a.key, Owner: a.owner, Epoch: 1, Keep: lease.MaxTTL})[0]
 	equal(t, "expiry (ms)", t.wantSuccess(out.Result, out.Err).Record.LeaseUntil.Millis(), end.Millis())
 	t.wantLost(a.renew(1))
@@ -177,8 +183,8 @@ func releaseIsIdempotent(t *checkRun) {
 		equal(t, "expiry (ms)", again.Record.LeaseUntil.Millis(), end.Millis())
 		equal(t, "changed", t.wantSuccess(expired.release(1)).Changed, false)
 	}
-	equal(t, "history length of the released key", len(released.history()), 2)
-	equal(t, "history length of the expired key", len(expired.history()), 1)
+	equal(t, "history length of the released key", len(released.history()), 2) // the grant, and one release
+	equal(t, "history length of the expired key", len(expired.history()), 1)   // only the grant
 }
 
 func releaseOfAnother(t *checkRun) {

@@ -9,7 +9,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Each check below is listed with the rule that it verifies. [checkRun] explains how to read one.
+// Each check below is listed with the rule that it verifies. The package comment explains how to read one.
 
 func limitChecks() []Check {
 	return []Check{
@@ -26,12 +26,14 @@ func limitChecks() []Check {
 // badText returns strings that are invalid in a key, owner, request ID or attribute.
 func badText() []string {
 	return []string{
+		// Control characters.
 		"\x00",
 		"a\x00b",
 		"a\n",
 		"\ta",
 		"a\x7f",
 		"a\u0085",
+		// Invalid UTF-8: a stray byte, a surrogate, an overlong encoding and a truncated character.
 		"a\xff",
 		"a\xed\xa0\x80",
 		"\xc0\x80",
@@ -44,7 +46,7 @@ func keyLimits(t *checkRun) {
 	good := t.claimant("a")
 	good.forKey(longest).granted(1)
 	t.wantSuccess(good.forKey(longest).renew(1))
-	bad := []string{"", longest + "x", longest[:len(longest)-1] + "é"}
+	bad := []string{"", longest + "x", longest[:len(longest)-1] + "é"} // limits count bytes, and "é" has two
 	for _, text := range badText() {
 		bad = append(bad, t.key(text))
 	}
@@ -102,7 +104,7 @@ func requestIDLimits(t *checkRun) {
 	for _, id := range []string{"i", strings.Repeat("i", lease.MaxRequestIDBytes)} {
 		c := t.claimant("a").forKey(t.key(fmt.Sprint(len(id)))).withRequestID(id)
 		c.granted(1)
-		equal(t, "changed", t.wantSuccess(c.acquire()).Changed, false)
+		equal(t, "changed", t.wantSuccess(c.acquire()).Changed, false) // recognized as a retry
 	}
 	for _, id := range append(badText(), strings.Repeat("i", lease.MaxRequestIDBytes+1)) {
 		t.subtest(fmt.Sprintf("request id of %d bytes, %.20q", len(id), id), func(t *checkRun) {
@@ -148,6 +150,7 @@ func ttlLimits(t *checkRun) {
 }
 
 func attributeLimits(t *checkRun) {
+	// pairs returns n attributes. Each has the given number of bytes, of which 5 are its name.
 	pairs := func(n, bytes int) map[string]string {
 		attributes := map[string]string{}
 		for i := range n {
@@ -183,7 +186,7 @@ func epochLimits(t *checkRun) {
 	c := t.claimant("a")
 	c.granted(1)
 	for _, send := range []func(uint64) (lease.Result, error){c.renew, c.release, c.forget} {
-		t.wantLost(send(lease.MaxEpoch))
+		t.wantLost(send(lease.MaxEpoch)) // valid, but not the lease's epoch
 		for _, epoch := range []uint64{0, lease.MaxEpoch + 1, math.MaxUint64} {
 			_, err := send(epoch)
 			t.wantInvalid("epoch", err)

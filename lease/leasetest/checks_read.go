@@ -7,7 +7,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Each check below is listed with the rule that it verifies. [checkRun] explains how to read one.
+// Each check below is listed with the rule that it verifies. The package comment explains how to read one.
 
 func readChecks() []Check {
 	return []Check{
@@ -21,7 +21,7 @@ func readChecks() []Check {
 
 func neverGranted(t *checkRun) {
 	a := t.claimant("a")
-	untouched := func() {
+	wantNoTrace := func() {
 		result := a.read()
 		equal(t, "key", result.Record.Key, a.key)
 		equal(t, "attributes", len(result.Record.Attributes), 0)
@@ -29,15 +29,16 @@ func neverGranted(t *checkRun) {
 		equal(t, "number of entries", len(a.history()), 0)
 		equal(t, "number listed", len(t.list(lease.ListRequest{Prefix: a.key})), 0)
 	}
-	untouched()
+	wantNoTrace()
 	for _, send := range []func(uint64) (lease.Result, error){a.renew, a.release, a.forget} {
 		lost := t.wantLost(send(1))
 		equal(t, "key in LostError", lost.Record.Key, a.key)
 		equal(t, "epoch in LostError", lost.Record.Epoch, 0)
-		untouched()
+		wantNoTrace()
 	}
 }
 
+// staleReads allows a result from before the grant, because a stale read may be served by a node that lags.
 func staleReads(t *checkRun) {
 	a := t.claimant("a")
 	a.granted(1)
@@ -91,9 +92,9 @@ func (t *checkRun) wantSequence(what string, got, want []string) {
 func listByBytes(t *checkRun) {
 	// In byte order, upper case comes first, and U+FFFD precedes an emoji, unlike in UTF-16.
 	inOrder := []string{"B", "a", "a b", "a/", "a/b", "ab", "è", "é", "\ufffd", "😀"}
-	shuffled := slices.Clone(inOrder)
-	slices.Reverse(shuffled)
-	for _, name := range shuffled {
+	reversed := slices.Clone(inOrder)
+	slices.Reverse(reversed)
+	for _, name := range reversed {
 		t.claimant("o").forKey(t.key(name)).granted(1)
 	}
 
@@ -138,6 +139,7 @@ func listHeldOnly(t *checkRun) {
 	t.wantSequence("held keys after two TTLs", t.list(held), nil)
 }
 
+// listPages lists 12 keys, of which every third is held, with various page sizes. Size 0 selects the default.
 func listPages(t *checkRun) {
 	var want, held []string
 	for i := range 12 {

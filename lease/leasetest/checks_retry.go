@@ -11,7 +11,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Each check below is listed with the rule that it verifies. [checkRun] explains how to read one.
+// Each check below is listed with the rule that it verifies. The package comment explains how to read one.
+//
+// An acquire is a retry if it has the key, owner and request ID of an earlier one. So once a claimant with a request
+// ID has been granted its key, each further call of its acquire method is a retry.
 
 func retryChecks() []Check {
 	return []Check{
@@ -27,22 +30,26 @@ func retryChecks() []Check {
 func retryWhileHeld(t *checkRun) {
 	a := t.claimant("a").withRequestID("one")
 	a.granted(1)
-	again := func(left time.Duration) {
+	// retry expects the original grant, with this much time left.
+	retry := func(left time.Duration) {
 		repeated := t.wantSuccess(a.acquire())
 		equal(t, "changed", repeated.Changed, false)
 		equal(t, "remaining", repeated.Remaining, min(left, ttl))
+		// Remaining is capped at the requested TTL, as just checked. Undo the cap, which wantState does not
+		// expect.
 		repeated.Remaining = left
 		t.wantState(repeated, expectedRecord{owner: "a", epoch: 1, left: left})
 		t.wantState(a.read(), expectedRecord{owner: "a", epoch: 1, left: left})
 	}
-	again(ttl)
+	retry(ttl)
 
 	t.advance(ttl - time.Millisecond)
-	again(time.Millisecond)
+	retry(time.Millisecond)
 	t.wantSuccess(a.forTTL(time.Minute).renew(1))
-	again(time.Minute)
+	retry(time.Minute)
+	// A retry does not extend the lease, even if it asks for a longer TTL.
 	t.wantState(t.wantSuccess(a.forTTL(time.Hour).acquire()), expectedRecord{owner: "a", epoch: 1, left: time.Minute})
-	equal(t, "number of entries", len(a.history()), 2)
+	equal(t, "number of entries", len(a.history()), 2) // the grant and the renewal
 }
 
 func retryAfterEnd(t *checkRun) {
@@ -90,6 +97,8 @@ func retryAfterOthers(t *checkRun) {
 	equal(t, "final epoch", a.read().Record.Epoch, 3)
 }
 
+// retryIsRemembered grants the key to b until a's grant is the oldest that the history retains. a's retry must be
+// recognized throughout, although the key is free each time.
 func retryIsRemembered(t *checkRun) {
 	a := t.claimant("a").withRequestID("one")
 	b := t.claimant("b")
@@ -103,6 +112,8 @@ func retryIsRemembered(t *checkRun) {
 	t.wantLost(a.acquire())
 }
 
+// requestIDIsTheOwners uses one request ID with other owners and another key, where it must not count as a retry.
+// Errors must not reveal the ID, because whoever knows it can claim the grant.
 func requestIDIsTheOwners(t *checkRun) {
 	a := t.claimant("a").withRequestID("secret-one")
 	b := t.claimant("b").withRequestID("secret-one")
@@ -149,7 +160,7 @@ func attributesOfTheGrant(t *checkRun) {
 	b := t.claimant("b").with(map[string]string{"version": "2"})
 	t.wantAttributes(a.granted(1), first)
 	t.wantAttributes(a.read(), first)
-	t.wantAttributes(t.wantSuccess(a.with(nil).renew(1)), nil)
+	t.wantAttributes(t.wantSuccess(a.with(nil).renew(1)), nil) // the result of a renewal omits them
 	t.wantAttributes(a.read(), first)
 	t.wantAttributes(lease.Result{Record: t.wantLost(b.renew(1)).Record}, first)
 	t.wantAttributes(t.wantSuccess(a.forget(1)), first)

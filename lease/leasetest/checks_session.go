@@ -9,8 +9,12 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Each check below is listed with the rule that it verifies. [checkRun] explains how to read one.
+// Each check below is listed with the rule that it verifies. The package comment explains how to read one.
 // An expected entry or event has the form "KIND KEY OWNER EPOCH @MILLISECONDS".
+//
+// A renewal that names a session attaches the lease to it. Session ID 0 means that a lease is not attached. A release,
+// a forget or a move to another session detaches the lease. The session counts these detachments, and each of its
+// renewals reports their keys until the caller acknowledges them; see [lease.Session].
 
 func sessionChecks() []Check {
 	return []Check{
@@ -25,7 +29,8 @@ func sessionChecks() []Check {
 	}
 }
 
-// checkedSession sends requests for one session.
+// checkedSession sends requests for one session. It embeds the request for its next renewal, so a check can change
+// that by setting s.Owner, s.Acknowledged or s.Releases.
 type checkedSession struct {
 	t *checkRun
 	lease.RenewSessionRequest
@@ -44,14 +49,16 @@ func (c claimant) openSession() checkedSession {
 }
 
 func (s checkedSession) renew() (lease.SessionResult, error) {
-	s.t.renewedTwice = s.t.subject.Retries // a duplicate may arrive after the clock has advanced
+	// A network client may send this renewal twice, and the copy may arrive after the clock has advanced. The flag
+	// makes [Check.Run] repeat the check if it fails.
+	s.t.renewedTwice = s.t.subject.Retries
 	return do(s.t, fmt.Sprintf("renew session %d by %q", s.Session, s.Owner), func() (lease.SessionResult, error) {
 		return s.t.subject.Store.RenewSession(s.t.ctx, s.RenewSessionRequest)
 	})
 }
 
-// renewed renews the session and expects this number of attached leases.
-func (s checkedSession) renewed(leases uint64) lease.SessionResult {
+// renewWantLeases renews the session and expects this number of attached leases.
+func (s checkedSession) renewWantLeases(leases uint64) lease.SessionResult {
 	result, err := s.renew()
 	s.t.wantSuccess(lease.Result{}, err)
 	equal(s.t, "remaining", result.Remaining, ttl)
@@ -59,14 +66,14 @@ func (s checkedSession) renewed(leases uint64) lease.SessionResult {
 	return result
 }
 
-// lost expects a renewal to be rejected.
-func (s checkedSession) lost() {
+// renewWantLost expects a renewal to be rejected.
+func (s checkedSession) renewWantLost() {
 	if _, err := s.renew(); lease.CodeOf(err) != lease.CodeSessionLost {
 		s.t.failf("want SessionLostError, got %w", orSuccess(err))
 	}
 }
 
-// attach renews c's first lease with the session, and returns the lease's session.
+// attach renews c's lease at epoch 1 with the session. It returns the session to which the lease is then attached.
 func (s checkedSession) attach(c claimant) lease.SessionID {
 	req := c.renewal(1)
 	req.Session = s.Session
@@ -89,9 +96,9 @@ func sessionExtendsAttached(t *checkRun) {
 	s := standalone.openSession()
 	attached := s.hold("attached")
 	standalone.granted(1)
-	s.renewed(1)
+	s.renewWantLeases(1)
 	history := attached.history()
-	equal(t, "number of entries", len(history), 2)
+	equal(t, "number of entries", len(history), 2) // the grant, and the renewal that attached it
 	if t.err == nil {
 		equal(t, "session in the history", history[1].Session, s.Session)
 	}
@@ -99,7 +106,7 @@ func sessionExtendsAttached(t *checkRun) {
 	equal(t, "session after a plain renewal", t.wantSuccess(attached.renew(1)).Record.Session, s.Session)
 	for range 2 {
 		t.advance(ttl - time.Millisecond)
-		s.renewed(1)
+		s.renewWantLeases(1)
 	}
 
 	t.wantState(attached.read(), expectedRecord{owner: "a", epoch: 1, left: ttl})
@@ -116,7 +123,7 @@ func attachedKeepsOwnExpiry(t *checkRun) {
 	s := a.openSession()
 	a.forTTL(2 * ttl).granted(1)
 	equal(t, "session", s.attach(a), s.Session)
-	s.renewed(1)
+	s.renewWantLeases(1)
 	t.advance(ttl)
 	t.wantState(a.read(), expectedRecord{owner: "a", epoch: 1, left: ttl})
 }
@@ -126,12 +133,12 @@ func sessionNeverResumes(t *checkRun) {
 	s := a.openSession()
 	attached := s.hold("attached")
 	t.advance(ttl)
-	s.lost()
+	s.renewWantLost()
 	t.wantLost(attached.renew(1))
 	equal(t, "a new session ID", a.openSession().Session > s.Session, true)
 	a.granted(1)
 	equal(t, "session", s.attach(a), 0)
-	s.lost()
+	s.renewWantLost()
 }
 
 func sessionBelongsToOwner(t *checkRun) {
@@ -139,9 +146,9 @@ func sessionBelongsToOwner(t *checkRun) {
 	b := t.claimant("b")
 	b.granted(1)
 	equal(t, "session", s.attach(b), 0)
-	s.renewed(0)
+	s.renewWantLeases(0)
 	s.Owner = "b"
-	s.lost()
+	s.renewWantLost()
 }
 
 func sessionReportsDetached(t *checkRun) {
@@ -157,9 +164,11 @@ func sessionReportsDetached(t *checkRun) {
 	t.wantSuccess(forgotten.forget(1))
 	equal(t, "session", other.attach(moved), other.Session)
 	keys := []string{released.key, delayed.key, forgotten.key, moved.key}
+	// Acknowledge nothing twice, then the first detachment, and then all four. The rest must be reported each
+	// time.
 	for _, acknowledged := range []uint64{0, 0, 1, 4} {
 		s.Acknowledged = acknowledged
-		result := s.renewed(1)
+		result := s.renewWantLeases(1)
 		equal(t, "detachments", result.Detachments, 4)
 		equal(t, "acknowledged", result.Acknowledged, s.Acknowledged)
 		want := keys[s.Acknowledged:]
@@ -168,7 +177,7 @@ func sessionReportsDetached(t *checkRun) {
 	}
 
 	t.advance(time.Second)
-	s.renewed(1)
+	s.renewWantLeases(1)
 	for _, c := range []claimant{delayed, forgotten, moved} {
 		equal(t, "remaining after a detachment", c.read().Remaining, ttl-time.Second)
 	}
@@ -176,6 +185,9 @@ func sessionReportsDetached(t *checkRun) {
 	t.wantState(t.wantSuccess(kept.forget(1)), expectedRecord{owner: "a", epoch: 1, left: ttl, floor: 1})
 }
 
+// sessionPagesDetached needs more detachments than fit in a page. It gets them from a single lease with a key of
+// the maximum length, which it moves to another session and back many times. It then reads and acknowledges each
+// page.
 func sessionPagesDetached(t *checkRun) {
 	const fullPage = lease.MaxDetachedBytes / lease.MaxKeyBytes
 	const movesPerBatch = 100
@@ -194,10 +206,10 @@ func sessionPagesDetached(t *checkRun) {
 	}
 
 	t.wantSuccess(c.release(1))
-	total := s.renewed(0).Detachments // a retried batch adds to it
+	total := s.renewWantLeases(0).Detachments // not predictable, because a client may resend a batch
 	equal(t, "more detachments than fit in a page", total > fullPage, true)
 	for t.err == nil && s.Acknowledged < total {
-		result := s.renewed(0)
+		result := s.renewWantLeases(0)
 		equal(t, "detachments", result.Detachments, total)
 		equal(t, "acknowledged", result.Acknowledged, s.Acknowledged)
 		equal(t, "a page within the limit", len(result.Detached) <= fullPage, true)
@@ -207,13 +219,15 @@ func sessionPagesDetached(t *checkRun) {
 	equal(t, "reported detachments", s.Acknowledged, total)
 }
 
+// sessionShowsAcknowledged has a second caller acknowledge the session's only detachment. The first caller has
+// acknowledged nothing, and must be able to tell that it has missed one.
 func sessionShowsAcknowledged(t *checkRun) {
 	s := t.claimant("a").openSession()
 	t.wantSuccess(s.hold("released").release(1))
 	other := s
 	other.Acknowledged = 100
-	equal(t, "acknowledged beyond the detachments", other.renewed(0).Acknowledged, 1)
-	equal(t, "acknowledged", s.renewed(0).Acknowledged, 1)
+	equal(t, "acknowledged beyond the detachments", other.renewWantLeases(0).Acknowledged, 1)
+	equal(t, "acknowledged", s.renewWantLeases(0).Acknowledged, 1)
 }
 
 func sessionAppliesReleases(t *checkRun) {
@@ -221,16 +235,20 @@ func sessionAppliesReleases(t *checkRun) {
 	released := s.hold("released")
 	delayed := s.hold("delayed")
 	kept := s.hold("kept")
+	// The release of kept has the wrong epoch, so only the other one takes effect.
 	s.Releases = []lease.ReleaseRequest{kept.releaseRequest(2), {Key: released.key, Owner: "a", Epoch: 1}}
-	equal(t, "detachments", s.renewed(2).Detachments, 1)
+	equal(t, "detachments", s.renewWantLeases(2).Detachments, 1)
 	t.wantState(released.read(), expectedRecord{owner: "a", epoch: 1})
 	t.advance(time.Second)
+	// A delayed release leaves the key taken. It detaches the lease first, so this renewal does not extend it.
 	s.Releases = append(s.Releases, lease.ReleaseRequest{Key: delayed.key, Owner: "a", Epoch: 1, Keep: lease.MaxTTL})
-	s.renewed(1)
+	s.renewWantLeases(1)
 	t.wantState(delayed.read(), expectedRecord{owner: "a", epoch: 1, left: ttl - time.Second})
 	t.wantState(kept.read(), expectedRecord{owner: "a", epoch: 1, left: ttl})
 }
 
+// sessionExpiresEachKey needs a watch, so it is listed in [eventChecks]. The session is last renewed at 5 s, so
+// the leases that are still attached expire at 15 s. t.markEnd marks where w.events stops reading.
 func sessionExpiresEachKey(t *checkRun) {
 	w := t.watch(t.all())
 	w.initialPosition()
@@ -240,7 +258,7 @@ func sessionExpiresEachKey(t *checkRun) {
 	released := s.hold("k3")
 
 	t.advance(ttl / 2)
-	s.renewed(3)
+	s.renewWantLeases(3)
 	t.advance(ttl / 2)
 	t.wantSuccess(released.release(1))
 	t.advance(ttl / 2)

@@ -9,7 +9,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Each check below is listed with the rule that it verifies. [checkRun] explains how to read one.
+// Each check below is listed with the rule that it verifies. The package comment explains how to read one.
+//
+// Most checks here begin with t.needsTimelyPolls. A remote client waits with a series of requests, and is passed over
+// if one is late. That call allows a failed check of such a store to be repeated.
 
 func waitChecks() []Check {
 	return []Check{
@@ -31,17 +34,22 @@ const longWait = 5 * time.Minute
 
 // pendingAcquire is a waiting acquire. It is canceled at the end of the run.
 type pendingAcquire struct {
-	who    claimant
-	leave  context.CancelFunc
-	joined chan lease.HeldError // queue updates; dropped if the channel is full
-	ended  chan struct{}
-	result lease.Result // set before ended is closed
-	err    error
+	who          claimant
+	leave        context.CancelFunc   // cancels the acquire
+	queueUpdates chan lease.HeldError // dropped if the channel is full
+	ended        chan struct{}        // closed when Acquire has returned
+	result       lease.Result         // set before ended is closed
+	err          error
 }
 
 // startWait starts a waiting acquire, and returns once it is queued or complete.
 func (c claimant) startWait(wait time.Duration) *pendingAcquire {
-	w := &pendingAcquire{who: c, leave: func() {}, joined: make(chan lease.HeldError, 1), ended: make(chan struct{})}
+	w := &pendingAcquire{
+		who:          c,
+		leave:        func() {},
+		queueUpdates: make(chan lease.HeldError, 1),
+		ended:        make(chan struct{}),
+	}
 	if c.t.err != nil || c.t.ctx.Err() != nil {
 		w.err = errStopped
 		close(w.ended)
@@ -57,7 +65,7 @@ func (c claimant) startWait(wait time.Duration) *pendingAcquire {
 	})
 	onAttempt := lease.WaitObserver(func(held lease.HeldError) {
 		select {
-		case w.joined <- held:
+		case w.queueUpdates <- held:
 		default:
 		}
 	})
@@ -76,7 +84,7 @@ func (c claimant) startWait(wait time.Duration) *pendingAcquire {
 	}()
 
 	select {
-	case held := <-w.joined:
+	case held := <-w.queueUpdates:
 		if held.QueuePosition < 1 {
 			c.t.failf("want a queue position for %q, got %d", c.owner, held.QueuePosition)
 		}
@@ -96,7 +104,7 @@ func (w *pendingAcquire) awaitPosition(position int) {
 
 	for {
 		select {
-		case held := <-w.joined:
+		case held := <-w.queueUpdates:
 			if held.QueuePosition == position {
 				return
 			}
@@ -175,6 +183,8 @@ func waitsInOrder(t *checkRun) {
 	d.stillWaiting()
 	t.wantHandover(t.claimant("c").release(3))
 	d.granted(4)
+
+	// After a's grant, the history consists of pairs: a release, and the next grant in the same log entry.
 	entries := a.history()
 	for i := 1; i+1 < len(entries); i += 2 {
 		equal(t, "operation", entries[i].Op, lease.OpRelease)
@@ -248,6 +258,8 @@ func waitIsOver(t *checkRun) {
 	b.stillWaiting()
 }
 
+// keepsQueuePosition lets b's wait time out while c is queued behind it. b then waits again with the same request
+// ID, and must still be ahead of c.
 func keepsQueuePosition(t *checkRun) {
 	t.needsTimelyPolls()
 	a := t.claimant("a")
@@ -271,7 +283,7 @@ func countsOnTheCallersClock(t *checkRun) {
 	clock := lease.NewSystemClock()
 	b := t.claimant("b")
 	b.clock = clock
-	time.Sleep(time.Millisecond) // avoid a reading of 0
+	time.Sleep(time.Millisecond) // a SentAt of 0 would mean that the store has not reported it
 	began := clock.Monotonic()
 	waiting := b.startWait(longWait)
 	t.wantHandover(a.release(1))
@@ -290,15 +302,15 @@ func handsOverTo(t *checkRun) {
 			return t.subject.Store.Release(t.ctx, lease.ReleaseRequest{Key: a.key, Owner: "a", Epoch: 1, To: owner})
 		})
 	}
-	to := func(owner string) error {
+	releaseErr := func(owner string) error {
 		_, err := release(owner)
 		return err
 	}
 	b := t.claimant("b").startWait(longWait)
 	c := t.claimant("c").startWait(longWait)
-	t.wantInvalid("to", to(" "))
-	t.wantInvalid("to", to(strings.Repeat("o", lease.MaxOwnerBytes+1)))
-	t.wantNotWaiting("nobody", to("nobody"))
+	t.wantInvalid("to", releaseErr(" "))
+	t.wantInvalid("to", releaseErr(strings.Repeat("o", lease.MaxOwnerBytes+1)))
+	t.wantNotWaiting("nobody", releaseErr("nobody"))
 	t.wantState(a.read(), expectedRecord{owner: "a", epoch: 1, left: ttl})
 	t.wantHandover(release("c"))
 	c.granted(2)

@@ -7,8 +7,11 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Each check below is listed with the rule that it verifies. [checkRun] explains how to read one.
+// Each check below is listed with the rule that it verifies. The package comment explains how to read one.
 // An expected entry or event has the form "KIND KEY OWNER EPOCH @MILLISECONDS".
+//
+// w.initialPosition waits until a watch has started. t.markEnd grants a free key to a special owner, and w.events
+// returns the events that precede that grant.
 
 func eventChecks() []Check {
 	return []Check{
@@ -33,21 +36,21 @@ func reportsChanges(t *checkRun) {
 	w.initialPosition()
 	a := t.claimant("a").with(map[string]string{"addr": "h:1", "v": "é"})
 	b := t.claimant("b")
-	var results []lease.Result
-	did := func(result lease.Result) { results = append(results, result) }
-	did(a.granted(1))
+	var results []lease.Result // the record and time that each event must have
+	expectEvent := func(result lease.Result) { results = append(results, result) }
+	expectEvent(a.granted(1))
 
 	t.advance(time.Second)
-	did(t.wantSuccess(a.renew(1)))
-	did(t.wantSuccess(a.forget(1)))
+	expectEvent(t.wantSuccess(a.renew(1)))
+	expectEvent(t.wantSuccess(a.forget(1)))
 	t.advance(time.Second)
-	did(t.wantSuccess(a.release(1)))
+	expectEvent(t.wantSuccess(a.release(1)))
 	granted := b.granted(2)
-	did(granted)
+	expectEvent(granted)
 
 	t.advance(ttl)
 	granted.Now = granted.Record.LeaseUntil
-	did(granted) // the expiry event has the same record
+	expectEvent(granted) // the expiry event has the same record
 	t.markEnd(a.key)
 	got := w.events()
 	t.wantSequence("events", t.describeEvents(got), []string{
@@ -94,10 +97,10 @@ func reportsRenewals(t *checkRun) {
 }
 
 func reportsRenewalsOnRequest(t *checkRun) {
-	every := t.watch(lease.WatchRequest{Key: t.key("k"), Renewals: true})
-	few := t.watch(lease.WatchRequest{Key: t.key("k")})
-	every.initialPosition()
-	few.initialPosition()
+	withRenewals := t.watch(lease.WatchRequest{Key: t.key("k"), Renewals: true})
+	withoutRenewals := t.watch(lease.WatchRequest{Key: t.key("k")})
+	withRenewals.initialPosition()
+	withoutRenewals.initialPosition()
 	a := t.claimant("a")
 	a.granted(1)
 
@@ -107,28 +110,29 @@ func reportsRenewalsOnRequest(t *checkRun) {
 	t.wantSuccess(a.release(1))
 	t.markEnd(a.key)
 
-	t.wantSequence("events", t.describeEvents(every.events()), []string{
+	t.wantSequence("events", t.describeEvents(withRenewals.events()), []string{
 		"acquired k a 1 @0",
 		"renewed k a 1 @1000",
 		"renewed k a 1 @1000",
 		"released k a 1 @1000",
 	})
 
-	t.wantSequence("events without renewals", t.describeEvents(few.events()), []string{
+	t.wantSequence("events without renewals", t.describeEvents(withoutRenewals.events()), []string{
 		"acquired k a 1 @0",
 		"released k a 1 @1000",
 	})
 }
 
 func watchesByBytes(t *checkRun) {
-	e := "é"
-	at := t.watch(lease.WatchRequest{Prefix: t.keys}).initialPosition()
+	start := t.watch(lease.WatchRequest{Prefix: t.keys}).initialPosition()
 	names := []string{"b", "ab", "a/b", "a/", "a", "A", "è", "é"}
 	for _, name := range names {
 		t.claimant("o").forKey(t.key(name)).granted(1)
 	}
 
-	for _, name := range []string{"a", "a/", e, "c"} {
+	// Each of the watches below needs an end mark on a key that it selects. All these keys but "c" have to be
+	// released first.
+	for _, name := range []string{"a", "a/", "é", "c"} {
 		c := t.claimant("o").forKey(t.key(name))
 		if name != "c" {
 			t.wantSuccess(c.release(1))
@@ -143,12 +147,12 @@ func watchesByBytes(t *checkRun) {
 		{lease.WatchRequest{Prefix: t.keys}, names},
 		{lease.WatchRequest{Prefix: t.key("a")}, []string{"ab", "a/b", "a/", "a"}},
 		{lease.WatchRequest{Prefix: t.key("a/")}, []string{"a/b", "a/"}},
-		{lease.WatchRequest{Prefix: t.key(e)}, []string{"é"}},
+		{lease.WatchRequest{Prefix: t.key("é")}, []string{"é"}},
 		{lease.WatchRequest{Key: t.key("a")}, []string{"a"}},
 		{lease.WatchRequest{Key: t.key("a/")}, []string{"a/"}},
 		{lease.WatchRequest{Prefix: t.key("c")}, nil},
 	} {
-		c.req.After = at
+		c.req.After = start
 		var got []string
 		for _, e := range t.watch(c.req).events() {
 			if e.Kind == lease.Acquired {
@@ -174,6 +178,8 @@ func expiresAfterTheDelay(t *checkRun) {
 	})
 }
 
+// expiresOnce has three keys, named for what happens to them: "kept" expires at 10 s, "renewed" at 11 s, and
+// "released" must have no expiry event.
 func expiresOnce(t *checkRun) {
 	w := t.watch(lease.WatchRequest{Prefix: t.keys})
 	w.initialPosition()

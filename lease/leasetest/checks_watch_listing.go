@@ -7,8 +7,11 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Each check below is listed with the rule that it verifies. [checkRun] explains how to read one.
+// Each check below is listed with the rule that it verifies. The package comment explains how to read one.
 // An expected entry or event has the form "KIND KEY OWNER EPOCH @MILLISECONDS".
+//
+// A watch with Sync begins with a listing of the current records, which w.listing reads. t.markEnd grants a free key
+// to a special owner, and w.events returns the events that precede that grant.
 
 func listingChecks() []Check {
 	return []Check{
@@ -20,8 +23,8 @@ func listingChecks() []Check {
 	}
 }
 
-// listed reads the current state with List.
-func (t *checkRun) listed(selection lease.Selection) listing {
+// readWithList reads the current records with [lease.Store.List], for comparison with the listing of a watch.
+func (t *checkRun) readWithList(selection lease.Selection) listing {
 	l := listing{records: map[string]lease.Record{}}
 	req := lease.ListRequest{Prefix: t.keys, Selection: selection, PageSize: lease.MaxPageSize}
 	for {
@@ -51,7 +54,8 @@ func (t *checkRun) sameRecords(got, want listing) {
 	equal(t, "number of listed records", len(got.records), len(want.records))
 }
 
-// populate creates held, released, expired, renewed and forgotten keys.
+// populate creates six keys with different histories. Four are held afterwards: "ab" is released, and "ended" has
+// expired.
 func (t *checkRun) populate() {
 	for i, name := range []string{"a", "a/b", "ab", "b", "é"} {
 		c := t.claimant("o").forKey(t.key(name)).with(map[string]string{"n": fmt.Sprint(i)})
@@ -75,7 +79,7 @@ func listsTheState(t *checkRun) {
 	t.populate()
 	w := t.watch(lease.WatchRequest{Prefix: t.keys, Sync: true})
 	got := w.listing()
-	want := t.listed(lease.AllRecords)
+	want := t.readWithList(lease.AllRecords)
 	equal(t, "number of records", len(want.records), 6)
 	t.sameRecords(got, want)
 	equal(t, "time of the listing (ms)", got.now.Millis(), want.now.Millis())
@@ -85,8 +89,10 @@ func listsTheState(t *checkRun) {
 	t.wantSequence("events after the position of the listing", t.describeEvents(resumed.events()), nil)
 }
 
+// followsTheListing takes a listing, makes more changes, and applies their events to the listing, as a cache
+// would.
 func followsTheListing(t *checkRun) {
-	const many = 120
+	const many = 120 // more than a Memory lists in one update
 	for i := range many {
 		t.claimant("o").forKey(t.key(fmt.Sprint(i))).granted(1)
 	}
@@ -102,10 +108,10 @@ func followsTheListing(t *checkRun) {
 		again.granted(2)
 	}
 
-	want := t.listed(lease.AllRecords)
+	want := t.readWithList(lease.AllRecords)
 	t.markEnd(t.key("k"))
 	for _, e := range w.events() {
-		if e.Kind == lease.Renewed {
+		if e.Kind == lease.Renewed { // such an event omits the attributes, so keep the known ones
 			t.wantAttributes(lease.Result{Record: e.Record}, nil)
 			e.Record.Attributes = l.records[e.Record.Key].Attributes
 		}
@@ -117,7 +123,7 @@ func followsTheListing(t *checkRun) {
 func listsWhatIsHeld(t *checkRun) {
 	t.populate()
 	w := t.watch(lease.WatchRequest{Prefix: t.keys, Sync: true, Selection: lease.HeldOnly})
-	want := t.listed(lease.HeldOnly)
+	want := t.readWithList(lease.HeldOnly)
 	equal(t, "number of records", len(want.records), 4)
 	t.sameRecords(w.listing(), want)
 	ab := t.claimant("p").forKey(t.key("ab"))
@@ -129,6 +135,7 @@ func listsWhatIsHeld(t *checkRun) {
 
 func listsOneKey(t *checkRun) {
 	t.populate()
+	// n is the expected number of records: "a" is held, "a/" does not exist, and "ab" is free but has a record.
 	for name, n := range map[string]int{"a": 1, "a/": 0, "ab": 1} {
 		key := t.key(name)
 		got := t.watch(lease.WatchRequest{Key: key, Sync: true}).listing()

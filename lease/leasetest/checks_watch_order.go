@@ -8,39 +8,44 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Each check below is listed with the rule that it verifies. [checkRun] explains how to read one.
+// Each check below is listed with the rule that it verifies. The package comment explains how to read one.
 // An expected entry or event has the form "KIND KEY OWNER EPOCH @MILLISECONDS".
+//
+// An entry of the store's log can cause several events, which then have the same Index. w.initialPosition waits until
+// a watch has started. t.markEnd grants a free key to sentinelOwner, and w.events and w.updates read up to that grant.
 
 func orderChecks() []Check {
 	return []Check{
-		{"expiry events come first in an entry, ordered by time and key", reportsEndsFirst},
+		{"expiry events come first in an entry, ordered by time and key", reportsExpiriesFirst},
 		{"the events of one log entry arrive in one update", reportsEntriesWhole},
 		{"events match the history, in order", reportsHistory},
 	}
 }
 
-func reportsEndsFirst(t *checkRun) {
-	at := t.watch(lease.WatchRequest{}).initialPosition()
+// reportsExpiriesFirst lets six leases with different TTLs expire in one step of the clock, and then grants
+// another key. The expiries must come first, sorted by TTL and then by key.
+func reportsExpiriesFirst(t *checkRun) {
+	start := t.watch(lease.WatchRequest{}).initialPosition()
 	next := t.claimant("next").forKey(t.key("a")) // would come first if events were sorted by key alone
 	for _, c := range []struct {
-		key string
-		ttl time.Duration
+		key   string
+		ttlMS time.Duration
 	}{{"z", 200}, {"c", 300}, {"x", 200}, {"b", 400}, {"y", 200}, {"d", 100}} {
-		t.claimant("o").forKey(t.key(c.key)).forTTL(c.ttl * time.Millisecond).granted(1)
+		t.claimant("o").forKey(t.key(c.key)).forTTL(c.ttlMS * time.Millisecond).granted(1)
 	}
 
 	t.advance(400 * time.Millisecond)
 	next.granted(1)
 	t.markEnd(t.key("k"))
 	// Watch all keys, because another client's entry may be the one that detects the expiries.
-	var ends []lease.Event
-	for _, e := range t.watch(lease.WatchRequest{After: at}).events() {
+	var events []lease.Event
+	for _, e := range t.watch(lease.WatchRequest{After: start}).events() {
 		if strings.HasPrefix(e.Record.Key, t.keys) && (e.Kind == lease.Expired || e.Record.Owner == next.owner) {
-			ends = append(ends, e)
+			events = append(events, e)
 		}
 	}
 
-	t.wantSequence("events", t.describeEvents(ends), []string{
+	t.wantSequence("events", t.describeEvents(events), []string{
 		"expired d o 1 @0",
 		"expired x o 1 @0",
 		"expired y o 1 @0",
@@ -49,14 +54,17 @@ func reportsEndsFirst(t *checkRun) {
 		"expired b o 1 @0",
 		"acquired a next 1 @0",
 	})
-	for i := 1; t.err == nil && i < len(ends)-1; i++ {
-		equal(t, "index of an expiry event", ends[i].Index, ends[0].Index)
+	// All events but the last are expiries, and must belong to one entry.
+	for i := 1; t.err == nil && i < len(events)-1; i++ {
+		equal(t, "index of an expiry event", events[i].Index, events[0].Index)
 	}
 }
 
+// reportsEntriesWhole causes entries with three events: a batch of renewals, and the expiry of those leases.
+// Neither a live watch nor one that resumes from before them may split an entry over two updates.
 func reportsEntriesWhole(t *checkRun) {
 	w := t.watch(t.all())
-	at := w.initialPosition()
+	start := w.initialPosition()
 	var renewals []lease.RenewRequest
 	for _, name := range []string{"c", "a", "b"} {
 		c := t.claimant("o").forKey(t.key(name))
@@ -67,22 +75,22 @@ func reportsEntriesWhole(t *checkRun) {
 	t.advance(ttl + time.Second)
 	t.markEnd(t.key("k"))
 
-	replay := t.watch(lease.WatchRequest{Prefix: t.keys, Renewals: true, After: at})
+	replay := t.watch(lease.WatchRequest{Prefix: t.keys, Renewals: true, After: start})
 	for name, w := range map[string]*checkedWatch{"as it happens": w, "afterwards": replay} {
-		entries := map[uint64]int{}
+		earlier := map[uint64]int{} // the number of events in earlier updates, by index
 		most := 0
 		for _, u := range w.updates() {
-			reported := map[uint64]int{}
+			reported := map[uint64]int{} // the same for this update
 			for _, e := range u.Events {
 				reported[e.Index]++
 				most = max(most, reported[e.Index])
 			}
 			for index, n := range reported {
-				if entries[index] > 0 {
+				if earlier[index] > 0 {
 					t.failf("%s: want the events of entry %d in one update, got %d and then %d",
-						name, index, entries[index], n)
+						name, index, earlier[index], n)
 				}
-				entries[index] = n
+				earlier[index] = n
 			}
 		}
 		equal(t, name+": maximum events per entry", most, len(renewals))
@@ -93,7 +101,8 @@ func reportsHistory(t *checkRun) {
 	w := t.watch(t.all())
 	w.initialPosition()
 
-	// Grant three keys four times each, with a mix of renewals, forgets, releases and expiries.
+	// In each of four rounds, grant the keys 0, 1 and 2. Some of the leases are renewed or forgotten. In every
+	// other round, keys 0 and 1 are released. The remaining leases expire at the end of the round.
 	for i := range 12 {
 		c := t.claimant(fmt.Sprintf("o%d", i)).forKey(t.key(fmt.Sprint(i % 3)))
 		epoch := uint64(i/3 + 1)
@@ -104,9 +113,11 @@ func reportsHistory(t *checkRun) {
 		if i%4 == 1 {
 			t.wantSuccess(c.forget(epoch))
 		}
-		if i%3 == 2 {
+		lastOfRound := i%3 == 2
+		released := i%6 < 2
+		if lastOfRound {
 			t.advance(ttl + time.Second)
-		} else if i%6 < 2 {
+		} else if released {
 			t.wantSuccess(c.release(epoch))
 		}
 	}
@@ -114,7 +125,7 @@ func reportsHistory(t *checkRun) {
 	t.markEnd(t.key("k"))
 	var got, want []string
 	for _, e := range w.events() {
-		if e.Kind != lease.Expired {
+		if e.Kind != lease.Expired { // the history has no expiries
 			got = append(got, fmt.Sprintf("%d %s %s %s %d @%d %d",
 				e.Index, e.Kind, e.Record.Key, e.Record.Owner, e.Record.Epoch, e.At.Millis(), e.Wall.UnixMilli()))
 		}

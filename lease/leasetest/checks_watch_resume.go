@@ -10,8 +10,12 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Each check below is listed with the rule that it verifies. [checkRun] explains how to read one.
+// Each check below is listed with the rule that it verifies. The package comment explains how to read one.
 // An expected entry or event has the form "KIND KEY OWNER EPOCH @MILLISECONDS".
+//
+// A position is a point in the store's log, after which a watch can resume. w.initialPosition waits for the one at
+// which a watch starts. t.markEnd grants a free key to a special owner, and w.events and w.updates read up to that
+// grant.
 
 func resumeChecks() []Check {
 	return []Check{
@@ -38,6 +42,8 @@ func beginsNow(t *checkRun) {
 	}
 }
 
+// resumesFromEachPosition collects the events and positions of one watch. It then resumes from each position, and
+// expects exactly the later events.
 func resumesFromEachPosition(t *checkRun) {
 	req := t.all()
 	w := t.watch(req)
@@ -60,12 +66,14 @@ func resumesFromEachPosition(t *checkRun) {
 		positions = append(positions, u.Position)
 	}
 
+	// Each of the two rounds has two grants, two renewals, a forget and two expiries.
 	equal(t, "number of events", len(whole), 14)
-	t.markEnd(t.key("l")) // for the position after the last
+	// The last position is already past the first end mark, so a watch from there needs another.
+	t.markEnd(t.key("l"))
 	for _, position := range positions {
 		req.After = position
 		if req.After == (lease.Position{}) {
-			continue // not resumable
+			continue // that update had no position
 		}
 		var want []lease.Event
 		for _, e := range whole {
@@ -77,6 +85,7 @@ func resumesFromEachPosition(t *checkRun) {
 	}
 }
 
+// reportsProgress watches one key and changes another. The watch's position must advance without any event.
 func reportsProgress(t *checkRun) {
 	w := t.watch(lease.WatchRequest{Key: t.key("silent")})
 	at := w.initialPosition()
@@ -120,6 +129,7 @@ func rejectsForeignPositions(t *checkRun) {
 	}
 }
 
+// rejectsCompacted has the store discard its events, and then tries to resume from before that.
 func rejectsCompacted(t *checkRun) {
 	a := t.claimant("a")
 	from := t.watch(lease.WatchRequest{}).initialPosition()
@@ -145,6 +155,8 @@ func rejectsCompacted(t *checkRun) {
 	if gone.Oldest.ClusterID != from.ClusterID || gone.Oldest.Index <= from.Index {
 		t.failf("want the oldest position after %v, got %v", from, gone.Oldest)
 	}
+
+	// There are two ways to recover: get a new listing with Sync, or resume from the oldest position.
 	w := t.watch(lease.WatchRequest{Prefix: t.keys, After: from, Sync: true})
 	l := w.listing()
 	t.sameRecord("the listed record", l.records[a.key], a.read().Record)
@@ -183,18 +195,19 @@ func watchLimits(t *checkRun) {
 func watchEndsWithItsContext(t *checkRun) {
 	cause := errors.New("the cause")
 	w := t.watch(lease.WatchRequest{Key: t.key("k"), Sync: true})
-	w.end(cause) // before it has begun
-	if err := t.ended(w, cause); !errors.Is(err, lease.ErrUnavailable) {
+	w.end(cause) // cancel the watch before it has begun
+	if err := t.wantCanceled(w, cause); !errors.Is(err, lease.ErrUnavailable) {
 		t.failf("want ErrUnavailable from a watch that never started, got %w", err)
 	}
 
-	// Retry, because the serving node may fail at just this moment.
+	// A watch that is canceled while it is being served must not report ErrUnavailable. Try several times, because
+	// the serving node may really fail at just that moment.
 	var err error
 	for range maxAttempts {
 		w = t.watch(lease.WatchRequest{Key: t.key("k")})
 		w.initialPosition()
 		w.end(cause)
-		err = t.ended(w, cause)
+		err = t.wantCanceled(w, cause)
 		if !errors.Is(err, lease.ErrUnavailable) {
 			return
 		}
@@ -202,8 +215,8 @@ func watchEndsWithItsContext(t *checkRun) {
 	t.failf("want no ErrUnavailable from a healthy watch, got %w", err)
 }
 
-// ended expects w to fail with context.Canceled and cause.
-func (t *checkRun) ended(w *checkedWatch, cause error) error {
+// wantCanceled expects w to fail with context.Canceled and cause.
+func (t *checkRun) wantCanceled(w *checkedWatch, cause error) error {
 	err := w.wantError()
 	if !errors.Is(err, context.Canceled) || !errors.Is(err, cause) || errors.Is(err, context.DeadlineExceeded) {
 		t.failf("want context.Canceled and its cause, got %w", err)

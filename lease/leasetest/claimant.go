@@ -7,7 +7,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// claimant sends requests for one key and owner. Its builder methods return modified copies.
+// claimant sends a check's requests for one key and owner. Its builder methods return modified copies.
+//
+// Every request goes through [do], which records it for the failure message, and skips it if the check has already
+// failed.
 type claimant struct {
 	t          *checkRun
 	key        string
@@ -75,6 +78,7 @@ func (c claimant) release(epoch uint64) (lease.Result, error) {
 	})
 }
 
+// releaseAfter sends a delayed release, after which the key stays taken for keep.
 func (c claimant) releaseAfter(epoch uint64, keep time.Duration) (lease.Result, error) {
 	req := c.releaseRequest(epoch)
 	req.Keep = keep
@@ -104,6 +108,7 @@ func (c claimant) read() lease.Result {
 func (c claimant) granted(epoch uint64) lease.Result {
 	result := c.t.wantSuccess(c.acquire())
 	equal(c.t, "key", result.Record.Key, c.key)
+	// The floor is copied from the result, so any value passes.
 	want := expectedRecord{owner: c.owner, epoch: epoch, left: c.ttl, floor: result.Record.ForgottenAtEpoch}
 	c.t.wantState(result, want)
 	c.t.wantChanged(result)
@@ -115,7 +120,7 @@ func (c claimant) history() []lease.HistoryEntry {
 	return c.t.history(lease.HistoryRequest{Key: c.key, PageSize: lease.MaxPageSize})
 }
 
-// step describes a request for failure messages.
+// step describes a request for failure messages. epoch is 0 for an acquire, which has none.
 func (c claimant) step(op string, epoch uint64) string {
 	step := fmt.Sprintf("%s %q by %.20q", op, c.t.shortKey(c.key), c.owner)
 	if epoch > 0 {

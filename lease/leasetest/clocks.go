@@ -69,7 +69,8 @@ func (c *ManualClock) moved() <-chan struct{} {
 	return c.moves
 }
 
-// movedOf returns the clock's moved channel, or nil if it has none.
+// movedOf returns a channel that is closed when a manual clock is next advanced, or nil for any other clock. A
+// watch of a [Memory] uses it to notice expiries without polling.
 func movedOf(clock lease.Clock) <-chan struct{} {
 	if c, ok := clock.(interface{ moved() <-chan struct{} }); ok {
 		return c.moved()
@@ -88,8 +89,10 @@ func (c *ManualClock) SetWall(wall time.Time) {
 // middle of a call. It is safe for concurrent use. Create one with [NewJumpingClock].
 type JumpingClock struct {
 	ManualClock
-	armed bool // mu also guards these fields
-	reads int
+
+	// The mutex of ManualClock also guards these fields.
+	armed bool // a jump is pending
+	reads int  // the calls of Monotonic that remain before the jump
 	jump  time.Duration
 }
 

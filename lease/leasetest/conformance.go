@@ -59,7 +59,8 @@ func (c Check) Run(ctx context.Context, s Subject) error {
 		t = &checkRun{ctx: ctx, subject: s, keys: "conformance/" + unique() + "/"}
 		c.run(t)
 		t.end()
-		mayBeTiming := t.retried || t.polled || t.renewedTwice
+		// The run sets these flags if the retries or delays of a network client could explain a failure.
+		mayBeTiming := t.retryExplainsFailure || t.dependsOnPolls || t.renewedTwice
 		if t.err == nil || !mayBeTiming {
 			break
 		}

@@ -7,15 +7,21 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file produces the events that the watches of a [Memory] deliver.
+//
+// Like a cluster, a Memory groups its changes into numbered log entries. m.index is the number of the latest
+// entry, and an [entryTime] is when an entry is applied. No timer fires when a lease expires. Instead, the expiry
+// event becomes part of the next entry, and tickLocked creates an entry for that purpose if necessary.
+
 // maxEvents is how many events a [Memory] retains. The latest entry is always retained in full.
 const maxEvents = 10_000
 
 // events is the watch event buffer of a [Memory], guarded by its mutex.
 type events struct {
-	expiries  []expiry      // pending expiries, sorted
+	expiries  []expiry      // one for each lease whose end has not been reported, earliest first
 	entries   []entryEvents // the latest, in log order
 	kept      int           // the number of events in entries
-	compacted uint64        // the highest compacted index
+	compacted uint64        // the index of the last entry that was discarded
 	news      chan struct{} // closed at the next event; nil if nobody waits for it
 }
 
@@ -36,15 +42,16 @@ type entryEvents struct {
 	events []lease.Event
 }
 
-// changed records an operation's event and updates the key's expiry.
-func (e *events) changed(s step, index uint64, op lease.Op, before, after lease.Record) {
+// recordChange adds the event of an operation that changed a record from before to after. It also replaces the
+// key's pending expiry, or removes it if the key is now free.
+func (e *events) recordChange(s entryTime, index uint64, op lease.Op, before, after lease.Record) {
 	if at, found := slices.BinarySearchFunc(e.expiries, expiry{before.LeaseUntil, before.Key}, expiry.compare); found {
 		e.expiries = slices.Delete(e.expiries, at, at+1)
 	}
 	if !after.ExpiredAt(s.now) {
-		ends := expiry{after.LeaseUntil, after.Key}
-		at, _ := slices.BinarySearchFunc(e.expiries, ends, expiry.compare)
-		e.expiries = slices.Insert(e.expiries, at, ends)
+		pending := expiry{after.LeaseUntil, after.Key}
+		at, _ := slices.BinarySearchFunc(e.expiries, pending, expiry.compare)
+		e.expiries = slices.Insert(e.expiries, at, pending)
 	}
 	e.add(s, lease.Event{Kind: lease.EventKindOf(op), Record: after, Index: index, At: s.now, Wall: s.wall})
 }
@@ -55,13 +62,13 @@ func (e *events) takeExpired(now lease.Instant) []expiry {
 	for n < len(e.expiries) && e.expiries[n].at <= now {
 		n++
 	}
-	over := slices.Clone(e.expiries[:n])
+	due := slices.Clone(e.expiries[:n])
 	e.expiries = slices.Delete(e.expiries, 0, n)
-	return over
+	return due
 }
 
-// add adds an event to the latest entry, or to a new one.
-func (e *events) add(s step, event lease.Event) {
+// add adds an event to the entry with its index, discards old entries beyond maxEvents, and wakes the watches.
+func (e *events) add(s entryTime, event lease.Event) {
 	last := len(e.entries) - 1
 	if last < 0 || e.entries[last].index != event.Index {
 		e.entries = append(e.entries, entryEvents{index: event.Index, now: s.now})
@@ -70,7 +77,7 @@ func (e *events) add(s step, event lease.Event) {
 	e.entries[last].events = append(e.entries[last].events, event)
 	e.kept++
 	for e.kept > maxEvents && len(e.entries) > 1 {
-		e.drop()
+		e.dropOldest()
 	}
 	if e.news != nil {
 		close(e.news)
@@ -78,8 +85,8 @@ func (e *events) add(s step, event lease.Event) {
 	}
 }
 
-// drop discards the oldest entry.
-func (e *events) drop() {
+// dropOldest discards the oldest entry.
+func (e *events) dropOldest() {
 	e.compacted = e.entries[0].index
 	e.kept -= len(e.entries[0].events)
 	e.entries[0] = entryEvents{} // let the events be garbage-collected
@@ -94,8 +101,8 @@ func (e *events) after(index uint64) []entryEvents {
 	return e.entries[at:]
 }
 
-// awaited returns a channel that is closed at the next event.
-func (e *events) awaited() <-chan struct{} {
+// nextEvent returns a channel that is closed at the next event.
+func (e *events) nextEvent() <-chan struct{} {
 	if e.news == nil {
 		e.news = make(chan struct{})
 	}
@@ -104,11 +111,11 @@ func (e *events) awaited() <-chan struct{} {
 
 // expireLocked emits the expiry events that precede an entry's operations. It is idempotent within
 // an entry.
-func (m *Memory) expireLocked(s step) {
-	for _, over := range m.events.takeExpired(s.now) {
+func (m *Memory) expireLocked(s entryTime) {
+	for _, due := range m.events.takeExpired(s.now) {
 		m.events.add(s, lease.Event{
 			Kind:   lease.Expired,
-			Record: m.keys[over.key].record,
+			Record: m.keys[due.key].record,
 			Index:  m.index,
 			At:     s.now,
 			Wall:   s.wall,
@@ -120,8 +127,8 @@ func (m *Memory) expireLocked(s step) {
 // operation. It returns the time up to which expiries have been emitted.
 func (m *Memory) tickLocked() lease.Instant {
 	now := m.nowLocked()
-	if ends := m.events.expiries; len(ends) > 0 && ends[0].at <= now {
-		s := m.stepLocked()
+	if pending := m.events.expiries; len(pending) > 0 && pending[0].at <= now {
+		s := m.beginEntryLocked()
 		m.expireLocked(s)
 		return s.now
 	}
@@ -135,6 +142,6 @@ func (m *Memory) Compact() {
 	defer m.mu.Unlock()
 	m.tickLocked()
 	for len(m.events.entries) > 0 {
-		m.events.drop()
+		m.events.dropOldest()
 	}
 }

@@ -55,15 +55,15 @@ type Fault struct {
 type Faulty struct {
 	inner lease.Store
 
-	mu       sync.Mutex
-	outage   outage
-	healed   chan struct{} // closed when outage changes
-	next     map[Method][]Fault
-	standing map[Method]Fault
-	calls    map[Method]int
-	inFlight int
-	peak     int
-	acquired func(lease.Result)
+	mu            sync.Mutex
+	outage        outage
+	outageChanged chan struct{}      // closed and replaced by setOutage
+	next          map[Method][]Fault // queued by FailNext
+	standing      map[Method]Fault   // set by FailAll
+	calls         map[Method]int
+	inFlight      int
+	peak          int // the highest inFlight
+	afterAcquire  func(lease.Result)
 }
 
 // NewFaulty wraps inner, initially without faults.
@@ -95,11 +95,11 @@ func (f *Faulty) Heal() { f.setOutage(noOutage) }
 func (f *Faulty) setOutage(o outage) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.healed != nil {
-		close(f.healed)
+	if f.outageChanged != nil {
+		close(f.outageChanged)
 	}
 	f.outage = o
-	f.healed = make(chan struct{})
+	f.outageChanged = make(chan struct{})
 }
 
 // FailNext queues a fault for one call of method. Queued faults apply in order, and take precedence
@@ -122,7 +122,7 @@ func (f *Faulty) FailAll(method Method, fault Fault) {
 func (f *Faulty) AfterAcquire(hook func(lease.Result)) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.acquired = hook
+	f.afterAcquire = hook
 }
 
 // Calls returns how often method was called, failures and rejections included.
@@ -146,6 +146,7 @@ func (f *Faulty) begin(method Method) Fault {
 	f.calls[method]++
 	f.inFlight++
 	f.peak = max(f.peak, f.inFlight)
+	// The first of these methods that has a fault supplies it.
 	sources := []Method{method}
 	if method == RenewSession {
 		sources = append(sources, BatchRenew, Renew)
@@ -172,15 +173,17 @@ func (f *Faulty) end() {
 func (f *Faulty) presentOutage() (outage, chan struct{}) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return f.outage, f.healed
+	return f.outage, f.outageChanged
 }
 
-// inject runs call with the faults that apply to method.
+// inject runs call with the faults that apply to method. Both the request and the response cross the simulated
+// network, so each can be delayed or hit by an outage.
 func inject[T any](ctx context.Context, f *Faulty, method Method, call func(context.Context) (T, error)) (T, error) {
 	var none T
 	fault := f.begin(method)
 	defer f.end()
-	if err := f.wait(ctx, fault.DelayBefore); errors.Is(err, errHung) {
+	// A real client cannot tell whether a request that hung has arrived, so that counts as a lost response.
+	if err := f.crossNetwork(ctx, fault.DelayBefore); errors.Is(err, errHung) {
 		return none, fmt.Errorf("%s got no response: %w: %w", method, lossOf(method), err)
 	} else if err != nil {
 		return none, fmt.Errorf("%s was not sent: %w: %w", method, lease.ErrUnavailable, err)
@@ -190,7 +193,7 @@ func inject[T any](ctx context.Context, f *Faulty, method Method, call func(cont
 	}
 
 	result, err := call(ctx)
-	if err := f.wait(ctx, fault.DelayAfter); err != nil {
+	if err := f.crossNetwork(ctx, fault.DelayAfter); err != nil {
 		return none, fmt.Errorf("%s got no response: %w: %w", method, lossOf(method), err)
 	}
 	if fault.LoseResponse {
@@ -209,8 +212,9 @@ func lossOf(method Method) error {
 	}
 }
 
-// wait sleeps for d and then applies the current outage.
-func (f *Faulty) wait(ctx context.Context, d time.Duration) error {
+// crossNetwork simulates the trip of one message. It sleeps for d. It then fails if the store is partitioned, and
+// blocks for as long as the store hangs.
+func (f *Faulty) crossNetwork(ctx context.Context, d time.Duration) error {
 	if d > 0 {
 		timer := time.NewTimer(d)
 		defer timer.Stop()
@@ -221,7 +225,7 @@ func (f *Faulty) wait(ctx context.Context, d time.Duration) error {
 		}
 	}
 	for {
-		outage, healed := f.presentOutage()
+		outage, outageChanged := f.presentOutage()
 		switch outage {
 		case noOutage:
 			return nil
@@ -229,7 +233,7 @@ func (f *Faulty) wait(ctx context.Context, d time.Duration) error {
 			return errPartitioned
 		}
 		select {
-		case <-healed:
+		case <-outageChanged:
 		case <-ctx.Done():
 			return fmt.Errorf("%w: %w", errHung, context.Cause(ctx))
 		}
@@ -255,7 +259,7 @@ func (f *Faulty) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.R
 
 func (f *Faulty) runHook(result lease.Result) {
 	f.mu.Lock()
-	hook := f.acquired
+	hook := f.afterAcquire
 	f.mu.Unlock()
 	if hook != nil {
 		hook(result)
@@ -332,7 +336,7 @@ func (f *Faulty) Watch(ctx context.Context, req lease.WatchRequest) iter.Seq2[le
 			return
 		}
 		for update, err := range inner.Watch(ctx, req) {
-			if outage := f.wait(ctx, 0); outage != nil && err == nil {
+			if outage := f.crossNetwork(ctx, 0); outage != nil && err == nil {
 				update = lease.WatchUpdate{}
 				err = fmt.Errorf("watch: %w: %w", lease.ErrUnavailable, outage)
 			}

@@ -15,11 +15,11 @@ const (
 	maxLogged        = 10_000
 )
 
-// logged is a history entry with its private fields.
+// logged is an entry in the history of a [Memory], with the fields that callers must not see.
 type logged struct {
 	lease.HistoryEntry
-	number    uint64 // global sequence number, from 1
-	requestID string // of an acquire
+	number    uint64 // counts the entries of all keys, from 1; page tokens refer to it
+	requestID string // of an acquire, to recognize its retries
 }
 
 // keyHistory is the history of one key, in order. Its methods never change it in place.
@@ -56,11 +56,12 @@ func (t keyHistory) isKnownRequest(owner, requestID string) bool {
 	})
 }
 
-// logLocked adds a granted operation to the history of all keys.
-func (m *Memory) logLocked(s step, after lease.Record, mutation lease.Mutation) logged {
-	m.entries++
+// logLocked adds a successful mutation to m.log, the history of all keys, and returns the entry for the key's own
+// history. after is the record that the mutation has produced.
+func (m *Memory) logLocked(s entryTime, after lease.Record, mutation lease.Mutation) logged {
+	m.historyCount++
 	e := logged{
-		number:    m.entries,
+		number:    m.historyCount,
 		requestID: mutation.RequestID,
 		HistoryEntry: lease.HistoryEntry{
 			Index:   m.index,

@@ -27,14 +27,16 @@ type Memory struct {
 	// cluster is a random ID that distinguishes this store's watch positions.
 	cluster string
 
-	mu         sync.Mutex
-	index      uint64
-	entries    uint64 // how many entries were ever logged
-	keys       map[string]*keyState
-	waitQueues map[string][]*waiter // by key, in arrival order
-	log        []logged             // of all keys, at most maxLogged
-	events     events
-	sessions   sessions
+	mu sync.Mutex
+	// index is the number of the latest log entry. A Memory has no Raft log, but it numbers each batch of
+	// mutations as a cluster would, for histories and watches.
+	index        uint64
+	historyCount uint64 // how many history entries were ever added
+	keys         map[string]*keyState
+	waitQueues   map[string][]*waiter // by key, in arrival order
+	log          []logged             // the history of all keys, at most maxLogged entries
+	events       events               // for watches
+	sessions     sessions
 }
 
 // keyState is the stored state of one key.
@@ -64,12 +66,12 @@ func (m *Memory) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.R
 	if req.Wait != 0 {
 		return m.wait(ctx, req)
 	}
-	return m.one(ctx, req.Mutation())
+	return m.applyOne(ctx, req.Mutation())
 }
 
 // Renew implements [lease.Store].
 func (m *Memory) Renew(ctx context.Context, req lease.RenewRequest) (lease.Result, error) {
-	return m.one(ctx, req.Mutation())
+	return m.applyOne(ctx, req.Mutation())
 }
 
 // Release implements [lease.Store].
@@ -77,12 +79,12 @@ func (m *Memory) Release(ctx context.Context, req lease.ReleaseRequest) (lease.R
 	if req.To != "" {
 		return m.releaseTo(ctx, req)
 	}
-	return m.one(ctx, req.Mutation())
+	return m.applyOne(ctx, req.Mutation())
 }
 
 // Forget implements [lease.Store].
 func (m *Memory) Forget(ctx context.Context, req lease.ForgetRequest) (lease.Result, error) {
-	return m.one(ctx, req.Mutation())
+	return m.applyOne(ctx, req.Mutation())
 }
 
 // BatchRenew implements [lease.Store]. All renewals share one timestamp and index. An invalid
@@ -115,7 +117,7 @@ func (m *Memory) BatchRelease(ctx context.Context, reqs []lease.ReleaseRequest) 
 
 	all := make([]lease.Outcome, len(reqs))
 	var valid []lease.Mutation
-	var indexes []int
+	var indexes []int // where each valid release is in reqs
 	for i, req := range reqs {
 		if err := req.ValidateInBatch(); err != nil {
 			all[i].Err = err
@@ -135,7 +137,7 @@ func (m *Memory) BatchRelease(ctx context.Context, reqs []lease.ReleaseRequest) 
 	return all, nil
 }
 
-func (m *Memory) one(ctx context.Context, mutation lease.Mutation) (lease.Result, error) {
+func (m *Memory) applyOne(ctx context.Context, mutation lease.Mutation) (lease.Result, error) {
 	if err := mutation.Validate(); err != nil {
 		return lease.Result{}, err
 	}
@@ -146,7 +148,7 @@ func (m *Memory) one(ctx context.Context, mutation lease.Mutation) (lease.Result
 	return outcomes[0].Result, outcomes[0].Err
 }
 
-// apply applies a batch as one log entry. Waiters go first, and get a released key in the same entry.
+// apply applies a batch as one log entry.
 func (m *Memory) apply(ctx context.Context, batch []lease.Mutation) ([]lease.Outcome, error) {
 	if err := contextError(ctx); err != nil {
 		return nil, err
@@ -154,31 +156,35 @@ func (m *Memory) apply(ctx context.Context, batch []lease.Mutation) ([]lease.Out
 	m.mu.Lock()
 	defer m.mu.Unlock()
 
+	// If a key has expired, its waiters take precedence over this batch.
 	for _, mutation := range batch {
-		m.serveLocked(mutation.Key)
+		m.grantIfFreeLocked(mutation.Key)
 	}
-	s := m.stepLocked()
+	s := m.beginEntryLocked()
 	outcomes := make([]lease.Outcome, len(batch))
 	for i, mutation := range batch {
 		outcomes[i] = m.decideLocked(s, mutation)
-		if mutation.Op != lease.OpRelease || outcomes[i].Err != nil || outcomes[i].Result.Remaining > 0 {
+
+		// A release passes the key to the first waiter in the same entry, unless the release is delayed.
+		released := mutation.Op == lease.OpRelease && outcomes[i].Err == nil
+		if !released || outcomes[i].Result.Remaining > 0 {
 			continue
 		}
-		if w := m.headLocked(mutation.Key, ""); w != nil {
+		if w := m.firstWaiterLocked(mutation.Key, anyOwner); w != nil {
 			m.grantLocked(s, w)
 		}
 	}
 	return outcomes, nil
 }
 
-// step is the time at which a batch is applied.
-type step struct {
+// entryTime is when a log entry is applied, on the cluster clock and as a time of day.
+type entryTime struct {
 	now  lease.Instant
 	wall time.Time
 }
 
 // decideLocked applies one mutation by the rules of [decide], and updates the sessions, history and events.
-func (m *Memory) decideLocked(s step, mutation lease.Mutation) lease.Outcome {
+func (m *Memory) decideLocked(s entryTime, mutation lease.Mutation) lease.Outcome {
 	if err := mutation.Validate(); err != nil {
 		return lease.Outcome{Err: err}
 	}
@@ -192,6 +198,7 @@ func (m *Memory) decideLocked(s step, mutation lease.Mutation) lease.Outcome {
 	if err != nil {
 		return lease.Outcome{Err: err}
 	}
+	// A renewal can attach the lease to a session. Any other change takes the lease out of its session.
 	if mutation.Op == lease.OpRenew {
 		attached := m.sessions.attach(&after.record, mutation, s.now)
 		changed = changed || attached
@@ -203,9 +210,10 @@ func (m *Memory) decideLocked(s step, mutation lease.Mutation) lease.Outcome {
 		entry := m.logLocked(s, after.record, mutation)
 		after.history = before.history.with(entry)
 		m.keys[mutation.Key] = &after
-		m.events.changed(s, m.index, mutation.Op, before.record, after.record)
+		m.events.recordChange(s, m.index, mutation.Op, before.record, after.record)
 	}
 
+	// As in a cluster, the result of a renewal omits the attributes, and Remaining is at most the requested TTL.
 	result := resultAt(after.record, s.now)
 	if mutation.Op == lease.OpRenew {
 		result.Record.Attributes = nil

@@ -13,6 +13,13 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file implements watches for [Memory]. The store numbers its changes as log entries, up to m.index, and
+// keeps the events of recent entries in m.events. Older ones are discarded ("compacted"). A watch is a cursor in
+// that buffer. With Sync, it sends a listing of all current records at the start, and again if events that it
+// needs are compacted.
+//
+// The store has no timers, so a watch calls m.tickLocked to produce the events of leases that have expired.
+
 var _ lease.Watcher = (*Memory)(nil)
 
 const (
@@ -38,11 +45,11 @@ func (m *Memory) Watch(ctx context.Context, req lease.WatchRequest) iter.Seq2[le
 
 // memoryWatch is one watch of a [Memory].
 type memoryWatch struct {
-	store      *Memory
-	request    lease.WatchRequest
-	lists      bool      // a listing is next
-	at         uint64    // the last delivered index
-	lastUpdate time.Time // zero before the first update
+	store        *Memory
+	request      lease.WatchRequest
+	needsListing bool      // a listing is next
+	cursor       uint64    // the index up to which everything has been delivered
+	lastUpdate   time.Time // zero before the first update
 }
 
 // run delivers updates. It returns nil only if the caller stops iterating.
@@ -52,7 +59,7 @@ func (w *memoryWatch) run(ctx context.Context, yield func(lease.WatchUpdate, err
 	}
 	for {
 		if ctx.Err() != nil {
-			return w.ended(ctx)
+			return w.cancellationError(ctx)
 		}
 		updates, wake, err := w.next()
 		if err != nil {
@@ -69,6 +76,7 @@ func (w *memoryWatch) run(ctx context.Context, yield func(lease.WatchUpdate, err
 	}
 }
 
+// begin validates the request, and sets the cursor.
 func (w *memoryWatch) begin() error {
 	if err := w.request.Validate(); err != nil {
 		return err
@@ -80,9 +88,9 @@ func (w *memoryWatch) begin() error {
 	defer m.mu.Unlock()
 	m.tickLocked()
 	switch {
-	case after == (lease.Position{}):
-		w.at = m.index
-		w.lists = w.request.Sync
+	case after == (lease.Position{}): // start from now
+		w.cursor = m.index
+		w.needsListing = w.request.Sync
 	case after.ClusterID != m.cluster:
 		return &lease.InvalidError{
 			Field:   "after",
@@ -96,13 +104,14 @@ func (w *memoryWatch) begin() error {
 			Limit:   fmt.Sprintf("a position from a watch, at most %d now", m.index),
 		}
 	default:
-		w.at = after.Index
+		w.cursor = after.Index
 	}
 	return nil
 }
 
-// ended returns ctx's error and cause, and also ErrUnavailable before the first update.
-func (w *memoryWatch) ended(ctx context.Context) error {
+// cancellationError returns the error for a watch whose ctx is done. It wraps ctx's error and its cause. If no
+// update has been sent, it also wraps ErrUnavailable, as [lease.Watcher] requires.
+func (w *memoryWatch) cancellationError(ctx context.Context) error {
 	err := context.Cause(ctx)
 	if !errors.Is(err, ctx.Err()) {
 		err = fmt.Errorf("%w: %w", ctx.Err(), err)
@@ -116,22 +125,25 @@ func (w *memoryWatch) ended(ctx context.Context) error {
 // next returns the pending updates, or the condition to wait for.
 func (w *memoryWatch) next() ([]lease.WatchUpdate, wakeup, error) {
 	m := w.store
-	moved := movedOf(m.clock) // subscribe before reading the clock
+	clockMoved := movedOf(m.clock) // before reading the clock, so that no advance is missed
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	now := m.tickLocked()
-	if w.at < m.events.compacted {
+	if w.cursor < m.events.compacted {
 		if !w.request.Sync {
-			return nil, wakeup{}, &lease.CompactedError{After: m.position(w.at), Oldest: m.position(m.events.compacted)}
+			return nil, wakeup{}, &lease.CompactedError{
+				After:  m.position(w.cursor),
+				Oldest: m.position(m.events.compacted),
+			}
 		}
-		w.lists = true
+		w.needsListing = true
 	}
 
 	var updates []lease.WatchUpdate
-	if w.lists {
+	if w.needsListing {
 		updates = m.listingLocked(w.request, now)
-		w.lists = false
-		w.at = m.index
+		w.needsListing = false
+		w.cursor = m.index
 	} else {
 		u := w.eventsLocked(now)
 		if len(u.Events) > 0 || time.Since(w.lastUpdate) >= progressInterval {
@@ -141,28 +153,29 @@ func (w *memoryWatch) next() ([]lease.WatchUpdate, wakeup, error) {
 
 	if len(updates) == 0 {
 		untilProgress := progressInterval - time.Since(w.lastUpdate)
-		timeout := min(untilProgress, m.pollDelayLocked(moved, now))
-		return nil, wakeup{news: m.events.awaited(), moved: moved, timeout: timeout}, nil
+		timeout := min(untilProgress, m.pollDelayLocked(clockMoved, now))
+		return nil, wakeup{news: m.events.nextEvent(), clockMoved: clockMoved, timeout: timeout}, nil
 	}
 	w.lastUpdate = time.Now()
 	return updates, wakeup{}, nil
 }
 
-// eventsLocked returns the events of the next matching entry, or else only the position.
+// eventsLocked advances the cursor to the next entry with matching events, and returns those. If there is none, it
+// advances to the end, and returns only the position.
 func (w *memoryWatch) eventsLocked(now lease.Instant) lease.WatchUpdate {
 	m := w.store
-	for _, entry := range m.events.after(w.at) {
-		w.at = entry.index
-		if wanted := wanted(w.request, entry.events); len(wanted) > 0 {
+	for _, entry := range m.events.after(w.cursor) {
+		w.cursor = entry.index
+		if wanted := matchingEvents(w.request, entry.events); len(wanted) > 0 {
 			return lease.WatchUpdate{Events: wanted, Position: m.position(entry.index), Now: entry.now}
 		}
 	}
-	w.at = m.index
-	return lease.WatchUpdate{Position: m.position(w.at), Now: now}
+	w.cursor = m.index
+	return lease.WatchUpdate{Position: m.position(w.cursor), Now: now}
 }
 
-// wanted returns copies of the events that match req.
-func wanted(req lease.WatchRequest, events []lease.Event) (wanted []lease.Event) {
+// matchingEvents returns copies of the events that match req.
+func matchingEvents(req lease.WatchRequest, events []lease.Event) (wanted []lease.Event) {
 	for _, e := range events {
 		if (e.Kind == lease.Renewed && !req.Renewals) || !watches(req, e.Record.Key) {
 			continue
@@ -189,7 +202,7 @@ func (m *Memory) listingLocked(req lease.WatchRequest, now lease.Instant) []leas
 	for _, key := range slices.Sorted(maps.Keys(m.keys)) {
 		r := resultAt(m.keys[key].record, now).Record
 		if r.ExpiredAt(now) {
-			r.Session = 0 // a listed lease with a session is held
+			r.Session = 0 // watchers take a listed record with a session to be held
 		}
 		if watches(req, key) && (req.Selection == lease.AllRecords || !r.ExpiredAt(now)) {
 			records = append(records, r)
@@ -209,19 +222,21 @@ func (m *Memory) position(index uint64) lease.Position {
 	return lease.Position{ClusterID: m.cluster, Index: index}
 }
 
-// pollDelayLocked returns when to poll a clock that does not signal its advances.
-func (m *Memory) pollDelayLocked(moved <-chan struct{}, now lease.Instant) time.Duration {
-	if moved != nil || len(m.events.expiries) == 0 {
+// pollDelayLocked returns how long an idle watch may sleep before it looks for expired leases. It need not look if
+// there are no leases, or if clockMoved will wake it. Otherwise it sleeps until the next expiry, but for at most
+// clockPollInterval, because the store's clock may not run in real time.
+func (m *Memory) pollDelayLocked(clockMoved <-chan struct{}, now lease.Instant) time.Duration {
+	if clockMoved != nil || len(m.events.expiries) == 0 {
 		return progressInterval
 	}
-	return min(max(m.events.expiries[0].at.Sub(now), time.Millisecond), recheck)
+	return min(max(m.events.expiries[0].at.Sub(now), time.Millisecond), clockPollInterval)
 }
 
 // wakeup is the condition that an idle watch waits for.
 type wakeup struct {
-	news    <-chan struct{} // closed at the next event
-	moved   <-chan struct{} // closed when a manual clock advances, or nil
-	timeout time.Duration
+	news       <-chan struct{} // closed at the next event
+	clockMoved <-chan struct{} // closed when a manual clock advances, or nil
+	timeout    time.Duration
 }
 
 func (p wakeup) wait(ctx context.Context) {
@@ -230,7 +245,7 @@ func (p wakeup) wait(ctx context.Context) {
 	select {
 	case <-ctx.Done():
 	case <-p.news:
-	case <-p.moved:
+	case <-p.clockMoved:
 	case <-timer.C:
 	}
 }

@@ -13,6 +13,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file implements the reads of [Memory]. A page token encodes the last item of the previous page: its key for
+// List, and its sequence number for History.
+
 // Get implements [lease.Store].
 func (m *Memory) Get(ctx context.Context, req lease.GetRequest) (lease.Result, error) {
 	if err := lease.ValidateKey(req.Key); err != nil {
@@ -40,7 +43,7 @@ func (m *Memory) List(ctx context.Context, req lease.ListRequest) (lease.ListPag
 		return lease.ListPage{}, err
 	}
 
-	seen, err := openToken(listToken, req.PageToken)
+	lastKey, err := decodeToken(listToken, req.PageToken)
 	if err != nil {
 		return lease.ListPage{}, err
 	}
@@ -54,11 +57,11 @@ func (m *Memory) List(ctx context.Context, req lease.ListRequest) (lease.ListPag
 	for _, key := range slices.Sorted(maps.Keys(m.keys)) {
 		result := resultAt(m.keys[key].record, page.Now)
 		selected := req.Selection != lease.HeldOnly || result.Remaining != 0
-		if key <= seen || !strings.HasPrefix(key, req.Prefix) || !selected {
+		if key <= lastKey || !strings.HasPrefix(key, req.Prefix) || !selected {
 			continue
 		}
 		if len(page.Results) == size {
-			page.NextPageToken = sealToken(listToken, page.Results[size-1].Record.Key)
+			page.NextPageToken = encodeToken(listToken, page.Results[size-1].Record.Key)
 			break
 		}
 		page.Results = append(page.Results, result)
@@ -76,7 +79,7 @@ func (m *Memory) History(ctx context.Context, req lease.HistoryRequest) (lease.H
 		return lease.HistoryPage{}, err
 	}
 
-	seen, err := openHistoryToken(req.PageToken)
+	lastNumber, err := decodeHistoryToken(req.PageToken)
 	if err != nil {
 		return lease.HistoryPage{}, err
 	}
@@ -86,7 +89,7 @@ func (m *Memory) History(ctx context.Context, req lease.HistoryRequest) (lease.H
 
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	entries := m.log
+	entries := m.log // the history of all keys
 	if req.Key != "" {
 		entries = nil
 		if state, known := m.keys[req.Key]; known {
@@ -94,18 +97,18 @@ func (m *Memory) History(ctx context.Context, req lease.HistoryRequest) (lease.H
 		}
 	}
 
-	first := sort.Search(len(entries), func(i int) bool { return entries[i].number > seen })
+	first := sort.Search(len(entries), func(i int) bool { return entries[i].number > lastNumber })
 	var page lease.HistoryPage
 	for _, e := range entries[first:] {
 		switch {
 		case !req.Matches(e.HistoryEntry):
 			continue
 		case len(page.Entries) == size:
-			page.NextPageToken = sealToken(historyToken, strconv.FormatUint(seen, 10))
+			page.NextPageToken = encodeToken(historyToken, strconv.FormatUint(lastNumber, 10))
 			return page, nil
 		}
 		page.Entries = append(page.Entries, e.HistoryEntry)
-		seen = e.number
+		lastNumber = e.number
 	}
 	return page, nil
 }
@@ -118,12 +121,12 @@ const (
 	historyToken tokenKind = "history:"
 )
 
-func sealToken(kind tokenKind, position string) string {
+func encodeToken(kind tokenKind, position string) string {
 	return base64.RawURLEncoding.EncodeToString([]byte(string(kind) + position))
 }
 
-// openToken returns the position in a token, which is empty in an empty token.
-func openToken(kind tokenKind, token string) (string, error) {
+// decodeToken returns the position in a token. The first page has no token, and its position is "".
+func decodeToken(kind tokenKind, token string) (string, error) {
 	if token == "" {
 		return "", nil
 	}
@@ -135,10 +138,13 @@ func openToken(kind tokenKind, token string) (string, error) {
 	return position, nil
 }
 
-func openHistoryToken(token string) (uint64, error) {
-	position, err := openToken(historyToken, token)
-	if err != nil || position == "" {
+func decodeHistoryToken(token string) (uint64, error) {
+	position, err := decodeToken(historyToken, token)
+	if err != nil {
 		return 0, err
+	}
+	if position == "" {
+		return 0, nil // entries are numbered from 1
 	}
 	number, err := strconv.ParseUint(position, 10, 64)
 	if err != nil {

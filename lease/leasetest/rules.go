@@ -7,16 +7,19 @@ import (
 )
 
 // decide applies a valid mutation to a key's state. It is the store's contract as a pure function.
+//
+// [Memory] calls it for each mutation of a key. before.released is set once the owner has released the lease. If
+// that release had a delay (Keep), the lease has not expired yet, but its owner can no longer use it.
 func decide(before keyState, m lease.Mutation, now lease.Instant) (after keyState, changed bool, err error) {
 	if m.Op == lease.OpAcquire {
 		return acquire(before, m, now)
 	}
 	r := before.record
-	over := r.ExpiredAt(now)
-	mine := r.Owner == m.Owner && r.Epoch == m.Epoch
-	ended := over || before.released
+	expired := r.ExpiredAt(now)
+	isCurrentGrant := r.Owner == m.Owner && r.Epoch == m.Epoch
+	ended := expired || before.released
 	// The other operations need the current grant, and all but a release need it to be live.
-	if !mine || (ended && m.Op != lease.OpRelease) {
+	if !isCurrentGrant || (ended && m.Op != lease.OpRelease) {
 		return before, false, lost(r, now)
 	}
 
@@ -27,7 +30,7 @@ func decide(before keyState, m lease.Mutation, now lease.Instant) (after keyStat
 	case lease.OpRelease:
 		// A release with Keep leaves the key taken for that long. Repeating it changes nothing, but a release
 		// without Keep can still free the key.
-		if !over && (m.Keep == 0 || !before.released) {
+		if !expired && (m.Keep == 0 || !before.released) {
 			after.record.LeaseUntil = min(r.LeaseUntil, now.Add(m.Keep))
 			after.released = true
 			return after, true, nil
@@ -43,10 +46,10 @@ func decide(before keyState, m lease.Mutation, now lease.Instant) (after keyStat
 func acquire(before keyState, m lease.Mutation, now lease.Instant) (after keyState, changed bool, err error) {
 	r := before.record
 	switch {
-	case before.isCurrentAttempt(m) && !r.ExpiredAt(now) && !before.released:
+	case before.isRetryOfGrant(m) && !r.ExpiredAt(now) && !before.released:
 		// A retry gets its grant again.
 		return before, false, nil
-	case before.isCurrentAttempt(m) || before.history.isKnownRequest(m.Owner, m.RequestID):
+	case before.isRetryOfGrant(m) || before.history.isKnownRequest(m.Owner, m.RequestID):
 		// A retry whose grant has ended must not get a second one.
 		return before, false, lost(r, now)
 	case !r.ExpiredAt(now):
@@ -63,8 +66,8 @@ func acquire(before keyState, m lease.Mutation, now lease.Instant) (after keySta
 	return after, true, nil
 }
 
-// isCurrentAttempt reports whether m is a retry of the acquire that created the current grant.
-func (s keyState) isCurrentAttempt(m lease.Mutation) bool {
+// isRetryOfGrant reports whether m is a retry of the acquire that created the current grant.
+func (s keyState) isRetryOfGrant(m lease.Mutation) bool {
 	return m.RequestID != "" && m.RequestID == s.requestID && m.Owner == s.record.Owner
 }
 

@@ -8,13 +8,19 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file implements sessions for [Memory].
+//
+// A lease that leaves its session, for example by a release, is detached. The holder has to learn of that, so the
+// session queues the key, and reports it in every renewal until the holder acknowledges it; see [lease.Session].
+
 // session is the stored state of a session.
 type session struct {
 	lease.Session
-	acknowledged uint64
-	detached     []string // unacknowledged, oldest first
+	acknowledged uint64   // how many detachments have been acknowledged and dropped
+	detached     []string // the keys of the others, oldest first
 }
 
+// acknowledge drops queued keys until the given number of detachments, counted from the session's start, is gone.
 func (s *session) acknowledge(detachments uint64) {
 	for len(s.detached) > 0 && s.acknowledged < detachments {
 		s.acknowledged++
@@ -53,6 +59,7 @@ type sessions struct {
 	byID map[lease.SessionID]*session
 }
 
+// open creates a session. It also deletes those that have expired.
 func (t *sessions) open(req lease.OpenSessionRequest, now lease.Instant) lease.SessionResult {
 	maps.DeleteFunc(t.byID, func(_ lease.SessionID, s *session) bool { return s.Until <= now })
 	t.last++
@@ -116,7 +123,7 @@ func (m *Memory) RenewSession(ctx context.Context, req lease.RenewSessionRequest
 
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	now := m.tickLocked()
+	now := m.tickLocked() // also removes the expired leases from m.events.expiries
 	s := m.sessions.live(req.Session, req.Owner, now)
 	if s == nil {
 		return lease.SessionResult{}, &lease.SessionLostError{Session: req.Session}
@@ -124,6 +131,8 @@ func (m *Memory) RenewSession(ctx context.Context, req lease.RenewSessionRequest
 
 	s.acknowledge(req.Acknowledged)
 	result := s.renew(now)
+	// Extend the attached leases. A session has no list of them, so search m.events.expiries, which has the expiry
+	// of every unexpired lease, and has to stay sorted.
 	for i, e := range m.events.expiries {
 		if r := &m.keys[e.key].record; r.Session == s.ID && r.LeaseUntil < s.Until {
 			r.LeaseUntil = s.Until

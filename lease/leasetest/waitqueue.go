@@ -14,6 +14,9 @@ import (
 // position. No goroutine watches for expiries: the waiting calls check periodically, and whichever finds the
 // key free grants it to the first waiter.
 
+// anyOwner makes firstWaiterLocked consider all waiters.
+const anyOwner = ""
+
 // waiter is an entry in a key's wait queue.
 type waiter struct {
 	mutation lease.Mutation
@@ -27,14 +30,18 @@ type waitingCall struct {
 	end     time.Time // when the call times out
 	done    chan struct{}
 	outcome lease.Outcome
-	// sentAt is a reading of the request's clock from before the grant, or 0 without a clock.
+	// sentAt becomes [lease.Result.SentAt], from which the holder counts its lease. It must precede the grant, and
+	// is refreshed while the call waits, so that the wait does not use up the lease. It is 0 if the request has no
+	// clock.
 	sentAt time.Duration
 }
 
-// recheck is how often a waiting call polls the clock, which may be a manual one.
-const recheck = 100 * time.Millisecond
+// clockPollInterval is how often a waiting call or a watch reads the store's clock. A timer for the expiry would not do,
+// because a test can advance that clock at any time.
+const clockPollInterval = 100 * time.Millisecond
 
-// wait implements a waiting acquire.
+// wait implements a waiting acquire. It first lets earlier waiters have the key if it is free. It then tries an
+// ordinary acquire, and joins the queue if the key is held.
 func (m *Memory) wait(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
 	if err := req.Validate(); err != nil {
 		return lease.Result{}, err
@@ -49,10 +56,10 @@ func (m *Memory) wait(ctx context.Context, req lease.AcquireRequest) (lease.Resu
 	}
 
 	m.mu.Lock()
-	m.serveLocked(req.Key)
-	s := m.stepLocked()
+	m.grantIfFreeLocked(req.Key)
+	s := m.beginEntryLocked()
 	outcome := m.decideLocked(s, req.Mutation())
-	held, rejected := outcome.Err.(*lease.HeldError)
+	heldErr, rejected := outcome.Err.(*lease.HeldError)
 	if !rejected {
 		m.mu.Unlock()
 		outcome.Result.SentAt = call.sentAt
@@ -60,13 +67,13 @@ func (m *Memory) wait(ctx context.Context, req lease.AcquireRequest) (lease.Resu
 	}
 	w := m.joinLocked(req.Mutation(), call)
 	m.mu.Unlock()
-	return m.awaitGrant(req, w, call, held)
+	return m.awaitGrant(req, w, call, heldErr)
 }
 
-// awaitGrant keeps call, of the waiter w, in the queue until it is granted, canceled or timed out. held is
-// the latest rejection. Each round grants the key if it has expired, and otherwise refreshes held.
+// awaitGrant keeps call, of the waiter w, in the queue until it is granted, canceled or timed out. heldErr is
+// the latest rejection. Each round grants the key if it has expired, and otherwise refreshes heldErr.
 func (m *Memory) awaitGrant(
-	req lease.AcquireRequest, w *waiter, call *waitingCall, held *lease.HeldError,
+	req lease.AcquireRequest, w *waiter, call *waitingCall, heldErr *lease.HeldError,
 ) (lease.Result, error) {
 	ctx := call.ctx
 	for {
@@ -74,12 +81,12 @@ func (m *Memory) awaitGrant(
 		if req.Clock != nil {
 			call.sentAt = req.Clock.Monotonic()
 		}
-		m.serveLocked(req.Key)
-		over := !time.Now().Before(call.end)
+		m.grantIfFreeLocked(req.Key)
+		timedOut := !time.Now().Before(call.end)
 		if w.call == call { // otherwise a retry has taken over the waiter
-			held = m.heldLocked(w)
-			if over || ctx.Err() != nil {
-				m.detachLocked(w)
+			heldErr = m.heldErrorLocked(w)
+			if timedOut || ctx.Err() != nil {
+				m.endCallLocked(w)
 			}
 		}
 		m.mu.Unlock()
@@ -92,16 +99,16 @@ func (m *Memory) awaitGrant(
 
 		switch {
 		case ctx.Err() != nil:
-			return lease.Result{}, fmt.Errorf("%w: %w", held, context.Cause(ctx))
-		case over:
-			return lease.Result{}, held
+			return lease.Result{}, fmt.Errorf("%w: %w", heldErr, context.Cause(ctx))
+		case timedOut:
+			return lease.Result{}, heldErr
 		}
 
 		if req.OnAttempt != nil {
-			req.OnAttempt(held)
+			req.OnAttempt(heldErr)
 		}
-		untilExpiry := max(held.Remaining, time.Millisecond)
-		call.sleep(min(time.Until(call.end), untilExpiry, recheck))
+		untilExpiry := max(heldErr.Remaining, time.Millisecond)
+		call.sleep(min(time.Until(call.end), untilExpiry, clockPollInterval))
 	}
 }
 
@@ -116,10 +123,10 @@ func (c *waitingCall) sleep(d time.Duration) {
 	}
 }
 
-// stepLocked begins a new log entry, and returns its time.
-func (m *Memory) stepLocked() step {
+// beginEntryLocked begins a new log entry, and returns its time.
+func (m *Memory) beginEntryLocked() entryTime {
 	m.index++
-	return step{now: m.nowLocked(), wall: m.clock.Wall()}
+	return entryTime{now: m.nowLocked(), wall: m.clock.Wall()}
 }
 
 // joinLocked enqueues the request. A retry keeps its position and ends the previous call.
@@ -130,7 +137,7 @@ func (m *Memory) joinLocked(mutation lease.Mutation, call *waitingCall) *waiter 
 			continue
 		}
 		if w.call != nil {
-			w.call.outcome.Err = m.heldLocked(w)
+			w.call.outcome.Err = m.heldErrorLocked(w)
 			close(w.call.done)
 		}
 		w.mutation = mutation
@@ -142,13 +149,13 @@ func (m *Memory) joinLocked(mutation lease.Mutation, call *waitingCall) *waiter 
 	return w
 }
 
-// detachLocked ends w's call. w keeps its position only if it has a request ID and was not
-// canceled.
-func (m *Memory) detachLocked(w *waiter) {
-	gone := w.call.ctx.Err() != nil
+// endCallLocked separates w from its call, which has timed out or was canceled. After a timeout, a waiter with a
+// request ID keeps its position for up to a quarter of its TTL, so that a retry can resume it.
+func (m *Memory) endCallLocked(w *waiter) {
+	canceled := w.call.ctx.Err() != nil
 	w.call = nil
 	w.until = time.Now().Add(lease.MaxPollFor(w.mutation.TTL))
-	if gone || w.mutation.RequestID == "" {
+	if canceled || w.mutation.RequestID == "" {
 		m.leaveLocked(w)
 	}
 }
@@ -161,8 +168,8 @@ func (m *Memory) leaveLocked(w *waiter) {
 	}
 }
 
-// heldLocked is the rejection of w, which is in the queue.
-func (m *Memory) heldLocked(w *waiter) *lease.HeldError {
+// heldErrorLocked is the rejection of w, which is in the queue.
+func (m *Memory) heldErrorLocked(w *waiter) *lease.HeldError {
 	result := resultAt(m.keys[w.mutation.Key].record, m.nowLocked())
 	return &lease.HeldError{
 		Record:        result.Record,
@@ -171,11 +178,11 @@ func (m *Memory) heldLocked(w *waiter) *lease.HeldError {
 	}
 }
 
-// headLocked returns the first waiter with an active call, or nil. A non-empty owner must match. On the
-// way, it removes the waiters that have been without a call for too long.
-func (m *Memory) headLocked(key, owner string) *waiter {
+// firstWaiterLocked returns the first waiter of owner that has an active call, or nil. On the way, it removes the waiters
+// that have been without a call for too long.
+func (m *Memory) firstWaiterLocked(key, owner string) *waiter {
 	for _, w := range slices.Clone(m.waitQueues[key]) {
-		ownerMatches := owner == "" || w.mutation.Owner == owner
+		ownerMatches := owner == anyOwner || w.mutation.Owner == owner
 		switch {
 		case w.call == nil && !time.Now().Before(w.until):
 			m.leaveLocked(w)
@@ -186,20 +193,20 @@ func (m *Memory) headLocked(key, owner string) *waiter {
 	return nil
 }
 
-// serveLocked grants a free key to its first waiter.
-func (m *Memory) serveLocked(key string) {
+// grantIfFreeLocked grants a free key to its first waiter.
+func (m *Memory) grantIfFreeLocked(key string) {
 	state := m.keys[key]
 	if state == nil || !state.record.ExpiredAt(m.nowLocked()) {
 		return
 	}
-	if w := m.headLocked(key, ""); w != nil {
-		s := m.stepLocked()
+	if w := m.firstWaiterLocked(key, anyOwner); w != nil {
+		s := m.beginEntryLocked()
 		m.grantLocked(s, w)
 	}
 }
 
 // grantLocked applies w's acquire and completes its call.
-func (m *Memory) grantLocked(s step, w *waiter) {
+func (m *Memory) grantLocked(s entryTime, w *waiter) {
 	w.call.outcome = m.decideLocked(s, w.mutation)
 	w.call.outcome.Result.SentAt = w.call.sentAt
 	close(w.call.done)
@@ -217,15 +224,17 @@ func (m *Memory) releaseTo(ctx context.Context, req lease.ReleaseRequest) (lease
 
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.serveLocked(req.Key)
-	w := m.headLocked(req.Key, req.To)
+	m.grantIfFreeLocked(req.Key)
+	w := m.firstWaiterLocked(req.Key, req.To)
+	// Only the owner of an unexpired lease is told that the recipient is not waiting. Any other caller gets the
+	// result of an ordinary release.
 	state := m.keys[req.Key]
 	isOwner := state != nil && state.record.Owner == req.Owner && state.record.Epoch == req.Epoch
 	if w == nil && isOwner && !state.record.ExpiredAt(m.nowLocked()) {
 		return lease.Result{}, &lease.NotWaitingError{Key: req.Key, Owner: req.To}
 	}
 
-	s := m.stepLocked()
+	s := m.beginEntryLocked()
 	outcome := m.decideLocked(s, req.Mutation())
 	if outcome.Err == nil && w != nil {
 		m.grantLocked(s, w)
