@@ -13,7 +13,8 @@ import (
 	"golang.org/x/tools/go/gcexportdata"
 )
 
-// A baseline is a zip archive of export data. Each entry is named by an import path and this suffix.
+// A baseline records the released API. It is a zip archive of export data, the compiler's description of what a
+// package exports. Each entry is named by an import path and this suffix.
 const suffix = ".export"
 
 func writeBaseline(path string, pkgs []*types.Package) error {

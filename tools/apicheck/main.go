@@ -39,6 +39,7 @@ func main() {
 	}
 }
 
+// isPublic reports whether the compatibility guarantee covers p.
 func isPublic(p *packages.Package) bool {
 	unstable := []string{
 		module + "/api", module + "/fsm", module + "/raftnet", module + "/node", module + "/proxy",
@@ -73,6 +74,7 @@ func load(dirs []string) ([]*types.Package, error) {
 	return public, nil
 }
 
+// check returns an error that lists the incompatible changes from the baseline file to current.
 func check(baseline string, current []*types.Package) error {
 	released, err := readBaseline(baseline)
 	if err != nil {

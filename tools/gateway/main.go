@@ -37,6 +37,8 @@ func main() {
 	}
 }
 
+// run follows the protocol of a protoc plugin: it reads a request from standard input, and writes the generated
+// files to standard output.
 func run() error {
 	in, err := io.ReadAll(os.Stdin)
 	if err != nil {
@@ -55,6 +57,8 @@ func run() error {
 		}
 	}
 
+	// The gateway goes into package web, not next to the messages. "standalone" makes it import them, and its
+	// package clause is replaced below.
 	request.Parameter = new("standalone=true,omit_package_doc=true")
 	code, err := generate("protoc-gen-grpc-gateway", request)
 	if err != nil {

@@ -40,7 +40,8 @@ func document() *options.Document {
 			},
 		},
 		Components: &options.Components{SecuritySchemes: schemes},
-		Security:   []*options.SecurityRequirement{requirement(), requirement("certificate"), requirement("token")},
+		// These are alternatives. The empty one means that a cluster may need no authentication.
+		Security: []*options.SecurityRequirement{requirement(), requirement("certificate"), requirement("token")},
 	}
 }
 
@@ -53,13 +54,14 @@ func finishDocument(document string) (string, error) {
 	if err := useEvents(d); err != nil {
 		return "", err
 	}
-	// Package web removes this field, because HTTP has it in a header.
+	// Over HTTP, the server sends the applied index in a header, and omits it from the body.
 	delete(objectAt(d, "components", "schemas", "Leader", "properties"), "applied_index")
 	text, err := json.MarshalIndent(d, "", "  ")
 	return string(text) + "\n", err
 }
 
-// useEvents replaces the JSON streams in the document d with server-sent events.
+// useEvents corrects the description of streaming responses in the document d. The generator describes them as
+// JSON with the title "Stream result of MESSAGE", but the server sends server-sent events.
 func useEvents(d map[string]any) error {
 	for path, item := range objectAt(d, "paths") {
 		for _, operation := range objectAt(item) {

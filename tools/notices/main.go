@@ -58,6 +58,7 @@ func run(commandDirs []string) error {
 
 // linkedModules returns one line per linked package: its module's name, a tab and its directory.
 func linkedModules(commandDir string) ([]string, error) {
+	// The standard library counts as a module named std. Packages of leasenode itself print nothing.
 	const format = "{{if .Standard}}std\t{{.Root}}" +
 		"{{else if not .Module.Main}}{{with .Module}}{{.Path}}@{{.Version}}\t{{.Dir}}{{end}}{{end}}"
 	var modules []string

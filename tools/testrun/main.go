@@ -41,6 +41,8 @@ func main() {
 	}
 }
 
+// run runs the tests, prints a summary, and checks the skipped tests against the rules of c.target. A rule either
+// allows a test to skip itself, or excludes it from the run.
 func run(c config, out io.Writer) error {
 	rules, err := readRules(c.rulesFile)
 	if err != nil {
@@ -53,26 +55,26 @@ func run(c config, out io.Writer) error {
 		return err
 	}
 
-	r := newReport(out)
-	err = execute(command, r)
+	results := newReport(out)
+	err = execute(command, results)
 	for _, rule := range rules {
-		if slices.ContainsFunc(r.skipped, rule.allows) {
+		if slices.ContainsFunc(results.skipped, rule.allows) {
 			fmt.Fprintf(out, "skip\t%s: %s\n", rule.test, rule.reason)
 		}
 	}
 
-	fmt.Fprintf(out, "%d passed, %d failed, %d skipped\n", r.passed, r.failed, len(r.skipped))
-	if err == nil && r.passed == 0 {
+	fmt.Fprintf(out, "%d passed, %d failed, %d skipped\n", results.passed, results.failed, len(results.skipped))
+	if err == nil && results.passed == 0 {
 		err = errors.New("no tests ran")
 	}
 	if c.deferFile != "" {
-		return errors.Join(err, writeDeferred(c.deferFile, r.skipped))
+		return errors.Join(err, writeDeferred(c.deferFile, results.skipped))
 	}
 
-	for _, id := range r.skipped {
+	for _, id := range results.skipped {
 		if !slices.ContainsFunc(rules, func(r rule) bool { return r.allows(id) }) {
 			err = errors.Join(err, fmt.Errorf("%s in %s was skipped but is not listed in %s:\n%s",
-				id.Test, id.Package, c.rulesFile, r.skipOutput[id]))
+				id.Test, id.Package, c.rulesFile, results.skipOutput[id]))
 		}
 	}
 	return err
@@ -104,6 +106,7 @@ func (c config) commandLine(rules []rule) ([]string, error) {
 	return slices.Concat(c.command[:2], args, c.command[2:]), nil
 }
 
+// execute runs the command, and feeds its JSON output to r.
 func execute(command []string, r *report) error {
 	cmd := exec.Command(command[0], command[1:]...)
 	cmd.Stderr = os.Stderr

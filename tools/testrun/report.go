@@ -35,6 +35,7 @@ func newReport(out io.Writer) *report {
 	return &report{out: out, running: map[string]map[string][]byte{}, skipOutput: map[testID][]byte{}}
 }
 
+// read processes events until their end. It prints lines that are not JSON unchanged.
 func (r *report) read(events io.Reader) error {
 	lines := bufio.NewReader(events)
 	for {
@@ -53,6 +54,7 @@ func (r *report) read(events io.Reader) error {
 	}
 }
 
+// add processes one event. A test's output is held back until its result is known, and printed only if it fails.
 func (r *report) add(e event) {
 	switch e.Action {
 	case "build-output":
@@ -102,7 +104,7 @@ func (r *report) finishPackage(e event) {
 				fmt.Fprintf(r.out, "=== UNFINISHED %s %s\n%s", e.Package, test, tests[test])
 			}
 		}
-		fmt.Fprintf(r.out, "%s", tests[""])
+		fmt.Fprintf(r.out, "%s", tests[""]) // the output that belongs to no test
 	}
 	delete(r.running, e.Package)
 }

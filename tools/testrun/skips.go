@@ -10,11 +10,11 @@ import (
 
 // The actions of a rule.
 const (
-	allow   = "allow"
-	exclude = "exclude"
+	allow   = "allow"   // the test may skip itself
+	exclude = "exclude" // the test is not run
 )
 
-// rule is one entry of the rules file.
+// rule is one line of the rules file: "TARGET ACTION TEST REASON". TARGET is the make target to which it applies.
 type rule struct{ target, action, test, reason string }
 
 func (r rule) allows(id testID) bool { return r.action == allow && r.test == id.Test }
