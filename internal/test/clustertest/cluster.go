@@ -39,14 +39,14 @@ type Cluster struct {
 	// Command, unless it is nil, replaces the command of a node.
 	Command func(node int) proccluster.Command
 
-	ports *portblock.Block
-	runs  proccluster.Cluster
+	ports     *portblock.Block
+	processes proccluster.Cluster // the latest of each node; nil for one that has never been started
 }
 
 // New returns a cluster of n stopped nodes.
 func New(t *testing.T, binary string, n int) *Cluster {
 	t.Helper()
-	c := &Cluster{T: t, Binary: binary, ports: porttest.Claim(t), runs: make(proccluster.Cluster, n)}
+	c := &Cluster{T: t, Binary: binary, ports: porttest.Claim(t), processes: make(proccluster.Cluster, n)}
 	logs := t.TempDir()
 	for k := range n {
 		id := proccluster.NodeID(k)
@@ -61,7 +61,7 @@ func New(t *testing.T, binary string, n int) *Cluster {
 
 	c.Peers = proccluster.ClusterFlag(c.Nodes)
 	t.Cleanup(func() {
-		for k, run := range c.runs {
+		for k, run := range c.processes {
 			if run != nil && t.Failed() { // before any node is killed
 				t.Logf("last log lines of %s:\n%s", c.Nodes[k].ID, run.LastLines(30))
 			}
@@ -113,14 +113,14 @@ func (c *Cluster) Start(node int) *proccluster.Process {
 	if err != nil {
 		c.T.Fatal(err)
 	}
-	c.runs[node] = run
+	c.processes[node] = run
 	return run
 }
 
 // StartAll starts all nodes. If none has run before, it also initializes the cluster.
 func (c *Cluster) StartAll() {
 	c.T.Helper()
-	first := !slices.ContainsFunc(c.runs, func(run *proccluster.Process) bool { return run != nil })
+	first := !slices.ContainsFunc(c.processes, func(run *proccluster.Process) bool { return run != nil })
 	for node := range c.Nodes {
 		c.Start(node)
 	}
@@ -129,14 +129,15 @@ func (c *Cluster) StartAll() {
 	}
 }
 
-// Init initializes a cluster of nodes, or of all if none is given. It fails if any node exits.
+// Init bootstraps the cluster, as "leasenode init" does, through a client of the given nodes, or of all if none is
+// given. It fails if any node exits.
 func (c *Cluster) Init(nodes ...int) {
 	c.T.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), Timeout)
 	defer cancel()
 	client := c.Dial(nodes...)
 	defer func() { _ = client.Close() }()
-	if err := c.runs.Init(ctx, client); err != nil {
+	if err := c.processes.Init(ctx, client); err != nil {
 		c.T.Fatal(err)
 	}
 }
@@ -144,7 +145,7 @@ func (c *Cluster) Init(nodes ...int) {
 // Restart stops a node, if it runs, starts it, and waits until it is healthy.
 func (c *Cluster) Restart(node int) {
 	c.T.Helper()
-	if err := c.runs[node].Stop(Timeout); err != nil {
+	if err := c.processes[node].Stop(Timeout); err != nil {
 		c.T.Fatal(err)
 	}
 
@@ -165,12 +166,12 @@ func (c *Cluster) Restart(node int) {
 }
 
 // Run returns the latest process of a node.
-func (c *Cluster) Run(node int) *proccluster.Process { return c.runs[node] }
+func (c *Cluster) Run(node int) *proccluster.Process { return c.processes[node] }
 
 // Signal sends a signal to a node.
 func (c *Cluster) Signal(node int, s syscall.Signal) {
 	c.T.Helper()
-	if err := c.runs[node].Signal(s); err != nil {
+	if err := c.processes[node].Signal(s); err != nil {
 		c.T.Fatal(err)
 	}
 }
@@ -178,7 +179,7 @@ func (c *Cluster) Signal(node int, s syscall.Signal) {
 // Kill kills a node if it is running, and waits for it to exit.
 func (c *Cluster) Kill(node int) {
 	c.T.Helper()
-	if run := c.runs[node]; run != nil {
+	if run := c.processes[node]; run != nil {
 		if err := run.Kill(); err != nil {
 			c.T.Error(err)
 		}
@@ -188,7 +189,7 @@ func (c *Cluster) Kill(node int) {
 // KillAll kills all nodes at once.
 func (c *Cluster) KillAll() {
 	c.T.Helper()
-	if err := c.runs.Kill(); err != nil {
+	if err := c.processes.Kill(); err != nil {
 		c.T.Error(err)
 	}
 }
@@ -196,7 +197,7 @@ func (c *Cluster) KillAll() {
 // AwaitExit waits for a node to exit, and returns its exit code and output.
 func (c *Cluster) AwaitExit(node int) (code int, output string) {
 	c.T.Helper()
-	run := c.runs[node]
+	run := c.processes[node]
 	select {
 	case <-run.Done():
 	case <-time.After(Timeout):
@@ -245,7 +246,7 @@ func serves(ctx context.Context, client *client.Client) bool {
 // Leader waits for a leader that serves, and returns it.
 func (c *Cluster) Leader() int {
 	c.T.Helper()
-	leader := -1
+	leader := -1 // not found yet
 	client := c.Dial()
 	c.Eventually("a leader serves", func(ctx context.Context) bool {
 		if !serves(ctx, client) {
@@ -264,10 +265,12 @@ func (c *Cluster) Leader() int {
 
 // AwaitAgreement waits until all nodes have applied every entry that any of them had applied before
 // the call, and have reported a digest at the same log index. Different digests fail the test.
+//
+// A digest is a hash of a node's replicated state, so equal digests at one index mean that the nodes agree.
 func (c *Cluster) AwaitAgreement() {
 	c.T.Helper()
 	client := c.Dial()
-	var target uint64 // the highest applied index in the first complete status
+	var target uint64 // the index that all nodes must reach; 0 until a status has a digest from every node
 	c.Eventually("all nodes have the same state", func(ctx context.Context) bool {
 		status, err := client.Status(ctx)
 		if err != nil || len(status.Digests) != len(c.Nodes) {

@@ -29,7 +29,8 @@ type Issuer struct {
 	URL string
 	// Policy is the "issuers" section of a policy that trusts the issuer.
 	Policy string
-	// Hangs leaves requests without a response. Fails responds with an error that quotes their token.
+	// While Hangs is set, requests get no response. While Fails is set, they get an error that quotes their bearer
+	// token, so that a test can check that the token does not leak.
 	Hangs, Fails atomic.Bool
 	// Fetches counts the requests for the key.
 	Fetches atomic.Int64
@@ -65,6 +66,7 @@ func (i *Issuer) check(err error) {
 	}
 }
 
+// serve serves the public key at /keys, and the discovery document, which points there, at any other path.
 func (i *Issuer) serve(w http.ResponseWriter, r *http.Request) {
 	authorization := r.Header.Get("Authorization")
 	switch {
@@ -121,7 +123,8 @@ func (i *Issuer) Sign(claims jwt.Claims, algorithm jose.SignatureAlgorithm, key 
 	return token
 }
 
-// Project returns a file whose token is replaced five times per lifetime until the test ends.
+// Project imitates a projected service account token of Kubernetes. It returns the path of a file with a valid
+// token, which it replaces five times per lifetime until the test ends.
 func (i *Issuer) Project(subject string, lifetime time.Duration) (path string) {
 	path = filepath.Join(i.t.TempDir(), "token")
 	replace := func() {

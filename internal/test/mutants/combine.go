@@ -28,7 +28,7 @@ const Selector = "MUTANT"
 // It also returns the names of the mutants that it left out because they edit more than function
 // bodies. Those need [Mutant.Overlay].
 func Combine(mutants []Mutant, root, dir string) (overlay string, separate []string, err error) {
-	branches := map[function]string{}
+	branches := map[function]string{} // the if statements to insert, of all mutants
 	for _, m := range mutants {
 		own, err := m.branches(root)
 		if err != nil {
@@ -59,7 +59,7 @@ func insertBranches(branches map[function]string, root string) (map[string]strin
 	files := map[string]string{}
 	for _, f := range lastFirst {
 		text := files[f.file]
-		if text == "" {
+		if text == "" { // the first insertion into this file
 			raw, err := os.ReadFile(filepath.Join(root, f.file))
 			if err != nil {
 				return nil, err
@@ -77,7 +77,7 @@ func insertBranches(branches map[function]string, root string) (map[string]strin
 // function locates the start of a function's statements.
 type function struct {
 	pkg, file string
-	offset    int
+	offset    int // in bytes, just after the opening brace
 }
 
 // branches returns the statement to insert into each function that m edits, or nil if m also edits
@@ -101,10 +101,14 @@ func (m Mutant) branches(root string) (map[function]string, error) {
 		}
 
 		edited, editedRest, err := splitBodies(file, text)
-		if err != nil || rest != editedRest {
+		if err != nil {
 			return nil, err
 		}
+		if rest != editedRest {
+			return nil, nil // m edits something outside the function bodies
+		}
 
+		// Both versions have the same functions in the same order, so compare them pairwise.
 		for i, b := range edited {
 			if b.call != original[i].call {
 				branches[original[i].function] = fmt.Sprintf("if activeMutant == %q { %s };", m.Name, b.call)
@@ -114,8 +118,9 @@ func (m Mutant) branches(root string) (map[function]string, error) {
 	return branches, nil
 }
 
-// body is a function's body as statements that run it in a closure and return. The closure gives
-// labels and named results their own scope.
+// body is a function's body, rewritten so that it can be inserted into a branch. For "func f(x int) int { … }",
+// call is "return func() int { … }()". The closure keeps the labels and named results of the inserted copy from
+// clashing with those of the original.
 type body struct {
 	function
 	call string
@@ -131,7 +136,7 @@ func splitBodies(file, text string) ([]body, string, error) {
 	between := func(from, to token.Pos) string { return text[from-parsed.FileStart : to-parsed.FileStart] }
 	var bodies []body
 	var rest strings.Builder
-	last := parsed.FileStart
+	previousEnd := parsed.FileStart
 	for _, decl := range parsed.Decls {
 		f, ok := decl.(*ast.FuncDecl)
 		if !ok || f.Body == nil {
@@ -144,8 +149,8 @@ func splitBodies(file, text string) ([]body, string, error) {
 		start := function{pkg: parsed.Name.Name, file: file, offset: int(f.Body.Lbrace-parsed.FileStart) + 1}
 		resultsAndBody := between(f.Type.Params.End(), f.End())
 		bodies = append(bodies, body{function: start, call: fmt.Sprintf(format, resultsAndBody)})
-		rest.WriteString(between(last, f.Body.Lbrace))
-		last = f.End()
+		rest.WriteString(between(previousEnd, f.Body.Lbrace))
+		previousEnd = f.End()
 	}
-	return bodies, rest.String() + between(last, parsed.FileEnd), nil
+	return bodies, rest.String() + between(previousEnd, parsed.FileEnd), nil
 }

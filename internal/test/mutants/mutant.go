@@ -18,7 +18,8 @@ type Mutant struct {
 	Package string
 	// Test is the test that must fail, such as a simulation scenario or [Seeds].
 	Test string
-	// Check, if set, is the checker that must fail. Other failures do not count.
+	// Check, if set, names the one of the simulation's checkers that must report the failure. Other failures do
+	// not count.
 	Check string
 }
 
@@ -66,6 +67,8 @@ func (m Mutant) apply(root string) (map[string]string, error) {
 	return changed, nil
 }
 
+// writeOverlay writes the changed files to dir, with the JSON file that tells the go command to compile them in
+// place of the originals under root. It returns the path of that file.
 func writeOverlay(changed map[string]string, root, dir string) (string, error) {
 	replace := map[string]string{}
 	for file, text := range changed {

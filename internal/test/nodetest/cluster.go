@@ -74,8 +74,8 @@ func New(t testing.TB, n int, configure func(i int, cfg *node.Config, deps *node
 	return c
 }
 
-// Reserve reserves a loopback address for the first node that listens on it. It stays reserved
-// while that node is down.
+// Reserve returns a loopback address that no other test uses. It listens there immediately, and hands the listener
+// to the first node that asks for that address. The port stays reserved while that node is down.
 func (c *Cluster) Reserve() string {
 	c.t.Helper()
 	c.mu.Lock()
@@ -92,6 +92,8 @@ func (c *Cluster) Reserve() string {
 	return addrs[0]
 }
 
+// listen is the nodes' replacement for net.Listen. It returns the listener from Reserve the first time, and a new
+// one after a restart.
 func (c *Cluster) listen(addr string) (net.Listener, error) {
 	c.mu.Lock()
 	ln := c.listeners[addr]
@@ -121,19 +123,22 @@ func (c *Cluster) Config(i int) node.Config {
 	return cfg
 }
 
-// Open opens node i, which the caller has to close.
+// Open starts node i, and waits until it has entered the cluster. Unlike with [Cluster.Start], the caller has to
+// close the node.
 func (c *Cluster) Open(ctx context.Context, i int) (*node.Node, error) {
 	cfg := c.Config(i)
 	deps := node.SystemDeps(hclog.NewNullLogger())
 	deps.Listen = c.listen
-	// A leader stays until the test stops it. The nodes of many tests share the threads of one process,
-	// where on a busy machine a response can wait for a second.
+	// Followers normally replace a leader after a short silence. Here, the nodes of many tests share one process,
+	// and on a busy machine a response can take a second. Tolerate a longer silence, so that the leader changes
+	// only when the test wants it to.
 	deps.Tuning.MinSilence = deps.Tuning.ElectionTimeout
 	c.configure(i, &cfg, &deps)
 	n, err := node.Start(ctx, cfg, deps)
 	if err != nil {
 		return nil, err
 	}
+	// In a new cluster, Enter blocks until some node is told to initialize the cluster. Node 0 gets that request.
 	if i == 0 && !c.ManualInit && !c.initialized.Load() {
 		stopInit := initInBackground(ctx, n)
 		defer stopInit()
@@ -262,8 +267,9 @@ func (c *Cluster) Client(nodes []int, options ...client.Option) *client.Client {
 	return dialed
 }
 
-// Dial is [client.Dial] with a long hedge delay. On a busy machine, the default would duplicate
-// requests, and so the events, log entries, metrics and spans that tests count.
+// Dial is [client.Dial] with a long hedge delay, the time after which a client sends a second copy of an
+// unanswered request. On a busy machine, the default would cause such copies, and they would distort the events,
+// log entries, metrics and spans that tests count.
 func Dial(endpoints []string, options ...client.Option) (*client.Client, error) {
 	return client.Dial(endpoints, append([]client.Option{client.WithHedgeDelay(10 * time.Second)}, options...)...)
 }

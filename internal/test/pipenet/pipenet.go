@@ -1,4 +1,5 @@
-// Package pipenet is a network in memory, on which servers and clients can run on the fake clock of a bubble.
+// Package pipenet is a network in memory, on which servers and clients can run on the fake clock of
+// testing/synctest.
 package pipenet
 
 import (
@@ -40,7 +41,7 @@ func (n *Network) Dial(ctx context.Context, _, address string) (net.Conn, error)
 
 type listener struct {
 	conns chan net.Conn
-	open  context.Context
+	open  context.Context // canceled by Close
 	close context.CancelFunc
 }
 

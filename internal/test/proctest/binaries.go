@@ -26,7 +26,8 @@ type Binaries struct {
 // Leasenode returns the path of the leasenode binary.
 func (p *Binaries) Leasenode(t testing.TB) string { return p.path(t, "cmd/leasenode") }
 
-// Chaosnode returns the path of the chaos harness, whose serve command runs a chaosnode.
+// Chaosnode returns the path of the chaos harness. Its serve command runs a chaosnode: a node into which a test
+// can inject faults.
 func (p *Binaries) Chaosnode(t testing.TB) string { return p.path(t, "jepsen-like") }
 
 // Example returns the path of the chaos harness's example workload.
@@ -42,6 +43,7 @@ func (p *Binaries) Remove() error {
 	return os.RemoveAll(p.dir)
 }
 
+// path returns the binary of the main package pkg, and remembers it for later calls.
 func (p *Binaries) path(t testing.TB, pkg string) string {
 	t.Helper()
 	p.mu.Lock()
@@ -50,7 +52,7 @@ func (p *Binaries) path(t testing.TB, pkg string) string {
 	if path, ok := p.paths[pkg]; ok {
 		return path
 	}
-	path, err := p.find(pkg)
+	path, err := p.findOrBuild(pkg)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -61,7 +63,8 @@ func (p *Binaries) path(t testing.TB, pkg string) string {
 	return path
 }
 
-func (p *Binaries) find(pkg string) (string, error) {
+// findOrBuild returns the prebuilt binary if [DirEnv] is set, and otherwise builds one in p.dir.
+func (p *Binaries) findOrBuild(pkg string) (string, error) {
 	if dir := os.Getenv(DirEnv); dir != "" {
 		path := filepath.Join(dir, filepath.Base(pkg))
 		// The Stat call also makes the go command's test cache depend on the binary.

@@ -93,6 +93,7 @@ func (s *Server) configure(dir string) ([]string, error) {
 		return nil, err
 	}
 
+	// One weed process runs several servers. Each needs ports of its own, so that tests can run in parallel.
 	portFlags := []string{
 		"-s3.port", "-s3.port.grpc", "-s3.port.iceberg", "-master.port", "-master.port.grpc",
 		"-volume.port", "-volume.port.grpc", "-filer.port", "-filer.port.grpc",
@@ -103,7 +104,7 @@ func (s *Server) configure(dir string) ([]string, error) {
 		return nil, err
 	}
 
-	s.URL = "http://" + addrs[0]
+	s.URL = "http://" + addrs[0] // that of -s3.port
 	args := []string{
 		"server",
 		"-dir", dir,
@@ -127,7 +128,8 @@ func (s *Server) configure(dir string) ([]string, error) {
 // prepareBucket creates the bucket if necessary, and checks that it accepts objects.
 func (s *Server) prepareBucket(ctx context.Context) error {
 	client := s3.New(s.Client().Options(), func(o *s3.Options) { o.Retryer = aws.NopRetryer{} })
-	// The bucket may exist from an earlier attempt, so the upload decides.
+	// Start calls this repeatedly, so the bucket may already exist. The error matters only if the upload fails
+	// too.
 	_, createErr := client.CreateBucket(ctx, &s3.CreateBucketInput{Bucket: &s.Bucket})
 	// Unlike a bucket, an object needs the volume server, which starts independently.
 	key := aws.String("ready")
