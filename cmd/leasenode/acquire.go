@@ -51,7 +51,7 @@ it can claim the grant.`,
 	flags.DurationVar(&call.wait, "wait", 0, "how long to wait if the key is held")
 	flags.Var(attrs, "attr", "attribute to attach to the lease (repeatable)")
 	flags.StringVar(&call.req.RequestID, "request-id", "", "request ID of the attempt to retry")
-	required(cmd, "owner")
+	markRequired(cmd, "owner")
 
 	cmd.RunE = a.action(func(ctx context.Context, args []string) error {
 		call.req.Key = args[0]
@@ -61,8 +61,8 @@ it can claim the grant.`,
 	return cmd
 }
 
-// required marks flags as required.
-func required(cmd *cobra.Command, names ...string) {
+// markRequired marks flags as required, and says so in their help.
+func markRequired(cmd *cobra.Command, names ...string) {
 	for _, name := range names {
 		if err := cmd.MarkFlagRequired(name); err != nil {
 			panic(err) // a bug: the flag is not defined
@@ -72,14 +72,19 @@ func required(cmd *cobra.Command, names ...string) {
 }
 
 // acquireCall is one run of the acquire command.
+//
+// If the response to an acquire is lost, the client cannot tell whether it was granted the key. So each request
+// has a request ID, which the cluster stores with the grant. A retry with the same ID gets that grant again, or
+// LOST if the lease has ended in the meantime.
 type acquireCall struct {
 	app  *app
 	req  lease.AcquireRequest
 	wait time.Duration
 
-	ownID bool // the request ID was generated, not passed as a flag
+	generatedID bool // the request ID was generated, not passed as a flag
 }
 
+// run validates the flags, acquires the key, and prints the grant.
 func (q *acquireCall) run(ctx context.Context) error {
 	if q.wait < 0 {
 		return usagef("--wait must not be negative, got %v", q.wait)
@@ -89,11 +94,12 @@ func (q *acquireCall) run(ctx context.Context) error {
 	}
 	if q.req.RequestID == "" {
 		q.req.RequestID = rand.Text()
-		q.ownID = true
+		q.generatedID = true
 	}
 	return q.app.withCluster(func(c clusterClient) error {
 		if q.wait > 0 {
 			report := func(format string, args ...any) { q.app.notice("leasenode: "+format, args...) }
+			// Wrap the client, so that the user is told if the cluster stops responding during the wait.
 			waiter := q.app.newWaitingClient(c, q.req.Key, report)
 			defer waiter.outage.stop()
 			c = waiter
@@ -148,21 +154,26 @@ func (e *interruptedError) Unwrap() error { return e.err }
 // acquire retries until the key is granted, --wait expires or the error is permanent. Attempts
 // share a request ID, so a retry recovers a grant whose response was lost.
 func (q *acquireCall) acquire(ctx context.Context, c clusterClient) (lease.Result, error) {
-	end := time.Now().Add(q.wait)
+	deadline := time.Now().Add(q.wait)
 	q.req.OnAttempt = lease.WaitObserver(func(held lease.HeldError) {
 		q.app.notice("waiting: %q is %s", held.Record.Key, queuePosition(held))
 	})
 	var err error
 	for {
-		result, latest := q.attempt(ctx, c, time.Until(end))
-		err = lease.KeepUnknown(err, latest)
-		if err == nil || ctx.Err() != nil || !time.Now().Before(end) {
+		result, attemptErr := q.attempt(ctx, c, time.Until(deadline))
+		// If an earlier attempt may have been granted, and this one does not settle that, the outcome stays
+		// unknown.
+		err = lease.KeepUnknown(err, attemptErr)
+		if err == nil {
+			return result, nil
+		}
+		if ctx.Err() != nil || !time.Now().Before(deadline) {
 			return result, err
 		}
-		if !q.canRetry(latest) {
+		if !q.canRetry(attemptErr) {
 			return result, err
 		}
-		if lease.CodeOf(latest) == lease.CodeLost {
+		if lease.CodeOf(attemptErr) == lease.CodeLost {
 			// A previous attempt was granted, but the response was lost and the lease has ended. Its
 			// request ID cannot be reused.
 			q.req.RequestID = rand.Text()
@@ -171,7 +182,7 @@ func (q *acquireCall) acquire(ctx context.Context, c clusterClient) (lease.Resul
 		select {
 		case <-ctx.Done():
 			return result, err
-		case <-time.After(min(retryBackoff(err), time.Until(end))):
+		case <-time.After(min(retryBackoff(err), time.Until(deadline))):
 		}
 	}
 }
@@ -180,7 +191,7 @@ func (q *acquireCall) acquire(ctx context.Context, c clusterClient) (lease.Resul
 func (q *acquireCall) attempt(ctx context.Context, c clusterClient, left time.Duration) (lease.Result, error) {
 	req := q.req
 	req.Wait = min(max(left, 0), lease.MaxWait)
-	ctx, cancel := q.app.withTimeout(ctx, req.Wait)
+	ctx, cancel := q.app.withTimeoutPlus(ctx, req.Wait)
 	defer cancel()
 	result, err := c.Acquire(ctx, req)
 	return result, asUnknownOutcome(err)
@@ -191,7 +202,7 @@ func (q *acquireCall) canRetry(err error) bool {
 	switch code := lease.CodeOf(err); {
 	case code == lease.CodeHeld:
 		return true
-	case code == lease.CodeLost && q.ownID:
+	case code == lease.CodeLost && q.generatedID:
 		return true // with a new request ID
 	default:
 		return isUnavailable(err)

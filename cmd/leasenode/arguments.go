@@ -19,6 +19,8 @@ func oneKey(cmd *cobra.Command, args []string) error {
 	return arguments{what: "KEY", min: 1, max: 1}.check(cmd, args)
 }
 
+// noArguments rejects all positional arguments. If the first looks like a subcommand or a value for --prefix, it
+// suggests what the user may have meant.
 func noArguments(cmd *cobra.Command, args []string) error {
 	if len(args) == 0 {
 		return nil
@@ -57,7 +59,8 @@ func (a arguments) emptyAdvice() string {
 	return "provide a value"
 }
 
-// userMessage rewrites a cobra error with dashes before flag names.
+// userMessage rewrites cobra's error `required flag(s) "epoch", "owner" not set` as `missing required --epoch and
+// --owner`. It returns other errors unchanged.
 func userMessage(err error) error {
 	text := err.Error()
 	if names, ok := strings.CutPrefix(text, "required flag(s) "); ok {

@@ -55,6 +55,7 @@ func TestEmptyArguments(t *testing.T) {
 	}
 }
 
+// withEmpty splits a command line, and replaces each "_" with an empty argument.
 func withEmpty(line string) []string {
 	args := strings.Fields(line)
 	for i := range args {
@@ -78,6 +79,7 @@ func TestEmptyFlags(t *testing.T) {
 			if testing.Short() && seen[f.Name] > 0 && cmd.Root().PersistentFlags().Lookup(f.Name) == f {
 				return // the same flag for each command
 			}
+			// Build a command line with "x" for each required argument in the command's usage.
 			args := strings.Fields(cmd.CommandPath())[1:]
 			for _, word := range strings.Fields(cmd.Use)[1:] {
 				if word[0] == '[' || word[0] == '-' {
@@ -88,9 +90,9 @@ func TestEmptyFlags(t *testing.T) {
 			got := invocation{cluster: fakeCluster{}}.run(append(slices.Clone(args), "--"+f.Name+"=")...)
 			allowed := slices.Contains(canBeEmpty, f.Name)
 			seen[f.Name]++
-			assert.Equal(t, exitUsage, got.code, fmt.Sprint(args, " --", f.Name, ": code")) // others are missing
+			assert.Equal(t, exitUsage, got.code, fmt.Sprint(args, " --", f.Name, ": code")) // if the value is allowed, required flags are missing
 			rejected := strings.Contains(got.stderr, "--"+f.Name+" is empty (unset variable?): ") ||
-				strings.Contains(got.stderr, `invalid argument "" for "`) && strings.Contains(got.stderr, "--"+f.Name+`" flag`)
+				(strings.Contains(got.stderr, `invalid argument "" for "`) && strings.Contains(got.stderr, "--"+f.Name+`" flag`))
 			if rejected == allowed {
 				t.Errorf("%v --%s= printed %q, want an empty value allowed: %v", args, f.Name, got.stderr, allowed)
 			}

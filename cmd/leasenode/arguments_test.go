@@ -123,6 +123,7 @@ func TestUnavailableReads(t *testing.T) {
 func TestCompletionOfNodesAndOperations(t *testing.T) {
 	dir := t.TempDir()
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "cluster.json"), []byte(`{"nodes":3,"peer_port":7101}`), 0o600))
+	// Cobra ends its completions with a directive for the shell: 4 offers no file names, and 6 also adds no space.
 	const plain, noSpace = ":4\n", ":6\n"
 	assert.Equal(
 		t,

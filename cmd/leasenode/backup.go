@@ -17,6 +17,12 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file has the backup commands. Package backup reads, writes and verifies the files.
+//
+// A backup lacks whatever the old cluster granted after it was taken, so a restore takes two precautions. New
+// epochs start above a "base epoch", which is meant to exceed every epoch of the old cluster. And the new cluster
+// grants nothing during a "hold-off", in which the leases of the old cluster expire.
+
 func (a *app) backupCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "backup",
@@ -87,6 +93,7 @@ func (a *app) downloadBackup(ctx context.Context, c clusterClient, w io.Writer) 
 	}))
 }
 
+// writerFunc turns a function into an [io.Writer].
 type writerFunc func([]byte) (int, error)
 
 func (f writerFunc) Write(b []byte) (int, error) { return f(b) }
@@ -105,6 +112,7 @@ func (a *app) withIdleTimeout(ctx context.Context) (_ context.Context, progresse
 	return ctx, progressed, cancel
 }
 
+// checkKeep validates --keep for a backup that is saved to path.
 func checkKeep(path string, keep int) error {
 	switch {
 	case keep < 0:
@@ -120,35 +128,35 @@ func isDir(path string) bool {
 	return err == nil && info.IsDir()
 }
 
-// saveBackup saves the output of write and prints a summary. If path is a directory, it retains the
-// newest keep backups.
+// saveBackup has write produce a backup, stores it at path, and prints a summary. path is a file, a directory, or
+// "-" for standard output. In a directory, only the newest keep backups remain, or all if keep is 0.
 func (a *app) saveBackup(path string, keep int, write func(io.Writer) error) error {
 	var size atomic.Int64
-	counted := func(w io.Writer) error {
+	writeAndCount := func(w io.Writer) error {
 		return write(writerFunc(func(b []byte) (int, error) {
 			size.Add(int64(len(b)))
 			return w.Write(b)
 		}))
 	}
 	if path == "-" || a.isStdout(path) {
-		b, err := backup.Verify(a.stdout, counted)
+		summary, err := backup.Verify(a.stdout, writeAndCount) // checks the backup while it passes through
 		if err == nil {
-			a.notice("saved a backup of %d keys, %s", b.Keys, bytesText(size.Load()))
+			a.notice("saved a backup of %d keys, %s", summary.Keys, bytesText(size.Load()))
 		}
 		return err
 	}
 
-	var b backup.Summary
+	var summary backup.Summary
 	var err error
 	if isDir(path) {
-		path, b, err = backup.SaveIn(path, keep, counted)
+		path, summary, err = backup.SaveIn(path, keep, writeAndCount)
 	} else {
-		b, err = backup.Save(path, counted)
+		summary, err = backup.Save(path, writeAndCount)
 	}
 	if err != nil {
 		return err
 	}
-	return a.showBackup(b, fmt.Sprintf("saved %s, %s\n\n", path, bytesText(size.Load())))
+	return a.showBackup(summary, fmt.Sprintf("saved %s, %s\n\n", path, bytesText(size.Load())))
 }
 
 // isStdout reports whether path is standard output, where a summary would corrupt the backup.
@@ -190,7 +198,7 @@ func (a *app) showBackup(s backup.Summary, heading string) error {
 	return a.show(s, func(w io.Writer) {
 		created := s.Created.In(a.zone).Format(time.DateTime + " MST")
 		fmt.Fprint(w, heading)
-		columns(w, [][]string{
+		writeColumns(w, [][]string{
 			{"cluster", quote.Cell(s.ClusterID)},
 			{"saved", fmt.Sprintf("%s by node %s", created, quote.Cell(s.Node))},
 			{"state", fmt.Sprintf("log index %d, digest %s", s.Index, shortDigest(s.Digest))},
@@ -264,6 +272,8 @@ func (f *restoreFlags) register(cmd *cobra.Command) {
 	cmd.MarkFlagsMutuallyExclusive("hold-off", "no-holders-left")
 }
 
+// options converts the flags. It leaves HoldOff nil, which selects the default, unless --hold-off is given or
+// --no-holders-left sets it to zero.
 func (f *restoreFlags) options(cmd *cobra.Command) (backup.Options, error) {
 	options := backup.Options{Jump: f.jump, Now: time.Now()}
 	if cmd.Flags().Changed("hold-off") || f.noHoldersLeft {
@@ -285,20 +295,23 @@ type restoreJSON struct {
 const restoreReportInterval = 5 * time.Second
 
 // runRestore sends a prepared restore to the cluster, and prints its progress.
+//
+// A restore is a series of requests, called steps: one begins it, others carry the keys, and one finishes it. If
+// the cluster has finished this restore before, it says so at the first step, and no more are sent.
 func (a *app) runRestore(ctx context.Context, c clusterClient, restore *backup.Restore) (restoreJSON, error) {
 	ctx, progressed, cancel := a.withIdleTimeout(ctx)
 	defer cancel()
-	reported := time.Now()
-	steps := 0
+	reportedAt := time.Now()
+	stepsDone := 0
 	progress, err := restore.Run(ctx, c, func(p lease.RestoreProgress) {
 		progressed()
-		steps++
-		if time.Since(reported) > restoreReportInterval {
-			reported = time.Now()
+		stepsDone++
+		if time.Since(reportedAt) > restoreReportInterval {
+			reportedAt = time.Now()
 			a.notice("restored %d of %d keys", p.Keys, restore.Keys)
 		}
 	})
-	if steps > 0 {
+	if stepsDone > 0 {
 		err = asPartial(err)
 	}
 	if err != nil && (isUnavailable(err) || errors.Is(err, context.Canceled)) {
@@ -308,7 +321,8 @@ func (a *app) runRestore(ctx context.Context, c clusterClient, restore *backup.R
 	if err != nil {
 		return restoreJSON{}, err
 	}
-	if steps == 1 {
+	alreadyRestored := stepsDone == 1
+	if alreadyRestored {
 		a.notice("this backup was already restored; nothing changed")
 	}
 	return restoreJSON{

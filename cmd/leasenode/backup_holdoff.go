@@ -33,7 +33,7 @@ The command is safe to retry and cannot be undone.`,
 				"stop every holder of the old cluster first, or a key can have two owners")
 		}
 		return a.withCluster(func(c clusterClient) error {
-			ctx, cancel := a.withTimeout(ctx, 0)
+			ctx, cancel := a.withTimeout(ctx)
 			defer cancel()
 			progress, err := backup.EndHoldOff(ctx, c)
 			if err != nil {

@@ -9,6 +9,8 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
+// A restored cluster grants nothing for a hold-off of two hours. After one hour, status shows the rest, and the
+// operator ends it early.
 func TestHoldOffIsShownAndEnded(t *testing.T) {
 	t.Parallel()
 	d := startDev(t, 1, "--test-clock")

@@ -14,6 +14,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file has the flags and the output of "leasenode bench". bench_load.go sends the requests, and returns a
+// measurement for each operation: a histogram of the latencies of the successful requests, and the errors.
+
 func (a *app) benchCommand() *cobra.Command {
 	plan := benchPlan{}
 	stale := false
@@ -65,7 +68,8 @@ exits with code 5. Each run has a unique prefix; clean up with "leasenode retire
 // benchOps are the values of --op.
 var benchOps = []string{"acquire", "renew", "release", "get"}
 
-// completeOps completes the last operation of a list.
+// completeOps is the shell completion of --op. For "get,re", it offers "get," followed by each operation that is
+// not in the list yet.
 func completeOps(_ *cobra.Command, _ []string, typed string) ([]string, cobra.ShellCompDirective) {
 	given := typed[:strings.LastIndex(typed, ",")+1]
 	var lists []string
@@ -111,6 +115,7 @@ func (p *benchPlan) validate() error {
 	if p.count > 0 {
 		p.duration = 0
 	}
+	// Check --ttl by validating a sample request.
 	return lease.AcquireRequest{Key: "k", Owner: benchOwner, TTL: p.ttl}.Mutation().Validate()
 }
 
@@ -135,8 +140,10 @@ type benchResultJSON struct {
 // bench measures the operations of a plan. After an error, it prints the results so far.
 func (a *app) bench(ctx context.Context, plan benchPlan) error {
 	return a.withCluster(func(c clusterClient) error {
-		if a.failFast { // the workload counts errors and continues
-			ctx, cancel := a.withTimeout(ctx, 0)
+		// The workload only counts errors, and keeps sending until --timeout. So test the connection with one
+		// read, to fail at once if no cluster is running.
+		if a.failFast {
+			ctx, cancel := a.withTimeout(ctx)
 			defer cancel()
 			if _, err := c.Settings(ctx); isUnavailable(err) {
 				return &readError{err}
@@ -166,7 +173,8 @@ func (a *app) measureAll(ctx context.Context, c clusterClient, plan benchPlan) (
 		}
 
 		failure := m.failure(op)
-		if failure == nil || m.latencies.TotalCount() > 0 {
+		anySucceeded := m.latencies.TotalCount() > 0
+		if failure == nil || anySucceeded {
 			result.Results = append(result.Results, m.result(op))
 		}
 		if failure != nil {
@@ -191,10 +199,13 @@ func (m *measurement) failure(op string) error {
 	}
 }
 
+// result converts m for output.
 func (m *measurement) result(op string) benchResultJSON {
 	seconds := m.elapsed.Seconds()
 	ms := func(percentile float64) float64 {
-		return float64(min(m.latencies.ValueAtPercentile(percentile), m.slowest.Microseconds())) / 1000
+		// The histogram rounds up, so a percentile could exceed the slowest request.
+		microseconds := min(m.latencies.ValueAtPercentile(percentile), m.slowest.Microseconds())
+		return float64(microseconds) / 1000
 	}
 	r := benchResultJSON{
 		Op:         op,
@@ -225,6 +236,6 @@ func printBench(w io.Writer, result benchJSON) {
 			ms(r.P50MS), ms(r.P95MS), ms(r.P99MS), ms(r.MaxMS), strconv.Itoa(errors),
 		})
 	}
-	columns(w, rows)
+	writeColumns(w, rows)
 	fmt.Fprintf(w, "\n%d clients, key prefix %s\n", result.Clients, result.Prefix)
 }

@@ -13,13 +13,16 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file generates the load of "leasenode bench". bench decides which requests to send, load sends them from
+// concurrent clients, and measurement records how long they take.
+
 const benchOwner = "leasenode-bench"
 
 // bench is one run of the bench command.
 type bench struct {
 	cluster clusterClient
-	plan    benchPlan
-	prefix  string
+	plan    benchPlan    // the command's flags
+	prefix  string       // of all keys of this run
 	keys    atomic.Int64 // number of keys used so far
 }
 
@@ -29,7 +32,7 @@ func newBench(c clusterClient, plan benchPlan) *bench {
 
 // measure acquires the keys that op needs, and then measures op.
 func (b *bench) measure(ctx context.Context, op string) (*measurement, error) {
-	workload := load{clients: b.plan.clients, duration: b.plan.duration, count: b.plan.count, silence: b.plan.timeout}
+	workload := load{clients: b.plan.clients, duration: b.plan.duration, count: b.plan.count, maxSilence: b.plan.timeout}
 	if op == "acquire" {
 		workload.request = func(ctx context.Context, _ int) error {
 			_, err := b.acquire(ctx)
@@ -38,6 +41,8 @@ func (b *bench) measure(ctx context.Context, op string) (*measurement, error) {
 		return workload.run(ctx), nil
 	}
 
+	// The other operations need existing leases. Renew and get cycle through them. But a lease can be released
+	// only once, so release needs a key for each request, and ends when the keys are used up.
 	keys := b.plan.keys
 	if op == "release" {
 		keys = max(keys, b.plan.count)
@@ -70,6 +75,7 @@ func (b *bench) prepare(ctx context.Context, n int) ([]lease.Record, error) {
 	return leases, context.Cause(preparing)
 }
 
+// acquire acquires a key that this run has not used yet.
 func (b *bench) acquire(ctx context.Context) (lease.Record, error) {
 	ctx, cancel := context.WithTimeout(ctx, b.plan.timeout)
 	defer cancel()
@@ -83,6 +89,7 @@ func (b *bench) acquire(ctx context.Context) (lease.Record, error) {
 	return result.Record, asUnknownOutcome(err)
 }
 
+// use renews, releases or reads the lease r, as op says.
 func (b *bench) use(ctx context.Context, op string, r lease.Record) error {
 	ctx, cancel := context.WithTimeout(ctx, b.plan.timeout)
 	defer cancel()
@@ -101,10 +108,10 @@ func (b *bench) use(ctx context.Context, op string, r lease.Record) error {
 // load is a closed-loop workload: each client has one request in flight. It stops after count
 // requests or duration, when the cluster stops responding, or when its context is done.
 type load struct {
-	clients  int
-	count    int           // 0: no limit
-	duration time.Duration // 0: no limit
-	silence  time.Duration // maximum time without a response; 0: no limit
+	clients    int
+	count      int           // 0: no limit
+	duration   time.Duration // 0: no limit
+	maxSilence time.Duration // maximum time without a response; 0: no limit
 	// request sends request i, which counts from 0 over all clients.
 	request func(ctx context.Context, i int) error
 }
@@ -152,15 +159,16 @@ func (l load) runClient(ctx context.Context, progress *loadProgress, m *measurem
 			m.add(time.Since(sent), err)
 		}
 
-		now := time.Since(progress.start)
+		// Give up if the cluster has responded to none of the clients for maxSilence.
+		elapsed := time.Since(progress.start)
 		if isUnavailable(err) {
-			silentFor := now - time.Duration(progress.respondedAt.Load())
-			if l.silence > 0 && silentFor >= l.silence {
+			silentFor := elapsed - time.Duration(progress.respondedAt.Load())
+			if l.maxSilence > 0 && silentFor >= l.maxSilence {
 				m.unavailable = err
 				return
 			}
 		} else {
-			progress.respondedAt.Store(int64(now))
+			progress.respondedAt.Store(int64(elapsed))
 		}
 
 		if l.duration != 0 && time.Since(progress.start) >= l.duration {
@@ -192,13 +200,15 @@ func newMeasurement() *measurement {
 	}
 }
 
+// add records one request: its latency if it succeeded, and otherwise its error.
 func (m *measurement) add(took time.Duration, err error) {
 	if err == nil {
 		_ = m.latencies.RecordValue(min(took, maxLatency).Microseconds()) // always in range
 		m.slowest = max(m.slowest, took)
 		return
 	}
-	m.errors[failureOf(err, "").Reason]++
+	reason := failureOf(err, "").Reason // the error's code, such as UNAVAILABLE
+	m.errors[reason]++
 	if m.firstError == nil {
 		m.firstError = err
 	}

@@ -16,6 +16,8 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
+// One client measures 1 ms to 99 ms, and another a single latency beyond the histogram's range. So percentile N is
+// N ms, and the maximum is the end of the range.
 func TestMergedLatencyPercentiles(t *testing.T) {
 	m := newMeasurement()
 	slow := newMeasurement()
@@ -48,6 +50,7 @@ func TestBenchMeasuresEachOperation(t *testing.T) {
 		}
 	}
 	for method, want := range map[leasetest.Method]int{
+		// 50 acquires are measured. The others prepare the keys for renew (10), release (50) and get (10).
 		leasetest.Acquire: 50 + 10 + 50 + 10, leasetest.Renew: 50, leasetest.Release: 50, leasetest.Get: 50,
 	} {
 		assert.Equal(t, want, store.Calls(method), string(method))
@@ -62,6 +65,7 @@ func TestBenchMeasuresEachOperation(t *testing.T) {
 	}
 }
 
+// Two clients send reads of 10 ms for a second, so 200 succeed. One more fails at once.
 func TestBenchTimesAndCountsErrors(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		store := leasetest.NewFaulty(leasetest.NewMemory(lease.NewSystemClock()))
@@ -84,6 +88,7 @@ func TestBenchFails(t *testing.T) {
 	assert.Equal(t, outcome{exitFailed, "", "measuring renew ...\nleasenode: prepare to measure renew: broken\n"}, got, "setup fails")
 }
 
+// Reads take 30 ms, and the interrupt comes at 100 ms. Three have finished, and the fourth is not an error.
 func TestBenchInterrupted(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		store := leasetest.NewFaulty(leasetest.NewMemory(lease.NewSystemClock()))

@@ -105,7 +105,8 @@ func (a *app) certTokenCommand(dir *string) *cobra.Command {
 	}
 }
 
-// newToken generates a token in dir and prints its policy entry.
+// newToken writes a random token to dir/IDENTITY.token, for a client to authenticate with. It prints the entry for
+// the nodes' access policy, which has only the token's hash.
 func (a *app) newToken(dir, identity string) error {
 	if err := validFileName(identity); err != nil {
 		return err
@@ -139,6 +140,7 @@ type certJSON struct {
 	CA   string `json:"ca"`
 }
 
+// validFileName rejects a name with which a file would be written outside the certificate directory.
 func validFileName(name string) error {
 	if filepath.Base(name) != name || name == "." || name == ".." {
 		return usagef("%q is not a valid file name", name)
@@ -146,6 +148,7 @@ func validFileName(name string) error {
 	return nil
 }
 
+// issue signs a certificate with the CA in dir, and writes it there.
 func (a *app) issue(dir string, r certs.Request) error {
 	if err := validFileName(r.Name); err != nil {
 		return err
@@ -162,6 +165,7 @@ func (a *app) issue(dir string, r certs.Request) error {
 	return a.showFiles(certJSON{Cert: cert, Key: key, CA: filepath.Join(dir, certs.CAFile)})
 }
 
+// showFiles prints the flags that use a new certificate. If files.Cert is empty, the files are those of a new CA.
 func (a *app) showFiles(files certJSON) error {
 	return a.show(files, func(w io.Writer) {
 		if files.Cert != "" {

@@ -13,6 +13,7 @@ import (
 	"github.com/leasenode/leasenode/internal/base/certs"
 )
 
+// filesIn returns the content of each file in dir, by name.
 func filesIn(t *testing.T, dir string) map[string]string {
 	t.Helper()
 	entries, err := os.ReadDir(dir)
@@ -28,6 +29,7 @@ func filesIn(t *testing.T, dir string) map[string]string {
 
 func TestSecretsAreNeverOverwritten(t *testing.T) {
 	dir := t.TempDir()
+	// cert runs subcommands of "leasenode cert". Each must exit with want, and change files only if it succeeds.
 	cert := func(want int, commands ...string) {
 		t.Helper()
 		for _, args := range commands {
@@ -41,6 +43,7 @@ func TestSecretsAreNeverOverwritten(t *testing.T) {
 	}
 	remove := func(name string) { assert.NoError(t, os.Remove(filepath.Join(dir, name)), "remove") }
 	cert(exitOK, "init", "node n1 h", "client c", "token t")
+	// Each of these could collide with another file, at least where file names ignore case.
 	cert(exitFailed, "init", "client ca", "client CA", "node ca h", "client ca-key", "client n2-KEY", "client n1", "client C", "node c h", "token t")
 
 	key := filesIn(t, dir)["n1-key.pem"]
@@ -51,6 +54,7 @@ func TestSecretsAreNeverOverwritten(t *testing.T) {
 	remove("n1-key.pem")
 	cert(exitOK, "node n1 h")
 
+	// Half of a pair of files is protected too: a key without its certificate, and a CA without its key.
 	remove("c.pem")
 	cert(exitFailed, "node c h")
 	remove(certs.CAKeyFile)

@@ -20,6 +20,12 @@ import (
 	"github.com/leasenode/leasenode/node"
 )
 
+// Package inspect does the work of "leasenode check", and this file prints its result.
+//
+// For each data directory, the result describes the node's identity file, its Raft vote, log and snapshots, and
+// the state that they add up to. A part is nil if it is missing or could not be read. Nodes are compared by
+// "digest", which is a checksum of the state at a log index.
+
 func (a *app) checkCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "check DIR...",
@@ -73,15 +79,15 @@ func checkError(result inspect.Result) error {
 
 func printCheck(w io.Writer, result inspect.Result) {
 	for _, n := range result.Nodes {
-		columns(w, nodeRows(n))
+		writeColumns(w, nodeRows(n))
 		fmt.Fprintln(w)
 		if len(n.Snapshots) > 0 {
-			columns(w, snapshotRows(n.Snapshots))
+			writeColumns(w, snapshotRows(n.Snapshots))
 			fmt.Fprintln(w)
 		}
 	}
 	if result.Comparison != nil {
-		columns(w, comparisonRows(result.Comparison))
+		writeColumns(w, comparisonRows(result.Comparison))
 		fmt.Fprintln(w)
 	}
 	if result.OK {
@@ -105,11 +111,14 @@ func intactText(c *inspect.Comparison) string {
 	}
 }
 
+// nodeRows returns a label and a value for each part of a data directory.
 func nodeRows(n inspect.NodeReport) [][]string {
 	rows := [][]string{{"directory", quote.Cell(n.Dir)}}
 	if n.Identity == nil {
 		rows = append(rows, []string{"node", "unknown"})
 	} else {
+		// The incarnation is the unique ID of the directory, and the start count says how often a node has started
+		// on it.
 		text := fmt.Sprintf("%s, incarnation %s, start %d", n.ID, n.Identity.Incarnation, n.Identity.StartCount)
 		rows = append(rows, []string{"node", text})
 		rows = append(rows, bootstrapRows(n.Identity)...)
@@ -140,6 +149,7 @@ func voteText(v *inspect.Vote) string {
 	}
 }
 
+// bootstrapRows describes the cluster that a node belongs to, as its identity file records it.
 func bootstrapRows(i *inspect.IdentityReport) [][]string {
 	if i.ClusterID == "" {
 		return [][]string{{"cluster", "not bootstrapped"}}
@@ -236,8 +246,10 @@ func comparisonRows(c *inspect.Comparison) [][]string {
 	return rows
 }
 
-// inspectPaths expands the directory of a dev cluster to all its nodes, so that a missing one is
-// reported.
+// inspectPaths checks the data directories at or in paths.
+//
+// The directory of a dev cluster has a file that lists its nodes. That list takes precedence over the directories
+// that are found, so that a node whose directory is missing is reported.
 func inspectPaths(ctx context.Context, paths []string) (inspect.Result, error) {
 	var dirs []string
 	for _, path := range paths {
@@ -249,7 +261,7 @@ func inspectPaths(ctx context.Context, paths []string) (inspect.Result, error) {
 		if err != nil {
 			return inspect.Result{}, err
 		}
-		if nodes == nil {
+		if nodes == nil { // path is not a dev cluster
 			nodes = found
 		}
 		dirs = append(dirs, nodes...)

@@ -55,6 +55,7 @@ func TestJSONOutput(t *testing.T) {
 	}
 }
 
+// twoOfThree returns the status of a cluster in which n1 and n2 are healthy, n3 is down, and no leader is known.
 func twoOfThree() client.Status {
 	return client.Status{
 		ClusterID: "c1", Term: 7, DigestIndex: 11, Now: lease.InstantFromMillis(5), Keys: 3, MaxKeys: 20, Sessions: 2,
@@ -92,33 +93,33 @@ func TestErrorOutputAndExitCodes(t *testing.T) {
 		reason string
 		record string
 	}{
-		{"acquire k --owner p", 3, "LEASE_HELD", record},
-		{"acquire k --owner o", 3, "LEASE_HELD", record},
-		{"renew k --owner p --epoch 1", 4, "LEASE_LOST", record},
-		{"get k", 5, "UNAVAILABLE", "null"},
-		{"status", 5, "UNAVAILABLE", "null"},
-		{"forget k --owner o --epoch 1", 5, "OUTCOME_UNKNOWN", "null"},
-		{"release k --owner o --epoch 1 --owner-has-stopped", 1, "FAILED", "null"},
-		{"list", 1, "EXHAUSTED", "null"},
-		{"acquire k --owner o --ttl 1ms", 2, "INVALID", "null"},
-		{"acquire k --owner o --wait -1s", 2, "INVALID", "null"},
-		{"acquire k", 2, "INVALID", "null"},
-		{"acquire k --owner o --attr x", 2, "INVALID", "null"},
-		{"acquire k --owner o --attr x=1 --attr x=2", 2, "INVALID", "null"},
-		{"renew k --owner o --epoch 0", 2, "INVALID", "null"},
-		{"renew k --owner o --epoch -1", 2, "INVALID", "null"},
-		{"get", 2, "INVALID", "null"},
-		{"get k --timeout 0s", 2, "INVALID", "null"},
-		{"get k --bogus", 2, "INVALID", "null"},
-		{"bogus", 2, "INVALID", "null"},
-		{"bench --op acquire,fly", 2, "INVALID", "null"},
-		{"bench --clients 0", 2, "INVALID", "null"},
-		{"bench --count 1 --duration 1s", 2, "INVALID", "null"},
-		{"dev --nodes 4", 2, "INVALID", "null"},
-		{"dev --nodes 11", 2, "INVALID", "null"},
-		{"dev --api-port 7100", 2, "INVALID", "null"},
-		{"dev --api-port 65535", 2, "INVALID", "null"},
-		{"serve --id N --data-dir d --peer-addr h:1 --api-addr h:2 --cluster n1=h:1", 2, "INVALID", "null"},
+		{"acquire k --owner p", exitHeld, "LEASE_HELD", record},
+		{"acquire k --owner o", exitHeld, "LEASE_HELD", record},
+		{"renew k --owner p --epoch 1", exitLost, "LEASE_LOST", record},
+		{"get k", exitUnavailable, "UNAVAILABLE", "null"},
+		{"status", exitUnavailable, "UNAVAILABLE", "null"},
+		{"forget k --owner o --epoch 1", exitUnavailable, "OUTCOME_UNKNOWN", "null"},
+		{"release k --owner o --epoch 1 --owner-has-stopped", exitFailed, "FAILED", "null"},
+		{"list", exitFailed, "EXHAUSTED", "null"},
+		{"acquire k --owner o --ttl 1ms", exitUsage, "INVALID", "null"},
+		{"acquire k --owner o --wait -1s", exitUsage, "INVALID", "null"},
+		{"acquire k", exitUsage, "INVALID", "null"},
+		{"acquire k --owner o --attr x", exitUsage, "INVALID", "null"},
+		{"acquire k --owner o --attr x=1 --attr x=2", exitUsage, "INVALID", "null"},
+		{"renew k --owner o --epoch 0", exitUsage, "INVALID", "null"},
+		{"renew k --owner o --epoch -1", exitUsage, "INVALID", "null"},
+		{"get", exitUsage, "INVALID", "null"},
+		{"get k --timeout 0s", exitUsage, "INVALID", "null"},
+		{"get k --bogus", exitUsage, "INVALID", "null"},
+		{"bogus", exitUsage, "INVALID", "null"},
+		{"bench --op acquire,fly", exitUsage, "INVALID", "null"},
+		{"bench --clients 0", exitUsage, "INVALID", "null"},
+		{"bench --count 1 --duration 1s", exitUsage, "INVALID", "null"},
+		{"dev --nodes 4", exitUsage, "INVALID", "null"},
+		{"dev --nodes 11", exitUsage, "INVALID", "null"},
+		{"dev --api-port 7100", exitUsage, "INVALID", "null"},
+		{"dev --api-port 65535", exitUsage, "INVALID", "null"},
+		{"serve --id N --data-dir d --peer-addr h:1 --api-addr h:2 --cluster n1=h:1", exitUsage, "INVALID", "null"},
 	}
 	for _, c := range cases {
 		got := i.run(append(strings.Fields(c.args), "-o", "json")...)
@@ -226,6 +227,7 @@ func TestStaleFlagSetsConsistency(t *testing.T) {
 	}
 }
 
+// consistencyStore records the consistency that each read asks for.
 type consistencyStore struct {
 	lease.Store
 	got []lease.Consistency

@@ -17,6 +17,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file turns the global flags, such as --endpoints, --timeout and --tls-cert, into a client of the cluster.
+
 // clusterClient is the subset of [client.Client] that commands use. Tests replace it.
 type clusterClient interface {
 	lease.Store
@@ -49,6 +51,7 @@ type clusterClient interface {
 // dialFunc returns a client of the nodes at endpoints. It does not wait for a connection.
 type dialFunc func(endpoints []string, options ...client.Option) (clusterClient, error)
 
+// dialCluster is the dialFunc that is used outside tests.
 func dialCluster(endpoints []string, options ...client.Option) (clusterClient, error) {
 	quiet := client.WithLogger(slog.New(slog.DiscardHandler)) // commands report outages themselves
 	client, err := client.Dial(endpoints, append([]client.Option{quiet}, options...)...)
@@ -76,12 +79,17 @@ func (a *app) checkEndpoints() error {
 	return nil
 }
 
-// defaultTimeout allows for a TLS connection and a request (four round trips) at 3s each, or for
-// two 6s commits.
+// defaultTimeout is the default of --timeout. It allows for a very slow cluster: connecting with TLS and sending a
+// request takes four round trips, which is 12 s at 3 s each. Two commits of 6 s fit as well.
 const defaultTimeout = 15 * time.Second
 
-// withTimeout returns a context that expires after --timeout plus extra.
-func (a *app) withTimeout(ctx context.Context, extra time.Duration) (context.Context, context.CancelFunc) {
+// withTimeout returns a context that expires after --timeout.
+func (a *app) withTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
+	return a.withTimeoutPlus(ctx, 0)
+}
+
+// withTimeoutPlus returns a context that expires after --timeout plus extra.
+func (a *app) withTimeoutPlus(ctx context.Context, extra time.Duration) (context.Context, context.CancelFunc) {
 	return context.WithTimeoutCause(ctx, a.timeout+extra, &timeoutError{a.timeout})
 }
 
@@ -93,8 +101,11 @@ func (a *app) timeoutOr(fallback time.Duration) time.Duration {
 	return fallback
 }
 
-// waitsForCluster reports whether the client of cmd keeps retrying if it finds no cluster. That of
-// lock does not: [waitingClient] reports the failure, and the holder retries.
+// waitsForCluster reports whether cmd keeps retrying if no cluster is running at --endpoints. Most commands fail
+// at once, unless a flag shows that the user wants to wait.
+//
+// lock also waits, but is not listed here, because its holder does the retrying. Without such a flag, each of its
+// calls fails at once, so that lock can tell the user what is wrong.
 func waitsForCluster(cmd *cobra.Command) bool {
 	flags := cmd.Flags()
 	follow, _ := flags.GetBool("follow") // zero if cmd has no such flag
@@ -113,7 +124,7 @@ func (e *timeoutError) Unwrap() error { return context.DeadlineExceeded }
 // connect returns a client for endpoints, configured by the global flags.
 func (a *app) connect(endpoints []string) (clusterClient, error) {
 	options := []client.Option{client.WithClusterID(a.clusterID), client.WithHedgeDelay(a.hedgeDelay)}
-	if parent, ok := lookup(a.env, "TRACEPARENT"); ok { // OpenTelemetry's convention for joining a trace
+	if parent, ok := lookupEnv(a.env, "TRACEPARENT"); ok { // OpenTelemetry's convention for joining a trace
 		options = append(options, client.WithTraceparent(func(context.Context) string { return parent }))
 	}
 	if a.failFast {

@@ -32,14 +32,16 @@ See docs/guides/sqlite.md.`,
 
 // transfer is an export or an import.
 type transfer struct {
-	store     *tenantdb.Store
-	key, path string
+	store *tenantdb.Store
+	key   string // the tenant, as SERVICE/KEY
+	path  string // the local SQLite file
 }
 
-// defineTransfer gives cmd the arguments and the flag of a transfer.
+// defineTransfer completes cmd with what export and import share: the two arguments, --sqlite, and a RunE that
+// opens the store and calls run.
 func (a *app) defineTransfer(cmd *cobra.Command, run func(context.Context, transfer) error) {
 	url := cmd.Flags().String("sqlite", "", "the service's store: a directory, or s3://BUCKET/PREFIX")
-	required(cmd, "sqlite")
+	markRequired(cmd, "sqlite")
 	cmd.Args = arguments{what: "SERVICE/KEY and a FILE", min: 2, max: 2}.check
 	cmd.RunE = a.action(func(ctx context.Context, args []string) error {
 		service, err := tenantdb.ServiceOf(args[0])
@@ -116,13 +118,15 @@ the upload. Requests in progress are cut, and new ones wait. It is safe to retry
 	return cmd
 }
 
+// importDatabase checks the file, takes the tenant from its owner, and uploads the file under the new lease.
 func (a *app) importDatabase(ctx context.Context, c clusterClient, t transfer) error {
 	snapshot, err := tenantdb.NewSnapshot(ctx, t.path)
 	if err != nil {
 		return err
 	}
 	defer snapshot.Close()
-	registering, cancel := a.withTimeout(ctx, 0)
+	// The cluster records which store each service uses. Register fails if --sqlite names another.
+	registering, cancel := a.withTimeout(ctx)
 	defer cancel()
 	if err := t.store.Register(registering, c); err != nil {
 		return err

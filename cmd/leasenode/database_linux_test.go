@@ -21,6 +21,10 @@ import (
 	"github.com/leasenode/leasenode/testcluster"
 )
 
+// These tests run "leasenode proxy --sqlite" with an application that stores notes, usually single letters, for
+// the tenant k. A response is compared as "STATUS BODY", so "200 ab" means that the database has the notes a and
+// b. Renaming the store's directory makes uploads fail.
+
 // notesService is a real cluster, and a store in a directory.
 type notesService struct {
 	t              *testing.T
@@ -56,7 +60,7 @@ func (p *notesProxy) connect() *sql.DB {
 	return db
 }
 
-// add returns the notes, or the text of an error.
+// add stores a note, unless it is empty. It returns all notes, or the text of an error.
 func (p *notesProxy) add(note string) (notes string) {
 	db := p.connect()
 	defer db.Close()
@@ -70,6 +74,14 @@ func (p *notesProxy) add(note string) (notes string) {
 	return notes
 }
 
+// ServeHTTP is the application. The query is the note to add, and the last element of the path selects the
+// response:
+//
+//	hook    A callback of the proxy. It adds the note "(start)" or "(stop)".
+//	stream  Sends the header, and adds the note only when p.proceed lets it.
+//	sized   The same, with a Content-Length.
+//	socket  The same, after an upgrade to a WebSocket.
+//	large   Sends largeBody, with the notes in a trailer.
 func (p *notesProxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if r.Header.Get("Leasenode-Key") == "" {
 		return
@@ -104,6 +116,7 @@ func (p *notesProxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 func largeBody() string { return strings.Repeat("1234567", 300_000) }
 
+// note adds a note through the proxy, and returns the response. An empty note only reads.
 func (p *notesProxy) note(note string) string { return p.get(p.url + "/t/k/notes?" + note) }
 
 // begin returns a response whose header has arrived.
@@ -127,6 +140,8 @@ func (p *notesProxy) awaitNotes() (response string) {
 	return response
 }
 
+// The proxy holds output back until the commits before it are stored. Here the store fails after the header has
+// been sent, and then the application commits. Nothing of the body may reach the client.
 func TestOutputGateHoldsEveryKindOfResponse(t *testing.T) {
 	for _, kind := range []string{"stream", "sized", "socket"} {
 		t.Run(kind, func(t *testing.T) {
@@ -182,6 +197,8 @@ func TestProxyStoresTheCommitsOfCallbacks(t *testing.T) {
 	require.Equal(t, "200 (start)a(stop)", s.startProxy().note(""))
 }
 
+// The application commits during its shutdown, while the store is down. The proxy must keep the key and retry the
+// upload, at least seven times here, until the store is back.
 func TestProxyStoresWhatTheApplicationSavesAtItsExit(t *testing.T) {
 	s := newNotesService(t)
 	p := s.startProxy("--", "sh", "-c", "trap 'echo terminated' TERM; $RELAY & echo $$ $!; wait; exec sleep 1000")
@@ -201,6 +218,8 @@ func TestProxyStoresWhatTheApplicationSavesAtItsExit(t *testing.T) {
 	require.Equal(t, "200 saved", s.startProxy().awaitNotes())
 }
 
+// An application outlives its killed proxy, with the database still open. Nobody would upload its writes, so the
+// next proxy with the same temporary directory must make them fail.
 func TestRestartedProxyInvalidatesTheCopiesOfItsPredecessor(t *testing.T) {
 	s := newNotesService(t)
 	p := s.startProxy()
@@ -233,6 +252,8 @@ func TestProxyLosesNothingWhenItsDiskIsFull(t *testing.T) {
 	require.Equal(t, "200 a", p.awaitNotes())
 }
 
+// The store is reused with a new cluster, whose epochs start at 1 again. The existing tenant must stay rejected,
+// even when its new epoch exceeds the stored one. A new tenant works.
 func TestProxyRejectsTheDatabasesOfAnotherCluster(t *testing.T) {
 	s := newNotesService(t)
 	require.Equal(t, "200 a", s.startProxy().note("a"))
@@ -245,6 +266,8 @@ func TestProxyRejectsTheDatabasesOfAnotherCluster(t *testing.T) {
 	require.Equal(t, "200 b", p.get(p.url+"/t/other/notes?b"))
 }
 
+// A proxy rejects an earlier copy of its store. Retiring the keys in which the cluster records the store stops the
+// running proxy, and lets the next one use that copy.
 func TestProxyExitsUnlessItHasTheStoreOfItsService(t *testing.T) {
 	s := newNotesService(t)
 	startWith := func(store string) outcome {
@@ -265,6 +288,7 @@ func TestProxyExitsUnlessItHasTheStoreOfItsService(t *testing.T) {
 	require.Equal(t, "200 a", s.startProxy().note("a"))
 }
 
+// The tenant has epoch 1 at the proxy, 2 for the import, 3 at the proxy again, and 4 for forget.
 func TestDatabaseCommandsTakeATenantFromItsOwner(t *testing.T) {
 	s := newNotesService(t)
 	p := s.startProxy("--ttl", "5s")
@@ -300,6 +324,8 @@ func TestProxyBalancesTenantsWithTheirDatabases(t *testing.T) {
 	}
 }
 
+// The stored snapshot is replaced by a FIFO, so that its download hangs. Two requests give up, but the download
+// continues, and serves the third.
 func TestSlowRestoreOutlastsItsRequest(t *testing.T) {
 	if testing.Short() {
 		t.Skip("waits for a request to time out")

@@ -22,6 +22,9 @@ import (
 	"github.com/leasenode/leasenode/node"
 )
 
+// This file has the flags and the output of "leasenode dev", whose nodes package devcluster runs. The subcommands
+// are run from another terminal. They find the running "leasenode dev" through --data-dir, and send it a request.
+
 // devStartTimeout is how long the nodes may take to become healthy, unless --timeout is
 // given.
 const devStartTimeout = time.Minute
@@ -85,15 +88,17 @@ const otlpEndpointUsage = "OTLP/gRPC trace collector, such as http://host:4317"
 
 // dev runs a cluster until ctx ends or its terminal hangs up.
 func (a *app) dev(ctx context.Context, plan devcluster.Plan) error {
+	// Write standard error and standard output through queues, so that dev keeps working if nobody reads them.
 	a.queueDiagnostics(a.printDropped)
-	direct := a.stdout
-	stdout := logqueue.NewWriter(direct, a.printDropped)
+	originalStdout := a.stdout
+	queuedStdout := logqueue.NewWriter(originalStdout, a.printDropped)
 	defer func() {
-		stdout.Flush()
-		a.stdout = direct
+		queuedStdout.Flush()
+		a.stdout = originalStdout
 	}()
-	a.stdout = stdout
-	if !signal.Ignored(syscall.SIGHUP) { // nohup ignores it
+	a.stdout = queuedStdout
+	// Stop when the terminal closes, unless dev was started with nohup, which ignores SIGHUP.
+	if !signal.Ignored(syscall.SIGHUP) {
 		var stop func()
 		ctx, stop = signal.NotifyContext(ctx, syscall.SIGHUP)
 		defer stop()
@@ -166,7 +171,7 @@ func (a *app) printReady(plan devcluster.Plan, ready devcluster.Ready) error {
 			fmt.Fprintf(w, "The test clock is paused. Leases expire only when you advance it:\n  %s\n\n",
 				a.commandLine("dev", "advance", "10s", "--data-dir", plan.Dir))
 		}
-		columns(w, rows)
+		writeColumns(w, rows)
 		a.printNextSteps(w, plan, result.Endpoints)
 	})
 }
@@ -224,9 +229,10 @@ The restart continues even if --timeout expires.`,
   leasenode dev restart n2 n3
   leasenode dev restart n2 --data-dir /tmp/five`,
 		Args: arguments{what: "NODE", min: 1}.check,
+		// Shell completion offers the nodes that are not on the command line yet.
 		ValidArgsFunction: func(cmd *cobra.Command, given []string, _ string) ([]string, cobra.ShellCompDirective) {
 			dir := plan.Dir
-			if value, ok := lookup(a.env, envName("data-dir")); ok && !cmd.Flags().Changed("data-dir") {
+			if value, ok := lookupEnv(a.env, envName("data-dir")); ok && !cmd.Flags().Changed("data-dir") {
 				dir = value
 			}
 			var ids []string
@@ -275,7 +281,7 @@ type startedJSON struct {
 // devRestart restarts nodes concurrently, because one may need the others to become healthy. It
 // fails if any does not.
 func (a *app) devRestart(ctx context.Context, dir string, ids []string) error {
-	ids = slices.Compact(slices.Sorted(slices.Values(ids)))
+	ids = slices.Compact(slices.Sorted(slices.Values(ids))) // removes duplicates
 	pids := make([]int, len(ids))
 	errs := make([]error, len(ids))
 	var restarting sync.WaitGroup

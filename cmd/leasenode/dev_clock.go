@@ -16,6 +16,10 @@ import (
 	"github.com/leasenode/leasenode/node"
 )
 
+// With "leasenode dev --test-clock", the cluster clock moves only on request. This file has both ends of such a
+// request: the command "dev advance", which sends it to the running dev process, and the hidden command that runs
+// each node, to which dev passes it on.
+
 func (a *app) devAdvanceCommand(plan *devcluster.Plan) *cobra.Command {
 	var to int64
 	cmd := &cobra.Command{
@@ -38,7 +42,7 @@ clock does not advance twice. If commands run concurrently, the later target win
 	cmd.RunE = a.action(func(ctx context.Context, args []string) error {
 		hasDuration := len(args) == 1
 		hasTo := cmd.Flags().Changed("to")
-		if hasDuration == hasTo {
+		if hasDuration == hasTo { // both, or neither
 			return usagef("specify either a DURATION, such as 999ms, or --to")
 		}
 		now, err := a.moveClock(ctx, plan.Dir, args, to)
@@ -56,10 +60,12 @@ type clockJSON struct {
 	NowMS int64 `json:"now_ms"`
 }
 
-func (a *app) moveClock(ctx context.Context, dir string, args []string, to int64) (lease.Instant, error) {
+// moveClock advances the clock by the duration in args or, if there is none, to the time toMS. It returns the new
+// time.
+func (a *app) moveClock(ctx context.Context, dir string, args []string, toMS int64) (lease.Instant, error) {
 	timeout := a.timeoutOr(devcluster.AdvanceTimeout)
 	if len(args) == 0 {
-		return devcluster.AdvanceTo(ctx, dir, lease.InstantFromMillis(to), timeout)
+		return devcluster.AdvanceTo(ctx, dir, lease.InstantFromMillis(toMS), timeout)
 	}
 	by, err := time.ParseDuration(args[0])
 	if err != nil {
@@ -88,14 +94,17 @@ func (a *app) devNodeCommand() *cobra.Command {
 
 // serveWithTestClock runs a node, and advances its clock as the parent requests on standard input.
 func (a *app) serveWithTestClock(ctx context.Context, config node.Config, deps node.Deps) (err error) {
-	if _, ok := lookup(a.env, parentpipe.Env); !ok {
+	// dev sets this variable for the nodes that it starts.
+	if _, ok := lookupEnv(a.env, parentpipe.Env); !ok {
 		return usagef(`only "leasenode dev --test-clock" runs this command`)
 	}
-	in, err := parentpipe.Open(0)
+	const stdinFD = 0
+	in, err := parentpipe.Open(stdinFD)
 	if err != nil {
 		return fmt.Errorf("open the pipe to dev: %w", err)
 	}
 
+	// The deferred calls run in reverse: canceling ctx and closing the pipe end ServeClock, which is then awaited.
 	var serving sync.WaitGroup
 	defer serving.Wait()
 	defer func() { err = errors.Join(err, in.Close()) }()

@@ -17,8 +17,9 @@ import (
 	"github.com/leasenode/leasenode/internal/base/logqueue"
 )
 
-// queueDiagnostics makes a long-running command independent of the reader of standard error, which
-// may stall or exit. Call it once, before starting goroutines; run flushes the queue.
+// queueDiagnostics sends messages for standard error through a queue, so that a long-running command does not
+// block or die if their reader stalls or exits. If the queue overflows, lines are dropped, and report gets their
+// number. Call it once, before starting goroutines. run flushes the queue at the end.
 func (a *app) queueDiagnostics(report func(dropped int)) {
 	a.diagnostics = logqueue.NewWriter(a.stderr, report)
 	if a.redirect != nil {
@@ -40,7 +41,8 @@ func (a *app) flushDiagnostics() {
 // redirectProcess sends the global logs of libraries to w, and turns a broken standard output or
 // error into a write error.
 func redirectProcess(w io.Writer) {
-	// Caught rather than ignored, which child processes would inherit.
+	// By default, SIGPIPE kills the process. It is caught instead of ignored, because child processes would
+	// inherit an ignored signal.
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
 	log.SetOutput(w)
 	otel.SetLogger(stdr.New(log.Default()))
@@ -49,7 +51,8 @@ func redirectProcess(w io.Writer) {
 
 // grpcLogger takes its level from the same environment variables as gRPC's default logger.
 func grpcLogger(w io.Writer) grpclog.LoggerV2 {
-	infos, warnings, errs := io.Discard, io.Discard, io.Discard // each also receives the higher levels
+	// gRPC also writes each message to the writers of the lower levels, so only one of them needs to be w.
+	infos, warnings, errs := io.Discard, io.Discard, io.Discard
 	switch strings.ToLower(os.Getenv("GRPC_GO_LOG_SEVERITY_LEVEL")) {
 	case "info":
 		infos = w

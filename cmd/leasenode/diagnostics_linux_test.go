@@ -31,6 +31,7 @@ func openPipe(t *testing.T) (r, w *os.File) {
 	return r, w
 }
 
+// fullPipe returns a pipe on which every write blocks.
 func fullPipe(t *testing.T) *os.File {
 	t.Helper()
 	_, w := openPipe(t)
@@ -42,6 +43,7 @@ func fullPipe(t *testing.T) *os.File {
 	return w
 }
 
+// brokenPipe returns a pipe without a reader, on which every write fails.
 func brokenPipe(t *testing.T) *os.File {
 	t.Helper()
 	r, w := openPipe(t)
@@ -49,8 +51,8 @@ func brokenPipe(t *testing.T) *os.File {
 	return w
 }
 
-// forUnreadPipes runs test with a change that sends all output, including that of libraries, to a
-// full pipe, and to one without a reader.
+// forUnreadPipes runs test twice: for a full pipe, and for a broken one. The function unread redirects a command's
+// output to such pipes, and sets variables that make gRPC and OpenTelemetry log something too.
 func forUnreadPipes(t *testing.T, test func(t *testing.T, unread func(*exec.Cmd))) {
 	for name, pipe := range map[string]func(*testing.T) *os.File{"full": fullPipe, "broken": brokenPipe} {
 		t.Run(name, func(t *testing.T) {
@@ -102,6 +104,7 @@ func TestClientsWithUnreadOutput(t *testing.T) {
 		assert.Equal(t, 7, lock.finish(t).code, "lock")
 		d.assertFree(t, t.Name())
 	})
+	// A short command dies silently from SIGPIPE, as usual in a pipeline. Go reports that as exit code -1.
 	head := func(cmd *exec.Cmd) { cmd.Stdout = brokenPipe(t) }
 	assert.Equal(t, outcome{code: -1}, launchWith(t, head, "status", "--endpoints", d.endpoints()).finish(t), "status | head")
 }
@@ -138,6 +141,7 @@ func TestHangupReloadsCertificates(t *testing.T) {
 	}
 }
 
+// A file size limit of zero makes the node's next write fail. It must exit even if nobody reads its log.
 func TestStorageFailureStopsNode(t *testing.T) {
 	if testing.Short() {
 		t.Skip("waits for a flush")

@@ -17,7 +17,8 @@ import (
 	"github.com/leasenode/leasenode/internal/test/polltest"
 )
 
-// The script is that of "Keep an audit log" in docs/operations/monitoring.md.
+// TestAuditScriptResumesAfterCrash runs the script of "Keep an audit log" in docs/operations/monitoring.md. The
+// script is killed, leaves half a line, and misses a grant. After its restart, the log must have every grant once.
 func TestAuditScriptResumesAfterCrash(t *testing.T) {
 	t.Parallel()
 	_, section, found := strings.Cut(readText(t, "../../docs/operations/monitoring.md"), "## Keep an audit log\n")

@@ -13,6 +13,11 @@ import (
 	"github.com/leasenode/leasenode/node"
 )
 
+// This file turns the error that a command returns into a message, an exit code and, with -o json, an object.
+//
+// The errors of package lease have advice in their text, such as "unavailable: not applied, safe to retry". Where
+// that advice does not fit a command, one of the wrappers here replaces that part of the text.
+
 // Exit codes. Scripts rely on them.
 const (
 	exitOK          = 0
@@ -67,8 +72,9 @@ func (e *partialError) Error() string {
 func (e *partialError) Unwrap() error    { return e.err }
 func (e *partialError) Code() lease.Code { return lease.CodeOutcomeUnknown }
 
-// asPartial wraps an error that occurred after a successful change. It must not have the reason
-// UNAVAILABLE, which guarantees that nothing was applied.
+// asPartial wraps the error of a command that has already made some of its changes. UNAVAILABLE and WRONG_CLUSTER
+// would tell a script that nothing was applied, so they become OUTCOME_UNKNOWN. Other errors, and nil, are
+// returned as they are.
 func asPartial(err error) error {
 	if code := lease.CodeOf(err); code == lease.CodeUnavailable || code == lease.CodeWrongCluster {
 		return &partialError{err}
@@ -76,8 +82,8 @@ func asPartial(err error) error {
 	return err
 }
 
-// notRunError reports that lock's acquire has an unknown outcome. It omits the advice to reuse the
-// request ID, because lock has no such flag.
+// notRunError reports that "leasenode lock" does not know whether it was granted the key, and has not run its
+// command. It omits the usual advice to retry with the request ID, because lock has no flag for that.
 type notRunError struct{ err error }
 
 func (e *notRunError) Error() string {
@@ -131,7 +137,7 @@ func exitCode(err error) int {
 	case lease.CodeUnavailable, lease.CodeOutcomeUnknown:
 		return exitUnavailable
 	default:
-		return node.ExitCode(err)
+		return node.ExitCode(err) // a code for the failure of a node, or else exitFailed
 	}
 }
 
@@ -158,7 +164,7 @@ func (a *app) message(err error) string {
 
 	var usage *usageError
 	var attempt *attemptError
-	var dev *devcluster.UnavailableError // unrelated to --endpoints
+	var dev *devcluster.UnavailableError // "leasenode dev" did not respond, so advice on --endpoints would mislead
 	var advance *devcluster.AdvanceError
 	switch {
 	case errors.As(err, &advance):
@@ -218,6 +224,8 @@ type failureJSON struct {
 	RetryAfterMs int64 `json:"retry_after_ms,omitempty"`
 }
 
+// failureOf returns the JSON form of err. If the key is held or the lease is lost, it includes the key's current
+// record.
 func failureOf(err error, message string) failureJSON {
 	f := failureJSON{
 		Reason:       string(lease.CodeOf(err)),

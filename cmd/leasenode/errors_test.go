@@ -34,6 +34,8 @@ func (f *failingCluster) Restore(context.Context, []byte) (lease.RestoreProgress
 	return lease.RestoreProgress{}, f.change()
 }
 
+// Each command needs several changes. If the first fails, the code is UNAVAILABLE, which guarantees that nothing
+// was applied. If the second fails, it must be OUTCOME_UNKNOWN.
 func TestPartialFailureReportsUnknownOutcome(t *testing.T) {
 	for name, args := range map[string][]string{
 		"add":     {"member", "add", "n2"},

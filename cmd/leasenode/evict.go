@@ -18,7 +18,7 @@ import (
 
 func (a *app) evictCommand() *cobra.Command {
 	var epoch uint64
-	var now bool
+	var immediately bool
 	var by string
 	keys := keySelection{ListRequest: lease.ListRequest{Selection: lease.HeldOnly}}
 	cmd := &cobra.Command{
@@ -44,12 +44,12 @@ the latest lease, nothing changes and the exit code is 4.`,
 	cmd.Flags().Uint64Var(&epoch, "epoch", 0, `epoch of the lease to revoke (required with KEY)`)
 	cmd.Flags().StringVar(&keys.owner, "owner", "", "revoke all leases of this owner")
 	cmd.Flags().StringVar(&keys.Prefix, "prefix", "", "with --owner, revoke only leases on keys with this prefix")
-	cmd.Flags().BoolVar(&now, "now", false, "end the lease immediately, even if its owner is still running")
+	cmd.Flags().BoolVar(&immediately, "now", false, "end the lease immediately, even if its owner is still running")
 	defineBy(cmd, &by)
 
 	cmd.RunE = a.action(func(ctx context.Context, args []string) error {
 		req := lease.EvictRequest{Epoch: epoch, Mode: lease.EvictAtEnd, By: a.actor(by)}
-		if now {
+		if immediately {
 			req.Mode = lease.EvictNow
 		}
 
@@ -64,7 +64,7 @@ the latest lease, nothing changes and the exit code is 4.`,
 			return usagef("missing required --epoch")
 		}
 		req.Key = args[0]
-		err := mutate(ctx, a, mutation[lease.EvictRequest]{req, clusterClient.Evict, printEviction})
+		err := mutate(ctx, a, mutation[lease.EvictRequest]{req: req, send: clusterClient.Evict, print: printEviction})
 		return explainEviction(epoch, err)
 	})
 	return cmd
@@ -88,8 +88,9 @@ func (a *app) evictOwner(ctx context.Context, c clusterClient, keys keySelection
 	var evicted []lease.Result
 	for page, err := range a.listPages(ctx, c, keys) {
 		if err == nil {
-			page, err = a.evictEach(ctx, c, page, req)
-			evicted = append(evicted, page...)
+			var revoked []lease.Result
+			revoked, err = a.evictEach(ctx, c, page, req)
+			evicted = append(evicted, revoked...)
 		}
 		if err != nil && len(evicted) > 0 {
 			return fmt.Errorf("after %d evictions: %w; rerun the command to resume", len(evicted), asPartial(err))
@@ -113,11 +114,12 @@ func (a *app) evictOwner(ctx context.Context, c clusterClient, keys keySelection
 	})
 }
 
-// concurrentEvictions lets the evictions of one owner share commits.
+// concurrentEvictions is how many evictions are sent at a time. The cluster commits concurrent requests together,
+// which is faster than one by one.
 const concurrentEvictions = 16
 
-// evictEach returns the leases that it revoked, also after an error. Each request has the listed
-// epoch, so a key that has changed owners since is left alone.
+// evictEach sends a copy of req for each of the leases. It returns those that it has revoked, even together with
+// an error. Each request names the epoch that was listed, so a key that has changed owners since is left alone.
 func (a *app) evictEach(
 	ctx context.Context,
 	c clusterClient,
@@ -127,7 +129,7 @@ func (a *app) evictEach(
 	var evicted []lease.Result
 	for batch := range slices.Chunk(leases, concurrentEvictions) {
 		outcomes := make([]lease.Outcome, len(batch))
-		callCtx, cancel := a.withTimeout(ctx, 0)
+		callCtx, cancel := a.withTimeout(ctx)
 		var calls sync.WaitGroup
 		for i, l := range batch {
 			one := req
@@ -144,7 +146,8 @@ func (a *app) evictEach(
 				evicted = append(evicted, o.Result)
 				continue
 			}
-			// LOST only means that the lease has ended. An unknown outcome takes precedence over other errors.
+			// LOST is not a failure here: the lease has ended by itself. If several requests fail, report an
+			// unknown outcome in preference to the others, because that request may have evicted its lease.
 			failed := o.Err != nil && lease.CodeOf(o.Err) != lease.CodeLost
 			if failed && !errors.Is(failure, lease.ErrOutcomeUnknown) {
 				failure = asUnknownOutcome(o.Err)
@@ -157,11 +160,11 @@ func (a *app) evictEach(
 	return evicted, nil
 }
 
-// explainEviction adds the latest lease to a rejection. It does not claim that nothing was evicted:
-// an attempt whose response was lost may have succeeded.
+// explainEviction rewrites the error for an --epoch that is not the key's latest. The message does not say that
+// nothing was evicted, because the client may have retried after a successful attempt whose response was lost.
 func explainEviction(epoch uint64, err error) error {
 	lost, ok := errors.AsType[*lease.LostError](err)
-	if !ok || lost.Record.Epoch == 0 {
+	if !ok || lost.Record.Epoch == 0 { // epoch 0: the cluster does not know the key
 		return err
 	}
 	text := fmt.Sprintf("epoch mismatch: the latest lease on %q has epoch %d (owner %q), not %d",
@@ -177,7 +180,7 @@ func defineBy(cmd *cobra.Command, by *string) {
 // actor returns by, or the current user's name if by is empty.
 func (a *app) actor(by string) string {
 	for _, name := range []string{"USER", "LOGNAME", "USERNAME"} {
-		if value, ok := lookup(a.env, name); ok && by == "" {
+		if value, ok := lookupEnv(a.env, name); ok && by == "" {
 			by = value
 		}
 	}

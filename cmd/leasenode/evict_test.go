@@ -56,6 +56,7 @@ func ownedKeys(t *testing.T) fakeCluster {
 
 func TestOwnerFlagSelectsHeldKeys(t *testing.T) {
 	i := invocation{cluster: evictingCluster{ownedKeys(t), map[string]error{"z/1": &lease.LostError{}}}}
+	// want has the keys in the output, and whether --limit has cut it short.
 	for args, want := range map[string]string{
 		"list --owner o":              "[a/1 z/1 z/2] false",
 		"list --owner o --limit 2":    "[a/1 z/1] true",

@@ -28,19 +28,21 @@ func TestCommandsFailFastWithoutCluster(t *testing.T) {
 	assertFailsFast(t, "get k --endpoints "+web.Listener.Addr().String(), "(this is an HTTP port")
 }
 
+// A node is running, but has not been initialized. Short commands fail at once, whereas lock waits for the init.
 func TestCommandsFailFastBeforeInit(t *testing.T) {
 	addrs := porttest.Addrs(t, 3)
-	node := launch(t, "serve", "--id", "n1", "--data-dir", t.TempDir(), "--api-addr", addrs[0], "--peer-addr", addrs[1], "--cluster", "n1="+addrs[1])
-	assert.Equal(t, exitOK, runDialing(t.Context(), "health --endpoints "+addrs[0]+" --timeout "+waitTimeout.String()).code, "health")
-	both := " --endpoints " + addrs[2] + "," + addrs[0]
+	apiAddr, peerAddr, deadAddr := addrs[0], addrs[1], addrs[2]
+	node := launch(t, "serve", "--id", "n1", "--data-dir", t.TempDir(), "--api-addr", apiAddr, "--peer-addr", peerAddr, "--cluster", "n1="+peerAddr)
+	assert.Equal(t, exitOK, runDialing(t.Context(), "health --endpoints "+apiAddr+" --timeout "+waitTimeout.String()).code, "health")
+	both := " --endpoints " + deadAddr + "," + apiAddr
 	for _, line := range []string{"acquire k --owner o", "get k", "list --stale", "settings get", "backup save -"} {
 		assertFailsFast(t, line+both, "the cluster is not initialized")
 	}
-	lock := launch(t, "lock", "k", "--endpoints", addrs[0], "--", "true")
+	lock := launch(t, "lock", "k", "--endpoints", apiAddr, "--", "true")
 	polltest.Eventually(t, waitTimeout, "lock reports the cause", func() bool {
 		return strings.Contains(lock.stderr.String(), `a lost cluster: unavailable: not applied, safe to retry; retrying`)
 	})
-	assert.Equal(t, exitOK, runDialing(t.Context(), "init --endpoints "+addrs[0]+" --timeout "+waitTimeout.String()).code, "init")
+	assert.Equal(t, exitOK, runDialing(t.Context(), "init --endpoints "+apiAddr+" --timeout "+waitTimeout.String()).code, "init")
 	assert.Equal(t, exitOK, runDialing(t.Context(), "get k --stale"+both).code, "with one endpoint down")
 	assert.Equal(t, exitOK, lock.finish(t).code, "lock")
 	node.terminate(t)

@@ -9,14 +9,18 @@ import (
 	"github.com/spf13/pflag"
 )
 
+// This file adds to cobra's flags what all commands share: values from LEASENODE_* environment variables, shell
+// completion, the rejection of empty values, and two more types of flag.
+
 const envPrefix = "LEASENODE_"
 
-// fromEnvironment reports whether an environment variable can set a flag of cmd. That applies to
-// global flags and server flags. Flags that select a lease are excluded, because "leasenode lock"
-// exports LEASENODE_KEY and LEASENODE_EPOCH for its own lease. The test clock must always be
-// requested explicitly.
+// fromEnvironment reports whether an environment variable can set a flag of cmd. That applies to the global flags,
+// and to the flags of serve, dev and proxy, except those of the test clock.
+//
+// Flags that select a lease are excluded. "leasenode lock" sets LEASENODE_KEY and LEASENODE_EPOCH for the program
+// that it runs, and they must not become the --key or --epoch of a leasenode command in that program.
 func fromEnvironment(cmd *cobra.Command, flag string) bool {
-	if isUnused(cmd.Flags().Lookup(flag)) {
+	if isUnused(cmd.Flags().Lookup(flag)) { // a global flag that cmd rejects
 		return false
 	}
 	switch flag {
@@ -38,8 +42,8 @@ func envName(flag string) string {
 	return envPrefix + strings.ToUpper(strings.ReplaceAll(flag, "-", "_"))
 }
 
-// lookup returns the last value of name in env. An empty value counts as not set.
-func lookup(env []string, name string) (value string, ok bool) {
+// lookupEnv returns the last value of name in env. An empty value counts as not set.
+func lookupEnv(env []string, name string) (value string, ok bool) {
 	for _, pair := range slices.Backward(env) {
 		if n, v, _ := strings.Cut(pair, "="); n == name {
 			return v, v != ""
@@ -78,25 +82,26 @@ func describeFlags(cmd *cobra.Command) {
 
 // applyEnvironment fills the unset flags of cmd from the environment.
 func applyEnvironment(cmd *cobra.Command, env []string) error {
-	var fault error
+	var firstErr error
 	cmd.Flags().VisitAll(func(f *pflag.Flag) {
-		value, ok := lookup(env, envName(f.Name))
-		if f.Changed || fault != nil || !fromEnvironment(cmd, f.Name) {
+		value, ok := lookupEnv(env, envName(f.Name))
+		if f.Changed || firstErr != nil || !fromEnvironment(cmd, f.Name) {
 			return
 		}
 		if !ok {
-			if isProtectionFlag(f.Name) && slices.Contains(env, envName(f.Name)+"=") {
-				fault = usagef("environment variable %s is empty: provide a value, or unset it to run without --%s",
+			setButEmpty := slices.Contains(env, envName(f.Name)+"=")
+			if isProtectionFlag(f.Name) && setButEmpty {
+				firstErr = usagef("environment variable %s is empty: provide a value, or unset it to run without --%s",
 					envName(f.Name), f.Name)
 			}
 			return
 		}
 		if err := cmd.Flags().Set(f.Name, value); err != nil {
-			fault = usagef("invalid environment variable %s=%s for --%s: %v",
+			firstErr = usagef("invalid environment variable %s=%s for --%s: %v",
 				envName(f.Name), value, f.Name, rootCause(err))
 		}
 	})
-	return fault
+	return firstErr
 }
 
 // isProtectionFlag reports whether omitting a flag turns a protection off, which an empty environment
@@ -119,25 +124,26 @@ var canBeEmpty = []string{"peer-listen", "api-listen", "dial", "metrics-addr"}
 // rejectEmpty rejects flags with empty values. These usually come from an unset shell variable, and
 // could widen the scope of the command.
 func rejectEmpty(cmd *cobra.Command) error {
-	var fault error
+	var firstErr error
 	cmd.Flags().Visit(func(f *pflag.Flag) {
 		value := f.Value.String()
 		if slice, ok := f.Value.(pflag.SliceValue); ok {
 			value = strings.Join(slice.GetSlice(), ",")
 		}
-		if value != "" || fault != nil || slices.Contains(canBeEmpty, f.Name) {
+		if value != "" || firstErr != nil || slices.Contains(canBeEmpty, f.Name) {
 			return
 		}
 		advice := "provide a value"
 		if f.Name == "endpoints" {
 			advice = "provide at least one host:port"
 		}
-		if f.Annotations[cobra.BashCompOneRequiredFlag] == nil {
+		isOptional := f.Annotations[cobra.BashCompOneRequiredFlag] == nil
+		if isOptional {
 			advice += " or omit it"
 		}
-		fault = usagef("--%s is empty (unset variable?): %s", f.Name, advice)
+		firstErr = usagef("--%s is empty (unset variable?): %s", f.Name, advice)
 	})
-	return fault
+	return firstErr
 }
 
 // rootCause returns what is wrong with a value, without pflag's text about the flag.

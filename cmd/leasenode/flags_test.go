@@ -21,18 +21,18 @@ func TestEnvironment(t *testing.T) {
 		want string // in standard output, or in standard error if the code is not 0
 		code int
 	}{
-		{"invalid value", []string{"LEASENODE_TIMEOUT=-"}, "get k", "LEASENODE_TIMEOUT=-", 2},
-		{"flag takes precedence", []string{"LEASENODE_TIMEOUT=-"}, "get k --timeout 1s", `"epoch":0`, 0},
-		{"empty is not set", []string{"LEASENODE_TIMEOUT="}, "get k", `"epoch":0`, 0},
-		{"last value wins", []string{"LEASENODE_TIMEOUT=-", "LEASENODE_TIMEOUT=1s"}, "get k", `"epoch":0`, 0},
-		{"server flag with a dash", []string{"LEASENODE_LOG_LEVEL=loud"}, "dev", "LEASENODE_LOG_LEVEL=loud", 2},
-		{"required server flag", []string{"LEASENODE_ID=N", "LEASENODE_PEER_ADDR=h:1", "LEASENODE_API_ADDR=h:2", "LEASENODE_CLUSTER=n1=h:1"}, "serve --data-dir d", `the name "N"`, 2},
-		{"flag of another command", []string{"LEASENODE_NODES=many"}, "get k", `"epoch":0`, 0},
-		{"ignored for the owner", []string{"LEASENODE_OWNER=env"}, "acquire k", "missing required --owner", 2},
-		{"ignored for the ttl", []string{"LEASENODE_TTL=1h"}, "acquire k --owner o", `"remaining_ms":10000`, 0},
-		{"ignored for the attributes", []string{"LEASENODE_ATTR=a=1,b=2"}, "acquire k --owner o", `"attributes":{}`, 0},
-		{"ignored for the request ID", []string{"LEASENODE_REQUEST_ID=" + strings.Repeat("x", 65)}, "acquire k --owner o", `"epoch":1`, 0},
-		{"ignored for the successor", []string{"LEASENODE_TO=x"}, "release k --owner o --epoch 1 --owner-has-stopped", "was never granted", 4},
+		{"invalid value", []string{"LEASENODE_TIMEOUT=-"}, "get k", "LEASENODE_TIMEOUT=-", exitUsage},
+		{"flag takes precedence", []string{"LEASENODE_TIMEOUT=-"}, "get k --timeout 1s", `"epoch":0`, exitOK},
+		{"empty is not set", []string{"LEASENODE_TIMEOUT="}, "get k", `"epoch":0`, exitOK},
+		{"last value wins", []string{"LEASENODE_TIMEOUT=-", "LEASENODE_TIMEOUT=1s"}, "get k", `"epoch":0`, exitOK},
+		{"server flag with a dash", []string{"LEASENODE_LOG_LEVEL=loud"}, "dev", "LEASENODE_LOG_LEVEL=loud", exitUsage},
+		{"required server flag", []string{"LEASENODE_ID=N", "LEASENODE_PEER_ADDR=h:1", "LEASENODE_API_ADDR=h:2", "LEASENODE_CLUSTER=n1=h:1"}, "serve --data-dir d", `the name "N"`, exitUsage},
+		{"flag of another command", []string{"LEASENODE_NODES=many"}, "get k", `"epoch":0`, exitOK},
+		{"ignored for the owner", []string{"LEASENODE_OWNER=env"}, "acquire k", "missing required --owner", exitUsage},
+		{"ignored for the ttl", []string{"LEASENODE_TTL=1h"}, "acquire k --owner o", `"remaining_ms":10000`, exitOK},
+		{"ignored for the attributes", []string{"LEASENODE_ATTR=a=1,b=2"}, "acquire k --owner o", `"attributes":{}`, exitOK},
+		{"ignored for the request ID", []string{"LEASENODE_REQUEST_ID=" + strings.Repeat("x", 65)}, "acquire k --owner o", `"epoch":1`, exitOK},
+		{"ignored for the successor", []string{"LEASENODE_TO=x"}, "release k --owner o --epoch 1 --owner-has-stopped", "was never granted", exitLost},
 	}
 	for _, c := range cases {
 		t.Run(c.name, func(t *testing.T) {

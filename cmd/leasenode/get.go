@@ -13,7 +13,7 @@ import (
 )
 
 func (a *app) getCommand() *cobra.Command {
-	var how readFlags
+	var read readFlags
 	cmd := &cobra.Command{
 		Use:   "get KEY",
 		Short: "Show who owns a key",
@@ -26,9 +26,9 @@ works without a leader, but may be out of date.`,
   leasenode get orders/7 -o json`,
 		Args: oneKey,
 	}
-	how.define(cmd)
+	read.define(cmd)
 	cmd.RunE = a.action(func(ctx context.Context, args []string) error {
-		return a.get(ctx, lease.GetRequest{Key: args[0], Consistency: how.consistency()})
+		return a.get(ctx, lease.GetRequest{Key: args[0], Consistency: read.consistency()})
 	})
 	return cmd
 }
@@ -52,7 +52,7 @@ func (a *app) get(ctx context.Context, req lease.GetRequest) error {
 		return err
 	}
 	return a.withCluster(func(c clusterClient) error {
-		ctx, cancel := a.withTimeout(ctx, 0)
+		ctx, cancel := a.withTimeout(ctx)
 		defer cancel()
 		result, err := c.Get(ctx, req)
 		if err != nil {
@@ -62,6 +62,8 @@ func (a *app) get(ctx context.Context, req lease.GetRequest) error {
 	})
 }
 
+// printRecord prints a key's latest lease. The cluster keeps that record after the lease has ended, with no time
+// remaining.
 func printRecord(w io.Writer, result lease.Result) {
 	r := result.Record
 	if r.Epoch == 0 {
@@ -75,23 +77,23 @@ func printRecord(w io.Writer, result lease.Result) {
 	}
 	rows := [][]string{
 		{"key", quote.Cell(r.Key)},
-		{"state", state(result)},
+		{"state", leaseStateText(result)},
 		{ownerLabel, quote.Cell(r.Owner)},
 		{"epoch", strconv.FormatUint(r.Epoch, 10)},
 	}
 	if id := heldSession(result); id != 0 {
 		rows = append(rows, []string{"session", sessionText(id)})
 	}
-	if r.ForgottenAtEpoch > 0 {
+	if r.ForgottenAtEpoch > 0 { // "leasenode forget" has marked the key's state as erased
 		rows = append(rows, []string{"forgotten", fmt.Sprintf("up to epoch %d", r.ForgottenAtEpoch)})
 	}
 	if len(r.Attributes) > 0 {
 		rows = append(rows, []string{"attributes", attributesText(r.Attributes)})
 	}
-	columns(w, rows)
+	writeColumns(w, rows)
 }
 
-func state(result lease.Result) string {
+func leaseStateText(result lease.Result) string {
 	if result.Remaining == 0 {
 		return "free"
 	}

@@ -21,7 +21,8 @@ func runDialing(ctx context.Context, line string) outcome {
 	return outcome{code, stdout.String(), stderr.String()}
 }
 
-// TestCommandsUseOrRejectConnectionFlags gives every command a value that fails once it is used.
+// TestCommandsUseOrRejectConnectionFlags checks that no command silently ignores a global flag. Given a bogus
+// value, a command must either fail because of that value, or say that it does not use the flag.
 func TestCommandsUseOrRejectConnectionFlags(t *testing.T) {
 	t.Chdir(t.TempDir())
 	blamesFlag := regexp.MustCompile(`bogus|cluster.(id|ID)|token-file is`)
@@ -30,7 +31,8 @@ func TestCommandsUseOrRejectConnectionFlags(t *testing.T) {
 		"serve --id n1 --data-dir d --peer-addr 127.0.0.1:1 --api-addr 127.0.0.1:2 --cluster n1=127.0.0.1:1")
 	eachCommand((&app{output: newChoice("table", "json")}).rootCommand(), func(cmd *cobra.Command) {
 		line := strings.TrimPrefix(cmd.CommandPath(), "leasenode ")
-		if cmd.HasSubCommands() && line != "dev" || line == "backup restore" { // which first reads its file
+		isGroup := cmd.HasSubCommands() && line != "dev"
+		if isGroup || line == "backup restore" { // restore reads its file before it connects
 			return
 		}
 		if i := slices.IndexFunc(lines, func(l string) bool { return strings.HasPrefix(l, line) }); i >= 0 {
@@ -43,7 +45,7 @@ func TestCommandsUseOrRejectConnectionFlags(t *testing.T) {
 			cancel()
 			flag := strings.Fields(flags)[0]
 			rejected := strings.Contains(got.stderr, "does not use "+flag)
-			if got.code == exitOK || !rejected && !blamesFlag.MatchString(got.stdout+got.stderr) {
+			if got.code == exitOK || (!rejected && !blamesFlag.MatchString(got.stdout+got.stderr)) {
 				t.Errorf("%s ignores %s: %+v", line, flag, got)
 			}
 			assert.Equal(t, !rejected, strings.Contains(help, flag+" string"), line+" --help has "+flag)

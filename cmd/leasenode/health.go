@@ -63,7 +63,7 @@ type nodeHealthJSON struct {
 
 // queryHealth queries all endpoints concurrently, and returns the results in order.
 func (a *app) queryHealth(ctx context.Context) []nodeHealthJSON {
-	ctx, cancel := a.withTimeout(ctx, 0)
+	ctx, cancel := a.withTimeout(ctx)
 	defer cancel()
 	nodes := make([]nodeHealthJSON, len(a.endpoints))
 	var queries sync.WaitGroup
@@ -97,7 +97,7 @@ func printHealth(w io.Writer, result healthJSON) {
 	for _, n := range result.Nodes {
 		rows = append(rows, []string{n.Endpoint, yesOrNo(n.Alive), yesOrNo(n.Ready), orDash(n.Problem)})
 	}
-	columns(w, rows)
+	writeColumns(w, rows)
 }
 
 func yesOrNo(yes bool) string {

@@ -35,8 +35,8 @@ func TestHealth(t *testing.T) {
 	nodes := healthByEndpoint{"ready:1": {Serving: true, Ready: true}, "behind:1": {Serving: true, Problem: "catching up"}, "alone:1": {}}
 	for _, c := range []struct {
 		endpoints           string
-		alive, alsoReady    int
-		aliveText, problems string
+		alive, alsoReady    int    // the exit codes without and with --ready
+		aliveText, problems string // the first node's ALIVE and READY columns, and its problem in JSON
 	}{
 		{"ready:1", exitOK, exitOK, "yes yes", `""`},
 		{"behind:1", exitOK, exitUnavailable, "yes no", `"catching up"`},

@@ -11,13 +11,14 @@ import (
 	"github.com/leasenode/leasenode/internal/base/lifeline"
 )
 
-// runHelper returns unless the test binary was started as a supervised process.
+// runHelper lets the shell scripts of tests run the test binary as a small helper program. If args name a helper,
+// it runs that and exits. Otherwise, it returns.
 func runHelper(args []string) {
 	if len(args) != 2 {
 		return
 	}
 	switch args[0] {
-	case "relay": // makes the test's server at args[1] a process of the command
+	case "relay": // listens on $PORT, as an application would, and forwards to the test's server at args[1]
 		log.Fatal(http.ListenAndServe("127.0.0.1:"+os.Getenv("PORT"), httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: args[1]})))
 	case "token": // prints the token of the supervisor at args[1]
 		token, err := lifeline.Connect(args[1])

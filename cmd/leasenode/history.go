@@ -15,7 +15,7 @@ import (
 )
 
 func (a *app) historyCommand() *cobra.Command {
-	var how readFlags
+	var read readFlags
 	var since, prefix string
 	var fromIndex uint64
 	cmd := &cobra.Command{
@@ -37,7 +37,7 @@ an RFC 3339 timestamp. It reads the whole history and filters by wall clock time
 		Args: arguments{what: "KEY", max: 1}.check,
 	}
 
-	how.define(cmd)
+	read.define(cmd)
 	cmd.Flags().StringVar(&prefix, "prefix", "", "show all keys with this prefix")
 	cmd.Flags().Uint64Var(&fromIndex, "from-index", 0, "start at this log index")
 	cmd.Flags().StringVar(&since, "since", "", "omit entries older than this duration or time")
@@ -47,7 +47,7 @@ an RFC 3339 timestamp. It reads the whole history and filters by wall clock time
 			Prefix:      prefix,
 			FromIndex:   fromIndex,
 			PageSize:    lease.MaxPageSize,
-			Consistency: how.consistency(),
+			Consistency: read.consistency(),
 		}
 		if len(args) > 0 {
 			req.Key = args[0]
@@ -80,8 +80,8 @@ type entryJSON struct {
 	Owner    string          `json:"owner"`
 	Epoch    uint64          `json:"epoch"`
 	Session  lease.SessionID `json:"session,omitempty"`
-	By       string          `json:"by,omitempty"`
-	AtMS     int64           `json:"at_ms"`
+	By       string          `json:"by,omitempty"` // who has evicted or retired the key
+	AtMS     int64           `json:"at_ms"`        // on the cluster clock
 	WallTime string          `json:"wall_time"`
 }
 
@@ -126,7 +126,7 @@ func parseSince(text string, now time.Time) (time.Time, error) {
 		if err != nil {
 			continue
 		}
-		if at.Year() == 0 { // without a date
+		if at.Year() == 0 { // the text has no date, so it means today
 			at = time.Date(now.Year(), now.Month(), now.Day(), at.Hour(), at.Minute(), at.Second(), 0, now.Location())
 		}
 		return at, nil
@@ -136,11 +136,11 @@ func parseSince(text string, now time.Time) (time.Time, error) {
 		text, "2006-01-02 15:04")
 }
 
-// history prints the entries of req that are not older than from.
+// history reads all pages of req, and prints the entries that are not older than from. A zero from selects all.
 func (a *app) history(ctx context.Context, req lease.HistoryRequest, from time.Time) error {
 	result := historyJSON{Entries: []entryJSON{}}
 	rows := [][]string{{"INDEX", "TIME", "OPERATION", "KEY", "OWNER", "EPOCH", "SESSION"}}
-	err := a.pages(ctx, func(ctx context.Context, c clusterClient) (more bool, err error) {
+	err := a.readPages(ctx, func(ctx context.Context, c clusterClient) (more bool, err error) {
 		page, err := c.History(ctx, req)
 		for _, e := range page.Entries {
 			if e.Wall.Before(from) {
@@ -164,7 +164,7 @@ func (a *app) history(ctx context.Context, req lease.HistoryRequest, from time.T
 			}
 			return
 		}
-		columns(w, rows)
+		writeColumns(w, rows)
 	})
 }
 

@@ -41,8 +41,9 @@ func TestHistoryFilters(t *testing.T) {
 	} {
 		got := ""
 		for _, line := range strings.Split(i.run(append([]string{"history"}, strings.Fields(flags)...)...).stdout, "\n") {
-			if words := strings.Fields(line); len(words) > 5 && words[0] != "INDEX" {
-				got += words[5] + " "
+			const keyColumn = 5 // after the index, three words of time, and the operation
+			if words := strings.Fields(line); len(words) > keyColumn && words[0] != "INDEX" {
+				got += words[keyColumn] + " "
 			}
 		}
 		assert.Equal(t, want, got, flags)
@@ -78,6 +79,7 @@ func (h pagedHistory) History(_ context.Context, req lease.HistoryRequest) (leas
 func TestHistorySince(t *testing.T) {
 	now := time.Now()
 	hoursAgo := func(n int) time.Time { return now.Add(-time.Duration(n) * time.Hour) }
+	// Entries 1 to 4 are 6, 1, 50 and 5 hours old.
 	for since, want := range map[string]string{
 		"2h30m":                           `"index":2,`,
 		"24h":                             `"index":1,"index":2,"index":4,`,

@@ -20,9 +20,9 @@ type initJSON struct {
 }
 
 func (a *app) initCommand() *cobra.Command {
-	var floor uint64
-	var file string
-	var empty bool
+	var epochFloor uint64
+	var backupFile string
+	var restoreEmpty bool
 	var flags restoreFlags
 	cmd := &cobra.Command{
 		Use:   "init",
@@ -48,9 +48,9 @@ cluster. The new cluster grants leases immediately, so stop the old holders firs
 		Args: noArguments,
 	}
 
-	cmd.Flags().Uint64Var(&floor, "epoch-floor", 0, "start all epochs above this number")
-	cmd.Flags().StringVar(&file, "restore", "", "create the cluster from this backup file")
-	cmd.Flags().BoolVar(&empty, "restore-empty", false, "replace a lost cluster that has no backup")
+	cmd.Flags().Uint64Var(&epochFloor, "epoch-floor", 0, "start all epochs above this number")
+	cmd.Flags().StringVar(&backupFile, "restore", "", "create the cluster from this backup file")
+	cmd.Flags().BoolVar(&restoreEmpty, "restore-empty", false, "replace a lost cluster that has no backup")
 	cmd.MarkFlagsMutuallyExclusive("epoch-floor", "restore", "restore-empty")
 	flags.register(cmd)
 
@@ -59,19 +59,20 @@ cluster. The new cluster grants leases immediately, so stop the old holders firs
 		switch {
 		case err != nil:
 			return err
-		case file != "" || empty:
-			return a.initAndRestore(ctx, file, options)
-		case flags != restoreFlags{}:
+		case backupFile != "" || restoreEmpty:
+			return a.initAndRestore(ctx, backupFile, options)
+		case flags != restoreFlags{}: // one of them is set
 			return usagef("--jump, --hold-off and --no-holders-left require --restore or --restore-empty")
 		}
-		return a.initCluster(ctx, floor)
+		return a.initCluster(ctx, epochFloor)
 	})
 	return cmd
 }
 
+// initCluster creates a cluster without keys, whose epochs start above floor.
 func (a *app) initCluster(ctx context.Context, floor uint64) error {
 	return a.withCluster(func(c clusterClient) error {
-		ctx, cancel := a.withTimeout(ctx, 0)
+		ctx, cancel := a.withTimeout(ctx)
 		defer cancel()
 		result, err := c.Init(ctx, lease.InitRequest{EpochFloor: floor})
 		if err != nil {
@@ -84,16 +85,20 @@ func (a *app) initCluster(ctx context.Context, floor uint64) error {
 	})
 }
 
-// initAndRestore creates a cluster from the backup in file, or without keys if file is empty.
+// initAndRestore replaces a lost cluster. It first creates a cluster that grants nothing until a restore has
+// finished, and then restores the backup in file. For --restore-empty, file is "", and the restore has no keys: it
+// only raises the epochs, and makes the cluster wait for old leases to expire.
 func (a *app) initAndRestore(ctx context.Context, file string, options backup.Options) error {
 	restore, err := a.prepareRestore(file, options)
 	if err != nil {
 		return err
 	}
 	var result lease.InitResult
-	a.clusterID = "" // --cluster-id names the lost cluster, not the one that is being created
+	// withCluster accepts only the cluster with the ID a.clusterID. Here --cluster-id names the lost cluster, so
+	// accept any for Init, and then only the one that Init has returned.
+	a.clusterID = ""
 	err = a.withCluster(func(c clusterClient) (err error) {
-		ctx, cancel := a.withTimeout(ctx, 0)
+		ctx, cancel := a.withTimeout(ctx)
 		defer cancel()
 		result, err = c.Init(ctx, lease.InitRequest{AwaitRestore: true})
 		return err
@@ -121,6 +126,8 @@ func (a *app) initAndRestore(ctx context.Context, file string, options backup.Op
 	return asPartial(err)
 }
 
+// prepareRestore verifies the backup in file. If file is "", it prepares a restore without keys, for the lost
+// cluster that --cluster-id names.
 func (a *app) prepareRestore(file string, options backup.Options) (*backup.Restore, error) {
 	if file != "" {
 		return backup.Prepare(file, options)
@@ -133,9 +140,10 @@ func (a *app) prepareRestore(file string, options backup.Options) (*backup.Resto
 	return backup.PrepareEmpty(a.clusterID, options)
 }
 
-// keepSettings makes restore keep the settings from the flags of the nodes.
+// keepSettings copies the cluster's current settings into restore. A restore replaces the settings, so one without
+// a backup would otherwise discard those from the nodes' flags, such as --max-keys.
 func (a *app) keepSettings(ctx context.Context, c clusterClient, restore *backup.Restore) error {
-	ctx, cancel := a.withTimeout(ctx, 0)
+	ctx, cancel := a.withTimeout(ctx)
 	defer cancel()
 	settings, err := c.Settings(ctx)
 	if err != nil {

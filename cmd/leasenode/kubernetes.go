@@ -13,6 +13,13 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// The Helm chart runs two hidden commands. "kubernetes setup" is a Job that creates the cluster; see
+// kubernetes_setup.go. "kubernetes join", in this file, runs next to each node, and makes the node a member
+// whenever it has an empty volume.
+//
+// A node without data is "pending" until it is added. It is then a "learner", which copies the data but does not
+// vote, until it is promoted to "voter".
+
 const (
 	kubernetesRetryInterval = time.Second
 	// joinPollInterval is how often join checks whether its node has restarted without data.
@@ -65,30 +72,31 @@ It needs a quorum, never creates a cluster, and runs until it is stopped.`,
 	return cmd
 }
 
-// joinCluster makes node a voter, unless it is one. A pending node has no status of its own, so only
-// the cluster can report it.
+// joinCluster makes node a voter, and does nothing if it is one already. It asks the cluster whether node is
+// pending, because a pending node cannot report that itself.
 func (a *app) joinCluster(ctx context.Context, c clusterClient, node client.Member) error {
-	query, cancel := a.withTimeout(ctx, 0)
+	queryCtx, cancel := a.withTimeout(ctx)
 	defer cancel()
-	v, err := a.queryCluster(query, c)
+	cluster, err := a.queryCluster(queryCtx, c)
 	switch {
 	case err != nil:
 		return err
-	case awaitsInit(v.Status):
+	case awaitsInit(cluster.Status): // no cluster has been created yet
 		// The nodes' own error suggests "leasenode init", which would bypass the checks of the setup Job.
 		return errors.New("no cluster found: see the log of the setup Job")
-	case slices.ContainsFunc(v.Pending, func(m client.Member) bool { return m.ID == node.ID }):
-		// A replacement also adds a node that is not a member.
-		if err := a.addMember(ctx, c, lease.MemberChange{Action: lease.MemberReplace, ID: node.ID}, false); err != nil {
+	case slices.ContainsFunc(cluster.Pending, func(m client.Member) bool { return m.ID == node.ID }):
+		// MemberReplace covers both cases: it replaces the member of that name, or adds the node if there is none.
+		change := lease.MemberChange{Action: lease.MemberReplace, ID: node.ID}
+		if err := a.addMember(ctx, c, change, promoteToVoter); err != nil {
 			return err
 		}
 	}
 
-	// Ask the node itself: the voter with its name may be the one from before it lost its data.
+	// A node that has just lost its data is still listed as a voter. So ask the node itself whether it has joined.
 	if err := a.checkJoined(ctx, node); err != nil {
 		return err
 	}
-	// An earlier attempt may have left a learner.
+	// An earlier attempt may have been interrupted between adding and promoting. Promoting a voter does nothing.
 	return a.changeMember(ctx, c, lease.MemberChange{Action: lease.MemberPromote, ID: node.ID})
 }
 
@@ -108,7 +116,7 @@ func (a *app) awaitDataLoss(ctx context.Context, node client.Member) {
 
 // checkJoined returns an error unless node confirms that it belongs to a cluster.
 func (a *app) checkJoined(ctx context.Context, node client.Member) error {
-	ctx, cancel := a.withTimeout(ctx, 0)
+	ctx, cancel := a.withTimeout(ctx)
 	defer cancel()
 	status, err := a.queryEndpoint(ctx, node.APIAddr)
 	if err == nil && awaitsInit(status) {
@@ -117,8 +125,11 @@ func (a *app) checkJoined(ctx context.Context, node client.Member) error {
 	return err
 }
 
-// converge repeats attempt until it succeeds or fails with [exitUsage], and logs each new error.
-// Every attempt has its own client, because a client is pinned to the first cluster that it sees.
+// converge repeats attempt until it succeeds, and logs each new error. An error with the exit code [exitUsage] is
+// permanent, and is returned.
+//
+// Every attempt gets a new client, because a client accepts only the first cluster that it sees, and the cluster
+// may be replaced between attempts.
 func (a *app) converge(ctx context.Context, attempt func(clusterClient) error) error {
 	logged := ""
 	for {

@@ -13,6 +13,8 @@ import (
 	"github.com/leasenode/leasenode/internal/test/porttest"
 )
 
+// The node n4 starts three times with an empty directory, and "kubernetes join" must make it a voter each time:
+// when it has been left as a learner, when it is a member that has lost its data, and after it was removed.
 func TestKubernetesJoinAddsAndReplaces(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts processes")

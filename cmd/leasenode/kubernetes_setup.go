@@ -22,26 +22,34 @@ const (
 	originInit = "init"
 )
 
-// releaseSetup is the Helm chart's setup Job. It brings the cluster of a release to the state that the
-// chart's values describe.
+// releaseSetup is the Helm chart's setup Job. It brings the cluster of a Helm release to the state that the
+// chart's values describe, which reach it as flags. Start reading at attempt.
 //
-// The Job runs again at upgrades, and may find empty volumes after a data loss. Creating the same
-// cluster again would then reuse its epochs. So a ConfigMap, called the record, stores the ID of each
-// cluster under its origin, which says how it was created: by the first init, or by a particular
-// restore.
+// The Job runs at the installation and at every upgrade. If it finds empty volumes, this is either the first
+// installation, or all data has been lost. In the second case, it must not simply create a cluster again, because
+// that cluster would repeat the epochs of the lost one.
 //
-// Invariant: an origin creates at most one cluster. Its ID is recorded first, and nodes accept that ID
-// only on the volumes from which it was derived.
+// To tell the two apart, the Job keeps a ConfigMap, called the record. It maps each cluster's "origin", which says
+// how the cluster was created, to the cluster's ID:
+//
+//	init              The first installation.
+//	restore.FILE      A restore of that backup file.
+//	restore-empty.ID  A replacement, without a backup, for the lost cluster with that ID.
+//	jump.N            Not an origin: it notes that the cluster was restored with --jump N.
+//
+// Invariant: an origin creates at most one cluster. The Job records the ID before it creates the cluster. The ID
+// is derived from the nodes' volumes, so a retry on the same volumes gets the recorded ID and may continue,
+// whereas new volumes give another ID.
 type releaseSetup struct {
 	*app
-	release     kube.Release
-	job         string
+	release     kube.Release // the client of the Kubernetes API
+	job         string       // the name of this Job
 	replicas    int
-	epochFloor  uint64
+	epochFloor  uint64 // the epochs of the first cluster start above it
 	file        string // the backup to restore
 	lostCluster string // the cluster to replace without a backup
 	options     backup.Options
-	wasCurrent  bool // the StatefulSet has named this Job
+	wasCurrent  bool // checkCurrent has succeeded before
 }
 
 func (a *app) kubernetesSetupCommand() *cobra.Command {
@@ -70,12 +78,13 @@ other pods are voters. It retries until it succeeds, or exits with code 2 if it 
 	flags.register(cmd)
 
 	cmd.RunE = a.action(func(ctx context.Context, args []string) error {
-		host, _ := lookup(a.env, "KUBERNETES_SERVICE_HOST")
-		port, _ := lookup(a.env, "KUBERNETES_SERVICE_PORT")
+		host, _ := lookupEnv(a.env, "KUBERNETES_SERVICE_HOST")
+		port, _ := lookupEnv(a.env, "KUBERNETES_SERVICE_PORT")
 		s.release.Name = args[0]
 		s.release.Server = net.JoinHostPort(host, port)
 		return a.converge(ctx, func(c clusterClient) (err error) {
-			// Restored epochs derive from the time, which must be read after the old cluster has stopped.
+			// The epochs of a restored cluster start above the current time in microseconds. That time must be
+			// read after the old cluster has stopped, so each attempt reads it again, as part of the options.
 			s.options, err = flags.options(cmd)
 			if err != nil {
 				return err
@@ -94,6 +103,7 @@ func permanentf(format string, args ...any) error {
 // attempt takes the next steps of the setup. It returns nil only when the setup is complete, and is
 // called again after any error that is not permanent.
 func (s *releaseSetup) attempt(ctx context.Context, c clusterClient) error {
+	// statusErr is handled after checkCurrent, so that an outdated Job ends even if the cluster is down.
 	status, statusErr := s.leaderStatus(ctx, c)
 	if err := s.checkCurrent(ctx); err != nil {
 		return err
@@ -102,11 +112,11 @@ func (s *releaseSetup) attempt(ctx context.Context, c clusterClient) error {
 		return statusErr
 	}
 
-	if awaitsInit(status) {
+	if awaitsInit(status) { // the volumes are empty
 		if err := s.initialize(ctx, c); err != nil {
 			return err
 		}
-		return errors.New("the new cluster is starting")
+		return errors.New("the new cluster is starting") // the next attempt continues below
 	}
 
 	if err := s.complete(ctx, c, status); err != nil {
@@ -136,7 +146,9 @@ func (s *releaseSetup) origin() string {
 	return originInit
 }
 
-// checkCurrent keeps a Job from acting on values that are outdated or not applied yet.
+// checkCurrent returns an error unless this Job belongs to the current version of the StatefulSet, which names its
+// Job in an annotation. If it names another, there are two cases. Either the StatefulSet has not been updated yet,
+// and this Job has to wait, or a later upgrade has replaced this Job, whose values are now outdated.
 func (s *releaseSetup) checkCurrent(ctx context.Context) error {
 	job, err := s.release.SetupJob(ctx)
 	switch {
@@ -154,17 +166,22 @@ func (s *releaseSetup) checkCurrent(ctx context.Context) error {
 
 // leaderStatus returns the status of the leader, or of an empty node if it finds no cluster.
 func (s *releaseSetup) leaderStatus(ctx context.Context, c clusterClient) (client.Status, error) {
-	ctx, cancel := s.withTimeout(ctx, 0)
+	ctx, cancel := s.withTimeout(ctx)
 	defer cancel()
 	v, err := s.queryCluster(ctx, c)
-	if err != nil || awaitsInit(v.Status) {
+	if err != nil {
 		return v.Status, err
+	}
+	if awaitsInit(v.Status) {
+		return v.Status, nil
 	}
 	if !v.hasLeader() {
 		return client.Status{}, fmt.Errorf("cluster %s has no leader", v.ClusterID)
 	}
 	status, err := s.queryEndpoint(ctx, v.leader().APIAddr)
-	if err == nil && status.MaxKeys == 0 { // it does not report an awaited restore yet
+	// The first log entry sets MaxKeys, and says whether the cluster waits for a restore. Until the leader has
+	// applied that entry, status.Restoring cannot be trusted.
+	if err == nil && status.MaxKeys == 0 {
 		err = fmt.Errorf("the leader of cluster %s has not applied its first entry", v.ClusterID)
 	}
 	return status, err
@@ -180,26 +197,29 @@ func (s *releaseSetup) initialize(ctx context.Context, c clusterClient) error {
 	}
 
 	proposed, err := s.requestInit(ctx, c, req)
-	if err != nil || proposed.Existed {
+	if err != nil {
 		return err
 	}
-	clusters, exists, err := s.release.Clusters(ctx)
+	if proposed.Existed {
+		return nil
+	}
+	clusters, recordExists, err := s.release.Clusters(ctx)
 	if err != nil {
 		return err
 	}
 
-	recorded := clusters[origin]
+	recordedID := clusters[origin]
 	switch {
-	case recorded == proposed.ClusterID:
+	case recordedID == proposed.ClusterID:
 	// An interrupted attempt has recorded this very cluster.
-	case origin == originInit && exists:
+	case origin == originInit && recordExists:
 		return permanentf("the volumes are empty, but ConfigMap %s records an earlier cluster, "+
 			"whose epochs a new one would reuse: set backup.restore or backup.restoreEmpty",
 			s.release.RecordName())
-	case recorded != "":
+	case recordedID != "":
 		return permanentf("the volumes are empty, but this restore has already created cluster %s: "+
 			"restore a newer backup, or delete the entry %s from ConfigMap %s",
-			recorded, origin, s.release.RecordName())
+			recordedID, origin, s.release.RecordName())
 	}
 
 	// Do not create a cluster for a restore that cannot succeed.
@@ -208,7 +228,8 @@ func (s *releaseSetup) initialize(ctx context.Context, c clusterClient) error {
 			return err
 		}
 	}
-	if err := s.checkCurrent(ctx); err != nil { // the dry run may have waited for other pods
+	// The dry run may have waited long for other pods, so check again that this Job has not been replaced.
+	if err := s.checkCurrent(ctx); err != nil {
 		return err
 	}
 
@@ -228,9 +249,11 @@ func (s *releaseSetup) initialize(ctx context.Context, c clusterClient) error {
 	return err
 }
 
-// recordJump records the restore's --jump, and fails unless it exceeds those of earlier clusters. A
-// jump can remain in the chart's values from an earlier restore, and would then repeat that cluster's
-// epochs.
+// recordJump records the restore's --jump for the cluster with that id. The jump is how far the new epochs start
+// above the backup's highest epoch, at least.
+//
+// A jump can be left over in the chart's values from an earlier restore, and would then repeat the epochs of the
+// cluster that was restored with it. So recordJump fails unless the jump exceeds those of all other clusters.
 func (s *releaseSetup) recordJump(ctx context.Context, clusters map[string]string, id string) error {
 	if s.options.Jump == 0 {
 		return nil
@@ -238,7 +261,8 @@ func (s *releaseSetup) recordJump(ctx context.Context, clusters map[string]strin
 	for entry, cluster := range clusters {
 		var jump uint64
 		_, err := fmt.Sscanf(entry, "jump.%d", &jump)
-		if err == nil && cluster != id && jump >= s.options.Jump {
+		isJumpEntry := err == nil
+		if isJumpEntry && cluster != id && jump >= s.options.Jump {
 			return permanentf("cluster %s was restored with --jump %d, and this one could repeat its epochs: "+
 				"raise it in backup.restoreArgs above every epoch granted since",
 				cluster, jump)
@@ -252,15 +276,16 @@ func (s *releaseSetup) requestInit(
 	c clusterClient,
 	req lease.InitRequest,
 ) (lease.InitResult, error) {
-	ctx, cancel := s.withTimeout(ctx, 0)
+	ctx, cancel := s.withTimeout(ctx)
 	defer cancel()
 	return c.Init(ctx, req)
 }
 
-// complete finishes the restore of a running cluster, and rewrites a lost record.
+// complete does what remains once a cluster is running. It recreates the record if somebody has deleted it, and
+// runs or resumes the restore that the values ask for.
 func (s *releaseSetup) complete(ctx context.Context, c clusterClient, status client.Status) error {
-	clusters, exists, err := s.release.Clusters(ctx)
-	if err == nil && !exists {
+	clusters, recordExists, err := s.release.Clusters(ctx)
+	if err == nil && !recordExists {
 		err = s.release.Record(ctx, kube.Cluster{Origin: originInit, ID: status.ClusterID})
 	}
 	if err != nil {
@@ -270,8 +295,10 @@ func (s *releaseSetup) complete(ctx context.Context, c clusterClient, status cli
 	origin := s.origin()
 	wantsRestore := origin != originInit
 	recorded := clusters[origin] != ""
+	// Restoring stays set after a finished restore, while the cluster waits for old leases to expire. HoldOff is
+	// the rest of that wait.
 	incomplete := status.Restoring && status.HoldOff == 0
-	// A rollback can bring back the values of an earlier cluster, whose restore must not be repeated.
+	// A Helm rollback can bring back the values of an earlier cluster, whose restore must not be repeated.
 	forOtherCluster := recorded && clusters[origin] != status.ClusterID
 	switch {
 	case incomplete && (!wantsRestore || forOtherCluster):
@@ -291,11 +318,14 @@ func (s *releaseSetup) complete(ctx context.Context, c clusterClient, status cli
 	return s.release.Record(ctx, kube.Cluster{Origin: origin, ID: status.ClusterID})
 }
 
+// planRestore prepares the restore that the values ask for, without contacting the cluster.
 func (s *releaseSetup) planRestore() (restore *backup.Restore, err error) {
 	switch {
 	case s.file != "":
 		restore, err = backup.Prepare(s.file, s.options)
 	case s.epochFloor >= max(s.options.Jump, uint64(s.options.Now.UnixMicro())):
+		// Without a backup, epochs start above the jump or the time in microseconds, whichever is higher. The lost
+		// cluster started above epochFloor, so its epochs could be repeated.
 		err = fmt.Errorf("epochFloor %d is ahead of the clock: "+
 			"add a --jump above every epoch granted so far to backup.restoreArgs",
 			s.epochFloor)
@@ -308,6 +338,7 @@ func (s *releaseSetup) planRestore() (restore *backup.Restore, err error) {
 	return restore, nil
 }
 
+// restore sends the restore to the cluster. Without a backup, the cluster keeps its current settings.
 func (s *releaseSetup) restore(ctx context.Context, c clusterClient) error {
 	restore, err := s.planRestore()
 	if err == nil && s.file == "" {
@@ -326,23 +357,24 @@ func (s *releaseSetup) restore(ctx context.Context, c clusterClient) error {
 	return err
 }
 
-// shrink removes the members beyond the replicas. It then deletes their volumes, on which a node
-// could not start again.
+// shrink removes the members whose pods no longer exist after a scale-down. Removing a node that is not a member
+// does nothing. It then deletes their volumes, because a later scale-up could not start a node on the data of a
+// removed member. It returns an error until the volumes are gone.
 func (s *releaseSetup) shrink(ctx context.Context, c clusterClient) error {
 	for i := s.replicas; i < maxReplicas; i++ {
 		if err := s.changeMember(ctx, c, lease.MemberChange{Action: lease.MemberRemove, ID: s.pod(i)}); err != nil {
 			return err
 		}
 	}
-	var remaining error
+	var notGoneErr error
 	for i := s.replicas; i < maxReplicas; i++ {
 		gone, err := s.release.DeleteVolume(ctx, s.pod(i))
 		if err != nil {
 			return err
 		}
 		if !gone {
-			remaining = fmt.Errorf("the volume of %s is being deleted", s.pod(i))
+			notGoneErr = fmt.Errorf("the volume of %s is being deleted", s.pod(i))
 		}
 	}
-	return remaining
+	return notGoneErr
 }

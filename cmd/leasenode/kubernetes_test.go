@@ -26,7 +26,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// fakeRelease is an API server, and nodes whose volumes yield the cluster ID "new". It logs changes.
+// fakeRelease plays both the Kubernetes API server and the leasenode cluster. It only logs the changes that it is
+// asked for. A cluster that is created on its volumes gets the ID "new".
 type fakeRelease struct {
 	fakeCluster
 	job    string
@@ -54,6 +55,7 @@ func (f *fakeRelease) Init(_ context.Context, req lease.InitRequest) (lease.Init
 	return lease.InitResult{}, f.change(fmt.Sprintf("init %s restore=%t", req.ExpectedID, req.AwaitRestore))
 }
 
+// Settings is the first call of a restore without a backup. It logs that the restore has begun, and ends it there.
 func (f *fakeRelease) Settings(context.Context) (map[string]uint64, error) {
 	return nil, errors.Join(f.change("restore"), lease.ErrUnavailable)
 }
@@ -100,18 +102,23 @@ func (f *fakeRelease) setup(t *testing.T) *releaseSetup {
 	}
 }
 
+// TestKubernetesSetupChanges runs one attempt of the setup Job in each situation, and compares the changes that it
+// makes.
 func TestKubernetesSetupChanges(t *testing.T) {
 	type record = map[string]string
 	running := client.Status{ClusterID: "new", Leader: "n-0", MaxKeys: 1, Members: []client.Member{{ID: "n-0", Healthy: true}}}
 	restoring := running
 	restoring.Restoring = true
 	for name, c := range map[string]struct {
-		status                       client.Status
-		record                       record
-		job, fails, file, lost, want string
-		surplus                      int
-		floor, jump                  uint64
-		permanent                    bool
+		status      client.Status // zero if the volumes are empty
+		record      record        // the ConfigMap: cluster IDs, by how each was created
+		job         string        // set if the StatefulSet names another Job
+		fails       string        // the change that fails, or "read" for reading the record
+		file, lost  string        // --restore and --restore-empty
+		want        string        // the changes, in order
+		surplus     int           // how many pods a scale-down has removed
+		floor, jump uint64        // --epoch-floor and --jump; 1<<59 is far ahead of the clock
+		permanent   bool          // the Job must fail without a retry
 	}{
 		"first install":           {want: "record map[init:new], init new restore=false"},
 		"record is unreadable":    {fails: "read"},

@@ -18,7 +18,7 @@ func (a *app) listCommand() *cobra.Command {
 	var keys keySelection
 	var held bool
 	var limit int
-	var how readFlags
+	var read readFlags
 	cmd := &cobra.Command{
 		Use:   "list",
 		Short: "List keys",
@@ -38,10 +38,10 @@ FORGOTTEN is the epoch up to which the key's state is erased; see "leasenode for
 	cmd.Flags().StringVar(&keys.owner, "owner", "", "list only keys that this owner holds")
 	cmd.Flags().BoolVar(&held, "held", false, "list only held keys")
 	cmd.Flags().IntVar(&limit, "limit", 0, "maximum number of keys (default: all)")
-	how.define(cmd)
+	read.define(cmd)
 
 	cmd.RunE = a.action(func(ctx context.Context, _ []string) error {
-		keys.Consistency = how.consistency()
+		keys.Consistency = read.consistency()
 		if held || keys.owner != "" {
 			keys.Selection = lease.HeldOnly
 		}
@@ -59,10 +59,10 @@ type listJSON struct {
 	More bool `json:"more,omitempty"`
 }
 
-// keySelection is a listing, optionally of one owner's keys.
+// keySelection says which keys to list. The evict, retire and supervise commands use it too.
 type keySelection struct {
 	lease.ListRequest
-	owner string // filters each page, because nodes have no index by owner
+	owner string // if set, listPages drops the keys of other owners, since nodes cannot select by owner
 }
 
 // listPages yields the pages of a listing, until the first error. --timeout applies to each.
@@ -71,7 +71,7 @@ func (a *app) listPages(ctx context.Context, c clusterClient, keys keySelection)
 		req := keys.ListRequest
 		req.PageSize = lease.MaxPageSize
 		for {
-			callCtx, cancel := a.withTimeout(ctx, 0)
+			callCtx, cancel := a.withTimeout(ctx)
 			page, err := c.List(callCtx, req)
 			cancel()
 			if err != nil {
@@ -121,7 +121,7 @@ func (a *app) list(ctx context.Context, keys keySelection, limit int) error {
 			fmt.Fprintln(w, noKeysText(keys.ListRequest))
 			return
 		}
-		columns(w, rows)
+		writeColumns(w, rows)
 		if result.More {
 			fmt.Fprintf(w, "output truncated by --limit %d\n", limit)
 		}
@@ -144,7 +144,7 @@ func listRow(result lease.Result) []string {
 	}
 	return []string{
 		quote.Cell(r.Key),
-		state(result),
+		leaseStateText(result),
 		quote.Cell(r.Owner),
 		strconv.FormatUint(r.Epoch, 10),
 		sessionText(heldSession(result)),
@@ -153,12 +153,13 @@ func listRow(result lease.Result) []string {
 	}
 }
 
-// pages calls fetch until there are no more pages. --timeout applies to each call.
-func (a *app) pages(ctx context.Context, fetch func(context.Context, clusterClient) (more bool, err error)) error {
+// readPages connects to the cluster, and calls fetch until it reports that there are no more pages. --timeout
+// applies to each call. The history, sessions and waiters commands use it.
+func (a *app) readPages(ctx context.Context, fetch func(context.Context, clusterClient) (more bool, err error)) error {
 	return a.withCluster(func(c clusterClient) error {
 		for more := true; more; {
 			var err error
-			pageCtx, cancel := a.withTimeout(ctx, 0)
+			pageCtx, cancel := a.withTimeout(ctx)
 			more, err = fetch(pageCtx, c)
 			cancel()
 			if err != nil {

@@ -18,6 +18,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// "leasenode lock" acquires a key, runs the user's command, and releases the key; see runLocked. A holder renews
+// the lease meanwhile. lock_acquire.go has the details of waiting and releasing, and package supervisor runs the
+// command and stops it if the lease is fenced.
+
 func (a *app) lockCommand() *cobra.Command {
 	r := &lockCall{app: a}
 	cmd := &cobra.Command{
@@ -76,8 +80,10 @@ Exit codes: that of COMMAND, or 128+n for signal n; 2 usage error; 3 still held 
 	})
 
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		a.running = true
-		r.noLimit = !flags.Changed("wait") && r.atLeast == 0 && !r.skipIfHeld
+		a.argsAccepted = true
+		r.waitsForever = !flags.Changed("wait") && r.atLeast == 0 && !r.skipIfHeld
+		// With WithAtLeast alone, a holder refuses to wait for a held key. WithWaitForNextRound leaves that to
+		// --wait.
 		r.options = []holder.AcquireOption{holder.WithAtLeast(r.atLeast), holder.WithWaitForNextRound()}
 		if flags.Changed("slots") {
 			r.options = append(r.options, holder.WithSlots(r.slots))
@@ -94,8 +100,11 @@ Exit codes: that of COMMAND, or 128+n for signal n; 2 usage error; 3 still held 
 	return cmd
 }
 
-// splitAtDash splits args at "--". dash is its position, or negative if there is none. A key that
-// starts with a dash needs an additional "--" before it.
+// splitAtDash returns the key and the command. Cobra has removed the first "--" from args, and dash is the number
+// of arguments before it, or negative if there was none. A key that starts with a dash needs a "--" before it too:
+//
+//	lock KEY -- ls -l      args = [KEY ls -l], dash = 1
+//	lock -- -KEY -- ls -l  args = [-KEY -- ls -l], dash = 0
 func splitAtDash(dash int, args []string) (key string, command []string, err error) {
 	if dash == 0 && len(args) > 1 && args[1] == "--" {
 		args = slices.Concat(args[:1], args[2:])
@@ -107,16 +116,16 @@ func splitAtDash(dash int, args []string) (key string, command []string, err err
 	return args[0], args[1:], nil
 }
 
-// lockCall is one run of the lock command.
+// lockCall is one run of the lock command. Most fields hold the flag of the same name.
 type lockCall struct {
-	app     *app
-	key     string
-	command []string
-	owner   string
-	ttl     time.Duration
-	wait    time.Duration
-	noLimit bool // wait indefinitely
-	quiet   bool // only problems are shown
+	app          *app
+	key          string
+	command      []string
+	owner        string
+	ttl          time.Duration
+	wait         time.Duration
+	waitsForever bool // no flag limits the wait for the key
+	quiet        bool // only problems are shown
 
 	atLeast    time.Duration
 	slots      int
@@ -128,11 +137,14 @@ type lockCall struct {
 
 // margin is how long before expiry the command gets SIGTERM, and grace is how long it then has to
 // exit. The remainder allows for SIGKILL and clock drift.
+//
+// With a TTL of 10 s, SIGTERM comes 2 s before the expiry, and SIGKILL 1 s before.
 func (r *lockCall) margin() time.Duration { return r.ttl / 5 }
 func (r *lockCall) grace() time.Duration  { return r.margin() / 2 }
 
-// printRoutine prints a step of every run, but only on a terminal or after another message,
-// because cron mails any output.
+// printRoutine prints a message that every run has, such as "acquired". Cron mails any output to the user, so an
+// uneventful run should be silent there. The message is therefore printed only on a terminal, or after another
+// one.
 func (r *lockCall) printRoutine(format string, args ...any) {
 	if r.printed.Load() || r.onTerminal() {
 		r.printProgress(format, args...)
@@ -162,7 +174,8 @@ func (r *lockCall) print(format string, args ...any) {
 	r.app.notice("leasenode: "+format, args...)
 }
 
-// commandExit passes on the exit status of a supervised command. It returns other errors unchanged.
+// commandExit makes this process end as the user's command did: with the same exit code, or from the same signal.
+// If err is not about the command's exit, it is returned unchanged. proxy and supervise use it too.
 func (a *app) commandExit(err error) error {
 	exit, ok := errors.AsType[*supervisor.ExitError](err)
 	if !ok {
@@ -186,6 +199,7 @@ func (r *lockCall) result(err error) error {
 	if !r.quiet || lease.CodeOf(err) != lease.CodeHeld {
 		return err
 	}
+	// The key is held, and --quiet is set. Only the exit code and -o json report that.
 	r.app.failJSON(err)
 	return &exitError{code: exitCode(err)}
 }
@@ -213,8 +227,10 @@ func (r *lockCall) run(ctx context.Context) error {
 
 // runLocked acquires the key, runs the command, and releases the key.
 func (r *lockCall) runLocked(ctx context.Context, c clusterClient) error {
+	// The waiter wraps c, with a timer that tells the user if the cluster stops responding. Every acquire starts
+	// that timer, including those that the holder sends to clean up after a failed wait, so it is stopped last.
 	waiter := r.app.newWaitingClient(c, r.key, r.print)
-	defer waiter.outage.stop() // the holder restarts it while it resolves an abandoned acquire
+	defer waiter.outage.stop()
 	h, err := holder.New(waiter, holder.Config{
 		Owner:  r.owner,
 		TTL:    r.ttl,
@@ -240,6 +256,7 @@ func (r *lockCall) runLocked(ctx context.Context, c clusterClient) error {
 	return err
 }
 
+// commandFor returns the user's command, with LEASENODE_* variables that describe l.
 func (r *lockCall) commandFor(l *holder.Lease) supervisor.Command {
 	p := r.app.process
 	env := append(slices.Clone(p.env),
@@ -263,9 +280,10 @@ func (r *lockCall) commandFor(l *holder.Lease) supervisor.Command {
 	}
 }
 
-// enclosingLocks returns the concatenated IDs of the locks that this process runs under.
+// enclosingLocks returns LEASENODE_LOCKS, to which each lock appends its lockID for the command that it runs. If
+// that command runs lock again, for the same key, the inner lock can thus fail instead of waiting forever.
 func (r *lockCall) enclosingLocks() string {
-	ids, _ := lookup(r.app.process.env, envName("locks"))
+	ids, _ := lookupEnv(r.app.process.env, envName("locks"))
 	return ids
 }
 

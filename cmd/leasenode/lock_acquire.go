@@ -15,8 +15,16 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// untilSignal calls work. If a signal asks lock to stop, it waits for grace, and then cancels work. It
-// returns that signal, or 0.
+// This file has the steps of "leasenode lock" before and after it runs the user's command. lock.go calls await to
+// get the key. It then calls release if the command has run, releaseUnused if it could not start, or abandon if
+// await has failed.
+//
+// The fields of lockCall are the flags. Two of them limit time: --wait (r.wait) is how long another owner may keep
+// the key, and --timeout (r.app.timeout) is how long the cluster may take to respond. With --slots, lock takes any
+// one of several keys. With --at-least, the key stays held for a minimum time, even after the command has exited.
+
+// untilSignal calls work, and waits for it to return. If a signal such as SIGTERM arrives meanwhile, work gets the
+// grace period to finish, and then its context is canceled. untilSignal returns that signal, or 0.
 func (r *lockCall) untilSignal(
 	ctx context.Context,
 	grace time.Duration,
@@ -42,27 +50,32 @@ func (r *lockCall) untilSignal(
 
 // await acquires the key. It gives up after --wait, or on a signal.
 func (r *lockCall) await(ctx context.Context, h *holder.Holder, waiter *waitingClient) (l *holder.Lease, err error) {
-	caught := r.untilSignal(ctx, 0, func(ctx context.Context) { l, err = r.queue(ctx, h, waiter) })
+	const noGrace = 0
+	caught := r.untilSignal(ctx, noGrace, func(ctx context.Context) { l, err = r.queue(ctx, h, waiter) })
 	if caught == 0 {
-		return l, asNotRun(err)
+		return l, asNotRun(err) // adds to an unknown outcome that the command was not run
 	}
-	if l != nil {
+	if l != nil { // the key was granted just as the signal arrived
 		r.releaseUnused(ctx, waiter, l)
 	}
 	return nil, supervisor.SignalError(caught, fmt.Errorf("%v while waiting for %q", caught, r.key))
 }
 
-// queue waits for the key. The cluster always has --timeout to respond, even if --wait is shorter.
-// Without --wait, there is no limit after the first response.
+// queue acquires the key, and waits for it as the flags say:
+//
+//	no limit    Try once within --timeout. If the key is held, wait in its queue for as long as it takes.
+//	--wait 10s  Wait in the queue for 10 s. If the cluster is unavailable then, try for the rest of --timeout.
+//	--wait 0s   Try once within --timeout.
 func (r *lockCall) queue(ctx context.Context, h *holder.Holder, waiter *waitingClient) (*holder.Lease, error) {
 	began := time.Now()
-	defer waiter.outage.stop()
-	responding, cancel := context.WithDeadlineCause(ctx, began.Add(r.app.timeout), &timeoutError{r.app.timeout})
+	defer waiter.outage.stop() // the timer that warns of an unresponsive cluster
+	timeoutCtx, cancel := context.WithDeadlineCause(ctx, began.Add(r.app.timeout), &timeoutError{r.app.timeout})
 	defer cancel()
 
-	if r.noLimit {
-		// Start with a request that has a deadline, so that --timeout is divided among the nodes.
-		l, err := h.Acquire(responding, r.key, r.options...)
+	if r.waitsForever {
+		// The client divides a request's time among the nodes. With a deadline on this first request, one node
+		// that hangs cannot use up all of --timeout.
+		l, err := h.Acquire(timeoutCtx, r.key, r.options...)
 		if r.isHeldByEnclosingLock(err) {
 			return nil, usagef("%q is held by an enclosing lock, and locks are not reentrant", r.key)
 		}
@@ -75,27 +88,34 @@ func (r *lockCall) queue(ctx context.Context, h *holder.Holder, waiter *waitingC
 	var waitErr error
 	if r.wait > 0 {
 		expired := fmt.Errorf("--wait %s expired", exactDuration(r.wait))
-		queued, cancel := context.WithDeadlineCause(ctx, began.Add(r.wait), expired)
+		waitCtx, cancel := context.WithDeadlineCause(ctx, began.Add(r.wait), expired)
 		defer cancel()
-		l, err := r.waitInQueue(queued, h)
-		if !isUnavailable(err) || ctx.Err() != nil || time.Since(began) >= r.app.timeout {
+		l, err := r.waitInQueue(waitCtx, h)
+		if !isUnavailable(err) { // the cluster has granted or rejected the request
+			return l, err
+		}
+		if ctx.Err() != nil || time.Since(began) >= r.app.timeout {
 			return l, err
 		}
 		waitErr = err
 	}
 
 	// --wait is zero, or has expired while the cluster was unavailable. Try once within --timeout.
-	l, err := h.Acquire(responding, r.key, r.options...)
+	l, err := h.Acquire(timeoutCtx, r.key, r.options...)
 	held, isHeld := errors.AsType[*lease.HeldError](err)
+
+	// The wait above may have been granted the key, and lost the response. "Held" would then be misleading:
+	// --skip-if-held would skip a job that nobody runs. So the outcome stays unknown. With --slots, the error
+	// names the owner of only one of the keys, and any other could be ours.
 	mayBeOurs := isHeld && (held.Record.Owner == r.owner || r.slots > 0)
 	if mayBeOurs && lease.CodeOf(waitErr) == lease.CodeOutcomeUnknown {
-		return nil, waitErr // the conflicting lease may be our own unacknowledged grant
+		return nil, waitErr
 	}
 	return l, lease.KeepUnknown(waitErr, asUnknownOutcome(err))
 }
 
-// isHeldByEnclosingLock reports whether err says that the key is held by a lock under which this
-// process runs. Waiting for that key would be a deadlock.
+// isHeldByEnclosingLock reports whether err says that the key is held by an outer "leasenode lock", as in "lock k
+// -- leasenode lock k -- ls". Waiting would be a deadlock, unless there is another slot that can become free.
 func (r *lockCall) isHeldByEnclosingLock(err error) bool {
 	held, isHeld := errors.AsType[*lease.HeldError](err)
 	if !isHeld || r.slots > 1 {
@@ -129,18 +149,19 @@ func (r *lockCall) release(ctx context.Context, l *holder.Lease) {
 		return
 	}
 	timeout := r.app.timeout
-	left := r.ttl
+	expiresWithin := r.ttl
 	if fence, ok := errors.AsType[*lease.FencedError](l.Check()); ok && fence.Reason != lease.ReasonLost {
-		// Renewals have failed, and the lease is about to expire anyway.
+		// The holder has fenced the lease because its renewals failed, so only the margin is left until it expires.
+		// A release is not worth a long wait.
 		timeout = min(timeout, r.grace())
-		left = r.margin()
+		expiresWithin = r.margin()
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	if err := l.Release(ctx); err != nil {
 		r.print("cannot release %q: %v; the lease expires within %s of cluster uptime",
-			l.Key(), err, roundedDuration(left))
+			l.Key(), err, roundedDuration(expiresWithin))
 		return
 	}
 	if r.atLeast > 0 {
@@ -164,15 +185,16 @@ func (r *lockCall) releaseUnused(ctx context.Context, store lease.Store, l *hold
 	}
 }
 
-// abandon waits until h has released any grant that was in flight when lock gave up because of
-// cause, and returns the error to exit with.
+// abandon cleans up after await has failed with cause, and returns the error to exit with. An acquire that was
+// still in flight may yet be granted, and would block the key for a TTL. Shutting down h releases such a grant.
 func (r *lockCall) abandon(ctx context.Context, h *holder.Holder, cause error) error {
-	// A reachable cluster still gets time to respond: timeout(1), for one, sends its signal twice.
+	// A signal cuts the cleanup short, but not at once. timeout(1), for example, sends its signal twice: the first
+	// ends the wait, and the second must not prevent the release.
 	const grace = time.Second
 	ctx, cancel := context.WithTimeout(ctx, r.app.timeout)
 	defer cancel()
 	caught := r.untilSignal(ctx, grace, func(ctx context.Context) {
-		_ = h.Shutdown(ctx) // such a grant expires
+		_ = h.Shutdown(ctx) // if this fails, the grant expires
 	})
 	if caught != 0 {
 		return supervisor.SignalError(caught, cause)

@@ -15,7 +15,9 @@ import (
 	"github.com/leasenode/leasenode/internal/test/polltest"
 )
 
-// TestLockRunsAJobOncePerRound starts a short job on three hosts. The test clock ends each round.
+// TestLockRunsAJobOncePerRound starts a short job on three hosts, as cron would, and expects it to run once. The
+// third host starts after the TTL has passed, so only --at-least keeps it out. In the second round, the leader
+// fails between the first two hosts. Advancing the test clock by --at-least ends each round.
 func TestLockRunsAJobOncePerRound(t *testing.T) {
 	if testing.Short() {
 		t.Skip("each round takes 2 s")

@@ -17,6 +17,13 @@ import (
 	"github.com/leasenode/leasenode/internal/test/polltest"
 )
 
+// The bytes that a terminal receives for these keys.
+const (
+	ctrlC = "\x03"
+	ctrlD = "\x04"
+	ctrlZ = "\x1a"
+)
+
 // runShell runs a script with arguments and returns its output.
 func runShell(t *testing.T, script string, args ...string) string {
 	t.Helper()
@@ -59,7 +66,8 @@ type screen struct {
 	text logtest.Buffer
 }
 
-// startScreen runs a script, with arguments, in a terminal.
+// startScreen runs a script in a new terminal. args are usually a command line of lock, which the script runs as
+// "$@". "set -m" in a script turns on job control, as in an interactive shell.
 func startScreen(t *testing.T, script string, args ...string) *screen {
 	t.Helper()
 	ptmx, tty := openTerminal(t)
@@ -110,9 +118,9 @@ func lockTerminal(t *testing.T, d *devCluster) {
 		binaries.Leasenode(t), "lock", "terminal", "--endpoints", d.endpoints(), "--", "sh", "-c", reader)
 	s.enter(t, "", "reading")
 	s.enter(t, "hello\n", "command got hello")
-	s.enter(t, "\x1a", "^Z") // no effect in a shell without job control
+	s.enter(t, ctrlZ, "^Z") // no effect in a shell without job control
 	s.enter(t, "again\n", "command got again")
-	s.enter(t, "\x03", "interrupted")
+	s.enter(t, ctrlC, "interrupted")
 	s.enter(t, "", "code 8")
 	s.enter(t, "goodbye\n", "script got goodbye")
 }
@@ -126,7 +134,7 @@ func lockForeground(t *testing.T, d *devCluster) {
 	s.enter(t, "", "sh was stopped by SIGTTIN")
 	s.enter(t, "mine\n", "script got mine")
 	s.enter(t, "yours\n", "command got yours")
-	s.enter(t, "\x03", "code 8")
+	s.enter(t, ctrlC, "code 8")
 }
 
 // lockSharesTerminal runs command lines that read the terminal twice.
@@ -153,6 +161,8 @@ func lockSharesTerminal(t *testing.T, d *devCluster) {
 	}
 }
 
+// lockInterruptsScript checks that Ctrl-C also ends the bash script that has called lock, with 128 + SIGINT = 130,
+// whether or not the command reads the terminal.
 func lockInterruptsScript(t *testing.T, d *devCluster) {
 	if _, err := exec.LookPath("bash"); err != nil {
 		t.Skip(err)
@@ -161,7 +171,7 @@ func lockInterruptsScript(t *testing.T, d *devCluster) {
 		s := startScreen(t, `trap : INT; bash -c "$@"; echo code $?`, `"$@" `+command+"; echo continued", "bash",
 			binaries.Leasenode(t), "lock", "script", "--endpoints", d.endpoints(), "--", "sh", "-c")
 		s.enter(t, "\n", "running")
-		s.enter(t, "\x03", "code 130")
+		s.enter(t, ctrlC, "code 130")
 		d.assertFree(t, "script")
 	}
 }

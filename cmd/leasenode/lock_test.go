@@ -107,7 +107,7 @@ func TestLockRejectsTheKeyOfAnEnclosingLock(t *testing.T) {
 		var env []string
 		nest := func(key string) error {
 			a := &app{process: process{env: env, stderr: &logtest.Buffer{}}, timeout: 5 * time.Second}
-			r := &lockCall{app: a, key: key, owner: "o", noLimit: true}
+			r := &lockCall{app: a, key: key, owner: "o", waitsForever: true}
 			l, err := awaitLock(t, r, cluster)
 			if err == nil {
 				env = r.commandFor(l).Env
@@ -124,6 +124,8 @@ func TestLockRejectsTheKeyOfAnEnclosingLock(t *testing.T) {
 	})
 }
 
+// The first acquire is granted, but its response does not arrive. The next attempt finds the key held by that
+// grant, which lock must not report as HELD.
 func TestLockDoesNotSkipForItsOwnGrant(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		store := storeWithHeldKey(t)

@@ -58,6 +58,7 @@ func (w wrapper) behind(script string) wrapper {
 	return append(wrapper{"/bin/sh", "-c", script, "sh"}, w...)
 }
 
+// around returns the command line that runs command under w.
 func (w wrapper) around(command ...string) []string { return slices.Concat(w, command) }
 
 // start runs a script in a session of its own, as a service manager does.
@@ -105,6 +106,10 @@ func processTree(root int) (tree []int) {
 
 // observeSignals records which signals a command and its child receive: first while running, and
 // then while stopping.
+//
+// The command prints the number of each signal to standard output, and its child to standard error. After each,
+// the test sends both the signal marker, and waits for it, so that a signal that is delivered twice would be seen.
+// The signal last makes both exit.
 func observeSignals(targets func(pid int) []int) func(*testing.T, wrapper) string {
 	const realtime, marker, last = syscall.Signal(40), syscall.Signal(50), syscall.Signal(51)
 	running := []syscall.Signal{
@@ -165,6 +170,8 @@ func observeExitStatus(t *testing.T, w wrapper) string {
 	return fmt.Sprintf("%q", seen)
 }
 
+// observeInheritance records what a command inherits: ignored signals, limits, the umask, open descriptors, and
+// the variables in which systemd names the process.
 func observeInheritance(t *testing.T, w wrapper) string {
 	return runShell(t, `trap '' HUP INT TTOU; ulimit -Sn 300; umask 027; exec "$@"`,
 		w.around("grep", "-E", "SigIgn|SigBlk|Umask|^Max", "/proc/self/status", "/proc/self/limits")...) +
@@ -183,9 +190,9 @@ func observeJobControl(t *testing.T, w wrapper) string {
 		s := startScreen(t, `set -m; `+line+`; echo "stopped $?."; read _; fg >/dev/null; echo "code $?!"; read _`, w.around("sh", "-c", reader)...)
 		s.enter(t, "", "reading\r\n")
 		s.enter(t, "one\n", "got one\r\n")
-		s.enter(t, "\x1a", "stopped 148.")
+		s.enter(t, ctrlZ, "stopped 148.") // 128 + SIGTSTP
 		s.enter(t, "\ntwo\n", "got two\r\n")
-		s.enter(t, "\x04", "!")
+		s.enter(t, ctrlD, "!")
 		_, code, _ := strings.Cut(s.text.String(), "code ")
 		seen = append(seen, strings.TrimSpace(code))
 	}
@@ -231,7 +238,8 @@ func lockSignalsBeforeStart(t *testing.T, d *devCluster) {
 		l.signal(t, sig)
 		assert.Equal(t, "signal: "+sig.String(), l.status(t)+l.stdout.String(), "waiting")
 
-		// The reader reacts sooner than the guard can start. Only a lock that has waited reports its grant.
+		// A background job reads lock's messages, and sends the signal when it sees "acquired", which is sooner
+		// than the guard can start. Lock prints that only after a wait, so another owner holds the key first.
 		d.runJSON(t, &r, "acquire", "starting", "--owner", "other", "--ttl", "1h")
 		l = d.wrapper(t, "starting").behind(`ulimit -c 0; mkfifo log
 			(while read -r _ step _ && [ "$step" != acquired ]; do echo "$step"; done
@@ -270,6 +278,8 @@ func lockEvicted(t *testing.T, d *devCluster) {
 	l.awaitExit(t, exitLost, `released "evicted"`)
 }
 
+// The cluster dies while lock waits. The first SIGTERM ends the wait, and another must end the cleanup, which
+// would otherwise try for --timeout to release a possible grant.
 func TestLockStopsCleanupOnSignal(t *testing.T) {
 	t.Parallel()
 	d := startDev(t, 1)

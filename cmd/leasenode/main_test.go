@@ -18,6 +18,11 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
+// The tests of this package run commands in two ways. An invocation, in this file, calls run inside the test
+// process, with a fake cluster. launch and startDev, in process_test.go, start the real binary.
+//
+// Tests with timers run in bubble.Test, where time is simulated, so that waiting takes no real time.
+
 // binaries are the programs that tests run as processes.
 var binaries proctest.Binaries
 
@@ -30,7 +35,8 @@ func TestMain(m *testing.M) {
 	}))
 }
 
-// fakeCluster implements clusterClient with a test's store.
+// fakeCluster implements clusterClient. Lease operations go to Store and Watcher, and panic if the test has not
+// set them. Queries return the other fields, and administrative changes succeed without an effect.
 type fakeCluster struct {
 	lease.Store
 	lease.Watcher
@@ -38,7 +44,7 @@ type fakeCluster struct {
 	statusErr error
 	health    client.Health
 	waiters   []lease.Waiter
-	sessions  map[lease.SessionID]lease.SessionsPage // by After
+	sessions  map[lease.SessionID]lease.SessionsPage // the page for each value of the request's After
 }
 
 func (f fakeCluster) Status(context.Context) (client.Status, error) { return f.status, f.statusErr }
@@ -108,7 +114,8 @@ func (i invocation) run(args ...string) outcome {
 	return outcome{code, stdout.String(), stderr.String()}
 }
 
-// pausedStore returns the reference store on a clock that only the test moves.
+// pausedStore returns an in-memory lease store, on a clock that only the test moves. The clock starts at
+// 2030-01-02T03:04:05.678Z, which is 1893553445678 in ms.
 func pausedStore() (*leasetest.Memory, *leasetest.ManualClock) {
 	clock := leasetest.NewManualClock(time.Date(2030, 1, 2, 3, 4, 5, 678_000_000, time.UTC))
 	return leasetest.NewMemory(clock), clock

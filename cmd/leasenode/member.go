@@ -14,6 +14,11 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file has the member commands. Each change is one request to the cluster, after which the command lists the
+// members. Only add and replace take several steps, which are in member_add.go.
+//
+// a.queryCluster returns a "view": the members and the pending nodes, as one node sees them.
+
 func (a *app) memberCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "member",
@@ -75,7 +80,7 @@ type pendingJSON struct {
 }
 
 func (a *app) showMembers(ctx context.Context, c clusterClient) error {
-	ctx, cancel := a.withTimeout(ctx, 0)
+	ctx, cancel := a.withTimeout(ctx)
 	defer cancel()
 	view, err := a.queryCluster(ctx, c)
 	if err != nil {
@@ -109,7 +114,7 @@ func (a *app) showMembers(ctx context.Context, c clusterClient) error {
 		result.Pending = append(result.Pending, pendingJSON{ID: p.ID, PeerAddr: p.PeerAddr, APIAddr: p.APIAddr})
 		rows = append(rows, []string{p.ID, "pending", "-", "-", orDash(p.APIAddr), p.PeerAddr, "-"})
 	}
-	if err := a.show(result, func(w io.Writer) { columns(w, rows) }); err != nil {
+	if err := a.show(result, func(w io.Writer) { writeColumns(w, rows) }); err != nil {
 		return err
 	}
 	a.warnOfEvenVoters(view.Members)
@@ -131,11 +136,11 @@ func (a *app) warnOfEvenVoters(members []client.Member) {
 // showChanged lists the members after a change. A failed listing does not fail the command.
 func (a *app) showChanged(ctx context.Context, c clusterClient) error {
 	err := a.showMembers(ctx, c)
-	if _, unread := errors.AsType[*readError](err); !unread {
+	if _, listingFailed := errors.AsType[*readError](err); !listingFailed {
 		return err
 	}
 	a.notice("the change succeeded, but listing the members failed: %v", err)
-	return a.show(membersJSON{}, func(io.Writer) {})
+	return a.show(membersJSON{}, func(io.Writer) {}) // -o json still prints an object
 }
 
 func (a *app) memberAddCommand() *cobra.Command {
@@ -175,12 +180,14 @@ still responding cannot be replaced.`,
 		Args:    oneNode,
 		RunE: a.action(func(ctx context.Context, args []string) error {
 			return a.withCluster(func(c clusterClient) error {
+				// Replacing a healthy member succeeds and does nothing, so that the command is safe to retry.
+				// Check for that case first, to tell the user.
 				unneeded := a.needsNoReplacement(ctx, c, args[0])
 				change := lease.MemberChange{Action: lease.MemberReplace, ID: args[0]}
-				if err := a.addMember(ctx, c, change, false); err != nil {
+				if err := a.addMember(ctx, c, change, promoteToVoter); err != nil {
 					return err
 				}
-				if unneeded { // including when a previous attempt replaced it
+				if unneeded {
 					a.notice("nothing was replaced: %s is a healthy voter, and no pending node has that ID", args[0])
 				}
 				return a.showChanged(ctx, c)
@@ -189,6 +196,7 @@ still responding cannot be replaced.`,
 	}
 }
 
+// memberChangeCommand returns the promote, demote or remove command, with the given help texts.
 func (a *app) memberChangeCommand(action lease.MemberAction, short, long string) *cobra.Command {
 	return &cobra.Command{
 		Use:     string(action) + " NODE",
@@ -198,11 +206,11 @@ func (a *app) memberChangeCommand(action lease.MemberAction, short, long string)
 		Args:    oneNode,
 		RunE: a.action(func(ctx context.Context, args []string) error {
 			return a.withCluster(func(c clusterClient) error {
-				known := a.isMember(ctx, c, args[0])
+				wasMember := a.isMember(ctx, c, args[0])
 				if err := a.changeMember(ctx, c, lease.MemberChange{Action: action, ID: args[0]}); err != nil {
 					return err
 				}
-				if !known { // only a removal succeeds for a non-member
+				if !wasMember { // only a removal succeeds for a non-member
 					a.notice("%s was not a member", args[0])
 				}
 				return a.showChanged(ctx, c)
@@ -211,9 +219,10 @@ func (a *app) memberChangeCommand(action lease.MemberAction, short, long string)
 	}
 }
 
-// isMember reports whether id is a member. It returns true if no node responds.
+// isMember reports whether id is a member. If no node responds, it returns true, so that the caller does not print
+// "was not a member" without knowing.
 func (a *app) isMember(ctx context.Context, c clusterClient, id string) bool {
-	ctx, cancel := a.withTimeout(ctx, 0)
+	ctx, cancel := a.withTimeout(ctx)
 	defer cancel()
 	view, err := a.queryCluster(ctx, c)
 	return err != nil || slices.ContainsFunc(view.Members, func(m client.Member) bool { return m.ID == id })
@@ -221,7 +230,7 @@ func (a *app) isMember(ctx context.Context, c clusterClient, id string) bool {
 
 // needsNoReplacement reports whether id is a healthy voter without a pending replacement.
 func (a *app) needsNoReplacement(ctx context.Context, c clusterClient, id string) bool {
-	ctx, cancel := a.withTimeout(ctx, 0)
+	ctx, cancel := a.withTimeout(ctx)
 	defer cancel()
 	view, err := a.queryCluster(ctx, c)
 	named := func(m client.Member) bool { return m.ID == id }
@@ -260,7 +269,7 @@ func (a *app) successor(ctx context.Context, c clusterClient, args []string) (st
 	if len(args) > 0 {
 		return args[0], nil
 	}
-	ctx, cancel := a.withTimeout(ctx, 0)
+	ctx, cancel := a.withTimeout(ctx)
 	defer cancel()
 	view, err := a.queryCluster(ctx, c)
 	if err != nil {
@@ -275,7 +284,7 @@ func (a *app) successor(ctx context.Context, c clusterClient, args []string) (st
 
 // changeMember applies one change within --timeout.
 func (a *app) changeMember(ctx context.Context, c clusterClient, change lease.MemberChange) error {
-	ctx, cancel := a.withTimeout(ctx, 0)
+	ctx, cancel := a.withTimeout(ctx)
 	defer cancel()
 	return c.ChangeMember(ctx, change)
 }

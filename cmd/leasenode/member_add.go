@@ -10,6 +10,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file adds a node to the cluster, for "member add", "member replace" and "kubernetes join". The node first
+// becomes a learner, which receives the Raft log but does not vote. Once it has caught up, it is promoted to
+// voter.
+
 const (
 	// How often a learner's progress is polled and printed.
 	memberPollInterval   = 250 * time.Millisecond
@@ -20,12 +24,15 @@ const (
 	caughtUpTime    = 3 * time.Second
 )
 
-// addMember applies a change that adds a learner, then promotes it unless learner is set.
-func (a *app) addMember(ctx context.Context, c clusterClient, change lease.MemberChange, learner bool) error {
+// promoteToVoter is the usual value of addMember's parameter keepAsLearner.
+const promoteToVoter = false
+
+// addMember applies a change that adds a learner, and then promotes the learner, unless keepAsLearner is set.
+func (a *app) addMember(ctx context.Context, c clusterClient, change lease.MemberChange, keepAsLearner bool) error {
 	if err := a.changeMember(ctx, c, change); err != nil {
 		return err
 	}
-	if learner {
+	if keepAsLearner {
 		return nil
 	}
 	if err := a.promote(ctx, c, change.ID); err != nil {
@@ -35,26 +42,29 @@ func (a *app) addMember(ctx context.Context, c clusterClient, change lease.Membe
 	return nil
 }
 
-// promote waits for a learner to catch up, then promotes it.
+// promote waits for a learner to catch up, then promotes it. Catching up can take long, so there is no time limit
+// unless the user has given --timeout.
 func (a *app) promote(ctx context.Context, c clusterClient, id string) error {
 	if a.timeoutGiven {
 		var cancel context.CancelFunc
-		ctx, cancel = a.withTimeout(ctx, 0)
+		ctx, cancel = a.withTimeout(ctx)
 		defer cancel()
 	}
 	progress := learnerProgress{app: a, id: id}
 	for {
-		query, cancel := a.withTimeout(ctx, 0)
-		status, err := c.Status(query)
+		queryCtx, cancel := a.withTimeout(ctx)
+		status, err := c.Status(queryCtx)
 		cancel()
-		done := false
+		shouldPromote := false
 		if err == nil {
-			done = progress.observe(status)
+			shouldPromote = progress.observe(status)
 		}
-		if done {
+		if shouldPromote {
 			err := a.changeMember(ctx, c, lease.MemberChange{Action: lease.MemberPromote, ID: id})
-			if rejected, ok := errors.AsType[*lease.MemberError](err); !ok || !rejected.Transient {
-				return err
+			rejection, isRejected := errors.AsType[*lease.MemberError](err)
+			shouldRetry := isRejected && rejection.Transient
+			if !shouldRetry {
+				return err // nil if the node is a voter now
 			}
 		}
 		select {
@@ -68,10 +78,10 @@ func (a *app) promote(ctx context.Context, c clusterClient, id string) error {
 // learnerProgress tracks a learner that is catching up.
 type learnerProgress struct {
 	*app
-	id       string
-	since    time.Time // when it caught up; zero while it lags
-	reported time.Time
-	seen     bool // it has appeared as a member
+	id            string
+	caughtUpSince time.Time // when it caught up; zero while it lags
+	reportedAt    time.Time
+	wasMember     bool // a status has listed it; until then, its absence does not mean a removal
 }
 
 // observe records a status, and prints progress periodically. It reports whether the learner has been
@@ -87,24 +97,24 @@ func (p *learnerProgress) observe(s client.Status) (done bool) {
 			applied = m.AppliedIndex
 			voter = m.Role != "learner"
 			member = true
-			p.seen = true
+			p.wasMember = true
 		}
 	}
 
-	removed := p.seen && !member
+	removed := p.wasMember && !member
 	behind := latest - applied
 	switch {
 	case voter || removed:
 		return true
 	case applied == 0 || behind > caughtUpEntries:
-		p.since = time.Time{}
-		if time.Since(p.reported) > memberReportInterval {
-			p.reported = time.Now()
+		p.caughtUpSince = time.Time{}
+		if time.Since(p.reportedAt) > memberReportInterval {
+			p.reportedAt = time.Now()
 			p.notice("%s is catching up: %d of %d log entries applied", p.id, applied, latest)
 		}
 		return false
-	case p.since.IsZero():
-		p.since = time.Now()
+	case p.caughtUpSince.IsZero():
+		p.caughtUpSince = time.Now()
 	}
-	return time.Since(p.since) >= caughtUpTime
+	return time.Since(p.caughtUpSince) >= caughtUpTime
 }

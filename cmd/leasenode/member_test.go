@@ -41,14 +41,14 @@ func TestLearnerMustStayCaughtUp(t *testing.T) {
 		return client.Status{Members: []client.Member{{ID: "n1", Role: "leader", AppliedIndex: 5000}, {ID: "n4", Role: role, AppliedIndex: applied}}}
 	}
 	p := learnerProgress{app: a, id: "n4"}
-	if p.observe(status(0, "learner")) || p.observe(status(4500, "learner")) || p.since.IsZero() {
+	if p.observe(status(0, "learner")) || p.observe(status(4500, "learner")) || p.caughtUpSince.IsZero() {
 		t.Error("the learner was promoted immediately")
 	}
-	if p.observe(status(100, "learner")) || !p.since.IsZero() {
+	if p.observe(status(100, "learner")) || !p.caughtUpSince.IsZero() {
 		t.Error("falling behind did not reset the timer")
 	}
 	p.observe(status(4999, "learner"))
-	p.since = p.since.Add(-caughtUpTime - time.Second)
+	p.caughtUpSince = p.caughtUpSince.Add(-caughtUpTime - time.Second)
 	if !p.observe(status(4999, "learner")) || !p.observe(status(0, "follower")) {
 		t.Error("done = false for a caught-up learner or a voter")
 	}

@@ -26,15 +26,15 @@ func memoryLimit(read func() (uint64, error), logger hclog.Logger) uint64 {
 	return min(limit, math.MaxInt64)
 }
 
-// fitMemory configures the process to stay below limit bytes. An explicit GOMEMLIMIT or nonzero
-// config.CallsMiB takes precedence.
+// fitMemory configures a node to stay below limit bytes. It sets config.CallsMiB, the memory for requests in
+// flight, and the Go runtime's memory limit, unless the user has chosen them.
 func fitMemory(env []string, config *node.Config, limit uint64, logger hclog.Logger) {
 	limitMiB := limit >> 20
 	if config.CallsMiB == 0 {
 		// Leave half for the state: garbage collection cannot free live requests.
 		config.CallsMiB = max(1, min(node.DefaultCallsMiB, limitMiB/2))
 	}
-	if _, given := lookup(env, "GOMEMLIMIT"); !given {
+	if _, given := lookupEnv(env, "GOMEMLIMIT"); !given {
 		// Leave headroom for the mapped state file and kernel memory, which the runtime does not
 		// count.
 		debug.SetMemoryLimit(int64(limit / 10 * 9))

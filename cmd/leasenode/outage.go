@@ -10,8 +10,11 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// outageTimer reports when the cluster has been silent for too long, so that users can distinguish
-// an outage from an idle cluster.
+// A command that waits, such as lock or watch, prints nothing while nothing happens, and its client retries
+// silently. The types in this file tell the user if the reason for the silence is that the cluster is down.
+
+// outageTimer calls report once the cluster has been silent for too long. Start it when a response is due, and
+// stop it when one arrives.
 type outageTimer struct {
 	report func()
 
@@ -35,7 +38,8 @@ func (t *outageTimer) start(after time.Duration) {
 	})
 }
 
-// stop returns whether an outage was reported. A report in progress is finished first.
+// stop cancels the timer, and returns whether it had already reported an outage. It waits for a report in
+// progress.
 func (t *outageTimer) stop() (reported bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -57,12 +61,12 @@ type waitingClient struct {
 	timeout time.Duration
 	outage  outageTimer
 	print   func(format string, args ...any)
-	// noCluster reports the first call that failed at once.
-	noCluster sync.Once
+	// printNoCluster prints only the first error that says that no cluster is running at the endpoints.
+	printNoCluster sync.Once
 
 	mu sync.Mutex // lock --slots waits for several keys at once
-	// rejected is the code of the WRONG_CLUSTER or ROLLED_BACK error that was printed last.
-	rejected lease.Code
+	// lastRejection is the code of the WRONG_CLUSTER or ROLLED_BACK error that was printed last.
+	lastRejection lease.Code
 }
 
 func (a *app) newWaitingClient(c clusterClient, key string, print func(format string, args ...any)) *waitingClient {
@@ -74,31 +78,34 @@ func (a *app) newWaitingClient(c clusterClient, key string, print func(format st
 	return w
 }
 
-// Acquire implements [lease.Store].
+// Acquire implements [lease.Store]. A waiting acquire is a series of attempts inside the wrapped client, which
+// passes the result of each to req.OnAttempt.
 func (w *waitingClient) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
-	caller := req.OnAttempt
+	callersHook := req.OnAttempt
 	req.OnAttempt = func(err error) {
 		w.observe(err)
-		if caller != nil {
-			caller(err)
+		if callersHook != nil {
+			callersHook(err)
 		}
 	}
 	w.outage.start(w.timeout)
 	result, err := w.clusterClient.Acquire(ctx, req)
 	if ctx.Err() == nil && wire.IsNoCluster(err) {
-		w.noCluster.Do(func() { w.print("%v; retrying", err) })
+		w.printNoCluster.Do(func() { w.print("%v; retrying", err) })
 	}
 	w.observe(asUnknownOutcome(err))
 	return result, err
 }
 
-// observe is called with the result of each attempt.
+// observe starts or stops the outage timer, according to the result of an attempt.
 func (w *waitingClient) observe(err error) {
+	// These codes mean that the nodes belong to another cluster, or have lost data that this client has seen. That
+	// is not an outage, but the user has to know. Print it once, not for every attempt.
 	if code := lease.CodeOf(err); code == lease.CodeWrongCluster || code == lease.CodeRolledBack {
 		w.outage.stop() // a rejection is a response
 		w.mu.Lock()
-		changed := code != w.rejected
-		w.rejected = code
+		changed := code != w.lastRejection
+		w.lastRejection = code
 		w.mu.Unlock()
 		if changed {
 			w.print("%v", err)

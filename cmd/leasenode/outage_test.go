@@ -36,7 +36,7 @@ func TestOutageIsReportedWhileWaiting(t *testing.T) {
 			partitionLater()
 			var stderr logtest.Buffer
 			a := &app{process: process{stderr: &stderr}, endpoints: strings.Split(endpoints, ", "), timeout: 5 * time.Second}
-			r := &lockCall{app: a, key: "k", noLimit: true, quiet: true}
+			r := &lockCall{app: a, key: "k", waitsForever: true, quiet: true}
 			waiter := a.newWaitingClient(fakeCluster{Store: store}, r.key, r.print)
 			h, err := holder.New(waiter, holder.Config{Owner: "third", TTL: time.Minute})
 			require.NoError(t, err)

@@ -14,7 +14,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// recordJSON is a record in the output of -o json.
+// This file has the functions through which commands print. Keys, owners and attributes are chosen by other
+// clients, so all output passes through package quote, which escapes control characters and invisible ones.
+
+// recordJSON is a key's latest lease, in the output of -o json.
 type recordJSON struct {
 	Key              string            `json:"key"`
 	Owner            string            `json:"owner"`
@@ -82,9 +85,10 @@ func (a *app) notice(format string, args ...any) {
 	fmt.Fprint(w, quote.Escape(fmt.Sprintf(format, args...))+"\n")
 }
 
-// columns writes rows of cells as aligned columns. The writer must not fail.
-func columns(w io.Writer, rows [][]string) {
-	table := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
+// writeColumns writes rows of cells as aligned columns. It ignores write errors, because w is the buffer of show.
+func writeColumns(w io.Writer, rows [][]string) {
+	const padding = 2
+	table := tabwriter.NewWriter(w, 0, 0, padding, ' ', 0)
 	for _, row := range rows {
 		fmt.Fprintln(table, strings.TrimRight(strings.Join(row, "\t"), "\t"))
 	}

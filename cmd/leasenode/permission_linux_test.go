@@ -25,7 +25,8 @@ func asNobody(t *testing.T, f func()) {
 	go func() {
 		// The thread ends with its goroutine, since it stays locked.
 		runtime.LockOSThread()
-		err := unix.Setfsuid(65534)
+		const nobody = 65534
+		err := unix.Setfsuid(nobody)
 		if err == nil {
 			f()
 		}
@@ -70,7 +71,7 @@ func TestFilePermissionErrors(t *testing.T) {
 			}
 			args := strings.Fields(c.args)
 			for i, arg := range args {
-				if arg == "." || arg == "n1" && args[0] == "check" {
+				if arg == "." || (arg == "n1" && args[0] == "check") {
 					args[i] = filepath.Join(top, arg)
 				}
 			}

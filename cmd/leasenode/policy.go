@@ -13,6 +13,9 @@ import (
 	"github.com/leasenode/leasenode/internal/server/access"
 )
 
+// An access policy is a file of rules that say which clients, called identities, may do what to which keys. Nodes
+// enforce it with "serve --policy". "policy check" evaluates such a file without a cluster.
+
 // exitDenied distinguishes a denied request from an invalid policy.
 const exitDenied = 3
 
@@ -76,6 +79,8 @@ type policyJSON struct {
 	Owner   string `json:"owner,omitempty"`
 }
 
+// checkPolicy validates the policy in the file at path. Unless q is zero, it also prints whether the policy allows
+// q.
 func (a *app) checkPolicy(path string, q policyQuery) error {
 	if err := q.validate(); err != nil {
 		return &usageError{err}
@@ -95,24 +100,25 @@ func (a *app) checkPolicy(path string, q policyQuery) error {
 		})
 	}
 
-	match, denied := policy.Explain(q.identity, access.Requirement{
+	// Without --key, Key is a prefix. Without --prefix either, it is the empty prefix, which stands for all keys.
+	match, deniedErr := policy.Explain(q.identity, access.Requirement{
 		Permission: access.Permission(q.permission),
 		Key:        cmp.Or(q.key, q.prefix),
 		Prefix:     q.key == "",
 		Owner:      q.owner,
 	})
-	result := policyJSON{Policy: policy.Hash(), Allowed: new(denied == nil), Line: match.Line, Owner: match.Owner}
+	result := policyJSON{Policy: policy.Hash(), Allowed: new(deniedErr == nil), Line: match.Line, Owner: match.Owner}
 	err = a.show(result, func(w io.Writer) {
 		switch {
-		case denied != nil:
-			fmt.Fprintf(w, "denied: %v\n", denied)
+		case deniedErr != nil:
+			fmt.Fprintf(w, "denied: %v\n", deniedErr)
 		case match.Owner != "":
 			fmt.Fprintf(w, "allowed by the rule on line %d, which requires the owner %q\n", match.Line, match.Owner)
 		default:
 			fmt.Fprintf(w, "allowed by the rule on line %d\n", match.Line)
 		}
 	})
-	if err == nil && denied != nil {
+	if err == nil && deniedErr != nil {
 		return &exitError{code: exitDenied}
 	}
 	return err

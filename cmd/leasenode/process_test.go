@@ -22,6 +22,8 @@ import (
 	"github.com/leasenode/leasenode/internal/test/porttest"
 )
 
+// This file has the helpers for tests that run the real leasenode binary.
+
 // waitTimeout limits how long real processes may take, on a busy machine.
 const waitTimeout = 90 * time.Second
 
@@ -44,7 +46,8 @@ func launchWith(t *testing.T, change func(*exec.Cmd), args ...string) *program {
 	p := &program{cmd: exec.Command(binaries.Leasenode(t), args...), ended: make(chan struct{})}
 	p.cmd.Stdout = &p.stdout
 	p.cmd.Stderr = &p.stderr
-	// A hedge would change the output: a second renewal in the history, or a key that is "already free".
+	// A client repeats a slow request at a second node, which is called hedging. That would change the output,
+	// with a second renewal in the history or a key that is "already free", so delay it.
 	p.cmd.Env = append(os.Environ(), "LEASENODE_HEDGE_DELAY=5s")
 	p.cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // as a shell starts it
 	change(p.cmd)
@@ -112,6 +115,7 @@ func startDev(t *testing.T, nodes int, flags ...string) *devCluster {
 	return d
 }
 
+// start launches dev with d.args, and waits until it has printed its nodes, which are stored in d.ready.
 func (d *devCluster) start(t *testing.T) {
 	t.Helper()
 	d.program = launch(t, d.args...)
@@ -154,7 +158,8 @@ func (d *devCluster) client(t *testing.T, args ...string) outcome {
 func (d *devCluster) runJSON(t *testing.T, result any, args ...string) {
 	t.Helper()
 	got := d.client(t, args...)
-	if got.code != exitOK && (args[0] != "status" || got.stderr != "") {
+	printedStatus := args[0] == "status" && got.stderr == ""
+	if got.code != exitOK && !printedStatus {
 		t.Fatalf("leasenode %v = %+v, want success", args, got)
 	}
 	if err := json.Unmarshal([]byte(got.stdout), result); err != nil {

@@ -19,6 +19,9 @@ import (
 	"github.com/leasenode/leasenode/proxy"
 )
 
+// This file connects package proxy, which does the work, to the command line: flags, signals, logging, and the
+// application's process.
+
 func (a *app) proxyCommand() *cobra.Command {
 	c := proxy.DefaultConfig()
 	level := newLogLevel()
@@ -54,13 +57,15 @@ SIGHUP reloads the certificates.`,
 	defineProxyFlags(flags, &c)
 	flags.Var(level, "log-level", "log level")
 	flags.Var(format, "log-format", "log format")
-	required(cmd, "service", "listen", "key")
+	markRequired(cmd, "service", "listen", "key")
 
 	cmd.RunE = a.action(func(ctx context.Context, args []string) error {
 		if len(args) > 0 && cmd.ArgsLenAtDash() != 0 {
 			return usagef(`proxy requires "--" before the command`)
 		}
-		// The exit of a proxy does not prove that of its application, so supervise must not release its keys.
+		// If this proxy runs under "leasenode supervise", that would release its keys as soon as the proxy exits.
+		// But the application could still be working on them. Without this variable, the proxy does not register
+		// with supervise.
 		if err := os.Unsetenv(ondemand.SupervisorVariable); err != nil {
 			return err
 		}
@@ -139,7 +144,11 @@ func defineProxyFlags(flags *pflag.FlagSet, c *proxy.Config) {
 		"listen address for /metrics, /livez and /readyz; empty disables")
 }
 
-// proxiedCommand returns [proxy.Config.Command]. The application is killed if the proxy is paused for maxPause.
+// proxiedCommand returns the function with which the proxy runs the application, until it exits. The proxy cancels
+// the context p.Terminate to have the application sent SIGTERM, and p.Kill to have it killed.
+//
+// Package supervisor runs it under a guard process, which also kills it if the proxy dies, or is paused for
+// maxPause.
 func (a *app) proxiedCommand(args []string, maxPause time.Duration) func(proxy.Process) error {
 	return func(p proxy.Process) error {
 		// Without standard input, the application does not get the terminal, and Ctrl-C reaches the proxy.
@@ -150,9 +159,11 @@ func (a *app) proxiedCommand(args []string, maxPause time.Duration) func(proxy.P
 			Stderr: a.stderr,
 			Name:   a.name,
 			Margin: time.Second,
-			// Workers that outlive a crash delay the takeover by Grace. It does not apply after SIGTERM.
+			// If the application crashes, its remaining processes are killed after Grace. Its keys cannot move
+			// until then, so Grace is short. It does not limit a shutdown after SIGTERM.
 			Grace: 100 * time.Millisecond,
 		}
+		// The application gets none of the proxy's own signals, only a SIGTERM when terminate is called.
 		signals, terminate := supervisor.Terminator()
 		unbind := context.AfterFunc(p.Terminate, terminate)
 		defer unbind()
@@ -167,8 +178,9 @@ func (a *app) proxiedCommand(args []string, maxPause time.Duration) func(proxy.P
 	}
 }
 
-// untilSecondSignal returns the result of run, or an error at the second SIGTERM or SIGINT. run then
-// ends with the process.
+// untilSecondSignal returns the result of run, or an error at the second SIGTERM or SIGINT. The first needs no
+// handling here, because main cancels the context, which starts a graceful shutdown. After the second, run is left
+// running until the process exits.
 func untilSecondSignal(run func() error) error {
 	signals := make(chan os.Signal, 2)
 	signal.Notify(signals, os.Interrupt, syscall.SIGTERM)
@@ -185,11 +197,12 @@ func untilSecondSignal(run func() error) error {
 	return errors.New("a second signal has abandoned the shutdown; the command is killed, and the remaining keys expire")
 }
 
-// logHandler gives the logs of the holder library the format and the rate limit of a node's.
+// logHandler is a [slog.Handler] that writes to an hclog logger. The proxy logs with slog, and nodes with hclog,
+// so this gives both the same format and rate limit.
 type logHandler struct{ hclog.Logger }
 
-// hclogLevel converts a level. Those of slog are four apart, with Info at 0. Those of hclog are
-// consecutive.
+// hclogLevel converts a level. In slog, Debug, Info, Warn and Error are -4, 0, 4 and 8. In hclog, they are
+// consecutive numbers.
 func hclogLevel(level slog.Level) hclog.Level {
 	return hclog.Info + hclog.Level(level/(slog.LevelWarn-slog.LevelInfo))
 }

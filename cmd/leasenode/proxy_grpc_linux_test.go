@@ -48,7 +48,8 @@ func startGRPCProxy(t *testing.T, cluster *testcluster.Cluster) *grpcProxied {
 	return p
 }
 
-// echo serves every method. It appends the key to each message.
+// echo serves every method. It responds to each message with the message plus the key, so "a" for the key k gives
+// "ak". The message "fail" ends the call with an error, and "silence" gets no response.
 func (p *grpcProxied) echo(_ any, stream grpc.ServerStream) error {
 	key := strings.Join(metadata.ValueFromIncomingContext(stream.Context(), "leasenode-key"), "")
 	if key == "unknown" {
@@ -136,6 +137,8 @@ func TestProxyEndsIdleGRPCStreamsWithUnavailable(t *testing.T) {
 			for i, stream := range streams {
 				require.Equal(t, "Unavailable", nextMessage(stream), "stream %d", i)
 			}
+			// The last stream was forwarded, and has had no response. A pushback of -1 tells gRPC clients not to
+			// retry it.
 			require.Equal(t, []string{"-1"}, streams[3].Trailer().Get("grpc-retry-pushback-ms"))
 		})
 	}

@@ -30,6 +30,10 @@ import (
 	"github.com/leasenode/leasenode/testcluster"
 )
 
+// These tests run "leasenode proxy" as a process. A request for /t/k/get is for the key k. The application
+// responds with the key and its epoch, so "200 k2" means that k was served at epoch 2. It also logs requests and
+// callbacks in the same way, as in "start k1", "get k1" and "stop k1".
+
 // proxied is a real proxy, whose application is a server in the test. Its command, if any, only sleeps,
 // or runs $RELAY to listen in place of that server.
 type proxied struct {
@@ -47,6 +51,7 @@ type proxied struct {
 // hang is a status that is never sent.
 const hang = 0
 
+// startProxy returns a proxy that is ready, with the application of [proxied.listen].
 func startProxy(t *testing.T, cluster *testcluster.Cluster, flags ...string) *proxied {
 	t.Helper()
 	p := launchProxy(t, cluster, flags...)
@@ -64,18 +69,19 @@ func launchProxy(t *testing.T, cluster *testcluster.Cluster, flags ...string) *p
 func launchProxyIn(t *testing.T, cluster *testcluster.Cluster, tempDir string, flags ...string) *proxied {
 	t.Helper()
 	addrs := porttest.Addrs(t, 4)
-	p := &proxied{t: t, store: cluster.Client(), url: "http://" + addrs[0], metrics: "http://" + addrs[1], upstream: addrs[2], proceed: make(chan struct{})}
+	listenAddr, metricsAddr, upstreamAddr, behindRelayAddr := addrs[0], addrs[1], addrs[2], addrs[3]
+	p := &proxied{t: t, store: cluster.Client(), url: "http://" + listenAddr, metrics: "http://" + metricsAddr, upstream: upstreamAddr, proceed: make(chan struct{})}
 	p.http = &http.Client{Transport: &http.Transport{DisableKeepAlives: true}, Timeout: waitTimeout}
 	if strings.Contains(fmt.Sprint(flags), "$RELAY") {
-		p.upstream = addrs[3]
+		p.upstream = behindRelayAddr
 	}
 	setEnv := func(cmd *exec.Cmd) {
-		cmd.Env = append(cmd.Env, "TMPDIR="+tempDir, "RELAY="+os.Args[0]+" relay "+addrs[3])
+		cmd.Env = append(cmd.Env, "TMPDIR="+tempDir, "RELAY="+os.Args[0]+" relay "+behindRelayAddr)
 	}
 	p.program = launchWith(t, setEnv, append([]string{
 		"proxy", "--endpoints", strings.Join(cluster.Endpoints(), ","), "--key", "/t/{key}/", "--health", "/health",
 		"--service", "tenants", "--keyless", "/",
-		"--listen", addrs[0], "--metrics-addr", addrs[1], "--upstream", addrs[2], "--shutdown-delay", "0", "--ttl", "10s",
+		"--listen", listenAddr, "--metrics-addr", metricsAddr, "--upstream", upstreamAddr, "--shutdown-delay", "0", "--ttl", "10s",
 	}, flags...)...)
 	p.await("the proxy is not ready", func() bool { return strings.HasPrefix(p.get(p.metrics+"/readyz"), "503") })
 	return p
@@ -95,6 +101,9 @@ func (p *proxied) pids() (command, daemon int) {
 	return command, daemon
 }
 
+// listen starts the application. The callback's event, or else the last element of the path, selects the status in
+// p.status. Three paths are special: echo is a WebSocket, reset breaks off its response, and slow waits for
+// p.proceed.
 func (p *proxied) listen() {
 	p.serve(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		what := cmp.Or(r.Header.Get("Leasenode-Event"), path.Base(r.URL.Path))
@@ -138,6 +147,7 @@ func (p *proxied) serve(application http.Handler) {
 	p.t.Cleanup(func() { _ = server.Close() })
 }
 
+// get returns "STATUS BODY", or the text of an error. header has alternating names and values.
 func (p *proxied) get(url string, header ...string) string {
 	r, _ := http.NewRequestWithContext(p.t.Context(), http.MethodGet, url, nil)
 	for pair := range slices.Chunk(header, 2) {
@@ -168,14 +178,18 @@ func (p *proxied) lease(key string) lease.Result {
 	return result
 }
 
+// awaitFree waits until nobody holds key. It returns true if the lease was released, and false if it has expired.
 func (p *proxied) awaitFree(key string) (released bool) {
 	p.t.Helper()
 	p.await(key+" is free", func() bool { return p.lease(key).Remaining == 0 })
-	history := launch(p.t, "history", "tenants/"+key, p.cmd.Args[2], p.cmd.Args[3]).finish(p.t).stdout
+	endpointsFlag, endpoints := p.cmd.Args[2], p.cmd.Args[3]
+	history := launch(p.t, "history", "tenants/"+key, endpointsFlag, endpoints).finish(p.t).stdout
 	require.Contains(p.t, history, "acquire")
 	return strings.Contains(history, "release")
 }
 
+// Proxy a owns k, and b forwards to it. Both drop the headers that a client has forged. When a's application is
+// killed, b takes over. The TTL is an hour, so only a release can make that possible.
 func TestProxyForwardsOverTLSAndTakesOverAtExit(t *testing.T) {
 	t.Parallel()
 	cluster := testcluster.New(t, 1)
@@ -281,6 +295,8 @@ func TestProxyReportsAShutdownThatASecondSignalAbandons(t *testing.T) {
 	require.Contains(t, result.stderr, "abandoned")
 }
 
+// The application responds 421, which makes the proxy stop the key. The stop callback fails at first, and the
+// proxy must keep the lease until a retry succeeds.
 func TestProxyReleasesAKeyOnlyAfterItsStopCallback(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, testcluster.New(t, 1), "--callback", "/hook", "--drain-timeout", "1s")
@@ -295,6 +311,8 @@ func TestProxyReleasesAKeyOnlyAfterItsStopCallback(t *testing.T) {
 	require.Equal(t, "200 k2", p.get(p.url+"/t/k/get"))
 }
 
+// The proxy is paused during a request, until its lease has expired. The application's late response must become a
+// 502, and the same application then serves the next epoch.
 func TestProxyWithholdsAResponseAfterAPauseAndKeepsItsApplication(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, testcluster.New(t, 1), supervised("--ttl", "4s", "--callback", "/hook")...)

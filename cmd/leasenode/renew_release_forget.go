@@ -14,6 +14,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file has the three commands that act on an existing lease, which --owner and --epoch identify. Each builds
+// a request, and passes it to mutate, at the end of the file.
+
 // ownership holds the flags that identify a lease.
 type ownership struct {
 	owner string
@@ -22,7 +25,7 @@ type ownership struct {
 
 func (o *ownership) define(cmd *cobra.Command) {
 	o.defineOptional(cmd)
-	required(cmd, "owner", "epoch")
+	markRequired(cmd, "owner", "epoch")
 }
 
 func (o *ownership) defineOptional(cmd *cobra.Command) {
@@ -30,7 +33,8 @@ func (o *ownership) defineOptional(cmd *cobra.Command) {
 	cmd.Flags().Uint64Var(&o.epoch, "epoch", 0, "epoch of the lease")
 }
 
-// explain rewrites a rejection to show how the flags differ from the current lease.
+// explain rewrites a LOST error, if the key is currently held, to show how the flags differ from that lease. It
+// returns other errors unchanged.
 func (o *ownership) explain(err error) error {
 	lost, ok := errors.AsType[*lease.LostError](err)
 	if !ok || lost.Remaining == 0 {
@@ -40,7 +44,7 @@ func (o *ownership) explain(err error) error {
 	held := fmt.Sprintf("%q is held by %q at epoch %d", r.Key, r.Owner, r.Epoch)
 	switch {
 	case r.Evicted && o.epoch == r.Epoch && o.owner == r.Owner:
-		return err
+		return err // the flags are right, but the lease was evicted
 	case o.epoch > r.Epoch:
 		return &rejectionError{held + fmt.Sprintf("; epoch %d was never granted: check --epoch", o.epoch), err}
 	case o.epoch == r.Epoch && o.owner != r.Owner:
@@ -82,7 +86,9 @@ Any client that knows the owner and epoch can renew. This never creates a second
 	cmd.RunE = a.action(func(ctx context.Context, args []string) error {
 		req := lease.RenewRequest{Key: args[0], Owner: mine.owner, Epoch: mine.epoch, TTL: ttl}
 		printResult := func(w io.Writer, result lease.Result) {
-			left := result.Record.RemainingAt(result.Now) // result.Remaining is capped at the TTL
+			// An earlier renewal may have had a longer TTL. result.Remaining would hide that, since it is at most
+			// this TTL.
+			left := result.Record.RemainingAt(result.Now)
 			note := ""
 			if left > ttl+time.Millisecond {
 				note = " (a renewal never shortens a lease)"
@@ -90,13 +96,14 @@ Any client that knows the owner and epoch can renew. This never creates a second
 			fmt.Fprintf(w, "renewed %s: epoch %d, %s left%s\n",
 				quote.Cell(req.Key), result.Record.Epoch, roundedDuration(left), note)
 		}
-		err := mutate(ctx, a, mutation[lease.RenewRequest]{req, clusterClient.Renew, printResult})
+		err := mutate(ctx, a, mutation[lease.RenewRequest]{req: req, send: clusterClient.Renew, print: printResult})
 		return mine.explain(err)
 	})
 	return cmd
 }
 
-// stoppedFlag confirms that a release does not lead to two owners.
+// stoppedFlag is the flag with which the user confirms that the owner has stopped working, so that a release does
+// not lead to two owners.
 const stoppedFlag = "owner-has-stopped"
 
 // unconfirmedError rejects a release without stoppedFlag. The owner and epoch are no proof of
@@ -150,7 +157,7 @@ and the exit code is 4.`,
 				fmt.Fprintf(w, "%s was already free: epoch %d had ended\n", quote.Cell(req.Key), req.Epoch)
 			}
 		}
-		err := mutate(ctx, a, mutation[lease.ReleaseRequest]{req, clusterClient.Release, printResult})
+		err := mutate(ctx, a, mutation[lease.ReleaseRequest]{req: req, send: clusterClient.Release, print: printResult})
 		return mine.explain(err)
 	})
 	return cmd
@@ -198,7 +205,7 @@ forgotten key, with its history.`,
 // evictAndForget takes a key from its owner, and forgets it. It rejects an unknown key, so that a
 // misspelled one is not reported as erased.
 func (a *app) evictAndForget(ctx context.Context, c clusterClient, key string) error {
-	reading, cancel := a.withTimeout(ctx, 0)
+	reading, cancel := a.withTimeout(ctx)
 	defer cancel()
 	current, err := c.Get(reading, lease.GetRequest{Key: key})
 	if err != nil {
@@ -214,17 +221,19 @@ func (a *app) evictAndForget(ctx context.Context, c clusterClient, key string) e
 	})
 }
 
+// forget marks everything that was written for key, up to the epoch of the lease mine, as erased.
 func (a *app) forget(ctx context.Context, key string, mine ownership) error {
 	req := lease.ForgetRequest{Key: key, Owner: mine.owner, Epoch: mine.epoch}
 	printResult := func(w io.Writer, result lease.Result) {
 		fmt.Fprintf(w, "forgot %s: state up to epoch %d is marked as erased\n",
 			quote.Cell(req.Key), result.Record.ForgottenAtEpoch)
 	}
-	err := mutate(ctx, a, mutation[lease.ForgetRequest]{req, clusterClient.Forget, printResult})
+	err := mutate(ctx, a, mutation[lease.ForgetRequest]{req: req, send: clusterClient.Forget, print: printResult})
 	return mine.explain(err)
 }
 
-// mutation bundles a request with the functions that send it and print its result.
+// mutation bundles a request of type R with the functions that send it and print its result. send is a method
+// expression, such as clusterClient.Renew.
 type mutation[R interface{ Mutation() lease.Mutation }] struct {
 	req   R
 	send  func(clusterClient, context.Context, R) (lease.Result, error)
@@ -237,7 +246,7 @@ func mutate[R interface{ Mutation() lease.Mutation }](ctx context.Context, a *ap
 		return err
 	}
 	return a.withCluster(func(c clusterClient) error {
-		ctx, cancel := a.withTimeout(ctx, 0)
+		ctx, cancel := a.withTimeout(ctx)
 		defer cancel()
 		result, err := m.send(c, ctx, m.req)
 		if err != nil {

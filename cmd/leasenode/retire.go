@@ -12,6 +12,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// The cluster keeps a record for each key even after its lease has ended, to remember its epoch. Retiring a key
+// deletes that record. A record can also have a "forgotten floor": the epoch up to which "leasenode forget" has
+// marked the key's state as erased.
+
 func (a *app) retireCommand() *cobra.Command {
 	var prefix, by string
 	var withFloor bool
@@ -40,7 +44,7 @@ retire-after-ms: see "leasenode settings".`,
 	cmd.RunE = a.action(func(ctx context.Context, args []string) error {
 		hasPrefix := prefix != ""
 		hasKeys := len(args) > 0
-		if hasPrefix == hasKeys {
+		if hasPrefix == hasKeys { // both, or neither
 			return usagef("specify either KEY arguments or --prefix")
 		}
 		req := lease.RetireRequest{Keys: args, Mode: lease.RetireFree, By: a.actor(by)}
@@ -68,8 +72,8 @@ type rejectedJSON struct {
 func (a *app) retire(ctx context.Context, c clusterClient, req lease.RetireRequest, prefix string) error {
 	result := retireJSON{Rejected: []rejectedJSON{}}
 	send := func(keys []string) error {
-		for part := range slices.Chunk(keys, lease.MaxBatchRetire) {
-			req.Keys = part
+		for batch := range slices.Chunk(keys, lease.MaxBatchRetire) {
+			req.Keys = batch
 			if err := a.retireBatch(ctx, c, req, &result); err != nil {
 				return fmt.Errorf("after %d keys: %w; rerun the command to resume", result.Retired, err)
 			}
@@ -114,9 +118,10 @@ func (a *app) forEachPage(ctx context.Context, c clusterClient, prefix string, d
 	return nil
 }
 
-// retireBatch sends one request and adds its outcomes to result.
+// retireBatch sends one request, and counts the outcome of each of its keys in result. A rejected key is not an
+// error, but an unavailable cluster is.
 func (a *app) retireBatch(ctx context.Context, c clusterClient, req lease.RetireRequest, result *retireJSON) error {
-	ctx, cancel := a.withTimeout(ctx, 0)
+	ctx, cancel := a.withTimeout(ctx)
 	defer cancel()
 	outcomes, err := c.Retire(ctx, req)
 	if err != nil {

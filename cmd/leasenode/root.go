@@ -15,7 +15,8 @@ import (
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
 )
 
-// process holds the inputs and outputs of one invocation.
+// process holds the inputs and outputs of one invocation. main fills it from the operating system, and tests with
+// fakes.
 type process struct {
 	name           string   // as it was typed; suggested commands begin with it
 	args           []string // without the name
@@ -24,11 +25,11 @@ type process struct {
 	stdout, stderr io.Writer
 	zone           *time.Location // of times in tables
 	dial           dialFunc
-	// redirect applies the process-wide part of [app.queueDiagnostics]. It is nil if the run does not
-	// own the process.
+	// redirect sends the global logs of libraries to a writer. It is nil in tests, which share their process.
 	redirect func(io.Writer)
-	signals  supervisor.Signals
-	// exitBy makes the process die from a signal after the run. It is nil if redirect is.
+	// signals are those that lock and supervise pass on to the program that they run.
+	signals supervisor.Signals
+	// exitBy makes the process die from a signal once run has returned. It is nil in tests.
 	exitBy func(syscall.Signal)
 }
 
@@ -47,10 +48,10 @@ type app struct {
 	// failFast makes calls fail at once if they find no cluster.
 	failFast bool
 	output   *choice
-	// running is set when flags and arguments were accepted. An error before that is a usage
+	// argsAccepted is set when flags and arguments were accepted. An error before that is a usage
 	// error.
-	running bool
-	command string // path of the failed command: "leasenode get"
+	argsAccepted bool
+	command      string // path of the failed command: "leasenode get"
 	// endpointsTyped reports whether --endpoints came from the command line, in which case
 	// suggested commands need it too.
 	endpointsTyped bool
@@ -72,10 +73,10 @@ func run(ctx context.Context, p process) int {
 	cmd, err := root.ExecuteContextC(ctx)
 	if err != nil {
 		if exit, ok := errors.AsType[*exitError](err); ok && exit.err == nil {
-			return exit.code
+			return exit.code // there is no message to print
 		}
 		a.command = cmd.CommandPath()
-		if !a.running {
+		if !a.argsAccepted {
 			err = &usageError{userMessage(err)}
 			a.findOutput()
 		}
@@ -204,21 +205,25 @@ func (a *app) prepare(cmd *cobra.Command, _ []string) error {
 // action returns a RunE that calls f with the context and the arguments of the command.
 func (a *app) action(f func(ctx context.Context, args []string) error) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, args []string) error {
-		a.running = true
+		a.argsAccepted = true
 		return f(cmd.Context(), args)
 	}
 }
 
-// findOutput recovers -o after a parse error, which may have occurred before that flag.
+// findOutput sets a.output after the command line has failed to parse, so that the error is printed in the
+// requested format. Cobra stops at the first mistake, which may come before -o. So findOutput parses the arguments
+// again, ignoring all other flags, and falls back to the environment.
 func (a *app) findOutput() {
-	probe := &cobra.Command{}
-	probe.Flags().VarP(a.output, "output", "o", "")
-	probe.FParseErrWhitelist.UnknownFlags = true
-	// If -o is invalid too, keep the current format.
-	if err := probe.ParseFlags(a.args); err != nil || probe.Flags().Changed("output") {
+	outputOnly := &cobra.Command{}
+	outputOnly.Flags().VarP(a.output, "output", "o", "")
+	outputOnly.FParseErrWhitelist.UnknownFlags = true
+	if err := outputOnly.ParseFlags(a.args); err != nil {
+		return // -o is invalid too, so keep the current format
+	}
+	if outputOnly.Flags().Changed("output") {
 		return
 	}
-	if value, ok := lookup(a.env, envName("output")); ok {
+	if value, ok := lookupEnv(a.env, envName("output")); ok {
 		_ = a.output.Set(value)
 	}
 }

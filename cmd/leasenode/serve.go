@@ -21,10 +21,13 @@ import (
 	"github.com/leasenode/leasenode/node"
 )
 
+// This file turns the flags of "leasenode serve" into a node.Config, and runs package node with it. The hidden
+// command dev-node, which runs a node with a test clock, shares the flags and serveAction.
+
 // pidFile holds the process ID of a running node, in its data directory.
 const pidFile = "node.pid"
 
-// serveOptions are the flags of serve, some of them not parsed yet.
+// serveOptions holds the flags of serve. Most set a field of config directly, and parse converts the others.
 type serveOptions struct {
 	config        node.Config
 	cluster, dial string
@@ -44,7 +47,8 @@ func newServeOptions() *serveOptions {
 	}
 }
 
-// newLogStore returns the value of --log-store. Empty selects the existing store.
+// newLogStore returns the value of --log-store. Its default is "", with which a node uses the kind of Raft log
+// that its data directory already has.
 func newLogStore() *choice {
 	store := newChoice(string(storage.LogBolt), string(storage.LogWAL))
 	store.value = ""
@@ -96,24 +100,25 @@ func (a *app) serveAction(
 ) func(*cobra.Command, []string) error {
 	return a.action(func(ctx context.Context, _ []string) error {
 		options.config.TLS = a.tls
-		options.config.Version = release
+		options.config.Version = release // of this binary
 		config, err := options.parse()
 		if err != nil {
 			return err
 		}
 
-		ctx, end, err := withParent(ctx, a.env)
+		ctx, stopWatchingParent, err := withParent(ctx, a.env)
 		if err != nil {
 			return err
 		}
-		defer end()
+		defer stopWatchingParent()
 		deps := a.nodeDeps(options)
 		reload := make(chan os.Signal, 1)
 		signal.Notify(reload, syscall.SIGHUP)
 		defer signal.Stop(reload)
 		deps.Reload = reload
+		// In a container with a memory limit, fitMemory derives the settings that the user has not chosen.
 		if !cmd.Flags().Changed("calls-mib") {
-			config.CallsMiB = 0 // lets fitMemory choose
+			config.CallsMiB = 0 // means "not chosen"
 		}
 		if limit := memoryLimit(memlimit.FromCgroup, deps.Logger); limit > 0 {
 			fitMemory(a.env, &config, limit, deps.Logger)
@@ -171,9 +176,10 @@ func (o *serveOptions) define(cmd *cobra.Command) {
 
 	flags.Var(o.logLevel, "log-level", "log level")
 	flags.Var(o.logFormat, "log-format", "log format")
-	required(cmd, "id", "data-dir", "peer-addr", "api-addr")
+	markRequired(cmd, "id", "data-dir", "peer-addr", "api-addr")
 }
 
+// parse completes o.config from the remaining flags, and validates it.
 func (o *serveOptions) parse() (node.Config, error) {
 	var err error
 	if o.cluster != "" {
@@ -197,7 +203,8 @@ func (o *serveOptions) parse() (node.Config, error) {
 	return o.config, nil
 }
 
-// nodeDeps returns a node's dependencies, with a logger that never blocks on standard error.
+// nodeDeps returns a node's dependencies. Its logger writes to the queue a.diagnostics, so that a stalled reader
+// of standard error cannot block the node. Only the message that the queue has overflowed is written directly.
 func (a *app) nodeDeps(o *serveOptions) node.Deps {
 	direct := o.logger(a.stderr)
 	a.queueDiagnostics(func(dropped int) {
@@ -205,6 +212,7 @@ func (a *app) nodeDeps(o *serveOptions) node.Deps {
 	})
 	deps := node.SystemDeps(o.logger(a.diagnostics))
 	deps.DroppedLogLines = a.diagnostics.Dropped
+	// A node calls Exit when its disk fails. Write the queued lines first, since they may say why.
 	exit := deps.Exit
 	deps.Exit = func(err error) {
 		a.flushDiagnostics()
@@ -236,8 +244,8 @@ func serve(ctx context.Context, config node.Config, deps node.Deps, opened func(
 		return fmt.Errorf("start node %s: %w", config.ID, err)
 	}
 
-	pid := filepath.Join(config.DataDir, pidFile)
-	if err := os.WriteFile(pid, []byte(strconv.Itoa(os.Getpid())+"\n"), 0o644); err != nil {
+	pidPath := filepath.Join(config.DataDir, pidFile)
+	if err := os.WriteFile(pidPath, []byte(strconv.Itoa(os.Getpid())+"\n"), 0o644); err != nil {
 		return errors.Join(fmt.Errorf("write PID file: %w", err), n.Close())
 	}
 	opened(n)
@@ -252,7 +260,7 @@ func serve(ctx context.Context, config node.Config, deps node.Deps, opened func(
 	}
 	logger.Info("stopping", "reason", context.Cause(ctx))
 	closeErr := n.Close()
-	removeErr := os.Remove(pid)
+	removeErr := os.Remove(pidPath)
 	if err := errors.Join(closeErr, removeErr); err != nil {
 		return fmt.Errorf("stop node %s: %w", config.ID, err)
 	}
@@ -260,10 +268,11 @@ func serve(ctx context.Context, config node.Config, deps node.Deps, opened func(
 	return nil
 }
 
-// withParent returns a context that is canceled when the parent process exits, if the parent
-// attached a [parentpipe.Pipe]. The caller must call the returned function.
+// withParent returns a context that is canceled when the parent process exits. "leasenode dev" uses this so that
+// its nodes do not outlive it: it passes them a pipe, which closes when it dies, and names the descriptor in an
+// environment variable. Without that variable, withParent returns ctx. The caller must call the returned function.
 func withParent(ctx context.Context, env []string) (context.Context, func(), error) {
-	value, ok := lookup(env, parentpipe.Env)
+	value, ok := lookupEnv(env, parentpipe.Env)
 	if !ok {
 		return ctx, func() {}, nil
 	}

@@ -13,7 +13,7 @@ import (
 )
 
 func (a *app) sessionsCommand() *cobra.Command {
-	var how readFlags
+	var read readFlags
 	cmd := &cobra.Command{
 		Use:   "sessions",
 		Short: "List the sessions of holders",
@@ -27,9 +27,9 @@ session, and this command needs the read permission on all keys.`,
   leasenode sessions -o json | jq '.sessions[] | select(.owner == "worker-1")'`,
 		Args: noArguments,
 	}
-	how.define(cmd)
+	read.define(cmd)
 	cmd.RunE = a.action(func(ctx context.Context, _ []string) error {
-		return a.sessions(ctx, lease.SessionsRequest{PageSize: lease.MaxPageSize, Consistency: how.consistency()})
+		return a.sessions(ctx, lease.SessionsRequest{PageSize: lease.MaxPageSize, Consistency: read.consistency()})
 	})
 	return cmd
 }
@@ -51,7 +51,7 @@ type sessionJSON struct {
 func (a *app) sessions(ctx context.Context, req lease.SessionsRequest) error {
 	result := sessionsJSON{Sessions: []sessionJSON{}}
 	rows := [][]string{{"SESSION", "OWNER", "LEASES", "TTL", "LEFT", "IDENTITY"}}
-	err := a.pages(ctx, func(ctx context.Context, c clusterClient) (more bool, err error) {
+	err := a.readPages(ctx, func(ctx context.Context, c clusterClient) (more bool, err error) {
 		page, err := c.Sessions(ctx, req)
 		for _, s := range page.Sessions {
 			left := max(0, s.Until.Sub(page.Now))
@@ -78,7 +78,7 @@ func (a *app) sessions(ctx context.Context, req lease.SessionsRequest) error {
 				identity,
 			})
 		}
-		req.After = page.Next
+		req.After = page.Next // 0 after the last page
 		return req.After != 0, err
 	})
 	if err != nil {
@@ -90,7 +90,7 @@ func (a *app) sessions(ctx context.Context, req lease.SessionsRequest) error {
 			fmt.Fprintln(w, "no sessions")
 			return
 		}
-		columns(w, rows)
+		writeColumns(w, rows)
 	})
 }
 

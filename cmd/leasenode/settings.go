@@ -80,13 +80,16 @@ func (a *app) settingsSetCommand() *cobra.Command {
 	}
 }
 
+// parseSettings parses NAME=VALUE arguments.
 func parseSettings(args []string) (map[string]uint64, error) {
 	changes := map[string]uint64{}
 	for _, arg := range args {
 		name, text, found := strings.Cut(arg, "=")
 		value, err := parseSettingValue(name, text)
-		// If the value is valid, leave the name for the cluster to check, because it may be newer.
-		if err != nil && fsm.SettingVersion(name) == 0 {
+		// The cluster may run a newer version, with settings that this binary does not know. So an unknown name is
+		// rejected here only if its value is invalid too, as in max-ttl=1h for max-ttl-ms=1h.
+		isKnown := fsm.SettingVersion(name) != 0
+		if err != nil && !isKnown {
 			names := slices.Sorted(maps.Keys(fsm.Settings{}.ByName()))
 			similar := slices.DeleteFunc(names, func(known string) bool { return !isSimilar(name, known) })
 			return nil, &usageError{didYouMean(fmt.Errorf("unknown setting %q", name), similar)}
@@ -116,7 +119,7 @@ func parseSettingValue(name, text string) (uint64, error) {
 // settings calls do and shows the settings that it returns.
 func (a *app) settings(ctx context.Context, do func(context.Context, clusterClient) (map[string]uint64, error)) error {
 	return a.withCluster(func(c clusterClient) error {
-		ctx, cancel := a.withTimeout(ctx, 0)
+		ctx, cancel := a.withTimeout(ctx)
 		defer cancel()
 		settings, err := do(ctx, c)
 		if err != nil {
@@ -127,7 +130,7 @@ func (a *app) settings(ctx context.Context, do func(context.Context, clusterClie
 			for _, name := range slices.Sorted(maps.Keys(settings)) {
 				rows = append(rows, []string{name, fmt.Sprint(settings[name])})
 			}
-			columns(w, rows)
+			writeColumns(w, rows)
 		})
 	})
 }

@@ -14,6 +14,12 @@ import (
 	"github.com/leasenode/leasenode/holder/client"
 )
 
+// This file prints a "view", which is the cluster's status as one node reports it. view.go chooses that node.
+//
+// A member is "reachable" if it has responded to that node, and "healthy" if it can also serve requests and is not
+// lagging. A "pending" node is waiting to be added. "Bootstrap" is the creation of the cluster by "leasenode
+// init". A "hold-off" is the time after a restore in which nothing is granted, so that old leases can expire.
+
 func (a *app) statusCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "status",
@@ -36,7 +42,7 @@ no node responds.`,
 		Args: noArguments,
 		RunE: a.action(func(ctx context.Context, _ []string) error {
 			return a.withCluster(func(c clusterClient) error {
-				ctx, cancel := a.withTimeout(ctx, 0)
+				ctx, cancel := a.withTimeout(ctx)
 				defer cancel()
 				view, err := a.queryCluster(ctx, c)
 				if err != nil {
@@ -141,9 +147,10 @@ func statusOf(s client.Status) statusJSON {
 	return result
 }
 
+// printStatus prints a table about the whole cluster, and then one with a row for each node.
 func printStatus(w io.Writer, v view) {
 	s := v.Status
-	about := [][]string{
+	summary := [][]string{
 		{"cluster", orDash(s.ClusterID)},
 		{"leader", leaderText(v)},
 		{"term", strconv.FormatUint(s.Term, 10)},
@@ -152,24 +159,24 @@ func printStatus(w io.Writer, v view) {
 		{"sessions", strconv.FormatUint(s.Sessions, 10)},
 	}
 	if s.EntryVersion > 0 {
-		about = append(about, []string{"version", versionsText(s)})
+		summary = append(summary, []string{"version", versionsText(s)})
 	}
 	if s.Restoring {
-		about = append(about, []string{"restore", restoreText(s)})
+		summary = append(summary, []string{"restore", restoreText(s)})
 	}
 	if s.TestClock {
 		text := fmt.Sprintf("test clock, paused at %d ms; not safe for production", s.Now.Millis())
-		about = append(about, []string{"clock", text})
+		summary = append(summary, []string{"clock", text})
 	}
 
 	for _, m := range s.Members {
 		if len(m.Unauthenticated) > 0 {
 			ports := strings.Join(m.Unauthenticated, ", ")
 			text := fmt.Sprintf("%s accepts unauthenticated connections from the network (%s)", m.ID, ports)
-			about = append(about, []string{"warning", text})
+			summary = append(summary, []string{"warning", text})
 		}
 	}
-	columns(w, append(about, conditionRows(s)...))
+	writeColumns(w, append(summary, conditionRows(s)...))
 	fmt.Fprintln(w)
 	rows := [][]string{{"NODE", "ROLE", "HEALTHY", "APPLIED", "DIGEST", "CLIENT ADDRESS", "PEER ADDRESS"}}
 	for _, m := range s.Members {
@@ -178,7 +185,7 @@ func printStatus(w io.Writer, v view) {
 	for _, p := range s.Pending {
 		rows = append(rows, []string{p.ID, "pending", "-", "-", "-", orDash(p.APIAddr), p.PeerAddr})
 	}
-	columns(w, rows)
+	writeColumns(w, rows)
 	if text := policiesText(s); text != "" {
 		fmt.Fprintf(w, "\n%s\n", text)
 	}
@@ -193,7 +200,8 @@ func restoreText(s client.Status) string {
 		roundedDuration(s.HoldOff))
 }
 
-// versionsText returns the binary version, per member if they differ, and the log entry version.
+// versionsText returns the version of the members' binaries, or each member's if they differ, and the version of
+// the format in which the cluster writes its log.
 func versionsText(s client.Status) string {
 	distinct := map[string]bool{}
 	var each []string
@@ -230,15 +238,16 @@ func policiesText(s client.Status) string {
 // leaderText names the leader, or says why there is none.
 func leaderText(v view) string {
 	all := len(v.Members)
+	majority := all/2 + 1
 	healthy := healthyMembers(v.Status)
 	reachable := 0
-	who := "the queried node"
+	queriedNode := "the queried node"
 	for _, m := range v.Members {
 		if isReachable(m) {
 			reachable++
 		}
 		if v.from != "" && m.APIAddr == v.from {
-			who = m.ID
+			queriedNode = m.ID
 		}
 	}
 
@@ -247,17 +256,18 @@ func leaderText(v view) string {
 		return "none yet: all initial members must connect before init; " + bootstrapText(v.Status)
 	case awaitsInit(v.Status):
 		return `none yet: the nodes have no data; if this is a new cluster, run "leasenode init"`
-	case v.hasLeader():
+	case v.hasLeader(): // and that leader is healthy
 		return v.Leader
 	case v.leader().Problem != "":
 		return v.Leader + ", which is not ready"
 	case v.Leader != "" && isReachable(v.leader()):
 		return fmt.Sprintf("%s (not serving): an election is in progress", v.Leader)
-	case v.Leader != "" && reachable > all/2:
+	case v.Leader != "" && reachable >= majority:
 		return fmt.Sprintf("%s (not responding): if it is down, a new leader will be elected", v.Leader)
-	case healthy > all/2:
-		return fmt.Sprintf("unknown: %s knows no leader, but %d of %d nodes do; query one of those", who, healthy, all)
-	case reachable > all/2:
+	case healthy >= majority: // a healthy member knows a leader
+		return fmt.Sprintf("unknown: %s knows no leader, but %d of %d nodes do; query one of those",
+			queriedNode, healthy, all)
+	case reachable >= majority:
 		return fmt.Sprintf("none: %d of %d nodes reachable; no leases are granted until they elect a leader",
 			reachable, all)
 	default:
@@ -268,8 +278,8 @@ func leaderText(v view) string {
 // awaitsInit reports whether the queried node has not been bootstrapped.
 func awaitsInit(s client.Status) bool { return s.ClusterID == "" }
 
-// bootstrapText explains what blocks bootstrap. A missing peer may be running and waiting for other
-// nodes.
+// bootstrapText explains what blocks bootstrap. s.MissingPeers can include nodes that are running, but are
+// themselves waiting for another. So it names only those that are unreachable.
 func bootstrapText(s client.Status) string {
 	var missing []string
 	for _, m := range s.Members {

@@ -29,6 +29,7 @@ func (v views) run(args ...string) outcome {
 	return outcome{code, stdout.String(), stderr.String()}
 }
 
+// viewCluster is a client that returns the view of its first endpoint that has one. Without any, it hangs.
 type viewCluster struct {
 	fakeCluster
 	views     views
@@ -45,7 +46,8 @@ func (c viewCluster) Status(ctx context.Context) (client.Status, error) {
 	return client.Status{}, fmt.Errorf("status: %w: %w", lease.ErrUnavailable, context.Cause(ctx))
 }
 
-// clusterStatus returns the status of nodes n1 to n3, at h1:1 to h3:1.
+// clusterStatus returns the status of nodes n1 to n3, at h1:1 to h3:1. leader is "" if none is known. The
+// responding nodes have an address and the applied index 7.
 func clusterStatus(leader string, responding, healthy []string) client.Status {
 	status := client.Status{ClusterID: "c", Leader: leader}
 	for _, id := range []string{"n1", "n2", "n3"} {

@@ -16,6 +16,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file tells the user what to type: corrections for a mistyped command or flag, and complete command lines
+// for the next step, such as the renewal after an acquire.
+
 // onlyCommands is a [cobra.PositionalArgs] that rejects unknown subcommands and suggests similar
 // ones.
 func onlyCommands(cmd *cobra.Command, args []string) error {
@@ -76,6 +79,7 @@ func flagError(cmd *cobra.Command, err error) error {
 		if !isUnused(f) {
 			return withExample(err, f)
 		}
+		// The flag is a global one that has no effect on this command, which therefore rejects every value.
 		err = fmt.Errorf("%q does not use --%s", cmd.CommandPath(), f.Name)
 		if advice := alternative(cmd, "--"+f.Name); advice != "" {
 			return fmt.Errorf("%w; %s", err, advice)
@@ -122,8 +126,8 @@ func didYouMean(err error, names []string) error {
 	return fmt.Errorf("%w; did you mean %s?", err, strings.Join(quoted, " or "))
 }
 
-// isSimilar reports whether name begins with typed, or differs from it by at most two
-// letters and half of its length.
+// isSimilar reports whether typed is an abbreviation of name, or name with a typo. A typo is at most two edits,
+// which must not change more than half of what was typed.
 func isSimilar(typed, name string) bool {
 	edits := editDistance(typed, name)
 	isAbbreviation := len(typed) > 1 && strings.HasPrefix(name, typed)
@@ -131,14 +135,16 @@ func isSimilar(typed, name string) bool {
 	return isAbbreviation || isTypo
 }
 
-// editDistance is the Levenshtein distance of two strings, in bytes.
+// editDistance returns how many bytes must be inserted, deleted or replaced to turn a into b (the Levenshtein
+// distance). It keeps only one row of the usual table, and overwrites it from left to right.
 func editDistance(a, b string) int {
-	row := make([]int, len(b)+1) // from the first i bytes of a to the first j of b
+	// At the start of round i, row[j] is the distance between a[:i] and b[:j].
+	row := make([]int, len(b)+1)
 	for j := range row {
 		row[j] = j
 	}
 	for i := range len(a) {
-		diagonal := row[0]
+		diagonal := row[0] // the value that row[j] had before this round
 		row[0] = i + 1
 		for j := range len(b) {
 			replaced := diagonal
@@ -146,7 +152,9 @@ func editDistance(a, b string) int {
 				replaced++
 			}
 			diagonal = row[j+1]
-			row[j+1] = min(row[j+1]+1, row[j]+1, replaced)
+			deleted := row[j+1] + 1
+			inserted := row[j] + 1
+			row[j+1] = min(deleted, inserted, replaced)
 		}
 	}
 	return row[len(b)]
@@ -158,8 +166,8 @@ func (a *app) suggest(command string, r lease.Record, more ...string) string {
 	return a.suggestFor(command, r.Key, append(flags, more...)...)
 }
 
-// suggestFor returns a command line for a key, with flags, and with the endpoints if they
-// were typed.
+// suggestFor returns a command line for a key. It repeats --endpoints if the user has typed that flag. A key that
+// starts with a dash goes last, after "--", so that it is not taken for a flag.
 func (a *app) suggestFor(command, key string, flags ...string) string {
 	words := []string{command}
 	if !strings.HasPrefix(key, "-") {
@@ -184,7 +192,8 @@ func (a *app) commandLine(words ...string) string {
 	return strings.Join(quoted, " ")
 }
 
-// goRun matches the paths of binaries built by "go run".
+// goRun matches the paths at which "go run" keeps its binaries: a go-build directory, or an entry of the build
+// cache.
 var goRun = regexp.MustCompile(`[/\\]go-build[0-9]*[/\\]|[/\\][0-9a-f]{64}-d[/\\]`)
 
 // typedName returns the command that runs this binary: its name, or a "go run" command.

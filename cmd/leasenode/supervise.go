@@ -18,13 +18,25 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// If a replica crashes, its keys are normally unavailable until their leases expire. "leasenode supervise"
+// shortens that wait for a Go service that embeds package ondemand:
+//
+//	1. It listens on a Unix socket (package lifeline), and starts the command.
+//	2. The replica connects, gets a random token, and puts it in an attribute of every lease that it acquires.
+//	3. When the replica exits, the kernel closes that connection, which proves that its work has stopped.
+//	4. supervise lists the held keys, and releases those that have the token.
+//
+// Besides the leases of its tenants, a replica holds a "membership" lease under replicas/, by which the other
+// replicas know of it.
+
 const (
-	// superviseMaxPause is practically unlimited, because a replica fences itself.
+	// superviseMaxPause is how long this process may be paused before the command is stopped. It is practically
+	// unlimited, because the replica renews and fences its leases without the help of supervise.
 	superviseMaxPause       = 10 * 365 * 24 * time.Hour
 	superviseReleaseTimeout = 3 * time.Second
 	// superviseExitTimeout is how long a replica may outlive the command, and still have its keys released.
 	superviseExitTimeout = time.Second
-	superviseMaxBatches  = 4 // in flight
+	superviseMaxBatches  = 4 // concurrent requests that each release a page of keys
 )
 
 func (a *app) superviseCommand() *cobra.Command {
@@ -78,11 +90,12 @@ type superviseCall struct {
 	token    string // the replica puts it in an attribute of its leases, by which they are found
 }
 
-// isMembership reports whether key is that of the lease by which a replica announces itself to the
-// others.
+// isMembership reports whether key, or a prefix of keys, is that of a membership lease.
 func isMembership(key string) bool { return strings.HasPrefix(key, ondemand.MemberPrefix) }
 
-// completePrefixes adds the defaults. Memberships come first, so that no free key is assigned to the dead replica.
+// completePrefixes sorts s.prefixes into those of memberships and those of tenants, and adds a default if a kind
+// is missing. Keys are released in this order. The membership must go first, or the other replicas could assign a
+// released tenant to the dead replica again.
 func (s *superviseCall) completePrefixes() error {
 	var members, keys []string
 	for _, prefix := range s.prefixes {
@@ -99,7 +112,7 @@ func (s *superviseCall) completePrefixes() error {
 		members = []string{ondemand.MemberPrefix}
 	}
 	if keys == nil {
-		keys = []string{""}
+		keys = []string{""} // all keys
 	}
 	s.prefixes = slices.Concat(members, keys)
 	return nil
@@ -111,17 +124,17 @@ func (s *superviseCall) run(ctx context.Context, args []string) error {
 	if err := supervisor.CheckExecutable(args[0]); err != nil {
 		return err
 	}
-	replicas, err := lifeline.Listen()
+	socket, err := lifeline.Listen()
 	if err != nil {
 		return err
 	}
-	s.token = replicas.Token
+	s.token = socket.Token
 
-	running, exited := context.WithCancel(ctx)
+	checkCtx, cancelCheck := context.WithCancel(ctx)
 	var checking sync.WaitGroup
 	defer checking.Wait()
 	checking.Go(func() {
-		if err := s.check(running); err != nil && running.Err() == nil {
+		if err := s.check(checkCtx); err != nil && checkCtx.Err() == nil {
 			a.notice("leasenode: keys may not be released after a crash; check --endpoints, --prefix and the credentials: %v",
 				err)
 		}
@@ -129,7 +142,7 @@ func (s *superviseCall) run(ctx context.Context, args []string) error {
 
 	command := supervisor.Command{
 		Args:   args,
-		Env:    append(slices.Clone(a.env), ondemand.SupervisorVariable+"="+replicas.Address),
+		Env:    append(slices.Clone(a.env), ondemand.SupervisorVariable+"="+socket.Address),
 		Stdin:  a.stdin,
 		Stdout: a.stdout,
 		Stderr: a.stderr,
@@ -137,13 +150,13 @@ func (s *superviseCall) run(ctx context.Context, args []string) error {
 		Grace:  time.Second,
 		Name:   a.name,
 	}
-	result := command.Supervise(ctx, superviseMaxPause, &a.signals)
-	exited()
+	commandErr := command.Supervise(ctx, superviseMaxPause, &a.signals)
+	cancelCheck()
 
-	stopped := replicas.Close(superviseExitTimeout)
-	if !stopped {
+	replicaExited := socket.Close(superviseExitTimeout)
+	if !replicaExited {
 		a.notice("leasenode: a replica has outlived the command, so its keys are not released")
-		return result
+		return commandErr
 	}
 	releasing, cancel := context.WithTimeout(ctx, a.timeoutOr(superviseReleaseTimeout))
 	defer cancel()
@@ -152,19 +165,20 @@ func (s *superviseCall) run(ctx context.Context, args []string) error {
 			a.notice("leasenode: cannot release the keys with prefix %q, which expire instead: %v", prefix, err)
 		}
 	}
-	return result
+	return commandErr
 }
 
-// check finds out early whether a release would work. It waits for the replica to join its service,
-// and then tests the permissions by listing each prefix and releasing an unused key.
+// check runs in the background, so that the user learns of a wrong configuration before the first crash. It waits
+// for the replica's membership lease, and then tests the permissions to list and release keys under each prefix.
 func (s *superviseCall) check(ctx context.Context) error {
-	var owner string
+	membershipPrefix := s.prefixes[0]
+	var owner string // the replica's name, once its membership lease is found
 	began := time.Now()
 	for owner == "" {
 		if time.Since(began) > s.app.timeout {
-			return fmt.Errorf("the command holds no lease under %q after %v", s.prefixes[0], s.app.timeout)
+			return fmt.Errorf("the command holds no lease under %q after %v", membershipPrefix, s.app.timeout)
 		}
-		err := s.find(ctx, s.prefixes[0], func(own []lease.ReleaseRequest) { owner = own[0].Owner })
+		err := s.find(ctx, membershipPrefix, func(own []lease.ReleaseRequest) { owner = own[0].Owner })
 		if err != nil {
 			return err
 		}
@@ -175,13 +189,15 @@ func (s *superviseCall) check(ctx context.Context) error {
 		}
 	}
 
-	ctx, cancel := s.app.withTimeout(ctx, 0)
+	ctx, cancel := s.app.withTimeout(ctx)
 	defer cancel()
 	for _, prefix := range s.prefixes {
 		if _, err := s.cluster.List(ctx, lease.ListRequest{Prefix: prefix, PageSize: 1}); err != nil {
 			return err
 		}
-		if err := s.release(ctx, []lease.ReleaseRequest{{Key: prefix + s.token, Owner: owner, Epoch: 1}}); err != nil {
+		// This key does not exist. With the permission, the result is LOST, which release ignores.
+		trial := lease.ReleaseRequest{Key: prefix + s.token, Owner: owner, Epoch: 1}
+		if err := s.release(ctx, []lease.ReleaseRequest{trial}); err != nil {
 			return err
 		}
 	}
@@ -209,7 +225,7 @@ func (s *superviseCall) find(ctx context.Context, prefix string, found func([]le
 	return nil
 }
 
-// releaseAll releases each page while it lists the next.
+// releaseAll releases the replica's leases under prefix. It releases each page while it lists the next.
 func (s *superviseCall) releaseAll(ctx context.Context, prefix string) error {
 	var batches errgroup.Group
 	batches.SetLimit(superviseMaxBatches)
@@ -219,14 +235,15 @@ func (s *superviseCall) releaseAll(ctx context.Context, prefix string) error {
 	return errors.Join(err, batches.Wait())
 }
 
+// release releases a batch of leases. A lease that has already ended is not an error.
 func (s *superviseCall) release(ctx context.Context, batch []lease.ReleaseRequest) error {
 	outcomes, err := s.cluster.BatchRelease(ctx, batch)
 	for i, o := range outcomes {
 		switch r := batch[i]; {
 		case o.Err == nil && isMembership(r.Key):
-			// A release alone does not show that the replica is gone, because a live one also releases its
-			// membership lease, to publish new attributes. A grant without attributes does. If this fails, the
-			// other replicas find out from their probes.
+			// A live replica also releases its membership lease, and acquires it again, to publish new attributes.
+			// So the other replicas do not take a release as a sign that it is gone. The agreed sign is a grant
+			// without attributes. If this request fails, they find out later, when they cannot reach the replica.
 			_, _ = s.cluster.Acquire(ctx, lease.AcquireRequest{
 				Key:       r.Key,
 				Owner:     r.Owner,

@@ -16,7 +16,9 @@ import (
 func TestSuperviseReleasesItsLeasesAfterTheLastProcess(t *testing.T) {
 	t.Parallel()
 	d := startDev(t, 1)
-	// SIGTERM ends the command, but its child continues, and only then acquires "late".
+	// The script plays a replica. take acquires a key with the supervisor's token, except that "other" gets a
+	// wrong token, and must stay held. SIGTERM ends the script, but its child continues, and only then acquires
+	// "late".
 	const script = `endpoints=$1 token=$("$2" token "$LEASENODE_SUPERVISOR")
 		take() { "$0" acquire "$1" --endpoints "$endpoints" --owner o --ttl 1h --attr supervisor="${2:-$token}"; }
 		take replicas/s/a && take early && take other token || exit

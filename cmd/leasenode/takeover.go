@@ -10,8 +10,11 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// takeOver calls f with a new lease on a key, and then releases it. It evicts an owner only once it is in the wait
-// queue, so that the owner cannot get the key back first. The wait lasts for that owner's lease, plus --timeout.
+// takeOver takes a key from its owner, calls f with the new lease, and then releases it. "database import" and
+// "forget --evict" use it.
+//
+// It first joins the key's wait queue, and only then evicts the owner, who could otherwise get the key back first.
+// An evicted lease cannot be renewed, but may run to its end. So takeOver waits for that long, plus --timeout.
 func (a *app) takeOver(ctx context.Context, c clusterClient, key string, f func(*holder.Lease) error) error {
 	h, err := holder.New(c, holder.Config{Logger: slog.New(slog.DiscardHandler)})
 	if err != nil {
@@ -24,6 +27,7 @@ func (a *app) takeOver(ctx context.Context, c clusterClient, key string, f func(
 	timeout := time.AfterFunc(a.timeout, func() { fail(&timeoutError{a.timeout}) })
 	defer timeout.Stop()
 
+	// The holder calls this once it is in the queue, and again if the owner changes.
 	evictOwner := func(held lease.HeldError) {
 		timeout.Reset(held.Remaining + a.timeout)
 		_, err := c.Evict(waiting, lease.EvictRequest{

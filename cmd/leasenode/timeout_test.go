@@ -185,6 +185,7 @@ func TestBenchPrintsPartialResultsOnOutage(t *testing.T) {
 		assert.Equal(t, exitUnavailable, got.code, "exit code")
 		assert.Equal(t, 3*time.Second, time.Since(began), "time")
 		row := strings.Fields(strings.Split(got.stdout, "\n")[1])
+		// 100 reads have succeeded, and each of the two clients has had one error.
 		assert.Equal(t, "get 100 2", strings.Join([]string{row[0], row[1], row[len(row)-1]}, " "), "row")
 		assert.NotContains(t, got.stderr, "measuring renew", "renew is skipped")
 		assert.Contains(t, got.stderr, "get benchmark aborted: unavailable")
@@ -207,7 +208,7 @@ func TestLockSharesItsTimeoutAmongTheNodes(t *testing.T) {
 		require.NoError(t, err)
 		defer c.Close()
 		a := &app{process: process{stderr: &logtest.Buffer{}}, timeout: time.Second}
-		_, err = awaitLock(t, &lockCall{app: a, key: "k", noLimit: true}, c)
+		_, err = awaitLock(t, &lockCall{app: a, key: "k", waitsForever: true}, c)
 		assert.Equal(t, lease.CodeUnavailable, lease.CodeOf(err), "error code")
 		mu.Lock()
 		defer mu.Unlock()
@@ -224,7 +225,7 @@ func TestLockTimeoutCoversOnlyFirstResponse(t *testing.T) {
 		require.NoError(t, err)
 		var stderr logtest.Buffer
 		a := &app{process: process{stderr: &stderr}, timeout: 5 * time.Second}
-		l, err := awaitLock(t, &lockCall{app: a, key: "k", noLimit: true}, fakeCluster{Store: store})
+		l, err := awaitLock(t, &lockCall{app: a, key: "k", waitsForever: true}, fakeCluster{Store: store})
 		require.NoError(t, err)
 		assert.Equal(t, uint64(2), l.Epoch(), "epoch")
 		assert.Contains(t, stderr.String(), `waiting for "k", held by "other"`)

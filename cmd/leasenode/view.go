@@ -11,6 +11,11 @@ import (
 	"github.com/leasenode/leasenode/holder/client"
 )
 
+// Each node reports the cluster's status as it sees it, and a node that is cut off sees little. This file finds
+// the most useful of those views, for the status, member and kubernetes commands, and interprets it.
+//
+// awaitsInit(status) means that the node belongs to no cluster yet: "leasenode init" has not bootstrapped it.
+
 // statusTimeout limits the queries to other endpoints when the first node knows no healthy leader.
 // The first node's response time is added, for slow networks.
 const statusTimeout = 2 * time.Second
@@ -40,14 +45,17 @@ func (v view) leader() client.Member {
 func (a *app) queryCluster(ctx context.Context, c clusterClient) (view, error) {
 	began := time.Now()
 	status, err := c.Status(ctx)
-	first := view{Status: status}
-	if err != nil || first.hasLeader() {
-		return first, err
+	best := view{Status: status}
+	if err != nil {
+		return best, err
+	}
+	if best.hasLeader() {
+		return best, nil
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout+time.Since(began))
 	defer cancel()
-	// Results are received only after all queries finish.
+	// The channel has room for every result, because it is read only after all queries have finished.
 	results := make(chan view, len(a.endpoints))
 	var queries sync.WaitGroup
 	for _, endpoint := range a.endpoints {
@@ -58,7 +66,7 @@ func (a *app) queryCluster(ctx context.Context, c clusterClient) (view, error) {
 			}
 			v := view{status, endpoint}
 			if v.hasLeader() {
-				cancel()
+				cancel() // the other views are not needed
 			}
 			results <- v
 		})
@@ -69,16 +77,18 @@ func (a *app) queryCluster(ctx context.Context, c clusterClient) (view, error) {
 		if v.hasLeader() {
 			return v, nil
 		}
-		// Prefer a view whose endpoint is known, so that messages can name its node.
-		if first.from == "" && !awaitsInit(first.Status) {
-			first = v
+		// The client does not say which endpoint sent the first view. Prefer one whose endpoint is known, so that
+		// messages can name its node. Before bootstrap, keep the first view, and complete it from the others.
+		if best.from == "" && !awaitsInit(best.Status) {
+			best = v
 		}
-		first.addAddresses(v)
+		best.addAddresses(v)
 	}
-	return first, nil
+	return best, nil
 }
 
-// addAddresses merges API addresses from other. Before bootstrap, each node knows only its own.
+// addAddresses copies the members' client addresses from other, if both views are from before bootstrap. At that
+// time, a node knows only its own, so the other nodes would appear unreachable.
 func (v *view) addAddresses(other view) {
 	if !awaitsInit(v.Status) || !awaitsInit(other.Status) {
 		return
@@ -110,8 +120,8 @@ func healthyMembers(s client.Status) int {
 	return n
 }
 
-// isReachable reports whether the member responded to the queried node, which otherwise does not
-// know its API address.
+// isReachable reports whether the member has responded to the queried node. A status has the client address of
+// only those members.
 func isReachable(m client.Member) bool { return m.Healthy || m.APIAddr != "" }
 
 // healthText returns "yes", or the reason why m is unhealthy.
@@ -126,7 +136,7 @@ func healthText(s client.Status, m client.Member) string {
 	case !isReachable(m):
 		return "down"
 	case m.Problem != "":
-		summary, _, _ := strings.Cut(m.Problem, ":")
+		summary, _, _ := strings.Cut(m.Problem, ":") // a problem reads "disk full: DETAILS"
 		return summary
 	case s.Leader != "" && s.Lagging(m):
 		return "catching up"

@@ -48,7 +48,7 @@ func (a *app) waiters(ctx context.Context, key string) error {
 	}
 	result := waitersJSON{Key: key, Waiters: []waiterJSON{}}
 	rows := [][]string{{"POSITION", "OWNER", "WAITED", "ABSENT"}}
-	err := a.pages(ctx, func(ctx context.Context, c clusterClient) (more bool, err error) {
+	err := a.readPages(ctx, func(ctx context.Context, c clusterClient) (more bool, err error) {
 		page, err := c.Waiters(ctx, req)
 		for _, w := range page.Waiters {
 			result.Waiters = append(result.Waiters, waiterJSON{
@@ -71,7 +71,7 @@ func (a *app) waiters(ctx context.Context, key string) error {
 			fmt.Fprintf(w, "no waiters for %s\n", quote.Cell(key))
 			return
 		}
-		columns(w, rows)
+		writeColumns(w, rows)
 	})
 }
 

@@ -18,6 +18,13 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// A watch is a stream of updates from the cluster. Most updates carry events, such as a grant. With --sync, the
+// stream begins with a "listing" of the current leases, which can span several updates: the first has Reset set,
+// and the last Synced. The listing is repeated if the watch has missed events.
+//
+// In this file, app.updates reads the stream, watchListing.lines turns each update into lines, and printWatchLine
+// prints each as a table row or as JSON.
+
 func (a *app) watchCommand() *cobra.Command {
 	var req lease.WatchRequest
 	var key, after string
@@ -117,6 +124,7 @@ func (a *app) updates(
 			if wasReported && err == nil {
 				a.notice("leasenode: the cluster is available again")
 			}
+			// If ctx has ended for another reason than the start timeout, the user has interrupted the watch.
 			if err != nil && ctx.Err() != nil && !errors.Is(context.Cause(ctx), errNotStarted) {
 				return
 			}
@@ -132,12 +140,12 @@ func (a *app) updates(
 type watchLine struct {
 	kind     string
 	record   lease.Record
-	index    uint64
-	at       lease.Instant
-	wall     time.Time      // zero if unknown
+	index    uint64         // of the Raft log entry; 0 for a key of a listing
+	at       lease.Instant  // the time on the cluster clock
+	wall     time.Time      // the same time on the leader's wall clock; zero if unknown
 	left     time.Duration  // remaining TTL at that time
 	by       string         // actor of an evict or retire, if known
-	position lease.Position // zero if unknown
+	position lease.Position // where --after can resume after this line; zero if it cannot
 }
 
 // Kinds of lines that are not events.
@@ -147,8 +155,8 @@ const (
 	kindSynced  = "synced"  // the list is complete
 )
 
-// watchListing collects the records of a list by key. A later record of a key replaces an
-// earlier one. Which keys are held is known when the list is complete.
+// watchListing collects the records of a listing, by key. A key that changes during the listing is sent again, so
+// no key is printed until the listing is complete.
 type watchListing map[string]lease.Record
 
 // lines adds the records of u to the listing, and yields the lines to print for u.
@@ -166,6 +174,8 @@ func (l watchListing) lines(u lease.WatchUpdate) iter.Seq[watchLine] {
 		if u.Synced {
 			for _, key := range slices.Sorted(maps.Keys(l)) {
 				r := l[key]
+				// A session extends its leases without updating their records, so such a record may only look
+				// expired.
 				held := r.Session != 0 || !r.ExpiredAt(u.Now)
 				if !held {
 					continue
@@ -200,7 +210,8 @@ func eventLine(u lease.WatchUpdate, i int) watchLine {
 		left:   max(0, e.Record.LeaseUntil.Sub(e.At)),
 	}
 
-	// A watch can resume only after a whole log entry, which may have several events.
+	// A watch can resume only after a whole log entry, which may have several events. So only an entry's last
+	// event gets a position. u has no position itself if its last entry continues in the next update.
 	endsEntry := i == len(u.Events)-1 || u.Events[i+1].Index != e.Index
 	if u.Position.Index > 0 && endsEntry {
 		line.position = lease.Position{ClusterID: u.Position.ClusterID, Index: e.Index}
@@ -237,7 +248,7 @@ func (l watchLine) json() any {
 	if l.position != (lease.Position{}) {
 		position = l.position.String()
 	}
-	if l.record.Key == "" {
+	if l.record.Key == "" { // the line marks the start or the end of a listing
 		return listingJSON{Event: l.kind, Index: l.index, AtMS: l.at.Millis(), Position: position}
 	}
 

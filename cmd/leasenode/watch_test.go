@@ -40,6 +40,9 @@ func (w fakeWatch) Watch(ctx context.Context, req lease.WatchRequest) iter.Seq2[
 	}
 }
 
+// fakeUpdates returns a listing and some events. The listing ends at 4 ms, when only k is held: "over" has just
+// expired, and "released" was listed again with an earlier end. Two events share the log index 11, and the last
+// update has no position.
 func fakeUpdates() []lease.WatchUpdate {
 	at := func(index uint64) lease.Position { return lease.Position{ClusterID: "c1", Index: index} }
 	event := func(kind lease.EventKind, index uint64) lease.Event {
@@ -213,6 +216,8 @@ func (w pausingWatch) Watch(ctx context.Context, _ lease.WatchRequest) iter.Seq2
 	}
 }
 
+// An outage is reported after 7 s of silence. Updates come every 5 s, every 20 s, or only once. end is when the
+// user interrupts the watch.
 func TestWatchReportsOutage(t *testing.T) {
 	const outage = "leasenode: the cluster has not responded for 7s (tried 127.0.0.1:7201, 127.0.0.1:7202, " +
 		"127.0.0.1:7203); the watch will resume automatically\n"

@@ -9,10 +9,19 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// AdvanceTimeout is enough for [Advance] and [AdvanceTo].
+// This file implements "leasenode dev advance", for a cluster whose clock moves only on request (--test-clock).
+//
+// Advance and AdvanceTo run in that command's process, and use sendControl to reach the process that runs the
+// cluster, where moveClock responds. An advance takes two requests. Move sets the "target", the time that all
+// nodes are to reach, and Await waits until they have reached it.
+
+// AdvanceTimeout is a suitable timeout for [Advance] and [AdvanceTo]. It exceeds the time that the nodes get.
 const AdvanceTimeout = advanceTimeout + 5*time.Second
 
-// clockMove advances the test clock to an instant in ms. Zero only reads it.
+// readOnly is a time that is never ahead of the clock. Advancing to it just returns the current time.
+const readOnly lease.Instant = 0
+
+// clockMove sets the target to a time in ms. The clock never moves back, so a past time only reads it.
 type clockMove struct {
 	To int64 `json:"to,omitempty"`
 }
@@ -44,12 +53,17 @@ func Advance(ctx context.Context, dir string, by, timeout time.Duration) (lease.
 			Limit:   fmt.Sprintf("a whole number of milliseconds from 0 to %v", MaxAdvance),
 		}
 	}
-	now, err := AdvanceTo(ctx, dir, 0, timeout) // only reads the clock
-	if unknown, ok := errors.AsType[*AdvanceError](err); ok {
-		unknown.To = unknown.To.Add(by) // the retry must also perform this advance
+	now, err := AdvanceTo(ctx, dir, readOnly, timeout)
+	if advanceErr, ok := errors.AsType[*AdvanceError](err); ok {
+		// The nodes have not confirmed the current target. The caller retries with To, so that must include this
+		// advance.
+		advanceErr.To = advanceErr.To.Add(by)
 	}
-	if err != nil || by == 0 {
+	if err != nil {
 		return now, err
+	}
+	if by == 0 {
+		return now, nil
 	}
 	return AdvanceTo(ctx, dir, now.Add(by), timeout) // absolute, so a delayed request cannot advance twice
 }
@@ -58,7 +72,7 @@ func Advance(ctx context.Context, dir string, by, timeout time.Duration) (lease.
 // instants.
 func AdvanceTo(ctx context.Context, dir string, to lease.Instant, timeout time.Duration) (lease.Instant, error) {
 	reply, err := sendControl(ctx, dir, controlRequest{Move: &clockMove{To: to.Millis()}}, timeout)
-	if _, unavailable := errors.AsType[*UnavailableError](err); unavailable && to > 0 {
+	if _, unavailable := errors.AsType[*UnavailableError](err); unavailable && to > readOnly {
 		return 0, &AdvanceError{To: to, err: err}
 	}
 	if err != nil {
@@ -100,6 +114,7 @@ func (c *cluster) initClock(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	// Any key will do: every response has the cluster time.
 	result, err := conn.Get(ctx, lease.GetRequest{Key: "clock"})
 	if err := errors.Join(err, conn.Close()); err != nil {
 		return fmt.Errorf("read the cluster clock: %w", err)

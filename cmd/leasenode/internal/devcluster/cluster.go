@@ -23,21 +23,26 @@ const (
 	statusInterval = 50 * time.Millisecond
 )
 
-// cluster starts, watches and stops the nodes. Its methods are for one goroutine, except
-// restart and add, which are safe for concurrent use.
+// cluster manages the processes of the nodes. [Run] calls startAll, then watch until it is told to stop, and then
+// stopAll.
+//
+// Only that goroutine changes the fields. "dev restart" and "dev add" arrive on other goroutines, which pass them
+// to watch as a startRequest; see request.go.
+//
+// A node that is running, but has not been added to the cluster with "member add" yet, is "pending".
 type cluster struct {
 	cfg      Config
 	dir      *clusterDir
-	exe      string
+	exe      string // this binary, which also runs the nodes
 	nodes    []node
 	current  map[string]*run // the latest run of each node, by id
-	ended    chan *run
+	ended    chan *run       // receives each run when its process has exited
 	requests chan startRequest
 	logs     logLimits
 	clock    *testClock // nil without --test-clock
 }
 
-// run is one process of a node.
+// run is one process of a node. A restart creates a new run.
 type run struct {
 	*proccluster.Process
 	node node
@@ -58,18 +63,18 @@ type startReply struct {
 	err       error
 }
 
-func newCluster(cfg Config, f *clusterDir) (*cluster, error) {
+func newCluster(cfg Config, dir *clusterDir) (*cluster, error) {
 	exe, err := os.Executable()
 	if err != nil {
 		return nil, fmt.Errorf("find this executable: %w", err)
 	}
 	c := &cluster{
 		cfg:     cfg,
-		dir:     f,
+		dir:     dir,
 		exe:     exe,
 		nodes:   cfg.Plan.nodes(),
 		current: map[string]*run{},
-		// A node's process and its replacement can both exit between two receives.
+		// Sends must not block. Each node can have two unread exits: those of its old and its new process.
 		ended:    make(chan *run, 2*MaxNodes),
 		requests: make(chan startRequest),
 		logs:     logLimits{bytes: maxLogBytes, interval: logInterval},
@@ -110,8 +115,9 @@ func (c *cluster) startAll(ctx context.Context) (Ready, error) {
 	return ready, nil
 }
 
+// start starts a process for n, and makes it the node's current run.
 func (c *cluster) start(n node) error {
-	if err := os.MkdirAll(filepath.Dir(n.Log), 0o700); err != nil { // again, if the user deleted it
+	if err := os.MkdirAll(filepath.Dir(n.Log), 0o700); err != nil { // the user may have deleted it
 		return fmt.Errorf("create the directory of %s: %w", n.ID, err)
 	}
 	startProcess := proccluster.Start
@@ -144,7 +150,7 @@ func (c *cluster) awaitReady(ctx context.Context) (client.Status, error) {
 			return status, context.Cause(ctx)
 		}
 		if _, exited := errors.AsType[*proccluster.ExitError](err); !exited {
-			return status, err
+			return status, err // nil if the cluster is ready
 		}
 		// A node has exited. That is expected only of one that was removed from the cluster.
 		r := <-c.ended
@@ -169,6 +175,7 @@ func (c *cluster) initAndAwait(ctx context.Context, conn Client) (status client.
 			return status, err
 		}
 	}
+	// Await repeats the function until it returns nil.
 	err = c.processes().Await(ctx, func(ctx context.Context) (err error) {
 		status, err = queryStatus(ctx, conn)
 		if err == nil && (status.Leader == "" || !c.allReady(status)) {
@@ -185,6 +192,7 @@ func queryStatus(ctx context.Context, c Client) (client.Status, error) {
 	return c.Status(ctx)
 }
 
+// allReady reports whether every node is healthy or pending.
 func (c *cluster) allReady(status client.Status) bool {
 	return !slices.ContainsFunc(c.nodes, func(n node) bool {
 		return !isHealthy(status, n.ID) && !isPending(status, n.ID)
@@ -239,7 +247,8 @@ func (c *cluster) forget(r *run) error {
 	return c.dir.save(c.cfg.Plan)
 }
 
-// startNew starts an additional node with --join.
+// startNew starts an additional node, which stays pending. It changes a copy of the plan, and keeps that only if
+// the node's ports are free.
 func (c *cluster) startNew(ctx context.Context) (*run, error) {
 	if len(c.nodes) == MaxNodes {
 		return nil, fmt.Errorf(`dev supports at most %d nodes: run "member remove" first`, MaxNodes)
@@ -252,8 +261,11 @@ func (c *cluster) startNew(ctx context.Context) (*run, error) {
 
 	nodes := plan.nodes()
 	added := nodes[len(nodes)-1]
+	// There is a range of consecutive ports for each purpose, such as clients and peers. The new node gets the
+	// last port of each.
 	for _, r := range plan.portRanges() {
-		if err := listenable(ctx, r.first+plan.ports()-1); err != nil {
+		lastPort := r.first + plan.ports() - 1
+		if err := listenable(ctx, lastPort); err != nil {
 			return nil, fmt.Errorf("the port for %s is not available: %w; stop the process that uses it", added.ID, err)
 		}
 	}
@@ -298,7 +310,7 @@ func (c *cluster) stopAll() error {
 	c.cfg.Print("stopping all nodes ...")
 	err := c.processes().Stop(stopTimeout)
 	if c.clock != nil {
-		c.clock.serving.Wait()
+		c.clock.serving.Wait() // for the goroutines that send the time to each node
 	}
 	c.cfg.Print("stopped")
 	return err

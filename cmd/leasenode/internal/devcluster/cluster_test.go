@@ -18,6 +18,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// In these tests, shell scripts stand in for the nodes' processes, and a fakeClient reports their status.
+
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // fakeClient returns its statuses in order, and repeats the last one. A status without members
@@ -45,6 +47,7 @@ func (c *fakeClient) Init(context.Context, lease.InitRequest) (lease.InitResult,
 
 func (c *fakeClient) Close() error { return nil }
 
+// configWith returns the configuration of an initialized cluster whose clients report the statuses in order.
 func configWith(statuses ...client.Status) Config {
 	return Config{
 		Plan:         Plan{initialized: true},

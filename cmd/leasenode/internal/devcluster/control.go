@@ -15,6 +15,10 @@ import (
 	"time"
 )
 
+// Commands such as "leasenode dev restart" run in a process of their own, and must reach the "leasenode dev" that
+// runs the cluster. That process listens on a "control port", and writes the address to the "control file" in the
+// cluster's directory. This file has the server first, and then the client.
+
 // controlServer serves [Restart], [Add] and [Advance] on a loopback port. Callers authenticate with
 // a random token from the control file, which only its owner can read. Each connection carries one
 // JSON request and response.
@@ -34,6 +38,7 @@ type controlPoint struct {
 	Token   string `json:"token"`
 }
 
+// controlRequest asks for one operation: exactly one field besides Token is set.
 type controlRequest struct {
 	Token   string `json:"token"`
 	Restart string `json:"restart,omitempty"` // id of a node
@@ -50,6 +55,7 @@ type Added struct {
 	Endpoints []string `json:"endpoints"`
 }
 
+// controlReply has the started node for Restart and Add, the clock's new time for Move, or an error.
 type controlReply struct {
 	Added
 	Target int64  `json:"target,omitempty"` // of the test clock, in ms
@@ -61,18 +67,18 @@ const (
 	controlReadTimeout = 5 * time.Second
 )
 
-// RestartTimeout is enough for [Restart]: it stops a node, starts it, and waits for it.
+// RestartTimeout is a suitable timeout for [Restart]. It covers stopping a node, and waiting for the new process.
 const RestartTimeout = stopTimeout + restartTimeout + 5*time.Second
 
 // openControl listens and writes the control file. Requests wait in the listen backlog until start.
-func openControl(f *clusterDir, c *cluster) (*controlServer, error) {
+func openControl(dir *clusterDir, c *cluster) (*controlServer, error) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		return nil, fmt.Errorf("open control port: %w", err)
 	}
-	s := &controlServer{dir: f, cluster: c, token: rand.Text(), listener: listener, stop: func() {}}
+	s := &controlServer{dir: dir, cluster: c, token: rand.Text(), listener: listener, stop: func() {}}
 	point := controlPoint{PID: os.Getpid(), Address: listener.Addr().String(), Token: s.token}
-	if err := f.write(controlFile, point); err != nil {
+	if err := dir.write(controlFile, point); err != nil {
 		return nil, errors.Join(err, listener.Close())
 	}
 	return s, nil
@@ -113,6 +119,7 @@ func (s *controlServer) acceptLoop(ctx context.Context) {
 	}
 }
 
+// serve reads one request from conn, checks its token, and executes it.
 func (s *controlServer) serve(ctx context.Context, conn net.Conn) controlReply {
 	if err := conn.SetReadDeadline(time.Now().Add(controlReadTimeout)); err != nil {
 		return controlReply{Error: err.Error()}
@@ -195,6 +202,7 @@ func sendControl(ctx context.Context, dir string, request controlRequest, timeou
 	return reply, err
 }
 
+// call writes request to conn, and reads the reply.
 func call(conn net.Conn, request controlRequest) (reply controlReply, err error) {
 	if err := json.NewEncoder(conn).Encode(request); err != nil {
 		return reply, &UnavailableError{fmt.Errorf("send request to dev: %w", err)}

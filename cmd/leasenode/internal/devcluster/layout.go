@@ -29,14 +29,16 @@ type clusterDir struct {
 	lock *flock.Flock
 }
 
-// layout records the nodes of a cluster. Nodes and PeerPort cannot change after bootstrap.
+// layout is the content of layoutFile. It lets the next "leasenode dev" in the directory start the same nodes.
+// Nodes and PeerPort cannot change once the cluster has been created.
 type layout struct {
 	Nodes    int `json:"nodes"`
 	PeerPort int `json:"peer_port"`
 	// Added counts the nodes added since bootstrap. Removed lists the IDs of former members.
 	Added   int      `json:"added,omitempty"`
 	Removed []string `json:"removed,omitempty"`
-	// Initialized prevents a second init after nodes have lost their data.
+	// Initialized is set once the cluster has been created. If the nodes later lose their data, dev must not
+	// create it again, because the new cluster would repeat epochs.
 	Initialized bool `json:"initialized,omitempty"`
 }
 
@@ -65,8 +67,8 @@ func openDir(plan Plan) (*clusterDir, error) {
 	if err := os.MkdirAll(plan.Dir, 0o755); err != nil {
 		return nil, fmt.Errorf("cannot use --data-dir %s: %w", plan.Dir, err)
 	}
-	f := &clusterDir{dir: plan.Dir, lock: flock.New(filepath.Join(plan.Dir, lockFile))}
-	locked, err := f.lock.TryLock()
+	d := &clusterDir{dir: plan.Dir, lock: flock.New(filepath.Join(plan.Dir, lockFile))}
+	locked, err := d.lock.TryLock()
 	if err != nil {
 		return nil, fmt.Errorf("cannot use --data-dir %s: %w", plan.Dir, err)
 	}
@@ -74,41 +76,45 @@ func openDir(plan Plan) (*clusterDir, error) {
 		return nil, fmt.Errorf(`another "leasenode dev" is running in %s: stop it first, or choose another --data-dir`,
 			plan.Dir)
 	}
-	if err := f.checkLayout(plan); err != nil {
-		return nil, errors.Join(err, f.close())
+	if err := d.checkLayout(plan); err != nil {
+		return nil, errors.Join(err, d.close())
 	}
-	return f, nil
+	return d, nil
 }
 
-func (f *clusterDir) checkLayout(plan Plan) error {
-	saved, found, err := readLayout(f.dir)
-	if err != nil || !found {
+// checkLayout returns an error if the directory has a cluster that was created with other flags than plan's.
+func (d *clusterDir) checkLayout(plan Plan) error {
+	saved, found, err := readLayout(d.dir)
+	if err != nil {
 		return err
+	}
+	if !found {
+		return nil
 	}
 	switch {
 	case saved.Nodes != plan.Nodes:
 		return invalidf("%s contains a %d-node cluster: use --nodes %d, or another --data-dir for a %d-node cluster",
-			f.dir, saved.Nodes, saved.Nodes, plan.Nodes)
+			d.dir, saved.Nodes, saved.Nodes, plan.Nodes)
 	case saved.PeerPort != plan.PeerPort:
 		return invalidf("%s contains a cluster created with --peer-port %d: use that port or another --data-dir",
-			f.dir, saved.PeerPort)
+			d.dir, saved.PeerPort)
 	default:
 		return nil
 	}
 }
 
 // save writes the layout and issues any certificates.
-func (f *clusterDir) save(plan Plan) error {
+func (d *clusterDir) save(plan Plan) error {
 	if plan.TLS {
 		if err := plan.issueCertificates(time.Now()); err != nil {
 			return err
 		}
 	}
-	return f.saveLayout(plan)
+	return d.saveLayout(plan)
 }
 
-func (f *clusterDir) saveLayout(plan Plan) error {
-	return f.write(layoutFile, layout{
+func (d *clusterDir) saveLayout(plan Plan) error {
+	return d.write(layoutFile, layout{
 		Nodes:       plan.Nodes,
 		PeerPort:    plan.PeerPort,
 		Added:       plan.added,
@@ -118,35 +124,38 @@ func (f *clusterDir) saveLayout(plan Plan) error {
 }
 
 // write replaces a file atomically. Only its owner can read it.
-func (f *clusterDir) write(name string, v any) error {
+func (d *clusterDir) write(name string, v any) error {
 	text, err := json.Marshal(v)
 	if err != nil {
 		return fmt.Errorf("encode %s: %w", name, err)
 	}
-	if err := atomicfile.Write(filepath.Join(f.dir, name), append(text, '\n'), 0o600); err != nil {
+	if err := atomicfile.Write(filepath.Join(d.dir, name), append(text, '\n'), 0o600); err != nil {
 		return fmt.Errorf("write %s: %w", name, err)
 	}
 	return nil
 }
 
-func (f *clusterDir) close() error {
-	if err := f.lock.Unlock(); err != nil {
-		return fmt.Errorf("unlock %s: %w", f.dir, err)
+func (d *clusterDir) close() error {
+	if err := d.lock.Unlock(); err != nil {
+		return fmt.Errorf("unlock %s: %w", d.dir, err)
 	}
 	return nil
 }
 
 // NodeDirs returns the data directories of the cluster in dir, nil if dir has none.
 func NodeDirs(dir string) ([]string, error) {
-	if _, err := os.Stat(filepath.Join(dir, layoutFile)); errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.ENOTDIR) {
-		return nil, nil // dir itself is unusable: do not blame a file that may not exist
+	_, statErr := os.Stat(filepath.Join(dir, layoutFile))
+	if errors.Is(statErr, fs.ErrPermission) || errors.Is(statErr, syscall.ENOTDIR) {
+		// dir itself is unusable, which the caller will report. An error about the layout file would mislead.
+		return nil, nil
 	}
 	l, _, err := readLayout(dir)
 	if err != nil {
 		return nil, err
 	}
 	var dirs []string
-	for _, n := range (Plan{Dir: dir, Nodes: l.Nodes, added: l.Added, removed: l.Removed}).nodes() {
+	plan := Plan{Dir: dir, Nodes: l.Nodes, added: l.Added, removed: l.Removed}
+	for _, n := range plan.nodes() {
 		dirs = append(dirs, n.DataDir)
 	}
 	return dirs, nil

@@ -24,7 +24,9 @@ const MaxNodes = 9
 // NodeCommand is the command that runs a node with a test clock. It has the flags of "serve".
 const NodeCommand = "dev-node"
 
-// Plan is the cluster to run.
+// Plan describes the cluster to run. Its exported fields are the flags of "leasenode dev". The name, directory,
+// ports and command line of each node follow from them: with an APIPort of 7201, n1 gets 7201, n2 gets 7202, and
+// so on.
 type Plan struct {
 	// Nodes is odd, and at most MaxNodes.
 	Nodes int
@@ -45,7 +47,8 @@ type Plan struct {
 	// instead of "serve".
 	TestClock bool
 
-	// added and removed are the membership changes since bootstrap. See layout.
+	// added counts the nodes that "dev add" has started, and removed has the IDs of former members. A removed node
+	// keeps its number and ports, so that those of the others do not change.
 	added   int
 	removed []string
 	// initialized is set once the cluster in Dir has been created.
@@ -64,6 +67,7 @@ func invalidf(format string, args ...any) error {
 	return &PlanError{fmt.Sprintf(format, args...)}
 }
 
+// validate checks the number of nodes, and that the port ranges are valid and do not overlap.
 func (p Plan) validate() error {
 	if p.Nodes < 1 || p.Nodes > MaxNodes || p.Nodes%2 == 0 {
 		return invalidf("invalid --nodes %d: must be 1, 3, 5, 7 or 9 (an even size adds no fault tolerance)", p.Nodes)
@@ -92,6 +96,7 @@ func (p Plan) validate() error {
 // ports returns the size of each port range: one per node, including removed nodes.
 func (p Plan) ports() int { return p.Nodes + p.added }
 
+// portRange is the consecutive ports that a flag selects, one for each node.
 type portRange struct {
 	flag  string
 	first int
@@ -107,37 +112,39 @@ func (p Plan) portRanges() []portRange {
 
 // checkPorts fails if a port is in use, and suggests flags that avoid the conflict.
 func (p Plan) checkPorts(ctx context.Context) error {
-	var fault error
+	var firstErr error
 	var flags []string
-	suggested := p
+	suggested := p // a copy that collects the suggestions, so that they do not overlap each other
 	for _, r := range p.portRanges() {
 		port, err := p.busyPort(ctx, r.first)
 		if err == nil {
 			continue
 		}
-		if fault == nil {
-			fault = fmt.Errorf("port %d is not available: %w", port, err)
+		if firstErr == nil {
+			firstErr = fmt.Errorf("port %d is not available: %w", port, err)
 		}
 		freePort := suggested.movePorts(ctx, r.flag)
 		flags = append(flags, "--"+r.flag, freePort)
 		if _, err := os.Stat(filepath.Join(p.Dir, layoutFile)); err == nil && r.flag == "peer-port" {
-			// Peer ports cannot change after bootstrap.
+			// The directory already has a cluster, whose peer ports cannot change. Suggest a new directory too.
 			flags = append(flags, "--data-dir", quote.ShellWord(p.Dir+"-2"))
 		}
 	}
-	if fault == nil {
+	if firstErr == nil {
 		return nil
 	}
 	text := strings.Join(flags, " ")
 	return fmt.Errorf("%w; stop the process that uses it, or choose other ports: %s (with make: make run ARGS=%s)",
-		fault, text, quote.ShellWord(text))
+		firstErr, text, quote.ShellWord(text))
 }
 
-// choosePorts replaces ports that are 0 with ports of block.
+// choosePorts chooses PeerPort and APIPort if they are 0. block is a set of ports that this process has reserved,
+// and its method Row takes the next consecutive free ones.
 func (p *Plan) choosePorts(block *portblock.Block) error {
 	const rangeSize = 4 * MaxNodes // allows for nodes added later
 	for _, port := range []*int{&p.PeerPort, &p.APIPort} {
-		// Skip a range even if the port is set: an earlier run may have chosen it from this block.
+		// Take a range even for a port that is set. PeerPort may have been saved by an earlier run, which took it
+		// from the start of this same block, and APIPort must not get that range now.
 		first, err := block.Row(rangeSize)
 		if err != nil {
 			return err
@@ -167,8 +174,8 @@ func listenable(ctx context.Context, port int) error {
 	return listener.Close()
 }
 
-// movePorts moves the range of a flag to free ports and returns the first, or "PORT" if it
-// found none.
+// movePorts moves the range of a flag up, in steps of 100, until all its ports are free. It returns the new value
+// for the flag, or the placeholder "PORT" if it has found none.
 func (p *Plan) movePorts(ctx context.Context, flag string) string {
 	const step, maxSteps = 100, 20
 	var first *int
@@ -228,12 +235,14 @@ func (p Plan) nodes() []node {
 			continue
 		}
 		flags := slices.Concat(flags, p.tlsFlags(n.ID))
+		// A node that was added later gets --join with the nodes before it. An initial member gets --cluster
+		// instead.
 		args := n.JoinArgs(all[:k], flags...)
 		if k < p.Nodes {
 			args = n.ServeArgs(proccluster.ClusterFlag(all[:p.Nodes]), flags...)
 		}
 		if p.TestClock {
-			args[0] = NodeCommand
+			args[0] = NodeCommand // instead of "serve"
 		}
 		result = append(result, node{n, args})
 	}

@@ -10,6 +10,13 @@ import (
 	"github.com/leasenode/leasenode/holder/client"
 )
 
+// This file serves "dev restart" and "dev add", on the goroutine of the request's connection. The processes belong
+// to another goroutine, [cluster.watch], so that one starts the node. The slow part, waiting for the node, happens
+// here.
+//
+// A node with data becomes a healthy member again. A node without data becomes "pending": the cluster knows of it,
+// and waits for the user to run "member add" or "member replace".
+
 // restart restarts a node and waits until it is healthy.
 func (c *cluster) restart(ctx context.Context, id string) (startReply, error) {
 	if id == "" {
@@ -47,39 +54,41 @@ func (c *cluster) request(ctx context.Context, id string) (startReply, error) {
 	}
 }
 
-// awaitReadyNode waits until the started node is healthy or pending. It fails early without a
-// quorum.
+// awaitReadyNode polls until the started node is healthy or pending. A node cannot become healthy while the
+// cluster has no quorum, so if that lasts for quorumTimeout, it gives up early and says which nodes to restart.
 func (c *cluster) awaitReadyNode(ctx context.Context, started startReply) error {
 	r := started.run
 	tooSlow := fmt.Errorf("%s is running but not healthy after %v; see %s", r, restartTimeout, r.node.Log)
 	ctx, cancel := context.WithTimeoutCause(ctx, restartTimeout, tooSlow)
 	defer cancel()
-	own, err := c.cfg.Dial([]string{r.node.APIAddr})
+	nodeClient, err := c.cfg.Dial([]string{r.node.APIAddr})
 	if err != nil {
 		return err
 	}
-	defer func() { _ = own.Close() }()
+	defer func() { _ = nodeClient.Close() }()
 
-	all, err := c.cfg.Dial(started.endpoints)
+	clusterClient, err := c.cfg.Dial(started.endpoints)
 	if err != nil {
 		return err
 	}
-	defer func() { _ = all.Close() }()
-	lastQuorumAt := time.Now() // an unknown state counts as a quorum
+	defer func() { _ = clusterClient.Close() }()
+	lastQuorumAt := time.Now()
+
 	for {
-		status, err := queryStatus(ctx, own)
+		status, err := queryStatus(ctx, nodeClient)
 		if err == nil && isHealthy(status, r.node.ID) {
 			return nil
 		}
 		if err != nil { // a node that is not a member has no status, so ask the others
-			seen, err := queryStatus(ctx, all)
-			if err == nil && isPending(seen, r.node.ID) && c.leaderKnows(ctx, seen, r.node.ID) {
-				return c.checkPending(r, seen)
+			clusterStatus, err := queryStatus(ctx, clusterClient)
+			if err == nil && isPending(clusterStatus, r.node.ID) && c.leaderKnows(ctx, clusterStatus, r.node.ID) {
+				return c.checkPending(r, clusterStatus)
 			}
 		}
 
 		voters, down := votersDown(status)
-		if err != nil || len(down) < (voters+1)/2 {
+		mostAreUp := voters-len(down) > voters/2
+		if err != nil || mostAreUp { // without a status, assume that there is a quorum
 			lastQuorumAt = time.Now()
 		}
 		if time.Since(lastQuorumAt) > quorumTimeout {
@@ -96,8 +105,9 @@ func (c *cluster) awaitReadyNode(ctx context.Context, started startReply) error 
 	}
 }
 
-// leaderKnows reports whether the leader lists id as pending, which "member add" requires. It
-// returns true if status has no reachable leader.
+// leaderKnows reports whether the leader lists id as pending. A follower can learn of the node first, but "member
+// add" fails until the leader has. If status has no reachable leader, there is nobody to wait for, and it returns
+// true.
 func (c *cluster) leaderKnows(ctx context.Context, status client.Status, id string) bool {
 	i := slices.IndexFunc(status.Members, func(m client.Member) bool {
 		return m.ID == status.Leader && m.APIAddr != ""
@@ -134,10 +144,11 @@ func isPending(status client.Status, id string) bool {
 	return slices.ContainsFunc(status.Pending, func(m client.Member) bool { return m.ID == id })
 }
 
-// roleOf returns the role of a node that is a member or pending.
+// roleOf returns the role of a node that is a member or pending. A node that has lost its data is listed twice, as
+// an unhealthy member and as pending. It counts as pending.
 func roleOf(status client.Status, id string) string {
 	for _, m := range status.Members {
-		if m.ID == id && (m.Healthy || !isPending(status, id)) { // otherwise it is that member's replacement
+		if m.ID == id && (m.Healthy || !isPending(status, id)) {
 			return m.Role
 		}
 	}

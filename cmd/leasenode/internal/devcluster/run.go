@@ -68,6 +68,7 @@ func (e *UnavailableError) Code() lease.Code { return lease.CodeUnavailable }
 // invalid plan, and an [*UnavailableError] if the nodes do not become healthy.
 func Run(ctx context.Context, cfg Config) (err error) {
 	plan := cfg.Plan.withSavedLayout()
+	// A port of 0 means "any". Reserve a block of ports to choose from, for as long as the cluster runs.
 	if plan.APIPort == 0 || plan.PeerPort == 0 {
 		block, err := portblock.Claim()
 		if err != nil {
@@ -82,19 +83,21 @@ func Run(ctx context.Context, cfg Config) (err error) {
 		return err
 	}
 
-	// Do not create a directory only to fail. If it exists, prefer the error that it is locked.
-	busy := plan.checkPorts(ctx)
+	// If a port is in use, the likely cause is another dev in the same directory, for which openDir has a clearer
+	// error. So portErr is reported after openDir, unless openDir would create the directory only to leave it
+	// empty.
+	portErr := plan.checkPorts(ctx)
 	_, statErr := os.Stat(plan.Dir)
-	if busy != nil && errors.Is(statErr, fs.ErrNotExist) {
-		return busy
+	if portErr != nil && errors.Is(statErr, fs.ErrNotExist) {
+		return portErr
 	}
 	dir, err := openDir(plan)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, dir.close()) }()
-	if busy != nil {
-		return busy
+	if portErr != nil {
+		return portErr
 	}
 	if err := dir.save(plan); err != nil {
 		return err
@@ -126,7 +129,9 @@ func runNodes(ctx context.Context, cfg Config, dir *clusterDir) (err error) {
 	}
 	defer func() { err = errors.Join(err, c.stopAll()) }()
 
-	// Nodes serve clients before startAll returns, and such a client may send a control request next.
+	// The control server takes the requests of commands such as "dev restart". A script may run one as soon as a
+	// node responds, which is before startAll returns. So the port is opened first, and requests wait until
+	// server.start.
 	server, err := openControl(dir, c)
 	if err != nil {
 		return err
@@ -135,7 +140,7 @@ func runNodes(ctx context.Context, cfg Config, dir *clusterDir) (err error) {
 	ready, err := c.startAll(ctx)
 	if err != nil {
 		if ctx.Err() != nil {
-			return nil
+			return nil // the user has interrupted the startup
 		}
 		return err
 	}

@@ -27,9 +27,15 @@ const (
 	lastInstant = lease.Instant(4_102_444_800 * time.Second)
 )
 
-// testClock drives the nodes' test clocks. It writes the target time to each node's standard input,
-// and the node acknowledges it on standard output once applied; see [ServeClock]. It is safe for
-// concurrent use.
+// testClock drives the clock of a cluster that was started with --test-clock, in which time passes only on
+// request. It is safe for concurrent use.
+//
+// advance sets the target time, and await waits until the nodes have reached it. For each node, followLoop
+// exchanges lines with [ServeClock] over the node's standard input and output. A line is a time in ms:
+//
+//	node: 0     It is ready.
+//	dev:  5000  This is the new target.
+//	node: 5000  It has applied the target, and is ready for the next.
 type testClock struct {
 	serving sync.WaitGroup // followLoop of each node
 
@@ -41,7 +47,7 @@ type testClock struct {
 	changed chan struct{}
 }
 
-// clockedNode is one run of a node.
+// clockedNode is what the clock knows about one process of a node.
 type clockedNode struct {
 	reached lease.Instant // the latest target that it has applied
 }
@@ -52,39 +58,39 @@ func newTestClock() *testClock {
 
 // start starts the process of a node, connected to the clock.
 func (t *testClock) start(command proccluster.Command) (*proccluster.Process, error) {
-	theirIn, in, err := os.Pipe()
+	nodeStdin, toNode, err := os.Pipe()
 	if err != nil {
 		return nil, fmt.Errorf("create a pipe to %s: %w", command.Name, err)
 	}
-	out, theirOut, err := os.Pipe()
+	fromNode, nodeStdout, err := os.Pipe()
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("create a pipe to %s: %w", command.Name, err), theirIn.Close(), in.Close())
+		return nil, errors.Join(fmt.Errorf("create a pipe to %s: %w", command.Name, err), nodeStdin.Close(), toNode.Close())
 	}
-	command.Stdin = theirIn
-	command.Stdout = theirOut
+	command.Stdin = nodeStdin
+	command.Stdout = nodeStdout
 	p, err := proccluster.Start(command)
-	_ = theirIn.Close() // the process has its own descriptors
-	_ = theirOut.Close()
+	_ = nodeStdin.Close() // the process has its own descriptors
+	_ = nodeStdout.Close()
 	if err != nil {
-		return nil, errors.Join(err, in.Close(), out.Close())
+		return nil, errors.Join(err, toNode.Close(), fromNode.Close())
 	}
 
 	t.serving.Go(func() {
 		defer func() {
-			_ = in.Close()
-			_ = out.Close()
+			_ = toNode.Close()
+			_ = fromNode.Close()
 		}()
-		t.followLoop(p, in, bufio.NewScanner(out))
+		t.followLoop(p, toNode, bufio.NewScanner(fromNode))
 	})
 	return p, nil
 }
 
 // followLoop sends each new target to a node until its process exits.
-func (t *testClock) followLoop(p *proccluster.Process, in io.Writer, results *bufio.Scanner) {
+func (t *testClock) followLoop(p *proccluster.Process, toNode io.Writer, fromNode *bufio.Scanner) {
 	n := &clockedNode{}
 	defer t.update(func() { delete(t.nodes, n) })
-	for results.Scan() { // the first line signals readiness
-		ms, err := strconv.ParseInt(results.Text(), 10, 64)
+	for fromNode.Scan() { // the first line signals readiness
+		ms, err := strconv.ParseInt(fromNode.Text(), 10, 64)
 		if err != nil {
 			return // the node is exiting
 		}
@@ -96,7 +102,7 @@ func (t *testClock) followLoop(p *proccluster.Process, in io.Writer, results *bu
 		if !ok {
 			return
 		}
-		if _, err := fmt.Fprintln(in, target.Millis()); err != nil {
+		if _, err := fmt.Fprintln(toNode, target.Millis()); err != nil {
 			return
 		}
 	}
@@ -128,11 +134,12 @@ func (t *testClock) update(change func()) {
 	t.changed = make(chan struct{})
 }
 
-// advance moves the target to an instant if that is later, and returns it.
+// advance raises the target to the time to, and returns the target. An earlier time leaves it unchanged.
 func (t *testClock) advance(to lease.Instant) (target lease.Instant, err error) {
 	t.update(func() {
 		target = max(t.target, to)
-		stepTooLarge := t.target != 0 && target > t.target.Add(MaxAdvance)
+		isFirst := t.target == 0 // the first call sets the cluster's current time, however late that is
+		stepTooLarge := !isFirst && target > t.target.Add(MaxAdvance)
 		if stepTooLarge || target > lastInstant {
 			err = fmt.Errorf("cannot advance the clock from %d ms to %d ms: the limits are %v per step and the year 2100",
 				t.target.Millis(), target.Millis(), MaxAdvance)
@@ -143,24 +150,25 @@ func (t *testClock) advance(to lease.Instant) (target lease.Instant, err error) 
 	return target, err
 }
 
-// await waits until a node has applied the given time. The others get lagTimeout to follow, so that
-// their reads and watches observe it too.
+// await waits until all nodes have applied the given time, so that a read at any node observes it. One node
+// suffices to show that the cluster clock has moved, so after the first, it waits at most lagTimeout for the
+// others.
 func (t *testClock) await(ctx context.Context, to lease.Instant) error {
 	tooSlow := fmt.Errorf("no node has applied it within %v", advanceTimeout)
 	ctx, cancel := context.WithTimeoutCause(ctx, advanceTimeout, tooSlow)
 	defer cancel()
-	var late <-chan time.Time
+	var lagExpired <-chan time.Time
 	for {
 		some, all, changed := t.reached(to)
 		if all {
 			return nil
 		}
-		if some && late == nil {
-			late = time.After(lagTimeout)
+		if some && lagExpired == nil {
+			lagExpired = time.After(lagTimeout)
 		}
 		select {
 		case <-changed:
-		case <-late:
+		case <-lagExpired:
 			return nil
 		case <-ctx.Done():
 			return context.Cause(ctx)

@@ -1,5 +1,8 @@
 // Package kube makes the four Kubernetes API calls of the Helm chart's setup Job. They do not
 // justify linking client-go. The chart's Role, in templates/setup.yaml, allows exactly these calls.
+//
+// The Job creates the leasenode cluster of a Helm release. To avoid creating one twice, it notes each in a
+// ConfigMap, called the record.
 package kube
 
 import (
@@ -62,10 +65,14 @@ func (r Release) Clusters(ctx context.Context) (map[string]string, bool, error) 
 // Cluster is an entry of the record.
 type Cluster struct{ Origin, ID string }
 
-// Record adds c to the record. It fails if the origin already has another ID, even concurrently:
-// each entry is applied by its own field manager, so the API server reports a conflict.
+// Record adds c to the record, and creates the ConfigMap if necessary. It fails if the origin already has another
+// ID, even if two Jobs write at the same time.
 //
-// The ConfigMap has no labels or owner, which would let GitOps tools prune it.
+// It relies on server-side apply, in which each field belongs to the named writer, or "field manager", that has
+// set it. The name used here includes the ID. Another ID thus comes from another manager, which the API server
+// rejects as a conflict.
+//
+// The ConfigMap deliberately has no labels or owner. With them, GitOps tools could delete it as a leftover.
 func (r Release) Record(ctx context.Context, c Cluster) error {
 	body, err := json.Marshal(map[string]any{
 		"apiVersion": "v1",
@@ -76,7 +83,7 @@ func (r Release) Record(ctx context.Context, c Cluster) error {
 	if err != nil {
 		return err
 	}
-	manager := url.QueryEscape(fmt.Sprintf("%.128s", c.ID+"-"+c.Origin))
+	manager := url.QueryEscape(fmt.Sprintf("%.128s", c.ID+"-"+c.Origin)) // Kubernetes allows 128 characters
 	path := r.corePath("configmaps/" + r.RecordName() + "?fieldManager=" + manager)
 	return r.do(ctx, request{method: http.MethodPatch, path: path, apply: body}, new(any))
 }
@@ -134,7 +141,7 @@ func (r Release) do(ctx context.Context, call request, result any) error {
 		return body.Decode(result)
 	}
 	var status struct{ Reason, Message string }
-	_ = body.Decode(&status) // a proxy's error has neither
+	_ = body.Decode(&status) // the fields stay empty if the error is from a proxy on the way
 	if status.Reason == "NotFound" {
 		return fmt.Errorf("%s %s: %w", call.method, call.path, errNotFound)
 	}

@@ -28,8 +28,9 @@ type Lease interface {
 	Ended() bool
 }
 
-// Supervise is like [Command.Run] for a command that depends on no single lease. The command is killed
-// when ctx ends, and stopped if this process does not respond to the guard for maxPause. It does not use Print.
+// Supervise runs a command under a guard, like [Command.Run], but without a lease. "leasenode proxy" and
+// "leasenode supervise" use it, whose programs work on many keys. The command is killed when ctx ends, and stopped
+// if this process does not respond to the guard for maxPause. It does not use Print.
 func (c Command) Supervise(ctx context.Context, maxPause time.Duration, signals *Signals) error {
 	c.Print = func(string, ...any) {} // its messages are about a lease
 	_, err := c.Run(watchdog{ctx, c.Args[0], maxPause}, signals)
@@ -43,7 +44,8 @@ func (c Command) Supervise(ctx context.Context, maxPause time.Duration, signals 
 	return err
 }
 
-// watchdog is a [Lease] that each poll of the guard renews, until ctx ends.
+// watchdog stands in for the [Lease] in Supervise. Whenever the guard asks, it says that maxPause remains. So the
+// guard's deadline passes only if this process has not responded for that long.
 type watchdog struct {
 	ctx      context.Context
 	name     string
@@ -56,7 +58,7 @@ func (w watchdog) Context() context.Context { return w.ctx }
 func (w watchdog) Remaining() time.Duration { return w.maxPause }
 func (w watchdog) Ended() bool              { return w.ctx.Err() != nil }
 
-// Check reports a loss, so that the guard kills the command immediately.
+// Check reports the lease as lost once ctx has ended. A lost lease makes the guard kill the command immediately.
 func (w watchdog) Check() error {
 	if w.Ended() {
 		return &lease.FencedError{Reason: lease.ReasonLost}

@@ -125,6 +125,8 @@ func TestDeadlineIsNeverLate(t *testing.T) {
 
 // Suspending lock must not extend the time that its guard has to stop the command.
 func TestBackstop(t *testing.T) {
+	// The lease is held until 200 + 800 = 1000 ms, so the guard has until 1150 ms, whenever lock notices the
+	// fence.
 	b := backstop{wait: 150 * ms}
 	b.record(200*ms, 800*ms)
 	b.record(1010*ms, 0) // after the deadline

@@ -37,9 +37,10 @@ func startCommand(args, env []string) (int, error) {
 	if err != nil {
 		return 0, err
 	}
-	// systemd addresses sockets and the watchdog to a process ID. If that is lock's, it must become the
-	// command's, which is not known yet. So a shell sets the variables to its own ID, and then replaces
-	// itself with the command.
+	// systemd sets these variables to the ID of the process that may use its sockets and its watchdog. If they
+	// name lock, the guard's parent, they must be changed to name the command, whose ID is not known before it
+	// starts. So a shell sets them to its own ID ($$), and then replaces itself with the command, which keeps that
+	// ID. LISTEN_PIDFDID identifies lock in another way, so it is removed.
 	exports := ""
 	for _, name := range []string{"LISTEN_PID", "WATCHDOG_PID"} {
 		if slices.Contains(env, fmt.Sprintf("%s=%d", name, os.Getppid())) {
@@ -54,13 +55,14 @@ func startCommand(args, env []string) (int, error) {
 
 	attr := &syscall.ProcAttr{Env: env, Files: []uintptr{0, 1, 2}, Sys: commandAttributes()}
 	pid, err := syscall.ForkExec(path, args, attr)
-	if errors.Is(err, syscall.ENOEXEC) && isText(path) { // a script without "#!"
+	// The kernel cannot execute a script without a "#!" line. Pass it to sh, as a shell would.
+	if errors.Is(err, syscall.ENOEXEC) && isText(path) {
 		return syscall.ForkExec(shell, append([]string{"sh", path}, args[1:]...), attr)
 	}
 	return pid, err
 }
 
-// isText distinguishes a script from a binary for another platform.
+// isText distinguishes a script from a binary for another platform, which has a zero byte near its start.
 func isText(path string) bool {
 	file, err := os.Open(path)
 	if err != nil {
@@ -72,6 +74,7 @@ func isText(path string) bool {
 	return !slices.Contains(head[:n], 0)
 }
 
+// notExecutable returns the error for a command that cannot be started, with the exit code that a shell would use.
 func notExecutable(command string, err error) *ExitError {
 	code := ExitNotExecutable
 	if errors.Is(err, exec.ErrNotFound) || errors.Is(err, fs.ErrNotExist) {

@@ -8,8 +8,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// adoptOrphans makes this process a subreaper, so that it can wait for all descendants, including
-// those that leave the process group.
+// adoptOrphans makes this process a "subreaper": a descendant whose parent exits becomes a child of this process,
+// instead of init. So it can find and wait for all descendants, even those that leave the process group.
 func adoptOrphans() {
 	// Requires Linux 3.4. On older kernels, only the process group is covered.
 	_ = unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
@@ -21,7 +21,8 @@ func commandAttributes() *syscall.SysProcAttr {
 	return &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
 }
 
-// orphans returns the topmost processes that an exited command has left, as arguments for kill.
+// orphans returns the IDs of the processes that an exited command has left behind, which this process has adopted.
+// The parameter, the command's process group, is needed only on other platforms.
 func orphans(int) []int { return children() }
 
 // children returns the children of this process.
@@ -35,7 +36,8 @@ func children() (pids []int) {
 		if err != nil {
 			continue
 		}
-		// Waitid succeeds only for a child, whose PID cannot be reused until it is reaped.
+		// Waitid succeeds only for a child. With these flags, it neither blocks nor reaps the child, so the ID
+		// stays valid.
 		if unix.Waitid(unix.P_PID, pid, nil, unix.WEXITED|unix.WNOHANG|unix.WNOWAIT, nil) == nil {
 			pids = append(pids, pid)
 		}

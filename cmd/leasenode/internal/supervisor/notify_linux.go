@@ -13,17 +13,22 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// A systemd service reports its state, such as "READY=1", in datagrams to the Unix socket that NOTIFY_SOCKET names
+// (sd_notify). By default, systemd accepts them only from the service's main process, which is lock and not the
+// command. So lock gives the command a socket of its own, and resends what arrives there.
+
 const (
 	notifyVariable = "NOTIFY_SOCKET="
 	notifyTimeout  = time.Second
-	// maxNotification is systemd's limit for a message. It also holds the control data of one.
+	// maxNotification is systemd's limit on the bytes of a message. It is also enough for a message's control
+	// data.
 	maxNotification = 4096
 )
 
-// proxyNotifications resends the command's sd_notify messages from this process until stop is
-// called, because systemd accepts them only from the main process of a service. It returns the
-// environment for the command.
+// proxyNotifications resends the command's messages until stop is called. It returns the environment for the
+// command, which is env unchanged if systemd expects no messages.
 func proxyNotifications(env []string) (commandEnv []string, stop func()) {
+	// The address is a path, or starts with "@" for a socket that has no file.
 	i := slices.IndexFunc(env, func(v string) bool {
 		return strings.HasPrefix(v, notifyVariable+"/") || strings.HasPrefix(v, notifyVariable+"@")
 	})
@@ -31,7 +36,7 @@ func proxyNotifications(env []string) (commandEnv []string, stop func()) {
 		return env, func() {}
 	}
 
-	manager := &net.UnixAddr{Net: "unixgram", Name: strings.TrimPrefix(env[i], notifyVariable)}
+	systemd := &net.UnixAddr{Net: "unixgram", Name: strings.TrimPrefix(env[i], notifyVariable)}
 	name := "@leasenode/" + rand.Text()
 	conn, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Net: "unixgram", Name: name})
 	if err != nil {
@@ -39,11 +44,12 @@ func proxyNotifications(env []string) (commandEnv []string, stop func()) {
 	}
 
 	raw, _ := conn.SyscallConn() // these calls cannot fail on an open socket
+	// SO_PASSCRED makes the kernel attach the sender's user and process ID to each message.
 	_ = raw.Control(func(fd uintptr) { _ = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_PASSCRED, 1) })
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		for {
-			readable := resendNotification(conn, manager)
+			readable := resendNotification(conn, systemd)
 			if !readable {
 				return
 			}
@@ -52,7 +58,7 @@ func proxyNotifications(env []string) (commandEnv []string, stop func()) {
 	commandEnv = slices.Clone(env)
 	commandEnv[i] = notifyVariable + name
 	return commandEnv, func() {
-		_ = conn.SetReadDeadline(time.Now().Add(relayDelay)) // for the last messages
+		_ = conn.SetReadDeadline(time.Now().Add(relayDelay)) // a moment for the last messages to be resent
 		wg.Wait()
 		_ = conn.Close()
 	}
@@ -60,18 +66,19 @@ func proxyNotifications(env []string) (commandEnv []string, stop func()) {
 
 // resendNotification passes on one message with its file descriptors, and reports whether conn is
 // still readable. Anyone can write to conn, so the sender must be a descendant or the same user.
-func resendNotification(conn *net.UnixConn, manager *net.UnixAddr) bool {
+func resendNotification(conn *net.UnixConn, systemd *net.UnixAddr) bool {
 	text := make([]byte, maxNotification)
-	oob := make([]byte, maxNotification)
-	n, oobn, _, _, err := conn.ReadMsgUnix(text, oob)
+	controlData := make([]byte, maxNotification)
+	n, controlBytes, _, _, err := conn.ReadMsgUnix(text, controlData)
 	if err != nil {
 		return false
 	}
 
+	// The control data has the sender's credentials, and any file descriptors ("rights") that it passes along.
 	var trusted bool
 	var files []int
 	var rights []byte
-	controls, _ := unix.ParseSocketControlMessage(oob[:oobn]) // without them, it is not trusted
+	controls, _ := unix.ParseSocketControlMessage(controlData[:controlBytes]) // without them, it is not trusted
 	for _, control := range controls {
 		if sender, err := unix.ParseUnixCredentials(&control); err == nil {
 			trusted = int(sender.Uid) == os.Getuid() || isDescendant(int(sender.Pid))
@@ -84,12 +91,13 @@ func resendNotification(conn *net.UnixConn, manager *net.UnixAddr) bool {
 	}
 
 	if trusted {
-		// Lock remains the main process, so that it is not killed before it has released the key.
+		// With MAINPID, the command could declare itself the main process. systemd would then kill lock when the
+		// command exits, before the key is released. So that line is dropped.
 		lines := strings.Split(string(text[:n]), "\n")
 		lines = slices.DeleteFunc(lines, func(line string) bool { return strings.HasPrefix(line, "MAINPID") })
 		_ = conn.SetWriteDeadline(time.Now().Add(notifyTimeout))
 		// If this fails, systemd reports the missing message.
-		_, _, _ = conn.WriteMsgUnix([]byte(strings.Join(lines, "\n")), rights, manager)
+		_, _, _ = conn.WriteMsgUnix([]byte(strings.Join(lines, "\n")), rights, systemd)
 	}
 	for _, fd := range files {
 		_ = unix.Close(fd)
@@ -97,6 +105,7 @@ func resendNotification(conn *net.UnixConn, manager *net.UnixAddr) bool {
 	return true
 }
 
+// isDescendant reports whether the chain of parents leads from pid to this process.
 func isDescendant(pid int) bool {
 	for pid != 0 && pid != os.Getpid() {
 		pid, _ = strconv.Atoi(readStatus(pid, "PPid")) // 0 if it has exited

@@ -7,14 +7,19 @@ import (
 	"time"
 )
 
-// killAll kills a process group and all children of this process, waits until they are gone, and
-// reports whether there were children. Lock calls it if the guard dies.
+// anyChild is the process ID with which Wait4 waits for any child.
+const anyChild = -1
+
+// killAll kills the command's process group and all children of this process, and waits until they are gone. It
+// reports whether there were children.
 //
-// group is 0 if the guard never reported it. The command may still be running in that case.
+// Lock calls it if the guard dies. On Linux, lock then adopts the guard's children, and each process that it kills
+// leaves it more to adopt, hence the loop. group is 0 if the guard died before reporting it. The command may still
+// be running in that case, and is found as a child.
 func killAll(group int) (hadChildren bool) {
 	for {
 		if group != 0 {
-			_ = syscall.Kill(-group, syscall.SIGKILL)
+			_ = syscall.Kill(-group, syscall.SIGKILL) // a negative ID names a process group
 		}
 		killChildren()
 
@@ -33,7 +38,7 @@ func killAll(group int) (hadChildren bool) {
 // it found any child, running or not, and whether none is left.
 func reapExited() (found, noneLeft bool) {
 	for {
-		pid, err := syscall.Wait4(-1, nil, syscall.WNOHANG, nil)
+		pid, err := syscall.Wait4(anyChild, nil, syscall.WNOHANG, nil)
 		if err != nil {
 			return found, err == syscall.ECHILD
 		}
@@ -51,8 +56,8 @@ func killChildren() {
 	}
 }
 
-// reapStrays reaps the orphans that lock adopts as process 1 of a container, such as those of
-// health checks. The guard reaps those of the command.
+// reapStrays matters only if lock is process 1 of a container. It then adopts unrelated orphans, such as those of
+// health checks, which would remain as zombies unless it reaps them.
 func reapStrays(guard int) {
 	if syscall.Getpid() != 1 {
 		return

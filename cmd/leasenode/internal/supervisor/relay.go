@@ -17,6 +17,11 @@ import (
 // The kernel does not tell the receiver. So lock and the guard each keep an idle child, called a
 // probe, and look at whether it has received the signal too. Lock's probe is inside lock's process
 // group, and the guard's is outside. Fencing does not depend on probes.
+//
+//	Which probes have it  It was sent to        The guard forwards it to
+//	neither               lock alone            the command's main process
+//	only lock's           lock's process group  the command's process group
+//	both                  every process         nobody, since the command has it already
 
 // scope is the set of processes to which a signal was sent.
 type scope int
@@ -31,28 +36,30 @@ const (
 	// relayDelay is how long a signal is held back. A sender that signals processes one by one needs time
 	// to reach the probes.
 	relayDelay = 50 * time.Millisecond
-	// probeMemory is how long a probe's signal is remembered, for lock to report the same one.
+	// probeMemory is how long a signal that a probe has received is remembered. Within that time, the same signal
+	// at lock is taken to be from the same sender.
 	probeMemory = 5 * time.Second
 )
 
-// relay holds the signals of lock until their scope is known, and sends them to the guard.
+// relay runs in lock. It holds each signal for relayDelay, and then tells the guard about it, and whether it has
+// reached lock's probe too.
 type relay struct {
-	// probe is a child of lock. A child of the guard would keep lock's process group from being
-	// orphaned, which changes how the kernel stops and hangs up its other members.
+	// probe is in lock's process group. Lock starts it, not the guard, because the kernel's job control treats a
+	// group differently if one of its members has a parent in another group.
 	probe probe
 	queue []queuedSignal
 }
 
 type queuedSignal struct {
 	signal syscall.Signal
-	due    time.Duration
+	due    time.Duration // when to send it; like all times here, a reading of the monotonic clock
 }
 
 func (r *relay) add(sig syscall.Signal, now time.Duration) {
 	r.queue = append(r.queue, queuedSignal{sig, now + relayDelay})
 }
 
-// flush sends the signals that are due, and returns when to call it again.
+// flush sends the signals that are due, and returns how long to wait until the next call.
 func (r *relay) flush(now time.Duration, t terminal, guard io.Writer) time.Duration {
 	r.probe.poll(now)
 	for ; len(r.queue) > 0; r.queue = r.queue[1:] {
@@ -63,7 +70,8 @@ func (r *relay) flush(now time.Duration, t terminal, guard io.Writer) time.Durat
 
 		reachedGroup := r.probe.take(next.signal, now)
 		if !reachedGroup && r.probe.process == nil {
-			reachedGroup = t.canSend(next.signal) // the best guess without a probe
+			// There is no probe, so guess: a signal that could be from the terminal has reached the whole group.
+			reachedGroup = t.canSend(next.signal)
 		}
 		kind := msgSignal
 		if reachedGroup {
@@ -74,7 +82,8 @@ func (r *relay) flush(now time.Duration, t terminal, guard io.Writer) time.Durat
 	return maxDelay
 }
 
-// probe is an idle child process, in its parent's process group, in which signals stay pending.
+// probe is an idle child process, in its parent's process group. It blocks all signals, so any that it receives
+// stay pending, and can be read from /proc.
 type probe struct {
 	process   *os.Process                  // nil if unavailable
 	seenUntil [maxSignal + 1]time.Duration // for each signal, until when it is remembered
@@ -88,19 +97,19 @@ func (p *probe) is(pid int) bool { return p.process != nil && p.process.Pid == p
 func (p *probe) stop() {
 	if p.process != nil {
 		_ = p.process.Kill()
-		_, _ = p.process.Wait() // waitForChildren may have reaped it
+		_, _ = p.process.Wait() // fails if the guard's loop has already reaped it
 		p.process = nil
 	}
 }
 
-// poll records the signals that are pending in the probe ("ShdPnd" in /proc). They cannot be cleared,
-// so it then replaces the process.
+// poll records the signals that are pending in the probe. A pending signal cannot be cleared from outside, and
+// would hide the next one of its kind. So poll then replaces the process with a new one.
 func (p *probe) poll(now time.Duration) {
-	if p.process == nil || readSignals(p.process.Pid, "ShdPnd") == 0 {
+	if p.process == nil || readSignals(p.process.Pid, pendingSignals) == 0 {
 		return
 	}
-	next := startIdle() // first, so that no signal is missed
-	for sig := range readSignals(p.process.Pid, "ShdPnd").all {
+	next := startIdle() // before the old probe is read and stopped, so that no signal is missed
+	for sig := range readSignals(p.process.Pid, pendingSignals).all {
 		p.seenUntil[sig] = now + probeMemory
 	}
 	p.stop()
@@ -115,8 +124,9 @@ func (p *probe) take(sig syscall.Signal, now time.Duration) bool {
 	return seen
 }
 
-// shutdown is a request to stop that the command has received. Processes that the command leaves
-// behind inherit it, such as a service whose shell script has died from SIGTERM.
+// shutdown is the guard's note that the command was asked to stop. Suppose that the command is a shell script that
+// runs a server. SIGTERM kills the script, and leaves the server behind as an orphan that knows nothing of the
+// request. The guard then passes the signal on to it.
 type shutdown struct {
 	signal syscall.Signal
 	scope  scope
@@ -127,14 +137,17 @@ func newShutdown(sig syscall.Signal, to scope) *shutdown {
 	return &shutdown{signal: sig, scope: to, told: map[int]bool{}}
 }
 
-// tell sends the signal to each orphan that has not received it. group is that of the command.
+// tell sends the signal once to each orphan that the original signal did not reach. group is the command's process
+// group.
 func (s *shutdown) tell(orphans []int, group int) {
 	for _, pid := range orphans {
 		if s.told[pid] {
 			continue
 		}
 		s.told[pid] = true
-		if readSignals(pid, "SigIgn").has(s.signal) { // a script's background jobs ignore SIGINT
+		// An orphan may ignore the signal, as the background jobs of a script ignore SIGINT. It gets SIGTERM
+		// instead.
+		if readSignals(pid, ignoredSignals).has(s.signal) {
 			_ = syscall.Kill(pid, syscall.SIGTERM)
 			continue
 		}
@@ -145,7 +158,8 @@ func (s *shutdown) tell(orphans []int, group int) {
 	}
 }
 
-// isInGroup reports whether a result of orphans belongs to a process group.
+// isInGroup reports whether an orphan belongs to a process group. Outside Linux, orphans cannot be listed, and the
+// single "orphan" -group stands for the whole group, as in kill(2).
 func isInGroup(pid, group int) bool {
 	actual, _ := unix.Getpgid(pid)
 	return actual == group || pid == -group

@@ -32,14 +32,16 @@ import (
 // command was fenced. started is false if the command certainly did not run.
 func (c Command) Run(l Lease, signals *Signals) (started bool, err error) {
 	adoptOrphans() // in case the guard is killed
-	var stopProxy func()
-	c.Env, stopProxy = proxyNotifications(c.Env)
-	defer stopProxy()
+	// Under systemd, lock passes on the command's status messages.
+	var stopNotifications func()
+	c.Env, stopNotifications = proxyNotifications(c.Env)
+	defer stopNotifications()
 	g, err := c.startGuard(l)
 	if err != nil {
 		return false, err
 	}
 	defer g.join()
+	// The command inherits the signals that were ignored when lock started, as under nohup.
 	message{kind: msgIgnore, number: int64(signals.ignored)}.send(g.toGuard)
 	err = g.run(signals)
 	return g.started, err
@@ -47,12 +49,17 @@ func (c Command) Run(l Lease, signals *Signals) (started bool, err error) {
 
 // run responds to the guard, to signals and to the fence until the command has exited.
 func (g *guardProcess) run(signals *Signals) error {
+	// jobs catches the terminal's signals, such as Ctrl-Z, which would otherwise suspend lock and its renewals
+	// while the command runs on. The probe is an idle child, which shows whether a signal was sent to lock's whole
+	// process group.
 	jobs := startJobControl(signals)
 	defer jobs.close()
 	g.relay.probe.start()
 	defer g.relay.probe.stop()
 
-	overdue := time.NewTimer(24 * time.Hour) // stopped until the lease is fenced
+	// overdue fires if the guard takes too long to end a fenced command. It is stopped until the fence sets its
+	// duration.
+	overdue := time.NewTimer(24 * time.Hour)
 	overdue.Stop()
 	fenced := g.lease.Context().Done()
 	for {
@@ -75,10 +82,10 @@ func (g *guardProcess) run(signals *Signals) error {
 			if done {
 				return err
 			}
-			jobs.listen() // undoes jobs.pause
-			reapStrays(g.cmd.Process.Pid)
+			jobs.listen()                 // undoes jobs.pause
+			reapStrays(g.cmd.Process.Pid) // unrelated zombies, if lock is process 1 of a container
 		case received := <-jobs.signals: // from the terminal, such as Ctrl-Z
-			jobs.pause()
+			jobs.pause() // a terminal can repeat SIGTTOU endlessly, so ignore that until the next message
 			g.forward(signalNumber(received))
 		case received := <-signals.received:
 			sig := signalNumber(received)
@@ -120,7 +127,9 @@ type guardProcess struct {
 	messages  chan message   // read from fromGuard
 	wg        sync.WaitGroup // for the goroutine that reads them
 
-	started bool               // the guard was allowed to start the command, and is not known to have failed
+	// started means that the command may have run. It is set as soon as the guard is allowed to start the command,
+	// and cleared if the guard reports that it did not.
+	started bool
 	group   int                // process group of the command, once the guard has reported it
 	fenced  *lease.FencedError // set once the command is fenced
 	overdue bool               // the guard was killed for not exiting after the fence
@@ -150,7 +159,9 @@ func (g *guardProcess) handle(m message) (done bool, err error) {
 	case msgLeftovers:
 		g.command.Print("killed the processes that %s left running", name)
 	case msgCtrlC:
-		_ = syscall.Kill(0, syscall.SIGINT) // a script that calls lock must see it too
+		// Ctrl-C has reached only the command. Repeat it for lock's process group, so that a calling script stops
+		// too.
+		_ = syscall.Kill(ownGroup, syscall.SIGINT)
 	case msgFenced:
 		g.reportFence()
 	case msgKilled:
@@ -164,7 +175,7 @@ func (g *guardProcess) handle(m message) (done bool, err error) {
 		g.started = false
 		return true, &ExitError{Code: int(m.number), Err: fmt.Errorf("cannot run %q: %s", name, m.text)}
 	case msgEnded: // the number is the exit code, or the negated signal that killed the command
-		g.started = g.group != 0
+		g.started = g.group != 0 // without a msgStarted, the command never ran
 		switch {
 		case g.fenced != nil:
 			return true, &StoppedError{name, g.fenced}
@@ -178,8 +189,11 @@ func (g *guardProcess) handle(m message) (done bool, err error) {
 	return false, nil
 }
 
-// fence makes the guard stop the command, or kill it if the cluster has ended the lease. It returns
-// how long the guard has for that.
+// fence tells the guard that the lease is fenced, and returns how long the guard has to end the command.
+//
+// Normally, the lease is still valid for the margin, so the command gets SIGTERM and time to exit. But if the
+// cluster has already ended the lease, another owner may be running. The command is then killed at once, and the
+// guard's time counts from now at the latest, instead of from the lease's deadline.
 func (g *guardProcess) fence() time.Duration {
 	left := g.backstop.left(g.clock.Monotonic())
 	if g.fenceReason().Reason == lease.ReasonLost && g.lease.Ended() {
@@ -200,7 +214,8 @@ func (g *guardProcess) reportFence() {
 	g.command.Print("fenced from %q at epoch %d (%s): stopping %s", why.Key, why.Epoch, why.Detail(), g.command.Args[0])
 }
 
-// fenceReason returns why the lease is not held. If it is held, the guard's deadline expired first.
+// fenceReason returns why the lease was fenced. The guard's deadline is slightly earlier than the holder's, so the
+// guard can stop the command while the holder still has the lease. That is reported as an expiry.
 func (g *guardProcess) fenceReason() *lease.FencedError {
 	if fence, ok := errors.AsType[*lease.FencedError](g.lease.Check()); ok {
 		return fence

@@ -11,12 +11,22 @@ import (
 	"time"
 )
 
+// This file decides which signals lock catches. While lock waits for its key, a signal either ends the wait or is
+// dropped; see endsWait. Once the command runs, [Command.Run] reads the same channel, and forwards every signal.
+
+// maxSignal is the highest signal number.
 const maxSignal = 64
+
+// The fields of /proc/PID/status that are passed to readSignals.
+const (
+	ignoredSignals = "SigIgn"
+	pendingSignals = "ShdPnd"
+)
 
 // signalSet has bit n-1 set for signal n, as in /proc/PID/status.
 type signalSet uint64
 
-func (s signalSet) has(sig syscall.Signal) bool { return s>>(sig-1)&1 != 0 }
+func (s signalSet) has(sig syscall.Signal) bool { return (s>>(sig-1))&1 != 0 }
 
 // all iterates over the signals in s.
 func (s signalSet) all(yield func(syscall.Signal) bool) {
@@ -27,7 +37,7 @@ func (s signalSet) all(yield func(syscall.Signal) bool) {
 	}
 }
 
-// Signals receives the signals of lock in every phase. The zero value receives none.
+// Signals receives the signals that are sent to lock. The zero value receives none.
 type Signals struct {
 	ignored     signalSet      // the signals that were ignored at startup, as under nohup
 	early       chan os.Signal // receives SIGINT and SIGTERM before Subscribe
@@ -35,15 +45,18 @@ type Signals struct {
 	hadTerminal bool           // there was a controlling terminal at the time of Subscribe
 }
 
-// NewSignals must be called before any other use of os/signal. It records which signals are
-// ignored, and keeps a SIGINT or SIGTERM that arrives before [Signals.Subscribe] or stop.
+// NewSignals records which signals the process has inherited as ignored, so that the command can inherit them too.
+// Catching a signal erases that information, so call it before any other use of os/signal.
+//
+// It also keeps a SIGINT or SIGTERM that arrives before [Signals.Subscribe]. Calling stop ends that.
 func NewSignals() (s Signals, stop func()) {
 	s = Signals{
-		ignored:  readSignals(os.Getpid(), "SigIgn"),
+		ignored:  readSignals(os.Getpid(), ignoredSignals),
 		early:    make(chan os.Signal, 2),
 		received: make(chan os.Signal, maxSignal),
 	}
-	for _, sig := range []syscall.Signal{syscall.SIGHUP, syscall.SIGINT} { // known without /proc
+	// On a platform without /proc, the Go runtime knows about these two at least.
+	for _, sig := range []syscall.Signal{syscall.SIGHUP, syscall.SIGINT} {
 		if signal.Ignored(sig) {
 			s.ignored |= 1 << (sig - 1)
 		}
@@ -52,13 +65,15 @@ func NewSignals() (s Signals, stop func()) {
 	return s, func() { signal.Stop(s.early) }
 }
 
-// Subscribe catches signals until the process exits. That includes ignored ones, for which the
-// command may install a handler.
+// Subscribe starts to catch signals, until the process exits. It catches even those that were inherited as
+// ignored, because the command may install a handler for them.
 func (s *Signals) Subscribe() {
 	if s.received == nil {
 		return
 	}
 	catchSignals(s.received)
+	// With a terminal, the next three signals suspend a job, as Ctrl-Z does, and [jobControl] handles them.
+	// Without one, they are forwarded like any other.
 	s.hadTerminal = hasTerminal()
 	if !s.hadTerminal {
 		signal.Notify(s.received, syscall.SIGTSTP, syscall.SIGTTIN, syscall.SIGTTOU)
@@ -70,7 +85,8 @@ func (s *Signals) Subscribe() {
 	}
 }
 
-// Terminator returns signals that are independent of this process, and a function that adds a SIGTERM.
+// Terminator returns Signals that receive nothing from the operating system, only a SIGTERM when terminate is
+// called. The proxy uses it to decide by itself when its application has to stop.
 func Terminator() (s *Signals, terminate func()) {
 	s = &Signals{received: make(chan os.Signal, 1)}
 	return s, sync.OnceFunc(func() { s.received <- syscall.SIGTERM })
@@ -114,8 +130,8 @@ func (s *Signals) pendingStop() syscall.Signal {
 	return 0
 }
 
-// endsWait reports whether sig cancels a command that has not started. Signals with which services
-// are reloaded or controlled do not.
+// endsWait reports whether sig makes lock give up before the command has started. A signal that would only make a
+// service reload, such as SIGUSR1, does not: a standby that waits for the key should keep waiting.
 func (s *Signals) endsWait(sig syscall.Signal) bool {
 	if s.ignored.has(sig) {
 		return false
@@ -126,7 +142,9 @@ func (s *Signals) endsWait(sig syscall.Signal) bool {
 		if !s.hadTerminal {
 			return false
 		}
-		time.Sleep(100 * time.Millisecond) // a shell signals its jobs before it gives up the terminal
+		// At a hangup, a shell signals its jobs first, and gives up the terminal afterward. Allow it time for
+		// that.
+		time.Sleep(100 * time.Millisecond)
 		return !hasTerminal()
 	case syscall.SIGABRT, syscall.SIGALRM, syscall.SIGXCPU:
 		return true

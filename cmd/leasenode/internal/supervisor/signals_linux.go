@@ -13,6 +13,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// This file has the operations on signals that os/signal lacks: taking a signal's default action although it is
+// caught, and seeing the signals of another process.
+
 // Raise kills this process with sig, without a core dump. Shells and service managers distinguish
 // that from exit code 128+sig. It returns if that is impossible, as for process 1.
 func Raise(sig syscall.Signal) {
@@ -24,19 +27,26 @@ func Raise(sig syscall.Signal) {
 // process continues. The kernel discards the signal if there is no shell to continue it.
 func suspend(target int) { raiseDefault(target, syscall.SIGTSTP) }
 
-// raiseDefault sends sig to target, and has this process take the default action before it returns.
-// os/signal cannot restore that action.
+// raiseDefault sends sig to target, which is this process or 0 for its group. This process takes the signal's
+// default action, such as dying or stopping, before the call returns.
+//
+// The Go runtime has its own handler, which os/signal cannot remove. So raiseDefault replaces it by a system call,
+// and puts it back afterward.
 func raiseDefault(target int, sig syscall.Signal) {
-	var standard, previous sigaction
-	standard.install(sig, &previous)
-	defer previous.install(sig, nil)
+	var defaultAction, goHandler sigaction
+	defaultAction.install(sig, &goHandler)
+	defer goHandler.install(sig, nil)
+
+	// The signal from Kill may go to any thread, while this one runs on. So Tgkill also sends it to this very thread,
+	// where it stays blocked until Kill has been called, and then takes effect at once.
 	withSignalsBlocked(func() {
 		_ = unix.Tgkill(os.Getpid(), unix.Gettid(), sig)
 		_ = syscall.Kill(target, sig)
 	})
 }
 
-// sigaction has room for the kernel's struct of that name. The zero value is SIG_DFL.
+// sigaction is a buffer that is large enough for the kernel's struct sigaction, which says how a signal is
+// handled. All zeros mean the default action.
 type sigaction [8]uint64
 
 // install makes a the action for sig. It stores the old action in previous, unless that is nil.
@@ -52,7 +62,7 @@ func withSignalsBlocked(f func()) {
 	defer runtime.UnlockOSThread()
 	var all, previous unix.Sigset_t
 	for i := range all.Val {
-		all.Val[i] = ^all.Val[i]
+		all.Val[i] = ^all.Val[i] // sets every bit
 	}
 	_ = unix.PthreadSigmask(unix.SIG_SETMASK, &all, &previous) // fails only for invalid arguments
 	f()
@@ -73,8 +83,11 @@ func readSignals(pid int, field string) signalSet {
 	return signalSet(set)
 }
 
-// startIdle starts a process that blocks all signals and does nothing, or returns nil. It is not this
-// binary, because the Go runtime unblocks signals, and "killall leasenode" must not reach it.
+// startIdle starts the process of a [probe], or returns nil if it cannot. The process does nothing, and inherits
+// that all signals are blocked, so those that it receives stay visible in /proc.
+//
+// It runs cat instead of this binary for two reasons. The Go runtime would unblock the signals, and "killall
+// leasenode" would reach the probe, and look like a signal to every process.
 func startIdle() (p *os.Process) {
 	path, err := exec.LookPath("/bin/cat")
 	if err != nil {

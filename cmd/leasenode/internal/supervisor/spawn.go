@@ -17,8 +17,10 @@ import (
 
 // This file starts the guard process, with a pipe in each direction, and waits for it to exit.
 
-// startGuard starts the guard process. The pipes keep their descriptor numbers, so that the command
-// inherits lock's other descriptors unchanged.
+// startGuard starts the guard process.
+//
+// The guard inherits its pipes under the descriptor numbers that they have here. exec.Cmd.ExtraFiles would move
+// them to 3 and 4, and so replace descriptors that lock's caller may have opened for the command.
 func (c Command) startGuard(l Lease) (*guardProcess, error) {
 	guardIn, toGuard, err := os.Pipe()
 	if err != nil {
@@ -38,7 +40,9 @@ func (c Command) startGuard(l Lease) (*guardProcess, error) {
 		toGuard:   toGuard,
 		fromGuard: fromGuard,
 		clock:     holder.NewClock(),
-		backstop:  backstop{wait: c.Margin * 3 / 4},
+		// In "leasenode lock", the guard kills a fenced command after half of the margin. If it has not done so
+		// after three quarters, lock does, which is still before the lease expires.
+		backstop: backstop{wait: c.Margin * 3 / 4},
 	}
 	if err := g.start(guardIn, guardOut); err != nil {
 		return nil, errors.Join(
@@ -55,6 +59,7 @@ func (c Command) startGuard(l Lease) (*guardProcess, error) {
 // numbers of the guard's ends of the pipes.
 func (g *guardProcess) start(in, out *os.File) error {
 	for _, pipe := range []*os.File{in, out} {
+		// Clear the close-on-exec flag, which Go sets on every descriptor.
 		if _, err := unix.FcntlInt(pipe.Fd(), unix.F_SETFD, 0); err != nil {
 			return fmt.Errorf("make pipe inheritable: %w", err)
 		}

@@ -18,9 +18,9 @@ import (
 // Run supervises the command and reports its state to lock. It returns when all of the command's
 // processes have exited, or if it cannot be started.
 func (g Guard) Run() error {
-	in, err1 := inherit(g.In)
-	out, err2 := inherit(g.Out)
-	if err := errors.Join(err1, err2); err != nil {
+	in, inErr := inherit(g.In)
+	out, outErr := inherit(g.Out)
+	if err := errors.Join(inErr, outErr); err != nil {
 		return err
 	}
 	s := &supervisor{
@@ -60,9 +60,10 @@ type supervisor struct {
 	clock     interface{ Monotonic() time.Duration }
 	args, env []string
 
+	// These fields are for sharing the terminal. Its "foreground" is the one process group that may read it.
 	terminal      terminal
 	wantsTerminal bool           // the command gets the foreground as soon as lock has it
-	reportedStop  syscall.Signal // not reported again, since a CPU limiter stops a process constantly
+	reportedStop  syscall.Signal // the last signal reported as suspending the command; repeats are not reported
 	interrupted   bool           // Ctrl-C has killed the command without reaching the group of lock
 
 	probe     probe               // an idle child that shows whether a signal was sent to every process
@@ -70,11 +71,11 @@ type supervisor struct {
 	shutdown  *shutdown           // nil unless the command was told to stop
 
 	group     int              // process id and group of the command; 0 before its start
-	children  chan childStatus // nil when no child is left
+	children  chan childStatus // from waitForChildren; nil before the start, and when no child is left
 	exited    bool             // the command has exited
 	code      int              // its exit code, or the negated signal that killed it
-	groupGone bool             // the group was empty, so its ID may be reused
-	killed    bool             // something was killed
+	groupGone bool             // the group was seen empty; its ID may be reused, so it must not be signaled
+	killed    bool             // kill has been called
 	done      bool             // all processes have exited
 }
 
@@ -84,17 +85,19 @@ type childStatus struct {
 	status syscall.WaitStatus
 }
 
+// run is the event loop. It returns when all of the command's processes have exited.
 func (s *supervisor) run() {
-	// The kernel sends the parent-death signal when the thread that started the command exits.
+	// On Linux, the kernel kills the command if the guard dies. What it really watches is the thread that has
+	// started the command, so that thread must last as long as the guard.
 	runtime.LockOSThread()
 
-	// Lock forwards signals. Catch and discard them here, because the command would inherit
-	// SIG_IGN.
+	// Signals must not kill or suspend the guard, which learns of them from lock. It catches and discards them. If
+	// it ignored them instead, the command would inherit that.
 	discarded := make(chan os.Signal, 1)
 	catchSignals(discarded)
 	signal.Notify(discarded, syscall.SIGTSTP, syscall.SIGTTIN, syscall.SIGTTOU)
 	s.terminal = openTerminal(os.Getppid())
-	adoptOrphans()
+	adoptOrphans() // processes that the command leaves behind become children of the guard
 
 	messages := make(chan message)
 	go receive(s.in, messages) // ends with this process
@@ -106,7 +109,7 @@ func (s *supervisor) run() {
 				messages = nil
 				s.deadline.kill()
 			}
-			s.handle(m)
+			s.handle(m) // ignores the zero value from a closed channel, as handleChild does
 		case c, ok := <-s.children:
 			if !ok {
 				s.children = nil
@@ -129,7 +132,7 @@ func (s *supervisor) handle(m message) {
 		s.deadline.fence()
 	case msgKill:
 		s.deadline.kill()
-	case msgIgnore:
+	case msgIgnore: // the signals that the command has to inherit as ignored
 		for sig := range signalSet(m.number).all {
 			signal.Ignore(sig)
 		}
@@ -181,7 +184,7 @@ func (s *supervisor) handleChild(c childStatus) {
 	}
 }
 
-// act does what is due, and returns when to call it again.
+// act does what is due, and returns how long to wait until the next call.
 func (s *supervisor) act() time.Duration {
 	now := s.clock.Monotonic()
 	do, delay := s.deadline.next(now)
@@ -198,12 +201,15 @@ func (s *supervisor) act() time.Duration {
 	case doKill:
 		s.kill()
 	}
-	s.offerTerminal() // polled, because the fg of bash sends no SIGCONT to a running job
+	// The user may have moved lock to the foreground, which the command should then get. No signal announces that
+	// for a running job in bash, so check in every round.
+	s.offerTerminal()
 	s.probe.poll(now)
 	if s.exited {
 		s.handleOrphans(now)
 	}
-	return now + delay - s.clock.Monotonic()
+	nextCallAt := now + delay
+	return nextCallAt - s.clock.Monotonic()
 }
 
 // handleOrphans deals with the processes that outlive the command. If the command was told to shut
@@ -214,19 +220,21 @@ func (s *supervisor) handleOrphans(now time.Duration) {
 		s.end()
 		return
 	}
-	left := slices.DeleteFunc(orphans(s.group), s.probe.is)
-	if len(left) == 0 { // the probe is a child too, and would keep s.children open
+	leftovers := slices.DeleteFunc(orphans(s.group), s.probe.is)
+	// The guard ends when it has no children. If only the probe remains, that has to go too.
+	if len(leftovers) == 0 {
 		s.probe.stop()
 	}
 	if s.shutdown == nil {
-		s.deadline.exit(now)
+		s.deadline.exit(now) // starts the grace period
 		return
 	}
-	s.deadline.drain()
-	s.shutdown.tell(left, s.group)
+	s.deadline.drain() // cancels the grace period
+	s.shutdown.tell(leftovers, s.group)
 }
 
-// reportFence notifies lock that the command was fenced, unless it had finished on its own.
+// reportFence tells lock that the fence has cut the command's work short. That is not so if the command had
+// finished on its own. It is so if the command has exited on request, and its orphans are still shutting down.
 func (s *supervisor) reportFence() {
 	if !s.exited || s.shutdown != nil {
 		message{kind: msgFenced}.send(s.out)
@@ -242,7 +250,7 @@ func (s *supervisor) kill() {
 		s.reportFence()
 		message{kind: msgKilled}.send(s.out)
 	case !isGroupGone(s.group) || s.hasChildren(): // the command has exited, but has left processes behind
-		if !s.deadline.fenceSent {
+		if !s.deadline.fenceSent { // otherwise act has already called reportFence
 			s.reportFence()
 		}
 		message{kind: msgLeftovers}.send(s.out)
@@ -254,7 +262,7 @@ func (s *supervisor) kill() {
 	}
 	s.signal(syscall.SIGKILL)
 	killChildren()
-	s.probe.stop() // or poll would replace it
+	s.probe.stop() // otherwise the killed probe would be replaced by a new child
 }
 
 // hasChildren reports whether the guard has a child other than its probe.
@@ -284,7 +292,9 @@ func (s *supervisor) start() {
 	message{kind: msgStarted, number: int64(s.group)}.send(s.out)
 	s.wantsTerminal = isInteractive()
 	s.offerTerminal()
-	s.probe.start() // after the command, so that a signal to all processes cannot reach the probe alone
+	// A signal that reaches the probe is not forwarded, because the command is assumed to have it too. That holds
+	// only if the probe starts after the command.
+	s.probe.start()
 	s.children = make(chan childStatus)
 	go waitForChildren(s.children)
 }
@@ -295,7 +305,7 @@ func waitForChildren(statuses chan<- childStatus) {
 	defer close(statuses)
 	for {
 		var status syscall.WaitStatus
-		pid, err := syscall.Wait4(-1, &status, syscall.WUNTRACED, nil)
+		pid, err := syscall.Wait4(anyChild, &status, syscall.WUNTRACED, nil)
 		switch err {
 		case nil:
 			statuses <- childStatus{pid, status}

@@ -13,24 +13,29 @@ import (
 // "foreground". That group receives Ctrl-C (SIGINT) and Ctrl-Z (SIGTSTP). A process of any other group is
 // stopped with SIGTTIN or SIGTTOU when it needs the terminal. So the guard passes the foreground between the
 // two groups.
+//
+// These methods run in the guard's event loop. s.group is the ID of both the command's main process and its
+// process group, or 0 before the start. s.signal signals that group, and s.out is the pipe to lock.
 
-// deliver sends a signal of lock to the processes that would have received it without lock.
+// deliver passes on a signal that lock has received. to says whether it was sent to lock alone, to lock's process
+// group, or to every process. It goes to the corresponding processes of the command.
 func (s *supervisor) deliver(sig syscall.Signal, to scope) {
 	s.forwarded[sig] = true
 	if isStopRequest(sig) {
-		s.shutdown = newShutdown(sig, to)
+		s.shutdown = newShutdown(sig, to) // so that processes which outlive the command get it too
 	}
 	isTerminalAccess := sig == syscall.SIGTTIN || sig == syscall.SIGTTOU
 	switch {
 	case sig == syscall.SIGCONT:
-		s.wantsTerminal = isInteractive() // lock may have been moved to the foreground
+		// The shell has resumed lock, perhaps in the foreground, which an interactive command should then get.
+		s.wantsTerminal = isInteractive()
 		continued := s.offerTerminal()
 		if !continued && to != scopeAll {
 			s.signal(sig)
 		}
 	case to == scopeAll: // the command has already received it
-	case to == scopeGroup && s.terminal.fd >= 0 && isTerminalAccess:
-		// Another process of lock's pipeline needs the terminal.
+	case to == scopeGroup && s.terminal.exists() && isTerminalAccess:
+		// Another process of lock's group needs the terminal, such as the pager in "leasenode lock ... | less".
 		if s.terminal.foreground() == s.group {
 			s.terminal.give(s.terminal.lockGroup)
 		}
@@ -53,7 +58,7 @@ func (s *supervisor) handleStop(sig syscall.Signal) {
 		return
 	case sig == syscall.SIGTSTP && inForeground:
 		// Ctrl-Z has reached only the command. Lock's whole process group has to stop.
-		message{kind: msgSuspend}.send(s.out)
+		message{kind: msgSuspend, number: ownGroup}.send(s.out)
 		return
 	case sig != syscall.SIGSTOP && inForeground:
 		// The command used the terminal just before it got the foreground, so it can continue.

@@ -10,9 +10,17 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// terminal is the controlling terminal. Only its foreground process group can read it, and the
-// command has a group of its own, so the foreground moves between that and the group of lock, which
-// includes the rest of a pipeline or the calling script.
+// This file has the operations with which lock and the guard share a terminal with the command.
+//
+// One process group at a time is in a terminal's "foreground". It can read the terminal, and receives Ctrl-C
+// (SIGINT) and Ctrl-Z (SIGTSTP). Any other group is suspended with SIGTTIN if it reads, and with SIGTTOU if it
+// changes the terminal's settings. The shell gives the foreground to lock's group, which includes the rest of a
+// pipeline or a calling script. The command has a group of its own, so the foreground must move between the two.
+
+// ownGroup is the process ID with which kill(2) signals the caller's own process group.
+const ownGroup = 0
+
+// terminal is the controlling terminal of this process, if it has one.
 type terminal struct {
 	fd        int // negative without a terminal
 	lockGroup int // the process group of "leasenode lock"
@@ -30,13 +38,15 @@ func openTerminal(lockPID int) terminal {
 	return terminal{fd: fd, lockGroup: group}
 }
 
+func (t terminal) exists() bool { return t.fd >= 0 }
+
 func (t terminal) close() { _ = unix.Close(t.fd) }
 
 // hasTerminal reports whether this process has a controlling terminal that has not hung up.
 func hasTerminal() bool {
 	t := openTerminal(os.Getpid())
 	defer t.close()
-	return t.fd >= 0
+	return t.exists()
 }
 
 // foreground returns the foreground process group, or -1 if there is none.
@@ -54,22 +64,25 @@ func (t terminal) canSend(sig syscall.Signal) bool {
 	case syscall.SIGINT, syscall.SIGQUIT, syscall.SIGTSTP, syscall.SIGWINCH:
 		return t.foreground() == t.lockGroup
 	case syscall.SIGTTIN, syscall.SIGTTOU:
-		return t.fd >= 0 && t.foreground() != t.lockGroup
+		return t.exists() && t.foreground() != t.lockGroup
 	}
 	return false
 }
 
-// give moves the foreground to a process group, and continues the group: it may have been stopped
-// when it used the terminal from the background. It leaves SIGTTOU ignored, which would otherwise
-// stop the caller, so call it only after the child process has started.
+// give moves the foreground to a process group. It also sends the group SIGCONT, in case it was suspended for
+// using the terminal too early.
+//
+// The caller may be in the background, where this change would suspend it with SIGTTOU. So give ignores that
+// signal from now on. A child would inherit that, so call give only after the child has started.
 func (t terminal) give(group int) {
 	signal.Ignore(syscall.SIGTTOU)
 	if err := unix.IoctlSetPointerInt(t.fd, unix.TIOCSPGRP, group); err != nil {
 		return // it has hung up
 	}
 	if own, _ := unix.Getpgid(0); group == own {
-		_ = syscall.Kill(0, syscall.SIGCONT)
-	} else if group > 1 { // lock can be in group 1 in a container, and -1 means every process
+		_ = syscall.Kill(ownGroup, syscall.SIGCONT)
+	} else if group > 1 {
+		// A negative ID names a group, except that -1 means every process. Lock can be in group 1 in a container.
 		_ = syscall.Kill(-group, syscall.SIGCONT)
 	}
 }
@@ -90,17 +103,18 @@ func isInteractive() bool {
 		}
 	}
 	stdin := terminal{fd: 0}
-	return stdin.foreground() > 0
+	return stdin.foreground() > 0 // only a terminal has a foreground
 }
 
-// jobControl catches the signals with which a terminal would stop lock, and with it the renewals,
-// while the command runs. Without a terminal, they are ordinary signals.
+// jobControl catches SIGTSTP, SIGTTIN and SIGTTOU in lock while the command runs. They would otherwise suspend
+// lock, which would stop renewing the lease while the command keeps working.
 type jobControl struct {
 	terminal terminal
-	signals  chan os.Signal
+	signals  chan os.Signal // nil without a terminal, where [Signals] catches them like any other
 }
 
-// startJobControl must be called after the guard has started, which would inherit ignored signals.
+// startJobControl starts to catch the signals. Call it after the guard has started, so that the guard does not
+// inherit those that pause and close ignore.
 func startJobControl(s *Signals) jobControl {
 	j := jobControl{terminal: openTerminal(os.Getpid())}
 	if s.hadTerminal {
@@ -116,8 +130,10 @@ func (j jobControl) listen() {
 	}
 }
 
-// pause ignores SIGTTOU until the next call of listen. With "stty tostop", a write of lock's own
-// raises it again and again for as long as it is caught.
+// pause ignores SIGTTOU until the next call of listen, and discards a signal that is already queued.
+//
+// With "stty tostop", printing from the background raises SIGTTOU too. If lock catches the signal, its write is
+// retried and raises it again, endlessly. If lock ignores the signal, the write succeeds.
 func (j jobControl) pause() {
 	signal.Ignore(syscall.SIGTTOU)
 	select {
@@ -127,7 +143,7 @@ func (j jobControl) pause() {
 }
 
 func (j jobControl) close() {
-	signal.Ignore(syscall.SIGTTIN, syscall.SIGTTOU) // the key is still to be released
+	signal.Ignore(syscall.SIGTTIN, syscall.SIGTTOU) // lock must not be suspended before it has released the key
 	j.terminal.reclaim()                            // in case the guard was killed
 	j.terminal.close()
 }
