@@ -9,11 +9,17 @@ import (
 	"github.com/leasenode/leasenode/raftnet"
 )
 
+// The API servers reach raft and the state machine through two interfaces, so that they depend on neither. The
+// adapters in this file embed the real types, and add or convert the methods that differ.
+//
+// Raft identifies a member as NAME@INCARNATION, where the second part identifies its data directory. The API shows
+// only the name, which peer.NodeName extracts.
+
 // consensus adapts [raftnet.Node] to [api.Consensus].
 type consensus struct {
 	*raftnet.Node
 	clusterID string
-	port      *peer.Port
+	port      *peer.Port // knows what other nodes have reported, such as their addresses
 }
 
 var _ api.Consensus = consensus{}

@@ -34,6 +34,8 @@ const (
 	latestName = "last-backup"
 )
 
+// openBackups deletes the temporary file that a crash may have left, and exports the time of the last backup as a
+// metric.
 func openBackups(n *Node) (*backups, error) {
 	b := &backups{node: n}
 	if err := os.Remove(b.path(spoolName)); err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -58,8 +60,11 @@ func openBackups(n *Node) (*backups, error) {
 
 func (b *backups) path(name string) string { return filepath.Join(b.node.cfg.DataDir, name) }
 
-// save spools a backup to a file while send reads it, so that a slow client does not hold a read
-// transaction and a large state is not buffered in memory.
+// save creates a backup, and calls send with a reader of it. The API calls it for "leasenode backup save".
+//
+// Writing a backup keeps a transaction open on the state, which a slow client must not prolong, and the state may
+// be too large to buffer in memory. So a goroutine writes the backup to a temporary file at full speed, while send
+// reads that file at the client's pace.
 func (b *backups) save(ctx context.Context, send func(io.Reader) error) error {
 	claimed := b.busy.CompareAndSwap(false, true)
 	if !claimed {
@@ -78,17 +83,17 @@ func (b *backups) save(ctx context.Context, send func(io.Reader) error) error {
 
 	ctx, cancel := context.WithCancel(ctx)
 	s := newSpool(ctx, file, b.node.stores.Full)
-	written := make(chan struct{})
+	writerDone := make(chan struct{})
 	go func() {
-		defer close(written)
+		defer close(writerDone)
 		now := b.node.deps.Clock.Wall().UTC()
 		info := fsm.BackupInfo{ClusterID: b.node.identity.ClusterID(), Node: b.node.cfg.ID, Created: now}
 		err := b.node.state.WriteBackup(s, info)
 		s.finish(err)
 	}()
 	err = send(s)
-	cancel()
-	<-written
+	cancel() // stops the writer if send has given up early
+	<-writerDone
 	if err == nil {
 		b.recordSuccess()
 	}
@@ -113,9 +118,9 @@ type spool struct {
 
 	mu      sync.Mutex
 	changed sync.Cond // on mu
-	written int64
-	end     error // set by finish; io.EOF on success
-	read    int64 // only the reader uses it
+	written int64     // bytes in the file
+	endErr  error     // set by finish; io.EOF on success
+	read    int64     // bytes that Read has returned; only the reader uses it
 }
 
 func newSpool(ctx context.Context, file *os.File, full func() bool) *spool {
@@ -135,7 +140,7 @@ func (s *spool) Write(b []byte) (int, error) {
 	if s.full() {
 		return 0, errDiskFull
 	}
-	n, err := s.file.WriteAt(b, s.written) // only the writer changes it
+	n, err := s.file.WriteAt(b, s.written) // s.written needs no lock here, since only Write changes it
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.written += int64(n)
@@ -147,9 +152,9 @@ func (s *spool) Write(b []byte) (int, error) {
 func (s *spool) finish(err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.end = err
+	s.endErr = err
 	if err == nil {
-		s.end = io.EOF
+		s.endErr = io.EOF
 	}
 	s.changed.Broadcast()
 }
@@ -157,14 +162,14 @@ func (s *spool) finish(err error) {
 // Read implements io.Reader. It waits for the writer.
 func (s *spool) Read(b []byte) (int, error) {
 	s.mu.Lock()
-	for s.read == s.written && s.end == nil {
+	for s.read == s.written && s.endErr == nil {
 		s.changed.Wait()
 	}
 	left := s.written - s.read
-	end := s.end
+	endErr := s.endErr
 	s.mu.Unlock()
 	if left == 0 {
-		return 0, end
+		return 0, endErr
 	}
 	n, err := s.file.ReadAt(b[:min(int64(len(b)), left)], s.read)
 	s.read += int64(n)

@@ -20,11 +20,11 @@ func openSpool(t *testing.T, ctx context.Context, full func() bool) *spool {
 	return newSpool(ctx, file, full)
 }
 
-func hasSpace() bool { return false }
+func neverFull() bool { return false }
 
 // Each write is readable immediately, and finish causes EOF.
 func TestSpool(t *testing.T) {
-	s := openSpool(t, t.Context(), hasSpace)
+	s := openSpool(t, t.Context(), neverFull)
 	for _, part := range []string{"one", "two"} {
 		if _, err := io.WriteString(s, part); err != nil {
 			t.Fatal(err)

@@ -12,6 +12,11 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file is the step of the startup in which a node finds its cluster; see join. A node with data reads its
+// membership from n.identity, a file in the data directory. A node without data waits for an operator, who either
+// creates a new cluster ("leasenode init") or adds the node to an existing one ("leasenode member add"). Package
+// peer implements both protocols, over the peer port n.port.
+
 // Init creates the cluster of [Config.Cluster], unless it exists, like "leasenode init". Never call
 // it on every start: after a loss of all data, it would create a cluster that reuses epochs.
 //
@@ -42,15 +47,15 @@ func (n *Node) bootstrap(ctx context.Context) (peer.Membership, error) {
 // join establishes the node's membership if necessary, then accepts connections from members.
 func (n *Node) join(ctx context.Context) error {
 	members := n.identity.Current()
-	how := "this node is a member of a cluster"
+	logMessage := "this node is a member of a cluster"
 	if !members.Exists() {
 		var err error
-		members, how, err = n.bootstrapOrJoin(ctx)
+		members, logMessage, err = n.bootstrapOrJoin(ctx)
 		if err != nil {
 			return err
 		}
 	}
-	n.deps.Logger.Info(how, "cluster",
+	n.deps.Logger.Info(logMessage, "cluster",
 		members.ClusterID(), "members", strings.Join(members.Members.Names(), ","), "max_keys", n.identity.Settings.MaxKeys)
 	if len(n.cfg.Cluster) > 0 {
 		n.warnIgnoredFlags(n.identity.Settings)
@@ -59,50 +64,59 @@ func (n *Node) join(ctx context.Context) error {
 	return nil
 }
 
-// bootstrapOrJoin waits until a new node is a member. It also returns a log message that says how
-// it became one.
+// bootstrapOrJoin waits until a node without data is a member. It also returns a log message that says how it
+// became one.
+//
+// The node waits for "leasenode init", except in three cases, in which it waits to be added to an existing
+// cluster. It then stores the reason in n.cannotInit, which Init returns to an operator who tries anyway.
 func (n *Node) bootstrapOrJoin(ctx context.Context) (peer.Membership, string, error) {
-	const added = "this node was added to a cluster"
+	const addedMessage = "this node was added to a cluster"
 	if err := storage.CheckSpace(storage.Config{Dir: n.cfg.DataDir, Free: n.deps.FreeSpace}); err != nil {
 		return peer.Membership{}, "", err
 	}
 	defer n.cannotInit.Store(nil)
 
-	waiting := fmt.Sprintf(`node %q is waiting to join an existing cluster: `+
+	joinAdvice := fmt.Sprintf(`node %q is waiting to join an existing cluster: `+
 		`run "leasenode member replace %[1]s" if it lost its data, otherwise "leasenode member add %[1]s"`,
 		n.cfg.ID)
+	// Case 1: the node was started with --join.
 	if len(n.cfg.Join) > 0 {
-		n.cannotInit.Store(&lease.InitError{Problem: waiting})
+		n.cannotInit.Store(&lease.InitError{Problem: joinAdvice})
 		members, err := peer.Join(ctx, n.port, n.cfg.Join)
-		return members, added, err
+		return members, addedMessage, err
 	}
 
+	// Case 2: --cluster cannot create a cluster, for example because it does not list this node. The nodes that it
+	// lists may have a cluster already.
 	if err := n.cfg.validateInitialMembers(); err != nil {
 		if len(n.cfg.Cluster) == 1 && n.cfg.Cluster[0].ID == n.cfg.ID { // there is nobody to join
 			return peer.Membership{}, "", err
 		}
 		n.deps.Logger.Warn("this node can join a cluster, but cannot initialize one", "reason", err)
-		n.cannotInit.Store(&lease.InitError{Problem: fmt.Sprintf("%v; %s", err, waiting)})
+		n.cannotInit.Store(&lease.InitError{Problem: fmt.Sprintf("%v; %s", err, joinAdvice)})
 		members, err := peer.JoinMembers(ctx, n.port, n.seeds())
-		return members, added, err
+		return members, addedMessage, err
 	}
 
 	members, err := n.bootstrap(ctx)
-	exists, ok := errors.AsType[*peer.ClusterExistsError](err)
-	if !ok {
+	existsErr, clusterExists := errors.AsType[*peer.ClusterExistsError](err)
+	if !clusterExists {
 		return members, "the cluster is initialized", err
 	}
-	// The initial members already have a cluster, so wait to be added to it.
+
+	// Case 3: the other initial members already have a cluster, as after this node has lost its disk.
 	n.cannotInit.Store(&lease.InitError{
-		Problem: exists.Error() + "; to create a new cluster instead, stop that one and restart this node",
+		Problem: existsErr.Error() + "; to create a new cluster instead, stop that one and restart this node",
 	})
-	members, err = peer.JoinMembers(ctx, n.port, exists.Members.Members)
-	return members, added, err
+	members, err = peer.JoinMembers(ctx, n.port, existsErr.Members.Members)
+	return members, addedMessage, err
 }
 
 // joining reports whether the node is waiting to be added to a cluster.
 func (n *Node) joining() bool { return n.cannotInit.Load() != nil }
 
+// warnIgnoredFlags warns of flags, such as --max-keys, that differ from the settings with which the cluster was
+// created. Changing such a flag has no effect.
 func (n *Node) warnIgnoredFlags(initial fsm.Settings) {
 	for _, d := range n.cfg.settings().Differences(initial) {
 		n.deps.Logger.Warn("ignoring a flag that applies only at bootstrap and differs from the initial value",

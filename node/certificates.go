@@ -14,6 +14,12 @@ import (
 	"github.com/leasenode/leasenode/internal/consensus/peer"
 )
 
+// A node has up to two certificates: the "client" one for its API and metrics ports, and the "peer" one for
+// connections between nodes. Each is a [tlsfiles.Source], which reloads its files when they change.
+//
+// TLS verifies the other side only in the handshake, so a connection would outlive the removal of its CA from the
+// trusted ones. Every connection is therefore registered with its source (Track), which closes it in that case.
+
 const (
 	// Every expiryInterval, the node warns about certificates that expire within expiryWarning.
 	expiryInterval = 12 * time.Hour
@@ -38,14 +44,15 @@ func (n *Node) openCertificates() (err error) {
 	return nil
 }
 
-// openCertificate loads the certificate for some ports, and starts to monitor it. use is "client" or
-// "peer". It returns nil if no files are configured.
+// openCertificate loads one certificate, exports its metrics, and starts to monitor it. use is "client" or "peer".
+// It replaces the listeners that ports point to with ones that register their connections. It returns nil if no
+// files are configured.
 func (n *Node) openCertificate(use string, files tlsfiles.Files, ports ...*net.Listener) (*tlsfiles.Source, error) {
 	if !files.Set() {
 		return nil, nil
 	}
-	failed := func(err error) { n.deps.Logger.Error("cannot reload certificates", "error", err) }
-	source, err := tlsfiles.Open(files, failed)
+	onReloadError := func(err error) { n.deps.Logger.Error("cannot reload certificates", "error", err) }
+	source, err := tlsfiles.Open(files, onReloadError)
 	if err != nil {
 		return nil, fmt.Errorf("%s TLS: %w", use, err)
 	}
@@ -119,16 +126,21 @@ func (l trackingListener) Accept() (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	return connlimit.OnClose(conn, l.source.Track(conn)), nil
+	untrack := l.source.Track(conn)
+	return connlimit.OnClose(conn, untrack), nil
 }
 
 // dialPeer connects to another node. The connection is closed if its CA is no longer trusted.
 func (n *Node) dialPeer(ctx context.Context, addr string) (net.Conn, error) {
 	conn, err := n.deps.Dial(ctx, addr)
-	if err != nil || n.peerCertificates == nil {
+	if err != nil {
 		return conn, err
 	}
-	return connlimit.OnClose(conn, n.peerCertificates.Track(conn)), nil
+	if n.peerCertificates == nil {
+		return conn, nil
+	}
+	untrack := n.peerCertificates.Track(conn)
+	return connlimit.OnClose(conn, untrack), nil
 }
 
 // warnOfExpiry periodically logs a warning while a certificate is close to expiry.

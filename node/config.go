@@ -60,14 +60,15 @@ type Config struct {
 	// that is further behind receives the snapshot. Small values cause frequent snapshots, and a
 	// follower may need a second one to catch up.
 	//
-	// Both range from 1 to 65,536; 0 means [DefaultLogMiB]. Each grows to the size of the
-	// latest snapshot.
+	// Both range from 1 to 65,536; 0 means [DefaultLogMiB]. If the latest snapshot is larger than either
+	// value, its size is used instead.
 	SnapshotMiB, LogTailMiB uint64
-	// CallsMiB limits the memory of in-flight requests, from 1 to 1,048,576; 0 means
-	// [DefaultCallsMiB]. A quarter is reserved for renewals and releases. A request counts as 16
-	// KiB plus twice its size, and a waiter occasionally has two in flight. Requests over the limit
-	// are rejected as exhausted. A low value rejects waiters; a high one risks running out of
-	// memory.
+	// CallsMiB limits the memory of in-flight requests, from 1 to 1,048,576; 0 means [DefaultCallsMiB]. A quarter
+	// is reserved for renewals and releases. A request counts as 16 KiB plus twice its size, and those over the
+	// limit are rejected as exhausted.
+	//
+	// A client that waits for a held key, a "waiter", has a request in flight all the time, and occasionally two.
+	// So a low value rejects waiters, and a high one risks running out of memory.
 	CallsMiB uint64
 	// Version is the binary's version, as reported in the status.
 	Version string
@@ -76,8 +77,9 @@ type Config struct {
 	// behind a NAT or load balancer; a high one lets one client exhaust memory and file
 	// descriptors.
 	ClientConnections uint64
-	// HoldVersion, if not 0, caps the cluster's log entry version while this node is a member, to
-	// allow a downgrade.
+	// HoldVersion, if not 0, caps the version of the format in which the cluster writes its log, while this node
+	// is a member. A cluster otherwise adopts a new format once all members support it, after which they cannot be
+	// downgraded.
 	HoldVersion uint64
 	// ElectionTimeout scales the request and handshake timeouts between nodes: see [raftnet.Tuning]. It is between
 	// 1 s and 1 min, or 0 for the default.
@@ -117,7 +119,8 @@ const (
 const (
 	// DefaultLogMiB is the default of SnapshotMiB and LogTailMiB.
 	DefaultLogMiB = 64
-	// DefaultCallsMiB is the default of CallsMiB, enough for 24,000 waiters.
+	// DefaultCallsMiB is the default of CallsMiB. Its unreserved 768 MiB are enough for 24,000 waiters at 32 KiB
+	// each.
 	DefaultCallsMiB = 1024
 	// DefaultClientConnections is the default of ClientConnections.
 	DefaultClientConnections = 2000
@@ -175,7 +178,7 @@ func (c Config) tuning(t raftnet.Tuning) raftnet.Tuning {
 	return t
 }
 
-// hosts returns the names of the node, some with a port.
+// hosts returns the names that the node accepts in the Host header of an HTTP request. Some include a port.
 func (c Config) hosts() []string {
 	machine, _ := os.Hostname() // the other names still work
 	short, _, _ := strings.Cut(machine, ".")
@@ -193,6 +196,7 @@ func (c Config) callBytes() uint64 {
 
 // Validate returns all configuration errors joined, in a stable order, or nil.
 func (c Config) Validate() error {
+	// A check that passes adds nil, which errors.Join drops.
 	errs := []error{validateID("id", c.ID), validateAddr("peer-addr", c.PeerAddr), validateAddr("api-addr", c.APIAddr)}
 	if c.DataDir == "" {
 		errs = append(errs, errors.New("data-dir: is required; use a separate directory for each node"))

@@ -12,6 +12,10 @@ import (
 	"github.com/leasenode/leasenode/raftnet"
 )
 
+// This file has the last two steps of the startup, openState and openConsensus. By then, the node knows its
+// cluster, which n.identity records, and the peer port n.port is open. The API servers are running too, but with a
+// placeholder in n.backend that rejects requests.
+
 // openState opens raft's stores and the state machine.
 func (n *Node) openState(context.Context) (err error) {
 	n.stores, err = n.deps.OpenStores(storage.Config{
@@ -29,6 +33,7 @@ func (n *Node) openState(context.Context) (err error) {
 	if err != nil {
 		return err
 	}
+	// Prepare the log at the first start. At later starts, this checks that the log has not been lost or swapped.
 	if err := raftnet.InitLog(n.identity, n.raftStores()); err != nil {
 		return err
 	}
@@ -65,6 +70,8 @@ func (n *Node) raftStores() raftnet.Stores {
 
 // openConsensus starts raft and switches the API to the real backend.
 func (n *Node) openConsensus(ctx context.Context) error {
+	// Ask the other members before taking part in raft. They may know that this node was removed, or that its data
+	// directory is an outdated copy.
 	if err := n.port.Contact(ctx); err != nil {
 		return err
 	}
@@ -83,7 +90,7 @@ func (n *Node) openConsensus(ctx context.Context) error {
 		Members:      n.port,
 		Committed:    n.port.Committed,
 		Stores:       n.raftStores(),
-		Abstain:      n.stores.Full,
+		Abstain:      n.stores.Full, // a node with a full disk does not stand for election
 		Clock:        n.deps.Clock,
 		TestClock:    n.deps.TestClock,
 		Tuning:       n.cfg.tuning(n.deps.Tuning),
@@ -101,7 +108,7 @@ func (n *Node) openConsensus(ctx context.Context) error {
 	r.NotifyLeaderChange(n.leaderChanged)
 	n.raft.Store(r)
 	backend := api.Backend{Consensus: consensus{r, n.identity.ClusterID(), n.port}, State: state{n.state}}
-	if n.deps.Wrap != nil {
+	if n.deps.Wrap != nil { // tests inject faults here
 		backend.Consensus, backend.State = n.deps.Wrap(backend.Consensus, backend.State)
 	}
 	n.backend.Store(&backend)
@@ -114,6 +121,8 @@ func (n *Node) elected() bool {
 	return r != nil && r.Elected()
 }
 
+// appliedIndex returns the index of the last applied log entry, or 0 until raft has started. Other goroutines call
+// it during the startup, and may read n.state only once n.raft is set.
 func (n *Node) appliedIndex() uint64 {
 	if n.raft.Load() == nil {
 		return 0

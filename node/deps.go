@@ -54,12 +54,12 @@ type Deps struct {
 	// NewTransport returns the raft transport for the peer port.
 	NewTransport func(port *peer.Port, logger hclog.Logger) raftnet.Transport
 	Tuning       raftnet.Tuning
-	// MonitorInterval is how often the node compares its applied index and its digests with the
-	// voters'; 0 for one second. Five intervals without progress make a node that is behind stalled.
+	// MonitorInterval is how often the node compares its applied index and its digests with those of the voters; 0
+	// for one second. A node that is behind, and applies nothing for five intervals, reports that it is not ready.
 	MonitorInterval time.Duration
-	// Wrap, if set, wraps the backend of the servers, the health check and the digest check, to
-	// inject faults. It is called once raft has started. The wrappers must be safe for concurrent
-	// use and are not closed.
+	// Wrap, if set, lets a test inject faults. It is called once raft has started. The API servers, the health
+	// check and the digest check then use its results in place of raft and the state machine. They must be safe
+	// for concurrent use, and are not closed.
 	Wrap func(api.Consensus, api.State) (api.Consensus, api.State)
 	// EntryVersion is the highest supported log entry version; 0 means [fsm.EntryVersion]. Tests
 	// set a higher one to simulate a newer binary.

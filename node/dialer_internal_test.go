@@ -24,9 +24,11 @@ func TestPeerDialerFallsBackOnlyWhileDNSIsDown(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		var d peerDialer
 		for _, step := range []struct {
-			name                  string
-			delay                 time.Duration
-			record, refuses, want string
+			name    string
+			delay   time.Duration // of each DNS lookup
+			record  string        // the address that DNS has for the peer
+			refuses string        // an address that refuses connections
+			want    string        // the address that the dialer must reach
 		}{
 			{name: "first dial", record: "10.0.0.1:1", want: "10.0.0.1:1"},
 			{name: "moved", record: "10.0.0.2:1", want: "10.0.0.2:1"},

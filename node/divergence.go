@@ -12,9 +12,19 @@ import (
 	"github.com/leasenode/leasenode/internal/rpc/peerpb"
 )
 
-// tieRounds is the number of consecutive checks after which a tie is logged, and logged again. A tie
-// is a mismatch of state digests in which neither side has a quorum. A shorter one only means that a
-// voter has not applied the entry yet.
+// All nodes apply the same log, so they must have the same digest at the same index. A bug or faulty hardware can
+// break that. Every second, monitorLoop collects the recent digests of the voters, and passes them to
+// digestChecker.check. With three voters, there are these outcomes:
+//
+//	This node  The others      Outcome
+//	a          a, b            A quorum confirms this node, which continues.
+//	a          b, b            A quorum contradicts this node. It has diverged, and stops.
+//	a          b, no response  A "tie": it is not known who is right.
+//
+// During a tie, monitorLoop keeps this node from proposing changes to leases.
+
+// tieRounds is the number of consecutive checks after which a tie is logged, and then logged again. A shorter tie
+// may only mean that the deciding voter has not reached the index yet.
 const tieRounds = 5
 
 // DivergedError reports that a quorum of the voters agrees on a state other than this node's at the
@@ -44,80 +54,79 @@ func formatDigests(digests map[string]string) string {
 	return strings.Join(pairs, " ")
 }
 
-// digestChecker compares the state of the node own, a voter or a learner, with that of the voters.
+// digestChecker compares the state of this node, which may be a voter or a learner, with that of the voters.
 type digestChecker struct {
-	own    string
+	own    string // this node's ID
 	logger hclog.Logger
-	// tiedAt is the index of an unresolved tie, or 0, and tied has the digests there. Only a quorum
-	// that agrees with this node at that index or a later one resolves it: the dissenting voter may be
-	// correct even if it no longer responds.
-	tiedAt uint64
-	tied   map[string]string
-	ties   int // consecutive checks that ended with a tie
+	// tiedAt is the log index of an unresolved tie, or 0 if there is none. A tie does not end just because the
+	// voter that disagreed stops responding, since that voter may be right. It ends when a quorum confirms this
+	// node at that index or a later one.
+	tiedAt      uint64
+	tiedDigests map[string]string // the digests at tiedAt, by node
+	tiedChecks  int               // consecutive checks that ended with a tie
 }
 
-// check returns a [*DivergedError] if a quorum of the voters agrees against this node at any index.
-// A mismatch without a quorum is a tie, and sets tiedAt: this node may be the correct one, even
-// if all voters have responded.
+// check compares the digests in states, from the oldest index to the newest. It returns a [*DivergedError] if a
+// quorum of the voters agrees on another digest than this node's. Otherwise, it records whether there is a tie.
 func (c *digestChecker) check(voters []string, states []*peerpb.StateResponse) error {
-	at := digestsByIndex(states)
-	for _, index := range slices.Sorted(maps.Keys(at)) {
-		own, known := at[index][c.own]
+	byIndex := digestsByIndex(states)
+	for _, index := range slices.Sorted(maps.Keys(byIndex)) {
+		ownDigest, known := byIndex[index][c.own]
 		if !known {
 			continue
 		}
-		with, against := countVotes(own, voters, at[index])
+		agreeing, opposing := countVotes(ownDigest, voters, byIndex[index])
 		quorum := len(voters)/2 + 1
 		switch {
-		case against >= quorum:
-			return &DivergedError{Index: index, Digests: at[index], Own: c.own}
-		case with >= quorum && index >= c.tiedAt:
+		case opposing >= quorum:
+			return &DivergedError{Index: index, Digests: byIndex[index], Own: c.own}
+		case agreeing >= quorum && index >= c.tiedAt:
 			c.tiedAt = 0
-			c.tied = nil
-		case against > 0 && c.tiedAt == 0:
+			c.tiedDigests = nil
+		case opposing > 0 && c.tiedAt == 0:
 			c.tiedAt = index
-			c.tied = at[index]
+			c.tiedDigests = byIndex[index]
 		}
 	}
 	if c.tiedAt == 0 {
-		c.ties = 0
+		c.tiedChecks = 0
 		return nil
 	}
-	c.ties++
-	if c.ties%tieRounds == 0 {
+	c.tiedChecks++
+	if c.tiedChecks%tieRounds == 0 {
 		c.logger.Error("nodes have diverged and no quorum agrees on the state, "+
 			"so this node rejects mutations while it leads; "+
 			`start the voters that are down, or, if all are up, `+
 			`stop them and compare their directories with "leasenode check"`,
-			"index", c.tiedAt, "digests", formatDigests(c.tied))
+			"index", c.tiedAt, "digests", formatDigests(c.tiedDigests))
 	}
 	return nil
 }
 
 // countVotes returns how many voters have the digest own, and how many have the most common other one.
-func countVotes(own string, voters []string, digests map[string]string) (with, against int) {
+func countVotes(own string, voters []string, digests map[string]string) (agreeing, opposing int) {
 	votes := map[string]int{}
 	for _, id := range voters {
 		if sum, known := digests[id]; known {
 			votes[sum]++
 			if sum != own {
-				against = max(against, votes[sum])
+				opposing = max(opposing, votes[sum])
 			}
 		}
 	}
-	return votes[own], against
+	return votes[own], opposing
 }
 
 // digestsByIndex returns the digests in hex, by log index and node.
 func digestsByIndex(states []*peerpb.StateResponse) map[uint64]map[string]string {
-	at := map[uint64]map[string]string{}
+	byIndex := map[uint64]map[string]string{}
 	for _, state := range states {
 		for _, digest := range state.GetDigests() {
-			if at[digest.GetIndex()] == nil {
-				at[digest.GetIndex()] = map[string]string{}
+			if byIndex[digest.GetIndex()] == nil {
+				byIndex[digest.GetIndex()] = map[string]string{}
 			}
-			at[digest.GetIndex()][state.GetId()] = hex.EncodeToString(digest.GetSum())
+			byIndex[digest.GetIndex()][state.GetId()] = hex.EncodeToString(digest.GetSum())
 		}
 	}
-	return at
+	return byIndex
 }

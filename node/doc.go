@@ -9,6 +9,11 @@
 //
 // The API of this package is unstable and may change in any release.
 //
+// A node has three ports: the API port for clients, the peer port for other nodes, and an optional metrics port.
+// A member of a cluster is a voter, or a learner, which replicates the log but does not vote. "Bootstrap" is the
+// creation of a cluster from its initial members. The "policy" is an optional file that says what each client may
+// do. A "digest" is a checksum of the state at a log index, by which nodes verify that their states are the same.
+//
 // Start reading at node.go, which lists the startup and shutdown steps. listen.go, serve.go,
 // bootstrap.go and consensus.go implement them.
 package node

@@ -52,7 +52,7 @@ func ExitCode(err error) int {
 		return ExitRolledBack
 	case errors.As(err, &hang):
 		return ExitHung
-	case errors.As(err, &failed), errors.As(err, &state), errors.Is(err, syscall.ENOSPC): // from the state file
+	case errors.As(err, &failed), errors.As(err, &state), errors.Is(err, syscall.ENOSPC): // ENOSPC is from the state file
 		return ExitStorage
 	case errors.As(err, &corrupt), errors.As(err, &gap):
 		return ExitCorrupt

@@ -18,6 +18,9 @@ import (
 	"github.com/leasenode/leasenode/node/internal/webui"
 )
 
+// A node has two HTTP servers. serveMetrics starts the one on the metrics port. serveClients starts the one for
+// the HTTP API and the web UI, which shares the API port with gRPC.
+
 // httpHeaderTimeout limits the time for the TLS handshake and for reading request headers.
 const httpHeaderTimeout = 10 * time.Second
 
@@ -35,22 +38,25 @@ func (n *Node) serveMetrics(self api.Config) {
 		return
 	}
 	listener := n.listeners.metrics
-	guard := api.NewHTTPGuard(self)
+	guard := api.NewHTTPGuard(self) // checks each request's credentials and permissions
 	n.metricsServer = n.httpServer("metrics", n.metricsHandler(guard))
 	if config := n.httpTLS("http/1.1"); config != nil {
 		listener = guard.Secure(n.metricsServer, listener, config)
 	}
-	n.metricsServer.ReadTimeout = httpHeaderTimeout // no handler reads a body, but the server drains it
+	// No handler reads a request body, but net/http does, to discard it. A client must not be able to stall that
+	// forever.
+	n.metricsServer.ReadTimeout = httpHeaderTimeout
 	n.wg.Go(func() { n.serveUntilStopped("metrics", func() error { return n.metricsServer.Serve(listener) }) })
 }
 
-// httpTLS returns nil on a node without TLS. Client certificates are optional in the handshake,
-// because each request is authorized separately.
+// httpTLS returns the TLS configuration of an HTTP server, or nil on a node without TLS. Client certificates are
+// optional in the handshake, because each request is authorized separately.
 func (n *Node) httpTLS(protocols ...string) *tls.Config {
 	if n.certificates == nil {
 		return nil
 	}
-	return n.certificates.Server(func() bool { return true }, protocols...)
+	allowAnonymous := func() bool { return true }
+	return n.certificates.Server(allowAnonymous, protocols...)
 }
 
 func (n *Node) httpServer(name string, handler http.Handler) *http.Server {
@@ -72,7 +78,7 @@ func exitOnPanic(next http.Handler, exit func(error)) http.Handler {
 		defer func() {
 			if p := recover(); p != nil {
 				exit(fmt.Errorf("panic in an HTTP handler: %v\n%s", p, debug.Stack()))
-				panic(http.ErrAbortHandler) // exit returns in an in-process node
+				panic(http.ErrAbortHandler) // reached only in tests, where exit does not end the process
 			}
 		}()
 		next.ServeHTTP(w, r)
@@ -120,7 +126,7 @@ type webServer struct {
 // serveClients serves gRPC and HTTP on the API port. The web UI's files and the API description
 // need no authentication.
 func (n *Node) serveClients(public *api.PublicServer) error {
-	gateway := public.Gateway
+	gateway := public.Gateway // passes HTTP requests to the gRPC service
 	handler, err := web.New(web.Config{
 		Calls:   gateway,
 		Origins: n.cfg.WebOrigins,
@@ -130,7 +136,9 @@ func (n *Node) serveClients(public *api.PublicServer) error {
 	if err != nil {
 		return err
 	}
-	port := api.OpenPort(n.listeners.api, gateway, n.httpTLS("h2", "http/1.1")) // its servers close it
+	// port divides the API port's traffic between two listeners, for gRPC and for HTTP. Stopping the servers
+	// closes it.
+	port := api.OpenPort(n.listeners.api, gateway, n.httpTLS("h2", "http/1.1"))
 	server := n.httpServer("web", handler)
 	gateway.Configure(server)
 	n.web = &webServer{server, handler}
@@ -139,11 +147,13 @@ func (n *Node) serveClients(public *api.PublicServer) error {
 	return nil
 }
 
-// close cancels all requests and waits for them to finish.
+// close cancels all requests, and waits for their handlers. A handler can be stuck writing to a client that does
+// not read, so the connections are closed after webStopTimeout at the latest.
 func (s *webServer) close() error {
-	forceClose := time.AfterFunc(webStopTimeout, func() { _ = s.Close() }) // closed again below
+	forceClose := time.AfterFunc(webStopTimeout, func() { _ = s.Close() })
 	defer forceClose.Stop()
 	s.handler.Close()
+	// The handlers have returned. Allow a moment for their last responses to be sent.
 	ctx, cancel := context.WithTimeout(context.Background(), webStopTimeout/10)
 	defer cancel()
 	if err := s.Shutdown(ctx); err != nil && !errors.Is(err, context.DeadlineExceeded) {

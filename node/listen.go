@@ -12,9 +12,12 @@ import (
 	"github.com/leasenode/leasenode/internal/consensus/peer"
 )
 
+// This file has two steps of the startup: listen binds the three ports, and openPort starts the protocol between
+// nodes on the peer port.
+
 type listeners struct {
 	peer, api, metrics net.Listener
-	limiter            *connlimit.Limiter
+	limiter            *connlimit.Limiter // limits the number of connections on all three
 }
 
 // listen opens all listeners before any state is written, so that a port conflict has no side
@@ -32,6 +35,7 @@ func (n *Node) listen(context.Context) error {
 		return fmt.Errorf("register connection metrics: %w", err)
 	}
 	n.listeners.limiter = limiter
+	// open stores a listener for addr in *ln. An empty addr means that the port is disabled.
 	open := func(port connlimit.Port, addr string, ln *net.Listener) error {
 		if addr == "" {
 			return nil
@@ -50,7 +54,8 @@ func (n *Node) listen(context.Context) error {
 	)
 }
 
-// openPort loads the node's certificates and identity, and opens the peer port.
+// openPort loads the certificates and the identity file, which says which node and cluster the data directory
+// belongs to. It then opens the peer port, through which all traffic between nodes passes.
 func (n *Node) openPort(context.Context) error {
 	if err := n.openCertificates(); err != nil {
 		return err
@@ -68,11 +73,11 @@ func (n *Node) openPort(context.Context) error {
 		EntryVersion: n.advertisedVersion(),
 		Security:     n.peerSecurity(),
 		Listener:     n.listeners.peer,
-		OnDialed:     n.listeners.limiter.ExpectMember,
+		OnDialed:     n.listeners.limiter.ExpectMember, // tells the limiter which addresses are those of nodes
 		TestClock:    n.deps.TestClock,
 		Dial:         n.dialPeer,
 		AddrOf:       dialAddrs(n.cfg.Dial),
-		Expelled:     n.fail,
+		Expelled:     n.fail, // the node has to stop, for example because it was removed
 		Timeout:      n.cfg.ElectionTimeout,
 		Seeds:        n.seeds(),
 		Applied:      n.appliedIndex,
@@ -82,7 +87,7 @@ func (n *Node) openPort(context.Context) error {
 	return nil
 }
 
-// seeds returns the peer addresses from --cluster and --join.
+// seeds returns the peer addresses from --cluster and --join, at which the node looks for members.
 func (n *Node) seeds() []peer.Member {
 	var seeds []peer.Member
 	for _, p := range n.cfg.Cluster {
@@ -94,7 +99,8 @@ func (n *Node) seeds() []peer.Member {
 	return seeds
 }
 
-// advertisedVersion returns the highest log entry version that this node lets the cluster write.
+// advertisedVersion returns the newest version of the log format that this node tells its peers it supports. The
+// cluster writes only a version that all members support, so --hold-version keeps it from upgrading.
 func (n *Node) advertisedVersion() uint64 {
 	version := cmp.Or(n.deps.EntryVersion, fsm.EntryVersion)
 	if n.cfg.HoldVersion > 0 {

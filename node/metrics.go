@@ -26,8 +26,9 @@ func newMetrics(logger hclog.Logger) *metrics {
 	}
 }
 
-// register adds the metrics to the registry; the gauges read from n.
-func (m *metrics) register(registry prometheus.Registerer, n api.Config, health *api.Health) error {
+// register adds the metrics to the registry. The gauges are computed at each scrape, from health and from self,
+// the API servers' view of this node.
+func (m *metrics) register(registry prometheus.Registerer, self api.Config, health *api.Health) error {
 	gauge := func(name, help string, value func() float64) prometheus.Collector {
 		return prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: name, Help: help}, value)
 	}
@@ -35,7 +36,7 @@ func (m *metrics) register(registry prometheus.Registerer, n api.Config, health 
 		"Typical duration of a recent ping to each member that responds, by peer.", []string{"peer"}, nil)
 	collectors := []prometheus.Collector{
 		m.mismatches,
-		roundTripCollector{n.Condition, roundTrip},
+		roundTripCollector{self.Condition, roundTrip},
 		gauge("leasenode_ready", "Whether this node is ready (1) or not (0), as reported by /readyz.", func() float64 {
 			if health.NotReady() == nil {
 				return 1
@@ -43,13 +44,13 @@ func (m *metrics) register(registry prometheus.Registerer, n api.Config, health 
 			return 0
 		}),
 		gauge("leasenode_has_leader", "Whether this node is the leader or knows the leader (1) or not (0).", func() float64 {
-			if n.Serving() {
+			if self.Serving() {
 				return 1
 			}
 			return 0
 		}),
 		gauge("leasenode_members", "Number of cluster members known to this node.", func() float64 {
-			return float64(len(n.Backend().Members()))
+			return float64(len(self.Backend().Members()))
 		}),
 	}
 	for _, c := range collectors {
@@ -88,7 +89,8 @@ func (n *Node) registerLogMetric(context.Context) error {
 	}))
 }
 
-// roundTripCollector has a series for each member that responds, so that none outlives its member.
+// roundTripCollector reports the ping time to each member that responds. It builds the series anew at each scrape.
+// A GaugeVec would keep reporting the last value of a member that is gone.
 type roundTripCollector struct {
 	condition func() api.Condition
 	desc      *prometheus.Desc

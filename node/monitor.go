@@ -11,12 +11,17 @@ import (
 // defaultMonitorInterval is the default of [Deps.MonitorInterval].
 const defaultMonitorInterval = time.Second
 
-// monitorLoop compares this node with the voters until the node closes or has diverged. One request
-// to each voter per round serves both the stall check and the digest check.
+// monitorLoop asks the voters for their state once per interval, until the node closes. It uses the responses for
+// two checks:
+//
+//	Is this node's state correct?  If a quorum has another digest, the node stops. See divergence.go.
+//	Is this node keeping up?       If not, it reports that it is not ready. See readiness.go.
+//
+// self is the configuration of the API servers, through which the loop reaches the members.
 func (n *Node) monitorLoop(self api.Config, metrics *metrics) {
 	interval := cmp.Or(n.deps.MonitorInterval, defaultMonitorInterval)
 	digests := digestChecker{own: self.ID, logger: n.deps.Logger}
-	problem := ""
+	loggedProblem := ""
 	for {
 		select {
 		case <-n.ctx.Done():
@@ -36,17 +41,23 @@ func (n *Node) monitorLoop(self api.Config, metrics *metrics) {
 		if r == nil { // still starting, and not serving anyway
 			continue
 		}
+		// In a "tie", the digests differ at the index tiedAt, and no quorum shows who is right. Raft then rejects
+		// this node's changes to leases at once. If the tie lasts, the node also reports that it is not ready.
 		r.SetDisputed(digests.tiedAt)
-		n.disputed.Store(digests.ties >= tieRounds)
+		n.disputed.Store(digests.tiedChecks >= tieRounds)
 
-		h := r.Health()
-		n.stalls.blocked.Store(h.Stalled > stallRounds*interval+h.CommitLatency)
-		var furthest uint64
+		health := r.Health()
+		// health.Stalled is how long an operation, such as a log write, has made no progress. The limit is 5 s by
+		// default, plus the time that a commit normally takes.
+		blockedAfter := stallRounds*interval + health.CommitLatency
+		n.stalls.blocked.Store(health.Stalled > blockedAfter)
+
+		var highestApplied uint64
 		for _, s := range states {
-			furthest = max(furthest, s.GetAppliedIndex())
+			highestApplied = max(highestApplied, s.GetAppliedIndex())
 		}
-		n.stalls.check(furthest)
-		problem = n.logProblem(problem)
+		n.stalls.check(highestApplied)
+		loggedProblem = n.logProblem(loggedProblem)
 	}
 }
 
@@ -64,7 +75,7 @@ func comparedMembers(self api.Config) (compared []api.Member, voters []string) {
 	return compared, voters
 }
 
-// logProblem returns the node's problem, and logs it if it differs from the previous one.
+// logProblem returns why the node is not ready, or "" if nothing is wrong. It logs a change from previous.
 func (n *Node) logProblem(previous string) string {
 	problem := n.condition().Problem
 	switch problem {

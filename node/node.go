@@ -23,32 +23,36 @@ import (
 )
 
 // Node is a running node. Its methods are safe for concurrent use.
+//
+// The steps that [Start] and [Node.Enter] list fill in the fields. The servers start before raft, so the fields
+// that change under them are atomic.
 type Node struct {
 	cfg  Config
 	deps Deps
 
-	lock *flock.Flock
+	lock *flock.Flock // on the data directory
 	// certificates secures client connections, and peerCertificates peer connections. Each is nil
 	// without TLS.
 	certificates, peerCertificates *tlsfiles.Source
 
 	listeners listeners
-	identity  *peer.Identity
-	port      *peer.Port
-	backend   atomic.Pointer[api.Backend]
-	stores    *storage.Stores
+	identity  *peer.Identity              // which node and cluster the data directory belongs to
+	port      *peer.Port                  // carries all traffic between nodes
+	backend   atomic.Pointer[api.Backend] // what the servers call; a placeholder until raft starts
+	stores    *storage.Stores             // raft's log, vote and snapshots
 	state     *fsm.FSM
-	raft      atomic.Pointer[raftnet.Node]
-	peers     *peerConns
+	raft      atomic.Pointer[raftnet.Node] // nil until raft starts
+	peers     *peerConns                   // gRPC connections to the other nodes
 	health    *api.Health
 	tracer    *tracing.Tracer
-	policy    *policyFile // nil without a policy
-	issuers   *jwtauth.Issuers
-	stalls    stallDetector
+	policy    *policyFile      // nil without a policy
+	issuers   *jwtauth.Issuers // the keys that verify the JWTs of clients
+	stalls    stallDetector    // notices if this node does not keep up with the log
 
-	// disputed is set while a tie between digests persists.
+	// disputed is set while this node's digest differs from a voter's, and no quorum shows which is right.
 	disputed atomic.Bool
-	// leaderChanged carries raft's signal to the API, which starts first.
+	// leaderChanged is how raft tells the API servers of a new leader. It is created here because they start
+	// first.
 	leaderChanged chan struct{}
 	// cannotInit is set while the node waits to be added to a cluster, and says why.
 	cannotInit atomic.Pointer[lease.InitError]
@@ -57,7 +61,7 @@ type Node struct {
 	metricsServer *http.Server
 	web           *webServer
 
-	ctx  context.Context
+	ctx  context.Context // of the background goroutines; Close cancels it
 	stop context.CancelFunc
 	wg   sync.WaitGroup
 
@@ -121,6 +125,7 @@ func (n *Node) Enter(ctx context.Context) error {
 func (n *Node) runSteps(ctx context.Context, steps ...func(context.Context) error) error {
 	for _, step := range steps {
 		if err := step(ctx); err != nil {
+			// The step may have failed because of a fatal error in the background. Report that too, but not twice.
 			if cause := n.Err(); !errors.Is(err, cause) {
 				err = errors.Join(err, cause)
 			}
@@ -181,7 +186,9 @@ func (n *Node) shutDown() error {
 		errs = append(errs, r.Close())
 	}
 
-	var stopping sync.WaitGroup // a gRPC call can be blocked on a connection of the web server
+	// Stopping a gRPC server waits for its calls, and a call that came through the web server may be blocked until
+	// that has closed its connection. So they are stopped concurrently.
+	var stopping sync.WaitGroup
 	for _, s := range n.servers {
 		stopping.Go(s.Stop)
 	}

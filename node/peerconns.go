@@ -17,7 +17,8 @@ import (
 	"github.com/leasenode/leasenode/internal/rpc/callstream"
 )
 
-// peerConns are connections to the other nodes, over the peer port.
+// peerConns has a gRPC connection to each other node, over the peer port. The API servers use them to forward
+// requests to the leader, and to ask members for their status.
 type peerConns struct {
 	dial func(ctx context.Context, id string, purpose peer.Purpose) (net.Conn, error)
 
@@ -66,11 +67,13 @@ func (p *peerConns) Conn(id string) (grpc.ClientConnInterface, error) {
 			MinConnectTimeout: 10 * time.Second, // the handshakes take four round trips
 		}),
 	)
+	// With the passthrough scheme, gRPC hands the node's ID to the dialer above, instead of resolving it as a host
+	// name.
 	grpcConn, err := grpc.NewClient("passthrough:///"+id, options...)
 	if err != nil {
 		return nil, fmt.Errorf("connect to node %q: %w", id, err)
 	}
-	conn := callstream.Over(grpcConn)
+	conn := callstream.Over(grpcConn) // sends many calls over one stream, which is cheaper
 	p.conns[id] = conn
 	return conn, nil
 }

@@ -16,6 +16,12 @@ import (
 	"github.com/leasenode/leasenode/node/internal/jwtauth"
 )
 
+// This file loads the access policy, and reloads it while the node runs. reloadLoop calls poll periodically, and
+// reload at SIGHUP. If the file becomes unreadable or invalid, the previous policy stays in force.
+//
+// A policy can list "issuers", such as Kubernetes, whose JWTs identify clients. issuers.Apply connects a policy to
+// their public keys.
+
 // policyInterval is how often the policy file is read. A change takes effect at the second read.
 const policyInterval = 500 * time.Millisecond
 
@@ -36,17 +42,18 @@ func (n *Node) openPolicy() (*access.Control, error) {
 		return nil, fmt.Errorf("invalid policy %s: %w", n.cfg.Policy, err)
 	}
 	n.policy = &policyFile{
-		path:    n.cfg.Policy,
-		logger:  n.deps.Logger,
-		issuers: n.issuers,
-		control: access.NewControl(n.issuers.Apply(policy)),
-		text:    text,
-		seen:    text,
+		path:       n.cfg.Policy,
+		logger:     n.deps.Logger,
+		issuers:    n.issuers,
+		control:    access.NewControl(n.issuers.Apply(policy)),
+		lastParsed: text,
+		lastPolled: text,
 	}
 	n.registerReloadMetric("policy", n.policy.failed)
 	return n.policy.control, nil
 }
 
+// keyQuotas returns the policy's limits on the number of keys under a prefix.
 func (n *Node) keyQuotas() []lease.PrefixQuota {
 	if n.policy == nil {
 		return nil
@@ -56,26 +63,26 @@ func (n *Node) keyQuotas() []lease.PrefixQuota {
 
 // policyFile is the source of the policy. After the start only reloadLoop changes it.
 type policyFile struct {
-	path    string
-	logger  hclog.Logger
-	control *access.Control
-	issuers *jwtauth.Issuers
-	text    []byte // the content that was parsed last
-	seen    []byte // the content at the last poll
-	// unreadable is set if the last read failed, invalid if text was rejected.
+	path       string
+	logger     hclog.Logger
+	control    *access.Control // has the policy in force, which the servers consult
+	issuers    *jwtauth.Issuers
+	lastParsed []byte // the file's content when it was last parsed
+	lastPolled []byte // the file's content at the last poll
+	// unreadable is set if the last read failed, invalid if lastParsed was rejected.
 	unreadable, invalid atomic.Bool
 }
 
 func (p *policyFile) failed() bool { return p.unreadable.Load() || p.invalid.Load() }
 
-// poll applies the file once two consecutive reads agree. The first part of a file that is being
-// written can be a valid policy, without the restrictions that follow.
+// poll applies the file once two consecutive reads agree. A single read could see a half-written file, which can
+// be a valid policy that lacks some restrictions.
 func (p *policyFile) poll() {
 	text, ok := p.read()
-	if ok && bytes.Equal(text, p.seen) {
+	if ok && bytes.Equal(text, p.lastPolled) {
 		p.apply(text)
 	}
-	p.seen = text
+	p.lastPolled = text
 }
 
 // reload applies the file immediately.
@@ -85,6 +92,7 @@ func (p *policyFile) reload() {
 	}
 }
 
+// read returns the file's content. Of consecutive failures, it logs only the first.
 func (p *policyFile) read() (text []byte, ok bool) {
 	text, err := os.ReadFile(p.path)
 	wasUnreadable := p.unreadable.Swap(err != nil)
@@ -96,15 +104,16 @@ func (p *policyFile) read() (text []byte, ok bool) {
 
 // apply replaces the policy if text is new and valid.
 func (p *policyFile) apply(text []byte) {
-	unchanged := bytes.Equal(text, p.text)
+	unchanged := bytes.Equal(text, p.lastParsed)
 	// An invalid policy is tried again even if it is unchanged, because a missing key file may have
 	// appeared.
 	if unchanged && !p.invalid.Load() {
 		return
 	}
-	p.text = text
+	p.lastParsed = text
 	policy, err := access.Parse(text)
-	if err == nil { // without keys, all holders of that issuer would be fenced
+	if err == nil {
+		// If an issuer's key file is missing, its clients could not authenticate, and would lose their leases.
 		err = jwtauth.CheckKeyFiles(policy)
 	}
 	p.invalid.Store(err != nil)

@@ -14,6 +14,8 @@ import (
 	"github.com/leasenode/leasenode/node/internal/jwtauth"
 )
 
+// The policy lets a client hold a key only as the owner "a". Its first three lines alone are a valid policy
+// without that restriction. The owner "b" must be denied until that shorter file has been read twice.
 func TestPolicyReloadFailsClosed(t *testing.T) {
 	const (
 		anyOwner = "rules:\n- identities: [a]\n  permissions: [hold]\n  keys: [k]\n"
@@ -36,8 +38,8 @@ func TestPolicyReloadFailsClosed(t *testing.T) {
 	for _, step := range []struct {
 		name, text string
 		polls      int
-		failed     float64
-		granted    bool
+		failed     float64 // the metric: 1 while the file is unusable
+		granted    bool    // whether the owner "b" is allowed
 	}{
 		{"half written", anyOwner, 1, 0, false},
 		{"invalid", anyOwner + "  owner:", 3, 1, false},

@@ -11,7 +11,11 @@ import (
 	"github.com/leasenode/leasenode/raftnet"
 )
 
-// condition implements [api.Config].Condition.
+// This file finds the problems for which a running node reports that it is not ready, in /readyz and in "leasenode
+// status". Some show in raft's measurements. Others are found by monitorLoop, which compares this node with the
+// voters in "rounds" of one second, and records the results in n.disputed and n.stalls.
+
+// condition returns the node's latencies and its problem, if it has one. The API servers call it.
 func (n *Node) condition() api.Condition {
 	r := n.raft.Load()
 	if r == nil {
@@ -23,7 +27,8 @@ func (n *Node) condition() api.Condition {
 		CommitLatency: h.CommitLatency,
 		RoundTrips:    map[string]time.Duration{},
 	}
-	// Detection takes 6% of the election timeout. The rest is for the election and the retry.
+	// Estimate how long it takes to replace a silent leader. The failure detector notices the silence after 6% of
+	// the election timeout. Another 4% are allowed for the election, and for the client's retry.
 	c.Failover = max(n.cfg.ElectionTimeout, DefaultElectionTimeout) / 10
 	for id, p := range h.Peers {
 		if p.RoundTrip > 0 && !isSilent(h, id) {
@@ -31,7 +36,8 @@ func (n *Node) condition() api.Condition {
 		}
 	}
 
-	switch { // causes come before their symptoms
+	// Only one problem is reported, so a cause, such as a full disk, comes before its symptoms, such as lagging.
+	switch {
 	case n.stores.Full():
 		c.Problem = "disk full: the node cannot append to its log"
 	case n.disputed.Load():
@@ -50,14 +56,15 @@ func (n *Node) condition() api.Condition {
 	return c
 }
 
-// isSilent reports whether contact with id is lost. The limit is well above the failure detector's,
-// so that a failover or a latency spike does not take nodes out of a load balancer.
+// isSilent reports whether the member id has not responded for over 2 s, or longer on a slow link. Replacing a
+// leader takes far less, so a failover or a latency spike does not take nodes out of a load balancer.
 func isSilent(h raftnet.Health, id string) bool {
 	p := h.Peers[id]
 	return p.Silence > 2*time.Second+2*p.RoundTrip
 }
 
-// reachesQuorum reports whether most voters are in contact. This node is never silent.
+// reachesQuorum reports whether most voters are in contact. This node counts as one of them, since h.Peers has no
+// entry, and thus no silence, for it.
 func reachesQuorum(h raftnet.Health, members []raftnet.ConfiguredMember) bool {
 	voters, silent := 0, 0
 	for _, m := range members {
@@ -71,30 +78,33 @@ func reachesQuorum(h raftnet.Health, members []raftnet.ConfiguredMember) bool {
 	return 2*silent < voters
 }
 
-// stallRounds is the number of consecutive checks that must find a node behind at the same index
-// before it is stalled. Counting checks instead of time gives a process that was paused a chance to
-// catch up.
+// stallRounds is the number of consecutive rounds that must find a node behind, at the same index, before it is
+// stalled. Counting rounds instead of time gives a process that was paused a chance to catch up.
 const stallRounds = 5
 
-// lagRounds is the number of checks that a node has to approach an index that others have applied.
-// Comparing with their current index would make readiness depend on the load.
+// lagRounds is how many rounds old the index is with which a node is compared, to decide whether it is lagging.
+// The current index would not do: under heavy load, even a node that is a moment late is thousands of entries
+// behind.
 const lagRounds = 10
 
-// stallDetector detects that a node is behind and applies nothing. How far it is behind does not
-// matter: a slow node is not stalled, and one missing entry can be a change of owner.
+// stallDetector detects three ways in which a node can fail to keep up with the log:
+//
+//	stalled  It is behind and applies nothing. One missing entry is enough, since that can be a change of owner.
+//	lagging  It is far behind where the others were lagRounds ago, even if it makes progress.
+//	blocked  One of its own operations, such as a log write, hangs.
 type stallDetector struct {
-	applied func() uint64
+	applied func() uint64 // returns the index of the last log entry that this node has applied
 
-	// index is the applied index at the last check, and rounds the number of checks that found the
-	// node behind there. Only check uses them.
-	index  uint64
-	rounds int
+	// lastApplied is the applied index in the last round, and roundsBehind the number of rounds that have found
+	// the node behind at that index. Only check uses them.
+	lastApplied  uint64
+	roundsBehind int
 	// committed has the highest index known to be committed at each recent check, oldest first.
 	committed [lagRounds]uint64
 	// lagging is set while the node is far behind the oldest of them.
 	lagging atomic.Bool
-	// blocked is set while one operation of the node makes no progress. Peers cannot show that if it
-	// is the leader, or if all nodes are blocked.
+	// blocked is set by monitorLoop. Comparing indexes cannot reveal a blocked leader, because no other node gets
+	// ahead of it.
 	blocked atomic.Bool
 	// stalledAt is the applied index at which the node has stalled, or nil.
 	stalledAt atomic.Pointer[uint64]
@@ -103,27 +113,29 @@ type stallDetector struct {
 // check runs one round. furthest is the highest index that a peer has applied.
 func (d *stallDetector) check(furthest uint64) {
 	applied := d.applied()
-	if applied != d.index {
-		d.index = applied
-		d.rounds = 0
+	if applied != d.lastApplied {
+		d.lastApplied = applied
+		d.roundsBehind = 0
 		d.stalledAt.Store(nil)
 	}
 	// A committed entry stays committed, even if the peer that reported it no longer responds.
-	furthest = max(furthest, d.committed[lagRounds-1])
-	d.lagging.Store(lease.Lagging(applied, d.committed[0]))
-	copy(d.committed[:], d.committed[1:])
-	d.committed[lagRounds-1] = furthest
+	const oldest, newest = 0, lagRounds - 1
+	furthest = max(furthest, d.committed[newest])
+	d.lagging.Store(lease.Lagging(applied, d.committed[oldest]))
+	copy(d.committed[:], d.committed[1:]) // drops the oldest
+	d.committed[newest] = furthest
+
 	if applied >= furthest {
 		return
 	}
-	d.rounds++
-	if d.rounds == stallRounds {
+	d.roundsBehind++
+	if d.roundsBehind == stallRounds {
 		d.stalledAt.Store(&applied)
 	}
 }
 
-// stalled reports whether the node is stalled. Unless it is blocked, a stall ends with the next
-// applied entry, without waiting for a check. It is safe for concurrent use.
+// stalled reports whether the node is stalled or blocked. A stall ends as soon as the node applies an entry,
+// without waiting for the next round. It is safe for concurrent use.
 func (d *stallDetector) stalled() bool {
 	at := d.stalledAt.Load()
 	return d.blocked.Load() || (at != nil && *at == d.applied())

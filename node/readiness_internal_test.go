@@ -32,6 +32,8 @@ func TestStallDetector(t *testing.T) {
 	}
 }
 
+// The cluster commits 50,000 entries per round, and the node follows a fixed number of rounds behind. It is
+// lagging only if that exceeds lagRounds, however many entries it is.
 func TestLagIsMeasuredInTimeAndNotInLoad(t *testing.T) {
 	const perRound = 50_000
 	for behind, want := range map[uint64]bool{0: false, lagRounds - 1: false, lagRounds + 1: true} {

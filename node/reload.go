@@ -21,7 +21,7 @@ func (n *Node) reloadLoop() {
 			return
 		case <-poll:
 			n.policy.poll()
-			n.policy.control.EndStale()
+			n.policy.control.EndStale() // ends long requests, such as watches, whose JWT is no longer valid
 		case <-n.deps.Reload:
 			n.reload()
 		}

@@ -12,17 +12,22 @@ import (
 	"github.com/leasenode/leasenode/internal/consensus/peer"
 )
 
-// serve starts the servers before raft, so that a node can report what it is waiting for.
+// serve is the step of the startup that starts the servers: one for clients, one for the requests of other nodes,
+// and one for metrics.
+//
+// It runs before raft starts, so that a node can take "leasenode init", and report what it is waiting for. Until
+// then, the servers call a placeholder, which openConsensus later replaces in n.backend.
 func (n *Node) serve(context.Context) error {
-	backend := starting{
+	placeholder := starting{
 		id:             n.cfg.ID,
 		identity:       n.identity,
 		port:           n.port,
 		initialMembers: n.cfg.Cluster,
 		joining:        n.joining,
 	}
-	n.backend.Store(&api.Backend{Consensus: backend, State: backend})
+	n.backend.Store(&api.Backend{Consensus: placeholder, State: placeholder})
 	n.stalls.applied = n.appliedIndex
+	// self describes this node to all the servers.
 	self := api.Config{
 		ID:        n.cfg.ID,
 		APIAddr:   n.cfg.APIAddr,
@@ -43,17 +48,18 @@ func (n *Node) serve(context.Context) error {
 		Watch:           n.deps.Watch,
 		Unauthenticated: n.unauthenticatedPorts(),
 	}
-	var anonymous func() bool // reports whether clients may connect without a certificate
+	// With TLS, a client needs a certificate, unless the current policy also accepts tokens.
+	var certificateIsOptional func() bool
 	if n.cfg.Policy != "" {
 		control, err := n.openPolicy()
 		if err != nil {
 			return err
 		}
 		self.Access = control
-		anonymous = func() bool { return control.Policy().HasTokens() }
+		certificateIsOptional = func() bool { return control.Policy().HasTokens() }
 	}
 	if n.certificates != nil {
-		self.Credentials = credentials.NewTLS(n.certificates.Server(anonymous, "h2"))
+		self.Credentials = credentials.NewTLS(n.certificates.Server(certificateIsOptional, "h2"))
 	}
 	n.health = api.NewHealth(self)
 	metrics := newMetrics(n.deps.Logger)
@@ -87,6 +93,7 @@ func (n *Node) serve(context.Context) error {
 	return nil
 }
 
+// serveUntilStopped runs a server. Its failure is fatal for the node, unless the node is closing anyway.
 func (n *Node) serveUntilStopped(what string, serve func() error) {
 	if err := serve(); err != nil && n.ctx.Err() == nil {
 		n.fail(fmt.Errorf("the %s server failed: %w", what, err))

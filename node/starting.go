@@ -13,14 +13,17 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// starting is the API backend until raft starts. It reports the initial members and the missing
-// peers, and fails other requests with [lease.ErrUnavailable].
+// starting stands in for raft and the state machine until they have started, which on a new node takes until an
+// operator initializes the cluster or adds the node. The API servers already run during that time.
+//
+// It reports what the node is waiting for, which "leasenode status" shows. All other methods are stubs that return
+// a zero value or [lease.ErrUnavailable].
 type starting struct {
 	id             string
 	identity       *peer.Identity
 	port           *peer.Port
 	initialMembers []Peer
-	joining        func() bool
+	joining        func() bool // reports whether the node waits to be added to an existing cluster
 }
 
 var (
@@ -28,6 +31,7 @@ var (
 	_ api.State     = starting{}
 )
 
+// unavailable returns an error that says what the node is waiting for.
 func (s starting) unavailable() error {
 	if s.joining() {
 		return fmt.Errorf("node %q %s: %w", s.id, s.joinStatus(), lease.ErrUnavailable)
@@ -62,8 +66,11 @@ func (s starting) Members() []api.Member {
 	return members
 }
 
+// MissingPeers returns the initial members that have not connected yet.
 func (s starting) MissingPeers() []string { return s.port.MissingPeers() }
 
+// Mismatches returns what else prevents an init: flags that differ between the nodes, or that this node is joining
+// an existing cluster.
 func (s starting) Mismatches() []string {
 	if s.joining() {
 		return []string{"it " + s.joinStatus()}

@@ -37,6 +37,7 @@ func fetch(ctx context.Context, from access.KeySource) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, fetchTimeout)
 	defer cancel()
 	client := &http.Client{Transport: transport}
+	// Discovery reads a well-known document under the issuer's URL, which has the URL of the keys.
 	provider, err := oidc.NewProvider(oidc.ClientContext(ctx, client), from.URL)
 	if err != nil {
 		return nil, fmt.Errorf("discovery: %w", err)
@@ -61,7 +62,8 @@ func fetch(ctx context.Context, from access.KeySource) ([]byte, error) {
 	return io.ReadAll(response.Body)
 }
 
-// issuerTransport allows only HTTPS, adds the bearer token and limits responses.
+// issuerTransport is the HTTP transport for requests to an issuer. It allows only HTTPS, and limits the size of
+// responses. If the issuer requires a token for reading its keys, the transport adds it.
 type issuerTransport struct {
 	base  *http.Transport
 	token string
@@ -95,7 +97,8 @@ func (t *issuerTransport) RoundTrip(request *http.Request) (*http.Response, erro
 	if request.URL.Scheme != "https" {
 		return nil, errors.New("keys are fetched only over https")
 	}
-	if redirected := request.Response != nil; t.token != "" && !redirected {
+	redirected := request.Response != nil // a redirect may lead to another host, which must not get the token
+	if t.token != "" && !redirected {
 		request = request.Clone(request.Context())
 		request.Header.Set("Authorization", "Bearer "+t.token)
 	}
@@ -104,7 +107,7 @@ func (t *issuerTransport) RoundTrip(request *http.Request) (*http.Response, erro
 		return nil, err
 	}
 	if response.StatusCode >= http.StatusBadRequest {
-		_ = response.Body.Close() // kept out of the log: it may quote the token
+		_ = response.Body.Close() // the error omits the body, which may quote the token
 		return nil, fmt.Errorf("HTTP status %d", response.StatusCode)
 	}
 	response.Body = http.MaxBytesReader(nil, response.Body, maxResponseBytes)

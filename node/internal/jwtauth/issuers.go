@@ -1,5 +1,9 @@
 // Package jwtauth authenticates clients by the JWTs of the issuers in a policy.
 //
+// The policy is a node's file of access rules. An issuer is a service that signs tokens, such as Kubernetes. In
+// this package, a "key" is one of an issuer's public keys, which come as a JSON Web Key Set (JWKS). A source keeps
+// the keys of one issuer current, and a verifier checks tokens against them.
+//
 // go-oidc does discovery and validates tokens. Its RemoteKeySet is not used: it makes a request wait
 // for the issuer, fetches for every unknown key ID, and keeps a withdrawn key until it sees one.
 // Here keys are fetched in the background and saved, so a request never depends on the issuer.
@@ -48,38 +52,40 @@ func New(dir string, log hclog.Logger, registry prometheus.Registerer) (*Issuers
 	return i, registry.Register(i.refreshed)
 }
 
-// Apply returns policy with a verifier for its issuers, and refreshes their keys, and no others,
-// until [Issuers.Close]. It does not wait for the network.
+// Apply returns policy with a verifier for the tokens of its issuers. The node calls it whenever it has loaded a
+// policy. It starts refreshing the keys of new issuers, and stops for those that are no longer listed. It does not
+// wait for the network.
 func (i *Issuers) Apply(policy *access.Policy) *access.Policy {
 	issuers := policy.Issuers()
-	kept := map[access.KeySource]*source{}
+	needed := map[access.KeySource]*source{}
 	for _, issuer := range issuers {
-		kept[issuer.KeySource] = i.sources[issuer.KeySource] // nil for a new one
+		needed[issuer.KeySource] = i.sources[issuer.KeySource] // nil for a new one
 	}
-	for from, s := range i.sources {
-		if kept[from] == nil {
+	for origin, s := range i.sources {
+		if needed[origin] == nil {
 			s.stop()
-			i.failures.DeleteLabelValues(from.URL)
-			i.refreshed.DeleteLabelValues(from.URL)
+			i.failures.DeleteLabelValues(origin.URL)
+			i.refreshed.DeleteLabelValues(origin.URL)
 		}
 	}
-	for from, s := range kept {
+	for origin, s := range needed {
 		if s == nil {
-			kept[from] = i.start(from)
+			needed[origin] = i.start(origin)
 		}
 	}
-	i.sources = kept
-	return policy.WithVerifier(newVerifier(issuers, kept))
+	i.sources = needed
+	return policy.WithVerifier(newVerifier(issuers, needed))
 }
 
-func (i *Issuers) start(from access.KeySource) *source {
+// start returns a source with the keys that are on disk, and refreshes them in the background.
+func (i *Issuers) start(origin access.KeySource) *source {
 	s := &source{
-		KeySource: from,
-		dir:       i.dir,
-		log:       i.log.With("issuer", from.URL),
-		wanted:    make(chan struct{}, 1),
-		failures:  i.failures.WithLabelValues(from.URL),
-		refreshed: i.refreshed.WithLabelValues(from.URL),
+		KeySource:     origin,
+		dir:           i.dir,
+		log:           i.log.With("issuer", origin.URL),
+		refreshWanted: make(chan struct{}, 1),
+		failures:      i.failures.WithLabelValues(origin.URL),
+		refreshed:     i.refreshed.WithLabelValues(origin.URL),
 	}
 	s.load()
 	ctx, stop := context.WithCancel(context.Background())

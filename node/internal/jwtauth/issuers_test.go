@@ -28,6 +28,7 @@ import (
 	"github.com/leasenode/leasenode/node/internal/jwtauth"
 )
 
+// policyWithIssuers returns a policy with the given "issuers:" section, ready to verify tokens, and its metrics.
 func policyWithIssuers(t testing.TB, section string) (*access.Policy, *prometheus.Registry) {
 	t.Helper()
 	registry := prometheus.NewRegistry()
@@ -46,6 +47,7 @@ func writeJWKS(t testing.TB, url string, jwks []byte) (path, section string) {
 	return path, fmt.Sprintf("issuers:\n  - issuer: %q\n    audience: leasenode\n    jwks_file: %q\n", url, path)
 }
 
+// login authenticates with token. It returns the error's code, or "" on success.
 func login(p *access.Policy, token string) lease.Code {
 	return lease.CodeOf(p.Check(access.Credentials{Token: token}, access.Requirement{}))
 }
@@ -116,6 +118,8 @@ func TestIssuersHaveSeparateKeysAndPrefixes(t *testing.T) {
 	}
 }
 
+// An invalid key file leaves the old key in use. After a rotation, a token with the new key is "unavailable" until
+// the file has that key. A watch that was authorized with the old key then ends.
 func TestKeyFileIsReloaded(t *testing.T) {
 	issuer := issuertest.Start(t)
 	bubble.Test(t, func(t *testing.T) {
@@ -124,7 +128,7 @@ func TestKeyFileIsReloaded(t *testing.T) {
 		replace := func(text []byte) {
 			synctest.Wait()
 			require.NoError(t, os.WriteFile(path, text, 0o600))
-			time.Sleep(3 * time.Second)
+			time.Sleep(3 * time.Second) // the file is read every 2 s
 		}
 		old := issuer.Token("a", time.Hour)
 		control := access.NewControl(p)
@@ -155,6 +159,7 @@ func TestKeyFileIsReloaded(t *testing.T) {
 	})
 }
 
+// A flood of tokens with random key IDs must cause at most one fetch every 2 s.
 func TestUnknownKeysAreFetchedAtALimitedRate(t *testing.T) {
 	if testing.Short() {
 		t.Skip("waits for a second fetch")

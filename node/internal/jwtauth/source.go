@@ -30,12 +30,12 @@ const (
 
 // keySet is the content of a JWKS. It is immutable.
 type keySet struct {
-	digest [sha256.Size]byte
+	digest [sha256.Size]byte // of the document, to detect a change
 	keys   []jose.JSONWebKey
 }
 
-// parseKeys skips keys that cannot verify signatures, following RFC 7517. An empty list is valid
-// and withdraws all keys.
+// parseKeys parses a JWKS. It skips keys that cannot verify signatures, following RFC 7517. An empty list is
+// valid, and withdraws all keys.
 func parseKeys(text []byte) (*keySet, error) {
 	var document struct{ Keys []json.RawMessage }
 	if err := json.Unmarshal(text, &document); err != nil || document.Keys == nil {
@@ -71,21 +71,25 @@ func CheckKeyFiles(policy *access.Policy) error {
 	return nil
 }
 
-// source has the keys of one issuer.
+// source keeps the keys of one issuer current, while verifiers read them concurrently.
+//
+// If the policy sets JWKSFile, the keys are read from that file. Otherwise, they are fetched from the issuer's
+// URL, and a copy is saved in dir, so that a node can restart while the issuer is down.
 type source struct {
 	access.KeySource
-	dir       string
-	log       hclog.Logger
-	failures  prometheus.Counter
-	refreshed prometheus.Gauge
-	stop      context.CancelFunc
-	wanted    chan struct{} // requests an early refresh
+	dir           string
+	log           hclog.Logger
+	failures      prometheus.Counter
+	refreshed     prometheus.Gauge
+	stop          context.CancelFunc
+	refreshWanted chan struct{} // a verifier signals it if no current key fits a token
 
 	// keys is never nil.
 	keys atomic.Pointer[keySet]
-	// started numbers the refreshes. succeeded is the number of the last successful one.
-	started, succeeded atomic.Uint64
-	saved              []byte // the content at savedPath; only refreshLoop uses it
+	// Refreshes are numbered from 1. These are the numbers of the last one that has started, and of the last one
+	// that has succeeded. They tell a verifier whether the keys were fetched after it first saw a token.
+	lastStarted, lastSucceeded atomic.Uint64
+	saved                      []byte // the content at savedPath; only refreshLoop uses it
 }
 
 func (s *source) savedPath() string {
@@ -103,8 +107,9 @@ func (s *source) load() {
 	}
 }
 
-// refreshLoop reads the keys periodically, until ctx ends. It fetches them early if a token may need a
-// new key, and after a failure, with exponential backoff.
+// refreshLoop refreshes the keys until ctx ends. It reads a file every 2 s. It fetches from an issuer every
+// minute, or sooner if a verifier asks for it. After failures, it retries in 2 s, 4 s, 8 s and so on, up to a
+// minute.
 func (s *source) refreshLoop(ctx context.Context) {
 	failures := 0
 	for {
@@ -118,19 +123,24 @@ func (s *source) refreshLoop(ctx context.Context) {
 				s.log.Error("issuer key refresh failed; keeping the previous keys", "error", err)
 			}
 			s.failures.Inc()
-			interval = min(minRefreshInterval<<min(failures, 10), refreshInterval)
+			const maxDoublings = 10 // keeps the shift from overflowing
+			backoff := minRefreshInterval << min(failures, maxDoublings)
+			interval = min(backoff, refreshInterval)
 			failures++
 		} else if failures > 0 {
 			s.log.Info("issuer key refresh recovered")
 			failures = 0
 		}
+		// A verifier cannot cut this first part of the wait short, so forged tokens cannot flood the issuer with
+		// requests.
 		sleep(ctx, minRefreshInterval, nil)
 		if s.JWKSFile == "" {
-			sleep(ctx, interval-minRefreshInterval, s.wanted)
+			sleep(ctx, interval-minRefreshInterval, s.refreshWanted)
 		}
 	}
 }
 
+// sleep returns after d, when ctx ends, or when interrupt, which may be nil, is signaled.
 func sleep(ctx context.Context, d time.Duration, interrupt <-chan struct{}) {
 	select {
 	case <-ctx.Done():
@@ -139,8 +149,10 @@ func sleep(ctx context.Context, d time.Duration, interrupt <-chan struct{}) {
 	}
 }
 
+// refresh reads the keys once, publishes them, and saves them if they came from the network. If they cannot be
+// read, the previous keys stay in use.
 func (s *source) refresh(ctx context.Context) error {
-	number := s.started.Add(1)
+	number := s.lastStarted.Add(1)
 	text, err := fetch(ctx, s.KeySource)
 	if err != nil {
 		return err
@@ -154,7 +166,7 @@ func (s *source) refresh(ctx context.Context) error {
 		s.keys.Store(set)
 		s.log.Info("loaded issuer keys", "keys", len(set.keys))
 	}
-	s.succeeded.Store(number)
+	s.lastSucceeded.Store(number)
 	s.refreshed.SetToCurrentTime()
 	if s.JWKSFile == "" && !bytes.Equal(text, s.saved) {
 		if err := s.save(text); err != nil {

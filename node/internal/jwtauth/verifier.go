@@ -23,7 +23,8 @@ import (
 const (
 	maxTokenBytes   = 16 << 10
 	maxSubjectBytes = 512
-	// maxCached limits the entries of each cache, which have at most an identity and 200 bytes.
+	// maxCached limits the entries of each of a verifier's caches. An entry takes at most 200 bytes plus an
+	// identity.
 	maxCached = 16384
 	// clockSkew is how far the clock of an issuer may be ahead. go-oidc would allow five minutes.
 	clockSkew = 30 * time.Second
@@ -52,35 +53,42 @@ func (rejection) Unwrap() error   { return lease.ErrUnauthenticated }
 
 const errSignature rejection = "is not signed by a key of its issuer"
 
-// verifier is the [access.Verifier] of one policy.
+// verifier checks the tokens of clients against the issuers of one policy. It is called for every request, so it
+// caches its results, by the SHA-256 of the token.
+//
+// A token with an unknown key is either forged, or signed with a key that the issuer has only just introduced. The
+// verifier asks for a refresh of the keys, and responds "unavailable", so that the client retries. It rejects the
+// token for good only after a refresh that began after the token was first seen. For example, if the token arrives
+// during or after refresh number 7, it is rejected once number 8 has succeeded without finding its key.
 type verifier struct {
 	issuers []access.Issuer
 	sources map[access.KeySource]*source
 	valid   *lru.Cache[[sha256.Size]byte, verified]
-	// unknown has, for tokens with an unknown key, the last refresh that started before they were
-	// seen. It is separate so that forged tokens cannot evict valid ones.
-	unknown *lru.Cache[[sha256.Size]byte, uint64]
+	// firstSeen has, for each token with an unknown key, the number of the last refresh that had started when the
+	// token first arrived. It is a separate cache, so that forged tokens cannot evict valid ones.
+	firstSeen *lru.Cache[[sha256.Size]byte, uint64]
 }
 
-// verified is a token that is valid until it expires or its source has other keys.
+// verified is the cached result for a valid token. It applies until the token expires or the issuer's keys change.
 type verified struct {
-	identity string
-	expiry   time.Time
-	source   *source
-	keys     [sha256.Size]byte
+	identity   string
+	expiry     time.Time
+	source     *source
+	keysDigest [sha256.Size]byte // of the key set that has verified the token
 }
 
 func newVerifier(issuers []access.Issuer, sources map[access.KeySource]*source) *verifier {
 	v := &verifier{issuers: issuers, sources: sources}
 	v.valid, _ = lru.New[[sha256.Size]byte, verified](maxCached) // fails only for a size below 1
-	v.unknown, _ = lru.New[[sha256.Size]byte, uint64](maxCached)
+	v.firstSeen, _ = lru.New[[sha256.Size]byte, uint64](maxCached)
 	return v
 }
 
-// Verify implements [access.Verifier].
+// Verify returns the identity that a token proves, which is the name that the policy's rules refer to. digest is
+// the token's SHA-256. It implements [access.Verifier].
 func (v *verifier) Verify(token string, digest [sha256.Size]byte) (string, error) {
 	cached, ok := v.valid.Get(digest)
-	if ok && cached.keys == cached.source.keys.Load().digest && time.Now().Before(cached.expiry) {
+	if ok && cached.keysDigest == cached.source.keys.Load().digest && time.Now().Before(cached.expiry) {
 		return cached.identity, nil
 	}
 	issuer, header, err := v.screen(token)
@@ -89,7 +97,8 @@ func (v *verifier) Verify(token string, digest [sha256.Size]byte) (string, error
 	}
 
 	s := v.sources[issuer.KeySource]
-	succeeded := s.succeeded.Load() // before the keys, which are then at least as recent
+	// Read the number first. The keys are then from that refresh or a later one.
+	lastSucceededRefresh := s.lastSucceeded.Load()
 	set := s.keys.Load()
 	var candidates oidc.StaticKeySet
 	for _, key := range set.keys {
@@ -108,11 +117,13 @@ func (v *verifier) Verify(token string, digest [sha256.Size]byte) (string, error
 		v.valid.Add(digest, verified{identity, t.Expiry, s, set.digest})
 		return identity, nil
 	}
-	wakeup.Signal(s.wanted)
-	if header.KeyID == "" || len(candidates.PublicKeys) == 0 {
-		// The key may be new. Only a refresh that starts after this moment can tell.
-		startedBefore, seen, _ := v.unknown.PeekOrAdd(digest, s.started.Load())
-		refreshedSince := seen && succeeded > startedBefore
+
+	// No current key fits, so ask for a refresh.
+	wakeup.Signal(s.refreshWanted)
+	keyMayBeNew := header.KeyID == "" || len(candidates.PublicKeys) == 0
+	if keyMayBeNew {
+		refreshWhenFirstSeen, seen, _ := v.firstSeen.PeekOrAdd(digest, s.lastStarted.Load())
+		refreshedSince := seen && lastSucceededRefresh > refreshWhenFirstSeen
 		if !refreshedSince {
 			return "", fmt.Errorf("the node has not fetched the key of the token from %s yet: %w",
 				issuer.URL, lease.ErrUnavailable)
@@ -121,7 +132,8 @@ func (v *verifier) Verify(token string, digest [sha256.Size]byte) (string, error
 	return "", errSignature
 }
 
-// screen finds the issuer of a token, and rejects a token that no signature could make valid.
+// screen checks everything about a token that needs no key, such as its audience and expiry, and finds its issuer.
+// It does not verify the signature.
 func (v *verifier) screen(token string) (issuer access.Issuer, header jose.Header, err error) {
 	if len(token) > maxTokenBytes {
 		return issuer, header, rejection(fmt.Sprintf("has more than %d bytes", maxTokenBytes))
@@ -153,7 +165,9 @@ func (v *verifier) screen(token string) (issuer access.Issuer, header jose.Heade
 	return issuer, header, err
 }
 
-// validSubject is false for a subject that could pose as the URI of a certificate or as a source address.
+// validSubject reports whether a token's subject can serve as an identity. Clients are also identified by the URI
+// in their certificate, or else by their address, as in "@10.0.0.1/32". An issuer must not be able to impersonate
+// those, so a subject of either form needs a prefix. flow.IsIdentity rejects the second form.
 func validSubject(subject string, issuer access.Issuer) bool {
 	if issuer.IdentityPrefix == "" && strings.Contains(subject, "://") {
 		return false

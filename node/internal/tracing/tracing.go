@@ -1,4 +1,7 @@
 // Package tracing records requests and their log entries as OpenTelemetry spans.
+//
+// A node installs two hooks. [Tracer.Interceptor] creates a span for each gRPC request. [Tracer.EntryHook] adds
+// child spans for the time that raft took to commit and apply the request's log entry.
 package tracing
 
 import (
@@ -27,6 +30,7 @@ import (
 )
 
 const (
+	// traceparent is the W3C header in which a caller names its trace and span.
 	traceparent = "traceparent"
 	// samplerEnv is OpenTelemetry's standard variable for selecting a sampler.
 	samplerEnv = "OTEL_TRACES_SAMPLER"
@@ -84,7 +88,8 @@ func (t *Tracer) Close() error {
 	defer t.exporter.abort()
 	timeout := time.AfterFunc(spanFlushTimeout, t.exporter.abort)
 	defer timeout.Stop()
-	// With a deadline, Shutdown could return while the export continues in the background.
+	// If its context expired, Shutdown would return while the export continues in the background. So it gets no
+	// deadline, and the timer above aborts the export instead.
 	if err := t.provider.Shutdown(context.Background()); err != nil {
 		return fmt.Errorf("stop tracing: %w", err)
 	}
@@ -109,10 +114,10 @@ func (t *Tracer) EntryHook() func(context.Context, raftnet.EntryTimes) {
 
 // call records a request as a child of the caller's span, and propagates the span to peers.
 func (t *Tracer) call(ctx context.Context, req any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
-	from := propagation.MapCarrier{traceparent: wire.ReceivedTraceparent(ctx)}
+	incoming := propagation.MapCarrier{traceparent: wire.ReceivedTraceparent(ctx)}
 	ctx, span := t.tracer.Start(
-		t.format.Extract(ctx, from),
-		info.FullMethod[1:],
+		t.format.Extract(ctx, incoming),
+		info.FullMethod[1:], // without the leading slash
 		trace.WithSpanKind(trace.SpanKindServer),
 	)
 	defer span.End()
@@ -120,13 +125,14 @@ func (t *Tracer) call(ctx context.Context, req any, info *grpc.UnaryServerInfo, 
 		return handle(ctx, req)
 	}
 
-	// An invalid key could make the whole batch of spans undecodable or too large.
+	// The request has not been validated yet. A key that is huge, or not UTF-8, could make the collector reject
+	// the whole batch of spans, so only a valid one is recorded.
 	if r, ok := req.(interface{ GetKey() []byte }); ok && lease.ValidateKey(string(r.GetKey())) == nil {
 		span.SetAttributes(attribute.String("leasenode.key", string(r.GetKey())))
 	}
-	to := propagation.MapCarrier{}
-	t.format.Inject(ctx, to)
-	result, err := handle(wire.WithTraceparent(ctx, to[traceparent]), req)
+	outgoing := propagation.MapCarrier{}
+	t.format.Inject(ctx, outgoing)
+	result, err := handle(wire.WithTraceparent(ctx, outgoing[traceparent]), req)
 	code := status.Code(err)
 	span.SetAttributes(attribute.String("rpc.response.status_code", code.String()))
 	if isServerError(code) {

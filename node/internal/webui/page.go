@@ -4,6 +4,10 @@
 // The static directory holds plain HTML, CSS and ES modules, with no build step. The UI is an
 // ordinary client of the HTTP API and has no permissions of its own. Start reading at app.js.
 //
+// The modules share a few helpers. h(tag, attributes, ...children) creates an element.
+// replaceIfChanged(element, signature, build) rebuilds an element's children, unless the string signature is the
+// same as last time. route() returns the state of the page, which is kept in the URL, and go(changes) changes it.
+//
 // Two measures prevent script injection through keys, owners and attributes: the modules create DOM
 // elements and never parse HTML, and a Content Security Policy blocks inline and foreign scripts
 // and styles.
@@ -24,17 +28,17 @@ import (
 //go:embed static
 var static embed.FS
 
-// contentSecurityPolicy allows only same-origin files and calls. Trusted Types without a policy
-// blocks every conversion of a string to code or HTML.
+// contentSecurityPolicy allows only same-origin files and calls. Its last two directives make the browser reject
+// every conversion of a string to code or HTML, such as an assignment to innerHTML.
 const contentSecurityPolicy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; " +
 	"base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'"
 
 // asset is a file that is served.
 type asset struct {
-	name string
-	data []byte
-	tag  string
-	kind string
+	name        string
+	data        []byte
+	etag        string
+	contentType string
 }
 
 // New returns a handler that serves the web UI at /. It is safe for concurrent use.
@@ -59,7 +63,7 @@ func New() http.Handler {
 
 // load returns the files in the static directory of tree, by URL path.
 func load(tree fs.FS) (map[string]asset, error) {
-	kinds := map[string]string{
+	contentTypes := map[string]string{
 		".html": "text/html; charset=utf-8",
 		".css":  "text/css; charset=utf-8",
 		".js":   "text/javascript; charset=utf-8",
@@ -76,12 +80,13 @@ func load(tree fs.FS) (map[string]asset, error) {
 		if err != nil {
 			return nil, fmt.Errorf("read web UI file: %w", err)
 		}
-		kind, ok := kinds[path.Ext(entry.Name())]
+		contentType, ok := contentTypes[path.Ext(entry.Name())]
 		if !ok {
 			return nil, fmt.Errorf("web UI file %s has an unknown content type", entry.Name())
 		}
 		sum := sha256.Sum256(data)
-		files["/"+entry.Name()] = asset{entry.Name(), data, `"` + hex.EncodeToString(sum[:12]) + `"`, kind}
+		etag := `"` + hex.EncodeToString(sum[:12]) + `"`
+		files["/"+entry.Name()] = asset{name: entry.Name(), data: data, etag: etag, contentType: contentType}
 	}
 	files["/"] = files["/index.html"]
 	return files, nil
@@ -91,8 +96,8 @@ func load(tree fs.FS) (map[string]asset, error) {
 // releases do not mix after an upgrade.
 func (f asset) serve(w http.ResponseWriter, r *http.Request) {
 	header := w.Header()
-	header.Set("Content-Type", f.kind)
-	header.Set("ETag", f.tag)
+	header.Set("Content-Type", f.contentType)
+	header.Set("ETag", f.etag)
 	header.Set("Cache-Control", "no-cache")
 	header.Set("Content-Security-Policy", contentSecurityPolicy)
 	header.Set("Cross-Origin-Opener-Policy", "same-origin")

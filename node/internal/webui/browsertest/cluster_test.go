@@ -34,6 +34,7 @@ type cluster struct {
 	c    *client.Client
 }
 
+// start runs three nodes as processes, and waits until all serve. It skips the test if there is no browser.
 func start(t *testing.T) cluster {
 	t.Helper()
 	chromium(t) // skip before starting a cluster

@@ -16,6 +16,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// isFresh is a JavaScript condition: the page shows no warning that its data is stale.
 const isFresh = "!document.querySelector('#freshness.stale') && document.querySelector('#trouble').innerText === ''"
 
 // proxyTo returns the address of a proxy to node. It fully buffers responses that start while buffers

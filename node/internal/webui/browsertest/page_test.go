@@ -10,6 +10,13 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+const (
+	enterKey       = "\r"
+	escapeKey      = "\x1b"
+	findKey        = "/" // moves to the search field
+	clusterViewKey = "3"
+)
+
 // Using only the keyboard, on a desktop and on a phone: find a key, see its waiters and a handoff, and
 // continue after the leader fails.
 func TestPageFollowsKeyAcrossFailover(t *testing.T) {
@@ -22,10 +29,10 @@ func TestPageFollowsKeyAcrossFailover(t *testing.T) {
 	pages := []*page{open(t, url, desktop()), open(t, url, phone().dark())}
 	for _, p := range pages {
 		p.awaitText(".by-key", "mail/1")
-		p.press("/")
+		p.press(findKey)
 		p.press("orders/7")
 		p.await("mail/1 is gone", "!document.querySelector('.by-key').innerText.includes('mail/1')")
-		p.press("\r")
+		p.press(enterKey)
 		p.awaitText(".now.held", "worker-1")
 		p.awaitText(".queue", "worker-2")
 	}
@@ -33,7 +40,7 @@ func TestPageFollowsKeyAcrossFailover(t *testing.T) {
 	for _, p := range pages {
 		p.awaitText(".now.held", "worker-2")
 		p.awaitText(".epochs", "released")
-		p.press("\x1b")
+		p.press(escapeKey)
 		p.await("the details are closed", "document.querySelector('#details').hidden")
 		p.awaitText(".by-key", "worker-2")
 	}
@@ -102,7 +109,7 @@ func TestFindFiltersActivity(t *testing.T) {
 	p.await("the cluster ID is shown", `/Cluster ID\s+[0-9a-f]{32}/.test(document.body.innerText)`)
 	p.goTo("#/activity?events=all")
 	p.awaitText(".by-event", "mail/1")
-	p.press("/")
+	p.press(findKey)
 	p.press("orders")
 	p.await("mail/1 is gone", "!document.querySelector('main').innerText.includes('mail/1')")
 	p.awaitText(".by-event", "orders/7")
@@ -124,8 +131,8 @@ func TestPageEvictsAndTransfersLeadership(t *testing.T) {
 	p.awaitText(".epochs", "evicted by web UI")
 
 	next := c.Nodes[c.follower()].ID
-	p.press("\x1b")
-	p.press("3")
+	p.press(escapeKey)
+	p.press(clusterViewKey)
 	change := fmt.Sprintf("button[aria-label='Change %s']", next)
 	p.click(change, "Change…")
 	read[bool](p, fmt.Sprintf("Boolean(window.clicked = document.querySelector(%s))", quote(change)))

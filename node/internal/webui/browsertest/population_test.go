@@ -45,6 +45,7 @@ func (c cluster) populate() {
 		replicas := strings.Fields(s.replicas)
 		var held []lease.RenewRequest
 		for i, name := range strings.Fields(s.keys) {
+			// The arithmetic only scatters the keys over the replicas, in the same way at each run.
 			r := lease.AcquireRequest{Key: s.prefix + name, Owner: replicas[(i*7+i/5)%len(replicas)], TTL: s.ttl, Attributes: map[string]string{
 				"addr": fmt.Sprintf("10.4.%d.%d:8443", len(replicas), 10+i%len(replicas)), "zone": "eu-west-1" + string(rune('a'+i%3)),
 			}}

@@ -20,7 +20,8 @@ func attach(t *testing.T, store lease.Store, r lease.Record, ttl time.Duration) 
 	return lease.RenewSessionRequest{Session: opened.Session.ID, Owner: r.Owner}
 }
 
-// The renewal of a session produces no event for its leases.
+// The renewal of a session produces no event for its leases, so the page has to poll. The test waits until less
+// than half of the TTL, 15 s, is left, and renews. The page must then show more than that again.
 func TestPageFollowsSessionRenewals(t *testing.T) {
 	const ttl = 30 * time.Second
 	c := start(t)

@@ -1,4 +1,8 @@
-// The activity view: handoffs between owners, and all other events.
+// The activity view, which lists recent events, such as grants and releases. A "handoff" is a grant
+// to another owner than the key's previous one.
+//
+// app.js feeds Events from the page's watch, the stream of changes from the cluster. ActivityView
+// shows them in a table.
 import { h, setText } from './dom.js';
 import { counted, span, timeOfDay } from './format.js';
 import { choice, findField, found, keyCell, nameCell, textCell } from './leasesview.js';
@@ -15,11 +19,11 @@ const LOOK_BACK = 20_000;
 /** The events that end a lease. */
 const ENDINGS = ['released', 'expired', 'evicted'];
 
-/** The latest events of the watch, and those from before that the node still has. */
+/** The recent events: those since the page was opened, and earlier ones that lookBack has read. */
 export class Events {
-  list = [];
-  #last = new Map(); // by key, the end of its latest lease
-  #past = null; // the Watch that reads the events from before the page was opened
+  list = []; // oldest first; #addOne describes the items
+  #lastEnding = new Map(); // by key, how its latest lease ended: {event, owner, until}
+  #pastWatch = null; // the Watch that reads the events from before the page was opened
 
   /** Adds events, which must be in log order. */
   add(events) {
@@ -27,9 +31,14 @@ export class Events {
 
     // Exceeding the limit a little saves copying the list for every event.
     if (this.list.length > MAX_EVENTS * 1.2) this.list = this.list.slice(-MAX_EVENTS);
-    if (this.#last.size > MAX_EVENTS * 4) this.#last.clear();
+    // This only limits memory. The next handoff of each key then lacks its gap.
+    if (this.#lastEnding.size > MAX_EVENTS * 4) this.#lastEnding.clear();
   }
 
+  /**
+   * Adds one event, whose kind is in `event`, and whose lease is in `record`. atMs is on the
+   * cluster clock. `before` is the key's previous owner, if the page's copy of the leases had one.
+   */
   #addOne({ event, record, index, at_ms: atMs, wall_time: wallTime, before }) {
     const item = {
       id: `${index} ${event} ${record.key}`,
@@ -44,34 +53,44 @@ export class Events {
       gap: null, // how long the key had no owner
     };
 
-    const end = this.#last.get(record.key);
+    const ending = this.#lastEnding.get(record.key);
     if (event === 'acquired') {
-      if (end !== undefined && end.owner !== record.owner) {
-        item.from = end.owner;
-        item.how = end.event;
-        item.gap = atMs - end.until;
+      if (ending !== undefined && ending.owner !== record.owner) {
+        item.from = ending.owner;
+        item.how = ending.event;
+        item.gap = atMs - ending.until;
       } else if (before !== undefined && before !== record.owner) {
         item.from = before;
       }
     }
 
-    // A delayed release is followed by a second event when the lease really ends.
-    const followsRelease = end?.event === 'released' && end.until === record.lease_until_ms;
+    // A release can take effect later, if the lease has a minimum hold time. A second event then
+    // reports the real end, but the lease should still be shown as released.
+    const followsRelease = ending?.event === 'released' && ending.until === record.lease_until_ms;
     if (ENDINGS.includes(event) && !followsRelease) {
-      this.#last.set(record.key, { event, owner: record.owner, until: record.lease_until_ms });
+      this.#lastEnding.set(record.key, {
+        event,
+        owner: record.owner,
+        until: record.lease_until_ms,
+      });
     }
     if (event !== 'renewed') this.list.push(item);
   }
 
-  /** Reads the events before a position, from the node's memory, and calls onDone. */
+  /**
+   * Adds the events from before the page's watch began, and calls onDone. position is where that
+   * watch began, as "CLUSTER:LOG_INDEX". A second watch replays the earlier log entries, as far as
+   * the node still has their events, and is closed when it has caught up (isCurrent).
+   */
   lookBack(position, prefix, onDone) {
     const [, cluster, index] = /^(.*):(\d+)$/.exec(position);
     const collected = [];
-    const until = Number(index); // an index beyond 2^53 is some millennia away
+    const until = Number(index); // log indexes stay far below 2^53, so this is exact
     const start = Math.max(until - LOOK_BACK, 0);
 
+    // Puts the replayed events in front of those that the page's watch has added meanwhile.
     const finish = () => {
-      this.#past.close();
+      this.#pastWatch.close();
       const recent = this.list;
       this.list = [];
       this.add(collected.filter((event) => Number(event.index) <= until));
@@ -85,21 +104,21 @@ export class Events {
         if (isCurrent || collected.length > MAX_EVENTS * 10) finish();
       };
       const onInterrupted = (error) => {
-        this.#past.close();
+        this.#pastWatch.close();
         // If the node no longer has such old events, retry once from its oldest.
         const oldest = error?.metadata?.oldest;
         if (error?.reason === 'COMPACTED' && oldest !== undefined && from === start) {
           const oldestIndex = Number(oldest.split(':').pop());
-          this.#past = read(oldestIndex);
+          this.#pastWatch = read(oldestIndex);
         }
       };
       return new Watch({ prefix }, { onMessage, onInterrupted }, `${cluster}:${from}`);
     };
-    this.#past = read(start);
+    this.#pastWatch = read(start);
   }
 
   close() {
-    this.#past?.close();
+    this.#pastWatch?.close();
   }
 }
 
@@ -117,6 +136,7 @@ const ownerText = (event) => (isHandoff(event) ? `${event.from} → ${event.owne
 
 const gapText = (event) => (event.gap === null ? '' : `${span(event.gap)}, ${event.how}`);
 
+/** The view. app.js calls update() when the events or the URL's parameters have changed. */
 export class ActivityView {
   element;
   #events;

@@ -1,6 +1,6 @@
 // The client for the HTTP API of the node that served this page (see /openapi.json).
 
-/** The sessionStorage key of the token. */
+/** The sessionStorage key of the token that the user has entered to authenticate. */
 const TOKEN = 'leasenode-token';
 
 /** How long a call may take. */
@@ -55,7 +55,7 @@ export async function rejectionOf(response) {
     const { error } = await response.json();
     return new Rejection(response.status, error);
   } catch {
-    // a proxy's own page
+    // The body is not the API's JSON, so it is probably the error page of a proxy on the way.
     return new Rejection(response.status, {
       reason: 'UNAVAILABLE',
       message: `Unexpected response, possibly from a proxy: ${response.status} ${response.statusText}.`,

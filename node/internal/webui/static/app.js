@@ -1,4 +1,13 @@
-// The entry point. All views share one watch of the leases.
+// The entry point of the web UI. The page is drawn from three inputs:
+//
+//   the route   The view, filters and selected key, which are kept in the URL. See #showRoute.
+//   the leases  A local copy that all views share. A "watch", a stream of changes, updates it.
+//   the status  The leader and the members, which #readStatus polls.
+//
+// Two fields of the leases say how fresh they are. clock.age is the time since the watch's last
+// message, or Infinity before the first. interruption is undefined while the watch works.
+// Otherwise, it is a Rejection (an error response), a Silence (no messages), a network error, or
+// null.
 import { ActivityView, Events } from './activity.js';
 import { get, query, Rejection } from './api.js';
 import { ClusterView } from './cluster.js';
@@ -28,6 +37,12 @@ const NEWS_MS = 10_000;
 /** The maximum fraction of time spent rendering. */
 const MAX_BUSY_SHARE = 1 / 5;
 
+/** The shortest delay before a scheduled update. */
+const MIN_UPDATE_DELAY_MS = 100;
+
+/** An update that takes less than this is cheap enough to run at every tick. */
+const CHEAP_UPDATE_MS = 20;
+
 const byId = (id) => document.getElementById(id);
 
 function ageText(ms) {
@@ -51,7 +66,7 @@ function healthNews({ id, healthy, problem }) {
  */
 class App {
   #leases = null;
-  #scope = null; // what leases watches
+  #scope = null; // the parameters of the current watch, as a string to compare
   #events = new Events();
   #status = null;
   #statusError = null;
@@ -66,19 +81,19 @@ class App {
   #updateMs = 0; // how long an update takes
 
   start() {
-    addEventListener('hashchange', () => this.#follow());
-    addEventListener('keydown', (event) => this.#press(event));
+    addEventListener('hashchange', () => this.#showRoute());
+    addEventListener('keydown', (event) => this.#handleShortcut(event));
     byId('help').addEventListener('click', () => this.#help());
     document.addEventListener('visibilitychange', () => {
       if (!document.hidden) this.#readStatus();
     });
     setInterval(() => this.#tick(), TICK_MS);
-    this.#follow();
+    this.#showRoute();
     this.#readStatus();
   }
 
   /** Renders the current route. */
-  #follow() {
+  #showRoute() {
     const { view, prefix, show, key } = route();
     const scope = JSON.stringify([prefix, show === 'all']);
     if (scope !== this.#scope) this.#watch(scope, prefix, show === 'all');
@@ -88,6 +103,10 @@ class App {
     this.#update();
   }
 
+  /**
+   * Replaces the watch with one for the keys under prefix. withFree includes keys that nobody
+   * holds.
+   */
   #watch(scope, prefix, withFree) {
     this.#scope = scope;
     this.#leases?.close();
@@ -101,7 +120,8 @@ class App {
       {
         onEvents: (news) => events.add(news),
         onChange: () => {
-          if (leases !== this.#leases) return;
+          if (leases !== this.#leases) return; // this watch has been replaced
+          // Once the leases are loaded, also load earlier events, for the activity view.
           if (leases.isListed && !hasLookedBack) {
             hasLookedBack = true;
             events.lookBack(leases.position, prefix, () => this.#updateSoon());
@@ -154,6 +174,7 @@ class App {
     }
   }
 
+  /** Shows the details panel for a key, or hides it if key is ''. */
   #openDetails(key) {
     this.#details?.close();
     this.#detailsKey = key;
@@ -175,12 +196,15 @@ class App {
     document.querySelector('.table')?.focus();
   }
 
-  /** Schedules an update, throttled so that the page stays responsive with many leases. */
+  /**
+   * Schedules an update. Slow updates are spaced out, so that the page stays responsive with many
+   * leases: if one takes 60 ms, the next waits for 300 ms.
+   */
   #updateSoon() {
     if (this.#updateTimer !== 0) return;
     this.#updateTimer = setTimeout(
       () => this.#update(),
-      Math.max(100, this.#updateMs / MAX_BUSY_SHARE),
+      Math.max(MIN_UPDATE_DELAY_MS, this.#updateMs / MAX_BUSY_SHARE),
     );
   }
 
@@ -189,14 +213,15 @@ class App {
     this.#updateTimer = 0;
     const begin = performance.now();
     this.#view.update();
-    // The estimate rises only gradually, because the first update is slow for other reasons.
+    // One slow update, such as the first, should not delay the next ones much. So the estimate can
+    // at most double each time, plus 10 ms to get it away from zero.
     this.#updateMs = Math.min(performance.now() - begin, 2 * this.#updateMs + 10);
   }
 
   /** Renders countdowns and ages. */
   #tick() {
     if (document.hidden) return;
-    if (this.#updateMs < 20) this.#updateSoon();
+    if (this.#updateMs < CHEAP_UPDATE_MS) this.#updateSoon();
     this.#view.tick();
     this.#details?.tick();
     this.#showFreshness();
@@ -214,6 +239,7 @@ class App {
     element.title = 'Age of the displayed data';
   }
 
+  /** Reads the cluster's status, shows it, and schedules the next read. */
   async #readStatus() {
     clearTimeout(this.#statusTimer);
     const before = this.#status;
@@ -221,11 +247,11 @@ class App {
       this.#status = await get('v1/status');
       this.#statusClock.set(this.#status.now_ms);
       this.#statusError = null;
-      if (before !== null) this.#compare(before, this.#status);
+      if (before !== null) this.#announceChanges(before, this.#status);
     } catch (error) {
       this.#statusError = error;
     }
-    clearTimeout(this.#statusTimer);
+    clearTimeout(this.#statusTimer); // another call may have set it during the await
     const hasLeader = this.#statusError === null && this.#status.leader !== '';
     const interval = STATUS_MS[this.#viewName] ?? STATUS_MS.other;
     const delay = hasLeader ? interval : STATUS_RETRY_MS;
@@ -240,7 +266,7 @@ class App {
   }
 
   /** Adds notifications for leader and membership changes. */
-  #compare(before, { leader, term, members }) {
+  #announceChanges(before, { leader, term, members }) {
     const notify = (text) => this.#news.push({ text, until: performance.now() + NEWS_MS });
     if (leader !== '' && leader !== before.leader) {
       notify(`${leader} is now the leader (term ${term}).`);
@@ -278,6 +304,7 @@ class App {
   /** Warns, in every view, that a restore keeps the cluster from granting leases. */
   #showRestore() {
     if (this.#status === null) return;
+    // A finished restore is followed by a "hold-off", in which the old cluster's leases expire.
     const { restoring, hold_off_ms: left } = this.#status;
     const banner = byId('restore');
     replaceIfChanged(banner, JSON.stringify([restoring, left > 0]), () => {
@@ -299,8 +326,9 @@ class App {
   }
 
   /** Explains why the data is stale; '' if it is not. */
-  #trouble() {
+  #troubleText() {
     const { clock, interruption } = this.#leases;
+    // Nothing is wrong if the watch works, and the data is either fresh or still loading.
     if (interruption === undefined && (!clock.isStale || clock.age === Infinity)) return '';
     if (interruption instanceof Silence) {
       return 'No events are arriving: the node is not responding, or a proxy buffers /v1/watch. Try another node:';
@@ -327,8 +355,9 @@ class App {
     );
   }
 
+  /** Shows the banner that says why the data is stale, and what the user can do. */
   #showTrouble() {
-    const trouble = this.#trouble();
+    const trouble = this.#troubleText();
     const { interruption } = this.#leases;
     const needsToken = [interruption, this.#statusError].some(
       (error) => error instanceof Rejection && error.needsToken,
@@ -372,7 +401,7 @@ class App {
     showHelp(() => this.#promptToken());
   }
 
-  #press(event) {
+  #handleShortcut(event) {
     const hasModifier = event.ctrlKey || event.metaKey || event.altKey;
     if (hasModifier || document.querySelector('dialog[open]') !== null) return;
     if (event.key === 'Escape' && this.#details !== null) return this.#closeDetails();
@@ -381,7 +410,7 @@ class App {
     const views = { 1: 'leases', 2: 'activity', 3: 'cluster', 4: 'sessions', 5: 'services' };
     if (event.key === '/') {
       if (route().view === 'cluster') go({ view: 'leases' });
-      this.#follow();
+      this.#showRoute();
       this.#view.focus();
     } else if (event.key === '?') {
       this.#help();

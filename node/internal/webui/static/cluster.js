@@ -1,4 +1,10 @@
-// The cluster view: leader, health, state digests and membership changes.
+// The cluster view: tiles that summarize the cluster, a table of its members, and dialogs that
+// change the membership. Everything but the settings comes from the /v1/status response that app.js
+// polls.
+//
+// A "learner" is a member that does not vote, and a "pending" node is waiting to be added. A
+// "digest" is a checksum of a node's state, which must be the same on all nodes. The API sends
+// 64-bit integers as strings, hence BigInt.
 import { get, post } from './api.js';
 import { confirmAction } from './dialog.js';
 import { h, replaceIfChanged, setText } from './dom.js';
@@ -63,6 +69,7 @@ function leaderTile({ leader, term }) {
   return { name: 'Leader', value: leader || 'none', detail: `term ${term}`, isBad: leader === '' };
 }
 
+/** Shows how many more voters can fail before the quorum is lost. */
 function toleranceTile({ members }) {
   const voters = members.filter((m) => m.role !== 'learner');
   const healthy = voters.filter((m) => m.healthy).length;
@@ -149,6 +156,9 @@ function healthText(member) {
   return member.problem || 'unreachable or lagging';
 }
 
+/**
+ * Shows how much of the log a member has applied. A lag of up to 100 entries is not worth showing.
+ */
 function appliedText(member, newest) {
   if (!member.healthy) return '';
   const applied = BigInt(member.applied_index);
@@ -163,14 +173,18 @@ function describe(id, member) {
   return `${id} is ${article} ${member.role} and is healthy.`;
 }
 
+/**
+ * The view. app.js calls update() for a new status, and tick() several times a second. Every view
+ * needs focus() and close(), which have nothing to do here.
+ */
 export class ClusterView {
   element = h('section', { class: 'view cluster', 'aria-label': 'Cluster' });
   #status;
   #refresh;
   #settings = null;
   #age;
-  #read = h('span', { class: 'note' });
-  #facts = h('dl', { class: 'tiles' });
+  #ageNote = h('span', { class: 'note' });
+  #tiles = h('dl', { class: 'tiles' });
   #id = h('dd', {});
   #members = h('div', { class: 'scroll' });
   #pending = h('div', {});
@@ -182,9 +196,9 @@ export class ClusterView {
     this.#age = age;
     this.#refresh = refresh;
     this.element.append(
-      this.#facts,
+      this.#tiles,
       h('dl', { class: 'facts' }, h('dt', {}, 'Cluster ID'), this.#id),
-      h('h2', {}, 'Nodes ', this.#read),
+      h('h2', {}, 'Nodes ', this.#ageNote),
       this.#members,
       this.#pending,
       h('h2', {}, 'Settings'),
@@ -204,13 +218,13 @@ export class ClusterView {
   close() {}
 
   tick() {
-    setText(this.#read, this.#status() === null ? '' : `as of ${duration(this.#age())} ago`);
+    setText(this.#ageNote, this.#status() === null ? '' : `as of ${duration(this.#age())} ago`);
   }
 
   update() {
     const status = this.#status();
     if (status === null) return;
-    this.#showFacts(status);
+    this.#showTiles(status);
     setText(this.#id, status.cluster_id || 'not initialized');
     this.#showMembers(status);
     this.#showPending(status);
@@ -227,9 +241,9 @@ export class ClusterView {
     });
   }
 
-  #showFacts(status) {
+  #showTiles(status) {
     const tiles = tilesOf(status);
-    replaceIfChanged(this.#facts, JSON.stringify(tiles), () => tiles.map(renderTile));
+    replaceIfChanged(this.#tiles, JSON.stringify(tiles), () => tiles.map(renderTile));
   }
 
   #showMembers(status) {
@@ -252,10 +266,11 @@ export class ClusterView {
     const headings = titles.map((title) => h('th', { scope: 'col' }, title));
     const head = h('thead', {}, h('tr', {}, headings, h('td', {})));
     const rows = ids.map((id) => {
+      // The first column, the node's ID, is the row's heading, and not an ordinary cell.
       const cells = titles.slice(1).map((title) => h('td', { 'data-title': title }));
       const button = h(
         'button',
-        { type: 'button', 'aria-label': `Change ${id}`, click: () => this.#change(id) },
+        { type: 'button', 'aria-label': `Change ${id}`, click: () => this.#openChangeDialog(id) },
         'Change…',
       );
       return h('tr', {}, h('th', { scope: 'row' }), cells, h('td', {}, button));
@@ -270,17 +285,17 @@ export class ClusterView {
         { class: 'pending' },
         h('strong', {}, node.id),
         ` at ${node.peer_addr} is waiting to join. `,
-        h('button', { type: 'button', click: () => this.#addPending(node) }, 'Add…'),
+        h('button', { type: 'button', click: () => this.#openAddDialog(node) }, 'Add…'),
       );
     replaceIfChanged(this.#pending, JSON.stringify(pending), () => pending.map(render));
   }
 
   /** Returns a function that sends a membership change. */
-  #act(action, id) {
+  #changeSender(action, id) {
     return () => post('v1/members', { action, id });
   }
 
-  #change(id) {
+  #openChangeDialog(id) {
     const status = this.#status();
     const member = status.members.find((m) => m.id === id);
     const changes = member === undefined ? [] : changesOf(member, status);
@@ -292,24 +307,29 @@ export class ClusterView {
         act: async () => {},
       });
     }
-    const choices = changes.map((change) => ({ act: this.#act(change.action, id), ...change }));
+    // The dialog calls act() for the chosen change. The placeholder above keeps its own act.
+    const choices = changes.map((change) => ({
+      act: this.#changeSender(change.action, id),
+      ...change,
+    }));
     confirmAction(`Change ${id}`, describe(id, member), choices, this.#refresh);
   }
 
-  #addPending({ id, peer_addr: address }) {
+  /** Offers to add a pending node or, if a member has the same ID, to replace that member. */
+  #openAddDialog({ id, peer_addr: address }) {
     const isMember = this.#status().members.some((m) => m.id === id);
     const replace = {
       label: `Replace the lost ${id}`,
       detail: `Use this if the member with this ID has lost its data directory. The old member is removed permanently, and must be unreachable.`,
       confirm: `Replace ${id}`,
-      act: this.#act('replace', id),
+      act: this.#changeSender('replace', id),
       isDangerous: true,
     };
     const add = {
       label: 'Add as a learner',
       detail: 'When it has caught up, choose "Promote to voter".',
       confirm: `Add ${id}`,
-      act: this.#act('add', id),
+      act: this.#changeSender('add', id),
     };
     confirmAction(
       `Add ${id} to the cluster?`,

@@ -1,4 +1,9 @@
-// The details panel of a key: its owner, wait queue and previous epochs.
+// The details panel of a key. It has three sources: a watch for the current lease, polling for the
+// clients that wait for the key, and the key's history for its recent owners.
+//
+// The watch is a Leases object. It has the lease as a `row`, whose endedAt is set once the lease is
+// over. Its clock.isStale means that the node has been silent for so long that the row may be
+// outdated.
 import { get, post } from './api.js';
 import { confirmAction } from './dialog.js';
 import { h, replaceIfChanged, setText } from './dom.js';
@@ -8,6 +13,9 @@ import { Leases } from './leases.js';
 /** The polling interval of the wait queue, which cannot be watched. */
 const WAITERS_MS = 2000;
 
+/** The session ID of a lease that has none. */
+const NO_SESSION = '0';
+
 /** How an epoch ended, by the last operation in it. */
 const endings = {
   release: 'released',
@@ -16,38 +24,38 @@ const endings = {
   restore: 'restored from a backup',
 };
 
-/** Groups history entries by epoch, newest first. */
+/** Summarizes history entries, which are oldest first, into one item per epoch, newest first. */
 export function epochsOf(entries) {
   const epochs = new Map();
   for (const entry of entries) {
-    const known = epochs.get(entry.epoch) ?? {
+    const summary = epochs.get(entry.epoch) ?? {
       epoch: entry.epoch,
       owner: entry.owner,
-      since: '',
-      atMs: null,
-      end: '',
+      since: '', // the wall-clock time of the grant, if the history still has it
+      atMs: null, // the same on the cluster clock
+      end: '', // one of the endings; '' if the lease is still held or has expired
       endMs: null,
-      by: '',
-      isForgotten: false,
+      by: '', // who has evicted or retired it
+      isForgotten: false, // whether the key's state was marked as erased
     };
-    epochs.set(entry.epoch, known);
+    epochs.set(entry.epoch, summary);
 
     if (entry.op === 'acquire') {
-      known.owner = entry.owner;
-      known.since = entry.wall_time;
-      known.atMs = entry.at_ms;
+      summary.owner = entry.owner;
+      summary.since = entry.wall_time;
+      summary.atMs = entry.at_ms;
     } else if (entry.op === 'forget') {
-      known.isForgotten = true;
+      summary.isForgotten = true;
     } else if (entry.op in endings) {
-      known.end = endings[entry.op];
-      known.endMs = entry.at_ms;
-      known.by = entry.by;
+      summary.end = endings[entry.op];
+      summary.endMs = entry.at_ms;
+      summary.by = entry.by;
     }
   }
   return [...epochs.values()].reverse();
 }
 
-/** row is a row of Leases, or undefined if the key has none. */
+/** Whether the key has a lease that has not ended. row is undefined for an unknown key. */
 const isHeld = (row) => row !== undefined && row.endedAt === undefined;
 
 const note = (text) => h('p', { class: 'note' }, text);
@@ -87,10 +95,10 @@ export class Details {
   #waiters = null;
   #timer = 0;
   #wasInterrupted = false;
-  #now = h('div', { class: 'now' });
+  #headline = h('div', { class: 'now' });
   #facts = h('dl', { class: 'facts' });
   #queue = h('div', {});
-  #past = h('div', {});
+  #recentOwners = h('div', {});
   #actions = h('div', { class: 'buttons' });
 
   constructor(key, close) {
@@ -112,24 +120,24 @@ export class Details {
           '×',
         ),
       ),
-      this.#now,
+      this.#headline,
       this.#actions,
       this.#facts,
       h('h3', {}, 'Wait queue'),
       this.#queue,
       h('h3', {}, 'Recent owners'),
-      this.#past,
+      this.#recentOwners,
     );
     this.#leases = new Leases(
       { key, withFree: true },
       {
         onEvents: (events) => {
-          if (events.some(({ event }) => event !== 'renewed')) this.#read();
+          if (events.some(({ event }) => event !== 'renewed')) this.#readHistoryAndWaiters();
         },
-        onChange: () => this.#follow(),
+        onChange: () => this.#onLeaseChange(),
       },
     );
-    this.#read();
+    this.#readHistoryAndWaiters();
     this.#timer = setInterval(() => {
       if (!document.hidden) this.#readWaiters();
     }, WAITERS_MS);
@@ -141,7 +149,7 @@ export class Details {
 
   restart() {
     this.#leases.restart();
-    this.#read();
+    this.#readHistoryAndWaiters();
   }
 
   close() {
@@ -149,15 +157,18 @@ export class Details {
     this.#leases.close();
   }
 
-  /** Renders changes. After an interruption it reloads everything, because a new listing has no events. */
-  #follow() {
+  /**
+   * Renders a change. A watch that resumes after an interruption may have skipped events, so the
+   * history is then read again.
+   */
+  #onLeaseChange() {
     const isInterrupted = this.#leases.interruption !== undefined;
-    if (this.#wasInterrupted && !isInterrupted) this.#read();
+    if (this.#wasInterrupted && !isInterrupted) this.#readHistoryAndWaiters();
     this.#wasInterrupted = isInterrupted;
     this.tick();
   }
 
-  #read() {
+  #readHistoryAndWaiters() {
     this.#readWaiters();
     get('v1/history', { key: this.#key, page_size: 1000 }).then(
       ({ entries }) => {
@@ -184,18 +195,21 @@ export class Details {
   /** Shows what is known now. */
   tick() {
     const row = this.#leases.get(this.#key);
-    this.#showNow(row);
+    this.#showHeadline(row);
     this.#showFacts(row);
     this.#showQueue();
-    this.#showPast(row);
+    this.#showRecentOwners(row);
   }
 
-  #showNow(row) {
+  #showHeadline(row) {
     const { clock } = this.#leases;
-    this.#now.classList.toggle('held', isHeld(row));
-    this.#now.classList.toggle('stale', clock.isStale);
+    this.#headline.classList.toggle('held', isHeld(row));
+    this.#headline.classList.toggle('stale', clock.isStale);
     const { who, how } = this.#describeOwner(row);
-    replaceIfChanged(this.#now, `${who}\n${how}`, () => [h('strong', {}, who), h('span', {}, how)]);
+    replaceIfChanged(this.#headline, `${who}\n${how}`, () => [
+      h('strong', {}, who),
+      h('span', {}, how),
+    ]);
 
     const canEvict = isHeld(row) && !row.evicted && !clock.isStale;
     replaceIfChanged(this.#actions, String(canEvict), () =>
@@ -206,7 +220,7 @@ export class Details {
   /** Returns the panel's headline (who) and the text next to it (how). */
   #describeOwner(row) {
     const { clock, isListed, interruption } = this.#leases;
-    const left = row === undefined ? 0 : this.#leases.left(row);
+    const left = row === undefined ? 0 : this.#leases.left(row); // in ms; null if unknown
     if (!isListed) return { who: '…', how: interruption ? interruption.message : 'Loading…' };
 
     if (isHeld(row)) {
@@ -225,7 +239,7 @@ export class Details {
     const facts = [];
     if (row !== undefined) {
       facts.push(['Epoch', row.epoch]);
-      if (row.session !== '0') facts.push(['Session', row.session]);
+      if (row.session !== NO_SESSION) facts.push(['Session', row.session]);
       facts.push(...Object.entries(row.attributes));
     }
     replaceIfChanged(this.#facts, JSON.stringify(facts), () =>
@@ -246,7 +260,7 @@ export class Details {
     });
   }
 
-  #showPast(row) {
+  #showRecentOwners(row) {
     const epochs = this.#epochs ?? [];
     const rows = epochs.map((e, i) => {
       const isCurrent = isHeld(row) && e.epoch === row.epoch;
@@ -265,9 +279,10 @@ export class Details {
       const heldFor = hasDuration ? span(e.endMs - e.atMs) : '';
       return [e.epoch, e.owner, timeOfDay(e.since), heldFor, status];
     });
-    replaceIfChanged(this.#past, JSON.stringify(rows), () => [renderEpochs(rows)]);
+    replaceIfChanged(this.#recentOwners, JSON.stringify(rows), () => [renderEpochs(rows)]);
   }
 
+  /** Opens the dialog that takes the lease from its owner. */
   #evict() {
     const { owner, epoch } = this.#leases.get(this.#key);
     const evict = (now) => () => post('v1/evict', { key: this.#key, epoch, now, by: 'web UI' });

@@ -20,8 +20,11 @@ const button = (text, click, kind = '') =>
   h('button', { type: 'button', class: kind, click }, text);
 
 /**
- * Confirms an action. choices are {label, detail, confirm, act, isDangerous}, where confirm is the
- * button text. If the promise from act rejects, the dialog shows the error and allows a retry.
+ * Opens a dialog in which the user picks one of the choices, and confirms it.
+ *
+ * A choice is {label, detail, confirm, act, isDangerous}. confirm is the text of the button, which
+ * calls act(). If that succeeds, the dialog closes and calls onDone. Otherwise, it shows the error,
+ * and allows a retry.
  */
 export function confirmAction(title, introduction, choices, onDone = () => {}) {
   let chosen = choices[0];

@@ -1,4 +1,4 @@
-// The local copy of the leases, and its age.
+// The browser's copy of the leases, from which the views are drawn, and the age of that copy.
 import { get } from './api.js';
 import { Rows } from './rows.js';
 import { Sessions } from './sessions.js';
@@ -8,7 +8,7 @@ import { Watch } from './watch.js';
 export const STALE_MS = 7000;
 
 /** With more leases than this, renewals are not watched: they would be most of the traffic. */
-const MAX_RENEWED = 20_000;
+const LARGE_MODE_LEASES = 20_000;
 
 /** The backoff after a failed page request. */
 const RETRY_MS = 2000;
@@ -26,22 +26,27 @@ const LONG_AGO = -Infinity;
 const LINGER_MS = 5000;
 
 /**
- * The cluster clock, extrapolated from the latest message. Its age uses both browser clocks,
- * because the monotonic one stops during sleep and the wall clock can jump back.
+ * Estimates the cluster clock, as the time in the latest message plus the age of that message.
+ *
+ * The age is measured with both of the browser's clocks, and the larger result counts. The
+ * monotonic clock stops while the computer sleeps, and the wall clock can be set back.
  */
 export class ClusterClock {
-  #base = 0;
-  #at = null;
+  #clusterMs = 0;
+  #receivedAt = null;
 
   set(nowMs) {
-    this.#base = nowMs;
-    this.#at = { monotonic: performance.now(), wall: Date.now() };
+    this.#clusterMs = nowMs;
+    this.#receivedAt = { monotonic: performance.now(), wall: Date.now() };
   }
 
   /** Milliseconds since the latest message; Infinity before the first. */
   get age() {
-    if (this.#at === null) return Infinity;
-    return Math.max(performance.now() - this.#at.monotonic, Date.now() - this.#at.wall);
+    if (this.#receivedAt === null) return Infinity;
+    return Math.max(
+      performance.now() - this.#receivedAt.monotonic,
+      Date.now() - this.#receivedAt.wall,
+    );
   }
 
   get isStale() {
@@ -50,16 +55,23 @@ export class ClusterClock {
 
   /** The cluster clock now. While it is stale: that of the latest message. */
   now() {
-    return this.#base + (this.isStale ? 0 : this.age);
+    return this.#clusterMs + (this.isStale ? 0 : this.age);
   }
 }
 
 /**
- * The leases under a prefix, or of one key. It calls onEvents(events) for new events, and
- * onChange() after any change. event.before is the previous owner.
+ * A live copy of the leases under a prefix, or of one key. Each lease is a "row", whose fields #put
+ * describes. withFree includes the keys that nobody holds.
  *
- * Its watch first lists the existing leases, and then sends an event for each change. Each lease is
- * stored as a row, whose fields #put describes.
+ * A watch, which is a stream of messages from the node, keeps the copy current. It begins with a
+ * "listing" of the existing leases, from a message with `reset` to one with `synced`. After that,
+ * it sends an event for each change. If it has missed events, it sends a new listing.
+ *
+ * Above LARGE_MODE_LEASES, the class switches to "large mode". It then watches without renewals,
+ * and gets the listing from ordinary paged requests.
+ *
+ * It calls handlers.onEvents(events) for new events, to which it adds the previous owner as
+ * `before`, and handlers.onChange() after any change.
  */
 export class Leases {
   clock = new ClusterClock();
@@ -67,13 +79,15 @@ export class Leases {
   isListed = false;
   /** Whether renewals are watched. If not, a lease counts as held until an event ends it. */
   hasRenewals = true;
-  /** Why the watch is interrupted: an error or null. undefined while it works. */
+  /** undefined while the watch works. Otherwise its error, or null if the node ended it. */
   interruption = undefined;
+  /** How far the watch has got in the cluster's log. */
   position = '';
+  /** The sessions, which are polled, because their renewals cause no events. */
   sessions;
   #rows = new Rows();
-  #next = null; // a listing that is to replace rows
-  #changed = null; // while pages are read: the keys that had an event
+  #newRows = null; // collects a new listing, which replaces #rows when it is complete
+  #keysWithEvents = null; // while pages are read: the keys that had an event
   #prefix;
   #key;
   #watch;
@@ -88,7 +102,7 @@ export class Leases {
     this.#watch = new Watch(
       { prefix, key, sync: true, renewals: true, held_only: !withFree },
       {
-        onMessage: (message, isCurrent) => this.#take(message, isCurrent),
+        onMessage: (message, isCurrent) => this.#applyMessage(message, isCurrent),
         onInterrupted: (error) => this.#interrupt(error),
       },
     );
@@ -108,18 +122,19 @@ export class Leases {
   }
 
   close() {
-    this.#changed = null;
+    this.#keysWithEvents = null;
     this.#watch.close();
   }
 
   /**
-   * Starts again without renewals, and reads the leases in pages. The listing of a watch would
-   * repeat every lease that is renewed meanwhile.
+   * Starts again without renewals. The listing of a watch would repeat every lease that is renewed
+   * meanwhile, so the leases are read in pages instead. That begins only once the watch is running,
+   * so that no change falls between the two.
    */
-  #watchMany() {
+  #switchToLargeMode() {
     this.close();
     this.hasRenewals = false;
-    this.#next = new Rows();
+    this.#newRows = new Rows();
     let hasBegun = false;
     this.#watch = new Watch(
       { prefix: this.#prefix },
@@ -127,11 +142,12 @@ export class Leases {
         onMessage: (message, isCurrent) => {
           if (!hasBegun) this.#readPages();
           hasBegun = true;
-          this.#take(message, isCurrent);
+          this.#applyMessage(message, isCurrent);
         },
         onInterrupted: (error) => {
           this.#interrupt(error);
-          if (error?.reason === 'COMPACTED') this.#watchMany();
+          // The node no longer has the events that were missed, so list the leases again.
+          if (error?.reason === 'COMPACTED') this.#switchToLargeMode();
         },
       },
     );
@@ -139,32 +155,35 @@ export class Leases {
 
   /** Lists the leases while the watch runs. An event takes precedence over a page, which may be older. */
   async #readPages() {
-    // Closing, finishing or starting another listing replaces #changed, which ends this loop.
-    const changed = new Set();
-    this.#changed = changed;
+    // The set also identifies this listing. Finishing it, starting another, or closing replaces
+    // #keysWithEvents, which ends the loop.
+    const ownKeys = new Set();
+    this.#keysWithEvents = ownKeys;
     const request = {
       prefix: this.#prefix,
       held_only: !this.withFree,
       page_size: 1000,
       page_token: '',
     };
-    while (changed === this.#changed) {
+    while (ownKeys === this.#keysWithEvents) {
+      // After an error, this waits for RETRY_MS and leaves page undefined, so the request is
+      // repeated.
       const page = await get('v1/leases', request).catch((error) => {
         this.#interrupt(error);
         return new Promise((resolve) => {
           setTimeout(resolve, RETRY_MS);
         });
       });
-      if (page === undefined || changed !== this.#changed) continue;
+      if (page === undefined || ownKeys !== this.#keysWithEvents) continue;
 
-      for (const lease of page.leases.filter(({ key }) => !changed.has(key))) {
-        this.#put(this.#next, lease, page.now_ms);
-        const row = this.#next.get(lease.key);
+      for (const lease of page.leases.filter(({ key }) => !ownKeys.has(key))) {
+        this.#put(this.#newRows, lease, page.now_ms);
+        const row = this.#newRows.get(lease.key);
         if (row !== undefined && lease.remaining_ms === 0) row.endedAt = LONG_AGO;
       }
 
       request.page_token = page.next_page_token;
-      if (request.page_token === '' || this.#next.size >= MAX_LEASES) {
+      if (request.page_token === '' || this.#newRows.size >= MAX_LEASES) {
         this.#finishListing();
         this.#handlers.onChange();
       }
@@ -176,14 +195,17 @@ export class Leases {
     this.#handlers.onChange();
   }
 
-  /** Applies a message of the watch. */
-  #take(message, isCurrent) {
+  /**
+   * Applies a message of the watch. isCurrent is false while the watch replays missed events, whose
+   * times must not set the clock.
+   */
+  #applyMessage(message, isCurrent) {
     // A reset begins a new listing. The old rows stay visible until that is complete.
-    if (message.reset && this.isListed) this.#next = new Rows();
-    const rows = this.#next ?? this.#rows;
+    if (message.reset && this.isListed) this.#newRows = new Rows();
+    const rows = this.#newRows ?? this.#rows;
     for (const record of message.records) this.#put(rows, record, message.now_ms);
     for (const event of message.events) {
-      this.#changed?.add(event.record.key);
+      this.#keysWithEvents?.add(event.record.key);
       event.before = rows.get(event.record.key)?.owner;
       if (event.event === 'retired') {
         rows.delete(event.record.key);
@@ -194,7 +216,8 @@ export class Leases {
 
     if (message.synced) {
       for (const row of rows.inOrder()) {
-        // no event follows for what ended meanwhile
+        // A lease that has expired by the end of the listing gets no event, so mark it here. One
+        // with a session lasts as long as the session, whatever its own deadline says.
         if (row.session === NO_SESSION && row.until <= message.now_ms) row.endedAt ??= LONG_AGO;
       }
       this.#finishListing();
@@ -206,20 +229,24 @@ export class Leases {
       this.interruption = undefined;
     }
     if (message.events.length > 0) this.#handlers.onEvents(message.events);
-    if (this.hasRenewals && rows.size > MAX_RENEWED) this.#watchMany();
+    if (this.hasRenewals && rows.size > LARGE_MODE_LEASES) this.#switchToLargeMode();
     this.#handlers.onChange();
   }
 
   #finishListing() {
-    this.#rows = this.#next ?? this.#rows;
-    this.#next = null;
-    this.#changed = null;
+    this.#rows = this.#newRows ?? this.#rows;
+    this.#newRows = null;
+    this.#keysWithEvents = null;
     this.isListed = true;
   }
 
-  /** Stores a record as of atMs on the cluster clock. event is undefined in a listing. */
+  /**
+   * Stores a lease, as the API sends it, in rows. event is the kind of event that has changed it,
+   * at the cluster time atMs, or undefined in a listing.
+   */
   #put(rows, record, atMs, event) {
     const old = rows.get(record.key);
+    // Epoch 0 means that the cluster has deleted the key's record.
     if (record.epoch === '0') {
       rows.delete(record.key);
       return;
@@ -266,7 +293,10 @@ export class Leases {
     return visible;
   }
 
-  /** The session that renews a lease, if it is known. Without renewals, row.session may be outdated. */
+  /**
+   * The session that renews a lease, or undefined if it is not known. A lease joins its session by
+   * a renewal, so row.session cannot be trusted in large mode.
+   */
   sessionOf(row) {
     const isAttached = row.session !== NO_SESSION && row.endedAt === undefined;
     return isAttached && this.hasRenewals ? this.sessions.get(row.session) : undefined;
@@ -278,7 +308,9 @@ export class Leases {
     if (!this.hasRenewals && !row.evicted) return null; // it may have been renewed
     if (this.clock.age === Infinity) return null; // the clock arrives with the end of the listing
 
-    // A missing session has expired, unless it is newer than the latest poll.
+    // The latest poll may lack the row's session for two reasons. If the poll is older than the
+    // row, the session may be new, and the time left is unknown. Otherwise, the session has
+    // expired.
     const session = this.sessionOf(row);
     const isSessionMissing = row.session !== NO_SESSION && session === undefined;
     if (isSessionMissing && this.sessions.polledAt < row.seenAt) return null;

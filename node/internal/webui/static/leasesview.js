@@ -1,31 +1,58 @@
-// The leases view: by key, prefix or owner.
+// The leases view: a table with a row for each key, or for each prefix or owner. This file also has
+// the table cells and input fields that the other views share.
+//
+// The data is a Leases object (leases.js). Besides key, owner, epoch and attributes, its rows have:
+//
+//   until      When the lease expires, on the cluster clock, unless its session extends it.
+//   ttl        The TTL in ms, or 0 if the page has seen neither its grant nor a renewal.
+//   isRenewed  Whether its latest event was a renewal.
+//   endedAt    undefined while the lease is held.
+//
+// leases.left(row) is the time left in ms, or null if it is unknown. A "cell" is the part of a
+// table column that draws: make(cell) prepares the element once, and fill(cell, row) shows a row in
+// it.
 import { h, setText } from './dom.js';
 import { count, counted, duration } from './format.js';
 import { MAX_LEASES } from './leases.js';
 import { adjust, go, route } from './route.js';
-import { SOON } from './sessions.js';
+import { OVERDUE_SHARE } from './sessions.js';
 import { Table } from './table.js';
 
-/** With this much time left, a lease not seen to renew is expiring, regardless of its TTL. */
+/**
+ * If the page has not seen a lease being renewed, it counts as expiring with this much time left.
+ */
 const SOON_MS = 3000;
 
-/** Whether a lease is running out, because it was evicted or its renewal is overdue. */
+/** How long a new lease is highlighted. */
+const NEW_MS = 2000;
+
+/** The session ID of a lease that has none. */
+const NO_SESSION = '0';
+
+/**
+ * Whether a lease is running out, because it was evicted or its renewal is overdue. Holders renew
+ * after a third of the TTL, so a renewal is overdue when less than half (OVERDUE_SHARE) is left.
+ */
 function isExpiring(leases, row) {
   const session = leases.sessionOf(row);
-  // As of the poll, because the session may have been renewed since.
+  // Sessions are polled, and this one may have been renewed since. So judge it by the time that it
+  // had left at the poll (atMs), and not now.
   if (session !== undefined) {
-    return Math.max(row.until, session.until) - session.atMs < session.ttl * SOON;
+    return Math.max(row.until, session.until) - session.atMs < session.ttl * OVERDUE_SHARE;
   }
   const left = leases.left(row);
   if (row.endedAt !== undefined || left === null) return false;
-  const threshold = Math.max(row.ttl * SOON, row.isRenewed ? 0 : SOON_MS);
+  const threshold = Math.max(row.ttl * OVERDUE_SHARE, row.isRenewed ? 0 : SOON_MS);
   return row.evicted || left < threshold;
 }
 
 /** The most characters at the end of a name that stay visible. */
 const TAIL = 14;
 
-/** A cell that shortens a long name in the middle, since keys and owners usually differ at the end. */
+/**
+ * A cell for the name that read(row) returns. Keys and owners usually differ at the end, so a long
+ * name is shortened in the middle: it is split into two spans, and CSS truncates only the first.
+ */
 export const nameCell = (read) => ({
   make(cell) {
     cell.classList.add('name');
@@ -60,10 +87,11 @@ const leftCell = (leases) => ({
     const left = leases().left(row);
     const session = leases().sessionOf(row);
     const ttl = session?.ttl ?? row.ttl;
-    const hasRenewals = row.session === '0' ? row.isRenewed : session !== undefined;
+    const hasRenewals = row.session === NO_SESSION ? row.isRenewed : session !== undefined;
     const renewing = hasRenewals && row.endedAt === undefined && !isExpiring(leases(), row);
 
-    // A listing has no TTL, so the bar then starts from the time left when it was first drawn.
+    // row.longest is the time that a full bar stands for. That is the TTL or, if the TTL is
+    // unknown, the time that was left when the row was first drawn.
     row.longest = Math.max(row.longest ?? 1, ttl, left);
     cell.firstChild.hidden = left === null;
     setBar(cell.firstChild, renewing ? 1 : Math.max(left, 0) / row.longest);
@@ -87,7 +115,7 @@ const attributesText = (attributes) =>
     .join('  ');
 
 /**
- * The groupings, by the route's "by" parameter. of(row, prefix) returns the group of a lease, and
+ * The groupings, by the route's "by" parameter. groupOf(row, prefix) returns the group of a lease, and
  * open(group) the route that lists a group. One column counts the distinct values of otherOf(row).
  */
 const groupings = {
@@ -95,14 +123,16 @@ const groupings = {
     title: 'Prefix',
     otherTitle: 'Owners',
     otherOf: (row) => row.owner,
-    of: (row, prefix) => row.key.slice(0, row.key.indexOf('/', prefix.length) + 1) || '(no slash)',
+    // The key up to the next slash after the current prefix: "a/b/c" under "a/" gives "a/b/".
+    groupOf: (row, prefix) =>
+      row.key.slice(0, row.key.indexOf('/', prefix.length) + 1) || '(no slash)',
     open: (group) => (group.id === '(no slash)' ? { by: '' } : { by: '', prefix: group.id }),
   },
   owners: {
     title: 'Owner',
     otherTitle: 'Prefixes',
     otherOf: (row) => row.key.slice(0, row.key.indexOf('/') + 1),
-    of: (row) => row.owner,
+    groupOf: (row) => row.owner,
     open: (group) => ({ by: '', find: `owner:${group.id}` }),
   },
 };
@@ -111,7 +141,7 @@ const groupings = {
 function grouped(rows, grouping, leases, prefix) {
   const groups = new Map();
   for (const row of rows) {
-    const id = grouping.of(row, prefix);
+    const id = grouping.groupOf(row, prefix);
     let group = groups.get(id);
     if (group === undefined) {
       group = { id, leases: 0, soon: 0, others: new Set() };
@@ -134,6 +164,8 @@ export function found(rows, find) {
   }
   const wanted = find.toLowerCase();
   return rows.filter((row) => {
+    // The text is cached in the row. `from` is the previous owner, in the rows of the activity
+    // view.
     row.text ??=
       `${row.key}\n${row.owner}\n${row.from ?? ''}\n${attributesText(row.attributes ?? {})}`.toLowerCase();
     return row.text.includes(wanted);
@@ -168,7 +200,10 @@ export function prefixField() {
   });
 }
 
-/** A segmented control made of radio buttons. */
+/**
+ * A row of radio buttons. Each option is [value, text, tooltip]. Returns the element, and
+ * set(value), which selects an option.
+ */
 export function choice(label, name, options, onChange) {
   const inputs = options.map(([value, text, title]) =>
     h(
@@ -185,16 +220,21 @@ export function choice(label, name, options, onChange) {
   return { element, set };
 }
 
-/** The view. leases() returns the current Leases. */
+/**
+ * The view. leases() returns the current Leases. The user's choices are parameters of the route:
+ * prefix and find filter the rows, `by` groups them, and `show` selects held, expiring or all keys.
+ */
 export class LeasesView {
   element;
   #leases;
   #table = null;
   #by = null;
-  #holder = h('div', { class: 'holder' });
+  #tableContainer = h('div', { class: 'holder' });
   #status = h('p', { class: 'count' });
   #empty = h('div', { class: 'empty', hidden: true });
-  #find = findField('Find a key, owner or attribute', { keydown: (event) => this.#press(event) });
+  #find = findField('Find a key, owner or attribute', {
+    keydown: (event) => this.#handleSearchKey(event),
+  });
   #prefix = prefixField();
   #bySwitch = choice(
     'Group by',
@@ -231,7 +271,7 @@ export class LeasesView {
         this.#showSwitch.element,
         this.#status,
       ),
-      this.#holder,
+      this.#tableContainer,
     );
   }
 
@@ -252,7 +292,7 @@ export class LeasesView {
   /** Renders the leases for the current route. */
   update() {
     const { prefix, find, by, show, key } = route();
-    if (this.#by !== by) this.#build(by);
+    if (this.#by !== by) this.#buildTable(by);
     if (this.#find.value !== find) this.#find.value = find;
     if (document.activeElement !== this.#prefix) this.#prefix.value = prefix;
     this.#bySwitch.set(by);
@@ -271,11 +311,11 @@ export class LeasesView {
     this.#table.show(rows, key);
   }
 
-  #build(by) {
+  #buildTable(by) {
     this.#by = by;
     this.#table?.close();
     this.#table = by in groupings ? this.#groupTable(groupings[by]) : this.#keyTable();
-    this.#holder.replaceChildren(this.#table.element, this.#empty);
+    this.#tableContainer.replaceChildren(this.#table.element, this.#empty);
   }
 
   #keyTable() {
@@ -285,7 +325,7 @@ export class LeasesView {
       open: (row) => go({ key: row.key }),
       mark: (row) => {
         if (row.endedAt !== undefined) return 'free';
-        const isNew = performance.now() - row.grantedAt < 2000;
+        const isNew = performance.now() - row.grantedAt < NEW_MS;
         return `${isExpiring(this.#leases(), row) ? 'soon' : ''}${isNew ? ' new' : ''}`;
       },
       columns: [
@@ -366,7 +406,7 @@ export class LeasesView {
     }
   }
 
-  #press(event) {
+  #handleSearchKey(event) {
     if (event.key === 'ArrowDown') {
       this.#table.element.focus();
     } else if (event.key === 'Enter') {

@@ -51,7 +51,7 @@ function countTenantsByOwner(leases) {
   return counts;
 }
 
-/** Returns null for a lease that is not a membership, such as the quarantine of a tenant. */
+/** Returns the parsed report, or null: not every lease under replicas/ is a membership. */
 function reportOf(member) {
   try {
     return JSON.parse(member.attributes.report);
@@ -60,6 +60,7 @@ function reportOf(member) {
   }
 }
 
+/** Describes a replica. member.endedAt is when its lease ended, or undefined while it is held. */
 function stateOf(member, report) {
   const hasLeft = member.endedAt !== undefined && performance.now() - member.endedAt > REPUBLISH_MS;
   if (hasLeft) return 'gone';

@@ -8,9 +8,11 @@ import { memberPrefix, replicasOf } from './services.js';
 import { Table } from './table.js';
 
 /**
- * The view. leases() returns the current Leases, in which it counts the tenants. The membership
- * leases need a watch of their own, because they are outside the prefix that the user has entered.
- * It calls onChange() when they change.
+ * The view. leases() returns the page's live copy of the leases, in which it counts the tenants.
+ *
+ * Each replica announces itself with a "membership" lease under replicas/SERVICE/. Those keys are
+ * outside the prefix that the user has entered, so the view keeps a second copy for them, #members,
+ * and calls onChange() when that changes.
  */
 export class ServicesView {
   element;
@@ -94,7 +96,10 @@ export class ServicesView {
   }
 }
 
-/** The leases view leaves "owner:NAME" in the search field, which then finds that replica. */
+/**
+ * Whether a replica matches the search text. Selecting a replica sets the search to "owner:NAME",
+ * which remains when the user comes back to this view, so that form has to match too.
+ */
 function matches({ service, owner, address }, find) {
   return `${service}\nowner:${owner}\n${address}`.toLowerCase().includes(find.toLowerCase());
 }

@@ -1,17 +1,23 @@
-// The local copy of the sessions. Their renewals cannot be watched.
+// The browser's copy of the sessions. Renewing a session causes no event, so they have to be
+// polled.
 import { get } from './api.js';
 
-/** The polling interval for each page of sessions, and the delay after a denial, which nodes log. */
+/**
+ * The time between polls, for each page of sessions: with three pages, a poll is due every 3 s.
+ */
 const READ_MS = 1000;
+/** The delay after a denial. It is long because the node logs each one. */
 const DENIED_MS = 60_000;
 
-/** With this fraction of the TTL left, a renewal is overdue: holders renew after a third. */
-export const SOON = 1 / 2;
+/** Holders renew after a third of the TTL. With only this share left, a renewal is overdue. */
+export const OVERDUE_SHARE = 1 / 2;
 
 /**
- * Polls all sessions, or that of one key, for as long as it is read. A session is {id, owner,
- * identity, leases, ttl, until, atMs}, as of atMs on the cluster clock. That of a key has only id,
- * until and atMs, and needs no permission for other keys.
+ * Has all sessions or, given a key, only the session of that key's lease. There is no timer: get()
+ * and all() start a poll when one is due, so polling stops when nothing displays the sessions.
+ *
+ * A session is {id, owner, identity, leases, ttl, until, atMs}. until is its expiry, and atMs the
+ * time of the poll, both on the cluster clock.
  */
 export class Sessions {
   /** Why the latest poll failed, or null. */
@@ -20,7 +26,7 @@ export class Sessions {
   polledAt = -Infinity;
   #byId = new Map();
   #key;
-  #due = 0; // when to poll next; Infinity during a poll
+  #nextPollAt = 0; // when to poll next; Infinity during a poll
 
   constructor(key = '') {
     this.#key = key;
@@ -36,28 +42,29 @@ export class Sessions {
 
   /** Returns the known sessions, and starts a poll in the background if one is due. */
   #read() {
-    if (performance.now() >= this.#due) this.#poll();
+    if (performance.now() >= this.#nextPollAt) this.#poll();
     return this.#byId;
   }
 
   async #poll() {
-    this.#due = Infinity;
+    this.#nextPollAt = Infinity;
     const began = performance.now();
     try {
       const pages = await (this.#key === '' ? readAll() : readOfKey(this.#key));
       this.#byId = new Map(pages.flat().map((session) => [session.id, session]));
       this.error = null;
       this.polledAt = began;
-      this.#due = performance.now() + pages.length * READ_MS;
+      this.#nextPollAt = performance.now() + pages.length * READ_MS;
     } catch (error) {
       this.#byId = new Map();
       this.error = error;
       this.polledAt = -Infinity;
-      this.#due = performance.now() + (error.isFinal ? DENIED_MS : READ_MS);
+      this.#nextPollAt = performance.now() + (error.isFinal ? DENIED_MS : READ_MS);
     }
   }
 }
 
+/** Returns all sessions, as an array of pages. The cursor '0' marks both the start and the end. */
 async function readAll() {
   const pages = [];
   let after = '0';
@@ -79,6 +86,10 @@ async function readAll() {
   return pages;
 }
 
+/**
+ * Returns one page with the session of a key, which has only id, until and atMs. It reads the
+ * lease, because listing sessions needs the permission to read all keys.
+ */
 async function readOfKey(key) {
   const lease = await get('v1/lease', { key });
   return [[{ id: lease.session, until: lease.lease_until_ms, atMs: lease.now_ms }]];

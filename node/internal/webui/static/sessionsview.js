@@ -3,12 +3,14 @@ import { h, setText } from './dom.js';
 import { count, counted, duration } from './format.js';
 import { findField, nameCell, textCell } from './leasesview.js';
 import { go, route } from './route.js';
-import { SOON } from './sessions.js';
+import { OVERDUE_SHARE } from './sessions.js';
 import { Table } from './table.js';
 
+/** The time in ms that a session had left when it was polled. */
 const left = (session) => session.until - session.atMs;
 
-const isExpiring = (session) => left(session) < session.ttl * SOON;
+/** Whether so little of the TTL is left that the holder should have renewed already. */
+const isExpiring = (session) => left(session) < session.ttl * OVERDUE_SHARE;
 
 function leftText(session) {
   return isExpiring(session) ? duration(left(session)) : `renewing, TTL ${duration(session.ttl)}`;
@@ -58,6 +60,7 @@ export class SessionsView {
     this.#table.close();
   }
 
+  /** Reading the sessions is what makes them poll, so every tick is a full update. */
   tick() {
     this.update();
   }
@@ -68,7 +71,7 @@ export class SessionsView {
     const sessions = this.#sessions();
     const rows = sessions.all().filter((row) => matches(row, find));
 
-    const isLoaded = sessions.polledAt > -Infinity;
+    const isLoaded = sessions.polledAt > -Infinity; // a poll has succeeded
     if (sessions.error !== null) {
       setText(this.#count, `Cannot list sessions: ${sessions.error.message}`);
     } else {

@@ -1,8 +1,15 @@
-// A virtualized table, which renders only the visible rows.
+// A table that stays fast with 100,000 rows, because only the visible ones have elements.
+//
+// A "row" is an item of data, and a "line" is an element that shows one. All rows have the same
+// height. The body is as tall as all rows together, so that the scroll bar is right, and a small
+// pool of lines is moved to wherever the user has scrolled, and filled with the rows there.
 import { h } from './dom.js';
 
 /** Rows drawn above and below what is seen, so that scrolling does not show gaps. */
 const MARGIN = 6;
+
+/** The height of a row in pixels, if the style sheet does not set --row. */
+const DEFAULT_ROW_HEIGHT = 32;
 
 let tableCount = 0;
 
@@ -28,11 +35,11 @@ export class Table {
   #rows = [];
   #activeId = null; // the row with the keyboard cursor
   #selectedId = null; // the row whose details are open
-  #wantedId = null; // selected, and to be scrolled to once it is there
-  #height = 0; // of a row, in pixels; 0 until it is measured
+  #scrollToId = null; // a newly selected row, until it has loaded and been scrolled to
+  #rowHeight = 0; // of a row, in pixels; 0 until it is measured
   #frame = 0;
   #resizes = new ResizeObserver(() => {
-    this.#height = 0;
+    this.#rowHeight = 0;
     this.draw();
   });
 
@@ -53,7 +60,7 @@ export class Table {
         tabindex: 0,
         'aria-label': label,
         scroll: () => this.draw(),
-        keydown: (event) => this.#press(event),
+        keydown: (event) => this.#handleKey(event),
         focus: () => this.draw(),
         blur: () => this.draw(),
       },
@@ -71,7 +78,7 @@ export class Table {
   /** Shows rows. selectedId is that of the row that is open, or null. */
   show(rows, selectedId) {
     this.#rows = rows;
-    if (selectedId !== this.#selectedId) this.#wantedId = selectedId;
+    if (selectedId !== this.#selectedId) this.#scrollToId = selectedId;
     this.#selectedId = selectedId;
     this.draw();
   }
@@ -79,50 +86,54 @@ export class Table {
   /** Renders the visible rows in the next frame. */
   draw() {
     cancelAnimationFrame(this.#frame);
-    this.#frame = requestAnimationFrame(() => this.#draw());
+    this.#frame = requestAnimationFrame(() => this.#drawNow());
   }
 
-  #draw() {
-    this.#height ||= parseFloat(getComputedStyle(this.element).getPropertyValue('--row')) || 32;
-    const height = this.#height;
+  #drawNow() {
+    this.#rowHeight ||=
+      parseFloat(getComputedStyle(this.element).getPropertyValue('--row')) || DEFAULT_ROW_HEIGHT;
+    const height = this.#rowHeight;
     this.element.setAttribute('aria-rowcount', this.#rows.length + 1);
     this.#body.hidden = this.#rows.length === 0;
     this.#body.style.height = `${this.#rows.length * height}px`;
-    if (this.#wantedId) this.#reveal();
+    if (this.#scrollToId) this.#reveal();
 
+    // Line i shows row first + i, up to but excluding row `end`. Missing lines are added, and spare
+    // ones are hidden.
     const first = Math.max(Math.floor(this.element.scrollTop / height) - MARGIN, 0);
-    const last = Math.min(
+    const end = Math.min(
       Math.ceil((this.element.scrollTop + this.element.clientHeight) / height) + MARGIN,
       this.#rows.length,
     );
-    let active = null;
-    for (let i = 0; i < Math.max(last - first, this.#pool.length); i++) {
+    let activeLineId = null;
+    for (let i = 0; i < Math.max(end - first, this.#pool.length); i++) {
       if (i === this.#pool.length) this.#addLine();
       const line = this.#pool[i];
-      line.element.hidden = first + i >= last;
+      line.element.hidden = first + i >= end;
       if (line.element.hidden) continue;
       this.#fill(line, first + i);
-      if (line.row.id === this.#activeId) active = line.element.id;
+      if (line.row.id === this.#activeId) activeLineId = line.element.id;
     }
 
-    if (active === null) {
+    if (activeLineId === null) {
       this.element.removeAttribute('aria-activedescendant');
     } else {
-      this.element.setAttribute('aria-activedescendant', active);
+      this.element.setAttribute('aria-activedescendant', activeLineId);
     }
   }
 
   /** Scrolls the selected row to the middle, unless it is already in view. */
   #reveal() {
-    const index = this.#rows.findIndex((row) => row.id === this.#wantedId);
+    const index = this.#rows.findIndex((row) => row.id === this.#scrollToId);
     if (index < 0) return;
-    this.#wantedId = null;
+    this.#scrollToId = null;
     const { scrollTop, clientHeight } = this.element;
-    const top = index * this.#height;
-    const isOutOfView = top < scrollTop || top > scrollTop + clientHeight - 3 * this.#height;
+    const top = index * this.#rowHeight;
+    // The three rows allow for the header, the row itself, and some space below it.
+    const isOutOfView = top < scrollTop || top > scrollTop + clientHeight - 3 * this.#rowHeight;
     if (isOutOfView) {
-      const rowsAbove = Math.floor(clientHeight / this.#height / 2);
-      this.element.scrollTop = top - rowsAbove * this.#height;
+      const rowsAbove = Math.floor(clientHeight / this.#rowHeight / 2);
+      this.element.scrollTop = top - rowsAbove * this.#rowHeight;
     }
   }
 
@@ -150,7 +161,7 @@ export class Table {
     const row = this.#rows[index];
     line.row = row;
     const { element } = line;
-    element.style.transform = `translateY(${index * this.#height}px)`;
+    element.style.transform = `translateY(${index * this.#rowHeight}px)`;
     const isActive = row.id === this.#activeId && document.activeElement === this.element;
     const names = `row ${this.#mark(row)}${isActive ? ' active' : ''}`;
     if (element.className !== names) element.className = names;
@@ -165,11 +176,12 @@ export class Table {
     this.#open(row);
   }
 
-  #press(event) {
+  #handleKey(event) {
     const hasModifier = event.ctrlKey || event.metaKey || event.altKey;
     if (hasModifier || this.#rows.length === 0) return;
 
-    const page = Math.max(Math.floor(this.element.clientHeight / this.#height) - 2, 1);
+    // A page is the rows that fit, less one for the header and one of overlap.
+    const page = Math.max(Math.floor(this.element.clientHeight / this.#rowHeight) - 2, 1);
     const steps = {
       ArrowDown: 1,
       j: 1,
@@ -195,12 +207,13 @@ export class Table {
   /** Activates a row and scrolls it into view. */
   #move(index) {
     this.#activeId = this.#rows[index].id;
-    const top = index * this.#height;
-    const visibleHeight = this.element.clientHeight - this.#body.offsetTop - this.#height;
+    const top = index * this.#rowHeight;
+    // How far below scrollTop a row can begin, and still be fully visible under the header.
+    const lowestOffset = this.element.clientHeight - this.#body.offsetTop - this.#rowHeight;
     if (top < this.element.scrollTop) {
       this.element.scrollTop = top;
-    } else if (top > this.element.scrollTop + visibleHeight) {
-      this.element.scrollTop = top - visibleHeight;
+    } else if (top > this.element.scrollTop + lowestOffset) {
+      this.element.scrollTop = top - lowestOffset;
     }
     this.draw();
   }

@@ -1,4 +1,9 @@
-// A watch: server-sent events, read with fetch, because an EventSource cannot send a token.
+// A watch is the stream in which a node reports changes of leases. It consists of server-sent
+// events, which are read with fetch, because an EventSource cannot send an authentication token.
+//
+// Each message has lease events, the cluster time (now_ms), and a "position" in the cluster's log.
+// After a disconnect, the watch resumes from its last position, and the node replays what was
+// missed.
 import { get, identity, query, Rejection, rejectionOf } from './api.js';
 
 /** The silence after which a connection counts as dead. A message is due every 5 seconds. */
@@ -8,8 +13,11 @@ const SILENCE_MS = 10_000;
 const MIN_BACKOFF_MS = 250;
 const MAX_BACKOFF_MS = 2000;
 
-/** The longest interval between clock entries in the log while leases are held. */
-const TICK_MS = 2000;
+/**
+ * How far the time in an up-to-date message can be behind the leader's clock. That time comes from
+ * the log, to which the leader writes its clock at least this often while leases are held.
+ */
+const CLOCK_LAG_MS = 2000;
 
 /**
  * How long a hidden tab continues to watch. A browser allows 6 connections per host and each watch
@@ -57,9 +65,9 @@ export class Watch {
   #position = '';
   #connection = new AbortController();
   #isClosed = false;
-  #wake = () => {};
+  #wake = () => {}; // ends the current #sleep
   #hideTimer = 0;
-  #followVisibility = () => {
+  #onVisibilityChange = () => {
     clearTimeout(this.#hideTimer);
     if (document.hidden) {
       this.#hideTimer = setTimeout(() => this.#connection.abort('hidden'), HIDDEN_MS);
@@ -71,7 +79,7 @@ export class Watch {
     this.#parameters = parameters;
     this.#handlers = handlers;
     this.#position = position;
-    document.addEventListener('visibilitychange', this.#followVisibility);
+    document.addEventListener('visibilitychange', this.#onVisibilityChange);
     this.#run();
   }
 
@@ -85,10 +93,19 @@ export class Watch {
   close() {
     this.#isClosed = true;
     clearTimeout(this.#hideTimer);
-    document.removeEventListener('visibilitychange', this.#followVisibility);
-    this.restart();
+    document.removeEventListener('visibilitychange', this.#onVisibilityChange);
+    this.restart(); // wakes #run, which then ends
   }
 
+  /**
+   * Connects again and again, until the watch is closed. What follows a connection depends on the
+   * reason with which it was aborted, or else on its error:
+   *
+   *   'restarted'        Reconnect at once.
+   *   'hidden'           Wait for restart(), which is called when the tab is visible again.
+   *   a final Rejection  Report it, and wait for restart(), since a retry would fail too.
+   *   anything else      Report it, and reconnect after a backoff.
+   */
   async #run() {
     let attempts = 0;
     while (!this.#isClosed) {
@@ -96,7 +113,7 @@ export class Watch {
       const { signal } = this.#connection;
       let error = null;
       try {
-        await this.#follow(signal, () => {
+        await this.#readConnection(signal, () => {
           attempts = 0;
         });
       } catch (e) {
@@ -126,13 +143,13 @@ export class Watch {
   }
 
   /** Follows one connection to its end, and calls onProgress after each message. */
-  async #follow(signal, onProgress) {
-    let silence;
+  async #readConnection(signal, onProgress) {
+    let silenceTimer;
     let heardAt;
     const resetSilence = () => {
       heardAt = Date.now();
-      clearTimeout(silence);
-      silence = setTimeout(
+      clearTimeout(silenceTimer);
+      silenceTimer = setTimeout(
         () => this.#connection.abort(new Silence('The node is not responding.')),
         SILENCE_MS,
       );
@@ -140,14 +157,15 @@ export class Watch {
     resetSilence();
     try {
       // A resumed watch replays old events first. It has caught up when it reaches this time.
-      const present = this.#position === '' ? 0 : (await this.#clusterClock()) - TICK_MS;
+      const caughtUpAtMs = this.#position === '' ? 0 : (await this.#clusterClock()) - CLOCK_LAG_MS;
       let isCurrent = false;
       const url = query('v1/watch', { ...this.#parameters, after: this.#position });
       const response = await fetch(url, { headers: identity(), cache: 'no-store', signal });
       if (!response.ok) throw await rejectionOf(response);
 
       for await (const event of eventsOf(response.body)) {
-        // Timers stop during system sleep, after which buffered messages are stale.
+        // The silence timer does not run while the computer sleeps. A message that was buffered
+        // before the sleep would then pass for a fresh one, so check the wall clock too.
         if (Date.now() - heardAt > SILENCE_MS) this.restart();
         if (signal.aborted) return;
         resetSilence();
@@ -155,18 +173,23 @@ export class Watch {
         const message = JSON.parse(event.data);
         if (event.type === 'failure') throw new Rejection(503, message.error);
         if (event.id !== undefined) this.#position = event.id;
+        // A message without a position is one part of a longer update, and proves nothing. One
+        // without events means that there is nothing left to replay.
         if (!isCurrent && message.position !== '') {
-          isCurrent = message.now_ms >= present || message.events.length === 0;
+          isCurrent = message.now_ms >= caughtUpAtMs || message.events.length === 0;
         }
         this.#handlers.onMessage(message, isCurrent);
         onProgress();
       }
     } finally {
-      clearTimeout(silence);
+      clearTimeout(silenceTimer);
     }
   }
 
-  /** The cluster clock, read from the leader. */
+  /**
+   * Returns the leader's cluster clock. Every read reports it, so this makes a small one, of keys
+   * that the user has permission to watch.
+   */
   async #clusterClock() {
     const { key = '', prefix = '' } = this.#parameters;
     const result =
