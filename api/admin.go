@@ -8,7 +8,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Evict implements leasepb.LeaseServiceServer.
+// Evict implements leasepb.LeaseServiceServer. An operator calls it to revoke a lease. [route] runs the
+// function local if this node is the leader, and otherwise forwards the request with remote.
 func (s *leaseServer) Evict(ctx context.Context, req *leasepb.EvictRequest) (*leasepb.Result, error) {
 	m, err := wire.EvictFromProto(req)
 	if err != nil {
@@ -25,7 +26,8 @@ func (s *leaseServer) Evict(ctx context.Context, req *leasepb.EvictRequest) (*le
 	})
 }
 
-// Retire implements leasepb.LeaseServiceServer.
+// Retire implements leasepb.LeaseServiceServer. It deletes the records of unused keys. Each key gets its own
+// result, so an invalid key does not fail the others.
 func (s *leaseServer) Retire(ctx context.Context, req *leasepb.RetireRequest) (*leasepb.BatchResponse, error) {
 	if err := checkBatch("keys", len(req.GetKeys()), lease.MaxBatchRetire); err != nil {
 		return nil, err

@@ -33,41 +33,53 @@ const (
 
 var errAnonymousBacklog = errors.New("too many unfinished requests on an unauthenticated connection")
 
-// anonymousConn limits what a connection can cost the node until one of its requests is
-// authenticated. It limits the rate of reads and writes, and stops reading while the backlog is too
-// large. The backlog is the requests that have no complete response yet. It delays instead of
-// rejecting, because the credentials of the first request may still be under verification.
+// anonymousConn limits what a client's connection can cost the node while it is anonymous, that is, until one
+// of its requests has been authenticated. [Config.authenticate] then calls admit, after which reads and writes
+// pass straight through. Until then, there are two limits:
 //
-// It sits between TLS and the gRPC or HTTP server, because those servers also spend memory and time
-// on input that reaches no handler. To know the backlog there, it follows the HTTP/2 frames in both
-// directions.
+//   - Reads and writes wait for a rate limiter.
+//   - Reads wait while the backlog is too large. The backlog is the requests that have no complete response
+//     yet.
+//
+// Both limits delay instead of rejecting, because a valid client may send many requests while the node is still
+// verifying the credentials of the first.
+//
+// An anonymousConn sits between TLS and the gRPC or HTTP server, because those servers also spend memory and
+// time on input that reaches no handler. At that layer it sees only bytes. So it follows the HTTP/2 frames in
+// both directions: a request joins the backlog with its HEADERS frame, and leaves with the frame that ends or
+// resets its stream.
 type anonymousConn struct {
 	net.Conn
-	shared   *connlimit.Conn // the limits of its address and port
-	admitted atomic.Bool
-	pace     *rate.Limiter
-	limited  context.Context    // ends on admit or Close
-	lift     context.CancelFunc // ends limited
-	written  chan struct{}      // signals the end of a write
+	shared     *connlimit.Conn    // charges the CPU budget that all connections of the address share
+	admitted   atomic.Bool        // a request has been authenticated
+	pace       *rate.Limiter      // limits the reads and writes of this connection
+	limited    context.Context    // ends on admit or Close
+	liftLimits context.CancelFunc // ends limited
+	written    chan struct{}      // signals the end of a write
 
-	mu      sync.Mutex
+	mu sync.Mutex
+	// writing is set during a Write, and pauses HTTP/2 reads. Otherwise a client that reads nothing could keep
+	// sending frames whose responses pile up in the server.
 	writing bool
-	preface string // the part of the HTTP/2 preface that has not been read
-	serial  bool   // it is not HTTP/2, so it has one request at a time
+	// unreadPreface is what remains to be read of the fixed string with which every HTTP/2 client begins.
+	unreadPreface string
+	// isHTTP1 is set if the client began with anything else. HTTP/1 has one request at a time, so it has no
+	// backlog.
+	isHTTP1 bool
 	in, out frameScanner
-	streams map[uint32]int // the request bytes of each open stream
+	backlog map[uint32]int // the bytes received for each unfinished request, by stream ID
 }
 
 func newAnonymousConn(conn net.Conn, shared *connlimit.Conn) *anonymousConn {
 	c := &anonymousConn{
-		Conn:    conn,
-		shared:  shared,
-		pace:    rate.NewLimiter(anonymousRate, anonymousBurst),
-		written: make(chan struct{}, 1),
-		preface: http2.ClientPreface,
-		streams: map[uint32]int{},
+		Conn:          conn,
+		shared:        shared,
+		pace:          rate.NewLimiter(anonymousRate, anonymousBurst),
+		written:       make(chan struct{}, 1),
+		unreadPreface: http2.ClientPreface,
+		backlog:       map[uint32]int{},
 	}
-	c.limited, c.lift = context.WithCancel(context.Background())
+	c.limited, c.liftLimits = context.WithCancel(context.Background())
 	return c
 }
 
@@ -75,14 +87,14 @@ func newAnonymousConn(conn net.Conn, shared *connlimit.Conn) *anonymousConn {
 func (c *anonymousConn) admit() {
 	if c != nil && !c.admitted.Load() {
 		c.admitted.Store(true)
-		c.lift()
+		c.liftLimits()
 		c.shared.Trust()
 	}
 }
 
 // Close implements [net.Conn].
 func (c *anonymousConn) Close() error {
-	defer c.lift()
+	defer c.liftLimits()
 	return c.Conn.Close()
 }
 
@@ -126,17 +138,17 @@ func (c *anonymousConn) readable(size int) (int, bool) {
 	defer c.mu.Unlock()
 
 	switch {
-	case c.serial:
+	case c.isHTTP1:
 		return size, true
-	case c.preface != "":
-		return min(size, len(c.preface)), true
+	case c.unreadPreface != "":
+		return min(size, len(c.unreadPreface)), true
 	}
 
-	backlog := 0
-	for _, n := range c.streams {
-		backlog += n
+	backlogBytes := 0
+	for _, n := range c.backlog {
+		backlogBytes += n
 	}
-	withinLimits := len(c.streams) <= maxAnonymousStreams && backlog <= maxAnonymousBytes
+	withinLimits := len(c.backlog) <= maxAnonymousStreams && backlogBytes <= maxAnonymousBytes
 	return min(size, c.in.next()), withinLimits && !c.writing
 }
 
@@ -146,23 +158,23 @@ func (c *anonymousConn) noteRead(b []byte) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
-	if c.serial {
+	if c.isHTTP1 {
 		return
 	}
-	if c.preface != "" {
-		expected := c.preface[:len(b)]
-		c.serial = string(b) != expected
-		c.preface = c.preface[len(b):]
+	if c.unreadPreface != "" {
+		expected := c.unreadPreface[:len(b)]
+		c.isHTTP1 = string(b) != expected
+		c.unreadPreface = c.unreadPreface[len(b):]
 		return
 	}
 
 	c.in.scan(b, func(f http2.FrameHeader) {
-		_, open := c.streams[f.StreamID]
+		_, open := c.backlog[f.StreamID]
 		switch {
 		case f.Type == http2.FrameRSTStream:
-			delete(c.streams, f.StreamID)
+			delete(c.backlog, f.StreamID)
 		case open || f.Type == http2.FrameHeaders:
-			c.streams[f.StreamID] += int(f.Length)
+			c.backlog[f.StreamID] += int(f.Length)
 		}
 	})
 }
@@ -188,13 +200,14 @@ func (c *anonymousConn) noteWritten(b []byte) {
 	defer c.mu.Unlock()
 
 	c.writing = false
-	if c.serial {
+	if c.isHTTP1 {
 		return
 	}
 
 	c.out.scan(b, func(f http2.FrameHeader) {
-		if f.Type == http2.FrameRSTStream || f.Flags.Has(http2.FlagDataEndStream) { // HEADERS has the same flag
-			delete(c.streams, f.StreamID)
+		endsResponse := f.Flags.Has(http2.FlagDataEndStream) // DATA and HEADERS frames use the same bit
+		if f.Type == http2.FrameRSTStream || endsResponse {
+			delete(c.backlog, f.StreamID)
 		}
 	})
 
@@ -214,8 +227,8 @@ func (c *anonymousConn) charge(size int) error {
 // frameScanner finds the frame headers in one direction of an HTTP/2 connection.
 type frameScanner struct {
 	header  [frameHeaderBytes]byte
-	filled  int // bytes of header
-	payload int // bytes until the next header
+	filled  int // how many bytes of header have arrived
+	payload int // how many bytes of the current frame's payload are still to come
 }
 
 // next returns the bytes left in the current header or payload.

@@ -11,6 +11,10 @@ import (
 	"github.com/leasenode/leasenode/api/leasepb"
 )
 
+// This file writes the audit log, which records who made each administrative call. The node that receives the
+// call logs it in [authorizer.unary]. If that node forwards the call, the leader logs it too, in
+// [forwardedAudit].
+
 // forwardedIdentity is the header that carries the client's identity on a forwarded call. Use it
 // only for logging. Clients cannot set it: only the peer port reads it, and client headers are not
 // forwarded. The -bin suffix allows arbitrary bytes.
@@ -47,7 +51,8 @@ func requestText(request any) string {
 	return fmt.Sprintf("%.500s", fmt.Sprint(request))
 }
 
-// forwardedAudit logs forwarded administrative calls.
+// forwardedAudit is an interceptor on the peer port. It logs the calls that have a forwardedIdentity header,
+// which the forwarding node adds only to administrative calls.
 type forwardedAudit struct{ log hclog.Logger }
 
 func (a forwardedAudit) unary(

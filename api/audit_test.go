@@ -16,7 +16,8 @@ import (
 	"github.com/leasenode/leasenode/internal/test/logtest"
 )
 
-// The client forges an identity header, directly and through a follower.
+// Zoë changes a setting twice, at the leader n1 and through the follower n2, and forges a header that names
+// mallory. The leader must log both changes and the follower one, all as Zoë, and without her token.
 func TestAuditLogNamesAuthenticatedIdentity(t *testing.T) {
 	policy, err := access.Parse(fmt.Appendf(
 		nil,
@@ -53,10 +54,8 @@ func TestAuditLogNamesAuthenticatedIdentity(t *testing.T) {
 	for id, changes := range map[string]int{"n1": 2, "n2": 1} {
 		text := logs[id].String()
 		if strings.Count(text, "administrative request") != changes ||
-			strings.Count(
-				text,
-				`identity="Zoë"`,
-			) != changes || strings.Contains(text, "mallory") || strings.Contains(text, "secret") {
+			strings.Count(text, `identity="Zoë"`) != changes ||
+			strings.Contains(text, "mallory") || strings.Contains(text, "secret") {
 			t.Errorf("unexpected audit log on %s:\n%s", id, text)
 		}
 	}
@@ -66,6 +65,7 @@ func TestAuditLogNamesAuthenticatedIdentity(t *testing.T) {
 	}
 }
 
+// bob may only read, so his renewal is denied.
 func TestDenialLogNamesIdentityAndRequest(t *testing.T) {
 	policy, err := access.Parse(fmt.Appendf(
 		nil,
@@ -93,6 +93,8 @@ func TestDenialLogNamesIdentityAndRequest(t *testing.T) {
 	}
 }
 
+// The first acquire fails because its TTL is too short. The second has an oversized key and owner, which must
+// stay out of the log.
 func TestFailureLogNamesKeyAndOwner(t *testing.T) {
 	log := &logtest.Buffer{}
 	n := startWith(t, "n1", func(_ *fakeNode, n *api.Config) {

@@ -22,13 +22,22 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// authorizer enforces the policy on the node that receives a call from a client. Other nodes trust
-// that node. It logs denied and administrative calls.
+// authorizer checks each call against the permissions in the policy. It logs denied and administrative calls.
+//
+// It runs on the node that receives the call from the client. The leader does not repeat the check for a
+// forwarded call.
+//
+// A short call is checked once, in unary. But the policy can be reloaded, and a token can expire, while a long
+// call is open. So there are three functions that end such a call when its client loses access:
+//
+//	whileAllowed        an acquire that waits for its key
+//	watch               a watch
+//	whileAuthenticated  a call stream
 type authorizer struct {
 	control *access.Control
 	log     hclog.Logger
-	// rejections rate-limits the log messages about denied calls.
-	rejections *rate.Sometimes
+	// denialLogRate rate-limits the log messages about denied calls.
+	denialLogRate *rate.Sometimes
 }
 
 // newAuthorizer returns nil if the node has no policy.
@@ -37,9 +46,9 @@ func newAuthorizer(n Config) *authorizer {
 		return nil
 	}
 	return &authorizer{
-		control:    n.Access,
-		log:        n.Logger.Named("audit"),
-		rejections: &rate.Sometimes{First: 10, Interval: time.Second},
+		control:       n.Access,
+		log:           n.Logger.Named("audit"),
+		denialLogRate: &rate.Sometimes{First: 10, Interval: time.Second},
 	}
 }
 
@@ -53,24 +62,28 @@ func (a *authorizer) unary(
 	if a == nil {
 		return handle(ctx, request)
 	}
-	if request == nil { // the call is already rejected, and handle returns the reason: see [rejectUndecoded]
+	// A nil request means that the call was rejected before its request was decoded, and handle only returns
+	// the reason. See [rejectUndecoded]. If the reason is a failed authentication, log it.
+	if request == nil {
 		if denial := denialOf(ctx); denial != nil {
 			a.logRejection(denial)
 		}
 		return handle(ctx, request)
 	}
-	if !strings.HasPrefix(info.FullMethod, ourServices) {
+	if !strings.HasPrefix(info.FullMethod, ourServices) { // health checks need no permission
 		return handle(ctx, request)
 	}
 
 	if acquire, ok := request.(*leasepb.AcquireRequest); ok && acquire.GetWaitMs() > 0 {
 		wait := func(ctx context.Context) (any, error) { return handle(ctx, request) }
-		return a.whileAllowed(ctx, clientOf(ctx), holding(acquire), wait)
+		return a.whileAllowed(ctx, clientOf(ctx), requirementToHold(acquire), wait)
 	}
 
 	client := a.control.Policy().Resolve(clientOf(ctx))
 	identity := a.control.Policy().Identity(client)
-	if identity != "" && identity != flow.Of(ctx) { // a reload has reassigned the token of an open call stream
+	// The flow of a call stream is set once, when the stream opens. A reload of the policy may since have given
+	// the stream's token to another identity. The call then runs under the new identity.
+	if identity != "" && identity != flow.Of(ctx) {
 		ctx = flow.With(ctx, identity)
 	}
 
@@ -97,8 +110,8 @@ func (a *authorizer) unary(
 	return response, err
 }
 
-// whileAllowed runs a waiting call, and cancels it when client no longer meets n. Otherwise the
-// client could be granted a key long after its permission was revoked.
+// whileAllowed runs call, which is an acquire that may wait, and cancels it when client no longer meets the
+// requirement n. Otherwise the client could be granted a key long after its permission was revoked.
 func (a *authorizer) whileAllowed(
 	ctx context.Context,
 	client access.Credentials,
@@ -114,9 +127,9 @@ func (a *authorizer) whileAllowed(
 
 	response, err := call(ctx)
 	cause := context.Cause(ctx)
-	revoked := lease.CodeOf(cause) != ""
-	// A grant can race with the revocation, and the client must learn of it. So the revocation replaces
-	// only a definite failure, never a success or an unknown outcome.
+	revoked := isRevocation(cause)
+	// The key may have been granted just before the revocation, and then the client must learn that it has the
+	// key. So report the revocation only if the call has definitely failed.
 	if revoked && err != nil && lease.CodeOf(wire.FromCall(err, wire.Mutates)) != lease.CodeOutcomeUnknown {
 		a.logRejection(cause)
 		return nil, cause
@@ -124,7 +137,11 @@ func (a *authorizer) whileAllowed(
 	return response, err
 }
 
-// nameActor sets the request's "by" field to the client's identity.
+// isRevocation reports whether cause, the cause of a context from [access.Control.While], is a loss of access.
+// Such a cause has a lease error code, which an ordinary cancellation or timeout does not.
+func isRevocation(cause error) bool { return lease.CodeOf(cause) != "" }
+
+// nameActor overwrites the request's "by" field, which the history shows, with the client's identity.
 func nameActor(identity string, request any) {
 	switch r := request.(type) {
 	case *leasepb.EvictRequest:
@@ -134,7 +151,8 @@ func nameActor(identity string, request any) {
 	}
 }
 
-// checkRequest returns an error unless client meets n. A retire must meet it for each of its keys.
+// checkRequest returns an error unless client meets n. A RetireRequest, which deletes the records of several
+// keys, must meet n for each of them.
 func (a *authorizer) checkRequest(client access.Credentials, n access.Requirement, request any) error {
 	retire, isRetire := request.(*leasepb.RetireRequest)
 	if !isRetire || len(retire.GetKeys()) == 0 {
@@ -153,7 +171,7 @@ func (a *authorizer) checkRequest(client access.Credentials, n access.Requiremen
 func (a *authorizer) check(client access.Credentials, n access.Requirement) error {
 	err := a.control.Policy().Check(client, n)
 	switch {
-	case err != nil && n.Epoch != 0:
+	case err != nil && n.Epoch != 0: // the request names an epoch
 		a.logRejection(err, "epoch", n.Epoch)
 	case err != nil:
 		a.logRejection(err)
@@ -162,24 +180,24 @@ func (a *authorizer) check(client access.Credentials, n access.Requirement) erro
 }
 
 func (a *authorizer) logRejection(err error, more ...any) {
-	a.rejections.Do(func() { a.log.Warn("access denied", append([]any{"error", err}, more...)...) })
+	a.denialLogRate.Do(func() { a.log.Warn("access denied", append([]any{"error", err}, more...)...) })
 }
 
 // requirementOf returns the permission that a request requires.
 func requirementOf(request any) access.Requirement {
 	switch r := request.(type) {
 	case *leasepb.AcquireRequest:
-		return holding(r)
+		return requirementToHold(r)
 	case *leasepb.RenewRequest:
-		return holding(r)
+		return requirementToHold(r)
 	case *leasepb.ReleaseRequest:
-		return holding(r)
+		return requirementToHold(r)
 	case *leasepb.OpenSessionRequest:
 		return access.Requirement{Permission: access.Hold, AnyKey: true, Owner: r.GetOwner()}
 	case *leasepb.RenewSessionRequest: // the leader checks its keys; see [leaseServer.applyPolicy]
 		return access.Requirement{Permission: access.Hold, AnyKey: true, Owner: r.GetOwner()}
 	case *leasepb.SessionsRequest:
-		return access.Requirement{Permission: access.Read, Prefix: true}
+		return access.Requirement{Permission: access.Read, Prefix: true} // the empty prefix: all keys
 	case *leasepb.ForgetRequest:
 		return access.Requirement{Permission: access.Forget, Key: r.GetKey(), Owner: r.GetOwner(), Epoch: r.GetEpoch()}
 	case *leasepb.GetRequest:
@@ -198,7 +216,7 @@ func requirementOf(request any) access.Requirement {
 	case *leasepb.RetireRequest:
 		return access.Requirement{Permission: access.Evict}
 	case *leasepb.StatusRequest, *leasepb.GetSettingsRequest:
-		return access.Requirement{}
+		return access.Requirement{} // any authenticated client
 	default: // cluster changes, and any request type not listed here
 		return access.Requirement{Permission: access.Admin}
 	}
@@ -210,8 +228,8 @@ type holdingRequest interface {
 	GetOwner() string
 }
 
-// holding returns the requirement to hold the key of r as its owner.
-func holding(r holdingRequest) access.Requirement {
+// requirementToHold returns the requirement to hold the key of r as its owner.
+func requirementToHold(r holdingRequest) access.Requirement {
 	n := access.Requirement{Permission: access.Hold, Key: r.GetKey(), Owner: r.GetOwner()}
 	if granted, ok := r.(interface{ GetEpoch() uint64 }); ok {
 		n.Epoch = granted.GetEpoch()
@@ -242,20 +260,22 @@ func (a *authorizer) watch(
 	defer release()
 
 	err = serve(&streamWithContext{stream, ctx})
-	if cause := context.Cause(ctx); lease.CodeOf(cause) != "" {
+	if cause := context.Cause(ctx); isRevocation(cause) {
 		a.logRejection(cause)
 		return cause
 	}
 	return err
 }
 
-// staleStreamGrace is how long a call stream may outlive its JWT. Its calls are rejected meanwhile,
-// so the client moves to a new stream without losing the calls in progress on the connection.
+// staleStreamGrace is how long the connection of a call stream stays open after the stream's JWT has expired.
+// Meanwhile, new calls on the stream are rejected, which makes the client open another stream with its current
+// token. Closing the connection immediately would also fail the calls in progress.
 const staleStreamGrace = 30 * time.Second
 
-// whileKnown closes conn when its credentials become invalid, for example after a token rotation,
-// so that the client reconnects with new ones. The caller must call release.
-func (a *authorizer) whileKnown(ctx context.Context, conn *clientConn) (release func(), err error) {
+// whileAuthenticated closes conn when the credentials of the call stream of ctx become invalid, for example
+// after a token rotation, so that the client reconnects with new ones. The caller must call release when the
+// stream ends.
+func (a *authorizer) whileAuthenticated(ctx context.Context, conn *clientConn) (release func(), err error) {
 	if a == nil || conn == nil {
 		return func() {}, nil
 	}
@@ -274,7 +294,7 @@ func (a *authorizer) whileKnown(ctx context.Context, conn *clientConn) (release 
 			case <-time.After(staleStreamGrace):
 			}
 		}
-		if lease.CodeOf(context.Cause(ctx)) != "" {
+		if isRevocation(context.Cause(ctx)) {
 			_ = conn.Close() // it may already be closed
 		}
 	})
@@ -306,9 +326,8 @@ func clientOf(ctx context.Context) access.Credentials {
 	return access.Credentials{}
 }
 
-// identityIn returns the first URI of the client certificate, as in SPIFFE, or else its common
-// name.
-func identityIn(info credentials.AuthInfo) string {
+// identityInHandshake returns the identity in the client's certificate, or "" if the client has sent none.
+func identityInHandshake(info credentials.AuthInfo) string {
 	secured, ok := info.(credentials.TLSInfo)
 	if !ok || len(secured.State.PeerCertificates) == 0 {
 		return ""
@@ -316,8 +335,9 @@ func identityIn(info credentials.AuthInfo) string {
 	return identityOf(secured.State.PeerCertificates[0])
 }
 
-// identityOf returns "", which matches no identity, for a common name that could impersonate a URI
-// or an address, or that is not printable text.
+// identityOf returns the first URI of certificate, as in SPIFFE, or else its common name. It returns "", which
+// matches no identity, for a common name that could impersonate a URI or an address, or that is not printable
+// text.
 func identityOf(certificate *x509.Certificate) string {
 	if len(certificate.URIs) > 0 {
 		return certificate.URIs[0].String()

@@ -10,6 +10,14 @@ import (
 	"github.com/leasenode/leasenode/internal/server/access"
 )
 
+// This file authorizes batches, in which each request is allowed or denied on its own. The [authorizer] removes
+// the denied requests, and stores their errors in the context. The handler in batch.go serves the rest, and
+// puts the errors back at their positions:
+//
+//	the client sends     a, b, c
+//	the handler gets     a, c, and rejections{1: FORBIDDEN}
+//	the client receives  the result of a, FORBIDDEN, the result of c
+
 // batchRenew authorizes each renewal of a batch separately, and passes the allowed ones to handle.
 func (a *authorizer) batchRenew(
 	ctx context.Context,
@@ -54,8 +62,8 @@ func filterAllowed[R holdingRequest](
 ) (allowed []R, rejected rejections) {
 	rejected = rejections{}
 	for i, r := range requests {
-		if err := a.check(client, holding(r)); err != nil {
-			rejected[i] = failed(err)
+		if err := a.check(client, requirementToHold(r)); err != nil {
+			rejected[i] = failedResult(err)
 		} else {
 			allowed = append(allowed, r)
 		}
@@ -65,8 +73,8 @@ func filterAllowed[R holdingRequest](
 
 type rejectionsKey struct{}
 
-// attachTo returns the context for the allowed requests. The handler must merge the rejections into
-// its results, because a large response is encoded before it returns to the authorizer.
+// attachTo returns a context that carries r to the handler. The authorizer cannot merge r into the response
+// itself, because an interceptor in between encodes a large response to bytes.
 func (r rejections) attachTo(ctx context.Context) context.Context {
 	if len(r) == 0 {
 		return ctx

@@ -29,7 +29,8 @@ rules:
 	return metadata.AppendToOutgoingContext(testContext(t), "authorization", "Bearer secret"), n
 }
 
-// The responses are large enough to count against the response budget.
+// The first request of each batch is for jobs/1, which the client may not hold. The response to 100 requests is
+// large enough to be encoded early, for the response budget, and must still include that denial.
 func TestBatchPartlyForbiddenHasAllResults(t *testing.T) {
 	ctx, n := startWithPolicy(t)
 	client := leasepb.NewLeaseServiceClient(n.public)

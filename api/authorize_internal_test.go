@@ -19,6 +19,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// A batch at the limit is decoded. With one more element, the codec rejects it and leaves the message empty.
 func TestOversizedBatchIsNotDecoded(t *testing.T) {
 	c := newCodec()
 	for _, n := range []int{lease.MaxBatchRenew, lease.MaxBatchRenew + 1} {
@@ -32,7 +33,7 @@ func TestOversizedBatchIsNotDecoded(t *testing.T) {
 			e := envelope{request: r.received}
 			require.NoError(t, c.Unmarshal(data, &e))
 			decoded := proto.Size(r.received.(proto.Message)) > 0
-			if fits := n <= lease.MaxBatchRenew; decoded != fits || fits != (e.err == nil) || !fits && lease.CodeOf(e.err) != lease.CodeInvalid {
+			if fits := n <= lease.MaxBatchRenew; decoded != fits || fits != (e.err == nil) || (!fits && lease.CodeOf(e.err) != lease.CodeInvalid) {
 				t.Errorf("Unmarshal(%T of %d): decoded %v, error %v, want decoded within the limit and INVALID above it", r.sent, n, decoded, e.err)
 			}
 		}
@@ -83,7 +84,9 @@ func FuzzCertificateNames(f *testing.F) {
 		}
 		identity := identityOf(certificate)
 		err := policy.Check(access.Credentials{Certificate: identity}, access.Requirement{Permission: access.Admin})
-		allowed := commonName == "alice" && len(certificate.URIs) == 0 || len(certificate.URIs) > 0 && (strings.HasPrefix(identity, "spiffe://example.org/orders/") || identity == "alice")
+		allowedByName := commonName == "alice" && len(certificate.URIs) == 0
+		allowedByURI := len(certificate.URIs) > 0 && (strings.HasPrefix(identity, "spiffe://example.org/orders/") || identity == "alice")
+		allowed := allowedByName || allowedByURI
 		if (err == nil) != allowed {
 			t.Errorf("name %q, URI %q: Check(%q) = %v, want allowed = %v", commonName, uri, identity, err, allowed)
 		}

@@ -16,6 +16,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file declares what the servers need from the rest of a node: Raft ([Consensus]), the applied state
+// ([State]) and the connections to other nodes ([Peers]). Package node supplies them in a [Config].
+
 // Leader is the leader of the cluster; zero if none is known. APIAddr may be empty while ID
 // is known.
 type Leader = wire.Leader
@@ -36,8 +39,8 @@ const (
 type Member struct {
 	ID       string
 	PeerAddr string
-	// AdvertisedAddr is the peer address at which the member runs, if known. It differs from
-	// PeerAddr until a leader has recorded a move.
+	// AdvertisedAddr is the peer address at which the member runs, if known. After a member has restarted at a
+	// new address, PeerAddr remains the old one until a leader has updated the configuration.
 	AdvertisedAddr string
 	// Role is RoleVoter or RoleLearner.
 	Role Role
@@ -58,9 +61,9 @@ type Consensus interface {
 	// applies to the whole call: [lease.ErrUnavailable] or [*lease.ExhaustedError] if no mutation
 	// was applied, [lease.ErrOutcomeUnknown] if some may have been.
 	Propose(ctx context.Context, mutations []lease.Mutation) ([]lease.Outcome, error)
-	// Wait is Propose for a valid waiting acquire. While the key is held, the acquire stays in the
-	// wait queue for up to poll.Wait, and then fails with a [*lease.HeldError] that has its
-	// position.
+	// Wait is Propose for an acquire that may wait for its key. A client waits with a series of such calls,
+	// which are called polls. While the key is held, a poll stays in the key's wait queue for up to poll.Wait,
+	// and then fails with a [*lease.HeldError] that has its position in the queue.
 	Wait(ctx context.Context, poll lease.Poll) (lease.Result, error)
 	// ReleaseTo is Propose for a release that hands the key to the owner to. If to is not waiting,
 	// it returns a [*lease.NotWaitingError] and releases nothing.
@@ -71,11 +74,11 @@ type Consensus interface {
 	// ConfirmLeadership verifies that this node was the leader after the call began, which makes a
 	// subsequent read linearizable. Otherwise it returns [lease.ErrUnavailable].
 	ConfirmLeadership(ctx context.Context) error
-	// Reading returns the leader's reading of the cluster clock. It reports false if this node
-	// does not lead.
+	// Reading returns the current time on the cluster clock, including the time that has passed since the last
+	// log entry. Only the leader knows that time, so other nodes report false.
 	Reading() (lease.Instant, bool)
-	// Tick writes a reading, taken after the call began, to the log, and returns when it is
-	// applied here.
+	// Tick writes the current Reading, taken after the call began, to the log, so that the leases that are due
+	// expire. It returns when this node has applied the entry.
 	Tick(ctx context.Context) error
 	// IsLeader reports whether this node believes it is the leader and has opened its term.
 	IsLeader() bool
@@ -115,16 +118,20 @@ type State interface {
 	// Session reports false for an unknown or expired session.
 	Session(id lease.SessionID) (lease.Session, bool)
 	Sessions(req lease.SessionsRequest) (lease.SessionsPage, error)
-	// Detached returns the page of detached keys for the outcome of a renewal, which lacks it.
+	// Detached returns the keys to report in the response to a session's renewal. A key is detached when it
+	// leaves its session, for example by an eviction. The session keeps a numbered list of these detachments
+	// until its client acknowledges them.
 	Detached(renewal lease.SessionResult) ([]string, error)
-	// Unacknowledged returns how many detachments a session would retain after that acknowledgement.
+	// Unacknowledged returns how many detachments remain in that list if the client acknowledges those up to
+	// the given number.
 	Unacknowledged(session lease.SessionID, acknowledged uint64) uint64
 	// NextAttached returns the first key of a session that is not less than from.
 	NextAttached(session lease.SessionID, from string) (key string, ok bool, err error)
 	// Clock returns the cluster clock and the latest expiry of any lease so far.
 	Clock() (now, latestEnd lease.Instant)
 	AppliedIndex() uint64
-	// RestoredFrom reports whether a finished restore made this cluster a successor of that one.
+	// RestoredFrom reports whether this cluster has replaced the cluster clusterID, by a finished restore of a
+	// backup.
 	RestoredFrom(clusterID string) bool
 	// Keys returns the number of keys that have a record.
 	Keys() uint64
@@ -134,10 +141,11 @@ type State interface {
 	Settings() map[string]uint64
 	// MaxKeys returns the key limit, or 0 if it is not known yet.
 	MaxKeys() uint64
-	// Restoring reports whether acquires are rejected because of a restore. holdOff is the time
-	// left, or 0 while the restore is unfinished.
+	// Restoring reports whether acquires are rejected because of a restore. That lasts through the restore and
+	// a hold-off after it, in which the old cluster's leases expire. holdOff is the time left of that, or 0
+	// while the restore is unfinished.
 	Restoring() (holdOff time.Duration, restoring bool)
-	// Digests returns the retained state digests, sorted by index.
+	// Digests returns hashes of the state at recent log indexes, sorted by index.
 	Digests() []query.Digest
 	// EventLog returns the events of this state; nil if there is none yet.
 	EventLog() EventLog

@@ -25,12 +25,15 @@ func (o clusterOperation) String() string { return string(o) }
 // catchUpTimeout is how long a backup waits for its node to reach the leader's index.
 const catchUpTimeout = 10 * time.Second
 
-// Backup implements leasepb.ClusterServiceServer. Any node serves it on its API port.
+// Backup implements leasepb.ClusterServiceServer. Any node serves it on its API port, from its own state, once
+// it has caught up with the leader.
 func (s *clusterServer) Backup(
 	_ *leasepb.BackupRequest,
 	stream grpc.ServerStreamingServer[leasepb.BackupResponse],
 ) error {
 	ctx := stream.Context()
+	// No interceptor checks the permissions of a stream, so the handler does. The authorizer is nil without a
+	// policy.
 	if s.authorizer != nil {
 		client := clientOf(ctx)
 		if err := s.authorizer.check(client, access.Requirement{Permission: access.Admin}); err != nil {
@@ -39,7 +42,7 @@ func (s *clusterServer) Backup(
 		identity := s.authorizer.control.Policy().Identity(client)
 		s.authorizer.log.Info("backup requested", "identity", hclog.Quote(identity))
 	}
-	if s.node.Backup == nil || s.mode == localOnly {
+	if s.node.Backup == nil || s.mode == localOnly { // localOnly is the mode of the peer port
 		return fmt.Errorf("backup: node %q does not serve backups on this port: %w", s.node.ID, lease.ErrUnavailable)
 	}
 
@@ -47,6 +50,7 @@ func (s *clusterServer) Backup(
 		return fmt.Errorf("backup: %w", err)
 	}
 	err := s.node.Backup(ctx, func(file io.Reader) error { return s.sendBackup(stream, file) })
+	// An error without a lease code, such as a disk error, becomes UNAVAILABLE, unless the client has given up.
 	if err != nil && lease.CodeOf(err) == "" && ctx.Err() == nil {
 		return fmt.Errorf("backup: %w (%w)", lease.ErrUnavailable, err)
 	}
@@ -82,14 +86,15 @@ func (n Config) catchUp(ctx context.Context) error {
 	if events == nil {
 		return fmt.Errorf("node %q is starting: %w", n.ID, lease.ErrUnavailable)
 	}
-	lagging := fmt.Errorf("node %q is lagging, at index %d of %d: %w",
+	laggingErr := fmt.Errorf("node %q is lagging, at index %d of %d: %w",
 		n.ID, events.Head().Index, index, lease.ErrUnavailable)
-	ctx, cancel := context.WithTimeoutCause(ctx, catchUpTimeout, lagging)
+	ctx, cancel := context.WithTimeoutCause(ctx, catchUpTimeout, laggingErr)
 	defer cancel()
 	return events.Await(ctx, index)
 }
 
-// Restore implements leasepb.ClusterServiceServer.
+// Restore implements leasepb.ClusterServiceServer. A client restores a backup with a series of calls, each of
+// which carries one step of the restore to the leader.
 func (s *clusterServer) Restore(ctx context.Context, req *leasepb.RestoreRequest) (*leasepb.RestoreResponse, error) {
 	return routeToLeader(ctx, s, clusterCall[*leasepb.RestoreRequest, *leasepb.RestoreResponse]{
 		operation: clusterOperation("restore backup"),

@@ -9,6 +9,14 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file serves batches of renewals and releases. The response has one result for each request, in the same
+// order. A request gets its result at one of three stages:
+//
+//   - If the policy denies it, the [authorizer] removes it before the handler runs. [rejectionsOf] returns its
+//     error.
+//   - If it is invalid, [newBatch] records its error.
+//   - Otherwise the leader proposes it, together with all other valid ones.
+
 // BatchRenew implements leasepb.LeaseServiceServer. It proposes all valid renewals together;
 // only the invalid ones fail.
 func (s *leaseServer) BatchRenew(ctx context.Context, req *leasepb.BatchRenewRequest) (*leasepb.BatchResponse, error) {
@@ -20,6 +28,7 @@ func (s *leaseServer) BatchRenew(ctx context.Context, req *leasepb.BatchRenewReq
 	return response, nil
 }
 
+// routeBatchRenew serves the allowed renewals if this node is the leader, and otherwise forwards them.
 func (s *leaseServer) routeBatchRenew(
 	ctx context.Context,
 	req *leasepb.BatchRenewRequest,
@@ -63,6 +72,7 @@ func (s *leaseServer) BatchRelease(
 	return response, nil
 }
 
+// routeBatchRelease serves the allowed releases if this node is the leader, and otherwise forwards them.
 func (s *leaseServer) routeBatchRelease(
 	ctx context.Context,
 	req *leasepb.BatchReleaseRequest,
@@ -117,7 +127,7 @@ func checkBatch(field string, n, limit int) error {
 // result immediately, and the valid ones get theirs after they have been proposed.
 type batch struct {
 	results []*leasepb.BatchResult
-	// valid has the valid requests, positions the indexes of their results.
+	// valid has the valid requests. The result of valid[i] belongs in results[positions[i]].
 	valid     []lease.Mutation
 	positions []int
 }
@@ -134,7 +144,7 @@ func newBatch[P any](requests []P, read func(P) (lease.Mutation, error)) *batch 
 	for i, r := range requests {
 		m, err := read(r)
 		if err != nil {
-			b.results[i] = failed(err)
+			b.results[i] = failedResult(err)
 			continue
 		}
 		b.valid = append(b.valid, m)
@@ -147,13 +157,13 @@ func newBatch[P any](requests []P, read func(P) (lease.Mutation, error)) *batch 
 func (b *batch) setOutcomes(outcomes []lease.Outcome) {
 	for i, o := range outcomes {
 		if o.Err != nil {
-			b.results[b.positions[i]] = failed(annotate(operationOf(b.valid[i]), wire.Mutates, o.Err))
+			b.results[b.positions[i]] = failedResult(annotate(operationOf(b.valid[i]), wire.Mutates, o.Err))
 			continue
 		}
 		b.results[b.positions[i]] = wire.BatchResultToProto(o.Result)
 	}
 }
 
-func failed(err error) *leasepb.BatchResult {
+func failedResult(err error) *leasepb.BatchResult {
 	return &leasepb.BatchResult{Result: &leasepb.BatchResult_Error{Error: wire.FailureToProto(err)}}
 }

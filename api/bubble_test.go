@@ -22,6 +22,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file starts nodes for tests that run in a bubble of testing/synctest. Time is virtual there, and
+// advances only when all goroutines are blocked, so the connections must be in memory.
+
 // startInBubble runs a leader with an event log and in-memory connections. Call it in a bubble. It
 // calls change before starting the server.
 func startInBubble(t *testing.T, limits eventlog.Limits, options watch.Options, change func(*fakeNode)) *bubbleNode {
@@ -81,7 +84,8 @@ func (m memoryNetwork) connect(t *testing.T, addr string) *grpc.ClientConn {
 	return connect(t, addr, grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return l.DialContext(ctx) }))
 }
 
-// addressedListener gives each connection a distinct source address.
+// addressedListener gives each connection a distinct source address. Without a policy, the node therefore
+// treats each connection as a separate client.
 type addressedListener struct {
 	net.Listener
 	accepted byte
@@ -100,6 +104,7 @@ type addressedConn struct {
 
 func (c addressedConn) RemoteAddr() net.Addr { return &c.from }
 
+// bubbleNode is a leader from startInBubble. It has no connections until the test calls client.
 type bubbleNode struct {
 	*testNode
 	node     api.Config
@@ -108,7 +113,8 @@ type bubbleNode struct {
 	listener *bufconn.Listener
 }
 
-// client returns a client on a new connection, with 64 KiB windows.
+// client returns a client on a new connection. Each of its streams accepts 64 KiB without being read. The rest
+// of a larger response stays in the node's memory.
 func (n *bubbleNode) client() (leasepb.LeaseServiceClient, *grpc.ClientConn) {
 	n.t.Helper()
 	conn, err := grpc.NewClient("passthrough:///n1", append(

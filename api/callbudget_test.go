@@ -24,7 +24,7 @@ func TestCallBudgetCountsQueuedRequests(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		const size, metric = 1_000_000, "leasenode_call_bytes"
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) { f.callBudget = 96 << 20 })
-		h := blockProposals(n.testNode)
+		gate := blockProposals(n.testNode)
 		_, n.public = n.client()
 		stream := openCallStream(t, n.testNode)
 		send := func(calls ...*leasepb.Call) {
@@ -33,8 +33,10 @@ func TestCallBudgetCountsQueuedRequests(t *testing.T) {
 		}
 		renewal := &leasepb.Call{Method: leasepb.Method_METHOD_RENEW, Request: encodedRenewal(t)}
 		padded := &leasepb.Call{Method: renewal.Method, Request: renewal.Request, Traceparent: make([]byte, size)}
+		// A stream has at most 1,000 calls in progress. These fill it, because the gate blocks their proposals.
 		send(slices.Repeat([]*leasepb.Call{renewal}, 1000)...)
 		admitted := gauge(t, n.testNode, metric)
+		// wantQueued checks how many times size the budget counts beyond those renewals.
 		wantQueued := func(want int) {
 			t.Helper()
 			synctest.Wait()
@@ -44,11 +46,12 @@ func TestCallBudgetCountsQueuedRequests(t *testing.T) {
 		}
 		send(padded)
 		wantQueued(1)
-		h.unblock <- struct{}{}
+		gate.unblock <- struct{}{}
 		require.NoError(t, errOf(stream.Recv()))
 		wantQueued(0)
 
-		// Each counts twice. After them the flow has more than four times what is free of 72 MiB.
+		// Use up the client's memory. Calls other than renewals share 72 MiB, of which one client gets four
+		// fifths. An acquire counts twice its size, so 30 of them take 60 MB.
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		for range 30 {
@@ -79,6 +82,8 @@ func paddedAcquire(size int) *leasepb.AcquireRequest {
 	return r
 }
 
+// A call counts as about 16 KiB. The budget has 1 MiB for renewals and 3 MiB for other calls, and one identity
+// gets four fifths of each: about 50 renewals or 150 acquires. The rest remains for other identities.
 func TestCallBudgetRejectsLargestFlowFirst(t *testing.T) {
 	for name, call := range map[string]tenantCall{"acquire": acquireCall, "poll": pollCall, "renew": renewCall} {
 		onBothPorts(t, name, 4<<20, func(t *testing.T, n *tenants) {

@@ -26,7 +26,7 @@ type callStreamServer struct {
 	methods   map[leasepb.Method]grpc.MethodHandler
 	intercept grpc.UnaryServerInterceptor
 	codec     codec
-	throttled prometheus.Gauge // counts the streams that wait for a slot
+	throttled prometheus.Gauge // counts the streams whose next calls wait for earlier ones to finish
 }
 
 // newCallStreamServer returns a server for streams with at most maxCalls calls in progress.
@@ -72,10 +72,12 @@ func newCallStreamServer(
 	return s
 }
 
-// unreadReplies counts call stream replies against the response budget.
+// unreadReplies counts the replies that a client has not read against the node's limit on such memory, the
+// [sendbudget.ResponseBudget].
 type unreadReplies struct{ *sendbudget.ResponseConn }
 
-// unreadOf returns nil on the peer port, because peers are trusted to read.
+// unreadOf returns the counter for the replies of the stream of ctx. It returns nil on the peer port, where
+// [connOf] finds no client connection, because other nodes are trusted to read their replies.
 func unreadOf(ctx context.Context) callstream.Unread {
 	conn := connOf(ctx)
 	if conn == nil {
@@ -93,9 +95,10 @@ func (u unreadReplies) Message(replies *leasepb.ReplyBatch) any {
 	return m
 }
 
-// Stream implements leasepb.CallStreamServiceServer.
+// Stream implements leasepb.CallStreamServiceServer. It serves the stream for as long as its credentials are
+// valid.
 func (s *callStreamServer) Stream(stream grpc.BidiStreamingServer[leasepb.CallBatch, leasepb.ReplyBatch]) error {
-	release, err := s.service.authorizer.whileKnown(stream.Context(), connOf(stream.Context()))
+	release, err := s.service.authorizer.whileAuthenticated(stream.Context(), connOf(stream.Context()))
 	if err != nil {
 		return err
 	}
@@ -103,16 +106,19 @@ func (s *callStreamServer) Stream(stream grpc.BidiStreamingServer[leasepb.CallBa
 	return s.Server.Stream(stream)
 }
 
-// queue counts a batch of calls against the [CallBudget] while the batch waits for its turn.
-// Streams from other nodes are exempt: nodes read their replies, and one client must not be able to
-// end a stream that carries the calls of all.
+// queue is called when a batch of calls has to wait, because its stream has too many calls in progress. It
+// counts the batch against the [CallBudget] until done is called. An error ends the stream.
+//
+// Streams from other nodes are exempt. A follower forwards the calls of all its clients on one stream, and one
+// client must not be able to end that.
 func (s *callStreamServer) queue(ctx context.Context, bytes int) (done func(), err error) {
 	if connOf(ctx) == nil {
 		return func() {}, nil
 	}
 	release, err := s.service.node.Calls.Reserve(ctx, bytes)
 	if err != nil {
-		// EXHAUSTED would claim that the calls in progress were not done, so err is not wrapped.
+		// err has the code EXHAUSTED, which means "not applied". But ending the stream also fails the calls in
+		// progress, which may be applied. So include only the text of err, with %v.
 		return nil, fmt.Errorf("%w: call stream closed: %v", lease.ErrOutcomeUnknown, err)
 	}
 	s.throttled.Inc()
@@ -122,7 +128,11 @@ func (s *callStreamServer) queue(ctx context.Context, bytes int) (done func(), e
 	}, nil
 }
 
-// handle is the [callstream.Handler].
+// handle serves one call of a stream. It is the [callstream.Handler].
+//
+// Such a call has no headers of its own, so it carries the expected cluster ID and the flow in fields. handle
+// moves them to the context, where the interceptors look for them. It clears the fields, because a client can
+// make them large, and no budget counts that memory.
 func (s *callStreamServer) handle(ctx context.Context, call *leasepb.Call) (proto.Message, error) {
 	handle, ok := s.methods[call.GetMethod()]
 	if !ok {
@@ -135,15 +145,16 @@ func (s *callStreamServer) handle(ctx context.Context, call *leasepb.Call) (prot
 	}
 
 	if id := call.GetClusterId(); len(id) > 0 {
-		// No budget counts the ID, so keep only enough to reject one that is too long.
+		// One byte over the limit is enough for the [clusterGuard] to reject an ID that is too long.
 		id = id[:min(len(id), lease.MaxClusterIDBytes+1)]
 		ctx = context.WithValue(ctx, expectedClusterKey{}, string(id))
 		call.ClusterId = nil
 	}
-	if s.service.mode == localOnly { // only another node may say which client a call is for
+	// On the peer port, the caller is another node, which is trusted to say which client a call is for.
+	if s.service.mode == localOnly {
 		ctx = flow.With(ctx, string(call.GetFlow()))
 	}
-	call.Flow = nil // frees memory that no budget counts
+	call.Flow = nil
 
 	decode := func(into any) error { return s.decode(call, into.(*envelope)) }
 	response, err := handle(s.service, ctx, decode, s.intercept)
@@ -153,8 +164,8 @@ func (s *callStreamServer) handle(ctx context.Context, call *leasepb.Call) (prot
 	return response.(proto.Message), nil
 }
 
-// decode decodes the request of call. It rejects requests that would delay other calls on the
-// stream.
+// decode decodes the request of call into e. It rejects large requests and waiting acquires, which would delay
+// the other calls on the stream. A rejection is stored in e.err instead of being returned: see [envelope].
 func (s *callStreamServer) decode(call *leasepb.Call, e *envelope) error {
 	if size := len(call.GetRequest()); size > wire.MaxStreamCallBytes {
 		e.err = &lease.InvalidError{

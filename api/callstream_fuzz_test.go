@@ -47,17 +47,17 @@ func FuzzCallBatch(f *testing.F) {
 
 // repliesToEach sends message and one more call, and validates the replies.
 func repliesToEach(stream leasepb.CallStreamService_StreamClient, message *leasepb.CallBatch) error {
-	more := &leasepb.Call{Id: 12345, Method: leasepb.Method_METHOD_GET}
-	for _, m := range []*leasepb.CallBatch{message, {Calls: []*leasepb.Call{more}}} {
+	followUp := &leasepb.Call{Id: 12345, Method: leasepb.Method_METHOD_GET}
+	for _, m := range []*leasepb.CallBatch{message, {Calls: []*leasepb.Call{followUp}}} {
 		if err := stream.Send(m); err != nil {
 			return err
 		}
 	}
-	open := map[uint64]int{more.GetId(): 1}
+	missingReplies := map[uint64]int{followUp.GetId(): 1}
 	left := 1
 	for _, call := range message.GetCalls() {
 		if !call.GetCancel() {
-			open[call.GetId()]++
+			missingReplies[call.GetId()]++
 			left++
 		}
 	}
@@ -67,16 +67,16 @@ func repliesToEach(stream leasepb.CallStreamService_StreamClient, message *lease
 			return fmt.Errorf("no reply to %d calls: %w", left, err)
 		}
 		for _, reply := range got.GetReplies() {
-			open[reply.GetId()]--
+			missingReplies[reply.GetId()]--
 			left--
 			if (len(reply.GetStatus()) > 0) == (len(reply.GetResponse()) > 0) {
 				return fmt.Errorf("neither a response nor a failure, or both: %v", reply)
 			}
 		}
 	}
-	maps.DeleteFunc(open, func(_ uint64, n int) bool { return n == 0 })
-	if len(open) > 0 {
-		return fmt.Errorf("calls without a reply, or with too many, by id: %v", open)
+	maps.DeleteFunc(missingReplies, func(_ uint64, n int) bool { return n == 0 })
+	if len(missingReplies) > 0 {
+		return fmt.Errorf("calls without a reply, or with too many, by id: %v", missingReplies)
 	}
 	return nil
 }

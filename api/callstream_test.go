@@ -135,6 +135,9 @@ func encodedRenewal(t *testing.T) []byte {
 	return encoded(t, &leasepb.RenewRequest{Key: "k", Owner: "o", Epoch: 1, TtlMs: 1000})
 }
 
+// Five invalid calls each get an error: one that cannot be decoded, an unknown method, no method, an oversized
+// request, and a waiting acquire. The same stream then serves calls with extreme timeouts, and ignores the
+// cancellation of an unknown ID.
 func TestCallStreamSurvivesInvalidCall(t *testing.T) {
 	n := startLeader(t)
 	stream := openCallStream(t, n)
@@ -157,35 +160,37 @@ func TestCallStreamSurvivesInvalidCall(t *testing.T) {
 
 // proposalGate blocks proposals until their contexts are done or the test releases them.
 type proposalGate struct {
-	begun, ended chan struct{}
-	unblock      chan struct{}
-	left         func() time.Duration // of the call that began last
+	begun, ended chan struct{}        // get a value for each proposal, so their lengths are counts
+	unblock      chan struct{}        // a send releases one proposal, and closing it releases all
+	left         func() time.Duration // the time that the latest proposal had until its deadline
 }
 
+// blockProposals makes all proposals of n wait at the returned gate.
 func blockProposals(n *testNode) *proposalGate {
-	h := &proposalGate{begun: make(chan struct{}, 5000), ended: make(chan struct{}, 5000), unblock: make(chan struct{})}
+	gate := &proposalGate{begun: make(chan struct{}, 5000), ended: make(chan struct{}, 5000), unblock: make(chan struct{})}
 	var mu sync.Mutex
 	var left time.Duration
-	h.left = func() time.Duration { mu.Lock(); defer mu.Unlock(); return left }
+	gate.left = func() time.Duration { mu.Lock(); defer mu.Unlock(); return left }
 	n.locked(func() {
 		n.propose = func(ctx context.Context, ms []lease.Mutation) ([]lease.Outcome, error) {
 			deadline, _ := ctx.Deadline()
 			mu.Lock()
 			left = time.Until(deadline)
 			mu.Unlock()
-			h.begun <- struct{}{}
-			defer func() { h.ended <- struct{}{} }()
+			gate.begun <- struct{}{}
+			defer func() { gate.ended <- struct{}{} }()
 			select {
 			case <-ctx.Done():
 				return nil, ctx.Err()
-			case <-h.unblock:
+			case <-gate.unblock:
 				return make([]lease.Outcome, len(ms)), nil
 			}
 		}
 	})
-	return h
+	return gate
 }
 
+// await receives n values from a channel, or fails the test.
 func await(t *testing.T, what string, from <-chan struct{}, n int) {
 	t.Helper()
 	for i := range n {
@@ -200,30 +205,30 @@ func await(t *testing.T, what string, from <-chan struct{}, n int) {
 func TestCallStreamHonorsTimeoutAndCancellation(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(*fakeNode) {})
-		h := blockProposals(n.testNode)
+		gate := blockProposals(n.testNode)
 		_, n.public = n.client()
 		stream := openCallStream(t, n.testNode)
 		send := func(call *leasepb.Call) {
 			require.NoError(t, stream.Send(&leasepb.CallBatch{Calls: []*leasepb.Call{call}}))
 		}
 		send(&leasepb.Call{Id: 1, Method: leasepb.Method_METHOD_RENEW, TimeoutMs: 20, Request: encodedRenewal(t)})
-		await(t, "begun", h.begun, 1)
-		if left := h.left(); left != 20*time.Millisecond {
+		await(t, "begun", gate.begun, 1)
+		if left := gate.left(); left != 20*time.Millisecond {
 			t.Errorf("timeout of 20 ms: handler deadline is in %v, want 20ms", left)
 		}
-		await(t, "timed out", h.ended, 1)
+		await(t, "timed out", gate.ended, 1)
 		send(&leasepb.Call{Id: 2, Method: leasepb.Method_METHOD_RENEW, Request: encodedRenewal(t)})
-		await(t, "begun", h.begun, 1)
-		if left := h.left(); left != 30*time.Second {
+		await(t, "begun", gate.begun, 1)
+		if left := gate.left(); left != 30*time.Second {
 			t.Errorf("no timeout: handler deadline is in %v, want 30s", left)
 		}
 		send(&leasepb.Call{Id: 3, Cancel: true})
 		synctest.Wait()
-		if len(h.ended) > 0 {
+		if len(gate.ended) > 0 {
 			t.Fatal("ended by the cancellation of another call")
 		}
 		send(&leasepb.Call{Id: 2, Cancel: true})
-		await(t, "canceled", h.ended, 1)
+		await(t, "canceled", gate.ended, 1)
 	})
 }
 
@@ -232,17 +237,17 @@ func TestCallStreamLimitsConcurrentCalls(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		const limit, more = 1000, 300
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(*fakeNode) {})
-		h := blockProposals(n.testNode)
+		gate := blockProposals(n.testNode)
 		_, n.public = n.client()
 		stream := openCallStream(t, n.testNode)
 		for id := range limit + more {
 			require.NoError(t, stream.Send(&leasepb.CallBatch{Calls: []*leasepb.Call{{Id: uint64(id + 1), Method: leasepb.Method_METHOD_RENEW, Request: encodedRenewal(t)}}}))
 		}
 		synctest.Wait()
-		if begun := len(h.begun); begun != limit {
+		if begun := len(gate.begun); begun != limit {
 			t.Errorf("%d calls are in flight, want %d", begun, limit)
 		}
-		close(h.unblock)
+		close(gate.unblock)
 		for got := 0; got < limit+more; {
 			replies, err := stream.Recv()
 			require.NoError(t, err)
@@ -289,21 +294,22 @@ func TestCallStreamCountsUnreadReplies(t *testing.T) {
 
 func TestCallStreamDisconnectCancelsCalls(t *testing.T) {
 	n := startLeader(t)
-	h := blockProposals(n)
+	gate := blockProposals(n)
 	ctx, cancel := context.WithCancel(t.Context())
 	stream, err := leasepb.NewCallStreamServiceClient(n.public).Stream(ctx)
 	require.NoError(t, err)
 	require.NoError(t, stream.Send(&leasepb.CallBatch{Calls: []*leasepb.Call{{Id: 1, Method: leasepb.Method_METHOD_RENEW, Request: encodedRenewal(t)}}}))
-	await(t, "begun", h.begun, 1)
+	await(t, "begun", gate.begun, 1)
 	cancel()
-	await(t, "ended", h.ended, 1)
+	await(t, "ended", gate.ended, 1)
 }
 
 func TestCallStreamsPerConnectionAreLimited(t *testing.T) {
 	n := startLeader(t)
 	call := &leasepb.Call{Id: 1, Method: leasepb.Method_METHOD_RENEW, Request: encodedRenewal(t)}
 	var open []leasepb.CallStreamService_StreamClient
-	for range 8 {
+	const maxStreams = 8
+	for range maxStreams {
 		open = append(open, openCallStream(t, n))
 		exchange(t, open[len(open)-1], call)
 	}

@@ -14,6 +14,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file serves the status of the cluster. The node that a client asks ([clusterServer.Status]) queries
+// every other member ([peerServer.State]), and combines the responses. A member that does not respond has a nil
+// state, whose getters return zero values.
+
 // entryVersionSetting is the name of the setting with the version of log entries.
 const entryVersionSetting = "entry-version"
 
@@ -25,7 +29,8 @@ type peerServer struct {
 	node Config
 }
 
-// State implements peerpb.PeerServiceServer.
+// State implements peerpb.PeerServiceServer. It returns this node's status, and compares the caller's digests
+// with its own. With Confirm, it fails unless a quorum confirms that this node is the leader.
 func (s *peerServer) State(ctx context.Context, request *peerpb.StateRequest) (*peerpb.StateResponse, error) {
 	if request.GetConfirm() {
 		if err := s.node.Backend().ConfirmLeadership(ctx); err != nil {
@@ -56,6 +61,7 @@ func firstDifference(own, theirs []*peerpb.Digest) (index uint64, differs bool) 
 
 // status returns the status of this node.
 func (n Config) status() *peerpb.StateResponse {
+	// A node that is not in the configuration yet describes itself as a voter.
 	own := Member{ID: n.ID, Role: RoleVoter}
 	members := n.Backend().Members()
 	if i := slices.IndexFunc(members, func(m Member) bool { return m.ID == n.ID }); i >= 0 {
@@ -110,8 +116,9 @@ func (s *clusterServer) Status(ctx context.Context, _ *leasepb.StatusRequest) (*
 
 	states := s.node.CollectStatus(ctx, members)
 	now, _ := s.node.Backend().Clock()
-	// Read MaxKeys before Restoring. If MaxKeys is set, the first log entry has been applied, so
-	// Restoring reflects that entry.
+	// The order of these two reads matters. The cluster's first log entry sets MaxKeys, and also says whether
+	// the cluster awaits a restore. If Restoring were read first, that entry could be applied in between, and
+	// the response would show an initialized cluster that is not restoring.
 	maxKeys := s.node.Backend().MaxKeys()
 	holdOff, restoring := s.node.Backend().Restoring()
 	condition := s.node.condition()
@@ -129,7 +136,7 @@ func (s *clusterServer) Status(ctx context.Context, _ *leasepb.StatusRequest) (*
 		EntryVersion: s.node.Backend().Settings()[entryVersionSetting],
 		TestClock:    s.node.TestClock,
 		Restoring:    restoring,
-		HoldOffMs:    millisRoundedUp(holdOff), // rounded up: 0 means unfinished
+		HoldOffMs:    millisRoundedUp(holdOff), // rounded up, because 0 means that the restore is unfinished
 
 		CommitLatencyMs: millisRoundedUp(condition.CommitLatency),
 		SafeTtlMs:       float64(condition.safeTTL().Milliseconds()),
@@ -168,8 +175,8 @@ func millisRoundedUp(d time.Duration) float64 {
 	return float64((d + time.Millisecond - 1).Milliseconds())
 }
 
-// describeProblem returns the problem that m reports, followed by a move that is not recorded yet.
-// The latter does not keep m from serving.
+// describeProblem returns the problem that m reports. If m runs at a new address that the configuration does
+// not have yet, it mentions that too, although such a member still counts as healthy.
 func describeProblem(m Member, state *peerpb.StateResponse) string {
 	if m.AdvertisedAddr == "" || m.AdvertisedAddr == m.PeerAddr {
 		return state.GetProblem()
@@ -181,8 +188,9 @@ func describeProblem(m Member, state *peerpb.StateResponse) string {
 	return state.GetProblem() + "; " + moved
 }
 
-// CollectStatus returns the status of each member, in order, with nil for those that do not respond
-// in time. It sends them the same digests that it returns for this node.
+// CollectStatus returns the status of each member, in order, with nil for those that do not respond in time.
+// Each query carries this node's digests, so that the member can compare them with its own. They are the same
+// digests as in this node's element of the result.
 func (n Config) CollectStatus(ctx context.Context, members []Member) []*peerpb.StateResponse {
 	ctx, cancel := context.WithTimeout(ctx, n.condition().peerTimeout())
 	defer cancel()
@@ -214,8 +222,9 @@ func (n Config) peerStatus(ctx context.Context, id string, request *peerpb.State
 	return state
 }
 
-// upToDate returns a copy of states with nil for members that are stalled, lagging or leaderless.
-// Members with other problems remain, so that the status shows diverged digests.
+// upToDate returns a copy of states with nil for members that are stalled, lagging or leaderless. The digests
+// of the rest can be compared. A member with another problem stays in, because its problem may be that its
+// state has diverged, which its digest then shows.
 func upToDate(states []*peerpb.StateResponse) []*peerpb.StateResponse {
 	var furthest uint64 // the highest applied index, which is committed
 	for _, state := range states {
@@ -234,25 +243,25 @@ func upToDate(states []*peerpb.StateResponse) []*peerpb.StateResponse {
 // digests in hex. It returns 0 and nil if there is none.
 func commonDigests(states []*peerpb.StateResponse) (uint64, map[string]string) {
 	members := 0
-	at := map[uint64]map[string]string{} // digests by log index and member ID
+	sumsByIndex := map[uint64]map[string]string{} // digests by log index and member ID
 	for _, state := range states {
 		if state == nil {
 			continue
 		}
 		members++
 		for _, d := range state.GetDigests() {
-			if at[d.GetIndex()] == nil {
-				at[d.GetIndex()] = map[string]string{}
+			if sumsByIndex[d.GetIndex()] == nil {
+				sumsByIndex[d.GetIndex()] = map[string]string{}
 			}
-			at[d.GetIndex()][state.GetId()] = hex.EncodeToString(d.GetSum())
+			sumsByIndex[d.GetIndex()][state.GetId()] = hex.EncodeToString(d.GetSum())
 		}
 	}
 
 	var highest uint64
-	for index, sums := range at {
+	for index, sums := range sumsByIndex {
 		if len(sums) == members && index > highest {
 			highest = index
 		}
 	}
-	return highest, at[highest]
+	return highest, sumsByIndex[highest]
 }

@@ -14,11 +14,23 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// clusterGuard rejects requests for other clusters, and adds the cluster ID to responses. It runs
-// before authorization: a client skips a foreign node, but would give up after UNAUTHENTICATED.
+// This file lets clients notice two operational mistakes:
+//
+//   - An address leads to another cluster. Each cluster has a unique ID, and a client sends the ID that it
+//     expects.
+//   - The cluster was rolled back to an older copy of its data. Responses carry the leader's applied log index,
+//     and a client checks that this index never decreases.
+
+// clusterGuard has the interceptors that reject requests for other clusters, and add the cluster ID to
+// responses.
+//
+// Its rejection takes precedence over a failed authentication. Another cluster probably does not accept the
+// client's credentials, and UNAUTHENTICATED would make the client give up, while WRONG_CLUSTER makes it try its
+// next address.
 type clusterGuard struct{ node Config }
 
-// expectedClusterKey is the context key of the cluster ID of a call on a call stream.
+// expectedClusterKey is the context key of the ID that a call on a call stream expects. Other calls send it in
+// a header.
 type expectedClusterKey struct{}
 
 func (g clusterGuard) id() string { return g.node.Backend().ClusterID() }
@@ -72,8 +84,8 @@ func (g clusterGuard) unary(
 	return handle(ctx, req)
 }
 
-// identify sets the response header of a unary call. It reads the ID last, because the node may
-// join its cluster during the call.
+// identify is an interceptor that puts the cluster ID in the response header of a unary call. It reads the ID
+// after the handler, because the node may join its cluster during the call.
 func (g clusterGuard) identify(
 	ctx context.Context,
 	req any,
@@ -105,14 +117,19 @@ func (g clusterGuard) header() metadata.MD {
 	return nil
 }
 
-// confirmedLeader returns the leader for a response that a quorum confirmed after the request
-// arrived. Only then is the applied index at least as high as any that was reported before, which
-// clients rely on to detect a rollback.
+// confirmedLeader returns the Leader field of a response, including the applied index.
+//
+// Use it only if a quorum has confirmed this node's leadership since the request arrived, by a commit or for a
+// linearizable read. Otherwise a newer leader may already have reported index 120 while this node is at 100,
+// and the client would take that for a rollback. Unconfirmed responses use [leaseServer.leader], which omits
+// the index.
 func (s *leaseServer) confirmedLeader() *leasepb.Leader {
 	backend := s.node.Backend()
 	leader := s.leader()
 	index := backend.AppliedIndex()
-	if leader != nil && backend.IsLeader() { // a deposed leader may have applied more than its successor
+	// A node that was deposed meanwhile omits the index too. It may have applied more than its successor has so
+	// far, whose next response would then look like a rollback.
+	if leader != nil && backend.IsLeader() {
 		leader.AppliedIndex = &index
 	}
 	return leader

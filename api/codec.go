@@ -19,16 +19,20 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// gRPC rejects an undecodable request before any interceptor runs, and without a reason that
-// clients can rely on. Requests are therefore decoded into an [envelope], which stores the error
-// for the interceptors to handle like any other.
+// This file decodes requests. It differs from gRPC's own codec in two ways:
+//
+//   - It checks the size of a request and the number of its elements, and reserves memory for them, before it
+//     decodes anything.
+//   - It does not return decoding errors to gRPC, which would reject the call before any interceptor runs, and
+//     without a reason that clients can rely on. Instead, the handlers in register.go pass an [envelope] to
+//     decode into. The codec stores the error there, and the handler reports it like any other.
 
 const (
-	// maxReadBytes is the largest message of a client stream that is read, in order to reject it with
-	// a reason. gRPC rejects larger ones with RESOURCE_EXHAUSTED.
+	// maxReadBytes is gRPC's own limit on a message. It is above ours, so that a message that is somewhat too
+	// large reaches the codec, and is rejected with a reason.
 	maxReadBytes = 2 * wire.MaxRequestBytes
-	// maxClientStreams limits the call streams and reflection streams of a client connection. No budget
-	// counts their unread messages.
+	// maxClientStreams limits the streams of a connection on which the client sends many messages: call streams
+	// and reflection. gRPC buffers those messages where no budget counts them.
 	maxClientStreams = 8
 )
 
@@ -37,7 +41,8 @@ type envelope struct {
 	request any
 	// err is why request was not decoded; nil if it was.
 	err error
-	// memory accounts for the call. It is nil for health checks and the messages of a client stream.
+	// memory is the call's share of the [CallBudget]. It is nil, and then counts nothing, for health checks and
+	// for streams with many requests.
 	memory *admission.Reservation
 	// maxBytes, unless 0, limits the request further.
 	maxBytes int64
@@ -57,10 +62,11 @@ func (e *envelope) admit(size int64) error {
 	case size > wire.MaxRequestBytes:
 		return wire.ErrRequestTooLarge()
 	}
-	return e.memory.Add(admission.CallBytes(int(size), 0))
+	return e.memory.Add(admission.CallBytes(int(size), 0)) // 0 elements so far: decode counts and adds them
 }
 
-// codec is gRPC's codec for protobuf, with envelopes and messages of the send budget.
+// codec is gRPC's codec for protobuf, extended to decode into an [envelope], and to pass on a
+// [sendbudget.Message], which is a response that is already encoded.
 type codec struct{ encoding.CodecV2 }
 
 func newCodec() codec { return codec{encoding.GetCodecV2(proto.Name)} }
@@ -138,6 +144,8 @@ func checkUTF8(data []byte, message protoreflect.MessageDescriptor) *lease.Inval
 			}
 		case field.Message() != nil:
 			if err := checkUTF8(value, field.Message()); err != nil {
+				// A map entry is encoded as a message with the fields "key" and "value". The name of the map is
+				// more useful.
 				if field.IsMap() {
 					err.Field = string(field.Name())
 				}
@@ -183,8 +191,9 @@ func repeatedFieldOf(request any) (repeatedField, bool) {
 	}
 }
 
-// countRepeated counts the elements of an encoded request, and rejects too many: an element of 2
-// bytes takes over 100 in memory.
+// countRepeated counts the elements of the repeated field in data, which is the encoding of a message of the
+// type of request. It rejects too many. The size limit alone is not enough, because an empty element is 2 bytes
+// on the wire, but over 100 once it is decoded.
 func countRepeated(data mem.BufferSlice, request any) (int, error) {
 	field, ok := repeatedFieldOf(request)
 	if !ok {

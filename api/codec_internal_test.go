@@ -17,6 +17,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This visits every repeated field of every request, so it fails if a new one is missing from repeatedFieldOf.
 func TestRepeatedFieldsAreLimitedBeforeDecoding(t *testing.T) {
 	for _, file := range []protoreflect.FileDescriptor{leasepb.File_api_leasepb_lease_proto, peerpb.File_internal_rpc_peerpb_peer_proto} {
 		for s := range file.Services().Len() {
@@ -33,6 +34,8 @@ func TestRepeatedFieldsAreLimitedBeforeDecoding(t *testing.T) {
 	}
 }
 
+// checkLimited checks that a request with 1,001 empty elements in field, which exceeds every limit, is rejected
+// without being decoded.
 func checkLimited(t *testing.T, field protoreflect.FieldDescriptor) {
 	t.Helper()
 	kind, err := protoregistry.GlobalTypes.FindMessageByName(field.ContainingMessage().FullName())
@@ -48,10 +51,12 @@ func checkLimited(t *testing.T, field protoreflect.FieldDescriptor) {
 	}
 }
 
+// A thousand empty renewals are 2,000 bytes on the wire, but count as 128,000 once decoded, which exceeds the
+// budget.
 func TestMemoryIsReservedBeforeDecoding(t *testing.T) {
 	request := &leasepb.BatchRenewRequest{}
 	e := envelope{request: request, memory: NewCallBudget(100_000).NewReservation(t.Context(), false)}
-	emptyRenewals := bytes.Repeat([]byte{0x0a, 0}, 1000)
+	emptyRenewals := bytes.Repeat([]byte{0x0a, 0}, 1000) // field 1, with length 0
 	require.NoError(t, newCodec().Unmarshal(mem.BufferSlice{mem.SliceBuffer(emptyRenewals)}, &e))
 	if e.err == nil || len(request.GetRenewals()) > 0 {
 		t.Errorf("decoded %d renewals with error %v, want none and a rejection", len(request.GetRenewals()), e.err)

@@ -9,6 +9,9 @@ import (
 
 // Condition is what a node has measured about itself and its links. Durations are typical recent
 // values, and 0 if unknown.
+//
+// The servers derive their timeouts from it, so that they also work on slow disks and networks, and show it in
+// the cluster's status.
 type Condition struct {
 	// Problem says why the node cannot serve although it may know a leader; empty if it can.
 	Problem string
@@ -44,21 +47,24 @@ func (c Condition) peerTimeout() time.Duration {
 // to two rounds of heartbeats, which queue behind log writes.
 func (c Condition) readIndexTimeout() time.Duration { return 2 * (c.peerTimeout() + c.CommitLatency) }
 
-// safeTTL returns the shortest TTL that a holder with the default margin keeps, or 0 if unknown. An
-// acquire and the first renewal must both complete within 4/5 of the TTL. Each may wait for the
-// previous commit, for its own, and for a failover.
+// safeTTL returns the shortest TTL with which a holder keeps its lease on this cluster, or 0 if unknown.
+//
+// With the default margin, a holder stops at 4/5 of the TTL, so its acquire and its first renewal must both
+// complete by then. Each of them may wait for the commit in progress, for its own commit, and for a failover.
+// For example, with commits of 50 ms and a failover of 400 ms, each call can take 500 ms. The two take 1 s,
+// which is 4/5 of 1.25 s. The result is the next multiple of 100 ms: 1.3 s.
 func (c Condition) safeTTL() time.Duration {
 	const step = 100 * time.Millisecond
 	if c.CommitLatency == 0 {
 		return 0
 	}
-	call := 2*c.CommitLatency + c.Failover
-	acquireAndRenewal := 2 * call
+	worstCall := 2*c.CommitLatency + c.Failover
+	acquireAndRenewal := 2 * worstCall
 	ttl := acquireAndRenewal * 5 / 4
 	return ttl.Truncate(step) + step
 }
 
-// The latencies from which a status names a disk or a link.
+// The status reports a disk or a link as slow if its latency is at least this high.
 const (
 	slowWriteMs     = 50
 	slowRoundTripMs = 100
@@ -72,6 +78,7 @@ func describeSlow(states []*peerpb.StateResponse) []string {
 		if ms := a.GetWriteLatencyMs(); ms >= slowWriteMs {
 			slow = append(slow, fmt.Sprintf("disk of %s: a log write takes %d ms", a.GetId(), ms))
 		}
+		// Visit each pair once. Both ends measure their link, and the higher value counts.
 		for _, b := range states[i+1:] {
 			if ms := max(a.GetRoundTripMs()[b.GetId()], b.GetRoundTripMs()[a.GetId()]); ms >= slowRoundTripMs {
 				slow = append(slow, fmt.Sprintf("link between %s and %s: a round trip takes %d ms",

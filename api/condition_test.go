@@ -24,6 +24,10 @@ func (c distantConn) Invoke(ctx context.Context, method string, req, resp any, o
 	return c.ClientConnInterface.Invoke(ctx, method, req, resp, options...)
 }
 
+// The leader is further away than the minimum timeout of 500 ms, so the follower must adapt its timeouts.
+//
+// For the safe TTL, a call can take two commits and a failover, or 8 s. Two calls are 4/5 of 20 s, and the next
+// multiple of 100 ms is 20.1 s.
 func TestSlowClusterIsReadyAndReportsCause(t *testing.T) {
 	const roundTrip = 1500 * time.Millisecond
 	leader := startLeader(t)

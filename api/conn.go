@@ -17,24 +17,30 @@ import (
 // clientConn is a client's connection to the API port, with the state that the limits and the
 // authorizer need. Handlers find it with [connOf].
 type clientConn struct {
+	// Conn counts the pages and watch messages that the client has not read yet.
 	*sendbudget.Conn
+	// responses counts all other unread responses.
 	responses *sendbudget.ResponseConn
-	owner     *connOwner
+	// owner attributes the connection to an identity, once that is known.
+	owner *connOwner
 	// identity is from the client certificate; "" without one.
 	identity string
-	// client is the name under which calls without a token are limited: see [clientName].
+	// client is the flow of the calls on a node without a policy: identity or, if that is empty, the address.
 	client string
 	// uncertified is set for an HTTPS request without a client certificate.
 	uncertified bool
-	// anonymous is nil if the connection needs no further authentication.
+	// anonymous throttles the connection until one of its requests is authenticated. It is nil if the
+	// connection needs no further authentication.
 	anonymous *anonymousConn
 	limiters  *admission.FlowLimiters
 }
 
-// Read implements [net.Conn].
+// Read implements [net.Conn]. It paces the reads, so that one client's burst of calls cannot delay other
+// clients.
 func (c *clientConn) Read(b []byte) (int, error) { return c.limiters.PacedRead(c.Conn, b) }
 
-// isEvicted reports whether a budget closed the connection. c may be nil.
+// isEvicted reports whether the node has closed the connection because the client left too much unread. c may
+// be nil.
 func (c *clientConn) isEvicted() bool { return c != nil && (c.Evicted() || c.responses.Evicted()) }
 
 // connCredentials wrap each gRPC connection in a [clientConn]. They are transport credentials
@@ -56,7 +62,9 @@ type connInfo struct {
 	conn *clientConn
 }
 
-// ServerHandshake implements [credentials.TransportCredentials].
+// ServerHandshake implements [credentials.TransportCredentials]. It performs the TLS handshake, if the node
+// uses TLS, and wraps the result in these layers, from the inside out: [anonymousConn] (only with a policy),
+// [sendbudget.ResponseConn], [sendbudget.Conn] and [clientConn].
 func (c connCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	var conn net.Conn
 	var info credentials.AuthInfo
@@ -73,10 +81,12 @@ func (c connCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.Au
 		anonymous = newAnonymousConn(conn, connlimit.Of(raw))
 		conn = anonymous
 	} else {
-		connlimit.Of(raw).Trust() // the handshake has required a certificate
+		// Without a policy, there is nothing more to check: either the handshake has required a certificate, or
+		// the node has no TLS. Trust lifts the port's limits for unauthenticated connections.
+		connlimit.Of(raw).Trust()
 	}
 
-	identity := identityIn(info)
+	identity := identityInHandshake(info)
 	responses := c.responses.Wrap(conn)
 	name := clientName(identity, raw.RemoteAddr())
 	client := &clientConn{
@@ -135,7 +145,7 @@ func connOf(ctx context.Context) *clientConn {
 			return info.conn
 		}
 	}
-	if call, ok := ctx.Value(gatewayCallKey{}).(*gatewayCall); ok {
+	if call, ok := ctx.Value(gatewayCallKey{}).(*gatewayCall); ok { // the call came through the HTTP server
 		return call.conn
 	}
 	return nil

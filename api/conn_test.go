@@ -37,6 +37,7 @@ func nodeCertificate(t *testing.T) *tlsfiles.Source {
 	return source
 }
 
+// The client trusts the node, but has a certificate from another CA.
 func TestTLSHandshakeFailureIsLogged(t *testing.T) {
 	source := nodeCertificate(t)
 	log := &logtest.Buffer{}

@@ -31,6 +31,9 @@ import (
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // fakeNode fakes the consensus, state and peers of one node. The gRPC servers around it are real.
+//
+// Tests set its fields directly, inside locked. By default, every mutation succeeds without changing records. A
+// function field such as propose replaces the method of the same name.
 type fakeNode struct {
 	id string
 
@@ -38,16 +41,16 @@ type fakeNode struct {
 	leads     bool
 	leader    api.Leader
 	members   []api.Member
-	reading   lease.Instant
+	reading   lease.Instant // the leader's current time; Tick copies it to now
 	propose   func(ctx context.Context, ms []lease.Mutation) ([]lease.Outcome, error)
 	confirm   func(ctx context.Context) error
 	tick      func(ctx context.Context) error
 	wait      func(ctx context.Context, poll lease.Poll) (lease.Result, error)
 	releaseTo func(ctx context.Context, m lease.Mutation, to string) (lease.Result, error)
-	ticks     int
-	proposed  []lease.Mutation
+	ticks     int              // the calls of Tick so far
+	proposed  []lease.Mutation // the arguments of Propose so far
 
-	now       lease.Instant
+	now       lease.Instant  // the time in the last applied log entry
 	records   []lease.Record // sorted by key
 	entries   []lease.HistoryEntry
 	digests   []query.Digest
@@ -61,9 +64,10 @@ type fakeNode struct {
 
 	network memoryNetwork // nil for loopback TCP
 
-	responseBudget int             // in bytes; 0 for the default
-	access         *access.Control // in a bubble
-	callBudget     uint64          // in bytes; 0 for 1 GiB, in a bubble
+	// Only startInBubble uses these. The budgets are in bytes, and 0 selects a default.
+	responseBudget int
+	access         *access.Control
+	callBudget     uint64
 }
 
 // locked runs change with the node's lock held.
@@ -303,7 +307,8 @@ type testNode struct {
 	registry *prometheus.Registry
 }
 
-// start runs a node without a leader or peers. Its clock is at one million milliseconds.
+// start runs a node without a leader or peers. Its clock is at 1,000,000 ms, and it has applied 42 entries. Its
+// cluster, "c-1", is in term 7, and has the voters n1 and n2 and the learner n3.
 func start(t *testing.T, id string) *testNode {
 	t.Helper()
 	return startWith(t, id, func(*fakeNode, *api.Config) {})
@@ -405,6 +410,7 @@ func testContext(t *testing.T) context.Context {
 	return ctx
 }
 
+// at returns a time on the cluster clock. The clock of a new node is at(1_000_000).
 func at(ms int64) lease.Instant { return lease.InstantFromMillis(ms) }
 
 func renewal(key string) *leasepb.RenewRequest {

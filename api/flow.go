@@ -15,6 +15,11 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file authenticates a call, and assigns it to a flow.
+//
+// A failed authentication is called a denial. It is stored in the context, and the call still passes through
+// the interceptors, without its request, so that they count and log it like any other failure.
+
 // authenticate decides from the headers of a call whether its request may be read.
 //
 // On success, the returned context names the call's flow: the client against whose limits the call
@@ -32,6 +37,8 @@ func (n Config) authenticate(ctx context.Context) (context.Context, error) {
 	began := time.Now()
 	name, err := n.flowOf(ctx, conn)
 	if err != nil {
+		// Verifying a token takes CPU time. Charge that to the client's address, which slows down a flood of
+		// invalid tokens.
 		connlimit.Of(conn.owner.raw).ChargeRequest(time.Since(began))
 		return context.WithValue(ctx, denialKey{}, err), err
 	}
@@ -42,7 +49,7 @@ func (n Config) authenticate(ctx context.Context) (context.Context, error) {
 // for unauthenticated connections from conn.
 func (n Config) flowOf(ctx context.Context, conn *clientConn) (string, error) {
 	switch {
-	case n.Access == nil && conn.uncertified:
+	case n.Access == nil && conn.uncertified: // without a policy there are no tokens, so HTTPS needs a certificate
 		return "", lease.ErrUnauthenticated
 	case n.Access == nil:
 		conn.anonymous.admit()
@@ -71,6 +78,8 @@ func (n Config) authenticateStream() grpc.StreamServerInterceptor {
 	a := newAuthorizer(n)
 	return func(service any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
 		ctx, err := n.authenticate(stream.Context())
+		// Only a node with a policy has an authorizer, and so an audit log. A health watch needs no
+		// credentials, so its denial has no effect.
 		if err != nil && a != nil && info.FullMethod != healthpb.Health_Watch_FullMethodName {
 			a.logRejection(err)
 		}
@@ -85,8 +94,8 @@ type streamInFlow struct {
 
 func (s streamInFlow) Context() context.Context { return s.ctx }
 
-// clientName returns the flow of a connection: the identity in its certificate, or else its
-// address. An IPv6 client has a whole network of addresses.
+// clientName returns the flow of a connection: the identity in its certificate, or else its address, as in
+// "@10.0.0.1/32". An IPv6 host can choose any address of its /64 network, so the whole network is one flow.
 func clientName(identity string, addr net.Addr) string {
 	if identity != "" {
 		return identity

@@ -25,7 +25,12 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// tenants is a leader that commits nothing, with the identities "noisy", "loud" and "quiet".
+// tenants is a leader that commits nothing, with the identities "noisy", "loud" and "quiet". Every call that
+// reaches its backend stays in progress, so a test can count how many the limits have let through. An identity
+// has 1,000 slots for each kind of call.
+//
+// A poll is an acquire that waits for its key. It is parked when it has entered the key's queue, which frees
+// its slot.
 type tenants struct {
 	*bubbleNode
 	*proposalGate
@@ -33,6 +38,10 @@ type tenants struct {
 	rejected atomic.Int64
 }
 
+// ampleBudget selects the default call budget, which these tests do not exhaust.
+const ampleBudget = 0
+
+// startTenants starts the leader with a call budget of that many bytes, or with ampleBudget.
 func startTenants(t *testing.T, budget uint64) *tenants {
 	policy, err := access.Parse(fmt.Appendf(nil, `
 tokens: [{identity: noisy, sha256: %x}, {identity: quiet, sha256: %x}, {identity: loud, sha256: %x}]
@@ -98,6 +107,7 @@ func acquireCall(ctx context.Context, c leasepb.LeaseServiceClient) error {
 	return errOf(c.Acquire(ctx, paddedAcquire(0)))
 }
 
+// pollCall claims to have waited already, so that the stricter memory limit for new waiters does not apply.
 func pollCall(ctx context.Context, c leasepb.LeaseServiceClient) error {
 	return errOf(c.Acquire(ctx, &leasepb.AcquireRequest{Key: "k", Owner: "o", TtlMs: 10_000, RequestId: "r", WaitMs: 100, WaitedMs: 600_000}))
 }
@@ -106,8 +116,9 @@ func renewCall(ctx context.Context, c leasepb.LeaseServiceClient) error {
 	return errOf(c.Renew(ctx, renewal("k")))
 }
 
+// Two connections of one identity send 1,200 acquires. They share 1,000 slots, so 200 wait.
 func TestFloodDelaysOnlyItsOwnFlow(t *testing.T) {
-	onBothPorts(t, "acquire", 0, func(t *testing.T, n *tenants) {
+	onBothPorts(t, "acquire", ampleBudget, func(t *testing.T, n *tenants) {
 		if got := n.start("noisy", 600, acquireCall) + n.start("noisy", 600, acquireCall); got != 1000 {
 			t.Errorf("two replicas have %d calls in progress, want 1000", got)
 		}
@@ -121,8 +132,9 @@ func TestFloodDelaysOnlyItsOwnFlow(t *testing.T) {
 	})
 }
 
+// Of 1,010 polls, 10 wait for a slot. Parking one poll admits one of those.
 func TestPollHoldsSlotUntilParked(t *testing.T) {
-	onBothPorts(t, "poll", 0, func(t *testing.T, n *tenants) {
+	onBothPorts(t, "poll", ampleBudget, func(t *testing.T, n *tenants) {
 		if got := n.start("noisy", 505, pollCall) + n.start("noisy", 505, pollCall); got != 1000 {
 			t.Errorf("%d polls are in progress, want 1000", got)
 		}
@@ -138,6 +150,8 @@ func TestPollHoldsSlotUntilParked(t *testing.T) {
 	})
 }
 
+// The response budget has room for 13 full batches, so two flooding identities exhaust it. The small batch of a
+// third identity must overtake their queued ones.
 func TestBatchesDoNotQueueBehindOtherFlows(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		batch := func(size int) tenantCall {
@@ -145,13 +159,14 @@ func TestBatchesDoNotQueueBehindOtherFlows(t *testing.T) {
 				return errOf(c.BatchRenew(ctx, &leasepb.BatchRenewRequest{Renewals: manyRenewals(size)}))
 			}
 		}
-		n := startTenants(t, 0)
+		n := startTenants(t, ampleBudget)
 		if noisy, quiet := n.start("noisy", 20, batch(1000))+n.start("loud", 20, batch(1000)), n.start("quiet", 1, batch(50)); noisy != 13 || quiet != 1 {
 			t.Errorf("%d and %d batches are in progress, want 13 and 1", noisy, quiet)
 		}
 	})
 }
 
+// The client claims the flow "forged". The leader must see its real one, which is "@" followed by its address.
 func TestFlowIsForwardedAndCannotBeForged(t *testing.T) {
 	leader, follower := startPair(t)
 	flows := make(chan string, 1)
@@ -171,12 +186,13 @@ func TestFlowIsForwardedAndCannotBeForged(t *testing.T) {
 	}
 }
 
+// An acquire of 4,000 bytes takes 32 of the 1,000 slots, so 31 fit.
 func TestLargeAcquiresTakeMoreSlots(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		large := func(ctx context.Context, c leasepb.LeaseServiceClient) error {
 			return errOf(c.Acquire(ctx, paddedAcquire(4000)))
 		}
-		if got := startTenants(t, 0).start("noisy", 50, large); got != 31 {
+		if got := startTenants(t, ampleBudget).start("noisy", 50, large); got != 31 {
 			t.Errorf("%d acquires are in progress, want 31", got)
 		}
 	})

@@ -11,9 +11,11 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// forward sends c to the leader once and returns its response unchanged. It stops waiting when that
-// node no longer leads (see [leaderView]), because a silent leader would block the call until its
-// deadline.
+// forward sends c to the leader once, and returns the leader's response or rejection unchanged. [route] calls
+// it on a follower.
+//
+// A leader that has failed silently would block the call until its deadline. So the call is also canceled with
+// leader.tenure, a context that ends when that node no longer leads.
 func forward[Request, Response any](
 	ctx context.Context,
 	s *leaseServer,
@@ -27,8 +29,9 @@ func forward[Request, Response any](
 			c.operation, s.node.ID, leader.id, lease.ErrUnavailable, err)
 	}
 
-	// A waiting acquire gives up its concurrency slot here, and takes one at the leader instead. Only
-	// the leader knows when it has entered the wait queue.
+	// A client may have only so many calls in progress, but an acquire stops counting once it merely waits for
+	// its key. Only the leader knows when that is. So Park stops counting the acquire on this node now, and the
+	// leader applies its own limit. Park does nothing for other calls.
 	flow.Park(ctx)
 	ctx, cancel := reserveReplyTime(ctx)
 	defer cancel()
@@ -39,7 +42,7 @@ func forward[Request, Response any](
 	switch {
 	case err == nil:
 		return response, nil
-	case wire.IsServerStatus(err):
+	case wire.IsServerStatus(err): // the leader has responded; in the cases below, it has not
 		return none, err
 	case leader.tenure.Err() != nil:
 		return none, fmt.Errorf("%s: node %q forwarded it to the leader %q, but %w: %w",
@@ -53,8 +56,8 @@ func forward[Request, Response any](
 // replyReserve is the time for a response to reach the client.
 const replyReserve = 50 * time.Millisecond
 
-// reserveReplyTime shortens the deadline of ctx, so that the client receives a response before it
-// times out.
+// reserveReplyTime shortens the deadline of ctx by replyReserve, or by a tenth of the remaining time if that is
+// less. If the work times out, the client then receives this node's explanation before its own deadline.
 func reserveReplyTime(ctx context.Context) (context.Context, context.CancelFunc) {
 	deadline, ok := ctx.Deadline()
 	if !ok {

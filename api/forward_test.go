@@ -17,6 +17,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// These tests run real servers around fake nodes: see fake_test.go. Most check the code of a failure.
+// UNAVAILABLE guarantees that a call had no effect, so a mutation that may have reached the leader must be
+// OUTCOME_UNKNOWN.
+
 func TestForwardAllMethods(t *testing.T) {
 	leader, follower := startPair(t)
 	leader.locked(func() { leader.records = []lease.Record{{Key: "k", Owner: "o", Epoch: 3, LeaseUntil: at(1_002_000)}} })
@@ -124,6 +128,8 @@ func TestForwardWithoutLeaderIsUnavailable(t *testing.T) {
 	}
 }
 
+// n2 has won the election, but has not committed its first entry, so leads is still false. It must pass calls
+// to its own backend, instead of rejecting or forwarding them.
 func TestNewLeaderQueuesCallsUntilTermOpens(t *testing.T) {
 	n := start(t, "n2")
 	n.locked(func() {
@@ -146,6 +152,7 @@ func TestNewLeaderQueuesCallsUntilTermOpens(t *testing.T) {
 	}
 }
 
+// Each of two nodes takes the other for the leader. The second must reject the call instead of sending it back.
 func TestForwardDoesNotLoop(t *testing.T) {
 	a := start(t, "n1")
 	b := start(t, "n2")
@@ -175,6 +182,7 @@ func TestForwardToDeposedLeaderIsUnavailable(t *testing.T) {
 	}
 }
 
+// The leader receives each call and never responds. In the last part, it closes the connection instead.
 func TestForwardWithoutResponseIsUnknown(t *testing.T) {
 	for method, call := range callsByMethod() {
 		want := lease.CodeOutcomeUnknown
@@ -239,6 +247,7 @@ func TestForwardedCallsFailOnLeaderChange(t *testing.T) {
 	}
 }
 
+// While its read hangs at the old leader, the follower is elected, and serves the read itself.
 func TestForwardedReadMovesToNewLeader(t *testing.T) {
 	leader, follower := startPair(t)
 	reached := hangCalls(leader)
@@ -252,6 +261,7 @@ func TestForwardedReadMovesToNewLeader(t *testing.T) {
 	}
 }
 
+// Nothing listens on port 1, so the call never leaves the follower.
 func TestForwardUnsentCallIsUnavailable(t *testing.T) {
 	n := start(t, "n2")
 	n.locked(func() { n.leader, n.peers["n1"] = api.Leader{ID: "n1"}, connect(t, "127.0.0.1:1") })
@@ -259,6 +269,7 @@ func TestForwardUnsentCallIsUnavailable(t *testing.T) {
 	wantCode(t, err, wire.Mutates, lease.CodeUnavailable)
 }
 
+// The backend misbehaves: first it returns an error without a code, and then no outcome at all.
 func TestForwardFailureWithoutReasonIsConservative(t *testing.T) {
 	n := startLeader(t)
 	n.locked(func() {
@@ -319,6 +330,8 @@ func TestBatchRenewHasResultPerRenewal(t *testing.T) {
 	}
 }
 
+// A batch fails as a whole only if all its outcomes have the same one of these codes. The code "" means that
+// the call succeeds, with an error in each result.
 func TestBatchFailsAsAWholeIfUnserved(t *testing.T) {
 	leader, _ := startPair(t)
 	for want, outcomes := range map[lease.Code][]lease.Outcome{

@@ -26,14 +26,21 @@ import (
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 )
 
-// Gateway calls the services of the API port in process, on behalf of HTTP clients. The calls use
-// the same interceptors and budgets as gRPC calls. It is safe for concurrent use.
+// Gateway connects the HTTP API (package web) to the gRPC services of the API port. Package web translates JSON
+// to protobuf, and uses the Gateway as if it were a gRPC client connection. The Gateway calls the handlers
+// directly, in process, with the same interceptors and memory budgets as for gRPC. It is safe for concurrent
+// use.
 //
-// The HTTP server must use [Port.HTTP] and [Gateway.Configure], and call [Gateway.Begin]
-// for each request.
+// The HTTP server must listen on [Port.HTTP]. The methods are called in this order:
+//
+//	Configure        once, before the HTTP server starts
+//	open             for each connection, by the Port
+//	AdmitBody        for each request with a body, before the body is read
+//	Begin            for each request
+//	Invoke or Watch  for the call that the request stands for
 type Gateway struct {
-	server    *grpc.Server
-	clients   connCredentials
+	server    *grpc.Server    // for gRPC calls that arrive at the HTTP server
+	clients   connCredentials // has the budgets and limiters that HTTP and gRPC connections share
 	intercept interceptors
 	leases    *leaseServer
 	methods   map[string]gatewayMethod // by full name
@@ -73,7 +80,8 @@ func newGateway(
 	return g
 }
 
-// gatewayConn is an HTTP connection with the same accounting as a [clientConn].
+// gatewayConn is an HTTP connection. Begin builds a [clientConn] from its fields for each request, because that
+// is what the interceptors expect.
 type gatewayConn struct {
 	net.Conn
 	responses *sendbudget.ResponseConn
@@ -83,8 +91,9 @@ type gatewayConn struct {
 	tls       *tls.ConnectionState
 }
 
-// sendBufferBytes limits the kernel's send buffer. By default it absorbs several MiB, so unread
-// pages would count as read. With gRPC, the stream window has the same effect.
+// sendBufferBytes limits the kernel's send buffer. A response counts against a budget until it is written to
+// the socket. By default, the kernel accepts several MiB even if the client reads nothing, which would escape
+// the budget. gRPC needs no such setting, because its flow control stops the writes.
 const sendBufferBytes = 128 << 10
 
 // open returns raw as a connection for the HTTP server that counts against the node's budgets. It
@@ -114,8 +123,9 @@ func (g *Gateway) open(raw *peekedConn, config *tls.Config) net.Conn {
 
 // abandonHandshake discards the input of a connection whose TLS handshake has failed with err.
 func abandonHandshake(raw *peekedConn, err error) {
-	// Drop the buffered ClientHello. Otherwise the HTTP server would compute a handshake that the
-	// limits have rejected.
+	// raw.first has the bytes that the Port has peeked at: the ClientHello. If the port's CPU limit has
+	// rejected the handshake before it began, they are still there, and the HTTP server would compute the
+	// handshake after all.
 	raw.first = nil
 	if _, plaintext := errors.AsType[tls.RecordHeaderError](err); plaintext {
 		return
@@ -132,8 +142,10 @@ type (
 	gatewayCallKey struct{}
 )
 
-// Configure prepares server, which must have its handler, for [Port.HTTP]. The port terminates TLS,
-// because it must see the frames of unauthenticated connections.
+// Configure prepares server, which must have its handler, for [Port.HTTP].
+//
+// TLS is terminated in open, because an [anonymousConn] must see the decrypted frames. So server sees plaintext
+// connections: it must accept unencrypted HTTP/2, and needs a wrapper that fills in Request.TLS.
 func (g *Gateway) Configure(server *http.Server) {
 	server.Protocols = &http.Protocols{}
 	server.Protocols.SetHTTP1(true)
@@ -191,9 +203,9 @@ func (g *Gateway) Begin(r *http.Request, response http.Header) (ctx context.Cont
 	}
 
 	call := &gatewayCall{conn: client, headers: metadata.MD{}, response: response}
-	g.identify(call, nil)
+	g.setResponseHeaders(call, nil)
 	if r.TLS != nil {
-		client.identity = identityIn(credentials.TLSInfo{State: *r.TLS})
+		client.identity = identityInHandshake(credentials.TLSInfo{State: *r.TLS})
 		client.uncertified = len(r.TLS.PeerCertificates) == 0
 	}
 
@@ -207,8 +219,8 @@ func (g *Gateway) Begin(r *http.Request, response http.Header) (ctx context.Cont
 	return context.WithValue(r.Context(), gatewayCallKey{}, call), call.end
 }
 
-// unreadMethod is the method in the metrics of an HTTP request that is denied before it is routed.
-const unreadMethod = ourServices + "v1.HTTP/Unread"
+// unroutedMethod is the method in the metrics of an HTTP request that is denied before it is routed.
+const unroutedMethod = ourServices + "v1.HTTP/Unread"
 
 // AdmitBody authenticates r from its headers, and may add headers to response. reserve counts bytes
 // of the body against the [CallBudget], until release is called.
@@ -221,19 +233,21 @@ func (g *Gateway) AdmitBody(
 	n := g.leases.node
 	ctx, err = n.authenticate(callOf(ctx).context(ctx))
 	if err != nil {
-		return nil, nil, rejectUndecoded(ctx, g.intercept.call, unreadMethod, err)
+		return nil, nil, rejectUndecoded(ctx, g.intercept.call, unroutedMethod, err)
 	}
 	memory := n.Calls.NewReservation(ctx, isRenewalPath(r.URL.Path))
 	return memory.Add, memory.Release, nil
 }
 
-// isRenewalPath is [admission.IsRenewal] for the path of an HTTP request.
+// isRenewalPath reports whether an HTTP request may use the memory that is set aside for keeping and releasing
+// leases. It corresponds to [admission.IsRenewal].
 func isRenewalPath(path string) bool {
 	return strings.HasPrefix(path, "/v1/renew") || strings.HasPrefix(path, "/v1/release") || path == "/v1/open-session"
 }
 
-// identify sets the response headers with the cluster ID, and the applied index of message if it has one.
-func (g *Gateway) identify(call *gatewayCall, message any) {
+// setResponseHeaders sets the headers with the cluster ID and with the leader's applied index in message.
+// message is nil if there is no response yet.
+func (g *Gateway) setResponseHeaders(call *gatewayCall, message any) {
 	if id := g.leases.node.Backend().ClusterID(); id != "" {
 		call.response.Set(wire.ClusterHeader, id)
 	}
@@ -242,6 +256,7 @@ func (g *Gateway) identify(call *gatewayCall, message any) {
 	}
 }
 
+// end stops counting the responses of c against the budgets.
 func (c *gatewayCall) end() {
 	for _, data := range c.unread {
 		data.Free()
@@ -253,7 +268,8 @@ func (c *gatewayCall) context(ctx context.Context) context.Context {
 	return metadata.NewIncomingContext(ctx, c.headers)
 }
 
-// fill copies request into e, bypassing the codec.
+// fill does what the codec does for a gRPC call: it reserves memory for request, and puts a copy of it in e. If
+// there is no memory, it sets e.err.
 func (e *envelope) fill(request any) {
 	message := request.(proto.Message)
 	bytes := admission.CallBytes(proto.Size(message), admission.BatchSize(request))
@@ -278,7 +294,7 @@ func (g *Gateway) Invoke(ctx context.Context, method string, request, response a
 	if m.handle == nil {
 		return status.Errorf(codes.Unimplemented, "unknown method %s", method)
 	}
-	defer g.identify(call, response)
+	defer g.setResponseHeaders(call, response)
 
 	decode := func(into any) error {
 		into.(*envelope).fill(request)
@@ -290,7 +306,9 @@ func (g *Gateway) Invoke(ctx context.Context, method string, request, response a
 		return err
 	}
 
-	// The interceptors encode pages and large responses, to count them against a budget.
+	// The interceptors encode pages and large responses, which then count against a budget until their buffers
+	// are freed. Package web needs a message, so decode such a response again, and keep its buffers until the
+	// request ends.
 	data, isEncoded := result.(*sendbudget.Message)
 	if !isEncoded {
 		proto.Merge(response.(proto.Message), result.(proto.Message))
@@ -333,7 +351,8 @@ func (g *Gateway) Watch(
 	})
 }
 
-// gatewayStream is the stream of a watch.
+// gatewayStream imitates a gRPC stream for the handler of a watch. It yields the one request, and passes each
+// response to send.
 type gatewayStream struct {
 	ctx     context.Context
 	request *leasepb.WatchRequest

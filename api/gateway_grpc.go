@@ -13,8 +13,13 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// httpStreamWindow is small enough that [maxClientStreams] stalled streams cannot use up the 1 MiB
-// window of an HTTP/2 connection.
+// This file serves the gRPC calls that arrive at the HTTP server. The [Port] normally gives gRPC connections to
+// the gRPC server. But a reverse proxy can send gRPC and JSON requests on one connection, which goes to the
+// HTTP server.
+
+// httpStreamWindow is how many unread request bytes the HTTP server accepts for one HTTP/2 stream. All streams
+// of a connection share 1 MiB. Even if the node has stopped reading the maximum number of call streams, one
+// share remains for other requests.
 const httpStreamWindow = (1 << 20) / (maxClientStreams + 1)
 
 // isGRPC reports whether r is a gRPC call. Requests from web pages do not count, because a page
@@ -28,8 +33,7 @@ func isGRPC(r *http.Request) bool {
 
 type grpcBodyKey struct{}
 
-// serveGRPC serves a gRPC call that has reached the HTTP server. That happens behind a proxy that
-// sends both kinds of request on one connection.
+// serveGRPC passes r to the gRPC server.
 func (g *Gateway) serveGRPC(w http.ResponseWriter, r *http.Request) {
 	ctx, end := g.Begin(r, http.Header{}) // gRPC sets its own headers
 	defer end()
@@ -44,7 +48,8 @@ func (g *Gateway) serveGRPC(w http.ResponseWriter, r *http.Request) {
 	g.server.ServeHTTP(w, r)
 }
 
-// bodyReader is a [messageReader] that reads from an HTTP request, until ctx is done.
+// bodyReader is a [messageReader] that reads gRPC messages from the body of an HTTP request, until ctx is done.
+// The embedded reader is gRPC's own stream, which supplies only WriteStatus.
 type bodyReader struct {
 	messageReader
 	ctx  context.Context
@@ -59,6 +64,8 @@ func (r bodyReader) Read(n int) (mem.BufferSlice, error) {
 	return mem.BufferSlice{data}, err
 }
 
+// fill reads exactly len(b) bytes. Apart from the end of the body, it reports every failure as a timeout or a
+// cancellation of the call.
 func (r bodyReader) fill(b []byte) error {
 	stop := context.AfterFunc(r.ctx, func() { _ = r.body.Close() }) // interrupts the read
 	defer stop()

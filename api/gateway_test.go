@@ -120,10 +120,11 @@ func TestHTTPPropagatesTraceContext(t *testing.T) {
 	}
 }
 
+// The body is not JSON. It gets 429 if there is no memory to read it, and 400 if it reaches the decoder.
 func TestHTTPBodyCountsBeforeDecoding(t *testing.T) {
 	n := startWith(t, "n1", func(_ *fakeNode, n *api.Config) { n.Calls = api.NewCallBudget(256 << 10) })
 	addr := serveHTTP(t, n)
-	// The body fits into three quarters of the budget, but not into the renewals' quarter.
+	// A body of 40 KiB counts twice. That fits the 192 KiB for acquires, but not the 64 KiB for renewals.
 	for head, want := range map[string]string{"POST /v1/renew": "429", "POST /v1/acquire": "400"} {
 		line, err := bufio.NewReader(requestUnread(t, addr, head, strings.Repeat("x", 40<<10))).ReadString('\n')
 		if !strings.Contains(line, want) {
@@ -133,6 +134,8 @@ func TestHTTPBodyCountsBeforeDecoding(t *testing.T) {
 	polltest.Eventually(t, 20*time.Second, "the memory is released", func() bool { return gauge(t, n, "leasenode_call_bytes") == 0 })
 }
 
+// Each request announces a body and never sends it, so any response shows that the node has not waited for the
+// body. See tokenPolicy for the tokens.
 func TestHTTPDenialPrecedesTheBody(t *testing.T) {
 	n := startWith(t, "n1", func(_ *fakeNode, n *api.Config) { n.Access = tokenPolicy(t) })
 	const origin = "https://example.org"

@@ -32,12 +32,14 @@ const healthInterval = 100 * time.Millisecond
 //     has caught up since it started, and it has no problem (see [Condition]). A rolling restart
 //     that waits for readiness therefore never has two lagging nodes.
 //
+// A node is stalled if it has made no progress for several seconds: see [Config.Stalled].
+//
 // Before Start and after Close, everything is NOT_SERVING.
 type Health struct {
 	node     Config
 	server   *health.Server
-	leaders  *leaderTracker
-	caughtUp atomic.Bool
+	leaders  *leaderTracker // used to forward calls; it is here because checkLoop keeps it current
+	caughtUp atomic.Bool    // set once, by catchUpLoop
 
 	start  sync.Once
 	cancel context.CancelFunc
@@ -87,6 +89,7 @@ func (h *Health) Close() {
 	h.server.Shutdown()
 }
 
+// checkLoop updates the leader tracker and the health statuses, periodically and whenever the leader changes.
 func (h *Health) checkLoop() {
 	for {
 		h.leaders.observe()
@@ -134,8 +137,9 @@ func (h *Health) NotReady() error {
 	}
 }
 
-// IsVoter reports whether this node votes. Until it is ready, the result may describe the member
-// that it has replaced.
+// IsVoter reports whether this node votes. Rely on it only once the node is ready. A node that replaces a
+// member has that member's ID, so while it catches up, it can see an old configuration in which that ID is a
+// voter.
 func (h *Health) IsVoter() bool {
 	return slices.ContainsFunc(h.node.Backend().Members(), func(m Member) bool {
 		return m.ID == h.node.ID && m.Role == RoleVoter
@@ -151,8 +155,9 @@ type healthServer struct {
 // maxHealthBytes limits a health request, which names a service.
 const maxHealthBytes = 1 << 10
 
-// limitHealthCheck wraps a unary health method. Probes have no credentials and must not depend on
-// load, so a denial is ignored, and a fixed limit replaces the [CallBudget].
+// limitHealthCheck wraps the generated handler of a unary health method. Unlike other calls, a probe must
+// succeed without credentials, and on an overloaded node. So the wrapper ignores a failed authentication, and
+// limits the request to maxHealthBytes instead of reserving memory from the [CallBudget].
 func (n Config) limitHealthCheck(handle grpc.MethodHandler, method string) grpc.MethodHandler {
 	return func(
 		service any, ctx context.Context, decode func(any) error, intercept grpc.UnaryServerInterceptor,
@@ -168,8 +173,8 @@ func (n Config) limitHealthCheck(handle grpc.MethodHandler, method string) grpc.
 	}
 }
 
-// Watch implements healthpb.HealthServer. Unknown services share one name, because the embedded
-// server keeps every watched name forever.
+// Watch implements healthpb.HealthServer. The embedded server remembers every watched name forever, so a client
+// could fill the memory with invented names. All unknown services are therefore watched under one name.
 func (s healthServer) Watch(req *healthpb.HealthCheckRequest, stream healthpb.Health_WatchServer) error {
 	if _, err := s.Check(stream.Context(), req); err != nil {
 		req = &healthpb.HealthCheckRequest{Service: "unknown"}
@@ -185,8 +190,8 @@ func (s healthServer) List(ctx context.Context, req *healthpb.HealthListRequest)
 	return s.Server.List(ctx, req)
 }
 
-// catchUpLoop returns once the node reaches an index that a leader reported after the node started.
-// It runs only once: every follower lags at times, and readiness must not depend on load.
+// catchUpLoop asks the leader for its applied index, waits until this node has applied as much, and sets
+// caughtUp. That flag is never cleared: every follower lags at times, and readiness must not depend on load.
 func (h *Health) catchUpLoop() {
 	ticker := time.NewTicker(healthInterval)
 	defer ticker.Stop()

@@ -13,7 +13,11 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// HTTPGuard applies the node's access policy to plain HTTP endpoints.
+// HTTPGuard applies the node's access policy to HTTP endpoints outside the lease API, such as metrics and
+// profiles.
+//
+// It also limits the CPU time that strangers can use there, with package connlimit. A connection is charged for
+// its work, and waits if its address has used too much, until Trust marks it as authenticated.
 type HTTPGuard struct{ authorizer *authorizer }
 
 // NewHTTPGuard returns the guard of n.
@@ -32,7 +36,7 @@ func (HTTPGuard) Secure(server *http.Server, ln net.Listener, config *tls.Config
 	server.DisableGeneralOptionsHandler = true
 	next := server.Handler
 	server.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if err := guardedConn(r).ChargeTransfer(0); err != nil {
+		if err := guardedConn(r).ChargeTransfer(0); err != nil { // 0 bytes: the minimum charge
 			http.Error(w, err.Error(), http.StatusServiceUnavailable)
 			return
 		}
@@ -60,7 +64,7 @@ func (g HTTPGuard) Restrict(permission access.Permission, next http.Handler) htt
 		}
 
 		switch lease.CodeOf(err) {
-		case "":
+		case "": // no error
 			guardedConn(r).Trust()
 			next.ServeHTTP(w, r)
 		case lease.CodeUnauthenticated:
@@ -74,6 +78,7 @@ func (g HTTPGuard) Restrict(permission access.Permission, next http.Handler) htt
 	})
 }
 
+// check returns an error unless the client of r has the permission. The authorizer is nil without a policy.
 func (g HTTPGuard) check(r *http.Request, permission access.Permission) error {
 	var client access.Credentials
 	certified := r.TLS != nil && len(r.TLS.PeerCertificates) > 0

@@ -13,6 +13,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file has the general interceptors, which convert errors, set a default deadline and record metrics, and
+// the functions that chain interceptors. server.go lists the chains.
+
 // chainUnary returns one interceptor that runs all of them, the first outermost. It skips nil ones.
 //
 // To save an allocation per stage, all stages of a call get the same handler, which tracks the
@@ -28,10 +31,10 @@ func chainUnary(all ...grpc.UnaryServerInterceptor) grpc.UnaryServerInterceptor 
 
 // chainedCall is a call's position in a chain of interceptors.
 type chainedCall struct {
-	rest   []grpc.UnaryServerInterceptor
+	rest   []grpc.UnaryServerInterceptor // those that have not been entered yet
 	info   *grpc.UnaryServerInfo
 	handle grpc.UnaryHandler
-	next   grpc.UnaryHandler // advance, bound once
+	next   grpc.UnaryHandler // the method value c.advance, stored so that it is allocated only once
 }
 
 // advance runs the next interceptor, or the method's handler after the last one.
@@ -41,7 +44,9 @@ func (c *chainedCall) advance(ctx context.Context, req any) (any, error) {
 		return c.handle(ctx, req)
 	}
 	c.rest = rest[1:]
-	defer func() { c.rest = rest }() // a retry must not skip a stage
+	// Restore the position on the way out. If an outer interceptor calls its handler again, the second call
+	// must pass through the same stages.
+	defer func() { c.rest = rest }()
 	return rest[0](ctx, req, c.info, c.next)
 }
 

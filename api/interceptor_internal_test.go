@@ -10,6 +10,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// The first interceptor calls its handler twice. The second attempt must be denied too, instead of reaching the
+// method.
 func TestChainSkipsNoStageOnRetry(t *testing.T) {
 	retry := func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
 		_, _ = handle(ctx, req)

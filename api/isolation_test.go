@@ -21,6 +21,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// One client opens watches until it is rejected. Each counts as 16 KiB, so 64 would fill the whole budget.
 func TestWatchesAreLimitedPerFlow(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) { f.callBudget = 1 << 20 })
@@ -47,6 +48,8 @@ func TestWatchesAreLimitedPerFlow(t *testing.T) {
 	})
 }
 
+// A hundred connections begin a TLS handshake and never finish it. Another from the same address must succeed
+// before they time out.
 func TestStalledHandshakesDoNotBlockTheirAddress(t *testing.T) {
 	source := nodeCertificate(t)
 	n := startWith(t, "n1", func(_ *fakeNode, n *api.Config) { n.Credentials = credentials.NewTLS(source.Server(nil, "h2")) })

@@ -25,7 +25,8 @@ type Limits struct {
 	BackupPartBytes int
 }
 
-// maxPageBytes is the reservation for the strings of a page.
+// maxPageBytes limits the keys, owners and attributes in one page of a listing. [budgetPages] reserves memory
+// accordingly.
 const maxPageBytes = 2 << 20
 
 func (l Limits) withDefaults() Limits {

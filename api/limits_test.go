@@ -20,6 +20,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// pairs returns n attributes with the same value. Their names are name followed by a number, such as "n0".
 func pairs(n int, name, value string) map[string]string {
 	attributes := map[string]string{}
 	for i := range n {
@@ -165,6 +166,7 @@ func manyReleases(n int) []*leasepb.ReleaseRequest {
 	return releases
 }
 
+// wantInvalid checks that err rejects the named field, and states its limit.
 func wantInvalid(t *testing.T, err error, field string) {
 	t.Helper()
 	var invalid *lease.InvalidError
@@ -173,6 +175,8 @@ func wantInvalid(t *testing.T, err error, field string) {
 	}
 }
 
+// Encoding adds 4 bytes to the key, so the first request is exactly at the limit. It is decoded, and fails only
+// for its key. The others are too large to be read.
 func TestOversizedRequestIsRejectedWithReason(t *testing.T) {
 	n := startLeader(t)
 	for _, size := range []int{wire.MaxRequestBytes - 4, wire.MaxRequestBytes - 3, 3 * wire.MaxRequestBytes / 2} {
@@ -215,6 +219,8 @@ func TestMalformedRequestIsInvalid(t *testing.T) {
 	}
 }
 
+// Protobuf refuses to encode invalid UTF-8. So each request has the placeholder "???", which is replaced by
+// three bytes of invalid UTF-8 after encoding.
 func TestInvalidUTF8NamesTheField(t *testing.T) {
 	n := startLeader(t)
 	for field, c := range map[string]struct {

@@ -11,6 +11,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file has the handlers that create the cluster, and that change its members and settings.
+
 // clusterCall is a ClusterService request that needs the leader.
 type clusterCall[Request, Response any] struct {
 	// operation names the call in errors.
@@ -38,6 +40,8 @@ func routeToLeader[Request, Response any](
 		return response, nil
 	case leader.ID == "":
 		return none, fmt.Errorf("%s: %w: %w", c.operation, s.node.noLeaderReason(), lease.ErrUnavailable)
+	// There is nowhere to forward the call if it was already forwarded (localOnly), or if this node has just
+	// been elected, but has not opened its term.
 	case s.mode == localOnly || leader.ID == s.node.ID:
 		return none, fmt.Errorf("%s: node %q is not the leader: %w", c.operation, s.node.ID, lease.ErrUnavailable)
 	}
@@ -51,6 +55,7 @@ func routeToLeader[Request, Response any](
 	ctx, cancel := reserveReplyTime(ctx)
 	defer cancel()
 	response, err := c.remote(leasepb.NewClusterServiceClient(conn), ctx, c.request)
+	// A rejection by the leader is returned unchanged. Any other error means that no response has arrived.
 	if err != nil && !wire.IsServerStatus(err) {
 		err = fmt.Errorf("%s: node %q forwarded it to the leader %q: %w",
 			c.operation, s.node.ID, leader.ID, wire.FromCall(err, wire.Mutates))
@@ -62,7 +67,8 @@ func (s *clusterServer) leader() *leasepb.Leader {
 	return wire.LeaderToProto(s.node.Backend().Leader())
 }
 
-// Init implements leasepb.ClusterServiceServer.
+// Init implements leasepb.ClusterServiceServer. It is not forwarded, because a cluster has no leader before it
+// is created.
 func (s *clusterServer) Init(ctx context.Context, req *leasepb.InitRequest) (*leasepb.InitResponse, error) {
 	ctx, cancel := reserveReplyTime(ctx)
 	defer cancel()

@@ -46,8 +46,8 @@ func newMetrics(registry prometheus.Registerer) (*metrics, error) {
 	return m, nil
 }
 
-// canceled is the code of a call that the client canceled.
-var canceled = codes.Canceled.String()
+// canceledCode is the code of a call that the client canceled.
+var canceledCode = codes.Canceled.String()
 
 // observe counts a call. It skips the latency of waiting acquires and canceled calls, which does
 // not reflect the cluster's performance.
@@ -56,7 +56,7 @@ func (m *metrics) observe(method, code string, req any, took time.Duration) {
 	m.requests.WithLabelValues(method, code).Inc()
 	acquire, isAcquire := req.(*leasepb.AcquireRequest)
 	waits := isAcquire && acquire.GetWaitMs() > 0
-	if waits || code == canceled {
+	if waits || code == canceledCode {
 		return
 	}
 	m.seconds.WithLabelValues(method).Observe(took.Seconds())
@@ -66,25 +66,29 @@ func (m *metrics) observe(method, code string, req any, took time.Duration) {
 // services can have the same name.
 func methodName(full string) string { return full[strings.LastIndexByte(full, '.')+1:] }
 
-// codeOf returns the code label of a call. A failure after the client canceled counts as Canceled,
-// not as unavailability. A call that exceeded its deadline retains its code, because the node was
-// too slow. A denied call counts as denied whatever its response, so that outsiders raise no alerts.
+// codeOf returns the code label of a call that has ended with err.
+//
+// Alerts fire on UNAVAILABLE and OUTCOME_UNKNOWN. But a handler also returns those when the client cancels its
+// call, which is no fault of the cluster. So codeOf finds out who has ended the call.
 func (o observer) codeOf(ctx context.Context, began time.Time, err error) string {
 	code := codeName(err)
 	switch {
 	case err != nil && denialOf(ctx) != nil:
+		// Authentication has failed. That can yield UNAVAILABLE too, for a token with an unknown signing key,
+		// but a stranger must not be able to raise alerts.
 		if lease.CodeOf(denialOf(ctx)) == lease.CodeForbidden {
 			return string(lease.CodeForbidden)
 		}
 		return string(lease.CodeUnauthenticated)
 	case err == nil || !errors.Is(ctx.Err(), context.Canceled) || isDecided(err):
+		// No cancellation has affected the result. In all cases below, the call failed because it was canceled.
 		return code
-	case o.isStopping() || connOf(ctx).isEvicted(): // canceled by this node
+	case o.isStopping() || connOf(ctx).isEvicted(): // this node has closed the connection
 		return string(lease.CodeUnavailable)
-	case isTimedOut(ctx, began):
+	case isTimedOut(ctx, began): // the client gave up because the node was too slow
 		return code
 	default:
-		return canceled
+		return canceledCode
 	}
 }
 
@@ -101,8 +105,10 @@ func isDecided(err error) bool {
 	}
 }
 
-// isTimedOut reports whether the deadline has passed or is imminent. The client's timer started
-// first, so it cancels the call slightly early.
+// isTimedOut reports whether the deadline of a call has passed or is imminent. The client starts its timer
+// before the request travels to the node, so its timeout can arrive here as a cancellation shortly before the
+// deadline. Imminent means within [replyReserve] (50 ms), or within a tenth of the call's timeout if that is
+// less.
 func isTimedOut(ctx context.Context, began time.Time) bool {
 	deadline, ok := ctx.Deadline()
 	return ok && time.Until(deadline) <= min(replyReserve, deadline.Sub(began)/10)

@@ -59,7 +59,7 @@ func testMetricsSeparateCancellationFromTimeout(t *testing.T) {
 		for transport, conn := range map[string]grpc.ClientConnInterface{"unary": n.public, "on a stream": n.streamed(t, n.public)} {
 			client := leasepb.NewLeaseServiceClient(conn)
 			for method, call := range map[string]struct {
-				unserved string
+				unserved string // the code that is counted if the call times out
 				do       func(ctx context.Context) error
 			}{
 				"LeaseService/Renew": {"OUTCOME_UNKNOWN", func(ctx context.Context) error { _, err := client.Renew(ctx, renewal("k")); return err }},
@@ -71,6 +71,7 @@ func testMetricsSeparateCancellationFromTimeout(t *testing.T) {
 				canceled := requestCount(t, n, method, "Canceled")
 				unserved := requestCount(t, n, method, call.unserved)
 				samples := latencySamples(t, n, method)
+				// First, cancel the call once it has reached the leader.
 				ctx, cancel := context.WithCancel(testContext(t))
 				go func() {
 					<-begun
@@ -86,6 +87,7 @@ func testMetricsSeparateCancellationFromTimeout(t *testing.T) {
 				if got := requestCount(t, n, method, call.unserved); got != unserved || latencySamples(t, n, method) != samples {
 					t.Errorf("%s %s %s, canceled: unserved count rose by %v, latency samples by %d, want 0 and 0", name, method, transport, got-unserved, latencySamples(t, n, method)-samples)
 				}
+				// Then, let a call run into its deadline.
 				if err := call.do(testContext(t)); err == nil {
 					t.Errorf("%s %s %s, timed out: no error", name, method, transport)
 				}

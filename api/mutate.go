@@ -9,7 +9,14 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Acquire implements leasepb.LeaseServiceServer.
+// This file has the handlers that change one lease. Each validates its request, and passes [route] two ways to
+// serve it: local runs if this node is the leader, and remote forwards the request otherwise.
+//
+// On the leader, a mutation passes through propose, proposeAll, [leaseServer.metered], which applies the
+// client's rate quota, and replicate, which hands it to Raft.
+
+// Acquire implements leasepb.LeaseServiceServer. The request is converted to a [lease.Poll], which is the
+// mutation together with how long it may wait if the key is held.
 func (s *leaseServer) Acquire(ctx context.Context, req *leasepb.AcquireRequest) (*leasepb.Result, error) {
 	poll, err := wire.PollFromProto(req)
 	if err != nil {
@@ -23,7 +30,7 @@ func (s *leaseServer) Acquire(ctx context.Context, req *leasepb.AcquireRequest) 
 		local: func(ctx context.Context) (*leasepb.Result, error) {
 			poll := s.node.withQuotas(ctx, poll)
 			if poll.Wait > 0 {
-				return s.mutated(s.node.Backend().Wait(ctx, poll))
+				return s.resultToProto(s.node.Backend().Wait(ctx, poll))
 			}
 			return s.propose(ctx, poll.Mutation)
 		},
@@ -67,7 +74,8 @@ func (s *leaseServer) Release(ctx context.Context, req *leasepb.ReleaseRequest) 
 	})
 }
 
-// Forget implements leasepb.LeaseServiceServer.
+// Forget implements leasepb.LeaseServiceServer. It records that the data written for a key up to an epoch is
+// erased.
 func (s *leaseServer) Forget(ctx context.Context, req *leasepb.ForgetRequest) (*leasepb.Result, error) {
 	m, err := wire.ForgetFromProto(req)
 	if err != nil {
@@ -88,33 +96,34 @@ func (s *leaseServer) leader() *leasepb.Leader {
 	return wire.LeaderToProto(s.node.Backend().Leader())
 }
 
+// propose proposes one mutation, and returns its response.
 func (s *leaseServer) propose(ctx context.Context, m lease.Mutation) (*leasepb.Result, error) {
-	return s.single(s.proposeAll(ctx, []lease.Mutation{m}))
+	return s.onlyOutcomeToProto(s.proposeAll(ctx, []lease.Mutation{m}))
 }
 
 // releaseTo proposes a release that hands the key to the waiting owner to.
 func (s *leaseServer) releaseTo(ctx context.Context, m lease.Mutation, to string) (*leasepb.Result, error) {
-	handOver := func(ctx context.Context, identified []lease.Mutation) ([]lease.Outcome, error) {
-		result, err := s.node.Backend().ReleaseTo(ctx, identified[0], to)
+	handOver := func(ctx context.Context, mutations []lease.Mutation) ([]lease.Outcome, error) {
+		result, err := s.node.Backend().ReleaseTo(ctx, mutations[0], to)
 		return []lease.Outcome{{Result: result}}, err
 	}
-	return s.single(s.metered(ctx, []lease.Mutation{m}, handOver))
+	return s.onlyOutcomeToProto(s.metered(ctx, []lease.Mutation{m}, handOver))
 }
 
-// single converts the outcome of a proposal of one mutation.
-func (s *leaseServer) single(outcomes []lease.Outcome, err error) (*leasepb.Result, error) {
+// onlyOutcomeToProto converts the return values of a proposal of one mutation to a response.
+func (s *leaseServer) onlyOutcomeToProto(outcomes []lease.Outcome, err error) (*leasepb.Result, error) {
 	if err != nil {
 		return nil, err
 	}
-	return s.mutated(outcomes[0].Result, outcomes[0].Err)
+	return s.resultToProto(outcomes[0].Result, outcomes[0].Err)
 }
 
-// mutated converts the result of a mutation.
-func (s *leaseServer) mutated(a lease.Result, err error) (*leasepb.Result, error) {
+// resultToProto converts the result of a committed mutation to a response, or passes on err.
+func (s *leaseServer) resultToProto(result lease.Result, err error) (*leasepb.Result, error) {
 	if err != nil {
 		return nil, err
 	}
-	response := wire.MutationResultToProto(a)
+	response := wire.MutationResultToProto(result)
 	response.Leader = s.confirmedLeader()
 	return response, nil
 }
@@ -124,8 +133,11 @@ func (s *leaseServer) proposeAll(ctx context.Context, mutations []lease.Mutation
 	return s.metered(ctx, mutations, s.replicate)
 }
 
-// replicate proposes mutations and returns an outcome for each. If all are unavailable, or all
-// unknown, the call fails: a client would take a response for success, and cancel its other attempts.
+// replicate proposes mutations and returns an outcome for each.
+//
+// If all outcomes are UNAVAILABLE, or all are OUTCOME_UNKNOWN, it fails the whole call instead. A client may
+// have sent the same batch to several nodes. It takes the first response and cancels the other attempts, so a
+// response that consists only of such errors could displace a useful one.
 func (s *leaseServer) replicate(ctx context.Context, mutations []lease.Mutation) ([]lease.Outcome, error) {
 	outcomes, err := s.node.Backend().Propose(ctx, mutations)
 	if err != nil {

@@ -25,6 +25,11 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// These tests cover a node's status, metrics and health. Unless a test changes them, the nodes have the values
+// that [start] describes, such as 42 applied entries.
+
+// digests builds state hashes from pairs of a log index and a hash. digests(8, 1, 16, 2) has the hash 1 at
+// index 8, and the hash 2 at index 16.
 func digests(pairs ...byte) []query.Digest {
 	var list []query.Digest
 	for i := 0; i < len(pairs); i += 2 {
@@ -40,6 +45,7 @@ func clusterStatus(t *testing.T, n *testNode) *leasepb.StatusResponse {
 	return resp
 }
 
+// formatMembers lists each member's ID, peer address, API address, role, health and applied index.
 func formatMembers(s *leasepb.StatusResponse) string {
 	var parts []string
 	for _, m := range s.GetMembers() {
@@ -49,6 +55,7 @@ func formatMembers(s *leasepb.StatusResponse) string {
 	return strings.Join(parts, "; ")
 }
 
+// The status must compare the digests at index 16, the highest that all three nodes have.
 func TestStatusOfHealthyCluster(t *testing.T) {
 	leader, follower := startPair(t)
 	learner := start(t, "n3")
@@ -74,13 +81,13 @@ func TestStatusOfHealthyCluster(t *testing.T) {
 // others show that it lags.
 func TestStatusReportsLaggingNodeUnhealthy(t *testing.T) {
 	for _, c := range []struct {
-		leads, follows uint64
+		leads, follows uint64 // the applied indexes of the leader and the follower
 		healthy        bool
 	}{
-		{42, 0, false},
+		{42, 0, false}, // the follower has applied nothing
 		{42, 1, true},
 		{0, 0, true},
-		{2000, 1000, true},
+		{2000, 1000, true}, // it may be up to 1,000 entries behind
 		{2000, 999, false},
 		{999, 2000, false}, // a leader that has not opened its term
 	} {
@@ -100,6 +107,7 @@ func TestStatusReportsLaggingNodeUnhealthy(t *testing.T) {
 	}
 }
 
+// n1 never responds, and another node responds at the address of n3. Both must appear as unhealthy.
 func TestStatusWorksWithoutPeers(t *testing.T) {
 	n := startWith(t, "n2", func(_ *fakeNode, n *api.Config) { n.Condition = nil }) // the shortest timeout
 	silent, err := net.Listen("tcp", "127.0.0.1:0")                                 // never responds
@@ -117,6 +125,7 @@ func TestStatusWorksWithoutPeers(t *testing.T) {
 	}
 }
 
+// n1 and n2 differ at index 8. The status must show that, although the unhealthy n3 has no digest there.
 func TestStatusComparesOnlyHealthyDigests(t *testing.T) {
 	leader, follower := startPair(t)
 	leader.locked(func() { leader.digests = digests(8, 1, 16, 2) })
@@ -268,6 +277,8 @@ func healthOf(t *testing.T, n *testNode, service string) healthpb.HealthCheckRes
 func TestHealthTracksServingState(t *testing.T) {
 	other := startLeader(t)
 	n := start(t, "n2")
+	// want waits for the status overall of the whole server and LeaseService, and the status local of
+	// ClusterService.
 	want := func(what string, overall, local healthpb.HealthCheckResponse_ServingStatus) {
 		t.Helper()
 		polltest.Eventually(t, 20*time.Second, what, func() bool {

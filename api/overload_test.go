@@ -20,6 +20,9 @@ import (
 )
 
 // After a failover, all renewals of a fleet behind one address arrive at once.
+//
+// A client may have 7 full batches in progress, so with commits of 50 ms, it can reach 140,000 renewals per
+// second. The backend must also see each batch's true arrival time, from before it was queued.
 func TestRenewalBurstIsQueuedNotRejected(t *testing.T) {
 	batches := 200
 	if testing.Short() {
@@ -54,6 +57,8 @@ func TestRenewalBurstIsQueuedNotRejected(t *testing.T) {
 	})
 }
 
+// Acquires share 96 KiB, and each counts as 16 KiB plus twice its size. The one of 50 KiB does not fit at all.
+// The one of 20 KiB fits, but exceeds the lower limit for an acquire that begins to wait.
 func TestCallBudgetRejectsAcquireWithRetryDelay(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		client, _ := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) { f.callBudget = 128 << 10 }).client()
@@ -67,6 +72,8 @@ func TestCallBudgetRejectsAcquireWithRetryDelay(t *testing.T) {
 	})
 }
 
+// 1,000 calls fill the stream until they time out. Ten more have the same timeout and wait behind them, so they
+// must fail without being proposed.
 func TestCallStreamDropsCallsThatExpireInQueue(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) {
@@ -95,7 +102,9 @@ func TestCallStreamDropsCallsThatExpireInQueue(t *testing.T) {
 	})
 }
 
-// The proposal queue drops a mutation whose context has ended.
+// The leader drops a queued mutation whose context has ended. So when a client gives up, that context must end,
+// whether the call is on a call stream (Acquire), unary (BatchRenew) or HTTP, and whether it is forwarded or
+// not.
 func TestCancellationReachesLeader(t *testing.T) {
 	leader, follower := startPair(t)
 	proposed := make(chan context.Context, 1)

@@ -14,8 +14,8 @@ import (
 )
 
 const (
-	// pageReadTime is how long a client may take to begin to read a page while others wait for
-	// the send budget.
+	// pageReadTime is how long a client has to begin to read a page. If it takes much longer while others wait
+	// for memory, its connection is closed.
 	pageReadTime = 2 * time.Second
 	// maxRecordBytes is the maximum size of a record's strings, and recordOverhead that of its
 	// other fields. pageOverhead covers the remaining fields of a page.
@@ -24,13 +24,16 @@ const (
 	pageOverhead   = 1 << 10
 )
 
-// budgetPages is an interceptor that counts the pages of listings, histories and queues
-// against the send budget, from before they are read until gRPC has written them. Without it a
-// client that does not read could keep 2 MiB in memory for each of a thousand calls.
+// budgetPages is an interceptor for the calls that return a page, such as List and History. It counts each page
+// against the send budget, which is the node's limit on the memory of unread pages and watch messages.
+// Otherwise a client that does not read could keep 2 MiB in memory for each of a thousand calls.
+//
+// It reserves the largest possible size before the handler builds the page. It then returns the page in encoded
+// form, as a message that releases the reservation when gRPC has written it.
 func budgetPages(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
 	paged, ok := req.(interface{ GetPageSize() int32 })
 	conn := connOf(ctx)
-	if !ok || conn == nil {
+	if !ok || conn == nil { // the call returns no page, or comes from another node
 		return handle(ctx, req)
 	}
 
@@ -38,7 +41,7 @@ func budgetPages(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handle g
 	reservation, err := conn.Reserve(ctx, sendbudget.Request{
 		MinBytes: bytes,
 		MaxBytes: bytes,
-		Priority: sendbudget.Reader,
+		Priority: sendbudget.Reader, // the higher of the two priorities
 		Timeout:  defaultTimeout,
 	})
 	if err != nil {
@@ -46,13 +49,14 @@ func budgetPages(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handle g
 			lease.ErrUnavailable, err)
 	}
 
-	sent := false
+	ownedByMessage := false
 	defer func() {
-		if !sent {
+		if !ownedByMessage {
 			reservation.Release()
 		}
 	}()
 
+	// Building a page takes CPU time, so each client builds only a few at once.
 	done, err := conn.limiters.AcquirePage(ctx, flow.Of(ctx))
 	if err != nil {
 		return nil, err
@@ -68,14 +72,14 @@ func budgetPages(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handle g
 	if err != nil {
 		return nil, err
 	}
-	sent = true
+	ownedByMessage = true
 	return reservation.Message(data, time.Now().Add(pageReadTime)), nil
 }
 
 // pageBytes returns the largest size of a page of that many records.
 func pageBytes(records int32) int {
 	n := int(records)
-	if n <= 0 || n > lease.MaxPageSize { // a larger page is rejected
+	if n <= 0 || n > lease.MaxPageSize { // 0 requests the default, and the handler rejects invalid sizes
 		n = lease.DefaultPageSize
 	}
 	return min(maxPageBytes, n*maxRecordBytes) + n*recordOverhead + pageOverhead

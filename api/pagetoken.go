@@ -12,6 +12,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// List and History return a token with each page, which the client sends back to get the next page.
+//
 // A page token is a version, a checksum and the end position of the page, in unpadded base64url.
 // The checksum binds the position to the request. It detects mistakes, not forgery: a forged
 // position reveals nothing that the client could not request anyway.
@@ -24,33 +26,36 @@ const (
 	ordinalBytes = 4
 )
 
-// tokenOwner identifies the request that a token is for.
-type tokenOwner string
+// tokenScope has the fields of a request that must stay the same from page to page. It goes into the checksum,
+// so a token from a listing of "a/" is rejected in a listing of "b/". NUL, which no key contains, separates the
+// fields.
+type tokenScope string
 
-func listTokenOwner(r lease.ListRequest) tokenOwner {
-	return tokenOwner("list\x00" + string(rune(r.Selection)) + r.Prefix)
+func listTokenScope(r lease.ListRequest) tokenScope {
+	return tokenScope("list\x00" + string(rune(r.Selection)) + r.Prefix)
 }
 
-func historyTokenOwner(r lease.HistoryRequest) tokenOwner {
-	return tokenOwner(fmt.Sprintf("history\x00%s\x00%d\x00%s", r.Key, r.FromIndex, r.Prefix))
+func historyTokenScope(r lease.HistoryRequest) tokenScope {
+	return tokenScope(fmt.Sprintf("history\x00%s\x00%d\x00%s", r.Key, r.FromIndex, r.Prefix))
 }
 
-func (o tokenOwner) sum(position []byte) []byte {
+// sum returns the checksum of a position within the scope.
+func (scope tokenScope) sum(position []byte) []byte {
 	h := sha256.New()
 	h.Write(position)
 	h.Write(binary.BigEndian.AppendUint32(nil, uint32(len(position))))
-	h.Write([]byte(o))
+	h.Write([]byte(scope))
 	return h.Sum(nil)[:tokenSumBytes]
 }
 
 // seal returns the token for a position.
-func (o tokenOwner) seal(position []byte) string {
-	token := append([]byte{tokenVersion}, o.sum(position)...)
+func (scope tokenScope) seal(position []byte) string {
+	token := append([]byte{tokenVersion}, scope.sum(position)...)
 	return base64.RawURLEncoding.EncodeToString(append(token, position...))
 }
 
 // open returns the position in token, or an [*lease.InvalidError].
-func (o tokenOwner) open(token string) ([]byte, error) {
+func (scope tokenScope) open(token string) ([]byte, error) {
 	const header = 1 + tokenSumBytes
 	if len(token) > base64.RawURLEncoding.EncodedLen(header+lease.MaxKeyBytes) {
 		return nil, wire.ErrPageToken(token)
@@ -60,14 +65,15 @@ func (o tokenOwner) open(token string) ([]byte, error) {
 		return nil, wire.ErrPageToken(token)
 	}
 	position := data[header:]
-	if o.seal(position) != token {
+	// Building the token again checks its version, its checksum and its encoding at once.
+	if scope.seal(position) != token {
 		return nil, wire.ErrPageToken(token)
 	}
 	return position, nil
 }
 
 func sealListToken(r lease.ListRequest, after string) string {
-	return listTokenOwner(r).seal([]byte(after))
+	return listTokenScope(r).seal([]byte(after))
 }
 
 // openListToken returns the key after which r's page begins; "" for the first page.
@@ -75,13 +81,13 @@ func openListToken(r lease.ListRequest) (string, error) {
 	if r.PageToken == "" {
 		return "", nil
 	}
-	position, err := listTokenOwner(r).open(r.PageToken)
+	position, err := listTokenScope(r).open(r.PageToken)
 	return string(position), err
 }
 
 func sealHistoryToken(r lease.HistoryRequest, after query.OpPosition) string {
 	position := binary.BigEndian.AppendUint64(nil, after.Index)
-	return historyTokenOwner(r).seal(binary.BigEndian.AppendUint32(position, after.Ordinal))
+	return historyTokenScope(r).seal(binary.BigEndian.AppendUint32(position, after.Ordinal))
 }
 
 // openHistoryToken returns the position after which r's page begins; zero for the first
@@ -91,10 +97,12 @@ func openHistoryToken(r lease.HistoryRequest) (query.OpPosition, error) {
 		if r.FromIndex == 0 {
 			return query.OpPosition{}, nil
 		}
+		// To include all of the entry at FromIndex, begin after the last possible operation of the entry before
+		// it.
 		return query.OpPosition{Index: r.FromIndex - 1, Ordinal: math.MaxUint32}, nil
 	}
 
-	position, err := historyTokenOwner(r).open(r.PageToken)
+	position, err := historyTokenScope(r).open(r.PageToken)
 	if err != nil {
 		return query.OpPosition{}, err
 	}

@@ -15,14 +15,16 @@ import (
 // maxHelloBytes limits what a [Port] reads from a connection to choose its server.
 const maxHelloBytes = 16 << 10
 
-// Port divides the connections of the API port between the gRPC server and the HTTP server. It
-// decides once per connection, from the first bytes, and adds no work to a request. Neither server
-// allocates buffers for a silent connection.
+// Port divides the connections of the API port between the gRPC server and the HTTP server. It accepts each
+// connection, reads its first bytes to learn the protocol, and passes it to the listener of one server.
+//
+// The choice is made once per connection, so it adds no work to a request. A connection that sends nothing
+// reaches neither server, and so costs none of their buffers.
 type Port struct {
 	listener   net.Listener
 	gateway    *Gateway
 	httpTLS    *tls.Config
-	grpc, http chan accepted
+	grpc, http chan accepted // to the Accept of each server
 	ctx        context.Context
 	stop       context.CancelFunc
 	wg         sync.WaitGroup
@@ -102,6 +104,7 @@ func (p *Port) route(raw net.Conn) {
 	}
 }
 
+// deliver waits until server accepts a. It reports false if the port is closed first.
 func (p *Port) deliver(server chan<- accepted, a accepted) bool {
 	select {
 	case server <- a:
@@ -114,10 +117,14 @@ func (p *Port) deliver(server chan<- accepted, a accepted) bool {
 // tlsRecord is the first byte of a TLS connection.
 const tlsRecord = 0x16
 
-// sniffHTTP reports whether conn starts with an HTTP/1 request, or with a TLS handshake that allows
-// HTTP/1. gRPC requires HTTP/2, so its clients offer nothing older. Deciding on the offer instead of
-// the negotiated protocol lets browsers use HTTP/2, without which they allow only six requests at once.
-// For proxies that offer both protocols, see [Gateway.serveGRPC].
+// sniffHTTP reports whether conn belongs to the HTTP server.
+//
+// Without TLS, that is so if it starts with an HTTP/1 method. With TLS, the protocols that the client offers in
+// its ClientHello decide. A gRPC client offers only "h2", while a browser offers "h2" and "http/1.1". Both end
+// up with HTTP/2, so the negotiated protocol would not tell them apart. Forcing browsers to HTTP/1 would limit
+// them to six requests at once.
+//
+// A reverse proxy may offer both protocols and then send gRPC calls. [Gateway.serveGRPC] handles those.
 func sniffHTTP(conn readOnlyConn) (bool, error) {
 	start := make([]byte, 3)
 	if _, err := io.ReadFull(conn, start); err != nil {
@@ -138,15 +145,15 @@ func sniffHTTP(conn readOnlyConn) (bool, error) {
 // exports no parser for it, so this starts a handshake and aborts it after that message.
 func readOfferedProtocols(conn net.Conn) ([]string, error) {
 	var offered []string
-	parsed := errors.New("parsed the ClientHello")
+	errAbort := errors.New("parsed the ClientHello")
 	config := &tls.Config{
 		GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 			offered = hello.SupportedProtos
-			return nil, parsed
+			return nil, errAbort
 		},
 	}
 	err := tls.Server(conn, config).HandshakeContext(context.Background())
-	if !errors.Is(err, parsed) {
+	if !errors.Is(err, errAbort) {
 		return nil, err
 	}
 	return offered, nil

@@ -35,7 +35,7 @@ func openPort(t *testing.T) (_ *api.Port, send func(first string) net.Conn) {
 func TestPortRoutesByFirstBytes(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		port, send := openPort(t)
-		send("P") // must not delay the others
+		send("P") // too short to decide; it must not delay the others
 		for first, server := range map[string]net.Listener{"PRI * HTTP/2.0": port.GRPC(), "POST /v1/renew": port.HTTP(), "OPTIONS /": port.HTTP()} {
 			start := time.Now()
 			send(first)
@@ -53,9 +53,12 @@ func TestPortRoutesByFirstBytes(t *testing.T) {
 	})
 }
 
+// A connection that does not reveal its protocol is closed after 10 s, or as soon as it has sent 16 KiB.
+// Closing the port also closes those that no server has accepted.
 func TestPortClosesUndecidedConnections(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		port, send := openPort(t)
+		// The start of a TLS record of 16 KiB, with a ClientHello that announces 64 KiB.
 		const hugeHello = "\x16\x03\x01\x40\x00\x01\x00\xff\xff"
 		for first, want := range map[string]time.Duration{"": 10 * time.Second, hugeHello: 10 * time.Second, hugeHello + strings.Repeat("x", 16<<10): 0} {
 			start := time.Now()
@@ -74,7 +77,8 @@ func TestPortClosesUndecidedConnections(t *testing.T) {
 	})
 }
 
-// Otherwise, the clients of a proxy whose host was lost would stay in wait queues.
+// The client opens an HTTP/2 connection, and then ignores the server's pings, like a proxy whose host was lost.
+// The server must close the connection, or that proxy's clients would stay in wait queues.
 func TestGatewayClosesSilentHTTP2Connections(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		n, _ := startPairInBubble(t)

@@ -14,9 +14,17 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// quotaGuard enforces an identity's quotas of requests and watches, at the node to which the client
-// sends its calls. Renewals and releases are handled by the leader instead: see
-// [leaseServer.metered].
+// This file applies the policy's quotas. An identity's rate quota is a number of requests per second. To charge
+// a request is to count it against that rate, and to reject it if the rate is used up. That happens in two
+// places:
+//
+//   - Acquires, reads and the like are charged on arrival, by the [quotaGuard] of the node that the client
+//     calls.
+//   - Renewals, releases and administrative mutations are free unless they fail. Only the leader can tell, so
+//     it handles them in [leaseServer.metered].
+
+// quotaGuard enforces an identity's quotas of requests and watches, at the node to which the client sends its
+// calls.
 type quotaGuard struct{ limiter *admission.Quotas }
 
 func newQuotaGuard(n Config, registry prometheus.Registerer) (quotaGuard, error) {
@@ -35,8 +43,11 @@ func (g quotaGuard) unary(
 	if !flow.IsIdentity(identity) || !countsAgainstRate(request) {
 		return handle(ctx, request)
 	}
+	// Count a rejection by any quota in the metrics. FromCall decodes one that comes from the leader.
 	defer func() { g.limiter.Observe(identity, wire.FromCall(err, wire.Reads)) }()
 
+	// A client waits for a key with a series of overlapping acquires, called polls. Normally, only the first is
+	// charged.
 	if r, ok := request.(*leasepb.AcquireRequest); ok && r.GetWaitMs() > 0 {
 		done, err := g.limiter.Poll(admission.Waiter{
 			Identity:  identity,
@@ -75,12 +86,14 @@ type proposer func(context.Context, []lease.Mutation) ([]lease.Outcome, error)
 // But a client must not fill the log with failing ones either. Each failure therefore puts the
 // caller in debt for a while. During that time, the leader looks up each mutation before it
 // proposes it, and charges those that cannot succeed. A caller without failures costs no lookups.
+//
+// For example, with a quota of 10 requests per second, 50 failed renewals cause a debt of 5 s.
 func (s *leaseServer) metered(
 	ctx context.Context,
 	mutations []lease.Mutation,
 	propose proposer,
 ) ([]lease.Outcome, error) {
-	if err := identify(ctx, mutations); err != nil {
+	if err := addSessionIdentity(ctx, mutations); err != nil {
 		return nil, err
 	}
 	identity := flow.Of(ctx)
@@ -98,15 +111,16 @@ func (s *leaseServer) metered(
 		return outcomes, err
 	}
 
-	// Until a leader has opened its term, its state may lack valid leases.
+	// IsLeader is false until a new leader has opened its term. Before that, a lookup could miss a valid lease.
 	if s.quotas.limiter.InDebt(identity) && s.node.Backend().IsLeader() {
-		return s.proposePaid(ctx, mutations, proposeAndCount)
+		return s.proposeInDebt(ctx, mutations, proposeAndCount)
 	}
 	return proposeAndCount(ctx, mutations)
 }
 
-// countFailures counts the mutations that may have reached the log in vain. Unknown outcomes count,
-// because a caller can cause them by canceling.
+// countFailures counts the mutations that may have reached the log in vain: those that failed, and those other
+// than renewals that changed nothing. Unknown outcomes count, because a caller can cause them by canceling.
+// UNAVAILABLE and EXHAUSTED do not. If err is set, it is the outcome of all mutations.
 func countFailures(mutations []lease.Mutation, outcomes []lease.Outcome, err error) (n int) {
 	for i, m := range mutations {
 		o := lease.Outcome{Err: err}
@@ -124,8 +138,9 @@ func countFailures(mutations []lease.Mutation, outcomes []lease.Outcome, err err
 	return n
 }
 
-// proposePaid proposes the mutations that can succeed, and as many others as the caller's rate admits.
-func (s *leaseServer) proposePaid(
+// proposeInDebt proposes the mutations of a caller who is in debt. Those that can succeed are free. Each of the
+// others is charged, and is not proposed if that exceeds the caller's rate.
+func (s *leaseServer) proposeInDebt(
 	ctx context.Context,
 	mutations []lease.Mutation,
 	propose proposer,
@@ -144,8 +159,9 @@ func (s *leaseServer) proposePaid(
 		}
 	}
 
-	// A deposed leader does not know its successor's leases, so it could reject valid ones. A proposal
-	// would show that it is deposed. Without one, it must confirm its leadership.
+	// The rejections rely on this node's state. If the node was deposed without knowing it, that state lacks
+	// the leases of the new leader, and the rejections may be wrong. Normally the proposal below would then
+	// fail. If there is nothing to propose, confirm the leadership instead.
 	if len(admitted) == 0 {
 		return outcomes, backend.ConfirmLeadership(ctx)
 	}
@@ -165,7 +181,8 @@ func (s *leaseServer) proposePaid(
 	return outcomes, nil
 }
 
-// canSucceed reports whether m names a lease or session that has not ended or, for a retire, a record.
+// canSucceed reports whether m names a lease or a session that is still valid in state. To retire a key, it is
+// enough that the key has a record.
 func canSucceed(m lease.Mutation, state State) bool {
 	if m.Op == lease.OpRenewSession {
 		s, ok := state.Session(m.Session)
@@ -176,13 +193,13 @@ func canSucceed(m lease.Mutation, state State) bool {
 	r := view.Record
 	switch {
 	case err != nil:
-		return true
+		return true // in doubt, do not charge
 	case m.Op == lease.OpRetire:
-		return r.Epoch != 0
+		return r.Epoch != 0 // a key without a record has epoch 0
 	case r.ExpiredAt(view.Now) || r.Epoch != m.Epoch:
 		return false
 	default:
-		return m.Op == lease.OpEvict || r.Owner == m.Owner
+		return m.Op == lease.OpEvict || r.Owner == m.Owner // an eviction names no owner
 	}
 }
 

@@ -14,6 +14,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// bob may send one request per second. Releases are exempt from that until they fail, which all of them do
+// here, in one of three ways. Each failure puts bob in debt for one more second. While he is in debt, a release
+// that cannot succeed counts against his rate.
 func TestQuotaDebt(t *testing.T) {
 	for name, outcome := range map[string]lease.Outcome{"lost": {Err: &lease.LostError{}}, "unknown": {Err: lease.ErrOutcomeUnknown}, "unchanged": {}} {
 		t.Run(name, func(t *testing.T) {
@@ -27,6 +30,7 @@ func TestQuotaDebt(t *testing.T) {
 				})
 				client, _ := n.client()
 				ctx := metadata.AppendToOutgoingContext(t.Context(), "authorization", "Bearer bob")
+				// wantProposed sends ten identical releases, and checks how many are proposed.
 				wantProposed := func(want int, key string, epoch uint64) {
 					t.Helper()
 					releases := slices.Repeat([]*leasepb.ReleaseRequest{{Key: key, Owner: "o", Epoch: epoch}}, 10)
@@ -38,19 +42,20 @@ func TestQuotaDebt(t *testing.T) {
 						n.proposed = nil
 					})
 				}
-				wantProposed(10, "absent", 1)
-				wantProposed(1, "absent", 1) // the burst
-				wantProposed(0, "ended", 1)
-				wantProposed(0, "held", 2)
-				wantProposed(10, "held", 1)
+				wantProposed(10, "absent", 1) // no debt yet
+				wantProposed(1, "absent", 1)  // the rate allows one
+				wantProposed(0, "ended", 1)   // the lease has expired
+				wantProposed(0, "held", 2)    // the epoch is wrong
+				wantProposed(10, "held", 1)   // a valid lease is always exempt
 				_, err := client.Release(ctx, &leasepb.ReleaseRequest{Key: "held", Owner: "other", Epoch: 1, To: "next"})
 				wantCode(t, err, wire.Mutates, lease.CodeExhausted)
 
+				// A deposed leader may not know a valid lease, so it must not blame the quota.
 				n.locked(func() { n.confirm = func(context.Context) error { return lease.ErrUnavailable } })
 				_, err = client.Renew(ctx, renewal("granted by a new leader"))
 				wantCode(t, err, wire.Mutates, lease.CodeUnavailable)
 
-				time.Sleep(21 * time.Second)
+				time.Sleep(21 * time.Second) // the debt for 10 + 1 + 10 failures
 				wantProposed(10, "absent", 1)
 			})
 		})

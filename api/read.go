@@ -12,6 +12,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file has the handlers of reads. Each defines a function find, which queries this node's state, and runs
+// it through [leaseServer.read]. [route] decides whether that happens here (local) or on the leader (remote).
+
 // maxTicks limits how often one read writes the clock to the log. Once is enough, unless
 // further leases of a page expire meanwhile.
 const maxTicks = 2
@@ -33,6 +36,11 @@ type readResult struct {
 // ended, because the next leader might disagree. In that case read writes the reading to the log (a
 // tick), and calls find again. After maxTicks it settles for the log's clock, which by then shows
 // an instant within this call.
+//
+// For example, the last entry is from 10.0 s, and the reading is 10.4 s. A lease that lasts until 11.0 s is
+// reported with 0.6 s left. For a lease that lasts until 10.2 s, read first commits the time 10.4 s. Otherwise
+// this leader could crash, and the next one would resume the clock at 10.0 s, and renew a lease that was
+// reported as expired.
 func (s *leaseServer) read(
 	ctx context.Context,
 	consistency lease.Consistency,
@@ -70,13 +78,15 @@ func (s *leaseServer) read(
 // consistentAt reports whether reading and the log's clock agree on what has expired.
 func (r readResult) consistentAt(reading lease.Instant) bool {
 	for _, record := range r.records {
-		if record.ExpiredAt(reading) && !record.ExpiredAt(r.asOf) {
+		expiredOnlyByReading := record.ExpiredAt(reading) && !record.ExpiredAt(r.asOf)
+		if expiredOnlyByReading {
 			return false
 		}
 	}
 	return !slices.ContainsFunc(r.sessions, func(s lease.Session) bool { return s.Until <= reading })
 }
 
+// results returns the records with their remaining times.
 func (r readResult) results() []lease.Result {
 	results := make([]lease.Result, len(r.records))
 	for i, record := range r.records {
@@ -126,7 +136,7 @@ func (s *leaseServer) List(ctx context.Context, req *leasepb.ListRequest) (*leas
 		return nil, err
 	}
 
-	var view query.ListView
+	var view query.ListView // set by find; it says where the next page begins
 	limits := s.node.Limits.withDefaults()
 	find := func() (result readResult, err error) {
 		view, err = s.node.Backend().List(query.List{
@@ -173,6 +183,7 @@ func (s *leaseServer) History(ctx context.Context, req *leasepb.HistoryRequest) 
 		return nil, err
 	}
 
+	// Nothing in a history expires, so find gives read nothing to check, and leaves the page in view.
 	var view query.HistoryView
 	find := func() (result readResult, err error) {
 		view, err = s.node.Backend().History(query.History{

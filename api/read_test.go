@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -14,6 +15,11 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// A leader has two clocks. n.now is the time in its last log entry, initially 1,000,000 ms, and only that can
+// expire a lease. n.reading is the current time. If a lease has expired only by the reading, a read must first
+// write the reading to the log. That is a tick, and n.ticks counts them.
+
+// get reads the key "k".
 func get(t *testing.T, n *testNode, consistency lease.Consistency) *leasepb.Result {
 	t.Helper()
 	resp, err := n.leases.Get(testContext(t), &leasepb.GetRequest{Key: "k", Stale: consistency == lease.Stale})
@@ -41,7 +47,7 @@ func TestReadUsesLeaderClockForRemainingTime(t *testing.T) {
 			n.reading = c.read
 			n.ticks = 0
 		})
-		a := get(t, n, 0)
+		a := get(t, n, lease.Linearizable)
 		if a.GetRemainingMs() != c.remaining || n.ticks != c.ticks {
 			t.Errorf("%s: %d ms remain after %d ticks, want %d after %d", c.name, a.GetRemainingMs(), n.ticks, c.remaining, c.ticks)
 		}
@@ -50,7 +56,7 @@ func TestReadUsesLeaderClockForRemainingTime(t *testing.T) {
 
 func TestReadOfUnknownKeyIsFree(t *testing.T) {
 	n := startLeader(t)
-	a := get(t, n, 0)
+	a := get(t, n, lease.Linearizable)
 	if a.GetKey() != "k" || a.GetEpoch() != 0 || a.GetRemainingMs() != 0 || n.ticks != 0 {
 		t.Errorf("Get = %v after %d ticks, want a free key and no ticks", a, n.ticks)
 	}
@@ -63,7 +69,7 @@ func TestReadReportsExpiryOnlyOnceCommitted(t *testing.T) {
 		n.reading = at(2_000_000)
 		n.tick = func(context.Context) error { return nil } // succeeds without advancing the clock
 	})
-	if a := get(t, n, 0); a.GetRemainingMs() != 500 || a.GetNowMs() != 1_000_000 {
+	if a := get(t, n, lease.Linearizable); a.GetRemainingMs() != 500 || a.GetNowMs() != 1_000_000 {
 		t.Errorf("Get = %v, want 500 ms remaining at 1000000", a)
 	}
 	if n.ticks == 0 || n.ticks > 2 {
@@ -111,6 +117,8 @@ func TestStaleReadNeedsNoLeader(t *testing.T) {
 	}
 }
 
+// The reading is 250 ms ahead of the log, so a0 to a2 have expired. The result lists the others as
+// key:remaining.
 func TestListPageIsConsistent(t *testing.T) {
 	n := startLeader(t)
 	n.locked(func() {
@@ -141,6 +149,8 @@ func TestListPageIsConsistent(t *testing.T) {
 	}
 }
 
+// A lease expires every millisecond, and each tick takes 5 ms, so the log never catches up with the reading.
+// The read must settle for the log's clock after two ticks.
 func TestListCompletesDuringContinuousExpiry(t *testing.T) {
 	n := startLeader(t)
 	n.locked(func() {
@@ -148,7 +158,10 @@ func TestListCompletesDuringContinuousExpiry(t *testing.T) {
 			n.records = append(n.records, lease.Record{Key: fmt.Sprintf("k%02d", i), Owner: "o", Epoch: 1, LeaseUntil: at(1_000_000 + int64(i))})
 		}
 		n.reading = at(1_000_005)
-		n.tick = func(context.Context) error { n.now, n.reading = n.reading, n.reading.Add(5_000_000); return nil }
+		n.tick = func(context.Context) error {
+			n.now, n.reading = n.reading, n.reading.Add(5*time.Millisecond)
+			return nil
+		}
 	})
 	resp, err := n.leases.List(testContext(t), &leasepb.ListRequest{})
 	if err != nil || n.ticks != 2 {

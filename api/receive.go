@@ -16,9 +16,15 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// messageReader is the part of gRPC's transport stream that reads a message in two steps. gRPC has
-// no other way to learn the size of a request before it is buffered, and its flow control does not
-// limit the unread bytes of a connection.
+// This file reads a request from the network. gRPC would buffer a whole request before the node could object,
+// so a thousand calls could take 1 MiB each. Instead, the node reads the 5-byte prefix with the size, reserves
+// that much memory, and only then reads the rest.
+//
+// The result goes into an [envelope], which holds either the request or, in its field err, the reason to reject
+// it. The handlers in register.go take it from there.
+
+// messageReader has the methods of gRPC's internal transport stream that read a message in those two steps.
+// gRPC's public API has no way to do that.
 type messageReader interface {
 	ReadMessageHeader(header []byte) error
 	Read(n int) (mem.BufferSlice, error)
@@ -29,7 +35,7 @@ type messageReader interface {
 // readerOf returns the reader of a gRPC call; nil for a call of the HTTP API.
 func readerOf(ctx context.Context) messageReader {
 	stream, _ := grpc.ServerTransportStreamFromContext(ctx).(messageReader)
-	if body, ok := ctx.Value(grpcBodyKey{}).(io.ReadCloser); ok {
+	if body, ok := ctx.Value(grpcBodyKey{}).(io.ReadCloser); ok { // a gRPC call that came through the HTTP server
 		return bodyReader{stream, ctx, body}
 	}
 	return stream
@@ -84,13 +90,13 @@ func (c codec) readRequest(stream messageReader, e *envelope) error {
 	}
 	defer data.Free()
 
-	if e.streamed {
+	if e.streamed { // more requests may follow
 		e.err = c.decode(data, e)
 		return nil
 	}
 
-	// Check that the stream ends here. gRPC would buffer anything that follows for as long as the call
-	// lasts.
+	// Try to read one more byte, which must fail with EOF. gRPC would buffer anything that follows the request
+	// for as long as the call lasts.
 	err = stream.ReadMessageHeader(header[:1])
 	switch {
 	case err == nil:

@@ -34,7 +34,12 @@ func (unfetchedKeys) Verify(string, [sha256.Size]byte) (string, error) {
 	return "", lease.ErrUnavailable
 }
 
-// tokenPolicy accepts the tokens "bob" and "eve". No rule names eve.
+// tokenPolicy treats tokens as follows:
+//
+//	"bob"         may hold and evict, at one request per second
+//	"eve"         is valid, but no rule names her, so she is forbidden
+//	any JWT       is unavailable, because the issuer's keys have not been fetched
+//	anything else is unauthenticated
 func tokenPolicy(t *testing.T) *access.Control {
 	t.Helper()
 	policy, err := access.Parse(fmt.Appendf(nil, `
@@ -55,10 +60,10 @@ type frameClient struct {
 	io.Closer
 	t     *testing.T
 	token string
-	next  uint32
+	next  uint32 // the next stream ID; those of a client are odd
 
 	mu    sync.Mutex
-	ended map[codes.Code]int
+	ended map[codes.Code]int // how many calls the server has ended with each code
 }
 
 func dialFrames(n *bubbleNode, token string) *frameClient {
@@ -112,8 +117,10 @@ func (c *frameClient) wantEnded(what string, code codes.Code, count int) {
 	clear(c.ended)
 }
 
+// messageHeader returns gRPC's prefix for an uncompressed message of that size.
 func messageHeader(size uint32) []byte { return binary.BigEndian.AppendUint32([]byte{0}, size) }
 
+// Each method is called with headers only. The node must reject the token without waiting for the request.
 func TestDenialPrecedesTheBody(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		n := startWithTokens(t)
@@ -150,6 +157,9 @@ func requestsByCode(t *testing.T, n *testNode) map[string]float64 {
 	return counted
 }
 
+// Each case starts one more call than the node admits, and finishes none. Exactly one must be rejected. A
+// request of 1 MiB counts twice, so one client can have four within the budget of startWithTokens.
+//
 // This also fails if a new version of gRPC drops the methods of messageReader.
 func TestUnfinishedRequestsAreLimited(t *testing.T) {
 	const acquire, check = leasepb.LeaseService_Acquire_FullMethodName, healthpb.Health_Check_FullMethodName
@@ -184,6 +194,7 @@ func TestUnfinishedRequestsAreLimited(t *testing.T) {
 	}
 }
 
+// A renewal announces 1 MiB and never sends it. The test waits 31.5 s, just beyond the default timeout.
 func TestUnfinishedRequestTimesOut(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		n := startWithTokens(t)

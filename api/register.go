@@ -19,6 +19,16 @@ import (
 // a node must authenticate a call and reserve its memory before it reads the request. This file
 // therefore wraps the generated handlers. The wrappers decode into an [envelope], which holds either
 // the request or the reason to reject it.
+//
+// A [grpc.MethodHandler] gets its request by calling the function decode that it is given. Each wrapper
+// passes on a decode of its own. For a unary call, the steps are:
+//
+//  1. The wrapper from register supplies a decode that reads from the network into an envelope.
+//  2. The wrapper from decodeEnvelope authenticates the call, and creates the envelope.
+//  3. The generated handler allocates the request and calls decode, which reserves memory and fills it.
+//  4. The generated handler runs the interceptors and the method.
+//
+// Call streams and the HTTP gateway already have the request, so they supply their own decode in step 1.
 
 // register registers service with server. Its unary methods read their requests into envelopes with
 // [codec.receive], which checks the size of a request before it is buffered.
@@ -35,7 +45,7 @@ func (n Config) register(server *grpc.Server, desc *grpc.ServiceDesc, service an
 	server.RegisterService(wrapMethods(n.enveloped(desc), withReceive), service)
 }
 
-// enveloped returns desc with methods that take envelopes.
+// enveloped returns a copy of desc whose handlers begin at step 2: they call decode with an *envelope.
 func (n Config) enveloped(desc *grpc.ServiceDesc) *grpc.ServiceDesc {
 	return wrapMethods(desc, n.decodeEnvelope)
 }
@@ -76,6 +86,7 @@ func (n Config) decodeEnvelope(handle grpc.MethodHandler, method string) grpc.Me
 		}
 
 		response, err := handle(service, ctx, decodeRequest, intercept)
+		// If decoding has failed, the generated handler has returned without running the interceptors.
 		if e.err != nil {
 			return nil, rejectUndecoded(ctx, intercept, method, e.err)
 		}
@@ -102,13 +113,14 @@ func (n Config) decodeStream(
 	conn := connOf(stream.Context())
 	decoding := decodingStream{ServerStream: stream, info: info}
 	switch {
-	case info.FullMethod == healthpb.Health_Watch_FullMethodName:
+	case info.FullMethod == healthpb.Health_Watch_FullMethodName: // needs no credentials
 		decoding.template.maxBytes = maxHealthBytes
-	case denialOf(ctx) != nil:
+	case denialOf(ctx) != nil: // an earlier interceptor has failed to authenticate the client
 		return statusFor(info.FullMethod, denialOf(ctx))
-	case !info.IsClientStream:
-		decoding.template.memory = n.Calls.NewReservation(ctx, false)
-	case conn != nil:
+	case !info.IsClientStream: // one request, as in a watch
+		const isRenewal = false
+		decoding.template.memory = n.Calls.NewReservation(ctx, isRenewal)
+	case conn != nil: // many requests, from a client instead of another node
 		open := conn.owner.clientStreams.Add(1)
 		defer conn.owner.clientStreams.Add(-1)
 		if open > maxClientStreams {
@@ -121,7 +133,8 @@ func (n Config) decodeStream(
 	return handle(service, decoding)
 }
 
-// statusFor converts err to a status for health and reflection, which the [errorGuard] skips.
+// statusFor converts err to a gRPC status if method belongs to health or reflection. The errors of leasenode's
+// own methods stay as they are, because the [errorGuard] converts them later.
 func statusFor(method string, err error) error {
 	if err == nil || strings.HasPrefix(method, ourServices) {
 		return err
@@ -137,7 +150,8 @@ type decodingStream struct {
 	template envelope
 }
 
-// RecvMsg implements grpc.ServerStream. The handler accounts for a request that it keeps.
+// RecvMsg implements grpc.ServerStream. The memory of a request is reserved only while it is decoded. A handler
+// that keeps the request, as a watch does, makes its own reservation.
 func (s decodingStream) RecvMsg(request any) (err error) {
 	e := s.template
 	e.request = request
@@ -148,7 +162,7 @@ func (s decodingStream) RecvMsg(request any) (err error) {
 	switch {
 	case !e.streamed:
 		err = newCodec().receive(s.Context(), &e, s.ServerStream.RecvMsg)
-	case isHTTP:
+	case isHTTP: // the stream came through the HTTP server, so gRPC does not have its body
 		err = newCodec().readRequest(body, &e)
 	default:
 		err = s.ServerStream.RecvMsg(&e)

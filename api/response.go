@@ -12,12 +12,22 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file applies the response budget, which limits the memory of responses that clients have not read. See
+// [sendbudget.ResponseBudget]. Most responses are small, and are counted only once they exist (countResponses).
+// Two kinds can be large, so their calls reserve memory before they run (reserveResponse):
+//
+//   - The response to a batch has a record for each request.
+//   - The response to a session's renewal has a page of detached keys. Those are the keys that have left the
+//     session, for example by an eviction, and that the client has not acknowledged yet.
+//
+// Calls from other nodes, for which [connOf] returns nil, are exempt.
+
 const (
 	// defaultResponseBudget holds 13 responses to full batches with 4 KiB of attributes in each
 	// record.
 	defaultResponseBudget = 64 << 20
-	// minCountedBytes is the smallest response that counts against the budget. The overhead of a
-	// call is larger, and a connection has at most 1,000 calls.
+	// minCountedBytes is the smallest response that counts against the budget. A connection has at most 1,000
+	// calls, so smaller responses add up to less than 1 MiB.
 	minCountedBytes = 1 << 10
 	// maxUnreservedDetachments is the largest page of detached keys that needs no reservation, so that
 	// an ordinary renewal of a session never waits for one.
@@ -34,7 +44,7 @@ func countResponses(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handl
 	if err != nil || conn == nil {
 		return response, err
 	}
-	m, ok := response.(proto.Message) // false for a page, which is already counted
+	m, ok := response.(proto.Message) // false for a page of a listing, which [budgetPages] has encoded and counted
 	if !ok || proto.Size(m) < minCountedBytes {
 		return response, nil
 	}
@@ -51,14 +61,15 @@ func (n Config) reserveResponse(
 	handle grpc.UnaryHandler,
 ) (any, error) {
 	conn := connOf(ctx)
-	bytes := admission.BatchSize(req) * (maxRecordBytes + recordOverhead)
+	bytes := admission.BatchSize(req) * (maxRecordBytes + recordOverhead) // 0 unless req is a batch
 	queueCtx := ctx
 	if r, ok := req.(*leasepb.RenewSessionRequest); ok {
 		// The response has no results for the releases in r. It has a page of the keys that were detached
 		// from the session.
 		bytes = n.detachedBytes(r)
-		// The client renews detached keys in batches. Queue under a separate name, so that this page does
-		// not wait behind the batches for the previous one.
+		// The flow that has reserved the least is served first. A client reacts to a page of detached keys by
+		// renewing them in batches, and its next session renewal would wait behind those. So it queues as a
+		// flow of its own. The NUL keeps that name apart from those of real flows.
 		queueCtx = flow.With(ctx, flow.Of(ctx)+"\x00sessions")
 	}
 	if bytes == 0 || conn == nil {
@@ -73,8 +84,9 @@ func (n Config) reserveResponse(
 	return handle(ctx, req)
 }
 
-// detachedBytes returns how much to reserve for the page in the response to r. This node may not know
-// the latest detachments yet, in which case the page counts only once it is unread.
+// detachedBytes returns how much to reserve for the page of detached keys in the response to r. This node may
+// not know the latest detachments yet, and then reserves too little. The response is still counted once it
+// exists.
 func (n Config) detachedBytes(r *leasepb.RenewSessionRequest) int {
 	unacknowledged := n.Backend().Unacknowledged(lease.SessionID(r.GetSession()), r.GetAcknowledged())
 	keys := int(min(unacknowledged, lease.MaxDetachedKeys))

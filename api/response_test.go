@@ -26,6 +26,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// These tests cover the response budget, which limits the memory of responses that clients have not read. A
+// full batch reserves almost 5 MiB for its response, so a budget of 10 MiB has room for two.
+
 const (
 	unreadBytes  = "leasenode_unread_response_bytes"
 	unreadClosed = "leasenode_unread_connections_closed_total"
@@ -196,10 +199,11 @@ func TestBatchWaitsOnlyForItsOwnClient(t *testing.T) {
 		}
 		time.Sleep(time.Second)
 		require.NoError(t, streams[0].RecvMsg(&leasepb.BatchResponse{}))
-		if got := proposed(); got != 4*lease.MaxBatchRenew {
+		if got := proposed(); got != 4*lease.MaxBatchRenew { // including the other client's batch
 			t.Errorf("%d renewals were proposed, want the third batch to proceed after a read", got)
 		}
 		require.Empty(t, n.throttled())
+		// The client reads nothing more. Its next batch is rejected after 2 s, and any later one immediately.
 		for _, wait := range []time.Duration{2 * time.Second, 0} {
 			began := time.Now()
 			_, err := leasepb.NewLeaseServiceClient(conn).BatchRenew(testContext(t), large)
@@ -226,7 +230,7 @@ func TestQueuedBatchesDoNotBlockOthers(t *testing.T) {
 			f.propose, f.responseBudget, f.callBudget = grantLarge, 10<<20, 8<<20 // 2 MiB are for renewals
 		})
 		_, conn := n.client()
-		for range testsize.Pick(200, 110) { // perConn counts as 170 KiB
+		for range testsize.Pick(200, 110) { // each counts as 170 KiB
 			require.NoError(t, errOf(sendUnread(t, conn, leasepb.LeaseService_BatchRenew_FullMethodName, &leasepb.BatchRenewRequest{Renewals: manyRenewals(lease.MaxBatchRenew)})))
 		}
 		synctest.Wait()
@@ -258,7 +262,7 @@ func TestQueuedListingsDoNotBlockOthers(t *testing.T) {
 			}
 		})
 		_, conn := n.client()
-		for range 600 { // perConn counts as 16 KiB
+		for range 600 { // each counts as 16 KiB
 			require.NoError(t, errOf(sendUnread(t, conn, leasepb.LeaseService_List_FullMethodName, &leasepb.ListRequest{PageSize: lease.MaxPageSize})))
 		}
 		synctest.Wait()
@@ -277,17 +281,17 @@ func TestQueuedListingsDoNotBlockOthers(t *testing.T) {
 func TestBatchesWaitForResponseCapacity(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) { f.responseBudget = 10 << 20 })
-		h := blockProposals(n.testNode)
+		gate := blockProposals(n.testNode)
 		for range 5 {
 			_, conn := n.client()
 			require.NoError(t, errOf(sendUnread(t, conn, leasepb.LeaseService_BatchRenew_FullMethodName, &leasepb.BatchRenewRequest{Renewals: manyRenewals(lease.MaxBatchRenew)})))
 		}
 		for _, begun := range []int{2, 3, 4, 5, 5} {
 			synctest.Wait()
-			if got := len(h.begun); got != begun {
+			if got := len(gate.begun); got != begun {
 				t.Errorf("%d batches have begun, want %d", got, begun)
 			}
-			h.unblock <- struct{}{}
+			gate.unblock <- struct{}{}
 		}
 	})
 }

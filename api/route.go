@@ -15,6 +15,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file decides where a call of LeaseService runs. Each handler describes its call as a [routedCall], and
+// passes it to [route].
+
 // forwardMode selects how a non-leader handles a request that needs the leader.
 type forwardMode uint8
 
@@ -42,7 +45,8 @@ type leaseServer struct {
 type routedCall[Request, Response any] struct {
 	// operation names the call in errors.
 	operation fmt.Stringer
-	effect    wire.Effect
+	// effect says whether the call reads (the zero value) or mutates.
+	effect wire.Effect
 	// consistency applies to reads. Any node serves a stale read.
 	consistency lease.Consistency
 	request     Request
@@ -56,9 +60,11 @@ func operationOf(m lease.Mutation) wire.OperationName {
 	return wire.OperationName{Name: m.Op.String(), Key: m.Key}
 }
 
-// route serves c locally if it can, and otherwise forwards it to the leader. If the leader changes
-// meanwhile, a read or an unsent mutation goes to the new one. A sent mutation is not retried: a
-// rejection of the second attempt would hide the unknown outcome of the first.
+// route serves c locally if it can, and otherwise forwards it to the leader.
+//
+// If the leader changes meanwhile, route tries again, but only after UNAVAILABLE, which means that the call had
+// no effect: it is a read, or was never sent. A mutation that was sent may have been applied. If a retry of it
+// were rejected, the client would wrongly conclude that nothing has happened.
 func route[Request, Response any](
 	ctx context.Context,
 	s *leaseServer,
@@ -73,6 +79,7 @@ func route[Request, Response any](
 	}
 }
 
+// routeOnce makes one attempt to serve or forward c.
 func routeOnce[Request, Response any](
 	ctx context.Context,
 	s *leaseServer,
@@ -86,7 +93,7 @@ func routeOnce[Request, Response any](
 	local := c.consistency == lease.Stale || s.node.Backend().IsLeader()
 	leader := leaderView{id: s.node.Backend().Leader().ID}
 	if !local && s.mode == forwarding {
-		leader = s.leaders.await(ctx)
+		leader = s.leaders.await(ctx) // during an election, this waits for the winner
 	}
 
 	// If this node has just been elected, IsLeader is false until it has opened its term. It serves the
@@ -123,9 +130,12 @@ func (n Config) noLeaderReason() error {
 	return why
 }
 
-// annotate adds the operation to err, unless err has it. An error without a code gets the one
-// that effect implies.
+// annotate prepares err for the client. A definite rejection already describes its request, and stays as it is.
+// Other errors get the name of the operation. An error without a code becomes OUTCOME_UNKNOWN for a mutation,
+// and UNAVAILABLE for a read.
 func annotate(operation fmt.Stringer, effect wire.Effect, err error) error {
+	// A read may write the current time to the log (see [leaseServer.read]), and that write can have an unknown
+	// outcome. The read is still safe to retry.
 	if effect == wire.Reads && errors.Is(err, lease.ErrOutcomeUnknown) {
 		return fmt.Errorf("%s: the cluster clock may not have advanced: %w", operation, lease.ErrUnavailable)
 	}

@@ -21,13 +21,21 @@ import (
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 )
 
+// This file assembles the two gRPC servers, and fixes the order of their interceptors. Three budgets limit the
+// memory that clients can occupy:
+//
+//	the call budget      requests in progress (Config.Calls)
+//	the send budget      pages and watch messages that a client has not read
+//	the response budget  all other unread responses
+
 const (
 	// defaultTimeout is the timeout of a call without a deadline.
 	defaultTimeout = 30 * time.Second
 	// minPingInterval is how often a client may ping. leasenode clients do it every 10 s.
 	minPingInterval = 5 * time.Second
-	// The flow-control windows are static, because sizing them costs a ping for each session renewal.
-	// gRPC extends a stream's window to the message that is being read.
+	// streamWindow and connWindow are the HTTP/2 flow-control windows. They are static, because gRPC tunes
+	// dynamic ones with pings, which would add a ping to each session renewal. A request may be larger than
+	// streamWindow: gRPC extends the window when the node begins to read it.
 	streamWindow = 64 << 10
 	connWindow   = 4 << 20
 	// pingTimeout is how long a client may take to acknowledge a ping or data. It allows for a round
@@ -41,13 +49,16 @@ const (
 	maxStreams = 1000
 	// maxHeaderBytes limits the headers of a call: a token, a trace context and a cluster ID.
 	maxHeaderBytes = 16 << 10
-	// maxPeerCalls is maxStreams for a peer's connection or call stream. These carry all flows, so
-	// it is effectively unlimited: the [CallBudget] limits them fairly.
+	// maxPeerCalls replaces maxStreams on the peer port, and is effectively unlimited. A follower forwards the
+	// calls of all its clients on one connection, so one client could use up any fixed limit. The [CallBudget]
+	// limits these calls for each client instead.
 	maxPeerCalls = 1 << 30
 )
 
-// PublicServer is the server of the API port. Stop waits for the calls in progress, so close the HTTP
-// server meanwhile. Do not call GracefulStop, which gRPC does not support for calls from that server.
+// PublicServer is the server of the API port.
+//
+// The HTTP server passes some gRPC calls to it: see [Gateway.serveGRPC]. Stop waits for those calls too, so
+// close the HTTP server concurrently. Do not call GracefulStop, which gRPC does not support for such calls.
 type PublicServer struct {
 	*grpc.Server
 	// Gateway calls the same services for HTTP clients, in process.
@@ -175,9 +186,9 @@ func publicInterceptors(
 		observe.unary,           // sees the status that the client gets
 		errs.status,             // converts the errors of all later stages
 		cluster.unary,           // a call for another cluster costs no quota
-		n.Calls.LimitNewWaiters, // nor does a waiter without memory
+		n.Calls.LimitNewWaiters, // before the quota, so that a rejected waiter is not charged
 		quotas.unary,            // rejects before a call is queued
-		limiters.Unary,          // queues; also limits the work of denying calls
+		limiters.Unary,          // queues the call if its client has too many in progress
 		authorize.unary,         // after queuing, so that the current policy applies
 		defaultDeadline,         // limits the next stage and the handler
 		n.reserveResponse,       // last, so that queued calls hold no response capacity
@@ -191,11 +202,11 @@ func publicInterceptors(
 			budgetPages,    // encodes a page, so that countResponses skips it
 		),
 		stream: chainStream(
-			n.authenticateStream(), // sets the flow, and defers a denial
+			n.authenticateStream(), // sets the flow, or records that authentication has failed
 			observe.stream,         // sees the status that the client gets
 			errs.statusStream,      // converts the errors of all later stages
 			cluster.stream,         // rejects before a message is read
-			n.decodeStream,         // returns the denial, and limits messages
+			n.decodeStream,         // rejects an unauthenticated stream, and limits messages
 		),
 	}
 }
@@ -209,7 +220,7 @@ func peerInterceptors(n Config, limiters *admission.FlowLimiters) interceptors {
 	call := chainUnary(
 		n.Trace,                 // first, so that the span includes queuing
 		errs.status,             // converts the errors of all later stages
-		cluster.unary,           // a call for another cluster takes no slot
+		cluster.unary,           // a call for another cluster is not queued
 		n.Calls.LimitNewWaiters, // rejects before a call is queued
 		limiters.Unary,          // queues a flow's calls from all followers together
 		audit.unary,             // logs only calls that reach the handler

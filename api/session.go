@@ -13,9 +13,15 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// A session lets a client renew many leases with one call. A key is attached to a session while the
-// session's renewals extend its lease. When a key is detached, the responses to the renewals report
-// it until the client has acknowledged that.
+// This file has the handlers for sessions, with which a client renews many leases in one call.
+//
+// A key is attached to a session while the session's renewals extend its lease. A release, an eviction or a
+// revoked permission detaches it. The client must learn of that, so the session counts its detachments, and
+// each response lists the detached keys until the client has acknowledged them. A renewal can also carry
+// releases.
+//
+// Each handler gives [route] a function local, which runs on the leader, and a function remote, which forwards
+// the call there.
 
 // maxIdentityBytes limits the identity of a session, which is replicated.
 const maxIdentityBytes = 1 << 10
@@ -29,12 +35,14 @@ func callerOf(ctx context.Context) string {
 	return ""
 }
 
-// identify adds the caller's identity to the mutations that open or name a session.
-func identify(ctx context.Context, mutations []lease.Mutation) error {
+// addSessionIdentity sets the caller's identity in those mutations that open or name a session. A session
+// belongs to the identity that has opened it, and no other may use it.
+func addSessionIdentity(ctx context.Context, mutations []lease.Mutation) error {
 	identity := callerOf(ctx)
 	for i := range mutations {
 		m := &mutations[i]
-		if m.Session == 0 && m.Op != lease.OpOpenSession {
+		usesSession := m.Session != 0 || m.Op == lease.OpOpenSession
+		if !usesSession {
 			continue
 		}
 		if len(identity) > maxIdentityBytes {
@@ -97,8 +105,8 @@ func (s *leaseServer) renewSession(ctx context.Context, r lease.RenewSessionRequ
 	if err := s.applyPolicy(ctx, &r); err != nil {
 		return nil, err
 	}
-	n := len(r.Releases)
-	mutations := make([]lease.Mutation, 0, n+1)
+	releaseCount := len(r.Releases)
+	mutations := make([]lease.Mutation, 0, releaseCount+1)
 	for _, release := range r.Releases {
 		mutations = append(mutations, release.Mutation())
 	}
@@ -108,24 +116,26 @@ func (s *leaseServer) renewSession(ctx context.Context, r lease.RenewSessionRequ
 		return nil, err
 	}
 
-	renewal := outcomes[n]
+	renewal := outcomes[releaseCount]
 	if isLost(renewal.Err) {
 		return nil, &lease.SessionLostError{Session: r.Session}
 	}
 
-	// If there are releases and one mutation has failed, the others may have been applied. The release
-	// of a lease that is already lost does not count as a failure.
+	// The response has one result for the releases and the renewal together. If one of them has failed, the
+	// others may have been applied, so that result is unknown. The release of a lease that is already lost does
+	// not count as a failure.
 	for _, o := range outcomes {
-		if n > 0 && o.Err != nil && !isLost(o.Err) {
+		if releaseCount > 0 && o.Err != nil && !isLost(o.Err) {
 			return nil, fmt.Errorf("%w: a part failed: %v", lease.ErrOutcomeUnknown, o.Err)
 		}
 	}
 	return s.sessionResponse(renewal)
 }
 
-// isLost reports whether a mutation failed because the caller has no such lease or session. A
-// rejection by the rate quota means the same, because [leaseServer.metered] charges only such
-// mutations.
+// isLost reports whether a mutation failed because the caller has no such lease or session.
+//
+// A rejection by the rate quota means the same. Renewals and releases are exempt from that quota unless
+// [leaseServer.metered] has found that their lease or session has ended.
 func isLost(err error) bool {
 	if exhausted, ok := errors.AsType[*lease.ExhaustedError](err); ok {
 		return exhausted.Quota == lease.QuotaRate
@@ -133,19 +143,23 @@ func isLost(err error) bool {
 	return lease.CodeOf(err) == lease.CodeLost || lease.CodeOf(err) == lease.CodeSessionLost
 }
 
-// applyPolicy keeps a session from renewing keys that the policy no longer lets the caller hold. It
-// detaches those keys, and removes their releases from r.
+// applyPolicy keeps a session from renewing keys that the policy no longer lets the caller hold. A renewal
+// names no keys, so the usual check of permissions cannot do that. applyPolicy detaches those keys, whose
+// leases then expire. It also removes their releases from r, because the caller may not release them either.
 //
-// The leader does both, instead of the node that received the call. That node may not know all keys
-// of the session. It may also have another policy, and would then drop the release of a key that
-// stays attached.
+// The leader does both, instead of the node that received the call. That node may not know all keys of the
+// session. During a reload, it may also have a stricter policy than the leader. It would then drop a release,
+// while the leader would keep renewing that key.
 func (s *leaseServer) applyPolicy(ctx context.Context, r *lease.RenewSessionRequest) error {
 	backend := s.node.Backend()
 	identity := callerOf(ctx)
-	if s.node.Access == nil || identity == "" { // only a node without a policy forwards anonymous calls
+	// There is nothing to check without a policy. A call without an identity was forwarded by a node that has
+	// none.
+	if s.node.Access == nil || identity == "" {
 		return nil
 	}
-	if !backend.IsLeader() { // its state is incomplete until it has opened its term
+	// A node that has just been elected may not know all keys yet. ConfirmLeadership waits until it does.
+	if !backend.IsLeader() {
 		if err := backend.ConfirmLeadership(ctx); err != nil {
 			return err
 		}
@@ -164,6 +178,7 @@ func (s *leaseServer) applyPolicy(ctx context.Context, r *lease.RenewSessionRequ
 		return nil
 	}
 
+	// Detach the session's keys that lie outside the permitted set, a batch at a time, until none is left.
 	nextAttached := func(from string) (string, bool, error) { return backend.NextAttached(r.Session, from) }
 	for {
 		forbidden, err := policy.Holdable(identity, r.Owner).Outside(detachBatch, nextAttached)
@@ -179,8 +194,8 @@ func (s *leaseServer) applyPolicy(ctx context.Context, r *lease.RenewSessionRequ
 	}
 }
 
-// detachBatch is how many forbidden keys are proposed at a time. A renewal that times out leaves only
-// the rest to its retry.
+// detachBatch is how many forbidden keys are detached in one proposal. If a renewal times out, the finished
+// batches stay detached, so its retry has less to do.
 const detachBatch = 4000
 
 // detach detaches keys from the session of renewal. It does not count against the caller's quota.
@@ -230,7 +245,7 @@ func (s *leaseServer) Sessions(ctx context.Context, req *leasepb.SessionsRequest
 		return nil, err
 	}
 
-	var page lease.SessionsPage
+	var page lease.SessionsPage // set by find
 	find := func() (result readResult, err error) {
 		page, err = s.node.Backend().Sessions(r)
 		return readResult{sessions: page.Sessions, asOf: page.Now}, err

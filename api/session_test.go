@@ -19,6 +19,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// A session's renewal carries one release. Each case gives the outcomes of the two mutations, and the code that
+// the client must get, where "" is success.
 func TestRenewSessionSucceedsOnlyWithItsReleases(t *testing.T) {
 	ctx, n := startWithPolicy(t)
 	req := wire.RenewSessionToProto(lease.RenewSessionRequest{Session: 1, Owner: "o", Releases: []lease.ReleaseRequest{{Key: "orders/1", Owner: "o", Epoch: 1}}})
@@ -44,6 +46,9 @@ func TestRenewSessionSucceedsOnlyWithItsReleases(t *testing.T) {
 	}
 }
 
+// A reload of the policy gives the client's token to another identity. Renewals must use the current identity,
+// even on a stream that was opened before, and never the one that the client forges. An identity of over 1 KiB
+// is rejected.
 func TestSessionIdentityComesFromCurrentCredentials(t *testing.T) {
 	policyFor := func(identity string) *access.Policy {
 		policy, err := access.Parse(fmt.Appendf(nil, `
@@ -79,6 +84,9 @@ rules: [{identities: ["*"], permissions: [hold], keys: ["*"]}]`, identity, sha25
 	wantCode(t, err, wire.Mutates, lease.CodeInvalid)
 }
 
+// The response for backloggedSession has a full page of detached keys, and the budget has room for one such
+// page. While the first renewal of that session hangs, a second must wait, but that of an ordinary session must
+// not.
 func TestRenewSessionReservesOnlyLargePages(t *testing.T) {
 	proposed := make(chan struct{}, 2)
 	n := startWith(t, "n1", func(f *fakeNode, node *api.Config) {

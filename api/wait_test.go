@@ -97,6 +97,8 @@ func (c revokingConn) Invoke(
 	return c.ClientConnInterface.Invoke(ctx, method, request, response, options...)
 }
 
+// A waiting acquire ends with an unknown outcome just as its client loses all permissions. The key may have
+// been granted, so the client must not be told that it was denied.
 func TestRevocationKeepsAForwardedOutcomeUnknown(t *testing.T) {
 	leader := startLeader(t)
 	leader.locked(func() {

@@ -17,7 +17,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Watch implements leasepb.LeaseServiceServer. Any node serves it on its API port.
+// Watch implements leasepb.LeaseServiceServer. A watch streams the changes of some keys. Any node serves it on
+// its API port, from its own event log. This handler applies the client's quota, memory limit and permissions,
+// and leaves the rest to package watch.
 func (s *leaseServer) Watch(req *leasepb.WatchRequest, stream grpc.ServerStreamingServer[leasepb.WatchResponse]) error {
 	r, err := wire.WatchFromProto(req)
 	if err != nil {
@@ -29,6 +31,7 @@ func (s *leaseServer) Watch(req *leasepb.WatchRequest, stream grpc.ServerStreami
 		return fmt.Errorf("watch: node %q does not serve watches on this port: %w", s.node.ID, lease.ErrUnavailable)
 	}
 
+	// A node has no event log before its cluster is created. Tell the client what the node is waiting for.
 	if why := s.node.noLeaderReason(); s.node.Backend().EventLog() == nil && errors.Is(why, wire.ErrUninitialized) {
 		return fmt.Errorf("watch: %w: %w", why, lease.ErrUnavailable)
 	}
@@ -45,6 +48,7 @@ func (s *leaseServer) Watch(req *leasepb.WatchRequest, stream grpc.ServerStreami
 	defer release()
 
 	return s.authorizer.watch(r, stream, func(stream grpc.ServerStreamingServer[leasepb.WatchResponse]) error {
+		// Building a watch message counts against the same concurrency limit as building a page of a listing.
 		acquireSlot := func(ctx context.Context) (func(), error) {
 			return s.limiters.AcquirePage(ctx, flow.Of(stream.Context()))
 		}
@@ -64,7 +68,9 @@ func (n Config) watched(throttled prometheus.Gauge) watch.Config {
 	}
 }
 
-// leaderIndex returns the leader's applied index, after it has confirmed its leadership.
+// leaderIndex returns an applied index that covers every change acknowledged before the call. A watch or a
+// backup waits until this node has reached that index, so that it does not start from an outdated state. The
+// index comes from the leader, which first confirms its leadership with a quorum.
 func (n Config) leaderIndex(ctx context.Context) (uint64, error) {
 	ctx, cancel := context.WithTimeout(ctx, n.condition().readIndexTimeout())
 	defer cancel()
@@ -81,7 +87,7 @@ func (n Config) leaderIndex(ctx context.Context) (uint64, error) {
 	}
 
 	state := n.peerStatus(ctx, leader.ID, &peerpb.StateRequest{Confirm: true})
-	if state.GetRole() != string(RoleLeader) {
+	if state.GetRole() != string(RoleLeader) { // also if the query has failed, and state is nil
 		return 0, fmt.Errorf("node %q cannot get the commit index from the leader %q: %w",
 			n.ID, leader.ID, lease.ErrUnavailable)
 	}

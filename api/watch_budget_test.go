@@ -20,6 +20,12 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// These tests cover the send budget, which limits the memory of watch messages that clients have not read. One
+// connection may use an eighth of it. While others wait, a connection that has not read for a second is closed.
+//
+// Most tests apply entries of 24 large changes. That makes a message of about 100 KB, more than the 64 KiB that
+// a stream accepts without being read, so it stays in the node's memory.
+
 const pendingBytes = "leasenode_watch_send_pending_bytes"
 
 // largeChanges returns changes to n records of about 4 KiB each.
@@ -92,7 +98,7 @@ func unreadWatches(t *testing.T, connections, perConn int) {
 		synctest.Wait()
 		highest := 0.0
 		for round := range entries {
-			if round == 3 { // the readers have priority by now
+			if round == 3 { // by now, the readers have read enough to get priority; add the watches that never read
 				for range connections {
 					client, _ := n.client()
 					for range perConn {
@@ -119,7 +125,7 @@ func unreadWatches(t *testing.T, connections, perConn int) {
 		if highest > budget || highest < budget/2 {
 			t.Errorf("peak pending bytes = %.0f, want half to all of %d", highest, budget)
 		}
-		if closed < float64(connections)*3/4 || perConn > 1 && closed != float64(connections) {
+		if closed < float64(connections)*3/4 || (perConn > 1 && closed != float64(connections)) {
 			t.Errorf("%v connections of %d were closed, want all (three quarters with one watch each)", closed, connections)
 		}
 		for i := range readers {
@@ -140,6 +146,8 @@ func unreadWatches(t *testing.T, connections, perConn int) {
 }
 
 // A message counts for exactly as long as gRPC retains it, even after its watch is canceled.
+//
+// The node cancels a watch whose message is unread for 30 s, so the test looks after 20 s and after 40 s.
 func TestWatchMessageCountsUntilReadOrClosed(t *testing.T) {
 	for name, release := range map[string]func(stream grpc.ServerStreamingClient[leasepb.WatchResponse], cancel func(), conn *grpc.ClientConn){
 		"by reading": func(stream grpc.ServerStreamingClient[leasepb.WatchResponse], _ func(), _ *grpc.ClientConn) {
@@ -310,6 +318,7 @@ func TestWatchListingFailsAfterCompaction(t *testing.T) {
 	})
 }
 
+// Twenty watches block while they build their first message. The node builds 16 at a time, so 4 must wait.
 func TestWatchEncodingIsLimited(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		building := make(chan struct{}, 20)

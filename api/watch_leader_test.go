@@ -21,6 +21,8 @@ import (
 )
 
 // The protocol guarantees a message at least every 5 s, and an error after 4 to 8 s without a leader.
+//
+// A watch checks for a leader every 4 s. offset shifts the outages relative to those checks.
 func TestWatchEndsWithoutALeader(t *testing.T) {
 	for offset := time.Duration(0); offset < 4*time.Second; offset += 700 * time.Millisecond {
 		t.Run(offset.String(), func(t *testing.T) {
@@ -54,17 +56,18 @@ func TestWatchEndsWithoutALeader(t *testing.T) {
 						}
 					})
 				}
-				// The watch survives two outages of one progress interval each, with events in between.
+				// The watch survives two short outages, with events in between.
+				const shortOutage = 3900 * time.Millisecond // only one check can fall into it
 				time.Sleep(3*time.Second + offset/2)
 				leads(false)
-				time.Sleep(3900 * time.Millisecond)
+				time.Sleep(shortOutage)
 				leads(true)
 				for i := range 20 {
 					n.applyEntry(grantChange(fmt.Sprint(i), nil))
 					time.Sleep(900 * time.Millisecond)
 				}
 				leads(false)
-				time.Sleep(3900 * time.Millisecond)
+				time.Sleep(shortOutage)
 				leads(true)
 				time.Sleep(6*time.Second + offset)
 				select {
@@ -106,7 +109,7 @@ func TestWatchResumedWithoutLeaderSendsNothing(t *testing.T) {
 	})
 }
 
-// slowLeader is a leader that is slow to report its index.
+// slowLeader is a leader that responds to a query for its index only when the test sends that index to results.
 type slowLeader struct {
 	grpc.ClientConnInterface
 	results chan uint64

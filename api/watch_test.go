@@ -29,6 +29,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// These tests change a fake node with applyEntry, and check what a watch sends. Entries are numbered from 1,
+// and position(n) is the place in the stream after entry n. A watch with Sync first lists the current records,
+// in pages. The hook afterList lets a test change the state between two pages.
+
 // eventLogState exposes a fake node's records to its event log.
 type eventLogState struct{ *fakeNode }
 
@@ -60,7 +64,8 @@ func startWatched(t *testing.T, limits eventlog.Limits, options watch.Options) *
 	return n
 }
 
-// applyEntry applies a log entry with the given changes.
+// applyEntry applies a log entry with the given changes to the records and the event log, and returns its
+// index.
 func (f *fakeNode) applyEntry(changes ...eventlog.RecordChange) uint64 {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -83,6 +88,8 @@ func (f *fakeNode) applyEntry(changes ...eventlog.RecordChange) uint64 {
 	return f.applied
 }
 
+// grantChange returns a grant of key at epoch 1. It lasts until at(1_000_000_000), so it expires only if a test
+// moves the clock.
 func grantChange(key string, attributes map[string]string) eventlog.RecordChange {
 	return eventlog.RecordChange{Op: lease.OpAcquire, After: &lease.Record{Key: key, Owner: "o", Epoch: 1, LeaseUntil: at(1_000_000_000), Attributes: attributes}}
 }
@@ -192,6 +199,8 @@ func TestWatchSplitsLargeEntryWithOnePosition(t *testing.T) {
 	}
 }
 
+// Twenty watches stop reading while large events pile up. Each must end with a WatchTooSlowError, either
+// because the event log has dropped its events, or because its message has timed out.
 func TestWatchCancelsSlowClient(t *testing.T) {
 	large := map[string]string{"a": strings.Repeat("x", 4000)}
 	for name, c := range map[string]struct {
@@ -231,7 +240,7 @@ func TestWatchCancelsSlowClient(t *testing.T) {
 				last, err := drain(stream)
 				slow, ok := errors.AsType[*lease.WatchTooSlowError](err)
 				// A message that timed out may still have been delivered.
-				if !ok || c.opts.SendTimeout == 0 && last.Index > 0 && slow.Last != last || slow.Last.ClusterID != "c-1" {
+				if !ok || (c.opts.SendTimeout == 0 && last.Index > 0 && slow.Last != last) || slow.Last.ClusterID != "c-1" {
 					t.Fatalf("Recv after %v: %v, want WatchTooSlowError with the last position", last, err)
 				}
 			}
@@ -250,6 +259,7 @@ func liveHeap() uint64 {
 	return stats.HeapAlloc
 }
 
+// gauge returns the value of a gauge or a counter without labels.
 func gauge(t *testing.T, n *testNode, name string) float64 {
 	t.Helper()
 	families, err := n.registry.Gather()
@@ -301,7 +311,7 @@ func TestWatchListingIsConsistent(t *testing.T) {
 			records[r.Key] = r
 		}
 		require.Equal(t, at(1_000_000), u.Now, "clock of a part of the listing")
-		if len(u.Events) > 0 || !u.Synced && u.Position != (lease.Position{}) {
+		if len(u.Events) > 0 || (!u.Synced && u.Position != (lease.Position{})) {
 			t.Fatalf("update within the listing: %+v, want no events, and no position until synced", u)
 		}
 	}
@@ -363,7 +373,7 @@ func TestWatchListingCompletesRenewedRecords(t *testing.T) {
 	for i, renewal := range renewals {
 		want := *renewal.After
 		want.Attributes = attributes
-		if i == 0 && u.Position.Index == 3 {
+		if i == 0 && u.Position.Index == 3 { // the listing includes the third entry, which is the replacement
 			want = *replacement.After
 		}
 		if r := got[want.Key]; !reflect.DeepEqual(r, want) {
@@ -372,6 +382,9 @@ func TestWatchListingCompletesRenewedRecords(t *testing.T) {
 	}
 }
 
+// Three leases name the sessions 1 to 3, of which only 2 is alive. After the first page, the clock passes the
+// leases' own expiry. The client must end up without a session for "early", which was already listed, and for
+// "late".
 func TestWatchListingHasSessionsOnlyOfHeldLeases(t *testing.T) {
 	n := startWatched(t, eventlog.Limits{}, watch.Options{ListRecords: 2})
 	changes := []eventlog.RecordChange{grantChange("early", nil), grantChange("held", nil), grantChange("late", nil)}
@@ -397,6 +410,8 @@ func TestWatchListingHasSessionsOnlyOfHeldLeases(t *testing.T) {
 	require.Equal(t, map[string]lease.SessionID{"early": 0, "held": 2, "late": 0}, got)
 }
 
+// "a" is listed with its session. Before the next page, it leaves the session and expires. The listing must
+// send it again, without the session.
 func TestWatchListingEndsLeaseThatIsDetachedMeanwhile(t *testing.T) {
 	n := startWatched(t, eventlog.Limits{}, watch.Options{ListRecords: 1})
 	attached := grantChange("a", nil)
@@ -422,6 +437,8 @@ func TestWatchListingEndsLeaseThatIsDetachedMeanwhile(t *testing.T) {
 	require.Equal(t, map[string]lease.SessionID{"a": 0, "b": 0}, got)
 }
 
+// The event log retains the last 10 of 30 entries, so the valid positions are "c-1:20" to "c-1:30". The peer
+// port serves no watches at all.
 func TestWatchRejectsInvalidRequests(t *testing.T) {
 	n := startWatched(t, eventlog.Limits{Events: 10}, watch.Options{})
 	for i := range 30 {

@@ -22,14 +22,17 @@ const (
 	ElementOverhead = 128
 	// requestCopies is how often a request is in memory while it is handled.
 	requestCopies = 2
-	// renewalShare is the part of a budget for renewals and releases: a quarter.
+	// 1/renewalShare of a budget is set aside for renewals and releases, so that a flood of other calls costs
+	// nobody a lease.
 	renewalShare = 4
-	// flowFactor limits a flow to that many times the free bytes of a share, so four fifths if it is
-	// alone. As a share fills up, the largest flow is rejected first. Switches share their buffers like
-	// this: Choudhury and Hahne, "Dynamic queue length thresholds".
+	// flowFactor shares memory between flows: a flow may use at most that many times the bytes that are still
+	// free. Of 100 MiB, a lone flow gets 80, which leaves 20 free. A second flow can then get 16, which leaves
+	// 4, and so on. So the largest flow is rejected first, and a small one still finds memory. Network switches
+	// share their buffers like this: Choudhury and Hahne, "Dynamic queue length thresholds".
 	flowFactor = 4
-	// busyRetryAfter is the retry delay of a call that exceeds the memory budget. Without one, holders
-	// that all acquire again after an outage would give up. Renewals get none: they cannot wait.
+	// busyRetryAfter is the retry delay in a rejection for overload. It tells a holder that the rejection is
+	// temporary. Otherwise the holders that all acquire again after an outage would give up. A rejected renewal
+	// gets no delay, because its lease could expire meanwhile.
 	busyRetryAfter = time.Second
 )
 
@@ -111,7 +114,8 @@ type Reservation struct {
 	bytes int64
 }
 
-// NewReservation returns an empty reservation for the flow of ctx. See [IsRenewal] for renewal.
+// NewReservation returns an empty reservation for the flow of ctx. renewal selects the share that is set aside
+// for the methods of [IsRenewal].
 func (b *CallBudget) NewReservation(ctx context.Context, renewal bool) *Reservation {
 	share := &b.others
 	if renewal {
@@ -132,7 +136,8 @@ func (r *Reservation) Add(bytes int) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	usedByOtherCalls := s.flows[r.flow] - r.bytes // of the same flow
+	// Leave out what this call has reserved so far, so that the result does not depend on the number of steps.
+	usedByOtherCalls := s.flows[r.flow] - r.bytes
 	freeAfterwards := s.limit - s.used - n
 	if usedByOtherCalls > flowFactor*freeAfterwards {
 		return &lease.ExhaustedError{
@@ -176,12 +181,12 @@ func (s *budgetShare) usedBy(name string) int64 {
 	return s.flows[name]
 }
 
-// LimitNewWaiters is an interceptor that rejects a new waiting acquire once its flow uses half of
-// its maximum. The other half is for the existing waiters. Each sends its next poll before the
-// previous one ends, and loses its position in the queue if that poll is rejected.
+// LimitNewWaiters is an interceptor that rejects the first poll of a waiter once its flow uses half of the
+// memory that it could. The other half is for the flow's existing waiters. Their polls overlap, so each briefly
+// needs memory for two, and loses its position in the queue if the second is rejected.
 //
-// A client can pose as an existing waiter by setting waited_ms. That gains it nothing over other
-// flows, because this limit only protects a flow from itself.
+// A first poll is one that has not waited yet: its waited_ms is 0. A client can lie about that, but gains
+// nothing over other flows, because this limit only protects a flow from itself.
 func (b *CallBudget) LimitNewWaiters(
 	ctx context.Context,
 	req any,
@@ -189,25 +194,26 @@ func (b *CallBudget) LimitNewWaiters(
 	handle grpc.UnaryHandler,
 ) (any, error) {
 	if r, ok := req.(*leasepb.AcquireRequest); ok && r.GetWaitMs() > 0 && r.GetWaitedMs() == 0 {
-		if err := b.checkHalf(ctx, "waiting acquires"); err != nil {
+		if err := b.checkFlowWithinHalf(ctx, "waiting acquires"); err != nil {
 			return nil, err
 		}
 	}
 	return handle(ctx, req)
 }
 
-// ReserveWatch counts a watch with a request of that size as a call, until release is called. Watches
-// last, so they leave half of a flow's maximum to its other calls.
+// ReserveWatch reserves memory for a watch whose request has that size, until release is called. A watch stays
+// open indefinitely, so it is rejected once its flow uses half of the memory that it could. That leaves the
+// rest for the flow's other calls.
 func (b *CallBudget) ReserveWatch(ctx context.Context, size int) (release func(), err error) {
-	if err := b.checkHalf(ctx, "watches"); err != nil {
+	if err := b.checkFlowWithinHalf(ctx, "watches"); err != nil {
 		return nil, err
 	}
 	return b.Reserve(ctx, CallBytes(size, 0))
 }
 
-// checkHalf rejects a call of the named kind if its flow uses more than half of its maximum.
-func (b *CallBudget) checkHalf(ctx context.Context, kind string) error {
-	flowMaximum := b.others.limit * flowFactor / (flowFactor + 1)
+// checkFlowWithinHalf rejects a call of the named kind if its flow uses more than half of its maximum.
+func (b *CallBudget) checkFlowWithinHalf(ctx context.Context, kind string) error {
+	flowMaximum := b.others.limit * flowFactor / (flowFactor + 1) // what a lone flow can get: four fifths
 	limit := flowMaximum / 2
 	if b.others.usedBy(flow.Of(ctx)) > limit {
 		return &lease.ExhaustedError{

@@ -16,18 +16,20 @@ import (
 )
 
 const (
-	// clientCalls is how many calls of one kind a flow has in progress. It is large so that they share
-	// a commit on a slow disk; the leader's queue keeps them from delaying other flows.
+	// clientCalls is how many slots a flow has for each kind of call. An ordinary call takes one. The number is
+	// large, so that many calls can share one commit on a slow disk. They do not delay other flows there,
+	// because the leader's queue of proposals is fair.
 	clientCalls = 1000
 	// clientListings is the same for calls that return a page.
 	clientListings = 32
 	// clientWaiting is how many more calls may be queued, if the [CallBudget] allows.
 	clientWaiting = 32_000
-	// renewalsPerCall is how many requests of a batch count as one call. A flow has 7 full batches in
-	// progress, whose results can take 5 MiB each. Nothing else limits those of forwarded batches.
+	// A batch takes one more slot for every renewalsPerCall requests. A full batch of 1,000 takes 126 slots, so
+	// a flow can have 7 in progress. Each can have 5 MiB of results, and for forwarded batches, nothing else
+	// limits that memory.
 	renewalsPerCall = 8
-	// acquireBytesPerCall is how many bytes of an acquire count as one call. Large acquires would
-	// otherwise fill every log entry, and a renewal waits for the entries in flight.
+	// An acquire takes one more slot for every acquireBytesPerCall bytes: 32 slots for 4,000 bytes. Otherwise
+	// large acquires would fill every log entry, and renewals would wait for those entries to be written.
 	acquireBytesPerCall = 128
 )
 
@@ -35,11 +37,13 @@ const (
 // flow delays the others. A call takes one or more slots of the limiter for its kind, and queues if
 // they are in use.
 type FlowLimiters struct {
+	// renewals are for the methods of [IsRenewal], and calls for everything that has no limiter below.
 	calls, renewals *limiter
 	// sessions are for renewals of sessions. All leases of a holder depend on one, so it must not
 	// wait behind batches or releases.
 	sessions *limiter
-	// polls are for waiting acquires until they are parked in the wait queue of their key.
+	// polls are for waiting acquires. A poll returns its slots early, once it only waits in the queue of its
+	// key.
 	polls *limiter
 	// pages are for CPU-heavy work: building pages of listings, histories and watches.
 	pages *limiter
@@ -48,7 +52,7 @@ type FlowLimiters struct {
 	listings *limiter
 	// reads are for [FlowLimiters.PacedRead].
 	reads   *limiter
-	gosched func() // runtime.Gosched, which takes no time on a test's clock
+	gosched func() // runtime.Gosched; tests replace it to simulate a busy node
 }
 
 // NewFlowLimiters returns idle limiters, which are safe for concurrent use. They count their queued
@@ -57,15 +61,16 @@ func NewFlowLimiters(throttled *prometheus.GaugeVec) *FlowLimiters {
 	limit := func(name string, slots int, retryAfter time.Duration) *limiter {
 		return newLimiter(slots, clientWaiting, retryAfter, throttled.WithLabelValues(name))
 	}
-	processors := max(1, runtime.GOMAXPROCS(0)/2)
+	const noRetryDelay = 0 // a lease could expire during a delay
+	halfOfCPUs := max(1, runtime.GOMAXPROCS(0)/2)
 	return &FlowLimiters{
 		calls:    limit("calls", clientCalls, busyRetryAfter),
-		renewals: limit("renewals", clientCalls, 0),
-		sessions: limit("sessions", clientCalls, 0),
+		renewals: limit("renewals", clientCalls, noRetryDelay),
+		sessions: limit("sessions", clientCalls, noRetryDelay),
 		polls:    limit("polls", clientCalls, busyRetryAfter),
-		pages:    limit("pages", processors, busyRetryAfter),
+		pages:    limit("pages", halfOfCPUs, busyRetryAfter),
 		listings: limit("listings", clientListings, busyRetryAfter),
-		reads:    limit("reads", processors, busyRetryAfter),
+		reads:    limit("reads", halfOfCPUs, busyRetryAfter),
 		gosched:  runtime.Gosched,
 	}
 }
@@ -92,12 +97,16 @@ func (c *FlowLimiters) Unary(
 	handle grpc.UnaryHandler,
 ) (any, error) {
 	name := flow.Of(ctx)
-	if name == "" || req == nil { // a node's own call, a health check, or rejected already
+	// A node's own calls and health checks have no flow. A call without a request was rejected before it was
+	// decoded.
+	if name == "" || req == nil {
 		return handle(ctx, req)
 	}
 
 	kind := c.kindOf(info.FullMethod, req)
 	if IsRenewal(info.FullMethod) {
+		// The leader detects overload by how long renewals wait, which must include their time in the queue
+		// below.
 		ctx = flow.WithArrival(ctx)
 	}
 
@@ -106,6 +115,8 @@ func (c *FlowLimiters) Unary(
 		return nil, err
 	}
 	if kind == c.polls {
+		// The handler calls flow.Park when the poll has entered the wait queue. That calls done ahead of the
+		// defer.
 		done = sync.OnceFunc(done)
 		ctx = flow.OnPark(ctx, done)
 	}
@@ -121,6 +132,7 @@ func weightOf(req any) int {
 	return 1 + BatchSize(req)/renewalsPerCall
 }
 
+// kindOf returns the limiter for a call.
 func (c *FlowLimiters) kindOf(method string, req any) *limiter {
 	if _, ok := req.(*leasepb.RenewSessionRequest); ok {
 		return c.sessions

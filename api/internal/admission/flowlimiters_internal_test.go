@@ -15,6 +15,8 @@ import (
 	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
+// Each client exceeds one limit after another, while its earlier calls stay in progress. So the counts also
+// show that kinds and clients do not share slots. A full batch takes 126 of 1,000 slots, so 7 fit.
 func TestFlowLimitersLimitEachKind(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		c := NewFlowLimiters(NewThrottledCalls())

@@ -12,7 +12,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// limiter is a weighted semaphore with a FIFO queue for each flow. It is safe for concurrent use.
+// limiter gives each flow its own semaphore with the same number of slots. A request takes as many slots as its
+// weight, and waits in its flow's FIFO queue if they are not free. It is safe for concurrent use.
 type limiter struct {
 	slots      int
 	maxWaiting int
@@ -23,9 +24,11 @@ type limiter struct {
 	flows map[string]*flowSlots // those with requests
 }
 
+// flowSlots is the state of one flow. The limiter's mutex guards the counters.
 type flowSlots struct {
-	slots             *semaphore.Weighted
-	requests, waiting int // requests includes waiting
+	slots    *semaphore.Weighted
+	requests int // those that hold slots or are queued
+	waiting  int // those that are queued
 }
 
 func newLimiter(slots, maxWaiting int, retryAfter time.Duration, throttled prometheus.Gauge) *limiter {

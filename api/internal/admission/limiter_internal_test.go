@@ -31,6 +31,8 @@ func mustAcquire(t *testing.T, lim *limiter, client string, weight int) (done fu
 	return done
 }
 
+// One flow fills its slots and its queue. Another flow is unaffected. One freed slot then passes through the
+// queue in order.
 func TestLimiterQueuesPerFlow(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		lim := newLimiter(slots, waiting, 0, NewThrottledCalls().WithLabelValues("test"))
@@ -65,6 +67,8 @@ func TestLimiterQueuesPerFlow(t *testing.T) {
 	})
 }
 
+// A request that needs more slots than exist waits until all are free, and a later small one does not overtake
+// it.
 func TestLimiterAdmitsOversizedRequestInOrder(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		lim := newLimiter(slots, waiting, 0, NewThrottledCalls().WithLabelValues("test"))

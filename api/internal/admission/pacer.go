@@ -6,6 +6,12 @@ import (
 	"time"
 )
 
+// This file slows down the reading of client connections when the node is short of CPU. The other limits come
+// too late for that, because they apply only once gRPC has started a goroutine for a call.
+//
+// To yield is to let the other runnable goroutines go first, with runtime.Gosched. The time that a yield takes
+// also shows how long Go's run queue is.
+
 const (
 	// pacedBytes is how much a flow reads before it yields.
 	pacedBytes = 4 << 10
@@ -43,6 +49,8 @@ func (c *FlowLimiters) PacedRead(conn Conn, b []byte) (int, error) {
 // alike. Without a yield, one client's burst on many connections would put thousands of them ahead
 // of Raft and of other clients.
 func (c *FlowLimiters) yield(name string) {
+	// Only a few connections of a flow yield at a time, and the others queue here. So opening more connections
+	// does not let a flow read faster.
 	if done, err := c.reads.acquire(context.Background(), name, 1); err == nil {
 		defer done()
 	}
@@ -53,10 +61,12 @@ func (c *FlowLimiters) yield(name string) {
 		return
 	}
 
-	// The node is saturated, and one yield is not enough. A commit passes through many goroutines, and
-	// each waits in the run queue again, so that queue must stay empty for a while. A pause also delays
-	// the flow's own renewals, which are behind its other calls in the socket. So it lasts only while
-	// another flow waits for a renewal.
+	// The node is saturated, and one yield is not enough. Another client's renewal passes through many
+	// goroutines, and each of them waits in the run queue again. So this flow pauses, to keep that queue short:
+	// for example, for up to 40 ms after a yield of 10 ms.
+	//
+	// The pause also delays the flow's own renewals, which are behind its other calls in the socket. So it ends
+	// as soon as no other flow waits for a renewal.
 	pause := min(pauseFactor*waited, maxPause)
 	end := time.Now().Add(pause)
 	for c.delaysOthers(name) && time.Now().Before(end) {
@@ -64,8 +74,9 @@ func (c *FlowLimiters) yield(name string) {
 	}
 }
 
-// delaysOthers reports whether the flow is busy while another one waits for a renewal ([IsRenewal]) on
-// this port. It does not see forwarded ones, but holders call the leader directly.
+// delaysOthers reports whether the named flow is busy while another flow has a renewal ([IsRenewal]) in
+// progress. It misses the renewals that other nodes forward, which have separate limiters. Those are rare,
+// because holders call the leader directly.
 func (c *FlowLimiters) delaysOthers(name string) bool {
 	othersRenew := c.sessions.hasOtherFlow(name) || c.renewals.hasOtherFlow(name)
 	if !othersRenew {

@@ -24,7 +24,7 @@ func TestPacedReadKeepsRunQueueShort(t *testing.T) {
 	const conns, connBytes, callBytes = 16, 64 << 10, 64
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
 	limiters := NewFlowLimiters(NewThrottledCalls())
-	var runnable, ahead atomic.Int64
+	var runnable, ahead atomic.Int64 // ahead adds up the queue length that each call has found
 	var all sync.WaitGroup
 	for range conns {
 		all.Go(func() {
@@ -43,6 +43,9 @@ func TestPacedReadKeepsRunQueueShort(t *testing.T) {
 	require.Less(t, int(mean), 4*pacedBytes/callBytes, "mean length of the run queue")
 }
 
+// The flow "client" has calls in progress, and reads that many bytes. The flow renewer has a renewal in
+// progress for renewalTime. total is how long the read must take: the yield, plus a pause of four times the
+// yield, up to 100 ms. The first case pauses in full, and each of the others changes one input.
 func TestPacedReadPausesBusyFlowOnSaturatedNode(t *testing.T) {
 	const ms = time.Millisecond
 	for name, c := range map[string]struct {
@@ -58,7 +61,7 @@ func TestPacedReadPausesBusyFlowOnSaturatedNode(t *testing.T) {
 		"spare CPU":    {busyCalls, pacedBytes, "other", ms, time.Second, ms},
 		"small read":   {busyCalls, smallReadBytes, "other", 10 * ms, time.Second, 0},
 	} {
-		for kind := range 2 {
+		for kind := range 2 { // the renewal of a session, and that of a lease
 			bubble.Test(t, func(t *testing.T) {
 				l := NewFlowLimiters(NewThrottledCalls())
 				l.gosched = func() { time.Sleep(c.yield) }

@@ -12,32 +12,42 @@ import (
 )
 
 const (
-	// retryDelay is the retry delay for a watch, and the longest for a request.
+	// retryDelay is how long a client is told to wait after a rejected watch. After a rejected request, it is
+	// the maximum.
 	retryDelay = time.Second
-	// pollInterval and pollBurst limit the free polls of one waiter. At the shortest TTL, a client
-	// polls every 18 ms.
+	// pollInterval and pollBurst limit how often one waiter may poll free of charge. A correct client stays
+	// below that, because even at the shortest TTL, it polls only every 18 ms.
 	pollInterval = 10 * time.Millisecond
 	pollBurst    = 4
 	// maxDebt limits how long an identity is in debt after its last failure.
 	maxDebt = time.Hour
 	// gcInterval is how often the buckets of idle identities are dropped.
 	gcInterval = time.Minute
+	// unlimited is the value of a quota that the policy does not set.
+	unlimited = 0
 )
 
 // Quotas enforces the per-node quotas of identities: request rate and watches. The leader's wait
 // queues enforce the waiter quota, and the state machine enforces prefix quotas. It is safe for
 // concurrent use. Its methods do not block, and fail only with a [*lease.ExhaustedError].
+//
+// Each identity has a token bucket. To charge a request is to take a token, or to reject the request if there
+// is none.
+//
+// Renewals and releases are normally free, so that a quota never costs a client its leases. If they fail,
+// package api calls Owe, which puts the identity in debt for a while. As long as InDebt reports that, package
+// api checks the identity's renewals and releases in advance, and charges the futile ones with Request.
 type Quotas struct {
 	quotaOf func(identity string) access.IdentityQuota
 	*metrics
 
 	mu      sync.Mutex
 	buckets map[string]*rate.Limiter
-	// debts holds when the rate of an identity will have paid for its failed mutations.
-	debts     map[string]time.Time
-	collected time.Time
-	watches   map[string]int
-	waiters   map[Waiter]*openPolls
+	// inDebtUntil has the time at which each identity's debt ends.
+	inDebtUntil map[string]time.Time
+	collectedAt time.Time      // when collectLocked last dropped idle identities
+	watches     map[string]int // the number of open watches, by identity
+	waiters     map[Waiter]*openPolls
 }
 
 // Waiter identifies one waiting acquire. Its client keeps its position in the queue with a series
@@ -54,11 +64,11 @@ type openPolls struct {
 // NewQuotas returns a limiter that calls quotaOf for each request, so changes apply immediately.
 func NewQuotas(quotaOf func(identity string) access.IdentityQuota) *Quotas {
 	l := &Quotas{
-		quotaOf: quotaOf,
-		buckets: map[string]*rate.Limiter{},
-		debts:   map[string]time.Time{},
-		watches: map[string]int{},
-		waiters: map[Waiter]*openPolls{},
+		quotaOf:     quotaOf,
+		buckets:     map[string]*rate.Limiter{},
+		inDebtUntil: map[string]time.Time{},
+		watches:     map[string]int{},
+		waiters:     map[Waiter]*openPolls{},
 	}
 	l.metrics = newMetrics(func() map[string]int {
 		l.mu.Lock()
@@ -76,26 +86,26 @@ func (l *Quotas) Request(identity string) error {
 	return l.chargeLocked(identity, q)
 }
 
-// Owe records that n mutations, which were admitted free of charge, have failed. The identity is in
-// debt for as long as its rate takes to admit as many requests.
+// Owe records that n mutations, which were admitted free of charge, have failed. It extends the identity's debt
+// by the time that its quota takes to admit n requests. At 10 requests per second, 50 failures add 5 s.
 func (l *Quotas) Owe(identity string, n int) {
 	q := l.quotaOf(identity)
-	if q.RequestsPerSecond == 0 {
+	if q.RequestsPerSecond == unlimited {
 		return
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.collectLocked()
-	outstanding := max(0, time.Until(l.debts[identity]))
+	outstanding := max(0, time.Until(l.inDebtUntil[identity]))
 	added := time.Duration(n) * time.Second / time.Duration(q.RequestsPerSecond)
-	l.debts[identity] = time.Now().Add(min(outstanding+added, maxDebt))
+	l.inDebtUntil[identity] = time.Now().Add(min(outstanding+added, maxDebt))
 }
 
 // InDebt reports whether the identity has failures to pay for: see [Quotas.Owe].
 func (l *Quotas) InDebt(identity string) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	until, ok := l.debts[identity]
+	until, ok := l.inDebtUntil[identity]
 	return ok && time.Now().Before(until)
 }
 
@@ -164,16 +174,17 @@ func (l *Quotas) Watch(identity string) (done func(), err error) {
 // chargeLocked takes a token from the identity's bucket, or returns an error if it is empty.
 func (l *Quotas) chargeLocked(identity string, q access.IdentityQuota) error {
 	allowed := true
-	if q.RequestsPerSecond != 0 {
+	if q.RequestsPerSecond != unlimited {
 		allowed = l.bucketLocked(identity, q).Allow()
 	}
 	if allowed {
-		l.admitted(identity)
+		l.countAdmitted(identity)
 		return nil
 	}
 
-	// The retry delay is the time to refill the bucket, up to a second. If it were the time until the
-	// next token, all rejected callers would return together to compete for that token.
+	// The retry delay is the time to refill the bucket, up to a second: 0.5 s for a burst of 5 at 10 requests
+	// per second. If it were the time until the next token, all rejected callers would return together to
+	// compete for that token.
 	refill := retryDelay * time.Duration(min(q.Burst, q.RequestsPerSecond)) / time.Duration(q.RequestsPerSecond)
 	return &lease.ExhaustedError{
 		Quota:      lease.QuotaRate,
@@ -185,10 +196,10 @@ func (l *Quotas) chargeLocked(identity string, q access.IdentityQuota) error {
 
 // collectLocked drops full buckets and paid debts, at most once per gcInterval.
 func (l *Quotas) collectLocked() {
-	if time.Since(l.collected) >= gcInterval {
-		l.collected = time.Now()
+	if time.Since(l.collectedAt) >= gcInterval {
+		l.collectedAt = time.Now()
 		maps.DeleteFunc(l.buckets, func(_ string, b *rate.Limiter) bool { return b.Tokens() >= float64(b.Burst()) })
-		maps.DeleteFunc(l.debts, func(_ string, until time.Time) bool { return until.Before(l.collected) })
+		maps.DeleteFunc(l.inDebtUntil, func(_ string, until time.Time) bool { return until.Before(l.collectedAt) })
 	}
 }
 

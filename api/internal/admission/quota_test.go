@@ -29,6 +29,8 @@ func drain(request func() error) (n int, err error) {
 	return n, err
 }
 
+// The second round shows that the retry delay refills the whole bucket, and the third that a changed quota
+// applies immediately.
 func TestQuotaLimitsRequestRate(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		q := access.IdentityQuota{RequestsPerSecond: 10}
@@ -43,6 +45,8 @@ func TestQuotaLimitsRequestRate(t *testing.T) {
 	})
 }
 
+// The quota allows one request per second. A waiter polls as fast as a real client ever does, and ends each
+// poll after the next has begun. That is free, but a burst of polls is not, nor is a poll after a gap.
 func TestQuotaExemptsOverlappingPolls(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		l := limiter(&access.IdentityQuota{RequestsPerSecond: 1, Burst: 1})
@@ -70,6 +74,8 @@ func TestQuotaExemptsOverlappingPolls(t *testing.T) {
 	})
 }
 
+// 500 identities each exceed their quota of one watch. The metrics may name 200 of them, plus one label for the
+// rest.
 func TestQuotaLimitsWatchesAndMetricLabels(t *testing.T) {
 	l := limiter(&access.IdentityQuota{Watches: 1})
 	registry := prometheus.NewRegistry()

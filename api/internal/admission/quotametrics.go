@@ -16,10 +16,12 @@ const (
 	otherLabel = "@other"
 )
 
+// metrics has the Prometheus metrics of [Quotas], labeled by identity.
 type metrics struct {
 	requests, rejections *prometheus.CounterVec
 	openWatches          prometheus.Collector
-	// The sets are separate, so that identities within their quotas do not hide those over them.
+	// requesters and rejected have the labels of the two counters. With one shared set, well-behaved identities
+	// could use up all labels, and an identity that exceeds its quota would appear only as otherLabel.
 	requesters, rejected labelSet
 }
 
@@ -52,7 +54,7 @@ func (m *metrics) Observe(identity string, err error) {
 	}
 }
 
-func (m *metrics) admitted(identity string) {
+func (m *metrics) countAdmitted(identity string) {
 	m.requests.WithLabelValues(m.requesters.label(identity)).Inc()
 }
 
@@ -62,6 +64,7 @@ type labelSet struct {
 	seen map[string]bool
 }
 
+// label returns identity if it is among the first maxLabels that s has seen, and otherwise otherLabel.
 func (s *labelSet) label(identity string) string {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -46,7 +46,8 @@ type Config struct {
 //	the client's share         32 MiB          36 MiB
 //	the whole budget           56 MiB          64 MiB
 //
-// A request that does not fit becomes a "waiter"; see queue.go.
+// A request that does not fit becomes a "waiter". Whenever bytes are released, serveLocked in queue.go grants
+// them to waiters. Meanwhile, evict.go closes the connections that do not read.
 type Budget struct {
 	bytes     int
 	logger    hclog.Logger
@@ -107,7 +108,8 @@ func (b *Budget) Wrap(conn net.Conn, client string) *Conn {
 	return &Conn{Conn: conn, client: client, budget: b, reservations: map[*Reservation]struct{}{}}
 }
 
-// Priority orders the waiters of an exhausted budget.
+// Priority orders the waiters of an exhausted budget. Reader goes first, because a client that reads soon
+// returns its bytes.
 type Priority uint8
 
 const (
@@ -142,11 +144,12 @@ func (c *Conn) Reserve(ctx context.Context, r Request) (*Reservation, error) {
 	}
 
 	w := c.enqueueLocked(r)
-	b.serveLocked() // waiters ahead may be blocked only by their own shares
+	// The budget may have room for w now, if the waiters ahead of it are blocked only by their own shares.
+	b.serveLocked()
 	b.mu.Unlock()
 
-	exhausted := fmt.Errorf("the send budget of %d bytes is exhausted: %w", b.bytes, lease.ErrUnavailable)
-	ctx, cancel := context.WithTimeoutCause(ctx, r.Timeout, exhausted)
+	exhaustedErr := fmt.Errorf("the send budget of %d bytes is exhausted: %w", b.bytes, lease.ErrUnavailable)
+	ctx, cancel := context.WithTimeoutCause(ctx, r.Timeout, exhaustedErr)
 	defer cancel()
 	if granted := b.await(ctx, w); granted != nil {
 		return granted, nil
@@ -157,7 +160,7 @@ func (c *Conn) Reserve(ctx context.Context, r Request) (*Reservation, error) {
 
 // fitsLocked reports whether n more bytes fit the shares of c and its client, and whether they fit the whole
 // budget. A limit of which nothing is used admits any size, or a very large message could never be sent.
-func (c *Conn) fitsLocked(n int) (share, budget bool) {
+func (c *Conn) fitsLocked(n int) (fitsShares, fitsBudget bool) {
 	b := c.budget
 	budgetLimit := b.bytes
 	connLimit := b.bytes / connShare
@@ -168,9 +171,9 @@ func (c *Conn) fitsLocked(n int) (share, budget bool) {
 	}
 
 	fitsConn := c.used == 0 || c.used+n <= connLimit
-	share = fitsConn && c.clientFitsLocked(n)
-	budget = b.used == 0 || b.used+n <= budgetLimit
-	return share, budget
+	fitsShares = fitsConn && c.clientFitsLocked(n)
+	fitsBudget = b.used == 0 || b.used+n <= budgetLimit
+	return fitsShares, fitsBudget
 }
 
 // clientFitsLocked reports whether n more bytes are within the share of c's client.
@@ -196,7 +199,7 @@ func (c *Conn) useLocked(n int) {
 // tryReserveLocked reserves MaxBytes if they fit, or else MinBytes. It returns nil if neither does.
 func (c *Conn) tryReserveLocked(want Request) *Reservation {
 	for _, n := range []int{want.MaxBytes, want.MinBytes} {
-		if share, budget := c.fitsLocked(n); share && budget {
+		if fitsShares, fitsBudget := c.fitsLocked(n); fitsShares && fitsBudget {
 			r := &Reservation{conn: c, bytes: n, done: make(chan struct{})}
 			c.reservations[r] = struct{}{}
 			c.budget.active[c] = struct{}{}

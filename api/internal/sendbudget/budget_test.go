@@ -52,7 +52,8 @@ func large(p sendbudget.Priority) sendbudget.Request {
 	return sendbudget.Request{MinBytes: largeBytes, MaxBytes: largeBytes, Priority: p, Timeout: time.Minute}
 }
 
-// fill exhausts the share of each connection.
+// fill exhausts the share of each connection, with two reservations for each. Filling four connections of one
+// client exhausts that client's share, and filling seven exhausts the budget.
 func fill(t *testing.T, conns []*sendbudget.Conn) []*sendbudget.Reservation {
 	t.Helper()
 	var reservations []*sendbudget.Reservation
@@ -107,6 +108,8 @@ func TestBudgetServesReadersFirstThenRoundRobin(t *testing.T) {
 	})
 }
 
+// The budget is full, but only connection 0 has an unread message. The other reservations have not been sent
+// yet. When the eighth connection has to wait, only connection 0 may be closed.
 func TestBudgetClosesOnlyStalledConnections(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		all := conns(t, 8)
@@ -142,6 +145,7 @@ func TestBudgetLimitsClientToHalf(t *testing.T) {
 		for _, r := range full[1:] { // the first is still being built
 			r.Message(make([]byte, largeBytes-sendbudget.OverheadBytes), time.Now())
 		}
+		// Connection 5, of "other", does not wait. Connection 4, of "many", waits for an eviction.
 		for i, want := range []time.Duration{0, time.Second} {
 			began := time.Now()
 			if _, err := all[5-i].Reserve(t.Context(), large(sendbudget.Reader)); err != nil {
@@ -179,6 +183,8 @@ func TestBudgetReserveTimesOut(t *testing.T) {
 	})
 }
 
+// Four connections fill the share of the address "@a", and then authenticate as "flooder". That must free the
+// share of the address, and use up that of the identity.
 func TestBudgetMovesConnectionToItsIdentity(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		all := connsOf(t, "@a", "@a", "@a", "@a", "@a", "flooder")

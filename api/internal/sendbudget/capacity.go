@@ -2,12 +2,17 @@ package sendbudget
 
 import "slices"
 
-// capacity is a fair semaphore of bytes: the flow with the least reserved goes first, then the
-// oldest call. The mutex of its budget guards it.
+// capacity is a semaphore of bytes, which a [ResponseBudget] uses to make large responses wait. The mutex of
+// that budget guards it.
+//
+// It is fair between flows, that is, between clients. The next waiter is the one whose flow has reserved the
+// least and, among those, the oldest.
 type capacity struct {
-	limit, used int
-	waiters     []*capacityWaiter
-	reserved    map[string]int // by flow
+	limit int
+	// used is the sum of reserved, plus the bytes of unread responses that a connection has counted with add.
+	used     int
+	waiters  []*capacityWaiter // oldest first
+	reserved map[string]int    // the bytes granted to waiters and not released yet, by flow
 }
 
 // capacityWaiter is a call that waits for capacity.
@@ -17,7 +22,8 @@ type capacityWaiter struct {
 	done  chan struct{} // closed when granted
 }
 
-// fits reports whether bytes are available. A single call always fits.
+// fits reports whether bytes are available. If nothing is used, any size fits, or a very large response could
+// never be sent.
 func (c *capacity) fits(bytes int) bool { return c.used == 0 || c.used+bytes <= c.limit }
 
 // join enqueues a waiter, which may be granted immediately.

@@ -8,7 +8,10 @@ import (
 	"google.golang.org/grpc/mem"
 )
 
-// Conn is a client connection with the reservations for its messages.
+// Conn is a client connection whose messages count against a [Budget].
+//
+// Requests that do not fit the budget wait. So every method here that frees bytes ends with
+// [Budget.serveLocked], which grants them to those waiters.
 type Conn struct {
 	net.Conn
 	budget  *Budget
@@ -18,7 +21,7 @@ type Conn struct {
 	client       string
 	used         int // the sum of the reservations
 	reservations map[*Reservation]struct{}
-	waiters      [priorities][]*pendingRequest
+	waiters      [priorities][]*pendingRequest // for each priority, oldest first
 }
 
 // Close closes the connection and releases its reservations.
@@ -40,12 +43,13 @@ func (c *Conn) Client() string {
 	return c.client
 }
 
-// SetClient makes the messages of c, including pending ones, count for the client of that name.
+// SetClient makes the messages of c, including pending ones, count for the client of that name. A connection
+// counts for its address at first, and for its identity once it has authenticated.
 func (c *Conn) SetClient(client string) {
 	c.budget.mu.Lock()
 	defer c.budget.mu.Unlock()
 	used := c.used
-	c.useLocked(-used)
+	c.useLocked(-used) // subtracts from the previous client
 	c.client = client
 	c.useLocked(used)
 	c.budget.serveLocked()
@@ -54,20 +58,23 @@ func (c *Conn) SetClient(client string) {
 // Evicted reports whether the budget closed the connection.
 func (c *Conn) Evicted() bool { return c.evicted.Load() }
 
-// heldLocked measures how slow c is. It adds up size times age for the messages that have been
+// slownessLocked measures how slow c is. It adds up size times age for the messages that have been
 // unread for at least slowAfter, so it returns 0 for a connection that is not slow.
-func (c *Conn) heldLocked(now time.Time) float64 {
-	held := 0.0
+func (c *Conn) slownessLocked(now time.Time) float64 {
+	byteSeconds := 0.0
 	for r := range c.reservations {
-		if age := now.Sub(r.since); !r.since.IsZero() && age >= slowAfter {
-			held += age.Seconds() * float64(r.bytes)
+		if age := now.Sub(r.dueAt); !r.dueAt.IsZero() && age >= slowAfter {
+			byteSeconds += age.Seconds() * float64(r.bytes)
 		}
 	}
-	return held
+	return byteSeconds
 }
 
-// Reservation is the share of the budget for one message. It acts as the message's buffer pool, to
-// learn when gRPC has written it.
+// Reservation is the share of the budget for one message. A sender gets it from [Conn.Reserve], builds the
+// message, and calls Message. If it sends nothing after all, it calls Release.
+//
+// gRPC does not report when it has written a message, but it then returns the message's buffer to its pool. So
+// a Reservation poses as that pool, and releases itself in Put.
 type Reservation struct {
 	conn    *Conn
 	done    chan struct{} // closed by the release
@@ -75,7 +82,7 @@ type Reservation struct {
 
 	// conn.budget.mu guards the fields below.
 	bytes    int
-	since    time.Time // when the client should have begun to read it; zero before it is sent
+	dueAt    time.Time // when the client should have begun to read it; zero before it is sent
 	released bool
 }
 
@@ -91,8 +98,8 @@ func (r *Reservation) Done() <-chan struct{} { return r.done }
 // Evicted reports whether the budget dropped the message and closed its connection.
 func (r *Reservation) Evicted() bool { return r.evicted.Load() }
 
-// Message returns data as a message for gRPC, and reduces the reservation to what it needs.
-// The client is expected to read some of it by due.
+// Message wraps data as a message for gRPC, and adjusts the reservation to the actual size. If the message is
+// still unread [slowAfter] after due, the connection counts as slow, and may be closed.
 func (r *Reservation) Message(data []byte, due time.Time) *Message {
 	b := r.conn.budget
 	b.mu.Lock()
@@ -102,7 +109,7 @@ func (r *Reservation) Message(data []byte, due time.Time) *Message {
 		r.conn.useLocked(n - r.bytes)
 	}
 	r.bytes = n
-	r.since = due
+	r.dueAt = due
 	b.serveLocked()
 	return &Message{data: data, pool: r}
 }
@@ -116,7 +123,7 @@ func (r *Reservation) Release() {
 	b.serveLocked()
 }
 
-// releaseLocked leaves it to the caller to serve the waiters.
+// releaseLocked returns the bytes of r to the budget. The caller must then call serveLocked.
 func (r *Reservation) releaseLocked() {
 	if r.released {
 		return

@@ -6,6 +6,19 @@ import (
 	"time"
 )
 
+// This file closes (evicts) the connections whose unread messages keep others waiting for a [Budget]. While any
+// request waits, [Budget.await] calls evict periodically.
+//
+// Only slow connections are closed: those with a message that has been unread for slowAfter. Which of them
+// depends on the limit that a waiting request exceeds:
+//
+//	the share of its connection  that connection
+//	the share of its client      that connection, and the slowest connections of that client
+//	the whole budget             the slowest connections of all
+//
+// For each priority p, b.waiting[p] lists the connections that have waiting requests, and c.waiters[p][0] is
+// the next request of connection c.
+
 const (
 	// slowAfter is how long a connection may hold a message while others wait.
 	slowAfter = time.Second
@@ -15,9 +28,7 @@ const (
 	evictShare = 16
 )
 
-// evict closes the slow connections that block their own waiters, and then the slowest others until
-// enough of the budget is free. For a client that has exhausted its share, it considers only that
-// client's connections.
+// evict chooses connections by the rules above, and closes them.
 func (b *Budget) evict(now time.Time) {
 	b.mu.Lock()
 	slow := b.overShareLocked(now)
@@ -30,6 +41,8 @@ func (b *Budget) evict(now time.Time) {
 		slow = b.addSlowestLocked(slow, now, func(*Conn) bool { return true })
 	}
 	for _, c := range slow {
+		// Closing releases the reservations. Mark them first, so that their senders do not take that for a
+		// delivery.
 		for r := range c.reservations {
 			r.evicted.Store(true)
 		}
@@ -51,7 +64,7 @@ func (b *Budget) overShareLocked(now time.Time) (over []*Conn) {
 	for p := range b.waiting {
 		for _, c := range b.waiting[p] {
 			fitsShare, _ := c.fitsLocked(c.waiters[p][0].MinBytes)
-			if !fitsShare && c.heldLocked(now) > 0 && !slices.Contains(over, c) {
+			if !fitsShare && c.slownessLocked(now) > 0 && !slices.Contains(over, c) {
 				over = append(over, c)
 			}
 		}
@@ -69,7 +82,7 @@ func (b *Budget) exhaustedLocked() (clients map[string]bool, budgetExhausted boo
 			if !c.clientFitsLocked(n) {
 				clients[c.client] = true
 			}
-			if _, budget := c.fitsLocked(n); !budget {
+			if _, fitsBudget := c.fitsLocked(n); !fitsBudget {
 				budgetExhausted = true
 			}
 		}
@@ -101,14 +114,14 @@ func (b *Budget) addSlowestLocked(slow []*Conn, now time.Time, eligible func(*Co
 
 // slowestLocked returns the slow connections, the slowest first.
 func (b *Budget) slowestLocked(now time.Time) []*Conn {
-	held := map[*Conn]float64{}
+	slowness := map[*Conn]float64{}
 	var slow []*Conn
 	for c := range b.active {
-		if h := c.heldLocked(now); h > 0 {
-			held[c] = h
+		if byteSeconds := c.slownessLocked(now); byteSeconds > 0 {
+			slowness[c] = byteSeconds
 			slow = append(slow, c)
 		}
 	}
-	slices.SortFunc(slow, func(x, y *Conn) int { return cmp.Compare(held[y], held[x]) })
+	slices.SortFunc(slow, func(x, y *Conn) int { return cmp.Compare(slowness[y], slowness[x]) })
 	return slow
 }

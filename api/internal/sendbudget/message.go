@@ -10,7 +10,8 @@ import (
 const (
 	// OverheadBytes is the approximate memory of a pending message in addition to its bytes.
 	OverheadBytes = 512
-	// minPooledBytes is the smallest memory that gRPC returns to its pool.
+	// minPooledBytes is the smallest buffer that gRPC returns to its pool after writing it. That is how a
+	// budget learns of the write, so no buffer may be smaller.
 	minPooledBytes = 1<<10 + 1
 )
 

@@ -8,7 +8,8 @@ import (
 
 // This file has the requests that wait for a [Budget]. For each priority, the budget has a line of connections,
 // and each connection has a line of its own waiters. The connections take turns, so one with many waiters
-// cannot starve the others.
+// cannot starve the others. These lines are Budget.waiting[priority] and Conn.waiters[priority]. A connection
+// is in the budget's line exactly while it has waiters. There are two priorities: Reader goes before Unproven.
 
 // pendingRequest is a request that waits.
 type pendingRequest struct {
@@ -42,14 +43,14 @@ func (b *Budget) await(ctx context.Context, w *pendingRequest) *Reservation {
 	b.throttled.Inc()
 	defer b.throttled.Dec()
 	evictor := b.evictor
-	var tick <-chan time.Time
+	var tick <-chan time.Time // nil, and so never ready, until this waiter has the token
 	for {
 		select {
 		case r := <-w.granted:
 			return r
 		case <-ctx.Done():
 			return nil
-		case evictor <- struct{}{}:
+		case evictor <- struct{}{}: // the channel has room for one token
 			defer func() { <-b.evictor }()
 			ticker := time.NewTicker(evictInterval)
 			defer ticker.Stop()
@@ -92,7 +93,9 @@ func (c *Conn) withdraw(w *pendingRequest) {
 //     forever.
 func (b *Budget) serveLocked() {
 	for priority := range b.waiting {
-		blocked := 0 // connections in a row whose share is used up
+		// blocked counts the connections in a row that went to the back without a grant. Once all have, this
+		// priority is done.
+		blocked := 0
 		for blocked < len(b.waiting[priority]) {
 			c := b.waiting[priority][0]
 			w := c.waiters[priority][0]

@@ -19,7 +19,13 @@ import (
 // of queued.
 const stuckAfter = 2 * time.Second
 
-// ResponseConn is a client connection that tracks its unread responses.
+// ResponseConn is a client connection whose responses count against a [ResponseBudget]. A response passes
+// through up to three steps:
+//
+//   - If it can be large, its call first waits in Reserve until there is memory to build it.
+//   - Message encodes it. From then on, it counts as unread.
+//   - gRPC writes it to the connection, which is possible only as fast as the client reads. It then stops
+//     counting: see [unreadResponse].
 type ResponseConn struct {
 	net.Conn
 	budget  *ResponseBudget
@@ -27,7 +33,7 @@ type ResponseConn struct {
 
 	// budget.mu guards the fields below.
 	unread int // bytes
-	// capacity counts unread and reserved responses.
+	// capacity is the semaphore on which Reserve waits. Both unread and reserved responses occupy it.
 	capacity capacity
 	// readAt is when the client last read a response, or when unread became positive.
 	readAt time.Time
@@ -59,17 +65,18 @@ func (c *ResponseConn) forgetLocked() {
 // each the size of the budget: one for all responses that the node is building, and one for the
 // unread and reserved responses of c. Other clients' unread responses do not count.
 //
-// Reserve waits as long as the client is reading. The flow with the least reserved goes first. The
+// Reserve waits as long as the client is reading. The client with the least reserved goes first. The
 // caller must call release once the response counts as unread, or if there is none.
 //
 // It returns a [*lease.ExhaustedError] if the client has read nothing for 2 s, and
 // [lease.ErrUnavailable] if ctx is done.
 func (c *ResponseConn) Reserve(ctx context.Context, bytes int) (release func(), err error) {
 	b := c.budget
-	if err := b.await(ctx, &c.capacity, bytes, c.stuckIn); err != nil {
+	if err := b.await(ctx, &c.capacity, bytes, c.timeUntilStuck); err != nil {
 		return nil, err
 	}
-	// The second wait does not depend on whether this client reads, so only ctx ends it.
+	// Next, wait for the node's limit on the responses that are being built. That does not depend on whether
+	// this client reads, so neverStuck always reports that there is time left, and only ctx ends the wait.
 	neverStuck := func(time.Time) time.Duration { return stuckAfter }
 	if err := b.await(ctx, &b.building, bytes, neverStuck); err != nil {
 		b.mu.Lock()
@@ -87,22 +94,22 @@ func (c *ResponseConn) release(name string, bytes int) {
 	c.capacity.release(name, bytes)
 }
 
-// await acquires bytes from r, with the errors of [ResponseConn.Reserve]. stuckIn returns how much
-// longer to wait.
+// await acquires bytes from semaphore, with the errors of [ResponseConn.Reserve]. It gives up once
+// timeUntilStuck returns 0 or less.
 func (b *ResponseBudget) await(
 	ctx context.Context,
-	r *capacity,
+	semaphore *capacity,
 	bytes int,
-	stuckIn func(now time.Time) time.Duration,
+	timeUntilStuck func(now time.Time) time.Duration,
 ) error {
 	b.mu.Lock()
-	w := r.join(flow.Of(ctx), bytes)
+	w := semaphore.join(flow.Of(ctx), bytes)
 	b.mu.Unlock()
-	err := b.awaitDone(ctx, w, stuckIn)
+	err := b.awaitDone(ctx, w, timeUntilStuck)
 	if err != nil {
 		b.mu.Lock()
 		defer b.mu.Unlock()
-		r.leave(w)
+		semaphore.leave(w)
 	}
 	return err
 }
@@ -111,7 +118,7 @@ func (b *ResponseBudget) await(
 func (b *ResponseBudget) awaitDone(
 	ctx context.Context,
 	w *capacityWaiter,
-	stuckIn func(now time.Time) time.Duration,
+	timeUntilStuck func(now time.Time) time.Duration,
 ) error {
 	select {
 	case <-w.done:
@@ -121,7 +128,7 @@ func (b *ResponseBudget) awaitDone(
 
 	b.throttled.Inc()
 	defer b.throttled.Dec()
-	timer := time.NewTimer(0)
+	timer := time.NewTimer(0) // fires immediately, because the client may be stuck already
 	defer timer.Stop()
 
 	for {
@@ -133,7 +140,7 @@ func (b *ResponseBudget) awaitDone(
 		case <-timer.C:
 		}
 
-		left := stuckIn(time.Now())
+		left := timeUntilStuck(time.Now())
 		if left <= 0 {
 			return &lease.ExhaustedError{
 				Resource: "bytes of responses that the client has not read",
@@ -144,8 +151,8 @@ func (b *ResponseBudget) awaitDone(
 	}
 }
 
-// stuckIn returns the time until the client counts as stuck if it reads nothing.
-func (c *ResponseConn) stuckIn(now time.Time) time.Duration {
+// timeUntilStuck returns the time until the client counts as stuck if it reads nothing.
+func (c *ResponseConn) timeUntilStuck(now time.Time) time.Duration {
 	c.budget.mu.Lock()
 	defer c.budget.mu.Unlock()
 	if c.unread == 0 {
@@ -154,7 +161,8 @@ func (c *ResponseConn) stuckIn(now time.Time) time.Duration {
 	return c.readAt.Add(stuckAfter).Sub(now)
 }
 
-// Add adjusts the unread count by bytes, which may be negative.
+// Add adjusts the unread count by bytes, which may be negative. If an increase exceeds the budget, it closes
+// slow connections, possibly c itself.
 func (c *ResponseConn) Add(bytes int) {
 	c.budget.mu.Lock()
 	c.addLocked(bytes)
@@ -190,35 +198,36 @@ func (c *ResponseConn) Message(response proto.Message) (*Message, error) {
 	if err != nil {
 		return nil, err
 	}
-	w := &writing{conn: c, bytes: cap(data) + OverheadBytes}
+	w := &unreadResponse{conn: c, bytes: cap(data) + OverheadBytes}
 	c.Add(w.bytes)
 	m := &Message{data: data, pool: w}
-	// If the client cancels the call at this moment, gRPC may drop the message without returning
-	// its memory.
-	runtime.AddCleanup(m, (*writing).done, w)
+	// If the client cancels the call at this moment, gRPC may drop the message without calling Put. The
+	// response then stops counting when the garbage collector frees m.
+	runtime.AddCleanup(m, (*unreadResponse).done, w)
 	return m, nil
 }
 
-// writing tracks a response in gRPC, by acting as the pool to which its buffer is returned.
-type writing struct {
+// unreadResponse tracks a response that gRPC has not written yet. gRPC does not report the write, but it then
+// returns the response's buffer to its pool. So an unreadResponse poses as that pool.
+type unreadResponse struct {
 	conn  *ResponseConn
 	bytes int
 	ended atomic.Bool
 }
 
-var _ mem.BufferPool = (*writing)(nil)
+var _ mem.BufferPool = (*unreadResponse)(nil)
 
 // Get implements [mem.BufferPool]. gRPC does not use it.
-func (w *writing) Get(length int) *[]byte {
+func (w *unreadResponse) Get(length int) *[]byte {
 	b := make([]byte, length)
 	return &b
 }
 
 // Put implements [mem.BufferPool]. gRPC calls it when it is done with the response.
-func (w *writing) Put(*[]byte) { w.done() }
+func (w *unreadResponse) Put(*[]byte) { w.done() }
 
 // done stops counting the response. It is idempotent.
-func (w *writing) done() {
+func (w *unreadResponse) done() {
 	alreadyEnded := w.ended.Swap(true)
 	if alreadyEnded {
 		return

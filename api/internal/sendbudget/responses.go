@@ -13,15 +13,20 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// maxExcess is the factor by which a [ResponseBudget] may be exceeded briefly. Below it, only
-// connections that have read nothing for a second are closed.
+// maxExcess times the size of a [ResponseBudget] is its hard limit.
 const maxExcess = 2
 
 // ResponseBudget limits the bytes of responses that clients have not read. It and its connections
 // are safe for concurrent use.
 //
 // One client's slow reading must never delay or fail another's renewals. So instead of blocking
-// when it is exceeded, the budget closes the connections with the most unread byte-seconds.
+// when it is exceeded, the budget closes connections, the slowest first. With a budget of 64 MiB:
+//
+//	up to 64 MiB unread  nothing is closed
+//	up to 128 MiB        connections that have read nothing for a second (slowAfter) are closed
+//	above that           connections are closed even if they have read recently
+//
+// [ResponseConn] counts the responses, and calls evict when it exceeds the budget.
 type ResponseBudget struct {
 	bytes     int
 	logger    hclog.Logger
@@ -29,12 +34,12 @@ type ResponseBudget struct {
 	evictions prometheus.Counter
 
 	mu       sync.Mutex
-	unread   int
+	unread   int      // bytes, on all connections
 	building capacity // reserved for responses being built, on all connections
 	// unreadConns holds the connections with unread responses.
 	unreadConns map[*ResponseConn]struct{}
-	// searched is the time of the last check for slow connections.
-	searched time.Time
+	// searchedAt is the time of the last check for slow connections.
+	searchedAt time.Time
 }
 
 // NewResponseBudget returns an unused budget. It registers its metrics with registry.
@@ -94,12 +99,13 @@ func (b *ResponseBudget) takeSlowLocked(now time.Time) []*ResponseConn {
 		return nil
 	}
 	hardLimit := maxExcess * b.bytes
-	searchedRecently := now.Sub(b.searched) < evictInterval
+	searchedRecently := now.Sub(b.searchedAt) < evictInterval
 	if searchedRecently && b.unread <= hardLimit {
 		return nil
 	}
-	b.searched = now
+	b.searchedAt = now
 
+	// Free a little more than necessary, so that the next response does not exceed the budget again.
 	target := b.bytes - b.bytes/evictShare
 	var slow []*ResponseConn
 	for _, c := range b.slowestLocked(now) {
@@ -118,9 +124,9 @@ func (b *ResponseBudget) takeSlowLocked(now time.Time) []*ResponseConn {
 // slowestLocked returns the connections with unread responses, the slowest first. It ranks them by
 // their unread bytes times the seconds since their client last read.
 func (b *ResponseBudget) slowestLocked(now time.Time) []*ResponseConn {
-	held := map[*ResponseConn]float64{}
+	slowness := map[*ResponseConn]float64{}
 	for c := range b.unreadConns {
-		held[c] = now.Sub(c.readAt).Seconds() * float64(c.unread)
+		slowness[c] = now.Sub(c.readAt).Seconds() * float64(c.unread)
 	}
-	return slices.SortedFunc(maps.Keys(held), func(x, y *ResponseConn) int { return cmp.Compare(held[y], held[x]) })
+	return slices.SortedFunc(maps.Keys(slowness), func(x, y *ResponseConn) int { return cmp.Compare(slowness[y], slowness[x]) })
 }

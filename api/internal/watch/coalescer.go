@@ -5,14 +5,17 @@ import (
 	"sync"
 )
 
-// coalescer lets concurrent callers share one query. Unlike with singleflight, each caller gets the
-// result of a query that started after it arrived. Ten thousand watches that start together query
-// the leader only a few times.
+// coalescer lets concurrent callers share one query for the leader's log index, so that ten thousand watches
+// that start together query the leader only a few times.
+//
+// Unlike with singleflight, a caller never joins a query that is already running, because its result could
+// predate a change that the caller has seen. If B and C arrive during the query of A, they wait for it to end,
+// and then share a second query.
 type coalescer struct {
 	mu   sync.Mutex
 	next *sharedCall // the call that new callers join; nil if none is waiting
-	// busy holds a token while a query runs; nil before the first. It is a channel instead of a
-	// mutex, for cancellation and for synctest.
+	// busy is a lock that is held while a query runs: sending locks it, and receiving unlocks it. Unlike with a
+	// mutex, a wait for it can be canceled, and works with testing/synctest. join creates it.
 	busy chan struct{}
 }
 
@@ -35,7 +38,7 @@ func (c *coalescer) do(ctx context.Context, fetch func(context.Context) (uint64,
 			return 0, ctx.Err()
 		case busy <- struct{}{}:
 			c.run(context.WithoutCancel(ctx), next, fetch)
-			<-busy
+			<-busy // next.done is closed now, so the loop is about to return
 		}
 	}
 }

@@ -21,7 +21,7 @@ const (
 // watch. [watch.list] describes how.
 type listing struct {
 	watch *watch
-	query query.List
+	query query.List // for the next page; its After advances with each page
 	// changes has the changes after the first page; nil if that is the only page.
 	changes query.Watcher
 }
@@ -60,9 +60,13 @@ func (w *watch) list(ctx context.Context) (uint64, error) {
 
 	for {
 		end, err := l.sendPage(ctx)
-		if err != nil || end.synced {
+		if err != nil {
 			return end.index, err
 		}
+		if end.synced { // the listing fits in one page, so there are no changes to send
+			return end.index, nil
+		}
+		// After the last page, sendChanges may move end to a later index.
 		if err := l.sendChanges(ctx, &end); err != nil {
 			return 0, err
 		}
@@ -92,25 +96,27 @@ type pageEnd struct {
 // sendPage reads the next page and sends it.
 func (l *listing) sendPage(ctx context.Context) (pageEnd, error) {
 	w := l.watch
+	// Reserve for the largest possible page. Its strings take up to MaxBytes, unless a single record is larger.
 	bytes := messageBytes(max(l.query.MaxBytes, maxRecordBytes) + l.query.Limit*recordOverhead)
 	r, err := w.reserve(ctx, bytes, bytes)
 	if err != nil {
 		return pageEnd{}, err
 	}
 	if l.changes != nil {
+		// Fail early if the event log has dropped changes that this listing still needs.
 		if err := l.changes.Check(); err != nil {
 			r.cancel()
 			return pageEnd{}, err
 		}
 	}
 
-	u, end, err := l.read(ctx, r)
-	nothingToSend := !end.synced && len(u.Records) == 0
+	update, end, err := l.read(ctx, r)
+	nothingToSend := !end.synced && len(update.Records) == 0
 	if err != nil || nothingToSend {
 		r.cancel()
 		return end, err
 	}
-	return end, w.sendListed(ctx, r, u)
+	return end, w.sendListed(ctx, r, update)
 }
 
 // read reads the next page for a message with the reservation r. After the first of several
@@ -122,40 +128,44 @@ func (l *listing) read(ctx context.Context, r *reservation) (lease.WatchUpdate, 
 		return lease.WatchUpdate{}, pageEnd{}, fmt.Errorf("%w: %w", err, lease.ErrUnavailable)
 	}
 
-	end := pageEnd{index: view.Index, now: view.Now, last: w.request.Key != "" || !view.More}
-	end.synced = end.last && l.changes == nil
+	isFirstPage := l.changes == nil
+	watchesOneKey := w.request.Key != ""
+	end := pageEnd{index: view.Index, now: view.Now, last: watchesOneKey || !view.More}
+	end.synced = end.last && isFirstPage
 	l.query.After = view.Next
-	u := lease.WatchUpdate{Synced: end.synced, Now: view.Now}
+	update := lease.WatchUpdate{Synced: end.synced, Now: view.Now}
 	for _, record := range view.Records {
-		if w.request.Key == "" || record.Key == w.request.Key {
-			u.Records = append(u.Records, listed(record, view.Now))
+		if !watchesOneKey || record.Key == w.request.Key {
+			update.Records = append(update.Records, listed(record, view.Now))
 		}
 	}
 
-	if l.changes != nil {
-		return u, end, nil
+	if !isFirstPage {
+		return update, end, nil
 	}
 
-	// This is the first page. The event log may lag behind the state, so wait for it, and let other
-	// watches build their messages meanwhile.
+	// The event log may lag behind the state from which the page was read, so wait for it. r includes one of
+	// the few slots for building messages, which other watches can use meanwhile.
 	r.releaseSlot()
 	if err := w.await(ctx, view.Index); err != nil {
-		return u, end, err
+		return update, end, err
 	}
 	if end.synced {
-		u.Position = w.position(view.Index)
-		return u, end, nil
+		update.Position = w.position(view.Index)
+		return update, end, nil
 	}
 
 	// More pages follow. Renewals change the listed records too, even if the client does not want their events.
 	all := w.selection
 	all.Renewals = true
 	l.changes, err = w.events.Watch(all, view.Index)
-	return u, end, err
+	return update, end, err
 }
 
-// listed returns r as it appears in a listing: without its session, if it has expired. A session extends its
-// leases without events, so a client cannot tell from LeaseUntil whether a lease with a session has expired.
+// listed returns r as it appears in a listing, which has a session only for a lease that is still held.
+//
+// A session extends its leases without events. So a client must treat a record with a session as held, even
+// after its LeaseUntil. Removing the session from an expired lease keeps the client from doing that.
 func listed(r lease.Record, now lease.Instant) lease.Record {
 	if r.ExpiredAt(now) {
 		r.Session = 0
@@ -176,11 +186,10 @@ func (l *listing) sendSynced(ctx context.Context, end pageEnd) error {
 	})
 }
 
-// sendListed sends a part of a listing with the reservation r. It does not refer to u while
-// it waits for the client.
-func (w *watch) sendListed(ctx context.Context, r *reservation, u lease.WatchUpdate) error {
-	sent := u.Position
-	data, err := sendbudget.Encode(wire.UpdateToProto(u))
+// sendListed sends a part of a listing with the reservation r.
+func (w *watch) sendListed(ctx context.Context, r *reservation, update lease.WatchUpdate) error {
+	sent := update.Position // copied, so that the records can be freed while send waits for the client
+	data, err := sendbudget.Encode(wire.UpdateToProto(update))
 	if err != nil {
 		r.cancel()
 		return err

@@ -7,8 +7,17 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file keeps a listing up to date. If a record changes after its page was sent, the client gets the whole
-// record again. [watch.list] has an example.
+// This file keeps a listing up to date while its pages are sent. If a record changes after its page was sent,
+// the client gets the whole record again. [watch.list] calls sendChanges after each page, and has an example.
+//
+// The functions here use this state:
+//
+//	l.changes      reads the events since the first page
+//	l.query.After  the last key that has been listed
+//	page.index     the log index of the state from which the latest page was read
+//	page.last      no page follows, so the listing must end as the exact state at page.index
+//
+// A [reservation] is the memory for one message. It must be either sent or canceled.
 
 // sendChanges sends the changes to the records listed so far, until the listing has reached the log
 // index of page. It may send later changes too, unless page is the last one.
@@ -22,12 +31,13 @@ func (l *listing) sendChanges(ctx context.Context, page *pageEnd) error {
 			return err
 		}
 
+		// Copy these, so that the events can be freed while sendEvents waits for the client.
 		index := batch.Index
-		more := batch.More
+		entryContinues := batch.More
 		if err := l.sendEvents(ctx, r, batch.Events, page); err != nil {
 			return err
 		}
-		if !more && index >= page.index {
+		if !entryContinues && index >= page.index {
 			return nil
 		}
 	}
@@ -62,14 +72,14 @@ func (l *listing) sendEvents(ctx context.Context, r *reservation, events []lease
 	return nil
 }
 
-// changedRecords converts events to complete records until they fill that many bytes, and returns
-// the remaining events. It may move the last page to a later index.
+// changedRecords converts events to complete records until bytesLeft is used up, and returns the remaining
+// events. If page is the last one, it may advance page.index, which makes sendChanges continue up to there.
 //
-// It converts expiries too. The client cannot infer them, because a lease that was listed with a
-// session can be detached from it without an event.
+// An expiry is sent as a record too. The client takes a lease that was listed with a session for held, and
+// would not learn otherwise, because a lease can leave its session without an event.
 func (l *listing) changedRecords(
 	events []lease.Event,
-	bytes int,
+	bytesLeft int,
 	page *pageEnd,
 ) (u lease.WatchUpdate, rest []lease.Event, err error) {
 	for i, e := range events {
@@ -97,8 +107,8 @@ func (l *listing) changedRecords(
 			e.Record.Attributes = current.Record.Attributes
 		}
 
-		bytes -= recordBytes(e.Record)
-		if bytes < 0 {
+		bytesLeft -= recordBytes(e.Record)
+		if bytesLeft < 0 {
 			return u, events[i:], nil
 		}
 		u.Records = append(u.Records, listed(e.Record, e.At))

@@ -8,17 +8,21 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file sends one message of a watch. The watch calls reserve, builds and encodes the message, and calls
+// send. If it has nothing to send after all, it cancels the reservation.
+
 const (
 	// envelopeBytes is the largest size of a message without its records and events: the
 	// position and the clock.
 	envelopeBytes = 1 << 10
-	// readerBytes is how much must be written to prove that a client is reading. The default stream
-	// window is 64 KiB.
+	// readerBytes is how much a watch must have written to prove that its client reads, which gives it priority
+	// in the send budget. gRPC's default flow control accepts 64 KiB even from a watch whose client reads
+	// nothing.
 	readerBytes = 128 << 10
 )
 
-// messageBytes returns the reservation for a message with n bytes of events or records, as
-// the event log counts them. Encoded, they can have twice as many.
+// messageBytes returns how much to reserve for a message with n bytes of events or records. n is their size as
+// the event log estimates it, and their protobuf encoding can be twice as large.
 func messageBytes(n int) int { return 2*n + envelopeBytes + sendbudget.OverheadBytes }
 
 // reservation is the permission to build and send one message. It consists of bytes of the send
@@ -100,18 +104,18 @@ func (w *watch) send(ctx context.Context, r *reservation, data []byte) error {
 		return err
 	}
 
-	bytes := len(data)
+	bytes := len(data) // so that this function does not keep data in memory while it waits
 	timer := time.NewTimer(w.server.options.SendTimeout)
 	defer timer.Stop()
 	select {
-	case <-r.Done():
+	case <-r.Done(): // gRPC has written the message, or the connection was closed
 	case <-ctx.Done(): // gRPC has dropped the messages of the stream
 		r.Release()
 	case <-timer.C: // the message is still in memory, so it still counts
 		return &lease.WatchTooSlowError{Last: w.last()}
 	}
 
-	if r.Evicted() {
+	if r.Evicted() { // the budget has closed the connection, because the client did not read
 		return &lease.WatchTooSlowError{Last: w.last()}
 	}
 	w.written += bytes

@@ -18,9 +18,9 @@ import (
 
 // Options configure the watches of a node. A zero field has its default.
 type Options struct {
-	// ProgressInterval is how often an idle watch sends its position. A watch fails after two
-	// consecutive intervals without a leader, or one on a stalled node. Default: 4 s, to meet the
-	// protocol's guarantee of 5 s.
+	// ProgressInterval is how often an idle watch sends its position. A watch fails after two consecutive
+	// intervals without a leader, or one on a stalled node (see [Config.Stalled]). Default: 4 s, because the
+	// protocol guarantees a message every 5 s.
 	ProgressInterval time.Duration
 	// SendTimeout limits the time that a client takes to read a message, and the time that a
 	// message waits for the send budget. Default: 30 s.
@@ -83,9 +83,11 @@ type Config struct {
 	Serving func() bool
 	// Stalled reports whether the node is behind and has applied nothing for several seconds.
 	Stalled func() bool
-	// LeaderIndex returns the leader's applied index, which covers everything acknowledged before
-	// the call. Leadership must be confirmed, because a deposed leader's index would cause valid
-	// positions to be rejected. On timeout it returns [lease.ErrUnavailable].
+	// LeaderIndex returns the leader's applied index, which covers everything acknowledged before the call. On
+	// timeout it returns [lease.ErrUnavailable].
+	//
+	// It must confirm the leadership with a quorum. A watch rejects a position beyond this index as invalid,
+	// and the index of a deposed leader could be too low.
 	LeaderIndex func(ctx context.Context) (uint64, error)
 	// Throttled counts the watches that wait because too many messages are being built.
 	Throttled prometheus.Gauge

@@ -17,17 +17,23 @@ const (
 	futureBackoff  = 200 * time.Millisecond
 )
 
-// begin sends the listing, if requested, and returns the index after which events start.
+// begin returns the log index after which the watch's events start. There are three kinds of request:
+//
+//   - One with a position (After) resumes there.
+//   - One with Sync first gets a listing, and continues from the index of that listing.
+//   - Any other starts at the present, which begin also stores in w.start for the first message.
+//
+// For the last two, this node first catches up with the leader, so that the watch does not start in the past.
 func (w *watch) begin(ctx context.Context) (uint64, error) {
-	if w.request.After != (lease.Position{}) {
+	if w.isResumed() {
 		return w.request.After.Index, w.checkPosition(ctx)
 	}
-	latest, err := w.server.leaderIndex.do(ctx, w.node.LeaderIndex)
+	leaderIndex, err := w.server.leaderIndex.do(ctx, w.node.LeaderIndex)
 	if err != nil {
 		return 0, err
 	}
 
-	if err := w.await(ctx, latest); err != nil {
+	if err := w.await(ctx, leaderIndex); err != nil {
 		return 0, err
 	}
 	if w.request.Sync {
@@ -39,9 +45,9 @@ func (w *watch) begin(ctx context.Context) (uint64, error) {
 
 // await waits until the event log has reached index.
 func (w *watch) await(ctx context.Context, index uint64) error {
-	lagging := fmt.Errorf("node %q is lagging, at index %d of %d: %w",
+	laggingErr := fmt.Errorf("node %q is lagging, at index %d of %d: %w",
 		w.node.ID, w.events.Head().Index, index, lease.ErrUnavailable)
-	ctx, cancel := context.WithTimeoutCause(ctx, catchUpTimeout, lagging)
+	ctx, cancel := context.WithTimeoutCause(ctx, catchUpTimeout, laggingErr)
 	defer cancel()
 	return w.events.Await(ctx, index)
 }
@@ -59,19 +65,20 @@ func (w *watch) checkPosition(ctx context.Context) error {
 		)
 	}
 
-	// If the position is ahead of this node, either the node lags or the position does not exist. The
-	// leader's index shows which.
+	// If the position is ahead of this node, either the node lags or the position does not exist. The leader's
+	// index shows which. The leader is asked several times, because the position may come from a follower that
+	// has applied an entry slightly before the leader.
 	for attempt := 1; w.events.Head().Index < after.Index; attempt++ {
-		latest, err := w.server.leaderIndex.do(ctx, w.node.LeaderIndex)
+		leaderIndex, err := w.server.leaderIndex.do(ctx, w.node.LeaderIndex)
 		switch {
 		case err != nil:
 			return err
-		case after.Index <= latest:
+		case after.Index <= leaderIndex:
 			return w.await(ctx, after.Index)
 		case attempt == futureAttempts:
 			return reject(
 				fmt.Sprintf("is index %d, which does not exist yet", after.Index),
-				fmt.Sprintf("a position from a watch, at most %d now", latest),
+				fmt.Sprintf("a position from a watch, at most %d now", leaderIndex),
 			)
 		}
 

@@ -17,8 +17,16 @@ import (
 
 // watch streams events to one client. It belongs to the handler's goroutine.
 //
-// A message that completes a log entry carries a position, from which the client can resume. While
-// there are no events, the watch sends progress messages, which have a position but no events.
+// One log entry can have more events than fit in a message. Only a message that completes an entry carries a
+// position, because a client can resume only between entries. While there are no events, the watch sends
+// progress messages, which have a position but no events. For example:
+//
+//	events of entry 7  position 7
+//	events of entry 8  no position, because more follow
+//	events of entry 8  position 8
+//	no events          position 12: entries 9 to 12 changed only other keys
+//
+// Each message needs a [reservation] of memory before it is built. See reserve and send in send.go.
 type watch struct {
 	server *Server
 	node   Config
@@ -30,11 +38,16 @@ type watch struct {
 	selection query.KeyFilter
 	sent      lease.Position // the last position that was sent
 	written   int            // bytes that gRPC has written to the connection
-	start     query.Head     // for a watch that starts at the current index
-	// partial is the log entry whose events are sent in part; 0 if there is none.
-	partial uint64
+	start     query.Head     // where a watch without a position or a listing starts; set by begin
+	// unfinishedEntry is the index of the log entry of which only some events have been sent; 0 if there is
+	// none.
+	unfinishedEntry uint64
 }
 
+// isResumed reports whether the client continues an earlier watch from a position.
+func (w *watch) isResumed() bool { return w.request.After != (lease.Position{}) }
+
+// operation names the watch in errors.
 func (w *watch) operation() string {
 	if w.request.Key != "" {
 		return fmt.Sprintf("watch %q", w.request.Key)
@@ -46,7 +59,7 @@ func (w *watch) operation() string {
 func (w *watch) clientError(err error) error {
 	gone, isGone := errors.AsType[*query.GoneError](err)
 	switch {
-	case isGone && w.request.After != (lease.Position{}):
+	case isGone && w.isResumed(): // the events after the client's position are no longer retained
 		return &lease.CompactedError{After: w.request.After, Oldest: w.position(gone.Oldest)}
 	case errors.Is(err, query.ErrTooSlow):
 		return &lease.WatchTooSlowError{Last: w.last()}
@@ -94,9 +107,10 @@ func (w *watch) run(ctx context.Context) error {
 	defer watcher.Close()
 
 	switch {
-	case w.request.After != (lease.Position{}):
-		return w.follow(ctx, watcher, time.Time{})
-	case !w.request.Sync: // a listing already ends with the position
+	case w.isResumed():
+		var nothingSent time.Time
+		return w.follow(ctx, watcher, nothingSent)
+	case !w.request.Sync: // with Sync, begin has sent a listing, which ends with a position
 		// The client needs a position before any event: if the stream breaks within the
 		// events of a log entry, it resumes there.
 		if err := w.sendStart(ctx); err != nil {
@@ -115,8 +129,12 @@ func (w *watch) sendStart(ctx context.Context) error {
 	return w.sendBatch(ctx, r, query.Batch{Index: w.start.Index, Now: w.start.Now})
 }
 
-// follow sends what watcher reads. last is when the last message was sent; zero if none was.
-func (w *watch) follow(ctx context.Context, watcher query.Watcher, last time.Time) error {
+// follow is the main loop. It sends the events that watcher reads, and a progress message after each interval
+// without any. lastSentAt is zero if the watch has sent nothing yet.
+//
+// It fails when two intervals in a row end without a known leader. One may be an election, but after two, this
+// node may be partitioned and missing events.
+func (w *watch) follow(ctx context.Context, watcher query.Watcher, lastSentAt time.Time) error {
 	interval := w.server.options.ProgressInterval
 	timer := time.NewTimer(interval)
 	defer timer.Stop()
@@ -126,23 +144,23 @@ func (w *watch) follow(ctx context.Context, watcher query.Watcher, last time.Tim
 			return err
 		}
 
-		// Without a leader a new stream does not begin with a progress message: its client
-		// would take that as a sign that the cluster serves.
-		due := time.Since(last) >= interval && (!last.IsZero() || w.node.Serving())
-		sent, err := w.sendNext(ctx, watcher, due)
+		// A resumed watch has sent nothing, so its first progress message is due immediately. Withhold that
+		// while there is no leader, because the client would conclude that it has found a working node.
+		progressDue := time.Since(lastSentAt) >= interval && (!lastSentAt.IsZero() || w.node.Serving())
+		sent, err := w.sendNext(ctx, watcher, progressDue)
 		if err != nil {
 			return err
 		}
 		if sent != sentNothing {
-			last = time.Now()
+			lastSentAt = time.Now()
 		}
 		if sent == sentEvents {
 			leaderless = 0
 			continue
 		}
 
-		wait := interval - time.Since(last)
-		if wait <= 0 { // progress is due, but not within the events of a log entry
+		wait := interval - time.Since(lastSentAt)
+		if wait <= 0 { // a progress message was due but withheld, so try again after a full interval
 			wait = interval
 		}
 
@@ -173,7 +191,7 @@ const (
 )
 
 // sendNext sends the next events of watcher, or else the position if that is due.
-func (w *watch) sendNext(ctx context.Context, watcher query.Watcher, due bool) (sentMessage, error) {
+func (w *watch) sendNext(ctx context.Context, watcher query.Watcher, progressDue bool) (sentMessage, error) {
 	r, batch, err := w.next(ctx, watcher)
 	if err != nil {
 		return sentNothing, err
@@ -184,8 +202,8 @@ func (w *watch) sendNext(ctx context.Context, watcher query.Watcher, due bool) (
 
 	// A position can be sent only between log entries. Send one if it is due, or if the client still
 	// waits for the end of an entry.
-	betweenEntries := !batch.More && batch.Index >= w.partial
-	needsPosition := due || w.partial != 0
+	betweenEntries := !batch.More && batch.Index >= w.unfinishedEntry
+	needsPosition := progressDue || w.unfinishedEntry != 0
 	if !betweenEntries || !needsPosition {
 		return sentNothing, nil
 	}
@@ -222,12 +240,12 @@ func (w *watch) next(ctx context.Context, watcher query.Watcher) (*reservation, 
 			return nil, batch, nil
 		}
 
-		over, isOver := errors.AsType[*query.BudgetError](err)
-		if !isOver {
+		tooLarge, isTooLarge := errors.AsType[*query.BudgetError](err)
+		if !isTooLarge {
 			return nil, query.Batch{}, err
 		}
 
-		needed := messageBytes(over.Bytes)
+		needed := messageBytes(tooLarge.Bytes)
 		r, err = w.reserve(ctx, needed, max(w.server.options.BatchBytes, needed))
 		if err != nil {
 			return nil, query.Batch{}, err
@@ -235,17 +253,17 @@ func (w *watch) next(ctx context.Context, watcher query.Watcher) (*reservation, 
 	}
 }
 
-// sendBatch sends batch with the reservation r. It does not refer to batch while it waits for
-// the client.
+// sendBatch sends batch with the reservation r. It copies what it needs from batch before it sends, so that the
+// events can be freed while it waits for the client.
 func (w *watch) sendBatch(ctx context.Context, r *reservation, batch query.Batch) error {
 	events := len(batch.Events)
 	sent := w.sent
 	u := lease.WatchUpdate{Events: batch.Events}
-	if batch.More {
-		w.partial = batch.Events[events-1].Index
+	if batch.More { // the last entry continues in the next batch
+		w.unfinishedEntry = batch.Events[events-1].Index
 		u.Now = batch.Events[events-1].At
 	} else {
-		w.partial = 0
+		w.unfinishedEntry = 0
 		u.Position = w.position(batch.Index)
 		u.Now = batch.Now
 		sent = u.Position
