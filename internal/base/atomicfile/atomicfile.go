@@ -53,7 +53,8 @@ func Resolve(path string) (string, error) {
 		return path, nil
 	}
 
-	// Stat has the kernel follow the link, which fails for a loop or another user's link in /tmp.
+	// path is a link. Let the kernel follow it first, with Stat. Unlike EvalSymlinks, the kernel can refuse a
+	// link that another user has planted in a shared directory such as /tmp. It also detects a loop.
 	if _, err := os.Stat(path); err == nil {
 		return filepath.EvalSymlinks(path)
 	} else if !errors.Is(err, fs.ErrNotExist) {
@@ -67,10 +68,11 @@ func Resolve(path string) (string, error) {
 	}
 
 	if dir, _ := filepath.Split(path); !filepath.IsAbs(target) {
-		target = dir + target // Join would drop ".." without regard to links
+		// filepath.Join would simplify "a/../b" to "b", which is wrong if a is itself a link.
+		target = dir + target
 	}
 	dir, name := filepath.Split(target)
-	dir, err = filepath.EvalSymlinks(dir + ".")
+	dir, err = filepath.EvalSymlinks(dir + ".") // dir is empty or ends with a separator
 	if err != nil {
 		return "", err
 	}

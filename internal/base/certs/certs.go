@@ -83,7 +83,7 @@ func Issue(dir string, r Request, now time.Time) error {
 		KeyUsage:    x509.KeyUsageDigitalSignature,
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
 	}
-	if len(r.Hosts) > 0 {
+	if len(r.Hosts) > 0 { // a node is also a server, and its peers look for its ID among the DNS names
 		template.ExtKeyUsage = append(template.ExtKeyUsage, x509.ExtKeyUsageServerAuth)
 		template.DNSNames = []string{r.Name}
 	}

@@ -9,15 +9,27 @@ import (
 	"github.com/hashicorp/golang-lru/v2/simplelru"
 )
 
-// A budget limits the CPU time that unauthenticated connections can make the process spend.
+// A budget limits the CPU time that untrusted connections can make the process spend. The [meter] of each
+// connection calls it.
 //
-// Before a connection does any work, such as a read or a step of its TLS handshake, it pays the
-// estimated cost. It pays from two token buckets: the account of its address, and the total of the
-// budget. If either is empty, the work waits in a queue of that account, and the accounts are
-// served round-robin. A connection that authenticates gets its payments refunded.
+// Before a connection does any work, such as a read, it pays the estimated cost with spend. It pays from two
+// token buckets: the account of its address, and the total of the budget. If either balance is too low, the
+// work waits in a queue of that account, and the accounts take turns. A connection that becomes trusted gets a
+// refund.
 //
-// The cost of a handshake is known only afterwards. So each of its steps also takes one of a few
-// slots, and is charged the measured time when it releases that slot.
+// For example, a budget of 0.1 cores earns 100 ms of CPU time per second, and each account three quarters of
+// that. If a piece of work costs 1 ms, one address can do 75 per second, and all addresses together 100.
+//
+// The cost of a step of a TLS handshake is known only afterwards. So the step takes one of a few slots, and is
+// charged the measured time when it releases that slot. A balance can therefore become negative, and the number
+// of slots limits how far.
+//
+// Work proceeds if the balances are above these floors:
+//
+//	                          account          total
+//	normally                  0                0
+//	a starting connection     -startingCredit  -startingCredit
+//	an address that is quiet  as above         -overdraft
 
 const (
 	// burst is the CPU time that an idle budget saves up: enough for a few hundred handshakes.
@@ -33,7 +45,8 @@ const (
 	// handshakes of others do not make it wait for seconds.
 	quietCores = 0.002
 	quietBurst = 50 * time.Millisecond
-	// maxAddresses limits the addresses that are remembered. The total limits a caller that has more.
+	// maxAddresses limits the addresses that are remembered. A caller with more addresses gets fresh accounts,
+	// but is still limited by the total.
 	maxAddresses = 16384
 )
 
@@ -41,12 +54,13 @@ const (
 type stage int
 
 const (
-	// arriving connections have not been served yet.
+	// An arriving connection has not been granted any work yet.
 	arriving stage = iota
-	// starting connections go first. Otherwise a valid caller would queue for every step up to its first request.
+	// A starting connection is within its first few steps, and goes ahead of the other stages. A valid caller
+	// needs about 20 reads and writes to authenticate, and would time out if it queued behind a flood for each.
 	starting
-	// anonymous connections have had their chance to authenticate.
-	anonymous
+	// An overdue connection has had enough steps or time to authenticate, but is still untrusted.
+	overdue
 )
 
 // bucket is a token bucket of CPU time. It can be overdrawn, because some costs are known only afterwards.
@@ -76,10 +90,12 @@ type work struct {
 	address string
 	stage   stage
 	cost    time.Duration
-	// needsSlot is set for a step of a handshake. The caller chooses its algorithms, and so its cost.
+	// needsSlot is set for a step of a handshake. Its cost cannot be estimated, because the remote side chooses
+	// the algorithms and the certificates.
 	needsSlot bool
 }
 
+// waiter is work in a queue. granted is closed when the work may proceed.
 type waiter struct {
 	work
 	granted chan struct{}
@@ -98,10 +114,10 @@ type queue struct {
 	account *account
 	// arrivals has the waiters in the stage [arriving], and others has the rest. Both are oldest first.
 	arrivals, others list.List
-	// place is the queue's element in a ring of the budget. Invariant: it is nil if and only if there
+	// place is the queue's element in budget.urgent or budget.normal. Invariant: it is nil if and only if there
 	// are no waiters.
 	place *list.Element
-	// turn is the index of the candidate that advance chose last.
+	// turn is the index of the candidate that chooseWaiter chose last.
 	turn int
 }
 
@@ -112,10 +128,11 @@ func (q *queue) listFor(s stage) *list.List {
 	return &q.others
 }
 
-// advance returns the waiter to serve next. It rotates between the oldest arrival, the newest
-// arrival and the oldest other waiter. The newest is included because the callers in a long queue
-// time out before they reach its front. q must not be empty.
-func (q *queue) advance() *list.Element {
+// chooseWaiter returns the waiter to serve next. q must not be empty.
+//
+// It rotates between the oldest arrival, the newest arrival and the oldest other waiter. In a long queue, every
+// caller would time out before it reached the front, so serving the newest lets at least some succeed.
+func (q *queue) chooseWaiter() *list.Element {
 	candidates := [...]*list.Element{q.arrivals.Front(), q.arrivals.Back(), q.others.Front()}
 	for {
 		q.turn = (q.turn + 1) % len(candidates)
@@ -132,7 +149,9 @@ type budget struct {
 
 	mu    sync.Mutex
 	total bucket
-	// overdraft is how far quiet addresses may overdraw the total. It exceeds the debt that others can cause.
+	// overdraft is how far quiet addresses may overdraw the total. It covers the deepest debt that other
+	// addresses can cause: startingCredit, plus the highest possible charge for each slot and for one more
+	// piece of work.
 	overdraft time.Duration
 	// accounts are by address. They outlive connections, so that reconnecting gains nothing.
 	accounts *simplelru.LRU[string, *account]
@@ -140,10 +159,12 @@ type budget struct {
 	// moves to the back of its ring.
 	urgent, normal list.List
 	freeSlots      int
-	waiting        int
+	waiting        int         // the number of waiters in all queues
 	refill         *time.Timer // nil unless it is pending
 }
 
+// newBudget returns a budget that earns the CPU time of that many cores, and lets that many handshakes compute
+// at once.
 func newBudget(cores float64, slots int) *budget {
 	b := &budget{
 		cpuTime:   processCPUTime,
@@ -155,7 +176,8 @@ func newBudget(cores float64, slots int) *budget {
 	return b
 }
 
-// spend waits for the turn of w, and reports false if ctx ends first. Work that need not wait always succeeds.
+// spend waits until w may proceed, and charges its cost. It reports false if ctx ends first. Work that need not
+// wait succeeds even if ctx has ended.
 func (b *budget) spend(ctx context.Context, w work) bool {
 	granted := make(chan struct{})
 	b.mu.Lock()
@@ -191,8 +213,8 @@ func (b *budget) releaseSlot(address string, cost time.Duration) {
 	b.dispatchLocked()
 }
 
-// retakeSlot takes a slot for work that has released its own for a moment. It never waits, so
-// freeSlots can become negative, and other work then waits longer.
+// retakeSlot takes a slot for a handshake that has released its own during a write: see [Conn.Write]. It never
+// waits, so freeSlots can become negative, and other work then waits longer.
 func (b *budget) retakeSlot() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -216,6 +238,7 @@ func (b *budget) queued() int {
 	return b.waiting
 }
 
+// accountLocked returns the account of address. A new one starts full.
 func (b *budget) accountLocked(address string) *account {
 	a, ok := b.accounts.Get(address)
 	if !ok {
@@ -229,11 +252,13 @@ func (b *budget) accountLocked(address string) *account {
 	return a
 }
 
+// takeLocked charges cost to a and to the total. A negative cost is a refund.
 func (b *budget) takeLocked(a *account, cost time.Duration) {
 	now := time.Now()
 	a.take(now, cost)
 	a.quiet.take(now, cost)
-	a.quiet.balance = max(a.quiet.balance, -burst) // so that a flood is forgiven within minutes
+	// Limit the debt of this bucket, so that an address is quiet again 250 s (burst/quietCores) after a flood.
+	a.quiet.balance = max(a.quiet.balance, -burst)
 	b.total.take(now, cost)
 }
 
@@ -244,6 +269,7 @@ func (b *budget) ringFor(s stage) *list.List {
 	return &b.normal
 }
 
+// enqueueLocked adds w to a queue of its account, and returns the arguments for removeLocked.
 func (b *budget) enqueueLocked(w *waiter) (*queue, *list.Element) {
 	a := b.accountLocked(w.address)
 	q := &a.normal
@@ -257,6 +283,7 @@ func (b *budget) enqueueLocked(w *waiter) (*queue, *list.Element) {
 	return q, q.listFor(w.stage).PushBack(w)
 }
 
+// removeLocked takes a waiter out of q, and q out of its ring if it is then empty.
 func (b *budget) removeLocked(q *queue, entry *list.Element) *waiter {
 	w := entry.Value.(*waiter)
 	q.listFor(w.stage).Remove(entry)
@@ -271,12 +298,12 @@ func (b *budget) removeLocked(q *queue, entry *list.Element) *waiter {
 // dispatchLocked grants all work that the budget allows.
 func (b *budget) dispatchLocked() {
 	for b.waiting > 0 && b.freeSlots > 0 {
-		q := b.advanceLocked(time.Now())
+		q := b.chooseQueueLocked(time.Now())
 		if q == nil {
 			b.scheduleRefillLocked()
 			return
 		}
-		w := b.removeLocked(q, q.advance())
+		w := b.removeLocked(q, q.chooseWaiter())
 		b.takeLocked(q.account, w.cost)
 		if w.needsSlot {
 			b.freeSlots--
@@ -285,22 +312,22 @@ func (b *budget) dispatchLocked() {
 	}
 }
 
-// advanceLocked returns the queue whose turn it is, or nil if none can pay.
-func (b *budget) advanceLocked(now time.Time) *queue {
+// chooseQueueLocked returns the queue whose turn it is, or nil if none can pay.
+func (b *budget) chooseQueueLocked(now time.Time) *queue {
 	total := b.total.balanceAt(now)
 	if total <= -b.overdraft {
 		return nil
 	}
-	if q := advanceRing(&b.urgent, now, total, -startingCredit); q != nil {
+	if q := chooseFromRing(&b.urgent, now, total, -startingCredit); q != nil {
 		return q
 	}
-	return advanceRing(&b.normal, now, total, 0)
+	return chooseFromRing(&b.normal, now, total, 0)
 }
 
-// advanceRing finds the first queue of ring that can pay, moves it to the back, and returns it. A
+// chooseFromRing finds the first queue of ring that can pay, moves it to the back, and returns it. A
 // queue can pay if both its account and the total are above floor. A quiet address needs only its
 // account.
-func advanceRing(ring *list.List, now time.Time, total, floor time.Duration) *queue {
+func chooseFromRing(ring *list.List, now time.Time, total, floor time.Duration) *queue {
 	for place := ring.Front(); place != nil; place = place.Next() {
 		q := place.Value.(*queue)
 		if q.account.balanceAt(now) <= floor {
@@ -314,6 +341,7 @@ func advanceRing(ring *list.List, now time.Time, total, floor time.Duration) *qu
 	return nil
 }
 
+// scheduleRefillLocked calls dispatchLocked again after refillInterval, when the buckets have earned more.
 func (b *budget) scheduleRefillLocked() {
 	if b.refill != nil {
 		return

@@ -14,12 +14,16 @@ import (
 // Conn is a connection in a [Pool]. It starts out untrusted: its handshake and its traffic are
 // charged to a [budget] of CPU time, and the pool may evict it. [Conn.Trust] ends both.
 //
-// It is safe for concurrent use. A nil Conn has no limits, and supports all methods but those of
-// the socket.
+// A budget also has a few slots, which limit how many TLS handshakes compute at once. A handshake pays for the
+// time in which it holds a slot. It must not hold one while it waits for the network, or a silent client could
+// block all handshakes. So Read and Write release the slot before their I/O, and take one again afterwards.
+//
+// A Conn is safe for concurrent use. A nil Conn has no limits: Trust, Admit, Handshake and the Charge methods
+// work on it, so callers need not check the result of [Of].
 type Conn struct {
 	net.Conn
 	pool    *Pool
-	meter   meter // without a budget if the pool has none
+	meter   meter // charges the budget; meter.budget is nil if the port does not limit CPU time
 	trusted atomic.Bool
 
 	// open ends when the connection or its listener is closed.
@@ -30,10 +34,10 @@ type Conn struct {
 	endUntrusted context.CancelFunc
 
 	// The mutex of the pool guards these.
-	source   *source
+	source   *source // the connections of the same IP address
 	state    state
 	place    *list.Element // in source.evictable
-	identity string        // "" while none is counted
+	identity string        // the client's authenticated name; "" until Admit has succeeded
 }
 
 // Of returns the Conn that conn is or wraps, or nil. A wrapper needs a NetConn method, like [tls.Conn].
@@ -69,7 +73,7 @@ func (c *Conn) endCharges() {
 	c.meter.refund()
 }
 
-// protect exempts c from eviction. It closes c if that comes too late.
+// protect exempts c from eviction. If c was already evicted and its place is taken, it closes c.
 func (c *Conn) protect() {
 	if ok := c.pool.protect(c); !ok {
 		_ = c.Close()
@@ -102,7 +106,9 @@ func (c *Conn) Handshake(run func() error) error {
 	}
 	c.meter.handshaking.Store(true)
 	defer c.meter.endHandshake()
-	if err := c.spend(work{needsSlot: true}); err != nil { // the ClientHello may have been read already
+	// Take a slot now, instead of at the first Read. The server may have buffered the ClientHello already, and
+	// then the handshake starts to compute without a Read.
+	if err := c.spend(work{needsSlot: true}); err != nil {
 		return err
 	}
 	return run()
@@ -135,8 +141,8 @@ func (c *Conn) ChargeTransfer(bytes int) error {
 // allows it. cost is the CPU time that the request took beyond the minimum. It reports false if it
 // has given up waiting.
 //
-// It also applies to a trusted connection, which a load balancer may share between callers. It
-// takes no context, because the caller could then cancel a request instead of paying.
+// It also applies to a trusted connection, because a load balancer may send the requests of valid and invalid
+// clients on the same one. It ignores the request's context, or a client could avoid the charge by canceling.
 func (c *Conn) ChargeRequest(cost time.Duration) bool {
 	if !c.hasBudget() {
 		return true
@@ -154,7 +160,7 @@ func (c *Conn) spend(w work) error {
 	return errOverBudget
 }
 
-// Read implements [net.Conn].
+// Read implements [net.Conn]. An untrusted connection pays for the bytes before the server gets them.
 func (c *Conn) Read(b []byte) (int, error) {
 	if !c.isMetered() {
 		return c.Conn.Read(b)
@@ -170,21 +176,24 @@ func (c *Conn) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// Write implements [net.Conn]. It never waits for the budget, because closing a TLS connection writes.
+// Write implements [net.Conn]. It never waits for the budget. Closing a TLS connection writes an alert, so a
+// wait here would block Close.
 func (c *Conn) Write(b []byte) (int, error) {
-	computing := c.meter.slotTaken.Load() != nil
+	hadSlot := c.meter.slotTaken.Load() != nil
 	c.meter.releaseSlot()
 	n, err := c.Conn.Write(b)
-	if computing {
-		// Usually the next Read takes a slot. But if the client has sent a second ClientHello in advance,
-		// the handshake continues without one.
+	if hadSlot {
+		// After a write, a handshake usually reads, and Read would take a slot. But a client can send its next
+		// message in advance, such as a second ClientHello. The handshake then computes without another Read,
+		// and that must be charged too.
 		c.meter.budget.retakeSlot()
 		c.meter.holdSlot()
 	}
 	return n, err
 }
 
-// Close implements [net.Conn]. A handshake that is computing keeps its slot until it notices.
+// Close implements [net.Conn]. It does not release the slot of a handshake, which goes on computing until its
+// next read or write fails.
 func (c *Conn) Close() error {
 	c.endOpen()
 	c.pool.remove(c)
@@ -201,7 +210,7 @@ func setWriteBuffer(conn net.Conn, bytes int) error {
 	return errors.ErrUnsupported
 }
 
-// OnClose returns a connection that calls closed before it closes conn, and keeps its limits.
+// OnClose wraps conn so that Close first calls closed. [Of] still finds the Conn inside.
 func OnClose(conn net.Conn, closed func()) net.Conn { return &notifyingConn{conn, closed} }
 
 type notifyingConn struct {

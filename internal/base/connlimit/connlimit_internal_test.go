@@ -44,6 +44,9 @@ func (p pipeListener) connect(host string) net.Conn {
 	return client
 }
 
+// One address opens five connections, with a limit of two. Numbers 0 and 1 are accepted. 2 and 3 are rejected,
+// but stay open for rejectionTime. 4 is closed immediately, because only two may linger like that. Another
+// address is unaffected.
 func TestConnectionsAreLimitedPerAddress(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		const perAddress = 2
@@ -96,6 +99,8 @@ func TestConnectionsAreLimitedPerAddress(t *testing.T) {
 	})
 }
 
+// Of 1,024 descriptors, the API port gets 448, the peer port 256 and the metrics port 64. On each port, the
+// first address that floods it gets three quarters, and the second the rest.
 func TestConnectionsLeaveDescriptorsForStorage(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		limiter, err := New(Config{Descriptors: 1024, PerClient: 2000, Logger: hclog.NewNullLogger(), Registry: prometheus.NewRegistry()})
@@ -142,6 +147,8 @@ func TestConnectionsLeaveDescriptorsForStorage(t *testing.T) {
 	})
 }
 
+// An identity gets three quarters of each limit: 6 of the 8 connections of an address, and 9 of the 12 in
+// total.
 func TestConnectionsAreLimitedPerIdentity(t *testing.T) {
 	p := pipeListener{conns: make(chan net.Conn, 1)}
 	pool := newPool(limits{total: 12, perAddress: 8}, hclog.NewNullLogger())

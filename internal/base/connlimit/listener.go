@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// rejectionTime is how long a rejected or evicted connection stays open, so that a client that reconnects
-// in a tight loop cannot saturate a CPU.
+// rejectionTime is how long a rejected or evicted connection lingers, that is, stays open. If it were closed
+// immediately, a client that reconnects in a tight loop could saturate a CPU.
 const rejectionTime = 3 * time.Second
 
 // listener rejects the connections that its pool does not admit.
@@ -46,6 +46,8 @@ func (l *listener) Accept() (net.Conn, error) {
 		}
 
 		c := l.newConn(conn, networkOf(host))
+		// If c exceeds a limit, the pool chooses a connection to give up. That is an older untrusted one if
+		// possible. Otherwise it is c itself, which the server then never sees.
 		excess := l.pool.add(c, host)
 		if excess != nil {
 			l.reject(excess)
@@ -69,7 +71,7 @@ func (l *listener) reject(c *Conn) {
 	p := l.pool
 	p.reportRejection("per-address or total limit reached", "address", c.meter.address,
 		"limit", p.perAddress, "total_limit", p.total, "listen_addr", l.Addr().String())
-	if p.stateOf(c) == closed {
+	if p.stateOf(c) == closed { // the pool has no file descriptor to spare for lingering
 		_ = c.Close()
 		return
 	}
@@ -80,7 +82,8 @@ func (l *listener) reject(c *Conn) {
 	})
 }
 
-// networkOf returns the address that pays for host. An IPv6 client has a whole network of addresses.
+// networkOf returns the address whose CPU budget pays for host. For IPv4, that is host itself. An IPv6 host can
+// choose any address of its /64 network, so the whole network counts as one.
 func networkOf(host string) string {
 	ip, err := netip.ParseAddr(host)
 	if err != nil || ip.Unmap().Is4() {

@@ -18,7 +18,8 @@ const (
 	// maxMeasuredCost limits a measured time, which can include other work of the process. It is about what
 	// crypto/x509 spends on the worst certificate chain.
 	maxMeasuredCost = 250 * time.Millisecond
-	// A connection is starting for this many steps and this long. A gRPC client needs about 20 steps and two round trips.
+	// A new connection goes ahead of others in the budget's queues until it has used startingSteps or
+	// startingTime. That is enough to authenticate: a gRPC client needs about 20 steps and two round trips.
 	startingSteps = 40
 	startingTime  = 3 * time.Second
 	// maxWait limits a wait for the budget, which the deadlines of the connection do not interrupt. It
@@ -32,31 +33,32 @@ var errOverBudget = errors.New("too much unauthenticated traffic")
 //
 // Most work has an estimated cost. A TLS handshake is measured instead: the meter holds one of the
 // budget's slots while the handshake computes, and charges that time when it releases the slot.
+// The slots limit how many handshakes compute at once.
 type meter struct {
 	budget  *budget
 	address string
 
-	handshaking atomic.Bool
-	slotTaken   atomic.Pointer[reading] // nil while it has no slot
+	handshaking atomic.Bool                      // set by the Conn while its TLS handshake is in progress
+	slotTaken   atomic.Pointer[measurementStart] // nil while it has no slot
 
 	mu      sync.Mutex
-	steps   int
-	started time.Time
-	spent   time.Duration
+	steps   int           // how often spend has succeeded
+	started time.Time     // when it first did
+	spent   time.Duration // all charges so far, for refund
 }
 
-// reading is the start of a measurement.
-type reading struct {
+// measurementStart has the two clocks at the moment when a slot was taken.
+type measurementStart struct {
 	at  time.Time
 	cpu time.Duration // of the process
 }
 
 // spend waits until the budget allows w. It reports false if ctx ends or maxWait passes first.
 func (m *meter) spend(ctx context.Context, w work) bool {
-	m.releaseSlot()
+	m.releaseSlot() // never wait while holding a slot
 	w.address = m.address
 	w.stage = m.stage()
-	if w.stage == arriving {
+	if w.stage == arriving { // the first step also pays for the connection
 		w.cost += connectionCost
 	}
 
@@ -76,8 +78,8 @@ func (m *meter) spend(ctx context.Context, w work) bool {
 
 // holdSlot begins to measure the time in a slot that the budget has granted.
 func (m *meter) holdSlot() {
-	first := m.slotTaken.CompareAndSwap(nil, &reading{at: time.Now(), cpu: m.budget.cpuTime()})
-	if !first { // the connection already has a slot
+	first := m.slotTaken.CompareAndSwap(nil, &measurementStart{at: time.Now(), cpu: m.budget.cpuTime()})
+	if !first { // a concurrent call has taken a slot too, so return this one at no cost
 		m.budget.releaseSlot(m.address, 0)
 	}
 	if !m.handshaking.Load() { // the handshake has ended meanwhile
@@ -85,6 +87,7 @@ func (m *meter) holdSlot() {
 	}
 }
 
+// stage returns how far the connection has come, which decides its priority in the budget.
 func (m *meter) stage() stage {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -94,7 +97,7 @@ func (m *meter) stage() stage {
 	case m.steps < startingSteps && time.Since(m.started) < startingTime:
 		return starting
 	default:
-		return anonymous
+		return overdue
 	}
 }
 
@@ -116,8 +119,9 @@ func (m *meter) releaseSlot() {
 	if taken == nil {
 		return
 	}
-	// Go has no CPU time per goroutine, so take the least of its upper limits. The elapsed time alone
-	// would make a throttled node charge its own pauses to the members that connect.
+	// Go cannot measure the CPU time of one goroutine. But that is at most the elapsed time, and at most the
+	// CPU time of the whole process, so take the lower. The elapsed time alone would not do: if a container's
+	// CPU limit pauses the node for 100 ms, a handshake of 1 ms would be charged 101.
 	cost := min(time.Since(taken.at), m.budget.cpuTime()-taken.cpu, maxMeasuredCost)
 	m.mu.Lock()
 	m.spent += cost

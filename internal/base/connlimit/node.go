@@ -9,6 +9,18 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
+// This file divides a node's file descriptors and CPU time between its three ports. For example, of 1,024
+// descriptors:
+//
+//	256  a quarter    reserved for files and outgoing connections
+//	256  a quarter    the peer port, for the other nodes (the members of the cluster)
+//	 64  a sixteenth  the metrics port
+//	448  the rest     the API port, for clients
+//
+// A port with TLS also limits its untrusted connections, which are those that have not authenticated yet. They
+// pay for their work from one of two CPU budgets: one for known addresses, from which a caller has
+// authenticated before, and one for all other addresses.
+
 const (
 	// minDescriptors is the lowest limit whose reserves are enough for a cluster of nine nodes.
 	minDescriptors = 1000
@@ -17,17 +29,18 @@ const (
 	// peerConnections limits the connections per IP address to the peer port. A peer needs about
 	// 20, and all nodes may share one address.
 	peerConnections = 500
-	// maxUntrusted limits the unauthenticated connections of a port, and so their memory.
+	// maxUntrusted limits the untrusted connections of a port, and so their memory.
 	maxUntrusted = 4096
 	// maxSmallPool limits the connections of the peer port, and those of the metrics port.
 	maxSmallPool = 4096
-	// apiCPU is the share of all processors for unauthenticated work on the API port, and otherCPU the
-	// share on each other port. A port has one budget for known addresses and one for the rest.
-	// Together they leave the node more than half of its processors.
+	// apiCPU is the size of each budget of the API port, as a share of all processors. otherCPU is the same for
+	// the other ports. With memberCPU, the six budgets add up to 15/32, so the node keeps more than half for
+	// its real work.
 	apiCPU   = 1.0 / 8
 	otherCPU = 1.0 / 32
-	// memberCPU is the share for the members' addresses on the peer port. It must cover all their retries on
-	// a slow node, or handshakes that have timed out would crowd out the new ones, and prevent an election.
+	// memberCPU replaces otherCPU for the known addresses of the peer port, which are those of the members. On
+	// a slow node, their handshakes can time out and be retried. If the failed attempts used up the budget, no
+	// member could connect, and no leader could be elected.
 	memberCPU = 1.0 / 8
 )
 
@@ -67,42 +80,42 @@ type Limiter struct {
 
 // New returns a limiter, or an error if its metrics cannot be registered.
 func New(cfg Config) (*Limiter, error) {
-	limit := cmp.Or(cfg.Descriptors, maxDescriptors)
-	reserved := limit / 4 // for files and outgoing connections
+	descriptors := cmp.Or(cfg.Descriptors, maxDescriptors)
+	reserved := descriptors / 4 // for files and outgoing connections
 	pool := func(port Port, l limits) *Pool {
-		l.perAddress = min(l.perAddress, shareOf(l.total))
+		l.perAddress = min(l.perAddress, shareOf(l.total)) // one address gets at most three quarters
 		if cfg.authenticates(port) {
-			l.maxEvictable = maxUntrusted
+			l.maxUntrusted = maxUntrusted
 		} else {
-			l.cpu = 0
+			l.cpu = unlimitedCPU // without TLS, every caller is trusted
 		}
 		return newPool(l, cfg.Logger)
 	}
 
 	peer := pool(Peer, limits{
-		total:      min(limit/4, maxSmallPool),
+		total:      min(descriptors/4, maxSmallPool),
 		perAddress: peerConnections,
 		cpu:        otherCPU,
 		knownCPU:   memberCPU,
 	})
 
-	metrics := pool(Metrics, limits{total: min(limit/16, maxSmallPool), perAddress: cfg.PerClient, cpu: otherCPU})
+	metrics := pool(Metrics, limits{total: min(descriptors/16, maxSmallPool), perAddress: cfg.PerClient, cpu: otherCPU})
 	client := pool(API, limits{
-		total:      limit - reserved - peer.total - metrics.total,
+		total:      descriptors - reserved - peer.total - metrics.total,
 		perAddress: cfg.PerClient,
 		cpu:        apiCPU,
 	})
 
 	cfg.Logger.Info("connection limits",
-		"file_descriptors", limit,
+		"file_descriptors", descriptors,
 		"client", client.total,
 		"client_per_address", client.perAddress,
 		"peer", peer.total,
 		"metrics", metrics.total)
 
-	if limit < minDescriptors {
+	if descriptors < minDescriptors {
 		cfg.Logger.Warn("the file descriptor limit is too low: raise it (ulimit -Hn)",
-			"limit", limit, "minimum", minDescriptors)
+			"limit", descriptors, "minimum", minDescriptors)
 	}
 
 	l := &Limiter{pools: map[Port]*Pool{API: client, Peer: peer, Metrics: metrics}}
@@ -117,14 +130,16 @@ func New(cfg Config) (*Limiter, error) {
 // Limit returns a listener that accepts from ln within the limits of port.
 func (l *Limiter) Limit(port Port, ln net.Listener) net.Listener { return l.pools[port].Limit(ln) }
 
-// ExpectMember records the address of a member that this node has dialed and authenticated. Otherwise, after a
-// restart, that member would share its budget with every stranger.
+// ExpectMember makes addr a known address of the peer port. Call it when this node has dialed and authenticated
+// a member there. A node that has restarted knows no addresses, so that member's incoming connections would
+// otherwise share their budget with every stranger.
 func (l *Limiter) ExpectMember(addr net.Addr) {
 	if host, _, err := net.SplitHostPort(addr.String()); err == nil {
 		l.pools[Peer].known.Add(networkOf(host), struct{}{})
 	}
 }
 
+// register registers the metrics of p. port and pool are the values of the labels of those names.
 func (p *Pool) register(registry prometheus.Registerer, port Port, pool string) error {
 	gauge := func(name, help string, value func() int) error {
 		opts := prometheus.GaugeOpts{Name: name, Help: help, ConstLabels: prometheus.Labels{"pool": pool}}

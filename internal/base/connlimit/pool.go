@@ -12,21 +12,24 @@ import (
 )
 
 const (
-	// maxLingering limits the connections of a pool that wait for [rejectionTime].
+	// maxLingering limits the lingering connections of a pool: see [state].
 	maxLingering = 2048
 	// evictionSamples is how many addresses an eviction compares. Comparing all would make a flood more expensive.
 	evictionSamples = 8
+	// unlimitedCPU is the value of limits.cpu for a port that has no CPU budgets.
+	unlimitedCPU = 0
 )
 
 // limits are those of one port.
 type limits struct {
 	// total and perAddress limit the open connections.
 	total, perAddress int
-	// maxEvictable limits the untrusted ones among them. 0 means that none is ever evicted.
-	maxEvictable int
-	// cpu is the share of all processors in each budget. 0 means that nothing is charged.
+	// maxUntrusted limits the untrusted ones among them, which are in the state evictable. It is 0 for a port
+	// without authentication, whose connections are protected from the start.
+	maxUntrusted int
+	// cpu is the size of each of the two budgets, as a share of all processors, or unlimitedCPU.
 	cpu float64
-	// knownCPU, if it is higher, replaces cpu for the addresses at which a caller was trusted.
+	// knownCPU, if it is higher, replaces cpu in the budget for known addresses.
 	knownCPU float64
 }
 
@@ -36,16 +39,20 @@ type Logger interface {
 }
 
 // state is how a connection counts in its pool.
+//
+// A connection starts out evictable, and becomes protected when it is trusted. A connection that the pool gives
+// up lingers: it stays open for [rejectionTime], so that its client cannot reconnect in a tight loop. If it
+// becomes trusted in that time, it can still get a place.
 type state int
 
 const (
-	closed    state = iota // not counted
+	closed    state = iota // not in the pool, either not yet or no longer
 	evictable              // may be closed to admit a new connection
 	protected              // keeps its place
 	lingering              // rejected or evicted, and about to be closed
 )
 
-// counts has the number of connections in each state.
+// counts has the number of connections in each state. The element for closed is meaningless.
 type counts [lingering + 1]int
 
 func (n *counts) admitted() int { return n[evictable] + n[protected] }
@@ -81,14 +88,15 @@ type Pool struct {
 	counts     counts               // Invariant: at most total are open.
 	sources    map[string]*source   // those with open connections
 	candidates map[*source]struct{} // those with evictable connections
-	// identities has the authenticated connections among the open ones.
+	// identities counts the open connections of each authenticated client, both for each address and in total.
 	identities map[identityAt]int
 }
 
 // identityAt is an identity at one IP address, or at all if host is empty.
 type identityAt struct{ identity, host string }
 
-// shareOf returns how much of a limit one address or identity can use, so that it cannot lock out all others.
+// shareOf returns three quarters of limit. That is how much one address or identity can use, so that it cannot
+// lock out all others.
 func shareOf[T int | float64 | time.Duration](limit T) T { return limit - limit/4 }
 
 func newPool(limits limits, logger Logger) *Pool {
@@ -104,7 +112,7 @@ func newPool(limits limits, logger Logger) *Pool {
 	p.known, _ = lru.New[string, struct{}](maxAddresses) // fails only for a size below 1
 	if limits.cpu > 0 {
 		processors := runtime.GOMAXPROCS(0)
-		slots := max(1, processors/2)
+		slots := max(1, processors/2) // how many TLS handshakes of a budget may compute at once
 		p.unknownBudget = newBudget(limits.cpu*float64(processors), slots)
 		p.knownBudget = newBudget(max(limits.cpu, limits.knownCPU)*float64(processors), slots)
 	}
@@ -127,7 +135,7 @@ func (p *Pool) add(c *Conn, host string) (excess *Conn) {
 		p.sources[host] = &source{host: host}
 	}
 	c.source = p.sources[host]
-	if p.maxEvictable > 0 {
+	if p.maxUntrusted > 0 {
 		p.moveLocked(c, evictable)
 	} else {
 		p.moveLocked(c, protected)
@@ -150,10 +158,12 @@ func (p *Pool) add(c *Conn, host string) (excess *Conn) {
 func (p *Pool) excessLocked(newcomer *Conn) *Conn {
 	from := newcomer.source
 	addressExceeded := from.counts.admitted() > p.perAddress
-	poolExceeded := p.counts.open() > p.total || p.counts[evictable] > p.maxEvictable
+	poolExceeded := p.counts.open() > p.total || p.counts[evictable] > p.maxUntrusted
 	if !addressExceeded && !poolExceeded {
 		return nil
 	}
+	// An address over its own limit gives up one of its own connections. If only the pool is full, a heavy user
+	// does.
 	if !addressExceeded {
 		from = p.largestLocked(from)
 	}
@@ -168,7 +178,7 @@ func (p *Pool) excessLocked(newcomer *Conn) *Conn {
 func (p *Pool) largestLocked(own *source) *source {
 	largest := own
 	sampled := 0
-	for s := range p.candidates {
+	for s := range p.candidates { // the order of a map is random
 		if s != own && s.evictable.Len() >= largest.evictable.Len() {
 			largest = s
 		}
@@ -241,6 +251,8 @@ func (p *Pool) remove(c *Conn) {
 	c.identity = ""
 }
 
+// admitIdentity counts c as a connection of identity. It reports false if c is closed, or if the identity has
+// used up its share of the address or of the pool.
 func (p *Pool) admitIdentity(c *Conn, identity string) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -19,8 +19,11 @@ type ProxyConfig struct {
 	Logger      Logger
 }
 
-// Proxy has the limits of a proxy. It authenticates nobody, and all its traffic may come from one load
-// balancer. So Clients limits neither the connections of an address nor the rate of requests.
+// Proxy has the limits of "leasenode proxy": a pool for the port of the application's clients, and one for the
+// metrics port.
+//
+// Unlike a node, a proxy authenticates nobody, and all its traffic may come from one load balancer. So Clients
+// limits neither the connections of an address nor the rate of requests.
 type Proxy struct {
 	// The server of Clients must use [TrackRequests].
 	Clients, Metrics *Pool
@@ -35,16 +38,19 @@ func NewProxy(cfg ProxyConfig) Proxy {
 	// Incoming connections get 7/16 of the descriptors, and the outgoing ones of requests as many again.
 	clients := limit / 16 * 7
 	metrics := min(limit/32, maxUntrusted)
-	forClients := limits{total: clients, perAddress: clients, maxEvictable: clients}
+	forClients := limits{total: clients, perAddress: clients, maxUntrusted: clients}
 	if cfg.TLS {
-		forClients.cpu = 1 // in effect, only the slots for handshakes apply
+		// A budget of all processors hardly ever runs out. It is there because a budget also limits how many
+		// TLS handshakes compute at once.
+		forClients.cpu = 1
 	}
-	forMetrics := limits{total: metrics, perAddress: shareOf(metrics), maxEvictable: metrics, cpu: 2 * otherCPU}
+	forMetrics := limits{total: metrics, perAddress: shareOf(metrics), maxUntrusted: metrics, cpu: 2 * otherCPU}
 	return Proxy{Clients: newPool(forClients, cfg.Logger), Metrics: newPool(forMetrics, cfg.Logger), Requests: clients}
 }
 
-// TrackRequests is the ConnState of an [http.Server] without authentication. It trusts a connection from
-// its first request, and protects it from eviction only while it has one.
+// TrackRequests is the ConnState of an [http.Server] without authentication. A connection stops paying for CPU
+// time at its first request. It is protected from eviction only while a request is in progress, so idle
+// connections make room for new ones.
 func TrackRequests(conn net.Conn, state http.ConnState) {
 	TrackHandshake(conn, state)
 	c := Of(conn)

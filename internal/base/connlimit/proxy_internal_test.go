@@ -12,6 +12,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
+// The pool is flooded twice. The client's connection must survive the first flood, which its own request's
+// handler causes, and be evicted by the second, when it is idle.
 func TestProxyEvictsOnlyConnectionsWithoutRequest(t *testing.T) {
 	for name, c := range map[string]struct{ tls, http2 bool }{"http": {}, "h2c": {http2: true}, "https": {tls: true}, "h2": {tls: true, http2: true}} {
 		t.Run(name, func(t *testing.T) {

@@ -17,8 +17,10 @@ import (
 )
 
 const (
+	// testCores pays for 100 steps of a millisecond per second. One address gets 75 of them.
 	testCores = 0.1
-	balancer  = "10.0.0.1"
+	// balancer is an address that valid callers and attackers share, as behind a load balancer.
+	balancer = "10.0.0.1"
 )
 
 // testPort is a pool on the fake clock, whose budgets have testCores and one slot.
@@ -30,6 +32,7 @@ type testPort struct {
 	tasks    sync.WaitGroup
 }
 
+// withPort runs test with a new port, and then checks that no connection, waiter or handshake slot has leaked.
 func withPort(t *testing.T, l limits, test func(*testPort)) {
 	bubble.Test(t, func(t *testing.T) {
 		p := &testPort{T: t, pool: newPool(l, hclog.NewNullLogger()), pipes: pipeListener{conns: make(chan net.Conn, 1)}}
@@ -52,7 +55,8 @@ func (p *testPort) setCPUTime(read func() time.Duration) {
 	p.pool.unknownBudget.cpuTime = read
 }
 
-func roomy() limits { return limits{total: 10_000, perAddress: 2000, maxEvictable: maxUntrusted} }
+// roomy returns connection limits that no test reaches.
+func roomy() limits { return limits{total: 10_000, perAddress: 2000, maxUntrusted: maxUntrusted} }
 
 func (p *testPort) accept(host string) *Conn {
 	p.pipes.connect(host)
@@ -134,6 +138,7 @@ func TestBudgetLimitsDenialsOnSharedConnections(t *testing.T) {
 	})
 }
 
+// checkRate checks that a flood makes about perSecond steps per second, over a minute.
 func (p *testPort) checkRate(steps *atomic.Int64, perSecond int) {
 	time.Sleep(2 * time.Second) // for the burst and the overdraft
 	steps.Store(0)
@@ -175,6 +180,8 @@ func TestBudgetKnowsAMemberThatWasDialed(t *testing.T) {
 	})
 }
 
+// Two addresses keep the budget overdrawn. A third connects only every 2 s, like a health probe, and must not
+// wait for their debt to be repaid.
 func TestBudgetServesAQuietAddressBetweenExpensiveHandshakes(t *testing.T) {
 	withPort(t, roomy(), func(p *testPort) {
 		for i := range 2 {
@@ -195,6 +202,7 @@ func TestBudgetServesAQuietAddressBetweenExpensiveHandshakes(t *testing.T) {
 	})
 }
 
+// A handshake releases its slot during a write. It must still pay if it then computes without reading first.
 func TestHandshakeIsChargedAfterAWrite(t *testing.T) {
 	withPort(t, roomy(), func(p *testPort) {
 		c := p.accept(balancer)
@@ -218,6 +226,7 @@ func TestBudgetCPUTimeAdvances(t *testing.T) {
 	}
 }
 
+// The handshake takes 100 ms, but the process uses no CPU time, as if it were paused.
 func TestHandshakeIsNotChargedForAPause(t *testing.T) {
 	withPort(t, roomy(), func(p *testPort) {
 		p.setCPUTime(func() time.Duration { return 0 })
@@ -227,6 +236,8 @@ func TestHandshakeIsNotChargedForAPause(t *testing.T) {
 	})
 }
 
+// Slow handshakes have overdrawn the budget. The connection that has just paid for one must still continue
+// immediately.
 func TestBudgetLetsStartedHandshakesFinish(t *testing.T) {
 	withPort(t, roomy(), func(p *testPort) {
 		var c *Conn
@@ -253,6 +264,7 @@ func TestBudgetRefundsValidCallers(t *testing.T) {
 	})
 }
 
+// Three handshakes share one slot. Each must pass it on when it begins to wait for its client.
 func TestHandshakeHoldsSlotOnlyWhileItComputes(t *testing.T) {
 	withPort(t, roomy(), func(p *testPort) {
 		var begun atomic.Int32
@@ -281,9 +293,9 @@ func TestPoolEvictsOldestUntrustedConnection(t *testing.T) {
 		limits   limits
 		newcomer string
 	}{
-		"full address":       {limits{total: 100, perAddress: 3, maxEvictable: 100}, balancer},
-		"full pool":          {limits{total: 4, perAddress: 4, maxEvictable: 100}, "10.0.0.3"},
-		"too many untrusted": {limits{total: 100, perAddress: 100, maxEvictable: 3}, "10.0.0.3"},
+		"full address":       {limits{total: 100, perAddress: 3, maxUntrusted: 100}, balancer},
+		"full pool":          {limits{total: 4, perAddress: 4, maxUntrusted: 100}, "10.0.0.3"},
+		"too many untrusted": {limits{total: 100, perAddress: 100, maxUntrusted: 3}, "10.0.0.3"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			withPort(t, c.limits, func(p *testPort) {
@@ -305,7 +317,7 @@ func TestPoolEvictsOldestUntrustedConnection(t *testing.T) {
 }
 
 func TestPoolKeepsEvictedConnectionThatAuthenticatesInTime(t *testing.T) {
-	withPort(t, limits{total: 100, perAddress: 100, maxEvictable: 1}, func(p *testPort) {
+	withPort(t, limits{total: 100, perAddress: 100, maxUntrusted: 1}, func(p *testPort) {
 		evicted := p.accept(balancer)
 		p.accept(balancer)
 		evicted.Trust()
@@ -314,4 +326,5 @@ func TestPoolKeepsEvictedConnectionThatAuthenticatesInTime(t *testing.T) {
 	})
 }
 
+// isOpen relies on a pipe rejecting deadlines once it is closed.
 func isOpen(c *Conn) bool { return c.SetDeadline(time.Time{}) == nil }

@@ -30,12 +30,14 @@ func IsIdentity(name string) bool { return name != "" && !strings.HasPrefix(name
 
 type parkKey struct{}
 
-// OnPark returns a context for which [Park] calls release, which must be idempotent and not block.
+// OnPark returns a context for which [Park] calls release. The limiter of a flow's concurrent requests passes a
+// function that stops counting the request. release must be idempotent and not block.
 func OnPark(ctx context.Context, release func()) context.Context {
 	return context.WithValue(ctx, parkKey{}, release)
 }
 
-// Park reports that the request is now only waiting, which frees its concurrency slot.
+// Park reports that the request is now only waiting, as an acquire does for a held key. It then no longer
+// counts against its flow's limit of concurrent requests. Without [OnPark], it does nothing.
 func Park(ctx context.Context) {
 	if release, ok := ctx.Value(parkKey{}).(func()); ok {
 		release()

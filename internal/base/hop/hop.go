@@ -1,7 +1,9 @@
-// Package hop marks a request that one replica forwards to another.
+// Package hop marks a request that one replica forwards to another. The sender adds a header with [Mark]. The
+// receiver must not be misled by a header from anywhere else, so it checks two things:
 //
-// Applications copy the headers of a request into the calls that they make for it. A marker therefore
-// describes its request, and means nothing on another.
+//   - [Read] checks that the marker belongs to this request. Applications often copy the headers of a request
+//     into the calls that they make for it, and those calls were not forwarded.
+//   - [Marker.IsFor] checks that the sender is a replica, and not a client that imitates one.
 package hop
 
 import (
@@ -53,8 +55,9 @@ func Read(r *http.Request) (Marker, bool) {
 	return m, err == nil && m.request == digest(m.Nonce, r.Method, r.Host, r.RequestURI)
 }
 
-// IsFor reports whether the sender has addressed owner. Default owner names are random, so that shows
-// that the sender can read leases, which an ordinary client cannot.
+// IsFor reports whether the sender has signed the marker with the name owner, under which the receiver holds
+// its leases. That name serves as a shared secret: it is random by default, and only those who can read leases
+// from the cluster know it.
 func (m Marker) IsFor(owner string) bool {
 	return subtle.ConstantTimeCompare([]byte(m.signature), []byte(digest(m.request, owner))) == 1
 }

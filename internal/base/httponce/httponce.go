@@ -1,5 +1,9 @@
 // Package httponce sends the requests of a proxy at most once, and reports whether one that failed
 // may have been executed.
+//
+// An [http.Transport] silently repeats some requests when a connection fails, so an application could execute
+// them twice. [Transport] prevents that. Its rule is that a request may have been executed as soon as it has
+// had a connection.
 package httponce
 
 import (
@@ -35,11 +39,14 @@ type Transport struct {
 // connectedKey is the context key of an atomic.Bool that is set once a request has had a connection.
 type connectedKey struct{}
 
-// NewTransport clones base, which may be nil, and gives its zero timeouts defaults.
+// NewTransport returns a Transport with the settings of base, which may be nil. Timeouts that base leaves at
+// zero get defaults.
 func NewTransport(base *http.Transport) Transport {
 	t := cmp.Or(base, &http.Transport{}).Clone()
 	if t.TLSClientConfig != nil && slices.Contains(t.TLSClientConfig.NextProtos, "h2") {
-		t.ForceAttemptHTTP2 = true // a clone of the zero Transport offers HTTP/2, but would not speak it
+		// Clone can add "h2" to the protocols that TLS offers. But a transport with its own TLS configuration
+		// or dialer speaks HTTP/2 only if it is forced to.
+		t.ForceAttemptHTTP2 = true
 	}
 	if t.DialContext == nil {
 		t.DialContext = (&net.Dialer{Timeout: 2 * time.Second}).DialContext
@@ -55,7 +62,7 @@ func NewTransport(base *http.Transport) Transport {
 	t.ExpectContinueTimeout = cmp.Or(t.ExpectContinueTimeout, 10*time.Second)
 	t.IdleConnTimeout = cmp.Or(t.IdleConnTimeout, 2*time.Second)
 	t.MaxIdleConnsPerHost = cmp.Or(t.MaxIdleConnsPerHost, 128)
-	t.DisableCompression = true // the client negotiates that
+	t.DisableCompression = true // compression is between the original client and the application
 
 	http1 := t.Clone()
 	http1.Protocols = new(http.Protocols)
@@ -75,7 +82,7 @@ func preventReplay(r *http.Request) (*url.URL, error) {
 	if connected.Load() {
 		return nil, errors.New("the connection failed before the response")
 	}
-	return nil, nil
+	return nil, nil // no proxy: connect directly
 }
 
 // Send returns the response to r. Unless the error is ErrMaybeExecuted, nothing was sent.
@@ -91,6 +98,8 @@ func (t Transport) Send(ctx context.Context, r *http.Request) (*http.Response, e
 	}})
 
 	r = r.WithContext(ctx)
+	// A body of unknown length may be a stream on which the client sends nothing for a long time. A
+	// [streamedBody] interrupts the wait for it if the connection fails.
 	if r.ContentLength < 0 && r.Body != nil {
 		stream = newStreamedBody(ctx, r.Body)
 		r.Body = stream
@@ -116,8 +125,8 @@ func (t Transport) CloseIdleConnections() {
 
 type dialFunc = func(ctx context.Context, network, address string) (net.Conn, error)
 
-// dialPeer wraps the connections of dial in a [peerConn], except those for HTTP/2, which the Transport
-// recognizes by their type.
+// dialPeer wraps the connections of dial in a [peerConn]. A TLS connection that has negotiated HTTP/2 stays
+// unwrapped, because http.Transport uses HTTP/2 only if it gets a *tls.Conn.
 func dialPeer(dial dialFunc) dialFunc {
 	return func(ctx context.Context, network, address string) (net.Conn, error) {
 		conn, err := dial(ctx, network, address)
@@ -138,13 +147,15 @@ func dialPeer(dial dialFunc) dialFunc {
 	}
 }
 
-// peerConn is an outgoing connection that hides failed writes after the peer has closed it. The
-// next read reports the closure instead. A server that rejects an upload responds and then closes
-// the connection, and http.Transport would return the write error instead of that response.
+// peerConn is an outgoing connection that hides failed writes after the server has closed it.
+//
+// A server that rejects an upload responds, for example with 413, and closes the connection while the body is
+// still being written. http.Transport would return the write error instead of that response. With the error
+// hidden, it reads the response, or finds the connection closed if there is none.
 type peerConn struct {
 	net.Conn
-	closed atomic.Bool
-	stream atomic.Pointer[streamedBody] // of the latest request that has one
+	closed atomic.Bool                  // for [streamedBody.endWith], which may run after Close
+	stream atomic.Pointer[streamedBody] // the latest streamed request body, which Close interrupts
 }
 
 func (c *peerConn) Close() error {
@@ -165,23 +176,25 @@ func (c *peerConn) Write(p []byte) (int, error) {
 
 func (c *peerConn) CloseWrite() error { return CloseWrite(c.Conn) }
 
-// Body lends a request body to the transport, which may read even after RoundTrip returns.
+// Body wraps the body of an incoming request, for use in the outgoing one. An http.Transport may go on reading
+// a body after RoundTrip has returned, so the caller takes it back with Detach. If nothing was read by then,
+// the request can still be sent elsewhere.
 type Body struct {
 	Source io.Reader
 
 	first    sync.Once                          // run by the first Read or by Detach, whichever comes first
-	read     bool                               // a Read came first
-	ended    atomic.Bool                        // Detach was called
+	wasRead  bool                               // a Read came first
+	detached atomic.Bool                        // Detach was called
 	complete atomic.Bool                        // Source has returned EOF
-	tooLarge atomic.Pointer[http.MaxBytesError] // the transport does not always wrap it
+	tooLarge atomic.Pointer[http.MaxBytesError] // kept here, because the error of RoundTrip may omit it
 }
 
 func (b *Body) Read(p []byte) (int, error) {
-	b.first.Do(func() { b.read = true })
+	b.first.Do(func() { b.wasRead = true })
 	switch {
-	case b.complete.Load(): // the server may have closed the source
+	case b.complete.Load(): // do not touch Source again: the HTTP server may have closed it
 		return 0, io.EOF
-	case b.ended.Load():
+	case b.detached.Load():
 		return 0, http.ErrBodyReadAfterClose
 	}
 	n, err := b.Source.Read(p)
@@ -200,9 +213,9 @@ func (b *Body) TooLarge() *http.MaxBytesError { return b.tooLarge.Load() }
 
 // Detach makes further reads fail, and reports whether there has been one.
 func (b *Body) Detach() bool {
-	b.ended.Store(true)
-	b.first.Do(func() {}) // after this, b.read cannot change
-	return b.read
+	b.detached.Store(true)
+	b.first.Do(func() {}) // after this, b.wasRead cannot change
+	return b.wasRead
 }
 
 // CloseWrite half-closes conn, or returns [http.ErrNotSupported].
@@ -213,9 +226,12 @@ func CloseWrite(conn io.Writer) error {
 	return http.ErrNotSupported
 }
 
-// KeepRawPath makes the URL of an incoming request go out as it has arrived. If any character needs
-// encoding, net/url would otherwise decode the others, including %2F.
+// KeepRawPath makes the URL of an incoming request go out as it has arrived. If a path has a character that
+// should have been escaped, net/url encodes the whole path anew. That turns "/a%2Fb|c" into "/a/b%7Cc", which
+// has one more segment.
 func KeepRawPath(u *url.URL) {
+	// Opaque is sent verbatim. But a leading "//" would be taken for a host, and a space would break the
+	// request line.
 	if !strings.HasPrefix(u.RawPath, "//") && !strings.Contains(u.RawPath, " ") {
 		u.Opaque = u.RawPath
 	}

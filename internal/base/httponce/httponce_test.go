@@ -23,6 +23,7 @@ type resetConn struct{ net.Conn }
 
 func (resetConn) Write([]byte) (int, error) { return 0, syscall.ECONNRESET }
 
+// Writing the request fails, but the server has responded with 413. The caller must get that response.
 func TestSendPrefersResponseToFailedWrite(t *testing.T) {
 	for _, scheme := range []string{"http", "https"} {
 		t.Run(scheme, func(t *testing.T) {

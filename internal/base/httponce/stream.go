@@ -8,11 +8,15 @@ import (
 	"sync"
 )
 
-// streamedBody is a request body whose reads can be interrupted. The transport waits for a read before it
-// reports a failure, and a client may keep a stream open without sending anything, as in gRPC.
+// streamedBody is a request body whose reads can be interrupted, because they go through a pipe.
+//
+// When a connection fails, http.Transport reports that only after its pending read of the body has returned. A
+// client may keep a stream open without sending anything, as in gRPC, and would then never learn of the
+// failure.
 type streamedBody struct {
 	reader *io.PipeReader
-	// start begins to copy the source. The server ends the copy, when the handler has returned.
+	// start begins to copy the source into the pipe, in a goroutine. That ends at the latest when the handler
+	// has returned, because the HTTP server then closes the source.
 	start func()
 }
 

@@ -1,8 +1,12 @@
-// Package lifeline lets a supervisor prove that the processes that have its token have exited.
+// Package lifeline lets a supervisor prove that certain processes have exited.
 //
-// A token in the environment proves nothing: a launcher can copy it to a process that outlives the supervised
-// command. So the environment has only the address of a Unix socket. A process gets the token by connecting, and
-// never closes that connection. The kernel does, when the process exits.
+// "leasenode supervise" releases the leases of a replica that has exited, so that nobody has to wait for them
+// to expire. It recognizes those leases by a random token that it has given to the replica. Releasing them is
+// safe only if no process with that token is still running.
+//
+// If the token were in an environment variable, any child could inherit it unnoticed, and outlive the
+// supervised command. So the environment has only the address of a Unix socket. A process gets the token by
+// connecting, and never closes that connection. The kernel does, when the process exits.
 package lifeline
 
 import (
@@ -22,7 +26,7 @@ import (
 )
 
 const (
-	tokenBytes = 26 // of rand.Text
+	tokenBytes = 26 // the length of a result of rand.Text
 	// connectTimeout limits the wait for a supervisor that is paused.
 	connectTimeout = 5 * time.Second
 )
@@ -33,8 +37,8 @@ type Supervisor struct {
 	Address, Token string
 
 	listener            net.Listener
-	accepting, watching sync.WaitGroup
-	watched             context.Context
+	accepting, watching sync.WaitGroup  // for acceptLoop, and for the calls of watch
+	watched             context.Context // ends when Close gives up waiting
 	stopWatching        context.CancelFunc
 	running             atomic.Int64 // processes that may have the token, and are not known to have exited
 }
@@ -74,6 +78,8 @@ func (s *Supervisor) watch(conn net.Conn) {
 	unbind := context.AfterFunc(s.watched, func() { _ = conn.Close() })
 	defer unbind()
 	_, _ = io.WriteString(conn, s.Token)
+	// The process sends nothing, so Read returns when either side closes the connection. Only a close by the
+	// other side proves an exit.
 	_, err := conn.Read(make([]byte, 1))
 	if errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) {
 		s.running.Add(-1)
@@ -104,6 +110,7 @@ func Connect(address string) (token string, err error) {
 		return "", fmt.Errorf("read the token: %w", err)
 	}
 
+	// keepOpen duplicates the file descriptor, so the connection survives the deferred Close.
 	if err := keepOpen(conn.(*net.UnixConn)); err != nil {
 		return "", err
 	}

@@ -37,7 +37,7 @@ type Logger struct {
 // it. If target is nil, warnings and errors go to the current [slog.Default].
 func New(target *slog.Logger) Logger {
 	q := newQueue()
-	level := slog.Level(math.MinInt)
+	level := slog.Level(math.MinInt) // queue all levels; the target filters them on delivery
 	if target == nil {
 		target = slog.Default().With("library", "leasenode")
 		level = slog.LevelWarn
@@ -56,6 +56,8 @@ func New(target *slog.Logger) Logger {
 // immediately until it has caught up. The logger remains usable.
 func (l Logger) Flush() { l.queue.flush() }
 
+// flush implements [Logger.Flush]. All calls during one delivery share a deadline, so a blocked destination
+// costs one second in total, instead of one for each call.
 func (q *queue) flush() {
 	q.mu.Lock()
 	d := q.delivery
@@ -92,6 +94,7 @@ func (h handler) Handle(ctx context.Context, r slog.Record) error {
 	return nil
 }
 
+// deliver passes r to the target, followed by a warning if records were dropped after r.
 func (h handler) deliver(ctx context.Context, r slog.Record, dropped int) {
 	if !h.target.Enabled(ctx, r.Level) {
 		return
@@ -119,6 +122,8 @@ type entry struct {
 	deliver func(dropped int)
 }
 
+// queue holds the entries that await delivery, oldest first. When it drops a record, it counts that in the
+// newest queued entry of the same level. The warning then appears in the log where the records are missing.
 type queue struct {
 	mu      sync.Mutex
 	entries []*entry

@@ -25,6 +25,8 @@ func (p *blockingWriter) Write(b []byte) (int, error) {
 	return p.text.Write(b)
 }
 
+// The first record blocks the destination. Each level may queue 4 MiB, so two of the five large info records
+// fit, and the warning still does.
 func TestFullQueueDropsRecordsOfOneLevel(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		out := &blockingWriter{open: make(chan struct{})}
@@ -55,6 +57,7 @@ level=INFO msg=last
 	})
 }
 
+// Two loggers share a queue whose destination is blocked. Both flushes together must take one second.
 func TestFlushWaitsForBlockedHandlerOnce(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		log := logqueue.New(slog.New(logtest.Blocked(t.Context())))

@@ -40,6 +40,7 @@ func TestWatch(t *testing.T) {
 // TestAttach checks that the child finds its end of the pipe, after other files, and reads EOF
 // when the parent's end is closed.
 func TestAttach(t *testing.T) {
+	// The other file becomes descriptor 3, and the pipe 4. The script exits with 9 only if all its checks pass.
 	cmd := exec.Command("sh", "-c", `test "$`+parentpipe.Env+`" = 4 && test "$KEPT" = yes && cat <&4 && exit 9`)
 	other, err := os.Open(os.DevNull)
 	require.NoError(t, err)

@@ -10,7 +10,8 @@ import (
 	"time"
 )
 
-// Blocks lie below the ephemeral port range. Listening on a block's first port reserves it.
+// Blocks lie below the ephemeral port range, from which the kernel picks ports. A process reserves a block by
+// listening on its first port, which makes that block fail for every other Claim.
 const (
 	firstPort     = 10_000
 	portBlocks    = 150
@@ -20,9 +21,9 @@ const (
 
 // Block is a reserved port range. It is not safe for concurrent use.
 type Block struct {
-	guard net.Listener
-	next  int
-	end   int
+	guard net.Listener // on the first port
+	next  int          // the lowest port that has not been allocated
+	end   int          // the first port after the block
 }
 
 // Claim reserves a free block. The caller must close it.

@@ -32,7 +32,7 @@ func TestPortsAreNeverShared(t *testing.T) {
 		for port := first; port < first+20; port++ {
 			take(portblock.Addr(port))
 		}
-		if _, err := p.Row(60); err == nil {
+		if _, err := p.Row(60); err == nil { // a block has 150 ports
 			t.Fatal("Row(60) succeeded beyond the end of the block")
 		}
 	}

@@ -80,16 +80,16 @@ type Initializer interface {
 // Init bootstraps the cluster, retrying while nodes are unavailable. It returns the nodes'
 // rejection, or an error from [Cluster.Await].
 func (c Cluster) Init(ctx context.Context, client Initializer) error {
-	var rejected error
+	var rejectionErr error
 	err := c.Await(ctx, func(ctx context.Context) error {
 		_, err := client.Init(ctx, lease.InitRequest{})
 		if errors.Is(err, lease.ErrUnavailable) || errors.Is(err, lease.ErrOutcomeUnknown) {
 			return err
 		}
-		rejected = err
-		return nil
+		rejectionErr = err // nil after a success
+		return nil         // the response is final either way, so stop retrying
 	})
-	return errors.Join(err, rejected)
+	return errors.Join(err, rejectionErr)
 }
 
 // Kill kills all processes concurrently and waits for them to exit.

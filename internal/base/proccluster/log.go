@@ -28,6 +28,7 @@ func (p *Process) output(limit int64) string {
 	}
 	defer func() { _ = log.Close() }()
 
+	// The file may begin with the output of earlier runs. logStart is where that of this process begins.
 	start := p.logStart.Load()
 	if info, err := log.Stat(); err == nil {
 		start = max(start, info.Size()-limit)
@@ -60,8 +61,11 @@ func (p *Process) RotateLog(maxBytes int64) error {
 	defer func() { _ = log.Close() }()
 
 	info, err := log.Stat()
-	if err != nil || info.Size() <= maxBytes {
+	if err != nil {
 		return err
+	}
+	if info.Size() <= maxBytes {
+		return nil
 	}
 
 	if err := copyEnd(log, info.Size()-maxBytes, p.command.Log+".1"); err != nil {
@@ -80,7 +84,8 @@ func copyEnd(log *os.File, start int64, path string) error {
 	if err != nil {
 		return err
 	}
-	// Skip the rest of the line that contains the byte before start.
+	// Skip a partial first line, by discarding everything up to a newline. Begin one byte early: if a line
+	// begins exactly at start, only the newline before it is discarded.
 	const unlimited = 1 << 62
 	from := bufio.NewReader(io.NewSectionReader(log, start-1, unlimited))
 	_, err = from.ReadSlice('\n')

@@ -68,7 +68,7 @@ func Start(c Command) (*Process, error) {
 		cmd.Stdout = c.Stdout
 	}
 
-	cmd.Env = withoutFlags(c.Env)
+	cmd.Env = withoutLeasenodeVariables(c.Env)
 	cmd.SysProcAttr = attributes()
 	p := &Process{command: c, cmd: cmd, done: make(chan struct{})}
 	p.logStart.Store(end)
@@ -78,11 +78,13 @@ func Start(c Command) (*Process, error) {
 	return p, nil
 }
 
+// start starts the process, and a goroutine that closes p.done when it exits. The child inherits a pipe, by
+// which it notices if this process dies.
 func (p *Process) start() error {
 	parent, err := parentpipe.Attach(p.cmd)
 	switch {
 	case errors.Is(err, errors.ErrUnsupported):
-		parent = nil
+		parent = nil // the methods of a nil pipe do nothing
 	case err != nil:
 		return err
 	}
@@ -102,8 +104,8 @@ func (p *Process) start() error {
 	return nil
 }
 
-// withoutFlags removes LEASENODE_ variables from env.
-func withoutFlags(env []string) []string {
+// withoutLeasenodeVariables removes LEASENODE_ variables from env.
+func withoutLeasenodeVariables(env []string) []string {
 	if env == nil {
 		env = os.Environ()
 	}
@@ -211,11 +213,11 @@ func isError(line string) bool {
 	return strings.Contains(line, "[ERROR]")
 }
 
-// Tree returns the process and then its descendants, and those of them that have no children. Except on
-// Linux, it needs pgrep.
+// Tree returns the process followed by all its descendants. leaves has those among them that have no children.
+// Except on Linux, it needs pgrep.
 func (p *Process) Tree() (all, leaves []*os.Process) {
 	all = []*os.Process{p.cmd.Process}
-	for i := 0; i < len(all); i++ {
+	for i := 0; i < len(all); i++ { // all grows as children are found
 		children := childPIDs(all[i].Pid)
 		if len(children) == 0 {
 			leaves = append(leaves, all[i])

@@ -115,6 +115,7 @@ func TestRotateLog(t *testing.T) {
 	_ = childIn.Close()
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = p.Kill() })
+	// write has the process log lines, and waits until the current log is want.
 	write := func(lines, want string) {
 		t.Helper()
 		if _, err := in.WriteString(lines); err != nil {
@@ -126,6 +127,7 @@ func TestRotateLog(t *testing.T) {
 			}
 		}
 	}
+	// rotate rotates the log if it exceeds maxBytes, and checks that the rotated file then has older.
 	rotate := func(maxBytes int64, older string) {
 		t.Helper()
 		require.NoError(t, p.RotateLog(maxBytes))
@@ -136,7 +138,7 @@ func TestRotateLog(t *testing.T) {
 		assert.Equal(t, older, string(kept), "rotated log")
 	}
 	write("one\ntwo\nthree\n", "one\ntwo\nthree\n")
-	rotate(14, "")
+	rotate(14, "") // the log has exactly 14 bytes, so nothing happens
 	rotate(11, "two\nthree\n")
 	write("four\nfive\n", "four\nfive\n")
 	rotate(10, "two\nthree\n")

@@ -23,14 +23,15 @@ func isVisible(r rune) bool {
 
 func allVisible(s string) bool {
 	for i, r := range s {
-		if !isVisible(r) || r == utf8.RuneError && startsInvalid(s[i:]) {
+		if !isVisible(r) || (r == utf8.RuneError && startsInvalid(s[i:])) {
 			return false
 		}
 	}
 	return true
 }
 
-// startsInvalid reports whether the first byte of s is not part of a UTF-8 character.
+// startsInvalid reports whether the first byte of s is not part of a UTF-8 character. Ranging over a string
+// yields utf8.RuneError both for such a byte and for a real U+FFFD, and this tells them apart.
 func startsInvalid(s string) bool {
 	r, size := utf8.DecodeRuneInString(s)
 	return r == utf8.RuneError && size == 1
@@ -83,11 +84,12 @@ func Cell(s string) string {
 	return s
 }
 
-// ShellWord returns s as one word of a POSIX shell. Invisible characters are escaped in a form
-// that bash, zsh, ksh and busybox support.
+// ShellWord returns s as one word of a POSIX shell. It uses the simplest form that works: no quotes, single
+// quotes, or $'...' with octal escapes for invisible characters. bash, zsh, ksh and busybox support the last
+// form.
 func ShellWord(s string) string {
 	const plain = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_-./:=,@%+"
-	if s != "" && strings.Trim(s, plain) == "" {
+	if s != "" && strings.Trim(s, plain) == "" { // s has only plain characters
 		return s
 	}
 	if allVisible(s) {

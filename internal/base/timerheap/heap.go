@@ -9,7 +9,8 @@ import "container/heap"
 type Timer[T ~int64, V any] struct {
 	value V
 	at    T
-	place int // the index plus 1; 0 outside the heap
+	// place is the timer's index in the heap plus 1, so that the zero value means "not in a heap".
+	place int
 }
 
 // Heap orders values of type V by deadlines of type T. The zero value is empty. It is not safe for

@@ -7,6 +7,7 @@ import (
 	"testing"
 )
 
+// Random operations are applied both to a heap and to want, which maps each timer to its time.
 func TestFirstReturnsEarliestTimer(t *testing.T) {
 	var h Heap[int64, int]
 	var all [8]Timer[int64, int]
@@ -21,7 +22,7 @@ func TestFirstReturnsEarliestTimer(t *testing.T) {
 			h.Remove(&all[i])
 		}
 		first, at, ok := h.First()
-		if ok != (len(want) > 0) || ok && (at != want[first] || at != slices.Min(slices.Collect(maps.Values(want)))) {
+		if ok != (len(want) > 0) || (ok && (at != want[first] || at != slices.Min(slices.Collect(maps.Values(want))))) {
 			t.Fatalf("step %d: First() = %d, %d, %t, want the earliest of %v", step, first, at, ok, want)
 		}
 	}

@@ -22,6 +22,8 @@ func TestExpiryCoversTheChain(t *testing.T) {
 		require.NoError(t, err)
 		return der
 	}
+	// In each case, the certificate that must decide the result expires in the year want. Key 0 is that of the
+	// leaf.
 	const before, want, after = 2010, 2020, 2030
 	for name, test := range map[string]struct{ chain, bundle []spec }{
 		"leaf":         {[]spec{{0, 1, want}}, []spec{{1, 1, after}}},

@@ -7,11 +7,18 @@ import (
 	"time"
 )
 
+// This file closes the connections whose CA has been removed from the bundle. TLS checks a certificate only
+// during the handshake, so such a connection could otherwise stay open forever.
+//
+// Track adds a connection to Source.conns, and its handshake calls record with the peer's certificates.
+// CloseRevoked verifies those again after each reload. A reload creates a new *x509.CertPool, so comparing
+// pointers shows whether a connection was checked against the current CAs.
+
 // chain holds the certificates that the peer presented in a handshake, leaf first.
 type chain struct {
 	certificates []*x509.Certificate
 	usage        x509.ExtKeyUsage
-	presented    time.Time
+	presented    time.Time // verify uses this time, so that a later expiry does not fail it
 }
 
 // verify returns an error unless the handshake would have succeeded with these CAs.
@@ -39,8 +46,8 @@ type revocableConn struct {
 	conn net.Conn
 	// chain is set once, by the handshake.
 	chain chain
-	// checked is the last CA pool that chain was verified against, or nil before the handshake.
-	checked *x509.CertPool
+	// checkedAgainst is the last CA pool that chain was verified against, or nil before the handshake.
+	checkedAgainst *x509.CertPool
 }
 
 // Track registers conn for [Source.CloseRevoked]. Call it before the handshake, and call untrack,
@@ -65,9 +72,9 @@ func (s *Source) record(conn net.Conn, c chain, authorities *x509.CertPool) {
 	id := idOf(conn)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if tracked := s.conns[id]; tracked != nil && tracked.checked == nil && len(c.certificates) > 0 {
+	if tracked := s.conns[id]; tracked != nil && tracked.checkedAgainst == nil && len(c.certificates) > 0 {
 		tracked.chain = c
-		tracked.checked = authorities
+		tracked.checkedAgainst = authorities
 	}
 }
 
@@ -98,14 +105,14 @@ func (s *Source) CloseRevoked(ctx context.Context, closed func(connections int))
 	}
 }
 
-// takeUnchecked returns the connections not yet verified against authorities. The caller must
-// verify them, which is too slow to do under the lock.
+// takeUnchecked returns the connections not yet verified against authorities, and marks them as verified. The
+// caller must do the verification, which is too slow to do under the lock.
 func (s *Source) takeUnchecked(authorities *x509.CertPool) (unchecked []*revocableConn) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, tracked := range s.conns {
-		if tracked.checked != nil && tracked.checked != authorities {
-			tracked.checked = authorities
+		if tracked.checkedAgainst != nil && tracked.checkedAgainst != authorities {
+			tracked.checkedAgainst = authorities
 			unchecked = append(unchecked, tracked)
 		}
 	}

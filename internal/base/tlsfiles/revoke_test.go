@@ -18,7 +18,9 @@ import (
 	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
-// A client can delay its certificate, and send it together with a request.
+// The client delays its certificate in the middle of the handshake, and meanwhile the CA is replaced. The
+// handshake must fail. Closing the connection later would be too late, because a request can arrive with the
+// certificate.
 func TestHandshakeRejectsConcurrentlyRemovedCA(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		dir := t.TempDir()

@@ -51,7 +51,8 @@ func (f Files) Validate(prefix string) error {
 
 // ValidateClient is like Validate, but a client with a token needs only a CA.
 func (f Files) ValidateClient(prefix string, token bool) error {
-	if f.Cert != "" || f.Key != "" || f.CA == "" {
+	onlyCA := f.Cert == "" && f.Key == "" && f.CA != ""
+	if !onlyCA {
 		return f.Validate(prefix)
 	}
 	if !token {
@@ -68,17 +69,20 @@ func (f Files) ValidateClient(prefix string, token bool) error {
 const checkInterval = time.Second
 
 // Source holds the last valid contents of the files. It is safe for concurrent use.
+//
+// No goroutine watches the files. Instead, each use, such as a handshake, calls latest, which reloads them if
+// their sizes or modification times have changed.
 type Source struct {
 	files Files
-	// failed is called when a reload fails.
-	failed func(error)
+	// onReloadError is called when a reload fails.
+	onReloadError func(error)
 
-	mu      sync.Mutex
-	checked time.Time // when the files were last checked for changes
-	seen    [3]stamp  // of the certificate, key and CA files at that time
-	stale   bool      // the last read failed
-	current material
-	conns   map[connID]*revocableConn
+	mu             sync.Mutex
+	checkedAt      time.Time // when the files were last checked for changes
+	seen           [3]stamp  // of the certificate, key and CA files at that time
+	lastReadFailed bool      // so current is older than the files
+	current        material
+	conns          map[connID]*revocableConn // the connections that [Source.CloseRevoked] checks
 }
 
 // material is the content of the files.
@@ -95,19 +99,20 @@ type stamp struct {
 	modified time.Time
 }
 
-// Open loads the files. If failed is not nil, it is called when a later reload fails.
-func Open(files Files, failed func(error)) (*Source, error) {
-	s := &Source{files: files, failed: failed, conns: map[connID]*revocableConn{}}
-	if s.failed == nil {
-		s.failed = func(error) {}
+// Open loads the files. If onReloadError is not nil, it is called when a later reload fails.
+func Open(files Files, onReloadError func(error)) (*Source, error) {
+	s := &Source{files: files, onReloadError: onReloadError, conns: map[connID]*revocableConn{}}
+	if s.onReloadError == nil {
+		s.onReloadError = func(error) {}
 	}
 	s.seen = s.stamps()
-	s.checked = time.Now()
+	s.checkedAt = time.Now()
 	var err error
 	s.current, err = read(files)
 	return s, err
 }
 
+// read loads and validates the files.
 func read(files Files) (material, error) {
 	var certificate tls.Certificate
 	var err error
@@ -138,44 +143,50 @@ func read(files Files) (material, error) {
 	return material{certificate, authorities, expires, caExpires}, nil
 }
 
-// expiry implements [Source.Expires] and [Source.CAExpires]. It does not use x509's verification,
-// which finds no chain once the date has passed.
-func expiry(own tls.Certificate, bundle []byte) (all, ca time.Time) {
-	if own.Leaf == nil {
-		return all, ca
+// expiry returns when the certificate own stops being accepted, and when its issuers do.
+//
+// A chain leads from own through its intermediates to a root in bundle, and lasts until the first of them
+// expires. There can be several chains, as when a root has been renewed, and then the one that lasts longest
+// counts. For example, with a leaf until 2027, an intermediate until 2030, and two versions of the root until
+// 2026 and 2035, the results are 2027 and 2030.
+//
+// It does not use x509's verification, which finds no chain once a date has passed.
+func expiry(own tls.Certificate, bundle []byte) (expires, caExpires time.Time) {
+	if own.Leaf == nil { // there is no certificate, so both times are zero
+		return expires, caExpires
 	}
 	var roots []*x509.Certificate
-	var lastRoot time.Time
+	var latestRootExpiry time.Time
 	for block, rest := pem.Decode(bundle); block != nil; block, rest = pem.Decode(rest) {
 		if root, err := x509.ParseCertificate(block.Bytes); err == nil {
 			roots = append(roots, root)
-			lastRoot = later(lastRoot, root.NotAfter)
+			latestRootExpiry = later(latestRootExpiry, root.NotAfter)
 		}
 	}
 
-	// Walk from the leaf through its intermediates. Each root that has signed one of them completes a
-	// chain, which lasts until that root or an intermediate so far expires. The longest-lasting chain
-	// counts.
-	chainExpires := lastRoot
+	// Walk from the leaf through its intermediates. Each root that has signed one of them completes a chain.
+	// chainExpires is the earliest expiry of the intermediates so far. It starts at a time that no chain can
+	// outlast.
+	chainExpires := latestRootExpiry
 	for i, der := range own.Certificate {
 		certificate, err := x509.ParseCertificate(der)
 		if err != nil {
 			break
 		}
-		if i > 0 {
+		if i > 0 { // index 0 is the leaf
 			chainExpires = earlier(chainExpires, certificate.NotAfter)
 		}
 		for _, root := range roots {
 			if certificate.CheckSignatureFrom(root) == nil {
-				ca = later(ca, earlier(chainExpires, root.NotAfter))
+				caExpires = later(caExpires, earlier(chainExpires, root.NotAfter))
 			}
 		}
 	}
 
-	if ca.IsZero() { // the bundle is only for the other side's certificates
-		ca = chainExpires
+	if caExpires.IsZero() { // no root has signed own: the bundle only verifies the other side
+		caExpires = chainExpires
 	}
-	return earlier(own.Leaf.NotAfter, ca), ca
+	return earlier(own.Leaf.NotAfter, caExpires), caExpires
 }
 
 func earlier(times ...time.Time) time.Time { return slices.MinFunc(times, time.Time.Compare) }
@@ -184,11 +195,12 @@ func later(times ...time.Time) time.Time   { return slices.MaxFunc(times, time.T
 // wholePEM reports whether every block in text can be decoded. crypto/x509 skips those that cannot,
 // so a half-written bundle would revoke a CA.
 func wholePEM(text []byte) bool {
-	begun := bytes.Count(append([]byte("\n"), text...), []byte("\n-----BEGIN"))
+	// Count the lines that begin a block. The added newline makes the first line match too.
+	undecoded := bytes.Count(append([]byte("\n"), text...), []byte("\n-----BEGIN"))
 	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
-		begun--
+		undecoded--
 	}
-	return begun == 0
+	return undecoded == 0
 }
 
 func (s *Source) stamps() [3]stamp {
@@ -206,15 +218,16 @@ func (s *Source) latest() material {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	if time.Since(s.checked) < checkInterval {
+	if time.Since(s.checkedAt) < checkInterval {
 		return s.current
 	}
-	s.checked = time.Now()
+	s.checkedAt = time.Now()
 	if stamps := s.stamps(); stamps != s.seen {
 		s.seen = stamps
-		s.stale = false
+		s.lastReadFailed = false
 		s.readLocked()
-	} else if s.stale { // the cause may have been a permission, or a lack of file descriptors
+	} else if s.lastReadFailed {
+		// Retry although the files are unchanged. The cause may have been a permission, or a lack of file descriptors.
 		s.readLocked()
 	}
 	return s.current
@@ -225,19 +238,21 @@ func (s *Source) Reload() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.seen = s.stamps()
-	s.stale = false
+	s.lastReadFailed = false
 	s.readLocked()
 }
 
-// readLocked replaces the material if the files are valid. It does not report a failed retry.
+// readLocked replaces the material if the files are valid. It reports a failure only if lastReadFailed is
+// clear, so that retries do not repeat the report. Callers clear that flag when a new failure is worth
+// reporting.
 func (s *Source) readLocked() {
 	changed, err := read(s.files)
 	if err == nil {
 		s.current = changed
-	} else if !s.stale {
-		s.failed(fmt.Errorf("TLS reload failed; keeping the previous certificates: %w", err))
+	} else if !s.lastReadFailed {
+		s.onReloadError(fmt.Errorf("TLS reload failed; keeping the previous certificates: %w", err))
 	}
-	s.stale = err != nil
+	s.lastReadFailed = err != nil
 }
 
 // Stale reports whether the files are unusable, so that their previous content is still in use.
@@ -245,7 +260,7 @@ func (s *Source) Stale() bool {
 	s.latest()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.stale
+	return s.lastReadFailed
 }
 
 // Expires returns the earliest expiry in the chain of the local certificate, including its CA. Of

@@ -20,6 +20,9 @@ func Next(interval time.Duration) <-chan time.Time { return time.After(Delay(tim
 //
 // The wall clock sets only the phase: the delay is always 0.1 to 1.1 intervals. The minimum keeps a loop
 // that woke slightly early from running twice.
+//
+// For example, with an interval of 100 ms, the delay is 70 ms at the time 130 ms, and 101 ms at the time 199
+// ms.
 func Delay(now time.Time, interval time.Duration) time.Duration {
 	earliest := now.Add(interval / 10)
 	next := earliest.Truncate(interval).Add(interval)
