@@ -40,6 +40,8 @@ func TestRepliesMatchCalls(t *testing.T) {
 	}
 }
 
+// The server reads nothing at first, so 400 large calls pile up in the client's queue. Once it reads, they must
+// arrive in batches of about 64 KiB, and without a call that was abandoned in the queue.
 func TestQueuedCallsAreBatched(t *testing.T) {
 	full := make(chan struct{})
 	read := make(chan struct{})
@@ -60,8 +62,8 @@ func TestQueuedCallsAreBatched(t *testing.T) {
 		})
 	}
 	<-full
-	// A call that times out before it is sent is not applied. Those sent before the window fills get no
-	// reply either.
+	// Make short calls until one times out while it is still queued, which shows as ErrUnavailable. sent counts
+	// the earlier ones, which left before the stream was full.
 	abandoned, sent := "", 0
 	for ; ; sent++ {
 		abandoned = fmt.Sprintf("given up %d.", sent)
@@ -117,6 +119,8 @@ func TestStreamErrorMatchesUnaryError(t *testing.T) {
 	}
 }
 
+// The first call is sent and times out, so its outcome is unknown. The second has expired before it is sent.
+// The third succeeds. The server knows the deadlines, so it must get no cancellation.
 func TestCallDeadline(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		s := &fakeServer{stream: func(s *fakeServer, stream bidi) error {
@@ -151,6 +155,7 @@ func TestCallDeadline(t *testing.T) {
 	})
 }
 
+// The last call has a timeout of 3 s, and is queued for 1 s.
 func TestTimeInTheSendQueueCountsAgainstTheTimeout(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		s := &fakeServer{stream: func(s *fakeServer, stream bidi) error {
@@ -245,7 +250,7 @@ func TestMalformedRepliesAreUnknown(t *testing.T) {
 	for name, reply := range map[string]*leasepb.Reply{
 		"response":            {Response: []byte{0xff}},
 		"status":              {Status: []byte{0xff}},
-		"status without code": {Status: []byte{0x12, 1, 'x'}},
+		"status without code": {Status: []byte{0x12, 1, 'x'}}, // only the message "x"
 	} {
 		s := &fakeServer{stream: func(s *fakeServer, stream bidi) error {
 			calls, err := s.receive(stream)

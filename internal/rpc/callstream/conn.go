@@ -17,8 +17,8 @@ import (
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 )
 
-// unaryPeriod is how long calls stay unary after an endpoint, such as a proxy that routes only
-// LeaseService, rejected a call stream as unimplemented or as one too many.
+// unaryPeriod is how long calls stay unary after the endpoint has rejected a call stream. That happens behind a
+// reverse proxy that routes only LeaseService, or that puts too many streams on one connection.
 const unaryPeriod = time.Minute
 
 // Conn is a connection to one server. It sends calls on a shared call stream where it can, and as
@@ -29,8 +29,8 @@ type Conn struct {
 	streams sync.WaitGroup
 
 	mu         sync.Mutex
-	stream     *stream // for new calls; nil if there is none
-	unaryUntil time.Time
+	stream     *stream   // for new calls; nil if there is none
+	unaryUntil time.Time // no stream is opened before then: see unaryPeriod
 	closed     bool
 }
 
@@ -60,12 +60,13 @@ func (c *Conn) NewStream(
 	return c.conn.NewStream(ctx, desc, method, options...)
 }
 
-// Invoke implements [grpc.ClientConnInterface].
+// Invoke implements [grpc.ClientConnInterface]. It tries the call stream if the call is suitable for it. It
+// repeats the call as a unary one only after errors which prove that the call was not executed.
 func (c *Conn) Invoke(ctx context.Context, name string, request, response any, options ...grpc.CallOption) error {
 	unary := func() error { return c.conn.Invoke(ctx, name, request, response, options...) }
 	method, message, streamable := methodOf(name, request)
-	into, decodes := response.(proto.Message)
-	if !streamable || !decodes || slices.ContainsFunc(options, needsUnary) {
+	into, isProto := response.(proto.Message)
+	if !streamable || !isProto || slices.ContainsFunc(options, needsUnary) {
 		return unary()
 	}
 
@@ -85,8 +86,9 @@ func (c *Conn) Invoke(ctx context.Context, name string, request, response any, o
 	}
 }
 
-// needsUnary reports whether option has no effect on a stream, so that the call must be unary.
-// The option of generated clients, which marks a constant method name, does not matter.
+// needsUnary reports whether a call with option must be unary, because a call stream would ignore the option.
+// There are two exceptions: streams implement [ClusterOption], and StaticMethodCallOption, which generated
+// clients add to every call, does not affect the call.
 func needsUnary(option grpc.CallOption) bool {
 	_, static := option.(grpc.StaticMethodCallOption)
 	_, cluster := option.(*ClusterOption)
@@ -96,7 +98,8 @@ func needsUnary(option grpc.CallOption) bool {
 // errNoStreams means that a call was not executed because the server rejected the stream.
 var errNoStreams = errors.New("the server accepts no call stream")
 
-// invokeOnStream makes a call on a stream, which it returns. cluster may be nil.
+// invokeOnStream queues a call on the current stream, and waits for its reply or for the end of ctx. It also
+// returns that stream, or nil if the call was not queued. cluster may be nil.
 func (c *Conn) invokeOnStream(
 	ctx context.Context,
 	method leasepb.Method,
@@ -131,7 +134,7 @@ func (c *Conn) invokeOnStream(
 	select {
 	case <-call.done:
 	case <-ctx.Done():
-		s.abandon(call, ctx.Err())
+		s.abandon(call, ctx.Err()) // completes the call with an error, unless its reply has just arrived
 	}
 
 	if cluster != nil {
@@ -139,7 +142,9 @@ func (c *Conn) invokeOnStream(
 	}
 	err = call.result(response)
 	if status.Code(err) == codes.Unauthenticated {
-		c.detach(s, err) // it finishes its calls, and ends when it is idle
+		// The stream's token is no longer valid, so later calls need a new stream. This one finishes its calls,
+		// and ends when it is idle.
+		c.detach(s, err)
 	}
 	return s, err
 }
@@ -170,7 +175,8 @@ func (c *Conn) enqueue(call *pending) (*stream, error) {
 	return s, nil
 }
 
-// detach is called when s accepts no more calls, with the reason.
+// detach stops using s for new calls. If the reason is that the server accepts no streams, it starts the
+// unaryPeriod.
 func (c *Conn) detach(s *stream, why error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -15,8 +15,8 @@ import (
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 )
 
-// maxHeaderBytes holds the largest rejection: a record with the maximum of attributes, as
-// base64 in a trailer.
+// maxHeaderBytes limits the headers and trailers of a response. gRPC sends the details of an error in a
+// trailer, as base64, and those can include a lease with all its attributes.
 const maxHeaderBytes = 64 << 10
 
 // streamWindow is the flow-control window of a stream. It is static because gRPC sizes a dynamic one
@@ -76,13 +76,15 @@ func markUnsent(
 	return err
 }
 
-// isProxyRejection reports whether a proxy, or a server without the method, rejected a call because
-// of its headers. Such a call has reached no handler.
+// isProxyRejection reports whether a reverse proxy, or a server without the method, rejected a call because of
+// its headers. Such a call has reached no handler. An error with leasenode's own details never counts.
 func isProxyRejection(err error) bool {
 	if err == nil || wire.IsServerStatus(err) {
 		return false
 	}
 	st := status.Convert(err)
+	// If a proxy responds with plain HTTP instead of gRPC, the HTTP status appears only in the text of the
+	// error.
 	httpStatus := 0
 	if _, err := fmt.Sscanf(st.Message(), wire.HTTPStatusPrefix+"%d", &httpStatus); err == nil {
 		return rejectsHeaders(httpStatus)
@@ -101,6 +103,7 @@ func rejectsHeaders(httpStatus int) bool {
 		// nginx sends this instead of 502 if its error page is a static file.
 		return false
 	default:
+		// The other client errors, from 401 to 431.
 		return httpStatus > http.StatusBadRequest && httpStatus <= http.StatusRequestHeaderFieldsTooLarge
 	}
 }

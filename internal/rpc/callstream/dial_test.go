@@ -55,6 +55,8 @@ func TestUnsentRequestIsUnavailable(t *testing.T) {
 	}
 }
 
+// Encoding adds 4 bytes to the key. So the first request is exactly at the limit, and fails only because
+// nothing listens.
 func TestOversizedRequestIsNotSent(t *testing.T) {
 	closed := listen(t)
 	_ = closed.Close()
@@ -70,6 +72,7 @@ func TestOversizedRequestIsNotSent(t *testing.T) {
 	}
 }
 
+// The request is never sent, but without the dial options, nothing records that.
 func TestOutcomeIsUnknownWithoutDialOptions(t *testing.T) {
 	closed := listen(t)
 	_ = closed.Close()

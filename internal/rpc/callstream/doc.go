@@ -10,6 +10,10 @@
 //
 // [Server] is the server. Package api supplies a handler that runs the unary interceptors.
 //
+// A caller must know whether a failed call may have been executed. An error is therefore marked with
+// [wire.Unsent] if the request certainly reached no handler. After any other transport error, the outcome is
+// unknown.
+//
 // Calls are unordered, as in gRPC. When a stream breaks, all calls in flight on it fail.
 //
 // Clients link this package, so it imports neither consensus nor storage. Start reading at

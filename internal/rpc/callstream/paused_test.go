@@ -51,6 +51,7 @@ func (s *server) resume() {
 	close(s.running)
 }
 
+// stoppedConn withholds what it has read while its server is paused.
 type stoppedConn struct {
 	net.Conn
 	server *server
@@ -218,6 +219,8 @@ func TestPausedServerFailsKeepalive(t *testing.T) {
 	})
 }
 
+// The server keeps each idle stream open after the client has closed its side. The client must cancel it within
+// the 30 s between calls.
 func TestStreamIsCanceledIfServerIgnoresClose(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		s := &fakeServer{stream: func(s *fakeServer, stream bidi) error {
@@ -242,7 +245,7 @@ func TestIdleStreamIsClosed(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		s := &fakeServer{stream: replyToAll}
 		_, conn := runInBubble(t, s)
-		for _, pause := range []int{0, 4, 4, 4, 4, 11} {
+		for _, pause := range []int{0, 4, 4, 4, 4, 11} { // a stream closes after 5 to 10 s without calls
 			time.Sleep(time.Duration(pause) * time.Second)
 			if _, err := renew(t.Context(), conn, "k"); err != nil {
 				t.Error(err)
@@ -254,6 +257,8 @@ func TestIdleStreamIsClosed(t *testing.T) {
 	})
 }
 
+// The stream of 20 calls is rejected for its token. If the first unary retry is rejected too, no other call
+// retries. If it succeeds, all 20 do.
 func TestUnauthenticatedCallsShareOneRejection(t *testing.T) {
 	denied := status.Error(codes.Unauthenticated, "wrong token")
 	for want, unary := range map[error]int{denied: 1, nil: 20} {

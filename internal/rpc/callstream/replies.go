@@ -14,11 +14,11 @@ import (
 const (
 	// maxReplyBytes is the size at which a batch of replies is full.
 	maxReplyBytes = 256 << 10
-	// minCountedBytes is the smallest message that counts as unread while gRPC holds it. A stream
-	// has at most one smaller message pending.
+	// minCountedBytes is the smallest message that counts as unread while gRPC holds it. Smaller ones are not
+	// worth the accounting, because gRPC's flow control soon blocks further sends.
 	minCountedBytes = 4 << 10
-	// countStep is the granularity of accounting for queued replies. Most are sent immediately and
-	// should not take a lock shared by all streams.
+	// countStep is the unit in which the size of the queue is reported to [Unread]: 63 KiB count as 0, and 70
+	// KiB as 64. A report takes a lock that all streams share, and a short queue never needs one.
 	countStep = 64 << 10
 )
 
@@ -35,17 +35,20 @@ type Unread interface {
 // replyQueue collects the replies of one stream on the server, and sends them in batches. It
 // reports their size to [Unread], so that the node can limit the memory of a client that does not
 // read.
+//
+// The workers of the stream call add, and one goroutine runs sendLoop. A reply counts as unread in two phases:
+// through Unread.Add while it is queued here, and through Unread.Message while gRPC holds it.
 type replyQueue struct {
 	wake chan struct{} // has a token when there may be replies
-	// slots has a token for each call from its arrival until its reply is sent: a client that
-	// reads no replies gets no more calls handled.
+	// slots limits the calls in progress. [serverCalls.receive] puts a token in for each call, and sendLoop
+	// takes it out once the reply is sent. So a client that reads no replies gets no more calls handled.
 	slots  chan struct{}
 	unread Unread // nil if the replies are not counted
 
 	mu      sync.Mutex
 	queue   []*leasepb.Reply
 	bytes   int // of queue
-	counted int // the part of bytes that unread has
+	counted int // how much of bytes has been reported to unread
 }
 
 func bytesOf(reply *leasepb.Reply) int { return len(reply.GetResponse()) + len(reply.GetStatus()) }
@@ -54,30 +57,31 @@ func (q *replyQueue) add(reply *leasepb.Reply) {
 	q.mu.Lock()
 	q.queue = append(q.queue, reply)
 	q.bytes += bytesOf(reply)
-	more := q.countLocked()
+	change := q.recountLocked()
 	q.mu.Unlock()
-	q.count(more)
+	q.report(change)
 	wakeup.Signal(q.wake)
 }
 
-// countLocked sets counted to the size of the queue, rounded down to countStep, and returns the
-// change. The caller must pass that to count after unlocking.
-func (q *replyQueue) countLocked() int {
+// recountLocked sets counted to the size of the queue, rounded down to countStep, and returns the
+// change. The caller must pass that to report after unlocking.
+func (q *replyQueue) recountLocked() int {
 	rounded := q.bytes / countStep * countStep
-	more := rounded - q.counted
+	change := rounded - q.counted
 	q.counted = rounded
-	return more
+	return change
 }
 
-// count reports a change to unread. Call it without the lock, because unread may close slow
+// report passes a change to unread. Call it without the lock, because unread may close slow
 // connections.
-func (q *replyQueue) count(more int) {
-	if more != 0 && q.unread != nil {
-		q.unread.Add(more)
+func (q *replyQueue) report(change int) {
+	if change != 0 && q.unread != nil {
+		q.unread.Add(change)
 	}
 }
 
-// sendLoop sends replies until ctx ends. It leaves the end of the stream to the receiver.
+// sendLoop sends replies until ctx ends or a send fails. It need not report a failure, because Recv in
+// [Server.Stream] then fails too, and ends the stream.
 func (q *replyQueue) sendLoop(
 	ctx context.Context,
 	stream grpc.BidiStreamingServer[leasepb.CallBatch, leasepb.ReplyBatch],
@@ -88,7 +92,9 @@ func (q *replyQueue) sendLoop(
 			return
 		case <-q.wake:
 		}
-		runtime.Gosched() // lets the other calls of the same log entry add their replies
+		// Calls that Raft has committed together finish together. Let the others add their replies, so that
+		// they share a message.
+		runtime.Gosched()
 		for {
 			message, bytes := q.next()
 			if message == nil {
@@ -122,9 +128,9 @@ func (q *replyQueue) drop() {
 	q.mu.Lock()
 	q.queue = nil
 	q.bytes = 0
-	more := q.countLocked()
+	change := q.recountLocked()
 	q.mu.Unlock()
-	q.count(more)
+	q.report(change)
 }
 
 // next returns the next message and its size, or nil if there are no replies.
@@ -148,8 +154,8 @@ func (q *replyQueue) next() (message *leasepb.ReplyBatch, bytes int) {
 	}
 
 	q.bytes -= bytes
-	more := q.countLocked()
+	change := q.recountLocked()
 	q.mu.Unlock()
-	q.count(more)
+	q.report(change)
 	return message, bytes
 }

@@ -18,6 +18,16 @@ import (
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 )
 
+// This file is the server's side of a call stream. Each stream has three kinds of goroutine:
+//
+//   - [Server.Stream] receives batches of calls, and hands each call to a worker.
+//   - The workers run the [Handler], and add the replies to a [replyQueue].
+//   - The sendLoop of that queue sends the replies in batches.
+//
+// The channel replies.slots is a semaphore of MaxCalls slots. A call takes a slot before it starts, and
+// sendLoop frees the slot when it has sent the reply. So the length of that channel is the number of calls in
+// progress.
+
 const (
 	// maxTimeout caps the timeout of a call.
 	maxTimeout = 24 * time.Hour
@@ -69,7 +79,7 @@ func (s *Server) Stream(stream grpc.BidiStreamingServer[leasepb.CallBatch, lease
 
 	for {
 		message, err := stream.Recv()
-		if errors.Is(err, io.EOF) { // the client waits for no replies
+		if errors.Is(err, io.EOF) { // a client closes its side only when it expects no more replies
 			return nil
 		}
 		if err != nil {
@@ -158,12 +168,13 @@ func (c *serverCalls) receive(ctx context.Context, call *leasepb.Call, arrived t
 
 	j := c.newJob(ctx, call, arrived)
 	select {
-	case c.work <- j:
+	case c.work <- j: // an idle worker has taken it
 	default:
 		c.workers.Go(func() { c.workLoop(j) })
 	}
 }
 
+// newJob gives call a context with its trace and its deadline, and registers it for cancellation.
 func (c *serverCalls) newJob(ctx context.Context, call *leasepb.Call, arrived time.Time) job {
 	j := job{call: call}
 	ctx = wire.WithReceivedTraceparent(ctx, call.GetTraceparent())
@@ -184,9 +195,10 @@ func (c *serverCalls) newJob(ctx context.Context, call *leasepb.Call, arrived ti
 	return j
 }
 
-// workLoop handles j and further calls, until the stream ends or enough workers are idle. The limit
-// on idle workers shrinks with the calls in progress, because session renewals keep a stream open
-// long after a burst.
+// workLoop handles j and further calls, until the stream ends or enough other workers are idle.
+//
+// Enough means one more than there are calls in progress, up to maxIdleWorkers. With a fixed limit, a stream
+// would keep all the workers of a burst for as long as an occasional session renewal keeps it open.
 func (c *serverCalls) workLoop(j job) {
 	for {
 		c.do(j)
@@ -213,9 +225,11 @@ func (c *serverCalls) stopWorkers() {
 	c.workers.Wait()
 }
 
-// growStack grows the stack to the 16 KiB that a call needs while there are few frames to copy.
-// Growing it inside the interceptors takes a fifth of a busy leader's time. CockroachDB's package
-// growstack does the same; see golang/go#18138.
+// growStack grows the goroutine's stack to the 16 KiB that a call needs. Stacks grow by doubling, so a frame of
+// 8 KiB is enough to cause that.
+//
+// Go copies all frames when it grows a stack. That is cheap here, but deep inside the interceptors, it takes a
+// fifth of a busy leader's time. CockroachDB's package growstack does the same; see golang/go#18138.
 //
 //go:noinline
 func growStack() {
@@ -223,6 +237,7 @@ func growStack() {
 	runtime.KeepAlive(&frame)
 }
 
+// do handles one call, and queues its reply.
 func (c *serverCalls) do(j job) {
 	growStack() // each time: the garbage collector shrinks the stacks of idle workers
 	reply := c.reply(j.ctx, j.call)
@@ -234,6 +249,7 @@ func (c *serverCalls) do(j job) {
 	c.replies.add(reply)
 }
 
+// reply runs the handler, and encodes its response or its error.
 func (c *serverCalls) reply(ctx context.Context, call *leasepb.Call) *leasepb.Reply {
 	response, err := c.handle(ctx, call)
 	var encoded []byte
@@ -249,10 +265,10 @@ func (c *serverCalls) reply(ctx context.Context, call *leasepb.Call) *leasepb.Re
 // encodeStatus returns st for a reply. It is never empty: a reply without a status is a
 // success. Text that is not valid UTF-8 is replaced, as gRPC does it.
 func encodeStatus(st *status.Status) []byte {
-	failed := st.Proto()
-	failed.Message = strings.ToValidUTF8(failed.GetMessage(), "\uFFFD")
-	encoded, err := proto.Marshal(failed)
-	if err != nil { // possible only with a foreign detail
+	statusProto := st.Proto()
+	statusProto.Message = strings.ToValidUTF8(statusProto.GetMessage(), "\uFFFD")
+	encoded, err := proto.Marshal(statusProto)
+	if err != nil { // a detail from outside leasenode cannot be encoded, so send only the code
 		encoded, _ = proto.Marshal(status.New(st.Code(), "").Proto())
 	}
 	return encoded

@@ -50,7 +50,8 @@ func nextReply(c *serverCalls) *leasepb.Reply {
 	}
 }
 
-// Canceling the second call with an ID is unaffected by the first, and leaks nothing.
+// Each ID is used for a call that returns immediately, and then for one that blocks until it is canceled. The
+// cleanup of the first must not lose the cancellation of the second.
 func TestIDIsReusableAfterReply(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) { // virtual time, so no call times out
 		c, ctx := newTestCalls(t)

@@ -24,6 +24,8 @@ import (
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // fakeServer is a server with a configurable stream handler. It counts unary calls.
+//
+// Most tests set stream to replyToAll or silent, make calls with renew, and then check counts.
 type fakeServer struct {
 	leasepb.UnimplementedCallStreamServiceServer
 	leasepb.UnimplementedLeaseServiceServer
@@ -179,6 +181,7 @@ func dial(t *testing.T, addr string) *callstream.Conn {
 	return conn
 }
 
+// renew renews key, and returns the key in the response. Only a reply on a call stream echoes it.
 func renew(ctx context.Context, conn grpc.ClientConnInterface, key string) (string, error) {
 	response, err := leasepb.NewLeaseServiceClient(conn).Renew(ctx, &leasepb.RenewRequest{Key: key})
 	return response.GetKey(), err

@@ -26,15 +26,16 @@ const (
 	maxBatchBytes = 64 << 10
 	// MaxBatchCalls limits the calls in one message, including cancellations.
 	MaxBatchCalls = 1000
-	// StreamsResource is exhausted if a server rejects a stream because its connection has too many, as
-	// when a proxy shares one between clients.
+	// StreamsResource is the Resource of the [lease.ExhaustedError] with which a server rejects a stream
+	// because its connection has too many. That happens when a reverse proxy shares one connection between
+	// clients.
 	StreamsResource = "call streams on one connection"
-	// idleTime is how long a stream without calls is kept. A client that calls rarely should not
-	// cost the server a stream with its goroutines, but a session with a TTL of up to 15 s should not
-	// cost it a new stream for each renewal.
+	// idleTime is how long a stream without calls is kept at least. An open stream costs the server goroutines,
+	// so a client that calls rarely should not keep one. But a holder that renews its session every few seconds
+	// should not need a new stream each time.
 	idleTime = 5 * time.Second
-	// probeInterval is the time between empty messages, until the first reply. Proxies such as Traefik
-	// withhold the status of a rejected stream, and even its headers, until the client sends again.
+	// probeInterval is the time between the empty messages that a new stream sends until its first reply. If
+	// the server rejects the stream, proxies such as Traefik pass that on only when the client sends again.
 	probeInterval = 200 * time.Millisecond
 	// endTime is how long the client waits for the server to end a closed stream.
 	endTime = 10 * time.Second
@@ -43,9 +44,17 @@ const (
 // errIdle ends a stream that is not used.
 var errIdle = errors.New("the stream is idle")
 
-// stream is the client's side of one call stream. Callers add calls to its queue, sendLoop sends
-// them in batches, and receiveLoop matches the replies to them by ID. A call whose caller no longer
-// waits is abandoned. The stream accepts calls until it fails or has been idle for a while.
+// stream is the client's side of one call stream. A [Conn] creates it, and calls run in a goroutine. It accepts
+// calls until it fails or has been idle for a while.
+//
+// A call is a [pending], whose caller waits for its channel done. It normally passes through three methods:
+//
+//	add      gives it an ID, and puts it in calls and queue
+//	next     moves it from queue into a batch for sendLoop, and marks it as sent
+//	receive  finds it by the ID of a reply, removes it from calls, and closes done
+//
+// If the caller's context ends first, the call is abandoned. That removes it from calls immediately. Searching
+// queue each time would be slow, so an abandoned call stays there until next or compactLocked drops it.
 type stream struct {
 	ctx    context.Context
 	cancel context.CancelFunc
@@ -53,20 +62,21 @@ type stream struct {
 	onEnd func(*stream, error)
 	// wake has a token when there is something to send.
 	wake chan struct{}
-	// retrying, retried and retryErr describe the first call of [stream.retryUnauthenticated].
+	// These belong to [stream.retryUnauthenticated]. Its first caller sets retrying, stores its result in
+	// retryErr, and closes retried.
 	retrying atomic.Bool
 	retried  chan struct{}
 	retryErr error
 
 	mu        sync.Mutex
 	ended     bool
-	last      uint64              // the id of the last call
+	lastID    uint64              // the id of the last call
 	calls     map[uint64]*pending // awaiting a reply, by ID
 	queue     []*pending          // not sent yet; may have abandoned calls
-	abandoned int                 // abandoned calls in queue; at most half of it, or a few
-	cancels   []uint64            // IDs of sent calls that were canceled
-	used      bool                // since the last check for idleness
-	replied   bool                // the server has call streams, since it has sent something
+	abandoned int                 // the number of abandoned calls in queue
+	cancels   []uint64            // IDs of sent calls whose cancellation is yet to be sent
+	used      bool                // a call was added since the last check for idleness
+	replied   bool                // the server has sent something, so it has accepted the stream
 }
 
 func newStream(onEnd func(*stream, error)) *stream {
@@ -81,11 +91,12 @@ func newStream(onEnd func(*stream, error)) *stream {
 	}
 }
 
-// retryUnauthenticated retries a call whose stream had a rejected token, by calling unary.
+// retryUnauthenticated retries a call that was rejected for the stream's token. A stream keeps the token with
+// which it was opened, while the function unary sends the call with the current one.
 //
-// The first caller retries alone, while the others wait. If the current token is rejected too, they
-// all return that error without a retry. A node serves an unauthenticated connection slowly, so
-// many retries would time out.
+// All calls of the stream fail together. The first caller retries alone, while the others wait. If the current
+// token is rejected too, they all return that error without a retry. A node serves an unauthenticated
+// connection slowly, so many retries would time out.
 func (s *stream) retryUnauthenticated(ctx context.Context, unary func() error) error {
 	alreadyRetrying := s.retrying.Swap(true)
 	if !alreadyRetrying {
@@ -113,27 +124,31 @@ func (s *stream) add(call *pending) bool {
 	if s.ended {
 		return false
 	}
-	s.last++
-	call.call.Id = s.last
-	s.calls[s.last] = call
+	s.lastID++
+	call.call.Id = s.lastID
+	s.calls[s.lastID] = call
 	s.queue = append(s.queue, call)
 	s.used = true
 	wakeup.Signal(s.wake)
 	return true
 }
 
+// hasEndedLocked reports whether call has had its reply, has failed, or was abandoned.
+func (s *stream) hasEndedLocked(call *pending) bool { return s.calls[call.call.Id] != call }
+
 // abandon ends call because its caller no longer waits, unless it has ended.
 func (s *stream) abandon(call *pending, why error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	if s.calls[call.call.Id] != call {
+	if s.hasEndedLocked(call) {
 		return
 	}
 	switch {
 	case !call.sent:
 		s.abandoned++
-	case errors.Is(why, context.Canceled) && !s.ended: // the server knows the deadline
+	case errors.Is(why, context.Canceled) && !s.ended:
+		// Tell the server to stop. After a timeout that is unnecessary, because the server has the deadline too.
 		s.cancels = append(s.cancels, call.call.Id)
 		wakeup.Signal(s.wake)
 	}
@@ -147,11 +162,12 @@ func (s *stream) compactLocked() {
 	if s.abandoned <= len(s.queue)/2 {
 		return
 	}
-	s.queue = slices.DeleteFunc(s.queue, func(call *pending) bool { return s.calls[call.call.Id] != call })
+	s.queue = slices.DeleteFunc(s.queue, func(call *pending) bool { return s.hasEndedLocked(call) })
 	s.abandoned = 0
 }
 
-// failLocked ends call with err, and marks err if the call was not sent.
+// failLocked ends call with err. If the call was never sent, it marks err as [wire.Unsent]. errNoStreams needs
+// no mark, because [Conn.Invoke] reacts to it with a unary call.
 func (s *stream) failLocked(call *pending, err error) {
 	if !call.sent && !errors.Is(err, errNoStreams) {
 		err = wire.Unsent(err)
@@ -190,8 +206,13 @@ func (s *stream) hasReplied() bool {
 	return s.replied
 }
 
-// errorForCalls converts the error that has ended the stream to the error of its pending calls. It
-// drops the details of the stream's status, which must not be mistaken for the result of a call.
+// errorForCalls converts the error that has ended the stream to the error of its pending calls.
+//
+// It must decide whether those calls may have been executed. They were not if the server or a proxy has
+// rejected the stream as a whole, which is possible only before the first reply. The result is then
+// errNoStreams, or is marked as [wire.Unsent]. Any other result means that their outcome is unknown.
+//
+// It drops the details of the stream's status, which must not be mistaken for the result of a call.
 func (s *stream) errorForCalls(streamErr error) error {
 	replied := s.hasReplied()
 	st := status.Convert(streamErr)
@@ -239,7 +260,7 @@ func (s *stream) end(streamErr error) {
 func (s *stream) receiveLoop(stream grpc.BidiStreamingClient[leasepb.CallBatch, leasepb.ReplyBatch]) error {
 	for {
 		replies, err := stream.Recv()
-		if errors.Is(err, io.EOF) { // the server may not end a stream with calls in progress
+		if errors.Is(err, io.EOF) { // a clean end is still a failure for any call that has no reply
 			return status.Error(codes.Unavailable, "the server ended the stream")
 		}
 		if err != nil {
@@ -249,6 +270,7 @@ func (s *stream) receiveLoop(stream grpc.BidiStreamingClient[leasepb.CallBatch, 
 	}
 }
 
+// receive completes the calls to which replies belong.
 func (s *stream) receive(replies []*leasepb.Reply) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -329,7 +351,7 @@ func (s *stream) next() *leasepb.CallBatch {
 			break
 		}
 		taken++
-		if s.calls[call.call.Id] != call { // abandoned
+		if s.hasEndedLocked(call) { // abandoned
 			s.abandoned--
 			continue
 		}

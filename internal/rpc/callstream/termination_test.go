@@ -22,6 +22,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// These tests end a stream in various ways, and check what its calls report. ErrUnavailable guarantees that a
+// call was not executed. Whenever that is uncertain, the error must be ErrOutcomeUnknown.
+
 // The status of a stream must not be mistaken for the result of a call.
 func TestBrokenStreamOutcomeIsUnknown(t *testing.T) {
 	held := wire.StatusOf(&lease.HeldError{Record: lease.Record{Key: "k"}}, wire.Leader{}).Err()
@@ -84,6 +87,8 @@ func TestNoUnaryFallbackAfterAReply(t *testing.T) {
 	}
 }
 
+// checkNoUnaryFallback runs a server that replies to the first call of each stream, and ends the stream with
+// end after it has read the second.
 func checkNoUnaryFallback(t *testing.T, end error) {
 	s := &fakeServer{stream: func(s *fakeServer, stream bidi) error {
 		calls, err := s.receive(stream)

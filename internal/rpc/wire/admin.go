@@ -7,6 +7,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file converts the messages of operators' calls. Evict revokes a lease, Retire deletes the records of
+// unused keys, and Restore loads a backup.
+
 // EvictToProto converts r.
 func EvictToProto(r lease.EvictRequest) *leasepb.EvictRequest {
 	return &leasepb.EvictRequest{Key: r.Key, Epoch: r.Epoch, Now: r.Mode == lease.EvictNow, By: r.By}
@@ -22,8 +25,11 @@ func EvictFromProto(p *leasepb.EvictRequest) (lease.Mutation, error) {
 	return m, m.Validate()
 }
 
-// RetireToProto converts r. It replaces invalid UTF-8 with NUL, which the server also rejects. An
-// invalid key must keep its prefix, because one forbidden key fails the whole request.
+// RetireToProto converts r.
+//
+// Protobuf cannot encode a key with invalid UTF-8, but such a key should fail alone, without the rest of the
+// request. So its invalid bytes are replaced with NUL, which the server rejects too. The rest of the key must
+// stay: the server checks permissions by prefix, and one forbidden key fails the whole request.
 func RetireToProto(r lease.RetireRequest) *leasepb.RetireRequest {
 	p := &leasepb.RetireRequest{WithFloor: r.Mode == lease.RetireWithFloor, By: strings.ToValidUTF8(r.By, "\x00")}
 	for _, key := range r.Keys {
@@ -34,6 +40,7 @@ func RetireToProto(r lease.RetireRequest) *leasepb.RetireRequest {
 
 // RetireFromProto returns a function that builds and validates the mutation for one key of p.
 func RetireFromProto(p *leasepb.RetireRequest) func(key string) (lease.Mutation, error) {
+	// r is a request for a single key, which each call of the function fills in.
 	r := lease.RetireRequest{Keys: []string{""}, Mode: lease.RetireFree, By: p.GetBy()}
 	if p.GetWithFloor() {
 		r.Mode = lease.RetireWithFloor
@@ -45,7 +52,8 @@ func RetireFromProto(p *leasepb.RetireRequest) func(key string) (lease.Mutation,
 	}
 }
 
-// ProgressToProto converts p. The hold-off is rounded up.
+// ProgressToProto converts the progress of a restore. It rounds up HoldOff, the time until the cluster grants
+// leases again.
 func ProgressToProto(p lease.RestoreProgress) *leasepb.RestoreResponse {
 	return &leasepb.RestoreResponse{
 		LastKey:   p.LastKey,

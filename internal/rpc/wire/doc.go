@@ -2,6 +2,9 @@
 // gRPC statuses. The server and the client share these conversions, the message size limits and the
 // operation names in errors.
 //
+// The sender of a message calls XToProto, and the receiver calls XFromProto. A mutation is a request that changes
+// the state, such as an acquire.
+//
 // # Numbers
 //
 // The protocol uses milliseconds and package lease uses nanoseconds. Instants are rounded down. The
@@ -20,6 +23,9 @@
 // converts it back, for errors.Is and errors.As. It never confuses "not applied" with "unknown": a
 // mutation that fails without a leasenode ErrorInfo is [lease.ErrOutcomeUnknown], unless it was
 // marked by [Unsent].
+//
+// A code is the name of a kind of error, such as LEASE_HELD: see [lease.CodeOf]. A malformed response yields an
+// error without a code, because only the caller knows whether its request could have had an effect.
 //
 // All functions are pure and safe for concurrent use. Clients link this package, so it imports
 // neither consensus nor storage. Start reading at [StatusOf].

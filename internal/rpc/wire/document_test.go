@@ -18,12 +18,13 @@ import (
 func TestReasonsAreDocumented(t *testing.T) {
 	page, err := os.ReadFile("../../../docs/reference/grpc-api.md")
 	require.NoError(t, err)
-	rows := map[string][]string{} // by reason: the other cells
+	rows := map[string][]string{} // by reason: the gRPC code and the description
 	for _, row := range regexp.MustCompile("(?m)^\\| `([A-Z_]+)` \\| ([A-Z_]+) \\| (.*) \\|$").FindAllStringSubmatch(string(page), -1) {
 		rows[row[1]] = row[2:]
 	}
 	source, err := os.ReadFile("../../../lease/errors.go")
 	require.NoError(t, err)
+	// Every declared code needs a row, except the two that only clients produce.
 	for _, declared := range regexp.MustCompile(`Code = "([A-Z_]+)"`).FindAllStringSubmatch(string(source), -1) {
 		if reason := declared[1]; rows[reason] == nil && reason != string(lease.CodeFenced) && reason != string(lease.CodeRolledBack) {
 			t.Errorf("%s has no row", reason)

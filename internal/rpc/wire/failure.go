@@ -11,12 +11,17 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Effect is the effect that a failed call may have had. It decides the meaning of a failure
-// without a reason.
+// This file converts the errors of package lease to and from a [leasepb.Failure]. A Failure has the error's
+// code as its reason, and the error's fields as a map of strings. Batches and HTTP responses contain it as it
+// is, and status.go turns it into a gRPC status. The two large switches mirror each other, with one case for
+// each code.
+
+// Effect says whether a call can change the state. It decides the meaning of a failure for which the server
+// gave no reason, such as a broken connection.
 type Effect uint8
 
 const (
-	// Reads has none: the failure is [lease.ErrUnavailable].
+	// Reads changes nothing, so a retry is safe: the failure is [lease.ErrUnavailable].
 	Reads Effect = iota
 	// Mutates may have changed the state: the failure is [lease.ErrOutcomeUnknown].
 	Mutates
@@ -63,28 +68,27 @@ const (
 // cluster to be bootstrapped.
 var ErrUninitialized = errors.New("the cluster is not initialized")
 
-// FailureToProto converts err to the failure of one operation in a batch. Errors from outside
-// package lease get no reason. If err wraps several lease errors, an unknown outcome takes
-// precedence over its cause.
+// FailureToProto converts err. Errors from outside package lease get no reason. If err wraps several lease
+// errors, an unknown outcome takes precedence over its cause.
 func FailureToProto(err error) *leasepb.Failure {
-	f := &leasepb.Failure{Message: printable(err.Error())}
+	f := &leasepb.Failure{Message: validUTF8(err.Error())}
 	var (
-		held        *lease.HeldError
-		lost        *lease.LostError
-		session     *lease.SessionLostError
-		invalid     *lease.InvalidError
-		exhausted   *lease.ExhaustedError
-		waits       *lease.NotWaitingError
-		compacted   *lease.CompactedError
-		slow        *lease.WatchTooSlowError
-		member      *lease.MemberError
-		forbidden   *lease.ForbiddenError
-		inUse       *lease.InUseError
-		restoring   *lease.RestoringError
-		restore     *lease.RestoreError
-		initial     *lease.InitError
-		unsupported *lease.NotSupportedError
-		wrong       *lease.WrongClusterError
+		held            *lease.HeldError
+		lost            *lease.LostError
+		sessionLost     *lease.SessionLostError
+		invalid         *lease.InvalidError
+		exhausted       *lease.ExhaustedError
+		notWaiting      *lease.NotWaitingError
+		compacted       *lease.CompactedError
+		tooSlow         *lease.WatchTooSlowError
+		member          *lease.MemberError
+		forbidden       *lease.ForbiddenError
+		inUse           *lease.InUseError
+		restoring       *lease.RestoringError
+		restoreRejected *lease.RestoreError
+		initRejected    *lease.InitError
+		unsupported     *lease.NotSupportedError
+		wrongCluster    *lease.WrongClusterError
 	)
 
 	switch {
@@ -97,73 +101,73 @@ func FailureToProto(err error) *leasepb.Failure {
 	case errors.As(err, &lost):
 		f.Reason = string(lease.CodeLost)
 		f.Record = leaseToProto(lost.Record, millisUp(lost.Remaining))
-	case errors.As(err, &session):
+	case errors.As(err, &sessionLost):
 		f.Reason = string(lease.CodeSessionLost)
-		f.Metadata = map[string]string{sessionName: strconv.FormatUint(uint64(session.Session), 10)}
+		f.Metadata = map[string]string{sessionName: strconv.FormatUint(uint64(sessionLost.Session), 10)}
 	case errors.As(err, &invalid):
 		f.Reason = string(lease.CodeInvalid)
 		f.Metadata = map[string]string{
-			fieldName:   printable(invalid.Field),
-			problemName: printable(invalid.Problem),
-			limitName:   printable(invalid.Limit),
+			fieldName:   validUTF8(invalid.Field),
+			problemName: validUTF8(invalid.Problem),
+			limitName:   validUTF8(invalid.Limit),
 		}
 	case errors.As(err, &exhausted):
 		f.Reason = string(lease.CodeExhausted)
 		f.Metadata = exhaustedToMetadata(exhausted)
-	case errors.As(err, &waits):
+	case errors.As(err, &notWaiting):
 		f.Reason = string(lease.CodeNotWaiting)
-		f.Metadata = map[string]string{keyName: printable(waits.Key), ownerName: printable(waits.Owner)}
+		f.Metadata = map[string]string{keyName: validUTF8(notWaiting.Key), ownerName: validUTF8(notWaiting.Owner)}
 	case errors.As(err, &compacted):
 		f.Reason = string(lease.CodeCompacted)
 		f.Metadata = positionToMetadata(compacted.After)
 		f.Metadata[oldestName] = strconv.FormatUint(compacted.Oldest.Index, 10)
-	case errors.As(err, &slow):
+	case errors.As(err, &tooSlow):
 		f.Reason = string(lease.CodeWatchTooSlow)
-		f.Metadata = positionToMetadata(slow.Last)
+		f.Metadata = positionToMetadata(tooSlow.Last)
 	case errors.As(err, &member):
 		f.Reason = string(lease.CodeMemberRejected)
 		f.Metadata = map[string]string{
 			actionName:    string(member.Change.Action),
-			memberName:    printable(member.Change.ID),
-			problemName:   printable(member.Problem),
+			memberName:    validUTF8(member.Change.ID),
+			problemName:   validUTF8(member.Problem),
 			transientName: strconv.FormatBool(member.Transient),
 		}
 	case errors.As(err, &forbidden):
 		f.Reason = string(lease.CodeForbidden)
 		f.Metadata = map[string]string{
-			identityName:   printable(forbidden.Identity),
-			permissionName: printable(forbidden.Permission),
-			keyName:        printable(forbidden.Key),
+			identityName:   validUTF8(forbidden.Identity),
+			permissionName: validUTF8(forbidden.Permission),
+			keyName:        validUTF8(forbidden.Key),
 			prefixName:     strconv.FormatBool(forbidden.Prefix),
-			ownerName:      printable(forbidden.Owner),
+			ownerName:      validUTF8(forbidden.Owner),
 		}
 	case errors.As(err, &inUse):
 		f.Reason = string(lease.CodeKeyInUse)
-		f.Metadata = map[string]string{keyName: printable(inUse.Key), problemName: printable(inUse.Problem)}
+		f.Metadata = map[string]string{keyName: validUTF8(inUse.Key), problemName: validUTF8(inUse.Problem)}
 	case errors.As(err, &restoring):
 		f.Reason = string(lease.CodeRestoring)
 		f.Metadata = map[string]string{
-			keyName:    printable(restoring.Key),
+			keyName:    validUTF8(restoring.Key),
 			remainName: strconv.FormatInt(millisUp(restoring.Remaining), 10),
 		}
-	case errors.As(err, &initial):
+	case errors.As(err, &initRejected):
 		f.Reason = string(lease.CodeInitRejected)
-		f.Metadata = map[string]string{problemName: printable(initial.Problem)}
-	case errors.As(err, &restore):
+		f.Metadata = map[string]string{problemName: validUTF8(initRejected.Problem)}
+	case errors.As(err, &restoreRejected):
 		f.Reason = string(lease.CodeRestoreRejected)
-		f.Metadata = map[string]string{problemName: printable(restore.Problem)}
+		f.Metadata = map[string]string{problemName: validUTF8(restoreRejected.Problem)}
 	case errors.As(err, &unsupported):
 		f.Reason = string(lease.CodeNotSupported)
 		f.Metadata = map[string]string{
-			featureName: printable(unsupported.Feature),
+			featureName: validUTF8(unsupported.Feature),
 			membersName: strings.Join(unsupported.Members, ","),
 		}
-	case errors.As(err, &wrong):
+	case errors.As(err, &wrongCluster):
 		f.Reason = string(lease.CodeWrongCluster)
 		f.Metadata = map[string]string{
-			expectedName:  printable(wrong.Expected),
-			actualName:    printable(wrong.Actual),
-			successorName: strconv.FormatBool(wrong.Successor),
+			expectedName:  validUTF8(wrongCluster.Expected),
+			actualName:    validUTF8(wrongCluster.Actual),
+			successorName: strconv.FormatBool(wrongCluster.Successor),
 		}
 	case errors.Is(err, lease.ErrUnavailable):
 		f.Reason = string(lease.CodeUnavailable)
@@ -176,8 +180,8 @@ func FailureToProto(err error) *leasepb.Failure {
 	return f
 }
 
-// FailureFromProto is the inverse of [FailureToProto]. If the reason is missing or unknown, or a
-// detail is missing, effect selects the code. It never returns nil.
+// FailureFromProto is the inverse of [FailureToProto]. It never returns nil. If the reason is unknown, or a
+// case cannot parse its details, it reaches the last line, where effect selects the code.
 func FailureFromProto(f *leasepb.Failure, effect Effect) error {
 	switch lease.Code(f.GetReason()) {
 	case lease.CodeHeld:
@@ -266,14 +270,14 @@ func FailureFromProto(f *leasepb.Failure, effect Effect) error {
 			Successor: m[successorName] == "true",
 		}
 	case lease.CodeUnauthenticated:
-		return &remoteError{text: f.GetMessage(), is: lease.ErrUnauthenticated}
+		return &remoteError{text: f.GetMessage(), sentinel: lease.ErrUnauthenticated}
 	case lease.CodeUnavailable:
 		if f.GetMetadata()[initName] == "false" {
-			return &remoteError{text: f.GetMessage(), is: errors.Join(lease.ErrUnavailable, ErrUninitialized)}
+			return &remoteError{text: f.GetMessage(), sentinel: errors.Join(lease.ErrUnavailable, ErrUninitialized)}
 		}
-		return &remoteError{text: f.GetMessage(), is: lease.ErrUnavailable}
+		return &remoteError{text: f.GetMessage(), sentinel: lease.ErrUnavailable}
 	case lease.CodeOutcomeUnknown:
-		return &remoteError{text: f.GetMessage(), is: effect.unexplained()}
+		return &remoteError{text: f.GetMessage(), sentinel: effect.unexplained()} // for a read, only "unavailable"
 	}
 	return fmt.Errorf("%s %q: %w", f.GetReason(), f.GetMessage(), effect.unexplained())
 }
@@ -288,12 +292,12 @@ func RetryAfter(metadata map[string]string) time.Duration {
 }
 
 func exhaustedToMetadata(e *lease.ExhaustedError) map[string]string {
-	m := map[string]string{resourceName: printable(e.Resource), limitName: strconv.FormatUint(e.Limit, 10)}
+	m := map[string]string{resourceName: validUTF8(e.Resource), limitName: strconv.FormatUint(e.Limit, 10)}
 	if e.Key != "" {
-		m[keyName] = printable(e.Key)
+		m[keyName] = validUTF8(e.Key)
 	}
 	if e.Quota != "" {
-		m[quotaName] = printable(string(e.Quota))
+		m[quotaName] = validUTF8(string(e.Quota))
 	}
 	if e.RetryAfter > 0 {
 		m[retryName] = strconv.FormatInt(millisUp(e.RetryAfter), 10)
@@ -302,7 +306,7 @@ func exhaustedToMetadata(e *lease.ExhaustedError) map[string]string {
 }
 
 func positionToMetadata(p lease.Position) map[string]string {
-	return map[string]string{clusterName: printable(p.ClusterID), indexName: strconv.FormatUint(p.Index, 10)}
+	return map[string]string{clusterName: validUTF8(p.ClusterID), indexName: strconv.FormatUint(p.Index, 10)}
 }
 
 func positionFromMetadata(m map[string]string) (p lease.Position, ok bool) {
@@ -310,14 +314,15 @@ func positionFromMetadata(m map[string]string) (p lease.Position, ok bool) {
 	return lease.Position{ClusterID: m[clusterName], Index: index}, err == nil
 }
 
-// remoteError preserves the server's error message.
+// remoteError has the text of the server's error, and matches a sentinel such as [lease.ErrUnavailable] in
+// errors.Is.
 type remoteError struct {
-	text string
-	is   error
+	text     string
+	sentinel error
 }
 
 func (e *remoteError) Error() string { return e.text }
-func (e *remoteError) Unwrap() error { return e.is }
+func (e *remoteError) Unwrap() error { return e.sentinel }
 
 // IsServerError reports whether an UNAVAILABLE or OUTCOME_UNKNOWN error returned by [FromCall] came
 // from a server, as opposed to the transport.
@@ -326,5 +331,5 @@ func IsServerError(err error) bool {
 	return ok
 }
 
-// printable replaces invalid UTF-8, which protobuf cannot encode in a string.
-func printable(s string) string { return strings.ToValidUTF8(s, "\uFFFD") }
+// validUTF8 replaces invalid UTF-8, which protobuf cannot encode in a string.
+func validUTF8(s string) string { return strings.ToValidUTF8(s, "\uFFFD") }

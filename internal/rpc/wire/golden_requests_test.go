@@ -9,6 +9,14 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file and golden_responses_test.go list the golden messages, whose encodings are stored in testdata so
+// that the protocol cannot change unnoticed. golden_test.go checks them. There are two forms:
+//
+//	message(name, encoded, decode, want)  the stored bytes must equal encoded, and decode must return want
+//	fieldsOnly(name, encoded)             the stored bytes must equal encoded
+//
+// The values are arbitrary, but neither they nor the names may change.
+
 // goldens returns all messages in testdata.
 func goldens() []golden {
 	return slices.Concat(

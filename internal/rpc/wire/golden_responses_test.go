@@ -12,6 +12,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file lists the responses whose encodings are stored in testdata, so that the protocol cannot change
+// unnoticed. message takes a name, a message, its decoder and the expected result. fieldsOnly is for messages
+// without a decoder. See golden_test.go. The values are arbitrary, but neither they nor the names may change.
+
 var (
 	goldenRecord = lease.Record{
 		Key:              "orgs/é",
@@ -222,6 +226,7 @@ func goldenStatuses() []golden {
 }
 
 func goldenFailures() []golden {
+	// failure is for an error with fields, which must all survive.
 	failure := func(name string, err error) golden {
 		return message(
 			name,
@@ -230,6 +235,7 @@ func goldenFailures() []golden {
 			err,
 		)
 	}
+	// plain is for a sentinel error, of which only the code and the leader are compared.
 	plain := func(name string, err error) golden {
 		return message(name, wire.StatusOf(err, leader).Proto(), func(s *spb.Status) (failed, error) {
 			err := status.ErrorProto(s)

@@ -154,6 +154,7 @@ func TestGoldenMessagesCoverAllFields(t *testing.T) {
 	}
 }
 
+// wantFields checks that set has the names of m, its fields and its nested messages.
 func wantFields(t *testing.T, m protoreflect.MessageDescriptor, set map[protoreflect.FullName]bool) {
 	for i := range m.Fields().Len() {
 		if name := m.Fields().Get(i).FullName(); !m.IsMapEntry() && !set[name] {

@@ -7,7 +7,7 @@ import (
 
 // MemberChangeToProto converts c.
 func MemberChangeToProto(c lease.MemberChange) *leasepb.ChangeMemberRequest {
-	return &leasepb.ChangeMemberRequest{Action: printable(string(c.Action)), Id: printable(c.ID)}
+	return &leasepb.ChangeMemberRequest{Action: validUTF8(string(c.Action)), Id: validUTF8(c.ID)}
 }
 
 // MemberChangeFromProto converts p, or returns an [*lease.InvalidError].

@@ -12,8 +12,8 @@ import (
 func ListPageToProto(page lease.ListPage) *leasepb.ListResponse {
 	p := &leasepb.ListResponse{NowMs: float64(page.Now.Millis()), NextPageToken: page.NextPageToken}
 	p.Leases = make([]*leasepb.Lease, 0, len(page.Results))
-	for _, a := range page.Results {
-		p.Leases = append(p.Leases, leaseToProto(a.Record, millisUp(a.Remaining)))
+	for _, result := range page.Results {
+		p.Leases = append(p.Leases, leaseToProto(result.Record, millisUp(result.Remaining)))
 	}
 	return p
 }
@@ -80,6 +80,8 @@ func HistoryPageFromProto(p *leasepb.HistoryResponse) (lease.HistoryPage, error)
 	return page, nil
 }
 
+// opFromProto returns the operation of that name, or 0. The operations that appear in a history are numbered
+// from OpAcquire to OpRestore.
 func opFromProto(name string) lease.Op {
 	for op := lease.OpAcquire; op <= lease.OpRestore; op++ {
 		if op.String() == name {

@@ -67,7 +67,8 @@ func HistoryToProto(r lease.HistoryRequest) (*leasepb.HistoryRequest, error) {
 	}, nil
 }
 
-// HistoryFromProto is the inverse of [HistoryToProto], as [ListFromProto] is.
+// HistoryFromProto is the inverse of [HistoryToProto]. Like [ListFromProto], it applies the default page size,
+// and validates everything but the page token.
 func HistoryFromProto(p *leasepb.HistoryRequest) (lease.HistoryRequest, error) {
 	r := lease.HistoryRequest{
 		Key:         p.GetKey(),

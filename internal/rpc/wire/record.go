@@ -10,6 +10,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file converts records, times and durations. A record is what the cluster stores about a key. Three
+// protobuf messages have the fields of a record: Record has only those, Lease adds the remaining time, and
+// Result adds the details of a response.
+
 // RecordToProto converts r. The result shares the attributes of r, and the end of the lease is
 // rounded down to milliseconds.
 func RecordToProto(r lease.Record) *leasepb.Record {
@@ -89,6 +93,7 @@ func RecordFromProto(p recordMessage) (lease.Record, error) {
 // maxMillis is the largest number of milliseconds that fits in nanoseconds.
 const maxMillis = math.MaxInt64 / int64(time.Millisecond)
 
+// instantFromProto converts a time on the cluster clock. field names it in the error.
 func instantFromProto(field string, ms float64) (lease.Instant, error) {
 	if math.IsNaN(ms) || math.Abs(ms) > float64(maxMillis) {
 		return 0, fmt.Errorf("%s %v is outside the range of the cluster clock", field, ms)
@@ -113,8 +118,9 @@ func millisUp(d time.Duration) int64 {
 	return ms
 }
 
-// clampMillis narrows a TTL or a wait. A valid one always fits, and an invalid one stays invalid.
-// It is not for hold-offs, which can exceed the 24 days of an int32.
+// clampMillis converts a TTL or a wait to the int32 of the protocol. It clamps instead of wrapping around, so
+// that a value that is too large stays invalid. Do not use it for a duration that may validly exceed 24 days,
+// such as the pause after a restore.
 func clampMillis(ms int64) int32 { return int32(min(max(ms, math.MinInt32), math.MaxInt32)) }
 
 // wallToProto formats a wall-clock time, or returns "" if it is unknown.

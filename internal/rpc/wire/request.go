@@ -55,8 +55,9 @@ func AcquireFromProto(p *leasepb.AcquireRequest) (lease.Mutation, error) {
 	return m, m.Validate()
 }
 
-// PollToProto converts p, as [AcquireToProto] does. Its waiting times are rounded down to
-// milliseconds.
+// PollToProto converts an acquire that may wait for its key, or returns an [*lease.InvalidError]. A client
+// waits with a series of such requests, called polls. Wait is how long this poll may wait, and Waited is how
+// long the earlier ones have. Both are rounded down to milliseconds.
 func PollToProto(p lease.Poll) (*leasepb.AcquireRequest, error) {
 	m := p.Mutation
 	req, err := AcquireToProto(lease.AcquireRequest{
@@ -142,7 +143,8 @@ func RenewFromProto(p *leasepb.RenewRequest) (lease.Mutation, error) {
 	return m, m.Validate()
 }
 
-// ReleaseToProto converts r.
+// ReleaseToProto converts r. To optionally names the waiting owner who gets the key next, and Keep delays the
+// release.
 func ReleaseToProto(r lease.ReleaseRequest) *leasepb.ReleaseRequest {
 	return &leasepb.ReleaseRequest{
 		Key:    r.Key,

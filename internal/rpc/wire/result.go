@@ -29,18 +29,18 @@ func LeaderFromProto(p *leasepb.Leader) Leader {
 
 // MutationResultToProto converts the result of a mutation. It rounds the remaining time down,
 // because a holder relies on it.
-func MutationResultToProto(a lease.Result) *leasepb.Result {
-	return resultToProto(a, millisDown(a.Remaining))
+func MutationResultToProto(result lease.Result) *leasepb.Result {
+	return resultToProto(result, millisDown(result.Remaining))
 }
 
 // ReadResultToProto converts the result of a read. It rounds the remaining time up, so that 0 means
 // free.
-func ReadResultToProto(a lease.Result) *leasepb.Result {
-	return resultToProto(a, millisUp(a.Remaining))
+func ReadResultToProto(result lease.Result) *leasepb.Result {
+	return resultToProto(result, millisUp(result.Remaining))
 }
 
-func resultToProto(a lease.Result, remainingMs int64) *leasepb.Result {
-	r := a.Record
+func resultToProto(result lease.Result, remainingMs int64) *leasepb.Result {
+	r := result.Record
 	return &leasepb.Result{
 		Key:              r.Key,
 		Owner:            r.Owner,
@@ -51,8 +51,8 @@ func resultToProto(a lease.Result, remainingMs int64) *leasepb.Result {
 		Attributes:       r.Attributes,
 		Evicted:          r.Evicted,
 		Session:          uint64(r.Session),
-		NowMs:            float64(a.Now.Millis()),
-		Changed:          a.Changed,
+		NowMs:            float64(result.Now.Millis()),
+		Changed:          result.Changed,
 	}
 }
 
@@ -66,6 +66,8 @@ type resultMessage interface {
 	GetChanged() bool
 }
 
+// resultFromProto combines a lease with the other fields of its result. A Result has both in one message, so it
+// is passed twice. A BatchResult has the lease in a nested message.
 func resultFromProto(l leaseMessage, p resultMessage) (lease.Result, error) {
 	record, remaining, leaseErr := leaseFromProto(l)
 	now, nowErr := instantFromProto("now_ms", p.GetNowMs())

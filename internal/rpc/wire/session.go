@@ -45,7 +45,8 @@ func RenewSessionFromProto(p *leasepb.RenewSessionRequest) (lease.RenewSessionRe
 	return r, r.Validate()
 }
 
-// SessionResultToProto converts r. It rounds like [MutationResultToProto].
+// SessionResultToProto converts the result of opening or renewing a session. It rounds the remaining time down,
+// because a holder relies on it.
 func SessionResultToProto(r lease.SessionResult) *leasepb.SessionResponse {
 	s := sessionToProto(r.Session)
 	return &leasepb.SessionResponse{
@@ -91,7 +92,7 @@ func SessionResultFromProto(p *leasepb.SessionResponse) (lease.SessionResult, er
 	}, nil
 }
 
-// SessionsToProto converts r, as [ListToProto] does.
+// SessionsToProto converts a request to list sessions, or returns an [*lease.InvalidError] for its page size.
 func SessionsToProto(r lease.SessionsRequest) (*leasepb.SessionsRequest, error) {
 	if _, err := lease.PageSize(r.PageSize); err != nil {
 		return nil, err
@@ -103,7 +104,7 @@ func SessionsToProto(r lease.SessionsRequest) (*leasepb.SessionsRequest, error) 
 	}, nil
 }
 
-// SessionsFromProto is the inverse of [SessionsToProto], as [ListFromProto] is.
+// SessionsFromProto is the inverse of [SessionsToProto], with the default for a page size of 0.
 func SessionsFromProto(p *leasepb.SessionsRequest) (lease.SessionsRequest, error) {
 	size, err := lease.PageSize(int(p.GetPageSize()))
 	return lease.SessionsRequest{
@@ -153,7 +154,7 @@ func sessionToProto(s lease.Session) *leasepb.Session {
 
 func sessionFromProto(p *leasepb.Session) (lease.Session, error) {
 	ttl, err := lease.TTLFromMillis(int64(p.GetTtlMs()))
-	if err != nil || p.GetSession() == 0 {
+	if err != nil || p.GetSession() == 0 { // no session has the ID 0
 		return lease.Session{}, fmt.Errorf("session %d with ttl_ms %d is out of range", p.GetSession(), p.GetTtlMs())
 	}
 	until, err := instantFromProto("until_ms", p.GetUntilMs())

@@ -14,6 +14,14 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file converts errors to gRPC statuses on the server ([StatusOf]), and back on the client ([FromCall]). A
+// status can have these details:
+//
+//	ErrorInfo  the lease error code and the error's fields; it shows that a leasenode server has responded
+//	RetryInfo  how long to wait before a retry
+//	Rejection  the current lease, if the key is held or the caller has lost it
+//	Leader     the node to call next time
+
 // Domain is the domain of the ErrorInfo in every failure of a leasenode server.
 const Domain = "leasenode"
 
@@ -58,6 +66,7 @@ func StatusOf(err error, leader Leader) *status.Status {
 	return detailed
 }
 
+// grpcCode returns the gRPC code for err, whose lease error code is reason, or "" if it has none.
 func grpcCode(err error, reason lease.Code) codes.Code {
 	switch reason {
 	case lease.CodeHeld, lease.CodeNotWaiting, lease.CodeMemberRejected, lease.CodeKeyInUse, lease.CodeRestoring,
@@ -148,6 +157,7 @@ func LeaderOf(err error) Leader {
 	return LeaderFromProto(p)
 }
 
+// infoOf returns the ErrorInfo of st if it is from a leasenode server, and otherwise nil.
 func infoOf(st *status.Status) *errdetails.ErrorInfo {
 	info, ok := detailOf[*errdetails.ErrorInfo](st)
 	if !ok || info.GetDomain() != Domain {

@@ -103,6 +103,7 @@ func TestStatusCodes(t *testing.T) {
 	}
 }
 
+// If a failure is not from a leasenode server, or is malformed, a mutation may have been applied.
 func TestStatusWithoutReasonIsConservative(t *testing.T) {
 	foreign, err := status.New(codes.Aborted, "not ours").WithDetails(&leasepb.Leader{Id: "n1"})
 	require.NoError(t, err)

@@ -7,6 +7,15 @@ import (
 	"strings"
 )
 
+// This file turns gRPC's connection errors into messages that help a user. gRPC reports their causes only as
+// text, so the functions here match strings. For example, [FromCall] turns this error of a read:
+//
+//	connection error: desc = "transport: Error while dialing: dial tcp 10.0.0.1:7201: connect: connection refused"
+//
+// into this:
+//
+//	unavailable, retry (connection refused)
+
 // transportError is the error of a call that received no response from a leasenode server.
 type transportError struct {
 	text   string
@@ -32,7 +41,8 @@ func IsNoCluster(err error) bool {
 		strings.Contains(text, http1Sign)
 }
 
-// transportText formats a transportError: its meaning, then the cause in parentheses.
+// transportText returns the text of a transportError. meaning is [lease.ErrUnavailable] or
+// [lease.ErrOutcomeUnknown], and message is the text of gRPC's error.
 func transportText(meaning error, effect Effect, message string) string {
 	text := meaning.Error()
 	if effect == Reads {
@@ -76,8 +86,8 @@ func withHint(why string) string {
 	return why
 }
 
-// HTTPStatusPrefix precedes the status in gRPC's error about a plain HTTP response. The code does not
-// reveal it: 429 and 502 have the same one.
+// HTTPStatusPrefix precedes the HTTP status in gRPC's error about a plain HTTP response. The text is the only
+// source of that status, because gRPC maps several, such as 429 and 502, to the same code.
 const HTTPStatusPrefix = "unexpected HTTP status code received from server: "
 
 // quotedPrefix precedes a transport error, quoted as a Go string. Any text after that string is

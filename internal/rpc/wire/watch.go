@@ -7,6 +7,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file converts the messages of a watch, which streams the changes of some keys as events. A position
+// marks a place in that stream. A request either resumes after a position (After), or begins with a listing of
+// the current records (Sync), or does neither and starts at the present.
+
 // WatchToProto converts r, which the caller has validated.
 func WatchToProto(r lease.WatchRequest) *leasepb.WatchRequest {
 	return &leasepb.WatchRequest{
@@ -52,7 +56,7 @@ func positionToProto(p lease.Position) string {
 	if p == (lease.Position{}) {
 		return ""
 	}
-	return printable(p.String())
+	return validUTF8(p.String())
 }
 
 // positionFromProto is the inverse of [positionToProto].
@@ -63,8 +67,8 @@ func positionFromProto(text string) (lease.Position, error) {
 	return lease.ParsePosition(text)
 }
 
-// UpdateToProto converts u, except for Reset, which gRPC does not use: a reset is the
-// beginning of a watch with a listing.
+// UpdateToProto converts u, except for Reset, which tells the receiver that a new listing begins. A gRPC client
+// needs no such flag, because it gets a listing only when it starts a watch with Sync.
 func UpdateToProto(u lease.WatchUpdate) *leasepb.WatchResponse {
 	p := &leasepb.WatchResponse{Synced: u.Synced, Position: positionToProto(u.Position), NowMs: float64(u.Now.Millis())}
 	if len(u.Events) > 0 {

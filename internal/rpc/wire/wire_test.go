@@ -140,6 +140,8 @@ func TestRemainingIsRoundedDownForAHolderAndUpForAReader(t *testing.T) {
 	}
 }
 
+// A TTL must be a whole number of milliseconds from 100 ms to 24 h. The values just above 1<<32 would look
+// valid if they were truncated to 32 bits.
 func TestOverflowIsRejected(t *testing.T) {
 	for _, ttl := range []int32{math.MinInt32, -1, 0, 99, 86400001, math.MaxInt32} {
 		_, err := wire.AcquireFromProto(&leasepb.AcquireRequest{Key: "k", Owner: "o", TtlMs: ttl})
