@@ -10,22 +10,23 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Control holds the current policy, which can be replaced. It is safe for concurrent use.
+// Control holds the current policy, which a reload can replace. It also tracks the long-running calls, which
+// register with While, and cancels those that lose their permission. It is safe for concurrent use.
 type Control struct {
 	mu     sync.Mutex
 	policy *Policy
-	uses   map[*use]struct{}
+	calls  map[*longCall]struct{}
 }
 
-// use is a long-running call, such as a watch, that needs a permission throughout.
-type use struct {
+// longCall is a long-running call, such as a watch, that needs a permission throughout.
+type longCall struct {
 	client Credentials
 	need   Requirement
 	cancel context.CancelCauseFunc
 }
 
 // NewControl returns a Control with the initial policy p.
-func NewControl(p *Policy) *Control { return &Control{policy: p, uses: map[*use]struct{}{}} }
+func NewControl(p *Policy) *Control { return &Control{policy: p, calls: map[*longCall]struct{}{}} }
 
 // Policy returns the current policy.
 func (c *Control) Policy() *Policy {
@@ -42,31 +43,32 @@ func (c *Control) Replace(p *Policy) {
 	c.recheck(func(Credentials) bool { return true })
 }
 
-// ErrStaleToken ends a use whose JWT was valid when it began. It is [lease.ErrUnavailable], because
-// the client should have a newer token by now.
+// ErrStaleToken ends a call whose JWT was valid when the call began. The client should have a newer token by
+// now. So the error is [lease.ErrUnavailable], which makes it retry, instead of "unauthenticated".
 var ErrStaleToken = fmt.Errorf("the token has expired or is no longer trusted; send the current one: %w",
 	lease.ErrUnavailable)
 
-// EndStale ends the uses whose JWT has expired or whose key was withdrawn. Call it periodically.
+// EndStale ends the calls whose JWT has expired, or whose signing key the issuer has withdrawn. Call it
+// periodically.
 func (c *Control) EndStale() { c.recheck(Credentials.isJWT) }
 
-// recheck cancels the uses with selected credentials that the current policy denies. It may verify
-// many signatures, so it does that without the mutex, which every call needs.
+// recheck checks the calls whose credentials are selected against the current policy, and cancels those that it
+// denies. That may verify many signatures, so it runs without the mutex, which every request needs.
 func (c *Control) recheck(selected func(Credentials) bool) {
 	c.mu.Lock()
 	p := c.policy
-	uses := slices.Collect(maps.Keys(c.uses))
+	calls := slices.Collect(maps.Keys(c.calls))
 	c.mu.Unlock()
 
-	for _, u := range uses {
-		if !selected(u.client) {
+	for _, call := range calls {
+		if !selected(call.client) {
 			continue
 		}
-		if err := p.Check(u.client, u.need); err != nil {
-			if u.client.isJWT() && lease.CodeOf(err) != lease.CodeForbidden {
+		if err := p.Check(call.client, call.need); err != nil {
+			if call.client.isJWT() && lease.CodeOf(err) != lease.CodeForbidden {
 				err = ErrStaleToken
 			}
-			u.cancel(err)
+			call.cancel(err)
 		}
 	}
 }
@@ -79,16 +81,16 @@ func (c *Control) While(
 	n Requirement,
 ) (_ context.Context, release func(), err error) {
 	ctx, cancel := context.WithCancelCause(ctx)
-	u := &use{client, n, cancel}
+	call := &longCall{client, n, cancel}
 	c.mu.Lock()
-	c.uses[u] = struct{}{} // before the check, so that no new policy is missed
+	c.calls[call] = struct{}{} // before the check, so that no new policy is missed
 	c.mu.Unlock()
 
 	release = func() {
 		cancel(nil)
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		delete(c.uses, u)
+		delete(c.calls, call)
 	}
 	if err := c.Policy().Check(client, n); err != nil {
 		release()

@@ -9,6 +9,12 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file finds the identity of a client, and parses the "issuers" section of a policy.
+//
+// A token is either static, with its hash listed in the policy, or a JWT from an issuer that the policy trusts,
+// such as a Kubernetes cluster. This package only describes the issuers. The node fetches their keys, and
+// supplies a [Verifier] that checks the signatures.
+
 // maxIssuers limits the issuers of a policy. A node polls each of them.
 const maxIssuers = 32
 
@@ -48,13 +54,15 @@ func (p *Policy) WithVerifier(v Verifier) *Policy {
 	return &verifying
 }
 
-// Resolve returns c with its current identity, so that the checks of one batch hash a token once.
-// The result does not expire: do not keep it.
+// Resolve returns a copy of c that remembers its identity. A batch needs a check for each of its requests, and
+// with the copy, those do not verify the token again. Use it for one call only, because it stays valid after
+// the token has expired.
 func (p *Policy) Resolve(c Credentials) Credentials {
 	c.resolved = p.Identity(c)
 	return c
 }
 
+// authenticate returns the identity of c, from its certificate, its static token or its JWT, in that order.
 func (p *Policy) authenticate(c Credentials) (identity string, err error) {
 	switch {
 	case c.resolved != "":
@@ -73,8 +81,10 @@ func (p *Policy) authenticate(c Credentials) (identity string, err error) {
 	return p.verifier.Verify(c.Token, digest)
 }
 
+// isJWT reports whether the token has the form header.payload.signature.
 func (c Credentials) isJWT() bool { return strings.Count(c.Token, ".") == 2 }
 
+// issuerEntry is an issuer in the policy file. [decodeStrict] sets Line, for error messages.
 type issuerEntry struct {
 	Line           line
 	Issuer         string `yaml:"issuer"`
@@ -85,6 +95,7 @@ type issuerEntry struct {
 	IdentityPrefix string `yaml:"identity_prefix"`
 }
 
+// parseIssuers validates and converts entries. It also rejects rules that would be too broad with an issuer.
 func parseIssuers(entries []issuerEntry, rules []rule) ([]Issuer, error) {
 	var issuers []Issuer
 	for i, e := range entries {
@@ -104,6 +115,7 @@ func parseIssuers(entries []issuerEntry, rules []rule) ([]Issuer, error) {
 	return issuers, nil
 }
 
+// validate checks e on its own, and against the entries before it.
 func (e issuerEntry) validate(previous []issuerEntry) error {
 	switch {
 	case len(previous) == maxIssuers:

@@ -5,7 +5,8 @@ import (
 	"strings"
 )
 
-// KeySet is the set of keys that match any of some patterns.
+// KeySet is a set of keys, given as patterns such as "leader" or "jobs/*". The leader uses it to find the keys
+// of a session that the client may no longer hold.
 type KeySet struct{ patterns []pattern }
 
 // Holdable returns the keys that identity may hold as owner.
@@ -36,8 +37,11 @@ func (s KeySet) Outside(limit int, seek func(from string) (key string, ok bool, 
 	from := ""
 	for len(keys) < limit {
 		key, ok, err := seek(from)
-		if err != nil || !ok {
+		if err != nil {
 			return keys, err
+		}
+		if !ok { // the end of the collection
+			return keys, nil
 		}
 		if i := s.match(key); i >= 0 {
 			from = s.patterns[i].end()

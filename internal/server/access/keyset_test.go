@@ -10,6 +10,8 @@ import (
 	"github.com/leasenode/leasenode/internal/server/access"
 )
 
+// As the owner "o", worker may hold only a/b/*, a/* and c. Each round adds the forbidden keys in denied to six
+// permitted ones, and Outside must find the first two of them.
 func TestKeySetSkipsPermittedPrefixes(t *testing.T) {
 	policy, err := access.Parse([]byte(`
 rules:
@@ -32,6 +34,6 @@ rules:
 		require.NoError(t, err)
 		want := strings.Fields(denied)
 		require.ElementsMatch(t, want[:min(2, len(want))], got, "keys %q", keys)
-		require.LessOrEqual(t, seeks, 4+len(got))
+		require.LessOrEqual(t, seeks, 4+len(got)) // one for each of the three patterns, the end, and each result
 	}
 }

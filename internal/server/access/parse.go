@@ -14,7 +14,8 @@ import (
 // MaxPolicyBytes limits the text of a policy.
 const MaxPolicyBytes = 1 << 20
 
-// document is the schema of the file, as [decodeStrict] reads it.
+// document is the schema of the policy file. [decodeStrict] fills it, and sets the Line of each entry for error
+// messages.
 type document struct {
 	Rules   []ruleEntry   `yaml:"rules"`
 	Tokens  []tokenEntry  `yaml:"tokens"`
@@ -87,7 +88,8 @@ func parseTokens(entries []tokenEntry) (map[[sha256.Size]byte]string, error) {
 		}
 
 		hash := [sha256.Size]byte(decoded)
-		// These are what printf and echo produce from an unset variable.
+		// A script that runs `echo $TOKEN | sha256sum`, or the same with printf, yields one of these if TOKEN
+		// is unset.
 		if hash == sha256.Sum256(nil) || hash == sha256.Sum256([]byte("\n")) {
 			return nil, e.Line.errorf("the sha256 is that of an empty token")
 		}
@@ -116,6 +118,7 @@ func parseRules(entries []ruleEntry) ([]rule, error) {
 	return rules, nil
 }
 
+// validate rejects a rule that is incomplete, or that appears to restrict something that it does not.
 func (r rule) validate() error {
 	needsKeys := slices.ContainsFunc(r.permissions, Permission.needsKeys)
 	switch {
@@ -131,7 +134,8 @@ func (r rule) validate() error {
 		if err := permission.Validate(); err != nil {
 			return err
 		}
-		if !permission.needsKeys() && len(r.keys) > 0 && !slices.Contains(r.keys, "*") {
+		limitsKeys := len(r.keys) > 0 && !slices.Contains(r.keys, "*")
+		if !permission.needsKeys() && limitsKeys {
 			return fmt.Errorf(`the permission %q applies to the whole cluster, and keys cannot limit it: `+
 				`grant it in a separate rule without keys`,
 				permission)

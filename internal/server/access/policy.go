@@ -71,7 +71,7 @@ type Credentials struct {
 	// Certificate is the identity in the certificate; empty without one.
 	Certificate string
 	Token       string
-	resolved    string // see [Policy.Resolve]
+	resolved    string // the identity, if [Policy.Resolve] has cached it
 }
 
 // Requirement is the permission that a call needs. The zero value requires only authentication.
@@ -112,8 +112,8 @@ func (p *Policy) Identity(c Credentials) string {
 	return identity
 }
 
-// Admit returns the identity of c if any rule names it. Its errors are those of [Policy.Check].
-// Authentication alone admits nobody: an issuer vouches for all of its subjects.
+// Admit returns the identity of c if any rule names it. Its errors are those of [Policy.Check]. A valid token
+// is not enough, because an issuer of JWTs, such as Kubernetes, also gives tokens to many unrelated workloads.
 func (p *Policy) Admit(c Credentials) (string, error) {
 	identity, err := p.authenticate(c)
 	if err == nil && !slices.ContainsFunc(p.rules, func(r rule) bool { return r.names(identity) }) {
@@ -126,8 +126,11 @@ func (p *Policy) Admit(c Credentials) (string, error) {
 // [lease.ErrUnauthenticated] if it does not know c. A JWT can fail with any error of the [Verifier].
 func (p *Policy) Check(c Credentials, n Requirement) error {
 	identity, err := p.authenticate(c)
-	if err != nil || n == (Requirement{}) {
+	if err != nil {
 		return err
+	}
+	if n == (Requirement{}) { // authentication is all that the call needs
+		return nil
 	}
 	_, err = p.Explain(identity, n)
 	return err
@@ -159,7 +162,7 @@ func (p *Policy) Explain(identity string, n Requirement) (Match, error) {
 		if r.ownerAllowed(identity, n.Owner) {
 			return Match{Line: int(r.line), Owner: r.owner}, nil
 		}
-		forbidden.Owner = n.Owner
+		forbidden.Owner = n.Owner // only the owner was wrong, so the error names it
 	}
 	return Match{}, forbidden
 }
@@ -195,6 +198,8 @@ func (r rule) grants(identity string, n Requirement) bool {
 	})
 }
 
+// ownerAllowed reports whether the rule lets identity hold leases under the name owner. For example,
+// "{identity}/*" lets worker-1 use "worker-1/a". It reports true if the rule or the call names no owner.
 func (r rule) ownerAllowed(identity, owner string) bool {
 	if r.owner == "" || owner == "" {
 		return true

@@ -11,6 +11,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// text is the policy that most tests use.
 const text = `
 rules:
   - identities: ["spiffe://example.org/orders/*"]
@@ -86,12 +87,13 @@ func TestCheck(t *testing.T) {
 		{"any*", access.Requirement{Permission: access.Hold, Key: "own", Owner: "anybody"}, false},
 	} {
 		err := p.Check(access.Credentials{Certificate: c.identity}, c.need)
-		if (err == nil) != c.allowed || err != nil && lease.CodeOf(err) != lease.CodeForbidden {
+		if (err == nil) != c.allowed || (err != nil && lease.CodeOf(err) != lease.CodeForbidden) {
 			t.Errorf("Check(%s, %+v) = %v, want allowed = %v (a denial is FORBIDDEN)",
 				c.identity, c.need, err, c.allowed)
 		}
 	}
 
+	// "foo" is the token of worker-2. A certificate takes precedence over it.
 	for client, want := range map[access.Credentials]lease.Code{
 		{Token: "foo"}:                          "",
 		{Token: "bar"}:                          lease.CodeUnauthenticated,
@@ -149,7 +151,7 @@ func FuzzToken(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, token string) {
 		identity := p.Identity(access.Credentials{Token: token})
-		if (identity == "worker-2") != (token == "foo") || identity != "" && identity != "worker-2" {
+		if (identity == "worker-2") != (token == "foo") || (identity != "" && identity != "worker-2") {
 			t.Errorf("token %q authenticated as %q", token, identity)
 		}
 	})

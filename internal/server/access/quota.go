@@ -10,6 +10,16 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file parses and looks up the "quotas" section of a policy. Other packages enforce the limits. A quota
+// applies either to each of some identities, or to all keys with a prefix:
+//
+//	quotas:
+//	  - {identities: ["*"], requests_per_second: 100, watches: 10}
+//	  - {identities: [dashboard], watches: 500}
+//	  - {prefix: orders/, keys: 10000}
+//
+// Here, dashboard gets 500 watches from its own entry, and 100 requests per second from the general one.
+
 // IdentityQuota has the limits of one identity. A limit of 0 is no limit.
 type IdentityQuota struct {
 	// RequestsPerSecond and Burst are the refill rate and the size of a token bucket.
@@ -21,6 +31,7 @@ type IdentityQuota struct {
 // that has that limit.
 func (p *Policy) IdentityQuota(identity string) IdentityQuota {
 	var q IdentityQuota
+	// The most specific entry comes first, and cmp.Or keeps the first value that is not 0.
 	for _, e := range p.quotas.identities {
 		if e.pattern.matches(identity) {
 			q.RequestsPerSecond = cmp.Or(q.RequestsPerSecond, e.RequestsPerSecond)
@@ -69,7 +80,7 @@ func (p pattern) specificity() int {
 	if prefix, ok := strings.CutSuffix(string(p), "*"); ok {
 		return len(prefix)
 	}
-	return len(p) + 1
+	return len(p) + 1 // so that "a" ranks above "a*"
 }
 
 // quotaEntry is a quota in the policy file. A limit that is omitted is nil.
@@ -99,6 +110,7 @@ func parseQuotas(entries []quotaEntry) (quotas, error) {
 	return q, nil
 }
 
+// add validates e, and adds it as a quota of identities or of a prefix.
 func (q *quotas) add(e quotaEntry) error {
 	identityLimits := []*int{e.RequestsPerSecond, e.Burst, e.Waiters, e.Watches, e.Sessions}
 	prefixLimits := []*int{e.Keys, e.AttributeBytes}

@@ -36,7 +36,7 @@ func decodeStrict(text []byte, target any) error {
 		return err
 	}
 
-	err = decoder.Decode(&next)
+	err = decoder.Decode(&next) // must find the end of the text
 	if err == nil {
 		return line(next.Line).errorf(`the policy must be one YAML document: remove "---"`)
 	}
@@ -66,7 +66,7 @@ func decodeNode(n *yaml.Node, v reflect.Value, name string) error {
 		v.SetString(n.Value)
 		return nil
 	default:
-		// The library would round 0.5 down to 0.
+		// A number. The YAML library would decode 0.5 into an integer as 0, so reject that first.
 		fraction := n.ShortTag() == "!!float" && !v.CanFloat()
 		if fraction || n.Decode(v.Addr().Interface()) != nil {
 			return line(n.Line).errorf("%s is not a valid %s", name, v.Type())
@@ -78,12 +78,13 @@ func decodeNode(n *yaml.Node, v reflect.Value, name string) error {
 // checkExplicit returns an error unless n has a value that is written out where n is.
 func checkExplicit(n *yaml.Node, name string) error {
 	at := line(n.Line)
+	isBlank := len(n.Content) == 0 && strings.TrimSpace(n.Value) == "" // such as [], {} or ""
 	switch {
 	case n.Kind == yaml.AliasNode || n.Anchor != "" || n.ShortTag() == "!!merge":
 		return at.errorf("anchors, aliases and merge keys are not supported: write the value out")
 	case n.Style&yaml.TaggedStyle != 0:
 		return at.errorf("the YAML tag %q is not supported", n.Tag)
-	case n.ShortTag() == "!!null" || len(n.Content) == 0 && strings.TrimSpace(n.Value) == "":
+	case n.ShortTag() == "!!null" || isBlank:
 		return at.errorf("%s is empty", name)
 	}
 	return nil
@@ -118,8 +119,8 @@ func decodeMapping(n *yaml.Node, v reflect.Value, name string) error {
 	if n.Kind != yaml.MappingNode {
 		return line(n.Line).errorf("%s must be a mapping with the fields %v", name, names)
 	}
-	seen := map[string]int{} // the line of each field so far
-	for pair := range slices.Chunk(n.Content, 2) {
+	seen := map[string]int{}                       // the line of each field so far
+	for pair := range slices.Chunk(n.Content, 2) { // keys and values alternate
 		key := pair[0]
 		value := pair[1]
 		if err := checkExplicit(key, "a field name"); err != nil {

@@ -20,10 +20,11 @@ const (
 	chunkBytes = 16 << 10
 )
 
-// body is a buffered request body. It carries the decoder's error past the gateway, which would
-// preserve only the text.
+// body is a request body that has been read into memory.
 type body struct {
 	*bytes.Reader
+	// rejection is the error of decoding the body, if any. The gateway keeps only the text of such an error. So
+	// [jsonCodec.NewDecoder] stores it here, where [failureOf] finds it.
 	rejection error
 }
 
@@ -35,22 +36,27 @@ type tooLargeError struct{ error }
 
 func (e tooLargeError) Unwrap() error { return e.error }
 
-// bodies buffers each request body before calling next. Otherwise the server would wait
-// indefinitely to drain an unread body, and would not notice a disconnect.
-type bodies struct {
+// bodyBufferer is the outermost handler. It authenticates a request that has a body, reads the whole body
+// within limits of size and time, and then calls next.
+//
+// If a handler left a body unread, net/http would wait indefinitely to drain it, and would not notice that the
+// client has disconnected.
+type bodyBufferer struct {
 	next http.Handler
-	// guard applies the origin and host rules of next to another handler.
+	// guard wraps a handler in the origin and host checks that next has. deny needs it, because a browser shows
+	// a rejection to a web page only if it has the CORS headers.
 	guard func(http.Handler) http.Handler
 	calls Calls
 }
 
 // ServeHTTP implements [http.Handler].
-func (b *bodies) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+func (b *bodyBufferer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	control := http.NewResponseController(w)
 	writer := deadlineWriter{w, control}
-	_ = control.SetReadDeadline(time.Now().Add(readTimeout)) // after a rejection, it limits draining
+	// After a rejection, this deadline stays in place, and limits how long the rest of the body is drained.
+	_ = control.SetReadDeadline(time.Now().Add(readTimeout))
 	var data []byte
-	if r.ContentLength != 0 {
+	if r.ContentLength != 0 { // includes -1, for an unknown length
 		reserve, release, err := b.calls.AdmitBody(r, w.Header())
 		if err != nil {
 			b.deny(writer, r, err)
@@ -72,7 +78,7 @@ func (b *bodies) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 // deny responds without waiting for the body. On HTTP/1 it then discards the body, because many
 // clients read no response until they have sent all of it.
-func (b *bodies) deny(w deadlineWriter, r *http.Request, err error) {
+func (b *bodyBufferer) deny(w deadlineWriter, r *http.Request, err error) {
 	if r.ProtoMajor == 1 {
 		w.Header().Set("Connection", "close")
 		defer func() {
@@ -84,7 +90,8 @@ func (b *bodies) deny(w deadlineWriter, r *http.Request, err error) {
 	b.guard(reject).ServeHTTP(w, r)
 }
 
-// readBody returns the body of r, and accounts for it with reserve.
+// readBody returns the body of r. It reports the memory of each chunk to reserve, which fails if the client
+// uses too much.
 func readBody(r *http.Request, reserve func(bytes int) error) (data []byte, err error) {
 	if r.ContentLength > wire.MaxRequestBytes {
 		return nil, tooLargeError{wire.ErrRequestTooLarge()}

@@ -22,7 +22,8 @@ import (
 
 const jsonType = "application/json"
 
-// jsonCodec encodes and decodes the API's JSON.
+// jsonCodec converts between protobuf messages and the API's JSON, for the gateway. It builds on protojson, and
+// adds stable output, limits on the input, and errors that name the invalid field.
 type jsonCodec struct{}
 
 var _ runtime.Marshaler = jsonCodec{}
@@ -52,7 +53,7 @@ func (jsonCodec) Marshal(v any) ([]byte, error) {
 	if isASCII(line.Bytes()) {
 		return line.Bytes(), nil
 	}
-	return []byte(quote.EscapeJSON(line.String())), nil // a terminal may show it
+	return []byte(quote.EscapeJSON(line.String())), nil // invisible characters could mislead a reader in a terminal
 }
 
 func isASCII(text []byte) bool {
@@ -78,6 +79,8 @@ func (c jsonCodec) NewDecoder(r io.Reader) runtime.Decoder {
 			return err
 		}
 		err = c.Unmarshal(data, v)
+		// The gateway keeps only the text of err. Store the error itself in the request's body, where
+		// [failureOf] finds it.
 		if b, ok := r.(*body); ok {
 			b.rejection = err
 		}
@@ -138,10 +141,11 @@ func unmarshalField(name string, value json.RawMessage, m proto.Message) error {
 	return nil
 }
 
-// position matches the prefix of a protojson error, whose space character is randomized.
-var position = regexp.MustCompile(`^proto:[ \x{a0}](syntax error )?\(line [0-9]+:[0-9]+\): `)
+// errorPrefix matches the start of a protojson error, such as "proto: (line 1:9): ". The library deliberately
+// varies its first space between an ordinary and a non-breaking one.
+var errorPrefix = regexp.MustCompile(`^proto:[ \x{a0}](syntax error )?\(line [0-9]+:[0-9]+\): `)
 
-func reasonOf(err error) string { return position.ReplaceAllString(err.Error(), "") }
+func reasonOf(err error) string { return errorPrefix.ReplaceAllString(err.Error(), "") }
 
 const (
 	// maxValues exceeds the number of JSON values in the largest valid batch. Without it, a small
@@ -151,7 +155,9 @@ const (
 	maxExact = 1<<53 - 1
 )
 
-// checkValues rejects too many values, and numbers that the client may have rounded.
+// checkValues rejects JSON with too many values, or with a number so large that a JavaScript client may have
+// rounded it. It scans the bytes without decoding them: outside strings, each comma and each opening bracket
+// counts as one value.
 func checkValues(data []byte) error {
 	values := 0
 	for at := 0; at < len(data); at++ {
@@ -181,7 +187,7 @@ func checkValues(data []byte) error {
 					Limit:   "at most 2^53 - 1, or a string of digits",
 				}
 			}
-			at = end - 1
+			at = end - 1 // the loop's at++ then moves past the number
 		}
 	}
 	return nil

@@ -10,6 +10,6 @@
 //   - It encodes errors as JSON with the reasons of leasepb (failure.go).
 //   - It allows browser calls only from the node's own origin and configured origins (origin.go).
 //
-// tools/gateway has the routes, and generates lease.pb.gw.go and lease.openapi.json. Start reading
-// at [New].
+// "The gateway" is the grpc-gateway code in lease.pb.gw.go, which maps each URL to a call. tools/gateway has
+// the routes, and generates that file and lease.openapi.json. Start reading at [New].
 package web

@@ -37,13 +37,16 @@ func statusOf(reason lease.Code) int {
 	}
 }
 
-// failureOf converts err to the error response for r.
+// failureOf converts err to the error response for r. An error without a lease code becomes UNAVAILABLE for a
+// GET, which changes nothing, and OUTCOME_UNKNOWN otherwise.
 func failureOf(r *http.Request, err error) *leasepb.ErrorResponse {
 	effect := wire.Mutates
 	if r.Method == http.MethodGet {
 		effect = wire.Reads
 	}
 	leader := wire.LeaderOf(err)
+	// If the body could not be decoded, err has only the text of that error. The decoder has left the original
+	// in the body.
 	if b, ok := r.Body.(*body); ok && b.rejection != nil {
 		err = b.rejection
 	}
@@ -86,5 +89,5 @@ func writeResponse(w http.ResponseWriter, code int, response *leasepb.ErrorRespo
 	w.Header().Set("Content-Type", jsonType)
 	w.Header().Set("Content-Length", strconv.Itoa(len(data)))
 	w.WriteHeader(code)
-	_, _ = w.Write(data) // the client is gone
+	_, _ = w.Write(data) // fails only if the client is gone
 }

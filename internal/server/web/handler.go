@@ -46,9 +46,9 @@ const writeTimeout = 30 * time.Second
 // Handler serves the HTTP API.
 type Handler struct {
 	calls    Calls
-	queries  queries
+	queries  queries // validates query parameters
 	gateway  http.Handler
-	requests *requests
+	requests *requests    // those in flight, for Close
 	all      http.Handler // the router with its middleware
 }
 
@@ -86,7 +86,9 @@ func New(c Config) (*Handler, error) {
 	}
 	hosts := slices.Concat(c.Hosts, origins.hosts)
 	guard := func(next http.Handler) http.Handler { return origins.guard(RestrictHosts(hosts, next)) }
-	h.all = &bodies{next: guard(h.requests.counted(mux)), guard: guard, calls: c.Calls}
+	// A request passes through these in order: the buffering of its body, the origin check, the host check, the
+	// tracking for Close, and the router.
+	h.all = &bodyBufferer{next: guard(h.requests.counted(mux)), guard: guard, calls: c.Calls}
 	return h, nil
 }
 
@@ -132,20 +134,24 @@ func (h *Handler) call(w http.ResponseWriter, r *http.Request) {
 		writeFailure(w, r, err)
 		return
 	}
-	r.Header.Del("Grpc-Timeout")           // a client times out by closing its connection
-	r.Header.Set("Content-Type", jsonType) // curl -d sends a form type
+	// The gateway would turn this header into a deadline. An HTTP client times out by closing its connection
+	// instead.
+	r.Header.Del("Grpc-Timeout")
+	// Treat every body as JSON, even though "curl -d" labels it as a form.
+	r.Header.Set("Content-Type", jsonType)
 	h.gateway.ServeHTTP(quietWriter{w}, r.WithContext(ctx))
 }
 
 // gatewayConn is the connection of the generated gateway.
 type gatewayConn struct{ grpc.ClientConnInterface }
 
-// Invoke implements [grpc.ClientConnInterface]. It drops the metadata that the gateway adds, or a
-// follower would forward the client's token to the leader.
+// Invoke implements [grpc.ClientConnInterface]. The gateway copies the Authorization header into the outgoing
+// gRPC metadata. Invoke drops that, or a follower that forwards the call would send the client's token to the
+// leader.
 func (c gatewayConn) Invoke(ctx context.Context, method string, request, response any, _ ...grpc.CallOption) error {
 	err := c.ClientConnInterface.Invoke(metadata.NewOutgoingContext(ctx, nil), method, request, response)
 	if r, ok := response.(interface{ GetLeader() *leasepb.Leader }); ok && r.GetLeader() != nil {
-		r.GetLeader().AppliedIndex = nil // HTTP has it in a header
+		r.GetLeader().AppliedIndex = nil // over HTTP, Calls reports this in a header instead of the body
 	}
 	return err
 }

@@ -22,6 +22,8 @@ type parameter struct {
 	Schema struct{ Type, Format string }
 }
 
+// newQueries reads the parameters of each GET route from the embedded OpenAPI document. Other routes take their
+// input from the body.
 func newQueries() (queries, error) {
 	var document struct {
 		Paths map[string]map[string]struct{ Parameters []parameter }
@@ -76,15 +78,16 @@ func (q queries) check(r *http.Request) error {
 			}
 		}
 
-		if limit := limitOf(parameters[i], values[0]); limit != "" {
+		if limit := violatedLimit(parameters[i], values[0]); limit != "" {
 			return &lease.InvalidError{Field: name, Problem: fmt.Sprintf("is %.80q", values[0]), Limit: limit}
 		}
 	}
 	return nil
 }
 
-// limitOf describes the valid values of p, or returns "" if value is valid.
-func limitOf(p parameter, value string) string {
+// violatedLimit returns "" if value is valid for p. Otherwise it describes the valid values, for the Limit of
+// an [lease.InvalidError].
+func violatedLimit(p parameter, value string) string {
 	switch cmp.Or(p.Schema.Format, p.Schema.Type) {
 	case "boolean":
 		if value != "true" && value != "false" {

@@ -49,6 +49,8 @@ func dial(t *testing.T, handler http.Handler) net.Conn {
 	return client
 }
 
+// A client has 10 s to send a body, and 30 s to read a response. Slow clients must not delay others, and the
+// deadlines of one request must not affect the next one on its connection.
 func TestSlowClientsTimeOut(t *testing.T) {
 	for _, begin := range []string{"POST /v1/renew", "POST /v1/renew?key=k", "GET /v1/watch", "GET /openapi.json"} {
 		t.Run("sends no body: "+begin, func(t *testing.T) {

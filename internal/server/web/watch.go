@@ -15,10 +15,17 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file serves a watch, which streams the changes of some keys, as server-sent events.
+//
+// With sync=true, a watch begins with a listing of the current records. Its messages carry positions, after
+// which a broken watch can resume. Each position is sent as the ID of an event. A browser's EventSource
+// reconnects automatically, with the same URL, and with the last ID in the header Last-Event-ID.
+
 // retryAfter is the reconnection delay of an EventSource.
 const retryAfter = time.Second
 
-// watch serves watches as server-sent events.
+// watch resumes the watch if the client has a position. It starts a fresh one if the client has none, or if the
+// position is unusable and a new listing can make up for that.
 func (h *Handler) watch(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("Cache-Control", "no-store")
 	ctx, end := h.calls.Begin(r, w.Header())
@@ -48,25 +55,28 @@ func (h *Handler) watch(w http.ResponseWriter, r *http.Request) {
 // over.
 type watchRequest struct {
 	resume, fresh *leasepb.WatchRequest
-	// automatic is set if the position comes from an EventSource, which resends it until it
-	// receives a new one.
-	automatic bool
+	// fromEventSource is set if the position comes from Last-Event-ID instead of the URL. An EventSource sends
+	// that position with every reconnection, until it receives a new one.
+	fromEventSource bool
 }
 
-// restartsAfter reports whether a failed resume falls back to a new listing: the position is
-// compacted, or belongs to a previous cluster at this address.
+// restartsAfter reports whether a watch whose resumption has failed with err starts over. That requires a
+// client that accepts a listing, and one of two causes: the node no longer has the events after the position
+// (compacted), or an EventSource still has a position of a cluster that ran at this address before.
 func (w watchRequest) restartsAfter(err error) bool {
 	code := lease.CodeOf(wire.FromCall(err, wire.Reads))
-	fromPreviousCluster := code == lease.CodeInvalid && w.automatic
+	fromPreviousCluster := code == lease.CodeInvalid && w.fromEventSource
 	return w.fresh.GetSync() && (code == lease.CodeCompacted || fromPreviousCluster)
 }
 
+// watchRequest parses the query and the headers of r.
 func (h *Handler) watchRequest(r *http.Request) (watchRequest, error) {
 	if err := h.queries.check(r); err != nil {
 		return watchRequest{}, err
 	}
 	q := &leasepb.WatchRequest{}
-	if err := runtime.PopulateQueryParameters(q, r.URL.Query(), utilities.NewDoubleArray(nil)); err != nil {
+	skipNoFields := utilities.NewDoubleArray(nil)
+	if err := runtime.PopulateQueryParameters(q, r.URL.Query(), skipNoFields); err != nil {
 		return watchRequest{}, &lease.InvalidError{
 			Field:   "URL",
 			Problem: fmt.Sprintf("cannot be parsed (%v)", err),
@@ -74,25 +84,25 @@ func (h *Handler) watchRequest(r *http.Request) (watchRequest, error) {
 		}
 	}
 
-	req := watchRequest{automatic: r.Header.Get("Last-Event-ID") != "", fresh: q}
-	last := cmp.Or(r.Header.Get("Last-Event-ID"), q.GetAfter())
+	req := watchRequest{fromEventSource: r.Header.Get("Last-Event-ID") != "", fresh: q}
+	position := cmp.Or(r.Header.Get("Last-Event-ID"), q.GetAfter())
 	q.After = ""
-	if last == "" {
+	if position == "" {
 		return req, nil
 	}
 
-	if _, err := lease.ParsePosition(last); err != nil {
+	if _, err := lease.ParsePosition(position); err != nil {
 		return watchRequest{}, err
 	}
-	req.resume = &leasepb.WatchRequest{Key: q.GetKey(), Prefix: q.GetPrefix(), Renewals: q.GetRenewals(), After: last}
+	req.resume = &leasepb.WatchRequest{Key: q.GetKey(), Prefix: q.GetPrefix(), Renewals: q.GetRenewals(), After: position}
 	return req, nil
 }
 
 // eventStream writes the messages of a watch as server-sent events.
 type eventStream struct {
 	writer deadlineWriter
-	begun  bool
-	// reset says that the next message begins a listing.
+	begun  bool // an event has been written, so the status is already 200
+	// reset says that the next message begins a listing, so the client must discard the records that it has.
 	reset bool
 }
 
@@ -123,7 +133,8 @@ func (s *eventStream) fail(r *http.Request, err error) {
 	}
 }
 
-// write writes an event with data.
+// write writes and flushes one event. fields has its lines before the data, such as "id: ...\n". The first
+// event also sets the headers and the reconnection delay.
 func (s *eventStream) write(fields string, data proto.Message) error {
 	text, err := jsonCodec{}.Marshal(data) // one line
 	if err != nil {

@@ -14,6 +14,8 @@ import (
 
 // A reconnecting EventSource sends only its last event ID, and stops retrying after any status but
 // 200.
+//
+// A position such as "c:3" is a cluster ID and a log index. The node's cluster is "c", and "d" is another one.
 func TestWatchResumes(t *testing.T) {
 	position := "c:9"
 	listing := func(send func(*leasepb.WatchResponse) error) error {
@@ -31,10 +33,11 @@ func TestWatchResumes(t *testing.T) {
 	}
 
 	foreign := &lease.InvalidError{Field: "after", Problem: "is of another cluster", Limit: "of this one"}
+	// A response that starts a listing clears the event ID, and tells the client to reset its records.
 	const listed = "retry: 1000\nid\ndata: {\"reset\":true,"
 	for name, c := range map[string]struct {
-		url, last  string
-		rejection  error // of the position
+		url, last  string // last is the header Last-Event-ID
+		rejection  error  // the node's response to a request with a position
 		code       int
 		wantPrefix string
 	}{

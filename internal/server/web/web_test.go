@@ -205,7 +205,7 @@ func TestFailures(t *testing.T) {
 	} {
 		w, f := serve(newHandler(t, &fakeCalls{err: c.err}), "/v1/release", `{"key": "k"}`)
 		if w.Code != c.code || f.Error.Reason != string(c.reason) ||
-			f.Leader["id"] != "n1" && c.err != context.DeadlineExceeded {
+			(f.Leader["id"] != "n1" && c.err != context.DeadlineExceeded) {
 			t.Errorf("%v: response = %d, %+v, want %d %s with leader n1", c.err, w.Code, f, c.code, c.reason)
 		}
 		if c.reason == lease.CodeHeld &&
@@ -312,6 +312,8 @@ func TestOrigins(t *testing.T) {
 	}
 }
 
+// The JSON omits the applied index, the client's token does not become outgoing gRPC metadata, and backup and
+// restore have no HTTP routes.
 func TestGatewayKeepsHTTPAndGRPCApart(t *testing.T) {
 	calls := &fakeCalls{response: &leasepb.Result{Leader: &leasepb.Leader{Id: "n1", AppliedIndex: new(uint64(7))}}}
 	handler := newHandler(t, calls)
