@@ -108,9 +108,8 @@ func (a *app) timeoutOr(fallback time.Duration) time.Duration {
 // calls fails at once, so that lock can tell the user what is wrong.
 func waitsForCluster(cmd *cobra.Command) bool {
 	flags := cmd.Flags()
-	follow, _ := flags.GetBool("follow") // zero if cmd has no such flag
-	wait, _ := flags.GetDuration("wait")
-	askedToWait := follow || wait > 0 || flags.Changed("timeout")
+	wait, _ := flags.GetDuration("wait") // zero if cmd has no such flag
+	askedToWait := wait > 0 || flags.Changed("timeout")
 	alwaysWaits := slices.Contains([]string{"dev", "init", "proxy", "watch"}, cmd.Name())
 	return askedToWait || alwaysWaits
 }
