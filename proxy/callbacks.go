@@ -240,7 +240,13 @@ func (in *instance) call(event string, t *tenant, via *upstream) error {
 	})
 	defer slow.Stop()
 
+	began := in.now()
 	status, err := in.app.send(in.app.present, via, r)
+	if duration := in.now() - began; duration >= slowCallback {
+		in.Log.Warn("slow callback has ended",
+			"key", in.Service+"/"+t.key, "event", event, "duration", duration.Round(time.Millisecond))
+	}
+
 	switch {
 	case err != nil:
 		return err

@@ -63,6 +63,16 @@ type failure struct {
 	message string
 }
 
+// failureReasons returns every reason that [classify] can give.
+func failureReasons() []string {
+	return []string{
+		"key_not_placed", "not_stored", "outcome_unknown",
+		"missing_key", "invalid_key", "invalid_body", "reserved_path", "key_refused",
+		"database_corrupt", "database_unavailable", "start_failed", "quarantined",
+		"no_owner", "application_unavailable", "capacity",
+	}
+}
+
 // classify chooses the response for an error. An error can match several cases, so those in which the
 // request may have been executed come first.
 func classify(err error) failure {

@@ -51,7 +51,7 @@ func newProcessMetrics(checkReadiness func() error) processMetrics {
 		}
 		return 1
 	})
-	return processMetrics{
+	metrics := processMetrics{
 		Registry: registry,
 		requests: factory.NewCounter(prometheus.CounterOpts{
 			Name: "leasenode_proxy_requests_total",
@@ -62,6 +62,11 @@ func newProcessMetrics(checkReadiness func() error) processMetrics {
 			Help: "Responses that the proxy has sent instead of the application, by reason.",
 		}, []string{"reason"}),
 	}
+	// Every series starts at 0, or rate() would miss its first errors.
+	for _, reason := range failureReasons() {
+		metrics.failures.WithLabelValues(reason)
+	}
+	return metrics
 }
 
 func newInstanceMetrics(in *instance) *prometheus.Registry {

@@ -2,8 +2,11 @@ package proxy_test
 
 import (
 	"net/http"
+	"os"
+	"regexp"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 )
@@ -41,5 +44,33 @@ func TestLogNamesTheTenantOfAFailedRequest(t *testing.T) {
 		r.handle("abort", func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) })
 		require.Contains(s, r.get("/t/acme/abort"), "502")
 		require.Contains(s, r.log.String(), "status=502 reason=outcome_unknown key=tenants/acme")
+	})
+}
+
+// rate() misses the first errors of a series that appears only with them.
+func TestMetricsStartEveryDocumentedErrorAtZero(t *testing.T) {
+	reference, err := os.ReadFile("../docs/reference/proxy.md")
+	require.NoError(t, err)
+	// The third column of the table of statuses has the reasons.
+	rows := regexp.MustCompile(`(?m)^\| [45]\w\w \|[^|]*\|([^|]*)\|`).FindAllStringSubmatch(string(reference), -1)
+	require.NotEmpty(t, rows)
+
+	simulate(t, func(s *service) {
+		metrics := s.start().get(":81/metrics")
+		for _, row := range rows {
+			for _, reason := range regexp.MustCompile(`\w+`).FindAllString(row[1], -1) {
+				require.Contains(s, metrics, `leasenode_proxy_errors_total{reason="`+reason+`"} 0`)
+			}
+		}
+	})
+}
+
+func TestLogShowsHowLongASlowCallbackTook(t *testing.T) {
+	simulate(t, func(s *service) {
+		s.config.Callback = "/hook"
+		r := s.start()
+		r.handle("start", func(http.ResponseWriter, *http.Request) { time.Sleep(3 * time.Second) })
+		require.Equal(s, "200 r1", r.get("/t/acme/"))
+		require.Contains(s, r.log.String(), "key=tenants/acme event=start duration=3s")
 	})
 }
