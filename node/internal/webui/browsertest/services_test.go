@@ -63,3 +63,16 @@ func TestServicesViewLeadsToRecentOwners(t *testing.T) {
 	p.awaitText(".epochs tbody tr:nth-child(1)", "web-2")
 	p.awaitText(".epochs tbody tr:nth-child(2)", "web-1")
 }
+
+// A proxy releases a tenant that is evicted, as by "leasenode database import".
+func TestRecentOwnersShowAnEvictionBeforeARelease(t *testing.T) {
+	c := start(t)
+	held := c.acquire(lease.AcquireRequest{Key: "acme", Owner: "web-1", TTL: time.Hour})
+	if _, err := c.c.Evict(t.Context(), lease.EvictRequest{Key: held.Key, Epoch: held.Epoch, By: "alice"}); err != nil {
+		t.Fatal(err)
+	}
+	c.release(held)
+
+	p := open(t, c.urls[0]+"#/leases?key=acme", desktop())
+	p.awaitText(".epochs", "evicted by alice")
+}

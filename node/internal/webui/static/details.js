@@ -46,6 +46,8 @@ export function epochsOf(entries) {
       summary.atMs = entry.at_ms;
     } else if (entry.op === 'forget') {
       summary.isForgotten = true;
+    } else if (entry.op === 'release' && summary.end === endings.evict) {
+      summary.endMs = entry.at_ms; // the eviction remains the reason
     } else if (entry.op in endings) {
       summary.end = endings[entry.op];
       summary.endMs = entry.at_ms;
@@ -92,13 +94,13 @@ export class Details {
   #key;
   #leases;
   #epochs = null;
-  #waiters = null;
+  #waiters = undefined; // null if the latest request has failed
   #timer = 0;
   #wasInterrupted = false;
   #headline = h('div', { class: 'now' });
   #facts = h('dl', { class: 'facts' });
-  #queue = h('div', {});
-  #recentOwners = h('div', {});
+  #queue = h('div', {}, note('Loading…'));
+  #recentOwners = h('div', {}, note('Loading…'));
   #actions = h('div', { class: 'buttons' });
 
   constructor(key, close) {
@@ -248,6 +250,7 @@ export class Details {
   }
 
   #showQueue() {
+    if (this.#waiters === undefined) return;
     const { total = 0, waiters = [] } = this.#waiters ?? {};
     replaceIfChanged(this.#queue, JSON.stringify(this.#waiters), () => {
       if (this.#waiters === null) return [note('Unavailable.')];
@@ -261,8 +264,8 @@ export class Details {
   }
 
   #showRecentOwners(row) {
-    const epochs = this.#epochs ?? [];
-    const rows = epochs.map((e, i) => {
+    if (this.#epochs === null) return;
+    const rows = this.#epochs.map((e, i) => {
       const isCurrent = isHeld(row) && e.epoch === row.epoch;
       const isOver = i > 0 || !isHeld(row); // the newest epoch comes first
 
