@@ -1,9 +1,14 @@
+// The leader skips a waiter that has no open request, so a Wait (wait.ts) sends each request before
+// the previous one ends. It calls `charge` before each, and reports its progress to `sent`,
+// `overdue` and `ended`. The hedge budget is a token bucket that all calls of the client share.
+
 import type { Transport } from './transport.js';
 
 interface OpenPoll {
   node: string;
   /** When its time in the queue is over, by `performance.now()`. */
   endsAt: number;
+  /** It still had no response well after `endsAt`. */
   overdue?: boolean;
 }
 
@@ -19,9 +24,9 @@ export class PollBudget {
   /** The open polls by their number, including overdue ones. */
   readonly #open = new Map<number, OpenPoll>();
   /** The highest number of a poll that has ended or is overdue. */
-  #newest = 0;
+  #lastNotedPoll = 0;
   /** That poll reported on time that the key is held. */
-  #queued = false;
+  #confirmedQueued = false;
   /** The latest poll took a token. */
   #paid = false;
   #denied = false;
@@ -50,10 +55,11 @@ export class PollBudget {
   }
 
   #isHedge(): boolean {
-    if (this.#queued) {
+    if (this.#confirmedQueued) {
       return false;
     }
-    // Leaving silent nodes is free, because it duplicates no work on the nodes that respond.
+    // A node is silent if it has served nothing since its poll should have ended, while another
+    // has. If all open polls are at silent nodes, a new poll duplicates no work, so it is free.
     const open = [...this.#open.values()];
     const silent = new Set<string>();
     for (const { node, endsAt, overdue } of open) {
@@ -83,12 +89,13 @@ export class PollBudget {
     this.#open.delete(number);
   }
 
+  /** Records whether the wait is known to be queued, unless a newer poll has already told. */
   #note(number: number, { queued }: { queued: boolean }): void {
-    if (number < this.#newest) {
+    if (number < this.#lastNotedPoll) {
       return;
     }
-    this.#newest = number;
-    this.#queued = queued;
+    this.#lastNotedPoll = number;
+    this.#confirmedQueued = queued;
     if (queued && this.#paid) {
       // The latest poll was no duplicate after all: the wait needs it to stay in the queue.
       this.#paid = false;

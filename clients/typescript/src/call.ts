@@ -1,6 +1,21 @@
 // A call sends one request until a node serves it, and consists of attempts. A retry is an attempt
 // that replaces a failed one. A hedge is an extra attempt that is sent while a slow one is still
 // open. See "Retries and hedging" in docs/reference/write-a-client.md.
+//
+// All calls of a client share this state, which the Transport holds:
+//
+// - `endpoints` orders the URLs by preference. One is "silent" if an attempt there was still open
+//   when a later one was served elsewhere. `redialMs` is how long to wait for an endpoint before
+//   trying it on another connection.
+// - `hedges` provides the delay before a hedge, and a token bucket that limits their rate.
+// - `connections` is the connection pool, which is replaced when its connections seem dead.
+// - `identity.id` is the ID of the cluster that the client expects.
+//
+// Once an attempt may have been applied without a response, its error is stored in
+// `request.unknownError`. The caller must then not be told that nothing happened.
+//
+// A Limit combines a timeout and parent signals into one AbortSignal, and its `end` frees its timer
+// and listeners.
 
 import {
   HeldError,
@@ -22,6 +37,8 @@ const maxOpenAttempts = 8;
 /** The maximum interval between reports of a delayed call. */
 const maxReportMs = 2000;
 const renewalsPerWeight = 125;
+/** Sorts before every reading of `performance.now()`. */
+const neverTried = -1;
 
 /**
  * Sends a request until a node serves it or `limit` ends.
@@ -39,7 +56,7 @@ export async function call<T>(
     try {
       return await new Call(transport, request, limit).run();
     } catch (error) {
-      const grantEndedUnused = request.unknown && error instanceof LostError;
+      const grantEndedUnused = request.unknownError && error instanceof LostError;
       if (!grantEndedUnused) {
         throw error;
       }
@@ -47,7 +64,7 @@ export async function call<T>(
       if (!replaced) {
         throw error;
       }
-      request.unknown = undefined;
+      request.unknownError = undefined;
     }
   }
 }
@@ -116,7 +133,7 @@ class Call<T> {
   #timer: ReturnType<typeof setTimeout> | undefined;
   #failures = 0;
   /** The next attempt replaces one that failed. */
-  #retrying = false;
+  #nextIsRetry = false;
   #latestError: LeaseError | undefined;
   /** A node's definite error. Once it is set, no attempt starts. */
   #rejection: LeaseError | undefined;
@@ -150,12 +167,12 @@ class Call<T> {
     if (this.#rejection) {
       throw keepUnknown(this.#request, this.#rejection);
     }
-    throw finalError(this.#request, this.#limit, this.#error!);
+    throw finalError(this.#request, this.#limit, this.#bestError!);
   }
 
   /**
-   * The size of a batch of renewals, by which a large one is repeated less often. Each unit adds a
-   * token to the cost of a hedge, and skips two steps of the backoff.
+   * How expensive the request is to repeat: from 0 for most, to 8 for a batch of 1000 renewals.
+   * Each unit adds a token to the cost of a hedge, and counts as two failures in the backoff.
    */
   get #weight(): number {
     const renewals = this.#request.body?.['renewals'];
@@ -173,14 +190,16 @@ class Call<T> {
   }
 
   /** The most informative error of the attempts that were not served. */
-  get #error(): LeaseError | undefined {
+  get #bestError(): LeaseError | undefined {
+    // A wrong cluster needs an operator, so it comes first. Ignore mismatches from before the
+    // client moved to a restored cluster.
     const mismatch = [...this.#foreign.values()].find(
       ({ expected }) => expected === this.#transport.identity.id,
     );
     if (mismatch) {
       return keepUnknown(this.#request, mismatch);
     }
-    return this.#request.unknown ?? this.#latestError;
+    return this.#request.unknownError ?? this.#latestError;
   }
 
   #finish(): void {
@@ -195,9 +214,11 @@ class Call<T> {
 
   /** Starts a retry or a hedge, if one is possible. */
   #advance(): void {
+    // Report slow endpoints. If the timer was set for a hedge, all open attempts are overdue. A
+    // retry can come sooner, so then the age of each attempt decides.
     const delay = this.#hedgeDelay;
     for (const { node, began } of this.#open.keys()) {
-      if (!this.#retrying || performance.now() - began >= delay) {
+      if (!this.#nextIsRetry || performance.now() - began >= delay) {
         this.#transport.endpoints.overdue(node);
       }
     }
@@ -225,11 +246,12 @@ class Call<T> {
     const { endpoints } = this.#transport;
     const open = this.#busyNodes;
     const nodes = endpoints.byPreference.sort(
-      (a, b) => (this.#triedAt.get(a) ?? -1) - (this.#triedAt.get(b) ?? -1),
+      (a, b) => (this.#triedAt.get(a) ?? neverTried) - (this.#triedAt.get(b) ?? neverTried),
     );
-    if (this.#retrying && performance.now() - this.#began < endpoints.redialMs) {
-      // At first, silent endpoints come last, because a retry there would waste a hedge delay.
-      // Later, one of them may be the only one that works.
+    if (this.#nextIsRetry && performance.now() - this.#began < endpoints.redialMs) {
+      // Early in the call, a retry at a silent endpoint would waste a hedge delay, so copy the
+      // others to the front, where `find` sees them first. Later, a silent one may be the only one
+      // that works.
       nodes.unshift(...nodes.filter((node) => !endpoints.isSilent(node)));
     }
 
@@ -244,11 +266,12 @@ class Call<T> {
   /** Starts an attempt, unless it is a hedge for which the budget has too few tokens. */
   #startWithinBudget(node: string): void {
     const { endpoints, hedges } = this.#transport;
-    // Retries are free. So is leaving silent nodes, which duplicates no work on those that respond.
+    // Retries are free. So is a hedge if all open attempts are at other nodes that are silent,
+    // because then probably no node is working on the request.
     const leavesSilent = this.#busyNodes.every(
       (other) => other !== node && endpoints.isSilent(other),
     );
-    if (!this.#retrying && !leavesSilent) {
+    if (!this.#nextIsRetry && !leavesSilent) {
       const paid = hedges.spend(1 + this.#weight);
       if (!paid) {
         return;
@@ -261,10 +284,10 @@ class Call<T> {
     const attempt = { node, began: performance.now() };
     // A hedge uses a new connection, in case the pooled ones are dead. So does a retry once this
     // call has failed for a while, even if other calls succeed at the same endpoint.
-    const fresh = this.#retrying
+    const fresh = this.#nextIsRetry
       ? attempt.began - this.#began >= this.#transport.endpoints.redialMs
       : this.#busyNodes.length > 0;
-    this.#retrying = false;
+    this.#nextIsRetry = false;
     this.#triedAt.set(node, attempt.began);
     const response = this.#transport.send(node, { ...this.#request, fresh }, this.#attempts.signal);
     const handled = response.then(
@@ -303,7 +326,7 @@ class Call<T> {
     if (this.#success && this.#request.mutates) {
       // This second success is discarded, but may have applied items of a batch that the first did
       // not.
-      this.#request.unknown ??= noResponseError(
+      this.#request.unknownError ??= noResponseError(
         this.#request,
         attempt.node,
         'the response was discarded',
@@ -344,7 +367,7 @@ class Call<T> {
     const { endpoints, identity } = this.#transport;
     this.#open.delete(attempt);
     if (error instanceof OutcomeUnknownError) {
-      this.#request.unknown = error;
+      this.#request.unknownError = error;
     }
     if (this.#finished.signal.aborted) {
       return;
@@ -368,7 +391,7 @@ class Call<T> {
       this.#rejection ??= error;
       this.#finish();
     } else if (!this.#rejection && spareMs > 0) {
-      this.#retrying = true;
+      this.#nextIsRetry = true;
       const delay = backoff(this.#failures + 2 * this.#weight);
       this.#failures++;
       this.#schedule(Math.min(spareMs, delay));
@@ -379,7 +402,7 @@ class Call<T> {
 
   /** Tells the caller why the call is taking long. */
   #report(): void {
-    let error = this.#error;
+    let error = this.#bestError;
     for (const { node, began } of this.#open.keys()) {
       if (!error || performance.now() - began >= this.#reportMs) {
         error = noResponseError(this.#request, node, 'no response yet');
@@ -407,10 +430,10 @@ function isInconclusive(rejection: LeaseError): boolean {
 
 /** Returns `rejection`, or an unknown outcome if an earlier attempt may still have been applied. */
 export function keepUnknown(request: Request<unknown>, rejection: LeaseError): LeaseError {
-  if (!request.unknown || !isInconclusive(rejection)) {
+  if (!request.unknownError || !isInconclusive(rejection)) {
     return rejection;
   }
-  const message = `${request.unknown.message}; retry rejected: ${rejection.message}`;
+  const message = `${request.unknownError.message}; retry rejected: ${rejection.message}`;
   return new OutcomeUnknownError(message, rejection, requestIdOf(request));
 }
 

@@ -1,3 +1,11 @@
+// Each method of Client validates its options, builds a Request, and passes it to `#call`, which
+// retries it across nodes (call.ts). A slow attempt is also "hedged": another is sent while it is
+// open. If an attempt may have been applied without a response, `request.unknownError` is set.
+//
+// An acquire with `waitMs` first takes its turn in a LocalQueue, behind this client's other waits
+// for the same key and owner. A Wait then sends "polls": acquires that the leader keeps in the
+// key's queue for a short time.
+
 import { call, keepUnknown, pacedCall } from './call.js';
 import {
   checkAttributes,
@@ -212,8 +220,9 @@ export class Client {
 
     // If the acquire fails but may have been granted, let the holder repeat it and release the key.
     const abandon = (error: unknown): never => {
-      if (request.unknown && !(error instanceof HeldError)) {
-        // A proxy may keep a canceled poll open. Only another poll displaces that one.
+      if (request.unknownError && !(error instanceof HeldError)) {
+        // A canceled poll may still be queued, if a proxy keeps its connection open. Only a newer
+        // poll removes it, so a wait is repeated as a poll of 1 ms.
         const repeated = waitMs ? { ...body, ...pollFields(1, began) } : body;
         options.onAbandoned?.((limits) => this.#call({ ...request, body: repeated }, limits));
       }
@@ -480,6 +489,7 @@ export class Client {
     };
   }
 
+  /** Sends a batch. A rejected item counts as unknown if an earlier attempt may have applied it. */
   async #batch(
     operation: string,
     body: Record<string, unknown>,

@@ -1,3 +1,7 @@
+// The Transport sends every request through `fetch`, and reports responses to `served`. A "fresh"
+// request bypasses the pool, typically because an earlier one is getting no response. A "poll" is
+// an acquire that the leader keeps open while the key is held. A Limit is the timeout of a request.
+
 import type { Limit } from './limit.js';
 import { builtin, type IncomingMessage } from './node.js';
 
@@ -9,7 +13,9 @@ export type Fetch = (url: string, init: RequestInit) => Promise<Response>;
  * certificates.
  */
 const idleMs = 4000;
+/** The minimum time between replacements of the pools. */
 const replaceIntervalMs = 5000;
+/** A pooled response that takes this long shows a slow but live connection. */
 const slowResponseMs = 100;
 
 /**
@@ -100,9 +106,11 @@ export class Connections {
     if (!fresh && now - began >= slowResponseMs) {
       this.#slowResponseAt = now;
     }
+    // If a new connection has responded, and no slow pooled one has meanwhile, assume that the
+    // pooled connections are dead.
     if (fresh && this.#slowResponseAt < began) {
-      const dueMs = this.replacedAt + replaceIntervalMs - now;
-      if (dueMs <= 0) {
+      const untilReplacementMs = this.replacedAt + replaceIntervalMs - now;
+      if (untilReplacementMs <= 0) {
         this.replacedAt = now;
         this.#pools.clear();
       }
@@ -110,7 +118,7 @@ export class Connections {
       // later request on a new connection.
       for (const [limit, started] of this.#longReads) {
         if (started < began) {
-          limit.shorten(Math.max(graceMs, dueMs));
+          limit.shorten(Math.max(graceMs, untilReplacementMs));
         }
       }
     }

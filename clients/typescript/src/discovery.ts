@@ -1,3 +1,6 @@
+// The Transport calls `served` when a node has handled a request, and `failed` when it has not. A
+// failure may mean that the members have changed, so the next node that responds is asked for them.
+
 import type { Endpoints } from './endpoints.js';
 import { isUnserved } from './errors.js';
 import { Limit, configureTimer } from './limit.js';

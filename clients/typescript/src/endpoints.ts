@@ -1,3 +1,14 @@
+// A node "serves" a request if it returns a result or a definite error, such as that the key is
+// held. Calls report what happens to their attempts, and an endpoint that does not serve them is:
+//
+// - "suspect" from its first failed or overdue attempt until it serves one;
+// - "silent" if, in addition, another endpoint has served a later attempt of the same call;
+// - "stale" once it has been suspect for `redialMs`.
+//
+// When all endpoints are stale, the addresses that the cluster's members advertise go "on trial" at
+// the front of the order. As soon as any endpoint serves, the others on trial are dropped.
+// Parameters named `node` are endpoint URLs.
+
 /** The time per endpoint before a client gives up on its pooled connections. */
 const redialIntervalMs = 500;
 /** Exceeds the size of any cluster. */
@@ -33,6 +44,7 @@ export class Endpoints {
   constructor(endpoints: readonly string[]) {
     this.all = [...new Set(endpoints)];
     this.redialMs = redialIntervalMs * this.all.length;
+    // Start at a random endpoint, so that clients spread over the nodes.
     const first = Math.floor(Math.random() * this.all.length);
     this.#order = [...this.all.slice(first), ...this.all.slice(0, first)];
   }

@@ -1,3 +1,15 @@
+// The Holder creates a Grant for each acquired key. The Renewer extends it through `renewAll`, at
+// the end of this file, and the Releaser frees it. The "work" is the application code that runs
+// under the lease. Times are milliseconds on the client's clock.
+//
+// A renewal can "attach" a lease to a session, whose renewals then extend all its leases at once.
+// The cluster can "detach" it again, for example to evict it. Renewals overlap and their responses
+// arrive in any order, so they are numbered.
+//
+// A Limit combines a timeout and parent signals into one AbortSignal, and its `end` frees its timer
+// and listeners. `settled(promise, signal)` waits for the promise, and returns false if the signal
+// is aborted first.
+
 import type { Client } from './client.js';
 import { checkNames, checkTimeout, maxTTLMs } from './check.js';
 import {
@@ -94,10 +106,16 @@ export class Grant implements Lease {
   #requestedSession: GrantSession | undefined;
   /** The session that is known to extend the lease. */
   #session: GrantSession | undefined;
-  /** Renewals up to this number may predate a detachment, so they do not prove an attachment. */
+  /**
+   * The number of the last renewal that began before the latest detachment. A late response to it,
+   * or to an older one, may say "attached" although that is no longer true.
+   */
   #detachedAfter = 0;
-  /** The end of the grant, which `atLeastMs` can put after `#end`. */
-  readonly #grantEnd: number;
+  /**
+   * The expiry that the acquire obtained. `#end` counts at most one TTL, so this is later if the
+   * caller used `atLeastMs` to keep the key taken for longer.
+   */
+  readonly #acquiredUntil: number;
 
   /** Why the lease is not held. Once it is final, it does not change. */
   #fence: FencedError | undefined;
@@ -114,7 +132,7 @@ export class Grant implements Lease {
   #keepUntil = -Infinity;
 
   /** Wakes `watchHardDeadline` while work runs, and `resumed` between its runs. */
-  #changed: (() => void) | undefined;
+  #onChange: (() => void) | undefined;
   /** Aborts `signal`. An abort cannot be undone, so a lease that resumes gets a new controller. */
   #controller: AbortController | undefined;
 
@@ -133,7 +151,7 @@ export class Grant implements Lease {
     this.#forgottenAtEpoch = granted.forgottenAtEpoch;
     this.sentAt = granted.sentAt;
     this.#ownEnd = host.timing.end(granted);
-    this.#grantEnd = granted.sentAt + granted.remainingMs;
+    this.#acquiredUntil = granted.sentAt + granted.remainingMs;
     this.renewals = new Renewals(host.timing, granted.sentAt);
     this.#rolledBack = host.client.rolledBack;
     this.#unsubscribe = onAbort(this.#rolledBack, () => this.fence());
@@ -286,7 +304,7 @@ export class Grant implements Lease {
 
   /** The time until the cluster may expire the lease; negative afterward. */
   get expiresInMs(): number {
-    return Math.max(this.#end, this.#grantEnd) - this.#now();
+    return Math.max(this.#end, this.#acquiredUntil) - this.#now();
   }
 
   /** Makes a release leave the key taken until `ms` from now. */
@@ -309,7 +327,7 @@ export class Grant implements Lease {
         break;
       }
       const changed = new Promise<void>((resolve) => {
-        this.#changed = resolve;
+        this.#onChange = resolve;
       });
       await settled(changed, signal);
     }
@@ -328,7 +346,7 @@ export class Grant implements Lease {
     let timer: ReturnType<typeof setTimeout> | undefined;
     const stop = (): void => {
       clearTimeout(timer);
-      this.#changed = undefined;
+      this.#onChange = undefined;
     };
     const schedule = (): void => {
       clearTimeout(timer);
@@ -343,7 +361,7 @@ export class Grant implements Lease {
         onHardDeadline(this);
       }
     };
-    this.#changed = schedule;
+    this.#onChange = schedule;
     schedule();
     return stop;
   }
@@ -353,8 +371,10 @@ export class Grant implements Lease {
    * held.
    */
   fence(): FencedError | undefined {
+    // A cluster that was rolled back to older data can grant this epoch again. A release could end
+    // that new lease, so mark this one as having nothing to release.
     if (this.#rolledBack.aborted) {
-      this.#ended = true; // a release could end another grant of the same epoch
+      this.#ended = true;
       this.#setFinalFence('lease_lost', 'rolled_back', this.#rolledBack.reason);
     } else if (!this.#fence && this.#now() >= this.#deadline) {
       this.#setFence(
@@ -403,7 +423,7 @@ export class Grant implements Lease {
     if (this.#fence?.fenceReason === 'lease_expired_locally' && this.#now() < this.#deadline) {
       this.#fence = undefined; // the epoch has not changed, so nobody else was the owner
     }
-    this.#changed?.();
+    this.#onChange?.();
   }
 
   /**
@@ -504,7 +524,7 @@ export class Grant implements Lease {
     if (reason === 'lease_expired_locally' || reason === 'lease_lost') {
       this.#host.client.warnings.fenced(this.#fence);
     }
-    this.#changed?.();
+    this.#onChange?.();
     this.#controller?.abort(this.#fence);
   }
 
@@ -543,9 +563,9 @@ export class Grant implements Lease {
   async #serialize(send: () => Promise<void>, signal: AbortSignal | undefined): Promise<void> {
     // The calls form a chain: each waits for the promise of the previous one, and leaves its own.
     const turn = this.#callsEnded;
-    let end!: () => void;
+    let endTurn!: () => void;
     this.#callsEnded = new Promise((resolve) => {
-      end = resolve;
+      endTurn = resolve;
     });
     this.#openCalls++;
     try {
@@ -565,7 +585,7 @@ export class Grant implements Lease {
     } finally {
       this.#openCalls--;
       // Even if this call gave up early, the next must wait for the earlier ones.
-      void turn.then(end);
+      void turn.then(endTurn);
     }
   }
 }
@@ -580,7 +600,7 @@ export async function renewAll(
   const numbers = grants.map((grant) => grant.renewals.start(now, grants.length));
 
   // Records each lease's error, and reports each distinct error once, with all its leases.
-  const note = (errors: (LeaseError | undefined)[]): void => {
+  const reportErrors = (errors: (LeaseError | undefined)[]): void => {
     const failed = new Map<LeaseError, Grant[]>();
     for (const [i, grant] of grants.entries()) {
       const error = errors[i];
@@ -604,12 +624,12 @@ export async function renewAll(
     .renewBatch(requests, {
       timeoutMs: Math.ceil(host.timing.window),
       ...options,
-      onDelay: (error) => note(grants.map(() => error)),
+      onDelay: (error) => reportErrors(grants.map(() => error)),
     })
     .catch((error: LeaseError) => grants.map(() => error));
 
   const errors = grants.map((grant, i) => grant.renewed(numbers[i]!, session, outcomes[i]!));
   grants.forEach((grant) => host.update(grant));
-  note(errors);
+  reportErrors(errors);
   return errors;
 }

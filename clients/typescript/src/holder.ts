@@ -1,3 +1,12 @@
+// The Holder acquires keys and runs the application's work under them. It keeps each lease in a
+// Grant. The Renewer extends the grants until they are fenced permanently, and they then pass to
+// the Releaser, which frees their keys. An acquire is "abandoned" if it has failed but may have
+// been granted; the Releaser frees such a key too.
+//
+// A Limit combines a timeout and parent signals into one AbortSignal, and its `end` frees its timer
+// and listeners. `settled(promise, signal)` waits for the promise, and returns false if the signal
+// is aborted first.
+
 import {
   checkAttributes,
   checkKey,
@@ -124,6 +133,7 @@ export class Holder {
   readonly owner: string;
   readonly #client: Client;
   readonly #options: HolderOptions;
+  /** The settings and callbacks that each Grant gets from this holder. */
   readonly #host: GrantHost;
   readonly #renewer: Renewer;
   readonly #releaser: Releaser;
@@ -132,6 +142,7 @@ export class Holder {
   readonly #runs = new Map<Lease, Promise<unknown>>();
   /** Cancels active work and pending acquires. */
   readonly #stopping = new AbortController();
+  /** Cancels the releases too. A shutdown aborts it last, after it has waited for them. */
   readonly #closing = new AbortController();
   /** Open acquires. Each releases a grant that arrives during a shutdown. */
   readonly #acquires = new Set<Promise<unknown>>();
@@ -317,6 +328,7 @@ export class Holder {
     });
   }
 
+  /** Implements `shutdown`. Returns the leases that may still block their keys. */
   async #drain(limit: Limit): Promise<Lease[]> {
     this.#stopping.abort(new UnavailableError('the holder is shutting down'));
     const leases = (): Grant[] => [...this.#renewer.grants, ...this.#releaser.stopped];
@@ -383,6 +395,7 @@ export class Holder {
     return acquire;
   }
 
+  /** Acquires a key and starts to renew it. A grant that comes too late to be used is released. */
   async #requestGrant(key: string, options: CallOptions & WaitForOptions): Promise<Grant> {
     this.#stopping.signal.throwIfAborted();
     const limit = new Limit(Infinity, options.signal, this.#stopping.signal);
@@ -392,10 +405,11 @@ export class Holder {
         // An earlier acquire was abandoned, and its grant may still block the key. Spend up to half
         // of the timeout waiting for its release.
         const half = checkTimeout('timeoutMs', options.timeoutMs ?? this.#client.timeoutMs) / 2;
-        const patience = new Limit(half, limit.signal);
-        await settled(cleanup, patience.signal);
-        options = { ...options, timeoutMs: Math.ceil(half + patience.leftMs) };
-        patience.end();
+        const cleanupLimit = new Limit(half, limit.signal);
+        await settled(cleanup, cleanupLimit.signal);
+        // The acquire gets the other half, plus whatever that wait has not used.
+        options = { ...options, timeoutMs: Math.ceil(half + cleanupLimit.leftMs) };
+        cleanupLimit.end();
       }
 
       const request = {
@@ -503,8 +517,8 @@ async function workOnce<T>(
   work: Work<T>,
   stop: AbortSignal,
 ): Promise<{ value: T } | FencedError> {
-  const held = lease.signal;
-  const limit = new Limit(Infinity, held, stop);
+  const fenceSignal = lease.signal;
+  const limit = new Limit(Infinity, fenceSignal, stop);
   const unwatch = lease.watchHardDeadline();
   const start = async () => work(limit.signal, lease); // async turns an exception into a rejection
   const [outcome] = await Promise.allSettled([start()]);
@@ -512,7 +526,7 @@ async function workOnce<T>(
   limit.end();
 
   lease.fence(); // aborts the signal if the deadline has passed and its timer is late
-  const fence = held.reason as FencedError | undefined;
+  const fence = fenceSignal.reason as FencedError | undefined;
   const thrown: unknown = outcome.status === 'rejected' ? outcome.reason : undefined;
   if (fence && fence.fenceCause !== 'released') {
     const ownError = thrown === fence ? undefined : thrown;

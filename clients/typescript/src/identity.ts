@@ -1,3 +1,7 @@
+// Responses carry the cluster's ID and its Raft log index. The index never decreases in a healthy
+// cluster, so one below what the client knew when it sent the request reveals a rollback. A restore
+// from a backup creates a "successor" with a new ID, which is safe to follow.
+
 import { RolledBackError, WrongClusterError } from './errors.js';
 
 export const clusterIdHeader = 'leasenode-cluster-id';

@@ -11,14 +11,14 @@ export class Limit {
   readonly #controller = new AbortController();
   #until = Infinity;
   readonly #parents: AbortSignal[];
-  readonly #forget: (() => void)[];
+  readonly #unsubscribes: (() => void)[];
   #timer: ReturnType<typeof setTimeout> | undefined;
 
   constructor(ms: number, ...parents: (AbortSignal | undefined)[]) {
     this.signal = this.#controller.signal;
     this.#parents = parents.filter((parent) => parent !== undefined);
-    this.#forget = this.#parents.map((parent) => onAbort(parent, this.#abort));
-    this.#abort(); // a parent may already be aborted
+    this.#unsubscribes = this.#parents.map((parent) => onAbort(parent, this.#followParents));
+    this.#followParents(); // a parent may already be aborted
     this.shorten(ms);
   }
 
@@ -38,7 +38,7 @@ export class Limit {
   }
 
   /** Propagates a parent's abort. */
-  readonly #abort = (): void => {
+  readonly #followParents = (): void => {
     const ended = this.#parents.find((parent) => parent.aborted);
     if (ended) {
       this.#controller.abort(ended.reason);
@@ -50,9 +50,10 @@ export class Limit {
     return this.signal.aborted ? 0 : Math.max(0, this.#until - performance.now());
   }
 
+  /** Stops the timer and stops following the parents. It does not abort the signal. */
   end(): void {
     clearTimeout(this.#timer);
-    this.#forget.forEach((forget) => forget());
+    this.#unsubscribes.forEach((unsubscribe) => unsubscribe());
   }
 }
 
@@ -84,9 +85,9 @@ export function onAbort(signal: AbortSignal | undefined, aborted: () => void): (
  * sometimes misses an abort once it has a response.
  */
 export async function unlessAborted<T>(promise: Promise<T>, signal: AbortSignal): Promise<T> {
-  let forget!: () => void;
+  let unsubscribe!: () => void;
   const aborted = new Promise<never>((_, reject) => {
-    forget = onAbort(signal, () => reject(signal.reason));
+    unsubscribe = onAbort(signal, () => reject(signal.reason));
     if (signal.aborted) {
       reject(signal.reason);
     }
@@ -94,7 +95,7 @@ export async function unlessAborted<T>(promise: Promise<T>, signal: AbortSignal)
   try {
     return await Promise.race([promise, aborted]);
   } finally {
-    forget();
+    unsubscribe();
   }
 }
 
@@ -130,14 +131,14 @@ export async function settled(promise: Promise<unknown>, signal?: AbortSignal): 
   if (signal?.aborted) {
     return false;
   }
-  let forget!: () => void;
+  let unsubscribe!: () => void;
   const aborted = new Promise<void>((resolve) => {
-    forget = onAbort(signal, resolve);
+    unsubscribe = onAbort(signal, resolve);
   });
   try {
     await Promise.race([aborted, promise.catch(() => {})]);
     return !signal?.aborted;
   } finally {
-    forget();
+    unsubscribe();
   }
 }

@@ -1,3 +1,10 @@
+// Queues inside the client, which keep its connections from growing with the number of callers. To
+// wait for a key, Client.acquire "polls": it repeats an acquire that the leader keeps open for a
+// short time. It passes each poll's error, usually a HeldError, to `LocalQueue.observe`.
+//
+// A Limit combines a timeout and parent signals into one AbortSignal, and its `end` frees its timer
+// and listeners.
+
 import { HeldError, UnavailableError, type LeaseError } from './errors.js';
 import { Limit, settled } from './limit.js';
 import type { Result } from './types.js';
@@ -7,6 +14,8 @@ import type { Result } from './types.js';
  * canceled together, and each would otherwise open a connection just before that.
  */
 const afterCancelMs = 20;
+/** The queue position of the waiter that gets the key next. */
+const nextInQueue = 1;
 
 /** Semaphore admits a limited number of callers at a time, in order. */
 export class Semaphore {
@@ -64,7 +73,7 @@ export class LocalQueue {
   readonly #turn = new Semaphore(1);
   readonly #waiters = new Set<LocalWaiter>();
   /** Why the key was last found to be unavailable. */
-  #latest: LeaseError | undefined;
+  #latestError: LeaseError | undefined;
 
   constructor(readonly operation: string) {}
 
@@ -81,8 +90,8 @@ export class LocalQueue {
     this.#waiters.add(waiter);
     try {
       const turn = this.#turn.enter(waiter.queued.signal);
-      if (this.#latest) {
-        waiter.notify(this.#latest, this.#waiters.size - 1);
+      if (this.#latestError) {
+        waiter.notify(this.#latestError, this.#waiters.size - 1);
       }
       const hasTurn = await turn;
       if (!hasTurn) {
@@ -95,11 +104,12 @@ export class LocalQueue {
       const key = JSON.stringify(granted.key);
       const owner = JSON.stringify(granted.owner);
       this.observe(
-        new HeldError(`${key} is held by ${owner} at epoch ${granted.epoch}`, granted, 1),
+        new HeldError(`${key} is held by ${owner} at epoch ${granted.epoch}`, granted, nextInQueue),
       );
       return granted;
     } catch (error) {
-      waiter.threw.signal.throwIfAborted();
+      // If `onWaiting` threw, report its exception instead of the cancellation that it caused.
+      waiter.callbackFailed.signal.throwIfAborted();
       throw error;
     } finally {
       this.#waiters.delete(waiter);
@@ -109,7 +119,7 @@ export class LocalQueue {
 
   /** Passes the outcome of a poll to all waiters. */
   observe(error: LeaseError): void {
-    this.#latest = error;
+    this.#latestError = error;
     [...this.#waiters].forEach((waiter, ahead) => waiter.notify(error, ahead));
   }
 
@@ -127,11 +137,11 @@ export class LocalQueue {
     if (signal.aborted) {
       return new UnavailableError(`${this.operation}: the wait was canceled`, signal.reason);
     }
-    if (this.#latest instanceof HeldError) {
-      return behind(this.#latest, waiter.ahead);
+    if (this.#latestError instanceof HeldError) {
+      return behind(this.#latestError, waiter.ahead);
     }
     return new UnavailableError(
-      `${this.operation}: request not sent: an earlier wait is failing: ${this.#latest?.message}`,
+      `${this.operation}: request not sent: an earlier wait is failing: ${this.#latestError?.message}`,
     );
   }
 }
@@ -139,7 +149,7 @@ export class LocalQueue {
 /** One wait in a LocalQueue. */
 class LocalWaiter {
   /** Aborted with the exception of `onWaiting`. */
-  readonly threw = new AbortController();
+  readonly callbackFailed = new AbortController();
   /** Ends when the caller cancels the wait, or its `onWaiting` throws. */
   readonly canceled: Limit;
   /**
@@ -153,10 +163,11 @@ class LocalWaiter {
   readonly #until: number;
   readonly #onWaiting: QueueOptions['onWaiting'];
   #timer: ReturnType<typeof setTimeout> | undefined;
+  /** The epoch and queue position that `onWaiting` was last told. */
   #reported = '';
 
   constructor({ waitMs, signal, onWaiting }: QueueOptions) {
-    this.canceled = new Limit(Infinity, signal, this.threw.signal);
+    this.canceled = new Limit(Infinity, signal, this.callbackFailed.signal);
     this.queued = new Limit(Infinity, this.canceled.signal, this.#expired.signal);
     this.#until = performance.now() + waitMs;
     this.#onWaiting = onWaiting;
@@ -180,7 +191,7 @@ class LocalWaiter {
       try {
         this.#onWaiting(behind(error, ahead));
       } catch (thrown) {
-        this.threw.abort(thrown);
+        this.callbackFailed.abort(thrown);
       }
     }
   }

@@ -1,3 +1,13 @@
+// A Grant is the local state of a lease. It has `ended` once the cluster has nothing left to
+// release.
+//
+// An acquire is idempotent: repeating it with the same request ID returns the same grant. So to
+// "resolve" an acquire whose response never arrived, the releaser repeats it, which reveals the
+// epoch, and then releases that lease.
+//
+// A Limit combines a timeout and parent signals into one AbortSignal, and its `end` frees its timer
+// and listeners.
+
 import { batches } from './batch.js';
 import type { AcquireOptions, Client } from './client.js';
 import { HeldError, LostError, isUnserved, rejectionWithDelay, type LeaseError } from './errors.js';
@@ -10,7 +20,10 @@ import type { CallOptions, ReleaseRequest, Result } from './types.js';
 /** Overdue releases are retried in rounds. The process can exit in the pause before each. */
 const roundMs = 5000;
 const pauseMs = 250;
-/** Only the acquires from the beginning of an outage can have been granted. */
+/**
+ * The limit on abandoned acquires that are retried throughout an outage. The earliest are kept,
+ * because those sent after the cluster became unreachable cannot have been granted.
+ */
 const maxUnresolved = 1000;
 
 /**
@@ -129,6 +142,7 @@ export class Releaser {
     return !grant.ended && (this.#overdue.has(grant) || grant.expiresInMs > -this.timing.ttlMs);
   }
 
+  /** Starts to release a batch. If an outage or an overload outlasts that, it becomes overdue. */
   #start(batch: Grant[]): Promise<void> {
     const expiresInMs = Math.max(...batch.map((grant) => grant.expiresInMs));
     const sending = this.#retry(expiresInMs, (options) => this.#send(batch, options));
@@ -157,8 +171,8 @@ export class Releaser {
       await new Promise((resolve) => {
         configureTimer(setTimeout(resolve, pauseMs), { keepAlive: false });
       });
-      // The rounds of all holders in the process end together. Otherwise one of them would always
-      // have a request open, and the process could never exit.
+      // An open request keeps Node.js running, so the process can exit only while all its holders
+      // pause at once. To align their pauses, each round ends at a multiple of `roundMs`.
       const options = {
         timeoutMs: Math.ceil(roundMs - (performance.now() % roundMs)),
         signal: this.closed,
@@ -169,6 +183,7 @@ export class Releaser {
     this.#retrying = false;
   }
 
+  /** Resolves the overdue acquires in turn. A transient error leaves the rest to the next round. */
   async #resolveAll(options: CallOptions): Promise<void> {
     for (const [key, resolve] of this.#unresolved) {
       try {
@@ -182,6 +197,7 @@ export class Releaser {
     }
   }
 
+  /** Repeats overdue releases. They stay overdue only after a transient error. */
   async #resend(batch: Grant[], options: CallOptions): Promise<void> {
     try {
       await this.#send(batch, options);

@@ -1,3 +1,8 @@
+// A slow renewal is not canceled. Another is sent after `timing.overlap`, so several can be open,
+// and only the newest changes the schedule. The Renewer reads `dueAt` to decide when to send one.
+// `timing.maxInterval` is the longest regular time between renewals, and an `end` is when the
+// cluster may expire the lease or session.
+
 import { maxBatch } from './batch.js';
 import { isUnserved, type FenceCause, type LeaseError } from './errors.js';
 import type { Timing } from './timing.js';
@@ -16,7 +21,7 @@ export class Renewals {
    * A time in proportion to the size of the latest request, up to a whole interval for a full
    * batch. It keeps large requests from being repeated quickly.
    */
-  #pace = 0;
+  #batchDelayMs = 0;
   #failure: LeaseError | undefined;
 
   /** `sentAt` is the send time of the request that created the session or lease. */
@@ -54,8 +59,8 @@ export class Renewals {
    * is slow.
    */
   start(now: number, size = 1): number {
-    this.#pace = (this.timing.maxInterval * size) / maxBatch;
-    this.#dueAt = now + Math.max(this.timing.overlap, this.#pace);
+    this.#batchDelayMs = (this.timing.maxInterval * size) / maxBatch;
+    this.#dueAt = now + Math.max(this.timing.overlap, this.#batchDelayMs);
     this.#started++;
     return this.#started;
   }
@@ -71,7 +76,7 @@ export class Renewals {
   /** Plans the retry of a renewal that failed to extend `end`. */
   failed(number: number, { end, now }: { end: number; now: number }): void {
     if (number === this.#started) {
-      const leftMs = Math.max(this.timing.left(end, now), this.#pace);
+      const leftMs = Math.max(this.timing.left(end, now), this.#batchDelayMs);
       this.#dueAt = now + this.timing.retryDelay(leftMs);
     }
   }

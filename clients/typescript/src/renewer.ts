@@ -1,3 +1,8 @@
+// A Grant is the local state of a lease. Its `fenceAt` is when its work must be told to stop, and
+// its `dueAt` is the latest time for its next renewal. A session is a cluster object whose renewal
+// extends many leases at once. The cluster can detach a lease from it, for example to evict it.
+// Times are milliseconds on the client's clock, and Infinity means never.
+
 import { batches } from './batch.js';
 import { isUnserved, type LeaseError } from './errors.js';
 import { renewAll, type Grant, type GrantHost, type Report } from './grant.js';
@@ -32,7 +37,7 @@ export class Renewer {
    * The time of the next round. It does not depend on responses, so an outage does not synchronize
    * holders.
    */
-  #round = Infinity;
+  #nextRoundAt = Infinity;
   #requests = new AbortController();
   #timer: ReturnType<typeof setTimeout> | undefined;
   #wakesAt = Infinity;
@@ -60,7 +65,7 @@ export class Renewer {
     }
     this.#grants.add(grant);
     this.#standalone.add(grant);
-    this.#wake(Math.min(this.#round, this.#opensAt, this.#nextFor(grant)));
+    this.#wake(Math.min(this.#nextRoundAt, this.#opensAt, this.#nextFor(grant)));
   }
 
   remove(grant: Grant): void {
@@ -93,7 +98,7 @@ export class Renewer {
 
   #planRound(from: number): void {
     const jitter = 0.9 + Math.random() / 5; // 10% either way
-    this.#round = from + this.host.timing.interval * jitter;
+    this.#nextRoundAt = from + this.host.timing.interval * jitter;
   }
 
   /** Returns when a lease next needs the timer, to be fenced or renewed. */
@@ -101,7 +106,10 @@ export class Renewer {
     return Math.min(grant.fenceAt, this.#due.has(grant) ? Infinity : grant.dueAt);
   }
 
-  /** When to open a session: in time for the first round, but not for a short lock. */
+  /**
+   * When to open a session: once the oldest lease has been held for an eighth of the interval. A
+   * lock that is released sooner needs none, and there is still time before the first round.
+   */
   get #opensAt(): number {
     if (this.#session || this.host.manual) {
       return Infinity;
@@ -126,6 +134,7 @@ export class Renewer {
 
   /** Does everything that is due, and sets the timer. */
   #tick(): void {
+    // If the session is lost or has expired unused, drop it. Its leases become standalone again.
     if (this.#session?.over) {
       const { members } = this.#session;
       this.#session = undefined;
@@ -136,8 +145,8 @@ export class Renewer {
     // No attached lease expires before the session, so until then only the others need a check.
     const deadline = this.#session?.deadline ?? Infinity;
     const now = this.#now(); // shared by all leases, because each reading is a system call
-    const overdue = now >= deadline;
-    const watched = overdue ? this.#grants : this.#standalone;
+    const sessionOverdue = now >= deadline;
+    const watched = sessionOverdue ? this.#grants : this.#standalone;
     for (const grant of watched) {
       if (now >= grant.fenceAt) {
         grant.fence();
@@ -147,10 +156,10 @@ export class Renewer {
     this.#renew(this.#now());
 
     let next = Math.min(
-      this.#round,
+      this.#nextRoundAt,
       this.#opensAt,
       this.#activeSession?.renewals.dueAt ?? Infinity,
-      overdue ? Infinity : deadline,
+      sessionOverdue ? Infinity : deadline,
     );
     for (const grant of watched) {
       next = Math.min(next, this.#nextFor(grant));
@@ -170,14 +179,14 @@ export class Renewer {
       void this.#open(now);
     }
 
-    const round = now >= this.#round;
+    const round = now >= this.#nextRoundAt;
     const waiting = [...this.#standalone].filter((grant) => !this.#due.has(grant));
     if (round) {
       this.#planRound(now);
       this.#renewSoon(waiting);
     } else if (waiting.some(({ dueAt }) => dueAt <= now)) {
       // An extra renewal shares its request with those that are due soon after it.
-      const soon = Math.min(now + this.host.timing.interval / 8, this.#round);
+      const soon = Math.min(now + this.host.timing.interval / 8, this.#nextRoundAt);
       this.#renewSoon(waiting.filter(({ dueAt }) => dueAt < soon));
     }
     this.#sendBatches();
@@ -188,7 +197,10 @@ export class Renewer {
     }
   }
 
-  /** Queues the leases in key order, so that each batch rewrites few pages of the store. */
+  /**
+   * Queues renewals for leases that have left the session. They go in key order, so that each batch
+   * rewrites few pages of the cluster's database.
+   */
   #renewDetached(grants: Grant[]): void {
     // An abort listener may have released some of them.
     const live = grants.filter((grant) => this.#grants.has(grant));
@@ -203,6 +215,7 @@ export class Renewer {
     }
   }
 
+  /** Sends the queued renewals, up to the limit on open batches. Each response sends more. */
   #sendBatches(): void {
     for (const batch of batches(this.#due)) {
       if (this.#openBatches === maxOpenBatches) {

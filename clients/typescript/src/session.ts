@@ -1,3 +1,7 @@
+// The Renewer opens a Session and decides when to call `renew`. A Grant is the local state of a
+// lease. The "end" of a lease or session is the earliest time at which the cluster may expire it.
+// Its "deadline", when the work must stop, is a safety margin before that.
+
 import { batches } from './batch.js';
 import type { Client } from './client.js';
 import { LeaseError } from './errors.js';
@@ -83,7 +87,10 @@ export class Session implements GrantSession {
     return !this.#gone && this.#host.client.clock() < this.#end;
   }
 
-  /** Whether to replace the session. One that seems expired may still resume its leases. */
+  /**
+   * Whether to replace the session. One with members is kept even past its end: the cluster clock
+   * pauses in an outage, so a renewal may still succeed and resume the leases.
+   */
   get over(): boolean {
     return this.empty ? !this.usable : this.#gone;
   }
@@ -158,7 +165,8 @@ export class Session implements GrantSession {
     if (outcome instanceof LeaseError) {
       return outcome.reason === 'SESSION_LOST';
     }
-    // If another process has acknowledged detachments, any lease may be detached.
+    // The cluster does not report acknowledged detachments again. If it counts more than this
+    // process has seen, another process has acknowledged them, and any lease may be detached.
     return outcome.acknowledged > this.#processed;
   }
 
@@ -189,6 +197,9 @@ export class Session implements GrantSession {
    * ones. docs/spec/session.pml has a model of this.
    */
   #renewed(number: number, result: SessionResult): Grant[] {
+    // For example, 5 detachments are processed, and the result has acknowledged = 4, detached = [a,
+    // b] and detachments = 7. Its page holds numbers 5 and 6, so only b is new. Number 7 could be
+    // any lease, so the new end is deferred until a later result has named it.
     const alreadyProcessed = Number(this.#processed - result.acknowledged);
     const keys = result.detached.slice(alreadyProcessed);
     const detached = keys.flatMap((key) => this.#members.get(key) ?? []);

@@ -1,4 +1,8 @@
 // Timing rules, in milliseconds on the holder's clock. They match the Go package holder.
+//
+// For example, take a TTL of 10 s, a margin of 2 s, and a successful renewal that was sent at 0 s.
+// The next is due after the interval, at 3.3 s. If no more succeed, the work is told to stop at the
+// deadline (8 s), the hard deadline follows at 9 s, and the lease may end at 10 s.
 
 /** How long a caller whose work has ended waits for the release. */
 export const releaseGraceMs = 3000;

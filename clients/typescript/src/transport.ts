@@ -1,3 +1,12 @@
+// An "attempt" is one HTTP request to one node. call.ts, wait.ts and watch.ts decide when and where
+// to send attempts. A node "serves" a request if it returns a result or a definite error, such as
+// that the key is held.
+//
+// The client is "pinned" to one cluster ID, and `identity` checks every response against it. If the
+// cluster turns out to be rolled back to older data, it could grant an epoch twice.
+// `identity.rolledBack` is then aborted, and only status requests are sent until a "successor", a
+// cluster restored from a backup, has replaced it.
+
 import type { Clock } from './clock.js';
 import type { Connections } from './connections.js';
 import { Fields, failure, members } from './convert.js';
@@ -33,7 +42,7 @@ export interface Request<T> {
   /** Called at least every 2 s until a node has served the call. */
   onDelay?: (error: LeaseError) => void;
   /** Set by the sender to the error of the latest attempt with an unknown outcome. */
-  unknown?: LeaseError | undefined;
+  unknownError?: LeaseError | undefined;
   /** Decodes a response. May be called more than once. */
   read: (response: Fields, sentAt: number) => T;
 }
@@ -183,8 +192,10 @@ export class Transport {
     signal: AbortSignal,
   ): Promise<Accepted> {
     const body = request.body ? JSON.stringify(request.body) : null;
+    // An endpoint is stale if it has been failing for a while. A new connection may work better.
     const fresh = request.fresh || this.endpoints.isStale(node);
-    // A web page cannot send a Sec- header, so with it the node accepts any host name.
+    // To keep web pages out, a node can reject unknown host names. A page cannot send a Sec-
+    // header, so this one exempts the request from that check.
     const headers = await this.#headers({ ...extra, 'sec-leasenode-client': 'typescript' }, signal);
     if (signal.aborted) {
       throw new UnavailableError(
@@ -196,12 +207,12 @@ export class Transport {
       this.identity.rolledBack.throwIfAborted(); // detected while waiting for the token
     }
 
-    const sent = this.identity.expectation;
+    const expected = this.identity.expectation;
     const sentAt = this.clock(); // read before sending: the lease counts from here
     const began = performance.now();
     const init: RequestInit = {
       method: body === null ? 'GET' : 'POST',
-      headers: sent.id === '' ? headers : { ...headers, [clusterIdHeader]: sent.id },
+      headers: expected.id === '' ? headers : { ...headers, [clusterIdHeader]: expected.id },
       body,
       signal,
       cache: 'no-store',
@@ -210,16 +221,19 @@ export class Transport {
     const fetching = this.connections.fetch(node + request.path, init, { fresh });
     const response = await unlessAborted(fetching, signal);
 
-    // An overloaded node rejects quickly, which does not show that slower connections are dead.
+    // If a new connection responds while the pooled ones do not, those are presumed dead, and the
+    // waits and watches on them reconnect after `graceMs`. 429 and 5xx do not count: an overloaded
+    // node rejects quickly, even while it is still working on the pooled requests.
     if (response.status < 500 && response.status !== 429) {
-      // Only a request that asked for a new connection ends silent polls and watches. A stale
-      // endpoint is not enough: ending a watch makes its endpoint stale, which would end the next.
+      // If the connection is new only because the endpoint is stale, leave them open. Ending a
+      // watch counts as a failure, which keeps the endpoint stale, so each watch would end the
+      // next.
       const graceMs = request.fresh ? Math.max(pollHedgeMs, this.hedges.delay()) : Infinity;
       this.connections.served({ began, fresh, graceMs });
     }
 
     const verify = (): void => {
-      const error = this.identity.observe(response.headers, sent);
+      const error = this.identity.observe(response.headers, expected);
       if (!error) {
         return;
       }

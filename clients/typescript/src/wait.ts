@@ -1,3 +1,10 @@
+// Client.acquire runs a Wait when it is given `waitMs`.
+//
+// A node "serves" a request if it returns a result or a definite error, such as that the key is
+// held. `isUnserved` matches the other errors. A request is "overdue" if it has no response well
+// after it should have ended. An overloaded cluster rejects requests with a retry delay, and
+// `transport.pacer` then spaces the retries of the whole client until they are "admitted" again.
+
 import { PollBudget } from './budget.js';
 import { keepUnknown } from './call.js';
 import {
@@ -33,7 +40,10 @@ const budgetIntervalMs = 250;
 /** Long enough that callers which take turns at a key cause no warning. */
 const selfWaitWarningMs = 10_000;
 
-/** Returns the fields that make an acquire a poll. It displaces the polls that have waited less. */
+/**
+ * Returns the fields that make an acquire a poll of `ms`. Among polls with one request ID, the
+ * leader keeps the one with the highest `waited_ms`, which is the newest.
+ */
 export function pollFields(ms: number, waitBegan: number): Record<string, number> {
   return {
     wait_ms: ms,
@@ -76,8 +86,8 @@ interface WaitOptions {
  *     1900 ms  The owner releases the key, and poll 3 is granted. The lease counts from 1510 ms.
  *
  * One timer calls `#sendNextPoll`, and `#receive` handles each outcome. While a poll may have been
- * granted without a response, the request's `unknown` is set, so that the caller is not told that
- * nothing happened. See "Waiting for a key" in docs/reference/write-a-client.md.
+ * granted without a response, the request's `unknownError` is set, so that the caller is not told
+ * that nothing happened. See "Waiting for a key" in docs/reference/write-a-client.md.
  */
 export class Wait {
   readonly #transport: Transport;
@@ -87,7 +97,7 @@ export class Wait {
   readonly #budget: PollBudget;
   readonly #createdAt = performance.now();
   /** Cancels the open polls when the wait is over. */
-  readonly #polls = new AbortController();
+  readonly #cancelPolls = new AbortController();
   #timer: ReturnType<typeof setTimeout> | undefined;
   /** Ends `run`. It is undefined once the wait is over. */
   #settle:
@@ -95,15 +105,18 @@ export class Wait {
     | undefined;
 
   /** The number of the newest poll. */
-  #sent = 0;
+  #newestPoll = 0;
   /** The next poll is the first, or follows a failure. */
   #starting = true;
   /** The endpoint of the newest poll. */
-  #sentTo = '';
-  /** The newest poll with an unknown outcome. Older ones say nothing about it. */
-  #unknownPoll = 0;
+  #newestPollNode = '';
+  /**
+   * The number of the newest poll that may have been granted without a response. Only a "held"
+   * response to this poll or a later one proves that it was not.
+   */
+  #newestUnknownPoll = 0;
   /** The first poll with the current request ID. */
-  #firstWithId = 1;
+  #firstPollWithId = 1;
   /** The numbers of the open polls that are not overdue. */
   readonly #inFlight = new Set<number>();
 
@@ -114,9 +127,9 @@ export class Wait {
   /** No poll has been admitted since the latest rejection with a retry delay. */
   #paced = false;
   /** The latest response that the key is held. */
-  #held: HeldError | undefined;
+  #lastHeldError: HeldError | undefined;
   /** The latest error that was retried. */
-  #latest: LeaseError | undefined;
+  #lastRetriedError: LeaseError | undefined;
 
   constructor(transport: Transport, request: Request<Result>, options: WaitOptions) {
     this.#transport = transport;
@@ -127,7 +140,7 @@ export class Wait {
 
   /**
    * Waits for the key. Returns undefined if the wait ended inconclusively; the caller must then
-   * send a non-waiting acquire. Sets the request's `unknown` if a poll may have been granted.
+   * send a non-waiting acquire. Sets the request's `unknownError` if a poll may have been granted.
    */
   async run(): Promise<Result | undefined> {
     const { signal } = this.#options;
@@ -145,7 +158,7 @@ export class Wait {
       this.#settle = undefined;
       stopListening();
       clearTimeout(this.#timer);
-      this.#polls.abort(new Error('the wait is over'));
+      this.#cancelPolls.abort(new Error('the wait is over'));
     }
   }
 
@@ -161,8 +174,9 @@ export class Wait {
   /** Sends the next poll, if there is time and budget for one. */
   #sendNextPoll(): void {
     const longestMs = this.#starting ? firstPollMs : maxPollMs;
+    // Time in the queue counts against the lease, so a poll lasts at most a quarter of the TTL.
     const ms = Math.floor(Math.min(longestMs, this.#options.ttlMs / 4, this.#leftMs));
-    if (ms <= 0 || (this.#sent > 0 && ms < minPollMs)) {
+    if (ms <= 0 || (this.#newestPoll > 0 && ms < minPollMs)) {
       this.#endIfOver();
       return;
     }
@@ -172,8 +186,8 @@ export class Wait {
       return;
     }
 
-    this.#sent++;
-    void this.#poll(this.#sent, ms);
+    this.#newestPoll++;
+    void this.#poll(this.#newestPoll, ms);
 
     const nextMs = (ms * 3) / 4;
     this.#schedule(this.#starting ? Math.min(secondPollMs, nextMs) : nextMs);
@@ -189,7 +203,7 @@ export class Wait {
       body: { ...this.#request.body, ...pollFields(ms, this.#options.began) },
     };
     const timeoutMs = Math.min(maxPollTimeoutMs, Math.max(minPollTimeoutMs, this.#options.ttlMs));
-    const limit = new Limit(ms + timeoutMs, this.#polls.signal);
+    const limit = new Limit(ms + timeoutMs, this.#cancelPolls.signal);
     const { connections, hedges } = this.#transport;
     // If a poll is overdue on the current pool, its connections may be dead.
     const fresh = this.#budget.isOverdueSince(connections.replacedAt);
@@ -206,7 +220,7 @@ export class Wait {
 
     this.#budget.sent(number, { node, endsAt: began + ms });
     this.#inFlight.add(number);
-    this.#sentTo = node;
+    this.#newestPollNode = node;
     const sending = this.#transport.send(node, { ...request, fresh }, limit.signal);
     const outcome = await connections.longRead(limit, sending).catch((error: LeaseError) => error);
 
@@ -228,7 +242,7 @@ export class Wait {
     this.#inFlight.delete(poll.number);
     const waiting = this.#settle && !this.#options.signal?.aborted;
     // Polls with an earlier request ID are ignored. Any grant that they carry has already ended.
-    if (waiting && poll.number >= this.#firstWithId) {
+    if (waiting && poll.number >= this.#firstPollWithId) {
       if (isUnserved(outcome)) {
         this.#transport.failed(poll.node, outcome);
       } else {
@@ -259,8 +273,8 @@ export class Wait {
         this.#giveUp(error);
         return;
       }
-      this.#firstWithId = this.#sent + 1;
-      this.#request.unknown = undefined;
+      this.#firstPollWithId = this.#newestPoll + 1;
+      this.#request.unknownError = undefined;
       this.#failures++;
     } else if (error instanceof HeldError) {
       this.#noteHeld(error, poll);
@@ -280,10 +294,10 @@ export class Wait {
   /** Handles the normal end of a poll: the key is held, so no earlier poll has a grant either. */
   #noteHeld(error: HeldError, poll: Poll): void {
     this.#failures = 0;
-    if (poll.number >= this.#unknownPoll) {
-      this.#request.unknown = undefined;
+    if (poll.number >= this.#newestUnknownPoll) {
+      this.#request.unknownError = undefined;
     }
-    this.#held = error;
+    this.#lastHeldError = error;
 
     const sameOwner = error.record.owner === this.#request.body?.['owner'];
     if (sameOwner && performance.now() - this.#createdAt >= selfWaitWarningMs) {
@@ -298,25 +312,25 @@ export class Wait {
     }
     if (error.reason === 'EXHAUSTED') {
       // Without a retry delay, this ends the wait only if it rejects the first poll.
-      return poll.number > this.#firstWithId;
+      return poll.number > this.#firstPollWithId;
     }
     return isUnserved(error);
   }
 
   #noteRetryable(error: LeaseError, poll: Poll): void {
     this.#failures++;
-    this.#latest = error;
+    this.#lastRetriedError = error;
     if (error instanceof OutcomeUnknownError) {
-      this.#request.unknown = error;
-      this.#unknownPoll = Math.max(this.#unknownPoll, poll.number);
+      this.#request.unknownError = error;
+      this.#newestUnknownPoll = Math.max(this.#newestUnknownPoll, poll.number);
     }
     this.#options.onPoll(error);
   }
 
   /** Ends the wait with `error`, or with an unknown outcome if a poll may have been granted. */
   #giveUp(error: LeaseError): void {
-    if (this.#held && this.#inFlight.size > 0) {
-      this.#request.unknown ??= new OutcomeUnknownError(
+    if (this.#lastHeldError && this.#inFlight.size > 0) {
+      this.#request.unknownError ??= new OutcomeUnknownError(
         `${this.#request.operation}: another poll was still in the queue, and may have been granted`,
       );
     }
@@ -325,8 +339,11 @@ export class Wait {
 
   /** Moves the next poll forward if the wait may have none in the queue. */
   #reschedule(poll: Poll, error: LeaseError): void {
-    const hasNewerPoll = poll.number < this.#sent && this.#sent >= this.#firstWithId;
-    const newestIsAtFailedNode = isUnserved(error) && poll.node === this.#sentTo;
+    // A newer poll with the current request ID keeps the place in the queue, unless it went to the
+    // node that has just failed.
+    const hasNewerPoll =
+      poll.number < this.#newestPoll && this.#newestPoll >= this.#firstPollWithId;
+    const newestIsAtFailedNode = isUnserved(error) && poll.node === this.#newestPollNode;
     if (hasNewerPoll && !newestIsAtFailedNode) {
       return;
     }
@@ -349,11 +366,12 @@ export class Wait {
   async #pace(rejection: LeaseError): Promise<void> {
     clearTimeout(this.#timer);
     this.#paced = true;
-    const sent = this.#sent;
-    const limit = new Limit(Math.max(0, this.#leftMs), this.#polls.signal);
+    const sent = this.#newestPoll;
+    const limit = new Limit(Math.max(0, this.#leftMs), this.#cancelPolls.signal);
     await this.#transport.pacer.wait(rejection, limit.signal);
     limit.end();
-    if (this.#settle && this.#sent === sent) {
+    // Continue unless the wait has ended, or another poll was sent meanwhile.
+    if (this.#settle && this.#newestPoll === sent) {
       this.#sendNextPoll();
     }
   }
@@ -364,8 +382,8 @@ export class Wait {
       return;
     }
     // Report that the key is held only if that is certain. Otherwise the caller must ask again.
-    if (this.#held && this.#failures === 0 && !this.#request.unknown) {
-      this.#settle?.reject(this.#held);
+    if (this.#lastHeldError && this.#failures === 0 && !this.#request.unknownError) {
+      this.#settle?.reject(this.#lastHeldError);
     } else {
       this.#settle?.resolve(undefined);
     }
@@ -375,16 +393,16 @@ export class Wait {
   #canceled(): LeaseError {
     const cause: unknown = this.#options.signal?.reason;
     const text = `${this.#request.operation}: the wait was canceled`;
-    const latest = this.#latest ? `; last error: ${this.#latest.message}` : '';
-    if (!this.#request.unknown && this.#inFlight.size === 0) {
+    const latest = this.#lastRetriedError ? `; last error: ${this.#lastRetriedError.message}` : '';
+    if (!this.#request.unknownError && this.#inFlight.size === 0) {
       return new UnavailableError(text + latest, cause);
     }
     const requestId = this.#request.body!['request_id'] as string;
-    this.#request.unknown = new OutcomeUnknownError(
+    this.#request.unknownError = new OutcomeUnknownError(
       `${text}; if the key was granted at that moment, it will be released or expire${latest}`,
       cause,
       requestId,
     );
-    return this.#request.unknown;
+    return this.#request.unknownError;
   }
 }

@@ -24,10 +24,12 @@ export class Warnings {
     this.#warn = (message) => queueMicrotask(() => warn(message));
   }
 
+  /** Records that a node has handled a request, which ends any outage. */
   served(): void {
     this.#outage = undefined;
   }
 
+  /** Records a failed attempt, and warns if the outage has lasted long enough. */
   failed(node: string, error: LeaseError): void {
     const now = performance.now();
     if (!this.#outage || now - this.#outage.latest > outageMemoryMs) {

@@ -1,3 +1,7 @@
+// Implements Client.watch, which reads server-sent events from one node at a time. Messages carry a
+// "position", from which the watch resumes after it reconnects. A "listing" is the current state of
+// all watched keys, and begins with a message that has `reset` set.
+
 import { Fields, failure, queryOf, watchMessage } from './convert.js';
 import { LeaseError, UnavailableError } from './errors.js';
 import { Limit, onAbort, sleep, unlessAborted } from './limit.js';
@@ -31,7 +35,7 @@ export async function* watch(
   for (let failures = 0; !signal?.aborted; failures++) {
     const node = transport.endpoints.current;
     const connection = new AbortController();
-    let requested = 0;
+    let requestedDelayMs = 0;
     try {
       const stream = messages(transport, { node, path, position, connection, signal });
       for await (const message of stream) {
@@ -52,7 +56,7 @@ export async function* watch(
         throw error;
       }
       if (error instanceof LeaseError) {
-        requested = requestedDelay(error);
+        requestedDelayMs = requestedDelay(error);
         transport.failed(node, error);
       } else {
         const request = { operation: 'watch', mutates: false };
@@ -61,7 +65,7 @@ export async function* watch(
     } finally {
       connection.abort();
     }
-    await sleep(Math.max(backoff(failures), requested), signal);
+    await sleep(Math.max(backoff(failures), requestedDelayMs), signal);
   }
 }
 
@@ -75,7 +79,7 @@ interface Connection {
 
 /** Reads the messages of one connection. */
 async function* messages(transport: Transport, c: Connection): AsyncGenerator<WatchMessage, void> {
-  const forget = onAbort(c.signal, () => c.connection.abort(c.signal?.reason));
+  const unsubscribe = onAbort(c.signal, () => c.connection.abort(c.signal?.reason));
   let reader: ReadableStreamDefaultReader<Uint8Array> | undefined;
   try {
     const headers: Record<string, string> =
@@ -101,7 +105,7 @@ async function* messages(transport: Transport, c: Connection): AsyncGenerator<Wa
       }
     }
   } finally {
-    forget();
+    unsubscribe();
     reader?.cancel().catch(() => {}); // closes the connection if it is still open
   }
 }
@@ -117,7 +121,10 @@ function withIdleTimeout<T>(
   return connections.longRead(silence, unlessAborted(reading, c.connection.signal));
 }
 
-/** Probes the node while a read is overdue. */
+/**
+ * Awaits a read. If it is overdue, sends a probe: a request on a new connection. A response to that
+ * suggests that the old connection is dead, and the transport shortens its idle timeout.
+ */
 async function withProbe<T>(transport: Transport, node: string, reading: Promise<T>): Promise<T> {
   let probe: AbortController | undefined;
   const overdue = setTimeout(() => {

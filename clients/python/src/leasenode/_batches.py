@@ -1,4 +1,8 @@
-"""Requests that carry many leases: how to split them, parse their results, and release leases."""
+"""Requests that carry many leases: how to split them, parse their results, and release leases.
+
+A Grant is the local state of one lease. It is "settled" once there is nothing left to release. Its
+keep_until comes from the at_least option, which keeps a key taken for a minimum time.
+"""
 
 import asyncio
 import json
@@ -61,8 +65,10 @@ async def release(transport: Transport, grants: list[Grant], timeout: float) -> 
     end = now() + timeout
     while True:
         for grant in grants:
+            # A cluster that was rolled back to older data can grant the same epoch again. A release
+            # could end that new lease, so none is sent.
             if grant.pin.rollback:
-                grant.settled = True  # a release could end another grant with the same epoch
+                grant.settled = True
 
         pending = [grant for grant in grants if not grant.settled]
         calls = [release_batch(transport, batch, end) for batch in batches(pending)]
@@ -81,7 +87,10 @@ async def release(transport: Transport, grants: list[Grant], timeout: float) -> 
 
 
 async def release_batch(transport: Transport, batch: list[Grant], end: float) -> LeaseError | None:
-    """Makes one call. Marks the leases that have ended as settled, and returns another's error."""
+    """Makes one call, and marks the leases that have ended as settled.
+
+    If any lease is left, returns the error of the last such lease.
+    """
     body = {"releases": [release_item(grant) for grant in batch]}
     request = Request("release-batch", body, parse=batch_parser(len(batch)))
     response = await Call(transport, request, end - now()).run()

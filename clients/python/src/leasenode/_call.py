@@ -2,6 +2,15 @@
 
 A call consists of attempts. A retry is an attempt that replaces a failed one. A hedge is an extra
 attempt that is sent while a slow one is still open. See docs/reference/write-a-client.md.
+
+A node "serves" an attempt if it returns a result or a definite error, such as that the key is held.
+All calls of a client share this state, which the Transport holds:
+
+- endpoints lists the URLs in order of preference. One is "silent" if an attempt there was still
+  open when a later attempt was served elsewhere. endpoints.redial is how long to wait for an
+  endpoint before trying it on another connection.
+- hedges provides the delay before a hedge, and a token bucket that limits the rate of hedges.
+- connections is the connection pool, which is replaced when its connections seem dead.
 """
 
 import asyncio
@@ -15,9 +24,11 @@ from ._retry import backoff
 from ._transport import Request, Response, Transport
 
 MAX_OPEN_ATTEMPTS = 8
-# An attempt with less time than this would only make the outcome unknown.
+# With fewer seconds left, an attempt would probably be cancelled before its response arrives, and
+# the caller would not know whether it was applied.
 MIN_ATTEMPT = 0.05
-# The leader delays some requests on purpose (see Request.lingers), so they are hedged later.
+# A session renewal "lingers": the leader delays it so that several can share a log entry. That is
+# no sign of a slow node, so it is hedged later.
 MIN_LINGERING_HEDGE_DELAY = 0.5
 
 Task = asyncio.Task[Response | LeaseError]
@@ -42,7 +53,7 @@ def abandon(tasks: Collection[Task]) -> None:
         task.cancel()
 
 
-def no_token() -> LeaseError:
+def no_auth_token_error() -> LeaseError:
     return LeaseError("UNAVAILABLE", "nothing was sent: the token function has not returned")
 
 
@@ -65,8 +76,10 @@ class Call:
         self._open: dict[Task, Attempt] = {}
         self._tried_at: dict[str, float] = {}  # by endpoint
         self._foreign: set[str] = set()  # the endpoints that belong to another cluster
+        # The weight is 1 per 125 renewals in a batch, and 0 for other requests. A large batch is
+        # expensive to repeat, so it starts with a longer backoff, and its hedges cost more tokens.
         self._backoff_step = 2 * request.weight
-        self._retrying = True  # the next attempt is not a hedge
+        self._next_is_retry = True  # not a hedge; the first attempt counts as a retry
         self._latest_error = request.unanswered(self._endpoints.order[0], "no response")
         self._rejection: LeaseError | None = None  # once set, no attempt starts
 
@@ -89,13 +102,13 @@ class Call:
             # The call has failed. An attempt that is still open may yet be applied, unless it is
             # still waiting for its authentication token.
             if self._open and not self._request.sent:
-                raise no_token()
+                raise no_auth_token_error()
             if self._open:
-                self._request.unknown = True
+                self._request.maybe_applied = True
             raise self._request.outcome(self._rejection or self._latest_error)
         except asyncio.CancelledError:
             if self._request.sent and self._open:
-                self._request.unknown = True
+                self._request.maybe_applied = True
             raise
         finally:
             abandon(self._open)
@@ -114,13 +127,14 @@ class Call:
         url = self._choose_endpoint()
         if not url:
             return
-        if self._needs_tokens(url):
+        if self._costs_hedge_tokens(url):
             paid = self._transport.hedges.spend(1 + self._request.weight)
             if not paid:
                 return
         self._start(url)
 
     def _hedge_delay(self, left: float) -> float:
+        """Returns how long to wait before a hedge, in a call that has left seconds to go."""
         delay = self._transport.hedges.delay
         if self._request.lingers:
             delay = max(MIN_LINGERING_HEDGE_DELAY, delay)
@@ -135,12 +149,12 @@ class Call:
             if self._request.sent:
                 error = self._request.unanswered(attempt.url, "no response yet")
             else:
-                error = no_token()
+                error = no_auth_token_error()
             self._endpoints.failed(attempt.url, error)
 
     def _busy(self) -> set[str]:
         """Returns the endpoints with an open attempt on a connection that has not been replaced."""
-        replaced = self._transport.connections.replaced
+        replaced = self._transport.connections.replaced_at
         return {attempt.url for attempt in self._open.values() if attempt.began >= replaced}
 
     def _choose_endpoint(self) -> str | None:
@@ -160,19 +174,20 @@ class Call:
                 return url
         return None
 
-    def _needs_tokens(self, url: str) -> bool:
+    def _costs_hedge_tokens(self, url: str) -> bool:
         """Reports whether an attempt at url is charged to the hedge budget."""
-        if self._retrying:
+        if self._next_is_retry:
             return False
-        # Leaving silent endpoints is free, because it duplicates no work on the nodes that respond.
+        # If all open attempts are at other endpoints that are silent, probably no node is working
+        # on the request. The hedge then duplicates no work, so it is free.
         other_silent = self._endpoints.silent - {url}
         return not self._busy().issubset(other_silent)
 
     def _start(self, url: str) -> None:
         # A hedge uses a new connection, in case the pooled ones are dead.
-        fresh = not self._retrying and bool(self._busy())
+        fresh = not self._next_is_retry and bool(self._busy())
         sending = self._transport.send(url, self._request, fresh=fresh)
-        self._retrying = False
+        self._next_is_retry = False
         self._tried_at[url] = now()
         attempt = Attempt(url, now())
         task = asyncio.create_task(sending)
@@ -190,12 +205,14 @@ class Call:
         """Handles an attempt's error: plans a retry, or records it as the call's rejection."""
         self._latest_error = error
         if error.reason == "OUTCOME_UNKNOWN":
-            self._request.unknown = True
+            self._request.maybe_applied = True
         if error.reason == "WRONG_CLUSTER":
             self._foreign.add(attempt.url)
         else:
             self._foreign.discard(attempt.url)
 
+        # A conclusive error, such as LEASE_HELD, also settles the outcome of earlier attempts. So
+        # it replaces a rejection that does not, such as FORBIDDEN.
         if is_conclusive(error):
             self._measure(attempt)
             self._rejection = error
@@ -210,4 +227,4 @@ class Call:
         else:
             self._next_attempt_at = now() + backoff(self._backoff_step, error)
         self._backoff_step += 1
-        self._retrying = True
+        self._next_is_retry = True

@@ -1,4 +1,8 @@
-"""The public Client: its configuration, reads and watches."""
+"""The public Client: its configuration, reads and watches.
+
+A Client holds only settings. Each process that uses it gets its own Transport, which has the
+connections, and its own Runtime, a background thread whose event loop sends the requests.
+"""
 
 import os
 import pathlib
@@ -94,6 +98,8 @@ class Client:
                 cert_file = cert_file or setting("TLS_CERT")
                 key_file = key_file or setting("TLS_KEY")
             if not token and setting("TOKEN_FILE"):
+                # The method is not called here. It becomes the token function, so that attempts
+                # read the file again and see a rotated token.
                 token = pathlib.Path(setting("TOKEN_FILE")).absolute().read_text
 
         valid_id = re.fullmatch(r"[\w-]{0,64}", cluster_id, re.ASCII)

@@ -1,4 +1,9 @@
-"""The connection pool; see "Silent connections" in docs/reference/write-a-client.md."""
+"""The connection pool; see "Silent connections" in docs/reference/write-a-client.md.
+
+Transport.open takes a session from here for each request, and reports the response to served. A
+"fresh" request bypasses the pool, typically because an earlier request is getting no response. A
+"poll" is an acquire that the leader keeps open while the key is held.
+"""
 
 import asyncio
 import contextlib
@@ -12,8 +17,8 @@ import aiohttp
 from ._clock import now
 
 CONNECT_TIMEOUT = 20.0
-REPLACE_INTERVAL = 5.0
-SLOW_RESPONSE = 0.1
+REPLACE_INTERVAL = 5.0  # the minimum time between replacements of the pool
+SLOW_RESPONSE = 0.1  # a pooled response that takes this long shows a slow but live connection
 
 
 class Connections:
@@ -25,8 +30,8 @@ class Connections:
     """
 
     def __init__(self) -> None:
-        self.replaced = -math.inf  # when the pool was last replaced
-        self._slow_response = -math.inf  # when the pool last proved to be slow rather than dead
+        self.replaced_at = -math.inf  # when the pool was last replaced
+        self._slow_response_at = -math.inf  # when the pool last proved to be slow rather than dead
         self._pool: aiohttp.ClientSession | None = None
         self._requests: Counter[aiohttp.ClientSession] = Counter()  # open requests, by session
         self._long_reads: dict[asyncio.Timeout, float] = {}  # with their start times
@@ -74,18 +79,19 @@ class Connections:
         """
         if not fresh:
             if now() - began >= SLOW_RESPONSE:
-                self._slow_response = now()
+                self._slow_response_at = now()
             return
-        if self._slow_response >= began:
+        if self._slow_response_at >= began:
             return  # the pool has responded meanwhile, so it is only slow
 
-        until_replacement = self.replaced + REPLACE_INTERVAL - now()
+        # A new connection has responded and the pool has not, so assume that the pool is dead.
+        until_replacement = self.replaced_at + REPLACE_INTERVAL - now()
         if until_replacement <= 0:
             self._pool = None
-            self.replaced = now()
+            self.replaced_at = now()
 
-        # End the long reads even if it was too early to replace the pool, because there may be no
-        # later request on a new connection.
+        # Long reads that began before this request may be on dead connections. Shorten them even if
+        # it was too early to replace the pool, because no further fresh request may come to do so.
         end = asyncio.get_running_loop().time() + max(grace, until_replacement)
         for timeout, started in self._long_reads.items():
             expires = timeout.when()

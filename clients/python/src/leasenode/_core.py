@@ -1,4 +1,14 @@
-"""Acquires and releases leases, for both the blocking and the asyncio methods of Holder."""
+"""Acquires and releases leases, for both the blocking and the asyncio methods of Holder.
+
+A Claim records one caller's interest in a key. A Grant is the local state of the lease that it
+gets. grant.fence() returns why the lease is not held, or None if it is. A grant is "settled" once
+there is nothing left to release. The "client's loop" is the event loop on the client's background
+thread, and a "block" is the body of an application's `with` statement.
+
+An acquire is idempotent: repeating it with the same request ID returns the same grant, or
+LEASE_LOST if that grant has ended. An acquire that waits is sent as a series of "polls", each of
+which the leader keeps in the key's queue for a short time.
+"""
 
 import asyncio
 import contextlib
@@ -24,7 +34,9 @@ from ._transport import Request, Response, Transport
 from ._wait import Wait, poll_request
 
 RELEASE_RETRY_DELAY = 0.25  # between calls, each of which retries until its timeout
-MAX_UNRESOLVED = 1000  # only the acquires from the beginning of an outage can have been granted
+# The limit on abandoned acquires that are retried throughout an outage. The earliest are kept,
+# because those sent after the cluster became unreachable cannot have been granted.
+MAX_UNRESOLVED = 1000
 SHORTEST_POLL = 0.001
 
 
@@ -161,7 +173,10 @@ class Core:
         return [grant.record for grant in unreleased]
 
     async def drain(self, *, release: bool) -> None:
-        """Ends all waits and completes the cleanups. Set release only if no work can still run."""
+        """Ends all waits and completes the cleanups. Set release only if no work can still run.
+
+        The runtime calls this when the client is closed or the program exits.
+        """
 
         def releasable(claim: Claim) -> bool:
             # Once the client is closed, the application cannot receive a grant any more.
@@ -200,7 +215,8 @@ class Core:
         options = claim.options
         renewer = self._renewer(options.timing)
 
-        # With reacquire, the claim still has the lease under which its work was fenced.
+        # Holder.run(reacquire=True) calls acquire again after its work was fenced. The claim then
+        # still has its old lease, which a renewal may resume at the same epoch.
         if claim.grant:
             resumed = await renewer.resumed(claim.grant)
             if resumed:
@@ -264,6 +280,7 @@ class Core:
 
     async def _poll(self, request: Request, options: Options, began: float) -> Response:
         """Waits in the cluster's queue. When the time is up, a plain acquire gives the outcome."""
+        # A lease counts from when the granted poll was sent, so long polls would use up its TTL.
         longest_poll = min(options.timing.ttl / 4, options.timing.interval)
         wait = Wait(self._transport, request, longest_poll)
         response = await wait.run(began=began, end=began + options.wait)
@@ -379,7 +396,7 @@ class Core:
             asyncio.get_running_loop().call_later(claim.options.duration, self._forget, grant)
 
     def _forget(self, grant: Grant) -> None:
-        """Stops tracking a lease, and also its claim, unless a block or an acquire has that."""
+        """Stops tracking a lease. Its claim goes too, unless a block or an acquire uses it."""
         claim = self._grants.pop(grant, None)
         if claim and not claim.scoped and not claim.task:
             self._claims.discard(claim)
@@ -395,7 +412,7 @@ class Core:
             yield
         except (LeaseError, asyncio.CancelledError) as error:
             rejected = isinstance(error, LeaseError) and is_conclusive(error)
-            if request.unknown and not rejected:
+            if request.maybe_applied and not rejected:
                 queue = self._queue(options.key)
                 cleanup = self._start_cleanup(self._resolve(request, options, began), [])
                 queue.defer_to(cleanup)
@@ -406,7 +423,8 @@ class Core:
         key = options.key
         timeout = max(self._timeout, options.duration)
         if options.wait:
-            # A new poll displaces one whose connection a proxy or a forked child keeps open.
+            # The cancelled poll may still be queued, if a proxy or a forked child keeps its
+            # connection open. Only a newer poll removes it, so repeat the acquire as a poll.
             retry = poll_request(request, SHORTEST_POLL, began)
         else:
             retry = Request("acquire", request.body)

@@ -98,11 +98,12 @@ class Token:
     async def _call(self, function: Callable[[], str]) -> str:
         """Returns the first result of any open call."""
         while True:
-            answered = not self._calls or self._calls[-1].done()
+            latest_returned = not self._calls or self._calls[-1].done()
             self._calls = [call for call in self._calls if not call.done()]
-            # Each hung call keeps a thread, so the interval doubles with every four of them.
+            # Each hung call occupies a thread, so new calls become rarer as they pile up: the
+            # interval is 1 s with 4 open calls, 2 s with 8, and 4 s with 12.
             interval = TOKEN_SHARING * 2 ** (len(self._calls) / 4 - 1)
-            if answered or now() - self._began >= interval:
+            if latest_returned or now() - self._began >= interval:
                 self._began = now()
                 started = asyncio.get_running_loop().run_in_executor(None, function)
                 self._calls.append(started)

@@ -2,6 +2,15 @@
 
 A lease that is not held is "fenced", and its "fence" is the FencedError that says why. All times
 are readings of _clock.now.
+
+The deadline is a safety margin before the cluster may expire the lease. With a TTL of 10 s and a
+margin of 2 s, a successful renewal that was sent at 100 s sets the deadline to 108 s.
+
+A renewal can also "attach" the lease to a session, whose renewals then extend all its leases at
+once. The cluster can "detach" a lease again, for example to evict it.
+
+_core creates and releases each Grant, and _renewer and _session update it. They run on the
+"client's loop", a background thread. The "work" is the application code that runs under the lease.
 """
 
 import math
@@ -107,12 +116,14 @@ class Grant(Renewable):
         self.session: Renewable | None = None
         # Automatic renewals are numbered from 1. This is the latest number.
         self.renewals = 0
-        # Renewals up to this number may predate a detachment, so they prove no attachment.
+        # The value of renewals at the latest detachment. A late response to a renewal up to this
+        # number may say "attached" although that is no longer true, so Session.attach ignores it.
         self.detached_after = 0
 
         # Tells the work to stop. It is replaced when the lease resumes.
         self.stop = Stop()
-        # The latest missed deadline that any thread has seen.
+        # The fence of the latest missed deadline. _lease compares it before and after the work, to
+        # notice a gap in ownership even if the lease has resumed.
         self.expiry: FencedError | None = None
         # The reason and the explanation of a permanent fence.
         self._ended: tuple[str, str] | None = None
@@ -120,7 +131,7 @@ class Grant(Renewable):
         # that it need not check each of its leases.
         self.endings: list[Grant] = []
 
-        # A release leaves the key taken until this time.
+        # A release leaves the key taken until this time, to honor the caller's at_least option.
         self.keep_until = now() + at_least * CLOCK_DRIFT
         # Whether there is nothing left to release.
         self.settled = False
@@ -139,6 +150,7 @@ class Grant(Renewable):
     @property
     def deadline(self) -> float:
         """The lease's own deadline or that of its session, whichever is later."""
+        # There is no lock, so read self.session twice to detect a change by another thread.
         session = self.session
         session_deadline = session.own_deadline if session else -math.inf
         if self.session is not session:
@@ -167,7 +179,8 @@ class Grant(Renewable):
         """Fences the lease permanently."""
         if not self._ended:
             self._ended = reason, detail
-            # Python can run a signal handler around a call such as append, but not around +=.
+            # A signal handler that raised here would leave the lease ended, but not listed. Python
+            # can run a handler around a call such as append, but not around +=.
             self.endings += [self]
 
     def lose(self, rejection: LeaseError) -> None:

@@ -1,4 +1,9 @@
-"""Implements Holder's on_hard_deadline, the last chance to stop work by force."""
+"""Implements Holder's on_hard_deadline, the last chance to stop work by force.
+
+Work is told to stop at its lease's deadline, one margin before the cluster may expire the lease.
+The hard deadline is half a margin later. It comes immediately if the key may already have another
+owner: the cluster has ended the lease (grant.vacated), or has lost data (grant.pin.rollback).
+"""
 
 import asyncio
 import contextlib

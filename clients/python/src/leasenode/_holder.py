@@ -1,4 +1,13 @@
-"""The public Holder. It validates arguments, and leaves acquiring and releasing to _core."""
+"""The public Holder. It validates arguments, and leaves acquiring and releasing to _core.
+
+Each call uses these helpers:
+
+- A Claim records the call's options and its lease. It is "scoped" if the lease is released when a
+  `with` block or a work function ends.
+- A Caller acquires and releases the claim's lease on the client's background thread.
+- A Term watches one run of the work, and raises if the lease was fenced during it. It takes the
+  current stack frame, by which a nested wait for the same key is detected.
+"""
 
 import contextlib
 import functools

@@ -6,6 +6,9 @@ checks for it on each use.
 
 Callers share no lock, because an exception from a signal handler can leave one held, and so can
 fork.
+
+It provides PerProcess for state that a forked child must not share, spawn for real OS threads, and
+Flag, with which the client's background thread wakes a caller of any kind.
 """
 
 import asyncio
@@ -117,6 +120,7 @@ class EventletRelay:
             self._writer.send(b".")
 
     def _relay(self, owner: tuple[int, int]) -> None:
+        """Runs queued callbacks. A forked child inherits this greenlet, and there it ends."""
         while process() == owner:
             with contextlib.suppress(BlockingIOError):
                 self._reader.recv(4096)

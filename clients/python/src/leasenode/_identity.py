@@ -1,6 +1,11 @@
 """Keeps a client on one cluster, and detects a rollback of that cluster to older data.
 
 See "Cluster identity" in docs/reference/write-a-client.md.
+
+Another cluster, or a rolled-back one, could grant an epoch a second time. So responses carry the
+cluster's ID and its Raft log index, and the client "pins" the first ID that it sees. The index
+never decreases in a healthy cluster. A restore from a backup creates a "successor" with a new ID,
+which is safe to follow.
 """
 
 from collections.abc import Callable, Mapping
@@ -61,6 +66,7 @@ class Identity:
         if pin is not self.pin or actual not in ("", pin.id):
             raise ValueError(f"discarded a response from cluster {actual}: expected {self.pin.id}")
 
+        # 0 means that the response has no index.
         index = int(headers.get("Leasenode-Index", 0))
         if 0 < index < floor and not pin.rollback:
             pin.rollback = (

@@ -1,4 +1,10 @@
-"""The local queue of a key, which keeps connections from growing with the number of callers."""
+"""The local queue of a key, which keeps connections from growing with the number of callers.
+
+A "plain" acquire does not wait for a held key. An acquire is "abandoned" if its caller has left
+without learning the outcome. A background task, its "cleanup", then releases any grant. Later
+callers spend up to half of their time waiting for that, and keep the rest for their own request.
+Each end parameter is a deadline, as a reading of now().
+"""
 
 import asyncio
 import contextlib
@@ -36,9 +42,9 @@ class KeyQueue:
         self._trying = asyncio.Lock()
         self._resolving = asyncio.Lock()
         # The cleanups that may still have to release the key.
-        self._abandoned: set[asyncio.Task[None]] = set()
+        self._cleanups: set[asyncio.Task[None]] = set()
         # The latest plain acquire that found the key held: when it began, and its error.
-        self._held: tuple[float, HeldError] | None = None
+        self._last_held: tuple[float, HeldError] | None = None
 
     @contextlib.asynccontextmanager
     async def polling(self, end: float) -> AsyncIterator[bool]:
@@ -57,8 +63,8 @@ class KeyQueue:
         """
         arrived = now()
         async with locked(self._trying, end) as admitted:
-            if self._held:
-                held_at, rejection = self._held
+            if self._last_held:
+                held_at, rejection = self._last_held
                 if held_at > arrived:
                     raise copy.copy(rejection)
             if not admitted:
@@ -69,7 +75,7 @@ class KeyQueue:
             try:
                 yield
             except HeldError as error:
-                self._held = began, copy.copy(error)
+                self._last_held = began, copy.copy(error)
                 raise
 
     @contextlib.asynccontextmanager
@@ -80,11 +86,11 @@ class KeyQueue:
 
     def defer_to(self, cleanup: asyncio.Task[None]) -> None:
         """Delays callers, so that they do not find the key held by an abandoned acquire."""
-        self._abandoned.add(cleanup)
+        self._cleanups.add(cleanup)
         # The transport refers to its queues weakly. The lambda refers to self, which keeps this
         # queue alive until the cleanup ends.
-        cleanup.add_done_callback(lambda task: self._abandoned.discard(task))
+        cleanup.add_done_callback(lambda task: self._cleanups.discard(task))
 
     async def _wait_for_cleanups(self, timeout: float) -> None:
-        if self._abandoned:
-            await asyncio.wait(self._abandoned, timeout=timeout)
+        if self._cleanups:
+            await asyncio.wait(self._cleanups, timeout=timeout)

@@ -2,6 +2,16 @@
 
 This code runs on the application's threads. A "block" is the body of a `with` or `async with`
 statement. Each block passes along its stack frame, with which _nesting detects deadlocks.
+
+A Lease is a view of three internal objects:
+
+- The Core acquires and releases leases. It runs on the client's loop, a background thread, so its
+  methods are called through runtime.call.
+- The Claim has the caller's options. It is "scoped" once a block or a work function is responsible
+  for the release.
+- The Grant has the lease's state. fence() returns why the lease is not held, or None. stop is an
+  event that tells the work to stop, and stop.fence says why. expiry is the error of the latest
+  missed deadline, and stays set after a renewal has resumed the lease.
 """
 
 import asyncio
@@ -201,10 +211,12 @@ class Caller:
             await self.finish_async()
 
     def _check_nesting(self, blocked_loop: object) -> None:
+        """Raises if an unlimited wait would deadlock. blocked_loop is the event loop it blocks."""
         if self.claim.options.wait == math.inf:
             self._core.nesting.check(self.claim.options.key, blocked_loop)
 
     def _deliver(self, grant: Grant) -> Lease:
+        """Wraps the grant for the application, and records that work may now run under it."""
         lease = Lease(self._core, self.claim, grant)
         self.claim.delivered = True
         if not self.claim.scoped:
@@ -230,6 +242,7 @@ class Term:
         fence = self._stop.fence or self._grant.fence()
         if fence and fence.fence_reason != RELEASED:  # work may release its own lease
             return fence
+        # The lease is held or was released, but may have missed a deadline earlier in this run.
         if self._grant.expiry is self._earlier_expiry:
             return None
         return self._grant.expiry

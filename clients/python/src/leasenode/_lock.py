@@ -1,4 +1,9 @@
-"""The context manager that Holder.lock returns."""
+"""The context manager that Holder.lock returns.
+
+Several threads or tasks can use one Lock, and Python does not tell __exit__ which __enter__ it
+belongs to. So the Lock records each open block with its caller's stack frame, sys._getframe(1), and
+looks the block up on exit in order to release the right lease.
+"""
 
 import asyncio
 import sys

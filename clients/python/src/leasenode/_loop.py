@@ -1,4 +1,9 @@
-"""The client's event loop, which must keep running whatever the host program has patched."""
+"""The client's event loop, which must keep running whatever the host program has patched.
+
+gevent and eventlet replace, or patch, the standard library's blocking functions with ones that run
+their own scheduler, the hub. green() reports whether that has happened, native() returns an
+original function, and spawn() starts a real OS thread.
+"""
 
 import asyncio
 import contextlib

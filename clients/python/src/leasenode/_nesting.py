@@ -75,6 +75,7 @@ class Nesting:
         blocked_loop is the event loop that the wait would block, if any.
         """
         outer = self._newest.get(key)
+        # Only a block whose lease is still held (has no fence) is sure to keep the key taken.
         if outer and not outer.grant.fence():
             require(
                 not outer.encloses_caller(),

@@ -1,4 +1,20 @@
-"""Renews leases in the background. See "Renewals" in docs/reference/write-a-client.md."""
+"""Renews leases in the background. See "Renewals" in docs/reference/write-a-client.md.
+
+A Grant is the local state of a lease. A Session is a cluster object whose renewal extends all the
+leases attached to it. Both are Renewable, and have these fields for the renewer:
+
+- own_deadline is when the work must stop unless a renewal succeeds.
+- renewal_began is when the newest renewal started. An older one may still be open.
+- retry_at is when to send another renewal. It is None once the newest has succeeded.
+- rejected says that a node has rejected the newest renewal, as opposed to being unreachable.
+
+A session's members are the leases that are or may be attached, and given_up has those that were
+released. The cluster reports the leases that it has detached in pages. processed counts those seen
+so far, and deferred is set while pages are missing. A session has "lapsed" if it has expired by the
+local clock.
+
+timing.window is the TTL minus the safety margin: how long one renewal lets the work continue.
+"""
 
 import asyncio
 import contextlib
@@ -19,6 +35,7 @@ from ._runtime import cancel_all
 from ._session import Session
 from ._transport import Request, Response, Transport
 
+NO_SESSION = 0  # the session ID of a renewal that does not attach its lease
 MAX_OPEN_BATCHES = 32
 WARNING_INTERVAL = 10.0
 NO_SESSION_WARNING_INTERVAL = 600.0
@@ -104,6 +121,7 @@ class Renewer:
     async def resumed(self, grant: Grant) -> bool:
         """Returns True once a fenced lease is held again, or False if no renewal will resume it."""
         while grant in self._grants and grant.fence():
+            # An attached lease depends on the renewals of its session, and any other on its own.
             if self._timing.manual or (grant.session or grant).rejected:
                 return False
             await self._scanned.wait()
@@ -111,7 +129,7 @@ class Renewer:
 
     async def renew(self, grant: Grant) -> None:
         """Renews a lease for the application, or raises."""
-        request = self._batch_request([grant], session_id=0)
+        request = self._batch_request([grant], session_id=NO_SESSION)
         response = await Call(self._transport, request, self._timing.window).run()
         error = self._apply_result(grant, response.results[0], response.sent)
         if error or grant.deadline < self._wake_at:
@@ -164,11 +182,17 @@ class Renewer:
         """Returns when to renew a lease or the session: in the next round, or sooner if needed."""
         if item.retry_at:
             return min(self._round_at, item.retry_at)
+        # A renewal sets the deadline to its send time plus the window, so this is that send time.
         last_renewed = item.own_deadline - self._timing.window
         return min(self._round_at, last_renewed + MAX_JITTER * self._timing.interval)
 
     def _open_due(self) -> float:
-        """Returns when to open a session: ahead of the first round, but not for short locks."""
+        """Returns when to open a session.
+
+        That is when the oldest lease has been held for an eighth of the interval. A lock that is
+        released sooner needs no session, and there is still time to open one before the first
+        round.
+        """
         if self._session or not self._grants:
             return math.inf
         oldest_added_at = next(iter(self._grants.values()))
@@ -322,10 +346,10 @@ class Renewer:
         # A small request is repeated after about half an interval. A full batch is expensive, so
         # it waits for the next round.
         share = max(0.5, len(items) / MAX_BATCH)
-        overlap = MAX_JITTER * self._timing.interval * share
+        repeat_after = MAX_JITTER * self._timing.interval * share
         for item in items:
             item.renewal_began = at
-            item.retry_at = at + overlap
+            item.retry_at = at + repeat_after
 
         task = asyncio.create_task(request)
         self._requests.add(task)
@@ -352,6 +376,7 @@ class Renewer:
         self._open_after = began + self._timing.interval
 
     async def _renew_session(self, session: Session, began: float) -> None:
+        """Renews the session, and repeats releases, so that it does not extend a released lease."""
         # The renewal carries one batch of the releases that are not confirmed yet. Those move to
         # the end of the line, so that the rest go next even if this response is lost.
         pending = [grant for grant in session.given_up if not grant.settled]
@@ -411,7 +436,9 @@ class Renewer:
             grant.renewals += 1
         numbers = [grant.renewals for grant in batch]
         try:
-            response = await self._call(self._batch_request(batch, session.id if session else 0))
+            response = await self._call(
+                self._batch_request(batch, session.id if session else NO_SESSION)
+            )
         except LeaseError as error:
             for grant in batch:
                 self._plan_retry(grant, grant, error, began)

@@ -1,4 +1,9 @@
-"""When and where to send attempts; see docs/reference/write-a-client.md."""
+"""When and where to send attempts; see docs/reference/write-a-client.md.
+
+An attempt is one HTTP request to one endpoint, which is the URL of a node or a load balancer. The
+endpoint "serves" it by returning a result or a definite error. All calls of a client share one
+Hedges and one Endpoints. Times are in seconds, and a time of -math.inf means "not yet".
+"""
 
 import math
 import random
@@ -122,7 +127,10 @@ class Endpoints:
         self.order = list(dict.fromkeys(kept + known))
 
     def is_stale(self, url: str) -> bool:
-        """Reports whether to bypass pooled connections: a new one may reach another node."""
+        """Reports whether url has failed for so long that its pooled connections are bypassed.
+
+        Behind a load balancer, a new connection may reach a node that works.
+        """
         return now() - self._failing_since.get(url, math.inf) >= self.redial
 
     def is_silent_since(self, url: str, at: float) -> bool:
@@ -132,6 +140,7 @@ class Endpoints:
         return served_at < at < preferred_served_at
 
     def served(self, url: str) -> None:
+        """Makes url the preferred endpoint, and ends any outage."""
         self._served_at[url] = now()
         self.order.sort(key=lambda other: other != url)  # moves url to the front
         self.silent.discard(url)
@@ -139,6 +148,7 @@ class Endpoints:
         self._last_failure = -math.inf
 
     def failed(self, url: str, error: LeaseError) -> None:
+        """Makes url the last choice, and warns if the failure needs attention."""
         at = now()
         self.order.sort(key=lambda other: other == url)  # moves url to the end
         self._failing_since.setdefault(url, at)

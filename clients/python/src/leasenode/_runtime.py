@@ -3,8 +3,16 @@
 One thread runs the client's loop, an asyncio event loop that sends all requests. Application code
 could block that loop and delay renewals, so log handlers and token functions run on other threads.
 
-The application's threads hand over work without a lock, for the reason given in _host. They rely on
-operations that are atomic in Python, such as deque.append and dict.pop.
+The application's threads hand over work without a lock. They rely on operations that are atomic in
+Python, such as deque.append and dict.pop.
+
+Start at Runtime.submit. It puts a Job into the inbox and wakes the loop, which runs the job and
+then sets its Flag, a one-time event that any thread can wait for. A lock is avoided because a fork,
+or an exception from a signal handler, could leave it held. To "drain" a holder is to cancel its
+acquires and wait for its releases.
+
+gevent and eventlet patch the standard library so that threads become greenlets. green() detects
+that, native() returns an unpatched function, and spawn() starts a real OS thread.
 """
 
 import _thread
@@ -187,7 +195,7 @@ class Runtime:
                 await asyncio.sleep(MAX_SLEEP)
             self._begin_close()
 
-        if not self._start_ticket:
+        if self._loop_started:
             self.submit(close)
 
     async def drain(self, *, release: bool) -> None:
@@ -198,6 +206,10 @@ class Runtime:
                     *(dependent.drain(release=release) for dependent in self.dependents)
                 )
 
+    @property
+    def _loop_started(self) -> bool:
+        return not self._start_ticket
+
     def _unusable(self) -> bool:
         # No other thread runs once the interpreter is finalizing.
         return self.closed or self.forked or sys.is_finalizing()
@@ -205,22 +217,23 @@ class Runtime:
     def _begin_close(self) -> bool:
         """Tells the loop to end. Reports whether there is a loop to wait for."""
         self.closed = True
-        if self._start_ticket or self.forked or sys.is_finalizing():
+        if not self._loop_started or self.forked or sys.is_finalizing():
             return False
         self._wake()
         return True
 
     def _wait(self, flag: Flag) -> bool:
         """Waits until the loop sets flag. Returns False if that could never happen."""
-        # The loop's own thread gets here if its garbage collector finds a generator that is
-        # suspended in a lock's block. It must not wait for itself.
+        # Garbage collection can run on the loop's own thread. If it finalizes a generator that is
+        # suspended inside `with holder.lock(...)`, the release gets here on that thread, which must
+        # not wait for itself.
         while not (flag.done or self.forked or thread_id() == self._thread):
             flag.wait()
         return flag.done
 
     def _wake(self) -> None:
         """Makes the loop look at its inbox, and starts the threads if necessary."""
-        if self._start_ticket:
+        if not self._loop_started:
             self._log.start()
             spawn(self._run)
         elif self._loop:
@@ -284,6 +297,7 @@ class Runtime:
                 native("time", "sleep")(MAX_SLEEP)
 
     async def _serve(self) -> None:
+        """Runs jobs until the client is closed. Then drains the holders, and cancels the rest."""
         async with self.resources:
             self._start_jobs()
             await self._stop.wait()

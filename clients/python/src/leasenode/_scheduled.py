@@ -58,30 +58,30 @@ class Scheduled:
 
     def __call__(self, job: Callable[..., Any]) -> Callable[..., Any]:
         def run(*args: Any, **kwargs: Any) -> Any:
-            token = None  # set once the job has the lease
+            context_token = None  # set once the job has the lease
             try:
                 with self._lock(*args, **kwargs) as lease:
-                    token = _lease.set(lease)
+                    context_token = _lease.set(lease)
                     return finished(job(*args, **kwargs), lease)
             except HeldError:
-                if token:  # the job raised it
+                if context_token:  # the error is from the job itself, not from its lock
                     raise
             finally:
-                if token:
-                    _lease.reset(token)
+                if context_token:
+                    _lease.reset(context_token)
 
         async def run_async(*args: Any, **kwargs: Any) -> Any:
-            token = None
+            context_token = None
             try:
                 async with self._lock(*args, **kwargs) as lease:
-                    token = _lease.set(lease)
+                    context_token = _lease.set(lease)
                     return await job(*args, **kwargs)
             except HeldError:
-                if token:  # the job raised it
+                if context_token:  # the error is from the job itself, not from its lock
                     raise
             finally:
-                if token:
-                    _lease.reset(token)
+                if context_token:
+                    _lease.reset(context_token)
 
         wrapper = run_async if inspect.iscoroutinefunction(job) else run
         return functools.wraps(job)(wrapper)

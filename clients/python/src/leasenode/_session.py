@@ -1,4 +1,8 @@
-"""The holder's view of a session. It does no I/O, and only the client's loop changes it."""
+"""The holder's view of a session. It does no I/O, and only the client's loop changes it.
+
+The Renewer sends the requests, and passes their responses to Session. A Grant is the local state of
+a lease. own_deadline, which Session inherits, is when the work of its leases must stop.
+"""
 
 import itertools
 from collections.abc import Iterator
@@ -89,6 +93,10 @@ class Session(Renewable):
 
         Returns the detached leases. The caller must have checked that the renewal's acknowledged
         count does not exceed self.processed.
+
+        For example, 5 detachments are processed, and a response has acknowledged=4, detached=[a, b]
+        and detachments=7. Its page holds numbers 5 and 6, so only b is new. Number 7 could be any
+        lease, so the new deadline is deferred until a later response has named it.
         """
         result = renewal.session
         at = now()

@@ -1,6 +1,13 @@
 """Sends one HTTP request to one endpoint, and discovers the cluster's members.
 
 Such a request is an "attempt". _call, _wait and _watch decide when and where to send attempts.
+
+A node "serves" an attempt if it returns a result or a definite error. UNSERVED lists the other
+errors. A "hedge" is an extra attempt that is sent while a slow one is open.
+
+The "pin" is the ID of the cluster that the client uses, with the highest log index seen from it. A
+lower index in a later response reveals a rollback to older data. The client then stops using the
+cluster until a restore from a backup has replaced it.
 """
 
 import asyncio
@@ -49,13 +56,13 @@ class Request:
     parse: Callable[[JSON], Results | SessionResult] = parse_single
     lingers: bool = False  # the leader may delay it to share a log entry
     sent: bool = False  # an attempt got past the token function
-    unknown: bool = False  # an attempt may have been applied
+    maybe_applied: bool = False  # an attempt may have been applied
 
     @property
     def weight(self) -> int:
-        """The size of a batch of renewals, by which Call repeats a large one less often.
+        """How expensive the request is to repeat: from 0 for most, to 8 for 1,000 renewals.
 
-        Each unit adds a token to the cost of a hedge, and skips two steps of the backoff.
+        Call retries and hedges a heavier request less often.
         """
         if not self.body:
             return 0
@@ -68,7 +75,7 @@ class Request:
 
     def outcome(self, error: LeaseError) -> LeaseError:
         """Returns the error for the caller, given that of the last attempt."""
-        may_be_applied = self.body and self.unknown
+        may_be_applied = self.body and self.maybe_applied
         if not may_be_applied or error.reason == "OUTCOME_UNKNOWN" or is_conclusive(error):
             return error
         message = f"an earlier attempt may have been applied; then {error}"
@@ -157,6 +164,7 @@ class Transport:
             self._discovery = asyncio.create_task(self._discover_loop())
 
     async def _discover_loop(self) -> None:
+        """Reads the member list periodically, and soon after the serving endpoint changes."""
         delay = MAX_SLEEP / 2  # doubles until all members are found: the cluster may be starting
         while True:
             self._failed_over.clear()
@@ -229,12 +237,13 @@ class Transport:
         Every failure becomes a LeaseError, including one in the caller's block.
         """
         headers = request.headers | await self.token.header()
-        # A web page cannot send this header, so with it the node accepts any host name.
+        # To keep web pages out, a node can reject unknown host names. A page cannot send a Sec-
+        # header, so this one exempts the request from that check.
         headers["sec-leasenode-client"] = "python"
         request.sent = True
 
         pin = self.identity.pin
-        floor = pin.index
+        index_before_send = pin.index
         if pin.rollback:
             # Change nothing in a rolled-back cluster. A read is enough to learn of a restore.
             request = Request("status")
@@ -259,14 +268,15 @@ class Transport:
                     **options,
                 ) as response,
             ):
-                # An overloaded node rejects quickly, which does not show that slower connections
-                # are dead.
+                # If a new connection responds while the pooled ones do not, the pool is presumed
+                # dead. 429 and 5xx do not count: an overloaded node rejects quickly, even while it
+                # is still working on the pooled requests.
                 if response.status < 500 and response.status != 429:
                     self.connections.served(sent, fresh=fresh, grace=max(1, self.hedges.delay))
                 stream = Stream(
                     response.content,
                     sent,
-                    lambda: self.identity.verify(response.headers, pin, floor),
+                    lambda: self.identity.verify(response.headers, pin, index_before_send),
                 )
                 if response.status != 200:
                     raise await self._rejection(url, stream, response.status)

@@ -3,6 +3,13 @@
 A "poll" is an acquire that the leader keeps in the key's queue for a short time. The leader skips a
 waiter that has no open poll, so each poll is sent before the previous one ends. See "Waiting for a
 key" in docs/reference/write-a-client.md.
+
+All polls have the same request ID, so each takes over the previous one's place in the queue. That
+one then returns LEASE_HELD. For example, with polls of 2 s, one is sent every 1.5 s. A poll that
+has no response well after its length has passed is "overdue".
+
+If a poll may have been granted without a response, Wait sets request.maybe_applied. Its caller,
+_core, then finds out, and releases an unwanted grant.
 """
 
 import asyncio
@@ -19,7 +26,7 @@ from ._transport import Request, Response, Transport
 MIN_POLL = 0.01
 FIRST_POLL = 0.25
 MAX_POLL = 10.0
-MAX_WAITED = 600.0
+MAX_WAITED = 600.0  # the limit on waited_ms, which tells the leader how long the caller has waited
 NEXT_POLL_SHARE = 0.75  # the next poll is sent after this share of a poll's length
 MIN_OVERDUE_DELAY = 1.0  # a response is overdue no sooner than this after the poll's length
 # An overdue poll stays open for about a TTL, within these limits. A later grant would have expired.
@@ -45,7 +52,7 @@ class Poll:
     began: float
     length: float  # how long the leader keeps it in the queue
     overdue_at: float
-    late: bool = False  # it is overdue, and has been counted as a failure
+    overdue: bool = False  # it is overdue, and has been counted as a failure
 
 
 class PollBudget:
@@ -53,13 +60,17 @@ class PollBudget:
 
     Until the leader confirms that the wait is queued, a poll that overlaps another is a hedge, and
     costs a token of the client's hedge budget. See "Waits" in docs/reference/write-a-client.md.
+
+    The budget is a token bucket that limits duplicate requests (hedges) across all calls.
     """
 
     def __init__(self, transport: Transport) -> None:
         self._endpoints = transport.endpoints
         self._hedges = transport.hedges
-        self._newest = -math.inf  # the start of the newest poll that has ended or is overdue
-        self._queued = False  # that poll reported on time that the key is held
+        self._last_noted_began = (
+            -math.inf
+        )  # the start of the newest poll that has ended or is overdue
+        self._confirmed_queued = False  # that poll reported on time that the key is held
         self._paid = False  # the latest poll took a token
         self.denied = False  # a poll is due, but had no token
 
@@ -75,22 +86,23 @@ class PollBudget:
         self._paid = hedge
 
     def _is_hedge(self, open_polls: Collection[Poll]) -> bool:
-        if self._queued:
+        if self._confirmed_queued:
             return False
-        # Leaving silent endpoints is free, because it duplicates no work on the nodes that respond.
+        # An endpoint is silent if it has served nothing since its poll should have ended, while
+        # another has. If all open polls are at silent endpoints, a new one duplicates no work.
         silent = set()
         for poll in open_polls:
-            if poll.late and self._endpoints.is_silent_since(poll.url, poll.began + poll.length):
+            if poll.overdue and self._endpoints.is_silent_since(poll.url, poll.began + poll.length):
                 silent.add(poll.url)
         return any(poll.url not in silent for poll in open_polls)
 
     def note(self, poll: Poll, error: LeaseError) -> None:
         """Records that a poll has ended without a grant, or is overdue."""
-        if poll.began < self._newest:
+        if poll.began < self._last_noted_began:
             return
-        self._newest = poll.began
-        self._queued = error.reason == "LEASE_HELD" and not poll.late
-        if self._queued and self._paid:
+        self._last_noted_began = poll.began
+        self._confirmed_queued = error.reason == "LEASE_HELD" and not poll.overdue
+        if self._confirmed_queued and self._paid:
             # The latest poll was no duplicate after all: the wait needs it to stay in the queue.
             self._paid = False
             self._hedges.refund()
@@ -106,7 +118,7 @@ class Wait:
         self._polls: dict[Task, Poll] = {}
         self._created = now()
         self._next_poll_at = self._created
-        self._url = ""  # of the newest poll
+        self._newest_url = ""  # of the newest poll
         self._failures = 0
         self._starting = True  # the next poll is the first, or follows a failure
         self._budget = PollBudget(transport)
@@ -117,7 +129,7 @@ class Wait:
             while True:
                 # Send a poll if one is due. Once there is no time for another, wait only for the
                 # open polls that are not overdue.
-                on_time = [poll for poll in self._polls.values() if not poll.late]
+                on_time = [poll for poll in self._polls.values() if not poll.overdue]
                 wake_at = min((poll.overdue_at for poll in on_time), default=math.inf)
                 left = end - now()
                 if left >= MIN_POLL:
@@ -133,16 +145,17 @@ class Wait:
                     poll = self._polls.pop(task)
                     outcome = task.result()
                     served = isinstance(outcome, Response) or outcome.reason not in UNSERVED
-                    if poll.late and served:
+                    # The node was only slow. Record by how much, so that later polls allow for it.
+                    if poll.overdue and served:
                         self._transport.hedges.observe(now() - poll.began - poll.length)
                     if isinstance(outcome, Response):
                         return outcome
                     self._failed(poll, outcome)
-                self._leave_overdue()
+                self._fail_overdue_polls()
         finally:
             # A poll that is still open may be granted before the leader sees it cancelled.
             if self._polls:
-                self._request.unknown = True
+                self._request.maybe_applied = True
             abandon(self._polls)
 
     def _start(self, left: float, began: float) -> None:
@@ -153,12 +166,15 @@ class Wait:
             return
 
         length = min(left, self._longest, FIRST_POLL if self._starting else MAX_POLL)
+        # The longest poll is at most a quarter of the TTL, so four of them approximate the TTL.
         timeout = length + min(MAX_POLL_TIMEOUT, max(MIN_POLL_TIMEOUT, 4 * self._longest))
         tolerance = max(MIN_OVERDUE_DELAY, self._transport.hedges.delay)
         request = poll_request(self._request, length, began)
-        self._url = self._transport.endpoints.order[0]
-        task = asyncio.create_task(self._send(self._url, request, timeout))
-        self._polls[task] = Poll(self._url, now(), length, overdue_at=now() + length + tolerance)
+        self._newest_url = self._transport.endpoints.order[0]
+        task = asyncio.create_task(self._send(self._newest_url, request, timeout))
+        self._polls[task] = Poll(
+            self._newest_url, now(), length, overdue_at=now() + length + tolerance
+        )
 
         self._next_poll_at = now() + length * NEXT_POLL_SHARE
         self._starting = False
@@ -168,7 +184,7 @@ class Wait:
         connections = self._transport.connections
         # If a poll is overdue on the current pool, its connections may be dead.
         fresh = any(
-            poll.late and poll.began >= connections.replaced for poll in self._polls.values()
+            poll.overdue and poll.began >= connections.replaced_at for poll in self._polls.values()
         )
         try:
             async with connections.long_read(timeout):
@@ -176,19 +192,19 @@ class Wait:
         except TimeoutError:
             return request.unanswered(url, "no response")
 
-    def _leave_overdue(self) -> None:
+    def _fail_overdue_polls(self) -> None:
         """Counts overdue polls as failures, so that the next poll goes to another endpoint."""
         for poll in self._polls.values():
-            if not poll.late and now() >= poll.overdue_at:
+            if not poll.overdue and now() >= poll.overdue_at:
                 error = self._request.unanswered(poll.url, "no response yet")
                 self._transport.endpoints.failed(poll.url, error)
                 self._failed(poll, error)
-                poll.late = True  # it stays open, because it may carry the grant
+                poll.overdue = True  # it stays open, because it may carry the grant
 
     def _failed(self, poll: Poll, error: LeaseError) -> None:
         """Plans the next poll after one without a grant, or raises if waiting cannot help."""
         if error.reason == "OUTCOME_UNKNOWN":
-            self._request.unknown = True
+            self._request.maybe_applied = True
         self._budget.note(poll, error)
 
         over_quota = "quota" in error.metadata and not error.retry_after
@@ -203,9 +219,9 @@ class Wait:
                 self._next_poll_at = min(self._next_poll_at, now() + MIN_POLL)
         elif over_quota or error.reason not in RETRIED:
             if self._polls:
-                self._request.unknown = True
+                self._request.maybe_applied = True
             raise self._request.outcome(error)
-        elif poll.url == self._url and not poll.late:
+        elif poll.url == self._newest_url and not poll.overdue:
             # The newest poll went to the same endpoint, so it is probably not queued either.
             self._next_poll_at = now() + backoff(self._failures, error)
             self._failures += 1

@@ -1,6 +1,9 @@
 """Implements Client.watch.
 
 A Reader on the client's loop receives the messages, and Watch passes them to the application.
+
+The client's loop is an event loop on a background thread. The queue between the two holds one
+message, so a slow application slows the reading instead of using more memory.
 """
 
 import asyncio
@@ -90,20 +93,20 @@ class Reader:
         """Delivers the messages of one connection."""
         transport = self._transport
         async with (
-            transport.connections.long_read(MAX_SILENCE) as silence,
+            transport.connections.long_read(MAX_SILENCE) as idle_timeout,
             transport.open(url, self._request) as stream,
         ):
-            rest = b""
+            partial_line = b""
             while chunk := await self._next_chunk(url, stream):
-                silence.reschedule(None)  # a slow consumer is not a silent node
-                *lines, rest = (rest + chunk).split(b"\n")
-                if len(rest) > MAX_RESPONSE_BYTES:
+                idle_timeout.reschedule(None)  # a slow consumer is not a silent node
+                *lines, partial_line = (partial_line + chunk).split(b"\n")
+                if len(partial_line) > MAX_RESPONSE_BYTES:
                     raise ValueError(f"a message exceeds {MAX_RESPONSE_BYTES} bytes")
                 for line in lines:
                     if line.startswith(b"data:"):
                         stream.verify()
                         await self._deliver(url, json.loads(line.removeprefix(b"data:")))
-                silence.reschedule(asyncio.get_running_loop().time() + MAX_SILENCE)
+                idle_timeout.reschedule(asyncio.get_running_loop().time() + MAX_SILENCE)
 
     async def _deliver(self, url: str, data: JSON) -> None:
         message = self._accept(data)
@@ -114,7 +117,11 @@ class Reader:
         await self._messages.put(message)
 
     async def _next_chunk(self, url: str, stream: Stream) -> bytes:
-        """Reads more bytes. If they are overdue, it also tests whether the connection is dead."""
+        """Reads more bytes. If they are overdue, it also tests whether the connection is dead.
+
+        The probe is a request on a new connection. If that gets a response, the transport shortens
+        the idle timeout in _read, so the watch reconnects sooner.
+        """
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(OVERDUE_AFTER):
                 return await stream.content.readany()
