@@ -221,6 +221,7 @@ func TestGoDriver(t *testing.T) {
 	}
 }
 
+// goDriver executes driverRequests with the Go holder, as driver.js and driver.py do with theirs.
 type goDriver struct {
 	client *client.Client
 	holder *holder.Holder
@@ -274,6 +275,7 @@ func (d *goDriver) execute(ctx context.Context, request driverRequest) error {
 	return nil
 }
 
+// job runs request.Work under the lease. A panic stands in for an exception, and becomes an error.
 func (d *goDriver) job(ctx context.Context, request driverRequest, option holder.RunOption) (err error) {
 	defer func() {
 		if thrown := recover(); thrown != nil {

@@ -40,6 +40,8 @@ type stalledCall struct {
 	begin func(*driver, *relay)
 }
 
+// stalledCalls returns the ways to leave a driver with an open call while its key is taken, by
+// making the relay lose a grant or a release.
 func stalledCalls() []stalledCall {
 	return []stalledCall{
 		{"lost grant", loseGrant},

@@ -21,6 +21,8 @@ func (d *driver) awaitWarning(cluster *clustertest.Cluster, text string) {
 	cluster.Eventually("a warning contains "+text, func(context.Context) bool { return strings.Contains(d.log(), text) })
 }
 
+// scenarioMistakesInWork runs work that releases its own lease, throws, or waits for its own key.
+// Each key must become free without waiting for its long TTL.
 func scenarioMistakesInWork(t *testing.T, l language) {
 	cluster := scenarioCluster(t, 1)
 	d := l.start(t, driverConfig{TTLMs: scenarioLongTTLMs}, cluster)
@@ -92,6 +94,9 @@ func scenarioReleaseAfterOutage(t *testing.T, l language) {
 	awaitFree(cluster, scenarioKey)
 }
 
+// scenarioLostGrantBeforeOutage loses the responses to an acquire until the driver would consider
+// the grant expired. The test extends the lease, as an outage would, so the driver must still
+// release it.
 func scenarioLostGrantBeforeOutage(t *testing.T, l language) {
 	cluster := scenarioCluster(t, 1)
 	d, r := l.startRelayed(t, driverConfig{TTLMs: scenarioTTLMs}, cluster)

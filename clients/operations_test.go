@@ -162,6 +162,8 @@ func scenarioCARotation(t *testing.T, l language) {
 	d.wantRenewing(cluster)
 }
 
+// scenarioTokenRotation replaces the driver's token file and revokes the old token. The driver must
+// keep renewing without a restart.
 func scenarioTokenRotation(t *testing.T, l language) {
 	dir := newAuthority(t)
 	former := rand.Text()

@@ -125,6 +125,8 @@ func (h pythonHost) start(name string, args ...string) *os.Process {
 	return cmd.Process
 }
 
+// gunicorn starts a server with the given worker class. With --preload, it imports the application
+// before it forks.
 func (h pythonHost) gunicorn(worker string) pythonServer {
 	addr := h.cluster.FreeAddr()
 	process := h.start(worker, "-m", "gunicorn", "--preload", "-k", worker, "-b", addr, "--timeout", "300", "--graceful-timeout", "300", "hosted:wsgi")
@@ -141,6 +143,7 @@ func (h pythonHost) gunicorn(worker string) pythonServer {
 	}}
 }
 
+// celery starts a forking Celery worker with the README's example of a scheduled job.
 func (h pythonHost) celery() pythonServer {
 	h.write("tasks.py", []byte(pythonExamples(h.t, "Run a scheduled job once")[0]))
 	h.write("worker.py", []byte("from celery.__main__ import main\nmain()\n")) // a reload cannot repeat "python -m"

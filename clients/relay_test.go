@@ -33,14 +33,15 @@ type relay struct {
 
 	mu         sync.Mutex
 	seen       [2][]byte // by direction
-	lost       [2]string
-	open, peak int // connections
+	loseText   [2]string // by direction: the text that was passed to lose, or empty
+	open, peak int       // connections
 }
 
 // startRelayed starts a driver that reaches the first node of cluster through a relay.
 func (l language) startRelayed(t *testing.T, config driverConfig, cluster *clustertest.Cluster) (*driver, *relay) {
 	t.Helper()
 	r := &relay{cluster: cluster, addr: cluster.FreeAddr(), target: cluster.Nodes[0].APIAddr}
+	// The addresses must be equally long, or replacing one would invalidate the message lengths.
 	require.Equal(t, len(r.target), len(r.addr), "length of the relay's address")
 	listener, err := net.Listen("tcp", r.addr)
 	require.NoError(t, err)
@@ -76,6 +77,8 @@ func (r *relay) serve(driver net.Conn) {
 	both.Wait()
 }
 
+// forward copies one direction of a connection. Once the generation has changed, it discards the
+// data but leaves the connection open, like a firewall that has forgotten it.
 func (r *relay) forward(from net.Conn, d direction, to net.Conn) {
 	defer to.Close()
 	generation := r.generation.Load()
@@ -93,11 +96,12 @@ func (r *relay) forward(from net.Conn, d direction, to net.Conn) {
 	}
 }
 
+// passes records data for await, and reports whether it may be forwarded.
 func (r *relay) passes(d direction, data []byte) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.seen[d] = append(r.seen[d], data...)
-	return r.lost[d] == "" || !bytes.Contains(data, []byte(r.lost[d]))
+	return r.loseText[d] == "" || !bytes.Contains(data, []byte(r.loseText[d]))
 }
 
 func (r *relay) count(delta int) {
@@ -117,7 +121,7 @@ func (r *relay) peakConnections() int {
 func (r *relay) lose(d direction, text string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.lost[d], r.seen[d] = text, nil
+	r.loseText[d], r.seen[d] = text, nil
 }
 
 func (r *relay) heal() {

@@ -114,6 +114,8 @@ func read(t *testing.T, c *client.Client, key string) lease.Result {
 	return result
 }
 
+// scenarioShutdown checks that a shutdown stops running work, and releases both its lease and one
+// that was acquired without work.
 func scenarioShutdown(t *testing.T, l language) {
 	cluster := scenarioCluster(t, 1)
 	c := cluster.Dial()
@@ -131,6 +133,8 @@ func scenarioShutdown(t *testing.T, l language) {
 	}
 }
 
+// scenarioAtLeast checks the minimum hold time. After it, a release frees the key. Before it,
+// neither a release nor a shutdown does.
 func scenarioAtLeast(t *testing.T, l language) {
 	cluster := scenarioCluster(t, 1)
 	c := cluster.Dial()
@@ -177,6 +181,7 @@ func history(t *testing.T, c *client.Client, key string) []lease.HistoryEntry {
 	return page.Entries
 }
 
+// scenarioDefaults checks that every language has the same default TTL, margin and owner name.
 func scenarioDefaults(t *testing.T, l language) {
 	const ttl, margin = 10 * time.Second, 2 * time.Second
 	cluster := scenarioCluster(t, 1)
@@ -199,6 +204,7 @@ func scenarioDefaults(t *testing.T, l language) {
 	}
 }
 
+// scenarioLocalWaiters checks that many waits for one key in one process share a few connections.
 func scenarioLocalWaiters(t *testing.T, l language) {
 	const waiters, maxConnections = 100, 20
 	cluster := scenarioCluster(t, 1)
@@ -217,6 +223,8 @@ func scenarioLocalWaiters(t *testing.T, l language) {
 	}
 }
 
+// scenarioFrozenHolder pauses the owner until a second driver has taken over. Once resumed, the
+// first must stop its work, warn, and wait for the key again.
 func scenarioFrozenHolder(t *testing.T, l language) {
 	cluster := scenarioCluster(t, 1)
 	config, run := driverConfig{TTLMs: scenarioTTLMs}, driverRequest{Op: "run", Key: scenarioKey}
@@ -378,6 +386,8 @@ func scenarioSilentConnections(t *testing.T, l language) {
 	}
 }
 
+// scenarioSilentWatch drops all data on a watch's connection without closing it. The driver must
+// notice and reconnect before its idle timeout.
 func scenarioSilentWatch(t *testing.T, l language) {
 	cluster := scenarioCluster(t, 1)
 	d, r := l.startRelayed(t, driverConfig{}, cluster)

@@ -43,6 +43,8 @@ func awaitAttached(cluster *clustertest.Cluster, former lease.SessionID, keys ..
 	return session
 }
 
+// scenarioAtRest checks that leases need no renewals of their own once they are attached to a
+// session.
 func scenarioAtRest(t *testing.T, l language) {
 	cluster := scenarioCluster(t, 1)
 	c := cluster.Dial()
@@ -114,6 +116,8 @@ func (releaseFailer) BatchRelease(context.Context, []lease.ReleaseRequest) ([]le
 	return nil, lease.ErrUnavailable
 }
 
+// scenarioFailedRelease makes the release of an attached lease fail. The session must stop
+// extending that lease, and keep extending the other.
 func scenarioFailedRelease(t *testing.T, l language) {
 	cluster := scenarioCluster(t, 1)
 	c := cluster.Dial()

@@ -89,6 +89,7 @@ type fleet struct {
 
 type grant struct{ pid, responses, executed int }
 
+// startFleet starts a cluster and three replicas, and sends a first request for every tenant.
 func startFleet(t *testing.T) *fleet {
 	if testing.Short() {
 		t.Skip("takes up to 45 s")
@@ -106,6 +107,7 @@ func startFleet(t *testing.T) *fleet {
 	return f
 }
 
+// startReplica runs this test binary as replica i, and then lets requests reach it.
 func (f *fleet) startReplica(i int) {
 	cmd := exec.CommandContext(f.T.Context(), os.Args[0])
 	cmd.Env = append(os.Environ(), endpointsVariable+"="+strings.Join(f.Endpoints(), ","), routedVariable+"="+f.addrs[i])

@@ -28,6 +28,7 @@ const (
 	stateKey      = "orders/7"
 )
 
+// stateReplica is the main function of a subprocess that acquires stateKey and publishes state.
 func stateReplica(endpoints string) error {
 	client, err := client.Dial(strings.Split(endpoints, ","))
 	if err != nil {
@@ -51,6 +52,8 @@ func stateReplica(endpoints string) error {
 	return publishTwice(context.Background(), l)
 }
 
+// publishTwice publishes one checkpoint normally. The second upload stalls until a line arrives on
+// stdin, and must then fail because the lease was fenced meanwhile.
 func publishTwice(ctx context.Context, l *holder.Lease) error {
 	dir, err := statestore.OpenDirectory(os.Getenv(stateVariable))
 	if err != nil {

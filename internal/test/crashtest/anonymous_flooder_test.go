@@ -149,6 +149,7 @@ func tangledChain() (*tls.Certificate, error) {
 	return chain, nil
 }
 
+// present returns an attack that offers chain as its client certificate.
 func present(chain *tls.Certificate) attack {
 	config := attackerTLS()
 	config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return chain, nil }

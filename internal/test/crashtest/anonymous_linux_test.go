@@ -32,6 +32,8 @@ func TestFloodWithoutCredentialsFencesNobody(t *testing.T) {
 	}
 }
 
+// testAnonymousFlood floods a cluster from clients without valid credentials, while five legitimate
+// clients connect at even intervals. No holder may be fenced.
 func testAnonymousFlood(t *testing.T, spec floodSpec) {
 	issuer := issuertest.Start(t)
 	keys := filepath.Join(t.TempDir(), "jwks.json")

@@ -100,6 +100,8 @@ func (c *cluster) startLoad(name string, workers int) *load {
 	return l
 }
 
+// acquire records a grant, and releases the contended key again. Errors that contention or a crash
+// can cause are expected; any other fails the test.
 func (l *load) acquire(ctx context.Context, client *client.Client, req lease.AcquireRequest) {
 	call, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
@@ -164,6 +166,7 @@ func (c *cluster) checkDurable(acked map[string]lease.Record) {
 		result, err := client.Get(ctx, lease.GetRequest{Key: key})
 		cancel()
 		got := result.Record
+		// A higher epoch is fine: it is a later grant whose response did not arrive.
 		if err != nil || got.Epoch < want.Epoch || got.Epoch == want.Epoch && got.Owner != want.Owner {
 			c.T.Errorf("%q was granted to %q at epoch %d, and is now %q at epoch %d, %v", key, want.Owner, want.Epoch, got.Owner, got.Epoch, err)
 		}

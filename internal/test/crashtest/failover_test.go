@@ -51,6 +51,7 @@ type writers struct {
 	succeeded []time.Time
 }
 
+// startWriters starts n goroutines that acquire new keys and record the time of each success.
 func (c *cluster) startWriters(n int) *writers {
 	ctx, cancel := context.WithCancel(context.Background())
 	w := &writers{stop: cancel}

@@ -84,6 +84,8 @@ func TestFloodFencesNoOtherIdentity(t *testing.T) {
 	})
 }
 
+// testFlood floods a cluster from an authenticated client. The nodes must stay within their memory
+// limits and serve a client that connects late in the flood, and no holder may be fenced.
 func testFlood(t *testing.T, f flood) {
 	c := startSharedCluster(t, f, floodPolicy, "--client-connections", fmt.Sprint(addressConns))
 	holders := c.holdLeases()
@@ -127,6 +129,8 @@ type sharedCluster struct {
 	http    *http.Client
 }
 
+// startSharedCluster starts three nodes with TLS and the policy, and issues the flooder's
+// certificate.
 func startSharedCluster(t *testing.T, f flood, policy string, flags ...string) sharedCluster {
 	t.Helper()
 	c := newCluster(t, 3)
@@ -179,6 +183,7 @@ func (c sharedCluster) startFlood(f floodSpec) (stop func() map[string]int) {
 	}
 }
 
+// holdLeases acquires the leases that must survive the flood, and returns their holders.
 func (c sharedCluster) holdLeases() (holders []*holder.Holder) {
 	c.T.Helper()
 	for i := range victimHolders {

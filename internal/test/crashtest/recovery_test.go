@@ -30,6 +30,8 @@ func recoverLostDisk(c *cluster, b *runbook) {
 	c.checkDurable(acked)
 }
 
+// recoverWithEpochFloor loses the data of all nodes, and follows the runbook to set an epoch floor
+// on the empty cluster.
 func recoverWithEpochFloor(c *cluster, b *runbook) {
 	r := startReplicas(c)
 	r.ownAll(32)
@@ -43,6 +45,8 @@ func recoverWithEpochFloor(c *cluster, b *runbook) {
 	r.ownAll(32)
 }
 
+// recoverRolledBackMinority starts n3 from an outdated copy of its data, which must make it exit.
+// It then tries both remedies: the current directory, and replacing the member.
 func recoverRolledBackMinority(c *cluster, b *runbook) {
 	outdated := c.outdatedCopy(n3, 0, 1)
 	c.Kill(n3)
@@ -61,6 +65,8 @@ func recoverRolledBackMinority(c *cluster, b *runbook) {
 	c.checkDurable(acked)
 }
 
+// recoverRolledBackMajority starts n1 and n2 (indexes 0 and 1) from outdated copies. n3 is the
+// witness that has seen later entries, so they must exit, and the cluster is restored from n3.
 func recoverRolledBackMajority(c *cluster, b *runbook) {
 	outdated := []string{c.outdatedCopy(0, n3), c.outdatedCopy(1, n3)}
 	r := startReplicas(c)
@@ -83,6 +89,8 @@ func recoverRolledBackMajority(c *cluster, b *runbook) {
 	r.ownAll(16)
 }
 
+// recoverAtNewAddresses restarts all nodes at other addresses, the first with the runbook's
+// command.
 func recoverAtNewAddresses(c *cluster, b *runbook) {
 	acked := c.grantSome()
 	c.KillAll()
@@ -102,6 +110,8 @@ func recoverAtNewAddresses(c *cluster, b *runbook) {
 	c.checkDurable(acked)
 }
 
+// recoverCorruptState corrupts a record on n3, which must exit, and have the record again after a
+// restart.
 func recoverCorruptState(c *cluster, b *runbook) {
 	b.corruptRecord("k")
 	// A backup verifies the state, which saves waiting for the periodic check.
@@ -117,6 +127,8 @@ func recoverCorruptState(c *cluster, b *runbook) {
 	})
 }
 
+// recoverDivergedNode alters n3's log, so that its state differs from the others'. It must exit at
+// every start until it is replaced.
 func recoverDivergedNode(c *cluster, b *runbook) {
 	acked := c.grantSome()
 	b.shell("leasenode acquire k --ttl 1h --owner right-owner")

@@ -27,6 +27,7 @@ type authority struct {
 	dir string
 }
 
+// newAuthority creates a CA, with a certificate for each node and one named "client".
 func (c *cluster) newAuthority() authority {
 	c.T.Helper()
 	a := authority{c.T, c.T.TempDir()}
@@ -84,6 +85,8 @@ type renewals struct {
 	counts []atomic.Int64
 }
 
+// startRenewals starts n clients that each keep renewing one lease. A failed renewal fails the
+// test.
 func (c *cluster) startRenewals(n int) *renewals {
 	c.T.Helper()
 	ctx, cancel := context.WithCancel(context.Background())

@@ -29,6 +29,8 @@ type queueLoad struct {
 
 const queueKey = "queue"
 
+// startQueueLoad starts a watch and then n waiters, in that order so that the watch sees every
+// grant.
 func (c *cluster) startQueueLoad(n int) *queueLoad {
 	c.T.Helper()
 	ctx, cancel := context.WithCancel(context.Background())

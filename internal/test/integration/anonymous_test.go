@@ -49,6 +49,9 @@ type attack struct {
 	then func(f *http2.Framer, stream uint32) error
 }
 
+// attacks returns the attacks by name. Their bodies start with gRPC's five-byte prefix: a
+// compression flag and a big-endian length. So "large body" announces 960 KiB, but sends only 60
+// KiB.
 func attacks() map[string]attack {
 	empty := make([]byte, 5) // a gRPC message
 	var many [][2]string
@@ -96,6 +99,7 @@ func attacks() map[string]attack {
 
 type route struct{ method, path, contentType string }
 
+// http1 encodes the attack as up to 1,000 pipelined HTTP/1.1 requests, of at most 2 MiB together.
 func (a attack) http1(r route) []byte {
 	request := fmt.Appendf(nil, "%s %s HTTP/1.1\r\nHost: 127.0.0.1\r\n", r.method, r.path)
 	for _, h := range a.headers {
@@ -109,6 +113,8 @@ func (a attack) http1(r route) []byte {
 	return bytes.Repeat(request, min(1000, 2<<20/len(request)))
 }
 
+// http2 encodes the attack as one HTTP/2 connection of up to 1,000 streams or about 2 MiB. Unless
+// the attacker reads, its flow-control window is 0, so the node cannot send response bodies.
 func (a attack) http2(r route) []byte {
 	out := bytes.NewBufferString(http2.ClientPreface)
 	block := &bytes.Buffer{}

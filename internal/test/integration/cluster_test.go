@@ -74,6 +74,7 @@ func (c *cluster) pauseClock() { c.now = new(lease.Instant) }
 
 // advance moves the cluster clock by exactly d.
 func (c *cluster) advance(ctx context.Context, d time.Duration) error {
+	// The first call has to ask the cluster where its clock stands.
 	if *c.now == 0 {
 		result, err := c.dial().Get(ctx, lease.GetRequest{Key: "clock"})
 		if err != nil {
@@ -123,6 +124,7 @@ func (c *cluster) leader() int {
 	return leader
 }
 
+// within returns a context that ends after d, or with the test.
 func (c *cluster) within(d time.Duration) context.Context {
 	ctx, cancel := context.WithTimeout(context.Background(), d)
 	c.t.Cleanup(cancel)
@@ -140,6 +142,7 @@ func (c *cluster) eventually(what string, holds func(ctx context.Context) bool) 
 	})
 }
 
+// acquire takes key for an hour, so that it stays held for the rest of the test.
 func (c *cluster) acquire(key string) {
 	c.t.Helper()
 	_, err := c.dial().Acquire(c.within(time.Minute), lease.AcquireRequest{Key: key, Owner: "owner", TTL: time.Hour})

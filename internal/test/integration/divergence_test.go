@@ -32,6 +32,9 @@ func (c *cluster) monitorOften() {
 	}
 }
 
+// TestDigestTieBlocksGrantsUntilQuorumResolvesIt stops one node and corrupts an entry on another.
+// The two running nodes cannot tell which is right, so they grant nothing. When the third returns,
+// the diverged node is outvoted and exits.
 func TestDigestTieBlocksGrantsUntilQuorumResolvesIt(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
@@ -113,6 +116,7 @@ func newTampering(inner raftnet.Transport) *tamperingTransport {
 	return t
 }
 
+// alter applies the pending change to incoming log entries, until it has modified one.
 func (t *tamperingTransport) alter(rpc raft.RPC) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -156,6 +160,8 @@ func tamperedCluster(t *testing.T) (*cluster, *tamperingTransport, int) {
 	return tamper(newCluster(t, 3))
 }
 
+// tamper starts c with transports that can alter log entries. It returns c, and the transport and
+// index of one follower.
 func tamper(c *cluster) (*cluster, *tamperingTransport, int) {
 	c.t.Helper()
 	var mu sync.Mutex

@@ -161,6 +161,8 @@ func renewalRestartsTTL(s *holderFixture) {
 	}
 }
 
+// resumesAfterAnOutage checks that a partitioned lease is fenced exactly at its deadline, and that
+// a renewal 1 ms before its expiry resumes it. An empty code or reason means no error or fence.
 func resumesAfterAnOutage(s *holderFixture) {
 	l := s.mustAcquire("a", 1)
 	s.store.Partition()
@@ -223,6 +225,7 @@ func releaseHandsOver(s *holderFixture) {
 	s.checkRecord(2, holderTTL)
 }
 
+// failedReleaseStops checks that a failed release fences the lease, and leaves the key to expire.
 func failedReleaseStops(s *holderFixture) {
 	former := s.mustAcquire("a", 1)
 	s.store.Partition()
@@ -246,6 +249,7 @@ func lateGrantIsReleased(s *holderFixture) {
 	s.mustAcquire("b", 2)
 }
 
+// oneRequestAtATime races renewals with a release. The store must never see two requests at once.
 func oneRequestAtATime(s *holderFixture) {
 	l := s.mustAcquire("a", 1)
 	const renewals = 8

@@ -356,6 +356,7 @@ func (f fields) json() string {
 	return text.String()
 }
 
+// writeRaw writes value as JSON. Unlike encoding/json, it passes invalid UTF-8 on unchanged.
 func writeRaw(text *strings.Builder, value any) {
 	each := func(open, end string, items func(item func(string, any))) {
 		text.WriteString(open)
@@ -480,6 +481,7 @@ func (s webStore) wait(ctx context.Context, r lease.AcquireRequest) (lease.Resul
 	return lease.Result{}, held
 }
 
+// poll sends one acquire that waits for up to length, and delivers its outcome to results.
 func (s webStore) poll(ctx context.Context, r lease.AcquireRequest, clock lease.Clock, length, waited time.Duration, results chan<- webPoll) {
 	sentAt := clock.Monotonic()
 	a, err := s.mutate(ctx, "/v1/acquire", fields{

@@ -21,6 +21,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// startWithIssuer starts a cluster that trusts issuer. The test fails if a node logs a JWT, which
+// is recognized by "eyJ", the start of its encoded header.
 func startWithIssuer(t *testing.T, issuer *issuertest.Issuer, nodes int) *policyCluster {
 	t.Helper()
 	c := newPolicyCluster(t, nodes)
@@ -101,6 +103,9 @@ func TestJWTIsUnavailableUntilTheNodeHasKeys(t *testing.T) {
 	}
 }
 
+// TestJWTExpiryStopsOnlyClientsThatDoNotRotate runs two clients for four token lifetimes. One
+// reloads a rotating token file, and must see no error. The other keeps its first token, and must
+// be rejected even on streams that are already open.
 func TestJWTExpiryStopsOnlyClientsThatDoNotRotate(t *testing.T) {
 	if testing.Short() {
 		t.Skip("waits for several tokens to expire")

@@ -50,6 +50,8 @@ func (a authority) httpGet(v httpCredentials, url string) (int, string) {
 	return result.StatusCode, string(text)
 }
 
+// TestMetricsPortEnforcesPermissions runs a node with TLS and a policy, then with only TLS, and
+// then with neither. The health checks never need credentials.
 func TestMetricsPortEnforcesPermissions(t *testing.T) {
 	t.Parallel()
 	a := newAuthority(t)

@@ -40,6 +40,7 @@ func (o *telemetry) gather(t testing.TB, id string) gathered {
 	return families
 }
 
+// count sums the counters or gauges called name that have all the given label values.
 func (g gathered) count(name string, values ...string) float64 {
 	sum := 0.0
 	for _, family := range g {

@@ -87,6 +87,8 @@ func TestKeyQuotaRetiresFreeKeys(t *testing.T) {
 	}
 }
 
+// TestWaiterAndWatchQuotas starts two waits and two watches for an identity that may have one of
+// each.
 func TestWaiterAndWatchQuotas(t *testing.T) {
 	t.Parallel()
 	c, awaitMetric := startWithQuota(t, "{identities: [worker-1], waiters: 1, watches: 1}")

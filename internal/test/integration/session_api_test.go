@@ -56,6 +56,8 @@ func TestSessionBelongsToOneIdentityThroughEveryNode(t *testing.T) {
 	require.EqualValues(t, 1, page.Sessions[0].Leases)
 }
 
+// TestRevocationDetachesEveryForbiddenKey attaches many leases to a session, and then narrows the
+// policy to the first key. The owner's next renewal must detach all the others.
 func TestRevocationDetachesEveryForbiddenKey(t *testing.T) {
 	t.Parallel()
 	const n = 4100 // more than the leader detaches at a time

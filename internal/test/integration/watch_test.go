@@ -17,6 +17,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// TestWatchIsIdenticalOnEveryNode records all events of ten keys from one node. Watches that resume
+// from a sample of its positions on any node, or that filter, must deliver the matching part of
+// them.
 func TestWatchIsIdenticalOnEveryNode(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
