@@ -23,7 +23,8 @@ const (
 )
 
 // releaseSetup is the Helm chart's setup Job. It brings the cluster of a Helm release to the state that the
-// chart's values describe, which reach it as flags. Start reading at attempt.
+// chart's values describe, which reach it as flags. Start reading at attempt. Its two main steps are in
+// kubernetes_init.go and kubernetes_restore.go.
 //
 // The Job runs at the installation and at every upgrade. If it finds empty volumes, this is either the first
 // installation, or all data has been lost. In the second case, it must not simply create a cluster again, because
@@ -35,7 +36,6 @@ const (
 //	init              The first installation.
 //	restore.FILE      A restore of that backup file.
 //	restore-empty.ID  A replacement, without a backup, for the lost cluster with that ID.
-//	jump.N            Not an origin: it notes that the cluster was restored with --jump N.
 //
 // Invariant: an origin creates at most one cluster. The Job records the ID before it creates the cluster. The ID
 // is derived from the nodes' volumes, so a retry on the same volumes gets the recorded ID and may continue,
@@ -83,8 +83,8 @@ other pods are voters. It retries until it succeeds, or exits with code 2 if it 
 		s.release.Name = args[0]
 		s.release.Server = net.JoinHostPort(host, port)
 		return a.converge(ctx, func(c clusterClient) (err error) {
-			// The epochs of a restored cluster start above the current time in microseconds. That time must be
-			// read after the old cluster has stopped, so each attempt reads it again, as part of the options.
+			// The options include the current time, from which a restore derives its epochs. That time must be later than the
+			// last grant of the old cluster, so each attempt reads it again.
 			s.options, err = flags.options(cmd)
 			if err != nil {
 				return err
@@ -119,7 +119,7 @@ func (s *releaseSetup) attempt(ctx context.Context, c clusterClient) error {
 		return errors.New("the new cluster is starting") // the next attempt continues below
 	}
 
-	if err := s.complete(ctx, c, status); err != nil {
+	if err := s.ensureRestored(ctx, c, status); err != nil {
 		return err
 	}
 	if err := s.shrink(ctx, c); err != nil {
@@ -179,183 +179,15 @@ func (s *releaseSetup) leaderStatus(ctx context.Context, c clusterClient) (clien
 		return client.Status{}, fmt.Errorf("cluster %s has no leader", v.ClusterID)
 	}
 	status, err := s.queryEndpoint(ctx, v.leader().APIAddr)
-	// The first log entry sets MaxKeys, and says whether the cluster waits for a restore. Until the leader has
-	// applied that entry, status.Restoring cannot be trusted.
-	if err == nil && status.MaxKeys == 0 {
+	if err == nil && !hasAppliedFirstEntry(status) {
 		err = fmt.Errorf("the leader of cluster %s has not applied its first entry", v.ClusterID)
 	}
 	return status, err
 }
 
-// initialize creates a cluster on empty volumes, if the record allows it.
-func (s *releaseSetup) initialize(ctx context.Context, c clusterClient) error {
-	origin := s.origin()
-	// A dry run returns the ID that the cluster will have.
-	req := lease.InitRequest{AwaitRestore: origin != originInit, DryRun: true}
-	if !req.AwaitRestore {
-		req.EpochFloor = s.epochFloor
-	}
-
-	proposed, err := s.requestInit(ctx, c, req)
-	if err != nil {
-		return err
-	}
-	if proposed.Existed {
-		return nil
-	}
-	clusters, recordExists, err := s.release.Clusters(ctx)
-	if err != nil {
-		return err
-	}
-
-	recordedID := clusters[origin]
-	switch {
-	case recordedID == proposed.ClusterID:
-	// An interrupted attempt has recorded this very cluster.
-	case origin == originInit && recordExists:
-		return permanentf("the volumes are empty, but ConfigMap %s records an earlier cluster, "+
-			"whose epochs a new one would reuse: set backup.restore or backup.restoreEmpty",
-			s.release.RecordName())
-	case recordedID != "":
-		return permanentf("the volumes are empty, but this restore has already created cluster %s: "+
-			"restore a newer backup, or delete the entry %s from ConfigMap %s",
-			recordedID, origin, s.release.RecordName())
-	}
-
-	// Do not create a cluster for a restore that cannot succeed.
-	if req.AwaitRestore {
-		if _, err := s.planRestore(); err != nil {
-			return err
-		}
-	}
-	// The dry run may have waited long for other pods, so check again that this Job has not been replaced.
-	if err := s.checkCurrent(ctx); err != nil {
-		return err
-	}
-
-	if err := s.recordJump(ctx, clusters, proposed.ClusterID); err != nil {
-		return err
-	}
-	if err := s.release.Record(ctx, kube.Cluster{Origin: origin, ID: proposed.ClusterID}); err != nil {
-		return err
-	}
-
-	req.DryRun = false
-	req.ExpectedID = proposed.ClusterID
-	result, err := s.requestInit(ctx, c, req)
-	if err == nil {
-		s.notice("%s", initText(result))
-	}
-	return err
-}
-
-// recordJump records the restore's --jump for the cluster with that id. The jump is how far the new epochs start
-// above the backup's highest epoch, at least.
-//
-// A jump can be left over in the chart's values from an earlier restore, and would then repeat the epochs of the
-// cluster that was restored with it. So recordJump fails unless the jump exceeds those of all other clusters.
-func (s *releaseSetup) recordJump(ctx context.Context, clusters map[string]string, id string) error {
-	if s.options.Jump == 0 {
-		return nil
-	}
-	for entry, cluster := range clusters {
-		var jump uint64
-		_, err := fmt.Sscanf(entry, "jump.%d", &jump)
-		isJumpEntry := err == nil
-		if isJumpEntry && cluster != id && jump >= s.options.Jump {
-			return permanentf("cluster %s was restored with --jump %d, and this one could repeat its epochs: "+
-				"raise it in backup.restoreArgs above every epoch granted since",
-				cluster, jump)
-		}
-	}
-	return s.release.Record(ctx, kube.Cluster{Origin: fmt.Sprint("jump.", s.options.Jump), ID: id})
-}
-
-func (s *releaseSetup) requestInit(
-	ctx context.Context,
-	c clusterClient,
-	req lease.InitRequest,
-) (lease.InitResult, error) {
-	ctx, cancel := s.withTimeout(ctx)
-	defer cancel()
-	return c.Init(ctx, req)
-}
-
-// complete does what remains once a cluster is running. It recreates the record if somebody has deleted it, and
-// runs or resumes the restore that the values ask for.
-func (s *releaseSetup) complete(ctx context.Context, c clusterClient, status client.Status) error {
-	clusters, recordExists, err := s.release.Clusters(ctx)
-	if err == nil && !recordExists {
-		err = s.release.Record(ctx, kube.Cluster{Origin: originInit, ID: status.ClusterID})
-	}
-	if err != nil {
-		return err
-	}
-
-	origin := s.origin()
-	wantsRestore := origin != originInit
-	recorded := clusters[origin] != ""
-	// Restoring stays set after a finished restore, while the cluster waits for old leases to expire. HoldOff is
-	// the rest of that wait.
-	incomplete := status.Restoring && status.HoldOff == 0
-	// A Helm rollback can bring back the values of an earlier cluster, whose restore must not be repeated.
-	forOtherCluster := recorded && clusters[origin] != status.ClusterID
-	switch {
-	case incomplete && (!wantsRestore || forOtherCluster):
-		return permanentf("the restore of cluster %s is incomplete: set its backup values again", status.ClusterID)
-	case !wantsRestore:
-		return nil
-	case recorded && !incomplete:
-		return nil // the restore is done, and its file may be gone by now
-	}
-
-	if err := s.restore(ctx, c); err != nil {
-		return err
-	}
-	if recorded {
-		return nil
-	}
-	return s.release.Record(ctx, kube.Cluster{Origin: origin, ID: status.ClusterID})
-}
-
-// planRestore prepares the restore that the values ask for, without contacting the cluster.
-func (s *releaseSetup) planRestore() (restore *backup.Restore, err error) {
-	switch {
-	case s.file != "":
-		restore, err = backup.Prepare(s.file, s.options)
-	case s.epochFloor >= max(s.options.Jump, uint64(s.options.Now.UnixMicro())):
-		// Without a backup, epochs start above the jump or the time in microseconds, whichever is higher. The lost
-		// cluster started above epochFloor, so its epochs could be repeated.
-		err = fmt.Errorf("epochFloor %d is ahead of the clock: "+
-			"add a --jump above every epoch granted so far to backup.restoreArgs",
-			s.epochFloor)
-	default:
-		restore, err = backup.PrepareEmpty(s.lostCluster, s.options)
-	}
-	if err != nil {
-		return nil, permanentf("cannot restore: %w", err)
-	}
-	return restore, nil
-}
-
-// restore sends the restore to the cluster. Without a backup, the cluster keeps its current settings.
-func (s *releaseSetup) restore(ctx context.Context, c clusterClient) error {
-	restore, err := s.planRestore()
-	if err == nil && s.file == "" {
-		err = s.keepSettings(ctx, c, restore)
-	}
-	if err != nil {
-		return err
-	}
-	result, err := s.runRestore(ctx, c, restore)
-	if _, rejected := errors.AsType[*lease.RestoreError](err); rejected {
-		return permanentf("%w; a restore needs empty volumes", err)
-	}
-	if err == nil {
-		result.print(s.stdout)
-	}
-	return err
-}
+// hasAppliedFirstEntry reports whether a node has applied the first log entry, which sets MaxKeys. That entry
+// also says whether the cluster waits for a restore, so status.Restoring cannot be trusted until then.
+func hasAppliedFirstEntry(status client.Status) bool { return status.MaxKeys != 0 }
 
 // shrink removes the members whose pods no longer exist after a scale-down. Removing a node that is not a member
 // does nothing. It then deletes their volumes, because a later scale-up could not start a node on the data of a

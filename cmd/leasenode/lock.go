@@ -193,15 +193,20 @@ func (r *lockCall) result(err error) error {
 	if _, ok := errors.AsType[*supervisor.ExitError](err); ok {
 		return r.app.commandExit(err)
 	}
-	if r.skipIfHeld && lease.CodeOf(err) == lease.CodeHeld {
-		return nil
-	}
-	if !r.quiet || lease.CodeOf(err) != lease.CodeHeld {
+	if lease.CodeOf(err) != lease.CodeHeld {
 		return err
 	}
-	// The key is held, and --quiet is set. Only the exit code and -o json report that.
-	r.app.failJSON(err)
-	return &exitError{code: exitCode(err)}
+
+	// Another owner holds the key.
+	switch {
+	case r.skipIfHeld:
+		return nil
+	case r.quiet: // only the exit code and -o json report it
+		r.app.failJSON(err)
+		return &exitError{code: exitCode(err)}
+	default:
+		return err
+	}
 }
 
 // run validates the flags, and connects to the cluster for runLocked.

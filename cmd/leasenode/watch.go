@@ -3,18 +3,14 @@ package main
 import (
 	"context"
 	"errors"
-	"fmt"
-	"io"
 	"iter"
 	"maps"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 
-	"github.com/leasenode/leasenode/internal/base/quote"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -23,7 +19,7 @@ import (
 // and the last Synced. The listing is repeated if the watch has missed events.
 //
 // In this file, app.updates reads the stream, watchListing.lines turns each update into lines, and printWatchLine
-// prints each as a table row or as JSON.
+// (watch_output.go) prints each as a table row or as JSON.
 
 func (a *app) watchCommand() *cobra.Command {
 	var req lease.WatchRequest
@@ -136,25 +132,6 @@ func (a *app) updates(
 	}
 }
 
-// watchLine is a line of the output. Its kind is that of an event, or one of the kinds below.
-type watchLine struct {
-	kind     string
-	record   lease.Record
-	index    uint64         // of the Raft log entry; 0 for a key of a listing
-	at       lease.Instant  // the time on the cluster clock
-	wall     time.Time      // the same time on the leader's wall clock; zero if unknown
-	left     time.Duration  // remaining TTL at that time
-	by       string         // actor of an evict or retire, if known
-	position lease.Position // where --after can resume after this line; zero if it cannot
-}
-
-// Kinds of lines that are not events.
-const (
-	kindListing = "listing" // starts a listing of held keys, which supersedes previous lines
-	kindHeld    = "held"    // a key of the list
-	kindSynced  = "synced"  // the list is complete
-)
-
 // watchListing collects the records of a listing, by key. A key that changes during the listing is sent again, so
 // no key is printed until the listing is complete.
 type watchListing map[string]lease.Record
@@ -217,123 +194,4 @@ func eventLine(u lease.WatchUpdate, i int) watchLine {
 		line.position = lease.Position{ClusterID: u.Position.ClusterID, Index: e.Index}
 	}
 	return line
-}
-
-type eventJSON struct {
-	Index            uint64            `json:"index"`
-	Event            string            `json:"event"`
-	Key              string            `json:"key"`
-	Owner            string            `json:"owner"`
-	Epoch            uint64            `json:"epoch"`
-	Session          lease.SessionID   `json:"session,omitempty"`
-	AtMS             int64             `json:"at_ms"`
-	LeaseUntilMS     int64             `json:"lease_until_ms"`
-	ForgottenAtEpoch uint64            `json:"forgotten_at_epoch"`
-	Attributes       map[string]string `json:"attributes"`
-	RemainingMS      int64             `json:"remaining_ms"`
-	WallTime         string            `json:"wall_time,omitempty"`
-	By               string            `json:"by,omitempty"`
-	Position         string            `json:"position,omitempty"`
-}
-
-type listingJSON struct {
-	Event    string `json:"event"`
-	Index    uint64 `json:"index,omitempty"`
-	AtMS     int64  `json:"at_ms,omitempty"`
-	Position string `json:"position,omitempty"`
-}
-
-func (l watchLine) json() any {
-	position := ""
-	if l.position != (lease.Position{}) {
-		position = l.position.String()
-	}
-	if l.record.Key == "" { // the line marks the start or the end of a listing
-		return listingJSON{Event: l.kind, Index: l.index, AtMS: l.at.Millis(), Position: position}
-	}
-
-	r := recordOf(l.record, l.left)
-	wall := ""
-	if !l.wall.IsZero() {
-		wall = l.wall.UTC().Format(wallTimeLayout)
-	}
-	return eventJSON{
-		Index:            l.index,
-		Event:            l.kind,
-		Key:              r.Key,
-		Owner:            r.Owner,
-		Epoch:            r.Epoch,
-		Session:          r.Session,
-		AtMS:             l.at.Millis(),
-		LeaseUntilMS:     r.LeaseUntilMS,
-		ForgottenAtEpoch: r.ForgottenAtEpoch,
-		Attributes:       r.Attributes,
-		RemainingMS:      r.RemainingMS,
-		WallTime:         wall,
-		By:               l.by,
-		Position:         position,
-	}
-}
-
-// printWatchLine prints a line immediately.
-func (a *app) printWatchLine(l watchLine) error {
-	return a.show(l.json(), func(w io.Writer) {
-		switch l.kind {
-		case kindListing:
-			fmt.Fprintln(w, "held now:")
-		case kindSynced:
-			fmt.Fprintln(w, "end of the list; changes follow:")
-		default:
-			writeWatchRow(w, l.row(a.zone))
-		}
-	})
-}
-
-// row returns the table row of an event or a held key, with the time in a zone.
-func (l watchLine) row(zone *time.Location) watchRow {
-	r := l.record
-	row := watchRow{
-		time:       "-",
-		index:      "-",
-		event:      l.kind,
-		key:        quote.Cell(r.Key),
-		owner:      quote.Cell(r.Owner),
-		epoch:      strconv.FormatUint(r.Epoch, 10),
-		session:    sessionText(r.Session),
-		left:       "-",
-		attributes: attributesText(r.Attributes),
-	}
-	if !l.wall.IsZero() {
-		row.time = l.wall.In(zone).Format(time.DateTime)
-	}
-	if l.index > 0 {
-		row.index = strconv.FormatUint(l.index, 10)
-	}
-	if l.left > 0 {
-		row.left = roundedDuration(l.left)
-	}
-	return row
-}
-
-// watchRow has the cells of a table row.
-type watchRow struct {
-	time, index, event, key, owner, epoch, session, left, attributes string
-}
-
-// printWatchHeader prints the table header.
-func (a *app) printWatchHeader() error {
-	if a.output.value == "json" {
-		return nil
-	}
-	return a.show(nil, func(w io.Writer) {
-		writeWatchRow(w, watchRow{"TIME", "INDEX", "EVENT", "KEY", "OWNER", "EPOCH", "SESSION", "LEFT", "ATTRIBUTES"})
-	})
-}
-
-// writeWatchRow writes a row with fixed column widths, since later rows are unknown. A wider
-// cell shifts the rest of its row.
-func writeWatchRow(w io.Writer, r watchRow) {
-	row := fmt.Sprintf("%-19s  %-7s  %-9s  %-20s  %-16s  %-5s  %-7s  %-6s  %s",
-		r.time, r.index, r.event, r.key, r.owner, r.epoch, r.session, r.left, r.attributes)
-	fmt.Fprintln(w, strings.TrimRight(row, " "))
 }

@@ -4,5 +4,5 @@
 // from other processes. The nodes stop when Run returns or its process is killed.
 //
 // Error messages refer to the flags of "leasenode dev". Start reading at Run. plan.go assigns
-// ports, directories and arguments, and layout.go manages the cluster directory.
+// directories and arguments, ports.go chooses ports, and layout.go manages the cluster directory.
 package devcluster

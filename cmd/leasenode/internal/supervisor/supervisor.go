@@ -79,6 +79,9 @@ type supervisor struct {
 	done      bool             // all processes have exited
 }
 
+// hasStarted reports whether the command was started. It may have exited since.
+func (s *supervisor) hasStarted() bool { return s.group != 0 }
+
 // childStatus reports that a child exited or was stopped.
 type childStatus struct {
 	pid    int
@@ -154,7 +157,7 @@ func (s *supervisor) handle(m message) {
 
 // signal sends a signal to the command's process group, if there is one.
 func (s *supervisor) signal(sig syscall.Signal) {
-	if s.group != 0 && !s.groupGone {
+	if s.hasStarted() && !s.groupGone {
 		_ = syscall.Kill(-s.group, sig) // it fails only if the group is empty
 	}
 }
@@ -162,7 +165,7 @@ func (s *supervisor) signal(sig syscall.Signal) {
 // handleChild records that the command has stopped or exited.
 func (s *supervisor) handleChild(c childStatus) {
 	switch {
-	case c.pid != s.group || s.exited || s.group == 0:
+	case c.pid != s.group || s.exited || !s.hasStarted():
 		// This is another child, such as an adopted orphan.
 	case c.status.Stopped():
 		s.handleStop(c.status.StopSignal())
@@ -220,9 +223,9 @@ func (s *supervisor) handleOrphans(now time.Duration) {
 		s.end()
 		return
 	}
-	leftovers := slices.DeleteFunc(orphans(s.group), s.probe.is)
+	remaining := slices.DeleteFunc(orphans(s.group), s.probe.is)
 	// The guard ends when it has no children. If only the probe remains, that has to go too.
-	if len(leftovers) == 0 {
+	if len(remaining) == 0 {
 		s.probe.stop()
 	}
 	if s.shutdown == nil {
@@ -230,7 +233,7 @@ func (s *supervisor) handleOrphans(now time.Duration) {
 		return
 	}
 	s.deadline.drain() // cancels the grace period
-	s.shutdown.tell(leftovers, s.group)
+	s.shutdown.tell(remaining, s.group)
 }
 
 // reportFence tells lock that the fence has cut the command's work short. That is not so if the command had
@@ -256,7 +259,7 @@ func (s *supervisor) kill() {
 		message{kind: msgLeftovers}.send(s.out)
 	}
 	s.killed = true
-	if s.group == 0 { // the command has not started, and will not
+	if !s.hasStarted() { // and now it never will
 		s.end()
 		return
 	}

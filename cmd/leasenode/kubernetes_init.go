@@ -1,0 +1,118 @@
+package main
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/leasenode/leasenode/cmd/leasenode/internal/kube"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// This file has the step of the Helm chart's setup Job, [releaseSetup], that creates a cluster.
+//
+// The "record" is a ConfigMap in which the Job notes every cluster of the release, so that a new one never
+// repeats the epochs of a lost one. It maps a cluster's "origin", which says how it was created, to its ID. The
+// origin follows from the chart's values: "init" for the first installation, or a name such as "restore.FILE" for
+// a restore.
+
+// initialize creates a cluster on empty volumes, if the record allows it.
+func (s *releaseSetup) initialize(ctx context.Context, c clusterClient) error {
+	origin := s.origin()
+	// A dry run returns the ID that the cluster will have.
+	req := lease.InitRequest{AwaitRestore: origin != originInit, DryRun: true}
+	if !req.AwaitRestore {
+		req.EpochFloor = s.epochFloor
+	}
+
+	proposed, err := s.requestInit(ctx, c, req)
+	if err != nil {
+		return err
+	}
+	if proposed.Existed {
+		return nil
+	}
+	clusters, recordExists, err := s.release.Clusters(ctx)
+	if err != nil {
+		return err
+	}
+
+	recordedID := clusters[origin]
+	switch {
+	case recordedID == proposed.ClusterID:
+	// An interrupted attempt has recorded this very cluster.
+	case origin == originInit && recordExists:
+		return permanentf("the volumes are empty, but ConfigMap %s records an earlier cluster, "+
+			"whose epochs a new one would reuse: set backup.restore or backup.restoreEmpty",
+			s.release.RecordName())
+	case recordedID != "":
+		return permanentf("the volumes are empty, but this restore has already created cluster %s: "+
+			"restore a newer backup, or delete the entry %s from ConfigMap %s",
+			recordedID, origin, s.release.RecordName())
+	}
+
+	// Do not create a cluster for a restore that cannot succeed.
+	if req.AwaitRestore {
+		if _, err := s.planRestore(); err != nil {
+			return err
+		}
+	}
+	// The dry run may have waited long for other pods, so check again that this Job has not been replaced.
+	if err := s.checkCurrent(ctx); err != nil {
+		return err
+	}
+
+	if err := s.recordJump(ctx, clusters, proposed.ClusterID); err != nil {
+		return err
+	}
+	if err := s.release.Record(ctx, kube.Cluster{Origin: origin, ID: proposed.ClusterID}); err != nil {
+		return err
+	}
+
+	req.DryRun = false
+	req.ExpectedID = proposed.ClusterID
+	result, err := s.requestInit(ctx, c, req)
+	if err == nil {
+		s.notice("%s", initText(result))
+	}
+	return err
+}
+
+// recordJump notes that the cluster with that id is restored with --jump N, which makes its epochs start at least
+// N above the backup's highest epoch. The note is an additional entry in the record, next to the origins: it maps
+// "jump.N" to the ID.
+//
+// A jump can be left over in the chart's values from an earlier restore, and would then repeat the epochs of the
+// cluster that was restored with it. So recordJump fails unless the jump exceeds those of all other clusters.
+func (s *releaseSetup) recordJump(ctx context.Context, clusters map[string]string, id string) error {
+	if s.options.Jump == 0 {
+		return nil
+	}
+	for entry, cluster := range clusters {
+		jump, isJumpEntry := parseJumpEntry(entry)
+		if isJumpEntry && cluster != id && jump >= s.options.Jump {
+			return permanentf("cluster %s was restored with --jump %d, and this one could repeat its epochs: "+
+				"raise it in backup.restoreArgs above every epoch granted since",
+				cluster, jump)
+		}
+	}
+	return s.release.Record(ctx, kube.Cluster{Origin: jumpEntry(s.options.Jump), ID: id})
+}
+
+// jumpEntry returns the name under which the record notes a jump.
+func jumpEntry(jump uint64) string { return fmt.Sprint("jump.", jump) }
+
+// parseJumpEntry is the inverse of jumpEntry. It returns false for an origin.
+func parseJumpEntry(entry string) (jump uint64, ok bool) {
+	_, err := fmt.Sscanf(entry, "jump.%d", &jump)
+	return jump, err == nil
+}
+
+func (s *releaseSetup) requestInit(
+	ctx context.Context,
+	c clusterClient,
+	req lease.InitRequest,
+) (lease.InitResult, error) {
+	ctx, cancel := s.withTimeout(ctx)
+	defer cancel()
+	return c.Init(ctx, req)
+}
