@@ -58,8 +58,12 @@ func (n *dataDir) buildState(ctx context.Context, compareAt uint64) error {
 		return nil
 	}
 
-	// Replay again, from an older snapshot.
-	r, err = n.newReplay(compareAt)
+	return n.replayForDigest(ctx, compareAt)
+}
+
+// replayForDigest sets n.digest with a separate replay, which starts at or before compareAt.
+func (n *dataDir) replayForDigest(ctx context.Context, compareAt uint64) error {
+	r, err := n.newReplay(compareAt)
 	if err != nil {
 		return err
 	}
@@ -201,7 +205,6 @@ func isRejection(err error) bool {
 // returns err if that is not about the entry.
 func (r *replay) stopAt(entry *raft.Log, err error) error {
 	p := Problem{
-		Kind:     Corrupt,
 		Part:     PartState,
 		File:     r.node.logPath(),
 		Location: fmt.Sprintf("entry %d", entry.Index),
@@ -213,7 +216,9 @@ func (r *replay) stopAt(entry *raft.Log, err error) error {
 	switch {
 	case unsupported && !unknown.PreRelease(): // a newer binary wrote it; an obsolete format counts as corrupt
 		p.Kind = Unsupported
-	case !unsupported && !malformed && !broken:
+	case unsupported, malformed, broken:
+		p.Kind = Corrupt
+	default:
 		return err
 	}
 	p.Message = fmt.Sprintf("%s contains an entry that cannot be applied: %v", p.File, err)
