@@ -22,7 +22,13 @@ func TestServiceVerdicts(t *testing.T) {
 	t.Parallel()
 	self, err := os.Executable()
 	require.NoError(t, err)
+
+	// These flags tell the harness how to reach the service, and where the service stores its data.
 	direct := []string{"--append", "POST /{key}", "--read", "GET /{key}"}
+	withS3Store := slices.Concat(direct, []string{"--store", "http://127.0.0.1:1"})
+	withDirStore := slices.Concat(direct, []string{"--store", "dir"})
+	viaAdapter := []string{"--adapter", self + " service adapter"} // see forwardToReplica
+
 	for _, c := range []struct {
 		bug, faults string
 		api         []string
@@ -30,18 +36,20 @@ func TestServiceVerdicts(t *testing.T) {
 		want        string
 	}{
 		{"none", "owner", direct, exitPass, "PASS"},
-		{"ignores-the-store", "store-slow", slices.Concat(direct, []string{"--store", "http://127.0.0.1:1"}), exitError, "had no effect"},
-		{"ignores-errors", "store-unmounted", slices.Concat(direct, []string{"--store", "dir"}), exitFail, "application lost"},
+		{"ignores-the-store", "store-slow", withS3Store, exitError, "had no effect"},
+		{"ignores-errors", "store-unmounted", withDirStore, exitFail, "application lost"},
 		{"caches-not-found", "terminate-owner", direct, exitFail, "before any fault"},
 		{"races", "terminate-owner", direct, exitFail, "before any fault"},
-		{"acknowledges-early", "kill-owner", []string{"--adapter", self + " service adapter"}, exitFail, "application lost"},
+		{"acknowledges-early", "kill-owner", viaAdapter, exitFail, "application lost"},
 		{"writes-without-epoch", "pause-owner", direct, exitFail, "application lost"},
 	} {
 		t.Run(c.bug, func(t *testing.T) {
 			t.Parallel()
-			r := chaosWith(t, t.Context(), slices.Concat(c.api, []string{
-				"--faults", c.faults, "--time", "10s", "--clients", "0", "--", "leasenode", "proxy", "--service", "tenants", "--key", "/{key}", "--ttl", "4s", "--", self, "service", c.bug,
-			})...)
+			// The harness starts each replica's proxy, which in turn starts the service.
+			harnessFlags := []string{"--faults", c.faults, "--time", "10s", "--clients", "0"}
+			proxyCommand := []string{"--", "leasenode", "proxy", "--service", "tenants", "--key", "/{key}", "--ttl", "4s"}
+			serviceCommand := []string{"--", self, "service", c.bug}
+			r := chaosWith(t, t.Context(), slices.Concat(c.api, harnessFlags, proxyCommand, serviceCommand)...)
 			r.expect(t, c.code, c.want)
 			require.Regexp(t, `\n(PASS|FAIL|INCONCLUSIVE): .*\n$`, r.stdout+r.stderr, "the verdict comes last")
 
@@ -53,53 +61,84 @@ func TestServiceVerdicts(t *testing.T) {
 	}
 }
 
-// runService serves a file per key: POST appends to it, and GET returns it. bug selects a defect:
+// runService is the main function of this test binary if its arguments are "service adapter" or "service BUG".
+func runService(mode string) error {
+	addr := "127.0.0.1:" + os.Getenv("PORT")
+	if mode == "adapter" {
+		return http.ListenAndServe(addr, &httputil.ReverseProxy{Rewrite: forwardToReplica})
+	}
+	return http.ListenAndServe(addr, &fileService{bug: mode})
+}
+
+// forwardToReplica implements an adapter: a program that translates the harness's requests for a service. The
+// harness requests /HOST:PORT/KEY, with the address of a replica, and this adapter requests http://HOST:PORT/KEY.
+func forwardToReplica(r *httputil.ProxyRequest) {
+	r.Out.URL, _ = url.Parse("http:/" + r.In.URL.Path) // the path supplies the second slash
+}
+
+// fileService serves a file per key: POST appends to it, and GET returns it. bug selects a defect:
 //
 //   - caches-not-found: the read after one that found nothing also returns nothing.
 //   - races: concurrent writes replace the file without a lock.
 //   - acknowledges-early: it responds before it writes.
 //   - writes-without-epoch: it replaces the whole file, so a former owner overwrites its successor.
 //
-// It always ignores write errors and never uses S3, so the other names need no code. As "adapter", it instead
-// forwards /REPLICA/KEY to that replica.
-func runService(bug string) error {
-	var locks, notFound sync.Map
-	return http.ListenAndServe("127.0.0.1:"+os.Getenv("PORT"), http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if bug == "adapter" {
-			(&httputil.ReverseProxy{Rewrite: func(r *httputil.ProxyRequest) { r.Out.URL, _ = url.Parse("http:/" + r.In.URL.Path) }}).ServeHTTP(w, r)
+// It always ignores write errors and never uses S3, so ignores-errors and ignores-the-store need no code.
+type fileService struct {
+	bug      string
+	locks    sync.Map // a *sync.Mutex for each file name
+	notFound sync.Map // the names of the files that their latest read did not find
+}
+
+func (s *fileService) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	name := os.Getenv("LEASENODE_RESOURCE") + r.URL.Path // in a directory that all replicas share
+	lock, _ := s.locks.LoadOrStore(name, new(sync.Mutex))
+	if s.bug != "races" {
+		lock.(*sync.Mutex).Lock()
+		defer lock.(*sync.Mutex).Unlock()
+	}
+
+	value, _ := io.ReadAll(r.Body)
+	content, _ := os.ReadFile(name)
+	switch r.Method {
+	case http.MethodGet:
+		s.get(w, name, content)
+	case http.MethodPost:
+		s.post(name, content, value)
+	default:
+		_, _ = w.Write(content)
+	}
+}
+
+// get responds with the content of a file, which is nil if the file does not exist.
+func (s *fileService) get(w http.ResponseWriter, name string, content []byte) {
+	if s.bug == "caches-not-found" {
+		_, cached := s.notFound.LoadAndDelete(name)
+		if content == nil {
+			s.notFound.Store(name, true)
+		}
+		if cached {
 			return
 		}
-		name := os.Getenv("LEASENODE_RESOURCE") + r.URL.Path
-		lock, _ := locks.LoadOrStore(name, new(sync.Mutex))
-		if bug != "races" {
-			lock.(*sync.Mutex).Lock()
-			defer lock.(*sync.Mutex).Unlock()
-		}
-		value, _ := io.ReadAll(r.Body)
-		values, _ := os.ReadFile(name)
-		store := func() {
-			file, _ := os.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
-			_, _ = file.Write(value)
-			_ = file.Close()
-		}
-		switch {
-		case r.Method == http.MethodGet && bug == "caches-not-found":
-			_, cached := notFound.LoadAndDelete(name)
-			if values == nil {
-				notFound.Store(name, true)
-			}
-			if !cached {
-				_, _ = w.Write(values)
-			}
-		case r.Method != http.MethodPost:
-			_, _ = w.Write(values)
-		case bug == "acknowledges-early":
-			time.AfterFunc(300*time.Millisecond, store)
-		case bug == "writes-without-epoch", bug == "races":
-			time.Sleep(100 * time.Millisecond) // an upload
-			_ = os.WriteFile(name, append(values, value...), 0o600)
-		default:
-			store()
-		}
-	}))
+	}
+	_, _ = w.Write(content)
+}
+
+// post adds value to a file that has the given content.
+func (s *fileService) post(name string, content, value []byte) {
+	switch s.bug {
+	case "acknowledges-early":
+		time.AfterFunc(300*time.Millisecond, func() { appendToFile(name, value) })
+	case "writes-without-epoch", "races":
+		time.Sleep(100 * time.Millisecond) // like a slow upload, during which content can become outdated
+		_ = os.WriteFile(name, append(content, value...), 0o600)
+	default:
+		appendToFile(name, value)
+	}
+}
+
+func appendToFile(name string, value []byte) {
+	file, _ := os.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
+	_, _ = file.Write(value)
+	_ = file.Close()
 }

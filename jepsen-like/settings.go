@@ -129,7 +129,7 @@ func (s settings) resolve(flags *pflag.FlagSet) (runConfig, error) {
 	if c.seed == 0 {
 		c.seed = uint64(time.Now().UnixNano() % 1_000_000) // short enough to type
 	}
-	if c.command != nil {
+	if c.hasService() {
 		c.applyServiceDefaults(flags)
 	}
 	if c.hasApplication() && !flags.Changed("faults") {
@@ -145,7 +145,7 @@ func (s settings) resolve(flags *pflag.FlagSet) (runConfig, error) {
 
 	// The schedule's Takeovers are its owner faults, which need a user's program as their target.
 	lacksApplication := len(c.schedule.Takeovers) > 0 && !c.hasApplication()
-	lacksService := c.command == nil && slices.ContainsFunc(c.schedule.Takeovers, needsService)
+	lacksService := !c.hasService() && slices.ContainsFunc(c.schedule.Takeovers, needsService)
 	if lacksApplication || lacksService {
 		return c, usagef("faults %v require a service, or for *-owner, --workload-command", c.schedule.Takeovers)
 	}
@@ -175,21 +175,24 @@ func (c *runConfig) applyServiceDefaults(flags *pflag.FlagSet) {
 	}
 }
 
+// hasService reports whether the run tests a user's HTTP service.
+func (c *runConfig) hasService() bool { return c.command != nil }
+
 // hasApplication reports whether the run tests a user's program: a service or a workload command.
-func (c *runConfig) hasApplication() bool { return c.command != nil || len(c.workloadArgs) > 0 }
+func (c *runConfig) hasApplication() bool { return c.hasService() || len(c.workloadArgs) > 0 }
 
 func (c *runConfig) validate(flags *pflag.FlagSet) error {
 	if err := c.validateNumbers(); err != nil {
 		return err
 	}
 	switch {
-	case c.command != nil && c.api.Validate() != nil:
+	case c.hasService() && c.api.Validate() != nil:
 		return usagef("%v", c.api.Validate())
 	case c.store.Validate() != nil:
 		return usagef("%v", c.store.Validate())
-	case c.command != nil && (len(c.workloadArgs) > 0 || flags.Changed("holders")):
+	case c.hasService() && (len(c.workloadArgs) > 0 || flags.Changed("holders")):
 		return usagef("a service replaces --holders and --workload-command")
-	case c.command == nil && slices.ContainsFunc([]string{"append", "read", "header", "adapter", "store"}, flags.Changed):
+	case !c.hasService() && slices.ContainsFunc([]string{"append", "read", "header", "adapter", "store"}, flags.Changed):
 		return usagef("missing the command that starts a replica: add -- COMMAND ARG...")
 	case c.nodes%2 == 0:
 		return usagef("--nodes is %d: it must be odd; an even number adds no fault tolerance", c.nodes)

@@ -1,13 +1,10 @@
 package check
 
 import (
-	"fmt"
 	"slices"
 	"time"
 
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
-	"github.com/leasenode/leasenode/jepsen-like/internal/model"
-	"github.com/leasenode/leasenode/lease"
 )
 
 // Options sets the checkers' thresholds. The zero value assumes default cluster settings and no
@@ -58,138 +55,6 @@ func (o Options) withDefaults() Options {
 		o.RetainedRenewals = defaultRetainedRenewals
 	}
 	return o
-}
-
-// subject is the run under examination, with the indexes that the checkers share.
-type subject struct {
-	run     history.Run
-	options Options
-
-	fullyRecordedKeys []string                        // sorted
-	ops               map[string][]history.Op         // by key, in call order
-	stored            map[string][]lease.HistoryEntry // by key, in log order
-	grants            map[string]*grants              // what is known of each key's epochs
-	// bases has 0 and each epoch at which any key was retired, sorted. A new key starts one above a base.
-	bases []uint64
-}
-
-func newSubject(run history.Run, o Options) *subject {
-	s := &subject{
-		run:     run,
-		options: o.withDefaults(),
-		ops:     model.Split(run.Ops),
-		grants:  map[string]*grants{},
-		bases:   basesOf(run),
-	}
-	s.stored = map[string][]lease.HistoryEntry{}
-	for _, e := range run.Stored {
-		s.stored[e.Key] = append(s.stored[e.Key], e)
-	}
-
-	for key := range s.ops {
-		if s.fullyRecorded(key) {
-			s.fullyRecordedKeys = append(s.fullyRecordedKeys, key)
-		}
-		s.indexKey(key)
-	}
-
-	slices.Sort(s.fullyRecordedKeys)
-	for _, view := range run.LocalViews {
-		s.indexKey(view.Key)
-	}
-	for _, w := range run.Writes {
-		s.indexKey(w.Key)
-	}
-
-	for _, w := range run.Watched {
-		s.indexKey(w.Key)
-	}
-	for _, r := range run.Records {
-		s.indexKey(r.Key)
-	}
-	return s
-}
-
-// fullyRecorded reports whether all operations on key are recorded. For holders' keys, only admin
-// operations are.
-func (s *subject) fullyRecorded(key string) bool {
-	return slices.ContainsFunc(s.ops[key], func(op history.Op) bool { return !op.Kind.IsAdmin() })
-}
-
-// indexKey indexes the grants of key, if it has not done so already.
-func (s *subject) indexKey(key string) {
-	if s.grants[key] == nil {
-		s.grants[key] = gatherGrants(s, key)
-	}
-}
-
-// checkResult accumulates the result of one checker.
-type checkResult struct{ Check }
-
-// violation fails the check. It counts every violation, but retains only the first [MaxViolations].
-func (result *checkResult) violation(v Violation) {
-	result.Found++
-	result.Status = Fail
-	if len(result.Violations) < MaxViolations {
-		v.Check = result.Name
-		result.Violations = append(result.Violations, v)
-	}
-}
-
-// inconclusive marks the check as inconclusive, unless it has failed, and notes the reason.
-func (result *checkResult) inconclusive(format string, args ...any) {
-	if result.Status != Fail {
-		result.Status = Unknown
-	}
-	result.note(format, args...)
-}
-
-func (result *checkResult) note(format string, args ...any) {
-	result.Notes = append(result.Notes, fmt.Sprintf(format, args...))
-}
-
-// requireEvidence withdraws the pass of a check that examined nothing.
-func (result *checkResult) requireEvidence(required bool) {
-	switch {
-	case result.Status != Pass || result.Examined > 0: // the status stands
-	case required:
-		result.inconclusive("no evidence: %s", advice(result.Name))
-	default:
-		result.Status = Skipped
-		result.note("no evidence")
-	}
-}
-
-// excuseSlowCluster wraps a checker of the cluster's speed, which an overloaded machine can fail too. If the
-// run tests a user's program, such a failure says nothing about that program, so it becomes inconclusive.
-func excuseSlowCluster(run func(*subject, *checkResult)) func(*subject, *checkResult) {
-	return func(s *subject, result *checkResult) {
-		run(s, result)
-		if (s.options.Application || s.options.Service) && result.Status == Fail {
-			result.note("%s; the cluster was too slow, so rerun on a less busy machine", result.Violations[0])
-			result.Status = Unknown
-			result.Found = 0
-			result.Violations = nil
-		}
-	}
-}
-
-// advice says how to obtain evidence for a check.
-func advice(check string) string {
-	switch check {
-	case "exclusion", "local-views":
-		return `two instances must report "held" for one key; include owner in --faults`
-	case dataCheck:
-		return "no acknowledged write was read after a fault; check --append and --read"
-	case "fencing":
-		return `two owners of one key must report "wrote"; include owner in --faults`
-	case "takeover":
-		return fmt.Sprintf(
-			"a running instance must lose its key to another, which must write %d times, at least %v apart, "+
-				"within --recovery; include pause-owner in --faults", minObservedRounds, history.RoundInterval)
-	default:
-		return "increase --time or --clients"
-	}
 }
 
 // checker tests one guarantee.

@@ -2,17 +2,13 @@ package sim
 
 import (
 	"errors"
-	"fmt"
 	"io/fs"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"strings"
 	"sync"
-	"syscall"
 	"time"
-
-	"github.com/hashicorp/raft"
 
 	"github.com/leasenode/leasenode/internal/chaos/faults"
 	"github.com/leasenode/leasenode/internal/consensus/peer"
@@ -26,56 +22,11 @@ import (
 // Goroutines cannot be killed, so a dead process may go on writing. To make those writes count as lost, a
 // crash copies the files ([drive.copyTo]), and the node's next process starts from the copy.
 
-// driveBackend applies a drive's faults to log writes.
-type driveBackend struct {
-	storage.Backend
-	proc *process
-	// appending describes the current write if it is an append, and is otherwise zero. [logs.write] sets it.
-	// It needs no lock, because the drive admits one writer at a time.
-	appending logAppend
-}
-
-// logAppend describes a write that appends entries to the log.
-type logAppend struct {
-	entries []*raft.Log
-	// delayed is set if a failpoint has given the followers time to store the entries first.
-	delayed bool
-}
-
-// errInjected marks the storage errors that the simulation causes.
-var errInjected = errors.New("injected fault")
-
-// Write makes a change of the log durable, unless a fault prevents it. It also adds the appended entries to
-// the machine's record of what it has synced, which the checks in durability.go read.
-func (b *driveBackend) Write(c storage.LogChange) error {
-	b.proc.drive.waitWhileHanging()
-
-	// Choose the two failpoints that apply to this kind of write.
-	powerLoss, failure := powerLossInWrite, writeENOSPC
-	switch {
-	case b.appending.delayed:
-		powerLoss, failure = powerLossAfterSend, failAfterSend
-	case c.Delete != (storage.Range{}): // the write deletes entries
-		failure = deleteENOSPC
-	}
-
-	b.proc.maybeLosePower(powerLoss)
-	if _, fires := b.proc.tryFailpoint(failure); fires {
-		return fmt.Errorf("%w: %w", errInjected, syscall.ENOSPC)
-	}
-	return b.proc.drive.commit(func() error {
-		if !b.proc.drive.hasEnded() {
-			b.proc.machine.synced.addEntries(b.appending.entries)
-		}
-		return b.Backend.Write(c)
-	})
-}
-
 // drive is the disk of one process of a node. The files are real; the drive adds simulated delays and
 // faults to their writes.
 type drive struct {
-	// fail kills the process after a failed write.
-	fail func()
+	// killProcess simulates the exit of the node after a disk error. It returns to its caller.
+	killProcess func()
 
 	mu        sync.Mutex
 	random    *rand.Rand
@@ -153,7 +104,8 @@ func (d *drive) use(write func() error) error {
 	})
 }
 
-// useWithDelay is like use, but leaves the first delay to write.
+// useWithDelay is like use, but does not sleep before it calls write. It passes that delay as an argument, and
+// the callback must sleep for it. An append needs this, to let a leader send its entries before the delay begins.
 func (d *drive) useWithDelay(write func(delay time.Duration) error) error {
 	d.turn <- struct{}{}
 	defer func() { <-d.turn }()
@@ -192,20 +144,23 @@ func (d *drive) waitWhileHanging() {
 	}
 }
 
-// commit runs write. On a failing disk, the process is killed just before or after it.
+// commit runs write. On a failing disk, the process is killed just before or just after it, at random.
+//
+// write runs in both cases, because a simulated kill does not stop this goroutine. The kill copies the files for
+// the next process, so a write that follows it changes only the abandoned files, and is lost.
 func (d *drive) commit(write func() error) error {
 	d.mu.Lock()
 	failing := d.state == faults.DiskFailing && !d.ended
 	killAfterWrite := failing && d.random.IntN(2) == 0
 	d.mu.Unlock()
 	if failing && !killAfterWrite {
-		d.fail()
+		d.killProcess()
 	}
 	d.writing.Lock()
 	err := write()
 	d.writing.Unlock()
 	if killAfterWrite {
-		d.fail()
+		d.killProcess()
 	}
 	return err
 }

@@ -206,17 +206,7 @@ func (r *runner) run(s nemesis.Schedule) error {
 	// A slow seed has only delays, which must cause no outage. The canary holds leases and writes
 	// continuously, and records any failure.
 	if isSlowSeed(r.seed) {
-		operating.Go(func() {
-			workload.Canary(ctx, workload.CanaryOptions{
-				Dial:   func() (*client.Client, error) { return c.Client() },
-				Clock:  newClock(0),
-				Prefix: "canary/",
-				TTL:    workload.CanaryTTL,
-				Length: s.SlowUntil(),
-				Now:    c.Now,
-				Sink:   r.recorder,
-			})
-		})
+		operating.Go(func() { r.runCanary(ctx, s) })
 	}
 	defer operating.Wait()
 	defer stop()
@@ -240,6 +230,20 @@ func (r *runner) run(s nemesis.Schedule) error {
 	}
 	r.finalChecks(watchers)
 	return nil
+}
+
+// runCanary runs the canary for as long as s only slows the cluster down.
+func (r *runner) runCanary(ctx context.Context, s nemesis.Schedule) {
+	c := r.cluster
+	workload.Canary(ctx, workload.CanaryOptions{
+		Dial:   func() (*client.Client, error) { return c.Client() },
+		Clock:  newClock(0),
+		Prefix: "canary/",
+		TTL:    workload.CanaryTTL,
+		Length: s.SlowUntil(),
+		Now:    c.Now,
+		Sink:   r.recorder,
+	})
 }
 
 // recordCheck counts one check, and reports whether it passed, which means that err is nil. Otherwise it

@@ -125,7 +125,7 @@ func (s *logs) write(entries []*raft.Log, accepted func(), delay time.Duration) 
 
 		// driveBackend.Write runs next. Tell it which entries to record as synced, and whether to use the
 		// failpoints for a delayed write.
-		s.backend.appending = logAppend{entries: entries, delayed: failpointDelay > 0}
+		s.backend.appending = logAppend{entries: entries, afterSend: failpointDelay > 0}
 	})
 	s.backend.appending = logAppend{}
 	if leads {

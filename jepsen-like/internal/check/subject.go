@@ -1,0 +1,72 @@
+package check
+
+import (
+	"slices"
+
+	"github.com/leasenode/leasenode/jepsen-like/internal/history"
+	"github.com/leasenode/leasenode/jepsen-like/internal/model"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// subject is the run under examination, with the indexes that the checkers share.
+type subject struct {
+	run     history.Run
+	options Options
+
+	fullyRecordedKeys []string                        // sorted
+	ops               map[string][]history.Op         // by key, in call order
+	stored            map[string][]lease.HistoryEntry // by key, in log order
+	grants            map[string]*grants              // what is known of each key's epochs
+	// bases has 0 and each epoch at which any key was retired, sorted. A new key starts one above a base.
+	bases []uint64
+}
+
+func newSubject(run history.Run, o Options) *subject {
+	s := &subject{
+		run:     run,
+		options: o.withDefaults(),
+		ops:     model.Split(run.Ops),
+		grants:  map[string]*grants{},
+		bases:   basesOf(run),
+	}
+	s.stored = map[string][]lease.HistoryEntry{}
+	for _, e := range run.Stored {
+		s.stored[e.Key] = append(s.stored[e.Key], e)
+	}
+
+	for key := range s.ops {
+		if s.fullyRecorded(key) {
+			s.fullyRecordedKeys = append(s.fullyRecordedKeys, key)
+		}
+		s.indexKey(key)
+	}
+
+	slices.Sort(s.fullyRecordedKeys)
+	for _, view := range run.LocalViews {
+		s.indexKey(view.Key)
+	}
+	for _, w := range run.Writes {
+		s.indexKey(w.Key)
+	}
+
+	for _, w := range run.Watched {
+		s.indexKey(w.Key)
+	}
+	for _, r := range run.Records {
+		s.indexKey(r.Key)
+	}
+	return s
+}
+
+// fullyRecorded reports whether all operations on key are recorded. For holders' keys, only admin
+// operations are.
+func (s *subject) fullyRecorded(key string) bool {
+	return slices.ContainsFunc(s.ops[key], func(op history.Op) bool { return !op.Kind.IsAdmin() })
+}
+
+// indexKey indexes the grants of key, if it has not done so already.
+func (s *subject) indexKey(key string) {
+	if s.grants[key] == nil {
+		s.grants[key] = gatherGrants(s, key)
+	}
+}
