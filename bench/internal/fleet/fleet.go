@@ -13,7 +13,8 @@ import (
 const pollInterval = 100 * time.Millisecond
 
 // owner stands for one process that holds keys, with a client of its own. owner.go implements it for leasenode and
-// for etcd. An owner updates the counters of its fleet, and calls [fleet.requeue] for each key that it loses.
+// owner_etcd.go for etcd. An owner updates the counters of its fleet, and calls [fleet.requeue] for each key
+// that it loses.
 type owner interface {
 	// acquire acquires key, and keeps it alive until Close.
 	acquire(ctx context.Context, key string) error

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"runtime"
 	"slices"
 	"time"
@@ -15,15 +14,12 @@ import (
 	"github.com/leasenode/leasenode/bench/internal/report"
 	"github.com/leasenode/leasenode/bench/internal/slow"
 	"github.com/leasenode/leasenode/bench/internal/suite"
-	"github.com/leasenode/leasenode/bench/internal/sut"
 	"github.com/leasenode/leasenode/bench/internal/workloads"
 )
 
 // This file runs the phases of "bench peers". Each phase starts new clusters, has package workloads measure them,
 // and stops them. The results are rows with performance goals (Goals), rows with resource usage (Costs), and the
 // messages of errors (Faults).
-//
-// "bolt" and "wal" are the two log stores that leasenode can run with.
 
 var errTimeLimit = errors.New("time limit exceeded")
 
@@ -176,85 +172,6 @@ func (b *benchmark) failover(ctx context.Context) (err error) {
 	b.progress("failover")
 	b.results.Add(workloads.Failover(ctx, workloads.Targets(clusters), b.config.plan.Kills, b.progress))
 	return nil
-}
-
-// setup describes the clusters of a phase.
-type setup struct {
-	systems systemSet
-	delays  slow.Delays
-}
-
-// systemSet selects the systems to start.
-type systemSet uint8
-
-const (
-	everySystem systemSet = iota
-	mainSystems           // etcd, and leasenode with the bolt log store
-	withTLS               // the same, with and without TLS
-)
-
-// start starts new clusters. Call the returned function to stop them, even after an error.
-func (b *benchmark) start(ctx context.Context, s setup) (workloads.Clusters, func() error, error) {
-	b.clusters++
-	home := sut.Home{Dir: fmt.Sprintf("%s/%d", b.config.Dir, b.clusters), Delays: s.delays}
-	var clusters workloads.Clusters
-	var started []*sut.Cluster
-	stop := func() (err error) {
-		for _, cluster := range started {
-			err = errors.Join(err, cluster.Close())
-		}
-		if b.config.Keep {
-			return err
-		}
-		return errors.Join(err, os.RemoveAll(home.Dir))
-	}
-	secured, err := home.WithTLS()
-	if err != nil {
-		return clusters, stop, err
-	}
-
-	etcd := func(home sut.Home) (*sut.Cluster, error) { return sut.StartEtcd(ctx, home) }
-	bolt := func(home sut.Home) (*sut.Cluster, error) { return b.startLeasenode(ctx, home, "bolt") }
-	wal := func(home sut.Home) (*sut.Cluster, error) { return b.startLeasenode(ctx, home, "wal") }
-	zooKeeper := func(home sut.Home) (*sut.Cluster, error) { return sut.StartZooKeeper(ctx, home) }
-	systems := []struct {
-		name    string
-		into    **sut.Cluster // the field of clusters to set
-		enabled bool
-		start   func(sut.Home) (*sut.Cluster, error)
-		home    sut.Home
-	}{
-		{"etcd", &clusters.Etcd, true, etcd, home},
-		{"leasenode", &clusters.Leasenode, true, bolt, home},
-		{"leasenode, wal", &clusters.LeasenodeWAL, s.systems == everySystem, wal, home},
-		{"etcd, TLS", &clusters.EtcdTLS, s.systems == withTLS, etcd, secured},
-		{"leasenode, TLS", &clusters.LeasenodeTLS, s.systems == withTLS, bolt, secured},
-		{"ZooKeeper", &clusters.ZooKeeper, s.systems == everySystem, zooKeeper, home},
-	}
-
-	for _, system := range systems {
-		if !system.enabled {
-			continue
-		}
-		b.progress("start " + system.name)
-		cluster, err := system.start(system.home)
-		if errors.Is(err, sut.ErrNotInstalled) {
-			b.versions[system.name] = workloads.NotInstalled
-			b.progress("    " + err.Error())
-			continue
-		}
-		if err != nil {
-			return clusters, stop, err
-		}
-		*system.into = cluster
-		started = append(started, cluster)
-		b.versions[system.name] = cluster.Version()
-	}
-	return clusters, stop, nil
-}
-
-func (b *benchmark) startLeasenode(ctx context.Context, home sut.Home, logStore string) (*sut.Cluster, error) {
-	return sut.StartLeasenode(ctx, home, sut.Leasenode{Binary: b.config.Leasenode, LogStore: logStore})
 }
 
 // facts describes the run and its environment.
