@@ -13,14 +13,23 @@ import (
 	"k8s.io/apimachinery/pkg/labels"
 )
 
+// These tests cover the setup Job, which creates, restores or shrinks the cluster after each installation or
+// upgrade. objects renders the chart with the given values, and only picks the single object of a type. The
+// values in everything enable the optional features, including backups.
+
+// Scaling and restoring must not restart the pods or reissue certificates, so those must render as they do with
+// the first, default values. The Job must get a new name each time, because Kubernetes runs a Job only once. The
+// StatefulSet must name that Job, which otherwise refuses to act.
 func TestScalingAndRestoreKeepPodsAndCertificates(t *testing.T) {
 	var first []any
 	jobs := map[string]bool{}
+	// restoreEmpty restores without a backup. Its value is the ID of the lost cluster.
 	for _, v := range []values{{}, {"replicas": 5}, {"backup": values{"restore": "a.backup"}}, {"backup": values{"restoreEmpty": "0a"}}} {
 		v["tls"] = values{"enabled": true}
 		all := objects(t, "leasenode", v)
 		set := only[*apps.StatefulSet](t, all)
 		job := only[*batch.Job](t, all)
+		// Collect what must not change. The objects of cert-manager have no Go types here, so they are Unstructured.
 		kept := []any{set.Spec.Template}
 		for _, object := range all {
 			if _, ok := object.(*unstructured.Unstructured); ok {
@@ -40,6 +49,8 @@ func TestScalingAndRestoreKeepPodsAndCertificates(t *testing.T) {
 	}
 }
 
+// After a scale-down, the Job deletes the volumes of the removed pods. The chart has at most five pods, numbered
+// from 0, so with three replicas the Job may delete volumes 3 and 4, and nothing else.
 func TestSetupRoleDeletesOnlySurplusVolumes(t *testing.T) {
 	for replicas, want := range map[int][]string{3: {"data-leasenode-3", "data-leasenode-4"}, 5: nil} {
 		var got []string
@@ -57,6 +68,8 @@ func TestSetupRoleDeletesOnlySurplusVolumes(t *testing.T) {
 	}
 }
 
+// Before a restore, the operator deletes the data volumes by their labels. Those must not match the backups'
+// volume.
 func TestBackupClaimIsNotSelectedAsDataVolume(t *testing.T) {
 	all := objects(t, "leasenode", everything)
 	nodes := labels.SelectorFromSet(only[*apps.StatefulSet](t, all).Spec.Selector.MatchLabels)
@@ -65,6 +78,8 @@ func TestBackupClaimIsNotSelectedAsDataVolume(t *testing.T) {
 	}
 }
 
+// Many storage classes bind a claim only when a pod uses it, and "helm --wait" waits for that. The Job therefore
+// mounts the backups' volume even if it restores nothing.
 func TestSetupJobBindsTheBackupClaim(t *testing.T) {
 	all := objects(t, "leasenode", everything)
 	claim := only[*batch.Job](t, all).Spec.Template.Spec.Volumes[0].PersistentVolumeClaim
@@ -73,6 +88,8 @@ func TestSetupJobBindsTheBackupClaim(t *testing.T) {
 	}
 }
 
+// Helm reads numbers as floats, and would print five million as 5e+06. A number that a float cannot hold exactly,
+// here 2^60-1, is given as a string. Both must reach the Job digit for digit.
 func TestEpochFloorIsNotRounded(t *testing.T) {
 	for floor, want := range map[any]string{5e6: "5000000", "1152921504606846975": "1152921504606846975"} {
 		job := only[*batch.Job](t, objects(t, "leasenode", values{"epochFloor": floor, "backup": values{"restoreEmpty": "0a"}}))
@@ -82,6 +99,8 @@ func TestEpochFloorIsNotRounded(t *testing.T) {
 	}
 }
 
+// A restored cluster grants nothing during a hold-off, in which old leases expire. --no-holders-left skips that
+// wait. The chart rejects the flag, because it would stay in the values, and apply to later restores too.
 func TestValuesCannotDisableTheHoldOff(t *testing.T) {
 	for flag, valid := range map[string]bool{"--hold-off=1h": true, "--no-holders-left": false} {
 		_, err := render("leasenode", values{"backup": values{"restore": "a.backup", "restoreArgs": []any{flag}}})
