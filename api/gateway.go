@@ -2,11 +2,7 @@ package api
 
 import (
 	"context"
-	"crypto/tls"
-	"errors"
 	"fmt"
-	"io"
-	"net"
 	"net/http"
 	"strconv"
 	"strings"
@@ -22,7 +18,6 @@ import (
 	"github.com/leasenode/leasenode/api/internal/admission"
 	"github.com/leasenode/leasenode/api/internal/sendbudget"
 	"github.com/leasenode/leasenode/api/leasepb"
-	"github.com/leasenode/leasenode/internal/base/connlimit"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 )
 
@@ -80,99 +75,7 @@ func newGateway(
 	return g
 }
 
-// gatewayConn is an HTTP connection. Begin builds a [clientConn] from its fields for each request, because that
-// is what the interceptors expect.
-type gatewayConn struct {
-	net.Conn
-	responses *sendbudget.ResponseConn
-	owner     *connOwner
-	// Both are nil without TLS.
-	anonymous *anonymousConn
-	tls       *tls.ConnectionState
-}
-
-// sendBufferBytes limits the kernel's send buffer. A response counts against a budget until it is written to
-// the socket. By default, the kernel accepts several MiB even if the client reads nothing, which would escape
-// the budget. gRPC needs no such setting, because its flow control stops the writes.
-const sendBufferBytes = 128 << 10
-
-// open returns raw as a connection for the HTTP server that counts against the node's budgets. It
-// runs the TLS handshake unless config is nil.
-func (g *Gateway) open(raw *peekedConn, config *tls.Config) net.Conn {
-	if buffered, ok := raw.Conn.(interface{ SetWriteBuffer(bytes int) error }); ok {
-		_ = buffered.SetWriteBuffer(sendBufferBytes) // a closed connection fails again on use
-	}
-	responses := g.clients.responses.Wrap(raw)
-	budget := g.clients.budget.Wrap(responses, clientName("", raw.RemoteAddr()))
-	conn := &gatewayConn{Conn: budget, responses: responses, owner: &connOwner{raw: raw, budget: budget}}
-	if config == nil {
-		return conn
-	}
-
-	secured := tls.Server(budget, config)
-	if err := g.clients.handshake(raw, secured.Handshake); err != nil {
-		abandonHandshake(raw, err)
-		return secured // the HTTP server gets the same error, and tells a plaintext client to use HTTPS
-	}
-
-	conn.anonymous = newAnonymousConn(secured, connlimit.Of(raw))
-	conn.tls = new(secured.ConnectionState())
-	conn.Conn = conn.anonymous
-	return conn
-}
-
-// abandonHandshake discards the input of a connection whose TLS handshake has failed with err.
-func abandonHandshake(raw *peekedConn, err error) {
-	// raw.first has the bytes that the Port has peeked at: the ClientHello. If the port's CPU limit has
-	// rejected the handshake before it began, they are still there, and the HTTP server would compute the
-	// handshake after all.
-	raw.first = nil
-	if _, plaintext := errors.AsType[tls.RecordHeaderError](err); plaintext {
-		return
-	}
-
-	// Closing a socket with unread input resets the connection. That could hide the TLS alert, which
-	// tells the client that its request was not applied. The deadline of the handshake limits this
-	// read.
-	_, _ = io.CopyN(io.Discard, raw, maxAnonymousBytes)
-}
-
-type (
-	gatewayConnKey struct{}
-	gatewayCallKey struct{}
-)
-
-// Configure prepares server, which must have its handler, for [Port.HTTP].
-//
-// TLS is terminated in open, because an [anonymousConn] must see the decrypted frames. So server sees plaintext
-// connections: it must accept unencrypted HTTP/2, and needs a wrapper that fills in Request.TLS.
-func (g *Gateway) Configure(server *http.Server) {
-	server.Protocols = &http.Protocols{}
-	server.Protocols.SetHTTP1(true)
-	server.Protocols.SetUnencryptedHTTP2(true)
-	if server.HTTP2 == nil {
-		server.HTTP2 = &http.HTTP2Config{}
-	}
-
-	server.HTTP2.MaxReceiveBufferPerStream = httpStreamWindow
-	// Without pings, a dead client would stay in wait queues.
-	server.HTTP2.SendPingTimeout = pingAfter
-	server.HTTP2.PingTimeout = pingTimeout
-	server.ConnContext = func(ctx context.Context, conn net.Conn) context.Context {
-		return context.WithValue(ctx, gatewayConnKey{}, conn)
-	}
-
-	next := server.Handler
-	server.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		r = r.WithContext(r.Context()) // a copy, because a handler must not change its request
-		r.TLS = r.Context().Value(gatewayConnKey{}).(*gatewayConn).tls
-		if isGRPC(r) {
-			g.serveGRPC(w, r)
-			return
-		}
-		next.ServeHTTP(w, r)
-	})
-}
+type gatewayCallKey struct{}
 
 // gatewayCall is the state of one HTTP request.
 type gatewayCall struct {
@@ -328,63 +231,6 @@ func (g *Gateway) NewStream(
 	_ ...grpc.CallOption,
 ) (grpc.ClientStream, error) {
 	return nil, status.Errorf(codes.Unimplemented, "%s is not available over HTTP", method)
-}
-
-// Watch calls send for each message until ctx is done, the node ends the watch, or send fails. ctx
-// must come from [Gateway.Begin]. A message counts as unread until send returns, so send must write
-// it to the client with a timeout.
-func (g *Gateway) Watch(
-	ctx context.Context,
-	request *leasepb.WatchRequest,
-	send func(*leasepb.WatchResponse) error,
-) error {
-	call := callOf(ctx)
-	stream := &gatewayStream{ctx: call.context(ctx), request: request, send: send}
-	info := &grpc.StreamServerInfo{FullMethod: leasepb.LeaseService_Watch_FullMethodName, IsServerStream: true}
-	return g.intercept.stream(g.leases, stream, info, func(_ any, stream grpc.ServerStream) error {
-		typed := &grpc.GenericServerStream[leasepb.WatchRequest, leasepb.WatchResponse]{ServerStream: stream}
-		r := &leasepb.WatchRequest{}
-		if err := stream.RecvMsg(r); err != nil {
-			return err
-		}
-		return g.leases.Watch(r, typed)
-	})
-}
-
-// gatewayStream imitates a gRPC stream for the handler of a watch. It yields the one request, and passes each
-// response to send.
-type gatewayStream struct {
-	ctx     context.Context
-	request *leasepb.WatchRequest
-	send    func(*leasepb.WatchResponse) error
-}
-
-var _ grpc.ServerStream = (*gatewayStream)(nil)
-
-func (s *gatewayStream) Context() context.Context     { return s.ctx }
-func (s *gatewayStream) SetHeader(metadata.MD) error  { return nil }
-func (s *gatewayStream) SendHeader(metadata.MD) error { return nil }
-func (s *gatewayStream) SetTrailer(metadata.MD)       {}
-
-// RecvMsg implements [grpc.ServerStream].
-func (s *gatewayStream) RecvMsg(into any) error {
-	into.(*envelope).fill(s.request)
-	return nil
-}
-
-// SendMsg implements [grpc.ServerStream]. It returns when the message is written.
-func (s *gatewayStream) SendMsg(message any) error {
-	data, ok := message.(*sendbudget.Message)
-	if !ok {
-		return fmt.Errorf("unexpected watch message type %T", message)
-	}
-	buffers := data.Buffers()
-	defer buffers.Free()
-	response := &leasepb.WatchResponse{}
-	if err := decodeBuffers(buffers, response); err != nil {
-		return err
-	}
-	return s.send(response)
 }
 
 func decodeBuffers(data mem.BufferSlice, into proto.Message) error {

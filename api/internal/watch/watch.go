@@ -144,9 +144,7 @@ func (w *watch) follow(ctx context.Context, watcher query.Watcher, lastSentAt ti
 			return err
 		}
 
-		// A resumed watch has sent nothing, so its first progress message is due immediately. Withhold that
-		// while there is no leader, because the client would conclude that it has found a working node.
-		progressDue := time.Since(lastSentAt) >= interval && (!lastSentAt.IsZero() || w.node.Serving())
+		progressDue := w.isProgressDue(lastSentAt, interval)
 		sent, err := w.sendNext(ctx, watcher, progressDue)
 		if err != nil {
 			return err
@@ -179,6 +177,19 @@ func (w *watch) follow(ctx context.Context, watcher query.Watcher, lastSentAt ti
 			return ctx.Err()
 		}
 	}
+}
+
+// isProgressDue reports whether it is time for a progress message.
+func (w *watch) isProgressDue(lastSentAt time.Time, interval time.Duration) bool {
+	if time.Since(lastSentAt) < interval {
+		return false
+	}
+	if lastSentAt.IsZero() {
+		// This would be the first message of a resumed watch. Withhold it while there is no leader, because the
+		// client would conclude that it has found a working node.
+		return w.node.Serving()
+	}
+	return true
 }
 
 // sentMessage is the kind of message that was sent.
