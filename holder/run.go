@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"sync"
 	"time"
 
 	"github.com/leasenode/leasenode/holder/internal/core"
@@ -40,17 +39,6 @@ func (o runOption) apply(r *runner) { o(r) }
 // An epoch does not protect against a previous run with the same epoch, so the work must finish or
 // cancel its requests before it returns.
 func WithReacquire() RunOption { return runOption(func(r *runner) { r.reacquire = true }) }
-
-// WithHardDeadline calls overdue if the work is still running half a margin after the lease's
-// deadline, or when the store has ended the lease. An evicted lease keeps its deadline. This is the
-// last chance to stop the work by force, for example by exiting the process. The hard deadline
-// precedes the next grant if clock rates differ by less than half of margin / TTL.
-//
-// overdue is called at most once per run of the work, on its own goroutine, and [Holder.Run] waits
-// for it.
-func WithHardDeadline(overdue func(*Lease)) RunOption {
-	return runOption(func(r *runner) { r.onHardDeadline = overdue })
-}
 
 // runner holds the options of one call to [Holder.Run].
 type runner struct {
@@ -240,46 +228,5 @@ func withGrace(ctx context.Context, d time.Duration) (context.Context, context.C
 	return longer, func() {
 		unbind()
 		cancel(nil)
-	}
-}
-
-// watchHardDeadline starts watching the hard deadline of l, and returns a function that stops
-// that.
-func (r runner) watchHardDeadline(l *Lease) (stop func()) {
-	if r.onHardDeadline == nil {
-		return func() {}
-	}
-	done := make(chan struct{})
-	var wg sync.WaitGroup
-	wg.Go(func() { r.hardDeadlineLoop(l, done) })
-	return func() {
-		close(done)
-		wg.Wait()
-	}
-}
-
-// hardDeadlineLoop calls onHardDeadline when the hard deadline of l passes, unless done is closed first.
-// Renewals move that deadline, so the loop computes it again whenever it wakes. It takes no lock, so fencing
-// many other leases cannot delay it.
-func (r runner) hardDeadlineLoop(l *Lease, done chan struct{}) {
-	for {
-		changed := l.nextUpdate()
-		view, deadline := l.deadline()
-		left := r.holder.config.timing().UntilHardDeadline(view.Phase, deadline-r.holder.clock.Monotonic())
-		if left <= 0 {
-			r.onHardDeadline(l)
-			return
-		}
-
-		// Timers stop while the machine is suspended, so read the clock at least every maxSleep.
-		timer := time.NewTimer(min(left, maxSleep))
-		select {
-		case <-done:
-			timer.Stop()
-			return
-		case <-changed:
-			timer.Stop()
-		case <-timer.C:
-		}
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/holder/internal/retry"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
+	"github.com/leasenode/leasenode/lease"
 )
 
 // This file runs one poll of a [wait], which is an Acquire that waits for its key. Each poll has a goroutine,
@@ -49,6 +50,11 @@ type pollResult struct {
 // already counted as failed when it became overdue.
 func (r pollResult) repeatsFailure() bool {
 	return r.late && retry.Unserved(wire.FromCall(r.grpcErr, wire.Mutates))
+}
+
+// reportsHeldOnTime reports whether the poll has ended normally: with "held", and without becoming overdue.
+func (r pollResult) reportsHeldOnTime() bool {
+	return !r.late && lease.CodeOf(wire.FromCall(r.grpcErr, wire.Mutates)) == lease.CodeHeld
 }
 
 // connect waits for the connection of r, and reports whether to send the poll. If connecting is slow,

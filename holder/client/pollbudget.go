@@ -1,9 +1,6 @@
 package client
 
-import (
-	"github.com/leasenode/leasenode/internal/rpc/wire"
-	"github.com/leasenode/leasenode/lease"
-)
+import "time"
 
 // pollBudget keeps a [wait], an Acquire that waits for its key, from piling polls onto a slow cluster.
 //
@@ -12,20 +9,33 @@ import (
 // still get its response counts as a hedge. It then costs a token from the client's limited budget for hedges;
 // see hedge.go.
 //
-// A poll whose response does not come on time has two results: an "overdue" one while it is still open, and a
-// "late" one when it ends. pollBudget is not safe for concurrent use.
+// The wait calls charge before it sends a poll, noteSent when it does, and noteResult with each result.
+// pollBudget is not safe for concurrent use.
 type pollBudget struct {
-	conns        *conns
-	open         map[int]pollResult // the polls in flight, by number; the wait adds them
-	newestResult int                // the highest number of a poll with a result
-	queued       bool               // poll newestResult has reported on time that the key is held
-	paid         bool               // the latest poll took a token
-	denied       bool               // a poll is due, but had no token; the wait reads this
+	conns *conns
+	open  map[int]openPoll // by the poll's number, which counts from 1
+
+	newestResult   int  // the highest number of a poll with a result
+	clusterKeepsUp bool // that poll has reported on time that the key is held
+
+	refundable bool // the latest poll took a token, which has not been returned
+	denied     bool // the latest call of charge has returned false
+}
+
+// openPoll is a poll that was sent, and has not ended.
+type openPoll struct {
+	addr       string
+	expectedAt time.Time // when the node should respond
+	overdue    bool      // expectedAt has passed by so much that the wait counts the poll as failed
+}
+
+func newOpenPoll(r pollResult) openPoll {
+	return openPoll{addr: r.conn.addr, expectedAt: r.began.Add(r.length), overdue: r.overdue}
 }
 
 // charge takes a token if the next poll is a hedge, and reports whether the wait may send that poll now.
 func (b *pollBudget) charge() (allowed bool) {
-	hedge := !b.queued && b.expectsResponse()
+	hedge := !b.clusterKeepsUp && b.expectsResponse()
 	if hedge {
 		paid := b.conns.hedges.spend(1)
 		if !paid {
@@ -34,37 +44,39 @@ func (b *pollBudget) charge() (allowed bool) {
 		}
 	}
 	b.denied = false
-	b.paid = hedge
+	b.refundable = hedge
 	return true
 }
 
 // expectsResponse reports whether a poll is open at a node that may be working on it.
 func (b *pollBudget) expectsResponse() bool {
 	for _, p := range b.open {
-		if !b.silent(p.conn.addr) {
+		if !b.seemsDead(p.addr) {
 			return true
 		}
 	}
 	return false
 }
 
-// silent reports whether the node at addr seems to be dead: it has not responded since a poll was due, although
-// another node has. One such poll is enough to discount all polls at addr. Waiting for each to become overdue
-// could take another 10 s, the maximum length of a poll.
-func (b *pollBudget) silent(addr string) bool {
+// seemsDead reports whether the node at addr has an overdue poll, and has been silent since that response was
+// expected, although another node has responded. One such poll is enough: waiting for all polls at addr to become
+// overdue could take another 10 s, the maximum length of a poll.
+func (b *pollBudget) seemsDead(addr string) bool {
 	for _, p := range b.open {
-		dueAt := p.began.Add(p.length)
-		if p.conn.addr == addr && p.overdue && b.conns.silentSince(addr, dueAt) {
+		if p.addr == addr && p.overdue && b.conns.silentSince(addr, p.expectedAt) {
 			return true
 		}
 	}
 	return false
 }
 
-// noteResult records that a poll has ended or is overdue.
+// noteSent records that a poll is open.
+func (b *pollBudget) noteSent(number int, p openPoll) { b.open[number] = p }
+
+// noteResult records that a poll has ended, or that it is overdue and stays open.
 func (b *pollBudget) noteResult(r pollResult) {
 	if r.overdue {
-		b.open[r.number] = r
+		b.open[r.number] = newOpenPoll(r)
 	} else {
 		delete(b.open, r.number)
 	}
@@ -72,12 +84,12 @@ func (b *pollBudget) noteResult(r pollResult) {
 		return
 	}
 	b.newestResult = r.number
-	b.queued = !r.late && lease.CodeOf(wire.FromCall(r.grpcErr, wire.Mutates)) == lease.CodeHeld
+	b.clusterKeepsUp = r.reportsHeldOnTime()
 
 	// If the cluster is responding on time after all, the latest poll was no duplicate: the wait needs it to stay
 	// in the queue. So return its token.
-	if b.queued && b.paid {
-		b.paid = false
+	if b.clusterKeepsUp && b.refundable {
+		b.refundable = false
 		b.conns.hedges.refund()
 	}
 }

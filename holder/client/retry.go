@@ -4,12 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
 
 	"google.golang.org/grpc"
-	healthpb "google.golang.org/grpc/health/grpc_health_v1"
-	"google.golang.org/grpc/status"
 
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/holder/internal/retry"
@@ -192,90 +189,9 @@ func read[R any](ctx context.Context, c *Client, consistency lease.Consistency, 
 	return resp, err
 }
 
-// lastError tracks the most useful error of several attempts, normally the latest. A node's
-// response takes precedence over a transport failure, and both over a canceled attempt.
-type lastError struct {
-	err        error
-	fromServer bool
-	futile     []string // addresses that are not worth a retry
-}
-
-// noteFutility records whether a retry at addr is futile after grpcErr. It is if addr leads to another
-// cluster or, with [WithFailFast], to none.
-func (t *lastError) noteFutility(c *conns, addr string, grpcErr error) {
-	t.futile = slices.DeleteFunc(t.futile, func(a string) bool { return a == addr })
-	if wrongCluster(grpcErr) != nil || (c.failFast.Load() && wire.IsNoCluster(grpcErr)) {
-		t.futile = append(t.futile, addr)
-	}
-}
-
-// allFutile reports whether no address of c is worth a retry.
-func (t *lastError) allFutile(c *conns) bool {
-	for _, addr := range c.addresses() {
-		if !slices.Contains(t.futile, addr) {
-			return false
-		}
-	}
-	return true
-}
-
-// add stores err, the explained form of grpcErr, unless the stored error is more useful.
-func (t *lastError) add(ctx context.Context, grpcErr, err error) {
-	fromServer := wire.IsServerStatus(grpcErr)
-	asUseful := fromServer || !t.fromServer
-	if t.err == nil || (ctx.Err() == nil && asUseful) {
-		t.err = err
-		t.fromServer = fromServer
-	}
-}
-
-// IsServerError reports whether err, an error from a [Client] with code UNAVAILABLE or
-// OUTCOME_UNKNOWN, was sent by a node. If so, the endpoints are reachable but the cluster cannot
-// serve requests.
-func IsServerError(err error) bool { return wire.IsServerError(err) }
-
 // readAny sends a read that any node can serve, trying the endpoints in order.
 func readAny[R any](ctx context.Context, c *conns, do attemptFunc[R]) (R, error) {
 	return call(ctx, c, &rpc[R]{effect: wire.Reads, targets: c.addresses, do: do})
-}
-
-// administer sends a change of members or settings, or a step of a restore.
-//
-// Such a change must not be in flight twice. If "add n4" were hedged, the duplicate could arrive after a later
-// "remove n4", and undo it. So each attempt first sends a health check, which is safe to hedge. The attempts
-// that get past it then take turns to send the change.
-func administer[R any](ctx context.Context, c *conns, do attemptFunc[R]) (R, error) {
-	// An attempt must take the one value in turn before it sends the change. What it puts back tells the next
-	// attempt what to do:
-	//
-	//	nil       The change was not served, so send it again.
-	//	an error  The change was rejected, so return this error without sending.
-	//	nothing   The change has succeeded. The other attempts block until the call cancels them.
-	turn := make(chan error, 1)
-	turn <- nil
-	exclusive := func(ctx context.Context, conn grpc.ClientConnInterface) (resp R, grpcErr error) {
-		probe(ctx, conn)
-		select {
-		case grpcErr = <-turn:
-		case <-ctx.Done():
-			return resp, wire.Unsent(status.FromContextError(ctx.Err()).Err())
-		}
-		if grpcErr == nil {
-			resp, grpcErr = do(ctx, conn)
-		}
-		if retry.Unserved(wire.FromCall(grpcErr, wire.Mutates)) {
-			turn <- nil
-		} else if grpcErr != nil {
-			turn <- grpcErr
-		}
-		return resp, grpcErr
-	}
-	return call(ctx, c, &rpc[R]{effect: wire.Mutates, targets: c.addresses, do: exclusive})
-}
-
-// probe sends a health check, and returns when it has ended in any way.
-func probe(ctx context.Context, conn grpc.ClientConnInterface) {
-	_, _ = healthpb.NewHealthClient(conn).List(ctx, &healthpb.HealthListRequest{})
 }
 
 // noteAttempt reports an attempt to the outage log. It returns true if the attempt was neither

@@ -101,7 +101,7 @@ func (c *Client) wait(ctx context.Context, a acquireCall) (lease.Result, error) 
 		firstPollOfID: 1,
 		starting:      true,
 	}
-	w.budget = pollBudget{conns: c.conns, open: map[int]pollResult{}}
+	w.budget = pollBudget{conns: c.conns, open: map[int]openPoll{}}
 	if w.clock == nil {
 		w.clock = c.conns.clock
 	}
@@ -218,7 +218,7 @@ func (w *wait) sendPoll(pollCtx context.Context, length time.Duration) error {
 
 	w.inFlight++
 	r := pollResult{number: w.lastPoll, conn: conn, length: length, began: time.Now()}
-	w.budget.open[r.number] = r
+	w.budget.noteSent(r.number, newOpenPoll(r))
 	// A response is useful for about a TTL after it was due. A later grant would have expired on arrival.
 	timeout := length + min(max(m.TTL, minPollTimeout), maxPollTimeout)
 	w.polls.Go(func() {

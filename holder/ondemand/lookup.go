@@ -164,13 +164,11 @@ func (q *lookup[T]) checkFree() error {
 
 // assign asks a peer to start the key if that is better for balance. It returns true when the peer has finished or
 // is overdue, so the key may or may not have started. It returns false if no peer was asked, or at a shutdown.
-//
-// A listed key without waiters is never assigned, because peers take those on their own.
 func (q *lookup[T]) assign() bool {
 	r := q.replica
 	var ended <-chan struct{}
 	r.mu.Lock()
-	if q.where == anywhere && (q.waiters > 0 || !r.listed.has(q.key)) {
+	if q.mayAssignLocked() {
 		ended = r.placer.assignLocked(q.key)
 	}
 	r.mu.Unlock()
@@ -180,6 +178,15 @@ func (q *lookup[T]) assign() bool {
 	}
 	err := await(r.untilShutdown, ended)
 	return err == nil
+}
+
+// mayAssignLocked reports whether a peer may be asked to start the key. A key of [Config.Keys] is assigned only
+// if callers wait for it, because peers take those keys on their own.
+func (q *lookup[T]) mayAssignLocked() bool {
+	if q.where != anywhere {
+		return false
+	}
+	return q.waiters > 0 || !q.replica.listed.has(q.key)
 }
 
 // reserve counts the key toward MaxKeys. If the replica is full, it "displaces" an idle key: it stops that key,

@@ -1,0 +1,156 @@
+package holder
+
+import (
+	"context"
+	"time"
+
+	"github.com/leasenode/leasenode/holder/internal/core"
+	"github.com/leasenode/leasenode/holder/internal/retry"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// This file has the methods of a [Lease] that call the store. Calls on one lease take turns: each joins the queue
+// l.requests, waits in awaitTurn, and lets the next proceed with endTurn.
+//
+// The decisions are made by the holder's state machine in package core, which holder.step runs under the holder's
+// mutex. So a call consults the core in one step, calls the store without the mutex, and reports the result in
+// another step.
+
+// Renew renews the lease now. It is needed only with [Manual] renewal. It waits for previous calls
+// on this lease, then calls the store once, with a timeout of TTL minus margin. After a transient
+// failure, the lease remains held until its deadline, and you can call Renew again.
+//
+// It returns a [*lease.FencedError] if the lease was already lost or released, a [*lease.LostError]
+// if it has ended at the store, and [lease.ErrUnavailable] or [lease.ErrOutcomeUnknown] during an
+// outage.
+func (l *Lease) Renew(ctx context.Context) error {
+	h := l.holder
+	return l.call(ctx, lease.OpRenew, func() (err error) {
+		var r core.Renewal
+		h.step(func(c *core.Core) { r = c.Renew(&l.state) })
+		outcome := h.renew(ctx, []core.Renewal{r})[0]
+		h.step(func(c *core.Core) { err = c.Renewed(r, outcome) })
+		h.countRenewal(err)
+		return err
+	})
+}
+
+// Forget raises the key's forgotten floor to this lease's epoch, so that later owners treat all
+// state written so far as erased. Like [Lease.Renew], it calls the store once and is safe to retry.
+//
+// It returns a [*lease.FencedError] if the lease is not held, and otherwise the errors of Renew. If
+// the outcome is unknown, retry or call Renew before you write anything else for the key.
+func (l *Lease) Forget(ctx context.Context) error {
+	h := l.holder
+	return l.call(ctx, lease.OpForget, func() error {
+		ctx, cancel := h.withRequestTimeout(ctx)
+		defer cancel()
+		observer := h.newAttemptObserver(nil)
+		result, err := h.store.Forget(ctx, lease.ForgetRequest{Key: l.Key(), Owner: l.Owner(), Epoch: l.Epoch()})
+		observer.finished(err)
+		h.step(func(c *core.Core) { c.Forgotten(&l.state, lease.Outcome{Result: result, Err: err}) })
+		return err
+	})
+}
+
+// call runs send, a renewal or forget, after the earlier calls on l have finished. The lease can end while the
+// call waits for its turn, so the core checks that op is allowed both before and after the wait.
+func (l *Lease) call(ctx context.Context, op lease.Op, send func() error) (err error) {
+	var turn chan struct{}
+	l.holder.step(func(c *core.Core) {
+		err = c.BeginCall(&l.state, op)
+		if err == nil {
+			turn = l.requests.enqueueLocked()
+		}
+	})
+	if err != nil {
+		return err
+	}
+	defer l.holder.step(func(c *core.Core) { c.EndCall(&l.state) })
+
+	if err := l.awaitTurn(ctx, op, turn); err != nil {
+		return err
+	}
+	defer l.endTurn()
+	l.holder.step(func(c *core.Core) { err = c.CheckCall(&l.state, op) })
+	if err != nil {
+		return err
+	}
+	return send()
+}
+
+// Release ends the lease locally, then releases it at the store so that the next owner need not
+// wait for it to expire. [Lease.Held] becomes false immediately, so finish your work first. Calls
+// already queued on this lease are still sent; later ones fail.
+//
+// It returns nil once the lease has ended at the store, even if it had already expired. If the
+// store is unreachable until ctx ends or the lease runs out, it returns [lease.ErrUnavailable] or
+// [lease.ErrOutcomeUnknown]. You need not retry: the holder does, until the store responds or the
+// holder is closed.
+//
+// ctx limits only the wait: if it ends, the holder completes the release in the background. If it
+// has already ended, as it often has in a deferred call, Release waits for up to a second.
+// You can pass the context of the lease or of its [Work]. Release itself cancels those, so it continues for up to
+// 3 s after that cancellation.
+//
+// Before the minimum of [WithAtLeast] has passed, the store keeps the key taken for the rest of it.
+func (l *Lease) Release(ctx context.Context) error {
+	ctx, cancel := l.holder.releaseContext(ctx)
+	defer cancel()
+	err := l.release(ctx)
+	ranOutOfTime := err != nil && (ctx.Err() != nil || retry.TimeLeft(ctx) < retry.MinAttempt)
+
+	// If only the caller's time ran out, the store may be healthy, so try again immediately, in the background.
+	// releaseEventually retries periodically after an outage or overload, and does nothing if err is nil.
+	if ranOutOfTime {
+		l.holder.startCleanup(l.Key(), err, l.holder.config.TTL, func(ctx context.Context) {
+			err := l.release(ctx)
+			l.holder.releaseEventually(l, err)
+		})
+	} else {
+		l.holder.releaseEventually(l, err)
+	}
+	return err
+}
+
+// release is Release for as long as ctx lasts.
+func (l *Lease) release(ctx context.Context) error {
+	var timeout time.Duration
+	var turn chan struct{}
+	l.holder.step(func(c *core.Core) {
+		timeout = c.GiveUp(&l.state)
+		turn = l.requests.enqueueLocked()
+	})
+
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	if err := l.awaitTurn(ctx, lease.OpRelease, turn); err != nil {
+		return err
+	}
+	defer l.endTurn()
+
+	if l.Ended() {
+		return nil
+	}
+	return l.sendRelease(ctx)
+}
+
+// sendRelease calls the store once, and returns nil if the lease has ended there.
+func (l *Lease) sendRelease(ctx context.Context) error {
+	h := l.holder
+	var req lease.ReleaseRequest
+	h.step(func(c *core.Core) { req = c.Release(&l.state) })
+	observer := h.newAttemptObserver(nil)
+	_, err := h.store.Release(ctx, req)
+	observer.finished(err)
+	h.step(func(c *core.Core) { err = c.Released(&l.state, err) })
+	return err
+}
+
+// Ended reports whether there is nothing left to release: the lease is known to have ended at the
+// store, or will end after the minimum of [WithAtLeast]. An evicted lease can be lost without
+// having ended. Release it once the work has stopped, so that the next owner need not wait.
+func (l *Lease) Ended() bool {
+	view := l.view.Load()
+	return view != nil && view.Phase.Ended() // a grant that came too late has no view
+}

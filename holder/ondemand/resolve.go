@@ -1,0 +1,165 @@
+package ondemand
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/holder/internal/retry"
+	"github.com/leasenode/leasenode/holder/ondemand/internal/handover"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// This file tells a caller where a key is served. A key that runs on this replica has an [activation], in
+// r.active. Each of its callers holds a [handover.Use], which keeps the key here until the caller is done.
+
+// Route says where a key is served: locally if Lease is not nil, and otherwise at Address.
+type Route[T any] struct {
+	// Lease is the local lease. The replica releases it.
+	Lease *holder.Lease
+	// State belongs to the epoch of Lease. Concurrent callers share it, and must synchronize.
+	State *T
+	// Context ends when the caller must stop using Lease and State. Its cause is a
+	// [*lease.FencedError] or [ErrStopping]. It is nil for a remote owner.
+	Context context.Context
+	// Address is that of the remote owner. It is never the replica's own.
+	Address string
+	// Owner is the name of the remote owner.
+	Owner string
+
+	// A remote route has these, for [Replica.Invalidate].
+	key   string
+	epoch uint64
+
+	// A local route has these. use is this caller's entry among those that the key must wait for.
+	local *activation[T]
+	use   *handover.Use // nil after Done; the replica's mutex guards it
+}
+
+// Done ends the use of a local key, which is not stopped or released before. It has no effect on a
+// remote route, or if it was called before.
+func (r *Route[T]) Done() {
+	a := r.local
+	if a == nil {
+		return
+	}
+	a.replica.mu.Lock()
+	defer a.replica.mu.Unlock()
+	if r.use != nil {
+		a.usage.End(r.use, a.replica.clock.Monotonic())
+		r.use = nil
+		a.usageChangedLocked()
+	}
+}
+
+// Stream marks a local route as a use that never ends on its own, such as a WebSocket. A move of the
+// key then cancels [Route.Context] without waiting for it, and balancing prefers other keys.
+func (r *Route[T]) Stream() {
+	a := r.local
+	if a == nil {
+		return
+	}
+	a.replica.mu.Lock()
+	defer a.replica.mu.Unlock()
+	if r.use != nil {
+		a.usage.Stream(r.use)
+		a.usageChangedLocked()
+	}
+}
+
+// Resolve returns the local lease of key or the address of its owner, after placing it if it is free.
+// Call [Route.Done] afterward. A local key or a cached owner costs no request to the store.
+// Concurrent callers share one acquire and start, which continue even if ctx ends.
+//
+// Resolve waits while the store is unreachable, the local lease is fenced or stopping, or the owner
+// has no usable address. That includes a previous process at this address: it may still be running,
+// so its leases must expire. If ctx ends, the error is [lease.ErrUnavailable] and the cause of ctx.
+//
+// Other errors are [*lease.InvalidError], [*lease.ExhaustedError] if [Config.MaxKeys] keys are in
+// use or 10,000 are being resolved, [ErrClosed], rejections by the store, and those of [Config.Start].
+func (r *Replica[T]) Resolve(ctx context.Context, key string) (*Route[T], error) {
+	return r.resolve(ctx, key, anywhere)
+}
+
+// Claim is like [Replica.Resolve], but starts a free key on this replica, whatever its share. Use it for
+// a key that this process has just created, such as a session ID.
+func (r *Replica[T]) Claim(ctx context.Context, key string) (*Route[T], error) {
+	return r.resolve(ctx, key, here)
+}
+
+// resolve repeats attempt for as long as it returns errPending, which marks the conditions that Resolve waits out.
+func (r *Replica[T]) resolve(ctx context.Context, key string, where placement) (*Route[T], error) {
+	if err := lease.ValidateKey(key); err != nil {
+		return nil, fmt.Errorf("resolve: %w", err)
+	}
+	for n := 0; ; n++ {
+		route, err := r.attempt(ctx, key, where)
+		switch {
+		case err == nil:
+			return route, nil
+		case !errors.Is(err, errPending):
+			return nil, fmt.Errorf("resolve %q: %w", key, err)
+		}
+		if ctx.Err() == nil {
+			waited := retry.WaitForOwner(ctx, n)
+			if waited {
+				continue
+			}
+		}
+		return nil, retry.GiveUp(ctx, fmt.Errorf("resolve %q: %w: %v", key, lease.ErrUnavailable, err), nil)
+	}
+}
+
+// attempt tries once to find a route. It uses the key if it runs here, or else a cached result, or else waits for a
+// lookup at the store.
+func (r *Replica[T]) attempt(ctx context.Context, key string, where placement) (*Route[T], error) {
+	r.mu.Lock()
+	a := r.active[key]
+	use := a.enterLocked() // nil if a is nil, or admits no callers now
+	if use != nil {
+		r.mu.Unlock()
+		return a.route(use)
+	}
+	if o, ok := r.cache.get(key, r.clock.Monotonic()); ok && r.untilShutdown.Err() == nil {
+		r.mu.Unlock()
+		return remoteRoute[T](key, o)
+	}
+
+	q, err := r.joinLookupLocked(key, where)
+	r.mu.Unlock()
+	if err != nil {
+		return nil, err
+	}
+	return q.await(ctx)
+}
+
+func remoteRoute[T any](key string, o outcome) (*Route[T], error) {
+	if o.err != nil {
+		return nil, o.err
+	}
+	return &Route[T]{Address: o.address, Owner: o.owner, key: key, epoch: o.epoch}, nil
+}
+
+// Local is like [Replica.Resolve] if this replica can serve key now, and otherwise returns false. It
+// never waits or acquires. Use it for requests that another replica has forwarded, so that they
+// cannot loop.
+func (r *Replica[T]) Local(key string) (*Route[T], bool) {
+	r.mu.Lock()
+	a := r.active[key]
+	use := a.enterLocked() // nil if a is nil, or admits no callers now
+	r.mu.Unlock()
+	if use == nil {
+		return nil, false
+	}
+	route, err := a.route(use)
+	return route, err == nil
+}
+
+// Invalidate removes a remote route from the cache. Call it if the address is unreachable or does
+// not own the key, and back off before you resolve the key again.
+func (r *Replica[T]) Invalidate(route *Route[T]) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.cache.invalidate(route.key, route.epoch)
+}
