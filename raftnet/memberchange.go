@@ -44,6 +44,11 @@ func (ms *membership) begin(c lease.MemberChange) *memberChange {
 	return m
 }
 
+// These describe the node that the change names. The last two require that it is a member.
+func (m *memberChange) isMember() bool   { return m.target != nil }
+func (m *memberChange) isVoter() bool    { return m.target.Suffrage == raft.Voter }
+func (m *memberChange) isThisNode() bool { return string(m.target.ID) == m.cfg.ID }
+
 // alreadyDone handles a request for something that is true already, such as the promotion of a voter. It
 // returns nil once it has confirmed that the configuration in m is still current.
 //
@@ -88,7 +93,7 @@ func (m *memberChange) pendingNode() (*peer.PendingNode, error) {
 			continue
 		}
 		// A node stays pending briefly after it was added. A retry must not replace it with itself.
-		if m.target != nil && string(m.target.ID) == m.cfg.Members.ServerID(p.ID, p.Incarnation) {
+		if m.isMember() && string(m.target.ID) == m.cfg.Members.ServerID(p.ID, p.Incarnation) {
 			continue
 		}
 		if found != nil {
@@ -106,10 +111,10 @@ func (m *memberChange) add(ctx context.Context) error {
 	switch {
 	case err != nil:
 		return err
-	case m.target != nil && pending != nil:
+	case m.isMember() && pending != nil:
 		return m.reject("a member with that name already exists with another data directory: replace it (leasenode member replace %s) or use a different --id",
 			m.ID)
-	case m.target != nil:
+	case m.isMember():
 		return m.alreadyDone(ctx)
 	case pending == nil:
 		return m.reject("no node with that name is waiting to join: start it with --id %s, an empty data directory and a member in --cluster or --join",
@@ -161,9 +166,9 @@ func reachProblem(err error) error {
 // promote makes a learner a voter, once it has caught up and stores new entries.
 func (m *memberChange) promote(ctx context.Context) error {
 	switch {
-	case m.target == nil:
+	case !m.isMember():
 		return m.notAMember()
-	case m.target.Suffrage == raft.Voter:
+	case m.isVoter():
 		return m.alreadyDone(ctx)
 	}
 
@@ -196,9 +201,9 @@ func (m *memberChange) promote(ctx context.Context) error {
 
 func (m *memberChange) demote(ctx context.Context) error {
 	switch {
-	case m.target == nil:
+	case !m.isMember():
 		return m.notAMember()
-	case m.target.Suffrage != raft.Voter:
+	case !m.isVoter():
 		return m.alreadyDone(ctx)
 	}
 	if err := m.prepareToLoseVote(ctx); err != nil {
@@ -210,14 +215,14 @@ func (m *memberChange) demote(ctx context.Context) error {
 }
 
 func (m *memberChange) remove(ctx context.Context) error {
-	if m.target == nil {
+	if !m.isMember() {
 		return m.alreadyDone(ctx)
 	}
 	return m.removeTarget(ctx)
 }
 
 func (m *memberChange) removeTarget(ctx context.Context) error {
-	if m.target.Suffrage == raft.Voter {
+	if m.isVoter() {
 		if err := m.prepareToLoseVote(ctx); err != nil {
 			return err
 		}
@@ -248,7 +253,7 @@ func (m *memberChange) prepareToLoseVote(ctx context.Context) error {
 	case len(alive) <= len(remaining)/2:
 		return m.reject("the cluster would lose quorum: of %d remaining voters, only %d can store new entries (%s); start the others or check their disks",
 			len(remaining), len(alive), strings.Join(alive, ", "))
-	case string(m.target.ID) != m.cfg.ID:
+	case !m.isThisNode():
 		return nil
 	}
 
@@ -264,9 +269,9 @@ func (m *memberChange) replace(ctx context.Context) error {
 	switch {
 	case err != nil:
 		return err
-	case m.target == nil && pending == nil:
+	case !m.isMember() && pending == nil:
 		return m.notAMember()
-	case m.target == nil: // removed by an earlier attempt
+	case !m.isMember(): // removed by an earlier attempt
 		return m.addLearner(ctx, pending)
 	}
 
@@ -298,11 +303,11 @@ func (m *memberChange) replace(ctx context.Context) error {
 // transfer makes the member the leader.
 func (m *memberChange) transfer(ctx context.Context) error {
 	switch {
-	case m.target == nil:
+	case !m.isMember():
 		return m.notAMember()
-	case m.target.Suffrage != raft.Voter:
+	case !m.isVoter():
 		return m.reject("node is a learner: promote it first")
-	case string(m.target.ID) == m.cfg.ID:
+	case m.isThisNode():
 		return m.alreadyDone(ctx)
 	}
 

@@ -3,7 +3,6 @@ package raftnet
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -68,6 +67,9 @@ func (p *proposer) tick(ctx context.Context) error {
 	}
 	return outcomes[0].Err
 }
+
+// isTick reports whether the item has no mutation, and only causes an entry.
+func (it *item) isTick() bool { return it.body == nil }
 
 // propose queues the items of c, and waits for their outcomes.
 func (p *proposer) propose(ctx context.Context, c *call) ([]lease.Outcome, error) {
@@ -166,12 +168,18 @@ func (p *proposer) mayPipeline() bool {
 	}
 
 	// A second entry cannot be written before the first, so its batch may as well grow until then.
-	_, writing := p.timings.writes.running()
-	_, lastWriteEnded := p.timings.writes.last()
-	if writing || lastWriteEnded.Before(p.proposedAt) {
+	if !p.latestEntryIsWritten() {
 		return false
 	}
 	return len(p.carryOver) > 0 || p.queue.length() >= p.lastBatchSize
+}
+
+// latestEntryIsWritten reports whether raft has finished a write since the latest entry was proposed, and has
+// none in progress.
+func (p *proposer) latestEntryIsWritten() bool {
+	_, writing := p.timings.writes.running()
+	_, lastWriteEnded := p.timings.writes.last()
+	return !writing && !lastWriteEnded.Before(p.proposedAt)
 }
 
 // wakeAfterWrite is called after each write to raft's stores. It lets run check mayPipeline again.
@@ -196,7 +204,7 @@ func (p *proposer) proposeEntry() {
 
 	bodies := make([][]byte, 0, len(items))
 	for _, it := range items {
-		if it.body != nil {
+		if !it.isTick() {
 			bodies = append(bodies, it.body)
 		}
 	}
@@ -288,64 +296,4 @@ func finishAll(items []*item, err error) {
 	for _, it := range items {
 		it.finish(lease.Outcome{Err: err})
 	}
-}
-
-// awaitEntry waits for the future of the numbered entry, completes its items, and returns the
-// entry's outcome.
-func (p *proposer) awaitEntry(number uint64, items []*item, future raft.ApplyFuture) entryOutcome {
-	if err := p.await(p.ctx, future); err != nil {
-		err = classifyError(err, future)
-		finishAll(items, err)
-		if errors.Is(err, lease.ErrOutcomeUnknown) {
-			return entryUnknown
-		}
-		return entryNotDone
-	}
-
-	response := p.reportTraces(items, future.Response())
-	switch result := response.(type) {
-	case []lease.Outcome:
-		p.finishApplied(number, items, result)
-		return entryApplied
-	case *fsm.TermError: // the stamp and the entry have different terms: nothing was done
-		wakeup.Signal(p.reopenTerm)
-		finishAll(items, fmt.Errorf("%w: %w", lease.ErrUnavailable, result))
-		return entryNotDone
-	default:
-		finishAll(items, fmt.Errorf("%w: the state machine returned %v", lease.ErrOutcomeUnknown, result))
-		return entryUnknown
-	}
-}
-
-// finishApplied gives the items of the numbered entry their outcomes, and updates the records that the wait
-// queues have cached. There is one outcome for each item that is not a tick.
-func (p *proposer) finishApplied(number uint64, items []*item, outcomes []lease.Outcome) {
-	next := 0 // the index in outcomes
-	for i, it := range items {
-		if it.body == nil {
-			it.finish(lease.Outcome{})
-			continue
-		}
-		// Skip a release that hands its key straight to a waiter, so that the cache never shows that key as
-		// free.
-		if p.waits.count.Load() > 0 && !handsOver(items[i:], outcomes[next:]) {
-			p.waits.updateRecord(number, it.mutation, outcomes[next])
-		}
-		it.finish(outcomes[next])
-		next++
-	}
-}
-
-// classifyError returns [lease.ErrUnavailable] if the entry will never be applied, and
-// [lease.ErrOutcomeUnknown] otherwise. Only three of raft's errors are definite, and only if the
-// entry has no index, which shows that it was never appended. After lost leadership, a storage
-// error or a timeout, the entry may still commit.
-func classifyError(err error, future raft.ApplyFuture) error {
-	certain := errors.Is(err, raft.ErrNotLeader) ||
-		errors.Is(err, raft.ErrLeadershipTransferInProgress) ||
-		errors.Is(err, raft.ErrEnqueueTimeout)
-	if certain && future.Index() == 0 {
-		return fmt.Errorf("%w: %w", lease.ErrUnavailable, err)
-	}
-	return fmt.Errorf("%w: %w", lease.ErrOutcomeUnknown, err)
 }

@@ -66,6 +66,9 @@ type proposalQueue struct {
 	lingerUntil time.Time
 }
 
+// isUrgent reports whether the items of c are proposed without lingering.
+func (c *call) isUrgent() bool { return c.lingerUntil.IsZero() }
+
 type laneName struct {
 	priority priority
 	flow     string
@@ -114,10 +117,8 @@ func (q *proposalQueue) add(c *call) error {
 		l = &lane{name: name}
 	}
 
-	// While the proposer is stalled, holders keep timing out and retrying their renewals. Drop the abandoned
-	// ones, which would fill the lane. One item stays, because a lane in q.turns must not be empty.
-	for c.priority == priorityRenewal && len(l.items) > 1 && l.items[0].call.ctx.Err() != nil {
-		q.popLocked(l)
+	if c.priority == priorityRenewal {
+		q.dropAbandonedLocked(l)
 	}
 
 	freeBytes := q.maxBytes - q.bytes
@@ -138,7 +139,7 @@ func (q *proposalQueue) add(c *call) error {
 	q.bytes += size
 	q.count += len(c.items)
 	switch {
-	case c.lingerUntil.IsZero():
+	case c.isUrgent():
 		q.urgent += len(c.items)
 	case q.lingerUntil.IsZero() || c.lingerUntil.Before(q.lingerUntil):
 		q.lingerUntil = c.lingerUntil
@@ -147,6 +148,15 @@ func (q *proposalQueue) add(c *call) error {
 	q.closed = c.priority == priorityLast
 	wakeup.Signal(q.added)
 	return nil
+}
+
+// dropAbandonedLocked removes the leading items of l whose callers have given up. While the proposer is stalled,
+// holders keep timing out and retrying their renewals, which would fill the lane. One item stays, because a lane
+// in q.turns must not be empty.
+func (q *proposalQueue) dropAbandonedLocked(l *lane) {
+	for len(l.items) > 1 && l.items[0].call.ctx.Err() != nil {
+		q.popLocked(l)
+	}
 }
 
 // batch is the content of an entry that is being packed.
@@ -169,7 +179,7 @@ func (q *proposalQueue) takeBatch(maxBytes int) []*item {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 
-	// The urgent priorities go first, but leave a share of the entry free.
+	// The two highest priorities go first, but leave a share of the entry free.
 	b := batch{maxItems: q.maxItems - q.maxItems/normalShare, maxBytes: maxBytes - maxBytes/normalShare}
 	b.items = make([]*item, 0, min(q.count, q.maxItems))
 	firstDrained := q.fillLocked(&b, priorityFirst)
@@ -262,7 +272,7 @@ func (q *proposalQueue) popLocked(l *lane) {
 	l.bytes -= len(it.body)
 	q.bytes -= len(it.body)
 	q.count--
-	if it.call.lingerUntil.IsZero() {
+	if it.call.isUrgent() {
 		q.urgent--
 	}
 	if q.count == 0 {
@@ -299,8 +309,11 @@ func (q *proposalQueue) failAll(err error) {
 func (q *proposalQueue) lingerLeft() (left time.Duration, queued bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if q.urgent > 0 || q.count == 0 || q.count >= maxLingering {
-		return 0, q.count > 0
+	if q.count == 0 {
+		return 0, false
+	}
+	if q.urgent > 0 || q.count >= maxLingering {
+		return 0, true
 	}
 	return time.Until(q.lingerUntil), true
 }

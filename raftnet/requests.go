@@ -2,13 +2,9 @@ package raftnet
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"slices"
-	"time"
 
 	"github.com/leasenode/leasenode/fsm"
-	"github.com/leasenode/leasenode/internal/base/flow"
 	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -53,67 +49,6 @@ func (n *Node) Propose(ctx context.Context, mutations []lease.Mutation) ([]lease
 	return n.proposer.propose(ctx, c)
 }
 
-// classify recognizes the calls that keep leases alive, and gives them priority. It also sets two fields by
-// which admission control measures their load: ttl, the TTL of what they renew, and sessionCost, the work for a
-// session, counted in renewals. Any other call keeps the normal priority.
-func (n *Node) classify(c *call, mutations []lease.Mutation) {
-	c.arrived = flow.Arrival(c.ctx)
-	last := mutations[len(mutations)-1]
-	allOthersAre := func(op lease.Op) bool {
-		return !slices.ContainsFunc(mutations[:len(mutations)-1], func(m lease.Mutation) bool { return m.Op != op })
-	}
-	switch {
-	case last.Op == lease.OpRenew && allOthersAre(lease.OpRenew):
-		c.priority = priorityRenewal
-		c.ttl = last.TTL
-	case last.Op == lease.OpOpenSession && len(mutations) == 1:
-		c.priority = priorityRenewal
-		c.sessionCost = openCost
-		c.ttl = last.TTL
-	case last.Op == lease.OpDetach && allOthersAre(lease.OpDetach):
-		// Before the leader renews a session, it detaches the keys that the holder may no longer use.
-		c.priority = priorityRenewal
-		c.sessionCost = 1
-	case last.Op == lease.OpRenewSession && allOthersAre(lease.OpRelease):
-		// A holder can send releases along with the renewal of its session.
-		s, known := n.cfg.FSM.Session(last.Session)
-		c.priority = priorityRenewal
-		c.sessionCost = 1
-		c.ttl = s.TTL
-		if known && len(mutations) == 1 && n.onSchedule(s) {
-			c.lingerUntil = c.arrived.Add(min(s.TTL/sessionLingerShare, maxSessionLinger))
-		}
-	}
-}
-
-// A log entry costs far more than one renewal in it. So the renewal of a session waits for other items with
-// which to share an entry, for up to 1/sessionLingerShare of its TTL. maxSessionLinger stays below the 500 ms
-// after which clients send a second request.
-const (
-	sessionLingerShare = 25
-	maxSessionLinger   = 400 * time.Millisecond
-)
-
-// onSchedule reports whether a renewal of s that arrives now can afford to wait for other items. With a TTL of
-// 8 s, that is so from 1 s to 4 s after the previous renewal.
-//
-// A later renewal is too close to the holder's deadline. An earlier one may be a retry: the holder has missed
-// the previous response, and so has less time left than the session shows.
-func (n *Node) onSchedule(s lease.Session) bool {
-	l := n.openedTerm()
-	if l == nil {
-		return false
-	}
-	// During an election, the cluster clock stops while the holder's clock runs on. So the time since the
-	// previous renewal is known only if that came after l.base, the start of this term.
-	renewedInThisTerm := s.Until.Sub(l.base) > s.TTL
-	if !renewedInThisTerm {
-		return false
-	}
-	sinceRenewal := s.TTL - s.Until.Sub(l.reading(n.cfg.Clock.Monotonic()))
-	return sinceRenewal > s.TTL/8 && sinceRenewal < s.TTL/2
-}
-
 // ReleaseTo commits a release, and grants the key to the owner named by to in the same entry,
 // ahead of the other waiters. If that owner does not wait for the key, it returns a
 // [*lease.NotWaitingError], and nothing was done. Otherwise it returns what [Node.Propose]
@@ -127,83 +62,6 @@ func (n *Node) ReleaseTo(ctx context.Context, m lease.Mutation, to string) (leas
 		return lease.Result{}, err
 	}
 	return outcomes[0].Result, outcomes[0].Err
-}
-
-// Wait commits an acquire. While the key is held, the acquire stays in the key's wait queue for up to lp.Wait.
-// The result is that of [Node.Propose] for one mutation.
-//
-// One call is a "poll". To wait for longer, a client sends a series of overlapping polls with the same request
-// ID, which form one "attempt". If a poll times out, or a newer one replaces it, it returns a
-// [*lease.HeldError] with the queue position.
-//
-// The newer of two polls is the one with the larger lp.Waited or, if that is equal, the later arrival. An older
-// poll that arrives late also waits, and takes over if the newer one finishes first.
-//
-// When this node loses leadership or its quorum, polls that are not in an entry fail with
-// [lease.ErrUnavailable]. Too many waiters, or too many polls per attempt, cause a [*lease.ExhaustedError].
-//
-// When ctx is done, the attempt leaves the queue immediately, unless it has another poll or this one was
-// replaced. A grant that races with the cancellation is released.
-func (n *Node) Wait(ctx context.Context, lp lease.Poll) (lease.Result, error) {
-	if !n.IsLeader() {
-		return lease.Result{}, n.notLeader()
-	}
-	quorumLost := *n.monitor.quorumLost.Load() // closed when no quorum responds to pings
-	select {
-	case <-quorumLost:
-		return lease.Result{}, n.monitor.noQuorum()
-	default:
-	}
-
-	if err := n.admission.admit(ctx, lp.Mutation.Key); err != nil {
-		return lease.Result{}, err
-	}
-	p, err := n.waits.join(ctx, lp)
-	if err != nil {
-		return lease.Result{}, err
-	}
-	outcome := n.awaitPoll(ctx, p, quorumLost)
-	return outcome.Result, outcome.Err
-}
-
-// awaitPoll returns the outcome of p. It ends the poll when its time is up, when quorumLost is closed, or
-// when ctx is done.
-//
-// After pollExpired, the loop still waits for p.done, because an acquire that is in flight may yet be granted.
-func (n *Node) awaitPoll(ctx context.Context, p *poll, quorumLost <-chan struct{}) lease.Outcome {
-	timer := time.NewTimer(waitWithin(ctx, p.wait))
-	defer timer.Stop()
-
-	hasQuorum := true
-	for {
-		select {
-		case <-p.done:
-			if _, held := errors.AsType[*lease.HeldError](p.outcome.Err); held && !hasQuorum {
-				return lease.Outcome{Err: n.monitor.noQuorum()} // "held" may be stale if there is a new leader
-			}
-			return p.outcome
-		case <-quorumLost:
-			hasQuorum = false
-			quorumLost = nil // a closed channel would be selected again
-			n.waits.pollExpired(p)
-		case <-timer.C:
-			n.waits.pollExpired(p)
-		case <-ctx.Done():
-			return n.waits.pollCanceled(p, context.Cause(ctx))
-		case <-n.ctx.Done():
-			return n.waits.pollCanceled(p, errors.New("this node is stopping"))
-		}
-	}
-}
-
-// Waiters returns a page of the waiters for a key, if this node is the leader. The request must be
-// valid and set a page size. Each page is a consistent view and needs no log entry. Call
-// [Node.ConfirmLeadership] to rule out a stale leader.
-func (n *Node) Waiters(req lease.WaitersRequest) (lease.WaitersPage, error) {
-	if !n.IsLeader() {
-		return lease.WaitersPage{}, n.notLeader()
-	}
-	return n.waits.waiters(req), nil
 }
 
 // Tick commits an entry with the leader's clock and no mutation.

@@ -72,7 +72,7 @@ type waitQueues struct {
 	wake chan struct{}
 
 	mu        sync.Mutex
-	term      uint64 // the term that this node leads, or 0 if it is not the leader
+	term      uint64 // the term that this node leads, or notLeading
 	keys      map[string]*waitQueue
 	absent    map[*waiter]time.Duration // waiters without a poll, and when they lose their position
 	byFlow    map[string]int            // the number of waiters of each flow that has any
@@ -137,6 +137,9 @@ type waiter struct {
 	plainAcquire bool // an acquire that does not wait has the same owner and request ID
 }
 
+// notLeading is the term of the queues while this node is not the leader.
+const notLeading = 0
+
 const noDeadline = lease.Instant(1<<63 - 1)
 
 func newWaitQueues(nodeCtx context.Context, q *proposalQueue, m *Metrics) *waitQueues {
@@ -163,7 +166,7 @@ func (qs *waitQueues) open(term uint64) {
 func (qs *waitQueues) close(err error) {
 	qs.mu.Lock()
 	defer qs.mu.Unlock()
-	qs.term = 0
+	qs.term = notLeading
 	for _, q := range qs.keys {
 		for _, w := range q.waiters {
 			w.queued = false
@@ -189,7 +192,7 @@ func (qs *waitQueues) close(err error) {
 func (qs *waitQueues) join(ctx context.Context, lp lease.Poll) (*poll, error) {
 	qs.mu.Lock()
 	defer qs.mu.Unlock()
-	if qs.term == 0 {
+	if qs.term == notLeading {
 		return nil, fmt.Errorf("this node is not the leader: %w", lease.ErrUnavailable)
 	}
 
@@ -278,7 +281,7 @@ func (qs *waitQueues) forgetIfDone(w *waiter) {
 	if qs.byFlow[w.flow] == 0 {
 		delete(qs.byFlow, w.flow)
 	}
-	if w.grant != nil && !w.delivered && !w.plainAcquire {
+	if w.hasUndeliveredGrant() {
 		qs.releaseUndelivered(w.grant)
 	}
 	if len(q.waiters) == 0 {
@@ -287,6 +290,9 @@ func (qs *waitQueues) forgetIfDone(w *waiter) {
 		qs.fixDeadline(q)
 	}
 }
+
+// hasUndeliveredGrant reports whether w was granted its key, and its client cannot know that.
+func (w *waiter) hasUndeliveredGrant() bool { return w.grant != nil && !w.delivered && !w.plainAcquire }
 
 // releaseUndelivered queues the release of a grant that no call has received.
 func (qs *waitQueues) releaseUndelivered(grant *lease.Record) {

@@ -1,0 +1,94 @@
+package failover
+
+import (
+	"context"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/leasenode/leasenode/internal/base/wakeup"
+)
+
+// This file decides when the [Detector] pings each member. It runs in rounds: slowly while the detector's verdict
+// is that the leader works, and quickly while this node is "leaderless".
+//
+// A [link] is the state of the pings to one member, which its own pingLoop sends. Its silence is how long a
+// response has been overdue.
+
+// updateLinksLocked stops pinging the nodes that were removed, and starts pinging new members.
+func (d *Detector) updateLinksLocked(ctx context.Context, members []raft.Server) {
+	for id, l := range d.links {
+		if _, member := suffrage(members, id); !member {
+			l.stop()
+			delete(d.links, id)
+		}
+	}
+	for _, m := range members {
+		if id := string(m.ID); id != d.cfg.ID && d.links[id] == nil {
+			ctx, stop := context.WithCancel(ctx)
+			l := &link{id: id, due: make(chan struct{}, 1), stop: stop}
+			d.links[id] = l
+			d.wg.Go(func() { d.pingLoop(ctx, l) })
+		}
+	}
+}
+
+// pingLocked starts the pings that are due, and returns the time of the next round.
+func (d *Detector) pingLocked(s Status, now time.Time) time.Time {
+	threshold := d.thresholdLocked(s, d.cfg.MinSilence)
+	next := now.Add(d.roundDelayLocked(now))
+
+	for _, l := range d.links {
+		// Wake up early if the member's silence would reach the threshold before the next round.
+		if left := threshold - l.silence(); left > 0 && left < next.Sub(now) {
+			next = now.Add(left)
+		}
+		sinceLastPing := now.Sub(l.dueAt)
+		if sinceLastPing >= d.pingSpacingLocked(l, now) {
+			d.startPingLocked(s, l, now)
+		}
+	}
+	return next
+}
+
+// roundDelayLocked returns the time until the next round of pings.
+func (d *Detector) roundDelayLocked(now time.Time) time.Duration {
+	switch {
+	case !d.verdict.leaderless():
+		return wakeup.Delay(now, leaderInterval)
+	case now.Sub(d.verdict.leaderlessAt) < pollBurst:
+		return pollInterval
+	default:
+		return pingInterval
+	}
+}
+
+// pingSpacingLocked returns the shortest time between two pings over l.
+func (d *Detector) pingSpacingLocked(l *link, now time.Time) time.Duration {
+	// With a leader, rounds fall on multiples of leaderInterval, so two can be slightly less than an interval
+	// apart. Without the slack, such a round would skip its ping.
+	const slack = leaderInterval / 2
+	switch {
+	case d.verdict.leaderless() && l.failures == 0:
+		return d.roundDelayLocked(now)
+	case d.verdict.leaderless():
+		return pingInterval
+	case l.id == d.verdict.leader:
+		return leaderInterval - slack
+	default:
+		return idleInterval - slack
+	}
+}
+
+// startPingLocked tells the pingLoop of l to send a ping, and records when the response is due.
+func (d *Detector) startPingLocked(s Status, l *link, now time.Time) {
+	l.dueAt = now
+	if l.waitingSince.IsZero() {
+		// No earlier ping is outstanding, so silence starts when this one's response is due. If both nodes find
+		// the whole network slow, that is a slow round trip from now. It is fixed here, because a ping that is
+		// already delayed stays so, even if the network recovers and the threshold falls.
+		expectedRoundTrip := min(d.quorumRoundTripLocked(s), l.report.QuorumRoundTrip)
+		l.waitingSince = now.Add(expectedRoundTrip)
+	}
+	wakeup.Signal(l.due)
+}
