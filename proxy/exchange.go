@@ -65,6 +65,9 @@ type exchange struct {
 	incomplete bool                      // the application may have the request, and has not completed the response
 }
 
+// hasKey reports whether the request has a key.
+func (e *exchange) hasKey() bool { return e.route != nil }
+
 // passKeyless passes a request without a key to the application.
 //
 // Such a request has no route, so a shutdown needs another way to wait for it and to cut it. The shutdown waits for
@@ -118,7 +121,7 @@ func (e *exchange) RoundTrip(r *http.Request) (*http.Response, error) {
 
 	fromHTTP1 := r.ProtoMajor == 1 // send changes the field
 	response, err := e.send(r)
-	if fromHTTP1 && e.upload.Source != nil && !e.upload.Complete() {
+	if fromHTTP1 && e.stillUploading() {
 		// The application has responded while the client is still uploading. In HTTP/1, net/http discards unread
 		// input when a response begins, unless full duplex is enabled. The application may never read the rest, so
 		// the client's connection cannot be reused.
@@ -127,6 +130,9 @@ func (e *exchange) RoundTrip(r *http.Request) (*http.Response, error) {
 	}
 	return response, err
 }
+
+// stillUploading reports whether the request's body is streamed, and has not been read to its end.
+func (e *exchange) stillUploading() bool { return e.upload.Source != nil && !e.upload.Complete() }
 
 // prepareBody buffers a small body, and streams any other.
 //
@@ -179,18 +185,23 @@ func (e *exchange) send(r *http.Request) (*http.Response, error) {
 		return nil, fmt.Errorf("%w: %w", httponce.ErrMaybeExecuted, err)
 	}
 
-	// With callbacks, 421 means that the application has forgotten the key. [instance.watch] then gives
-	// the key up, so that it starts again.
-	if response.StatusCode == http.StatusMisdirectedRequest && e.route != nil && e.in.Callback != "" {
+	// At this signal, [instance.watch] gives the key up, so that it starts again.
+	if e.appHasForgottenKey(response) {
 		wakeup.Signal(e.route.State.unknownToApp)
 		return nil, errUnknownKey
 	}
 	return response, nil
 }
 
+// appHasForgottenKey reports whether response says that the application does not know the request's key. Status
+// 421 has that meaning only with callbacks.
+func (e *exchange) appHasForgottenKey(response *http.Response) bool {
+	return response.StatusCode == http.StatusMisdirectedRequest && e.hasKey() && e.in.Callback != ""
+}
+
 // receiveHeader sends the request, and sets e.received.
 func (e *exchange) receiveHeader(r *http.Request) (err error) {
-	if e.route != nil && e.route.State.database != nil {
+	if e.hasKey() && e.route.State.database != nil {
 		// This keeps the proxy's own SQLite checkpoints, which lock the database, out of the request's way.
 		if err := e.route.State.database.BeginRequest(r.Context()); err != nil {
 			return fmt.Errorf("%w: %w", errNoDatabase, err)
@@ -205,7 +216,7 @@ func (e *exchange) receiveHeader(r *http.Request) (err error) {
 	// responds, so that if the application hangs, the proxy knows which keys may have caused that.
 	via := e.in.upstream
 	now := e.in.now()
-	if e.route != nil {
+	if e.hasKey() {
 		maps.Copy(r.Header, e.route.State.header)
 		e.in.unanswered.add(e, sentRequest{e.route.State.key, now})
 	} else if e.in.ended() {
@@ -230,7 +241,7 @@ func (e *exchange) receiveHeader(r *http.Request) (err error) {
 // has an owner elsewhere, nothing changes.
 func (e *exchange) claimNamedKey(ctx context.Context, response *http.Response) error {
 	key, err := e.in.rules.Named(response)
-	isRequestKey := e.route != nil && key == e.route.State.key
+	isRequestKey := e.hasKey() && key == e.route.State.key
 	if key == "" || isRequestKey { // there is no new key; err is set if the response names an invalid one
 		return err
 	}
