@@ -209,7 +209,8 @@ func (r *reader) mutation(m *lease.Mutation, version uint64) error {
 	}
 
 	m.Key = r.text()
-	if m.Op >= lease.OpEvict { // an evict or a retire, which has no owner
+	isEvictOrRetire := m.Op >= lease.OpEvict
+	if isEvictOrRetire { // these have no owner
 		if m.Op == lease.OpEvict {
 			m.Epoch = r.uvarint()
 		}
@@ -278,16 +279,19 @@ func (r *reader) wall() time.Time { return wallTime(r.atMost(maxWall, "wall time
 // floor above 0, or the bytes 0 and 1 for AwaitRestore.
 func (r *reader) opening() Opening {
 	o := Opening{Wall: r.wall(), Settings: r.settings()}
+	if r.left() <= 0 {
+		return o
+	}
+	o.EpochFloor = r.atMost(lease.MaxEpochFloor, "epoch floor")
+	if o.EpochFloor > 0 {
+		return o
+	}
+
 	if r.left() > 0 {
-		o.EpochFloor = r.atMost(lease.MaxEpochFloor, "epoch floor")
-		if o.EpochFloor == 0 { // the bytes 0 and 1 stand for AwaitRestore
-			if r.left() > 0 {
-				o.AwaitRestore = r.bool()
-			}
-			if !o.AwaitRestore {
-				r.fail("an epoch floor of 0 must be omitted")
-			}
-		}
+		o.AwaitRestore = r.bool()
+	}
+	if !o.AwaitRestore {
+		r.fail("an epoch floor of 0 must be omitted")
 	}
 	return o
 }

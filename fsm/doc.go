@@ -38,7 +38,7 @@
 // epochs could then be reused. After an unsupported entry, a local I/O error or an invariant
 // violation, the FSM stops permanently and reports the error once.
 //
-// Every page that is read from the state file is verified first (store.go). A corrupt page stops the
+// Every page that is read from the state file is verified first (store_read.go). A corrupt page stops the
 // FSM too, whichever call finds it.
 //
 // # Limitations
@@ -56,6 +56,7 @@
 // renewal nor the expiry of a session touches a record. An expired session remains as a tombstone
 // until no record names it.
 //
-// Start at apply.go and session_apply.go for client operations, and admin.go for administrative ones.
+// Start at apply_entry.go. It calls apply.go and session_apply.go for client operations, and admin.go for
+// administrative ones.
 // command.go, record.go, session.go, snapshot.go and backup.go define the persistent formats.
 package fsm

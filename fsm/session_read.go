@@ -1,7 +1,6 @@
 package fsm
 
 import (
-	"cmp"
 	"encoding/binary"
 	"fmt"
 	"iter"
@@ -175,100 +174,4 @@ func (r sessionReader) detachments(id lease.SessionID, span detachmentRange) ite
 			n++
 		}
 	}
-}
-
-// Detached returns the keys to report in the response to a session's renewal: those of its unacknowledged
-// detachments, as many as fit on a page.
-//
-// The state may have advanced since the renewal. If the row of the first such detachment has been deleted
-// meanwhile, the page is empty. Errors: [ErrClosed], [*CorruptStateError].
-func (f *FSM) Detached(renewal lease.SessionResult) (keys []string, err error) {
-	err = f.lookUp(nil, func(l lookup) error {
-		bytes := 0
-		unacknowledged := detachmentRange{after: renewal.Acknowledged, last: renewal.Detachments}
-		for r := range l.detachments(renewal.Session.ID, unacknowledged) {
-			bytes += len(r.value)
-			if bytes > lease.MaxDetachedBytes || len(keys) == f.limits.DetachedKeys {
-				break
-			}
-			keys = append(keys, string(r.value))
-		}
-		return nil
-	})
-	return keys, err
-}
-
-// Unacknowledged returns how many detachments of a session would remain if its holder acknowledged those up to
-// the given number. It changes nothing, and returns 0 if the FSM cannot be read.
-func (f *FSM) Unacknowledged(id lease.SessionID, acknowledged uint64) (n uint64) {
-	_ = f.lookUp(nil, func(l lookup) error {
-		s, err := l.session(id)
-		s.acknowledge(acknowledged)
-		n = uint64(s.backlog())
-		return err
-	})
-	return n
-}
-
-// attached returns up to limit keys that are attached to a session, in order, starting at from.
-func (f *FSM) attached(id lease.SessionID, from string, limit int) (keys []string, err error) {
-	err = f.lookUp(nil, func(l lookup) error {
-		for r := range l.rows(rowKey(rowAttachment, id, from), rowPrefixBytes) {
-			keys = append(keys, r.key[rowPrefixBytes:])
-			if len(keys) == limit {
-				break
-			}
-		}
-		return nil
-	})
-	return keys, err
-}
-
-// NextAttached returns the first key not below from that is attached to a session, or false if there is
-// none. It costs one seek, and writes nothing. Errors: [ErrClosed], [*CorruptStateError].
-func (f *FSM) NextAttached(session lease.SessionID, from string) (key string, ok bool, err error) {
-	keys, err := f.attached(session, from, 1)
-	if err != nil || len(keys) == 0 {
-		return "", false, err
-	}
-	return keys[0], true, nil
-}
-
-// Sessions returns a page of the sessions that are unexpired as of the last applied entry. It does not
-// validate req, and ignores its consistency. Errors: [ErrClosed], [*CorruptStateError].
-func (f *FSM) Sessions(req lease.SessionsRequest) (page lease.SessionsPage, err error) {
-	size := cmp.Or(req.PageSize, lease.DefaultPageSize)
-	err = f.lookUp(nil, func(l lookup) error {
-		page.Now = l.meta.now
-		const kindBytes = 1 // stop at the first row of another kind
-		start := keyAfter(rowKey(rowLive, req.After, ""))
-		for r := range l.rows(start, kindBytes) {
-			if len(page.Sessions) == size {
-				page.Next = page.Sessions[size-1].ID
-				break
-			}
-			s, err := decodeSession(r)
-			if err != nil {
-				return err
-			}
-			page.Sessions = append(page.Sessions, s.Session)
-		}
-		return nil
-	})
-	return page, err
-}
-
-// LiveSessions returns the number of unexpired sessions as of the last applied entry. It is cheap.
-func (f *FSM) LiveSessions() int { return int(f.applied.latest().sessions) }
-
-// Session returns a session that is unexpired as of the last applied entry. It reports false if there
-// is none, or if the FSM cannot be read. It costs one lookup.
-func (f *FSM) Session(id lease.SessionID) (s lease.Session, ok bool) {
-	err := f.lookUp(nil, func(l lookup) error {
-		found, err := l.session(id)
-		s = found.Session
-		ok = !found.expiredAt(l.meta.now)
-		return err
-	})
-	return s, ok && err == nil
 }

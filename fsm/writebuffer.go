@@ -3,10 +3,8 @@ package fsm
 import (
 	"bytes"
 	"cmp"
-	"encoding/binary"
 	"fmt"
 	"slices"
-	"unsafe"
 
 	"github.com/hashicorp/raft"
 
@@ -70,13 +68,6 @@ type bufferedRecord struct {
 	inFile      bool // the state file has a record of key
 	dirty       bool // differs from the state file
 	unpublished bool // current is newer than value, and the record is in writeBuffer.changed
-}
-
-// indexBuffer has the changes to an index of operations.
-type indexBuffer struct {
-	added, removed []keyValue
-	// oldest is at the first entry of the state file that is not removed; nil until it is needed.
-	oldest *cursor
 }
 
 // newWriteBuffer returns an empty buffer for s, the current state file.
@@ -238,196 +229,6 @@ func (b *writeBuffer) applyEffects(e effects, size int) (eventlog.AppliedEntry, 
 	}
 	b.publish()
 	return entry, nil
-}
-
-// indexAttachment updates the rows that list the leases of each session, if c moves a lease. ID 0 is no
-// session.
-func (b *writeBuffer) indexAttachment(c change) {
-	from := c.before.session()
-	to := c.after.session()
-	if from != to && from != 0 {
-		b.changedRows = append(b.changedRows, deletedRow(rowKey(rowAttachment, from, c.key())))
-	}
-	if from != to && to != 0 {
-		b.changedRows = append(b.changedRows, row{rowKey(rowAttachment, to, c.key()), []byte{}})
-	}
-}
-
-// deletedRow returns the change that deletes the row with that key.
-func deletedRow(key string) row { return row{key: key} }
-
-// setSession stores s. An expired session becomes a tombstone, or is removed if no record or detachment names
-// it. setSession reads the published version of s, so it must be called at most once for each session and
-// entry.
-func (b *writeBuffer) setSession(s session) error {
-	old, err := b.find(s.ID)
-	if err != nil {
-		return err
-	}
-
-	next := row{key: rowKey(rowLive, s.ID, "")}
-	live := !s.expiredAt(b.meta.now)
-	if !live {
-		next.key = rowKey(rowTombstone, s.ID, "")
-	}
-	// Remove the previous version, and the detachments that s has discarded ("trimmed") since.
-	if old.value != nil {
-		before, err := decodeSession(old)
-		if err != nil {
-			return err
-		}
-		if err := b.deleteDetachments(before, s.trimmed); err != nil {
-			return err
-		}
-		b.sessionIndex.remove(before)
-		b.meta.sum.subtract(valueHash(old.key, old.value))
-		if old.key != next.key { // the session has just expired
-			b.changedRows = append(b.changedRows, deletedRow(old.key))
-		}
-	}
-
-	// Add the new version. If there is none, next.value stays nil, which deletes the row and has a hash of
-	// zero.
-	if live || s.referenced() {
-		rowKind := next.key[0]
-		b.sessionIndex.add(rowKind, s)
-		b.scratch = appendSession(b.scratch[:0], s)
-		next.value = slices.Clone(b.scratch)
-	}
-
-	b.meta.sum.add(valueHash(next.key, next.value))
-	b.changedRows = append(b.changedRows, next)
-	b.bytes += len(next.value)
-	return nil
-}
-
-// deleteDetachments deletes the remaining rows of the detachments of s, up to number last.
-func (b *writeBuffer) deleteDetachments(s session, last uint64) error {
-	deleted := s.trimmed
-	for r := range b.detachments(s.ID, detachmentRange{after: s.trimmed, last: last}) {
-		b.meta.sum.subtract(valueHash(r.key, r.value))
-		b.changedRows = append(b.changedRows, deletedRow(r.key))
-		deleted++
-	}
-	if b.file.err == nil && deleted != last {
-		return &CorruptStateError{
-			Where:   fmt.Sprintf("session %d", s.ID),
-			Problem: fmt.Sprintf("detachment %d is missing", deleted+1),
-		}
-	}
-	return b.file.err
-}
-
-// eventEntry returns e for the event log, with an estimate of its memory. The caller fills in the Changes.
-func eventEntry(e effects, size int) eventlog.AppliedEntry {
-	const changeBytes = int(unsafe.Sizeof(eventlog.RecordChange{}) + 2*unsafe.Sizeof(lease.Record{})) // before and after
-	const sessionIDBytes = 8
-	entry := eventlog.AppliedEntry{
-		Index:           e.meta.index,
-		Now:             e.meta.now,
-		Wall:            e.wall,
-		ExpiredSessions: e.expired,
-		Bytes:           size + len(e.changes)*changeBytes + sessionIDBytes*len(e.expired),
-	}
-	if len(e.changes) > 0 {
-		entry.Changes = make([]eventlog.RecordChange, len(e.changes))
-	}
-	return entry
-}
-
-// event returns c for the event log. For a retire, Before and After are both the deleted record.
-func (c change) event() eventlog.RecordChange {
-	// The records are copied, because a pointer into a [stored] would keep its whole history in memory.
-	e := eventlog.RecordChange{Op: c.op, InSession: c.inSession}
-	if c.before != nil {
-		e.Before = new(c.before.record)
-	}
-	if c.after == nil {
-		e.After = e.Before
-		e.By = c.retired.by
-		return e
-	}
-
-	e.After = new(c.after.record)
-	if c.op == lease.OpRenew {
-		e.After.Attributes = nil
-	} else {
-		e.By = c.after.history[len(c.after.history)-1].by
-	}
-	return e
-}
-
-// indexOperations adds the operations of an entry to the index in that bucket. If the index then exceeds the
-// setting HistoryOperations, its oldest entries are removed. The new entry stays even if it alone is too large.
-func (b *writeBuffer) indexOperations(bucket int, changes []change) error {
-	references := b.references[:0]
-	for _, c := range changes {
-		if c.op != lease.OpDetach && indexFor(c.op) == bucket {
-			references = append(references, reference{ordinal: c.position.Ordinal, key: c.key(), retired: c.retired})
-		}
-	}
-
-	b.references = references
-	if len(references) == 0 {
-		return nil
-	}
-
-	index := &b.indexes[bucket]
-	b.scratch = appendReferences(b.scratch[:0], references)
-	index.added = append(index.added, keyValue{indexKey(b.meta.index), slices.Clone(b.scratch)})
-	added := uint64(len(references))
-	b.meta.operationCounts[bucket] += added
-	return b.trimIndex(bucket, max(b.meta.settings.HistoryOperations, added))
-}
-
-// indexFor returns the index that holds operations of that kind.
-func indexFor(op lease.Op) int {
-	if op == lease.OpRenew {
-		return renewals
-	}
-	return lifecycle
-}
-
-// trimIndex removes the oldest entries of an index while it has more than limit operations. One call removes
-// at most [Limits].TrimEntries.
-func (b *writeBuffer) trimIndex(bucket int, limit uint64) error {
-	total := &b.meta.operationCounts[bucket]
-	for range b.limits.TrimEntries {
-		if *total <= limit {
-			break
-		}
-		key, value, err := b.removeOldest(bucket)
-		if err != nil {
-			return err
-		}
-
-		// The value begins with the number of its operations.
-		r := &reader{in: string(value[:min(len(value), binary.MaxVarintLen64)])}
-		removed := r.uvarint()
-		*total -= min(*total, removed)
-		if r.err != nil {
-			return corruptIndex(key, r.err)
-		}
-	}
-	return nil
-}
-
-// removeOldest removes and returns the first entry of an index. That is in the state file or, once all entries
-// there have been removed, among those that this buffer has added.
-func (b *writeBuffer) removeOldest(bucket int) (key, value []byte, err error) {
-	index := &b.indexes[bucket]
-	if index.oldest == nil {
-		index.oldest = b.file.seek(bucket, nil)
-	}
-	key, value = index.oldest.next()
-	if key != nil {
-		index.removed = append(index.removed, keyValue{key: slices.Clone(key)})
-	} else if len(index.added) > 0 {
-		key = index.added[0].key
-		value = index.added[0].value
-		index.added = index.added[1:]
-	}
-	return key, value, b.file.err
 }
 
 // publish encodes the records that were set and adds them to meta's sum. It then makes them visible,

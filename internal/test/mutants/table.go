@@ -27,13 +27,16 @@ func Table() []Mutant {
 
 // rules are mutants of the state machine.
 func rules() []Mutant {
-	const file = "fsm/apply.go"
+	const (
+		file  = "fsm/apply.go"
+		entry = "fsm/apply_entry.go"
+	)
 	return []Mutant{
 		{
 			Name: "no-term-check",
 			Rule: "an entry whose stamp and log terms do not match is rejected",
 			Edits: []Edit{{
-				File: file,
+				File: entry,
 				Old:  "if e.stamp.Term != m.term {",
 				New:  "if false {",
 			}},
@@ -43,7 +46,7 @@ func rules() []Mutant {
 			Name: "rejected-entry-moves-clock",
 			Rule: "an entry rejected for its term does not advance the clock",
 			Edits: []Edit{{
-				File: file,
+				File: entry,
 				Old:  "return effects{meta: m, response: &TermError{",
 				New: "m.now = max(m.now, e.stamp.Reading)\n" +
 					"\t\treturn effects{meta: m, response: &TermError{",
@@ -54,7 +57,7 @@ func rules() []Mutant {
 			Name: "wall-clock-of-proposer",
 			Rule: "an opening entry's wall time only initializes the cluster clock",
 			Edits: []Edit{{
-				File: file,
+				File: entry,
 				Old:  "\treturn effects{meta: m, response: Opened{",
 				New: "\tm.now = max(m.now, lease.Instant(wallNanos(opening.Wall)))\n" +
 					"\treturn effects{meta: m, response: Opened{",
