@@ -24,7 +24,8 @@ import (
 // charged the measured time when it releases that slot. A balance can therefore become negative, and the number
 // of slots limits how far.
 //
-// Work proceeds if the balances are above these floors:
+// Two kinds of caller may go into debt: a "starting" connection, which is within its first few steps, and a
+// "quiet" address, which uses almost no CPU. Work proceeds if the balances are above these floors:
 //
 //	                          account          total
 //	normally                  0                0
@@ -108,6 +109,8 @@ type account struct {
 	urgent queue  // for starting connections
 	normal queue  // for all others
 }
+
+func (a *account) isQuiet(now time.Time) bool { return a.quiet.balanceAt(now) > 0 }
 
 // queue holds waiters of one account.
 type queue struct {
@@ -333,7 +336,7 @@ func chooseFromRing(ring *list.List, now time.Time, total, floor time.Duration) 
 		if q.account.balanceAt(now) <= floor {
 			continue
 		}
-		if total > floor || q.account.quiet.balanceAt(now) > 0 {
+		if total > floor || q.account.isQuiet(now) {
 			ring.MoveToBack(place)
 			return q
 		}

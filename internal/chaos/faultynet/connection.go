@@ -64,6 +64,15 @@ func (cn *connection) reset() {
 	})
 }
 
+// closeGracefully closes both ends, unless the connection was already reset.
+func (cn *connection) closeGracefully() {
+	cn.teardown.Do(func() {
+		close(cn.done)
+		_ = cn.client.Close()
+		_ = cn.target.Close()
+	})
+}
+
 // abort closes conn with a TCP reset, which is the effect of a linger time of 0.
 func abort(conn *net.TCPConn) {
 	_ = conn.SetLinger(0)
@@ -92,12 +101,7 @@ func (cn *connection) run() {
 	written.Add(2) // the two writeLoops
 	wg.Go(func() {
 		written.Wait()
-		// Close gracefully, unless the connection was already reset.
-		cn.teardown.Do(func() {
-			close(cn.done)
-			_ = cn.client.Close()
-			_ = cn.target.Close()
-		})
+		cn.closeGracefully()
 	})
 	wg.Go(func() {
 		defer written.Done()

@@ -4,63 +4,20 @@ import (
 	"bytes"
 	"crypto/ed25519"
 	"crypto/rand"
-	"crypto/sha256"
-	"encoding/hex"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
 	"maps"
-	"os"
 	"path/filepath"
-	"slices"
-	"strings"
 	"sync"
 
 	"github.com/leasenode/leasenode/internal/base/atomicfile"
-	"github.com/leasenode/leasenode/internal/consensus/storage"
 	"github.com/leasenode/leasenode/internal/state/setting"
 )
 
 // This file maintains identity.json, in which a node records who it is, which cluster it belongs to, and the
 // history of its starts. Handshakes carry that history, so that the members can recognize a data directory that
 // was restored from a copy. rollback.go makes those comparisons.
-
-// Member is a node in the membership.
-type Member struct {
-	ID string `json:"id"`
-	// Addr is the peer address.
-	Addr string `json:"addr"`
-	// Incarnation identifies the member's data directory; see [Identity].
-	Incarnation string `json:"incarnation"`
-	// Learner means that the member has no vote.
-	Learner bool `json:"learner,omitempty"`
-}
-
-// Table is a list of members, sorted by ID.
-type Table []Member
-
-// ClusterID returns the ID of the cluster with the initial members t: the hash of t.
-func (t Table) ClusterID() string {
-	h := sha256.New()
-	for _, m := range t {
-		fmt.Fprintf(h, "%q %q %q\n", m.ID, m.Addr, m.Incarnation)
-	}
-	return hex.EncodeToString(h.Sum(nil)[:16])
-}
-
-// Member returns the member called id.
-func (t Table) Member(id string) (Member, bool) {
-	i := slices.IndexFunc(t, func(m Member) bool { return m.ID == id })
-	if i < 0 {
-		return Member{}, false
-	}
-	return t[i], true
-}
-
-func sortTable(t Table) {
-	slices.SortFunc(t, func(a, b Member) int { return strings.Compare(a.ID, b.ID) })
-}
 
 // Identity identifies a data directory and its node. It is stored in one file, which is replaced
 // as a whole and fsynced before a change has any effect. Only the methods write the fields. The
@@ -188,93 +145,6 @@ func (i *Identity) recordStart() {
 	i.StartCount++
 	i.ProcessNonce = rand.Text()
 	i.Lineage = i.Lineage.with(i.ProcessNonce)
-}
-
-// ReadIdentity reads the identity in dir without changing it. If there is none, the error is
-// [fs.ErrNotExist]; if it has another format, [errors.ErrUnsupported].
-func ReadIdentity(dir string) (*Identity, error) {
-	path := filepath.Join(dir, IdentityFile)
-	raw, err := os.ReadFile(path)
-	if err != nil {
-		return nil, fmt.Errorf("read node identity: %w", err)
-	}
-
-	corrupt := func(problem string) error {
-		return &storage.CorruptError{File: path, Location: "file contents", Problem: problem}
-	}
-	if !checksumMatches(raw) {
-		return nil, corrupt("checksum mismatch")
-	}
-
-	identity := &Identity{path: path, write: atomicfile.Write}
-	if err := json.Unmarshal(raw, identity); err != nil {
-		return nil, corrupt(err.Error())
-	}
-	if identity.Format != identityFormat {
-		return nil, fmt.Errorf("%w: %s has format %d, this binary supports %d: use the leasenode version that wrote it",
-			errors.ErrUnsupported, path, identity.Format, identityFormat)
-	}
-
-	// The file must have exactly the bytes that encode returns.
-	if written, err := identity.encode(); err != nil || !bytes.Equal(written, raw) {
-		return nil, corrupt("non-canonical encoding")
-	}
-	return identity, nil
-}
-
-// checksumField precedes the checksum in files of all formats.
-const checksumField = `"checksum": "`
-
-// checksumMatches reports whether the checksum in a file matches the rest of the file.
-func checksumMatches(raw []byte) bool {
-	before, rest, found := bytes.Cut(raw, []byte(checksumField))
-	sum, after, ended := bytes.Cut(rest, []byte(`"`))
-	if !found || !ended {
-		return false
-	}
-
-	// The checksum covers the file with an empty checksum field, and without the final newline.
-	body := slices.Concat(before, []byte(checksumField+`"`), bytes.TrimSuffix(after, []byte("\n")))
-	want := sha256.Sum256(body)
-	return string(sum) == hex.EncodeToString(want[:])
-}
-
-// encode updates the checksum, and returns the contents of the file.
-func (i *Identity) encode() ([]byte, error) {
-	i.Checksum = ""
-	body, err := json.MarshalIndent(i, "", "  ")
-	if err != nil {
-		return nil, err
-	}
-	sum := sha256.Sum256(body)
-	i.Checksum = hex.EncodeToString(sum[:])
-	raw, err := json.MarshalIndent(i, "", "  ")
-	return append(raw, '\n'), err
-}
-
-// rejectLeftovers returns an error if a directory has a log or snapshots but no identity. With a
-// log and a new identity, the node could vote twice. With a snapshot it would start from that
-// state, even if it is another cluster's, and replicate it to the others.
-func rejectLeftovers(dir string) error {
-	reject := func(left string) error {
-		return &storage.CorruptError{
-			File:     filepath.Join(dir, IdentityFile),
-			Location: "directory entry",
-			Problem:  "file is missing, but the directory contains " + left,
-		}
-	}
-	if _, _, err := storage.FindLog(dir); !errors.Is(err, fs.ErrNotExist) {
-		return reject("a log")
-	}
-
-	found, err := storage.HasSnapshots(dir)
-	switch {
-	case err != nil:
-		return fmt.Errorf("look for snapshots: %w", err)
-	case found:
-		return reject("a snapshot")
-	}
-	return nil
 }
 
 // ClusterID returns the ID of the node's cluster, or "" before it belongs to one.

@@ -4,14 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"slices"
 	"strings"
 	"sync"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
-	"github.com/hashicorp/raft"
 
 	"github.com/leasenode/leasenode/internal/state/setting"
 )
@@ -23,108 +21,7 @@ import (
 //  3. The operator runs "leasenode member add", and the leader commits a membership that includes the node.
 //  4. The next response has that membership, and vouchers with which the node can prove it. Join stores both.
 //
-// The members' side comes first, and the new node's side from [joiner] on.
-
-// PendingNode is a node that is waiting to join.
-type PendingNode struct {
-	ID          string
-	Incarnation string
-	PeerAddr    string
-	APIAddr     string
-	// EntryVersion is the highest entry version that the node announces.
-	EntryVersion uint64
-}
-
-// pendingNode is a [PendingNode] with the time of its latest request.
-type pendingNode struct {
-	PendingNode
-	requestedAt time.Time
-}
-
-const (
-	// joinInterval is how often a pending node sends its request. pendingTimeout is how long it
-	// counts as pending after the latest one.
-	joinInterval   = time.Second
-	pendingTimeout = 5 * joinInterval
-	// maxPending limits the number of pending nodes.
-	maxPending = 32
-)
-
-// addPending adds the node that sent h to the pending nodes, unless it is a member already.
-func (p *Port) addPending(h Handshake) error {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if !p.members.Exists() || p.members.Has(h.ID, h.Incarnation) {
-		return nil // the sender sees either case from the membership in the response
-	}
-
-	validID := h.ID != "" && !strings.Contains(h.ID, incarnationMark)
-	if _, _, err := net.SplitHostPort(h.PeerAddr); err != nil || !validID || h.Incarnation == "" {
-		return &RejectedError{ID: h.ID, Reason: "join request lacks a valid ID, incarnation or peer address"}
-	}
-
-	p.dropStalePendingLocked()
-	id := p.members.ServerID(h.ID, h.Incarnation)
-	if _, known := p.pending[id]; !known && len(p.pending) == maxPending {
-		return &RejectedError{
-			ID:     h.ID,
-			Reason: fmt.Sprintf("too many nodes are waiting to join (limit %d)", maxPending),
-		}
-	}
-	if _, known := p.pending[id]; !known {
-		p.cfg.Logger.Info("received join request", "node", h.ID, "peer_addr", h.PeerAddr)
-	}
-
-	node := PendingNode{
-		ID:           h.ID,
-		Incarnation:  h.Incarnation,
-		PeerAddr:     h.PeerAddr,
-		APIAddr:      h.APIAddr,
-		EntryVersion: h.EntryVersion,
-	}
-	p.pending[id] = pendingNode{node, time.Now()}
-	return nil
-}
-
-func (p *Port) dropStalePendingLocked() {
-	for id, n := range p.pending {
-		if time.Since(n.requestedAt) > pendingTimeout || p.members.Has(n.ID, n.Incarnation) {
-			delete(p.pending, id)
-		}
-	}
-}
-
-// Pending returns the nodes that are waiting to join, sorted by name.
-func (p *Port) Pending() []PendingNode {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.dropStalePendingLocked()
-	var nodes []PendingNode
-	for _, n := range p.pending {
-		nodes = append(nodes, n.PendingNode)
-	}
-	slices.SortFunc(nodes, func(a, b PendingNode) int {
-		return strings.Compare(a.ID+incarnationMark+a.Incarnation, b.ID+incarnationMark+b.Incarnation)
-	})
-	return nodes
-}
-
-// Identify returns the incarnation of the node that responds at the peer address of n.
-func (p *Port) Identify(ctx context.Context, n PendingNode) (incarnation string, err error) {
-	response, err := p.handshakeAt(ctx, p.overridden(n.ID, n.PeerAddr), PurposeIdentify)
-	return response.Incarnation, err
-}
-
-// ServerID returns the raft ID for a node name and incarnation.
-func (p *Port) ServerID(name, incarnation string) string {
-	return p.membership().ServerID(name, incarnation)
-}
-
-// SetConfiguration calls [Port.SetMembership] with the committed configuration of the entry at
-// index.
-func (p *Port) SetConfiguration(index uint64, configuration raft.Configuration) error {
-	return p.SetMembership(p.membership().Next(index, configuration))
-}
+// This is the new node's side. The members' side is in join_pending.go.
 
 // handshakeAt exchanges handshakes with the node at addr and returns its response.
 func (p *Port) handshakeAt(ctx context.Context, addr string, purpose Purpose) (Handshake, error) {
@@ -249,13 +146,7 @@ func (j *joiner) receive(addr string, h Handshake) {
 	otherCluster := j.cluster != h.Cluster || h.Membership.ClusterID() != h.Cluster
 	if !otherCluster {
 		j.acceptIfAddedLocked(h)
-	}
-
-	for _, m := range h.Membership.Members {
-		memberAddr := j.port.overridden(m.ID, m.Addr)
-		if !otherCluster && m.ID != own.ID && !slices.Contains(j.addrs, memberAddr) {
-			j.addrs = append(j.addrs, memberAddr)
-		}
+		j.learnAddressesLocked(h)
 	}
 	accepted, cluster := j.accepted != nil, j.cluster
 	j.mu.Unlock()
@@ -289,6 +180,17 @@ func (j *joiner) acceptIfAddedLocked(h Handshake) {
 	j.vouchers = h.Issued
 	if h.Bootstrap != nil {
 		j.settings = h.Bootstrap.Settings
+	}
+}
+
+// learnAddressesLocked adds the other members in h to the addresses to contact.
+func (j *joiner) learnAddressesLocked(h Handshake) {
+	own := j.port.cfg.Identity
+	for _, m := range h.Membership.Members {
+		memberAddr := j.port.overridden(m.ID, m.Addr)
+		if m.ID != own.ID && !slices.Contains(j.addrs, memberAddr) {
+			j.addrs = append(j.addrs, memberAddr)
+		}
 	}
 }
 

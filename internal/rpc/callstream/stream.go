@@ -18,7 +18,6 @@ import (
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
-	"github.com/leasenode/leasenode/lease"
 )
 
 const (
@@ -89,32 +88,6 @@ func newStream(onEnd func(*stream, error)) *stream {
 		retried: make(chan struct{}),
 		calls:   map[uint64]*pending{},
 	}
-}
-
-// retryUnauthenticated retries a call that was rejected for the stream's token. A stream keeps the token with
-// which it was opened, while the function unary sends the call with the current one.
-//
-// All calls of the stream fail together. The first caller retries alone, while the others wait. If the current
-// token is rejected too, they all return that error without a retry. A node serves an unauthenticated
-// connection slowly, so many retries would time out.
-func (s *stream) retryUnauthenticated(ctx context.Context, unary func() error) error {
-	alreadyRetrying := s.retrying.Swap(true)
-	if !alreadyRetrying {
-		defer close(s.retried)
-		s.retryErr = unary()
-		return s.retryErr
-	}
-
-	select {
-	case <-s.retried:
-	case <-ctx.Done():
-		return wire.Unsent(status.FromContextError(ctx.Err()).Err())
-	}
-
-	if status.Code(s.retryErr) == codes.Unauthenticated {
-		return s.retryErr
-	}
-	return unary()
 }
 
 // add adds call, unless the stream has ended.
@@ -204,40 +177,6 @@ func (s *stream) hasReplied() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.replied
-}
-
-// errorForCalls converts the error that has ended the stream to the error of its pending calls.
-//
-// It must decide whether those calls may have been executed. They were not if the server or a proxy has
-// rejected the stream as a whole, which is possible only before the first reply. The result is then
-// errNoStreams, or is marked as [wire.Unsent]. Any other result means that their outcome is unknown.
-//
-// It drops the details of the stream's status, which must not be mistaken for the result of a call.
-func (s *stream) errorForCalls(streamErr error) error {
-	replied := s.hasReplied()
-	st := status.Convert(streamErr)
-	err := status.Error(st.Code(), st.Message())
-	if replied {
-		// The server has executed calls, so the error must not look like a rejection of the whole stream.
-		if isProxyRejection(err) {
-			return status.Error(codes.Unavailable, "the call stream ended: "+st.Message())
-		}
-		return err
-	}
-
-	reason := wire.FromCall(streamErr, wire.Mutates)
-	exhausted, _ := errors.AsType[*lease.ExhaustedError](reason)
-	tooManyStreams := exhausted != nil && exhausted.Resource == StreamsResource
-	switch {
-	case st.Code() == codes.Unimplemented, tooManyStreams:
-		return errNoStreams // no call was executed
-	case isProxyRejection(err):
-		return wire.Unsent(err)
-	case lease.CodeOf(reason) == lease.CodeUnavailable: // a node gives this reason only before it reads a call
-		return wire.Unsent(err)
-	default:
-		return err
-	}
 }
 
 // end fails all pending calls, and makes the stream reject new ones.

@@ -89,7 +89,7 @@ func versions() []Mutant {
 			Name: "version-raised-without-learners",
 			Rule: "the entry version is raised only when learners support it too",
 			Edits: []Edit{{
-				File: "internal/consensus/peer/verify.go",
+				File: "internal/consensus/peer/versions.go",
 				Old:  "lowest = min(lowest, p.supportedLocked(m))",
 				New:  "if !m.Learner {\n\t\t\tlowest = min(lowest, p.supportedLocked(m))\n\t\t}",
 			}},
