@@ -71,7 +71,7 @@
       (and (= (stamp-term j) (stamp-term i)) (= (stamp-reading j) (stamp-reading i))))
     (= (attempt j) (ite (does i send) sent (ite (does i stamp) stamped (ite replies replied (attempt i)))))
 
-    ; fsm/apply.go. Entries are applied after any delay, in any order. A rejected mutation is a tick.
+    ; fsm/apply_entry.go. Entries are applied after any delay, in any order. A rejected mutation is a tick.
     (ite replies
       (and (= (attempt i) stamped) (= (entry-term i) (stamp-term i)) (= (reading i) (stamp-reading i)))
       (=> in-term (<= (reading i) (clock i))))
