@@ -16,13 +16,29 @@ import (
 const legend = `
 ## Measurements
 
-Cores and writes are means over the window, which starts after the leases are acquired. If they never
-are, it covers the attempt. The other figures cover the whole trial. Writes and memory are those of
-the highest node. Anonymous and file-backed memory peak separately, and are sampled every second;
-saturation, every 5 s. A fence is a key that stops being held: with etcd, when the KeepAlive channel
-of its lease closes. etcd's keepalives are not durable. The outage suspends the leader and a follower.
-In 5k-holders and surge, each key has its own holder and session, and the holders share the clients.
-In standalone and overload, the holders are denied sessions, so they renew each lease.
+Each row is a trial of one scenario:
+
+- **10k**, **100k** and **1m** hold that many leases. In **10k-4kb**, each lease also has 4 kB of attributes.
+- In **dead-holder**, a holder stops, and its leases have to expire.
+- In **5k-holders** and **surge**, each key has its own holder and session, and the holders share connections.
+  In surge, new holders keep arriving.
+- In **standalone** and **overload**, the holders are denied sessions, so they renew each lease separately.
+  In overload, they request twice as many leases as the cluster can sustain.
+- In **outage**, the leader and a follower are suspended, so the cluster has no quorum.
+
+etcd runs with one lease per holder, or one per key. Unlike leasenode, it does not write renewals to disk.
+
+The columns are:
+
+- **Held / offered**: how many leases were held, and how many the holders wanted.
+- **Window**: the period over which cores and disk writes (MB/s) are averaged. It starts when all leases are
+  acquired. If that never happens, it is the time spent trying. The other figures cover the whole trial.
+- **Cores**: the CPU use of the three nodes together, and of the load generator.
+- **MB/s** and **RSS**: the disk writes and resident memory of the node that has the most. Memory is sampled every
+  second. Its anonymous and file-backed parts peak at different times, so they need not add up.
+- **Fences**: how often a holder had to stop using a key. With etcd, that is when its KeepAlive channel closes.
+- **Rejections**: acquires that the cluster rejected because it was overloaded.
+- **Saturation**: the load from renewals, sampled every 5 s. At 1, the leader starts to reject new leases.
 
 `
 
@@ -36,7 +52,10 @@ func header() string {
 func (c *Suite) report(all results) (_ *report.Report, err error) {
 	text, evaluated := targetTable(all, c.ttl)
 	intro := fmt.Sprintf(
-		"# Keeping many leases alive\n\nThree nodes share one machine with %d holders, which use a TTL of %v.\n"+
+		"# Keeping many leases alive\n\n"+
+			"This benchmark measures the CPU, memory and disk writes that it takes to hold leases.\n"+
+			"[Measurements](#measurements) explains the scenarios and the terms.\n\n"+
+			"Three nodes share one machine with %d holders, which use a TTL of %v.\n"+
 			"Up to %d acquires are in progress or waiting to retry.", c.holders, c.ttl, c.callers)
 	out := &report.Report{Intro: intro, Body: text + measurements(all), Targets: evaluated}
 	if c.leaseScale != 1 || c.timeScale != 1 {
@@ -61,7 +80,7 @@ func measurements(all results) string {
 	}
 	if r := all.find(overload, leasenode); r != nil {
 		b.WriteString("\n## Overload over time\n\n" +
-			"The capacity is the number of leases held after two TTLs with rejections and less than 2 % of growth.\n\n")
+			"The cluster is at capacity when, for two TTLs, it rejects acquires and the held leases grow by under 2 %.\n\n")
 		b.WriteString(report.Header("time", "held", "fences", "rejections", "saturation", "RSS, MiB", "anonymous",
 			"file"))
 		const step = 10 * time.Second

@@ -48,10 +48,21 @@ func summarize(results []result) summary {
 
 const intro = `# Gray failures
 
-Three nodes with default settings, and %d owners with a TTL of %v. A write acquires a new key (etcd:
-puts one), and fails after %v. The gap is the longest time without a successful write, up to the end
-of the trial. Elections are the increase of the Raft term. With several trials, the gap is the median,
-writes are the total, and the other figures are the worst.`
+A gray failure is one in which a disk, a link or a node becomes slow or silent, instead of failing outright.
+This benchmark injects such faults into leasenode and etcd, and measures what their clients see.
+
+Each trial has three nodes with default settings, and %d owners with a TTL of %v. Meanwhile, clients keep
+writing: each write acquires a new key in leasenode, or puts one in etcd. A write fails if it takes over %v.
+
+The results have these columns:
+
+- **System** is etcd, or leasenode with one of its two log stores, bolt and wal.
+- **Owners stopped** counts the owners that had to stop working, because they could not renew in time.
+- **Elections** is how much the Raft term has increased.
+- **Gap** is the longest time without a successful write, up to the end of the trial.
+- **Target** is the project's goal for leasenode, and **result** says whether it was met.
+
+If a row has several trials, it shows the median gap, the writes of all trials, and the worst of each other figure.`
 
 // report renders the rows. The error lists the failed trials.
 func (c *Suite) report(rows []*row) (*report.Report, error) {

@@ -17,28 +17,34 @@ import (
 
 const sqliteIntro = `# A SQLite database per tenant
 
-The store is a directory, or SeaweedFS behind a proxy that adds 20 ms to each request. That proxy also counts the
-requests, so only S3 has those figures. The application is written in Go, and has one connection per tenant with
-synchronous=NORMAL. A row is 1,000 random bytes. All processes share one machine.
+This benchmark measures what the proxy's --sqlite option costs.
 
-Repeated figures are medians, with the range. The two sides of a ratio take turns, and each round gives one ratio.
+The databases are stored in a directory, or in S3. Here, S3 is a local SeaweedFS server, behind a relay that adds
+20 ms to each request. The relay also counts the requests, so there are no such counts for the directory.
 
-**Writes.** One caller inserts a row into a small and a large database in turn. The mean number of requests includes
-those of compaction, which runs in the background.
+The application is written in Go, and has one connection per tenant with synchronous=NORMAL. A row is 1,000 random
+bytes. All processes share one machine.
+
+If a measurement was repeated, the tables show its median and its range. For a ratio, the two cases are measured
+alternately, and each pair gives one value.
+
+**Writes.** One caller inserts a row into a small and a large database in turn. The mean number of requests to the
+store includes those that merge earlier uploads in the background (compaction).
 
 **Writers.** One caller, and then 32, insert rows for one tenant. The target applies only at the latency of S3.
 
 **Reads.** 32 callers read one tenant each. Without --sqlite, the application runs the same query on its own files.
 
 **Move.** A proxy shuts down and another replaces it. The first read includes acquiring the lease, and the first write
-uploads a snapshot. The stock litestream command restores the same objects, and its time includes starting the process.
-Both copies must have all rows.
+uploads the whole database. For comparison, the litestream command restores the same database from the store. Its
+time includes starting the process. Both restored copies must have all rows.
 
 **Idle.** Each tenant writes a row and stays open. Memory is the growth of the proxies' resident set. All proxies then
 get SIGTERM together, with --shutdown-delay 0. Their shutdown includes the 2 s for which a proxy responds to its peers.
 
 **Crash.** One of three replicas has all tenants, with one row each, when its application is killed. 32 callers read
-them through the survivors, until each is served with its row. Without state, the application opens no database.`
+them through the survivors, until each is served with its row. The case "without state" is the baseline, in which
+the application opens no database.`
 
 // sqliteScale is the size of a run.
 type sqliteScale struct {

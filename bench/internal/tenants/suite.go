@@ -22,22 +22,29 @@ import (
 
 const intro = `# Tenants behind leasenode proxy
 
-Three proxies with default flags each run a Node.js application. Repeated figures are medians, with the range.
+This benchmark measures how fast the proxy is, and what clients see during a deployment or a failure.
 
-**Takeover.** After a fault, 32 callers request the victim's tenants through the survivors, and retry until each is
-served at a new epoch. A lost host has all its processes suspended, so its leases must expire. Its callers time out and
-retry every 250 ms. The application has no callbacks.
+Three proxies with default flags each run a Node.js application. If a measurement was repeated, the tables show
+its median and its range. There are four experiments.
 
-**Mixed load.** HAProxy checks /readyz with its default timing, and does not redispatch. There are 15 tenants of each
-kind, and every tenant also gets four short requests a second. A rolling restart sends only SIGTERM, and a scale-out
-adds a fourth replica. Any long request or WebSocket that fails counts as cut. A short request is "at a cut" if its
-tenant had one during the request, or in the 3 s before it.
+**Takeover.** One replica fails. Then 32 callers request its tenants through the other replicas, and retry until
+each tenant has a new owner. To imitate a lost host, all processes of the replica are suspended, so its leases must
+expire. In that case, the callers time out and retry every 250 ms. The application has no start or stop callbacks.
+
+**Mixed load.** Tenants with different kinds of traffic, 15 of each kind, are served while the replicas change.
+Every tenant also gets four short requests a second. A rolling restart stops each replica with SIGTERM, and a
+scale-out adds a fourth replica. The load balancer, HAProxy, checks /readyz with its default timing, and does not
+retry on another replica.
+
+A long request or a WebSocket that fails counts as "cut". A short request is "at a cut" if a connection of its
+tenant was cut during the request, or in the 3 s before it.
 
 **Leader faults.** The cluster's leader is killed, is frozen, or has its disk hung, three times each for 8 s. The load
 is short requests, 10 s requests, WebSockets and one new tenant a second, through HAProxy.
 
-**Throughput.** The proxies take turns in front of one nginx with a fixed response, with 32 connections. The bare proxy
-is httputil.ReverseProxy with connection and buffer pools, and default garbage collection. nginx has one worker.`
+**Throughput.** Each kind of proxy in turn forwards 32 connections to an nginx that has a fixed response.
+The "bare proxy" is the baseline: Go's httputil.ReverseProxy with connection and buffer pools, and default garbage
+collection. nginx has one worker.`
 
 // Suite is "bench tenants".
 type Suite struct {
