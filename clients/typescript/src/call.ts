@@ -12,23 +12,23 @@
 // - `identity.id` is the ID of the cluster that the client expects.
 //
 // Once an attempt may have been applied without a response, its error is stored in
-// `request.unknownError`. The caller must then not be told that nothing happened.
+// `request.unknownError`. The caller must then not be told that nothing happened. A rejection is
+// "inconclusive" if it says nothing about such an attempt; see outcome.ts.
 //
 // A Limit combines a timeout and parent signals into one AbortSignal, and its `end` frees its timer
 // and listeners.
 
 import {
   HeldError,
-  InvalidError,
   LeaseError,
   LostError,
   OutcomeUnknownError,
-  UnavailableError,
   WrongClusterError,
   isUnserved,
   rejectionWithDelay,
 } from './errors.js';
 import { Limit, settled } from './limit.js';
+import { finalError, isInconclusive, keepUnknown } from './outcome.js';
 import { backoff, lingerHedgeMs, minAttemptMs } from './retry.js';
 import type { Request, Transport } from './transport.js';
 import { noResponseError } from './unanswered.js';
@@ -111,9 +111,9 @@ interface Attempt {
  *   attempt starts, but an open one can still succeed.
  * - `#failed`: the node is unavailable, or the outcome is unknown. The attempt is retried.
  *
- * One timer calls `#advance`, which starts the next attempt: a retry after a backoff, or a hedge
- * after the hedge delay. Hedges cost tokens from a budget that all calls share, so that they cannot
- * multiply the load on a slow cluster.
+ * One timer calls `#retryOrHedge`, which starts a retry after a backoff, or a hedge after the hedge
+ * delay. Hedges cost tokens from a budget that all calls share, so that they cannot multiply the
+ * load on a slow cluster.
  */
 class Call<T> {
   readonly #transport: Transport;
@@ -129,7 +129,7 @@ class Call<T> {
   /** When each endpoint was last tried. */
   readonly #triedAt = new Map<string, number>();
   /** The endpoints that belong to another cluster. */
-  readonly #foreign = new Map<string, WrongClusterError>();
+  readonly #wrongCluster = new Map<string, WrongClusterError>();
   #timer: ReturnType<typeof setTimeout> | undefined;
   #failures = 0;
   /** The next attempt replaces one that failed. */
@@ -149,7 +149,7 @@ class Call<T> {
   }
 
   async run(): Promise<T> {
-    const reports = setInterval(() => this.#report(), this.#reportMs);
+    const reports = setInterval(() => this.#reportDelay(), this.#reportMs);
     this.#start(this.#transport.endpoints.current);
     this.#schedule(this.#hedgeDelay);
 
@@ -193,7 +193,7 @@ class Call<T> {
   get #bestError(): LeaseError | undefined {
     // A wrong cluster needs an operator, so it comes first. Ignore mismatches from before the
     // client moved to a restored cluster.
-    const mismatch = [...this.#foreign.values()].find(
+    const mismatch = [...this.#wrongCluster.values()].find(
       ({ expected }) => expected === this.#transport.identity.id,
     );
     if (mismatch) {
@@ -207,13 +207,13 @@ class Call<T> {
   }
 
   /** Sets the call's one timer, and so replaces whatever was planned. */
-  #schedule(ms: number, step = () => this.#advance()): void {
+  #schedule(ms: number, step = () => this.#retryOrHedge()): void {
     clearTimeout(this.#timer);
     this.#timer = setTimeout(step, Math.ceil(ms));
   }
 
   /** Starts a retry or a hedge, if one is possible. */
-  #advance(): void {
+  #retryOrHedge(): void {
     // Report slow endpoints. If the timer was set for a hedge, all open attempts are overdue. A
     // retry can come sooner, so then the age of each attempt decides.
     const delay = this.#hedgeDelay;
@@ -268,10 +268,10 @@ class Call<T> {
     const { endpoints, hedges } = this.#transport;
     // Retries are free. So is a hedge if all open attempts are at other nodes that are silent,
     // because then probably no node is working on the request.
-    const leavesSilent = this.#busyNodes.every(
+    const onlySilentOthersAreBusy = this.#busyNodes.every(
       (other) => other !== node && endpoints.isSilent(other),
     );
-    if (!this.#nextIsRetry && !leavesSilent) {
+    if (!this.#nextIsRetry && !onlySilentOthersAreBusy) {
       const paid = hedges.spend(1 + this.#weight);
       if (!paid) {
         return;
@@ -280,13 +280,20 @@ class Call<T> {
     this.#start(node);
   }
 
+  /**
+   * A hedge uses a new connection, in case the pooled ones are dead. So does a retry once this call
+   * has failed for a while, even if other calls succeed at the same endpoint.
+   */
+  #needsNewConnection(attempt: Attempt): boolean {
+    if (this.#nextIsRetry) {
+      return attempt.began - this.#began >= this.#transport.endpoints.redialMs;
+    }
+    return this.#busyNodes.length > 0;
+  }
+
   #start(node: string): void {
     const attempt = { node, began: performance.now() };
-    // A hedge uses a new connection, in case the pooled ones are dead. So does a retry once this
-    // call has failed for a while, even if other calls succeed at the same endpoint.
-    const fresh = this.#nextIsRetry
-      ? attempt.began - this.#began >= this.#transport.endpoints.redialMs
-      : this.#busyNodes.length > 0;
+    const fresh = this.#needsNewConnection(attempt);
     this.#nextIsRetry = false;
     this.#triedAt.set(node, attempt.began);
     const response = this.#transport.send(node, { ...this.#request, fresh }, this.#attempts.signal);
@@ -351,7 +358,8 @@ class Call<T> {
       this.#rejection = error;
     }
 
-    if (this.#open.size === 0 || (!this.#request.mutates && !overloaded)) {
+    const answersRead = !this.#request.mutates && !overloaded;
+    if (this.#open.size === 0 || answersRead) {
       this.#finish();
     } else if (isInconclusive(this.#rejection)) {
       clearTimeout(this.#timer); // only the open attempts can determine the outcome
@@ -376,18 +384,18 @@ class Call<T> {
     this.#latestError = error;
     this.#transport.failed(attempt.node, error);
     if (error instanceof WrongClusterError) {
-      this.#foreign.set(attempt.node, error);
+      this.#wrongCluster.set(attempt.node, error);
     } else {
-      this.#foreign.delete(attempt.node);
+      this.#wrongCluster.delete(attempt.node);
     }
 
     // Give up if every endpoint belongs to another cluster. If no retry is possible for any other
     // reason, the open attempts may still succeed.
     const spareMs = this.#limit.leftMs - minAttemptMs;
-    const allForeign = endpoints.all.every(
-      (node) => this.#foreign.get(node)?.expected === identity.id,
+    const allInWrongCluster = endpoints.all.every(
+      (node) => this.#wrongCluster.get(node)?.expected === identity.id,
     );
-    if (allForeign) {
+    if (allInWrongCluster) {
       this.#rejection ??= error;
       this.#finish();
     } else if (!this.#rejection && spareMs > 0) {
@@ -401,7 +409,7 @@ class Call<T> {
   }
 
   /** Tells the caller why the call is taking long. */
-  #report(): void {
+  #reportDelay(): void {
     let error = this.#bestError;
     for (const { node, began } of this.#open.keys()) {
       if (!error || performance.now() - began >= this.#reportMs) {
@@ -411,45 +419,4 @@ class Call<T> {
     }
     this.#request.onDelay?.(error!);
   }
-}
-
-/** A retry that is rejected for one of these reasons says nothing about earlier attempts. */
-const inconclusive = new Set([
-  'UNAVAILABLE',
-  'EXHAUSTED',
-  'FORBIDDEN',
-  'UNAUTHENTICATED',
-  'WRONG_CLUSTER',
-]);
-
-function isInconclusive(rejection: LeaseError): boolean {
-  // The limit on the TTL is a setting, which may have changed since an earlier attempt.
-  const bySetting = rejection instanceof InvalidError && rejection.field === 'ttl_ms';
-  return inconclusive.has(rejection.reason) || bySetting;
-}
-
-/** Returns `rejection`, or an unknown outcome if an earlier attempt may still have been applied. */
-export function keepUnknown(request: Request<unknown>, rejection: LeaseError): LeaseError {
-  if (!request.unknownError || !isInconclusive(rejection)) {
-    return rejection;
-  }
-  const message = `${request.unknownError.message}; retry rejected: ${rejection.message}`;
-  return new OutcomeUnknownError(message, rejection, requestIdOf(request));
-}
-
-function requestIdOf(request: Request<unknown>): string | undefined {
-  return request.body?.['request_id'] as string | undefined;
-}
-
-/** Returns the error of a call that was canceled or has run out of time. */
-function finalError(request: Request<unknown>, limit: Limit, error: LeaseError): LeaseError {
-  const ending = limit.signal.aborted ? 'giving up' : 'giving up: no time left to retry';
-  const text = `${error.message}; ${ending}`;
-  const cause = limit.signal.aborted ? limit.signal.reason : error.cause;
-  if (error instanceof WrongClusterError) {
-    return new WrongClusterError(error.expected, error.actual, error.successor, cause);
-  }
-  return error instanceof OutcomeUnknownError
-    ? new OutcomeUnknownError(text, cause, requestIdOf(request))
-    : new UnavailableError(text, cause);
 }

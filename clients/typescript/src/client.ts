@@ -3,10 +3,10 @@
 // open. If an attempt may have been applied without a response, `request.unknownError` is set.
 //
 // An acquire with `waitMs` first takes its turn in a LocalQueue, behind this client's other waits
-// for the same key and owner. A Wait then sends "polls": acquires that the leader keeps in the
-// key's queue for a short time.
+// for the same key and owner. An Acquire (acquire.ts) then asks the cluster.
 
-import { call, keepUnknown, pacedCall } from './call.js';
+import { Acquire, newRequestId, type AcquireOptions } from './acquire.js';
+import { call } from './call.js';
 import {
   checkAttributes,
   checkBigint,
@@ -21,10 +21,10 @@ import {
 } from './check.js';
 import type { Clock } from './clock.js';
 import * as convert from './convert.js';
-import { HeldError, InvalidError, LeaseError, UnavailableError } from './errors.js';
-import { randomHex } from './hex.js';
+import { InvalidError, LeaseError, UnavailableError } from './errors.js';
 import { Limit } from './limit.js';
 import { newTransport, withEnvironment, type ClientOptions } from './options.js';
+import { keepUnknown } from './outcome.js';
 import { LocalQueue, Semaphore } from './queue.js';
 import type { Request, Transport } from './transport.js';
 import type {
@@ -42,40 +42,10 @@ import type {
   WatchMessage,
   WatchOptions,
 } from './types.js';
-import { Wait, pollFields } from './wait.js';
 import type { Warnings } from './warnings.js';
 import { watch } from './watch.js';
 
-/** Options of {@link Client.acquire}. */
-export interface AcquireOptions extends CallOptions {
-  key: string;
-  owner: string;
-  /** How long the lease lasts without a renewal: 100 to 86,400,000. */
-  ttlMs: number;
-  /** Lengthens the grant to this time, if that is more than `ttlMs`: at most 86,400,000. */
-  atLeastMs?: number;
-  /**
-   * Retry `EXHAUSTED` errors that have a retry delay, until the timeout. A wait always retries
-   * them.
-   */
-  retryExhausted?: boolean;
-  /**
-   * The idempotency key, 1 to 64 bytes. Keep it secret: anyone who knows it can claim the lease.
-   * Default: a random ID that the call's retries share.
-   */
-  requestId?: string;
-  /** Metadata about the owner: at most 32 pairs and 4096 bytes. */
-  attributes?: Record<string, string>;
-  /** How long to wait for a held key, in addition to `timeoutMs`. May be Infinity. Default: 0. */
-  waitMs?: number;
-  /** Called with the current owner and the queue position, and again when either changes. */
-  onWaiting?: (held: HeldError) => void;
-  /**
-   * @internal Called before the acquire fails, if it may have been granted. `repeat` determines the
-   * outcome.
-   */
-  onAbandoned?: (repeat: (options: CallOptions) => Promise<Result>) => void;
-}
+export type { AcquireOptions };
 
 /** Options of {@link Client.list}. */
 export interface ListOptions extends CallOptions {
@@ -206,53 +176,15 @@ export class Client {
       attributes: checkAttributes(attributes),
     };
     const request = { ...this.#mutation('acquire', body), read: convert.result };
-    const began = performance.now();
-
-    // If a grant expired before its response arrived, acquire again with a new request ID. An ID
-    // that the caller has chosen is never replaced.
-    const replaceId = (): boolean => {
-      if (requestId !== undefined) {
-        return false;
-      }
-      body.request_id = newRequestId();
-      return true;
-    };
-
-    // If the acquire fails but may have been granted, let the holder repeat it and release the key.
-    const abandon = (error: unknown): never => {
-      if (request.unknownError && !(error instanceof HeldError)) {
-        // A canceled poll may still be queued, if a proxy keeps its connection open. Only a newer
-        // poll removes it, so a wait is repeated as a poll of 1 ms.
-        const repeated = waitMs ? { ...body, ...pollFields(1, began) } : body;
-        options.onAbandoned?.((limits) => this.#call({ ...request, body: repeated }, limits));
-      }
-      throw error;
-    };
+    const host = { transport: this.#transport, call: this.#call.bind(this) };
+    const acquire = new Acquire(host, request, options);
 
     checkTimeout('waitMs', waitMs);
     if (waitMs === 0) {
-      const send = options.retryExhausted ? pacedCall : call;
-      return this.#call(request, options, replaceId, send).catch(abandon);
+      return acquire.runWithoutWaiting();
     }
-
-    const poll = (queue: LocalQueue, canceled: AbortSignal): Promise<Result> => {
-      const wait = new Wait(this.#transport, request, {
-        ttlMs,
-        began,
-        waitMs,
-        onPoll: (error) => queue.observe(error),
-        signal: canceled,
-        replaceId,
-      });
-      // If the polls end without a definite outcome, a plain acquire provides one.
-      const settle = () => this.#call(request, { ...options, signal: canceled }, replaceId);
-      return wait
-        .run()
-        .then((granted) => granted ?? settle())
-        .catch(abandon);
-    };
     return this.#withQueue(`${request.operation} for ${JSON.stringify(body.owner)}`, (queue) =>
-      queue.wait({ waitMs, signal, onWaiting }, (canceled) => poll(queue, canceled)),
+      queue.wait({ waitMs, signal, onWaiting }, (canceled) => acquire.runWaiting(queue, canceled)),
     );
   }
 
@@ -523,7 +455,10 @@ export class Client {
     );
   }
 
-  /** Makes a call within its timeout and the limit on open calls. */
+  /**
+   * Makes a call within its timeout and the limit on open calls. Only an Acquire passes `replaceId`
+   * and `send`.
+   */
   async #call<T>(
     request: Request<T>,
     options: CallOptions,
@@ -591,8 +526,4 @@ function checkBatch<T>(field: string, items: readonly T[]): readonly T[] {
     );
   }
   return items;
-}
-
-function newRequestId(): string {
-  return randomHex(16);
 }

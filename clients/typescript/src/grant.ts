@@ -10,6 +10,7 @@
 // and listeners. `settled(promise, signal)` waits for the promise, and returns false if the signal
 // is aborted first.
 
+import { Alarm } from './alarm.js';
 import type { Client } from './client.js';
 import { checkNames, checkTimeout, maxTTLMs } from './check.js';
 import {
@@ -25,7 +26,7 @@ import { jsonFields } from './json.js';
 import type { Lease } from './lease.js';
 import { Limit, onAbort, settled } from './limit.js';
 import { Renewals } from './renewals.js';
-import { maxSleepMs, releaseGraceMs, type Timing } from './timing.js';
+import { releaseGraceMs, type Timing } from './timing.js';
 import type { Result, CallOptions, LeaseName, ReleaseRequest, RenewRequest } from './types.js';
 
 /** How much faster than the cluster clock the holder's clock may run. */
@@ -60,35 +61,35 @@ export interface GrantSession {
 }
 
 /**
- * Receives an error or a delay of renewals, unless the leases are lost or a later renewal has
- * succeeded.
+ * What the holder knows about the lease in the cluster. It only moves down this list.
+ *
+ * - 'renewable': a renewal may succeed.
+ * - 'evicted': renewals are rejected, but the lease blocks its key until it expires or is released.
+ * - 'gone': the cluster does not have the lease any more, so there is nothing to release.
  */
-export type Report = (error: LeaseError, grants: Grant[]) => void;
+type ClusterState = 'renewable' | 'evicted' | 'gone';
 
 /**
  * Grant is the state of one lease. It implements {@link Lease} for the application, and has further
  * methods with which the holder renews and releases it.
  *
- * Its "end" is the earliest time at which the cluster may expire it. Its "deadline" is a margin
- * before that. A lease that is not held is "fenced":
+ * Take a TTL of 10 s and a margin of 2 s. If no renewal succeeds, the lease has this timeline:
+ *
+ *      0 s    sentAt          The acquire is sent.
+ *    3.7 s    renewalDueAt    A renewal must have been sent.
+ *      8 s    #deadline       The lease is no longer held, and its work is told to stop.
+ *      9 s    #hardDeadline   `onHardDeadline` is called if the work is still running.
+ *     10 s    #end            The cluster may expire the lease.
+ *
+ * A successful renewal of the lease, or of its session, moves the end and both deadlines later.
+ *
+ * A lease that is not held is "fenced":
  *
  * - If the deadline passes, the fence is temporary, and a later renewal can resume the lease.
  * - If the lease is lost or released, or the holder is closed, the fence is final.
  *
- * The end is raised by the lease's own renewals, or by those of the session that it is attached to.
- *
- * Three fields describe the state:
- *
- *     state                          #fence      #revoked   #ended
- *     held                           undefined   false      false
- *     past its deadline              temporary   false      false
- *     being released, or closed      final       false      false
- *     released, or rolled back       final       false      true
- *     evicted, still blocks the key  final       true       false
- *     lost                           final       true       true
- *
- * A temporary fence has the reason 'lease_expired_locally'. `held` and `check` call `fence`, which
- * reads the clock, so they are right even if a blocked event loop has delayed all timers.
+ * `held` and `check` call `refreshFence`, which reads the clock, so they are right even if a
+ * blocked event loop has delayed all timers.
  */
 export class Grant implements Lease {
   readonly key: string;
@@ -100,38 +101,40 @@ export class Grant implements Lease {
   readonly renewals: Renewals;
   readonly #host: GrantHost;
 
-  /** The end of the lease without its session. */
-  #ownEnd: number;
+  #endWithoutSession: number;
   /** The session to which a renewal has most recently tried to attach the lease. */
   #requestedSession: GrantSession | undefined;
   /** The session that is known to extend the lease. */
   #session: GrantSession | undefined;
   /**
-   * The number of the last renewal that began before the latest detachment. A late response to it,
-   * or to an older one, may say "attached" although that is no longer true.
+   * The number of the last renewal that began before the latest detachment. It resolves this race:
+   *
+   * 1. Renewal 5 attaches the lease, but its response is delayed.
+   * 2. The session reports that the cluster has detached the lease. This field becomes 5.
+   * 3. The response to renewal 5 arrives and says "attached", which is no longer true.
+   *
+   * Only renewal 6 or a later one can attach the lease again.
    */
-  #detachedAfter = 0;
-  /**
-   * The expiry that the acquire obtained. `#end` counts at most one TTL, so this is later if the
-   * caller used `atLeastMs` to keep the key taken for longer.
-   */
-  readonly #acquiredUntil: number;
+  #lastRenewalBeforeDetach = 0;
+
+  // With `atLeastMs`, the key stays taken for longer than the lease is held, say for 60 s in the
+  // timeline above. These two times serve only the release, and never extend a deadline.
+
+  /** The expiry that the acquire obtained, which includes `atLeastMs`. */
+  readonly #initialExpiry: number;
+  /** A release asks the cluster to leave the key taken until this time. */
+  #keepKeyUntil = -Infinity;
 
   /** Why the lease is not held. Once it is final, it does not change. */
   #fence: FencedError | undefined;
-  /** The cluster does not have the lease any more, so there is nothing to release. */
-  #ended = false;
-  /** The cluster has rejected a request because the lease is lost. */
-  #revoked = false;
+  #clusterState: ClusterState = 'renewable';
   /** Aborted if the client finds that the cluster has lost state. */
   readonly #rolledBack: AbortSignal;
   /** Stops listening to `#rolledBack`. */
   readonly #unsubscribe: () => void;
   #forgottenAtEpoch: bigint;
-  /** A release leaves the key taken until this time. */
-  #keepUntil = -Infinity;
 
-  /** Wakes `watchHardDeadline` while work runs, and `resumed` between its runs. */
+  /** Wakes `watchHardDeadline` while work runs, and `waitUntilResumed` between its runs. */
   #onChange: (() => void) | undefined;
   /** Aborts `signal`. An abort cannot be undone, so a lease that resumes gets a new controller. */
   #controller: AbortController | undefined;
@@ -150,11 +153,11 @@ export class Grant implements Lease {
     this.epoch = granted.epoch;
     this.#forgottenAtEpoch = granted.forgottenAtEpoch;
     this.sentAt = granted.sentAt;
-    this.#ownEnd = host.timing.end(granted);
-    this.#acquiredUntil = granted.sentAt + granted.remainingMs;
+    this.#endWithoutSession = host.timing.end(granted);
+    this.#initialExpiry = granted.sentAt + granted.remainingMs;
     this.renewals = new Renewals(host.timing, granted.sentAt);
     this.#rolledBack = host.client.rolledBack;
-    this.#unsubscribe = onAbort(this.#rolledBack, () => this.fence());
+    this.#unsubscribe = onAbort(this.#rolledBack, () => this.refreshFence());
   }
 
   get forgottenAtEpoch(): bigint {
@@ -162,7 +165,7 @@ export class Grant implements Lease {
   }
 
   get held(): boolean {
-    return this.fence() === undefined;
+    return this.refreshFence() === undefined;
   }
 
   get remainingMs(): number {
@@ -170,14 +173,14 @@ export class Grant implements Lease {
   }
 
   check(): void {
-    const fence = this.fence();
+    const fence = this.refreshFence();
     if (fence) {
       throw fence;
     }
   }
 
   get signal(): AbortSignal {
-    const fence = this.fence();
+    const fence = this.refreshFence();
     const resumed = !fence && this.#controller?.signal.aborted;
     if (!this.#controller || resumed) {
       this.#controller = new AbortController();
@@ -192,7 +195,7 @@ export class Grant implements Lease {
     checkNames(options, ['signal', 'timeoutMs']);
     this.#throwIfFinal();
     await this.#serialize(async () => {
-      this.#throwIfEnded();
+      this.#throwIfGone();
       const [error] = await renewAll(this.#host, [this], options);
       if (error) {
         throw error;
@@ -213,7 +216,7 @@ export class Grant implements Lease {
       if (this.#now() >= this.#deadline) {
         this.check();
       }
-      this.#throwIfEnded();
+      this.#throwIfGone();
       const result = await this.#host.client.forget({
         ...this.name,
         timeoutMs: Math.ceil(this.#host.timing.window),
@@ -231,7 +234,7 @@ export class Grant implements Lease {
     const released = this.#host.release(this);
     const done = await settled(released, limit.signal);
     limit.end();
-    if (!done && !this.#ended) {
+    if (!done && !this.gone) {
       throw new OutcomeUnknownError(
         `release ${JSON.stringify(this.key)}: not confirmed yet; it continues in the background`,
         limit.signal.reason,
@@ -273,18 +276,18 @@ export class Grant implements Lease {
 
   /** The request that releases the lease. It keeps the key taken for the rest of `atLeastMs`. */
   get releaseRequest(): ReleaseRequest {
-    const restMs = Math.max(0, Math.ceil(this.#keepUntil - this.#now()));
+    const restMs = Math.max(0, Math.ceil(this.#keepKeyUntil - this.#now()));
     return { ...this.name, keepMs: Math.min(maxTTLMs, restMs) };
   }
 
   /** Whether there is nothing left to release. */
-  get ended(): boolean {
-    return this.#ended;
+  get gone(): boolean {
+    return this.#clusterState === 'gone';
   }
 
   /** Whether the cluster may still extend the lease. */
   get renewable(): boolean {
-    return !this.#ended && !this.#revoked;
+    return this.#clusterState === 'renewable';
   }
 
   /** A release waits for earlier calls, such as a forget, but not beyond the end of the lease. */
@@ -292,37 +295,35 @@ export class Grant implements Lease {
     return this.#openCalls === 0 || this.#now() >= this.#end;
   }
 
-  /** When `fence` must be called next. */
+  /** When `refreshFence` must be called next. */
   get fenceAt(): number {
     return this.#fence ? Infinity : this.#deadline;
   }
 
   /** The latest time for the next automatic renewal of the lease itself. */
-  get dueAt(): number {
+  get renewalDueAt(): number {
     return this.#host.manual || this.attached ? Infinity : this.renewals.dueAt;
   }
 
   /** The time until the cluster may expire the lease; negative afterward. */
   get expiresInMs(): number {
-    return Math.max(this.#end, this.#acquiredUntil) - this.#now();
+    return Math.max(this.#end, this.#initialExpiry) - this.#now();
   }
 
   /** Makes a release leave the key taken until `ms` from now. */
   keepFor(ms: number): void {
-    this.#keepUntil = this.#now() + ms * (1 + maxDrift);
+    this.#keepKeyUntil = this.#now() + ms * (1 + maxDrift);
   }
 
   /**
    * Resolves to true once the lease is held, and to false if it ends, its renewal is rejected, or
    * `signal` is aborted.
    */
-  async resumed(signal: AbortSignal): Promise<boolean> {
+  async waitUntilResumed(signal: AbortSignal): Promise<boolean> {
     // With manual renewal, nothing would renew the lease while its work is not running.
     while (!this.#host.manual) {
-      const fence = this.fence();
-      const mayResume =
-        fence?.fenceReason === 'lease_expired_locally' &&
-        this.#effectiveRenewals.fenceCause !== 'rejected';
+      const fence = this.refreshFence();
+      const mayResume = isTemporary(fence) && this.#effectiveRenewals.fenceCause !== 'rejected';
       if (!mayResume || signal.aborted) {
         break;
       }
@@ -343,38 +344,30 @@ export class Grant implements Lease {
     if (!onHardDeadline) {
       return () => {};
     }
-    let timer: ReturnType<typeof setTimeout> | undefined;
-    const stop = (): void => {
-      clearTimeout(timer);
+    const alarm = new Alarm({
+      leftMs: () => this.#hardDeadline - this.#now(),
+      onDue: () => {
+        this.#onChange = undefined;
+        onHardDeadline(this);
+      },
+    });
+    this.#onChange = () => alarm.schedule();
+    alarm.schedule();
+    return () => {
+      alarm.cancel();
       this.#onChange = undefined;
     };
-    const schedule = (): void => {
-      clearTimeout(timer);
-      const leftMs = this.#hardDeadline - this.#now();
-      timer = setTimeout(check, Math.max(0, Math.min(maxSleepMs, leftMs)));
-    };
-    const check = (): void => {
-      if (this.#now() < this.#hardDeadline) {
-        schedule();
-      } else {
-        stop();
-        onHardDeadline(this);
-      }
-    };
-    this.#onChange = schedule;
-    schedule();
-    return stop;
   }
 
   /**
    * Reads the clock, fences the lease after a rollback or its deadline, and returns why it is not
    * held.
    */
-  fence(): FencedError | undefined {
+  refreshFence(): FencedError | undefined {
     // A cluster that was rolled back to older data can grant this epoch again. A release could end
     // that new lease, so mark this one as having nothing to release.
     if (this.#rolledBack.aborted) {
-      this.#ended = true;
+      this.#clusterState = 'gone';
       this.#setFinalFence('lease_lost', 'rolled_back', this.#rolledBack.reason);
     } else if (!this.#fence && this.#now() >= this.#deadline) {
       this.#setFence(
@@ -388,7 +381,7 @@ export class Grant implements Lease {
 
   /** Fences the lease permanently. */
   stop(reason: FenceReason, why: FenceCause): void {
-    this.fence();
+    this.refreshFence();
     this.#setFinalFence(reason, why);
   }
 
@@ -398,10 +391,10 @@ export class Grant implements Lease {
   }
 
   /** Handles the outcome of a release. */
-  released(outcome: Result | LeaseError): void {
+  onReleaseResult(outcome: Result | LeaseError): void {
     const succeeded = !(outcome instanceof LeaseError);
     if (succeeded || outcome instanceof LostError) {
-      this.#ended = true;
+      this.#clusterState = 'gone';
     }
   }
 
@@ -410,17 +403,17 @@ export class Grant implements Lease {
    * attaches the lease.
    */
   detach(): void {
-    this.#ownEnd = this.#end;
+    this.#endWithoutSession = this.#end;
     this.#session = undefined;
-    this.#detachedAfter = this.renewals.started;
+    this.#lastRenewalBeforeDetach = this.renewals.started;
   }
 
   /**
-   * Resumes the lease if it has time again, and wakes the caller of `resumed`. Call it after any
-   * outcome of a renewal.
+   * Resumes the lease if it has time again, and wakes the caller of `waitUntilResumed`. Call it
+   * after any outcome of a renewal.
    */
-  review(): void {
-    if (this.#fence?.fenceReason === 'lease_expired_locally' && this.#now() < this.#deadline) {
+  resumeIfExtended(): void {
+    if (isTemporary(this.#fence) && this.#now() < this.#deadline) {
       this.#fence = undefined; // the epoch has not changed, so nobody else was the owner
     }
     this.#onChange?.();
@@ -439,15 +432,15 @@ export class Grant implements Lease {
   }
 
   /** Handles the outcome of a renewal, in any order. Returns its error. */
-  renewed(
+  onRenewResult(
     number: number,
     session: GrantSession | undefined,
     outcome: Result | LeaseError,
   ): LeaseError | undefined {
     // Check the deadline first, so that listeners see any gap in ownership.
-    this.fence();
+    this.refreshFence();
     if (outcome instanceof LostError) {
-      this.#lost(outcome);
+      this.#onLost(outcome);
       return outcome;
     }
     if (outcome instanceof LeaseError) {
@@ -462,19 +455,19 @@ export class Grant implements Lease {
     }
 
     this.#raiseForgottenEpoch(outcome);
-    this.#ownEnd = Math.max(this.#ownEnd, this.#host.timing.end(outcome));
+    this.#endWithoutSession = Math.max(this.#endWithoutSession, this.#host.timing.end(outcome));
     this.renewals.succeeded(number, outcome.sentAt);
     // Rely on the session only if the response confirms it, and cannot predate a detachment.
-    if (outcome.session === session?.id && number > this.#detachedAfter) {
+    if (outcome.session === session?.id && number > this.#lastRenewalBeforeDetach) {
       this.#session = session;
     }
-    this.review();
+    this.resumeIfExtended();
     return undefined;
   }
 
   /** The earliest time at which the cluster may expire the lease. It never decreases. */
   get #end(): number {
-    return Math.max(this.#ownEnd, this.#session?.end ?? -Infinity);
+    return Math.max(this.#endWithoutSession, this.#session?.end ?? -Infinity);
   }
 
   /** The renewals on which the lease depends: its session's, or else its own. */
@@ -495,7 +488,7 @@ export class Grant implements Lease {
    * if the work has released the lease.
    */
   get #hardDeadline(): number {
-    if (this.#ended) {
+    if (this.gone) {
       return this.#fence?.fenceReason === 'lease_lost' ? -Infinity : Infinity;
     }
     return this.#host.timing.hardDeadline(this.#end);
@@ -510,7 +503,7 @@ export class Grant implements Lease {
 
   /** Sets a final fence, unless there is one. */
   #setFinalFence(reason: FenceReason, why: FenceCause, cause?: unknown): void {
-    if (!this.#fence || this.#fence.fenceReason === 'lease_expired_locally') {
+    if (!this.#fence || isTemporary(this.#fence)) {
       this.#unsubscribe();
       this.detach();
       this.#requestedSession?.giveUp(this);
@@ -529,12 +522,13 @@ export class Grant implements Lease {
   }
 
   /** Handles the cluster's response that the lease is lost. The key's record shows why. */
-  #lost({ record }: LostError): void {
-    this.#revoked = true;
+  #onLost({ record }: LostError): void {
     // An evicted lease blocks the key until it expires or is released.
     const blocksKey = record.evicted && record.epoch === this.epoch && record.remainingMs > 0;
     if (!blocksKey) {
-      this.#ended = true;
+      this.#clusterState = 'gone';
+    } else if (this.#clusterState === 'renewable') {
+      this.#clusterState = 'evicted';
     }
 
     if (record.epoch !== this.epoch) {
@@ -547,14 +541,14 @@ export class Grant implements Lease {
   }
 
   #throwIfFinal(): void {
-    const fence = this.fence();
-    if (fence && fence.fenceReason !== 'lease_expired_locally') {
+    const fence = this.refreshFence();
+    if (fence && !isTemporary(fence)) {
       throw fence;
     }
   }
 
-  #throwIfEnded(): void {
-    if (this.#ended) {
+  #throwIfGone(): void {
+    if (this.gone) {
       throw this.#fence!;
     }
   }
@@ -579,7 +573,7 @@ export class Grant implements Lease {
       await send();
     } catch (error) {
       if (error instanceof LostError) {
-        this.#lost(error);
+        this.#onLost(error);
       }
       throw error;
     } finally {
@@ -590,33 +584,40 @@ export class Grant implements Lease {
   }
 }
 
-/** Renews leases in one request, and returns the error of each, if any. */
+/** Whether the lease has only passed its deadline, so that a renewal can still resume it. */
+function isTemporary(fence: FencedError | undefined): boolean {
+  return fence?.fenceReason === 'lease_expired_locally';
+}
+
+/**
+ * Receives an error or a delay of renewals, unless the leases are lost or a later renewal has
+ * succeeded.
+ */
+export type Report = (error: LeaseError, grants: Grant[]) => void;
+
+/** One lease's part of a batch. */
+interface Renewal {
+  grant: Grant;
+  /** A lease's renewals can overlap and end in any order, so they are numbered. */
+  number: number;
+  error?: LeaseError | undefined;
+}
+
+/**
+ * Renews leases in one request, and returns the error of each, if any. With `session`, it also asks
+ * the cluster to attach them, so that the session's renewals extend them from then on.
+ */
 export async function renewAll(
   host: GrantHost,
   grants: Grant[],
   { session, report, ...options }: CallOptions & { session?: GrantSession; report?: Report },
 ): Promise<(LeaseError | undefined)[]> {
   const now = host.client.clock();
-  const numbers = grants.map((grant) => grant.renewals.start(now, grants.length));
-
-  // Records each lease's error, and reports each distinct error once, with all its leases.
-  const reportErrors = (errors: (LeaseError | undefined)[]): void => {
-    const failed = new Map<LeaseError, Grant[]>();
-    for (const [i, grant] of grants.entries()) {
-      const error = errors[i];
-      if (!error || error instanceof LostError) {
-        continue;
-      }
-      const recorded = grant.renewals.note(numbers[i]!, error);
-      if (recorded) {
-        grant.review();
-        const affected = failed.get(error) ?? [];
-        affected.push(grant);
-        failed.set(error, affected);
-      }
-    }
-    failed.forEach((affected, error) => report?.(error, affected));
-  };
+  const batch: Renewal[] = [];
+  for (const grant of grants) {
+    const number = grant.renewals.start(now, grants.length);
+    batch.push({ grant, number });
+  }
 
   // If the whole request fails or is slow, that is the error of each lease.
   const requests = grants.map((grant) => grant.prepareRenewal(session));
@@ -624,12 +625,35 @@ export async function renewAll(
     .renewBatch(requests, {
       timeoutMs: Math.ceil(host.timing.window),
       ...options,
-      onDelay: (error) => reportErrors(grants.map(() => error)),
+      onDelay: (error) => {
+        const delayed = batch.map((renewal) => ({ ...renewal, error }));
+        reportErrors(delayed, report);
+      },
     })
     .catch((error: LeaseError) => grants.map(() => error));
 
-  const errors = grants.map((grant, i) => grant.renewed(numbers[i]!, session, outcomes[i]!));
+  for (const [i, renewal] of batch.entries()) {
+    renewal.error = renewal.grant.onRenewResult(renewal.number, session, outcomes[i]!);
+  }
   grants.forEach((grant) => host.update(grant));
-  reportErrors(errors);
-  return errors;
+  reportErrors(batch, report);
+  return batch.map(({ error }) => error);
+}
+
+/** Records each lease's error, and reports each distinct error once, with all its leases. */
+function reportErrors(batch: Renewal[], report: Report | undefined): void {
+  const grantsByError = new Map<LeaseError, Grant[]>();
+  for (const { grant, number, error } of batch) {
+    if (!error || error instanceof LostError) {
+      continue;
+    }
+    const recorded = grant.renewals.note(number, error); // false if a later renewal has succeeded
+    if (recorded) {
+      grant.resumeIfExtended();
+      const affected = grantsByError.get(error) ?? [];
+      affected.push(grant);
+      grantsByError.set(error, affected);
+    }
+  }
+  grantsByError.forEach((affected, error) => report?.(error, affected));
 }

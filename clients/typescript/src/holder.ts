@@ -39,6 +39,7 @@ import { Renewer } from './renewer.js';
 import { backoff } from './retry.js';
 import { Timing } from './timing.js';
 import type { CallOptions } from './types.js';
+import { canceled, hold, type Work } from './work.js';
 
 /** Options of a {@link Holder}. */
 export interface HolderOptions {
@@ -118,8 +119,7 @@ export interface ScheduledOptions {
   signal?: AbortSignal;
 }
 
-/** What {@link Holder.run} runs while it holds a lease. */
-export type Work<T> = (signal: AbortSignal, lease: Lease) => T | Promise<T>;
+export type { Work };
 
 const waitOptions = ['signal', 'waitMs', 'onWaiting', 'atLeastMs'] as const;
 
@@ -141,9 +141,9 @@ export class Holder {
   /** The active work of `run`, by lease. */
   readonly #runs = new Map<Lease, Promise<unknown>>();
   /** Cancels active work and pending acquires. */
-  readonly #stopping = new AbortController();
-  /** Cancels the releases too. A shutdown aborts it last, after it has waited for them. */
-  readonly #closing = new AbortController();
+  readonly #cancelWork = new AbortController();
+  /** Aborted by `close`, which a shutdown calls last, after it has waited for the releases. */
+  readonly #cancelReleases = new AbortController();
   /** Open acquires. Each releases a grant that arrives during a shutdown. */
   readonly #acquires = new Set<Promise<unknown>>();
   #shutdown: Promise<Lease[]> | undefined;
@@ -183,7 +183,7 @@ export class Holder {
     this.#client = client;
     this.#options = { ...options, attributes: checkAttributes(options.attributes ?? {}) };
     const timing = new Timing(ttlMs, marginMs);
-    this.#releaser = new Releaser(client, timing, this.#closing.signal);
+    this.#releaser = new Releaser(client, timing, this.#cancelReleases.signal);
     this.#host = {
       client,
       owner: this.owner,
@@ -197,7 +197,9 @@ export class Holder {
         this.#releaser.add(grant);
       },
     };
-    this.#renewer = new Renewer(this.#host, (error, failed) => this.#report(error, failed));
+    this.#renewer = new Renewer(this.#host, (error, failed) =>
+      this.#reportRenewalError(error, failed),
+    );
   }
 
   /**
@@ -235,7 +237,7 @@ export class Holder {
         'omitted',
       );
     }
-    const limit = new Limit(Infinity, options.signal, this.#stopping.signal);
+    const limit = new Limit(Infinity, options.signal, this.#cancelWork.signal);
     try {
       for (;;) {
         const lease = await this.#waitFor(key, wait, [LostError, RolledBackError]);
@@ -308,8 +310,8 @@ export class Holder {
 
   /** Closes the holder without releasing its leases, which are left to expire. */
   close(): void {
-    this.#stopping.abort(new UnavailableError('the holder is closed'));
-    this.#closing.abort(new UnavailableError('the holder is closed'));
+    this.#cancelWork.abort(new UnavailableError('the holder is closed'));
+    this.#cancelReleases.abort(new UnavailableError('the holder is closed'));
     for (const grant of this.#renewer.grants) {
       grant.stop('holder_closed', 'closed');
     }
@@ -330,9 +332,9 @@ export class Holder {
 
   /** Implements `shutdown`. Returns the leases that may still block their keys. */
   async #drain(limit: Limit): Promise<Lease[]> {
-    this.#stopping.abort(new UnavailableError('the holder is shutting down'));
+    this.#cancelWork.abort(new UnavailableError('the holder is shutting down'));
     const leases = (): Grant[] => [...this.#renewer.grants, ...this.#releaser.stopped];
-    if (!this.#closing.signal.aborted) {
+    if (!this.#cancelReleases.signal.aborted) {
       // Never release a key whose work is still running.
       const idle = leases().filter((lease) => !this.#runs.has(lease));
       idle.forEach((lease) => lease.stop('lease_released', 'released'));
@@ -362,11 +364,12 @@ export class Holder {
     options: WaitForOptions,
     retried: (typeof LostError | typeof RolledBackError)[],
   ): Promise<Grant> {
-    let waitMs = checkTimeout('waitMs', options.waitMs ?? (options.atLeastMs ? 0 : Infinity));
+    const defaultWaitMs = options.atLeastMs ? 0 : Infinity;
+    let waitMs = checkTimeout('waitMs', options.waitMs ?? defaultWaitMs);
     if (waitMs === Infinity && options.waitMs === undefined) {
-      this.#nesting.check(key);
+      this.#nesting.check(key); // throws if the calling work holds the key, which would deadlock
     }
-    const limit = new Limit(waitMs, options.signal, this.#stopping.signal);
+    const limit = new Limit(waitMs, options.signal, this.#cancelWork.signal);
     try {
       for (let failures = 0; ; failures++) {
         try {
@@ -397,8 +400,8 @@ export class Holder {
 
   /** Acquires a key and starts to renew it. A grant that comes too late to be used is released. */
   async #requestGrant(key: string, options: CallOptions & WaitForOptions): Promise<Grant> {
-    this.#stopping.signal.throwIfAborted();
-    const limit = new Limit(Infinity, options.signal, this.#stopping.signal);
+    this.#cancelWork.signal.throwIfAborted();
+    const limit = new Limit(Infinity, options.signal, this.#cancelWork.signal);
     try {
       const cleanup = this.#releaser.abandoned(key);
       if (cleanup && !options.waitMs) {
@@ -447,7 +450,7 @@ export class Holder {
     }
   }
 
-  #report(error: LeaseError, failed: Grant[]): void {
+  #reportRenewalError(error: LeaseError, failed: Grant[]): void {
     const leases = failed.filter((grant) => this.#renewer.grants.has(grant));
     if (leases.length > 0) {
       if (!isUnserved(error)) {
@@ -469,80 +472,4 @@ function checkWork(work: unknown): void {
   if (typeof work !== 'function') {
     throw new InvalidError('work', `is of type ${typeof work}`, 'a function');
   }
-}
-
-function canceled(key: string, signal: AbortSignal): UnavailableError {
-  return new UnavailableError(
-    `acquire ${JSON.stringify(key)}: canceled before the grant was used`,
-    signal.reason,
-  );
-}
-
-/**
- * Runs `work`, and then releases the lease. With `resume`, work that was fenced runs again if the
- * lease resumes.
- */
-async function hold<T>(
-  lease: Grant,
-  work: Work<T>,
-  { stop, resume }: { stop: AbortSignal; resume: boolean },
-): Promise<{ value: T } | FencedError> {
-  try {
-    if (stop.aborted) {
-      lease.keepFor(0); // no work has run, so atLeastMs does not apply
-      throw canceled(lease.key, stop);
-    }
-    for (;;) {
-      const outcome = await workOnce(lease, work, stop);
-      const fenced = outcome instanceof FencedError;
-      if (!fenced || !resume) {
-        return outcome;
-      }
-      const resumed = await lease.resumed(stop);
-      if (!resumed) {
-        return outcome;
-      }
-    }
-  } finally {
-    await lease.dispose();
-  }
-}
-
-/**
- * Runs `work` once. If the lease was fenced meanwhile, the FencedError is returned instead of
- * thrown, to distinguish it from one that `work` throws for another lease.
- */
-async function workOnce<T>(
-  lease: Grant,
-  work: Work<T>,
-  stop: AbortSignal,
-): Promise<{ value: T } | FencedError> {
-  const fenceSignal = lease.signal;
-  const limit = new Limit(Infinity, fenceSignal, stop);
-  const unwatch = lease.watchHardDeadline();
-  const start = async () => work(limit.signal, lease); // async turns an exception into a rejection
-  const [outcome] = await Promise.allSettled([start()]);
-  unwatch();
-  limit.end();
-
-  lease.fence(); // aborts the signal if the deadline has passed and its timer is late
-  const fence = fenceSignal.reason as FencedError | undefined;
-  const thrown: unknown = outcome.status === 'rejected' ? outcome.reason : undefined;
-  if (fence && fence.fenceCause !== 'released') {
-    const ownError = thrown === fence ? undefined : thrown;
-    const cause = ownError ?? fence.cause;
-    return new FencedError(lease.key, lease.epoch, fence.fenceReason, fence.fenceCause, cause);
-  }
-  if (outcome.status === 'rejected') {
-    throw thrown;
-  }
-  const isGenerator = Object.prototype.toString.call(outcome.value).endsWith('Generator]');
-  if (isGenerator) {
-    throw new InvalidError(
-      'work',
-      'returned a generator, which would run after the release',
-      'complete when it returns',
-    );
-  }
-  return outcome;
 }

@@ -1,4 +1,4 @@
-// A Grant is the local state of a lease. It has `ended` once the cluster has nothing left to
+// A Grant is the local state of a lease. It is `gone` once the cluster has nothing left to
 // release.
 //
 // An acquire is idempotent: repeating it with the same request ID returns the same grant. So to
@@ -139,7 +139,7 @@ export class Releaser {
    * because a renewal without a response may have extended it.
    */
   #mayBlock(grant: Grant): boolean {
-    return !grant.ended && (this.#overdue.has(grant) || grant.expiresInMs > -this.timing.ttlMs);
+    return !grant.gone && (this.#overdue.has(grant) || grant.expiresInMs > -this.timing.ttlMs);
   }
 
   /** Starts to release a batch. If an outage or an overload outlasts that, it becomes overdue. */
@@ -148,7 +148,7 @@ export class Releaser {
     const sending = this.#retry(expiresInMs, (options) => this.#send(batch, options));
     const done = sending.finally(() => {
       batch.forEach((grant) => this.#releases.delete(grant));
-      batch.filter((grant) => grant.ended).forEach((grant) => this.#stopped.delete(grant));
+      batch.filter((grant) => grant.gone).forEach((grant) => this.#stopped.delete(grant));
     });
     done.catch((error: LeaseError) => {
       this.client.warnings.notReleased(batch[0]!.key, error);
@@ -212,7 +212,7 @@ export class Releaser {
   /** Releases the leases after their earlier calls have ended. Throws if any is not released. */
   async #send(batch: Grant[], options: CallOptions): Promise<void> {
     await settled(Promise.all(batch.map((grant) => grant.idle())), options.signal);
-    const open = batch.filter((grant) => !grant.ended);
+    const open = batch.filter((grant) => !grant.gone);
     const requests = open.map((grant) => grant.releaseRequest);
 
     let outcomes: (Result | LeaseError)[];
@@ -224,8 +224,8 @@ export class Releaser {
       outcomes = await Promise.all(requests.map(releaseOne));
     }
 
-    outcomes.forEach((outcome, i) => open[i]!.released(outcome));
-    const failure = outcomes.find((_, i) => !open[i]!.ended);
+    outcomes.forEach((outcome, i) => open[i]!.onReleaseResult(outcome));
+    const failure = outcomes.find((_, i) => !open[i]!.gone);
     if (failure) {
       throw failure;
     }

@@ -1,7 +1,7 @@
 // A Grant is the local state of a lease. Its `fenceAt` is when its work must be told to stop, and
-// its `dueAt` is the latest time for its next renewal. A session is a cluster object whose renewal
-// extends many leases at once. The cluster can detach a lease from it, for example to evict it.
-// Times are milliseconds on the client's clock, and Infinity means never.
+// its `renewalDueAt` is the latest time for its next renewal. A session is a cluster object
+// whose renewal extends many leases at once. The cluster can detach a lease from it, for example to
+// evict it. Times are milliseconds on the client's clock, and Infinity means never.
 
 import { batches } from './batch.js';
 import { isUnserved, type LeaseError } from './errors.js';
@@ -103,7 +103,7 @@ export class Renewer {
 
   /** Returns when a lease next needs the timer, to be fenced or renewed. */
   #nextFor(grant: Grant): number {
-    return Math.min(grant.fenceAt, this.#due.has(grant) ? Infinity : grant.dueAt);
+    return Math.min(grant.fenceAt, this.#due.has(grant) ? Infinity : grant.renewalDueAt);
   }
 
   /**
@@ -149,7 +149,7 @@ export class Renewer {
     const watched = sessionOverdue ? this.#grants : this.#standalone;
     for (const grant of watched) {
       if (now >= grant.fenceAt) {
-        grant.fence();
+        grant.refreshFence();
       }
     }
 
@@ -184,10 +184,10 @@ export class Renewer {
     if (round) {
       this.#planRound(now);
       this.#renewSoon(waiting);
-    } else if (waiting.some(({ dueAt }) => dueAt <= now)) {
+    } else if (waiting.some(({ renewalDueAt }) => renewalDueAt <= now)) {
       // An extra renewal shares its request with those that are due soon after it.
       const soon = Math.min(now + this.host.timing.interval / 8, this.#nextRoundAt);
-      this.#renewSoon(waiting.filter(({ dueAt }) => dueAt < soon));
+      this.#renewSoon(waiting.filter(({ renewalDueAt }) => renewalDueAt < soon));
     }
     this.#sendBatches();
 

@@ -225,9 +225,9 @@ export class Session implements GrantSession {
     // If the event loop was blocked, the deadline may have passed without the timer firing. Fence
     // the leases before resuming them, so that their work sees the gap in ownership.
     const overdue = this.#host.client.clock() >= this.deadline ? this.members : [];
-    overdue.forEach((grant) => grant.fence());
+    overdue.forEach((grant) => grant.refreshFence());
     this.#end = Math.max(this.#end, end);
-    overdue.forEach((grant) => grant.review());
+    overdue.forEach((grant) => grant.resumeIfExtended());
   }
 
   /** Reports the error or delay of a renewal for all attached leases. */
@@ -238,7 +238,7 @@ export class Session implements GrantSession {
     const recorded = this.renewals.note(number, error);
     if (recorded) {
       const attached = this.members.filter((grant) => grant.attached);
-      attached.forEach((grant) => grant.review());
+      attached.forEach((grant) => grant.resumeIfExtended());
       this.#host.report(error, attached);
     }
   }

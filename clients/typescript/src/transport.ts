@@ -221,16 +221,7 @@ export class Transport {
     const fetching = this.connections.fetch(node + request.path, init, { fresh });
     const response = await unlessAborted(fetching, signal);
 
-    // If a new connection responds while the pooled ones do not, those are presumed dead, and the
-    // waits and watches on them reconnect after `graceMs`. 429 and 5xx do not count: an overloaded
-    // node rejects quickly, even while it is still working on the pooled requests.
-    if (response.status < 500 && response.status !== 429) {
-      // If the connection is new only because the endpoint is stale, leave them open. Ending a
-      // watch counts as a failure, which keeps the endpoint stale, so each watch would end the
-      // next.
-      const graceMs = request.fresh ? Math.max(pollHedgeMs, this.hedges.delay()) : Infinity;
-      this.connections.served({ began, fresh, graceMs });
-    }
+    this.#recordConnection(response, request, { began, fresh });
 
     const verify = (): void => {
       const error = this.identity.observe(response.headers, expected);
@@ -255,6 +246,24 @@ export class Transport {
     }
     verify();
     throw rejection;
+  }
+
+  /** Tells the pool that a connection works. `fresh` says that it was a new one. */
+  #recordConnection(
+    response: Response,
+    request: Omit<Request<never>, 'read'>,
+    { began, fresh }: { began: number; fresh: boolean },
+  ): void {
+    // If a new connection responds while the pooled ones do not, those are presumed dead, and the
+    // waits and watches on them reconnect after `graceMs`. 429 and 5xx do not count: an overloaded
+    // node rejects quickly, even while it is still working on the pooled requests.
+    if (response.status < 500 && response.status !== 429) {
+      // If the connection is new only because the endpoint is stale, leave them open. Ending a
+      // watch counts as a failure, which keeps the endpoint stale, so each watch would end the
+      // next.
+      const graceMs = request.fresh ? Math.max(pollHedgeMs, this.hedges.delay()) : Infinity;
+      this.connections.served({ began, fresh, graceMs });
+    }
   }
 
   /** Follows a restore if the rejection announces one. Returns the error of the attempt. */

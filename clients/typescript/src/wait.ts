@@ -6,7 +6,6 @@
 // `transport.pacer` then spaces the retries of the whole client until they are "admitted" again.
 
 import { PollBudget } from './budget.js';
-import { keepUnknown } from './call.js';
 import {
   HeldError,
   LeaseError,
@@ -16,6 +15,7 @@ import {
   isUnserved,
 } from './errors.js';
 import { Limit, onAbort } from './limit.js';
+import { keepUnknown } from './outcome.js';
 import { backoff, pollHedgeMs } from './retry.js';
 import type { Request, Transport } from './transport.js';
 import type { Result } from './types.js';
@@ -51,11 +51,16 @@ export function pollFields(ms: number, waitBegan: number): Record<string, number
   };
 }
 
+/** Whether the error is about a quota for which waiting does not help. */
+function isHardQuota(error: LeaseError): boolean {
+  return Boolean(error.metadata['quota']) && error.retryAfterMs === 0;
+}
+
 interface Poll {
   number: number;
   node: string;
   /** It ended in the first half of its time in the queue. */
-  early: boolean;
+  endedEarly: boolean;
 }
 
 interface WaitOptions {
@@ -107,7 +112,7 @@ export class Wait {
   /** The number of the newest poll. */
   #newestPoll = 0;
   /** The next poll is the first, or follows a failure. */
-  #starting = true;
+  #joiningQueue = true;
   /** The endpoint of the newest poll. */
   #newestPollNode = '';
   /**
@@ -162,6 +167,10 @@ export class Wait {
     }
   }
 
+  get #running(): boolean {
+    return this.#settle !== undefined;
+  }
+
   get #leftMs(): number {
     return this.#overQuota ? 0 : this.#options.began + this.#options.waitMs - performance.now();
   }
@@ -173,10 +182,11 @@ export class Wait {
 
   /** Sends the next poll, if there is time and budget for one. */
   #sendNextPoll(): void {
-    const longestMs = this.#starting ? firstPollMs : maxPollMs;
+    const longestMs = this.#joiningQueue ? firstPollMs : maxPollMs;
     // Time in the queue counts against the lease, so a poll lasts at most a quarter of the TTL.
     const ms = Math.floor(Math.min(longestMs, this.#options.ttlMs / 4, this.#leftMs));
-    if (ms <= 0 || (this.#newestPoll > 0 && ms < minPollMs)) {
+    const hasPolled = this.#newestPoll > 0;
+    if (ms <= 0 || (hasPolled && ms < minPollMs)) {
       this.#endIfOver();
       return;
     }
@@ -190,8 +200,8 @@ export class Wait {
     void this.#poll(this.#newestPoll, ms);
 
     const nextMs = (ms * 3) / 4;
-    this.#schedule(this.#starting ? Math.min(secondPollMs, nextMs) : nextMs);
-    this.#starting = false;
+    this.#schedule(this.#joiningQueue ? Math.min(secondPollMs, nextMs) : nextMs);
+    this.#joiningQueue = false;
   }
 
   /** Sends a poll that stays queued for `ms`, and passes its outcome to `#receive`. */
@@ -208,7 +218,7 @@ export class Wait {
     // If a poll is overdue on the current pool, its connections may be dead.
     const fresh = this.#budget.isOverdueSince(connections.replacedAt);
     const deliver = (outcome: Result | LeaseError): void =>
-      this.#receive(outcome, { number, node, early: performance.now() - began < ms / 2 });
+      this.#receive(outcome, { number, node, endedEarly: performance.now() - began < ms / 2 });
 
     // An overdue poll counts as failed, so that the next goes elsewhere. It stays open: it may
     // carry the grant.
@@ -226,7 +236,8 @@ export class Wait {
 
     clearTimeout(overdue);
     this.#budget.ended(number, { held: outcome instanceof HeldError });
-    if (this.#inFlight.has(number)) {
+    const wasOverdue = !this.#inFlight.has(number);
+    if (!wasOverdue) {
       deliver(outcome);
     } else if (!isUnserved(outcome)) {
       // The poll was counted as failed, but its node was only slow.
@@ -240,7 +251,7 @@ export class Wait {
    */
   #receive(outcome: Result | LeaseError, poll: Poll): void {
     this.#inFlight.delete(poll.number);
-    const waiting = this.#settle && !this.#options.signal?.aborted;
+    const waiting = this.#running && !this.#options.signal?.aborted;
     // Polls with an earlier request ID are ignored. Any grant that they carry has already ended.
     if (waiting && poll.number >= this.#firstPollWithId) {
       if (isUnserved(outcome)) {
@@ -278,7 +289,7 @@ export class Wait {
       this.#failures++;
     } else if (error instanceof HeldError) {
       this.#noteHeld(error, poll);
-    } else if (error.metadata['quota'] && error.retryAfterMs === 0) {
+    } else if (isHardQuota(error)) {
       // Stop polling, but do not fail yet, because an open poll may still be granted.
       this.#overQuota = true;
       this.#failures++;
@@ -351,12 +362,12 @@ export class Wait {
     if (error.retryAfterMs > 0) {
       void this.#pace(error);
     } else if (this.#failures > 0) {
-      this.#starting = true;
+      this.#joiningQueue = true;
       this.#schedule(backoff(this.#failures - 1));
     } else if (this.#budget.denied) {
       // A poll was held back for lack of a token. Now that this one has ended, it may need none.
       this.#schedule(0);
-    } else if (poll.early) {
+    } else if (poll.endedEarly) {
       // Something has displaced the newest poll from the queue.
       this.#schedule(secondPollMs);
     }
@@ -371,7 +382,7 @@ export class Wait {
     await this.#transport.pacer.wait(rejection, limit.signal);
     limit.end();
     // Continue unless the wait has ended, or another poll was sent meanwhile.
-    if (this.#settle && this.#newestPoll === sent) {
+    if (this.#running && this.#newestPoll === sent) {
       this.#sendNextPoll();
     }
   }

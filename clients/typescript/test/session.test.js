@@ -109,7 +109,7 @@ function assertCountsFrom(lease, call) {
 test('holder at rest sends one request per interval, and visits no lease', async (t) => {
   const s = new Script(t);
   const signals = (await s.attach('a', 'b')).map(({ signal }) => signal);
-  const fence = t.mock.method(Grant.prototype, 'fence');
+  const fence = t.mock.method(Grant.prototype, 'refreshFence');
   await s.sleep(27_500);
   assert.deepEqual(
     ['openSession', 'renewBatch', 'renewSession'].map((method) => s.calls(method).length),

@@ -143,12 +143,6 @@ class Core:
 
     async def shutdown(self, timeout: float, enclosing: set[Grant]) -> list[Record]:
         """Implements Holder.shutdown. enclosing has the leases of the blocks that called it."""
-
-        def unfinished() -> bool:
-            if self._cleanups:
-                return True
-            return any(claim.grant not in enclosing for claim in self._claims)
-
         # Retry the overdue releases once more, and note all leases that the result must cover.
         self._release(list(self._overdue_releases))
         grants = set(self._grants)
@@ -159,7 +153,7 @@ class Core:
         self._stop(lambda claim: not claim.scoped)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(timeout):
-                await self._wait_while(unfinished)
+                await self._wait_while(lambda: self._busy_outside(enclosing))
         for renewer in list(self._renewers.values()):
             await renewer.close()
 
@@ -182,11 +176,17 @@ class Core:
             # Once the client is closed, the application cannot receive a grant any more.
             return release or (self.runtime.closed and not claim.delivered)
 
-        def unfinished() -> bool:
-            return bool(self._cleanups) or any(claim.task for claim in self._claims)
-
         self._stop(releasable)
-        await self._wait_while(unfinished)
+        await self._wait_while(self._acquiring_or_cleaning_up)
+
+    def _busy_outside(self, enclosing: set[Grant]) -> bool:
+        """Like busy, but ignores the claims of the given leases."""
+        if self._cleanups:
+            return True
+        return any(claim.grant not in enclosing for claim in self._claims)
+
+    def _acquiring_or_cleaning_up(self) -> bool:
+        return bool(self._cleanups) or any(claim.task for claim in self._claims)
 
     def _stop(self, releasable: Callable[[Claim], bool]) -> None:
         """Cancels acquires and retry loops, releases what it may, and tells other work to stop."""
@@ -303,7 +303,7 @@ class Core:
         """Returns the renewer that all leases with this timing share."""
         renewer = self._renewers.get(timing)
         if not renewer:
-            renewer = Renewer(self._transport, self.fields["owner"], timing, self._forget_later)
+            renewer = Renewer(self._transport, self.fields["owner"], timing, self._untrack_later)
             self._renewers[timing] = renewer
         return renewer
 
@@ -340,27 +340,26 @@ class Core:
                 if not claim.delivered:
                     grant.keep_until = -math.inf  # no work has run, so at_least does not apply
                 self._renewer(claim.options.timing).drop(grant)
-                self._forget(grant)
+                self._untrack(grant)
         return self._start_cleanup(release(self._transport, grants, timeout), grants)
 
     def _start_cleanup(
         self, work: Coroutine[Any, Any, None], grants: list[Grant]
     ) -> asyncio.Task[None]:
         """Runs work as a cleanup. grants are the leases that it releases."""
-
-        def ended(task: asyncio.Task[None]) -> None:
-            del self._cleanups[task]
-            self._changed.set()
-            if task.cancelled():
-                return
-            error = task.exception()
-            if error and grants:
-                self._release_failed(grants, error)
-
         task = asyncio.create_task(work)
         self._cleanups[task] = grants
-        task.add_done_callback(ended)
+        task.add_done_callback(self._on_cleanup_ended)
         return task
+
+    def _on_cleanup_ended(self, task: asyncio.Task[None]) -> None:
+        grants = self._cleanups.pop(task)
+        self._changed.set()
+        if task.cancelled():
+            return
+        error = task.exception()
+        if error and grants:
+            self._release_failed(grants, error)
 
     def _release_failed(self, grants: list[Grant], error: BaseException) -> None:
         """Passes the leases to _release_loop if a retry can help, or else lets them expire."""
@@ -390,12 +389,12 @@ class Core:
             self._overdue_releases.difference_update(grants)
         self._release_loop_task = None
 
-    def _forget_later(self, grant: Grant) -> None:
-        """Forgets a lost lease later, when it can no longer block its key."""
+    def _untrack_later(self, grant: Grant) -> None:
+        """Stops tracking a lost lease later, when it can no longer block its key."""
         if claim := self._grants.get(grant):
-            asyncio.get_running_loop().call_later(claim.options.duration, self._forget, grant)
+            asyncio.get_running_loop().call_later(claim.options.duration, self._untrack, grant)
 
-    def _forget(self, grant: Grant) -> None:
+    def _untrack(self, grant: Grant) -> None:
         """Stops tracking a lease. Its claim goes too, unless a block or an acquire uses it."""
         claim = self._grants.pop(grant, None)
         if claim and not claim.scoped and not claim.task:

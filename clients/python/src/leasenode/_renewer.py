@@ -114,7 +114,7 @@ class Renewer:
         if self._timing.manual:
             needs_scan_at = grant.deadline
         else:
-            needs_scan_at = min(self._renewal_due(grant), self._open_due())
+            needs_scan_at = min(self._renewal_due(grant), self._open_session_due())
         if needs_scan_at < self._wake_at:
             self._wake.set()
 
@@ -186,7 +186,7 @@ class Renewer:
         last_renewed = item.own_deadline - self._timing.window
         return min(self._round_at, last_renewed + MAX_JITTER * self._timing.interval)
 
-    def _open_due(self) -> float:
+    def _open_session_due(self) -> float:
         """Returns when to open a session.
 
         That is when the oldest lease has been held for an eighth of the interval. A lock that is
@@ -200,7 +200,7 @@ class Renewer:
 
     def _next_request_due(self) -> float:
         """Returns the earliest time at which _send_due has something to do."""
-        times = [self._open_due(), self._round_at]
+        times = [self._open_session_due(), self._round_at]
         if self._session and self._session.members:
             times.append(self._renewal_due(self._session))
         if len(self._batches) < MAX_OPEN_BATCHES:
@@ -299,7 +299,7 @@ class Renewer:
             return math.inf
         at = now()
         session = self._session
-        if at >= self._open_due():
+        if at >= self._open_session_due():
             self._open_after = math.inf
             self._start_request(self._open_session(at), [], at)
 
@@ -377,13 +377,7 @@ class Renewer:
 
     async def _renew_session(self, session: Session, began: float) -> None:
         """Renews the session, and repeats releases, so that it does not extend a released lease."""
-        # The renewal carries one batch of the releases that are not confirmed yet. Those move to
-        # the end of the line, so that the rest go next even if this response is lost.
-        pending = [grant for grant in session.given_up if not grant.settled]
-        releases: list[Grant] = next(batches(pending), [])
-        rest = pending[len(releases) :]
-        session.given_up = dict.fromkeys(rest + releases)
-
+        releases, rest = self._next_releases(session)
         body: JSON = {
             "session": str(session.id),
             "owner": self._owner,
@@ -407,6 +401,16 @@ class Renewer:
         self._session_renewed(session, response, began)
         if rest:
             session.retry_at = now()
+
+    def _next_releases(self, session: Session) -> tuple[list[Grant], list[Grant]]:
+        """Returns the releases for the next renewal of the session, and those that must wait."""
+        # The renewal carries one batch of the releases that are not confirmed yet. Those move to
+        # the end of the line, so that the rest go next even if this response is lost.
+        pending = [grant for grant in session.given_up if not grant.settled]
+        releases: list[Grant] = next(batches(pending), [])
+        rest = pending[len(releases) :]
+        session.given_up = dict.fromkeys(rest + releases)
+        return releases, rest
 
     def _session_renewed(self, session: Session, response: Response, began: float) -> None:
         """Applies a response, which lists one page of the leases that the cluster has detached."""
@@ -489,8 +493,10 @@ class Renewer:
         self, item: Renewable, affected: Grant, error: LeaseError, began: float
     ) -> None:
         """Plans the retry of a failed renewal of item. affected is a lease that depends on it."""
-        if affected not in self._grants or not item.retry_at:
-            return  # the lease has ended, or a later renewal has succeeded
+        lease_ended = affected not in self._grants
+        later_renewal_succeeded = not item.retry_at
+        if lease_ended or later_renewal_succeeded:
+            return
         # Renewals overlap, and only the newest plans a retry.
         if began == item.renewal_began:
             delay = self._timing.retry_delay

@@ -1,0 +1,90 @@
+// Runs the application's work under a lease, for Holder.run. A Grant is the local state of the
+// lease. It is "fenced" when it is no longer held, which aborts its signal with a FencedError. If
+// it has only missed its deadline, a later renewal can "resume" it.
+//
+// A Limit combines parent signals into one AbortSignal, and its `end` frees its listeners.
+
+import { FencedError, InvalidError, UnavailableError } from './errors.js';
+import type { Grant } from './grant.js';
+import type { Lease } from './lease.js';
+import { Limit } from './limit.js';
+
+/** What {@link Holder.run} runs while it holds a lease. */
+export type Work<T> = (signal: AbortSignal, lease: Lease) => T | Promise<T>;
+
+/** Returns the error for a key that was granted after its caller had canceled. */
+export function canceled(key: string, signal: AbortSignal): UnavailableError {
+  return new UnavailableError(
+    `acquire ${JSON.stringify(key)}: canceled before the grant was used`,
+    signal.reason,
+  );
+}
+
+/**
+ * Runs `work`, and then releases the lease. With `resume`, work that was fenced runs again if the
+ * lease resumes.
+ */
+export async function hold<T>(
+  lease: Grant,
+  work: Work<T>,
+  { stop, resume }: { stop: AbortSignal; resume: boolean },
+): Promise<{ value: T } | FencedError> {
+  try {
+    if (stop.aborted) {
+      lease.keepFor(0); // no work has run, so atLeastMs does not apply
+      throw canceled(lease.key, stop);
+    }
+    for (;;) {
+      const outcome = await workOnce(lease, work, stop);
+      const fenced = outcome instanceof FencedError;
+      if (!fenced || !resume) {
+        return outcome;
+      }
+      const resumed = await lease.waitUntilResumed(stop);
+      if (!resumed) {
+        return outcome;
+      }
+    }
+  } finally {
+    await lease.dispose();
+  }
+}
+
+/**
+ * Runs `work` once. If the lease was fenced meanwhile, the FencedError is returned instead of
+ * thrown, to distinguish it from one that `work` throws for another lease.
+ */
+async function workOnce<T>(
+  lease: Grant,
+  work: Work<T>,
+  stop: AbortSignal,
+): Promise<{ value: T } | FencedError> {
+  const fenceSignal = lease.signal;
+  const limit = new Limit(Infinity, fenceSignal, stop);
+  const unwatch = lease.watchHardDeadline();
+  const start = async () => work(limit.signal, lease); // async turns an exception into a rejection
+  const [outcome] = await Promise.allSettled([start()]);
+  unwatch();
+  limit.end();
+
+  lease.refreshFence(); // aborts the signal if the deadline has passed and its timer is late
+  const fence = fenceSignal.reason as FencedError | undefined;
+  const thrown: unknown = outcome.status === 'rejected' ? outcome.reason : undefined;
+  if (fence && fence.fenceCause !== 'released') {
+    const ownError = thrown === fence ? undefined : thrown;
+    const cause = ownError ?? fence.cause;
+    return new FencedError(lease.key, lease.epoch, fence.fenceReason, fence.fenceCause, cause);
+  }
+  if (outcome.status === 'rejected') {
+    throw thrown;
+  }
+  const isGenerator = Object.prototype.toString.call(outcome.value).endsWith('Generator]');
+  if (isGenerator) {
+    throw new InvalidError(
+      'work',
+      'returned a generator, which would run after the release',
+      'complete when it returns',
+    );
+  }
+  return outcome;
+}
