@@ -45,39 +45,44 @@ func (c *cluster) checkLeaderless(i int) {
 // A wiped node and a lagging node must not form a quorum. Nothing is lost once the third node returns.
 func TestWipedAndLaggingNodesFormNoQuorum(t *testing.T) {
 	t.Parallel()
+	const wiped, lagging, upToDate = 0, 1, 2
 	c := startCluster(t, 3)
-	c.Kill(1)
+	c.Kill(lagging)
 	l := c.startLoad("before", 4)
 	l.waitFor(50)
 	acked := l.end()
-	c.Kill(0)
-	c.Kill(2)
-	c.wipe(0)
-	c.Start(0)
-	c.Start(1)
-	c.awaitReplaceHint(0)
-	c.checkLeaderless(1)
-	c.Kill(0)
-	c.Start(2)
+
+	c.Kill(wiped)
+	c.Kill(upToDate)
+	c.wipe(wiped)
+	c.Start(wiped)
+	c.Start(lagging)
+	c.awaitReplaceHint(wiped)
+	c.checkLeaderless(lagging)
+
+	c.Kill(wiped)
+	c.Start(upToDate)
 	c.AwaitServing()
 	c.checkDurable(acked)
 }
 
 func TestWipedQuorumDoesNotBootstrap(t *testing.T) {
 	t.Parallel()
+	const firstWiped, secondWiped, intact = 0, 1, 2
 	c := startCluster(t, 3)
 	l := c.startLoad("before", 4)
 	l.waitFor(20)
 	l.end()
-	c.Kill(0)
-	c.Kill(1)
-	c.wipe(0)
-	c.wipe(1)
-	c.Start(0)
-	c.Start(1)
-	c.awaitReplaceHint(0)
-	c.awaitReplaceHint(1)
-	c.checkLeaderless(2)
+
+	c.Kill(firstWiped)
+	c.Kill(secondWiped)
+	c.wipe(firstWiped)
+	c.wipe(secondWiped)
+	c.Start(firstWiped)
+	c.Start(secondWiped)
+	c.awaitReplaceHint(firstWiped)
+	c.awaitReplaceHint(secondWiped)
+	c.checkLeaderless(intact)
 }
 
 // awaitReplaceHint waits until the wiped node i logs that it must be replaced.
@@ -91,80 +96,99 @@ func (c *cluster) awaitReplaceHint(i int) {
 // incarnation.
 func TestBootstrapAcceptsNodeWipedAfterHandshake(t *testing.T) {
 	t.Parallel()
+	const observer, wiped, missing = 0, 1, 2 // n1, n2 and n3
 	c := newCluster(t, 3)
-	c.Start(0)
-	c.Start(1)
+	c.Start(observer)
+	c.Start(wiped)
 	awaitMissingPeers := func(want ...string) {
 		t.Helper()
 		c.Eventually(fmt.Sprintf("n1 awaits %v", want), func(ctx context.Context) bool {
-			status, err := c.Dial(0).Status(ctx)
-			return err == nil && slices.Equal(status.MissingPeers, want) && len(status.Members) == 3 && status.Leader == ""
+			status, err := c.Dial(observer).Status(ctx)
+			if err != nil {
+				return false
+			}
+			awaitsBootstrap := len(status.Members) == 3 && status.Leader == ""
+			return awaitsBootstrap && slices.Equal(status.MissingPeers, want)
 		})
 	}
 	awaitMissingPeers("n3")
-	c.awaitLog(0, "the cluster is not initialized")
+	c.awaitLog(observer, "the cluster is not initialized")
 	// If an attempt times out, the outcome is correctly reported as unknown, so retry.
 	c.Eventually("an acquire fails with ErrUnavailable", func(ctx context.Context) bool {
 		ctx, cancel := context.WithTimeout(ctx, time.Second)
 		defer cancel()
-		_, err := c.Dial(0).Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute})
+		_, err := c.Dial(observer).Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute})
 		unknown := errors.Is(err, lease.ErrOutcomeUnknown)
 		if !unknown && !errors.Is(err, lease.ErrUnavailable) {
 			t.Fatalf("Acquire() before bootstrap = %v, want ErrUnavailable", err)
 		}
 		return !unknown
 	})
-	c.Kill(1)
-	c.wipe(1)
-	c.Start(1)
-	c.Start(2)
+
+	c.Kill(wiped)
+	c.wipe(wiped)
+	c.Start(wiped)
+	c.Start(missing)
 	c.Init()
 	c.AwaitServing()
 	c.AwaitAgreement()
-	if status, err := c.Dial(0).Status(t.Context()); err != nil || len(status.MissingPeers) != 0 {
-		t.Errorf("Status() after bootstrap = %+v, %v, want no missing peers", status, err)
-	}
+	status, err := c.Dial(observer).Status(t.Context())
+	require.NoError(t, err)
+	require.Empty(t, status.MissingPeers, "missing peers after bootstrap")
 }
 
 // Clusters with overlapping addresses reject each other, before and after bootstrap.
 func TestClustersRejectEachOther(t *testing.T) {
 	t.Parallel()
+	const stray = 0 // the node of each cluster that starts among the peers of the other
+	others := []int{1, 2}
 	first := startCluster(t, 3)
 	second := newCluster(t, 3)
 	for i := range second.Nodes {
 		second.Nodes[i].PeerAddr = first.Nodes[i].PeerAddr
 	}
 	second.Peers = first.Peers
-	first.Kill(0)
-	second.Start(0) // not bootstrapped yet, so it discovers the first cluster
-	second.awaitReplaceHint(0)
-	second.Kill(0)
+
+	// Before bootstrap: a node of the second cluster starts among those of the first.
+	first.Kill(stray)
+	second.Start(stray) // not bootstrapped yet, so it discovers the first cluster
+	second.awaitReplaceHint(stray)
+	second.Kill(stray)
+
+	// After bootstrap: a node of the first cluster starts among those of the second.
 	for i := range 3 {
 		first.Kill(i)
 	}
 	second.StartAll()
 	second.Init()
 	second.AwaitServing()
-	second.Kill(0)
-	first.Nodes[0].APIAddr = second.Nodes[0].APIAddr
-	first.Start(0)
-	first.awaitLog(0, "rejected by peer")
-	first.awaitLog(0, "node belongs to cluster")
-	first.checkLeaderless(0)
-	if _, err := second.Dial(1, 2).Acquire(t.Context(), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute}); err != nil {
-		t.Errorf("Acquire() on the second cluster = %v, want nil", err)
-	}
+	second.Kill(stray)
+	first.Nodes[stray].APIAddr = second.Nodes[stray].APIAddr
+	first.Start(stray)
+	first.awaitLog(stray, "rejected by peer")
+	first.awaitLog(stray, "node belongs to cluster")
+	first.checkLeaderless(stray)
+	_, err := second.Dial(others...).Acquire(t.Context(), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute})
+	require.NoError(t, err, "Acquire() on the second cluster")
 }
 
 func TestDataDirOfAnotherNodeIsRejected(t *testing.T) {
 	t.Parallel()
+	const dirOwner, impostor = 0, 1 // n1 and n2
 	c := startCluster(t, 3)
-	c.Kill(0)
-	c.Kill(1)
-	c.Nodes[1].DataDir = c.Nodes[0].DataDir
-	c.Start(1)
-	if code, log := c.AwaitExit(1); code == 0 || !strings.Contains(log, `belongs to node \"n1\"`) && !strings.Contains(log, `belongs to node "n1"`) {
-		t.Errorf("exit code = %d, want a failure that names n1:\n%s", code, tail(log, 1000))
+	c.Kill(dirOwner)
+	c.Kill(impostor)
+	c.Nodes[impostor].DataDir = c.Nodes[dirOwner].DataDir
+	c.Start(impostor)
+
+	code, log := c.AwaitExit(impostor)
+	if code == 0 {
+		t.Errorf("exit code = 0, want a failure:\n%s", tail(log, 1000))
+	}
+	// A structured log line escapes the quotes.
+	namesOwner := strings.Contains(log, `belongs to node \"n1\"`) || strings.Contains(log, `belongs to node "n1"`)
+	if !namesOwner {
+		t.Errorf("the log does not name n1 as the directory's owner:\n%s", tail(log, 1000))
 	}
 }
 
@@ -188,17 +212,19 @@ func (c *cluster) copyOf(i int) (dir string) {
 // Peers reject a clone of a running node, and the original keeps serving.
 func TestClonedNodeIsRejected(t *testing.T) {
 	t.Parallel()
+	const original = 2 // n3 of c
+	const clone = 0    // the only node of second
 	c := startCluster(t, 3)
 	l := c.startLoad("before", 4)
 	l.waitFor(50)
 	acked := l.end()
 	c.AwaitAgreement()
 	second := newCluster(t, 1)
-	second.Nodes[0].DataDir = c.copyOf(2)
-	second.Peers = strings.Replace(c.Peers, "n3="+c.Nodes[2].PeerAddr, "n3="+second.Nodes[0].PeerAddr, 1)
+	second.Nodes[clone].DataDir = c.copyOf(original)
+	second.Peers = strings.Replace(c.Peers, "n3="+c.Nodes[original].PeerAddr, "n3="+second.Nodes[clone].PeerAddr, 1)
 	second.Flags = func(int) []string { return []string{"--id", "n3"} }
-	second.Start(0)
-	second.checkExit(0, node.ExitRolledBack, "another process is running")
+	second.Start(clone)
+	second.checkExit(clone, node.ExitRolledBack, "another process is running")
 	c.checkDurable(acked)
 	c.AwaitAgreement()
 }
@@ -206,14 +232,15 @@ func TestClonedNodeIsRejected(t *testing.T) {
 // The initial member list only applies to bootstrap, because membership can change later.
 func TestInitialMembersAreIgnoredAfterBootstrap(t *testing.T) {
 	t.Parallel()
+	const firstListed, secondListed, unlisted = 0, 1, 2
 	c := startCluster(t, 3)
 	for i := range 3 {
 		c.Kill(i)
 	}
 	list := c.Peers
-	c.Peers = strings.Replace(list, "n3="+c.Nodes[2].PeerAddr, "n4="+c.FreeAddr(), 1)
-	c.Start(0)
-	c.Start(1)
+	c.Peers = strings.Replace(list, "n3="+c.Nodes[unlisted].PeerAddr, "n4="+c.FreeAddr(), 1)
+	c.Start(firstListed)
+	c.Start(secondListed)
 	c.AwaitServing()
 	c.Peers = list
 }
