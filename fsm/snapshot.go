@@ -46,7 +46,7 @@ const (
 	frameEnd       = 6
 )
 
-// maxFrameBytes is the maximum size of a payload, about 38 MiB.
+// maxFrameBytes is the maximum size of a payload, about 39 MiB.
 //
 // The largest frame is the history of a log entry that is full of retires. A retired key has no record anymore,
 // so the history itself stores its owner and five numbers, in addition to what the mutation has.

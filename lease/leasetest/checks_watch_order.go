@@ -29,9 +29,9 @@ func reportsExpiriesFirst(t *checkRun) {
 	next := t.claimant("next").forKey(t.key("a")) // would come first if events were sorted by key alone
 	for _, c := range []struct {
 		key   string
-		ttlMS time.Duration
+		ttlMS int
 	}{{"z", 200}, {"c", 300}, {"x", 200}, {"b", 400}, {"y", 200}, {"d", 100}} {
-		t.claimant("o").forKey(t.key(c.key)).forTTL(c.ttlMS * time.Millisecond).granted(1)
+		t.claimant("o").forKey(t.key(c.key)).forTTL(time.Duration(c.ttlMS) * time.Millisecond).granted(1)
 	}
 
 	t.advance(400 * time.Millisecond)
