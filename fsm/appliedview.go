@@ -92,12 +92,12 @@ type lookup struct {
 func (f *FSM) lookUp(keys []string, read func(lookup) error) (err error) {
 	defer func() { f.stopIfCorrupt(err) }()
 	f.applied.mu.RLock()
-	file, err := f.use()
+	file, err := f.acquireFile()
 	if err != nil {
 		f.applied.mu.RUnlock()
 		return err
 	}
-	defer f.endUse(file)
+	defer f.releaseFile(file)
 
 	// Copy what the view needs from the write buffer, so that it can run without the lock.
 	l := lookup{

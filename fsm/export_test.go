@@ -69,7 +69,7 @@ func (f *FSM) StoredValue(key string) (value []byte, err error) {
 
 // BreakStateFile makes all later writes to the state file fail.
 func (f *FSM) BreakStateFile() error {
-	if err := f.change(f.flushLocked); err != nil {
+	if err := f.changeState(f.flushLocked); err != nil {
 		return err
 	}
 	return f.file.store.db.Close()
@@ -77,7 +77,7 @@ func (f *FSM) BreakStateFile() error {
 
 // BreakCommit makes the next flush of the write buffer fail.
 func (f *FSM) BreakCommit() error {
-	return f.change(func() error {
+	return f.changeState(func() error {
 		b, err := f.openBuffer()
 		if err == nil {
 			key := strings.Repeat("k", bbolt.MaxKeySize+1)
@@ -96,7 +96,7 @@ func (f *FSM) Uncommitted() int {
 
 // Plant inserts a record with one grant in its history, bypassing the lease rules.
 func (f *FSM) Plant(record lease.Record, grantedAt uint64) error {
-	if err := f.change(f.flushLocked); err != nil {
+	if err := f.changeState(f.flushLocked); err != nil {
 		return err
 	}
 	m := f.applied.latest()
@@ -142,7 +142,7 @@ const (
 
 // Overwrite sets key in bucket to value. A nil value deletes it.
 func (f *FSM) Overwrite(bucket int, key string, value []byte) error {
-	if err := f.change(f.flushLocked); err != nil {
+	if err := f.changeState(f.flushLocked); err != nil {
 		return err
 	}
 	var batch storeBatch

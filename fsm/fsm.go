@@ -29,8 +29,8 @@ type Config struct {
 	// hit the error, either a reader or the apply loop before it responds, so it must not wait for
 	// raft.
 	OnFailure func(error)
-	// EntryVersion is the highest supported version of log entries; 0 means the constant of that
-	// name. Tests of upgrades set a higher one.
+	// EntryVersion is the highest supported version of log entries; 0 means the default,
+	// [EntryVersion]. Tests of upgrades set a higher one.
 	EntryVersion uint64
 	// EventLog limits the events retained for watchers.
 	EventLog eventlog.Limits
@@ -42,9 +42,9 @@ type Config struct {
 // Apply, ApplyBatch, Snapshot and Restore, one at a time; all other methods are safe for
 // concurrent use.
 //
-// An applied entry first changes only the write buffer, in memory, and readers see it through applied. The
+// An applied entry first changes only the write buffer, in memory, and readers see it through f.applied. The
 // buffer is flushed to the state file later. Restoring a snapshot replaces that file with a new one while
-// readers may still use the old one. So files are reference-counted: see [FSM.use].
+// readers may still use the old one. So files are reference-counted: see [FSM.acquireFile].
 type FSM struct {
 	dir             string
 	logger          hclog.Logger
@@ -67,7 +67,8 @@ type FSM struct {
 	fileMu sync.RWMutex
 	file   *stateFile
 
-	// applied shows readers the meta and the buffered changes, as of the last applied entry.
+	// applied shows readers the cluster-wide state (see [meta]) and the buffered changes, as of the last applied
+	// entry.
 	applied *appliedView
 
 	// prepareMu guards prepared, the scratch space of PrepareEntry.
@@ -135,7 +136,7 @@ func (f *FSM) Close() error {
 	f.writeMu.Lock()
 	defer f.writeMu.Unlock()
 	old := f.swapFile(nil)
-	return f.releaseFile(old)
+	return f.discardFile(old)
 }
 
 // swapFile makes next the current state file and returns the previous one.
@@ -147,9 +148,9 @@ func (f *FSM) swapFile(next *stateFile) *stateFile {
 	return old
 }
 
-// releaseFile drops the write buffer, and ends the FSM's use of old, the previous state file or nil.
+// discardFile drops the write buffer, and releases the FSM's own reference to old, the previous state file or nil.
 // The caller holds writeMu.
-func (f *FSM) releaseFile(old *stateFile) error {
+func (f *FSM) discardFile(old *stateFile) error {
 	if f.buffer != nil {
 		f.buffer.rollback()
 		f.buffer = nil
@@ -160,8 +161,8 @@ func (f *FSM) releaseFile(old *stateFile) error {
 	return old.release()
 }
 
-// use takes a reference to the current state file. The caller must call [FSM.endUse].
-func (f *FSM) use() (*stateFile, error) {
+// acquireFile takes a reference to the current state file. The caller must call [FSM.releaseFile].
+func (f *FSM) acquireFile() (*stateFile, error) {
 	f.fileMu.RLock()
 	defer f.fileMu.RUnlock()
 	if f.file == nil {
@@ -189,7 +190,7 @@ func (f *FSM) Apply(log *raft.Log) any { return f.ApplyBatch([]*raft.Log{log})[0
 // Changes go to the write buffer, which is flushed when full and before a scan.
 func (f *FSM) ApplyBatch(logs []*raft.Log) []any {
 	var responses []any
-	err := f.change(func() (err error) {
+	err := f.changeState(func() (err error) {
 		err = f.failure()
 		if err == nil {
 			responses, err = f.applyBatch(logs)
@@ -203,9 +204,9 @@ func (f *FSM) ApplyBatch(logs []*raft.Log) []any {
 	return responses
 }
 
-// change calls do, which may change the state, with writeMu held. The first error stops the FSM
+// changeState calls update, which may change the state, with writeMu held. The first error stops the FSM
 // permanently.
-func (f *FSM) change(do func() error) error {
+func (f *FSM) changeState(update func() error) error {
 	var firstFailure error
 	defer func() { // runs after the unlock below, so that OnFailure is not called with writeMu held
 		if firstFailure != nil {
@@ -215,7 +216,7 @@ func (f *FSM) change(do func() error) error {
 
 	f.writeMu.Lock()
 	defer f.writeMu.Unlock()
-	err := do()
+	err := update()
 	if err == nil || errors.Is(err, ErrClosed) {
 		return err
 	}
@@ -262,17 +263,21 @@ func (f *FSM) applyBatch(logs []*raft.Log) ([]any, error) {
 	events := make([]eventlog.AppliedEntry, 0, len(fresh))
 	var entryErr error
 	for _, log := range fresh {
-		response, applied, err := b.apply(log)
+		response, entryEvents, err := b.apply(log)
 		if err != nil {
 			entryErr = fmt.Errorf("applying log entry %d of term %d: %w", log.Index, log.Term, err)
 			break
 		}
 		responses = append(responses, response)
-		events = append(events, applied)
+		events = append(events, entryEvents)
 	}
 
+	// Readers already see each entry that b.apply has completed, so watchers get its events even if a later
+	// entry has failed.
 	f.eventLog.Add(events)
-	if b.failed { // the buffer holds part of an entry, so it can never be flushed
+	if b.failed {
+		// b.apply stopped partway through an entry and returned an error, so entryErr is not nil. The buffer
+		// holds a part of that entry, and can never be flushed.
 		return nil, entryErr
 	}
 	if b.full() {
@@ -297,11 +302,13 @@ func (f *FSM) openBuffer() (*writeBuffer, error) {
 	if f.buffer != nil {
 		return f.buffer, nil
 	}
-	s, err := f.use()
+	s, err := f.acquireFile()
 	if err != nil {
 		return nil, err
 	}
-	defer f.endUse(s)
+	// The buffer needs no reference of its own. The FSM holds one to the current file, and discardFile drops
+	// the buffer before it releases that reference.
+	defer f.releaseFile(s)
 	f.buffer, err = f.newWriteBuffer(s)
 	return f.buffer, err
 }
@@ -324,9 +331,9 @@ func (f *FSM) flushLocked() error {
 	return nil
 }
 
-// endUse drops a reference to s. Failing to close or delete an old file is harmless, so it is only
+// releaseFile drops a reference to s. Failing to close or delete an old file is harmless, so it is only
 // logged.
-func (f *FSM) endUse(s *stateFile) {
+func (f *FSM) releaseFile(s *stateFile) {
 	if err := s.release(); err != nil {
 		f.logger.Warn("cannot delete an old state file", "error", err)
 	}

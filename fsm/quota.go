@@ -94,11 +94,11 @@ func (b *writeBuffer) countKeys(prefix string) int {
 // QuotaKeys returns the number of keys under each prefix whose key quota was checked since the
 // state file was created.
 func (f *FSM) QuotaKeys() map[string]int {
-	s, err := f.use()
+	s, err := f.acquireFile()
 	if err != nil {
 		return nil
 	}
-	defer f.endUse(s)
+	defer f.releaseFile(s)
 	s.counts.mu.Lock()
 	defer s.counts.mu.Unlock()
 	return maps.Clone(s.counts.keys)

@@ -35,7 +35,7 @@ func keyAfter(key string) string { return key + "\x00" }
 func (f *FSM) read(view func(tx *readTx) error) (err error) {
 	defer func() { f.stopIfCorrupt(err) }()
 
-	// f.change holds the write lock, so no entry is applied between the flush and the start of the transaction.
+	// changeState holds writeMu, so no entry is applied between the flush and the start of the transaction.
 	// It also stops the FSM if its function returns an error. A failure to begin is not necessarily fatal, so
 	// that error is passed out in beginErr.
 	var (
@@ -43,11 +43,11 @@ func (f *FSM) read(view func(tx *readTx) error) (err error) {
 		tx       readTx
 		beginErr error
 	)
-	err = f.change(func() error {
+	err = f.changeState(func() error {
 		if err := f.flushLocked(); err != nil {
 			return err
 		}
-		file, beginErr = f.use() // keeps the file open until endUse
+		file, beginErr = f.acquireFile() // keeps the file open until releaseFile
 		if beginErr == nil {
 			tx.file, beginErr = file.store.begin()
 			tx.buffered = newRows() // empty after the flush
@@ -62,7 +62,7 @@ func (f *FSM) read(view func(tx *readTx) error) (err error) {
 	if file == nil { // the FSM is closed
 		return beginErr
 	}
-	defer f.endUse(file)
+	defer f.releaseFile(file)
 
 	if beginErr != nil {
 		return beginErr

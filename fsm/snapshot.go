@@ -69,11 +69,11 @@ func (f *FSM) Snapshot() (raft.FSMSnapshot, error) {
 	if err := f.failure(); err != nil {
 		return nil, err
 	}
-	s, err := f.use() // only to fail if the FSM is closed
+	s, err := f.acquireFile() // only to fail if the FSM is closed
 	if err != nil {
 		return nil, err
 	}
-	f.endUse(s)
+	f.releaseFile(s)
 	return snapshot{fsm: f, index: f.AppliedIndex()}, nil
 }
 

@@ -27,14 +27,14 @@ func (f *FSM) restore(source io.Reader) error {
 	if err := f.failure(); err != nil {
 		return err
 	}
-	s, err := f.use() // only to fail if the FSM is closed
+	s, err := f.acquireFile() // only to fail if the FSM is closed
 	if err != nil {
 		return err
 	}
 
-	f.endUse(s)
+	f.releaseFile(s)
 
-	// Until the new file becomes the current one, endUse deletes it.
+	// Until the new file becomes the current one, releaseFile deletes it.
 	next, err := f.createFile()
 	if err != nil {
 		return fmt.Errorf("restoring a snapshot: %w", err)
@@ -46,13 +46,13 @@ func (f *FSM) restore(source io.Reader) error {
 		f.onFailure(err) // this binary is too old for the cluster, so stop instead of letting raft retry
 	}
 	if err != nil {
-		f.endUse(next)
+		f.releaseFile(next)
 		return fmt.Errorf("restoring a snapshot: %w", err)
 	}
 	if m.index < f.restoredIndex {
 		// A snapshot can contain more entries than raft knows of. If the previous one was stored under index 100
 		// but reached 105, raft can now send one that ends at 103. The state is already past that.
-		f.endUse(next)
+		f.releaseFile(next)
 		return nil
 	}
 
@@ -60,7 +60,7 @@ func (f *FSM) restore(source io.Reader) error {
 	var old *stateFile
 	f.applied.replace(m, func() { old = f.swapFile(next) })
 	f.restoredIndex = m.index
-	if err := f.releaseFile(old); err != nil {
+	if err := f.discardFile(old); err != nil {
 		f.logger.Warn("cannot delete an old state file", "error", err)
 	}
 

@@ -145,11 +145,11 @@ func corruptIndex(key []byte, f *decodeError) error {
 
 // Bytes returns the size of the state file, or 0 if there is none.
 func (f *FSM) Bytes() int64 {
-	s, err := f.use()
+	s, err := f.acquireFile()
 	if err != nil {
 		return 0
 	}
-	defer f.endUse(s)
+	defer f.releaseFile(s)
 	info, err := os.Stat(s.path)
 	if err != nil {
 		return 0

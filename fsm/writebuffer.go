@@ -43,10 +43,10 @@ type writeBuffer struct {
 	// bytes is the approximate memory that the buffer keeps alive. That includes the log entries, because the
 	// strings of a record point into the entry that set them.
 	bytes int
-	// changed and changedRows were set since the last call of publish.
-	changedRows []row
-	changed     []*bufferedRecord
-	meta        meta
+	// changedRecords and changedRows were set since the last call of publish.
+	changedRows    []row
+	changedRecords []*bufferedRecord
+	meta           meta
 	// These three are reused only to avoid allocations.
 	scratch    []byte
 	references []reference
@@ -67,7 +67,7 @@ type bufferedRecord struct {
 	value       []byte
 	inFile      bool // the state file has a record of key
 	dirty       bool // differs from the state file
-	unpublished bool // current is newer than value, and the record is in writeBuffer.changed
+	unpublished bool // current is newer than value, and the record is in writeBuffer.changedRecords
 }
 
 // newWriteBuffer returns an empty buffer for s, the current state file.
@@ -118,7 +118,7 @@ func (b *writeBuffer) set(r *bufferedRecord, s *stored) {
 	r.dirty = true
 	if !r.unpublished {
 		r.unpublished = true
-		b.changed = append(b.changed, r)
+		b.changedRecords = append(b.changedRecords, r)
 	}
 }
 
@@ -158,7 +158,7 @@ func (b *writeBuffer) nextMeta(index, term uint64) (meta, error) {
 }
 
 // apply applies one log entry, publishes it, and returns its response and its events. After an error
-// the buffer is unchanged, unless it has failed.
+// the buffer is unchanged, unless b.failed is set.
 func (b *writeBuffer) apply(log *raft.Log) (response any, events eventlog.AppliedEntry, err error) {
 	e, err := b.effectsOf(log)
 	// A corrupt page ends a scan early without failing it, so check the transaction's error too.
@@ -234,7 +234,7 @@ func (b *writeBuffer) applyEffects(e effects, size int) (eventlog.AppliedEntry, 
 // publish encodes the records that were set and adds them to meta's sum. It then makes them visible,
 // atomically with meta and the changed rows.
 func (b *writeBuffer) publish() {
-	for _, r := range b.changed {
+	for _, r := range b.changedRecords {
 		b.meta.sum.subtract(valueHash(r.key, r.value))
 		b.bytes -= len(r.value)
 		r.unpublished = false
@@ -248,8 +248,8 @@ func (b *writeBuffer) publish() {
 		b.meta.sum.add(valueHash(r.key, r.value))
 	}
 
-	b.view.publish(b.meta, b.changed, b.changedRows)
-	b.changed = b.changed[:0]
+	b.view.publish(b.meta, b.changedRecords, b.changedRows)
+	b.changedRecords = b.changedRecords[:0]
 	b.changedRows = b.changedRows[:0]
 }
 

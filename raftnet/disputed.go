@@ -16,7 +16,7 @@ import (
 //
 // The proposer calls it after it has added the acquires of waiters to items, so that those fail too.
 func (p *proposer) rejectIfDisputed(items []*item) []*item {
-	index := p.disputed.Load()
+	index := p.disputedIndex.Load()
 	if index == 0 { // no dispute
 		return items
 	}

@@ -152,8 +152,8 @@ func (m *monitor) ProbeDisk() error {
 }
 
 // Campaign implements [failover.Node].
-func (m *monitor) Campaign(after uint64, allowed func() bool) bool {
-	return m.raft.Campaign(after, allowed)
+func (m *monitor) Campaign(afterTerm uint64, stillWanted func() bool) bool {
+	return m.raft.Campaign(afterTerm, stillWanted)
 }
 
 // LastEntry implements [failover.Node].

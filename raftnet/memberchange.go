@@ -33,8 +33,8 @@ type memberChange struct {
 	target *raft.Server
 }
 
-// begin reads the committed configuration, and looks up the member that c names.
-func (ms *membership) begin(c lease.MemberChange) *memberChange {
+// newChange reads the committed configuration, and looks up the member that c names.
+func (ms *membership) newChange(c lease.MemberChange) *memberChange {
 	index, configuration := ms.raft.Committed.Get()
 	m := &memberChange{MemberChange: c, membership: ms, servers: configuration.Servers, index: index}
 	isTarget := func(s raft.Server) bool { return peer.NodeName(string(s.ID)) == c.ID }
@@ -49,13 +49,13 @@ func (m *memberChange) isMember() bool   { return m.target != nil }
 func (m *memberChange) isVoter() bool    { return m.target.Suffrage == raft.Voter }
 func (m *memberChange) isThisNode() bool { return string(m.target.ID) == m.cfg.ID }
 
-// alreadyDone handles a request for something that is true already, such as the promotion of a voter. It
+// confirmAlreadyDone handles a request for something that is true already, such as the promotion of a voter. It
 // returns nil once it has confirmed that the configuration in m is still current.
 //
 // The configuration is outdated if this node was deposed without noticing, or if an opposite change is still
 // uncommitted in its log. Committing a tick rules out both: that succeeds only on the leader, and commits all
 // earlier entries too.
-func (m *memberChange) alreadyDone(ctx context.Context) error {
+func (m *memberChange) confirmAlreadyDone(ctx context.Context) error {
 	if err := m.tick(ctx); err != nil {
 		// Not wrapped: even if the outcome of the tick is unknown, this request has changed nothing.
 		return fmt.Errorf("%w: cannot confirm the membership: %v", lease.ErrUnavailable, err)
@@ -115,7 +115,7 @@ func (m *memberChange) add(ctx context.Context) error {
 		return m.reject("a member with that name already exists with another data directory: replace it (leasenode member replace %s) or use a different --id",
 			m.ID)
 	case m.isMember():
-		return m.alreadyDone(ctx)
+		return m.confirmAlreadyDone(ctx)
 	case pending == nil:
 		return m.reject("no node with that name is waiting to join: start it with --id %s, an empty data directory and a member in --cluster or --join",
 			m.ID)
@@ -128,17 +128,17 @@ func (m *memberChange) addLearner(ctx context.Context, p *peer.PendingNode) erro
 	if len(m.servers) >= maxMembers {
 		return m.reject("the cluster already has the maximum of %d members", len(m.servers))
 	}
-	if err := m.canJoin(ctx, p); err != nil {
+	if err := m.checkCanJoin(ctx, p); err != nil {
 		return err
 	}
 	id := m.cfg.Members.ServerID(p.ID, p.Incarnation)
-	return m.changeConfiguration(ctx, func(before uint64) raft.IndexFuture {
-		return m.raft.AddNonvoter(raft.ServerID(id), raft.ServerAddress(p.PeerAddr), before, m.roundTimeout())
+	return m.changeConfiguration(ctx, func(prevIndex uint64) raft.IndexFuture {
+		return m.raft.AddNonvoter(raft.ServerID(id), raft.ServerAddress(p.PeerAddr), prevIndex, m.roundTimeout())
 	})
 }
 
-// canJoin returns an error if p could not work as a member.
-func (m *memberChange) canJoin(ctx context.Context, p *peer.PendingNode) error {
+// checkCanJoin returns an error if p could not work as a member.
+func (m *memberChange) checkCanJoin(ctx context.Context, p *peer.PendingNode) error {
 	for _, s := range m.servers {
 		if peer.RecordedAddr(s) == p.PeerAddr && peer.NodeName(string(s.ID)) != m.ID {
 			return m.reject("--peer-addr %s is already used by member %s", p.PeerAddr, peer.NodeName(string(s.ID)))
@@ -169,18 +169,18 @@ func (m *memberChange) promote(ctx context.Context) error {
 	case !m.isMember():
 		return m.notAMember()
 	case m.isVoter():
-		return m.alreadyDone(ctx)
+		return m.confirmAlreadyDone(ctx)
 	}
 
 	alive := m.responding(ctx, m.target.ID)
 	matched := m.matched(m.target.ID)
 	last := m.raft.LastIndex()
-	lag := last - min(last, matched)   // never negative
-	added, _ := m.raft.Committed.Get() // at or after the entry that added the learner
+	lag := last - min(last, matched)         // never negative
+	configIndex, _ := m.raft.Committed.Get() // at or after the entry that added the learner
 	switch {
 	case len(alive) == 0:
 		return m.notYet("node does not respond to the leader: start it or check its logs")
-	case matched < added:
+	case matched < configIndex:
 		return m.notYet("node has not yet replicated the entry that added it")
 	case lag > m.cfg.Tuning.PromotionLag:
 		return m.notYet("node is %d entries behind (limit %d): wait for it to catch up", lag, m.cfg.Tuning.PromotionLag)
@@ -194,8 +194,8 @@ func (m *memberChange) promote(ctx context.Context) error {
 		return m.notYet("node does not store new entries: check its disk")
 	}
 
-	return m.changeConfiguration(ctx, func(before uint64) raft.IndexFuture {
-		return m.raft.AddVoter(m.target.ID, m.target.Address, before, m.roundTimeout())
+	return m.changeConfiguration(ctx, func(prevIndex uint64) raft.IndexFuture {
+		return m.raft.AddVoter(m.target.ID, m.target.Address, prevIndex, m.roundTimeout())
 	})
 }
 
@@ -204,19 +204,19 @@ func (m *memberChange) demote(ctx context.Context) error {
 	case !m.isMember():
 		return m.notAMember()
 	case !m.isVoter():
-		return m.alreadyDone(ctx)
+		return m.confirmAlreadyDone(ctx)
 	}
 	if err := m.prepareToLoseVote(ctx); err != nil {
 		return err
 	}
-	return m.changeConfiguration(ctx, func(before uint64) raft.IndexFuture {
-		return m.raft.DemoteVoter(m.target.ID, before, m.roundTimeout())
+	return m.changeConfiguration(ctx, func(prevIndex uint64) raft.IndexFuture {
+		return m.raft.DemoteVoter(m.target.ID, prevIndex, m.roundTimeout())
 	})
 }
 
 func (m *memberChange) remove(ctx context.Context) error {
 	if !m.isMember() {
-		return m.alreadyDone(ctx)
+		return m.confirmAlreadyDone(ctx)
 	}
 	return m.removeTarget(ctx)
 }
@@ -227,8 +227,8 @@ func (m *memberChange) removeTarget(ctx context.Context) error {
 			return err
 		}
 	}
-	return m.changeConfiguration(ctx, func(before uint64) raft.IndexFuture {
-		return m.raft.RemoveServer(m.target.ID, before, m.roundTimeout())
+	return m.changeConfiguration(ctx, func(prevIndex uint64) raft.IndexFuture {
+		return m.raft.RemoveServer(m.target.ID, prevIndex, m.roundTimeout())
 	})
 }
 
@@ -278,21 +278,21 @@ func (m *memberChange) replace(ctx context.Context) error {
 	alive := len(m.responding(ctx, m.target.ID)) > 0
 	switch {
 	case pending == nil && alive: // presumably the replacement, which an earlier attempt has added
-		return m.alreadyDone(ctx)
+		return m.confirmAlreadyDone(ctx)
 	case pending == nil:
 		return m.reject("no replacement is waiting to join: start one with the same --id, an empty data directory and --cluster or --join")
 	case alive:
 		return m.reject("member is still running: stop it first, or remove it (leasenode member remove %s)", m.ID)
 	}
 
-	if err := m.canJoin(ctx, pending); err != nil { // first: a removal cannot be undone
+	if err := m.checkCanJoin(ctx, pending); err != nil { // first: a removal cannot be undone
 		return err
 	}
 	if err := m.removeTarget(ctx); err != nil {
 		return err
 	}
-	// The removal has changed the configuration, so begin reads it again.
-	if err := m.begin(m.MemberChange).addLearner(ctx, pending); err != nil {
+	// The removal has changed the configuration, so newChange reads it again.
+	if err := m.newChange(m.MemberChange).addLearner(ctx, pending); err != nil {
 		// Not wrapped: err may say that nothing was changed.
 		return fmt.Errorf("%w: removed the old member, but failed to add its replacement: %v",
 			lease.ErrOutcomeUnknown, err)
@@ -308,7 +308,7 @@ func (m *memberChange) transfer(ctx context.Context) error {
 	case !m.isVoter():
 		return m.reject("node is a learner: promote it first")
 	case m.isThisNode():
-		return m.alreadyDone(ctx)
+		return m.confirmAlreadyDone(ctx)
 	}
 
 	storing, err := m.storing(ctx, m.target.ID)

@@ -151,7 +151,7 @@ func (ms *membership) change(ctx context.Context, c lease.MemberChange) error {
 		return fmt.Errorf("another membership change is in progress: %w (%w)", lease.ErrUnavailable, context.Cause(ctx))
 	}
 
-	m := ms.begin(c)
+	m := ms.newChange(c)
 	switch c.Action {
 	case lease.MemberAdd:
 		return m.add(ctx)

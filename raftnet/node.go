@@ -74,7 +74,7 @@ func newNode(cfg Config) *Node {
 	n.waits = newWaitQueues(r.ctx, queue, cfg.Metrics)
 	n.waits.now = cfg.Clock.Monotonic
 	n.waits.clusterNow = r.Reading
-	n.waits.current = cfg.FSM.Get
+	n.waits.readKey = cfg.FSM.Get
 
 	n.admission = &admission{replica: r, load: load, waits: n.waits}
 	n.proposer = newProposer(r, queue, n.waits, load, &n.monitor.timings)
@@ -94,7 +94,7 @@ func newNode(cfg Config) *Node {
 		replica:       r,
 		propose:       n.Propose,
 		clockAdvanced: make(chan struct{}, 1),
-		keys:          map[string]int{},
+		keyCounts:     map[string]int{},
 		credit:        map[query.Idle]int{},
 	}
 	return n
@@ -189,4 +189,4 @@ func (n *Node) Health() Health { return n.monitor.health() }
 // Meanwhile, mutations that this node would propose fail with [lease.ErrUnavailable], because their outcomes
 // would come from that state. Replication, ticks and member changes continue, so that the dispute can be
 // resolved.
-func (n *Node) SetDisputed(index uint64) { n.proposer.disputed.Store(index) }
+func (n *Node) SetDisputed(index uint64) { n.proposer.disputedIndex.Store(index) }

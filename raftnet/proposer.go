@@ -30,21 +30,21 @@ type proposer struct {
 	load    *renewalLoad // receives the cost of each entry, for admission control
 	timings *timings     // stopwatches for log writes, applies and commits
 
-	// inFlight counts entries with unresolved futures. entryDone is signaled when one is written or
+	// inFlight counts entries with unresolved futures. entryProgressed is signaled when one is written or
 	// resolved.
 	inFlight          atomic.Int32
-	entryDone         chan struct{}
+	entryProgressed   chan struct{}
 	leadershipChanged chan struct{}
 	paused            atomic.Bool // during a leadership transfer
-	// disputed is not 0 while this node's state may be wrong, so that it must reject mutations; see
+	// disputedIndex is not 0 while this node's state may be wrong, so that it must reject mutations; see
 	// [Node.SetDisputed].
-	disputed atomic.Uint64
+	disputedIndex atomic.Uint64
 
 	// The remaining fields belong to the goroutine of run.
-	carryOver     []*item   // items that have left the queue, but did not fit into the latest entry
-	entries       uint64    // numbers the entries, because their results can be handled out of order
-	lastBatchSize int       // the number of items in the latest entry
-	proposedAt    time.Time // when the latest entry was passed to raft
+	carryOver       []*item   // items that have left the queue, but did not fit into the latest entry
+	lastEntryNumber uint64    // numbers the entries, because their results can be handled out of order
+	lastBatchSize   int       // the number of items in the latest entry
+	proposedAt      time.Time // when the latest entry was passed to raft
 }
 
 func newProposer(r *replica, queue *proposalQueue, waits *waitQueues, load *renewalLoad, t *timings) *proposer {
@@ -54,7 +54,7 @@ func newProposer(r *replica, queue *proposalQueue, waits *waitQueues, load *rene
 		waits:             waits,
 		load:              load,
 		timings:           t,
-		entryDone:         make(chan struct{}, 1),
+		entryProgressed:   make(chan struct{}, 1),
 		leadershipChanged: make(chan struct{}, 1),
 	}
 }
@@ -104,7 +104,7 @@ func (p *proposer) run() {
 		case <-p.ctx.Done():
 			return
 		case <-p.queue.added:
-		case <-p.entryDone:
+		case <-p.entryProgressed:
 		case <-p.leadershipChanged:
 		case <-linger:
 		}
@@ -127,7 +127,9 @@ func (p *proposer) run() {
 				p.carryOver = nil
 				break
 			}
-			if p.openedTerm() == nil { // leadershipLoop opens the term and signals leadershipChanged
+			if p.openedTerm() == nil {
+				// A new leader must first "open" its term with a special entry. leadershipLoop commits that entry,
+				// and then signals leadershipChanged.
 				wakeup.Signal(p.reopenTerm)
 				break
 			}
@@ -185,7 +187,7 @@ func (p *proposer) latestEntryIsWritten() bool {
 // wakeAfterWrite is called after each write to raft's stores. It lets run check mayPipeline again.
 func (p *proposer) wakeAfterWrite() {
 	if p.inFlight.Load() > 0 {
-		wakeup.Signal(p.entryDone)
+		wakeup.Signal(p.entryProgressed)
 	}
 }
 
@@ -193,11 +195,11 @@ func (p *proposer) wakeAfterWrite() {
 func (p *proposer) proposeEntry() {
 	items := p.nextItems()
 	items = p.rejectIfDisputed(items)
-	l := p.openedTerm()
-	if l != nil {
-		items = rejectOtherTerms(items, l.term)
+	leading := p.openedTerm()
+	if leading != nil {
+		items = rejectOtherTerms(items, leading.term)
 	}
-	if len(items) == 0 || l == nil {
+	if len(items) == 0 || leading == nil {
 		finishAll(items, p.notLeader()) // does nothing if there are no items
 		return
 	}
@@ -212,9 +214,9 @@ func (p *proposer) proposeEntry() {
 	// A lease runs from the stamp of its entry, but its holder counts from when it sent the request. If the
 	// stamp were earlier than that, the lease could expire while the holder relies on it. So the clock must be
 	// read here, after the last item was added.
-	stamp := fsm.Stamp{Reading: l.reading(p.cfg.Clock.Monotonic()), Term: l.term, Wall: p.cfg.Clock.Wall()}
-	p.entries++
-	number := p.entries
+	stamp := fsm.Stamp{Reading: leading.reading(p.cfg.Clock.Monotonic()), Term: leading.term, Wall: p.cfg.Clock.Wall()}
+	p.lastEntryNumber++
+	number := p.lastEntryNumber
 	began := p.cfg.Clock.Monotonic()
 	p.proposedAt = time.Now()
 	future, err := p.applyEntry(fsm.EncodeBatch(stamp, bodies))
@@ -228,7 +230,7 @@ func (p *proposer) proposeEntry() {
 	p.wg.Go(func() {
 		defer func() {
 			p.inFlight.Add(-1)
-			wakeup.Signal(p.entryDone)
+			wakeup.Signal(p.entryProgressed)
 		}()
 		outcome := p.awaitEntry(number, items, future)
 		took := p.cfg.Clock.Monotonic() - began
@@ -261,7 +263,7 @@ func (p *proposer) nextItems() []*item {
 		}
 	} else {
 		// The items that were carried over can fill many entries, so renewals must not wait behind them.
-		items = p.queue.renewalsBefore(items, p.cfg.Tuning.BatchBytes/2)
+		items = p.queue.prependRenewals(items, p.cfg.Tuning.BatchBytes/2)
 		items = p.waits.replan(items)
 	}
 

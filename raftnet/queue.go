@@ -60,9 +60,9 @@ type proposalQueue struct {
 	maxItems     int // of an entry; see [entryCost.itemLimit]
 	// maxNormal limits the items of priorityNormal among them.
 	maxNormal int
-	// urgent counts the items that do not linger. lingerUntil is the earliest deadline of the others. It is
+	// urgentCount counts the items that do not linger. lingerUntil is the earliest deadline of the others. It is
 	// reset only when the queue is empty, so a client that replaces its request does not start a new wait.
-	urgent      int
+	urgentCount int
 	lingerUntil time.Time
 }
 
@@ -122,7 +122,7 @@ func (q *proposalQueue) add(c *call) error {
 	}
 
 	freeBytes := q.maxBytes - q.bytes
-	if size > 0 && l.bytes+size > freeBytes { // a tick has no size, and always fits
+	if size > 0 && l.bytes+size > freeBytes { // a tick (an item without a mutation) has no size, and always fits
 		return &lease.ExhaustedError{Resource: "bytes of queued requests", Limit: uint64(q.maxBytes)}
 	}
 	if len(l.items) == 0 {
@@ -140,7 +140,7 @@ func (q *proposalQueue) add(c *call) error {
 	q.count += len(c.items)
 	switch {
 	case c.isUrgent():
-		q.urgent += len(c.items)
+		q.urgentCount += len(c.items)
 	case q.lingerUntil.IsZero() || c.lingerUntil.Before(q.lingerUntil):
 		q.lingerUntil = c.lingerUntil
 	}
@@ -202,17 +202,17 @@ func (q *proposalQueue) takeBatch(maxBytes int) []*item {
 	return b.items
 }
 
-// renewalsBefore lets queued renewals overtake items, which the proposer has left over from its previous entry.
-// It takes the renewals from the queue, and returns them followed by items.
-func (q *proposalQueue) renewalsBefore(items []*item, maxBytes int) []*item {
+// prependRenewals lets queued renewals overtake leftovers, the items that did not fit into the previous entry.
+// It takes the renewals from the queue, and returns them followed by leftovers.
+func (q *proposalQueue) prependRenewals(leftovers []*item, maxBytes int) []*item {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	// The batch starts with items[0] only to reserve space for it, so that renewals cannot starve the
+	// The batch starts with leftovers[0] only to reserve space for it, so that renewals cannot starve the
 	// leftovers.
-	b := batch{items: items[:1:1], bytes: len(items[0].body), maxItems: q.maxItems, maxBytes: maxBytes}
+	b := batch{items: leftovers[:1:1], bytes: len(leftovers[0].body), maxItems: q.maxItems, maxBytes: maxBytes}
 	q.fillLocked(&b, priorityRenewal)
 	renewals := b.items[1:]
-	return append(renewals, items...)
+	return append(renewals, leftovers...)
 }
 
 // fillLocked moves items of one priority to b, and reports whether all of them fit.
@@ -273,7 +273,7 @@ func (q *proposalQueue) popLocked(l *lane) {
 	q.bytes -= len(it.body)
 	q.count--
 	if it.call.isUrgent() {
-		q.urgent--
+		q.urgentCount--
 	}
 	if q.count == 0 {
 		q.lingerUntil = time.Time{}
@@ -312,7 +312,7 @@ func (q *proposalQueue) lingerLeft() (left time.Duration, queued bool) {
 	if q.count == 0 {
 		return 0, false
 	}
-	if q.urgent > 0 || q.count >= maxLingering {
+	if q.urgentCount > 0 || q.count >= maxLingering {
 		return 0, true
 	}
 	return time.Until(q.lingerUntil), true

@@ -106,11 +106,11 @@ func TestUndeliveredGrantIsReleasedBeforeLaterAcquires(t *testing.T) {
 	qs := newWaitQueues(t.Context(), newProposalQueue(1<<20), nil)
 	w := &waiter{grant: &lease.Record{Key: "k", Owner: "o", Epoch: 1}}
 	w.queue = &waitQueue{key: "k", waiters: map[attemptName]*waiter{{}: w}}
-	_ = qs.queue.add(callOf(laneName{priority: priorityNormal, flow: "a"}, 1, 20)) // its flow has the next turn
+	_ = qs.proposals.add(callOf(laneName{priority: priorityNormal, flow: "a"}, 1, 20)) // its flow has the next turn
 	qs.forgetIfDone(w)
 	later := callOf(laneName{priority: priorityNormal, flow: "a"}, 1, 20)
-	_ = qs.queue.add(later)
-	if items := qs.queue.takeBatch(fsm.MaxEntryBytes); len(items) != 3 || items[2].call != later {
+	_ = qs.proposals.add(later)
+	if items := qs.proposals.takeBatch(fsm.MaxEntryBytes); len(items) != 3 || items[2].call != later {
 		t.Error("the acquire has overtaken the release")
 	}
 }
@@ -120,13 +120,13 @@ func TestOvertakenAcquireKeepsItsWaitersGrant(t *testing.T) {
 	qs := newWaitQueues(t.Context(), newProposalQueue(1<<20), nil)
 	plain := callOf(laneName{priority: priorityNormal, flow: "a"}, 1, 20)
 	plain.items[0].mutation = &lease.Mutation{Op: lease.OpAcquire, Key: "k", Owner: "o", RequestID: "r"}
-	_ = qs.queue.add(plain)
+	_ = qs.proposals.add(plain)
 	w := &waiter{name: attemptName{"o", "r"}, grant: &lease.Record{Key: "k", Owner: "o", Epoch: 1}}
 	w.queue = &waitQueue{key: "k", waiters: map[attemptName]*waiter{w.name: w}}
 	qs.keys["k"] = w.queue
 	qs.takeBatch(fsm.MaxEntryBytes)
 	qs.forgetIfDone(w)
-	if qs.queue.length() != 0 {
+	if qs.proposals.length() != 0 {
 		t.Error("a grant is released although a caller is about to learn of it")
 	}
 }
@@ -165,7 +165,7 @@ func TestWaiterIsForgottenWhenItsGrantOvertakesItsQueuedItem(t *testing.T) {
 		if _, err := qs.join(ctx, lease.Poll{Mutation: m, Wait: time.Second}); err != nil {
 			t.Fatal(err)
 		}
-		_ = qs.queue.add(callOf(laneName{priority: priorityNormal, flow: "a"}, 2*maxEntryItems, 20))
+		_ = qs.proposals.add(callOf(laneName{priority: priorityNormal, flow: "a"}, 2*maxEntryItems, 20))
 	}
 	release := callOf(laneName{priority: priorityNormal, flow: "b"}, 1, 20)
 	release.items[0].mutation = &lease.Mutation{Op: lease.OpRelease, Key: "k"}
@@ -178,7 +178,7 @@ func TestWaiterIsForgottenWhenItsGrantOvertakesItsQueuedItem(t *testing.T) {
 		}
 	}
 	endCalls()
-	qs.queue.failAll(lease.ErrUnavailable)
+	qs.proposals.failAll(lease.ErrUnavailable)
 	if left := qs.waitersByFlow(); len(left) != 0 {
 		t.Errorf("waitersByFlow() = %v, want none", left)
 	}
@@ -223,10 +223,10 @@ func TestDueWaitersAreWokenInBatches(t *testing.T) {
 		qs.fixDeadline(q)
 	}
 	qs.wakeDue()
-	require.Equal(t, wakeBatch, qs.queue.length())
+	require.Equal(t, wakeBatch, qs.proposals.length())
 	require.Len(t, qs.wake, 1, "the next batch must follow immediately")
 	qs.wakeDue()
-	require.Equal(t, wakeBatch+1, qs.queue.length())
+	require.Equal(t, wakeBatch+1, qs.proposals.length())
 }
 
 // A plain acquire is left over from a full entry, and a release with the priority of renewals gets ahead of it.

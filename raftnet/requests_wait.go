@@ -53,7 +53,7 @@ func (n *Node) Wait(ctx context.Context, lp lease.Poll) (lease.Result, error) {
 //
 // After pollExpired, the loop still waits for p.done, because an acquire that is in flight may yet be granted.
 func (n *Node) awaitPoll(ctx context.Context, p *poll, quorumLost <-chan struct{}) lease.Outcome {
-	timer := time.NewTimer(waitWithin(ctx, p.wait))
+	timer := time.NewTimer(waitWithin(ctx, p.maxWait))
 	defer timer.Stop()
 
 	hasQuorum := true

@@ -27,8 +27,8 @@ const (
 	maxSweepInterval = time.Hour
 	// retirePause is the delay between the pages of a scan, which limits CPU usage.
 	retirePause = 20 * time.Millisecond
-	// scanCredit is the credit that each free key earns per round; see payForScan.
-	scanCredit = 100
+	// creditPerFreeKey is the credit that each free key earns per round; see payForScan.
+	creditPerFreeKey = 100
 )
 
 // retirer chooses the keys to retire, in periodic rounds, and proposes their retirement. The state machine
@@ -40,10 +40,10 @@ type retirer struct {
 	clockAdvanced chan struct{}
 	// nextSweep is when the next sweep is due, on the monotonic clock. 0 means immediately.
 	nextSweep time.Duration
-	// keys is the last known number of keys under each prefix. After a restart, the state machine has no count
+	// keyCounts is the last known number of keys under each prefix. After a restart, the state machine has no count
 	// for a prefix until a client adds a key there, which is too late to make room. Until then, the number
 	// comes from a scan by makeRoom.
-	keys map[string]int
+	keyCounts map[string]int
 	// credit is what each postponed scan has saved up, by its query; see payForScan.
 	credit map[query.Idle]int
 }
@@ -59,7 +59,7 @@ func (r *retirer) run() {
 		}
 
 		if _, restoring := r.cfg.FSM.Restoring(); restoring || !r.IsLeader() {
-			clear(r.keys)
+			clear(r.keyCounts)
 			clear(r.credit)
 			continue
 		}
@@ -81,7 +81,7 @@ func (r *retirer) round() error {
 		return err
 	}
 	if cfg.KeyQuotas != nil {
-		maps.Copy(r.keys, cfg.FSM.QuotaKeys())
+		maps.Copy(r.keyCounts, cfg.FSM.QuotaKeys())
 		for _, q := range cfg.KeyQuotas() {
 			if err := r.makeRoom(q.Prefix, q.Keys); err != nil {
 				return err
@@ -89,7 +89,7 @@ func (r *retirer) round() error {
 		}
 	}
 	const allKeys = "" // the prefix of every key
-	r.keys[allKeys] = int(cfg.FSM.Keys())
+	r.keyCounts[allKeys] = int(cfg.FSM.Keys())
 	return r.makeRoom(allKeys, settings.MaxKeys)
 }
 
@@ -119,7 +119,7 @@ func (r *retirer) sweep(settings fsm.Settings) error {
 // 30 free keys, every round does.
 func (r *retirer) payForScan(q query.Idle, keyCount int) bool {
 	free := int(r.cfg.FSM.Keys()) - r.cfg.FSM.EventLog().Held()
-	r.credit[q] += scanCredit * max(1, free)
+	r.credit[q] += creditPerFreeKey * max(1, free)
 	if r.credit[q] < keyCount {
 		return false
 	}
@@ -134,7 +134,7 @@ func (r *retirer) payForScan(q query.Idle, keyCount int) bool {
 func (r *retirer) makeRoom(prefix string, limit uint64) error {
 	nearLimit := func(keyCount int) bool { return float64(keyCount) > retireAbove*float64(limit) }
 	q := query.Idle{Prefix: prefix, For: fsm.MinIdle}
-	if keyCount, known := r.keys[prefix]; known {
+	if keyCount, known := r.keyCounts[prefix]; known {
 		if !nearLimit(keyCount) {
 			return nil
 		}
@@ -156,28 +156,28 @@ func (r *retirer) makeRoom(prefix string, limit uint64) error {
 		return err
 	}
 
-	r.keys[prefix] = keyCount
+	r.keyCounts[prefix] = keyCount
 	if !nearLimit(keyCount) || len(freeSince) == 0 {
 		return nil
 	}
 	excess := keyCount - int(retireTo*float64(limit))
-	return r.retire(q, oldest(freeSince, min(excess, len(freeSince))))
+	return r.retire(q, oldestFilter(freeSince, min(excess, len(freeSince))))
 }
 
-// oldest returns a filter, for one scan, that chooses the n keys that have been free longest.
+// oldestFilter returns a filter, for one scan, that chooses the n keys that have been free longest.
 //
 // Many keys can become free at the same instant. For example, with the times 1, 2, 2, 2, 3 and n = 3, the
 // filter chooses the key with the time 1, and only the first two with the time 2.
-func oldest(freeSince []lease.Instant, n int) func(query.IdleKey) bool {
+func oldestFilter(freeSince []lease.Instant, n int) func(query.IdleKey) bool {
 	slices.Sort(freeSince)
-	last := freeSince[n-1]                    // the cutoff
-	ties := n - slices.Index(freeSince, last) // how many keys to choose at exactly the cutoff
+	cutoff := freeSince[n-1]
+	ties := n - slices.Index(freeSince, cutoff) // how many keys to choose at exactly the cutoff
 	return func(k query.IdleKey) bool {
-		if k.Since == last {
+		if k.Since == cutoff {
 			ties--
 			return ties >= 0
 		}
-		return k.Since < last
+		return k.Since < cutoff
 	}
 }
 

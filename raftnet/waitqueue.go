@@ -61,28 +61,28 @@ import (
 // # Locking
 //
 // A method that uses the fields below mu without locking it requires that its caller holds it. mu is
-// acquired before the lock of queue.
+// acquired before the lock of qs.proposals.
 type waitQueues struct {
-	queue   *proposalQueue
-	nodeCtx context.Context // ends when the node stops
-	metrics *Metrics
+	proposals *proposalQueue
+	nodeCtx   context.Context // ends when the node stops
+	metrics   *Metrics
 	// count is the number of waiters of all keys. If it is 0, the proposer skips plan.
 	count atomic.Int64
 	// wake tells the loop in waitqueue_expiry.go that a deadline may have moved earlier.
 	wake chan struct{}
 
-	mu        sync.Mutex
-	term      uint64 // the term that this node leads, or notLeading
-	keys      map[string]*waitQueue
-	absent    map[*waiter]time.Duration // waiters without a poll, and when they lose their position
-	byFlow    map[string]int            // the number of waiters of each flow that has any
-	deadlines deadlineHeap              // the queues, ordered by when their key's lease expires
-	number    uint64                    // of the latest waiter
+	mu               sync.Mutex
+	term             uint64 // the term that this node leads, or notLeading
+	keys             map[string]*waitQueue
+	absent           map[*waiter]time.Duration // waiters without a poll, and when they lose their position
+	byFlow           map[string]int            // the number of waiters of each flow that has any
+	deadlines        deadlineHeap              // the queues, ordered by when their key's lease expires
+	lastWaiterNumber uint64                    // of the latest waiter
 	// now and clusterNow read the monotonic and the cluster clock.
 	now        func() time.Duration
 	clusterNow func() (lease.Instant, bool)
-	// current returns the state of a key on this node.
-	current func(key string) (query.View, error)
+	// readKey returns the state of a key on this node.
+	readKey func(key string) (query.View, error)
 }
 
 // waitQueue holds the waiters for one key.
@@ -90,10 +90,10 @@ type waitQueue struct {
 	key     string
 	order   []*waiter               // the line: the waiters that have a position, the longest-waiting first
 	waiters map[attemptName]*waiter // all waiters, including those that are leaving
-	// record is the latest known record of the key. Its epoch is 0 before any is known. recordFrom is the
+	// record is the latest known record of the key. Its epoch is 0 before any is known. recordEntryNumber is the
 	// proposer's number for the entry whose outcome contained it.
-	record     lease.Record
-	recordFrom uint64
+	record            lease.Record
+	recordEntryNumber uint64
 	// waking means that the first waiter is being tried because the lease has ended.
 	waking    bool
 	deadline  lease.Instant // when to try the first waiter, or noDeadline
@@ -144,13 +144,13 @@ const noDeadline = lease.Instant(1<<63 - 1)
 
 func newWaitQueues(nodeCtx context.Context, q *proposalQueue, m *Metrics) *waitQueues {
 	return &waitQueues{
-		queue:   q,
-		nodeCtx: nodeCtx,
-		metrics: m,
-		wake:    make(chan struct{}, 1),
-		byFlow:  map[string]int{},
-		keys:    map[string]*waitQueue{},
-		absent:  map[*waiter]time.Duration{},
+		proposals: q,
+		nodeCtx:   nodeCtx,
+		metrics:   m,
+		wake:      make(chan struct{}, 1),
+		byFlow:    map[string]int{},
+		keys:      map[string]*waitQueue{},
+		absent:    map[*waiter]time.Duration{},
 	}
 }
 
@@ -175,7 +175,7 @@ func (qs *waitQueues) close(err error) {
 				if withdrawn := qs.withdraw(p); withdrawn {
 					qs.respond(p, lease.Outcome{Err: err})
 				} else {
-					p.ended = true // it completes when its item has an outcome
+					p.closing = true // it completes when its item has an outcome
 				}
 			}
 		}
@@ -189,29 +189,29 @@ func (qs *waitQueues) close(err error) {
 }
 
 // join adds a poll. The caller must wait for it, or end it with pollExpired or pollCanceled.
-func (qs *waitQueues) join(ctx context.Context, lp lease.Poll) (*poll, error) {
+func (qs *waitQueues) join(ctx context.Context, request lease.Poll) (*poll, error) {
 	qs.mu.Lock()
 	defer qs.mu.Unlock()
 	if qs.term == notLeading {
 		return nil, fmt.Errorf("this node is not the leader: %w", lease.ErrUnavailable)
 	}
 
-	w, err := qs.waiterFor(flow.Of(ctx), lp)
+	w, err := qs.waiterFor(flow.Of(ctx), request)
 	if err != nil {
 		return nil, err
 	}
-	if w.countNewerPolls(lp.Waited) >= maxPolls {
-		return nil, &lease.ExhaustedError{Resource: "polls of one attempt", Limit: maxPolls, Key: lp.Mutation.Key}
+	if w.countNewerPolls(request.Waited) >= maxPolls {
+		return nil, &lease.ExhaustedError{Resource: "polls of one attempt", Limit: maxPolls, Key: request.Mutation.Key}
 	}
 
 	p := &poll{
 		queues:   qs,
 		waiter:   w,
 		ctx:      ctx,
-		mutation: lp.Mutation,
-		body:     fsm.EncodeMutation(lp.Mutation),
-		wait:     lp.Wait,
-		waited:   lp.Waited,
+		mutation: request.Mutation,
+		body:     fsm.EncodeMutation(request.Mutation),
+		maxWait:  request.Wait,
+		waited:   request.Waited,
 		done:     make(chan struct{}),
 	}
 	qs.addPoll(p)        // replaces the older polls
@@ -231,22 +231,22 @@ func (w *waiter) parkIfIdle() {
 	}
 }
 
-// waiterFor returns the waiter to which a poll belongs, and creates it if necessary. from is the poll's flow. A
+// waiterFor returns the waiter to which a poll belongs, and creates it if necessary. flowName is the poll's flow. A
 // new waiter's position depends on how long it has already waited, for example at a previous leader.
-func (qs *waitQueues) waiterFor(from string, lp lease.Poll) (*waiter, error) {
-	m := lp.Mutation
+func (qs *waitQueues) waiterFor(flowName string, request lease.Poll) (*waiter, error) {
+	m := request.Mutation
 	q := qs.keys[m.Key]
 	name := attemptName{m.Owner, m.RequestID}
 	if q != nil && q.waiters[name] != nil {
 		w := q.waiters[name]
 		if !w.queued && !w.granted { // it had left the queue, and joins again
-			w.since = qs.now() - lp.Waited
+			w.since = qs.now() - request.Waited
 			qs.insert(w)
 		}
 		return w, nil
 	}
 
-	if err := qs.checkLimits(from, lp); err != nil {
+	if err := qs.checkLimits(flowName, request); err != nil {
 		return nil, err
 	}
 	if q == nil {
@@ -254,11 +254,11 @@ func (qs *waitQueues) waiterFor(from string, lp lease.Poll) (*waiter, error) {
 		qs.keys[m.Key] = q
 	}
 
-	qs.number++
-	w := &waiter{queue: q, name: name, flow: from, since: qs.now() - lp.Waited, number: qs.number}
+	qs.lastWaiterNumber++
+	w := &waiter{queue: q, name: name, flow: flowName, since: qs.now() - request.Waited, number: qs.lastWaiterNumber}
 	q.waiters[name] = w
 	qs.count.Add(1)
-	qs.byFlow[from]++
+	qs.byFlow[flowName]++
 	qs.insert(w)
 	return w, nil
 }
@@ -301,7 +301,7 @@ func (qs *waitQueues) releaseUndelivered(grant *lease.Record) {
 	c.items[0].mutation = &m
 	c.priority = priorityFirst
 	c.term = qs.term
-	_ = qs.queue.add(c) // if the queue is full, the lease expires
+	_ = qs.proposals.add(c) // if the queue is full, the lease expires
 }
 
 // has reports whether key has waiters.

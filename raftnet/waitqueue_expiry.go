@@ -51,7 +51,7 @@ func (qs *waitQueues) updateRecord(number uint64, m *lease.Mutation, outcome lea
 	qs.mu.Lock()
 	defer qs.mu.Unlock()
 	q := qs.keys[m.Key]
-	if q == nil || number < q.recordFrom {
+	if q == nil || number < q.recordEntryNumber {
 		return
 	}
 	if m.Op == lease.OpRenew && outcome.Err == nil {
@@ -63,7 +63,7 @@ func (qs *waitQueues) updateRecord(number uint64, m *lease.Mutation, outcome lea
 	}
 
 	q.record = record
-	q.recordFrom = number
+	q.recordEntryNumber = number
 	qs.schedule(q)
 }
 
@@ -73,7 +73,7 @@ func (qs *waitQueues) refresh(q *waitQueue) {
 	if q.record.Session == 0 { // a standalone lease
 		return
 	}
-	if view, err := qs.current(q.key); err == nil && view.Record.Epoch == q.record.Epoch {
+	if view, err := qs.readKey(q.key); err == nil && view.Record.Epoch == q.record.Epoch {
 		q.record.LeaseUntil = view.Record.LeaseUntil
 		qs.schedule(q)
 	}
@@ -184,7 +184,7 @@ func (qs *waitQueues) queueWake(q *waitQueue) error {
 	c := newCall(ctx, [][]byte{nil})
 	c.items[0].mutation = &lease.Mutation{Key: q.key}
 	c.items[0].wake = true
-	return qs.queue.add(c)
+	return qs.proposals.add(c)
 }
 
 // deadlineHeap is a heap of wait queues by deadline.

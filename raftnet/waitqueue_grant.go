@@ -24,14 +24,14 @@ const (
 // of renewals has none.
 func (qs *waitQueues) enqueue(c *call) error {
 	if c.priority == priorityRenewal {
-		return qs.queue.add(c)
+		return qs.proposals.add(c)
 	}
 	qs.mu.Lock()
 	defer qs.mu.Unlock()
 	for i := range c.items {
 		qs.notePlainAcquire(&c.items[i])
 	}
-	return qs.queue.add(c)
+	return qs.proposals.add(c)
 }
 
 // takeBatch takes the items of the next entry from the proposal queue. It notes the plain acquires again,
@@ -39,7 +39,7 @@ func (qs *waitQueues) enqueue(c *call) error {
 func (qs *waitQueues) takeBatch(maxBytes int) []*item {
 	qs.mu.Lock()
 	defer qs.mu.Unlock()
-	items := qs.queue.takeBatch(maxBytes)
+	items := qs.proposals.takeBatch(maxBytes)
 	for _, it := range items {
 		qs.notePlainAcquire(it)
 	}
@@ -248,7 +248,7 @@ func (qs *waitQueues) replan(items []*item) []*item {
 // isLatestGrant reports whether m matches the owner and epoch of the current lease in the local
 // state. Otherwise m is a retry or is late, and the log decides its outcome.
 func (qs *waitQueues) isLatestGrant(m *lease.Mutation) bool {
-	view, err := qs.current(m.Key)
+	view, err := qs.readKey(m.Key)
 	if err != nil {
 		return true // the state machine checks the release in any case
 	}

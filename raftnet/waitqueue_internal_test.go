@@ -74,10 +74,10 @@ func (w *queueSim) check() {
 		if waiter.queue == nil && call.p.inFlight > 0 { // the leadership ended, and the entry's outcome will complete it
 			continue
 		}
-		if waiter.queue == nil || waiter.newest() == nil || (!waiter.queued && waiter.inFlight == 0) {
+		if waiter.queue == nil || waiter.newestPoll() == nil || (!waiter.queued && waiter.inFlight == 0) {
 			w.t.Fatalf("the poll of %s that was sent at %v is in no queue", call.id, call.sent)
 		}
-		if newest := waiter.newest(); newest.waited < call.waited {
+		if newest := waiter.newestPoll(); newest.waited < call.waited {
 			w.t.Fatalf("a poll of %s that waited %v goes before one that waited %v", call.id, newest.waited, call.waited)
 		}
 	}

@@ -94,7 +94,7 @@ func newQueueSim(t rapid.TB, clients int) *queueSim {
 	w.queues.metrics = quietMetrics()
 	w.queues.now = func() time.Duration { return w.now }
 	w.queues.clusterNow = func() (lease.Instant, bool) { return w.reading(), true }
-	w.queues.current = func(string) (query.View, error) { return query.View{Record: w.state.record, Now: w.reading()}, nil }
+	w.queues.readKey = func(string) (query.View, error) { return query.View{Record: w.state.record, Now: w.reading()}, nil }
 	w.queues.open(1)
 	for i := range clients {
 		w.clients = append(w.clients, &simClient{name: string(rune('a' + i))})

@@ -56,7 +56,7 @@ func (q *waitQueue) firstPoll(owner string) *poll {
 		if !w.proposed || otherOwner {
 			continue
 		}
-		if p := w.newest(); p != nil {
+		if p := w.newestPoll(); p != nil {
 			return p
 		}
 	}
@@ -94,7 +94,7 @@ func (qs *waitQueues) waiters(req lease.WaitersRequest) lease.WaitersPage {
 			Position: first + i + 1,
 			Owner:    w.name.owner,
 			Waited:   now - w.since,
-			Absent:   w.newest() == nil,
+			Absent:   w.newestPoll() == nil,
 		})
 	}
 	return page

@@ -11,7 +11,7 @@ import (
 // This file handles the outcome of a waiter's acquire. Each such item belongs to one poll p, which is one
 // request of the waiter w. Both count their items without an outcome in inFlight. Three more fields matter:
 //
-//   - p.ended: the poll has timed out or was replaced, and only waits for the outcomes of its items.
+//   - p.closing: the poll has timed out or was replaced, and only waits for the outcomes of its items.
 //   - p.completed: the poll has its response, which qs.respond gives it.
 //   - w.queued: the waiter has a position in the line for its key, which qs.remove takes away.
 //
@@ -41,7 +41,7 @@ func (qs *waitQueues) setOutcomeLocked(it *item, outcome lease.Outcome) {
 	case p.completed: // the poll has its response already
 	case errors.As(outcome.Err, &held):
 		// The poll keeps waiting, unless it has ended or its waiter has left the queue.
-		if p.inFlight == 0 && (p.ended || !w.queued) {
+		if p.inFlight == 0 && (p.closing || !w.queued) {
 			qs.respond(p, qs.heldOutcome(w))
 		}
 	default:

@@ -27,7 +27,7 @@ import (
 // poll is one call of [Node.Wait]. It has three states:
 //
 //	open       It waits for the key.
-//	ended      Its time is up, or a newer poll has replaced it. But its acquire is in flight and may be
+//	closing    Its time is up, or a newer poll has replaced it. But its acquire is in flight and may be
 //	           granted, so the response waits for that outcome.
 //	completed  It has its response: a grant, "held" or another error.
 //
@@ -38,13 +38,13 @@ type poll struct {
 	ctx      context.Context
 	mutation lease.Mutation // the acquire
 	body     []byte         // mutation, encoded for the log
-	wait     time.Duration  // how long this poll may stay open
+	maxWait  time.Duration  // how long this poll may stay open
 	waited   time.Duration  // how long the attempt had waited when the poll was sent
 	inFlight int            // items of the poll, queued or packed, without an outcome
 	// queuedItem is the item that propose queued for this poll; nil if there was none.
 	queuedItem *item
-	// ended means that the poll completes as soon as it has no item in flight.
-	ended     bool
+	// closing means that the poll completes as soon as it has no item in flight.
+	closing   bool
 	completed bool
 	outcome   lease.Outcome // set before done is closed
 	done      chan struct{}
@@ -67,12 +67,12 @@ func waitWithin(ctx context.Context, wait time.Duration) time.Duration {
 // releases a key and requeues would add a second entry to each handoff.
 const maxLinger = 10 * time.Millisecond
 
-// linger returns the time until which the next item of w may wait to share an entry, or zero if it must not
+// lingerDeadline returns the time until which the next item of w may wait to share an entry, or zero if it must not
 // wait.
 //
 // Only a new waiter that is behind another may wait. It is not next in line, so its acquire is not urgent: it
 // only finds out whether this attempt has been granted before.
-func (w *waiter) linger() time.Time {
+func (w *waiter) lingerDeadline() time.Time {
 	first := w.queue.firstPoll(anyOwner)
 	if w.proposed || first == nil || w.compare(first.waiter) < 0 {
 		return time.Time{}
@@ -84,10 +84,10 @@ func (w *waiter) linger() time.Time {
 // or a client reuses a request ID. The newest poll is never rejected.
 const maxPolls = 16
 
-// newest returns the newest poll of w whose call has not ended, or nil if there is none.
-func (w *waiter) newest() *poll {
+// newestPoll returns the newest poll of w whose call has not ended, or nil if there is none.
+func (w *waiter) newestPoll() *poll {
 	for _, p := range w.polls {
-		if !p.ended && p.ctx.Err() == nil {
+		if !p.closing && p.ctx.Err() == nil {
 			return p
 		}
 	}
@@ -125,7 +125,7 @@ func (qs *waitQueues) addPoll(p *poll) {
 		if idle {
 			qs.respond(old, qs.heldOutcome(w))
 		} else {
-			old.ended = true
+			old.closing = true
 		}
 	}
 }
@@ -139,7 +139,7 @@ func (qs *waitQueues) addPoll(p *poll) {
 // If the proposal queue rejects the acquire, that poll fails, and the next newest is tried.
 func (qs *waitQueues) tryNext(w *waiter) {
 	for w.queue != nil {
-		p := w.newest()
+		p := w.newestPoll()
 		triedByPlan := w.proposed && w.queued
 		if p == nil || p.inFlight > 0 || triedByPlan {
 			return
@@ -159,10 +159,10 @@ func (qs *waitQueues) tryNext(w *waiter) {
 // propose queues an item with the acquire of p.
 func (qs *waitQueues) propose(p *poll) error {
 	c := newCall(p.ctx, [][]byte{p.body})
-	c.lingerUntil = p.waiter.linger()
+	c.lingerUntil = p.waiter.lingerDeadline()
 	c.items[0].mutation = &p.mutation
 	c.items[0].poll = p
-	if err := qs.queue.add(c); err != nil {
+	if err := qs.proposals.add(c); err != nil {
 		return err
 	}
 	p.queuedItem = &c.items[0]
@@ -184,7 +184,7 @@ func (qs *waitQueues) withdraw(p *poll) bool {
 }
 
 // respond completes p. If that was the waiter's last poll, the waiter becomes "absent": it retains its position
-// for another p.wait, to give the client time for its next poll.
+// for another p.maxWait, to give the client time for its next poll.
 func (qs *waitQueues) respond(p *poll, outcome lease.Outcome) {
 	// Once the call has returned, the proposal queue would drop its item silently, and inFlight would never
 	// return to 0.
@@ -200,7 +200,7 @@ func (qs *waitQueues) respond(p *poll, outcome lease.Outcome) {
 	}
 	w.polls = slices.Delete(w.polls, at, at+1)
 	if len(w.polls) == 0 && w.queued {
-		qs.absent[w] = qs.now() + p.wait
+		qs.absent[w] = qs.now() + p.maxWait
 		wakeup.Signal(qs.wake)
 	}
 }
@@ -217,7 +217,7 @@ func (qs *waitQueues) heldOutcome(w *waiter) lease.Outcome {
 	if now, ok := qs.clusterNow(); ok {
 		held.Remaining = q.record.RemainingAt(now)
 	}
-	if at, in := q.find(w); in {
+	if at, inLine := q.find(w); inLine {
 		held.QueuePosition = at + 1
 	}
 	return lease.Outcome{Err: held}
@@ -233,7 +233,7 @@ func (qs *waitQueues) pollExpired(p *poll) {
 		qs.respond(p, qs.heldOutcome(p.waiter))
 		qs.forgetIfDone(p.waiter) // p may have been all that was left of the waiter
 	default:
-		p.ended = true
+		p.closing = true
 	}
 }
 

@@ -186,8 +186,8 @@ func (c *Conn) clientFitsLocked(n int) bool {
 	return used == 0 || used+n <= share
 }
 
-// useLocked adjusts the usage of c by n, which may be negative.
-func (c *Conn) useLocked(n int) {
+// addUsageLocked adjusts the usage of c by n, which may be negative.
+func (c *Conn) addUsageLocked(n int) {
 	c.used += n
 	c.budget.used += n
 	c.budget.clients[c.client] += n
@@ -203,7 +203,7 @@ func (c *Conn) tryReserveLocked(want Request) *Reservation {
 			r := &Reservation{conn: c, bytes: n, done: make(chan struct{})}
 			c.reservations[r] = struct{}{}
 			c.budget.active[c] = struct{}{}
-			c.useLocked(n)
+			c.addUsageLocked(n)
 			return r
 		}
 	}

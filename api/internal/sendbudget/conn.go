@@ -49,9 +49,9 @@ func (c *Conn) SetClient(client string) {
 	c.budget.mu.Lock()
 	defer c.budget.mu.Unlock()
 	used := c.used
-	c.useLocked(-used) // subtracts from the previous client
+	c.addUsageLocked(-used) // subtracts from the previous client
 	c.client = client
-	c.useLocked(used)
+	c.addUsageLocked(used)
 	c.budget.serveLocked()
 }
 
@@ -106,7 +106,7 @@ func (r *Reservation) Message(data []byte, due time.Time) *Message {
 	defer b.mu.Unlock()
 	n := cap(data) + OverheadBytes
 	if !r.released {
-		r.conn.useLocked(n - r.bytes)
+		r.conn.addUsageLocked(n - r.bytes)
 	}
 	r.bytes = n
 	r.dueAt = due
@@ -132,7 +132,7 @@ func (r *Reservation) releaseLocked() {
 	r.released = true
 	close(r.done)
 	delete(c.reservations, r)
-	c.useLocked(-r.bytes)
+	c.addUsageLocked(-r.bytes)
 	if c.used == 0 {
 		delete(c.budget.active, c)
 	}

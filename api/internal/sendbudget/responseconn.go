@@ -87,11 +87,11 @@ func (c *ResponseConn) Reserve(ctx context.Context, bytes int) (release func(), 
 	return func() { c.release(flow.Of(ctx), bytes) }, nil
 }
 
-func (c *ResponseConn) release(name string, bytes int) {
+func (c *ResponseConn) release(flowName string, bytes int) {
 	c.budget.mu.Lock()
 	defer c.budget.mu.Unlock()
-	c.budget.building.release(name, bytes)
-	c.capacity.release(name, bytes)
+	c.budget.building.release(flowName, bytes)
+	c.capacity.release(flowName, bytes)
 }
 
 // await acquires bytes from semaphore, with the errors of [ResponseConn.Reserve]. It gives up once
@@ -105,7 +105,7 @@ func (b *ResponseBudget) await(
 	b.mu.Lock()
 	w := semaphore.join(flow.Of(ctx), bytes)
 	b.mu.Unlock()
-	err := b.awaitDone(ctx, w, timeUntilStuck)
+	err := b.awaitGranted(ctx, w, timeUntilStuck)
 	if err != nil {
 		b.mu.Lock()
 		defer b.mu.Unlock()
@@ -114,8 +114,8 @@ func (b *ResponseBudget) await(
 	return err
 }
 
-// awaitDone waits until w is granted, ctx is done, or the client counts as stuck.
-func (b *ResponseBudget) awaitDone(
+// awaitGranted waits until w is granted, ctx is done, or the client counts as stuck.
+func (b *ResponseBudget) awaitGranted(
 	ctx context.Context,
 	w *capacityWaiter,
 	timeUntilStuck func(now time.Time) time.Duration,
@@ -203,7 +203,7 @@ func (c *ResponseConn) Message(response proto.Message) (*Message, error) {
 	m := &Message{data: data, pool: w}
 	// If the client cancels the call at this moment, gRPC may drop the message without calling Put. The
 	// response then stops counting when the garbage collector frees m.
-	runtime.AddCleanup(m, (*unreadResponse).done, w)
+	runtime.AddCleanup(m, (*unreadResponse).stopCounting, w)
 	return m, nil
 }
 
@@ -224,10 +224,10 @@ func (w *unreadResponse) Get(length int) *[]byte {
 }
 
 // Put implements [mem.BufferPool]. gRPC calls it when it is done with the response.
-func (w *unreadResponse) Put(*[]byte) { w.done() }
+func (w *unreadResponse) Put(*[]byte) { w.stopCounting() }
 
-// done stops counting the response. It is idempotent.
-func (w *unreadResponse) done() {
+// stopCounting stops counting the response. It is idempotent.
+func (w *unreadResponse) stopCounting() {
 	alreadyEnded := w.ended.Swap(true)
 	if alreadyEnded {
 		return

@@ -158,7 +158,7 @@ func (l *listing) read(ctx context.Context, r *reservation) (lease.WatchUpdate, 
 	// More pages follow. Renewals change the listed records too, even if the client does not want their events.
 	all := w.selection
 	all.Renewals = true
-	l.changes, err = w.events.Watch(all, view.Index)
+	l.changes, err = w.eventLog.Watch(all, view.Index)
 	return update, end, err
 }
 
@@ -197,6 +197,6 @@ func (w *watch) sendListed(ctx context.Context, r *reservation, update lease.Wat
 	if err := w.send(ctx, r, data); err != nil {
 		return err
 	}
-	w.sent = sent
+	w.sentPosition = sent
 	return nil
 }

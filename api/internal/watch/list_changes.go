@@ -26,7 +26,7 @@ func (l *listing) sendChanges(ctx context.Context, page *pageEnd) error {
 		if err := l.watch.await(ctx, page.index); err != nil {
 			return err
 		}
-		r, batch, err := l.watch.next(ctx, l.changes)
+		r, batch, err := l.watch.readAndReserve(ctx, l.changes)
 		if err != nil {
 			return err
 		}

@@ -112,11 +112,11 @@ func (w *watch) send(ctx context.Context, r *reservation, data []byte) error {
 	case <-ctx.Done(): // gRPC has dropped the messages of the stream
 		r.Release()
 	case <-timer.C: // the message is still in memory, so it still counts
-		return &lease.WatchTooSlowError{Last: w.last()}
+		return &lease.WatchTooSlowError{Last: w.lastPosition()}
 	}
 
 	if r.Evicted() { // the budget has closed the connection, because the client did not read
-		return &lease.WatchTooSlowError{Last: w.last()}
+		return &lease.WatchTooSlowError{Last: w.lastPosition()}
 	}
 	w.written += bytes
 	return ctx.Err()

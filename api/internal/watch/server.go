@@ -154,16 +154,16 @@ func (s *Server) Watch(
 	client Caller,
 ) error {
 	w := &watch{
-		server:    s,
-		node:      s.node,
-		events:    s.node.Backend().EventLog(),
-		stream:    stream,
-		client:    client,
-		request:   r,
-		selection: query.KeyFilter{Key: r.Key, Prefix: r.Prefix, Renewals: r.Renewals},
-		sent:      r.After,
+		server:       s,
+		node:         s.node,
+		eventLog:     s.node.Backend().EventLog(),
+		stream:       stream,
+		client:       client,
+		request:      r,
+		selection:    query.KeyFilter{Key: r.Key, Prefix: r.Prefix, Renewals: r.Renewals},
+		sentPosition: r.After,
 	}
-	if w.events == nil {
+	if w.eventLog == nil {
 		return fmt.Errorf("%s: node %q does not serve watches: %w", w.operation(), s.node.ID, lease.ErrUnavailable)
 	}
 

@@ -39,17 +39,17 @@ func (w *watch) begin(ctx context.Context) (uint64, error) {
 	if w.request.Sync {
 		return w.list(ctx)
 	}
-	w.start = w.events.Head()
+	w.start = w.eventLog.Head()
 	return w.start.Index, nil
 }
 
 // await waits until the event log has reached index.
 func (w *watch) await(ctx context.Context, index uint64) error {
 	laggingErr := fmt.Errorf("node %q is lagging, at index %d of %d: %w",
-		w.node.ID, w.events.Head().Index, index, lease.ErrUnavailable)
+		w.node.ID, w.eventLog.Head().Index, index, lease.ErrUnavailable)
 	ctx, cancel := context.WithTimeoutCause(ctx, catchUpTimeout, laggingErr)
 	defer cancel()
-	return w.events.Await(ctx, index)
+	return w.eventLog.Await(ctx, index)
 }
 
 // checkPosition checks the position of the request, and waits until this node has reached it.
@@ -68,7 +68,7 @@ func (w *watch) checkPosition(ctx context.Context) error {
 	// If the position is ahead of this node, either the node lags or the position does not exist. The leader's
 	// index shows which. The leader is asked several times, because the position may come from a follower that
 	// has applied an entry slightly before the leader.
-	for attempt := 1; w.events.Head().Index < after.Index; attempt++ {
+	for attempt := 1; w.eventLog.Head().Index < after.Index; attempt++ {
 		leaderIndex, err := w.server.leaderIndex.do(ctx, w.node.LeaderIndex)
 		switch {
 		case err != nil:
@@ -83,7 +83,7 @@ func (w *watch) checkPosition(ctx context.Context) error {
 		}
 
 		backoff, cancel := context.WithTimeout(ctx, futureBackoff)
-		_ = w.events.Await(backoff, after.Index) // the loop checks again
+		_ = w.eventLog.Await(backoff, after.Index) // the loop checks again
 		cancel()
 		if ctx.Err() != nil {
 			return ctx.Err()

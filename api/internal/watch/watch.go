@@ -28,17 +28,17 @@ import (
 //
 // Each message needs a [reservation] of memory before it is built. See reserve and send in send.go.
 type watch struct {
-	server *Server
-	node   Config
-	events EventLog
-	stream grpc.ServerStreamingServer[leasepb.WatchResponse]
-	client Caller
+	server   *Server
+	node     Config
+	eventLog EventLog
+	stream   grpc.ServerStreamingServer[leasepb.WatchResponse]
+	client   Caller
 
-	request   lease.WatchRequest
-	selection query.KeyFilter
-	sent      lease.Position // the last position that was sent
-	written   int            // bytes that gRPC has written to the connection
-	start     query.Head     // where a watch without a position or a listing starts; set by begin
+	request      lease.WatchRequest
+	selection    query.KeyFilter
+	sentPosition lease.Position // the last position that was sent
+	written      int            // bytes that gRPC has written to the connection
+	start        query.Head     // where a watch without a position or a listing starts; set by begin
 	// unfinishedEntry is the index of the log entry of which only some events have been sent; 0 if there is
 	// none.
 	unfinishedEntry uint64
@@ -62,7 +62,7 @@ func (w *watch) clientError(err error) error {
 	case isGone && w.isResumed(): // the events after the client's position are no longer retained
 		return &lease.CompactedError{After: w.request.After, Oldest: w.position(gone.Oldest)}
 	case errors.Is(err, query.ErrTooSlow):
-		return &lease.WatchTooSlowError{Last: w.last()}
+		return &lease.WatchTooSlowError{Last: w.lastPosition()}
 	case isGone, errors.Is(err, query.ErrRestored), errors.Is(err, query.ErrClosed):
 		return fmt.Errorf("%s: node %q cannot continue it (%w), resume on another node: %w",
 			w.operation(), w.node.ID, err, lease.ErrUnavailable)
@@ -77,8 +77,8 @@ func (w *watch) position(index uint64) lease.Position {
 	return lease.Position{ClusterID: w.node.Backend().ClusterID(), Index: index}
 }
 
-// last returns the last position that was sent, or index 0 of this cluster.
-func (w *watch) last() lease.Position { return w.position(w.sent.Index) }
+// lastPosition returns the last position that was sent, or index 0 of this cluster.
+func (w *watch) lastPosition() lease.Position { return w.position(w.sentPosition.Index) }
 
 // checkStalled returns [lease.ErrUnavailable] if the node is stalled. It may still hear from the leader,
 // but a progress message would make the client believe that nothing has changed.
@@ -100,7 +100,7 @@ func (w *watch) run(ctx context.Context) error {
 		return err
 	}
 
-	watcher, err := w.events.Watch(w.selection, index)
+	watcher, err := w.eventLog.Watch(w.selection, index)
 	if err != nil {
 		return err
 	}
@@ -138,7 +138,7 @@ func (w *watch) follow(ctx context.Context, watcher query.Watcher, lastSentAt ti
 	interval := w.server.options.ProgressInterval
 	timer := time.NewTimer(interval)
 	defer timer.Stop()
-	leaderless := 0 // intervals in a row that ended without a known leader
+	leaderlessIntervals := 0 // intervals in a row that ended without a known leader
 	for {
 		if err := w.checkStalled(); err != nil {
 			return err
@@ -153,7 +153,7 @@ func (w *watch) follow(ctx context.Context, watcher query.Watcher, lastSentAt ti
 			lastSentAt = time.Now()
 		}
 		if sent == sentEvents {
-			leaderless = 0
+			leaderlessIntervals = 0
 			continue
 		}
 
@@ -166,11 +166,11 @@ func (w *watch) follow(ctx context.Context, watcher query.Watcher, lastSentAt ti
 		select {
 		case <-watcher.Ready():
 		case <-timer.C:
-			leaderless++
+			leaderlessIntervals++
 			if w.node.Serving() {
-				leaderless = 0
+				leaderlessIntervals = 0
 			}
-			if leaderless > 1 {
+			if leaderlessIntervals > 1 {
 				return fmt.Errorf("node %q has lost the leader: %w", w.node.ID, lease.ErrUnavailable)
 			}
 		case <-ctx.Done():
@@ -203,7 +203,7 @@ const (
 
 // sendNext sends the next events of watcher, or else the position if that is due.
 func (w *watch) sendNext(ctx context.Context, watcher query.Watcher, progressDue bool) (sentMessage, error) {
-	r, batch, err := w.next(ctx, watcher)
+	r, batch, err := w.readAndReserve(ctx, watcher)
 	if err != nil {
 		return sentNothing, err
 	}
@@ -226,21 +226,21 @@ func (w *watch) sendNext(ctx context.Context, watcher query.Watcher, progressDue
 	return sentProgress, w.sendBatch(ctx, r, batch)
 }
 
-// next reads the next events of watcher, and returns them with a reservation for their message. The
+// readAndReserve reads the next events of watcher, and returns them with a reservation for their message. The
 // reservation is nil if there are no events.
 //
 // It first reads with a limit of 0 bytes. If there are events, that fails with their size, so it
 // reserves that much and reads again. A watch that waits for the send budget therefore holds no
 // events in memory.
-func (w *watch) next(ctx context.Context, watcher query.Watcher) (*reservation, query.Batch, error) {
+func (w *watch) readAndReserve(ctx context.Context, watcher query.Watcher) (*reservation, query.Batch, error) {
 	var r *reservation
 	for {
-		allowed := 0 // enough to learn that there are no events, which is usual
+		maxBytes := 0 // enough to learn that there are no events, which is usual
 		if r != nil {
-			allowed = r.eventBytes()
+			maxBytes = r.eventBytes()
 		}
 
-		batch, err := watcher.NextWithin(allowed)
+		batch, err := watcher.NextWithin(maxBytes)
 		if err == nil && len(batch.Events) > 0 {
 			return r, batch, nil
 		}
@@ -267,12 +267,12 @@ func (w *watch) next(ctx context.Context, watcher query.Watcher) (*reservation, 
 // sendBatch sends batch with the reservation r. It copies what it needs from batch before it sends, so that the
 // events can be freed while it waits for the client.
 func (w *watch) sendBatch(ctx context.Context, r *reservation, batch query.Batch) error {
-	events := len(batch.Events)
-	sent := w.sent
+	eventCount := len(batch.Events)
+	sent := w.sentPosition
 	u := lease.WatchUpdate{Events: batch.Events}
 	if batch.More { // the last entry continues in the next batch
-		w.unfinishedEntry = batch.Events[events-1].Index
-		u.Now = batch.Events[events-1].At
+		w.unfinishedEntry = batch.Events[eventCount-1].Index
+		u.Now = batch.Events[eventCount-1].At
 	} else {
 		w.unfinishedEntry = 0
 		u.Position = w.position(batch.Index)
@@ -289,7 +289,7 @@ func (w *watch) sendBatch(ctx context.Context, r *reservation, batch query.Batch
 	if err := w.send(ctx, r, data); err != nil {
 		return err
 	}
-	w.server.events.Add(float64(events))
-	w.sent = sent
+	w.server.events.Add(float64(eventCount))
+	w.sentPosition = sent
 	return nil
 }

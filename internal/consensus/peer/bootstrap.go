@@ -24,6 +24,8 @@ import (
 //  2. The operator runs "leasenode init". One node, the decider, creates the membership: see bootstrap_init.go.
 //  3. The others find that membership in a later handshake. They adopt it, and store it before they start raft.
 //
+// An incarnation identifies a node's data directory, so a node whose disk was wiped has a new one.
+//
 // All listed nodes must take part, and not only a quorum. So nodes whose disks were wiped cannot create a
 // second cluster while one initial member has its data: that member responds with the existing membership.
 
@@ -45,7 +47,7 @@ type BootstrapView struct {
 // whichever side has dialed: see receive. It is safe for concurrent use.
 type bootstrapper struct {
 	identity *Identity
-	list     map[string]string // id to address
+	addrs    map[string]string // id to address
 	settings setting.Values    // from this node's flags
 	logger   hclog.Logger
 	changed  chan struct{} // starts the next round of handshakes early
@@ -121,7 +123,7 @@ func Bootstrap(ctx context.Context, port *Port, cfg BootstrapConfig) (Membership
 func newBootstrapper(identity *Identity, cfg BootstrapConfig, logger hclog.Logger) *bootstrapper {
 	return &bootstrapper{
 		identity:   identity,
-		list:       cfg.List,
+		addrs:      cfg.List,
 		settings:   cfg.Settings,
 		logger:     logger,
 		changed:    make(chan struct{}, 1),
@@ -142,7 +144,7 @@ func (b *bootstrapper) dialAll(ctx context.Context, port *Port) {
 	ctx, abort := context.WithCancel(ctx)
 	defer abort()
 	var dials sync.WaitGroup
-	for id := range b.list {
+	for id := range b.addrs {
 		if id == b.identity.ID {
 			continue
 		}
@@ -183,9 +185,9 @@ func (b *bootstrapper) receive(h Handshake) {
 	switch {
 	case h.Membership != nil:
 		b.adoptLocked(h)
-	case b.list[h.ID] == "":
+	case b.addrs[h.ID] == "":
 		b.warnLocked(h.ID, "ignoring bootstrap handshake from a node that is not in --cluster")
-	case !slices.Equal(h.Bootstrap.List, b.listed()):
+	case !slices.Equal(h.Bootstrap.List, b.sortedList()):
 		b.mismatchLocked(h.ID, b.describeList(h))
 	case h.Bootstrap.Settings != b.settings:
 		b.mismatchLocked(h.ID, b.describeSettings(h))
@@ -199,22 +201,22 @@ func (b *bootstrapper) receive(h Handshake) {
 	}
 
 	if b.members.Exists() || b.fatalErr != nil {
-		b.signal()
+		b.wakeNextRound()
 	}
 }
 
 // recordLocked stores the view of a node with the same list and settings.
 func (b *bootstrapper) recordLocked(h Handshake) {
 	if b.handshaken[h.ID] != h.Incarnation {
-		b.signal()
+		b.wakeNextRound()
 	}
 	b.handshaken[h.ID] = h.Incarnation
 	b.views[h.ID] = *h.Bootstrap
 }
 
-// signal makes the next round of handshakes start immediately. It is called only if something has
+// wakeNextRound makes the next round of handshakes start immediately. It is called only if something has
 // changed, so that nodes that cannot agree do not dial each other in a busy loop.
-func (b *bootstrapper) signal() {
+func (b *bootstrapper) wakeNextRound() {
 	wakeup.Signal(b.changed)
 }
 
@@ -241,9 +243,9 @@ func (b *bootstrapper) adoptLocked(h Handshake) {
 	own, isMember := members.Members.Member(b.identity.ID)
 	ownAtBootstrap, wasInitial := members.InitialMembers.Member(b.identity.ID)
 	neverReplaced := own.Incarnation == ownAtBootstrap.Incarnation
-	fromInitialMember := b.list[h.ID] != "" && initial.Has(h.ID, h.Incarnation)
+	fromInitialMember := b.addrs[h.ID] != "" && initial.Has(h.ID, h.Incarnation)
 	knowsThisName := isMember || wasInitial
-	fromListedNode := b.list[h.ID] != "" && h.Bootstrap != nil
+	fromListedNode := b.addrs[h.ID] != "" && h.Bootstrap != nil
 
 	switch {
 	case h.Cluster != members.ClusterID():
@@ -282,7 +284,7 @@ func (e *ClusterExistsError) Error() string {
 // newTable returns the initial members that the cluster would have if it were created now. The caller holds mu.
 func (b *bootstrapper) newTable() Table {
 	var table Table
-	for id, addr := range b.list {
+	for id, addr := range b.addrs {
 		table = append(table, Member{ID: id, Addr: addr, Incarnation: b.handshaken[id]})
 	}
 	sortTable(table)
@@ -300,13 +302,13 @@ func (b *bootstrapper) outcome() (Membership, setting.Values, error) {
 func (b *bootstrapper) view() *BootstrapView {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return &BootstrapView{List: b.listed(), Handshaken: maps.Clone(b.handshaken), Settings: b.settings}
+	return &BootstrapView{List: b.sortedList(), Handshaken: maps.Clone(b.handshaken), Settings: b.settings}
 }
 
-// listed returns the list in the form of [BootstrapView].List.
-func (b *bootstrapper) listed() []string {
+// sortedList returns the list in the form of [BootstrapView].List.
+func (b *bootstrapper) sortedList() []string {
 	var items []string
-	for id, addr := range b.list {
+	for id, addr := range b.addrs {
 		items = append(items, id+"="+addr)
 	}
 	slices.Sort(items)
@@ -322,7 +324,7 @@ func (b *bootstrapper) missing() []string {
 
 func (b *bootstrapper) missingLocked() []string {
 	var ids []string
-	for id := range b.list {
+	for id := range b.addrs {
 		if id != b.identity.ID && !maps.Equal(b.views[id].Handshaken, b.handshaken) {
 			ids = append(ids, id)
 		}

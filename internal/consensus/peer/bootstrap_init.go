@@ -99,7 +99,7 @@ func (p *Port) noteCaller(h Handshake) {
 	if b == nil || h.Membership == nil {
 		return
 	}
-	if own, listed := h.Membership.Members.Member(b.identity.ID); listed && own.Addr == b.list[own.ID] {
+	if own, listed := h.Membership.Members.Member(b.identity.ID); listed && own.Addr == b.addrs[own.ID] {
 		b.receive(h)
 	} else {
 		b.warn(h.ID, "ignoring connection from a member of another cluster", "cluster", h.Cluster)
@@ -132,11 +132,11 @@ func (b *bootstrapper) propose(req lease.InitRequest) (Membership, error) {
 
 // decider returns the only node that acts on approvals, so that concurrent ones cannot leave the
 // initial members with different options.
-func (b *bootstrapper) decider() string { return slices.Min(slices.Collect(maps.Keys(b.list))) }
+func (b *bootstrapper) decider() string { return slices.Min(slices.Collect(maps.Keys(b.addrs))) }
 
 // approve delivers a to the deciding node. If that succeeds, the bootstrap finishes soon afterwards.
 func (b *bootstrapper) approve(ctx context.Context, port *Port, a Approval) {
-	defer b.signal()
+	defer b.wakeNextRound()
 	if b.decider() == b.identity.ID {
 		b.mu.Lock()
 		defer b.mu.Unlock()

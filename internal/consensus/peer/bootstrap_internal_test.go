@@ -23,7 +23,7 @@ func TestBootstrapDiscardsHandshakeAfterSettingsChange(t *testing.T) {
 			return Handshake{
 				ID:          id,
 				Incarnation: incarnations[id],
-				Bootstrap:   &BootstrapView{List: f.listed(), Handshaken: incarnations, Settings: settings},
+				Bootstrap:   &BootstrapView{List: f.sortedList(), Handshaken: incarnations, Settings: settings},
 			}
 		}
 		f.receive(handshake("n2"))

@@ -19,7 +19,7 @@ func (b *bootstrapper) mismatchLocked(id, difference string) {
 // describeList returns the difference between this node's list and that of the node that sent h.
 func (b *bootstrapper) describeList(h Handshake) string {
 	return fmt.Sprintf("--cluster is %s at %s and %s at %s",
-		strings.Join(b.listed(), ","), b.identity.ID, strings.Join(h.Bootstrap.List, ","), h.ID)
+		strings.Join(b.sortedList(), ","), b.identity.ID, strings.Join(h.Bootstrap.List, ","), h.ID)
 }
 
 // describeSettings returns the differences between this node's settings and those of the node

@@ -10,7 +10,8 @@ import (
 )
 
 // This file keeps the other members informed about this node, by exchanging handshakes with them: once at
-// startup, and then whenever there is news. A handshake carries the node's start, its address and its progress.
+// startup, and then whenever there is news. A handshake carries the node's address, identifies its
+// current start, and reports its "progress": the index up to which it has applied the log.
 //
 // The members remember what they were told. If this node is later started on an older copy of its data
 // directory, their responses reveal that rollback, and the node stops: see rollback.go. The port acts on every
@@ -30,7 +31,7 @@ const contactInterval = time.Second
 // Until the port is closed, it then contacts members in the background to report this start, a new address or
 // new progress.
 func (p *Port) Contact(ctx context.Context) error {
-	c := &contacts{port: p, reported: map[string]uint64{}, busy: map[string]bool{}, conns: map[string]net.Conn{}}
+	c := &contacts{port: p, reported: map[string]uint64{}, inProgress: map[string]bool{}, conns: map[string]net.Conn{}}
 	c.contactAll(p.ctx)
 	c.await(ctx)
 	p.wg.Go(c.loop)
@@ -78,8 +79,8 @@ type contacts struct {
 	mu sync.Mutex
 	// reported is the progress that each member has received from this process, by raft ID.
 	reported map[string]uint64
-	// busy holds the raft IDs and addresses with an exchange in progress.
-	busy map[string]bool
+	// inProgress holds the raft IDs and addresses with an exchange in progress.
+	inProgress map[string]bool
 	// conns holds the connections of the latest round, by raft ID.
 	conns map[string]net.Conn
 }
@@ -104,7 +105,7 @@ func (c *contacts) await(ctx context.Context) {
 func (c *contacts) idle() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return len(c.busy) == 0
+	return len(c.inProgress) == 0
 }
 
 // loop stores this node's progress and reports it, every contactInterval until the port is closed.
@@ -153,7 +154,7 @@ func (c *contacts) contactAll(ctx context.Context) {
 		if m.ID == own.ID || (informed && !behind) {
 			continue
 		}
-		c.startLocked(id, func() { c.contact(ctx, id, progress) })
+		c.startLocked(id, func() { c.reportProgress(ctx, id, progress) })
 		if !reached {
 			for _, addr := range p.otherAddrs(id) {
 				c.startLocked(addr, func() { p.discover(ctx, addr) })
@@ -166,7 +167,7 @@ func (c *contacts) contactAll(ctx context.Context) {
 // closeIdleLocked closes the connections that no exchange is about to use.
 func (c *contacts) closeIdleLocked() {
 	for id, conn := range c.conns {
-		if !c.busy[id] {
+		if !c.inProgress[id] {
 			_ = conn.Close()
 			delete(c.conns, id)
 		}
@@ -175,21 +176,21 @@ func (c *contacts) closeIdleLocked() {
 
 // startLocked runs exchange in the background, unless one with that target is in progress.
 func (c *contacts) startLocked(target string, exchange func()) {
-	if c.busy[target] {
+	if c.inProgress[target] {
 		return
 	}
-	c.busy[target] = true
+	c.inProgress[target] = true
 	c.wg.Go(func() {
 		exchange()
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		delete(c.busy, target)
+		delete(c.inProgress, target)
 		wakeup.Signal(c.port.contacted)
 	})
 }
 
-// contact reports progress to member id, and records whether that has succeeded.
-func (c *contacts) contact(ctx context.Context, id string, progress uint64) {
+// reportProgress reports progress to member id, and records whether that has succeeded.
+func (c *contacts) reportProgress(ctx context.Context, id string, progress uint64) {
 	ctx, cancel := context.WithTimeout(ctx, c.port.handshakeTimeout())
 	defer cancel()
 	conn, err := c.probe(ctx, id)

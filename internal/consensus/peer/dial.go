@@ -50,7 +50,7 @@ func (p *Port) addrOf(id string) (string, bool) {
 		addr = m.Addr
 	}
 	if p.bootstrapping != nil {
-		addr = p.bootstrapping.list[id]
+		addr = p.bootstrapping.addrs[id]
 	}
 	addr = p.overridden(NodeName(id), addr)
 	return addr, addr != ""

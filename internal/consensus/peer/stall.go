@@ -44,7 +44,7 @@ type senderConn struct {
 	reader  *bufio.Reader
 	timeout time.Duration
 	// term returns the current term, or 0 once the node is stopping.
-	term func() uint64
+	currentTerm func() uint64
 	// allowSilence gives the connection more time before the port replaces it for being silent; see silence.go.
 	allowSilence func(time.Duration)
 	// awaitResponse returns when the response begins or the request has failed. It is nil between requests.
@@ -57,7 +57,7 @@ type senderConn struct {
 // skipKeepalives. For a slow request it starts in the background, and for a fast one Read runs it directly.
 func (c *senderConn) Write(b []byte) (int, error) {
 	if c.awaitResponse == nil {
-		term := c.term()
+		term := c.currentTerm()
 		_ = c.SetReadDeadline(time.Now().Add(c.timeout))
 		c.awaitResponse = runWithin(keepaliveInterval(c.timeout), func() error { return c.skipKeepalives(term) })
 	}
@@ -96,9 +96,9 @@ func (c *senderConn) endRequest() error {
 	return await()
 }
 
-// skipKeepalives reads up to the response to a request of that term. If it fails, it closes the
+// skipKeepalives reads up to the response to a request that was sent in requestTerm. If it fails, it closes the
 // connection, which interrupts Write.
-func (c *senderConn) skipKeepalives(term uint64) error {
+func (c *senderConn) skipKeepalives(requestTerm uint64) error {
 	defer c.allowSilence(0)
 	began := time.Now()
 	for {
@@ -109,7 +109,7 @@ func (c *senderConn) skipKeepalives(term uint64) error {
 		if err == nil && b != keepalive { // the first byte of the response
 			return c.reader.UnreadByte()
 		}
-		if err == nil && (term == 0 || term != c.term()) {
+		if err == nil && (requestTerm == 0 || requestTerm != c.currentTerm()) {
 			err = errRequestCanceled
 		}
 		if err != nil {
@@ -130,10 +130,10 @@ type receiverConn struct {
 	stopKeepalives atomic.Pointer[func()]
 	// reading is set during a Read, and progressed if one has returned since the last keepalive.
 	reading, progressed atomic.Bool
-	// bulkAt points to the port's record of when a long transfer last made progress, from which the failure
+	// longTransferAt points to the port's record of when a long transfer last made progress, from which the failure
 	// detector tells a busy link from a broken one. A request counts as long after silenceTimeout.
-	bulkAt *atomic.Pointer[time.Time]
-	began  time.Time // of the current request
+	longTransferAt *atomic.Pointer[time.Time]
+	began          time.Time // of the current request
 }
 
 // Read receives a part of a request. The first part starts the keepalives, and each further one must arrive
@@ -157,7 +157,7 @@ func (c *receiverConn) Read(b []byte) (int, error) {
 	case idle:
 		c.beginRequest()
 	case time.Since(c.began) > silenceTimeout:
-		c.bulkAt.Store(new(time.Now()))
+		c.longTransferAt.Store(new(time.Now()))
 	}
 	return n, err
 }

@@ -80,7 +80,7 @@ func (s *streamLayer) Dial(id raft.ServerAddress, _ time.Duration) (net.Conn, er
 		Conn:         bound,
 		reader:       bufio.NewReader(conn),
 		timeout:      s.port.cfg.Timeout,
-		term:         s.term,
+		currentTerm:  s.term,
 		allowSilence: conn.allowSilence,
 	}, nil
 }
@@ -90,7 +90,7 @@ func (s *streamLayer) Accept() (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &receiverConn{Conn: conn, timeout: s.port.cfg.Timeout, bulkAt: &s.port.bulkAt}, nil
+	return &receiverConn{Conn: conn, timeout: s.port.cfg.Timeout, longTransferAt: &s.port.bulkAt}, nil
 }
 
 // boundConn is a connection that is interrupted when the stream layer's context ends. unbind cancels that

@@ -254,7 +254,7 @@ func TestIdentityIsReadableDuringWrite(t *testing.T) {
 func TestEmptyNodeRejoinsOnlyClusterThatListsItsAddress(t *testing.T) {
 	for addr, want := range map[string]bool{"here:1": true, "elsewhere:1": false} {
 		empty := offlinePort(t, t.TempDir(), "n1")
-		b := &bootstrapper{identity: empty.cfg.Identity, logger: empty.cfg.Logger, list: map[string]string{"n1": "here:1"}, warnings: map[string]string{}}
+		b := &bootstrapper{identity: empty.cfg.Identity, logger: empty.cfg.Logger, addrs: map[string]string{"n1": "here:1"}, warnings: map[string]string{}}
 		empty.bootstrapping = b
 		m := InitialMembership(Table{{ID: "n1", Addr: addr}, {ID: "n2"}})
 		empty.noteCaller(Handshake{ID: "n2", Cluster: m.ClusterID(), Membership: &m})

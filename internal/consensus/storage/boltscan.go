@@ -124,7 +124,7 @@ func (s *boltScan) begin(data []byte) error {
 	newestTx := s.pages.meta.transaction
 	sealTx := s.seal.transaction
 	// One transaction may follow the record: the pending deletion, or an empty one.
-	mayBeFollowed := s.seal.pending != Range{} || s.pages.unchanged
+	mayBeFollowed := s.seal.pending != Range{} || s.pages.lastTransactionEmpty
 	isCurrent := sealTx == newestTx || (mayBeFollowed && sealTx+1 == newestTx)
 	if !isCurrent {
 		return s.corrupt("metadata record", fmt.Sprintf("written by transaction %d, expected %d", sealTx, newestTx))

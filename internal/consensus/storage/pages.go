@@ -31,9 +31,9 @@ type pages struct {
 	r    io.ReaderAt
 	path string
 	meta boltMeta
-	// unchanged means that the newest transaction was empty: any change moves the root to
+	// lastTransactionEmpty means that the newest transaction was empty: any change moves the root to
 	// another page.
-	unchanged bool
+	lastTransactionEmpty bool
 	// buckets are the names of the buckets that the latest walk read.
 	buckets []string
 	// seen are the pages that the latest walk read.
@@ -115,7 +115,7 @@ func openPages(r io.ReaderAt, path string, size int64) (*pages, error) {
 			fmt.Sprintf("unexpected end of file, expected %d pages of %d bytes", p.meta.end, p.meta.pageSize),
 		)
 	}
-	p.unchanged = first.root == second.root && first.end == second.end
+	p.lastTransactionEmpty = first.root == second.root && first.end == second.end
 	return p, nil
 }
 
@@ -190,11 +190,11 @@ func (s selection) start(count int) int {
 func (p *pages) walk(keys selection, do visit) error {
 	p.buckets = nil
 	p.seen = make([]bool, p.meta.end)
-	return p.tree(span{page: p.meta.root}, func(e leafElement) error { return p.bucket(e, keys, do) })
+	return p.walkTree(span{page: p.meta.root}, func(e leafElement) error { return p.walkBucket(e, keys, do) })
 }
 
-// bucket calls do for the selected keys of the bucket that e, an element of the root tree, describes.
-func (p *pages) bucket(e leafElement, keys selection, do visit) error {
+// walkBucket calls do for the selected keys of the bucket that e, an element of the root tree, describes.
+func (p *pages) walkBucket(e leafElement, keys selection, do visit) error {
 	if e.flags != elementBucket || len(e.value) < bucketHeader {
 		return p.corruptPage(e.page, "not a valid bucket")
 	}
@@ -206,15 +206,15 @@ func (p *pages) bucket(e leafElement, keys selection, do visit) error {
 		return do(string(e.key), inner.key, inner.value)
 	}
 	if root := binary.NativeEndian.Uint64(e.value); root != 0 {
-		return p.tree(span{page: root, keys: keys}, each)
+		return p.walkTree(span{page: root, keys: keys}, each)
 	}
 
 	// A small bucket has no page of its own. Its only leaf is stored in the value.
-	inline := boltPage{id: e.page, b: e.value[bucketHeader:]}
-	if len(inline.b) < pageHeader || inline.storedID() != 0 || inline.flags() != flagLeaf {
+	inline := boltPage{id: e.page, data: e.value[bucketHeader:]}
+	if len(inline.data) < pageHeader || inline.storedID() != 0 || inline.flags() != flagLeaf {
 		return p.corruptPage(e.page, "invalid bucket %q", e.key)
 	}
-	return p.leaf(span{page: e.page, keys: keys}, inline, each)
+	return p.walkLeaf(span{page: e.page, keys: keys}, inline, each)
 }
 
 // span is a page and the range of keys below it: from low, inclusive, to high, exclusive. nil
@@ -235,20 +235,20 @@ func (s span) allows(key, previous []byte) bool {
 	return len(key) > 0 && s.has(key) && bytes.Compare(previous, key) < 0
 }
 
-// boltPage is the content b of a page, which was read from the location id. storedID is what its header claims.
+// boltPage is the content of a page, which was read from the location id. storedID is what its header claims.
 type boltPage struct {
-	id uint64
-	b  []byte
+	id   uint64
+	data []byte
 }
 
-func (page boltPage) storedID() uint64 { return binary.NativeEndian.Uint64(page.b) }
-func (page boltPage) flags() uint16    { return binary.NativeEndian.Uint16(page.b[8:]) }
-func (page boltPage) count() int       { return int(binary.NativeEndian.Uint16(page.b[10:])) }
+func (page boltPage) storedID() uint64 { return binary.NativeEndian.Uint64(page.data) }
+func (page boltPage) flags() uint16    { return binary.NativeEndian.Uint16(page.data[8:]) }
+func (page boltPage) count() int       { return int(binary.NativeEndian.Uint16(page.data[10:])) }
 
-// cut returns size bytes of the page at position.
-func (page boltPage) cut(position, size uint64) ([]byte, bool) {
-	if end := position + size; end <= uint64(len(page.b)) {
-		return page.b[position:end:end], true
+// bytesAt returns size bytes of the page at position.
+func (page boltPage) bytesAt(position, size uint64) ([]byte, bool) {
+	if end := position + size; end <= uint64(len(page.data)) {
+		return page.data[position:end:end], true
 	}
 	return nil, false
 }
@@ -262,7 +262,7 @@ type leafElement struct {
 // branchElement returns the key and the child of element i, or false if it does not lie within the page.
 func (page boltPage) branchElement(i int) (key []byte, child uint64, ok bool) {
 	position := uint64(pageHeader + i*elementBytes)
-	element, ok := page.cut(position, elementBytes)
+	element, ok := page.bytesAt(position, elementBytes)
 	if !ok {
 		return nil, 0, false
 	}
@@ -270,14 +270,14 @@ func (page boltPage) branchElement(i int) (key []byte, child uint64, ok bool) {
 	offset := uint64(binary.NativeEndian.Uint32(element))
 	keySize := uint64(binary.NativeEndian.Uint32(element[4:]))
 	child = binary.NativeEndian.Uint64(element[8:])
-	key, ok = page.cut(position+offset, keySize)
+	key, ok = page.bytesAt(position+offset, keySize)
 	return key, child, ok
 }
 
 // leafElement returns element i, or false if it does not lie within the page.
 func (page boltPage) leafElement(i int) (leafElement, bool) {
 	position := uint64(pageHeader + i*elementBytes)
-	element, ok := page.cut(position, elementBytes)
+	element, ok := page.bytesAt(position, elementBytes)
 	if !ok {
 		return leafElement{}, false
 	}
@@ -286,8 +286,8 @@ func (page boltPage) leafElement(i int) (leafElement, bool) {
 	offset := uint64(binary.NativeEndian.Uint32(element[4:]))
 	keySize := uint64(binary.NativeEndian.Uint32(element[8:]))
 	valueSize := uint64(binary.NativeEndian.Uint32(element[12:]))
-	key, hasKey := page.cut(position+offset, keySize)
-	value, hasValue := page.cut(position+offset+keySize, valueSize)
+	key, hasKey := page.bytesAt(position+offset, keySize)
+	value, hasValue := page.bytesAt(position+offset+keySize, valueSize)
 	return leafElement{page: page.id, flags: flags, key: key, value: value}, hasKey && hasValue
 }
 
@@ -296,12 +296,12 @@ func (p *pages) load(id uint64) (boltPage, error) {
 	if id < metaPages || id >= p.meta.end {
 		return boltPage{}, p.corruptPage(id, "page reference is out of range")
 	}
-	page := boltPage{id: id, b: make([]byte, p.meta.pageSize)}
-	if err := p.read(page.b, id*p.meta.pageSize); err != nil {
+	page := boltPage{id: id, data: make([]byte, p.meta.pageSize)}
+	if err := p.read(page.data, id*p.meta.pageSize); err != nil {
 		return boltPage{}, err
 	}
 
-	overflow := uint64(binary.NativeEndian.Uint32(page.b[12:]))
+	overflow := uint64(binary.NativeEndian.Uint32(page.data[12:]))
 	if page.storedID() != id || overflow >= p.meta.end-id {
 		return boltPage{}, p.corruptPage(id, "invalid page header")
 	}
@@ -314,33 +314,33 @@ func (p *pages) load(id uint64) (boltPage, error) {
 	}
 
 	if overflow > 0 {
-		page.b = append(page.b, make([]byte, overflow*p.meta.pageSize)...)
-		if err := p.read(page.b[p.meta.pageSize:], (id+1)*p.meta.pageSize); err != nil {
+		page.data = append(page.data, make([]byte, overflow*p.meta.pageSize)...)
+		if err := p.read(page.data[p.meta.pageSize:], (id+1)*p.meta.pageSize); err != nil {
 			return boltPage{}, err
 		}
 	}
 	return page, nil
 }
 
-// tree calls do for the selected leaf elements below a page, in key order.
-func (p *pages) tree(at span, do func(leafElement) error) error {
+// walkTree calls do for the selected leaf elements below a page, in key order.
+func (p *pages) walkTree(at span, do func(leafElement) error) error {
 	page, err := p.load(at.page)
 	if err != nil {
 		return err
 	}
 	switch {
 	case page.flags() == flagLeaf:
-		return p.leaf(at, page, do)
+		return p.walkLeaf(at, page, do)
 	case page.flags() == flagBranch && page.count() > 0 && at.depth < maxDepth:
-		return p.branch(at, page, do)
+		return p.walkBranch(at, page, do)
 	default:
 		return p.corruptPage(page.id, "page is neither a branch nor a leaf")
 	}
 }
 
-// branch verifies a branch page, and descends into its selected children. Each child covers the keys from
+// walkBranch verifies a branch page, and descends into its selected children. Each child covers the keys from
 // its own up to that of the next child.
-func (p *pages) branch(at span, page boltPage, do func(leafElement) error) error {
+func (p *pages) walkBranch(at span, page boltPage, do func(leafElement) error) error {
 	var children []span
 	var previousKey []byte
 	for i := range page.count() {
@@ -356,15 +356,15 @@ func (p *pages) branch(at span, page boltPage, do func(leafElement) error) error
 	}
 
 	for _, child := range children[at.keys.start(len(children)):] {
-		if err := p.tree(child, do); err != nil {
+		if err := p.walkTree(child, do); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// leaf verifies the selected elements of a leaf page, and calls do for each.
-func (p *pages) leaf(at span, page boltPage, do func(leafElement) error) error {
+// walkLeaf verifies the selected elements of a leaf page, and calls do for each.
+func (p *pages) walkLeaf(at span, page boltPage, do func(leafElement) error) error {
 	var previousKey []byte
 	for i := at.keys.start(page.count()); i < page.count(); i++ {
 		e, ok := page.leafElement(i)

@@ -20,9 +20,9 @@ import (
 // snapshotStore is raft's snapshot store. It wraps a FileSnapshotStore and returns only intact
 // snapshots, so that raft uses an older one if the newest is corrupt or incomplete.
 //
-// A failed write or fsync trips the fail-stop. If the disk is full, or the process has too many
-// open files, only the snapshot fails, since nothing depends on it before it is finished. Safe
-// for concurrent use.
+// A failed write or fsync trips the fail-stop, which rejects all further writes. If the disk is full, or the
+// process has too many open files, only the snapshot fails, since nothing depends on it before it is finished.
+// Safe for concurrent use.
 //
 // A snapshot is a directory, whose name ends in ".tmp" while it is "unfinished". [sink.Close] has
 // FileSnapshotStore rename it, and then adds a checksum file. A snapshot is "usable" if it has that file and

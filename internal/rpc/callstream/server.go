@@ -119,9 +119,9 @@ type serverCalls struct {
 	replies   *replyQueue
 	// workers handle calls. Idle workers take the next call from work: a new goroutine for each
 	// call would spend much of its time growing its stack.
-	workers sync.WaitGroup
-	work    chan job
-	idle    atomic.Int64 // workers that wait for work, or are about to
+	workers     sync.WaitGroup
+	work        chan job
+	idleWorkers atomic.Int64 // workers that wait for work, or are about to
 
 	mu      sync.Mutex
 	cancels map[uint64]context.CancelFunc // by id
@@ -201,17 +201,17 @@ func (c *serverCalls) newJob(ctx context.Context, call *leasepb.Call, arrived ti
 // would keep all the workers of a burst for as long as an occasional session renewal keeps it open.
 func (c *serverCalls) workLoop(j job) {
 	for {
-		c.do(j)
+		c.runJob(j)
 
-		idle := c.idle.Add(1)
+		idle := c.idleWorkers.Add(1)
 		inProgress := len(c.replies.slots)
 		if idle > int64(min(maxIdleWorkers, 1+inProgress)) {
-			c.idle.Add(-1)
+			c.idleWorkers.Add(-1)
 			return
 		}
 
 		next, open := <-c.work
-		c.idle.Add(-1)
+		c.idleWorkers.Add(-1)
 		if !open {
 			return
 		}
@@ -237,10 +237,10 @@ func growStack() {
 	runtime.KeepAlive(&frame)
 }
 
-// do handles one call, and queues its reply.
-func (c *serverCalls) do(j job) {
+// runJob handles one call, and queues its reply.
+func (c *serverCalls) runJob(j job) {
 	growStack() // each time: the garbage collector shrinks the stacks of idle workers
-	reply := c.reply(j.ctx, j.call)
+	reply := c.runHandler(j.ctx, j.call)
 	reply.ClusterId = c.clusterID()
 	c.mu.Lock()
 	delete(c.cancels, j.call.GetId()) // before the client may use the id again
@@ -249,8 +249,8 @@ func (c *serverCalls) do(j job) {
 	c.replies.add(reply)
 }
 
-// reply runs the handler, and encodes its response or its error.
-func (c *serverCalls) reply(ctx context.Context, call *leasepb.Call) *leasepb.Reply {
+// runHandler runs the handler, and encodes its response or its error.
+func (c *serverCalls) runHandler(ctx context.Context, call *leasepb.Call) *leasepb.Reply {
 	response, err := c.handle(ctx, call)
 	var encoded []byte
 	if err == nil {

@@ -68,7 +68,7 @@ func TestIDIsReusableAfterReply(t *testing.T) {
 			}
 		}
 		synctest.Wait()
-		if n := c.idle.Load(); len(c.cancels) != 0 || len(c.replies.slots) != 0 || n > 3 {
+		if n := c.idleWorkers.Load(); len(c.cancels) != 0 || len(c.replies.slots) != 0 || n > 3 {
 			t.Errorf("leaked %d cancel functions and %d slots; %d workers are idle", len(c.cancels), len(c.replies.slots), n)
 		}
 	})
@@ -87,7 +87,7 @@ func TestIdleWorkersExitAfterBurst(t *testing.T) {
 		for range burst {
 			nextReply(c)
 		}
-		if n := c.idle.Load(); n != burst {
+		if n := c.idleWorkers.Load(); n != burst {
 			t.Errorf("%d workers are idle directly after the burst, want %d", n, burst)
 		}
 		for id := range uint64(burst) {
@@ -96,7 +96,7 @@ func TestIdleWorkersExitAfterBurst(t *testing.T) {
 			synctest.Wait()
 			nextReply(c)
 		}
-		if n := c.idle.Load(); n > 2 {
+		if n := c.idleWorkers.Load(); n > 2 {
 			t.Errorf("%d workers are idle after single calls, want at most 2", n)
 		}
 	})

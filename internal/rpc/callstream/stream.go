@@ -36,8 +36,8 @@ const (
 	// probeInterval is the time between the empty messages that a new stream sends until its first reply. If
 	// the server rejects the stream, proxies such as Traefik pass that on only when the client sends again.
 	probeInterval = 200 * time.Millisecond
-	// endTime is how long the client waits for the server to end a closed stream.
-	endTime = 10 * time.Second
+	// closeTimeout is how long the client waits for the server to end a closed stream.
+	closeTimeout = 10 * time.Second
 )
 
 // errIdle ends a stream that is not used.
@@ -48,12 +48,12 @@ var errIdle = errors.New("the stream is idle")
 //
 // A call is a [pending], whose caller waits for its channel done. It normally passes through three methods:
 //
-//	add      gives it an ID, and puts it in calls and queue
-//	next     moves it from queue into a batch for sendLoop, and marks it as sent
-//	receive  finds it by the ID of a reply, removes it from calls, and closes done
+//	add        gives it an ID, and puts it in calls and queue
+//	takeBatch  moves it from queue into a batch for sendLoop, and marks it as sent
+//	receive    finds it by the ID of a reply, removes it from calls, and closes done
 //
 // If the caller's context ends first, the call is abandoned. That removes it from calls immediately. Searching
-// queue each time would be slow, so an abandoned call stays there until next or compactLocked drops it.
+// queue each time would be slow, so an abandoned call stays there until takeBatch or compactLocked drops it.
 type stream struct {
 	ctx    context.Context
 	cancel context.CancelFunc
@@ -106,15 +106,15 @@ func (s *stream) add(call *pending) bool {
 	return true
 }
 
-// hasEndedLocked reports whether call has had its reply, has failed, or was abandoned.
-func (s *stream) hasEndedLocked(call *pending) bool { return s.calls[call.call.Id] != call }
+// isCallDoneLocked reports whether call has had its reply, has failed, or was abandoned.
+func (s *stream) isCallDoneLocked(call *pending) bool { return s.calls[call.call.Id] != call }
 
 // abandon ends call because its caller no longer waits, unless it has ended.
 func (s *stream) abandon(call *pending, why error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	if s.hasEndedLocked(call) {
+	if s.isCallDoneLocked(call) {
 		return
 	}
 	switch {
@@ -135,7 +135,7 @@ func (s *stream) compactLocked() {
 	if s.abandoned <= len(s.queue)/2 {
 		return
 	}
-	s.queue = slices.DeleteFunc(s.queue, func(call *pending) bool { return s.hasEndedLocked(call) })
+	s.queue = slices.DeleteFunc(s.queue, func(call *pending) bool { return s.isCallDoneLocked(call) })
 	s.abandoned = 0
 }
 
@@ -153,7 +153,7 @@ func (s *stream) failLocked(call *pending, err error) {
 // run sends and receives until the stream has ended.
 func (s *stream) run(service leasepb.CallStreamServiceClient) {
 	defer s.cancel()
-	stream, err := service.Stream(s.ctx)
+	grpcStream, err := service.Stream(s.ctx)
 	if err != nil {
 		s.end(err)
 		return
@@ -162,13 +162,13 @@ func (s *stream) run(service leasepb.CallStreamServiceClient) {
 	// Calling Context turns off gRPC's transparent retry, which [grpc.WithDisableRetry] leaves on. If a
 	// server refused the stream, that retry would wait for a new connection while it holds a mutex that
 	// Send needs.
-	_ = stream.Context()
+	_ = grpcStream.Context()
 	var receiving sync.WaitGroup
-	receiving.Go(func() { s.end(s.receiveLoop(stream)) })
-	s.sendLoop(stream)
+	receiving.Go(func() { s.end(s.receiveLoop(grpcStream)) })
+	s.sendLoop(grpcStream)
 
 	// Nothing more is sent. If the server does not end the stream in time, the client does.
-	giveUp := time.AfterFunc(endTime, s.cancel)
+	giveUp := time.AfterFunc(closeTimeout, s.cancel)
 	defer giveUp.Stop()
 	receiving.Wait()
 }
@@ -196,9 +196,9 @@ func (s *stream) end(streamErr error) {
 }
 
 // receiveLoop receives replies until the stream ends, and returns the reason.
-func (s *stream) receiveLoop(stream grpc.BidiStreamingClient[leasepb.CallBatch, leasepb.ReplyBatch]) error {
+func (s *stream) receiveLoop(grpcStream grpc.BidiStreamingClient[leasepb.CallBatch, leasepb.ReplyBatch]) error {
 	for {
-		replies, err := stream.Recv()
+		replies, err := grpcStream.Recv()
 		if errors.Is(err, io.EOF) { // a clean end is still a failure for any call that has no reply
 			return status.Error(codes.Unavailable, "the server ended the stream")
 		}
@@ -224,7 +224,7 @@ func (s *stream) receive(replies []*leasepb.Reply) {
 }
 
 // sendLoop sends calls and cancellations until the stream ends. It closes an idle stream.
-func (s *stream) sendLoop(stream grpc.BidiStreamingClient[leasepb.CallBatch, leasepb.ReplyBatch]) {
+func (s *stream) sendLoop(grpcStream grpc.BidiStreamingClient[leasepb.CallBatch, leasepb.ReplyBatch]) {
 	idle := time.NewTimer(idleTime)
 	defer idle.Stop()
 	probe := time.After(probeInterval)
@@ -233,33 +233,33 @@ func (s *stream) sendLoop(stream grpc.BidiStreamingClient[leasepb.CallBatch, lea
 		case <-s.ctx.Done():
 			return
 		case <-idle.C:
-			closed := s.closeIdle()
+			closed := s.endIfIdle()
 			if closed {
 				s.onEnd(s, errIdle)
-				_ = stream.CloseSend() // it never fails
+				_ = grpcStream.CloseSend() // it never fails
 				return
 			}
 			idle.Reset(idleTime)
 			continue
 		case <-probe:
 			if !s.hasReplied() {
-				_ = stream.Send(&leasepb.CallBatch{}) // receiveLoop gets the reason for a failure
+				_ = grpcStream.Send(&leasepb.CallBatch{}) // receiveLoop gets the reason for a failure
 				probe = time.After(probeInterval)
 			}
 			continue
 		case <-s.wake:
 		}
 		runtime.Gosched() // lets concurrent callers add their calls
-		for calls := s.next(); calls != nil; calls = s.next() {
-			if err := stream.Send(calls); err != nil {
+		for calls := s.takeBatch(); calls != nil; calls = s.takeBatch() {
+			if err := grpcStream.Send(calls); err != nil {
 				return // receiveLoop gets the reason
 			}
 		}
 	}
 }
 
-// closeIdle ends the stream, and reports true, if it had no calls since the last check.
-func (s *stream) closeIdle() bool {
+// endIfIdle ends the stream, and reports true, if it had no calls since the last check.
+func (s *stream) endIfIdle() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	idle := !s.used && len(s.calls) == 0 && len(s.cancels) == 0
@@ -270,9 +270,9 @@ func (s *stream) closeIdle() bool {
 	return idle
 }
 
-// next returns the next message and marks its calls as sent. It returns nil if there is nothing to
+// takeBatch returns the next message and marks its calls as sent. It returns nil if there is nothing to
 // send.
-func (s *stream) next() *leasepb.CallBatch {
+func (s *stream) takeBatch() *leasepb.CallBatch {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
@@ -290,7 +290,7 @@ func (s *stream) next() *leasepb.CallBatch {
 			break
 		}
 		taken++
-		if s.hasEndedLocked(call) { // abandoned
+		if s.isCallDoneLocked(call) { // abandoned
 			s.abandoned--
 			continue
 		}

@@ -34,10 +34,10 @@ func TestAbandonedCallsLeaveTheQueue(t *testing.T) {
 	if len(s.queue) > 4 || len(s.calls) != 1 {
 		t.Errorf("%d calls queued and %d in flight, want at most 4 and exactly 1", len(s.queue), len(s.calls))
 	}
-	if m := s.next(); len(m.GetCalls()) != 1 || m.GetCalls()[0] != &live.call {
+	if m := s.takeBatch(); len(m.GetCalls()) != 1 || m.GetCalls()[0] != &live.call {
 		t.Errorf("next() = %v, want only the live call", m)
 	}
-	if m := s.next(); m != nil || s.abandoned != 0 || len(s.queue) != 0 {
+	if m := s.takeBatch(); m != nil || s.abandoned != 0 || len(s.queue) != 0 {
 		t.Errorf("next() = %v with %d queued and %d abandoned, want nil, 0 and 0", m, len(s.queue), s.abandoned)
 	}
 }
@@ -52,13 +52,13 @@ func TestCancellationsAreSplitIntoBatches(t *testing.T) {
 		calls = append(calls, newPending())
 		s.add(calls[len(calls)-1])
 	}
-	for s.next() != nil { // all of them are sent
+	for s.takeBatch() != nil { // all of them are sent
 	}
 	for _, call := range calls {
 		s.abandon(call, context.Canceled)
 	}
 	canceled := map[uint64]bool{}
-	for m := s.next(); m != nil; m = s.next() {
+	for m := s.takeBatch(); m != nil; m = s.takeBatch() {
 		if len(m.GetCalls()) > MaxBatchCalls {
 			t.Errorf("a batch has %d cancellations, want at most %d", len(m.GetCalls()), MaxBatchCalls)
 		}
@@ -76,14 +76,14 @@ func TestStreamClosesOnlyWhenIdle(t *testing.T) {
 	defer s.cancel()
 	call := newPending()
 	s.add(call)
-	s.next()
+	s.takeBatch()
 	for range 3 {
-		if s.closeIdle() {
+		if s.endIfIdle() {
 			t.Error("the stream closed with a call in flight")
 		}
 	}
 	s.receive([]*leasepb.Reply{{Id: call.call.GetId()}})
-	if !s.closeIdle() || s.add(newPending()) {
+	if !s.endIfIdle() || s.add(newPending()) {
 		t.Error("the idle stream is still open, or accepts calls")
 	}
 }
@@ -139,7 +139,7 @@ func TestSmallCallsAreSplitIntoBatches(t *testing.T) {
 		s.add(&pending{})
 	}
 	for _, want := range []int{MaxBatchCalls, 1, 0} {
-		if got := len(s.next().GetCalls()); got != want {
+		if got := len(s.takeBatch().GetCalls()); got != want {
 			t.Errorf("a batch of %d calls, want %d", got, want)
 		}
 	}

@@ -19,8 +19,8 @@ type State interface {
 	Leases(yield func(RecordChange)) (index uint64, now lease.Instant, err error)
 	// Records returns the records of keys, in order. A missing record has epoch 0.
 	Records(keys []string) (records []lease.Record, index uint64, err error)
-	// Attached returns up to limit keys of a session that follow after, in order.
-	Attached(session lease.SessionID, after string, limit int) ([]string, error)
+	// Attached returns up to limit keys of a session that follow afterKey, in order.
+	Attached(session lease.SessionID, afterKey string, limit int) ([]string, error)
 }
 
 // Limits sets the memory limits and batch sizes of a [Log]. Zero fields take their defaults.
@@ -75,6 +75,9 @@ const maxRenewalBytes = 4 << 20
 // Add only puts entries in a queue. A goroutine, processLoop, takes them out, and appends their events to the
 // rings. If the queue overflows or the state is replaced, entries are missing, and the queue is "invalidated".
 // processLoop then starts over from the current state: see [Log.resync].
+//
+// A ring holds the most recent events of one class, in groups that are published together. Watchers read the
+// rings in batches.
 type Log struct {
 	state  State
 	limits Limits
@@ -101,9 +104,9 @@ type Log struct {
 	// ahead of head while a large entry is being processed.
 	head query.Head
 	tail position
-	// resynced is the end of the events that the last resync discarded. A watcher that is still before it fails
+	// discardedEnd is the end of the events that the last resync discarded. A watcher that is still before it fails
 	// with [query.ErrRestored].
-	resynced      position
+	discardedEnd  position
 	subscriptions subscriptionIndex // the watchers to wake for each key
 	held          int               // unexpired leases at head
 	// headMoved is closed when head moves; nil if no goroutine waits for that.
@@ -214,13 +217,13 @@ func (l *Log) processLoop() {
 		}
 
 		for l.ctx.Err() == nil {
-			processed, err := l.processNext()
+			again, err := l.processNext()
 			if err != nil {
 				l.queue.close()
 				l.fail(fmt.Errorf("generate watch events: %w", err))
 				return
 			}
-			if !processed {
+			if !again {
 				break
 			}
 		}
@@ -232,7 +235,7 @@ var errInvalidated = errors.New("the queue is invalidated")
 
 // processNext processes one entry or resynchronizes. It reports false if there is nothing
 // to do.
-func (l *Log) processNext() (processed bool, err error) {
+func (l *Log) processNext() (again bool, err error) {
 	if l.queue.isInvalidated() {
 		// Close also invalidates the queue, but there is no point in resynchronizing then.
 		if l.ctx.Err() != nil {
@@ -282,7 +285,7 @@ func (l *Log) resync() error {
 	l.held = l.expiries.held
 	l.head = query.Head{Index: index, Now: now}
 	l.tail = endOf(index)
-	l.resynced = endOf(index)
+	l.discardedEnd = endOf(index)
 	l.notifyHeadLocked()
 	return nil
 }

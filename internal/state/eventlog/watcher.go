@@ -81,7 +81,7 @@ func (w *watcher) checkLocked() error {
 		return nil
 	case !w.position.before(l.evictedLocked(w.filter)): // all its unread events are retained
 		return nil
-	case w.position.before(l.resynced): // they were dropped when the log resynchronized with the state
+	case w.position.before(l.discardedEnd): // they were dropped when the log resynchronized with the state
 		return query.ErrRestored
 	default:
 		return query.ErrTooSlow

@@ -41,8 +41,8 @@ func members() []Mutant {
 			Rule: "a learner gets no vote before it has the entry that added it",
 			Edits: []Edit{{
 				File: "raftnet/memberchange.go",
-				Old:  "case matched < added:",
-				New:  "case false && matched < added:",
+				Old:  "case matched < configIndex:",
+				New:  "case false && matched < configIndex:",
 			}},
 			Test: "TestLearnerIsNotPromotedUntilCaughtUp",
 		},

@@ -72,7 +72,7 @@ func rarePaths() []Mutant {
 			Rule: "a node that has failed to lead lets the others campaign",
 			Edits: []Edit{{
 				File: "raftnet/internal/failover/poll.go",
-				Old:  "case r.Attempts != d.attempts:",
+				Old:  "case r.Attempts != d.ownCampaigns:",
 				New:  "case false:",
 			}},
 			Test:  "TestCandidateThatCanOnlyPingYields",
@@ -106,9 +106,9 @@ func rarePaths() []Mutant {
 			Edits: []Edit{
 				{
 					File: "fsm/snapshot.go",
-					Old:  "\tf.endUse(s)\n\treturn snapshot{",
+					Old:  "\tf.releaseFile(s)\n\treturn snapshot{",
 					New: "\ttx, _ := s.store.begin()\n" +
-						"\treturn snapshot{release: func() { tx.close(); f.endUse(s) }, ",
+						"\treturn snapshot{release: func() { tx.close(); f.releaseFile(s) }, ",
 				},
 				{
 					File: "fsm/snapshot.go",

@@ -176,8 +176,8 @@ func leaders() []Mutant {
 				},
 				{
 					File: propose,
-					Old:  "l.reading(p.cfg.Clock.Monotonic()), Term",
-					New:  "l.reading(opened), Term",
+					Old:  "leading.reading(p.cfg.Clock.Monotonic()), Term",
+					New:  "leading.reading(opened), Term",
 				},
 			},
 			Test: "TestBatchTimestampFollowsLastMutation",
@@ -272,7 +272,7 @@ func identities() []Mutant {
 				{
 					File: bootstrap,
 					Old:  "\tslices.Sort(ids)\n",
-					New:  "\tif 2*len(ids) < len(b.list) {\n\t\treturn nil\n\t}\n",
+					New:  "\tif 2*len(ids) < len(b.addrs) {\n\t\treturn nil\n\t}\n",
 				},
 			},
 			Test: "TestWipedQuorumCannotBootstrap",

@@ -16,7 +16,7 @@ func waits() []Mutant {
 			Edits: []Edit{{
 				File: handoff,
 				Old:  "\t\tqs.respond(p, outcome)\n\t\tw.delivered = true\n",
-				New: "\t\tif latest := w.newest(); latest != nil {\n" +
+				New: "\t\tif latest := w.newestPoll(); latest != nil {\n" +
 					"\t\t\tp = latest\n" +
 					"\t\t}\n" +
 					"\t\tqs.respond(p, outcome)\n" +

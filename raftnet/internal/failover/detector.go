@@ -13,16 +13,16 @@ import (
 )
 
 // Node is the part of this node that the detector needs. All methods are safe for concurrent use,
-// and only the last two may block.
+// and only ProbeDisk and Campaign may block.
 type Node interface {
 	Status() Status
 	// LastEntry returns the term and the index of the last entry in the log.
 	LastEntry() (term, index uint64)
 	// ProbeDisk makes one durable write. It fails if the node could not store an entry.
 	ProbeDisk() error
-	// Campaign starts an election for a term above after, without a pre-vote, and reports whether it did. It
-	// calls allowed when raft has processed all earlier requests, and does nothing if that returns false.
-	Campaign(after uint64, allowed func() bool) bool
+	// Campaign starts an election for a term above afterTerm, without a pre-vote, and reports whether it did. It
+	// calls stillWanted when raft has processed all earlier requests, and does nothing if that returns false.
+	Campaign(afterTerm uint64, stillWanted func() bool) bool
 }
 
 // Status is the current state of this node.
@@ -65,15 +65,15 @@ type Config struct {
 }
 
 const (
-	// The leader is pinged every leaderInterval, and other members every idleInterval. While there is no
-	// leader, all are pinged every pingInterval.
-	leaderInterval = 100 * time.Millisecond
-	pingInterval   = 50 * time.Millisecond
-	idleInterval   = 200 * time.Millisecond
+	// The leader is pinged every leaderPingInterval, and other members every followerPingInterval. While there is no
+	// leader, all are pinged every leaderlessPingInterval.
+	leaderPingInterval     = 100 * time.Millisecond
+	leaderlessPingInterval = 50 * time.Millisecond
+	followerPingInterval   = 200 * time.Millisecond
 	// The other nodes notice a failure at about the same time. To learn of that quickly, a node that has just
-	// become leaderless pings them every pollInterval, for the duration of pollBurst.
-	pollInterval = 2 * time.Millisecond
-	pollBurst    = 60 * time.Millisecond
+	// become leaderless pings them every burstPingInterval, for burstDuration.
+	burstPingInterval = 2 * time.Millisecond
+	burstDuration     = 60 * time.Millisecond
 	// A threshold allows for delayFactor times a measured delay, such as a round trip.
 	delayFactor = 4
 	// maxDoublings limits how often a threshold doubles after elections that did not help.
@@ -87,34 +87,37 @@ const (
 // Detector pings the members, and campaigns when a quorum has no working leader. It is safe for
 // concurrent use.
 //
+// A leader is "silent" if it does not respond to pings, and "stalled" if it responds but makes no progress.
+// When either lasts longer than a threshold, this node suspects the leader, and counts as "leaderless".
+//
 // [Detector.Run] repeats one step: it updates this node's verdict on the leader, checks whether to campaign,
 // and schedules the next pings. Whatever can block runs elsewhere: the pings in one pingLoop for each
 // member, and campaigns and disk probes in actLoop.
 type Detector struct {
 	cfg Config
 	wg  sync.WaitGroup
-	// changed wakes Run; campaign and probe wake actLoop.
-	changed, campaign, probe chan struct{}
+	// changed wakes Run; campaignDue and probeDue wake actLoop.
+	changed, campaignDue, probeDue chan struct{}
 
 	mu      sync.Mutex
 	links   map[string]*link // the state of the pings to each other member, by raft ID
 	verdict verdict          // whether this node has a working leader
 	disk    diskProbe
-	// replaced counts the leaders that were suspected and replaced since one last worked. suspectedTerm
+	// replacedLeaders counts the leaders that were suspected and replaced since one last worked. suspectedTerm
 	// is the term of a suspected leader that has no successor yet, or 0.
-	replaced      int
-	suspectedTerm uint64
+	replacedLeaders int
+	suspectedTerm   uint64
 
 	congestion congestion // recognizes a lack of bandwidth on all links; see verdict.go
 
-	// electionAt is when this node last campaigned or saw a new term. elections counts the terms
+	// electionAt is when this node last campaigned or saw a new term. termsWithoutLeader counts the terms
 	// since it last had a working leader.
-	electionAt time.Time
-	elections  int
-	// attempts counts this node's recent campaigns. Nodes with fewer go first; see [Report].Attempts.
-	attempts int
-	// starting means that this node has decided to campaign, although raft may still show it as a follower.
-	starting bool
+	electionAt         time.Time
+	termsWithoutLeader int
+	// ownCampaigns counts this node's recent campaigns. Nodes with fewer go first; see [Report].Attempts.
+	ownCampaigns int
+	// campaignStarting means that this node has decided to campaign, although raft may still show it as a follower.
+	campaignStarting bool
 	// agreedAt is when a quorum became ready to vote for this node; zero if none is.
 	agreedAt time.Time
 }
@@ -122,11 +125,11 @@ type Detector struct {
 // New returns a detector. Call [Detector.Run] to start it.
 func New(cfg Config) *Detector {
 	return &Detector{
-		cfg:      cfg,
-		links:    map[string]*link{},
-		changed:  make(chan struct{}, 1),
-		campaign: make(chan struct{}, 1),
-		probe:    make(chan struct{}, 1),
+		cfg:         cfg,
+		links:       map[string]*link{},
+		changed:     make(chan struct{}, 1),
+		campaignDue: make(chan struct{}, 1),
+		probeDue:    make(chan struct{}, 1),
 	}
 }
 
@@ -162,7 +165,7 @@ func (d *Detector) step(ctx context.Context, due time.Time) time.Time {
 	d.mu.Lock()
 	status := d.cfg.Node.Status()
 	now := time.Now()
-	d.discountLocked(now.Sub(due))
+	d.excludePauseLocked(now.Sub(due))
 	d.updateLinksLocked(ctx, status.Members)
 
 	before := d.verdict
@@ -171,7 +174,7 @@ func (d *Detector) step(ctx context.Context, due time.Time) time.Time {
 
 	poll := d.updatePollLocked(status)
 	if d.mayCampaignLocked(status, poll) {
-		wakeup.Signal(d.campaign)
+		wakeup.Signal(d.campaignDue)
 	}
 	next := d.pingLocked(status, now)
 	d.mu.Unlock()
@@ -179,11 +182,11 @@ func (d *Detector) step(ctx context.Context, due time.Time) time.Time {
 	return next
 }
 
-// discountLocked handles a step that runs late, because this process was paused or short of CPU. Responses may
+// excludePauseLocked handles a step that runs late, because this process was paused or short of CPU. Responses may
 // have arrived unread in that time, so it must not count as the silence of a peer. A link's silence is measured
 // from waitingSince, which therefore moves forward.
-func (d *Detector) discountLocked(late time.Duration) {
-	if late < pingInterval {
+func (d *Detector) excludePauseLocked(late time.Duration) {
+	if late < leaderlessPingInterval { // a short delay is ordinary scheduling jitter
 		return
 	}
 	for _, l := range d.links {
@@ -193,14 +196,14 @@ func (d *Detector) discountLocked(late time.Duration) {
 	}
 }
 
-// thresholdLocked returns how long the leader may be silent or stalled. That is the fixed time, doubled for
+// thresholdLocked returns how long the leader may be silent or stalled. That is base, doubled for
 // each election that did not help, plus an allowance for slow links.
 //
-// For example, fixed is 300 ms, a round trip to a quorum takes 10 ms, and three leaders in a row were replaced.
+// For example, base is 300 ms, a round trip to a quorum takes 10 ms, and three leaders in a row were replaced.
 // The first two elections did not help, so the result is 300 ms × 2 × 2 + 4 × 10 ms.
-func (d *Detector) thresholdLocked(s Status, fixed time.Duration) time.Duration {
-	unhelpfulElections := max(0, d.replaced-1) // the latest one may still help
-	backedOff := fixed << min(unhelpfulElections, maxDoublings)
+func (d *Detector) thresholdLocked(s Status, base time.Duration) time.Duration {
+	unhelpfulElections := max(0, d.replacedLeaders-1) // the latest one may still help
+	backedOff := base << min(unhelpfulElections, maxDoublings)
 	return backedOff + delayFactor*d.quorumRoundTripLocked(s)
 }
 
@@ -208,7 +211,7 @@ func (d *Detector) thresholdLocked(s Status, fixed time.Duration) time.Duration 
 // latest report is current.
 //
 // The slower a member's link, the more time it gets, because its vote may be needed. That makes this test unfit
-// for judging a leader, whose bad link would become its own excuse.
+// for judging a leader, because a slow link would raise its own timeout.
 func (d *Detector) responsiveLocked(l *link) bool {
 	return l.failures < maxFailures && l.silence() < d.cfg.MinSilence+delayFactor*l.roundTrips.Median()
 }
@@ -219,9 +222,9 @@ func (d *Detector) actLoop(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-d.probe:
+		case <-d.probeDue:
 			d.probeDisk()
-		case <-d.campaign:
+		case <-d.campaignDue:
 			d.tryCampaign()
 		}
 	}

@@ -13,7 +13,7 @@ func TestDetectorIgnoresLocalPause(t *testing.T) {
 		l := &link{waitingSince: time.Now()}
 		d.links["leader"] = l
 		time.Sleep(time.Second)
-		d.discountLocked(time.Second)
+		d.excludePauseLocked(time.Second)
 		if l.silence() != 0 {
 			t.Errorf("silence after a local pause = %v, want 0", l.silence())
 		}

@@ -148,7 +148,7 @@ func (d *Detector) connectAndPing(ctx context.Context, l *link) error {
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		case report := <-reports:
-			d.received(l, report, sentAt)
+			d.recordReport(l, report, sentAt)
 		}
 
 		select {
@@ -177,8 +177,8 @@ func readReports(ctx context.Context, conn net.Conn, reports chan<- Report) erro
 	return cmp.Or(lines.Err(), io.EOF)
 }
 
-// received records the response to the ping that was sent at sentAt.
-func (d *Detector) received(l *link, report Report, sentAt time.Time) {
+// recordReport records the response to the ping that was sent at sentAt.
+func (d *Detector) recordReport(l *link, report Report, sentAt time.Time) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	l.roundTrips.Add(time.Since(sentAt))

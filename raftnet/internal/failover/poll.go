@@ -33,12 +33,12 @@ type tally struct {
 	voters int
 	// votes counts the leaderless voters that would vote for this node.
 	votes int
-	// better counts the leaderless voters that are better candidates than this node.
-	better int
+	// betterCandidates counts the leaderless voters that are better candidates than this node.
+	betterCandidates int
 	// undecided counts the voters that respond, but are not known to be leaderless.
 	undecided int
-	// successor means that another node has taken over, or is doing so.
-	successor bool
+	// hasSuccessor means that another node has taken over, or is doing so.
+	hasSuccessor bool
 	// laterTerm is the highest term of a leaderless voter, if that is above this node's, and otherwise 0. The
 	// campaign must skip past it. For example, if failed elections have taken a voter to term 9 while this node
 	// is in term 5, the voter would reject a campaign for term 6. So this node campaigns for term 10.
@@ -46,7 +46,7 @@ type tally struct {
 }
 
 // canWin reports whether a quorum would vote for this node, and no other node is taking over.
-func (t tally) canWin() bool { return !t.successor && t.votes > t.voters/2 }
+func (t tally) canWin() bool { return !t.hasSuccessor && t.votes > t.voters/2 }
 
 // tallyLocked evaluates the responses to the pings that were sent since this node became leaderless.
 func (d *Detector) tallyLocked(s Status) tally {
@@ -66,7 +66,7 @@ func (d *Detector) tallyLocked(s Status) tally {
 		switch {
 		case r.Electable && r.Term >= s.Term && leadsOrCampaigns:
 			// The report does not count if its sender has since fallen silent, as a failed leader does.
-			t.successor = t.successor || l.silence() < d.thresholdLocked(s, d.cfg.MinSilence)
+			t.hasSuccessor = t.hasSuccessor || l.silence() < d.thresholdLocked(s, d.cfg.MinSilence)
 		case !r.Leaderless || l.sentAt.Before(d.verdict.leaderlessAt):
 			t.undecided++
 		default:
@@ -79,7 +79,7 @@ func (d *Detector) tallyLocked(s Status) tally {
 				t.votes++
 			}
 			if r.Electable && d.isBetterCandidateLocked(s, l, logOrder) {
-				t.better++
+				t.betterCandidates++
 			}
 		}
 	}
@@ -91,8 +91,8 @@ func (d *Detector) tallyLocked(s Status) tally {
 func (d *Detector) isBetterCandidateLocked(s Status, l *link, logOrder int) bool {
 	r := l.report
 	switch {
-	case r.Attempts != d.attempts:
-		return r.Attempts < d.attempts
+	case r.Attempts != d.ownCampaigns:
+		return r.Attempts < d.ownCampaigns
 	case logOrder != 0:
 		return logOrder > 0
 	case diskRank(r.Progress) != diskRank(s.Progress):
@@ -128,7 +128,7 @@ func (d *Detector) mayCampaignLocked(s Status, t tally) bool {
 	if !t.canWin() {
 		return false
 	}
-	wait := time.Duration(t.better) * d.electionTimeLocked(s)
+	wait := time.Duration(t.betterCandidates) * d.electionTimeLocked(s)
 	if t.undecided > 0 {
 		wait += pollGrace + d.quorumRoundTripLocked(s)
 	}
@@ -159,8 +159,8 @@ func (d *Detector) electionTimeLocked(s Status) time.Duration {
 		working := d.responsiveLocked(l) && l.report.Stalled < d.minStall()
 		return delay, working
 	})
-	oneElection := 2*pingInterval + electionSteps*slowest
-	return min(d.cfg.Timeout, oneElection*time.Duration(max(1, d.elections)))
+	oneElection := 2*leaderlessPingInterval + electionSteps*slowest
+	return min(d.cfg.Timeout, oneElection*time.Duration(max(1, d.termsWithoutLeader)))
 }
 
 // electingLocked reports whether the latest election may still produce a leader.
@@ -186,7 +186,7 @@ func (d *Detector) tryCampaign() {
 	}
 
 	d.mu.Lock()
-	d.starting = false
+	d.campaignStarting = false
 	if !started {
 		d.mu.Unlock()
 		return
@@ -194,7 +194,7 @@ func (d *Detector) tryCampaign() {
 
 	d.electionAt = time.Now()
 	d.verdict.reason = "" // a node does not count as leaderless during its election
-	d.attempts++
+	d.ownCampaigns++
 	d.mu.Unlock()
 
 	wakeup.Signal(d.changed)
@@ -203,16 +203,16 @@ func (d *Detector) tryCampaign() {
 }
 
 // confirmCampaign counts the votes again after raft has processed its pending requests, because one of them may
-// have come from a new leader. It returns whether the campaign goes ahead. If so, d.starting makes this node's
-// reports say that it is campaigning, so that the others hold back.
+// have come from a new leader. It returns whether the campaign goes ahead. If so, d.campaignStarting makes
+// this node's reports say that it is campaigning, so that the others hold back.
 func (d *Detector) confirmCampaign(s Status) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if s.State == raft.Leader {
-		d.starting = false
+		d.campaignStarting = false
 		return false
 	}
 	poll := d.updatePollLocked(s)
-	d.starting = d.mayCampaignLocked(s, poll)
-	return d.starting
+	d.campaignStarting = d.mayCampaignLocked(s, poll)
+	return d.campaignStarting
 }

@@ -55,28 +55,28 @@ func (d *Detector) pingLocked(s Status, now time.Time) time.Time {
 func (d *Detector) roundDelayLocked(now time.Time) time.Duration {
 	switch {
 	case !d.verdict.leaderless():
-		return wakeup.Delay(now, leaderInterval)
-	case now.Sub(d.verdict.leaderlessAt) < pollBurst:
-		return pollInterval
+		return wakeup.Delay(now, leaderPingInterval)
+	case now.Sub(d.verdict.leaderlessAt) < burstDuration:
+		return burstPingInterval
 	default:
-		return pingInterval
+		return leaderlessPingInterval
 	}
 }
 
 // pingSpacingLocked returns the shortest time between two pings over l.
 func (d *Detector) pingSpacingLocked(l *link, now time.Time) time.Duration {
-	// With a leader, rounds fall on multiples of leaderInterval, so two can be slightly less than an interval
+	// With a leader, rounds fall on multiples of leaderPingInterval, so two can be slightly less than an interval
 	// apart. Without the slack, such a round would skip its ping.
-	const slack = leaderInterval / 2
+	const slack = leaderPingInterval / 2
 	switch {
 	case d.verdict.leaderless() && l.failures == 0:
 		return d.roundDelayLocked(now)
 	case d.verdict.leaderless():
-		return pingInterval
+		return leaderlessPingInterval
 	case l.id == d.verdict.leader:
-		return leaderInterval - slack
+		return leaderPingInterval - slack
 	default:
-		return idleInterval - slack
+		return followerPingInterval - slack
 	}
 }
 

@@ -15,11 +15,11 @@ import (
 //
 // The file also maintains these fields of the [Detector]:
 //
-//   - electionAt is when the latest election began, and elections how many there were since a leader was known.
-//     From them, electingLocked tells whether an election may still succeed.
-//   - suspectedTerm is the term of a leader that seems to have failed, or 0. replaced counts such leaders once
-//     they have a successor, and raises the result of thresholdLocked.
-//   - attempts counts this node's recent tries at leading. Nodes with fewer campaign first.
+//   - electionAt is when the latest election began, and termsWithoutLeader how many there were since a leader
+//     was known. From them, electingLocked tells whether an election may still succeed.
+//   - suspectedTerm is the term of a leader that seems to have failed, or 0. replacedLeaders counts such leaders
+//     once they have a successor, and raises the result of thresholdLocked.
+//   - ownCampaigns counts this node's recent tries at leading. Nodes with fewer campaign first.
 
 // verdict is this node's opinion of the leader of a term: whether it works and, if not, why. The detector
 // updates it in every step, and starts a new one when the term or the leader changes.
@@ -49,14 +49,14 @@ func (d *Detector) updateVerdictLocked(s Status) {
 	now := time.Now()
 	if s.Term != d.verdict.term {
 		d.electionAt = now
-		d.elections++
+		d.termsWithoutLeader++
 	}
 	if !d.verdict.appliesTo(s) {
 		d.resetVerdictLocked(s, now)
 	}
 
 	if s.Leader != "" {
-		d.elections = 0
+		d.termsWithoutLeader = 0
 	} else if s.Busy && d.electingLocked(s) {
 		// This node is still storing its term or its vote. The time for the election starts afterwards.
 		d.electionAt = now
@@ -94,7 +94,7 @@ func (d *Detector) resetVerdictLocked(s Status, now time.Time) {
 // that is replaced counts toward a higher threshold, until a leader works.
 func (d *Detector) judgeElectionLocked(s Status, now time.Time) {
 	if d.suspectedTerm != 0 && s.Term > d.suspectedTerm {
-		d.replaced++
+		d.replacedLeaders++
 		d.suspectedTerm = 0
 	}
 
@@ -113,14 +113,14 @@ func (d *Detector) judgeElectionLocked(s Status, now time.Time) {
 		d.verdict.workingSince = now
 		d.suspectedTerm = s.Term
 		if s.State == raft.Leader {
-			d.attempts = max(1, d.attempts) // this node has stalled as the leader, so others go first
+			d.ownCampaigns = max(1, d.ownCampaigns) // this node has stalled as the leader, so others go first
 		}
 	case workedFor >= d.minStall() || committedInTime:
-		d.replaced = 0
+		d.replacedLeaders = 0
 		d.suspectedTerm = 0
 		// If the attempts were forgotten sooner, two faulty nodes could take turns as the leader.
 		if workedFor >= d.cfg.Timeout {
-			d.attempts = 0
+			d.ownCampaigns = 0
 		}
 	}
 }
@@ -204,7 +204,7 @@ func (d *Detector) measureStallLocked(s Status, leader *link) (began time.Time, 
 func (d *Detector) requestProbeLocked() {
 	if !d.disk.pending && time.Since(d.disk.ended) >= d.minStall() {
 		d.disk.pending = true
-		wakeup.Signal(d.probe)
+		wakeup.Signal(d.probeDue)
 	}
 }
 

@@ -18,7 +18,7 @@ import (
 // TruncateBefore at a time. Read and Bytes are safe for concurrent use, also with the others.
 //
 // Two goroutines run in the background (preallocate.go). prepareLoop creates the next segment and deletes old
-// ones, and markerLoop updates the marker file.
+// ones, and markerLoop updates the marker file, which names a record that is known to be durable.
 type Log struct {
 	files    FS
 	markFile File
@@ -31,18 +31,18 @@ type Log struct {
 	// buffer is where records are encoded.
 	buffer []byte
 
-	// creating is held while a segment is created, or moved from preallocated to live.
-	creating sync.Mutex
+	// createMu is held while a segment is created, or moved from preallocated to live.
+	createMu sync.Mutex
 	mu       sync.RWMutex
 	// live are the segments that may contain records, in ascending order. preallocated are the
 	// empty ones that follow. mu guards both. Appending to live or changing preallocated also
-	// requires the creating mutex.
+	// requires createMu.
 	live, preallocated []*segment
 	// firstNeeded is the number of the first segment that must not be deleted.
 	firstNeeded atomic.Uint32
 
-	// newest is a copy of lastRecord that markerLoop can read concurrently.
-	newest atomic.Pointer[link]
+	// sharedLastRecord is a copy of lastRecord that markerLoop can read concurrently.
+	sharedLastRecord atomic.Pointer[link]
 	// failure is the first failure, after which nothing is written.
 	failure atomic.Pointer[error]
 
@@ -128,7 +128,7 @@ func Open(scanned *ScannedLog) (*Log, error) {
 		appended:     make(chan struct{}, 1),
 		stop:         make(chan struct{}),
 	}
-	l.newest.Store(&scanned.lastRecord)
+	l.sharedLastRecord.Store(&scanned.lastRecord)
 	wakeup.Signal(l.prepare)
 	l.wg.Go(l.prepareLoop)
 	l.wg.Go(l.markerLoop)
@@ -227,7 +227,7 @@ func (l *Log) Append(payload []byte) (PayloadPosition, error) {
 	l.nextBlock += uint32(len(raw) / blockBytes)
 	l.lastRecord = link{l.lastRecord.number + 1, sum}
 	newest := l.lastRecord
-	l.newest.Store(&newest)
+	l.sharedLastRecord.Store(&newest)
 	wakeup.Signal(l.appended)
 	return at, nil
 }

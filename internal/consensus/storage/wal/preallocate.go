@@ -14,15 +14,15 @@ import (
 //
 // l.live lists the segments in use, and records are appended to the last of them, at l.nextBlock.
 // l.preallocated lists the empty segments that follow. l.mu guards both lists, and is held only briefly, because
-// readers need it. l.creating is held for the whole time that it takes to create a segment.
+// readers need it. l.createMu is held for the whole time that it takes to create a segment.
 
 // rotate switches to the next segment if the current one has no space for that many blocks.
 func (l *Log) rotate(recordBlocks uint32) error {
 	if recordBlocks <= l.current().blocks-l.nextBlock {
 		return nil
 	}
-	l.creating.Lock()
-	defer l.creating.Unlock()
+	l.createMu.Lock()
+	defer l.createMu.Unlock()
 
 	if err := l.createNextLocked(recordBlocks); err != nil {
 		return err
@@ -45,8 +45,8 @@ func (l *Log) Preallocate(size int) error {
 	if recordBlocks+reserveBlocks <= l.current().blocks-l.nextBlock {
 		return nil
 	}
-	l.creating.Lock()
-	defer l.creating.Unlock()
+	l.createMu.Lock()
+	defer l.createMu.Unlock()
 	return l.createNextLocked(recordBlocks)
 }
 
@@ -105,9 +105,9 @@ func (l *Log) prepareLoop() {
 			return
 		case <-l.prepare:
 		}
-		l.creating.Lock()
+		l.createMu.Lock()
 		_ = l.createNextLocked(0) // no record is waiting, so any size will do
-		l.creating.Unlock()
+		l.createMu.Unlock()
 		for more := true; more; {
 			more = l.removeOldest()
 		}
@@ -161,7 +161,7 @@ func (l *Log) writeMarker() error {
 	if err := l.failure.Load(); err != nil { // nothing is written after a failure
 		return nil
 	}
-	_, err := l.markFile.WriteAt(durableMarker{l.id, *l.newest.Load()}.encode(), 0)
+	_, err := l.markFile.WriteAt(durableMarker{l.id, *l.sharedLastRecord.Load()}.encode(), 0)
 	if err == nil {
 		err = l.markFile.Sync()
 	}
