@@ -41,9 +41,9 @@ type application struct {
 	protocol atomic.Int32
 
 	// The health checks and the detection of hangs, in health.go, use these three.
-	responded atomic.Bool                   // the application has sent something since the previous tick
-	checkNow  chan struct{}                 // requests a health check ahead of its time
-	nextPass  atomic.Pointer[chan struct{}] // is closed and replaced whenever a health check passes
+	responded       atomic.Bool                   // the application has sent something since the previous tick
+	checkNow        chan struct{}                 // requests a health check ahead of its time
+	nextCheckPassed atomic.Pointer[chan struct{}] // is closed and replaced whenever a health check passes
 
 	// abandonedSlots is a semaphore. When a client gives up, a goroutine takes a slot and keeps waiting for the
 	// application's response, which would show that the application has not hung. See [upstreamConn].
@@ -70,25 +70,25 @@ func startApplication(c *Config) *application {
 	a.upstream = newUpstream(a.dial)
 	a.abandonedSlots = make(chan struct{}, maxAbandoned)
 	a.present, a.markGone = context.WithCancel(context.Background())
-	a.nextPass.Store(new(make(chan struct{})))
+	a.nextCheckPassed.Store(new(make(chan struct{})))
 	if c.Command == nil {
 		a.terminate = a.markGone
 		a.kill = func(error) {}
 		return a
 	}
 
-	var run Process
-	_, run.Port, _ = net.SplitHostPort(c.Upstream)
-	run.Terminate, a.terminate = context.WithCancel(context.Background())
-	run.Kill, a.kill = context.WithCancelCause(context.Background())
-	go a.supervise(run)
+	var process Process
+	_, process.Port, _ = net.SplitHostPort(c.Upstream)
+	process.Terminate, a.terminate = context.WithCancel(context.Background())
+	process.Kill, a.kill = context.WithCancelCause(context.Background())
+	go a.supervise(process)
 	return a
 }
 
 // supervise runs the command. Afterwards, it closes a.exited if the server has provably exited too.
-func (a *application) supervise(run Process) {
+func (a *application) supervise(process Process) {
 	defer a.markGone()
-	a.commandErr = a.Command(run)
+	a.commandErr = a.Command(process)
 
 	serverExited := a.serverExited.Load()
 	if serverExited == nil {
@@ -163,8 +163,8 @@ func (a *application) noteResponse() {
 	}
 }
 
-// request builds a health check or a callback.
-func (a *application) request(method, path string) *http.Request {
+// newRequest builds a health check or a callback.
+func (a *application) newRequest(method, path string) *http.Request {
 	r, _ := http.NewRequest(method, "http://"+a.Upstream+path, nil) // both were validated
 	r.Header.Set("User-Agent", "leasenode-proxy")
 	return r

@@ -34,14 +34,14 @@ type client struct {
 	body clientBody
 	key  string // of the request, for the log; empty if it has none
 
-	forwarded     bool // the client claims to be another proxy
-	isPeer        bool // it has proved that claim; see identify
-	completed     bool // the whole response has been written
-	requestsAhead int  // how many were in progress when this one arrived; [proxy.route] limits that
+	forwarded        bool // the client claims to be another proxy
+	isPeer           bool // it has proved that claim; see identify
+	responseComplete bool // the whole response has been written
+	requestsAhead    int  // how many were in progress when this one arrived; [proxy.route] limits that
 
-	timedOut atomic.Bool  // it has exceeded --client-timeout
-	blocked  atomic.Int32 // the number of reads and writes in progress
-	bytes    atomic.Int64 // read and written since the previous tick
+	timedOut       atomic.Bool  // it has exceeded --client-timeout
+	blockedCalls   atomic.Int32 // the number of reads and writes in progress
+	bytesSinceTick atomic.Int64 // read and written since the previous tick
 	// sentAt is when the request was sent to this proxy's application, or [core.Never].
 	sentAt    atomic.Int64
 	allowance core.Allowance // the balance of charges and credits; guarded by clients.mu
@@ -84,7 +84,7 @@ func (cs *clients) tick(timeout time.Duration) (oldestBlocked time.Duration) {
 	defer cs.mu.Unlock()
 	oldestBlocked = core.Never
 	for c := range cs.open {
-		transfer := core.Transfer{Bytes: c.bytes.Swap(0), Blocked: c.blocked.Load() > 0}
+		transfer := core.Transfer{Bytes: c.bytesSinceTick.Swap(0), Blocked: c.blockedCalls.Load() > 0}
 		c.allowance.Tick(transfer)
 		switch {
 		case c.allowance.Exceeds(timeout):
@@ -126,7 +126,7 @@ func (p *proxy) limitRemainder(c *client, r *http.Request) {
 	// An HTTP/1 response with a Content-Length needs no final chunk or frame after its body. Flushing it now, while
 	// ticks still apply, leaves nothing to limit. That saves most requests the cost of a deadline.
 	endsWithBody := r.ProtoMajor == 1 && r.Header["Upgrade"] == nil && c.Header()["Content-Length"] != nil
-	if c.completed && endsWithBody && !c.hasUnreadBody() {
+	if c.responseComplete && endsWithBody && !c.hasUnreadBody() {
 		_ = c.FlushError()
 		return
 	}
@@ -135,13 +135,13 @@ func (p *proxy) limitRemainder(c *client, r *http.Request) {
 	switch {
 	case c.timedOut.Load():
 		p.Log.Warn("disconnected a client that has exceeded --client-timeout", "client", r.RemoteAddr)
-	case c.completed:
+	case c.responseComplete:
 		deadline = deadline.Add(p.ClientTimeout)
 	}
 	c.setDeadline(deadline)
 }
 
-func (c *client) hasUnreadBody() bool { return c.body.source != nil && !c.body.complete.Load() }
+func (c *client) hasUnreadBody() bool { return c.body.source != nil && !c.body.fullyRead.Load() }
 
 // setDeadline limits the writes of the response, and the reads of what remains of the request.
 func (c *client) setDeadline(t time.Time) {
@@ -153,16 +153,16 @@ func (c *client) setDeadline(t time.Time) {
 }
 
 func (c *client) Write(p []byte) (int, error) {
-	c.blocked.Add(1)
-	defer c.blocked.Add(-1)
+	c.blockedCalls.Add(1)
+	defer c.blockedCalls.Add(-1)
 	n, err := c.ResponseWriter.Write(p)
-	c.bytes.Add(int64(n))
+	c.bytesSinceTick.Add(int64(n))
 	return n, err
 }
 
 func (c *client) FlushError() error {
-	c.blocked.Add(1)
-	defer c.blocked.Add(-1)
+	c.blockedCalls.Add(1)
+	defer c.blockedCalls.Add(-1)
 	return http.NewResponseController(c.ResponseWriter).Flush()
 }
 
@@ -170,21 +170,21 @@ func (c *client) Unwrap() http.ResponseWriter { return c.ResponseWriter }
 
 // clientBody wraps the body of a request, and records the progress of the upload in its client.
 type clientBody struct {
-	source   io.Reader
-	client   *client
-	mayIdle  bool        // it is a gRPC stream, whose pauses are for the application to limit
-	complete atomic.Bool // it has been read to its end
+	source    io.Reader
+	client    *client
+	mayIdle   bool        // it is a gRPC stream, whose pauses are for the application to limit
+	fullyRead atomic.Bool // it has been read to its end
 }
 
 func (b *clientBody) Read(p []byte) (int, error) {
 	if !b.mayIdle {
-		b.client.blocked.Add(1)
-		defer b.client.blocked.Add(-1)
+		b.client.blockedCalls.Add(1)
+		defer b.client.blockedCalls.Add(-1)
 	}
 	n, err := b.source.Read(p)
-	b.client.bytes.Add(int64(n))
+	b.client.bytesSinceTick.Add(int64(n))
 	if errors.Is(err, io.EOF) {
-		b.complete.Store(true)
+		b.fullyRead.Store(true)
 	}
 	return n, err
 }

@@ -117,22 +117,22 @@ func (p *proxy) flushingAtExit(command func(Process) error) func(Process) error 
 }
 
 // flushAfterCrash stores what the application has committed last, before its keys are released.
-func (in *instance) flushAfterCrash(ctx context.Context) {
-	if in.databases == nil {
+func (inst *instance) flushAfterCrash(ctx context.Context) {
+	if inst.databases == nil {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, maxCrashFlushTime)
 	defer cancel()
-	_ = in.databases.Flush(ctx) // each database logs what it discards
+	_ = inst.databases.Flush(ctx) // each database logs what it discards
 }
 
 // openDatabase opens the tenant's database, if there are databases, and adds its path to the tenant's
 // headers.
-func (in *instance) openDatabase(ctx context.Context, l *holder.Lease, t *tenant) (err error) {
-	if in.databases == nil {
+func (inst *instance) openDatabase(ctx context.Context, l *holder.Lease, t *tenant) (err error) {
+	if inst.databases == nil {
 		return nil
 	}
-	t.database, err = in.databases.Open(ctx, l)
+	t.database, err = inst.databases.Open(ctx, l)
 	switch {
 	case errors.Is(err, tenantdb.ErrCorrupt), errors.Is(err, tenantdb.ErrForeign):
 		return tenantError{err}
@@ -151,15 +151,15 @@ func (e tenantError) Unwrap() []error { return []error{e.error, ondemand.ErrRefu
 
 // closeDatabase closes the tenant's database, if it has one. An open transaction gets the drain
 // timeout to finish, as a request does. ctx ends that wait early if the key is fenced.
-func (in *instance) closeDatabase(ctx context.Context, t *tenant) {
+func (inst *instance) closeDatabase(ctx context.Context, t *tenant) {
 	if t.database == nil {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, in.DrainTimeout)
+	ctx, cancel := context.WithTimeout(ctx, inst.DrainTimeout)
 	defer cancel()
 	err := t.database.Close(ctx)
-	if err != nil && in.state.load().Phase() >= core.Draining {
-		in.discardedCommits.Store(true) // the shutdown reports this in its error
+	if err != nil && inst.state.load().Phase() >= core.Draining {
+		inst.discardedCommits.Store(true) // the shutdown reports this in its error
 	}
 }
 

@@ -34,7 +34,7 @@ var (
 )
 
 // notPlacedError means that a response has created a key, such as a session ID, which this replica
-// cannot acquire. See [exchange.claimNamedKey].
+// cannot acquire. See [exchange.claimCreatedKey].
 type notPlacedError struct{ cause error }
 
 const notPlacedMessage = "the replica cannot own the key that the response names: "

@@ -27,23 +27,26 @@ var errUnknownKey = errors.New("the application has not started the key")
 //
 // [httputil.ReverseProxy] does the copying. The exchange serves as its transport (RoundTrip) and as
 // the body of the response (Read, Write, Close), so that it can check the lease before any part of the
-// response goes to the client. output.go has that check.
+// response goes to the client. That check is the "gate", in output.go.
+//
+// With --sqlite, the gate also waits for "barriers". A barrier stands for the commits that a tenant's database had
+// when a part of the response arrived. Waiting for it means waiting until those commits are uploaded.
 //
 // The calls nest like this:
 //
 //	pass
 //	  RoundTrip
-//	    prepareBody      buffers a small request body
-//	    send
-//	      receiveHeader  checks the lease, sends the request, and waits for the response's header
-//	      claimNamedKey  acquires a key that the response creates, if any
-//	      gate           waits until the tenant's commits are stored, and checks the lease again
-//	  Read               passes each part of the response's body through the same gate
+//	    prepareBody        buffers a small request body
+//	    fetchResponse
+//	      sendToApp        checks the lease, sends the request, and waits for the response's header
+//	      claimCreatedKey  acquires a key that the response creates, if any
+//	      gate             waits for the barriers, and checks the lease again
+//	  Read                 passes each part of the response's body through the same gate
 //	  finish
 type exchange struct {
-	in      *instance           // of the application
-	w       http.ResponseWriter // to the client
-	buffers httputil.BufferPool
+	instance *instance           // of the application
+	w        http.ResponseWriter // to the client
+	buffers  httputil.BufferPool
 	// ctx is the request's context. It ends when the client leaves, when the key is fenced, or when a move
 	// stops waiting for the request.
 	ctx context.Context
@@ -53,16 +56,18 @@ type exchange struct {
 	//
 	// An exchange can involve two keys, because a response can create one, as a login creates a session ID.
 	route         *ondemand.Route[tenant]
-	created       *ondemand.Route[tenant] // for a key that the response creates; usually nil
-	unbindCreated func() bool             // stops watching the context of created
+	createdRoute  *ondemand.Route[tenant] // for a key that the response creates; usually nil
+	unbindCreated func() bool             // stops watching the context of createdRoute
 
-	upload   httponce.Body  // the request's body, if it is streamed
-	received *http.Response // from the application; reading its body to the end sets its trailers
-	body     io.ReadCloser  // the body of received
-	response *http.Response // a copy of received for the client, whose body is the exchange
+	upload         httponce.Body  // the request's body, if it is streamed
+	appResponse    *http.Response // from the application; reading its body to the end sets its trailers
+	appBody        io.ReadCloser  // the body of appResponse
+	clientResponse *http.Response // a copy of appResponse for the client, whose body is the exchange
 
-	ahead      atomic.Pointer[readAhead] // buffers the body while the gate waits for commits; nil until then
-	incomplete bool                      // the application may have the request, and has not completed the response
+	ahead atomic.Pointer[readAhead] // buffers the body while the gate waits for commits; nil until then
+
+	// responsePending means that the application may have the request, and has not completed the response.
+	responsePending bool
 }
 
 // hasKey reports whether the request has a key.
@@ -71,33 +76,33 @@ func (e *exchange) hasKey() bool { return e.route != nil }
 // passKeyless passes a request without a key to the application.
 //
 // Such a request has no route, so a shutdown needs another way to wait for it and to cut it. The shutdown waits for
-// p.keylessRequests to reach 0, and then cancels p.keyless.
-func (p *proxy) passKeyless(w http.ResponseWriter, r *http.Request, in *instance) {
-	if p.keyless.Err() != nil {
+// p.keylessRequests to reach 0, and then cancels p.keylessCtx.
+func (p *proxy) passKeyless(w http.ResponseWriter, r *http.Request, inst *instance) {
+	if p.keylessCtx.Err() != nil {
 		p.respond(w, r, errUnreachable)
 		return
 	}
 	ctx, cancel := context.WithCancel(r.Context())
 	defer cancel()
-	unbind := context.AfterFunc(p.keyless, cancel)
+	unbind := context.AfterFunc(p.keylessCtx, cancel)
 	defer unbind()
 	if !isWebSocket(r) { // a shutdown does not wait for those
 		p.keylessRequests.Add(1)
 		defer p.keylessRequests.Add(-1)
 	}
-	p.pass(w, r.WithContext(ctx), &exchange{in: in})
+	p.pass(w, r.WithContext(ctx), &exchange{instance: inst})
 }
 
 // pass passes a request to the application, and its response to the client.
 func (p *proxy) pass(w http.ResponseWriter, r *http.Request, e *exchange) {
 	e.w = w
 	e.ctx = r.Context()
-	e.buffers = p.reverse.BufferPool
+	e.buffers = p.reverseProxy.BufferPool
 	defer e.finish()
 
 	w.Header()["Content-Type"] = nil // keeps net/http from guessing one
 	// Each exchange has its own copy of the ReverseProxy, whose hooks point to it.
-	reverse := p.reverse
+	reverse := p.reverseProxy
 	reverse.Rewrite = e.rewrite
 	reverse.Transport = e
 	reverse.ErrorHandler = func(w http.ResponseWriter, r *http.Request, err error) {
@@ -119,8 +124,8 @@ func (e *exchange) RoundTrip(r *http.Request) (*http.Response, error) {
 	// Drop informational (1xx) responses, which would reach the client without a check of the lease.
 	httptrace.ContextClientTrace(r.Context()).Got1xxResponse = nil
 
-	fromHTTP1 := r.ProtoMajor == 1 // send changes the field
-	response, err := e.send(r)
+	fromHTTP1 := r.ProtoMajor == 1 // read it now, because sending r overwrites it
+	response, err := e.fetchResponse(r)
 	if fromHTTP1 && e.stillUploading() {
 		// The application has responded while the client is still uploading. In HTTP/1, net/http discards unread
 		// input when a response begins, unless full duplex is enabled. The application may never read the rest, so
@@ -158,34 +163,34 @@ func (e *exchange) prepareBody(r *http.Request) error {
 	return nil
 }
 
-// send sends the request, and returns the response once its header may go to the client.
-func (e *exchange) send(r *http.Request) (*http.Response, error) {
-	if err := e.receiveHeader(r); err != nil {
+// fetchResponse sends the request, and returns the response once its header may go to the client.
+func (e *exchange) fetchResponse(r *http.Request) (*http.Response, error) {
+	if err := e.sendToApp(r); err != nil {
 		return nil, err
 	}
 
 	// The client gets a copy of the response, whose body is read through [exchange.Read].
-	e.body = e.received.Body
-	response := new(*e.received)
+	e.appBody = e.appResponse.Body
+	response := new(*e.appResponse)
 	response.Trailer = response.Trailer.Clone()
 	response.Body = e
-	e.response = response
+	e.clientResponse = response
 	removeProxyStatus(response.Header)
 	allowGRPCTrailers(response)
 
-	if err := e.claimNamedKey(r.Context(), response); err != nil {
+	if err := e.claimCreatedKey(r.Context(), response); err != nil {
 		return nil, notPlacedError{err}
 	}
 
 	// Even the header can acknowledge a write, so it waits until the commits so far are stored. Meanwhile the
 	// body is read ahead.
-	commits := e.barriers()
-	e.readAheadIfWaiting(commits)
-	if err := e.gate(commits); err != nil {
+	commitBarriers := e.barriers()
+	e.readAheadIfWaiting(commitBarriers)
+	if err := e.gate(commitBarriers); err != nil {
 		return nil, fmt.Errorf("%w: %w", httponce.ErrMaybeExecuted, err)
 	}
 
-	// At this signal, [instance.watch] gives the key up, so that it starts again.
+	// At this signal, [instance.watchKey] gives the key up, so that it starts again.
 	if e.appHasForgottenKey(response) {
 		wakeup.Signal(e.route.State.unknownToApp)
 		return nil, errUnknownKey
@@ -196,11 +201,11 @@ func (e *exchange) send(r *http.Request) (*http.Response, error) {
 // appHasForgottenKey reports whether response says that the application does not know the request's key. Status
 // 421 has that meaning only with callbacks.
 func (e *exchange) appHasForgottenKey(response *http.Response) bool {
-	return response.StatusCode == http.StatusMisdirectedRequest && e.hasKey() && e.in.Callback != ""
+	return response.StatusCode == http.StatusMisdirectedRequest && e.hasKey() && e.instance.Callback != ""
 }
 
-// receiveHeader sends the request, and sets e.received.
-func (e *exchange) receiveHeader(r *http.Request) (err error) {
+// sendToApp sends the request, waits for the response's header, and sets e.appResponse.
+func (e *exchange) sendToApp(r *http.Request) (err error) {
 	if e.hasKey() && e.route.State.database != nil {
 		// This keeps the proxy's own SQLite checkpoints, which lock the database, out of the request's way.
 		if err := e.route.State.database.BeginRequest(r.Context()); err != nil {
@@ -208,47 +213,49 @@ func (e *exchange) receiveHeader(r *http.Request) (err error) {
 		}
 		defer e.route.State.database.EndRequest()
 	}
-	if err := e.check(); err != nil {
+	if err := e.checkOwnership(); err != nil {
 		return err
 	}
 
 	// A request with a key gets the tenant's headers. It is also recorded as unanswered until the application
 	// responds, so that if the application hangs, the proxy knows which keys may have caused that.
-	via := e.in.upstream
-	now := e.in.now()
+	via := e.instance.upstream
+	now := e.instance.now()
 	if e.hasKey() {
 		maps.Copy(r.Header, e.route.State.header)
-		e.in.unanswered.add(e, sentRequest{e.route.State.key, now})
-	} else if e.in.ended() {
+		e.instance.unanswered.add(e, sentRequest{e.route.State.key, now})
+	} else if e.instance.ended() {
 		// The upstream of an ended instance no longer connects. A request without a key needs no lease, so it can
 		// go to whichever process is listening now.
-		via = e.in.app.upstream
+		via = e.instance.app.upstream
 	}
 	clientOf(e.w).sentAt.Store(int64(now)) // for the detection of hangs; see [clients.tick]
 
-	e.received, err = via.send(r.Context(), r)
-	e.incomplete = err == nil || errors.Is(err, httponce.ErrMaybeExecuted)
+	e.appResponse, err = via.send(r.Context(), r)
+	e.responsePending = err == nil || errors.Is(err, httponce.ErrMaybeExecuted)
 	if err != nil {
+		// The request deliberately stays in unanswered: its client may have given up because it made the application
+		// hang. [unanswered.prune] removes it once it cannot be the cause of a hang.
 		return err
 	}
-	e.in.unanswered.remove(e)
-	e.in.app.noteResponse()
+	e.instance.unanswered.remove(e)
+	e.instance.app.noteResponse()
 	return nil
 }
 
-// claimNamedKey makes this replica the owner of a key that the response creates, such as a session ID
+// claimCreatedKey makes this replica the owner of a key that the response creates, such as a session ID
 // in a Set-Cookie header. The rest of the response then needs that key's lease too. If the key already
 // has an owner elsewhere, nothing changes.
-func (e *exchange) claimNamedKey(ctx context.Context, response *http.Response) error {
-	key, err := e.in.rules.Named(response)
+func (e *exchange) claimCreatedKey(ctx context.Context, response *http.Response) error {
+	key, err := e.instance.rules.Named(response)
 	isRequestKey := e.hasKey() && key == e.route.State.key
-	if key == "" || isRequestKey { // there is no new key; err is set if the response names an invalid one
+	if key == "" || isRequestKey { // no key was created; err is set if the response has an invalid one
 		return err
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, e.in.routeTimeout())
+	ctx, cancel := context.WithTimeout(ctx, e.instance.routeTimeout())
 	defer cancel()
-	route, err := e.in.replica.Claim(ctx, e.in.Service+"/"+key)
+	route, err := e.instance.replica.Claim(ctx, e.instance.Service+"/"+key)
 	if err != nil {
 		return err
 	}
@@ -256,21 +263,23 @@ func (e *exchange) claimNamedKey(ctx context.Context, response *http.Response) e
 		return nil
 	}
 
-	e.created = route
+	e.createdRoute = route
 	if e.upgraded() {
 		route.Stream() // a WebSocket never ends by itself, so a move must not wait for it
 	}
-	// End the response if the new key is fenced or has to move.
+	// End the response if the created key is fenced or has to move.
 	e.unbindCreated = context.AfterFunc(route.Context, func() {
-		_ = e.body.Close()
+		_ = e.appBody.Close()
 		e.noteCut(route)
 		route.Done() // without waiting for a slow client
 	})
 	return nil
 }
 
-// check returns nil if the application owns the keys of the exchange.
-func (e *exchange) check() error { return cmp.Or(e.checkRoute(e.route), e.checkRoute(e.created)) }
+// checkOwnership returns nil if the application owns the keys of the exchange.
+func (e *exchange) checkOwnership() error {
+	return cmp.Or(e.checkRoute(e.route), e.checkRoute(e.createdRoute))
+}
 
 func (e *exchange) checkRoute(route *ondemand.Route[tenant]) error {
 	switch {
@@ -281,22 +290,22 @@ func (e *exchange) checkRoute(route *ondemand.Route[tenant]) error {
 	case route.State.stopped.Load():
 		return ondemand.ErrStopping
 	default:
-		return cmp.Or(route.Lease.Check(), context.Cause(e.in.alive))
+		return cmp.Or(route.Lease.Check(), context.Cause(e.instance.alive))
 	}
 }
 
 // upgraded reports whether the exchange has become a WebSocket.
 func (e *exchange) upgraded() bool {
-	return e.response != nil && e.response.StatusCode == http.StatusSwitchingProtocols
+	return e.clientResponse != nil && e.clientResponse.StatusCode == http.StatusSwitchingProtocols
 }
 
 // Read reads the body of the response. Each part, and also the end, must first pass [exchange.gate].
 func (e *exchange) Read(p []byte) (int, error) {
 	c := e.nextChunk(p)
 	if !e.upgraded() && errors.Is(c.err, io.EOF) {
-		e.incomplete = false
-		e.response.Trailer = e.received.Trailer
-		removeProxyStatus(e.response.Trailer)
+		e.responsePending = false
+		e.clientResponse.Trailer = e.appResponse.Trailer
+		removeProxyStatus(e.clientResponse.Trailer)
 	}
 	if err := e.gate(c.barriers); err != nil {
 		return 0, err
@@ -306,46 +315,46 @@ func (e *exchange) Read(p []byte) (int, error) {
 
 // Write sends a WebSocket client's data to the application, if the lease is still held.
 func (e *exchange) Write(p []byte) (int, error) {
-	if err := e.check(); err != nil {
+	if err := e.checkOwnership(); err != nil {
 		return 0, err
 	}
-	conn, upgraded := e.body.(io.Writer)
+	conn, upgraded := e.appBody.(io.Writer)
 	if !upgraded {
 		return 0, http.ErrNotSupported
 	}
 	return conn.Write(p)
 }
 
-func (e *exchange) Close() error { return e.body.Close() }
+func (e *exchange) Close() error { return e.appBody.Close() }
 
 // finish cleans up after the exchange.
 //
-// If the response is incomplete, that "cuts" the connection to the application. The application may react by
+// If the response is still pending, closing it "cuts" the connection to the application, which may react by
 // saving the tenant's state, so finish records the time, from which the key gets a grace period.
 func (e *exchange) finish() {
 	e.upload.Detach()
-	if e.body != nil {
-		_ = e.body.Close()
+	if e.appBody != nil {
+		_ = e.appBody.Close()
 	}
 	if ahead := e.ahead.Load(); ahead != nil {
 		ahead.stop()
 	}
-	if e.incomplete {
+	if e.responsePending {
 		e.noteCut(e.route)
-		e.noteCut(e.created)
+		e.noteCut(e.createdRoute)
 	}
-	if e.created != nil {
+	if e.createdRoute != nil {
 		e.unbindCreated()
-		e.created.Done()
+		e.createdRoute.Done()
 	}
 }
 
 // noteCut records that a connection for the route's key has just ended without a complete response.
 func (e *exchange) noteCut(route *ondemand.Route[tenant]) {
 	if route != nil {
-		route.State.cutAt.Store(int64(e.in.now()))
+		route.State.cutAt.Store(int64(e.instance.now()))
 		if e.upgraded() {
-			route.State.socketCutAt.Store(int64(e.in.now()))
+			route.State.socketCutAt.Store(int64(e.instance.now()))
 		}
 	}
 }

@@ -39,7 +39,7 @@ func isGRPC(h http.Header) bool {
 
 // grpcRequest builds a health check or a callback as a unary call with an empty message.
 func (a *application) grpcRequest(method string) *http.Request {
-	r := a.request(http.MethodPost, method)
+	r := a.newRequest(http.MethodPost, method)
 	r.Body = io.NopCloser(strings.NewReader(emptyMessage))
 	r.Header.Set("Content-Type", grpcContentType)
 	r.Header.Set("Te", "trailers")

@@ -43,7 +43,7 @@ func isWebSocket(r *http.Request) bool {
 // that proxy has forwarded the request to another.
 func (e *exchange) rewrite(r *httputil.ProxyRequest) {
 	r.Out.URL.Scheme = "http"
-	r.Out.URL.Host = e.in.Upstream
+	r.Out.URL.Host = e.instance.Upstream
 	r.Out.URL.RawQuery = r.In.URL.RawQuery
 	httponce.KeepRawPath(r.Out.URL)
 	r.Out.Trailer = nil
@@ -61,7 +61,7 @@ func (e *exchange) rewrite(r *httputil.ProxyRequest) {
 			h[name] = values // the sender is another proxy, which has already appended the client's address
 		case name == "Expect", isReserved(name):
 			delete(h, name)
-		case !isPlainName(name) && !isGRPC(h) && !e.in.rules.ReadsHeader(name): // unless --key names it
+		case !isPlainName(name) && !isGRPC(h) && !e.instance.rules.ReadsHeader(name): // unless --key names it
 			delete(h, name)
 		case name == "Upgrade" && !isWebSocket(r.In): // after an upgrade to HTTP/2, requests would pass unchecked
 			delete(h, name)

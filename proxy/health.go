@@ -21,7 +21,7 @@ import (
 //   - tickLoop notes once per second whether the application has sent anything, on any connection.
 //
 // Both report to the [core.Core] in p.state, which decides. After --hang-timeout, an application that has been
-// silent is Hung, and one whose checks have kept returning an error status is Failed. [proxy.update] acts on that.
+// silent is Hung, and one whose checks have kept returning an error status is Failed. [proxy.updateState] acts on that.
 //
 // p.current is the latest instance. It is nil until the first check has passed.
 
@@ -47,28 +47,28 @@ func (p *proxy) tickLoop(ctx context.Context) {
 		var activity core.Activity
 		activity.OldestBlocked = p.clients.tick(p.ClientTimeout)
 		activity.Responded = p.app.responded.Swap(false)
-		p.update(func(c *core.Core) {
+		p.updateState(func(c *core.Core) {
 			c.Tick(p.now(), activity)
-			if in := p.current.Load(); in != nil {
-				in.unanswered.prune(*c) // keeps only the requests that could have caused a hang
+			if inst := p.current.Load(); inst != nil {
+				inst.unanswered.prune(*c) // keeps only the requests that could have caused a hang
 			}
 		})
 	}
 }
 
-// update changes the proxy's state, and acts on the result: it tells the replica whether to take keys,
+// updateState changes the proxy's state, and acts on the result: it tells the replica whether to take keys,
 // and kills an application that has hung.
-func (p *proxy) update(change func(*core.Core)) {
+func (p *proxy) updateState(change func(*core.Core)) {
 	p.state.update(func(c *core.Core) {
 		change(c)
-		in := p.current.Load()
-		if in == nil {
+		inst := p.current.Load()
+		if inst == nil {
 			return
 		}
-		in.replica.SetMode(modeOf(*c))
+		inst.replica.SetMode(modeOf(*c))
 		if c.Health() == core.Hung {
 			err := fmt.Errorf("%w for %v (--hang-timeout)", errHung, p.HangTimeout)
-			in.end(err)
+			inst.end(err)
 			p.app.kill(err)
 		}
 	})
@@ -98,7 +98,7 @@ func (p *proxy) checkLoop(ctx context.Context) {
 	nextWarningAt := p.now() + startupTime
 	for ctx.Err() == nil {
 		result := make(chan error, 1)
-		checks.Go(func() { result <- p.check(ctx) })
+		checks.Go(func() { result <- p.checkHealth(ctx) })
 		var err error
 		select {
 		case err = <-result:
@@ -135,13 +135,13 @@ func (p *proxy) logFailedCheck(err error) {
 		"upstream", p.Upstream, "error", err)
 }
 
-// check makes one health check, and records its result.
-func (p *proxy) check(ctx context.Context) error {
+// checkHealth makes one health check, and records its result.
+func (p *proxy) checkHealth(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, p.HangTimeout)
 	defer cancel()
 	via := p.app.upstream
-	if in := p.current.Load(); in != nil && in.alive.Err() == nil {
-		via = in.upstream // this one ends the instance if it finds that the application has restarted
+	if inst := p.current.Load(); inst != nil && inst.alive.Err() == nil {
+		via = inst.upstream // this one ends the instance if it finds that the application has restarted
 	}
 
 	status, err := p.app.sendCheck(ctx, via)
@@ -154,12 +154,12 @@ func (p *proxy) check(ctx context.Context) error {
 	case err != nil:
 		return err
 	case p.Health != "" && status >= http.StatusBadRequest:
-		p.update((*core.Core).CheckFailed)
+		p.updateState((*core.Core).CheckFailed)
 		return fmt.Errorf("%w: %s: status %d", errUnhealthy, p.Health, status)
 	}
 
-	p.update((*core.Core).CheckPassed)
-	passed := p.app.nextPass.Swap(new(make(chan struct{})))
+	p.updateState((*core.Core).CheckPassed)
+	passed := p.app.nextCheckPassed.Swap(new(make(chan struct{})))
 	close(*passed) // wakes the callers of awaitHealthy
 	return nil
 }
@@ -191,14 +191,14 @@ func (a *application) sendCheck(ctx context.Context, via *upstream) (status int,
 
 func (a *application) httpCheck() *http.Request {
 	if a.Health == "" {
-		return a.request(http.MethodOptions, "/")
+		return a.newRequest(http.MethodOptions, "/")
 	}
-	return a.request(http.MethodGet, a.Health)
+	return a.newRequest(http.MethodGet, a.Health)
 }
 
 // awaitHealthy returns true when a health check passes, or false when ctx ends.
 func (a *application) awaitHealthy(ctx context.Context) bool {
-	passed := *a.nextPass.Load()
+	passed := *a.nextCheckPassed.Load()
 	wakeup.Signal(a.checkNow)
 	return await(ctx, passed)
 }
@@ -206,11 +206,11 @@ func (a *application) awaitHealthy(ctx context.Context) bool {
 // checkReadiness returns why load balancers should avoid this proxy, or nil. It disregards the cluster,
 // whose outage would take all replicas out of service together.
 func (p *proxy) checkReadiness() error {
-	in := p.current.Load()
+	inst := p.current.Load()
 	switch {
 	case p.serving.Err() != nil:
 		return errors.New("shutting down")
-	case !p.listening.Load() || in == nil || in.alive.Err() != nil:
+	case !p.listening.Load() || inst == nil || inst.alive.Err() != nil:
 		return errors.New("the application is not serving")
 	case !p.state.load().Ready():
 		return errUnhealthy

@@ -81,13 +81,13 @@ type instance struct {
 }
 
 // newInstance begins an instance for an application that has just passed a health check.
-func (p *proxy) newInstance() (in *instance, err error) {
+func (p *proxy) newInstance() (inst *instance, err error) {
 	address := p.address(p.serving)
 	if err := p.checkCertificate(address); err != nil {
 		return nil, err
 	}
 
-	in = &instance{
+	inst = &instance{
 		Config:     p.Config,
 		app:        p.app,
 		state:      p.state,
@@ -99,83 +99,83 @@ func (p *proxy) newInstance() (in *instance, err error) {
 		startSlots: make(chan struct{}, maxCallbacks),
 		stopSlots:  make(chan struct{}, maxCallbacks),
 	}
-	in.alive, in.end = context.WithCancelCause(p.app.present)
-	in.upstream = newUpstream(in.dial)
+	inst.alive, inst.end = context.WithCancelCause(p.app.present)
+	inst.upstream = newUpstream(inst.dial)
 
-	in.replica, err = ondemand.New(guardedStore{p.cluster, in}, in.replicaConfig(address))
+	inst.replica, err = ondemand.New(guardedStore{p.cluster, inst}, inst.replicaConfig(address))
 	if err != nil {
 		return nil, err
 	}
-	in.router, err = httproute.New(in.replica, httproute.Config{
-		RouteTimeout: in.routeTimeout(),
+	inst.router, err = httproute.New(inst.replica, httproute.Config{
+		RouteTimeout: inst.routeTimeout(),
 		Transport:    p.peerTransport(),
 		OnError:      p.respondForRouter,
 	})
 	if err != nil {
-		return nil, errors.Join(err, in.replica.Shutdown(p.serving))
+		return nil, errors.Join(err, inst.replica.Shutdown(p.serving))
 	}
-	in.handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		p.pass(w, r, &exchange{in: in, route: in.router.Route(r.Context())})
+	inst.handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		p.pass(w, r, &exchange{instance: inst, route: inst.router.Route(r.Context())})
 	})
-	in.metrics = newInstanceMetrics(in)
+	inst.metrics = newInstanceMetrics(inst)
 
-	p.tasks.Go(in.retire)
+	p.tasks.Go(inst.retire)
 	if p.app.protocol.Load() == speaksHTTP {
-		p.tasks.Go(func() { in.upstream.reuseLoop(in.alive, p.app.httpCheck()) })
+		p.tasks.Go(func() { inst.upstream.reuseLoop(inst.alive, p.app.httpCheck()) })
 	}
-	return in, nil
+	return inst, nil
 }
 
-func (in *instance) replicaConfig(address string) ondemand.Config[tenant] {
+func (inst *instance) replicaConfig(address string) ondemand.Config[tenant] {
 	config := ondemand.Config[tenant]{
-		Service: in.Service,
+		Service: inst.Service,
 		Address: address,
 		Holder: holder.Config{
-			TTL:           in.TTL,
-			RenewInterval: in.TTL / renewalsPerTTL,
-			Logger:        in.Log,
-			Clock:         in.system.leaseClock,
+			TTL:           inst.TTL,
+			RenewInterval: inst.TTL / renewalsPerTTL,
+			Logger:        inst.Log,
+			Clock:         inst.system.leaseClock,
 		},
-		Start:        in.start,
-		Stop:         in.stop,
-		IdleTimeout:  in.IdleTimeout,
-		DrainTimeout: in.DrainTimeout,
-		MaxKeys:      in.MaxKeys,
-		NoBalance:    in.NoBalance,
+		Start:        inst.startKey,
+		Stop:         inst.stopKey,
+		IdleTimeout:  inst.IdleTimeout,
+		DrainTimeout: inst.DrainTimeout,
+		MaxKeys:      inst.MaxKeys,
+		NoBalance:    inst.NoBalance,
 	}
-	if in.Callback != "" || in.databases != nil {
-		config.Work = in.watch
+	if inst.Callback != "" || inst.databases != nil {
+		config.Work = inst.watchKey
 	}
 	return config
 }
 
-func (in *instance) routeTimeout() time.Duration { return max(minRouteTimeout, 2*in.TTL) }
+func (inst *instance) routeTimeout() time.Duration { return max(minRouteTimeout, 2*inst.TTL) }
 
 // ended reports whether the instance is over. alive derives from app.present, and a parent context is canceled a
 // moment before its children. Checking both keeps a caller that has seen the application exit from finding the
 // instance still alive.
-func (in *instance) ended() bool { return in.app.present.Err() != nil || in.alive.Err() != nil }
+func (inst *instance) ended() bool { return inst.app.present.Err() != nil || inst.alive.Err() != nil }
 
 // dial connects to the application, and verifies that it is still the same instance. It ends the
 // instance if the port is unexpectedly closed, or if another socket now listens on it.
-func (in *instance) dial(ctx context.Context, network, address string) (net.Conn, error) {
-	conn, err := in.app.dial(ctx, network, address)
+func (inst *instance) dial(ctx context.Context, network, address string) (net.Conn, error) {
+	conn, err := inst.app.dial(ctx, network, address)
 	// A closed port is expected during a shutdown, when the application may be saving before it exits.
-	if errors.Is(err, syscall.ECONNREFUSED) && !in.state.load().AwaitsExit() {
-		in.end(err)
+	if errors.Is(err, syscall.ECONNREFUSED) && !inst.state.load().AwaitsExit() {
+		inst.end(err)
 	}
 	if err != nil {
 		return nil, err
 	}
 
 	if id := listenerOf(conn); id != unknownListener {
-		in.listener.CompareAndSwap(unknownListener, id) // the first connection records the socket
-		if in.listener.Load() != id {
-			in.end(errors.New("the application has restarted"))
+		inst.listener.CompareAndSwap(unknownListener, id) // the first connection records the socket
+		if inst.listener.Load() != id {
+			inst.end(errors.New("the application has restarted"))
 		}
 	}
-	if in.alive.Err() != nil {
-		return nil, errors.Join(context.Cause(in.alive), conn.Close())
+	if inst.alive.Err() != nil {
+		return nil, errors.Join(context.Cause(inst.alive), conn.Close())
 	}
 	return conn, nil
 }
@@ -192,37 +192,37 @@ func listenerOf(conn net.Conn) uint64 {
 // retire waits for the instance to end, and then gives up all its keys. They are released if the
 // application is known to have exited, and otherwise left to expire. Requests for the keys of other
 // replicas are still forwarded.
-func (in *instance) retire() {
-	defer close(in.retired)
-	defer in.upstream.closeIdleConnections()
-	<-in.alive.Done()
-	if in.app.present.Err() == nil {
-		in.Log.Warn("giving up all keys; they expire unless the application is known to have exited",
-			"reason", context.Cause(in.alive))
+func (inst *instance) retire() {
+	defer close(inst.retired)
+	defer inst.upstream.closeIdleConnections()
+	<-inst.alive.Done()
+	if inst.app.present.Err() == nil {
+		inst.Log.Warn("giving up all keys; they expire unless the application is known to have exited",
+			"reason", context.Cause(inst.alive))
 	}
 
 	// After a TTL, the leases have expired, so nothing below waits for longer than that.
-	ctx, cancel := context.WithTimeout(context.Background(), in.TTL)
+	ctx, cancel := context.WithTimeout(context.Background(), inst.TTL)
 	defer cancel()
-	releasing, cancel := context.WithTimeout(ctx, maxRetireTime)
+	releaseCtx, cancel := context.WithTimeout(ctx, maxRetireTime)
 	defer cancel()
 
 	var preparing sync.WaitGroup
 	defer preparing.Wait()
 	preparing.Go(func() {
-		defer close(in.releasable)
-		in.quarantine.impose(releasing, in.suspects())
-		in.flushAfterCrash(releasing)
+		defer close(inst.releasable)
+		inst.quarantine.impose(releaseCtx, inst.suspects())
+		inst.flushAfterCrash(releaseCtx)
 	})
 
-	if in.Command != nil {
-		// Release all leases. The holder's calls go through [guardedStore], which delays them until in.releasable
+	if inst.Command != nil {
+		// Release all leases. The holder's calls go through [guardedStore], which delays them until inst.releasable
 		// is closed and the application is known to have exited. After a crash, that takes only a moment.
-		in.releaseErr = in.replica.Holder().Shutdown(releasing)
+		inst.releaseErr = inst.replica.Holder().Shutdown(releaseCtx)
 	}
-	in.replica.Holder().Close() // leaves any remaining leases to expire
+	inst.replica.Holder().Close() // leaves any remaining leases to expire
 
 	// Wait for the stop callbacks, but not forever. One that arrives later carries its old epoch, so the
 	// application can distinguish it from those of the next instance.
-	_ = in.replica.Drain(ctx)
+	_ = inst.replica.Drain(ctx)
 }

@@ -41,7 +41,7 @@ func TestResponseToAnAbandonedRequestIsASignOfLife(t *testing.T) {
 	}))
 	defer server.Close()
 	app := startApplication(&Config{Upstream: server.Listener.Addr().String(), HangTimeout: time.Minute, system: newSystem()})
-	_, err := app.send(ctx, app.upstream, app.request(http.MethodGet, "/"))
+	_, err := app.send(ctx, app.upstream, app.newRequest(http.MethodGet, "/"))
 	require.ErrorIs(t, err, context.Canceled)
 	polltest.Eventually(t, time.Minute, "the response is noticed", app.responded.Load)
 	require.NoError(t, app.stop())

@@ -17,8 +17,8 @@ func (p *proxy) metricsHandler() http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /metrics", func(w http.ResponseWriter, r *http.Request) {
 		all := prometheus.Gatherers{p.metrics}
-		if in := p.current.Load(); in != nil {
-			all = append(all, in.metrics)
+		if inst := p.current.Load(); inst != nil {
+			all = append(all, inst.metrics)
 		}
 		promhttp.HandlerFor(all, promhttp.HandlerOpts{}).ServeHTTP(w, r)
 	})
@@ -69,12 +69,12 @@ func newProcessMetrics(checkReadiness func() error) processMetrics {
 	return metrics
 }
 
-func newInstanceMetrics(in *instance) *prometheus.Registry {
+func newInstanceMetrics(inst *instance) *prometheus.Registry {
 	registry := prometheus.NewRegistry()
 	registry.MustRegister(
-		holdermetrics.NewCollector(in.replica.Holder()),
-		holdermetrics.NewReplicaCollector(in.replica),
-		holdermetrics.NewRouterCollector(in.router),
+		holdermetrics.NewCollector(inst.replica.Holder()),
+		holdermetrics.NewReplicaCollector(inst.replica),
+		holdermetrics.NewRouterCollector(inst.router),
 	)
 	return registry
 }

@@ -15,8 +15,8 @@ import (
 //
 // [exchange.Read] takes two steps for each part, or "chunk", of the body:
 //
-//	nextChunk  reads the chunk from the application (e.body), and notes which commits have been made so far
-//	gate       waits until those commits are in the store, and then checks the lease (e.check)
+//	nextChunk  reads the chunk from the application (e.appBody), and notes which commits have been made so far
+//	gate       waits until those commits are in the store, and then checks the lease (e.checkOwnership)
 
 // maxChunksAhead limits the output of one response that is buffered while commits are being stored. A chunk has up
 // to 32 KiB, so that is 512 KiB.
@@ -26,12 +26,12 @@ const maxChunksAhead = 16
 // one database up to some moment, and has passed once they are stored.
 //
 // The first is for the request's key (e.route). The second is for a key that the response creates, such as a new
-// session ID (e.created). An unused barrier is zero, and has always passed.
+// session ID (e.createdRoute). An unused barrier is zero, and has always passed.
 type barriers [2]tenantdb.Barrier
 
 // barriers returns the barriers for everything that the application has committed so far.
 func (e *exchange) barriers() (b barriers) {
-	for i, route := range [...]*ondemand.Route[tenant]{e.route, e.created} {
+	for i, route := range [...]*ondemand.Route[tenant]{e.route, e.createdRoute} {
 		if route != nil && route.State.database != nil {
 			b[i] = route.State.database.Barrier()
 		}
@@ -50,7 +50,7 @@ func (e *exchange) gate(b barriers) error {
 			return err
 		}
 	}
-	return e.check()
+	return e.checkOwnership()
 }
 
 // chunk is the result of a read from the application.
@@ -62,9 +62,9 @@ type chunk struct {
 
 // receive reads from the application, and notes which commits the data must wait for.
 func (e *exchange) receive(p []byte) chunk {
-	n, err := e.body.Read(p)
+	n, err := e.appBody.Read(p)
 	if n > 0 {
-		e.in.app.noteResponse()
+		e.instance.app.noteResponse()
 	}
 	if e.arrivedWithHeader() {
 		return chunk{data: p[:n], err: err}
@@ -75,7 +75,7 @@ func (e *exchange) receive(p []byte) chunk {
 // arrivedWithHeader reports whether the whole body was received with the header, as most short ones
 // are. Such a body cannot reflect later commits than the header, so it needs no barriers of its own.
 func (e *exchange) arrivedWithHeader() bool {
-	body, isPooled := e.body.(*pooledBody)
+	body, isPooled := e.appBody.(*pooledBody)
 	return isPooled && body.arrivedWithHeader
 }
 

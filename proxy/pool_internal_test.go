@@ -39,7 +39,7 @@ func newTestPool(t *testing.T, handler http.HandlerFunc) *testPool {
 
 // fetch returns up to limit bytes of a body.
 func (p *testPool) fetch(ctx context.Context, path string, limit int64) (string, error) {
-	response, err := p.send(ctx, p.app.request(http.MethodGet, path))
+	response, err := p.send(ctx, p.app.newRequest(http.MethodGet, path))
 	if err != nil {
 		return "", err
 	}

@@ -59,7 +59,7 @@ type proxy struct {
 	databases    *tenantdb.Manager // nil without --sqlite
 	app          *application
 	certificates *tlsfiles.Source      // nil without TLS
-	reverse      httputil.ReverseProxy // a template, which each exchange copies
+	reverseProxy httputil.ReverseProxy // a template, which each exchange copies
 	server       *http.Server
 	state        *state      // the application's health, and the phase of a shutdown
 	quarantine   *quarantine // the keys that are rejected because they have crashed an application
@@ -76,8 +76,8 @@ type proxy struct {
 	stopChecks context.CancelFunc       // ends the health checks
 	tasks      sync.WaitGroup           // the goroutines for which Run waits
 
-	// keyless is canceled when a shutdown stops waiting for the requests without a key.
-	keyless         context.Context
+	// keylessCtx is canceled when a shutdown stops waiting for the requests without a key.
+	keylessCtx      context.Context
 	cutKeyless      context.CancelFunc
 	keylessRequests atomic.Int64 // how many are in progress, without WebSockets
 }
@@ -131,7 +131,7 @@ func newProxy(store ondemand.Store, c *Config) (*proxy, error) {
 	c.system = cmp.Or(c.system, newSystem())
 	p := &proxy{Config: c, cluster: store, rules: rules, state: newState(c)}
 	p.metrics = newProcessMetrics(p.checkReadiness)
-	p.keyless, p.cutKeyless = context.WithCancel(context.Background())
+	p.keylessCtx, p.cutKeyless = context.WithCancel(context.Background())
 	p.quarantine = &quarantine{Config: c, cluster: store, until: map[string]time.Duration{}}
 	p.limits = newLimits(c)
 
@@ -142,7 +142,7 @@ func newProxy(store ondemand.Store, c *Config) (*proxy, error) {
 	p.server.Protocols.SetHTTP1(true)
 	p.server.Protocols.SetHTTP2(true)
 	p.server.Protocols.SetUnencryptedHTTP2(true) // for gRPC
-	p.reverse = httputil.ReverseProxy{
+	p.reverseProxy = httputil.ReverseProxy{
 		ErrorLog:   p.server.ErrorLog,
 		BufferPool: &buffers{sync.Pool{New: func() any { return new(buffer) }}},
 	}
@@ -264,8 +264,8 @@ func (p *proxy) run() error {
 	if p.app.present.Err() != nil {
 		p.Log.Warn("the application has exited", "error", p.app.commandErr)
 	}
-	if in := p.current.Load(); in != nil {
-		return p.shutDown(in)
+	if inst := p.current.Load(); inst != nil {
+		return p.shutDown(inst)
 	}
 	return p.stopApplication()
 }
@@ -280,15 +280,15 @@ func (p *proxy) serveInstances() {
 	for p.app.awaitHealthy(p.serving) {
 		if err := p.app.identifyServer(); err != nil {
 			p.Log.Warn("cannot tell when the application exits, so its keys will then have to expire", "reason", err)
-			p.update((*core.Core).LoseSupervision)
+			p.updateState((*core.Core).LoseSupervision)
 		}
-		in, err := p.newInstance()
+		inst, err := p.newInstance()
 		if err != nil {
 			p.stopServing(err)
 			return
 		}
 
-		old := p.current.Swap(in)
+		old := p.current.Swap(inst)
 		if old != nil {
 			// Shutting down a router also shuts down the server that it is given. p.server must stay open for the
 			// new instance, so the old router gets an unused one.
@@ -299,14 +299,15 @@ func (p *proxy) serveInstances() {
 		}
 		p.listening.Store(true)
 		p.Log.Info("serving",
-			"address", in.replica.Address(), "upstream", p.Upstream, "service", p.Service, "max_requests", p.limits.Requests)
+			"address", inst.replica.Address(), "upstream", p.Upstream, "service", p.Service,
+			"max_requests", p.limits.Requests)
 		if p.app.isExposed() {
 			p.Log.Warn("the application listens on all addresses, " +
 				"so callers can bypass the proxy and forge its headers; bind it to 127.0.0.1")
 		}
 
 		// Serve until this instance has ended and given up its keys.
-		if !await(p.serving, in.retired) {
+		if !await(p.serving, inst.retired) {
 			return
 		}
 	}
@@ -334,14 +335,14 @@ func (p *proxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	} else {
 		p.route(client, r)
 	}
-	client.completed = true // not reached if the response is aborted, which is done by a panic
+	client.responseComplete = true // not reached if the response is aborted, which is done by a panic
 	setLinger(r, deliverOnClose)
 }
 
 // route finds the key of a request, and sends the request to the key's owner, which may be this
 // replica.
 func (p *proxy) route(w http.ResponseWriter, r *http.Request) {
-	in := p.current.Load()
+	inst := p.current.Load()
 	key, err := p.rules.Find(r)
 	if err == nil {
 		clientOf(w).key = key
@@ -356,9 +357,9 @@ func (p *proxy) route(w http.ResponseWriter, r *http.Request) {
 		p.respond(w, r, errTooManyRequests)
 	case key != "":
 		leaseKey := func(*http.Request) string { return p.Service + "/" + key }
-		in.router.Handler(leaseKey, in.handler).ServeHTTP(w, r)
+		inst.router.Handler(leaseKey, inst.handler).ServeHTTP(w, r)
 	default:
-		p.passKeyless(w, r, in)
+		p.passKeyless(w, r, inst)
 	}
 }
 

@@ -132,13 +132,13 @@ func (q *quarantine) acquire(ctx context.Context, key string, suspects int) erro
 //
 // After a crash, unanswered requests do not count. Every crash interrupts the requests of innocent keys, which must
 // be served again immediately.
-func (in *instance) suspects() []string {
+func (inst *instance) suspects() []string {
 	var keys []string
-	for t := range in.starting.Range {
+	for t := range inst.starting.Range {
 		keys = append(keys, t.(*tenant).key)
 	}
-	if errors.Is(context.Cause(in.alive), errHung) {
-		keys = append(keys, in.unanswered.keys()...)
+	if errors.Is(context.Cause(inst.alive), errHung) {
+		keys = append(keys, inst.unanswered.keys()...)
 	}
 	slices.Sort(keys)
 	return slices.Compact(keys)

@@ -28,8 +28,8 @@ const minCloseTime = 4 * ondemand.MaxAddressAge
 // shutDown stops the proxy in four phases. It skips the waits that are pointless because the
 // application has ended. The error includes that of the command, and says what could not be handed
 // over.
-func (p *proxy) shutDown(in *instance) error {
-	planned := !in.ended() // false if the application has already crashed or hung
+func (p *proxy) shutDown(inst *instance) error {
+	planned := !inst.ended() // false if the application has already crashed or hung
 
 	// Fail the readiness check, but keep serving.
 	p.enter(core.Leaving)
@@ -40,24 +40,24 @@ func (p *proxy) shutDown(in *instance) error {
 
 	// Hand the keys to other replicas as their requests finish.
 	p.enter(core.Draining)
-	p.drain(in)
+	p.drain(inst)
 
 	// Close the connections that are still open.
 	p.enter(core.Cutting)
-	releaseErr := p.cut(in)
-	unstoppedErr := in.unstoppedKeys()
+	releaseErr := p.cut(inst)
+	unstoppedErr := inst.unstoppedKeys()
 
 	// Terminate the application. Its exit releases any keys that are left.
 	p.enter(core.Exiting)
 	exitErr := p.stopApplication()
-	<-in.retired // closed when the leases have been released, or left to expire
+	<-inst.retired // closed when the leases have been released, or left to expire
 	if !planned {
-		p.closeServer(in, 0) // a quick restart matters more than the requests that are being forwarded
+		p.closeServer(inst, 0) // a quick restart matters more than the requests that are being forwarded
 		return exitErr
 	}
-	p.closeServer(in, in.replica.DrainTimeLeft())
+	p.closeServer(inst, inst.replica.DrainTimeLeft())
 
-	abandoned := errors.Join(unstoppedErr, in.lostKeys(), in.lostCommits(), cmp.Or(releaseErr, in.releaseErr))
+	abandoned := errors.Join(unstoppedErr, inst.lostKeys(), inst.lostCommits(), cmp.Or(releaseErr, inst.releaseErr))
 	if abandoned == nil {
 		return exitErr
 	}
@@ -67,50 +67,50 @@ func (p *proxy) shutDown(in *instance) error {
 
 // unstoppedKeys returns an error if the application has ended while it still had keys. Like the next two methods,
 // it reads what the instance has recorded while it started and stopped its keys.
-func (in *instance) unstoppedKeys() error {
-	if keys := in.openKeys.Load(); keys > 0 && in.ended() {
+func (inst *instance) unstoppedKeys() error {
+	if keys := inst.openKeys.Load(); keys > 0 && inst.ended() {
 		return fmt.Errorf("the application ended before %d keys were handed over", keys)
 	}
 	return nil
 }
 
-func (in *instance) lostKeys() error {
-	if keys := in.fencedKeys.Load(); keys > 0 {
+func (inst *instance) lostKeys() error {
+	if keys := inst.fencedKeys.Load(); keys > 0 {
 		return fmt.Errorf("%d keys lost their lease before the application had stopped them", keys)
 	}
 	return nil
 }
 
-func (in *instance) lostCommits() error {
-	if in.discardedCommits.Load() {
+func (inst *instance) lostCommits() error {
+	if inst.discardedCommits.Load() {
 		return errors.New("commits that no response had acknowledged could not be stored")
 	}
 	return nil
 }
 
 func (p *proxy) enter(phase core.Phase) {
-	p.update(func(c *core.Core) { c.Enter(phase, p.now()) })
+	p.updateState(func(c *core.Core) { c.Enter(phase, p.now()) })
 }
 
 // drain hands over the keys, and returns when no request is left to wait for, or at the drain timeout.
 // It ignores the replica's errors, which only say that the instance has ended.
-func (p *proxy) drain(in *instance) {
-	if in.alive.Err() != nil {
+func (p *proxy) drain(inst *instance) {
+	if inst.alive.Err() != nil {
 		return
 	}
-	p.Log.Info("handing over the keys", "keys", in.openKeys.Load(), "drain_timeout", p.DrainTimeout)
+	p.Log.Info("handing over the keys", "keys", inst.openKeys.Load(), "drain_timeout", p.DrainTimeout)
 	if state := p.state.load(); state.CutsLast() {
 		// Keep serving the keys that cannot be released before the application exits.
-		_ = in.replica.HandOver(in.alive, func(t *tenant) bool { return state.MayBeSaving(t.cuts()) })
+		_ = inst.replica.HandOver(inst.alive, func(t *tenant) bool { return state.MayBeSaving(t.cuts()) })
 	} else {
-		_ = in.replica.Drain(in.alive)
+		_ = inst.replica.Drain(inst.alive)
 	}
-	p.awaitKeyless(in)
+	p.awaitKeyless(inst)
 }
 
 // awaitKeyless waits for the requests without a key, for the rest of the drain timeout.
-func (p *proxy) awaitKeyless(in *instance) {
-	ctx, cancel := context.WithTimeout(in.alive, in.replica.DrainTimeLeft())
+func (p *proxy) awaitKeyless(inst *instance) {
+	ctx, cancel := context.WithTimeout(inst.alive, inst.replica.DrainTimeLeft())
 	defer cancel()
 	for p.keylessRequests.Load() > 0 && ctx.Err() == nil {
 		await(ctx, time.After(retryInterval))
@@ -119,8 +119,8 @@ func (p *proxy) awaitKeyless(in *instance) {
 
 // cut closes the remaining connections to the application. It also releases the keys, unless they must
 // wait for the application to exit; see [core.Core.CutsLast].
-func (p *proxy) cut(in *instance) error {
-	_ = in.replica.Cut(in.alive)
+func (p *proxy) cut(inst *instance) error {
+	_ = inst.replica.Cut(inst.alive)
 	if n := p.keylessRequests.Load(); n > 0 {
 		p.Log.Warn("cutting requests without a key that did not finish in time", "requests", n)
 	}
@@ -129,11 +129,11 @@ func (p *proxy) cut(in *instance) error {
 	if p.state.load().CutsLast() {
 		return nil
 	}
-	_ = in.replica.Drain(in.alive) // waits until the keys that were just cut have stopped
-	if in.alive.Err() != nil {     // the application has ended, so [instance.retire] deals with the leases
+	_ = inst.replica.Drain(inst.alive) // waits until the keys that were just cut have stopped
+	if inst.alive.Err() != nil {       // the application has ended, so [instance.retire] deals with the leases
 		return nil
 	}
-	return in.replica.Holder().Shutdown(in.alive)
+	return inst.replica.Holder().Shutdown(inst.alive)
 }
 
 func (p *proxy) stopApplication() error {
@@ -146,8 +146,8 @@ func (p *proxy) stopApplication() error {
 
 // closeServer shuts down the proxy's server. Requests that it is forwarding to other replicas get at
 // least forwardingTime to finish.
-func (p *proxy) closeServer(in *instance, forwardingTime time.Duration) {
+func (p *proxy) closeServer(inst *instance, forwardingTime time.Duration) {
 	closing := time.AfterFunc(max(minCloseTime, forwardingTime+time.Second), func() { _ = p.server.Close() })
 	defer closing.Stop()
-	_ = in.router.Shutdown(context.Background(), p.server) // its error would repeat in.releaseErr
+	_ = inst.router.Shutdown(context.Background(), p.server) // its error would repeat inst.releaseErr
 }

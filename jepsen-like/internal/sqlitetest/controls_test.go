@@ -32,7 +32,7 @@ func controls() []control {
 			Name: "no-lease-check",
 			Rule: "a response leaves only if the lease is held after the upload",
 			Edits: []mutants.Edit{
-				{File: "proxy/output.go", Old: "return e.check()", New: "return nil"},
+				{File: "proxy/output.go", Old: "return e.checkOwnership()", New: "return nil"},
 				// A fence cancels the request, which is a second check.
 				{File: "proxy/output.go", Old: "barrier.Wait(e.ctx)", New: "barrier.Wait(context.Background())"},
 			},
