@@ -30,10 +30,10 @@ const (
 	// in the leader's queue for the key, and could be granted later. Only another waiting request replaces it
 	// there.
 	finalWait = 20 * time.Millisecond
-	// maxLastingCleanups limits the cleanups that run without a timeout, which would otherwise pile up in a
+	// maxUntimedCleanups limits the cleanups that run without a timeout, which would otherwise pile up in a
 	// long outage. The earliest ones get these places, because only acquires from the start of an outage can
 	// have been granted.
-	maxLastingCleanups = 1000
+	maxUntimedCleanups = 1000
 )
 
 // graceIfEnded returns ctx, or a context with a timeout of cleanupGrace if ctx has already ended.
@@ -51,10 +51,10 @@ type cleanup struct {
 	done  chan struct{} // closed when the last has returned
 }
 
-// startCleanup runs free in the background, and returns a channel that is closed when it has returned. The
-// context of free ends after limit, or one TTL after Shutdown begins. After Close, free is not called.
+// startCleanup runs freeKey in the background, and returns a channel that is closed when it has returned. The
+// context of freeKey ends after timeout, or one TTL after Shutdown begins. After Close, freeKey is not called.
 func (h *Holder) startCleanup(
-	key string, cause error, limit time.Duration, free func(context.Context),
+	key string, cause error, timeout time.Duration, freeKey func(context.Context),
 ) <-chan struct{} {
 	done := make(chan struct{})
 	h.mu.Lock()
@@ -72,7 +72,7 @@ func (h *Holder) startCleanup(
 
 	c.tasks++
 	h.wg.Go(func() {
-		ctx, cancel := context.WithTimeout(h.cleanupCtx, limit)
+		ctx, cancel := context.WithTimeout(h.cleanupCtx, timeout)
 		defer cancel()
 		unbind := context.AfterFunc(h.openCtx, func() {
 			retry.Sleep(ctx, h.config.TTL)
@@ -80,7 +80,7 @@ func (h *Holder) startCleanup(
 		})
 		defer unbind()
 
-		free(ctx)
+		freeKey(ctx)
 
 		h.mu.Lock()
 		defer h.mu.Unlock()
@@ -119,7 +119,7 @@ func (h *Holder) finishCleanups(ctx context.Context) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for h.acquiring+len(h.cleanups) > 0 && ctx.Err() == nil && h.cleanupCtx.Err() == nil {
-		returned := h.returned // closed when the next of them returns
+		returned := h.activityReturned // closed when the next of them returns
 		h.mu.Unlock()
 		select {
 		case <-returned:
@@ -135,26 +135,26 @@ func (h *Holder) finishCleanups(ctx context.Context) {
 func (q *acquisition) abandon(unknownErr error) {
 	h := q.holder
 	q.resolvedErr = unknownErr
-	q.cleanupDone = h.startCleanup(q.req.Key, unknownErr, q.cleanupLimit(), q.undo)
+	q.cleanupDone = h.startCleanup(q.req.Key, unknownErr, q.cleanupTimeout(), q.undo)
 }
 
 // undo finds out whether q was granted, and releases the grant. If q then definitely holds no key, undo
 // replaces q.resolvedErr with an error that says so.
 func (q *acquisition) undo(ctx context.Context) {
 	h := q.holder
-	notHeld := fmt.Errorf("acquire %q: %w", q.req.Key, lease.ErrUnavailable)
+	notHeldErr := fmt.Errorf("acquire %q: %w", q.req.Key, lease.ErrUnavailable)
 
-	result, err := q.repeat(ctx)
+	result, err := q.resendRequest(ctx)
 	switch {
 	case err == nil:
 		released := h.releaseLate(ctx, h.newLease(result.Record))
 		if released {
-			q.resolvedErr = notHeld
+			q.resolvedErr = notHeldErr
 		}
 	case lease.CodeOf(err) == lease.CodeHeld:
 		q.resolvedErr = err
 	case lease.CodeOf(err) == lease.CodeLost:
-		q.resolvedErr = notHeld
+		q.resolvedErr = notHeldErr
 	default:
 		h.noteUnresolved()
 		h.log.Warn("cannot determine whether an abandoned acquire was granted; if so, it will expire",
@@ -162,22 +162,22 @@ func (q *acquisition) undo(ctx context.Context) {
 	}
 }
 
-// cleanupLimit returns the timeout for the cleanup of q. There is usually none: the cluster clock pauses in an
+// cleanupTimeout returns the timeout for the cleanup of q. There is usually none: the cluster clock pauses in an
 // outage, so a grant still blocks its key afterward, however long the outage was. The timeout is a TTL if there
 // are too many cleanups, or the key already has one.
-func (q *acquisition) cleanupLimit() time.Duration {
+func (q *acquisition) cleanupTimeout() time.Duration {
 	h := q.holder
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if len(h.cleanups) < maxLastingCleanups && h.cleanups[q.req.Key] == nil {
+	if len(h.cleanups) < maxUntimedCleanups && h.cleanups[q.req.Key] == nil {
 		return core.Never
 	}
 	return q.req.TTL
 }
 
-// repeat sends the request of q again, with the same request ID, until the store responds. If the original
+// resendRequest sends the request of q again, with the same request ID, until the store responds. If the original
 // request was granted, the result is that grant.
-func (q *acquisition) repeat(ctx context.Context) (lease.Result, error) {
+func (q *acquisition) resendRequest(ctx context.Context) (lease.Result, error) {
 	h, req := q.holder, q.req
 	// If the key is free, this request causes a new grant. WithAtLeast may have raised the TTL to hours, which
 	// that unwanted grant must not get.
@@ -185,7 +185,7 @@ func (q *acquisition) repeat(ctx context.Context) (lease.Result, error) {
 	req.OnAttempt = nil
 	if req.Wait > 0 {
 		req.Wait = finalWait
-		req.Waited = min(time.Since(q.since), lease.MaxWait)
+		req.Waited = min(time.Since(q.beganAt), lease.MaxWait)
 	}
 	var result lease.Result
 	err := h.retryTransient(ctx, func(ctx context.Context) (err error) {

@@ -108,11 +108,11 @@ func (h *Holder) newAcquisition(key string, mode acquireMode, o acquireOptions) 
 		notify = lease.WaitObserver(o.notify)
 	}
 	return &acquisition{
-		holder: h,
-		accept: h.addHeld,
-		mode:   mode,
-		notify: notify,
-		since:  time.Now(),
+		holder:  h,
+		accept:  h.addHeld,
+		mode:    mode,
+		notify:  notify,
+		beganAt: time.Now(),
 		req: lease.AcquireRequest{
 			Key:        key,
 			Owner:      h.config.Owner,
@@ -146,7 +146,7 @@ func (q *acquisition) run(ctx context.Context) (*Lease, error) {
 			return l, nil
 		}
 		if ctx.Err() == nil && retry.Unserved(err) {
-			q.onWaiting(err)
+			q.reportStillWaiting(err)
 		}
 		if err := q.retryAfter(ctx, err); err != nil {
 			if errors.Is(err, lease.ErrOutcomeUnknown) {
@@ -169,7 +169,7 @@ type acquisition struct {
 	headOfQueueSince time.Time
 	// req is the request of the next call. The key is granted once for each request ID.
 	req        lease.AcquireRequest
-	since      time.Time // when the acquisition began
+	beganAt    time.Time // when the acquisition began
 	calledAt   time.Time // when the latest call began
 	throttled  bool      // the store has asked for a delay, and has processed no call since
 	failures   int       // in a row, for the backoff
@@ -181,9 +181,9 @@ type acquisition struct {
 	resolvedErr error
 }
 
-// onWaiting passes the error of an attempt that does not end the wait to the holder's other waiters for the
+// reportStillWaiting passes the error of an attempt that does not end the wait to the holder's other waiters for the
 // key, and to the caller's observer.
-func (q *acquisition) onWaiting(err error) {
+func (q *acquisition) reportStillWaiting(err error) {
 	if q.mode == waitIfHeld {
 		q.holder.waiting.report(q.req.Key, err)
 		q.warnOfSelfWait(err)
@@ -199,17 +199,17 @@ func (q *acquisition) attempt(ctx context.Context) (*Lease, error) {
 	q.calledAt = time.Now()
 	if q.mode == waitIfHeld {
 		q.req.Wait = h.maxWait()
-		q.req.Waited = min(time.Since(q.since), lease.MaxWait) // keeps its place in the store's queue
+		q.req.Waited = min(time.Since(q.beganAt), lease.MaxWait) // keeps its place in the store's queue
 	}
 
 	observer := h.newAttemptObserver(&h.calls.failed)
 	q.req.OnAttempt = func(err error) {
 		observer.onAttempt(err)
-		q.onWaiting(err)
+		q.reportStillWaiting(err)
 	}
-	bounded, cancel := context.WithTimeout(ctx, h.config.TTL+q.req.Wait)
+	callCtx, cancel := context.WithTimeout(ctx, h.config.TTL+q.req.Wait)
 	began := h.clock.Monotonic()
-	result, err := h.store.Acquire(bounded, q.req)
+	result, err := h.store.Acquire(callCtx, q.req)
 	cancel()
 	observer.finished(err)
 	if q.throttled && (err == nil || lease.CodeOf(err) == lease.CodeHeld) {
@@ -224,7 +224,7 @@ func (q *acquisition) attempt(ctx context.Context) (*Lease, error) {
 	if q.req.Wait > 0 && result.SentAt == 0 {
 		h.storeOmitsSentAt.Store(true) // see maxWait
 	}
-	return q.granted(ctx, grant{call: core.Acquire{Began: began, TTL: q.req.TTL}, result: result})
+	return q.acceptOrRelease(ctx, grant{call: core.Acquire{Began: began, TTL: q.req.TTL}, result: result})
 }
 
 // grant is a successful acquire.
@@ -245,8 +245,8 @@ func (h *Holder) maxWait() time.Duration {
 	return lease.MaxWait
 }
 
-// granted returns the lease that the store has granted, or releases it if it is not accepted.
-func (q *acquisition) granted(ctx context.Context, g grant) (*Lease, error) {
+// acceptOrRelease returns the lease that the store has granted, or releases it if it is not accepted.
+func (q *acquisition) acceptOrRelease(ctx context.Context, g grant) (*Lease, error) {
 	l := q.holder.newLease(g.result.Record)
 	err := q.accept(l, g)
 	if err == nil {

@@ -33,7 +33,7 @@ func (q *acquisition) retryAfter(ctx context.Context, err error) error {
 	case waits && isHeld:
 		return q.retryHeld(ctx, held)
 	case waits && isRestoring: // the cluster grants nothing for a while after a restore from a backup
-		q.onWaiting(err)
+		q.reportStillWaiting(err)
 		if !retry.Sleep(ctx, q.holder.pollDelay(restoring.Remaining)) {
 			return err
 		}
@@ -65,7 +65,7 @@ func (q *acquisition) retryLateGrant(ctx context.Context, err error) error {
 
 // retryHeld is retryAfter for a wait that has returned while the key is still held.
 func (q *acquisition) retryHeld(ctx context.Context, held *lease.HeldError) error {
-	q.onWaiting(held)
+	q.reportStillWaiting(held)
 	again := q.waitAgain(ctx, held.Remaining)
 	if !again {
 		return fmt.Errorf("%w: %w", held, context.Cause(ctx))

@@ -71,8 +71,8 @@ type Holder struct {
 	working   map[*Lease]struct{} // the leases whose work function is running
 	acquiring int                 // the number of acquires in flight
 	cleanups  map[string]*cleanup // the cleanups in progress, by key
-	// returned wakes Shutdown and Close. It is closed and replaced when one of those activities returns.
-	returned chan struct{}
+	// activityReturned wakes Shutdown and Close. It is closed and replaced when one of those activities returns.
+	activityReturned chan struct{}
 
 	// lateGrants has the leases that were granted during Shutdown, and why each is not released yet.
 	lateGrants map[*Lease]error
@@ -92,17 +92,17 @@ func New(store lease.Store, config Config) (*Holder, error) {
 	}
 	config = config.withDefaults()
 	h := &Holder{
-		store:      store,
-		config:     config,
-		clock:      config.Clock,
-		log:        logqueue.New(config.Logger),
-		changes:    startChangeQueue(config.OnChange),
-		wake:       make(chan struct{}, 1),
-		pacer:      retry.NewPacer(),
-		working:    map[*Lease]struct{}{},
-		returned:   make(chan struct{}),
-		lateGrants: map[*Lease]error{},
-		cleanups:   map[string]*cleanup{},
+		store:            store,
+		config:           config,
+		clock:            config.Clock,
+		log:              logqueue.New(config.Logger),
+		changes:          startChangeQueue(config.OnChange),
+		wake:             make(chan struct{}, 1),
+		pacer:            retry.NewPacer(),
+		working:          map[*Lease]struct{}{},
+		activityReturned: make(chan struct{}),
+		lateGrants:       map[*Lease]error{},
+		cleanups:         map[string]*cleanup{},
 	}
 	h.core = core.New(core.Config{
 		Owner:  config.Owner,

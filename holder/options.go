@@ -13,7 +13,7 @@ import (
 // AcquireOption configures [Holder.Acquire] and [Holder.Await]. It is also a [RunOption].
 type AcquireOption func(*acquireOptions)
 
-func (o AcquireOption) apply(r *runner) { o(&r.acquire) }
+func (o AcquireOption) apply(r *runner) { o(&r.acquireOpts) }
 
 type acquireOptions struct {
 	notify     func(lease.HeldError) // from WithWaitObserver

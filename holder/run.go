@@ -45,7 +45,7 @@ type runner struct {
 	holder         *Holder
 	reacquire      bool
 	onHardDeadline func(*Lease)
-	acquire        acquireOptions
+	acquireOpts    acquireOptions
 }
 
 // Run performs leader election: it waits for key, runs work under the lease, and releases the lease
@@ -68,33 +68,33 @@ func (h *Holder) Run(ctx context.Context, key string, work Work, options ...RunO
 	}
 	mode := waitIfHeld
 	switch {
-	case r.acquire.atLeast > 0 && r.reacquire:
+	case r.acquireOpts.atLeast > 0 && r.reacquire:
 		return fmt.Errorf("run: %w", &lease.InvalidError{
 			Field:   "at_least",
 			Problem: "is set with WithReacquire, which would run the job again",
 			Limit:   "0 with that option",
 		})
-	case r.acquire.skipsRound(): // with WithAtLeast, a held key means that another host runs the job
+	case r.acquireOpts.skipsRound(): // with WithAtLeast, a held key means that another host runs the job
 		mode = failIfHeld
 	}
 
 	ctx, cancel := h.whileOpen(ctx)
 	defer cancel()
 	for {
-		l, err := h.acquire(ctx, key, mode, r.acquire)
+		l, err := h.acquire(ctx, key, mode, r.acquireOpts)
 		if err != nil {
-			return fmt.Errorf("run: %w", r.stoppedWaiting(ctx, key, err))
+			return fmt.Errorf("run: %w", r.explainStoppedWait(ctx, key, err))
 		}
 		started := false
 		if ctx.Err() == nil {
-			started = h.startWork(l) // false if the holder is shutting down
+			started = h.registerWork(l) // false if the holder is shutting down
 		}
 		if !started {
 			r.release(ctx, l)
 			return fmt.Errorf("run: acquire %q: %w: %w", key, lease.ErrUnavailable, endCause(ctx))
 		}
 
-		l.keepFor(r.acquire.atLeast)
+		l.keepFor(r.acquireOpts.atLeast)
 		fence, err := r.runUntilLost(ctx, l, work)
 		if fence == nil {
 			return err
@@ -111,18 +111,18 @@ func (h *Holder) Run(ctx context.Context, key string, work Work, options ...RunO
 	}
 }
 
-// stoppedWaiting returns Run's error for a wait that failed with err.
+// explainStoppedWait returns Run's error for a wait that failed with err.
 //
 // A canceled wait usually fails with "outcome unknown", because the key may have been granted at that moment.
 // The holder releases such a grant itself, so the message is reworded to say first that the wait was stopped.
-func (r runner) stoppedWaiting(ctx context.Context, key string, err error) error {
+func (r runner) explainStoppedWait(ctx context.Context, key string, err error) error {
 	if ctx.Err() == nil || !errors.Is(err, lease.ErrOutcomeUnknown) {
 		return err
 	}
 	stopped := &stoppedError{
 		key:   key,
 		cause: context.Cause(ctx),
-		ttl:   max(r.holder.config.TTL, r.acquire.atLeast),
+		ttl:   max(r.holder.config.TTL, r.acquireOpts.atLeast),
 		err:   err,
 	}
 	if attempt, ok := errors.AsType[*retry.LastAttemptError](err); ok {
@@ -205,27 +205,27 @@ const releaseGrace = 3 * time.Second
 // release releases l after its work has returned. A failure is only logged, since the lease
 // expires.
 func (r runner) release(ctx context.Context, l *Lease) {
-	mustRelease := r.holder.endWork(l)
+	mustRelease := r.holder.unregisterWork(l)
 	if !mustRelease {
 		return // Shutdown does it
 	}
 	ctx, cancel := withGrace(ctx, releaseGrace)
 	defer cancel()
 	if err := l.Release(ctx); err != nil {
-		left := l.notReleased(err)
+		unreleased := l.notReleased(err)
 		r.holder.log.Warn("cannot release the lease; the key stays taken until a retry succeeds or it expires",
-			"key", l.Key(), "epoch", l.Epoch(), "within", left.Remaining, "error", err)
+			"key", l.Key(), "epoch", l.Epoch(), "within", unreleased.Remaining, "error", err)
 	}
 }
 
 // withGrace returns a context that ends d after ctx.
 func withGrace(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
-	longer, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
+	graceCtx, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
 	unbind := context.AfterFunc(ctx, func() {
-		retry.Sleep(longer, d)
+		retry.Sleep(graceCtx, d)
 		cancel(context.Cause(ctx))
 	})
-	return longer, func() {
+	return graceCtx, func() {
 		unbind()
 		cancel(nil)
 	}

@@ -107,18 +107,18 @@ func (h *Holder) shutdownOnce(ctx context.Context) error {
 func (h *Holder) releaseAsWorkReturns(ctx context.Context) (released int, notReleased map[*Lease]error) {
 	notReleased = map[*Lease]error{}
 	for {
-		idle, timeout, returned := h.endIdle(notReleased)
+		idle, timeout, activityReturned := h.giveUpIdle(notReleased)
 		if len(idle) > 0 {
-			failed := h.releaseAll(ctx, idle, timeout)
-			released += len(idle) - len(failed)
-			maps.Copy(notReleased, failed)
+			releaseErrs := h.releaseAll(ctx, idle, timeout)
+			released += len(idle) - len(releaseErrs)
+			maps.Copy(notReleased, releaseErrs)
 			continue
 		}
 
-		if returned == nil { // no activity is in progress
+		if activityReturned == nil { // no activity is in progress
 			return released, notReleased
 		}
-		inTime := h.awaitReturn(ctx, returned)
+		inTime := h.awaitReturn(ctx, activityReturned)
 		if !inTime {
 			return released, notReleased
 		}
@@ -140,13 +140,15 @@ func (h *Holder) stopAccepting() {
 	h.cancelOpen()
 }
 
-// endIdle gives up the idle leases locally, so that they can be released. It skips those in failed, which
+// giveUpIdle gives up the idle leases locally, so that they can be released. It skips those in releaseErrs, which
 // Shutdown has already tried. It returns:
 //
 //   - idle, the leases to release;
 //   - timeout, how long to try, which is until the last of them would expire anyway;
-//   - returned, a channel that is closed when the next activity returns, or nil if there is none.
-func (h *Holder) endIdle(failed map[*Lease]error) (idle []*Lease, timeout time.Duration, returned <-chan struct{}) {
+//   - activityReturned, a channel that is closed when the next activity returns, or nil if there is none.
+func (h *Holder) giveUpIdle(
+	releaseErrs map[*Lease]error,
+) (idle []*Lease, timeout time.Duration, activityReturned <-chan struct{}) {
 	h.step(func(c *core.Core) {
 		// Take over the releases that failed before Shutdown, and were being retried in the background.
 		all := map[*Lease]struct{}{}
@@ -157,7 +159,7 @@ func (h *Holder) endIdle(failed map[*Lease]error) (idle []*Lease, timeout time.D
 		}
 
 		for l := range all {
-			if _, working := h.working[l]; !working && failed[l] == nil && !l.Ended() {
+			if _, working := h.working[l]; !working && releaseErrs[l] == nil && !l.Ended() {
 				releaseTimeout := c.GiveUp(&l.state)
 				timeout = max(timeout, releaseTimeout)
 				idle = append(idle, l)
@@ -165,27 +167,27 @@ func (h *Holder) endIdle(failed map[*Lease]error) (idle []*Lease, timeout time.D
 		}
 		activities := len(h.working) + h.acquiring + len(h.cleanups)
 		if activities > 0 {
-			returned = h.returned
+			activityReturned = h.activityReturned
 		}
 	})
-	return idle, timeout, returned
+	return idle, timeout, activityReturned
 }
 
 // noteReturnLocked wakes Shutdown and Close, because an activity has returned.
 func (h *Holder) noteReturnLocked() {
 	if h.core.Draining() {
-		close(h.returned)
-		h.returned = make(chan struct{})
+		close(h.activityReturned)
+		h.activityReturned = make(chan struct{})
 	}
 }
 
-// awaitReturn waits for returned. It returns false if ctx ends or the holder is closed first.
-func (h *Holder) awaitReturn(ctx context.Context, returned <-chan struct{}) bool {
+// awaitReturn waits for activityReturned. It returns false if ctx ends or the holder is closed first.
+func (h *Holder) awaitReturn(ctx context.Context, activityReturned <-chan struct{}) bool {
 	const warning = "Shutdown is still waiting for work or requests; work that calls it must pass its own context"
 	cancelWarning := h.warnIfBlocked(warning)
 	defer cancelWarning()
 	select {
-	case <-returned:
+	case <-activityReturned:
 		return true
 	case <-h.lifetime.Done():
 	case <-ctx.Done():
@@ -209,9 +211,9 @@ func (h *Holder) addStillHeld(ctx context.Context, notReleased map[*Lease]error)
 	})
 }
 
-// startWork registers work under l. If it returns false, the holder is closing and the work must
+// registerWork registers work under l. If it returns false, the holder is closing and the work must
 // not start.
-func (h *Holder) startWork(l *Lease) bool {
+func (h *Holder) registerWork(l *Lease) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.core.Draining() {
@@ -221,9 +223,9 @@ func (h *Holder) startWork(l *Lease) bool {
 	return true
 }
 
-// endWork records that the work under l has returned, and reports whether the caller must release l. It need
+// unregisterWork records that the work under l has returned, and reports whether the caller must release l. It need
 // not while Shutdown is in progress, which releases l in a batch.
-func (h *Holder) endWork(l *Lease) (mustRelease bool) {
+func (h *Holder) unregisterWork(l *Lease) (mustRelease bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	delete(h.working, l)

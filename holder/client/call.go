@@ -26,10 +26,10 @@ var errOverdue = status.Error(codes.DeadlineExceeded, "no response yet")
 
 // attempt is one request to one node.
 type attempt struct {
-	link     *link // the connection that it uses
-	began    time.Time
-	reported time.Duration // its age when its silence was last reported
-	overdue  bool          // it has had no response for a hedge delay
+	link            *link // the connection that it uses
+	began           time.Time
+	ageAtLastReport time.Duration // its age when its silence was last reported
+	overdue         bool          // it has had no response for a hedge delay
 }
 
 // attemptResult is how an attempt ended.
@@ -58,7 +58,7 @@ type attemptResult[R any] struct {
 // goroutine at a time owns the exchange, so it needs no mutex, and callbacks are sequential.
 type exchange[R any] struct {
 	rpc[R]  // what to send (do), and whether an attempt may have been applied (unknownErr)
-	route   // the attempts in flight (open), and the current hedge delay (delay)
+	route   // the attempts in flight (openAttempts), and the current hedge delay (delay)
 	conns   *conns
 	cancel  context.CancelFunc // ends all attempts
 	results chan attemptResult[R]
@@ -66,7 +66,7 @@ type exchange[R any] struct {
 	takeover sync.WaitGroup
 
 	failures int       // determines the backoff
-	last     lastError // what to report if no node serves the call
+	lastErr  lastError // what to report if no node serves the call
 
 	served bool // resp is valid
 	resp   R
@@ -82,10 +82,10 @@ func newExchange[R any](c *conns, r *rpc[R], cancel context.CancelFunc) *exchang
 	return &exchange[R]{
 		rpc: *r,
 		route: route{
-			targets: r.targets,
-			policy:  cmp.Or(r.hedges, &c.hedges),
-			began:   time.Now(),
-			tokens:  float64(1 + r.weight),
+			targets:   r.targets,
+			policy:    cmp.Or(r.hedges, &c.hedges),
+			began:     time.Now(),
+			hedgeCost: float64(1 + r.weight),
 		},
 		conns:    c,
 		cancel:   cancel,
@@ -101,7 +101,7 @@ func call[R any](ctx context.Context, c *conns, r *rpc[R]) (resp R, err error) {
 	attemptsCtx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	x := newExchange(c, r, cancel)
-	first, err := c.begin(&x.route)
+	first, err := c.beginAttempt(&x.route)
 	if err != nil {
 		return resp, retry.GiveUp(ctx, err, r.unknownErr)
 	}
@@ -109,16 +109,16 @@ func call[R any](ctx context.Context, c *conns, r *rpc[R]) (resp R, err error) {
 	// Most calls need only one attempt, so the first runs on the caller's goroutine. If it is slow, the timer's
 	// goroutine takes over the exchange, and the caller passes the result to it like that of any other attempt.
 	x.takeover.Add(1)
-	slow := time.AfterFunc(x.hedgeDelay(ctx), func() {
+	hedgeTimer := time.AfterFunc(x.hedgeDelay(ctx), func() {
 		defer x.takeover.Done()
-		wait := x.advance(attemptsCtx)
-		x.run(attemptsCtx, wait)
+		nextAdvance := x.advance(attemptsCtx)
+		x.run(attemptsCtx, nextAdvance)
 	})
 	result := x.send(attemptsCtx, first)
-	wasQuick := slow.Stop()
+	wasQuick := hedgeTimer.Stop()
 	if wasQuick {
-		wait := x.receive(attemptsCtx, result)
-		x.run(attemptsCtx, wait)
+		nextAdvance := x.receive(attemptsCtx, result)
+		x.run(attemptsCtx, nextAdvance)
 	} else {
 		x.results <- result
 		x.takeover.Wait()
@@ -131,7 +131,7 @@ func call[R any](ctx context.Context, c *conns, r *rpc[R]) (resp R, err error) {
 	case x.rejection != nil:
 		return resp, lease.KeepUnknown(x.unknownErr, x.rejection)
 	default:
-		return resp, retry.GiveUp(ctx, x.last.err, x.unknownErr)
+		return resp, retry.GiveUp(ctx, x.lastErr.err, x.unknownErr)
 	}
 }
 
@@ -143,24 +143,24 @@ const (
 )
 
 // run continues the call until it has an outcome, and then joins the open attempts.
-func (x *exchange[R]) run(ctx context.Context, wait time.Duration) {
+func (x *exchange[R]) run(ctx context.Context, nextAdvance time.Duration) {
 	var next <-chan time.Time
-	for wait != callFinished {
-		if wait != keepTimer {
-			next = time.After(wait)
+	for nextAdvance != callFinished {
+		if nextAdvance != keepTimer {
+			next = time.After(nextAdvance)
 		}
 		select {
 		case result := <-x.results:
-			wait = x.receive(ctx, result)
+			nextAdvance = x.receive(ctx, result)
 		case <-next:
-			wait = x.advance(ctx)
+			nextAdvance = x.advance(ctx)
 		case <-ctx.Done():
-			wait = callFinished
+			nextAdvance = callFinished
 		}
 	}
 
 	x.cancel()
-	for len(x.open) > 0 {
+	for len(x.openAttempts) > 0 {
 		x.receive(ctx, <-x.results)
 	}
 }
@@ -179,7 +179,7 @@ func (x *exchange[R]) hedgeDelay(ctx context.Context) time.Duration {
 	} else if x.hedges != nil { // only batches of renewals and sessions have a policy of their own
 		floor = batchHedgeDelay
 	}
-	return x.policy.delay(ctx, max(floor, x.conns.hedgeDelay))
+	return x.policy.delay(ctx, max(floor, x.conns.configuredHedgeDelay))
 }
 
 // advance runs when the timer fires. It starts a retry or a hedge, if one is possible, and returns the time
@@ -198,13 +198,13 @@ func (x *exchange[R]) advance(ctx context.Context) time.Duration {
 	x.noteOverdue(ctx)
 	// Start nothing if too many attempts are open, or if there is no time for a response. Such an attempt would
 	// only make the outcome unknown.
-	if ctx.Err() != nil || retry.TimeLeft(ctx) < retry.MinAttempt/2 || len(x.open) == maxOpenAttempts {
+	if ctx.Err() != nil || retry.TimeLeft(ctx) < retry.MinAttempt/2 || len(x.openAttempts) == maxOpenAttempts {
 		return x.delay
 	}
 
-	a, err := x.conns.begin(&x.route)
+	a, err := x.conns.beginAttempt(&x.route)
 	if err != nil {
-		x.last.err = err
+		x.lastErr.err = err
 		return callFinished
 	}
 	if a != nil { // nil if no other node or no hedge budget is left
@@ -215,14 +215,14 @@ func (x *exchange[R]) advance(ctx context.Context) time.Duration {
 
 // noteOverdue records the open attempts that are overdue, and reports those that stay silent.
 func (x *exchange[R]) noteOverdue(ctx context.Context) {
-	for _, a := range x.open {
+	for _, a := range x.openAttempts {
 		age := time.Since(a.began)
 		if age >= x.delay {
 			a.overdue = true
-			x.conns.suspect(a.link)
+			x.conns.markSuspected(a.link)
 		}
-		if age-a.reported >= silenceInterval {
-			a.reported = age
+		if age-a.ageAtLastReport >= silenceInterval {
+			a.ageAtLastReport = age
 			x.report(ctx, a.link.addr, errOverdue)
 		}
 	}

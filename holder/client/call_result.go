@@ -13,7 +13,7 @@ import (
 )
 
 // This file handles the end of an attempt. An [exchange] is the state of one call, and because of hedges,
-// several of its attempts can be in flight (x.open). Each ends in one of three ways:
+// several of its attempts can be in flight (x.openAttempts). Each ends in one of three ways:
 //
 //   - With a result. The first is stored in x.resp, sets x.served, and ends the call.
 //   - With a rejection, which is stored in x.rejection. No new attempt starts, but an open one can still
@@ -27,7 +27,7 @@ import (
 // outcome.
 func (x *exchange[R]) receive(ctx context.Context, r attemptResult[R]) time.Duration {
 	defer x.conns.release(r.link)
-	x.open = slices.DeleteFunc(x.open, func(a *attempt) bool { return a == r.attempt })
+	x.openAttempts = slices.DeleteFunc(x.openAttempts, func(a *attempt) bool { return a == r.attempt })
 	x.report(ctx, r.link.addr, r.grpcErr)
 
 	// The call returns the first result that arrives.
@@ -58,7 +58,7 @@ func (x *exchange[R]) receive(ctx context.Context, r attemptResult[R]) time.Dura
 	switch {
 	case x.served:
 		return callFinished
-	case x.rejection != nil && len(x.open) == 0:
+	case x.rejection != nil && len(x.openAttempts) == 0:
 		return callFinished
 	case x.rejection != nil:
 		return keepTimer
@@ -85,7 +85,7 @@ func (x *exchange[R]) handleRejection(ctx context.Context, r attemptResult[R], e
 		x.rejection = err
 	}
 	readIsAnswered := x.effect == wire.Reads && !overloaded
-	if len(x.open) == 0 || readIsAnswered {
+	if len(x.openAttempts) == 0 || readIsAnswered {
 		return callFinished
 	}
 	return time.Since(r.began) + x.hedgeDelay(ctx)
@@ -103,7 +103,7 @@ func inconclusive(rejection error) bool {
 func (x *exchange[R]) handleUnserved(ctx context.Context, r attemptResult[R], err error) time.Duration {
 	// Blame the node, unless the call ended before its response was due.
 	if ctx.Err() == nil || r.overdue {
-		x.conns.suspect(r.link)
+		x.conns.markSuspected(r.link)
 		if x.toLeader() {
 			x.conns.noteFailure(r.link.addr, r.grpcErr)
 		}
@@ -111,9 +111,9 @@ func (x *exchange[R]) handleUnserved(ctx context.Context, r attemptResult[R], er
 
 	// Remember the error for the caller. Stop if no address is worth a retry, as when all belong to another
 	// cluster.
-	x.last.add(ctx, r.grpcErr, err)
-	x.last.noteFutility(x.conns, r.link.addr, r.grpcErr)
-	if x.last.allFutile(x.conns) {
+	x.lastErr.add(ctx, r.grpcErr, err)
+	x.lastErr.noteFutility(x.conns, r.link.addr, r.grpcErr)
+	if x.lastErr.allFutile(x.conns) {
 		return callFinished
 	}
 

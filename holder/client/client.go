@@ -41,7 +41,7 @@ type Option func(*conns)
 // WithFixedEndpoints makes the client use only the endpoints given to [Dial], and ignore the
 // addresses that nodes advertise. Use it if those are unreachable from the client. Followers
 // forward requests to the leader.
-func WithFixedEndpoints() Option { return func(c *conns) { c.fixed = true } }
+func WithFixedEndpoints() Option { return func(c *conns) { c.endpointsOnly = true } }
 
 // WithFailFast makes a call fail with [lease.ErrUnavailable] as soon as every endpoint has refused
 // the connection, is not a gRPC port, or has a node that is not initialized. It suits interactive
@@ -96,7 +96,7 @@ func Dial(endpoints []string, options ...Option) (*Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	if !c.fixed {
+	if !c.endpointsOnly {
 		c.background.Go(c.discoverLoop)
 	}
 	return &Client{conns: c}, nil

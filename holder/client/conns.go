@@ -31,8 +31,8 @@ import (
 // the cluster. Short calls use a [link], and polls and watches a [longConn]. leader.go tracks the leader,
 // and discovery.go the members.
 type conns struct {
-	endpoints []string
-	fixed     bool // use only the endpoints
+	endpoints     []string
+	endpointsOnly bool // use only the endpoints
 	// dial is the function of [WithDialer], or nil for the default dialer.
 	dial func(ctx context.Context, addr string) (net.Conn, error)
 	// proxy finds the proxy that the default dialer uses.
@@ -50,26 +50,26 @@ type conns struct {
 	// because their latencies differ, and so that one kind cannot use up the hedges of another.
 	hedges, batchHedges, sessionHedges hedgePolicy
 
-	pacer      *retry.Pacer  // spaces the polls that an overloaded cluster has rejected
-	waits      atomic.Int64  // waiting acquires in progress
-	hedgeDelay time.Duration // see WithHedgeDelay
-	failFast   atomic.Bool   // see WithFailFast
+	pacer                *retry.Pacer  // spaces the polls that an overloaded cluster has rejected
+	waits                atomic.Int64  // waiting acquires in progress
+	configuredHedgeDelay time.Duration // see WithHedgeDelay
+	failFast             atomic.Bool   // see WithFailFast
 
 	mu           sync.Mutex
 	currentLinks map[string]*link          // by address, the link that new attempts use
 	links        map[*link]struct{}        // all links, including others that still have attempts
-	long         map[string][]*longConn    // by address
+	longConns    map[string][]*longConn    // by address
 	leader       string                    // the leader's address as last reported, or ""
 	nextEndpoint int                       // the endpoint to try while no leader is known
 	backoffs     map[string]addressBackoff // the addresses that have recently failed
-	responded    map[string]time.Time      // when each address last served a call to the leader
+	respondedAt  map[string]time.Time      // when each address last served a call to the leader
 	checking     map[string]bool           // the addresses whose connections are being checked
 	closed       bool
-	// known lists the endpoints and the discovered member addresses, and is nil before discovery.
+	// knownAddrs lists the endpoints and the discovered member addresses, and is nil before discovery.
 	// It is copy-on-write.
-	known     []string
-	members   map[string]string // the address of each node, by ID
-	learnedAt time.Time         // when a response last triggered a refresh of the members
+	knownAddrs []string
+	members    map[string]string // the address of each node, by ID
+	learnedAt  time.Time         // when a response last triggered a refresh of the members
 
 	lifetime   context.Context // ends with close
 	end        context.CancelFunc
@@ -95,9 +95,9 @@ func newConns(endpoints []string, options []Option) (*conns, error) {
 		endpoints:    endpoints,
 		currentLinks: map[string]*link{},
 		links:        map[*link]struct{}{},
-		long:         map[string][]*longConn{},
+		longConns:    map[string][]*longConn{},
 		backoffs:     map[string]addressBackoff{},
-		responded:    map[string]time.Time{},
+		respondedAt:  map[string]time.Time{},
 		checking:     map[string]bool{},
 	}
 	c.lifetime, c.end = context.WithCancel(context.Background())
@@ -250,11 +250,11 @@ func (c *conns) close() error {
 	defer c.availability.Log.Flush()
 	defer c.background.Wait()
 	c.mu.Lock()
-	links, long := c.links, c.long
+	links, long := c.links, c.longConns
 	c.closed = true
 	c.currentLinks = nil
 	c.links = nil
-	c.long = nil
+	c.longConns = nil
 	c.mu.Unlock()
 
 	var err error

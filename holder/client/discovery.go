@@ -11,8 +11,9 @@ import (
 )
 
 // This file discovers the cluster's nodes, its "members", so that a client can use more than the endpoints that
-// it was given. The result is c.known, the addresses that calls try. With [WithFixedEndpoints], c.fixed is set
-// and nothing is discovered.
+// it was given. The result is c.knownAddrs, the addresses that calls try.
+//
+// With [WithFixedEndpoints], c.endpointsOnly is set and nothing is discovered.
 //
 // A busy client refreshes the list after a response, in learnMembers, and notes the time in c.learnedAt. An
 // idle client gets no responses, so discoverLoop refreshes it instead.
@@ -70,7 +71,7 @@ func (c *conns) lookUpMembers(targets func() []string, timeout time.Duration) bo
 func (c *conns) learnMembers(addr string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.fixed || c.closed || time.Since(c.learnedAt) < membersInterval {
+	if c.endpointsOnly || c.closed || time.Since(c.learnedAt) < membersInterval {
 		return
 	}
 	c.learnedAt = time.Now()
@@ -81,7 +82,7 @@ func (c *conns) learnMembers(addr string) {
 
 // learnMembersNow refreshes the member list synchronously, from any node.
 func (c *conns) learnMembersNow(ctx context.Context) error {
-	if c.fixed {
+	if c.endpointsOnly {
 		return nil
 	}
 	status, err := readAny(ctx, c, fetchStatus)
@@ -109,7 +110,7 @@ func (c *conns) setMembers(members []*leasepb.Member) {
 	}
 
 	c.members = addrs
-	c.known = known
+	c.knownAddrs = known
 	if !c.closed {
 		c.resolveAhead(known) // fills the DNS cache
 	}
@@ -121,9 +122,9 @@ func (c *conns) setMembers(members []*leasepb.Member) {
 func (c *conns) forgetMember(id string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	left := slices.DeleteFunc(slices.Clone(c.known), func(addr string) bool { return addr == c.members[id] })
+	left := slices.DeleteFunc(slices.Clone(c.knownAddrs), func(addr string) bool { return addr == c.members[id] })
 	if len(left) > 0 {
-		c.known = left
+		c.knownAddrs = left
 	}
 }
 
@@ -136,8 +137,8 @@ func (c *conns) addresses() []string {
 }
 
 func (c *conns) addressesLocked() []string {
-	if c.known == nil {
+	if c.knownAddrs == nil {
 		return c.endpoints
 	}
-	return c.known
+	return c.knownAddrs
 }

@@ -45,7 +45,7 @@ const (
 // duplicate requests, but reacts more slowly to an unresponsive node. It does not delay retries of
 // failed attempts. Values below the default have no effect. The default is 100 ms, or 500 ms for
 // sessions and batches of renewals.
-func WithHedgeDelay(d time.Duration) Option { return func(c *conns) { c.hedgeDelay = d } }
+func WithHedgeDelay(d time.Duration) Option { return func(c *conns) { c.configuredHedgeDelay = d } }
 
 // hedgePolicy has the hedge delay and the hedge budget for one kind of call. The zero value has a full bucket.
 // It is safe for concurrent use.

@@ -14,7 +14,7 @@ import (
 //
 // c.leader is the address to use, or "" if there is none. It can be that of a follower, which forwards calls to
 // the leader. Without it, calls go through the known addresses in turn, from index c.nextEndpoint. With
-// [WithFixedEndpoints], c.fixed is set, and hints are ignored.
+// [WithFixedEndpoints], c.endpointsOnly is set, and hints are ignored.
 
 // addressBackoff is the state of an address that recently failed to respond.
 type addressBackoff struct {
@@ -47,9 +47,9 @@ func (c *conns) noteResponse(from string, leader wire.Leader) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	delete(c.backoffs, from)
-	c.responded[from] = time.Now()
+	c.respondedAt[from] = time.Now()
 	c.leader = from // it serves, so stay with it unless its hint can be used
-	if !c.fixed {
+	if !c.endpointsOnly {
 		c.followHintLocked(leader.APIAddr)
 	}
 }
@@ -59,7 +59,7 @@ func (c *conns) noteResponse(from string, leader wire.Leader) {
 func (c *conns) silentSince(addr string, t time.Time) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.responded[addr].Before(t) && c.responded[c.pickLocked()].After(t)
+	return c.respondedAt[addr].Before(t) && c.respondedAt[c.pickLocked()].After(t)
 }
 
 // noteFailure records that a node did not serve a call, and follows its leader hint, if any. A node
@@ -81,7 +81,7 @@ func (c *conns) noteFailure(from string, grpcErr error) {
 	if c.leader == from {
 		c.leader = ""
 	}
-	if named := wire.LeaderOf(grpcErr).APIAddr; !c.fixed && named != from {
+	if named := wire.LeaderOf(grpcErr).APIAddr; !c.endpointsOnly && named != from {
 		c.followHintLocked(named)
 	}
 }

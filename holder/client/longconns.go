@@ -12,7 +12,7 @@ import (
 // of calls on a connection at a time, and the others wait. So long calls do not share a
 // connection with renewals.
 //
-// conns.long has a list of them for each address, which grows when all are full. The mutex of conns guards the
+// conns.longConns has a list of them for each address, which grows when all are full. The mutex of conns guards the
 // lists and the mutable fields.
 type longConn struct {
 	*channel // the gRPC connection
@@ -44,16 +44,16 @@ func (c *conns) longConnLocked(addr string) (*longConn, error) {
 	if c.closed {
 		return nil, errClientClosed
 	}
-	i := slices.IndexFunc(c.long[addr], func(l *longConn) bool { return !l.retired && l.calls < maxLongCalls })
+	i := slices.IndexFunc(c.longConns[addr], func(l *longConn) bool { return !l.retired && l.calls < maxLongCalls })
 	if i < 0 {
 		conn, err := c.connect(addr)
 		if err != nil {
 			return nil, err
 		}
-		i = len(c.long[addr])
-		c.long[addr] = append(c.long[addr], &longConn{channel: conn, addr: addr, created: time.Now()})
+		i = len(c.longConns[addr])
+		c.longConns[addr] = append(c.longConns[addr], &longConn{channel: conn, addr: addr, created: time.Now()})
 	}
-	l := c.long[addr][i]
+	l := c.longConns[addr][i]
 	l.calls++
 	return l, nil
 }
@@ -64,11 +64,11 @@ func (c *conns) releaseLongConn(l *longConn) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	l.calls--
-	all := c.long[l.addr]
+	all := c.longConns[l.addr]
 	kept := slices.IndexFunc(all, func(l *longConn) bool { return !l.retired })
 	// Once the client is closed, the list is empty and both indexes are -1, so nothing happens.
 	if i := slices.Index(all, l); i != kept && l.calls == 0 {
-		c.long[l.addr] = slices.Delete(all, i, i+1)
+		c.longConns[l.addr] = slices.Delete(all, i, i+1)
 		c.background.Go(func() { _ = l.Close() }) // it can block on a dead peer
 	}
 }

@@ -35,9 +35,9 @@ func WithClusterID(id string) Option { return func(c *conns) { c.pin.state.id = 
 //
 // It is safe for concurrent use.
 type pin struct {
-	mu       sync.Mutex
-	state    pinState
-	replaced []string // previous IDs, to which the client never returns
+	mu          sync.Mutex
+	state       pinState
+	replacedIDs []string // previous IDs, to which the client never returns
 }
 
 // pinState is what a client knows about its cluster.
@@ -58,7 +58,7 @@ func (p *pin) current() pinState {
 func (p *pin) hasReplaced(id string) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return slices.Contains(p.replaced, id)
+	return slices.Contains(p.replacedIDs, id)
 }
 
 func (p *pin) validate() error {
@@ -81,7 +81,7 @@ var errRestored = wire.Unsent(status.Error(codes.Unavailable, "the cluster was r
 // It returns the error for the attempt: normally grpcErr, but a retryable error if the response must not be
 // used.
 func (p *pin) receive(atSend pinState, id string, index uint64, grpcErr error) error {
-	wrong := wrongCluster(grpcErr)
+	wrongErr := wrongCluster(grpcErr)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	state := &p.state
@@ -89,17 +89,17 @@ func (p *pin) receive(atSend pinState, id string, index uint64, grpcErr error) e
 		state.id = id
 	}
 
-	fromSuccessor := wrong != nil && wrong.Successor && wrong.Expected == state.id
-	if fromSuccessor && !slices.Contains(p.replaced, wrong.Actual) {
-		p.replaced = append(p.replaced, state.id)
-		*state = pinState{id: wrong.Actual}
+	fromSuccessor := wrongErr != nil && wrongErr.Successor && wrongErr.Expected == state.id
+	if fromSuccessor && !slices.Contains(p.replacedIDs, wrongErr.Actual) {
+		p.replacedIDs = append(p.replacedIDs, state.id)
+		*state = pinState{id: wrongErr.Actual}
 	}
 
 	switch {
-	case wrong != nil && wrong.Actual == state.id && atSend.id != state.id:
+	case wrongErr != nil && wrongErr.Actual == state.id && atSend.id != state.id:
 		// The request named the old cluster, and the pin has moved since. A retry will name the new one.
 		return errRestored
-	case wrong != nil, id == "": // the response says nothing about the pinned cluster
+	case wrongErr != nil, id == "": // the response says nothing about the pinned cluster
 	case id != state.id:
 		// Another cluster has responded, for example to a request from before the pin was set. It may have
 		// applied the request, so this counts as a lost response.
@@ -117,8 +117,8 @@ func (p *pin) receive(atSend pinState, id string, index uint64, grpcErr error) e
 
 // wrongCluster returns the WrongClusterError in grpcErr, or nil.
 func wrongCluster(grpcErr error) *lease.WrongClusterError {
-	wrong, _ := errors.AsType[*lease.WrongClusterError](wire.FromCall(grpcErr, wire.Reads))
-	return wrong
+	wrongErr, _ := errors.AsType[*lease.WrongClusterError](wire.FromCall(grpcErr, wire.Reads))
+	return wrongErr
 }
 
 // pinnedConn is a connection that only returns responses of the pinned cluster. All calls of a
@@ -128,9 +128,9 @@ type pinnedConn struct {
 	conns *conns
 }
 
-// rolledBack returns the [*lease.RolledBackError] that prohibits method, or nil. Cluster
+// rollbackError returns the [*lease.RolledBackError] that prohibits method, or nil. Cluster
 // administration stays available for the recovery.
-func (c pinnedConn) rolledBack(method string) error {
+func (c pinnedConn) rollbackError(method string) error {
 	err := c.conns.pin.current().rolledBack
 	if err != nil && strings.HasPrefix(method, "/"+leasepb.LeaseService_ServiceDesc.ServiceName+"/") {
 		return err
@@ -142,11 +142,11 @@ func (c pinnedConn) rolledBack(method string) error {
 // has been restored since, which clears the rollback. If no node responds, the rollback is still reported, so
 // that every holder that shares the client fences its leases.
 func (c pinnedConn) admit(ctx context.Context, method string) error {
-	if c.rolledBack(method) == nil {
+	if c.rollbackError(method) == nil {
 		return nil
 	}
 	c.conns.findSuccessor(ctx)
-	return c.rolledBack(method)
+	return c.rollbackError(method)
 }
 
 // findSuccessor looks for a restored cluster by sending a health check, which is harmless after a rollback, to
@@ -177,7 +177,7 @@ func (c pinnedConn) Invoke(
 	cluster := &callstream.ClusterOption{Expected: atSend.id}
 	err := c.conn.Invoke(ctx, method, request, response, append(options, cluster)...)
 	err = c.conns.pin.receive(atSend, cluster.Actual, wire.AppliedIndex(response), err)
-	return cmp.Or(c.rolledBack(method), err)
+	return cmp.Or(c.rollbackError(method), err)
 }
 
 // NewStream implements [grpc.ClientConnInterface].
@@ -208,5 +208,5 @@ func (s pinnedStream) RecvMsg(message any) error {
 	err := s.ClientStream.RecvMsg(message)
 	header, _ := s.Header() // err has any failure
 	err = s.conn.conns.pin.receive(s.atSend, wire.ClusterIDOf(header), noIndex, err)
-	return cmp.Or(s.conn.rolledBack(s.method), err)
+	return cmp.Or(s.conn.rollbackError(s.method), err)
 }

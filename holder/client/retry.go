@@ -101,16 +101,16 @@ type leaderHinter interface{ GetLeader() *leasepb.Leader }
 // timed is a response with the send time of its attempt. T is one clock reading, or a slice of them for a
 // batch.
 type timed[R leaderHinter, T any] struct {
-	resp R
-	sent T
+	resp   R
+	sentAt T
 }
 
 func (t timed[R, T]) GetLeader() *leasepb.Leader { return t.resp.GetLeader() }
 
 // callTimed makes the call r, a mutation, and also returns when the successful attempt was sent, because a
-// lease counts from then. Attempts can overlap, so each calls now, and attaches the reading to its own
+// lease counts from then. Attempts can overlap, so each calls readClock, and attaches the reading to its own
 // response.
-func callTimed[R leaderHinter, T any](ctx context.Context, c *Client, r *rpc[R], now func() T) (R, T, error) {
+func callTimed[R leaderHinter, T any](ctx context.Context, c *Client, r *rpc[R], readClock func() T) (R, T, error) {
 	r.effect = wire.Mutates
 	outer := rpc[timed[R, T]]{
 		operation:  r.operation,
@@ -120,19 +120,19 @@ func callTimed[R leaderHinter, T any](ctx context.Context, c *Client, r *rpc[R],
 		weight:     r.weight,
 		unknownErr: r.unknownErr,
 		do: func(ctx context.Context, conn grpc.ClientConnInterface) (timed[R, T], error) {
-			sent := now()
+			sentAt := readClock()
 			resp, err := r.do(ctx, conn)
-			return timed[R, T]{resp, sent}, err
+			return timed[R, T]{resp, sentAt}, err
 		},
 	}
 	t, err := call(ctx, c.conns, &outer)
 	r.unknownErr = outer.unknownErr
-	return t.resp, t.sent, err
+	return t.resp, t.sentAt, err
 }
 
 // mutate makes the call r, a mutation. clock measures [lease.Result.SentAt], and may be nil.
 func mutate(ctx context.Context, c *Client, r *rpc[*leasepb.Result], clock lease.Clock) (lease.Result, error) {
-	resp, sent, err := callTimed(ctx, c, r, func() time.Duration { return reading(clock) })
+	resp, sentAt, err := callTimed(ctx, c, r, func() time.Duration { return reading(clock) })
 	if err != nil {
 		return lease.Result{}, err
 	}
@@ -140,36 +140,36 @@ func mutate(ctx context.Context, c *Client, r *rpc[*leasepb.Result], clock lease
 	if err != nil {
 		return lease.Result{}, r.malformed(err)
 	}
-	result.SentAt = sent
+	result.SentAt = sentAt
 	return result, nil
 }
 
 // mutateBatch sends a batch, and returns an outcome for each of its mutations.
 //
-// invalid has the validation error of each mutation, or nil. The request keeps a placeholder for an invalid
+// validationErrs has the validation error of each mutation, or nil. The request keeps a placeholder for an invalid
 // one, so that the indexes match, and its outcome is that validation error. For a batch of renewals, pass the
 // requests too: their clocks measure [lease.Result.SentAt].
 func mutateBatch(
 	ctx context.Context,
 	c *Client,
 	r *rpc[*leasepb.BatchResponse],
-	invalid []error,
+	validationErrs []error,
 	renewals ...lease.RenewRequest,
 ) ([]lease.Outcome, error) {
-	resp, sent, err := callTimed(ctx, c, r, func() []time.Duration { return readings(renewals) })
+	resp, sentAt, err := callTimed(ctx, c, r, func() []time.Duration { return readings(renewals) })
 	if err != nil {
 		return nil, err
 	}
-	outcomes, err := wire.OutcomesFromProto(resp, len(invalid))
+	outcomes, err := wire.OutcomesFromProto(resp, len(validationErrs))
 	for i := range outcomes {
 		o := &outcomes[i]
 		switch {
-		case invalid[i] != nil:
-			*o = lease.Outcome{Err: invalid[i]}
+		case validationErrs[i] != nil:
+			*o = lease.Outcome{Err: validationErrs[i]}
 		case o.Err != nil: // another attempt of the batch may still have applied this mutation
 			o.Err = lease.KeepUnknown(r.unknownErr, o.Err)
-		case len(sent) > 0: // a batch of renewals
-			o.Result.SentAt = sent[i]
+		case len(sentAt) > 0: // a batch of renewals
+			o.Result.SentAt = sentAt[i]
 		}
 	}
 	return outcomes, err

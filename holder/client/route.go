@@ -36,22 +36,22 @@ type link struct {
 
 // route is where one call has sent its attempts.
 type route struct {
-	targets  func() []string // the addresses to try, or nil for a call to the leader
-	began    time.Time
-	open     []*attempt    // in flight
-	tried    []string      // addresses, the most recent last
-	retrying bool          // the next attempt replaces one that failed
-	delay    time.Duration // the current hedge delay
-	policy   *hedgePolicy  // has the budget of tokens that limits hedges
-	tokens   float64       // the cost of a hedge
+	targets      func() []string // the addresses to try, or nil for a call to the leader
+	began        time.Time
+	openAttempts []*attempt    // in flight
+	triedAddrs   []string      // addresses, the most recent last
+	retrying     bool          // the next attempt replaces one that failed
+	delay        time.Duration // the current hedge delay
+	policy       *hedgePolicy  // has the budget of tokens that limits hedges
+	hedgeCost    float64       // the cost of a hedge
 }
 
 func (r *route) toLeader() bool { return r.targets == nil }
 
-// begin adds an attempt to r, at the best address where it has none in flight. It returns nil without an error
+// beginAttempt adds an attempt to r, at the best address where it has none in flight. It returns nil without an error
 // if there is no such address, or if the attempt would be a hedge and the budget is used up. Release the link
 // after the attempt.
-func (c *conns) begin(r *route) (*attempt, error) {
+func (c *conns) beginAttempt(r *route) (*attempt, error) {
 	addrs := c.candidates(r)
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -65,7 +65,7 @@ func (c *conns) begin(r *route) (*attempt, error) {
 			continue
 		}
 		if r.nextIsHedge() {
-			paid := r.policy.spend(r.tokens)
+			paid := r.policy.spend(r.hedgeCost)
 			if !paid {
 				break
 			}
@@ -86,30 +86,30 @@ func (c *conns) begin(r *route) (*attempt, error) {
 // needsRedialLocked reports whether r should redial instead of using l. It should if it has already tried that
 // address, and l has been suspected for long enough.
 func (c *conns) needsRedialLocked(r *route, l *link) bool {
-	if !slices.Contains(r.tried, l.addr) || l.suspectedSince.IsZero() {
+	if !slices.Contains(r.triedAddrs, l.addr) || l.suspectedSince.IsZero() {
 		return false
 	}
 	return time.Since(l.suspectedSince) >= max(c.redialAfterLocked(), r.delay)
 }
 
 func (r *route) hasOpenAttempt(l *link) bool {
-	return slices.ContainsFunc(r.open, func(a *attempt) bool { return a.link == l })
+	return slices.ContainsFunc(r.openAttempts, func(a *attempt) bool { return a.link == l })
 }
 
 // nextIsHedge reports whether the next attempt duplicates an open one. Those on silent links do not count,
 // because leaving a silent node adds no load to the nodes that work. The caller holds the mutex of conns.
 func (r *route) nextIsHedge() bool {
-	return !r.retrying && slices.ContainsFunc(r.open, func(a *attempt) bool { return !a.link.silent })
+	return !r.retrying && slices.ContainsFunc(r.openAttempts, func(a *attempt) bool { return !a.link.silent })
 }
 
 // addAttempt records a new attempt on l. The caller holds the mutex of conns.
 func (r *route) addAttempt(l *link) *attempt {
 	l.attempts++
 	a := &attempt{link: l, began: time.Now()}
-	r.open = append(r.open, a)
+	r.openAttempts = append(r.openAttempts, a)
 	r.retrying = false
-	r.tried = slices.DeleteFunc(r.tried, func(addr string) bool { return addr == l.addr })
-	r.tried = append(r.tried, l.addr)
+	r.triedAddrs = slices.DeleteFunc(r.triedAddrs, func(addr string) bool { return addr == l.addr })
+	r.triedAddrs = append(r.triedAddrs, l.addr)
 	return a
 }
 
@@ -119,7 +119,7 @@ func (c *conns) candidates(r *route) []string {
 	// An address that was never tried has index -1, and so sorts first.
 	byLastAttempt := func(addrs []string) []string {
 		return slices.SortedStableFunc(slices.Values(addrs), func(a, b string) int {
-			return slices.Index(r.tried, a) - slices.Index(r.tried, b)
+			return slices.Index(r.triedAddrs, a) - slices.Index(r.triedAddrs, b)
 		})
 	}
 	if !r.toLeader() {
@@ -128,7 +128,7 @@ func (c *conns) candidates(r *route) []string {
 
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if len(r.tried) == 0 { // the first attempt goes to the presumed leader
+	if len(r.triedAddrs) == 0 { // the first attempt goes to the presumed leader
 		return []string{c.pickLocked()}
 	}
 
@@ -140,7 +140,7 @@ func (c *conns) candidates(r *route) []string {
 		preferred := slices.DeleteFunc(slices.Clone(addrs), c.avoidedLocked)
 		addrs = append(preferred, addrs...)
 	}
-	if c.leader != "" && !slices.ContainsFunc(r.open, func(a *attempt) bool { return a.link.addr == c.leader }) {
+	if c.leader != "" && !slices.ContainsFunc(r.openAttempts, func(a *attempt) bool { return a.link.addr == c.leader }) {
 		return slices.Insert(addrs, 0, c.leader)
 	}
 	return addrs
@@ -193,8 +193,8 @@ func (c *conns) closeUnusedLocked(l *link) {
 	}
 }
 
-// suspect records that an attempt on l has failed or is overdue.
-func (c *conns) suspect(l *link) {
+// markSuspected records that an attempt on l has failed or is overdue.
+func (c *conns) markSuspected(l *link) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.checkNodesLocked() // looks for dead connections in the background
@@ -223,7 +223,7 @@ func (c *conns) noteServed(r *route, a *attempt, leader wire.Leader) {
 	l.silent = false
 
 	// The cluster works, so a suspected link that got this call earlier, and still has no response, is at fault.
-	for _, other := range r.open {
+	for _, other := range r.openAttempts {
 		if other.began.Before(a.began) && !other.link.suspectedSince.IsZero() {
 			other.link.silent = true
 			c.avoidLocked(other.link.addr)

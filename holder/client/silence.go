@@ -21,7 +21,7 @@ import (
 //
 // A check starts when an attempt fails or a response is overdue. It covers both kinds of connection that a
 // client has to an address: the one for short calls, in c.currentLinks, and those for polls and watches, in
-// c.long.
+// c.longConns.
 
 const (
 	// silenceThreshold is the least time that connections get to respond to a health check.
@@ -78,7 +78,7 @@ func (c *conns) checkNodesLocked() {
 		add(addr, l.channel)
 	}
 
-	for addr, long := range c.long {
+	for addr, long := range c.longConns {
 		for _, l := range long {
 			add(addr, l.channel)
 		}
@@ -167,7 +167,7 @@ func (c *conns) replaceLocked(addr string, dead []*channel) {
 		c.closeUnusedLocked(l)
 	}
 	// Closing the socket makes polls and watches fail, and they then resume on their own.
-	for _, l := range c.long[addr] {
+	for _, l := range c.longConns[addr] {
 		if slices.Contains(dead, l.channel) {
 			_ = l.socket.Load().Close() // it may already be closed
 		}

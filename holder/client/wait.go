@@ -50,19 +50,19 @@ type wait struct {
 	client      *Client
 	clock       lease.Clock // for the sending times of polls
 	began       time.Time   // backdated by the time waited in previous calls
-	end         time.Time   // when to stop waiting
+	endsAt      time.Time   // when to stop waiting
 
 	results chan pollResult
 	polls   sync.WaitGroup
 	budget  pollBudget // limits the polls while the cluster is slow
 
 	// Polls are numbered from 1. The request ID changes only if a grant was missed; see handleFailure.
-	lastPoll      int    // the number of the latest poll
-	lastPollAddr  string // its address
-	firstPollOfID int    // the number of the first poll under the current request ID
-	inFlight      int    // polls without a result that are not overdue
-	failures      int    // polls that have failed since the key was last reported as held
-	starting      bool   // the next poll is the first of a quick pair; see secondPollAfter
+	lastPoll        int    // the number of the latest poll
+	lastPollAddr    string // its address
+	firstPollOfID   int    // the number of the first poll under the current request ID
+	inFlight        int    // polls without a result that are not overdue
+	failures        int    // polls that have failed since the key was last reported as held
+	beginsQuickPair bool   // the next poll is the first of a quick pair; see secondPollAfter
 
 	// lastHeldErr is the latest response that the key is held, or nil.
 	lastHeldErr *lease.HeldError
@@ -94,12 +94,12 @@ func (c *Client) wait(ctx context.Context, a acquireCall) (lease.Result, error) 
 		return lease.Result{}, err
 	}
 	w := &wait{
-		acquireCall:   a,
-		client:        c,
-		clock:         a.req.Clock,
-		results:       make(chan pollResult),
-		firstPollOfID: 1,
-		starting:      true,
+		acquireCall:     a,
+		client:          c,
+		clock:           a.req.Clock,
+		results:         make(chan pollResult),
+		firstPollOfID:   1,
+		beginsQuickPair: true,
 	}
 	w.budget = pollBudget{conns: c.conns, open: map[int]openPoll{}}
 	if w.clock == nil {
@@ -107,7 +107,7 @@ func (c *Client) wait(ctx context.Context, a acquireCall) (lease.Result, error) 
 	}
 
 	c.conns.waits.Add(1)
-	result, err := w.poll(ctx)
+	result, err := w.runPolls(ctx)
 	c.conns.waits.Add(-1)
 	switch {
 	case errors.Is(err, errWaitTimedOut):
@@ -129,13 +129,13 @@ func (c *Client) wait(ctx context.Context, a acquireCall) (lease.Result, error) 
 	return result, err
 }
 
-// poll sends polls until one is granted or the wait is over. It returns after all polls have.
-func (w *wait) poll(ctx context.Context) (lease.Result, error) {
+// runPolls sends polls until one is granted or the wait is over. It returns after all polls have.
+func (w *wait) runPolls(ctx context.Context) (lease.Result, error) {
 	now := time.Now()
 	w.began = now.Add(-w.req.Waited)
-	w.end = now.Add(w.req.Wait)
-	if deadline, ok := ctx.Deadline(); ok && deadline.Add(-retry.MinAttempt).Before(w.end) {
-		w.end = deadline.Add(-retry.MinAttempt) // leaves time for the last poll's response
+	w.endsAt = now.Add(w.req.Wait)
+	if deadline, ok := ctx.Deadline(); ok && deadline.Add(-retry.MinAttempt).Before(w.endsAt) {
+		w.endsAt = deadline.Add(-retry.MinAttempt) // leaves time for the last poll's response
 	}
 	pollCtx, stop := context.WithCancel(ctx)
 	defer w.polls.Wait()
@@ -183,7 +183,7 @@ func (w *wait) pollLoop(ctx, pollCtx context.Context) (lease.Result, error) {
 			}
 
 			// When the time is up, sendDuePoll no longer sets the timer. So the last result ends the wait.
-			if w.inFlight == 0 && time.Until(w.end) < minPoll {
+			if w.inFlight == 0 && time.Until(w.endsAt) < minPoll {
 				return lease.Result{}, w.timedOut()
 			}
 

@@ -60,7 +60,7 @@ func (w *wait) handleFailure(r pollResult) error {
 	case exhausted && limit.Quota != "":
 		// The caller has exceeded a quota, and waiting does not help. But another poll may still be granted, so
 		// do not return this error. Let the wait time out now instead, which settles the outcome; see timedOut.
-		w.end = time.Now()
+		w.endsAt = time.Now()
 	case exhausted && r.number > w.firstPollOfID:
 		// The key's queue is full. This is not the wait's first poll, so an earlier one may have a place. Retry.
 	case restoring:

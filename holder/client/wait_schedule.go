@@ -13,17 +13,17 @@ import (
 //
 // The leader skips a waiter that has no poll in the queue, so polls overlap: one of 2 s is followed by the next
 // after 1.5 s. The new poll replaces the old one, which returns "held". At the start and after a failure,
-// w.starting is set, and the next poll follows after only 10 ms, so that the caller gets that response
+// w.beginsQuickPair is set, and the next poll follows after only 10 ms, so that the caller gets that response
 // promptly.
 //
 // The event loop in wait.go calls sendDuePoll when pollTimer fires, and scheduleNext when a poll ends without a
-// grant. Polls are numbered from 1, and w.lastPoll is the number of the newest. The wait's time is up at w.end.
+// grant. Polls are numbered from 1, and w.lastPoll is the number of the newest. The wait's time is up at w.endsAt.
 
 // sendDuePoll sends a poll under pollCtx, and sets the timer for the next. An error ends the wait. ctx is the
 // caller's context.
 func (w *wait) sendDuePoll(ctx, pollCtx context.Context, pollTimer *time.Timer) error {
 	length := w.nextLength(ctx)
-	// Near w.end, another poll is not worth sending. The first is sent however short it is.
+	// Near w.endsAt, another poll is not worth sending. The first is sent however short it is.
 	tooShort := w.lastPoll > 0 && length < min(minPoll, w.req.Wait)
 	if tooShort || length <= 0 {
 		if w.inFlight == 0 {
@@ -44,9 +44,9 @@ func (w *wait) sendDuePoll(ctx, pollCtx context.Context, pollTimer *time.Timer) 
 	}
 
 	delay := length * 3 / 4 // so that the polls overlap
-	if w.starting {
+	if w.beginsQuickPair {
 		delay = min(delay, secondPollAfter)
-		w.starting = false
+		w.beginsQuickPair = false
 	}
 	pollTimer.Reset(delay)
 	return nil
@@ -57,8 +57,8 @@ func (w *wait) sendDuePoll(ctx, pollCtx context.Context, pollTimer *time.Timer) 
 // A node that hangs is noticed only when its poll is overdue. To leave time for other nodes, a long poll takes
 // at most a third of the time until the deadline of ctx.
 func (w *wait) nextLength(ctx context.Context) time.Duration {
-	length := min(lease.MaxPollFor(w.req.TTL), time.Until(w.end))
-	if w.starting {
+	length := min(lease.MaxPollFor(w.req.TTL), time.Until(w.endsAt))
+	if w.beginsQuickPair {
 		length = min(length, firstPollWait)
 	} else if deadline, ok := ctx.Deadline(); ok {
 		length = min(length, max(firstPollWait, time.Until(deadline)/3))
@@ -80,9 +80,9 @@ func (w *wait) scheduleNext(ctx context.Context, pollTimer *time.Timer, r pollRe
 		// The cluster has rejected r and asked for a delay. The client's pacer spaces such retries over all its
 		// waits. Put the timer off, and fire it when the pacer allows. That takes a goroutine, because the event
 		// loop must stay free to receive the grant of an older poll.
-		w.starting = true
+		w.beginsQuickPair = true
 		w.awaitsAdmission = true // tell the pacer when a poll gets through again
-		pollTimer.Reset(time.Until(w.end))
+		pollTimer.Reset(time.Until(w.endsAt))
 		rejection := w.throttleErr
 		w.polls.Go(func() {
 			due := w.client.conns.pacer.Wait(ctx, rejection)
@@ -91,7 +91,7 @@ func (w *wait) scheduleNext(ctx context.Context, pollTimer *time.Timer, r pollRe
 			}
 		})
 	case w.failures > 0: // r has failed, rather than returned "held"
-		w.starting = true
+		w.beginsQuickPair = true
 		pollTimer.Reset(w.backoff())
 	case w.budget.denied:
 		// The budget denied a poll while r was open. Now that r has ended, that poll may be allowed.
@@ -111,6 +111,6 @@ func (w *wait) scheduleNext(ctx context.Context, pollTimer *time.Timer, r pollRe
 // length of a poll.
 func (w *wait) backoff() time.Duration {
 	waits := time.Duration(w.client.conns.waits.Load())
-	scaledLimit := min(waits*backoffPerWait, lease.MaxPollFor(w.req.TTL), time.Until(w.end))
+	scaledLimit := min(waits*backoffPerWait, lease.MaxPollFor(w.req.TTL), time.Until(w.endsAt))
 	return retry.Doubling(retry.InitialDelay, max(retry.MaxDelay, scaledLimit)).Delay(w.failures)
 }

@@ -46,7 +46,7 @@ func (c *Client) Watch(ctx context.Context, req lease.WatchRequest) iter.Seq2[le
 
 // follow is Watch with the name of the operation for errors.
 func (c *Client) follow(
-	ctx context.Context, req lease.WatchRequest, subject string,
+	ctx context.Context, req lease.WatchRequest, operation string,
 ) iter.Seq2[lease.WatchUpdate, error] {
 	return func(yield func(lease.WatchUpdate, error) bool) {
 		if err := req.Validate(); err != nil {
@@ -56,7 +56,7 @@ func (c *Client) follow(
 		w := &watch{
 			conns:        c.conns,
 			request:      req,
-			operation:    subject,
+			operation:    operation,
 			resumeAfter:  req.After,
 			nextEndpoint: rand.IntN(len(c.conns.endpoints)),
 		}
@@ -122,9 +122,9 @@ func watchOperation(req lease.WatchRequest) string {
 	}
 }
 
-// servedRecently decides what a watch reports when its context ends. If a node was serving it this recently,
+// recentServiceWindow decides what a watch reports when its context ends. If a node was serving it this recently,
 // the error is only the context's. Otherwise it also says that the cluster was unavailable.
-const servedRecently = time.Second
+const recentServiceWindow = time.Second
 
 // run reads from each node in turn. It returns [errStopped], or why it cannot continue.
 func (w *watch) run(ctx context.Context, yield func(lease.WatchUpdate, error) bool) error {
@@ -144,7 +144,7 @@ func (w *watch) run(ctx context.Context, yield func(lease.WatchUpdate, error) bo
 		// The node knows the deadline of ctx too, and may end the stream just before ctx ends here. Read ctx
 		// only once, so that the checks below agree.
 		ctxErr := retry.ContextError(ctx)
-		if ctxErr != nil && time.Since(w.servedAt) < servedRecently {
+		if ctxErr != nil && time.Since(w.servedAt) < recentServiceWindow {
 			return fmt.Errorf("%s: context done: %w", w.operation, ctxErr)
 		}
 
@@ -160,8 +160,8 @@ func (w *watch) run(ctx context.Context, yield func(lease.WatchUpdate, error) bo
 			return retry.GiveUp(ctx, w.lastErr.err, nil)
 		}
 
-		if final := w.handleFailure(addr, grpcErr, err); final != nil {
-			return final
+		if finalErr := w.handleFailure(addr, grpcErr, err); finalErr != nil {
+			return finalErr
 		}
 		w.nextEndpoint++
 

@@ -17,7 +17,8 @@ import (
 // [activation.run], which serves the key until something calls [activation.stopLocked]: a move, the idle timeout or
 // the loss of the lease. activation_moves.go has that method, and tracks the callers.
 //
-// To "cut" a caller is to cancel the context of its [Route].
+// To "cut" a caller is to cancel the context of its [Route]. A "listed" key is one of [Config.Keys], which runs
+// even without callers, and so never counts as idle.
 type activation[T any] struct {
 	replica *Replica[T]
 	lease   *holder.Lease
@@ -68,7 +69,7 @@ func (r *Replica[T]) admitLocked(a *activation[T], callers int) (uses []*handove
 	}
 	a.usageChangedLocked()
 	if r.draining() { // serve the waiting callers, and then give the key up again
-		a.moveLocked(ReasonDrain, r.drain.lateMove(a, now))
+		a.moveLocked(ReasonDrain, r.drain.orderForLateKey(a, now))
 	}
 	r.wg.Go(a.run)
 	return uses
@@ -97,7 +98,7 @@ func (a *activation[T]) run() {
 	if a.workErr != nil {
 		// Cache the error, so that callers do not restart a failing key immediately. The last argument is a time
 		// that matters only when an address is cached.
-		r.cache.put(a.lease.Key(), r.failure(a.workErr, failureInterval), 0)
+		r.cache.put(a.lease.Key(), r.failureOutcome(a.workErr, failureInterval), 0)
 	}
 }
 

@@ -27,8 +27,8 @@ func (a *activation[T]) enterLocked() *handover.Use {
 	if a == nil {
 		return nil
 	}
-	// drain.holding is set while [Replica.Cut] holds back the callers of all keys together.
-	if a.replica.drain.holding || !a.usage.Admits() || a.fenced() {
+	// drain.holdingBack is set while [Replica.Cut] holds back the callers of all keys together.
+	if a.replica.drain.holdingBack || !a.usage.Admits() || a.fenced() {
 		return nil
 	}
 	use := a.usage.Begin(a.replica.clock.Monotonic())

@@ -50,12 +50,12 @@ type drainPlan[T any] struct {
 	lateKeyTimeout time.Duration
 	// keep is the argument of [Replica.HandOver]. It is nil except between HandOver and Cut.
 	keep func(*T) bool
-	// holding makes all keys hold back new callers, while Cut looks for a moment without requests.
-	holding bool
+	// holdingBack makes all keys hold back new callers, while Cut looks for a moment without requests.
+	holdingBack bool
 }
 
-// move returns the order for a key that the replica had when the drain began.
-func (d drainPlan[T]) move(a *activation[T]) handover.Move {
+// orderFor returns the order for a key that the replica had when the drain began.
+func (d drainPlan[T]) orderFor(a *activation[T]) handover.Move {
 	m := handover.Move{Deadline: d.deadline}
 	if d.keep != nil {
 		m.Keep = func() bool { return d.keep(&a.state) }
@@ -63,9 +63,9 @@ func (d drainPlan[T]) move(a *activation[T]) handover.Move {
 	return m
 }
 
-// lateMove returns the order for a key that has started during the drain.
-func (d drainPlan[T]) lateMove(a *activation[T], now time.Duration) handover.Move {
-	m := d.move(a)
+// orderForLateKey returns the order for a key that has started during the drain.
+func (d drainPlan[T]) orderForLateKey(a *activation[T], now time.Duration) handover.Move {
+	m := d.orderFor(a)
 	m.Deadline = now + d.lateKeyTimeout
 	return m
 }
@@ -97,7 +97,7 @@ func (r *Replica[T]) beginDrainLocked(ctx context.Context, keep func(*T) bool) {
 		// A key that is already moving gets a new order, so that keep applies to it. That never extends its
 		// deadline. A key whose work hook has failed must stop regardless of keep.
 		if a.usage.Phase() != handover.Serving && a.workErr == nil {
-			a.moveLocked(ReasonDrain, r.drain.lateMove(a, r.clock.Monotonic()))
+			a.moveLocked(ReasonDrain, r.drain.orderForLateKey(a, r.clock.Monotonic()))
 		}
 	}
 	// Tell the peers that this replica takes no more keys, and begin without waiting for the placer's next tick.
@@ -187,30 +187,30 @@ func (r *Replica[T]) awaitQuiet(ctx context.Context) {
 		if err != nil || r.DrainTimeLeft() == 0 {
 			return
 		}
-		quiet := r.holdAll(ctx)
+		quiet := r.holdBackAndAwaitRequests(ctx)
 		if quiet {
 			return
 		}
 
 		// A request has turned out to be long. Serve the waiting callers before the next attempt.
-		r.setHolding(false)
+		r.setHoldingBack(false)
 		retry.Sleep(ctx, handover.ShortRequest)
 	}
 }
 
-// holdAll holds back the new callers of all keys, and reports whether the requests in progress have all finished
-// within [handover.ShortRequest]. In either case, callers remain held back.
-func (r *Replica[T]) holdAll(ctx context.Context) bool {
-	r.setHolding(true)
+// holdBackAndAwaitRequests holds back the new callers of all keys, and reports whether the requests in progress
+// have all finished within [handover.ShortRequest]. In either case, callers remain held back.
+func (r *Replica[T]) holdBackAndAwaitRequests(ctx context.Context) bool {
+	r.setHoldingBack(true)
 	ctx, cancel := context.WithTimeout(ctx, handover.ShortRequest)
 	defer cancel()
 	return r.awaitAll(ctx, func(a *activation[T]) bool { return a.usage.Requests() == 0 }) == nil
 }
 
-func (r *Replica[T]) setHolding(holding bool) {
+func (r *Replica[T]) setHoldingBack(holdingBack bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.drain.holding = holding
+	r.drain.holdingBack = holdingBack
 }
 
 // DrainTimeLeft returns how much of [Config.DrainTimeout] remains since the drain began, or all of it
@@ -224,9 +224,9 @@ func (r *Replica[T]) DrainTimeLeft() time.Duration {
 	return max(0, r.drain.deadline-r.clock.Monotonic())
 }
 
-// awaitAll waits until done, which runs under the mutex, is true for all active keys.
-func (r *Replica[T]) awaitAll(ctx context.Context, done func(*activation[T]) bool) error {
-	for !r.all(done) {
+// awaitAll waits until condition, which runs under the mutex, is true for all active keys.
+func (r *Replica[T]) awaitAll(ctx context.Context, condition func(*activation[T]) bool) error {
+	for !r.allKeysMeet(condition) {
 		if !retry.Sleep(ctx, pollInterval) {
 			return context.Cause(ctx)
 		}
@@ -234,11 +234,11 @@ func (r *Replica[T]) awaitAll(ctx context.Context, done func(*activation[T]) boo
 	return nil
 }
 
-func (r *Replica[T]) all(done func(*activation[T]) bool) bool {
+func (r *Replica[T]) allKeysMeet(condition func(*activation[T]) bool) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, a := range r.active {
-		if !done(a) {
+		if !condition(a) {
 			return false
 		}
 	}

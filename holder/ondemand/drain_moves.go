@@ -40,7 +40,7 @@ func (p *placer[T]) drainLocked() {
 // for its turn to be offered. It needs no offer, because its client's next request starts it on a peer.
 func (p *placer[T]) drainBusyKeysLocked() {
 	for _, a := range p.replica.active {
-		if a.movableLocked() && a.usage.WouldWait(p.replica.drain.move(a), p.now()) {
+		if a.movableLocked() && a.usage.WouldWait(p.replica.drain.orderFor(a), p.now()) {
 			p.beginMoveLocked(a)
 		}
 	}

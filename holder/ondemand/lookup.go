@@ -32,8 +32,8 @@ var errPending = errors.New("no replica is serving the key")
 type placement uint8
 
 const (
-	anywhere placement = iota // on this replica or a peer
-	here                      // on this replica; see [Replica.Claim]
+	onAnyReplica  placement = iota // on this replica or a peer
+	onThisReplica                  // on this replica; see [Replica.Claim]
 )
 
 // lookup finds the owner of a key or acquires it, for all callers that are waiting. A key has at
@@ -41,10 +41,10 @@ const (
 //
 // It runs on its own goroutine, and takes these steps until one gives a result:
 //
-//	checkFree  Read the key from the store. If it has an owner, that is the result.
-//	assign     If it is better for balance, have a peer start the key, and read it again.
-//	reserve    Take one of this replica's MaxKeys places, if necessary from an idle key.
-//	activate   Acquire the lease, and run the start hook.
+//	checkFree     Read the key from the store. If it has an owner, that is the result.
+//	assignToPeer  If it is better for balance, have a peer start the key, and read it again.
+//	reserve       Take one of this replica's MaxKeys places, if necessary from an idle key.
+//	activate      Acquire the lease, and run the start hook.
 //
 // The result is an [activation] if the key now runs on this replica. Otherwise it is an [outcome]: the owner's
 // address or an error, which is cached for a while.
@@ -58,11 +58,11 @@ type lookup[T any] struct {
 	//
 	// A "use" keeps a key on this replica while a caller works with it. Each waiter gets one as soon as the key
 	// has started, so that the key cannot be stopped again before the waiters have woken up.
-	waiters int
-	where   placement
-	local   *activation[T]  // the result, if the key has started on this replica
-	uses    []*handover.Use // one use of local for each waiter
-	outcome outcome         // the result otherwise
+	waiters    int
+	where      placement
+	activation *activation[T]  // the result, if the key has started on this replica
+	uses       []*handover.Use // one use of the activation for each waiter
+	outcome    outcome         // the result otherwise
 }
 
 // joinLookupLocked adds a waiter to the lookup of key, which it starts if necessary. The waiter must
@@ -81,14 +81,16 @@ func (r *Replica[T]) joinLookupLocked(key string, where placement) (*lookup[T], 
 	}
 
 	q.waiters++
-	if where == here {
-		q.where = here
+	if where == onThisReplica {
+		q.where = onThisReplica
 	}
 	return q, nil
 }
 
-// startLookupLocked starts a lookup without waiters. [listedKeys] also calls it, to take a listed key that is free,
-// and needs the count of such lookups in order not to exceed its share.
+// startLookupLocked starts a lookup without waiters.
+//
+// A "listed" key is one of [Config.Keys], which replicas start without waiting for a caller. Lookups of those keys
+// are counted, so that [listedKeys] does not start more than this replica's share of them.
 func (r *Replica[T]) startLookupLocked(key string) *lookup[T] {
 	q := &lookup[T]{replica: r, key: key, began: r.clock.Monotonic(), done: make(chan struct{})}
 	r.lookups[key] = q
@@ -108,7 +110,7 @@ func (q *lookup[T]) await(ctx context.Context) (*Route[T], error) {
 	err := await(ctx, q.done)
 	q.replica.mu.Lock()
 	q.waiters--
-	local := q.local
+	local := q.activation
 	uses := q.uses
 	index := q.waiters // differs for each waiter, so each takes its own use
 	q.replica.mu.Unlock()
@@ -130,7 +132,7 @@ func (q *lookup[T]) run() (*activation[T], outcome) {
 	r := q.replica
 	err := q.checkFree()
 	if err == nil {
-		assigned := q.assign()
+		assigned := q.assignToPeer()
 		if assigned {
 			err = q.checkFree()
 		}
@@ -140,7 +142,7 @@ func (q *lookup[T]) run() (*activation[T], outcome) {
 	}
 
 	if err := q.reserve(); err != nil {
-		return nil, r.failure(err, pollInterval)
+		return nil, r.failureOutcome(err, pollInterval)
 	}
 	a, o := q.activate()
 	if a == nil {
@@ -162,9 +164,9 @@ func (q *lookup[T]) checkFree() error {
 	return err
 }
 
-// assign asks a peer to start the key if that is better for balance. It returns true when the peer has finished or
+// assignToPeer asks a peer to start the key if that is better for balance. It returns true when the peer has finished or
 // is overdue, so the key may or may not have started. It returns false if no peer was asked, or at a shutdown.
-func (q *lookup[T]) assign() bool {
+func (q *lookup[T]) assignToPeer() bool {
 	r := q.replica
 	var ended <-chan struct{}
 	r.mu.Lock()
@@ -183,7 +185,7 @@ func (q *lookup[T]) assign() bool {
 // mayAssignLocked reports whether a peer may be asked to start the key. A key of [Config.Keys] is assigned only
 // if callers wait for it, because peers take those keys on their own.
 func (q *lookup[T]) mayAssignLocked() bool {
-	if q.where != anywhere {
+	if q.where != onAnyReplica {
 		return false
 	}
 	return q.waiters > 0 || !q.replica.listed.has(q.key)
@@ -196,11 +198,11 @@ func (q *lookup[T]) reserve() error {
 	ctx, cancel := context.WithTimeout(q.replica.untilShutdown, max(q.replica.config.HookTimeout, lookupTimeout))
 	defer cancel()
 	for {
-		displaced, err := q.tryReserve()
-		if displaced == nil { // there is nothing to wait for: the key is reserved, or err says why not
+		displacedReleased, err := q.tryReserve()
+		if displacedReleased == nil { // there is nothing to wait for: the key is reserved, or err says why not
 			return err
 		}
-		if err := await(ctx, displaced); err != nil {
+		if err := await(ctx, displacedReleased); err != nil {
 			return fmt.Errorf("%w: the key that it displaces is still stopping", errPending)
 		}
 	}
@@ -208,7 +210,7 @@ func (q *lookup[T]) reserve() error {
 
 // tryReserve reserves the key if there is capacity. Otherwise it stops the key that has been idle
 // longest, and returns a channel that is closed when that key is released.
-func (q *lookup[T]) tryReserve() (displaced <-chan struct{}, err error) {
+func (q *lookup[T]) tryReserve() (displacedReleased <-chan struct{}, err error) {
 	r := q.replica
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -236,7 +238,7 @@ func (q *lookup[T]) activate() (*activation[T], outcome) {
 	}
 	a, err := q.replica.activate(l)
 	if err != nil {
-		return nil, q.replica.failure(err, failureInterval)
+		return nil, q.replica.failureOutcome(err, failureInterval)
 	}
 	return a, outcome{}
 }
@@ -261,13 +263,13 @@ func (q *lookup[T]) outcomeOf(err error) outcome {
 	code := lease.CodeOf(err)
 	temporary := code == lease.CodeHeld || code == lease.CodeLost || code == lease.CodeRestoring
 	if retry.Unserved(err) || temporary {
-		return q.replica.failure(fmt.Errorf("%w: %v", errPending, err), pollInterval)
+		return q.replica.failureOutcome(fmt.Errorf("%w: %v", errPending, err), pollInterval)
 	}
-	return q.replica.failure(err, failureInterval)
+	return q.replica.failureOutcome(err, failureInterval)
 }
 
-// failure returns an outcome that gives callers err, without another lookup, for the time cacheFor.
-func (r *Replica[T]) failure(err error, cacheFor time.Duration) outcome {
+// failureOutcome returns an outcome that gives callers err, without another lookup, for the time cacheFor.
+func (r *Replica[T]) failureOutcome(err error, cacheFor time.Duration) outcome {
 	return outcome{err: err, expires: r.clock.Monotonic() + cacheFor}
 }
 
@@ -276,7 +278,7 @@ func (q *lookup[T]) finish(a *activation[T], o outcome) {
 	r := q.replica
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	q.local = a
+	q.activation = a
 	q.outcome = o
 	delete(r.lookups, q.key)
 	r.cache.put(q.key, o, q.began)

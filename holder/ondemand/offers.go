@@ -74,7 +74,7 @@ func (p *placer[T]) beginMoveLocked(a *activation[T]) {
 		return
 	}
 	if r.draining() {
-		a.moveLocked(ReasonDrain, r.drain.move(a))
+		a.moveLocked(ReasonDrain, r.drain.orderFor(a))
 		return
 	}
 	// Unlike a drain, this move is not urgent, so its deadline is extended at each gap between long requests.

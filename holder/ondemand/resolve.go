@@ -79,13 +79,13 @@ func (r *Route[T]) Stream() {
 // Other errors are [*lease.InvalidError], [*lease.ExhaustedError] if [Config.MaxKeys] keys are in
 // use or 10,000 are being resolved, [ErrClosed], rejections by the store, and those of [Config.Start].
 func (r *Replica[T]) Resolve(ctx context.Context, key string) (*Route[T], error) {
-	return r.resolve(ctx, key, anywhere)
+	return r.resolve(ctx, key, onAnyReplica)
 }
 
 // Claim is like [Replica.Resolve], but starts a free key on this replica, whatever its share. Use it for
 // a key that this process has just created, such as a session ID.
 func (r *Replica[T]) Claim(ctx context.Context, key string) (*Route[T], error) {
-	return r.resolve(ctx, key, here)
+	return r.resolve(ctx, key, onThisReplica)
 }
 
 // resolve repeats attempt for as long as it returns errPending, which marks the conditions that Resolve waits out.

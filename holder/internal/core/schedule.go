@@ -10,11 +10,11 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file decides when the holder sends which request.
+// This file decides when the holder sends which request. The "shell", package holder, does the sending.
 //
 // Renewals are sent in "rounds", by default about every third of the TTL. A round renews the session and every
-// standalone lease. Between rounds, a renewal is sent only if it has an earlier due time of its own, as a retry
-// does.
+// "standalone" lease, which is one that is not attached to the session. Between rounds, a renewal is sent only if it
+// has an earlier due time of its own, as a retry does.
 //
 // Standalone leases are renewed in batches, one request each. The upkeep field of such a lease says where it
 // is:

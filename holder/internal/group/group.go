@@ -146,7 +146,13 @@ func (g *Group) Published() Report {
 func (g *Group) Run(ctx context.Context) {
 	var watching sync.WaitGroup
 	defer watching.Wait()
-	follower := Follower{Prefix: g.cfg.Prefix, Keep: g.isOther, Reset: g.reset, Event: g.apply, Log: g.cfg.Log}
+	follower := Follower{
+		Prefix: g.cfg.Prefix,
+		Keep:   g.isOtherMember,
+		Reset:  g.resetMembers,
+		Event:  g.applyEvent,
+		Log:    g.cfg.Log,
+	}
 	watching.Go(func() { follower.Run(ctx, g.cfg.Store) })
 	g.publishLoop(ctx)
 
@@ -280,12 +286,12 @@ func (g *Group) takeMessagesLocked(capacity int) (messages []byte) {
 	return messages
 }
 
-// isOther reports whether key is another member's. All names have the same length, which excludes the
+// isOtherMember reports whether key is another member's. All names have the same length, which excludes the
 // members of a group whose prefix extends this one's.
-func (g *Group) isOther(key string) bool { return len(key) == len(g.key()) && key != g.key() }
+func (g *Group) isOtherMember(key string) bool { return len(key) == len(g.key()) && key != g.key() }
 
-// reset replaces the member list, given the membership leases that are held.
-func (g *Group) reset(held map[string]lease.Record) {
+// resetMembers replaces the member list, given the membership leases that are held.
+func (g *Group) resetMembers(held map[string]lease.Record) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	clear(g.members)
@@ -304,8 +310,8 @@ func (g *Group) addLocked(r lease.Record) {
 	}
 }
 
-// apply updates the member list for a change of another member's lease.
-func (g *Group) apply(e lease.Event) {
+// applyEvent updates the member list for a change of another member's lease.
+func (g *Group) applyEvent(e lease.Event) {
 	g.mu.Lock()
 	m, known := g.members[e.Record.Key]
 	switch {

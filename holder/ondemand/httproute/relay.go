@@ -42,10 +42,10 @@ type relay struct {
 	*forwarder                   // has the client's request, as the field in
 	w            responseWriter  // to the client
 	body         httponce.Body   // the request's body, if it is streamed
-	streams      context.Context // ends when a relayed WebSocket must be cut: at a shutdown or a change of owner
+	streamsCtx   context.Context // ends when a relayed WebSocket must be cut: at a shutdown or a change of owner
 	writeTimeout time.Duration   // the WriteTimeout of this replica's server, or 0
-	// encoded means that outer middleware compresses whatever is written, so the owner must not.
-	encoded bool
+	// outerCompression means that outer middleware compresses whatever is written, so the owner must not.
+	outerCompression bool
 	// waitingSince is when the relay began to wait for the owner, or nil while it writes to the client.
 	waitingSince atomic.Pointer[time.Time]
 }
@@ -55,9 +55,9 @@ type relay struct {
 func (rt *Router[T]) forward(w http.ResponseWriter, f *forwarder, owner *url.URL) error {
 	ctx, cancel := context.WithCancelCause(f.in.Context())
 	// A shutdown ends rt.routing first, and rt.forwarding when ordinary requests have had their time.
-	streams, endStreams := context.WithCancel(rt.routing)
+	streamsCtx, endStreams := context.WithCancel(rt.routing)
 	defer endStreams()
-	r := &relay{forwarder: f, streams: streams, encoded: w.Header().Get("Content-Encoding") != ""}
+	r := &relay{forwarder: f, streamsCtx: streamsCtx, outerCompression: w.Header().Get("Content-Encoding") != ""}
 	r.w = responseWriter{ResponseWriter: w, source: r, cancel: cancel}
 	if server, ok := ctx.Value(http.ServerContextKey).(*http.Server); ok {
 		r.writeTimeout = server.WriteTimeout
@@ -146,9 +146,9 @@ func (r *relay) beginClientWrite() {
 }
 
 // beginStream implements [source], and is called when the connection is upgraded. The AfterFunc need not be
-// stopped, because forward cancels r.streams when it returns.
+// stopped, because forward cancels r.streamsCtx when it returns.
 func (r *relay) beginStream() {
-	context.AfterFunc(r.streams, func() { r.w.cut(ondemand.ErrStopping) })
+	context.AfterFunc(r.streamsCtx, func() { r.w.cut(ondemand.ErrStopping) })
 }
 
 // ended implements [source]. A relay notices a truncated response by the error of its read.
@@ -156,21 +156,21 @@ func (r *relay) ended() bool { return false }
 
 // send returns the final response, and relays the informational ones.
 func (r *relay) send(ctx context.Context, t httponce.Transport, out *http.Request) (*http.Response, error) {
-	if r.encoded {
+	if r.outerCompression {
 		out.Header.Del("Accept-Encoding")
 	}
 
 	// After a cancellation, the transport can still call back when send has returned. send therefore
 	// leaves this mutex locked, which waits for a callback in progress and disables later ones.
-	var informing sync.Mutex
-	defer informing.Lock()
+	var callbackMu sync.Mutex
+	defer callbackMu.Lock()
 	trace := &httptrace.ClientTrace{Got1xxResponse: func(status int, header textproto.MIMEHeader) error {
 		if status == http.StatusContinue { // reading the body sends the client a 100
 			return nil
 		}
-		sending := informing.TryLock()
-		if sending {
-			defer informing.Unlock()
+		stillInSend := callbackMu.TryLock()
+		if stillInSend {
+			defer callbackMu.Unlock()
 			r.writeInformational(status, http.Header(header))
 		}
 		return nil
@@ -178,8 +178,8 @@ func (r *relay) send(ctx context.Context, t httponce.Transport, out *http.Reques
 
 	response, err := t.Send(httptrace.WithClientTrace(ctx, trace), out)
 	// If the upload has exceeded an [http.MaxBytesReader], report that, so that the client gets 413.
-	if limit := r.body.TooLarge(); err != nil && limit != nil {
-		return nil, fmt.Errorf("%w: %w", httponce.ErrMaybeExecuted, limit)
+	if tooLargeErr := r.body.TooLarge(); err != nil && tooLargeErr != nil {
+		return nil, fmt.Errorf("%w: %w", httponce.ErrMaybeExecuted, tooLargeErr)
 	}
 	return response, err
 }

@@ -73,7 +73,7 @@ func (r *relay) writeHeader(response *http.Response) {
 
 	response.Header.Del("Connection")
 	maps.Copy(h, response.Header)
-	if r.encoded { // middleware here compresses the body, which changes its length
+	if r.outerCompression { // middleware here compresses the body, which changes its length
 		h.Del("Content-Length")
 	}
 

@@ -41,10 +41,10 @@ type responseWriter struct {
 	finished bool
 	// openEnded means that the response started before any interruption, and without a Content-Length.
 	// Its client cannot tell if it ends early.
-	openEnded bool
-	deadline  time.Time     // when reads and writes fail; zero unless the request was cut
-	hijacked  *hijackedConn // nil unless the handler has taken over the connection
-	severing  *time.Timer   // closes hijacked after a cut, or is nil
+	openEnded   bool
+	cutDeadline time.Time     // when reads and writes fail; zero unless the request was cut
+	hijacked    *hijackedConn // nil unless the handler has taken over the connection
+	severTimer  *time.Timer   // closes hijacked after a cut, or is nil
 }
 
 // source is what produces the response: a handler on this replica ([localRequest]), or the [relay] that copies it
@@ -70,12 +70,12 @@ func (w *responseWriter) start() {
 		// has also set a read deadline. Once that expires, net/http cancels every later request on this connection,
 		// so the client must not reuse it.
 		w.Header().Set("Connection", "close")
-		w.deadline = time.Now().Add(closeGrace)
-		_ = w.controller().SetWriteDeadline(w.deadline)
+		w.cutDeadline = time.Now().Add(closeGrace)
+		_ = w.controller().SetWriteDeadline(w.cutDeadline)
 	}
 }
 
-func (w *responseWriter) wasCutLocked() bool { return !w.deadline.IsZero() }
+func (w *responseWriter) wasCutLocked() bool { return !w.cutDeadline.IsZero() }
 
 // interruptedLocked reports whether the request was cut, or is about to be. A handler can notice the end
 // of its source before the router does.
@@ -147,7 +147,7 @@ func (w *responseWriter) SetWriteDeadline(t time.Time) error {
 // later deadline is ignored. So is the zero time, which means no deadline.
 func (w *responseWriter) setDeadline(set func(time.Time) error, t time.Time) (err error) {
 	w.unlessFinished(func() {
-		shortens := !t.IsZero() && t.Before(w.deadline)
+		shortens := !t.IsZero() && t.Before(w.cutDeadline)
 		if !w.wasCutLocked() || shortens {
 			err = set(t)
 		}
@@ -180,15 +180,15 @@ func (w *responseWriter) cut(cause error) {
 	}
 	defer w.cancel(cause)
 
-	w.deadline = time.Now().Add(closeGrace)
+	w.cutDeadline = time.Now().Add(closeGrace)
 	switch {
 	case w.hijacked == nil:
-		_ = w.controller().SetReadDeadline(w.deadline) // fails if middleware hides the connection
+		_ = w.controller().SetReadDeadline(w.cutDeadline) // fails if middleware hides the connection
 		if w.started {
-			_ = w.controller().SetWriteDeadline(w.deadline)
+			_ = w.controller().SetWriteDeadline(w.cutDeadline)
 		}
 	case errors.Is(cause, ondemand.ErrStopping): // a planned stop leaves time for a close frame
-		w.severing = time.AfterFunc(closeGrace, w.hijacked.sever)
+		w.severTimer = time.AfterFunc(closeGrace, w.hijacked.sever)
 	default: // the lease is no longer held
 		w.hijacked.sever()
 	}
@@ -220,8 +220,8 @@ func (w *responseWriter) finish() {
 	defer w.mu.Unlock()
 	w.finished = true
 	w.cancel(nil)
-	if w.severing != nil {
-		w.severing.Stop()
+	if w.severTimer != nil {
+		w.severTimer.Stop()
 	}
 	if w.hijacked != nil {
 		w.hijacked.sever()

@@ -59,8 +59,8 @@ type Key struct {
 	overlapsUntil time.Duration
 
 	move Move
-	// slowest is the duration of the longest long request that has ended during the move, or 0 if none has.
-	slowest time.Duration
+	// slowestRequest is the duration of the longest long request that has ended during the move, or 0 if none has.
+	slowestRequest time.Duration
 	// nextHold is the earliest time for another hold, after one that has failed to stop the key. Requests that are
 	// held back poll for the key, so it must admit them for a while, or they would wait through both holds.
 	nextHold time.Duration
@@ -72,12 +72,14 @@ type Use struct {
 	request *list.Element // nil for a stream
 }
 
-func (u *Use) longAt() time.Duration { return u.began + ShortRequest }
+func (u *Use) becomesLongAt() time.Duration { return u.began + ShortRequest }
 
 func useOf(e *list.Element) *Use { return e.Value.(*Use) }
 
 // isLong reports whether e, an element of Key.requests or nil, is a long request.
-func isLong(e *list.Element, now time.Duration) bool { return e != nil && now >= useOf(e).longAt() }
+func isLong(e *list.Element, now time.Duration) bool {
+	return e != nil && now >= useOf(e).becomesLongAt()
+}
 
 // Phase returns the phase as of the latest [Key.Advance].
 func (k *Key) Phase() Phase { return k.phase }
@@ -114,12 +116,12 @@ func (k *Key) End(u *Use, now time.Duration) {
 		return
 	}
 	k.requests.Remove(u.request)
-	if now < u.longAt() {
+	if now < u.becomesLongAt() {
 		return
 	}
 
 	// A long request has ended. Either it overlapped with another, or this is a gap between them.
-	k.slowest = max(k.slowest, now-u.began)
+	k.slowestRequest = max(k.slowestRequest, now-u.began)
 	if k.hasLongRequest(now) {
 		k.overlapsUntil = now + overlapMemory
 	} else if k.move.Extension > 0 {
@@ -129,19 +131,19 @@ func (k *Key) End(u *Use, now time.Duration) {
 
 func (k *Key) hasLongRequest(now time.Duration) bool { return isLong(k.requests.Front(), now) }
 
-// holdEnds returns when a hold stops waiting for the requests in progress. That is normally when even the youngest
+// holdEndsAt returns when a hold stops waiting for the requests in progress. That is normally when even the youngest
 // has become long, so that no short request is left.
-func (k *Key) holdEnds(now time.Duration) time.Duration {
+func (k *Key) holdEndsAt(now time.Duration) time.Duration {
 	youngest := k.requests.Back()
 	switch {
 	case youngest == nil:
 		return now
-	case now >= k.move.Deadline && k.slowest > 0 && k.slowest <= maxHold:
+	case now >= k.move.Deadline && k.slowestRequest > 0 && k.slowestRequest <= maxHold:
 		// The deadline has passed, so whatever outlasts this hold is cut. But this key's requests are only a little
 		// long, so allow twice the slowest so far. For example, if they take 1.2 s, the youngest gets 2.4 s.
-		return useOf(youngest).began + min(2*k.slowest, maxHold)
+		return useOf(youngest).began + min(2*k.slowestRequest, maxHold)
 	default:
-		return useOf(youngest).longAt()
+		return useOf(youngest).becomesLongAt()
 	}
 }
 
@@ -162,7 +164,7 @@ type Move struct {
 func (k *Key) Move(m Move) {
 	if k.phase == Serving {
 		k.phase = Waiting
-		k.slowest = 0
+		k.slowestRequest = 0
 	} else {
 		m.Deadline = min(m.Deadline, k.move.Deadline)
 	}
@@ -184,13 +186,13 @@ func (k *Key) Advance(now time.Duration) (next time.Duration) {
 	if k.phase == Waiting && !k.mustWait(now) && k.mayHold(now) {
 		k.phase = Holding
 	}
-	if k.phase == Holding && now >= k.holdEnds(now) {
+	if k.phase == Holding && now >= k.holdEndsAt(now) {
 		k.endHold(now)
 	}
 
 	switch {
 	case k.phase == Holding:
-		return k.holdEnds(now)
+		return k.holdEndsAt(now)
 	case k.phase == Waiting && now < k.nextHold:
 		return k.nextHold
 	case k.phase == Waiting && now < k.move.Deadline:
@@ -202,7 +204,7 @@ func (k *Key) Advance(now time.Duration) (next time.Duration) {
 
 // mayHold reports whether a hold can begin. Before nextHold, it can only if it would end immediately, and so delay
 // nobody.
-func (k *Key) mayHold(now time.Duration) bool { return now >= k.nextHold || now >= k.holdEnds(now) }
+func (k *Key) mayHold(now time.Duration) bool { return now >= k.nextHold || now >= k.holdEndsAt(now) }
 
 // endHold stops the key, or lets it serve again if the move has to wait after all.
 func (k *Key) endHold(now time.Duration) {
